@@ -297,7 +297,7 @@ older-etcd: build
 .PHONY: kube-undo
 kube-undo: build
 	helm=$$(gateway/conformance/kube/install.sh); PATH=$$PATH:$$helm PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_UNDO=1 \
-		go test ./gateway/conformance/kube -count=1 -v -timeout 60m -run 'TestAccidents|TestUndoAmongMany'
+		go test ./gateway/conformance/kube -count=1 -v -timeout 60m -run 'TestAccidents|TestUndoInLargeCluster'
 
 .PHONY: kube-backup
 kube-backup: build
@@ -340,7 +340,7 @@ bench: build
 .PHONY: bench-weekly
 bench-weekly: build
 	benchmarks/peers/build.sh etcd
-	go test -C gateway/conformance/faults -count=1 -v -timeout 2h -run TestWeekly -peers -weekly=$(WEEKLY) -chores='$(CHORES)'
+	go test -C gateway/conformance/faults -count=1 -v -timeout 2h -run TestRoutineMaintenance -peers -weekly=$(WEEKLY) -chores='$(CHORES)'
 
 .PHONY: bench-goals
 bench-goals:

@@ -71,7 +71,7 @@ func TestSchedule(t *testing.T) {
 }
 
 // The steps of the quick mode must add up to less than five minutes.
-func TestQuickIsQuick(t *testing.T) {
+func TestQuickModeDuration(t *testing.T) {
 	const peers, shapes, startsAndSettles = 2, 3, 5 * time.Second
 	quick := modes["quick"]
 	turn := time.Duration(len(workload.Loads)*shapes)*(quick.warmup+quick.measure) + startsAndSettles
@@ -83,7 +83,7 @@ func TestCommand(t *testing.T) {
 		command([]string{"full", "-commit=1", "-server=a=/home/me/a", "-server", "b=/b", "-turns", "3", "-save=/home/me/results", "-loads=put1k"}))
 }
 
-func TestBook(t *testing.T) {
+func TestResultSet(t *testing.T) {
 	results := &resultSet{peers: []peer{{name: "mine"}, {name: "third"}, {name: "theirs"}}}
 	load := sheet{"put", "put, 256 B", "conns/clients", []*metric{serverCPU, rate}}
 	// The machine is half as fast in the second repetition, which must not change the ratio.
@@ -173,7 +173,7 @@ func TestLargest(t *testing.T) {
 	require.Error(t, err)
 }
 
-func TestInTime(t *testing.T) {
+func TestMeetsMixSLO(t *testing.T) {
 	report := func(renew, get time.Duration) *mix.Report {
 		return &mix.Report{Kinds: []mix.KindReport{
 			{Kind: mix.Renew, Latencies: []time.Duration{renew}},
@@ -190,7 +190,7 @@ func TestInTime(t *testing.T) {
 }
 
 // The report's charts and performance goals may refer only to columns that exist in the result tables.
-func TestReportKnowsTheTables(t *testing.T) {
+func TestReportUsesExistingColumns(t *testing.T) {
 	one, three := &plan{members: 1}, &plan{members: 3}
 	sheets := []sheet{
 		totalsSheet(one), totalsSheet(three), overloadSheet, overloadTrafficSheet, fanoutSheet, snapshotSheet(one), backupSheet(one), listSheet,
@@ -224,7 +224,7 @@ func TestReportKnowsTheTables(t *testing.T) {
 }
 
 // Each command line that "run.sh all" uses must parse. Together they must measure everything that the goals need.
-func TestAll(t *testing.T) {
+func TestRunScriptCommandLines(t *testing.T) {
 	script, err := os.ReadFile("run.sh")
 	require.NoError(t, err)
 	_, list, ok := strings.Cut(string(script), "for run in ")

@@ -61,12 +61,12 @@ func testAdmit(t *testing.T, by Transport) { //nolint:thelper // It is the body 
 	}
 	ended := make(chan error, 1)
 	for _, why := range []string{"", "panic", ""} {
-		go put(within(t), ended)
+		go put(testContext(t), ended)
 		<-enter
-		_, err := kv.Put(within(t), &pb.PutRequest{Key: []byte("k")})
+		_, err := kv.Put(testContext(t), &pb.PutRequest{Key: []byte("k")})
 		require.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
 		require.Equal(t, codes.ResourceExhausted, status.Code(err))
-		_, err = kv.Range(within(t), &pb.RangeRequest{Key: []byte("health")})
+		_, err = kv.Range(testContext(t), &pb.RangeRequest{Key: []byte("health")})
 		require.NoError(t, err)
 		leave <- why
 		require.Equal(t, why == "panic", <-ended != nil)
@@ -74,14 +74,14 @@ func testAdmit(t *testing.T, by Transport) { //nolint:thelper // It is the body 
 	// With a longer MaxWait, a queued call is served once a seat becomes free.
 	_, addr = serve(t, Config{Transport: by, Admission: limiter(t, time.Minute)}, store)
 	kv = pb.NewKVClient(dial(t, addr))
-	go put(within(t), ended)
+	go put(testContext(t), ended)
 	<-enter
-	ctx, cancel := context.WithTimeout(within(t), 10*time.Millisecond)
+	ctx, cancel := context.WithTimeout(testContext(t), 10*time.Millisecond)
 	defer cancel()
 	_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("k")})
 	require.Equal(t, codes.DeadlineExceeded, status.Code(err))
 	next := make(chan error, 1)
-	go put(within(t), next)
+	go put(testContext(t), next)
 	leave <- ""
 	require.NoError(t, <-ended)
 	// The put that timed out above may still be served first, if the server has not seen its cancellation yet.
@@ -122,9 +122,9 @@ func TestListsHoldSeats(t *testing.T) {
 				return v.Admitted()
 			}
 			var streams []grpc.ClientStream
-			ctx, leave := context.WithCancel(within(t))
+			ctx, leave := context.WithCancel(testContext(t))
 			for i := range 4 {
-				of := within(t)
+				of := testContext(t)
 				if i == 0 {
 					of = ctx
 				}
@@ -175,7 +175,7 @@ func testListsWithoutQuorum(t *testing.T, confirmsOnce bool) {
 	store.leader.Store(0)
 	asked := make(chan struct{}, 100)
 	var confirmed sync.Map // the contexts of the requests that have called confirm
-	store.confirm = func(ctx context.Context) error {
+	store.onReadIndex = func(ctx context.Context) error {
 		if _, again := confirmed.LoadOrStore(ctx, true); confirmsOnce && !again {
 			return nil
 		}
@@ -185,7 +185,7 @@ func testListsWithoutQuorum(t *testing.T, confirmsOnce bool) {
 	}
 	store.read = func(ctx context.Context, _ evaluate.Op, serializable bool) (evaluate.Result, error) {
 		if !serializable {
-			return evaluate.Result{}, store.confirm(ctx)
+			return evaluate.Result{}, store.onReadIndex(ctx)
 		}
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
@@ -193,7 +193,7 @@ func testListsWithoutQuorum(t *testing.T, confirmsOnce bool) {
 	require.NoError(t, err)
 	_, addr := serve(t, Config{Admission: l}, store)
 	kv := pb.NewKVClient(dial(t, addr))
-	ctx, cancel := context.WithCancel(within(t))
+	ctx, cancel := context.WithCancel(testContext(t))
 	var waiting sync.WaitGroup
 	waiters := 2 * runtime.GOMAXPROCS(0)
 	for range waiters {
@@ -205,14 +205,14 @@ func testListsWithoutQuorum(t *testing.T, confirmsOnce bool) {
 	for range waiters {
 		<-asked
 	}
-	_, err = kv.Range(within(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b"), Serializable: true})
+	_, err = kv.Range(testContext(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b"), Serializable: true})
 	require.NoError(t, err)
 	cancel()
 	waiting.Wait()
 }
 
 // Releasing a list's seats can trigger a nested release of the same seats. This must not deadlock.
-func TestSeatsMeetTheAnswer(t *testing.T) {
+func TestNestedSeatRelease(t *testing.T) {
 	limits, err := admission.ParseResourceLimits("pods#1")
 	require.NoError(t, err)
 	l, err := admission.New(admission.Config{MaxInflight: 16, MaxMutatingInflight: 16, Resources: limits})
@@ -238,7 +238,7 @@ func TestSeatsMeetTheAnswer(t *testing.T) {
 	}()
 	select {
 	case <-left:
-	case <-within(t).Done():
+	case <-testContext(t).Done():
 		t.Fatal("leave deadlocked")
 	}
 }

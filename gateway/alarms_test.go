@@ -27,8 +27,8 @@ func requireRefusal(t *testing.T, want, err error) {
 	require.Equal(t, status.Convert(want).Message(), status.Convert(err).Message())
 }
 
-// suspect makes s see a CORRUPT alarm that names its member.
-func suspect(s *Server) {
+// setCorruptAlarm makes s see a CORRUPT alarm that names its member.
+func setCorruptAlarm(s *Server) {
 	s.alarms.current.Store(&alarmSet{corrupt: true, list: []alarm.Alarm{{Kind: alarm.Corrupt, Member: s.memberID}}})
 }
 
@@ -38,9 +38,9 @@ func TestCompactHashCheckIsRetried(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	store := newFakeStore()
 	store.leader.Store(fakeMember)
-	store.different, store.compareErrs = []uint64{fakeVoter}, make(chan error)
+	store.mismatchedMembers, store.compareErrs = []uint64{fakeVoter}, make(chan error)
 	s, _ := serve(t, Config{Clock: clk, CompactHashCheckTime: time.Minute}, store)
-	store.changed = s.RecordsChanged
+	store.onRecordsChanged = s.RecordsChanged
 	store.compacted.Store(1)
 	// answer lets time pass until the server compares the members, and makes that comparison return err.
 	answer := func(err error) {
@@ -84,15 +84,15 @@ func TestAlarmRequestRefreshesCache(t *testing.T) {
 }
 
 // The corruption check must report that it is incomplete if it missed a member or could not raise an alarm.
-func TestIncompleteComparison(t *testing.T) {
+func TestIncompleteCorruptionCheck(t *testing.T) {
 	store := newFakeStore()
 	s, _ := serve(t, Config{}, store)
-	store.changed = s.RecordsChanged
+	store.onRecordsChanged = s.RecordsChanged
 	require.True(t, corruptionMonitor{s.serviceBase}.compareMembers(t.Context()))
-	store.missing = []uint64{fakeVoter}
+	store.missingMembers = []uint64{fakeVoter}
 	require.False(t, corruptionMonitor{s.serviceBase}.compareMembers(t.Context()))
 
-	store.missing, store.different = nil, []uint64{fakeVoter}
+	store.missingMembers, store.mismatchedMembers = nil, []uint64{fakeVoter}
 	s.alarms.raiseSem <- struct{}{} // Another alarm is being raised.
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -109,7 +109,7 @@ func TestCorrupt(t *testing.T) {
 	store := newFakeStore()
 	store.leader.Store(fakeMember)
 	s, addr := serve(t, Config{Clock: clk, CorruptCheckTime: time.Hour}, store)
-	store.changed = s.RecordsChanged
+	store.onRecordsChanged = s.RecordsChanged
 	cc := dial(t, addr)
 	kv, maintenance := pb.NewKVClient(cc), pb.NewMaintenanceClient(cc)
 	alarmsNow := func() []*pb.AlarmMember {
@@ -118,12 +118,12 @@ func TestCorrupt(t *testing.T) {
 		return r.Alarms
 	}
 	require.Empty(t, alarmsNow())
-	code, _ := ask(s, http.MethodGet, "/readyz/data_corruption")
+	code, _ := requestPage(s, http.MethodGet, "/readyz/data_corruption")
 	require.Equal(t, http.StatusOK, code)
 
 	corruptionMonitor{s.serviceBase}.compareMembers(t.Context())
 	require.Empty(t, alarmsNow(), "an alarm was raised although no member differs")
-	store.different = []uint64{fakeVoter}
+	store.mismatchedMembers = []uint64{fakeVoter}
 	corruptionMonitor{s.serviceBase}.compareMembers(t.Context())
 	corruptionMonitor{s.serviceBase}.compareMembers(t.Context()) // The second comparison must not raise another alarm.
 	got := alarmsNow()
@@ -164,7 +164,7 @@ func TestCorrupt(t *testing.T) {
 	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
 	_, err = pb.NewLeaseClient(cc).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 5})
 	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
-	code, _ = ask(s, http.MethodGet, "/readyz/data_corruption")
+	code, _ = requestPage(s, http.MethodGet, "/readyz/data_corruption")
 	require.Equal(t, http.StatusServiceUnavailable, code)
 	st, err := maintenance.Status(t.Context(), &pb.StatusRequest{})
 	require.NoError(t, err)
@@ -180,8 +180,8 @@ func TestCorrupt(t *testing.T) {
 	_, err = kv.Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
 	require.NoError(t, err)
 
-	store.different = []uint64{fakeMember, fakeVoter}
-	store.compared = store.different
+	store.mismatchedMembers = []uint64{fakeMember, fakeVoter}
+	store.comparedMembers = store.mismatchedMembers
 	corruptionMonitor{s.serviceBase}.compareMembers(t.Context())
 	got = alarmsNow()
 	require.Len(t, got, 1)
@@ -193,14 +193,14 @@ func TestQuota(t *testing.T) {
 	store := newFakeStore()
 	store.leader.Store(fakeMember)
 	s, addr := serve(t, Config{QuotaBytes: 10_000}, store)
-	store.changed = s.RecordsChanged
+	store.onRecordsChanged = s.RecordsChanged
 	cc := dial(t, addr)
 	kv := pb.NewKVClient(cc)
 	put := func() error {
 		_, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("a"), Value: make([]byte, 1000)})
 		return err
 	}
-	health := func(query string) (int, string) { return ask(s, http.MethodGet, "/health"+query) }
+	health := func(query string) (int, string) { return requestPage(s, http.MethodGet, "/health"+query) }
 	require.NoError(t, put())
 	require.False(t, s.QuotaReached())
 	store.bytes.Store(9000)
@@ -287,7 +287,7 @@ func TestAlarmsLoadInOrder(t *testing.T) {
 
 // Without a quorum, a request that raises an alarm blocks, and later requests wait behind it. Each waiting
 // request must still return when its context ends.
-func TestRaiseEndsWithItsRequest(t *testing.T) {
+func TestRaiseAlarmHonorsContext(t *testing.T) {
 	s, _ := serve(t, Config{}, newFakeStore())
 	s.alarms.raiseSem <- struct{}{}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -324,8 +324,8 @@ func TestGroupQuotaCountsItsOwnBytes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			store := newFakeStore()
 			s, _ := serve(t, Config{Routes: routes, QuotaBytes: 50_000, GroupQuotaBytes: map[string]int64{"events": 10_000}}, store)
-			store.changed = s.RecordsChanged
-			_, err := s.writer.do(within(t), &toTxn(&pb.TxnRequest{Success: c.success, Failure: c.failure}).txn, evaluate.TableVersion{})
+			store.onRecordsChanged = s.RecordsChanged
+			_, err := s.writer.do(testContext(t), &toTxn(&pb.TxnRequest{Success: c.success, Failure: c.failure}).txn, evaluate.TableVersion{})
 			require.Equal(t, c.want, s.alarms.current.Load().list)
 			require.Equal(t, c.want == nil, err == nil, "%v", err)
 		})
@@ -338,16 +338,16 @@ func TestFullGroupLeavesOthersWritable(t *testing.T) {
 	require.NoError(t, err)
 	store := newFakeStore()
 	s, addr := serve(t, Config{Routes: routes}, store)
-	store.changed = s.RecordsChanged
+	store.onRecordsChanged = s.RecordsChanged
 	events, _ := routes.Lookup("events")
 	s.writer.groupQuotas[events] = store.GroupBytes(events.ID)
 	conn := dial(t, addr)
 	for range 2 {
-		_, err = pb.NewKVClient(conn).Put(within(t), putOf("other"))
+		_, err = pb.NewKVClient(conn).Put(testContext(t), putOf("other"))
 		require.NoError(t, err)
-		_, err = pb.NewLeaseClient(conn).LeaseGrant(within(t), &pb.LeaseGrantRequest{TTL: 5})
+		_, err = pb.NewLeaseClient(conn).LeaseGrant(testContext(t), &pb.LeaseGrantRequest{TTL: 5})
 		require.NoError(t, err)
-		_, err = pb.NewKVClient(conn).Put(within(t), putOf("/registry/events/a/b"))
+		_, err = pb.NewKVClient(conn).Put(testContext(t), putOf("/registry/events/a/b"))
 		requireRefusal(t, rpctypes.ErrGRPCNoSpace, err)
 		require.True(t, s.QuotaReached())
 	}
@@ -356,7 +356,7 @@ func TestFullGroupLeavesOthersWritable(t *testing.T) {
 // Raising or disarming an alarm has the timeout of other writes.
 func TestAlarmChangeTimesOut(t *testing.T) {
 	_, addr := serve(t, Config{RequestTimeout: time.Millisecond}, stalledRecords{newFakeStore()})
-	_, err := pb.NewMaintenanceClient(dial(t, addr)).Alarm(within(t),
+	_, err := pb.NewMaintenanceClient(dial(t, addr)).Alarm(testContext(t),
 		&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: 1})
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 }

@@ -46,12 +46,12 @@ func openMember(tb testing.TB, fs engine.FS, changed func(table string), prepare
 	for _, f := range prepare {
 		f(&cfg)
 	}
-	m, err := member.Open(within(tb), cfg)
+	m, err := member.Open(testContext(tb), cfg)
 	require.NoError(tb, err)
 	tb.Cleanup(func() { require.NoError(tb, m.Close()) })
 	select {
 	case <-m.Ready():
-	case <-within(tb).Done():
+	case <-testContext(tb).Done():
 		tb.Fatal("the member is not ready")
 	}
 	require.Eventually(tb, func() bool { return len(m.Members()[0].ClientURLs) > 0 }, 20*time.Second, time.Millisecond)
@@ -127,17 +127,17 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 	return r
 }
 
-// resetTaken resets the count of asynchronous calls, and returns its previous value.
-func (r *asyncRig) resetTaken() int64 {
+// resetAsyncCalls resets the count of asynchronous calls, and returns its previous value.
+func (r *asyncRig) resetAsyncCalls() int64 {
 	r.countMu.Lock()
 	defer r.countMu.Unlock()
 	return r.asyncCalls.Swap(0)
 }
 
-// requireTaken requires n asynchronous calls since the last check.
-func (r *asyncRig) requireTaken(t *testing.T, n int) {
+// requireAsyncCalls requires n asynchronous calls since the last check.
+func (r *asyncRig) requireAsyncCalls(t *testing.T, n int) {
 	t.Helper()
-	require.EqualValues(t, n, r.resetTaken())
+	require.EqualValues(t, n, r.resetAsyncCalls())
 }
 
 func putOf(key string) *pb.PutRequest { return &pb.PutRequest{Key: []byte(key), Value: []byte("v")} }
@@ -151,8 +151,8 @@ func kubeTxn(key string, mod int64) *pb.TxnRequest {
 	}
 }
 
-// askAll sends good and bad requests of each kind, and returns the codes of the answers.
-func askAll(ctx context.Context, kv pb.KVClient) (answers []string) {
+// sendSampleRequests sends good and bad requests of each kind, and returns the codes of the answers.
+func sendSampleRequests(ctx context.Context, kv pb.KVClient) (answers []string) {
 	note := func(what string, err error) { answers = append(answers, what+" "+status.Code(err).String()) }
 	_, err := kv.Put(ctx, putOf("a"))
 	note("put", err)
@@ -203,12 +203,12 @@ func TestAsyncCallsAreMeasured(t *testing.T) {
 		if by == TransportPebbledash {
 			r := newAsyncRig(t, cfg)
 			kv = r
-			defer r.requireTaken(t, 9)
+			defer r.requireAsyncCalls(t, 9)
 		} else {
 			_, addr := serve(t, cfg, openMember(t, engine.NewMem(), nil))
 			kv = pb.NewKVClient(dial(t, addr))
 		}
-		out := strings.Join(askAll(within(t), kv), "\n") + "\n"
+		out := strings.Join(sendSampleRequests(testContext(t), kv), "\n") + "\n"
 		families, err := reg.Gather()
 		require.NoError(t, err)
 		for _, f := range families {
@@ -227,17 +227,17 @@ func TestAsyncCallsAreMeasured(t *testing.T) {
 }
 
 // Asynchronous calls obey alarms, quotas and permissions.
-func TestAsyncCallsAreChecked(t *testing.T) {
+func TestAsyncCallsObeyAlarmsQuotasAndAuth(t *testing.T) {
 	r := newAsyncRig(t, Config{QuotaBytes: 4 << 10, BcryptCost: bcrypt.MinCost})
-	s, ctx := r.server, within(t)
+	s, ctx := r.server, testContext(t)
 	put := func(ctx context.Context, key string) error {
 		_, err := r.Put(ctx, putOf(key))
 		return err
 	}
 	require.NoError(t, put(ctx, "k")) // The first put loads the users into memory.
-	r.resetTaken()
+	r.resetAsyncCalls()
 	require.NoError(t, put(ctx, "k"))
-	r.requireTaken(t, 1)
+	r.requireAsyncCalls(t, 1)
 
 	// Check that writes obey the CORRUPT and NOSPACE alarms.
 	alarms := s.alarms.current.Load()
@@ -252,10 +252,10 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCNoSpace, err)
 	_, err = r.Txn(ctx, kubeTxn("new", 0))
 	requireRPC(t, rpctypes.ErrGRPCNoSpace, err)
-	r.resetTaken()
+	r.resetAsyncCalls()
 	_, err = r.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("0")})
 	require.NoError(t, err)
-	r.requireTaken(t, 1)
+	r.requireAsyncCalls(t, 1)
 	_, err = s.alarms.change(ctx, false, s.alarms.current.Load().list[0])
 	require.NoError(t, err)
 	s.cfg.QuotaBytes = -1
@@ -267,14 +267,14 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	require.NoError(t, err)
 	alice := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, login.Token)
 	for range 2 { // The first round may have to load the users into memory.
-		r.resetTaken()
+		r.resetAsyncCalls()
 		require.NoError(t, put(alice, "a"))
 		_, err = r.Txn(alice, kubeTxn("a", 0))
 		require.NoError(t, err)
 		_, err = r.DeleteRange(alice, &pb.DeleteRangeRequest{Key: []byte("a"), PrevKv: true})
 		require.NoError(t, err)
 	}
-	r.requireTaken(t, 3)
+	r.requireAsyncCalls(t, 3)
 	// If alice puts a key with a lease, the call needs its own goroutine. The server must wait for a linearizable read
 	// to check her permission for the lease's keys.
 	root := asRoot(ctx, t, pb.NewAuthClient(conn))
@@ -282,10 +282,10 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	require.NoError(t, err)
 	_, err = r.Put(alice, &pb.PutRequest{Key: []byte("a"), Lease: lease.ID})
 	require.NoError(t, err)
-	r.requireTaken(t, 0)
+	r.requireAsyncCalls(t, 0)
 	_, err = r.Put(root, &pb.PutRequest{Key: []byte("b"), Lease: lease.ID})
 	require.NoError(t, err)
-	r.requireTaken(t, 1)
+	r.requireAsyncCalls(t, 1)
 	_, err = r.Put(alice, &pb.PutRequest{Key: []byte("a"), Lease: lease.ID})
 	requireRPC(t, rpctypes.ErrGRPCPermissionDenied, err)
 	refused := func(ctx context.Context, key string, want error) {
@@ -318,18 +318,18 @@ func TestAsyncCallsPanic(t *testing.T) {
 		s.users.Current() // Load the users, because asynchronous writes need them in memory.
 		breakQuotas(s)
 	})
-	_, err = r.DeleteRange(within(t), &pb.DeleteRangeRequest{Key: []byte("k")})
+	_, err = r.DeleteRange(testContext(t), &pb.DeleteRangeRequest{Key: []byte("k")})
 	requireRPC(t, errInternal, err)
-	r.requireTaken(t, 0)
-	_, err = r.Put(within(t), putOf("k"))
+	r.requireAsyncCalls(t, 0)
+	_, err = r.Put(testContext(t), putOf("k"))
 	requireRPC(t, errInternal, err)
-	_, err = r.Range(within(t), &pb.RangeRequest{Key: []byte("k")})
+	_, err = r.Range(testContext(t), &pb.RangeRequest{Key: []byte("k")})
 	require.NoError(t, err)
-	r.requireTaken(t, 2)
+	r.requireAsyncCalls(t, 2)
 }
 
 // If a call panics after it has waited for a seat, only that call fails, and its seat is freed.
-func TestAsyncCallsPanicLater(t *testing.T) {
+func TestAsyncCallsPanicAfterQueuing(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2}) // Writes get one seat; the other is reserved for leases.
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.users.Current() })
@@ -337,7 +337,7 @@ func TestAsyncCallsPanicLater(t *testing.T) {
 	require.True(t, v.Admitted())
 	ended := make(chan error, 1)
 	go func() {
-		_, err := r.Put(within(t), putOf("k"))
+		_, err := r.Put(testContext(t), putOf("k"))
 		ended <- err
 	}()
 	require.Eventually(t, func() bool { return r.asyncCalls.Load() == 1 }, 20*time.Second, time.Millisecond)
@@ -351,7 +351,7 @@ func TestAsyncCallsPanicLater(t *testing.T) {
 
 // A write may get a seat just as its wait for the seat times out. The write must then still have the whole
 // RequestTimeout to run.
-func TestSeatInTheLastMoment(t *testing.T) {
+func TestLateAdmissionGetsFullTimeout(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2})
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.users.Current() })
@@ -368,7 +368,7 @@ func TestSeatInTheLastMoment(t *testing.T) {
 	r.serveHook.Store(&take)
 	ended := make(chan error, 1)
 	go func() {
-		_, err := r.Put(within(t), putOf("k"))
+		_, err := r.Put(testContext(t), putOf("k"))
 		ended <- err
 	}()
 	c := <-waits
@@ -390,9 +390,9 @@ func asRoot(ctx context.Context, t *testing.T, client pb.AuthClient) context.Con
 	return metadata.NewIncomingContext(metadata.NewOutgoingContext(ctx, md), md)
 }
 
-// TestAsyncCallsEnd checks that calls end on time and free their seats even if the disk hangs. It covers both
+// TestAsyncCallsTimeOut checks that calls end on time and free their seats even if the disk hangs. It covers both
 // queued and proposed calls.
-func TestAsyncCallsEnd(t *testing.T) {
+func TestAsyncCallsTimeOut(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxWait: 200 * time.Millisecond}) // Writes get three seats; the fourth is reserved for leases.
 	require.NoError(t, err)
 	// The timeout leaves the test enough time to cancel a call.
@@ -415,10 +415,10 @@ func TestAsyncCallsEnd(t *testing.T) {
 		}()
 		return ended
 	}
-	_, err = r.Put(within(t), putOf("before"))
+	_, err = r.Put(testContext(t), putOf("before"))
 	require.NoError(t, err)
 	require.True(t, free())
-	r.resetTaken()
+	r.resetAsyncCalls()
 	r.stuck.Store(true)
 
 	// Start three calls, which take all seats. The first blocks in the log write, and the other two wait behind it.
@@ -460,12 +460,12 @@ func TestAsyncCallsEnd(t *testing.T) {
 	// Writes that were cancelled before their evaluation have no effect.
 	r.release()
 	require.Eventually(t, func() bool {
-		resp, err := r.Range(within(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z"), KeysOnly: true})
+		resp, err := r.Range(testContext(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z"), KeysOnly: true})
 		return err == nil && resp.Count == 2
 	}, 20*time.Second, time.Millisecond)
-	_, err = r.Put(within(t), putOf("z"))
+	_, err = r.Put(testContext(t), putOf("z"))
 	require.NoError(t, err)
-	resp, err := r.Range(within(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("zz"), KeysOnly: true})
+	resp, err := r.Range(testContext(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("zz"), KeysOnly: true})
 	require.NoError(t, err)
 	require.Len(t, resp.Kvs, 3, "only the keys before, first and z may exist")
 }
@@ -473,7 +473,7 @@ func TestAsyncCallsEnd(t *testing.T) {
 // A write that runs a second time keeps its first deadline.
 func TestRetriedWriteKeepsDeadline(t *testing.T) {
 	r := newAsyncRig(t, Config{RequestTimeout: time.Hour})
-	_, err := r.Put(within(t), putOf("k")) // The first call loads the users, so it is not asynchronous.
+	_, err := r.Put(testContext(t), putOf("k")) // The first call loads the users, so it is not asynchronous.
 	require.NoError(t, err)
 	r.serveHook.Store(new(func(calls []*transport.Call) {
 		b, c := r.server.newBatch(), r.server.newAsyncCall(calls[0], r.server.clock.Now())
@@ -484,13 +484,13 @@ func TestRetriedWriteKeepsDeadline(t *testing.T) {
 		go c.finishBlocking()
 	}))
 	r.stuck.Store(true)
-	_, err = r.Put(within(t), putOf("k"))
+	_, err = r.Put(testContext(t), putOf("k"))
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 }
 
 // Clients send far more calls than there are seats, and cancel some of them. Then the server stops. Every call must be
 // answered.
-func TestAsyncCallsTakeTurns(t *testing.T) {
+func TestAsyncCallsUnderOverload(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxInflight: 4})
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter})
@@ -506,7 +506,7 @@ func TestAsyncCallsTakeTurns(t *testing.T) {
 			mod := int64(0)
 			for i := 0; !stopping.Load(); i++ {
 				key := fmt.Sprint(c)
-				ctx, cancel := context.WithCancel(within(t))
+				ctx, cancel := context.WithCancel(testContext(t))
 				givesUp := i%10 == 9
 				if givesUp {
 					time.AfterFunc(time.Duration(rand.IntN(3000))*time.Microsecond, cancel)
@@ -533,7 +533,7 @@ func TestAsyncCallsTakeTurns(t *testing.T) {
 	}
 	require.Eventually(t, func() bool { return answered.Load() > 5000 }, 60*time.Second, time.Millisecond)
 	stopping.Store(true)
-	r.server.Stop(within(t))
+	r.server.Stop(testContext(t))
 	clients.Wait()
 	for _, req := range []any{putOf("k"), &pb.RangeRequest{Key: []byte("k")}} {
 		for range 2 {
@@ -572,7 +572,7 @@ func TestCorruptAlarmWhileQueued(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			l := limiter(t, time.Minute)
 			r := newAsyncRig(t, Config{Admission: l}, func(s *Server) { s.users.Current() })
-			ctx, conn, before := within(t), dial(t, r.addr), r.member.Revision()
+			ctx, conn, before := testContext(t), dial(t, r.addr), r.member.Revision()
 			var seats []admission.Visit
 			for v := l.Arrive(c.method, c.req); v.Admitted(); v = l.Arrive(c.method, c.req) {
 				seats = append(seats, v)

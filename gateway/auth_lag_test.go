@@ -22,8 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// switchOn adds root and enables authentication in the store, without notifying the server.
-func switchOn(t *testing.T, store Store) {
+// enableAuthInStore adds root and enables authentication in the store, without notifying the server.
+func enableAuthInStore(t *testing.T, store Store) {
 	t.Helper()
 	for _, change := range []func(*auth.State) ([]auth.Write, error){
 		func(st *auth.State) ([]auth.Write, error) { return st.AddUser(auth.Root, nil, true) },
@@ -50,7 +50,7 @@ func toRecords(writes []auth.Write) (records []mvcc.RecordWrite) {
 
 // If a member has not yet learned that authentication is enabled, it lets anonymous writes through. The store
 // must refuse them.
-func TestMemberThatLags(t *testing.T) {
+func TestAnonymousWriteOnLaggingMember(t *testing.T) {
 	store := newFakeStore()
 	done := 0
 	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {
@@ -59,9 +59,9 @@ func TestMemberThatLags(t *testing.T) {
 	}
 	s, addr := serve(t, Config{}, store)
 	require.False(t, s.users.Current().Enabled())
-	switchOn(t, store)
+	enableAuthInStore(t, store)
 	require.False(t, s.users.Current().Enabled(), "the server must not have noticed the change yet")
-	conn, ctx, key := dial(t, addr), within(t), []byte("a")
+	conn, ctx, key := dial(t, addr), testContext(t), []byte("a")
 	kv, leases := pb.NewKVClient(conn), pb.NewLeaseClient(conn)
 	for name, call := range map[string]func() error{
 		"put":    func() error { _, err := kv.Put(ctx, &pb.PutRequest{Key: key}); return err },
@@ -84,7 +84,7 @@ func TestMemberThatLags(t *testing.T) {
 }
 
 // If someone turns authentication on during an anonymous read, the read must be refused.
-func TestReadOfMemberThatLags(t *testing.T) {
+func TestAnonymousReadOnLaggingMember(t *testing.T) {
 	kvs := []*mvccpb.KeyValue{{Key: []byte("a"), Value: []byte("secret")}}
 	r := &pb.RangeRequest{Key: []byte("a")}
 	for name, call := range map[string]func(context.Context, pb.KVClient) error{
@@ -105,7 +105,7 @@ func TestReadOfMemberThatLags(t *testing.T) {
 			store := newFakeStore()
 			s, addr := serve(t, Config{}, store)
 			learn := func() {
-				switchOn(t, store)
+				enableAuthInStore(t, store)
 				s.RecordsChanged(auth.Table)
 			}
 			store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
@@ -117,37 +117,37 @@ func TestReadOfMemberThatLags(t *testing.T) {
 				return evaluate.Result{Revision: fakeRevision}, emit(kvs...)
 			}
 			require.False(t, s.users.Current().Enabled())
-			requireRPC(t, rpctypes.ErrGRPCUserEmpty, call(within(t), pb.NewKVClient(dial(t, addr))))
+			requireRPC(t, rpctypes.ErrGRPCUserEmpty, call(testContext(t), pb.NewKVClient(dial(t, addr))))
 		})
 	}
 }
 
-// catchingUp is a store that simulates a lagging member. It learns of changed user accounts only when a snapshot or a
+// laggingStore is a store that simulates a lagging member. It learns of changed user accounts only when a snapshot or a
 // backup begins.
-type catchingUp struct {
+type laggingStore struct {
 	*member.Member
-	learn func()
+	catchUp func()
 }
 
-func (s *catchingUp) Snapshot(ctx context.Context, begin func(size int64) io.Writer) error {
-	s.learn()
+func (s *laggingStore) Snapshot(ctx context.Context, begin func(size int64) io.Writer) error {
+	s.catchUp()
 	return s.Member.Snapshot(ctx, begin)
 }
 
-func (s *catchingUp) Checkpoint(ctx context.Context) (*member.Checkpoint, error) {
-	s.learn()
+func (s *laggingStore) Checkpoint(ctx context.Context) (*member.Checkpoint, error) {
+	s.catchUp()
 	return s.Member.Checkpoint(ctx)
 }
 
-func (s *catchingUp) WriteChanges(_ context.Context, _ backup.Mark, _ bool, w io.Writer) error {
-	s.learn()
+func (s *laggingStore) WriteChanges(_ context.Context, _ backup.Mark, _ bool, w io.Writer) error {
+	s.catchUp()
 	_, err := w.Write([]byte("secret"))
 	return err
 }
 
 // A lagging member catches up before it sends a snapshot, a backup or a change set. It may then learn that the caller
 // is not an administrator. In that case it must send no data.
-func TestCopyOfMemberThatLags(t *testing.T) {
+func TestBackupAuthOnLaggingMember(t *testing.T) {
 	for name, receive := range map[string]func(context.Context, *grpc.ClientConn) (data []byte, err error){
 		"snapshot": func(ctx context.Context, conn *grpc.ClientConn) ([]byte, error) {
 			stream, err := pb.NewMaintenanceClient(conn).Snapshot(ctx, &pb.SnapshotRequest{})
@@ -177,13 +177,13 @@ func TestCopyOfMemberThatLags(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			store := &catchingUp{Member: openMember(t, engine.NewMem(), nil)}
+			store := &laggingStore{Member: openMember(t, engine.NewMem(), nil)}
 			s, addr := serve(t, Config{}, store)
-			store.learn = func() {
-				switchOn(t, store)
+			store.catchUp = func() {
+				enableAuthInStore(t, store)
 				s.RecordsChanged(auth.Table)
 			}
-			data, err := receive(within(t), dial(t, addr))
+			data, err := receive(testContext(t), dial(t, addr))
 			requireRPC(t, rpctypes.ErrGRPCUserEmpty, err)
 			require.Empty(t, data)
 		})
@@ -191,14 +191,14 @@ func TestCopyOfMemberThatLags(t *testing.T) {
 }
 
 // A member that has not yet learned that authentication is enabled must not let anonymous callers control a migration.
-func TestMigrationAtMemberThatLags(t *testing.T) {
+func TestAnonymousMigrationOnLaggingMember(t *testing.T) {
 	store := newFakeStore()
 	s, addr := serve(t, Config{}, store)
 	require.False(t, s.users.Current().Enabled())
-	switchOn(t, store)
+	enableAuthInStore(t, store)
 	client := migrationpb.NewMigrationClient(dial(t, addr))
-	_, err := client.Begin(within(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
+	_, err := client.Begin(testContext(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
 	requireRPC(t, rpctypes.ErrGRPCUserEmpty, err)
-	_, err = client.Status(within(t), &migrationpb.StatusRequest{})
+	_, err = client.Status(testContext(t), &migrationpb.StatusRequest{})
 	requireRPC(t, rpctypes.ErrGRPCUserEmpty, err)
 }

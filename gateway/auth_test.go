@@ -27,7 +27,7 @@ import (
 // populate adds the users root and alice, and enables authentication. alice may read and write the key "a".
 func populate(t *testing.T, s *Server, client pb.AuthClient) {
 	t.Helper()
-	ctx := within(t)
+	ctx := testContext(t)
 	must := func(_ any, err error) {
 		t.Helper()
 		require.NoError(t, err)
@@ -59,7 +59,7 @@ func (f *fakeStore) revoke(t *testing.T) {
 
 // Once a role is revoked, a server must refuse requests that depend on the role, even if the server has not yet
 // applied the revocation.
-func TestRevokedWhereItLags(t *testing.T) {
+func TestRevokedRoleOnLaggingMember(t *testing.T) {
 	for name, call := range map[string]func(ctx context.Context, kv pb.KVClient) error{
 		"put": func(ctx context.Context, kv pb.KVClient) error {
 			_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("a")})
@@ -101,7 +101,7 @@ func TestRevokedWhereItLags(t *testing.T) {
 			conn := dial(t, addr)
 			client := pb.NewAuthClient(conn)
 			populate(t, s, client)
-			ctx := within(t)
+			ctx := testContext(t)
 			r, err := client.Authenticate(ctx, &pb.AuthenticateRequest{Name: "alice", Password: "alice"})
 			require.NoError(t, err)
 			ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, r.Token)
@@ -121,14 +121,14 @@ func TestUnreadableUsers(t *testing.T) {
 	_, err := store.WriteRecords(t.Context(), auth.Table, 0, []mvcc.RecordWrite{{Key: "meta", Value: []byte("?")}})
 	require.NoError(t, err)
 	_, addr := serve(t, Config{}, store)
-	_, err = pb.NewKVClient(dial(t, addr)).Range(within(t), &pb.RangeRequest{Key: []byte("a")})
+	_, err = pb.NewKVClient(dial(t, addr)).Range(testContext(t), &pb.RangeRequest{Key: []byte("a")})
 	requireRPC(t, rpctypes.ErrGRPCUserEmpty, err)
 }
 
 // passwordStore blocks logins until goOn is closed.
 type passwordStore struct {
 	*fakeStore
-	goOn chan struct{}
+	unblock chan struct{}
 	// blocked counts the logins that are waiting.
 	blocked atomic.Int64
 }
@@ -136,24 +136,24 @@ type passwordStore struct {
 func (s *passwordStore) LinearizableRecords(ctx context.Context, table string) (int64, map[string][]byte, error) {
 	s.blocked.Add(1)
 	defer s.blocked.Add(-1)
-	<-s.goOn
+	<-s.unblock
 	return s.fakeStore.LinearizableRecords(ctx, table)
 }
 
 // A flood of logins with wrong passwords must not occupy all processors. A login with the right password must
 // still succeed.
-func TestWrongPasswordsAreTakenInTurn(t *testing.T) {
+func TestPasswordChecksAreLimited(t *testing.T) {
 	const many = 64
-	store := &passwordStore{fakeStore: newFakeStore(), goOn: make(chan struct{})}
-	close(store.goOn)
+	store := &passwordStore{fakeStore: newFakeStore(), unblock: make(chan struct{})}
+	close(store.unblock)
 	reg := prometheus.NewRegistry()
 	limits, err := admission.New(admission.Config{Registerer: reg})
 	require.NoError(t, err)
 	s, addr := serve(t, Config{BcryptCost: bcrypt.MinCost, Admission: limits}, store)
 	populate(t, s, pb.NewAuthClient(dial(t, addr)))
 
-	store.goOn = make(chan struct{})
-	client, ctx := pb.NewAuthClient(dial(t, addr)), within(t)
+	store.unblock = make(chan struct{})
+	client, ctx := pb.NewAuthClient(dial(t, addr)), testContext(t)
 	var all sync.WaitGroup
 	for i := range many {
 		all.Go(func() {
@@ -165,14 +165,14 @@ func TestWrongPasswordsAreTakenInTurn(t *testing.T) {
 			assert.Equal(t, i == many/2, err == nil, "%v", err)
 		})
 	}
-	require.Eventually(t, func() bool { return waitingIn(t, reg, "passwords")+int(store.blocked.Load()) == many }, 20*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return queuedRequests(t, reg, "passwords")+int(store.blocked.Load()) == many }, 20*time.Second, time.Millisecond)
 	require.LessOrEqual(t, store.blocked.Load(), max(1, int64(runtime.GOMAXPROCS(0)/2)))
-	close(store.goOn)
+	close(store.unblock)
 	all.Wait()
 }
 
-// waitingIn returns how many requests of a class wait.
-func waitingIn(t *testing.T, reg prometheus.Gatherer, class string) (n int) {
+// queuedRequests returns how many requests of a class wait.
+func queuedRequests(t *testing.T, reg prometheus.Gatherer, class string) (n int) {
 	t.Helper()
 	families, err := reg.Gather()
 	require.NoError(t, err)
@@ -202,7 +202,7 @@ func (stalledRecords) WriteRecords(ctx context.Context, _ string, _ int64, _ []m
 // If a request such as RoleAdd times out, it must fail with an error that etcd's client does not retry.
 func TestAuthChangeTimesOut(t *testing.T) {
 	_, addr := serve(t, Config{RequestTimeout: time.Millisecond}, stalledRecords{newFakeStore()})
-	_, err := pb.NewAuthClient(dial(t, addr)).RoleAdd(within(t), &pb.AuthRoleAddRequest{Name: "r"})
+	_, err := pb.NewAuthClient(dial(t, addr)).RoleAdd(testContext(t), &pb.AuthRoleAddRequest{Name: "r"})
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 }
 
@@ -215,7 +215,7 @@ func TestLeaseCheckSharesTheWriteTimeout(t *testing.T) {
 		deadlines <- deadline
 		return nil
 	}
-	store.confirm = record
+	store.onReadIndex = record
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision}, record(ctx)
 	}
@@ -223,7 +223,7 @@ func TestLeaseCheckSharesTheWriteTimeout(t *testing.T) {
 	conn := dial(t, addr)
 	client := pb.NewAuthClient(conn)
 	populate(t, s, client)
-	r, err := client.Authenticate(within(t), &pb.AuthenticateRequest{Name: "alice", Password: "alice"})
+	r, err := client.Authenticate(testContext(t), &pb.AuthenticateRequest{Name: "alice", Password: "alice"})
 	require.NoError(t, err)
 	require.Empty(t, deadlines)
 
@@ -241,7 +241,7 @@ func TestLeaseCheckSharesTheWriteTimeout(t *testing.T) {
 func TestAuthSizeLimits(t *testing.T) {
 	const limit = 2 * maxNameBytes
 	_, addr := serve(t, Config{MaxRequestBytes: limit}, newFakeStore())
-	client, ctx := pb.NewAuthClient(dial(t, addr)), within(t)
+	client, ctx := pb.NewAuthClient(dial(t, addr)), testContext(t)
 	for length, want := range map[int]error{maxNameBytes: nil, maxNameBytes + 1: errNameTooLong} {
 		name := strings.Repeat("n", length)
 		_, err := client.RoleAdd(ctx, &pb.AuthRoleAddRequest{Name: name})

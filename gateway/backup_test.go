@@ -17,16 +17,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// withoutTimers is a clock whose timers never fire.
-type withoutTimers struct{ clock.Clock }
+// noTimerClock is a clock whose timers never fire.
+type noTimerClock struct{ clock.Clock }
 
-func (c withoutTimers) NewTimer(time.Duration) clock.Timer {
+func (c noTimerClock) NewTimer(time.Duration) clock.Timer {
 	return clock.NewManual(c.Now()).NewTimer(time.Hour)
 }
 
 // A backup or snapshot must fail at its time limit if the client reads too slowly. The member must then delete the
 // backup's checkpoint.
-func TestSlowCopiesEnd(t *testing.T) {
+func TestSlowBackupTimesOut(t *testing.T) {
 	t.Parallel()
 	const pause = stallCredit * 9 / 10
 	fs := engine.NewMem()
@@ -34,13 +34,13 @@ func TestSlowCopiesEnd(t *testing.T) {
 	for i := range 72 {
 		value := make([]byte, 1<<20)
 		_, _ = rand.Read(value)
-		_, err := m.Do(within(t), &evaluate.Put{Key: fmt.Append(nil, i), Value: value}, evaluate.TableVersion{})
+		_, err := m.Do(testContext(t), &evaluate.Put{Key: fmt.Append(nil, i), Value: value}, evaluate.TableVersion{})
 		require.NoError(t, err)
 	}
 	manual := clock.NewManual(time.Unix(1, 0))
 	// Disable timers, so that no single send can time out. This test is about the limit on the whole transfer, which
 	// the server checks by reading the clock.
-	_, addr := serve(t, Config{Clock: withoutTimers{manual}}, m)
+	_, addr := serve(t, Config{Clock: noTimerClock{manual}}, m)
 	// Use a fixed flow-control window, so that the client does not read ahead.
 	conn := dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
 
@@ -76,20 +76,20 @@ func wantAll(announced *backuppb.Files) *backuppb.CreateRequest {
 	return all
 }
 
-// keepingStream is a stream whose Send fails, but keeps a reference to the message.
-type keepingStream struct {
+// retainingStream is a stream whose Send fails, but keeps a reference to the message.
+type retainingStream struct {
 	changesStream
 	kept *backuppb.ChangesResponse
 }
 
-func (s *keepingStream) Send(m *backuppb.ChangesResponse) error {
+func (s *retainingStream) Send(m *backuppb.ChangesResponse) error {
 	s.kept = m
 	return errStalled
 }
 
 // The store may free a value as soon as changesSender.Write returns. So the message must hold a copy of it.
 func TestChangesAreCopied(t *testing.T) {
-	stream, value := new(keepingStream), []byte("value")
+	stream, value := new(retainingStream), []byte("value")
 	_, err := changesSender{stream, func() error { return nil }}.Write(value)
 	require.ErrorIs(t, err, errStalled)
 	clear(value)

@@ -22,8 +22,8 @@ func TestRepeatedCompactionWaits(t *testing.T) {
 	store.compactWaitErr = group.ErrStopped
 	_, addr := serve(t, Config{}, store)
 	kv := pb.NewKVClient(dial(t, addr))
-	_, err := kv.Compact(within(t), &pb.CompactionRequest{Revision: 2})
+	_, err := kv.Compact(testContext(t), &pb.CompactionRequest{Revision: 2})
 	requireRPC(t, rpctypes.ErrGRPCCompacted, err)
-	_, err = kv.Compact(within(t), &pb.CompactionRequest{Revision: 2, Physical: true})
+	_, err = kv.Compact(testContext(t), &pb.CompactionRequest{Revision: 2, Physical: true})
 	requireRPC(t, rpctypes.ErrGRPCStopped, err)
 }

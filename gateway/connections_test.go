@@ -28,8 +28,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// certify returns the TLS configurations of a server and of a client that trusts it.
-func certify(t *testing.T) (server, client *tls.Config) {
+// newTLSConfigs returns the TLS configurations of a server and of a client that trusts it.
+func newTLSConfigs(t *testing.T) (server, client *tls.Config) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
@@ -52,7 +52,7 @@ func certify(t *testing.T) (server, client *tls.Config) {
 // put sends a Put on a new connection.
 func put(t *testing.T, addr string, opts ...grpc.DialOption) error {
 	t.Helper()
-	_, err := pb.NewKVClient(dial(t, addr, opts...)).Put(within(t), &pb.PutRequest{Key: []byte("k")})
+	_, err := pb.NewKVClient(dial(t, addr, opts...)).Put(testContext(t), &pb.PutRequest{Key: []byte("k")})
 	return err
 }
 
@@ -61,7 +61,7 @@ func get(t *testing.T, url string, config *tls.Config) (proto, body string, err 
 	t.Helper()
 	transport := &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true, DisableKeepAlives: true}
 	defer transport.CloseIdleConnections()
-	req, err := http.NewRequestWithContext(within(t), http.MethodGet, url, http.NoBody)
+	req, err := http.NewRequestWithContext(testContext(t), http.MethodGet, url, http.NoBody)
 	require.NoError(t, err)
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
@@ -84,7 +84,7 @@ func TestLargeMetadataIsRefused(t *testing.T) {
 		t.Run(string(by), func(t *testing.T) {
 			_, addr := serve(t, Config{Transport: by}, newFakeStore())
 			putWith := func(metadataBytes int) error {
-				ctx := metadata.AppendToOutgoingContext(within(t), "padding", strings.Repeat("x", metadataBytes))
+				ctx := metadata.AppendToOutgoingContext(testContext(t), "padding", strings.Repeat("x", metadataBytes))
 				_, err := pb.NewKVClient(dial(t, addr)).Put(ctx, &pb.PutRequest{Key: []byte("k")})
 				return err
 			}
@@ -96,7 +96,7 @@ func TestLargeMetadataIsRefused(t *testing.T) {
 
 func testOnePort(t *testing.T, by Transport) {
 	t.Helper()
-	serverTLS, clientTLS := certify(t)
+	serverTLS, clientTLS := newTLSConfigs(t)
 	secure := grpc.WithTransportCredentials(credentials.NewTLS(clientTLS))
 	const version = `{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}`
 
@@ -179,7 +179,7 @@ func testOnePort(t *testing.T, by Transport) {
 	})
 }
 
-func TestSilentConnections(t *testing.T) {
+func TestPendingConnectionLimit(t *testing.T) {
 	s, addr := serve(t, Config{MaxPendingConnections: 2}, newFakeStore())
 	open := func(text string) net.Conn {
 		c, err := net.Dial("tcp", addr)
@@ -209,7 +209,7 @@ func TestSilentConnections(t *testing.T) {
 	require.Zero(t, s.mux.Connections().Refused())
 
 	// Stop must close the two silent connections without waiting for their handshakes to time out.
-	s.Stop(within(t))
+	s.Stop(testContext(t))
 	ended(second)
 	ended(third)
 	require.Zero(t, s.mux.Connections().NumPending())
@@ -219,7 +219,7 @@ func TestSilentConnections(t *testing.T) {
 func TestTooManyConnections(t *testing.T) {
 	s, addr := serve(t, Config{MaxConnections: 1}, newFakeStore())
 	first := dial(t, addr)
-	_, err := pb.NewKVClient(first).Put(within(t), &pb.PutRequest{Key: []byte("k")})
+	_, err := pb.NewKVClient(first).Put(testContext(t), &pb.PutRequest{Key: []byte("k")})
 	require.NoError(t, err)
 	_, _, err = get(t, "http://"+addr+"/version", nil)
 	require.Error(t, err)
@@ -248,7 +248,7 @@ func TestHandshakeTimeout(t *testing.T) {
 func TestClientsOnNetHTTP(t *testing.T) {
 	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
 		t.Run(string(by), func(t *testing.T) {
-			serverTLS, clientTLS := certify(t)
+			serverTLS, clientTLS := newTLSConfigs(t)
 			// The whitelist applies only to requests without TLS.
 			s, addr := serve(t, Config{Transport: by, TLS: serverTLS, HostWhitelist: []string{"other"}}, newFakeStore())
 			client := &http.Transport{TLSClientConfig: clientTLS, ForceAttemptHTTP2: true}
@@ -259,7 +259,7 @@ func TestClientsOnNetHTTP(t *testing.T) {
 				{http.MethodPost, pb.KV_Put_FullMethodName, "application/grpc", putK, "\xff", "", "3"},
 				{http.MethodPost, "/v3/kv/put", "application/json", `{"key":"aw=="}`, "", "revision", ""},
 			} {
-				req, err := http.NewRequestWithContext(within(t), c.method, "https://"+addr+c.path, strings.NewReader(c.body))
+				req, err := http.NewRequestWithContext(testContext(t), c.method, "https://"+addr+c.path, strings.NewReader(c.body))
 				require.NoError(t, err)
 				req.Header.Set("Content-Type", c.contentType)
 				req.Header.Set("Client-Api-Version", c.version)
@@ -273,7 +273,7 @@ func TestClientsOnNetHTTP(t *testing.T) {
 				require.Equal(t, c.status, resp.Header.Get("Grpc-Status")+resp.Trailer.Get("Grpc-Status"))
 				require.Equal(t, 1, s.mux.Connections().NumOpen())
 			}
-			s.Stop(within(t))
+			s.Stop(testContext(t))
 			require.Eventually(t, func() bool { return s.mux.Connections().NumOpen() == 0 }, 20*time.Second, time.Millisecond)
 		})
 	}

@@ -41,8 +41,8 @@ import (
 )
 
 var (
-	crowdFor  = flag.Duration("crowd", 0, "duration of TestCrowd; 0 means ten seconds, or three with -short")
-	crowdSeed = flag.Uint64("crowd-seed", 0, "seed of TestCrowd; 0 picks a new seed. An odd seed disables TLS and authentication")
+	crowdDuration = flag.Duration("crowd", 0, "duration of TestCrowd; 0 means ten seconds, or three with -short")
+	crowdSeed     = flag.Uint64("crowd-seed", 0, "seed of TestCrowd; 0 picks a new seed. An odd seed disables TLS and authentication")
 )
 
 // crowd is a test fixture with one server and many clients that act at random. The server has few seats, so many calls
@@ -52,36 +52,36 @@ type crowd struct {
 	server  *Server
 	metrics *prometheus.Registry
 	addr    string
-	judge   *judge
+	checker *historyChecker
 	// identities are the clients' certificates.
 	identities map[string]*tls.Config
-	// plain is set if TLS and authentication are disabled. The server then sends values from memory without
+	// noTLSOrAuth is set if TLS and authentication are disabled. The server then sends values from memory without
 	// copying them.
-	plain bool
+	noTLSOrAuth bool
 	// allowStalls is set in long test runs. Clients may then stop reading for longer than maxSeatHoldTime.
 	allowStalls bool
 
-	// latest is the greatest revision that any client has seen.
-	latest atomic.Int64
+	// maxSeenRevision is the greatest revision that any client has seen.
+	maxSeenRevision atomic.Int64
 	// roundStart is the revision at which the current round began.
 	roundStart             atomic.Int64
 	calls, failed, refused atomic.Int64
-	complaints             atomic.Int64
+	failures               atomic.Int64
 	// stopped is set once the server begins to stop.
 	stopped atomic.Bool
 }
 
-// complain reports a test failure. Only the first 20 failures are printed.
-func (c *crowd) complain(format string, args ...any) {
-	if c.complaints.Add(1) <= 20 {
+// errorf reports a test failure. Only the first 20 failures are printed.
+func (c *crowd) errorf(format string, args ...any) {
+	if c.failures.Add(1) <= 20 {
 		c.t.Errorf(format, args...)
 	}
 }
 
-func (c *crowd) told(rev int64) {
+func (c *crowd) observeRevision(rev int64) {
 	for {
-		old := c.latest.Load()
-		if old >= rev || c.latest.CompareAndSwap(old, rev) {
+		old := c.maxSeenRevision.Load()
+		if old >= rev || c.maxSeenRevision.CompareAndSwap(old, rev) {
 			return
 		}
 	}
@@ -90,7 +90,7 @@ func (c *crowd) told(rev int64) {
 // newCrowd starts a server for the named clients.
 func newCrowd(t *testing.T, clients []string, plain bool) *crowd {
 	t.Helper()
-	c := &crowd{t: t, plain: plain, metrics: prometheus.NewRegistry(), judge: newJudge(), identities: map[string]*tls.Config{}}
+	c := &crowd{t: t, noTLSOrAuth: plain, metrics: prometheus.NewRegistry(), checker: newHistoryChecker(), identities: map[string]*tls.Config{}}
 	authority, err := certs.New(t.TempDir(), "crowd")
 	require.NoError(t, err)
 	require.NoError(t, authority.Issue("server", "server", "127.0.0.1"))
@@ -140,10 +140,10 @@ func newCrowd(t *testing.T, clients []string, plain bool) *crowd {
 }
 
 // dial connects a client, using its certificate.
-func (c *crowd) dial(client string) *line {
-	l := new(line)
+func (c *crowd) dial(client string) *crowdConn {
+	l := new(crowdConn)
 	by := credentials.NewTLS(c.identities[client])
-	if c.plain {
+	if c.noTLSOrAuth {
 		by = insecure.NewCredentials()
 	}
 	var err error
@@ -164,8 +164,8 @@ func (c *crowd) dial(client string) *line {
 	return l
 }
 
-// furnish creates the users, and enough objects for long lists.
-func (c *crowd) furnish() {
+// populate creates the users, and enough objects for long lists.
+func (c *crowd) populate() {
 	t := c.t
 	root := c.dial(auth.Root)
 	defer root.Close()
@@ -176,7 +176,7 @@ func (c *crowd) furnish() {
 		t.Helper()
 		require.NoError(t, err)
 	}
-	may := func(role string, kind auth.PermissionType, at spot) {
+	may := func(role string, kind auth.PermissionType, at keyScope) {
 		p := &auth.Permission{Type: kind}
 		p.Key, p.End = at.keys()
 		must(nil, (&authServer{serviceBase: c.server.serviceBase}).changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.GrantPermission(role, p) }))
@@ -186,19 +186,19 @@ func (c *crowd) furnish() {
 		if name != auth.Root {
 			must(users.RoleAdd(ctx, &pb.AuthRoleAddRequest{Name: name}))
 			for _, resource := range crowdResources {
-				may(name, auth.ReadWrite, spot{resource, name, ""})
+				may(name, auth.ReadWrite, keyScope{resource, name, ""})
 			}
-			may(name, auth.ReadOnly, spot{"configmaps", "", ""})
+			may(name, auth.ReadOnly, keyScope{"configmaps", "", ""})
 		}
 		must(users.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: name, Role: name}))
 	}
-	if !c.plain {
+	if !c.noTLSOrAuth {
 		must(users.AuthEnable(ctx, &pb.AuthEnableRequest{}))
 	}
 	for i := range 10 {
 		r := &pb.TxnRequest{}
 		for j := range 100 {
-			op := opPut(spot{"configmaps", "fill", fmt.Sprintf("%d-%d", i, j)}.String())
+			op := opPut(keyScope{"configmaps", "fill", fmt.Sprintf("%d-%d", i, j)}.String())
 			op.GetRequestPut().Value = make([]byte, 4<<10)
 			r.Success = append(r.Success, op)
 		}
@@ -225,25 +225,25 @@ func (c *crowd) follow(from int64) (finish func()) {
 			resp, err := stream.Recv()
 			if err != nil || resp.Canceled {
 				if ctx.Err() == nil {
-					c.complain("the watch of all keys failed: %v, %v", resp, err)
+					c.errorf("the watch of all keys failed: %v, %v", resp, err)
 				}
 				return
 			}
-			facts := make([]fact, 0, len(resp.Events))
+			facts := make([]keyEvent, 0, len(resp.Events))
 			for _, e := range resp.Events {
-				facts = append(facts, factOf(e))
+				facts = append(facts, keyEventOf(e))
 			}
-			if c.judge.tell(facts...); len(facts) > 0 {
+			if c.checker.addEvents(facts...); len(facts) > 0 {
 				seen.Store(facts[len(facts)-1].rev)
 			}
 		}
 	}()
 	compacting := c.compact(ctx, root, &seen)
 	return func() {
-		resp, err := pb.NewKVClient(root).Put(within(t), putOf(spot{"configmaps", "fill", "last"}.String()))
+		resp, err := pb.NewKVClient(root).Put(testContext(t), putOf(keyScope{"configmaps", "fill", "last"}.String()))
 		require.NoError(t, err)
 		require.Eventually(t, func() bool { return seen.Load() >= resp.Header.Revision }, crowdTimeout, time.Millisecond, "the watch of all keys did not receive the last put")
-		c.told(resp.Header.Revision)
+		c.observeRevision(resp.Header.Revision)
 		cancel()
 		<-ended
 		<-compacting
@@ -252,7 +252,7 @@ func (c *crowd) follow(from int64) (finish func()) {
 }
 
 // compact periodically compacts old revisions until ctx ends. It never compacts beyond watchedRev.
-func (c *crowd) compact(ctx context.Context, root *line, watchedRev *atomic.Int64) <-chan struct{} {
+func (c *crowd) compact(ctx context.Context, root *crowdConn, watchedRev *atomic.Int64) <-chan struct{} {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -264,7 +264,7 @@ func (c *crowd) compact(ctx context.Context, root *line, watchedRev *atomic.Int6
 			}
 			if rev := watchedRev.Load() - 1000; rev > last {
 				if _, err := pb.NewKVClient(root).Compact(ctx, &pb.CompactionRequest{Revision: rev}); err != nil && ctx.Err() == nil {
-					c.complain("a compaction failed: %v", err)
+					c.errorf("a compaction failed: %v", err)
 				}
 				last = rev
 			}
@@ -278,18 +278,18 @@ func (c *crowd) runQuietClient(stopping *atomic.Bool) (worst time.Duration) {
 	l := c.dial("quiet")
 	defer l.Close()
 	now := clock.Real{}.Now
-	w := &worker{crowd: c, client: "quiet", name: "quiet", line: l, mods: map[spot]int64{}}
+	w := &worker{crowd: c, client: "quiet", name: "quiet", conn: l, modRevisions: map[keyScope]int64{}}
 	for i := 0; !stopping.Load(); i++ {
-		at, before, began := spot{"pods", "quiet", "k"}, c.latest.Load(), now()
+		at, before, began := keyScope{"pods", "quiet", "k"}, c.maxSeenRevision.Load(), now()
 		value := fmt.Append(nil, at, i)
 		ctx, cancel := context.WithTimeout(c.t.Context(), crowdTimeout)
 		resp, err := w.kv().Put(ctx, &pb.PutRequest{Key: []byte(at.String()), Value: value})
 		if err == nil {
-			err = w.wrote("put", at, resp.Header.Revision, before, value)
+			err = w.recordWrite("put", at, resp.Header.Revision, before, value)
 		}
 		cancel()
 		if err != nil {
-			c.complain("a put of the quiet client failed: %v", err)
+			c.errorf("a put of the quiet client failed: %v", err)
 			return worst
 		}
 		worst = max(worst, now().Sub(began))
@@ -315,8 +315,8 @@ func (c *crowd) waitCounts() (all, givenUp int) {
 	return all, givenUp
 }
 
-// leftovers describes why the server is not idle. It lists unfinished calls, and each metric in atZero that is not 0.
-func (c *crowd) leftovers(atZero ...string) (list []string) {
+// busyReasons describes why the server is not idle. It lists unfinished calls, and each metric in atZero that is not 0.
+func (c *crowd) busyReasons(atZero ...string) (list []string) {
 	families, err := c.metrics.Gather()
 	require.NoError(c.t, err)
 	calls := 0.0
@@ -339,9 +339,9 @@ func (c *crowd) leftovers(atZero ...string) (list []string) {
 	return list
 }
 
-// storeAtZero lists the metrics that are 0 when the store is idle. The store may become idle later than the server,
+// storeIdleMetrics lists the metrics that are 0 when the store is idle. The store may become idle later than the server,
 // because it still finishes cancelled writes.
-var storeAtZero = []string{
+var storeIdleMetrics = []string{
 	"etcd_server_proposals_pending",
 	"pebbledash_group_inflight_bytes",
 	"pebbledash_group_inflight_entries",
@@ -353,8 +353,8 @@ var storeAtZero = []string{
 	"pebbledash_revline_waiters",
 }
 
-// serverAtZero lists the metrics that are 0 when the server has no clients.
-var serverAtZero = []string{
+// serverIdleMetrics lists the metrics that are 0 when the server has no clients.
+var serverIdleMetrics = []string{
 	"etcd_debugging_mvcc_pending_events_total",
 	"etcd_debugging_mvcc_watch_stream_total",
 	"etcd_debugging_mvcc_watcher_total",
@@ -381,18 +381,18 @@ func heap() int {
 // history.
 func (c *crowd) round(seed uint64, clients map[string][]*worker, length time.Duration) {
 	t := c.t
-	finish := c.follow(c.latest.Load() + 1)
-	c.roundStart.Store(c.latest.Load() + 1)
+	finish := c.follow(c.maxSeenRevision.Load() + 1)
+	c.roundStart.Store(c.maxSeenRevision.Load() + 1)
 	var stopping atomic.Bool
 	var worst time.Duration
 	var all, quiet sync.WaitGroup
 	quiet.Go(func() { worst = c.runQuietClient(&stopping) })
 	end := clock.Real{}.Now().Add(length)
 	for name, workers := range clients {
-		dice := rand.New(rand.NewPCG(seed, workers[0].dice.Uint64()))
+		dice := rand.New(rand.NewPCG(seed, workers[0].rng.Uint64()))
 		all.Go(func() {
-			for c.complaints.Load() == 0 && (clock.Real{}).Now().Before(end) {
-				c.visit(name, dice, workers)
+			for c.failures.Load() == 0 && (clock.Real{}).Now().Before(end) {
+				c.runSession(name, dice, workers)
 			}
 		})
 	}
@@ -400,10 +400,10 @@ func (c *crowd) round(seed uint64, clients map[string][]*worker, length time.Dur
 	stopping.Store(true)
 	quiet.Wait()
 	finish()
-	for _, verdict := range c.judge.settle() {
-		c.complain("%s", verdict)
+	for _, verdict := range c.checker.verify() {
+		c.errorf("%s", verdict)
 	}
-	c.rest()
+	c.waitIdle()
 	t.Logf("%d calls, %d of them not answered, %d refused; a quiet client waited for %v at most; %d goroutines, %d MiB",
 		c.calls.Swap(0), c.failed.Swap(0), c.refused.Swap(0), worst, runtime.NumGoroutine(), heap())
 }
@@ -412,10 +412,10 @@ func (c *crowd) round(seed uint64, clients map[string][]*worker, length time.Dur
 func (c *crowd) stop(clients map[string][]*worker) {
 	var all sync.WaitGroup
 	for name, workers := range clients {
-		dice := rand.New(rand.NewPCG(workers[0].dice.Uint64(), 0))
+		dice := rand.New(rand.NewPCG(workers[0].rng.Uint64(), 0))
 		all.Go(func() {
 			for !c.stopped.Load() {
-				c.visit(name, dice, workers)
+				c.runSession(name, dice, workers)
 			}
 		})
 	}
@@ -428,26 +428,26 @@ func (c *crowd) stop(clients map[string][]*worker) {
 	c.server.Stop(ctx)
 	took := clock.Real{}.Since(began)
 	if took > crowdTimeout/2 {
-		c.complain("the server had %v to stop, and took %v", patience, took)
+		c.errorf("the server had %v to stop, and took %v", patience, took)
 	}
 	all.Wait()
-	if left := c.leftovers(serverAtZero...); len(left) > 0 {
-		c.complain("the server has stopped, but:\n%s", strings.Join(left, "\n"))
+	if left := c.busyReasons(serverIdleMetrics...); len(left) > 0 {
+		c.errorf("the server has stopped, but:\n%s", strings.Join(left, "\n"))
 	}
-	c.rest()
+	c.waitIdle()
 	c.t.Logf("stopped in %v", took)
 }
 
-// rest waits until the server is idle.
-func (c *crowd) rest() {
-	all := slices.Concat(serverAtZero, storeAtZero)
+// waitIdle waits until the server is idle.
+func (c *crowd) waitIdle() {
+	all := slices.Concat(serverIdleMetrics, storeIdleMetrics)
 	var left []string
-	if !assertEventually(func() bool { left = c.leftovers(all...); return len(left) == 0 }) {
-		c.complain("the server has no clients, but is busy with:\n%s", strings.Join(left, "\n"))
+	if !pollUntil(func() bool { left = c.busyReasons(all...); return len(left) == 0 }) {
+		c.errorf("the server has no clients, but is busy with:\n%s", strings.Join(left, "\n"))
 	}
 }
 
-func assertEventually(done func() bool) bool {
+func pollUntil(done func() bool) bool {
 	for range int(crowdTimeout / (10 * time.Millisecond)) {
 		if done() {
 			return true
@@ -460,7 +460,7 @@ func assertEventually(done func() bool) bool {
 // TestCrowd runs clients that act and disconnect at random. It checks that all calls end, all answers are correct, and
 // nothing leaks.
 func TestCrowd(t *testing.T) {
-	length, seed := *crowdFor, *crowdSeed
+	length, seed := *crowdDuration, *crowdSeed
 	if length == 0 {
 		if length = 10 * time.Second; testing.Short() {
 			length = 3 * time.Second
@@ -477,13 +477,13 @@ func TestCrowd(t *testing.T) {
 	}
 	c := newCrowd(t, names, seed%2 == 1)
 	c.allowStalls = length >= time.Minute
-	c.furnish()
+	c.populate()
 	all := map[string][]*worker{}
 	for i, name := range names[2:] {
 		for n := range workers {
 			all[name] = append(all[name], &worker{
-				crowd: c, client: name, name: fmt.Sprint(n), mods: map[spot]int64{},
-				dice: rand.New(rand.NewPCG(seed, uint64(1+i*workers+n))),
+				crowd: c, client: name, name: fmt.Sprint(n), modRevisions: map[keyScope]int64{},
+				rng: rand.New(rand.NewPCG(seed, uint64(1+i*workers+n))),
 			})
 		}
 	}
@@ -496,7 +496,7 @@ func TestCrowd(t *testing.T) {
 		case i == 0:
 			goroutines, mib = runtime.NumGoroutine(), now
 		// A connection's goroutines exit shortly after it is closed.
-		case !assertEventually(func() bool { return runtime.NumGoroutine() <= goroutines+20 }):
+		case !pollUntil(func() bool { return runtime.NumGoroutine() <= goroutines+20 }):
 			t.Errorf("%d goroutines after the first round, and %d now", goroutines, runtime.NumGoroutine())
 		case now > mib+64:
 			t.Errorf("%d MiB after the first round, and %d now", mib, now)

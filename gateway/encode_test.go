@@ -93,7 +93,7 @@ func TestEncodeRange(t *testing.T) {
 	}
 }
 
-func TestCodecTakesItsOwnOnly(t *testing.T) {
+func TestCodecAcceptsOnlyProtoMessages(t *testing.T) {
 	c := new(codec)
 	_, err := c.Marshal("text")
 	require.Error(t, err)

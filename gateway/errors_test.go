@@ -20,9 +20,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// notShown lists the sentinel errors of the storage packages that need no translation, with the reason for
+// untranslatedErrors lists the sentinel errors of the storage packages that need no translation, with the reason for
 // each.
-var notShown = map[string]string{
+var untranslatedErrors = map[string]string{
 	"snapshot.ErrDamaged":        "only a restore returns it, and no server runs then",
 	"engine.ErrNotFound":         "mvcc turns it into an absent key",
 	"engine.ErrStillOpen":        "the member logs it at its start, and runs without the history",
@@ -51,9 +51,9 @@ var notShown = map[string]string{
 	"history.ErrNextSlot":        "only readers of the history see it",
 }
 
-// TestEverySentinelHasARow scans the sources of the storage packages for exported errors, and checks that
+// TestEverySentinelIsTranslated scans the sources of the storage packages for exported errors, and checks that
 // each is translated.
-func TestEverySentinelHasARow(t *testing.T) {
+func TestEverySentinelIsTranslated(t *testing.T) {
 	inTable := selectors(t, "errors.go")
 	found := map[string]bool{}
 	root := filepath.Join("..", "storage")
@@ -68,7 +68,7 @@ func TestEverySentinelHasARow(t *testing.T) {
 		}
 		for _, name := range sentinels(t, path) {
 			found[name] = true
-			_, hidden := notShown[name]
+			_, hidden := untranslatedErrors[name]
 			if !inTable[name] && !hidden {
 				t.Errorf("%s: %s has no row in errors.go", path, name)
 			}
@@ -79,7 +79,7 @@ func TestEverySentinelHasARow(t *testing.T) {
 		return nil
 	}))
 	require.NotEmpty(t, found)
-	for name := range notShown {
+	for name := range untranslatedErrors {
 		require.Contains(t, found, name, "notShown lists an error that does not exist")
 	}
 }

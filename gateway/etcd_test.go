@@ -33,7 +33,7 @@ var record = flag.String("record", "", "endpoint of a fresh etcd whose answers t
 func TestAnswersLikeEtcd(t *testing.T) {
 	golden := filepath.Join("testdata", "etcd-3.7.txt")
 	if *record != "" {
-		require.NoError(t, os.WriteFile(golden, []byte(interview(t, dial(t, *record))), 0o600))
+		require.NoError(t, os.WriteFile(golden, []byte(recordTranscript(t, dial(t, *record))), 0o600))
 		return
 	}
 	want, err := os.ReadFile(golden)
@@ -41,7 +41,7 @@ func TestAnswersLikeEtcd(t *testing.T) {
 	for _, by := range []Transport{TransportGRPCGo, TransportPebbledash} {
 		t.Run(string(by), func(t *testing.T) {
 			_, addr := serve(t, Config{Transport: by}, openMember(t, engine.NewMem(), nil))
-			require.Equal(t, string(want), interview(t, dial(t, addr)))
+			require.Equal(t, string(want), recordTranscript(t, dial(t, addr)))
 		})
 	}
 }
@@ -71,38 +71,38 @@ func render(m proto.Message, err error) string {
 	return text
 }
 
-// interviewer sends requests in order, and records the answers.
-type interviewer struct {
+// transcriber sends requests in order, and records the answers.
+type transcriber struct {
 	ctx     context.Context
 	kv      pb.KVClient
 	answers strings.Builder
 }
 
-func (i *interviewer) note(question string, m proto.Message, err error) {
+func (i *transcriber) recordResponse(question string, m proto.Message, err error) {
 	fmt.Fprintf(&i.answers, "%s\n    %s\n", question, render(m, err))
 }
 
-func (i *interviewer) rng(question string, r *pb.RangeRequest) {
+func (i *transcriber) get(question string, r *pb.RangeRequest) {
 	resp, err := i.kv.Range(i.ctx, r)
-	i.note("range "+question, resp, err)
+	i.recordResponse("range "+question, resp, err)
 }
 
-func (i *interviewer) put(question string, r *pb.PutRequest) {
+func (i *transcriber) put(question string, r *pb.PutRequest) {
 	resp, err := i.kv.Put(i.ctx, r)
-	i.note("put "+question, resp, err)
+	i.recordResponse("put "+question, resp, err)
 }
 
-func (i *interviewer) del(question string, r *pb.DeleteRangeRequest) {
+func (i *transcriber) del(question string, r *pb.DeleteRangeRequest) {
 	resp, err := i.kv.DeleteRange(i.ctx, r)
-	i.note("delete "+question, resp, err)
+	i.recordResponse("delete "+question, resp, err)
 }
 
-func (i *interviewer) txn(question string, r *pb.TxnRequest) {
+func (i *transcriber) txn(question string, r *pb.TxnRequest) {
 	resp, err := i.kv.Txn(i.ctx, r)
-	i.note("txn "+question, resp, err)
+	i.recordResponse("txn "+question, resp, err)
 }
 
-func (i *interviewer) stream(question string, r *pb.RangeRequest) {
+func (i *transcriber) stream(question string, r *pb.RangeRequest) {
 	stream, err := i.kv.RangeStream(i.ctx, r)
 	whole := &pb.RangeResponse{}
 	for err == nil {
@@ -114,29 +114,29 @@ func (i *interviewer) stream(question string, r *pb.RangeRequest) {
 	if errors.Is(err, io.EOF) {
 		err = nil
 	}
-	i.note("stream "+question, whole, err)
+	i.recordResponse("stream "+question, whole, err)
 }
 
-func interview(t *testing.T, cc *grpc.ClientConn) string {
+func recordTranscript(t *testing.T, cc *grpc.ClientConn) string {
 	t.Helper()
-	i := &interviewer{ctx: within(t), kv: pb.NewKVClient(cc)}
+	i := &transcriber{ctx: testContext(t), kv: pb.NewKVClient(cc)}
 	i.askKeys()
 	i.askTxns()
 	i.askLeases(t, pb.NewLeaseClient(cc))
 	i.askRanges()
 	i.askCompactions()
-	i.askOthers(cc)
+	i.askOtherServices(cc)
 	return i.answers.String()
 }
 
-func (i *interviewer) askKeys() {
+func (i *transcriber) askKeys() {
 	b := func(s string) []byte { return []byte(s) }
-	i.rng("of a fresh store", &pb.RangeRequest{Key: b("a")})
-	i.rng("without a key", &pb.RangeRequest{})
-	i.rng("in an unknown order", &pb.RangeRequest{Key: b("a"), SortOrder: 7})
-	i.rng("by an unknown target", &pb.RangeRequest{Key: b("a"), SortTarget: -1})
-	i.rng("at -1", &pb.RangeRequest{Key: b("a"), Revision: -1})
-	i.rng("in the future", &pb.RangeRequest{Key: b("a"), Revision: 99})
+	i.get("of a fresh store", &pb.RangeRequest{Key: b("a")})
+	i.get("without a key", &pb.RangeRequest{})
+	i.get("in an unknown order", &pb.RangeRequest{Key: b("a"), SortOrder: 7})
+	i.get("by an unknown target", &pb.RangeRequest{Key: b("a"), SortTarget: -1})
+	i.get("at -1", &pb.RangeRequest{Key: b("a"), Revision: -1})
+	i.get("in the future", &pb.RangeRequest{Key: b("a"), Revision: 99})
 	i.put("a key", &pb.PutRequest{Key: b("a"), Value: b("1")})
 	i.put("it again", &pb.PutRequest{Key: b("a"), Value: b("2"), PrevKv: true})
 	i.put("without a key", &pb.PutRequest{Value: b("2"), PrevKv: true})
@@ -156,7 +156,7 @@ func (i *interviewer) askKeys() {
 	i.del("of all", &pb.DeleteRangeRequest{Key: b("\x00"), RangeEnd: b("\x00"), PrevKv: true})
 }
 
-func (i *interviewer) askTxns() {
+func (i *transcriber) askTxns() {
 	i.txn("of nothing", &pb.TxnRequest{})
 	i.txn("put", &pb.TxnRequest{Success: ops{opPut("a")}})
 	i.txn("range, put, range, delete, range", &pb.TxnRequest{
@@ -208,19 +208,19 @@ func (i *interviewer) askTxns() {
 	i.txn("of 128, nested", &pb.TxnRequest{Success: ops{opTxn(many[:128], nil)}})
 }
 
-func (i *interviewer) askLeases(t *testing.T, client pb.LeaseClient) {
+func (i *transcriber) askLeases(t *testing.T, client pb.LeaseClient) {
 	t.Helper()
 	grant := func(question string, id, ttl int64) {
 		resp, err := client.LeaseGrant(i.ctx, &pb.LeaseGrantRequest{ID: id, TTL: ttl})
-		i.note("grant "+question, resp, err)
+		i.recordResponse("grant "+question, resp, err)
 	}
 	revoke := func(question string, id int64) {
 		resp, err := client.LeaseRevoke(i.ctx, &pb.LeaseRevokeRequest{ID: id})
-		i.note("revoke "+question, resp, err)
+		i.recordResponse("revoke "+question, resp, err)
 	}
 	ttl := func(question string, id int64, keys bool) {
 		resp, err := client.LeaseTimeToLive(i.ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: keys})
-		i.note("time to live "+question, resp, err)
+		i.recordResponse("time to live "+question, resp, err)
 	}
 	grant("a lease", 5, 500)
 	grant("it again", 5, 500)
@@ -237,25 +237,25 @@ func (i *interviewer) askLeases(t *testing.T, client pb.LeaseClient) {
 	ttl("of no lease", 555, true)
 	ttl("of 0", 0, true)
 	leases, err := client.LeaseLeases(i.ctx, &pb.LeaseLeasesRequest{})
-	i.note("leases", leases, err)
+	i.recordResponse("leases", leases, err)
 	stream, err := client.LeaseKeepAlive(i.ctx)
 	require.NoError(t, err)
 	for _, id := range []int64{5, 555, 0} {
 		require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: id}))
 		resp, err := stream.Recv()
-		i.note(fmt.Sprint("keep alive ", id), resp, err)
+		i.recordResponse(fmt.Sprint("keep alive ", id), resp, err)
 	}
 	revoke("one with a key", 5)
 	revoke("it again", 5)
 	revoke("0", 0)
 }
 
-func (i *interviewer) askRanges() {
+func (i *transcriber) askRanges() {
 	for n := range 12 {
 		i.put("one of twelve", &pb.PutRequest{Key: fmt.Appendf(nil, "s%02d", n), Value: []byte{byte('z' - n)}})
 	}
 	all := func() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte("s"), RangeEnd: []byte("t")} }
-	for _, ask := range []func(string, *pb.RangeRequest){i.rng, i.stream} {
+	for _, ask := range []func(string, *pb.RangeRequest){i.get, i.stream} {
 		with := func(question string, change func(*pb.RangeRequest)) {
 			r := all()
 			change(r)
@@ -283,16 +283,16 @@ func (i *interviewer) askRanges() {
 	}
 	r := all()
 	r.SortOrder, r.SortTarget, r.Limit = pb.RangeRequest_ASCEND, pb.RangeRequest_VALUE, 3
-	i.rng("by value", r)
+	i.get("by value", r)
 	r = all()
 	r.SortTarget = pb.RangeRequest_VALUE // Set no limit: with a limit, etcd would sort only the keys that it has read.
-	i.rng("by value, without an order", r)
+	i.get("by value, without an order", r)
 }
 
-func (i *interviewer) askCompactions() {
+func (i *transcriber) askCompactions() {
 	compact := func(rev int64, physical bool) {
 		resp, err := i.kv.Compact(i.ctx, &pb.CompactionRequest{Revision: rev, Physical: physical})
-		i.note(fmt.Sprintf("compact at %d, physical: %t", rev, physical), resp, err)
+		i.recordResponse(fmt.Sprintf("compact at %d, physical: %t", rev, physical), resp, err)
 	}
 	compact(-1, false)
 	compact(3, true)
@@ -300,7 +300,7 @@ func (i *interviewer) askCompactions() {
 	compact(2, false)
 	compact(999, false)
 	compact(4, false)
-	for _, ask := range []func(string, *pb.RangeRequest){i.rng, i.stream} {
+	for _, ask := range []func(string, *pb.RangeRequest){i.get, i.stream} {
 		ask("below the compaction", &pb.RangeRequest{Key: []byte("a"), Revision: 3})
 		ask("at the compaction", &pb.RangeRequest{Key: []byte("a"), Revision: 4})
 	}
@@ -309,39 +309,39 @@ func (i *interviewer) askCompactions() {
 	}})
 }
 
-func (i *interviewer) askOthers(cc *grpc.ClientConn) {
+func (i *transcriber) askOtherServices(cc *grpc.ClientConn) {
 	cluster := pb.NewClusterClient(cc)
 	members, err := cluster.MemberList(i.ctx, &pb.MemberListRequest{Linearizable: true})
-	i.note("members", members, err)
+	i.recordResponse("members", members, err)
 	added, err := cluster.MemberAdd(i.ctx, &pb.MemberAddRequest{PeerURLs: []string{"nonsense"}})
-	i.note("add a member with bad URLs", added, err)
+	i.recordResponse("add a member with bad URLs", added, err)
 	removed, err := cluster.MemberRemove(i.ctx, &pb.MemberRemoveRequest{ID: 4})
-	i.note("remove a member that is not there", removed, err)
+	i.recordResponse("remove a member that is not there", removed, err)
 	promoted, err := cluster.MemberPromote(i.ctx, &pb.MemberPromoteRequest{ID: members.GetHeader().GetMemberId()})
-	i.note("promote a voter", promoted, err)
+	i.recordResponse("promote a voter", promoted, err)
 
 	maintenance := pb.NewMaintenanceClient(cc)
 	alarms, err := maintenance.Alarm(i.ctx, &pb.AlarmRequest{})
-	i.note("alarms", alarms, err)
+	i.recordResponse("alarms", alarms, err)
 	defragmented, err := maintenance.Defragment(i.ctx, &pb.DefragmentRequest{})
-	i.note("defragment", defragmented, err)
+	i.recordResponse("defragment", defragmented, err)
 	moved, err := maintenance.MoveLeader(i.ctx, &pb.MoveLeaderRequest{TargetID: 4})
-	i.note("move the leader to a stranger", moved, err)
+	i.recordResponse("move the leader to a stranger", moved, err)
 	moved, err = maintenance.MoveLeader(i.ctx, &pb.MoveLeaderRequest{TargetID: members.GetHeader().GetMemberId()})
-	i.note("move the leader to the leader", moved, err)
+	i.recordResponse("move the leader to the leader", moved, err)
 	hash, err := maintenance.HashKV(i.ctx, &pb.HashKVRequest{Revision: 2})
-	i.note("hash below the compaction", hash, err)
+	i.recordResponse("hash below the compaction", hash, err)
 	hash, err = maintenance.HashKV(i.ctx, &pb.HashKVRequest{Revision: 999})
-	i.note("hash of the future", hash, err)
+	i.recordResponse("hash of the future", hash, err)
 
 	auth := pb.NewAuthClient(cc)
 	state, err := auth.AuthStatus(i.ctx, &pb.AuthStatusRequest{})
-	i.note("authentication", state, err)
+	i.recordResponse("authentication", state, err)
 	token, err := auth.Authenticate(i.ctx, &pb.AuthenticateRequest{Name: "a", Password: "b"})
-	i.note("authenticate", token, err)
+	i.recordResponse("authenticate", token, err)
 	users, err := auth.UserList(i.ctx, &pb.AuthUserListRequest{})
-	i.note("users", users, err)
+	i.recordResponse("users", users, err)
 	user, err := auth.UserGet(i.ctx, &pb.AuthUserGetRequest{Name: "u"})
-	i.note("a user", user, err)
-	i.note("no such method", nil, cc.Invoke(i.ctx, "/etcdserverpb.KV/Nonsense", &pb.PutRequest{}, &pb.PutResponse{}))
+	i.recordResponse("a user", user, err)
+	i.recordResponse("no such method", nil, cc.Invoke(i.ctx, "/etcdserverpb.KV/Nonsense", &pb.PutRequest{}, &pb.PutResponse{}))
 }

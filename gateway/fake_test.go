@@ -45,36 +45,36 @@ type fakeStore struct {
 	extent evaluate.Extent
 	// streams counts the long lists that were read.
 	streams atomic.Int64
-	// confirm waits for a quorum. If it is nil, a quorum is always available.
-	confirm func(context.Context) error
-	leader  atomic.Uint64
+	// onReadIndex waits for a quorum. If it is nil, a quorum is always available.
+	onReadIndex func(context.Context) error
+	leader      atomic.Uint64
 	// learner makes this member a learner.
 	learner atomic.Bool
-	// change is called before each change of the members or the leader.
-	change func(verb string, id uint64, urls ...string) error
+	// onMemberChange is called before each change of the members or the leader.
+	onMemberChange func(verb string, id uint64, urls ...string) error
 
 	snapshot func(begin func(size int64) io.Writer) error
-	// history is called before versions are sent.
-	history func(context.Context) error
+	// onVersions is called before versions are sent.
+	onVersions func(context.Context) error
 	// bytes is the size of the store, and of each group.
 	bytes atomic.Int64
 
-	// different lists the members for which Compare reports a hash mismatch.
-	different []uint64
-	// compared lists the members that Compare reports as compared.
-	compared []uint64
-	// missing lists the members that Compare reports as missing.
-	missing []uint64
+	// mismatchedMembers lists the members for which Compare reports a hash mismatch.
+	mismatchedMembers []uint64
+	// comparedMembers lists the members that Compare reports as compared.
+	comparedMembers []uint64
+	// missingMembers lists the members that Compare reports as missing.
+	missingMembers []uint64
 	// compareErrs, if set, supplies the error of each call of Compare.
 	compareErrs chan error
 	// compacted is the result of Compacted.
 	compacted atomic.Int64
 
-	// changed is called after each change of records.
-	changed   func(table string)
-	recordsMu sync.Mutex // guards the fields below
-	tables    map[string]map[string][]byte
-	versions  map[string]int
+	// onRecordsChanged is called after each change of records.
+	onRecordsChanged func(table string)
+	recordsMu        sync.Mutex // guards the fields below
+	tables           map[string]map[string][]byte
+	versions         map[string]int
 }
 
 var (
@@ -151,8 +151,8 @@ func (f *fakeStore) RangeStream(
 }
 
 func (f *fakeStore) ReadIndex(ctx context.Context) (int64, error) {
-	if f.confirm != nil {
-		return fakeRevision, f.confirm(ctx)
+	if f.onReadIndex != nil {
+		return fakeRevision, f.onReadIndex(ctx)
 	}
 	return fakeRevision, nil
 }
@@ -214,8 +214,8 @@ func (f *fakeStore) Term() uint64    { return fakeTerm }
 func (f *fakeStore) IsLearner() bool { return f.learner.Load() }
 
 func (f *fakeStore) changeMembers(verb string, id uint64, urls ...string) ([]member.Info, error) {
-	if f.change != nil {
-		if err := f.change(verb, id, urls...); err != nil {
+	if f.onMemberChange != nil {
+		if err := f.onMemberChange(verb, id, urls...); err != nil {
 			return nil, err
 		}
 	}
@@ -279,8 +279,8 @@ func (f *fakeStore) WriteChanges(context.Context, backup.Mark, bool, io.Writer) 
 func (f *fakeStore) CheckMark(context.Context, backup.Mark) error { return member.ErrDiverged }
 
 func (f *fakeStore) Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error {
-	if f.history != nil {
-		if err := f.history(ctx); err != nil {
+	if f.onVersions != nil {
+		if err := f.onVersions(ctx); err != nil {
 			return err
 		}
 	}
@@ -303,7 +303,7 @@ func (f *fakeStore) Compare(ctx context.Context) (_ member.Comparison, err error
 			err = ctx.Err()
 		}
 	}
-	return member.Comparison{Revision: fakeRevision, Different: f.different, Compared: f.compared, Missing: f.missing}, err
+	return member.Comparison{Revision: fakeRevision, Different: f.mismatchedMembers, Compared: f.comparedMembers, Missing: f.missingMembers}, err
 }
 
 func (f *fakeStore) Records(table string) (int64, map[string][]byte, error) {
@@ -336,10 +336,10 @@ func (f *fakeStore) WriteRecords(_ context.Context, table string, version int64,
 		}
 	}
 	f.versions[table]++
-	if f.changed != nil {
+	if f.onRecordsChanged != nil {
 		// Release the lock, because f.changed reads the table.
 		f.recordsMu.Unlock()
-		f.changed(table)
+		f.onRecordsChanged(table)
 		f.recordsMu.Lock()
 	}
 	return version + 1, nil
@@ -379,8 +379,8 @@ func dial(tb testing.TB, addr string, opts ...grpc.DialOption) *grpc.ClientConn 
 	return cc
 }
 
-// within returns a context with a generous timeout. Only a call that hangs will time out.
-func within(tb testing.TB) context.Context {
+// testContext returns a context with a generous timeout. Only a call that hangs will time out.
+func testContext(tb testing.TB) context.Context {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), 20*time.Second)
 	tb.Cleanup(cancel)

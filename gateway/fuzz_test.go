@@ -29,7 +29,7 @@ func seed(f *testing.F, messages ...proto.Message) {
 }
 
 // These options discard unknown fields. Such fields never reach the log, so they do not count toward a request's size.
-var known = proto.UnmarshalOptions{DiscardUnknown: true}
+var discardUnknown = proto.UnmarshalOptions{DiscardUnknown: true}
 
 func FuzzRange(f *testing.F) {
 	seed(f,
@@ -63,7 +63,7 @@ func FuzzPut(f *testing.F) {
 	)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		r := new(pb.PutRequest)
-		if known.Unmarshal(data, r) != nil || checkPut(r) != nil {
+		if discardUnknown.Unmarshal(data, r) != nil || checkPut(r) != nil {
 			return
 		}
 		if (checkPutSize(r, 100) == nil) != (checkSize(r, 100) == nil) {
@@ -103,7 +103,7 @@ func FuzzTxn(f *testing.F) {
 	)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		r := new(pb.TxnRequest)
-		if known.Unmarshal(data, r) != nil {
+		if discardUnknown.Unmarshal(data, r) != nil {
 			return
 		}
 		const maxOps = 16
@@ -123,7 +123,7 @@ func FuzzTxn(f *testing.F) {
 			t.Fatalf("read-only: %t: %v", isReadOnly(r), r)
 		}
 		for _, succeeded := range []bool{true, false} {
-			res := answerTo(&call.txn, succeeded)
+			res := fakeTxnResult(&call.txn, succeeded)
 			a := new(txnAnswer)
 			resp := a.fill(&call.txn, &res)
 			if _, err := proto.Marshal(resp); err != nil {
@@ -147,8 +147,8 @@ func readsOnly(txn *evaluate.Txn) bool {
 	return true
 }
 
-// answerTo returns a fake result that matches the structure of txn.
-func answerTo(txn *evaluate.Txn, succeeded bool) evaluate.Result {
+// fakeTxnResult returns a fake result that matches the structure of txn.
+func fakeTxnResult(txn *evaluate.Txn, succeeded bool) evaluate.Result {
 	res := evaluate.Result{Revision: 5, Succeeded: succeeded}
 	list := txn.Failure
 	if succeeded {
@@ -163,7 +163,7 @@ func answerTo(txn *evaluate.Txn, succeeded bool) evaluate.Result {
 		case *evaluate.Put, *evaluate.DeleteRange:
 			r.PrevKVs = kvs
 		case *evaluate.Txn:
-			r = answerTo(op, succeeded)
+			r = fakeTxnResult(op, succeeded)
 		}
 		res.Responses = append(res.Responses, r)
 	}

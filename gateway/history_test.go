@@ -46,7 +46,7 @@ func TestHistoryPermission(t *testing.T) {
 	conn := dial(t, addr)
 	users, client := pb.NewAuthClient(conn), historypb.NewHistoryClient(conn)
 	populate(t, s, users)
-	ctx := within(t)
+	ctx := testContext(t)
 	a := &historypb.VersionsRequest{Key: []byte("a")}
 	_, err := versionKeys(ctx, client, a)
 	requireRPC(t, rpctypes.ErrGRPCUserEmpty, err)
@@ -84,18 +84,18 @@ func (p signalingClock) NewTimer(d time.Duration) clock.Timer {
 	return timer
 }
 
-// TestHistoryWaits starts more reads of the history than may run at once. An extra read waits for its turn, and is
+// TestHistoryConcurrencyLimit starts more reads of the history than may run at once. An extra read waits for its turn, and is
 // refused after maxHistoryWait.
-func TestHistoryWaits(t *testing.T) {
+func TestHistoryConcurrencyLimit(t *testing.T) {
 	store, manual := newFakeStore(), signalingClock{clock.NewManual(time.Unix(1, 0)), make(chan struct{}, 1)}
 	running, goOn := make(chan struct{}), make(chan struct{})
-	store.history = func(context.Context) error {
+	store.onVersions = func(context.Context) error {
 		running <- struct{}{}
 		<-goOn
 		return nil
 	}
 	_, addr := serve(t, Config{Clock: manual}, store)
-	client, ctx := historypb.NewHistoryClient(dial(t, addr)), within(t)
+	client, ctx := historypb.NewHistoryClient(dial(t, addr)), testContext(t)
 	ended := make(chan error)
 	ask := func() {
 		_, err := versionKeys(ctx, client, &historypb.VersionsRequest{Key: []byte("a")})
@@ -123,7 +123,7 @@ func TestHistoryWaits(t *testing.T) {
 func TestCorruptAlarmWhileHistoryWaits(t *testing.T) {
 	manual := signalingClock{clock.NewManual(time.Unix(1, 0)), make(chan struct{}, 1)}
 	s, addr := serve(t, Config{Clock: manual}, newFakeStore())
-	client, ctx := historypb.NewHistoryClient(dial(t, addr)), within(t)
+	client, ctx := historypb.NewHistoryClient(dial(t, addr)), testContext(t)
 	for range maxHistoryReads {
 		s.history.running <- struct{}{}
 	}
@@ -133,15 +133,15 @@ func TestCorruptAlarmWhileHistoryWaits(t *testing.T) {
 		ended <- err
 	}()
 	<-manual.timerStarted
-	suspect(s)
+	setCorruptAlarm(s)
 	<-s.history.running
 	requireRPC(t, rpctypes.ErrGRPCCorrupt, <-ended)
 	require.Len(t, s.history.running, maxHistoryReads-1, "the slot was not released")
 }
 
-func TestHistoryIsChecked(t *testing.T) {
+func TestVersionsRequestValidation(t *testing.T) {
 	_, addr := serve(t, Config{}, newFakeStore())
-	client, ctx := historypb.NewHistoryClient(dial(t, addr)), within(t)
+	client, ctx := historypb.NewHistoryClient(dial(t, addr)), testContext(t)
 	revision := func(n int64) *historypb.Moment {
 		return &historypb.Moment{At: &historypb.Moment_Revision{Revision: n}}
 	}

@@ -20,12 +20,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// ask requests a page from the handler of the client ports.
-func ask(s *Server, method, path string) (code int, body string) {
-	return askHandler(s.http.Handler, method, path)
+// requestPage requests a page from the handler of the client ports.
+func requestPage(s *Server, method, path string) (code int, body string) {
+	return requestFromHandler(s.http.Handler, method, path)
 }
 
-func askHandler(h http.Handler, method, path string) (code int, body string) {
+func requestFromHandler(h http.Handler, method, path string) (code int, body string) {
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, httptest.NewRequest(method, path, http.NoBody))
 	b, _ := io.ReadAll(w.Result().Body)
@@ -40,12 +40,12 @@ func TestProbesOfStore(t *testing.T) {
 	store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
 		return evaluate.Result{}, group.ErrTimeout
 	}
-	_, body := ask(s, http.MethodGet, "/health")
+	_, body := requestPage(s, http.MethodGet, "/health")
 	require.Contains(t, body, "RANGE ERROR:rpc error: code = Unavailable desc = etcdserver: request timed out")
 	store.leader.Store(0)
-	_, body = ask(s, http.MethodGet, "/health")
+	_, body = requestPage(s, http.MethodGet, "/health")
 	require.Contains(t, body, "RAFT NO LEADER")
-	code, _ := ask(s, http.MethodGet, "/debug/pprof/")
+	code, _ := requestPage(s, http.MethodGet, "/debug/pprof/")
 	require.Equal(t, http.StatusNotFound, code, "profiles must not be served by default")
 }
 
@@ -60,7 +60,7 @@ func TestProbesFromStartToStop(t *testing.T) {
 			"/livez": alive, "/healthz": alive, "/health?serializable=true": alive,
 			"/readyz": ready, "/readyz?exclude=linearizable_read": ready, "/health": ready,
 		} {
-			code, body := askHandler(s.Ops(), http.MethodGet, path)
+			code, body := requestFromHandler(s.Ops(), http.MethodGet, path)
 			require.Equal(t, want, code == http.StatusOK, "%s: %s", path, body)
 		}
 	}
@@ -82,7 +82,7 @@ func TestProbesFromStartToStop(t *testing.T) {
 func TestMetrics(t *testing.T) {
 	store := newFakeStore()
 	s, addr := serve(t, Config{ExtensiveMetrics: true}, store)
-	kv, ctx := pb.NewKVClient(dial(t, addr)), within(t)
+	kv, ctx := pb.NewKVClient(dial(t, addr)), testContext(t)
 	for range 3 {
 		_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("k")})
 		require.NoError(t, err)
@@ -98,7 +98,7 @@ func TestMetrics(t *testing.T) {
 	}
 	require.ErrorIs(t, err, io.EOF)
 
-	_, metrics := ask(s, http.MethodGet, "/metrics")
+	_, metrics := requestPage(s, http.MethodGet, "/metrics")
 	put := `{grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}`
 	list := `{grpc_method="RangeStream",grpc_service="etcdserverpb.KV",grpc_type="server_stream"}`
 	for _, line := range []string{
@@ -137,14 +137,14 @@ func TestMetrics(t *testing.T) {
 // checkedStore has readiness checks of its own.
 type checkedStore struct {
 	*fakeStore
-	wrong atomic.Pointer[string]
+	failureReason atomic.Pointer[string]
 }
 
 func (s *checkedStore) Checks() []member.Check {
 	return []member.Check{
 		{Name: "group_core", Run: func(context.Context) error { return nil }},
 		{Name: "disk", Run: func(context.Context) error {
-			if wrong := s.wrong.Load(); wrong != nil {
+			if wrong := s.failureReason.Load(); wrong != nil {
 				return errors.New(*wrong)
 			}
 			return nil
@@ -158,7 +158,7 @@ func TestOps(t *testing.T) {
 	store := &checkedStore{fakeStore: newFakeStore()}
 	s := New(Config{Profiling: true}, store)
 	t.Cleanup(s.Close)
-	ops := func(path string) (int, string) { return askHandler(s.Ops(), http.MethodGet, path) }
+	ops := func(path string) (int, string) { return requestFromHandler(s.Ops(), http.MethodGet, path) }
 	const etcds = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n"
 	expect := func(path string, code int, body string) {
 		t.Helper()
@@ -168,7 +168,7 @@ func TestOps(t *testing.T) {
 	}
 	expect("/readyz?verbose", http.StatusOK, etcds+"[+]group_core ok\n[+]disk ok\nok\n")
 	full := "full"
-	store.wrong.Store(&full)
+	store.failureReason.Store(&full)
 	expect("/readyz", http.StatusServiceUnavailable, etcds+"[+]group_core ok\n[-]disk failed: full\n\n")
 	expect("/readyz?exclude=disk", http.StatusOK, "ok\n")
 	expect("/readyz/disk", http.StatusServiceUnavailable, "[-]disk failed: full\n\n")
@@ -178,16 +178,16 @@ func TestOps(t *testing.T) {
 	expect("/healthz?verbose", http.StatusOK, "[+]serializable_read ok\nok\n")
 	expect("/readyz/nonsense", http.StatusNotFound, "404 page not found\n")
 
-	code, body := ask(s, http.MethodGet, "/readyz?verbose")
+	code, body := requestPage(s, http.MethodGet, "/readyz?verbose")
 	require.Equal(t, http.StatusOK, code)
 	require.Equal(t, etcds+"ok\n", body)
 	for _, path := range []string{"/healthz", "/readyz/disk", "/flagz"} {
-		code, _ := ask(s, http.MethodGet, path)
+		code, _ := requestPage(s, http.MethodGet, path)
 		require.Equal(t, http.StatusNotFound, code, path)
 	}
 	for _, path := range []string{"/health", "/livez", "/readyz", "/version", "/metrics", "/debug/vars", "/debug/pprof/"} {
 		require.Contains(t, s.Ops().Paths(), path)
-		code, _ := ask(s, http.MethodGet, path)
+		code, _ := requestPage(s, http.MethodGet, path)
 		require.Equal(t, http.StatusOK, code, path)
 	}
 }
@@ -202,7 +202,7 @@ func TestPanicOfPage(t *testing.T) {
 		s.clientPages.Handle(path, page)
 		s.opsPages.Handle(path, page)
 		for _, h := range []http.Handler{http.HandlerFunc(s.serveHTTP), s.ops.Handler} {
-			require.Panics(t, func() { askHandler(h, http.MethodGet, path+"?secret") })
+			require.Panics(t, func() { requestFromHandler(h, http.MethodGet, path+"?secret") })
 		}
 	}
 	require.Equal(t, 2, strings.Count(logged.String(), "the page failed"))

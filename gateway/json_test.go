@@ -26,7 +26,7 @@ import (
 // postJSON posts body to url, and returns the status code and the body of the response.
 func postJSON(t *testing.T, url string, body io.Reader) (int, string) {
 	t.Helper()
-	req, err := http.NewRequestWithContext(within(t), http.MethodPost, url, body)
+	req, err := http.NewRequestWithContext(testContext(t), http.MethodPost, url, body)
 	require.NoError(t, err)
 	resp, err := http.DefaultClient.Do(req)
 	require.NoError(t, err)
@@ -39,7 +39,7 @@ func postJSON(t *testing.T, url string, body io.Reader) (int, string) {
 // openWebSocket opens a WebSocket with a read deadline.
 func openWebSocket(t *testing.T, url string, header http.Header) *websocket.Conn {
 	t.Helper()
-	ctx := within(t)
+	ctx := testContext(t)
 	conn, _, err := websocket.DefaultDialer.DialContext(ctx, url, header)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
@@ -48,7 +48,7 @@ func openWebSocket(t *testing.T, url string, header http.Header) *websocket.Conn
 	return conn
 }
 
-func TestJSONIsCountedLikeAnyCall(t *testing.T) {
+func TestJSONCallsCountInGRPCMetrics(t *testing.T) {
 	s, addr := serve(t, Config{}, newFakeStore())
 	require.NoError(t, put(t, addr))
 	code, body := postJSON(t, "http://"+addr+"/v3/kv/put", strings.NewReader(`{"key":"aw=="}`))
@@ -59,10 +59,10 @@ func TestJSONIsCountedLikeAnyCall(t *testing.T) {
 	require.InDelta(t, 2, testutil.ToFloat64(s.metrics.methods[pb.KV_Put_FullMethodName].started), 0)
 }
 
-func TestJSONAfterTheEnd(t *testing.T) {
+func TestJSONAfterClose(t *testing.T) {
 	s := New(Config{}, newFakeStore())
 	s.Close()
-	code, _ := ask(s, http.MethodPost, "/v3/kv/put")
+	code, _ := requestPage(s, http.MethodPost, "/v3/kv/put")
 	require.Equal(t, http.StatusServiceUnavailable, code)
 	_, err := (&lockServer{clients: loopbackClients{s.loopback, s.lifetime}}).Unlock(t.Context(), nil)
 	require.Error(t, err)
@@ -79,7 +79,7 @@ func TestJSONHasTheClientsAddress(t *testing.T) {
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
 	_, addr := serve(t, Config{}, store)
-	req, err := http.NewRequestWithContext(within(t), http.MethodPost, "http://"+addr+"/v3/kv/put", strings.NewReader(`{"key":"aw=="}`))
+	req, err := http.NewRequestWithContext(testContext(t), http.MethodPost, "http://"+addr+"/v3/kv/put", strings.NewReader(`{"key":"aw=="}`))
 	require.NoError(t, err)
 	req.Header = http.Header{"X-Forwarded-For": {"192.0.2.1"}, "Grpc-Metadata-X-Forwarded-For": {"192.0.2.2"}}
 	resp, err := http.DefaultClient.Do(req)
@@ -90,7 +90,7 @@ func TestJSONHasTheClientsAddress(t *testing.T) {
 
 // The size limit applies to each message, not to the whole body, because a watch client may keep sending
 // requests over one WebSocket forever.
-func TestJSONIsBounded(t *testing.T) {
+func TestJSONMessageSizeLimit(t *testing.T) {
 	addr := serveWatch(t, Config{MaxRequestBytes: 1000}, watchcache.Config{}).addr
 	limit := 2 * (1000 + recvOverhead)
 	padded := func(n int) string {
@@ -122,7 +122,7 @@ func TestJSONIsBounded(t *testing.T) {
 func TestWebSocketsAreForAllowedOrigins(t *testing.T) {
 	_, addr := serve(t, Config{CORSOrigins: []string{"http://example.com:80"}}, newFakeStore())
 	open := func(origin string) error {
-		conn, resp, err := websocket.DefaultDialer.DialContext(within(t), "ws://"+addr+"/v3/watch", http.Header{"Origin": {origin}})
+		conn, resp, err := websocket.DefaultDialer.DialContext(testContext(t), "ws://"+addr+"/v3/watch", http.Header{"Origin": {origin}})
 		if err == nil {
 			_ = conn.Close()
 		} else {
@@ -137,7 +137,7 @@ func TestWebSocketsAreForAllowedOrigins(t *testing.T) {
 }
 
 // A browser sends a cross-origin form without a preflight request, so the server itself must refuse it.
-func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
+func TestCrossOriginFormIsRefused(t *testing.T) {
 	store := newFakeStore()
 	var puts atomic.Int64
 	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {
@@ -160,7 +160,7 @@ func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 		{http.Header{"Sec-Fetch-Site": {"cross-site"}}, http.StatusForbidden},
 	} {
 		before := puts.Load()
-		req, err := http.NewRequestWithContext(within(t), http.MethodPost, "http://"+addr+"/v3/kv/put", strings.NewReader(`{"key":"aw=="}`))
+		req, err := http.NewRequestWithContext(testContext(t), http.MethodPost, "http://"+addr+"/v3/kv/put", strings.NewReader(`{"key":"aw=="}`))
 		require.NoError(t, err)
 		if c.header != nil {
 			req.Header = c.header
@@ -188,7 +188,7 @@ func TestStopEndsJSON(t *testing.T) {
 	_, created, err := ws.ReadMessage()
 	require.NoError(t, err)
 	require.Contains(t, string(created), "created")
-	patience, stopped := within(t), make(chan struct{})
+	patience, stopped := testContext(t), make(chan struct{})
 	go func() {
 		defer close(stopped)
 		<-waiting
@@ -253,7 +253,7 @@ func TestJSONRefusesBeforeTheBody(t *testing.T) {
 	conn, err := net.Dial("tcp", addr)
 	require.NoError(t, err)
 	defer conn.Close()
-	end, _ := within(t).Deadline()
+	end, _ := testContext(t).Deadline()
 	require.NoError(t, conn.SetDeadline(end))
 	_, err = fmt.Fprintf(conn, "POST /v3/nothing HTTP/1.1\r\nHost: %s\r\nContent-Type: application/json\r\n"+
 		"Content-Length: 9\r\nExpect: 100-continue\r\n\r\n", addr)

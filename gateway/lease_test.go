@@ -60,7 +60,7 @@ func TestLeaseGrantTimesOut(t *testing.T) {
 				return evaluate.Result{}, retry(ctx)
 			}
 			_, addr := serve(t, Config{RequestTimeout: 20 * time.Millisecond}, stalledLeases{store})
-			_, err := pb.NewLeaseClient(dial(t, addr)).LeaseGrant(within(t), &pb.LeaseGrantRequest{TTL: 9})
+			_, err := pb.NewLeaseClient(dial(t, addr)).LeaseGrant(testContext(t), &pb.LeaseGrantRequest{TTL: 9})
 			requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 		})
 	}

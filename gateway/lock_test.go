@@ -25,7 +25,7 @@ func TestLocksWithoutQuorum(t *testing.T) {
 		return evaluate.Result{}, group.ErrTimeout
 	}
 	_, addr := serve(t, Config{}, store)
-	cc, ctx, name := dial(t, addr), within(t), []byte("door")
+	cc, ctx, name := dial(t, addr), testContext(t), []byte("door")
 	locks, elections := lockpb.NewLockClient(cc), electionpb.NewElectionClient(cc)
 	leader := &electionpb.LeaderKey{Name: name, Key: name, Rev: 2, Lease: 7}
 	timedOut := func(_ any, err error) {

@@ -71,7 +71,7 @@ func TestLongLists(t *testing.T) {
 	list := func(r *pb.RangeRequest, streamed bool, options ...grpc.CallOption) {
 		t.Helper()
 		before := store.streams.Load()
-		got, err := kv.Range(within(t), r, append(options, grpc.MaxCallRecvMsgSize(1<<30))...)
+		got, err := kv.Range(testContext(t), r, append(options, grpc.MaxCallRecvMsgSize(1<<30))...)
 		require.NoError(t, err)
 		require.True(t, proto.Equal(want, got))
 		require.Equal(t, streamed, store.streams.Load() > before)
@@ -92,7 +92,7 @@ func TestLongLists(t *testing.T) {
 			store.stream = func(_ context.Context, _ *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
 				return res, errors.Join(emit(kvs[:sent]...), fault)
 			}
-			_, err := kv.Range(within(t), all, grpc.MaxCallRecvMsgSize(1<<30))
+			_, err := kv.Range(testContext(t), all, grpc.MaxCallRecvMsgSize(1<<30))
 			require.Equal(t, code, status.Code(err), err)
 		}
 	}
@@ -120,7 +120,7 @@ func TestLongListIsEmpty(t *testing.T) {
 	l, err := admission.New(admission.Config{MaxInflight: 16})
 	require.NoError(t, err)
 	s, addr := serve(t, Config{Admission: l, Transport: TransportPebbledash}, store)
-	got, err := pb.NewKVClient(dial(t, addr)).Range(within(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")})
+	got, err := pb.NewKVClient(dial(t, addr)).Range(testContext(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")})
 	require.NoError(t, err)
 	require.EqualValues(t, 1, store.streams.Load())
 	require.True(t, proto.Equal(&pb.RangeResponse{Header: s.header(fakeRevision)}, got), got)
@@ -142,24 +142,24 @@ func TestPaddingFits(t *testing.T) {
 		for _, kv := range kvs {
 			store.extent.Bytes += int64(pbencode.SizeField(proto.Size(kv)))
 		}
-		got, err := kv.Range(within(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")})
+		got, err := kv.Range(testContext(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")})
 		require.NoError(t, err)
 		require.True(t, proto.Equal(want, got))
 	}
 }
 
 // If the client does not read a list, the server must end the call and stop reading from the store.
-func TestLongListIsNotRead(t *testing.T) {
+func TestUnreadLongListIsAborted(t *testing.T) {
 	store, manual := longStore(manyKVs(600, 64<<10)), clock.NewManual(time.Unix(1, 0))
 	l, err := admission.New(admission.Config{MaxInflight: 16})
 	require.NoError(t, err)
 	s, addr := serve(t, Config{Admission: l, Clock: manual, Transport: TransportPebbledash}, store)
 	conn := dial(t, addr)
-	stream, err := conn.NewStream(within(t), &grpc.StreamDesc{ServerStreams: true}, pb.KV_Range_FullMethodName)
+	stream, err := conn.NewStream(testContext(t), &grpc.StreamDesc{ServerStreams: true}, pb.KV_Range_FullMethodName)
 	require.NoError(t, err)
 	require.NoError(t, stream.SendMsg(&pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")}))
 	require.NoError(t, stream.CloseSend())
-	for late := within(t).Done(); testutil.ToFloat64(s.metrics.stalledStreams) == 0; {
+	for late := testContext(t).Done(); testutil.ToFloat64(s.metrics.stalledStreams) == 0; {
 		select {
 		case <-late:
 			t.Fatal("the stalled call did not release the store")
@@ -171,7 +171,7 @@ func TestLongListIsNotRead(t *testing.T) {
 }
 
 // An unread list occupies only a few buffers, however long it is.
-func TestLongListsTakeLittle(t *testing.T) {
+func TestUnreadListsUseBoundedMemory(t *testing.T) {
 	const lists, keys, most = 16, 1000, 4 * streamChunkBytes
 	store, manual := longStore(nil), clock.NewManual(time.Unix(1, 0))
 	kv := manyKVs(1, 64<<10)[0]
@@ -195,12 +195,12 @@ func TestLongListsTakeLittle(t *testing.T) {
 		return int64(stats.HeapAlloc)
 	}
 	conn := dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
-	_, err = pb.NewKVClient(conn).Range(within(t), &pb.RangeRequest{Key: []byte("a")}) // Warm up the server and the connection.
+	_, err = pb.NewKVClient(conn).Range(testContext(t), &pb.RangeRequest{Key: []byte("a")}) // Warm up the server and the connection.
 	require.NoError(t, err)
 	timers := manual.Timers()
 	before := heap()
 	for range lists {
-		stream, err := conn.NewStream(within(t), &grpc.StreamDesc{ServerStreams: true}, pb.KV_Range_FullMethodName)
+		stream, err := conn.NewStream(testContext(t), &grpc.StreamDesc{ServerStreams: true}, pb.KV_Range_FullMethodName)
 		require.NoError(t, err)
 		require.NoError(t, stream.SendMsg(&pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")}))
 		require.NoError(t, stream.CloseSend())
@@ -230,14 +230,14 @@ func TestCorruptAlarmBeforeListIsRead(t *testing.T) {
 			v.RecordListSize(1, 1, bytes)
 			v.Leave()
 			store, servers := longStore(manyKVs(3, 10)), make(chan *Server, 1)
-			store.confirm = func(context.Context) error {
-				suspect(<-servers)
+			store.onReadIndex = func(context.Context) error {
+				setCorruptAlarm(<-servers)
 				return nil
 			}
 			store.leader.Store(fakeMember)
 			s, addr := serve(t, Config{Admission: l, Transport: TransportPebbledash}, store)
 			servers <- s
-			_, err = pb.NewKVClient(dial(t, addr)).Range(within(t), all)
+			_, err = pb.NewKVClient(dial(t, addr)).Range(testContext(t), all)
 			requireRPC(t, rpctypes.ErrGRPCCorrupt, err)
 			require.Zero(t, store.streams.Load())
 		})

@@ -36,8 +36,8 @@ func callerOf(ctx context.Context) string {
 
 // The Lock service makes its internal calls on behalf of the client that asked for the lock. A client cannot
 // impersonate another client.
-func TestCallsInTheNameOfTheCaller(t *testing.T) {
-	serverTLS, clientTLS := certify(t)
+func TestLoopbackCallsKeepCallerIdentity(t *testing.T) {
+	serverTLS, clientTLS := newTLSConfigs(t)
 	serverTLS.ClientAuth, serverTLS.ClientCAs = tls.RequireAndVerifyClientCert, clientTLS.RootCAs
 	clientTLS.Certificates = serverTLS.Certificates
 	store := newFakeStore()
@@ -62,7 +62,7 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	go func() { _ = s.ServeOptionalTLS(plain, serverTLS) }()
 
 	locks := lockpb.NewLockClient(dial(t, addr, grpc.WithTransportCredentials(credentials.NewTLS(clientTLS))))
-	ctx := metadata.AppendToOutgoingContext(within(t), "token", "secret", "client-api-version", "3.7", "other", "x")
+	ctx := metadata.AppendToOutgoingContext(testContext(t), "token", "secret", "client-api-version", "3.7", "other", "x")
 	unlocked := make(chan error, 1)
 	go func() {
 		_, err := locks.Unlock(ctx, &lockpb.UnlockRequest{Key: []byte("k")})
@@ -78,7 +78,7 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	require.NoError(t, err)
 	for _, kv := range []pb.KVClient{kv, pb.NewKVClient(conn)} {
 		go func() {
-			_, _ = kv.DeleteRange(metadata.AppendToOutgoingContext(within(t), callerKey, id), &pb.DeleteRangeRequest{Key: []byte("k")})
+			_, _ = kv.DeleteRange(metadata.AppendToOutgoingContext(testContext(t), callerKey, id), &pb.DeleteRangeRequest{Key: []byte("k")})
 		}()
 		require.Equal(t, call{name: "nobody"}, <-calls)
 	}
@@ -96,27 +96,27 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 
 // Clients of a JSON proxy must not get the permissions of the proxy's certificate, even through the Lock service.
 func TestCertificateOfAProxy(t *testing.T) {
-	serverTLS, clientTLS := certify(t)
+	serverTLS, clientTLS := newTLSConfigs(t)
 	serverTLS.ClientAuth, serverTLS.ClientCAs = tls.RequireAndVerifyClientCert, clientTLS.RootCAs
 	clientTLS.Certificates = serverTLS.Certificates
 	s, addr := serve(t, Config{TLS: serverTLS, ClientCertAuth: true, BcryptCost: bcrypt.MinCost}, newFakeStore())
 	conn := dial(t, addr, grpc.WithTransportCredentials(credentials.NewTLS(clientTLS)))
 	client := pb.NewAuthClient(conn)
-	_, err := client.UserAdd(within(t), &pb.AuthUserAddRequest{Name: "gateway", Password: "unused"})
+	_, err := client.UserAdd(testContext(t), &pb.AuthUserAddRequest{Name: "gateway", Password: "unused"})
 	require.NoError(t, err)
-	_, err = client.UserGrantRole(within(t), &pb.AuthUserGrantRoleRequest{User: "gateway", Role: auth.Root})
+	_, err = client.UserGrantRole(testContext(t), &pb.AuthUserGrantRoleRequest{User: "gateway", Role: auth.Root})
 	require.NoError(t, err)
 	populate(t, s, client)
 
 	locks, unlock := lockpb.NewLockClient(conn), &lockpb.UnlockRequest{Key: []byte("k")}
-	_, err = locks.Unlock(within(t), unlock)
+	_, err = locks.Unlock(testContext(t), unlock)
 	require.NoError(t, err)
-	_, err = locks.Unlock(metadata.AppendToOutgoingContext(within(t), "grpcgateway-accept", "*/*"), unlock)
+	_, err = locks.Unlock(metadata.AppendToOutgoingContext(testContext(t), "grpcgateway-accept", "*/*"), unlock)
 	require.ErrorContains(t, err, rpctypes.ErrUserEmpty.Error())
 }
 
 // Loopback connections have no stream limit. Lock and JSON calls can therefore block without holding up other calls.
-func TestCallsThatWaitKeepNobodyOut(t *testing.T) {
+func TestBlockedLoopbackCallsDoNotBlockOthers(t *testing.T) {
 	const calls = 5
 	store := newFakeStore()
 	came, goOn := make(chan struct{}), make(chan struct{})
@@ -126,7 +126,7 @@ func TestCallsThatWaitKeepNobodyOut(t *testing.T) {
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
 	_, addr := serve(t, Config{MaxConcurrentStreams: 1}, store)
-	ctx := within(t)
+	ctx := testContext(t)
 	done := make(chan error, 2*calls)
 	for range calls {
 		conn := dial(t, addr)

@@ -19,13 +19,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// endless is a Mirror stream that keeps sending more changes for the same revision.
-type endless struct {
+// endlessStream is a Mirror stream that keeps sending more changes for the same revision.
+type endlessStream struct {
 	grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]
 	messages int
 }
 
-func (e *endless) RecvMsg(m any) error {
+func (e *endlessStream) RecvMsg(m any) error {
 	e.messages++
 	proto.Merge(m.(*migrationpb.MirrorRequest), &migrationpb.MirrorRequest{
 		After: 1, More: true,
@@ -37,8 +37,8 @@ func (e *endless) RecvMsg(m any) error {
 }
 
 // A revision that is too large is refused before all of it is in memory.
-func TestMirrorIsBounded(t *testing.T) {
-	e := &endless{}
+func TestMirrorRefusesOversizedRevision(t *testing.T) {
+	e := &endlessStream{}
 	_, _, err := receiveMirror(e)
 	require.Equal(t, codes.ResourceExhausted, status.Code(err), "%v", err)
 	require.Equal(t, maxMirrorBytes>>20, e.messages)
@@ -46,10 +46,10 @@ func TestMirrorIsBounded(t *testing.T) {
 
 // Begin must refuse to migrate into a cluster that is in use. It must not block that cluster's writes even briefly,
 // because a crash at that point would leave them blocked.
-func TestBeginLeavesUsedClusterAlone(t *testing.T) {
+func TestBeginRefusesClusterInUse(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{}, store)
-	_, err := migrationpb.NewMigrationClient(dial(t, addr)).Begin(within(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
+	_, err := migrationpb.NewMigrationClient(dial(t, addr)).Begin(testContext(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
 	require.ErrorContains(t, err, "must be a new, unused cluster")
 	changes, _, err := store.Records(member.MirrorTable)
 	require.NoError(t, err)
@@ -73,7 +73,7 @@ func TestImportFindsSurplusUsers(t *testing.T) {
 
 func TestMigrationFromItself(t *testing.T) {
 	_, addr := serve(t, Config{}, newFakeStore())
-	_, err := migrationpb.NewMigrationClient(dial(t, addr)).Begin(within(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: fakeCluster}})
+	_, err := migrationpb.NewMigrationClient(dial(t, addr)).Begin(testContext(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: fakeCluster}})
 	require.ErrorContains(t, err, "this cluster itself")
 }
 
@@ -83,7 +83,7 @@ func TestMigrationCallTimesOut(t *testing.T) {
 	_, err := store.WriteRecords(t.Context(), member.MirrorTable, 0, []mvcc.RecordWrite{{Key: member.MirrorOn, Value: []byte("{}")}})
 	require.NoError(t, err)
 	_, addr := serve(t, Config{RequestTimeout: time.Millisecond}, stalledRecords{store})
-	_, err = migrationpb.NewMigrationClient(dial(t, addr)).Abort(within(t), &migrationpb.AbortRequest{})
+	_, err = migrationpb.NewMigrationClient(dial(t, addr)).Abort(testContext(t), &migrationpb.AbortRequest{})
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 }
 
@@ -91,15 +91,15 @@ func TestMigrationCallTimesOut(t *testing.T) {
 func TestStopEndsMirror(t *testing.T) {
 	s, addr := serve(t, Config{}, openMember(t, engine.NewMem(), nil))
 	client := migrationpb.NewMigrationClient(dial(t, addr))
-	_, err := client.Begin(within(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
+	_, err := client.Begin(testContext(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
 	require.NoError(t, err)
-	stream, err := client.Mirror(within(t))
+	stream, err := client.Mirror(testContext(t))
 	require.NoError(t, err)
 	require.NoError(t, stream.Send(&migrationpb.MirrorRequest{ClusterId: 1, After: 1, Grants: []*migrationpb.Lease{{Id: 7, Ttl: 60}}}))
 	_, err = stream.Recv()
 	require.NoError(t, err)
 
-	s.Stop(within(t))
+	s.Stop(testContext(t))
 	_, err = stream.Recv()
 	requireRPC(t, rpctypes.ErrGRPCStopped, err)
 }
@@ -109,18 +109,18 @@ func TestMigrationDuringCorruptAlarm(t *testing.T) {
 	m := openMember(t, engine.NewMem(), nil)
 	s, addr := serve(t, Config{}, m)
 	client := migrationpb.NewMigrationClient(dial(t, addr))
-	_, err := client.Begin(within(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
+	_, err := client.Begin(testContext(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
 	require.NoError(t, err)
-	s.alarms.raise(within(t), alarm.Alarm{Kind: alarm.Corrupt, Member: 99})
+	s.alarms.raise(testContext(t), alarm.Alarm{Kind: alarm.Corrupt, Member: 99})
 	s.RecordsChanged(alarm.Table)
 
-	stream, err := client.Mirror(within(t))
+	stream, err := client.Mirror(testContext(t))
 	require.NoError(t, err)
 	require.NoError(t, stream.Send(&migrationpb.MirrorRequest{ClusterId: 1, After: 1, Grants: []*migrationpb.Lease{{Id: 7, Ttl: 60}}}))
 	_, err = stream.Recv()
 	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
-	_, err = client.Finish(within(t), &migrationpb.FinishRequest{ClusterId: 1, Revision: 1})
+	_, err = client.Finish(testContext(t), &migrationpb.FinishRequest{ClusterId: 1, Revision: 1})
 	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
-	_, err = client.Abort(within(t), &migrationpb.AbortRequest{})
+	_, err = client.Abort(testContext(t), &migrationpb.AbortRequest{})
 	require.NoError(t, err)
 }

@@ -39,7 +39,7 @@ func TestBasicLoginHasTheClientsAddress(t *testing.T) {
 
 	chain := []*x509.Certificate{{Subject: pkix.Name{CommonName: "root"}}}
 	state := tls.ConnectionState{PeerCertificates: chain, VerifiedChains: [][]*x509.Certificate{chain}}
-	ctx := peer.NewContext(within(t), &peer.Peer{AuthInfo: credentials.TLSInfo{State: state}})
+	ctx := peer.NewContext(testContext(t), &peer.Peer{AuthInfo: credentials.TLSInfo{State: state}})
 	ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(rpctypes.TokenFieldNameGRPC, "secret"))
 	// The addresses are only labels: the requests do not pass through a network.
 	for remote, want := range map[string]string{
@@ -69,6 +69,6 @@ func TestBasicLoginHasTheClientsAddress(t *testing.T) {
 func TestBasicLoginAfterStop(t *testing.T) {
 	s, _ := serve(t, Config{}, newFakeStore())
 	s.Close()
-	_, err := s.logIn(within(t), "127.0.0.1:1", "alice", "alice")
+	_, err := s.logIn(testContext(t), "127.0.0.1:1", "alice", "alice")
 	requireRPC(t, rpctypes.ErrGRPCStopped, err)
 }

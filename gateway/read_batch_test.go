@@ -31,7 +31,7 @@ func (s slowStore) Read(ctx context.Context, op evaluate.Op, serializable bool, 
 
 // Three reads in a batch share two seats, and the second read is slow. The third read must get the first read's seat
 // while the second read is still running.
-func TestSeatOfReadBeforeSlowOne(t *testing.T) {
+func TestSlowReadDoesNotHoldEarlierSeat(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxInflight: 4}) // Single-key reads get two seats, and lists get the other two.
 	require.NoError(t, err)
 	slow := slowStore{release: make(chan struct{})}
@@ -59,7 +59,7 @@ func TestSeatOfReadBeforeSlowOne(t *testing.T) {
 		answered[key] = ended
 		kv := pb.NewKVClient(dial(t, r.addr))
 		go func() {
-			_, err := kv.Range(within(t), &pb.RangeRequest{Key: []byte(key)})
+			_, err := kv.Range(testContext(t), &pb.RangeRequest{Key: []byte(key)})
 			ended <- err
 		}()
 		<-came
@@ -78,16 +78,16 @@ func TestSeatOfReadBeforeSlowOne(t *testing.T) {
 	}
 }
 
-// TestSlowReadOnKeptGoroutine blocks the batchReader's worker goroutine with a slow read. A later batch must still be
+// TestSlowReadOnWorkerGoroutine blocks the batchReader's worker goroutine with a slow read. A later batch must still be
 // answered.
-func TestSlowReadOnKeptGoroutine(t *testing.T) {
+func TestSlowReadOnWorkerGoroutine(t *testing.T) {
 	slow := slowStore{release: make(chan struct{})}
 	r := newAsyncRig(t, Config{}, func(s *Server) {
 		slow.Store = s.store
 		s.store = slow
 	})
 	get := func(key string) error {
-		_, err := r.Range(within(t), &pb.RangeRequest{Key: []byte(key)})
+		_, err := r.Range(testContext(t), &pb.RangeRequest{Key: []byte(key)})
 		return err
 	}
 	require.NoError(t, get("first"))

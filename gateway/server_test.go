@@ -44,10 +44,10 @@ func requireHeader(t *testing.T, h *pb.ResponseHeader) {
 	require.Equal(t, want.String(), h.String())
 }
 
-func TestVerbs(t *testing.T) {
+func TestKVMethods(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{}, store)
-	cc, ctx := dial(t, addr), within(t)
+	cc, ctx := dial(t, addr), testContext(t)
 	kv, key := pb.NewKVClient(cc), []byte("k")
 
 	var asked evaluate.Op
@@ -119,7 +119,7 @@ func responsesOf(op evaluate.Op) []evaluate.Op {
 
 func TestRequestTooLarge(t *testing.T) {
 	_, addr := serve(t, Config{MaxRequestBytes: 1000}, newFakeStore())
-	kv, ctx := pb.NewKVClient(dial(t, addr)), within(t)
+	kv, ctx := pb.NewKVClient(dial(t, addr)), testContext(t)
 	key := []byte("k")
 	_, err := kv.Put(ctx, &pb.PutRequest{Key: key, Value: make([]byte, 900)})
 	require.NoError(t, err)
@@ -138,7 +138,7 @@ func TestRequestTooLarge(t *testing.T) {
 func TestRangeStream(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{StreamChunkBytes: 10}, store)
-	kv, ctx := pb.NewKVClient(dial(t, addr)), within(t)
+	kv, ctx := pb.NewKVClient(dial(t, addr)), testContext(t)
 	keys := func(names ...string) (kvs []*mvccpb.KeyValue) {
 		for _, n := range names {
 			kvs = append(kvs, &mvccpb.KeyValue{Key: []byte(n)})
@@ -233,7 +233,7 @@ func TestPanicBarrier(t *testing.T) {
 	}
 	logged := &lockedBuffer{}
 	_, addr := serve(t, Config{Logger: slog.New(slog.NewTextHandler(logged, nil))}, store)
-	kv, ctx := pb.NewKVClient(dial(t, addr)), within(t)
+	kv, ctx := pb.NewKVClient(dial(t, addr)), testContext(t)
 	for range 2 {
 		_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("k"), Value: []byte("secret")})
 		requireRPC(t, errInternal, err)
@@ -249,7 +249,7 @@ func TestPanicBarrier(t *testing.T) {
 	require.NotContains(t, logged.String(), "secret")
 }
 
-func TestWritesAreBounded(t *testing.T) {
+func TestWriteDeadlines(t *testing.T) {
 	store := newFakeStore()
 	store.do = func(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 		if _, ok := op.(*evaluate.Put); ok {
@@ -266,7 +266,7 @@ func TestWritesAreBounded(t *testing.T) {
 	put := &pb.PutRequest{Key: []byte("k")}
 	_, err := kv.Put(t.Context(), put)
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
-	_, err = kv.Put(within(t), put)
+	_, err = kv.Put(testContext(t), put)
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
@@ -287,9 +287,9 @@ func TestRetriedWritesAreBounded(t *testing.T) {
 	}
 	_, addr := serve(t, Config{RequestTimeout: 100 * time.Millisecond}, store)
 	kv := pb.NewKVClient(dial(t, addr))
-	_, err := kv.Put(within(t), &pb.PutRequest{Key: []byte("k")})
+	_, err := kv.Put(testContext(t), &pb.PutRequest{Key: []byte("k")})
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
-	_, err = kv.DeleteRange(within(t), &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
+	_, err = kv.DeleteRange(testContext(t), &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 }
 
@@ -305,7 +305,7 @@ func TestSlowDeleteIsRetried(t *testing.T) {
 		return evaluate.Result{Deleted: 7}, nil
 	}
 	_, addr := serve(t, Config{Clock: manual, RequestTimeout: time.Second}, store)
-	res, err := pb.NewKVClient(dial(t, addr)).DeleteRange(within(t), &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
+	res, err := pb.NewKVClient(dial(t, addr)).DeleteRange(testContext(t), &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
 	require.NoError(t, err)
 	require.EqualValues(t, 7, res.Deleted)
 	require.EqualValues(t, 2, attempts.Load())
@@ -314,7 +314,7 @@ func TestSlowDeleteIsRetried(t *testing.T) {
 func TestRequireLeader(t *testing.T) {
 	store, manual := newFakeStore(), clock.NewManual(time.Unix(0, 0))
 	_, addr := serve(t, Config{Clock: manual, ElectionTimeout: time.Second}, store)
-	cc, ctx := dial(t, addr), within(t)
+	cc, ctx := dial(t, addr), testContext(t)
 	strict := metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
 	kv, leases := pb.NewKVClient(cc), pb.NewLeaseClient(cc)
 
@@ -421,7 +421,7 @@ func TestStopWaitsForCallsAndEndsStreams(t *testing.T) {
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
 	s, addr := serve(t, Config{}, store)
-	cc, ctx := dial(t, addr), within(t)
+	cc, ctx := dial(t, addr), testContext(t)
 	kv := pb.NewKVClient(cc)
 	alive, err := pb.NewLeaseClient(cc).LeaseKeepAlive(ctx)
 	require.NoError(t, err)
@@ -451,7 +451,7 @@ func TestStopWaitsForCallsAndEndsStreams(t *testing.T) {
 	<-stopped
 }
 
-func TestStopIsBounded(t *testing.T) {
+func TestStopCancelsCallsWhenContextEnds(t *testing.T) {
 	store := newFakeStore()
 	entered := make(chan struct{})
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
@@ -476,10 +476,10 @@ func TestStopIsBounded(t *testing.T) {
 func TestGRPCHealth(t *testing.T) {
 	_, addr := serve(t, Config{}, newFakeStore())
 	client := healthpb.NewHealthClient(dial(t, addr))
-	h, err := client.Check(within(t), &healthpb.HealthCheckRequest{})
+	h, err := client.Check(testContext(t), &healthpb.HealthCheckRequest{})
 	require.NoError(t, err)
 	require.Equal(t, healthpb.HealthCheckResponse_SERVING, h.Status)
-	_, err = client.Check(within(t), &healthpb.HealthCheckRequest{Service: "etcdserverpb.KV"})
+	_, err = client.Check(testContext(t), &healthpb.HealthCheckRequest{Service: "etcdserverpb.KV"})
 	require.Equal(t, codes.NotFound, status.Code(err))
 }
 
@@ -491,7 +491,7 @@ func TestSlowCallsAreLoggedOnceASecond(t *testing.T) {
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
 	_, addr := serve(t, Config{Logger: slog.New(slog.NewTextHandler(logged, nil)), Clock: manual}, store)
-	kv, ctx := pb.NewKVClient(dial(t, addr)), within(t)
+	kv, ctx := pb.NewKVClient(dial(t, addr)), testContext(t)
 	for range 6 {
 		// Each put takes 0.4 s. At most one slow request is logged per second, so only the first and fourth puts
 		// appear.

@@ -21,20 +21,20 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// anyLease is a store in which every lease exists.
-type anyLease struct{ *fakeStore }
+// allLeasesExistStore is a store in which every lease exists.
+type allLeasesExistStore struct{ *fakeStore }
 
-func (anyLease) LeaseTimeToLive(_ context.Context, id int64, _ bool) (member.LeaseInfo, error) {
+func (allLeasesExistStore) LeaseTimeToLive(_ context.Context, id int64, _ bool) (member.LeaseInfo, error) {
 	return member.LeaseInfo{ID: id, GrantedTTL: 9, TTL: 9}, nil
 }
 
 // After a leader change, the server retries requests that are safe to repeat. The test covers a Lock call, and a lease
 // grant whose ID the server has chosen.
-func TestAskedAgainOfTheNextLeader(t *testing.T) {
+func TestRetryAfterLeaderChange(t *testing.T) {
 	for _, wasDone := range []bool{false, true} {
 		store := newFakeStore()
-		_, addr := serve(t, Config{}, anyLease{store})
-		cc, ctx := dial(t, addr), within(t)
+		_, addr := serve(t, Config{}, allLeasesExistStore{store})
+		cc, ctx := dial(t, addr), testContext(t)
 		var grants []int64
 		places := 0
 		store.do = func(_ context.Context, op evaluate.Op) (evaluate.Result, error) {
@@ -86,7 +86,7 @@ func TestAskedAgainOfTheNextLeader(t *testing.T) {
 func TestLeases(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{}, store)
-	client, ctx := pb.NewLeaseClient(dial(t, addr)), within(t)
+	client, ctx := pb.NewLeaseClient(dial(t, addr)), testContext(t)
 
 	var ids []int64
 	store.do = func(_ context.Context, op evaluate.Op) (evaluate.Result, error) {
@@ -155,7 +155,7 @@ func TestLeases(t *testing.T) {
 func TestMaintenance(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{}, store)
-	client, ctx := pb.NewMaintenanceClient(dial(t, addr)), within(t)
+	client, ctx := pb.NewMaintenanceClient(dial(t, addr)), testContext(t)
 
 	st, err := client.Status(ctx, &pb.StatusRequest{})
 	require.NoError(t, err)
@@ -203,7 +203,7 @@ func TestMaintenance(t *testing.T) {
 	require.Equal(t, []int64{6, -1}, []int64{hashKV.HashRevision, hashKV.CompactRevision})
 
 	moved := ""
-	store.change = func(verb string, id uint64, _ ...string) error {
+	store.onMemberChange = func(verb string, id uint64, _ ...string) error {
 		moved = fmt.Sprintf("%s %x", verb, id)
 		return nil
 	}
@@ -217,7 +217,7 @@ func TestMaintenance(t *testing.T) {
 	_, err = client.MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: fakeVoter})
 	require.NoError(t, err)
 	require.Equal(t, "move leader 3f", moved)
-	store.change = func(string, uint64, ...string) error { return group.ErrTimeout }
+	store.onMemberChange = func(string, uint64, ...string) error { return group.ErrTimeout }
 	_, err = client.MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: fakeVoter})
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 	store.leader.Store(1)
@@ -241,7 +241,7 @@ func TestMaintenance(t *testing.T) {
 func TestCluster(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{}, store)
-	client, ctx := pb.NewClusterClient(dial(t, addr)), within(t)
+	client, ctx := pb.NewClusterClient(dial(t, addr)), testContext(t)
 	header := func(h *pb.ResponseHeader) {
 		t.Helper()
 		require.Equal(t, []uint64{fakeCluster, fakeMember, 0, fakeTerm},
@@ -264,7 +264,7 @@ func TestCluster(t *testing.T) {
 	}
 
 	var asked string
-	store.change = func(verb string, id uint64, urls ...string) error {
+	store.onMemberChange = func(verb string, id uint64, urls ...string) error {
 		asked = fmt.Sprintf("%s %x %v", verb, id, urls)
 		return nil
 	}
@@ -303,10 +303,10 @@ func TestCluster(t *testing.T) {
 }
 
 // The store's refusals reach the client as etcd's errors.
-func TestClusterRefuses(t *testing.T) {
+func TestClusterErrorsAreTranslated(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{}, store)
-	client, ctx := pb.NewClusterClient(dial(t, addr)), within(t)
+	client, ctx := pb.NewClusterClient(dial(t, addr)), testContext(t)
 	urls := []string{"http://h:1"}
 	verbs := map[string]func() error{
 		"add": func() error { _, err := client.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: urls}); return err },
@@ -334,7 +334,7 @@ func TestClusterRefuses(t *testing.T) {
 		member.ErrUnhealthy:        rpctypes.ErrGRPCUnhealthy,
 		group.ErrLeaderChanged:     rpctypes.ErrGRPCLeaderChanged,
 	} {
-		store.change = func(string, uint64, ...string) error { return refusal }
+		store.onMemberChange = func(string, uint64, ...string) error { return refusal }
 		for _, ask := range verbs {
 			requireRPC(t, want, ask())
 		}
@@ -347,7 +347,7 @@ func TestLearner(t *testing.T) {
 	hub.Start(store, fakeRevision)
 	t.Cleanup(hub.Close)
 	_, addr := serve(t, Config{Hub: hub}, store)
-	cc, ctx := dial(t, addr), within(t)
+	cc, ctx := dial(t, addr), testContext(t)
 	kv, maintenance := pb.NewKVClient(cc), pb.NewMaintenanceClient(cc)
 	key := []byte("k")
 	calls := map[string]func() error{
@@ -418,7 +418,7 @@ func TestLearner(t *testing.T) {
 
 func TestAuth(t *testing.T) {
 	_, addr := serve(t, Config{}, newFakeStore())
-	client, ctx := pb.NewAuthClient(dial(t, addr)), within(t)
+	client, ctx := pb.NewAuthClient(dial(t, addr)), testContext(t)
 	st, err := client.AuthStatus(ctx, &pb.AuthStatusRequest{})
 	require.NoError(t, err)
 	requireHeader(t, st.Header)

@@ -22,8 +22,8 @@ import (
 // messages.
 type snapshotSink struct {
 	grpc.ServerStreamingServer[pb.SnapshotResponse]
-	got  []*pb.SnapshotResponse
-	fail int
+	got       []*pb.SnapshotResponse
+	failAfter int
 	// unsent is the message for which Send failed.
 	unsent *pb.SnapshotResponse
 }
@@ -33,7 +33,7 @@ var errGone = status.Error(codes.Unavailable, "the client is gone")
 func (s *snapshotSink) Context() context.Context { return context.Background() }
 
 func (s *snapshotSink) Send(r *pb.SnapshotResponse) error {
-	if s.fail > 0 && len(s.got) == s.fail {
+	if s.failAfter > 0 && len(s.got) == s.failAfter {
 		s.unsent = r
 		return errGone
 	}
@@ -89,7 +89,7 @@ func TestSnapshotMessages(t *testing.T) {
 
 // A send that has timed out may still read its message (guardedStream.SendMsg), while the store reuses its buffer.
 func TestFailedSnapshotWriteRetainsNothing(t *testing.T) {
-	sink := &snapshotSink{fail: 1}
+	sink := &snapshotSink{failAfter: 1}
 	out := &snapshotSender{stream: sink, left: 3 * snapshotChunkBytes, mayContinue: func() error { return nil }}
 	page := bytes.Repeat([]byte{1}, 2*snapshotChunkBytes)
 	_, err := out.Write(page)
@@ -127,7 +127,7 @@ func TestSnapshotFails(t *testing.T) {
 			}
 			s := New(Config{}, store)
 			t.Cleanup(s.Close)
-			sink := &snapshotSink{fail: c.fail}
+			sink := &snapshotSink{failAfter: c.fail}
 			require.ErrorContains(t, (&maintenanceServer{serviceBase: s.serviceBase, stalls: s.stalls}).Snapshot(&pb.SnapshotRequest{}, sink), c.want)
 			require.Len(t, sink.got, c.sent, "a failed snapshot must not send a checksum")
 		})

@@ -53,12 +53,12 @@ func TestStalledClientReleasesStore(t *testing.T) {
 	}
 	s, addr := serve(t, Config{Clock: manual, StreamChunkBytes: len(chunk)}, store)
 	list := func() func() error {
-		stream, err := pb.NewKVClient(dial(t, addr)).RangeStream(within(t), &pb.RangeRequest{Key: []byte("k")})
+		stream, err := pb.NewKVClient(dial(t, addr)).RangeStream(testContext(t), &pb.RangeRequest{Key: []byte("k")})
 		require.NoError(t, err)
 		return func() error { _, err := stream.Recv(); return err }
 	}
 	snapshot := func() func() error {
-		stream, err := pb.NewMaintenanceClient(dial(t, addr)).Snapshot(within(t), &pb.SnapshotRequest{})
+		stream, err := pb.NewMaintenanceClient(dial(t, addr)).Snapshot(testContext(t), &pb.SnapshotRequest{})
 		require.NoError(t, err)
 		return func() error { _, err := stream.Recv(); return err }
 	}
@@ -66,7 +66,7 @@ func TestStalledClientReleasesStore(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			before := testutil.ToFloat64(s.metrics.stalledStreams)
 			recv := begin()
-			late := within(t).Done()
+			late := testContext(t).Done()
 			// Advance the clock only after the call has reached the store. Otherwise the server could time out while
 			// waiting for the request.
 			select {

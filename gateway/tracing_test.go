@@ -28,8 +28,8 @@ import (
 
 // These are the traceparent headers of a sampled call and of an unsampled call.
 const (
-	wantedParent   = "00-0123456789abcdef0123456789abcdef-00f067aa0ba902b7-01"
-	unwantedParent = "00-0123456789abcdef0123456789abcdef-00f067aa0ba902b7-00"
+	sampledParent   = "00-0123456789abcdef0123456789abcdef-00f067aa0ba902b7-01"
+	unsampledParent = "00-0123456789abcdef0123456789abcdef-00f067aa0ba902b7-00"
 )
 
 func recorder() (*tracetest.SpanRecorder, *sdktrace.TracerProvider) {
@@ -37,22 +37,22 @@ func recorder() (*tracetest.SpanRecorder, *sdktrace.TracerProvider) {
 	return r, sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(r))
 }
 
-// steps marks the given steps in a request's trace, one millisecond apart.
-func steps(ctx context.Context, c *clock.Manual, passed ...tracing.Step) {
+// markSteps marks the given steps in a request's trace, one millisecond apart.
+func markSteps(ctx context.Context, c *clock.Manual, passed ...tracing.Step) {
 	for _, s := range passed {
 		c.Advance(time.Millisecond)
 		tracing.From(ctx).Mark(s)
 	}
 }
 
-// stretch is a child span. Its times are in milliseconds since the start of its call.
-type stretch struct {
+// spanTimes is a child span. Its times are in milliseconds since the start of its call.
+type spanTimes struct {
 	name     string
 	from, to int
 }
 
-// stretchesOf returns a call's root span, and the names and times of its child spans.
-func stretchesOf(t *testing.T, spans []sdktrace.ReadOnlySpan) (root sdktrace.ReadOnlySpan, got []stretch) {
+// spanTimesOf returns a call's root span, and the names and times of its child spans.
+func spanTimesOf(t *testing.T, spans []sdktrace.ReadOnlySpan) (root sdktrace.ReadOnlySpan, got []spanTimes) {
 	t.Helper()
 	require.NotEmpty(t, spans)
 	root = spans[len(spans)-1]
@@ -60,7 +60,7 @@ func stretchesOf(t *testing.T, spans []sdktrace.ReadOnlySpan) (root sdktrace.Rea
 		require.Equal(t, root.SpanContext().SpanID(), s.Parent().SpanID(), s.Name())
 		require.Equal(t, root.SpanContext().TraceID(), s.SpanContext().TraceID(), s.Name())
 		since := func(at time.Time) int { return int(at.Sub(root.StartTime()) / time.Millisecond) }
-		got = append(got, stretch{s.Name(), since(s.StartTime()), since(s.EndTime())})
+		got = append(got, spanTimes{s.Name(), since(s.StartTime()), since(s.EndTime())})
 	}
 	return root, got
 }
@@ -84,80 +84,80 @@ func TestSpans(t *testing.T) {
 	}
 
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
-		steps(ctx, c, tracing.Submitted, tracing.Evaluating, tracing.Evaluated, tracing.Proposed,
+		markSteps(ctx, c, tracing.Submitted, tracing.Evaluating, tracing.Evaluated, tracing.Proposed,
 			tracing.Logged, tracing.Committed, tracing.Applied)
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
-	_, err := kv.Put(within(t), &pb.PutRequest{Key: []byte("k")})
+	_, err := kv.Put(testContext(t), &pb.PutRequest{Key: []byte("k")})
 	require.NoError(t, err)
-	root, got := stretchesOf(t, spans())
+	root, got := spanTimesOf(t, spans())
 	require.Equal(t, "etcdserverpb.KV/Put", root.Name())
 	require.False(t, root.Parent().IsValid())
 	require.Equal(t, codes.Unset, root.Status().Code)
 	require.Contains(t, root.Attributes(), attribute.String("rpc.response.status_code", "OK"))
 	require.Contains(t, root.Attributes(), attribute.String("rpc.method", "etcdserverpb.KV/Put"))
-	require.Equal(t, []stretch{
+	require.Equal(t, []spanTimes{
 		{"pending", 1, 2}, {"evaluate", 2, 3}, {"log", 4, 5}, {"commit", 5, 6}, {"apply", 6, 7},
 	}, got)
 
 	// The entry commits before this member has logged it, so the step Logged is missing.
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
-		steps(ctx, c, tracing.Submitted, tracing.Evaluating, tracing.Evaluated, tracing.Proposed,
+		markSteps(ctx, c, tracing.Submitted, tracing.Evaluating, tracing.Evaluated, tracing.Proposed,
 			tracing.Committed, tracing.Applied)
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
-	_, err = kv.Put(within(t), &pb.PutRequest{Key: []byte("k")})
+	_, err = kv.Put(testContext(t), &pb.PutRequest{Key: []byte("k")})
 	require.NoError(t, err)
-	_, got = stretchesOf(t, spans())
-	require.Equal(t, []stretch{{"pending", 1, 2}, {"evaluate", 2, 3}, {"log", 4, 5}, {"apply", 5, 6}}, got)
+	_, got = spanTimesOf(t, spans())
+	require.Equal(t, []spanTimes{{"pending", 1, 2}, {"evaluate", 2, 3}, {"log", 4, 5}, {"apply", 5, 6}}, got)
 
 	// The spans of a failed call show where it failed.
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
-		steps(ctx, c, tracing.Submitted)
+		markSteps(ctx, c, tracing.Submitted)
 		c.Advance(time.Second)
 		return evaluate.Result{}, mvcc.ErrFutureRevision
 	}
-	_, err = kv.Put(within(t), &pb.PutRequest{Key: []byte("k")})
+	_, err = kv.Put(testContext(t), &pb.PutRequest{Key: []byte("k")})
 	require.Error(t, err)
 	all := spans()
-	root, got = stretchesOf(t, all)
-	require.Equal(t, []stretch{{"pending", 1, 1001}}, got)
+	root, got = spanTimesOf(t, all)
+	require.Equal(t, []spanTimes{{"pending", 1, 1001}}, got)
 	require.Equal(t, codes.Error, all[0].Status().Code)
 	require.Equal(t, codes.Error, root.Status().Code)
 	require.Equal(t, "OUT_OF_RANGE", root.Status().Description)
 
 	store.read = func(ctx context.Context, _ evaluate.Op, _ bool) (evaluate.Result, error) {
-		steps(ctx, c, tracing.ReadPointRequested, tracing.ReadPointReceived, tracing.Ready, tracing.Reading, tracing.Read)
+		markSteps(ctx, c, tracing.ReadPointRequested, tracing.ReadPointReceived, tracing.Ready, tracing.Reading, tracing.Read)
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
-	_, err = kv.Range(within(t), &pb.RangeRequest{Key: []byte("k")})
+	_, err = kv.Range(testContext(t), &pb.RangeRequest{Key: []byte("k")})
 	require.NoError(t, err)
-	root, got = stretchesOf(t, spans())
+	root, got = spanTimesOf(t, spans())
 	require.Equal(t, "etcdserverpb.KV/Range", root.Name())
-	require.Equal(t, []stretch{{"point", 1, 2}, {"wait", 2, 3}, {"read", 4, 5}}, got)
+	require.Equal(t, []spanTimes{{"point", 1, 2}, {"wait", 2, 3}, {"read", 4, 5}}, got)
 
 	// Trace a write that a member forwards to the sequencer.
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
-		steps(ctx, c, tracing.Forwarded, tracing.Returned, tracing.Ready)
+		markSteps(ctx, c, tracing.Forwarded, tracing.Returned, tracing.Ready)
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
-	_, err = kv.Put(within(t), &pb.PutRequest{Key: []byte("k")})
+	_, err = kv.Put(testContext(t), &pb.PutRequest{Key: []byte("k")})
 	require.NoError(t, err)
-	_, got = stretchesOf(t, spans())
-	require.Equal(t, []stretch{{"forward", 1, 2}, {"wait", 2, 3}}, got)
+	_, got = spanTimesOf(t, spans())
+	require.Equal(t, []spanTimes{{"forward", 1, 2}, {"wait", 2, 3}}, got)
 
 	store.stream = func(ctx context.Context, _ *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
-		steps(ctx, c, tracing.ReadPointRequested, tracing.Ready, tracing.Reading, tracing.Read)
+		markSteps(ctx, c, tracing.ReadPointRequested, tracing.Ready, tracing.Reading, tracing.Read)
 		return evaluate.Result{Revision: fakeRevision}, emit()
 	}
-	stream, err := kv.RangeStream(within(t), &pb.RangeRequest{Key: []byte("k")})
+	stream, err := kv.RangeStream(testContext(t), &pb.RangeRequest{Key: []byte("k")})
 	require.NoError(t, err)
 	for err == nil {
 		_, err = stream.Recv()
 	}
-	root, got = stretchesOf(t, spans())
+	root, got = spanTimesOf(t, spans())
 	require.Equal(t, "etcdserverpb.KV/RangeStream", root.Name())
-	require.Equal(t, []stretch{{"point", 1, 2}, {"read", 3, 4}}, got)
+	require.Equal(t, []spanTimes{{"point", 1, 2}, {"read", 3, 4}}, got)
 }
 
 // TestSpanOfQueue makes a write wait for the only seat.
@@ -181,7 +181,7 @@ func testSpanOfQueue(t *testing.T, by Transport) { //nolint:thelper // It is the
 	done := make(chan error, writes)
 	for range writes {
 		go func() {
-			_, err := kv.Put(within(t), &pb.PutRequest{Key: []byte("/registry/pods/a/b")})
+			_, err := kv.Put(testContext(t), &pb.PutRequest{Key: []byte("/registry/pods/a/b")})
 			done <- err
 		}()
 	}
@@ -227,7 +227,7 @@ func TestSampling(t *testing.T) {
 		ctx, call := newTracer(&cfg).begin(ctx, "/p.S/M")
 		return call, ctx
 	}
-	call, ctx := begin(0, wantedParent)
+	call, ctx := begin(0, sampledParent)
 	require.NotNil(t, call)
 	require.NotNil(t, tracing.From(ctx))
 	call.end(nil)
@@ -238,12 +238,12 @@ func TestSampling(t *testing.T) {
 	require.True(t, span.Parent().IsRemote())
 	require.Equal(t, "a=b", span.SpanContext().TraceState().String())
 
-	for _, parent := range []string{unwantedParent, ""} {
+	for _, parent := range []string{unsampledParent, ""} {
 		call, ctx = begin(0, parent)
 		require.Nil(t, call)
 		require.Nil(t, tracing.From(ctx))
 	}
-	call, _ = begin(million, unwantedParent)
+	call, _ = begin(million, unsampledParent)
 	require.Nil(t, call, "the client's trace context disables sampling")
 	call, _ = begin(million, "")
 	require.NotNil(t, call)
@@ -267,18 +267,18 @@ func TestSampling(t *testing.T) {
 }
 
 // Untraced calls cost almost no allocations.
-func TestNotTracedIsFree(t *testing.T) {
+func TestUntracedCallAllocations(t *testing.T) {
 	_, provider := recorder()
 	cfg := Config{TracerProvider: provider}.withDefaults()
 	tr := newTracer(&cfg)
 	ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs("hasleader", "true"))
 	require.Zero(t, testing.AllocsPerRun(100, func() { _, _ = tr.begin(ctx, "/p.S/M") }))
-	ctx = metadata.NewIncomingContext(t.Context(), metadata.Pairs("traceparent", unwantedParent))
+	ctx = metadata.NewIncomingContext(t.Context(), metadata.Pairs("traceparent", unsampledParent))
 	require.LessOrEqual(t, testing.AllocsPerRun(100, func() { _, _ = tr.begin(ctx, "/p.S/M") }), 1.0)
 }
 
-// TestStretchesAreDocumented checks that the table of spans in docs/monitoring.md matches childSpans exactly.
-func TestStretchesAreDocumented(t *testing.T) {
+// TestChildSpansAreDocumented checks that the table of spans in docs/monitoring.md matches childSpans exactly.
+func TestChildSpansAreDocumented(t *testing.T) {
 	page, err := os.ReadFile("../docs/monitoring.md")
 	require.NoError(t, err)
 	_, table, _ := strings.Cut(string(page), "| span | from | to |\n| --- | --- | --- |\n")
@@ -304,7 +304,7 @@ func BenchmarkTracing(b *testing.B) {
 		name       string
 		perMillion int32
 		parent     string
-	}{{"not sampled", 0, ""}, {"parent not sampled", 0, unwantedParent}, {"sampled", million, ""}} {
+	}{{"not sampled", 0, ""}, {"parent not sampled", 0, unsampledParent}, {"sampled", million, ""}} {
 		b.Run(c.name, func(b *testing.B) {
 			cfg := Config{TracerProvider: provider, TracesPerMillion: c.perMillion}.withDefaults()
 			tr := newTracer(&cfg)

@@ -12,20 +12,20 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// dialNarrow connects with stream windows that do not grow by themselves.
-func dialNarrow(t *testing.T, addr string) *grpc.ClientConn {
+// dialStaticWindow connects with stream windows that do not grow by themselves.
+func dialStaticWindow(t *testing.T, addr string) *grpc.ClientConn {
 	t.Helper()
 	return dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(1<<16))
 }
 
 // A client sends many Range requests and leaves the answers unread. This must not block a later put. The server may
 // drop unsent answers to save memory, but must compute them again later.
-func TestUnreadReads(t *testing.T) {
+func TestUnreadRangesDoNotBlockPut(t *testing.T) {
 	const calls, size = 100, 1 << 20
 	r := newAsyncRig(t, Config{})
-	cc := dialNarrow(t, r.addr)
+	cc := dialStaticWindow(t, r.addr)
 	put := func() {
-		_, err := pb.NewKVClient(cc).Put(within(t), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, size)})
+		_, err := pb.NewKVClient(cc).Put(testContext(t), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, size)})
 		require.NoError(t, err)
 	}
 	put()

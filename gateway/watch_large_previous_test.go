@@ -19,15 +19,15 @@ import (
 )
 
 const (
-	// largePreviousKeys is the number of keys that largePrevious deletes. Their values fill two fragments.
+	// largePreviousKeys is the number of keys that serveLargePrevious deletes. Their values fill two fragments.
 	largePreviousKeys = 30
 	// largePreviousBytes is the size of each deleted value.
 	largePreviousBytes = 100_000
 )
 
-// largePrevious starts a server whose revision 4 deletes keys with large values. The delete events are small, but with
+// serveLargePrevious starts a server whose revision 4 deletes keys with large values. The delete events are small, but with
 // PrevKv they exceed MaxRevisionBytes. Revisions 3 and 5 each put a small key.
-func largePrevious(t *testing.T, cfg Config) *watchRig {
+func serveLargePrevious(t *testing.T, cfg Config) *watchRig {
 	t.Helper()
 	w := serveWatch(t, cfg, watchcache.Config{MaxRevisionBytes: 5 * largePreviousBytes / 2})
 	var puts, deletes []string
@@ -47,7 +47,7 @@ func largePrevious(t *testing.T, cfg Config) *watchRig {
 // watchPrevious starts a watch with PrevKv at revision 3, and receives the put of that revision.
 func (w *watchRig) watchPrevious(fragment bool) {
 	w.Helper()
-	r := on("0", "1")
+	r := watchRequest("0", "1")
 	r.StartRevision, r.PrevKv, r.Fragment = 3, true, fragment
 	w.create(r)
 	w.expect("#0@5 created")
@@ -84,18 +84,18 @@ func (w *watchRig) expectDeletes() (withPrevious int) {
 // Previous values (PrevKv) count toward the size limits of watch responses.
 func TestWatchLargePreviousValues(t *testing.T) {
 	t.Run("a response is bounded", func(t *testing.T) {
-		w := largePrevious(t, Config{MaxWatchResponseBytes: 1 << 20})
+		w := serveLargePrevious(t, Config{MaxWatchResponseBytes: 1 << 20})
 		w.watchPrevious(false)
 		r, err := w.stream.Recv()
 		require.NoError(t, err)
 		require.Equal(t, reasonLargeRevision, r.CancelReason)
 		require.Equal(t, int64(5), r.CompactRevision)
 		// The cancelled watch gets no more events, and the stream accepts a new watch.
-		w.create(on("x", ""))
+		w.create(watchRequest("x", ""))
 		w.expect("#1@5 created")
 	})
 	t.Run("fragments are sent while they are read", func(t *testing.T) {
-		w := largePrevious(t, Config{MaxWatchResponseBytes: 1 << 20})
+		w := serveLargePrevious(t, Config{MaxWatchResponseBytes: 1 << 20})
 		var sentBeforeLast atomic.Int64
 		hook := func(key string) {
 			if key == fmt.Sprintf("%04d", largePreviousKeys-1) {
@@ -110,8 +110,8 @@ func TestWatchLargePreviousValues(t *testing.T) {
 	})
 	for _, fragment := range []bool{false, true} {
 		t.Run(fmt.Sprintf("at the end of a delivery, fragment=%t", fragment), func(t *testing.T) {
-			w := largePrevious(t, Config{})
-			r := on("0", "01")
+			w := serveLargePrevious(t, Config{})
+			r := watchRequest("0", "01")
 			r.StartRevision, r.PrevKv, r.Fragment = 3, true, fragment
 			w.create(r)
 			w.expect("#0@5 created")
@@ -134,13 +134,13 @@ func (w *watchRig) compactAtPrevious(i int) {
 
 // A compaction may remove large previous values while the server reads them for a watch. As in etcd, the events then
 // arrive without PrevKv, and the watch continues. For a response that is sent in parts, see
-// TestPreviousValuesInPartsAreCompacted.
+// TestCompactionAbortsStreamedPrevKvResponse.
 func TestWatchLargePreviousValuesAreCompacted(t *testing.T) {
 	for _, mode := range []string{"fragments", "assembled", "measured"} {
 		// Try an early and a late compaction. At key 3, the values read so far have just exceeded MaxRevisionBytes.
 		for _, at := range []int{3, largePreviousKeys - 1} {
 			t.Run(fmt.Sprintf("%s at key %d", mode, at), func(t *testing.T) {
-				w := largePrevious(t, Config{Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0))})
+				w := serveLargePrevious(t, Config{Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0))})
 				if mode == "measured" {
 					// Stall another client on a large response. While that response is in memory, the server computes
 					// the size of any other large response before building it.
@@ -164,7 +164,7 @@ func TestWatchLargePreviousValuesLive(t *testing.T) {
 	for _, fragment := range []bool{false, true} {
 		w := serveWatch(t, Config{}, watchcache.Config{MaxRevisionBytes: 1})
 		w.store.write("a=1", "b=2")
-		r := on("a", "c")
+		r := watchRequest("a", "c")
 		r.PrevKv, r.Fragment = true, fragment
 		w.create(r)
 		w.expect("#0@2 created")
@@ -177,11 +177,11 @@ func TestWatchLargePreviousValuesLive(t *testing.T) {
 	}
 }
 
-// tightPrevious starts a server whose revision 4 deletes large values. With PrevKv, the events barely fit in a
+// serveLargePreviousNearLimit starts a server whose revision 4 deletes large values. With PrevKv, the events barely fit in a
 // response.
-func tightPrevious(t *testing.T) *watchRig {
+func serveLargePreviousNearLimit(t *testing.T) *watchRig {
 	t.Helper()
-	return largePrevious(t, Config{
+	return serveLargePrevious(t, Config{
 		Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0)),
 		MaxWatchResponseBytes: (largePreviousKeys + 1) * largePreviousBytes,
 	})
@@ -193,9 +193,9 @@ func (w *watchRig) stallOnPrevious(n int) {
 	w.Helper()
 	held := func() int { return int(testutil.ToFloat64(w.server.metrics.largeWatchBytes)) }
 	want := held() + n*largePreviousBytes
-	stream, err := pb.NewWatchClient(dialNarrow(w.T, w.addr)).Watch(within(w.T))
+	stream, err := pb.NewWatchClient(dialStaticWindow(w.T, w.addr)).Watch(testContext(w.T))
 	require.NoError(w, err)
-	r := on("0", fmt.Sprintf("%04d", n))
+	r := watchRequest("0", fmt.Sprintf("%04d", n))
 	r.StartRevision, r.PrevKv = 4, true
 	require.NoError(w, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
 	require.Eventually(w, func() bool { return held() >= want }, 20*time.Second, time.Millisecond)
@@ -206,11 +206,11 @@ func (w *watchRig) stallOnPrevious(n int) {
 func TestSlowReaderOfPreviousValuesDelaysNoOtherWatch(t *testing.T) {
 	for name, options := range map[string][]grpc.CallOption{"plain": nil, "compressed": {grpc.UseCompressor(gzip.Name)}} {
 		t.Run(name, func(t *testing.T) {
-			w := tightPrevious(t)
+			w := serveLargePreviousNearLimit(t)
 			w.stallOnPrevious(largePreviousKeys)
 			w.stallOnPrevious(largePreviousKeys / prevKVBudgetDivisor)
 			var err error
-			w.stream, err = pb.NewWatchClient(dial(t, w.addr)).Watch(within(t), options...)
+			w.stream, err = pb.NewWatchClient(dial(t, w.addr)).Watch(testContext(t), options...)
 			require.NoError(t, err)
 			w.watchPrevious(false)
 			require.Equal(t, largePreviousKeys, w.expectDeletes())
@@ -221,8 +221,8 @@ func TestSlowReaderOfPreviousValuesDelaysNoOtherWatch(t *testing.T) {
 
 // When the server streams a large response, it sends the total length first. If a compaction then removes previous
 // values, that length is wrong. The stream must fail without delivering any event of the response.
-func TestPreviousValuesInPartsAreCompacted(t *testing.T) {
-	w := tightPrevious(t)
+func TestCompactionAbortsStreamedPrevKvResponse(t *testing.T) {
+	w := serveLargePreviousNearLimit(t)
 	w.stallOnPrevious(largePreviousKeys)
 	w.compactAtPrevious(largePreviousKeys - 1)
 	w.watchPrevious(false)

@@ -19,9 +19,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// largeRevision puts keys at revision 2 and deletes them at revision 3. Both revisions are too large for
+// serveLargeRevisions puts keys at revision 2 and deletes them at revision 3. Both revisions are too large for
 // the cache, so their events are read from the store.
-func largeRevision(t *testing.T, cfg Config, keys int) *watchRig {
+func serveLargeRevisions(t *testing.T, cfg Config, keys int) *watchRig {
 	t.Helper()
 	w := serveWatch(t, cfg, watchcache.Config{MaxRevisionBytes: 1, ChunkEvents: 7})
 	var puts, deletes []string
@@ -53,10 +53,10 @@ func (w *watchRig) next(stream pb.Watch_WatchClient) (events []*mvccpb.Event, re
 // for them. Previous values and filters work in both cases.
 func TestWatchLargeRevision(t *testing.T) {
 	const keys = 200
-	w := largeRevision(t, Config{}, keys)
+	w := serveLargeRevisions(t, Config{}, keys)
 	for _, fragment := range []bool{false, true} {
 		for _, prev := range []bool{false, true} {
-			r := on("0", "1")
+			r := watchRequest("0", "1")
 			r.Fragment, r.PrevKv, r.StartRevision = fragment, prev, 2
 			w.create(r)
 			_, _ = w.next(w.stream)
@@ -84,7 +84,7 @@ func TestWatchLargeRevision(t *testing.T) {
 		}
 	}
 	// A watch that filters out all events gets no response.
-	r := on("0", "1")
+	r := watchRequest("0", "1")
 	r.StartRevision, r.Filters = 2, []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT, pb.WatchCreateRequest_NODELETE}
 	w.create(r)
 	w.expect("#4@3 created")
@@ -96,8 +96,8 @@ func TestWatchLargeRevision(t *testing.T) {
 // The server cancels a watch if a revision does not fit into one response. It gives a reason, and the stream stays
 // usable. A watch that accepts fragments is not cancelled.
 func TestWatchResponseIsBounded(t *testing.T) {
-	w := largeRevision(t, Config{MaxWatchResponseBytes: 1 << 20}, 100)
-	r := on("0", "1")
+	w := serveLargeRevisions(t, Config{MaxWatchResponseBytes: 1 << 20}, 100)
+	r := watchRequest("0", "1")
 	r.StartRevision = 2
 	w.create(r)
 	w.expect("#0@3 created", "#0@3 canceled compacted=3: "+reasonLargeRevision)
@@ -112,13 +112,13 @@ func TestWatchResponseIsBounded(t *testing.T) {
 
 // If a client does not read a large watch response, the server ends that client's call. Another client can
 // still receive the same response afterwards.
-func TestLargeResponsesAreTaken(t *testing.T) {
+func TestUnreadLargeResponseEndsWatch(t *testing.T) {
 	manual := clock.NewManual(time.Unix(1, 0))
-	w := largeRevision(t, Config{Clock: manual}, 1000)
-	r := on("0", "1")
+	w := serveLargeRevisions(t, Config{Clock: manual}, 1000)
+	r := watchRequest("0", "1")
 	r.StartRevision = 2
 	watch := func() pb.Watch_WatchClient {
-		stream, err := pb.NewWatchClient(dial(t, w.addr)).Watch(within(t), grpc.MaxCallRecvMsgSize(math.MaxInt32))
+		stream, err := pb.NewWatchClient(dial(t, w.addr)).Watch(testContext(t), grpc.MaxCallRecvMsgSize(math.MaxInt32))
 		require.NoError(t, err)
 		require.NoError(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
 		return stream
@@ -126,7 +126,7 @@ func TestLargeResponsesAreTaken(t *testing.T) {
 	for _, r.Fragment = range []bool{false, true} {
 		before := testutil.ToFloat64(w.server.metrics.stalledStreams)
 		stalled := watch()
-		late := within(t).Done()
+		late := testContext(t).Done()
 		for testutil.ToFloat64(w.server.metrics.stalledStreams) == before {
 			select {
 			case <-late:
@@ -151,9 +151,9 @@ func TestLargeResponsesAreTaken(t *testing.T) {
 // watchLarge starts a watch at revision 2. It uses a new connection with a small flow-control window.
 func (w *watchRig) watchLarge() pb.Watch_WatchClient {
 	w.Helper()
-	stream, err := pb.NewWatchClient(dialNarrow(w.T, w.addr)).Watch(within(w.T))
+	stream, err := pb.NewWatchClient(dialStaticWindow(w.T, w.addr)).Watch(testContext(w.T))
 	require.NoError(w, err)
-	r := on("0", "1")
+	r := watchRequest("0", "1")
 	r.StartRevision, r.PrevKv = 2, true
 	require.NoError(w, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
 	_, _ = w.next(stream)
@@ -166,7 +166,7 @@ func TestSlowReaderDelaysNoOtherWatch(t *testing.T) {
 	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
 		t.Run(string(by), func(t *testing.T) {
 			const keys = 200
-			w := largeRevision(t, Config{Transport: by, Clock: clock.NewManual(time.Unix(1, 0))}, keys)
+			w := serveLargeRevisions(t, Config{Transport: by, Clock: clock.NewManual(time.Unix(1, 0))}, keys)
 			first := w.watchLarge()
 			require.Eventually(t, func() bool { return testutil.ToFloat64(w.server.metrics.largeWatchBytes) > 0 }, 20*time.Second, time.Millisecond)
 			second := w.watchLarge()
@@ -188,8 +188,8 @@ func TestSlowReaderDelaysNoOtherWatch(t *testing.T) {
 
 // A stream that fails in the middle of a response delivers no part of the revision. Its error code makes
 // etcd's clients resume the watch.
-func TestResponseInPartsIsBrokenOff(t *testing.T) {
-	w := largeRevision(t, Config{Transport: TransportPebbledash}, 200)
+func TestAbortedResponseDeliversNoEvents(t *testing.T) {
+	w := serveLargeRevisions(t, Config{Transport: TransportPebbledash}, 200)
 	sent := func(n int64) {
 		require.Eventually(t, func() bool { return w.server.codec.sent.Load() > n }, 20*time.Second, time.Millisecond)
 	}

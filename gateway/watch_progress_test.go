@@ -24,7 +24,7 @@ func TestReadPushesProgress(t *testing.T) {
 	kv := pb.NewKVClient(dial(t, w.addr))
 	readAt := func(revision int64, r *pb.RangeRequest) {
 		answered.Store(revision)
-		_, err := kv.Range(within(t), r)
+		_, err := kv.Range(testContext(t), r)
 		require.NoError(t, err)
 	}
 	root := &pb.RangeRequest{Key: []byte("/r/pods"), Limit: 1}
@@ -33,16 +33,16 @@ func TestReadPushesProgress(t *testing.T) {
 	expectNothing := func(revision string) {
 		t.Helper()
 		for range 8 {
-			w.create(on("b", "a"))
+			w.create(watchRequest("b", "a"))
 			w.expect("#-1@" + revision + " created canceled: " + reasonEmptyRange)
 		}
 	}
 	for _, path := range []string{"/r/pods", "/r/nodes", "/r/pods/shop"} {
-		r := on(path+"/", path+"0")
+		r := watchRequest(path+"/", path+"0")
 		r.ProgressNotify = true
 		w.create(r)
 	}
-	w.create(on("/r/pods/", "/r/pods0"))
+	w.create(watchRequest("/r/pods/", "/r/pods0"))
 	w.expect("#0@1 created", "#1@1 created", "#2@1 created", "#3@1 created")
 
 	// A read of the root key triggers a progress notification. Only the watches that cover the whole resource and

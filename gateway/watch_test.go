@@ -150,7 +150,7 @@ func serveWatch(t *testing.T, cfg Config, hub watchcache.Config) *watchRig {
 	t.Cleanup(h.Close)
 	cfg.Hub = h
 	s, addr := serve(t, cfg, store)
-	stream, err := pb.NewWatchClient(dial(t, addr)).Watch(within(t))
+	stream, err := pb.NewWatchClient(dial(t, addr)).Watch(testContext(t))
 	require.NoError(t, err)
 	return &watchRig{t, store, s, addr, stream}
 }
@@ -221,16 +221,16 @@ func renderWatch(r *pb.WatchResponse) string {
 	return s
 }
 
-func on(key, end string) *pb.WatchCreateRequest {
+func watchRequest(key, end string) *pb.WatchCreateRequest {
 	return &pb.WatchCreateRequest{Key: []byte(key), RangeEnd: []byte(end)}
 }
 
 func TestWatch(t *testing.T) {
 	w := serveWatch(t, Config{}, watchcache.Config{})
-	w.create(on("a", ""))
-	w.create(on("a", "c"))
-	w.create(on("b", "\x00"))
-	w.create(on("", ""))
+	w.create(watchRequest("a", ""))
+	w.create(watchRequest("a", "c"))
+	w.create(watchRequest("b", "\x00"))
+	w.create(watchRequest("", ""))
 	w.expect("#0@1 created", "#1@1 created", "#2@1 created", "#3@1 created")
 	w.store.write("a=1")
 	seen := map[string]bool{}
@@ -248,7 +248,7 @@ func TestWatch(t *testing.T) {
 	w.expect("#3@5 \x00=zero")
 
 	// A watch that starts in the past receives the history, with previous values.
-	r := on("a", "\x00")
+	r := watchRequest("a", "\x00")
 	r.StartRevision, r.PrevKv = 2, true
 	w.create(r)
 	w.expect("#4@5 created", "#4@5 a=1 c=1 d=1 -d(1) c=2(1)")
@@ -269,12 +269,12 @@ func TestWatch(t *testing.T) {
 func TestWatchRefused(t *testing.T) {
 	w := serveWatch(t, Config{}, watchcache.Config{MaxWatchers: 3})
 	withID := func(id int64) *pb.WatchCreateRequest {
-		r := on("a", "")
+		r := watchRequest("a", "")
 		r.WatchId = id
 		return r
 	}
-	w.create(on("b", "b"))
-	w.create(on("b", "a"))
+	w.create(watchRequest("b", "b"))
+	w.create(watchRequest("b", "a"))
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: -1})
 	w.expect("#-1@1 created canceled: mvcc: watcher range is empty", "#-1@1 created canceled: mvcc: watcher range is empty",
 		"#-1@1 created canceled: etcdserver: mvcc: required revision has been compacted")
@@ -298,7 +298,7 @@ func TestWatchRefused(t *testing.T) {
 func TestWatchFilters(t *testing.T) {
 	w := serveWatch(t, Config{}, watchcache.Config{})
 	for _, filters := range [][]pb.WatchCreateRequest_FilterType{{0}, {1}, {0, 1}, {7}} {
-		r := on("a", "")
+		r := watchRequest("a", "")
 		r.Filters, r.PrevKv = filters, true
 		w.create(r)
 	}
@@ -322,7 +322,7 @@ func TestWatchCompacted(t *testing.T) {
 	w.store.write("-a")
 	w.store.compact(4)
 	from := func(rev int64) *pb.WatchCreateRequest {
-		r := on("a", "")
+		r := watchRequest("a", "")
 		r.StartRevision, r.PrevKv = rev, true
 		return r
 	}
@@ -353,7 +353,7 @@ func TestWatchWithLargePreviousValues(t *testing.T) {
 	for i := range revisions {
 		w.store.write(fmt.Sprintf("a%d=%s", i, value), fmt.Sprintf("b%d=%s", i, value))
 	}
-	r := on("a", "c")
+	r := watchRequest("a", "c")
 	r.StartRevision, r.PrevKv = w.store.Revision()+1, true
 	for i := range revisions {
 		w.store.write(fmt.Sprintf("-a%d", i), fmt.Sprintf("-b%d", i))
@@ -377,7 +377,7 @@ func TestWatchWithLargePreviousValues(t *testing.T) {
 func TestPipelinedProgressRequests(t *testing.T) {
 	w := serveWatch(t, Config{}, watchcache.Config{})
 	for id := range int64(20) {
-		w.create(on("a", ""))
+		w.create(watchRequest("a", ""))
 		w.expect(fmt.Sprintf("#%d@1 created", id))
 		w.requestProgress()
 		w.requestProgress()
@@ -388,7 +388,7 @@ func TestPipelinedProgressRequests(t *testing.T) {
 
 func TestWatchFragments(t *testing.T) {
 	w := serveWatch(t, Config{MaxRequestBytes: 1}, watchcache.Config{})
-	r := on("a", "z")
+	r := watchRequest("a", "z")
 	r.Fragment = true
 	w.create(r)
 	w.expect("#0@1 created")
@@ -416,11 +416,11 @@ func (c tickerSpy) NewTicker(d time.Duration) clock.Ticker {
 func TestWatchProgressNotify(t *testing.T) {
 	c := tickerSpy{clock.NewManual(time.Unix(0, 0)), make(chan clock.Ticker, 1)}
 	w := serveWatch(t, Config{Clock: c, WatchProgressInterval: time.Second, ElectionTimeout: time.Hour}, watchcache.Config{})
-	r := on("a", "")
+	r := watchRequest("a", "")
 	r.ProgressNotify = true
 	w.create(r)
-	w.create(on("a", ""))
-	future := on("a", "")
+	w.create(watchRequest("a", ""))
+	future := watchRequest("a", "")
 	future.ProgressNotify, future.StartRevision = true, 100
 	w.create(future)
 	w.expect("#0@1 created", "#1@1 created", "#2@1 created")
@@ -462,9 +462,9 @@ func TestWatchHalfClosed(t *testing.T) {
 		t.Run(string(by), func(t *testing.T) {
 			w := serveWatch(t, Config{Transport: by}, watchcache.Config{})
 			const watches = 5 * maxWatchRequests / 2
-			w.create(on("a", ""))
+			w.create(watchRequest("a", ""))
 			for range watches - 1 {
-				w.create(on("b", ""))
+				w.create(watchRequest("b", ""))
 			}
 			for i := range watches {
 				w.expect(fmt.Sprintf("#%d@1 created", i))
@@ -483,14 +483,14 @@ func TestWatchHalfClosed(t *testing.T) {
 func TestWatchEnds(t *testing.T) {
 	t.Run("server stops", func(t *testing.T) {
 		w := serveWatch(t, Config{}, watchcache.Config{})
-		w.create(on("a", ""))
+		w.create(watchRequest("a", ""))
 		w.expect("#0@1 created")
 		go w.server.Stop(t.Context())
 		w.expectError(rpctypes.ErrGRPCStopped)
 	})
 	t.Run("hub closes", func(t *testing.T) {
 		w := serveWatch(t, Config{}, watchcache.Config{})
-		w.create(on("a", ""))
+		w.create(watchRequest("a", ""))
 		w.expect("#0@1 created")
 		w.store.hub.Close()
 		w.expectError(rpctypes.ErrGRPCStopped)
@@ -498,12 +498,12 @@ func TestWatchEnds(t *testing.T) {
 	t.Run("no leader", func(t *testing.T) {
 		c := clock.NewManual(time.Unix(0, 0))
 		w := serveWatch(t, Config{Clock: c, ElectionTimeout: time.Second}, watchcache.Config{})
-		ctx := metadata.AppendToOutgoingContext(within(t), rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
+		ctx := metadata.AppendToOutgoingContext(testContext(t), rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
 		plain := w.stream
 		var err error
 		w.stream, err = pb.NewWatchClient(dial(t, w.addr)).Watch(ctx)
 		require.NoError(t, err)
-		w.create(on("a", ""))
+		w.create(watchRequest("a", ""))
 		w.expect("#0@1 created")
 		w.store.leader.Store(0)
 		var ended atomic.Bool
@@ -518,7 +518,7 @@ func TestWatchEnds(t *testing.T) {
 		ended.Store(true)
 		ticking.Wait()
 		w.stream = plain
-		w.create(on("a", ""))
+		w.create(watchRequest("a", ""))
 		w.expect("#0@1 created")
 	})
 	t.Run("client leaves", func(t *testing.T) {
@@ -527,7 +527,7 @@ func TestWatchEnds(t *testing.T) {
 		var err error
 		w.stream, err = pb.NewWatchClient(dial(t, w.addr)).Watch(ctx)
 		require.NoError(t, err)
-		w.create(on("a", ""))
+		w.create(watchRequest("a", ""))
 		w.expect("#0@1 created")
 		cancel()
 		_, err = w.stream.Recv()
@@ -538,7 +538,7 @@ func TestWatchEnds(t *testing.T) {
 // A client that stops reading gets all events when it resumes.
 func TestWatchSlowReader(t *testing.T) {
 	w := serveWatch(t, Config{}, watchcache.Config{WindowBytes: 1 << 20})
-	w.create(on("a", "z"))
+	w.create(watchRequest("a", "z"))
 	w.expect("#0@1 created")
 	value := strings.Repeat("v", 64<<10)
 	const writes = 200

@@ -39,7 +39,7 @@ func TestCompressible(t *testing.T) {
 }
 
 // Generated leases and events are cut or padded to a fixed size. That size must be large enough for the whole JSON.
-func TestRoom(t *testing.T) {
+func TestDocumentsAreNotTruncated(t *testing.T) {
 	require.True(t, bytes.HasSuffix(bytes.TrimRight(Lease(99_999, 99_999), " "), []byte("}}")))
 	require.True(t, bytes.HasSuffix(bytes.TrimRight(Event(99_999), " "), []byte("}")))
 }

@@ -168,9 +168,9 @@ func aPod(uid, phase string) (p pod) {
 	return p
 }
 
-// TestPodWatcherBeginsAnew checks that the watcher catches up by listing the pods again, after pods were
+// TestPodWatcherRelists checks that the watcher catches up by listing the pods again, after pods were
 // created, started and deleted while its watch was down.
-func TestPodWatcherBeginsAnew(t *testing.T) {
+func TestPodWatcherRelists(t *testing.T) {
 	w, now := newPodWatcher(), time.Now()
 	w.replace([]pod{aPod("a", "Running"), aPod("b", "Pending"), aPod("c", "Pending")}, now)
 	require.EqualValues(t, 1, w.running.Load())
@@ -208,7 +208,7 @@ func TestDeploymentsHoldAllPods(t *testing.T) {
 }
 
 // The watchers still run when a turn notes its result, so the turn must sort a copy of their lags.
-func TestNoteCopiesLags(t *testing.T) {
+func TestRecordDeltasCopiesLags(t *testing.T) {
 	watchers := &lagWatchers{lags: []time.Duration{2, 1}}
 	turn := &turn{
 		plan: &plan{}, cluster: &cluster{store: &store{dir: t.TempDir()}}, callStats: newCallStats(),

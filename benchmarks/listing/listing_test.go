@@ -19,12 +19,12 @@ import (
 type fake struct {
 	pb.UnimplementedKVServer
 
-	keys  [][]byte
-	asked []*pb.RangeRequest
+	keys     [][]byte
+	requests []*pb.RangeRequest
 }
 
 func (f *fake) Range(_ context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
-	f.asked = append(f.asked, r)
+	f.requests = append(f.requests, r)
 	answer := &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: 42}}
 	for _, key := range f.keys {
 		if bytes.Compare(key, r.Key) < 0 || bytes.Compare(key, r.RangeEnd) >= 0 {
@@ -70,18 +70,18 @@ func TestList(t *testing.T) {
 	defer conn.Close()
 
 	for _, how := range Methods {
-		f.asked = nil
+		f.requests = nil
 		r, err := List(t.Context(), conn, how, "/registry/pods/")
 		require.NoError(t, err, how)
 		require.Equal(t, n, r.Keys, how)
 		require.Positive(t, r.First, how)
 		require.LessOrEqual(t, r.First, r.Took, how)
 		if how == Pages {
-			require.Len(t, f.asked, 3)
-			require.Equal(t, int64(42), f.asked[2].Revision, "all pages are of the first one's revision")
-			require.Zero(t, f.asked[0].Revision)
+			require.Len(t, f.requests, 3)
+			require.Equal(t, int64(42), f.requests[2].Revision, "all pages are of the first one's revision")
+			require.Zero(t, f.requests[0].Revision)
 		} else {
-			require.Len(t, f.asked, 1, how)
+			require.Len(t, f.requests, 1, how)
 		}
 	}
 	r, err := ListPage(t.Context(), conn, "/registry/pods/")

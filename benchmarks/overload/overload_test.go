@@ -20,7 +20,7 @@ func TestMainArgs(t *testing.T) {
 }
 
 // A request is counted only if it began during the measurement. Refusals are not errors.
-func TestAnswered(t *testing.T) {
+func TestCountResponse(t *testing.T) {
 	now := time.Now()
 	c := &client{from: now, to: now.Add(time.Second)}
 	require.NoError(t, c.countResponse(nil, now.Add(-1)))

@@ -25,9 +25,9 @@ func file(name, mode, sheet, row, metric string, mine, theirs []float64) *record
 }
 
 var (
-	less     = Goal{"CPU", singleMemberModes, "put256", "8/64", pebbledashPeer, "CPU µs/op", 0.5, false, false, ""}
-	more     = Goal{"rate", singleMemberModes, "put256", "8/64", pebbledashPeer, "ops/s", 1.7, true, false, ""}
-	absolute = Goal{"memory", []string{"large"}, "large", "10M", pebbledashPeer, "idle RSS MiB", 1024, false, true, ""}
+	cpuGoal    = Goal{"CPU", singleMemberModes, "put256", "8/64", pebbledashPeer, "CPU µs/op", 0.5, false, false, ""}
+	rateGoal   = Goal{"rate", singleMemberModes, "put256", "8/64", pebbledashPeer, "ops/s", 1.7, true, false, ""}
+	memoryGoal = Goal{"memory", []string{"large"}, "large", "10M", pebbledashPeer, "idle RSS MiB", 1024, false, true, ""}
 )
 
 func TestJudge(t *testing.T) {
@@ -37,23 +37,23 @@ func TestJudge(t *testing.T) {
 		file *record.File
 		want string
 	}{
-		{"the median of ratios counts", less, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{40, 60, 500}, []float64{100, 150, 100}), "met"},
-		{"turn by turn", less, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{60, 120}, []float64{100, 200}), "NOT MET"},
-		{"at the bound", less, file("a", "quick", "put256", "8/64", "CPU µs/op", []float64{50}, []float64{100}), "met"},
-		{"more is better", more, file("a", "full", "put256", "8/64", "ops/s", []float64{180}, []float64{100}), "met"},
-		{"and less is worse", more, file("a", "full", "put256", "8/64", "ops/s", []float64{160}, []float64{100}), "NOT MET"},
-		{"absolute", absolute, file("a", "large", "large", "10M", "idle RSS MiB", []float64{1000}, nil), "met"},
-		{"too much", absolute, file("a", "large", "large", "10M", "idle RSS MiB", []float64{1025}, nil), "NOT MET"},
-		{"another row", less, file("a", "full", "put256", "1/1", "CPU µs/op", []float64{1}, []float64{100}), "not measured"},
-		{"another mode", less, file("a", "cluster", "put256", "8/64", "CPU µs/op", []float64{1}, []float64{100}), "not measured"},
-		{"what is missing", less, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{math.NaN()}, []float64{100}), "not measured"},
-		{"alone", less, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{1}, nil), "not measured"},
+		{"the median of ratios counts", cpuGoal, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{40, 60, 500}, []float64{100, 150, 100}), "met"},
+		{"turn by turn", cpuGoal, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{60, 120}, []float64{100, 200}), "NOT MET"},
+		{"at the bound", cpuGoal, file("a", "quick", "put256", "8/64", "CPU µs/op", []float64{50}, []float64{100}), "met"},
+		{"more is better", rateGoal, file("a", "full", "put256", "8/64", "ops/s", []float64{180}, []float64{100}), "met"},
+		{"and less is worse", rateGoal, file("a", "full", "put256", "8/64", "ops/s", []float64{160}, []float64{100}), "NOT MET"},
+		{"absolute", memoryGoal, file("a", "large", "large", "10M", "idle RSS MiB", []float64{1000}, nil), "met"},
+		{"too much", memoryGoal, file("a", "large", "large", "10M", "idle RSS MiB", []float64{1025}, nil), "NOT MET"},
+		{"another row", cpuGoal, file("a", "full", "put256", "1/1", "CPU µs/op", []float64{1}, []float64{100}), "not measured"},
+		{"another mode", cpuGoal, file("a", "cluster", "put256", "8/64", "CPU µs/op", []float64{1}, []float64{100}), "not measured"},
+		{"what is missing", cpuGoal, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{math.NaN()}, []float64{100}), "not measured"},
+		{"alone", cpuGoal, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{1}, nil), "not measured"},
 	} {
 		require.Equal(t, c.want, Judge([]Goal{c.goal}, []*record.File{c.file})[0].Status(), c.name)
 	}
 	groups := file("a", "full", "put256", "8/64", "CPU µs/op", []float64{60}, []float64{1000})
 	groups.Rows = append(groups.Rows, file("a", "full", "put256", "1/1", "CPU µs/op", []float64{100}, []float64{1000}).Rows...)
-	withBaseline := less
+	withBaseline := cpuGoal
 	withBaseline.BaselineRow = "1/1"
 	require.InDelta(t, 0.6, Judge([]Goal{withBaseline}, []*record.File{groups})[0].Measured.Median, 1e-9, "against another row")
 	// Judge uses the latest result that measures the goal, here file 2. File 3 is later, but measures another load.
@@ -62,13 +62,13 @@ func TestJudge(t *testing.T) {
 		file("2", "quick", "put256", "8/64", "CPU µs/op", []float64{90}, []float64{100}),
 		file("3", "full", "put1k", "8/64", "CPU µs/op", []float64{10}, []float64{100}),
 	}
-	v := Judge([]Goal{less}, files)[0]
+	v := Judge([]Goal{cpuGoal}, files)[0]
 	require.Equal(t, "2", v.File)
 	require.Equal(t, "NOT MET", v.Status())
 	require.InDelta(t, 1.8, v.share(), 1e-9)
 
 	var text strings.Builder
-	require.NoError(t, WriteGoals(&text, Judge([]Goal{less, absolute}, files)))
+	require.NoError(t, WriteGoals(&text, Judge([]Goal{cpuGoal, memoryGoal}, files)))
 	require.Regexp(t, `CPU +≤ 0.5 × etcd's +0.90 +NOT MET +2`, text.String())
 	require.Regexp(t, `memory +≤ 1024 +- +not measured`, text.String())
 	require.Contains(t, text.String(), "0 of 2 met, 1 not measured")
@@ -169,7 +169,7 @@ func TestGoalsCompareWithEtcd(t *testing.T) {
 	withEtcd := file("1", "quick", "put256", "8/64", "CPU µs/op", []float64{10}, []float64{100})
 	twoBuilds := file("2", "quick", "put256", "8/64", "CPU µs/op", []float64{10}, []float64{11})
 	twoBuilds.Last, twoBuilds.Rows[1].Peer = "before", "before"
-	require.Equal(t, "1", Judge([]Goal{less}, []*record.File{withEtcd, twoBuilds})[0].File)
+	require.Equal(t, "1", Judge([]Goal{cpuGoal}, []*record.File{withEtcd, twoBuilds})[0].File)
 	withEtcd.Last = pebbledashPeer
-	require.True(t, Judge([]Goal{less}, []*record.File{withEtcd})[0].Met())
+	require.True(t, Judge([]Goal{cpuGoal}, []*record.File{withEtcd})[0].Met())
 }

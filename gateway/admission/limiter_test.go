@@ -53,8 +53,8 @@ func newLimiter(t *testing.T, cfg Config) *Limiter {
 	return l
 }
 
-// pass sleeps for d. Under synctest, the sleep takes no real time.
-func pass(d time.Duration) { <-clock.Real{}.After(d) }
+// sleep sleeps for d. Under synctest, the sleep takes no real time.
+func sleep(d time.Duration) { <-clock.Real{}.After(d) }
 
 // serve admits and runs a request, as the gateway does.
 func serve(ctx context.Context, l *Limiter, req any, run func()) error {
@@ -101,13 +101,13 @@ func (v *Visit) waitAsync(ctx context.Context, req any) (err error) {
 	return err
 }
 
-func from(ctx context.Context, address string) context.Context {
+func withPeerAddr(ctx context.Context, address string) context.Context {
 	return peer.NewContext(ctx, &peer.Peer{Addr: &net.TCPAddr{IP: net.ParseIP(address), Port: 1}})
 }
 
 func put(key string) *pb.PutRequest   { return &pb.PutRequest{Key: []byte(key)} }
 func get(key string) *pb.RangeRequest { return &pb.RangeRequest{Key: []byte(key)} }
-func all(prefix string) *pb.RangeRequest {
+func listRequest(prefix string) *pb.RangeRequest {
 	end := []byte(prefix)
 	end[len(end)-1]++
 	return &pb.RangeRequest{Key: []byte(prefix), RangeEnd: end}
@@ -141,7 +141,7 @@ func TestClasses(t *testing.T) {
 		{get("/registry/health"), Exempt, Exempt},
 		{get("health"), Exempt, Exempt},
 		{get("/registry/healthy"), ReadOnly, ReadOnly},
-		{all("/registry/health"), Lists, Lists},
+		{listRequest("/registry/health"), Lists, Lists},
 		{&healthpb.HealthCheckRequest{}, Exempt, Exempt},
 		{&pb.StatusRequest{}, Exempt, Exempt},
 		{&pb.MemberListRequest{}, Exempt, Exempt},
@@ -156,7 +156,7 @@ func TestClasses(t *testing.T) {
 		{&pb.AuthUserListRequest{}, Exempt, Exempt},
 
 		{get("/registry/pods/a"), ReadOnly, ReadOnly},
-		{all("/registry/pods/"), Lists, Lists},
+		{listRequest("/registry/pods/"), Lists, Lists},
 		{put("/registry/pods/a"), Mutating, Mutating},
 		{&pb.CompactionRequest{}, Mutating, Exempt},
 		{&pb.DeleteRangeRequest{Key: []byte("/registry/pods/a")}, Mutating, Exempt},
@@ -165,17 +165,17 @@ func TestClasses(t *testing.T) {
 		{put(leaseKey), Leases, Leases},
 		{put("/registry/masterleases/a"), Leases, Leases},
 		{&pb.RangeRequest{Key: []byte("/registry/leases")}, Leases, Leases},
-		{all("/registry/leases/"), Lists, Lists},
+		{listRequest("/registry/leases/"), Lists, Lists},
 		{txn(leaseKey, putOp(leaseKey)), Leases, Leases},
 		{txn(leaseKey, rangeOp(get(leaseKey))), Leases, Leases},
 		{put("/registry/leasesx/a"), Mutating, Mutating},
 
 		{txn("/registry/pods/a", putOp("/registry/pods/a")), Mutating, Mutating},
 		{txn("/registry/pods/a", rangeOp(get("/registry/pods/a"))), ReadOnly, ReadOnly},
-		{txn("/registry/pods/a", rangeOp(all("/registry/pods/"))), Lists, Lists},
+		{txn("/registry/pods/a", rangeOp(listRequest("/registry/pods/"))), Lists, Lists},
 		{txn("/registry/pods/a", deleteOp("/registry/pods/a"), rangeOp(get("/registry/pods/a"))), Mutating, Exempt},
 		{txn("/registry/pods/a", deleteOp("/registry/pods/a"), putOp("/registry/pods/b")), Mutating, Mutating},
-		{txn("/registry/pods/a", deleteOp("/registry/pods/a"), rangeOp(all("/registry/pods/"))), Mutating, Mutating},
+		{txn("/registry/pods/a", deleteOp("/registry/pods/a"), rangeOp(listRequest("/registry/pods/"))), Mutating, Mutating},
 		{&pb.TxnRequest{}, ReadOnly, ReadOnly},
 	} {
 		quota = false
@@ -243,7 +243,7 @@ func TestLimitsHold(t *testing.T) {
 		want := [8]int64{3, 2, 12, 4, 6, 6}
 		reqs := [8]any{
 			put("/registry/events/a"), get("/registry/minions/a"), put("/registry/pods/a"),
-			put(leaseKey), get("/registry/pods/a"), all("/registry/small/"),
+			put(leaseKey), get("/registry/pods/a"), listRequest("/registry/small/"),
 		}
 		l.resourceOf([]byte("/registry/small/")).wholeEstimate.record(1, 1, 1)
 		var all sync.WaitGroup
@@ -254,7 +254,7 @@ func TestLimitsHold(t *testing.T) {
 						n := inside[i].Add(1)
 						for old := most[i].Load(); n > old && !most[i].CompareAndSwap(old, n); old = most[i].Load() {
 						}
-						pass(time.Duration(1+rand.IntN(5)) * time.Millisecond)
+						sleep(time.Duration(1+rand.IntN(5)) * time.Millisecond)
 						inside[i].Add(-1)
 					}))
 				})
@@ -281,8 +281,8 @@ func TestFairness(t *testing.T) {
 		for range 600 {
 			all.Go(func() {
 				for !stop.Load() {
-					require.NoError(t, serve(from(t.Context(), "192.0.2.1"), l, put("/registry/pods/a"), func() {
-						pass(took)
+					require.NoError(t, serve(withPeerAddr(t.Context(), "192.0.2.1"), l, put("/registry/pods/a"), func() {
+						sleep(took)
 						flood.Add(1)
 					}))
 				}
@@ -292,7 +292,7 @@ func TestFairness(t *testing.T) {
 		var longest time.Duration
 		for range 50 {
 			began := clock.Real{}.Now()
-			require.NoError(t, serve(from(t.Context(), "192.0.2.2"), l, put("/registry/pods/a"), func() { pass(took) }))
+			require.NoError(t, serve(withPeerAddr(t.Context(), "192.0.2.2"), l, put("/registry/pods/a"), func() { sleep(took) }))
 			longest = max(longest, time.Since(began))
 			polite.Add(1)
 		}
@@ -311,9 +311,9 @@ func disjointClients(ctx context.Context, l *Limiter, resource string) [2]contex
 		dealer.Deal(l.flowOf(resource, clientOf(ctx)), func(i int) { mask |= 1 << i })
 		return mask
 	}
-	first := from(ctx, "192.0.2.0")
+	first := withPeerAddr(ctx, "192.0.2.0")
 	for i := 1; ; i++ {
-		if other := from(ctx, fmt.Sprintf("192.0.2.%d", i)); hand(first)&hand(other) == 0 {
+		if other := withPeerAddr(ctx, fmt.Sprintf("192.0.2.%d", i)); hand(first)&hand(other) == 0 {
 			return [2]context.Context{first, other}
 		}
 	}
@@ -332,7 +332,7 @@ func TestFairTime(t *testing.T) {
 				all.Go(func() {
 					for time.Since(began) < 10*time.Second {
 						require.NoError(t, serve(clients[i], l, put("/registry/pods/a"), func() {
-							pass(took)
+							sleep(took)
 							if time.Since(began) < 10*time.Second { // Requests that still wait at the end are served, but not counted.
 								had[i].Add(int64(took))
 							}
@@ -359,22 +359,22 @@ func TestFairAfterStall(t *testing.T) {
 			all.Go(func() {
 				for !stop.Load() {
 					require.NoError(t, serve(clients[0], l, put("/registry/pods/a"), func() {
-						if pass(took); stall.Load() {
-							pass(3 * time.Second)
+						if sleep(took); stall.Load() {
+							sleep(3 * time.Second)
 						}
 					}))
 				}
 			})
 		}
-		pass(10*took + took/2)
+		sleep(10*took + took/2)
 		stall.Store(true)
-		pass(time.Second)
+		sleep(time.Second)
 		stall.Store(false)
-		pass(2*time.Second + took) // The stalled requests have just finished.
+		sleep(2*time.Second + took) // The stalled requests have just finished.
 		var longest time.Duration
 		for range 20 {
 			began := clock.Real{}.Now()
-			require.NoError(t, serve(clients[1], l, put("/registry/pods/a"), func() { pass(took) }))
+			require.NoError(t, serve(clients[1], l, put("/registry/pods/a"), func() { sleep(took) }))
 			longest = max(longest, time.Since(began))
 		}
 		stop.Store(true)
@@ -414,7 +414,7 @@ func TestFairBytes(t *testing.T) {
 func fill(t *testing.T, l *Limiter) (release func()) {
 	t.Helper()
 	var visits []Visit
-	for _, req := range []any{put("/registry/pods/a"), get("/registry/pods/a"), all("/registry/pods/"), put(leaseKey)} {
+	for _, req := range []any{put("/registry/pods/a"), get("/registry/pods/a"), listRequest("/registry/pods/"), put(leaseKey)} {
 		for {
 			v := l.Arrive("", req)
 			if !v.Admitted() {
@@ -493,10 +493,10 @@ func TestExempt(t *testing.T) {
 }
 
 // Some seats are reserved for writing Lease objects. A flood of other requests cannot take them.
-func TestLeasesHaveSeatsOfTheirOwn(t *testing.T) {
+func TestSeatsReservedForLeases(t *testing.T) {
 	l := newLimiter(t, Config{MaxInflight: 20, MaxMutatingInflight: 10})
 	var visits []Visit
-	for _, req := range []any{put("/registry/events/a"), get("/registry/pods/a"), all("/registry/pods/")} {
+	for _, req := range []any{put("/registry/events/a"), get("/registry/pods/a"), listRequest("/registry/pods/")} {
 		for v := l.Arrive("", req); v.Admitted(); v = l.Arrive("", req) {
 			visits = append(visits, v)
 		}
@@ -514,13 +514,13 @@ func TestLeasesHaveSeatsOfTheirOwn(t *testing.T) {
 }
 
 // While a request waits, no other request bypasses the queues, even if seats are free.
-func TestNoOvertaking(t *testing.T) {
+func TestQueuesAreNotBypassed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 80})
 		require.Equal(t, 10, l.maxWidth)
 		l.resourceOf([]byte("/registry/pods/")).wholeEstimate.record(1000, 1000, 1<<30) // Make this list take the most seats possible.
 		l.resourceOf([]byte("/registry/nodes/")).wholeEstimate.record(1, 1, 1)
-		wide, narrow := all("/registry/pods/"), all("/registry/nodes/")
+		wide, narrow := listRequest("/registry/pods/"), listRequest("/registry/nodes/")
 		var inside []Visit
 		for range 3 {
 			inside = append(inside, l.Arrive("", wide))
@@ -559,24 +559,24 @@ func TestNoOvertaking(t *testing.T) {
 }
 
 // When a waiting request is cancelled, the requests behind it get the free seats.
-func TestGivingUp(t *testing.T) {
+func TestCancelWhileQueued(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 80})
 		l.resourceOf([]byte("/registry/pods/")).wholeEstimate.record(1000, 1000, 1<<30)
 		l.resourceOf([]byte("/registry/nodes/")).wholeEstimate.record(1, 1, 1)
 		var inside []Visit
 		for range 35 { // Take 35 of the 40 seats that lists may use.
-			inside = append(inside, l.Arrive("", all("/registry/nodes/")))
+			inside = append(inside, l.Arrive("", listRequest("/registry/nodes/")))
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		var waiting sync.WaitGroup
 		waiting.Go(func() {
-			require.ErrorIs(t, serve(ctx, l, all("/registry/pods/"), func() {}), context.Canceled)
+			require.ErrorIs(t, serve(ctx, l, listRequest("/registry/pods/"), func() {}), context.Canceled)
 		})
 		synctest.Wait()
 		came := false
 		waiting.Go(func() {
-			require.NoError(t, serve(t.Context(), l, all("/registry/nodes/"), func() { came = true }))
+			require.NoError(t, serve(t.Context(), l, listRequest("/registry/nodes/"), func() { came = true }))
 		})
 		synctest.Wait()
 		require.False(t, came)
@@ -591,7 +591,7 @@ func TestGivingUp(t *testing.T) {
 }
 
 // Seats are released no matter how a request ends.
-func TestSeatsComeBack(t *testing.T) {
+func TestSeatsAreReleased(t *testing.T) {
 	limits, err := ParseResourceLimits("pods#2")
 	require.NoError(t, err)
 	synctest.Test(t, func(t *testing.T) {
@@ -605,7 +605,7 @@ func TestSeatsComeBack(t *testing.T) {
 				defer cancel()
 				key := []string{"/registry/pods/a", "/registry/events/a"}[random.IntN(2)]
 				_ = serve(ctx, l, put(key), func() {
-					pass(time.Duration(random.IntN(10)) * time.Millisecond)
+					sleep(time.Duration(random.IntN(10)) * time.Millisecond)
 					if random.IntN(3) == 0 {
 						panic("as if the handler had")
 					}
@@ -628,7 +628,7 @@ func TestRandom(t *testing.T) {
 			random := rand.New(rand.NewPCG(2, uint64(i)))
 			for range 200 {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(random.IntN(2000))*time.Microsecond)
-				_ = serve(from(ctx, fmt.Sprintf("192.0.2.%d", i%4)), l, put("/registry/pods/a"), func() {
+				_ = serve(withPeerAddr(ctx, fmt.Sprintf("192.0.2.%d", i%4)), l, put("/registry/pods/a"), func() {
 					if n := inside.Add(1); n > 3 {
 						t.Errorf("%d requests run at once, over the limit of 3", n)
 					}
@@ -652,11 +652,11 @@ func TestWidth(t *testing.T) {
 		defer v.Leave()
 		return int(v.width)
 	}
-	pods := all("/registry/pods/")
+	pods := listRequest("/registry/pods/")
 	page := &pb.RangeRequest{Key: pods.Key, RangeEnd: pods.RangeEnd, Limit: 500}
 	count := &pb.RangeRequest{Key: pods.Key, RangeEnd: pods.RangeEnd, CountOnly: true}
 	keys := &pb.RangeRequest{Key: pods.Key, RangeEnd: pods.RangeEnd, KeysOnly: true}
-	part := all("/registry/pods/default/")
+	part := listRequest("/registry/pods/default/")
 	require.Equal(t, unknownSeats, width(pods))
 	require.Equal(t, 2, width(page))
 
@@ -717,7 +717,7 @@ func TestNestedTransactions(t *testing.T) {
 		defer v.Leave()
 		return outcome{v.class, v.resource.name, int(v.width)}
 	}
-	pods, pod := rangeOp(all("/registry/pods/")), "/registry/pods/a"
+	pods, pod := rangeOp(listRequest("/registry/pods/")), "/registry/pods/a"
 	v := l.Arrive("", pods.GetRequestRange())
 	v.RecordListSize(1_000_000, 10_000, 10_000<<10)
 	v.Leave()
@@ -733,7 +733,7 @@ func TestNestedTransactions(t *testing.T) {
 
 	// A transaction takes seats for all its lists, including nested ones. One nested put makes the whole transaction
 	// count as a write.
-	nodes := rangeOp(all("/registry/minions/"))
+	nodes := rangeOp(listRequest("/registry/minions/"))
 	mixed := nest(2, nodes)
 	mixed.Success = append(mixed.Success, nodes, nest(2, putOp(pod)).Failure[0])
 	require.Equal(t, outcome{Mutating, "minions", 2 * unknownSeats}, arrive(mixed))
@@ -748,7 +748,7 @@ func TestNestedTransactions(t *testing.T) {
 }
 
 func TestNameOf(t *testing.T) {
-	require.Equal(t, "192.0.2.7", nameOf(clientOf(from(t.Context(), "192.0.2.7"))))
+	require.Equal(t, "192.0.2.7", nameOf(clientOf(withPeerAddr(t.Context(), "192.0.2.7"))))
 	require.Empty(t, nameOf(clientOf(t.Context())))
 	require.Empty(t, nameOf(&peer.Peer{}))
 	require.Equal(t, "@", nameOf(&peer.Peer{Addr: &net.UnixAddr{Name: "@"}}))
@@ -781,7 +781,7 @@ func TestMetricsAndDump(t *testing.T) {
 		require.True(t, v.Admitted())
 		var waiting sync.WaitGroup
 		waiting.Go(func() {
-			require.NoError(t, serve(from(t.Context(), "192.0.2.9"), l, put("/registry/events/b"), func() {}))
+			require.NoError(t, serve(withPeerAddr(t.Context(), "192.0.2.9"), l, put("/registry/events/b"), func() {}))
 		})
 		synctest.Wait()
 		require.NoError(t, testutil.GatherAndCompare(reg, strings.NewReader(`
@@ -806,7 +806,7 @@ func BenchmarkUncontended(b *testing.B) {
 	l, err := New(Config{MaxInflight: 400, MaxMutatingInflight: 200})
 	require.NoError(b, err)
 	key := "/registry/pods/default/a"
-	for name, req := range map[string]any{"get": get(key), "txn": txn(key, putOp(key)), "list": all("/registry/pods/")} {
+	for name, req := range map[string]any{"get": get(key), "txn": txn(key, putOp(key)), "list": listRequest("/registry/pods/")} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
@@ -821,7 +821,7 @@ func BenchmarkUncontended(b *testing.B) {
 func BenchmarkContended(b *testing.B) {
 	l, err := New(Config{MaxMutatingInflight: 4})
 	require.NoError(b, err)
-	ctx := from(b.Context(), "192.0.2.1")
+	ctx := withPeerAddr(b.Context(), "192.0.2.1")
 	req := put("/registry/pods/default/a")
 	b.ReportAllocs()
 	b.SetParallelism(4)
@@ -848,7 +848,7 @@ func TestResourceCalledOther(t *testing.T) {
 }
 
 // A huge Limit in a range request does not overflow the seat count.
-func TestAnyLimit(t *testing.T) {
+func TestHugeRangeLimit(t *testing.T) {
 	var e estimate
 	for _, limit := range []int64{math.MaxInt64, math.MaxInt64 / 2, 1 << 53} {
 		require.Greater(t, e.width(&pb.RangeRequest{Limit: limit}), unknownSeats, limit)

@@ -16,11 +16,11 @@ import (
 // rig wraps a runner for tests. Its fake store gains ten revisions per minute.
 type rig struct {
 	*runner
-	clk       *clock.Manual
-	start     time.Time
-	leads     bool
-	fails     error
-	compacted []int64
+	clk        *clock.Manual
+	start      time.Time
+	leads      bool
+	compactErr error
+	compacted  []int64
 }
 
 func newRig(period time.Duration, revisions int64) *rig {
@@ -31,10 +31,10 @@ func newRig(period time.Duration, revisions int64) *rig {
 		Leads:    func() bool { return r.leads },
 		Revision: r.revision,
 		Compact: func(_ context.Context, rev int64) error {
-			if r.fails == nil {
+			if r.compactErr == nil {
 				r.compacted = append(r.compacted, rev)
 			}
-			return r.fails
+			return r.compactErr
 		},
 	})
 	return r
@@ -42,8 +42,8 @@ func newRig(period time.Duration, revisions int64) *rig {
 
 func (r *rig) revision() int64 { return 1 + 10*int64(r.clk.Since(r.start)/time.Minute) }
 
-// pass advances the clock tick by tick, and returns the revisions that were compacted meanwhile.
-func (r *rig) pass(t *testing.T, d time.Duration) []int64 {
+// advance advances the clock tick by tick, and returns the revisions that were compacted meanwhile.
+func (r *rig) advance(t *testing.T, d time.Duration) []int64 {
 	t.Helper()
 	r.compacted = nil
 	for ; d > 0; d -= r.tick {
@@ -57,48 +57,48 @@ func (r *rig) pass(t *testing.T, d time.Duration) []int64 {
 func TestPeriodic(t *testing.T) {
 	// History older than the period is compacted, once per period.
 	r := newRig(10*time.Minute, 0)
-	require.Empty(t, r.pass(t, 9*time.Minute))
-	require.Empty(t, r.pass(t, time.Minute), "revision 1 is never compacted")
-	require.Equal(t, []int64{11, 111, 211}, r.pass(t, 30*time.Minute))
+	require.Empty(t, r.advance(t, 9*time.Minute))
+	require.Empty(t, r.advance(t, time.Minute), "revision 1 is never compacted")
+	require.Equal(t, []int64{11, 111, 211}, r.advance(t, 30*time.Minute))
 
 	// If the retention is longer than an hour, the store is compacted every hour.
 	r = newRig(24*time.Hour, 0)
-	require.Empty(t, r.pass(t, 24*time.Hour))
-	require.Equal(t, []int64{61, 661}, r.pass(t, 2*time.Hour))
+	require.Empty(t, r.advance(t, 24*time.Hour))
+	require.Equal(t, []int64{61, 661}, r.advance(t, 2*time.Hour))
 
 	// The period need not be a multiple of the tick, which is six minutes here.
 	r = newRig(65*time.Minute, 0)
-	require.Empty(t, r.pass(t, 66*time.Minute))
-	require.Equal(t, []int64{61}, r.pass(t, 6*time.Minute))
+	require.Empty(t, r.advance(t, 66*time.Minute))
+	require.Equal(t, []int64{61}, r.advance(t, 6*time.Minute))
 }
 
 func TestRevisions(t *testing.T) {
 	r := newRig(0, 100)
-	require.Empty(t, r.pass(t, 10*time.Minute))
-	require.Equal(t, []int64{51, 101}, r.pass(t, 10*time.Minute))
+	require.Empty(t, r.advance(t, 10*time.Minute))
+	require.Equal(t, []int64{51, 101}, r.advance(t, 10*time.Minute))
 }
 
 // Only the leader compacts. A new leader uses the revisions that it sampled while it was a follower.
 func TestOnlyTheLeaderCompacts(t *testing.T) {
 	r := newRig(10*time.Minute, 0)
 	r.leads = false
-	require.Empty(t, r.pass(t, 35*time.Minute))
+	require.Empty(t, r.advance(t, 35*time.Minute))
 	r.leads = true
-	require.Equal(t, []int64{261}, r.pass(t, time.Minute))
+	require.Equal(t, []int64{261}, r.advance(t, time.Minute))
 }
 
 func TestFailures(t *testing.T) {
 	r := newRig(10*time.Minute, 0)
-	r.fails = errors.New("no leader")
-	require.Empty(t, r.pass(t, 30*time.Minute))
-	r.fails = nil
-	require.Equal(t, []int64{211}, r.pass(t, time.Minute), "the next tick must retry")
+	r.compactErr = errors.New("no leader")
+	require.Empty(t, r.advance(t, 30*time.Minute))
+	r.compactErr = nil
+	require.Equal(t, []int64{211}, r.advance(t, time.Minute), "the next tick must retry")
 
 	// A revision that a client has already compacted counts as done.
-	r.fails = mvcc.ErrCompacted
-	r.pass(t, 10*time.Minute)
-	r.fails = nil
-	require.Empty(t, r.pass(t, 9*time.Minute))
+	r.compactErr = mvcc.ErrCompacted
+	r.advance(t, 10*time.Minute)
+	r.compactErr = nil
+	require.Empty(t, r.advance(t, 9*time.Minute))
 }
 
 func TestRunEnds(t *testing.T) {

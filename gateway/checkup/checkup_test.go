@@ -28,7 +28,7 @@ type fake struct {
 	clock   *clock.Manual
 	metrics promauto.Factory
 
-	left, leader      uint64
+	freeBytes, leader uint64
 	closed, bytes     int64
 	isDown            bool
 	askErr, readErr   error
@@ -70,9 +70,9 @@ func newCluster() *cluster {
 	c := &cluster{}
 	for i := range c {
 		registry := prometheus.NewRegistry()
-		f := &fake{id: uint64(i + 1), all: c, clock: clock.NewManual(time.Unix(1e9, 0)), metrics: promauto.With(registry), left: 50 << 30, leader: 1}
+		f := &fake{id: uint64(i + 1), all: c, clock: clock.NewManual(time.Unix(1e9, 0)), metrics: promauto.With(registry), freeBytes: 50 << 30, leader: 1}
 		f.Monitor = New(Config{
-			Source: f, Space: func() (uint64, uint64, error) { return f.left, 100 << 30, nil }, QuotaBytes: 100,
+			Source: f, Space: func() (uint64, uint64, error) { return f.freeBytes, 100 << 30, nil }, QuotaBytes: 100,
 			Gatherer: registry, Logger: slog.New(slog.DiscardHandler), Clock: f.clock,
 		})
 		c[i] = f
@@ -80,8 +80,8 @@ func newCluster() *cluster {
 	return c
 }
 
-// pass advances the clocks, and samples the metrics like Run, but less often.
-func (c *cluster) pass(d time.Duration) {
+// advance advances the clocks, and samples the metrics like Run, but less often.
+func (c *cluster) advance(d time.Duration) {
 	for _, f := range c {
 		for range 4 {
 			f.measure(&Report{})
@@ -93,7 +93,7 @@ func (c *cluster) pass(d time.Duration) {
 // findings returns the cluster's findings as the first member reports them.
 func (c *cluster) findings(t *testing.T) string {
 	t.Helper()
-	c.pass(reportTTL)
+	c.advance(reportTTL)
 	var all []string
 	for _, f := range c[0].Cluster(t.Context()).Findings {
 		require.NotEmpty(t, f.Advice, f.Summary)
@@ -102,11 +102,11 @@ func (c *cluster) findings(t *testing.T) string {
 	return strings.Join(all, "\n")
 }
 
-func (f *fake) expireIn(d time.Duration) {
+func (f *fake) setCertExpiry(d time.Duration) {
 	f.metrics.NewGauge(prometheus.GaugeOpts{Name: certificateMetric, ConstLabels: prometheus.Labels{"side": "members"}}).Set(float64(f.clock.Now().Add(d).Unix()))
 }
 
-func (f *fake) sync(slow int) {
+func (f *fake) observeSyncs(slow int) {
 	h := f.metrics.NewHistogram(prometheus.HistogramOpts{Name: syncMetric, Buckets: prometheus.ExponentialBuckets(0.001, 2, 14)})
 	for i := range 100 {
 		h.Observe(map[bool]float64{true: 0.7, false: 0.003}[i < slow])
@@ -126,9 +126,9 @@ func TestFindings(t *testing.T) {
 		want   string
 	}{
 		{func(*cluster) {}, ""},
-		{func(c *cluster) { c[1].left = 14 << 30 }, "warn [m2] The disk is filling up: 14 GiB of 100 GiB are left."},
+		{func(c *cluster) { c[1].freeBytes = 14 << 30 }, "warn [m2] The disk is filling up: 14 GiB of 100 GiB are left."},
 		{
-			func(c *cluster) { c[2].left, c[0].bytes = 10<<20, 80 },
+			func(c *cluster) { c[2].freeBytes, c[0].bytes = 10<<20, 80 },
 			"bad [m3] The disk is nearly full: 10 MiB of 100 GiB are left.\nwarn [] 80% of the quota is used.",
 		},
 		{
@@ -136,12 +136,12 @@ func TestFindings(t *testing.T) {
 			"warn [] 80% of the quota of group events is used.",
 		},
 		{func(c *cluster) { c[1].diskErr = errors.New("stalled") }, "bad [m2] The disk does not work: stalled."},
-		{func(c *cluster) { c[1].sync(toleratedOutliers) }, ""},
-		{func(c *cluster) { c[1].sync(5) }, "warn [m2] The disk is slow: more than 1% of raft log syncs take longer than half a second."},
-		{func(c *cluster) { c[1].sync(5); c.pass(2 * shortWindow) }, ""},
-		{func(c *cluster) { c[0].expireIn(29 * day) }, ""},
-		{func(c *cluster) { c[0].expireIn(6 * day); c[2].expireIn(6 * day) }, "warn [m1 m3] The certificate for members expires in 5 days."},
-		{func(c *cluster) { c[1].expireIn(-day) }, "bad [m2] The certificate for members has expired."},
+		{func(c *cluster) { c[1].observeSyncs(toleratedOutliers) }, ""},
+		{func(c *cluster) { c[1].observeSyncs(5) }, "warn [m2] The disk is slow: more than 1% of raft log syncs take longer than half a second."},
+		{func(c *cluster) { c[1].observeSyncs(5); c.advance(2 * shortWindow) }, ""},
+		{func(c *cluster) { c[0].setCertExpiry(29 * day) }, ""},
+		{func(c *cluster) { c[0].setCertExpiry(6 * day); c[2].setCertExpiry(6 * day) }, "warn [m1 m3] The certificate for members expires in 5 days."},
+		{func(c *cluster) { c[1].setCertExpiry(-day) }, "bad [m2] The certificate for members has expired."},
 		{func(c *cluster) { c[1].clock.Advance(maxClockOffset) }, ""},
 		{func(c *cluster) { c[1].clock.Advance(5 * time.Minute) }, "warn [m2] The member's clock is 5 minutes ahead of the clock of the member that ran this check."},
 		{func(c *cluster) { c[0].clock.Advance(3 * time.Second) }, "warn [m2 m3] The member's clock is 3 seconds behind the clock of the member that ran this check."},
@@ -191,7 +191,7 @@ func TestRules(t *testing.T) {
 		require.Empty(t, c.findings(t))
 		metric.Inc()
 		require.Equal(t, fmt.Sprint(r.Level, " [m2] ", r.Summary), c.findings(t))
-		c.pass(2 * longWindow)
+		c.advance(2 * longWindow)
 		require.Equal(t, r.window == 0, c.findings(t) != "", r.metric)
 		require.LessOrEqual(t, len(c[1].samples), 4)
 	}
@@ -199,9 +199,9 @@ func TestRules(t *testing.T) {
 
 func TestLateBackups(t *testing.T) {
 	c := newCluster()
-	c.pass(24 * time.Hour)
+	c.advance(24 * time.Hour)
 	require.Empty(t, c.findings(t))
-	c.pass(2 * time.Hour)
+	c.advance(2 * time.Hour)
 	require.Equal(t, "warn [] No member has served a backup or a snapshot for 26 hours.", c.findings(t))
 	c[2].isDown = true
 	require.NotContains(t, c.findings(t), "backup", "the absent member may have served one")
@@ -210,10 +210,10 @@ func TestLateBackups(t *testing.T) {
 	served := []prometheus.Counter{c[1].calls("Create"), c[2].calls("Create")}
 	for i := range 5 {
 		served[i%2].Inc()
-		c.pass(time.Hour)
+		c.advance(time.Hour)
 		require.Empty(t, c.findings(t))
 	}
-	c.pass(2 * time.Hour)
+	c.advance(2 * time.Hour)
 	require.Equal(t, "warn [] No member has served a backup or a snapshot for 3 hours. Before that, there was one every 60 minutes.", c.findings(t))
 	fetches := c[1].calls("Changes")
 	fetches.Inc()
@@ -221,7 +221,7 @@ func TestLateBackups(t *testing.T) {
 	fetches.Add(minFetches)
 	require.Empty(t, c.findings(t))
 	require.True(t, c[0].Cluster(t.Context()).Followed)
-	c.pass(2 * maxFollowGap)
+	c.advance(2 * maxFollowGap)
 	require.Equal(t, "warn [] The continuous backup has fetched nothing for 10 minutes.", c.findings(t))
 }
 
@@ -270,28 +270,28 @@ func TestDiskLog(t *testing.T) {
 	}
 }
 
-// setBack is a clock whose system time was set back by a year. Since measures earlier readings monotonically.
-type setBack struct{ *clock.Manual }
+// setBackClock is a clock whose system time was set back by a year. Since measures earlier readings monotonically.
+type setBackClock struct{ *clock.Manual }
 
-func (c setBack) Now() time.Time { return c.Manual.Now().AddDate(-1, 0, 0) }
+func (c setBackClock) Now() time.Time { return c.Manual.Now().AddDate(-1, 0, 0) }
 
 // A correction of a member's clock must not hide that the backups have stopped.
 func TestBackupsAfterClockWasAhead(t *testing.T) {
 	c := newCluster()
 	f := c[1]
 	f.lastFetch, f.backups = f.started, []time.Time{f.started}
-	c.pass(72 * time.Hour)
-	f.cfg.Clock = setBack{f.clock}
+	c.advance(72 * time.Hour)
+	f.cfg.Clock = setBackClock{f.clock}
 	require.Contains(t, c.findings(t), "No member has served a backup or a snapshot for 3 days.")
 }
 
-// resumed is the clock of a host that was suspended for three days. Its monotonic clock stood still.
-type resumed struct{ *clock.Manual }
+// resumedClock is the clock of a host that was suspended for three days. Its monotonic clock stood still.
+type resumedClock struct{ *clock.Manual }
 
-func (c resumed) Now() time.Time { return c.Manual.Now().Add(72 * time.Hour) }
+func (c resumedClock) Now() time.Time { return c.Manual.Now().Add(72 * time.Hour) }
 
 func TestBackupsAfterSuspend(t *testing.T) {
 	f := newCluster()[1]
-	f.cfg.Clock = resumed{f.clock}
+	f.cfg.Clock = resumedClock{f.clock}
 	require.Equal(t, f.started, f.adjustForClockStep(f.started))
 }

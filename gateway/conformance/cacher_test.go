@@ -215,11 +215,11 @@ func (s *cachedStore) compactAndRestart(ctx context.Context, t *testing.T, resou
 	s.open(t)
 }
 
-// settledStore is a store whose Create waits until the cache has the new object. Some suites need this, because they
+// cacheWaitingStore is a store whose Create waits until the cache has the new object. Some suites need this, because they
 // watch the cache right after Create.
-type settledStore struct{ *cachedStore }
+type cacheWaitingStore struct{ *cachedStore }
 
-func (s *settledStore) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {
+func (s *cacheWaitingStore) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {
 	if err := s.cachedStore.Create(ctx, key, obj, out, ttl); err != nil {
 		return err
 	}
@@ -276,21 +276,21 @@ func TestCacher(t *testing.T) {
 		storagetesting.RunTestDeleteWithConflict(t.Context(), t, testCacher(t))
 	})
 	t.Run("DeleteWithConflictAndMissingExpectedTransformOrDecodeError", func(t *testing.T) {
-		gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+		setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
 		opts := cacherDefaults(t)
 		transformer := &failingTransformer{Transformer: opts.transformer}
 		opts.transformer = transformer
 		storagetesting.RunTestDeleteWithConflictAndMissingExpectedTransformOrDecodeError(t.Context(), t, newCachedStore(t, opts), transformer.fail.Store)
 	})
 	t.Run("DeleteExpectedTransformError", func(t *testing.T) {
-		gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+		setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
 		opts := cacherDefaults(t)
 		transformer := &failingTransformer{Transformer: opts.transformer}
 		opts.transformer = transformer
 		storagetesting.RunTestDeleteExpectedTransformOrDecodeError(t.Context(), t, newCachedStore(t, opts), transformer.fail.Store)
 	})
 	t.Run("DeleteExpectedDecodeError", func(t *testing.T) {
-		gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+		setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
 		etcd3.TestOnlySetFatalOnDecodeError(t, false) // The suite expects a decode error.
 		opts := cacherDefaults(t)
 		codec := &failingCodec{Codec: jsonCodec(t)}
@@ -298,7 +298,7 @@ func TestCacher(t *testing.T) {
 		storagetesting.RunTestDeleteExpectedTransformOrDecodeError(t.Context(), t, newCachedStore(t, opts), codec.fail.Store)
 	})
 	t.Run("DeleteWithSuggestionAndMissingExpectedTransformOrDecodeError", func(t *testing.T) {
-		gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+		setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
 		storagetesting.RunTestDeleteWithSuggestionAndMissingExpectedTransformOrDecodeError(t.Context(), t, testCacher(t))
 	})
 	t.Run("PreconditionalDeleteWithSuggestion", func(t *testing.T) {
@@ -311,7 +311,7 @@ func TestCacher(t *testing.T) {
 		storagetesting.RunTestListPaging(t.Context(), t, testCacher(t))
 	})
 	t.Run("CompactRevision", func(t *testing.T) {
-		gate(t, features.ListFromCacheSnapshot, true) // The feature makes the store watch compact_rev_key.
+		setFeatureGate(t, features.ListFromCacheSnapshot, true) // The feature makes the store watch compact_rev_key.
 		s := testCacher(t)
 		storagetesting.RunTestCompactRevision(t.Context(), t, s, s.under.increaseRV, s.compact)
 	})
@@ -340,12 +340,12 @@ func TestCacher(t *testing.T) {
 		storagetesting.RunTestGuaranteedUpdateWithSuggestionAndConflict(t.Context(), t, testCacher(t))
 	})
 	t.Run("Stats", func(t *testing.T) {
-		gate(t, features.SizeBasedListCostEstimate, false)
+		setFeatureGate(t, features.SizeBasedListCostEstimate, false)
 		s := testCacher(t)
 		storagetesting.RunTestStats(t.Context(), t, s, s.under.codec, s.under.transformer, false)
 	})
 	t.Run("Stats/SizeBasedListCostEstimate", func(t *testing.T) {
-		gate(t, features.SizeBasedListCostEstimate, true)
+		setFeatureGate(t, features.SizeBasedListCostEstimate, true)
 		s := testCacher(t)
 		storagetesting.RunTestStats(t.Context(), t, s, s.under.codec, s.under.transformer, true)
 	})
@@ -401,13 +401,13 @@ func TestCacher(t *testing.T) {
 		storagetesting.RunSendInitialEventsBackwardCompatibility(t.Context(), t, testCacher(t))
 	})
 	t.Run("WatchSemantics", func(t *testing.T) {
-		storagetesting.RunWatchSemantics(t.Context(), t, &promptStore{Interface: &settledStore{testCacher(t)}})
+		storagetesting.RunWatchSemantics(t.Context(), t, &watchSyncStore{Interface: &cacheWaitingStore{testCacher(t)}})
 	})
 	t.Run("WatchSemanticInitialEventsExtended", func(t *testing.T) {
-		storagetesting.RunWatchSemanticInitialEventsExtended(t.Context(), t, &settledStore{testCacher(t)})
+		storagetesting.RunWatchSemanticInitialEventsExtended(t.Context(), t, &cacheWaitingStore{testCacher(t)})
 	})
 	t.Run("WatchListMatchSingle", func(t *testing.T) {
-		storagetesting.RunWatchListMatchSingle(t.Context(), t, &settledStore{testCacher(t)})
+		storagetesting.RunWatchListMatchSingle(t.Context(), t, &cacheWaitingStore{testCacher(t)})
 	})
 
 	// Upstream does not run these suites over the cache (kubernetes issue 109831), but they pass.
@@ -436,7 +436,7 @@ func TestCacher(t *testing.T) {
 
 	for _, snapshots := range []bool{true, false} {
 		t.Run(fmt.Sprintf("ListFromCacheSnapshot=%t", snapshots), func(t *testing.T) {
-			gate(t, features.ListFromCacheSnapshot, snapshots)
+			setFeatureGate(t, features.ListFromCacheSnapshot, snapshots)
 			t.Run("List", func(t *testing.T) {
 				s := indexedCacher(t)
 				storagetesting.RunTestList(t.Context(), t, s, s.compact, true, s.under.recorder)

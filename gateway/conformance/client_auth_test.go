@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// authAnswer is like member.answer, for the requests of the Auth service.
-func (m *member) authAnswer(ctx context.Context, req proto.Message) string {
+// callAuthAndRender is like member.callAndRender, for the requests of the Auth service.
+func (m *member) callAuthAndRender(ctx context.Context, req proto.Message) string {
 	auth := pb.NewAuthClient(m.conn)
 	switch req := req.(type) {
 	case *pb.AuthStatusRequest:
@@ -71,29 +71,29 @@ func renderRole(r *pb.AuthRoleGetResponse) string {
 // token logs in and returns the token.
 func (m *member) token(t *testing.T, name, password string) string {
 	t.Helper()
-	r, err := pb.NewAuthClient(m.conn).Authenticate(within(t), &pb.AuthenticateRequest{Name: name, Password: password})
+	r, err := pb.NewAuthClient(m.conn).Authenticate(timeoutContext(t), &pb.AuthenticateRequest{Name: name, Password: password})
 	require.NoError(t, err)
 	require.Equal(t, "rev=", m.renderHeader(r.Header)[:4])
 	return r.Token
 }
 
-// with returns a context whose requests carry a token.
-func with(ctx context.Context, token string) context.Context {
+// withToken returns a context whose requests carry a token.
+func withToken(ctx context.Context, token string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, "token", token)
 }
 
-// tellAs sends each step's request with the given token, if any, and checks the answer.
-func tellAs(t *testing.T, m *member, token string, steps []step) {
+// runStepsAs sends each step's request with the given token, if any, and checks the answer.
+func runStepsAs(t *testing.T, m *member, token string, steps []step) {
 	t.Helper()
 	for _, s := range steps {
 		t.Run(s.name, func(t *testing.T) {
-			once(t)
+			registerCase(t)
 			t.Helper()
-			ctx := within(t)
+			ctx := timeoutContext(t)
 			if token != "" {
-				ctx = with(ctx, token)
+				ctx = withToken(ctx, token)
 			}
-			if got := m.answer(ctx, s.req); got != s.want {
+			if got := m.callAndRender(ctx, s.req); got != s.want {
 				t.Errorf("%T{%s}\n want: %s\n  got: %s", s.req, requestText(s.req), s.want, got)
 			}
 		})
@@ -106,7 +106,7 @@ func permit(role string, what authpb.Permission_Type, key, end string) *pb.AuthR
 
 func TestAuth(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t, "--bcrypt-cost=4")
 	userAdd := func(name, password string) *pb.AuthUserAddRequest {
 		return &pb.AuthUserAddRequest{Name: name, Password: password}
@@ -115,7 +115,7 @@ func TestAuth(t *testing.T) {
 		return &pb.AuthUserGrantRoleRequest{User: user, Role: role}
 	}
 	const read, write, readWrite = authpb.Permission_READ, authpb.Permission_WRITE, authpb.Permission_READWRITE
-	tellAs(t, m, "", []step{
+	runStepsAs(t, m, "", []step{
 		{"it is off", &pb.AuthStatusRequest{}, "rev=1 enabled=false auth=1"},
 		{"nobody can authenticate", &pb.AuthenticateRequest{Name: "root", Password: "r"}, "FailedPrecondition: etcdserver: authentication is not enabled"},
 		{"it needs a user root", &pb.AuthEnableRequest{}, "FailedPrecondition: etcdserver: root user does not exist"},
@@ -157,7 +157,7 @@ func TestAuth(t *testing.T) {
 		nobody  = "InvalidArgument: etcdserver: user name is empty"
 		invalid = "Unauthenticated: etcdserver: invalid auth token"
 	)
-	tellAs(t, m, "", []step{
+	runStepsAs(t, m, "", []step{
 		{"reading without a token", get("a"), nobody},
 		{"writing without a token", put("a", "2"), nobody},
 		{"administering without a token", &pb.AuthUserListRequest{}, nobody},
@@ -165,10 +165,10 @@ func TestAuth(t *testing.T) {
 		{"a wrong password", &pb.AuthenticateRequest{Name: "alice", Password: "b"}, "InvalidArgument: etcdserver: authentication failed, invalid user ID or password"},
 		{"a user that is none", &pb.AuthenticateRequest{Name: "nobody", Password: "b"}, "InvalidArgument: etcdserver: authentication failed, invalid user ID or password"},
 	})
-	tellAs(t, m, "made.up", []step{{"a token that is none", get("a"), invalid}})
+	runStepsAs(t, m, "made.up", []step{{"a token that is none", get("a"), invalid}})
 
 	alice, bob, root := m.token(t, "alice", "a"), m.token(t, "bob", "b"), m.token(t, "root", "r")
-	tellAs(t, m, alice, []step{
+	runStepsAs(t, m, alice, []step{
 		{"alice reads", get("a"), "rev=3 count=1 [a=1@2/2/1]"},
 		{"all that she may", list("a", "d"), "rev=3 count=1 [a=1@2/2/1]"},
 		{"counting is reading", &pb.RangeRequest{Key: b("a"), RangeEnd: b("d"), CountOnly: true}, "rev=3 count=1 []"},
@@ -179,7 +179,7 @@ func TestAuth(t *testing.T) {
 		{"alice writes", put("a", "2"), denied},
 		{"alice deletes", del("a"), denied},
 		{"alice reads in a transaction", txn(nil, ops(get("a")), nil), "rev=3 then {rev=3 count=1 [a=1@2/2/1]}"},
-		{"compares what she cannot read", txn(ifs(cmp("d", "version", "=", 1)), ops(get("a")), nil), denied},
+		{"compares what she cannot read", txn(compareList(cmp("d", "version", "=", 1)), ops(get("a")), nil), denied},
 		{"writes in the branch that is not taken", txn(nil, ops(get("a")), ops(put("a", "2"))), denied},
 		{"administers", &pb.AuthUserAddRequest{Name: "eve"}, denied},
 		{"sees herself", &pb.AuthUserGetRequest{Name: "alice"}, "rev=3 roles=[reader]"},
@@ -188,7 +188,7 @@ func TestAuth(t *testing.T) {
 		{"sees another role", &pb.AuthRoleGetRequest{Role: "writer"}, denied},
 		{"compacts", compact(2), denied},
 	})
-	tellAs(t, m, bob, []step{
+	runStepsAs(t, m, bob, []step{
 		{"bob writes", put("d", "2"), "rev=4"},
 		{"but not there", put("a", "2"), denied},
 		{"bob reads", get("d"), denied},
@@ -197,20 +197,20 @@ func TestAuth(t *testing.T) {
 		{"bob deletes from a key on", delRange("c", "\x00"), "rev=5 deleted=1"},
 		{"but not from a", delRange("a", "\x00"), denied},
 	})
-	tellAs(t, m, root, []step{
+	runStepsAs(t, m, root, []step{
 		{"root may all", delRange("\x00", "\x00"), "rev=6 deleted=1"},
 		{"keys for a lease", grant(7, 100), "rev=6 lease=7 ttl=100"},
 		{"of root", putLeased("a", "1", 7), "rev=7"},
 	})
-	tellAs(t, m, bob, []step{
+	runStepsAs(t, m, bob, []step{
 		{"bob revokes a lease whose keys he cannot write", revoke(7), denied},
 		{"or adds to it", putLeased("d", "1", 7), denied},
 		{"or sees its keys", ttl(7), denied},
 		{"but its time he may see", &pb.LeaseTimeToLiveRequest{ID: 7}, "rev=7 lease=7 granted=100 alive keys=[]"},
 	})
 	t.Run("alice watches", func(t *testing.T) {
-		once(t)
-		ctx, cancel := context.WithCancel(with(t.Context(), alice))
+		registerCase(t)
+		ctx, cancel := context.WithCancel(withToken(t.Context(), alice))
 		defer cancel()
 		stream, err := pb.NewWatchClient(m.conn).Watch(ctx)
 		require.NoError(t, err)
@@ -220,36 +220,36 @@ func TestAuth(t *testing.T) {
 			require.NoError(t, err)
 			return m.renderWatch(r)
 		}
-		require.Equal(t, "#0 created rev=7", watch(onRange("a", "d")))
-		require.Equal(t, `#-1 created canceled rev=7 "rpc error: code = PermissionDenied desc = etcdserver: permission denied"`, watch(onRange("a", "e")))
+		require.Equal(t, "#0 created rev=7", watch(watchRange("a", "d")))
+		require.Equal(t, `#-1 created canceled rev=7 "rpc error: code = PermissionDenied desc = etcdserver: permission denied"`, watch(watchRange("a", "e")))
 	})
 
 	require.NoError(t, m.Kill())
 	require.NoError(t, m.Restart(t.Context()))
-	tellAs(t, m, "", []step{{"it is on after a restart", get("a"), nobody}})
-	tellAs(t, m, alice, []step{{"tokens do not outlive one", get("a"), invalid}})
+	runStepsAs(t, m, "", []step{{"it is on after a restart", get("a"), nobody}})
+	runStepsAs(t, m, alice, []step{{"tokens do not outlive one", get("a"), invalid}})
 	alice, root = m.token(t, "alice", "a"), m.token(t, "root", "r")
-	tellAs(t, m, root, []step{
+	runStepsAs(t, m, root, []step{
 		{"switching it on did not count", &pb.AuthStatusRequest{}, "rev=7 enabled=true auth=12"},
 		{"a password", &pb.AuthUserChangePasswordRequest{Name: "alice", Password: "new"}, "rev=7"},
 		{"of nobody", &pb.AuthUserChangePasswordRequest{Name: "nobody", Password: "new"}, "FailedPrecondition: etcdserver: user name not found"},
 	})
-	tellAs(t, m, alice, []step{{"a token ends with its password", get("a"), invalid}})
-	tellAs(t, m, "", []step{
+	runStepsAs(t, m, alice, []step{{"a token ends with its password", get("a"), invalid}})
+	runStepsAs(t, m, "", []step{
 		{"the old password", &pb.AuthenticateRequest{Name: "alice", Password: "a"}, "InvalidArgument: etcdserver: authentication failed, invalid user ID or password"},
 		{"the new password", &pb.AuthenticateRequest{Name: "alice", Password: "new"}, "rev=7 token=true"},
 	})
 	alice = m.token(t, "alice", "new")
-	tellAs(t, m, root, []step{
+	runStepsAs(t, m, root, []step{
 		{"a permission is taken", &pb.AuthRoleRevokePermissionRequest{Role: "reader", Key: b("a"), RangeEnd: b("d")}, "rev=7"},
 		{"one that was not given", &pb.AuthRoleRevokePermissionRequest{Role: "reader", Key: b("a")}, "FailedPrecondition: etcdserver: permission is not granted to the role"},
 		{"what is left", &pb.AuthRoleGetRequest{Role: "reader"}, "rev=7 permissions=[READ x..]"},
 	})
-	tellAs(t, m, alice, []step{
+	runStepsAs(t, m, alice, []step{
 		{"alice reads no more", get("a"), denied},
 		{"but the one beside", get("x"), "rev=7 count=0 []"},
 	})
-	tellAs(t, m, root, []step{
+	runStepsAs(t, m, root, []step{
 		{"a role is taken", &pb.AuthUserRevokeRoleRequest{Name: "alice", Role: "reader"}, "rev=7"},
 		{"one that was not given to her", &pb.AuthUserRevokeRoleRequest{Name: "alice", Role: "reader"}, "FailedPrecondition: etcdserver: role is not granted to the user"},
 		{"a role is deleted", &pb.AuthRoleDeleteRequest{Role: "writer"}, "rev=7"},
@@ -260,7 +260,7 @@ func TestAuth(t *testing.T) {
 		{"so does its role", &pb.AuthUserRevokeRoleRequest{Name: "root", Role: "root"}, "InvalidArgument: etcdserver: invalid auth management"},
 		{"off", &pb.AuthDisableRequest{}, "rev=7"},
 	})
-	tellAs(t, m, "", []step{
+	runStepsAs(t, m, "", []step{
 		{"nobody is asked any more", get("a"), "rev=7 count=1 [a=1@7/7/1/lease7]"},
 		{"and everything since has counted", &pb.AuthStatusRequest{}, "rev=7 enabled=false auth=18"},
 	})

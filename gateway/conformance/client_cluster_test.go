@@ -57,11 +57,11 @@ func renderMembers[R interface {
 
 func TestStatus(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	m.awaitVersion(t)
 	m.must(t, put("k", "1"), "rev=2")
-	r, err := pb.NewMaintenanceClient(m.conn).Status(within(t), &pb.StatusRequest{})
+	r, err := pb.NewMaintenanceClient(m.conn).Status(timeoutContext(t), &pb.StatusRequest{})
 	require.NoError(t, err)
 	require.Equal(t, "rev=2", m.renderHeader(r.Header))
 	// kube-apiserver serves consistent reads from its cache only if the version is at least 3.5.13.
@@ -90,7 +90,7 @@ func TestHash(t *testing.T) {
 		compacted = "OutOfRange: etcdserver: mvcc: required revision has been compacted"
 		future    = "OutOfRange: etcdserver: mvcc: required revision is a future revision"
 	)
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{"now", at(0), "rev=13 hash at 13 compacted -1"},
 		{"in the past", at(5), "rev=13 hash at 5 compacted -1"},
 		{"in the future", at(14), future},
@@ -99,11 +99,11 @@ func TestHash(t *testing.T) {
 		{"after it", at(8), "rev=13 hash at 8 compacted 7"},
 	})
 	t.Run("reports whether two histories are the same", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		maintenance := pb.NewMaintenanceClient(m.conn)
 		hash := func(revision int64) uint32 {
 			t.Helper()
-			r, err := maintenance.HashKV(within(t), at(revision))
+			r, err := maintenance.HashKV(timeoutContext(t), at(revision))
 			require.NoError(t, err)
 			return r.Hash
 		}
@@ -113,29 +113,29 @@ func TestHash(t *testing.T) {
 		m.must(t, put("x", "1"), "rev=14")
 		require.Equal(t, h13, hash(13), "later writes do not count")
 		require.NotEqual(t, h13, hash(14))
-		_, err := maintenance.Defragment(within(t), &pb.DefragmentRequest{})
+		_, err := maintenance.Defragment(timeoutContext(t), &pb.DefragmentRequest{})
 		require.NoError(t, err)
 		require.Equal(t, h13, hash(13), "nor does defragmentation")
 		require.NoError(t, m.Kill())
 		require.NoError(t, m.Restart(t.Context()))
 		require.Equal(t, h13, hash(13), "nor does a restart")
 
-		r, err := maintenance.Hash(within(t), &pb.HashRequest{})
+		r, err := maintenance.Hash(timeoutContext(t), &pb.HashRequest{})
 		require.NoError(t, err)
 		require.Equal(t, "rev=14", m.renderHeader(r.Header))
 		require.NotZero(t, r.Hash)
 	})
 	t.Run("is the same on two members of the same history", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		other := start(t)
 		other.fixture(t)
 		other.must(t, &pb.CompactionRequest{Revision: 7, Physical: true}, "rev=13")
 		// Skip the compacted revision 7. Until its next restart, etcd answers for that revision with a hash saved
 		// during the compaction.
 		for rev := int64(8); rev <= 13; rev++ {
-			one, err := pb.NewMaintenanceClient(m.conn).HashKV(within(t), at(rev))
+			one, err := pb.NewMaintenanceClient(m.conn).HashKV(timeoutContext(t), at(rev))
 			require.NoError(t, err)
-			two, err := pb.NewMaintenanceClient(other.conn).HashKV(within(t), at(rev))
+			two, err := pb.NewMaintenanceClient(other.conn).HashKV(timeoutContext(t), at(rev))
 			require.NoError(t, err)
 			require.Equal(t, one.Hash, two.Hash, "at %d", rev)
 		}
@@ -144,14 +144,14 @@ func TestHash(t *testing.T) {
 
 func TestAlarm(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	const noSpace = "ResourceExhausted: etcdserver: mvcc: database space exceeded"
 	alarm := func(what pb.AlarmRequest_AlarmAction, which pb.AlarmType, who uint64) *pb.AlarmRequest {
 		return &pb.AlarmRequest{Action: what, Alarm: which, MemberID: who}
 	}
 	list := alarm(pb.AlarmRequest_GET, pb.AlarmType_NONE, 0)
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{"there are none", list, "rev=1 alarms=[]"},
 		{"a key", put("k", "1"), "rev=2"},
 		{"another", put("l", "1"), "rev=3"},
@@ -180,7 +180,7 @@ func TestAlarm(t *testing.T) {
 // An alarm outlives the process that raised it.
 func TestAlarmAfterRestart(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: m.memberID}
 	m.must(t, alarm, "rev=1 alarms=[NOSPACE of me]")
@@ -196,10 +196,10 @@ func TestAlarmAfterRestart(t *testing.T) {
 // TestSnapshot checks that the Snapshot stream consists of a file, followed by the file's SHA-256.
 func TestSnapshot(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	m.awaitVersion(t)
-	m.manyKeys(t, 500, 1000)
+	m.putKeys(t, 500, 1000)
 	stream, err := pb.NewMaintenanceClient(m.conn).Snapshot(t.Context(), &pb.SnapshotRequest{})
 	require.NoError(t, err)
 	var all bytes.Buffer
@@ -226,18 +226,18 @@ func TestSnapshot(t *testing.T) {
 
 func TestDefragment(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
-	m.manyKeys(t, 1000, 1000)
-	before := m.answer(within(t), list("\x00", "\x00"))
-	_, err := pb.NewMaintenanceClient(m.conn).Defragment(within(t), &pb.DefragmentRequest{})
+	m.putKeys(t, 1000, 1000)
+	before := m.callAndRender(timeoutContext(t), list("\x00", "\x00"))
+	_, err := pb.NewMaintenanceClient(m.conn).Defragment(timeoutContext(t), &pb.DefragmentRequest{})
 	require.NoError(t, err)
-	require.Equal(t, before, m.answer(within(t), list("\x00", "\x00")))
+	require.Equal(t, before, m.callAndRender(timeoutContext(t), list("\x00", "\x00")))
 }
 
 func TestCluster(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	// With the strict check, etcd refuses to reconfigure a cluster that is younger than 5 seconds.
 	m := start(t, "--strict-reconfig-check=false")
 	me := fmt.Sprintf("%q [%s] [%s] me", "default", m.PeerURL(), m.Endpoint())
@@ -245,7 +245,7 @@ func TestCluster(t *testing.T) {
 	peer := func(urls ...string) *pb.MemberAddRequest {
 		return &pb.MemberAddRequest{PeerURLs: urls, IsLearner: true}
 	}
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{"the members", &pb.MemberListRequest{Linearizable: true}, me},
 		{"as this one knows them", &pb.MemberListRequest{}, me},
 		{"a member that does not exist", &pb.MemberRemoveRequest{ID: 77}, "NotFound: etcdserver: member not found"},
@@ -258,8 +258,8 @@ func TestCluster(t *testing.T) {
 		{"the leader stays if asked to give way to nobody", &pb.MoveLeaderRequest{TargetID: 77}, "FailedPrecondition: etcdserver: bad leader transferee"},
 	})
 	t.Run("a learner", func(t *testing.T) {
-		once(t)
-		r, err := pb.NewClusterClient(m.conn).MemberAdd(within(t), peer(learner))
+		registerCase(t)
+		r, err := pb.NewClusterClient(m.conn).MemberAdd(timeoutContext(t), peer(learner))
 		require.NoError(t, err)
 		require.NotZero(t, r.Member.ID)
 		require.NotEqual(t, m.memberID, r.Member.ID)
@@ -279,13 +279,13 @@ func TestCluster(t *testing.T) {
 
 func TestGRPCHealth(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	client := healthpb.NewHealthClient(m.conn)
-	r, err := client.Check(within(t), &healthpb.HealthCheckRequest{})
+	r, err := client.Check(timeoutContext(t), &healthpb.HealthCheckRequest{})
 	require.NoError(t, err)
 	require.Equal(t, healthpb.HealthCheckResponse_SERVING, r.Status)
-	_, err = client.Check(within(t), &healthpb.HealthCheckRequest{Service: "nonsense"})
+	_, err = client.Check(timeoutContext(t), &healthpb.HealthCheckRequest{Service: "nonsense"})
 	require.EqualError(t, err, "rpc error: code = NotFound desc = unknown service")
 
 	stream, err := client.Watch(t.Context(), &healthpb.HealthCheckRequest{})

@@ -16,7 +16,7 @@ import (
 // http sends an HTTP request to the client port, and renders the response as "code: body".
 func (m *member) http(t *testing.T, method, path, body string) string {
 	t.Helper()
-	req, err := http.NewRequestWithContext(within(t), method, m.Endpoint()+path, strings.NewReader(body))
+	req, err := http.NewRequestWithContext(timeoutContext(t), method, m.Endpoint()+path, strings.NewReader(body))
 	require.NoError(t, err)
 	resp, err := http.DefaultClient.Do(req)
 	require.NoError(t, err)
@@ -31,7 +31,7 @@ const decidedVersion = `200: {"etcdserver":"3.7.4","etcdcluster":"3.7.0","storag
 // awaitVersion waits until the cluster version is set. etcd sets it shortly after becoming ready.
 func (m *member) awaitVersion(t *testing.T) {
 	t.Helper()
-	eventually(within(t), t, func() bool { return m.http(t, http.MethodGet, "/version", "") == decidedVersion })
+	eventually(timeoutContext(t), t, func() bool { return m.http(t, http.MethodGet, "/version", "") == decidedVersion })
 }
 
 func TestHTTP(t *testing.T) {
@@ -40,12 +40,12 @@ func TestHTTP(t *testing.T) {
 	const get, post = http.MethodGet, http.MethodPost
 	tellHTTP := func(name, method, path, body, want string) {
 		t.Run(name, func(t *testing.T) {
-			once(t)
+			registerCase(t)
 			require.Equal(t, want, m.http(t, method, path, body))
 		})
 	}
 	t.Run("version", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		m.awaitVersion(t)
 	})
 	tellHTTP("health", get, "/health", "", `200: {"health":"true","reason":""}`)
@@ -61,14 +61,14 @@ func TestHTTP(t *testing.T) {
 	tellHTTP("a check that is none", get, "/readyz/nonsense", "", "404: 404 page not found")
 	tellHTTP("ready is only read", post, "/readyz", "", "405: Method Not Allowed")
 	t.Run("ready, in detail", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		lines := strings.Split(m.http(t, get, "/readyz?verbose", ""), "\n")
 		lines[0] = strings.TrimPrefix(lines[0], "200: ")
 		slices.Sort(lines)
 		require.Equal(t, []string{"[+]data_corruption ok", "[+]linearizable_read ok", "[+]non_learner ok", "[+]serializable_read ok", "ok"}, lines)
 	})
 	t.Run("an alarm makes it unhealthy", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: m.memberID}
 		m.must(t, alarm, "rev=1 alarms=[NOSPACE of me]")
 		require.Equal(t, `503: {"health":"false","reason":"ALARM NOSPACE"}`, m.http(t, get, "/health", ""))
@@ -79,7 +79,7 @@ func TestHTTP(t *testing.T) {
 		require.Equal(t, `200: {"health":"true","reason":""}`, m.http(t, get, "/health", ""))
 	})
 	t.Run("metrics", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		metrics := m.http(t, get, "/metrics", "")
 		require.True(t, strings.HasPrefix(metrics, "200: "))
 		var missing []string
@@ -91,7 +91,7 @@ func TestHTTP(t *testing.T) {
 		require.Empty(t, missing)
 	})
 	t.Run("JSON", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		type header struct {
 			ClusterID string `json:"cluster_id"`
 			MemberID  string `json:"member_id"`

@@ -53,7 +53,7 @@ func TestLease(t *testing.T) {
 	t.Parallel()
 	m := start(t)
 	const noLease = "NotFound: etcdserver: requested lease not found"
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{"there are none", &pb.LeaseLeasesRequest{}, "rev=1 leases=[]"},
 		{"one of a chosen id", grant(7, 100), "rev=1 lease=7 ttl=100"},
 		{"the same id again", grant(7, 200), "FailedPrecondition: etcdserver: lease already exists"},
@@ -61,9 +61,9 @@ func TestLease(t *testing.T) {
 		{"even if it has no time at all", grant(9, 0), "rev=1 lease=9 ttl=2"},
 	})
 	for _, id := range []int64{8, 9} { // On a slow machine these leases may have expired already.
-		require.Contains(t, []string{"rev=1", noLease}, m.answer(within(t), revoke(id)))
+		require.Contains(t, []string{"rev=1", noLease}, m.callAndRender(timeoutContext(t), revoke(id)))
 	}
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{"a lease without keys", grant(12, 100), "rev=1 lease=12 ttl=100"},
 		{"revoking takes no revision without keys", revoke(12), "rev=1"},
 		{"the longest", grant(10, 9_000_000_000), "rev=1 lease=10 ttl=9000000000"},
@@ -84,18 +84,18 @@ func TestLease(t *testing.T) {
 
 		{"revoking deletes the keys at one revision", revoke(7), "rev=6"},
 		{"those and no others", list("a", "z"), "rev=6 count=2 [c=2@5/5/1 d=1@3/3/1/lease10]"},
-		{"the past remembers", at(5, get("a")), "rev=6 count=1 [a=1@3/3/1/lease7]"},
+		{"the past remembers", atRev(5, get("a")), "rev=6 count=1 [a=1@3/3/1/lease7]"},
 		{"a second time", revoke(7), noLease},
 		{"a lease that never was", revoke(77), noLease},
 		{"the id is free again", grant(7, 100), "rev=6 lease=7 ttl=100"},
 		{"and has no keys", ttl(7), "rev=6 lease=7 granted=100 alive keys=[]"},
 	})
 	t.Run("the server chooses an id if there is none", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		lease := pb.NewLeaseClient(m.conn)
 		ids := map[int64]bool{}
 		for range 10 {
-			r, err := lease.LeaseGrant(within(t), grant(0, 100))
+			r, err := lease.LeaseGrant(timeoutContext(t), grant(0, 100))
 			require.NoError(t, err)
 			require.Positive(t, r.ID)
 			ids[r.ID] = true
@@ -103,7 +103,7 @@ func TestLease(t *testing.T) {
 		require.Len(t, ids, 10)
 	})
 	t.Run("deletions by revoking are events of one response", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		m.must(t, grant(20, 100), "rev=6 lease=20 ttl=100")
 		m.must(t, putLeased("x2", "1", 20), "rev=7")
 		m.must(t, putLeased("x1", "1", 20), "rev=8")
@@ -118,7 +118,7 @@ func TestLease(t *testing.T) {
 
 func TestLeaseKeepAlive(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	m.must(t, grant(7, 100), "rev=1 lease=7 ttl=100")
 	m.must(t, put("k", "1"), "rev=2")
@@ -146,14 +146,14 @@ func TestLeaseKeepAlive(t *testing.T) {
 // When a lease expires, all its keys are deleted at one revision. A lease that is kept alive does not expire.
 func TestLeaseExpiry(t *testing.T) {
 	t.Parallel()
-	long(t)
-	once(t)
+	skipIfShort(t)
+	registerCase(t)
 	m := start(t)
 	m.must(t, grant(7, 4), "rev=1 lease=7 ttl=4")
 	m.must(t, grant(8, 4), "rev=1 lease=8 ttl=4")
 	m.must(t, txn(nil, ops(putLeased("k2", "1", 7), putLeased("k1", "1", 7), putLeased("l", "1", 8)), nil), "rev=2 then {rev=2 put} {rev=2 put} {rev=2 put}")
 	w := m.watch(t)
-	w.create(t, onRange("\x00", "\x00"))
+	w.create(t, watchRange("\x00", "\x00"))
 	w.expect(t, "#0 created rev=2")
 
 	// Keep renewing lease 8 while two other leases expire, first 7 and then 9. This takes longer than lease 8's TTL.

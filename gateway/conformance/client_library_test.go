@@ -15,9 +15,9 @@ import (
 // etcd's client library recognizes the server's errors by their texts.
 func TestClientErrors(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	client := start(t).client(t)
-	ctx := within(t)
+	ctx := timeoutContext(t)
 	for range 5 {
 		_, err := client.Put(ctx, "k", "v")
 		require.NoError(t, err)
@@ -56,7 +56,7 @@ func TestClientErrors(t *testing.T) {
 
 func TestClientWatch(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	client := start(t).client(t)
 	ctx := clientv3.WithRequireLeader(t.Context()) // As kube-apiserver does.
 	events := client.Watch(ctx, "/registry/pods/", clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify(), clientv3.WithProgressNotify())
@@ -86,12 +86,12 @@ func TestClientWatch(t *testing.T) {
 // A watch of the client library resumes when the server comes back.
 func TestClientWatchResumes(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	client := m.client(t)
 	events := client.Watch(t.Context(), "k", clientv3.WithCreatedNotify())
 	require.True(t, (<-events).Created)
-	_, err := client.Put(within(t), "k", "2")
+	_, err := client.Put(timeoutContext(t), "k", "2")
 	require.NoError(t, err)
 	require.Equal(t, "2", string((<-events).Events[0].Kv.Value))
 
@@ -99,7 +99,7 @@ func TestClientWatchResumes(t *testing.T) {
 	require.NoError(t, m.Restart(t.Context()))
 	other := m.client(t)
 	for rev := 3; rev < 10; rev++ {
-		_, err := other.Put(within(t), "k", fmt.Sprint(rev))
+		_, err := other.Put(timeoutContext(t), "k", fmt.Sprint(rev))
 		require.NoError(t, err)
 	}
 	for rev := int64(3); rev < 10; {
@@ -113,9 +113,9 @@ func TestClientWatchResumes(t *testing.T) {
 
 func TestClientKeepAlive(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	client := start(t).client(t)
-	lease, err := client.Grant(within(t), 60)
+	lease, err := client.Grant(timeoutContext(t), 60)
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	alive, err := client.KeepAlive(ctx, lease.ID)
@@ -124,7 +124,7 @@ func TestClientKeepAlive(t *testing.T) {
 	cancel()
 	for range alive { // Wait until the channel is closed.
 	}
-	_, err = client.KeepAliveOnce(within(t), 77)
+	_, err = client.KeepAliveOnce(timeoutContext(t), 77)
 	require.Equal(t, rpctypes.ErrLeaseNotFound, err)
 }
 
@@ -139,7 +139,7 @@ func TestClientConcurrency(t *testing.T) {
 		return s
 	}
 	t.Run("a lock", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		const holders, rounds = 4, 10
 		var g errgroup.Group
 		held := 0 // guarded only by the etcd lock
@@ -163,24 +163,24 @@ func TestClientConcurrency(t *testing.T) {
 		require.Equal(t, holders*rounds, held)
 	})
 	t.Run("an election", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		one, two := session(t), session(t)
 		first, second := concurrency.NewElection(one, "/election"), concurrency.NewElection(two, "/election")
-		require.NoError(t, first.Campaign(within(t), "one"))
-		leader, err := second.Leader(within(t))
+		require.NoError(t, first.Campaign(timeoutContext(t), "one"))
+		leader, err := second.Leader(timeoutContext(t))
 		require.NoError(t, err)
 		require.Equal(t, "one", string(leader.Kvs[0].Value))
 		won := make(chan error)
 		go func() { won <- second.Campaign(t.Context(), "two") }()
 		require.NoError(t, one.Close()) // This revokes the session's lease.
 		require.NoError(t, <-won)
-		leader, err = first.Leader(within(t))
+		leader, err = first.Leader(timeoutContext(t))
 		require.NoError(t, err)
 		require.Equal(t, "two", string(leader.Kvs[0].Value))
 		require.NoError(t, two.Close())
 	})
 	t.Run("transactional memory", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		const workers, rounds = 4, 25
 		var g errgroup.Group
 		for range workers {
@@ -200,7 +200,7 @@ func TestClientConcurrency(t *testing.T) {
 			})
 		}
 		require.NoError(t, g.Wait())
-		r, err := client.Get(within(t), "/counter")
+		r, err := client.Get(timeoutContext(t), "/counter")
 		require.NoError(t, err)
 		require.Equal(t, fmt.Sprint(workers*rounds), string(r.Kvs[0].Value))
 	})

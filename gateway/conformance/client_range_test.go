@@ -42,7 +42,7 @@ func sorted(by pb.RangeRequest_SortTarget, order pb.RangeRequest_SortOrder, limi
 func TestFreshStore(t *testing.T) {
 	t.Parallel()
 	m := start(t)
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{"a fresh store is at revision 1", get("x"), "rev=1 count=0 []"},
 		{"deleting nothing takes no revision", delRange("\x00", "\x00"), "rev=1 deleted=0"},
 		{"a lease takes no revision", &pb.LeaseGrantRequest{ID: 7, TTL: 100}, "rev=1 lease=7 ttl=100"},
@@ -61,7 +61,7 @@ func TestRange(t *testing.T) {
 
 		none, ascend, descend = pb.RangeRequest_NONE, pb.RangeRequest_ASCEND, pb.RangeRequest_DESCEND
 	)
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		// Key ranges.
 		{"one key", get("b"), "rev=13 count=1 [" + keyB + "]"},
 		{"a key that is not there", get("bb"), "rev=13 count=0 []"},
@@ -91,18 +91,18 @@ func TestRange(t *testing.T) {
 		{"count only wins over keys only", &pb.RangeRequest{Key: b("a"), RangeEnd: b("c"), KeysOnly: true, CountOnly: true}, "rev=13 count=2 []"},
 
 		// Revisions.
-		{"a past revision, under the current one's header", at(4, list("a", "z")), "rev=13 count=2 [b=1@3/4/2 c=7@2/2/1]"},
-		{"a key before its first write", at(9, get("a")), "rev=13 count=0 []"},
-		{"a key before its deletion", at(12, get("e")), "rev=13 count=1 [e=0@12/12/1]"},
-		{"a key at its deletion", at(13, get("e")), "rev=13 count=0 []"},
-		{"count at a past revision", at(4, &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), CountOnly: true}), "rev=13 count=2 []"},
-		{"page at a past revision", at(12, &pb.RangeRequest{Key: b("c"), RangeEnd: b("\x00"), Limit: 2}), "rev=13 count=3 more [" + keyC + " " + keyD + "]"},
-		{"keys at a past revision", at(4, &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), KeysOnly: true}), "rev=13 count=2 [b=@3/4/2 c=@2/2/1]"},
-		{"the first revision", at(1, list("\x00", "\x00")), "rev=13 count=0 []"},
-		{"a negative revision is the current one", at(-1, get("b")), "rev=13 count=1 [" + keyB + "]"},
-		{"a future revision", at(14, get("b")), "OutOfRange: etcdserver: mvcc: required revision is a future revision"},
+		{"a past revision, under the current one's header", atRev(4, list("a", "z")), "rev=13 count=2 [b=1@3/4/2 c=7@2/2/1]"},
+		{"a key before its first write", atRev(9, get("a")), "rev=13 count=0 []"},
+		{"a key before its deletion", atRev(12, get("e")), "rev=13 count=1 [e=0@12/12/1]"},
+		{"a key at its deletion", atRev(13, get("e")), "rev=13 count=0 []"},
+		{"count at a past revision", atRev(4, &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), CountOnly: true}), "rev=13 count=2 []"},
+		{"page at a past revision", atRev(12, &pb.RangeRequest{Key: b("c"), RangeEnd: b("\x00"), Limit: 2}), "rev=13 count=3 more [" + keyC + " " + keyD + "]"},
+		{"keys at a past revision", atRev(4, &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), KeysOnly: true}), "rev=13 count=2 [b=@3/4/2 c=@2/2/1]"},
+		{"the first revision", atRev(1, list("\x00", "\x00")), "rev=13 count=0 []"},
+		{"a negative revision is the current one", atRev(-1, get("b")), "rev=13 count=1 [" + keyB + "]"},
+		{"a future revision", atRev(14, get("b")), "OutOfRange: etcdserver: mvcc: required revision is a future revision"},
 		{"a serializable read", &pb.RangeRequest{Key: b("b"), Serializable: true}, "rev=13 count=1 [" + keyB + "]"},
-		{"a serializable future revision", at(14, &pb.RangeRequest{Key: b("b"), Serializable: true}), "OutOfRange: etcdserver: mvcc: required revision is a future revision"},
+		{"a serializable future revision", atRev(14, &pb.RangeRequest{Key: b("b"), Serializable: true}), "OutOfRange: etcdserver: mvcc: required revision is a future revision"},
 
 		// Sort orders.
 		{"by key, ascending", sorted(key, ascend, 0), "rev=13 count=4 " + allKeys},
@@ -122,7 +122,7 @@ func TestRange(t *testing.T) {
 			"rev=13 count=4 [a=@10/10/1 b=@3/5/3 d=@6/9/4 c=@2/11/2]",
 		},
 		{"the newest key", sorted(create, descend, 1), "rev=13 count=4 more [" + keyA + "]"},
-		{"sorted at a past revision", at(9, sorted(version, descend, 2)), "rev=13 count=3 more [" + keyD + " " + keyB + "]"},
+		{"sorted at a past revision", atRev(9, sorted(version, descend, 2)), "rev=13 count=3 more [" + keyD + " " + keyB + "]"},
 		{"an unknown order", sorted(key, 9, 0), "InvalidArgument: etcdserver: invalid sort option"},
 		{"an unknown target", sorted(9, ascend, 0), "InvalidArgument: etcdserver: invalid sort option"},
 
@@ -143,14 +143,14 @@ func TestRange(t *testing.T) {
 			"a filter with an order", &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), MaxModRevision: 10, SortTarget: mod, SortOrder: descend},
 			"rev=13 count=4 [" + keyA + " " + keyD + " " + keyB + "]",
 		},
-		{"a filter at a past revision", at(9, &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), MinModRevision: 3}), "rev=13 count=3 [" + keyB + " " + keyD + "]"},
+		{"a filter at a past revision", atRev(9, &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), MinModRevision: 3}), "rev=13 count=3 [" + keyB + " " + keyD + "]"},
 	})
 }
 
 // stream reads a RangeStream to its end, checks the form of its chunks, and renders it like a Range.
 func (m *member) stream(t *testing.T, req *pb.RangeRequest) string {
 	t.Helper()
-	rs, err := pb.NewKVClient(m.conn).RangeStream(within(t), req)
+	rs, err := pb.NewKVClient(m.conn).RangeStream(timeoutContext(t), req)
 	require.NoError(t, err)
 	return m.drain(t, rs, &pb.RangeResponse{})
 }
@@ -198,9 +198,9 @@ func TestRangeStream(t *testing.T) {
 		{"a limit of exactly all", &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), Limit: 4}, "rev=13 count=4 " + allKeys},
 		{"count only", &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), CountOnly: true}, "rev=13 count=4 []"},
 		{"keys only", &pb.RangeRequest{Key: b("a"), RangeEnd: b("c"), KeysOnly: true}, "rev=13 count=2 [a=@10/10/1 b=@3/5/3]"},
-		{"a past revision, under the current one's header", at(4, list("a", "z")), "rev=13 count=2 [b=1@3/4/2 c=7@2/2/1]"},
+		{"a past revision, under the current one's header", atRev(4, list("a", "z")), "rev=13 count=2 [b=1@3/4/2 c=7@2/2/1]"},
 		{"a serializable read", &pb.RangeRequest{Key: b("b"), Serializable: true}, "rev=13 count=1 [" + keyB + "]"},
-		{"a future revision", at(14, get("b")), "OutOfRange: etcdserver: mvcc: required revision is a future revision"},
+		{"a future revision", atRev(14, get("b")), "OutOfRange: etcdserver: mvcc: required revision is a future revision"},
 		{"without a key", &pb.RangeRequest{RangeEnd: b("z")}, "InvalidArgument: etcdserver: key is not provided"},
 		{"an unknown order", sorted(pb.RangeRequest_KEY, 9, 0), "InvalidArgument: etcdserver: invalid sort option"},
 		{"descending", sorted(pb.RangeRequest_KEY, pb.RangeRequest_DESCEND, 0), unsupported("custom sort orders")},
@@ -211,14 +211,14 @@ func TestRangeStream(t *testing.T) {
 		{"max create revision", &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), MaxCreateRevision: 1}, unsupported("revision filters")},
 	} {
 		t.Run(s.name, func(t *testing.T) {
-			once(t)
+			registerCase(t)
 			require.Equal(t, s.want, m.stream(t, s.req))
 		})
 	}
 }
 
-// manyKeys writes n keys (k0000, k0001, ...) with values of size bytes. Each transaction writes a hundred keys.
-func (m *member) manyKeys(t *testing.T, n, size int) (last int64) {
+// putKeys writes n keys (k0000, k0001, ...) with values of size bytes. Each transaction writes a hundred keys.
+func (m *member) putKeys(t *testing.T, n, size int) (last int64) {
 	t.Helper()
 	value := make([]byte, size)
 	for i := range value {
@@ -230,7 +230,7 @@ func (m *member) manyKeys(t *testing.T, n, size int) (last int64) {
 			req.Success = append(req.Success, op(&pb.PutRequest{Key: fmt.Appendf(nil, "k%04d", i), Value: value}))
 			bytes += size
 		}
-		resp, err := pb.NewKVClient(m.conn).Txn(within(t), &req)
+		resp, err := pb.NewKVClient(m.conn).Txn(timeoutContext(t), &req)
 		require.NoError(t, err)
 		last = resp.Header.Revision
 	}
@@ -240,20 +240,20 @@ func (m *member) manyKeys(t *testing.T, n, size int) (last int64) {
 // A stream of many chunks has the same content as a single Range response.
 func TestRangeStreamLarge(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	// Use so many keys that the server starts its response before it has read them all. The server does this even for
 	// Range, whose response is a single message.
 	const keys = 3000
-	rev := m.manyKeys(t, keys, 1000)
+	rev := m.putKeys(t, keys, 1000)
 	kv := pb.NewKVClient(m.conn)
 	for _, req := range []*pb.RangeRequest{
 		list("k", "l"),
 		{Key: b("k"), RangeEnd: b("l"), Limit: 2222},
 		{Key: b("k1"), RangeEnd: b("\x00"), KeysOnly: true},
-		at(rev-10, list("k", "l")),
+		atRev(rev-10, list("k", "l")),
 	} {
-		resp, err := kv.Range(within(t), req)
+		resp, err := kv.Range(timeoutContext(t), req)
 		require.NoError(t, err)
 		require.Equal(t, render(m, m.renderRange)(resp, nil), m.stream(t, req), requestText(req))
 	}
@@ -262,15 +262,15 @@ func TestRangeStreamLarge(t *testing.T) {
 // A stream shows a single revision, regardless of concurrent writes.
 func TestRangeStreamIsASnapshot(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	// Write more data than the flow-control windows hold, so that the server cannot send it all before the keys are
 	// deleted.
 	const keys, size = 100, 100 << 10
-	rev := m.manyKeys(t, keys, size)
+	rev := m.putKeys(t, keys, size)
 	whole := m.stream(t, list("k", "l"))
 
-	rs, err := pb.NewKVClient(m.conn).RangeStream(within(t), list("k", "l"))
+	rs, err := pb.NewKVClient(m.conn).RangeStream(timeoutContext(t), list("k", "l"))
 	require.NoError(t, err)
 	first, err := rs.Recv()
 	require.NoError(t, err)
@@ -288,14 +288,14 @@ func TestRangeStreamIsASnapshot(t *testing.T) {
 // fails this test: it sorts each chunk separately, loses its position, and sends keys twice.
 func TestRangeStreamTargetWithoutOrder(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	const keys = 50
-	m.manyKeys(t, keys, 1)
+	m.putKeys(t, keys, 1)
 	for i := range keys { // Write in reverse key order, so that key order and revision order differ.
 		m.must(t, put(fmt.Sprintf("k%04d", keys-1-i), "y"), fmt.Sprintf("rev=%d", 3+i))
 	}
-	rs, err := pb.NewKVClient(m.conn).RangeStream(within(t), sorted(pb.RangeRequest_MOD, pb.RangeRequest_NONE, 0))
+	rs, err := pb.NewKVClient(m.conn).RangeStream(timeoutContext(t), sorted(pb.RangeRequest_MOD, pb.RangeRequest_NONE, 0))
 	require.NoError(t, err)
 	var seen []string
 	for {

@@ -44,7 +44,7 @@ type member struct {
 // start runs a server with an empty store and additional flags.
 func start(t *testing.T, args ...string) *member {
 	t.Helper()
-	cases.watch(t)
+	cases.recordFailureOnCleanup(t)
 	m := &member{Server: server.Run(t, server.Config{Binary: target.Path, Args: args})}
 	m.connect(t)
 	return m
@@ -67,7 +67,7 @@ func (m *member) connect(t *testing.T) {
 	})
 	m.conn = conn
 
-	status, err := pb.NewMaintenanceClient(m.conn).Status(within(t), &pb.StatusRequest{})
+	status, err := pb.NewMaintenanceClient(m.conn).Status(timeoutContext(t), &pb.StatusRequest{})
 	require.NoError(t, err)
 	m.clusterID, m.memberID = status.Header.ClusterId, status.Header.MemberId
 	require.NotZero(t, m.clusterID)
@@ -80,30 +80,30 @@ func (m *member) client(t *testing.T) *clientv3.Client {
 	return etcdclient.New(t, clientv3.Config{DialTimeout: requestTimeout}, m.Endpoint())
 }
 
-// within returns a context that expires after requestTimeout.
-func within(t *testing.T) context.Context {
+// timeoutContext returns a context that expires after requestTimeout.
+func timeoutContext(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// step is a request and the response that etcd gives to it. The response is in the format of member.answer.
+// step is a request and the response that etcd gives to it. The response is in the format of member.callAndRender.
 type step struct {
 	name string
 	req  proto.Message
 	want string
 }
 
-// tell runs the steps in order, each as a subtest, and checks the responses. Revisions are predictable on a fresh
+// runSteps runs the steps in order, each as a subtest, and checks the responses. Revisions are predictable on a fresh
 // member: the first write gets revision 2, and there are no gaps.
-func tell(t *testing.T, m *member, steps []step) {
+func runSteps(t *testing.T, m *member, steps []step) {
 	t.Helper()
 	for _, s := range steps {
 		t.Run(s.name, func(t *testing.T) {
-			once(t)
+			registerCase(t)
 			t.Helper()
-			if got := m.answer(within(t), s.req); got != s.want {
+			if got := m.callAndRender(timeoutContext(t), s.req); got != s.want {
 				t.Errorf("%T{%s}\n want: %s\n  got: %s", s.req, requestText(s.req), s.want, got)
 			}
 		})
@@ -113,7 +113,7 @@ func tell(t *testing.T, m *member, steps []step) {
 // must sends a setup request, and stops the test unless the response equals want.
 func (m *member) must(t *testing.T, req proto.Message, want string) {
 	t.Helper()
-	require.Equal(t, want, m.answer(within(t), req), "%T{%s}", req, requestText(req))
+	require.Equal(t, want, m.callAndRender(timeoutContext(t), req), "%T{%s}", req, requestText(req))
 }
 
 // maxRequestText limits the length of a request's text in failure messages.
@@ -127,8 +127,8 @@ func requestText(req proto.Message) string {
 	return s
 }
 
-// answer sends any unary request and renders the response or the error.
-func (m *member) answer(ctx context.Context, req proto.Message) string {
+// callAndRender sends any unary request and renders the response or the error.
+func (m *member) callAndRender(ctx context.Context, req proto.Message) string {
 	kv, lease, cluster := pb.NewKVClient(m.conn), pb.NewLeaseClient(m.conn), pb.NewClusterClient(m.conn)
 	maintenance := pb.NewMaintenanceClient(m.conn)
 	switch req := req.(type) {
@@ -167,7 +167,7 @@ func (m *member) answer(ctx context.Context, req proto.Message) string {
 	case *pb.MemberPromoteRequest:
 		return renderMembers[*pb.MemberPromoteResponse](m)(cluster.MemberPromote(ctx, req))
 	default:
-		return m.authAnswer(ctx, req)
+		return m.callAuthAndRender(ctx, req)
 	}
 }
 
@@ -291,8 +291,8 @@ func delRange(key, end string) *pb.DeleteRangeRequest {
 	return &pb.DeleteRangeRequest{Key: b(key), RangeEnd: b(end)}
 }
 
-// at pins a read to a revision.
-func at(revision int64, r *pb.RangeRequest) *pb.RangeRequest {
+// atRev pins a read to a revision.
+func atRev(revision int64, r *pb.RangeRequest) *pb.RangeRequest {
 	r.Revision = revision
 	return r
 }

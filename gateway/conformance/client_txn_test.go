@@ -63,10 +63,10 @@ func cmp(key, what, how string, with any) *pb.Compare {
 	return c
 }
 
-func ifs(all ...*pb.Compare) []*pb.Compare { return all }
+func compareList(all ...*pb.Compare) []*pb.Compare { return all }
 
-// over extends a comparison to the range that ends at end.
-func over(end string, c *pb.Compare) *pb.Compare {
+// withRangeEnd extends a comparison to the range that ends at end.
+func withRangeEnd(end string, c *pb.Compare) *pb.Compare {
 	c.RangeEnd = b(end)
 	return c
 }
@@ -125,35 +125,35 @@ func TestTxnCompare(t *testing.T) {
 				}
 				steps = append(steps, step{
 					fmt.Sprintf("%s of %s %s %v", c.what, c.key, r.how, w.with),
-					txn(ifs(cmp(c.key, c.what, r.how, w.with)), nil, nil), want,
+					txn(compareList(cmp(c.key, c.what, r.how, w.with)), nil, nil), want,
 				})
 			}
 		}
-		tell(t, m, steps)
+		runSteps(t, m, steps)
 	}
 
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		// A missing key has no value, not even an empty one.
-		{"no value = empty", txn(ifs(cmp("x", "value", "=", "")), nil, nil), "rev=14 else"},
-		{"no value != something", txn(ifs(cmp("x", "value", "!=", "1")), nil, nil), "rev=14 else"},
-		{"no value < something", txn(ifs(cmp("x", "value", "<", "1")), nil, nil), "rev=14 else"},
+		{"no value = empty", txn(compareList(cmp("x", "value", "=", "")), nil, nil), "rev=14 else"},
+		{"no value != something", txn(compareList(cmp("x", "value", "!=", "1")), nil, nil), "rev=14 else"},
+		{"no value < something", txn(compareList(cmp("x", "value", "<", "1")), nil, nil), "rev=14 else"},
 
 		{"no comparison holds", txn(nil, nil, nil), "rev=14 then"},
-		{"two that hold", txn(ifs(cmp("a", "version", "=", 1), cmp("b", "version", "=", 3)), nil, nil), "rev=14 then"},
-		{"one of two", txn(ifs(cmp("a", "version", "=", 1), cmp("b", "version", "=", 4)), nil, nil), "rev=14 else"},
-		{"two of the same key", txn(ifs(cmp("b", "mod", ">", 4), cmp("b", "mod", "<", 6)), nil, nil), "rev=14 then"},
+		{"two that hold", txn(compareList(cmp("a", "version", "=", 1), cmp("b", "version", "=", 3)), nil, nil), "rev=14 then"},
+		{"one of two", txn(compareList(cmp("a", "version", "=", 1), cmp("b", "version", "=", 4)), nil, nil), "rev=14 else"},
+		{"two of the same key", txn(compareList(cmp("b", "mod", ">", 4), cmp("b", "mod", "<", 6)), nil, nil), "rev=14 then"},
 
-		{"an interval of which all hold", txn(ifs(over("e", cmp("a", "mod", ">", 4))), nil, nil), "rev=14 then"},
-		{"of which one does not", txn(ifs(over("e", cmp("a", "mod", ">", 5))), nil, nil), "rev=14 else"},
-		{"an interval without keys has zeros", txn(ifs(over("z", cmp("x", "create", "=", 0))), nil, nil), "rev=14 then"},
-		{"and no values", txn(ifs(over("z", cmp("x", "value", "!=", "1"))), nil, nil), "rev=14 else"},
-		{"an interval with keys is not empty", txn(ifs(over("z", cmp("a", "create", "=", 0))), nil, nil), "rev=14 else"},
-		{"from a key on", txn(ifs(over("\x00", cmp("b", "version", ">", 0))), nil, nil), "rev=14 then"},
-		{"from a key on, of which one does not", txn(ifs(over("\x00", cmp("b", "version", ">", 1))), nil, nil), "rev=14 else"},
-		{"values of an interval", txn(ifs(over("d", cmp("b", "value", ">", "2"))), nil, nil), "rev=14 then"},
+		{"an interval of which all hold", txn(compareList(withRangeEnd("e", cmp("a", "mod", ">", 4))), nil, nil), "rev=14 then"},
+		{"of which one does not", txn(compareList(withRangeEnd("e", cmp("a", "mod", ">", 5))), nil, nil), "rev=14 else"},
+		{"an interval without keys has zeros", txn(compareList(withRangeEnd("z", cmp("x", "create", "=", 0))), nil, nil), "rev=14 then"},
+		{"and no values", txn(compareList(withRangeEnd("z", cmp("x", "value", "!=", "1"))), nil, nil), "rev=14 else"},
+		{"an interval with keys is not empty", txn(compareList(withRangeEnd("z", cmp("a", "create", "=", 0))), nil, nil), "rev=14 else"},
+		{"from a key on", txn(compareList(withRangeEnd("\x00", cmp("b", "version", ">", 0))), nil, nil), "rev=14 then"},
+		{"from a key on, of which one does not", txn(compareList(withRangeEnd("\x00", cmp("b", "version", ">", 1))), nil, nil), "rev=14 else"},
+		{"values of an interval", txn(compareList(withRangeEnd("d", cmp("b", "value", ">", "2"))), nil, nil), "rev=14 then"},
 
-		{"without a key", txn(ifs(cmp("", "version", "=", 0)), nil, nil), "InvalidArgument: etcdserver: key is not provided"},
-		{"a target without a number means zero", txn(ifs(&pb.Compare{Key: b("x"), Target: pb.Compare_MOD}), nil, nil), "rev=14 then"},
+		{"without a key", txn(compareList(cmp("", "version", "=", 0)), nil, nil), "InvalidArgument: etcdserver: key is not provided"},
+		{"a target without a number means zero", txn(compareList(&pb.Compare{Key: b("x"), Target: pb.Compare_MOD}), nil, nil), "rev=14 then"},
 	})
 }
 
@@ -165,30 +165,30 @@ func TestTxn(t *testing.T) {
 		notFound = "InvalidArgument: etcdserver: key not found"
 	)
 	missing := &pb.PutRequest{Key: b("none"), IgnoreValue: true}
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{
 			"all of a branch at one revision", txn(nil, ops(put("a", "1"), put("b", "1"), get("a"), del("x")), nil),
 			"rev=2 then {rev=2 put} {rev=2 put} {rev=2 count=1 [a=1@2/2/1]} {rev=2 deleted=0}",
 		},
-		{"then", txn(ifs(cmp("a", "version", "=", 1)), ops(put("a", "2")), ops(put("a", "3"))), "rev=3 then {rev=3 put}"},
+		{"then", txn(compareList(cmp("a", "version", "=", 1)), ops(put("a", "2")), ops(put("a", "3"))), "rev=3 then {rev=3 put}"},
 		{
-			"else", txn(ifs(cmp("a", "version", "=", 1)), ops(put("a", "2")), ops(put("a", "3"), get("a"))),
+			"else", txn(compareList(cmp("a", "version", "=", 1)), ops(put("a", "2")), ops(put("a", "3"), get("a"))),
 			"rev=4 else {rev=4 put} {rev=4 count=1 [a=3@2/4/3]}",
 		},
 		{
-			"else, to read what is there, takes no revision", txn(ifs(cmp("a", "mod", "=", 2)), ops(put("a", "4")), ops(get("a"))),
+			"else, to read what is there, takes no revision", txn(compareList(cmp("a", "mod", "=", 2)), ops(put("a", "4")), ops(get("a"))),
 			"rev=4 else {rev=4 count=1 [a=3@2/4/3]}",
 		},
-		{"an empty branch takes none", txn(ifs(cmp("a", "mod", "=", 2)), ops(put("a", "4")), nil), "rev=4 else"},
+		{"an empty branch takes none", txn(compareList(cmp("a", "mod", "=", 2)), ops(put("a", "4")), nil), "rev=4 else"},
 		{"deleting nothing takes none", txn(nil, ops(del("x"), delRange("x", "z")), nil), "rev=4 then {rev=4 deleted=0} {rev=4 deleted=0}"},
 		{
-			"reading takes none", txn(nil, ops(get("a"), at(3, get("a")), list("a", "\x00")), nil),
+			"reading takes none", txn(nil, ops(get("a"), atRev(3, get("a")), list("a", "\x00")), nil),
 			"rev=4 then {rev=4 count=1 [a=3@2/4/3]} {rev=4 count=1 [a=2@2/3/2]} {rev=4 count=2 [a=3@2/4/3 b=1@2/2/1]}",
 		},
-		{"a create", txn(ifs(cmp("n", "mod", "=", 0)), ops(put("n", "1")), nil), "rev=5 then {rev=5 put}"},
-		{"an update", txn(ifs(cmp("n", "mod", "=", 5)), ops(put("n", "2")), ops(get("n"))), "rev=6 then {rev=6 put}"},
-		{"a delete", txn(ifs(cmp("n", "mod", "=", 6)), ops(del("n")), ops(get("n"))), "rev=7 then {rev=7 deleted=1}"},
-		{"an update of what is gone", txn(ifs(cmp("n", "mod", "=", 6)), ops(put("n", "3")), ops(get("n"))), "rev=7 else {rev=7 count=0 []}"},
+		{"a create", txn(compareList(cmp("n", "mod", "=", 0)), ops(put("n", "1")), nil), "rev=5 then {rev=5 put}"},
+		{"an update", txn(compareList(cmp("n", "mod", "=", 5)), ops(put("n", "2")), ops(get("n"))), "rev=6 then {rev=6 put}"},
+		{"a delete", txn(compareList(cmp("n", "mod", "=", 6)), ops(del("n")), ops(get("n"))), "rev=7 then {rev=7 deleted=1}"},
+		{"an update of what is gone", txn(compareList(cmp("n", "mod", "=", 6)), ops(put("n", "3")), ops(get("n"))), "rev=7 else {rev=7 count=0 []}"},
 
 		// A read sees the earlier writes of its own transaction.
 		{
@@ -220,8 +220,8 @@ func TestTxn(t *testing.T) {
 		{"a value that cannot stay", txn(nil, ops(put("w", "1"), missing), nil), notFound},
 		{"in the branch that is not taken", txn(nil, ops(put("w", "1")), ops(missing)), "rev=12 then {rev=12 put}"},
 		{"a lease that does not exist", txn(nil, ops(put("w", "2"), &pb.PutRequest{Key: b("v"), Lease: 9}), nil), "NotFound: etcdserver: requested lease not found"},
-		{"a read of the future", txn(nil, ops(put("w", "2"), at(99, get("a"))), nil), "OutOfRange: etcdserver: mvcc: required revision is a future revision"},
-		{"the revision that it would take is the future", txn(nil, ops(put("w", "2"), at(13, get("a"))), nil), "OutOfRange: etcdserver: mvcc: required revision is a future revision"},
+		{"a read of the future", txn(nil, ops(put("w", "2"), atRev(99, get("a"))), nil), "OutOfRange: etcdserver: mvcc: required revision is a future revision"},
+		{"the revision that it would take is the future", txn(nil, ops(put("w", "2"), atRev(13, get("a"))), nil), "OutOfRange: etcdserver: mvcc: required revision is a future revision"},
 		{"none of them has left a trace", get("w"), "rev=12 count=1 [w=1@12/12/1]"},
 
 		// Validation precedes the comparisons, and covers both branches.
@@ -239,25 +239,25 @@ func TestTxnNested(t *testing.T) {
 	t.Parallel()
 	m := start(t)
 	m.must(t, put("a", "1"), "rev=2")
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{
-			"a transaction in a transaction", txn(nil, ops(put("b", "1"), txn(ifs(cmp("a", "version", "=", 1)), ops(put("c", "1"), get("b")), ops(put("d", "1"))), get("c")), nil),
+			"a transaction in a transaction", txn(nil, ops(put("b", "1"), txn(compareList(cmp("a", "version", "=", 1)), ops(put("c", "1"), get("b")), ops(put("d", "1"))), get("c")), nil),
 			"rev=3 then {rev=3 put} {then {rev=3 put} {rev=3 count=1 [b=1@3/3/1]}} {rev=3 count=1 [c=1@3/3/1]}",
 		},
 		{
-			"its else", txn(nil, ops(txn(ifs(cmp("a", "version", "=", 9)), ops(put("c", "2")), ops(put("d", "1")))), nil),
+			"its else", txn(nil, ops(txn(compareList(cmp("a", "version", "=", 9)), ops(put("c", "2")), ops(put("d", "1")))), nil),
 			"rev=4 then {else {rev=4 put}}",
 		},
 		{
-			"its comparisons are made before anything is written", txn(nil, ops(put("e", "1"), txn(ifs(cmp("e", "version", "=", 0)), ops(get("e")), nil)), nil),
+			"its comparisons are made before anything is written", txn(nil, ops(put("e", "1"), txn(compareList(cmp("e", "version", "=", 0)), ops(get("e")), nil)), nil),
 			"rev=5 then {rev=5 put} {then {rev=5 count=1 [e=1@5/5/1]}}",
 		},
 		{
-			"three deep", txn(nil, ops(txn(nil, ops(txn(ifs(cmp("x", "version", ">", 0)), nil, ops(put("f", "1")))), nil), get("f")), nil),
+			"three deep", txn(nil, ops(txn(nil, ops(txn(compareList(cmp("x", "version", ">", 0)), nil, ops(put("f", "1")))), nil), get("f")), nil),
 			"rev=6 then {then {else {rev=6 put}}} {rev=6 count=1 [f=1@6/6/1]}",
 		},
 		{
-			"side by side", txn(nil, ops(txn(ifs(cmp("x", "version", ">", 0)), nil, ops(put("g", "1"))), txn(nil, ops(put("h", "1")), nil)), nil),
+			"side by side", txn(nil, ops(txn(compareList(cmp("x", "version", ">", 0)), nil, ops(put("g", "1"))), txn(nil, ops(put("h", "1")), nil)), nil),
 			"rev=7 then {else {rev=7 put}} {then {rev=7 put}}",
 		},
 		{"reads alone take no revision", txn(nil, ops(txn(nil, ops(get("g")), nil)), nil), "rev=7 then {then {rev=7 count=1 [g=1@7/7/1]}}"},
@@ -267,7 +267,7 @@ func TestTxnNested(t *testing.T) {
 			"InvalidArgument: etcdserver: key not found",
 		},
 		{"checks reach inside", txn(nil, ops(txn(nil, nil, ops(put("", "")))), nil), "InvalidArgument: etcdserver: key is not provided"},
-		{"so do those of comparisons", txn(nil, ops(txn(ifs(cmp("", "version", "=", 0)), nil, nil)), nil), "InvalidArgument: etcdserver: key is not provided"},
+		{"so do those of comparisons", txn(nil, ops(txn(compareList(cmp("", "version", "=", 0)), nil, nil)), nil), "InvalidArgument: etcdserver: key is not provided"},
 		{"nothing has changed", get("a"), "rev=7 count=1 [a=1@2/2/1]"},
 	})
 }
@@ -280,7 +280,7 @@ func TestTxnDuplicateKey(t *testing.T) {
 	const duplicate = "InvalidArgument: etcdserver: duplicate key given in txn request"
 	nested := func(then, els []*pb.RequestOp) *pb.TxnRequest { return txn(nil, then, els) }
 	k := func() proto.Message { return put("k", "1") }
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{"two puts", txn(nil, ops(k(), k()), nil), duplicate},
 		{"in the branch that is not taken", txn(nil, nil, ops(k(), k())), duplicate},
 		{"one in each branch", txn(nil, ops(k()), ops(k())), "rev=2 then {rev=2 put}"},
@@ -311,7 +311,7 @@ func TestTxnDuplicateKey(t *testing.T) {
 // overlap. If "k" exists, etcd then crashes on the transactions below, and again at each start.
 func TestTxnDuplicateKeyFromKeyOn(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	m.must(t, put("k", "1"), "rev=2")
 	const duplicate = "InvalidArgument: etcdserver: duplicate key given in txn request"
@@ -333,14 +333,14 @@ func TestTxnMaxOps(t *testing.T) {
 		tooMany = "InvalidArgument: etcdserver: too many operations in txn request"
 	)
 	reads := func(n int) []*pb.RequestOp { return slices.Repeat(ops(get("x")), n) }
-	compares := func(n int) []*pb.Compare { return slices.Repeat(ifs(cmp("x", "version", "=", 0)), n) }
+	compares := func(n int) []*pb.Compare { return slices.Repeat(compareList(cmp("x", "version", "=", 0)), n) }
 	puts := func(n int) (all []*pb.RequestOp) {
 		for i := range n {
 			all = append(all, op(put(fmt.Sprintf("k%03d", i), "1")))
 		}
 		return all
 	}
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{"129 comparisons", txn(compares(most+1), nil, nil), tooMany},
 		{"129 operations", txn(nil, reads(most+1), nil), tooMany},
 		{"129 other operations", txn(nil, nil, reads(most+1)), tooMany},
@@ -351,11 +351,11 @@ func TestTxnMaxOps(t *testing.T) {
 		{"128 at once", txn(compares(most), ops(delRange("\x00", "\x00")), reads(most)), "rev=1 then {rev=1 deleted=0}"},
 	})
 	t.Run("128 puts", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		m.must(t, txn(nil, puts(most), nil), "rev=2 then"+strings.Repeat(" {rev=2 put}", most))
 	})
 	t.Run("1 and 127", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		m.must(t, txn(nil, ops(txn(nil, reads(most-1), nil)), nil), "rev=2 then {then"+strings.Repeat(" {rev=2 count=0 []}", most-1)+"}")
 	})
 }

@@ -154,24 +154,24 @@ func renderEvents(events []*mvccpb.Event) string {
 	return strings.Join(parts, ", ")
 }
 
-func on(key string) *pb.WatchCreateRequest { return &pb.WatchCreateRequest{Key: b(key)} }
+func watchKey(key string) *pb.WatchCreateRequest { return &pb.WatchCreateRequest{Key: b(key)} }
 
-func onRange(key, end string) *pb.WatchCreateRequest {
+func watchRange(key, end string) *pb.WatchCreateRequest {
 	return &pb.WatchCreateRequest{Key: b(key), RangeEnd: b(end)}
 }
 
-// from sets the revision at which a watch begins.
-func from(revision int64, req *pb.WatchCreateRequest) *pb.WatchCreateRequest {
+// fromRev sets the revision at which a watch begins.
+func fromRev(revision int64, req *pb.WatchCreateRequest) *pb.WatchCreateRequest {
 	req.StartRevision = revision
 	return req
 }
 
 func TestWatchLive(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	w := m.watch(t)
-	w.create(t, on("k"))
+	w.create(t, watchKey("k"))
 	w.expect(t, "#0 created rev=1")
 
 	m.must(t, put("k", "1"), "rev=2")
@@ -190,10 +190,10 @@ func TestWatchLive(t *testing.T) {
 // The events of one transaction arrive in one response, in order.
 func TestWatchTransaction(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	w := m.watch(t)
-	w.create(t, onRange("a", "n"))
+	w.create(t, watchRange("a", "n"))
 	w.expect(t, "#0 created rev=1")
 	m.must(t, txn(nil, ops(put("c", "1"), put("a", "1"), put("z", "1"), put("b", "1")), nil), "rev=2 then"+strings.Repeat(" {rev=2 put}", 4))
 	w.expect(t, "#0 rev=2 put c=1@2/2/1, put a=1@2/2/1, put b=1@2/2/1")
@@ -203,7 +203,7 @@ func TestWatchTransaction(t *testing.T) {
 	m.must(t, delRange("\x00", "\x00"), "rev=4 deleted=4")
 	w.expect(t, "#0 rev=4 del c@4, del d@4, del e@4")
 
-	w.create(t, from(2, onRange("a", "n")))
+	w.create(t, fromRev(2, watchRange("a", "n")))
 	w.expect(t, "#1 created rev=4")
 	require.Equal(t, "put c=1@2/2/1, put a=1@2/2/1, put b=1@2/2/1, "+
 		"put d=1@3/3/1, del a@3, del b@3, put e=1@3/3/1, del c@4, del d@4, del e@4", w.events(t, 1, 10))
@@ -225,31 +225,31 @@ func TestWatchRanges(t *testing.T) {
 		req  *pb.WatchCreateRequest
 		want []string
 	}{
-		{"one key", on("b"), []string{onB}},
-		{"an interval is half open", onRange("b", "c"), []string{onB, onBB}},
-		{"from a key on", onRange("b", "\x00"), []string{onB, onBB, onC}},
-		{"everything", onRange("\x00", "\x00"), []string{onA, onB, onBB, onC, on0}},
-		{"no key is the key \\0", on(""), []string{on0}},
-		{"no key and no end is everything", onRange("", "\x00"), []string{onA, onB, onBB, onC, on0}},
+		{"one key", watchKey("b"), []string{onB}},
+		{"an interval is half open", watchRange("b", "c"), []string{onB, onBB}},
+		{"from a key on", watchRange("b", "\x00"), []string{onB, onBB, onC}},
+		{"everything", watchRange("\x00", "\x00"), []string{onA, onB, onBB, onC, on0}},
+		{"no key is the key \\0", watchKey(""), []string{on0}},
+		{"no key and no end is everything", watchRange("", "\x00"), []string{onA, onB, onBB, onC, on0}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			once(t)
+			registerCase(t)
 			w := m.watch(t)
-			w.create(t, from(1, c.req))
+			w.create(t, fromRev(1, c.req))
 			w.expect(t, "#0 created rev=6")
 			require.Equal(t, strings.Join(c.want, ", "), w.events(t, 0, len(c.want)))
 		})
 	}
 	const empty = `#-1 created canceled rev=6 "mvcc: watcher range is empty"`
 	for name, req := range map[string]*pb.WatchCreateRequest{
-		"an empty interval": onRange("b", "b"), "a reversed interval": onRange("c", "b"),
+		"an empty interval": watchRange("b", "b"), "a reversed interval": watchRange("c", "b"),
 	} {
 		t.Run(name, func(t *testing.T) {
-			once(t)
+			registerCase(t)
 			w := m.watch(t)
 			w.create(t, req)
 			w.expect(t, empty)
-			w.create(t, on("a"))
+			w.create(t, watchKey("a"))
 			w.expect(t, "#0 created rev=6")
 		})
 	}
@@ -262,33 +262,33 @@ func TestWatchStart(t *testing.T) {
 		m.must(t, put("k", fmt.Sprint(i)), fmt.Sprintf("rev=%d", i+2))
 	}
 	t.Run("in the past", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		w := m.watch(t)
-		w.create(t, from(3, on("k")))
+		w.create(t, fromRev(3, watchKey("k")))
 		w.expect(t, "#0 created rev=5")
 		require.Equal(t, "put k=1@2/3/2, put k=2@2/4/3, put k=3@2/5/4", w.events(t, 0, 3))
 	})
 	t.Run("at the present revision", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		w := m.watch(t)
-		w.create(t, from(5, on("k")))
+		w.create(t, fromRev(5, watchKey("k")))
 		w.expect(t, "#0 created rev=5", "#0 rev=5 put k=3@2/5/4")
 	})
 	t.Run("at a revision below zero", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		w := m.watch(t)
-		w.create(t, from(-1, on("k")))
+		w.create(t, fromRev(-1, watchKey("k")))
 		w.expect(t, `#-1 created canceled rev=5 "etcdserver: mvcc: required revision has been compacted"`)
 	})
 	t.Run("in the future", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		w := m.watch(t)
-		w.create(t, from(8, on("k")))
+		w.create(t, fromRev(8, watchKey("k")))
 		w.expect(t, "#0 created rev=5")
 		w.requestProgress(t) // No response, because the watch has not reached its start revision.
 		// Send an invalid watch request. Once the server has refused it, the server must also have read the progress
 		// request above.
-		w.create(t, onRange("k", "k"))
+		w.create(t, watchRange("k", "k"))
 		w.expect(t, `#-1 created canceled rev=5 "mvcc: watcher range is empty"`)
 		for i := range 4 { // Up to revision 9.
 			m.must(t, put("k", fmt.Sprint(i+4)), fmt.Sprintf("rev=%d", i+6))
@@ -298,9 +298,9 @@ func TestWatchStart(t *testing.T) {
 		w.expect(t, "#-1 rev=9 progress")
 	})
 	t.Run("in the past and on", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		w := m.watch(t)
-		w.create(t, from(8, on("k")))
+		w.create(t, fromRev(8, watchKey("k")))
 		w.expect(t, "#0 created rev=9")
 		m.must(t, put("k", "8"), "rev=10")
 		require.Equal(t, "put k=6@2/8/7, put k=7@2/9/8, put k=8@2/10/9", w.events(t, 0, 3))
@@ -309,7 +309,7 @@ func TestWatchStart(t *testing.T) {
 
 func TestWatchIDs(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	w := m.watch(t)
 	withID := func(id int64, key string) *pb.WatchCreateRequest {
@@ -317,9 +317,9 @@ func TestWatchIDs(t *testing.T) {
 	}
 	w.create(t, withID(1, "a"))
 	w.expect(t, "#1 created rev=1")
-	w.create(t, on("b"))
+	w.create(t, watchKey("b"))
 	w.expect(t, "#0 created rev=1")
-	w.create(t, on("c")) // ID 1 is taken, so the server skips it.
+	w.create(t, watchKey("c")) // ID 1 is taken, so the server skips it.
 	w.expect(t, "#2 created rev=1")
 	w.create(t, withID(1, "d"))
 	w.expect(t, `#-1 created canceled rev=1 "mvcc: duplicate watch ID provided on the WatchStream"`)
@@ -349,19 +349,19 @@ func TestWatchIDs(t *testing.T) {
 
 	// Another stream has ids of its own.
 	w = m.watch(t)
-	w.create(t, on("a"))
+	w.create(t, watchKey("a"))
 	w.expect(t, "#0 created rev=6")
 }
 
 // Many watches share a stream, and each gets only its own events.
 func TestWatchMany(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	w := m.watch(t)
 	const watches = 200
 	for i := range watches {
-		w.create(t, on(fmt.Sprintf("k%03d", i)))
+		w.create(t, watchKey(fmt.Sprintf("k%03d", i)))
 		w.expect(t, fmt.Sprintf("#%d created rev=1", i))
 	}
 	want, got := map[string]int{}, map[string]int{}
@@ -387,7 +387,7 @@ func TestWatchMany(t *testing.T) {
 	// All watches of a key get the same event.
 	w = m.watch(t)
 	for i := range watches {
-		w.create(t, on("all"))
+		w.create(t, watchKey("all"))
 		w.expect(t, fmt.Sprintf("#%d created rev=401", i))
 	}
 	m.must(t, put("all", "x"), "rev=402")
@@ -402,7 +402,7 @@ func TestWatchMany(t *testing.T) {
 
 func TestWatchPrevKV(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	m.must(t, put("k", "1"), "rev=2")
 	w := m.watch(t)
@@ -428,7 +428,7 @@ func TestWatchPrevKV(t *testing.T) {
 
 func TestWatchFilters(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	const noPut, noDelete = pb.WatchCreateRequest_NOPUT, pb.WatchCreateRequest_NODELETE
 	deletions, puts, nothing := m.watch(t), m.watch(t), m.watch(t)
@@ -459,33 +459,33 @@ func TestWatchCompacted(t *testing.T) {
 	m := start(t)
 	m.fixture(t) // e was put at 12 and deleted at 13.
 	live := m.watch(t)
-	live.create(t, onRange("a", "z"))
+	live.create(t, watchRange("a", "z"))
 	live.expect(t, "#0 created rev=13")
 	m.must(t, &pb.CompactionRequest{Revision: 13, Physical: true}, "rev=13")
 
 	t.Run("a start before the compaction", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		w := m.watch(t)
-		w.create(t, from(12, onRange("a", "z")))
+		w.create(t, fromRev(12, watchRange("a", "z")))
 		w.expect(t, "#0 created rev=13", "#0 canceled compacted=13")
 		// The stream stays usable.
-		w.create(t, from(13, on("e")))
+		w.create(t, fromRev(13, watchKey("e")))
 		w.expect(t, "#1 created rev=13", "#1 rev=13 del e@13")
 	})
 	t.Run("a start long before it", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		w := m.watch(t)
-		w.create(t, from(1, on("nothing")))
+		w.create(t, fromRev(1, watchKey("nothing")))
 		w.expect(t, "#0 created rev=13", "#0 canceled compacted=13")
 	})
 	t.Run("a start at it, where a deletion lies", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		w := m.watch(t)
-		w.create(t, from(13, onRange("a", "z")))
+		w.create(t, fromRev(13, watchRange("a", "z")))
 		w.expect(t, "#0 created rev=13", "#0 rev=13 del e@13")
 	})
 	t.Run("a watch that had begun", func(t *testing.T) {
-		once(t)
+		registerCase(t)
 		m.must(t, put("a", "new"), "rev=14")
 		live.expect(t, "#0 rev=14 put a=new@10/14/2")
 	})
@@ -493,7 +493,7 @@ func TestWatchCompacted(t *testing.T) {
 
 func TestWatchProgressNotify(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t, "--watch-progress-notify-interval=100ms")
 	w := m.watch(t)
 	w.create(t, &pb.WatchCreateRequest{Key: b("k"), WatchId: 1}) // This watch does not ask for progress, and gets none.
@@ -511,11 +511,11 @@ func TestWatchProgressNotify(t *testing.T) {
 
 func TestWatchRequestProgress(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	w := m.watch(t)
-	w.create(t, on("a"))
-	w.create(t, on("b"))
+	w.create(t, watchKey("a"))
+	w.create(t, watchKey("b"))
 	w.expect(t, "#0 created rev=1", "#1 created rev=1")
 	w.requestProgress(t)
 	w.expect(t, "#-1 rev=1 progress")
@@ -527,7 +527,7 @@ func TestWatchRequestProgress(t *testing.T) {
 	w.expect(t, "#0 rev=3 put a=1@3/3/1", "#-1 rev=3 progress")
 
 	// A watch that starts in the past gets progress too, once it has received its past events.
-	w.create(t, from(2, on("other")))
+	w.create(t, fromRev(2, watchKey("other")))
 	w.expect(t, "#2 created rev=3", "#2 rev=3 put other=1@2/2/1")
 	w.requestProgress(t)
 	w.expect(t, "#-1 rev=3 progress")
@@ -537,11 +537,11 @@ func TestWatchRequestProgress(t *testing.T) {
 // changes a watched key, so each notification can be checked against the last event received.
 func TestWatchProgressNeverRunsAhead(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	const writers, writes = 4, 250
 	w := m.watch(t)
-	w.create(t, onRange("k", "l"))
+	w.create(t, watchRange("k", "l"))
 	w.expect(t, "#0 created rev=1")
 
 	var g errgroup.Group
@@ -576,7 +576,7 @@ func TestWatchProgressNeverRunsAhead(t *testing.T) {
 // With Fragment set, a large response is split. All parts but the last are marked as fragments.
 func TestWatchFragment(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	const keys, size = 3, 450 << 10
 	big := string(make([]byte, size))
@@ -614,7 +614,7 @@ func TestWatchFragment(t *testing.T) {
 // A watcher that stops reading loses no events.
 func TestWatchSlowReader(t *testing.T) {
 	t.Parallel()
-	once(t)
+	registerCase(t)
 	m := start(t)
 	// The watcher has a separate connection, and reads nothing until the writes are done. The events overflow that
 	// connection's flow-control window.
@@ -622,7 +622,7 @@ func TestWatchSlowReader(t *testing.T) {
 	slow.connect(t)
 	stream, err := pb.NewWatchClient(slow.conn).Watch(t.Context())
 	require.NoError(t, err)
-	require.NoError(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: onRange("k", "l")}}))
+	require.NoError(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: watchRange("k", "l")}}))
 	r, err := stream.Recv()
 	require.NoError(t, err)
 	require.True(t, r.Created)

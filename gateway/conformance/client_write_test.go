@@ -13,7 +13,7 @@ func TestPut(t *testing.T) {
 		notFound = "InvalidArgument: etcdserver: key not found"
 		noLease  = "NotFound: etcdserver: requested lease not found"
 	)
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{"a key is created", put("k", "1"), "rev=2"},
 		{"with create revision, mod revision and version", get("k"), "rev=2 count=1 [k=1@2/2/1]"},
 		{"and overwritten", put("k", "2"), "rev=3"},
@@ -65,7 +65,7 @@ func TestDeleteRange(t *testing.T) {
 	t.Parallel()
 	m := start(t)
 	m.fixture(t) // The keys, as key=value@create/mod/version: a=9@10/10/1 b=8@3/5/3 c=3@2/11/2 d=4@6/9/4
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{"a key that is not there", del("x"), "rev=13 deleted=0"},
 		{"a key that was deleted before", del("e"), "rev=13 deleted=0"},
 		{"an empty interval", delRange("b", "b"), "rev=13 deleted=0"},
@@ -77,7 +77,7 @@ func TestDeleteRange(t *testing.T) {
 		{"one key", &pb.DeleteRangeRequest{Key: b("a"), PrevKv: true}, "rev=14 deleted=1 prev=[" + keyA + "]"},
 		{"an interval, at one revision", &pb.DeleteRangeRequest{Key: b("b"), RangeEnd: b("d"), PrevKv: true}, "rev=15 deleted=2 prev=[" + keyB + " " + keyC + "]"},
 		{"what remains", list("\x00", "\x00"), "rev=15 count=1 [" + keyD + "]"},
-		{"what was", at(14, list("\x00", "\x00")), "rev=15 count=3 [" + keyB + " " + keyC + " " + keyD + "]"},
+		{"what was", atRev(14, list("\x00", "\x00")), "rev=15 count=3 [" + keyB + " " + keyC + " " + keyD + "]"},
 		{"more keys", put("f", "1"), "rev=16"},
 		{"and more", put("e", "1"), "rev=17"},
 		{"from a key on", delRange("e", "\x00"), "rev=18 deleted=2"},
@@ -95,24 +95,24 @@ func TestCompact(t *testing.T) {
 		compacted = "OutOfRange: etcdserver: mvcc: required revision has been compacted"
 		future    = "OutOfRange: etcdserver: mvcc: required revision is a future revision"
 	)
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{"the future", compact(14), future},
 		{"a past revision", compact(5), "rev=13"},
 		{"the same again", compact(5), compacted},
 		{"an earlier one", compact(4), compacted},
 		{"revision 0", compact(0), compacted},
 		{"a negative revision", compact(-1), compacted},
-		{"before it nothing can be read", at(4, list("a", "z")), compacted},
-		{"not even what is not there", at(4, get("x")), compacted},
-		{"nor counted", at(4, &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), CountOnly: true}), compacted},
-		{"nor read by a transaction", txn(nil, ops(at(4, get("b"))), nil), compacted},
-		{"at it everything can", at(5, list("a", "z")), "rev=13 count=2 [b=8@3/5/3 c=7@2/2/1]"},
-		{"after it too", at(7, list("a", "z")), "rev=13 count=3 [b=8@3/5/3 c=7@2/2/1 d=2@6/7/2]"},
+		{"before it nothing can be read", atRev(4, list("a", "z")), compacted},
+		{"not even what is not there", atRev(4, get("x")), compacted},
+		{"nor counted", atRev(4, &pb.RangeRequest{Key: b("a"), RangeEnd: b("z"), CountOnly: true}), compacted},
+		{"nor read by a transaction", txn(nil, ops(atRev(4, get("b"))), nil), compacted},
+		{"at it everything can", atRev(5, list("a", "z")), "rev=13 count=2 [b=8@3/5/3 c=7@2/2/1]"},
+		{"after it too", atRev(7, list("a", "z")), "rev=13 count=3 [b=8@3/5/3 c=7@2/2/1 d=2@6/7/2]"},
 		{"the present is as it was", list("a", "z"), "rev=13 count=4 " + allKeys},
 
 		{"to the end, and wait for it", &pb.CompactionRequest{Revision: 13, Physical: true}, "rev=13"},
-		{"just before it", at(12, list("a", "z")), compacted},
-		{"at it", at(13, list("a", "z")), "rev=13 count=4 " + allKeys},
+		{"just before it", atRev(12, list("a", "z")), compacted},
+		{"at it", atRev(13, list("a", "z")), "rev=13 count=4 " + allKeys},
 		{"versions and create revisions stay", list("a", "z"), "rev=13 count=4 " + allKeys},
 		{"the next write is the next revision", put("e", "1"), "rev=14"},
 		{"and begins the deleted key again", get("e"), "rev=14 count=1 [e=1@14/14/1]"},
@@ -120,8 +120,8 @@ func TestCompact(t *testing.T) {
 		{"from its version", get("d"), "rev=15 count=1 [d=5@6/15/5]"},
 	})
 	t.Run("a stream before it", func(t *testing.T) {
-		once(t)
-		if got := m.stream(t, at(12, list("a", "z"))); got != compacted {
+		registerCase(t)
+		if got := m.stream(t, atRev(12, list("a", "z"))); got != compacted {
 			t.Errorf("want: %s\n got: %s", compacted, got)
 		}
 	})
@@ -132,7 +132,7 @@ func TestRequestSize(t *testing.T) {
 	t.Parallel()
 	m := start(t)
 	const limit = 3 << 19
-	tell(t, m, []step{
+	runSteps(t, m, []step{
 		{"almost 1.5 MiB", put("k", string(make([]byte, limit-1024))), "rev=2"},
 		{"with its key more than 1.5 MiB", put("k", string(make([]byte, limit))), "InvalidArgument: etcdserver: request is too large"},
 		{"in a transaction", txn(nil, ops(put("a", string(make([]byte, limit/2))), put("b", string(make([]byte, limit/2)))), nil), "InvalidArgument: etcdserver: request is too large"},

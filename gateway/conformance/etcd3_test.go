@@ -30,8 +30,8 @@ func testEtcd3(t *testing.T) *etcd3Store {
 	return newEtcd3Store(t, etcd3Defaults(t))
 }
 
-// progressNotified returns a store whose server sends progress notifications every second.
-func progressNotified(t *testing.T) *etcd3Store {
+// storeWithProgressNotify returns a store whose server sends progress notifications every second.
+func storeWithProgressNotify(t *testing.T) *etcd3Store {
 	t.Helper()
 	opts := etcd3Defaults(t)
 	opts.serverArgs = []string{"--watch-progress-notify-interval=1s"}
@@ -112,28 +112,28 @@ func TestEtcd3(t *testing.T) {
 		storagetesting.RunTestDeleteWithConflict(t.Context(), t, testEtcd3(t))
 	})
 	t.Run("DeleteWithConflictAndMissingExpectedTransformOrDecodeError", func(t *testing.T) {
-		gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+		setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
 		opts := etcd3Defaults(t)
 		codec := &failingCodec{Codec: opts.codec}
 		opts.codec = codec
 		storagetesting.RunTestDeleteWithConflictAndMissingExpectedTransformOrDecodeError(t.Context(), t, newEtcd3Store(t, opts), codec.fail.Store)
 	})
 	t.Run("DeleteExpectedTransformError", func(t *testing.T) {
-		gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+		setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
 		opts := etcd3Defaults(t)
 		transformer := &failingTransformer{Transformer: opts.transformer}
 		opts.transformer = transformer
 		storagetesting.RunTestDeleteExpectedTransformOrDecodeError(t.Context(), t, newEtcd3Store(t, opts), transformer.fail.Store)
 	})
 	t.Run("DeleteExpectedDecodeError", func(t *testing.T) {
-		gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+		setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
 		opts := etcd3Defaults(t)
 		codec := &failingCodec{Codec: opts.codec}
 		opts.codec = codec
 		storagetesting.RunTestDeleteExpectedTransformOrDecodeError(t.Context(), t, newEtcd3Store(t, opts), codec.fail.Store)
 	})
 	t.Run("DeleteWithSuggestionAndMissingExpectedTransformOrDecodeError", func(t *testing.T) {
-		gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+		setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
 		storagetesting.RunTestDeleteWithSuggestionAndMissingExpectedTransformOrDecodeError(t.Context(), t, testEtcd3(t))
 	})
 	t.Run("PreconditionalDeleteWithSuggestion", func(t *testing.T) {
@@ -156,13 +156,13 @@ func TestEtcd3(t *testing.T) {
 		storagetesting.RunTestKeySchema(t.Context(), t, testEtcd3(t))
 	})
 	t.Run("GetListWithErrorAggregation", func(t *testing.T) {
-		gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+		setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
 		s := testEtcd3(t)
 		unsafe := etcd3.NewStoreWithUnsafeCorruptObjectDeletion(s.Interface, pods)
 		storagetesting.RunTestGetListWithErrorAggregation(t.Context(), t, &withTransformerOverride{unsafe, s.transformer}, corruptObject(t))
 	})
 	t.Run("GetListWithoutErrorAggregation", func(t *testing.T) {
-		gate(t, features.AllowUnsafeMalformedObjectDeletion, false)
+		setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, false)
 		s := testEtcd3(t)
 		storagetesting.RunTestGetListWithoutErrorAggregation(t.Context(), t, &withTransformerOverride{s, s.transformer}, corruptObject(t))
 	})
@@ -188,7 +188,7 @@ func TestEtcd3(t *testing.T) {
 		storagetesting.RunTestTransformationFailure(t.Context(), t, &withPrefixTransformer{s, s.transformer})
 	})
 	t.Run("CompactRevision", func(t *testing.T) {
-		gate(t, features.ListFromCacheSnapshot, true) // The feature makes the store watch compact_rev_key.
+		setFeatureGate(t, features.ListFromCacheSnapshot, true) // The feature makes the store watch compact_rev_key.
 		s := testEtcd3(t)
 		storagetesting.RunTestCompactRevision(t.Context(), t, s, s.increaseRV, s.compact)
 	})
@@ -197,7 +197,7 @@ func TestEtcd3(t *testing.T) {
 		storagetesting.RunTestListContinuation(t.Context(), t, s, s.checkCalls)
 	})
 	t.Run("ListPaginationRareObject", func(t *testing.T) {
-		gate(t, features.ListFromCacheSnapshot, false) // The feature adds reads, which s.checkCalls would count.
+		setFeatureGate(t, features.ListFromCacheSnapshot, false) // The feature adds reads, which s.checkCalls would count.
 		s := testEtcd3(t)
 		storagetesting.RunTestListPaginationRareObject(t.Context(), t, s, s.checkCalls)
 	})
@@ -262,16 +262,16 @@ func TestEtcd3(t *testing.T) {
 		storagetesting.RunTestWatchInitializationSignal(t.Context(), t, testEtcd3(t))
 	})
 	t.Run("ProgressNotify", func(t *testing.T) {
-		s := progressNotified(t)
+		s := storeWithProgressNotify(t)
 		storagetesting.RunOptionalTestProgressNotify(t.Context(), t, s, s.increaseRV)
 	})
 	t.Run("WatchWithUnsafeDelete", func(t *testing.T) {
-		gate(t, features.AllowUnsafeMalformedObjectDeletion, true)
+		setFeatureGate(t, features.AllowUnsafeMalformedObjectDeletion, true)
 		s := testEtcd3(t)
 		storagetesting.RunTestWatchWithUnsafeDelete(t.Context(), t, &withTransformerOverride{s, s.transformer}, corruptObject(t))
 	})
 	t.Run("WatchDispatchBookmarkEvents", func(t *testing.T) {
-		storagetesting.RunTestWatchDispatchBookmarkEvents(t.Context(), t, progressNotified(t), false)
+		storagetesting.RunTestWatchDispatchBookmarkEvents(t.Context(), t, storeWithProgressNotify(t), false)
 	})
 	t.Run("SendInitialEventsBackwardCompatibility", func(t *testing.T) {
 		storagetesting.RunSendInitialEventsBackwardCompatibility(t.Context(), t, testEtcd3(t))
@@ -284,7 +284,7 @@ func TestEtcd3(t *testing.T) {
 	// kube-apiserver 1.37 fetches lists by RangeStream; older ones do not.
 	for _, rangeStream := range []bool{false, true} {
 		t.Run(fmt.Sprintf("EtcdRangeStream=%t", rangeStream), func(t *testing.T) {
-			gate(t, features.EtcdRangeStream, rangeStream)
+			setFeatureGate(t, features.EtcdRangeStream, rangeStream)
 			t.Run("List", func(t *testing.T) {
 				s := testEtcd3(t)
 				storagetesting.RunTestList(t.Context(), t, s, s.compact, false, s.recorder)
@@ -295,11 +295,11 @@ func TestEtcd3(t *testing.T) {
 				storagetesting.RunTestConsistentList(t.Context(), t, s, s.increaseRV, false, true, false)
 			})
 			t.Run("WatchSemantics", func(t *testing.T) {
-				storagetesting.RunWatchSemantics(t.Context(), t, &promptStore{Interface: testEtcd3(t)})
+				storagetesting.RunWatchSemantics(t.Context(), t, &watchSyncStore{Interface: testEtcd3(t)})
 			})
 			t.Run("WatchSemantics/ConcurrentWatchObjectDecode", func(t *testing.T) {
-				gate(t, features.ConcurrentWatchObjectDecode, true)
-				storagetesting.RunWatchSemantics(t.Context(), t, &promptStore{Interface: testEtcd3(t)})
+				setFeatureGate(t, features.ConcurrentWatchObjectDecode, true)
+				storagetesting.RunWatchSemantics(t.Context(), t, &watchSyncStore{Interface: testEtcd3(t)})
 			})
 			t.Run("WatchSemanticInitialEventsExtended", func(t *testing.T) {
 				storagetesting.RunWatchSemanticInitialEventsExtended(t.Context(), t, testEtcd3(t))

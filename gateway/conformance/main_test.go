@@ -76,8 +76,8 @@ func (c *tally) add(t *testing.T, reason string) {
 	}
 }
 
-// watch records a failure of t in the summary, unless a failed subtest of t is already recorded.
-func (c *tally) watch(t *testing.T) {
+// recordFailureOnCleanup records a failure of t in the summary, unless a failed subtest of t is already recorded.
+func (c *tally) recordFailureOnCleanup(t *testing.T) {
 	t.Helper()
 	t.Cleanup(func() {
 		c.mu.Lock()
@@ -117,9 +117,9 @@ func (c *tally) report(w io.Writer) {
 	}
 }
 
-// once counts the test as one case in the summary, and skips the test if skips_test.go lists it. Every case must call
+// registerCase counts the test as one case in the summary, and skips the test if skips_test.go lists it. Every case must call
 // once(t), directly or through a helper.
-func once(t *testing.T) {
+func registerCase(t *testing.T) {
 	t.Helper()
 	reason := "by the suite itself"
 	t.Cleanup(func() { cases.add(t, reason) })
@@ -129,8 +129,8 @@ func once(t *testing.T) {
 	}
 }
 
-// long skips the test if -short is set.
-func long(t *testing.T) {
+// skipIfShort skips the test if -short is set.
+func skipIfShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("not in -short")
@@ -144,10 +144,10 @@ var shortSuites = []string{
 	"List", "ConsistentList", "NamespaceScopedWatch", "WatchFromZero", "WatchSemantics", "Correctness",
 }
 
-// longUnlessChosen skips the test if -short is set, unless the test is one of shortSuites.
-func longUnlessChosen(t *testing.T) {
+// skipUnlessShortSuite skips the test if -short is set, unless the test is one of shortSuites.
+func skipUnlessShortSuite(t *testing.T) {
 	t.Helper()
 	if !slices.Contains(shortSuites, t.Name()[strings.LastIndexByte(t.Name(), '/')+1:]) {
-		long(t)
+		skipIfShort(t)
 	}
 }

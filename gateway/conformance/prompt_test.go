@@ -15,34 +15,34 @@ import (
 
 // Some of Kubernetes' suites assume an idle machine. The store wrappers in this file make them pass on a busy one.
 
-// promptStore is a store whose Create waits until all watches have received the new object. The watch semantics suites
+// watchSyncStore is a store whose Create waits until all watches have received the new object. The watch semantics suites
 // need this, because they wait only 0.15 seconds for the event.
-type promptStore struct {
+type watchSyncStore struct {
 	storage.Interface
 
 	mu      sync.Mutex // guards watches
-	watches []*promptWatch
+	watches []*prefetchWatch
 }
 
 // Watch implements storage.Interface.
-func (s *promptStore) Watch(ctx context.Context, key string, opts storage.ListOptions) (watch.Interface, error) {
+func (s *watchSyncStore) Watch(ctx context.Context, key string, opts storage.ListOptions) (watch.Interface, error) {
 	inner, err := s.Interface.Watch(ctx, key, opts)
 	if err != nil {
 		return nil, err
 	}
-	w := &promptWatch{
+	w := &prefetchWatch{
 		Interface: inner, store: s, prefix: strings.TrimSuffix(key, "/") + "/",
 		events: make(chan watch.Event, responsesBuffer), versions: map[string]bool{},
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.watches = append(s.watches, w)
-	go w.pass()
+	go w.forwardEvents()
 	return w, nil
 }
 
 // Create implements storage.Interface.
-func (s *promptStore) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {
+func (s *watchSyncStore) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {
 	if err := s.Interface.Create(ctx, key, obj, out, ttl); err != nil {
 		return err
 	}
@@ -50,17 +50,17 @@ func (s *promptStore) Create(ctx context.Context, key string, obj, out runtime.O
 	return wait.PollUntilContextTimeout(ctx, pollPeriod, wait.ForeverTestTimeout, true, func(context.Context) (bool, error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return !slices.ContainsFunc(s.watches, func(w *promptWatch) bool {
+		return !slices.ContainsFunc(s.watches, func(w *prefetchWatch) bool {
 			return strings.HasPrefix(key, w.prefix) && !w.has(version)
 		}), nil
 	})
 }
 
-// promptWatch reads events before its caller asks for them.
-type promptWatch struct {
+// prefetchWatch reads events before its caller asks for them.
+type prefetchWatch struct {
 	watch.Interface
 
-	store  *promptStore
+	store  *watchSyncStore
 	prefix string
 	events chan watch.Event
 
@@ -70,17 +70,17 @@ type promptWatch struct {
 }
 
 // ResultChan implements watch.Interface.
-func (w *promptWatch) ResultChan() <-chan watch.Event { return w.events }
+func (w *prefetchWatch) ResultChan() <-chan watch.Event { return w.events }
 
 // Stop implements watch.Interface.
-func (w *promptWatch) Stop() {
+func (w *prefetchWatch) Stop() {
 	w.Interface.Stop()
 	w.store.mu.Lock()
 	defer w.store.mu.Unlock()
-	w.store.watches = slices.DeleteFunc(w.store.watches, func(o *promptWatch) bool { return o == w })
+	w.store.watches = slices.DeleteFunc(w.store.watches, func(o *prefetchWatch) bool { return o == w })
 }
 
-func (w *promptWatch) pass() {
+func (w *prefetchWatch) forwardEvents() {
 	defer close(w.events)
 	for e := range w.Interface.ResultChan() {
 		w.events <- e
@@ -90,7 +90,7 @@ func (w *promptWatch) pass() {
 	}
 }
 
-func (w *promptWatch) has(version string) bool {
+func (w *prefetchWatch) has(version string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.versions[version]

@@ -89,7 +89,7 @@ type etcd3Store struct {
 
 	client      *kubernetes.Client
 	codec       runtime.Codec
-	transformer *swappable
+	transformer *swappableTransformer
 	kv          *storagetesting.KVRecorder
 	recorder    *storagetesting.KubernetesRecorder
 }
@@ -100,8 +100,8 @@ type etcd3Store struct {
 // checker are global to the process.
 func newEtcd3Store(t *testing.T, opts storageOptions) *etcd3Store {
 	t.Helper()
-	longUnlessChosen(t)
-	once(t)
+	skipUnlessShortSuite(t)
+	registerCase(t)
 	srv := server.Run(t, server.Config{Binary: target.Path, Args: opts.serverArgs})
 
 	// Install a new feature checker, because the current one has cached the features of earlier servers.
@@ -116,7 +116,7 @@ func newEtcd3Store(t *testing.T, opts storageOptions) *etcd3Store {
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = client.Close() })
-	s := &etcd3Store{client: client, codec: opts.codec, transformer: swap(opts.transformer)}
+	s := &etcd3Store{client: client, codec: opts.codec, transformer: newSwappable(opts.transformer)}
 	s.recorder = storagetesting.NewKubernetesRecorder(client.Kubernetes)
 	s.kv = storagetesting.NewKVRecorder(client.KV, s.recorder)
 	client.KV, client.Kubernetes = s.kv, s.recorder
@@ -179,36 +179,36 @@ func eventually(ctx context.Context, t *testing.T, done func() bool) {
 		func(context.Context) (bool, error) { return done(), nil }))
 }
 
-// gate sets a feature gate of Kubernetes for one test.
-func gate(t *testing.T, feature featuregate.Feature, on bool) {
+// setFeatureGate sets a feature gate of Kubernetes for one test.
+func setFeatureGate(t *testing.T, feature featuregate.Feature, on bool) {
 	t.Helper()
 	featuregatetesting.SetFeatureGateDuringTest(t, utilfeature.DefaultFeatureGate, feature, on)
 }
 
-// swappable wraps a transformer that a suite can replace while the store is in use.
-type swappable struct {
-	inside atomic.Pointer[value.Transformer]
+// swappableTransformer wraps a transformer that a suite can replace while the store is in use.
+type swappableTransformer struct {
+	current atomic.Pointer[value.Transformer]
 }
 
-func swap(t value.Transformer) *swappable {
-	s := &swappable{}
-	s.inside.Store(&t)
+func newSwappable(t value.Transformer) *swappableTransformer {
+	s := &swappableTransformer{}
+	s.current.Store(&t)
 	return s
 }
 
 // set replaces the transformer, and returns a function that restores the previous one.
-func (s *swappable) set(t value.Transformer) func() {
-	old := s.inside.Swap(&t)
-	return func() { s.inside.Store(old) }
+func (s *swappableTransformer) set(t value.Transformer) func() {
+	old := s.current.Swap(&t)
+	return func() { s.current.Store(old) }
 }
 
-func (s *swappable) get() value.Transformer { return *s.inside.Load() }
+func (s *swappableTransformer) get() value.Transformer { return *s.current.Load() }
 
-func (s *swappable) TransformFromStorage(ctx context.Context, data []byte, dataCtx value.Context) ([]byte, bool, error) {
+func (s *swappableTransformer) TransformFromStorage(ctx context.Context, data []byte, dataCtx value.Context) ([]byte, bool, error) {
 	return s.get().TransformFromStorage(ctx, data, dataCtx)
 }
 
-func (s *swappable) TransformToStorage(ctx context.Context, data []byte, dataCtx value.Context) ([]byte, error) {
+func (s *swappableTransformer) TransformToStorage(ctx context.Context, data []byte, dataCtx value.Context) ([]byte, error) {
 	return s.get().TransformToStorage(ctx, data, dataCtx)
 }
 
@@ -224,7 +224,7 @@ func newPrefixTransformer() *storagetesting.PrefixTransformer {
 type withPrefixTransformer struct {
 	storage.Interface
 
-	transformer *swappable
+	transformer *swappableTransformer
 }
 
 func (s *withPrefixTransformer) UpdatePrefixTransformer(modify storagetesting.PrefixTransformerModifier) func() {
@@ -236,7 +236,7 @@ func (s *withPrefixTransformer) UpdatePrefixTransformer(modify storagetesting.Pr
 type withTransformerOverride struct {
 	storage.Interface
 
-	transformer *swappable
+	transformer *swappableTransformer
 }
 
 func (s *withTransformerOverride) UpdateTransformer(modify storagetesting.TransformerModifier) func() {

@@ -17,24 +17,24 @@ import (
 
 const suitesPackage = "k8s.io/apiserver/pkg/storage/testing"
 
-// fromMemory is the skip message for the suites that use a failing transformer. These suites are skipped when
+// skipReasonCached is the skip message for the suites that use a failing transformer. These suites are skipped when
 // the watch cache is in use.
-const fromMemory = "the cache answers from objects it has read before, so it does not see the transformer fail; upstream does not run it either"
+const skipReasonCached = "the cache answers from objects it has read before, so it does not see the transformer fail; upstream does not run it either"
 
-// notRun gives the reason for each suite that is not run, by test file and then by suite name.
-var notRun = map[string]map[string]string{
+// skippedSuites gives the reason for each suite that is not run, by test file and then by suite name.
+var skippedSuites = map[string]map[string]string{
 	"etcd3_test.go": {
 		"RunTestOptionalWatchBookmarksWithCorrectResourceVersion": "bookmarks while objects are written are the cache's; upstream runs it there only",
 	},
 	"cacher_test.go": {
 		"RunTestListInconsistentContinuation":   "expects the pages of the store; the cache gives the list whole; upstream does not run it either (kubernetes issue 109831)",
 		"RunOptionalTestProgressNotify":         "the cache sends bookmarks at times of its own instead; upstream does not run it either",
-		"RunTestTransformationFailure":          fromMemory,
-		"RunTestWatchError":                     fromMemory,
-		"RunTestGetListWithErrorAggregation":    fromMemory,
-		"RunTestGetListWithoutErrorAggregation": fromMemory,
-		"RunTestWatchWithUnsafeDelete":          fromMemory,
-		"RunWatchErrorIsBlockingFurtherEvents":  fromMemory,
+		"RunTestTransformationFailure":          skipReasonCached,
+		"RunTestWatchError":                     skipReasonCached,
+		"RunTestGetListWithErrorAggregation":    skipReasonCached,
+		"RunTestGetListWithoutErrorAggregation": skipReasonCached,
+		"RunTestWatchWithUnsafeDelete":          skipReasonCached,
+		"RunWatchErrorIsBlockingFurtherEvents":  skipReasonCached,
 	},
 }
 
@@ -42,15 +42,15 @@ var notRun = map[string]map[string]string{
 // versionFile.
 var versionFuncs = map[string]string{"etcd3_test.go": "runEtcd3OfVersion", "cacher_test.go": "runCacherOfVersion"}
 
-// TestNoSuiteIsForgotten checks that every test suite that Kubernetes exports is either listed in notRun, or is
+// TestEverySuiteIsRunOrSkipped checks that every test suite that Kubernetes exports is either listed in skippedSuites, or is
 // run against both the etcd3 store and the watch cache. This catches new suites in k8s.io/apiserver.
-func TestNoSuiteIsForgotten(t *testing.T) {
+func TestEverySuiteIsRunOrSkipped(t *testing.T) {
 	suites := exportedSuites(t)
 	t.Logf("%d suites", len(suites))
 	require.Greater(t, len(suites), 50)
-	for file, exceptions := range notRun {
+	for file, exceptions := range skippedSuites {
 		t.Run(file, func(t *testing.T) {
-			once(t)
+			registerCase(t)
 			called := suitesCalled(t, parse(t, file))
 			versioned := parse(t, versionFile).Decls
 			i := slices.IndexFunc(versioned, func(d ast.Decl) bool {
@@ -79,15 +79,15 @@ func TestNoSuiteIsForgotten(t *testing.T) {
 }
 
 // README.md names every case and every suite that is left out.
-func TestReadmeNamesWhatIsSkipped(t *testing.T) {
-	once(t)
+func TestReadmeListsSkippedTests(t *testing.T) {
+	registerCase(t)
 	readme, err := os.ReadFile("README.md")
 	require.NoError(t, err)
 	page := strings.Join(strings.Fields(string(readme)), " ")
 	for _, s := range skips {
 		require.Contains(t, page, "`"+s.name+"` | "+s.reason)
 	}
-	for _, exceptions := range slices.AppendSeq(slices.Collect(maps.Values(notRun)), maps.Values(notRunOfVersion)) {
+	for _, exceptions := range slices.AppendSeq(slices.Collect(maps.Values(skippedSuites)), maps.Values(notRunOfVersion)) {
 		for name, reason := range exceptions {
 			require.Contains(t, page, "`"+name+"`")
 			require.Contains(t, page, "| "+reason+" |")

@@ -16,9 +16,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestStrangers checks a store that has no users. Every route of the console must then refuse requests from
+// TestRemoteAndCrossSiteRequestsAreRefused checks a store that has no users. Every route of the console must then refuse requests from
 // other machines, and from the pages of other web sites.
-func TestStrangers(t *testing.T) {
+func TestRemoteAndCrossSiteRequestsAreRefused(t *testing.T) {
 	// Leave Source nil, so that the test panics if the console reads anything before it refuses a request.
 	pages, err := New(Config{
 		API:    http.NotFoundHandler(),

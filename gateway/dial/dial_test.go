@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/dial"
 )
 
-// refusing starts a server that refuses the calls of the Auth service with err, and returns its address.
-func refusing(t *testing.T, err error) string {
+// serveAuthError starts a server that refuses the calls of the Auth service with err, and returns its address.
+func serveAuthError(t *testing.T, err error) string {
 	t.Helper()
 	return serve(t, err, new(emptypb.Empty))
 }
@@ -40,8 +40,8 @@ func serve(t *testing.T, err error, reply any) string {
 }
 
 func TestLearnerIsTheLastResort(t *testing.T) {
-	learner := refusing(t, rpctypes.ErrGRPCNotSupportedForLearner)
-	voter, noQuorum := refusing(t, rpctypes.ErrGRPCAuthNotEnabled), refusing(t, rpctypes.ErrGRPCNoLeader)
+	learner := serveAuthError(t, rpctypes.ErrGRPCNotSupportedForLearner)
+	voter, noQuorum := serveAuthError(t, rpctypes.ErrGRPCAuthNotEnabled), serveAuthError(t, rpctypes.ErrGRPCNoLeader)
 	for _, c := range []struct {
 		cfg  dial.Config
 		want string
@@ -78,7 +78,7 @@ func TestLargeResponse(t *testing.T) {
 
 // etcdctl accepts these forms of a URL too.
 func TestURLForms(t *testing.T) {
-	addr := refusing(t, rpctypes.ErrGRPCAuthNotEnabled)
+	addr := serveAuthError(t, rpctypes.ErrGRPCAuthNotEnabled)
 	for _, endpoint := range []string{"http://" + addr + "/", "HTTP://" + addr} {
 		cfg := dial.Config{Endpoints: []string{endpoint}, DialTimeout: time.Minute}
 		conn, err := dial.First(t.Context(), cfg, func(context.Context, *grpc.ClientConn) error { return nil })

@@ -16,10 +16,10 @@ import (
 )
 
 type fakeMember struct {
-	// noQuorum is the error that linearizable reads return.
-	noQuorum          error
-	alarms            []string
-	noLeader, learner bool
+	// linearizableReadErr is the error that linearizable reads return.
+	linearizableReadErr error
+	alarms              []string
+	noLeader, learner   bool
 }
 
 func (*fakeMember) Alive() error       { return nil }
@@ -31,7 +31,7 @@ func (m *fakeMember) Read(_ context.Context, serializable bool) error {
 	if serializable {
 		return nil
 	}
-	return m.noQuorum
+	return m.linearizableReadErr
 }
 
 func TestHealth(t *testing.T) {
@@ -66,7 +66,7 @@ func TestHealth(t *testing.T) {
 		require.Equal(t, http.StatusMethodNotAllowed, code)
 	}
 
-	member.noQuorum = errors.New("timed out")
+	member.linearizableReadErr = errors.New("timed out")
 	expect("/health", bad, `{"health":"false","reason":"RANGE ERROR:timed out"}`+"\n")
 	expect("/livez", ok, "ok\n")
 	expect("/readyz", bad, "[+]data_corruption ok\n[+]serializable_read ok\n[-]linearizable_read failed: timed out\n[+]non_learner ok\n\n")

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/tap"
 )
 
-func TestOnlyTrustedCallsActForOthers(t *testing.T) {
+func TestOnlyTrustedCallsRestorePeer(t *testing.T) {
 	var l *Loopback
 	seen := make(chan string, 1)
 	server := grpc.NewServer(grpc.Creds(Credentials()), grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {

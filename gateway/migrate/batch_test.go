@@ -170,13 +170,13 @@ func TestTooLargeRevision(t *testing.T) {
 	}
 }
 
-// subsStream is a fake Mirror stream. It records the sub-revisions that are sent.
-type subsStream struct {
+// subRevisionStream is a fake Mirror stream. It records the sub-revisions that are sent.
+type subRevisionStream struct {
 	countingStream
 	subs []int64
 }
 
-func (s *subsStream) Send(r *migrationpb.MirrorRequest) error {
+func (s *subRevisionStream) Send(r *migrationpb.MirrorRequest) error {
 	for _, revision := range r.Revisions {
 		for _, c := range revision.Changes {
 			s.subs = append(s.subs, c.Sub)
@@ -188,7 +188,7 @@ func (s *subsStream) Send(r *migrationpb.MirrorRequest) error {
 // The changes of each revision are numbered from 0, even if the revision spans two fragments of a watch response.
 func TestSubRevisions(t *testing.T) {
 	t.Parallel()
-	now, stream := clock.NewManual(time.Unix(1, 0)), &subsStream{}
+	now, stream := clock.NewManual(time.Unix(1, 0)), &subRevisionStream{}
 	spool, err := newSpool(t.TempDir())
 	require.NoError(t, err)
 	defer spool.close()

@@ -54,7 +54,7 @@ func TestHungMember(t *testing.T) {
 }
 
 // A migration must quickly give up on a silent host if there are untried hosts left.
-func TestConnectLimit(t *testing.T) {
+func TestConnectTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hang := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			<-ctx.Done()

@@ -29,7 +29,7 @@ func clusterWithLeases(count int64, ttl func(id int64) (int64, error)) *cluster 
 }
 
 // Clients are stopped while Finish copies and compares the leases, so it must not wait for each lookup in turn.
-func TestLeaseLookupsShareRoundTrips(t *testing.T) {
+func TestLeaseLookupsRunConcurrently(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const count = 2 * maxLeaseLookups
 		var waiting atomic.Int64

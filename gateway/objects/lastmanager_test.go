@@ -12,9 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// managed returns a JSON object with the given field managers. "one@10" stands for a manager named "one" that wrote at
+// withManagedFields returns a JSON object with the given field managers. "one@10" stands for a manager named "one" that wrote at
 // 00:00:10.
-func managed(kind string, managers ...string) string {
+func withManagedFields(kind string, managers ...string) string {
 	var entries []string
 	for _, m := range managers {
 		name, second, _ := strings.Cut(m, "@")
@@ -25,9 +25,9 @@ func managed(kind string, managers ...string) string {
 
 func TestLastManager(t *testing.T) {
 	const configMap, widget = `{"apiVersion":"v1","kind":"ConfigMap"}`, `{"apiVersion":"example.com/v1","kind":"Widget"}`
-	three := stored(t, managed(configMap, "one@10", "two@30", "three@20"))
+	three := stored(t, withManagedFields(configMap, "one@10", "two@30", "three@20"))
 	var fields map[string]any
-	require.NoError(t, json.Unmarshal([]byte(managed(widget, "one@30", "two@10")), &fields))
+	require.NoError(t, json.Unmarshal([]byte(withManagedFields(widget, "one@30", "two@10")), &fields))
 	cbor, err := direct.Marshal(fields)
 	require.NoError(t, err)
 	cbor = append([]byte("\xd9\xd9\xf7"), strings.TrimPrefix(string(cbor), "\xd9\xd9\xf7")...)
@@ -35,15 +35,15 @@ func TestLastManager(t *testing.T) {
 		value []byte
 		want  string
 	}{
-		{stored(t, managed(configMap)), ""},
-		{stored(t, managed(configMap, "one@10")), "one"},
+		{stored(t, withManagedFields(configMap)), ""},
+		{stored(t, withManagedFields(configMap, "one@10")), "one"},
 		{three, "two"},
 		{framed(0, three), "two"},
 		{deflated(t, three, len(three)), "two"},
 		{deflated(t, three, len(three)-1), ""},
-		{[]byte(managed(widget, "b@20", "a@10")), "b"},
-		{stored(t, managed(configMap, "one@10", "before-first-apply@10")), "one"},
-		{[]byte(managed(widget, "one@10", "before-first-apply@10")), "one"},
+		{[]byte(withManagedFields(widget, "b@20", "a@10")), "b"},
+		{stored(t, withManagedFields(configMap, "one@10", "before-first-apply@10")), "one"},
+		{[]byte(withManagedFields(widget, "one@10", "before-first-apply@10")), "one"},
 		{[]byte(`{"metadata":{"managedFields":[{"manager":"a"},{"manager":"b"}]}}`), "b"},
 		{cbor, "one"},
 		{deflated(t, cbor, len(cbor)), "one"},
@@ -57,7 +57,7 @@ func TestLastManager(t *testing.T) {
 }
 
 func FuzzLastManager(f *testing.F) {
-	value := stored(f, managed(`{"apiVersion":"v1","kind":"ConfigMap"}`, "one@10", "two@30"))
+	value := stored(f, withManagedFields(`{"apiVersion":"v1","kind":"ConfigMap"}`, "one@10", "two@30"))
 	f.Add(value)
 	f.Add(deflated(f, value, len(value)))
 	f.Add([]byte(`{"metadata":{"managedFields":[{"manager":"b"}]}}`))

@@ -348,7 +348,7 @@ func TestResource(t *testing.T) {
 }
 
 // An API group may begin with a label that looks like an API version.
-func TestGroupLikeVersion(t *testing.T) {
+func TestAPIGroupNotMistakenForVersion(t *testing.T) {
 	const name = "gadgets.v2.example.com"
 	path, err := objects.PathOfStored(name)
 	require.NoError(t, err)

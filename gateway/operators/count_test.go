@@ -19,8 +19,8 @@ type storedVersions struct {
 	Source
 	all       []mvcc.Version
 	compacted int64
-	// counts records how many times EachVersion was called.
-	counts int
+	// scanCount records how many times EachVersion was called.
+	scanCount int
 	// atEnd, if set, runs at the end of EachVersion and supplies its error.
 	atEnd func() error
 }
@@ -29,7 +29,7 @@ func (s *storedVersions) Compacted() int64 { return s.compacted }
 
 // EachVersion implements Source. It zeroes the buffers that it passed to fn, to catch callers that keep them.
 func (s *storedVersions) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) error {
-	s.counts++
+	s.scanCount++
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -93,12 +93,12 @@ func TestCountOutlivesItsCaller(t *testing.T) {
 	all, err := c.load(t.Context())
 	require.NoError(t, err)
 	require.Len(t, all, 1)
-	require.Equal(t, 1, source.counts)
+	require.Equal(t, 1, source.scanCount)
 }
 
 // If a scan of the store fails, the counter caches the error for a while. Otherwise one damaged row would make every
 // request scan the store again.
-func TestFailedCountRests(t *testing.T) {
+func TestFailedCountIsCached(t *testing.T) {
 	clk := clock.NewManual(time.Unix(1, 0))
 	source := &storedVersions{atEnd: func() error {
 		clk.Advance(time.Second)
@@ -109,7 +109,7 @@ func TestFailedCountRests(t *testing.T) {
 		_, err := c.load(t.Context())
 		require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 	}
-	require.Equal(t, 1, source.counts)
+	require.Equal(t, 1, source.scanCount)
 
 	source.atEnd = nil
 	clk.Advance(countIntervalFactor * time.Second)
@@ -117,5 +117,5 @@ func TestFailedCountRests(t *testing.T) {
 		_, err := c.load(t.Context())
 		require.NoError(t, err)
 	}
-	require.Equal(t, 2, source.counts)
+	require.Equal(t, 2, source.scanCount)
 }

@@ -27,8 +27,8 @@ import (
 
 const groupsPath = "/apis/pebbledash.github.io/v1alpha1/raftgroups"
 
-// filtered puts the API's filters before a handler. Each caller belongs to the groups in its Group header.
-func filtered(t *testing.T, log *slog.Logger, h http.HandlerFunc) http.Handler {
+// newFilteredHandler puts the API's filters before a handler. Each caller belongs to the groups in its Group header.
+func newFilteredHandler(t *testing.T, log *slog.Logger, h http.HandlerFunc) http.Handler {
 	t.Helper()
 	rt, err := newRouter(t.Context(), nil)
 	require.NoError(t, err)
@@ -51,7 +51,7 @@ func send(ctx context.Context, h http.Handler, target string, header http.Header
 func TestRequestLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
-		h := filtered(t, slog.Default(), func(_ http.ResponseWriter, r *http.Request) {
+		h := newFilteredHandler(t, slog.Default(), func(_ http.ResponseWriter, r *http.Request) {
 			if r.URL.Query().Has("stuck") {
 				<-release
 			}
@@ -86,7 +86,7 @@ func TestRequestLimits(t *testing.T) {
 func TestStalledClient(t *testing.T) {
 	for _, bodyBytes := range []int{0, 1} {
 		synctest.Test(t, func(t *testing.T) {
-			h := filtered(t, slog.Default(), func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, 1<<20)) })
+			h := newFilteredHandler(t, slog.Default(), func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, 1<<20)) })
 			took := make(chan time.Duration, 1)
 			server := &http.Server{ReadHeaderTimeout: headerTimeout, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				began := clock.Real{}.Now()
@@ -108,13 +108,13 @@ func TestStalledClient(t *testing.T) {
 // TestWatchHasTimestamp checks for the timestamp, because k8s.io/apiserver warns at each watch that lacks it.
 func TestWatchHasTimestamp(t *testing.T) {
 	var ok bool
-	h := filtered(t, slog.Default(), func(_ http.ResponseWriter, r *http.Request) { _, ok = request.ReceivedTimestampFrom(r.Context()) })
+	h := newFilteredHandler(t, slog.Default(), func(_ http.ResponseWriter, r *http.Request) { _, ok = request.ReceivedTimestampFrom(r.Context()) })
 	send(t.Context(), h, groupsPath+"?watch=true", nil)
 	require.True(t, ok)
 }
 
 func TestImpersonationIsRefused(t *testing.T) {
-	h := filtered(t, slog.Default(), func(http.ResponseWriter, *http.Request) {})
+	h := newFilteredHandler(t, slog.Default(), func(http.ResponseWriter, *http.Request) {})
 	require.Equal(t, http.StatusOK, send(t.Context(), h, groupsPath, nil).Code)
 	require.Equal(t, http.StatusForbidden, send(t.Context(), h, groupsPath, http.Header{"Impersonate-User": {"bob"}}).Code)
 }
@@ -123,7 +123,7 @@ func TestImpersonationIsRefused(t *testing.T) {
 func TestPanicAbortsWatch(t *testing.T) {
 	const event = "the first event"
 	logger := slog.New(slog.DiscardHandler)
-	server := httptest.NewServer(withRecovery(filtered(t, logger, func(w http.ResponseWriter, _ *http.Request) {
+	server := httptest.NewServer(withRecovery(newFilteredHandler(t, logger, func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = w.Write([]byte(event))
 		w.(http.Flusher).Flush()
 		panic("a bug")
@@ -151,7 +151,7 @@ func TestPanicIsLogged(t *testing.T) {
 		require.NotContains(t, w.Body.String(), "a bug")
 		log.Reset()
 	}
-	h := filtered(t, logger, func(w http.ResponseWriter, _ *http.Request) {
+	h := newFilteredHandler(t, logger, func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = w.Write([]byte(`{"items":[`))
 		panic("a bug")
 	})

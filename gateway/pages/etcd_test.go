@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-func ask(etcd Etcd, method, path string) *httptest.ResponseRecorder {
+func requestPage(etcd Etcd, method, path string) *httptest.ResponseRecorder {
 	etcd.Metrics = http.NotFoundHandler()
 	w := httptest.NewRecorder()
 	NewMux(etcd).ServeHTTP(w, httptest.NewRequest(method, path, nil))
@@ -21,19 +21,19 @@ func ask(etcd Etcd, method, path string) *httptest.ResponseRecorder {
 
 func TestVersion(t *testing.T) {
 	etcd := Etcd{ServerVersion: "1", ClusterVersion: "2", StorageVersion: "3"}
-	require.JSONEq(t, `{"etcdserver":"1","etcdcluster":"2","storage":"3"}`, ask(etcd, http.MethodGet, "/version").Body.String())
-	require.Equal(t, http.StatusMethodNotAllowed, ask(etcd, http.MethodPost, "/version").Code)
+	require.JSONEq(t, `{"etcdserver":"1","etcdcluster":"2","storage":"3"}`, requestPage(etcd, http.MethodGet, "/version").Body.String())
+	require.Equal(t, http.StatusMethodNotAllowed, requestPage(etcd, http.MethodPost, "/version").Code)
 }
 
-func TestProfilesAreServedIfAskedFor(t *testing.T) {
+func TestProfilesAreOptIn(t *testing.T) {
 	for _, on := range []bool{false, true} {
-		require.Equal(t, on, ask(Etcd{Profiling: on}, http.MethodGet, "/debug/pprof/cmdline").Code == http.StatusOK)
+		require.Equal(t, on, requestPage(Etcd{Profiling: on}, http.MethodGet, "/debug/pprof/cmdline").Code == http.StatusOK)
 	}
 }
 
 func TestProfilesHideArguments(t *testing.T) {
 	require.Greater(t, len(os.Args), 1, "go test passes arguments")
-	require.Equal(t, os.Args[0], ask(Etcd{Profiling: true}, http.MethodGet, "/debug/pprof/cmdline").Body.String())
+	require.Equal(t, os.Args[0], requestPage(Etcd{Profiling: true}, http.MethodGet, "/debug/pprof/cmdline").Body.String())
 }
 
 func TestVars(t *testing.T) {
@@ -46,7 +46,7 @@ func TestVars(t *testing.T) {
 			Term, Commit, Applied uint64
 		} `json:"raft.status"`
 	}
-	require.NoError(t, json.Unmarshal(ask(Etcd{Status: status}, http.MethodGet, "/debug/vars").Body.Bytes(), &vars))
+	require.NoError(t, json.Unmarshal(requestPage(Etcd{Status: status}, http.MethodGet, "/debug/vars").Body.Bytes(), &vars))
 	require.Empty(t, vars.CommandLine, "it may contain secrets")
 	require.Positive(t, vars.MemStats.Alloc)
 	require.Equal(t, "3e", vars.Raft.ID)

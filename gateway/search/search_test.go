@@ -98,7 +98,7 @@ func newStore(tb testing.TB) *store {
 	}}
 }
 
-func everything([]byte) (bool, error) { return true, nil }
+func allowAll([]byte) (bool, error) { return true, nil }
 
 func find(t *testing.T, s *store, r *searchpb.FindRequest, visible Visible) (*searchpb.FindResponse, string) {
 	t.Helper()
@@ -142,7 +142,7 @@ func TestFind(t *testing.T) {
 		"password hunter":      "",
 		"kind:secrets app=web": "secrets/shop/password",
 	} {
-		_, got := find(t, newStore(t), &searchpb.FindRequest{Query: query}, everything)
+		_, got := find(t, newStore(t), &searchpb.FindRequest{Query: query}, allowAll)
 		require.Equal(t, want, got, query)
 	}
 }
@@ -150,23 +150,23 @@ func TestFind(t *testing.T) {
 // Kubernetes has an experimental resource "workloads". It must not hide a custom resource of that name.
 func TestNameOfExperimentalResource(t *testing.T) {
 	s, r := newStore(t), &searchpb.FindRequest{Query: "kind:workloads"}
-	_, got := find(t, s, r, everything)
+	_, got := find(t, s, r, allowAll)
 	require.Empty(t, got)
 	s.values["/registry/example.com/workloads/shop/w"] = `{"kind":"Workload","metadata":{}}`
-	_, got = find(t, s, r, everything)
+	_, got = find(t, s, r, allowAll)
 	require.Equal(t, "example.com/workloads/shop/w", got)
 }
 
 func TestCountsAndPages(t *testing.T) {
 	s := newStore(t)
-	found, got := find(t, s, &searchpb.FindRequest{Query: "kind:pods", Limit: 1, After: []byte("/registry/pods/bank/web-2")}, everything)
+	found, got := find(t, s, &searchpb.FindRequest{Query: "kind:pods", Limit: 1, After: []byte("/registry/pods/bank/web-2")}, allowAll)
 	require.Equal(t, "pods/shop/db-1", got)
 	require.Equal(t, []string{"/registry/pods/shop/db-1"}, s.read, "only the listed value is read")
 	require.True(t, found.More)
 	require.EqualValues(t, 3, found.Count)
 	require.Equal(t, []any{"pods", "shop", "db-1", int64(1e12)}, []any{found.Objects[0].Resource, found.Objects[0].Namespace, found.Objects[0].Name, found.Objects[0].Created})
 	require.Equal(t, []any{"shop", int64(2), "bank"}, []any{found.Namespaces[0].Name, found.Namespaces[0].Count, found.Namespaces[1].Name})
-	found, _ = find(t, s, &searchpb.FindRequest{Query: "nginx"}, everything)
+	found, _ = find(t, s, &searchpb.FindRequest{Query: "nginx"}, allowAll)
 	require.EqualValues(t, 1, found.Unreadable)
 }
 
@@ -177,7 +177,7 @@ func TestHiddenKeys(t *testing.T) {
 		all, own := newStore(t), newStore(t)
 		maps.DeleteFunc(own.values, func(key, _ string) bool { return !strings.Contains(key, "/shop/") })
 		got, gotText := find(t, all, &searchpb.FindRequest{Query: query}, visible)
-		want, wantText := find(t, own, &searchpb.FindRequest{Query: query}, everything)
+		want, wantText := find(t, own, &searchpb.FindRequest{Query: query}, allowAll)
 		require.Equal(t, wantText, gotText, query)
 		require.True(t, proto.Equal(want, got), query)
 		require.Equal(t, own.read, all.read, query)
@@ -186,14 +186,14 @@ func TestHiddenKeys(t *testing.T) {
 
 func TestSearchIsBounded(t *testing.T) {
 	for _, r := range []*searchpb.FindRequest{{Query: strings.Repeat("a", maxQueryBytes+1)}, {Query: strings.Repeat("a ", maxWords+1)}, {Limit: MaxLimit + 1}} {
-		_, got := find(t, newStore(t), r, everything)
+		_, got := find(t, newStore(t), r, allowAll)
 		require.Contains(t, got, "InvalidArgument")
 	}
 	large := &store{values: map[string]string{}}
 	for i := range 100 {
 		large.values[fmt.Sprintf("/registry/pods/%d%s/a", i, strings.Repeat("n", 50<<10))] = ""
 	}
-	found, _ := find(t, large, &searchpb.FindRequest{}, everything)
+	found, _ := find(t, large, &searchpb.FindRequest{}, allowAll)
 	require.True(t, found.More)
 	require.Less(t, proto.Size(found), 3<<20)
 	require.Empty(t, found.Namespaces, "there are too many to count")
@@ -205,7 +205,7 @@ func TestSearchesLeaveHalfOfTheProcessors(t *testing.T) {
 	require.LessOrEqual(t, cap(New(nil, "/registry", clock.Real{}).running), max(1, goruntime.NumCPU()/2))
 }
 
-func TestSearchesTakeTurns(t *testing.T) {
+func TestSearchTimeAndConcurrencyLimits(t *testing.T) {
 	s, now := newStore(t), clock.NewManual(time.Unix(1, 0))
 	searcher := New(s, "/registry", now)
 	s.onKey = func(ctx context.Context, key string) {
@@ -214,7 +214,7 @@ func TestSearchesTakeTurns(t *testing.T) {
 			<-ctx.Done()
 		}
 	}
-	found, err := searcher.Find(t.Context(), &searchpb.FindRequest{Query: "kind:pods"}, everything)
+	found, err := searcher.Find(t.Context(), &searchpb.FindRequest{Query: "kind:pods"}, allowAll)
 	require.NoError(t, err)
 	require.True(t, found.Incomplete)
 	require.EqualValues(t, 1, found.Count)
@@ -224,7 +224,7 @@ func TestSearchesTakeTurns(t *testing.T) {
 	}
 	refused := make(chan error)
 	go func() {
-		_, err := searcher.Find(t.Context(), &searchpb.FindRequest{}, everything)
+		_, err := searcher.Find(t.Context(), &searchpb.FindRequest{}, allowAll)
 		refused <- err
 	}()
 	now.WaitForTimers(1)

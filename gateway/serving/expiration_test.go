@@ -35,7 +35,7 @@ func TestExpiration(t *testing.T) {
 
 // Each expired certificate is logged once.
 func TestExpired(t *testing.T) {
-	log, now := &lines{}, time.Unix(1_000_000_000, 0)
+	log, now := &logBuffer{}, time.Unix(1_000_000_000, 0)
 	var cfg TLSConfig
 	var err error
 	cfg.CertFile, cfg.KeyFile, _, err = SelfSigned(t.TempDir(), []string{"h"}, 1, now)

@@ -54,6 +54,6 @@ func TestSelfSignedMembers(t *testing.T) {
 		require.NoError(t, err)
 		return m
 	}
-	_, _, err := greet(t, listen(t, member().Server()), member().ClientConfig())
+	_, _, err := handshake(t, listen(t, member().Server()), member().ClientConfig())
 	require.NoError(t, err)
 }

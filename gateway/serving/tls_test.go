@@ -41,9 +41,9 @@ func (f folder) write(t *testing.T, name string, content []byte) {
 
 // authority is a CA that signs certificates for tests.
 type authority struct {
-	cert *x509.Certificate
-	key  *ecdsa.PrivateKey
-	last int64
+	cert       *x509.Certificate
+	key        *ecdsa.PrivateKey
+	lastSerial int64
 }
 
 func newKey(t *testing.T) *ecdsa.PrivateKey {
@@ -81,9 +81,9 @@ func (a *authority) pool() *x509.CertPool {
 // issue creates a certificate for the given hosts. hosts may be empty.
 func (a *authority) issue(t *testing.T, name string, hosts ...string) tls.Certificate {
 	t.Helper()
-	a.last++
+	a.lastSerial++
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(100 + a.last), Subject: pkix.Name{CommonName: name},
+		SerialNumber: big.NewInt(100 + a.lastSerial), Subject: pkix.Name{CommonName: name},
 		NotBefore: time.Unix(0, 0), NotAfter: time.Unix(1<<33, 0),
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
@@ -124,40 +124,40 @@ func (f folder) put(t *testing.T, name string, c tls.Certificate) {
 	f.write(t, name+".crt", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Certificate[0]}))
 }
 
-// lines is a log that may be read while it is written.
-type lines struct {
+// logBuffer is a log that may be read while it is written.
+type logBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (l *lines) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.Write(p)
 }
 
-func (l *lines) count(part string) int {
+func (l *logBuffer) count(part string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return strings.Count(l.b.String(), part)
 }
 
-// side is a test server that greets each TLS client. It also holds the server's certificates and log.
-type side struct {
+// tlsServer is a test server that greets each TLS client. It also holds the server's certificates and log.
+type tlsServer struct {
 	*TLS
-	folder folder
-	ca     *authority
-	own    tls.Certificate
-	addr   string
-	log    *lines
+	folder     folder
+	ca         *authority
+	serverCert tls.Certificate
+	addr       string
+	log        *logBuffer
 }
 
-// newSide starts a listener that has a certificate for 127.0.0.1 and requests client certificates.
-func newSide(t *testing.T, change func(folder, *TLSConfig)) *side {
+// newTLSServer starts a listener that has a certificate for 127.0.0.1 and requests client certificates.
+func newTLSServer(t *testing.T, change func(folder, *TLSConfig)) *tlsServer {
 	t.Helper()
-	s := &side{folder: folder(t.TempDir()), ca: newAuthority(t, "first"), log: &lines{}}
-	s.own = s.ca.issue(t, "server", "127.0.0.1")
-	s.folder.put(t, "server", s.own)
+	s := &tlsServer{folder: folder(t.TempDir()), ca: newAuthority(t, "first"), log: &logBuffer{}}
+	s.serverCert = s.ca.issue(t, "server", "127.0.0.1")
+	s.folder.put(t, "server", s.serverCert)
 	s.folder.write(t, "ca.crt", s.ca.pem())
 	cfg := TLSConfig{
 		CertFile: s.folder.path("server.crt"), KeyFile: s.folder.path("server.key"), TrustedCAFile: s.folder.path("ca.crt"),
@@ -172,7 +172,7 @@ func newSide(t *testing.T, change func(folder, *TLSConfig)) *side {
 	return s
 }
 
-func (s *side) follow(t *testing.T) {
+func (s *tlsServer) startReloading(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
@@ -200,8 +200,8 @@ func listen(t *testing.T, config *tls.Config) string {
 	return l.Addr().String()
 }
 
-// greet connects, and returns the server's certificate and whether the session was resumed.
-func greet(t *testing.T, addr string, config *tls.Config) (*x509.Certificate, bool, error) {
+// handshake connects, and returns the server's certificate and whether the session was resumed.
+func handshake(t *testing.T, addr string, config *tls.Config) (*x509.Certificate, bool, error) {
 	t.Helper()
 	d := tls.Dialer{Config: config}
 	conn, err := d.DialContext(t.Context(), "tcp", addr)
@@ -216,9 +216,9 @@ func greet(t *testing.T, addr string, config *tls.Config) (*x509.Certificate, bo
 	return state.PeerCertificates[0], state.DidResume, nil
 }
 
-func (s *side) greet(t *testing.T, client tls.Certificate) error {
+func (s *tlsServer) handshake(t *testing.T, client tls.Certificate) error {
 	t.Helper()
-	_, _, err := greet(t, s.addr, &tls.Config{
+	_, _, err := handshake(t, s.addr, &tls.Config{
 		RootCAs: s.ca.pool(),
 		// Present the certificate even if the server does not list its CA.
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &client, nil },
@@ -226,42 +226,42 @@ func (s *side) greet(t *testing.T, client tls.Certificate) error {
 	return err
 }
 
-const soon, often = 20 * time.Second, 5 * time.Millisecond
+const testTimeout, pollInterval = 20 * time.Second, 5 * time.Millisecond
 
 // After the certificate and key are replaced, new connections use them. The same holds for a replaced CA.
-func TestFilesAreFollowed(t *testing.T) {
-	s := newSide(t, nil)
-	s.follow(t)
+func TestCertificateFilesAreReloaded(t *testing.T) {
+	s := newTLSServer(t, nil)
+	s.startReloading(t)
 	alice := s.ca.issue(t, "alice")
-	require.NoError(t, s.greet(t, alice))
+	require.NoError(t, s.handshake(t, alice))
 
 	renewed := s.ca.issue(t, "renewed", "127.0.0.1")
 	s.folder.put(t, "server", renewed)
 	require.Eventually(t, func() bool {
-		shown, _, err := greet(t, s.addr, &tls.Config{RootCAs: s.ca.pool(), Certificates: []tls.Certificate{alice}})
+		shown, _, err := handshake(t, s.addr, &tls.Config{RootCAs: s.ca.pool(), Certificates: []tls.Certificate{alice}})
 		require.NoError(t, err, "the old certificate must be served until the new one is loaded")
 		return shown.Subject.CommonName == "renewed"
-	}, soon, often)
+	}, testTimeout, pollInterval)
 
 	next := newAuthority(t, "next")
 	bob := next.issue(t, "bob")
-	require.ErrorContains(t, s.greet(t, bob), "unknown certificate authority")
+	require.ErrorContains(t, s.handshake(t, bob), "unknown certificate authority")
 	s.folder.write(t, "ca.crt", append(s.ca.pem(), next.pem()...))
-	require.Eventually(t, func() bool { return s.greet(t, bob) == nil }, soon, often)
-	require.NoError(t, s.greet(t, alice), "both are known")
+	require.Eventually(t, func() bool { return s.handshake(t, bob) == nil }, testTimeout, pollInterval)
+	require.NoError(t, s.handshake(t, alice), "both are known")
 	s.folder.write(t, "ca.crt", next.pem())
-	require.Eventually(t, func() bool { return s.greet(t, alice) != nil }, soon, often)
-	require.ErrorContains(t, s.greet(t, alice), "unknown certificate authority")
-	require.NoError(t, s.greet(t, bob))
+	require.Eventually(t, func() bool { return s.handshake(t, alice) != nil }, testTimeout, pollInterval)
+	require.ErrorContains(t, s.handshake(t, alice), "unknown certificate authority")
+	require.NoError(t, s.handshake(t, bob))
 	require.Positive(t, s.log.count("reloaded certificates after their file changed"))
 }
 
 // When the certificate files change, outgoing connections use the new certificates.
-func TestDialFollows(t *testing.T) {
-	s := newSide(t, nil)
-	s.follow(t)
+func TestDialUsesReloadedCertificates(t *testing.T) {
+	s := newTLSServer(t, nil)
+	s.startReloading(t)
 	dial := func() error {
-		_, _, err := greet(t, s.addr, s.ClientConfig())
+		_, _, err := handshake(t, s.addr, s.ClientConfig())
 		return err
 	}
 	require.NoError(t, dial())
@@ -270,17 +270,17 @@ func TestDialFollows(t *testing.T) {
 	s.folder.put(t, "server", next.issue(t, "server", "127.0.0.1"))
 	s.folder.write(t, "ca.crt", next.pem())
 	require.Eventually(t, func() bool {
-		shown, _, err := greet(t, s.addr, s.ClientConfig())
+		shown, _, err := handshake(t, s.addr, s.ClientConfig())
 		return err == nil && shown.Issuer.CommonName == "next"
-	}, soon, often)
+	}, testTimeout, pollInterval)
 	s.folder.put(t, "server", next.issue(t, "server", "127.0.0.2"))
-	require.Eventually(t, func() bool { return dial() != nil }, soon, often)
+	require.Eventually(t, func() bool { return dial() != nil }, testTimeout, pollInterval)
 	require.ErrorContains(t, dial(), "not 127.0.0.1")
 }
 
 // If a file is broken, its old content stays in use, and each distinct error is logged once.
 func TestBrokenFiles(t *testing.T) {
-	s := newSide(t, func(f folder, c *TLSConfig) {
+	s := newTLSServer(t, func(f folder, c *TLSConfig) {
 		c.CRLFile = f.path("revoked.crl")
 		f.write(t, "revoked.crl", newAuthority(t, "any").revoke(t))
 	})
@@ -296,35 +296,35 @@ func TestBrokenFiles(t *testing.T) {
 		s.folder.write(t, broken.name, []byte(broken.content))
 		s.check(t.Context())
 		s.check(t.Context())
-		require.NoError(t, s.greet(t, alice))
+		require.NoError(t, s.handshake(t, alice))
 		require.Equal(t, i+1, s.log.count(complaint), s.log.b.String())
 		require.Positive(t, s.log.count(broken.name))
 	}
 	require.Zero(t, s.log.count("reloaded certificates after their file changed"))
 	require.NoError(t, os.Remove(s.folder.path("server.key")))
 	s.check(t.Context())
-	require.NoError(t, s.greet(t, alice))
+	require.NoError(t, s.handshake(t, alice))
 	require.Equal(t, 6, s.log.count(complaint))
 	require.Positive(t, s.log.count("byte order mark"))
 }
 
 // The server never resumes a TLS session, so that it checks every client against the current CA file.
 func TestNoSessionIsResumed(t *testing.T) {
-	s := newSide(t, nil)
+	s := newTLSServer(t, nil)
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		config := &tls.Config{
 			RootCAs: s.ca.pool(), Certificates: []tls.Certificate{s.ca.issue(t, "alice")},
 			ClientSessionCache: tls.NewLRUClientSessionCache(1), MaxVersion: version,
 		}
 		for range 3 {
-			_, resumed, err := greet(t, s.addr, config)
+			_, resumed, err := handshake(t, s.addr, config)
 			require.NoError(t, err)
 			require.False(t, resumed)
 		}
 	}
 }
 
-func TestWhoMayComeIn(t *testing.T) {
+func TestClientCertificateRestrictions(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change func(*TLSConfig)
@@ -343,7 +343,7 @@ func TestWhoMayComeIn(t *testing.T) {
 		{"address not checked", func(*TLSConfig) {}, []string{"192.0.2.1"}, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := newSide(t, func(_ folder, cfg *TLSConfig) { c.change(cfg) })
+			s := newTLSServer(t, func(_ folder, cfg *TLSConfig) { c.change(cfg) })
 			var refusal error
 			config := s.Server()
 			inner := config.GetConfigForClient
@@ -357,7 +357,7 @@ func TestWhoMayComeIn(t *testing.T) {
 				return c, err
 			}
 			s.addr = listen(t, config)
-			err := s.greet(t, s.ca.issue(t, "alice", c.hosts...))
+			err := s.handshake(t, s.ca.issue(t, "alice", c.hosts...))
 			if c.refuse == "" {
 				require.NoError(t, err)
 				return
@@ -369,45 +369,45 @@ func TestWhoMayComeIn(t *testing.T) {
 }
 
 func TestClientsNeedACertificate(t *testing.T) {
-	s := newSide(t, nil)
-	_, _, err := greet(t, s.addr, &tls.Config{RootCAs: s.ca.pool()})
+	s := newTLSServer(t, nil)
+	_, _, err := handshake(t, s.addr, &tls.Config{RootCAs: s.ca.pool()})
 	require.ErrorContains(t, err, "certificate required")
-	s = newSide(t, func(_ folder, c *TLSConfig) { c.TrustedCAFile = "" })
-	_, _, err = greet(t, s.addr, &tls.Config{RootCAs: s.ca.pool()})
+	s = newTLSServer(t, func(_ folder, c *TLSConfig) { c.TrustedCAFile = "" })
+	_, _, err = handshake(t, s.addr, &tls.Config{RootCAs: s.ca.pool()})
 	require.NoError(t, err)
 }
 
 // A revocation takes effect immediately, and stays in force if the file breaks. The file may be in PEM or DER.
 func TestRevoked(t *testing.T) {
-	s := newSide(t, func(f folder, c *TLSConfig) {
+	s := newTLSServer(t, func(f folder, c *TLSConfig) {
 		c.CRLFile = f.path("revoked.crl")
 		f.write(t, "revoked.crl", newAuthority(t, "any").revoke(t))
 	})
 	alice, bob := s.ca.issue(t, "alice"), s.ca.issue(t, "bob")
-	require.NoError(t, s.greet(t, alice))
+	require.NoError(t, s.handshake(t, alice))
 	s.folder.write(t, "revoked.crl", s.ca.revoke(t, alice))
-	require.Error(t, s.greet(t, alice))
-	require.NoError(t, s.greet(t, bob))
+	require.Error(t, s.handshake(t, alice))
+	require.NoError(t, s.handshake(t, bob))
 	s.folder.write(t, "revoked.crl", nil)
-	require.Error(t, s.greet(t, alice))
+	require.Error(t, s.handshake(t, alice))
 	list := pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: s.ca.revoke(t, bob)})
 	both := append(list, pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: s.ca.revoke(t)})...)
 	s.folder.write(t, "revoked.crl", both)
-	require.NoError(t, s.greet(t, alice))
-	require.Error(t, s.greet(t, bob))
+	require.NoError(t, s.handshake(t, alice))
+	require.Error(t, s.handshake(t, bob))
 	s.folder.write(t, "revoked.crl", append([]byte("\ufeff"), both...))
-	require.Error(t, s.greet(t, bob), "a file that would lose its first list is not loaded")
+	require.Error(t, s.handshake(t, bob), "a file that would lose its first list is not loaded")
 	s.folder.write(t, "revoked.crl", slices.Concat(both[len(list):], list[:len(list)-40]))
-	require.Error(t, s.greet(t, bob), "a file whose last list is cut short is not loaded")
+	require.Error(t, s.handshake(t, bob), "a file whose last list is cut short is not loaded")
 	s.folder.write(t, "revoked.crl", both[1:])
-	require.Error(t, s.greet(t, bob), "a file whose first line is damaged is not loaded")
+	require.Error(t, s.handshake(t, bob), "a file whose first line is damaged is not loaded")
 	require.Equal(t, 2, s.log.count("reloaded certificates after their file changed"))
 	require.ErrorContains(t, s.admit([]*x509.Certificate{bob.Leaf}), `"bob" (serial number 67) was revoked`)
 	require.ErrorContains(t, s.admit(nil), "no certificate")
 }
 
-func TestVersionsAndSuites(t *testing.T) {
-	s := newSide(t, func(_ folder, c *TLSConfig) {
+func TestTLSVersionsAndCipherSuites(t *testing.T) {
+	s := newTLSServer(t, func(_ folder, c *TLSConfig) {
 		c.MaxVersion, c.CipherSuites = tls.VersionTLS12, []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384}
 	})
 	client := &tls.Config{RootCAs: s.ca.pool(), Certificates: []tls.Certificate{s.ca.issue(t, "alice")}}
@@ -416,7 +416,7 @@ func TestVersionsAndSuites(t *testing.T) {
 	defer conn.Close()
 	require.EqualValues(t, tls.VersionTLS12, conn.ConnectionState().Version)
 	require.Equal(t, tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, conn.ConnectionState().CipherSuite)
-	s = newSide(t, func(_ folder, c *TLSConfig) { c.MinVersion = tls.VersionTLS13 })
+	s = newTLSServer(t, func(_ folder, c *TLSConfig) { c.MinVersion = tls.VersionTLS13 })
 	client.RootCAs, client.MaxVersion = s.ca.pool(), tls.VersionTLS12
 	_, err = tls.Dial("tcp", s.addr, client)
 	require.ErrorContains(t, err, "protocol version")
@@ -459,7 +459,7 @@ func TestDial(t *testing.T) {
 	require.Nil(t, c.GetClientCertificate)
 	require.False(t, c.InsecureSkipVerify)
 
-	s := newSide(t, func(f folder, c *TLSConfig) {
+	s := newTLSServer(t, func(f folder, c *TLSConfig) {
 		c.DialCertFile, c.DialKeyFile = f.path("dial.crt"), f.path("dial.key")
 		f.put(t, "dial", newAuthority(t, "other").issue(t, "dial"))
 	})

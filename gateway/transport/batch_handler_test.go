@@ -73,7 +73,7 @@ func TestBatchHandler(t *testing.T) {
 	for range 20 {
 		wg.Go(func() {
 			for i := range 50 {
-				b := anyBytes(anySize() / 4)
+				b := randomBytes(randomSize() / 4)
 				ctx, cancel := context.WithCancel(t.Context())
 				givesUp := i%3 == 0
 				if givesUp {
@@ -96,8 +96,8 @@ func TestBatchHandler(t *testing.T) {
 	require.NoError(t, <-served)
 }
 
-// TestBatchHandlerEnds checks that a call's handler gets exactly one notification when the client stops waiting.
-func TestBatchHandlerEnds(t *testing.T) {
+// TestBatchHandlerCancellation checks that a call's handler gets exactly one notification when the client stops waiting.
+func TestBatchHandlerCancellation(t *testing.T) {
 	l := listen(t)
 	srv := New(Config{})
 	srv.RegisterService(&echoDesc, &echo{})

@@ -36,7 +36,7 @@ func BenchmarkRequests(b *testing.B) {
 			began := sysmon.CPUTime()
 			conns := (b.N + calls - 1) / calls
 			for range conns {
-				srv.newConn(&script{in: bytes.NewReader(said)}, nil).serve(func() {})
+				srv.newConn(&scriptedConn{in: bytes.NewReader(said)}, nil).serve(func() {})
 			}
 			b.ReportMetric(float64(sysmon.CPUTime()-began)/float64(conns*calls), "cpu-ns/op")
 			if taken < b.N*size {

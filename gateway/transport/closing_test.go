@@ -15,8 +15,8 @@ import (
 // and keeps sending in the meantime.
 func TestLastAnswerArrives(t *testing.T) { testLastAnswer(t, true) }
 
-// TestLastAnswerNotTaken checks that GracefulStop returns if a client leaves its last answer unread.
-func TestLastAnswerNotTaken(t *testing.T) { testLastAnswer(t, false) }
+// TestGracefulStopWithUnreadAnswer checks that GracefulStop returns if a client leaves its last answer unread.
+func TestGracefulStopWithUnreadAnswer(t *testing.T) { testLastAnswer(t, false) }
 
 func testLastAnswer(t *testing.T, read bool) {
 	t.Helper()
@@ -39,7 +39,7 @@ func testLastAnswer(t *testing.T, read bool) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		return c.closing.last == id && len(c.calls) == 0 && !c.writing && c.out == nil
-	}, patience, pollInterval, "the answer was not written to the socket")
+	}, testTimeout, pollInterval, "the answer was not written to the socket")
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
@@ -52,10 +52,10 @@ func testLastAnswer(t *testing.T, read bool) {
 			return c.closing.step == step
 		}
 	}
-	require.Eventually(t, reached(stepAnnounced), patience, pollInterval)
+	require.Eventually(t, reached(stepAnnounced), testTimeout, pollInterval)
 	_, err = r.write(appendPing(nil, flagAck, []byte(closingPing)))
 	require.NoError(t, err)
-	require.Eventually(t, reached(stepEmpty), patience, pollInterval)
+	require.Eventually(t, reached(stepEmpty), testTimeout, pollInterval)
 	for i := range uint32(5) { // Send frames that the server would normally answer.
 		advance(srv, clk)
 		setting := appendSetting(nil, settingInitialWindow, maxWindow-i-1)
@@ -64,7 +64,7 @@ func testLastAnswer(t *testing.T, read bool) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			return c.initialWindow == int64(maxWindow-i-1) || c.err != nil
-		}, patience, pollInterval)
+		}, testTimeout, pollInterval)
 	}
 	require.Positive(t, c.backlog.bytes(), "the socket's send queue must not be empty")
 	for range srv.inTicks(srv.cfg.WriteTimeout) / 2 {
@@ -75,7 +75,7 @@ func testLastAnswer(t *testing.T, read bool) {
 		require.Eventually(t, func() bool {
 			clk.Advance(srv.tickLength)
 			return len(connsOf(srv)) == 0
-		}, patience, pollInterval)
+		}, testTimeout, pollInterval)
 		require.Less(t, srv.ticks.Load(), srv.inTicks(srv.cfg.KeepaliveInterval), "the connection was closed only by the keepalive")
 		<-stopped
 		return
@@ -83,13 +83,13 @@ func testLastAnswer(t *testing.T, read bool) {
 	_ = nc.SetReadDeadline(now().Add(20 * time.Second))
 	all, err := io.ReadAll(nc)
 	require.NoError(t, err)
-	require.Greater(t, len(all), usedBytes)
+	require.Greater(t, len(all), poisonAnswerBytes)
 	require.NoError(t, nc.Close())
 	<-stopped
 }
 
-// TestClientStays checks that GracefulStop returns if an idle client keeps its connection open.
-func TestClientStays(t *testing.T) {
+// TestGracefulStopWithIdleClient checks that GracefulStop returns if an idle client keeps its connection open.
+func TestGracefulStopWithIdleClient(t *testing.T) {
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})
 	clk.WaitForTimers(1)
@@ -110,13 +110,13 @@ func TestClientStays(t *testing.T) {
 	require.Eventually(t, func() bool {
 		clk.Advance(srv.tickLength)
 		return len(connsOf(srv)) == 0
-	}, patience, pollInterval)
+	}, testTimeout, pollInterval)
 	<-stopped
 }
 
-// TestCallBeforeItIsHeard checks that a call is answered if the client sent it before acknowledging the
+// TestCallBeforeGoAwayAck checks that a call is answered if the client sent it before acknowledging the
 // server's GOAWAY.
-func TestCallBeforeItIsHeard(t *testing.T) {
+func TestCallBeforeGoAwayAck(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)
 	_ = r.SetDeadline(now().Add(10 * time.Second))

@@ -10,18 +10,18 @@ import (
 
 // corkedStreams opens n streams on one connection. It returns the server's ends, so that the test can send on
 // them.
-func corkedStreams(t *testing.T, n int, patience time.Duration) (*proxy, []*serverStream) {
+func corkedStreams(t *testing.T, n int, patience time.Duration) (*windowClient, []*serverStream) {
 	t.Helper()
 	opened := make(chan *serverStream, n)
-	cfg := blanks(func() {})
+	cfg := blankConfig(func() {})
 	cfg.Stream = func(_ any, s grpc.ServerStream, _ *grpc.StreamServerInfo, _ grpc.StreamHandler) error {
 		opened <- s.(*serverStream)
 		<-s.Context().Done()
 		return nil
 	}
-	p := newProxy(t, cfg)
+	p := newWindowClient(t, cfg)
 	p.conn.server.maxCorkDelay = patience
-	p.ask(n, askStream, 0)
+	p.startCalls(n, askStream, 0)
 	streams := make([]*serverStream, n)
 	for i := range streams {
 		streams[i] = <-opened
@@ -31,15 +31,15 @@ func corkedStreams(t *testing.T, n int, patience time.Duration) (*proxy, []*serv
 	return p, streams
 }
 
-func (p *proxy) awaitBytes(s *serverStream) {
+func (p *windowClient) awaitBytes(s *serverStream) {
 	p.t.Helper()
-	p.until("no message arrived", func() bool { return p.seen(s.call.id).bytes > 0 })
+	p.waitFor("no message arrived", func() bool { return p.stateOf(s.call.id).bytes > 0 })
 }
 
 // TestCorksMakeOneWrite checks that nothing is written until the last stream is uncorked, and that
 // everything is written then.
 func TestCorksMakeOneWrite(t *testing.T) {
-	srv, socket := New(blanks(func() {})), &script{}
+	srv, socket := New(blankConfig(func() {})), &scriptedConn{}
 	srv.maxCorkDelay = time.Hour
 	c := srv.newConn(socket, nil)
 	var streams []*serverStream
@@ -50,32 +50,32 @@ func TestCorksMakeOneWrite(t *testing.T) {
 		streams = append(streams, s)
 	}
 	for _, s := range streams {
-		require.NoError(t, s.SendMsg(blank{size: 100}))
+		require.NoError(t, s.SendMsg(zeroAnswer{size: 100}))
 		require.Zero(t, socket.out.Len())
 		s.Uncork()
 	}
 	frame := len(data(1, 0, make([]byte, messagePrefix+100)))
 	require.Equal(t, 50*frame, socket.out.Len())
-	require.NoError(t, streams[0].SendMsg(blank{size: 100}))
+	require.NoError(t, streams[0].SendMsg(zeroAnswer{size: 100}))
 	require.Equal(t, 51*frame, socket.out.Len(), "a message was held back although no stream is corked")
 }
 
-// TestCorksEnd calls Cork on a stream, which delays the messages of other streams. The stream never calls Uncork, but
+// TestCorkIsReleasedWithoutUncork calls Cork on a stream, which delays the messages of other streams. The stream never calls Uncork, but
 // those messages must eventually be sent.
-func TestCorksEnd(t *testing.T) {
+func TestCorkIsReleasedWithoutUncork(t *testing.T) {
 	for name, c := range map[string]struct {
 		patience time.Duration
-		end      func(*proxy, *serverStream)
+		end      func(*windowClient, *serverStream)
 	}{
-		"silent":   {maxCorkDelay, func(*proxy, *serverStream) {}},
-		"canceled": {time.Hour, func(p *proxy, s *serverStream) { p.cancel(s.call.id) }},
-		"unread":   {time.Hour, func(_ *proxy, s *serverStream) { _ = s.SendMsg(blank{size: mib}) }},
+		"silent":   {maxCorkDelay, func(*windowClient, *serverStream) {}},
+		"canceled": {time.Hour, func(p *windowClient, s *serverStream) { p.cancel(s.call.id) }},
+		"unread":   {time.Hour, func(_ *windowClient, s *serverStream) { _ = s.SendMsg(zeroAnswer{size: mib}) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p, streams := corkedStreams(t, 2, c.patience)
 			c.end(p, streams[0])
 			streams[0].Cork()
-			require.NoError(t, streams[1].SendMsg(blank{size: 100}))
+			require.NoError(t, streams[1].SendMsg(zeroAnswer{size: 100}))
 			streams[1].Uncork()
 			p.awaitBytes(streams[1])
 		})

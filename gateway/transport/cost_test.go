@@ -16,22 +16,22 @@ import (
 	"google.golang.org/grpc"
 )
 
-// The -peers flag runs TestCosts against a grpc-go server, for comparison. The test then checks no limits.
-var peers = flag.Bool("peers", false, "run TestCosts against a grpc-go server, without checking limits")
+// The -peers flag runs TestAbusiveClientMemory against a grpc-go server, for comparison. The test then checks no limits.
+var useGRPCGo = flag.Bool("peers", false, "run TestAbusiveClientMemory against a grpc-go server, without checking limits")
 
-// cost describes a kind of abusive client, and the most memory that it may cost the server.
-type cost struct {
+// abusiveClient describes a kind of abusive client, and the most memory that it may cost the server.
+type abusiveClient struct {
 	name string
 	// conns is the number of concurrent connections.
 	conns int
 	// maxKiB is the memory limit per connection, including the client's memory.
 	maxKiB int
-	// deaf is set if the client never reads.
-	deaf bool
-	next func(r *raw, i int) []byte
+	// neverReads is set if the client never reads.
+	neverReads bool
+	next       func(r *raw, i int) []byte
 }
 
-func costs() []cost {
+func abusiveClients() []abusiveClient {
 	ping := appendPing(nil, 0, make([]byte, 8))
 	large := message(strings.Repeat("v", 15_000))
 	ask := func(r *raw, settings []byte) []byte {
@@ -41,7 +41,7 @@ func costs() []cost {
 	window := func(n uint32) []byte {
 		return append(appendFrame(nil, 6, frameSettings, 0, 0), appendSetting(nil, settingInitialWindow, n)...)
 	}
-	return []cost{
+	return []abusiveClient{
 		{"silence", 1000, 32, false, func(*raw, int) []byte { return nil }},
 		{"pings", 20, 256, false, func(*raw, int) []byte { return ping }},
 		{"pings, nothing is read", 20, 2 << 10, true, func(*raw, int) []byte { return ping }},
@@ -86,19 +86,19 @@ func costs() []cost {
 	}
 }
 
-// TestCosts checks that an abusive client's connections stay within their memory limits, and that other clients are
+// TestAbusiveClientMemory checks that an abusive client's connections stay within their memory limits, and that other clients are
 // still answered in time.
-func TestCosts(t *testing.T) {
+func TestAbusiveClientMemory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("not in -short")
 	}
-	for _, c := range costs() {
+	for _, c := range abusiveClients() {
 		t.Run(c.name, func(t *testing.T) {
-			address := serveCosts(t)
+			address := serveForMemoryTest(t)
 			other := dial(t, address)
 			_, err := call(t.Context(), other, []byte("x"))
 			require.NoError(t, err)
-			before := inUse()
+			before := memoryInUse()
 			ctx, cancel := context.WithCancel(t.Context())
 			var flood, polite sync.WaitGroup
 			var times []time.Duration
@@ -116,7 +116,7 @@ func TestCosts(t *testing.T) {
 				conn, err := net.Dial("tcp", address)
 				require.NoError(t, err)
 				defer func() { _ = conn.Close() }()
-				r := newRaw(t, conn, c.deaf)
+				r := newRaw(t, conn, c.neverReads)
 				flood.Go(func() {
 					for i, until := 0, now().Add(300*time.Millisecond); now().Before(until); i++ {
 						b := c.next(r, i)
@@ -130,11 +130,11 @@ func TestCosts(t *testing.T) {
 			flood.Wait()
 			cancel()
 			polite.Wait()
-			each := max(0, inUse()-before) / c.conns >> 10
+			each := max(0, memoryInUse()-before) / c.conns >> 10
 			slices.Sort(times)
 			p99 := times[len(times)*99/100]
 			t.Logf("%-32s %7d KiB a connection, others' p99 %v", c.name, each, p99.Round(10*time.Microsecond))
-			if !*peers {
+			if !*useGRPCGo {
 				require.LessOrEqual(t, each, c.maxKiB)
 				require.Less(t, p99, 5*time.Second) // The bound is generous, because the machine may be busy.
 			}
@@ -142,8 +142,8 @@ func TestCosts(t *testing.T) {
 	}
 }
 
-// inUse returns the memory in use, in bytes.
-func inUse() int {
+// memoryInUse returns the memory in use, in bytes.
+func memoryInUse() int {
 	runtime.GC()
 	runtime.GC() // A sync.Pool is emptied only by the second collection.
 	var m runtime.MemStats
@@ -151,15 +151,15 @@ func inUse() int {
 	return int(m.HeapAlloc + m.StackInuse)
 }
 
-func serveCosts(t *testing.T) (address string) {
+func serveForMemoryTest(t *testing.T) (address string) {
 	t.Helper()
-	e := &echo{entered: make(chan struct{}, 1<<24), left: make(chan error, 1<<24)}
+	e := &echo{entered: make(chan struct{}, 1<<24), waitEnded: make(chan error, 1<<24)}
 	var srv interface {
 		grpc.ServiceRegistrar
 		Serve(l net.Listener) error
 		Stop()
 	} = New(Config{})
-	if *peers {
+	if *useGRPCGo {
 		srv = grpc.NewServer(grpc.InitialConnWindowSize(connWindow)) // newRaw expects an initial WINDOW_UPDATE.
 	}
 	srv.RegisterService(&echoDesc, e)

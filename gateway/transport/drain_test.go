@@ -45,9 +45,9 @@ func TestNoCallIsLost(t *testing.T) {
 			for range 8 {
 				wg.Go(func() {
 					for {
-						b := anyBytes(rand.IntN(2000))
+						b := randomBytes(rand.IntN(2000))
 						if rand.IntN(50) == 0 {
-							b = anyBytes(rand.IntN(600_000))
+							b = randomBytes(rand.IntN(600_000))
 						}
 						_, err := call(t.Context(), c, b)
 						if err != nil {
@@ -60,7 +60,7 @@ func TestNoCallIsLost(t *testing.T) {
 			}
 		}
 		enough := int64(1 + rand.IntN(300))
-		require.Eventually(t, func() bool { return answered.Load() >= enough }, patience, pollInterval)
+		require.Eventually(t, func() bool { return answered.Load() >= enough }, testTimeout, pollInterval)
 		srv.GracefulStop()
 		wg.Wait()
 		require.Equal(t, done.Load(), answered.Load(), "run %d", i)

@@ -22,8 +22,8 @@ import (
 
 // echo is the test service. It echoes a request, or follows the instruction in it.
 type echo struct {
-	entered chan struct{} // signaled when a call starts to wait
-	left    chan error    // receives the reason why the wait ended
+	entered   chan struct{} // signaled when a call starts to wait
+	waitEnded chan error    // receives the reason why the wait ended
 }
 
 type echoServer interface{ isEcho() }
@@ -60,7 +60,7 @@ func (e *echo) unary(ctx context.Context, r *wrapperspb.BytesValue) (*wrapperspb
 	case askWait:
 		e.entered <- struct{}{}
 		<-ctx.Done()
-		e.left <- ctx.Err()
+		e.waitEnded <- ctx.Err()
 		return nil, ctx.Err()
 	}
 	return r, nil
@@ -136,7 +136,7 @@ func serve(t *testing.T, cfg Config) (*Server, *echo, string) {
 	t.Helper()
 	l := listen(t)
 	srv := New(cfg)
-	e := &echo{entered: make(chan struct{}, 1000), left: make(chan error, 1000)}
+	e := &echo{entered: make(chan struct{}, 1000), waitEnded: make(chan error, 1000)}
 	srv.RegisterService(&echoDesc, e)
 	serveOn(t, srv, l)
 	return srv, e, l.Addr().String()
@@ -159,9 +159,9 @@ func call(ctx context.Context, c *grpc.ClientConn, value []byte, options ...grpc
 	return got.Value, err
 }
 
-// anySize returns a random message size: usually small, and sometimes large or close to the size of a frame
+// randomSize returns a random message size: usually small, and sometimes large or close to the size of a frame
 // or a window.
-func anySize() int {
+func randomSize() int {
 	switch rand.IntN(12) {
 	case 0:
 		return rand.IntN(2 << 20)
@@ -175,6 +175,6 @@ func anySize() int {
 	return rand.IntN(3000)
 }
 
-func anyBytes(n int) []byte {
+func randomBytes(n int) []byte {
 	return bytes.Repeat([]byte{byte(rand.Uint32()), byte(rand.Uint32()), 'x'}, n/3+1)[:n]
 }

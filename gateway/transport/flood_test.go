@@ -77,7 +77,7 @@ func TestFloods(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := dialRaw(t, srv, false)
-			taken, err := r.push(patience, 10<<20, func(i int) []byte { return c.next(r, i) })
+			taken, err := r.push(testTimeout, 10<<20, func(i int) []byte { return c.next(r, i) })
 			require.Error(t, err)
 			require.False(t, isBlocked(err), "the server did not close the connection")
 			require.LessOrEqual(t, taken, c.most)
@@ -114,7 +114,7 @@ func TestUnreadOutputStopsInput(t *testing.T) {
 // TestRapidReset checks that canceled calls count against maxOrphans as long as their handlers run.
 func TestRapidReset(t *testing.T) {
 	srv, e := run(t, Config{})
-	e.entered, e.left = make(chan struct{}, 1<<20), make(chan error) // Handlers block on e.left before they return.
+	e.entered, e.waitEnded = make(chan struct{}, 1<<20), make(chan error) // Handlers block on e.left before they return.
 	r := dialRaw(t, srv, false)
 	_, err := r.push(blockedTimeout, 64<<20, func(i int) []byte {
 		if i%2 == 1 {
@@ -129,7 +129,7 @@ func TestRapidReset(t *testing.T) {
 	require.NoError(t, r.Close())
 	for len(e.entered) > 0 {
 		<-e.entered
-		require.Error(t, <-e.left)
+		require.Error(t, <-e.waitEnded)
 	}
 }
 
@@ -167,7 +167,7 @@ func TestHeaderBomb(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.NoError(t, r.Close())
-	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, pollInterval) // Once the connection is gone, c may be read without a lock.
+	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, testTimeout, pollInterval) // Once the connection is gone, c may be read without a lock.
 	for _, f := range c.decoder.recent {
 		require.True(t, f == nil || len(f.name)+len(f.raw) <= maxRecentFieldBytes)
 	}
@@ -267,7 +267,7 @@ func TestUnreadAnswersFillBudget(t *testing.T) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		return len(c.calls) == 0 && c.queued == 0 && c.budgets[smallOrWriteAnswers].bytes == 0
-	}, patience, pollInterval)
+	}, testTimeout, pollInterval)
 }
 
 func (c *conn) queuedNow() int {
@@ -282,7 +282,7 @@ func TestStalledAnswers(t *testing.T) {
 	time := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: time})
 	time.WaitForTimers(1)
-	pass := func(ticks int) { pass(srv, time, ticks) }
+	pass := func(ticks int) { advanceTicks(srv, time, ticks) }
 	pass(100)
 	r := dialRaw(t, srv, true)
 	frames, id := r.unaryCall(strings.Repeat("v", 2*defaultWindow))
@@ -307,8 +307,8 @@ func TestStalledAnswers(t *testing.T) {
 	require.Equal(t, codeInternal, errorCode(binary.BigEndian.Uint32(code)))
 }
 
-// pass advances the clock by the given number of server ticks.
-func pass(srv *Server, clk *clock.Manual, ticks int) {
+// advanceTicks advances the clock by the given number of server ticks.
+func advanceTicks(srv *Server, clk *clock.Manual, ticks int) {
 	for range ticks {
 		before := srv.ticks.Load()
 		for clk.Advance(srv.tickLength); srv.ticks.Load() == before; {
@@ -342,7 +342,7 @@ func TestSlowReader(t *testing.T) {
 	for b := make([]byte, rate); taken < size; taken += len(b) {
 		_, err := io.ReadFull(nc, b)
 		require.NoError(t, err, "after %d bytes", taken)
-		pass(srv, clk, 1)
+		advanceTicks(srv, clk, 1)
 	}
 	require.Len(t, connsOf(srv), 1)
 	// The client has stopped reading, but the server's timeout starts only once the socket is full again. So keep
@@ -350,7 +350,7 @@ func TestSlowReader(t *testing.T) {
 	require.Eventually(t, func() bool {
 		clk.Advance(srv.tickLength)
 		return len(connsOf(srv)) == 0
-	}, patience, pollInterval)
+	}, testTimeout, pollInterval)
 	require.Less(t, srv.ticks.Load(), srv.inTicks(srv.cfg.KeepaliveInterval), "the connection was closed only by the keepalive")
 }
 
@@ -370,9 +370,9 @@ func TestFrozenClient(t *testing.T) {
 			defer c.mu.Unlock()
 			return c.queued > 0 && c.flushed > defaultWindow && !c.writing
 		})
-	}, patience, pollInterval, "the socket does not take all that the window allows")
-	pass(srv, clk, 2*int(srv.inTicks(srv.cfg.WriteTimeout)))
-	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, pollInterval)
+	}, testTimeout, pollInterval, "the socket does not take all that the window allows")
+	advanceTicks(srv, clk, 2*int(srv.inTicks(srv.cfg.WriteTimeout)))
+	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, testTimeout, pollInterval)
 }
 
 // dialUnix connects over a Unix socket, where unread data stays in the sender's queue.

@@ -26,9 +26,9 @@ func (markerCodec) Get(n int) *[]byte { b := make([]byte, n); return &b }
 
 func (m markerCodec) Put(*[]byte) { m.freed() }
 
-// TestAnswersAreFreedOutside checks that unsent answers are freed outside the connection's lock. Freeing an answer runs
+// TestAnswersAreFreedOutsideLock checks that unsent answers are freed outside the connection's lock. Freeing an answer runs
 // a callback, and the callback may need that lock.
-func TestAnswersAreFreedOutside(t *testing.T) {
+func TestAnswersAreFreedOutsideLock(t *testing.T) {
 	for name, end := range map[string]func(t *testing.T, e *echo, c *conn, r *raw){
 		"given up before": func(t *testing.T, e *echo, _ *conn, r *raw) {
 			t.Helper()
@@ -45,7 +45,7 @@ func TestAnswersAreFreedOutside(t *testing.T) {
 			b, id := r.call("hello")
 			_, err := r.write(appendFrame(nil, len(none), frameSettings, 0, 0), none, b)
 			require.NoError(t, err)
-			require.Eventually(t, func() bool { return c.queuedNow() > 0 }, patience, pollInterval)
+			require.Eventually(t, func() bool { return c.queuedNow() > 0 }, testTimeout, pollInterval)
 			_, err = r.write(appendReset(nil, id, codeCancel))
 			require.NoError(t, err)
 		},
@@ -63,7 +63,7 @@ func TestAnswersAreFreedOutside(t *testing.T) {
 				c.mu.Lock()
 				defer c.mu.Unlock()
 				return c.out != nil && len(c.out.references) == 1
-			}, patience, pollInterval)
+			}, testTimeout, pollInterval)
 			require.NoError(t, r.Close())
 		},
 	} {
@@ -84,7 +84,7 @@ func TestAnswersAreFreedOutside(t *testing.T) {
 			})
 			r := dialRaw(t, srv, true)
 			end(t, e, connsOf(srv)[0], r)
-			require.Eventually(t, func() bool { return len(freed) > 0 }, patience, pollInterval, "the answer was not freed; the connection may be locked")
+			require.Eventually(t, func() bool { return len(freed) > 0 }, testTimeout, pollInterval, "the answer was not freed; the connection may be locked")
 		})
 	}
 }

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// patience limits how long a test waits for a condition. pollInterval is how often the condition is checked.
-	patience     = time.Minute
+	// testTimeout limits how long a test waits for a condition. pollInterval is how often the condition is checked.
+	testTimeout  = time.Minute
 	pollInterval = time.Millisecond
 )
 
@@ -34,9 +34,9 @@ func FuzzConnection(f *testing.F) {
 	f.Add(append(appendWindowUpdate(whole, 0, 100), appendWindowUpdate(nil, 1, 5)...))
 	f.Add(appendPing(appendGoAway(nil, 0, codeNone, "bye"), 0, make([]byte, 8)))
 	srv := New(Config{MaxMessageBytes: 1 << 16, HTTP: http.NotFoundHandler()})
-	srv.RegisterService(&echoDesc, &echo{entered: make(chan struct{}, 1<<16), left: make(chan error, 1<<16)})
+	srv.RegisterService(&echoDesc, &echo{entered: make(chan struct{}, 1<<16), waitEnded: make(chan error, 1<<16)})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		s := &script{in: bytes.NewReader(append(appendFrame([]byte(preface), 0, frameSettings, 0, 0), b...))}
+		s := &scriptedConn{in: bytes.NewReader(append(appendFrame([]byte(preface), 0, frameSettings, 0, 0), b...))}
 		c := srv.newConn(s, nil)
 		c.serve(func() {})
 		srv.handlers.Wait()
@@ -133,7 +133,7 @@ func FuzzMessages(f *testing.F) {
 			},
 		}}}
 		srv.RegisterService(&desc, &echo{})
-		s := &script{in: bytes.NewReader(append(appendFrame([]byte(preface), 0, frameSettings, 0, 0), b...))}
+		s := &scriptedConn{in: bytes.NewReader(append(appendFrame([]byte(preface), 0, frameSettings, 0, 0), b...))}
 		srv.newConn(s, nil).serve(func() {})
 		srv.handlers.Wait()
 		require.LessOrEqual(t, got, int(n)) // The connection may end before the handler has read everything.

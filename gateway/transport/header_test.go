@@ -18,7 +18,7 @@ import (
 func TestLargeMetadata(t *testing.T) {
 	_, _, address := serve(t, Config{})
 	c := dial(t, address)
-	sent := string(anyBytes(40_000))
+	sent := string(randomBytes(40_000))
 	var header, trailer metadata.MD
 	ctx := metadata.AppendToOutgoingContext(t.Context(), keyEcho, sent)
 	_, err := call(ctx, c, nil, grpc.Header(&header), grpc.Trailer(&trailer))
@@ -54,7 +54,7 @@ func TestHeaderListFits(t *testing.T) {
 		return nil, st.Err()
 	}})
 	for _, limit := range []uint32{500, 501, 502, 503, 8192} { // The last limit is grpc-java's default.
-		_, err := call(within(t), dial(t, address, grpc.WithMaxHeaderListSize(limit)), nil)
+		_, err := call(timeoutContext(t), dial(t, address, grpc.WithMaxHeaderListSize(limit)), nil)
 		require.Equal(t, codes.NotFound, status.Code(err), "%.200v", err)
 		got := status.Convert(err).Message()
 		require.True(t, strings.HasPrefix(text, got) && utf8.ValidString(got), got)

@@ -34,7 +34,7 @@ func TestHTTP(t *testing.T) {
 	client.Protocols.SetUnencryptedHTTP2(true)
 	defer client.CloseIdleConnections()
 	do := func(method, path string, body []byte) (int, http.Header, []byte) {
-		req, err := http.NewRequestWithContext(within(t), method, "http://"+address+path, bytes.NewReader(body))
+		req, err := http.NewRequestWithContext(timeoutContext(t), method, "http://"+address+path, bytes.NewReader(body))
 		require.NoError(t, err)
 		req.Header.Set("User-Agent", "test")
 		resp, err := client.RoundTrip(req)
@@ -47,7 +47,7 @@ func TestHTTP(t *testing.T) {
 		return resp.StatusCode, resp.Header, got
 	}
 	for _, size := range []int{0, 1, 6 * mib} {
-		sent := anyBytes(size)
+		sent := randomBytes(size)
 		code, header, got := do(http.MethodPost, "/echo?a=b", sent)
 		require.Equal(t, http.StatusAccepted, code)
 		require.Equal(t, address+"a=btest", header.Get("X-Seen"))
@@ -64,12 +64,12 @@ func TestHTTP(t *testing.T) {
 	require.Len(t, connsOf(srv), 1)
 }
 
-// TestTooManyPages checks that an HTTP request beyond maxHTTPRequests is refused, that gRPC calls still pass, and
+// TestTooManyHTTPRequests checks that an HTTP request beyond maxHTTPRequests is refused, that gRPC calls still pass, and
 // that a finished request makes room for another.
-func TestTooManyPages(t *testing.T) {
-	cfg := blanks(func() {})
+func TestTooManyHTTPRequests(t *testing.T) {
+	cfg := blankConfig(func() {})
 	cfg.HTTP = http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
-	p := newProxy(t, cfg)
+	p := newWindowClient(t, cfg)
 	get := func() uint32 {
 		id := p.stream
 		p.stream += 2
@@ -80,16 +80,16 @@ func TestTooManyPages(t *testing.T) {
 	for range maxHTTPRequests - 1 {
 		get()
 	}
-	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, p.ends(get()))
-	p.requireOK(p.ask(1, askRead, 1)...)
+	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, p.awaitEnds(get()))
+	p.requireOK(p.startCalls(1, askRead, 1)...)
 	p.cancel(first)
 	last := get()
-	p.until("the request was not served", func() bool { return p.conn.calls[last] != nil })
+	p.waitFor("the request was not served", func() bool { return p.conn.calls[last] != nil })
 }
 
 // An unread response is reset at its write deadline. Without a deadline, the client may pause it indefinitely.
 func TestWriteDeadline(t *testing.T) {
-	cfg := blanks(func() {})
+	cfg := blankConfig(func() {})
 	started, failed := make(chan struct{}), make(chan string, 2)
 	cfg.HTTP = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		controller := http.NewResponseController(w)
@@ -102,19 +102,19 @@ func TestWriteDeadline(t *testing.T) {
 			failed <- r.Method
 		}
 	})
-	p := newProxy(t, cfg)
+	p := newWindowClient(t, cfg)
 	const get, post = 0x82, 0x83 // entries of HPACK's static table
 	request := func(method byte) uint32 {
 		id := p.stream
 		p.stream += 2
 		p.send(append(appendFrame(nil, 3, frameHeaders, flagEndHeaders, id), method, 0x86, 0x84)) // http, /
 		<-started
-		p.until("the response did not fill its window", func() bool { return !p.conn.calls[id].readyLocked() })
+		p.waitFor("the response did not fill its window", func() bool { return !p.conn.calls[id].readyLocked() })
 		return id
 	}
 	withDeadline, withoutDeadline := request(get), request(post)
-	p.pass(200)
-	require.Equal(t, map[string]int{"INTERNAL_ERROR": 1}, p.ends(withDeadline))
+	p.advanceSeconds(200)
+	require.Equal(t, map[string]int{"INTERNAL_ERROR": 1}, p.awaitEnds(withDeadline))
 	require.Equal(t, http.MethodGet, <-failed)
-	require.True(t, locked(p.conn, func() bool { return p.conn.calls[withoutDeadline] != nil }))
+	require.True(t, holdsUnderLock(p.conn, func() bool { return p.conn.calls[withoutDeadline] != nil }))
 }

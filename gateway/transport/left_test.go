@@ -31,14 +31,14 @@ func TestReceiverEndsWithHandler(t *testing.T) {
 	select {
 	case err := <-left:
 		require.Error(t, err)
-	case <-clock.Real{}.After(patience):
+	case <-clock.Real{}.After(testTimeout):
 		t.Fatal("RecvMsg did not return after the handler returned")
 	}
 }
 
-// TestCallGivenUpBeforeItBegan checks that resetting a stream that was never opened harms no other call. gRPC's C core
+// TestResetOfUnopenedStream checks that resetting a stream that was never opened harms no other call. gRPC's C core
 // sends such a reset when a call is canceled before it is sent.
-func TestCallGivenUpBeforeItBegan(t *testing.T) {
+func TestResetOfUnopenedStream(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)
 	waits, _ := r.call(askWait)
@@ -52,6 +52,6 @@ func TestCallGivenUpBeforeItBegan(t *testing.T) {
 	_, err = r.write(resets)
 	require.NoError(t, err)
 	// The reset streams were never opened, so lower stream IDs remain usable.
-	require.True(t, r.answered(t))
-	require.Empty(t, e.left, "the waiting call was ended")
+	require.True(t, r.tryCall(t))
+	require.Empty(t, e.waitEnded, "the waiting call was ended")
 }

@@ -11,9 +11,9 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// TestLongRefusal checks that refusing a call with a very long method name does not end the connection,
+// TestLongMethodNameIsRefused checks that refusing a call with a very long method name does not end the connection,
 // which other calls share.
-func TestLongRefusal(t *testing.T) {
+func TestLongMethodNameIsRefused(t *testing.T) {
 	_, e, address := serve(t, Config{})
 	c := dial(t, address)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -29,9 +29,9 @@ func TestLongRefusal(t *testing.T) {
 	require.Equal(t, codes.Canceled, status.Code(<-waits))
 }
 
-// TestLastStreams checks that a connection serves calls up to the highest stream ID, and that the client can
+// TestStreamIDExhaustion checks that a connection serves calls up to the highest stream ID, and that the client can
 // still cancel the connection's first call afterwards.
-func TestLastStreams(t *testing.T) {
+func TestStreamIDExhaustion(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)
 	waits, first := r.call(askWait)
@@ -40,12 +40,12 @@ func TestLastStreams(t *testing.T) {
 	<-e.entered
 	r.stream = maxStreamID - 4
 	for range 2 {
-		require.True(t, r.answered(t))
+		require.True(t, r.tryCall(t))
 	}
 	// Open a stream with the highest possible ID. Cancel it and the first stream in the same write.
 	given, id := r.call(askWait)
 	_, err = r.write(given, appendReset(nil, id, codeCancel), appendReset(nil, first, codeCancel))
 	require.NoError(t, err)
-	require.ErrorIs(t, <-e.left, context.Canceled)
+	require.ErrorIs(t, <-e.waitEnded, context.Canceled)
 	require.EqualValues(t, maxStreamID, id)
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// answered makes a call on r, and reports whether it was answered.
-func (r *raw) answered(t *testing.T) bool {
+// tryCall makes a call on r, and reports whether it was answered.
+func (r *raw) tryCall(t *testing.T) bool {
 	t.Helper()
 	b, id := r.call("hello")
 	if _, err := r.write(b); err != nil {
@@ -29,19 +29,19 @@ func (r *raw) answered(t *testing.T) bool {
 	}
 }
 
-// TestManyCallsGivenUp checks that a client may cancel all its calls at once, even if their answers are
+// TestManyCallsCanceled checks that a client may cancel all its calls at once, even if their answers are
 // already in flight.
-func TestManyCallsGivenUp(t *testing.T) {
+func TestManyCallsCanceled(t *testing.T) {
 	for _, ask := range []string{askWait, "answered"} {
-		t.Run(ask, func(t *testing.T) { giveUpMany(t, ask) })
+		t.Run(ask, func(t *testing.T) { cancelManyCalls(t, ask) })
 	}
 }
 
-func giveUpMany(t *testing.T, ask string) {
+func cancelManyCalls(t *testing.T, ask string) {
 	t.Helper()
 	srv, e, address := serve(t, Config{})
 	const calls = 2*maxIdleFrames + 10
-	e.entered, e.left = make(chan struct{}, calls), make(chan error, calls)
+	e.entered, e.waitEnded = make(chan struct{}, calls), make(chan error, calls)
 	nc, err := net.Dial("tcp", address)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = nc.Close() })
@@ -54,11 +54,11 @@ func giveUpMany(t *testing.T, ask string) {
 		resets = appendReset(resets, id, codeCancel)
 	}
 	if ask == askWait {
-		require.Eventually(t, func() bool { return len(connsOf(srv)[0].callsNow()) == calls }, patience, pollInterval)
+		require.Eventually(t, func() bool { return len(connsOf(srv)[0].callsNow()) == calls }, testTimeout, pollInterval)
 	}
 	_, err = r.write(resets)
 	require.NoError(t, err)
-	require.True(t, r.answered(t))
+	require.True(t, r.tryCall(t))
 }
 
 // TestIdleFramesOverTime checks that occasional SETTINGS frames do not end the connection, even if the client makes no
@@ -81,7 +81,7 @@ func TestIdleFramesOverTime(t *testing.T) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			return !c.writing && c.out == nil
-		}, patience, pollInterval, "the server's output was not written")
+		}, testTimeout, pollInterval, "the server's output was not written")
 		for range 100 {
 			advance(srv, clk)
 		}

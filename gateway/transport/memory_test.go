@@ -34,7 +34,7 @@ func TestEmptyFrameBeforeMessage(t *testing.T) {
 	l := listen(t)
 	serveOn(t, srv, l)
 	r := dialRaw(t, srv, true)
-	_ = r.SetReadDeadline(now().Add(patience))
+	_ = r.SetReadDeadline(now().Add(testTimeout))
 	h, id := r.request(pathUnary, 0)
 	_, err := r.write(h, data(id, 0, nil), data(id, flagEndStream, message("hello")))
 	require.NoError(t, err)
@@ -48,9 +48,9 @@ func TestEmptyFrameBeforeMessage(t *testing.T) {
 	require.Equal(t, message("hello"), b)
 }
 
-// TestMessageIsKept checks that the result of Call.Message is never overwritten and has little spare capacity. The
+// TestMessageIsNotOverwritten checks that the result of Call.Message is never overwritten and has little spare capacity. The
 // cases split the message into frames in different ways.
-func TestMessageIsKept(t *testing.T) {
+func TestMessageIsNotOverwritten(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&echoDesc, &echo{})
 	taken := make(chan []byte, 1)
@@ -70,7 +70,7 @@ func TestMessageIsKept(t *testing.T) {
 	r := dialRaw(t, srv, false)
 	for _, size := range []int{1, 1000, minMaxFrame, minMaxFrame + 1, 100_000, 2 * streamWindow} {
 		for _, first := range []int{0, 1, messagePrefix, 100, minMaxFrame} {
-			m := message(string(anyBytes(size)))
+			m := message(string(randomBytes(size)))
 			b, id := r.request(pathUnary, 0)
 			rest := m
 			for n := min(first, len(rest)); len(rest) > 0; n = min(minMaxFrame, len(rest)) {
@@ -92,13 +92,13 @@ func TestMessageIsKept(t *testing.T) {
 // poisonCodec encodes an answer as a megabyte of the letter a. It overwrites freed buffers, to expose a use after free.
 type poisonCodec struct{ encoding.CodecV2 }
 
-const usedBytes = 1 << 20
+const poisonAnswerBytes = 1 << 20
 
 func (poisonCodec) Marshal(m any) (mem.BufferSlice, error) {
 	if v := m.(*wrapperspb.BytesValue).Value; string(v) == "small" {
 		return mem.BufferSlice{mem.SliceBuffer("small")}, nil
 	}
-	b := bytes.Repeat([]byte{'a'}, usedBytes)
+	b := bytes.Repeat([]byte{'a'}, poisonAnswerBytes)
 	return mem.BufferSlice{mem.NewBuffer(&b, poisonCodec{})}, nil
 }
 
@@ -166,21 +166,21 @@ func TestResetWhileWritten(t *testing.T) {
 	require.Zero(t, others, "freed buffers were sent")
 }
 
-// TestPostponedBound keeps sending calls without reading the answers. The server queues these calls, and must limit
+// TestPostponedCallsAreBounded keeps sending calls without reading the answers. The server queues these calls, and must limit
 // their memory.
-func TestPostponedBound(t *testing.T) {
+func TestPostponedCallsAreBounded(t *testing.T) {
 	srv, _, address := serve(t, Config{Clock: clock.NewManual(now()), Codec: poisonCodec{defaultCodec()}})
 	nc, err := net.Dial("tcp", address)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = nc.Close() })
 	r := newRaw(t, nc, false)
-	for range maxUnreadBytes/usedBytes + 2 {
+	for range maxUnreadBytes/poisonAnswerBytes + 2 {
 		b, _ := r.call("large")
 		_, err = r.write(b)
 		require.NoError(t, err)
 	}
 	c := connsOf(srv)[0]
-	require.Eventually(t, func() bool { return locked(c, c.budgets[smallOrWriteAnswers].full) }, 10*time.Second, pollInterval)
+	require.Eventually(t, func() bool { return holdsUnderLock(c, c.budgets[smallOrWriteAnswers].full) }, 10*time.Second, pollInterval)
 	value := string(make([]byte, 16<<10-20))
 	for _, resets := range []bool{true, false} {
 		for range 3 * maxIncompleteBytes / 2 / len(value) {

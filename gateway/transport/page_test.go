@@ -7,9 +7,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestPageComesOnce checks that a non-gRPC request is answered only once. The client ends its request while
+// TestHTTPRequestIsAnsweredOnce checks that a non-gRPC request is answered only once. The client ends its request while
 // the server's answer is still blocked by flow control.
-func TestPageComesOnce(t *testing.T) {
+func TestHTTPRequestIsAnsweredOnce(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)
 	_ = r.SetDeadline(now().Add(10 * time.Second))

@@ -20,19 +20,19 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// blank is a test answer that is filled with zeros. All blanks share the same memory.
-type blank struct {
-	size int
-	read bool
+// zeroAnswer is a test answer that is filled with zeros. All blanks share the same memory.
+type zeroAnswer struct {
+	size       int
+	repeatable bool
 }
 
-type blankCodec struct {
+type zeroAnswerCodec struct {
 	encoding.CodecV2
 	zeros []byte
 }
 
-func (c blankCodec) Marshal(m any) (mem.BufferSlice, error) {
-	return mem.BufferSlice{mem.SliceBuffer(c.zeros[:m.(blank).size])}, nil
+func (c zeroAnswerCodec) Marshal(m any) (mem.BufferSlice, error) {
+	return mem.BufferSlice{mem.SliceBuffer(c.zeros[:m.(zeroAnswer).size])}, nil
 }
 
 // The first byte of a test request selects the kind of answer. The next four bytes hold the size of the answer.
@@ -47,22 +47,22 @@ const (
 
 const mib = 1 << 20
 
-// blanks returns the configuration of a server that answers with zero-filled messages. The server's clock is
+// blankConfig returns the configuration of a server that answers with zero-filled messages. The server's clock is
 // stopped. Each unary call first runs onCall.
-func blanks(onCall func()) Config {
+func blankConfig(onCall func()) Config {
 	zeros := make([]byte, 8*mib)
 	parse := func(r any) (byte, int) {
 		v := r.(*wrapperspb.BytesValue).Value
 		return v[0], int(binary.BigEndian.Uint32(v[1:]))
 	}
 	return Config{
-		Clock: clock.NewManual(now()), Codec: blankCodec{defaultCodec(), zeros},
-		Repeatable: func(answer any) bool { return answer.(blank).read },
+		Clock: clock.NewManual(now()), Codec: zeroAnswerCodec{defaultCodec(), zeros},
+		Repeatable: func(answer any) bool { return answer.(zeroAnswer).repeatable },
 		Unary: func(ctx context.Context, r any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
 			onCall()
 			kind, size := parse(r)
 			if kind != askLong {
-				return blank{size, kind == askRead}, ctx.Err()
+				return zeroAnswer{size, kind == askRead}, ctx.Err()
 			}
 			long, err := SendLong(ctx, 2*size)
 			for i := 0; i < 2 && err == nil; i++ {
@@ -76,31 +76,31 @@ func blanks(onCall func()) Config {
 			err := s.RecvMsg(r)
 			for i := 0; i < 2 && err == nil; i++ {
 				_, size := parse(r)
-				err = s.SendMsg(blank{size: size})
+				err = s.SendMsg(zeroAnswer{size: size})
 			}
 			return err
 		},
 	}
 }
 
-// blankRequest returns a request for an answer of the given kind and size. The request is padded with padLen zeros.
-func blankRequest(kind byte, size, padLen int) []byte {
+// zeroAnswerRequest returns a request for an answer of the given kind and size. The request is padded with padLen zeros.
+func zeroAnswerRequest(kind byte, size, padLen int) []byte {
 	return message(string(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(size)), make([]byte, padLen)...)))
 }
 
-// proxy is a client that always reads its socket, but lets the test control each stream's flow control window.
-type proxy struct {
+// windowClient is a client that always reads its socket, but lets the test control each stream's flow control window.
+type windowClient struct {
 	*raw
 	t    *testing.T
 	conn *conn
 
 	// mu guards streams.
 	mu      sync.Mutex
-	streams map[uint32]seen
+	streams map[uint32]streamState
 }
 
-// seen records what a proxy has received on one stream.
-type seen struct {
+// streamState records what a proxy has received on one stream.
+type streamState struct {
 	bytes, granted int
 	// end is the stream's gRPC status code, or the name of the HTTP/2 error code if it was reset.
 	end string
@@ -108,17 +108,17 @@ type seen struct {
 
 const endOK = "0"
 
-func newProxy(t *testing.T, cfg Config) *proxy {
+func newWindowClient(t *testing.T, cfg Config) *windowClient {
 	t.Helper()
 	srv, _ := run(t, cfg)
-	p := &proxy{raw: dialRaw(t, srv, true), t: t, streams: map[uint32]seen{}}
+	p := &windowClient{raw: dialRaw(t, srv, true), t: t, streams: map[uint32]streamState{}}
 	p.conn = connsOf(srv)[0]
 	go p.receive()
 	p.send(appendWindowUpdate(nil, 0, maxWindow-defaultWindow))
 	return p
 }
 
-func (p *proxy) receive() {
+func (p *windowClient) receive() {
 	framer := http2.NewFramer(io.Discard, p.Conn)
 	framer.ReadMetaHeaders = hpack.NewDecoder(tableBytes, nil)
 	for {
@@ -148,7 +148,7 @@ func (p *proxy) receive() {
 }
 
 // send writes frames, and returns when the server has processed them.
-func (p *proxy) send(frames ...[]byte) {
+func (p *windowClient) send(frames ...[]byte) {
 	p.t.Helper()
 	_, err := p.write(frames...)
 	require.NoError(p.t, err)
@@ -156,8 +156,8 @@ func (p *proxy) send(frames ...[]byte) {
 	require.NoError(p.t, err)
 }
 
-// ask makes n calls at once.
-func (p *proxy) ask(n int, kind byte, size int) (ids []uint32) {
+// startCalls makes n calls at once.
+func (p *windowClient) startCalls(n int, kind byte, size int) (ids []uint32) {
 	path := pathUnary
 	if kind == askStream {
 		path = pathStream
@@ -165,14 +165,14 @@ func (p *proxy) ask(n int, kind byte, size int) (ids []uint32) {
 	var frames [][]byte
 	for range n {
 		h, id := p.request(path, 0)
-		frames, ids = append(frames, h, data(id, flagEndStream, blankRequest(kind, size, 0))), append(ids, id)
+		frames, ids = append(frames, h, data(id, flagEndStream, zeroAnswerRequest(kind, size, 0))), append(ids, id)
 	}
 	p.send(frames...)
 	return ids
 }
 
 // upload begins a unary call with the first part of its message.
-func (p *proxy) upload(part []byte) uint32 {
+func (p *windowClient) upload(part []byte) uint32 {
 	h, id := p.request(pathUnary, 0)
 	p.send(h, dataFrames(id, 0, part))
 	return id
@@ -186,42 +186,42 @@ func dataFrames(id uint32, flags byte, b []byte) (frames []byte) {
 	return append(frames, data(id, flags, b)...)
 }
 
-func (p *proxy) setWindows(n uint32) {
+func (p *windowClient) setWindows(n uint32) {
 	p.send(appendSetting(appendFrame(nil, 6, frameSettings, 0, 0), settingInitialWindow, n))
 }
 
-func (p *proxy) seen(id uint32) seen {
+func (p *windowClient) stateOf(id uint32) streamState {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.streams[id]
 }
 
-// ends waits until the given streams have ended. It returns the number of streams for each outcome.
-func (p *proxy) ends(ids ...uint32) map[string]int {
+// awaitEnds waits until the given streams have ended. It returns the number of streams for each outcome.
+func (p *windowClient) awaitEnds(ids ...uint32) map[string]int {
 	p.t.Helper()
 	counts := map[string]int{}
 	for _, id := range ids {
-		p.until("timed out waiting for the end of stream "+strconv.Itoa(int(id)), func() bool { return p.seen(id).end != "" })
-		counts[p.seen(id).end]++
+		p.waitFor("timed out waiting for the end of stream "+strconv.Itoa(int(id)), func() bool { return p.stateOf(id).end != "" })
+		counts[p.stateOf(id).end]++
 	}
 	return counts
 }
 
-func (p *proxy) requireOK(ids ...uint32) {
+func (p *windowClient) requireOK(ids ...uint32) {
 	p.t.Helper()
-	require.Equal(p.t, map[string]int{endOK: len(ids)}, p.ends(ids...))
+	require.Equal(p.t, map[string]int{endOK: len(ids)}, p.awaitEnds(ids...))
 }
 
-// until waits for a condition, which is evaluated with the connection locked.
-func (p *proxy) until(what string, cond func() bool) {
+// waitFor waits for a condition, which is evaluated with the connection locked.
+func (p *windowClient) waitFor(what string, cond func() bool) {
 	p.t.Helper()
-	require.Eventually(p.t, func() bool { return locked(p.conn, cond) }, patience, pollInterval, what)
+	require.Eventually(p.t, func() bool { return holdsUnderLock(p.conn, cond) }, testTimeout, pollInterval, what)
 }
 
 // settle waits until the server can make no more progress without the client.
-func (p *proxy) settle() {
+func (p *windowClient) settle() {
 	p.t.Helper()
-	p.until("the server did not become idle", func() bool {
+	p.waitFor("the server did not become idle", func() bool {
 		for _, s := range p.conn.calls {
 			if s.running && s.readyLocked() {
 				return false
@@ -231,8 +231,8 @@ func (p *proxy) settle() {
 	})
 }
 
-// pass simulates the given number of seconds, with one tick of the connection per second.
-func (p *proxy) pass(seconds int) {
+// advanceSeconds simulates the given number of seconds, with one tick of the connection per second.
+func (p *windowClient) advanceSeconds(seconds int) {
 	p.t.Helper()
 	for range seconds {
 		p.settle()
@@ -241,7 +241,7 @@ func (p *proxy) pass(seconds int) {
 }
 
 // expire makes the deadlines of the given calls expire now.
-func (p *proxy) expire(ids ...uint32) {
+func (p *windowClient) expire(ids ...uint32) {
 	p.conn.mu.Lock()
 	for _, id := range ids {
 		if s := p.conn.calls[id]; s != nil {
@@ -252,22 +252,22 @@ func (p *proxy) expire(ids ...uint32) {
 	p.conn.expire()
 }
 
-func (p *proxy) cancel(ids ...uint32) {
+func (p *windowClient) cancel(ids ...uint32) {
 	for _, id := range ids {
 		p.send(appendReset(nil, id, codeCancel))
 	}
 }
 
-func locked(c *conn, cond func() bool) bool {
+func holdsUnderLock(c *conn, cond func() bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return cond()
 }
 
-// within returns a context with a timeout, so that a test that hangs fails.
-func within(t *testing.T) context.Context {
+// timeoutContext returns a context with a timeout, so that a test that hangs fails.
+func timeoutContext(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// TestNoCallWaitsForNothing runs random clients to look for missed wake-ups, such as a call that waits for memory while
+// TestNoMissedWakeups runs random clients to look for missed wake-ups, such as a call that waits for memory while
 // memory is free. All calls must end, whether or not the client reads.
-func TestNoCallWaitsForNothing(t *testing.T) {
+func TestNoMissedWakeups(t *testing.T) {
 	waited := map[string]bool{}
 	first := seeds.First()
 	waits := []string{"to start", "to repeat", "to upload", "to send"}
@@ -30,9 +30,9 @@ func TestNoCallWaitsForNothing(t *testing.T) {
 func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 0))
-	p := newProxy(t, blanks(runtime.Gosched))
-	upload := blankRequest(askWrite, 1, streamWindow)
-	ids, want := p.ask(1, askRead, 0), map[uint32]int{1: messagePrefix}
+	p := newWindowClient(t, blankConfig(runtime.Gosched))
+	upload := zeroAnswerRequest(askWrite, 1, streamWindow)
+	ids, want := p.startCalls(1, askRead, 0), map[uint32]int{1: messagePrefix}
 	some := func() []uint32 {
 		from := rng.IntN(len(ids))
 		return ids[from:min(len(ids), from+rng.IntN(20))]
@@ -44,7 +44,7 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 		case 1:
 			p.expire(some()...)
 		case 2:
-			p.pass(rng.IntN(7))
+			p.advanceSeconds(rng.IntN(7))
 		case 3:
 			p.setWindows([]uint32{0, 100, defaultWindow}[rng.IntN(3)])
 		case 4:
@@ -61,7 +61,7 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 		default:
 			kind := []byte{askRead, askWrite, askLong, askStream}[rng.IntN(4)]
 			size := []int{1, 30_000, 200_000, 8 * mib}[rng.IntN(4)]
-			for _, id := range p.ask(1+rng.IntN(12), kind, size) {
+			for _, id := range p.startCalls(1+rng.IntN(12), kind, size) {
 				ids = append(ids, id)
 				want[id] = messagePrefix + size + map[byte]int{askLong: size, askStream: messagePrefix + size}[kind]
 			}
@@ -73,9 +73,9 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 	}
 	for seconds := 0; len(p.conn.callsNow()) > 0; seconds++ {
 		require.Less(t, seconds, 1000, "some calls never ended")
-		p.pass(1)
+		p.advanceSeconds(1)
 		for id, s := range p.conn.callsNow() {
-			if seconds > 100 && locked(p.conn, func() bool { return s.incoming != nil && s.running }) {
+			if seconds > 100 && holdsUnderLock(p.conn, func() bool { return s.incoming != nil && s.running }) {
 				p.cancel(id) // A stream may stay paused forever, so cancel it.
 			}
 		}
@@ -83,7 +83,7 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 	}
 	p.settle()
 	for _, id := range ids {
-		if got := p.seen(id); got.end == endOK {
+		if got := p.stateOf(id); got.end == endOK {
 			require.Equal(t, want[id], got.bytes, "stream %d", id)
 		}
 	}

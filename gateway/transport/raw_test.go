@@ -124,7 +124,7 @@ func (r *raw) push(timeout time.Duration, maxBytes int, generate func(i int) []b
 func awaitWritten(t *testing.T, c *conn) {
 	t.Helper()
 	written := func() bool { return !c.writing && c.out == nil }
-	require.Eventually(t, func() bool { return locked(c, written) }, patience, pollInterval)
+	require.Eventually(t, func() bool { return holdsUnderLock(c, written) }, testTimeout, pollInterval)
 }
 
 func isBlocked(err error) bool { return errors.Is(err, os.ErrDeadlineExceeded) }
@@ -136,8 +136,8 @@ func run(t *testing.T, cfg Config) (*Server, *echo) {
 	return srv, e
 }
 
-// script is a connection whose client sends fixed bytes and disconnects. It records the server's output.
-type script struct {
+// scriptedConn is a connection whose client sends fixed bytes and disconnects. It records the server's output.
+type scriptedConn struct {
 	net.Conn
 	in *bytes.Reader
 	// mu guards out.
@@ -145,23 +145,23 @@ type script struct {
 	out bytes.Buffer
 }
 
-func (s *script) Read(b []byte) (int, error) { return s.in.Read(b) }
+func (s *scriptedConn) Read(b []byte) (int, error) { return s.in.Read(b) }
 
-func (s *script) Write(b []byte) (int, error) {
+func (s *scriptedConn) Write(b []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.out.Write(b)
 }
 
-func (*script) Close() error                     { return nil }
-func (*script) SetDeadline(time.Time) error      { return nil }
-func (*script) SetReadDeadline(time.Time) error  { return nil }
-func (*script) SetWriteDeadline(time.Time) error { return nil }
-func (*script) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
-func (*script) LocalAddr() net.Addr              { return &net.TCPAddr{} }
+func (*scriptedConn) Close() error                     { return nil }
+func (*scriptedConn) SetDeadline(time.Time) error      { return nil }
+func (*scriptedConn) SetReadDeadline(time.Time) error  { return nil }
+func (*scriptedConn) SetWriteDeadline(time.Time) error { return nil }
+func (*scriptedConn) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
+func (*scriptedConn) LocalAddr() net.Addr              { return &net.TCPAddr{} }
 
 // check parses the server's output with x/net's HTTP/2 framer.
-func (s *script) check(t *testing.T) (frames []http2.Frame) {
+func (s *scriptedConn) check(t *testing.T) (frames []http2.Frame) {
 	t.Helper()
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -24,7 +24,7 @@ func TestNewCallsDoNotStarveOldOnes(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := New(Config{}).newConn(&script{}, nil)
+			c := New(Config{}).newConn(&scriptedConn{}, nil)
 			c.sendWindow = 0
 			answer := func(size int) *Call {
 				s := &Call{conn: c, request: &request{}, id: 1, sendWindow: 1 << 30, headerSent: true}
@@ -50,8 +50,8 @@ func TestNewCallsDoNotStarveOldOnes(t *testing.T) {
 }
 
 // Frames that have only padding must not use up a stream's receive window.
-func TestPaddingIsGranted(t *testing.T) {
-	s := &Call{conn: New(Config{}).newConn(&script{}, nil), id: 1}
+func TestPaddingDoesNotExhaustWindow(t *testing.T) {
+	s := &Call{conn: New(Config{}).newConn(&scriptedConn{}, nil), id: 1}
 	s.openStream()
 	for range 2 * streamWindow / 256 {
 		require.True(t, s.incoming.put(nil, 256))

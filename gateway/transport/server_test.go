@@ -48,10 +48,10 @@ func callAll(t *testing.T, c *grpc.ClientConn) {
 		}
 		var sent string
 		if i%5 == 0 {
-			sent = string(anyBytes(rand.IntN(300) + 1))
+			sent = string(randomBytes(rand.IntN(300) + 1))
 			ctx = metadata.AppendToOutgoingContext(ctx, keyEcho, sent, "x-other", fmt.Sprint(i))
 		}
-		b := anyBytes(anySize())
+		b := randomBytes(randomSize())
 		got, err := call(ctx, c, b, options...)
 		if assert.NoError(t, err) {
 			assert.True(t, bytes.Equal(b, got), "the echo differs: got %d bytes, sent %d", len(got), len(b))
@@ -74,9 +74,9 @@ func callAll(t *testing.T, c *grpc.ClientConn) {
 	}
 }
 
-// TestEnds checks that a call's context ends when its deadline passes, when the client cancels, and when
+// TestCallContextEnds checks that a call's context ends when its deadline passes, when the client cancels, and when
 // the connection closes.
-func TestEnds(t *testing.T) {
+func TestCallContextEnds(t *testing.T) {
 	srv, e, address := serve(t, Config{})
 	c := dial(t, address)
 	r := dialRaw(t, srv, false) // A raw client does not cancel the call at its deadline.
@@ -84,7 +84,7 @@ func TestEnds(t *testing.T) {
 	_, err := r.write(h, data(id, flagEndStream, message(askWait)))
 	require.NoError(t, err)
 	<-e.entered
-	require.ErrorIs(t, <-e.left, context.DeadlineExceeded)
+	require.ErrorIs(t, <-e.waitEnded, context.DeadlineExceeded)
 
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
@@ -93,12 +93,12 @@ func TestEnds(t *testing.T) {
 	}()
 	_, err = call(ctx, c, []byte(askWait))
 	require.Equal(t, codes.Canceled, status.Code(err))
-	require.ErrorIs(t, <-e.left, context.Canceled)
+	require.ErrorIs(t, <-e.waitEnded, context.Canceled)
 
 	go func() { _, _ = call(context.Background(), c, []byte(askWait)) }()
 	<-e.entered
 	require.NoError(t, c.Close())
-	require.ErrorIs(t, <-e.left, context.Canceled)
+	require.ErrorIs(t, <-e.waitEnded, context.Canceled)
 }
 
 // TestStreams sends streams of messages in both directions.
@@ -121,7 +121,7 @@ func streamAll(t *testing.T, c *grpc.ClientConn) {
 	}
 	var sent [][]byte
 	for range 40 {
-		sent = append(sent, anyBytes(anySize()))
+		sent = append(sent, randomBytes(randomSize()))
 	}
 	go func() {
 		for _, b := range sent {
@@ -197,7 +197,7 @@ func TestStopEndsGracefulStop(t *testing.T) {
 	}()
 	<-srv.stopping
 	srv.Stop()
-	require.ErrorIs(t, <-e.left, context.Canceled)
+	require.ErrorIs(t, <-e.waitEnded, context.Canceled)
 	<-stopped
 }
 

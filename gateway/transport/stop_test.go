@@ -14,9 +14,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestStopWaitsOnce checks that Stop closes connections concurrently. Closing a TLS connection takes
+// TestStopClosesConnectionsConcurrently checks that Stop closes connections concurrently. Closing a TLS connection takes
 // seconds if its client does not read.
-func TestStopWaitsOnce(t *testing.T) {
+func TestStopClosesConnectionsConcurrently(t *testing.T) {
 	from := httptest.NewTLSServer(nil) // started only to get a test certificate
 	defer from.Close()
 	synctest.Test(t, func(t *testing.T) {

@@ -13,9 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestUploadsGivenUp checks that nothing leaks when calls are cancelled while they wait for their turn to upload a
+// TestCanceledUploadsDoNotLeak checks that nothing leaks when calls are cancelled while they wait for their turn to upload a
 // large message.
-func TestUploadsGivenUp(t *testing.T) {
+func TestCanceledUploadsDoNotLeak(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)
 	begin := func() uint32 {
@@ -38,8 +38,8 @@ func TestUploadsGivenUp(t *testing.T) {
 	require.LessOrEqual(t, c.uploads.waiting.Len(), 1)
 }
 
-// TestUploadsWaitTheirTurn checks that a stream is reset if it sends more of a large message than its window allows.
-func TestUploadsWaitTheirTurn(t *testing.T) {
+// TestUploadBeyondWindowIsReset checks that a stream is reset if it sends more of a large message than its window allows.
+func TestUploadBeyondWindowIsReset(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)
 	_ = r.SetDeadline(now().Add(10 * time.Second))
@@ -124,9 +124,9 @@ func TestLongStreamMessage(t *testing.T) {
 	require.Less(t, now().Sub(began), 10*time.Second)
 }
 
-// TestLargeUploadsTakeTurns sends more large requests at once than fit into a connection's memory for incomplete
+// TestLargeUploadsWaitForMemory sends more large requests at once than fit into a connection's memory for incomplete
 // messages. They must wait, not fail.
-func TestLargeUploadsTakeTurns(t *testing.T) {
+func TestLargeUploadsWaitForMemory(t *testing.T) {
 	const size = maxIncompleteBytes / 4
 	_, _, address := serve(t, Config{MaxMessageBytes: size + 1<<10, Clock: clock.NewManual(now())}) // With a stopped clock, no upload times out.
 	c, request := dial(t, address), make([]byte, size)

@@ -28,34 +28,34 @@ import (
 // TestUnreadStreams checks that unread streams delay no other call. The server resets only enough of these streams to
 // get back within the memory limit.
 func TestUnreadStreams(t *testing.T) {
-	cfg := blanks(func() {})
+	cfg := blankConfig(func() {})
 	var stalled atomic.Int64
 	cfg.Stalled = func(string) { stalled.Add(1) }
-	p := newProxy(t, cfg)
-	ids := p.ask(100, askStream, mib+defaultWindow-messagePrefix)
+	p := newWindowClient(t, cfg)
+	ids := p.startCalls(100, askStream, mib+defaultWindow-messagePrefix)
 	p.settle()
 	require.Equal(t, 100*mib, p.conn.queuedNow())
 	for _, kind := range []byte{askRead, askWrite, askLong, askStream} {
-		p.requireOK(p.ask(1, kind, 20_000)...)
+		p.requireOK(p.startCalls(1, kind, 20_000)...)
 	}
-	p.pass(4)
+	p.advanceSeconds(4)
 	require.Zero(t, stalled.Load())
-	p.pass(1)
+	p.advanceSeconds(1)
 	require.Equal(t, maxUnreadBytes, p.conn.queuedNow())
-	p.pass(200)
+	p.advanceSeconds(200)
 	p.setWindows(maxWindow)
-	require.Equal(t, map[string]int{endOK: 64, "INTERNAL_ERROR": 36}, p.ends(ids...))
+	require.Equal(t, map[string]int{endOK: 64, "INTERNAL_ERROR": 36}, p.awaitEnds(ids...))
 	require.EqualValues(t, 36, stalled.Load())
 }
 
 // burst makes n calls, and blocks their handlers until all calls are sent. runCount counts the handler invocations.
-func burst(t *testing.T, n int, kind byte) (p *proxy, ids []uint32, runCount *atomic.Int64) {
+func burst(t *testing.T, n int, kind byte) (p *windowClient, ids []uint32, runCount *atomic.Int64) {
 	t.Helper()
 	var gate sync.WaitGroup
 	gate.Add(1)
 	runCount = new(atomic.Int64)
-	p = newProxy(t, blanks(func() { runCount.Add(1); gate.Wait() }))
-	ids = p.ask(n, kind, mib)
+	p = newWindowClient(t, blankConfig(func() { runCount.Add(1); gate.Wait() }))
+	ids = p.startCalls(n, kind, mib)
 	gate.Done()
 	p.settle()
 	return p, ids, runCount
@@ -67,8 +67,8 @@ func TestBurstOfReads(t *testing.T) {
 	const n = 200
 	p, ids, runs := burst(t, n, askRead)
 	require.LessOrEqual(t, p.conn.queuedNow(), maxUnreadBytes)
-	p.requireOK(p.ask(1, askWrite, 10)...)
-	p.requireOK(p.ask(1, askRead, 50_000)...)
+	p.requireOK(p.startCalls(1, askWrite, 10)...)
+	p.requireOK(p.startCalls(1, askRead, 50_000)...)
 	p.setWindows(maxWindow)
 	p.requireOK(ids...)
 	require.EqualValues(t, 2+n+n-maxUnreadBytes/mib, runs.Load())
@@ -80,28 +80,28 @@ func TestBurstOfWrites(t *testing.T) {
 	p, ids, runs := burst(t, 300, askWrite)
 	require.LessOrEqual(t, p.conn.queuedNow(), 256*mib)
 	p.setWindows(maxWindow)
-	require.Equal(t, map[string]int{endOK: 256, "2": 44}, p.ends(ids...))
+	require.Equal(t, map[string]int{endOK: 256, "2": 44}, p.awaitEnds(ids...))
 	require.EqualValues(t, 300, runs.Load())
 }
 
 // TestPostponedCallsResume checks that a waiting call resumes when memory is freed. Each case frees the memory in a
 // different way.
 func TestPostponedCallsResume(t *testing.T) {
-	for name, end := range map[string]func(*proxy, ...uint32){
-		"read":     func(p *proxy, _ ...uint32) { p.setWindows(mib << 4) },
-		"canceled": (*proxy).cancel,
-		"stalled":  func(p *proxy, _ ...uint32) { p.pass(5) },
+	for name, end := range map[string]func(*windowClient, ...uint32){
+		"read":     func(p *windowClient, _ ...uint32) { p.setWindows(mib << 4) },
+		"canceled": (*windowClient).cancel,
+		"stalled":  func(p *windowClient, _ ...uint32) { p.advanceSeconds(5) },
 	} {
 		for _, kind := range []byte{askRead, askWrite} {
 			t.Run(name+"/"+string(kind), func(t *testing.T) {
-				p := newProxy(t, blanks(func() {}))
-				unread := p.ask(9, kind, 8*mib)
+				p := newWindowClient(t, blankConfig(func() {}))
+				unread := p.startCalls(9, kind, 8*mib)
 				p.settle()
-				waiting := p.ask(2, kind, mib)
+				waiting := p.startCalls(2, kind, mib)
 				p.settle()
 				p.expire(waiting[0])
-				require.Equal(t, map[string]int{"4": 1}, p.ends(waiting[0]))
-				require.Zero(t, p.seen(waiting[1]).bytes, "the call has not waited")
+				require.Equal(t, map[string]int{"4": 1}, p.awaitEnds(waiting[0]))
+				require.Zero(t, p.stateOf(waiting[1]).bytes, "the call has not waited")
 				p.send(appendWindowUpdate(nil, waiting[1], mib))
 				end(p, unread...)
 				p.requireOK(waiting[1])
@@ -113,19 +113,19 @@ func TestPostponedCallsResume(t *testing.T) {
 // TestSendersAreWoken ends calls whose handlers are blocked in a send. The handlers must wake up, and another call on
 // the same connection must succeed.
 func TestSendersAreWoken(t *testing.T) {
-	for name, end := range map[string]func(*proxy, ...uint32){
-		"expired": (*proxy).expire, "canceled": (*proxy).cancel,
+	for name, end := range map[string]func(*windowClient, ...uint32){
+		"expired": (*windowClient).expire, "canceled": (*windowClient).cancel,
 	} {
 		for _, kind := range []byte{askLong, askStream} {
 			t.Run(name+"/"+string(kind), func(t *testing.T) {
-				p := newProxy(t, blanks(func() {}))
-				unread := p.ask(40, kind, 2*mib)
+				p := newWindowClient(t, blankConfig(func() {}))
+				unread := p.startCalls(40, kind, 2*mib)
 				p.settle()
 				require.Greater(t, p.conn.queuedNow(), maxUnreadBytes)
-				other := p.ask(1, askWrite, 10)
+				other := p.startCalls(1, askWrite, 10)
 				end(p, unread...)
 				p.requireOK(other...)
-				p.pass(60)
+				p.advanceSeconds(60)
 				require.Empty(t, p.conn.callsNow())
 			})
 		}
@@ -134,8 +134,8 @@ func TestSendersAreWoken(t *testing.T) {
 
 // TestStalledUploads checks that stalled uploads do not block other uploads, and are eventually reset.
 func TestStalledUploads(t *testing.T) {
-	p := newProxy(t, blanks(func() {}))
-	m := blankRequest(askWrite, 1, 2*streamWindow)
+	p := newWindowClient(t, blankConfig(func() {}))
+	m := zeroAnswerRequest(askWrite, 1, 2*streamWindow)
 	// The server has maxUploads slots for large uploads. Fill them all with uploads that stall.
 	var stalled []uint32
 	for range 10 * maxUploads {
@@ -143,38 +143,38 @@ func TestStalledUploads(t *testing.T) {
 	}
 	id := p.upload(m[:streamWindow])
 	p.settle()
-	require.Zero(t, p.seen(id).granted, "the upload has not waited")
-	p.pass(2)
-	p.until("the upload did not get a turn", func() bool { return p.seen(id).granted >= len(m)-streamWindow })
+	require.Zero(t, p.stateOf(id).granted, "the upload has not waited")
+	p.advanceSeconds(2)
+	p.waitFor("the upload did not get a turn", func() bool { return p.stateOf(id).granted >= len(m)-streamWindow })
 	p.send(dataFrames(id, flagEndStream, m[streamWindow:]))
 	p.requireOK(id)
 	// A stalled upload can resume and finish at a slow pace.
 	for m = m[100:]; len(m) > 100_000; m = m[100_000:] {
 		p.send(dataFrames(stalled[0], 0, m[:100_000]))
-		p.pass(50)
+		p.advanceSeconds(50)
 	}
 	p.send(dataFrames(stalled[0], flagEndStream, m))
-	require.Equal(t, map[string]int{endOK: 1, "REFUSED_STREAM": len(stalled) - 1}, p.ends(stalled...))
+	require.Equal(t, map[string]int{endOK: 1, "REFUSED_STREAM": len(stalled) - 1}, p.awaitEnds(stalled...))
 }
 
 // TestStalledUploadsGiveMemoryBack lets stalled uploads take all the memory. A short request must still succeed, and a
 // long request must succeed soon afterwards.
 func TestStalledUploadsGiveMemoryBack(t *testing.T) {
-	p := newProxy(t, blanks(func() {}))
-	m := blankRequest(askWrite, 1, 2*mib-14)
+	p := newWindowClient(t, blankConfig(func() {}))
+	m := zeroAnswerRequest(askWrite, 1, 2*mib-14)
 	for i := range maxUploads {
 		if i == maxUploadBytes/(2*mib) {
 			p.settle()
-			p.pass(uploadStallTicks) // The earlier uploads now count as stalled, so the server admits more.
+			p.advanceSeconds(uploadStallTicks) // The earlier uploads now count as stalled, so the server admits more.
 		}
 		p.upload(m[:len(m)-1])
 	}
-	p.until("the uploads did not use up the memory", func() bool { return p.conn.incompleteBytes == maxIncompleteBytes })
-	for _, m := range [][]byte{blankRequest(askWrite, 1, 0), m} {
+	p.waitFor("the uploads did not use up the memory", func() bool { return p.conn.incompleteBytes == maxIncompleteBytes })
+	for _, m := range [][]byte{zeroAnswerRequest(askWrite, 1, 0), m} {
 		id := p.upload(m)
 		p.send(data(id, flagEndStream, nil))
 		p.requireOK(id)
-		p.pass(5)
+		p.advanceSeconds(5)
 	}
 }
 
@@ -183,7 +183,7 @@ func TestSecondMessage(t *testing.T) {
 	_, _, address := serve(t, Config{})
 	c := dial(t, address)
 	for _, size := range []int{1, 100_000, streamWindow - 9, mib} {
-		s, err := c.NewStream(within(t), &grpc.StreamDesc{ClientStreams: true}, pathUnary)
+		s, err := c.NewStream(timeoutContext(t), &grpc.StreamDesc{ClientStreams: true}, pathUnary)
 		require.NoError(t, err)
 		for range 2 {
 			_ = s.SendMsg(wrapperspb.Bytes(make([]byte, size))) // If SendMsg fails, RecvMsg returns the error.
@@ -198,14 +198,14 @@ func TestSecondMessage(t *testing.T) {
 // resume once their handlers return.
 func TestReaderWaitsForOrphans(t *testing.T) {
 	gate := make(chan struct{})
-	p := newProxy(t, blanks(func() { <-gate }))
-	ids := p.ask(maxOrphans, askWrite, 1)
+	p := newWindowClient(t, blankConfig(func() { <-gate }))
+	ids := p.startCalls(maxOrphans, askWrite, 1)
 	p.cancel(ids[1:]...)
 	_, err := p.write(appendReset(nil, ids[0], codeCancel))
 	require.NoError(t, err)
-	p.until("the canceled calls did not reach maxOrphans", func() bool { return p.conn.orphans == maxOrphans })
+	p.waitFor("the canceled calls did not reach maxOrphans", func() bool { return p.conn.orphans == maxOrphans })
 	close(gate)
-	p.requireOK(p.ask(1, askWrite, 1)...)
+	p.requireOK(p.startCalls(1, askWrite, 1)...)
 }
 
 // TestReaderWaitsForWriter checks that the server stops reading while its output is unread. If the client starts to
@@ -217,7 +217,7 @@ func TestReaderWaitsForWriter(t *testing.T) {
 		c := connsOf(srv)[0]
 		sent := make(chan error, 1)
 		go func() {
-			_, err := r.push(patience, maxUnsent, func(int) (b []byte) {
+			_, err := r.push(testTimeout, maxUnsent, func(int) (b []byte) {
 				for range 100 {
 					h, _ := r.request("/no/Method", flagEndStream)
 					b = append(b, h...)
@@ -227,13 +227,13 @@ func TestReaderWaitsForWriter(t *testing.T) {
 			sent <- err
 		}()
 		full := func() bool { return c.writing && c.outputLen() > maxUnsent }
-		require.Eventually(t, func() bool { return locked(c, full) }, patience, pollInterval)
+		require.Eventually(t, func() bool { return holdsUnderLock(c, full) }, testTimeout, pollInterval)
 		if reads {
 			go func() { _, _ = io.Copy(io.Discard, r) }()
 			require.NoError(t, <-sent)
 		} else {
 			c.tick(srv.ticks.Add(60))
-			require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, pollInterval)
+			require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, testTimeout, pollInterval)
 		}
 	}
 }
@@ -248,7 +248,7 @@ func TestSilentClient(t *testing.T) {
 	_, err := r.write(h)
 	require.NoError(t, err)
 	receives := func() bool { return len(c.calls) == 1 && !c.writing }
-	require.Eventually(t, func() bool { return locked(c, receives) }, patience, pollInterval)
+	require.Eventually(t, func() bool { return holdsUnderLock(c, receives) }, testTimeout, pollInterval)
 	c.tick(srv.ticks.Add(60))
 	c.tick(srv.ticks.Add(20))
 	srv.handlers.Wait()
@@ -259,7 +259,7 @@ func TestSilentClient(t *testing.T) {
 func TestLonePingIsAnswered(t *testing.T) {
 	srv, _ := run(t, Config{Clock: clock.NewManual(now())})
 	r := dialRaw(t, srv, true)
-	require.NoError(t, r.SetDeadline(now().Add(patience)))
+	require.NoError(t, r.SetDeadline(now().Add(testTimeout)))
 	_, err := r.write(appendPing(nil, 0, make([]byte, 8)))
 	require.NoError(t, err)
 	kind, _, _ := r.next()
@@ -268,20 +268,20 @@ func TestLonePingIsAnswered(t *testing.T) {
 
 // TestCallWithoutMessage checks that a call that sends only headers is eventually reset.
 func TestCallWithoutMessage(t *testing.T) {
-	p := newProxy(t, blanks(func() {}))
-	p.pass(100)
+	p := newWindowClient(t, blankConfig(func() {}))
+	p.advanceSeconds(100)
 	headers, id := p.request(pathUnary, 0)
 	p.send(headers)
-	p.pass(30)
+	p.advanceSeconds(30)
 	require.NotEmpty(t, p.conn.callsNow())
-	p.pass(31)
-	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, p.ends(id))
+	p.advanceSeconds(31)
+	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, p.awaitEnds(id))
 }
 
 // TestWindowProbe checks that the server delays its acks of grpc-go's windowProbe pings, and that the client's windows
 // still grow.
 func TestWindowProbe(t *testing.T) {
-	srv, _ := run(t, blanks(func() {}))
+	srv, _ := run(t, blankConfig(func() {}))
 	client, err := grpc.NewClient("passthrough:///pipe", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(discardCodec{defaultCodec()})),
 		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
@@ -298,25 +298,25 @@ func TestWindowProbe(t *testing.T) {
 	for range 20 {
 		call(100)
 	}
-	p := &proxy{t: t, conn: connsOf(srv)[0]}
-	p.until("the ack of the first probe was not delayed", func() bool {
+	p := &windowClient{t: t, conn: connsOf(srv)[0]}
+	p.waitFor("the ack of the first probe was not delayed", func() bool {
 		return p.conn.probePending && p.conn.probeAckEnd == 0
 	})
 	p.conn.tick(srv.ticks.Load())
-	p.until("the tick did not ack the probe", func() bool { return !p.conn.probePending })
+	p.waitFor("the tick did not ack the probe", func() bool { return !p.conn.probePending })
 	for range 10 {
 		call(mib)
 	}
-	p.until("the client did not widen its windows", func() bool { return p.conn.initialWindow > defaultWindow })
+	p.waitFor("the client did not widen its windows", func() bool { return p.conn.initialWindow > defaultWindow })
 }
 
 type discardCodec struct{ encoding.CodecV2 }
 
 func (discardCodec) Unmarshal(mem.BufferSlice, any) error { return nil }
 
-// TestEndingIsLinear checks that ending all calls of a connection takes linear time.
-func TestEndingIsLinear(t *testing.T) {
-	c := New(Config{}).newConn(&script{}, nil)
+// TestEndingAllCallsTakesLinearTime checks that ending all calls of a connection takes linear time.
+func TestEndingAllCallsTakesLinearTime(t *testing.T) {
+	c := New(Config{}).newConn(&scriptedConn{}, nil)
 	c.sendWindow = 0
 	began := sysmon.CPUTime()
 	for id := range uint32(200_000) {

@@ -13,10 +13,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestReaderGoesOnReading checks that the goroutine that reads a connection does not get stuck writing output
+// TestReaderDoesNotBlockOnQueuedOutput checks that the goroutine that reads a connection does not get stuck writing output
 // that other goroutines have queued. If it got stuck, the server would read nothing from the connection while
 // sending a large list over TLS.
-func TestReaderGoesOnReading(t *testing.T) {
+func TestReaderDoesNotBlockOnQueuedOutput(t *testing.T) {
 	const large = 8 << 20
 	begin := make(chan struct{})
 	desc := grpc.ServiceDesc{ServiceName: "test.Source", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{{
@@ -50,9 +50,9 @@ func TestReaderGoesOnReading(t *testing.T) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		return c.writing && len(c.calls) == 1
-	}, patience, pollInterval)
+	}, testTimeout, pollInterval)
 	close(begin)
-	require.Eventually(t, func() bool { return c.queuedNow() > large/2 }, patience, pollInterval)
+	require.Eventually(t, func() bool { return c.queuedNow() > large/2 }, testTimeout, pollInterval)
 	for taken := 0; taken < large/4; {
 		kind, _, b := r.next()
 		require.NotEqual(t, byte(0xff), kind)
@@ -78,7 +78,7 @@ func TestStalledClientCanCancel(t *testing.T) {
 	<-e.entered
 	_, err = r.write(appendReset(nil, id, codeCancel))
 	require.NoError(t, err, "the server has stopped reading")
-	require.ErrorIs(t, <-e.left, context.Canceled)
+	require.ErrorIs(t, <-e.waitEnded, context.Canceled)
 	b, _ = r.call(askWait)
 	_, err = r.write(b)
 	require.NoError(t, err, "the server has stopped reading")
@@ -89,9 +89,9 @@ func TestStalledClientCanCancel(t *testing.T) {
 	require.True(t, c.writing, "the write must still be blocked")
 }
 
-// TestEndsBeforeItIsTaken checks that a call's context ends when its handler returns, even if the client
+// TestContextEndsWithUnreadAnswer checks that a call's context ends when its handler returns, even if the client
 // does not read the answer.
-func TestEndsBeforeItIsTaken(t *testing.T) {
+func TestContextEndsWithUnreadAnswer(t *testing.T) {
 	ended, goOn := make(chan (<-chan struct{})), make(chan struct{})
 	srv, _ := run(t, Config{
 		Unary: func(ctx context.Context, r any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
@@ -122,15 +122,15 @@ func TestEndsBeforeItIsTaken(t *testing.T) {
 	}
 }
 
-// TestBeginsToWriteAfterLong queues output on a long-idle connection. The connection must not look stalled before the
+// TestWriteAfterIdleIsNotStalled queues output on a long-idle connection. The connection must not look stalled before the
 // writer has started.
-func TestBeginsToWriteAfterLong(t *testing.T) {
+func TestWriteAfterIdleIsNotStalled(t *testing.T) {
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})
 	clk.WaitForTimers(1)
 	r := dialRaw(t, srv, false)
 	awaitWritten(t, connsOf(srv)[0])
-	pass(srv, clk, int(2*srv.inTicks(srv.cfg.WriteTimeout)))
+	advanceTicks(srv, clk, int(2*srv.inTicks(srv.cfg.WriteTimeout)))
 	c := connsOf(srv)[0]
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // With one processor, the writer cannot run until this goroutine blocks.
 	c.mu.Lock()
@@ -150,6 +150,6 @@ func TestBeginsToWriteAfterLong(t *testing.T) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			return c.closing.last == id
-		}, patience, pollInterval, "the connection was closed")
+		}, testTimeout, pollInterval, "the connection was closed")
 	}
 }

@@ -140,7 +140,7 @@ func TestAuthWhenOff(t *testing.T) {
 }
 
 // A token from another member is accepted, even if this member has not applied the user's password yet.
-func TestTokenFromElsewhere(t *testing.T) {
+func TestTokenFromAnotherMember(t *testing.T) {
 	a, _ := newAuthority(t)
 	enable(t, a)
 	apply(t, a, func(st *auth.State) ([]auth.Write, error) { return st.ChangePassword("alice", nil) })
@@ -268,7 +268,7 @@ func TestUsersAreReadOnce(t *testing.T) {
 
 // The permission check for a put with a lease needs a ReadIndex call. All puts of a transaction must share one such
 // call.
-func TestLeasesOfATransaction(t *testing.T) {
+func TestTxnLeaseChecksShareOneReadIndex(t *testing.T) {
 	a, store := newAuthority(t)
 	enable(t, a)
 	ctx := logIn(t, a, "alice")
@@ -291,7 +291,7 @@ func TestLeasesOfATransaction(t *testing.T) {
 }
 
 // If a user loses a role during a request, the request's later permission checks must fail.
-func TestVisibleAfterRevocation(t *testing.T) {
+func TestRevocationAffectsRunningRequest(t *testing.T) {
 	a, _ := newAuthority(t)
 	anonymous, err := a.Identify(t.Context())
 	require.NoError(t, err)

@@ -71,8 +71,8 @@ func BenchmarkFanOut(b *testing.B) {
 	}
 }
 
-// BenchmarkDistinct measures the cost of one event when there are many watchers, each on different keys.
-func BenchmarkDistinct(b *testing.B) {
+// BenchmarkDisjointWatchers measures the cost of one event when there are many watchers, each on different keys.
+func BenchmarkDisjointWatchers(b *testing.B) {
 	for _, kind := range []string{"keys", "prefixes"} {
 		const watchers = 10_000
 		b.Run(fmt.Sprintf("%s=%d", kind, watchers), func(b *testing.B) {

@@ -66,9 +66,9 @@ func TestBulk(t *testing.T) {
 	require.Zero(t, r.store.views.Load())
 }
 
-// TestBulkOfNobody checks that the hub does not load the events of an unwatched bulk delete. The hub must also release
+// TestUnwatchedBulkIsNotLoaded checks that the hub does not load the events of an unwatched bulk delete. The hub must also release
 // its read view of the store.
-func TestBulkOfNobody(t *testing.T) {
+func TestUnwatchedBulkIsNotLoaded(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=1 b=1")
 	r.deleteAll("x", "a", "b")
@@ -103,16 +103,16 @@ func TestBulkAfterReadError(t *testing.T) {
 	r.pass()
 	first := watch()
 	require.Empty(t, r.drain(first))
-	r.store.failing = errors.New("disk on fire")
+	r.store.readErr = errors.New("disk on fire")
 	r.deleteAll("x", "a", "b")
 	r.put("a=2")
 	r.pass()
 	r.hub.resources.loads.Wait()
 	var d Delivery
 	_, err := first.Next(t.Context(), &d)
-	require.ErrorIs(t, errors.Join(err, readLarge(t.Context(), first, &d)), r.store.failing)
+	require.ErrorIs(t, errors.Join(err, readLarge(t.Context(), first, &d)), r.store.readErr)
 
-	r.store.failing = nil
+	r.store.readErr = nil
 	require.Equal(t, []string{"a@3: 3:-a 3:-b", "a@4: 4:a=2"}, r.drain(watch()))
 	require.Zero(t, r.store.views.Load())
 }
@@ -135,9 +135,9 @@ func TestBulkCompactedBeforeLoad(t *testing.T) {
 	require.Equal(t, []string{"a: compacted 4"}, r.await(s, 1))
 }
 
-// TestBulkBesideClose checks that PublishBulk leaks no read view if it runs during or after Close. A leaked view would
+// TestPublishBulkDuringClose checks that PublishBulk leaks no read view if it runs during or after Close. A leaked view would
 // keep the store from closing.
-func TestBulkBesideClose(t *testing.T) {
+func TestPublishBulkDuringClose(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=1 b=1")
 	r.add(r.hub.NewStream(), "a", "", 0)

@@ -30,8 +30,8 @@ import (
 )
 
 var (
-	equalitySeed = flag.Uint64("equality.seed", 0, "seed of TestEquality; 0 picks one")
-	equalityOps  = flag.Int("equality.ops", 1000, "how many writes TestEquality makes")
+	equalitySeed = flag.Uint64("equality.seed", 0, "seed of TestCachedMatchesUncached; 0 picks one")
+	equalityOps  = flag.Int("equality.ops", 1000, "how many writes TestCachedMatchesUncached makes")
 )
 
 // hubPair holds two hubs that get the same member's events, so that their answers can be compared.
@@ -237,14 +237,14 @@ func (b *hubPair) compareWatch() {
 	}
 	watch.Previous = b.rng.IntN(2) == 0
 	watch.NoPut, watch.NoDelete = b.rng.IntN(8) == 0, b.rng.IntN(8) == 0
-	got, want := b.follow(b.cached, watch), b.follow(b.plain, watch)
+	got, want := b.collectWatch(b.cached, watch), b.collectWatch(b.plain, watch)
 	require.Equal(b.t, want, got, "%+v", watch)
 	b.watches.Add(1)
 	b.events += int64(len(want))
 }
 
-// follow returns everything that a watch receives up to the current revision.
-func (b *hubPair) follow(hub *watchcache.Hub, watch watchcache.Watch) (out []string) {
+// collectWatch returns everything that a watch receives up to the current revision.
+func (b *hubPair) collectWatch(hub *watchcache.Hub, watch watchcache.Watch) (out []string) {
 	s := hub.NewStream()
 	defer s.Close()
 	_, _, err := s.Add(watch)
@@ -275,8 +275,8 @@ func (b *hubPair) follow(hub *watchcache.Hub, watch watchcache.Watch) (out []str
 	}
 }
 
-// counted returns the sum of a metric.
-func (b *hubPair) counted(name string) (n float64) {
+// metricSum returns the sum of a metric.
+func (b *hubPair) metricSum(name string) (n float64) {
 	families, err := b.reg.Gather()
 	require.NoError(b.t, err)
 	for _, f := range families {
@@ -289,8 +289,8 @@ func (b *hubPair) counted(name string) (n float64) {
 	return n
 }
 
-// TestEquality checks that clients get the same responses whether or not the data is in memory.
-func TestEquality(t *testing.T) {
+// TestCachedMatchesUncached checks that clients get the same responses whether or not the data is in memory.
+func TestCachedMatchesUncached(t *testing.T) {
 	seed := *equalitySeed
 	if seed == 0 {
 		seed = seeds.First()
@@ -338,7 +338,7 @@ func TestEquality(t *testing.T) {
 			}
 			stop.Store(true)
 			readers.Wait()
-			hits, misses := b.counted("pebbledash_watchcache_resource_hits_total"), b.counted("pebbledash_watchcache_resource_misses_total")
+			hits, misses := b.metricSum("pebbledash_watchcache_resource_hits_total"), b.metricSum("pebbledash_watchcache_resource_misses_total")
 			t.Logf("seed %d: %d reads, of which %.0f scans and gets from memory and %.0f from the store; %d watches with %d events",
 				seed, b.reads.Load(), hits, misses, b.watches.Load(), b.events)
 			require.Greater(t, hits, 0.0)
@@ -365,7 +365,7 @@ func TestLargeResource(t *testing.T) {
 			_, err := evaluate.Read(t.Context(), b.cachedReader, b.m.Closed(), &evaluate.Range{Key: []byte(path), End: end})
 			require.NoError(t, err)
 		}
-		return b.counted("pebbledash_watchcache_resource_objects") == n
+		return b.metricSum("pebbledash_watchcache_resource_objects") == n
 	}
 	fill(large, 15)
 	fill(small, 5)
@@ -386,7 +386,7 @@ func TestListedOnce(t *testing.T) {
 	_, err := b.m.Do(t.Context(), &evaluate.Put{Key: []byte(path + "default/a"), Value: make([]byte, 1000)}, evaluate.TableVersion{})
 	require.NoError(t, err)
 	list := &evaluate.Range{Key: []byte(path), End: []byte("/registry/pods0")}
-	misses := func() int { return int(b.counted("pebbledash_watchcache_resource_misses_total")) }
+	misses := func() int { return int(b.metricSum("pebbledash_watchcache_resource_misses_total")) }
 	for want := 1; want <= 2; want++ {
 		require.Equal(t, want-1, misses())
 		_, err = b.m.RangeStream(t.Context(), list, false, evaluate.TableVersion{}, &evaluate.Walk{
@@ -396,6 +396,6 @@ func TestListedOnce(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, misses())
 	}
-	objects := func() bool { return b.counted("pebbledash_watchcache_resource_objects") == 1 }
+	objects := func() bool { return b.metricSum("pebbledash_watchcache_resource_objects") == 1 }
 	require.Eventually(t, objects, 20*time.Second, time.Millisecond)
 }

@@ -125,7 +125,7 @@ func TestOpenRevisions(t *testing.T) {
 	for i := range 4 {
 		r.store.apply(change{"a", fmt.Sprint(i + 2)})
 	}
-	r.store.open.Store(2)
+	r.store.closedLag.Store(2)
 	r.hub.bind(r.store, 3)
 	s := r.hub.NewStream()
 	r.add(s, "a", "", 2)
@@ -136,11 +136,11 @@ func TestOpenRevisions(t *testing.T) {
 	s.RequestProgress()
 	require.Empty(t, r.drain(s))
 
-	r.store.open.Store(1)
+	r.store.closedLag.Store(1)
 	r.hub.Publish(r.store.view()[2:3], 4)
 	r.pass()
 	require.Equal(t, []string{"a@4: 4:a=4"}, r.drain(s))
-	r.store.open.Store(0)
+	r.store.closedLag.Store(0)
 	r.hub.Publish(r.store.view()[3:], 5)
 	r.pass()
 	require.Equal(t, []string{"a@5: 5:a=5", "progress 5"}, r.drain(s))
@@ -155,11 +155,11 @@ func TestOpenRevisionsAfterRestore(t *testing.T) {
 	for i := range 5 {
 		r.store.apply(change{"a", fmt.Sprint(i + 2)})
 	}
-	r.store.open.Store(1)
+	r.store.closedLag.Store(1)
 	r.hub.Restored(5)
 	r.pass()
 	require.Equal(t, []string{"a@5: 2:a=2 3:a=3 4:a=4 5:a=5"}, r.drain(s))
-	r.store.open.Store(0)
+	r.store.closedLag.Store(0)
 	r.hub.Publish(r.store.view()[4:], 6)
 	r.pass()
 	require.Equal(t, []string{"a@6: 6:a=6"}, r.drain(s))
@@ -267,7 +267,7 @@ func TestPreloadBeforeAnEmptyRevision(t *testing.T) {
 }
 
 // The hub preloads revisions from newest to oldest. It must stop at a revision that has too many events.
-func TestPreloadBehindALargeRevision(t *testing.T) {
+func TestPreloadStopsAtLargeRevision(t *testing.T) {
 	store := newFakeStore()
 	store.apply(change{"a", "1"})
 	many := make([]change, 10_000)
@@ -287,9 +287,9 @@ func TestPreloadBehindALargeRevision(t *testing.T) {
 	require.Less(t, store.events.Load(), int64(500))
 }
 
-// TestHerd makes many watchers catch up at once. To serve them faster, the hub indexes its recent events by key. The
+// TestManyWatchersCatchUp makes many watchers catch up at once. To serve them faster, the hub indexes its recent events by key. The
 // index must not change which events a watcher receives.
-func TestHerd(t *testing.T) {
+func TestManyWatchersCatchUp(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 100 * eventOverhead, ChunkEvents: 7})
 	for i := range 90 {
 		r.put(fmt.Sprintf("a%02d=%d b%02d=%d c=x", i%10, i, i%7, i))
@@ -372,7 +372,7 @@ func TestChunkRevisions(t *testing.T) {
 }
 
 // A slow watcher catches up from the recent events in memory. If it is too far behind, it reads from the store.
-func TestSlow(t *testing.T) {
+func TestSlowWatcher(t *testing.T) {
 	for _, c := range []struct {
 		name      string
 		cfg       Config
@@ -410,7 +410,7 @@ func TestSlow(t *testing.T) {
 }
 
 // Once the window has dropped an event, the spans' logs do not keep it in memory.
-func TestLogsFollowWindow(t *testing.T) {
+func TestSpanLogsReleaseEvictedEvents(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 10 * eventOverhead})
 	slow := r.hub.NewStream()
 	for i := range 50 {
@@ -430,7 +430,7 @@ func TestLogsFollowWindow(t *testing.T) {
 }
 
 // Events that the window has dropped are freed, even without watchers.
-func TestNobodyWatches(t *testing.T) {
+func TestEventsAreFreedWithoutWatchers(t *testing.T) {
 	hub, store := NewHub(Config{WindowBytes: 10 * eventOverhead}), newFakeStore()
 	hub.Start(store, 1)
 	defer hub.Close()
@@ -535,14 +535,14 @@ func TestStoreFails(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=2")
 	r.hub.Restored(2)
-	r.store.failing = errors.New("disk on fire")
+	r.store.readErr = errors.New("disk on fire")
 	s := r.hub.NewStream()
 	r.add(s, "a", "", 1)
 	require.Equal(t, []string{"watchcache: cannot read the changes starting at revision 1: disk on fire"}, r.drain(s))
 
 	e := newEvent(&mvccpb.Event{Kv: &mvccpb.KeyValue{Key: []byte("a"), ModRevision: 3, CreateRevision: 2}})
 	_, err := r.hub.WithPrevious(e)
-	require.ErrorIs(t, err, r.store.failing)
+	require.ErrorIs(t, err, r.store.readErr)
 }
 
 // A restore moves the store ahead without publishing events. A watcher reads those events from the store.

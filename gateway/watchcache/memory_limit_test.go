@@ -93,9 +93,9 @@ func TestObjectsOutliveEvents(t *testing.T) {
 	require.EqualValues(t, 957, kv.ModRevision)
 }
 
-// TestObjectsOutliveTheirPast updates a few keys until their old versions exceed the memory limit. The current objects
+// TestObjectsOutliveOldVersions updates a few keys until their old versions exceed the memory limit. The current objects
 // must stay cached.
-func TestObjectsOutliveTheirPast(t *testing.T) {
+func TestObjectsOutliveOldVersions(t *testing.T) {
 	hub := NewHub(Config{Resources: threeResources{}, BufferEvents: 1 << 20, MaxBytes: 8 << 20})
 	hub.Publish(nil, 1)
 	r := hub.resources.getOrCreate([]byte("p/"))

@@ -61,12 +61,12 @@ func randomRound(t *testing.T, seed uint64) {
 	defer hub.Close()
 
 	const clients, revisions = 8, 1500
-	m := &model{store: store, moved: make(chan struct{})}
+	m := &model{store: store, revisionChanged: make(chan struct{})}
 	var g errgroup.Group
 	for i := range clients {
 		c := &client{
 			m: m, hub: hub, stream: hub.NewStream(),
-			rnd: rand.New(rand.NewPCG(seed, uint64(i)+1)), watches: map[*Watcher]*watched{},
+			rnd: rand.New(rand.NewPCG(seed, uint64(i)+1)), watches: map[*Watcher]*watcherState{},
 		}
 		g.Go(func() error {
 			defer c.stream.Close()
@@ -89,17 +89,17 @@ func randomRound(t *testing.T, seed uint64) {
 
 // model is the state of the test's writer. The clients check their events against it.
 type model struct {
-	store *fakeStore
-	mu    sync.Mutex
-	moved chan struct{} // closed and replaced when the revision has grown
-	done  bool
+	store           *fakeStore
+	mu              sync.Mutex
+	revisionChanged chan struct{} // closed and replaced when the revision has grown
+	done            bool
 }
 
 // awaitRevision waits until the store has reached revision, or the writer has finished.
 func (m *model) awaitRevision(revision int64) {
 	for {
 		m.mu.Lock()
-		moved, done := m.moved, m.done
+		moved, done := m.revisionChanged, m.done
 		m.mu.Unlock()
 		if done || m.store.Revision() >= revision {
 			return
@@ -118,8 +118,8 @@ func (m *model) finished() bool {
 func (m *model) broadcast(done bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	close(m.moved)
-	m.moved, m.done = make(chan struct{}), done
+	close(m.revisionChanged)
+	m.revisionChanged, m.done = make(chan struct{}), done
 }
 
 func randomKey(rnd *rand.Rand) string { return fmt.Sprintf("k%02d", rnd.IntN(20)) }
@@ -187,8 +187,8 @@ func (m *model) write(hub *Hub, rnd *rand.Rand, revisions int64) {
 	m.broadcast(true)
 }
 
-// watched is the test client's state for one watcher.
-type watched struct {
+// watcherState is the test client's state for one watcher.
+type watcherState struct {
 	watch Watch
 	// pos is the index in the store's history of the first event that the watcher may still receive.
 	pos           int
@@ -197,7 +197,7 @@ type watched struct {
 	progress int64
 }
 
-func (w *watched) wants(ev *mvccpb.Event) bool {
+func (w *watcherState) wants(ev *mvccpb.Event) bool {
 	if ev.Type == mvccpb.Event_DELETE && w.watch.NoDelete || ev.Type == mvccpb.Event_PUT && w.watch.NoPut {
 		return false
 	}
@@ -206,12 +206,12 @@ func (w *watched) wants(ev *mvccpb.Event) bool {
 
 // client is a reader in the test. It owns one stream.
 type client struct {
-	m       *model
-	hub     *Hub
-	stream  *Stream
-	rnd     *rand.Rand
-	watches map[*Watcher]*watched
-	shown   int64
+	m               *model
+	hub             *Hub
+	stream          *Stream
+	rnd             *rand.Rand
+	watches         map[*Watcher]*watcherState
+	maxSeenRevision int64
 }
 
 func (c *client) run(ctx context.Context) error {
@@ -238,7 +238,7 @@ func (c *client) run(ctx context.Context) error {
 		case n == 8: // Act as a slow reader.
 			c.m.awaitRevision(c.m.store.Revision() + int64(c.rnd.IntN(300)))
 		case n == 9:
-			if err := c.synced(); err != nil {
+			if err := c.checkSynced(); err != nil {
 				return err
 			}
 		}
@@ -313,7 +313,7 @@ func (c *client) add() error {
 	case 1:
 		w.NoDelete = true
 	}
-	known := &watched{watch: w}
+	known := &watcherState{watch: w}
 	watcher, present, err := c.stream.Add(w)
 	if err != nil {
 		return err
@@ -329,7 +329,7 @@ func (c *client) add() error {
 }
 
 // pending returns the next event that w should receive.
-func (c *client) pending(w *watched) *mvccpb.Event {
+func (c *client) pending(w *watcherState) *mvccpb.Event {
 	history := c.m.store.view()
 	for ; w.pos < len(history); w.pos++ {
 		if w.wants(history[w.pos]) {
@@ -341,10 +341,10 @@ func (c *client) pending(w *watched) *mvccpb.Event {
 
 func (c *client) check(d *Delivery) error {
 	if d.Watcher == nil {
-		if d.Revision < c.shown {
-			return fmt.Errorf("progress %d is below the shown revision %d", d.Revision, c.shown)
+		if d.Revision < c.maxSeenRevision {
+			return fmt.Errorf("progress %d is below the shown revision %d", d.Revision, c.maxSeenRevision)
 		}
-		c.shown = d.Revision
+		c.maxSeenRevision = d.Revision
 		if len(c.watches) == 0 {
 			return fmt.Errorf("progress for a stream without watchers")
 		}
@@ -386,11 +386,11 @@ func (c *client) check(d *Delivery) error {
 		return fmt.Errorf("%v after progress %d", last.Plain(), w.progress)
 	}
 	w.progress = d.Revision
-	c.shown = max(c.shown, d.Revision)
+	c.maxSeenRevision = max(c.maxSeenRevision, d.Revision)
 	return nil
 }
 
-func (c *client) checkEvent(w *watched, e *Event, want *mvccpb.Event) error {
+func (c *client) checkEvent(w *watcherState, e *Event, want *mvccpb.Event) error {
 	ev, rev := e.Plain(), want.Kv.ModRevision
 	if ev.PrevKv != nil || ev.Type != want.Type || ev.Kv.ModRevision != rev ||
 		string(ev.Kv.Key) != string(want.Kv.Key) || string(ev.Kv.Value) != string(want.Kv.Value) {
@@ -418,7 +418,7 @@ func (c *client) checkEvent(w *watched, e *Event, want *mvccpb.Event) error {
 	return nil
 }
 
-func (c *client) checkProgress(w *watched, revision int64) error {
+func (c *client) checkProgress(w *watcherState, revision int64) error {
 	if revision < w.watch.Start {
 		return fmt.Errorf("progress %d before the start %d", revision, w.watch.Start)
 	}
@@ -432,14 +432,14 @@ func (c *client) checkProgress(w *watched, revision int64) error {
 	return nil
 }
 
-// synced checks the revision that Stream.Synced reports for each watcher.
-func (c *client) synced() error {
+// checkSynced checks the revision that Stream.Synced reports for each watcher.
+func (c *client) checkSynced() error {
 	for watcher, w := range c.watches {
 		if rev, ok := c.stream.Synced(watcher); ok {
 			if err := c.checkProgress(w, rev); err != nil {
 				return err
 			}
-			c.shown = max(c.shown, rev)
+			c.maxSeenRevision = max(c.maxSeenRevision, rev)
 		}
 	}
 	return nil

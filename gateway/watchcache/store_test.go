@@ -18,8 +18,8 @@ import (
 // fakeStore is a store that keeps its whole history in a slice.
 type fakeStore struct {
 	revision, compacted atomic.Int64
-	// open is how far the closed revision lags behind the current revision.
-	open              atomic.Int64
+	// closedLag is how far the closed revision lags behind the current revision.
+	closedLag         atomic.Int64
 	bytes             atomic.Int64 // the result of Bytes
 	changes, previous atomic.Int64 // count the calls of Changes and Previous
 	events            atomic.Int64 // counts the events that Changes has delivered
@@ -28,8 +28,8 @@ type fakeStore struct {
 	mu      sync.RWMutex
 	history []*mvccpb.Event
 	latest  map[string]*mvccpb.KeyValue
-	// failing is the error that Changes, Previous and the reads of a view return.
-	failing error
+	// readErr is the error that Changes, Previous and the reads of a view return.
+	readErr error
 }
 
 var errFakeCompacted = errors.New("fake: compacted")
@@ -76,7 +76,7 @@ func (s *fakeStore) apply(changes ...change) []*mvccpb.Event {
 }
 
 func (s *fakeStore) Revision() int64  { return s.revision.Load() }
-func (s *fakeStore) Closed() int64    { return s.revision.Load() - s.open.Load() }
+func (s *fakeStore) Closed() int64    { return s.revision.Load() - s.closedLag.Load() }
 func (s *fakeStore) Compacted() int64 { return s.compacted.Load() }
 func (s *fakeStore) Bytes() int64     { return s.bytes.Load() }
 
@@ -99,7 +99,7 @@ func (s *fakeStore) Changes(ctx context.Context, key, end []byte, from, to int64
 			return err
 		}
 	}
-	return s.failing
+	return s.readErr
 }
 
 func (s *fakeStore) ChangesAt(revision int64) (each func(context.Context, func(*mvccpb.Event) error) error, done func(), err error) {
@@ -115,15 +115,15 @@ func (s *fakeStore) ChangesAt(revision int64) (each func(context.Context, func(*
 				}
 			}
 		}
-		return s.failing
+		return s.readErr
 	}
 	return each, func() { s.views.Add(-1) }, nil
 }
 
 func (s *fakeStore) Previous(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	s.previous.Add(1)
-	if s.failing != nil {
-		return nil, s.failing
+	if s.readErr != nil {
+		return nil, s.readErr
 	}
 	if rev-1 < s.compacted.Load() {
 		return nil, errFakeCompacted

@@ -76,7 +76,7 @@ func TestSweepLosesNoEvent(t *testing.T) {
 
 // When the cache holds maxResources resources, a sweep makes room for a new one. The new resource's earlier
 // events were not cached, so a watcher reads them from the store.
-func TestSweepFreesAPlace(t *testing.T) {
+func TestSweepAtMaxResources(t *testing.T) {
 	r := newRig(t, Config{WindowEvents: 1, WindowBytes: 1, Resources: route.Prefix("/registry")})
 	full := map[string]*resource{}
 	for i := range maxResources {

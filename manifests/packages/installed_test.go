@@ -34,22 +34,22 @@ func TestInstalled(t *testing.T) {
 
 	for _, kind := range []string{"deb", "rpm"} {
 		t.Run(kind, func(t *testing.T) {
-			machine := machineName(kind)
-			file, newer := one(t, "../../dist/*"+machine+"."+kind), one(t, r.out+"/*."+kind)
+			machine := packageArch(kind)
+			file, newer := globOne(t, "../../dist/*"+machine+"."+kind), globOne(t, r.out+"/*."+kind)
 			boot(t, etcdctl, file, newer)
 		})
 	}
 }
 
-// machineName returns this machine's architecture as "rpm" or "deb" packages spell it.
-func machineName(kind string) string {
+// packageArch returns this machine's architecture as "rpm" or "deb" packages spell it.
+func packageArch(kind string) string {
 	if kind == "rpm" {
 		return map[string]string{"amd64": "x86_64", "arm64": "aarch64"}[runtime.GOARCH]
 	}
 	return runtime.GOARCH
 }
 
-func one(t *testing.T, pattern string) string {
+func globOne(t *testing.T, pattern string) string {
 	t.Helper()
 	found, err := filepath.Glob(pattern)
 	require.NoError(t, err)
@@ -63,7 +63,7 @@ func one(t *testing.T, pattern string) string {
 func programOf(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "pebbledash")
-	for a := tar.NewReader(unpack(t, open(t, one(t, "../../dist/*-"+runtime.GOARCH+".tar.gz")))); ; {
+	for a := tar.NewReader(unpack(t, open(t, globOne(t, "../../dist/*-"+runtime.GOARCH+".tar.gz")))); ; {
 		h, err := a.Next()
 		require.NoError(t, err)
 		if filepath.Base(h.Name) == "pebbledash" && h.Typeflag == tar.TypeReg {

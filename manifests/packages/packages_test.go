@@ -23,8 +23,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// made builds a release with a dummy file as the program. The bill of materials is generated from the test binary.
-func made(t *testing.T, version string) *release {
+// buildTestRelease builds a release with a dummy file as the program. The bill of materials is generated from the test binary.
+func buildTestRelease(t *testing.T, version string) *release {
 	t.Helper()
 	r := &release{root: "../..", out: t.TempDir(), work: t.TempDir(), version: version, time: time.Unix(1_800_000_000, 0).UTC()}
 	p := &program{
@@ -44,7 +44,7 @@ func made(t *testing.T, version string) *release {
 }
 
 func TestRelease(t *testing.T) {
-	r := made(t, "v1.2.3-rc.1")
+	r := buildTestRelease(t, "v1.2.3-rc.1")
 	names, err := filepath.Glob(r.out + "/*")
 	require.NoError(t, err)
 	for i := range names {
@@ -84,7 +84,7 @@ func TestRelease(t *testing.T) {
 			require.NoError(t, err)
 			return string(content)
 		}
-		require.Equal(t, sums(r), sums(made(t, "v1.2.3-rc.1")))
+		require.Equal(t, sums(r), sums(buildTestRelease(t, "v1.2.3-rc.1")))
 	})
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestHTTPMakesRoom(t *testing.T) {
+func TestHTTPLimiterEvictsAtLimit(t *testing.T) {
 	h := &HTTPLimiter{limit: 8, conns: map[net.Conn]*httpConn{}}
 	var all []net.Conn
 	enter := func() net.Conn {

@@ -12,46 +12,46 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// caller is the server's end of a connection from an address.
-type caller struct {
+// fakeConn is the server's end of a connection from an address.
+type fakeConn struct {
 	net.Conn
 	from   string
 	closed bool
 }
 
-func (c *caller) RemoteAddr() net.Addr {
+func (c *fakeConn) RemoteAddr() net.Addr {
 	return &net.TCPAddr{IP: net.ParseIP(c.from), Port: 1}
 }
 
-func (c *caller) Read(b []byte) (int, error) { return copy(b, "x"), nil }
+func (c *fakeConn) Read(b []byte) (int, error) { return copy(b, "x"), nil }
 
-func (c *caller) Close() error {
+func (c *fakeConn) Close() error {
 	c.closed = true
 	return nil
 }
 
-// house wraps a Limiter with a manual clock and a captured log.
-type house struct {
+// limiterRig wraps a Limiter with a manual clock and a captured log.
+type limiterRig struct {
 	*Limiter
 	t     *testing.T
 	clock *clock.Manual
 	log   bytes.Buffer
 }
 
-func newHouse(t *testing.T, open, pending int) *house {
+func newLimiterRig(t *testing.T, open, pending int) *limiterRig {
 	t.Helper()
-	h := &house{t: t, clock: clock.NewManual(time.Unix(1, 0))}
+	h := &limiterRig{t: t, clock: clock.NewManual(time.Unix(1, 0))}
 	h.Limiter = New(Config{
 		MaxOpen: open, MaxPending: pending, Clock: h.clock, Logger: slog.New(slog.NewTextHandler(&h.log, nil)),
 	})
 	return h
 }
 
-// enter passes a connection from the given address to Limiter.Admit. If sentData is set, the connection has
+// connect passes a connection from the given address to Limiter.Admit. If sentData is set, the connection has
 // already sent data.
-func (h *house) enter(from string, sentData bool) (c *caller, g *Slot, ok bool) {
+func (h *limiterRig) connect(from string, sentData bool) (c *fakeConn, g *Slot, ok bool) {
 	h.t.Helper()
-	c = &caller{from: from}
+	c = &fakeConn{from: from}
 	watched := &conn{Wrapper: Wrapper{c}}
 	if sentData {
 		_, err := watched.Read(make([]byte, 1))
@@ -61,23 +61,23 @@ func (h *house) enter(from string, sentData bool) (c *caller, g *Slot, ok bool) 
 	return c, g, ok
 }
 
-// TestTheOldestSilentOneGoes checks that the oldest silent connection is evicted first. A connection that has sent data
+// TestOldestSilentConnectionIsEvicted checks that the oldest silent connection is evicted first. A connection that has sent data
 // is evicted only after gracePeriod.
-func TestTheOldestSilentOneGoes(t *testing.T) {
-	h := newHouse(t, 100, 4)
-	speaking, _, ok := h.enter("10.0.0.1", true)
+func TestOldestSilentConnectionIsEvicted(t *testing.T) {
+	h := newLimiterRig(t, 100, 4)
+	speaking, _, ok := h.connect("10.0.0.1", true)
 	require.True(t, ok)
-	silent, _, ok := h.enter("10.0.0.2", false)
+	silent, _, ok := h.connect("10.0.0.2", false)
 	require.True(t, ok)
-	late, _, ok := h.enter("10.0.0.3", false)
+	late, _, ok := h.connect("10.0.0.3", false)
 	require.True(t, ok)
-	_, known, ok := h.enter("10.0.0.4", true)
+	_, known, ok := h.connect("10.0.0.4", true)
 	require.True(t, ok)
 	require.Equal(t, 4, h.NumPending())
 
-	for _, victim := range []*caller{silent, late} {
+	for _, victim := range []*fakeConn{silent, late} {
 		require.False(t, victim.closed)
-		_, _, ok = h.enter("10.0.0.5", true)
+		_, _, ok = h.connect("10.0.0.5", true)
 		require.True(t, ok)
 		require.True(t, victim.closed)
 		require.Equal(t, 4, h.NumPending())
@@ -86,29 +86,29 @@ func TestTheOldestSilentOneGoes(t *testing.T) {
 	require.EqualValues(t, 2, h.Dropped())
 	require.Contains(t, h.log.String(), "address=10.0.0.2:1")
 
-	_, _, ok = h.enter("10.0.0.6", true)
+	_, _, ok = h.connect("10.0.0.6", true)
 	require.False(t, ok, "no pending connection is silent")
 	require.EqualValues(t, 1, h.Refused())
 	h.clock.Advance(gracePeriod)
 	known.MarkEstablished()
-	_, _, ok = h.enter("10.0.0.6", true)
+	_, _, ok = h.connect("10.0.0.6", true)
 	require.True(t, ok)
 	require.False(t, speaking.closed, "there was room")
-	_, _, ok = h.enter("10.0.0.7", true)
+	_, _, ok = h.connect("10.0.0.7", true)
 	require.True(t, ok)
 	require.True(t, speaking.closed, "its patience has expired")
 }
 
-// TestNoAddressTakesAll opens a new connection from an address that is at its limit. The new connection must
+// TestPerAddressLimit opens a new connection from an address that is at its limit. The new connection must
 // either evict another connection from the same address, or be refused.
-func TestNoAddressTakesAll(t *testing.T) {
-	h := newHouse(t, 8, 4)
+func TestPerAddressLimit(t *testing.T) {
+	h := newLimiterRig(t, 8, 4)
 	const greedy, other = "2001:db8::1", "10.0.0.1"
-	first, _, ok := h.enter(other, false)
+	first, _, ok := h.connect(other, false)
 	require.True(t, ok)
 	for i := range 20 {
 		// Addresses in one IPv6 network count as one address.
-		_, _, ok := h.enter([]string{greedy, "2001:db8::2"}[i%2], false)
+		_, _, ok := h.connect([]string{greedy, "2001:db8::2"}[i%2], false)
 		require.True(t, ok)
 	}
 	require.False(t, first.closed)
@@ -116,43 +116,43 @@ func TestNoAddressTakesAll(t *testing.T) {
 
 	// Only pending connections are evicted. So if an address has reached its limit and none of its connections is
 	// pending, a new connection from that address is refused.
-	h = newHouse(t, 8, 4)
+	h = newLimiterRig(t, 8, 4)
 	var slots []*Slot
 	for range 6 {
-		_, g, ok := h.enter(greedy, true)
+		_, g, ok := h.connect(greedy, true)
 		require.True(t, ok)
 		g.MarkEstablished()
 		slots = append(slots, g)
 	}
-	_, _, ok = h.enter(greedy, true)
+	_, _, ok = h.connect(greedy, true)
 	require.False(t, ok)
 	for range 2 {
-		_, g, ok := h.enter(other, true)
+		_, g, ok := h.connect(other, true)
 		require.True(t, ok)
 		g.MarkEstablished()
 	}
-	_, _, ok = h.enter("10.0.0.2", true)
+	_, _, ok = h.connect("10.0.0.2", true)
 	require.False(t, ok, "full")
 	slots[0].Release()
 	slots[0].Release()
 	require.Equal(t, 7, h.NumOpen())
-	_, _, ok = h.enter(greedy, true)
+	_, _, ok = h.connect(greedy, true)
 	require.True(t, ok)
 	require.Len(t, h.hosts, 2)
 }
 
 // TestClose: pending connections are closed, and new ones are refused.
 func TestClose(t *testing.T) {
-	h := newHouse(t, 8, 4)
-	pending, g, ok := h.enter("10.0.0.1", true)
+	h := newLimiterRig(t, 8, 4)
+	pending, g, ok := h.connect("10.0.0.1", true)
 	require.True(t, ok)
-	known, settled, ok := h.enter("10.0.0.1", true)
+	known, settled, ok := h.connect("10.0.0.1", true)
 	require.True(t, ok)
 	settled.MarkEstablished()
 	h.Close()
 	require.True(t, pending.closed)
 	require.False(t, known.closed)
-	_, _, ok = h.enter("10.0.0.1", true)
+	_, _, ok = h.connect("10.0.0.1", true)
 	require.False(t, ok)
 	g.Release()
 	settled.Release()

@@ -46,22 +46,22 @@ var importOrder = []string{
 // vagueNames lists package names that say nothing about the package's contents.
 var vagueNames = []string{"util", "utils", "common", "helper", "helpers", "misc", "shared"}
 
-type listed struct {
+type listedPackage struct {
 	ImportPath string
 	Name       string
 	Imports    []string
 }
 
 // list returns every package of the module, even those that do not compile. Compile errors are left to the build.
-func list(t *testing.T) []listed {
+func list(t *testing.T) []listedPackage {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "go", "list", "-e", "-json=ImportPath,Name,Imports", "./...")
 	cmd.Dir = "../.."
 	out, err := cmd.Output()
 	require.NoError(t, err)
-	var all []listed
+	var all []listedPackage
 	for dec := json.NewDecoder(strings.NewReader(string(out))); ; {
-		var p listed
+		var p listedPackage
 		if err := dec.Decode(&p); errors.Is(err, io.EOF) {
 			require.NotEmpty(t, all)
 			return all
@@ -124,7 +124,7 @@ func check(from, imp string) string {
 	if top(from) != top(to) && layer[top(from)] <= layer[top(to)] {
 		return "imports point from cmd to gateway to storage to pkg"
 	}
-	if i, j := stage(from), stage(to); i >= 0 && j >= 0 && j < i {
+	if i, j := importRank(from), importRank(to); i >= 0 && j >= 0 && j < i {
 		return "a package imports only those that come later in the path of a request"
 	}
 	return ""
@@ -132,7 +132,7 @@ func check(from, imp string) string {
 
 func top(p string) string { s, _, _ := strings.Cut(p, "/"); return s }
 
-func stage(p string) int {
+func importRank(p string) int {
 	return slices.IndexFunc(importOrder, func(r string) bool { return within(p, []string{r}) })
 }
 

@@ -20,9 +20,9 @@ func TestFree(t *testing.T) {
 	}
 }
 
-// TestPortsAreOfOneProcess checks that a port given to one process is not given to another, even if
+// TestPortsAreExclusiveToProcess checks that a port given to one process is not given to another, even if
 // nothing listens on it.
-func TestPortsAreOfOneProcess(t *testing.T) {
+func TestPortsAreExclusiveToProcess(t *testing.T) {
 	var one, other allocator
 	t.Cleanup(func() {
 		for _, l := range append(one.blocks, other.blocks...) {

@@ -168,7 +168,7 @@ func TestAuditLogIsBounded(t *testing.T) {
 
 // Either Alice or Bob could have made a change, but Alice's request has been deleted from the log. Find must return
 // nothing, so that Bob is not wrongly named as the author.
-func TestFindAcrossTheFloor(t *testing.T) {
+func TestFindWithDeletedCandidate(t *testing.T) {
 	cfg, now := testConfig()
 	l, err := open(cfg)
 	require.NoError(t, err)

@@ -58,7 +58,7 @@ func deleteUser(name string) change {
 	return func(st *State) ([]Write, error) { return st.DeleteUser(name) }
 }
 
-func password(name, hash string) change {
+func changePassword(name, hash string) change {
 	return func(st *State) ([]Write, error) { return st.ChangePassword(name, []byte(hash)) }
 }
 
@@ -78,27 +78,27 @@ func deleteRole(name string) change {
 	return func(st *State) ([]Write, error) { return st.DeleteRole(name) }
 }
 
-func permit(role string, kind PermissionType, key, end string) change {
+func grantPermission(role string, kind PermissionType, key, end string) change {
 	return func(st *State) ([]Write, error) {
 		return st.GrantPermission(role, &Permission{Type: kind, Key: []byte(key), End: []byte(end)})
 	}
 }
 
-func forbid(role, key, end string) change {
+func revokePermission(role, key, end string) change {
 	return func(st *State) ([]Write, error) { return st.RevokePermission(role, []byte(key), []byte(end)) }
 }
 
 func enable(st *State) ([]Write, error)  { return st.Enable([]byte("secret")) }
 func disable(st *State) ([]Write, error) { return st.Disable() }
 
-// population returns a table with four users: root, alice (may read the key a), bob (has no role) and cert (has no
+// sampleTable returns a table with four users: root, alice (may read the key a), bob (has no role) and cert (has no
 // password).
-func population(t *testing.T) *table {
+func sampleTable(t *testing.T) *table {
 	t.Helper()
 	tb := new(table)
 	tb.do(
 		t, addUser(Root), grantRole(Root, Root), addUser("alice"), addUser("bob"), addNoPassword("cert"),
-		addRole("reader"), permit("reader", ReadOnly, "a", ""), grantRole("alice", "reader"),
+		addRole("reader"), grantPermission("reader", ReadOnly, "a", ""), grantRole("alice", "reader"),
 	)
 	return tb
 }
@@ -111,7 +111,7 @@ func TestLoad(t *testing.T) {
 	require.Empty(t, st.Users())
 	require.NoError(t, st.CheckPut(Identity{}, []byte("a")), "nobody is refused while authentication is off")
 
-	tb := population(t)
+	tb := sampleTable(t)
 	st = tb.do(t, enable)
 	require.True(t, st.Enabled())
 	require.Equal(t, tb.version, st.Version())
@@ -141,7 +141,7 @@ func TestLoadDamaged(t *testing.T) {
 		rolePrefix + "writer": "\x00",
 	} {
 		t.Run(key, func(t *testing.T) {
-			tb := population(t)
+			tb := sampleTable(t)
 			tb.rows[key] = []byte(value)
 			_, err := Load(1, tb.rows)
 			require.ErrorContains(t, err, "auth: cannot decode stored record")
@@ -149,7 +149,7 @@ func TestLoadDamaged(t *testing.T) {
 		})
 	}
 	// Unknown rows are ignored, because a later version may add some.
-	tb := population(t)
+	tb := sampleTable(t)
 	tb.rows["quota/alice"] = []byte("?")
 	_, err := Load(1, tb.rows)
 	require.NoError(t, err)
@@ -170,7 +170,7 @@ func TestDenyAll(t *testing.T) {
 
 // TestRefusedChanges covers every reason to refuse a change, with authentication off and on.
 func TestRefusedChanges(t *testing.T) {
-	on := population(t)
+	on := sampleTable(t)
 	on.do(t, enable)
 	for name, c := range map[string]struct {
 		change  change
@@ -180,7 +180,7 @@ func TestRefusedChanges(t *testing.T) {
 		"a user that exists":             {addUser("alice"), ErrUserAlreadyExist, ErrUserAlreadyExist},
 		"to delete nobody":               {deleteUser("carol"), ErrUserNotFound, ErrUserNotFound},
 		"to delete root":                 {deleteUser(Root), nil, ErrInvalidAuthMgmt},
-		"nobody's password":              {password("carol", "x"), ErrUserNotFound, ErrUserNotFound},
+		"nobody's password":              {changePassword("carol", "x"), ErrUserNotFound, ErrUserNotFound},
 		"a role for nobody":              {grantRole("carol", "reader"), ErrUserNotFound, ErrUserNotFound},
 		"no role":                        {grantRole("bob", "writer"), ErrRoleNotFound, ErrRoleNotFound},
 		"root's role, which is not made": {grantRole("bob", Root), nil, nil},
@@ -191,20 +191,20 @@ func TestRefusedChanges(t *testing.T) {
 		"a role that exists":             {addRole("reader"), ErrRoleAlreadyExist, ErrRoleAlreadyExist},
 		"to delete no role":              {deleteRole("writer"), ErrRoleNotFound, ErrRoleNotFound},
 		"to delete root's role":          {deleteRole(Root), ErrRoleNotFound, ErrInvalidAuthMgmt},
-		"a permission for no role":       {permit("writer", ReadOnly, "a", ""), ErrRoleNotFound, ErrRoleNotFound},
-		"a permission without a key":     {permit("reader", ReadOnly, "", ""), ErrInvalidAuthMgmt, ErrInvalidAuthMgmt},
-		"from no key on":                 {permit("reader", ReadOnly, "", "\x00"), ErrInvalidAuthMgmt, ErrInvalidAuthMgmt},
-		"a reversed range":               {permit("reader", ReadOnly, "b", "a"), ErrInvalidAuthMgmt, ErrInvalidAuthMgmt},
-		"an empty range":                 {permit("reader", ReadOnly, "b", "b"), ErrInvalidAuthMgmt, ErrInvalidAuthMgmt},
+		"a permission for no role":       {grantPermission("writer", ReadOnly, "a", ""), ErrRoleNotFound, ErrRoleNotFound},
+		"a permission without a key":     {grantPermission("reader", ReadOnly, "", ""), ErrInvalidAuthMgmt, ErrInvalidAuthMgmt},
+		"from no key on":                 {grantPermission("reader", ReadOnly, "", "\x00"), ErrInvalidAuthMgmt, ErrInvalidAuthMgmt},
+		"a reversed range":               {grantPermission("reader", ReadOnly, "b", "a"), ErrInvalidAuthMgmt, ErrInvalidAuthMgmt},
+		"an empty range":                 {grantPermission("reader", ReadOnly, "b", "b"), ErrInvalidAuthMgmt, ErrInvalidAuthMgmt},
 		"no permission": {
 			func(st *State) ([]Write, error) { return st.GrantPermission("reader", nil) },
 			ErrPermissionNotGiven, ErrPermissionNotGiven,
 		},
-		"to forbid no role":               {forbid("writer", "a", ""), ErrRoleNotFound, ErrRoleNotFound},
-		"to forbid what is not permitted": {forbid("reader", "a", "b"), ErrPermissionNotGranted, ErrPermissionNotGranted},
+		"to forbid no role":               {revokePermission("writer", "a", ""), ErrRoleNotFound, ErrRoleNotFound},
+		"to forbid what is not permitted": {revokePermission("reader", "a", "b"), ErrPermissionNotGranted, ErrPermissionNotGranted},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, err := c.change(population(t).state(t))
+			_, err := c.change(sampleTable(t).state(t))
 			require.ErrorIs(t, err, c.off)
 			_, err = c.change(on.state(t))
 			require.ErrorIs(t, err, c.on)
@@ -270,13 +270,13 @@ func TestChanges(t *testing.T) {
 			t.Helper()
 			require.NotContains(t, st.Users(), "alice")
 		}},
-		"a password": {password("alice", "new"), func(t *testing.T, st *State) {
+		"a password": {changePassword("alice", "new"), func(t *testing.T, st *State) {
 			t.Helper()
 			require.Equal(t, "new", string(st.users["alice"].Password))
 			require.Equal(t, st.Revision(), st.users["alice"].PasswordRevision)
 			require.Equal(t, []string{"reader"}, st.users["alice"].Roles)
 		}},
-		"a password for a user without one": {password("cert", "new"), func(t *testing.T, st *State) {
+		"a password for a user without one": {changePassword("cert", "new"), func(t *testing.T, st *State) {
 			t.Helper()
 			require.Empty(t, st.users["cert"].Password)
 			require.True(t, st.users["cert"].NoPassword)
@@ -285,20 +285,20 @@ func TestChanges(t *testing.T) {
 		"another, in order":       {grantRole("alice", Root), roles("alice", "reader", Root)},
 		"a role is revoked":       {revokeRole("alice", "reader"), roles("alice")},
 		"a role goes":             {deleteRole("reader"), roles("alice")},
-		"another permission":      {permit("reader", WriteOnly, "A", "\x00"), permissions("reader", Permission{WriteOnly, []byte("A"), []byte{0}}, Permission{ReadOnly, []byte("a"), nil})},
-		"another type":            {permit("reader", ReadWrite, "a", ""), permissions("reader", Permission{ReadWrite, []byte("a"), nil})},
-		"a permission is revoked": {forbid("reader", "a", ""), permissions("reader")},
+		"another permission":      {grantPermission("reader", WriteOnly, "A", "\x00"), permissions("reader", Permission{WriteOnly, []byte("A"), []byte{0}}, Permission{ReadOnly, []byte("a"), nil})},
+		"another type":            {grantPermission("reader", ReadWrite, "a", ""), permissions("reader", Permission{ReadWrite, []byte("a"), nil})},
+		"a permission is revoked": {revokePermission("reader", "a", ""), permissions("reader")},
 	} {
 		t.Run(name, func(t *testing.T) {
-			tb := population(t)
+			tb := sampleTable(t)
 			before := tb.state(t)
 			st := tb.do(t, c.change)
 			c.want(t, st)
 			require.Equal(t, before.Revision()+1, st.Revision())
-			require.Equal(t, population(t).rows, before.rowsOf(t), "a State never changes")
+			require.Equal(t, sampleTable(t).rows, before.rowsOf(t), "a State never changes")
 		})
 	}
-	tb := population(t)
+	tb := sampleTable(t)
 	writes, err := tb.state(t).GrantRole("alice", "reader")
 	require.NoError(t, err)
 	require.Empty(t, writes, "alice already has the role")

@@ -15,10 +15,10 @@ func identityOf(st *State, user string) Identity {
 }
 
 func TestCheckRange(t *testing.T) {
-	tb := population(t)
+	tb := sampleTable(t)
 	st := tb.do(
-		t, permit("reader", ReadOnly, "c", "e"), permit("reader", ReadOnly, "e", "g"), permit("reader", ReadWrite, "f", "i"),
-		permit("reader", WriteOnly, "m", ""), permit("reader", ReadOnly, "x", "\x00"), permit("reader", 9, "k", "l"), enable,
+		t, grantPermission("reader", ReadOnly, "c", "e"), grantPermission("reader", ReadOnly, "e", "g"), grantPermission("reader", ReadWrite, "f", "i"),
+		grantPermission("reader", WriteOnly, "m", ""), grantPermission("reader", ReadOnly, "x", "\x00"), grantPermission("reader", 9, "k", "l"), enable,
 	)
 	for _, c := range []struct {
 		key, end    string
@@ -97,7 +97,7 @@ func TestSpans(t *testing.T) {
 }
 
 func TestCheckIdentity(t *testing.T) {
-	tb := population(t)
+	tb := sampleTable(t)
 	st := tb.do(t, enable)
 	key := []byte("a")
 	require.ErrorIs(t, st.CheckRange(Identity{}, key, nil), ErrUserEmpty)
@@ -134,7 +134,7 @@ func TestCheckIdentity(t *testing.T) {
 
 // An old etcd may have stored a permission with an empty key. As in etcd, it grants nothing.
 func TestEmptyKeyGrantsNothing(t *testing.T) {
-	st := population(t).do(t, enable)
+	st := sampleTable(t).do(t, enable)
 	st.roles["reader"].Permissions = []Permission{{Type: ReadWrite, End: unboundedEnd}, {Type: ReadOnly, Key: []byte("b")}}
 	alice := identityOf(st, "alice")
 	require.NoError(t, st.CheckRange(alice, []byte("b"), nil))

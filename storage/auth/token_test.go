@@ -21,20 +21,20 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-var begin = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+var startTime = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
-// mint returns a function that creates a member's Tokens for an --auth-token value. All members share one clock.
-func mint(t *testing.T, spec string, c clock.Clock, files map[string][]byte) func(member uint64) Tokens {
+// testTokensFactory returns a function that creates a member's Tokens for an --auth-token value. All members share one clock.
+func testTokensFactory(t *testing.T, spec string, c clock.Clock, files map[string][]byte) func(member uint64) Tokens {
 	t.Helper()
-	m, err := NewTokensFactory(TokenConfig{Spec: spec, SimpleTTL: time.Minute, Clock: c, ReadFile: reads(files)})
+	m, err := NewTokensFactory(TokenConfig{Spec: spec, SimpleTTL: time.Minute, Clock: c, ReadFile: fakeReadFile(files)})
 	require.NoError(t, err)
 	return func(member uint64) Tokens { return m(member, fakeMembers{clock: c}) }
 }
 
 // fakeMembers implements Members. Its clocks are offset from one shared clock.
 type fakeMembers struct {
-	clock clock.Clock
-	by    map[uint64]time.Duration
+	clock        clock.Clock
+	clockOffsets map[uint64]time.Duration
 	// unknownID is the ID of a member whose clock and keys are unknown.
 	unknownID uint64
 	// *upgrading is true while some members may support only the old token format.
@@ -44,7 +44,7 @@ type fakeMembers struct {
 }
 
 func (a fakeMembers) TimeOf(member uint64) (time.Time, bool) {
-	return a.clock.Now().Add(a.by[member]), member != a.unknownID
+	return a.clock.Now().Add(a.clockOffsets[member]), member != a.unknownID
 }
 
 func (a fakeMembers) TokenKeys(member uint64) [][]byte {
@@ -60,7 +60,7 @@ func (a fakeMembers) TokenKeys(member uint64) [][]byte {
 
 func (a fakeMembers) SupportsTokenKeys() bool { return a.upgrading == nil || !*a.upgrading }
 
-func reads(files map[string][]byte) func(string) ([]byte, error) {
+func fakeReadFile(files map[string][]byte) func(string) ([]byte, error) {
 	return func(name string) ([]byte, error) {
 		if content, ok := files[name]; ok {
 			return content, nil
@@ -69,20 +69,20 @@ func reads(files map[string][]byte) func(string) ([]byte, error) {
 	}
 }
 
-func issued(t *testing.T, tokens Tokens, st *State, user string) string {
+func mustIssue(t *testing.T, tokens Tokens, st *State, user string) string {
 	t.Helper()
 	token, err := tokens.Issue(st, user)
 	require.NoError(t, err)
 	return token
 }
 
-func refuses(t *testing.T, tokens Tokens, st *State, token string) {
+func requireTokenRefused(t *testing.T, tokens Tokens, st *State, token string) {
 	t.Helper()
 	_, ok := tokens.Verify(st, token)
 	require.False(t, ok)
 }
 
-func knows(t *testing.T, tokens Tokens, st *State, token, user string) {
+func requireTokenAccepted(t *testing.T, tokens Tokens, st *State, token, user string) {
 	t.Helper()
 	who, ok := tokens.Verify(st, token)
 	require.True(t, ok)
@@ -90,16 +90,16 @@ func knows(t *testing.T, tokens Tokens, st *State, token, user string) {
 }
 
 func TestSimpleTokens(t *testing.T) {
-	clk := clock.NewManual(begin)
-	of := mint(t, "simple", clk, nil)
+	clk := clock.NewManual(startTime)
+	of := testTokensFactory(t, "simple", clk, nil)
 	first, second := of(1), of(2)
-	tb := population(t)
+	tb := sampleTable(t)
 	st := tb.do(t, enable)
-	alice := issued(t, first, st, "alice")
-	require.NotEqual(t, alice, issued(t, first, st, "alice"))
+	alice := mustIssue(t, first, st, "alice")
+	require.NotEqual(t, alice, mustIssue(t, first, st, "alice"))
 	for _, tokens := range []Tokens{first, second} { // any member can verify the token
-		knows(t, tokens, st, alice, "alice")
-		knows(t, tokens, st, alice, "alice")
+		requireTokenAccepted(t, tokens, st, alice, "alice")
+		requireTokenAccepted(t, tokens, st, alice, "alice")
 	}
 	who, _ := first.Verify(st, alice)
 	require.Equal(t, st.Revision(), who.Revision)
@@ -107,18 +107,18 @@ func TestSimpleTokens(t *testing.T) {
 	require.ErrorIs(t, err, ErrAuthFailed)
 
 	// A restarted member refuses the tokens that it issued before the restart.
-	refuses(t, of(1), st, alice)
-	knows(t, of(3), st, alice, "alice")
+	requireTokenRefused(t, of(1), st, alice)
+	requireTokenAccepted(t, of(3), st, alice, "alice")
 
 	b, err := base64.RawURLEncoding.DecodeString(alice)
 	require.NoError(t, err)
 	for i := range b { // any modification invalidates it
 		b[i] ^= 1
-		refuses(t, first, st, base64.RawURLEncoding.EncodeToString(b))
+		requireTokenRefused(t, first, st, base64.RawURLEncoding.EncodeToString(b))
 		b[i] ^= 1
 	}
 	for _, bad := range []string{"", "x", "made.7", alice[:len(alice)-1], alice[:40]} {
-		refuses(t, first, st, bad)
+		requireTokenRefused(t, first, st, bad)
 	}
 
 	// After an unrelated change the token stays valid, and its Identity has the new revision.
@@ -128,110 +128,110 @@ func TestSimpleTokens(t *testing.T) {
 	require.Equal(t, st.Revision(), who.Revision)
 }
 
-func TestSimpleTokensEnd(t *testing.T) {
+func TestSimpleTokensAreInvalidated(t *testing.T) {
 	for name, c := range map[string][]change{
-		"the password": {password("alice", "other")},
+		"the password": {changePassword("alice", "other")},
 		"the user":     {deleteUser("alice")},
 		"its return":   {deleteUser("alice"), addUser("alice")},
 		"all":          {disable},
 		"all and more": {disable, func(st *State) ([]Write, error) { return st.Enable([]byte("another secret")) }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			tb := population(t)
-			of := mint(t, "simple", clock.NewManual(begin), nil)
+			tb := sampleTable(t)
+			of := testTokensFactory(t, "simple", clock.NewManual(startTime), nil)
 			tokens, st := of(1), tb.do(t, enable)
-			alice, bob := issued(t, tokens, st, "alice"), issued(t, tokens, st, "bob")
-			knows(t, tokens, st, alice, "alice")
+			alice, bob := mustIssue(t, tokens, st, "alice"), mustIssue(t, tokens, st, "bob")
+			requireTokenAccepted(t, tokens, st, alice, "alice")
 			st = tb.do(t, c...)
-			refuses(t, tokens, st, alice)
-			refuses(t, of(2), st, alice) // Member 2, which has not cached the token, refuses it too.
+			requireTokenRefused(t, tokens, st, alice)
+			requireTokenRefused(t, of(2), st, alice) // Member 2, which has not cached the token, refuses it too.
 			if st.Enabled() && st.secret == "secret" {
-				knows(t, tokens, st, bob, "bob")
+				requireTokenAccepted(t, tokens, st, bob, "bob")
 			}
 		})
 	}
 }
 
-func TestSimpleTokensAge(t *testing.T) {
-	clk := clock.NewManual(begin)
-	of := mint(t, "simple", clk, nil)
+func TestSimpleTokenExpiry(t *testing.T) {
+	clk := clock.NewManual(startTime)
+	of := testTokensFactory(t, "simple", clk, nil)
 	used, other := of(1), of(2)
-	st := population(t).do(t, enable)
-	alice := issued(t, used, st, "alice")
+	st := sampleTable(t).do(t, enable)
+	alice := mustIssue(t, used, st, "alice")
 	for range 5 { // each use extends the token by a minute
 		clk.Advance(50 * time.Second)
-		knows(t, used, st, alice, "alice")
+		requireTokenAccepted(t, used, st, alice, "alice")
 	}
-	refuses(t, other, st, alice) // Only the member that saw these uses has extended the token.
+	requireTokenRefused(t, other, st, alice) // Only the member that saw these uses has extended the token.
 	clk.Advance(time.Minute)
-	knows(t, used, st, alice, "alice")
+	requireTokenAccepted(t, used, st, alice, "alice")
 	clk.Advance(time.Minute + time.Second)
-	refuses(t, used, st, alice)
-	refuses(t, used, st, alice)
+	requireTokenRefused(t, used, st, alice)
+	requireTokenRefused(t, used, st, alice)
 }
 
-// TestSimpleTokensOfOtherTimes checks that a token has the same lifetime on every member, even if
+// TestSimpleTokensWithClockSkew checks that a token has the same lifetime on every member, even if
 // their clocks differ.
-func TestSimpleTokensOfOtherTimes(t *testing.T) {
-	clk := clock.NewManual(begin)
-	times := fakeMembers{clock: clk, by: map[uint64]time.Duration{1: -time.Hour, 2: time.Hour}, unknownID: 9}
+func TestSimpleTokensWithClockSkew(t *testing.T) {
+	clk := clock.NewManual(startTime)
+	times := fakeMembers{clock: clk, clockOffsets: map[uint64]time.Duration{1: -time.Hour, 2: time.Hour}, unknownID: 9}
 	m, err := NewTokensFactory(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
 	require.NoError(t, err)
-	st := population(t).do(t, enable)
+	st := sampleTable(t).do(t, enable)
 	for _, made := range []uint64{1, 2, 3} {
 		for _, shown := range []uint64{1, 2, 3} {
 			maker, early, late := m(made, times), m(shown, times), m(shown, times)
 			if made == shown {
 				early, late = maker, maker
 			}
-			token := issued(t, maker, st, "alice")
+			token := mustIssue(t, maker, st, "alice")
 			clk.Advance(59 * time.Second)
-			knows(t, early, st, token, "alice")
+			requireTokenAccepted(t, early, st, token, "alice")
 			if made != shown {
 				clk.Advance(3 * time.Second)
-				refuses(t, late, st, token)
+				requireTokenRefused(t, late, st, token)
 			}
 		}
 	}
-	refuses(t, m(1, times), st, issued(t, m(9, fakeMembers{clock: clk}), st, "alice"))
+	requireTokenRefused(t, m(1, times), st, mustIssue(t, m(9, fakeMembers{clock: clk}), st, "alice"))
 }
 
-// TestSimpleTokensOfBackups upgrades the signing of tokens from a cluster-wide secret to per-member keys. Backups
+// TestSimpleTokensCannotBeForgedFromBackup upgrades the signing of tokens from a cluster-wide secret to per-member keys. Backups
 // contain that secret, so it must be useless for forging tokens afterwards. Clients must not notice the upgrade.
-func TestSimpleTokensOfBackups(t *testing.T) {
-	clk, upgrading := clock.NewManual(begin), true
+func TestSimpleTokensCannotBeForgedFromBackup(t *testing.T) {
+	clk, upgrading := clock.NewManual(startTime), true
 	m, err := NewTokensFactory(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
 	require.NoError(t, err)
-	st := population(t).do(t, enable)
+	st := sampleTable(t).do(t, enable)
 	members := fakeMembers{clock: clk, upgrading: &upgrading}
 	first, second := m(1, members), m(2, members)
 	// forge acts as an attacker who has read the cluster's signing secret from a backup.
-	forge := func() string { return issued(t, m(3, fakeMembers{clock: clk, upgrading: &upgrading}), st, "alice") }
+	forge := func() string { return mustIssue(t, m(3, fakeMembers{clock: clk, upgrading: &upgrading}), st, "alice") }
 
-	old, forged := issued(t, first, st, "alice"), forge()
-	knows(t, second, st, old, "alice")
-	knows(t, first, st, forged, "alice")
+	old, forged := mustIssue(t, first, st, "alice"), forge()
+	requireTokenAccepted(t, second, st, old, "alice")
+	requireTokenAccepted(t, first, st, forged, "alice")
 
 	upgrading = false
 	for _, tokens := range []Tokens{first, second} { // Tokens from before the upgrade stay valid for one TTL.
-		knows(t, tokens, st, old, "alice")
+		requireTokenAccepted(t, tokens, st, old, "alice")
 	}
-	refuses(t, m(2, members), st, old) // A newly started member refuses the old token at once.
-	own := issued(t, first, st, "alice")
-	knows(t, second, st, own, "alice")
+	requireTokenRefused(t, m(2, members), st, old) // A newly started member refuses the old token at once.
+	own := mustIssue(t, first, st, "alice")
+	requireTokenAccepted(t, second, st, own, "alice")
 	clk.Advance(40 * time.Second)
-	knows(t, first, st, forged, "alice")
+	requireTokenAccepted(t, first, st, forged, "alice")
 	clk.Advance(40 * time.Second)
 	for _, tokens := range []Tokens{first, second, m(4, members)} {
-		refuses(t, tokens, st, old)
-		refuses(t, tokens, st, forged)
+		requireTokenRefused(t, tokens, st, old)
+		requireTokenRefused(t, tokens, st, forged)
 	}
-	own = issued(t, first, st, "alice")
+	own = mustIssue(t, first, st, "alice")
 	upgrading = true // simulate a member that has not yet seen the upgrade finish
-	knows(t, m(5, members), st, own, "alice")
+	requireTokenAccepted(t, m(5, members), st, own, "alice")
 	forged = forge()
 	upgrading = false
-	refuses(t, m(6, members), st, forged)
+	requireTokenRefused(t, m(6, members), st, forged)
 
 	// A forged token is also refused if it claims to be signed with a member's key.
 	b, err := base64.RawURLEncoding.DecodeString(forged)
@@ -239,45 +239,45 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	b = b[:len(b)-tokenSignatureLen]
 	b[0] = versionMemberKey
 	b = append(b, sign([]byte("a guess"), st.secret, b)...)
-	refuses(t, first, st, base64.RawURLEncoding.EncodeToString(b))
+	requireTokenRefused(t, first, st, base64.RawURLEncoding.EncodeToString(b))
 }
 
 // TestSimpleTokensOfOldKeys checks a token whose signing key is two rotations old. A member accepts this token only if
 // it knows the token already.
 func TestSimpleTokensOfOldKeys(t *testing.T) {
-	clk := clock.NewManual(begin)
+	clk := clock.NewManual(startTime)
 	m, err := NewTokensFactory(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
 	require.NoError(t, err)
-	st := population(t).do(t, enable)
+	st := sampleTable(t).do(t, enable)
 	maker := m(1, fakeMembers{clock: clk})
-	old := issued(t, maker, st, "alice")
-	knows(t, m(2, fakeMembers{clock: clk, rotations: 1}), st, old, "alice")
-	refuses(t, m(2, fakeMembers{clock: clk, rotations: 2}), st, old)
-	knows(t, maker, st, old, "alice")
+	old := mustIssue(t, maker, st, "alice")
+	requireTokenAccepted(t, m(2, fakeMembers{clock: clk, rotations: 1}), st, old, "alice")
+	requireTokenRefused(t, m(2, fakeMembers{clock: clk, rotations: 2}), st, old)
+	requireTokenAccepted(t, maker, st, old, "alice")
 }
 
-// TestMemory checks that the token cache evicts invalid tokens and respects maxTokens.
-func TestMemory(t *testing.T) {
+// TestTokenCache checks that the token cache evicts invalid tokens and respects maxTokens.
+func TestTokenCache(t *testing.T) {
 	var m tokenCache[int]
 	good := func(n int) bool { return n > 0 }
-	m.put("old", 0, begin, good)
-	m.put("new", 1, begin.Add(sweepInterval), good)
+	m.put("old", 0, startTime, good)
+	m.put("new", 1, startTime.Add(sweepInterval), good)
 	_, ok := m.get("old")
 	require.False(t, ok)
 	v, ok := m.get("new")
 	require.True(t, ok)
 	require.Equal(t, 1, v)
 	for i := range maxTokens + 10 {
-		m.put(strconv.Itoa(i), 1, begin, good)
+		m.put(strconv.Itoa(i), 1, startTime, good)
 	}
 	require.Len(t, m.tokens, maxTokens)
 }
 
 func TestNoTokens(t *testing.T) {
-	tokens, st := mint(t, "", clock.Real{}, nil)(1), population(t).do(t, enable)
+	tokens, st := testTokensFactory(t, "", clock.Real{}, nil)(1), sampleTable(t).do(t, enable)
 	_, err := tokens.Issue(st, "alice")
 	require.ErrorIs(t, err, ErrAuthFailed)
-	refuses(t, tokens, st, "x")
+	requireTokenRefused(t, tokens, st, "x")
 }
 
 func TestParseTokenSpec(t *testing.T) {
@@ -322,7 +322,7 @@ func keyFiles(t *testing.T) map[string][]byte {
 
 func TestJWTs(t *testing.T) {
 	files := keyFiles(t)
-	st := population(t).do(t, enable)
+	st := sampleTable(t).do(t, enable)
 	for method, options := range map[string]struct{ private, public string }{
 		"RS256": {"rsa.key", "rsa.pub"},
 		"PS384": {"rsa.key", "rsa.pub"},
@@ -331,30 +331,30 @@ func TestJWTs(t *testing.T) {
 		"HS512": {"secret", ""},
 	} {
 		t.Run(method, func(t *testing.T) {
-			clk := clock.NewManual(begin)
-			signer := mint(t, "jwt,ttl=10m,sign-method="+method+",priv-key="+options.private, clk, files)(1)
-			alice := issued(t, signer, st, "alice")
+			clk := clock.NewManual(startTime)
+			signer := testTokensFactory(t, "jwt,ttl=10m,sign-method="+method+",priv-key="+options.private, clk, files)(1)
+			alice := mustIssue(t, signer, st, "alice")
 			verifiers := []Tokens{signer}
 			if options.public != "" {
 				both := "jwt,sign-method=" + method + ",pub-key=" + options.public + ",priv-key=" + options.private
-				only := mint(t, "jwt,sign-method="+method+",pub-key="+options.public, clk, files)(2)
+				only := testTokensFactory(t, "jwt,sign-method="+method+",pub-key="+options.public, clk, files)(2)
 				_, err := only.Issue(st, "alice")
 				require.ErrorIs(t, err, ErrVerifyOnly)
-				verifiers = append(verifiers, mint(t, both, clk, files)(3), only)
+				verifiers = append(verifiers, testTokensFactory(t, both, clk, files)(3), only)
 			}
-			after := population(t).do(t, enable, addRole("more"))
+			after := sampleTable(t).do(t, enable, addRole("more"))
 			for _, v := range verifiers {
 				for range 2 { // the second call hits the cache
 					who, ok := v.Verify(after, alice)
 					require.True(t, ok)
 					require.Equal(t, identityOf(st, "alice"), who, "the identity keeps the token's revision")
 				}
-				refuses(t, v, st, alice[:len(alice)-4]+"AAAA")
+				requireTokenRefused(t, v, st, alice[:len(alice)-4]+"AAAA")
 			}
 			clk.Advance(10 * time.Minute)
 			for _, v := range verifiers {
-				refuses(t, v, st, alice)
-				refuses(t, v, st, alice)
+				requireTokenRefused(t, v, st, alice)
+				requireTokenRefused(t, v, st, alice)
 			}
 		})
 	}
@@ -380,7 +380,7 @@ func TestNewTokensFactoryRefuses(t *testing.T) {
 		"jots": errOptions,
 	} {
 		t.Run(spec, func(t *testing.T) {
-			_, err := NewTokensFactory(TokenConfig{Spec: spec, Clock: clock.Real{}, ReadFile: reads(files)})
+			_, err := NewTokensFactory(TokenConfig{Spec: spec, Clock: clock.Real{}, ReadFile: fakeReadFile(files)})
 			require.Error(t, err)
 			if want != nil {
 				require.ErrorIs(t, err, want)

@@ -149,7 +149,7 @@ func TestFrozenPrune(t *testing.T) {
 			bucket := &memBucket{objects: map[string][]byte{}}
 			cfg := backup.Config{Store: bucket}
 			for _, names := range [][2]string{{"pruned", "of an old failure"}, {"kept", "of a recent failure"}} {
-				_, err := create(t.Context(), cfg, only(names[0]), 5, epoch)
+				_, err := create(t.Context(), cfg, only(names[0]), 5, baseTime)
 				require.NoError(t, err)
 				require.NoError(t, begin(t, cfg, only(names[1])).Close())
 			}
@@ -168,7 +168,7 @@ func TestFrozenPrune(t *testing.T) {
 				// now mistake these files for garbage, because no manifest lists them and they predate the newest
 				// backup.
 				to = begin(t, cfg, all)
-				_, err := create(t.Context(), cfg, only("kept"), 6, epoch)
+				_, err := create(t.Context(), cfg, only("kept"), 6, baseTime)
 				require.NoError(t, err)
 				if !overlap {
 					finish()
@@ -202,7 +202,7 @@ func TestFrozenBackup(t *testing.T) {
 	for _, pruned := range []bool{false, true} {
 		bucket := &memBucket{objects: map[string][]byte{}}
 		cfg := backup.Config{Store: bucket}
-		_, err := create(t.Context(), cfg, content{"old": "1"}, 5, epoch)
+		_, err := create(t.Context(), cfg, content{"old": "1"}, 5, baseTime)
 		require.NoError(t, err)
 		before := maps.Clone(bucket.objects)
 		m := &backup.Manifest{Revision: 7, Routes: catalog(t, cfg).Backups[0].Routes}
@@ -234,7 +234,7 @@ func beginIncrement(t *testing.T, cfg backup.Config) *backup.Creation {
 	return to
 }
 
-func onLine(revision int64) *backup.Manifest {
+func manifestAt(revision int64) *backup.Manifest {
 	return &backup.Manifest{Revision: revision, Routes: route.CoreOnly().String(), Line: backup.LineName("x"), Mark: backup.Mark{Revision: revision}}
 }
 
@@ -245,12 +245,12 @@ func TestLateManifest(t *testing.T) {
 		bucket := &memBucket{objects: map[string][]byte{}}
 		cfg := backup.Config{Store: bucket}
 		for _, revision := range []int64{4, 5} {
-			_, err := add(t.Context(), cfg, content{"x": strings.Repeat("larger than the increment", 10)}, onLine(revision), epoch, 0)
+			_, err := add(t.Context(), cfg, content{"x": strings.Repeat("larger than the increment", 10)}, manifestAt(revision), baseTime, 0)
 			require.NoError(t, err)
 		}
-		late, m := beginIncrement(t, cfg), onLine(7)
+		late, m := beginIncrement(t, cfg), manifestAt(7)
 		if overtaken {
-			_, err := add(t.Context(), cfg, content{"y": "another checkpoint"}, onLine(6), epoch, 0)
+			_, err := add(t.Context(), cfg, content{"y": "another checkpoint"}, manifestAt(6), baseTime, 0)
 			require.NoError(t, err)
 		}
 		require.NoError(t, late.Close())
@@ -278,11 +278,11 @@ func TestLateManifest(t *testing.T) {
 // must be random.
 func TestIDsOfTwoWriters(t *testing.T) {
 	bucket := &memBucket{objects: map[string][]byte{}}
-	first, err := create(t.Context(), backup.Config{Store: bucket}, content{"x": "1"}, 5, epoch.Add(time.Hour))
+	first, err := create(t.Context(), backup.Config{Store: bucket}, content{"x": "1"}, 5, baseTime.Add(time.Hour))
 	require.NoError(t, err)
 	ids := map[string]bool{}
 	for range 10 {
-		m, err := create(t.Context(), backup.Config{Store: &memBucket{objects: maps.Clone(bucket.objects)}}, content{"x": "1"}, 6, epoch)
+		m, err := create(t.Context(), backup.Config{Store: &memBucket{objects: maps.Clone(bucket.objects)}}, content{"x": "1"}, 6, baseTime)
 		require.NoError(t, err)
 		require.Greater(t, m.ID, first.ID)
 		ids[m.ID] = true
@@ -298,7 +298,7 @@ func TestFormatOfFullBackups(t *testing.T) {
 		1: {Dir: "r", FS: engine.NewMem()},
 		2: {Store: &memBucket{objects: map[string][]byte{}}},
 	} {
-		m, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+		m, err := create(t.Context(), cfg, content{"x": "1"}, 5, baseTime)
 		require.NoError(t, err)
 		require.Equal(t, format, m.Format)
 	}
@@ -314,13 +314,13 @@ func TestPruneBeforeFirstBackup(t *testing.T) {
 	require.NoError(t, begin(t, cfg, c).Close())
 	_, err = prune(t.Context(), cfg, 1)
 	require.NoError(t, err)
-	m, err := create(t.Context(), cfg, c, 5, epoch)
+	m, err := create(t.Context(), cfg, c, 5, baseTime)
 	require.NoError(t, err)
 	require.Zero(t, m.NewBytes)
 }
 
 // A bucket that holds only another writer's lock counts as empty.
-func TestCreateBesideALock(t *testing.T) {
+func TestCreateInBucketWithOnlyLock(t *testing.T) {
 	bucket := &memBucket{objects: map[string][]byte{"locks/create-ABCDEFGHIJKLMNOPQRSTUVWXYZ": nil}}
 	_, err := backup.OpenOrCreate(t.Context(), backup.Config{Store: bucket})
 	require.NoError(t, err)

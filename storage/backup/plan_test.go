@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-func second(n int) time.Time { return epoch.Add(time.Duration(n) * time.Second) }
+func atSecond(n int) time.Time { return baseTime.Add(time.Duration(n) * time.Second) }
 
 // addSegment adds a segment without versions.
 func addSegment(t *testing.T, cfg backup.Config, line string, after, to int64, now time.Time, moments ...mvcc.Moment) {
@@ -58,21 +58,21 @@ func coverage(t *testing.T, cfg backup.Config) (text string) {
 
 func TestPlans(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-	addToLine(t, cfg, "a", 10, second(0))
-	addSegment(t, cfg, "a", 10, 20, second(10), mvcc.Moment{Revision: 11, Time: second(2)}, mvcc.Moment{Revision: 16, Time: second(7)})
-	addSegment(t, cfg, "a", 20, 20, second(20))
-	addToLine(t, cfg, "a", 25, second(25)) // within a segment
-	addSegment(t, cfg, "a", 20, 30, second(30))
-	addSegment(t, cfg, "a", 30, 35, second(1e9)) // The clock jumps forward.
-	addSegment(t, cfg, "a", 35, 40, second(40))
-	addSegment(t, cfg, "a", 40, 45, second(-1e9)) // The clock jumps back.
-	addSegment(t, cfg, "a", 45, 50, second(50))
-	addSegment(t, cfg, "a", 50, 60, second(60))
-	addSegment(t, cfg, "a", 70, 80, second(80)) // This segment is unusable: revisions 61 to 70 are missing.
-	addToLine(t, cfg, "a", 90, second(90))
-	addSegment(t, cfg, "a", 93, 96, second(96)) // A second writer added this segment.
-	addSegment(t, cfg, "a", 90, 99, second(99))
-	addToLine(t, cfg, "b", 99, second(200))
+	addToLine(t, cfg, "a", 10, atSecond(0))
+	addSegment(t, cfg, "a", 10, 20, atSecond(10), mvcc.Moment{Revision: 11, Time: atSecond(2)}, mvcc.Moment{Revision: 16, Time: atSecond(7)})
+	addSegment(t, cfg, "a", 20, 20, atSecond(20))
+	addToLine(t, cfg, "a", 25, atSecond(25)) // within a segment
+	addSegment(t, cfg, "a", 20, 30, atSecond(30))
+	addSegment(t, cfg, "a", 30, 35, atSecond(1e9)) // The clock jumps forward.
+	addSegment(t, cfg, "a", 35, 40, atSecond(40))
+	addSegment(t, cfg, "a", 40, 45, atSecond(-1e9)) // The clock jumps back.
+	addSegment(t, cfg, "a", 45, 50, atSecond(50))
+	addSegment(t, cfg, "a", 50, 60, atSecond(60))
+	addSegment(t, cfg, "a", 70, 80, atSecond(80)) // This segment is unusable: revisions 61 to 70 are missing.
+	addToLine(t, cfg, "a", 90, atSecond(90))
+	addSegment(t, cfg, "a", 93, 96, atSecond(96)) // A second writer added this segment.
+	addSegment(t, cfg, "a", 90, 99, atSecond(99))
+	addToLine(t, cfg, "b", 99, atSecond(200))
 	require.Equal(t, "a:10-60 a:90-99 b:99-99 ", coverage(t, cfg))
 
 	c := catalog(t, cfg)
@@ -87,21 +87,21 @@ func TestPlans(t *testing.T) {
 		return fmt.Sprint(text, " partial=", p.Partial)
 	}
 	for at, want := range map[backup.Point]string{
-		{Revision: 10}:     "10 from 10 partial=false",
-		{Revision: 15}:     "15 from 10,20 partial=true",
-		{Revision: 20}:     "20 from 10,20,20 partial=false",
-		{Revision: 22}:     "22 from 10,20,20,30 partial=true",
-		{Revision: 27}:     "27 from 25,30 partial=true",
-		{Revision: 75}:     "nearest earlier moment is revision 60 (2026-01-02T03:05:05Z); the nearest later moment is revision 90",
-		{Revision: 96}:     "96 from 90,99 partial=true",
-		{Revision: 99}:     "choose one with --line",
-		{Time: second(-1)}: "does not cover", // before the first backup
-		{Time: second(75)}: "does not cover",
-		{Time: second(1)}:  "10 from 10 partial=false",
-		{Time: second(5)}:  "15 from 10,20 partial=true",
-		{Time: second(15)}: "20 from 10,20 partial=false",
-		{Time: second(55)}: "60 from 25,30,35,40,45,50,60 partial=true",
-		{Time: second(60)}: "60 from 25,30,35,40,45,50,60 partial=false",
+		{Revision: 10}:       "10 from 10 partial=false",
+		{Revision: 15}:       "15 from 10,20 partial=true",
+		{Revision: 20}:       "20 from 10,20,20 partial=false",
+		{Revision: 22}:       "22 from 10,20,20,30 partial=true",
+		{Revision: 27}:       "27 from 25,30 partial=true",
+		{Revision: 75}:       "nearest earlier moment is revision 60 (2026-01-02T03:05:05Z); the nearest later moment is revision 90",
+		{Revision: 96}:       "96 from 90,99 partial=true",
+		{Revision: 99}:       "choose one with --line",
+		{Time: atSecond(-1)}: "does not cover", // before the first backup
+		{Time: atSecond(75)}: "does not cover",
+		{Time: atSecond(1)}:  "10 from 10 partial=false",
+		{Time: atSecond(5)}:  "15 from 10,20 partial=true",
+		{Time: atSecond(15)}: "20 from 10,20 partial=false",
+		{Time: atSecond(55)}: "60 from 25,30,35,40,45,50,60 partial=true",
+		{Time: atSecond(60)}: "60 from 25,30,35,40,45,50,60 partial=false",
 	} {
 		require.Contains(t, describe(c.At(t.Context(), "", at)), want, at)
 	}
@@ -149,7 +149,7 @@ func TestRetention(t *testing.T) {
 func TestRetentionWithoutSchedule(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	for i, days := range []int{0, 1, 2, 3, 4, 5000} {
-		_, err := create(t.Context(), cfg, content{"x": "1"}, int64(i+1), epoch.AddDate(0, 0, days))
+		_, err := create(t.Context(), cfg, content{"x": "1"}, int64(i+1), baseTime.AddDate(0, 0, days))
 		require.NoError(t, err)
 	}
 	_, err := open(t, cfg).Prune(t.Context(), backup.Retention{Within: 72 * time.Hour})
@@ -161,26 +161,26 @@ func TestRetentionWithoutSchedule(t *testing.T) {
 // although the newest backup is on line "b".
 func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-	addToLine(t, cfg, "a", 10, second(0))
-	addToLine(t, cfg, "a", 20, second(10))
-	addToLine(t, cfg, "b", 25, second(20))
-	addSegment(t, cfg, "a", 20, 30, second(30))
+	addToLine(t, cfg, "a", 10, atSecond(0))
+	addToLine(t, cfg, "a", 20, atSecond(10))
+	addToLine(t, cfg, "b", 25, atSecond(20))
+	addSegment(t, cfg, "a", 20, 30, atSecond(30))
 	_, err := prune(t.Context(), cfg, 1)
 	require.NoError(t, err)
 	require.Equal(t, "a:20-30 b:25-25 ", coverage(t, cfg))
 
-	addToLine(t, cfg, "b", 40, second(40))
+	addToLine(t, cfg, "b", 40, atSecond(40))
 	_, err = prune(t.Context(), cfg, 1)
 	require.NoError(t, err)
 	require.Equal(t, "b:40-40 ", coverage(t, cfg))
 }
 
-// TestNewestBehindDamage checks that Catalog.Newest does not fall back to an older Line if the newest manifest is
+// TestNewestWithDamagedManifest checks that Catalog.Newest does not fall back to an older Line if the newest manifest is
 // damaged.
-func TestNewestBehindDamage(t *testing.T) {
+func TestNewestWithDamagedManifest(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-	addToLine(t, cfg, "a", 10, second(0))
-	addToLine(t, cfg, "b", 20, second(10))
+	addToLine(t, cfg, "a", 10, atSecond(0))
+	addToLine(t, cfg, "b", 20, atSecond(10))
 	f, err := cfg.FS.Create("r/backups/"+list(t, cfg)[1]+".json", "test")
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
@@ -190,8 +190,8 @@ func TestNewestBehindDamage(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// failing wraps fs so that one kind of operation fails if the path contains the given substring.
-func failing(fs engine.FS, kind errorfs.OpKind, part string, err error) engine.FS {
+// failingFS wraps fs so that one kind of operation fails if the path contains the given substring.
+func failingFS(fs engine.FS, kind errorfs.OpKind, part string, err error) engine.FS {
 	return engine.WrapFaulty(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == kind && strings.Contains(op.Path, part) {
 			return err
@@ -206,18 +206,18 @@ func memScratch(fs engine.FS) backup.Scratch {
 
 // If reading the repository fails or the scratch directory is unusable, Verify reports an error. It must not report
 // the backup as damaged.
-func TestVerifyCannotCheck(t *testing.T) {
+func TestVerifyIOErrorIsNotDamage(t *testing.T) {
 	mem := engine.NewMem()
-	addToLine(t, backup.Config{Dir: "r", FS: mem}, "a", 10, second(10))
+	addToLine(t, backup.Config{Dir: "r", FS: mem}, "a", 10, atSecond(10))
 	for _, tc := range []struct {
 		repository, scratch engine.FS
 		want                error
 	}{
-		{failing(mem, errorfs.OpOpen, "r/files/", syscall.EACCES), engine.NewMem(), syscall.EACCES},
-		{failing(mem, errorfs.OpFileRead, "r/files/", syscall.ESTALE), engine.NewMem(), syscall.ESTALE},
-		{mem, failing(engine.NewMem(), errorfs.OpFileWrite, "", syscall.ENOSPC), syscall.ENOSPC},
-		{mem, failing(engine.NewMem(), errorfs.OpFileWrite, "", syscall.EIO), syscall.EIO},
-		{mem, failing(engine.NewMem(), errorfs.OpMkdirAll, "", syscall.EROFS), syscall.EROFS},
+		{failingFS(mem, errorfs.OpOpen, "r/files/", syscall.EACCES), engine.NewMem(), syscall.EACCES},
+		{failingFS(mem, errorfs.OpFileRead, "r/files/", syscall.ESTALE), engine.NewMem(), syscall.ESTALE},
+		{mem, failingFS(engine.NewMem(), errorfs.OpFileWrite, "", syscall.ENOSPC), syscall.ENOSPC},
+		{mem, failingFS(engine.NewMem(), errorfs.OpFileWrite, "", syscall.EIO), syscall.EIO},
+		{mem, failingFS(engine.NewMem(), errorfs.OpMkdirAll, "", syscall.EROFS), syscall.EROFS},
 	} {
 		cfg := backup.Config{Dir: "r", FS: tc.repository}
 		c, got := catalog(t, cfg), backup.VerifyResult{}
@@ -232,8 +232,8 @@ func TestVerifyCannotCheck(t *testing.T) {
 // the files. The failed database must not affect the check of the next backup.
 func TestVerifyAfterFailedFlush(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-	addToLine(t, cfg, "a", 10, second(10))
-	addToLine(t, cfg, "b", 20, second(20))
+	addToLine(t, cfg, "a", 10, atSecond(10))
+	addToLine(t, cfg, "b", 20, atSecond(20))
 	var isFull atomic.Bool
 	disk := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		// This test's backups have no tables, so only a flush writes one.
@@ -262,11 +262,11 @@ func TestVerifyAfterFailedFlush(t *testing.T) {
 }
 
 // If a prune removes a backup after the catalog was read, Verify does not report that backup as damaged.
-func TestVerifyBesidePrune(t *testing.T) {
+func TestVerifyDuringPrune(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-	old, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	old, err := create(t.Context(), cfg, content{"x": "1"}, 5, baseTime)
 	require.NoError(t, err)
-	_, err = create(t.Context(), cfg, content{"x": "2"}, 6, second(1))
+	_, err = create(t.Context(), cfg, content{"x": "2"}, 6, atSecond(1))
 	require.NoError(t, err)
 	checks := catalog(t, cfg).Checks([]string{old.ID})
 	_, err = prune(t.Context(), cfg, 1)
@@ -277,9 +277,9 @@ func TestVerifyBesidePrune(t *testing.T) {
 	require.ErrorContains(t, got.Err, "prune")
 }
 
-// TestHoles checks Find and Verify when the changes of revisions 21 to 30 are lost, or were compacted before
+// TestRevisionGaps checks Find and Verify when the changes of revisions 21 to 30 are lost, or were compacted before
 // they were stored.
-func TestHoles(t *testing.T) {
+func TestRevisionGaps(t *testing.T) {
 	const hole = "revisions 21 to 30 are missing, so the later segments up to revision 50"
 	for _, compacted := range []int64{5, 25} {
 		cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
@@ -293,19 +293,19 @@ func TestHoles(t *testing.T) {
 			}))
 			return text
 		}
-		addToLine(t, cfg, "a", 10, second(10))
-		addSegment(t, cfg, "a", 10, 20, second(20))
+		addToLine(t, cfg, "a", 10, atSecond(10))
+		addSegment(t, cfg, "a", 10, 20, atSecond(20))
 		require.NotContains(t, damage(), "are missing")
 
-		addHead(t, cfg, "a", backup.ChangesHead{After: backup.Mark{Revision: 30}, To: backup.Mark{Revision: 40}, Time: second(40), Compacted: compacted}, nil)
-		addSegment(t, cfg, "a", 40, 50, second(50))
+		addHead(t, cfg, "a", backup.ChangesHead{After: backup.Mark{Revision: 30}, To: backup.Mark{Revision: 40}, Time: atSecond(40), Compacted: compacted}, nil)
+		addSegment(t, cfg, "a", 40, 50, atSecond(50))
 		_, err := catalog(t, cfg).Find(backup.Latest)
 		require.ErrorContains(t, err, hole)
 		require.ErrorContains(t, err, "--at=20")
 		require.Contains(t, damage(), hole)
 
-		addToLine(t, cfg, "a", 55, second(55))
-		addSegment(t, cfg, "a", 50, 60, second(60))
+		addToLine(t, cfg, "a", 55, atSecond(55))
+		addSegment(t, cfg, "a", 50, 60, atSecond(60))
 		p, err := catalog(t, cfg).Find(backup.Latest)
 		require.NoError(t, err)
 		require.EqualValues(t, 60, p.Revision)
@@ -313,7 +313,7 @@ func TestHoles(t *testing.T) {
 
 		// A hole is harmless if a compaction caused it, and Verify learns that from the next segment. If that segment
 		// is unreadable, Verify must report a read error instead of damage.
-		c, unreadable := catalog(t, cfg), backup.Config{Dir: "r", FS: failing(cfg.FS, errorfs.OpOpen, "r/changes/", syscall.EACCES)}
+		c, unreadable := catalog(t, cfg), backup.Config{Dir: "r", FS: failingFS(cfg.FS, errorfs.OpOpen, "r/changes/", syscall.EACCES)}
 		var errs []error
 		require.NoError(t, open(t, unreadable).Verify(t.Context(), c.Checks(c.IDs), memScratch(engine.NewMem()), func(v backup.VerifyResult) {
 			require.NotContains(t, strings.Join(v.Damage, "\n"), hole)
@@ -324,7 +324,7 @@ func TestHoles(t *testing.T) {
 		_, err = open(t, cfg).Prune(t.Context(), backup.Retention{Last: 1})
 		require.NoError(t, err)
 		// Prune can keep an old backup and remove the segments after it. Such a gap is not damage.
-		addToLine(t, cfg, "a", 10, second(10))
+		addToLine(t, cfg, "a", 10, atSecond(10))
 		require.NotContains(t, damage(), "are missing")
 	}
 }
@@ -348,10 +348,10 @@ func TestLatestOfTwoLines(t *testing.T) {
 			}, now, 0)
 			require.NoError(t, err)
 		}
-		begin("before a restore", 1000, second(0), false)
-		begin("a", 10, second(10), false)
-		addSegment(t, cfg, "a", 10, 30, second(30))
-		begin("b", c.revision, second(40), c.unconfirmed)
+		begin("before a restore", 1000, atSecond(0), false)
+		begin("a", 10, atSecond(10), false)
+		addSegment(t, cfg, "a", 10, 30, atSecond(30))
+		begin("b", c.revision, atSecond(40), c.unconfirmed)
 		p, err := catalog(t, cfg).Find(backup.Latest)
 		require.NoError(t, err, name)
 		require.Equal(t, c.want, p.Revision, name)
@@ -368,8 +368,8 @@ func TestLatestOfTwoLines(t *testing.T) {
 // a member whose clock is behind.
 func TestLatestOfOneRevision(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-	addToLine(t, cfg, "a", 10, second(300))
-	addToLine(t, cfg, "a", 10, second(60))
+	addToLine(t, cfg, "a", 10, atSecond(300))
+	addToLine(t, cfg, "a", 10, atSecond(60))
 	p, err := catalog(t, cfg).Find(backup.Latest)
 	require.NoError(t, err)
 	require.Equal(t, list(t, cfg)[1], p.Backup.ID)
@@ -384,15 +384,15 @@ func TestBackupAmongSegmentsOfOneRevision(t *testing.T) {
 		require.NoError(t, err)
 		return p
 	}
-	addToLine(t, cfg, "x", 5, second(0))
-	addSegment(t, cfg, "x", 5, 10, second(300))
-	addToLine(t, cfg, "x", 10, second(60))
+	addToLine(t, cfg, "x", 5, atSecond(0))
+	addSegment(t, cfg, "x", 5, 10, atSecond(300))
+	addToLine(t, cfg, "x", 10, atSecond(60))
 	require.Empty(t, latest().Segments)
 
 	to := beginIncrement(t, cfg)
-	addSegment(t, cfg, "x", 10, 10, second(300).Add(time.Millisecond)) // See ChangesHead.OrderedAfter.
-	m := onLine(10)
-	m.MemberTime = second(61)
+	addSegment(t, cfg, "x", 10, 10, atSecond(300).Add(time.Millisecond)) // See ChangesHead.OrderedAfter.
+	m := manifestAt(10)
+	m.MemberTime = atSecond(61)
 	require.NoError(t, to.Finish(t.Context(), m))
 	require.NoError(t, to.Close())
 	require.Equal(t, m.ID, latest().Backup.ID)

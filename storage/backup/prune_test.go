@@ -30,11 +30,11 @@ func TestPruneWithoutOneKey(t *testing.T) {
 	}
 	_, err = backup.OpenOrCreate(t.Context(), with(first))
 	require.NoError(t, err)
-	m, err := create(t.Context(), with(added+first), content{"x": "1"}, 5, epoch)
+	m, err := create(t.Context(), with(added+first), content{"x": "1"}, 5, baseTime)
 	require.NoError(t, err)
-	_, err = create(t.Context(), with(first), content{"x": "1"}, 6, second(1))
+	_, err = create(t.Context(), with(first), content{"x": "1"}, 6, atSecond(1))
 	require.ErrorContains(t, err, "encrypted with another key", "a backup must not use a file that it cannot decrypt")
-	_, err = create(t.Context(), with(first), content{"x": "2"}, 6, second(1))
+	_, err = create(t.Context(), with(first), content{"x": "2"}, 6, atSecond(1))
 	require.NoError(t, err)
 
 	for _, rule := range []backup.Retention{{Last: 2}, {Within: time.Hour}, {Last: 1, Weekly: 4}} {
@@ -52,9 +52,9 @@ func TestPruneWithoutOneKey(t *testing.T) {
 func TestPruneAfterKilledPrune(t *testing.T) {
 	mem := engine.NewCrashableMem()
 	cfg := backup.Config{Dir: "r", FS: mem}
-	old, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	old, err := create(t.Context(), cfg, content{"x": "1"}, 5, baseTime)
 	require.NoError(t, err)
-	kept, err := create(t.Context(), cfg, content{"x": "2"}, 6, second(1))
+	kept, err := create(t.Context(), cfg, content{"x": "2"}, 6, atSecond(1))
 	require.NoError(t, err)
 	require.NoError(t, mem.Remove("r/backups/"+old.ID+".json"))
 	p, err := prune(t.Context(), cfg, 1)
@@ -69,13 +69,13 @@ func TestPruneAfterKilledPrune(t *testing.T) {
 func TestPruneWithHiddenManifest(t *testing.T) {
 	mem := engine.NewMem()
 	cfg := backup.Config{Dir: "r", FS: mem}
-	m, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	m, err := create(t.Context(), cfg, content{"x": "1"}, 5, baseTime)
 	require.NoError(t, err)
-	hiding := hide(mem, m.ID)
+	hiding := hidingFS(mem, m.ID)
 	_, err = prune(t.Context(), backup.Config{Dir: "r", FS: hiding}, 1)
 	require.ErrorContains(t, err, "nothing was removed")
 	check(t, cfg, m.ID, content{"x": "1"})
-	_, err = create(t.Context(), backup.Config{Dir: "r", FS: hiding}, content{"x": "2"}, 6, second(1))
+	_, err = create(t.Context(), backup.Config{Dir: "r", FS: hiding}, content{"x": "2"}, 6, atSecond(1))
 	require.NoError(t, err, "the hidden manifest must not prevent new backups")
 }
 
@@ -83,9 +83,9 @@ func TestPruneWithHiddenManifest(t *testing.T) {
 func TestPruneWithIncompleteBackup(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	one, two := content{"x": "1"}, content{"x": "2"}
-	m, err := create(t.Context(), cfg, one, 5, epoch)
+	m, err := create(t.Context(), cfg, one, 5, baseTime)
 	require.NoError(t, err)
-	_, err = create(t.Context(), cfg, two, 6, second(1))
+	_, err = create(t.Context(), cfg, two, 6, atSecond(1))
 	require.NoError(t, err)
 	sum := two.file("x").SHA.String()
 	require.NoError(t, cfg.FS.Remove("r/files/"+sum[:2]+"/"+sum))
@@ -93,7 +93,7 @@ func TestPruneWithIncompleteBackup(t *testing.T) {
 	require.ErrorContains(t, err, "nothing was removed")
 	check(t, cfg, m.ID, one)
 
-	_, err = create(t.Context(), cfg, content{"x": "3"}, 7, second(2))
+	_, err = create(t.Context(), cfg, content{"x": "3"}, 7, atSecond(2))
 	require.NoError(t, err)
 	p, err := prune(t.Context(), cfg, 1)
 	require.NoError(t, err)
@@ -104,7 +104,7 @@ func TestPruneWithIncompleteBackup(t *testing.T) {
 func TestKeepsUnrelatedFiles(t *testing.T) {
 	backUpAndPrune := func(t *testing.T, cfg backup.Config) {
 		t.Helper()
-		_, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+		_, err := create(t.Context(), cfg, content{"x": "1"}, 5, baseTime)
 		require.NoError(t, err)
 		_, err = prune(t.Context(), cfg, 1)
 		require.NoError(t, err)
@@ -124,7 +124,7 @@ func TestKeepsUnrelatedFiles(t *testing.T) {
 			outer, inner := backup.Config{Dir: "r", FS: mem}, backup.Config{Dir: "r/" + dir, FS: mem}
 			_, err := backup.OpenOrCreate(t.Context(), outer)
 			require.NoError(t, err)
-			m, err := create(t.Context(), inner, content{"x": "2"}, 5, epoch)
+			m, err := create(t.Context(), inner, content{"x": "2"}, 5, baseTime)
 			require.NoError(t, err)
 			backUpAndPrune(t, outer)
 			check(t, inner, m.ID, content{"x": "2"})
@@ -135,27 +135,27 @@ func TestKeepsUnrelatedFiles(t *testing.T) {
 // A listed manifest cannot be found. Latest may ignore an older backup, but must not skip the newest.
 func TestLatestWithHiddenManifest(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-	older, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	older, err := create(t.Context(), cfg, content{"x": "1"}, 5, baseTime)
 	require.NoError(t, err)
-	newest, err := create(t.Context(), cfg, content{"x": "2"}, 6, second(1))
+	newest, err := create(t.Context(), cfg, content{"x": "2"}, 6, atSecond(1))
 	require.NoError(t, err)
 
-	p, err := catalog(t, backup.Config{Dir: "r", FS: hide(cfg.FS, older.ID)}).Find(backup.Latest)
+	p, err := catalog(t, backup.Config{Dir: "r", FS: hidingFS(cfg.FS, older.ID)}).Find(backup.Latest)
 	require.NoError(t, err)
 	require.Equal(t, newest.ID, p.Backup.ID)
-	_, err = catalog(t, backup.Config{Dir: "r", FS: hide(cfg.FS, newest.ID)}).Find(backup.Latest)
+	_, err = catalog(t, backup.Config{Dir: "r", FS: hidingFS(cfg.FS, newest.ID)}).Find(backup.Latest)
 	require.ErrorContains(t, err, newest.ID)
 }
 
 // TestCatalogDuringPrune adds a backup and prunes the only older one, while a reader is about to open its manifest.
 func TestCatalogDuringPrune(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-	older, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	older, err := create(t.Context(), cfg, content{"x": "1"}, 5, baseTime)
 	require.NoError(t, err)
 	var newest *backup.Manifest
 	overtaken := engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) (err error) {
 		if newest == nil && strings.Contains(op.Path, older.ID) {
-			if newest, err = create(t.Context(), cfg, content{"x": "2"}, 6, second(1)); err == nil {
+			if newest, err = create(t.Context(), cfg, content{"x": "2"}, 6, atSecond(1)); err == nil {
 				_, err = prune(t.Context(), cfg, 1)
 			}
 		}
@@ -166,8 +166,8 @@ func TestCatalogDuringPrune(t *testing.T) {
 	require.Equal(t, []string{newest.ID}, c.IDs)
 }
 
-// hide returns a file system in which paths that contain name are listed, but cannot be found.
-func hide(base engine.FS, name string) engine.FS {
+// hidingFS returns a file system in which paths that contain name are listed, but cannot be found.
+func hidingFS(base engine.FS, name string) engine.FS {
 	return engine.WrapFaulty(base, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if (op.Kind == errorfs.OpOpen || op.Kind == errorfs.OpStat) && strings.Contains(op.Path, name) {
 			return fs.ErrNotExist

@@ -26,7 +26,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-var epoch = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+var baseTime = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
 // content maps the names of a backup's files to their content.
 type content map[string]string
@@ -113,8 +113,8 @@ func check(t *testing.T, cfg backup.Config, id string, c content) {
 	}
 }
 
-// whole fails the test unless all backups can be read.
-func whole(t *testing.T, cfg backup.Config) {
+// requireAllReadable fails the test unless all backups can be read.
+func requireAllReadable(t *testing.T, cfg backup.Config) {
 	t.Helper()
 	if _, err := cfg.FS.Stat("r/REPOSITORY"); err != nil {
 		return // The repository was not created yet.
@@ -143,11 +143,11 @@ func TestRepository(t *testing.T) {
 	cfg := backup.Config{Dir: filepath.Join(t.TempDir(), "a", "b")}
 	one := content{"x.sst": "shared", "MANIFEST": "1", "marker": "", "other": ""}
 	two := content{"x.sst": "shared", "MANIFEST": "2"}
-	first, err := create(t.Context(), cfg, one, 5, epoch)
+	first, err := create(t.Context(), cfg, one, 5, baseTime)
 	require.NoError(t, err)
 	require.EqualValues(t, 7, first.NewBytes)
 	// The clock was set back.
-	second, err := create(t.Context(), cfg, two, 6, epoch.Add(-time.Hour))
+	second, err := create(t.Context(), cfg, two, 6, baseTime.Add(-time.Hour))
 	require.NoError(t, err)
 	require.EqualValues(t, 1, second.NewBytes)
 	require.Equal(t, first.ID, second.BasedOn)
@@ -170,7 +170,7 @@ func TestRepository(t *testing.T) {
 // run at once.
 func TestLocks(t *testing.T) {
 	cfg := backup.Config{Dir: t.TempDir()}
-	_, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	_, err := create(t.Context(), cfg, content{"x": "1"}, 5, baseTime)
 	require.NoError(t, err)
 	r := open(t, cfg)
 	reading, err := r.Lock(t.Context(), backup.ToRead)
@@ -192,12 +192,12 @@ func TestLocks(t *testing.T) {
 // TestLatest checks that the backup name "latest" is refused if the repository has backups of several clusters.
 func TestLatest(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-	first, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	first, err := create(t.Context(), cfg, content{"x": "1"}, 5, baseTime)
 	require.NoError(t, err)
 	p, err := catalog(t, cfg).Find(backup.Latest)
 	require.NoError(t, err)
 	require.Equal(t, first.ID, p.Backup.ID)
-	_, err = add(t.Context(), cfg, content{"x": "1"}, &backup.Manifest{ClusterID: "other", Revision: 5}, epoch, 0)
+	_, err = add(t.Context(), cfg, content{"x": "1"}, &backup.Manifest{ClusterID: "other", Revision: 5}, baseTime, 0)
 	require.NoError(t, err)
 	_, err = catalog(t, cfg).Find(backup.Latest)
 	require.ErrorContains(t, err, "backups of several clusters (c and other)")
@@ -215,13 +215,13 @@ func newKey(t *testing.T) *backup.Key {
 func TestEncryption(t *testing.T) {
 	cfg := backup.Config{Dir: t.TempDir(), Key: newKey(t)}
 	c := content{"x": "plain text", "empty": ""}
-	m, err := create(t.Context(), cfg, c, 5, epoch)
+	m, err := create(t.Context(), cfg, c, 5, baseTime)
 	require.NoError(t, err)
 	check(t, cfg, m.ID, c)
-	again, err := create(t.Context(), cfg, c, 6, epoch)
+	again, err := create(t.Context(), cfg, c, 6, baseTime)
 	require.NoError(t, err)
 	require.Zero(t, again.NewBytes)
-	addSegment(t, cfg, "a", 5, 6, epoch)
+	addSegment(t, cfg, "a", 5, 6, baseTime)
 	objects, err := filepath.Glob(cfg.Dir + "/[cf]*s/*/*")
 	require.NoError(t, err)
 	require.Len(t, objects, 3)
@@ -233,7 +233,7 @@ func TestEncryption(t *testing.T) {
 	}
 
 	plain := backup.Config{Dir: t.TempDir()}
-	_, err = create(t.Context(), plain, c, 5, epoch)
+	_, err = create(t.Context(), plain, c, 5, baseTime)
 	require.NoError(t, err)
 	for text, wrong := range map[string]backup.Config{
 		"is encrypted": {Dir: cfg.Dir}, "does not contain the key": {Dir: cfg.Dir, Key: newKey(t)}, "is not encrypted": {Dir: plain.Dir, Key: cfg.Key},
@@ -247,12 +247,12 @@ func TestEncryption(t *testing.T) {
 	require.NotContains(t, err.Error(), "HUNTER")
 }
 
-// TestRefuses checks that foreign directories, newer formats and unsafe file names are refused.
-func TestRefuses(t *testing.T) {
+// TestInvalidRepositoriesAndNamesAreRefused checks that foreign directories, newer formats and unsafe file names are refused.
+func TestInvalidRepositoriesAndNamesAreRefused(t *testing.T) {
 	dir := t.TempDir()
 	cfg := backup.Config{Dir: dir}
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "precious"), nil, 0o600))
-	_, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	_, err := create(t.Context(), cfg, content{"x": "1"}, 5, baseTime)
 	require.ErrorContains(t, err, "(it contains precious)")
 	_, err = backup.Open(t.Context(), backup.Config{Dir: filepath.Join(dir, "none")})
 	require.ErrorContains(t, err, "is not a backup repository")
@@ -261,7 +261,7 @@ func TestRefuses(t *testing.T) {
 
 	cfg.Dir = filepath.Join(dir, "r")
 	for _, name := range []string{"", ".", "..", "../x", "a/b", "a\x00"} {
-		_, err = create(t.Context(), cfg, content{name: "1"}, 5, epoch)
+		_, err = create(t.Context(), cfg, content{name: "1"}, 5, baseTime)
 		require.ErrorContains(t, err, "invalid file entry", name)
 	}
 	to, err := open(t, cfg).Create(t.Context())
@@ -284,9 +284,9 @@ func TestRefuses(t *testing.T) {
 // backups stay usable, and that Prune does not remove it.
 func TestNewerManifest(t *testing.T) {
 	cfg := backup.Config{Dir: t.TempDir()}
-	older, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	older, err := create(t.Context(), cfg, content{"x": "1"}, 5, baseTime)
 	require.NoError(t, err)
-	newer, err := create(t.Context(), cfg, content{"x": "2"}, 6, epoch.Add(time.Second))
+	newer, err := create(t.Context(), cfg, content{"x": "2"}, 6, baseTime.Add(time.Second))
 	require.NoError(t, err)
 	body := fmt.Appendf(nil, "{\"format\":99,\"id\":%q}\n", newer.ID)
 	body = fmt.Appendf(body, "sha256:%x\n", sha256.Sum256(body))
@@ -299,23 +299,23 @@ func TestNewerManifest(t *testing.T) {
 	check(t, cfg, older.ID, content{"x": "1"})
 
 	// A newer release keeps adding segments to its backup, while this release adds a backup and prunes.
-	addToLine(t, cfg, "ours", 7, second(2))
-	addSegment(t, cfg, "theirs", 6, 9, second(3))
+	addToLine(t, cfg, "ours", 7, atSecond(2))
+	addSegment(t, cfg, "theirs", 6, 9, atSecond(3))
 	p, err := prune(t.Context(), cfg, 1)
 	require.Empty(t, p)
 	require.ErrorIs(t, err, backup.ErrNeedsUpgrade)
 	require.Contains(t, list(t, cfg), newer.ID)
 }
 
-// TestPruneKeepsWhatItCantRead damages a backup's manifest. Prune must fail, because it cannot tell which files that
+// TestPruneFailsOnDamagedManifest damages a backup's manifest. Prune must fail, because it cannot tell which files that
 // backup needs.
-func TestPruneKeepsWhatItCantRead(t *testing.T) {
+func TestPruneFailsOnDamagedManifest(t *testing.T) {
 	fs := engine.NewMem()
 	cfg := backup.Config{Dir: "r", FS: fs}
 	one, two := content{"x": "1"}, content{"x": "2"}
-	first, err := create(t.Context(), cfg, one, 5, epoch)
+	first, err := create(t.Context(), cfg, one, 5, baseTime)
 	require.NoError(t, err)
-	second, err := create(t.Context(), cfg, two, 6, epoch.Add(time.Second))
+	second, err := create(t.Context(), cfg, two, 6, baseTime.Add(time.Second))
 	require.NoError(t, err)
 	f, err := fs.Create("r/backups/"+second.ID+".json", "test")
 	require.NoError(t, err)
@@ -334,7 +334,7 @@ func addAndPrune(
 	contents = map[string]content{}
 	for i := range steps {
 		c := content{"shared": "always", fmt.Sprintf("of-%d", i/2): fmt.Sprintf("two have %d", i/2), "MANIFEST": fmt.Sprint(i)}
-		m, err := create(ctx, cfg, c, int64(i+1), epoch.Add(time.Duration(i)*time.Second))
+		m, err := create(ctx, cfg, c, int64(i+1), baseTime.Add(time.Duration(i)*time.Second))
 		if err != nil {
 			return kept, contents, err
 		}
@@ -385,9 +385,9 @@ func TestCrashes(t *testing.T) {
 				for _, id := range kept {
 					check(t, cfg, id, of[id])
 				}
-				whole(t, cfg)
+				requireAllReadable(t, cfg)
 				c := content{"shared": "always", "MANIFEST": "after"}
-				m, err := create(t.Context(), cfg, c, 100, epoch.Add(time.Hour))
+				m, err := create(t.Context(), cfg, c, 100, baseTime.Add(time.Hour))
 				require.NoError(t, err)
 				check(t, cfg, m.ID, c)
 				_, err = prune(t.Context(), cfg, 1)
@@ -411,7 +411,7 @@ func TestCrashes(t *testing.T) {
 func FuzzManifest(f *testing.F) {
 	fs := engine.NewMem()
 	cfg := backup.Config{Dir: "r", FS: fs}
-	m, err := create(f.Context(), cfg, content{"x": "1"}, 5, epoch)
+	m, err := create(f.Context(), cfg, content{"x": "1"}, 5, baseTime)
 	require.NoError(f, err)
 	path := "r/backups/" + m.ID + ".json"
 	in, err := fs.Open(path)
@@ -440,9 +440,9 @@ func FuzzManifest(f *testing.F) {
 // fail rather than overwrite the file.
 func TestLabelIsNeverReplaced(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem(), Key: newKey(t)}
-	m, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	m, err := create(t.Context(), cfg, content{"x": "1"}, 5, baseTime)
 	require.NoError(t, err)
-	hiding := hide(cfg.FS, "r/REPOSITORY")
+	hiding := hidingFS(cfg.FS, "r/REPOSITORY")
 	_, err = backup.OpenOrCreate(t.Context(), backup.Config{Dir: "r", FS: hiding})
 	require.ErrorContains(t, err, "cannot read repository")
 	check(t, cfg, m.ID, content{"x": "1"})
@@ -460,7 +460,7 @@ func TestRefusesUnrelatedFiles(t *testing.T) {
 			dir := t.TempDir()
 			require.NoError(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o700))
 			require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o600))
-			_, err := create(t.Context(), backup.Config{Dir: dir}, content{"x": "1"}, 5, epoch)
+			_, err := create(t.Context(), backup.Config{Dir: dir}, content{"x": "1"}, 5, baseTime)
 			require.FileExists(t, filepath.Join(dir, name))
 			require.ErrorAs(t, err, new(backup.MismatchError))
 			require.ErrorContains(t, err, "(it contains "+name+")")
@@ -470,7 +470,7 @@ func TestRefusesUnrelatedFiles(t *testing.T) {
 }
 
 // A repository can be created in a bucket that already holds files from an interrupted or concurrent backup.
-func TestAcceptsObjectsOfWriters(t *testing.T) {
+func TestCreateAcceptsLeftoverBackupObjects(t *testing.T) {
 	sum := strings.Repeat("ab", sha256.Size)
 	bucket := &memBucket{objects: map[string][]byte{
 		"lock": nil, "create.lock": nil,
@@ -490,10 +490,10 @@ func TestAcceptsObjectsOfWriters(t *testing.T) {
 	dir := backup.Config{Dir: "r", FS: engine.WrapFaulty(engine.NewMem(), recorder)}
 	other := &memBucket{objects: map[string][]byte{}}
 	for _, cfg := range []backup.Config{dir, {Store: other}} {
-		addToLine(t, cfg, "0123456789ab", 5, epoch)
-		addSegment(t, cfg, "0123456789ab", 5, 6, second(1))
+		addToLine(t, cfg, "0123456789ab", 5, baseTime)
+		addSegment(t, cfg, "0123456789ab", 5, 6, atSecond(1))
 		to := beginIncrement(t, cfg)
-		require.NoError(t, to.Finish(t.Context(), onLine(6)))
+		require.NoError(t, to.Finish(t.Context(), manifestAt(6)))
 		require.NoError(t, to.Close())
 	}
 	maps.Copy(bucket.objects, other.objects)

@@ -16,13 +16,13 @@ import (
 // segments all end at the same revision, as they do if only leases change.
 func TestSegmentsAfterClockWentBack(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-	m, err := add(t.Context(), cfg, content{"x": "1"}, onLine(5), epoch, 0)
+	m, err := add(t.Context(), cfg, content{"x": "1"}, manifestAt(5), baseTime, 0)
 	require.NoError(t, err)
 	r := open(t, cfg)
 	last := backup.ChangesHead{To: m.Mark}
 	var want []int64
 	for i, seconds := range []time.Duration{100, 97, 97, 98, 101} {
-		head := backup.ChangesHead{After: last.To, To: backup.Mark{Revision: 9}, Time: epoch.Add(seconds * time.Second)}
+		head := backup.ChangesHead{After: last.To, To: backup.Mark{Revision: 9}, Time: baseTime.Add(seconds * time.Second)}
 		last = head.OrderedAfter(backup.Point{Revision: last.To.Revision, Time: last.Time})
 		// Give each segment a different size, so that the test can tell them apart.
 		size, err := r.AddSegment(t.Context(), m.Line, last, strings.NewReader("abcde"[:i+1]))
@@ -41,10 +41,10 @@ func TestSegmentsAfterClockWentBack(t *testing.T) {
 // TestTipSkipsDamagedTail checks that Tip skips and reports a segment with an intact header and a wrong checksum.
 func TestTipSkipsDamagedTail(t *testing.T) {
 	cfg, line := backup.Config{Dir: "r", FS: engine.NewMem()}, backup.LineName("a")
-	addToLine(t, cfg, "a", 5, epoch)
-	addSegment(t, cfg, "a", 5, 7, second(1))
+	addToLine(t, cfg, "a", 5, baseTime)
+	addSegment(t, cfg, "a", 5, 7, atSecond(1))
 
-	head := backup.ChangesHead{After: backup.Mark{Revision: 7}, To: backup.Mark{Revision: 9}, Time: second(2)}
+	head := backup.ChangesHead{After: backup.Mark{Revision: 7}, To: backup.Mark{Revision: 9}, Time: atSecond(2)}
 	var changes bytes.Buffer
 	w, err := backup.NewChangesWriter(&changes, head, new(backup.State), nil)
 	require.NoError(t, err)

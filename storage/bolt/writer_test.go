@@ -87,7 +87,7 @@ func checkFile(t *testing.T, db *bbolt.DB) {
 	}))
 }
 
-func same(t *testing.T, db *bbolt.DB, buckets []bucket) {
+func requireBuckets(t *testing.T, db *bbolt.DB, buckets []bucket) {
 	t.Helper()
 	require.NoError(t, db.View(func(tx *bbolt.Tx) error {
 		i := 0
@@ -151,13 +151,13 @@ func TestRandom(t *testing.T) {
 			path := write(t, fillWith(buckets))
 			db := open(t, path, true)
 			checkFile(t, db)
-			same(t, db, buckets)
+			requireBuckets(t, db, buckets)
 		})
 	}
 }
 
-// TestGoOn checks that bbolt can modify a written file, as etcd does after a restore.
-func TestGoOn(t *testing.T) {
+// TestBboltCanModifyFile checks that bbolt can modify a written file, as etcd does after a restore.
+func TestBboltCanModifyFile(t *testing.T) {
 	// A leaf holds 30 rows, and a branch holds 123 leaves. So with 3691 to 3720 rows the last leaf would be alone in a
 	// second branch, which the writer must avoid.
 	for _, rows := range []int{1, 2, 100, 3690, 3691, 3720, 8000} {
@@ -239,7 +239,7 @@ func TestReserve(t *testing.T) {
 
 			db := open(t, writePlanned(t, layout, fillWith(buckets)), false)
 			checkFile(t, db)
-			same(t, db, buckets)
+			requireBuckets(t, db, buckets)
 			// The file's spare pages are attached to the last bucket's root page. Write to that bucket, so that bbolt
 			// frees them.
 			last := buckets[len(buckets)-1]
@@ -270,7 +270,7 @@ func TestReserve(t *testing.T) {
 	require.ErrorContains(t, bolt.Write(io.Discard, layout, fillWith([]bucket{many})), "exceed their planned size")
 }
 
-func TestMillion(t *testing.T) {
+func TestMillionRows(t *testing.T) {
 	if testing.Short() {
 		t.Skip("a million rows")
 	}

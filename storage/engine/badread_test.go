@@ -19,7 +19,7 @@ func TestBadReadDuringOpen(t *testing.T) {
 		t.Run(files, func(t *testing.T) {
 			for read, spoiled := int64(1), true; spoiled; read++ {
 				mem := engine.NewCrashableMem()
-				fs := &badReadFS{FS: mem, files: files, corrupts: true}
+				fs := &badReadFS{FS: mem, nameSubstring: files, corrupts: true}
 				cfg := config(fs, files == ".log")
 				db, err := engine.Open(cfg)
 				require.NoError(t, err)
@@ -49,7 +49,7 @@ func TestBadReadDuringCompaction(t *testing.T) {
 		t.Run(fmt.Sprintf("corrupts=%t", corrupts), func(t *testing.T) {
 			for read, spoiled := int64(1), true; spoiled; read++ {
 				mem := engine.NewCrashableMem()
-				fs := &badReadFS{FS: mem, files: ".sst", corrupts: corrupts}
+				fs := &badReadFS{FS: mem, nameSubstring: ".sst", corrupts: corrupts}
 				breaker := engine.NewBreaker(func(err error) error { return err })
 				cfg := config(fs, false)
 				cfg.CacheBytes, cfg.Fatal = 1, breaker.Fatal
@@ -78,7 +78,7 @@ func TestBadReadDuringCompaction(t *testing.T) {
 func TestBadReadDuringBreakerOpen(t *testing.T) {
 	for read, spoiled := int64(1), true; spoiled; read++ {
 		mem := engine.NewMem()
-		fs := &badReadFS{FS: mem, files: ".sst", corrupts: true}
+		fs := &badReadFS{FS: mem, nameSubstring: ".sst", corrupts: true}
 		cfg := config(fs, false)
 		cfg.CacheBytes = 1
 		var db *engine.DB

@@ -185,9 +185,9 @@ func TestFailedLog(t *testing.T) {
 	// Do not close the failed database, because Close may never return.
 }
 
-// TestFailedValues makes the operations on a blob file fail, one at a time. Fatal must be called, and the flush must
+// TestFailedBlobFile makes the operations on a blob file fail, one at a time. Fatal must be called, and the flush must
 // not finish.
-func TestFailedValues(t *testing.T) {
+func TestFailedBlobFile(t *testing.T) {
 	broken := errors.New("the disk is gone")
 	// flush flushes a large value to a blob file, and injects an error into file operation number failAt (0 for none).
 	flush := func(failAt int64) (ops int64, flushed <-chan struct{}, fatal chan error) {

@@ -55,8 +55,8 @@ func replaceUntil(t *testing.T, isDone func() bool, readers ...func(db *engine.D
 	wg.Wait()
 }
 
-// checkWhole returns an error unless all rows of span b come from a single Replace, possibly followed by later writes.
-func checkWhole(it *pebble.Iterator) error {
+// checkSingleReplace returns an error unless all rows of span b come from a single Replace, possibly followed by later writes.
+func checkSingleReplace(it *pebble.Iterator) error {
 	rows, value := 0, ""
 	for ok := it.First(); ok; ok = it.Next() {
 		if rows++; rows > 1 && value != string(it.Value()) {
@@ -73,8 +73,8 @@ func checkWhole(it *pebble.Iterator) error {
 	return nil
 }
 
-// TestReplaceIsSeenWhole checks that readers of a DB never see a half-finished Replace.
-func TestReplaceIsSeenWhole(t *testing.T) {
+// TestReplaceIsAtomic checks that readers of a DB never see a half-finished Replace.
+func TestReplaceIsAtomic(t *testing.T) {
 	lower, upper := spanBounds('b')
 	opts := &engine.IterOptions{LowerBound: lower, UpperBound: upper}
 	// The first reader bypasses DB and uses Pebble directly, so it can see a half-finished Replace. Run the test
@@ -83,7 +83,7 @@ func TestReplaceIsSeenWhole(t *testing.T) {
 	enough := func() bool { return torn.Load() >= 20 }
 	replaceUntil(t, enough, func(db *engine.DB) error {
 		it, err := engine.PebbleOf(db).NewIter(opts)
-		if err == nil && checkWhole(it) != nil {
+		if err == nil && checkSingleReplace(it) != nil {
 			torn.Add(1)
 		}
 		return err
@@ -92,7 +92,7 @@ func TestReplaceIsSeenWhole(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		return checkWhole(it)
+		return checkSingleReplace(it)
 	}, func(db *engine.DB) error {
 		_, closer, err := db.Get(spanKey('b', 7))
 		if err != nil {
@@ -102,9 +102,9 @@ func TestReplaceIsSeenWhole(t *testing.T) {
 	})
 }
 
-// TestReplaceBesideFileIters: a view that NewFileIters opens during a Replace is consistent, and Pebble does
+// TestFileItersDuringReplace: a view that NewFileIters opens during a Replace is consistent, and Pebble does
 // not panic.
-func TestReplaceBesideFileIters(t *testing.T) {
+func TestFileItersDuringReplace(t *testing.T) {
 	var ranges []engine.Range
 	for _, span := range []byte("ab") {
 		lower, upper := spanBounds(span)
@@ -119,13 +119,13 @@ func TestReplaceBesideFileIters(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		return errors.Join(its[0].Close(), checkWhole(its[1]))
+		return errors.Join(its[0].Close(), checkSingleReplace(its[1]))
 	})
 }
 
-// TestReplaceHoldsUpItsSpan checks that a Replace blocks NewFileIter, and blocks new reads of the span being
+// TestReplaceBlocksReadsOfSpan checks that a Replace blocks NewFileIter, and blocks new reads of the span being
 // replaced. Reads of other spans must not block.
-func TestReplaceHoldsUpItsSpan(t *testing.T) {
+func TestReplaceBlocksReadsOfSpan(t *testing.T) {
 	lower, upper := spanBounds('b')
 	reads := map[string]func(db *engine.DB) (string, error){
 		"an iterator": func(db *engine.DB) (string, error) {

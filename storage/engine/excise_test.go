@@ -18,16 +18,16 @@ import (
 // badReadFS spoils the read that brings countdown to zero.
 type badReadFS struct {
 	engine.FS
-	// files is a part of the names of the files whose reads count.
-	files     string
-	countdown atomic.Int64
+	// nameSubstring is a part of the names of the files whose reads count.
+	nameSubstring string
+	countdown     atomic.Int64
 	// corrupts makes that read return wrong bytes instead of an error.
 	corrupts bool
 }
 
 func (fs *badReadFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	f, err := fs.FS.Open(name, opts...)
-	if err != nil || !strings.Contains(name, fs.files) {
+	if err != nil || !strings.Contains(name, fs.nameSubstring) {
 		return f, err
 	}
 	return badReadFile{f, fs}, nil
@@ -68,7 +68,7 @@ func TestBadReadDuringExcise(t *testing.T) {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			for read, spoiled := int64(1), true; spoiled; read++ {
 				mem := engine.NewCrashableMem()
-				fs := &badReadFS{FS: mem, files: ".sst", corrupts: c.corrupts}
+				fs := &badReadFS{FS: mem, nameSubstring: ".sst", corrupts: c.corrupts}
 				breaker := engine.NewBreaker(func(err error) error { return err })
 				cfg := config(fs, !c.replaces)
 				cfg.CacheBytes, cfg.MemTableBytes, cfg.Fatal = 1, 1<<20, breaker.Fatal
@@ -102,7 +102,7 @@ func TestBadReadDuringExcise(t *testing.T) {
 
 				it, err := open(t, mem.CrashClone(engine.CrashCloneCfg{}), cfg.EnableWAL).NewIter(nil)
 				require.NoError(t, err)
-				rows := values(t, it)
+				rows := countByValue(t, it)
 				require.NoError(t, it.Close())
 				require.Subset(t, rows, map[string]int{"a": 10, "c": 10}, "read %d", read)
 			}

@@ -12,9 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestLogsAreLong checks that write-ahead logs are preallocated, and that their unused space is never replayed. It
+// TestLogsArePreallocated checks that write-ahead logs are preallocated, and that their unused space is never replayed. It
 // covers new and recycled logs, after a close and after a crash.
-func TestLogsAreLong(t *testing.T) {
+func TestLogsArePreallocated(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "db")
 	const memtable = 1 << 20
 	open := func(dir string) *engine.DB {

@@ -35,7 +35,7 @@ func openBusyDB(t *testing.T, fs engine.FS) *pebble.DB {
 		Comparer: &cockroachkvs.Comparer, KeySchema: cockroachkvs.KeySchema.Name, KeySchemas: sstable.MakeKeySchemas(&cockroachkvs.KeySchema),
 	}
 	opts.LoggerAndTracer = nil
-	opts.Logger = silent{t}
+	opts.Logger = quietLogger{t}
 	for i := range opts.TargetFileSizes {
 		opts.TargetFileSizes[i] = 8 << 10
 	}
@@ -47,11 +47,11 @@ func openBusyDB(t *testing.T, fs engine.FS) *pebble.DB {
 	return db
 }
 
-type silent struct{ t *testing.T }
+type quietLogger struct{ t *testing.T }
 
-func (silent) Infof(string, ...any)                {}
-func (s silent) Errorf(format string, args ...any) { s.t.Errorf(format, args...) }
-func (s silent) Fatalf(format string, args ...any) { panic(fmt.Sprintf(format, args...)) }
+func (quietLogger) Infof(string, ...any)                {}
+func (s quietLogger) Errorf(format string, args ...any) { s.t.Errorf(format, args...) }
+func (s quietLogger) Fatalf(format string, args ...any) { panic(fmt.Sprintf(format, args...)) }
 
 // manifest returns the newest manifest of a database.
 func manifest(t *testing.T, fs engine.FS, dir string) (path string, content []byte) {
@@ -166,9 +166,9 @@ func checkShortManifest(t *testing.T, fs *engine.MemFS, dir string) {
 	require.True(t, bytes.Equal(all[0].sorted, all[1].sorted))
 }
 
-// TestShortManifestSaysTheSame checks that random databases open to the same state with their original
+// TestShortManifestIsEquivalent checks that random databases open to the same state with their original
 // manifests and with shortened ones.
-func TestShortManifestSaysTheSame(t *testing.T) {
+func TestShortManifestIsEquivalent(t *testing.T) {
 	var moved, rewritten, parts, ingested, shorter int64
 	seeds := uint64(2)
 	if !testing.Short() {

@@ -13,10 +13,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestMarkersComeLast checks the syncs around Pebble's marker file, which names the current manifest. The manifest's
+// TestMarkerSyncOrder checks the syncs around Pebble's marker file, which names the current manifest. The manifest's
 // directory entry must be durable before the marker is created. The new marker must be durable before the old marker is
 // removed.
-func TestMarkersComeLast(t *testing.T) {
+func TestMarkerSyncOrder(t *testing.T) {
 	var mu sync.Mutex // guards the variables below
 	unsynced := map[string]bool{}
 	made := map[string]int{}

@@ -37,8 +37,8 @@ func writeTable(t *testing.T, db *engine.DB, fs engine.FS, path string, span byt
 	return path
 }
 
-// values counts the rows of an iterator by value.
-func values(t *testing.T, it *engine.Iterator) map[string]int {
+// countByValue counts the rows of an iterator by value.
+func countByValue(t *testing.T, it *engine.Iterator) map[string]int {
 	t.Helper()
 	out := map[string]int{}
 	for ok := it.First(); ok; ok = it.Next() {
@@ -54,7 +54,7 @@ func spanValues(t *testing.T, db *engine.DB, span byte) map[string]int {
 	it, err := db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, it.Close()) }()
-	return values(t, it)
+	return countByValue(t, it)
 }
 
 func set(t *testing.T, db *engine.DB, span byte, i, n int, value string) {
@@ -103,7 +103,7 @@ func TestReplace(t *testing.T) {
 				require.ErrorIs(t, err, engine.ErrNotFound)
 			}
 			check(db)
-			require.Equal(t, map[string]int{"old": 3 * 499, "newer": 3000}, values(t, before), "an open iterator must keep its view")
+			require.Equal(t, map[string]int{"old": 3 * 499, "newer": 3000}, countByValue(t, before), "an open iterator must keep its view")
 			require.NoError(t, before.Close())
 
 			// Replace has taken over the table files, so their directory must be empty. The new rows and all earlier
@@ -128,9 +128,9 @@ func TestReplace(t *testing.T) {
 	}
 }
 
-// TestReplaceKeepsWhatCameBefore checks that a crash after Replace loses neither the new tables nor earlier
+// TestCrashAfterReplaceKeepsEarlierBatches checks that a crash after Replace loses neither the new tables nor earlier
 // batches, even batches outside the replaced span.
-func TestReplaceKeepsWhatCameBefore(t *testing.T) {
+func TestCrashAfterReplaceKeepsEarlierBatches(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	db, err := engine.Open(config(fs, false))
 	require.NoError(t, err)
@@ -176,8 +176,8 @@ func TestReplaceOverMemtable(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestReplaceBesideCommits checks that writes to another span continue during a Replace.
-func TestReplaceBesideCommits(t *testing.T) {
+// TestCommitsDuringReplace checks that writes to another span continue during a Replace.
+func TestCommitsDuringReplace(t *testing.T) {
 	fs := engine.NewMem()
 	db := open(t, fs, false)
 	stop, stopped := make(chan struct{}), make(chan struct{})
@@ -215,8 +215,8 @@ func TestReplaceBesideCommits(t *testing.T) {
 	require.Equal(t, n, rows)
 }
 
-// TestTablesAreAsPebbles: a TableWriter uses the same format, key schema and filters as Pebble's own tables.
-func TestTablesAreAsPebbles(t *testing.T) {
+// TestTableFormatMatchesPebble: a TableWriter uses the same format, key schema and filters as Pebble's own tables.
+func TestTableFormatMatchesPebble(t *testing.T) {
 	fs := engine.NewMem()
 	db := open(t, fs, false)
 	set(t, db, 'a', 0, 500, "value")
@@ -266,7 +266,7 @@ func TestFileIter(t *testing.T) {
 	}
 	require.NoError(t, db.Compact(context.Background(), []byte{0, 0}, []byte{'z', 0}))
 	awaitZombies(t, db, kept)
-	require.Equal(t, map[string]int{"old": 100}, values(t, it))
+	require.Equal(t, map[string]int{"old": 100}, countByValue(t, it))
 	require.NoError(t, it.Close())
 
 	// An ordinary iterator does pin a memtable.

@@ -80,28 +80,28 @@ func TestTablesAreWrittenInLargePieces(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// openFS counts the table files that were created, and those that are still open.
-type openFS struct {
+// openCountingFS counts the table files that were created, and those that are still open.
+type openCountingFS struct {
 	engine.FS
-	begun, open atomic.Int64
+	created, open atomic.Int64
 }
 
-func (fs *openFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (fs *openCountingFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := fs.FS.Create(name, category)
 	if err != nil || !strings.HasSuffix(name, ".sst") {
 		return f, err
 	}
-	fs.begun.Add(1)
+	fs.created.Add(1)
 	fs.open.Add(1)
-	return &openFile{f, fs}, nil
+	return &openCountingFile{f, fs}, nil
 }
 
-type openFile struct {
+type openCountingFile struct {
 	vfs.File
-	fs *openFS
+	fs *openCountingFS
 }
 
-func (f *openFile) Close() error {
+func (f *openCountingFile) Close() error {
 	f.fs.open.Add(-1)
 	return f.File.Close()
 }
@@ -122,7 +122,7 @@ func TestTablesThatFailAreClosed(t *testing.T) {
 				}
 				return nil
 			}))
-			fs := &openFS{FS: full}
+			fs := &openCountingFS{FS: full}
 			cfg := config(fs, false)
 			cfg.MemTableBytes = 8 << 20 // so that there is one flush
 			db, err := engine.Open(cfg)
@@ -136,7 +136,7 @@ func TestTablesThatFailAreClosed(t *testing.T) {
 			if at > 0 && at <= writes.Load() {
 				failed++
 			}
-			require.Equal(t, 1+failed, fs.begun.Load())
+			require.Equal(t, 1+failed, fs.created.Load())
 			failures += failed
 			require.NoError(t, db.Close())
 		}

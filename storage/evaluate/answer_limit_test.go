@@ -23,11 +23,11 @@ const (
 
 func largeKey(i int) []byte { return fmt.Appendf(nil, "k%03d", i) }
 
-// newLargeBench returns a store with large values. The evaluator calls Config.OnYield after it has read one, so
+// newLargeEvalRig returns a store with large values. The evaluator calls Config.OnYield after it has read one, so
 // bench.yields counts such reads.
-func newLargeBench(t *testing.T) *bench {
+func newLargeEvalRig(t *testing.T) *evalRig {
 	t.Helper()
-	b := newBench(t)
+	b := newEvalRig(t)
 	for i := range largeKeys {
 		b.entry(put(string(largeKey(i)), strings.Repeat("v", largeValue)))
 	}
@@ -36,7 +36,7 @@ func newLargeBench(t *testing.T) *bench {
 	return b
 }
 
-// eachLargeKey returns a transaction with one op for each key of newLargeBench. Each op is in a nested transaction.
+// eachLargeKey returns a transaction with one op for each key of newLargeEvalRig. Each op is in a nested transaction.
 func eachLargeKey(op func(key []byte) evaluate.Op) *evaluate.Txn {
 	txn := &evaluate.Txn{}
 	for i := range largeKeys {
@@ -61,7 +61,7 @@ func TestAnswerLimitStopsEarly(t *testing.T) {
 		"prefix":  {op: &evaluate.DeleteRange{Key: []byte("k"), End: []byte("l"), PrevKV: true}, scans: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newLargeBench(t)
+			b := newLargeEvalRig(t)
 			b.eval.Begin(nil)
 			_, err := b.eval.Do(evaluate.WithMaxAnswer(t.Context(), allowed*largeValue), tc.op)
 			require.ErrorIs(t, err, evaluate.ErrAnswerTooLong)
@@ -76,7 +76,7 @@ func TestAnswerLimitStopsEarly(t *testing.T) {
 }
 
 func TestLargeComparisonsLetRaftRun(t *testing.T) {
-	b := newLargeBench(t)
+	b := newLargeEvalRig(t)
 	one := evaluate.Compare{Key: largeKey(0), Target: evaluate.CompareValue, Result: evaluate.CompareNotEqual}
 	all := one
 	all.End = []byte("l")
@@ -98,7 +98,7 @@ func TestShortScansLetRaftRun(t *testing.T) {
 		"deletes":     {Success: slices.Repeat([]evaluate.Op{&evaluate.DeleteRange{Key: key, End: end}}, scans)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBench(t)
+			b := newEvalRig(t)
 			b.entry(put("k1", "v"))
 			b.apply()
 			if name != "deletes" {
@@ -117,7 +117,7 @@ func TestShortScansLetRaftRun(t *testing.T) {
 // TestKeysOnlyFreesValues checks that an answer without values does not keep them in memory. The store returns a key
 // and its value in one allocation.
 func TestKeysOnlyFreesValues(t *testing.T) {
-	b := newLargeBench(t)
+	b := newLargeEvalRig(t)
 	for name, op := range map[string]*evaluate.Range{
 		"get":             {Key: largeKey(0), KeysOnly: true},
 		"sorted by value": {Key: largeKey(0), End: largeKey(1), KeysOnly: true, SortTarget: evaluate.SortByValue},
@@ -133,34 +133,34 @@ func TestKeysOnlyFreesValues(t *testing.T) {
 	}
 }
 
-// sameValue is a Reader that returns the same KeyValue for every key. Each of its scans finds 4,096 keys.
-type sameValue struct {
+// constantReader is a Reader that returns the same KeyValue for every key. Each of its scans finds 4,096 keys.
+type constantReader struct {
 	evaluate.Reader
 	kv   *mvccpb.KeyValue
 	gets int
 }
 
-func (r *sameValue) Get([]byte, int64) (*mvccpb.KeyValue, error) {
+func (r *constantReader) Get([]byte, int64) (*mvccpb.KeyValue, error) {
 	r.gets++
 	return r.kv, nil
 }
 
-func (r *sameValue) Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error) {
+func (r *constantReader) Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error) {
 	cur, err := r.Reader.Scan(ctx, span, rev)
-	return sameValueCursor{cur, r}, err
+	return constantCursor{cur, r}, err
 }
 
-type sameValueCursor struct {
+type constantCursor struct {
 	mvcc.Cursor
-	r *sameValue
+	r *constantReader
 }
 
-func (c sameValueCursor) Next() bool                        { return c.r.gets < 4096 }
-func (c sameValueCursor) KV(bool) (*mvccpb.KeyValue, error) { return c.r.Get(nil, 0) }
+func (c constantCursor) Next() bool                        { return c.r.gets < 4096 }
+func (c constantCursor) KV(bool) (*mvccpb.KeyValue, error) { return c.r.Get(nil, 0) }
 
 // TestDefaultAnswerLimit sends small read-only transactions that read 4 GiB.
 func TestDefaultAnswerLimit(t *testing.T) {
-	store, kv := newBench(t).store, &mvccpb.KeyValue{Value: make([]byte, 1<<20)}
+	store, kv := newEvalRig(t).store, &mvccpb.KeyValue{Value: make([]byte, 1<<20)}
 	key, end := []byte("k"), []byte("l")
 	gets := &evaluate.Txn{Success: slices.Repeat([]evaluate.Op{&evaluate.Range{Key: key}}, 64)}
 	for name, ops := range map[string][]evaluate.Op{
@@ -168,14 +168,14 @@ func TestDefaultAnswerLimit(t *testing.T) {
 		"range":  {&evaluate.Range{Key: key, End: end}},
 		"sorted": {&evaluate.Range{Key: key, End: end, SortOrder: evaluate.SortDescend}},
 	} {
-		state := &sameValue{Reader: store, kv: kv}
+		state := &constantReader{Reader: store, kv: kv}
 		_, err := evaluate.ReadTxn(t.Context(), state, 1, &evaluate.Txn{Success: ops})
 		require.ErrorIs(t, err, evaluate.ErrAnswerTooLong, name)
 		require.Equal(t, 2048, state.gets, name)
 	}
 
 	// The keys that a limit drops do not count.
-	state := &sameValue{Reader: store, kv: kv}
+	state := &constantReader{Reader: store, kv: kv}
 	res, err := evaluate.Read(t.Context(), state, 1, &evaluate.Range{Key: key, End: end, SortOrder: evaluate.SortDescend, Limit: 3})
 	require.NoError(t, err)
 	require.Len(t, res.KVs, 3)
@@ -226,7 +226,7 @@ func (c trackingCursor) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
 
 // TestSortedRangeDropsSurplus checks that a sorted range with a small limit never holds the whole range in memory.
 func TestSortedRangeDropsSurplus(t *testing.T) {
-	b := newLargeBench(t)
+	b := newLargeEvalRig(t)
 	state := &trackingReader{Reader: b.store}
 	res, err := evaluate.Read(t.Context(), state, b.store.Revision(), &evaluate.Range{
 		Key: []byte("k"), End: []byte("l"), Limit: 2, SortTarget: evaluate.SortByMod, SortOrder: evaluate.SortDescend,

@@ -15,8 +15,8 @@ const benchKeys = 10_000
 
 func benchKey(i int) []byte { return fmt.Appendf(nil, "/registry/pods/default/pod-%06d", i%benchKeys) }
 
-// filled returns a script whose store has benchKeys keys.
-func filled(b *testing.B) *script {
+// newFilledScript returns a script whose store has benchKeys keys.
+func newFilledScript(b *testing.B) *script {
 	b.Helper()
 	s := newScript(b)
 	b.Cleanup(func() { require.NoError(b, s.db.Close()) })
@@ -28,14 +28,14 @@ func filled(b *testing.B) *script {
 			require.NoError(b, err)
 		}
 		encoded, _ := s.eval.Seal(0)
-		s.flight = append(s.flight, encoded)
+		s.inFlight = append(s.inFlight, encoded)
 		s.apply(1)
 	}
 	return s
 }
 
 func BenchmarkReadGet(b *testing.B) {
-	s := filled(b)
+	s := newFilledScript(b)
 	head := s.store.Revision()
 	keys := make([][]byte, 1000)
 	for i := range keys {
@@ -53,7 +53,7 @@ func BenchmarkReadGet(b *testing.B) {
 }
 
 func BenchmarkReadList100(b *testing.B) {
-	s := filled(b)
+	s := newFilledScript(b)
 	head := s.store.Revision()
 	b.ReportAllocs()
 	for b.Loop() {
@@ -66,7 +66,7 @@ func BenchmarkReadList100(b *testing.B) {
 
 // BenchmarkUpdate evaluates the transaction with which kube-apiserver updates a key, with 100 updates per entry.
 func BenchmarkUpdate(b *testing.B) {
-	s := filled(b)
+	s := newFilledScript(b)
 	value := make([]byte, 512)
 	buf := make([]byte, 0, 1<<20)
 	b.ReportAllocs()

@@ -17,16 +17,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// bench is an Evaluator over an empty in-memory store. Its entries stay in flight until the test calls apply.
-type bench struct {
+// evalRig is an Evaluator over an empty in-memory store. Its entries stay in flight until the test calls apply.
+type evalRig struct {
 	t        *testing.T
 	store    *mvcc.Store
 	eval     *evaluate.Evaluator
 	entries  [][]byte
 	applied  uint64
 	panicked int
-	// taken counts the revisions that were assigned to requests.
-	taken int
+	// revisionsAssigned counts the revisions that were assigned to requests.
+	revisionsAssigned int
 	// yields counts the calls of Config.OnYield.
 	yields int
 	// maxBytes, if not 0, is the value to use for Limits.Bytes.
@@ -45,14 +45,14 @@ func (noLeases) Exists(int64) bool               { return false }
 func (noLeases) Joined(int64, mvcc.GroupID) bool { return false }
 func (noLeases) Groups(int64) []mvcc.GroupID     { return nil }
 
-type someLeases struct {
+type singleLease struct {
 	noLeases
-	b *bench
+	b *evalRig
 }
 
-func (l someLeases) Exists(id int64) bool { return id == l.b.lease }
+func (l singleLease) Exists(id int64) bool { return id == l.b.lease }
 
-func newBench(t *testing.T) *bench {
+func newEvalRig(t *testing.T) *evalRig {
 	t.Helper()
 	db, err := engine.Open(engine.Config{
 		Dir: "state", FS: engine.NewMem(), CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
@@ -60,13 +60,13 @@ func newBench(t *testing.T) *bench {
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	b := &bench{t: t}
+	b := &evalRig{t: t}
 	b.store, err = mvcc.Open(db, mvcc.CoreGroup)
 	require.NoError(t, err)
 	revision := b.store.Revision()
 	b.eval = evaluate.New(b.store, mvcc.CoreGroup, evaluate.Config{
-		Leases: someLeases{b: b}, MinTTL: 2,
-		Next:     func() int64 { revision++; b.taken++; return revision },
+		Leases: singleLease{b: b}, MinTTL: 2,
+		Next:     func() int64 { revision++; b.revisionsAssigned++; return revision },
 		Panicked: func(evaluate.Op, any, []byte) { b.panicked++ },
 		OnYield:  func() { b.yields++ },
 		Limits: func() evaluate.Limits {
@@ -77,7 +77,7 @@ func newBench(t *testing.T) *bench {
 }
 
 // entry evaluates ops into one entry, and returns their results and errors.
-func (b *bench) entry(ops ...evaluate.Op) (results []evaluate.Result, errs []error) {
+func (b *evalRig) entry(ops ...evaluate.Op) (results []evaluate.Result, errs []error) {
 	b.t.Helper()
 	b.eval.Begin(nil)
 	for _, op := range ops {
@@ -91,7 +91,7 @@ func (b *bench) entry(ops ...evaluate.Op) (results []evaluate.Result, errs []err
 }
 
 // apply applies every entry in flight.
-func (b *bench) apply() {
+func (b *evalRig) apply() {
 	b.t.Helper()
 	for _, effects := range b.entries {
 		b.applied++
@@ -105,7 +105,7 @@ func (b *bench) apply() {
 }
 
 // keys returns the store's contents as "key=value@mod".
-func (b *bench) keys() (out []string) {
+func (b *evalRig) keys() (out []string) {
 	b.t.Helper()
 	res, err := evaluate.Read(b.t.Context(), b.store, b.store.Revision(), &evaluate.Range{Key: []byte{0}, End: []byte{0}})
 	require.NoError(b.t, err)
@@ -122,7 +122,7 @@ func put(key, value string) *evaluate.Put {
 // A panic fails only its own request. Its changes are undone, and the other requests of the entry do not
 // see them.
 func TestPanicIsContained(t *testing.T) {
-	b := newBench(t)
+	b := newEvalRig(t)
 	results, errs := b.entry(
 		put("a", "1"),
 		(*evaluate.Put)(nil),
@@ -147,8 +147,8 @@ func TestPanicIsContained(t *testing.T) {
 }
 
 // A read at a revision that is still in flight waits until the store has applied it.
-func TestReadInFlightDrains(t *testing.T) {
-	b := newBench(t)
+func TestReadOfInFlightRevisionWaitsForApply(t *testing.T) {
+	b := newEvalRig(t)
 	b.entry(put("a", "1"))
 	read := &evaluate.Txn{Success: []evaluate.Op{
 		&evaluate.Range{Key: []byte("a"), Revision: 2}, put("b", "2"),
@@ -165,7 +165,7 @@ func TestReadInFlightDrains(t *testing.T) {
 
 // Reads of single keys and of ranges see the effects in flight. The revision in the answer includes those effects.
 func TestInFlightIsSeen(t *testing.T) {
-	b := newBench(t)
+	b := newEvalRig(t)
 	b.entry(put("a", "1"), put("c", "1"), put("d", "1"))
 	b.apply()
 	b.entry(put("b", "2"), &evaluate.DeleteRange{Key: []byte("c")})
@@ -192,10 +192,10 @@ func TestInFlightIsSeen(t *testing.T) {
 	require.Equal(t, []string{"b=2@5", "d=1@4", "e=3@7"}, b.keys())
 }
 
-// TestValuesAreForgotten checks that the values of an applied request can be garbage-collected. Reused buffers must not
+// TestAppliedValuesAreFreed checks that the values of an applied request can be garbage-collected. Reused buffers must not
 // keep them alive, whatever the size of the request.
-func TestValuesAreForgotten(t *testing.T) {
-	b := newBench(t)
+func TestAppliedValuesAreFreed(t *testing.T) {
+	b := newEvalRig(t)
 	for n := 1; n <= 1024; n *= 2 {
 		values := make([]weak.Pointer[[1 << 10]byte], n)
 		txn := &evaluate.Txn{}
@@ -217,8 +217,8 @@ func TestValuesAreForgotten(t *testing.T) {
 
 // The evaluator must not recover from a panic in the Config.OnYield callback. The callback runs raft, and a panic in
 // raft must stop the process.
-func TestPanicInMeanwhile(t *testing.T) {
-	e := evaluate.New(newBench(t).store, mvcc.CoreGroup, evaluate.Config{
+func TestPanicInOnYield(t *testing.T) {
+	e := evaluate.New(newEvalRig(t).store, mvcc.CoreGroup, evaluate.Config{
 		Leases: noLeases{}, Next: func() int64 { return 2 }, OnYield: func() { panic("raft") },
 		Limits: func() evaluate.Limits { return evaluate.Limits{Bytes: 1 << 20} },
 	})
@@ -229,7 +229,7 @@ func TestPanicInMeanwhile(t *testing.T) {
 
 // The expiry of a lease must not revoke a new lease with the same ID whose grant is in flight.
 func TestExpirySparesGrantInFlight(t *testing.T) {
-	b := newBench(t)
+	b := newEvalRig(t)
 	b.lease = 7
 	ctx := evaluate.OnlyIfDue(t.Context(), func(int64) bool { return true })
 	b.eval.Begin(nil)
@@ -243,7 +243,7 @@ func TestExpirySparesGrantInFlight(t *testing.T) {
 
 // A checkpoint skips the leases that are no longer due, or whose grant is in flight. It still records the others.
 func TestCheckpointOnlyIfDue(t *testing.T) {
-	b := newBench(t)
+	b := newEvalRig(t)
 	b.entry(&evaluate.LeaseGrant{ID: 1, TTL: 600}, &evaluate.LeaseGrant{ID: 2, TTL: 600})
 	b.apply()
 	b.entry(&evaluate.LeaseGrant{ID: 3, TTL: 600})

@@ -39,14 +39,14 @@ func FuzzEvaluate(f *testing.F) {
 	})
 }
 
-// choices is a random source that the fuzzer controls. The top byte of each number comes from the fuzzer's
+// fuzzSource is a random source that the fuzzer controls. The top byte of each number comes from the fuzzer's
 // input, until that input is used up.
-type choices struct {
+type fuzzSource struct {
 	data []byte
 	rest rand.Source
 }
 
-func (c *choices) Uint64() uint64 {
+func (c *fuzzSource) Uint64() uint64 {
 	v := c.rest.Uint64()
 	if len(c.data) > 0 {
 		v = v>>8 | uint64(c.data[0])<<56
@@ -58,21 +58,21 @@ func (c *choices) Uint64() uint64 {
 // fuzzHistory runs the same requests against the real evaluator and the reference model.
 type fuzzHistory struct {
 	t   *testing.T
-	src *choices
+	src *fuzzSource
 	rng *rand.Rand
 	gen *sim.Generator
 	s   *script
 	// model is the state after all evaluated requests. before[i] is the state at the start of unapplied entry i. The
 	// entry being built counts as unapplied.
-	model  *sim.Model
-	before []*sim.Model
+	model             *sim.Model
+	modelsBeforeEntry []*sim.Model
 	// open is set while an entry is being built.
 	open bool
 }
 
 func newFuzzHistory(t *testing.T, data []byte) *fuzzHistory {
 	t.Helper()
-	src := &choices{data: data, rest: rand.NewPCG(1, 4)}
+	src := &fuzzSource{data: data, rest: rand.NewPCG(1, 4)}
 	h := &fuzzHistory{t: t, src: src, rng: rand.New(src), s: newScript(t), model: sim.NewModel()}
 	h.gen = sim.NewHistoryFrom(src, nil).Generator
 	h.gen.MaxBigValueBytes = 200
@@ -91,7 +91,7 @@ func (h *fuzzHistory) step() {
 		h.apply(1 + h.rng.IntN(3))
 	case n < 28:
 		h.seal()
-		h.lose()
+		h.dropNewestEntry()
 	case n < 29:
 		h.panic()
 	case n < 30:
@@ -107,7 +107,7 @@ func (h *fuzzHistory) step() {
 func (h *fuzzHistory) begin() {
 	if !h.open {
 		h.open = true
-		h.before = append(h.before, h.model.Clone())
+		h.modelsBeforeEntry = append(h.modelsBeforeEntry, h.model.Clone())
 		h.s.eval.Begin(nil)
 	}
 }
@@ -137,42 +137,42 @@ func (h *fuzzHistory) seal() {
 	h.open = false
 	encoded, ok := h.s.eval.Seal(0)
 	if !ok {
-		h.before = h.before[:len(h.before)-1]
+		h.modelsBeforeEntry = h.modelsBeforeEntry[:len(h.modelsBeforeEntry)-1]
 		return
 	}
-	h.s.flight = append(h.s.flight, encoded)
-	require.Equal(h.t, len(h.s.flight), h.s.eval.InFlight())
+	h.s.inFlight = append(h.s.inFlight, encoded)
+	require.Equal(h.t, len(h.s.inFlight), h.s.eval.InFlight())
 }
 
 // apply applies up to n entries, and compares the store with the model's state after the last of them.
 func (h *fuzzHistory) apply(n int) {
-	n = min(n, len(h.s.flight))
+	n = min(n, len(h.s.inFlight))
 	h.s.apply(n)
-	h.before = h.before[n:]
+	h.modelsBeforeEntry = h.modelsBeforeEntry[n:]
 	h.read()
 	h.compareLeases()
 }
 
-func (h *fuzzHistory) applyAll() { h.apply(len(h.s.flight)) }
+func (h *fuzzHistory) applyAll() { h.apply(len(h.s.inFlight)) }
 
 // applied returns the model of the applied state.
 func (h *fuzzHistory) applied() *sim.Model {
-	if len(h.before) > 0 {
-		return h.before[0]
+	if len(h.modelsBeforeEntry) > 0 {
+		return h.modelsBeforeEntry[0]
 	}
 	return h.model
 }
 
-// lose drops the newest entry in flight, as may happen when an epoch ends. It then applies the remaining
+// dropNewestEntry drops the newest entry in flight, as may happen when an epoch ends. It then applies the remaining
 // entries before anything else is evaluated, as a real group does. Finally it resets the evaluator for a new
 // epoch.
-func (h *fuzzHistory) lose() {
-	if len(h.s.flight) == 0 {
+func (h *fuzzHistory) dropNewestEntry() {
+	if len(h.s.inFlight) == 0 {
 		return
 	}
-	last := len(h.before) - 1
-	h.model, h.before = h.before[last], h.before[:last]
-	h.s.flight = h.s.flight[:last]
+	last := len(h.modelsBeforeEntry) - 1
+	h.model, h.modelsBeforeEntry = h.modelsBeforeEntry[last], h.modelsBeforeEntry[:last]
+	h.s.inFlight = h.s.inFlight[:last]
 	h.applyAll()
 	h.s.eval.Reset()
 	h.s.revision = h.s.store.Revision()

@@ -38,8 +38,8 @@ type groupScript struct {
 	multi  *evaluate.MultiGroup
 	// revision is the last assigned revision.
 	revision int64
-	// minPresent lets a test raise the revision that clients may see.
-	minPresent int64
+	// minCurrentRevision lets a test raise the revision that clients may see.
+	minCurrentRevision int64
 	// compacted is the revision of the last applied compaction.
 	compacted int64
 	// leases maps each applied lease to the groups that may have keys attached to it.
@@ -47,16 +47,16 @@ type groupScript struct {
 	panicked int
 	// mirroring is set while another cluster is mirrored.
 	mirroring bool
-	// taken lists the revisions passed to Config.NextAt.
-	taken []int64
+	// nextAtRevisions lists the revisions passed to Config.NextAt.
+	nextAtRevisions []int64
 }
 
 type scriptGroup struct {
-	id     mvcc.GroupID
-	store  *mvcc.Store
-	eval   *evaluate.Evaluator
-	flight [][]byte
-	index  uint64
+	id       mvcc.GroupID
+	store    *mvcc.Store
+	eval     *evaluate.Evaluator
+	inFlight [][]byte
+	index    uint64
 }
 
 func newGroupScript(tb testing.TB) *groupScript {
@@ -75,7 +75,7 @@ func newGroupScript(tb testing.TB) *groupScript {
 	require.NoError(tb, err)
 	stores := map[mvcc.GroupID]*mvcc.Store{}
 	cfg := evaluate.Config{
-		Leases: s, MinTTL: 2, Next: s.next, CurrentRevision: s.present, Compacted: s.decided,
+		Leases: s, MinTTL: 2, Next: s.next, CurrentRevision: s.currentRevision, Compacted: s.compactedRevision,
 		Panicked: func(evaluate.Op, any, []byte) { s.panicked++ }, Mirroring: s.isMirroring,
 	}
 	for _, g := range s.table.Groups() {
@@ -85,14 +85,14 @@ func newGroupScript(tb testing.TB) *groupScript {
 		s.groups[g.ID] = &scriptGroup{id: g.ID, store: stores[g.ID], eval: evaluate.New(stores[g.ID], g.ID, cfg)}
 	}
 	s.space = keyspace.New(s.table, stores)
-	cfg.NextAt = s.take
+	cfg.NextAt = s.nextAt
 	s.multi = evaluate.NewMultiGroup(s.space, cfg)
 	return s
 }
 
-// TestMultiGroupShowsNoMore sets up a revision that is applied, but not yet visible to clients. A no-op transaction
+// TestMultiGroupHidesUnpublishedRevision sets up a revision that is applied, but not yet visible to clients. A no-op transaction
 // must not report that revision, and a later write must not reuse it.
-func TestMultiGroupShowsNoMore(t *testing.T) {
+func TestMultiGroupHidesUnpublishedRevision(t *testing.T) {
 	s := newGroupScript(t)
 	batch := s.space.Store(s.table.Of([]byte("/r/pods/a"))).NewBatch()
 	e := mvcc.NewEffects(nil)
@@ -103,7 +103,7 @@ func TestMultiGroupShowsNoMore(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 7, s.space.Revision())
 	multi := evaluate.NewMultiGroup(s.space, evaluate.Config{
-		Leases: s, MinTTL: 2, Compacted: s.decided,
+		Leases: s, MinTTL: 2, Compacted: s.compactedRevision,
 		Next: func() int64 { return 5 }, CurrentRevision: func() int64 { return 4 },
 	})
 	multi.Begin()
@@ -125,13 +125,13 @@ func (s *groupScript) next() int64 {
 
 func (s *groupScript) isMirroring() bool { return s.mirroring }
 
-func (s *groupScript) take(rev int64) {
+func (s *groupScript) nextAt(rev int64) {
 	s.revision = rev
-	s.taken = append(s.taken, rev)
+	s.nextAtRevisions = append(s.nextAtRevisions, rev)
 }
 
-func (s *groupScript) present() int64 { return max(s.minPresent, s.space.Revision()) }
-func (s *groupScript) decided() int64 { return s.compacted }
+func (s *groupScript) currentRevision() int64   { return max(s.minCurrentRevision, s.space.Revision()) }
+func (s *groupScript) compactedRevision() int64 { return s.compacted }
 
 // Exists implements evaluate.Leases.
 func (s *groupScript) Exists(id int64) bool {
@@ -155,7 +155,7 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 		g.eval.Begin(nil)
 		out := s.do(t, d.Input, g.eval.Do)
 		if effects, ok := g.eval.Seal(0); ok {
-			g.flight = append(g.flight, effects)
+			g.inFlight = append(g.inFlight, effects)
 		}
 		return out
 
@@ -164,9 +164,9 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 	case "apply":
 		g := s.group(t, d)
 		var out []string
-		for len(g.flight) > 0 {
-			outcome := s.apply(g, g.flight[0])
-			g.flight = g.flight[1:]
+		for len(g.inFlight) > 0 {
+			outcome := s.apply(g, g.inFlight[0])
+			g.inFlight = g.inFlight[1:]
 			g.eval.Applied()
 			out = append(out, formatOutcome(g.id, outcome)...)
 		}
@@ -201,9 +201,9 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 
 	// "present REVISION" marks a revision as assigned and visible, although no group here has applied it.
 	case "present":
-		_, err := fmt.Sscan(d.CmdArgs[0].Key, &s.minPresent)
+		_, err := fmt.Sscan(d.CmdArgs[0].Key, &s.minCurrentRevision)
 		require.NoError(t, err)
-		s.revision = max(s.revision, s.minPresent)
+		s.revision = max(s.revision, s.minCurrentRevision)
 		return ""
 
 	// "effective" makes the last compaction take effect.
@@ -216,9 +216,9 @@ func (s *groupScript) run(t *testing.T, d *datadriven.TestData) string {
 	case "read":
 		return s.do(t, d.Input, func(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 			if r, ok := op.(*evaluate.Range); ok {
-				return evaluate.Read(ctx, s.space, s.present(), r)
+				return evaluate.Read(ctx, s.space, s.currentRevision(), r)
 			}
-			return evaluate.ReadTxn(ctx, s.space, s.present(), op.(*evaluate.Txn))
+			return evaluate.ReadTxn(ctx, s.space, s.currentRevision(), op.(*evaluate.Txn))
 		})
 
 	default:
@@ -288,7 +288,7 @@ func formatOutcome(g mvcc.GroupID, out *mvcc.Outcome) (lines []string) {
 }
 
 // A request that panics consumes no revision, and does not affect the other requests of its multi-group batch.
-func TestPanicOverGroups(t *testing.T) {
+func TestPanicInMultiGroupBatch(t *testing.T) {
 	s := newGroupScript(t)
 	s.multi.Begin()
 	do := func(op evaluate.Op) (evaluate.Result, error) { return s.multi.Do(t.Context(), op) }
@@ -312,7 +312,7 @@ func TestPanicOverGroups(t *testing.T) {
 }
 
 // If a batch is never applied, the next batch must not see its changes.
-func TestBatchIsGivenUp(t *testing.T) {
+func TestAbandonedBatchIsDiscarded(t *testing.T) {
 	s := newGroupScript(t)
 	s.leases[7] = nil
 	for _, seal := range []bool{false, true, false} {
@@ -345,7 +345,7 @@ func TestCanceledTakesNoRevision(t *testing.T) {
 		require.NoError(t, err)
 	}
 	effects, _ := s.eval.Seal(0)
-	s.flight = append(s.flight, effects)
+	s.inFlight = append(s.inFlight, effects)
 	s.apply(1)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -435,9 +435,9 @@ func TestRevisionIsTakenLast(t *testing.T) {
 	require.Equal(t, []int64{2, main, 2}, of(kv))
 }
 
-// TestRangeUpToARevisionToCome checks revision filters on keys that the same transaction has written. The filters must
+// TestRevisionFiltersSeeOwnTxnWrites checks revision filters on keys that the same transaction has written. The filters must
 // use the transaction's revision, although it is assigned only at the end of the evaluation.
-func TestRangeUpToARevisionToCome(t *testing.T) {
+func TestRevisionFiltersSeeOwnTxnWrites(t *testing.T) {
 	s := newGroupScript(t)
 	events, pods := s.groups[2], s.groups[3]
 	pods.eval.Begin(nil)

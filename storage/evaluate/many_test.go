@@ -13,7 +13,7 @@ import (
 
 const manyKeys = 20_000
 
-func (b *bench) putMany() {
+func (b *evalRig) putMany() {
 	b.t.Helper()
 	txn := &evaluate.Txn{}
 	for i := range manyKeys {
@@ -24,17 +24,17 @@ func (b *bench) putMany() {
 }
 
 // requireYields checks that fn causes repeated calls of Config.OnYield.
-func (b *bench) requireYields(what string, fn func()) {
+func (b *evalRig) requireYields(what string, fn func()) {
 	b.t.Helper()
 	before := b.yields
 	fn()
 	require.Greater(b.t, b.yields-before, manyKeys/1100, what)
 }
 
-// TestOthersHaveTheirTurn checks that every loop over many keys calls Config.OnYield. These loops include
+// TestLongLoopsYield checks that every loop over many keys calls Config.OnYield. These loops include
 // the scan over deleted keys, and the cleanup that runs after an entry has been applied.
-func TestOthersHaveTheirTurn(t *testing.T) {
-	b := newBench(t)
+func TestLongLoopsYield(t *testing.T) {
+	b := newEvalRig(t)
 	all := &evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")}
 	b.requireYields("puts", b.putMany)
 	b.requireYields("the end of an entry", b.apply)
@@ -57,7 +57,7 @@ func TestOthersHaveTheirTurn(t *testing.T) {
 // TestRangesOfATransaction checks that each range sees the transaction's earlier deletions and puts, and the effects in
 // flight. It covers spans of every kind.
 func TestRangesOfATransaction(t *testing.T) {
-	b := newBench(t)
+	b := newEvalRig(t)
 	b.entry(put("b", "1"), put("a", "1"), put("d", "1"))
 	b.apply()
 	b.entry(put("c", "2"), &evaluate.DeleteRange{Key: []byte("a")}, put("e", "2"))
@@ -82,7 +82,7 @@ func TestRangesOfATransaction(t *testing.T) {
 
 // TestLimit checks that a request that exceeds Limits.Bytes has no effect, and takes no revision.
 func TestLimit(t *testing.T) {
-	b := newBench(t)
+	b := newEvalRig(t)
 	b.putMany()
 	b.apply()
 	b.maxBytes = 1000
@@ -102,11 +102,11 @@ func TestLimit(t *testing.T) {
 	require.EqualValues(t, 20, results[0].Deleted)
 }
 
-// TestCountWhileBusy checks that a lease's keys cannot be counted while the store is partway through applying a
+// TestLeaseKeyCountDuringLongApply checks that a lease's keys cannot be counted while the store is partway through applying a
 // long entry.
-func TestCountWhileBusy(t *testing.T) {
+func TestLeaseKeyCountDuringLongApply(t *testing.T) {
 	const keys = 50
-	b := newBench(t)
+	b := newEvalRig(t)
 	b.lease, b.maxListedKeys = 7, 10
 	b.store.SetLongBytes(100)
 	b.entry(put("a", "1"))
@@ -147,7 +147,7 @@ func TestCountWhileBusy(t *testing.T) {
 // The evaluator refuses a bulk delete until the caller has counted the keys to delete. The delete must eventually
 // succeed, although thousands of unrelated keys change between each count and the retry.
 func TestBulkDeleteAmongWrites(t *testing.T) {
-	b := newBench(t)
+	b := newEvalRig(t)
 	b.maxListedKeys = 1
 	b.entry(put("a1", "1"), put("a2", "1"), put("a3", "1"))
 	b.apply()
@@ -175,10 +175,10 @@ func TestBulkDeleteAmongWrites(t *testing.T) {
 	}
 }
 
-// TestCountsTakeNoRevision checks a bulk delete that is refused because its keys must be counted first. The refused
+// TestUncountedBulkDeleteTakesNoRevision checks a bulk delete that is refused because its keys must be counted first. The refused
 // request must not consume a revision.
-func TestCountsTakeNoRevision(t *testing.T) {
-	b := newBench(t)
+func TestUncountedBulkDeleteTakesNoRevision(t *testing.T) {
+	b := newEvalRig(t)
 	b.maxListedKeys = 3
 	var puts []evaluate.Op
 	for i := range 20 {
@@ -186,7 +186,7 @@ func TestCountsTakeNoRevision(t *testing.T) {
 	}
 	b.entry(puts...)
 	b.apply()
-	ctx, taken := t.Context(), b.taken
+	ctx, taken := t.Context(), b.revisionsAssigned
 	txn := &evaluate.Txn{Success: []evaluate.Op{
 		put("a", "1"),
 		&evaluate.DeleteRange{Key: []byte("k00"), End: []byte("k02")},
@@ -212,7 +212,7 @@ func TestCountsTakeNoRevision(t *testing.T) {
 		ctx = counts.With(ctx)
 	}
 	require.Equal(t, 1, tries)
-	require.Equal(t, taken+1, b.taken)
+	require.Equal(t, taken+1, b.revisionsAssigned)
 	b.apply()
 	require.Len(t, b.keys(), 2)
 }
@@ -220,7 +220,7 @@ func TestCountsTakeNoRevision(t *testing.T) {
 // A range delete becomes a bulk delete if its scan is long, even if the scan finds only tombstones.
 func TestLongScanMakesBulkDelete(t *testing.T) {
 	const longScan = 17 * 1024
-	b := newBench(t)
+	b := newEvalRig(t)
 	b.putMany()
 	b.apply()
 	b.entry(&evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")})

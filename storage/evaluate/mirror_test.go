@@ -123,7 +123,7 @@ func TestMirror(t *testing.T) {
 	}
 }
 
-func mirrored(revision int64, changes ...evaluate.MirrorChange) evaluate.MirrorRevision {
+func mirrorRevision(revision int64, changes ...evaluate.MirrorChange) evaluate.MirrorRevision {
 	return evaluate.MirrorRevision{Revision: revision, Changes: changes}
 }
 
@@ -131,18 +131,18 @@ func version(sub int64, key string, create, number, of int64) evaluate.MirrorCha
 	return evaluate.MirrorChange{Sub: sub, Key: []byte(key), Value: []byte("x"), Create: create, Version: number, Lease: of}
 }
 
-// TestMirrorJumps mirrors a compacted history, in which some revisions and sub-revisions are missing.
-func TestMirrorJumps(t *testing.T) {
+// TestMirrorWithRevisionGaps mirrors a compacted history, in which some revisions and sub-revisions are missing.
+func TestMirrorWithRevisionGaps(t *testing.T) {
 	s := newGroupScript(t)
 	s.mirroring = true
 	res, effects, err := s.mirror(&evaluate.Mirror{After: 1, Grants: []evaluate.LeaseGrant{{ID: 7, TTL: 60}}, Revisions: []evaluate.MirrorRevision{
-		mirrored(5, version(3, "/r/pods/a", 2, 4, 7)),
-		mirrored(9, evaluate.MirrorChange{Sub: 1, Key: []byte("never"), Deleted: true}, version(6, "b", 9, 1, 0)),
-		mirrored(12),
+		mirrorRevision(5, version(3, "/r/pods/a", 2, 4, 7)),
+		mirrorRevision(9, evaluate.MirrorChange{Sub: 1, Key: []byte("never"), Deleted: true}, version(6, "b", 9, 1, 0)),
+		mirrorRevision(12),
 	}, Compact: 8})
 	require.NoError(t, err)
 	require.EqualValues(t, 12, res.Revision)
-	require.Equal(t, []int64{5, 12}, s.taken)
+	require.Equal(t, []int64{5, 12}, s.nextAtRevisions)
 	require.Len(t, effects, 2)
 	require.Equal(t, []int64{9, 12}, effects[0].Revisions)
 	require.EqualValues(t, 8, s.compacted)
@@ -157,7 +157,7 @@ func TestMirrorJumps(t *testing.T) {
 	require.Empty(t, effects)
 	_, _, err = s.mirror(&evaluate.Mirror{
 		After: 12, Revokes: []int64{7},
-		Revisions: []evaluate.MirrorRevision{mirrored(13, evaluate.MirrorChange{Key: []byte("/r/pods/a"), Deleted: true})},
+		Revisions: []evaluate.MirrorRevision{mirrorRevision(13, evaluate.MirrorChange{Key: []byte("/r/pods/a"), Deleted: true})},
 	})
 	require.NoError(t, err)
 	require.Empty(t, s.leases)
@@ -166,7 +166,7 @@ func TestMirrorJumps(t *testing.T) {
 // TestMirrorIsRefused: an invalid batch has no effect.
 func TestMirrorIsRefused(t *testing.T) {
 	s := newGroupScript(t)
-	one := []evaluate.MirrorRevision{mirrored(2, version(0, "a", 2, 1, 0))}
+	one := []evaluate.MirrorRevision{mirrorRevision(2, version(0, "a", 2, 1, 0))}
 	_, _, err := s.mirror(&evaluate.Mirror{After: 1, Revisions: one})
 	require.ErrorIs(t, err, evaluate.ErrNotMirroring)
 	s.mirroring = true
@@ -187,11 +187,11 @@ func TestMirrorIsRefused(t *testing.T) {
 	for name, op := range map[string]*evaluate.Mirror{
 		"no revision before":       {Revisions: one},
 		"revision not above After": {After: 2, Revisions: one},
-		"backward":                 {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(3), mirrored(2)}},
-		"repeated sub-revision":    {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(2, version(0, "a", 2, 1, 0), version(0, "b", 2, 1, 0))}},
-		"no key":                   {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(2, version(0, "", 2, 1, 0))}},
-		"created later":            {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(2, version(0, "a", 3, 1, 0))}},
-		"no version":               {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(2, version(0, "a", 2, 0, 0))}},
+		"backward":                 {After: 1, Revisions: []evaluate.MirrorRevision{mirrorRevision(3), mirrorRevision(2)}},
+		"repeated sub-revision":    {After: 1, Revisions: []evaluate.MirrorRevision{mirrorRevision(2, version(0, "a", 2, 1, 0), version(0, "b", 2, 1, 0))}},
+		"no key":                   {After: 1, Revisions: []evaluate.MirrorRevision{mirrorRevision(2, version(0, "", 2, 1, 0))}},
+		"created later":            {After: 1, Revisions: []evaluate.MirrorRevision{mirrorRevision(2, version(0, "a", 3, 1, 0))}},
+		"no version":               {After: 1, Revisions: []evaluate.MirrorRevision{mirrorRevision(2, version(0, "a", 2, 0, 0))}},
 		"a lease without time":     {After: 1, Grants: []evaluate.LeaseGrant{{ID: 1}}},
 	} {
 		_, effects, err := s.mirror(op)
@@ -199,8 +199,8 @@ func TestMirrorIsRefused(t *testing.T) {
 		require.Empty(t, effects, name)
 	}
 	for want, op := range map[error]*evaluate.Mirror{
-		evaluate.ErrMirrorGap:  {After: 5, Revisions: []evaluate.MirrorRevision{mirrored(6)}},
-		lease.ErrNotFound:      {After: 1, Revisions: []evaluate.MirrorRevision{mirrored(2, version(0, "b", 2, 1, 0), version(1, "a", 2, 1, 9))}},
+		evaluate.ErrMirrorGap:  {After: 5, Revisions: []evaluate.MirrorRevision{mirrorRevision(6)}},
+		lease.ErrNotFound:      {After: 1, Revisions: []evaluate.MirrorRevision{mirrorRevision(2, version(0, "b", 2, 1, 0), version(1, "a", 2, 1, 9))}},
 		mvcc.ErrFutureRevision: {After: 1, Revisions: one, Compact: 3},
 	} {
 		_, effects, err := s.mirror(op)

@@ -36,8 +36,8 @@ type script struct {
 	db    *engine.DB
 	store *mvcc.Store
 	eval  *evaluate.Evaluator
-	// flight holds the entries that are evaluated but not yet applied.
-	flight [][]byte
+	// inFlight holds the entries that are evaluated but not yet applied.
+	inFlight [][]byte
 	// revision is the last assigned revision.
 	revision int64
 	// leases holds the applied leases.
@@ -97,14 +97,14 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 
 	// "apply [entries=N]" applies the oldest entries in flight, by default all.
 	case "apply":
-		n := len(s.flight)
+		n := len(s.inFlight)
 		d.MaybeScanArgs(t, "entries", &n)
 		s.apply(n)
 		return s.state()
 
 	// "lose" drops the newest entry in flight, as can happen when an epoch ends.
 	case "lose":
-		s.flight = s.flight[:len(s.flight)-1]
+		s.inFlight = s.inFlight[:len(s.inFlight)-1]
 		return s.state()
 
 	// "reset" restarts the evaluator from the applied state.
@@ -145,8 +145,8 @@ func (s *script) entry(t *testing.T, input string) string {
 		return strings.Join(append(out, "no entry"), "\n")
 	}
 	require.Equal(t, "prefix", string(encoded[:6]))
-	s.flight = append(s.flight, encoded[6:])
-	require.Equal(t, len(s.flight), s.eval.InFlight())
+	s.inFlight = append(s.inFlight, encoded[6:])
+	require.Equal(t, len(s.inFlight), s.eval.InFlight())
 	return strings.Join(out, "\n")
 }
 
@@ -155,10 +155,10 @@ func (s *script) apply(n int) {
 	for range n {
 		s.index++
 		b := s.store.NewBatch()
-		require.NoError(s.tb, b.Add(s.index, 1, s.flight[0]))
+		require.NoError(s.tb, b.Add(s.index, 1, s.inFlight[0]))
 		out, err := b.Commit()
 		require.NoError(s.tb, err)
-		s.flight = s.flight[1:]
+		s.inFlight = s.inFlight[1:]
 		for _, l := range out.Leases {
 			switch l.Kind {
 			case mvcc.LeaseGranted:
@@ -278,7 +278,7 @@ func (p *parser) op() evaluate.Op {
 		})
 		return d
 	case "range":
-		return p.rang()
+		return p.rangeOp()
 	case "txn":
 		t := &evaluate.Txn{}
 		p.list(func() { t.Compare = append(t.Compare, p.compare()) })
@@ -340,7 +340,7 @@ func (p *parser) put() *evaluate.Put {
 	return put
 }
 
-func (p *parser) rang() *evaluate.Range {
+func (p *parser) rangeOp() *evaluate.Range {
 	r := &evaluate.Range{Key: p.bytes()}
 	numbers := map[string]*int64{
 		"limit": &r.Limit, "min-mod": &r.MinMod, "max-mod": &r.MaxMod, "min-create": &r.MinCreate, "max-create": &r.MaxCreate,
@@ -394,7 +394,7 @@ func TestReadsEndWithTheirContext(t *testing.T) {
 		require.NoError(t, err)
 	}
 	encoded, _ := s.eval.Seal(0)
-	s.flight = append(s.flight, encoded)
+	s.inFlight = append(s.inFlight, encoded)
 	s.apply(1)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

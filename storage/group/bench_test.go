@@ -29,7 +29,7 @@ func BenchmarkEntry(b *testing.B) {
 				r := startReplica(b, engine.NewMem())
 				defer r.stop(b)
 				revision := int64(1)
-				eval := evaluate.New(r.store, 0, evaluate.Config{Leases: r.seen, Next: func() int64 { revision++; return revision }})
+				eval := evaluate.New(r.store, 0, evaluate.Config{Leases: r.observer, Next: func() int64 { revision++; return revision }})
 				var c compressor
 				together := max(1, min(clients, maxEntryBytes/size))
 				ops, keys := make([]evaluate.Put, together), make([][]byte, together)

@@ -32,22 +32,22 @@ type cluster struct {
 	rng   *rand.Rand
 	nodes []*node
 	net   []packet
-	// roaming is set if the test chooses the sequencer independently of the raft leader. This models a group other
+	// independentSequencer is set if the test chooses the sequencer independently of the raft leader. This models a group other
 	// than core. If roaming is not set, the raft leader is the sequencer.
-	roaming bool
+	independentSequencer bool
 	// epoch is the last epoch that the test has assigned to a sequencer.
 	epoch uint64
-	// asked holds the ConfirmLeadership calls that the test has yet to answer.
-	asked []question
+	// pendingConfirms holds the ConfirmLeadership calls that the test has yet to answer.
+	pendingConfirms []confirmRequest
 	// cut holds the links that drop all messages. The key is from*10+to.
 	cut map[uint64]bool
 	// history holds the changes of each revision, as published by the first replica that applied it.
 	history map[int64]string
 	events  map[int64][]*mvccpb.Event
 	calls   []*call
-	// shown is the greatest revision that any client has received.
-	shown int64
-	tally clusterTally
+	// maxAnswered is the greatest revision that any client has received.
+	maxAnswered int64
+	tally       clusterTally
 }
 
 // clusterTally counts events, so that a test can check that they really occurred.
@@ -55,8 +55,8 @@ type clusterTally struct {
 	Answered, Unknown, Failed, Reads, Elections, Epochs, Crashes, Refused, Dropped, Snapshots int
 }
 
-// question is a sequencer's request to confirm its epoch. The test answers it in place of the core group.
-type question struct {
+// confirmRequest is a sequencer's request to confirm its epoch. The test answers it in place of the core group.
+type confirmRequest struct {
 	epoch  uint64
 	answer func(error)
 }
@@ -70,17 +70,17 @@ type packet struct {
 
 // node is one replica with its storage.
 type node struct {
-	c      *cluster
-	id     uint64
-	fs     *engine.MemFS
-	files  files
-	store  *mvcc.Store
-	log    *Log
-	line   *revline.Line
-	writer *LogWriter
-	group  *Group
-	seq    *testSequencer
-	leads  uint64
+	c          *cluster
+	id         uint64
+	fs         *engine.MemFS
+	files      files
+	store      *mvcc.Store
+	log        *Log
+	line       *revline.Line
+	writer     *LogWriter
+	group      *Group
+	seq        *testSequencer
+	leaderTerm uint64
 }
 
 // call is a client request.
@@ -91,17 +91,17 @@ type call struct {
 	readDone chan error
 	// readRev is the revision that was read.
 	readRev int64
-	// shown is the greatest revision that any client had seen when the call began.
-	shown int64
-	ended bool
+	// maxAnswered is the greatest revision that any client had seen when the call began.
+	maxAnswered int64
+	ended       bool
 }
 
 func newCluster(t *testing.T, seed uint64, size int, roaming bool) *cluster {
 	t.Helper()
 	cryptotest.SetGlobalRandom(t, seed) // Make raft's random election timeouts repeatable.
 	c := &cluster{
-		t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 0)), roaming: roaming, cut: map[uint64]bool{},
-		history: map[int64]string{}, events: map[int64][]*mvccpb.Event{}, shown: 1,
+		t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 0)), independentSequencer: roaming, cut: map[uint64]bool{},
+		history: map[int64]string{}, events: map[int64][]*mvccpb.Event{}, maxAnswered: 1,
 	}
 	for id := range uint64(size) {
 		n := &node{c: c, id: id + 1, fs: engine.NewCrashableMem()}
@@ -123,11 +123,11 @@ func (c *cluster) voters() []uint64 {
 
 func (n *node) open() {
 	t := n.c.t
-	seen := &seen{}
+	seen := &recordingObserver{}
 	n.files = openFiles(t, n.fs, func(err error) { t.Errorf("replica %d: %v", n.id, err) })
 	require.NoError(t, mvcc.RemoveIngests(n.fs, "state"))
 	cfg := replicaConfig(t, n.files, n.id, n.c.voters(), seen)
-	n.seq = &testSequencer{seen: seen, line: cfg.Line}
+	n.seq = &testSequencer{recordingObserver: seen, line: cfg.Line}
 	n.store, n.log, n.line, n.writer = cfg.Store, cfg.Log, cfg.Line, idleWriter(n.files.logs)
 	cfg.Writer, cfg.Transport, cfg.Observer = n.writer, n, n
 	cfg.Core = n
@@ -143,8 +143,8 @@ func (*node) IsSoleVoter() bool { return false }
 
 // ConfirmLeadership implements Core: it checks that this replica's epoch is still current.
 func (n *node) ConfirmLeadership(answer func(error)) {
-	if n.c.roaming {
-		n.c.asked = append(n.c.asked, question{n.group.seq.epoch, answer})
+	if n.c.independentSequencer {
+		n.c.pendingConfirms = append(n.c.pendingConfirms, confirmRequest{n.group.seq.epoch, answer})
 		return
 	}
 	n.group.ConfirmLeadership(answer)
@@ -196,8 +196,8 @@ func (in ingest) Floor() int64 { return in.Scrubbed() }
 // Commit implements Rows.
 func (in ingest) Commit() error { return in.Ingest.Commit(context.Background(), in.store) }
 
-// take makes the node receive the snapshot in p: it ingests the rows, and passes the raft message to the group.
-func (n *node) take(p packet) {
+// receiveSnapshot makes the node receive the snapshot in p: it ingests the rows, and passes the raft message to the group.
+func (n *node) receiveSnapshot(p packet) {
 	in, err := mvcc.NewIngest(n.files.state, n.fs, "state", mvcc.CoreGroup)
 	require.NoError(n.c.t, err)
 	for _, chunk := range p.rows {
@@ -250,12 +250,12 @@ func (n *node) Configured() {}
 
 // LeadershipChanged implements Observer.
 func (n *node) LeadershipChanged(term uint64) {
-	require.NotEqual(n.c.t, n.leads, term)
-	if n.leads = term; term != 0 {
+	require.NotEqual(n.c.t, n.leaderTerm, term)
+	if n.leaderTerm = term; term != 0 {
 		n.c.tally.Elections++
 		require.Equal(n.c.t, n.group.rn.BasicStatus().GetTerm(), term)
 	}
-	if !n.c.roaming {
+	if !n.c.independentSequencer {
 		n.seq.LeadershipChanged(term)
 	}
 }
@@ -266,17 +266,17 @@ func (n *node) Fenced(epoch, completed uint64) { n.seq.Fenced(epoch, completed) 
 // isSequencer reports whether a replica evaluates requests.
 func (n *node) isSequencer() bool { return n.group.seq.begun }
 
-// enthrone makes a replica the sequencer of a new epoch. REQUIRES: c.roaming is set.
-func (c *cluster) enthrone(n *node) {
+// makeSequencer makes a replica the sequencer of a new epoch. REQUIRES: c.roaming is set.
+func (c *cluster) makeSequencer(n *node) {
 	c.epoch++
 	c.tally.Epochs++
 	n.seq.setEpoch(c.epoch)
 }
 
-// answerOne answers the oldest pending ConfirmLeadership call.
-func (c *cluster) answerOne() {
-	q := c.asked[0]
-	c.asked = slices.Delete(c.asked, 0, 1)
+// answerOldestConfirm answers the oldest pending ConfirmLeadership call.
+func (c *cluster) answerOldestConfirm() {
+	q := c.pendingConfirms[0]
+	c.pendingConfirms = slices.Delete(c.pendingConfirms, 0, 1)
 	if q.epoch == c.epoch {
 		q.answer(nil)
 	} else {
@@ -288,11 +288,11 @@ func (c *cluster) answerOne() {
 func (n *node) close() {
 	n.group.failAll()
 	n.files.close(n.c.t)
-	n.leads = 0
+	n.leaderTerm = 0
 }
 
-// turn runs one iteration of the group's loop.
-func (n *node) turn() {
+// runOnce runs one iteration of the group's loop.
+func (n *node) runOnce() {
 	var box inputs
 	n.group.inbox.take(&box)
 	n.group.handle(&box)
@@ -320,7 +320,7 @@ func (n *node) apply() {
 	require.NoError(n.c.t, n.group.applier.do(work))
 }
 
-func (n *node) hasMail() bool {
+func (n *node) hasInput() bool {
 	b := &n.group.inbox.box
 	return len(b.applied)+len(b.calls)+len(b.proposals)+len(b.reads)+len(b.steps) > 0
 }
@@ -348,7 +348,7 @@ func (c *cluster) deliver(faults bool) {
 	switch {
 	case lost:
 	case p.rows != nil:
-		c.nodes[p.to-1].take(p)
+		c.nodes[p.to-1].receiveSnapshot(p)
 	default:
 		c.nodes[p.to-1].group.Step(proto.Clone(p.message).(*raftpb.Message))
 	}
@@ -365,8 +365,8 @@ func (c *cluster) step(faults bool) {
 		can = append(can, func() { c.deliver(faults) }, func() { c.deliver(faults) }, func() { c.deliver(faults) })
 	}
 	for _, n := range c.nodes {
-		if n.hasMail() {
-			can = append(can, n.turn)
+		if n.hasInput() {
+			can = append(can, n.runOnce)
 		}
 		if len(n.writer.queue) > 0 {
 			can = append(can, n.write)
@@ -375,8 +375,8 @@ func (c *cluster) step(faults bool) {
 			can = append(can, n.apply)
 		}
 	}
-	if len(c.asked) > 0 {
-		can = append(can, c.answerOne)
+	if len(c.pendingConfirms) > 0 {
+		can = append(can, c.answerOldestConfirm)
 	}
 	if len(can) == 0 {
 		c.nodes[c.rng.IntN(len(c.nodes))].tick()
@@ -420,7 +420,7 @@ func (c *cluster) fault() {
 		require.NoError(c.t, n.log.Truncate(durable.Index))
 		require.NoError(c.t, n.store.Scrub(5, func() bool { return c.rng.IntN(2) == 0 }))
 	case 7:
-		if !c.roaming {
+		if !c.independentSequencer {
 			n.group.rn.TransferLeader(1 + c.rng.Uint64N(uint64(len(c.nodes))))
 			n.group.handleReady()
 		}
@@ -434,13 +434,13 @@ func (c *cluster) changeSequencer() {
 	if c.rng.IntN(3) == 0 {
 		n.seq.setEpoch(0)
 	} else {
-		c.enthrone(n)
+		c.makeSequencer(n)
 	}
 }
 
 // leader returns a replica that is the raft leader, or nil if there is none.
 func (c *cluster) leader() *node {
-	i := slices.IndexFunc(c.nodes, func(n *node) bool { return n.leads != 0 })
+	i := slices.IndexFunc(c.nodes, func(n *node) bool { return n.leaderTerm != 0 })
 	if i < 0 {
 		return nil
 	}
@@ -460,7 +460,7 @@ func (c *cluster) sequencer() *node {
 // request sends a random request to a sequencer.
 func (c *cluster) request() {
 	key := fmt.Sprintf("k%d", c.rng.IntN(6))
-	k := &call{n: len(c.calls), shown: c.shown}
+	k := &call{n: len(c.calls), maxAnswered: c.maxAnswered}
 	c.calls = append(c.calls, k)
 	var op evaluate.Op
 	switch c.rng.IntN(12) {
@@ -472,7 +472,7 @@ func (c *cluster) request() {
 		// Write a key if k0 is unchanged since a recent revision. Otherwise read.
 		op = &evaluate.Txn{
 			Compare: []evaluate.Compare{{
-				Target: evaluate.CompareMod, Result: evaluate.CompareLess, Key: []byte("k0"), Number: c.shown - c.rng.Int64N(4),
+				Target: evaluate.CompareMod, Result: evaluate.CompareLess, Key: []byte("k0"), Number: c.maxAnswered - c.rng.Int64N(4),
 			}},
 			Success: []evaluate.Op{
 				&evaluate.Put{Key: []byte(key), Value: fmt.Append(nil, k.n), PrevKV: true}, &evaluate.DeleteRange{Key: []byte("k5")},
@@ -507,14 +507,14 @@ func (c *cluster) request() {
 		})
 		return
 	case 10:
-		op = &evaluate.Compact{Revision: c.shown - c.rng.Int64N(20)}
+		op = &evaluate.Compact{Revision: c.maxAnswered - c.rng.Int64N(20)}
 	}
 	k.p = polledProposal(op)
 	c.sequencer().group.DoAsync([]*Proposal{k.p})
 }
 
-// answers polls the pending calls, and handles those that have been answered.
-func (c *cluster) answers() {
+// pollCalls polls the pending calls, and handles those that have been answered.
+func (c *cluster) pollCalls() {
 	for _, k := range c.calls {
 		if k.ended {
 			continue
@@ -525,7 +525,7 @@ func (c *cluster) answers() {
 				k.ended = true
 				if err == nil {
 					c.tally.Reads++
-					require.GreaterOrEqual(c.t, k.readRev, k.shown, "read %d", k.n)
+					require.GreaterOrEqual(c.t, k.readRev, k.maxAnswered, "read %d", k.n)
 				}
 			default:
 			}
@@ -534,18 +534,18 @@ func (c *cluster) answers() {
 		select {
 		case <-k.p.done:
 			k.ended = true
-			c.answered(k)
+			c.recordAnswer(k)
 		default:
 		}
 	}
 }
 
-func (c *cluster) answered(k *call) {
+func (c *cluster) recordAnswer(k *call) {
 	switch err := k.p.err; {
 	case err == nil:
 		c.tally.Answered++
-		require.GreaterOrEqual(c.t, k.p.res.Revision, k.shown, "request %d: %+v", k.n, k.p.Op)
-		c.shown = max(c.shown, k.p.res.Revision)
+		require.GreaterOrEqual(c.t, k.p.res.Revision, k.maxAnswered, "request %d: %+v", k.n, k.p.Op)
+		c.maxAnswered = max(c.maxAnswered, k.p.res.Revision)
 	case isOutcomeUnknown(err):
 		c.tally.Unknown++
 	default:
@@ -563,25 +563,25 @@ func isOutcomeUnknown(err error) bool {
 func (c *cluster) settle() {
 	clear(c.cut)
 	stands := func(n *node) bool { return n.seq.epoch == c.epoch }
-	if c.roaming && (c.epoch == 0 || !slices.ContainsFunc(c.nodes, stands)) {
-		c.enthrone(c.nodes[c.rng.IntN(len(c.nodes))])
+	if c.independentSequencer && (c.epoch == 0 || !slices.ContainsFunc(c.nodes, stands)) {
+		c.makeSequencer(c.nodes[c.rng.IntN(len(c.nodes))])
 	}
 	for range 200_000 {
 		c.step(false)
-		c.answers()
+		c.pollCalls()
 		if c.quiet() {
 			return
 		}
 	}
 	for _, n := range c.nodes {
-		c.t.Logf("replica %d: epoch %d, sequencer %+v, leads %d, in flight %d, applied %+v", n.id, n.seq.epoch, n.group.seq, n.leads, n.inFlight(), n.store.Applied())
+		c.t.Logf("replica %d: epoch %d, sequencer %+v, leads %d, in flight %d, applied %+v", n.id, n.seq.epoch, n.group.seq, n.leaderTerm, n.inFlight(), n.store.Applied())
 	}
 	c.t.Fatal("the replicas did not become idle")
 }
 
 func (c *cluster) quiet() bool {
 	leader := c.leader()
-	if leader == nil || len(c.net)+len(c.asked) > 0 {
+	if leader == nil || len(c.net)+len(c.pendingConfirms) > 0 {
 		return false
 	}
 	commit := leader.group.rn.BasicStatus().GetCommit()
@@ -591,7 +591,7 @@ func (c *cluster) quiet() bool {
 		require.NoError(c.t, err)
 		reads := &n.group.reads
 		inFlight, _ := n.group.applier.inflight.size()
-		if n.hasMail() || len(n.writer.queue)+len(n.group.applier.queue)+len(n.group.queue) > 0 ||
+		if n.hasInput() || len(n.writer.queue)+len(n.group.applier.queue)+len(n.group.queue) > 0 ||
 			len(reads.waiting)+len(reads.inflight)+inFlight > 0 ||
 			n.group.AppliedIndex() != commit || last != commit || n.group.rn.BasicStatus().Lead != leader.id {
 			return false
@@ -661,7 +661,7 @@ func (c *cluster) judge() {
 		return at[revisions[i-1]]
 	}
 	owner := map[int64]int{}
-	took := c.effects()
+	took := c.putRevisions()
 	for _, k := range c.calls {
 		require.True(t, k.ended, "request %d was never answered", k.n)
 		if k.p == nil {
@@ -674,7 +674,7 @@ func (c *cluster) judge() {
 			continue
 		}
 		rev := k.p.res.Revision
-		if changes(k.p.Op, k.p.res) {
+		if changedAnyKey(k.p.Op, k.p.res) {
 			_, twice := owner[rev]
 			require.False(t, twice, "requests %d and %d have revision %d", owner[rev], k.n, rev)
 			owner[rev] = k.n
@@ -684,9 +684,9 @@ func (c *cluster) judge() {
 	}
 }
 
-// effects returns the revision at which each request put its value. A request must take effect at
+// putRevisions returns the revision at which each request put its value. A request must take effect at
 // most once.
-func (c *cluster) effects() map[int]int64 {
+func (c *cluster) putRevisions() map[int]int64 {
 	took := map[int]int64{}
 	for rev, events := range c.events {
 		for _, e := range events {
@@ -702,8 +702,8 @@ func (c *cluster) effects() map[int]int64 {
 	return took
 }
 
-// changes reports whether an answered request has changed a key.
-func changes(op evaluate.Op, res evaluate.Result) bool {
+// changedAnyKey reports whether an answered request has changed a key.
+func changedAnyKey(op evaluate.Op, res evaluate.Result) bool {
 	switch op.(type) {
 	case *evaluate.Put:
 		return true
@@ -778,16 +778,16 @@ func TestReplicas(t *testing.T) {
 func (c *cluster) run(faults bool) {
 	for range 20_000 {
 		c.step(true)
-		c.answers()
+		c.pollCalls()
 		if c.rng.IntN(25) == 0 {
 			c.request()
 		}
-		if c.roaming && c.rng.IntN(600) == 0 {
+		if c.independentSequencer && c.rng.IntN(600) == 0 {
 			c.changeSequencer()
 		}
 		if faults && c.rng.IntN(300) == 0 {
 			c.fault()
-			c.answers()
+			c.pollCalls()
 		}
 	}
 	c.settle()

@@ -48,8 +48,8 @@ func (r *replica) waitRaftApplied(t *testing.T, index uint64) {
 	}
 }
 
-// TestConfChangesFollow: once a configuration change is applied, raft accepts the next one.
-func TestConfChangesFollow(t *testing.T) {
+// TestConsecutiveConfChanges: once a configuration change is applied, raft accepts the next one.
+func TestConsecutiveConfChanges(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
 	held := make(chan func(), 1)
@@ -117,7 +117,7 @@ func TestConfChange(t *testing.T) {
 	}
 	unanswered := make(chan error, 1)
 	go func() {
-		_, err := r.Do(t.Context(), unchanged("a"))
+		_, err := r.Do(t.Context(), noopTxn("a"))
 		unanswered <- err
 	}()
 	for r.inbox.pendingReads.Load() < 2 {
@@ -128,9 +128,9 @@ func TestConfChange(t *testing.T) {
 	require.ErrorIs(t, <-unanswered, ErrStopped)
 }
 
-// TestConfChangeOutOfPlace checks that a configuration change has no effect if it was made in another epoch, or is
+// TestStaleConfChangeHasNoEffect checks that a configuration change has no effect if it was made in another epoch, or is
 // based on another configuration.
-func TestConfChangeOutOfPlace(t *testing.T) {
+func TestStaleConfChangeHasNoEffect(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
 	alone := r.Replicas()
@@ -213,8 +213,8 @@ func TestUnreadableConfChange(t *testing.T) {
 	}
 }
 
-// TestConfGuardIsAsWritten pins the encoding of confGuard, which is part of the log's format.
-func TestConfGuardIsAsWritten(t *testing.T) {
+// TestConfGuardEncodingIsStable pins the encoding of confGuard, which is part of the log's format.
+func TestConfGuardEncodingIsStable(t *testing.T) {
 	guard := confGuard{0x0102, Replicas{[]uint64{1, 2}, []uint64{3}}.digest()}
 	data := guard.encode([]byte("row"))
 	require.Equal(t, "\x00\x00\x00\x00\x00\x00\x01\x02\x56\x04\x9a\x04\x98\xe1\x4b\x05row", string(data))

@@ -8,8 +8,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Described describes a log entry for the output of a script.
-type Described struct {
+// EntryDescription describes a log entry for the output of a script.
+type EntryDescription struct {
 	Kind          Kind
 	Epoch, Number uint64
 	// Pieces is the number of earlier pieces, if this is a piece of a split entry.
@@ -20,7 +20,7 @@ type Described struct {
 
 // Describe describes an entry. The description names each of the given keys that the entry changes. Pass the keys
 // without their leading slash.
-func Describe(re *raftpb.Entry, keys []string) Described {
+func Describe(re *raftpb.Entry, keys []string) EntryDescription {
 	if re.GetType() != raftpb.EntryNormal {
 		cc, _, _, err := decodeConf(re)
 		if err != nil {
@@ -30,20 +30,20 @@ func Describe(re *raftpb.Entry, keys []string) Described {
 			raftpb.ConfChangeAddNode: "add voter", raftpb.ConfChangeAddLearnerNode: "add learner",
 			raftpb.ConfChangeRemoveNode: "remove", raftpb.ConfChangeUpdateNode: "update",
 		}
-		return Described{Text: fmt.Sprintf("%s m%d", what[cc.GetType()], cc.GetNodeId())}
+		return EntryDescription{Text: fmt.Sprintf("%s m%d", what[cc.GetType()], cc.GetNodeId())}
 	}
 	if len(re.GetData()) == 0 {
-		return Described{Text: fmt.Sprintf("begin of term %d", re.GetTerm())}
+		return EntryDescription{Text: fmt.Sprintf("begin of term %d", re.GetTerm())}
 	}
 	return describe(re.GetData(), keys)
 }
 
-func describe(data []byte, keys []string) Described {
+func describe(data []byte, keys []string) EntryDescription {
 	e, err := decodeEntry(data)
 	if err != nil {
 		panic(err)
 	}
-	d := Described{Kind: e.kind, Epoch: e.epoch, Number: e.number}
+	d := EntryDescription{Kind: e.kind, Epoch: e.epoch, Number: e.number}
 	name := fmt.Sprintf("%d.%d", e.epoch, e.number)
 	var changed []string
 	for _, key := range keys {
@@ -74,8 +74,8 @@ func describe(data []byte, keys []string) Described {
 	return d
 }
 
-// Flying returns a description of each entry in flight.
-func (h *Hand) Flying(keys []string) (all []string) {
+// DescribeInFlight returns a description of each entry in flight.
+func (h *ManualGroup) DescribeInFlight(keys []string) (all []string) {
 	f := &h.applier.inflight
 	f.mu.Lock()
 	defer f.mu.Unlock()

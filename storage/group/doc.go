@@ -88,26 +88,26 @@
 //
 // The raft library needs the following guarantees from this package. Each is checked by the tests on its right.
 //
-//	Votes and entries are on disk before raft replies     TestVoteIsStoredFirst, TestAnswersOutliveACrash
-//	A candidate's term is on disk before it campaigns     TestTermIsLedOnce
+//	Votes and entries are on disk before raft replies     TestVoteIsStoredFirst, TestVotesAndAcksAreDurableBeforeSend
+//	A candidate's term is on disk before it campaigns     TestTermIsDurableBeforeLeading
 //	The term and the commit index survive a crash         TestTermIsKept, TestCommitIndexIsStored
 //	A new entry replaces entries at or after its index    TestLogOverwritten, TestLogAtRandom
 //	Entries are logged and applied in order               TestAppendsAmongSnapshots, TestAppliedInOrder
-//	Entries given to raft are never modified              TestReturnedEntriesStay, TestMessagesStay
+//	Entries given to raft are never modified              TestEntriesResultIsNotAliased, TestSentMessagesAreImmutable
 //	The term of the last truncated entry is kept          TestLogTruncated
 //	An unreadable old entry is reported as truncated      TestUnreadableLog
-//	A restart restores the applied index and the voters   TestLogStarts, TestRestartReplays
-//	A snapshot's metadata matches its data                TestSnapshotIsOfItsMessage
+//	A restart restores the applied index and the voters   TestLogStartChecksAppliedIndex, TestRestartReplays
+//	A snapshot's metadata matches its data                TestSnapshotMetadataMismatch
 //	Raft learns the outcome of each snapshot              TestSnapshotIsReported
-//	Raft learns that a member is gone                     TestLostMemberIsSentLittle
-//	All replicas accept the same membership changes       TestConfChangeIsDecidedByTheState
-//	No change leaves a group without a voter              TestLastVoterStays
-//	A leader steps down if it is cut off or removed       TestCutOff, TestRemovedLeaderStepsDown
+//	Raft learns that a member is gone                     TestUnreachableMemberPausesReplication
+//	All replicas accept the same membership changes       TestConfChangeReplayIsDeterministic
+//	No change leaves a group without a voter              TestLastVoterCannotBeRemoved
+//	A leader steps down if it is cut off or removed       TestIsolatedReplicas, TestRemovedLeaderStepsDown
 //	Lost proposals and ReadIndex requests are retried     TestForwardedIsLost, TestLostConfirmation
 //	Proposals wait during a leadership transfer           TestRefusedProposal
 //	A busy loop does not delay raft's ticks               TestYieldToRaft
 //	Raft-internal messages from peers are dropped         TestStep
-//	Unanswered messages and entries are bounded           TestInFlightIsBounded, TestFlightIsBounded
+//	Unanswered messages and entries are bounded           TestInFlightIsBounded, TestInFlightEntryBytesAreBounded
 //
 // Raft also requires that member IDs are never reused. storage/member ensures this (checkNew, checkChange).
 package group

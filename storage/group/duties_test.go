@@ -29,13 +29,13 @@ func (n *node) writeAll() {
 	for len(n.writer.queue) > 0 {
 		n.write()
 	}
-	n.turn()
+	n.runOnce()
 }
 
 // TestTermIsKept: a replica knows its term after a crash, even if that is still the group's initial term.
 func TestTermIsKept(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	term := uint64(1)
 	for _, n := range c.nodes {
 		require.Equal(t, term, n.group.rn.BasicStatus().GetTerm())
@@ -45,7 +45,7 @@ func TestTermIsKept(t *testing.T) {
 		Type: raftpb.MsgApp.Enum(), From: proto.Uint64(1), To: &n.id, Term: &term, Index: &term, LogTerm: &term, Commit: &term,
 		Entries: []*raftpb.Entry{logEntry(2, term, 0)},
 	})
-	n.turn()
+	n.runOnce()
 	n.writeAll()
 	c.net = nil
 	n.crash()
@@ -54,7 +54,7 @@ func TestTermIsKept(t *testing.T) {
 	n.group.Step(&raftpb.Message{
 		Type: raftpb.MsgPreVote.Enum(), From: proto.Uint64(2), To: &n.id, Term: &term, Index: &term, LogTerm: &term,
 	})
-	n.turn()
+	n.runOnce()
 	n.writeAll()
 	require.Len(t, c.net, 1)
 	require.True(t, c.net[0].message.GetReject())
@@ -68,14 +68,14 @@ func TestTermIsKept(t *testing.T) {
 // that it has sent.
 func TestVoteIsStoredFirst(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	n := c.nodes[2]
 	ask := func(from, index uint64) {
 		c.net = nil
 		n.group.Step(&raftpb.Message{
 			Type: raftpb.MsgVote.Enum(), From: &from, To: &n.id, Term: proto.Uint64(5), Index: &index, LogTerm: &index,
 		})
-		n.turn()
+		n.runOnce()
 	}
 	refuses := func() bool {
 		n.writeAll()
@@ -99,20 +99,20 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	require.False(t, refuses())
 }
 
-// TestTermIsLedOnce checks that a candidate becomes leader only after its term is on disk. Otherwise it could crash,
+// TestTermIsDurableBeforeLeading checks that a candidate becomes leader only after its term is on disk. Otherwise it could crash,
 // forget the term, and win the same term again. Two different entries could then have the same index and term.
-func TestTermIsLedOnce(t *testing.T) {
+func TestTermIsDurableBeforeLeading(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
-	defer c.end()
+	defer c.closeAll()
 	candidate, follower, voter := c.nodes[0], c.nodes[1], c.nodes[2]
 	fence := func(epoch uint64) {
 		_ = candidate.group.rn.Propose((&entry{kind: KindFence, epoch: epoch}).encode()) // Only a leader accepts it.
 	}
 	// exchange delivers messages while the candidate's disk is stalled. The voter receives no entries.
 	exchange := func() {
-		for candidate.turn(); len(c.net) > 0; candidate.turn() {
+		for candidate.runOnce(); len(c.net) > 0; candidate.runOnce() {
 			c.net = slices.DeleteFunc(c.net, func(p packet) bool { return p.to == voter.id && p.message.GetType() == raftpb.MsgApp })
-			c.calm(follower, voter)
+			c.runUntilIdle(follower, voter)
 		}
 	}
 	require.NoError(t, candidate.group.rn.Campaign())
@@ -124,12 +124,12 @@ func TestTermIsLedOnce(t *testing.T) {
 	candidate.crash()
 	c.isolate(follower)
 	require.NoError(t, candidate.group.rn.Campaign())
-	candidate.turn()
-	c.calm(candidate, voter)
-	require.NotZero(t, candidate.leads)
+	candidate.runOnce()
+	c.runUntilIdle(candidate, voter)
+	require.NotZero(t, candidate.leaderTerm)
 	fence(2)
 	clear(c.cut)
-	c.calmBut(nil)
+	c.runWithoutApplyOn(nil)
 	require.EqualValues(t, 2, candidate.store.Applied().Epoch)
 	require.Equal(t, candidate.store.Applied(), follower.store.Applied())
 }
@@ -169,9 +169,9 @@ func (a *auditor) audit(m *raftpb.Message, check func(*Log)) {
 	}
 }
 
-// TestAnswersOutliveACrash checks that a replica sends a vote or an acknowledgement only after the
+// TestVotesAndAcksAreDurableBeforeSend checks that a replica sends a vote or an acknowledgement only after the
 // corresponding write is durable. The test injects all kinds of faults.
-func TestAnswersOutliveACrash(t *testing.T) {
+func TestVotesAndAcksAreDurableBeforeSend(t *testing.T) {
 	votes, acks := 0, 0
 	for seed := range uint64(3) {
 		c := newCluster(t, seed, 3, false)
@@ -189,15 +189,15 @@ func TestAnswersOutliveACrash(t *testing.T) {
 				c.fault()
 			}
 		}
-		c.end()
+		c.closeAll()
 	}
 	require.Greater(t, votes, 10)
 	require.Greater(t, acks, 1000)
 }
 
-// TestReturnedEntriesStay checks that raft owns the slice that Log.Entries returns. Appending to the slice does
+// TestEntriesResultIsNotAliased checks that raft owns the slice that Log.Entries returns. Appending to the slice does
 // not affect the log, and later changes to the log do not affect the returned entries.
-func TestReturnedEntriesStay(t *testing.T) {
+func TestEntriesResultIsNotAliased(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	defer l.close(t)
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -232,18 +232,18 @@ func (r *recorder) Send(id mvcc.GroupID, ms []*raftpb.Message) {
 	r.Transport.Send(id, ms)
 }
 
-// TestMessagesStay checks that a message does not change once raft has handed it out. This property makes it
+// TestSentMessagesAreImmutable checks that a message does not change once raft has handed it out. This property makes it
 // safe to encode a message while the log is being written.
-func TestMessagesStay(t *testing.T) {
+func TestSentMessagesAreImmutable(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	r := &recorder{Transport: a}
 	a.group.cfg.Transport = r
 	for i := range 10 {
 		a.propose(put("k", bytes.Repeat([]byte{byte(i)}, i*defaultPlaceholderThreshold)))
 		if i == 5 {
-			c.cutOff(a)
+			c.isolateAndElect(a)
 			clear(c.cut)
 			c.elect(1)
 		}
@@ -263,7 +263,7 @@ func TestMessagesStay(t *testing.T) {
 // TestAppliedInOrder: committed entries are applied in their order. If one is missing, the replica stops.
 func TestAppliedInOrder(t *testing.T) {
 	c := newCluster(t, 1, 1, false)
-	defer c.end()
+	defer c.closeAll()
 	n := c.elect(1)
 	at := n.store.Applied()
 	apply := func(index uint64) error {
@@ -280,13 +280,13 @@ func TestAppliedInOrder(t *testing.T) {
 // TestSnapshotIsReported has a leader send a snapshot to a lagging replica. Until raft is told the outcome of
 // the transfer, the leader must send nothing more to the replica.
 func TestSnapshotIsReported(t *testing.T) {
-	c, leader, lags := lagging(t)
-	defer c.end()
+	c, leader, lags := newLaggingCluster(t)
+	defer c.closeAll()
 	c.snapshot(leader, lags) // This snapshot is never delivered.
 	wait := func() {
 		for range 5 {
 			leader.tick()
-			c.calm(c.nodes...)
+			c.runUntilIdle(c.nodes...)
 		}
 	}
 	wait()
@@ -297,22 +297,22 @@ func TestSnapshotIsReported(t *testing.T) {
 	require.Equal(t, leader.store.Applied(), lags.store.Applied())
 }
 
-// TestSnapshotIsOfItsMessage sends a valid snapshot in a raft message with the wrong metadata. The receiver installs
+// TestSnapshotMetadataMismatch sends a valid snapshot in a raft message with the wrong metadata. The receiver installs
 // the snapshot first, and must then fail on the mismatch. After a restart, it must continue from the installed
 // snapshot.
-func TestSnapshotIsOfItsMessage(t *testing.T) {
+func TestSnapshotMetadataMismatch(t *testing.T) {
 	for name, change := range map[string]func(*raftpb.SnapshotMetadata){
 		"another entry":         func(m *raftpb.SnapshotMetadata) { *m.Index++ },
 		"another term":          func(m *raftpb.SnapshotMetadata) { *m.Term-- },
 		"another configuration": func(m *raftpb.SnapshotMetadata) { m.ConfState.Learners = []uint64{4} },
 	} {
 		t.Run(name, func(t *testing.T) {
-			c, leader, lags := lagging(t)
-			defer c.end()
+			c, leader, lags := newLaggingCluster(t)
+			defer c.closeAll()
 			s := c.snapshot(leader, lags)
 			change(s.message.GetSnapshot().GetMetadata())
-			lags.take(s)
-			lags.turn()
+			lags.receiveSnapshot(s)
+			lags.runOnce()
 			require.Len(t, lags.group.applier.queue, 1)
 			require.ErrorContains(t, lags.group.applier.do(lags.group.applier.queue[0]), "does not match the snapshot's metadata")
 			lags.close()
@@ -323,19 +323,19 @@ func TestSnapshotIsOfItsMessage(t *testing.T) {
 	}
 }
 
-// TestLostMemberIsSentLittle checks that raft is told when a member is gone. Otherwise the leader would keep sending
+// TestUnreachableMemberPausesReplication checks that raft is told when a member is gone. Otherwise the leader would keep sending
 // every new entry to that member, as if the earlier ones had arrived.
-func TestLostMemberIsSentLittle(t *testing.T) {
+func TestUnreachableMemberPausesReplication(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a, gone := c.elect(1), c.nodes[1]
 	r := &recorder{Transport: a}
 	a.group.cfg.Transport = r
 	a.group.ReportMemberDown(gone.id, false)
 	for i := range 10 {
 		p := a.propose(put("k", i))
-		c.calm(a, c.nodes[2])
-		p.succeeded(t)
+		c.runUntilIdle(a, c.nodes[2])
+		p.requireSuccess(t)
 	}
 	sent := 0
 	for _, m := range r.sent {
@@ -353,7 +353,7 @@ func TestLostMemberIsSentLittle(t *testing.T) {
 func TestInFlightIsBounded(t *testing.T) {
 	const entries = maxInflightBytes/maxMessageBytes + 8
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	a.onLoop(func(g *Group) {
 		g.placeholderThreshold = 2 * maxMessageBytes
@@ -371,23 +371,23 @@ func TestInFlightIsBounded(t *testing.T) {
 	require.Less(t, sent, maxInflightBytes+2*maxMessageBytes)
 }
 
-// TestConfChangeIsDecidedByTheState makes a replica replay a valid and a stale configuration change after a crash. It
+// TestConfChangeReplayIsDeterministic makes a replica replay a valid and a stale configuration change after a crash. It
 // must reach the same configuration as the other replicas.
-func TestConfChangeIsDecidedByTheState(t *testing.T) {
+func TestConfChangeReplayIsDeterministic(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	leader, late := c.elect(1), c.nodes[2]
 	three := leader.group.Replicas()
 	for _, id := range []uint64{4, 5} {
 		leader.group.ProposeConfChange(three, AddLearner, id, []byte("row")) // The second change is stale.
-		leader.turn()
-		c.calmBut(nil)
+		leader.runOnce()
+		c.runWithoutApplyOn(nil)
 	}
 	want := Replicas{three.Voters, []uint64{4}}
 	before := late.store.Applied()
 	late.crash()
 	require.Less(t, late.store.Applied().Index, before.Index)
-	c.calmBut(nil)
+	c.runWithoutApplyOn(nil)
 	for _, n := range c.nodes {
 		require.Equal(t, want, n.group.Replicas())
 		require.Equal(t, want, n.configuration())
@@ -395,9 +395,9 @@ func TestConfChangeIsDecidedByTheState(t *testing.T) {
 	}
 }
 
-// TestLastVoterStays: a configuration change that would remove the last voter has no effect. Raft would panic on such a
+// TestLastVoterCannotBeRemoved: a configuration change that would remove the last voter has no effect. Raft would panic on such a
 // change, and would panic again after every restart.
-func TestLastVoterStays(t *testing.T) {
+func TestLastVoterCannotBeRemoved(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
 	alone := r.Replicas()
@@ -413,41 +413,41 @@ func TestLastVoterStays(t *testing.T) {
 // TestRemovedLeaderStepsDown: a leader that was removed from the group can no longer confirm its leadership.
 func TestRemovedLeaderStepsDown(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	a.group.ProposeConfChange(a.group.Replicas(), RemoveReplica, a.id, nil)
-	a.turn()
-	c.calmBut(nil)
+	a.runOnce()
+	c.runWithoutApplyOn(nil)
 	require.Equal(t, []uint64{2, 3}, a.group.Replicas().Voters)
 	require.Equal(t, raft.StateFollower, a.group.role)
-	require.Zero(t, a.leads)
+	require.Zero(t, a.leaderTerm)
 	answer := make(chan error, 1)
 	a.group.ConfirmLeadership(func(err error) { answer <- err })
-	a.turn()
+	a.runOnce()
 	require.ErrorIs(t, <-answer, ErrNotSequencer)
 }
 
-// TestCutOff cuts replicas off from the majority. An isolated leader must step down, and a reconnecting replica must
+// TestIsolatedReplicas cuts replicas off from the majority. An isolated leader must step down, and a reconnecting replica must
 // not disturb the others.
-func TestCutOff(t *testing.T) {
+func TestIsolatedReplicas(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a, b := c.elect(1), c.nodes[1]
 	term := a.group.rn.BasicStatus().GetTerm()
 	away := func(n *node) {
 		c.isolate(n)
 		for range 5 * a.group.cfg.ElectionTicks {
 			n.tick()
-			c.calm(n)
+			c.runUntilIdle(n)
 		}
 		clear(c.cut)
 	}
 	away(b)
 	require.Equal(t, term, b.group.rn.BasicStatus().GetTerm())
 	c.settle()
-	require.Equal(t, term, a.leads)
+	require.Equal(t, term, a.leaderTerm)
 	away(a)
-	require.Zero(t, a.leads)
+	require.Zero(t, a.leaderTerm)
 	require.Equal(t, term, a.group.rn.BasicStatus().GetTerm())
 	c.settle()
 }

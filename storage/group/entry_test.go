@@ -106,9 +106,9 @@ func TestLooksRandom(t *testing.T) {
 	}
 }
 
-// TestEntriesKeepTheirMemory checks that an entry's buffer is not reused while the log or an observer refers to it. The
+// TestEntryBuffersAreNotReused checks that an entry's buffer is not reused while the log or an observer refers to it. The
 // buffer must also have little spare capacity.
-func TestEntriesKeepTheirMemory(t *testing.T) {
+func TestEntryBuffersAreNotReused(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
 	r.log.setAlone(false) // Make the log cache its entries.
@@ -145,8 +145,8 @@ func TestEntriesKeepTheirMemory(t *testing.T) {
 			want[res.Revision] = values[i]
 		}
 	}
-	require.Len(t, r.seen.events, len(want))
-	for _, e := range r.seen.events {
+	require.Len(t, r.observer.events, len(want))
+	for _, e := range r.observer.events {
 		require.True(t, bytes.Equal(want[e.Kv.ModRevision], e.Kv.Value), "revision %d", e.Kv.ModRevision)
 	}
 	r.log.mu.Lock()
@@ -179,8 +179,8 @@ func TestEntryOfAnyLength(t *testing.T) {
 	require.Equal(t, byte('e'), e.effects[length-1])
 }
 
-// TestEntryIsAsWritten pins the encoding of entries. A different encoding needs a new format byte.
-func TestEntryIsAsWritten(t *testing.T) {
+// TestEntryEncodingIsStable pins the encoding of entries. A different encoding needs a new format byte.
+func TestEntryEncodingIsStable(t *testing.T) {
 	for _, c := range []struct {
 		e    entry
 		data string

@@ -22,13 +22,13 @@ func (w *LogWriter) Waiting() int {
 }
 
 // Write writes the first n queued requests in one batch, with one sync, and completes them.
-func (w *LogWriter) Write(n int) { w.write(w.first(n)) }
+func (w *LogWriter) Write(n int) { w.write(w.dequeue(n)) }
 
 // WriteUnsynced writes the first n queued requests without syncing or completing them. The caller must simulate a crash
 // next.
 func (w *LogWriter) WriteUnsynced(n int) error {
 	var changes []raftlog.Change
-	for _, r := range w.first(n) {
+	for _, r := range w.dequeue(n) {
 		if c, ok := r.log.change(r.msg); ok {
 			changes = append(changes, c)
 		}
@@ -39,7 +39,7 @@ func (w *LogWriter) WriteUnsynced(n int) error {
 	return w.logs.Write(changes, false)
 }
 
-func (w *LogWriter) first(n int) []appendRequest {
+func (w *LogWriter) dequeue(n int) []appendRequest {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	work := slices.Clone(w.queue[:n])
@@ -47,16 +47,16 @@ func (w *LogWriter) first(n int) []appendRequest {
 	return work
 }
 
-// Hand runs a Group without goroutines. The test runs each iteration of the loop or the applier by calling a method.
-type Hand struct {
+// ManualGroup runs a Group without goroutines. The test runs each iteration of the loop or the applier by calling a method.
+type ManualGroup struct {
 	*Group
 	box   inputs
 	ticks chan time.Time
 }
 
-// OpenByHand is like Open, but the test drives the group step by step and does not call Start. The group calls
+// OpenManual is like Open, but the test drives the group step by step and does not call Start. The group calls
 // duringEval in the middle of evaluations.
-func OpenByHand(cfg Config, duringEval func()) (*Hand, error) {
+func OpenManual(cfg Config, duringEval func()) (*ManualGroup, error) {
 	g, err := Open(cfg)
 	if err != nil {
 		return nil, err
@@ -68,7 +68,7 @@ func OpenByHand(cfg Config, duringEval func()) (*Hand, error) {
 	g.eval = evaluate.New(cfg.Store, cfg.ID, evaluation)
 	g.eval.SetYieldInterval(1)
 	g.placeholderThreshold = 0
-	h := &Hand{Group: g, ticks: make(chan time.Time, 1)}
+	h := &ManualGroup{Group: g, ticks: make(chan time.Time, 1)}
 	g.ticks = h.ticks
 	return h, nil
 }
@@ -79,32 +79,32 @@ func CheckEntry(data []byte) error {
 	return err
 }
 
-// TickBetween queues a raft tick, which the group handles between two steps of a long evaluation.
-func (h *Hand) TickBetween() {
+// QueueTick queues a raft tick, which the group handles between two steps of a long evaluation.
+func (h *ManualGroup) QueueTick() {
 	select {
 	case h.ticks <- time.Time{}:
 	default:
 	}
 }
 
-// Wake does the work that the loop does before its first iteration.
-func (h *Hand) Wake() {
+// RunStartup does the work that the loop does before its first iteration.
+func (h *ManualGroup) RunStartup() {
 	if h.isAlone() {
 		h.campaignAlone()
 	}
 	h.handleReady()
 }
 
-// HasMail reports whether the loop's inbox holds any input.
-func (h *Hand) HasMail() bool {
+// HasInput reports whether the loop's inbox holds any input.
+func (h *ManualGroup) HasInput() bool {
 	h.inbox.mu.Lock()
 	defer h.inbox.mu.Unlock()
 	b := &h.inbox.box
 	return len(b.applied)+len(b.calls)+len(b.proposals)+len(b.reads)+len(b.steps) > 0
 }
 
-// Turn runs one iteration of the loop, which handles all pending inputs.
-func (h *Hand) Turn() {
+// RunOnce runs one iteration of the loop, which handles all pending inputs.
+func (h *ManualGroup) RunOnce() {
 	h.inbox.take(&h.box)
 	h.handle(&h.box)
 	h.evaluate()
@@ -112,21 +112,21 @@ func (h *Hand) Turn() {
 }
 
 // Tick runs one iteration of the loop for a tick.
-func (h *Hand) Tick() {
+func (h *ManualGroup) Tick() {
 	h.tick()
 	h.evaluate()
 	h.handleReady()
 }
 
-// Unapplied returns how many tasks wait for the applier.
-func (h *Hand) Unapplied() int {
+// ApplyQueueLen returns how many tasks wait for the applier.
+func (h *ManualGroup) ApplyQueueLen() int {
 	h.applier.mu.Lock()
 	defer h.applier.mu.Unlock()
 	return len(h.applier.queue)
 }
 
 // ApplyWaits reports whether the applier's next task will wait for the loop.
-func (h *Hand) ApplyWaits() bool {
+func (h *ManualGroup) ApplyWaits() bool {
 	h.applier.mu.Lock()
 	defer h.applier.mu.Unlock()
 	return slices.ContainsFunc(h.applier.queue[0].m.GetEntries(), func(e *raftpb.Entry) bool {
@@ -135,7 +135,7 @@ func (h *Hand) ApplyWaits() bool {
 }
 
 // Apply does the applier's next task.
-func (h *Hand) Apply() error {
+func (h *ManualGroup) Apply() error {
 	h.applier.mu.Lock()
 	t := h.applier.queue[0]
 	h.applier.queue = slices.Delete(h.applier.queue, 0, 1)
@@ -146,29 +146,29 @@ func (h *Hand) Apply() error {
 }
 
 // InFlight returns how many entries are in flight.
-func (h *Hand) InFlight() int {
+func (h *ManualGroup) InFlight() int {
 	n, _ := h.applier.inflight.size()
 	return n
 }
 
 // Held reports whether a multi-group request has called Hold and has not called Release yet.
-func (h *Hand) Held() bool { return h.seq.hold != nil }
+func (h *ManualGroup) Held() bool { return h.seq.hold != nil }
 
 // Quiet reports whether the group has no pending requests and has applied all entries that it knows to be committed.
-func (h *Hand) Quiet() bool {
+func (h *ManualGroup) Quiet() bool {
 	n, _ := h.applier.inflight.size()
 	return n == 0 && len(h.queue)+len(h.reads.waiting)+len(h.reads.inflight)+len(h.incoming)+h.restoring == 0 &&
 		h.rn.BasicStatus().GetCommit() == h.AppliedIndex()
 }
 
-// Die ends the group as Stop does, and fails all pending requests.
-func (h *Hand) Die() {
+// Abort ends the group as Stop does, and fails all pending requests.
+func (h *ManualGroup) Abort() {
 	h.failAll()
 	close(h.stopped)
 }
 
 // Propose is like Do, but does not wait. Call Outcome once Answered returns true.
-func (h *Hand) Propose(ctx context.Context, op evaluate.Op) *Proposal {
+func (h *ManualGroup) Propose(ctx context.Context, op evaluate.Op) *Proposal {
 	p := &Proposal{ctx: ctx, Op: op, size: evaluate.Size(op), done: make(chan struct{})}
 	h.DoAsync([]*Proposal{p})
 	return p

@@ -523,7 +523,7 @@ func (g *Group) handleOneReady(rd raft.Ready) {
 				// Drop the pre-vote request, so that a more up-to-date replica can win.
 			case m.GetType() == raftpb.MsgVote:
 				// Delay vote requests until the new term is on disk. Otherwise this replica could win the election,
-				// forget the term in a crash, and be elected for the same term twice (TestTermIsLedOnce).
+				// forget the term in a crash, and be elected for the same term twice (TestTermIsDurableBeforeLeading).
 				voteRequests = append(voteRequests, m)
 			default:
 				out = append(out, m)

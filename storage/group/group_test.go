@@ -35,7 +35,7 @@ func TestAnswers(t *testing.T) {
 	require.EqualValues(t, 3, r.do(t, put("b", 1)).Revision)
 	// A request that changes nothing returns the revision that it saw, and creates no entry.
 	index := r.AppliedIndex()
-	require.EqualValues(t, 3, r.do(t, unchanged("a")).Revision)
+	require.EqualValues(t, 3, r.do(t, noopTxn("a")).Revision)
 	require.EqualValues(t, 3, r.do(t, &evaluate.DeleteRange{Key: []byte("zz")}).Revision)
 	require.Equal(t, index, r.AppliedIndex())
 	require.NoError(t, r.confirm())
@@ -44,12 +44,12 @@ func TestAnswers(t *testing.T) {
 	require.ErrorIs(t, err, mvcc.ErrFutureRevision)
 	require.Equal(t, index, r.AppliedIndex())
 	require.Equal(t, "a=1@2 b=1@3 ", contents(t, r.store))
-	require.Len(t, r.seen.events, 2)
+	require.Len(t, r.observer.events, 2)
 	status := r.Status()
 	require.EqualValues(t, 1, status.Leader)
 	require.Equal(t, index, status.Commit)
-	require.Equal(t, []uint64{status.Term}, r.seen.leads)
-	require.Equal(t, []uint64{status.Term}, r.seen.fences)
+	require.Equal(t, []uint64{status.Term}, r.observer.leaderTerms)
+	require.Equal(t, []uint64{status.Term}, r.observer.fences)
 	require.EqualValues(t, 3, r.line.Current())
 	require.EqualValues(t, 3, r.line.Closed())
 }
@@ -93,8 +93,8 @@ func TestRestartReplays(t *testing.T) {
 	}
 }
 
-// TestReplayBeginsBehindTheState checks that a replay skips the entries that the state already contains.
-func TestReplayBeginsBehindTheState(t *testing.T) {
+// TestReplaySkipsAppliedEntries checks that a replay skips the entries that the state already contains.
+func TestReplaySkipsAppliedEntries(t *testing.T) {
 	fs := engine.NewMem()
 	r := startReplica(t, fs)
 	for i := range 10 {
@@ -111,8 +111,8 @@ func TestReplayBeginsBehindTheState(t *testing.T) {
 	r.stop(t)
 	r = startReplica(t, lost)
 	defer r.stop(t)
-	require.Len(t, r.seen.events, 5)
-	require.EqualValues(t, 12, r.seen.events[0].Kv.ModRevision)
+	require.Len(t, r.observer.events, 5)
+	require.EqualValues(t, 12, r.observer.events[0].Kv.ModRevision)
 	require.Greater(t, r.AppliedIndex(), applied)
 }
 
@@ -142,8 +142,8 @@ func TestLargeMessage(t *testing.T) {
 	again := makeReplica(t, nil, engine.NewMem(), 1, []uint64{1}, nil)
 	response := &raftpb.Message{}
 	require.NoError(t, again.applier.do(task{m: &raftpb.Message{Entries: entries, Responses: []*raftpb.Message{response}}}))
-	require.Equal(t, 3, again.seen.batches, "the fence starts a new batch")
-	require.Len(t, again.seen.events, 5)
+	require.Equal(t, 3, again.observer.batches, "the fence starts a new batch")
+	require.Len(t, again.observer.events, 5)
 	require.Equal(t, last, again.AppliedIndex())
 	var box inputs
 	again.inbox.take(&box)
@@ -232,7 +232,7 @@ func TestCompactionFollowsEarlierWrites(t *testing.T) {
 	defer r.stop(t)
 	first := r.do(t, put("k", 1)).Revision
 	var visible int64
-	r.seen.onCompacted = func() { visible = r.line.Current() }
+	r.observer.onCompacted = func() { visible = r.line.Current() }
 	release := r.block(t)
 	before := r.AppliedIndex()
 	var wg sync.WaitGroup
@@ -263,9 +263,9 @@ func TestEntriesAreBounded(t *testing.T) {
 	require.Equal(t, before+2, r.AppliedIndex(), "eight requests, of which four fill an entry")
 }
 
-// TestUnchangedBacklog queues several batches of requests that change nothing. All must be answered without waiting for
+// TestBacklogOfNoopRequests queues several batches of requests that change nothing. All must be answered without waiting for
 // a tick.
-func TestUnchangedBacklog(t *testing.T) {
+func TestBacklogOfNoopRequests(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
 	r.do(t, put("a", 1))
@@ -273,7 +273,7 @@ func TestUnchangedBacklog(t *testing.T) {
 	var wg sync.WaitGroup
 	const n = 2*maxEntryRequests + 5
 	for range n {
-		wg.Go(func() { r.do(t, unchanged("a")) })
+		wg.Go(func() { r.do(t, noopTxn("a")) })
 	}
 	r.waitQueued(n)
 	release()
@@ -296,7 +296,7 @@ func TestQueueIsBounded(t *testing.T) {
 		answered := make(chan error, maxQueued+1)
 		for range maxQueued + 1 {
 			go func() {
-				op := unchanged("a")
+				op := noopTxn("a")
 				_, err := r.Do(t.Context(), op)
 				answered <- err
 			}()
@@ -321,7 +321,7 @@ func TestFullQueueDropsAbandoned(t *testing.T) {
 	ps := make([]*Proposal, maxQueued)
 	for i := range ps {
 		ps[i] = new(Proposal)
-		ps[i].Set(ctx, unchanged("a"), nil)
+		ps[i].Set(ctx, noopTxn("a"), nil)
 	}
 	r.DoAsync(ps)
 	require.Eventually(t, func() (queued bool) {
@@ -372,8 +372,8 @@ type listener func([]*Proposal)
 
 func (l *listener) Finished(ps []*Proposal) { (*l)(ps) }
 
-// TestTellTellsEachItsOwn checks that notify calls each listener once, with only that listener's proposals.
-func TestTellTellsEachItsOwn(t *testing.T) {
+// TestNotifyBatchesPerListener checks that notify calls each listener once, with only that listener's proposals.
+func TestNotifyBatchesPerListener(t *testing.T) {
 	var told [2]int
 	var audiences [2]listener
 	ps := make([]*Proposal, 7)
@@ -388,15 +388,15 @@ func TestTellTellsEachItsOwn(t *testing.T) {
 	}
 	for i := range ps {
 		ps[i] = new(Proposal)
-		ps[i].Set(t.Context(), unchanged("a"), &audiences[i%3%2])
+		ps[i].Set(t.Context(), noopTxn("a"), &audiences[i%3%2])
 	}
 	notify(ps)
 	require.Equal(t, [2]int{5, 2}, told)
 }
 
-// TestAbandonedRequestsKeepNobodyOut: abandoned requests do not fill the queue while evaluation is
+// TestAbandonedRequestsDoNotFillQueue: abandoned requests do not fill the queue while evaluation is
 // stalled.
-func TestAbandonedRequestsKeepNobodyOut(t *testing.T) {
+func TestAbandonedRequestsDoNotFillQueue(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
 	r.inLoop(t, func() { r.seq.begun = false })
@@ -411,7 +411,7 @@ func TestAbandonedRequestsKeepNobodyOut(t *testing.T) {
 	})
 	request := func(ctx context.Context) {
 		l := new(Proposal)
-		l.Set(ctx, unchanged("a"), &audience)
+		l.Set(ctx, noopTxn("a"), &audience)
 		r.DoAsync([]*Proposal{l})
 	}
 	for i := range 4 * maxQueued {
@@ -458,7 +458,7 @@ func TestAnswersAreVisible(t *testing.T) {
 		})
 		readers.Go(func() {
 			for !stop.Load() {
-				res := r.do(t, unchanged("k0"))
+				res := r.do(t, noopTxn("k0"))
 				if got := r.store.Revision(); got < res.Revision {
 					t.Errorf("answered with %d, but the store is at %d", res.Revision, got)
 				}
@@ -470,8 +470,8 @@ func TestAnswersAreVisible(t *testing.T) {
 	readers.Wait()
 }
 
-// TestStopAnswersEverybody stops a replica that has requests at every stage. All must be answered.
-func TestStopAnswersEverybody(t *testing.T) {
+// TestStopAnswersAllRequests stops a replica that has requests at every stage. All must be answered.
+func TestStopAnswersAllRequests(t *testing.T) {
 	before := runtime.NumGoroutine()
 	for range 20 {
 		r := startReplica(t, engine.NewMem())
@@ -484,7 +484,7 @@ func TestStopAnswersEverybody(t *testing.T) {
 				case 0:
 					_, err = r.Do(context.Background(), put("a", i))
 				case 1:
-					_, err = r.Do(context.Background(), unchanged("a"))
+					_, err = r.Do(context.Background(), noopTxn("a"))
 				default:
 					err = r.confirm()
 				}
@@ -527,8 +527,8 @@ func waitForGoroutines(t *testing.T, n int) {
 	t.Fatalf("%d goroutines, %d before:\n%s", runtime.NumGoroutine(), n, stacks[:runtime.Stack(stacks, true)])
 }
 
-// startFragileReplica starts a replica whose writes to the log fail once broken is set.
-func startFragileReplica(t *testing.T) (r *replica, broken *atomic.Bool) {
+// startFaultyLogReplica starts a replica whose writes to the log fail once broken is set.
+func startFaultyLogReplica(t *testing.T) (r *replica, broken *atomic.Bool) {
 	t.Helper()
 	mem := engine.NewCrashableMem()
 	broken = new(atomic.Bool)
@@ -547,7 +547,7 @@ func startFragileReplica(t *testing.T) (r *replica, broken *atomic.Bool) {
 // answered exactly once. The test covers two long tasks: evaluating requests, and splitting an entry into pieces.
 func TestFailedLogDuringYield(t *testing.T) {
 	for _, isCut := range []bool{false, true} {
-		r, broken := startFragileReplica(t)
+		r, broken := startFaultyLogReplica(t)
 		r.do(t, put("a", 1))
 		gone, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -571,8 +571,8 @@ func TestFailedLogDuringYield(t *testing.T) {
 		r.Stop()
 		r.writer.Close()
 		require.False(t, returned.Load(), "the loop must end inside evaluateEntry")
-		left.failed(t, context.Canceled)
-		waits.failed(t, ErrStopped)
+		left.requireFailure(t, context.Canceled)
+		waits.requireFailure(t, ErrStopped)
 	}
 }
 
@@ -607,7 +607,7 @@ func TestLastVoterWithUnappliedChange(t *testing.T) {
 // TestFailedLog breaks the log's disk. Only durable writes may be acknowledged, and they must survive a restart.
 // Pending callers get an error when the replica stops.
 func TestFailedLog(t *testing.T) {
-	r, broken := startFragileReplica(t)
+	r, broken := startFaultyLogReplica(t)
 	mem := r.fs
 	r.do(t, put("a", 1))
 	broken.Store(true)
@@ -751,9 +751,9 @@ func TestObserverSeesRevisionsInOrder(t *testing.T) {
 				res := r.do(t, &evaluate.Txn{Success: []evaluate.Op{
 					put(fmt.Sprintf("a%d", i), n), put(fmt.Sprintf("b%d", i), n),
 				}})
-				r.seen.mu.Lock()
-				last := r.seen.events[len(r.seen.events)-1].Kv.ModRevision
-				r.seen.mu.Unlock()
+				r.observer.mu.Lock()
+				last := r.observer.events[len(r.observer.events)-1].Kv.ModRevision
+				r.observer.mu.Unlock()
 				if last < res.Revision {
 					t.Errorf("answered with %d before it was published", res.Revision)
 				}
@@ -761,9 +761,9 @@ func TestObserverSeesRevisionsInOrder(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	require.Len(t, r.seen.events, 800)
-	for i := 0; i < len(r.seen.events); i += 2 {
-		a, b := r.seen.events[i], r.seen.events[i+1]
+	require.Len(t, r.observer.events, 800)
+	for i := 0; i < len(r.observer.events); i += 2 {
+		a, b := r.observer.events[i], r.observer.events[i+1]
 		require.EqualValues(t, 2+i/2, a.Kv.ModRevision)
 		require.Equal(t, a.Kv.ModRevision, b.Kv.ModRevision)
 		require.Equal(t, mvccpb.Event_PUT, a.Type)

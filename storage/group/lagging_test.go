@@ -14,21 +14,21 @@ func (c *cluster) isolate(n *node) {
 	c.net = nil
 }
 
-// TestStandsBack checks that a lagging member gives the others time to campaign first. If none of them does, the
+// TestLaggingMemberDelaysCampaign checks that a lagging member gives the others time to campaign first. If none of them does, the
 // lagging member campaigns.
-func TestStandsBack(t *testing.T) {
+func TestLaggingMemberDelaysCampaign(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	c.isolate(c.elect(1))
 	behind, other := c.nodes[1], c.nodes[2]
 	behind.group.cfg.Behind = func() bool { return true }
 	require.NoError(t, other.group.rn.ForgetLeader())
 	ticks := 0
-	for ; behind.leads == 0 && ticks < 200; ticks++ {
+	for ; behind.leaderTerm == 0 && ticks < 200; ticks++ {
 		behind.tick()
-		c.calm(behind, other)
+		c.runUntilIdle(behind, other)
 	}
-	require.NotZero(t, behind.leads, "nobody leads")
+	require.NotZero(t, behind.leaderTerm, "nobody leads")
 	require.Greater(t, ticks, yieldTimeouts*behind.group.cfg.ElectionTicks)
 	clear(c.cut)
 }
@@ -37,18 +37,18 @@ func TestStandsBack(t *testing.T) {
 // transfer would block the group.
 func TestNoTransferToALaggingReplica(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a, far := c.elect(1), c.nodes[2]
 	c.isolate(far)
 	p := a.propose(put("missed", 1))
-	c.calm(c.nodes[:2]...)
-	p.succeeded(t)
+	c.runUntilIdle(c.nodes[:2]...)
+	p.requireSuccess(t)
 	require.NoError(t, a.group.cfg.Log.Truncate(a.group.AppliedIndex()))
 	a.group.TransferLeadership(far.id)
-	a.turn()
+	a.runOnce()
 	p = a.propose(put("next", 1))
-	c.calm(c.nodes[:2]...)
-	p.succeeded(t)
+	c.runUntilIdle(c.nodes[:2]...)
+	p.requireSuccess(t)
 	require.Zero(t, a.group.Refused())
 	clear(c.cut)
 }

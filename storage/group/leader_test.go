@@ -19,19 +19,19 @@ import (
 // elect makes replica id the raft leader, and lets the cluster settle.
 func (c *cluster) elect(id uint64) *node {
 	n := c.nodes[id-1]
-	if c.settle(); n.leads == 0 {
+	if c.settle(); n.leaderTerm == 0 {
 		l := c.leader()
 		l.group.rn.TransferLeader(id)
 		l.group.handleReady()
-		c.until(func() bool { return n.leads != 0 })
+		c.runUntil(func() bool { return n.leaderTerm != 0 })
 		c.settle()
 	}
-	require.NotZero(c.t, n.leads)
+	require.NotZero(c.t, n.leaderTerm)
 	return n
 }
 
-// cutOff cuts a replica off from the others, and returns the new leader that they elect.
-func (c *cluster) cutOff(n *node) (leader *node) {
+// isolateAndElect cuts a replica off from the others, and returns the new leader that they elect.
+func (c *cluster) isolateAndElect(n *node) (leader *node) {
 	for _, m := range c.nodes {
 		c.cut[n.id*10+m.id], c.cut[m.id*10+n.id] = true, true
 	}
@@ -39,29 +39,29 @@ func (c *cluster) cutOff(n *node) (leader *node) {
 	others := slices.DeleteFunc(slices.Clone(c.nodes), func(m *node) bool { return m == n })
 	for {
 		for _, m := range others {
-			if m.leads != 0 {
-				c.calm(others...)
+			if m.leaderTerm != 0 {
+				c.runUntilIdle(others...)
 				return m
 			}
 			m.tick()
 		}
-		c.calm(others...)
+		c.runUntilIdle(others...)
 	}
 }
 
-// calm runs the given nodes, without ticks, until they are idle.
-func (c *cluster) calm(nodes ...*node) {
+// runUntilIdle runs the given nodes, without ticks, until they are idle.
+func (c *cluster) runUntilIdle(nodes ...*node) {
 	for again := true; again; {
 		again = false
 		for len(c.net) > 0 {
 			c.deliver(false)
 		}
 		for _, n := range nodes {
-			for n.hasMail() || len(n.writer.queue)+len(n.group.applier.queue) > 0 {
+			for n.hasInput() || len(n.writer.queue)+len(n.group.applier.queue) > 0 {
 				again = true
 				switch {
-				case n.hasMail():
-					n.turn()
+				case n.hasInput():
+					n.runOnce()
 				case len(n.writer.queue) > 0:
 					n.write()
 				default:
@@ -69,9 +69,9 @@ func (c *cluster) calm(nodes ...*node) {
 				}
 			}
 		}
-		for len(c.asked) > 0 {
+		for len(c.pendingConfirms) > 0 {
 			again = true
-			c.answerOne()
+			c.answerOldestConfirm()
 		}
 		again = again || len(c.net) > 0
 	}
@@ -91,8 +91,8 @@ func TestNothingIsWrittenForACommit(t *testing.T) {
 			c.deliver(false)
 		}
 		for _, n := range c.nodes {
-			for ; n.hasMail(); again = true {
-				n.turn()
+			for ; n.hasInput(); again = true {
+				n.runOnce()
 			}
 			for ; len(n.writer.queue) > 0; again = true {
 				require.NotEmpty(t, n.writer.queue[0].msg.GetEntries(), "replica %d", n.id)
@@ -103,12 +103,12 @@ func TestNothingIsWrittenForACommit(t *testing.T) {
 			}
 		}
 	}
-	p.succeeded(t)
+	p.requireSuccess(t)
 	require.Equal(t, 4, answers, "two replicas each acknowledge the entry and the commit index")
 }
 
-// until runs the cluster without faults. It stops when done returns true.
-func (c *cluster) until(done func() bool) {
+// runUntil runs the cluster without faults. It stops when done returns true.
+func (c *cluster) runUntil(done func() bool) {
 	for range 100_000 {
 		if done() {
 			return
@@ -130,7 +130,7 @@ func polledProposal(op evaluate.Op) *Proposal {
 func (n *node) propose(op evaluate.Op) *Proposal {
 	p := polledProposal(op)
 	n.group.DoAsync([]*Proposal{p})
-	n.turn()
+	n.runOnce()
 	return p
 }
 
@@ -146,22 +146,22 @@ func (n *node) inFlight() int {
 	return entries
 }
 
-// succeeded asserts that a request was answered without an error, and returns the result.
-func (p *Proposal) succeeded(t *testing.T) evaluate.Result {
+// requireSuccess asserts that a request was answered without an error, and returns the result.
+func (p *Proposal) requireSuccess(t *testing.T) evaluate.Result {
 	t.Helper()
 	require.True(t, p.Answered())
 	require.NoError(t, p.err)
 	return p.res
 }
 
-func (p *Proposal) failed(t *testing.T, want error) {
+func (p *Proposal) requireFailure(t *testing.T, want error) {
 	t.Helper()
 	require.True(t, p.Answered())
 	require.ErrorIs(t, p.err, want)
 	require.Zero(t, p.res)
 }
 
-func (c *cluster) end() {
+func (c *cluster) closeAll() {
 	for _, n := range c.nodes {
 		n.close()
 	}
@@ -171,12 +171,12 @@ func (c *cluster) end() {
 // ahead of newer entries.
 func TestRefusedProposal(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	before := a.propose(put("before", 1))
 	// The loop evaluates further requests only after this entry is written.
 	a.write()
-	a.turn()
+	a.runOnce()
 	require.False(t, before.Answered())
 	require.Equal(t, 1, a.group.eval.InFlight())
 
@@ -195,11 +195,11 @@ func TestRefusedProposal(t *testing.T) {
 	for range 10 {
 		a.tick()
 	}
-	require.NotZero(t, a.leads)
+	require.NotZero(t, a.leaderTerm)
 	c.settle()
-	require.EqualValues(t, 2, before.succeeded(t).Revision)
-	require.EqualValues(t, 3, refused.succeeded(t).Revision)
-	require.EqualValues(t, 4, behind.succeeded(t).Revision)
+	require.EqualValues(t, 2, before.requireSuccess(t).Revision)
+	require.EqualValues(t, 3, refused.requireSuccess(t).Revision)
+	require.EqualValues(t, 4, behind.requireSuccess(t).Revision)
 	c.judge()
 	require.Equal(t, "before=1@2 behind=1@4 refused=1@3 ", contents(t, a.store))
 }
@@ -208,31 +208,31 @@ func TestRefusedProposal(t *testing.T) {
 // old leader notices. The entry must not reappear when that replica leads again.
 func TestLostEntry(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	kept := a.propose(put("k", "kept"))
 	c.settle()
-	kept.succeeded(t)
+	kept.requireSuccess(t)
 
 	lost := a.propose(put("k", "lost"))
 	a.write()
-	a.turn()
-	b := c.cutOff(a)
+	a.runOnce()
+	b := c.isolateAndElect(a)
 	require.False(t, lost.Answered())
 	// The new sequencer reuses the revision, which no client has seen.
 	other := b.propose(put("k", "other"))
-	c.calm(c.nodes...)
-	require.EqualValues(t, 3, other.succeeded(t).Revision)
+	c.runUntilIdle(c.nodes...)
+	require.EqualValues(t, 3, other.requireSuccess(t).Revision)
 
 	clear(c.cut)
 	c.settle()
-	lost.failed(t, ErrLeaderChanged)
-	require.Zero(t, a.leads)
+	lost.requireFailure(t, ErrLeaderChanged)
+	require.Zero(t, a.leaderTerm)
 
 	c.elect(1)
 	next := a.propose(&evaluate.Put{Key: []byte("k"), Value: []byte("next"), PrevKV: true})
 	c.settle()
-	require.EqualValues(t, 4, next.succeeded(t).Revision)
+	require.EqualValues(t, 4, next.requireSuccess(t).Revision)
 	require.Equal(t, "other", string(next.res.PrevKVs[0].Value))
 	require.EqualValues(t, 2, next.res.PrevKVs[0].Version, "kept and other")
 	c.judge()
@@ -242,7 +242,7 @@ func TestLostEntry(t *testing.T) {
 // it has applied all entries of earlier sequencers.
 func TestNewSequencerWaits(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	p := a.propose(put("k", 1))
 	// The others write the entry, but no replica learns that it is committed.
@@ -250,7 +250,7 @@ func TestNewSequencerWaits(t *testing.T) {
 		c.deliver(false)
 	}
 	for _, n := range c.nodes[1:] {
-		n.turn()
+		n.runOnce()
 		n.write()
 	}
 	c.cut[12], c.cut[13], c.cut[21], c.cut[31] = true, true, true, true
@@ -268,26 +268,26 @@ func TestNewSequencerWaits(t *testing.T) {
 			c.deliver(false)
 		}
 		for _, n := range c.nodes[1:] {
-			n.turn()
+			n.runOnce()
 			if len(n.writer.queue) > 0 {
 				n.write()
 			}
 		}
 	}
-	require.Zero(t, b.leads)
+	require.Zero(t, b.leaderTerm)
 	require.Zero(t, b.store.Revision()-1)
-	b.propose(put("k", "early")).failed(t, ErrNotSequencer)
+	b.propose(put("k", "early")).requireFailure(t, ErrNotSequencer)
 
-	c.until(func() bool { return b.leads != 0 })
+	c.runUntil(func() bool { return b.leaderTerm != 0 })
 	require.False(t, b.isSequencer())
 	require.EqualValues(t, 2, b.store.Revision(), "the entries of earlier terms are applied")
-	b.turn() // Propose the fence.
+	b.runOnce() // Propose the fence.
 	q := b.propose(&evaluate.Put{Key: []byte("k"), Value: []byte("2"), PrevKV: true})
 	require.Len(t, b.group.queue, 1, "not evaluated yet")
 	clear(c.cut)
 	c.settle()
 	require.True(t, p.Answered())
-	require.EqualValues(t, 3, q.succeeded(t).Revision)
+	require.EqualValues(t, 3, q.requireSuccess(t).Revision)
 	require.Equal(t, "1", string(q.res.PrevKVs[0].Value))
 	c.judge()
 }
@@ -296,12 +296,12 @@ func TestNewSequencerWaits(t *testing.T) {
 // meantime share the next round.
 func TestLostConfirmation(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	ask := func(n *node) chan error {
 		answer := make(chan error, 1)
 		n.group.ConfirmLeadership(func(err error) { answer <- err })
-		n.turn()
+		n.runOnce()
 		return answer
 	}
 	// ConfirmLeadership fails at a follower.
@@ -316,7 +316,7 @@ func TestLostConfirmation(t *testing.T) {
 		for _, n := range c.nodes {
 			n.tick()
 		}
-		c.calm(c.nodes...)
+		c.runUntilIdle(c.nodes...)
 	}
 	for _, answer := range []chan error{first, later, latest} {
 		require.Len(t, answer, 1)
@@ -337,16 +337,16 @@ func TestLostConfirmation(t *testing.T) {
 // timeout. The late reply must not confirm a read that arrived after the round began.
 func TestLateConfirmation(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	first, second := make(chan error, 1), make(chan error, 1)
 	a.group.ConfirmLeadership(func(err error) { first <- err })
-	a.turn()
+	a.runOnce()
 	delayed := c.net
 	c.net = nil
 	a.group.ConfirmLeadership(func(err error) { second <- err })
 	a.group.reads.ticks = a.group.cfg.ElectionTicks + 1
-	a.turn()
+	a.runOnce()
 	require.NotEmpty(t, c.net, "the request was not repeated")
 
 	// Deliver the first request and its answers, but none of the newer heartbeats.
@@ -355,35 +355,35 @@ func TestLateConfirmation(t *testing.T) {
 		c.deliver(false)
 	}
 	for _, n := range c.nodes[1:] {
-		n.turn()
+		n.runOnce()
 	}
 	for len(c.net) > 0 {
 		c.deliver(false)
 	}
-	a.turn()
+	a.runOnce()
 	require.Len(t, first, 1)
 	require.NoError(t, <-first)
 	require.Empty(t, second)
 }
 
-// TestForgottenConfirmation: a ReadIndex request that raft has dropped is repeated after an election timeout.
-func TestForgottenConfirmation(t *testing.T) {
+// TestDroppedReadIndexIsRetried: a ReadIndex request that raft has dropped is repeated after an election timeout.
+func TestDroppedReadIndexIsRetried(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	answer := make(chan error, 1)
 	a.group.ConfirmLeadership(func(err error) { answer <- err })
-	a.turn()
+	a.runOnce()
 	before := a.group.reads.number
 	a.group.reads.number += 5 // Simulate a lost ReadIndex request: wait for an ID that raft has never seen.
 	for range 10 {
 		a.tick()
-		c.calm(c.nodes...)
+		c.runUntilIdle(c.nodes...)
 	}
 	require.Empty(t, answer)
 	require.Equal(t, before+5, a.group.reads.number)
 	a.tick()
-	c.calm(c.nodes...)
+	c.runUntilIdle(c.nodes...)
 	require.Len(t, answer, 1)
 	require.NoError(t, <-answer)
 }
@@ -395,37 +395,37 @@ func TestAnswersOfADeposedLeader(t *testing.T) {
 		c := newCluster(t, 1, 3, roaming)
 		a := c.elect(1)
 		if roaming {
-			c.enthrone(a)
+			c.makeSequencer(a)
 			c.settle()
 		}
 		p := a.propose(put("k", 1))
 		c.settle()
-		p.succeeded(t)
-		b := c.cutOff(a)
+		p.requireSuccess(t)
+		b := c.isolateAndElect(a)
 		if roaming {
-			c.enthrone(b)
-			c.calm(c.nodes...)
+			c.makeSequencer(b)
+			c.runUntilIdle(c.nodes...)
 		}
-		stale := a.propose(unchanged("k"))
+		stale := a.propose(noopTxn("k"))
 		q := b.propose(put("k", 2))
-		c.calm(c.nodes...)
-		q.succeeded(t)
+		c.runUntilIdle(c.nodes...)
+		q.requireSuccess(t)
 		if !roaming {
 			// The deposed leader's ReadIndex request gets no answer.
 			require.False(t, stale.Answered())
 		}
 		clear(c.cut)
 		c.settle()
-		stale.failed(t, ErrNotSequencer)
+		stale.requireFailure(t, ErrNotSequencer)
 		c.judge()
-		c.end()
+		c.closeAll()
 	}
 }
 
 // TestStep checks that Step accepts forwarded proposals, but drops messages that must never come from the network.
 func TestStep(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	epoch := a.seq.epoch
 	// An entry of another epoch never takes effect.
@@ -445,19 +445,19 @@ func TestStep(t *testing.T) {
 	} {
 		m.From, m.To = proto.Uint64(2), proto.Uint64(1)
 		a.group.Step(m)
-		require.False(t, a.hasMail(), m.GetType())
+		require.False(t, a.hasInput(), m.GetType())
 	}
 	a.group.Step(&raftpb.Message{
 		Type: raftpb.MsgProp.Enum(), From: proto.Uint64(2), To: proto.Uint64(1), Entries: []*raftpb.Entry{{Data: forged}},
 	})
-	require.True(t, a.hasMail())
+	require.True(t, a.hasInput())
 	before := a.group.rn.BasicStatus().GetCommit()
 	c.settle()
 	require.Equal(t, before+1, a.group.AppliedIndex())
 	require.Empty(t, contents(t, a.store))
 	p := a.propose(put("k", 1))
 	c.settle()
-	p.succeeded(t)
+	p.requireSuccess(t)
 }
 
 // mvccPut returns the effects of a put.
@@ -468,15 +468,15 @@ func mvccPut(key string, revision int64) []byte {
 	return e.Bytes()
 }
 
-// TestOutOfPlace appends entries whose epoch or number is not the expected one. Every replica must drop their effects
+// TestOutOfSequenceEntriesAreDropped appends entries whose epoch or number is not the expected one. Every replica must drop their effects
 // and continue.
-func TestOutOfPlace(t *testing.T) {
+func TestOutOfSequenceEntriesAreDropped(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	p := a.propose(put("k", 1))
 	c.settle()
-	p.succeeded(t)
+	p.requireSuccess(t)
 	epoch := a.seq.epoch
 	require.Equal(t, []uint64{epoch, 1}, []uint64{a.store.Applied().Epoch, a.store.Applied().EntryNumber})
 	for _, wrong := range []struct{ epoch, number uint64 }{
@@ -502,7 +502,7 @@ func TestOutOfPlace(t *testing.T) {
 	}
 	p = a.propose(put("k", 2))
 	c.settle()
-	require.EqualValues(t, 3, p.succeeded(t).Revision)
+	require.EqualValues(t, 3, p.requireSuccess(t).Revision)
 }
 
 // TestFailedApplyInLoop checks that once the group's loop has failed to apply an entry, no later entry is
@@ -522,7 +522,7 @@ func TestFailedApplyInLoop(t *testing.T) {
 	require.Equal(t, r.AppliedIndex()+2, r.Status().Commit)
 	require.Equal(t, "before=1@2 ", contents(t, r.store))
 	r.stop(t)
-	p.failed(t, ErrStopped)
+	p.requireFailure(t, ErrStopped)
 }
 
 // TestFailedApply commits a good entry and an invalid one in the same batch. Nothing of the batch is applied, and the
@@ -532,7 +532,7 @@ func TestFailedApply(t *testing.T) {
 	n := c.nodes[0]
 	require.NoError(t, n.group.rn.Campaign())
 	n.group.handleReady()
-	c.calm(n)
+	c.runUntilIdle(n)
 	require.True(t, n.isSequencer())
 	n.group.applier.applyMu.Lock() // Keep the loop from applying the entries itself.
 	p := n.propose(put("k", 1))
@@ -541,8 +541,8 @@ func TestFailedApply(t *testing.T) {
 	for len(n.writer.queue) > 0 {
 		n.write()
 	}
-	for n.hasMail() {
-		n.turn()
+	for n.hasInput() {
+		n.runOnce()
 	}
 	require.Len(t, n.group.applier.queue, 1)
 	require.Len(t, n.group.applier.queue[0].m.GetEntries(), 2)
@@ -550,15 +550,15 @@ func TestFailedApply(t *testing.T) {
 	require.False(t, p.Answered())
 	require.Empty(t, contents(t, n.store))
 	n.close()
-	p.failed(t, ErrStopped)
+	p.requireFailure(t, ErrStopped)
 }
 
-// TestManyLentEntries checks that messages do not grow much beyond their size limit when entries are long.
+// TestMessageSizeLimitWithPlaceholders checks that messages do not grow much beyond their size limit when entries are long.
 // Raft cannot ensure this, because it sees only a short placeholder for each long entry (see placeholder.go).
-func TestManyLentEntries(t *testing.T) {
+func TestMessageSizeLimitWithPlaceholders(t *testing.T) {
 	const entries, size = 20, maxMessageBytes / 4
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	a.onLoop(func(g *Group) {
 		g.rn.ReportUnreachable(2) // Raft now sends replica 2 one message and waits for the answer.
@@ -580,9 +580,9 @@ func TestManyLentEntries(t *testing.T) {
 	require.Greater(t, most, 1, "a message has several entries")
 }
 
-// TestNothingIsSaidBehindAFailedWrite: a sole voter acknowledges nothing after a write of the log has failed, even if
+// TestNoAckAfterFailedLogWrite: a sole voter acknowledges nothing after a write of the log has failed, even if
 // the write was for another group.
-func TestNothingIsSaidBehindAFailedWrite(t *testing.T) {
+func TestNoAckAfterFailedLogWrite(t *testing.T) {
 	c := newCluster(t, 1, 1, false)
 	n := c.elect(1)
 	require.Empty(t, c.net)
@@ -601,7 +601,7 @@ func TestNothingIsSaidBehindAFailedWrite(t *testing.T) {
 // TestCommitIndexIsStored checks that a new commit index is written to the log together with the next entries.
 func TestCommitIndexIsStored(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	a.propose(put("a", 1))
 	c.settle()
@@ -618,11 +618,11 @@ func TestCommitIndexIsStored(t *testing.T) {
 	}
 }
 
-// TestCommitIndexOfTheStart restarts a replica whose commit index on disk is out of date. Opening the log corrects the
+// TestStaleCommitIndexIsRewrittenAfterRestart restarts a replica whose commit index on disk is out of date. Opening the log corrects the
 // index only in memory, so the next append must write it to disk.
-func TestCommitIndexOfTheStart(t *testing.T) {
+func TestStaleCommitIndexIsRewrittenAfterRestart(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a, n := c.elect(1), c.nodes[2]
 	a.propose(put("a", 1))
 	c.settle()
@@ -634,7 +634,7 @@ func TestCommitIndexOfTheStart(t *testing.T) {
 	for len(c.net) > 0 {
 		c.deliver(false)
 	}
-	n.turn()
+	n.runOnce()
 	n.write()
 	log, err := OpenLog(n.files.logs, mvcc.CoreGroup)
 	require.NoError(t, err)
@@ -647,9 +647,9 @@ func TestCommitIndexOfTheStart(t *testing.T) {
 // committed. At that point the sequencer calls SpreadCommitIndex.
 func TestSpreadCommitIndexAtANewLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
-	defer c.end()
+	defer c.closeAll()
 	a, b, d := c.elect(1), c.nodes[1], c.nodes[2]
-	c.enthrone(a)
+	c.makeSequencer(a)
 	c.settle()
 	turn := func(n *node) {
 		for len(c.net) > 0 {
@@ -658,7 +658,7 @@ func TestSpreadCommitIndexAtANewLeader(t *testing.T) {
 		for len(n.writer.queue) > 0 && (n != b || b.group.role != raft.StateLeader) { // b's disk is slow while it leads.
 			n.write()
 		}
-		n.turn()
+		n.runOnce()
 		for len(n.group.applier.queue) > 0 {
 			n.apply()
 		}
@@ -690,7 +690,7 @@ func TestSpreadCommitIndexAtANewLeader(t *testing.T) {
 	}
 	marked := false
 	a.group.SpreadCommitIndex(func() { marked = true })
-	a.turn()
+	a.runOnce()
 	for i := 0; i < 30 && !marked; i++ {
 		turn(b)
 		turn(d)
@@ -717,21 +717,21 @@ func TestSpreadCommitIndexAtANewLeader(t *testing.T) {
 // TestUnreadableLog: a leader that cannot read old entries sends a snapshot to a member that lacks them.
 func TestUnreadableLog(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	late := c.nodes[2]
 	c.cut[10+late.id] = true
 	for i := range 3 {
 		a.propose(put("a", i))
-		c.calm(a, c.nodes[1])
+		c.runUntilIdle(a, c.nodes[1])
 	}
 	c.net = nil
 	a.log.setAlone(true) // Make the log evict applied entries from memory.
 	a.propose(put("b", 1))
-	c.calm(a, c.nodes[1])
+	c.runUntilIdle(a, c.nodes[1])
 	a.log.logs = unreadableLogs{a.log.logs}
 	clear(c.cut)
-	c.until(func() bool { return late.group.AppliedIndex() == a.group.AppliedIndex() })
+	c.runUntil(func() bool { return late.group.AppliedIndex() == a.group.AppliedIndex() })
 	require.Positive(t, c.tally.Snapshots)
 }
 

@@ -33,7 +33,7 @@ func snapshotMessage(index, term uint64, entries ...*raftpb.Entry) *raftpb.Messa
 	return m
 }
 
-func TestLogRestartsBehindASnapshot(t *testing.T) {
+func TestSnapshotResetsLog(t *testing.T) {
 	for _, c := range []struct {
 		name, want string
 		messages   []*raftpb.Message
@@ -95,9 +95,9 @@ func TestLogRestartsBehindASnapshot(t *testing.T) {
 	}
 }
 
-// TestTruncateBesideARestart checks that Truncate has no effect in two cases: when the state is ahead of the log, and
+// TestTruncateDuringSnapshotRestore checks that Truncate has no effect in two cases: when the state is ahead of the log, and
 // while a snapshot is replacing the log's entries.
-func TestTruncateBesideARestart(t *testing.T) {
+func TestTruncateDuringSnapshotRestore(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
 	l.write(appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0)))
@@ -124,8 +124,8 @@ func TestTruncateBesideARestart(t *testing.T) {
 	l.close(t)
 }
 
-// TestTruncationsRaceRestarts truncates the log while a snapshot concurrently replaces the log's entries.
-func TestTruncationsRaceRestarts(t *testing.T) {
+// TestTruncateRacesWithSnapshotRestore truncates the log while a snapshot concurrently replaces the log's entries.
+func TestTruncateRacesWithSnapshotRestore(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
 	at := uint64(1)
@@ -383,8 +383,8 @@ type raftReplica struct {
 	sent []*raftpb.Message
 	// source is the replica that supplies the rows of snapshots.
 	source *raftReplica
-	// dieBeforeLog makes the replica lose power as soon as a snapshot's rows are in the state.
-	dieBeforeLog bool
+	// crashBeforeLogReset makes the replica lose power as soon as a snapshot's rows are in the state.
+	crashBeforeLogReset bool
 	// dead is set once the replica has lost power.
 	dead bool
 	// crashedFS is the file system after the power loss.
@@ -461,7 +461,7 @@ func (r *raftReplica) append(m *raftpb.Message) {
 		transfer(r.t, r.source.store, r.store, r.state, r.fs)
 		require.Equal(r.t, m.GetSnapshot().GetMetadata().GetIndex(), r.store.Applied().Index)
 		require.Equal(r.t, m.GetSnapshot().GetMetadata().GetTerm(), r.store.Applied().Term)
-		if r.dieBeforeLog {
+		if r.crashBeforeLogReset {
 			r.dead, r.crashedFS = true, r.fs.CrashClone(engine.CrashCloneCfg{})
 			return
 		}
@@ -501,8 +501,8 @@ func exchange(a, b *raftReplica) {
 	}
 }
 
-// span formats the bounds of a log.
-func span(t *testing.T, l *Log) string {
+// formatLogBounds formats the bounds of a log.
+func formatLogBounds(t *testing.T, l *Log) string {
 	t.Helper()
 	first, err := l.FirstIndex()
 	require.NoError(t, err)
@@ -544,8 +544,8 @@ func newLearner(t *testing.T, fs *engine.MemFS) *raftReplica {
 	return openReplica(t, 2, fs, func(r *raftReplica) { require.NoError(t, r.log.BeginEmpty()) })
 }
 
-// meet exchanges messages until the learner has caught up with the leader.
-func meet(t *testing.T, leader, learner *raftReplica) {
+// catchUp exchanges messages until the learner has caught up with the leader.
+func catchUp(t *testing.T, leader, learner *raftReplica) {
 	t.Helper()
 	learner.source = leader
 	// Let the learner answer the leader first, because raft sends no snapshot to a replica that has never answered.
@@ -574,8 +574,8 @@ func meet(t *testing.T, leader, learner *raftReplica) {
 func TestRaftRestores(t *testing.T) {
 	leader := newLeader(t)
 	learner := newLearner(t, engine.NewCrashableMem())
-	meet(t, leader, learner)
-	require.Equal(t, "(10.2 11.2]", span(t, learner.log))
+	catchUp(t, leader, learner)
+	require.Equal(t, "(10.2 11.2]", formatLogBounds(t, learner.log))
 
 	// While the learner is down, the leader truncates entries that the learner lacks.
 	for range 5 {
@@ -584,14 +584,14 @@ func TestRaftRestores(t *testing.T) {
 	}
 	require.NoError(t, leader.log.Truncate(leader.store.Applied().Index))
 	leader.sent = nil
-	meet(t, leader, learner)
-	require.Equal(t, "(16.2 17.2]", span(t, learner.log))
+	catchUp(t, leader, learner)
+	require.Equal(t, "(16.2 17.2]", formatLogBounds(t, learner.log))
 	learner.close()
 
 	// Restart the learner.
 	learner = openReplica(t, 2, learner.fs, nil)
-	meet(t, leader, learner)
-	require.Equal(t, "(16.2 18.2]", span(t, learner.log))
+	catchUp(t, leader, learner)
+	require.Equal(t, "(16.2 18.2]", formatLogBounds(t, learner.log))
 	learner.close()
 	leader.close()
 }
@@ -601,7 +601,7 @@ func TestRaftRestores(t *testing.T) {
 func TestPowerLostWhileRaftRestores(t *testing.T) {
 	leader := newLeader(t)
 	learner := newLearner(t, engine.NewCrashableMem())
-	learner.source, learner.dieBeforeLog = leader, true
+	learner.source, learner.crashBeforeLogReset = leader, true
 	for range 5 {
 		leader.rn.Tick()
 		exchange(leader, learner)
@@ -610,21 +610,21 @@ func TestPowerLostWhileRaftRestores(t *testing.T) {
 	learner.close()
 
 	learner = openReplica(t, 2, learner.crashedFS, nil)
-	require.Equal(t, "(10.2 10.2]", span(t, learner.log))
+	require.Equal(t, "(10.2 10.2]", formatLogBounds(t, learner.log))
 	// The leader sends nothing more until it is told the snapshot's outcome.
 	leader.rn.ReportSnapshot(2, raft.SnapshotFinish)
-	meet(t, leader, learner)
+	catchUp(t, leader, learner)
 	for _, m := range learner.appends {
 		require.Nil(t, m.Snapshot, "it has it")
 	}
-	require.Equal(t, "(10.2 11.2]", span(t, learner.log))
+	require.Equal(t, "(10.2 11.2]", formatLogBounds(t, learner.log))
 	learner.close()
 	leader.close()
 }
 
-// TestRaftAsksForBoth shows that a single MsgStorageAppend from raft can carry both a snapshot and the entries that
+// TestStorageAppendWithSnapshotAndEntries shows that a single MsgStorageAppend from raft can carry both a snapshot and the entries that
 // follow it.
-func TestRaftAsksForBoth(t *testing.T) {
+func TestStorageAppendWithSnapshotAndEntries(t *testing.T) {
 	leader := newLeader(t)
 	learner := newLearner(t, engine.NewCrashableMem())
 	learner.source = leader
@@ -644,12 +644,12 @@ func TestRaftAsksForBoth(t *testing.T) {
 	require.Len(t, learner.appends, 1)
 	require.NotNil(t, learner.appends[0].Snapshot)
 	require.Len(t, learner.appends[0].GetEntries(), 1)
-	require.Equal(t, "(10.2 11.2]", span(t, learner.log))
+	require.Equal(t, "(10.2 11.2]", formatLogBounds(t, learner.log))
 	require.False(t, learner.rn.HasReady())
 	require.EqualValues(t, 10, learner.rn.BasicStatus().Applied)
 	learner.close()
 	learner = openReplica(t, 2, learner.fs, nil)
-	require.Equal(t, "(10.2 11.2]", span(t, learner.log))
+	require.Equal(t, "(10.2 11.2]", formatLogBounds(t, learner.log))
 	learner.close()
 	leader.close()
 }

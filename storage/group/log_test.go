@@ -125,7 +125,7 @@ func render(t *testing.T, l *Log) string {
 	return out + "]"
 }
 
-func TestLogBegins(t *testing.T) {
+func TestLogBootstrap(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.False(t, l.log.Bootstrapped())
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -223,8 +223,8 @@ func testLogTruncated(t *testing.T, l *logs) {
 	l.close(t)
 }
 
-// TestLogStarts checks that Log.start validates the state's applied index against the log.
-func TestLogStarts(t *testing.T) {
+// TestLogStartChecksAppliedIndex checks that Log.start validates the state's applied index against the log.
+func TestLogStartChecksAppliedIndex(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
 	l.write(appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0)))
@@ -444,10 +444,10 @@ func (h *logHistory) step() {
 		h.fs = h.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * h.rng.IntN(5), RNG: h.rng})
 		h.close(h.t)
 		h.logs = h.openOn(h.t, h.fs)
-		h.restarted()
+		h.checkAfterReopen()
 	case n < 18:
 		h.logs = h.reopen(h.t)
-		h.restarted()
+		h.checkAfterReopen()
 	}
 }
 
@@ -476,10 +476,10 @@ func (h *logHistory) message() *raftpb.Message {
 func (h *logHistory) truncate() {
 	index := h.truncated + h.rng.Uint64N(h.applied-h.truncated+1)
 	require.NoError(h.t, h.log.Truncate(index))
-	h.forget(index)
+	h.truncateModel(index)
 }
 
-func (h *logHistory) forget(index uint64) {
+func (h *logHistory) truncateModel(index uint64) {
 	if index > h.truncated {
 		h.truncatedTerm = h.entries[index-h.truncated-1].GetTerm()
 		h.entries = h.entries[index-h.truncated:]
@@ -487,9 +487,9 @@ func (h *logHistory) forget(index uint64) {
 	}
 }
 
-// restarted prepares a reopened log for use, and checks its initial state. It repeats the last truncation if a crash
+// checkAfterReopen prepares a reopened log for use, and checks its initial state. It repeats the last truncation if a crash
 // has undone that truncation.
-func (h *logHistory) restarted() {
+func (h *logHistory) checkAfterReopen() {
 	first, err := h.log.FirstIndex()
 	require.NoError(h.t, err)
 	require.LessOrEqual(h.t, first-1, h.truncated)
@@ -581,7 +581,7 @@ func TestTailIsBounded(t *testing.T) {
 	l.close(t)
 }
 
-func TestLogRowsAreAsWritten(t *testing.T) {
+func TestLogRowEncodingIsStable(t *testing.T) {
 	// The rows that this test expects are part of the file format, and should not be changed.
 	l := openRows(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(7, 3))
@@ -603,26 +603,26 @@ func TestLogRowsAreAsWritten(t *testing.T) {
 	l.close(t)
 }
 
-// heldLogs wraps closingLogs. It runs a callback at the start of each Read.
-type heldLogs struct {
+// readHookLogs wraps closingLogs. It runs a callback at the start of each Read.
+type readHookLogs struct {
 	closingLogs
-	during func()
+	onRead func()
 }
 
-func (l heldLogs) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool) error {
-	l.during()
+func (l readHookLogs) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool) error {
+	l.onRead()
 	return l.closingLogs.Read(g, lo, hi, fn)
 }
 
-// TestLogIsFreeDuringRead checks that a slow read of old entries blocks neither appends nor truncation.
-func TestLogIsFreeDuringRead(t *testing.T) {
+// TestSlowLogReadDoesNotBlockWrites checks that a slow read of old entries blocks neither appends nor truncation.
+func TestSlowLogReadDoesNotBlockWrites(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	defer l.close(t)
 	require.NoError(t, l.log.Bootstrap(0, 0))
 	l.write(appendMessage(1, 0, 0, logEntry(1, 1, 10), logEntry(2, 1, 10), logEntry(3, 1, 10)))
 	reads := 0
 	var during func()
-	log, err := OpenLog(heldLogs{l.store, func() {
+	log, err := OpenLog(readHookLogs{l.store, func() {
 		reads++
 		done := make(chan struct{})
 		go func() {
@@ -652,9 +652,9 @@ func TestLogIsFreeDuringRead(t *testing.T) {
 	require.Equal(t, 2, reads)
 }
 
-// TestCommittedChanges checks that every configuration change in a log, except the last one, counts as
+// TestConfChangesCountAsCommittedAfterRestart checks that every configuration change in a log, except the last one, counts as
 // committed after a restart. This holds even for a change beyond the stored commit index.
-func TestCommittedChanges(t *testing.T) {
+func TestConfChangesCountAsCommittedAfterRestart(t *testing.T) {
 	change := func(index uint64) *raftpb.Entry {
 		e := logEntry(index, 1, 0)
 		e.Type = raftpb.EntryConfChange.Enum()

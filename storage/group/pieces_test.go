@@ -16,23 +16,23 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// scales is a Transport that measures messages and records the size of the longest one. The embedded Transport
+// measuringTransport is a Transport that measures messages and records the size of the longest one. The embedded Transport
 // delivers the messages.
-type scales struct {
-	wires
+type measuringTransport struct {
+	directTransport
 	longest atomic.Int64
 }
 
 // Send implements Transport.
-func (s *scales) Send(g mvcc.GroupID, ms []*raftpb.Message) {
+func (s *measuringTransport) Send(g mvcc.GroupID, ms []*raftpb.Message) {
 	for _, m := range ms {
 		s.longest.Store(max(s.longest.Load(), int64(proto.Size(m))))
 	}
-	s.wires.Send(g, ms)
+	s.directTransport.Send(g, ms)
 }
 
 // startThree starts three replicas, and makes the first one the leader.
-func startThree(t *testing.T, w *scales, pieceBytes int) []*replica {
+func startThree(t *testing.T, w *measuringTransport, pieceBytes int) []*replica {
 	t.Helper()
 	w.to = map[uint64]*Group{}
 	var all []*replica
@@ -57,7 +57,7 @@ func startThree(t *testing.T, w *scales, pieceBytes int) []*replica {
 func TestPieces(t *testing.T) {
 	const pieceBytes, keys, keyBytes = 64 << 10, 2000, 2000
 	rng := rand.NewChaCha8([32]byte{})
-	w := &scales{}
+	w := &measuringTransport{}
 	all := startThree(t, w, pieceBytes)
 	r := all[0]
 	for range keys / 50 {
@@ -128,7 +128,7 @@ func TestTooLarge(t *testing.T) {
 
 // TestYieldToRaft checks that a leader exchanges raft messages while its loop is busy.
 func TestYieldToRaft(t *testing.T) {
-	w := &scales{}
+	w := &measuringTransport{}
 	all := startThree(t, w, defaultPieceBytes)
 	r := all[0]
 	r.do(t, put("k", 1))

@@ -9,12 +9,12 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestLentEntriesOfADeposedLeader deposes a leader right after it has proposed a long entry. To avoid copying such an
+// TestDeposedLeaderResolvesPlaceholders deposes a leader right after it has proposed a long entry. To avoid copying such an
 // entry, a leader gives raft a short placeholder, and substitutes the real data in outgoing messages. The substitution
 // must continue after the leader is deposed, because some followers may accept its last messages.
-func TestLentEntriesOfADeposedLeader(t *testing.T) {
+func TestDeposedLeaderResolvesPlaceholders(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	require.Empty(t, c.net)
 	a.onLoop(func(g *Group) {
@@ -47,7 +47,7 @@ func TestLentEntriesOfADeposedLeader(t *testing.T) {
 // TestBadMessages checks that Step drops messages that would make raft or this package panic.
 func TestBadMessages(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
 	placeholder := []byte{placeholderFormat, 0, 0, 0, 7}
 	position := func(index, term uint64, data []byte) *raftpb.Entry {
@@ -69,7 +69,7 @@ func TestBadMessages(t *testing.T) {
 			m.Term, m.Index, m.LogTerm = proto.Uint64(3), proto.Uint64(9), proto.Uint64(2)
 		}
 		a.group.Step(m)
-		require.False(t, a.hasMail(), name)
+		require.False(t, a.hasInput(), name)
 	}
 	good := &raftpb.Message{
 		Type: raftpb.MsgApp.Enum(), From: proto.Uint64(2), To: proto.Uint64(1), Term: proto.Uint64(3), Index: proto.Uint64(9),

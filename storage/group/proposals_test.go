@@ -10,21 +10,21 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// remote returns a cluster of three in which replica 2 is the raft leader and replica 1 is the sequencer. The
+// newForwardingCluster returns a cluster of three in which replica 2 is the raft leader and replica 1 is the sequencer. The
 // sequencer's proposals are therefore forwarded.
-func remote(t *testing.T) (c *cluster, sequencer, leader *node) {
+func newForwardingCluster(t *testing.T) (c *cluster, sequencer, leader *node) {
 	t.Helper()
 	c = newCluster(t, 1, 3, true)
 	leader = c.elect(2)
 	sequencer = c.nodes[0]
-	c.enthrone(sequencer)
+	c.makeSequencer(sequencer)
 	c.settle()
 	require.True(t, sequencer.isSequencer())
 	return c, sequencer, leader
 }
 
-// forwarded intercepts and returns the proposals that are on their way to the given replica.
-func (c *cluster) forwarded(to uint64) (ps []packet) {
+// interceptProposals intercepts and returns the proposals that are on their way to the given replica.
+func (c *cluster) interceptProposals(to uint64) (ps []packet) {
 	var rest []packet
 	for _, p := range c.net {
 		if p.to == to && p.message.GetType() == raftpb.MsgProp {
@@ -40,8 +40,8 @@ func (c *cluster) forwarded(to uint64) (ps []packet) {
 // TestForwarded runs the sequencer on a raft follower, which forwards its proposals to the leader. The sequencer keeps
 // evaluating while entries are in flight, up to a limit.
 func TestForwarded(t *testing.T) {
-	c, a, b := remote(t)
-	defer c.end()
+	c, a, b := newForwardingCluster(t)
+	defer c.closeAll()
 	var ps []*Proposal
 	for i := range maxForwarded + 2 {
 		ps = append(ps, a.propose(put("k", i)))
@@ -51,7 +51,7 @@ func TestForwarded(t *testing.T) {
 	require.Zero(t, b.inFlight())
 	c.settle()
 	for i, p := range ps {
-		require.EqualValues(t, 2+i, p.succeeded(t).Revision)
+		require.EqualValues(t, 2+i, p.requireSuccess(t).Revision)
 	}
 	require.EqualValues(t, maxForwarded+1, a.store.Applied().EntryNumber, "the last two in one entry")
 	c.judge()
@@ -59,27 +59,27 @@ func TestForwarded(t *testing.T) {
 
 // TestForwardedIsLost: a lost entry is proposed again after a few ticks.
 func TestForwardedIsLost(t *testing.T) {
-	c, a, b := remote(t)
-	defer c.end()
+	c, a, b := newForwardingCluster(t)
+	defer c.closeAll()
 	before := b.group.rn.BasicStatus().GetCommit()
 	p := a.propose(put("k", 1))
-	require.Len(t, c.forwarded(b.id), 1)
+	require.Len(t, c.interceptProposals(b.id), 1)
 	for range reproposeTicks {
 		a.tick()
-		require.Empty(t, c.forwarded(b.id))
+		require.Empty(t, c.interceptProposals(b.id))
 	}
 	a.tick()
 	require.Len(t, c.net, 1)
 	c.settle()
-	require.EqualValues(t, 2, p.succeeded(t).Revision)
+	require.EqualValues(t, 2, p.requireSuccess(t).Revision)
 	require.Equal(t, before+1, b.group.AppliedIndex())
 	c.judge()
 }
 
 // TestForwardedTwice: an entry that reaches the leader twice takes effect once.
 func TestForwardedTwice(t *testing.T) {
-	c, a, b := remote(t)
-	defer c.end()
+	c, a, b := newForwardingCluster(t)
+	defer c.closeAll()
 	before := b.group.rn.BasicStatus().GetCommit()
 	p := a.propose(put("k", 1))
 	for range reproposeTicks + 1 {
@@ -88,8 +88,8 @@ func TestForwardedTwice(t *testing.T) {
 	require.Len(t, c.net, 2)
 	q := a.propose(put("k", 2))
 	c.settle()
-	require.EqualValues(t, 2, p.succeeded(t).Revision)
-	require.EqualValues(t, 3, q.succeeded(t).Revision)
+	require.EqualValues(t, 2, p.requireSuccess(t).Revision)
+	require.EqualValues(t, 3, q.requireSuccess(t).Revision)
 	require.Equal(t, before+3, b.group.AppliedIndex())
 	require.EqualValues(t, 2, a.store.Applied().EntryNumber)
 	for _, n := range c.nodes {
@@ -101,22 +101,22 @@ func TestForwardedTwice(t *testing.T) {
 // TestForwardedOutOfOrder: entries take effect in their original order, even if the network reorders them. Entries that
 // arrive too early are dropped and proposed again.
 func TestForwardedOutOfOrder(t *testing.T) {
-	c, a, b := remote(t)
-	defer c.end()
+	c, a, b := newForwardingCluster(t)
+	defer c.closeAll()
 	before := b.group.rn.BasicStatus().GetCommit()
 	var ps []*Proposal
 	for i := range 3 {
 		ps = append(ps, a.propose(&evaluate.Put{Key: []byte("k"), Value: fmt.Append(nil, i), PrevKV: true}))
 	}
-	sent := c.forwarded(b.id)
+	sent := c.interceptProposals(b.id)
 	require.Len(t, sent, 3)
 	for _, i := range []int{2, 0, 1} {
 		c.net = append(c.net, sent[i])
-		c.calm(c.nodes...)
+		c.runUntilIdle(c.nodes...)
 	}
 	require.Equal(t, before+3, b.group.AppliedIndex())
-	ps[0].succeeded(t)
-	ps[1].succeeded(t)
+	ps[0].requireSuccess(t)
+	ps[1].requireSuccess(t)
 	require.False(t, ps[2].Answered(), "the last entry arrived first, and was dropped")
 	require.Equal(t, 1, a.inFlight())
 	for range reproposeTicks + 1 {
@@ -126,7 +126,7 @@ func TestForwardedOutOfOrder(t *testing.T) {
 	c.settle()
 	require.Equal(t, before+4, b.group.AppliedIndex())
 	for i, p := range ps {
-		require.EqualValues(t, 2+i, p.succeeded(t).Revision)
+		require.EqualValues(t, 2+i, p.requireSuccess(t).Revision)
 		if i > 0 {
 			require.Equal(t, fmt.Sprint(i-1), string(p.res.PrevKVs[0].Value))
 		}
@@ -134,25 +134,25 @@ func TestForwardedOutOfOrder(t *testing.T) {
 	// No request was evaluated twice, so no revision was skipped.
 	next := a.propose(put("k", "next"))
 	c.settle()
-	require.EqualValues(t, 5, next.succeeded(t).Revision)
+	require.EqualValues(t, 5, next.requireSuccess(t).Revision)
 	c.judge()
 }
 
 // TestLeaderOfTheGroupLost deposes a leader that has the only logged copy of a forwarded entry. The sequencer must
 // propose the entry to the next leader at once.
 func TestLeaderOfTheGroupLost(t *testing.T) {
-	c, a, b := remote(t)
-	defer c.end()
+	c, a, b := newForwardingCluster(t)
+	defer c.closeAll()
 	c.cut[21], c.cut[23] = true, true
 	p, q := a.propose(put("k", 1)), a.propose(put("k", 2))
-	c.calm(c.nodes...)
+	c.runUntilIdle(c.nodes...)
 	last, err := b.log.LastIndex()
 	require.NoError(t, err)
 	require.Equal(t, b.group.AppliedIndex()+2, last, "the leader has both")
 	require.Equal(t, 2, a.inFlight())
-	d := c.cutOff(b)
-	require.EqualValues(t, 2, p.succeeded(t).Revision)
-	require.EqualValues(t, 3, q.succeeded(t).Revision)
+	d := c.isolateAndElect(b)
+	require.EqualValues(t, 2, p.requireSuccess(t).Revision)
+	require.EqualValues(t, 3, q.requireSuccess(t).Revision)
 	require.NotEqual(t, b.id, d.id)
 
 	// The entries of the deposed leader are overwritten, and not applied.
@@ -169,22 +169,22 @@ func TestLeaderOfTheGroupLost(t *testing.T) {
 // keep its role, and propose its unreplicated entry to the group's new leader.
 func TestSequencerUnderAnotherLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
-	defer c.end()
+	defer c.closeAll()
 	a := c.elect(1)
-	c.enthrone(a)
+	c.makeSequencer(a)
 	c.settle()
 	epoch := a.seq.epoch
 	p := a.propose(put("k", 1))
 	a.write()
-	a.turn()
-	b := c.cutOff(a)
+	a.runOnce()
+	b := c.isolateAndElect(a)
 	require.False(t, p.Answered())
 	clear(c.cut)
 	c.settle()
-	require.Zero(t, a.leads)
-	require.NotZero(t, b.leads)
+	require.Zero(t, a.leaderTerm)
+	require.NotZero(t, b.leaderTerm)
 	require.Equal(t, epoch, a.seq.epoch)
-	require.EqualValues(t, 2, p.succeeded(t).Revision)
+	require.EqualValues(t, 2, p.requireSuccess(t).Revision)
 	require.EqualValues(t, 1, a.store.Applied().EntryNumber)
 	c.judge()
 }
@@ -192,8 +192,8 @@ func TestSequencerUnderAnotherLeader(t *testing.T) {
 // TestNoLeaderToProposeTo: while the group has no leader, the sequencer keeps evaluating up to its limits. It proposes
 // the entries once there is a leader.
 func TestNoLeaderToProposeTo(t *testing.T) {
-	c, a, _ := remote(t)
-	defer c.end()
+	c, a, _ := newForwardingCluster(t)
+	defer c.closeAll()
 	a.onLoop(func(g *Group) { require.NoError(t, g.rn.ForgetLeader()) })
 	p := a.propose(put("k", 1))
 	require.EqualValues(t, 1, a.group.Refused())
@@ -203,20 +203,20 @@ func TestNoLeaderToProposeTo(t *testing.T) {
 		a.tick()
 	}
 	require.Equal(t, 2, a.inFlight())
-	require.Empty(t, c.forwarded(2))
+	require.Empty(t, c.interceptProposals(2))
 	// The sequencer proposes the entries as soon as it gets the leader's next heartbeat. It needs no tick of its
 	// own.
 	c.nodes[1].tick()
-	c.calm(c.nodes...)
-	require.EqualValues(t, 2, p.succeeded(t).Revision)
-	require.EqualValues(t, 3, q.succeeded(t).Revision)
+	c.runUntilIdle(c.nodes...)
+	require.EqualValues(t, 2, p.requireSuccess(t).Revision)
+	require.EqualValues(t, 3, q.requireSuccess(t).Revision)
 	c.judge()
 }
 
-// TestFlightIsBounded checks the limit on the total size of the entries in flight.
-func TestFlightIsBounded(t *testing.T) {
-	c, a, _ := remote(t)
-	defer c.end()
+// TestInFlightEntryBytesAreBounded checks the limit on the total size of the entries in flight.
+func TestInFlightEntryBytesAreBounded(t *testing.T) {
+	c, a, _ := newForwardingCluster(t)
+	defer c.closeAll()
 	require.True(t, a.group.canEvaluate())
 	a.group.applier.inflight.add(inflightEntry{data: make([]byte, maxUnappliedBytes)})
 	require.False(t, a.group.canEvaluate())

@@ -77,8 +77,8 @@ func idleWriter(logs Logs) *LogWriter {
 	return w
 }
 
-// seen is an Observer that records its calls and tracks which leases exist.
-type seen struct {
+// recordingObserver is an Observer that records its calls and tracks which leases exist.
+type recordingObserver struct {
 	// onCompacted is an optional hook that runs in Compacted.
 	onCompacted func()
 
@@ -86,13 +86,13 @@ type seen struct {
 	events []*mvccpb.Event
 	// batches counts the calls of Applied.
 	batches int
-	// leads holds the terms passed to LeadershipChanged, and fences holds the epochs passed to Fenced.
-	leads, fences []uint64
-	leases        map[int64]bool
+	// leaderTerms holds the terms passed to LeadershipChanged, and fences holds the epochs passed to Fenced.
+	leaderTerms, fences []uint64
+	leases              map[int64]bool
 }
 
 // Applied implements Observer.
-func (s *seen) Applied(_ uint64, out *mvcc.Outcome) {
+func (s *recordingObserver) Applied(_ uint64, out *mvcc.Outcome) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.events = append(s.events, out.Events...)
@@ -106,62 +106,62 @@ func (s *seen) Applied(_ uint64, out *mvcc.Outcome) {
 }
 
 // eventCount returns the number of events that were observed.
-func (s *seen) eventCount() int {
+func (s *recordingObserver) eventCount() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.events)
 }
 
 // Compacted implements Observer.
-func (s *seen) Compacted(int64) {
+func (s *recordingObserver) Compacted(int64) {
 	if s.onCompacted != nil {
 		s.onCompacted()
 	}
 }
 
 // Restoring implements Observer.
-func (s *seen) Restoring(int64) {}
+func (s *recordingObserver) Restoring(int64) {}
 
 // Restored implements Observer.
-func (s *seen) Restored(mvcc.Applied) {}
+func (s *recordingObserver) Restored(mvcc.Applied) {}
 
 // LeadershipChanged implements Observer.
-func (s *seen) LeadershipChanged(term uint64) {
+func (s *recordingObserver) LeadershipChanged(term uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.leads = append(s.leads, term)
+	s.leaderTerms = append(s.leaderTerms, term)
 }
 
 // Fenced implements Observer.
-func (s *seen) Fenced(epoch, _ uint64) {
+func (s *recordingObserver) Fenced(epoch, _ uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.fences = append(s.fences, epoch)
 }
 
 // Changed implements Observer.
-func (s *seen) Changed() {}
+func (s *recordingObserver) Changed() {}
 
 // Configured implements Observer.
-func (s *seen) Configured() {}
+func (s *recordingObserver) Configured() {}
 
 // Exists implements evaluate.Leases.
-func (s *seen) Exists(id int64) bool {
+func (s *recordingObserver) Exists(id int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.leases[id]
 }
 
 // Joined implements evaluate.Leases.
-func (s *seen) Joined(id int64, _ mvcc.GroupID) bool { return s.Exists(id) }
+func (s *recordingObserver) Joined(id int64, _ mvcc.GroupID) bool { return s.Exists(id) }
 
 // Groups implements evaluate.Leases.
-func (s *seen) Groups(int64) []mvcc.GroupID { return nil }
+func (s *recordingObserver) Groups(int64) []mvcc.GroupID { return nil }
 
 // testSequencer is an Observer that replaces storage/sequencer for a single group. The raft leader
 // is the sequencer, and the term is the epoch.
 type testSequencer struct {
-	*seen
+	*recordingObserver
 	group *Group
 	line  *revline.Line
 	// applied is an optional hook that runs in Applied.
@@ -173,7 +173,7 @@ type testSequencer struct {
 
 // Applied implements Observer.
 func (c *testSequencer) Applied(index uint64, out *mvcc.Outcome) {
-	c.seen.Applied(index, out)
+	c.recordingObserver.Applied(index, out)
 	if c.applied != nil {
 		c.applied(index)
 	}
@@ -181,7 +181,7 @@ func (c *testSequencer) Applied(index uint64, out *mvcc.Outcome) {
 
 // LeadershipChanged implements Observer.
 func (c *testSequencer) LeadershipChanged(term uint64) {
-	c.seen.LeadershipChanged(term)
+	c.recordingObserver.LeadershipChanged(term)
 	c.setEpoch(term)
 }
 
@@ -205,7 +205,7 @@ func (c *testSequencer) endLocked() {
 
 // Fenced implements Observer.
 func (c *testSequencer) Fenced(epoch, completed uint64) {
-	c.seen.Fenced(epoch, completed)
+	c.recordingObserver.Fenced(epoch, completed)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
@@ -222,15 +222,15 @@ func (c *testSequencer) Fenced(epoch, completed uint64) {
 // replica is a running group of one voter, with its storage.
 type replica struct {
 	*Group
-	fs     *engine.MemFS
-	files  files
-	store  *mvcc.Store
-	log    *Log
-	line   *revline.Line
-	writer *LogWriter
-	clock  *clock.Manual
-	seen   *seen
-	fatal  chan error
+	fs       *engine.MemFS
+	files    files
+	store    *mvcc.Store
+	log      *Log
+	line     *revline.Line
+	writer   *LogWriter
+	clock    *clock.Manual
+	observer *recordingObserver
+	fatal    chan error
 }
 
 // startReplica starts a group with a single replica on fs. The replica's clock does not advance.
@@ -254,10 +254,10 @@ func makeReplica(
 	tb testing.TB, mem *engine.MemFS, fs engine.FS, id uint64, voters []uint64, transport Transport,
 ) *replica {
 	tb.Helper()
-	r := &replica{fs: mem, clock: clock.NewManual(time.Unix(0, 0)), seen: &seen{}, fatal: make(chan error, 100)}
+	r := &replica{fs: mem, clock: clock.NewManual(time.Unix(0, 0)), observer: &recordingObserver{}, fatal: make(chan error, 100)}
 	r.files = openFiles(tb, fs, func(err error) { r.fatal <- err })
-	cfg := replicaConfig(tb, r.files, id, voters, r.seen)
-	c := &testSequencer{seen: r.seen, line: cfg.Line}
+	cfg := replicaConfig(tb, r.files, id, voters, r.observer)
+	c := &testSequencer{recordingObserver: r.observer, line: cfg.Line}
 	cfg.Writer = NewLogWriter(r.files.logs, nil, nil)
 	cfg.Clock, cfg.Transport, cfg.Observer = r.clock, transport, c
 	cfg.Fatal = func(err error) { r.fatal <- err }
@@ -272,7 +272,7 @@ func makeReplica(
 
 // replicaConfig opens a replica's store and log, bootstraps them, and fills in a Config except for the fields that
 // differ between tests.
-func replicaConfig(tb testing.TB, f files, id uint64, voters []uint64, s *seen) Config {
+func replicaConfig(tb testing.TB, f files, id uint64, voters []uint64, s *recordingObserver) Config {
 	tb.Helper()
 	store, err := mvcc.Open(f.state, mvcc.CoreGroup)
 	require.NoError(tb, err)
@@ -330,8 +330,8 @@ func put(key string, value any) *evaluate.Put {
 	return &evaluate.Put{Key: []byte(key), Value: fmt.Append(nil, value)}
 }
 
-// unchanged returns a request that has to be evaluated and changes nothing.
-func unchanged(key string) *evaluate.Txn {
+// noopTxn returns a request that has to be evaluated and changes nothing.
+func noopTxn(key string) *evaluate.Txn {
 	return &evaluate.Txn{
 		Compare: []evaluate.Compare{{Target: evaluate.CompareVersion, Result: evaluate.CompareLess, Key: []byte(key), Number: 0}},
 		Success: []evaluate.Op{put(key, "never")},

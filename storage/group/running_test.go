@@ -19,11 +19,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// wires is a Transport that delivers messages between running replicas immediately and in order.
-type wires struct{ to map[uint64]*Group }
+// directTransport is a Transport that delivers messages between running replicas immediately and in order.
+type directTransport struct{ to map[uint64]*Group }
 
 // Send implements Transport.
-func (w *wires) Send(_ mvcc.GroupID, ms []*raftpb.Message) {
+func (w *directTransport) Send(_ mvcc.GroupID, ms []*raftpb.Message) {
 	for _, m := range ms {
 		if g := w.to[m.GetTo()]; g != nil {
 			g.Step(proto.Clone(m).(*raftpb.Message))
@@ -32,7 +32,7 @@ func (w *wires) Send(_ mvcc.GroupID, ms []*raftpb.Message) {
 }
 
 // SendSnapshot implements Transport.
-func (w *wires) SendSnapshot(mvcc.GroupID, *raftpb.Message) {
+func (w *directTransport) SendSnapshot(mvcc.GroupID, *raftpb.Message) {
 	panic("unexpected snapshot: no replica should lag")
 }
 
@@ -52,7 +52,7 @@ func TestRunningReplicas(t *testing.T) {
 	}
 	var values sync.Map // by revision
 	all := map[uint64]*replica{}
-	w := &wires{to: map[uint64]*Group{}}
+	w := &directTransport{to: map[uint64]*Group{}}
 	for id := uint64(1); id <= 3; id++ {
 		fs := engine.NewMem()
 		r := makeReplica(t, fs, fs, id, []uint64{1, 2, 3}, w)
@@ -104,7 +104,7 @@ func TestRunningReplicas(t *testing.T) {
 					if err := all[leader%3+1].confirm(); !errors.Is(err, ErrNotSequencer) {
 						t.Errorf("another replica confirms: %v", err)
 					}
-					if res := r.do(t, unchanged("k0")); res.Revision < low {
+					if res := r.do(t, noopTxn("k0")); res.Revision < low {
 						t.Errorf("an answer at %d after %d was acknowledged", res.Revision, low)
 					}
 				}
@@ -115,7 +115,7 @@ func TestRunningReplicas(t *testing.T) {
 		require.EqualValues(t, 1+written, r.store.Revision())
 		for _, other := range all {
 			// Wait for the events too, because the applier advances the applied index before it calls the observer.
-			for other.AppliedIndex() < r.AppliedIndex() || other.seen.eventCount() < written {
+			for other.AppliedIndex() < r.AppliedIndex() || other.observer.eventCount() < written {
 				runtime.Gosched()
 			}
 		}
@@ -129,8 +129,8 @@ func TestRunningReplicas(t *testing.T) {
 			want = got
 		}
 		require.Equal(t, want, got)
-		require.Len(t, all[id].seen.events, written)
-		for _, e := range all[id].seen.events {
+		require.Len(t, all[id].observer.events, written)
+		for _, e := range all[id].observer.events {
 			v, ok := values.Load(e.Kv.ModRevision)
 			require.True(t, ok && bytes.Equal(v.([]byte), e.Kv.Value), "replica %d, revision %d", id, e.Kv.ModRevision)
 		}

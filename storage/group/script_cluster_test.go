@@ -39,8 +39,8 @@ func (s *script) create(d *datadriven.TestData) {
 	}
 	c := &cluster{
 		seed: 1, rng: rand.New(rand.NewPCG(1, 0)), clock: clock.NewManual(time.Unix(0, 0)), model: sim.NewModel(),
-		sent: map[int]*call{}, owners: map[int64]*call{}, revisionOf: map[int]int64{}, leases: map[int64]*leaseTruth{},
-		answered: mvcc.FirstRevision, out: io.Discard, electionTicks: 10, pieceBytes: piece, longBytes: 1 << 20,
+		sent: map[int]*call{}, callByRevision: map[int64]*call{}, revisionOf: map[int]int64{}, leases: map[int64]*leaseTruth{},
+		maxAnsweredRevision: mvcc.FirstRevision, out: io.Discard, electionTicks: 10, pieceBytes: piece, longBytes: 1 << 20,
 	}
 	var routes []string
 	for _, name := range s.groups[1:] {
@@ -61,15 +61,15 @@ func (s *script) create(d *datadriven.TestData) {
 		c.newMember(false).open()
 	}
 	s.c = c
-	s.act(c.members, everything)
-	s.tell()
+	s.act(c.members, anyAction)
+	s.printChanges()
 	for _, h := range c.members[0].groups {
 		h.RequestLeadership(true)
 	}
-	s.act(c.members, everything)
-	s.tell()
-	s.tells.take() // Discard the output of the setup, which is the same in every script.
-	s.tells.printf("m1 leads in term 2, and is the sequencer of epoch 2")
+	s.act(c.members, anyAction)
+	s.printChanges()
+	s.printer.take() // Discard the output of the setup, which is the same in every script.
+	s.printer.printf("m1 leads in term 2, and is the sequencer of epoch 2")
 }
 
 // receive runs the script command "receive", which delivers pending messages to members.
@@ -106,28 +106,28 @@ func (s *script) put(d *datadriven.TestData, m *member, keys []string) {
 	if len(keys) == 1 {
 		op = txn.Success[0]
 	}
-	k := s.c.send(m, op, writes)
+	k := s.c.send(m, op, callWrite)
 	s.calls = append(s.calls, &scriptCall{k, "put " + strings.Join(keys, " ")})
 	if m := s.member(busy); m != nil {
 		k.task.run()
 		// Deliver m's pending messages right after the put is evaluated. To run code at that point, queue a dummy
 		// proposal behind the put. The group's loop calls Err on the dummy's context, which runs the callback below.
 		g, _ := m.needs(op).Only()
-		m.groups[g-mvcc.CoreGroup].Propose(givenUp{context.Background(), func() {
+		m.groups[g-mvcc.CoreGroup].Propose(canceledContext{context.Background(), func() {
 			s.receive(&datadriven.TestData{}, []*member{m})
 		}}, op)
 	}
 }
 
-// givenUp is a canceled context. Each call of its Err method runs a callback.
-type givenUp struct {
+// canceledContext is a canceled context. Each call of its Err method runs a callback.
+type canceledContext struct {
 	context.Context
-	asked func()
+	onErr func()
 }
 
 // Err implements context.Context.
-func (c givenUp) Err() error {
-	c.asked()
+func (c canceledContext) Err() error {
+	c.onErr()
 	return context.Canceled
 }
 

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// scriptTeller collects a script's output.
-type scriptTeller struct {
+// scriptPrinter collects a script's output.
+type scriptPrinter struct {
 	out strings.Builder
 	// known holds the last printed state of each running replica.
 	known map[replica]replicaState
@@ -28,7 +28,7 @@ type replica struct {
 type replicaState struct {
 	leader, term     uint64
 	voters, learners []uint64
-	flying           []string
+	inFlight         []string
 	// truncated is the index just before the log's first entry.
 	truncated uint64
 	// terms holds the term of each entry in the log.
@@ -40,15 +40,15 @@ type replicaState struct {
 
 func (k replicaState) last() uint64 { return k.truncated + uint64(len(k.terms)) }
 
-func (w *scriptTeller) printf(format string, args ...any) { fmt.Fprintf(&w.out, format+"\n", args...) }
+func (w *scriptPrinter) printf(format string, args ...any) { fmt.Fprintf(&w.out, format+"\n", args...) }
 
-func (w *scriptTeller) take() string {
+func (w *scriptPrinter) take() string {
 	defer w.out.Reset()
 	return w.out.String()
 }
 
 // forget discards the status that was last printed for a member.
-func (w *scriptTeller) forget(member uint64) {
+func (w *scriptPrinter) forget(member uint64) {
 	for r := range w.known {
 		if r.member == member {
 			delete(w.known, r)
@@ -57,9 +57,9 @@ func (w *scriptTeller) forget(member uint64) {
 	delete(w.sequencers, member)
 }
 
-// tell prints the changes since the last call.
-func (s *script) tell() {
-	w := &s.tells
+// printChanges prints the changes since the last call.
+func (s *script) printChanges() {
+	w := &s.printer
 	if w.known == nil {
 		w.known, w.sequencers = map[replica]replicaState{}, map[uint64]bool{}
 	}
@@ -70,9 +70,9 @@ func (s *script) tell() {
 		for g := range m.groups {
 			r := replica{m.id, g}
 			before, ran := w.known[r]
-			now := s.look(m, g)
+			now := s.stateOf(m, g)
 			w.known[r] = now
-			what := beginning(now)
+			what := formatStartState(now)
 			if ran {
 				what = s.changes(m, g, before, now)
 			}
@@ -95,7 +95,7 @@ func (s *script) tell() {
 			return false
 		case k.err != nil:
 			w.printf("%s: %v", k.name, k.err)
-		case k.kind == readsSerializable:
+		case k.kind == callSerializableRead:
 			w.printf("%s: found %d at revision %d", k.name, len(k.res.KVs), k.res.Revision)
 		default:
 			w.printf("%s: revision %d", k.name, k.res.Revision)
@@ -104,13 +104,13 @@ func (s *script) tell() {
 	})
 }
 
-// look returns the state of a replica.
-func (s *script) look(m *member, g int) replicaState {
+// stateOf returns the state of a replica.
+func (s *script) stateOf(m *member, g int) replicaState {
 	h, log := m.groups[g], m.logOf[g]
 	status, applied, replicas := h.Status(), m.stores[g].Applied(), h.Replicas()
 	now := replicaState{
 		leader: status.Leader, term: status.Term, commit: status.Commit,
-		voters: replicas.Voters, learners: replicas.Learners, flying: h.Flying(s.keys),
+		voters: replicas.Voters, learners: replicas.Learners, inFlight: h.DescribeInFlight(s.keys),
 		applied: applied.Index, epoch: applied.Epoch, number: applied.EntryNumber, pieces: uint64(len(m.stores[g].Staged())),
 	}
 	first, err := log.FirstIndex()
@@ -126,18 +126,18 @@ func (s *script) look(m *member, g int) replicaState {
 	return now
 }
 
-// beginning returns the lines that describe a replica that has just started.
-func beginning(now replicaState) []string {
+// formatStartState returns the lines that describe a replica that has just started.
+func formatStartState(now replicaState) []string {
 	if now.last() == 0 {
 		return []string{"knows nothing"}
 	}
 	return []string{
 		fmt.Sprintf("log up to %d", now.last()), fmt.Sprintf("committed up to %d", now.commit),
-		fmt.Sprintf("applied up to %d", now.applied), members(now),
+		fmt.Sprintf("applied up to %d", now.applied), formatMembers(now),
 	}
 }
 
-func members(k replicaState) string {
+func formatMembers(k replicaState) string {
 	name := func(ids []uint64) (s string) {
 		for _, id := range ids {
 			s += fmt.Sprintf(" m%d", id)
@@ -164,8 +164,8 @@ func (s *script) changes(m *member, g int, before, now replicaState) (all []stri
 		}
 	}
 	var proposes []string
-	for _, e := range now.flying {
-		if !slices.Contains(before.flying, e) {
+	for _, e := range now.inFlight {
+		if !slices.Contains(before.inFlight, e) {
 			proposes = append(proposes, e)
 		}
 	}
@@ -197,13 +197,13 @@ func (s *script) changes(m *member, g int, before, now replicaState) (all []stri
 	} else {
 		all = append(all, s.applied(m, g, before, now)...)
 	}
-	if members(now) != members(before) {
-		add("%s", members(now))
+	if formatMembers(now) != formatMembers(before) {
+		add("%s", formatMembers(now))
 	}
 	return all
 }
 
-func (s *script) entry(m *member, g int, index uint64) group.Described {
+func (s *script) entry(m *member, g int, index uint64) group.EntryDescription {
 	entries, err := m.logOf[g].Entries(index, index+1, 1<<30)
 	must(err)
 	return group.Describe(entries[0], s.keys)
@@ -235,7 +235,7 @@ func (s *script) applied(m *member, g int, before, now replicaState) (all []stri
 		violated("%s is at %d.%d, which should be %d.%d", m.name(), now.epoch, now.number, at.epoch, at.number)
 	}
 	for _, r := range done {
-		all = append(all, r.what+" "+r.indexes())
+		all = append(all, r.description+" "+r.indexes())
 	}
 	return all
 }
@@ -244,12 +244,12 @@ func (s *script) applied(m *member, g int, before, now replicaState) (all []stri
 type runs []run
 
 type run struct {
-	from, to uint64
-	what     string
+	from, to    uint64
+	description string
 }
 
 func (rs *runs) add(index uint64, what string) {
-	if n := len(*rs); n > 0 && (*rs)[n-1].what == what {
+	if n := len(*rs); n > 0 && (*rs)[n-1].description == what {
 		(*rs)[n-1].to = index
 		return
 	}
@@ -267,7 +267,7 @@ func (r run) indexes() string {
 func (rs runs) String() string {
 	var all []string
 	for _, r := range rs {
-		all = append(all, r.indexes()+r.what)
+		all = append(all, r.indexes()+r.description)
 	}
 	return strings.Join(all, ", ")
 }

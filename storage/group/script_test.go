@@ -53,8 +53,8 @@ type script struct {
 	// keys lists the keys that clients have put.
 	keys []string
 	// calls holds the requests that are not answered yet.
-	calls []*scriptCall
-	tells scriptTeller
+	calls   []*scriptCall
+	printer scriptPrinter
 }
 
 type scriptCall struct {
@@ -72,14 +72,14 @@ func (s *script) end() {
 		}
 		s.t.Error(found)
 	}
-	s.c.abandon()
+	s.c.stopAll()
 }
 
 // step runs the commands of a step.
 func (s *script) step(t *testing.T, d *datadriven.TestData) string {
 	t.Helper()
 	steps.Each(t, d, s.run)
-	return s.tells.take()
+	return s.printer.take()
 }
 
 // run runs a command. Most commands take members as their first arguments.
@@ -105,7 +105,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	// run [MEMBER...] [but=apply]: these members, or all, run until they are idle. With but=apply
 	// their appliers are paused.
 	case "run":
-		s.act(members, func(a action) bool { return !d.HasArg("but") || a.kind != applies && a.kind != appliesOn })
+		s.act(members, func(a action) bool { return !d.HasArg("but") || a.kind != applies && a.kind != resumesApplier })
 
 	// Each of the next four commands does one part of the work of "run".
 	//
@@ -115,8 +115,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	// turn [MEMBER...] [GROUP...]: the groups' loops process their inboxes.
 	case "turn":
 		for _, m := range members {
-			for _, g := range s.places(args) {
-				m.groups[g].Turn()
+			for _, g := range s.groupIndexes(args) {
+				m.groups[g].RunOnce()
 			}
 		}
 	// write [MEMBER...]: the log writer writes and syncs its queue.
@@ -124,7 +124,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		s.act(members, func(a action) bool { return a.kind == writesLog })
 	// apply [MEMBER...] [GROUP...]: the appliers apply the committed entries.
 	case "apply":
-		groups := s.places(args)
+		groups := s.groupIndexes(args)
 		s.act(members, func(a action) bool { return a.kind == applies && slices.Contains(groups, a.i) })
 
 	// put MEMBER KEY... [bytes=N] [busy=MEMBER]: a client puts the keys in one request, with values of N bytes. The
@@ -135,7 +135,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 
 	// read MEMBER KEY: a client makes a serializable read at the member.
 	case "read":
-		k := s.c.send(members[0], &evaluate.Range{Key: []byte("/" + args[0])}, readsSerializable)
+		k := s.c.send(members[0], &evaluate.Range{Key: []byte("/" + args[0])}, callSerializableRead)
 		s.calls = append(s.calls, &scriptCall{k, "read " + args[0]})
 
 	// change MEMBER add-voter=MEMBER: the first member, which must be the sequencer, adds the second as a voter.
@@ -147,9 +147,9 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		s.fault(d, members, args)
 	}
 	// Resume the requests that were waiting for a group.
-	s.act(s.c.members, func(a action) bool { return a.kind == goesOn })
-	s.c.after()
-	s.tell()
+	s.act(s.c.members, func(a action) bool { return a.kind == resumesTask })
+	s.c.afterStep()
+	s.printChanges()
 }
 
 // fault runs the commands that inject faults.
@@ -158,7 +158,7 @@ func (s *script) fault(d *datadriven.TestData, members []*member, args []string)
 		switch d.Cmd {
 		// stand MEMBER [GROUP...]: the member campaigns in the named groups, or in all groups if none is named.
 		case "stand":
-			for _, g := range s.places(args) {
+			for _, g := range s.groupIndexes(args) {
 				m.groups[g].RequestLeadership(true)
 			}
 
@@ -172,12 +172,12 @@ func (s *script) fault(d *datadriven.TestData, members []*member, args []string)
 
 		// cut MEMBER: no message passes between the member and the others, until join MEMBER.
 		case "cut", "join":
-			s.lose(m)
-			s.c.reach(m, d.Cmd == "join")
+			s.dropMessages(m)
+			s.c.setConnected(m, d.Cmd == "join")
 
 		// lose MEMBER: the messages in flight between the member and the others are lost.
 		case "lose":
-			s.lose(m)
+			s.dropMessages(m)
 
 		// flush MEMBER: the member's state is flushed, so that it survives a crash.
 		case "flush":
@@ -193,8 +193,8 @@ func (s *script) fault(d *datadriven.TestData, members []*member, args []string)
 		// crash MEMBER: the member loses power, and with it all unsynced data.
 		// start MEMBER: the member starts again.
 		case "crash":
-			m.close(false, false)
-			s.tells.forget(m.id)
+			m.crash(false, false)
+			s.printer.forget(m.id)
 		case "start":
 			m.open()
 
@@ -204,8 +204,8 @@ func (s *script) fault(d *datadriven.TestData, members []*member, args []string)
 	}
 }
 
-// lose drops the messages in flight from or to a member.
-func (s *script) lose(m *member) {
+// dropMessages drops the messages in flight from or to a member.
+func (s *script) dropMessages(m *member) {
 	for _, o := range s.c.members {
 		s.c.net.drop(m.id, o.id)
 		s.c.net.drop(o.id, m.id)
@@ -221,8 +221,8 @@ func (s *script) member(name string) *member {
 	return s.c.members[i]
 }
 
-// places returns the indexes of the named groups, or of all groups if names is empty.
-func (s *script) places(names []string) (all []int) {
+// groupIndexes returns the indexes of the named groups, or of all groups if names is empty.
+func (s *script) groupIndexes(names []string) (all []int) {
 	if len(names) == 0 {
 		names = s.groups
 	}
@@ -234,21 +234,21 @@ func (s *script) places(names []string) (all []int) {
 	return all
 }
 
-func everything(action) bool { return true }
+func anyAction(action) bool { return true }
 
 // act runs the members' pending actions until none is left. It skips actions for which the callback returns false.
 func (s *script) act(members []*member, may func(action) bool) {
 	for range 100_000 {
-		s.c.look()
-		i := slices.IndexFunc(s.c.can, func(a action) bool {
+		s.c.collectActions()
+		i := slices.IndexFunc(s.c.enabledActions, func(a action) bool {
 			return slices.Contains(members, a.m) && may(a)
 		})
 		if i < 0 {
 			return
 		}
 		s.c.now++
-		s.c.act(s.c.can[i])
-		s.c.after()
+		s.c.act(s.c.enabledActions[i])
+		s.c.afterStep()
 	}
 	s.t.Fatal("the members did not become idle: " + s.c.describe())
 }

@@ -55,7 +55,7 @@ func (m *member) storedReplicas() (replicas []sequencer.StoredReplica, ok bool) 
 func (c *cluster) judgeAbandoned() {
 	c.tally.Abandoned += len(c.truth.abandoned)
 	for e := range c.truth.abandoned {
-		for _, applied := range c.truth.groups[e.group].places {
+		for _, applied := range c.truth.groups[e.group].appliedAt {
 			// A leader only appends to its log. So if a later entry of the same term was applied, then so was e.
 			if applied.Term == e.term && applied.Index >= e.index {
 				violated("group %d: entry %d of term %d was found abandoned, but is committed", e.group, e.index, e.term)

@@ -18,7 +18,7 @@ import (
 // busy holds two flags for a group: whether its loop is running, and whether its applier is running.
 type busy struct{ loop, applier bool }
 
-func within(busy *bool, turn func()) {
+func runBusy(busy *bool, turn func()) {
 	*busy = true
 	turn()
 	*busy = false
@@ -27,34 +27,34 @@ func within(busy *bool, turn func()) {
 // noGroup is passed in place of a group index for a multi-group request.
 const noGroup = -1
 
-// between simulates concurrency. It is called while group g of member m is at work, and sometimes lets other parts of
+// maybeInterleave simulates concurrency. It is called while group g of member m is at work, and sometimes lets other parts of
 // the cluster run before it returns. For a multi-group request, g is noGroup.
-func (c *cluster) between(m *member, g int) {
+func (c *cluster) maybeInterleave(m *member, g int) {
 	// If m.waits[g] is set, this call may come from the applier's own goroutine. Only the main goroutine is allowed to
 	// drive the simulation.
-	if c.inside || !m.up || g != noGroup && m.waits[g] != nil {
+	if c.interleaving || !m.up || g != noGroup && m.waitingAppliers[g] != nil {
 		return
 	}
-	if c.faults.between == 0 || c.rng.IntN(c.faults.between) != 0 {
+	if c.faults.interleave == 0 || c.rng.IntN(c.faults.interleave) != 0 {
 		return
 	}
 	c.waitIdle() // If the group's loop has woken an applier, let that applier run first.
-	c.inside = true
-	defer func() { c.inside = false }()
-	can := c.can
-	defer func() { c.can = can }()
+	c.interleaving = true
+	defer func() { c.interleaving = false }()
+	can := c.enabledActions
+	defer func() { c.enabledActions = can }()
 	for range 1 + c.rng.IntN(4) {
 		if g != noGroup && c.rng.IntN(8) == 0 {
-			m.groups[g].TickBetween()
+			m.groups[g].QueueTick()
 		}
-		c.can = nil
-		c.look()
-		c.can = slices.DeleteFunc(c.can, func(a action) bool { return !a.mayBeWithin() })
-		if len(c.can) == 0 {
+		c.enabledActions = nil
+		c.collectActions()
+		c.enabledActions = slices.DeleteFunc(c.enabledActions, func(a action) bool { return !a.canInterleave() })
+		if len(c.enabledActions) == 0 {
 			return
 		}
 		c.tally.Between++
-		c.act(c.can[c.rng.IntN(len(c.can))])
+		c.act(c.enabledActions[c.rng.IntN(len(c.enabledActions))])
 		c.waitIdle()
 	}
 }
@@ -63,8 +63,8 @@ func (c *cluster) between(m *member, g int) {
 // beforePieces lets the new leader's delayed messages through. The new leader's entries may then overwrite m's first
 // pieces while m is proposing the rest.
 func (c *cluster) beforePieces(m *member, g int) group.Formats {
-	if m == c.deposed && c.delayNews && slices.ContainsFunc(c.members, func(o *member) bool { return o.up && o.supersedes(m, g) }) {
-		c.hearNews()
+	if m == c.deposed && c.delayToDeposed && slices.ContainsFunc(c.members, func(o *member) bool { return o.up && o.supersedes(m, g) }) {
+		c.releaseDelayedMessages()
 	}
 	return group.NewestFormats
 }
@@ -75,13 +75,13 @@ func (m *member) supersedes(oldLeader *member, g int) bool {
 	return now.Leader == m.id && old.Leader == oldLeader.id && now.Term > old.Term
 }
 
-// mayBeWithin reports whether the action can run nested inside another action. A group's loop or applier must not be
+// canInterleave reports whether the action can run nested inside another action. A group's loop or applier must not be
 // entered while it is already running.
-func (a action) mayBeWithin() bool {
+func (a action) canInterleave() bool {
 	switch a.kind { //nolint:exhaustive // The other kinds are not turns.
-	case turns:
+	case runsLoop:
 		return !a.m.busy[a.i].loop
-	case applies, appliesOn, writesTombstones:
+	case applies, resumesApplier, writesTombstones:
 		return !a.m.busy[a.i].applier
 	}
 	return true

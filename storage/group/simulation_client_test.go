@@ -30,9 +30,9 @@ type call struct {
 	// memberAnswered is the greatest revision that the called member had returned before the call. It covers
 	// only the answers since that member last started.
 	memberAnswered int64
-	// leaseStood is set if the call's lease was certainly alive when the call began: the lease had been granted,
+	// leaseAlive is set if the call's lease was certainly alive when the call began: the lease had been granted,
 	// and no revocation had been sent.
-	leaseStood bool
+	leaseAlive bool
 	// leaseGone is set if a revocation of the lease was answered before the call.
 	leaseGone bool
 
@@ -44,13 +44,13 @@ type call struct {
 type callKind int
 
 const (
-	writes callKind = iota
-	reads
-	readsSerializable
-	// probes are writes that are retried until they succeed.
-	probes
-	// writesBriefly marks a write whose answer is limited to a tiny size. Some answers exceed the limit.
-	writesBriefly
+	callWrite callKind = iota
+	callRead
+	callSerializableRead
+	// callProbe are writes that are retried until they succeed.
+	callProbe
+	// writesWithAnswerLimit marks a write whose answer is limited to a tiny size. Some answers exceed the limit.
+	writesWithAnswerLimit
 )
 
 // send sends a request to a member.
@@ -58,11 +58,11 @@ func (c *cluster) send(m *member, op evaluate.Op, kind callKind) *call {
 	c.callCount++
 	k := &call{
 		n: c.callCount, op: op, kind: kind, task: m.newTask(), began: c.now,
-		maxAnswered: c.answered, maxExposed: c.truth.shown, compacted: c.compacted, memberAnswered: m.answered,
+		maxAnswered: c.maxAnsweredRevision, maxExposed: c.truth.maxVisible, compacted: c.compacted, memberAnswered: m.maxAnsweredRevision,
 	}
 	if id := leaseOf(op); id != 0 {
 		l := c.lease(id)
-		k.leaseStood, k.leaseGone = l.granted && l.revokes == 0, l.revoked
+		k.leaseAlive, k.leaseGone = l.granted && l.revokes == 0, l.revoked
 	}
 	k.begin(c, m)
 	return k
@@ -71,22 +71,22 @@ func (c *cluster) send(m *member, op evaluate.Op, kind callKind) *call {
 func (k *call) begin(c *cluster, m *member) {
 	ctx, cancel := context.WithCancel(context.Background())
 	k.cancel = cancel
-	if k.kind == writesBriefly {
+	if k.kind == writesWithAnswerLimit {
 		ctx = evaluate.WithMaxAnswer(ctx, 1)
 	}
-	c.open = append(c.open, k)
+	c.openCalls = append(c.openCalls, k)
 	c.sent[k.n] = k
 	c.trace("call %d at member %d: %s", k.n, m.id, sim.FormatOp(k.op))
 	if r, ok := k.op.(*evaluate.Compact); ok {
-		c.compacting = max(c.compacting, r.Revision)
+		c.maxRequestedCompaction = max(c.maxRequestedCompaction, r.Revision)
 	}
 	if r, ok := k.op.(*evaluate.LeaseRevoke); ok {
 		c.lease(r.ID).revokes++
 	}
 	k.task.wait(always, func() {
-		done := func(res evaluate.Result, err error) { c.end(k, res, err) }
-		if k.kind == reads || k.kind == readsSerializable {
-			m.read(k.task, k.op, k.kind == readsSerializable, done)
+		done := func(res evaluate.Result, err error) { c.finishCall(k, res, err) }
+		if k.kind == callRead || k.kind == callSerializableRead {
+			m.read(k.task, k.op, k.kind == callSerializableRead, done)
 		} else {
 			m.do(ctx, k.task, k.op, done)
 		}
@@ -109,8 +109,8 @@ func (c *cluster) lease(id int64) *leaseTruth {
 	return l
 }
 
-// end records the answer to a call.
-func (c *cluster) end(k *call, res evaluate.Result, err error) {
+// finishCall records the answer to a call.
+func (c *cluster) finishCall(k *call, res evaluate.Result, err error) {
 	if k.ended {
 		return
 	}
@@ -123,14 +123,14 @@ func (c *cluster) end(k *call, res evaluate.Result, err error) {
 	case err == nil:
 		c.tally.Answered++
 		c.answers = append(c.answers, k)
-		c.endWell(k)
+		c.checkSuccess(k)
 	case isRefusal(err):
 		c.tally.Refused++
-		c.endRefused(k)
+		c.checkRefusal(k)
 	default:
 		c.tally.Unknown++
-		if k.kind == probes {
-			c.failedProbes = append(c.failedProbes, k.task.at) // The sequencer has changed, so retry the probe.
+		if k.kind == callProbe {
+			c.failedProbes = append(c.failedProbes, k.task.member) // The sequencer has changed, so retry the probe.
 		}
 	}
 }
@@ -140,13 +140,13 @@ func isRefusal(err error) bool {
 	return sim.APIError(err) != nil || errors.Is(err, evaluate.ErrAnswerTooLong)
 }
 
-// endWell checks that a successful answer is consistent with the answers that were given before the call began.
-func (c *cluster) endWell(k *call) {
+// checkSuccess checks that a successful answer is consistent with the answers that were given before the call began.
+func (c *cluster) checkSuccess(k *call) {
 	rev := k.res.Revision
-	c.truth.expose(rev, fmt.Sprintf("the answer to call %d", k.n))
-	if k.kind != readsSerializable {
+	c.truth.recordVisible(rev, fmt.Sprintf("the answer to call %d", k.n))
+	if k.kind != callSerializableRead {
 		least := k.maxAnswered
-		if changed(k.op, k.res) {
+		if changedKeys(k.op, k.res) {
 			least = max(k.maxAnswered, k.maxExposed) + 1
 		}
 		if rev < least {
@@ -155,17 +155,17 @@ func (c *cluster) endWell(k *call) {
 		}
 	}
 	k.checkMember()
-	if changed(k.op, k.res) {
+	if changedKeys(k.op, k.res) {
 		// A revision in an answer must have been applied by some member, so that it can no longer be lost.
 		if c.truth.byRevision[rev] == nil {
 			violated("call %d is answered with revision %d, which nobody has applied", k.n, rev)
 		}
-		if other := c.owners[rev]; other != nil {
+		if other := c.callByRevision[rev]; other != nil {
 			violated("calls %d and %d have both made revision %d", other.n, k.n, rev)
 		}
-		c.owners[rev] = k
+		c.callByRevision[rev] = k
 	}
-	c.answered = max(c.answered, rev)
+	c.maxAnsweredRevision = max(c.maxAnsweredRevision, rev)
 	switch op := k.op.(type) {
 	case *evaluate.Compact:
 		c.compacted = max(c.compacted, op.Revision)
@@ -181,11 +181,11 @@ func (c *cluster) endWell(k *call) {
 			violated("call %d succeeded although its lease was already revoked", k.n)
 		}
 	}
-	if k.kind == reads || k.kind == readsSerializable {
+	if k.kind == callRead || k.kind == callSerializableRead {
 		c.tally.Reads++
 	}
 	for _, r := range readsOf(nil, k.op, &k.res) {
-		if r.Revision > 0 && r.Revision < k.compacted && k.kind != readsSerializable {
+		if r.Revision > 0 && r.Revision < k.compacted && k.kind != callSerializableRead {
 			violated("call %d reads at %d, after a compaction at %d was answered", k.n, r.Revision, k.compacted)
 		}
 	}
@@ -194,8 +194,8 @@ func (c *cluster) endWell(k *call) {
 // checkMember checks the member that answered the call. The member's revision must not go backwards, and every
 // compaction that the member has acknowledged must be in effect. Serializable reads and new watches rely on both.
 func (k *call) checkMember() {
-	m, rev := k.task.at, k.res.Revision
-	if k.kind == readsSerializable && rev < k.memberAnswered && !k.task.timedOut {
+	m, rev := k.task.member, k.res.Revision
+	if k.kind == callSerializableRead && rev < k.memberAnswered && !k.task.timedOut {
 		violated("call %d at member %d, %s, shows revision %d, and the member had answered with %d before",
 			k.n, m.id, sim.FormatOp(k.op), rev, k.memberAnswered)
 	}
@@ -203,26 +203,26 @@ func (k *call) checkMember() {
 		violated("call %d at member %d, %s, is answered with revision %d, and the member shows %d",
 			k.n, m.id, sim.FormatOp(k.op), rev, current)
 	}
-	m.answered = max(m.answered, rev)
+	m.maxAnsweredRevision = max(m.maxAnsweredRevision, rev)
 	if r, ok := k.op.(*evaluate.Compact); ok && m.space.Compacted() < r.Revision {
 		violated("call %d at member %d acknowledged a compaction at %d, but the member is compacted at %d (decided %d, closed %d)",
 			k.n, m.id, r.Revision, m.space.Compacted(), m.compactions.Decided, m.line.Closed())
 	}
 }
 
-// endRefused checks that a call was refused for a valid reason.
-func (c *cluster) endRefused(k *call) {
+// checkRefusal checks that a call was refused for a valid reason.
+func (c *cluster) checkRefusal(k *call) {
 	bad := false
 	switch err := k.err; {
 	case errors.Is(err, mvcc.ErrCompacted):
-		bad = c.compacting == 0
+		bad = c.maxRequestedCompaction == 0
 		if r, ok := k.op.(*evaluate.Range); ok {
-			bad = bad || r.Revision <= 0 || r.Revision >= c.compacting
+			bad = bad || r.Revision <= 0 || r.Revision >= c.maxRequestedCompaction
 		}
 	case errors.Is(err, mvcc.ErrFutureRevision):
 		// The read must not fail with ErrFutureRevision if the store had already reported that revision, or a later
 		// one, before the read began.
-		if r, ok := k.op.(*evaluate.Range); ok && k.kind != readsSerializable {
+		if r, ok := k.op.(*evaluate.Range); ok && k.kind != callSerializableRead {
 			bad = r.Revision <= k.maxAnswered
 		}
 		if r, ok := k.op.(*evaluate.Compact); ok {
@@ -234,7 +234,7 @@ func (c *cluster) endRefused(k *call) {
 			if _, ok := k.op.(*evaluate.LeaseRevoke); ok {
 				own = 1
 			}
-			bad = k.leaseStood && c.lease(id).revokes == own
+			bad = k.leaseAlive && c.lease(id).revokes == own
 		}
 	}
 	if bad {

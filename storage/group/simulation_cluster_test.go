@@ -33,10 +33,10 @@ type cluster struct {
 	members  []*member
 	net      network
 	faults   faults
-	requests requests
+	requests requestGenerator
 	// The following settings stay fixed for the life of the cluster.
 	electionTicks int
-	heldBytes     int
+	maxHeldBytes  int
 	// pieceBytes and longBytes are usually small, so that the code for large entries runs often. An entry above
 	// pieceBytes is cut into pieces. An entry above longBytes is written to the store in several batches.
 	pieceBytes, longBytes int
@@ -45,52 +45,52 @@ type cluster struct {
 	reconfigures bool
 
 	// now counts the steps.
-	now   int
-	tasks []*task
-	calls []*remoteCall
-	can   []action
+	now            int
+	tasks          []*task
+	calls          []*remoteCall
+	enabledActions []action
 
 	truth truth
 	model *sim.Model
-	// open holds the unanswered calls. sent holds all calls of this schedule, by their number.
-	open []*call
-	sent map[int]*call
+	// openCalls holds the unanswered calls. sent holds all calls of this schedule, by their number.
+	openCalls []*call
+	sent      map[int]*call
 	// deposing is the member that will be deposed once it has nothing in flight.
 	deposing *member
 	// deposed is the most recently deposed member. It might not have noticed yet.
 	deposed *member
-	// delayNews is set if messages to the deposed member are delayed rather than lost. They may then arrive while that
+	// delayToDeposed is set if messages to the deposed member are delayed rather than lost. They may then arrive while that
 	// member is evaluating or proposing a request.
-	delayNews bool
+	delayToDeposed bool
 	// noMultiGroup stops clients from sending multi-group requests to a deposed sequencer. Such a request would hang
 	// there, and block all other requests.
 	noMultiGroup bool
 	// overtaken is a sequencer whose core loop is paused while another member takes over (see cluster.overtake).
 	overtaken *member
-	// calmUntil is the step before which no further fault is injected.
-	calmUntil int
-	// inside is set while actions run nested inside another action (see cluster.between).
-	inside bool
+	// noFaultsUntil is the step before which no further fault is injected.
+	noFaultsUntil int
+	// interleaving is set while actions run nested inside another action (see cluster.maybeInterleave).
+	interleaving bool
 	// laggard is a member that stays cut off until it needs a snapshot.
 	laggard *member
 	// restoring is a member that is restoring a snapshot.
 	restoring *member
 	// failedProbes lists the members at which a write to test availability has failed and must be retried.
 	failedProbes []*member
-	// watched is the most recently proposed membership change.
-	watched watchedChange
+	// watchedConfChange is the most recently proposed membership change.
+	watchedConfChange watchedChange
 	// answers holds the successful calls of the current simulation round.
 	answers []*call
-	// owners maps a revision to the write that was answered with that revision.
-	owners map[int64]*call
+	// callByRevision maps a revision to the write that was answered with that revision.
+	callByRevision map[int64]*call
 	// revisionOf maps a call's number to the revision that the call created.
 	revisionOf map[int]int64
-	// answered is the greatest revision in any answer.
-	answered int64
+	// maxAnsweredRevision is the greatest revision in any answer.
+	maxAnsweredRevision int64
 	// compacted is the revision of the highest acknowledged compaction.
 	compacted int64
-	// compacting is the revision of the highest requested compaction.
-	compacting                 int64
+	// maxRequestedCompaction is the revision of the highest requested compaction.
+	maxRequestedCompaction     int64
 	leases                     map[int64]*leaseTruth
 	newestLease                int64
 	callCount, judgedRevisions int
@@ -152,11 +152,11 @@ type faults struct {
 	tick, request int
 	// fault is the rate at which a step injects one of the faults in faults.kinds, such as a crash.
 	fault int
-	// between sets how often the simulation interrupts a group's loop or applier to run something else.
-	between                  int
+	// interleave sets how often the simulation interrupts a group's loop or applier to run something else.
+	interleave               int
 	lose, duplicate, reorder int
-	// guided makes core's leader take over the leadership of the other groups.
-	guided bool
+	// colocateLeaders makes core's leader take over the leadership of the other groups.
+	colocateLeaders bool
 	// kinds lists the enabled faults.
 	kinds []func(*cluster)
 }
@@ -172,22 +172,22 @@ type action struct {
 type actionKind int
 
 const (
-	turns actionKind = iota
+	runsLoop actionKind = iota
 	applies
-	appliesOn
+	resumesApplier
 	writesLog
 	exports
 	delivers
 	deliversPromise
-	goesOn
+	resumesTask
 	writesTombstones
 )
 
 func newCluster(seed uint64) *cluster {
 	c := &cluster{
 		seed: seed, rng: rand.New(rand.NewPCG(seed, 0)), clock: clock.NewManual(time.Unix(0, 0)), model: sim.NewModel(),
-		sent: map[int]*call{}, owners: map[int64]*call{}, revisionOf: map[int]int64{}, leases: map[int64]*leaseTruth{},
-		answered: mvcc.FirstRevision, out: io.Discard,
+		sent: map[int]*call{}, callByRevision: map[int64]*call{}, revisionOf: map[int]int64{}, leases: map[int64]*leaseTruth{},
+		maxAnsweredRevision: mvcc.FirstRevision, out: io.Discard,
 	}
 	var err error
 	c.table, err = route.Parse(route.DefaultResourceGroups, route.DefaultEtcdPrefix)
@@ -197,7 +197,7 @@ func newCluster(seed uint64) *cluster {
 	}
 	c.net.c, c.requests.c = c, c
 	c.electionTicks = 4 + c.rng.IntN(5)
-	c.heldBytes = []int{0, 0, 3000}[c.rng.IntN(3)]
+	c.maxHeldBytes = []int{0, 0, 3000}[c.rng.IntN(3)]
 	c.reconfigures = c.rng.IntN(4) == 0
 	c.pieceBytes = []int{0, 10, 40}[c.rng.IntN(3)]
 	c.longBytes = []int{1 << 20, 50, 200}[c.rng.IntN(3)]
@@ -216,7 +216,7 @@ func newCluster(seed uint64) *cluster {
 // newMember makes a member that has never run.
 func (c *cluster) newMember(joined bool) *member {
 	m := &member{
-		c: c, id: uint64(len(c.members) + 1), joined: joined, drift: 1 + c.rng.IntN(3),
+		c: c, id: uint64(len(c.members) + 1), joined: joined, tickWeight: 1 + c.rng.IntN(3),
 		logFS: engine.NewCrashableMem(), stateFS: engine.NewCrashableMem(),
 	}
 	c.members = append(c.members, m)
@@ -244,16 +244,16 @@ func (c *cluster) trace(format string, args ...any) {
 	}
 }
 
-// note adds an event to the schedule's digest.
-func (c *cluster) note(values ...uint64) {
+// addToDigest adds an event to the schedule's digest.
+func (c *cluster) addToDigest(values ...uint64) {
 	const prime = 1099511628211 // the FNV-1a prime
 	for _, v := range values {
 		c.digest = (c.digest ^ v) * prime
 	}
 }
 
-// begun is called when a member becomes the sequencer.
-func (c *cluster) begun(m *member, epoch uint64) {
+// recordEpoch is called when a member becomes the sequencer.
+func (c *cluster) recordEpoch(m *member, epoch uint64) {
 	c.epochs++
 	c.tally.Epochs++
 	c.trace("member %d is the sequencer of epoch %d from revision %d on", m.id, epoch, m.line.Current())
@@ -263,51 +263,51 @@ func (c *cluster) begun(m *member, epoch uint64) {
 // group.
 func (c *cluster) checkClosed(m *member, rev int64, what string) {
 	t := &c.truth
-	t.expose(rev, fmt.Sprintf("member %d, %s,", m.id, what))
+	t.recordVisible(rev, fmt.Sprintf("member %d, %s,", m.id, what))
 	for g := range t.groups {
-		c.hasAll(m, g, rev, what)
+		c.checkAppliedUpTo(m, g, rev, what)
 	}
 	t.closed = max(t.closed, rev)
 }
 
-// hasAll checks that a member has applied all changes of group g up to rev.
-func (c *cluster) hasAll(m *member, g int, rev int64, what string) {
+// checkAppliedUpTo checks that a member has applied all changes of group g up to rev.
+func (c *cluster) checkAppliedUpTo(m *member, g int, rev int64, what string) {
 	t := &c.truth.groups[g]
-	if n := t.upTo(rev); m.pos[g] < n {
-		violated("member %d has closed revision %d (%s), but group %d is only at %d", m.id, rev, what, g, t.revisionAt(m.pos[g]))
+	if n := t.countUpTo(rev); m.appliedCounts[g] < n {
+		violated("member %d has closed revision %d (%s), but group %d is only at %d", m.id, rev, what, g, t.revisionAt(m.appliedCounts[g]))
 	}
 	t.closed = max(t.closed, rev)
 }
 
-// look collects the actions that are possible now.
-func (c *cluster) look() {
-	c.can = c.can[:0]
+// collectActions collects the actions that are possible now.
+func (c *cluster) collectActions() {
+	c.enabledActions = c.enabledActions[:0]
 	for _, m := range c.members {
 		if !m.up || m.pause.all > c.now {
 			continue
 		}
 		for i, h := range m.groups {
-			if m.pause.loops[i] <= c.now && h.HasMail() {
-				c.can = append(c.can, action{kind: turns, m: m, i: i})
+			if m.pause.loops[i] <= c.now && h.HasInput() {
+				c.enabledActions = append(c.enabledActions, action{kind: runsLoop, m: m, i: i})
 			}
-			switch w := m.waits[i]; {
+			switch w := m.waitingAppliers[i]; {
 			case m.pause.appliers[i] > c.now:
 			case w != nil && w.atGate.Load():
-				c.can = append(c.can, action{kind: appliesOn, m: m, i: i})
-			case w == nil && h.Unapplied() > 0:
-				c.can = append(c.can, action{kind: applies, m: m, i: i})
+				c.enabledActions = append(c.enabledActions, action{kind: resumesApplier, m: m, i: i})
+			case w == nil && h.ApplyQueueLen() > 0:
+				c.enabledActions = append(c.enabledActions, action{kind: applies, m: m, i: i})
 			}
 		}
 		for i, s := range m.stores {
 			if s.MissingTombstones() > 0 {
-				c.can = append(c.can, action{kind: writesTombstones, m: m, i: i})
+				c.enabledActions = append(c.enabledActions, action{kind: writesTombstones, m: m, i: i})
 			}
 		}
 		if m.pause.disk <= c.now && m.writer.Waiting() > 0 {
-			c.can = append(c.can, action{kind: writesLog, m: m})
+			c.enabledActions = append(c.enabledActions, action{kind: writesLog, m: m})
 		}
 		if len(m.exports) > 0 {
-			c.can = append(c.can, action{kind: exports, m: m})
+			c.enabledActions = append(c.enabledActions, action{kind: exports, m: m})
 		}
 	}
 	for _, m := range c.members {
@@ -320,17 +320,17 @@ func (c *cluster) look() {
 				continue
 			}
 			if len(l.queue) > 0 {
-				c.can = append(c.can, action{kind: delivers, m: m, i: from + 1})
+				c.enabledActions = append(c.enabledActions, action{kind: delivers, m: m, i: from + 1})
 			}
 			if l.promise != nil {
-				c.can = append(c.can, action{kind: deliversPromise, m: m, i: from + 1})
+				c.enabledActions = append(c.enabledActions, action{kind: deliversPromise, m: m, i: from + 1})
 			}
 		}
 	}
-	c.tasks = slices.DeleteFunc(c.tasks, (*task).over)
+	c.tasks = slices.DeleteFunc(c.tasks, (*task).isDone)
 	for _, t := range c.tasks {
-		if t.at.pause.all <= c.now && t.at.pause.tasks <= c.now && t.ready() {
-			c.can = append(c.can, action{kind: goesOn, m: t.at, t: t})
+		if t.member.pause.all <= c.now && t.member.pause.tasks <= c.now && t.ready() {
+			c.enabledActions = append(c.enabledActions, action{kind: resumesTask, m: t.member, t: t})
 		}
 	}
 }
@@ -344,49 +344,49 @@ func (c *cluster) step() {
 	case f.tick > 0 && c.rng.IntN(f.tick) == 0:
 		c.tick()
 	case f.fault > 0 && c.rng.IntN(8) == 0 && c.findRestoring():
-		c.crashRestored()
-	case c.isIdle():
+		c.crashRestoring()
+	case c.readyToDepose():
 		c.deposeNow(c.deposing)
-	case f.fault > 0 && c.now >= c.calmUntil && len(f.kinds) > 0 && c.rng.IntN(f.fault) == 0:
+	case f.fault > 0 && c.now >= c.noFaultsUntil && len(f.kinds) > 0 && c.rng.IntN(f.fault) == 0:
 		f.kinds[c.rng.IntN(len(f.kinds))](c)
 	case f.request > 0 && c.rng.IntN(f.request) == 0:
 		c.request()
 	default:
-		c.look()
-		if len(c.can) == 0 {
+		c.collectActions()
+		if len(c.enabledActions) == 0 {
 			c.tick()
 			break
 		}
-		c.act(c.can[c.rng.IntN(len(c.can))])
+		c.act(c.enabledActions[c.rng.IntN(len(c.enabledActions))])
 	}
-	c.after()
+	c.afterStep()
 	if c.now%16 == 0 {
 		c.noteAbandoned()
 	}
 }
 
 func (c *cluster) act(a action) {
-	c.note(uint64(a.kind), a.m.id, uint64(a.i))
+	c.addToDigest(uint64(a.kind), a.m.id, uint64(a.i))
 	m := a.m
 	if *simActions {
 		c.trace("action %d of member %d, %d", a.kind, m.id, a.i)
 	}
 	switch a.kind {
-	case turns:
-		within(&m.busy[a.i].loop, m.groups[a.i].Turn)
+	case runsLoop:
+		runBusy(&m.busy[a.i].loop, m.groups[a.i].RunOnce)
 	case applies:
 		m.apply(a.i)
-	case appliesOn:
-		m.waits[a.i].open <- struct{}{}
+	case resumesApplier:
+		m.waitingAppliers[a.i].open <- struct{}{}
 	case writesLog:
 		m.writer.Write(1 + c.rng.IntN(m.writer.Waiting()))
 	case exports:
-		m.export()
+		m.sendSnapshot()
 	case delivers:
 		c.net.deliver(uint64(a.i), m.id)
 	case deliversPromise:
 		c.net.deliverPromise(uint64(a.i), m.id)
-	case goesOn:
+	case resumesTask:
 		a.t.run()
 	case writesTombstones:
 		_, err := m.stores[a.i].WriteTombstones(context.Background(), 1+c.rng.IntN(3))
@@ -400,7 +400,7 @@ func (c *cluster) tick() {
 	n := 0
 	for _, m := range c.members {
 		if m.up && m.pause.all <= c.now {
-			n += m.drift
+			n += m.tickWeight
 		}
 	}
 	if n == 0 {
@@ -409,8 +409,8 @@ func (c *cluster) tick() {
 	n = c.rng.IntN(n)
 	for _, m := range c.members {
 		if m.up && m.pause.all <= c.now {
-			if n -= m.drift; n < 0 {
-				c.note(100, m.id)
+			if n -= m.tickWeight; n < 0 {
+				c.addToDigest(100, m.id)
 				m.tick()
 				return
 			}
@@ -425,8 +425,8 @@ const maxOpen = 6
 // request usually picks one of those members.
 func (c *cluster) request() {
 	open := map[*member]int{}
-	for _, k := range c.open {
-		open[k.task.at]++
+	for _, k := range c.openCalls {
+		open[k.task.member]++
 	}
 	var up, sequencers []*member
 	for _, m := range c.members {
@@ -445,7 +445,7 @@ func (c *cluster) request() {
 		return
 	}
 	m := up[c.rng.IntN(len(up))]
-	if c.delayNews && slices.Contains(up, c.deposed) && c.rng.IntN(2) == 0 {
+	if c.delayToDeposed && slices.Contains(up, c.deposed) && c.rng.IntN(2) == 0 {
 		m = c.deposed
 	}
 	if slices.Contains(up, c.overtaken) && c.rng.IntN(2) == 0 {
@@ -456,20 +456,20 @@ func (c *cluster) request() {
 	case c.overtaken != nil:
 		// Send a plain put. A multi-group request would wait for core's loop, which is paused, and would block the
 		// other groups while it waits.
-		c.requests.put = 0
-		op, kind = c.requests.putOf(c.requests.group()), writes
-	case c.deposing != nil, m == c.deposed && m.isSequencer && !c.delayNews:
+		c.requests.numPuts = 0
+		op, kind = c.requests.putOf(c.requests.group()), callWrite
+	case c.deposing != nil, m == c.deposed && m.isSequencer && !c.delayToDeposed:
 		// Send a request that changes nothing. A write would never commit at a deposed sequencer, and would block that
 		// member's other requests.
-		op, kind = c.requests.unchanging()
+		op, kind = c.requests.noopRequest()
 	case m == c.deposed && m.isSequencer:
-		op, kind = c.requests.long(), writes
+		op, kind = c.requests.largePut(), callWrite
 	}
 	c.send(m, op, kind)
 }
 
-// after does the checks and the bookkeeping that follow each step.
-func (c *cluster) after() {
+// afterStep does the checks and the bookkeeping that follow each step.
+func (c *cluster) afterStep() {
 	c.waitIdle()
 	for _, m := range c.members {
 		if m.up {
@@ -477,13 +477,13 @@ func (c *cluster) after() {
 		}
 		if m.up && m.gone {
 			c.trace("member %d was removed and stops", m.id)
-			m.end()
+			m.halt()
 		}
 	}
 	canceled := false
-	c.open = slices.DeleteFunc(c.open, func(k *call) bool {
-		if !k.ended && k.task.over() {
-			c.end(k, evaluate.Result{}, group.ErrStopped)
+	c.openCalls = slices.DeleteFunc(c.openCalls, func(k *call) bool {
+		if !k.ended && k.task.isDone() {
+			c.finishCall(k, evaluate.Result{}, group.ErrStopped)
 			canceled = true
 		}
 		return k.ended
@@ -493,12 +493,12 @@ func (c *cluster) after() {
 	}
 }
 
-// hangUp ends the calls that a member was serving when it stopped.
-func (c *cluster) hangUp(m *member) {
+// failRemoteCalls ends the calls that a member was serving when it stopped.
+func (c *cluster) failRemoteCalls(m *member) {
 	c.calls = slices.DeleteFunc(c.calls, func(k *remoteCall) bool {
 		if k.server == m.id {
 			k.end(nil, group.ErrLeaderChanged)
 		}
-		return k.over
+		return k.done
 	})
 }

@@ -21,8 +21,8 @@ func (m *member) waitCompacted(t *task, rev int64, next func()) {
 	t.wait(func() bool { return m.space.Compacted() >= rev }, next)
 }
 
-// compacts returns the revision at which a request compacts, or 0 if it is not a compaction.
-func compacts(op evaluate.Op) int64 {
+// compactRevisionOf returns the revision at which a request compacts, or 0 if it is not a compaction.
+func compactRevisionOf(op evaluate.Op) int64 {
 	if c, ok := op.(*evaluate.Compact); ok {
 		return c.Revision
 	}

@@ -26,8 +26,8 @@ func newElections(founders []uint64) elections {
 	}
 }
 
-// configured records a replica's configuration after an entry.
-func (e *elections) configured(index uint64, r group.Replicas) {
+// recordConf records a replica's configuration after an entry.
+func (e *elections) recordConf(index uint64, r group.Replicas) {
 	if index <= e.newest {
 		return
 	}
@@ -37,8 +37,8 @@ func (e *elections) configured(index uint64, r group.Replicas) {
 	}
 }
 
-// said checks a message that a replica sends.
-func (c *cluster) said(g int, m *raftpb.Message) {
+// checkMessage checks a message that a replica sends.
+func (c *cluster) checkMessage(g int, m *raftpb.Message) {
 	for _, e := range m.GetEntries() {
 		if e.GetType() == raftpb.EntryNormal && len(e.GetData()) > 0 {
 			if err := group.CheckEntry(e.GetData()); err != nil {
@@ -49,16 +49,16 @@ func (c *cluster) said(g int, m *raftpb.Message) {
 	}
 	switch m.GetType() { //nolint:exhaustive // only a leader, or a vote, is of interest.
 	case raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap:
-		c.leads(g, m.GetTerm(), m.GetFrom())
+		c.recordLeader(g, m.GetTerm(), m.GetFrom())
 	case raftpb.MsgVoteResp:
 		if !m.GetReject() {
-			c.votes(g, m.GetTerm(), m.GetFrom(), m.GetTo())
+			c.recordVote(g, m.GetTerm(), m.GetFrom(), m.GetTo())
 		}
 	}
 }
 
-// votes records a vote, and checks that the voter votes for only one candidate per term, even across restarts.
-func (c *cluster) votes(g int, term, voter, candidate uint64) {
+// recordVote records a vote, and checks that the voter votes for only one candidate per term, even across restarts.
+func (c *cluster) recordVote(g int, term, voter, candidate uint64) {
 	e := &c.truth.groups[g].elections
 	if e.votes[term] == nil {
 		e.votes[term] = map[uint64]uint64{}
@@ -69,8 +69,8 @@ func (c *cluster) votes(g int, term, voter, candidate uint64) {
 	e.votes[term][voter] = candidate
 }
 
-// leads checks that a leader is the only one of its term, and that a majority has elected it.
-func (c *cluster) leads(g int, term, leader uint64) {
+// recordLeader checks that a leader is the only one of its term, and that a majority has elected it.
+func (c *cluster) recordLeader(g int, term, leader uint64) {
 	e := &c.truth.groups[g].elections
 	if before, ok := e.leaders[term]; ok {
 		if before != leader {
@@ -79,7 +79,7 @@ func (c *cluster) leads(g int, term, leader uint64) {
 		return
 	}
 	e.leaders[term] = leader
-	c.votes(g, term, leader, leader)
+	c.recordVote(g, term, leader, leader)
 	// Accept a majority in either of the last two configurations. Raft changes the membership one step at a time, so
 	// the winner of an election is at most one configuration behind.
 	for _, voters := range e.confs[max(0, len(e.confs)-2):] {

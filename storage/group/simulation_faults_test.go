@@ -7,14 +7,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// plan chooses the faults of the next schedule, and their rates.
-func (c *cluster) plan() {
+// planFaults chooses the faults of the next schedule, and their rates.
+func (c *cluster) planFaults() {
 	r := c.rng
 	c.faults = faults{
-		tick: []int{60, 150, 400}[r.IntN(3)], request: 6 + r.IntN(25), guided: r.IntN(3) > 0,
+		tick: []int{60, 150, 400}[r.IntN(3)], request: 6 + r.IntN(25), colocateLeaders: r.IntN(3) > 0,
 	}
 	f := &c.faults
-	f.between = []int{0, 4, 30}[r.IntN(3)]
+	f.interleave = []int{0, 4, 30}[r.IntN(3)]
 	if r.IntN(8) == 0 {
 		return // a schedule without faults
 	}
@@ -25,10 +25,10 @@ func (c *cluster) plan() {
 	// Pick a subset of the fault kinds, so that each schedule has a different mix of faults.
 	all := []func(*cluster){
 		(*cluster).crash, (*cluster).crashAll, (*cluster).restart, (*cluster).restart, (*cluster).stopOne,
-		(*cluster).cutOne, (*cluster).cutSome, (*cluster).mend, (*cluster).breakConnection,
-		(*cluster).pauseMember, (*cluster).pauseSome, (*cluster).pauseSome, (*cluster).pauseSome, (*cluster).holdLink,
-		(*cluster).moveLead, (*cluster).moveLead, (*cluster).standForCore, (*cluster).depose,
-		(*cluster).flush, (*cluster).truncate, (*cluster).truncate, (*cluster).scrub, (*cluster).impatience,
+		(*cluster).cutLink, (*cluster).partition, (*cluster).healNetwork, (*cluster).breakConnection,
+		(*cluster).pauseMember, (*cluster).pauseComponent, (*cluster).pauseComponent, (*cluster).pauseComponent, (*cluster).holdLink,
+		(*cluster).moveLead, (*cluster).moveLead, (*cluster).campaignForCore, (*cluster).depose,
+		(*cluster).flush, (*cluster).truncate, (*cluster).truncate, (*cluster).scrub, (*cluster).cancelRequest,
 	}
 	if c.reconfigures {
 		all = append(all, (*cluster).reconfigure, (*cluster).reconfigure)
@@ -65,8 +65,8 @@ func (c *cluster) randomMember(is func(*member) bool) *member {
 
 func isUp(m *member) bool { return m.up }
 
-// likely returns a random running member. It prefers members that consider themselves the sequencer.
-func (c *cluster) likely() *member {
+// pickTarget returns a random running member. It prefers members that consider themselves the sequencer.
+func (c *cluster) pickTarget() *member {
 	if c.rng.IntN(2) == 0 {
 		if m := c.randomMember(func(m *member) bool { return m.up && m.isSequencer }); m != nil {
 			return m
@@ -77,7 +77,7 @@ func (c *cluster) likely() *member {
 
 // crash cuts a random member's power, maybe in the middle of a write.
 func (c *cluster) crash() {
-	if m := c.likely(); m != nil {
+	if m := c.pickTarget(); m != nil {
 		c.crashMember(m)
 	}
 }
@@ -97,7 +97,7 @@ func (c *cluster) powerOff(m *member) {
 		must(m.writer.WriteUnsynced(c.rng.IntN(n + 1)))
 	}
 	c.trace("member %d crashes; what is not synced is kept: log %t, state %t", m.id, keptLog, keptState)
-	m.close(keptLog, keptState)
+	m.crash(keptLog, keptState)
 	for id := range c.members {
 		other := uint64(id + 1)
 		c.net.drop(other, m.id)
@@ -105,7 +105,7 @@ func (c *cluster) powerOff(m *member) {
 			c.net.drop(m.id, other)
 		}
 		if o := c.members[id]; o.up && !c.net.links[m.id][other].cut && c.rng.IntN(3) > 0 {
-			o.lost(m.id)
+			o.onMemberDown(m.id)
 		}
 	}
 }
@@ -129,7 +129,7 @@ func (c *cluster) restart() {
 
 // stopOne stops a member cleanly.
 func (c *cluster) stopOne() {
-	m := c.likely()
+	m := c.pickTarget()
 	if m == nil {
 		return
 	}
@@ -141,8 +141,8 @@ func (c *cluster) stopOne() {
 	}
 }
 
-func (c *cluster) cutOne() {
-	a, b := c.likely(), c.randomMember(isUp)
+func (c *cluster) cutLink() {
+	a, b := c.pickTarget(), c.randomMember(isUp)
 	if a == nil || a == b {
 		return
 	}
@@ -151,13 +151,13 @@ func (c *cluster) cutOne() {
 	}
 	c.tally.Cuts++
 	c.trace("nothing goes from member %d to %d", a.id, b.id)
-	c.net.cutOff(a.id, b.id, true)
+	c.net.setCut(a.id, b.id, true)
 }
 
-// cutSome splits the network into two random partitions.
-func (c *cluster) cutSome() {
+// partition splits the network into two random partitions.
+func (c *cluster) partition() {
 	side := map[uint64]bool{}
-	if m := c.likely(); m != nil {
+	if m := c.pickTarget(); m != nil {
 		side[m.id] = true
 	}
 	for _, m := range c.members {
@@ -170,26 +170,26 @@ func (c *cluster) cutSome() {
 	for _, a := range c.members {
 		for _, b := range c.members {
 			if side[a.id] != side[b.id] {
-				c.net.cutOff(a.id, b.id, true)
+				c.net.setCut(a.id, b.id, true)
 			}
 		}
 	}
 }
 
-func (c *cluster) mend() {
+func (c *cluster) healNetwork() {
 	if c.net.cuts > 0 {
 		c.trace("the network is whole")
 	}
 	for _, a := range c.members {
 		for _, b := range c.members {
-			c.net.cutOff(a.id, b.id, false)
+			c.net.setCut(a.id, b.id, false)
 		}
 	}
 }
 
 // breakConnection drops all packets in flight between two members.
 func (c *cluster) breakConnection() {
-	a, b := c.likely(), c.randomMember(isUp)
+	a, b := c.pickTarget(), c.randomMember(isUp)
 	if a == nil || a == b {
 		return
 	}
@@ -198,26 +198,26 @@ func (c *cluster) breakConnection() {
 	c.net.drop(b.id, a.id)
 }
 
-// aWhile returns a random step number in the near future.
-func (c *cluster) aWhile() int { return c.now + 1<<c.rng.IntN(10) + c.rng.IntN(50) }
+// randomDeadline returns a random step number in the near future.
+func (c *cluster) randomDeadline() int { return c.now + 1<<c.rng.IntN(10) + c.rng.IntN(50) }
 
 // pauseMember pauses a whole member.
 func (c *cluster) pauseMember() {
-	if m := c.likely(); m != nil {
+	if m := c.pickTarget(); m != nil {
 		c.tally.Pauses++
-		m.pause.all = c.aWhile()
+		m.pause.all = c.randomDeadline()
 		c.trace("member %d stands still until %d", m.id, m.pause.all)
 	}
 }
 
-// pauseSome pauses one part of a member: its disk, its callers, or a group's loop or applier.
-func (c *cluster) pauseSome() {
-	m := c.likely()
+// pauseComponent pauses one part of a member: its disk, its callers, or a group's loop or applier.
+func (c *cluster) pauseComponent() {
+	m := c.pickTarget()
 	if m == nil {
 		return
 	}
 	c.tally.Pauses++
-	until, g := c.aWhile(), c.rng.IntN(len(m.groups))
+	until, g := c.randomDeadline(), c.rng.IntN(len(m.groups))
 	switch c.rng.IntN(5) {
 	case 0:
 		m.pause.disk = until
@@ -235,20 +235,20 @@ func (c *cluster) pauseSome() {
 }
 
 func (c *cluster) holdLink() {
-	a, b := c.likely(), c.randomMember(isUp)
+	a, b := c.pickTarget(), c.randomMember(isUp)
 	if a == nil || a == b {
 		return
 	}
 	if c.rng.IntN(2) == 0 {
 		a, b = b, a
 	}
-	c.net.links[a.id][b.id].heldUntil = c.aWhile()
+	c.net.links[a.id][b.id].heldUntil = c.randomDeadline()
 	c.trace("what goes from member %d to %d waits until %d", a.id, b.id, c.net.links[a.id][b.id].heldUntil)
 }
 
 // moveLead moves a group's leadership to another member.
 func (c *cluster) moveLead() {
-	m := c.likely()
+	m := c.pickTarget()
 	if m == nil {
 		return
 	}
@@ -271,8 +271,8 @@ func (c *cluster) moveLead() {
 	}
 }
 
-// standForCore makes a member take over the leadership of core, usually from the sequencer.
-func (c *cluster) standForCore() {
+// campaignForCore makes a member take over the leadership of core, usually from the sequencer.
+func (c *cluster) campaignForCore() {
 	if m := c.randomMember(func(m *member) bool { return m.up && !m.isSequencer }); m != nil {
 		c.trace("member %d stands for core", m.id)
 		m.core().RequestLeadership(c.rng.IntN(2) == 0)
@@ -296,18 +296,18 @@ func (c *cluster) depose() {
 	c.deposeNow(m)
 }
 
-// isIdle reports whether c.deposing, the sequencer that is about to be deposed, has no entries in flight.
-func (c *cluster) isIdle() bool {
+// readyToDepose reports whether c.deposing, the sequencer that is about to be deposed, has no entries in flight.
+func (c *cluster) readyToDepose() bool {
 	m := c.deposing
 	if m != nil && (!m.up || !m.isSequencer) {
 		c.deposing = nil
 		return false
 	}
-	return m != nil && !slices.ContainsFunc(m.groups, func(h *group.Hand) bool { return h.InFlight() > 0 || c.noMultiGroup && h.Held() })
+	return m != nil && !slices.ContainsFunc(m.groups, func(h *group.ManualGroup) bool { return h.InFlight() > 0 || c.noMultiGroup && h.Held() })
 }
 
 func (c *cluster) deposeNow(m *member) {
-	c.deposing, c.calmUntil = nil, c.now+c.rng.IntN(1000)
+	c.deposing, c.noFaultsUntil = nil, c.now+c.rng.IntN(1000)
 	other := c.randomMember(func(o *member) bool {
 		return o.up && o != m && slices.Contains(m.core().Replicas().Voters, o.id)
 	})
@@ -316,19 +316,19 @@ func (c *cluster) deposeNow(m *member) {
 	}
 	c.tally.Cuts++
 	c.trace("member %d is deposed by %d, and not told", m.id, other.id)
-	c.deposed, c.delayNews = m, c.pieceBytes > 0 && c.rng.IntN(2) == 0
-	if c.delayNews {
-		c.calmUntil += 500 // Leave time to elect new leaders.
+	c.deposed, c.delayToDeposed = m, c.pieceBytes > 0 && c.rng.IntN(2) == 0
+	if c.delayToDeposed {
+		c.noFaultsUntil += 500 // Leave time to elect new leaders.
 	}
 	for _, o := range c.members {
 		if o == m {
 			continue
 		}
-		c.net.cutOff(m.id, o.id, true)
-		if c.delayNews {
-			c.net.links[o.id][m.id].heldUntil = c.calmUntil
+		c.net.setCut(m.id, o.id, true)
+		if c.delayToDeposed {
+			c.net.links[o.id][m.id].heldUntil = c.noFaultsUntil
 		} else {
-			c.net.cutOff(o.id, m.id, true)
+			c.net.setCut(o.id, m.id, true)
 		}
 	}
 	// The successor's epoch can begin only when every group has a reachable leader. So in most runs, make the successor
@@ -341,12 +341,12 @@ func (c *cluster) deposeNow(m *member) {
 	}
 }
 
-// overthrow stops the sequencer's clock and deposes the sequencer. It injects no other faults. Soon two members
+// splitBrain stops the sequencer's clock and deposes the sequencer. It injects no other faults. Soon two members
 // both act as the sequencer, and clients use both. Random faults rarely produce this case, because the old
 // sequencer usually steps down before a new one begins.
-func (c *cluster) overthrow() {
+func (c *cluster) splitBrain() {
 	f := &c.faults
-	f.tick, f.request, f.fault, f.lose, f.duplicate, f.reorder, f.guided = 60, 0, 0, 0, 0, 0, true
+	f.tick, f.request, f.fault, f.lose, f.duplicate, f.reorder, f.colocateLeaders = 60, 0, 0, 0, 0, 0, true
 	m := c.sequencer()
 	for ; m == nil; m = c.sequencer() {
 		c.step() // The sequencer is down for good. Wait for a new one.
@@ -357,8 +357,8 @@ func (c *cluster) overthrow() {
 	}
 	c.noMultiGroup = c.rng.IntN(2) == 0
 	c.deposeNow(m)
-	drift := m.drift
-	m.drift = 0
+	drift := m.tickWeight
+	m.tickWeight = 0
 	epochs := c.epochs
 	for until := c.now + 2000; c.now < until && c.epochs == epochs; {
 		c.step()
@@ -370,7 +370,7 @@ func (c *cluster) overthrow() {
 	for range 100 + c.rng.IntN(300) {
 		c.step()
 	}
-	m.drift = drift
+	m.tickWeight = drift
 	for range c.rng.IntN(500) {
 		c.step()
 	}
@@ -390,7 +390,7 @@ func (c *cluster) overtake(m *member) {
 	defer func() { c.overtaken = nil }()
 	began, epochs := c.now, c.epochs
 	m.pause.loops[0] = began + 2000
-	c.faults.guided = false // Otherwise the old sequencer would take the leadership back.
+	c.faults.colocateLeaders = false // Otherwise the old sequencer would take the leadership back.
 	for ; c.now < began+2000 && c.epochs == epochs; c.step() {
 		if (c.now-began)%200 == 0 {
 			for _, h := range other.groups {
@@ -409,9 +409,9 @@ func (c *cluster) overtake(m *member) {
 	}
 }
 
-// hearNews releases the delayed messages to the deposed member, so that it learns of its successor.
-func (c *cluster) hearNews() {
-	c.delayNews = false
+// releaseDelayedMessages releases the delayed messages to the deposed member, so that it learns of its successor.
+func (c *cluster) releaseDelayedMessages() {
+	c.delayToDeposed = false
 	c.tally.LateNews++
 	c.trace("member %d hears of the others again", c.deposed.id)
 	for _, o := range c.members {
@@ -425,7 +425,7 @@ func (c *cluster) hearNews() {
 
 // flush makes a member's applied state durable.
 func (c *cluster) flush() {
-	if m := c.likely(); m != nil {
+	if m := c.pickTarget(); m != nil {
 		must(m.state.Flush())
 	}
 }
@@ -465,7 +465,7 @@ func (c *cluster) leaveBehind() {
 		if m = c.randomMember(func(m *member) bool { return m.up && !m.isSequencer }); m != nil {
 			c.trace("member %d is left behind", m.id)
 			c.laggard = m
-			c.reach(m, false)
+			c.setConnected(m, false)
 		}
 		return
 	}
@@ -487,16 +487,16 @@ func (c *cluster) leaveBehind() {
 	if ahead {
 		c.trace("member %d comes back", m.id)
 		c.laggard = nil
-		c.reach(m, true)
+		c.setConnected(m, true)
 	}
 }
 
-// reach restores or cuts the links between m and all other members.
-func (c *cluster) reach(m *member, connected bool) {
+// setConnected restores or cuts the links between m and all other members.
+func (c *cluster) setConnected(m *member, connected bool) {
 	for _, o := range c.members {
 		if o != m {
-			c.net.cutOff(m.id, o.id, !connected)
-			c.net.cutOff(o.id, m.id, !connected)
+			c.net.setCut(m.id, o.id, !connected)
+			c.net.setCut(o.id, m.id, !connected)
 		}
 	}
 }
@@ -504,13 +504,13 @@ func (c *cluster) reach(m *member, connected bool) {
 // findRestoring sets c.restoring to a member that is restoring a snapshot, and reports whether there is one.
 func (c *cluster) findRestoring() bool {
 	c.restoring = c.randomMember(func(m *member) bool {
-		return m.up && slices.ContainsFunc(m.groups, func(h *group.Hand) bool { return h.Restoring() > 0 })
+		return m.up && slices.ContainsFunc(m.groups, func(h *group.ManualGroup) bool { return h.Restoring() > 0 })
 	})
 	return c.restoring != nil
 }
 
-// crashRestored crashes the member that is restoring a snapshot.
-func (c *cluster) crashRestored() {
+// crashRestoring crashes the member that is restoring a snapshot.
+func (c *cluster) crashRestoring() {
 	c.tally.RestoresCrashed++
 	m := c.restoring
 	c.restoring = nil
@@ -525,27 +525,27 @@ func (c *cluster) scrub() {
 	}
 }
 
-// impatience cancels a client's request.
-func (c *cluster) impatience() {
-	if len(c.open) == 0 {
+// cancelRequest cancels a client's request.
+func (c *cluster) cancelRequest() {
+	if len(c.openCalls) == 0 {
 		return
 	}
-	k := c.open[c.rng.IntN(len(c.open))]
-	if k.kind == probes {
+	k := c.openCalls[c.rng.IntN(len(c.openCalls))]
+	if k.kind == callProbe {
 		return
 	}
 	c.trace("call %d is given up", k.n)
 	k.task.next = nil
-	c.end(k, evaluate.Result{}, errGaveUp)
+	c.finishCall(k, evaluate.Result{}, errGaveUp)
 }
 
 // heal ends all faults. Pending requests must be answered soon, new ones must succeed, and all
 // members must converge.
 func (c *cluster) heal() {
-	c.faults = faults{tick: 400, guided: true}
-	c.deposing, c.deposed, c.laggard, c.restoring, c.calmUntil, c.delayNews = nil, nil, nil, nil, 0, false
+	c.faults = faults{tick: 400, colocateLeaders: true}
+	c.deposing, c.deposed, c.laggard, c.restoring, c.noFaultsUntil, c.delayToDeposed = nil, nil, nil, nil, 0, false
 	c.trace("everything works again")
-	c.mend()
+	c.healNetwork()
 	for _, m := range c.members {
 		m.pause = pause{loops: make([]int, len(c.groups)), appliers: make([]int, len(c.groups))}
 		for from := range c.members {
@@ -553,26 +553,26 @@ func (c *cluster) heal() {
 		}
 	}
 	before := c.tally.Ticks
-	c.until("what was asked is not answered", func() bool { return len(c.open) == 0 })
+	c.runUntil("what was asked is not answered", func() bool { return len(c.openCalls) == 0 })
 	c.failedProbes = nil
 	for _, m := range c.members {
 		if m.up {
-			c.send(m, &evaluate.Range{Key: []byte{0}, End: []byte{0}}, reads)
+			c.send(m, &evaluate.Range{Key: []byte{0}, End: []byte{0}}, callRead)
 			c.failedProbes = append(c.failedProbes, m)
 		}
 	}
-	c.until("what is asked is not answered well", func() bool {
+	c.runUntil("what is asked is not answered well", func() bool {
 		again := c.failedProbes
 		c.failedProbes = nil
 		for _, m := range again {
 			if m.up {
-				c.requests.put = 0
-				c.send(m, c.requests.putOf(c.requests.group()), probes)
+				c.requests.numPuts = 0
+				c.send(m, c.requests.putOf(c.requests.group()), callProbe)
 			}
 		}
-		return len(c.open) == 0
+		return len(c.openCalls) == 0
 	})
-	c.until("the members do not come to rest", c.quiet)
+	c.runUntil("the members do not come to rest", c.quiet)
 	for _, m := range c.members {
 		if m.up {
 			must(m.state.Flush())
@@ -584,11 +584,11 @@ func (c *cluster) heal() {
 	c.tally.LongestHeal = max(c.tally.LongestHeal, c.tally.Ticks-before)
 }
 
-// patience is the number of election timeouts after which cluster.until gives up.
-const patience = 30
+// maxElectionTimeouts is the number of election timeouts after which cluster.runUntil gives up.
+const maxElectionTimeouts = 30
 
-func (c *cluster) until(what string, is func() bool) {
-	limit := c.tally.Ticks + patience*c.electionTicks*len(c.members)
+func (c *cluster) runUntil(what string, is func() bool) {
+	limit := c.tally.Ticks + maxElectionTimeouts*c.electionTicks*len(c.members)
 	for !is() {
 		if c.tally.Ticks > limit {
 			violated("%s: %s", what, c.describe())
@@ -604,8 +604,8 @@ func (c *cluster) until(what string, is func() bool) {
 
 // quiet reports whether nothing is in flight and all members are up to date.
 func (c *cluster) quiet() bool {
-	c.look()
-	if len(c.can)+len(c.tasks) > 0 {
+	c.collectActions()
+	if len(c.enabledActions)+len(c.tasks) > 0 {
 		return false
 	}
 	var sequencer *member
@@ -625,7 +625,7 @@ func (c *cluster) quiet() bool {
 		if !core.Has(m.id) {
 			return false
 		}
-		if m.changing || m.line.Closed() != c.truth.last() || m.space.Compacted() != m.compactions.Decided {
+		if m.inConfChange || m.line.Closed() != c.truth.last() || m.space.Compacted() != m.compactions.Decided {
 			return false
 		}
 		for g, h := range m.groups {
@@ -638,8 +638,8 @@ func (c *cluster) quiet() bool {
 	return true
 }
 
-// onItsWay returns the number of packets in flight.
-func (n *network) onItsWay() (k int) {
+// inFlight returns the number of packets in flight.
+func (n *network) inFlight() (k int) {
 	for i := range n.links {
 		for j := range n.links[i] {
 			k += len(n.links[i][j].queue)

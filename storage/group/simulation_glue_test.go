@@ -17,8 +17,8 @@ import (
 
 // task stands in for a goroutine of a member. It continues when its condition holds.
 type task struct {
-	at   *member
-	life int
+	member      *member
+	incarnation int
 	// ready reports whether the task may continue. It is nil once the task is finished.
 	ready func() bool
 	// next is the task's continuation. It is nil once the task is finished.
@@ -29,7 +29,7 @@ type task struct {
 }
 
 func (m *member) newTask() *task {
-	t := &task{at: m, life: m.life}
+	t := &task{member: m, incarnation: m.incarnation}
 	m.c.tasks = append(m.c.tasks, t)
 	return t
 }
@@ -37,8 +37,10 @@ func (m *member) newTask() *task {
 // wait suspends the task until ready() returns true. The task then continues with next().
 func (t *task) wait(ready func() bool, next func()) { t.ready, t.next = ready, next }
 
-// over reports whether the task is finished or its member has stopped.
-func (t *task) over() bool { return t.next == nil || !t.at.up || t.at.life != t.life }
+// isDone reports whether the task is finished or its member has stopped.
+func (t *task) isDone() bool {
+	return t.next == nil || !t.member.up || t.member.incarnation != t.incarnation
+}
 
 func (t *task) run() {
 	next := t.next
@@ -55,9 +57,9 @@ func (m *member) do(ctx context.Context, t *task, op evaluate.Op, done func(eval
 			tried(err)
 		}
 		if m.isSequencer {
-			m.doHere(ctx, t, op, set)
+			m.doAtSequencer(ctx, t, op, set)
 		} else {
-			m.doThere(ctx, t, op, set)
+			m.forward(ctx, t, op, set)
 		}
 	}, func(err error) { done(res, err) })
 }
@@ -69,14 +71,14 @@ func (m *member) retryAtSequencer(t *task, try func(tried func(error)), done fun
 			done(err)
 			return
 		}
-		news, ticks := m.news, m.ticks
-		t.wait(func() bool { return m.news != news || m.ticks != ticks }, func() { m.retryAtSequencer(t, try, done) })
+		news, ticks := m.changeCount, m.ticks
+		t.wait(func() bool { return m.changeCount != news || m.ticks != ticks }, func() { m.retryAtSequencer(t, try, done) })
 	})
 }
 
-// doHere executes a request at the sequencer.
-func (m *member) doHere(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
-	m.tryHere(ctx, t, op, func(res evaluate.Result, err error) {
+// doAtSequencer executes a request at the sequencer.
+func (m *member) doAtSequencer(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
+	m.tryAtSequencer(ctx, t, op, func(res evaluate.Result, err error) {
 		uncounted, ok := errors.AsType[*evaluate.UncountedError](err)
 		if !ok {
 			done(res, err)
@@ -85,13 +87,13 @@ func (m *member) doHere(ctx context.Context, t *task, op evaluate.Op, done func(
 		m.c.tally.Recounted++
 		counts, err := uncounted.Count(context.WithoutCancel(ctx))
 		must(err)
-		t.wait(always, func() { m.doHere(counts.With(ctx), t, op, done) })
+		t.wait(always, func() { m.doAtSequencer(counts.With(ctx), t, op, done) })
 	})
 }
 
-func (m *member) tryHere(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
+func (m *member) tryAtSequencer(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	tried := func(res evaluate.Result, err error) {
-		if rev := compacts(op); rev > 0 && err == nil {
+		if rev := compactRevisionOf(op); rev > 0 && err == nil {
 			m.waitCompacted(t, rev, func() { done(res, nil) })
 			return
 		}
@@ -99,22 +101,22 @@ func (m *member) tryHere(ctx context.Context, t *task, op evaluate.Op, done func
 	}
 	g, ok := m.needs(op).Only()
 	if !ok {
-		m.cross(ctx, t, op, tried)
+		m.doMultiGroup(ctx, t, op, tried)
 		return
 	}
 	p := m.groups[g-mvcc.CoreGroup].Propose(ctx, op)
 	t.wait(p.Answered, func() {
 		res, err := p.Outcome()
 		if errors.Is(err, evaluate.ErrMultiGroup) {
-			m.cross(ctx, t, op, tried)
+			m.doMultiGroup(ctx, t, op, tried)
 			return
 		}
 		tried(*res, err)
 	})
 }
 
-// cross passes op to Sequencer.Do. Do blocks, so it runs on a new goroutine.
-func (m *member) cross(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
+// doMultiGroup passes op to Sequencer.Do. Do blocks, so it runs on a new goroutine.
+func (m *member) doMultiGroup(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	var res evaluate.Result
 	var err error
 	var over atomic.Bool
@@ -126,8 +128,8 @@ func (m *member) cross(ctx context.Context, t *task, op evaluate.Op, done func(e
 	t.wait(over.Load, func() { done(res, err) })
 }
 
-// doThere forwards the request to the sequencer and waits until the result can be read at this member.
-func (m *member) doThere(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
+// forward forwards the request to the sequencer and waits until the result can be read at this member.
+func (m *member) forward(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	m.call(t, &remoteCall{ctx: ctx, op: op}, func(k *remoteCall) {
 		if k.err != nil {
 			done(evaluate.Result{}, k.err)
@@ -136,11 +138,11 @@ func (m *member) doThere(ctx context.Context, t *task, op evaluate.Op, done func
 		res := k.reply.res
 		m.line.ObserveRevision(res.Revision)
 		t.wait(func() bool { return m.line.Closed() >= res.Revision }, func() {
-			if compacts(op) == 0 {
+			if compactRevisionOf(op) == 0 {
 				done(res, nil)
 				return
 			}
-			m.confirmed(t, 0, func(_ int64, err error) { done(res, err) })
+			m.linearizableRevision(t, 0, func(_ int64, err error) { done(res, err) })
 		})
 	})
 }
@@ -154,7 +156,7 @@ func (m *member) read(t *task, op evaluate.Op, serializable bool, done func(eval
 			return
 		}
 		look := func() {
-			m.c.truth.expose(head, "a read")
+			m.c.truth.recordVisible(head, "a read")
 			res, err := m.readAt(op, head)
 			if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && m.space.Compacted() == compacted {
 				done(res, err)
@@ -187,14 +189,14 @@ func (m *member) readRevision(t *task, groups mvcc.GroupSet, serializable bool, 
 		}
 	}
 	if serializable {
-		m.shownRevision(t, groups, done)
+		m.serializableRevision(t, groups, done)
 		return
 	}
-	m.confirmed(t, groups, done)
+	m.linearizableRevision(t, groups, done)
 }
 
-// shownRevision chooses the revision for a serializable read. It imitates serializableRevision in storage/member.
-func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, error)) {
+// serializableRevision chooses the revision for a serializable read. It imitates serializableRevision in storage/member.
+func (m *member) serializableRevision(t *task, groups mvcc.GroupSet, done func(int64, error)) {
 	closed := func() {
 		// A former sequencer may read above the closed revision. It knows which writes it evaluated during its epoch,
 		// so it can tell whether the groups have applied all writes up to rev.
@@ -213,7 +215,7 @@ func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, e
 	rev := m.line.Current()
 	var err error
 	t.wait(func() bool {
-		err = m.line.WaitSettled(gaveUp, groups, rev)
+		err = m.line.WaitSettled(canceledCtx, groups, rev)
 		return err == nil || errors.Is(err, revline.ErrEpochEnded)
 	}, func() {
 		if err == nil {
@@ -235,10 +237,10 @@ func (m *member) closedRevision(t *task, done func(int64, error)) {
 	})
 }
 
-func (m *member) confirmed(t *task, groups mvcc.GroupSet, done func(int64, error)) {
+func (m *member) linearizableRevision(t *task, groups mvcc.GroupSet, done func(int64, error)) {
 	var p revline.Point
 	m.retryAtSequencer(t, func(tried func(error)) {
-		m.point(t, groups, func(q revline.Point, err error) {
+		m.awaitReadPoint(t, groups, func(q revline.Point, err error) {
 			p = q
 			tried(err)
 		})
@@ -262,51 +264,51 @@ func (m *member) confirmed(t *task, groups mvcc.GroupSet, done func(int64, error
 	})
 }
 
-// gaveUp is a canceled context. It makes a blocking call return at once.
-var gaveUp = func() context.Context {
+// canceledCtx is a canceled context. It makes a blocking call return at once.
+var canceledCtx = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	return ctx
 }()
 
 func (m *member) hasPoint(groups mvcc.GroupSet, p revline.Point) bool {
-	return m.line.WaitPoint(gaveUp, groups, p) == nil
+	return m.line.WaitPoint(canceledCtx, groups, p) == nil
 }
 
-// points holds the linearizable reads that are waiting to get their revision from the sequencer. All waiting reads
+// readPointQueue holds the linearizable reads that are waiting to get their revision from the sequencer. All waiting reads
 // share one request.
-type points struct {
+type readPointQueue struct {
 	waiting []*pointWait
 	asking  bool
 }
 
 type pointWait struct {
-	groups mvcc.GroupSet
-	over   bool
-	point  revline.Point
-	err    error
+	groups   mvcc.GroupSet
+	finished bool
+	point    revline.Point
+	err      error
 }
 
-func (m *member) point(t *task, groups mvcc.GroupSet, done func(revline.Point, error)) {
+func (m *member) awaitReadPoint(t *task, groups mvcc.GroupSet, done func(revline.Point, error)) {
 	if m.isSequencer {
-		m.pointHere(t, groups, done)
+		m.readPointAtSequencer(t, groups, done)
 		return
 	}
 	w := &pointWait{groups: groups}
-	m.points.waiting = append(m.points.waiting, w)
-	if !m.points.asking {
-		m.points.asking = true
+	m.pointQueue.waiting = append(m.pointQueue.waiting, w)
+	if !m.pointQueue.asking {
+		m.pointQueue.asking = true
 		asker := m.newTask()
 		asker.wait(always, func() { m.askPoints(asker) })
 	}
-	t.wait(func() bool { return w.over }, func() { done(w.point, w.err) })
+	t.wait(func() bool { return w.finished }, func() { done(w.point, w.err) })
 }
 
 // askPoints asks the sequencer at which revision to serve the waiting reads. It repeats this until no read is waiting.
 func (m *member) askPoints(t *task) {
-	waiting := m.points.waiting
-	m.points.waiting = nil
-	m.points.asking = len(waiting) > 0
+	waiting := m.pointQueue.waiting
+	m.pointQueue.waiting = nil
+	m.pointQueue.asking = len(waiting) > 0
 	if len(waiting) == 0 {
 		return
 	}
@@ -320,7 +322,7 @@ func (m *member) askPoints(t *task) {
 			err = group.ErrNotSequencer // The request had no effect, so it may be retried.
 		}
 		for _, w := range waiting {
-			w.over, w.err = true, err
+			w.finished, w.err = true, err
 			if err == nil {
 				w.point = k.reply.point
 			}
@@ -329,25 +331,25 @@ func (m *member) askPoints(t *task) {
 	})
 }
 
-// pointHere computes a read point at the sequencer.
-func (m *member) pointHere(t *task, groups mvcc.GroupSet, done func(revline.Point, error)) {
+// readPointAtSequencer computes a read point at the sequencer.
+func (m *member) readPointAtSequencer(t *task, groups mvcc.GroupSet, done func(revline.Point, error)) {
 	w := &pointWait{}
 	compacted := m.space.Compacted()
 	m.sequencer.ReadPoint(groups, func(p revline.Point, err error) {
 		p.Compacted = compacted
-		w.over, w.point, w.err = true, p, err
+		w.finished, w.point, w.err = true, p, err
 		if err == nil {
-			m.shown = append(m.shown, p.Revision)
+			m.uncheckedExposed = append(m.uncheckedExposed, p.Revision)
 		}
 	})
-	t.wait(func() bool { return w.over }, func() { done(w.point, w.err) })
+	t.wait(func() bool { return w.finished }, func() { done(w.point, w.err) })
 }
 
-// guide holds the state of the loop that moves the leadership of all groups to core's leader.
-type guide struct {
-	since   []int
-	ledCore bool
-	waiting int
+// leaderColocator holds the state of the loop that moves the leadership of all groups to core's leader.
+type leaderColocator struct {
+	ticksSinceRequest []int
+	ledCore           bool
+	stalledTicks      int
 }
 
 // tick advances all timers of a member.
@@ -355,17 +357,17 @@ func (m *member) tick() {
 	m.ticks++
 	for i, h := range m.groups {
 		if m.pause.loops[i] <= m.c.now {
-			within(&m.busy[i].loop, h.Tick)
+			runBusy(&m.busy[i].loop, h.Tick)
 		}
 	}
-	for i := range m.guide.since {
-		m.guide.since[i]++
+	for i := range m.colocator.ticksSinceRequest {
+		m.colocator.ticksSinceRequest[i]++
 	}
-	if m.c.faults.guided {
-		m.look()
+	if m.c.faults.colocateLeaders {
+		m.colocateLeaders()
 	}
-	m.meetRefusal()
-	m.promise()
+	m.stopIfRemoved()
+	m.sendPromise()
 	m.checkSequencer()
 	m.reconcileWithCore()
 	if m.campaignTicks > 0 {
@@ -378,40 +380,40 @@ func (m *member) tick() {
 	}
 }
 
-func (m *member) look() {
+func (m *member) colocateLeaders() {
 	leads := m.core().Status().Leader == m.id
-	if leads && !m.guide.ledCore {
-		for i := range m.guide.since {
-			m.guide.since[i] = m.c.electionTicks
+	if leads && !m.colocator.ledCore {
+		for i := range m.colocator.ticksSinceRequest {
+			m.colocator.ticksSinceRequest[i] = m.c.electionTicks
 		}
 	}
-	m.guide.ledCore = leads
+	m.colocator.ledCore = leads
 	for i := 1; leads && i < len(m.groups); i++ {
-		if m.guide.since[i] < m.c.electionTicks/2 {
+		if m.colocator.ticksSinceRequest[i] < m.c.electionTicks/2 {
 			continue
 		}
 		switch s := m.groups[i].Status(); {
 		case s.Leader == m.id:
 		case s.Leader == 0 || !m.connected[s.Leader]:
-			m.guide.since[i] = -2 * m.c.electionTicks
+			m.colocator.ticksSinceRequest[i] = -2 * m.c.electionTicks
 			m.groups[i].RequestLeadership(true)
 		default:
-			m.guide.since[i] = 0
+			m.colocator.ticksSinceRequest[i] = 0
 			m.groups[i].RequestLeadership(false)
 		}
 	}
 }
 
 func (m *member) checkSequencer() {
-	inAll := !slices.ContainsFunc(m.groups, func(h *group.Hand) bool { return !h.Replicas().Has(m.id) })
+	inAll := !slices.ContainsFunc(m.groups, func(h *group.ManualGroup) bool { return !h.Replicas().Has(m.id) })
 	if m.core().Status().Leader != m.id || m.isSequencer && inAll {
-		m.guide.waiting = 0
+		m.colocator.stalledTicks = 0
 		return
 	}
-	if m.guide.waiting++; m.guide.waiting < 3*m.c.electionTicks {
+	if m.colocator.stalledTicks++; m.colocator.stalledTicks < 3*m.c.electionTicks {
 		return
 	}
-	m.guide.waiting = 0
+	m.colocator.stalledTicks = 0
 	if to := m.otherVoter(); to != 0 {
 		m.core().TransferLeadership(to)
 	}
@@ -426,8 +428,8 @@ func (m *member) otherVoter() uint64 {
 	return others[m.c.rng.IntN(len(others))]
 }
 
-// lost is called when another member's process is gone.
-func (m *member) lost(id uint64) {
+// onMemberDown is called when another member's process is gone.
+func (m *member) onMemberDown(id uint64) {
 	m.connected[id] = false
 	led := m.core().Status().Leader == id
 	for _, h := range m.groups {

@@ -23,7 +23,7 @@ func formatEvents(events []*mvccpb.Event) string { return sim.FormatEvents(event
 func (c *cluster) judge() {
 	seen := map[int64][]*call{}
 	for _, k := range c.answers {
-		if !changed(k.op, k.res) {
+		if !changedKeys(k.op, k.res) {
 			seen[k.res.Revision] = append(seen[k.res.Revision], k)
 		}
 	}
@@ -37,14 +37,14 @@ func (c *cluster) judge() {
 		if r := c.truth.byRevision[rev]; r != nil && rev > first {
 			c.model.Skip(rev - 1)
 			seen[rev] = c.judgeChange(r, seen[rev])
-			r.judged = true
+			r.appliedToModel = true
 		}
 		for _, k := range seen[rev] {
 			c.judgeAnswer(k)
 		}
 	}
 	c.answers = c.answers[:0]
-	clear(c.owners)
+	clear(c.callByRevision)
 	clear(c.sent)
 }
 
@@ -55,8 +55,8 @@ func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 	if len(r.groups) > 1 {
 		c.tally.MultiGroup++
 	}
-	owner := c.owners[r.main]
-	if n := makerOf(events); n != 0 {
+	owner := c.callByRevision[r.main]
+	if n := callOfEvents(events); n != 0 {
 		m := c.sent[n]
 		if m == nil || owner != nil && owner != m {
 			violated("revision %d was made by call %d, and another, or none, knows of it:\n%s", r.main, n, formatEvents(events))
@@ -77,7 +77,7 @@ func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 		owner = c.revoker(r, seen)
 	}
 	if owner == nil {
-		c.judgeUnowned(r.main, events)
+		c.judgeUnattributed(r.main, events)
 		return seen
 	}
 	c.ensureLeases(owner.op)
@@ -110,9 +110,9 @@ func (c *cluster) revoker(r *revision, seen []*call) *call {
 	return nil
 }
 
-// judgeUnowned applies a revision to the model. It is for revisions that cannot be attributed to any answered
+// judgeUnattributed applies a revision to the model. It is for revisions that cannot be attributed to any answered
 // call.
-func (c *cluster) judgeUnowned(main int64, events []*mvccpb.Event) {
+func (c *cluster) judgeUnattributed(main int64, events []*mvccpb.Event) {
 	t := &evaluate.Txn{}
 	for _, e := range events {
 		if e.Type == mvccpb.Event_DELETE {
@@ -169,7 +169,7 @@ func (c *cluster) judgeAnswer(k *call) {
 		}
 	case *evaluate.Range:
 		if rev < c.model.Revision() {
-			c.judgeOld(k, op)
+			c.judgeStaleRead(k, op)
 			return
 		}
 		res, err := c.model.Do(op)
@@ -188,10 +188,10 @@ func (c *cluster) judgeAnswer(k *call) {
 	}
 }
 
-// judgeOld checks a serializable read that a lagging member has answered. The answer must match the model's state at
+// judgeStaleRead checks a serializable read that a lagging member has answered. The answer must match the model's state at
 // the answer's older revision.
-func (c *cluster) judgeOld(k *call, r *evaluate.Range) {
-	if k.kind != readsSerializable {
+func (c *cluster) judgeStaleRead(k *call, r *evaluate.Range) {
+	if k.kind != callSerializableRead {
 		violated("call %d, %s, shows revision %d, behind %d", k.n, sim.FormatOp(r), k.res.Revision, c.model.Revision())
 	}
 	old := *r
@@ -205,7 +205,7 @@ func (c *cluster) judgeOld(k *call, r *evaluate.Range) {
 func (c *cluster) compare(k *call, want evaluate.Result) {
 	got, model := sim.FormatResult(k.op, stripNestedRevisions(k.res), nil), sim.FormatResult(k.op, stripNestedRevisions(want), nil)
 	if got != model {
-		violated("call %d at member %d, %s, is answered\n%s\nwhich should be\n%s", k.n, k.task.at.id, sim.FormatOp(k.op), got, model)
+		violated("call %d at member %d, %s, is answered\n%s\nwhich should be\n%s", k.n, k.task.member.id, sim.FormatOp(k.op), got, model)
 	}
 }
 
@@ -244,7 +244,7 @@ func (c *cluster) judgeMembers(thoroughly bool) {
 			first = m
 			continue
 		}
-		m.sameAs(first, thoroughly)
+		m.checkSameState(first, thoroughly)
 	}
 }
 
@@ -261,7 +261,7 @@ func (m *member) checkLeases() {
 	}
 }
 
-func (m *member) sameAs(first *member, thoroughly bool) {
+func (m *member) checkSameState(first *member, thoroughly bool) {
 	for g := range m.stores {
 		if a, b := first.stores[g].Applied(), m.stores[g].Applied(); a != b {
 			violated("group %d differs between members %d and %d: %+v and %+v", g, first.id, m.id, a, b)

@@ -39,11 +39,11 @@ type member struct {
 	up bool
 	// gone is set once the member has been removed and will not run again.
 	gone bool
-	// away is set if the member restarts later than the other members.
-	away bool
-	// life counts the starts of the member.
-	life  int
-	drift int
+	// restartsLate is set if the member restarts later than the other members.
+	restartsLate bool
+	// incarnation counts the starts of the member.
+	incarnation int
+	tickWeight  int
 
 	// The remaining fields are reset at each start of the member.
 	logs        logStore
@@ -51,7 +51,7 @@ type member struct {
 	writer      *group.LogWriter
 	logOf       []*group.Log
 	stores      []*mvcc.Store
-	groups      []*group.Hand
+	groups      []*group.ManualGroup
 	space       *keyspace.Space
 	line        *revline.Line
 	sequencer   *sequencer.Sequencer
@@ -61,13 +61,13 @@ type member struct {
 	// firstPromise is the first closed revision that a sequencer announced to this member.
 	firstPromise int64
 	ready        bool
-	// news is incremented whenever a leader, the sequencer or a connection changes. Waiting requests poll it.
-	news int
+	// changeCount is incremented whenever a leader, the sequencer or a connection changes. Waiting requests poll it.
+	changeCount int
 	// confSteps is incremented whenever a membership change makes progress.
-	confSteps int
-	ticks     int
-	points    points
-	guide     guide
+	confSteps  int
+	ticks      int
+	pointQueue readPointQueue
+	colocator  leaderColocator
 	// These flags record, by member ID, which members were removed from the cluster and which are connected to this
 	// member.
 	removed, connected [maxMembers + 1]bool
@@ -75,12 +75,12 @@ type member struct {
 	campaignTicks int
 	// lostMember is the ID of the leader whose loss started the campaign.
 	lostMember uint64
-	// changing is set during a membership change.
-	changing bool
-	exports  []export
-	pause    pause
-	// waits holds the appliers that are waiting for a reply from their group's loop.
-	waits []*waitingApplier
+	// inConfChange is set during a membership change.
+	inConfChange bool
+	exports      []pendingSnapshot
+	pause        pause
+	// waitingAppliers holds the appliers that are waiting for a reply from their group's loop.
+	waitingAppliers []*waitingApplier
 	// busy records, for each group, whether its loop and its applier are running.
 	busy []busy
 	// dead is closed when the member stops or crashes.
@@ -88,18 +88,18 @@ type member struct {
 
 	// The checks use the following fields.
 
-	// pos counts the revisions that the member has applied, by group.
-	pos []int
+	// appliedCounts counts the revisions that the member has applied, by group.
+	appliedCounts []int
 	// published is the last revision published to watchers.
 	published int64
-	// answered is the highest revision in a response of this member.
-	answered int64
-	// denseUpTo is the revision up to which this member's epoch has been checked for skipped revisions.
-	denseUpTo int64
-	// told holds the calls to the sink that have not been checked yet.
-	told []told
-	// shown holds the revisions that the member has exposed and that have not been checked yet.
-	shown []int64
+	// maxAnsweredRevision is the highest revision in a response of this member.
+	maxAnsweredRevision int64
+	// gapsCheckedUpTo is the revision up to which this member's epoch has been checked for skipped revisions.
+	gapsCheckedUpTo int64
+	// publications holds the calls to the sink that have not been checked yet.
+	publications []publication
+	// uncheckedExposed holds the revisions that the member has exposed and that have not been checked yet.
+	uncheckedExposed []int64
 }
 
 // pause holds the simulation step at which each part of a member may run again.
@@ -108,8 +108,8 @@ type pause struct {
 	loops, appliers  []int
 }
 
-// told is one update that a member has published to its watchers.
-type told struct {
+// publication is one update that a member has published to its watchers.
+type publication struct {
 	events   []*mvccpb.Event
 	revision int64
 	restored bool
@@ -122,10 +122,10 @@ var quietLog = slog.New(slog.DiscardHandler)
 // open starts the member.
 func (m *member) open() {
 	c := m.c
-	m.life++
+	m.incarnation++
 	*m = member{
-		c: c, id: m.id, logFS: m.logFS, stateFS: m.stateFS, joined: m.joined, life: m.life, drift: m.drift, up: true,
-		waits: make([]*waitingApplier, len(c.groups)), busy: make([]busy, len(c.groups)), dead: make(chan struct{}), pos: make([]int, len(c.groups)),
+		c: c, id: m.id, logFS: m.logFS, stateFS: m.stateFS, joined: m.joined, incarnation: m.incarnation, tickWeight: m.tickWeight, up: true,
+		waitingAppliers: make([]*waitingApplier, len(c.groups)), busy: make([]busy, len(c.groups)), dead: make(chan struct{}), appliedCounts: make([]int, len(c.groups)),
 		pause: pause{loops: make([]int, len(c.groups)), appliers: make([]int, len(c.groups))},
 	}
 	c.tally.Starts++
@@ -209,8 +209,8 @@ func memberRow(id uint64) []byte { return fmt.Appendf(nil, "member %d", id) }
 
 func (m *member) openLine() {
 	cfg := revline.Config{
-		Groups: m.c.groups, Sink: sink{m}, OnAdvance: func() { m.compact(); m.maybeReady() }, OnPromise: m.promise,
-		MaxHeldBytes: m.c.heldBytes,
+		Groups: m.c.groups, Sink: sink{m}, OnAdvance: func() { m.compact(); m.maybeReady() }, OnPromise: m.sendPromise,
+		MaxHeldBytes: m.c.maxHeldBytes,
 	}
 	for g, s := range m.stores {
 		closed, err := s.Closed()
@@ -222,7 +222,7 @@ func (m *member) openLine() {
 	m.line = revline.New(cfg)
 	multiGroup := m.evaluateConfig()
 	multiGroup.Next = m.line.NextMultiGroup
-	multiGroup.OnYield = func() { m.c.between(m, noGroup) }
+	multiGroup.OnYield = func() { m.c.maybeInterleave(m, noGroup) }
 	m.published = m.line.Closed()
 	m.c.checkClosed(m, m.published, "the rows of a restart")
 	m.compact()
@@ -231,7 +231,7 @@ func (m *member) openLine() {
 	m.sequencer = sequencer.New(sequencer.Config{
 		Line: m.line, Core: m.stores[0], Logger: quietLog,
 		MultiGroup:   evaluation,
-		OnEpochBegin: m.begun, OnEpochEnd: m.ended, Fatal: m.c.fatal,
+		OnEpochBegin: m.onEpochBegin, OnEpochEnd: m.onEpochEnd, Fatal: m.c.fatal,
 		Go: func(f func()) { m.newTask().wait(always, f) },
 	})
 }
@@ -255,9 +255,9 @@ func (m *member) loadPos(g int) {
 	if a.Index == 0 {
 		return
 	}
-	t.place(g, a)
-	m.pos[g] = t.groups[g].upTo(a.Revision)
-	if want := t.groups[g].revisionAt(m.pos[g]); want != a.Revision {
+	t.recordApplied(g, a)
+	m.appliedCounts[g] = t.groups[g].countUpTo(a.Revision)
+	if want := t.groups[g].revisionAt(m.appliedCounts[g]); want != a.Revision {
 		violated("member %d: the rows of group %d have revision %d, which the group never applied", m.id, g, a.Revision)
 	}
 }
@@ -268,35 +268,35 @@ func (m *member) loadConf(g int) {
 	must(err)
 	replicas, err := group.DecodeReplicas(row)
 	must(err)
-	m.c.truth.groups[g].elections.configured(m.stores[g].Applied().Index, replicas)
+	m.c.truth.groups[g].elections.recordConf(m.stores[g].Applied().Index, replicas)
 }
 
 func (m *member) openGroups() {
 	var groups []*group.Group
 	var core group.Core // nil for core itself, which is opened first
 	for i, g := range m.c.groups {
-		h, err := group.OpenByHand(group.Config{
+		h, err := group.OpenManual(group.Config{
 			ID: g, Replica: m.id, Log: m.logOf[i], Writer: m.writer, Store: m.stores[i],
 			Line: m.line, Evaluation: m.evaluateConfig(),
 			Observer: observer{m, i}, Core: core, Transport: m,
 			Clock: gate{m.c.clock, m, i}, Tick: 100 * time.Millisecond, ElectionTicks: m.c.electionTicks,
 			Logger: quietLog, Fatal: m.c.fatal, PieceBytes: m.c.pieceBytes,
 			Formats: func() group.Formats { return m.c.beforePieces(m, i) },
-		}, func() { m.c.between(m, i) })
+		}, func() { m.c.maybeInterleave(m, i) })
 		must(err)
 		m.groups = append(m.groups, h)
 		groups = append(groups, h.Group)
 		core = groups[0]
 	}
 	m.loadMembers()
-	m.guide.since = make([]int, len(m.groups))
+	m.colocator.ticksSinceRequest = make([]int, len(m.groups))
 	m.sequencer.Start(groups)
 	for i, h := range m.groups {
-		within(&m.busy[i].loop, h.Wake)
+		runBusy(&m.busy[i].loop, h.RunStartup)
 	}
 }
 
-func (m *member) core() *group.Hand { return m.groups[0] }
+func (m *member) core() *group.ManualGroup { return m.groups[0] }
 
 // maybeReady is the simulation's counterpart of readiness.update in storage/member.
 func (m *member) maybeReady() {
@@ -305,15 +305,15 @@ func (m *member) maybeReady() {
 	}
 }
 
-func (m *member) begun(epoch uint64) {
-	m.isSequencer, m.ready, m.denseUpTo = true, true, m.line.Current()
-	m.news++
-	m.c.begun(m, epoch)
+func (m *member) onEpochBegin(epoch uint64) {
+	m.isSequencer, m.ready, m.gapsCheckedUpTo = true, true, m.line.Current()
+	m.changeCount++
+	m.c.recordEpoch(m, epoch)
 }
 
-func (m *member) ended() {
+func (m *member) onEpochEnd() {
 	m.isSequencer = false
-	m.news++
+	m.changeCount++
 	m.c.trace("member %d is not the sequencer any more", m.id)
 }
 
@@ -340,8 +340,8 @@ func (m *member) loadMembers() {
 	m.removed = removed
 }
 
-// meetRefusal stops a removed member if it can reach another member that knows of the removal.
-func (m *member) meetRefusal() {
+// stopIfRemoved stops a removed member if it can reach another member that knows of the removal.
+func (m *member) stopIfRemoved() {
 	for _, o := range m.c.members {
 		if o != m && o.up && o.removed[m.id] && !m.c.net.links[m.id][o.id].cut && !m.c.net.links[o.id][m.id].cut {
 			m.gone = true
@@ -357,8 +357,8 @@ func (m *member) revisions() []int64 {
 	return revs
 }
 
-// close crashes the member. keptLog and keptState decide whether unsynced writes to the log and to the state survive.
-func (m *member) close(keptLog, keptState bool) {
+// crash crashes the member. keptLog and keptState decide whether unsynced writes to the log and to the state survive.
+func (m *member) crash(keptLog, keptState bool) {
 	crash := func(fs *engine.MemFS, kept bool) *engine.MemFS {
 		cfg := engine.CrashCloneCfg{}
 		if kept {
@@ -370,19 +370,19 @@ func (m *member) close(keptLog, keptState bool) {
 	}
 	m.c.waitIdle()
 	logFS, stateFS := crash(m.logFS, keptLog), crash(m.stateFS, keptState)
-	m.end()
+	m.halt()
 	m.logFS, m.stateFS = logFS, stateFS
 }
 
-// end stops the member, and leaves its files as they are.
-func (m *member) end() {
+// halt stops the member, and leaves its files as they are.
+func (m *member) halt() {
 	m.up, m.pause.all = false, 0
 	close(m.dead)
 	for _, h := range m.groups {
-		h.Die()
+		h.Abort()
 	}
 	m.sequencer.End()
-	m.c.hangUp(m)
+	m.c.failRemoteCalls(m)
 	m.c.waitIdle()
 	must(m.logs.Close())
 	must(m.state.Close())
@@ -396,21 +396,21 @@ func (m *member) stop() {
 		m.writer.Write(m.writer.Waiting())
 	}
 	must(m.state.Flush())
-	m.end()
+	m.halt()
 }
 
 // Send implements group.Transport.
 func (m *member) Send(g mvcc.GroupID, ms []*raftpb.Message) {
 	for _, msg := range ms {
-		m.c.said(int(g-mvcc.CoreGroup), msg)
+		m.c.checkMessage(int(g-mvcc.CoreGroup), msg)
 		m.c.net.send(m, msg.GetTo(), &packet{kind: carriesRaft, group: int(g - mvcc.CoreGroup), raft: msg})
 	}
-	m.c.between(m, int(g-mvcc.CoreGroup))
+	m.c.maybeInterleave(m, int(g-mvcc.CoreGroup))
 }
 
 // SendSnapshot implements group.Transport.
 func (m *member) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
-	m.exports = append(m.exports, export{int(g - mvcc.CoreGroup), msg})
+	m.exports = append(m.exports, pendingSnapshot{int(g - mvcc.CoreGroup), msg})
 }
 
 // sink records what a member publishes. The records are checked after the step, once cluster.truth is up to date.
@@ -418,69 +418,69 @@ type sink struct{ m *member }
 
 // Publish implements revline.Sink.
 func (s sink) Publish(events []*mvccpb.Event, revision int64) {
-	s.m.told = append(s.m.told, told{events: events, revision: revision})
+	s.m.publications = append(s.m.publications, publication{events: events, revision: revision})
 }
 
 // PublishBulk implements revline.Sink.
 func (s sink) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
-	s.m.told = append(s.m.told, told{events: events, revision: revision, bulk: spans})
+	s.m.publications = append(s.m.publications, publication{events: events, revision: revision, bulk: spans})
 }
 
 // Restored implements revline.Sink.
 func (s sink) Restored(revision int64) {
-	s.m.told = append(s.m.told, told{revision: revision, restored: true})
+	s.m.publications = append(s.m.publications, publication{revision: revision, restored: true})
 }
 
 // check verifies the events and revisions that the member has published since the last step.
 func (m *member) check() {
-	if len(m.told) > 0 {
-		all := m.told
-		m.told = nil
+	if len(m.publications) > 0 {
+		all := m.publications
+		m.publications = nil
 		for _, t := range all {
-			m.checkTold(t)
+			m.checkPublication(t)
 		}
 	}
-	if len(m.shown) > 0 {
-		for _, rev := range m.shown {
-			m.c.truth.expose(rev, fmt.Sprintf("member %d", m.id))
+	if len(m.uncheckedExposed) > 0 {
+		for _, rev := range m.uncheckedExposed {
+			m.c.truth.recordVisible(rev, fmt.Sprintf("member %d", m.id))
 		}
-		m.shown = m.shown[:0]
+		m.uncheckedExposed = m.uncheckedExposed[:0]
 	}
-	if current := m.line.Current(); current > m.c.truth.shown {
-		m.c.truth.expose(current, fmt.Sprintf("the line of member %d", m.id))
+	if current := m.line.Current(); current > m.c.truth.maxVisible {
+		m.c.truth.recordVisible(current, fmt.Sprintf("the line of member %d", m.id))
 	}
-	m.checkDense()
-	m.checkOwn()
+	m.checkNoRevisionGaps()
+	m.checkAppliedOwnChanges()
 }
 
-// checkOwn verifies HasAppliedOwnChanges, which lets a former sequencer read above its closed revision. Whenever such a
+// checkAppliedOwnChanges verifies HasAppliedOwnChanges, which lets a former sequencer read above its closed revision. Whenever such a
 // read is allowed, the member must have applied all of the group's changes up to the read's revision.
-func (m *member) checkOwn() {
+func (m *member) checkAppliedOwnChanges() {
 	rev := m.line.Current()
 	if rev <= m.line.Closed() {
 		return
 	}
 	for g, id := range m.c.groups {
 		if m.line.HasAppliedOwnChanges(mvcc.GroupSet(0).With(id), rev) {
-			m.c.hasAll(m, g, rev, "what it has made")
+			m.c.checkAppliedUpTo(m, g, rev, "what it has made")
 		}
 	}
 }
 
-// checkDense checks that the sequencer's revisions have no gaps up to the closed revision.
-func (m *member) checkDense() {
+// checkNoRevisionGaps checks that the sequencer's revisions have no gaps up to the closed revision.
+func (m *member) checkNoRevisionGaps() {
 	if m.line.Epoch() == 0 || !m.isSequencer {
 		return
 	}
 	closed := m.line.Closed()
-	if got := int64(m.c.truth.count(m.denseUpTo, closed)); got != closed-m.denseUpTo {
+	if got := int64(m.c.truth.count(m.gapsCheckedUpTo, closed)); got != closed-m.gapsCheckedUpTo {
 		violated("member %d has closed the revisions from %d to %d of its epoch, and only %d of them were made",
-			m.id, m.denseUpTo+1, closed, got)
+			m.id, m.gapsCheckedUpTo+1, closed, got)
 	}
-	m.denseUpTo = closed
+	m.gapsCheckedUpTo = closed
 }
 
-func (m *member) checkTold(t told) {
+func (m *member) checkPublication(t publication) {
 	if t.revision < m.published || t.restored && t.revision == m.published {
 		violated("member %d publishes %d after %d", m.id, t.revision, m.published)
 	}
@@ -527,23 +527,23 @@ func (m *member) checkChanges(after, upTo int64, want []*mvccpb.Event) {
 
 // leases holds the leases that a member has applied in core.
 type leases struct {
-	there  map[int64]int64
+	ttls   map[int64]int64
 	joined map[int64][]mvcc.GroupID
 }
 
 func (l *leases) load(core *mvcc.Store) {
-	l.there, l.joined = map[int64]int64{}, map[int64][]mvcc.GroupID{}
-	must(core.Leases(func(id, ttl, _ int64) { l.there[id] = ttl }))
+	l.ttls, l.joined = map[int64]int64{}, map[int64][]mvcc.GroupID{}
+	must(core.Leases(func(id, ttl, _ int64) { l.ttls[id] = ttl }))
 	must(core.Joins(func(id int64, g mvcc.GroupID) { l.joined[id] = append(l.joined[id], g) }))
 }
 
-func (l *leases) applied(changes []mvcc.LeaseChange) {
+func (l *leases) applyChanges(changes []mvcc.LeaseChange) {
 	for _, c := range changes {
 		switch c.Kind {
 		case mvcc.LeaseGranted:
-			l.there[c.ID] = c.TTL
+			l.ttls[c.ID] = c.TTL
 		case mvcc.LeaseRevoked:
-			delete(l.there, c.ID)
+			delete(l.ttls, c.ID)
 		case mvcc.LeaseJoined:
 			l.joined[c.ID] = append(slices.Clip(l.joined[c.ID]), c.Group)
 		case mvcc.LeaseLeft:
@@ -558,7 +558,7 @@ func (l *leases) applied(changes []mvcc.LeaseChange) {
 
 // String lists the leases in order.
 func (l *leases) String() string {
-	s := fmt.Sprint(l.there)
+	s := fmt.Sprint(l.ttls)
 	for _, id := range slices.Sorted(maps.Keys(l.joined)) {
 		s += fmt.Sprintf(" %d:%v", id, slices.Sorted(slices.Values(l.joined[id])))
 	}
@@ -566,7 +566,7 @@ func (l *leases) String() string {
 }
 
 // Exists implements evaluate.Leases.
-func (l *leases) Exists(id int64) bool { return l.there[id] != 0 }
+func (l *leases) Exists(id int64) bool { return l.ttls[id] != 0 }
 
 // Joined implements evaluate.Leases.
 func (l *leases) Joined(id int64, g mvcc.GroupID) bool { return slices.Contains(l.joined[id], g) }
@@ -576,22 +576,22 @@ func (l *leases) Groups(id int64) []mvcc.GroupID { return l.joined[id] }
 
 // observer is the member's group.Observer for one group.
 type observer struct {
-	m     *member
-	place int
+	m          *member
+	groupIndex int
 }
 
 // Applied implements group.Observer.
 func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 	m := o.m
-	m.loadConf(o.place)
+	m.loadConf(o.groupIndex)
 	if out.ConfChanged {
 		m.loadMembers()
 	}
-	m.pos[o.place] = m.c.truth.applied(o.place, m.pos[o.place], m.stores[o.place].Applied(), m.expandBulk(o.place, out))
-	if o.place == 0 {
-		m.leases.applied(out.Leases)
+	m.appliedCounts[o.groupIndex] = m.c.truth.recordChanges(o.groupIndex, m.appliedCounts[o.groupIndex], m.stores[o.groupIndex].Applied(), m.expandBulk(o.groupIndex, out))
+	if o.groupIndex == 0 {
+		m.leases.applyChanges(out.Leases)
 	}
-	m.c.between(m, o.place)
+	m.c.maybeInterleave(m, o.groupIndex)
 }
 
 // Compacted implements group.Observer.
@@ -641,10 +641,10 @@ func (o observer) Restoring(floor int64) { o.m.space.RaiseFloor(floor) }
 // Restored implements group.Observer.
 func (o observer) Restored(mvcc.Applied) {
 	o.m.c.tally.Snapshots++
-	o.m.c.tally.Staged += min(len(o.m.stores[o.place].Staged()), 1)
-	o.m.loadPos(o.place)
+	o.m.c.tally.Staged += min(len(o.m.stores[o.groupIndex].Staged()), 1)
+	o.m.loadPos(o.groupIndex)
 	o.m.loadMembers()
-	if o.place != 0 {
+	if o.groupIndex != 0 {
 		return
 	}
 	o.m.leases.load(o.m.stores[0])
@@ -657,25 +657,27 @@ func (o observer) LeadershipChanged(term uint64) {
 	if term != 0 {
 		// Leaders are normally detected by their messages. Report the leader here as well, because a group with a
 		// single replica sends no messages.
-		o.m.c.leads(o.place, term, o.m.id)
+		o.m.c.recordLeader(o.groupIndex, term, o.m.id)
 		o.m.c.tally.Elections++
-		o.m.c.trace("member %d leads group %d in term %d", o.m.id, o.place, term)
+		o.m.c.trace("member %d leads group %d in term %d", o.m.id, o.groupIndex, term)
 	}
-	if o.place == 0 {
+	if o.groupIndex == 0 {
 		o.m.sequencer.SetLeaderTerm(term)
 	}
-	o.m.news++
+	o.m.changeCount++
 }
 
 // Fenced implements group.Observer.
-func (o observer) Fenced(epoch, completed uint64) { o.m.sequencer.Fenced(o.place, epoch, completed) }
+func (o observer) Fenced(epoch, completed uint64) {
+	o.m.sequencer.Fenced(o.groupIndex, epoch, completed)
+}
 
 // Changed implements group.Observer.
-func (o observer) Changed() { o.m.news++ }
+func (o observer) Changed() { o.m.changeCount++ }
 
 // Configured implements group.Observer.
 func (o observer) Configured() {
-	if o.place == 0 {
+	if o.groupIndex == 0 {
 		o.m.c.admit(o.m.core().Replicas())
 	}
 	o.m.confSteps++
@@ -694,13 +696,13 @@ type waitingApplier struct {
 // point, so gate wraps the group's clock and blocks in Now.
 type gate struct {
 	clock.Clock
-	m     *member
-	place int
+	m          *member
+	groupIndex int
 }
 
 // Now implements clock.Clock.
 func (g gate) Now() time.Time {
-	if w := g.m.waits[g.place]; w != nil {
+	if w := g.m.waitingAppliers[g.groupIndex]; w != nil {
 		w.atGate.Store(true)
 		select {
 		case <-w.open:
@@ -716,16 +718,16 @@ func (g gate) Now() time.Time {
 func (m *member) apply(g int) {
 	h := m.groups[g]
 	if !h.ApplyWaits() {
-		within(&m.busy[g].applier, func() { must(h.Apply()) })
+		runBusy(&m.busy[g].applier, func() { must(h.Apply()) })
 		return
 	}
-	m.waits[g] = &waitingApplier{open: make(chan struct{}, 1)}
+	m.waitingAppliers[g] = &waitingApplier{open: make(chan struct{}, 1)}
 	go func() {
 		defer func() {
 			if found := recover(); found != nil {
 				m.c.failure = found
 			}
-			m.waits[g] = nil
+			m.waitingAppliers[g] = nil
 		}()
 		if err := h.Apply(); err != group.ErrStopped { //nolint:errorlint // The applier returns it unwrapped.
 			must(err)

@@ -18,12 +18,12 @@ type memberChange struct {
 // reconfigure has the sequencer start a random membership change. It picks only changes that preserve the quorum.
 func (c *cluster) reconfigure() {
 	m := c.randomMember(func(m *member) bool { return m.up && m.isSequencer })
-	if m == nil || m.changing {
+	if m == nil || m.inConfChange {
 		return
 	}
 	r := m.core().Replicas()
 	learner := c.randomMember(func(o *member) bool { return o.up && slices.Contains(r.Learners, o.id) })
-	lost := c.randomMember(func(o *member) bool { return !o.up && o.gone && o.life > 0 && r.Has(o.id) })
+	lost := c.randomMember(func(o *member) bool { return !o.up && o.gone && o.incarnation > 0 && r.Has(o.id) })
 	switch n := c.rng.IntN(4); {
 	case n < 2 && lost != nil:
 		c.change(m, memberChange{group.RemoveReplica, lost.id})
@@ -58,10 +58,10 @@ func (c *cluster) reconfigure() {
 // first. The new member may start as soon as core lists it.
 func (c *cluster) change(m *member, change memberChange) {
 	c.trace("member %d changes the members: %+v", m.id, change)
-	m.changing = true
+	m.inConfChange = true
 	t := m.newTask()
 	done := func(err error) {
-		m.changing = false
+		m.inConfChange = false
 		if err == nil {
 			c.tally.ConfChanges++
 		}
@@ -89,8 +89,8 @@ func (c *cluster) change(m *member, change memberChange) {
 			done(err)
 			return
 		}
-		m.until(t, forever, func() bool { return m.core().Replicas().Equal(change.after(m.core().Replicas())) }, func() {
-			c.proposes(m, 0)
+		m.proposeUntil(t, forever, func() bool { return m.core().Replicas().Equal(change.after(m.core().Replicas())) }, func() {
+			c.trackChange(m, 0)
 			m.core().ProposeConfChange(m.core().Replicas(), change.kind, change.id, memberRow(change.id))
 		}, last)
 	}
@@ -132,10 +132,10 @@ func (m *member) reconcileReplicas(t *task, to group.Replicas, done func(error))
 			return
 		}
 		h := m.groups[i]
-		m.until(t, forever, func() bool { return h.Replicas().Equal(to) }, func() {
+		m.proposeUntil(t, forever, func() bool { return h.Replicas().Equal(to) }, func() {
 			from := h.Replicas()
-			if change, ok := stepTo(from, to); ok {
-				m.c.proposes(m, i)
+			if change, ok := nextConfChange(from, to); ok {
+				m.c.trackChange(m, i)
 				h.ProposeConfChange(from, change.kind, change.id, nil)
 			}
 		}, func(err error) {
@@ -164,7 +164,7 @@ func (m *member) commitExtraEntry(t *task, done func(error)) {
 			return
 		}
 		noted := false
-		m.until(t, until, func() bool { return noted }, func() {
+		m.proposeUntil(t, until, func() bool { return noted }, func() {
 			m.groups[i].SpreadCommitIndex(func() {
 				noted = true
 				m.confSteps++
@@ -183,8 +183,8 @@ func (m *member) commitExtraEntry(t *task, done func(error)) {
 	next(0)
 }
 
-// stepTo mirrors member.nextConfChange.
-func stepTo(from, to group.Replicas) (memberChange, bool) {
+// nextConfChange mirrors member.nextConfChange.
+func nextConfChange(from, to group.Replicas) (memberChange, bool) {
 	for _, id := range to.Voters {
 		if !slices.Contains(from.Voters, id) {
 			return memberChange{group.AddVoter, id}, true
@@ -206,9 +206,9 @@ func stepTo(from, to group.Replicas) (memberChange, bool) {
 // forever is the deadline, in ticks, of a caller that never gives up.
 const forever = math.MaxInt
 
-// until calls propose repeatedly, and stops when the given condition holds. It times out when m.ticks reaches tick.
+// proposeUntil calls propose repeatedly, and stops when the given condition holds. It times out when m.ticks reaches tick.
 // This imitates proposeUntil in storage/member.
-func (m *member) until(t *task, tick int, is func() bool, propose func(), done func(error)) {
+func (m *member) proposeUntil(t *task, tick int, is func() bool, propose func(), done func(error)) {
 	switch {
 	case is():
 		done(nil)
@@ -222,13 +222,13 @@ func (m *member) until(t *task, tick int, is func() bool, propose func(), done f
 	}
 	propose()
 	changed, ticks := m.confSteps, m.ticks
-	t.wait(func() bool { return m.confSteps != changed || m.ticks != ticks }, func() { m.until(t, tick, is, propose, done) })
+	t.wait(func() bool { return m.confSteps != changed || m.ticks != ticks }, func() { m.proposeUntil(t, tick, is, propose, done) })
 }
 
 // admit allows new members to start once they are in core's configuration r.
 func (c *cluster) admit(r group.Replicas) {
 	for _, m := range c.members {
-		if m.life == 0 && r.Has(m.id) {
+		if m.incarnation == 0 && r.Has(m.id) {
 			m.gone = false
 		}
 	}
@@ -236,15 +236,15 @@ func (c *cluster) admit(r group.Replicas) {
 
 // reconcileWithCore changes each group's configuration to match core's.
 func (m *member) reconcileWithCore() {
-	if !m.isSequencer || m.changing {
+	if !m.isSequencer || m.inConfChange {
 		return
 	}
 	core := m.core().Replicas()
 	for _, h := range m.groups[1:] {
 		if !h.Replicas().Equal(core) {
-			m.changing = true
+			m.inConfChange = true
 			t := m.newTask()
-			t.wait(always, func() { m.reconcileReplicas(t, core, func(error) { m.changing = false }) })
+			t.wait(always, func() { m.reconcileReplicas(t, core, func(error) { m.inConfChange = false }) })
 			return
 		}
 	}

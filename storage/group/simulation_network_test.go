@@ -43,7 +43,7 @@ type packet struct {
 	payload []byte
 	promise revline.Promise
 	call    *remoteCall
-	rows    *rowsOnTheirWay
+	rows    *snapshotTransfer
 }
 
 type packetKind int
@@ -86,7 +86,7 @@ func (n *network) lose(p *packet) {
 	case carriesCall, carriesReply:
 		p.call.end(nil, group.ErrLeaderChanged)
 	case carriesRows:
-		p.rows.sent(false)
+		p.rows.reportOutcome(false)
 	case carriesRaft, carriesPromise:
 	}
 }
@@ -127,8 +127,8 @@ func (n *network) arrive(from, to uint64, p *packet) {
 	}
 	if !m.connected[from] {
 		m.connected[from] = true
-		m.promise()
-		m.news++
+		m.sendPromise()
+		m.changeCount++
 	}
 	switch p.kind {
 	case carriesRaft:
@@ -138,13 +138,13 @@ func (n *network) arrive(from, to uint64, p *packet) {
 			m.groups[p.group].Step(msg)
 		}
 	case carriesPromise:
-		m.promised(p.promise)
+		m.receivePromise(p.promise)
 	case carriesCall:
 		m.serve(p.call)
 	case carriesReply:
 		p.call.end(p.call.reply, nil)
 	case carriesRows:
-		m.take(p.rows)
+		m.receiveSnapshot(p.rows)
 	}
 }
 
@@ -158,8 +158,8 @@ func (n *network) drop(from, to uint64) {
 	}
 }
 
-// cutOff cuts or restores a link.
-func (n *network) cutOff(from, to uint64, cut bool) {
+// setCut cuts or restores a link.
+func (n *network) setCut(from, to uint64, cut bool) {
 	l := &n.links[from][to]
 	if l.cut != cut {
 		l.cut = cut
@@ -171,13 +171,13 @@ func (n *network) cutOff(from, to uint64, cut bool) {
 	}
 }
 
-// promise sends the closed revision to the other members.
-func (m *member) promise() {
+// sendPromise sends the closed revision to the other members.
+func (m *member) sendPromise() {
 	p, ok := m.line.Promise()
 	if !ok || !m.up {
 		return
 	}
-	m.shown = append(m.shown, p.Closed)
+	m.uncheckedExposed = append(m.uncheckedExposed, p.Closed)
 	r := m.core().Replicas()
 	for _, id := range append(slices.Clone(r.Voters), r.Learners...) {
 		if id != m.id {
@@ -189,7 +189,7 @@ func (m *member) promise() {
 	}
 }
 
-func (m *member) promised(p revline.Promise) {
+func (m *member) receivePromise(p revline.Promise) {
 	m.line.AddPromise(p)
 	if m.firstPromise == 0 {
 		m.firstPromise = p.Closed
@@ -199,18 +199,18 @@ func (m *member) promised(p revline.Promise) {
 
 // remoteCall is a call from one member to another.
 type remoteCall struct {
-	caller *member
-	life   int
-	server uint64
-	ctx    context.Context
+	caller      *member
+	incarnation int
+	server      uint64
+	ctx         context.Context
 	// op is the request. If it is nil, the call asks for a read point: the revision at which to serve a read.
 	op evaluate.Op
 	// groups are the groups that the read point must cover.
 	groups mvcc.GroupSet
 	// reply is set once the server has sent its reply.
 	reply *reply
-	// over is set once the caller has the outcome.
-	over bool
+	// done is set once the caller has the outcome.
+	done bool
 	err  error
 }
 
@@ -221,10 +221,10 @@ type reply struct {
 }
 
 func (k *remoteCall) end(r *reply, err error) {
-	if k.over {
+	if k.done {
 		return
 	}
-	k.over, k.reply, k.err = true, r, err
+	k.done, k.reply, k.err = true, r, err
 	if r != nil && r.err != nil {
 		k.err = r.err
 	}
@@ -232,7 +232,7 @@ func (k *remoteCall) end(r *reply, err error) {
 
 // call sends a call to the sequencer on another member.
 func (m *member) call(t *task, k *remoteCall, then func(*remoteCall)) {
-	k.caller, k.life = m, m.life
+	k.caller, k.incarnation = m, m.incarnation
 	leader := m.core().Status().Leader
 	if leader == 0 || leader == m.id {
 		k.end(nil, group.ErrNotSequencer)
@@ -242,12 +242,12 @@ func (m *member) call(t *task, k *remoteCall, then func(*remoteCall)) {
 	k.server = leader
 	m.c.calls = append(m.c.calls, k)
 	m.c.net.send(m, leader, &packet{kind: carriesCall, call: k})
-	t.wait(func() bool { return k.over }, func() { then(k) })
+	t.wait(func() bool { return k.done }, func() { then(k) })
 }
 
 // serve answers another member's call.
 func (m *member) serve(k *remoteCall) {
-	if k.over || k.caller.life != k.life || !k.caller.up {
+	if k.done || k.caller.incarnation != k.incarnation || !k.caller.up {
 		return // the caller is gone
 	}
 	answer := func(r *reply) {
@@ -260,42 +260,42 @@ func (m *member) serve(k *remoteCall) {
 	}
 	t := m.newTask()
 	if k.op != nil {
-		m.doHere(k.ctx, t, k.op, func(res evaluate.Result, err error) { answer(&reply{res: res, err: err}) })
+		m.doAtSequencer(k.ctx, t, k.op, func(res evaluate.Result, err error) { answer(&reply{res: res, err: err}) })
 		return
 	}
-	m.pointHere(t, k.groups, func(p revline.Point, err error) { answer(&reply{point: p, err: err}) })
+	m.readPointAtSequencer(t, k.groups, func(p revline.Point, err error) { answer(&reply{point: p, err: err}) })
 }
 
-// export is a snapshot that raft has asked to send.
-type export struct {
+// pendingSnapshot is a snapshot that raft has asked to send.
+type pendingSnapshot struct {
 	group int
 	raft  *raftpb.Message
 }
 
-// rowsOnTheirWay is a snapshot in flight between two members.
-type rowsOnTheirWay struct {
-	from   *member
-	life   int
-	to     uint64
-	group  int
-	raft   []byte
-	chunks [][]byte
-	over   bool
+// snapshotTransfer is a snapshot in flight between two members.
+type snapshotTransfer struct {
+	from        *member
+	incarnation int
+	to          uint64
+	group       int
+	raft        []byte
+	chunks      [][]byte
+	done        bool
 }
 
-// sent reports to the sender whether the snapshot has arrived.
-func (r *rowsOnTheirWay) sent(ok bool) {
-	if !r.over && r.from.up && r.from.life == r.life {
+// reportOutcome reports to the sender whether the snapshot has arrived.
+func (r *snapshotTransfer) reportOutcome(ok bool) {
+	if !r.done && r.from.up && r.from.incarnation == r.incarnation {
 		r.from.groups[r.group].SnapshotSent(r.to, ok)
 	}
-	r.over = true
+	r.done = true
 }
 
-// export sends the next pending snapshot. The snapshot contains the group's current state.
-func (m *member) export() {
+// sendSnapshot sends the next pending snapshot. The snapshot contains the group's current state.
+func (m *member) sendSnapshot() {
 	e := m.exports[0]
 	m.exports = slices.Delete(m.exports, 0, 1)
-	r := &rowsOnTheirWay{from: m, life: m.life, to: e.raft.GetTo(), group: e.group}
+	r := &snapshotTransfer{from: m, incarnation: m.incarnation, to: e.raft.GetTo(), group: e.group}
 	out, err := m.stores[e.group].Export(1 + m.c.rng.IntN(4000))
 	must(err)
 	for {
@@ -331,8 +331,8 @@ func (r rows) Commit() error { return r.Ingest.Commit(context.Background(), r.st
 // Floor implements group.Rows.
 func (r rows) Floor() int64 { return r.Scrubbed() }
 
-// take receives a snapshot.
-func (m *member) take(r *rowsOnTheirWay) {
+// receiveSnapshot receives a snapshot.
+func (m *member) receiveSnapshot(r *snapshotTransfer) {
 	in, err := mvcc.NewIngest(m.state, m.stateFS, "ingest", m.c.groups[r.group])
 	must(err)
 	chunks := r.chunks
@@ -345,12 +345,12 @@ func (m *member) take(r *rowsOnTheirWay) {
 	}
 	if broken {
 		in.Drop()
-		r.sent(false)
+		r.reportOutcome(false)
 		return
 	}
 	must(in.Finish())
 	msg := &raftpb.Message{}
 	must(proto.Unmarshal(r.raft, msg))
 	m.groups[r.group].StepSnapshot(&group.Incoming{Message: msg, Rows: rows{in, m.stores[r.group]}})
-	r.sent(true)
+	r.reportOutcome(true)
 }

@@ -28,21 +28,21 @@ type watchedChange struct {
 	index uint64
 }
 
-// proposes starts tracking a membership change that m is proposing in group g. It is also called for retries.
-func (c *cluster) proposes(m *member, g int) {
-	if w := &c.watched; w.m == m && w.g == g && w.index == 0 {
+// trackChange starts tracking a membership change that m is proposing in group g. It is also called for retries.
+func (c *cluster) trackChange(m *member, g int) {
+	if w := &c.watchedConfChange; w.m == m && w.g == g && w.index == 0 {
 		return
 	}
 	last, err := m.logOf[g].LastIndex()
 	must(err)
-	c.watched = watchedChange{m: m, g: g, prevIndex: last}
+	c.watchedConfChange = watchedChange{m: m, g: g, prevIndex: last}
 }
 
-// has reports whether the membership change has reached the given step.
-func (w *watchedChange) has(step changeStep) bool {
+// hasReached reports whether the membership change has reached the given step.
+func (w *watchedChange) hasReached(step changeStep) bool {
 	h, log := w.m.groups[w.g], w.m.logOf[w.g]
 	if step == changeProposed {
-		return !h.HasMail()
+		return !h.HasInput()
 	}
 	if last, err := log.LastIndex(); w.index == 0 && last > w.prevIndex {
 		must(err)
@@ -62,7 +62,7 @@ func (w *watchedChange) has(step changeStep) bool {
 	case step == changeApplied:
 		return w.m.stores[w.g].Applied().Index >= w.index
 	case step == changeAnswered:
-		return !w.m.changing
+		return !w.m.inConfChange
 	}
 	return true
 }
@@ -72,7 +72,7 @@ func (w *watchedChange) has(step changeStep) bool {
 func (c *cluster) outage() {
 	c.tally.Outages++
 	f := &c.faults
-	f.tick, f.request, f.fault, f.lose, f.duplicate, f.reorder, f.guided = 150, 10+c.rng.IntN(80), 0, 0, 0, 0, true
+	f.tick, f.request, f.fault, f.lose, f.duplicate, f.reorder, f.colocateLeaders = 150, 10+c.rng.IntN(80), 0, 0, 0, 0, true
 	var before, away []*member
 	if m := c.sequencer(); m != nil {
 		for _, v := range m.core().Replicas().Voters {
@@ -86,13 +86,13 @@ func (c *cluster) outage() {
 			o := c.randomMember(func(o *member) bool { return o.up && o != m && slices.Contains(voters, o.id) })
 			if o != nil {
 				c.powerOff(o)
-				o.away = true
+				o.restartsLate = true
 				away = append(away, o)
 			}
 		}
 	}
 	c.changeMembers(c.rng.IntN(3))
-	c.failInChange()
+	c.crashDuringReconfig()
 	// First restart only some members: either those that were already down before the outage, or a majority of the
 	// original voters. They may have missed the membership changes.
 	first := away
@@ -102,7 +102,7 @@ func (c *cluster) outage() {
 		first = before[:min(len(before), len(before)/2+1)]
 	}
 	for _, m := range c.members {
-		m.away = false
+		m.restartsLate = false
 		if !m.up && !m.gone && slices.Contains(first, m) {
 			m.open()
 			c.tally.FirstBack++
@@ -121,27 +121,27 @@ func (c *cluster) sequencer() *member {
 func (c *cluster) changeMembers(times int) {
 	goal := c.tally.ConfChanges + times
 	for until := c.now + 300*times; c.tally.ConfChanges < goal && c.now < until; {
-		c.changeOn()
+		c.stepWithReconfig()
 	}
 }
 
-// changeOn tries to start a membership change, and then runs one step of the simulation.
-func (c *cluster) changeOn() {
-	if m := c.randomMember(func(m *member) bool { return !m.up && !m.gone && !m.away }); m != nil {
+// stepWithReconfig tries to start a membership change, and then runs one step of the simulation.
+func (c *cluster) stepWithReconfig() {
+	if m := c.randomMember(func(m *member) bool { return !m.up && !m.gone && !m.restartsLate }); m != nil {
 		m.open() // Start a newly added member.
 	}
 	c.reconfigure()
 	c.step()
 }
 
-// failInChange cuts the power at a random stage of a membership change. Either all members crash, or only the
+// crashDuringReconfig cuts the power at a random stage of a membership change. Either all members crash, or only the
 // sequencer.
-func (c *cluster) failInChange() {
+func (c *cluster) crashDuringReconfig() {
 	step, g := changeStep(c.rng.IntN(int(changeSteps))), c.rng.IntN(len(c.groups))
-	c.watched = watchedChange{}
-	w := &c.watched
-	for until := c.now + 400; c.now < until; c.changeOn() {
-		if w.m != nil && w.m.up && (w.g == g || step == changeAnswered) && w.has(step) {
+	c.watchedConfChange = watchedChange{}
+	w := &c.watchedConfChange
+	for until := c.now + 400; c.now < until; c.stepWithReconfig() {
+		if w.m != nil && w.m.up && (w.g == g || step == changeAnswered) && w.hasReached(step) {
 			*[...]*int{
 				&c.tally.FailedProposed, &c.tally.FailedLogged, &c.tally.FailedCommitted, &c.tally.FailedApplied, &c.tally.FailedAnswered,
 			}[step]++
@@ -157,8 +157,8 @@ func (c *cluster) failInChange() {
 	}
 }
 
-// loseOne takes a member down permanently, if the remaining voters still form a quorum. REQUIRES: c.quiet returns true.
-func (c *cluster) loseOne() {
+// killMemberPermanently takes a member down permanently, if the remaining voters still form a quorum. REQUIRES: c.quiet returns true.
+func (c *cluster) killMemberPermanently() {
 	m := c.randomMember(isUp)
 	voters := m.core().Replicas().Voters
 	there := 0

@@ -18,38 +18,38 @@ var simulatedKeys = [][]string{
 	{"/registry/pods/a", "/registry/pods/b", "/registry/pods/c"},
 }
 
-// requests generates the clients' requests.
-type requests struct {
+// requestGenerator generates the clients' requests.
+type requestGenerator struct {
 	c *cluster
-	// put counts the puts in the request that is being generated.
-	put int
+	// numPuts counts the puts in the request that is being generated.
+	numPuts int
 }
 
-func (r *requests) oneIn(n int) bool { return r.c.rng.IntN(n) == 0 }
+func (r *requestGenerator) oneIn(n int) bool { return r.c.rng.IntN(n) == 0 }
 
-func (r *requests) group() int { return r.c.rng.IntN(len(simulatedKeys)) }
+func (r *requestGenerator) group() int { return r.c.rng.IntN(len(simulatedKeys)) }
 
-func (r *requests) key(g int) []byte {
+func (r *requestGenerator) key(g int) []byte {
 	keys := simulatedKeys[g]
 	return []byte(keys[r.c.rng.IntN(len(keys))])
 }
 
 // value returns a unique value that identifies the call.
-func (r *requests) value() []byte {
-	r.put++
-	return fmt.Appendf(nil, "%d.%d", r.c.callCount+1, r.put)
+func (r *requestGenerator) value() []byte {
+	r.numPuts++
+	return fmt.Appendf(nil, "%d.%d", r.c.callCount+1, r.numPuts)
 }
 
-// long makes a put that is large enough to be split into pieces, if splitting is on.
-func (r *requests) long() *evaluate.Put {
-	r.put = 0
+// largePut makes a put that is large enough to be split into pieces, if splitting is on.
+func (r *requestGenerator) largePut() *evaluate.Put {
+	r.numPuts = 0
 	p := r.putOf(r.group())
 	p.Value = append(p.Value, bytes.Repeat([]byte("."), 200)...)
 	return p
 }
 
-// maker returns the number of the call that wrote a value.
-func maker(value []byte) int {
+// callOfValue returns the number of the call that wrote a value.
+func callOfValue(value []byte) int {
 	n, _, _ := bytes.Cut(value, []byte("."))
 	i, err := strconv.Atoi(string(n))
 	must(err)
@@ -57,7 +57,7 @@ func maker(value []byte) int {
 }
 
 // span returns a key range within group g, or across several groups if g is negative.
-func (r *requests) span(g int) (key, end []byte) {
+func (r *requestGenerator) span(g int) (key, end []byte) {
 	switch {
 	case g < 0 && r.oneIn(2):
 		return []byte("\x00"), []byte("\x00")
@@ -71,19 +71,19 @@ func (r *requests) span(g int) (key, end []byte) {
 	}
 }
 
-func (r *requests) putOf(g int) *evaluate.Put {
+func (r *requestGenerator) putOf(g int) *evaluate.Put {
 	return &evaluate.Put{Key: r.key(g), Value: r.value(), PrevKV: r.oneIn(3)}
 }
 
 // someLease returns a lease that may exist.
-func (r *requests) someLease() int64 {
+func (r *requestGenerator) someLease() int64 {
 	newest := r.c.newestLease
 	return max(1, newest-r.c.rng.Int64N(4))
 }
 
-// near returns a random revision near the latest one that a client has received.
-func (r *requests) near() int64 {
-	rev := r.c.answered
+// recentRevision returns a random revision near the latest one that a client has received.
+func (r *requestGenerator) recentRevision() int64 {
+	rev := r.c.maxAnsweredRevision
 	switch r.c.rng.IntN(6) {
 	case 0:
 		rev++
@@ -96,7 +96,7 @@ func (r *requests) near() int64 {
 }
 
 // compare returns a random comparison that is true about half of the time.
-func (r *requests) compare(g int) evaluate.Compare {
+func (r *requestGenerator) compare(g int) evaluate.Compare {
 	c := evaluate.Compare{Key: r.key(g)}
 	switch r.c.rng.IntN(5) {
 	case 0:
@@ -104,16 +104,16 @@ func (r *requests) compare(g int) evaluate.Compare {
 	case 1:
 		c.Target, c.Result, c.Number = evaluate.CompareVersion, evaluate.CompareGreater, r.c.rng.Int64N(5)
 	case 2, 3:
-		c.Target, c.Result, c.Number = evaluate.CompareMod, evaluate.CompareLess, r.near()
+		c.Target, c.Result, c.Number = evaluate.CompareMod, evaluate.CompareLess, r.recentRevision()
 	default:
-		c.Target, c.Result, c.Number = evaluate.CompareMod, evaluate.CompareGreater, r.near()
+		c.Target, c.Result, c.Number = evaluate.CompareMod, evaluate.CompareGreater, r.recentRevision()
 		c.Key, c.End = r.span(g)
 	}
 	return c
 }
 
 // txn returns a transaction within group g, or across several groups if g is negative.
-func (r *requests) txn(g int) *evaluate.Txn {
+func (r *requestGenerator) txn(g int) *evaluate.Txn {
 	of := func() int {
 		if g >= 0 {
 			return g
@@ -149,13 +149,13 @@ func (r *requests) txn(g int) *evaluate.Txn {
 		t.Failure = append(t.Failure, r.putOf(of()))
 	}
 	if r.oneIn(8) {
-		t.Failure = append(t.Failure, &evaluate.Range{Key: key, End: end, Revision: r.near()})
+		t.Failure = append(t.Failure, &evaluate.Range{Key: key, End: end, Revision: r.recentRevision()})
 	}
 	return t
 }
 
 // noopTxn returns a transaction that changes nothing.
-func (r *requests) noopTxn(g int) *evaluate.Txn {
+func (r *requestGenerator) noopTxn(g int) *evaluate.Txn {
 	key, end := r.span(g)
 	at := g
 	if g < 0 {
@@ -168,8 +168,8 @@ func (r *requests) noopTxn(g int) *evaluate.Txn {
 	}
 }
 
-// brief returns a transaction of one put followed by one range read.
-func (r *requests) brief() *evaluate.Txn {
+// putThenRangeTxn returns a transaction of one put followed by one range read.
+func (r *requestGenerator) putThenRangeTxn() *evaluate.Txn {
 	g := r.group()
 	key, end := r.span(g)
 	putGroup := g
@@ -179,8 +179,8 @@ func (r *requests) brief() *evaluate.Txn {
 	return &evaluate.Txn{Success: []evaluate.Op{r.putOf(putGroup), &evaluate.Range{Key: key, End: end}}}
 }
 
-// leased makes a put with a lease, or a transaction of such puts.
-func (r *requests) leased() evaluate.Op {
+// leasedPut makes a put with a lease, or a transaction of such puts.
+func (r *requestGenerator) leasedPut() evaluate.Op {
 	id := r.someLease()
 	p := r.putOf(r.group())
 	p.Lease = id
@@ -194,7 +194,7 @@ func (r *requests) leased() evaluate.Op {
 	return p
 }
 
-func (r *requests) rang(g int) *evaluate.Range {
+func (r *requestGenerator) rangeOp(g int) *evaluate.Range {
 	key, end := r.span(g)
 	if g >= 0 && r.oneIn(3) {
 		key, end = r.key(g), nil
@@ -202,85 +202,85 @@ func (r *requests) rang(g int) *evaluate.Range {
 	return &evaluate.Range{Key: key, End: end}
 }
 
-// unchanging makes a request that changes nothing.
-func (r *requests) unchanging() (op evaluate.Op, kind callKind) {
-	r.put = 0
+// noopRequest makes a request that changes nothing.
+func (r *requestGenerator) noopRequest() (op evaluate.Op, kind callKind) {
+	r.numPuts = 0
 	g := r.group()
 	if !r.c.noMultiGroup && r.oneIn(2) {
 		g = -1
 	}
 	if r.oneIn(3) {
-		return r.rang(g), reads
+		return r.rangeOp(g), callRead
 	}
-	return r.noopTxn(g), writes
+	return r.noopTxn(g), callWrite
 }
 
 // next makes a request.
-func (r *requests) next() (op evaluate.Op, kind callKind) {
-	r.put = 0
+func (r *requestGenerator) next() (op evaluate.Op, kind callKind) {
+	r.numPuts = 0
 	several := -1
 	switch n := r.c.rng.IntN(100); {
 	case n < 24:
-		return r.putOf(r.group()), writes
+		return r.putOf(r.group()), callWrite
 	case n < 28:
-		return &evaluate.DeleteRange{Key: r.key(r.group()), PrevKV: true}, writes
+		return &evaluate.DeleteRange{Key: r.key(r.group()), PrevKV: true}, callWrite
 	case n < 31:
 		g := r.group()
 		if r.oneIn(2) {
 			g = several
 		}
 		key, end := r.span(g)
-		return &evaluate.DeleteRange{Key: key, End: end, PrevKV: r.oneIn(2)}, writes
+		return &evaluate.DeleteRange{Key: key, End: end, PrevKV: r.oneIn(2)}, callWrite
 	case n < 39:
-		return r.txn(r.group()), writes
+		return r.txn(r.group()), callWrite
 	case n < 47:
-		return r.txn(several), writes
+		return r.txn(several), callWrite
 	case n < 50:
-		return r.noopTxn(r.group()), writes
+		return r.noopTxn(r.group()), callWrite
 	case n < 52:
-		return r.brief(), writesBriefly
+		return r.putThenRangeTxn(), writesWithAnswerLimit
 	case n < 55:
-		return r.noopTxn(several), writes
+		return r.noopTxn(several), callWrite
 	case n < 58:
 		r.c.newestLease++
-		return &evaluate.LeaseGrant{ID: r.c.newestLease, TTL: 60}, writes
+		return &evaluate.LeaseGrant{ID: r.c.newestLease, TTL: 60}, callWrite
 	case n < 64:
-		return r.leased(), writes
+		return r.leasedPut(), callWrite
 	case n < 66:
-		return &evaluate.LeaseRevoke{ID: r.someLease()}, writes
+		return &evaluate.LeaseRevoke{ID: r.someLease()}, callWrite
 	case n < 68:
-		return &evaluate.Compact{Revision: max(1, r.c.answered-r.c.rng.Int64N(25)*r.c.rng.Int64N(2))}, writes
+		return &evaluate.Compact{Revision: max(1, r.c.maxAnsweredRevision-r.c.rng.Int64N(25)*r.c.rng.Int64N(2))}, callWrite
 	case n < 76:
-		return r.rang(r.group()), reads
+		return r.rangeOp(r.group()), callRead
 	case n < 84:
-		return r.rang(several), reads
+		return r.rangeOp(several), callRead
 	case n < 91:
 		g := r.group()
 		if r.oneIn(2) {
 			g = several
 		}
-		op := r.rang(g)
-		op.Revision = r.near()
-		return op, reads
+		op := r.rangeOp(g)
+		op.Revision = r.recentRevision()
+		return op, callRead
 	case n < 94:
 		key, end := r.span(several)
 		return &evaluate.Txn{
 			Compare: []evaluate.Compare{r.compare(r.group())},
 			Success: []evaluate.Op{&evaluate.Range{Key: key, End: end}},
-			Failure: []evaluate.Op{r.rang(r.group()), &evaluate.Range{Key: key, End: end, Revision: r.near()}},
-		}, reads
+			Failure: []evaluate.Op{r.rangeOp(r.group()), &evaluate.Range{Key: key, End: end, Revision: r.recentRevision()}},
+		}, callRead
 	default:
 		g := r.group()
 		if r.oneIn(2) {
 			g = several
 		}
-		return r.rang(g), readsSerializable
+		return r.rangeOp(g), callSerializableRead
 	}
 }
 
-// changed reports whether an answered request has changed a key. It returns false for a lease revocation, whose answer
+// changedKeys reports whether an answered request has changed a key. It returns false for a lease revocation, whose answer
 // does not show whether keys were deleted.
-func changed(op evaluate.Op, res evaluate.Result) bool {
+func changedKeys(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:
 		return true
@@ -288,7 +288,7 @@ func changed(op evaluate.Op, res evaluate.Result) bool {
 		return res.Deleted > 0
 	case *evaluate.Txn:
 		for i, o := range branch(op, &res) {
-			if changed(o, res.Responses[i]) {
+			if changedKeys(o, res.Responses[i]) {
 				return true
 			}
 		}
@@ -333,11 +333,11 @@ func leaseOf(op evaluate.Op) int64 {
 	return 0
 }
 
-// makerOf returns the call that made a change, or 0 if the events do not identify it.
-func makerOf(events []*mvccpb.Event) int {
+// callOfEvents returns the call that made a change, or 0 if the events do not identify it.
+func callOfEvents(events []*mvccpb.Event) int {
 	for _, e := range events {
 		if e.Type == mvccpb.Event_PUT {
-			return maker(e.Kv.Value)
+			return callOfValue(e.Kv.Value)
 		}
 	}
 	return 0

@@ -32,7 +32,7 @@ func TestSimulation(t *testing.T) {
 	clusters := *simClusters
 	first := *simFirst
 	if clusters == 0 {
-		clusters = enoughClusters
+		clusters = fullRunClusters
 		if testing.Short() {
 			clusters = 3
 		}
@@ -53,7 +53,7 @@ func TestSimulation(t *testing.T) {
 		}
 	}
 	t.Log(total)
-	if clusters >= enoughClusters && !t.Failed() {
+	if clusters >= fullRunClusters && !t.Failed() {
 		for counts, i := reflect.ValueOf(total), 0; i < counts.NumField(); i++ {
 			if counts.Field(i).Int() == 0 {
 				t.Errorf("these events never occurred in %d clusters: %s", clusters, counts.Type().Field(i).Name)
@@ -62,9 +62,9 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
-// enoughClusters is the number of clusters in a full run. A full run fails if any counted event, such as a crash or a
+// fullRunClusters is the number of clusters in a full run. A full run fails if any counted event, such as a crash or a
 // snapshot, never occurs.
-const enoughClusters = 25
+const fullRunClusters = 25
 
 // simulate runs one cluster through several rounds of random faults. Each round is called a schedule.
 func simulate(t *testing.T, seed uint64) tally {
@@ -91,7 +91,7 @@ func simulate(t *testing.T, seed uint64) tally {
 			}
 			t.Error(what)
 			if c != nil {
-				c.abandon()
+				c.stopAll()
 			}
 		}
 	}()
@@ -99,7 +99,7 @@ func simulate(t *testing.T, seed uint64) tally {
 	if *simSeed != 0 {
 		c.tracing, c.out = true, os.Stdout
 	}
-	c.after()
+	c.afterStep()
 	c.heal()
 	for schedule = 1; schedule <= *simSchedules; schedule++ {
 		began = c.now
@@ -107,7 +107,7 @@ func simulate(t *testing.T, seed uint64) tally {
 	}
 	for _, m := range c.members {
 		if m.up {
-			m.end()
+			m.halt()
 		}
 	}
 	t.Logf("digest %x, %d steps", c.digest, c.now)
@@ -116,14 +116,14 @@ func simulate(t *testing.T, seed uint64) tally {
 
 // schedule runs some steps with faults, and then runs without faults until the cluster has healed.
 func (c *cluster) schedule(thoroughly bool) {
-	c.plan()
+	c.planFaults()
 	c.tally.Schedules++
 	revisions := len(c.truth.revisions)
 	switch c.rng.IntN(10) {
 	case 0, 1:
 		c.outage()
 	case 2:
-		c.overthrow()
+		c.splitBrain()
 	default:
 		for range 200 + c.rng.IntN(1500) {
 			c.step()
@@ -135,18 +135,18 @@ func (c *cluster) schedule(thoroughly bool) {
 	c.tally.Revisions += len(c.truth.revisions) - revisions
 	c.judgeMembers(thoroughly)
 	if c.rng.IntN(8) == 0 {
-		c.loseOne()
+		c.killMemberPermanently()
 	}
 }
 
-// abandon stops all members after a failure.
-func (c *cluster) abandon() {
+// stopAll stops all members after a failure.
+func (c *cluster) stopAll() {
 	for _, m := range c.members {
 		if m.up && m.logs != nil {
 			func() {
 				defer func() { _ = recover() }()
 				c.failure = nil
-				m.end()
+				m.halt()
 			}()
 		}
 	}
@@ -155,9 +155,9 @@ func (c *cluster) abandon() {
 // describe describes the members' states.
 func (c *cluster) describe() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "step %d, %d calls, %d tasks, %d packets, last %d\n", c.now, len(c.open), len(c.tasks), c.net.onItsWay(), c.truth.last())
-	for _, k := range c.open {
-		fmt.Fprintf(&b, "  call %d at member %d, since step %d\n", k.n, k.task.at.id, k.began)
+	fmt.Fprintf(&b, "step %d, %d calls, %d tasks, %d packets, last %d\n", c.now, len(c.openCalls), len(c.tasks), c.net.inFlight(), c.truth.last())
+	for _, k := range c.openCalls {
+		fmt.Fprintf(&b, "  call %d at member %d, since step %d\n", k.n, k.task.member.id, k.began)
 	}
 	for _, m := range c.members {
 		fmt.Fprintf(&b, "  member %d: up %t, gone %t, sequencer %t\n", m.id, m.up, m.gone, m.isSequencer)
@@ -166,10 +166,10 @@ func (c *cluster) describe() string {
 		}
 		epoch, begun := m.sequencer.Epoch()
 		fmt.Fprintf(&b, "    epoch %d (%t), closed %d, present %d, compacted %d of %d, changing %t\n",
-			epoch, begun, m.line.Closed(), m.line.Current(), m.space.Compacted(), m.compactions.Decided, m.changing)
+			epoch, begun, m.line.Closed(), m.line.Current(), m.space.Compacted(), m.compactions.Decided, m.inConfChange)
 		for g, h := range m.groups {
 			fmt.Fprintf(&b, "    group %d: %+v, applied %+v, replicas %v, quiet %t, mail %t, tasks %d\n",
-				g, h.Status(), m.stores[g].Applied(), h.Replicas(), h.Quiet(), h.HasMail(), h.Unapplied())
+				g, h.Status(), m.stores[g].Applied(), h.Replicas(), h.Quiet(), h.HasInput(), h.ApplyQueueLen())
 		}
 	}
 	return b.String()

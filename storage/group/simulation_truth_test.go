@@ -24,8 +24,8 @@ type truth struct {
 	byRevision map[int64]*revision
 	// revisions lists the keys of byRevision in order.
 	revisions []int64
-	// shown is the greatest revision that any client has seen.
-	shown int64
+	// maxVisible is the greatest revision that any client has seen.
+	maxVisible int64
 	// closed is the highest closed revision that any member has reported.
 	closed int64
 	// abandoned holds the log entries that --force-new-cluster would have discarded. They must never commit.
@@ -36,9 +36,9 @@ type truth struct {
 type groupTruth struct {
 	// revisions holds the revisions of the group's changes, in log order.
 	revisions []int64
-	// places maps a log index to the mvcc.Applied value that a replica reported at that index. Some indexes are
+	// appliedAt maps a log index to the mvcc.Applied value that a replica reported at that index. Some indexes are
 	// missing.
-	places map[uint64]mvcc.Applied
+	appliedAt map[uint64]mvcc.Applied
 	// closed is the revision up to which some member has claimed to have all of this group's changes.
 	closed    int64
 	elections elections
@@ -49,8 +49,8 @@ type revision struct {
 	main int64
 	// groups holds the changes that the revision made in each group.
 	groups []groupEvents
-	// judged is set once the revision is applied to the model.
-	judged bool
+	// appliedToModel is set once the revision is applied to the model.
+	appliedToModel bool
 }
 
 // groupEvents holds the changes that one revision made in one group.
@@ -61,9 +61,9 @@ type groupEvents struct {
 }
 
 func newTruth(groups int, founders []uint64) truth {
-	t := truth{byRevision: map[int64]*revision{}, shown: mvcc.FirstRevision, closed: mvcc.FirstRevision, abandoned: map[logPosition]bool{}}
+	t := truth{byRevision: map[int64]*revision{}, maxVisible: mvcc.FirstRevision, closed: mvcc.FirstRevision, abandoned: map[logPosition]bool{}}
 	for range groups {
-		t.groups = append(t.groups, groupTruth{places: map[uint64]mvcc.Applied{}, elections: newElections(founders)})
+		t.groups = append(t.groups, groupTruth{appliedAt: map[uint64]mvcc.Applied{}, elections: newElections(founders)})
 	}
 	return t
 }
@@ -76,8 +76,8 @@ func (t *truth) last() int64 {
 	return t.revisions[len(t.revisions)-1]
 }
 
-// upTo returns how many of a group's revisions are not greater than rev.
-func (g *groupTruth) upTo(rev int64) int {
+// countUpTo returns how many of a group's revisions are not greater than rev.
+func (g *groupTruth) countUpTo(rev int64) int {
 	n, found := slices.BinarySearch(g.revisions, rev)
 	if found {
 		n++
@@ -85,9 +85,9 @@ func (g *groupTruth) upTo(rev int64) int {
 	return n
 }
 
-// applied takes note of the latest changes on a replica of group g. pos is the number of revisions that the replica had
+// recordChanges takes note of the latest changes on a replica of group g. pos is the number of revisions that the replica had
 // before, and the result is the number that it has now.
-func (t *truth) applied(g, pos int, place mvcc.Applied, out *mvcc.Outcome) int {
+func (t *truth) recordChanges(g, pos int, place mvcc.Applied, out *mvcc.Outcome) int {
 	gt := &t.groups[g]
 	for i := 0; i < len(out.Events); pos++ {
 		main := out.Events[i].Kv.ModRevision
@@ -106,7 +106,7 @@ func (t *truth) applied(g, pos int, place mvcc.Applied, out *mvcc.Outcome) int {
 		}
 		t.add(g, main, p)
 	}
-	t.place(g, place)
+	t.recordApplied(g, place)
 	if want := gt.revisionAt(pos); place.Revision != want {
 		violated("group %d: entry %d ends at revision %d, which should be %d", g, place.Index, place.Revision, want)
 	}
@@ -120,10 +120,10 @@ func (g *groupTruth) revisionAt(pos int) int64 {
 	return g.revisions[pos-1]
 }
 
-// place records a replica's applied state in group g. It checks that every other replica had the same state at
+// recordApplied records a replica's applied state in group g. It checks that every other replica had the same state at
 // the same log index.
-func (t *truth) place(g int, place mvcc.Applied) {
-	places := t.groups[g].places
+func (t *truth) recordApplied(g int, place mvcc.Applied) {
+	places := t.groups[g].appliedAt
 	if before, ok := places[place.Index]; ok && before != place {
 		violated("group %d: replicas differ after entry %d: %+v and %+v", g, place.Index, place, before)
 	}
@@ -147,18 +147,18 @@ func (t *truth) add(g int, main int64, p groupEvents) {
 		i, _ := slices.BinarySearch(t.revisions, main)
 		t.revisions = slices.Insert(t.revisions, i, main)
 	}
-	if r.judged {
+	if r.appliedToModel {
 		violated("group %d: a share of revision %d has come late", g, main)
 	}
 	r.groups = append(r.groups, p)
 }
 
-// expose records that a revision has become visible. Some replica must have applied the revision already.
-func (t *truth) expose(rev int64, what string) {
+// recordVisible records that a revision has become visible. Some replica must have applied the revision already.
+func (t *truth) recordVisible(rev int64, what string) {
 	if rev > t.last() {
 		violated("%s shows revision %d, but the greatest applied revision is %d", what, rev, t.last())
 	}
-	t.shown = max(t.shown, rev)
+	t.maxVisible = max(t.maxVisible, rev)
 }
 
 // events returns the changes of a revision in their order.

@@ -38,8 +38,8 @@ func (c *cluster) snapshot(leader, lags *node) packet {
 			}
 			c.deliver(false)
 			for _, n := range c.nodes {
-				for n.hasMail() || len(n.writer.queue) > 0 {
-					n.turn()
+				for n.hasInput() || len(n.writer.queue) > 0 {
+					n.runOnce()
 					if len(n.writer.queue) > 0 {
 						n.write()
 					}
@@ -51,16 +51,16 @@ func (c *cluster) snapshot(leader, lags *node) packet {
 	return packet{}
 }
 
-// lagging returns a cluster of three whose third replica lacks entries that the others have truncated.
-func lagging(t *testing.T) (c *cluster, leader, lags *node) {
+// newLaggingCluster returns a cluster of three whose third replica lacks entries that the others have truncated.
+func newLaggingCluster(t *testing.T) (c *cluster, leader, lags *node) {
 	t.Helper()
 	c = newCluster(t, 1, 3, false)
 	leader, lags = c.elect(1), c.nodes[2]
 	c.cut[13], c.cut[23] = true, true
 	for i := range 5 {
 		p := leader.propose(put("k", i))
-		c.calm(c.nodes...)
-		p.succeeded(t)
+		c.runUntilIdle(c.nodes...)
+		p.requireSuccess(t)
 	}
 	leader.truncate()
 	clear(c.cut)
@@ -70,13 +70,13 @@ func lagging(t *testing.T) (c *cluster, leader, lags *node) {
 // TestAppendsWaitForASnapshot sends appends during a snapshot restore. They must not reach the log until the snapshot
 // is in both the state and the log.
 func TestAppendsWaitForASnapshot(t *testing.T) {
-	c, leader, lags := lagging(t)
-	defer c.end()
+	c, leader, lags := newLaggingCluster(t)
+	defer c.closeAll()
 	p := c.snapshot(leader, lags)
 	index := p.message.GetSnapshot().GetMetadata().GetIndex()
 	require.Equal(t, leader.group.AppliedIndex(), index)
-	lags.take(p)
-	lags.turn()
+	lags.receiveSnapshot(p)
+	lags.runOnce()
 	require.Equal(t, 1, lags.group.restoring)
 	require.Len(t, lags.group.applier.queue, 1)
 	require.Empty(t, lags.writer.queue)
@@ -88,7 +88,7 @@ func TestAppendsWaitForASnapshot(t *testing.T) {
 		Index: proto.Uint64(index + 10), LogTerm: &term, Context: []byte("CampaignTransfer"),
 	})
 	c.net = nil
-	lags.turn()
+	lags.runOnce()
 	require.Len(t, lags.group.deferredAppends, 1)
 	require.Empty(t, lags.writer.queue)
 	require.Empty(t, c.net)
@@ -99,7 +99,7 @@ func TestAppendsWaitForASnapshot(t *testing.T) {
 	require.Equal(t, leader.store.Applied(), lags.store.Applied())
 	require.Equal(t, contents(t, leader.store), contents(t, lags.store))
 	require.Empty(t, lags.writer.queue)
-	lags.turn()
+	lags.runOnce()
 	require.Zero(t, lags.group.restoring)
 	require.Empty(t, lags.group.deferredAppends)
 	require.Len(t, lags.writer.queue, 2)
@@ -108,7 +108,7 @@ func TestAppendsWaitForASnapshot(t *testing.T) {
 	require.Empty(t, c.net)
 	for len(lags.writer.queue) > 0 {
 		lags.write()
-		lags.turn()
+		lags.runOnce()
 	}
 	first, err := lags.log.FirstIndex()
 	require.NoError(t, err)
@@ -121,12 +121,12 @@ func TestAppendsWaitForASnapshot(t *testing.T) {
 	c.judge()
 }
 
-// counted implements Rows, and counts the calls of Drop and Commit.
-type counted struct{ dropped, committed int }
+// countingRows implements Rows, and counts the calls of Drop and Commit.
+type countingRows struct{ dropped, committed int }
 
-func (r *counted) Floor() int64  { return 0 }
-func (r *counted) Commit() error { r.committed++; return nil }
-func (r *counted) Drop()         { r.dropped++ }
+func (r *countingRows) Floor() int64  { return 0 }
+func (r *countingRows) Commit() error { r.committed++; return nil }
+func (r *countingRows) Drop()         { r.dropped++ }
 
 // TestUnwantedSnapshots: a snapshot is dropped if it is older than the state, or if the replica has stopped.
 func TestUnwantedSnapshots(t *testing.T) {
@@ -134,7 +134,7 @@ func TestUnwantedSnapshots(t *testing.T) {
 	a := c.elect(1)
 	p := a.propose(put("k", 1))
 	c.settle()
-	p.succeeded(t)
+	p.requireSuccess(t)
 	b := c.nodes[1]
 	at := b.store.Applied()
 	old := func() *raftpb.Message {
@@ -147,45 +147,45 @@ func TestUnwantedSnapshots(t *testing.T) {
 			}},
 		}
 	}
-	rows := &counted{}
+	rows := &countingRows{}
 	b.group.StepSnapshot(&Incoming{Message: old(), Rows: rows})
-	b.turn()
-	require.Equal(t, counted{dropped: 1}, *rows)
+	b.runOnce()
+	require.Equal(t, countingRows{dropped: 1}, *rows)
 	require.Empty(t, b.group.incoming)
 	require.Zero(t, b.group.restoring)
 	c.settle()
 	c.judge()
-	c.end()
+	c.closeAll()
 	b.group.StepSnapshot(&Incoming{Message: old(), Rows: rows})
-	require.Equal(t, counted{dropped: 2}, *rows)
+	require.Equal(t, countingRows{dropped: 2}, *rows)
 }
 
-// TestSnapshotAnswers makes the sequencer lag so far that its own writes come back to it in a snapshot. It must answer
+// TestSnapshotAcknowledgesPendingWrites makes the sequencer lag so far that its own writes come back to it in a snapshot. It must answer
 // the callers of those writes, and advance its closed revision.
-func TestSnapshotAnswers(t *testing.T) {
-	c, a, b := remote(t)
-	defer c.end()
+func TestSnapshotAcknowledgesPendingWrites(t *testing.T) {
+	c, a, b := newForwardingCluster(t)
+	defer c.closeAll()
 	c.cut[21], c.cut[31] = true, true // a can send but not receive
 	p, q := a.propose(put("k", 1)), a.propose(put("k", 2))
-	c.calm(c.nodes...)
+	c.runUntilIdle(c.nodes...)
 	require.Equal(t, "k=2@3 ", contents(t, b.store))
 	require.False(t, p.Answered() || q.Answered())
 	require.Less(t, a.line.Closed(), int64(2))
 	b.truncate()
 	clear(c.cut)
 	s := c.snapshot(b, a)
-	a.take(s)
-	a.turn()
+	a.receiveSnapshot(s)
+	a.runOnce()
 	a.apply()
-	require.EqualValues(t, 2, p.succeeded(t).Revision)
-	require.EqualValues(t, 3, q.succeeded(t).Revision)
+	require.EqualValues(t, 2, p.requireSuccess(t).Revision)
+	require.EqualValues(t, 3, q.requireSuccess(t).Revision)
 	require.EqualValues(t, 2, a.group.counts.committed.Load())
 	require.EqualValues(t, 3, a.line.Closed())
 	require.EqualValues(t, 3, a.line.Current())
 	r := a.propose(put("k", 3))
 	require.Zero(t, a.group.eval.InFlight()-1, "the evaluator has seen that the entries are applied")
 	c.settle()
-	require.EqualValues(t, 4, r.succeeded(t).Revision)
+	require.EqualValues(t, 4, r.requireSuccess(t).Revision)
 	require.Equal(t, 1, c.tally.Snapshots)
 	c.judge()
 }
@@ -193,30 +193,30 @@ func TestSnapshotAnswers(t *testing.T) {
 // TestSnapshotEndsAnEpoch deposes a sequencer, which learns of this only when it receives a snapshot. The
 // sequencer must not mistake the snapshot's changes for changes that it evaluated itself.
 func TestSnapshotEndsAnEpoch(t *testing.T) {
-	c, a, b := remote(t)
-	defer c.end()
+	c, a, b := newForwardingCluster(t)
+	defer c.closeAll()
 	c.cut[21], c.cut[31] = true, true
-	c.enthrone(c.nodes[2])
-	c.calm(c.nodes...)
+	c.makeSequencer(c.nodes[2])
+	c.runUntilIdle(c.nodes...)
 	p := a.propose(put("k", "old"))
 	q := c.nodes[2].propose(put("k", "new"))
-	c.calm(c.nodes...)
-	require.EqualValues(t, 2, q.succeeded(t).Revision)
+	c.runUntilIdle(c.nodes...)
+	require.EqualValues(t, 2, q.requireSuccess(t).Revision)
 	b.truncate()
 	clear(c.cut)
-	a.take(c.snapshot(b, a))
-	a.turn()
+	a.receiveSnapshot(c.snapshot(b, a))
+	a.runOnce()
 	a.apply()
 	require.Zero(t, a.line.Epoch())
 	require.False(t, p.Answered())
 	require.EqualValues(t, 1, a.line.Current(), "the next sequencer's revisions are not exposed")
 	c.settle()
-	p.failed(t, ErrLeaderChanged)
+	p.requireFailure(t, ErrLeaderChanged)
 	c.judge()
 }
 
-// TestStalled: the duration of a log write is visible while the write is in progress.
-func TestStalled(t *testing.T) {
+// TestLogWriteDurationIsVisibleInProgress: the duration of a log write is visible while the write is in progress.
+func TestLogWriteDurationIsVisibleInProgress(t *testing.T) {
 	var blocking atomic.Bool
 	entered, release := make(chan struct{}), make(chan struct{})
 	fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -256,13 +256,13 @@ func TestStalled(t *testing.T) {
 // TestAppendsAmongSnapshots sends a replica new entries, a second snapshot and more entries while it is restoring a
 // first snapshot. Everything must reach the log in order.
 func TestAppendsAmongSnapshots(t *testing.T) {
-	c, leader, lags := lagging(t)
-	defer c.end()
+	c, leader, lags := newLaggingCluster(t)
+	defer c.closeAll()
 	term := leader.group.rn.BasicStatus().GetTerm()
 	propose := func() {
 		p := leader.propose(put("k", "more"))
-		c.calm(c.nodes[0], c.nodes[1])
-		p.succeeded(t)
+		c.runUntilIdle(c.nodes[0], c.nodes[1])
+		p.requireSuccess(t)
 	}
 	// step sends the leader's entry index+1 to the lagging replica.
 	step := func(index uint64) {
@@ -274,13 +274,13 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 			Type: raftpb.MsgApp.Enum(), From: proto.Uint64(1), To: proto.Uint64(3), Term: &term,
 			Index: &index, LogTerm: &before, Commit: &index, Entries: []*raftpb.Entry{proto.Clone(entries[0]).(*raftpb.Entry)},
 		})
-		lags.turn()
+		lags.runOnce()
 	}
 
 	s := c.snapshot(leader, lags)
 	first := s.message.GetSnapshot().GetMetadata().GetIndex()
-	lags.take(s)
-	lags.turn()
+	lags.receiveSnapshot(s)
+	lags.runOnce()
 	c.cut[13], c.cut[23], c.cut[31], c.cut[32] = true, true, true, true
 	propose()
 	propose()
@@ -294,8 +294,8 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 	c.net = nil
 	second := s.message.GetSnapshot().GetMetadata().GetIndex()
 	require.Greater(t, second, first+1)
-	lags.take(s)
-	lags.turn()
+	lags.receiveSnapshot(s)
+	lags.runOnce()
 	propose()
 	step(second)
 	require.Equal(t, 2, lags.group.restoring)
@@ -304,7 +304,7 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 	var order []uint64
 	for lags.group.restoring > 0 {
 		lags.apply()
-		lags.turn()
+		lags.runOnce()
 		for len(lags.writer.queue) > 0 {
 			order = append(order, lags.writer.queue[0].msg.GetSnapshot().GetMetadata().GetIndex())
 			lags.writer.write(lags.writer.queue[:1])
@@ -312,7 +312,7 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 		}
 	}
 	require.Equal(t, []uint64{first, 0, second, 0}, order)
-	lags.turn()
+	lags.runOnce()
 	last, err := lags.log.LastIndex()
 	require.NoError(t, err)
 	require.Equal(t, second+1, last)
@@ -336,24 +336,24 @@ func (n *node) applyAll() {
 				require.NoError(n.c.t, err)
 				applied = true
 			case <-n.group.inbox.wake:
-				n.turn()
+				n.runOnce()
 			}
 		}
-		n.turn()
+		n.runOnce()
 	}
 }
 
-// calmBut runs the cluster for a while, but does not let the given node apply entries. It drops messages to
+// runWithoutApplyOn runs the cluster for a while, but does not let the given node apply entries. It drops messages to
 // replicas outside the cluster.
-func (c *cluster) calmBut(but *node) {
+func (c *cluster) runWithoutApplyOn(but *node) {
 	for range 300 {
 		c.net = slices.DeleteFunc(c.net, func(p packet) bool { return p.to > uint64(len(c.nodes)) })
 		if len(c.net) > 0 {
 			c.deliver(false)
 		}
 		for _, n := range c.nodes {
-			for n.hasMail() || len(n.writer.queue) > 0 {
-				n.turn()
+			for n.hasInput() || len(n.writer.queue) > 0 {
+				n.runOnce()
 				if len(n.writer.queue) > 0 {
 					n.write()
 				}
@@ -368,16 +368,16 @@ func (c *cluster) calmBut(but *node) {
 	}
 }
 
-// TestConfChangeBehindSnapshot adds a learner and removes it again. A lagging replica learns of the removal from a
+// TestConfChangeSupersededBySnapshot adds a learner and removes it again. A lagging replica learns of the removal from a
 // snapshot, before it has applied the addition. Applying the addition late must not bring the learner back.
-func TestConfChangeBehindSnapshot(t *testing.T) {
+func TestConfChangeSupersededBySnapshot(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
-	defer c.end()
+	defer c.closeAll()
 	leader, lags := c.elect(1), c.nodes[2]
 	change := func(kind ConfChange, id uint64) {
 		leader.group.ProposeConfChange(leader.group.Replicas(), kind, id, []byte("row"))
-		leader.turn()
-		c.calmBut(lags)
+		leader.runOnce()
+		c.runWithoutApplyOn(lags)
 	}
 	lags.applyAll()
 	three := leader.group.Replicas()
@@ -399,13 +399,13 @@ func TestConfChangeBehindSnapshot(t *testing.T) {
 	require.Equal(t, three, leader.group.Replicas())
 	for i := range 5 {
 		p := leader.propose(put("k", i))
-		c.calmBut(lags)
-		p.succeeded(t)
+		c.runWithoutApplyOn(lags)
+		p.requireSuccess(t)
 	}
 	leader.truncate()
 	clear(c.cut)
-	lags.take(c.snapshot(leader, lags))
-	lags.turn()
+	lags.receiveSnapshot(c.snapshot(leader, lags))
+	lags.runOnce()
 	require.Equal(t, 1, lags.group.restoring)
 	// Apply the configuration change but hold back the snapshot, to see what a crash between the two would leave.
 	tasks := lags.group.applier.queue
@@ -417,12 +417,12 @@ func TestConfChangeBehindSnapshot(t *testing.T) {
 	require.Equal(t, three, lags.group.Replicas(), "raft has the snapshot's configuration")
 	lags.group.applier.queue = tasks[last:]
 	lags.applyAll()
-	c.calmBut(nil)
+	c.runWithoutApplyOn(nil)
 	require.Equal(t, three, lags.configuration())
 	require.Equal(t, three, lags.group.Replicas())
 
 	change(AddLearner, 5)
-	c.calmBut(nil)
+	c.runWithoutApplyOn(nil)
 	require.Equal(t, []uint64{5}, leader.group.Replicas().Learners)
 	require.Equal(t, leader.group.Replicas(), lags.group.Replicas())
 	require.Equal(t, leader.configuration(), lags.configuration())

@@ -16,21 +16,21 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// endsLater is a context that reports cancellation after a given number of calls of Err.
-type endsLater struct {
+// countdownContext is a context that reports cancellation after a given number of calls of Err.
+type countdownContext struct {
 	context.Context
-	asks int
+	callsLeft int
 }
 
-func (c *endsLater) Err() error {
-	if c.asks--; c.asks < 0 {
+func (c *countdownContext) Err() error {
+	if c.callsLeft--; c.callsLeft < 0 {
 		return context.Canceled
 	}
 	return nil
 }
 
-// current returns the values that were current at the given time. It reads both the history and the state.
-func (m *member) current(at time.Time) map[string]string {
+// valuesAt returns the values that were current at the given time. It reads both the history and the state.
+func (m *member) valuesAt(at time.Time) map[string]string {
 	m.t.Helper()
 	made := map[int64]time.Time{}
 	for _, v := range m.h.all {
@@ -47,15 +47,15 @@ func (m *member) current(at time.Time) map[string]string {
 		return nil
 	}
 	require.NoError(m.t, m.history.ReadSince(m.t.Context(), all, at, add))
-	for key := range m.h.now {
+	for key := range m.h.current {
 		require.NoError(m.t, m.store.History(m.t.Context(), []byte(key), add))
 	}
 	return now
 }
 
-// TestCutEndsEarly interrupts the history while it is dropping old versions to save space. The interruption falls
+// TestInterruptedCutKeepsKeysDeleted interrupts the history while it is dropping old versions to save space. The interruption falls
 // between a deleted key's tombstone and its last value. The key must not reappear.
-func TestCutEndsEarly(t *testing.T) {
+func TestInterruptedCutKeepsKeysDeleted(t *testing.T) {
 	const rowsPerRead = 1 << 12
 	h := newTimeline(6)
 	m := newMember(t, h, func(cfg *history.Config) { cfg.Limits.MaxBytes = 150 << 10 })
@@ -69,7 +69,7 @@ func TestCutEndsEarly(t *testing.T) {
 	}
 	for i := range 1500 {
 		key := fmt.Sprintf("/registry/pods/%04d", i)
-		for write(key); h.now[key].value != deleted; {
+		for write(key); h.current[key].value != deleted; {
 			write(key)
 		}
 	}
@@ -78,7 +78,7 @@ func TestCutEndsEarly(t *testing.T) {
 		bring()
 		var last mvcc.Version
 		n := 0
-		require.NoError(t, m.history.Read(t.Context(), all, time.Time{}, always, func(v *mvcc.Version) error {
+		require.NoError(t, m.history.Read(t.Context(), all, time.Time{}, farFuture, func(v *mvcc.Version) error {
 			if n++; n == rowsPerRead+1 {
 				between = last.Tombstone && string(last.Key) == string(v.Key)
 			}
@@ -98,12 +98,12 @@ func TestCutEndsEarly(t *testing.T) {
 				want[v.key] = v.value
 			}
 		}
-		require.Equal(t, want, m.current(since))
+		require.Equal(t, want, m.valuesAt(since))
 	}
 	ended := 0
 	for asks := 0; ; asks++ {
 		forgotten := m.history.SlotTrims.Load()
-		err := m.history.Trim(&endsLater{t.Context(), asks})
+		err := m.history.Trim(&countdownContext{t.Context(), asks})
 		if err == nil {
 			break
 		}
@@ -117,9 +117,9 @@ func TestCutEndsEarly(t *testing.T) {
 	right()
 }
 
-// storm writes n random values to a few keys, and scrubs the old versions into the history. The clock jumps back every
+// writeBurst writes n random values to a few keys, and scrubs the old versions into the history. The clock jumps back every
 // 40 writes.
-func (m *member) storm(n int) {
+func (m *member) writeBurst(n int) {
 	m.t.Helper()
 	for i := range n {
 		after := 100 * time.Millisecond
@@ -133,19 +133,19 @@ func (m *member) storm(n int) {
 	m.scrub(1000, nil)
 }
 
-// TestCutWhereClocksDiffer trims the history to its size limit while timestamps often jump backwards. The remaining
+// TestCutWithClockSkew trims the history to its size limit while timestamps often jump backwards. The remaining
 // history must have no gaps.
-func TestCutWhereClocksDiffer(t *testing.T) {
+func TestCutWithClockSkew(t *testing.T) {
 	h := newTimeline(7)
 	m := newMember(t, h, func(cfg *history.Config) { cfg.Limits.MaxBytes = 100 << 10 })
 	for range 30 {
-		m.storm(100)
+		m.writeBurst(100)
 		require.NoError(t, m.history.Trim(t.Context()))
 		for i := range 7 {
 			m.checkComplete(fmt.Sprintf("/registry/pods/%d", i))
 		}
 	}
-	require.Greater(t, len(m.read(all, time.Time{}, always, false)), 50)
+	require.Greater(t, len(m.read(all, time.Time{}, farFuture, false)), 50)
 	require.Greater(t, m.history.SlotTrims.Load(), int64(10))
 }
 
@@ -172,7 +172,7 @@ func TestUnknownFreeSpace(t *testing.T) {
 	m.close()
 	m.cfg.FS, m.cfg.Limits.MaxBytes = unmeasuredDisk{m.fs}, 300<<10
 	m.open()
-	m.storm(1000)
+	m.writeBurst(1000)
 	require.Zero(t, m.history.FailedSaves.Load())
 
 	require.NoError(t, m.history.Trim(t.Context()))
@@ -182,13 +182,13 @@ func TestUnknownFreeSpace(t *testing.T) {
 	require.LessOrEqual(t, int64(used), m.cfg.Limits.MaxBytes)
 }
 
-// TestNoCut covers a slot (ten minutes of history) that exceeds the size limit. Trim normally deletes only the oldest
+// TestTrimDeletesWholeSlotIfCutFails covers a slot (ten minutes of history) that exceeds the size limit. Trim normally deletes only the oldest
 // part of the slot. If the disk is too full or the slot is unreadable, Trim must delete the whole slot.
-func TestNoCut(t *testing.T) {
+func TestTrimDeletesWholeSlotIfCutFails(t *testing.T) {
 	for name, left := range map[string]uint64{"small disk": 512<<20 + 50<<10, "bad sectors": 1 << 30, "nothing": 1 << 30} {
 		t.Run(name, func(t *testing.T) {
 			m := newMember(t, newTimeline(8), nil)
-			m.storm(1000)
+			m.writeBurst(1000)
 			require.NoError(t, m.state.Flush()) // Flush, or the restart would replay the whole log.
 			m.close()
 			m.cfg.FS, m.cfg.Limits.MaxBytes = &smallDisk{FS: m.fs, left: left}, 300<<10
@@ -211,8 +211,8 @@ func TestNoCut(t *testing.T) {
 	}
 }
 
-// TestOnlyOne enables the history for a single resource, and checks that all its versions go into one table.
-func TestOnlyOne(t *testing.T) {
+// TestSingleResourceUsesOneTable enables the history for a single resource, and checks that all its versions go into one table.
+func TestSingleResourceUsesOneTable(t *testing.T) {
 	h := newTimeline(9)
 	m := newMember(t, h, func(cfg *history.Config) {
 		cfg.Limits.MaxBytes = 0
@@ -227,11 +227,11 @@ func TestOnlyOne(t *testing.T) {
 		return nil
 	}))
 	m.open()
-	m.storm(500)
+	m.writeBurst(500)
 	m.history.TrimIfOverLimit(t.Context())
 	require.NoError(t, m.history.Trim(t.Context()))
 	since, _ := m.checkComplete("/registry/pods/1")
 	require.True(t, since.IsZero())
-	require.Greater(t, len(m.read(all, time.Time{}, always, false)), 400)
+	require.Greater(t, len(m.read(all, time.Time{}, farFuture, false)), 400)
 	require.Equal(t, 1, tables)
 }

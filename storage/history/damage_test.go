@@ -17,9 +17,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// checkReplaced damages a history's files that match pattern. The next start must move the history's directory aside
+// checkDamagedHistoryIsReplaced damages a history's files that match pattern. The next start must move the history's directory aside
 // and create an empty history.
-func checkReplaced(t *testing.T, pattern string, damage func(path string) error) {
+func checkDamagedHistoryIsReplaced(t *testing.T, pattern string, damage func(path string) error) {
 	t.Helper()
 	h, dir := newTimeline(3), filepath.Join(t.TempDir(), "history")
 	m := newMember(t, h, func(c *history.Config) { c.Dir, c.FS = dir, engine.OSFS() })
@@ -44,19 +44,19 @@ func checkReplaced(t *testing.T, pattern string, damage func(path string) error)
 	replacement, err := history.Open(m.cfg)
 	require.NoError(t, err)
 	m.history = replacement
-	require.Empty(t, m.read(all, time.Time{}, always, false))
+	require.Empty(t, m.read(all, time.Time{}, farFuture, false))
 	require.Empty(t, replacement.Covered(mvcc.CoreGroup))
 	require.DirExists(t, dir+".damaged")
 }
 
-func TestMissingTable(t *testing.T) { checkReplaced(t, "*.sst", os.Remove) }
+func TestMissingTable(t *testing.T) { checkDamagedHistoryIsReplaced(t, "*.sst", os.Remove) }
 
 func TestTruncatedTable(t *testing.T) {
-	checkReplaced(t, "*.sst", func(path string) error { return os.Truncate(path, 10) })
+	checkDamagedHistoryIsReplaced(t, "*.sst", func(path string) error { return os.Truncate(path, 10) })
 }
 
 func TestCorruptBlock(t *testing.T) {
-	checkReplaced(t, "*.sst", func(path string) error {
+	checkDamagedHistoryIsReplaced(t, "*.sst", func(path string) error {
 		table, err := os.ReadFile(path)
 		if err != nil {
 			return err
@@ -67,7 +67,7 @@ func TestCorruptBlock(t *testing.T) {
 }
 
 func TestCorruptManifest(t *testing.T) {
-	checkReplaced(t, "MANIFEST-*", func(path string) error {
+	checkDamagedHistoryIsReplaced(t, "MANIFEST-*", func(path string) error {
 		manifest, err := os.ReadFile(path)
 		if err != nil {
 			return err

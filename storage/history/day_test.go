@@ -29,7 +29,7 @@ type workload struct {
 
 	rev      int64
 	versions int
-	plain    int64
+	rawBytes int64
 }
 
 func (d *workload) write(key string, change func(*mvcc.Effects)) {
@@ -43,7 +43,7 @@ func (d *workload) write(key string, change func(*mvcc.Effects)) {
 	}
 	require.NoError(d.b, d.batch.Add(uint64(d.rev), 1, e.Bytes()))
 	d.versions++
-	d.plain += int64(len(key))
+	d.rawBytes += int64(len(key))
 	if d.size++; d.size == 50 {
 		d.flush()
 	}
@@ -76,7 +76,7 @@ func (d *workload) put(key, kind string, obj interface{ Marshal() ([]byte, error
 	value, err := u.Marshal()
 	require.NoError(d.b, err)
 	value = append([]byte("k8s\x00"), value...)
-	d.plain += int64(len(value))
+	d.rawBytes += int64(len(value))
 	d.write(key, func(e *mvcc.Effects) { e.Put(0, []byte(key), mvcc.Head{Create: d.rev, Version: 1}, 0, value) })
 }
 
@@ -224,9 +224,9 @@ func BenchmarkDay(b *testing.B) {
 		require.NoError(b, err)
 		require.GreaterOrEqual(b, int(usage["pods"].Versions), deployments*replicas*updates*4)
 		b.ReportMetric(float64(d.versions), "versions")
-		b.ReportMetric(float64(d.plain)/(1<<20), "plain-MiB")
+		b.ReportMetric(float64(d.rawBytes)/(1<<20), "plain-MiB")
 		b.ReportMetric(float64(disk)/(1<<20), "MiB")
-		b.ReportMetric(100*float64(disk)/float64(d.plain), "%plain")
+		b.ReportMetric(100*float64(disk)/float64(d.rawBytes), "%plain")
 		require.NoError(b, a.Close())
 		require.NoError(b, state.Close())
 	}

@@ -20,7 +20,7 @@ import (
 // versions that are missing outside those intervals.
 func (m *member) checkCovered() (missing int) {
 	m.t.Helper()
-	there := m.read(all, time.Time{}, always, true)
+	there := m.read(all, time.Time{}, farFuture, true)
 	covered := m.history.Covered(mvcc.CoreGroup)
 	newer := map[string]int64{}
 	for _, v := range slices.Backward(m.h.all) {
@@ -36,9 +36,9 @@ func (m *member) checkCovered() (missing int) {
 	return missing
 }
 
-// TestBegunLater creates a history after some versions have already been scrubbed. The history must not claim to have
+// TestHistoryEnabledAfterScrub creates a history after some versions have already been scrubbed. The history must not claim to have
 // those versions.
-func TestBegunLater(t *testing.T) {
+func TestHistoryEnabledAfterScrub(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
 	for range 2 {
@@ -59,9 +59,9 @@ func TestBegunLater(t *testing.T) {
 	require.Len(t, m.history.Covered(mvcc.CoreGroup), 1)
 }
 
-// TestPartFails scrubs one revision in several parts, and makes the history fail to store one part. The history must
+// TestFailedScrubPartLeavesGap scrubs one revision in several parts, and makes the history fail to store one part. The history must
 // report the revision as incomplete, although the later parts succeed.
-func TestPartFails(t *testing.T) {
+func TestFailedScrubPartLeavesGap(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
 	m.close()
@@ -86,7 +86,7 @@ func TestPartFails(t *testing.T) {
 	m.scrub(1, nil)
 	require.EqualValues(t, 1, m.history.FailedSaves.Load())
 	require.Positive(t, m.checkCovered())
-	require.Len(t, m.read(all, time.Time{}, always, false), int(m.history.Versions.Load()))
+	require.Len(t, m.read(all, time.Time{}, farFuture, false), int(m.history.Versions.Load()))
 	h.write(time.Minute, keys...)
 	h.compact(h.rev)
 	m.apply()
@@ -95,8 +95,8 @@ func TestPartFails(t *testing.T) {
 	require.Equal(t, missing, m.checkCovered())
 }
 
-// TestClocksDiffer covers revision times that are ahead of the member's clock, and times that go backwards.
-func TestClocksDiffer(t *testing.T) {
+// TestClockSkew covers revision times that are ahead of the member's clock, and times that go backwards.
+func TestClockSkew(t *testing.T) {
 	t.Run("ahead", func(t *testing.T) {
 		h := newTimeline(1)
 		m := newMember(t, h, nil)
@@ -140,7 +140,7 @@ func TestClocksDiffer(t *testing.T) {
 // TestLimitsChange restarts a member with different limits. If the earlier limits made the history drop some
 // versions, the history must not claim to have those versions after the restart.
 func TestLimitsChange(t *testing.T) {
-	m := newRetaining(t)
+	m := newRetentionFixture(t)
 	long := history.Limits{Retention: 3 * day, MaxBytes: 1 << 30}
 	short := history.Limits{Retention: 2 * time.Hour, MaxBytes: 1 << 30}
 	for i, limits := range []map[string]history.Limits{
@@ -169,7 +169,7 @@ func TestLimitsChange(t *testing.T) {
 // A member starts before its clock is set. Afterwards, the history must not claim to have the versions that it deleted.
 func TestStartWithUnsetClock(t *testing.T) {
 	m := newMember(t, newTimeline(7), func(cfg *history.Config) { cfg.Limits.MaxBytes = 100 << 10 })
-	m.storm(500)
+	m.writeBurst(500)
 	require.NoError(t, m.history.Trim(t.Context()))
 	before, _ := m.history.Since(all)
 	require.NotZero(t, before)

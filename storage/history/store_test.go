@@ -42,20 +42,20 @@ func (v *version) String() string {
 
 // timeline is the log of one group, together with all versions that the log creates.
 type timeline struct {
-	log  [][]byte
-	all  []*version
-	now  map[string]*version
-	rev  int64
-	time time.Time
-	rng  *rand.Rand
+	log     [][]byte
+	all     []*version
+	current map[string]*version
+	rev     int64
+	time    time.Time
+	rng     *rand.Rand
 
 	compacted int64
-	// timeless is set if changes have no times, as in a cluster with members of earlier releases.
-	timeless bool
+	// noTimestamps is set if changes have no times, as in a cluster with members of earlier releases.
+	noTimestamps bool
 }
 
 func newTimeline(seed uint64) *timeline {
-	return &timeline{now: map[string]*version{}, rev: 1, time: time.Unix(1_800_000_000, 0), rng: rand.New(rand.NewPCG(seed, 7))}
+	return &timeline{current: map[string]*version{}, rev: 1, time: time.Unix(1_800_000_000, 0), rng: rand.New(rand.NewPCG(seed, 7))}
 }
 
 // write advances the time, and adds a revision that changes the given keys.
@@ -67,12 +67,12 @@ func (h *timeline) writeValue(after time.Duration, value func() string, keys ...
 	h.time = h.time.Add(after)
 	h.rev++
 	e := mvcc.NewEffects(nil)
-	if !h.timeless {
+	if !h.noTimestamps {
 		e.Time(h.time.UnixMilli())
 	}
 	e.Revision(h.rev)
 	for sub, key := range keys {
-		before := h.now[key]
+		before := h.current[key]
 		v := &version{rev: mvcc.Revision{Main: h.rev, Sub: int64(sub)}, at: h.time, key: key}
 		if before != nil {
 			before.replacedAt = h.time
@@ -84,7 +84,7 @@ func (h *timeline) writeValue(after time.Duration, value func() string, keys ...
 			v.value = value()
 			e.Put(int64(sub), []byte(key), mvcc.Head{Create: h.rev, Version: 1}, 0, []byte(v.value))
 		}
-		h.now[key] = v
+		h.current[key] = v
 		h.all = append(h.all, v)
 	}
 	h.log = append(h.log, e.Bytes())
@@ -186,7 +186,7 @@ func (m *member) crash(fs *engine.MemFS) {
 	m.apply()
 }
 
-func (m *member) crashed() *engine.MemFS {
+func (m *member) crashClone() *engine.MemFS {
 	return m.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: m.h.rng.IntN(101), RNG: m.h.rng})
 }
 
@@ -207,7 +207,7 @@ func (m *member) read(span mvcc.Span, from, to time.Time, withState bool) (all [
 	}
 	require.NoError(m.t, m.history.Read(m.t.Context(), span, from, to, add))
 	if withState {
-		for key := range m.h.now {
+		for key := range m.h.current {
 			if span.Contains([]byte(key)) && !strings.Contains(key, "/events/") {
 				require.NoError(m.t, m.store.History(m.t.Context(), []byte(key), add))
 			}
@@ -232,17 +232,17 @@ func (h *timeline) want(filter func(*version) bool) (all []string) {
 }
 
 var (
-	always = time.Unix(1<<31, 0)
-	all    = mvcc.Span{}
+	farFuture = time.Unix(1<<31, 0)
+	all       = mvcc.Span{}
 )
 
 func prefix(p string) mvcc.Span {
 	return mvcc.Span{Key: []byte(p), End: append([]byte(p[:len(p)-1]), p[len(p)-1]+1)}
 }
 
-// TestWhole crashes members during scrubs. The members scrub at different times. In the end, each member's
+// TestCompleteAfterCrashesDuringScrub crashes members during scrubs. The members scrub at different times. In the end, each member's
 // history must contain every freed version exactly once.
-func TestWhole(t *testing.T) {
+func TestCompleteAfterCrashesDuringScrub(t *testing.T) {
 	seeds := uint64(40)
 	if testing.Short() {
 		seeds = 5
@@ -274,28 +274,28 @@ func TestWhole(t *testing.T) {
 					var left *engine.MemFS
 					m.scrub(1+h.rng.IntN(30), func() bool {
 						if steps--; steps == 0 {
-							left = m.crashed()
+							left = m.crashClone()
 						}
 						return steps != 0
 					})
 					if left != nil {
 						m.crash(left)
 					} else if h.rng.IntN(3) == 0 {
-						m.crash(m.crashed())
+						m.crash(m.crashClone())
 					}
 				}
 			}
 			for _, m := range members {
 				m.scrub(1000, nil)
 				// Crash once more, to check that the scrubbed versions were stored durably in the history.
-				m.crash(m.crashed())
+				m.crash(m.crashClone())
 				m.scrub(1000, nil)
 				is := func(prefix string) func(*version) bool {
 					return func(v *version) bool {
 						return strings.HasPrefix(v.key, prefix) && !strings.Contains(v.key, "/events/")
 					}
 				}
-				require.Equal(t, h.want(is("")), m.read(all, time.Time{}, always, true))
+				require.Equal(t, h.want(is("")), m.read(all, time.Time{}, farFuture, true))
 				require.Equal(t, h.want(is("/registry/pods/a/3")),
 					m.read(mvcc.SpanOf([]byte("/registry/pods/a/3"), nil), h.time.Add(-10*day), h.time, true))
 				require.Equal(t, h.want(is("/registry/pods/")),
@@ -307,7 +307,7 @@ func TestWhole(t *testing.T) {
 					require.Zero(t, covered[0].From)
 					require.Equal(t, to, covered[0].To)
 				}
-				there := m.read(all, time.Time{}, always, false)
+				there := m.read(all, time.Time{}, farFuture, false)
 				usage, err := m.history.Usage(t.Context())
 				require.NoError(t, err)
 				disk, err := m.history.DiskUsage()
@@ -333,23 +333,23 @@ func TestWhole(t *testing.T) {
 	}
 }
 
-// retaining is a member whose resources have different retention periods.
-type retaining struct {
+// retentionFixture is a member whose resources have different retention periods.
+type retentionFixture struct {
 	*member
 	start time.Time
 }
 
-func newRetaining(t *testing.T) *retaining {
+func newRetentionFixture(t *testing.T) *retentionFixture {
 	t.Helper()
 	h := newTimeline(1)
-	return &retaining{start: h.time, member: newMember(t, h, func(cfg *history.Config) {
+	return &retentionFixture{start: h.time, member: newMember(t, h, func(cfg *history.Config) {
 		cfg.Resources["pods"] = history.Limits{Retention: 2 * time.Hour, MaxBytes: 1 << 30}
 		cfg.Resources["secrets"] = history.Limits{Retention: 3 * day, MaxBytes: 1 << 30}
 	})}
 }
 
 // simulate runs the given number of hours of writes and compactions.
-func (m *retaining) simulate(hours int) {
+func (m *retentionFixture) simulate(hours int) {
 	m.t.Helper()
 	h := m.h
 	for i := range hours * 4 {
@@ -371,7 +371,7 @@ func (m *member) checkComplete(key string) (since time.Time, got []string) {
 	m.t.Helper()
 	since, ok := m.history.Since(mvcc.SpanOf([]byte(key), nil))
 	require.True(m.t, ok)
-	got = m.read(mvcc.SpanOf([]byte(key), nil), time.Time{}, always, true)
+	got = m.read(mvcc.SpanOf([]byte(key), nil), time.Time{}, farFuture, true)
 	for _, v := range m.h.want(func(v *version) bool {
 		// Tombstones from before the start of the history are not required.
 		return v.key == key && (v.replacedAt.IsZero() || v.replacedAt.After(since)) && (v.value != deleted || v.at.After(since))
@@ -382,7 +382,7 @@ func (m *member) checkComplete(key string) (since time.Time, got []string) {
 }
 
 // checkAge checks that key's history reaches back to the time now-ago, and is complete from that time on.
-func (m *retaining) checkAge(key string, ago time.Duration) {
+func (m *retentionFixture) checkAge(key string, ago time.Duration) {
 	m.t.Helper()
 	since, got := m.checkComplete(key)
 	if first := m.h.time.Add(-ago); first.After(m.start) {
@@ -404,17 +404,17 @@ var retentions = map[string]time.Duration{
 	"/registry/nodes/slow": day, "/registry/pods/slow": 2 * time.Hour, "/registry/secretsx/a": day,
 }
 
-func (m *retaining) check() {
+func (m *retentionFixture) check() {
 	m.t.Helper()
 	for key, ago := range retentions {
 		m.checkAge(key, ago)
 	}
 }
 
-// TestRetentionKilled kills a member at each file operation while Trim deletes expired versions. After each crash, the
+// TestCrashDuringTrim kills a member at each file operation while Trim deletes expired versions. After each crash, the
 // history must report correctly how far back it reaches. The next Trim must finish the deletion.
-func TestRetentionKilled(t *testing.T) {
-	m := newRetaining(t)
+func TestCrashDuringTrim(t *testing.T) {
+	m := newRetentionFixture(t)
 	m.simulate(8)
 	require.NoError(t, m.state.Flush()) // Flush, or the restart would replay the whole log.
 	before := m.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: m.h.rng})
@@ -456,7 +456,7 @@ func TestRetentionKilled(t *testing.T) {
 // TestRetention checks the retention periods of individual resources, and the common period that applies to all other
 // keys.
 func TestRetention(t *testing.T) {
-	m := newRetaining(t)
+	m := newRetentionFixture(t)
 	check, have := m.check, m.checkAge
 	round := func(hours int) {
 		m.simulate(hours)
@@ -472,7 +472,7 @@ func TestRetention(t *testing.T) {
 	check()
 	_, ok := m.history.Since(all)
 	require.False(t, ok, "the span includes events, which have no history")
-	m.crash(m.crashed())
+	m.crash(m.crashClone())
 	check()
 	require.NoError(t, m.history.Trim(t.Context()))
 	check()
@@ -484,7 +484,7 @@ func TestRetention(t *testing.T) {
 	m.history, err = history.Open(m.cfg)
 	require.NoError(t, err)
 	require.NoError(t, m.history.Trim(t.Context()))
-	require.Empty(t, m.read(mvcc.SpanOf([]byte("/registry/nodes/a"), nil), time.Time{}, always, false))
+	require.Empty(t, m.read(mvcc.SpanOf([]byte("/registry/nodes/a"), nil), time.Time{}, farFuture, false))
 	have("/registry/secrets/a", day)
 	since, ok := m.history.Since(prefix("/registry/pods/"))
 	require.True(t, ok)
@@ -509,7 +509,7 @@ func TestMaxBytes(t *testing.T) {
 		}, key)
 	}
 	size := func(span mvcc.Span) (n int) {
-		for _, v := range m.read(span, time.Time{}, always, false) {
+		for _, v := range m.read(span, time.Time{}, farFuture, false) {
 			n += len(v) // Random digits do not compress.
 		}
 		return n
@@ -547,9 +547,9 @@ func (h *timeline) randomDigits(n int) string {
 	return b.String()
 }
 
-// TestStorm exceeds the size limit with a short burst of writes. The history must keep the newest versions, and report
+// TestWriteBurstOverSizeLimit exceeds the size limit with a short burst of writes. The history must keep the newest versions, and report
 // correctly how far back it reaches.
-func TestStorm(t *testing.T) {
+func TestWriteBurstOverSizeLimit(t *testing.T) {
 	const most = 400 << 10
 	for name, keys := range map[string]int{"few objects": 3, "many objects": 1000} {
 		// Test the overall size limit, and then a size limit for pods alone.
@@ -583,7 +583,7 @@ func TestStorm(t *testing.T) {
 					cuts++
 					require.True(t, since.Before(h.time), "%s, and now it is %s", since, h.time)
 					got, size := map[string]bool{}, 0
-					for _, v := range m.read(prefix("/registry/pods/"), time.Time{}, always, true) {
+					for _, v := range m.read(prefix("/registry/pods/"), time.Time{}, farFuture, true) {
 						got[v] = true
 					}
 					for _, v := range h.want(func(v *version) bool {
@@ -591,7 +591,7 @@ func TestStorm(t *testing.T) {
 					}) {
 						require.True(t, got[v], v)
 					}
-					for _, v := range m.read(prefix("/registry/pods/"), time.Time{}, always, false) {
+					for _, v := range m.read(prefix("/registry/pods/"), time.Time{}, farFuture, false) {
 						size += len(v)
 					}
 					require.Greater(t, size, most/2)
@@ -609,16 +609,16 @@ func TestStorm(t *testing.T) {
 				require.NoError(t, err)
 				require.LessOrEqual(t, disk, uint64(most)+4<<10)
 				require.Less(t, usage["pods"].Bytes, int64(3*most))
-				m.crash(m.crashed())
+				m.crash(m.crashClone())
 				m.checkComplete("/registry/pods/1")
 			})
 		}
 	}
 }
 
-// TestMakeRoom has one scrub copy far more data into the history than the size limit allows. Disk usage must stay near
+// TestSizeLimitDuringLargeScrub has one scrub copy far more data into the history than the size limit allows. Disk usage must stay near
 // the limit throughout.
-func TestMakeRoom(t *testing.T) {
+func TestSizeLimitDuringLargeScrub(t *testing.T) {
 	const most = 400 << 10
 	h := newTimeline(5)
 	m := newMember(t, h, func(cfg *history.Config) { cfg.Limits.MaxBytes = most })
@@ -637,13 +637,13 @@ func TestMakeRoom(t *testing.T) {
 	})
 	require.Greater(t, largest, uint64(most))
 	require.Less(t, largest, uint64(most+most/2))
-	require.Greater(t, len(m.read(all, time.Time{}, always, false)), 100)
+	require.Greater(t, len(m.read(all, time.Time{}, farFuture, false)), 100)
 	m.checkComplete("/registry/pods/1")
 }
 
-// TestFailure makes the history's disk writes fail from some point on. Scrubs must continue, and the history must
+// TestDiskFailureDoesNotStopScrub makes the history's disk writes fail from some point on. Scrubs must continue, and the history must
 // report its gaps.
-func TestFailure(t *testing.T) {
+func TestDiskFailureDoesNotStopScrub(t *testing.T) {
 	for fails := range 60 {
 		h := newTimeline(uint64(fails))
 		var count atomic.Int64
@@ -675,7 +675,7 @@ func TestFailure(t *testing.T) {
 		h.compact(h.rev)
 		m.apply()
 		m.scrub(5, nil)
-		got := m.read(all, time.Time{}, always, true)
+		got := m.read(all, time.Time{}, farFuture, true)
 		covered := func(rev int64) bool {
 			return slices.ContainsFunc(m.history.Covered(mvcc.CoreGroup), func(i history.Interval) bool { return i.From < rev && rev <= i.To })
 		}
@@ -688,12 +688,12 @@ func TestFailure(t *testing.T) {
 	}
 }
 
-// TestTimeless checks that the history skips revisions that have no recorded time, and does not count them as lost.
+// TestRevisionsWithoutTimeAreSkipped checks that the history skips revisions that have no recorded time, and does not count them as lost.
 // Later revisions with times must be kept.
-func TestTimeless(t *testing.T) {
+func TestRevisionsWithoutTimeAreSkipped(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
-	for _, h.timeless = range []bool{true, false} {
+	for _, h.noTimestamps = range []bool{true, false} {
 		require.Zero(t, m.history.Versions.Load())
 		for range 20 {
 			h.write(time.Minute, "/registry/pods/a")
@@ -707,8 +707,8 @@ func TestTimeless(t *testing.T) {
 	require.Positive(t, m.history.Versions.Load())
 }
 
-// TestDamaged checks that an unreadable history is moved aside, and a new one begins.
-func TestDamaged(t *testing.T) {
+// TestUnreadableHistoryIsMovedAside checks that an unreadable history is moved aside, and a new one begins.
+func TestUnreadableHistoryIsMovedAside(t *testing.T) {
 	h := newTimeline(3)
 	m := newMember(t, h, nil)
 	for range 20 {
@@ -729,7 +729,7 @@ func TestDamaged(t *testing.T) {
 		}
 	}
 	m.open()
-	require.Empty(t, m.read(all, time.Time{}, always, false))
+	require.Empty(t, m.read(all, time.Time{}, farFuture, false))
 	names, err = m.fs.List("history.damaged")
 	require.NoError(t, err)
 	require.NotEmpty(t, names)

@@ -87,7 +87,7 @@ func filledFS(t *testing.T, formats group.Formats) *engine.MemFS {
 	return fs
 }
 
-func look(t *testing.T, fs engine.FS, dir string) *inspect.Dir {
+func openDir(t *testing.T, fs engine.FS, dir string) *inspect.Dir {
 	t.Helper()
 	d, err := inspect.Open(inspect.Config{Dir: dir, FS: fs})
 	require.NoError(t, err)
@@ -114,8 +114,8 @@ func keys(t *testing.T, d *inspect.Dir, span mvcc.Span, rev int64) (out []string
 	return out
 }
 
-func TestSound(t *testing.T) {
-	d := look(t, filledFS(t, 0), "data")
+func TestVerifyIntactDataDir(t *testing.T) {
+	d := openDir(t, filledFS(t, 0), "data")
 	require.Equal(t, "a", d.Identity().Name)
 	damage, verified := verify(t, d)
 	require.Empty(t, damage)
@@ -142,7 +142,7 @@ func TestSound(t *testing.T) {
 }
 
 func TestKeys(t *testing.T) {
-	d := look(t, filledFS(t, 0), "data")
+	d := openDir(t, filledFS(t, 0), "data")
 	require.Equal(t, []string{"/registry/leases/l=l@4", "/registry/pods/p=p3@9", "core=c3@8"}, keys(t, d, mvcc.Span{}, 0))
 	require.Equal(t, []string{"/registry/leases/l=l@4", "/registry/pods/p=p2@3"}, keys(t, d, mvcc.Span{}, 7))
 	require.Equal(t, []string{"/registry/pods/p=p2@3"}, keys(t, d, mvcc.SpanOf([]byte("/registry/p"), []byte("/registry/q")), 8))
@@ -200,26 +200,26 @@ func TestLostHistory(t *testing.T) {
 
 // A member refuses to start from a data directory whose volumes were emptied. Verify must report such a
 // directory as damaged.
-func TestEmptied(t *testing.T) {
+func TestEmptiedVolumesAreDamage(t *testing.T) {
 	fs := filledFS(t, 0)
 	for _, dir := range []string{"data/state", "data/raft"} {
 		require.NoError(t, errors.Join(fs.RemoveAll(dir), fs.MkdirAll(dir, 0o700)))
 	}
 	_, err := member.Open(t.Context(), memberConfig(t, fs, "data", 0))
 	require.ErrorContains(t, err, "has run before")
-	damage, _ := verify(t, look(t, fs, "data"))
+	damage, _ := verify(t, openDir(t, fs, "data"))
 	require.Len(t, damage, 1)
 	require.Contains(t, damage[0], "has run before")
 }
 
 // A partly applied entry does not count as damage.
-func TestUnfinished(t *testing.T) {
+func TestPartlyAppliedEntryIsNotDamage(t *testing.T) {
 	fs := filledFS(t, 0)
 	db, err := engine.Open(engine.Config{Dir: "data/state", FS: fs, CacheBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) }})
 	require.NoError(t, err)
 	require.NoError(t, db.Set(metaKey(byte(mvcc.CoreGroup), "unfinished"), binary.BigEndian.AppendUint64(nil, 10), engine.NoSync))
 	require.NoError(t, errors.Join(db.Flush(), db.Close()))
-	damage, groups := verify(t, look(t, fs, "data"))
+	damage, groups := verify(t, openDir(t, fs, "data"))
 	require.Empty(t, damage)
 	require.True(t, groups[0].PartlyApplied)
 	require.False(t, groups[1].PartlyApplied)
@@ -228,7 +228,7 @@ func TestUnfinished(t *testing.T) {
 // A migration can leave a gap in a key's versions. Such a gap is valid if core records a compaction that explains it.
 // But a member may stop before core has applied that compaction. So if core is behind the key's group, the gap must not
 // be reported as damage.
-func TestGapAheadOfCore(t *testing.T) {
+func TestVersionGapIsNotDamageIfCoreLags(t *testing.T) {
 	fs := filledFS(t, 0)
 	openState := func(fs engine.FS) *engine.DB {
 		db, err := engine.Open(engine.Config{
@@ -250,7 +250,7 @@ func TestGapAheadOfCore(t *testing.T) {
 		{Revision: 12},
 	}}, evaluate.TableVersion{})
 	require.NoError(t, errors.Join(err, m.Close()))
-	damage, _ := verify(t, look(t, fs.CrashClone(engine.CrashCloneCfg{}), "data"))
+	damage, _ := verify(t, openDir(t, fs.CrashClone(engine.CrashCloneCfg{}), "data"))
 	require.Len(t, damage, 1, "core has applied the change, and no compaction explains the gap")
 
 	// Reset core's state to the time before the change.
@@ -262,7 +262,7 @@ func TestGapAheadOfCore(t *testing.T) {
 		require.NoError(t, db.Set(it.Key(), get(t, before, it.Key()), engine.NoSync))
 	}
 	require.NoError(t, errors.Join(it.Close(), before.Close(), db.Flush(), db.Close()))
-	damage, groups := verify(t, look(t, fs, "data"))
+	damage, groups := verify(t, openDir(t, fs, "data"))
 	require.Greater(t, groups[pods-1].Applied.Completed, groups[0].Applied.Index)
 	require.Empty(t, damage)
 	require.True(t, groups[pods-1].PartlyApplied)
@@ -275,7 +275,7 @@ func TestUnapplied(t *testing.T) {
 	fill(t, m)
 	crashed := fs.CrashClone(engine.CrashCloneCfg{})
 	require.NoError(t, m.Close())
-	d := look(t, crashed, "data")
+	d := openDir(t, crashed, "data")
 	damage, groups := verify(t, d)
 	require.Empty(t, damage)
 	require.Positive(t, groups[0].Unapplied())
@@ -536,7 +536,7 @@ func TestDamage(t *testing.T) {
 			c.plant(t, db)
 			require.NoError(t, db.Flush())
 			require.NoError(t, db.Close())
-			damage, groups := verify(t, look(t, fs, "data"))
+			damage, groups := verify(t, openDir(t, fs, "data"))
 			require.Len(t, groups, 4)
 			require.Len(t, damage, len(c.want), "%q", damage)
 			for i, want := range c.want {
@@ -563,7 +563,7 @@ func TestDamagedLogFile(t *testing.T) {
 	_, err = f.WriteAt([]byte("c0"), int64(at))
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
-	damage, groups := verify(t, look(t, fs, "data"))
+	damage, groups := verify(t, openDir(t, fs, "data"))
 	require.Len(t, groups, 4)
 	require.Len(t, damage, 5, "%q", damage)
 	for _, d := range damage {
@@ -586,7 +586,7 @@ func TestDamagedLogManifest(t *testing.T) {
 	_, err = f.WriteAt([]byte{0xff}, 7) // This is the first byte after the first record's header.
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
-	damage, _ := verify(t, look(t, fs, "data"))
+	damage, _ := verify(t, openDir(t, fs, "data"))
 	require.Contains(t, strings.Join(damage, "\n"), "has an invalid record before its end")
 }
 
@@ -656,7 +656,7 @@ func TestRealFiles(t *testing.T) {
 		bad[len(bad)/3] ^= 1
 		require.NoError(t, os.WriteFile(name, bad, 0o600))
 		defer func() { require.NoError(t, os.WriteFile(name, content, 0o600)) }()
-		damage, _ := verify(t, look(t, nil, dir))
+		damage, _ := verify(t, openDir(t, nil, dir))
 		require.NotEmpty(t, damage)
 		require.Contains(t, damage[0], "the state cannot be read")
 	})

@@ -11,7 +11,7 @@ import (
 
 // BenchmarkGet reads one key: from its group's store, and from the Space.
 func BenchmarkGet(b *testing.B) {
-	space, stores := filled(b, 2500)
+	space, stores := newFilledSpace(b, 2500)
 	for _, side := range []struct {
 		name  string
 		state evaluate.Reader
@@ -37,7 +37,7 @@ func BenchmarkGet(b *testing.B) {
 // BenchmarkList100 reads a page of 100 keys: from one group's store, from the Space, and across the boundary of
 // two groups.
 func BenchmarkList100(b *testing.B) {
-	space, stores := filled(b, 2500)
+	space, stores := newFilledSpace(b, 2500)
 	for _, side := range []struct {
 		name     string
 		state    evaluate.Reader
@@ -63,7 +63,7 @@ func BenchmarkList100(b *testing.B) {
 
 // BenchmarkHashKV hashes 10,000 keys in four groups.
 func BenchmarkHashKV(b *testing.B) {
-	space, _ := filled(b, 2500)
+	space, _ := newFilledSpace(b, 2500)
 	for b.Loop() {
 		if _, _, err := space.HashKV(context.Background(), 10001); err != nil {
 			b.Fatal(err)
@@ -73,7 +73,7 @@ func BenchmarkHashKV(b *testing.B) {
 
 // BenchmarkTouches finds the groups of one key and of one prefix.
 func BenchmarkTouches(b *testing.B) {
-	space, _ := filled(b, 1)
+	space, _ := newFilledSpace(b, 1)
 	get := &evaluate.Range{Key: []byte("/registry/pods/default/a")}
 	list := &evaluate.Range{Key: []byte("/registry/pods/"), End: []byte("/registry/pods0")}
 	b.ReportAllocs()

@@ -51,10 +51,10 @@ type pair struct {
 	eval  *evaluate.Evaluator
 	index uint64
 
-	one    *mvcc.Store
-	table  *route.Table
-	stores map[mvcc.GroupID]*mvcc.Store
-	space  *keyspace.Space
+	singleStore *mvcc.Store
+	table       *route.Table
+	stores      map[mvcc.GroupID]*mvcc.Store
+	space       *keyspace.Space
 	// leases maps each key to its lease.
 	leases map[string]int64
 }
@@ -92,10 +92,10 @@ func newPair(t *testing.T, seed uint64) *pair {
 	p.gen = sim.NewGenerator(seed)
 	p.gen.Keys, p.gen.MaxBigValueBytes = keys(), 100
 	var err error
-	p.one, err = mvcc.Open(openDB(t), mvcc.CoreGroup)
+	p.singleStore, err = mvcc.Open(openDB(t), mvcc.CoreGroup)
 	require.NoError(t, err)
-	revision := p.one.Revision()
-	p.eval = evaluate.New(p.one, mvcc.CoreGroup, evaluate.Config{
+	revision := p.singleStore.Revision()
+	p.eval = evaluate.New(p.singleStore, mvcc.CoreGroup, evaluate.Config{
 		Leases: p, MinTTL: 2,
 		Next: func() int64 { revision++; return revision },
 	})
@@ -129,7 +129,7 @@ func (p *pair) step() {
 		}
 	}
 	if p.rng.IntN(8) == 0 {
-		require.NoError(p.t, p.one.Scrub(1+p.rng.IntN(20), p.scrubPause))
+		require.NoError(p.t, p.singleStore.Scrub(1+p.rng.IntN(20), p.scrubPause))
 	}
 }
 
@@ -142,7 +142,7 @@ func (p *pair) write(op evaluate.Op) {
 		return
 	}
 	p.index++
-	out := p.commit(p.one.NewBatch(), effects)
+	out := p.commit(p.singleStore.NewBatch(), effects)
 	p.eval.Applied()
 
 	parts := map[mvcc.GroupID]*mvcc.Effects{}
@@ -221,9 +221,9 @@ func (p *pair) compare() string {
 		head := p.model.Revision()
 		ask = func(r reader) string { return p.pages(r, *rg, head) }
 	}
-	require.Equal(p.t, ask(p.one), ask(p.space), what)
-	require.Equal(p.t, p.one.Revision(), p.space.Revision())
-	require.Equal(p.t, p.one.Compacted(), p.space.Compacted())
+	require.Equal(p.t, ask(p.singleStore), ask(p.space), what)
+	require.Equal(p.t, p.singleStore.Revision(), p.space.Revision())
+	require.Equal(p.t, p.singleStore.Compacted(), p.space.Compacted())
 	return what
 }
 
@@ -255,7 +255,7 @@ func (p *pair) changes(r reader, span mvcc.Span, from, to int64) string {
 	})
 	// If a key has changed several times at the compacted revision, the earlier changes remain visible until they
 	// are scrubbed. Ignore them.
-	c := p.one.Compacted()
+	c := p.singleStore.Compacted()
 	for i := 0; i < len(events); i++ {
 		same := func(e *mvccpb.Event) bool {
 			return e.Kv.ModRevision == c && bytes.Equal(e.Kv.Key, events[i].Kv.Key)
@@ -275,7 +275,7 @@ func (p *pair) hash(r reader, rev int64) string {
 	if s, ok := r.(*keyspace.Space); ok {
 		hash, compacted, err = s.HashKV(p.t.Context(), rev)
 	} else {
-		hash, _, compacted, err = p.one.HashKV(p.t.Context(), rev)
+		hash, _, compacted, err = p.singleStore.HashKV(p.t.Context(), rev)
 	}
 	return fmt.Sprintf("%08x, compacted %d, %v", hash, compacted, err)
 }
@@ -296,9 +296,9 @@ func (p *pair) pages(r reader, rg evaluate.Range, head int64) string {
 	}
 }
 
-// TestSpaceIsOneStore compares a Space with one store that has the rows of all
+// TestSpaceMatchesSingleStore compares a Space with one store that has the rows of all
 // groups.
-func TestSpaceIsOneStore(t *testing.T) {
+func TestSpaceMatchesSingleStore(t *testing.T) {
 	all := []uint64{*seedFlag}
 	if *seedFlag == 0 {
 		all = all[:0]
@@ -310,7 +310,7 @@ func TestSpaceIsOneStore(t *testing.T) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Cleanup(func() {
 				if t.Failed() {
-					t.Logf("replay: go test ./storage/keyspace -run TestSpaceIsOneStore -seed %d", seed)
+					t.Logf("replay: go test ./storage/keyspace -run TestSpaceMatchesSingleStore -seed %d", seed)
 				}
 			})
 			p := newPair(t, seed)
@@ -322,9 +322,9 @@ func TestSpaceIsOneStore(t *testing.T) {
 	}
 }
 
-// filled returns a Space with n keys in each group. The groups are written in turn, and the i-th key written has
+// newFilledSpace returns a Space with n keys in each group. The groups are written in turn, and the i-th key written has
 // revision i+2.
-func filled(tb testing.TB, n int) (*keyspace.Space, map[mvcc.GroupID]*mvcc.Store) {
+func newFilledSpace(tb testing.TB, n int) (*keyspace.Space, map[mvcc.GroupID]*mvcc.Store) {
 	tb.Helper()
 	space, table, stores := newSpace(tb)
 	batches := map[mvcc.GroupID]*mvcc.Batch{}
@@ -354,8 +354,8 @@ func filled(tb testing.TB, n int) (*keyspace.Space, map[mvcc.GroupID]*mvcc.Store
 }
 
 // A read stops if its context is canceled or its callback fails, and returns that error.
-func TestReadsEnd(t *testing.T) {
-	space, _ := filled(t, 1000)
+func TestReadsStopOnCancelOrError(t *testing.T) {
+	space, _ := newFilledSpace(t, 1000)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	sc, err := space.Scan(ctx, all, 4001)
@@ -382,8 +382,8 @@ func TestReadsEnd(t *testing.T) {
 	require.EqualValues(t, 3, count)
 }
 
-// clearOut deletes all test keys. It then compacts, and scrubs the compacted versions.
-func clearOut(t *testing.T, n int, space *keyspace.Space, stores map[mvcc.GroupID]*mvcc.Store) {
+// deleteAllAndScrub deletes all test keys. It then compacts, and scrubs the compacted versions.
+func deleteAllAndScrub(t *testing.T, n int, space *keyspace.Space, stores map[mvcc.GroupID]*mvcc.Store) {
 	t.Helper()
 	deleted := int64(4*n + 2)
 	for g, s := range stores {
@@ -411,7 +411,7 @@ func clearOut(t *testing.T, n int, space *keyspace.Space, stores map[mvcc.GroupI
 // A scan keeps its initial view of every group, even if the rows are compacted and scrubbed meanwhile. A scan that
 // is closed early releases all its resources.
 func TestScanKeepsItsView(t *testing.T) {
-	space, stores := filled(t, 10)
+	space, stores := newFilledSpace(t, 10)
 	sc, err := space.Scan(t.Context(), all, 21)
 	require.NoError(t, err)
 	early, err := space.Scan(t.Context(), all, 21)
@@ -419,7 +419,7 @@ func TestScanKeepsItsView(t *testing.T) {
 	require.True(t, early.Next())
 	require.NoError(t, early.Close())
 
-	clearOut(t, 10, space, stores)
+	deleteAllAndScrub(t, 10, space, stores)
 	n, err := sc.CountRest()
 	require.NoError(t, err)
 	require.EqualValues(t, 20, n)
@@ -435,11 +435,11 @@ func TestScanKeepsItsView(t *testing.T) {
 // Space.Changes keeps reading from its initial view of every group, even if the rows are compacted and scrubbed
 // during the call.
 func TestChangesKeepTheirView(t *testing.T) {
-	space, stores := filled(t, 10)
+	space, stores := newFilledSpace(t, 10)
 	next := int64(2)
 	err := space.Changes(t.Context(), all, 2, 41, func(e *mvccpb.Event) error {
 		if next == 2 {
-			clearOut(t, 10, space, stores)
+			deleteAllAndScrub(t, 10, space, stores)
 		}
 		require.Equal(t, next, e.Kv.ModRevision)
 		require.Len(t, e.Kv.Value, 512)
@@ -451,8 +451,8 @@ func TestChangesKeepTheirView(t *testing.T) {
 }
 
 // If one group's store is compacted, the Space refuses older revisions in all groups.
-func TestCompactionOfOneIsOfAll(t *testing.T) {
-	_, stores := filled(t, 10)
+func TestGroupCompactionAppliesToAllGroups(t *testing.T) {
+	_, stores := newFilledSpace(t, 10)
 	table, err := route.Parse(route.DefaultResourceGroups, route.DefaultEtcdPrefix)
 	require.NoError(t, err)
 	stores[4].Compact(30)
@@ -496,8 +496,8 @@ func TestCompactionOfOneIsOfAll(t *testing.T) {
 }
 
 // A paginated list caches a key count. Once the count's revision is compacted, the cache must not return it.
-func TestCountsAreCompacted(t *testing.T) {
-	space, _ := filled(t, 10)
+func TestCountCacheRefusesCompactedRevision(t *testing.T) {
+	space, _ := newFilledSpace(t, 10)
 	page := &evaluate.Range{Key: []byte("/"), End: []byte("0"), Limit: 5, Revision: 30}
 	res, err := evaluate.Read(t.Context(), space, 41, page)
 	require.NoError(t, err)
@@ -516,9 +516,9 @@ func TestCountsAreCompacted(t *testing.T) {
 }
 
 // A compaction takes effect in all groups at once: after one group has refused a revision, all groups refuse it.
-func TestCompactionIsOne(t *testing.T) {
+func TestCompactionIsAtomicAcrossGroups(t *testing.T) {
 	const revisions = 4000
-	space, stores := filled(t, revisions/4)
+	space, stores := newFilledSpace(t, revisions/4)
 	var wg sync.WaitGroup
 	var looks atomic.Int64
 	wg.Go(func() {
@@ -560,7 +560,7 @@ func TestCompactionIsOne(t *testing.T) {
 }
 
 // The number of groups is limited, because a mvcc.GroupSet has one bit for each group.
-func TestStores(t *testing.T) {
+func TestGroupCountIsLimited(t *testing.T) {
 	space, _, stores := newSpace(t)
 	for g, s := range stores {
 		require.Same(t, s, space.Store(g))

@@ -198,7 +198,7 @@ func TestWait(t *testing.T) {
 
 // Promote spreads out the leases' expiry times, so that not too many leases expire in any one second. This
 // holds for any mix of TTLs.
-func TestPromoteSpreads(t *testing.T) {
+func TestPromoteSpreadsExpiries(t *testing.T) {
 	const rate = 50
 	rng := rand.New(rand.NewPCG(1, 2))
 	clk := clock.NewManual(time.Unix(0, 0))

@@ -27,24 +27,24 @@ type model struct {
 }
 
 type modelLease struct {
-	ttl, remaining int64
-	expiry         time.Duration
-	lost           bool          // Expired has returned this lease
-	retry          time.Duration // time of the next attempt to revoke; infinite during an attempt
-	checkpoint     time.Duration // when the next checkpoint is due; forever if none is scheduled
-	out, unsettled bool
-	// promised is the earliest time at which the lease may expire, given its last acknowledged renewal.
-	promised time.Duration
+	ttl, remaining                        int64
+	expiry                                time.Duration
+	expired                               bool          // Expired has returned this lease
+	retry                                 time.Duration // time of the next attempt to revoke; infinite during an attempt
+	checkpoint                            time.Duration // when the next checkpoint is due; forever if none is scheduled
+	checkpointInFlight, checkpointUnknown bool
+	// minExpiry is the earliest time at which the lease may expire, given its last acknowledged renewal.
+	minExpiry time.Duration
 }
 
-func (l *modelLease) left() int64 {
+func (l *modelLease) effectiveTTL() int64 {
 	if l.remaining > 0 {
 		return l.remaining
 	}
 	return l.ttl
 }
 
-func (m *model) plan(l *modelLease) {
+func (m *model) scheduleCheckpoint(l *modelLease) {
 	if l.expiry-m.now > m.cfg.CheckpointInterval {
 		l.checkpoint = (m.now + m.cfg.CheckpointInterval + time.Second - 1).Truncate(time.Second)
 	}
@@ -54,15 +54,15 @@ func (m *model) grant(id, ttl, remaining int64) {
 	l := &modelLease{ttl: ttl, remaining: remaining, expiry: forever, retry: forever, checkpoint: forever}
 	m.leases[id] = l
 	if m.primary {
-		l.expiry = m.now + time.Duration(l.left())*time.Second
-		m.plan(l)
+		l.expiry = m.now + time.Duration(l.effectiveTTL())*time.Second
+		m.scheduleCheckpoint(l)
 	}
-	l.promised = m.now + time.Duration(l.left())*time.Second
+	l.minExpiry = m.now + time.Duration(l.effectiveTTL())*time.Second
 }
 
 // due returns the time at which Expired should return the lease.
 func (l *modelLease) due() time.Duration {
-	if l.lost {
+	if l.expired {
 		return l.retry
 	}
 	return l.expiry
@@ -84,7 +84,7 @@ func (m *model) expired(limit int) []int64 {
 	ids = ids[:min(limit, len(ids))]
 	for _, id := range ids {
 		l := m.leases[id]
-		l.lost, l.retry, l.checkpoint = true, forever, forever
+		l.expired, l.retry, l.checkpoint = true, forever, forever
 	}
 	return ids
 }
@@ -106,10 +106,10 @@ func (m *model) dueCheckpoints() []Remaining {
 		left := int64((l.expiry - m.now + time.Second - 1) / time.Second)
 		switch {
 		case left <= 0:
-		case left >= l.left():
-			m.plan(l)
+		case left >= l.effectiveTTL():
+			m.scheduleCheckpoint(l)
 		default:
-			l.out = true
+			l.checkpointInFlight = true
 			out = append(out, Remaining{id, left})
 		}
 	}
@@ -130,7 +130,7 @@ func (m *model) demote() {
 	m.primary = false
 	for _, l := range m.leases {
 		l.expiry, l.retry, l.checkpoint = forever, forever, forever
-		l.lost, l.out, l.unsettled = false, false, false
+		l.expired, l.checkpointInFlight, l.checkpointUnknown = false, false, false
 	}
 }
 
@@ -185,7 +185,7 @@ func runModel(t *testing.T, seed uint64) bool {
 			if l := m.leases[r.ID]; l != nil && applied {
 				l.remaining = r.Seconds
 				le.Checkpointed(r.ID, r.Seconds)
-				l.unsettled = false
+				l.checkpointUnknown = false
 			}
 		}
 		var err error
@@ -195,17 +195,17 @@ func runModel(t *testing.T, seed uint64) bool {
 		le.CheckpointDone(batch, err)
 		for _, r := range batch {
 			l := m.leases[r.ID]
-			if l == nil || !l.out {
+			if l == nil || !l.checkpointInFlight {
 				continue
 			}
-			l.out = false
+			l.checkpointInFlight = false
 			switch {
-			case l.lost:
+			case l.expired:
 			case failed:
-				l.unsettled = true
+				l.checkpointUnknown = true
 				l.checkpoint = m.now + cfg.RetryInterval
 			default:
-				m.plan(l)
+				m.scheduleCheckpoint(l)
 			}
 		}
 		batch = nil
@@ -245,21 +245,21 @@ func runModel(t *testing.T, seed uint64) bool {
 				require.ErrorIs(t, err, ErrNotPrimary)
 			case l == nil:
 				require.ErrorIs(t, err, ErrNotFound)
-			case l.lost:
+			case l.expired:
 				require.NotNil(t, wait)
 			default:
 				l.expiry = m.now + time.Duration(l.ttl)*time.Second
-				if l.out {
+				if l.checkpointInFlight {
 					require.NotNil(t, wait)
 					break
 				}
 				if l.checkpoint == forever {
-					m.plan(l)
+					m.scheduleCheckpoint(l)
 				}
 				require.NoError(t, err)
 				require.Nil(t, wait)
 				require.Equal(t, l.ttl, ttl)
-				require.Equal(t, l.remaining > 0 || l.unsettled, reset)
+				require.Equal(t, l.remaining > 0 || l.checkpointUnknown, reset)
 				// If reset is true, the caller must clear the lease's checkpoint. One time in three, the test pretends
 				// that clearing fails. The client then gets an error, so it is promised no new expiry time.
 				if reset && rng.IntN(3) == 0 {
@@ -267,9 +267,9 @@ func runModel(t *testing.T, seed uint64) bool {
 				}
 				if reset {
 					le.Checkpointed(id, 0)
-					l.remaining, l.unsettled = 0, false
+					l.remaining, l.checkpointUnknown = 0, false
 				}
-				l.promised = l.expiry
+				l.minExpiry = l.expiry
 			}
 
 		case op < 75:
@@ -277,11 +277,11 @@ func runModel(t *testing.T, seed uint64) bool {
 			ids := le.Expired(limit)
 			require.Equal(t, m.expired(limit), ids)
 			for _, id := range ids {
-				require.LessOrEqual(t, m.leases[id].promised, m.now, "lease %d expired before its TTL", id)
+				require.LessOrEqual(t, m.leases[id].minExpiry, m.now, "lease %d expired before its TTL", id)
 			}
 
 		case op < 82: // A revocation succeeds or fails.
-			if l != nil && l.lost {
+			if l != nil && l.expired {
 				if rng.IntN(3) > 0 {
 					le.Revoked(id)
 					delete(m.leases, id)
@@ -317,8 +317,8 @@ func runModel(t *testing.T, seed uint64) bool {
 			m.demote()
 			m.primary = true
 			for _, l := range m.leases {
-				l.expiry = m.now + time.Duration(l.left())*time.Second + extend
-				m.plan(l)
+				l.expiry = m.now + time.Duration(l.effectiveTTL())*time.Second + extend
+				m.scheduleCheckpoint(l)
 			}
 		}
 
@@ -338,7 +338,7 @@ func runModel(t *testing.T, seed uint64) bool {
 			require.NoError(t, err)
 			require.Equal(t, l.ttl, granted)
 			want := max(0, int64((l.expiry-m.now)/time.Second))
-			if l.lost {
+			if l.expired {
 				want = 0
 			}
 			require.Equal(t, want, remaining, "step %d, lease %d", step, id)

@@ -14,7 +14,7 @@ import (
 )
 
 // stallFollowers blocks the log writes of all members except the leader, until resume is called or the test ends.
-func stallFollowers(t *testing.T, c *cluster, disks map[string]*silence) (resume func()) {
+func stallFollowers(t *testing.T, c *cluster, disks map[string]*hangingDisk) (resume func()) {
 	t.Helper()
 	followers := c.except(c.leader())
 	for _, n := range followers {
@@ -22,7 +22,7 @@ func stallFollowers(t *testing.T, c *cluster, disks map[string]*silence) (resume
 	}
 	resume = sync.OnceFunc(func() {
 		for _, n := range followers {
-			close(disks[n.name].over)
+			close(disks[n.name].release)
 		}
 	})
 	t.Cleanup(resume)
@@ -33,7 +33,7 @@ func stallFollowers(t *testing.T, c *cluster, disks map[string]*silence) (resume
 // the member list that the abandoned change produces. Otherwise a client that retries would add the same member
 // twice.
 func TestChangeAfterAbandonedChange(t *testing.T) {
-	c, disks := onSilentLogs(t, steady)
+	c, disks := newHangingLogCluster(t, withStableLeader)
 	leader := c.leader()
 	resume := stallFollowers(t, c, disks)
 	c.eventually(func() bool {
@@ -59,7 +59,7 @@ func TestChangeAfterAbandonedChange(t *testing.T) {
 
 // If the caller of MoveLeader gives up while writes are in flight, the leader stays, and the writes succeed.
 func TestAbandonedMoveLeader(t *testing.T) {
-	c, disks := onSilentLogs(t, steady)
+	c, disks := newHangingLogCluster(t, withStableLeader)
 	leader := c.leader()
 	to := c.except(leader)[0]
 	resume := stallFollowers(t, c, disks)
@@ -86,7 +86,7 @@ func TestAbandonedRemoval(t *testing.T) {
 	stalled, release := make(chan struct{}), make(chan struct{})
 	resume := sync.OnceFunc(func() { close(release) })
 	c := newCluster(t, 1, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		cfg.RecordsChanged = func(table string) {
 			if table == "stall" && cfg.Name == "a" {
 				close(stalled)

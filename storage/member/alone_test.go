@@ -17,7 +17,7 @@ import (
 
 // After a restart, a single member becomes the leader without waiting for a tick. This holds even if its log has an
 // unapplied membership change, such as the one that publishes the member's name and client URLs.
-func TestRestartAlone(t *testing.T) {
+func TestSingleMemberLeadsAtOnceAfterRestart(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	open := func(clk clock.Clock) *member.Member {
 		m, err := member.Open(t.Context(), member.Config{

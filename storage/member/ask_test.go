@@ -29,9 +29,9 @@ func (a joinHandler) Call(ctx context.Context, _ uint64, _ byte, _ []byte) ([]by
 	return json.Marshal(joinResponse{Members: a.members})
 }
 
-// TestJoinPrefersInformedMember checks that fetchMemberList prefers an answer that lists the joining member. A member
+// TestJoinPrefersCurrentMemberList checks that fetchMemberList prefers an answer that lists the joining member. A member
 // that has just started may answer sooner, with an outdated list.
-func TestJoinPrefersInformedMember(t *testing.T) {
+func TestJoinPrefersCurrentMemberList(t *testing.T) {
 	serve := func(id uint64, gate <-chan struct{}, members ...Info) string {
 		l, err := ports.Listen()
 		require.NoError(t, err)

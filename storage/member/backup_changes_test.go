@@ -98,7 +98,7 @@ func TestRestoreMoments(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
 	seen := map[string]int{}
-	for seed := seeds.First(); len(seen) < 6 || seen["history"] < histories(5); seed++ {
+	for seed := seeds.First(); len(seen) < 6 || seen["history"] < scaleForShort(5); seed++ {
 		require.Less(t, seen["history"], 50, "some cases never occur: %v", seen)
 		t.Logf("seed %d", seed)
 		restoreMoments(t, routes, seed, seen)
@@ -167,14 +167,14 @@ func restoreMoments(t *testing.T, routes *route.Table, seed uint64, seen map[str
 			continue
 		}
 		seen[fmt.Sprint("partial: ", plan.Partial)]++
-		again := fromPlan(t, r, plan, 0)
+		again := startFromPlan(t, r, plan, 0)
 		require.Equal(t, rev, again.Revision())
 		require.Equal(t, keys[rev], allKeys(t, again), "revision %d", rev)
 		require.NoError(t, again.Close())
 	}
 	plan, err := planAt(t, r, 0)
 	require.NoError(t, err)
-	again := fromPlan(t, r, plan, 0)
+	again := startFromPlan(t, r, plan, 0)
 	sameStore(t, m, again)
 	require.Equal(t, m.Bytes(), again.Bytes())
 	requireUsable(t, m, again)
@@ -208,7 +208,7 @@ func TestRestoreLeasesAndUsers(t *testing.T) {
 	}{inside: {"before", map[int64]int64{1: 100, 2: 200}}, end: {"after", map[int64]int64{2: 200, 3: 300}}} {
 		plan, err := planAt(t, r, rev)
 		require.NoError(t, err)
-		again := fromPlan(t, r, plan, 0)
+		again := startFromPlan(t, r, plan, 0)
 		_, rows, err := again.Records(auth.Table)
 		require.NoError(t, err)
 		require.Equal(t, map[string][]byte{"k": []byte(want.user)}, rows)
@@ -282,7 +282,7 @@ func TestIncrementCarriesChanges(t *testing.T) {
 	require.NoError(t, addSegment(t, m, r, &mark))
 	plan, err := planAt(t, r, 0)
 	require.NoError(t, err)
-	again := fromPlan(t, r, plan, 0)
+	again := startFromPlan(t, r, plan, 0)
 	want, err := m.HashKV(t.Context(), 0)
 	require.NoError(t, err)
 	got, err := again.HashKV(t.Context(), 0)
@@ -297,7 +297,7 @@ func TestIncrementCarriesChanges(t *testing.T) {
 	require.True(t, gap)
 	require.Less(t, added.NewBytes, int64(13_000))
 	require.EqualValues(t, 1000, verifyBackups(t, r, added.ID)[0].Rows.Keys)
-	again = fromPlan(t, r, added.Plan(), 0)
+	again = startFromPlan(t, r, added.Plan(), 0)
 	sameStore(t, m, again)
 	require.NoError(t, errors.Join(again.Close(), m.Close()))
 }
@@ -309,13 +309,13 @@ func TestMarks(t *testing.T) {
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
 	do(t, m, &evaluate.Put{Key: []byte("k")})
 	base := backUp(t, m, fs)
-	one, other := fromPlan(t, r, base.Plan(), 0), fromPlan(t, r, base.Plan(), 0)
+	one, other := startFromPlan(t, r, base.Plan(), 0), startFromPlan(t, r, base.Plan(), 0)
 	require.NoError(t, m.CheckMark(t.Context(), base.Mark))
 	require.ErrorIs(t, one.CheckMark(t.Context(), base.Mark), member.ErrDiverged, "another origin")
 
 	// Imitate a mark from an older release, whose "origin" field is empty. CheckMark must still tell the clusters
 	// apart.
-	bumped, older := fromPlan(t, r, base.Plan(), 1000), base.Mark
+	bumped, older := startFromPlan(t, r, base.Plan(), 1000), base.Mark
 	older.Lineage = regexp.MustCompile(`"origin":\{.*?\}`).ReplaceAllString(older.Lineage, `"origin":{}`)
 	require.NotEqual(t, base.Mark, older)
 	require.NoError(t, m.CheckMark(t.Context(), older))
@@ -345,7 +345,7 @@ func TestRestoreKeepsTimes(t *testing.T) {
 	fs, now := engine.NewMem(), new(jumpingClock)
 	m, r := start(t, engine.NewMem(), routes, func(cfg *member.Config) { cfg.Clock = now }), repositoryOn(t, fs)
 	defer m.Close()
-	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, testTimeout, time.Millisecond)
 	put := func(name string) int64 {
 		now.ahead.Add(int64(time.Hour))
 		return do(t, m, &evaluate.Put{Key: []byte("/registry/pods/a/" + name)}).Revision
@@ -358,7 +358,7 @@ func TestRestoreKeepsTimes(t *testing.T) {
 	addIncrement(t, m, r)
 	plan, err := planAt(t, r, 0)
 	require.NoError(t, err)
-	again := fromPlan(t, r, plan, 0)
+	again := startFromPlan(t, r, plan, 0)
 	defer again.Close()
 
 	times := func(m *member.Member) map[string]time.Time {

@@ -29,7 +29,7 @@ func restoredTTLs(t *testing.T, r *backup.Repository, rev int64) map[int64]int64
 	t.Helper()
 	plan, err := planAt(t, r, rev)
 	require.NoError(t, err)
-	m := fromPlan(t, r, plan, 0)
+	m := startFromPlan(t, r, plan, 0)
 	ids, err := m.Leases(t.Context())
 	require.NoError(t, err)
 	ttls := map[int64]int64{}

@@ -73,16 +73,16 @@ func verifyBackups(t *testing.T, r *backup.Repository, ids ...string) (all []bac
 	return all
 }
 
-// fromBackup restores a backup from the repository on fs, and starts a member on the result.
-func fromBackup(t *testing.T, manifest *backup.Manifest, fs engine.FS, bump int64) *member.Member {
+// startFromBackup restores a backup from the repository on fs, and starts a member on the result.
+func startFromBackup(t *testing.T, manifest *backup.Manifest, fs engine.FS, bump int64) *member.Member {
 	t.Helper()
 	r := repositoryOn(t, fs)
 	verifyBackups(t, r, manifest.ID)
-	return fromPlan(t, r, manifest.Plan(), bump)
+	return startFromPlan(t, r, manifest.Plan(), bump)
 }
 
-// fromPlan restores a plan, and starts a member on the result.
-func fromPlan(t *testing.T, r *backup.Repository, plan *backup.Plan, bump int64) *member.Member {
+// startFromPlan restores a plan, and starts a member on the result.
+func startFromPlan(t *testing.T, r *backup.Repository, plan *backup.Plan, bump int64) *member.Member {
 	t.Helper()
 	routes, err := route.Decode(plan.Backup.Routes)
 	require.NoError(t, err)
@@ -122,9 +122,9 @@ func TestBackup(t *testing.T) {
 		seed = seeds.First()
 	}
 	t.Logf("go test ./storage/member -run TestBackup$ -snapshot-seed=%d", seed)
-	bothRoutes(t, func(t *testing.T, routes *route.Table) {
+	runWithBothRouteTables(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()
-		for i := range uint64(histories(5)) {
+		for i := range uint64(scaleForShort(5)) {
 			fs := engine.NewMem()
 			m := start(t, engine.NewMem(), routes)
 			fillMember(t, m, seed+i, 300)
@@ -136,7 +136,7 @@ func TestBackup(t *testing.T) {
 			require.NoError(t, err)
 			_, err = m.WriteRecords(t.Context(), "other", 0, []mvcc.RecordWrite{{Key: "k", Value: []byte("v")}})
 			require.NoError(t, err)
-			again := fromBackup(t, backUp(t, m, fs), fs, 0)
+			again := startFromBackup(t, backUp(t, m, fs), fs, 0)
 			sameStore(t, m, again)
 			_, rows, err := again.Records(auth.Table)
 			require.NoError(t, err)
@@ -148,7 +148,7 @@ func TestBackup(t *testing.T) {
 			require.NoError(t, err)
 			require.Empty(t, rows, "other tables of the old cluster must not be restored")
 			requireUsable(t, m, again)
-			third := fromBackup(t, backUp(t, again, fs), fs, 0)
+			third := startFromBackup(t, backUp(t, again, fs), fs, 0)
 			sameStore(t, again, third)
 			for _, m := range []*member.Member{m, again, third} {
 				require.NoError(t, m.Close())
@@ -157,14 +157,14 @@ func TestBackup(t *testing.T) {
 	})
 }
 
-func TestBackupBesideWrites(t *testing.T) {
+func TestBackupDuringWrites(t *testing.T) {
 	fs := engine.NewMem()
-	besideWrites(t, func(m *member.Member) *member.Member { return fromBackup(t, backUp(t, m, fs), fs, 0) })
+	checkCopiesDuringWrites(t, func(m *member.Member) *member.Member { return startFromBackup(t, backUp(t, m, fs), fs, 0) })
 }
 
 // TestBackupBump checks that a restore with a bump raises the revision, and compacts all earlier revisions.
 func TestBackupBump(t *testing.T) {
-	bothRoutes(t, func(t *testing.T, routes *route.Table) {
+	runWithBothRouteTables(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()
 		fs := engine.NewMem()
 		m := start(t, engine.NewMem(), routes)
@@ -172,7 +172,7 @@ func TestBackupBump(t *testing.T) {
 			do(t, m, &evaluate.Put{Key: []byte(key), Value: []byte("1")})
 			do(t, m, &evaluate.Put{Key: []byte(key), Value: []byte("2")})
 		}
-		again := fromBackup(t, backUp(t, m, fs), fs, 1000)
+		again := startFromBackup(t, backUp(t, m, fs), fs, 1000)
 		require.Equal(t, m.Revision()+1000, again.Revision())
 		require.Equal(t, again.Revision(), again.Compacted())
 		require.NoError(t, again.CompactWait(t.Context(), again.Compacted()))
@@ -202,7 +202,7 @@ func TestBackupIsIncremental(t *testing.T) {
 		stored[f.SHA] = true
 	}
 	// Pebble may still be rewriting tables, so repeat the backup until it adds almost nothing.
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	for settled := false; !settled; {
 		require.NoError(t, ctx.Err(), "the backups never became incremental")
@@ -290,9 +290,9 @@ func TestBackupRefusesOtherRoutes(t *testing.T) {
 	require.ErrorIs(t, err, os.ErrNotExist)
 }
 
-// TestBackupOvertaken checks that the member retries a checkpoint if a concurrent compaction passes the checkpoint's
+// TestBackupRetriesAfterCompaction checks that the member retries a checkpoint if a concurrent compaction passes the checkpoint's
 // revision.
-func TestBackupOvertaken(t *testing.T) {
+func TestBackupRetriesAfterCompaction(t *testing.T) {
 	var m *member.Member
 	links := 0
 	fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -316,7 +316,7 @@ func TestBackupOvertaken(t *testing.T) {
 	names, err := fs.List("data/checkpoints")
 	require.NoError(t, err)
 	require.Empty(t, names)
-	again := fromBackup(t, manifest, to, 0)
+	again := startFromBackup(t, manifest, to, 0)
 	sameStore(t, m, again)
 	require.NoError(t, again.Close())
 	require.NoError(t, m.Close())

@@ -40,7 +40,7 @@ func BenchmarkPut(b *testing.B) {
 			m := open(b)
 			value := make([]byte, 256)
 			_, _ = rand.Read(value)
-			each(b, clients, func(client, i int) error {
+			runClients(b, clients, func(client, i int) error {
 				_, err := m.Do(b.Context(), &evaluate.Put{
 					Key: fmt.Appendf(nil, "/registry/pods/%03d/%06d", client, i%1000), Value: value,
 				}, evaluate.TableVersion{})
@@ -58,7 +58,7 @@ func BenchmarkGet(b *testing.B) {
 		op := &evaluate.Put{Key: fmt.Appendf(nil, "/registry/pods/%06d", i), Value: make([]byte, 1024)}
 		go func() { _, _ = m.Do(b.Context(), op, evaluate.TableVersion{}) }()
 	}
-	each(b, 16, func(client, i int) error {
+	runClients(b, 16, func(client, i int) error {
 		_, err := m.Read(b.Context(), &evaluate.Range{
 			Key: fmt.Appendf(nil, "/registry/pods/%06d", (client*7919+i)%keys),
 		}, false, evaluate.TableVersion{})
@@ -66,8 +66,8 @@ func BenchmarkGet(b *testing.B) {
 	})
 }
 
-// each runs b.N calls, spread over the given number of clients.
-func each(b *testing.B, clients int, call func(client, i int) error) {
+// runClients runs b.N calls, spread over the given number of clients.
+func runClients(b *testing.B, clients int, call func(client, i int) error) {
 	b.Helper()
 	b.ReportAllocs()
 	b.ResetTimer()
@@ -113,7 +113,7 @@ func benchmarkCluster(b *testing.B, groups string, clients int) {
 	before, synced := sysmon.CPUTime(), syncsOf(b, registry)
 	b.ResetTimer()
 	for _, m := range members {
-		w := &benchWriter{m: m, left: &left, value: value, running: &running, failed: b.Error}
+		w := &benchWriter{m: m, left: &left, value: value, running: &running, fatal: b.Error}
 		ps := make([]*group.Proposal, clients/len(members))
 		for client := range ps {
 			ps[client] = new(group.Proposal)
@@ -148,13 +148,13 @@ type benchWriter struct {
 	left    *atomic.Int64
 	value   []byte
 	running *sync.WaitGroup
-	failed  func(...any)
+	fatal   func(...any)
 }
 
 func (w *benchWriter) Finished(ps []*group.Proposal) {
 	for _, p := range ps {
 		if _, err := p.Outcome(); err != nil {
-			w.failed(err)
+			w.fatal(err)
 		}
 	}
 	w.put(ps)
@@ -173,7 +173,7 @@ func (w *benchWriter) put(ps []*group.Proposal) {
 		key := fmt.Appendf(nil, "/registry/%s/%06d", resource, n*7919%10_000)
 		p.Set(context.Background(), &evaluate.Put{Key: key, Value: w.value}, w)
 		if !all.Add(p) {
-			w.failed("WriteBatch.Add refused a put")
+			w.fatal("WriteBatch.Add refused a put")
 		}
 	}
 	all.Submit()

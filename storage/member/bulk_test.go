@@ -18,7 +18,7 @@ import (
 func TestBulkDeletes(t *testing.T) {
 	const keys = 400
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		cfg.Formats, cfg.MaxListedKeys = group.BulkFormats, 20
 	})
 	for _, n := range c.nodes {
@@ -68,12 +68,12 @@ func TestBulkDeletes(t *testing.T) {
 		require.EqualValues(t, len(resources)*(keys-101), left())
 		n.do(&evaluate.LeaseRevoke{ID: int64(i + 1)})
 		require.Zero(t, left())
-		require.Empty(t, attached(t, n, int64(i+1)))
+		require.Empty(t, leaseKeys(t, n, int64(i+1)))
 	}
 	for _, n := range c.nodes {
-		c.eventually(func() bool { return n.sink.inBulk() > 0 }, n.name+" published no bulk delete")
+		c.eventually(func() bool { return n.sink.bulkRevisions() > 0 }, n.name+" published no bulk delete")
 	}
-	c.same()
+	c.requireSameData()
 	rev := c.nodes[0].Revision()
 	c.nodes[0].do(&evaluate.Compact{Revision: rev})
 	for _, n := range c.nodes {
@@ -82,12 +82,12 @@ func TestBulkDeletes(t *testing.T) {
 	}
 }
 
-// TestBulkDeletesWait checks that the bulk format is used only once all members can read it. Until then, the
+// TestBulkDeletesNeedFormatLevel checks that the bulk format is used only once all members can read it. Until then, the
 // log entry of a delete lists each deleted key.
-func TestBulkDeletesWait(t *testing.T) {
+func TestBulkDeletesNeedFormatLevel(t *testing.T) {
 	reads := map[string]group.Formats{"b": group.TimeFormats}
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		cfg.Formats, cfg.MaxListedKeys = reads[cfg.Name], 2
 	})
 	some := func() {
@@ -96,14 +96,14 @@ func TestBulkDeletesWait(t *testing.T) {
 		}
 		all := &evaluate.DeleteRange{Key: []byte("/registry/"), End: []byte("/registry0")}
 		require.EqualValues(t, 10, c.nodes[0].do(all).Deleted)
-		c.same()
+		c.requireSameData()
 	}
 	for _, n := range c.nodes {
 		c.eventually(func() bool { return n.Formats() == group.TimeFormats }, "the level does not rise")
 	}
 	some()
 	for _, n := range c.nodes {
-		require.Zero(t, n.sink.inBulk(), n.name)
+		require.Zero(t, n.sink.bulkRevisions(), n.name)
 		require.Equal(t, group.TimeFormats, n.Formats(), n.name)
 	}
 	b := c.nodes[1]
@@ -114,21 +114,21 @@ func TestBulkDeletesWait(t *testing.T) {
 		c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
 	}
 	some()
-	c.eventually(func() bool { return c.nodes[0].sink.inBulk() > 0 }, "no bulk delete was published")
+	c.eventually(func() bool { return c.nodes[0].sink.bulkRevisions() > 0 }, "no bulk delete was published")
 }
 
-func attached(t *testing.T, n *node, id int64) [][]byte {
+func leaseKeys(t *testing.T, n *node, id int64) [][]byte {
 	t.Helper()
 	keys, err := n.LeaseKeys(id)
 	require.NoError(t, err)
 	return keys
 }
 
-// TestAnswersAreBounded checks that a forwarded request fails, and has no effect, if its answer is too long to
+// TestForwardedResponseSizeLimit checks that a forwarded request fails, and has no effect, if its answer is too long to
 // send back. The same request succeeds if it is sent directly to the leader.
-func TestAnswersAreBounded(t *testing.T) {
+func TestForwardedResponseSizeLimit(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		cfg.MaxAnswerBytes = 1000
 	})
 	leader := c.leader()

@@ -22,20 +22,20 @@ import (
 
 var errKilled = errors.New("killed")
 
-// mortals is a cluster whose members can be killed.
-type mortals struct {
+// crashCluster is a cluster whose members can be killed.
+type crashCluster struct {
 	*cluster
 	mu   sync.Mutex // guards dead
 	dead map[string]*atomic.Bool
-	// lost is the percentage of unsynced data that a killed member loses.
-	lost int
+	// lossPercent is the percentage of unsynced data that a killed member loses.
+	lossPercent int
 }
 
-// newMortals starts a cluster with the given number of founding members. Any further arguments are functions
+// newCrashCluster starts a cluster with the given number of founding members. Any further arguments are functions
 // that modify each member's Config.
-func newMortals(t *testing.T, lost, founders int, more ...func(*member.Config)) *mortals {
+func newCrashCluster(t *testing.T, lost, founders int, more ...func(*member.Config)) *crashCluster {
 	t.Helper()
-	c := &mortals{dead: map[string]*atomic.Bool{}, lost: lost}
+	c := &crashCluster{dead: map[string]*atomic.Bool{}, lossPercent: lost}
 	c.cluster = newCluster(t, 0, func(cfg *member.Config) {
 		dead := new(atomic.Bool)
 		c.mu.Lock()
@@ -53,29 +53,29 @@ func newMortals(t *testing.T, lost, founders int, more ...func(*member.Config)) 
 		}))
 	})
 	for range founders {
-		c.mortal(false)
+		c.addCrashable(false)
 	}
 	c.open(c.nodes...)
 	return c
 }
 
-func (c *mortals) mortal(join bool) *node {
+func (c *crashCluster) addCrashable(join bool) *node {
 	n := c.add(join)
 	n.fs = engine.NewCrashableMem()
 	return n
 }
 
-// joined sends a MemberAdd request to the given node, and then starts and returns the new member.
-func (c *mortals) joined(via *node, learner bool) *node {
+// addAndStart sends a MemberAdd request to the given node, and then starts and returns the new member.
+func (c *crashCluster) addAndStart(via *node, learner bool) *node {
 	c.t.Helper()
-	n := c.mortal(true)
+	n := c.addCrashable(true)
 	_, _, err := via.MemberAdd(c.t.Context(), []string{n.url}, learner)
 	require.NoError(c.t, err)
 	c.open(n)
 	return n
 }
 
-func (c *mortals) promote(by, n *node) {
+func (c *crashCluster) promote(by, n *node) {
 	c.t.Helper()
 	c.eventually(func() bool {
 		_, err := by.MemberPromote(c.t.Context(), n.id())
@@ -84,7 +84,7 @@ func (c *mortals) promote(by, n *node) {
 }
 
 // kill crashes the given members simultaneously.
-func (c *mortals) kill(nodes ...*node) {
+func (c *crashCluster) kill(nodes ...*node) {
 	c.t.Helper()
 	c.mu.Lock()
 	for _, n := range nodes {
@@ -93,7 +93,7 @@ func (c *mortals) kill(nodes ...*node) {
 	c.mu.Unlock()
 	var ended sync.WaitGroup
 	for _, n := range nodes {
-		left := n.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 100 - c.lost, RNG: rand.New(rand.NewPCG(1, 1))})
+		left := n.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 100 - c.lossPercent, RNG: rand.New(rand.NewPCG(1, 1))})
 		m := n.Member
 		ended.Go(func() { _ = m.Close() })
 		n.fs, n.Member, n.listener = left, nil, nil
@@ -122,7 +122,7 @@ func (n *node) requireKeys(keys string) {
 }
 
 // requireNoLeader checks that the given members elect no leader for many election timeouts.
-func (c *mortals) requireNoLeader(nodes ...*node) {
+func (c *crashCluster) requireNoLeader(nodes ...*node) {
 	c.t.Helper()
 	require.Never(c.t, func() bool {
 		for _, n := range nodes {
@@ -134,20 +134,20 @@ func (c *mortals) requireNoLeader(nodes ...*node) {
 	}, 3*time.Second, 10*time.Millisecond, "a minority has elected a leader")
 }
 
-// crashes maps each kind of crash to the percentage of unsynced data that it loses.
-var crashes = map[string]int{"killed": 0, "power lost": 100}
+// lossPercentByCrash maps each kind of crash to the percentage of unsynced data that it loses.
+var lossPercentByCrash = map[string]int{"killed": 0, "power lost": 100}
 
-// TestMajorityBehindAPromotion crashes all members as soon as the promotions of two learners are acknowledged. The
+// TestPromotedMajoritySurvivesCrash crashes all members as soon as the promotions of two learners are acknowledged. The
 // two promoted members are a majority, and must be able to continue without the member that founded the cluster.
-func TestMajorityBehindAPromotion(t *testing.T) {
-	for name, lost := range crashes {
+func TestPromotedMajoritySurvivesCrash(t *testing.T) {
+	for name, lost := range lossPercentByCrash {
 		t.Run(name, func(t *testing.T) {
 			// A promotion waits at most one election timeout for the members to save their commit indexes. The test
 			// needs those indexes on disk, so it uses a long timeout.
-			c := newMortals(t, lost, 1, steady)
+			c := newCrashCluster(t, lost, 1, withStableLeader)
 			a := c.nodes[0]
-			b := c.joined(a, true)
-			d := c.joined(a, true)
+			b := c.addAndStart(a, true)
+			d := c.addAndStart(a, true)
 			a.put("k", "")
 			c.promote(a, b)
 			c.promote(a, d)
@@ -164,12 +164,12 @@ func TestMajorityBehindAPromotion(t *testing.T) {
 // TestFounderDoesNotElectItself starts a cluster with one member, adds two voters, and crashes the first
 // member. After a restart, that member must remember the other voters, and so must not elect itself.
 func TestFounderDoesNotElectItself(t *testing.T) {
-	for name, lost := range crashes {
+	for name, lost := range lossPercentByCrash {
 		t.Run(name, func(t *testing.T) {
-			c := newMortals(t, lost, 1)
+			c := newCrashCluster(t, lost, 1)
 			a := c.nodes[0]
-			b := c.joined(a, true)
-			d := c.joined(a, true)
+			b := c.addAndStart(a, true)
+			d := c.addAndStart(a, true)
 			c.promote(a, b)
 			c.promote(a, d)
 			a.put("k", "")
@@ -185,15 +185,15 @@ func TestFounderDoesNotElectItself(t *testing.T) {
 	}
 }
 
-// TestTwoOfFive grows a cluster from three members to five, and then crashes two of the original three. When
+// TestStaleMinorityElectsNoLeader grows a cluster from three members to five, and then crashes two of the original three. When
 // these two restart, they must not elect a leader: they are no longer a majority, and they have missed
 // acknowledged writes.
-func TestTwoOfFive(t *testing.T) {
-	for name, lost := range crashes {
+func TestStaleMinorityElectsNoLeader(t *testing.T) {
+	for name, lost := range lossPercentByCrash {
 		t.Run(name, func(t *testing.T) {
-			c := newMortals(t, lost, 3)
+			c := newCrashCluster(t, lost, 3)
 			leader := c.leader()
-			d, e := c.joined(leader, false), c.joined(leader, false)
+			d, e := c.addAndStart(leader, false), c.addAndStart(leader, false)
 			leader.put("k", "")
 			leader = c.leader()
 			var two, three []*node

@@ -14,16 +14,16 @@ import (
 // skewedClock runs at the right speed, but is off by a fixed offset.
 type skewedClock struct {
 	clock.Real
-	by time.Duration
+	offset time.Duration
 }
 
-func (w skewedClock) Now() time.Time                  { return w.Real.Now().Add(w.by) }
+func (w skewedClock) Now() time.Time                  { return w.Real.Now().Add(w.offset) }
 func (w skewedClock) Since(t time.Time) time.Duration { return w.Now().Sub(t) }
 
-// TestTokensWhereClocksDiffer checks that members accept each other's tokens although their clocks differ by
+// TestTokensWithClockSkew checks that members accept each other's tokens although their clocks differ by
 // hours.
-func TestTokensWhereClocksDiffer(t *testing.T) {
-	clocks := map[string]skewedClock{"a": {}, "b": {by: -time.Hour}, "c": {by: time.Hour}}
+func TestTokensWithClockSkew(t *testing.T) {
+	clocks := map[string]skewedClock{"a": {}, "b": {offset: -time.Hour}, "c": {offset: time.Hour}}
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Clock = clocks[cfg.Name] })
 	c.eventually(func() bool {
 		for _, n := range c.nodes {

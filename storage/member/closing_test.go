@@ -29,10 +29,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// impatient is a clock that shortens a member's waits for a hanging disk.
-type impatient struct{ clock.Real }
+// shortTimerClock is a clock that shortens a member's waits for a hanging disk.
+type shortTimerClock struct{ clock.Real }
 
-func (c impatient) NewTimer(d time.Duration) clock.Timer {
+func (c shortTimerClock) NewTimer(d time.Duration) clock.Timer {
 	if d >= 3*time.Second {
 		d = 300 * time.Millisecond
 	}
@@ -44,8 +44,8 @@ func isWrite(op errorfs.Op) bool {
 	return op.Kind.ReadOrWrite() == errorfs.OpIsWrite && op.Kind != errorfs.OpRemove && op.Kind != errorfs.OpRemoveAll
 }
 
-// killed returns the disk of a killed member, with a log that the next start must replay and flush.
-func killed(t *testing.T) *engine.MemFS {
+// crashedDisk returns the disk of a killed member, with a log that the next start must replay and flush.
+func crashedDisk(t *testing.T) *engine.MemFS {
 	t.Helper()
 	disk := engine.NewCrashableMem()
 	m := start(t, disk, nil)
@@ -68,7 +68,7 @@ func openOn(ctx context.Context, t *testing.T, fs engine.FS, clk clock.Clock) (*
 // If the disk fills up at any write during a start, the start fails with a clear error. The next start succeeds
 // once there is free space.
 func TestStartOnAFullDisk(t *testing.T) {
-	disk := killed(t)
+	disk := crashedDisk(t)
 	refused := 0
 	for at := int64(1); ; at++ {
 		var writes atomic.Int64
@@ -78,7 +78,7 @@ func TestStartOnAFullDisk(t *testing.T) {
 				return syscall.ENOSPC
 			}
 			return nil
-		})), impatient{})
+		})), shortTimerClock{})
 		if err != nil {
 			refused++
 			require.ErrorIs(t, err, syscall.ENOSPC, "write %d", at)
@@ -101,29 +101,31 @@ func TestStartOnAFullDisk(t *testing.T) {
 	require.Greater(t, refused, 10)
 }
 
-// silence is a disk whose writes hang while silence.on is true.
-type silence struct {
+// hangingDisk is a disk whose writes hang while silence.on is true.
+type hangingDisk struct {
 	on atomic.Bool
 	// hung is closed when the first operation hangs.
 	hung chan struct{}
 	// The test closes this channel to release all operations.
-	over chan struct{}
-	once sync.Once
+	release chan struct{}
+	once    sync.Once
 }
 
-func newSilence() *silence { return &silence{hung: make(chan struct{}), over: make(chan struct{})} }
+func newHangingDisk() *hangingDisk {
+	return &hangingDisk{hung: make(chan struct{}), release: make(chan struct{})}
+}
 
-func (s *silence) inject(op errorfs.Op) error {
+func (s *hangingDisk) inject(op errorfs.Op) error {
 	if s.on.Load() && isWrite(op) {
 		s.once.Do(func() { close(s.hung) })
-		<-s.over
+		<-s.release
 	}
 	return nil
 }
 
 // Open can be cancelled while the disk hangs. The data directory stays locked until the disk responds again.
-func TestStartOnASilentDisk(t *testing.T) {
-	disk, quiet := killed(t), newSilence()
+func TestStartOnHangingDisk(t *testing.T) {
+	disk, quiet := crashedDisk(t), newHangingDisk()
 	fs := engine.WrapFaulty(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if strings.Contains(op.Path, "/state/") {
 			quiet.on.Store(true)
@@ -135,11 +137,11 @@ func TestStartOnASilentDisk(t *testing.T) {
 		<-quiet.hung
 		cancel()
 	}()
-	_, err := openOn(ctx, t, fs, impatient{})
+	_, err := openOn(ctx, t, fs, shortTimerClock{})
 	require.ErrorIs(t, err, context.Canceled)
 	_, err = openOn(t.Context(), t, disk, clock.Real{})
 	require.ErrorIs(t, err, member.ErrLocked, "the directory must stay locked while a write hangs")
-	close(quiet.over)
+	close(quiet.release)
 	require.Eventually(t, func() bool {
 		m, err := openOn(t.Context(), t, disk, clock.Real{})
 		if err != nil {
@@ -151,14 +153,14 @@ func TestStartOnASilentDisk(t *testing.T) {
 }
 
 // A member closes in bounded time when its disk hangs.
-func TestStopOnASilentDisk(t *testing.T) {
-	quiet := newSilence()
-	m, err := openOn(t.Context(), t, engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(quiet.inject)), impatient{})
+func TestStopOnHangingDisk(t *testing.T) {
+	quiet := newHangingDisk()
+	m, err := openOn(t.Context(), t, engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(quiet.inject)), shortTimerClock{})
 	require.NoError(t, err)
 	<-m.Ready()
 	do(t, m, &evaluate.Put{Key: []byte("k"), Value: []byte("v")})
 	quiet.on.Store(true)
-	defer close(quiet.over)
+	defer close(quiet.release)
 	require.ErrorContains(t, m.Close(), "were not closed within")
 	<-quiet.hung
 }
@@ -176,7 +178,7 @@ func TestStopWhileFlushesFail(t *testing.T) {
 		}
 		return nil
 	})), nil, func(c *member.Config) {
-		c.Clock = impatient{}
+		c.Clock = shortTimerClock{}
 		c.Fatal = func(err error) { failed <- err }
 	})
 	full.Store(true)
@@ -204,7 +206,7 @@ func TestStopWhileFlushesFail(t *testing.T) {
 }
 
 // Every read during a stop returns, and none uses a closed database.
-func TestReadsWhileStopping(t *testing.T) { bothRoutes(t, testReadsWhileStopping) }
+func TestReadsWhileStopping(t *testing.T) { runWithBothRouteTables(t, testReadsWhileStopping) }
 
 // Close must cancel a running read, and wait for the read to return before closing the databases.
 func TestStopWaitsForReads(t *testing.T) {
@@ -247,13 +249,13 @@ func TestStopWaitsForReads(t *testing.T) {
 // evaluationBlocker is a context for requests. It makes the sequencer block in the middle of evaluating the request.
 type evaluationBlocker struct {
 	context.Context //nolint:containedctx // It wraps a context.
-	*silence
+	*hangingDisk
 }
 
 func (b evaluationBlocker) Done() <-chan struct{} {
 	if bytes.Contains(debug.Stack(), []byte("Sequencer).evaluate(")) {
 		b.once.Do(func() { close(b.hung) })
-		<-b.over
+		<-b.release
 	}
 	return b.Context.Done()
 }
@@ -262,7 +264,7 @@ func (b evaluationBlocker) Done() <-chan struct{} {
 func TestStopWaitsForEvaluation(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
-	m, reads := start(t, engine.NewMem(), routes), newSilence()
+	m, reads := start(t, engine.NewMem(), routes), newHangingDisk()
 	txn := manyPuts(0, 1)
 	txn.Success = append(txn.Success, &evaluate.Put{Key: []byte("core")})
 	go func() { _, _ = m.Do(evaluationBlocker{t.Context(), reads}, txn, evaluate.TableVersion{}) }()
@@ -274,12 +276,12 @@ func TestStopWaitsForEvaluation(t *testing.T) {
 		t.Fatalf("the databases were closed under an evaluation: %v", err)
 	case <-clock.Real{}.After(300 * time.Millisecond): // Close is still waiting, as it should.
 	}
-	close(reads.over)
+	close(reads.release)
 	require.NoError(t, <-closed)
 }
 
 // A cancelled Open must return an error, even if the startup then succeeds in the background.
-func TestOpenGivesUpAtTheLastMoment(t *testing.T) {
+func TestCancelledOpenFailsAfterStartup(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	require.ErrorIs(t, member.AbortAfterOpen(ctx, member.Config{}), context.Canceled)
@@ -371,10 +373,10 @@ func testReadsWhileStopping(t *testing.T, routes *route.Table) {
 	readers.Wait()
 }
 
-// onSilentLogs starts a cluster of three members whose log writes the test can block.
-func onSilentLogs(t *testing.T, configure func(*member.Config)) (*cluster, map[string]*silence) {
+// newHangingLogCluster starts a cluster of three members whose log writes the test can block.
+func newHangingLogCluster(t *testing.T, configure func(*member.Config)) (*cluster, map[string]*hangingDisk) {
 	t.Helper()
-	disks := map[string]*silence{"a": newSilence(), "b": newSilence(), "c": newSilence()}
+	disks := map[string]*hangingDisk{"a": newHangingDisk(), "b": newHangingDisk(), "c": newHangingDisk()}
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		configure(cfg)
 		disk := disks[cfg.Name]
@@ -391,7 +393,7 @@ func onSilentLogs(t *testing.T, configure func(*member.Config)) (*cluster, map[s
 // TestHandOverWaits checks that a stopping leader answers the pending writes before it transfers leadership, even if
 // the followers have slow disks.
 func TestHandOverWaits(t *testing.T) {
-	c, disks := onSilentLogs(t, steady)
+	c, disks := newHangingLogCluster(t, withStableLeader)
 	leader := c.leader()
 	others := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == leader })
 	for _, n := range others {
@@ -415,7 +417,7 @@ func TestHandOverWaits(t *testing.T) {
 	}
 	for _, n := range others {
 		disks[n.name].on.Store(false)
-		close(disks[n.name].over)
+		close(disks[n.name].release)
 	}
 	require.NoError(t, <-put)
 	require.NoError(t, <-closed)
@@ -427,7 +429,7 @@ func TestHandOverWaits(t *testing.T) {
 // TestNoHandOverWithoutQuorum stops members one after another. The leader must not wait for an election that the
 // remaining members cannot hold.
 func TestNoHandOverWithoutQuorum(t *testing.T) {
-	c := newCluster(t, 4, steady)
+	c := newCluster(t, 4, withStableLeader)
 	leader := c.leader()
 	others := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == leader })
 	others[0].close()

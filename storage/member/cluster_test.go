@@ -24,8 +24,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// patience bounds every wait. A longer wait counts as a hang.
-const patience = 60 * time.Second
+// testTimeout bounds every wait. A longer wait counts as a hang.
+const testTimeout = 60 * time.Second
 
 // groupKeys holds one key from each group.
 var groupKeys = []string{"/registry/events/e", "/registry/leases/l", "/registry/pods/p", "core"}
@@ -50,7 +50,7 @@ type node struct {
 	*member.Member
 	listener net.Listener
 	sink     *sink
-	log      *logged
+	log      *logRecorder
 	failed   chan error
 }
 
@@ -92,8 +92,8 @@ func (s *sink) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision i
 	s.bulk[revision] = spans
 }
 
-// inBulk returns the number of published revisions with bulk deletes.
-func (s *sink) inBulk() int {
+// bulkRevisions returns the number of published revisions with bulk deletes.
+func (s *sink) bulkRevisions() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.bulk)
@@ -110,8 +110,8 @@ func (s *sink) Restored(revision int64) {
 	s.restored++
 }
 
-// upTo returns the last published revision. It can lag behind the closed revision.
-func (s *sink) upTo() int64 {
+// lastRevision returns the last published revision. It can lag behind the closed revision.
+func (s *sink) lastRevision() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.revision
@@ -124,8 +124,8 @@ func (s *sink) restores() int {
 	return s.restored
 }
 
-// from returns, as text, the published events at or after the given revision.
-func (s *sink) from(revision int64) (out []string) {
+// eventsFrom returns, as text, the published events at or after the given revision.
+func (s *sink) eventsFrom(revision int64) (out []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, e := range s.events {
@@ -136,22 +136,22 @@ func (s *sink) from(revision int64) (out []string) {
 	return out
 }
 
-// logged is a slog.Handler that collects a member's log messages.
-type logged struct {
+// logRecorder is a slog.Handler that collects a member's log messages.
+type logRecorder struct {
 	slog.Handler
 	mu       *sync.Mutex // guards messages
 	messages *[]string
 }
 
-func newLog(t *testing.T) *logged {
+func newLog(t *testing.T) *logRecorder {
 	t.Helper()
 	h := slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})
-	return &logged{h, new(sync.Mutex), new([]string)}
+	return &logRecorder{h, new(sync.Mutex), new([]string)}
 }
 
-func (l *logged) Enabled(context.Context, slog.Level) bool { return true }
+func (l *logRecorder) Enabled(context.Context, slog.Level) bool { return true }
 
-func (l *logged) Handle(ctx context.Context, r slog.Record) error {
+func (l *logRecorder) Handle(ctx context.Context, r slog.Record) error {
 	l.mu.Lock()
 	*l.messages = append(*l.messages, r.Message)
 	l.mu.Unlock()
@@ -161,12 +161,12 @@ func (l *logged) Handle(ctx context.Context, r slog.Record) error {
 	return l.Handler.Handle(ctx, r)
 }
 
-func (l *logged) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return &logged{l.Handler.WithAttrs(attrs), l.mu, l.messages}
+func (l *logRecorder) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return &logRecorder{l.Handler.WithAttrs(attrs), l.mu, l.messages}
 }
 
 // count returns how often a message was logged.
-func (l *logged) count(message string) (n int) {
+func (l *logRecorder) count(message string) (n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, m := range *l.messages {
@@ -202,9 +202,9 @@ func newCluster(t *testing.T, size int, configure func(*member.Config)) *cluster
 	return c
 }
 
-// steady raises the election timeout to 3 s, so that the leader stays in place on a busy machine. Leadership transfers
+// withStableLeader raises the election timeout to 3 s, so that the leader stays in place on a busy machine. Leadership transfers
 // stay fast, and so do elections after the leader's process has exited.
-func steady(cfg *member.Config) { cfg.ElectionTicks = 100 }
+func withStableLeader(cfg *member.Config) { cfg.ElectionTicks = 100 }
 
 // add prepares another member without starting it.
 func (c *cluster) add(join bool) *node {
@@ -230,7 +230,7 @@ func (c *cluster) open(nodes ...*node) {
 	wg.Wait()
 	require.NoError(c.t, errors.Join(errs...))
 	for _, n := range nodes {
-		n.ready()
+		n.awaitReady()
 	}
 }
 
@@ -267,8 +267,8 @@ func (n *node) open() (err error) {
 	return err
 }
 
-// refused requires that opening the member fails with an error whose text contains the given string.
-func (n *node) refused(why string) {
+// requireOpenFails requires that opening the member fails with an error whose text contains the given string.
+func (n *node) requireOpenFails(why string) {
 	n.c.t.Helper()
 	require.ErrorContains(n.c.t, n.open(), why)
 	n.Member = nil
@@ -276,9 +276,9 @@ func (n *node) refused(why string) {
 	n.listener = nil
 }
 
-func (n *node) ready() {
+func (n *node) awaitReady() {
 	n.c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	select {
 	case <-n.Ready():
@@ -313,7 +313,7 @@ func (n *node) close() {
 // eventually waits until ok returns true.
 func (c *cluster) eventually(ok func() bool, what string) {
 	c.t.Helper()
-	require.Eventually(c.t, ok, patience, 5*time.Millisecond, what)
+	require.Eventually(c.t, ok, testTimeout, 5*time.Millisecond, what)
 }
 
 // leader waits until the running members agree on a leader, and returns it.
@@ -375,8 +375,8 @@ func (n *node) get(key string) string {
 	return string(res.KVs[0].Value)
 }
 
-// same waits until the running members have the same data, and returns its hash.
-func (c *cluster) same() uint32 {
+// requireSameData waits until the running members have the same data, and returns its hash.
+func (c *cluster) requireSameData() uint32 {
 	c.t.Helper()
 	var hash uint32
 	var revision int64
@@ -434,15 +434,15 @@ func TestClusterWrites(t *testing.T) {
 			require.Equal(t, res.Revision, kv.ModRevision)
 		}
 	}
-	c.same()
+	c.requireSameData()
 	// All members publish the same events in the same order.
 	for _, n := range c.nodes {
-		c.eventually(func() bool { return n.sink.upTo() >= res.Revision }, "a member did not publish the transaction")
+		c.eventually(func() bool { return n.sink.lastRevision() >= res.Revision }, "a member did not publish the transaction")
 	}
-	want := c.nodes[0].sink.from(2)
+	want := c.nodes[0].sink.eventsFrom(2)
 	require.GreaterOrEqual(t, len(want), 3*3*4+4)
 	for _, n := range c.nodes[1:] {
-		require.Equal(t, want, n.sink.from(2))
+		require.Equal(t, want, n.sink.eventsFrom(2))
 	}
 }
 
@@ -493,7 +493,7 @@ func TestLinearizableMembers(t *testing.T) {
 
 // TestClusterLeases grants a lease, attaches keys to it, renews it and revokes it, using different members.
 func TestClusterLeases(t *testing.T) {
-	c := newCluster(t, 3, steady)
+	c := newCluster(t, 3, withStableLeader)
 	a, b, d := c.nodes[0], c.nodes[1], c.nodes[2]
 	a.do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
 	for i, key := range groupKeys {
@@ -519,9 +519,9 @@ func TestClusterLeases(t *testing.T) {
 	for _, key := range groupKeys {
 		require.Empty(t, d.get(key))
 	}
-	c.eventually(func() bool { return d.sink.upTo() >= rev }, "the revocation was not published")
+	c.eventually(func() bool { return d.sink.lastRevision() >= rev }, "the revocation was not published")
 	var deleted []string
-	for _, e := range d.sink.from(rev) {
+	for _, e := range d.sink.eventsFrom(rev) {
 		deleted = append(deleted, e[strings.Index(e, "DELETE"):])
 		require.True(t, strings.HasPrefix(e, fmt.Sprint(rev)), "at one revision: %s", e)
 	}
@@ -530,10 +530,10 @@ func TestClusterLeases(t *testing.T) {
 	require.Error(t, err)
 }
 
-// TestMoveLead moves the sequencer from member to member, while clients write to all members. No acknowledged write
+// TestMoveLeaderDuringWrites moves the sequencer from member to member, while clients write to all members. No acknowledged write
 // is lost, and no revision is used twice.
-func TestMoveLead(t *testing.T) {
-	c := newCluster(t, 3, steady)
+func TestMoveLeaderDuringWrites(t *testing.T) {
+	c := newCluster(t, 3, withStableLeader)
 	stop := make(chan struct{})
 	var mu sync.Mutex // guards the maps
 	acknowledged, owner := map[string]string{}, map[int64]string{}
@@ -575,13 +575,13 @@ func TestMoveLead(t *testing.T) {
 		require.Equal(t, value, c.nodes[0].get(key))
 	}
 	require.Greater(t, len(owner), 100)
-	c.same()
+	c.requireSameData()
 }
 
 // TestMemberJoins adds a learner, and promotes it once it has caught up. The test then removes one founder, and
 // after that the leader. Each removed member must stop by itself.
 func TestMemberJoins(t *testing.T) {
-	c := newCluster(t, 3, steady)
+	c := newCluster(t, 3, withStableLeader)
 	for i := range 20 {
 		c.nodes[i%3].put(fmt.Sprintf("%s/%d", groupKeys[i%4], i), "before")
 	}
@@ -614,7 +614,7 @@ func TestMemberJoins(t *testing.T) {
 	require.Equal(t, "before", added.get("/registry/pods/p/2"))
 	added.put("/registry/pods/of-learner", "x")
 	require.Equal(t, "x", c.nodes[0].get("/registry/pods/of-learner"))
-	c.same()
+	c.requireSameData()
 	_, err = c.nodes[2].MemberPromote(t.Context(), info.ID)
 	require.NoError(t, err)
 	c.eventually(func() bool { return !added.IsLearner() }, "the learner did not apply its promotion")
@@ -623,13 +623,13 @@ func TestMemberJoins(t *testing.T) {
 	left, err := c.nodes[0].MemberRemove(t.Context(), gone.id())
 	require.NoError(t, err)
 	require.Len(t, left, 3)
-	c.stopped(gone)
+	c.awaitRemoved(gone)
 	added.put("after", "1")
 
 	leader := c.leader()
 	_, err = added.MemberRemove(t.Context(), leader.id())
 	require.NoError(t, err)
-	c.stopped(leader)
+	c.awaitRemoved(leader)
 	for _, n := range c.nodes {
 		if n.Member == nil {
 			continue
@@ -641,29 +641,29 @@ func TestMemberJoins(t *testing.T) {
 		require.Len(t, n.Members(), 2)
 		require.NotEqual(t, leader.name, n.name)
 	}
-	c.same()
+	c.requireSameData()
 
 	// A removed member cannot come back.
 	require.NoError(t, gone.open())
-	c.stopped(gone)
+	c.awaitRemoved(gone)
 }
 
 // TestMemberRemovesItself checks that a member reports success for its own removal, even though the removal stops it.
 func TestMemberRemovesItself(t *testing.T) {
-	c := newCluster(t, 3, steady)
+	c := newCluster(t, 3, withStableLeader)
 	for size := 2; size > 0; size-- {
 		leader := c.leader()
 		left, err := leader.MemberRemove(t.Context(), leader.id())
 		require.NoError(t, err)
 		require.Len(t, left, size)
-		c.stopped(leader)
+		c.awaitRemoved(leader)
 	}
 }
 
-// stopped waits for the removed member n to stop, and then closes n.
-func (c *cluster) stopped(n *node) {
+// awaitRemoved waits for the removed member n to stop, and then closes n.
+func (c *cluster) awaitRemoved(n *node) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	select {
 	case err := <-n.failed:
@@ -706,7 +706,7 @@ func TestMemberUpdate(t *testing.T) {
 
 // TestClusterRestarts stops all members and starts them again, more than once.
 func TestClusterRestarts(t *testing.T) {
-	c := newCluster(t, 3, steady)
+	c := newCluster(t, 3, withStableLeader)
 	for i := range 40 {
 		c.nodes[i%3].put(fmt.Sprintf("%s/%d", groupKeys[i%4], i%7), fmt.Sprint(i))
 	}
@@ -714,12 +714,12 @@ func TestClusterRestarts(t *testing.T) {
 	c.nodes[0].do(&evaluate.Put{Key: []byte(groupKeys[0]), Lease: 7})
 	revision := c.nodes[1].do(&evaluate.Compact{Revision: 20}).Revision
 	for range 2 {
-		hash := c.same()
+		hash := c.requireSameData()
 		for _, n := range c.nodes {
 			n.close()
 		}
 		c.open(c.nodes...)
-		require.Equal(t, hash, c.same())
+		require.Equal(t, hash, c.requireSameData())
 		for _, n := range c.nodes {
 			rev, err := n.ReadIndex(t.Context())
 			require.NoError(t, err)
@@ -763,7 +763,7 @@ func TestMinority(t *testing.T) {
 // watchers are notified that they have missed events.
 func TestLaggingMember(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		cfg.CatchUpEntries = 5
 		cfg.MemTableBytes = 64 << 10
 	})
@@ -772,7 +772,7 @@ func TestLaggingMember(t *testing.T) {
 		c.nodes[0].put(fmt.Sprintf("%s/%d", groupKeys[i%4], i), "before")
 	}
 	c.nodes[0].do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
-	c.same()
+	c.requireSameData()
 	lags.close()
 	// Delete the keys that the stopped member still holds, to check that the snapshot removes them.
 	c.nodes[0].do(&evaluate.DeleteRange{Key: []byte{0}, End: []byte{0}})
@@ -788,7 +788,7 @@ func TestLaggingMember(t *testing.T) {
 	c.eventually(func() bool { return lags.Closed() >= last }, "the member does not catch up")
 	require.Positive(t, lags.log.count("receiving a snapshot"), "the logs were not truncated")
 	c.eventually(func() bool { return lags.sink.restores() > 0 }, "the watchers were not notified of the snapshot")
-	c.same()
+	c.requireSameData()
 	for i := range 8 {
 		require.Empty(t, lags.get(fmt.Sprintf("%s/%d", groupKeys[i%4], i)))
 	}
@@ -802,7 +802,7 @@ func TestLaggingMember(t *testing.T) {
 	c.eventually(func() bool { return c.leader().MoveLeader(t.Context(), lags.id()) == nil }, "the leadership did not move")
 	rev := lags.put(groupKeys[2], "of the one that lagged")
 	require.Equal(t, "of the one that lagged", c.nodes[0].get(groupKeys[2]))
-	c.eventually(func() bool { return len(lags.sink.from(rev)) == 1 }, "the put was not published")
+	c.eventually(func() bool { return len(lags.sink.eventsFrom(rev)) == 1 }, "the put was not published")
 }
 
 // TestRoutesAreChecked: a member refuses a data directory or a cluster whose routes differ from its own.
@@ -814,7 +814,7 @@ func TestRoutesAreChecked(t *testing.T) {
 	require.NoError(t, err)
 	ours := c.routes
 	c.routes = route.CoreOnly()
-	added.refused("--resource-groups or --etcd-prefix does not match the cluster: the cluster assigns keys to raft groups as")
+	added.requireOpenFails("--resource-groups or --etcd-prefix does not match the cluster: the cluster assigns keys to raft groups as")
 	c.routes = ours
 	c.open(added)
 	require.Equal(t, "x", added.get("/registry/pods/p"))
@@ -828,7 +828,7 @@ func TestRoutesAreChecked(t *testing.T) {
 	for _, routes := range []*route.Table{other, route.CoreOnly()} {
 		c.routes = routes
 		for _, n := range c.nodes {
-			n.refused("was created with a different --resource-groups or --etcd-prefix (stored: ")
+			n.requireOpenFails("was created with a different --resource-groups or --etcd-prefix (stored: ")
 		}
 	}
 	c.routes = ours
@@ -840,19 +840,19 @@ func TestRoutesAreChecked(t *testing.T) {
 func TestJoinIsRefused(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	added := c.add(true)
-	added.refused("the cluster has no member with the peer URLs [" + added.url +
+	added.requireOpenFails("the cluster has no member with the peer URLs [" + added.url +
 		"]: add this member first (etcdctl member add b --peer-urls=...)")
 	_, _, err := c.nodes[0].MemberAdd(t.Context(), []string{added.url}, true)
 	require.NoError(t, err)
 	stranger := c.add(true)
-	added.refused("--initial-cluster lists a member that is not in the cluster")
+	added.requireOpenFails("--initial-cluster lists a member that is not in the cluster")
 	c.nodes = c.nodes[:2]
 	_ = stranger.listener.Close()
 	first := c.nodes[0]
 	c.nodes = c.nodes[1:]
-	added.refused("requires other members in --initial-cluster")
+	added.requireOpenFails("requires other members in --initial-cluster")
 	c.nodes = []*node{{name: "x", url: "http://127.0.0.1:1"}, added}
-	added.refused("cannot join the cluster: cannot reach its members")
+	added.requireOpenFails("cannot join the cluster: cannot reach its members")
 	c.nodes = []*node{first, added}
 	c.open(added)
 
@@ -860,11 +860,11 @@ func TestJoinIsRefused(t *testing.T) {
 	first.awaitPublished()
 	added.close()
 	added.fs = engine.NewMem()
-	added.refused("has already been bootstrapped, but its data directory is empty")
+	added.requireOpenFails("has already been bootstrapped, but its data directory is empty")
 }
 
-// TestLastVoterStays: the last voter cannot be removed, even if there are learners and LaxReconfig is set.
-func TestLastVoterStays(t *testing.T) {
+// TestLastVoterCannotBeRemoved: the last voter cannot be removed, even if there are learners and LaxReconfig is set.
+func TestLastVoterCannotBeRemoved(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.LaxReconfig = true })
 	added := c.add(true)
 	_, _, err := c.nodes[0].MemberAdd(t.Context(), []string{added.url}, true)
@@ -876,7 +876,7 @@ func TestLastVoterStays(t *testing.T) {
 	require.ErrorIs(t, err, member.ErrNotEnoughStarted)
 	_, err = added.MemberRemove(t.Context(), added.id())
 	require.NoError(t, err)
-	c.stopped(added)
+	c.awaitRemoved(added)
 	c.nodes[0].put("k", "v")
 }
 
@@ -899,5 +899,5 @@ func TestPromoteWithSpreadLeaders(t *testing.T) {
 	c.open(added)
 	_, err = c.nodes[1].MemberPromote(t.Context(), info.ID)
 	require.NoError(t, err)
-	c.same()
+	c.requireSameData()
 }

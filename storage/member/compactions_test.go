@@ -12,9 +12,9 @@ import (
 // A compaction must not free the events of a bulk delete while they are being published. Here the closed revision of a
 // lagging member jumps past both the bulk delete and a later compaction.
 func TestPublishedBeforeCompacted(t *testing.T) {
-	l := newLagging(t)
+	l := newStubMember(t)
 	published := 0
-	l.publishing = func(revision int64) {
+	l.onPublish = func(revision int64) {
 		if revision != 10 {
 			return
 		}
@@ -27,7 +27,7 @@ func TestPublishedBeforeCompacted(t *testing.T) {
 	}
 	l.apply(1, 10, &mvcc.Outcome{Bulk: []mvcc.BulkDelete{{Rev: mvcc.Revision{Main: 10}, Keys: 3000, First: []byte("a"), Last: []byte("z")}}})
 	l.apply(0, 11, &mvcc.Outcome{})
-	l.decide(11)
+	l.applyCompactions(11)
 	l.promise(11)
 	require.Equal(t, 1, published)
 	require.EqualValues(t, 11, l.Compacted())
@@ -35,10 +35,10 @@ func TestPublishedBeforeCompacted(t *testing.T) {
 
 // A compaction takes effect and is acknowledged as soon as all revisions up to its own are applied. This holds
 // even if a later compaction has already been decided and is still waiting.
-func TestCompactionsOneAfterAnother(t *testing.T) {
-	l := newLagging(t)
+func TestCompactionDoesNotWaitForLaterOne(t *testing.T) {
+	l := newStubMember(t)
 	l.apply(0, 20, &mvcc.Outcome{})
-	l.decide(5, 9, 15)
+	l.applyCompactions(5, 9, 15)
 	l.promise(4)
 	require.Zero(t, l.Compacted())
 	l.promise(10)
@@ -52,14 +52,14 @@ func TestCompactionsOneAfterAnother(t *testing.T) {
 	l.promise(20)
 	require.NoError(t, <-done)
 	require.EqualValues(t, 15, l.Compacted())
-	l.decide(15, 20)
+	l.applyCompactions(15, 20)
 	require.EqualValues(t, 20, l.Compacted(), "a compaction at a closed revision must take effect at once")
 }
 
 // A compaction takes effect once its revision is closed. Here core applies compactions at 10 and 20 in one batch. When
 // revision 14 is closed, the compaction at 10 must take effect.
 func TestCompactionsInOneBatch(t *testing.T) {
-	l := newLagging(t)
+	l := newStubMember(t)
 	l.apply(0, 20, &mvcc.Outcome{})
 	e := mvcc.NewEffects(nil)
 	e.Compact(10)
@@ -77,10 +77,10 @@ func TestCompactionsInOneBatch(t *testing.T) {
 
 // The number of pending compactions is bounded, and the newest is never dropped.
 func TestCompactionsAreBounded(t *testing.T) {
-	l := newLagging(t)
+	l := newStubMember(t)
 	l.apply(0, 1000, &mvcc.Outcome{})
 	for rev := range int64(500) {
-		l.decide(rev + 2)
+		l.applyCompactions(rev + 2)
 	}
 	require.Equal(t, maxPending, l.compactions.pending.Len())
 	l.promise(3)

@@ -51,7 +51,7 @@ func (n *node) damage(key string) {
 
 // TestCompare checks that Compare identifies the member with damaged data.
 func TestCompare(t *testing.T) {
-	c := newCluster(t, 3, steady)
+	c := newCluster(t, 3, withStableLeader)
 	for i := range 40 {
 		c.nodes[i%3].put(fmt.Sprintf("%s/%d", groupKeys[i%4], i), "value")
 	}
@@ -102,13 +102,13 @@ func TestCompare(t *testing.T) {
 	require.True(t, got.IsTie())
 }
 
-// hangingCopies is a disk that hangs when the state is copied for a hash.
-type hangingCopies struct {
+// hangingCopyFS is a disk that hangs when the state is copied for a hash.
+type hangingCopyFS struct {
 	engine.FS
 	hang func()
 }
 
-func (d hangingCopies) MkdirAll(dir string, perm fs.FileMode) error {
+func (d hangingCopyFS) MkdirAll(dir string, perm fs.FileMode) error {
 	if strings.Contains(dir, "checkpoints/") {
 		d.hang()
 	}
@@ -116,14 +116,14 @@ func (d hangingCopies) MkdirAll(dir string, perm fs.FileMode) error {
 }
 
 // A comparison omits a member that is connected but never finishes its hash.
-func TestCompareBesideHangingMember(t *testing.T) {
+func TestCompareOmitsHangingMember(t *testing.T) {
 	hung, hangs := context.WithCancel(t.Context())
 	defer hangs()
 	var slow string
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		if slow == "" {
 			slow, cfg.CacheBytes = cfg.Name, 1<<20
-			cfg.FS = hangingCopies{cfg.FS, func() {
+			cfg.FS = hangingCopyFS{cfg.FS, func() {
 				hangs()
 				<-t.Context().Done()
 			}}
@@ -132,7 +132,7 @@ func TestCompareBesideHangingMember(t *testing.T) {
 	at := slices.IndexFunc(c.nodes, func(n *node) bool { return n.name == slow })
 	n := c.nodes[(at+1)%3]
 	n.put("too large to be hashed in place", strings.Repeat("v", 1<<17))
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	for _, compare := range []func(context.Context) (member.Comparison, error){n.Compare, n.CompareSelf} {
 		c.eventually(func() bool {
@@ -152,7 +152,7 @@ func newDamagedCluster(t *testing.T) *cluster {
 	bad := c.nodes[0]
 	bad.put("k", "v")
 	bad.put("other", "v")
-	c.same()
+	c.requireSameData()
 	bad.close()
 	bad.damage("k")
 	c.open(bad)
@@ -164,7 +164,7 @@ func TestCompareSelfAcrossCompactions(t *testing.T) {
 	c := newDamagedCluster(t)
 	bad := c.nodes[0]
 	for i, n := range c.nodes[1:] {
-		n.CompactUnnoticed(n.Revision() - int64(i))
+		n.CompactWithoutScrub(n.Revision() - int64(i))
 	}
 	for _, n := range c.nodes {
 		c.eventually(func() bool {
@@ -180,7 +180,7 @@ func TestCompareSelfAcrossCompactions(t *testing.T) {
 func TestCompareBreaksATie(t *testing.T) {
 	c := newDamagedCluster(t)
 	bad, healthy, third := c.nodes[0], c.nodes[1], c.nodes[2]
-	third.CompactUnnoticed(third.Revision() - 1)
+	third.CompactWithoutScrub(third.Revision() - 1)
 	c.eventually(func() bool { return healthy.IsConnected(bad.id()) && healthy.IsConnected(third.id()) }, "the members do not connect")
 	got, err := healthy.Compare(t.Context())
 	require.NoError(t, err)
@@ -192,7 +192,7 @@ func TestCompareBreaksATie(t *testing.T) {
 func TestHashOvertakenByCompaction(t *testing.T) {
 	var overtake atomic.Pointer[func()]
 	c := newCluster(t, 1, func(cfg *member.Config) {
-		cfg.FS = hangingCopies{cfg.FS, func() {
+		cfg.FS = hangingCopyFS{cfg.FS, func() {
 			if fn := overtake.Swap(nil); fn != nil {
 				(*fn)()
 			}

@@ -68,7 +68,7 @@ func openAndBind(fsys engine.FS, dir string, want Identity) (d *DataDir, created
 	return d, !isOld, nil
 }
 
-func put(t *testing.T, fsys engine.FS, content string, elem ...string) {
+func writeFile(t *testing.T, fsys engine.FS, content string, elem ...string) {
 	t.Helper()
 	path := fsys.PathJoin(elem...)
 	require.NoError(t, fsys.MkdirAll(fsys.PathDir(path), 0o755))
@@ -112,13 +112,13 @@ func TestDataDir(t *testing.T) {
 	require.Equal(t, strings.Split(want, "\n"), strings.Split(string(content), "\n"))
 
 	// Foreign files that appear later are ignored.
-	put(t, fsys, "x", testDir, "notes.txt")
+	writeFile(t, fsys, "x", testDir, "notes.txt")
 	files, there, err := d.LogFiles()
 	require.NoError(t, err)
 	require.True(t, there)
 	require.Equal(t, "/var/lib/pebbledash/raft", files)
-	put(t, fsys, "x", files, "000001.log")
-	put(t, fsys, "x", d.StateDir(), "000001.sst")
+	writeFile(t, fsys, "x", files, "000001.log")
+	writeFile(t, fsys, "x", d.StateDir(), "000001.sst")
 
 	d, created, err := openAndBind(fsys, testDir, Identity{})
 	require.NoError(t, err)
@@ -201,7 +201,7 @@ func TestDataDirRefuses(t *testing.T) {
 		},
 		{
 			"a home directory", "/var/lib/pebbledash contains many unrelated files (f0, f1, f10, f2, f3 and 6 more), so it is probably the wrong directory: use a dedicated data directory, such as /var/lib/pebbledash/pebbledash",
-			crowd(11),
+			foreignFiles(11),
 		},
 		{"others' checkpoints", "checkpoints/ contains data (epoch-1)", map[string]string{"checkpoints/epoch-1": ""}},
 		{"a state without VERSION", "state/ contains data", map[string]string{"state/MANIFEST-000001": ""}},
@@ -233,7 +233,7 @@ func TestDataDirRefuses(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			fsys := engine.NewMem()
 			for name, content := range c.files {
-				put(t, fsys, content, testDir, name)
+				writeFile(t, fsys, content, testDir, name)
 			}
 			before := fsys.String()
 			_, err := OpenDataDir(DataDirConfig{Dir: testDir, FS: fsys})
@@ -244,8 +244,8 @@ func TestDataDirRefuses(t *testing.T) {
 	}
 }
 
-// crowd returns n files that do not belong to Pebbledash.
-func crowd(n int) map[string]string {
+// foreignFiles returns n files that do not belong to Pebbledash.
+func foreignFiles(n int) map[string]string {
 	files := map[string]string{}
 	for i := range n {
 		files[fmt.Sprintf("f%d", i)] = ""
@@ -254,14 +254,14 @@ func crowd(n int) map[string]string {
 }
 
 // Foreign files in a data directory do not prevent a start, and are not deleted.
-func TestDataDirWithFilesOfOthers(t *testing.T) {
+func TestDataDirWithForeignFiles(t *testing.T) {
 	fsys := engine.NewMem()
 	others := []string{
 		"config", "name", "new_member_envs", "revision.json", ".gitkeep", "lost+found/x", "member/.gitkeep",
 		"member/wal/lost+found/x", "member/snap/.gitkeep", "backups/monday",
 	}
 	for _, name := range others {
-		put(t, fsys, "theirs", testDir, name)
+		writeFile(t, fsys, "theirs", testDir, name)
 	}
 	d, created, err := openAndBind(fsys, testDir, testIdentity)
 	require.NoError(t, err)
@@ -354,7 +354,7 @@ func TestDataDirLeftovers(t *testing.T) {
 		fsys := engine.NewMem()
 		require.NoError(t, fsys.MkdirAll(testDir+"/log", 0o700))
 		for _, name := range files {
-			put(t, fsys, "{", testDir, name)
+			writeFile(t, fsys, "{", testDir, name)
 		}
 		d, created, err := openAndBind(fsys, testDir, testIdentity)
 		require.NoError(t, err)
@@ -476,9 +476,9 @@ func TestDataDirKilled(t *testing.T) {
 	}
 }
 
-// TestDataDirBelowOthers checks that the data directory opens even if a parent directory cannot be synced. The
+// TestDataDirWithUnsyncableParent checks that the data directory opens even if a parent directory cannot be synced. The
 // exception is an I/O error, which OpenDataDir must return.
-func TestDataDirBelowOthers(t *testing.T) {
+func TestDataDirWithUnsyncableParent(t *testing.T) {
 	mem := engine.NewMem()
 	require.NoError(t, mem.MkdirAll(testDir, 0o700))
 	for _, refusal := range []error{syscall.EACCES, syscall.EINVAL, syscall.EROFS, syscall.ENOTSUP, syscall.EIO} {
@@ -528,7 +528,7 @@ func TestDataDirFaults(t *testing.T) {
 	}
 }
 
-func TestDataDirLockedHere(t *testing.T) {
+func TestDataDirLockedBySameProcess(t *testing.T) {
 	for _, fsys := range []engine.FS{engine.NewMem(), engine.OSFS()} {
 		dir := filepath.Join(t.TempDir(), "a", "b")
 		d, _, err := openAndBind(fsys, dir, testIdentity)
@@ -541,7 +541,7 @@ func TestDataDirLockedHere(t *testing.T) {
 		require.NoError(t, d.fs.Remove(d.path(holderName)))
 		_, _, err = openAndBind(fsys, dir, testIdentity)
 		require.ErrorContains(t, err, "is locked by another process")
-		put(t, fsys, "-5 \n", dir, holderName)
+		writeFile(t, fsys, "-5 \n", dir, holderName)
 		_, _, err = openAndBind(fsys, dir, testIdentity)
 		require.ErrorContains(t, err, "is locked by another process")
 
@@ -553,9 +553,9 @@ func TestDataDirLockedHere(t *testing.T) {
 	}
 }
 
-// TestDataDirLockedElsewhere checks that the directory is locked while another process has it open, and is
+// TestDataDirLockedByOtherProcess checks that the directory is locked while another process has it open, and is
 // unlocked when that process is killed.
-func TestDataDirLockedElsewhere(t *testing.T) {
+func TestDataDirLockedByOtherProcess(t *testing.T) {
 	const variable = "PEBBLEDASH_TEST_DATA_DIR"
 	if dir := os.Getenv(variable); dir != "" {
 		_, _, err := openAndBind(nil, dir, testIdentity)
@@ -564,7 +564,7 @@ func TestDataDirLockedElsewhere(t *testing.T) {
 		return
 	}
 	dir := t.TempDir()
-	other := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestDataDirLockedElsewhere$")
+	other := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestDataDirLockedByOtherProcess$")
 	other.Env = append(os.Environ(), variable+"="+dir)
 	_, err := other.StdinPipe()
 	require.NoError(t, err)

@@ -13,7 +13,7 @@ import (
 )
 
 // A member whose disk fails reports the failure once and stops. It does not retry for ever.
-func TestDiskGoesAway(t *testing.T) {
+func TestDiskFailureStopsMember(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	failed := make(chan error, 1)
 	m, err := member.Open(t.Context(), member.Config{

@@ -17,8 +17,8 @@ import (
 // MaxCatchUpBytes exports maxCatchUpBytes.
 const MaxCatchUpBytes = maxCatchUpBytes
 
-// CatchUpBehind returns the index up to which the log may be truncated, given the applied index.
-func (c *Config) CatchUpBehind(log *group.Log, index uint64) uint64 {
+// CatchUpTruncateIndex returns the index up to which the log may be truncated, given the applied index.
+func (c *Config) CatchUpTruncateIndex(log *group.Log, index uint64) uint64 {
 	return c.catchUpTruncateIndex(log, index)
 }
 
@@ -41,9 +41,9 @@ func (m *Member) GroupLeaders() (ids []uint64) {
 // IsSilent reports whether another member has sent nothing for an election timeout.
 func (m *Member) IsSilent(id uint64) bool { return m.network.isSilent(id) }
 
-// CompactUnnoticed compacts core but does not start a scrub. This imitates a compaction that arrives in a raft
+// CompactWithoutScrub compacts core but does not start a scrub. This imitates a compaction that arrives in a raft
 // snapshot.
-func (m *Member) CompactUnnoticed(rev int64) { m.backend.core.store.Compact(rev) }
+func (m *Member) CompactWithoutScrub(rev int64) { m.backend.core.store.Compact(rev) }
 
 // Scrubbed returns the revision up to which core has deleted its compacted versions.
 func (m *Member) Scrubbed() int64 { return m.backend.core.store.Scrubbed() }
@@ -53,8 +53,8 @@ func (m *Member) SaveHashTail(ctx context.Context, rev int64) error {
 	return m.scrubber.saveHashTail(ctx, rev)
 }
 
-// CountLeases starts or stops the expiry of leases, as the start or the end of an epoch does.
-func (m *Member) CountLeases(on bool) {
+// SetLeaseExpiry starts or stops the expiry of leases, as the start or the end of an epoch does.
+func (m *Member) SetLeaseExpiry(on bool) {
 	if on {
 		m.leases.Promote(0)
 	} else {
@@ -62,8 +62,8 @@ func (m *Member) CountLeases(on bool) {
 	}
 }
 
-// Restored notifies the member as if core had just applied a snapshot.
-func (m *Member) Restored() { observer{m, 0}.Restored(m.backend.core.store.Applied()) }
+// NotifyRestored notifies the member as if core had just applied a snapshot.
+func (m *Member) NotifyRestored() { observer{m, 0}.Restored(m.backend.core.store.Applied()) }
 
 // CachedBytes returns the size of the state's block cache.
 func (m *Member) CachedBytes() int64 { return m.backend.state.Metrics().BlockCache.Size }
@@ -85,8 +85,8 @@ func CanWait(atSequencer bool, ms ...*raftpb.Message) (can []bool) {
 	return can
 }
 
-// Unshown returns the number of writes that the sequencer has answered but this member has not applied yet.
-func (m *Member) Unshown() int {
+// UnappliedWrites returns the number of writes that the sequencer has answered but this member has not applied yet.
+func (m *Member) UnappliedWrites() int {
 	m.writes.pending.mu.Lock()
 	defer m.writes.pending.mu.Unlock()
 	return len(m.writes.pending.list)
@@ -97,8 +97,8 @@ func WithoutTimeout(ctx context.Context) context.Context {
 	return context.WithValue(ctx, progressTimeoutKey{}, true)
 }
 
-// LeadsAreSettled reports whether each group has the leader that it should have.
-func (m *Member) LeadsAreSettled() bool {
+// LeadersArePlaced reports whether each group has the leader that it should have.
+func (m *Member) LeadersArePlaced() bool {
 	for _, r := range m.backend.replicas[1:] {
 		want := m.Leader()
 		if m.cfg.SpreadLeaders {
@@ -243,5 +243,5 @@ func (m *Member) CompactAhead(rev int64) {
 	<-applied
 }
 
-// Restoring notifies the member as if core were about to apply a snapshot that is compacted at floor.
-func (m *Member) Restoring(floor int64) { observer{m, 0}.Restoring(floor) }
+// NotifyRestoring notifies the member as if core were about to apply a snapshot that is compacted at floor.
+func (m *Member) NotifyRestoring(floor int64) { observer{m, 0}.Restoring(floor) }

@@ -12,17 +12,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestJoinWithoutStateExisting starts a member with the flags for a new cluster, although the cluster is
+// TestBootstrapIntoRunningClusterIsRefused starts a member with the flags for a new cluster, although the cluster is
 // already running. The member must be refused. Its data directory must stay uninitialized, so that the operator
 // only has to correct the flags.
-func TestJoinWithoutStateExisting(t *testing.T) {
-	c := newCluster(t, 1, steady)
+func TestBootstrapIntoRunningClusterIsRefused(t *testing.T) {
+	c := newCluster(t, 1, withStableLeader)
 	first, second := c.nodes[0], c.add(false)
-	second.refused("etcdctl member add b --peer-urls=" + second.url)
+	second.requireOpenFails("etcdctl member add b --peer-urls=" + second.url)
 
 	_, _, err := first.MemberAdd(t.Context(), []string{second.url}, true)
 	require.NoError(t, err)
-	second.refused("already lists this member, but the flags describe a new cluster: start with --initial-cluster-state=existing")
+	second.requireOpenFails("already lists this member, but the flags describe a new cluster: start with --initial-cluster-state=existing")
 
 	second.join = true
 	c.open(second)
@@ -31,7 +31,7 @@ func TestJoinWithoutStateExisting(t *testing.T) {
 
 // If one of three members was started as a cluster of its own by mistake, the other two still form their
 // cluster.
-func TestFirstStartBesideAStranger(t *testing.T) {
+func TestBootstrapWithPeerInOtherCluster(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	second, third := c.add(false), c.add(false)
 	c.open(second, third)
@@ -78,8 +78,8 @@ func TestRestoredTwice(t *testing.T) {
 	_, err := member.Open(cancelled, cfg)
 	require.ErrorIs(t, err, context.Canceled)
 
-	late.refused("was restored, so it cannot rejoin")
-	late.refused("was restored, so it cannot rejoin")
+	late.requireOpenFails("was restored, so it cannot rejoin")
+	late.requireOpenFails("was restored, so it cannot rejoin")
 }
 
 func TestLeasesWithoutQuorum(t *testing.T) {

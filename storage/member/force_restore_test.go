@@ -27,16 +27,16 @@ const podsIndex = 3
 // --force-new-cluster is refused if some groups have applied a snapshot but core has not. The ID of a multi-group
 // change is an index in core's log. That log is behind here, so new changes would get IDs that the other groups have
 // already seen.
-func TestForceNewClusterAmidRestore(t *testing.T) {
+func TestForceNewClusterDuringRestore(t *testing.T) {
 	txn := func(c *cluster) {
 		c.nodes[0].do(&evaluate.Txn{Success: []evaluate.Op{
 			&evaluate.Put{Key: []byte("core"), Value: []byte("v")},
 			&evaluate.Put{Key: []byte("/registry/pods/p"), Value: []byte("v")},
 		}})
 	}
-	t.Run("a multi-group change in the snapshot", func(t *testing.T) { testForceAmidRestore(t, txn, nil) })
+	t.Run("a multi-group change in the snapshot", func(t *testing.T) { testForceDuringRestore(t, txn, nil) })
 	t.Run("a multi-group change in the log", func(t *testing.T) {
-		testForceAmidRestore(t, nil, func(c *cluster) {
+		testForceDuringRestore(t, nil, func(c *cluster) {
 			txn(c)
 			want := c.nodes[0].Groups()[podsIndex]
 			require.Equal(t, "pods", want.Name)
@@ -44,7 +44,7 @@ func TestForceNewClusterAmidRestore(t *testing.T) {
 		})
 	})
 	t.Run("compacted above its own revision", func(t *testing.T) {
-		testForceAmidRestore(t, func(c *cluster) { compact(c, c.nodes[0].put("core", "v")) }, nil)
+		testForceDuringRestore(t, func(c *cluster) { compact(c, c.nodes[0].put("core", "v")) }, nil)
 	})
 }
 
@@ -57,9 +57,9 @@ func compact(c *cluster, rev int64) {
 	}
 }
 
-func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
+func testForceDuringRestore(t *testing.T, before, after func(*cluster)) {
 	t.Helper()
-	lags := halfRestored(t, "core", "pods", restoreSteps{whileDown: before, afterRestore: after})
+	lags := newHalfRestoredNode(t, "core", "pods", restoreSteps{whileDown: before, afterRestore: after})
 	err := lags.open()
 	if err == nil {
 		select {
@@ -95,7 +95,7 @@ func TestForceNewClusterWithCoreAhead(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := halfRestored(t, "pods", "core", restoreSteps{
+			n := newHalfRestoredNode(t, "pods", "core", restoreSteps{
 				setup: func(c *cluster) { put(c, key, 7) },
 				afterRestore: func(c *cluster) {
 					miss(c)
@@ -125,7 +125,7 @@ func TestForceNewClusterWithCoreAhead(t *testing.T) {
 // work.
 func TestForceNewClusterRepairsLastChange(t *testing.T) {
 	const key, many = "/registry/pods/leased", "/registry/pods/many/"
-	n := halfRestored(t, "pods", "core", restoreSteps{
+	n := newHalfRestoredNode(t, "pods", "core", restoreSteps{
 		setup: func(c *cluster) {
 			puts := []evaluate.Op{&evaluate.Put{Key: []byte(key), Lease: 7}, &evaluate.Put{Key: []byte("z")}}
 			for i := range 3000 {
@@ -170,7 +170,7 @@ func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
 	for held, c := range map[string]struct{ ahead, key string }{"pods": {"core", abandoned}, "core": {"pods", "abandoned"}} {
 		t.Run("in "+held, func(t *testing.T) {
 			var reused int64
-			n := halfRestored(t, held, c.ahead, restoreSteps{
+			n := newHalfRestoredNode(t, held, c.ahead, restoreSteps{
 				setup: func(cl *cluster) { reused = cl.nodes[0].put(kept, "v") + 1 },
 				stop: func(cl *cluster) {
 					put := &evaluate.Put{Key: []byte(c.key), Value: []byte("v")}
@@ -223,11 +223,11 @@ func TestForceNewClusterWithReplacedDecision(t *testing.T) {
 	}
 	t.Run("refused", func(t *testing.T) {
 		t.Parallel()
-		halfRestored(t, "core", "pods", restoreSteps{stop: replace}).refused("raft groups are inconsistent")
+		newHalfRestoredNode(t, "core", "pods", restoreSteps{stop: replace}).requireOpenFails("raft groups are inconsistent")
 	})
 	t.Run("compacted", func(t *testing.T) {
 		t.Parallel()
-		n := halfRestored(t, "core", "pods", restoreSteps{stop: replace, whileDown: func(c *cluster) {
+		n := newHalfRestoredNode(t, "core", "pods", restoreSteps{stop: replace, whileDown: func(c *cluster) {
 			compact(c, c.nodes[0].put("/registry/pods/p", "later"))
 		}})
 		n.c.open(n)
@@ -250,7 +250,7 @@ func abandonWrites(c *cluster, group string, entries uint64, ops ...evaluate.Op)
 	c.eventually(func() bool {
 		return !slices.ContainsFunc(last.Groups(), func(g member.GroupStatus) bool { return g.Leader != last.id() })
 	}, "the member does not lead all groups")
-	c.same()
+	c.requireSameData()
 	for _, n := range c.except(last) {
 		n.close()
 	}
@@ -273,7 +273,7 @@ func abandonWrites(c *cluster, group string, entries uint64, ops ...evaluate.Op)
 	return index
 }
 
-// restoreSteps are the optional callbacks of halfRestored, in the order in which they run.
+// restoreSteps are the optional callbacks of newHalfRestoredNode, in the order in which they run.
 type restoreSteps struct {
 	// setup runs while all members are running.
 	setup func(*cluster)
@@ -285,10 +285,10 @@ type restoreSteps struct {
 	afterRestore func(*cluster)
 }
 
-// halfRestored returns the only survivor of a three-member cluster, stopped and configured with --force-new-cluster.
+// newHalfRestoredNode returns the only survivor of a three-member cluster, stopped and configured with --force-new-cluster.
 // The parameter "ahead" names a group that the survivor has restored from a raft snapshot. The parameter "held" names a
 // group whose snapshot was held back.
-func halfRestored(t *testing.T, held, ahead string, steps restoreSteps) *node {
+func newHalfRestoredNode(t *testing.T, held, ahead string, steps restoreSteps) *node {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
@@ -325,7 +325,7 @@ func halfRestored(t *testing.T, held, ahead string, steps restoreSteps) *node {
 		}
 	}
 	run(steps.setup)
-	c.same()
+	c.requireSameData()
 	first := map[string]float64{}
 	for _, group := range []string{"core", "pods"} {
 		first[group] = metricOf(t, registries["c"], "pebbledash_group_applied_index", group)
@@ -378,7 +378,7 @@ func TestForceNewClusterWithShortLog(t *testing.T) {
 
 	force = true
 	for range 5 {
-		n.refused("is outside the raft log's range")
+		n.requireOpenFails("is outside the raft log's range")
 	}
 }
 

@@ -77,7 +77,7 @@ func TestForceNewCluster(t *testing.T) {
 			// The old members are refused, and new ones can join.
 			for _, n := range others {
 				require.NoError(t, n.open())
-				c.stopped(n)
+				c.awaitRemoved(n)
 			}
 			c.nodes = c.nodes[2:]
 			added := c.add(true)
@@ -87,7 +87,7 @@ func TestForceNewCluster(t *testing.T) {
 			c.open(added)
 			require.Equal(t, "of one", added.get(groupKeys[2]))
 			added.put("last", "of two")
-			c.same()
+			c.requireSameData()
 		})
 	}
 }
@@ -103,9 +103,9 @@ func TestForceNewClusterIsRefused(t *testing.T) {
 		return !errors.Is(err, member.ErrUnhealthy)
 	}, "the member that stays lags")
 	require.NoError(t, err)
-	c.stopped(gone)
+	c.awaitRemoved(gone)
 	force = gone.name
-	gone.refused("cannot use --force-new-cluster: this member was removed from the cluster")
+	gone.requireOpenFails("cannot use --force-new-cluster: this member was removed from the cluster")
 }
 
 // --force-new-cluster refuses an empty data directory, so that the member does not serve an empty store.
@@ -114,7 +114,7 @@ func TestForceNewClusterNeedsData(t *testing.T) {
 	for range 3 {
 		c.add(false)
 	}
-	c.nodes[0].refused("data contains no member data: check --data-dir")
+	c.nodes[0].requireOpenFails("data contains no member data: check --data-dir")
 	for _, n := range c.nodes[1:] {
 		require.NoError(t, n.listener.Close())
 	}
@@ -126,7 +126,7 @@ func TestForceNewClusterNeedsData(t *testing.T) {
 func TestForceNewClusterIgnoresRunningMembers(t *testing.T) {
 	var force atomic.Pointer[node]
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		n := force.Load()
 		if n == nil {
 			return
@@ -136,7 +136,7 @@ func TestForceNewClusterIgnoresRunningMembers(t *testing.T) {
 		cfg.ForceNewCluster = true
 		cfg.FS = engine.WrapFaulty(n.fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") {
-				assert.Eventually(t, func() bool { return n.log.count("refused a connection from a member") > 0 }, patience, time.Millisecond)
+				assert.Eventually(t, func() bool { return n.log.count("refused a connection from a member") > 0 }, testTimeout, time.Millisecond)
 			}
 			return nil
 		}))
@@ -147,7 +147,7 @@ func TestForceNewClusterIgnoresRunningMembers(t *testing.T) {
 	left.do(&evaluate.Put{Key: []byte("/registry/pods/leased"), Lease: 7})
 	last := left.put("k", "of three")
 	left.do(&evaluate.Compact{Revision: last})
-	c.same()
+	c.requireSameData()
 	left.close()
 	leader.put("k", "lost")
 	leader.put("k", "lost too")

@@ -10,14 +10,14 @@ import (
 )
 
 const (
-	older = group.NewestFormats
-	newer = group.NewestFormats + 1
+	olderFormats = group.NewestFormats
+	newerFormats = group.NewestFormats + 1
 )
 
 // TestFormats upgrades a cluster member by member. Newer formats are written only once the last member can read
 // them. Until then each member can be downgraded.
 func TestFormats(t *testing.T) {
-	reads := map[string]group.Formats{"a": newer, "b": older, "c": newer}
+	reads := map[string]group.Formats{"a": newerFormats, "b": olderFormats, "c": newerFormats}
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Formats = reads[cfg.Name] })
 	restart := func(n *node, level group.Formats) {
 		t.Helper()
@@ -35,57 +35,57 @@ func TestFormats(t *testing.T) {
 	stays := func() {
 		t.Helper()
 		for _, n := range c.nodes {
-			c.eventually(func() bool { return n.Formats() == older }, "the level does not rise")
+			c.eventually(func() bool { return n.Formats() == olderFormats }, "the level does not rise")
 		}
 		asked := func() (times int) { // counts the failed attempts to raise the format level
 			for _, n := range c.nodes {
-				times += n.log.count(levelStays)
+				times += n.log.count(levelNotRaisedMessage)
 			}
 			return times
 		}
 		before := asked()
 		c.eventually(func() bool { return asked() > before }, "the leader did not try to raise the level")
 		for _, n := range c.nodes {
-			require.Equal(t, older, n.Formats(), n.name)
+			require.Equal(t, olderFormats, n.Formats(), n.name)
 		}
 	}
 	a, b, d := c.nodes[0], c.nodes[1], c.nodes[2]
 	for _, n := range c.nodes { // The cluster first settles on the older format level.
-		c.eventually(func() bool { return n.Formats() == older }, "the level does not rise")
+		c.eventually(func() bool { return n.Formats() == olderFormats }, "the level does not rise")
 	}
 
 	lead(a)
 	stays()
-	restart(d, older)
-	restart(d, newer)
+	restart(d, olderFormats)
+	restart(d, newerFormats)
 	lead(b) // An older member can still lead.
 	b.put("k", "v")
 
-	restart(b, newer)
+	restart(b, newerFormats)
 	for _, n := range c.nodes {
-		c.eventually(func() bool { return n.Formats() == newer }, "the level does not rise")
+		c.eventually(func() bool { return n.Formats() == newerFormats }, "the level does not rise")
 	}
 	require.Equal(t, "v", b.get("k"))
 	b.close()
-	reads["b"] = older
-	b.refused("written by a newer Pebbledash")
+	reads["b"] = olderFormats
+	b.requireOpenFails("written by a newer Pebbledash")
 
 	// A joining member must be able to read the cluster's formats.
 	e := c.add(true)
 	_, _, err := a.MemberAdd(t.Context(), []string{e.url}, true)
 	require.NoError(t, err)
-	reads["d"] = older
-	e.refused("upgrade this member to the same version as the others")
-	reads["d"], reads["b"] = newer, newer
+	reads["d"] = olderFormats
+	e.requireOpenFails("upgrade this member to the same version as the others")
+	reads["d"], reads["b"] = newerFormats, newerFormats
 	c.open(b, e)
-	require.Equal(t, newer, e.Formats())
+	require.Equal(t, newerFormats, e.Formats())
 	e.close()
-	reads["d"] = older
-	e.refused("written by a newer Pebbledash")
+	reads["d"] = olderFormats
+	e.requireOpenFails("written by a newer Pebbledash")
 }
 
-// TestJoinerGoesBack adds a member during an upgrade. That member can still be downgraded to the others' version.
-func TestJoinerGoesBack(t *testing.T) {
+// TestJoinerCanDowngrade adds a member during an upgrade. That member can still be downgraded to the others' version.
+func TestJoinerCanDowngrade(t *testing.T) {
 	const before = group.LogFileFormats - 1
 	reads := map[string]group.Formats{"a": before, "b": group.NewestFormats}
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Formats = reads[cfg.Name] })
@@ -96,14 +96,14 @@ func TestJoinerGoesBack(t *testing.T) {
 	b.close()
 	reads["b"] = before
 	c.open(b)
-	c.same()
+	c.requireSameData()
 }
 
-// TestFormatsAlone: a single member raises the format level at once.
-func TestFormatsAlone(t *testing.T) {
-	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Formats = newer })
-	require.Equal(t, newer, c.nodes[0].Formats())
+// TestSingleMemberRaisesFormatLevel: a single member raises the format level at once.
+func TestSingleMemberRaisesFormatLevel(t *testing.T) {
+	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Formats = newerFormats })
+	require.Equal(t, newerFormats, c.nodes[0].Formats())
 }
 
-// levelStays is the message that the sequencer logs when it has polled the members and cannot raise the format level.
-const levelStays = "cannot switch to a newer data format yet"
+// levelNotRaisedMessage is the message that the sequencer logs when it has polled the members and cannot raise the format level.
+const levelNotRaisedMessage = "cannot switch to a newer data format yet"

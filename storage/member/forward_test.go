@@ -20,14 +20,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// crowd is a group.Listener that waits for the requests of a batch.
-type crowd struct {
+// batchListener is a group.Listener that waits for the requests of a batch.
+type batchListener struct {
 	sync.WaitGroup
 	// onAnswer, if not nil, is called for every answered request.
 	onAnswer func(*group.Proposal)
 }
 
-func (c *crowd) Finished(ps []*group.Proposal) {
+func (c *batchListener) Finished(ps []*group.Proposal) {
 	for _, p := range ps {
 		if c.onAnswer != nil {
 			c.onAnswer(p)
@@ -36,8 +36,8 @@ func (c *crowd) Finished(ps []*group.Proposal) {
 	}
 }
 
-// together submits requests as one WriteBatch.
-func (n *node) together(ctx context.Context, c *crowd, ops ...evaluate.Op) []*group.Proposal {
+// submitBatch submits requests as one WriteBatch.
+func (n *node) submitBatch(ctx context.Context, c *batchListener, ops ...evaluate.Op) []*group.Proposal {
 	n.c.t.Helper()
 	all := n.NewWriteBatch()
 	ps := make([]*group.Proposal, len(ops))
@@ -56,10 +56,10 @@ func (n *node) together(ctx context.Context, c *crowd, ops ...evaluate.Op) []*gr
 	return ps
 }
 
-// TestWriteBatchAnywhere checks that a write is readable on any member as soon as that member has answered it.
-func TestWriteBatchAnywhere(t *testing.T) {
+// TestWriteBatchOnAnyMember checks that a write is readable on any member as soon as that member has answered it.
+func TestWriteBatchOnAnyMember(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		cfg.Traced = true
 	})
 	leader := c.leader()
@@ -68,14 +68,14 @@ func TestWriteBatchAnywhere(t *testing.T) {
 		for i := range 200 {
 			ops = append(ops, &evaluate.Put{Key: fmt.Append([]byte(groupKeys[i%4]), n.name, i), Value: fmt.Append(nil, i)})
 		}
-		var seen crowd
+		var seen batchListener
 		seen.onAnswer = func(p *group.Proposal) {
 			res, err := p.Outcome()
 			if err != nil || n != leader && n.Closed() < res.Revision {
 				t.Errorf("%s: revision %d, error %v, closed revision %d", n.name, res.Revision, err, n.Closed())
 			}
 		}
-		n.together(t.Context(), &seen, ops...)
+		n.submitBatch(t.Context(), &seen, ops...)
 		seen.Wait()
 		for i, op := range ops {
 			res, err := n.Read(t.Context(), &evaluate.Range{Key: op.(*evaluate.Put).Key}, true, evaluate.TableVersion{})
@@ -88,15 +88,15 @@ func TestWriteBatchAnywhere(t *testing.T) {
 		n.put(string(key), long)
 		old := &evaluate.Put{Key: key, PrevKV: true}
 		other := &evaluate.Put{Key: []byte(groupKeys[1] + n.name)}
-		var changed crowd
+		var changed batchListener
 		trace := tracing.New(clock.Real{})
-		ps := n.together(tracing.NewContext(t.Context(), trace), &changed, old, &evaluate.Txn{
+		ps := n.submitBatch(tracing.NewContext(t.Context(), trace), &changed, old, &evaluate.Txn{
 			Compare: []evaluate.Compare{{Target: evaluate.CompareVersion, Key: key, Number: 3}},
 			Success: []evaluate.Op{&evaluate.Put{Key: key}},
 		})
 		changed.Wait()
 		if n != leader { // On the leader, WriteBatch.Add refuses a multi-group transaction.
-			ps = append(ps, n.together(t.Context(), &changed, &evaluate.Txn{Success: []evaluate.Op{old, other}})...)
+			ps = append(ps, n.submitBatch(t.Context(), &changed, &evaluate.Txn{Success: []evaluate.Op{old, other}})...)
 		}
 		changed.Wait()
 		var answers []evaluate.Result
@@ -112,19 +112,19 @@ func TestWriteBatchAnywhere(t *testing.T) {
 		_, ready := trace.At(tracing.Ready)
 		require.Equal(t, [3]bool{n != leader, n != leader, n != leader}, [3]bool{forwarded, returned, ready})
 	}
-	c.same()
+	c.requireSameData()
 }
 
-// TestWriteBatchWhileTheLeadMoves writes through every member while the leadership moves. A successful write must be
+// TestWriteBatchDuringLeaderTransfer writes through every member while the leadership moves. A successful write must be
 // applied exactly once. A refused write must have no effect.
-func TestWriteBatchWhileTheLeadMoves(t *testing.T) {
+func TestWriteBatchDuringLeaderTransfer(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	var mu sync.Mutex
 	outcomes := map[string]error{}
 	var writers sync.WaitGroup
 	over := make(chan struct{})
 	for _, n := range c.nodes {
-		answered := crowd{onAnswer: func(p *group.Proposal) {
+		answered := batchListener{onAnswer: func(p *group.Proposal) {
 			_, err := p.Outcome()
 			mu.Lock()
 			defer mu.Unlock()
@@ -141,7 +141,7 @@ func TestWriteBatchWhileTheLeadMoves(t *testing.T) {
 				for i := range 20 {
 					ops = append(ops, &evaluate.Put{Key: fmt.Appendf([]byte(groupKeys[i%4]), "%s-%d-%d", n.name, batch, i)})
 				}
-				n.together(t.Context(), &answered, ops...)
+				n.submitBatch(t.Context(), &answered, ops...)
 				answered.Wait()
 			}
 		})
@@ -188,7 +188,7 @@ func TestWriteBatchWhileTheLeadMoves(t *testing.T) {
 			require.ErrorIs(t, outcome, group.ErrLeaderChanged, key)
 		}
 	}
-	c.same()
+	c.requireSameData()
 }
 
 // TestAbandonedWritesAreDropped stalls the disk of a member that forwards writes to the sequencer. The member cannot
@@ -198,7 +198,7 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 	release := make(chan struct{})
 	goOn := sync.OnceFunc(func() { close(release) })
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		if cfg.Name != "c" {
 			return
 		}
@@ -220,18 +220,18 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 
 	// Count the writes that succeed. Some may fail, because the other members may elect a new leader meanwhile.
 	var told atomic.Int64
-	shown := crowd{onAnswer: func(p *group.Proposal) {
+	shown := batchListener{onAnswer: func(p *group.Proposal) {
 		if _, err := p.Outcome(); err == nil {
 			told.Add(1)
 		}
 	}}
 	var ps []*group.Proposal
 	c.eventually(func() bool {
-		if behind.Unshown() >= 100 {
+		if behind.UnappliedWrites() >= 100 {
 			return true
 		}
 		for _, key := range groupKeys {
-			ps = append(ps, behind.together(t.Context(), &shown, &evaluate.Put{Key: fmt.Append([]byte(key), len(ps))})...)
+			ps = append(ps, behind.submitBatch(t.Context(), &shown, &evaluate.Put{Key: fmt.Append([]byte(key), len(ps))})...)
 		}
 		return false
 	}, "the sequencer does not answer")
@@ -243,12 +243,12 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 		}
 		p.GiveUp()
 	}
-	require.LessOrEqual(t, behind.Unshown(), 2*stay+1)
+	require.LessOrEqual(t, behind.UnappliedWrites(), 2*stay+1)
 	require.Zero(t, told.Load())
 	stalls.Store(false)
 	goOn()
-	c.eventually(func() bool { return told.Load() > 0 && behind.Unshown() == 0 }, "the pending writes were not answered")
-	c.same()
+	c.eventually(func() bool { return told.Load() > 0 && behind.UnappliedWrites() == 0 }, "the pending writes were not answered")
+	c.requireSameData()
 }
 
 // TestDoForwards calls Do on a member that is not the sequencer, and checks two things:
@@ -256,7 +256,7 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 //   - If the context has already ended, neither Do nor a WriteBatch sends the request.
 func TestDoForwards(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		cfg.Traced = true
 	})
 	n := c.nodes[0]
@@ -277,8 +277,8 @@ func TestDoForwards(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 	_, sent := trace.At(tracing.Forwarded)
 	require.False(t, sent)
-	var batch crowd
-	p := n.together(ended, &batch, &evaluate.Put{Key: []byte("a/2")})[0]
+	var batch batchListener
+	p := n.submitBatch(ended, &batch, &evaluate.Put{Key: []byte("a/2")})[0]
 	batch.Wait()
 	_, err = p.Outcome()
 	require.ErrorIs(t, err, context.Canceled)

@@ -8,16 +8,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestNoLeadDuringRestore checks that a member that is receiving a snapshot does not become the leader. Neither
+// TestNoLeaderTransferToRestoringMember checks that a member that is receiving a snapshot does not become the leader. Neither
 // MoveLeader nor a stopping leader may transfer the leadership to it.
-func TestNoLeadDuringRestore(t *testing.T) {
-	fs, open := gate()
+func TestNoLeaderTransferToRestoringMember(t *testing.T) {
+	fs, open := blockIncomingSnapshots()
 	defer open()
-	l := newLagging(t, fs, nil)
+	l := newLaggingCluster(t, fs, nil)
 	leader := l.leader()
-	require.NoError(t, l.lags.open())
-	l.eventually(func() bool { return l.lags.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
-	require.ErrorIs(t, leader.MoveLeader(t.Context(), l.lags.id()), member.ErrUnhealthy)
+	require.NoError(t, l.laggingNode.open())
+	l.eventually(func() bool { return l.laggingNode.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
+	require.ErrorIs(t, leader.MoveLeader(t.Context(), l.laggingNode.id()), member.ErrUnhealthy)
 	require.Equal(t, leader.id(), leader.Leader())
 	leader.put("k", "written at once")
 
@@ -29,8 +29,8 @@ func TestNoLeadDuringRestore(t *testing.T) {
 	l.eventually(func() bool { return other.Leader() == other.id() }, "the up-to-date member did not become the leader")
 	require.Zero(t, leader.log.count("could not transfer leadership before stopping"))
 	open()
-	l.lags.ready()
-	require.Equal(t, "written at once", l.lags.get("k"))
+	l.laggingNode.awaitReady()
+	require.Equal(t, "written at once", l.laggingNode.get("k"))
 	// Retry, because MoveLeader fails until the snapshot transfer to the lagging member has fully ended.
-	l.eventually(func() bool { return other.MoveLeader(t.Context(), l.lags.id()) == nil }, "the leadership did not move")
+	l.eventually(func() bool { return other.MoveLeader(t.Context(), l.laggingNode.id()) == nil }, "the leadership did not move")
 }

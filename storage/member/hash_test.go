@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// TestHashOfMuch checks that hashing a large state does not fill the block cache.
-func TestHashOfMuch(t *testing.T) {
+// TestLargeHashDoesNotFillBlockCache checks that hashing a large state does not fill the block cache.
+func TestLargeHashDoesNotFillBlockCache(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.CacheBytes = 8 << 20 })
 	n := c.nodes[0]
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -60,7 +60,7 @@ func TestHashOfMuch(t *testing.T) {
 // TestHashAtTheCompactedRevision checks that the hash at a revision stays the same after the store is compacted at that
 // revision and scrubbed.
 func TestHashAtTheCompactedRevision(t *testing.T) {
-	bothRoutes(t, func(t *testing.T, routes *route.Table) {
+	runWithBothRouteTables(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()
 		m := start(t, engine.NewMem(), routes)
 		prefixes := []string{"/registry/events/", "/registry/leases/", "/registry/pods/", "k"}
@@ -123,7 +123,7 @@ func TestHashAfterInterruptedScrub(t *testing.T) {
 	}
 	do(t, m, many)
 	const interruptedAt = 5
-	m.CompactUnnoticed(interruptedAt)
+	m.CompactWithoutScrub(interruptedAt)
 	require.NoError(t, m.CompactWait(t.Context(), interruptedAt))
 	require.EqualValues(t, interruptedAt, m.Scrubbed())
 
@@ -143,7 +143,7 @@ func TestHashAfterInterruptedScrub(t *testing.T) {
 
 // A compaction that waits for a lagging group must not affect the hash, even if a copy of the state is hashed.
 func TestHashBeforePendingCompaction(t *testing.T) {
-	n := newCluster(t, 1, steady).nodes[0]
+	n := newCluster(t, 1, withStableLeader).nodes[0]
 	rev := n.do(&evaluate.Put{Key: []byte("k"), Value: make([]byte, 100_000)}).Revision
 	want, err := n.HashKV(t.Context(), 0)
 	require.NoError(t, err)
@@ -155,14 +155,14 @@ func TestHashBeforePendingCompaction(t *testing.T) {
 
 // One group's snapshot can be compacted past the other groups. A hash of the newest revision must wait for them.
 func TestHashBetweenSnapshots(t *testing.T) {
-	n := newCluster(t, 1, steady).nodes[0]
-	n.Restoring(n.put("k", "1") + 1)
+	n := newCluster(t, 1, withStableLeader).nodes[0]
+	n.NotifyRestoring(n.put("k", "1") + 1)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, err := n.HashKV(ctx, 0)
 	require.ErrorIs(t, err, context.Canceled)
 	rev := n.put("k", "2")
-	n.CompactUnnoticed(rev) // Applying the snapshot also compacts the group's store.
+	n.CompactWithoutScrub(rev) // Applying the snapshot also compacts the group's store.
 	got, err := n.HashKV(t.Context(), 0)
 	require.NoError(t, err)
 	require.Equal(t, rev, got.HashRevision)

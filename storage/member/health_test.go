@@ -23,8 +23,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// problems runs all checks, and returns the failures by name.
-func problems(t *testing.T, m *member.Member) map[string]string {
+// failedChecks runs all checks, and returns the failures by name.
+func failedChecks(t *testing.T, m *member.Member) map[string]string {
 	t.Helper()
 	wrong := map[string]string{}
 	for _, c := range m.Checks() {
@@ -45,9 +45,9 @@ func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: d.left.Load(), TotalBytes: 1 << 30}, nil
 }
 
-func TestChecks(t *testing.T) { bothRoutes(t, testChecks) }
+func TestHealthChecks(t *testing.T) { runWithBothRouteTables(t, testHealthChecks) }
 
-func testChecks(t *testing.T, routes *route.Table) {
+func testHealthChecks(t *testing.T, routes *route.Table) {
 	t.Helper()
 	disk := &smallDisk{FS: engine.NewMem()}
 	disk.left.Store(1 << 30)
@@ -62,10 +62,10 @@ func testChecks(t *testing.T, routes *route.Table) {
 		want = "group_core group_events group_leases group_pods closed_revision disk"
 	}
 	require.Equal(t, want, strings.Join(names, " "))
-	require.Empty(t, problems(t, m))
+	require.Empty(t, failedChecks(t, m))
 	disk.left.Store(60 << 20)
 	require.Equal(t, map[string]string{"disk": "the file system is almost full: 60 MiB of 1024 MiB are left"},
-		problems(t, m))
+		failedChecks(t, m))
 }
 
 // jumpingClock is a clock that runs ahead of real time by an adjustable number of nanoseconds. Its timers use
@@ -80,7 +80,7 @@ func (c *jumpingClock) Now() time.Time { return c.Real.Now().Add(time.Duration(c
 func (c *jumpingClock) Since(t time.Time) time.Duration { return c.Now().Sub(t) }
 
 // While the log's disk stalls, the member fails its disk check and logs a warning.
-func TestChecksOfAStalledLog(t *testing.T) {
+func TestStalledLogFailsDiskCheck(t *testing.T) {
 	var stalls atomic.Bool
 	met, release := make(chan struct{}), make(chan struct{})
 	meet, goOn := sync.OnceFunc(func() { close(met) }), sync.OnceFunc(func() { close(release) })
@@ -107,12 +107,12 @@ func TestChecksOfAStalledLog(t *testing.T) {
 	<-met
 	clk.ahead.Add(int64(time.Minute))
 	require.Eventually(t, func() bool {
-		return strings.HasPrefix(problems(t, m)["disk"], "a write to the raft log has been stalled for ") && log.count("disk is slow") > 0
+		return strings.HasPrefix(failedChecks(t, m)["disk"], "a write to the raft log has been stalled for ") && log.count("disk is slow") > 0
 	}, time.Minute, 10*time.Millisecond)
 	stalls.Store(false)
 	goOn()
 	require.NoError(t, <-written)
-	require.Eventually(t, func() bool { return len(problems(t, m)) == 0 }, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return len(failedChecks(t, m)) == 0 }, time.Minute, 10*time.Millisecond)
 }
 
 // While the disk hangs, a scrape of the metrics must still finish, and the metrics must show the hang.

@@ -44,7 +44,7 @@ func (n *node) versions(r *member.VersionsRequest) (h member.VersionsHead, all [
 // TestVersions compares the members' history with what was written, after compactions and restarts.
 func TestVersions(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		withHistory(cfg)
 		cfg.Formats, cfg.MaxListedKeys = group.BulkFormats, 2 // Larger deletes are bulk deletes.
 	})
@@ -91,7 +91,7 @@ func TestVersions(t *testing.T) {
 			c.open(n)
 		}
 	}
-	c.same()
+	c.requireSameData()
 	first, last := written[0].rev, written[len(written)-1].rev
 	want := func(is func(string) bool, from, to int64) (all []string) {
 		sorted := slices.Clone(written)
@@ -239,18 +239,18 @@ func TestVersionsDropped(t *testing.T) {
 	}
 }
 
-// frozen is a clock that always shows the same time.
-type frozen struct {
+// frozenClock is a clock that always shows the same time.
+type frozenClock struct {
 	clock.Real
 	now time.Time
 }
 
-func (c *frozen) Now() time.Time { return c.now }
+func (c *frozenClock) Now() time.Time { return c.now }
 
-// TestSinceWithinASecond freezes the clock, so that all versions get the same timestamp. After dropping some of them,
+// TestHistoryStartWithEqualTimestamps freezes the clock, so that all versions get the same timestamp. After dropping some of them,
 // the history must report correctly from which revision it is complete.
-func TestSinceWithinASecond(t *testing.T) {
-	now := &frozen{now: clock.Real{}.Now()}
+func TestHistoryStartWithEqualTimestamps(t *testing.T) {
+	now := &frozenClock{now: clock.Real{}.Now()}
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = now })
 	n := c.nodes[0]
 	c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
@@ -398,7 +398,7 @@ func TestHistoryWithQuietRestoredGroup(t *testing.T) {
 
 	m := start(t, fs, routes, withHistory)
 	defer m.Close()
-	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, testTimeout, time.Millisecond)
 	first, last := put(m, "/registry/secrets/a/busy"), put(m, "/registry/secrets/a/busy")
 	do(t, m, &evaluate.Compact{Revision: last})
 	require.NoError(t, m.CompactWait(t.Context(), last))

@@ -29,7 +29,7 @@ func withHistory(cfg *member.Config) {
 // TestHistory reads compacted versions from the data directories, including the directory of a killed member.
 func TestHistory(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		withHistory(cfg)
 	})
 	for _, n := range c.nodes {
@@ -54,7 +54,7 @@ func TestHistory(t *testing.T) {
 			c.open(n)
 		}
 	}
-	c.same()
+	c.requireSameData()
 	for _, n := range c.nodes {
 		n.close()
 		require.Equal(t, want, n.history("/registry/pods/a"), n.name)

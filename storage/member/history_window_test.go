@@ -14,9 +14,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestWindow checks the paging of Member.Versions. A window collects one page. The input is out of order and has
+// TestVersionsPaging checks the paging of Member.Versions. A window collects one page. The input is out of order and has
 // duplicates, but the pages must be sorted and free of duplicates.
-func TestWindow(t *testing.T) {
+func TestVersionsPaging(t *testing.T) {
 	windows := 0
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -75,9 +75,9 @@ func TestWindow(t *testing.T) {
 	require.Greater(t, windows, 900, "too few cases needed several windows")
 }
 
-// TestWindowOfChanges lists, page by page, the keys that changed between two revisions. An unchanged key must never be
+// TestChangedKeysPaging lists, page by page, the keys that changed between two revisions. An unchanged key must never be
 // listed, wherever the page breaks fall.
-func TestWindowOfChanges(t *testing.T) {
+func TestChangedKeysPaging(t *testing.T) {
 	cut := 0
 	for seed := range uint64(500) {
 		rng := rand.New(rand.NewPCG(seed, 2))

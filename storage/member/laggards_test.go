@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestLastSnapshot checks that a newer snapshot for a member supersedes the older one. The outcome of a
+// TestNewerSnapshotSupersedesOlder checks that a newer snapshot for a member supersedes the older one. The outcome of a
 // superseded snapshot must not be reported to raft.
-func TestLastSnapshot(t *testing.T) {
+func TestNewerSnapshotSupersedesOlder(t *testing.T) {
 	var ls laggards
 	ask := func(to uint64) *laggard {
 		return ls.begin(&raftpb.Message{To: &to, Term: proto.Uint64(3)})

@@ -15,7 +15,7 @@ import (
 // A sequencer is about to revoke an expired lease, but loses the leadership first. The lease is then renewed. When the
 // member leads again, it must not carry out the stale revocation.
 func TestExpiryEndsWithItsEpoch(t *testing.T) {
-	c := newCluster(t, 3, steady)
+	c := newCluster(t, 3, withStableLeader)
 	leader := c.leader()
 	other := c.except(leader)[0]
 	leader.do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
@@ -33,7 +33,7 @@ func TestExpiryEndsWithItsEpoch(t *testing.T) {
 
 // A deposed sequencer does not know the leases that its successor has granted. It must not report them as gone.
 func TestRenewAtDeposedSequencer(t *testing.T) {
-	c, hosts := onHosts(t, steady)
+	c, hosts := newPausableCluster(t, withStableLeader)
 	deposed := c.leader()
 	other, id := c.except(deposed)[0], deposed.id()
 	deposed.put("k", "v") // Wait until the epoch has begun.
@@ -52,7 +52,7 @@ func TestRenewAtDeposedSequencer(t *testing.T) {
 
 // A client revokes an expired lease before the sequencer does, and grants its ID again. The new lease must survive.
 func TestExpirySparesReusedID(t *testing.T) {
-	n := newCluster(t, 1, steady).nodes[0]
+	n := newCluster(t, 1, withStableLeader).nodes[0]
 	for i, key := range groupKeys {
 		id := int64(i + 1)
 		n.do(&evaluate.LeaseGrant{ID: id, TTL: 600})
@@ -68,7 +68,7 @@ func TestExpirySparesReusedID(t *testing.T) {
 
 // The late checkpoint of a revoked lease must not shorten a new lease with the same ID.
 func TestCheckpointSparesReusedID(t *testing.T) {
-	n := newCluster(t, 1, steady).nodes[0]
+	n := newCluster(t, 1, withStableLeader).nodes[0]
 	n.do(&evaluate.LeaseGrant{ID: 7, TTL: 305})
 	n.do(&evaluate.LeaseRevoke{ID: 7})
 	n.do(&evaluate.LeaseGrant{ID: 7, TTL: 600})

@@ -156,7 +156,7 @@ func TestOtherFilesInLogDir(t *testing.T) {
 }
 
 // An operator's file in log/ may be named like Pebble's WAL.
-func TestDatedFileInLogDir(t *testing.T) {
+func TestForeignFileNamedLikeWAL(t *testing.T) {
 	fs := engine.NewMem()
 	require.NoError(t, start(t, fs, nil).Close())
 	require.NoError(t, fs.MkdirAll("data/log", 0o700))
@@ -185,7 +185,7 @@ func TestDatedFileInLogDir(t *testing.T) {
 }
 
 // A new member keeps the symbolic links that an operator has prepared.
-func TestPreparedLinks(t *testing.T) {
+func TestExistingSymlinksAreKept(t *testing.T) {
 	for _, join := range []bool{false, true} {
 		t.Run(fmt.Sprint("join=", join), func(t *testing.T) {
 			dir, raft := t.TempDir(), t.TempDir()
@@ -200,7 +200,7 @@ func TestPreparedLinks(t *testing.T) {
 			_, _, err := c.nodes[0].MemberAdd(t.Context(), []string{n.url}, true)
 			require.NoError(t, err)
 			require.NoError(t, n.open())
-			n.ready()
+			n.awaitReady()
 			files, err := os.ReadDir(raft)
 			require.NoError(t, err)
 			require.NotEmpty(t, files)

@@ -14,7 +14,7 @@ import (
 // entries.
 func TestLongMessages(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		cfg.MaxMessageBytes = 10_000
 	})
 	leader := c.leader()

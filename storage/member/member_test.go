@@ -38,8 +38,8 @@ func start(t *testing.T, fs engine.FS, routes *route.Table, more ...func(*member
 	return m
 }
 
-// bothRoutes runs a test once with core as the only group, and once with the default groups.
-func bothRoutes(t *testing.T, test func(t *testing.T, routes *route.Table)) {
+// runWithBothRouteTables runs a test once with core as the only group, and once with the default groups.
+func runWithBothRouteTables(t *testing.T, test func(t *testing.T, routes *route.Table)) {
 	t.Helper()
 	t.Run("core", func(t *testing.T) { test(t, nil) })
 	t.Run("groups", func(t *testing.T) {
@@ -66,16 +66,16 @@ func TestLeaseBetweenSequencers(t *testing.T) {
 		"renew":        func(ctx context.Context) error { _, err := m.LeaseRenew(ctx, 7); return err },
 		"time to live": func(ctx context.Context) error { _, err := m.LeaseTimeToLive(ctx, 7, false); return err },
 	} {
-		m.CountLeases(false)
+		m.SetLeaseExpiry(false)
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		require.ErrorIs(t, ask(ctx), context.DeadlineExceeded, name)
 		cancel()
-		m.CountLeases(true)
+		m.SetLeaseExpiry(true)
 		require.NoError(t, ask(t.Context()), name)
 	}
 }
 
-func TestRestartKeepsEverything(t *testing.T) { bothRoutes(t, testRestartKeepsEverything) }
+func TestRestartKeepsEverything(t *testing.T) { runWithBothRouteTables(t, testRestartKeepsEverything) }
 
 func testRestartKeepsEverything(t *testing.T, routes *route.Table) {
 	t.Helper()
@@ -128,7 +128,7 @@ func testRestartKeepsEverything(t *testing.T, routes *route.Table) {
 // TestPowerLostInTheFirstStart cuts the power at every write of the first start, before and while the logs
 // are bootstrapped. The next start succeeds.
 func TestPowerLostInTheFirstStart(t *testing.T) {
-	bothRoutes(t, func(t *testing.T, routes *route.Table) {
+	runWithBothRouteTables(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()
 		mem := engine.NewCrashableMem()
 		rng := rand.New(rand.NewPCG(1, 0))
@@ -143,7 +143,7 @@ func TestPowerLostInTheFirstStart(t *testing.T) {
 			defer mu.Unlock()
 			writes++
 			if created != "" {
-				if lost := onlyNewest(mem, created); lost != nil {
+				if lost := crashKeepingOnly(mem, created); lost != nil {
 					left[fmt.Sprintf("write %d, with %s alone of all unsynced names", writes, created)] = lost
 				}
 				created = ""
@@ -176,10 +176,10 @@ func TestPowerLostInTheFirstStart(t *testing.T) {
 	})
 }
 
-// onlyNewest simulates a power loss on a file system that persists directory entries out of order. It returns a
+// crashKeepingOnly simulates a power loss on a file system that persists directory entries out of order. It returns a
 // copy of mem in which the file called name is the only unsynced entry to survive. It returns nil if that file
 // is already durable, or if its directory is not durable.
-func onlyNewest(mem *engine.MemFS, name string) *engine.MemFS {
+func crashKeepingOnly(mem *engine.MemFS, name string) *engine.MemFS {
 	left := mem.CrashClone(engine.CrashCloneCfg{})
 	if _, err := left.Stat(name); err == nil {
 		return nil

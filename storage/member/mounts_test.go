@@ -18,38 +18,38 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// mounts is a file system on which some directories are mount points: they can be emptied, but not removed or
+// mountPointFS is a file system on which some directories are mount points: they can be emptied, but not removed or
 // renamed.
-type mounts struct {
+type mountPointFS struct {
 	engine.FS
-	at []string
+	mountPoints []string
 }
 
 // mount makes a mount point.
-func (m *mounts) mount(t *testing.T, dir string) {
+func (m *mountPointFS) mount(t *testing.T, dir string) {
 	t.Helper()
 	require.NoError(t, m.MkdirAll(dir+"/lost+found", 0o700))
-	m.at = append(m.at, dir)
+	m.mountPoints = append(m.mountPoints, dir)
 }
 
-func (m *mounts) busy(op string, names ...string) error {
+func (m *mountPointFS) checkNotMountPoint(op string, names ...string) error {
 	for _, name := range names {
-		if slices.Contains(m.at, name) {
+		if slices.Contains(m.mountPoints, name) {
 			return &fs.PathError{Op: op, Path: name, Err: syscall.EBUSY}
 		}
 	}
 	return nil
 }
 
-func (m *mounts) Remove(name string) error {
-	if err := m.busy("remove", name); err != nil {
+func (m *mountPointFS) Remove(name string) error {
+	if err := m.checkNotMountPoint("remove", name); err != nil {
 		return err
 	}
 	return m.FS.Remove(name)
 }
 
-func (m *mounts) RemoveAll(dir string) error {
-	err := m.busy("remove", dir)
+func (m *mountPointFS) RemoveAll(dir string) error {
+	err := m.checkNotMountPoint("remove", dir)
 	if err == nil {
 		return m.FS.RemoveAll(dir)
 	}
@@ -63,8 +63,8 @@ func (m *mounts) RemoveAll(dir string) error {
 	return err
 }
 
-func (m *mounts) Rename(from, to string) error {
-	if err := m.busy("rename", from, to); err != nil {
+func (m *mountPointFS) Rename(from, to string) error {
+	if err := m.checkNotMountPoint("rename", from, to); err != nil {
 		return err
 	}
 	return m.FS.Rename(from, to)
@@ -76,7 +76,7 @@ func TestMountPoints(t *testing.T) {
 	for _, dir := range []string{"log", "raft", "state", "history", "checkpoints"} {
 		for _, older := range []bool{false, true} {
 			t.Run(dir+map[bool]string{true: " of an older binary"}[older], func(t *testing.T) {
-				disk := &mounts{FS: engine.NewMem()}
+				disk := &mountPointFS{FS: engine.NewMem()}
 				rev := int64(1)
 				put := func(m *member.Member) {
 					require.Equal(t, rev, m.Revision())

@@ -11,8 +11,8 @@ import (
 )
 
 // A removed member is allowed to connect as long as any group lists it as a replica.
-func TestNeededMember(t *testing.T) {
-	l := newLagging(t)
+func TestRemovedMemberAdmittedWhileReplica(t *testing.T) {
+	l := newStubMember(t)
 	for i, voters := range [][]uint64{{1, 3}, {1, 2, 3}} {
 		store := l.backend.space.Store(mvcc.CoreGroup + mvcc.GroupID(i))
 		conf, err := proto.Marshal(&raftpb.ConfState{Voters: voters})

@@ -12,16 +12,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// interrupted is a Reader that calls a function after its first Get.
-type interrupted struct {
+// hookReader is a Reader that calls a function after its first Get.
+type hookReader struct {
 	evaluate.Reader
-	then *func()
+	afterGet *func()
 }
 
-func (r interrupted) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
+func (r hookReader) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	kv, err := r.Reader.Get(key, rev)
-	if then := *r.then; then != nil {
-		*r.then = nil
+	if then := *r.afterGet; then != nil {
+		*r.afterGet = nil
 		then()
 	}
 	return kv, err
@@ -32,7 +32,7 @@ func (r interrupted) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 func TestCompactionOvertakesTransaction(t *testing.T) {
 	var then func()
 	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) {
-		cfg.WrapReader = func(r evaluate.Reader) evaluate.Reader { return interrupted{r, &then} }
+		cfg.WrapReader = func(r evaluate.Reader) evaluate.Reader { return hookReader{r, &then} }
 	})
 	defer func() { require.NoError(t, m.Close()) }()
 	k := []byte("k")

@@ -15,45 +15,45 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// deafListener is a listener whose existing connections stop reading once isDeaf is set. New connections are
+// stallingListener is a listener whose existing connections stop reading once stalled is set. New connections are
 // unaffected.
-type deafListener struct {
+type stallingListener struct {
 	net.Listener
-	isDeaf atomic.Bool
+	stalled atomic.Bool
 }
 
-func (l *deafListener) Accept() (net.Conn, error) {
+func (l *stallingListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
-	if err != nil || l.isDeaf.Load() {
+	if err != nil || l.stalled.Load() {
 		return c, err
 	}
-	return &deafConn{Conn: c, by: l, closed: make(chan struct{})}, nil
+	return &stallingConn{Conn: c, listener: l, closed: make(chan struct{})}, nil
 }
 
-type deafConn struct {
+type stallingConn struct {
 	net.Conn
-	by     *deafListener
-	once   sync.Once
-	closed chan struct{}
+	listener *stallingListener
+	once     sync.Once
+	closed   chan struct{}
 }
 
-func (c *deafConn) Read(p []byte) (int, error) {
+func (c *stallingConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	if c.by.isDeaf.Load() {
+	if c.listener.stalled.Load() {
 		<-c.closed
 		return 0, net.ErrClosed
 	}
 	return n, err
 }
 
-func (c *deafConn) Close() error {
+func (c *stallingConn) Close() error {
 	c.once.Do(func() { close(c.closed) })
 	return c.Conn.Close()
 }
 
-// calls counts a member's unanswered calls to its peers. It returns 0 until the send queues are empty, so that a test
+// pendingCalls counts a member's unanswered calls to its peers. It returns 0 until the send queues are empty, so that a test
 // can wait for its calls to be sent.
-func calls(t *testing.T, reg *prometheus.Registry) (n int) {
+func pendingCalls(t *testing.T, reg *prometheus.Registry) (n int) {
 	t.Helper()
 	families, err := reg.Gather()
 	require.NoError(t, err)
@@ -72,14 +72,14 @@ func calls(t *testing.T, reg *prometheus.Registry) (n int) {
 	return n
 }
 
-// TestQuestionsOutliveTheLeader checks that an idempotent request is retried if the leader stops before it answers.
+// TestIdempotentRequestsRetryAfterLeaderStops checks that an idempotent request is retried if the leader stops before it answers.
 // Without the retry, a lease renewal would fail, and the client would think that it had lost its lock.
-func TestQuestionsOutliveTheLeader(t *testing.T) {
-	listeners, registries := map[string]*deafListener{}, map[string]*prometheus.Registry{}
+func TestIdempotentRequestsRetryAfterLeaderStops(t *testing.T) {
+	listeners, registries := map[string]*stallingListener{}, map[string]*prometheus.Registry{}
 	var mu sync.Mutex // guards the maps
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
-		l, reg := &deafListener{Listener: cfg.PeerListeners[0]}, prometheus.NewRegistry()
+		withStableLeader(cfg)
+		l, reg := &stallingListener{Listener: cfg.PeerListeners[0]}, prometheus.NewRegistry()
 		cfg.PeerListeners, cfg.Registerer = []net.Listener{l}, reg
 		mu.Lock()
 		defer mu.Unlock()
@@ -103,9 +103,9 @@ func TestQuestionsOutliveTheLeader(t *testing.T) {
 		"records":      func() error { _, _, err := asker.LinearizableRecords(t.Context(), alarm.Table); return err },
 		"read":         func() error { _, err := asker.ReadIndex(t.Context()); return err },
 	}
-	c.eventually(func() bool { return calls(t, registries[asker.name]) == 0 }, "calls are not answered")
+	c.eventually(func() bool { return pendingCalls(t, registries[asker.name]) == 0 }, "calls are not answered")
 
-	listeners[leader.name].isDeaf.Store(true)
+	listeners[leader.name].stalled.Store(true)
 	var asked sync.WaitGroup
 	for name, ask := range questions {
 		asked.Go(func() {
@@ -114,7 +114,7 @@ func TestQuestionsOutliveTheLeader(t *testing.T) {
 			}
 		})
 	}
-	c.eventually(func() bool { return calls(t, registries[asker.name]) >= len(questions) }, "the leader is not asked")
+	c.eventually(func() bool { return pendingCalls(t, registries[asker.name]) >= len(questions) }, "the leader is not asked")
 	leader.close()
 	asked.Wait()
 }

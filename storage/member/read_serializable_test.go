@@ -15,17 +15,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// lagging is a stub member with two groups. The test decides when the groups apply entries, and when the sequencer's
+// stubMember is a stub member with two groups. The test decides when the groups apply entries, and when the sequencer's
 // promises arrive.
-type lagging struct {
+type stubMember struct {
 	*Member
 	core    *mvcc.Store
 	applied [2]mvcc.Applied
-	// publishing is called for each publication. May be nil.
-	publishing func(revision int64)
+	// onPublish is called for each publication. May be nil.
+	onPublish func(revision int64)
 }
 
-func newLagging(t *testing.T) *lagging {
+func newStubMember(t *testing.T) *stubMember {
 	t.Helper()
 	db, err := engine.Open(engine.Config{
 		Dir: "state", FS: engine.NewMem(), CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
@@ -35,7 +35,7 @@ func newLagging(t *testing.T) *lagging {
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	routes, err := route.Parse("pods#pods", "/registry")
 	require.NoError(t, err)
-	l := &lagging{Member: newMember(Config{})}
+	l := &stubMember{Member: newMember(Config{})}
 	stores := map[mvcc.GroupID]*mvcc.Store{}
 	cfg := revline.Config{Sink: l, OnAdvance: l.compactions.advance}
 	for i, g := range routes.Groups() {
@@ -51,22 +51,22 @@ func newLagging(t *testing.T) *lagging {
 }
 
 // Publish implements revline.Sink.
-func (l *lagging) Publish(_ []*mvccpb.Event, revision int64) {
-	if l.publishing != nil {
-		l.publishing(revision)
+func (l *stubMember) Publish(_ []*mvccpb.Event, revision int64) {
+	if l.onPublish != nil {
+		l.onPublish(revision)
 	}
 }
 
 // PublishBulk implements revline.Sink.
-func (l *lagging) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision int64) {
+func (l *stubMember) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision int64) {
 	l.Publish(events, revision)
 }
 
 // Restored implements revline.Sink.
-func (l *lagging) Restored(int64) {}
+func (l *stubMember) Restored(int64) {}
 
 // apply makes one group apply an entry with the given revision. Core has groupIndex 0.
-func (l *lagging) apply(groupIndex int, revision int64, out *mvcc.Outcome) {
+func (l *stubMember) apply(groupIndex int, revision int64, out *mvcc.Outcome) {
 	a := &l.applied[groupIndex]
 	a.Index++
 	a.Revision = max(a.Revision, revision)
@@ -77,15 +77,15 @@ func (l *lagging) apply(groupIndex int, revision int64, out *mvcc.Outcome) {
 	}
 }
 
-// decide applies a compaction in the core group for each of the given revisions.
-func (l *lagging) decide(revisions ...int64) {
+// applyCompactions applies a compaction in the core group for each of the given revisions.
+func (l *stubMember) applyCompactions(revisions ...int64) {
 	for _, rev := range revisions {
 		l.apply(0, 0, &mvcc.Outcome{Compactions: []int64{rev}, Compacted: rev})
 	}
 }
 
 // promise imitates a promise from the sequencer. It closes the given revision at the groups' current applied indexes.
-func (l *lagging) promise(closed int64) {
+func (l *stubMember) promise(closed int64) {
 	l.backend.line.AddPromise(revline.Promise{
 		Closed: closed, Indexes: []uint64{l.applied[0].Index, l.applied[1].Index},
 	})
@@ -93,8 +93,8 @@ func (l *lagging) promise(closed int64) {
 
 // When a sequencer's epoch ends, the member must not fall back behind the writes that it has acknowledged. Serializable
 // reads must see these writes, and new watches must start after them.
-func TestShownAfterTheEpoch(t *testing.T) {
-	l := newLagging(t)
+func TestAcknowledgedWritesVisibleAfterEpoch(t *testing.T) {
+	l := newStubMember(t)
 	close(l.readiness.ready)
 	for place := range l.applied {
 		l.applied[place].Epoch = 1
@@ -136,10 +136,10 @@ func TestShownAfterTheEpoch(t *testing.T) {
 	require.EqualValues(t, 2, l.Closed())
 }
 
-// TestShownWithoutPromise stalls the closed revision by sending no promises. A serializable read of one group must
+// TestSerializableReadWithoutPromise stalls the closed revision by sending no promises. A serializable read of one group must
 // nevertheless see everything that the group has applied.
-func TestShownWithoutPromise(t *testing.T) {
-	l := newLagging(t)
+func TestSerializableReadWithoutPromise(t *testing.T) {
+	l := newStubMember(t)
 	close(l.readiness.ready)
 	l.cfg.TickInterval, l.cfg.ElectionTicks = time.Hour, 10
 	l.health.closedRevStall.ticks.Store(10)
@@ -156,8 +156,8 @@ func TestShownWithoutPromise(t *testing.T) {
 
 // A member can be unable to serve reads while it catches up from raft snapshots. It must pass the liveness check during
 // that time, because a restart would not help.
-func TestAliveBetweenSnapshots(t *testing.T) {
-	l := newLagging(t)
+func TestLivenessDuringSnapshotCatchUp(t *testing.T) {
+	l := newStubMember(t)
 	l.backend.space.SetCompacted(10)
 	require.Less(t, l.Closed(), l.Compacted())
 	require.NoError(t, l.Alive([]byte("health")))

@@ -13,7 +13,7 @@ import (
 )
 
 // Read and RangeStream count a range only if it succeeds.
-func TestRangeCount(t *testing.T) {
+func TestRangeMetricCountsOnlySuccesses(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) { cfg.Registerer = reg })
 	defer func() { require.NoError(t, m.Close()) }()

@@ -40,7 +40,7 @@ func TestOldPromiseIsIgnored(t *testing.T) {
 	require.True(t, restarted.IsBehind(), "an older epoch's promise has replaced a newer one")
 
 	c.open(others...)
-	restarted.ready()
+	restarted.awaitReady()
 	require.GreaterOrEqual(t, restarted.Closed(), last)
 }
 
@@ -70,7 +70,7 @@ func TestReadyMemberHasTheRecords(t *testing.T) {
 	release := sync.OnceFunc(func() { close(released) })
 	defer release()
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		if opening.Load() {
 			cfg.FS = engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
 				if !opening.Load() && isWrite(op) {
@@ -100,7 +100,7 @@ func TestReadyMemberHasTheRecords(t *testing.T) {
 	case <-late.Ready():
 	case <-clock.Real{}.After(2 * time.Second): // As expected, the member is not ready while its disk hangs.
 		release()
-		late.ready()
+		late.awaitReady()
 	}
 	got, _, err := late.Records("users")
 	require.NoError(t, err)

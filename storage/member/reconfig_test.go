@@ -16,19 +16,19 @@ import (
 // steppedClock is a clock that moves only when the test advances it. Its timers are real.
 type steppedClock struct {
 	clock.Real
-	by *atomic.Int64
+	elapsedNanos *atomic.Int64
 }
 
-func (h steppedClock) Now() time.Time                  { return time.Unix(1e9, h.by.Load()) }
+func (h steppedClock) Now() time.Time                  { return time.Unix(1e9, h.elapsedNanos.Load()) }
 func (h steppedClock) Since(t time.Time) time.Duration { return h.Now().Sub(t) }
 
 // TestAddWhileOneIsDown checks etcd 3.7's rule for adding a member: the healthy voters must form a quorum of the
 // enlarged cluster. A voter is healthy once it has been connected for five seconds. A cluster of one is exempt.
 func TestAddWhileOneIsDown(t *testing.T) {
 	for _, size := range []int{1, 3, 4} {
-		clk := steppedClock{by: new(atomic.Int64)}
+		clk := steppedClock{elapsedNanos: new(atomic.Int64)}
 		c := newCluster(t, size, func(cfg *member.Config) {
-			steady(cfg)
+			withStableLeader(cfg)
 			cfg.LaxReconfig, cfg.Clock, cfg.MaxLearners = false, clk, 3
 		})
 		leader := c.leader()
@@ -41,7 +41,7 @@ func TestAddWhileOneIsDown(t *testing.T) {
 			continue
 		}
 		require.ErrorIs(t, add(), member.ErrUnhealthy)
-		clk.by.Add(int64(time.Minute))
+		clk.elapsedNanos.Add(int64(time.Minute))
 		require.NoError(t, add())
 
 		down := c.nodes[0]
@@ -76,25 +76,25 @@ func TestAddThatLosesTheQuorum(t *testing.T) {
 	down.close()
 	c.eventually(func() bool { return !leader.IsConnected(id) }, "the leader did not notice the stopped member")
 	n := c.add(true)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	_, members, err := leader.MemberAdd(ctx, []string{n.url}, false)
 	require.NoError(t, err)
 	require.Len(t, members, 4)
 }
 
-// stopped is a clock that always shows the same time.
-type stopped struct {
+// fixedClock is a clock that always shows the same time.
+type fixedClock struct {
 	clock.Real
 	at time.Time
 }
 
-func (s stopped) Now() time.Time { return s.at }
+func (s fixedClock) Now() time.Time { return s.at }
 
-// TestAddAgain adds a member, removes it, and adds it again while the clocks stand still.
-func TestAddAgain(t *testing.T) {
+// TestReaddRemovedMember adds a member, removes it, and adds it again while the clocks stand still.
+func TestReaddRemovedMember(t *testing.T) {
 	at := clock.Real{}.Now()
-	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = stopped{at: at} })
+	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = fixedClock{at: at} })
 	url := []string{c.add(true).url}
 	seen := map[uint64]bool{}
 	for range 3 {
@@ -110,7 +110,7 @@ func TestAddAgain(t *testing.T) {
 // A member was down while another joined and became the leader. It must catch up, although it has no address for that
 // leader.
 func TestUnknownLeader(t *testing.T) {
-	c := newCluster(t, 3, steady)
+	c := newCluster(t, 3, withStableLeader)
 	away := c.except(c.leader())[0]
 	away.close()
 	added := c.add(true)

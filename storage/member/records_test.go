@@ -21,7 +21,7 @@ func TestRecords(t *testing.T) {
 	var mu sync.Mutex
 	told := 0
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		cfg.RecordsChanged = func(table string) {
 			if table == "of-test" {
 				mu.Lock()
@@ -82,10 +82,10 @@ func TestRecords(t *testing.T) {
 	}
 }
 
-// TestRecordsAreGuarded checks that if concurrent writers have read the same version of a table, only one of
+// TestConcurrentRecordWritesConflict checks that if concurrent writers have read the same version of a table, only one of
 // them succeeds.
-func TestRecordsAreGuarded(t *testing.T) {
-	c := newCluster(t, 3, steady)
+func TestConcurrentRecordWritesConflict(t *testing.T) {
+	c := newCluster(t, 3, withStableLeader)
 	const each = 20
 	var all sync.WaitGroup
 	errs := make([]error, 6)
@@ -136,7 +136,7 @@ func TestRecordsAreReadOnce(t *testing.T) {
 	}
 	_, err := m.WriteRecords(t.Context(), "of-test", 0, writes)
 	require.NoError(t, err)
-	m.Restored() // Drop the cached tables.
+	m.NotifyRestored() // Drop the cached tables.
 	results := make([]map[string][]byte, 16)
 	var callers sync.WaitGroup
 	for i := range results {
@@ -157,20 +157,20 @@ func TestLeasesOutlastCorruptAlarm(t *testing.T) {
 	row := alarm.Alarm{Kind: alarm.Corrupt, Member: 1}.Row()
 	version, err := m.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{{Key: row, Value: []byte{}}})
 	require.NoError(t, err)
-	require.True(t, outlastsAnHour(t, m, now))
+	require.True(t, leaseAliveAfterHour(t, m, now))
 	require.NoError(t, m.Close())
 	m = start(t, fs, nil, withClock)
 	defer m.Close()
-	require.True(t, outlastsAnHour(t, m, now))
+	require.True(t, leaseAliveAfterHour(t, m, now))
 
 	_, err = m.WriteRecords(t.Context(), alarm.Table, version, []mvcc.RecordWrite{{Key: row}})
 	require.NoError(t, err)
-	require.False(t, outlastsAnHour(t, m, now))
+	require.False(t, leaseAliveAfterHour(t, m, now))
 }
 
 // The sequencer refuses writes during a CORRUPT alarm, even from a member that has not applied the alarm yet.
 func TestCorruptAlarmRefusesForwardedWrites(t *testing.T) {
-	c := newCluster(t, 3, steady)
+	c := newCluster(t, 3, withStableLeader)
 	leader := c.leader()
 	follower := c.except(leader)[0]
 	row := alarm.Alarm{Kind: alarm.Corrupt, Member: 1}.Row()
@@ -207,13 +207,13 @@ func TestHoldLeases(t *testing.T) {
 	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) { cfg.Clock, cfg.HoldLeases = now, true })
 	defer m.Close()
 	do(t, m, &evaluate.LeaseGrant{ID: 7, TTL: 600})
-	require.True(t, outlastsAnHour(t, m, now))
+	require.True(t, leaseAliveAfterHour(t, m, now))
 	require.NoError(t, m.ReleaseLeases(t.Context()))
-	require.False(t, outlastsAnHour(t, m, now))
+	require.False(t, leaseAliveAfterHour(t, m, now))
 }
 
-// outlastsAnHour advances the clock by an hour, and reports whether lease 7 still has time left.
-func outlastsAnHour(t *testing.T, m *member.Member, now *jumpingClock) bool {
+// leaseAliveAfterHour advances the clock by an hour, and reports whether lease 7 still has time left.
+func leaseAliveAfterHour(t *testing.T, m *member.Member, now *jumpingClock) bool {
 	t.Helper()
 	now.ahead.Add(int64(time.Hour))
 	info, err := m.LeaseTimeToLive(t.Context(), 7, false)

@@ -18,11 +18,11 @@ import (
 )
 
 // Member IDs for the tests below.
-const stays, leaves, another = 1, 2, 3
+const localID, removedID, otherRemovedID = 1, 2, 3
 
-// removal is a fixture for testing member removals. Its Member is a stub that holds only the states of two
+// removalFixture is a fixture for testing member removals. Its Member is a stub that holds only the states of two
 // groups.
-type removal struct {
+type removalFixture struct {
 	*Member
 	t       *testing.T
 	indexes [2]uint64
@@ -31,10 +31,10 @@ type removal struct {
 }
 
 // newRemoval returns a fixture with two empty groups.
-func newRemoval(t *testing.T, beforeFlush func()) *removal {
+func newRemoval(t *testing.T, beforeFlush func()) *removalFixture {
 	t.Helper()
-	r := &removal{Member: newMember(Config{}), t: t}
-	r.id.MemberID = stays
+	r := &removalFixture{Member: newMember(Config{}), t: t}
+	r.id.MemberID = localID
 	var err error
 	r.backend.state, err = engine.Open(engine.Config{
 		Dir: "state", CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
@@ -59,7 +59,7 @@ func newRemoval(t *testing.T, beforeFlush func()) *removal {
 }
 
 // apply sets the voters of one group, and marks the given members as removed. Core has groupIndex 0.
-func (r *removal) apply(groupIndex int, voters []uint64, removed ...uint64) {
+func (r *removalFixture) apply(groupIndex int, voters []uint64, removed ...uint64) {
 	r.t.Helper()
 	row, err := proto.Marshal(&raftpb.ConfState{Voters: voters})
 	require.NoError(r.t, err)
@@ -75,17 +75,17 @@ func (r *removal) apply(groupIndex int, voters []uint64, removed ...uint64) {
 }
 
 // report tells the member that a group has applied entries, as the group's applier would.
-func (r *removal) report(groupIndex int) {
+func (r *removalFixture) report(groupIndex int) {
 	observer{r.Member, groupIndex}.Applied(r.indexes[groupIndex], &r.outcomes[groupIndex])
 }
 
-// TestRemovalsAtOnce removes two members from core. While that change is being flushed to disk, a second group also
+// TestConcurrentRemovals removes two members from core. While that change is being flushed to disk, a second group also
 // removes one of the two. In the end, connections from both members must be refused.
-func TestRemovalsAtOnce(t *testing.T) {
-	var r *removal
+func TestConcurrentRemovals(t *testing.T) {
+	var r *removalFixture
 	var others sync.WaitGroup
 	r = newRemoval(t, sync.OnceFunc(func() {
-		r.apply(1, []uint64{stays})
+		r.apply(1, []uint64{localID})
 		var told atomic.Bool
 		others.Go(func() {
 			r.report(1)
@@ -95,45 +95,45 @@ func TestRemovalsAtOnce(t *testing.T) {
 			runtime.Gosched()
 		}
 	}))
-	r.apply(1, []uint64{stays, leaves})
-	r.apply(0, []uint64{stays}, leaves, another)
+	r.apply(1, []uint64{localID, removedID})
+	r.apply(0, []uint64{localID}, removedID, otherRemovedID)
 	r.report(0)
 	others.Wait()
-	require.NoError(t, handler{r.Member}.Admit(stays))
-	require.Error(t, handler{r.Member}.Admit(another))
-	require.Error(t, handler{r.Member}.Admit(leaves))
+	require.NoError(t, handler{r.Member}.Admit(localID))
+	require.Error(t, handler{r.Member}.Admit(otherRemovedID))
+	require.Error(t, handler{r.Member}.Admit(removedID))
 }
 
-// TestNeededMemberIsNotForgotten removes a member from core while another group needs its vote. The removal deletes the
+// TestRemovalFlushWaitsForAllGroups removes a member from core while another group needs its vote. The removal deletes the
 // member's address, which the other group would need after a restart. So the removal must not be flushed to disk until
 // both groups have removed the member.
-func TestNeededMemberIsNotForgotten(t *testing.T) {
+func TestRemovalFlushWaitsForAllGroups(t *testing.T) {
 	var flushes atomic.Int64
 	r := newRemoval(t, func() { flushes.Add(1) })
-	r.apply(1, []uint64{stays, leaves})
-	r.apply(0, []uint64{stays}, leaves)
+	r.apply(1, []uint64{localID, removedID})
+	r.apply(0, []uint64{localID}, removedID)
 	r.report(0)
-	require.NoError(t, handler{r.Member}.Admit(leaves))
+	require.NoError(t, handler{r.Member}.Admit(removedID))
 	require.Zero(t, flushes.Load())
-	r.apply(1, []uint64{stays})
+	r.apply(1, []uint64{localID})
 	r.report(1)
-	require.Error(t, handler{r.Member}.Admit(leaves))
+	require.Error(t, handler{r.Member}.Admit(removedID))
 	require.Positive(t, flushes.Load())
 }
 
-// TestRefusalReplacesAnother checks that a member's removal is flushed to disk before its connections are refused. The
+// TestRemovalIsFlushedBeforeRefusal checks that a member's removal is flushed to disk before its connections are refused. The
 // test readmits a second member at the same time. This catches code that flushes only when the number of refused
 // members grows.
-func TestRefusalReplacesAnother(t *testing.T) {
+func TestRemovalIsFlushedBeforeRefusal(t *testing.T) {
 	r := newRemoval(t, func() {})
-	r.apply(1, []uint64{stays, leaves})
-	r.apply(0, []uint64{stays}, leaves, another)
+	r.apply(1, []uint64{localID, removedID})
+	r.apply(0, []uint64{localID}, removedID, otherRemovedID)
 	r.report(0)
-	require.NoError(t, handler{r.Member}.Admit(leaves))
-	require.Error(t, handler{r.Member}.Admit(another))
-	r.apply(1, []uint64{stays, another})
+	require.NoError(t, handler{r.Member}.Admit(removedID))
+	require.Error(t, handler{r.Member}.Admit(otherRemovedID))
+	r.apply(1, []uint64{localID, otherRemovedID})
 	r.report(1)
-	require.Error(t, handler{r.Member}.Admit(leaves))
+	require.Error(t, handler{r.Member}.Admit(removedID))
 	durable, err := r.backend.replicas[1].store.DurableApplied()
 	require.NoError(t, err)
 	require.Equal(t, r.indexes[1], durable.Index)

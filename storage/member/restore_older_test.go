@@ -33,9 +33,9 @@ func unzip(t *testing.T, path string) []byte {
 	return content
 }
 
-// TestRestoreOfOlder restores snapshots of older etcd versions (testdata/etcd/make.sh), and compares the result
+// TestRestoreOlderEtcdSnapshots restores snapshots of older etcd versions (testdata/etcd/make.sh), and compares the result
 // with the answers that etcd gave.
-func TestRestoreOfOlder(t *testing.T) {
+func TestRestoreOlderEtcdSnapshots(t *testing.T) {
 	files, err := filepath.Glob("testdata/etcd/*.db.gz")
 	require.NoError(t, err)
 	require.Len(t, files, 3)
@@ -44,7 +44,7 @@ func TestRestoreOfOlder(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), name)
 			require.NoError(t, os.WriteFile(path, unzip(t, file), 0o600))
-			m := restored(t, path, nil)
+			m := startFromSnapshot(t, path, nil)
 			defer func() { require.NoError(t, m.Close()) }()
 			version, rows, err := m.LinearizableRecords(t.Context(), auth.Table)
 			require.NoError(t, err)

@@ -23,7 +23,7 @@ func TestScrubAfterRestore(t *testing.T) {
 	for i, again := range []func(rev int64){
 		func(rev int64) { require.NoError(t, m.CompactWait(ctx, rev)) },
 		func(rev int64) {
-			m.Restored()
+			m.NotifyRestored()
 			require.Eventually(t, func() bool { return m.Scrubbed() == rev }, time.Minute, time.Millisecond)
 		},
 	} {
@@ -31,7 +31,7 @@ func TestScrubAfterRestore(t *testing.T) {
 			do(t, m, &evaluate.Put{Key: []byte("k"), Value: []byte{byte(i)}})
 		}
 		rev := m.Revision()
-		m.CompactUnnoticed(rev)
+		m.CompactWithoutScrub(rev)
 		require.Less(t, m.Scrubbed(), rev)
 		again(rev)
 		require.Equal(t, rev, m.Scrubbed())
@@ -39,21 +39,21 @@ func TestScrubAfterRestore(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// onMessage is a log handler that passes each message to a function.
-type onMessage func(message string)
+// logHandlerFunc is a log handler that passes each message to a function.
+type logHandlerFunc func(message string)
 
-func (onMessage) Enabled(context.Context, slog.Level) bool { return true }
-func (f onMessage) WithAttrs([]slog.Attr) slog.Handler     { return f }
-func (f onMessage) WithGroup(string) slog.Handler          { return f }
+func (logHandlerFunc) Enabled(context.Context, slog.Level) bool { return true }
+func (f logHandlerFunc) WithAttrs([]slog.Attr) slog.Handler     { return f }
+func (f logHandlerFunc) WithGroup(string) slog.Handler          { return f }
 
-func (f onMessage) Handle(_ context.Context, r slog.Record) error {
+func (f logHandlerFunc) Handle(_ context.Context, r slog.Record) error {
 	f(r.Message)
 	return nil
 }
 
 // CompactWait must wait only until the given compaction is scrubbed. It must return although newer compactions keep the
 // scrubber busy.
-func TestCompactWaitAmongCompactions(t *testing.T) {
+func TestCompactWaitIgnoresLaterCompactions(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	var m *member.Member
@@ -65,12 +65,12 @@ func TestCompactWaitAmongCompactions(t *testing.T) {
 				return 0 // The test has ended.
 			}
 		}
-		m.CompactUnnoticed(m.Revision())
+		m.CompactWithoutScrub(m.Revision())
 		return m.Revision()
 	}
 	// The scrubber logs a message at the end of each pass. Use that message to add a compaction before the
 	// scrubber looks for more work.
-	afterPass := onMessage(func(message string) {
+	afterPass := logHandlerFunc(func(message string) {
 		if message == "deleted compacted versions" && busy.Load() && ctx.Err() == nil {
 			passes.Add(1)
 			compact()

@@ -62,12 +62,12 @@ func TestVanishedHostIsNotConnected(t *testing.T) {
 
 func testVanishedHost(t *testing.T, moveLeader bool) {
 	t.Helper()
-	clk := steppedClock{by: new(atomic.Int64)}
+	clk := steppedClock{elapsedNanos: new(atomic.Int64)}
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		l := cfg.PeerListeners[0]
 		t.Cleanup(func() { _ = l.Close() })
 		cfg.PeerListeners = []net.Listener{newSilentHost(l)}
-		steady(cfg)
+		withStableLeader(cfg)
 		cfg.LaxReconfig, cfg.Clock, cfg.MaxLearners = false, clk, 3
 	})
 	leader := c.leader()
@@ -75,7 +75,7 @@ func testVanishedHost(t *testing.T, moveLeader bool) {
 	gone, alive := others[0], others[1]
 	id := gone.id()
 	c.eventually(func() bool { return alive.IsConnected(id) && alive.IsConnected(leader.id()) }, "the members do not connect")
-	clk.by.Add(int64(time.Minute)) // Now all members have been connected for longer than healthInterval.
+	clk.elapsedNanos.Add(int64(time.Minute)) // Now all members have been connected for longer than healthInterval.
 	gone.close()
 	if moveLeader {
 		alive.ForgetMessagesFrom(id)
@@ -115,7 +115,7 @@ func TestVanishedLearner(t *testing.T) {
 // A leader without a majority steps down, and does not tell its learners. They must notice its silence.
 func TestLearnerIsCutOff(t *testing.T) {
 	c := newCluster(t, 2, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		cfg.LaxReconfig = true
 	})
 	leader := c.leader()
@@ -130,9 +130,9 @@ func TestLearnerIsCutOff(t *testing.T) {
 	require.True(t, learner.IsConnected(leader.id()))
 }
 
-// TestJoinsWithoutItsFlags: a member joins, and stops before it has received any state. After a restart it must
+// TestJoinResumesWithoutInitialCluster: a member joins, and stops before it has received any state. After a restart it must
 // find the other members although its flags no longer name them.
-func TestJoinsWithoutItsFlags(t *testing.T) {
+func TestJoinResumesWithoutInitialCluster(t *testing.T) {
 	joined := false
 	c := newCluster(t, 1, func(cfg *member.Config) {
 		if joined {
@@ -148,7 +148,7 @@ func TestJoinsWithoutItsFlags(t *testing.T) {
 }
 
 // With --discovery-srv, the initial cluster lists a member under its host name, which may differ from its --name.
-func TestJoinsByAnotherName(t *testing.T) {
+func TestJoinWithDifferentDiscoveryName(t *testing.T) {
 	joins := false
 	c := newCluster(t, 1, func(cfg *member.Config) {
 		if joins && cfg.Name == "b" {
@@ -160,5 +160,5 @@ func TestJoinsByAnotherName(t *testing.T) {
 	require.NoError(t, err)
 	joins = true
 	require.NoError(t, added.open())
-	added.ready()
+	added.awaitReady()
 }

@@ -59,8 +59,8 @@ func restoreConfig(t *testing.T, path string, fs engine.FS, routes *route.Table)
 	}
 }
 
-// restored restores a file, and starts a member on the result.
-func restored(t *testing.T, path string, routes *route.Table) *member.Member {
+// startFromSnapshot restores a file, and starts a member on the result.
+func startFromSnapshot(t *testing.T, path string, routes *route.Table) *member.Member {
 	t.Helper()
 	fs := engine.NewMem()
 	_, err := member.Restore(t.Context(), restoreConfig(t, path, fs, routes))
@@ -179,18 +179,18 @@ func TestSnapshot(t *testing.T) {
 		seed = seeds.First()
 	}
 	t.Logf("go test ./storage/member -run TestSnapshot$ -snapshot-seed=%d", seed)
-	bothRoutes(t, func(t *testing.T, routes *route.Table) {
+	runWithBothRouteTables(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()
-		for i := range uint64(histories(5)) {
+		for i := range uint64(scaleForShort(5)) {
 			m := start(t, engine.NewMem(), routes)
 			fillMember(t, m, seed+i, 300)
 			path := save(t, m)
-			bothRoutes(t, func(t *testing.T, routes *route.Table) {
+			runWithBothRouteTables(t, func(t *testing.T, routes *route.Table) {
 				t.Helper()
-				again := restored(t, path, routes)
+				again := startFromSnapshot(t, path, routes)
 				sameStore(t, m, again)
 				requireUsable(t, m, again)
-				sameStore(t, again, restored(t, save(t, again), nil))
+				sameStore(t, again, startFromSnapshot(t, save(t, again), nil))
 				require.NoError(t, again.Close())
 			})
 			require.NoError(t, m.Close())
@@ -205,7 +205,7 @@ func TestSnapshotAlarms(t *testing.T) {
 		{Key: "NOSPACE/ab", Value: []byte{}}, {Key: "NOSPACE/ab/events", Value: []byte{}}, {Key: "CORRUPT/1", Value: []byte{}},
 	})
 	require.NoError(t, err)
-	again := restored(t, save(t, m), nil)
+	again := startFromSnapshot(t, save(t, m), nil)
 	version, rows, err := again.LinearizableRecords(t.Context(), alarm.Table)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, version)
@@ -216,7 +216,7 @@ func TestSnapshotAlarms(t *testing.T) {
 
 func TestSnapshotEmpty(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
-	again := restored(t, save(t, m), nil)
+	again := startFromSnapshot(t, save(t, m), nil)
 	sameStore(t, m, again)
 	require.EqualValues(t, 2, do(t, again, &evaluate.Put{Key: []byte("k")}).Revision)
 	require.NoError(t, again.Close())
@@ -225,7 +225,7 @@ func TestSnapshotEmpty(t *testing.T) {
 
 // TestSnapshotBump checks that a restore with a bump raises the revision, and compacts all earlier revisions.
 func TestSnapshotBump(t *testing.T) {
-	bothRoutes(t, func(t *testing.T, routes *route.Table) {
+	runWithBothRouteTables(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()
 		m := start(t, engine.NewMem(), routes)
 		for _, key := range groupKeys {
@@ -252,7 +252,7 @@ func TestSnapshotBump(t *testing.T) {
 		status, err := snapshot.ReadStatus(t.Context(), file)
 		require.NoError(t, err)
 		require.Equal(t, res.Revision, status.Revision, "etcdutl would bump from an older revision")
-		third := restored(t, file, routes)
+		third := startFromSnapshot(t, file, routes)
 		sameStore(t, again, third)
 		require.Equal(t, res.Revision+1, do(t, third, &evaluate.Put{Key: []byte("k")}).Revision)
 		for _, m := range []*member.Member{m, again, third} {
@@ -261,17 +261,17 @@ func TestSnapshotBump(t *testing.T) {
 	})
 }
 
-// histories returns the number of random histories to test: n, or a fifth of that with -short.
-func histories(n int) int {
+// scaleForShort returns the number of random histories to test: n, or a fifth of that with -short.
+func scaleForShort(n int) int {
 	if testing.Short() {
 		return n / 5
 	}
 	return n
 }
 
-// besideWrites copies a member repeatedly, during concurrent writes, compactions and lease revocations. Each copy must
+// checkCopiesDuringWrites copies a member repeatedly, during concurrent writes, compactions and lease revocations. Each copy must
 // match the original at the copy's revision.
-func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
+func checkCopiesDuringWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
@@ -279,7 +279,7 @@ func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- churn(ctx, m) }()
-	copies := histories(20)
+	copies := scaleForShort(20)
 	compared := 0
 	// Compare each copy with the member's state at the copy's revision. If the member has already compacted that
 	// revision, skip the comparison. The loop makes extra copies if too many comparisons were skipped.
@@ -338,16 +338,16 @@ func churn(ctx context.Context, m *member.Member) error {
 	return nil
 }
 
-func TestSnapshotBesideWrites(t *testing.T) {
-	besideWrites(t, func(m *member.Member) *member.Member {
+func TestSnapshotDuringWrites(t *testing.T) {
+	checkCopiesDuringWrites(t, func(m *member.Member) *member.Member {
 		routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 		require.NoError(t, err)
-		return restored(t, save(t, m), routes)
+		return startFromSnapshot(t, save(t, m), routes)
 	})
 }
 
-// TestSnapshotStops closes the member while a snapshot is being read.
-func TestSnapshotStops(t *testing.T) {
+// TestCloseDuringSnapshotRead closes the member while a snapshot is being read.
+func TestCloseDuringSnapshotRead(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	for i := range 5000 { // Write more keys than a snapshot reads ahead (about 3,000).
 		do(t, m, &evaluate.Put{Key: fmt.Appendf(nil, "%d", i), Value: make([]byte, 1000)})

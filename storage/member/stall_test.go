@@ -36,7 +36,7 @@ func TestSlowWriteIsReportedOnce(t *testing.T) {
 	require.Contains(t, out.String(), "path=data/raft")
 }
 
-func TestGroupAndClosedProblems(t *testing.T) {
+func TestProgressHealthChecks(t *testing.T) {
 	h := newMember(Config{TickInterval: 100 * time.Millisecond, ElectionTicks: 10}).health
 	const long = 3 * time.Second
 	require.NoError(t, h.groupProblem(1, 10, 10, long))

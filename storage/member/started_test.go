@@ -27,7 +27,7 @@ func TestEmptiedMemberIsRefused(t *testing.T) {
 			require.NoError(t, n.fs.RemoveAll(dir))
 			require.NoError(t, n.fs.MkdirAll(dir, 0o700))
 		}
-		n.refused("has run before, but its raft log is missing")
+		n.requireOpenFails("has run before, but its raft log is missing")
 	}
 
 	// A directory without a VERSION file counts as new, even if it still has a STARTED file.
@@ -62,7 +62,7 @@ func TestMemberWithoutLogIsRefused(t *testing.T) {
 		n.close()
 		n.fs = disks[n]
 		require.NoError(t, errors.Join(n.fs.RemoveAll("data/raft"), n.fs.MkdirAll("data/raft", 0o700)))
-		n.refused("has run before, but its raft log is missing")
+		n.requireOpenFails("has run before, but its raft log is missing")
 	}
 }
 
@@ -76,7 +76,7 @@ func TestRestoredStateIsGone(t *testing.T) {
 	_, err := member.Restore(t.Context(), cfg)
 	require.NoError(t, err)
 	require.NoError(t, errors.Join(n.fs.RemoveAll("data/state"), n.fs.MkdirAll("data/state", 0o700)))
-	n.refused("but the restored data is missing")
+	n.requireOpenFails("but the restored data is missing")
 }
 
 // All members stop, and a minority lose their data. The emptied members restart first, so no peer can tell them of the
@@ -110,7 +110,7 @@ func TestLostDataWhileOthersAreDown(t *testing.T) {
 			n.Member = nil
 		}
 		c.open(complete...)
-		lagging.ready()
+		lagging.awaitReady()
 		require.Equal(t, int64(2), lagging.do(&evaluate.Range{Key: []byte("k")}).Revision)
 	}
 }
@@ -130,7 +130,7 @@ func TestUnconfirmedFounderIgnoresRaft(t *testing.T) {
 
 // A member with a wiped disk initializes its directory if it starts while its peers are down. ForceNewCluster must
 // refuse that directory, which has no data.
-func TestForcedFounderNeedsData(t *testing.T) {
+func TestForceNewClusterRefusesWipedMember(t *testing.T) {
 	force := false
 	c := newCluster(t, 0, func(cfg *member.Config) { cfg.ForceNewCluster = force })
 	founder, absent := c.add(false), c.add(false)
@@ -139,12 +139,12 @@ func TestForcedFounderNeedsData(t *testing.T) {
 	require.NoError(t, founder.open())
 	founder.close()
 	force = true
-	founder.refused("has never received data")
+	founder.requireOpenFails("has never received data")
 }
 
 // A restored member normally waits for its peers to confirm that it has never run before. ForceNewCluster must end this
 // wait, because those peers may never start.
-func TestForcedFounderAcceptsMembers(t *testing.T) {
+func TestForceNewClusterSkipsPeerConfirmation(t *testing.T) {
 	source := newCluster(t, 1, nil).nodes[0]
 	source.put("k", "restored")
 	c := newCluster(t, 0, func(cfg *member.Config) { cfg.ForceNewCluster = !cfg.Join })
@@ -175,7 +175,7 @@ func TestRemovedMemberWithoutData(t *testing.T) {
 	_, err := first.MemberRemove(t.Context(), id)
 	require.NoError(t, err)
 	c.eventually(func() bool { return len(first.Members())+len(c.nodes[1].Members()) == 4 }, "the removal is not applied")
-	lost.refused("etcdctl member add c")
+	lost.requireOpenFails("etcdctl member add c")
 
 	_, _, err = first.MemberAdd(t.Context(), []string{lost.url}, true)
 	require.NoError(t, err)

@@ -19,7 +19,7 @@ import (
 // TestTableVersion sends writes and reads with an outdated table version. Every member must refuse them, even a member
 // that has not applied the newer version yet.
 func TestTableVersion(t *testing.T) {
-	c := newCluster(t, 3, steady)
+	c := newCluster(t, 3, withStableLeader)
 	b := evaluate.TableVersion{Table: "of-test"}
 	var err error
 	b.Version, err = c.nodes[0].WriteRecords(t.Context(), b.Table, 0, nil)
@@ -60,7 +60,7 @@ func TestReadWaitsForFirstRecords(t *testing.T) {
 	release := make(chan struct{})
 	resume := sync.OnceFunc(func() { close(release) })
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		withStableLeader(cfg)
 		cfg.RecordsChanged = func(table string) {
 			if table == "stall" && stalled.Load() == cfg.Name {
 				<-release
@@ -101,8 +101,8 @@ func TestQueuedWriteSeesNewTableVersion(t *testing.T) {
 		close(busy)
 		<-release
 	})}
-	var blocker crowd
-	leader.together(block, &blocker, &evaluate.Txn{Success: []evaluate.Op{event}})
+	var blocker batchListener
+	leader.submitBatch(block, &blocker, &evaluate.Txn{Success: []evaluate.Op{event}})
 	<-busy
 
 	checked := evaluate.TableVersion{Table: "of-test"}

@@ -57,7 +57,7 @@ func TestSnapshotCount(t *testing.T) {
 		cfg.Registerer = registries[cfg.Name]
 	})
 	lags := c.nodes[2]
-	c.same()
+	c.requireSameData()
 	applied := metricOf(t, registries[lags.name], "pebbledash_group_applied_index", "pods")
 	lags.close()
 	for i := range 60 {
@@ -72,26 +72,26 @@ func TestSnapshotCount(t *testing.T) {
 	}
 	c.open(lags)
 	c.eventually(func() bool { return lags.log.count("receiving a snapshot") > 0 }, "the member did not receive a snapshot")
-	c.same()
+	c.requireSameData()
 }
 
-// lagging is a cluster whose third member is stopped. That member needs a snapshot, because the log of the group "pods"
+// laggingCluster is a cluster whose third member is stopped. That member needs a snapshot, because the log of the group "pods"
 // was truncated in its absence.
-type lagging struct {
+type laggingCluster struct {
 	*cluster
-	registries map[string]*prometheus.Registry
-	lags       *node
+	registries  map[string]*prometheus.Registry
+	laggingNode *node
 }
 
-// newLagging creates a cluster whose third member lags. wrapFS wraps that member's file system when the member
+// newLaggingCluster creates a cluster whose third member lags. wrapFS wraps that member's file system when the member
 // restarts.
-func newLagging(t *testing.T, wrapFS func(engine.FS) engine.FS, configure func(*member.Config)) *lagging {
+func newLaggingCluster(t *testing.T, wrapFS func(engine.FS) engine.FS, configure func(*member.Config)) *laggingCluster {
 	t.Helper()
-	l := &lagging{registries: map[string]*prometheus.Registry{}}
+	l := &laggingCluster{registries: map[string]*prometheus.Registry{}}
 	back := false
 	l.cluster = newCluster(t, 3, func(cfg *member.Config) {
 		cfg.SnapshotCount, cfg.CatchUpEntries = 50, 5
-		steady(cfg)
+		withStableLeader(cfg)
 		if configure != nil {
 			configure(cfg)
 		}
@@ -101,40 +101,40 @@ func newLagging(t *testing.T, wrapFS func(engine.FS) engine.FS, configure func(*
 		l.registries[cfg.Name] = prometheus.NewRegistry()
 		cfg.Registerer = l.registries[cfg.Name]
 	})
-	l.lags = l.nodes[2]
+	l.laggingNode = l.nodes[2]
 	// Stop the member only as a follower. Elections add entries to the other groups, which could then need snapshots
 	// too.
 	l.eventually(func() bool {
 		leader := l.leader()
-		if leader == l.lags {
+		if leader == l.laggingNode {
 			_ = leader.MoveLeader(t.Context(), l.nodes[0].id())
 			return false
 		}
-		return leader.LeadsAreSettled()
+		return leader.LeadersArePlaced()
 	}, "the leads do not leave the third member")
-	l.same()
-	applied := l.metric(l.lags, "pebbledash_group_applied_index")
-	l.lags.close()
+	l.requireSameData()
+	applied := l.metric(l.laggingNode, "pebbledash_group_applied_index")
+	l.laggingNode.close()
 	back = true
 	l.write(100, 1000)
 	for _, n := range l.nodes[:2] {
-		l.truncated(n, applied)
+		l.awaitTruncated(n, applied)
 	}
 	// The tests assume that core's leader also leads the group "pods". Wait for that now, because a leadership
 	// transfer during a test would start another snapshot.
-	l.eventually(l.leader().LeadsAreSettled, "the leads do not settle")
+	l.eventually(l.leader().LeadersArePlaced, "the leads do not settle")
 	return l
 }
 
 // metric returns the value of a member's metric for the group pods.
-func (l *lagging) metric(n *node, name string) float64 {
+func (l *laggingCluster) metric(n *node, name string) float64 {
 	l.t.Helper()
 	return metricOf(l.t, l.registries[n.name], name, "pods")
 }
 
 // write makes the given number of puts to the group "pods". Each value consists of size random bytes, so it
 // does not compress.
-func (l *lagging) write(times, size int) {
+func (l *laggingCluster) write(times, size int) {
 	l.t.Helper()
 	value := make([]byte, size)
 	for i := range times {
@@ -143,14 +143,14 @@ func (l *lagging) write(times, size int) {
 	}
 }
 
-// truncated waits until n has truncated the log of the group "pods" up to index.
-func (l *lagging) truncated(n *node, index float64) {
+// awaitTruncated waits until n has truncated the log of the group "pods" up to index.
+func (l *laggingCluster) awaitTruncated(n *node, index float64) {
 	l.t.Helper()
 	l.eventually(func() bool { return l.metric(n, "pebbledash_group_log_first_index") > index+1 }, "a log is not truncated")
 }
 
-// gate returns a file system wrapper that blocks incoming snapshots, and a function that unblocks them.
-func gate() (fs func(engine.FS) engine.FS, open func()) {
+// blockIncomingSnapshots returns a file system wrapper that blocks incoming snapshots, and a function that unblocks them.
+func blockIncomingSnapshots() (fs func(engine.FS) engine.FS, open func()) {
 	opened := make(chan struct{})
 	return func(fs engine.FS) engine.FS {
 		return engine.WrapFaulty(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -165,25 +165,25 @@ func gate() (fs func(engine.FS) engine.FS, open func()) {
 // TestLogIsHeld: the leader keeps the entries that are written during a snapshot's transfer, so one
 // snapshot is enough.
 func TestLogIsHeld(t *testing.T) {
-	fs, open := gate()
+	fs, open := blockIncomingSnapshots()
 	defer open()
-	l := newLagging(t, fs, nil)
+	l := newLaggingCluster(t, fs, nil)
 	leader := l.leader()
-	require.NoError(t, l.lags.open())
-	l.eventually(func() bool { return l.lags.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
+	require.NoError(t, l.laggingNode.open())
+	l.eventually(func() bool { return l.laggingNode.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
 	at := l.metric(leader, "pebbledash_group_applied_index")
 	l.write(200, 1000)
 	// The up-to-date follower truncates its log. The leader must keep its entries for the snapshot's receiver.
-	l.truncated(l.nodes[1-slices.Index(l.nodes, leader)], at)
+	l.awaitTruncated(l.nodes[1-slices.Index(l.nodes, leader)], at)
 	require.Greater(t, l.metric(leader, "pebbledash_member_held_log_bytes"), 100_000.0)
 	require.LessOrEqual(t, l.metric(leader, "pebbledash_group_log_first_index"), at+1)
 	open()
-	l.lags.ready()
-	l.same()
-	require.Equal(t, 1, l.lags.log.count("receiving a snapshot"))
+	l.laggingNode.awaitReady()
+	l.requireSameData()
+	require.Equal(t, 1, l.laggingNode.log.count("receiving a snapshot"))
 	// The lagging member has caught up, so the leader can truncate its log again.
 	l.write(100, 1000)
-	l.truncated(leader, at+200)
+	l.awaitTruncated(leader, at+200)
 	// The leader may still keep entries for the member that is catching up. It releases them at a later check.
 	l.eventually(func() bool { return l.metric(leader, "pebbledash_member_held_log_bytes") == 0 }, "the log is still held")
 }
@@ -191,26 +191,26 @@ func TestLogIsHeld(t *testing.T) {
 // TestHeldLogIsBounded writes heavily while a replica receives a snapshot. The leader keeps the new log entries for
 // that replica, but must truncate its log once they exceed HeldLogBytes.
 func TestHeldLogIsBounded(t *testing.T) {
-	fs, open := gate()
+	fs, open := blockIncomingSnapshots()
 	defer open()
-	l := newLagging(t, fs, func(cfg *member.Config) { cfg.HeldLogBytes = 2 << 20 })
+	l := newLaggingCluster(t, fs, func(cfg *member.Config) { cfg.HeldLogBytes = 2 << 20 })
 	leader := l.leader()
-	require.NoError(t, l.lags.open())
-	l.eventually(func() bool { return l.lags.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
+	require.NoError(t, l.laggingNode.open())
+	l.eventually(func() bool { return l.laggingNode.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
 	at := l.metric(leader, "pebbledash_group_applied_index")
 	l.write(200, 20_000)
-	l.truncated(leader, at)
+	l.awaitTruncated(leader, at)
 	const message = "a member is still too far behind after a snapshot, " +
 		"and will need another snapshot; use a faster network link, or reduce the write rate"
 	l.eventually(func() bool { return leader.log.count(message) > 0 }, "the leader did not log that it released the log")
 	open()
-	l.lags.ready()
-	l.same()
+	l.laggingNode.awaitReady()
+	l.requireSameData()
 }
 
 // A leader with a CORRUPT alarm must send no snapshots. A lagging member gets its snapshot once a healthy member leads.
 func TestCorruptLeaderSendsNoSnapshot(t *testing.T) {
-	l := newLagging(t, func(fs engine.FS) engine.FS { return fs }, nil)
+	l := newLaggingCluster(t, func(fs engine.FS) engine.FS { return fs }, nil)
 	corrupt := l.leader()
 	healthy := l.nodes[1-slices.Index(l.nodes, corrupt)]
 	_, err := corrupt.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{
@@ -218,26 +218,26 @@ func TestCorruptLeaderSendsNoSnapshot(t *testing.T) {
 		{Key: alarm.Alarm{Kind: alarm.Corrupt}.Row(), Value: []byte{}}, // This alarm blames no member.
 	})
 	require.NoError(t, err)
-	require.NoError(t, l.lags.open())
+	require.NoError(t, l.laggingNode.open())
 	l.eventually(func() bool {
-		return corrupt.log.count("could not send a snapshot; retrying with backoff")+l.lags.log.count("receiving a snapshot") > 0
+		return corrupt.log.count("could not send a snapshot; retrying with backoff")+l.laggingNode.log.count("receiving a snapshot") > 0
 	}, "raft requests no snapshot")
 	require.Zero(t, corrupt.log.count("sending a snapshot"))
 	l.eventually(func() bool { return corrupt.MoveLeader(t.Context(), healthy.id()) == nil }, "the leadership does not move")
-	l.lags.ready()
+	l.laggingNode.awaitReady()
 	require.Zero(t, corrupt.log.count("sending a snapshot"))
 	require.Positive(t, healthy.log.count("sending a snapshot"))
 }
 
 // If a leader gets a CORRUPT alarm while sending a snapshot, it must abort the transfer.
 func TestCorruptAlarmAbortsSnapshot(t *testing.T) {
-	fs, open := gate()
+	fs, open := blockIncomingSnapshots()
 	defer open()
-	l := newLagging(t, fs, nil)
+	l := newLaggingCluster(t, fs, nil)
 	l.write(70, 500_000) // The snapshot must not fit into the connection's buffers.
 	corrupt := l.leader()
-	require.NoError(t, l.lags.open())
-	l.eventually(func() bool { return l.lags.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
+	require.NoError(t, l.laggingNode.open())
+	l.eventually(func() bool { return l.laggingNode.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
 	_, err := corrupt.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{
 		{Key: alarm.Alarm{Kind: alarm.Corrupt, Member: corrupt.id()}.Row(), Value: []byte{}},
 	})
@@ -246,25 +246,25 @@ func TestCorruptAlarmAbortsSnapshot(t *testing.T) {
 	l.eventually(func() bool {
 		return corrupt.log.count("could not send a snapshot; retrying with backoff") > 0
 	}, "the snapshot is not aborted")
-	require.Less(t, l.metric(l.lags, "pebbledash_group_applied_index"), l.metric(corrupt, "pebbledash_group_log_first_index"))
+	require.Less(t, l.metric(l.laggingNode, "pebbledash_group_applied_index"), l.metric(corrupt, "pebbledash_group_log_first_index"))
 }
 
-// farLogs makes the log entries in [first, upTo] look too costly to keep. It reports that they pin more than
+// costlyLogs makes the log entries in [first, upTo] look too costly to keep. It reports that they pin more than
 // MaxCatchUpBytes.
-type farLogs struct {
+type costlyLogs struct {
 	*raftlog.Files
 	first, upTo uint64
 }
 
-func (l *farLogs) PinnedBytes(_ mvcc.GroupID, index uint64) int64 {
+func (l *costlyLogs) PinnedBytes(_ mvcc.GroupID, index uint64) int64 {
 	if index < l.first || index > l.upTo {
 		return 0
 	}
 	return member.MaxCatchUpBytes + 1
 }
 
-// TestIdleLogKeepsLittle: the log of a quiet group is truncated repeatedly while other groups write.
-func TestIdleLogKeepsLittle(t *testing.T) {
+// TestIdleGroupLogIsTruncated: the log of a quiet group is truncated repeatedly while other groups write.
+func TestIdleGroupLogIsTruncated(t *testing.T) {
 	files, err := raftlog.Open(raftlog.Config{FS: engine.NewMem(), Fatal: func(err error) { t.Error(err) }})
 	require.NoError(t, err)
 	change := raftlog.Change{Group: 1, Restart: &raftlog.Position{}}
@@ -272,28 +272,28 @@ func TestIdleLogKeepsLittle(t *testing.T) {
 		change.Entries = append(change.Entries, &raftpb.Entry{Index: new(i + 1), Term: new(uint64(1))})
 	}
 	require.NoError(t, files.Write([]raftlog.Change{change}, true))
-	logs := &farLogs{Files: files}
+	logs := &costlyLogs{Files: files}
 	log, err := group.OpenLog(logs, 1)
 	require.NoError(t, err)
 	cfg := member.Config{CatchUpEntries: 80}
-	require.EqualValues(t, 20, cfg.CatchUpBehind(log, 100))
+	require.EqualValues(t, 20, cfg.CatchUpTruncateIndex(log, 100))
 	for _, upTo := range []uint64{0, 30, 60, 70, 95, 100} {
 		logs.upTo = upTo
-		require.Equal(t, max(20, upTo), cfg.CatchUpBehind(log, 100))
+		require.Equal(t, max(20, upTo), cfg.CatchUpTruncateIndex(log, 100))
 		if upTo > 20 {
 			require.EqualValues(t, member.MaxCatchUpBytes+1, member.HeldBytes(log, upTo-1), "the log that is kept for the receiver of a snapshot")
 		}
 		require.NoError(t, log.Truncate(max(20, upTo)))
 		logs.first = max(20, upTo) + 1
 	}
-	require.EqualValues(t, 100, cfg.CatchUpBehind(log, 100))
+	require.EqualValues(t, 100, cfg.CatchUpTruncateIndex(log, 100))
 	require.NoError(t, files.Close())
 }
 
-// largeRows simulates a log that is stored in a database. The log has 100 entries of 100 MiB each.
-type largeRows struct{ group.RowLogs }
+// largeEntryLogs simulates a log that is stored in a database. The log has 100 entries of 100 MiB each.
+type largeEntryLogs struct{ group.RowLogs }
 
-func (largeRows) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) error) (s raftlog.LogState, begun bool, err error) {
+func (largeEntryLogs) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) error) (s raftlog.LogState, begun bool, err error) {
 	for i := range uint64(100) {
 		err = errors.Join(err, entry(raftlog.Position{Index: i + 1, Term: 1}, 100<<20))
 	}
@@ -303,18 +303,18 @@ func (largeRows) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) error) (
 // TestLargeEntriesInDatabase checks that truncation keeps fewer than CatchUpEntries entries if they are very large. It
 // covers the older format, which stores the raft log in a database.
 func TestLargeEntriesInDatabase(t *testing.T) {
-	log, err := group.OpenLog(largeRows{}, 1)
+	log, err := group.OpenLog(largeEntryLogs{}, 1)
 	require.NoError(t, err)
 	cfg := member.Config{CatchUpEntries: 80}
-	require.EqualValues(t, 98, cfg.CatchUpBehind(log, 100))
-	require.EqualValues(t, 50, cfg.CatchUpBehind(log, 50), "entries after the applied index must be kept")
+	require.EqualValues(t, 98, cfg.CatchUpTruncateIndex(log, 100))
+	require.EqualValues(t, 50, cfg.CatchUpTruncateIndex(log, 50), "entries after the applied index must be kept")
 }
 
-// TestNoRoom sends a snapshot to a member whose disk is full. The leader must retry with backoff, and succeed once
+// TestSnapshotToFullDisk sends a snapshot to a member whose disk is full. The leader must retry with backoff, and succeed once
 // there is room. Both members must throttle their log messages about the failures.
-func TestNoRoom(t *testing.T) {
+func TestSnapshotToFullDisk(t *testing.T) {
 	disk := &smallDisk{}
-	l := newLagging(t, func(fs engine.FS) engine.FS { disk.FS = fs; return disk }, nil)
+	l := newLaggingCluster(t, func(fs engine.FS) engine.FS { disk.FS = fs; return disk }, nil)
 	leader := l.leader()
 	failures := func() float64 {
 		return metricOf(t, l.registries[leader.name], "etcd_network_snapshot_send_failures", "")
@@ -323,16 +323,16 @@ func TestNoRoom(t *testing.T) {
 	// noticed that the member was down.
 	failed := failures()
 	began := clock.Real{}.Now()
-	require.NoError(t, l.lags.open())
+	require.NoError(t, l.laggingNode.open())
 	l.eventually(func() bool { return failures() >= failed+4 }, "no snapshot is offered again")
 	require.Greater(t, clock.Real{}.Since(began), 2900*time.Millisecond, "the retries had no backoff")
 	disk.left.Store(1 << 30)
-	l.lags.ready()
-	l.same()
+	l.laggingNode.awaitReady()
+	l.requireSameData()
 	// Poll, because the receiver can be ready before the leader learns of the success.
 	l.eventually(func() bool { return leader.log.count("sent a snapshot after earlier failures") > 0 }, "the leader did not log the recovery")
 	// Do not expect exactly one log line, because other failed snapshots can cause the same messages.
-	for _, lines := range []int{leader.log.count("could not send a snapshot; retrying with backoff"), l.lags.log.count("cannot accept a snapshot")} {
+	for _, lines := range []int{leader.log.count("could not send a snapshot; retrying with backoff"), l.laggingNode.log.count("cannot accept a snapshot")} {
 		require.Positive(t, lines)
 		require.Less(t, lines, int(failures()), "each attempt was logged")
 	}

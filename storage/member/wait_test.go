@@ -9,9 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestMessagesThatWait checks which raft messages may be delayed. A message may be delayed if it is not urgent, or if
+// TestDelayableRaftMessages checks which raft messages may be delayed. A message may be delayed if it is not urgent, or if
 // it carries no new information.
-func TestMessagesThatWait(t *testing.T) {
+func TestDelayableRaftMessages(t *testing.T) {
 	message := func(typ raftpb.MessageType, change func(*raftpb.Message)) *raftpb.Message {
 		m := &raftpb.Message{Type: typ.Enum()}
 		if change != nil {

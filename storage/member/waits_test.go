@@ -17,9 +17,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// host lets a test pause a member, by serving as its clock and listener. A paused member gets no ticks, and reads
+// pausableHost lets a test pause a member, by serving as its clock and listener. A paused member gets no ticks, and reads
 // nothing from the connections that it has accepted. Pings are disabled, so these connections do not time out.
-type host struct {
+type pausableHost struct {
 	clock.Real
 	net.Listener
 	tick     time.Duration
@@ -29,7 +29,7 @@ type host struct {
 	tickers sync.Map
 }
 
-func (h *host) NewTicker(d time.Duration) clock.Ticker {
+func (h *pausableHost) NewTicker(d time.Duration) clock.Ticker {
 	if d != h.tick {
 		return h.Real.NewTicker(time.Hour)
 	}
@@ -38,14 +38,14 @@ func (h *host) NewTicker(d time.Duration) clock.Ticker {
 	return ticker
 }
 
-func (h *host) Accept() (net.Conn, error) {
+func (h *pausableHost) Accept() (net.Conn, error) {
 	c, err := h.Listener.Accept()
 	h.accepted.Add(1)
 	return hostConn{c, h}, err
 }
 
 // pause pauses the member until resume is called or the test ends.
-func (h *host) pause(t *testing.T) (resume func()) {
+func (h *pausableHost) pause(t *testing.T) (resume func()) {
 	t.Helper()
 	tickEvery := func(d time.Duration) {
 		for ticker := range h.tickers.Range {
@@ -64,7 +64,7 @@ func (h *host) pause(t *testing.T) (resume func()) {
 
 type hostConn struct {
 	net.Conn
-	host *host
+	host *pausableHost
 }
 
 func (c hostConn) Read(p []byte) (int, error) {
@@ -82,13 +82,13 @@ func (c hostConn) Close() error {
 	return c.Conn.Close()
 }
 
-// onHosts starts a cluster of three members that can be paused. setTimeouts should set a long election timeout.
-func onHosts(t *testing.T, setTimeouts func(*member.Config)) (*cluster, map[string]*host) {
+// newPausableCluster starts a cluster of three members that can be paused. setTimeouts should set a long election timeout.
+func newPausableCluster(t *testing.T, setTimeouts func(*member.Config)) (*cluster, map[string]*pausableHost) {
 	t.Helper()
-	hosts := map[string]*host{}
+	hosts := map[string]*pausableHost{}
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		setTimeouts(cfg)
-		h := &host{Listener: cfg.PeerListeners[0], tick: cfg.TickInterval}
+		h := &pausableHost{Listener: cfg.PeerListeners[0], tick: cfg.TickInterval}
 		cfg.PeerListeners, cfg.Clock, hosts[cfg.Name] = []net.Listener{h}, h, h
 	})
 	for _, n := range c.nodes {
@@ -106,7 +106,7 @@ func (c *cluster) except(n *node) []*node {
 // A stopping leader hands over to the healthy follower, even if it asks a frozen follower first.
 func TestHandOverWithFrozenFollower(t *testing.T) {
 	// Use a long election timeout, so that the handover cannot succeed by waiting for the frozen follower to time out.
-	c, hosts := onHosts(t, func(cfg *member.Config) { cfg.ElectionTicks = 200 })
+	c, hosts := newPausableCluster(t, func(cfg *member.Config) { cfg.ElectionTicks = 200 })
 	leader := c.leader()
 	leader.awaitPublished()
 	// The leader ranks its possible successors by how much of the log they have. To get a stable ranking, wait for the
@@ -117,7 +117,7 @@ func TestHandOverWithFrozenFollower(t *testing.T) {
 		applied := leader.Groups()[0].Applied
 		return frozen.Groups()[0].Applied == applied && healthy.Groups()[0].Applied == applied
 	}, "a follower lags")
-	c.same()
+	c.requireSameData()
 	if leader.SuccessorCandidates(t.Context())[0] != frozen.id() {
 		frozen, healthy = healthy, frozen
 	}
@@ -131,7 +131,7 @@ func TestHandOverWithFrozenFollower(t *testing.T) {
 // TestVanishedLeader: requests wait for the next leader. They do not wait until the connection to the old leader
 // times out.
 func TestVanishedLeader(t *testing.T) {
-	c, hosts := onHosts(t, steady)
+	c, hosts := newPausableCluster(t, withStableLeader)
 	leader := c.leader()
 	asker, id := c.except(leader)[0], leader.id()
 	put := func(key string) error {
@@ -161,14 +161,14 @@ func TestVanishedLeader(t *testing.T) {
 	require.Empty(t, leader.get("sent"))
 }
 
-// TestAllLeadsMoveBeforeTheStop checks that a member hands over the leadership of all its groups before it
+// TestStopTransfersAllLeaderships checks that a member hands over the leadership of all its groups before it
 // stops.
-func TestAllLeadsMoveBeforeTheStop(t *testing.T) {
+func TestStopTransfersAllLeaderships(t *testing.T) {
 	t.Parallel()
 	for name, spread := range map[string]bool{"together": false, "spread": true} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, 3, func(cfg *member.Config) {
-				steady(cfg)
+				withStableLeader(cfg)
 				cfg.SpreadLeaders = spread
 			})
 			n := c.leader()
@@ -176,7 +176,7 @@ func TestAllLeadsMoveBeforeTheStop(t *testing.T) {
 				n = c.except(n)[0]
 			}
 			id, stopped := n.id(), n.Member
-			c.eventually(n.LeadsAreSettled, "the leads do not settle")
+			c.eventually(n.LeadersArePlaced, "the leads do not settle")
 			timeout := clock.Real{}.After(3 * time.Second) // the election timeout that steady sets
 			n.close()
 			select {
@@ -189,9 +189,9 @@ func TestAllLeadsMoveBeforeTheStop(t *testing.T) {
 	}
 }
 
-// TestFailedChangeStaysUndone: a membership change whose caller has given up does not happen later.
-func TestFailedChangeStaysUndone(t *testing.T) {
-	c, hosts := onHosts(t, steady)
+// TestAbandonedMembershipChangeIsNotApplied: a membership change whose caller has given up does not happen later.
+func TestAbandonedMembershipChangeIsNotApplied(t *testing.T) {
+	c, hosts := newPausableCluster(t, withStableLeader)
 	leader := c.leader()
 	add := func(within time.Duration) {
 		ctx, cancel := context.WithTimeout(t.Context(), within)
@@ -216,23 +216,23 @@ func TestFailedChangeStaysUndone(t *testing.T) {
 	unchanged()
 }
 
-// TestChangeInTheLogTimesOut checks that a membership change times out if the followers answer heartbeats but
+// TestUncommittedMembershipChangeTimesOut checks that a membership change times out if the followers answer heartbeats but
 // cannot write their logs.
-func TestChangeInTheLogTimesOut(t *testing.T) {
-	c, disks := onSilentLogs(t, func(*member.Config) {})
+func TestUncommittedMembershipChangeTimesOut(t *testing.T) {
+	c, disks := newHangingLogCluster(t, func(*member.Config) {})
 	leader := c.leader()
 	for _, n := range c.except(leader) {
 		disks[n.name].on.Store(true)
-		t.Cleanup(func() { close(disks[n.name].over) })
+		t.Cleanup(func() { close(disks[n.name].release) })
 	}
 	_, _, err := leader.MemberAdd(t.Context(), []string{"unix://nowhere:1"}, true)
 	require.ErrorIs(t, err, group.ErrTimeout)
 }
 
-// TestSilentSuccessor checks that a leadership transfer to a silent member is refused. The silent member must not keep
+// TestLeaderTransferToSilentMemberFails checks that a leadership transfer to a silent member is refused. The silent member must not keep
 // the leader from stopping.
-func TestSilentSuccessor(t *testing.T) {
-	c, hosts := onHosts(t, steady)
+func TestLeaderTransferToSilentMemberFails(t *testing.T) {
+	c, hosts := newPausableCluster(t, withStableLeader)
 	leader := c.leader()
 	others := c.except(leader)
 	hosts[others[0].name].pause(t)
@@ -241,8 +241,8 @@ func TestSilentSuccessor(t *testing.T) {
 	leader.close()
 }
 
-func TestNoLeadForLeavingMember(t *testing.T) {
-	c := newCluster(t, 3, steady)
+func TestMoveLeaderRefusesLeavingMember(t *testing.T) {
+	c := newCluster(t, 3, withStableLeader)
 	leader := c.leader()
 	leaving := c.except(leader)[0]
 	leaving.put("k", "v") // Connect the member to the leader by forwarding a put.
@@ -250,10 +250,10 @@ func TestNoLeadForLeavingMember(t *testing.T) {
 	require.ErrorIs(t, leader.MoveLeader(t.Context(), leaving.id()), member.ErrUnhealthy)
 }
 
-// TestStrangerIsLoggedOnce runs a member of another cluster at a member's address. Both sides keep reconnecting,
+// TestClusterMismatchIsLoggedOnce runs a member of another cluster at a member's address. Both sides keep reconnecting,
 // but each logs the refusal only once.
-func TestStrangerIsLoggedOnce(t *testing.T) {
-	c, hosts := onHosts(t, steady)
+func TestClusterMismatchIsLoggedOnce(t *testing.T) {
+	c, hosts := newPausableCluster(t, withStableLeader)
 	leader := c.leader()
 	stranger := c.except(leader)[0]
 	// Wait until the members have published their client URLs, which marks them as having run. The stranger checks for
@@ -269,7 +269,7 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 		cfg.Dir, cfg.ClusterToken = "other", "other"
 	}
 	require.NoError(t, stranger.open())
-	for _, h := range []*host{hosts[leader.name], hosts[stranger.name]} {
+	for _, h := range []*pausableHost{hosts[leader.name], hosts[stranger.name]} {
 		want := h.accepted.Load() + 5
 		c.eventually(func() bool { return h.accepted.Load() >= want }, "no more attempts to connect")
 	}
@@ -280,11 +280,11 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 
 // TestStalledLeaderIsReplaced checks that a leader is replaced if its disk hangs while it still sends heartbeats.
 func TestStalledLeaderIsReplaced(t *testing.T) {
-	c, disks := onSilentLogs(t, steady)
+	c, disks := newHangingLogCluster(t, withStableLeader)
 	leader := c.leader()
 	other, disk := c.except(leader)[0], disks[leader.name]
 	disk.on.Store(true)
-	defer close(disk.over)
+	defer close(disk.release)
 	other.put("k", "v")
 	c.eventually(func() bool {
 		return leader.log.count("a write to the raft log has stalled; transferring leadership") > 0
@@ -294,17 +294,17 @@ func TestStalledLeaderIsReplaced(t *testing.T) {
 	}
 }
 
-// TestJoinOfASilentCluster checks that a joining member gives up if no member of the cluster responds.
-func TestJoinOfASilentCluster(t *testing.T) {
-	c, hosts := onHosts(t, steady)
+// TestJoinUnresponsiveClusterFails checks that a joining member gives up if no member of the cluster responds.
+func TestJoinUnresponsiveClusterFails(t *testing.T) {
+	c, hosts := newPausableCluster(t, withStableLeader)
 	for _, h := range hosts {
 		h.pause(t)
 	}
-	c.add(true).refused("not sent")
+	c.add(true).requireOpenFails("not sent")
 }
 
-// TestSnapshotsInOneDirection sends snapshots to a member that the leader can't dial.
-func TestSnapshotsInOneDirection(t *testing.T) {
+// TestSnapshotToUndialableMember sends snapshots to a member that the leader can't dial.
+func TestSnapshotToUndialableMember(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	for _, key := range groupKeys {
 		c.nodes[0].put(key, "v")
@@ -314,6 +314,6 @@ func TestSnapshotsInOneDirection(t *testing.T) {
 	_, _, err := c.nodes[0].MemberAdd(t.Context(), []string{added.url}, true)
 	require.NoError(t, err)
 	c.open(added)
-	c.same()
+	c.requireSameData()
 	require.Positive(t, added.log.count("receiving a snapshot"))
 }

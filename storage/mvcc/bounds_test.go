@@ -12,7 +12,7 @@ import (
 )
 
 // The cache of counts for paged lists is bounded, and evicts its oldest entry.
-func TestCountsAreForgotten(t *testing.T) {
+func TestCountCacheEvictsOldest(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"put a 1"})
 	span := func(i int) mvcc.Span { return mvcc.SpanOf(fmt.Appendf(nil, "k%06d", i), []byte("l")) }
@@ -34,7 +34,7 @@ func TestCountsAreForgotten(t *testing.T) {
 }
 
 // A cancelled read stops early.
-func TestWalksEndWithTheirContext(t *testing.T) {
+func TestCancelledReadsStopEarly(t *testing.T) {
 	s := newScript(t)
 	var puts []string
 	for i := range 3000 {
@@ -70,7 +70,7 @@ func TestWalksEndWithTheirContext(t *testing.T) {
 }
 
 // An error from the callback ends the walk.
-func TestChangesEndWithTheirCaller(t *testing.T) {
+func TestChangesStopsOnCallbackError(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"put a 1", "put b 1", "put c 1"})
 	n := 0
@@ -85,7 +85,7 @@ func TestChangesEndWithTheirCaller(t *testing.T) {
 }
 
 // A reader owns its results: later writes and walks do not change them.
-func TestWhatIsReadIsTheReaders(t *testing.T) {
+func TestReaderOwnsResults(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"put a first", "put b second"})
 	got, err := s.store.Get([]byte("a"), 2)

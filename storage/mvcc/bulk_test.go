@@ -17,9 +17,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// twins holds two stores with the same keys. The perKey store deletes keys one by one. The bulk store uses
+// storePair holds two stores with the same keys. The perKey store deletes keys one by one. The bulk store uses
 // BulkDeletes, and writes their tombstones only on request.
-type twins struct {
+type storePair struct {
 	t            *testing.T
 	rng          *rand.Rand
 	fs           *engine.MemFS
@@ -33,9 +33,9 @@ type twins struct {
 	deletes int
 }
 
-func newTwins(t *testing.T, seed uint64) *twins {
+func newStorePair(t *testing.T, seed uint64) *storePair {
 	t.Helper()
-	tw := &twins{t: t, rng: rand.New(rand.NewPCG(seed, 0)), fs: engine.NewCrashableMem(), keys: map[string]mvcc.Head{}, main: 1}
+	tw := &storePair{t: t, rng: rand.New(rand.NewPCG(seed, 0)), fs: engine.NewCrashableMem(), keys: map[string]mvcc.Head{}, main: 1}
 	db, err := openDB(engine.NewMem())
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
@@ -46,7 +46,7 @@ func newTwins(t *testing.T, seed uint64) *twins {
 	return tw
 }
 
-func (tw *twins) open() {
+func (tw *storePair) open() {
 	var err error
 	tw.db, err = openDB(tw.fs)
 	require.NoError(tw.t, err)
@@ -57,7 +57,7 @@ func (tw *twins) open() {
 	}
 }
 
-func (tw *twins) apply(s *mvcc.Store, index uint64, effects []byte) {
+func (tw *storePair) apply(s *mvcc.Store, index uint64, effects []byte) {
 	b := s.NewBatch()
 	require.NoError(tw.t, b.Add(index, 1, effects))
 	_, err := b.Commit()
@@ -65,7 +65,7 @@ func (tw *twins) apply(s *mvcc.Store, index uint64, effects []byte) {
 }
 
 // crash simulates a crash of tw.bulk: it reopens the store, discarding any unflushed data.
-func (tw *twins) crash() {
+func (tw *storePair) crash() {
 	if tw.rng.IntN(2) == 0 {
 		require.NoError(tw.t, tw.db.Flush())
 	}
@@ -77,18 +77,18 @@ func (tw *twins) crash() {
 
 // restore simulates a raft snapshot from a replica that has written fewer tombstones. It exports tw.bulk, writes some
 // more tombstones, and then ingests the export into tw.bulk. The check function runs during the ingest.
-func (tw *twins) restore(check func()) {
+func (tw *storePair) restore(check func()) {
 	rows := chunks(tw.t, tw.bulk, 1000)
 	_, err := tw.bulk.WriteTombstones(tw.t.Context(), 1+tw.rng.IntN(20))
 	require.NoError(tw.t, err)
-	ingestAnd(tw.t, tw.db, tw.fs, tw.bulk, mvcc.CoreGroup, 1<<20, rows, check)
+	ingestWithHook(tw.t, tw.db, tw.fs, tw.bulk, mvcc.CoreGroup, 1<<20, rows, check)
 }
 
-func (tw *twins) key() string { return fmt.Sprintf("k%02d", tw.rng.IntN(30)) }
+func (tw *storePair) key() string { return fmt.Sprintf("k%02d", tw.rng.IntN(30)) }
 
 // change makes one random change: it puts a few keys, deletes a range, or deletes a lease's keys. A delete is
 // sometimes followed by one put.
-func (tw *twins) change() {
+func (tw *storePair) change() {
 	named, bulk := mvcc.NewEffects(nil), mvcc.NewEffects(nil)
 	both := func(fn func(*mvcc.Effects)) { fn(named); fn(bulk) }
 	both(func(e *mvcc.Effects) { e.Revision(tw.main + 1) })
@@ -142,7 +142,7 @@ func (tw *twins) change() {
 	tw.apply(tw.bulk, uint64(len(tw.log)), bulk.Bytes())
 }
 
-func (tw *twins) compact() {
+func (tw *storePair) compact() {
 	main := tw.perKey.Compacted() + 1 + tw.rng.Int64N(tw.main)
 	if main > tw.main {
 		return
@@ -156,7 +156,7 @@ func (tw *twins) compact() {
 
 // readAll runs every kind of read, and returns the results as text. It reads the changes in the revision range
 // [from, to], and the keys as of the end of that range.
-func (tw *twins) readAll(s *mvcc.Store, from, to int64, one string) (out []string) {
+func (tw *storePair) readAll(s *mvcc.Store, from, to int64, one string) (out []string) {
 	ctx := context.Background()
 	sc, err := s.Scan(ctx, mvcc.Span{}, to)
 	require.NoError(tw.t, err)
@@ -198,7 +198,7 @@ func TestBulkDeletes(t *testing.T) {
 	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			tw := newTwins(t, uint64(seed))
+			tw := newStorePair(t, uint64(seed))
 			same := func() {
 				to := tw.main - tw.rng.Int64N(min(tw.main, 5))
 				to = max(to, tw.perKey.Compacted(), 1)
@@ -235,7 +235,7 @@ func TestBulkDeletes(t *testing.T) {
 			for _, s := range []*mvcc.Store{tw.perKey, tw.bulk} {
 				require.NoError(t, s.Scrub(10, func() bool { return true }))
 			}
-			require.Equal(t, verified(t, tw.perKey), verified(t, tw.bulk))
+			require.Equal(t, mustVerify(t, tw.perKey), mustVerify(t, tw.bulk))
 			require.Positive(t, tw.deletes)
 		})
 	}
@@ -246,7 +246,7 @@ func TestBulkDeletes(t *testing.T) {
 // the lease index need no tombstone, but must count toward the limit.
 func TestTombstonesAreWrittenInSteps(t *testing.T) {
 	const keys, step = 100, 10
-	tw := newTwins(t, 1)
+	tw := newStorePair(t, 1)
 	e := mvcc.NewEffects(nil)
 	commit := func() {
 		tw.log = append(tw.log, e.Bytes())
@@ -271,16 +271,16 @@ func TestTombstonesAreWrittenInSteps(t *testing.T) {
 	}
 	require.Equal(t, 2*keys/step+1, steps)
 	require.Zero(t, tw.bulk.MissingTombstones())
-	rows := verified(t, tw.bulk)
+	rows := mustVerify(t, tw.bulk)
 	require.Zero(t, rows.Attached)
 	require.EqualValues(t, keys, rows.Tombstones)
 }
 
-// TestTombstonesBesideChanges writes tombstones while keys are put, moved to other leases and deleted. No stale
+// TestWriteTombstonesDuringChanges writes tombstones while keys are put, moved to other leases and deleted. No stale
 // rows may remain.
-func TestTombstonesBesideChanges(t *testing.T) {
+func TestWriteTombstonesDuringChanges(t *testing.T) {
 	for seed := range uint64(5) {
-		tw := newTwins(t, seed)
+		tw := newStorePair(t, seed)
 		ctx, stop := context.WithCancel(t.Context())
 		ended := make(chan error)
 		go func() {
@@ -300,25 +300,25 @@ func TestTombstonesBesideChanges(t *testing.T) {
 			require.NoError(t, err)
 		}
 		require.NoError(t, tw.bulk.FinishDeletes(t.Context(), mvcc.Latest))
-		require.Equal(t, verified(t, tw.perKey), verified(t, tw.bulk))
+		require.Equal(t, mustVerify(t, tw.perKey), mustVerify(t, tw.bulk))
 		require.Equal(t, tw.readAll(tw.perKey, 1, tw.main, "k00"), tw.readAll(tw.bulk, 1, tw.main, "k00"))
 	}
 }
 
-// verified returns the row counts of a store, and fails the test if Verify finds damage.
-func verified(t *testing.T, s *mvcc.Store) mvcc.Rows {
+// mustVerify returns the row counts of a store, and fails the test if Verify finds damage.
+func mustVerify(t *testing.T, s *mvcc.Store) mvcc.Rows {
 	t.Helper()
 	rows, err := s.Verify(t.Context(), func([]byte) bool { return true }, func(damage string) { t.Error(damage) })
 	require.NoError(t, err)
 	return rows
 }
 
-// TestBackupAmidTombstones restores a backup that was taken while bulk deletes were writing their tombstones. The
+// TestBackupWithPendingTombstones restores a backup that was taken while bulk deletes were writing their tombstones. The
 // restored store must show exactly the deletions up to the backup's revision.
-func TestBackupAmidTombstones(t *testing.T) {
+func TestBackupWithPendingTombstones(t *testing.T) {
 	amid, before := 0, 0
 	for seed := range uint64(40) {
-		tw := newTwins(t, seed)
+		tw := newStorePair(t, seed)
 		for range 30 {
 			tw.change()
 		}
@@ -352,17 +352,17 @@ func TestBackupAmidTombstones(t *testing.T) {
 		require.NoError(t, err)
 		require.Zero(t, s.MissingTombstones())
 		require.Equal(t, want, tw.readAll(s, 1, at, "k07"), "seed %d", seed)
-		verified(t, s)
+		mustVerify(t, s)
 		require.NoError(t, db.Close())
 	}
 	require.Greater(t, amid, 10)
 	require.Greater(t, before, 5)
 }
 
-// TestReadsAmidAnIngest checks that deleted keys do not reappear in a read that overlaps with an ingest. The
+// TestBulkDeleteReadsDuringIngest checks that deleted keys do not reappear in a read that overlaps with an ingest. The
 // ingest replaces the store's rows with an older copy, which lacks some of the store's tombstones.
-func TestReadsAmidAnIngest(t *testing.T) {
-	tw := newTwins(t, 1)
+func TestBulkDeleteReadsDuringIngest(t *testing.T) {
+	tw := newStorePair(t, 1)
 	e := mvcc.NewEffects(nil)
 	e.Revision(2)
 	for i := range int64(3) {
@@ -433,14 +433,14 @@ func TestReadsAmidAnIngest(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			require.NoError(t, tw.bulk.FinishDeletes(t.Context(), 3))
 			came := false
-			tw.bulk.WhenListed(func() {
+			tw.bulk.SetBeforeViewHook(func() {
 				if !came {
 					came = true
 					ingest(t, tw.db, tw.fs, tw.bulk, mvcc.CoreGroup, 1<<20, rows)
 				}
 			})
 			found, err := read()
-			tw.bulk.WhenListed(nil)
+			tw.bulk.SetBeforeViewHook(nil)
 			require.NoError(t, err)
 			require.Zero(t, found)
 			require.True(t, came)
@@ -462,13 +462,13 @@ func (c hookContext) Err() error {
 	return c.Context.Err()
 }
 
-// TestViewAmidAnIngest checks that NewView finishes the bulk deletes of all its stores. While NewView works on the
+// TestNewViewDuringIngest checks that NewView finishes the bulk deletes of all its stores. While NewView works on the
 // second store, the first ingests a snapshot with an unfinished bulk delete. NewView must go back and finish that
 // delete.
-func TestViewAmidAnIngest(t *testing.T) {
+func TestNewViewDuringIngest(t *testing.T) {
 	// The test runs the ingest from a hook in ctx.Err. Use many keys, because only a long scan calls ctx.Err.
 	const keys = 1100
-	tw := newTwins(t, 1)
+	tw := newStorePair(t, 1)
 	second, err := mvcc.Open(tw.db, 2)
 	require.NoError(t, err)
 	span := mvcc.BulkDelete{Keys: keys, KeyBytes: 5 * keys, First: []byte("k0000"), Last: []byte("z")}
@@ -517,7 +517,7 @@ func TestViewAmidAnIngest(t *testing.T) {
 // TestVersionsInLacksTombstones checks that VersionsIn fails if tombstones are missing, instead of omitting the
 // deletions.
 func TestVersionsInLacksTombstones(t *testing.T) {
-	tw := newTwins(t, 1)
+	tw := newStorePair(t, 1)
 	e := mvcc.NewEffects(nil)
 	e.Revision(2)
 	e.Put(0, []byte("a"), mvcc.Head{Create: 2, Version: 1}, 0, nil)

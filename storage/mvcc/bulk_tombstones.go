@@ -312,7 +312,7 @@ func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied
 	// Check every version, back to the newest fully applied one. The newest version alone is not enough, because it can
 	// come from a partly written log entry. Suppose that this entry revokes the lease and then puts the key without a
 	// lease. The newest version then has no lease, but the revocation still needs the lease index to find the key (see
-	// TestTombstonesAmidLongEntry).
+	// TestTombstonesDuringLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

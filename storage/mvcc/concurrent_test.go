@@ -19,13 +19,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// TestReadersBesideWritersAndScrubs reads at random revisions during concurrent writes, compactions and scrubs.
+// TestReadsDuringWritesAndScrubs reads at random revisions during concurrent writes, compactions and scrubs.
 // Each read must return the written data, or fail because its revision was compacted. Also, the state at one
 // revision plus the changes up to a later revision must equal the state at the later revision.
-func TestReadersBesideWritersAndScrubs(t *testing.T) {
+func TestReadsDuringWritesAndScrubs(t *testing.T) {
 	s := newScript(t)
 	r := &readers{store: s.store}
-	r.note(1, "")
+	r.recordState(1, "")
 	var wg sync.WaitGroup
 	done := make(chan struct{})
 	failures := make(chan error, 8)
@@ -61,7 +61,7 @@ func TestReadersBesideWritersAndScrubs(t *testing.T) {
 		head := s.store.Revision()
 		// Record the expected state before readers can see it.
 		line := randomTxn(rng, live)
-		r.noteNext(t, head+1, line)
+		r.recordChange(t, head+1, line)
 		require.NotContains(t, s.apply([]string{line}), "error")
 		if rng.IntN(30) == 0 {
 			rev := max(1, s.store.Compacted()) + 1 + rng.Int64N(40)
@@ -92,9 +92,9 @@ type readers struct {
 	served atomic.Int64
 }
 
-func (r *readers) note(rev int64, state string) { r.states.Store(rev, state) }
+func (r *readers) recordState(rev int64, state string) { r.states.Store(rev, state) }
 
-func (r *readers) noteNext(t *testing.T, rev int64, line string) {
+func (r *readers) recordChange(t *testing.T, rev int64, line string) {
 	t.Helper()
 	if r.kvs == nil {
 		r.kvs = map[string]string{}
@@ -108,7 +108,7 @@ func (r *readers) noteNext(t *testing.T, rev int64, line string) {
 			r.kvs[args[1]] = args[2]
 		}
 	}
-	r.note(rev, render(r.kvs))
+	r.recordState(rev, render(r.kvs))
 }
 
 func render(kvs map[string]string) string {
@@ -126,7 +126,7 @@ func (r *readers) revision(rng *rand.Rand) int64 {
 	return max(1, head-rng.Int64N(60))
 }
 
-func (r *readers) at(rev int64) (map[string]string, error) {
+func (r *readers) scanAt(rev int64) (map[string]string, error) {
 	sc, err := r.store.Scan(context.Background(), mvcc.SpanOf([]byte{0}, []byte{0}), rev)
 	if err != nil {
 		return nil, err
@@ -150,7 +150,7 @@ func (r *readers) isRightlyRefused(err error, rev int64) bool {
 func (r *readers) readTwice(rng *rand.Rand) error {
 	rev := r.revision(rng)
 	want, _ := r.states.Load(rev)
-	kvs, err := r.at(rev)
+	kvs, err := r.scanAt(rev)
 	if err != nil {
 		if r.isRightlyRefused(err, rev) {
 			return nil
@@ -177,7 +177,7 @@ func (r *readers) readTwice(rng *rand.Rand) error {
 func (r *readers) walkChanges(rng *rand.Rand) error {
 	to := r.revision(rng)
 	from := max(1, to-rng.Int64N(20))
-	kvs, err := r.at(from)
+	kvs, err := r.scanAt(from)
 	if err != nil {
 		if r.isRightlyRefused(err, from) {
 			return nil

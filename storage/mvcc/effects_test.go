@@ -29,7 +29,7 @@ func everyEffect() []byte {
 	return e.Bytes()
 }
 
-func TestEffectsCutShort(t *testing.T) {
+func TestTruncatedEffects(t *testing.T) {
 	s := newScript(t)
 	whole := everyEffect()
 	cuts := map[int]bool{} // offsets at which an effect ends

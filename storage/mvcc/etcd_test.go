@@ -22,9 +22,9 @@ import (
 // etcdVariable is the environment variable with the path of the etcd binary to compare hashes with.
 const etcdVariable = "PEBBLEDASH_ETCD"
 
-// TestHashesAreEtcdsAtRandom runs the same random writes and compactions against the store and etcd, and
+// TestRandomHashesMatchEtcd runs the same random writes and compactions against the store and etcd, and
 // compares their hashes. The store is scrubbed at random points.
-func TestHashesAreEtcdsAtRandom(t *testing.T) {
+func TestRandomHashesMatchEtcd(t *testing.T) {
 	for i := range 3 {
 		seed := seeds.First() + uint64(i)
 		t.Run(fmt.Sprintf("PEBBLEDASH_SEED=%d", seed), func(t *testing.T) {
@@ -106,8 +106,8 @@ func newEtcdScript(tb testing.TB) *etcdScript {
 	return &etcdScript{server: srv, client: client}
 }
 
-// TestHashesAreEtcds checks that a real etcd produces the hashes in testdata/hash.txt.
-func TestHashesAreEtcds(t *testing.T) {
+// TestHashesMatchEtcd checks that a real etcd produces the hashes in testdata/hash.txt.
+func TestHashesMatchEtcd(t *testing.T) {
 	s := newEtcdScript(t)
 	datadriven.RunTest(t, filepath.Join("testdata", "hash.txt"), func(t *testing.T, d *datadriven.TestData) string {
 		switch d.Cmd {
@@ -130,7 +130,7 @@ func (s *etcdScript) hashes(t *testing.T, lines []string) string {
 	t.Helper()
 	var out []string
 	for _, line := range lines {
-		_, rev, err := numbered(strings.Fields(line), "@", 0)
+		_, rev, err := cutNumberArg(strings.Fields(line), "@", 0)
 		require.NoError(t, err)
 		out = append(out, s.hash(t.Context(), rev))
 	}
@@ -145,7 +145,7 @@ func (s *etcdScript) apply(ctx context.Context, line string) error {
 		if err != nil {
 			return err
 		}
-		args, lease, err := numbered(args, "lease=", 0)
+		args, lease, err := cutNumberArg(args, "lease=", 0)
 		if err != nil {
 			return err
 		}
@@ -155,7 +155,7 @@ func (s *etcdScript) apply(ctx context.Context, line string) error {
 		case "del":
 			ops = append(ops, clientv3.OpDelete(args[1]))
 		default:
-			if err := s.special(ctx, args); err != nil {
+			if err := s.applyNonKeyCommand(ctx, args); err != nil {
 				return err
 			}
 		}
@@ -167,7 +167,7 @@ func (s *etcdScript) apply(ctx context.Context, line string) error {
 	return err
 }
 
-func (s *etcdScript) special(ctx context.Context, args []string) error {
+func (s *etcdScript) applyNonKeyCommand(ctx context.Context, args []string) error {
 	n, err := strconv.ParseInt(args[1], 10, 64)
 	if err != nil {
 		return err

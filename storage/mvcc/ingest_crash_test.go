@@ -31,11 +31,11 @@ func TestPowerLostAroundIngests(t *testing.T) {
 	// Check that the run has reached the rare states.
 	require.Positive(t, seen.lost, "no crash lost anything")
 	require.Positive(t, seen.ingested, "no crash happened after an ingest")
-	require.Positive(t, seen.between, "no crash happened during an ingest")
+	require.Positive(t, seen.duringIngest, "no crash happened during an ingest")
 	require.Positive(t, seen.closed, "no crash left a closed revision")
 }
 
-type crashesSeen struct{ lost, ingested, between, closed int }
+type crashesSeen struct{ lost, ingested, duringIngest, closed int }
 
 const (
 	crashGroups  = 3
@@ -87,7 +87,7 @@ type crash struct {
 	fs *engine.MemFS
 	// durable and applied are the values of ingestCrash.durable and ingestCrash.applied just before the crash.
 	durable, applied [crashGroups]uint64
-	between          bool
+	duringIngest     bool
 }
 
 func newIngestCrash(t *testing.T, seed uint64) *ingestCrash {
@@ -123,7 +123,7 @@ func (c *ingestCrash) maybeCrash() {
 		return
 	}
 	var now crash
-	now.between = between
+	now.duringIngest = between
 	for g := range crashGroups {
 		now.durable[g], now.applied[g] = c.durable[g].Load(), c.applied[g].Load()
 	}
@@ -293,7 +293,7 @@ func (c *ingestCrash) check(crash crash, seen *crashesSeen) {
 	if closed > 0 {
 		seen.closed++
 	}
-	if crash.between {
-		seen.between++
+	if crash.duringIngest {
+		seen.duringIngest++
 	}
 }

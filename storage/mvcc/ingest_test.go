@@ -83,17 +83,17 @@ func chunks(t *testing.T, s *mvcc.Store, maxBytes int) (out [][]byte) {
 // ingest replaces the state of a store with the given chunks.
 func ingest(t *testing.T, db *engine.DB, fs engine.FS, s *mvcc.Store, g mvcc.GroupID, tableBytes uint64, chunks [][]byte) {
 	t.Helper()
-	ingestAnd(t, db, fs, s, g, tableBytes, chunks, nil)
+	ingestWithHook(t, db, fs, s, g, tableBytes, chunks, nil)
 }
 
-// ingestAnd is like ingest, but also runs a callback when the new rows are readable, before the store reloads.
-func ingestAnd(
+// ingestWithHook is like ingest, but also runs a callback when the new rows are readable, before the store reloads.
+func ingestWithHook(
 	t *testing.T, db *engine.DB, fs engine.FS, s *mvcc.Store, g mvcc.GroupID, tableBytes uint64, chunks [][]byte, replaced func(),
 ) {
 	t.Helper()
 	in, err := mvcc.NewIngest(db, fs, "ingest", g)
 	require.NoError(t, err)
-	in.WhenReplaced(replaced)
+	in.SetAfterReplaceHook(replaced)
 	in.SetTableBytes(tableBytes)
 	for _, c := range chunks {
 		require.NoError(t, in.Add(c))
@@ -373,8 +373,8 @@ func rowsChunk(rows ...rawRow) []byte {
 
 func endChunk(rows uint64) []byte { return binary.BigEndian.AppendUint64([]byte{2}, rows) }
 
-// TestChunksAreAsAgreed pins the chunk format, which members of different versions exchange.
-func TestChunksAreAsAgreed(t *testing.T) {
+// TestChunkFormatIsStable pins the chunk format, which members of different versions exchange.
+func TestChunkFormatIsStable(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"grant 7 60", "put a 1 lease=7"})
 	b := s.store.NewBatch()
@@ -494,8 +494,8 @@ func TestIngestRefuses(t *testing.T) {
 	}
 }
 
-// TestIngestNeedsTheEnd checks that a store refuses a snapshot that is incomplete, or older than the store's own state.
-func TestIngestNeedsTheEnd(t *testing.T) {
+// TestIngestRefusesIncompleteOrStaleSnapshot checks that a store refuses a snapshot that is incomplete, or older than the store's own state.
+func TestIngestRefusesIncompleteOrStaleSnapshot(t *testing.T) {
 	from := newScript(t)
 	from.apply([]string{"put a 1", "put a 2"})
 	all := chunks(t, from.store, 60)
@@ -579,9 +579,9 @@ func TestIngestNoticesDamage(t *testing.T) {
 	sameRows(t, want, dump(t, s.db, 1))
 }
 
-// TestReadersBesideAnIngest reads in the middle of an ingest, when the rows are new but the store's in-memory state is
+// TestReadsDuringIngest reads in the middle of an ingest, when the rows are new but the store's in-memory state is
 // old. No read may return incomplete data.
-func TestReadersBesideAnIngest(t *testing.T) {
+func TestReadsDuringIngest(t *testing.T) {
 	for _, deferred := range []bool{true, false} {
 		t.Run(fmt.Sprintf("deferred=%t", deferred), func(t *testing.T) {
 			fs := engine.NewMem()
@@ -620,7 +620,7 @@ func TestReadersBesideAnIngest(t *testing.T) {
 			r := readers{store: s}
 			read := func(newest int64, least int64) {
 				for rev := int64(1); rev <= newest; rev++ {
-					kvs, err := r.at(rev)
+					kvs, err := r.scanAt(rev)
 					if rev < least {
 						require.ErrorIs(t, err, mvcc.ErrCompacted, "at %d", rev)
 						err = s.Changes(t.Context(), mvcc.Span{}, rev, newest, func(*mvccpb.Event) error { return nil })
@@ -640,7 +640,7 @@ func TestReadersBesideAnIngest(t *testing.T) {
 			}
 			read(old, 0)
 			looked := false
-			ingestAnd(t, db, fs, s, 1, 300, chunks(t, from.store, 200), func() {
+			ingestWithHook(t, db, fs, s, 1, 300, chunks(t, from.store, 200), func() {
 				looked = true
 				// The new rows are already readable.
 				kv, err := s.Latest([]byte("key0"))
@@ -668,9 +668,9 @@ func TestReadersBesideAnIngest(t *testing.T) {
 	}
 }
 
-// TestScrubBesideAnIngest checks that if an ingest replaces the rows during a scrub, the scrub discards the
+// TestScrubDuringIngest checks that if an ingest replaces the rows during a scrub, the scrub discards the
 // work that it prepared for the old rows.
-func TestScrubBesideAnIngest(t *testing.T) {
+func TestScrubDuringIngest(t *testing.T) {
 	s, from := newScript(t), newScript(t)
 	var lines []string
 	for i := range 30 {
@@ -726,9 +726,9 @@ func TestOldIngestsAreRemoved(t *testing.T) {
 	ins[2].Drop()
 }
 
-// TestIngestFailsWithItsDisk fails each file operation of an ingest in turn. The store must end up with either
+// TestIngestIsAtomicUnderDiskFaults fails each file operation of an ingest in turn. The store must end up with either
 // the old rows or the new rows.
-func TestIngestFailsWithItsDisk(t *testing.T) {
+func TestIngestIsAtomicUnderDiskFaults(t *testing.T) {
 	from := newScript(t)
 	fill(t, from.store, rand.New(rand.NewPCG(3, 0)), 25)
 	all := chunks(t, from.store, 300)

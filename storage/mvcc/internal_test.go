@@ -3,9 +3,9 @@ package mvcc
 // SetTableBytes makes the ingest write tables of about n bytes.
 func (in *Ingest) SetTableBytes(n uint64) { in.tableBytes = n }
 
-// WhenReplaced makes Commit call fn after replacing the rows in Pebble, and before updating the store's in-memory
+// SetAfterReplaceHook makes Commit call fn after replacing the rows in Pebble, and before updating the store's in-memory
 // state.
-func (in *Ingest) WhenReplaced(fn func()) { in.afterReplaceHook = fn }
+func (in *Ingest) SetAfterReplaceHook(fn func()) { in.afterReplaceHook = fn }
 
 // Scrubbing reports whether a step of Scrub is running or blocked.
 func (s *Store) Scrubbing() bool {
@@ -16,8 +16,8 @@ func (s *Store) Scrubbing() bool {
 	return true
 }
 
-// WhenListed makes every read call fn between listing the pending bulk deletes and opening a Pebble read view.
-func (s *Store) WhenListed(fn func()) { s.beforeViewHook = fn }
+// SetBeforeViewHook makes every read call fn between listing the pending bulk deletes and opening a Pebble read view.
+func (s *Store) SetBeforeViewHook(fn func()) { s.beforeViewHook = fn }
 
-// IsCut reports whether Scrub has stopped in the middle of a revision.
-func (s *Store) IsCut() bool { return s.partlyScrubbed.Load() }
+// IsPartlyScrubbed reports whether Scrub has stopped in the middle of a revision.
+func (s *Store) IsPartlyScrubbed() bool { return s.partlyScrubbed.Load() }

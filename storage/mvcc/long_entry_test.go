@@ -30,7 +30,7 @@ func longEntry() []byte {
 	return e.Bytes()
 }
 
-func beforeLongEntry(t *testing.T, s *mvcc.Store) {
+func seedForLongEntry(t *testing.T, s *mvcc.Store) {
 	t.Helper()
 	e := mvcc.NewEffects(nil)
 	e.LeaseGrant(7, 60)
@@ -56,7 +56,7 @@ func TestLongEntry(t *testing.T) {
 	}
 	db, _ := openMem(t)
 	whole := openStore(t, db, mvcc.CoreGroup)
-	beforeLongEntry(t, whole)
+	seedForLongEntry(t, whole)
 	apply(whole)
 	want := dump(t, db, mvcc.CoreGroup)
 
@@ -68,7 +68,7 @@ func TestLongEntry(t *testing.T) {
 		db, _ := openMem(t)
 		s := openStore(t, db, mvcc.CoreGroup)
 		s.SetLongBytes(bytes)
-		beforeLongEntry(t, s)
+		seedForLongEntry(t, s)
 		before := len(dump(t, db, mvcc.CoreGroup))
 		// Simulate a crash just before the last batch is written.
 		b := s.NewBatch()
@@ -133,9 +133,9 @@ func changesOfKey(lists ...string) (entries [][]byte) {
 	return entries
 }
 
-// TestTombstonesAmidLongEntry finishes a bulk delete while a long entry is partly written, with and without a
+// TestTombstonesDuringLongEntry finishes a bulk delete while a long entry is partly written, with and without a
 // restart. The rows must be the same as if the delete had finished first.
-func TestTombstonesAmidLongEntry(t *testing.T) {
+func TestTombstonesDuringLongEntry(t *testing.T) {
 	for _, c := range []struct{ before, long string }{
 		{"attach range attach", "revoke put"},
 		{"attach revoke attach", "revoke put"},
@@ -188,8 +188,8 @@ func TestTombstonesAmidLongEntry(t *testing.T) {
 	}
 }
 
-// TestAdoptUnfinished: Adopt drops all rows of a partly written long entry.
-func TestAdoptUnfinished(t *testing.T) {
+// TestAdoptDropsPartlyWrittenEntry: Adopt drops all rows of a partly written long entry.
+func TestAdoptDropsPartlyWrittenEntry(t *testing.T) {
 	adopt := func(db *engine.DB) []rawRow {
 		a := mvcc.AdoptConfig{BackupRevision: 2, Revision: 2}
 		_, err := mvcc.Adopt(context.Background(), db, []mvcc.GroupID{mvcc.CoreGroup}, a)
@@ -197,25 +197,25 @@ func TestAdoptUnfinished(t *testing.T) {
 		return dump(t, db, mvcc.CoreGroup)
 	}
 	db, _ := openMem(t)
-	beforeLongEntry(t, openStore(t, db, mvcc.CoreGroup))
+	seedForLongEntry(t, openStore(t, db, mvcc.CoreGroup))
 	want := adopt(db)
 
 	db, _ = openMem(t)
 	s := openStore(t, db, mvcc.CoreGroup)
 	s.SetLongBytes(100)
-	beforeLongEntry(t, s)
+	seedForLongEntry(t, s)
 	b := s.NewBatch()
 	require.NoError(t, b.Add(2, 1, longEntry()))
 	b.Drop()
 	sameRows(t, want, adopt(db))
 }
 
-// TestStaged stores the pieces of a large entry with Batch.Stage. They must keep their order and survive a restart,
+// TestStagedPiecesSurviveRestart stores the pieces of a large entry with Batch.Stage. They must keep their order and survive a restart,
 // until Unstage drops them.
-func TestStaged(t *testing.T) {
+func TestStagedPiecesSurviveRestart(t *testing.T) {
 	db, _ := openMem(t)
 	s := openStore(t, db, mvcc.CoreGroup)
-	beforeLongEntry(t, s)
+	seedForLongEntry(t, s)
 	want := dump(t, db, mvcc.CoreGroup)
 	commit := func(index uint64, pieces ...string) {
 		b := s.NewBatch()

@@ -217,8 +217,8 @@ func words(line string) ([]string, error) {
 	return out, nil
 }
 
-// numbered removes the word that begins with prefix from args, and returns the number that follows the prefix.
-func numbered(args []string, prefix string, otherwise int64) ([]string, int64, error) {
+// cutNumberArg removes the word that begins with prefix from args, and returns the number that follows the prefix.
+func cutNumberArg(args []string, prefix string, otherwise int64) ([]string, int64, error) {
 	i := slices.IndexFunc(args, func(a string) bool { return strings.HasPrefix(a, prefix) })
 	if i < 0 {
 		return args, otherwise, nil
@@ -311,7 +311,7 @@ func (e *entry) encode(line string) ([]byte, error) {
 			err = e.change(effects, main, sub, args)
 			sub++
 		} else {
-			err = special(effects, args)
+			err = encodeNonKeyCommand(effects, args)
 		}
 		if err != nil {
 			return nil, err
@@ -321,7 +321,7 @@ func (e *entry) encode(line string) ([]byte, error) {
 }
 
 func (e *entry) change(effects *mvcc.Effects, main, sub int64, args []string) error {
-	args, lease, err := numbered(args, "lease=", 0)
+	args, lease, err := cutNumberArg(args, "lease=", 0)
 	if err != nil {
 		return err
 	}
@@ -343,7 +343,7 @@ func (e *entry) change(effects *mvcc.Effects, main, sub int64, args []string) er
 	return nil
 }
 
-func special(effects *mvcc.Effects, args []string) error {
+func encodeNonKeyCommand(effects *mvcc.Effects, args []string) error {
 	var n [2]int64
 	for i, arg := range args[1:] {
 		var err error
@@ -389,7 +389,7 @@ func (s *script) readLine(line string) (out []string, err error) {
 		return nil, err
 	}
 	cmd := args[0]
-	args, rev, err := numbered(args[1:], "@", s.store.Revision())
+	args, rev, err := cutNumberArg(args[1:], "@", s.store.Revision())
 	if err != nil {
 		return nil, err
 	}
@@ -430,7 +430,7 @@ func (s *script) readLine(line string) (out []string, err error) {
 }
 
 func (s *script) scan(ctx context.Context, args []string, rev int64) (out []string, err error) {
-	args, limit, err := numbered(args, "limit=", -1)
+	args, limit, err := cutNumberArg(args, "limit=", -1)
 	if err != nil {
 		return nil, err
 	}

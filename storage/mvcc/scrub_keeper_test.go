@@ -166,9 +166,9 @@ func TestKeeper(t *testing.T) {
 	}
 }
 
-// TestKeeperReplaced ingests a snapshot in the middle of a scrub. Scrub plans its deletions ahead, and must discard the
+// TestIngestDuringScrubWithKeeper ingests a snapshot in the middle of a scrub. Scrub plans its deletions ahead, and must discard the
 // plan for the old rows.
-func TestKeeperReplaced(t *testing.T) {
+func TestIngestDuringScrubWithKeeper(t *testing.T) {
 	s, other := newScript(t), newScript(t)
 	for _, s := range []*script{s, other} {
 		for i := range 40 {

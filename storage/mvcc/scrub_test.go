@@ -13,9 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestPartScrubKeepsTombstone interrupts a scrub and reopens the store. If a key was deleted exactly at the reopened
+// TestInterruptedScrubKeepsTombstone interrupts a scrub and reopens the store. If a key was deleted exactly at the reopened
 // store's compacted revision, Store.Changes must deliver that deletion.
-func TestPartScrubKeepsTombstone(t *testing.T) {
+func TestInterruptedScrubKeepsTombstone(t *testing.T) {
 	for steps := 1; steps <= 6; steps++ {
 		t.Run(fmt.Sprint(steps), func(t *testing.T) {
 			s := newScript(t)
@@ -36,9 +36,9 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 	}
 }
 
-// TestStepEndsWithRevision checks that each step of Scrub handles whole revisions. After a restart, a store allows
+// TestScrubStepCoversWholeRevisions checks that each step of Scrub handles whole revisions. After a restart, a store allows
 // reads at the last fully scrubbed revision. These reads would miss keys if the next revision were partly scrubbed.
-func TestStepEndsWithRevision(t *testing.T) {
+func TestScrubStepCoversWholeRevisions(t *testing.T) {
 	for i := range 30 {
 		rows, steps := 1+i/3, 1+i%3
 		s := newScript(t)
@@ -109,7 +109,7 @@ func TestScrubOfManyKeys(t *testing.T) {
 				for s.store.ScrubPending() {
 					steps := 1 + rng.IntN(100)
 					require.NoError(t, s.store.Scrub(1, func() bool { steps--; return steps > 0 }))
-					if s.store.IsCut() {
+					if s.store.IsPartlyScrubbed() {
 						parts++
 					}
 					require.Equal(t, want, reads(at))

@@ -37,7 +37,7 @@ func TestSpan(t *testing.T) {
 }
 
 // A single-key span must not change when the caller appends to the key.
-func TestSpanOfOneKeyIsItsOwn(t *testing.T) {
+func TestSingleKeySpanSurvivesAppend(t *testing.T) {
 	key := append(make([]byte, 0, 10), 'a')
 	s := mvcc.SpanOf(key, nil)
 	_ = append(key, 'x')

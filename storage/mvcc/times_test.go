@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// timed applies one put for each revision in [from, to]. A revision gets the timestamp seconds[rev], if present.
-func timed(t *testing.T, s *mvcc.Store, index uint64, seconds map[int64]int64, from, to int64) {
+// applyTimestampedPuts applies one put for each revision in [from, to]. A revision gets the timestamp seconds[rev], if present.
+func applyTimestampedPuts(t *testing.T, s *mvcc.Store, index uint64, seconds map[int64]int64, from, to int64) {
 	t.Helper()
 	b := s.NewBatch()
 	e := mvcc.NewEffects(nil)
@@ -37,7 +37,7 @@ func TestTimes(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, ok)
 
-	timed(t, store, 1, map[int64]int64{4: 10, 6: 11, 9: 20, 10: 21}, 2, 12)
+	applyTimestampedPuts(t, store, 1, map[int64]int64{4: 10, 6: 11, 9: 20, 10: 21}, 2, 12)
 	of := func(rev int64) any {
 		m, ok, err := store.MomentOf(rev)
 		require.NoError(t, err)
@@ -75,7 +75,7 @@ func TestTimes(t *testing.T) {
 	// PruneTimestamps keeps the last timestamp before the cutoff, because later revisions may have none of their own.
 	require.NoError(t, store.PruneTimestamps(time.Unix(15, 0), time.Unix(9000, 0)))
 	require.Equal(t, [2]int64{4, 10}, of(5), "times less than an hour before the cutoff must be kept")
-	timed(t, store, 2, map[int64]int64{13: 8000, 14: 8001}, 13, 15)
+	applyTimestampedPuts(t, store, 2, map[int64]int64{13: 8000, 14: 8001}, 13, 15)
 	for range 2 {
 		require.NoError(t, store.PruneTimestamps(time.Unix(7000, 0), time.Unix(9000, 0)))
 		require.Nil(t, of(9))
@@ -92,9 +92,9 @@ func TestTimes(t *testing.T) {
 }
 
 // PruneTimestamps works even if the first timestamp is far in the future.
-func TestForgetTimesAfterClockWasAhead(t *testing.T) {
+func TestPruneTimestampsAfterClockWasAhead(t *testing.T) {
 	store := newScript(t).store
-	timed(t, store, 1, map[int64]int64{2: 1 << 30, 3: 10, 4: 20, 5: 30, 6: 9000}, 2, 6)
+	applyTimestampedPuts(t, store, 1, map[int64]int64{2: 1 << 30, 3: 10, 4: 20, 5: 30, 6: 9000}, 2, 6)
 	require.NoError(t, store.PruneTimestamps(time.Unix(8000, 0), time.Unix(9000, 0)))
 	all, err := store.Moments(1, 10)
 	require.NoError(t, err)
@@ -102,9 +102,9 @@ func TestForgetTimesAfterClockWasAhead(t *testing.T) {
 }
 
 // A sequencer whose clock is far behind must not make PruneTimestamps delete the valid timestamps before its own.
-func TestForgetTimesAfterClockWasBehind(t *testing.T) {
+func TestPruneTimestampsAfterClockWasBehind(t *testing.T) {
 	store := newScript(t).store
-	timed(t, store, 1, map[int64]int64{2: 1000, 3: 2000, 4: 8500, 5: 8600, 6: 1}, 2, 6)
+	applyTimestampedPuts(t, store, 1, map[int64]int64{2: 1000, 3: 2000, 4: 8500, 5: 8600, 6: 1}, 2, 6)
 	before, err := store.Moments(1, 10)
 	require.NoError(t, err)
 	require.NoError(t, store.PruneTimestamps(time.Unix(8000, 0), time.Unix(9000, 0)))

@@ -25,7 +25,7 @@ func benchmarkCall(b *testing.B, callers int, tls bool) {
 	h := &handler{call: func(context.Context, uint64, byte, []byte) ([]byte, error) { return reply, nil }}
 	var from, to *node
 	if tls {
-		s := secure(b)
+		s := withTLS(b)
 		from, to = start(b, 1, &handler{}, s), start(b, 2, h, s)
 		to.url = to.secureURL()
 		connect(b, from, to)
@@ -54,8 +54,8 @@ func benchmarkCall(b *testing.B, callers int, tls bool) {
 	b.ReportMetric(float64(sysmon.CPUTime()-before)/float64(b.N), "cpu-ns/op")
 }
 
-// BenchmarkCallAlone has one caller, so it measures latency.
-func BenchmarkCallAlone(b *testing.B) {
+// BenchmarkCallLatency has one caller, so it measures latency.
+func BenchmarkCallLatency(b *testing.B) {
 	from, to := pair(b, &handler{}, &handler{})
 	payload := make([]byte, 1200)
 	b.ReportAllocs()
@@ -93,6 +93,6 @@ func BenchmarkSend(b *testing.B) {
 	}
 	eventually(b, func() bool { return got.Load() >= int64(b.N) })
 	b.StopTimer()
-	require.Zero(b, from.gathered(b, "etcd_network_peer_sent_failures_total"))
+	require.Zero(b, from.metricSum(b, "etcd_network_peer_sent_failures_total"))
 	b.ReportMetric(float64(sysmon.CPUTime()-before)/float64(b.N), "cpu-ns/op")
 }

@@ -85,7 +85,7 @@ func TestBatchedCalls(t *testing.T) {
 	require.Equal(t, n/4, remote)
 	require.Equal(t, n/4, served)
 	require.Equal(t, n, receive(t, batches), "all calls arrive in one frame")
-	eventually(t, func() bool { return from.gathered(t, "pebbledash_peer_calls") == 0 })
+	eventually(t, func() bool { return from.metricSum(t, "pebbledash_peer_calls") == 0 })
 	// A synchronous call works on the same connection.
 	reply, err := from.Call(t.Context(), to.id, 1, []byte("x"))
 	require.NoError(t, err)
@@ -124,8 +124,8 @@ func TestCallsThatAreNotSent(t *testing.T) {
 	}
 }
 
-// passOn returns an option that forwards incoming calls to the channel, unanswered.
-func passOn(incoming chan<- *peer.Incoming) func(*peer.Config) {
+// forwardCallsTo returns an option that forwards incoming calls to the channel, unanswered.
+func forwardCallsTo(incoming chan<- *peer.Incoming) func(*peer.Config) {
 	return func(c *peer.Config) {
 		c.HandleBatch = func(_ uint64, calls []*peer.Incoming) {
 			for _, call := range calls {
@@ -139,7 +139,7 @@ func passOn(incoming chan<- *peer.Incoming) func(*peer.Config) {
 func TestAsyncCallCancel(t *testing.T) {
 	var answers chan *peer.AsyncCall
 	came := make(chan *peer.Incoming, 10)
-	to := start(t, 2, &handler{}, passOn(came))
+	to := start(t, 2, &handler{}, forwardCallsTo(came))
 	from := start(t, 1, &handler{}, func(c *peer.Config) { answers = collectAnswers(c) })
 	connect(t, from, to)
 	calls := asyncCalls(3)
@@ -164,15 +164,15 @@ func TestAsyncCallCancel(t *testing.T) {
 	l := receive(t, answers)
 	require.Equal(t, 0, l.UserData)
 	l.Cancel() // No effect after the answer.
-	eventually(t, func() bool { return from.gathered(t, "pebbledash_peer_calls") == 0 })
+	eventually(t, func() bool { return from.metricSum(t, "pebbledash_peer_calls") == 0 })
 	require.Empty(t, answers)
 }
 
-// TestConnectionBreaksUnderLaterCalls checks that asynchronous calls fail with ErrUnknown if the connection breaks.
-func TestConnectionBreaksUnderLaterCalls(t *testing.T) {
+// TestConnectionBreaksDuringAsyncCalls checks that asynchronous calls fail with ErrUnknown if the connection breaks.
+func TestConnectionBreaksDuringAsyncCalls(t *testing.T) {
 	var answers chan *peer.AsyncCall
 	came := make(chan *peer.Incoming, 10)
-	b := start(t, 2, &handler{}, passOn(came))
+	b := start(t, 2, &handler{}, forwardCallsTo(came))
 	a := start(t, 1, &handler{}, func(c *peer.Config) { answers = collectAnswers(c) })
 	p := newProxy(t, b)
 	a.SetPeer(2, []string{p.url})

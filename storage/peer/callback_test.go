@@ -11,10 +11,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// oneWay connects two members. Member a cannot dial member b. Member b dials member a through the proxy p.
-func oneWay(t *testing.T, h *handler, change ...func(*peer.Config)) (a, b *node, p *proxy) {
+// oneWayPair connects two members. Member a cannot dial member b. Member b dials member a through the proxy p.
+func oneWayPair(t *testing.T, h *handler, change ...func(*peer.Config)) (a, b *node, p *proxy) {
 	t.Helper()
-	unhurried := func(c *peer.Config) { c.Dial.Timeout, c.MaxSilence = patience, time.Hour }
+	unhurried := func(c *peer.Config) { c.Dial.Timeout, c.MaxSilence = testTimeout, time.Hour }
 	a, b = start(t, 1, &handler{}, append(change, unhurried)...), start(t, 2, h, unhurried)
 	p = newProxy(t, a)
 	a.SetPeer(2, []string{"unix://nowhere:1"})
@@ -26,7 +26,7 @@ func oneWay(t *testing.T, h *handler, change ...func(*peer.Config)) (a, b *node,
 
 func TestCallbackCarriesMessages(t *testing.T) {
 	raft := make(chan string, 1)
-	a, b, p := oneWay(t, &handler{raft: func(_ uint64, _ uint16, p []byte) { raft <- string(p) }})
+	a, b, p := oneWayPair(t, &handler{raft: func(_ uint64, _ uint16, p []byte) { raft <- string(p) }})
 	for range 3 {
 		a.Send(2, 1, []byte("message"), false)
 		require.Equal(t, "message", receive(t, raft))
@@ -43,7 +43,7 @@ func TestCallbackCarriesMessages(t *testing.T) {
 func TestCallbackCarriesSnapshots(t *testing.T) {
 	giving, giveUp := context.WithCancel(t.Context())
 	defer giveUp()
-	a, _, _ := oneWay(t, &handler{snapshot: func(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
+	a, _, _ := oneWayPair(t, &handler{snapshot: func(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
 		switch string(header) {
 		case "refuse":
 			return errors.New("no room")
@@ -62,8 +62,8 @@ func TestCallbackCarriesSnapshots(t *testing.T) {
 	require.ErrorIs(t, a.SendSnapshot(giving, 2, []byte("hang"), chunks(endless, 64<<10)), peer.ErrUnknown)
 }
 
-func TestBrokenCallbackIsNotLost(t *testing.T) {
-	a, _, p := oneWay(t, &handler{}, func(c *peer.Config) { c.RedialMax = time.Hour })
+func TestBrokenCallbackDoesNotReportLost(t *testing.T) {
+	a, _, p := oneWayPair(t, &handler{}, func(c *peer.Config) { c.RedialMax = time.Hour })
 	p.refuse(true)
 	p.cut()
 	for range 3 {
@@ -76,7 +76,7 @@ func TestBrokenCallbackIsNotLost(t *testing.T) {
 // Member 1 does not know the URLs of member 2 at first, so it asks member 2 to open the connection. Once member 1 has
 // learned the URLs, it must notice at once when member 2 stops.
 func TestUnknownPeer(t *testing.T) {
-	unhurried := func(c *peer.Config) { c.Dial.Timeout, c.MaxSilence, c.RedialMax = patience, time.Hour, time.Hour }
+	unhurried := func(c *peer.Config) { c.Dial.Timeout, c.MaxSilence, c.RedialMax = testTimeout, time.Hour, time.Hour }
 	a, b := start(t, 1, &handler{}, unhurried), start(t, 2, &handler{})
 	a.SetPeer(3, []string{"unix://nowhere:1"})
 	b.SetPeer(1, []string{a.url})

@@ -55,7 +55,7 @@ func TestCallsShareAConnection(t *testing.T) {
 		})
 	}
 	callers.Wait()
-	require.InDelta(t, 1, from.gathered(t, "etcd_network_active_peers"), 0)
+	require.InDelta(t, 1, from.metricSum(t, "etcd_network_active_peers"), 0)
 }
 
 func TestErrorsOfCalls(t *testing.T) {
@@ -93,7 +93,7 @@ func TestErrorsOfCalls(t *testing.T) {
 	require.ErrorIs(t, err, peer.ErrNotSent, "the member is unknown")
 }
 
-func TestSizes(t *testing.T) {
+func TestCallPayloadSizes(t *testing.T) {
 	var reply []byte
 	from, to := pair(t, &handler{}, &handler{call: func(_ context.Context, _ uint64, _ byte, p []byte) ([]byte, error) {
 		if reply != nil {
@@ -123,7 +123,7 @@ func TestSizes(t *testing.T) {
 	reply = []byte{}
 	_, err = from.Call(t.Context(), to.id, 1, nil)
 	require.NoError(t, err, "the connection still works")
-	require.Zero(t, from.gathered(t, "etcd_network_disconnected_peers_total"))
+	require.Zero(t, from.metricSum(t, "etcd_network_disconnected_peers_total"))
 }
 
 // TestTooManyCalls exceeds the caller's limit of calls, the callee's limit of calls, and the limit of bytes.
@@ -151,7 +151,7 @@ func TestTooManyCalls(t *testing.T) {
 				require.ErrorIs(t, err, peer.ErrBusy)
 			}
 			if name != "both" {
-				require.InDelta(t, 10, to.gathered(t, "pebbledash_peer_refused_calls_total"), 0)
+				require.InDelta(t, 10, to.metricSum(t, "pebbledash_peer_refused_calls_total"), 0)
 			}
 			require.Empty(t, w.begun, "refused calls are not handled")
 			close(w.release)
@@ -188,7 +188,7 @@ func TestManyBusyAnswersAtOnce(t *testing.T) {
 func TestTooManyBytesOfReplies(t *testing.T) {
 	reply := make([]byte, 5<<20)
 	handled := make(chan struct{}, 100)
-	a := start(t, 1, &handler{}, patient)
+	a := start(t, 1, &handler{}, withoutPings)
 	b := start(t, 2, &handler{call: func(context.Context, uint64, byte, []byte) ([]byte, error) {
 		handled <- struct{}{}
 		return reply, nil
@@ -197,7 +197,7 @@ func TestTooManyBytesOfReplies(t *testing.T) {
 	a.SetPeer(2, []string{p.url})
 	a.expect(t, "connected 2")
 	results := make(chan error, 20)
-	p.holdBack(true)
+	p.holdBackward(true)
 	for range cap(results) {
 		go func() {
 			_, err := a.Call(context.Background(), 2, 1, nil)
@@ -207,7 +207,7 @@ func TestTooManyBytesOfReplies(t *testing.T) {
 	for range cap(results) {
 		receive(t, handled)
 	}
-	p.holdBack(false)
+	p.holdBackward(false)
 	unknown := 0
 	for range cap(results) {
 		if err := receive(t, results); err != nil {
@@ -217,10 +217,10 @@ func TestTooManyBytesOfReplies(t *testing.T) {
 	}
 	require.Positive(t, unknown)
 	require.Less(t, unknown, cap(results))
-	require.Zero(t, a.gathered(t, "etcd_network_disconnected_peers_total"))
+	require.Zero(t, a.metricSum(t, "etcd_network_disconnected_peers_total"))
 }
 
-func TestCallerGivesUp(t *testing.T) {
+func TestCallCancellation(t *testing.T) {
 	w := newBlockingCall()
 	from, to := pair(t, &handler{}, &handler{call: w.call})
 	ctx, cancel := context.WithCancel(t.Context())
@@ -237,10 +237,10 @@ func TestCallerGivesUp(t *testing.T) {
 	defer cancel()
 	_, err = from.Call(ctx, to.id, 1, nil)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	eventually(t, func() bool { return from.gathered(t, "pebbledash_peer_calls") == 0 })
+	eventually(t, func() bool { return from.metricSum(t, "pebbledash_peer_calls") == 0 })
 }
 
-func TestConnectionBreaksUnderCalls(t *testing.T) {
+func TestConnectionBreaksDuringCalls(t *testing.T) {
 	w := newBlockingCall()
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{call: w.call})
 	p := newProxy(t, b)
@@ -263,11 +263,11 @@ func TestConnectionBreaksUnderCalls(t *testing.T) {
 	}
 }
 
-// TestAskLeavesOutWhoIsStopped checks that Ask skips a silent member. The test lasts for one dial timeout.
-func TestAskLeavesOutWhoIsStopped(t *testing.T) {
+// TestAskSkipsUnresponsiveMember checks that Ask skips a silent member. The test lasts for one dial timeout.
+func TestAskSkipsUnresponsiveMember(t *testing.T) {
 	t.Parallel()
 	b := start(t, 2, &handler{})
-	reply, err := peer.Ask(t.Context(), []string{silent(t), b.url}, peer.DialConfig{}, 1, []byte("x"))
+	reply, err := peer.Ask(t.Context(), []string{unresponsiveURL(t), b.url}, peer.DialConfig{}, 1, []byte("x"))
 	require.NoError(t, err)
 	require.Equal(t, "x", string(reply))
 }
@@ -302,8 +302,8 @@ func TestAsk(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-// TestAskOfABusyMember checks that Ask tries the next URL if a member is busy.
-func TestAskOfABusyMember(t *testing.T) {
+// TestAskSkipsBusyMember checks that Ask tries the next URL if a member is busy.
+func TestAskSkipsBusyMember(t *testing.T) {
 	w := newBlockingCall()
 	b := start(t, 2, &handler{call: w.call}, func(c *peer.Config) { c.MaxAsks = 1 })
 	c := start(t, 3, &handler{})

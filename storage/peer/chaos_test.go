@@ -17,18 +17,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// TestCutAnywhere breaks the connection at random bytes while it carries messages and calls. Messages may be lost, but
+// TestRandomConnectionBreaks breaks the connection at random bytes while it carries messages and calls. Messages may be lost, but
 // not duplicated or reordered. No call may be handled twice.
-func TestCutAnywhere(t *testing.T) {
+func TestRandomConnectionBreaks(t *testing.T) {
 	for seed := range uint64(4) {
-		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { cutAnywhere(t, rand.New(rand.NewPCG(seed, 0))) })
+		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { testRandomConnectionBreaks(t, rand.New(rand.NewPCG(seed, 0))) })
 	}
 }
 
-func cutAnywhere(t *testing.T, rng *rand.Rand) {
+func testRandomConnectionBreaks(t *testing.T, rng *rand.Rand) {
 	t.Helper()
 	var (
-		messages = newSequence()
+		messages = newOrderChecker()
 		mu       sync.Mutex
 		handled  = map[uint64]int{}
 	)
@@ -59,9 +59,9 @@ func cutAnywhere(t *testing.T, rng *rand.Rand) {
 					return
 				default:
 				}
-				a.Send(2, uint16(i), numbered(n, rng.IntN(2000)), n%3 == 0)
+				a.Send(2, uint16(i), numberedPayload(n, rng.IntN(2000)), n%3 == 0)
 				id := uint64(i)<<32 | n
-				reply, err := a.Call(context.Background(), 2, 1, numbered(id, rng.IntN(20000)))
+				reply, err := a.Call(context.Background(), 2, 1, numberedPayload(id, rng.IntN(20000)))
 				if err == nil && binary.BigEndian.Uint64(reply) != id {
 					err = errors.New("another call's reply")
 				}
@@ -73,7 +73,7 @@ func cutAnywhere(t *testing.T, rng *rand.Rand) {
 		})
 	}
 	for range 30 {
-		p.cutLater(1 + rng.Int64N(1<<rng.IntN(22)))
+		p.cutAfterBytes(1 + rng.Int64N(1<<rng.IntN(22)))
 		a.await(t, "connected 2")
 	}
 	close(stop)
@@ -81,10 +81,10 @@ func cutAnywhere(t *testing.T, rng *rand.Rand) {
 	// Force a new connection. Once a call succeeds on it, the previous connection delivers nothing more.
 	p.cut()
 	a.await(t, "connected 2")
-	_, err := a.Call(t.Context(), 2, 1, numbered(1<<60, 0))
+	_, err := a.Call(t.Context(), 2, 1, numberedPayload(1<<60, 0))
 	require.NoError(t, err)
 
-	require.Empty(t, messages.bad)
+	require.Empty(t, messages.violation)
 	require.Positive(t, messages.got)
 	mu.Lock()
 	defer mu.Unlock()
@@ -123,8 +123,8 @@ func goroutines() []string {
 	return found
 }
 
-// TestCloseLeavesNothing closes members during calls and snapshots, and checks that no goroutine leaks.
-func TestCloseLeavesNothing(t *testing.T) {
+// TestCloseLeaksNoGoroutines closes members during calls and snapshots, and checks that no goroutine leaks.
+func TestCloseLeaksNoGoroutines(t *testing.T) {
 	eventually(t, func() bool { return len(goroutines()) == 0 })
 	w := newBlockingCall()
 	snapshots := make(chan struct{}, 10)
@@ -153,7 +153,7 @@ func TestCloseLeavesNothing(t *testing.T) {
 	}
 	for range 2 {
 		callers.Go(func() {
-			err := a.SendSnapshot(context.Background(), 2, nil, endless)
+			err := a.SendSnapshot(context.Background(), 2, nil, endlessChunks)
 			if !errors.Is(err, peer.ErrUnknown) {
 				t.Errorf("snapshot: %v", err)
 			}
@@ -182,7 +182,7 @@ func TestCloseLeavesNothing(t *testing.T) {
 	a.Notify(2, nil)
 	_, err := a.Call(t.Context(), 2, 1, nil)
 	require.ErrorIs(t, err, peer.ErrNotSent)
-	require.ErrorIs(t, a.SendSnapshot(t.Context(), 2, nil, endless), peer.ErrNotSent)
+	require.ErrorIs(t, a.SendSnapshot(t.Context(), 2, nil, endlessChunks), peer.ErrNotSent)
 	peer.New(peer.Config{ClusterID: 1, MemberID: 1, Handler: h()}).Close()
 	eventually(t, func() bool { return len(goroutines()) == 0 })
 }

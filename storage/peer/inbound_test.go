@@ -31,8 +31,8 @@ func (s *helloStream) RecvMsg(m any) error {
 }
 
 // A member that is removed at the end of its greeting must not come back as an unknown peer.
-func TestRemovedWhileWelcomed(t *testing.T) {
-	tr := New(Config{ClusterID: 1, MemberID: 2, Handler: sink{}})
+func TestPeerRemovedDuringHandshake(t *testing.T) {
+	tr := New(Config{ClusterID: 1, MemberID: 2, Handler: blockingHandler{}})
 	defer tr.Close()
 	tr.SetPeer(3, nil)
 	tr.SetPeer(7, nil)

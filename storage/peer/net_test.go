@@ -26,8 +26,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// patience is how long a test waits for an expected event.
-const patience = 20 * time.Second
+// testTimeout is how long a test waits for an expected event.
+const testTimeout = 20 * time.Second
 
 // handler implements Handler with optional functions.
 type handler struct {
@@ -100,7 +100,7 @@ type node struct {
 	reg *prometheus.Registry
 }
 
-const cluster = 0xc1
+const testClusterID = 0xc1
 
 // start starts a member, with opts applied to its configuration.
 func start(tb testing.TB, id uint64, h *handler, opts ...func(*peer.Config)) *node {
@@ -115,10 +115,10 @@ func startAt(tb testing.TB, l net.Listener, id uint64, h *handler, change ...fun
 	h.events = make(chan string, 1000)
 	reg := prometheus.NewRegistry()
 	cfg := peer.Config{
-		ClusterID: cluster, MemberID: id, Handler: h, Listeners: []net.Listener{l}, Registerer: reg,
+		ClusterID: testClusterID, MemberID: id, Handler: h, Listeners: []net.Listener{l}, Registerer: reg,
 		Logger: slog.New(slog.DiscardHandler),
 		// A busy machine can exceed the default dial timeout, and a failed dial for a snapshot is not retried.
-		Dial: peer.DialConfig{Timeout: patience / 2},
+		Dial: peer.DialConfig{Timeout: testTimeout / 2},
 	}
 	for _, f := range change {
 		f(&cfg)
@@ -152,7 +152,7 @@ func receive[T any](tb testing.TB, c <-chan T) T {
 	select {
 	case v := <-c:
 		return v
-	case <-time.After(patience): //nolint:forbidigo // A timeout for a hung test.
+	case <-time.After(testTimeout): //nolint:forbidigo // A timeout for a hung test.
 		buf := make([]byte, 1<<20)
 		tb.Logf("%s", buf[:runtime.Stack(buf, true)])
 		tb.Fatal("timed out waiting for a value")
@@ -163,7 +163,7 @@ func receive[T any](tb testing.TB, c <-chan T) T {
 // eventually polls until ok returns true.
 func eventually(tb testing.TB, ok func() bool) {
 	tb.Helper()
-	for deadline := time.Now().Add(patience); !ok(); { //nolint:forbidigo // As in receive.
+	for deadline := time.Now().Add(testTimeout); !ok(); { //nolint:forbidigo // As in receive.
 		if time.Now().After(deadline) { //nolint:forbidigo // As above.
 			tb.Fatal("timed out waiting for a condition")
 		}
@@ -175,8 +175,8 @@ func eventually(tb testing.TB, ok func() bool) {
 // the scheduler would never poll the network.
 func yield() { <-clock.Real{}.After(200 * time.Microsecond) }
 
-// gathered returns the sum of a metric's values.
-func (n *node) gathered(tb testing.TB, name string) float64 {
+// metricSum returns the sum of a metric's values.
+func (n *node) metricSum(tb testing.TB, name string) float64 {
 	tb.Helper()
 	families, err := n.reg.Gather()
 	require.NoError(tb, err)
@@ -226,7 +226,7 @@ func newProxy(tb testing.TB, to *node) *proxy {
 			if err != nil {
 				return
 			}
-			running.Go(func() { p.pass(c) })
+			running.Go(func() { p.serveConn(c) })
 		}
 	})
 	tb.Cleanup(func() {
@@ -238,7 +238,7 @@ func newProxy(tb testing.TB, to *node) *proxy {
 	return p
 }
 
-func (p *proxy) pass(c net.Conn) {
+func (p *proxy) serveConn(c net.Conn) {
 	defer c.Close()
 	d, err := net.Dial("tcp", p.to) //nolint:noctx // Tests need no context.
 	if err != nil {
@@ -313,8 +313,8 @@ func (p *proxy) refuse(on bool) {
 	p.refusing = on
 }
 
-// cutLater breaks all connections once the dialing side has sent the given number of additional bytes.
-func (p *proxy) cutLater(bytes int64) {
+// cutAfterBytes breaks all connections once the dialing side has sent the given number of additional bytes.
+func (p *proxy) cutAfterBytes(bytes int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.cutAfter = bytes
@@ -328,8 +328,8 @@ func (p *proxy) hold(on bool) {
 	setHeld(&p.backwardGate, on)
 }
 
-// holdBack is like hold, but affects only the data that flows to the dialing side.
-func (p *proxy) holdBack(on bool) {
+// holdBackward is like hold, but affects only the data that flows to the dialing side.
+func (p *proxy) holdBackward(on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	setHeld(&p.backwardGate, on)

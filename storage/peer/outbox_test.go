@@ -42,7 +42,7 @@ func (o *outbox) frames() string {
 	}
 }
 
-func TestEverythingThatWaitsGoesIntoOneFrame(t *testing.T) {
+func TestQueuedRecordsShareOneFrame(t *testing.T) {
 	o, _ := testOutbox()
 	for i := range 5 {
 		require.NoError(t, o.push(raftRecord(fmt.Sprint(i)), i%2 == 0))
@@ -71,10 +71,10 @@ func TestNoticesReplaceOlderOnes(t *testing.T) {
 	require.Empty(t, o.frames())
 }
 
-// TestNoticeIsNotPutOffForEver checks that a busy queue eventually sends a notice, the payload of Transport.Notify. A
+// TestNoticeIsNotStarved checks that a busy queue eventually sends a notice, the payload of Transport.Notify. A
 // new notice normally cancels the unsent one and joins the back of the queue. If that happened every time, no notice
 // would reach the front.
-func TestNoticeIsNotPutOffForEver(t *testing.T) {
+func TestNoticeIsNotStarved(t *testing.T) {
 	o, _ := testOutbox()
 	half := strings.Repeat("x", maxFrameBytes/2-maxRecordHead)
 	for range 4 {
@@ -98,9 +98,9 @@ func TestNoticeIsNotPutOffForEver(t *testing.T) {
 	require.Equal(t, "12", string(unsent.payload))
 }
 
-// TestNoticesBehindWhatWasSentBefore randomly mixes raft messages with notices (see Transport.Notify). A notice must
+// TestNoticesDoNotOvertakeMessages randomly mixes raft messages with notices (see Transport.Notify). A notice must
 // never overtake an earlier message, and the newest notice must always arrive.
-func TestNoticesBehindWhatWasSentBefore(t *testing.T) {
+func TestNoticesDoNotOvertakeMessages(t *testing.T) {
 	for seed := range uint64(50) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		o, _ := testOutbox()
@@ -256,9 +256,9 @@ func TestCallTable(t *testing.T) {
 	require.ErrorIs(t, err, errClosed)
 }
 
-// TestAnswersThatFindNoRoom overfills the queue with answers. The answers that fit are sent, and the other calls fail
+// TestReplyQueueOverflow overfills the queue with answers. The answers that fit are sent, and the other calls fail
 // with ErrUnknown. The connection stays open.
-func TestAnswersThatFindNoRoom(t *testing.T) {
+func TestReplyQueueOverflow(t *testing.T) {
 	o := newOutbox(100, 1000, time.Millisecond, clock.NewManual(time.Unix(0, 0)))
 	s := &inbound{session: session{out: o, cut: func() { t.Error("the connection was cut") }}, active: map[uint64]*Incoming{}}
 	answers := []record{

@@ -17,22 +17,22 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
-// sink is a Handler whose calls block until they are canceled.
-type sink struct{ snapshots chan error }
+// blockingHandler is a Handler whose calls block until they are canceled.
+type blockingHandler struct{ snapshots chan error }
 
-func (sink) Raft(uint64, uint16, []byte) {}
-func (sink) Notice(uint64, []byte)       {}
-func (sink) Admit(uint64) error          { return nil }
-func (sink) Connected(uint64)            {}
-func (sink) Lost(uint64)                 {}
-func (sink) Refused(uint64, error)       {}
+func (blockingHandler) Raft(uint64, uint16, []byte) {}
+func (blockingHandler) Notice(uint64, []byte)       {}
+func (blockingHandler) Admit(uint64) error          { return nil }
+func (blockingHandler) Connected(uint64)            {}
+func (blockingHandler) Lost(uint64)                 {}
+func (blockingHandler) Refused(uint64, error)       {}
 
-func (sink) Call(ctx context.Context, _ uint64, _ byte, _ []byte) ([]byte, error) {
+func (blockingHandler) Call(ctx context.Context, _ uint64, _ byte, _ []byte) ([]byte, error) {
 	<-ctx.Done()
 	return nil, ctx.Err()
 }
 
-func (s sink) Snapshot(_ context.Context, _ uint64, _ []byte, next func() ([]byte, error)) error {
+func (s blockingHandler) Snapshot(_ context.Context, _ uint64, _ []byte, next func() ([]byte, error)) error {
 	for {
 		if _, err := next(); err != nil {
 			s.snapshots <- err
@@ -44,10 +44,10 @@ func (s sink) Snapshot(_ context.Context, _ uint64, _ []byte, next func() ([]byt
 // rogue is a member that violates the protocol.
 type rogue struct {
 	dialer
-	url   string
-	hello hello
-	sink  sink
-	other *Transport
+	url    string
+	hello  hello
+	sink   blockingHandler
+	target *Transport
 }
 
 // newRogue starts a normal member, and returns a misbehaving peer that can dial it. greetedWithin is the member's
@@ -56,7 +56,7 @@ func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 	t.Helper()
 	l, err := ports.Listen()
 	require.NoError(t, err)
-	s := sink{make(chan error, 1)}
+	s := blockingHandler{make(chan error, 1)}
 	tr := New(Config{
 		ClusterID: 1, MemberID: 2, Handler: s, Listeners: []net.Listener{l},
 		Dial: DialConfig{Timeout: greetedWithin}, MaxCalls: 2,
@@ -69,7 +69,7 @@ func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 	})
 	return &rogue{
 		dialer: dialer{cfg: DialConfig{Timeout: 10 * time.Second}, clock: clock.Real{}, buffers: new(bufferpool.Pool)},
-		url:    "http://" + l.Addr().String(), hello: hello{version, oldestVersion, 1, 7, 2, ""}, sink: s, other: tr,
+		url:    "http://" + l.Addr().String(), hello: hello{version, oldestVersion, 1, 7, 2, ""}, sink: s, target: tr,
 	}
 }
 
@@ -82,8 +82,8 @@ func (r *rogue) stream(t *testing.T, method string) grpc.ClientStream {
 	return st
 }
 
-// ended receives until the stream ends.
-func ended(st grpc.ClientStream) error {
+// recvUntilEnd receives until the stream ends.
+func recvUntilEnd(st grpc.ClientStream) error {
 	for {
 		var m message
 		if err := st.RecvMsg(&m); err != nil {
@@ -136,7 +136,7 @@ func TestNoGreeting(t *testing.T) {
 	defer l.close()
 	st, err := l.cc.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, talkMethod)
 	if err == nil { // Opening the stream fails if the connection is already closed.
-		err = ended(st)
+		err = recvUntilEnd(st)
 	}
 	require.Error(t, err, "the connection is eventually closed")
 
@@ -149,7 +149,7 @@ func TestNoGreeting(t *testing.T) {
 	st, err = l.cc.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, talkMethod)
 	require.NoError(t, err)
 	require.NoError(t, st.SendMsg(outgoing([]byte("short"))))
-	require.ErrorContains(t, ended(st), ErrProtocol.Error())
+	require.ErrorContains(t, recvUntilEnd(st), ErrProtocol.Error())
 	require.ErrorContains(t, l.cc.Invoke(t.Context(), askMethod, outgoing(nil), &message{}), ErrProtocol.Error())
 }
 
@@ -166,7 +166,7 @@ func TestFramesThatEndTheConnection(t *testing.T) {
 	} {
 		st := r.stream(t, talkMethod)
 		require.NoError(t, st.SendMsg(outgoing(b)))
-		err := ended(st)
+		err := recvUntilEnd(st)
 		require.Error(t, err, name)
 		require.NotErrorIs(t, err, io.EOF, name)
 	}
@@ -176,9 +176,9 @@ func TestFramesThatEndTheConnection(t *testing.T) {
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))
 }
 
-// TestMoreCallsThanReplies makes more calls than the limit allows, and reads no answers. The queued refusals must not
+// TestQueuedRefusalsAreBounded makes more calls than the limit allows, and reads no answers. The queued refusals must not
 // grow without bound.
-func TestMoreCallsThanReplies(t *testing.T) {
+func TestQueuedRefusalsAreBounded(t *testing.T) {
 	r := newRogue(t, time.Minute)
 	st := r.stream(t, talkMethod)
 	var err error
@@ -194,8 +194,8 @@ func TestMoreCallsThanReplies(t *testing.T) {
 	require.ErrorIs(t, err, io.EOF, "the connection is ended")
 }
 
-// TestSnapshotWithoutItsEnd ends the stream cleanly, but before the end of the snapshot.
-func TestSnapshotWithoutItsEnd(t *testing.T) {
+// TestSnapshotStreamEndsEarly ends the stream cleanly, but before the end of the snapshot.
+func TestSnapshotStreamEndsEarly(t *testing.T) {
 	r := newRogue(t, time.Minute)
 	for name, messages := range map[string][][]byte{
 		"no end":       {{snapshotHeader, 'h'}, {snapshotChunk, 'c'}},
@@ -233,28 +233,28 @@ func TestOlderMemberIsNotAskedToCallBack(t *testing.T) {
 		r.stream(t, talkMethod)
 		ended, end := context.WithCancel(t.Context())
 		end()
-		_, err := newPeer(r.other, r.hello.from, nil).askForCallback(ended, talkMethod)
+		_, err := newPeer(r.target, r.hello.from, nil).askForCallback(ended, talkMethod)
 		require.ErrorIs(t, err, errNoCallback)
-		require.EqualValues(t, want, r.other.inbound(r.hello.from).out.numPushed)
+		require.EqualValues(t, want, r.target.inbound(r.hello.from).out.numPushed)
 	}
 }
 
-func TestCallbackIsForOneMember(t *testing.T) {
+func TestCallbackRejectsWrongMember(t *testing.T) {
 	r := newRogue(t, time.Minute)
-	r.other.SetPeer(7, nil)
-	caller := New(Config{ClusterID: 1, MemberID: 7, Handler: sink{}, Dial: DialConfig{Timeout: time.Minute}})
+	r.target.SetPeer(7, nil)
+	caller := New(Config{ClusterID: 1, MemberID: 7, Handler: blockingHandler{}, Dial: DialConfig{Timeout: time.Minute}})
 	defer caller.Close()
 	for _, method := range []string{talkMethod, snapshotMethod} {
 		newPeer(caller, 2, []string{r.url}).callBack()
-		c := <-r.other.peer(7).callbacks
+		c := <-r.target.peer(7).callbacks
 		t.Cleanup(c.close)
 		require.NoError(t, c.SendMsg(outgoing([]byte(method))))
 		require.ErrorIs(t, hello{version, oldestVersion, 1, 3, 7, ""}.handshake(c), ErrMemberMismatch)
 	}
 }
 
-func TestCallbackIsAsStrictAsListeners(t *testing.T) {
-	tr := New(Config{ClusterID: 1, MemberID: 7, Handler: sink{}, TLSOnly: true})
+func TestCallbackRespectsTLSOnly(t *testing.T) {
+	tr := New(Config{ClusterID: 1, MemberID: 7, Handler: blockingHandler{}, TLSOnly: true})
 	defer tr.Close()
 	require.ErrorContains(t, newPeer(tr, 2, []string{newRogue(t, time.Minute).url}).serveCallback(), "no usable URL")
 	require.False(t, tr.bypassesTLS("https://127.0.0.1:1"))

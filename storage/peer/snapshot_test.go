@@ -86,7 +86,7 @@ func TestSnapshot(t *testing.T) {
 		})
 	}()
 	receive(t, stopped)
-	require.InDelta(t, 1, from.gathered(t, "etcd_network_snapshot_send_inflights_total"), 0)
+	require.InDelta(t, 1, from.metricSum(t, "etcd_network_snapshot_send_inflights_total"), 0)
 	// The data in flight is bounded by gRPC's flow control windows and the kernel's buffers.
 	for last := int64(-1); last != taken.Load(); {
 		last = taken.Load()
@@ -100,9 +100,9 @@ func TestSnapshot(t *testing.T) {
 	close(release)
 	require.NoError(t, receive(t, result))
 	require.Equal(t, "1 header", header)
-	require.InDelta(t, 1, from.gathered(t, "etcd_network_snapshot_send_success"), 0)
-	require.InDelta(t, 1, to.gathered(t, "etcd_network_snapshot_receive_success"), 0)
-	require.Zero(t, from.gathered(t, "etcd_network_snapshot_send_inflights_total"))
+	require.InDelta(t, 1, from.metricSum(t, "etcd_network_snapshot_send_success"), 0)
+	require.InDelta(t, 1, to.metricSum(t, "etcd_network_snapshot_receive_success"), 0)
+	require.Zero(t, from.metricSum(t, "etcd_network_snapshot_send_inflights_total"))
 }
 
 func ignoreEOF(err error) error {
@@ -112,11 +112,11 @@ func ignoreEOF(err error) error {
 	return err
 }
 
-// endless yields chunks forever.
-func endless() ([]byte, error) { return make([]byte, 10<<10), nil }
+// endlessChunks yields chunks forever.
+func endlessChunks() ([]byte, error) { return make([]byte, 10<<10), nil }
 
-// TestSnapshotIsCutShort aborts a snapshot in several ways. The receiver must never see io.EOF.
-func TestSnapshotIsCutShort(t *testing.T) {
+// TestAbortedSnapshotIsNotEOF aborts a snapshot in several ways. The receiver must never see io.EOF.
+func TestAbortedSnapshotIsNotEOF(t *testing.T) {
 	// Abort only after the handler has started. Otherwise the receiver might not see the snapshot at all.
 	begun, received := make(chan struct{}, 10), make(chan error, 1)
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{
@@ -142,7 +142,7 @@ func TestSnapshotIsCutShort(t *testing.T) {
 			receive(t, begun)
 			return nil, broken
 		}
-		return endless()
+		return endlessChunks()
 	})
 	require.ErrorIs(t, err, broken)
 	require.NotErrorIs(t, receive(t, received), io.EOF)
@@ -153,14 +153,14 @@ func TestSnapshotIsCutShort(t *testing.T) {
 			receive(t, begun)
 			cancel()
 		}
-		return endless()
+		return endlessChunks()
 	})
 	require.ErrorIs(t, err, peer.ErrUnknown)
 	require.ErrorIs(t, err, context.Canceled)
 	require.NotErrorIs(t, receive(t, received), io.EOF)
 
-	p.cutLater(3 << 20)
-	err = a.SendSnapshot(t.Context(), 2, nil, endless)
+	p.cutAfterBytes(3 << 20)
+	err = a.SendSnapshot(t.Context(), 2, nil, endlessChunks)
 	require.ErrorIs(t, err, peer.ErrUnknown)
 	receive(t, begun)
 	require.NotErrorIs(t, receive(t, received), io.EOF)
@@ -172,17 +172,17 @@ func TestSnapshotIsCutShort(t *testing.T) {
 			receive(t, begun)
 			a.RemovePeer(2)
 		}
-		return endless()
+		return endlessChunks()
 	})
 	require.ErrorIs(t, err, peer.ErrUnknown)
 	require.NotErrorIs(t, receive(t, received), io.EOF)
-	require.ErrorIs(t, a.SendSnapshot(t.Context(), 2, nil, endless), peer.ErrNotSent)
-	require.InDelta(t, 4, a.gathered(t, "etcd_network_snapshot_send_failures"), 0)
+	require.ErrorIs(t, a.SendSnapshot(t.Context(), 2, nil, endlessChunks), peer.ErrNotSent)
+	require.InDelta(t, 4, a.metricSum(t, "etcd_network_snapshot_send_failures"), 0)
 }
 
-// TestReceiverRefusesTheRest checks that if the receiver returns an error in the middle of a snapshot, the sender gets
+// TestSnapshotReceiverErrorReachesSender checks that if the receiver returns an error in the middle of a snapshot, the sender gets
 // that error.
-func TestReceiverRefusesTheRest(t *testing.T) {
+func TestSnapshotReceiverErrorReachesSender(t *testing.T) {
 	from, to := pair(t, &handler{}, &handler{
 		snapshot: func(_ context.Context, _ uint64, _ []byte, next func() ([]byte, error)) error {
 			for range 5 {
@@ -193,11 +193,11 @@ func TestReceiverRefusesTheRest(t *testing.T) {
 			return &peer.RemoteError{Code: 5, Message: "enough"}
 		},
 	})
-	err := from.SendSnapshot(t.Context(), to.id, nil, endless)
+	err := from.SendSnapshot(t.Context(), to.id, nil, endlessChunks)
 	var remote *peer.RemoteError
 	require.ErrorAs(t, err, &remote)
 	require.Equal(t, &peer.RemoteError{Code: 5, Message: "enough"}, remote)
-	require.InDelta(t, 1, to.gathered(t, "etcd_network_snapshot_receive_failures"), 0)
+	require.InDelta(t, 1, to.metricSum(t, "etcd_network_snapshot_receive_failures"), 0)
 }
 
 // lineCounter counts the log lines that contain a given text.
@@ -298,8 +298,8 @@ func TestSenderIsRemoved(t *testing.T) {
 			}
 			return ctx.Err()
 		},
-	}, patient)
-	other := start(t, 3, &handler{}, patient)
+	}, withoutPings)
+	other := start(t, 3, &handler{}, withoutPings)
 	connect(t, other, to)
 	results := make(chan error, 3)
 	for _, from := range []*node{removed, removed, other} {
@@ -310,7 +310,7 @@ func TestSenderIsRemoved(t *testing.T) {
 	for range 2 {
 		require.ErrorIs(t, receive(t, results), peer.ErrUnknown)
 	}
-	eventually(t, func() bool { return to.gathered(t, "etcd_network_snapshot_receive_failures") == 2 })
+	eventually(t, func() bool { return to.metricSum(t, "etcd_network_snapshot_receive_failures") == 2 })
 	close(release)
 	require.NoError(t, receive(t, results))
 }
@@ -323,7 +323,7 @@ func TestSenderIsRemovedWhileAdmitted(t *testing.T) {
 			return &peer.RemoteError{Code: 42, Message: "removed"}
 		}
 		return nil
-	}}, patient)
+	}}, withoutPings)
 	connected.Store(true)
 	require.ErrorContains(t, from.SendSnapshot(t.Context(), to.id, nil, chunks(1, 1)), "removed (code 42)")
 }

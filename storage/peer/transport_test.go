@@ -23,8 +23,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// secure configures a node to use TLS.
-func secure(tb testing.TB) func(*peer.Config) {
+// withTLS configures a node to use TLS.
+func withTLS(tb testing.TB) func(*peer.Config) {
 	tb.Helper()
 	server, client := certificate(tb)
 	return func(c *peer.Config) {
@@ -49,7 +49,7 @@ func TestEverythingOverTLS(t *testing.T) {
 			},
 		}
 	}
-	s := secure(t)
+	s := withTLS(t)
 	a, b := start(t, 1, h(), s), start(t, 2, h(), s)
 	a.SetPeer(2, []string{b.secureURL()})
 	b.SetPeer(1, []string{a.secureURL()})
@@ -71,40 +71,40 @@ func TestEverythingOverTLS(t *testing.T) {
 	require.ErrorIs(t, err, peer.ErrNotSent, "the certificate is not trusted")
 
 	require.True(t, a.Connected(2))
-	require.InDelta(t, 1, a.gathered(t, "etcd_network_active_peers"), 0)
+	require.InDelta(t, 1, a.metricSum(t, "etcd_network_active_peers"), 0)
 	for _, name := range []string{"etcd_network_peer_sent_bytes_total", "etcd_network_peer_received_bytes_total"} {
-		require.Positive(t, a.gathered(t, name), name)
-		require.Positive(t, b.gathered(t, name), name)
+		require.Positive(t, a.metricSum(t, name), name)
+		require.Positive(t, b.metricSum(t, name), name)
 	}
-	require.InDelta(t, 1, a.gathered(t, "etcd_network_snapshot_send_success"), 0)
-	require.InDelta(t, 1, b.gathered(t, "etcd_network_snapshot_receive_success"), 0)
-	eventually(t, func() bool { return a.gathered(t, "etcd_network_peer_round_trip_time_seconds") > 0 })
-	require.Zero(t, a.gathered(t, "pebbledash_peer_queued_bytes"))
-	require.Zero(t, a.gathered(t, "pebbledash_peer_calls"))
+	require.InDelta(t, 1, a.metricSum(t, "etcd_network_snapshot_send_success"), 0)
+	require.InDelta(t, 1, b.metricSum(t, "etcd_network_snapshot_receive_success"), 0)
+	eventually(t, func() bool { return a.metricSum(t, "etcd_network_peer_round_trip_time_seconds") > 0 })
+	require.Zero(t, a.metricSum(t, "pebbledash_peer_queued_bytes"))
+	require.Zero(t, a.metricSum(t, "pebbledash_peer_calls"))
 }
 
-// sequence checks that each group's messages arrive in order and without duplicates.
-type sequence struct {
-	mu   sync.Mutex
-	last [8]uint64
-	bad  string
-	got  int
+// orderChecker checks that each group's messages arrive in order and without duplicates.
+type orderChecker struct {
+	mu        sync.Mutex
+	last      [8]uint64
+	violation string
+	got       int
 	// arrived is signalled when a message arrives. It buffers one signal.
 	arrived chan struct{}
 }
 
-func newSequence() *sequence { return &sequence{arrived: make(chan struct{}, 1)} }
+func newOrderChecker() *orderChecker { return &orderChecker{arrived: make(chan struct{}, 1)} }
 
-func (s *sequence) raft(_ uint64, group uint16, p []byte) {
+func (s *orderChecker) raft(_ uint64, group uint16, p []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := binary.BigEndian.Uint64(p)
 	if n <= s.last[group] {
-		s.bad = fmt.Sprintf("group %d: %d after %d", group, n, s.last[group])
+		s.violation = fmt.Sprintf("group %d: %d after %d", group, n, s.last[group])
 	}
 	for _, b := range p[8:] {
 		if b != byte(n) {
-			s.bad = fmt.Sprintf("message %d of group %d is damaged", n, group)
+			s.violation = fmt.Sprintf("message %d of group %d is damaged", n, group)
 		}
 	}
 	s.last[group] = n
@@ -115,13 +115,13 @@ func (s *sequence) raft(_ uint64, group uint16, p []byte) {
 	}
 }
 
-func numbered(n uint64, size int) []byte {
+func numberedPayload(n uint64, size int) []byte {
 	return append(binary.BigEndian.AppendUint64(nil, n), bytes.Repeat([]byte{byte(n)}, size)...)
 }
 
 // TestOrder checks that messages arrive in order under load. Each group sends at the highest rate that causes no drops.
 func TestOrder(t *testing.T) {
-	s := newSequence()
+	s := newOrderChecker()
 	from, to := pair(t, &handler{}, &handler{raft: s.raft})
 	const each = 2000
 	var senders sync.WaitGroup
@@ -136,10 +136,10 @@ func TestOrder(t *testing.T) {
 				case 1, 2:
 					size = rng.IntN(20 << 10)
 				}
-				for n%16 == 0 && from.gathered(t, "pebbledash_peer_queued_bytes") > 20<<20 {
+				for n%16 == 0 && from.metricSum(t, "pebbledash_peer_queued_bytes") > 20<<20 {
 					<-s.arrived
 				}
-				from.Send(to.id, uint16(group), numbered(n+1, size), rng.IntN(3) == 0)
+				from.Send(to.id, uint16(group), numberedPayload(n+1, size), rng.IntN(3) == 0)
 			}
 		})
 	}
@@ -149,13 +149,13 @@ func TestOrder(t *testing.T) {
 		defer s.mu.Unlock()
 		return s.got == each*len(s.last)
 	})
-	require.Empty(t, s.bad)
-	require.Zero(t, from.gathered(t, "etcd_network_peer_sent_failures_total"))
+	require.Empty(t, s.violation)
+	require.Zero(t, from.metricSum(t, "etcd_network_peer_sent_failures_total"))
 }
 
-// TestNoticesWhileNothingGoesThrough calls Notify repeatedly on a blocked connection. Newer payloads must replace the
+// TestNoticesCoalesceOnBlockedConnection calls Notify repeatedly on a blocked connection. Newer payloads must replace the
 // unsent older payloads.
-func TestNoticesWhileNothingGoesThrough(t *testing.T) {
+func TestNoticesCoalesceOnBlockedConnection(t *testing.T) {
 	notices := make(chan string, 1000)
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{notice: func(_ uint64, p []byte) { notices <- string(p[:4]) }})
 	p := newProxy(t, b)
@@ -219,11 +219,11 @@ func (n *node) dropped() float64 {
 	return 0
 }
 
-// TestStalledMemberHoldsUpNothing blocks the connection to one member and fills its queue. Another
+// TestStalledMemberDoesNotBlockOthers blocks the connection to one member and fills its queue. Another
 // member stays reachable.
-func TestStalledMemberHoldsUpNothing(t *testing.T) {
+func TestStalledMemberDoesNotBlockOthers(t *testing.T) {
 	got := make(chan uint16, 1)
-	a, b := start(t, 1, &handler{}, patient), start(t, 2, &handler{})
+	a, b := start(t, 1, &handler{}, withoutPings), start(t, 2, &handler{})
 	c := start(t, 3, &handler{raft: func(_ uint64, group uint16, _ []byte) { got <- group }})
 	p := newProxy(t, b)
 	a.SetPeer(2, []string{p.url})
@@ -231,8 +231,8 @@ func TestStalledMemberHoldsUpNothing(t *testing.T) {
 	connect(t, a, c)
 	p.hold(true)
 	fill(a, 2)
-	require.LessOrEqual(t, a.gathered(t, "pebbledash_peer_queued_bytes"), float64(65<<20))
-	require.Positive(t, a.gathered(t, "pebbledash_peer_dropped_messages_total"))
+	require.LessOrEqual(t, a.metricSum(t, "pebbledash_peer_queued_bytes"), float64(65<<20))
+	require.Positive(t, a.metricSum(t, "pebbledash_peer_dropped_messages_total"))
 
 	a.Send(3, 5, nil, false)
 	require.Equal(t, uint16(5), receive(t, got))
@@ -243,14 +243,14 @@ func TestStalledMemberHoldsUpNothing(t *testing.T) {
 	require.ErrorIs(t, err, peer.ErrBusy, "there is no room for the call")
 
 	// If the caller gives up while its call is still queued, the call fails with ErrNotSent.
-	eventually(t, func() bool { return a.gathered(t, "pebbledash_peer_queued_bytes") < 64<<20 })
+	eventually(t, func() bool { return a.metricSum(t, "pebbledash_peer_queued_bytes") < 64<<20 })
 	ctx, cancel := context.WithCancel(t.Context())
 	result := make(chan error, 1)
 	go func() {
 		_, err := a.Call(ctx, 2, 1, []byte("x"))
 		result <- err
 	}()
-	eventually(t, func() bool { return a.gathered(t, "pebbledash_peer_calls") == 1 })
+	eventually(t, func() bool { return a.metricSum(t, "pebbledash_peer_calls") == 1 })
 	cancel()
 	err = receive(t, result)
 	require.ErrorIs(t, err, peer.ErrNotSent)
@@ -260,11 +260,11 @@ func TestStalledMemberHoldsUpNothing(t *testing.T) {
 	require.ErrorIs(t, err, peer.ErrNotSent)
 }
 
-// patient is an option that keeps silent connections open.
-func patient(c *peer.Config) { c.PingInterval = time.Hour }
+// withoutPings is an option that keeps silent connections open.
+func withoutPings(c *peer.Config) { c.PingInterval = time.Hour }
 
-// TestSilentConnectionIsGivenUp blocks an established connection. Each side must detect the silence on its own.
-func TestSilentConnectionIsGivenUp(t *testing.T) {
+// TestSilentConnectionTimesOut blocks an established connection. Each side must detect the silence on its own.
+func TestSilentConnectionTimesOut(t *testing.T) {
 	t.Parallel()
 	c := clock.NewManual(time.Unix(1, 0))
 	w := newBlockingCall()
@@ -283,10 +283,10 @@ func TestSilentConnectionIsGivenUp(t *testing.T) {
 	// Advance repeatedly, because the ticker drops a tick if the previous one was not received yet.
 	eventually(t, func() bool {
 		c.Advance(time.Second)
-		return a.gathered(t, "etcd_network_active_peers") == 0
+		return a.metricSum(t, "etcd_network_active_peers") == 0
 	})
 	require.ErrorIs(t, receive(t, result), peer.ErrUnknown)
-	eventually(t, func() bool { return a.gathered(t, "etcd_network_disconnected_peers_total") == 1 })
+	eventually(t, func() bool { return a.metricSum(t, "etcd_network_disconnected_peers_total") == 1 })
 	require.ErrorIs(t, receive(t, w.ended), context.Canceled)
 }
 
@@ -317,12 +317,12 @@ func TestIdleConnectionLives(t *testing.T) {
 	connect(t, a, b)
 	isPing := func(stack string) bool { return strings.Contains(stack, "peer.(*link).watch in goroutine") }
 	for n := range 20 {
-		eventually(t, func() bool { return a.gathered(t, "etcd_network_peer_round_trip_time_seconds") > float64(n) })
+		eventually(t, func() bool { return a.metricSum(t, "etcd_network_peer_round_trip_time_seconds") > float64(n) })
 		// Wait until the previous ping's goroutine has ended. While it runs, a tick does not start a new ping.
 		eventually(t, func() bool { return !slices.ContainsFunc(goroutines(), isPing) })
 		c.Advance(time.Second)
 	}
-	require.Zero(t, a.gathered(t, "etcd_network_disconnected_peers_total"))
+	require.Zero(t, a.metricSum(t, "etcd_network_disconnected_peers_total"))
 	require.Empty(t, a.h.events)
 }
 
@@ -406,8 +406,8 @@ func TestLost(t *testing.T) {
 	require.Empty(t, a.h.events, "Lost is called once per loss")
 }
 
-// TestBrokenConnectionIsNotLost checks that Lost is not called if connections break while the member keeps listening.
-func TestBrokenConnectionIsNotLost(t *testing.T) {
+// TestBrokenConnectionDoesNotReportLost checks that Lost is not called if connections break while the member keeps listening.
+func TestBrokenConnectionDoesNotReportLost(t *testing.T) {
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{})
 	p := newProxy(t, b)
 	a.SetPeer(2, []string{p.url})
@@ -416,7 +416,7 @@ func TestBrokenConnectionIsNotLost(t *testing.T) {
 		p.cut()
 		a.expect(t, "connected 2")
 	}
-	require.InDelta(t, 3, a.gathered(t, "etcd_network_disconnected_peers_total"), 0)
+	require.InDelta(t, 3, a.metricSum(t, "etcd_network_disconnected_peers_total"), 0)
 
 	// A member must not be reported as lost if only some of its URLs refuse connections.
 	nowhere := start(t, 9, &handler{})
@@ -431,8 +431,8 @@ func TestBrokenConnectionIsNotLost(t *testing.T) {
 	a.expect(t, "connected 2")
 }
 
-// TestOtherURLs connects to a member with several unusable URLs, and then changes its URLs.
-func TestOtherURLs(t *testing.T) {
+// TestUnusableAndChangedURLs connects to a member with several unusable URLs, and then changes its URLs.
+func TestUnusableAndChangedURLs(t *testing.T) {
 	a := start(t, 1, &handler{}, func(c *peer.Config) { c.Dial.Timeout = 50 * time.Millisecond })
 	moved := make(chan string, 1)
 	b := start(t, 2, &handler{call: func(context.Context, uint64, byte, []byte) ([]byte, error) {
@@ -441,7 +441,7 @@ func TestOtherURLs(t *testing.T) {
 	}})
 	nowhere := start(t, 9, &handler{})
 	nowhere.Close()
-	a.SetPeer(2, []string{nowhere.url, "ftp://x:1", "https://127.0.0.1:1", "http://nothing", silent(t), b.url})
+	a.SetPeer(2, []string{nowhere.url, "ftp://x:1", "https://127.0.0.1:1", "http://nothing", unresponsiveURL(t), b.url})
 	a.expect(t, "connected 2")
 	// When a peer's URLs change, the connection stays open and the call in flight completes.
 	p := newProxy(t, b)
@@ -459,8 +459,8 @@ func TestOtherURLs(t *testing.T) {
 	require.Empty(t, a.h.events)
 }
 
-// silent returns a URL whose listener accepts and never answers, like a stopped process.
-func silent(tb testing.TB) string {
+// unresponsiveURL returns a URL whose listener accepts and never answers, like a stopped process.
+func unresponsiveURL(tb testing.TB) string {
 	tb.Helper()
 	l, err := ports.Listen()
 	require.NoError(tb, err)
@@ -468,8 +468,8 @@ func silent(tb testing.TB) string {
 	return "http://" + l.Addr().String()
 }
 
-// TestNoWelcome connects to a member that receives the greeting but does not answer.
-func TestNoWelcome(t *testing.T) {
+// TestUnansweredHandshake connects to a member that receives the greeting but does not answer.
+func TestUnansweredHandshake(t *testing.T) {
 	release := make(chan struct{})
 	stuck := start(t, 2, &handler{admit: func(uint64) error {
 		<-release
@@ -482,7 +482,7 @@ func TestNoWelcome(t *testing.T) {
 	a.expect(t, "connected 2")
 }
 
-func TestServeFailsWithItsListener(t *testing.T) {
+func TestServeReturnsListenerError(t *testing.T) {
 	l, err := ports.Listen()
 	require.NoError(t, err)
 	n := peer.New(peer.Config{ClusterID: 1, MemberID: 1, Handler: &handler{}, Listeners: []net.Listener{l}})
@@ -491,17 +491,17 @@ func TestServeFailsWithItsListener(t *testing.T) {
 	require.ErrorIs(t, n.Serve(), net.ErrClosed)
 }
 
-// TestNewConnectionTakesThePlaceOfTheOld runs two processes that claim to be the same member. All messages of the old
+// TestNewConnectionReplacesOld runs two processes that claim to be the same member. All messages of the old
 // connection are handled before any of the new one.
-func TestNewConnectionTakesThePlaceOfTheOld(t *testing.T) {
-	s := newSequence()
+func TestNewConnectionReplacesOld(t *testing.T) {
+	s := newOrderChecker()
 	var reading atomic.Int32
 	called := make(chan struct{}, 5)
 	b := start(t, 2, &handler{
 		raft: func(from uint64, group uint16, p []byte) {
 			if reading.Add(1) > 1 {
 				s.mu.Lock()
-				s.bad = "two at once"
+				s.violation = "two at once"
 				s.mu.Unlock()
 			}
 			s.raft(from, group, p)
@@ -523,7 +523,7 @@ func TestNewConnectionTakesThePlaceOfTheOld(t *testing.T) {
 		a := start(t, 1, &handler{}, slow)
 		connect(t, a, b)
 		for range 100 {
-			a.Send(2, 0, numbered(n.Add(1), 100), false)
+			a.Send(2, 0, numberedPayload(n.Add(1), 100), false)
 		}
 		receive(t, s.arrived)
 		if calls != nil {
@@ -537,7 +537,7 @@ func TestNewConnectionTakesThePlaceOfTheOld(t *testing.T) {
 		}()
 		receive(t, called)
 	}
-	require.Empty(t, s.bad)
+	require.Empty(t, s.violation)
 }
 
 // TestOldConnectionEndsFirst checks that a new connection waits while the handler is busy with a message of the old
@@ -576,8 +576,8 @@ func TestOldConnectionEndsFirst(t *testing.T) {
 	require.True(t, returned.Load())
 }
 
-// TestStrangersAreLeftOut checks that connections that send nothing, or garbage, are closed.
-func TestStrangersAreLeftOut(t *testing.T) {
+// TestNonPeerConnectionsAreClosed checks that connections that send nothing, or garbage, are closed.
+func TestNonPeerConnectionsAreClosed(t *testing.T) {
 	b := start(t, 2, &handler{}, func(c *peer.Config) { c.Dial.Timeout, c.MaxConnections = 300*time.Millisecond, 3 })
 	address := strings.TrimPrefix(b.url, "http://")
 	closed := func(say string) {
@@ -586,7 +586,7 @@ func TestStrangersAreLeftOut(t *testing.T) {
 		defer c.Close()
 		_, err = c.Write([]byte(say))
 		require.NoError(t, err)
-		require.NoError(t, c.SetReadDeadline(time.Now().Add(patience))) //nolint:forbidigo // A timeout for a hung test.
+		require.NoError(t, c.SetReadDeadline(time.Now().Add(testTimeout))) //nolint:forbidigo // A timeout for a hung test.
 		for buf := make([]byte, 1000); err == nil; {
 			_, err = c.Read(buf)
 		}
@@ -605,8 +605,8 @@ func TestStrangersAreLeftOut(t *testing.T) {
 	connect(t, a, b)
 }
 
-// TestSilentStrangersKeepNobodyOut checks that a member can connect even if silent clients have used up MaxConnections.
-func TestSilentStrangersKeepNobodyOut(t *testing.T) {
+// TestSilentClientsDoNotBlockMembers checks that a member can connect even if silent clients have used up MaxConnections.
+func TestSilentClientsDoNotBlockMembers(t *testing.T) {
 	const most = 4
 	b := start(t, 2, &handler{}, func(c *peer.Config) { c.Dial.Timeout, c.MaxConnections = time.Hour, most })
 	for range 3 * most {

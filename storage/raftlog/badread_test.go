@@ -55,7 +55,7 @@ func TestBadReadDuringOpen(t *testing.T) {
 		t.Run("", func(t *testing.T) {
 			spoiled = false
 			mem := engine.NewMem()
-			_, ends := written(t, mem)
+			_, ends := writeSmallLog(t, mem)
 			fs := &badReadFS{FS: mem, offset: ends[5] - 1, countdown: read}
 			f, err := Open(Config{Dir: testDir, FS: fs})
 			spoiled = fs.countdown <= 0
@@ -74,7 +74,7 @@ func TestBadReadDuringOpen(t *testing.T) {
 // TestBadReadOfEntry checks that Read notices a wrong byte anywhere in an entry.
 func TestBadReadOfEntry(t *testing.T) {
 	fs := &badReadFS{FS: engine.NewMem()}
-	written(t, fs)
+	writeSmallLog(t, fs)
 	f := openFiles(t, fs, 1<<20)
 	p := f.find(1).at(1)
 	for i := range entryHeaderBytes + int64(p.length) {

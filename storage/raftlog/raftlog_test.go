@@ -67,9 +67,9 @@ func render(t *testing.T, f *Files) string {
 type model map[mvcc.GroupID]*modelLog
 
 type modelLog struct {
-	begins  Position
-	hard    string
-	entries []*raftpb.Entry
+	truncated Position
+	hardState string
+	entries   []*raftpb.Entry
 }
 
 func (m model) String() string {
@@ -81,7 +81,7 @@ func (m model) String() string {
 	var out strings.Builder
 	for _, g := range groups {
 		l := m[g]
-		fmt.Fprintf(&out, "%d(%d.%d %s)", g, l.begins.Index, l.begins.Term, l.hard)
+		fmt.Fprintf(&out, "%d(%d.%d %s)", g, l.truncated.Index, l.truncated.Term, l.hardState)
 		for _, e := range l.entries {
 			fmt.Fprintf(&out, " %d.%d %.10s", e.GetIndex(), e.GetTerm(), e.GetData())
 		}
@@ -90,23 +90,23 @@ func (m model) String() string {
 	return out.String()
 }
 
-func (l *modelLog) last() uint64 { return l.begins.Index + uint64(len(l.entries)) }
+func (l *modelLog) last() uint64 { return l.truncated.Index + uint64(len(l.entries)) }
 
 // change returns a random change, and applies it to the model.
 func (l *modelLog) change(rng *rand.Rand, g mvcc.GroupID) Change {
 	c := Change{Group: g}
 	if rng.IntN(40) == 0 {
-		l.begins, l.entries = Position{l.last() + uint64(rng.IntN(5)), l.begins.Term + 1}, nil
-		restart := l.begins
+		l.truncated, l.entries = Position{l.last() + uint64(rng.IntN(5)), l.truncated.Term + 1}, nil
+		restart := l.truncated
 		c.Restart = &restart
 	}
 	from := l.last() + 1
 	if n := len(l.entries); n > 0 && rng.IntN(5) == 0 {
 		from -= uint64(rng.IntN(n + 1))
 	}
-	l.entries = l.entries[:from-l.begins.Index-1]
+	l.entries = l.entries[:from-l.truncated.Index-1]
 	for i := range rng.Uint64N(4) {
-		e := entry(from+i, l.begins.Term+uint64(rng.IntN(3)), fmt.Sprintf("%x", rng.Uint64()))
+		e := entry(from+i, l.truncated.Term+uint64(rng.IntN(3)), fmt.Sprintf("%x", rng.Uint64()))
 		if rng.IntN(3) == 0 {
 			e.Data = append(e.Data, make([]byte, rng.IntN(3*bufferBytes))...)
 		}
@@ -115,28 +115,28 @@ func (l *modelLog) change(rng *rand.Rand, g mvcc.GroupID) Change {
 	if len(c.Entries) == 0 {
 		// Write at least one entry. The model may have dropped its last entries above, and the real log drops them only
 		// when a new entry overwrites them.
-		e := entry(from, l.begins.Term, "one")
+		e := entry(from, l.truncated.Term, "one")
 		l.entries, c.Entries = append(l.entries, e), []*raftpb.Entry{e}
 	}
 	if rng.IntN(2) == 0 {
-		l.hard = fmt.Sprint(rng.IntN(1000))
-		c.HardState = []byte(l.hard)
+		l.hardState = fmt.Sprint(rng.IntN(1000))
+		c.HardState = []byte(l.hardState)
 	}
 	return c
 }
 
 func (l *modelLog) truncate(rng *rand.Rand, g mvcc.GroupID) Change {
 	if n := rng.IntN(len(l.entries) + 1); n > 0 {
-		l.begins = Position{l.entries[n-1].GetIndex(), l.entries[n-1].GetTerm()}
+		l.truncated = Position{l.entries[n-1].GetIndex(), l.entries[n-1].GetTerm()}
 		l.entries = l.entries[n:]
 	}
-	upTo := l.begins
+	upTo := l.truncated
 	return Change{Group: g, Truncate: &upTo}
 }
 
-// TestAtRandom writes to the logs of several groups, truncates them, and simulates power failures, all at random. The
+// TestRandomOperations writes to the logs of several groups, truncates them, and simulates power failures, all at random. The
 // run must include reused and removed segments.
-func TestAtRandom(t *testing.T) {
+func TestRandomOperations(t *testing.T) {
 	var overwritten, removed, lost int
 	for seed := range uint64(30) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
@@ -165,7 +165,7 @@ func TestAtRandom(t *testing.T) {
 					// An unsynced write survives whole or not at all.
 					after := model{}
 					for g, l := range want {
-						after[g] = &modelLog{l.begins, l.hard, slices.Clone(l.entries)}
+						after[g] = &modelLog{l.truncated, l.hardState, slices.Clone(l.entries)}
 					}
 					change := after[g].change(rng, g)
 					require.NoError(t, f.Write([]Change{change}, false))
@@ -173,7 +173,7 @@ func TestAtRandom(t *testing.T) {
 					require.NoError(t, f.Close())
 					f = openFiles(t, fs, 128<<10)
 					for g, l := range want { // Repeat the truncations, which the crash may have lost.
-						require.NoError(t, f.Write([]Change{{Group: g, Truncate: &l.begins}}, false))
+						require.NoError(t, f.Write([]Change{{Group: g, Truncate: &l.truncated}}, false))
 					}
 					if got := render(t, f); got != before {
 						require.Equal(t, after.String(), got)
@@ -186,7 +186,7 @@ func TestAtRandom(t *testing.T) {
 					require.NoError(t, f.Close())
 					f = openFiles(t, fs, 128<<10)
 					for g, l := range want {
-						require.NoError(t, f.Write([]Change{{Group: g, Truncate: &l.begins}}, false))
+						require.NoError(t, f.Write([]Change{{Group: g, Truncate: &l.truncated}}, false))
 					}
 				}
 				require.Equal(t, want.String(), render(t, f))
@@ -221,7 +221,7 @@ func TestCrashAnywhere(t *testing.T) {
 		defer func() { require.NoError(t, f.Close()) }()
 		for g, l := range want {
 			if slices.Contains(f.Groups(), g) {
-				require.NoError(t, f.Write([]Change{{Group: g, Truncate: &Position{l.begins.Index, l.begins.Term}}}, false))
+				require.NoError(t, f.Write([]Change{{Group: g, Truncate: &Position{l.truncated.Index, l.truncated.Term}}}, false))
 			}
 		}
 		i := slices.Index(may, render(t, f))
@@ -232,7 +232,7 @@ func TestCrashAnywhere(t *testing.T) {
 		again := openFiles(t, fs, segmentBytes)
 		for g, l := range want {
 			if slices.Contains(again.Groups(), g) {
-				require.NoError(t, again.Write([]Change{{Group: g, Truncate: &Position{l.begins.Index, l.begins.Term}}}, false))
+				require.NoError(t, again.Write([]Change{{Group: g, Truncate: &Position{l.truncated.Index, l.truncated.Term}}}, false))
 			}
 		}
 		require.Equal(t, may[i], render(t, again), what)
@@ -261,8 +261,8 @@ func TestCrashAnywhere(t *testing.T) {
 			// The next entry will start a new segment. First truncate all logs without a sync, so that the truncations
 			// are not yet on disk when that entry is written.
 			for g, l := range want {
-				l.begins, l.entries = Position{l.last(), 1}, nil
-				upTo := l.begins
+				l.truncated, l.entries = Position{l.last(), 1}, nil
+				upTo := l.truncated
 				require.NoError(t, f.Write([]Change{{Group: g, Truncate: &upTo}}, false))
 			}
 			may = []string{want.String()}
@@ -382,8 +382,8 @@ func TestSyncFailedThenPowerLost(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// written creates a small log. It returns the path of the file, and the offset at which each entry's record ends.
-func written(t *testing.T, fs engine.FS) (path string, ends []int64) {
+// writeSmallLog creates a small log. It returns the path of the file, and the offset at which each entry's record ends.
+func writeSmallLog(t *testing.T, fs engine.FS) (path string, ends []int64) {
 	t.Helper()
 	f := openFiles(t, fs, 1<<20)
 	write(t, f, Change{Group: 1, Restart: &Position{}}, Change{Group: 2, Restart: &Position{7, 2}})
@@ -400,7 +400,7 @@ func written(t *testing.T, fs engine.FS) (path string, ends []int64) {
 // have torn.
 func TestFlippedBytes(t *testing.T) {
 	fs := engine.NewMem()
-	path, ends := written(t, fs)
+	path, ends := writeSmallLog(t, fs)
 	f := openFiles(t, fs, 1<<20)
 	want := render(t, f)
 	require.NoError(t, f.Close())
@@ -473,10 +473,10 @@ func TestFilesMissing(t *testing.T) {
 	}
 }
 
-// TestLastReplacementLost overwrites a log entry, and then corrupts the record that holds the new entry. That record is
+// TestCorruptOverwriteAtSegmentEnd overwrites a log entry, and then corrupts the record that holds the new entry. That record is
 // the last in its segment, so the corruption looks like a harmless torn write. Open must detect the loss from the next
 // segment, which states where the log ended.
-func TestLastReplacementLost(t *testing.T) {
+func TestCorruptOverwriteAtSegmentEnd(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 1<<20)
 	write(t, f, Change{Group: 1, Restart: &Position{}})
@@ -497,8 +497,8 @@ func TestLastReplacementLost(t *testing.T) {
 	require.ErrorContains(t, err, "one file ends at entry 2 of term 1, but the next file expects it to end at entry 2 of term 2")
 }
 
-// TestTooLong writes a change that does not fit the format. Write must refuse the change and write nothing.
-func TestTooLong(t *testing.T) {
+// TestOversizedChangeIsRefused writes a change that does not fit the format. Write must refuse the change and write nothing.
+func TestOversizedChangeIsRefused(t *testing.T) {
 	f := openFiles(t, engine.NewMem(), 1<<20)
 	err := f.Write([]Change{{Group: 1, Restart: &Position{}, HardState: make([]byte, 1<<16)}}, true)
 	require.EqualError(t, err, "raftlog: the raft HardState is too large (65536 bytes)")
@@ -518,8 +518,8 @@ func TestEmptyChange(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// TestShortLogIsCarriedAlong checks that a few entries of an idle group do not pin old segments.
-func TestShortLogIsCarriedAlong(t *testing.T) {
+// TestIdleGroupDoesNotPinSegments checks that a few entries of an idle group do not pin old segments.
+func TestIdleGroupDoesNotPinSegments(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	f := openFiles(t, fs, 4<<10)
 	write(t, f, Change{Group: 1, Restart: &Position{}}, Change{Group: 2, Restart: &Position{}}, Change{Group: 3, Restart: &Position{}})
@@ -695,8 +695,8 @@ func FuzzSegment(f *testing.F) {
 	})
 }
 
-// TestReplacedEntriesKeepNothing checks that the replaced entries of an idle group do not pin old segments.
-func TestReplacedEntriesKeepNothing(t *testing.T) {
+// TestReplacedEntriesDoNotPinSegments checks that the replaced entries of an idle group do not pin old segments.
+func TestReplacedEntriesDoNotPinSegments(t *testing.T) {
 	f := openFiles(t, engine.NewMem(), 4<<10)
 	write(t, f, Change{Group: 1, Restart: &Position{}}, Change{Group: 2, Restart: &Position{}})
 	for i := range uint64(20) {

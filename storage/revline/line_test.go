@@ -18,8 +18,8 @@ import (
 type rig struct {
 	*Line
 	groups []mvcc.Applied
-	// heard lists the notifications that the Line has sent, in order.
-	heard []string
+	// notifications lists the notifications that the Line has sent, in order.
+	notifications []string
 }
 
 // newRig returns a rig with the given number of empty groups. Their IDs start at 1.
@@ -44,26 +44,26 @@ func (r *rig) Publish(events []*mvccpb.Event, revision int64) {
 	for _, e := range events {
 		s += fmt.Sprintf(" %s@%d", e.Kv.Key, e.Kv.ModRevision)
 	}
-	r.heard = append(r.heard, s)
+	r.notifications = append(r.notifications, s)
 }
 
 // PublishBulk implements Sink.
 func (r *rig) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	r.Publish(events, revision)
 	for _, s := range spans {
-		r.heard[len(r.heard)-1] += fmt.Sprintf(" [%s, %s)", s.Key, s.End)
+		r.notifications[len(r.notifications)-1] += fmt.Sprintf(" [%s, %s)", s.Key, s.End)
 	}
 }
 
 // Restored implements Sink.
 func (r *rig) Restored(revision int64) {
-	r.heard = append(r.heard, fmt.Sprintf("restored %d", revision))
+	r.notifications = append(r.notifications, fmt.Sprintf("restored %d", revision))
 }
 
-// hear returns the notifications since the last call.
-func (r *rig) hear() []string {
-	h := r.heard
-	r.heard = nil
+// takeNotifications returns the notifications since the last call.
+func (r *rig) takeNotifications() []string {
+	h := r.notifications
+	r.notifications = nil
 	return h
 }
 
@@ -102,12 +102,12 @@ func (r *rig) apply(g int, revisions ...int64) {
 
 func (r *rig) next(g int) int64 { return r.Next(mvcc.GroupID(g + 1)) }
 
-// at returns the results of Current and Closed.
-func (r *rig) at() [2]int64 { return [2]int64{r.Current(), r.Closed()} }
+// currentAndClosed returns the results of Current and Closed.
+func (r *rig) currentAndClosed() [2]int64 { return [2]int64{r.Current(), r.Closed()} }
 
 func TestNew(t *testing.T) {
 	r := newRig(2, nil)
-	require.Equal(t, [2]int64{1, 1}, r.at())
+	require.Equal(t, [2]int64{1, 1}, r.currentAndClosed())
 	require.Zero(t, r.Epoch())
 	// A reopened Line starts at the closed revision, even if its groups have applied later revisions, because some
 	// changes above the closed revision may be missing.
@@ -126,32 +126,32 @@ func TestNext(t *testing.T) {
 	r := newRig(3, nil)
 	r.apply(0, 4)
 	r.apply(1, 7)
-	require.Equal(t, [2]int64{1, 1}, r.at(), "no promise has closed these revisions")
+	require.Equal(t, [2]int64{1, 1}, r.currentAndClosed(), "no promise has closed these revisions")
 	r.begin(t, 5)
 	require.EqualValues(t, 5, r.Epoch())
-	require.Equal(t, [2]int64{7, 7}, r.at())
-	require.Equal(t, []string{"publish 7: a@4 b@7"}, r.hear())
+	require.Equal(t, [2]int64{7, 7}, r.currentAndClosed())
+	require.Equal(t, []string{"publish 7: a@4 b@7"}, r.takeNotifications())
 
 	require.EqualValues(t, 8, r.next(0))
 	require.EqualValues(t, 9, r.next(1))
 	require.EqualValues(t, 10, r.next(1))
 	require.EqualValues(t, 11, r.next(2))
 	require.EqualValues(t, 12, r.next(0))
-	require.Equal(t, [2]int64{7, 7}, r.at(), "revisions that are not applied do not count as present")
+	require.Equal(t, [2]int64{7, 7}, r.currentAndClosed(), "revisions that are not applied do not count as present")
 
 	r.apply(2, 11)
-	require.Equal(t, [2]int64{11, 7}, r.at())
+	require.Equal(t, [2]int64{11, 7}, r.currentAndClosed())
 	r.apply(1, 9)
-	require.Equal(t, [2]int64{11, 7}, r.at())
-	require.Empty(t, r.hear())
+	require.Equal(t, [2]int64{11, 7}, r.currentAndClosed())
+	require.Empty(t, r.takeNotifications())
 	r.apply(0, 8)
-	require.Equal(t, [2]int64{11, 9}, r.at())
-	require.Equal(t, []string{"publish 9: a@8 b@9"}, r.hear())
+	require.Equal(t, [2]int64{11, 9}, r.currentAndClosed())
+	require.Equal(t, []string{"publish 9: a@8 b@9"}, r.takeNotifications())
 	r.apply(0, 12)
-	require.Equal(t, [2]int64{12, 9}, r.at())
+	require.Equal(t, [2]int64{12, 9}, r.currentAndClosed())
 	r.apply(1, 10)
-	require.Equal(t, [2]int64{12, 12}, r.at())
-	require.Equal(t, []string{"publish 12: b@10 c@11 a@12"}, r.hear())
+	require.Equal(t, [2]int64{12, 12}, r.currentAndClosed())
+	require.Equal(t, []string{"publish 12: b@10 c@11 a@12"}, r.takeNotifications())
 	require.EqualValues(t, 13, r.next(2))
 }
 
@@ -167,9 +167,9 @@ func TestMultiGroup(t *testing.T) {
 	require.EqualValues(t, 5, r.next(2))
 	require.EqualValues(t, 6, r.NextMultiGroup())
 	r.apply(2, 2)
-	require.Equal(t, [2]int64{2, 2}, r.at())
+	require.Equal(t, [2]int64{2, 2}, r.currentAndClosed())
 	r.apply(0, 3, 4)
-	require.Equal(t, [2]int64{4, 2}, r.at())
+	require.Equal(t, [2]int64{4, 2}, r.currentAndClosed())
 	require.False(t, r.IsSettled(0b0010, 4))
 	require.False(t, r.IsSettled(0b0100, 4))
 	require.True(t, r.IsSettled(0b0100, 2))
@@ -177,11 +177,11 @@ func TestMultiGroup(t *testing.T) {
 	r.apply(1, 4)
 	r.apply(0, 6)
 	r.apply(2, 5)
-	require.Equal(t, [2]int64{6, 2}, r.at())
+	require.Equal(t, [2]int64{6, 2}, r.currentAndClosed())
 	r.SettleMultiGroup()
-	require.Equal(t, [2]int64{6, 6}, r.at())
+	require.Equal(t, [2]int64{6, 6}, r.currentAndClosed())
 	require.True(t, r.IsSettled(0b1110, 6))
-	require.Equal(t, []string{"publish 2: c@2", "publish 6: a@3 a@4 b@4 c@5 a@6"}, r.hear())
+	require.Equal(t, []string{"publish 2: c@2", "publish 6: a@3 a@4 b@4 c@5 a@6"}, r.takeNotifications())
 
 	// The end of the epoch drops the outstanding revisions.
 	require.EqualValues(t, 7, r.NextMultiGroup())
@@ -192,20 +192,20 @@ func TestMultiGroup(t *testing.T) {
 	require.True(t, r.IsSettled(0b0100, 7))
 }
 
-// TestPresent checks that Current never decreases, and rises only to revisions that clients may see.
-func TestPresent(t *testing.T) {
+// TestCurrent checks that Current never decreases, and rises only to revisions that clients may see.
+func TestCurrent(t *testing.T) {
 	r := newRig(2, nil)
 	r.apply(0, 9)
 	require.EqualValues(t, 1, r.Current())
 	r.ObserveRevision(5)
 	r.ObserveRevision(3)
-	require.Equal(t, [2]int64{5, 1}, r.at(), "ObserveRevision raises the present revision")
+	require.Equal(t, [2]int64{5, 1}, r.currentAndClosed(), "ObserveRevision raises the present revision")
 	r.AddPromise(Promise{Epoch: 1, Closed: 7, Indexes: []uint64{2, 1}})
-	require.Equal(t, [2]int64{7, 7}, r.at())
+	require.Equal(t, [2]int64{7, 7}, r.currentAndClosed())
 	r.ObserveRevision(6)
-	require.Equal(t, [2]int64{7, 7}, r.at())
+	require.Equal(t, [2]int64{7, 7}, r.currentAndClosed())
 	r.begin(t, 1)
-	require.Equal(t, [2]int64{9, 9}, r.at())
+	require.Equal(t, [2]int64{9, 9}, r.currentAndClosed())
 }
 
 // TestBegin: an epoch begins only when all groups have applied its fence.
@@ -234,7 +234,7 @@ func TestBegin(t *testing.T) {
 	require.True(t, r.Begin(6))
 	require.EqualValues(t, 2, r.next(1))
 	r.apply(1, 2)
-	require.Equal(t, [2]int64{2, 2}, r.at())
+	require.Equal(t, [2]int64{2, 2}, r.currentAndClosed())
 	require.PanicsWithValue(t, "revline: epoch 6 is not greater than the current epoch 6", func() { r.Begin(6) })
 }
 
@@ -258,25 +258,25 @@ func TestNewerEpochEndsTheOlder(t *testing.T) {
 			require.EqualValues(t, 2, r.next(0))
 			require.EqualValues(t, 3, r.next(1))
 			r.apply(1, 3)
-			require.Equal(t, [2]int64{3, 1}, r.at())
+			require.Equal(t, [2]int64{3, 1}, r.currentAndClosed())
 			var ended error
 			r.WhenSettled(1, 0b010, 3, func(_ Point, err error) { ended = err })
 			require.NoError(t, ended)
 			apply(r)
 			require.ErrorIs(t, ended, ErrEpochEnded)
 			require.Zero(t, r.Epoch())
-			require.Equal(t, [2]int64{3, 1}, r.at(), "neither shown nor closed")
+			require.Equal(t, [2]int64{3, 1}, r.currentAndClosed(), "neither shown nor closed")
 			_, ok := r.Promise()
 			require.False(t, ok)
 			require.False(t, r.IsSettled(0b110, 1))
-			require.Empty(t, r.hear())
+			require.Empty(t, r.takeNotifications())
 		})
 	}
 }
 
-// TestAppliedBehindTheEpoch applies changes after their epoch has ended, but before the next fence. These changes are
+// TestAppliedAfterEpochEnd applies changes after their epoch has ended, but before the next fence. These changes are
 // acknowledged to clients, so the member's current revision must advance to include them.
-func TestAppliedBehindTheEpoch(t *testing.T) {
+func TestAppliedAfterEpochEnd(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
 	for _, g := range []int{0, 1, 0, 2, 1} { // takes revisions 2 to 6
@@ -285,7 +285,7 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	r.apply(2, 5)
 	require.False(t, r.HasAppliedOwnChanges(0b1000, 5), "HasAppliedOwnChanges is false during the epoch")
 	r.End()
-	require.Equal(t, [2]int64{5, 1}, r.at())
+	require.Equal(t, [2]int64{5, 1}, r.currentAndClosed())
 	require.True(t, r.HasAppliedOwnChanges(0b1000, 5))
 	require.False(t, r.HasAppliedOwnChanges(0b1010, 5), "revisions 2 and 4 are outstanding in the first group")
 	r.apply(0, 2, 4)
@@ -295,7 +295,7 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	// The second group has not noticed the end of the epoch. It obtains revision 7 and applies it.
 	require.EqualValues(t, 7, r.next(1))
 	r.apply(1, 3, 6, 7)
-	require.Equal(t, [2]int64{7, 1}, r.at())
+	require.Equal(t, [2]int64{7, 1}, r.currentAndClosed())
 	require.True(t, r.HasAppliedOwnChanges(0b1110, 7))
 
 	// This member is now a former sequencer. Applying its own write (8) raises its current revision. Applying its
@@ -305,12 +305,12 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	r.apply(0, 8)
 	r.groups[0].Epoch = 2
 	r.apply(0, 9, 20)
-	require.Equal(t, [2]int64{8, 1}, r.at())
+	require.Equal(t, [2]int64{8, 1}, r.currentAndClosed())
 	require.False(t, r.HasAppliedOwnChanges(0b0010, 9), "revision 9 belongs to the next sequencer")
 	r.apply(0, 21)
-	require.Equal(t, [2]int64{8, 1}, r.at())
+	require.Equal(t, [2]int64{8, 1}, r.currentAndClosed())
 	r.AddPromise(Promise{Epoch: 2, Closed: 21, Indexes: []uint64{r.groups[0].Index, r.groups[1].Index, r.groups[2].Index}})
-	require.Equal(t, [2]int64{21, 21}, r.at())
+	require.Equal(t, [2]int64{21, 21}, r.currentAndClosed())
 
 	r.begin(t, 3)
 	r.SetMultiGroupScope(0b0110)
@@ -320,13 +320,13 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	r.apply(1, 22)
 	require.False(t, r.HasAppliedOwnChanges(0b0110, 22))
 	r.SettleMultiGroup()
-	require.Equal(t, [2]int64{22, 21}, r.at())
+	require.Equal(t, [2]int64{22, 21}, r.currentAndClosed())
 	require.True(t, r.HasAppliedOwnChanges(0b1110, 22))
 }
 
-// TestNextBehindTheFence has a deposed sequencer hand out a revision to a group that is already fenced. The Line must
+// TestNextAfterFence has a deposed sequencer hand out a revision to a group that is already fenced. The Line must
 // never count this revision as applied, because the new sequencer may give it to another write.
-func TestNextBehindTheFence(t *testing.T) {
+func TestNextAfterFence(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
 	r.apply(0, r.next(0)) // 2
@@ -336,7 +336,7 @@ func TestNextBehindTheFence(t *testing.T) {
 	// The next sequencer gives revision 3 to the second group, and revisions 4 and 5 to the first group. This member
 	// has not applied revision 3.
 	r.apply(0, 4)
-	require.Equal(t, [2]int64{2, 2}, r.at())
+	require.Equal(t, [2]int64{2, 2}, r.currentAndClosed())
 	require.False(t, r.HasAppliedOwnChanges(0b110, 3), "3 is missing in the second group")
 	r.apply(0, 5)
 	require.True(t, r.HasAppliedOwnChanges(0b110, 2))
@@ -350,13 +350,13 @@ func TestObserveRevisionDuringTheEpoch(t *testing.T) {
 	r.begin(t, 1)
 	r.next(0)
 	r.ObserveRevision(9)
-	require.Equal(t, [2]int64{1, 1}, r.at())
+	require.Equal(t, [2]int64{1, 1}, r.currentAndClosed())
 	r.apply(0, 2)
-	require.Equal(t, [2]int64{2, 2}, r.at())
+	require.Equal(t, [2]int64{2, 2}, r.currentAndClosed())
 	p, _ := r.Promise()
 	require.EqualValues(t, 2, p.Closed, "the promise covers an unapplied revision")
 	r.fence(2, 1)
-	require.Equal(t, [2]int64{9, 2}, r.at())
+	require.Equal(t, [2]int64{9, 2}, r.currentAndClosed())
 	require.False(t, r.HasAppliedOwnChanges(0b110, 9))
 }
 
@@ -368,7 +368,7 @@ func TestObserveRevisionBeforeTheEpoch(t *testing.T) {
 	r.fence(1, 1)
 	r.ObserveRevision(9)
 	require.False(t, r.Begin(1))
-	require.Equal(t, [2]int64{9, 1}, r.at())
+	require.Equal(t, [2]int64{9, 1}, r.currentAndClosed())
 }
 
 // TestPublished checks that Published reaches a revision only after the sink has received that revision.
@@ -411,14 +411,14 @@ func TestRestoredAtTheSequencer(t *testing.T) {
 	}
 	require.EqualValues(t, 5, r.next(1))
 	r.apply(1, 5)
-	require.Equal(t, [2]int64{5, 1}, r.at())
+	require.Equal(t, [2]int64{5, 1}, r.currentAndClosed())
 	r.groups[0].Index, r.groups[0].Revision = 10, 3
 	r.Line.Restored(1, r.groups[0])
-	require.Equal(t, [2]int64{5, 3}, r.at())
-	require.Equal(t, []string{"restored 3"}, r.hear())
+	require.Equal(t, [2]int64{5, 3}, r.currentAndClosed())
+	require.Equal(t, []string{"restored 3"}, r.takeNotifications())
 	r.apply(0, 4)
-	require.Equal(t, [2]int64{5, 5}, r.at())
-	require.Equal(t, []string{"publish 5: a@4 b@5"}, r.hear())
+	require.Equal(t, [2]int64{5, 5}, r.currentAndClosed())
+	require.Equal(t, []string{"publish 5: a@4 b@5"}, r.takeNotifications())
 }
 
 // TestRestored checks that after a group is restored from a snapshot, no events up to the snapshot's revision
@@ -429,26 +429,26 @@ func TestRestored(t *testing.T) {
 	r.groups[0].Index, r.groups[0].Revision = 20, 6
 	r.Line.Restored(1, r.groups[0])
 	r.apply(1, 10)
-	require.Empty(t, r.hear())
+	require.Empty(t, r.takeNotifications())
 	r.AddPromise(Promise{Closed: 5, Indexes: []uint64{20, 5}})
-	require.Equal(t, []string{"restored 5"}, r.hear(), "revision 6 is not closed yet")
+	require.Equal(t, []string{"restored 5"}, r.takeNotifications(), "revision 6 is not closed yet")
 	r.apply(0, 8)
 	r.AddPromise(Promise{Closed: 8, Indexes: []uint64{21, 5}})
-	require.Equal(t, []string{"restored 6", "publish 8: a@8"}, r.hear())
+	require.Equal(t, []string{"restored 6", "publish 8: a@8"}, r.takeNotifications())
 	r.AddPromise(Promise{Closed: 10, Indexes: []uint64{21, 5}})
-	require.Equal(t, []string{"publish 10: b@9 b@10"}, r.hear())
+	require.Equal(t, []string{"publish 10: b@9 b@10"}, r.takeNotifications())
 
 	// This snapshot brings no new revisions, so it causes no gap in the published events.
 	r.groups[1].Index++
 	r.Line.Restored(2, r.groups[1])
 	r.apply(0, 11)
 	r.AddPromise(Promise{Closed: 11, Indexes: []uint64{22, 6}})
-	require.Equal(t, []string{"publish 11: a@11"}, r.hear())
+	require.Equal(t, []string{"publish 11: a@11"}, r.takeNotifications())
 }
 
-// TestOpenedAgain checks that the line never publishes an incomplete revision after a restart. One group has applied
+// TestRestartPublishesNoPartialRevision checks that the line never publishes an incomplete revision after a restart. One group has applied
 // its part of the revision before the restart. The other group applies its part afterwards.
-func TestOpenedAgain(t *testing.T) {
+func TestRestartPublishesNoPartialRevision(t *testing.T) {
 	r := newRig(2, func(c *Config) {
 		c.Applied = []mvcc.Applied{{Index: 9, Revision: 8}, {Index: 5, Revision: 5}}
 		c.Closed = 4
@@ -456,40 +456,40 @@ func TestOpenedAgain(t *testing.T) {
 	r.groups = []mvcc.Applied{{Index: 9, Revision: 8}, {Index: 5, Revision: 5}}
 	r.apply(1, 7, 8, 9)
 	r.begin(t, 1)
-	require.Equal(t, [2]int64{9, 9}, r.at())
-	require.Equal(t, []string{"restored 8", "publish 9: b@9"}, r.hear())
+	require.Equal(t, [2]int64{9, 9}, r.currentAndClosed())
+	require.Equal(t, []string{"restored 8", "publish 9: b@9"}, r.takeNotifications())
 }
 
-// TestWhoIsTold checks the order of notifications: Config.Sink, Config.OnAdvance, waiting goroutines, Config.OnPromise.
+// TestNotificationOrder checks the order of notifications: Config.Sink, Config.OnAdvance, waiting goroutines, Config.OnPromise.
 // It also checks that OnAdvance and OnPromise can call the Line without a deadlock.
-func TestWhoIsTold(t *testing.T) {
+func TestNotificationOrder(t *testing.T) {
 	var r *rig
 	r = newRig(1, func(c *Config) {
 		c.OnAdvance = func() {
-			r.heard = append(r.heard, fmt.Sprintf("advanced %d, present %d", r.Closed(), r.Current()))
+			r.notifications = append(r.notifications, fmt.Sprintf("advanced %d, present %d", r.Closed(), r.Current()))
 			r.Epoch()
 		}
 		c.OnPromise = func() {
 			p, ok := r.Promise()
-			r.heard = append(r.heard, fmt.Sprintf("tell %+v %t", p, ok))
+			r.notifications = append(r.notifications, fmt.Sprintf("tell %+v %t", p, ok))
 		}
 	})
 	r.begin(t, 3)
-	require.Empty(t, r.hear())
+	require.Empty(t, r.takeNotifications())
 	r.next(0)
 	r.WhenSettled(3, 0b10, 2, func(p Point, err error) {
-		r.heard = append(r.heard, fmt.Sprintf("settled %+v %v", p, err))
+		r.notifications = append(r.notifications, fmt.Sprintf("settled %+v %v", p, err))
 	})
 	r.apply(0, 2)
 	require.Equal(t, []string{
 		"publish 2: a@2", "advanced 2, present 2", "settled {Revision:2 Indexes:[3] Compacted:0 MinCoreIndex:0} <nil>",
 		"tell {Epoch:3 Closed:2 Indexes:[3]} true",
-	}, r.hear())
+	}, r.takeNotifications())
 	// After End the member is no longer the sequencer, so it must not notify the other members.
 	r.End()
 	r.apply(0, 3)
 	r.AddPromise(Promise{Closed: 3, Indexes: []uint64{4}})
-	require.Equal(t, []string{"publish 3: a@3", "advanced 3, present 3"}, r.hear())
+	require.Equal(t, []string{"publish 3: a@3", "advanced 3, present 3"}, r.takeNotifications())
 }
 
 // TestWhenSettled checks that a read waits only for outstanding changes in the groups that it reads, and only up to the
@@ -552,17 +552,17 @@ func TestWaitPoint(t *testing.T) {
 	require.NoError(t, r.WaitPoint(t.Context(), 0b010, p))
 	done := make(chan error, 1)
 	go func() { done <- r.WaitPoint(t.Context(), 0b100, p) }()
-	r.waitFor(1)
+	r.awaitWaiters(1)
 	r.apply(1, 2)
 	require.Empty(t, done)
 	r.apply(1, 3)
 	require.NoError(t, <-done)
 	require.NoError(t, r.WaitPoint(t.Context(), 0b110, p))
-	r.waitFor(0)
+	r.awaitWaiters(0)
 }
 
-// waitFor waits until there are n waiters.
-func (r *rig) waitFor(n int) {
+// awaitWaiters waits until there are n waiters.
+func (r *rig) awaitWaiters(n int) {
 	for {
 		r.mu.Lock()
 		waiting := len(r.waiters)
@@ -582,20 +582,20 @@ func TestWaitClosed(t *testing.T) {
 	gaveUp, done := make(chan error, 1), make(chan error, 1)
 	go func() { gaveUp <- r.WaitClosed(ctx, 3) }()
 	go func() { done <- r.WaitClosed(t.Context(), 3) }()
-	r.waitFor(2)
+	r.awaitWaiters(2)
 	cancel()
 	require.ErrorIs(t, <-gaveUp, context.Canceled)
 	require.ErrorIs(t, r.WaitClosed(ctx, 4), context.Canceled)
 	require.Len(t, r.waiters, 1, "a member that applies nothing must not collect waiters")
 	r.begin(t, 1)
-	r.waitFor(1)
+	r.awaitWaiters(1)
 	r.next(0)
 	r.next(0)
 	r.apply(0, 2)
 	require.Empty(t, done)
 	r.apply(0, 3)
 	require.NoError(t, <-done)
-	r.waitFor(0)
+	r.awaitWaiters(0)
 }
 
 // Waiters that give up together cost a few scans of the list, not one scan each.
@@ -633,7 +633,7 @@ func TestAbandonReadyWaiter(t *testing.T) {
 // end, the closed revision must equal the greatest applied revision.
 func TestLineConcurrently(t *testing.T) {
 	const groups, each = 4, 400
-	sink := &ordered{t: t}
+	sink := &orderCheckingSink{t: t}
 	cfg := Config{Sink: sink}
 	var applied [groups]atomic.Int64
 	for g := range groups {
@@ -695,15 +695,15 @@ func TestLineConcurrently(t *testing.T) {
 	require.Positive(t, sink.events)
 }
 
-// ordered is a sink that checks that events are published in revision order.
-type ordered struct {
+// orderCheckingSink is a sink that checks that events are published in revision order.
+type orderCheckingSink struct {
 	t        *testing.T
 	revision int64
 	events   int
 }
 
 // Publish implements Sink.
-func (s *ordered) Publish(events []*mvccpb.Event, revision int64) {
+func (s *orderCheckingSink) Publish(events []*mvccpb.Event, revision int64) {
 	last := s.revision
 	for _, e := range events {
 		if rev := e.Kv.ModRevision; rev <= last || rev > revision {
@@ -716,12 +716,12 @@ func (s *ordered) Publish(events []*mvccpb.Event, revision int64) {
 }
 
 // PublishBulk implements Sink.
-func (s *ordered) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision int64) {
+func (s *orderCheckingSink) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision int64) {
 	s.Publish(events, revision)
 }
 
 // Restored implements Sink.
-func (s *ordered) Restored(revision int64) { s.t.Errorf("restored at %d", revision) }
+func (s *orderCheckingSink) Restored(revision int64) { s.t.Errorf("restored at %d", revision) }
 
 // TestNextMultiGroupAt lets the caller choose the revisions of a multi-group change. They must be closed only when the
 // change is complete, and Line.Next must continue after them.
@@ -733,9 +733,9 @@ func TestNextMultiGroupAt(t *testing.T) {
 	r.NextMultiGroupAt(9)
 	r.apply(0, 2)
 	r.apply(2, 9)
-	require.Equal(t, [2]int64{9, 1}, r.at(), "nothing is closed before all groups have it")
+	require.Equal(t, [2]int64{9, 1}, r.currentAndClosed(), "nothing is closed before all groups have it")
 	require.False(t, r.IsSettled(0b0010, 9))
 	r.SettleMultiGroup()
-	require.Equal(t, [2]int64{9, 9}, r.at())
+	require.Equal(t, [2]int64{9, 9}, r.currentAndClosed())
 	require.EqualValues(t, 10, r.next(1))
 }

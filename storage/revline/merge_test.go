@@ -13,20 +13,20 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// history is a fixture that feeds random changes to a [Line]. Some revisions span several groups.
-type history struct {
+// mergeFixture is a fixture that feeds random changes to a [Line]. Some revisions span several groups.
+type mergeFixture struct {
 	t    *testing.T
 	rng  *rand.Rand
 	line *Line
-	// truth holds all events, in order.
-	truth []*mvccpb.Event
+	// allEvents holds all events, in order.
+	allEvents []*mvccpb.Event
 	// entries holds each group's changes. at[g] is the number of changes that group g has applied.
-	entries [][]change
-	at      []int
-	applied []mvcc.Applied
+	entries   [][]change
+	nextEntry []int
+	applied   []mvcc.Applied
 	// published is the last revision that the sink has received.
-	published          int64
-	restored, together int
+	published                 int64
+	restored, publishedEvents int
 	// bulk counts the revisions that have a bulk delete.
 	bulk     int
 	maxBytes int
@@ -41,11 +41,11 @@ type change struct {
 	bulk []mvcc.BulkDelete
 }
 
-func newHistory(t *testing.T, seed uint64) *history {
+func newMergeFixture(t *testing.T, seed uint64) *mergeFixture {
 	t.Helper()
-	h := &history{t: t, rng: rand.New(rand.NewPCG(seed, 0)), published: 1}
+	h := &mergeFixture{t: t, rng: rand.New(rand.NewPCG(seed, 0)), published: 1}
 	groups := 1 + h.rng.IntN(5)
-	h.entries, h.at = make([][]change, groups), make([]int, groups)
+	h.entries, h.nextEntry = make([][]change, groups), make([]int, groups)
 	revision := int64(1)
 	for range 150 {
 		revision += 1 + h.rng.Int64N(2)*h.rng.Int64N(2) // gaps are legal
@@ -60,7 +60,7 @@ func newHistory(t *testing.T, seed uint64) *history {
 				Key: fmt.Appendf(nil, "%d.%d", revision, sub), ModRevision: revision,
 				Value: make([]byte, h.rng.IntN(200)),
 			}}
-			h.truth = append(h.truth, e)
+			h.allEvents = append(h.allEvents, e)
 			if changes[g] == nil {
 				changes[g] = &change{revision: revision}
 			}
@@ -91,8 +91,8 @@ func newHistory(t *testing.T, seed uint64) *history {
 }
 
 // between returns the keys of the expected events with revisions in (from, to].
-func (h *history) between(from, to int64) (names []string) {
-	for _, e := range h.truth {
+func (h *mergeFixture) between(from, to int64) (names []string) {
+	for _, e := range h.allEvents {
 		if e.Kv.ModRevision > from && e.Kv.ModRevision <= to {
 			names = append(names, string(e.Kv.Key))
 		}
@@ -101,7 +101,7 @@ func (h *history) between(from, to int64) (names []string) {
 }
 
 // Publish implements Sink. It checks that events holds every event since the previous call, in order.
-func (h *history) Publish(events []*mvccpb.Event, revision int64) {
+func (h *mergeFixture) Publish(events []*mvccpb.Event, revision int64) {
 	require.Greater(h.t, revision, h.published)
 	var got []string
 	for _, e := range events {
@@ -109,11 +109,11 @@ func (h *history) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	require.Equal(h.t, strings.Join(h.between(h.published, revision), " "), strings.Join(got, " "))
 	h.published = revision
-	h.together += len(events)
+	h.publishedEvents += len(events)
 }
 
 // PublishBulk implements Sink. It expects all changes of exactly one revision.
-func (h *history) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
+func (h *mergeFixture) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	require.Greater(h.t, revision, h.published)
 	var got []string
 	for _, e := range events {
@@ -126,26 +126,26 @@ func (h *history) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revisio
 	require.Equal(h.t, h.between(h.published, revision), got)
 	require.Equal(h.t, h.between(revision-1, revision), got)
 	h.published = revision
-	h.together += len(got)
+	h.publishedEvents += len(got)
 	h.bulk++
 }
 
 // Restored implements Sink.
-func (h *history) Restored(revision int64) {
+func (h *mergeFixture) Restored(revision int64) {
 	require.Greater(h.t, revision, h.published)
 	h.published = revision
 	h.restored++
 }
 
 // apply applies a group's next changes as one batch. It returns false if there are none.
-func (h *history) apply(g int) bool {
-	left := h.entries[g][h.at[g]:]
+func (h *mergeFixture) apply(g int) bool {
+	left := h.entries[g][h.nextEntry[g]:]
 	if len(left) == 0 {
 		return false
 	}
 	out := &mvcc.Outcome{}
 	for _, c := range left[:1+h.rng.IntN(min(4, len(left)))] {
-		h.at[g]++
+		h.nextEntry[g]++
 		h.applied[g].Index++
 		h.applied[g].Revision = c.revision
 		out.Events, out.Subs = append(out.Events, c.events...), append(out.Subs, c.subs...)
@@ -156,24 +156,24 @@ func (h *history) apply(g int) bool {
 }
 
 // restore simulates a snapshot that advances group g past its next few changes.
-func (h *history) restore(g int) {
+func (h *mergeFixture) restore(g int) {
 	n := h.rng.IntN(10)
-	for ; n > 0 && h.at[g] < len(h.entries[g]); n-- {
+	for ; n > 0 && h.nextEntry[g] < len(h.entries[g]); n-- {
 		h.applied[g].Index++
-		h.applied[g].Revision = h.entries[g][h.at[g]].revision
-		h.at[g]++
+		h.applied[g].Revision = h.entries[g][h.nextEntry[g]].revision
+		h.nextEntry[g]++
 	}
 	h.line.Restored(mvcc.GroupID(g+1), h.applied[g])
 }
 
 // promise delivers a valid Promise for a random revision. The revision may be ahead of the applied changes.
-func (h *history) promise() {
-	closed := h.truth[h.rng.IntN(len(h.truth))].Kv.ModRevision
+func (h *mergeFixture) promise() {
+	closed := h.allEvents[h.rng.IntN(len(h.allEvents))].Kv.ModRevision
 	if h.rng.IntN(3) > 0 {
 		// Usually pick a revision near the applied revision.
 		closed = h.applied[h.rng.IntN(len(h.applied))].Revision + h.rng.Int64N(5)
 	}
-	closed = min(closed, h.truth[len(h.truth)-1].Kv.ModRevision)
+	closed = min(closed, h.allEvents[len(h.allEvents)-1].Kv.ModRevision)
 	p := Promise{Closed: closed}
 	for _, entries := range h.entries {
 		n := 0
@@ -185,7 +185,7 @@ func (h *history) promise() {
 	h.line.AddPromise(p)
 }
 
-func (h *history) check() {
+func (h *mergeFixture) check() {
 	var held int
 	revisions := map[int64]int{}
 	for _, q := range h.line.merge.queues {
@@ -213,7 +213,7 @@ func TestMerge(t *testing.T) {
 	var restored, together, bulk int
 	for seed := range uint64(300) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			h := newHistory(t, seed)
+			h := newMergeFixture(t, seed)
 			snapshots := h.rng.IntN(3) == 0
 			for left := len(h.entries); left > 0; {
 				switch n := h.rng.IntN(40); {
@@ -227,12 +227,12 @@ func TestMerge(t *testing.T) {
 				h.check()
 				left = 0
 				for g := range h.entries {
-					if h.at[g] < len(h.entries[g]) {
+					if h.nextEntry[g] < len(h.entries[g]) {
 						left++
 					}
 				}
 			}
-			last := h.truth[len(h.truth)-1].Kv.ModRevision
+			last := h.allEvents[len(h.allEvents)-1].Kv.ModRevision
 			p := Promise{Closed: last}
 			for g := range h.applied {
 				p.Indexes = append(p.Indexes, h.applied[g].Index)
@@ -243,10 +243,10 @@ func TestMerge(t *testing.T) {
 			require.Zero(t, h.line.merge.queuedBytes)
 			if h.maxBytes == 0 && !snapshots {
 				require.Zero(t, h.restored)
-				require.Equal(t, len(h.truth), h.together)
+				require.Equal(t, len(h.allEvents), h.publishedEvents)
 			}
 			restored += h.restored
-			together += h.together
+			together += h.publishedEvents
 			bulk += h.bulk
 		})
 	}
@@ -260,7 +260,7 @@ func TestMerge(t *testing.T) {
 func TestSequencersPublish(t *testing.T) {
 	for seed := range uint64(100) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			h := newHistory(t, seed)
+			h := newMergeFixture(t, seed)
 			for g := range h.applied {
 				h.applied[g].Epoch = 1
 				h.line.Applied(mvcc.GroupID(g+1), h.applied[g], &mvcc.Outcome{})
@@ -274,7 +274,7 @@ func TestSequencersPublish(t *testing.T) {
 				}
 			}
 			var handedOut int64 = 1
-			last := h.truth[len(h.truth)-1].Kv.ModRevision
+			last := h.allEvents[len(h.allEvents)-1].Kv.ModRevision
 			var multiGroup int64
 			for h.published < last {
 				if handedOut < last && h.rng.IntN(3) == 0 && multiGroup == 0 {
@@ -300,10 +300,10 @@ func TestSequencersPublish(t *testing.T) {
 					}
 				}
 				g := h.rng.IntN(len(h.entries))
-				if h.at[g] < len(h.entries[g]) && h.entries[g][h.at[g]].revision <= handedOut {
+				if h.nextEntry[g] < len(h.entries[g]) && h.entries[g][h.nextEntry[g]].revision <= handedOut {
 					// Apply only one change, because the next change's revision might not be handed out yet.
-					c := h.entries[g][h.at[g]]
-					h.at[g]++
+					c := h.entries[g][h.nextEntry[g]]
+					h.nextEntry[g]++
 					h.applied[g].Index++
 					h.applied[g].Revision = c.revision
 					h.line.Applied(mvcc.GroupID(g+1), h.applied[g], &mvcc.Outcome{Events: c.events, Subs: c.subs, Bulk: c.bulk})
@@ -321,9 +321,9 @@ func TestSequencersPublish(t *testing.T) {
 	}
 }
 
-// TestMergeOfTheSamePlace checks that the merge panics if two groups report an event at the same revision and
+// TestMergePanicsOnDuplicateRevision checks that the merge panics if two groups report an event at the same revision and
 // sub-revision. Otherwise the change would be published twice.
-func TestMergeOfTheSamePlace(t *testing.T) {
+func TestMergePanicsOnDuplicateRevision(t *testing.T) {
 	r := newRig(2, nil)
 	for g := range mvcc.GroupID(2) {
 		r.groups[g].Revision = 5
@@ -336,9 +336,9 @@ func TestMergeOfTheSamePlace(t *testing.T) {
 	})
 }
 
-// TestOneRevisionIsLargerThanTheBound checks that no events are dropped when a single revision exceeds MaxHeldBytes. It
+// TestRevisionLargerThanMaxHeldBytes checks that no events are dropped when a single revision exceeds MaxHeldBytes. It
 // covers both the sequencer and another member.
-func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
+func TestRevisionLargerThanMaxHeldBytes(t *testing.T) {
 	const many = 100
 	large := make([]int64, many)
 	for i := range large {
@@ -362,16 +362,16 @@ func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 	require.EqualValues(t, 2, r.next(0))
 	require.EqualValues(t, 3, r.next(1))
 	r.apply(1, large...) // These changes are held back until revision 2 is applied.
-	require.Zero(t, published(r.hear()))
+	require.Zero(t, published(r.takeNotifications()))
 	r.apply(0, 2)
-	require.Equal(t, many+1, published(r.hear()))
+	require.Equal(t, many+1, published(r.takeNotifications()))
 
 	r = newRig(2, small)
 	r.apply(0, 2)
 	r.apply(1, large...)
 	r.apply(0, 4)
 	r.AddPromise(Promise{Closed: 4, Indexes: []uint64{r.groups[0].Index, r.groups[1].Index}})
-	require.Equal(t, many+2, published(r.hear()))
+	require.Equal(t, many+2, published(r.takeNotifications()))
 	require.Zero(t, forgot)
 
 	// Buffered events are dropped if many small revisions together exceed MaxHeldBytes.
@@ -380,5 +380,5 @@ func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 	}
 	require.Positive(t, forgot)
 	r.AddPromise(Promise{Closed: 4 + many, Indexes: []uint64{r.groups[0].Index, r.groups[1].Index}})
-	require.Contains(t, strings.Join(r.hear(), "\n"), "restored")
+	require.Contains(t, strings.Join(r.takeNotifications(), "\n"), "restored")
 }

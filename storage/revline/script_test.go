@@ -130,7 +130,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 
 	// fence EPOCH [GROUP...]: raft commits a fence of the epoch in the named groups, by default in all groups.
 	case "fence":
-		for _, g := range s.places(args[1:]) {
+		for _, g := range s.groupIndexes(args[1:]) {
 			s.log(g, scriptEntry{epoch: uint64(number(t, args[0]))})
 		}
 		return
@@ -162,14 +162,14 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 
 	// commit MEMBER GROUP: raft commits the oldest uncommitted entry that the member has proposed in the group.
 	case "commit":
-		g := s.place(args[0])
+		g := s.groupIndex(args[0])
 		s.log(g, m.proposed[g][0])
 		m.proposed[g] = m.proposed[g][1:]
 
 	// release MEMBER GROUP... tells the member that a multi-group transaction is applied in core, but not yet in these
 	// groups.
 	case "release":
-		m.line.SetMultiGroupScope(s.set(args))
+		m.line.SetMultiGroupScope(s.groupSet(args))
 
 	// settle MEMBER tells the member that a multi-group transaction is applied in all groups.
 	case "settle":
@@ -179,7 +179,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	// apply MEMBER [GROUP...]: the member applies everything that is committed in these
 	// groups, or in all.
 	case "apply":
-		for _, g := range s.places(args) {
+		for _, g := range s.groupIndexes(args) {
 			for int(m.applied[g].Index) < len(s.logs[g]) {
 				m.apply(g)
 			}
@@ -189,9 +189,9 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	// restored MEMBER GROUP: the member gets the group's state as a snapshot, which has
 	// everything that is committed.
 	case "restored":
-		g := s.place(args[0])
+		g := s.groupIndex(args[0])
 		for int(m.applied[g].Index) < len(s.logs[g]) {
-			m.pass(g)
+			m.consumeEntry(g)
 		}
 		m.line.Restored(mvcc.GroupID(g+1), m.applied[g])
 		m.show()
@@ -227,7 +227,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 
 	// reach MEMBER GROUP... waits until the member can read these groups at the revision from the last "ask" command.
 	case "reach":
-		p, groups := s.point, s.set(args)
+		p, groups := s.point, s.groupSet(args)
 		m.wait(fmt.Sprintf("%s at %d", strings.Join(args, " and "), p.Revision),
 			func() error { return m.line.WaitPoint(s.ctx, groups, p) })
 
@@ -285,8 +285,8 @@ func (s *script) begin(sequencer string) {
 	m.show()
 }
 
-// place returns the index of the named group.
-func (s *script) place(name string) int {
+// groupIndex returns the index of the named group.
+func (s *script) groupIndex(name string) int {
 	g := slices.Index(s.groups, name)
 	if g < 0 {
 		panic("there is no group " + name)
@@ -294,19 +294,19 @@ func (s *script) place(name string) int {
 	return g
 }
 
-// places returns the indexes of the named groups, or of all groups if names is empty.
-func (s *script) places(names []string) (all []int) {
+// groupIndexes returns the indexes of the named groups, or of all groups if names is empty.
+func (s *script) groupIndexes(names []string) (all []int) {
 	if len(names) == 0 {
 		names = s.groups
 	}
 	for _, name := range names {
-		all = append(all, s.place(name))
+		all = append(all, s.groupIndex(name))
 	}
 	return all
 }
 
-func (s *script) set(names []string) (set mvcc.GroupSet) {
-	for _, g := range s.places(names) {
+func (s *script) groupSet(names []string) (set mvcc.GroupSet) {
+	for _, g := range s.groupIndexes(names) {
 		set = set.With(mvcc.GroupID(g + 1))
 	}
 	return set
@@ -343,7 +343,7 @@ func (m *scriptMember) next(keys []string) {
 	var groups mvcc.GroupSet
 	for i, key := range keys {
 		name, _, _ := strings.Cut(key, "/")
-		g := m.s.place(name)
+		g := m.s.groupIndex(name)
 		parts[g] = append(parts[g], scriptKey{key, uint32(i)})
 		groups = groups.With(mvcc.GroupID(g + 1))
 	}
@@ -360,9 +360,9 @@ func (m *scriptMember) next(keys []string) {
 	m.s.printf("%s takes revision %d for %s", m.name, rev, strings.Join(keys, " "))
 }
 
-// pass consumes the next entry of a group, and reports whether the entry takes effect. A change takes effect only if it
+// consumeEntry consumes the next entry of a group, and reports whether the entry takes effect. A change takes effect only if it
 // has the same epoch as the last fence.
-func (m *scriptMember) pass(g int) (e scriptEntry, counts bool) {
+func (m *scriptMember) consumeEntry(g int) (e scriptEntry, counts bool) {
 	a := &m.applied[g]
 	e = m.s.logs[g][a.Index]
 	a.Index++
@@ -380,7 +380,7 @@ func (m *scriptMember) pass(g int) (e scriptEntry, counts bool) {
 
 func (m *scriptMember) apply(g int) {
 	out := &mvcc.Outcome{}
-	if e, counts := m.pass(g); counts {
+	if e, counts := m.consumeEntry(g); counts {
 		for _, k := range e.keys {
 			kv := &mvccpb.KeyValue{Key: []byte(k.name), ModRevision: e.revision}
 			out.Events, out.Subs = append(out.Events, &mvccpb.Event{Kv: kv}), append(out.Subs, k.sub)
@@ -399,7 +399,7 @@ func (m *scriptMember) wait(what string, wait func() error) {
 			m.s.mu.Lock()
 			defer m.s.mu.Unlock()
 			over = true
-			m.s.waitResults = append(m.s.waitResults, fmt.Sprintf("%s has %s%s", m.name, what, orError(err)))
+			m.s.waitResults = append(m.s.waitResults, fmt.Sprintf("%s has %s%s", m.name, what, errorSuffix(err)))
 		}
 	}()
 	synctest.Wait()
@@ -408,7 +408,7 @@ func (m *scriptMember) wait(what string, wait func() error) {
 	}
 }
 
-func orError(err error) string {
+func errorSuffix(err error) string {
 	if err == nil {
 		return ""
 	}
@@ -422,7 +422,7 @@ func (m *scriptMember) ask(groups []string) {
 		return
 	}
 	over := false
-	m.line.WhenSettled(m.line.Epoch(), m.s.set(groups), rev, func(p Point, err error) {
+	m.line.WhenSettled(m.line.Epoch(), m.s.groupSet(groups), rev, func(p Point, err error) {
 		over = true
 		if err != nil {
 			m.s.printf("%s can not say where to read %s: %v", m.name, what, err)

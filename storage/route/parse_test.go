@@ -284,7 +284,7 @@ func checkTable(t *testing.T, table *Table) {
 	require.Len(t, table.owners, len(table.borders))
 	require.Empty(t, table.borders[0])
 	for i := range table.borders {
-		require.Equal(t, slowOf(table, table.borders[i]), table.owners[i])
+		require.Equal(t, referenceOwner(table, table.borders[i]), table.owners[i])
 		if i > 0 {
 			require.Less(t, string(table.borders[i-1]), string(table.borders[i]))
 			require.NotEqual(t, table.owners[i-1], table.owners[i])

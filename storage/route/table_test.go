@@ -208,7 +208,7 @@ func TestSegmentsAndOf(t *testing.T) {
 			}
 			for range 5 {
 				key := randomKey(rng)
-				require.Equal(t, slowOf(table, key), table.Of(key), "%q, seed %d", key, seed)
+				require.Equal(t, referenceOwner(table, key), table.Of(key), "%q, seed %d", key, seed)
 				owners := 0
 				for _, s := range segments {
 					if s.Span.Contains(key) {
@@ -223,8 +223,8 @@ func TestSegmentsAndOf(t *testing.T) {
 	}
 }
 
-// slowOf returns the group that owns key. It finds the group the slow way, by parsing table.String().
-func slowOf(table *Table, key []byte) mvcc.GroupID {
+// referenceOwner returns the group that owns key. It finds the group the slow way, by parsing table.String().
+func referenceOwner(table *Table, key []byte) mvcc.GroupID {
 	for _, g := range table.Groups()[1:] {
 		_, list, _ := strings.Cut(table.String(), fmt.Sprintf(" %s=%d:", g.Name, g.ID))
 		list, _, _ = strings.Cut(list, " ")
@@ -259,7 +259,7 @@ func randomKey(rng *rand.Rand) []byte {
 }
 
 // Appending to a key returned by Table.Segments must not modify the table.
-func TestSegmentsAreSafe(t *testing.T) {
+func TestSegmentKeysSurviveAppend(t *testing.T) {
 	table := mustParse(t, DefaultResourceGroups)
 	for _, s := range table.Segments(mvcc.Span{}, nil) {
 		_ = append(s.Span.Key, "zzzzzzzz"...)

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// stored describes one replica for FindAbandoned.
-type stored struct {
+// fakeReplica describes one replica for FindAbandoned.
+type fakeReplica struct {
 	// The next four fields describe the applied state. stored.completed is the ID of the last completed decision.
 	// stored.decision, if set, gets the ID 50.
 	epoch, completed uint64
@@ -23,7 +23,7 @@ type stored struct {
 	log []group.Unapplied
 }
 
-func (s stored) EachUnapplied(_ *mvcc.Store, fn func(group.Unapplied) error) error {
+func (s fakeReplica) EachUnapplied(_ *mvcc.Store, fn func(group.Unapplied) error) error {
 	for i, e := range s.log {
 		if e.Kind == group.KindPiece {
 			continue
@@ -36,7 +36,7 @@ func (s stored) EachUnapplied(_ *mvcc.Store, fn func(group.Unapplied) error) err
 	return nil
 }
 
-func (s stored) open(t *testing.T, db *engine.DB, id mvcc.GroupID) StoredReplica {
+func (s fakeReplica) open(t *testing.T, db *engine.DB, id mvcc.GroupID) StoredReplica {
 	t.Helper()
 	store, err := mvcc.Open(db, id)
 	require.NoError(t, err)
@@ -75,7 +75,7 @@ func TestFindAbandoned(t *testing.T) {
 	completion := func(epoch, id uint64, revisions ...int64) group.Unapplied {
 		return group.Unapplied{Kind: group.KindCompletion, Epoch: epoch, Completes: id, Effects: putsAt(revisions...)}
 	}
-	logOf := func(entries ...group.Unapplied) stored { return stored{epoch: 2, log: entries} }
+	logOf := func(entries ...group.Unapplied) fakeReplica { return fakeReplica{epoch: 2, log: entries} }
 	elsewhere := encodeEffects([]evaluate.GroupEffects{{Group: podsID + 1, Effects: putsAt(11)}})
 	decidedElsewhere := group.Unapplied{Kind: group.KindDecision, Epoch: 2, Others: elsewhere}
 	committed, committedDecision := write(2, 11), decision(2, 11)
@@ -83,7 +83,7 @@ func TestFindAbandoned(t *testing.T) {
 	piece := group.Unapplied{Kind: group.KindPiece}
 
 	for name, c := range map[string]struct {
-		core, pods stored
+		core, pods fakeReplica
 		// want holds the index of the first log entry to discard, in core and in pods. 0 means none.
 		want [2]uint64
 		// missing is the expected Findings.MissingDecision.
@@ -91,37 +91,37 @@ func TestFindAbandoned(t *testing.T) {
 	}{
 		"one epoch":                         {core: logOf(write(2, 11)), pods: logOf(write(2, 10), write(2, 12))},
 		"a newer epoch in a log":            {core: logOf(write(3, 13)), pods: logOf(write(2, 10), write(2, 12))},
-		"a newer epoch in a state":          {core: stored{epoch: 3, revisions: []int64{11, 13}}, pods: logOf(write(2, 10), write(2, 12))},
+		"a newer epoch in a state":          {core: fakeReplica{epoch: 3, revisions: []int64{11, 13}}, pods: logOf(write(2, 10), write(2, 12))},
 		"a write without a revision":        {core: logOf(write(3, 11)), pods: logOf(write(2))},
 		"a committed write":                 {core: logOf(write(3, 11)), pods: logOf(committed)},
-		"a decision that is due":            {core: stored{epoch: 3, decision: inPods(11)}, pods: logOf(write(2, 10))},
-		"a completed decision":              {core: stored{epoch: 2, decision: inPods(11)}, pods: logOf(completion(2, 50, 11), write(2, 12))},
+		"a decision that is due":            {core: fakeReplica{epoch: 3, decision: inPods(11)}, pods: logOf(write(2, 10))},
+		"a completed decision":              {core: fakeReplica{epoch: 2, decision: inPods(11)}, pods: logOf(completion(2, 50, 11), write(2, 12))},
 		"a late completion in a log":        {core: logOf(decision(2, 11), write(2, 12)), pods: logOf(completion(3, 100, 11))},
-		"a late completion in a state":      {core: logOf(decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{11}}},
+		"a late completion in a state":      {core: logOf(decision(2, 11)), pods: fakeReplica{epoch: 3, completed: 100, revisions: []int64{11}}},
 		"a decision after a committed one":  {core: logOf(committedDecision, decision(2, 12)), pods: logOf(completion(2, 100, 11))},
 		"a decision after a completed one":  {core: logOf(decision(2, 11), decision(2, 12)), pods: logOf(completion(2, 100, 11))},
-		"a decision after an applied one":   {core: logOf(decision(2, 12)), pods: stored{epoch: 2, completed: 50}},
+		"a decision after an applied one":   {core: logOf(decision(2, 12)), pods: fakeReplica{epoch: 2, completed: 50}},
 		"reused in a log":                   {core: logOf(write(3, 12)), pods: logOf(write(2, 10), write(2, 11, 12)), want: [2]uint64{0, 101}},
 		"reused by a logged decision":       {core: logOf(decision(3, 11)), pods: logOf(write(2, 10), write(2, 12)), want: [2]uint64{0, 101}},
-		"reused by an applied decision":     {core: stored{epoch: 3, decision: inPods(11)}, pods: logOf(write(2, 10), write(2, 12)), want: [2]uint64{0, 101}},
-		"reused in a state":                 {core: stored{epoch: 3, revisions: []int64{12}}, pods: logOf(write(2, 10), write(2, 11, 12)), want: [2]uint64{0, 101}},
-		"reused by a decision elsewhere":    {core: stored{epoch: 3, decision: elsewhere}, pods: logOf(write(2, 10), write(2, 11)), want: [2]uint64{0, 101}},
+		"reused by an applied decision":     {core: fakeReplica{epoch: 3, decision: inPods(11)}, pods: logOf(write(2, 10), write(2, 12)), want: [2]uint64{0, 101}},
+		"reused in a state":                 {core: fakeReplica{epoch: 3, revisions: []int64{12}}, pods: logOf(write(2, 10), write(2, 11, 12)), want: [2]uint64{0, 101}},
+		"reused by a decision elsewhere":    {core: fakeReplica{epoch: 3, decision: elsewhere}, pods: logOf(write(2, 10), write(2, 11)), want: [2]uint64{0, 101}},
 		"reused by a completion":            {core: logOf(write(2, 10), write(2, 11)), pods: logOf(completion(3, 200, 11)), want: [2]uint64{101, 0}, missing: 200},
-		"a decision that is passed over":    {core: logOf(write(2, 10), decision(2, 11)), pods: stored{epoch: 3, revisions: []int64{12}}, want: [2]uint64{101, 0}},
+		"a decision that is passed over":    {core: logOf(write(2, 10), decision(2, 11)), pods: fakeReplica{epoch: 3, revisions: []int64{12}}, want: [2]uint64{101, 0}},
 		"a decision that a log passes over": {core: logOf(write(2, 10), decision(2, 11)), pods: logOf(write(3, 12)), want: [2]uint64{101, 0}},
 		"a write after a late completion":   {core: logOf(decision(2, 11)), pods: logOf(completion(3, 100, 11), write(3, 12))},
 		"a later epoch in the same log":     {core: logOf(write(2, 11), write(3, 12)), pods: logOf()},
-		"an abandoned decision":             {core: logOf(write(2, 10), decision(2, 11)), pods: stored{epoch: 3, revisions: []int64{11}}, want: [2]uint64{101, 0}},
+		"an abandoned decision":             {core: logOf(write(2, 10), decision(2, 11)), pods: fakeReplica{epoch: 3, revisions: []int64{11}}, want: [2]uint64{101, 0}},
 
 		// In these cases, core's log has a decision of epoch 2 that was never committed. Epoch 3 committed a different
 		// decision at the same or a lower index. This member has only the completion of the new decision, in the "pods"
 		// group.
 		"replaced in a log":           {core: logOf(decision(2, 11)), pods: logOf(completion(3, 100, 11, 12)), missing: 100},
-		"replaced in a state":         {core: logOf(decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{10}}, missing: 100},
+		"replaced in a state":         {core: logOf(decision(2, 11)), pods: fakeReplica{epoch: 3, completed: 100, revisions: []int64{10}}, missing: 100},
 		"replaced in another group":   {core: logOf(decidedElsewhere), pods: logOf(completion(3, 100, 11)), missing: 100},
 		"replaced by an equal one":    {core: logOf(write(2, 11), decision(2, 12)), pods: logOf(write(3, 11), completion(3, 101, 12)), want: [2]uint64{100, 0}, missing: 101},
 		"a piece replaced in a log":   {core: logOf(piece, decision(2, 11)), pods: logOf(completion(3, 100, 12)), missing: 100},
-		"a piece replaced in a state": {core: logOf(piece, decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{10}}, missing: 100},
+		"a piece replaced in a state": {core: logOf(piece, decision(2, 11)), pods: fakeReplica{epoch: 3, completed: 100, revisions: []int64{10}}, missing: 100},
 	} {
 		t.Run(name, func(t *testing.T) {
 			db, err := engine.Open(engine.Config{

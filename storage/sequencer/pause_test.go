@@ -33,7 +33,7 @@ func TestPause(t *testing.T) {
 		resume := <-resumed
 		require.NoError(t, (<-busy).err)
 
-		alone, multi := r.async(put(keys[3], "later")), r.async(everywhere("later"))
+		alone, multi := r.async(put(keys[3], "later")), r.async(putInAllGroups("later"))
 		r.await(func() bool { return r.queued() == 1 })
 		require.Empty(t, alone)
 		require.Empty(t, multi)
@@ -43,7 +43,7 @@ func TestPause(t *testing.T) {
 			require.ErrorIs(t, (<-multi).err, group.ErrNotSequencer)
 			resume()
 			r.begin()
-			r.must(everywhere("next"))
+			r.mustDo(putInAllGroups("next"))
 			continue
 		}
 		resume()
@@ -70,5 +70,5 @@ func TestPauseCancelled(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 	r.gate.open()
 	require.NoError(t, (<-busy).err)
-	r.must(everywhere("next"))
+	r.mustDo(putInAllGroups("next"))
 }

@@ -77,26 +77,26 @@ func (g *gate) open() {
 // attached to the lease.
 type leases struct {
 	mu     sync.Mutex // guards the fields below
-	there  map[int64]bool
+	exists map[int64]bool
 	joined map[int64][]mvcc.GroupID
 }
 
 func (l *leases) load(t *testing.T, core *mvcc.Store) {
 	t.Helper()
-	l.there, l.joined = map[int64]bool{}, map[int64][]mvcc.GroupID{}
-	require.NoError(t, core.Leases(func(id, _, _ int64) { l.there[id] = true }))
+	l.exists, l.joined = map[int64]bool{}, map[int64][]mvcc.GroupID{}
+	require.NoError(t, core.Leases(func(id, _, _ int64) { l.exists[id] = true }))
 	require.NoError(t, core.Joins(func(id int64, g mvcc.GroupID) { l.joined[id] = append(l.joined[id], g) }))
 }
 
-func (l *leases) applied(changes []mvcc.LeaseChange) {
+func (l *leases) apply(changes []mvcc.LeaseChange) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, c := range changes {
 		switch c.Kind {
 		case mvcc.LeaseGranted:
-			l.there[c.ID] = true
+			l.exists[c.ID] = true
 		case mvcc.LeaseRevoked:
-			delete(l.there, c.ID)
+			delete(l.exists, c.ID)
 		case mvcc.LeaseJoined:
 			l.joined[c.ID] = append(slices.Clone(l.joined[c.ID]), c.Group)
 		case mvcc.LeaseLeft:
@@ -110,7 +110,7 @@ func (l *leases) applied(changes []mvcc.LeaseChange) {
 func (l *leases) Exists(id int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.there[id]
+	return l.exists[id]
 }
 
 // Joined implements evaluate.Leases.
@@ -126,25 +126,25 @@ func (l *leases) Groups(id int64) []mvcc.GroupID {
 // rig is a Sequencer with four groups of one voter each. The test decides when this member is the sequencer.
 type rig struct {
 	*Sequencer
-	t       *testing.T
-	fs      *engine.MemFS
-	gate    *gate
-	routes  *route.Table
-	logs    *engine.DB
-	state   *engine.DB
-	writer  *group.LogWriter
-	space   *keyspace.Space
-	line    *revline.Line
-	leases  *leases
-	stores  []*mvcc.Store
-	members []*group.Group
-	// leads is closed when this member leads all groups.
-	leads    chan struct{}
-	leading  atomic.Int32
-	begun    atomic.Uint64
-	begins   atomic.Int64
-	ends     atomic.Int64
-	deferred atomic.Pointer[[]func()]
+	t        *testing.T
+	fs       *engine.MemFS
+	gate     *gate
+	routes   *route.Table
+	logs     *engine.DB
+	state    *engine.DB
+	writer   *group.LogWriter
+	space    *keyspace.Space
+	line     *revline.Line
+	leases   *leases
+	stores   []*mvcc.Store
+	replicas []*group.Group
+	// leadsAll is closed when this member leads all groups.
+	leadsAll    chan struct{}
+	groupsLed   atomic.Int32
+	activeEpoch atomic.Uint64
+	epochsBegun atomic.Int64
+	epochsEnded atomic.Int64
+	deferred    atomic.Pointer[[]func()]
 	// onApplied, if not nil, is called when a group has applied entries, before the revision line is notified. Its
 	// argument is the group's index.
 	onApplied atomic.Pointer[func(place int)]
@@ -155,26 +155,26 @@ type rig struct {
 // applied returns how far the given group has applied its log.
 func (r *rig) applied(place int) mvcc.Applied { return *r.progress[place].Load() }
 
-// saw records the group's progress. Only the applier may call it.
-func (r *rig) saw(place int) {
+// recordProgress records the group's progress. Only the applier may call it.
+func (r *rig) recordProgress(place int) {
 	applied := r.stores[place].Applied()
 	r.progress[place].Store(&applied)
 }
 
 // observer passes the events of one group to the rig.
 type observer struct {
-	r     *rig
-	place int
+	r          *rig
+	groupIndex int
 }
 
 // Applied implements group.Observer.
 func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 	if fn := o.r.onApplied.Load(); fn != nil {
-		(*fn)(o.place)
+		(*fn)(o.groupIndex)
 	}
-	o.r.saw(o.place)
-	if o.place == 0 {
-		o.r.leases.applied(out.Leases)
+	o.r.recordProgress(o.groupIndex)
+	if o.groupIndex == 0 {
+		o.r.leases.apply(out.Leases)
 	}
 }
 
@@ -189,15 +189,15 @@ func (o observer) Restored(mvcc.Applied) {}
 
 // LeadershipChanged implements group.Observer.
 func (o observer) LeadershipChanged(uint64) {
-	if o.r.leading.Add(1) == int32(len(o.r.stores)) {
-		close(o.r.leads)
+	if o.r.groupsLed.Add(1) == int32(len(o.r.stores)) {
+		close(o.r.leadsAll)
 	}
 }
 
 // Fenced implements group.Observer.
 func (o observer) Fenced(epoch, completed uint64) {
-	o.r.saw(o.place)
-	o.r.Fenced(o.place, epoch, completed)
+	o.r.recordProgress(o.groupIndex)
+	o.r.Fenced(o.groupIndex, epoch, completed)
 }
 
 // Changed implements group.Observer.
@@ -213,7 +213,7 @@ func newRig(t *testing.T, fs *engine.MemFS) *rig {
 	require.NoError(t, err)
 	r := &rig{
 		t: t, fs: fs, routes: routes, gate: &gate{tokens: make(chan struct{})}, leases: &leases{},
-		leads: make(chan struct{}), clock: clock.NewManual(time.Unix(0, 0)),
+		leadsAll: make(chan struct{}), clock: clock.NewManual(time.Unix(0, 0)),
 	}
 	fatal := func(err error) { t.Errorf("fatal: %v", err) }
 	open := func(dir string) *engine.DB {
@@ -226,10 +226,10 @@ func newRig(t *testing.T, fs *engine.MemFS) *rig {
 	}
 	r.logs, r.state = open("log"), open("state")
 	r.openGroups(fatal)
-	for _, g := range r.members {
+	for _, g := range r.replicas {
 		g.Start()
 	}
-	<-r.leads
+	<-r.leadsAll
 	return r
 }
 
@@ -260,8 +260,8 @@ func (r *rig) openGroups(fatal func(error)) {
 	multiGroup.Next = r.line.NextMultiGroup
 	r.Sequencer = New(Config{
 		Line: r.line, Core: r.stores[0], MultiGroup: evaluate.NewMultiGroup(r.space, multiGroup), Logger: slog.New(slog.DiscardHandler),
-		OnEpochBegin: func(epoch uint64) { r.begun.Store(epoch); r.begins.Add(1) },
-		OnEpochEnd:   func() { r.begun.Store(0); r.ends.Add(1) },
+		OnEpochBegin: func(epoch uint64) { r.activeEpoch.Store(epoch); r.epochsBegun.Add(1) },
+		OnEpochEnd:   func() { r.activeEpoch.Store(0); r.epochsEnded.Add(1) },
 		Fatal:        fatal,
 		GoEvaluate:   func(f func()) { go f() },
 		Go: func(f func()) {
@@ -275,7 +275,7 @@ func (r *rig) openGroups(fatal func(error)) {
 	})
 	var core group.Core // Core is the first group, so this is nil while core is being opened.
 	for i, g := range r.routes.Groups() {
-		r.saw(i)
+		r.recordProgress(i)
 		member, err := group.Open(group.Config{
 			ID: g.ID, Replica: 1, Log: logs[i], Writer: r.writer, Store: r.stores[i], Line: r.line,
 			Evaluation: evaluation, Observer: observer{r, i},
@@ -283,10 +283,10 @@ func (r *rig) openGroups(fatal func(error)) {
 			Logger: slog.New(slog.DiscardHandler), Fatal: fatal,
 		})
 		require.NoError(t, err)
-		r.members = append(r.members, member)
-		core = r.members[0]
+		r.replicas = append(r.replicas, member)
+		core = r.replicas[0]
 	}
-	r.Start(r.members)
+	r.Start(r.replicas)
 }
 
 // needs returns the groups that a request touches.
@@ -308,13 +308,13 @@ func (r *rig) lead() uint64 {
 // begin is like lead, but waits until the epoch has begun.
 func (r *rig) begin() uint64 {
 	epoch := r.lead()
-	r.until(func() bool { return r.begun.Load() == epoch })
+	r.awaitReleasingSyncs(func() bool { return r.activeEpoch.Load() == epoch })
 	return epoch
 }
 
-// until waits for done() to return true. If the test has blocked the syncs of the raft log, this method lets them
+// awaitReleasingSyncs waits for done() to return true. If the test has blocked the syncs of the raft log, this method lets them
 // through one at a time.
-func (r *rig) until(done func() bool) {
+func (r *rig) awaitReleasingSyncs(done func() bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -330,7 +330,7 @@ func (r *rig) until(done func() bool) {
 	}
 }
 
-// await waits for done() to return true. Unlike rig.until, it never unblocks a sync of the raft log.
+// await waits for done() to return true. Unlike rig.awaitReleasingSyncs, it never unblocks a sync of the raft log.
 func (r *rig) await(done func() bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -341,7 +341,7 @@ func (r *rig) await(done func() bool) {
 	}
 }
 
-// settle yields to other goroutines for a while, or until done returns true. Unlike rig.until, it does not
+// settle yields to other goroutines for a while, or until done returns true. Unlike rig.awaitReleasingSyncs, it does not
 // release log syncs that wait at the gate.
 func (r *rig) settle(done func() bool) {
 	for range 3000 {
@@ -356,7 +356,7 @@ func (r *rig) settle(done func() bool) {
 func (r *rig) stop() {
 	r.gate.open()
 	r.End()
-	for _, g := range r.members {
+	for _, g := range r.replicas {
 		g.Stop()
 	}
 	r.writer.Close()
@@ -373,7 +373,7 @@ type answer struct {
 // do runs a request as a member does.
 func (r *rig) do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	if g, ok := r.needs(op).Only(); ok {
-		res, err := r.members[g-mvcc.CoreGroup].Do(ctx, op)
+		res, err := r.replicas[g-mvcc.CoreGroup].Do(ctx, op)
 		if !errors.Is(err, evaluate.ErrMultiGroup) {
 			return res, err
 		}
@@ -381,8 +381,8 @@ func (r *rig) do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	return r.Do(ctx, op, evaluate.TableVersion{})
 }
 
-// must is like do, but fails the test on an error.
-func (r *rig) must(op evaluate.Op) evaluate.Result {
+// mustDo is like do, but fails the test on an error.
+func (r *rig) mustDo(op evaluate.Op) evaluate.Result {
 	r.t.Helper()
 	res, err := r.do(r.t.Context(), op)
 	require.NoError(r.t, err)
@@ -403,8 +403,8 @@ func put(key, value string) *evaluate.Put {
 	return &evaluate.Put{Key: []byte(key), Value: []byte(value)}
 }
 
-// everywhere returns a transaction that puts a value into every group.
-func everywhere(value string) *evaluate.Txn {
+// putInAllGroups returns a transaction that puts a value into every group.
+func putInAllGroups(value string) *evaluate.Txn {
 	txn := &evaluate.Txn{}
 	for _, k := range keys {
 		txn.Success = append(txn.Success, put(k, value))
@@ -423,13 +423,13 @@ func (r *rig) get(key string) string {
 	return fmt.Sprintf("%s@%d", kv.Value, kv.ModRevision)
 }
 
-// all returns the result of rig.get for each of the four test keys.
-func (r *rig) all() (out []string) {
+// getAll returns the result of rig.get for each of the four test keys.
+func (r *rig) getAll() (out []string) {
 	for _, k := range keys {
 		out = append(out, r.get(k))
 	}
 	return out
 }
 
-// same returns the expected result of rig.all when every key has the given value, such as "x@4".
-func same(value string) []string { return []string{value, value, value, value} }
+// repeatForAllKeys returns the expected result of rig.getAll when every key has the given value, such as "x@4".
+func repeatForAllKeys(value string) []string { return []string{value, value, value, value} }

@@ -24,17 +24,17 @@ func TestRoundsAreShort(t *testing.T) {
 	value := strings.Repeat("x", maxRoundChangeBytes/len(keys)*3/4)
 	wait := func(done func() bool) {
 		for !done() {
-			runtime.Gosched() // Do not use rig.until, which would unblock the raft log.
+			runtime.Gosched() // Do not use rig.awaitReleasingSyncs, which would unblock the raft log.
 		}
 	}
-	multis := []chan answer{r.async(everywhere(value))}
+	multis := []chan answer{r.async(putInAllGroups(value))}
 	wait(r.inRound)
 	for i := range 4 {
-		multis = append(multis, r.async(everywhere(value)))
+		multis = append(multis, r.async(putInAllGroups(value)))
 		wait(func() bool { return r.queued() == i+1 })
 	}
 	waiting := r.async(put(keys[3], "waiting"))
-	wait(func() bool { return r.members[3].Queued() == 1 })
+	wait(func() bool { return r.replicas[3].Queued() == 1 })
 	r.gate.open()
 	require.NoError(t, (<-busy).err)
 	var last int64

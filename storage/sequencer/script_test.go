@@ -32,7 +32,7 @@ func TestScripts(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			s := &script{fs: engine.NewCrashableMem()}
 			s.start(t)
-			s.lastState = s.look(t)
+			s.lastState = s.currentState(t)
 			defer func() { s.rig.stop() }()
 			datadriven.RunTest(t, path, s.step)
 		})
@@ -110,7 +110,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		d.Fatalf(t, "no such command")
 	}
 	synctest.Wait()
-	s.tell(t)
+	s.printChanges(t)
 }
 
 // start starts the member.
@@ -162,9 +162,9 @@ func (s *script) evaluate(t *testing.T, crash int) {
 	s.printf("the power is lost, and the member starts again")
 }
 
-func (s *script) look(t *testing.T) (k scriptState) {
+func (s *script) currentState(t *testing.T) (k scriptState) {
 	t.Helper()
-	k.epoch = s.rig.begun.Load()
+	k.epoch = s.rig.activeEpoch.Load()
 	s.rig.mu.Lock()
 	if s.rig.round != nil {
 		k.held = s.rig.round.groups
@@ -183,10 +183,10 @@ func (s *script) look(t *testing.T) (k scriptState) {
 	return k
 }
 
-// tell prints what has changed since the last command.
-func (s *script) tell(t *testing.T) {
+// printChanges prints what has changed since the last command.
+func (s *script) printChanges(t *testing.T) {
 	t.Helper()
-	now := s.look(t)
+	now := s.currentState(t)
 	if now.decided != s.lastState.decided {
 		s.printf("core decides %d", now.decided)
 	}

@@ -25,7 +25,7 @@ import (
 func TestSequencer(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
-	for _, op := range []evaluate.Op{put("core", "x"), put(keys[3], "x"), everywhere("x")} {
+	for _, op := range []evaluate.Op{put("core", "x"), put(keys[3], "x"), putInAllGroups("x")} {
 		_, err := r.do(t.Context(), op)
 		require.ErrorIs(t, err, group.ErrNotSequencer)
 	}
@@ -34,30 +34,30 @@ func TestSequencer(t *testing.T) {
 	got, begun := r.Epoch()
 	require.Equal(t, epoch, got)
 	require.True(t, begun)
-	require.EqualValues(t, 2, r.must(put("core", "x")).Revision)
-	require.EqualValues(t, 3, r.must(put(keys[3], "x")).Revision)
-	require.EqualValues(t, 4, r.must(everywhere("x")).Revision)
-	require.Equal(t, same("x@4"), r.all())
+	require.EqualValues(t, 2, r.mustDo(put("core", "x")).Revision)
+	require.EqualValues(t, 3, r.mustDo(put(keys[3], "x")).Revision)
+	require.EqualValues(t, 4, r.mustDo(putInAllGroups("x")).Revision)
+	require.Equal(t, repeatForAllKeys("x@4"), r.getAll())
 	require.EqualValues(t, 4, r.line.Closed())
 	// A second call of SetLeaderTerm with the same term has no effect.
 	r.SetLeaderTerm(epoch)
-	require.EqualValues(t, 1, r.begins.Load())
+	require.EqualValues(t, 1, r.epochsBegun.Load())
 
 	r.SetLeaderTerm(0)
 	r.SetLeaderTerm(0)
-	require.EqualValues(t, 1, r.ends.Load())
+	require.EqualValues(t, 1, r.epochsEnded.Load())
 	_, begun = r.Epoch()
 	require.False(t, begun)
-	_, err := r.do(t.Context(), everywhere("y"))
+	_, err := r.do(t.Context(), putInAllGroups("y"))
 	require.ErrorIs(t, err, group.ErrNotSequencer)
 	r.begin()
-	require.EqualValues(t, 5, r.must(everywhere("z")).Revision)
+	require.EqualValues(t, 5, r.mustDo(putInAllGroups("z")).Revision)
 	// Another member's fence in any group ends the epoch, unless the fence is from an older epoch.
 	r.Fenced(2, epoch, 0) // an older fence
-	require.EqualValues(t, 1, r.ends.Load())
+	require.EqualValues(t, 1, r.epochsEnded.Load())
 	r.Fenced(2, epoch+10, 0)
-	require.EqualValues(t, 2, r.ends.Load())
-	require.Zero(t, r.begun.Load())
+	require.EqualValues(t, 2, r.epochsEnded.Load())
+	require.Zero(t, r.activeEpoch.Load())
 }
 
 // TestMultiGroupTransactions moves amounts between accounts in different groups, concurrently with single-group
@@ -69,7 +69,7 @@ func TestMultiGroupTransactions(t *testing.T) {
 	const accounts, sum = 8, 8000
 	account := func(i int) string { return fmt.Sprintf("%s/account%d", keys[i%4], i) }
 	for i := range accounts {
-		r.must(put(account(i), "1000"))
+		r.mustDo(put(account(i), "1000"))
 	}
 	var stop atomic.Bool
 	var movers, others sync.WaitGroup
@@ -170,26 +170,26 @@ func TestRounds(t *testing.T) {
 		require.NoError(t, err)
 		calls = append(calls, c)
 	}
-	queue(t.Context(), everywhere("1"))
+	queue(t.Context(), putInAllGroups("1"))
 	require.True(t, r.inRound())
 	for i := range 5 {
-		txn := everywhere(fmt.Sprint(i + 2))
+		txn := putInAllGroups(fmt.Sprint(i + 2))
 		txn.Success[0].(*evaluate.Put).PrevKV = true
 		queue(t.Context(), txn)
 	}
 	queue(t.Context(), &evaluate.Txn{Success: []evaluate.Op{
 		&evaluate.Range{Key: []byte(keys[3]), Revision: 4}, put(keys[0], "read"), put(keys[1], "read"),
 	}})
-	unchanged := everywhere("never")
+	unchanged := putInAllGroups("never")
 	unchanged.Compare = []evaluate.Compare{{Key: []byte(keys[2]), Target: evaluate.CompareVersion, Result: evaluate.CompareLess}}
 	unchanged.Failure = []evaluate.Op{&evaluate.Range{Key: []byte(keys[1])}}
 	queue(t.Context(), unchanged)
 	canceled, cancel := context.WithCancel(t.Context())
-	queue(canceled, everywhere("canceled"))
+	queue(canceled, putInAllGroups("canceled"))
 	cancel()
 	require.Equal(t, 8, r.queued())
 
-	before := r.members[0].AppliedIndex()
+	before := r.replicas[0].AppliedIndex()
 	r.gate.open()
 	for i, c := range calls {
 		<-c.done
@@ -212,8 +212,8 @@ func TestRounds(t *testing.T) {
 			}
 		}
 	}
-	require.Equal(t, []string{"read@8", "read@8", "6@7", "6@7"}, r.all())
-	require.LessOrEqual(t, r.members[0].AppliedIndex()-before, uint64(4), "the requests must share a decision")
+	require.Equal(t, []string{"read@8", "read@8", "6@7", "6@7"}, r.getAll())
+	require.LessOrEqual(t, r.replicas[0].AppliedIndex()-before, uint64(4), "the requests must share a decision")
 }
 
 func (r *rig) inRound() bool {
@@ -228,31 +228,31 @@ func (r *rig) queued() int {
 	return len(r.queue)
 }
 
-// TestCoreGoesOn checks that core serves writes and reads as soon as it has applied its part of a decision. The other
+// TestCoreServesBeforeCompletion checks that core serves writes and reads as soon as it has applied its part of a decision. The other
 // groups must stay unreadable at that revision until they have applied their parts.
-func TestCoreGoesOn(t *testing.T) {
+func TestCoreServesBeforeCompletion(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
 	r.begin()
 	r.gate.closed.Store(true)
-	multi := r.async(everywhere("x"))
-	r.until(func() bool { return r.applied(0).Revision == 2 })
+	multi := r.async(putInAllGroups("x"))
+	r.awaitReleasingSyncs(func() bool { return r.applied(0).Revision == 2 })
 	one := r.async(put(keys[0], "y"))
 	// Wait until core has evaluated the put. The raft log is blocked, so the other groups cannot complete the
 	// transaction yet.
 	r.await(func() bool { return !r.line.IsSettled(mvcc.OnlyCore, 3) })
 	require.True(t, r.line.IsSettled(mvcc.OnlyCore, 2), "core can be read")
-	require.False(t, r.line.IsSettled(mvcc.GroupSet(0).With(r.members[1].ID()), 2))
+	require.False(t, r.line.IsSettled(mvcc.GroupSet(0).With(r.replicas[1].ID()), 2))
 	require.EqualValues(t, 1, r.line.Closed())
 	r.gate.open()
 	require.EqualValues(t, 2, (<-multi).res.Revision)
 	require.EqualValues(t, 3, (<-one).res.Revision)
-	require.Equal(t, []string{"y@3", "x@2", "x@2", "x@2"}, r.all())
+	require.Equal(t, []string{"y@3", "x@2", "x@2", "x@2"}, r.getAll())
 }
 
-// TestOneGroupAfterAll runs a transaction that reads one group and changes another. Only one group changes, so core
+// TestSingleGroupWriteLogsNoDecision runs a transaction that reads one group and changes another. Only one group changes, so core
 // must log no decision.
-func TestOneGroupAfterAll(t *testing.T) {
+func TestSingleGroupWriteLogsNoDecision(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
 	r.begin()
@@ -260,7 +260,7 @@ func TestOneGroupAfterAll(t *testing.T) {
 		Compare: []evaluate.Compare{{Key: []byte(keys[1]), Target: evaluate.CompareVersion, Result: evaluate.CompareEqual}},
 		Success: []evaluate.Op{put(keys[3], "x")},
 	}
-	require.EqualValues(t, 2, r.must(txn).Revision)
+	require.EqualValues(t, 2, r.mustDo(txn).Revision)
 	require.Equal(t, "x@2", r.get(keys[3]))
 	id, _, err := r.stores[0].Decision()
 	require.NoError(t, err)
@@ -272,7 +272,7 @@ func TestOneGroupAfterAll(t *testing.T) {
 		put(keys[1], "y"), &evaluate.Range{Key: []byte(keys[3]), Revision: 99},
 	}})
 	require.ErrorIs(t, err, mvcc.ErrFutureRevision)
-	require.EqualValues(t, 3, r.must(everywhere("z")).Revision)
+	require.EqualValues(t, 3, r.mustDo(putInAllGroups("z")).Revision)
 	id, _, err = r.stores[0].Decision()
 	require.NoError(t, err)
 	require.NotZero(t, id)
@@ -292,7 +292,7 @@ func TestLeases(t *testing.T) {
 	}
 	_, err := r.do(t.Context(), attach(1, "a"))
 	require.ErrorIs(t, err, lease.ErrNotFound)
-	r.must(&evaluate.LeaseGrant{ID: 7, TTL: 60})
+	r.mustDo(&evaluate.LeaseGrant{ID: 7, TTL: 60})
 	decision := func() uint64 {
 		id, _, err := r.stores[0].Decision()
 		require.NoError(t, err)
@@ -300,16 +300,16 @@ func TestLeases(t *testing.T) {
 	}
 	for g := range keys {
 		before := decision()
-		_, err := r.members[g].Do(t.Context(), attach(g, "a"))
+		_, err := r.replicas[g].Do(t.Context(), attach(g, "a"))
 		if g == 0 {
 			require.NoError(t, err)
 			continue
 		}
 		require.ErrorIs(t, err, evaluate.ErrMultiGroup, "the group has not joined")
-		r.must(attach(g, "a"))
+		r.mustDo(attach(g, "a"))
 		require.Greater(t, decision(), before)
 		before = decision()
-		_, err = r.members[g].Do(t.Context(), attach(g, "b"))
+		_, err = r.replicas[g].Do(t.Context(), attach(g, "b"))
 		require.NoError(t, err)
 		require.Equal(t, before, decision())
 	}
@@ -323,9 +323,9 @@ func TestLeases(t *testing.T) {
 	attached, err := r.space.LeaseKeys(7)
 	require.NoError(t, err)
 	require.Len(t, attached, 7)
-	_, err = r.members[0].Do(t.Context(), &evaluate.LeaseRevoke{ID: 7})
+	_, err = r.replicas[0].Do(t.Context(), &evaluate.LeaseRevoke{ID: 7})
 	require.ErrorIs(t, err, evaluate.ErrMultiGroup)
-	rev := r.must(&evaluate.LeaseRevoke{ID: 7}).Revision
+	rev := r.mustDo(&evaluate.LeaseRevoke{ID: 7}).Revision
 	for g, k := range keys {
 		require.Equal(t, "none", r.get(k+"a"))
 		kv, err := r.space.Get([]byte(k+"a"), rev-1)
@@ -337,10 +337,10 @@ func TestLeases(t *testing.T) {
 	require.False(t, r.leases.Exists(7))
 	_, err = r.do(t.Context(), attach(3, "a"))
 	require.ErrorIs(t, err, lease.ErrNotFound)
-	r.must(&evaluate.LeaseGrant{ID: 7, TTL: 60})
-	_, err = r.members[3].Do(t.Context(), attach(3, "a"))
+	r.mustDo(&evaluate.LeaseGrant{ID: 7, TTL: 60})
+	_, err = r.replicas[3].Do(t.Context(), attach(3, "a"))
 	require.ErrorIs(t, err, evaluate.ErrMultiGroup, "a new lease is joined anew")
-	r.must(attach(3, "a"))
+	r.mustDo(attach(3, "a"))
 }
 
 // TestJoinsAndRevokesRace checks that a key never stays attached to a revoked lease.
@@ -394,15 +394,15 @@ func TestQueueIsBounded(t *testing.T) {
 	defer r.stop()
 	r.begin()
 	r.gate.closed.Store(true)
-	first := r.async(everywhere("x"))
+	first := r.async(putInAllGroups("x"))
 	r.await(r.inRound)
 	answers := make(chan error, maxQueued)
 	for range maxQueued {
-		c, err := r.enqueue(t.Context(), everywhere("y"), evaluate.TableVersion{})
+		c, err := r.enqueue(t.Context(), putInAllGroups("y"), evaluate.TableVersion{})
 		require.NoError(t, err)
 		go func() { <-c.done; answers <- c.err }()
 	}
-	_, err := r.Do(t.Context(), everywhere("z"), evaluate.TableVersion{})
+	_, err := r.Do(t.Context(), putInAllGroups("z"), evaluate.TableVersion{})
 	require.ErrorIs(t, err, group.ErrTooManyRequests)
 	r.SetLeaderTerm(0)
 	for range maxQueued {
@@ -418,15 +418,15 @@ func TestCancelledRequestLeavesQueue(t *testing.T) {
 	defer r.stop()
 	r.begin()
 	r.gate.closed.Store(true)
-	first := r.async(everywhere("x"))
+	first := r.async(putInAllGroups("x"))
 	r.await(r.inRound)
-	next := r.async(everywhere("y"))
+	next := r.async(putInAllGroups("y"))
 	r.await(func() bool { return r.queued() == 1 })
 
 	ctx, cancel := context.WithCancel(t.Context())
 	cancelled := make(chan error, 1)
 	go func() {
-		_, err := r.Do(ctx, everywhere("z"), evaluate.TableVersion{})
+		_, err := r.Do(ctx, putInAllGroups("z"), evaluate.TableVersion{})
 		cancelled <- err
 	}()
 	r.await(func() bool { return r.queued() == 2 })
@@ -437,7 +437,7 @@ func TestCancelledRequestLeavesQueue(t *testing.T) {
 	r.gate.open()
 	require.NoError(t, (<-first).err)
 	require.NoError(t, (<-next).err)
-	require.Equal(t, same("y@3"), r.all())
+	require.Equal(t, repeatForAllKeys("y@3"), r.getAll())
 }
 
 // A request that changed nothing fails with the error of its confirmation. Its outcome is known, so it can be retried.
@@ -447,7 +447,7 @@ func TestConfirmationFails(t *testing.T) {
 	r.begin()
 	for _, want := range []error{group.ErrNotSequencer, group.ErrTooManyRequests} {
 		r.deferred.Store(&[]func(){})
-		txn := everywhere("x")
+		txn := putInAllGroups("x")
 		txn.Compare = []evaluate.Compare{{Key: []byte(keys[0]), Target: evaluate.CompareVersion, Result: evaluate.CompareGreater}}
 		unchanged := r.async(txn)
 		r.await(func() bool { return len(*r.deferred.Load()) > 0 })
@@ -458,7 +458,7 @@ func TestConfirmationFails(t *testing.T) {
 		require.ErrorIs(t, (<-unchanged).err, want)
 	}
 	r.deferred.Store(nil)
-	require.EqualValues(t, 2, r.must(everywhere("y")).Revision)
+	require.EqualValues(t, 2, r.mustDo(putInAllGroups("y")).Revision)
 }
 
 // TestRoundIsBounded checks the count and size limits on a batch of multi-group requests.
@@ -467,13 +467,13 @@ func TestRoundIsBounded(t *testing.T) {
 	defer r.stop()
 	r.begin()
 	r.gate.closed.Store(true)
-	first := r.async(everywhere("x"))
+	first := r.async(putInAllGroups("x"))
 	r.await(r.inRound)
 	before := r.counts.rounds.Load()
 	var answers []*call
 	add := func(n, size int) {
 		for range n {
-			txn := everywhere("y")
+			txn := putInAllGroups("y")
 			txn.Failure = []evaluate.Op{put(keys[0], strings.Repeat("y", size))} // This counts towards the size, but is not run.
 			c, err := r.enqueue(t.Context(), txn, evaluate.TableVersion{})
 			require.NoError(t, err)
@@ -494,9 +494,9 @@ func TestRoundIsBounded(t *testing.T) {
 	require.EqualValues(t, 4, r.counts.rounds.Load()-before)
 }
 
-// TestEndInEachState ends the epoch at each step of a multi-group transaction. The caller is answered once, and in
+// TestEpochEndsAtEachTxnStep ends the epoch at each step of a multi-group transaction. The caller is answered once, and in
 // the next epoch the transaction has taken effect in all groups or in none.
-func TestEndInEachState(t *testing.T) {
+func TestEpochEndsAtEachTxnStep(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		// reach advances the rig to the step at which the epoch ends.
@@ -514,24 +514,24 @@ func TestEndInEachState(t *testing.T) {
 		}},
 		{name: "the decision is not applied", decided: true, reach: func(t *testing.T, r *rig) {
 			t.Helper()
-			r.until(func() bool { return r.pastEvaluation() })
+			r.awaitReleasingSyncs(func() bool { return r.pastEvaluation() })
 			id, _, err := r.stores[0].Decision()
 			require.NoError(t, err)
 			require.Zero(t, id)
 		}},
 		{name: "the completions are not applied", decided: true, reach: func(t *testing.T, r *rig) {
 			t.Helper()
-			r.until(func() bool { return r.applied(0).Revision >= 3 })
+			r.awaitReleasingSyncs(func() bool { return r.applied(0).Revision >= 3 })
 			for place := 1; place < len(r.stores); place++ {
 				require.Less(t, r.applied(place).Revision, int64(3))
 			}
 		}},
 		{name: "the epoch is not confirmed", op: &evaluate.Txn{
 			Compare: []evaluate.Compare{{Key: []byte(keys[2]), Target: evaluate.CompareVersion, Result: evaluate.CompareLess}},
-			Success: everywhere("never").Success,
+			Success: putInAllGroups("never").Success,
 		}, reach: func(t *testing.T, r *rig) {
 			t.Helper()
-			r.until(func() bool { return len(*r.deferred.Load()) > 0 })
+			r.awaitReleasingSyncs(func() bool { return len(*r.deferred.Load()) > 0 })
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -544,11 +544,11 @@ func TestEndInEachState(t *testing.T) {
 			busy := r.async(put(keys[3], "busy"))
 			r.await(func() bool { return r.gate.waiting.Load() > 0 })
 			if c.op == nil {
-				c.op = everywhere("x")
+				c.op = putInAllGroups("x")
 			}
 			multi := r.async(c.op)
 			r.await(r.inRound)
-			queued := r.async(everywhere("queued"))
+			queued := r.async(putInAllGroups("queued"))
 			r.await(func() bool { return r.queued() == 1 })
 			c.reach(t, r)
 			r.SetLeaderTerm(0)
@@ -562,16 +562,16 @@ func TestEndInEachState(t *testing.T) {
 				require.ErrorIs(t, a.err, group.ErrLeaderChanged)
 			}
 			r.begin()
-			got := r.all()
+			got := r.getAll()
 			if c.decided {
-				require.Equal(t, same("x@3"), got)
+				require.Equal(t, repeatForAllKeys("x@3"), got)
 			} else {
 				require.Equal(t, []string{"none", "none", "none"}, got[:3])
 			}
 			require.Equal(t, r.line.Current(), r.line.Closed())
 			rev := r.line.Current()
-			require.Equal(t, rev+1, r.must(everywhere("next")).Revision)
-			require.Equal(t, same(fmt.Sprintf("next@%d", rev+1)), r.all())
+			require.Equal(t, rev+1, r.mustDo(putInAllGroups("next")).Revision)
+			require.Equal(t, repeatForAllKeys(fmt.Sprintf("next@%d", rev+1)), r.getAll())
 		})
 	}
 }
@@ -583,46 +583,46 @@ func (r *rig) pastEvaluation() bool {
 	return r.round != nil && len(r.round.effects) > 0
 }
 
-// TestEndBeforeItBegins ends epochs while the sequencer fences the groups, and while it completes earlier
+// TestEpochEndsDuringStartup ends epochs while the sequencer fences the groups, and while it completes earlier
 // decisions.
-func TestEndBeforeItBegins(t *testing.T) {
+func TestEpochEndsDuringStartup(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
 	r.begin()
-	r.must(put("core", "x"))
+	r.mustDo(put("core", "x"))
 	r.gate.closed.Store(true)
 	// The transaction will be decided, but this sequencer will not propose the completions.
-	multi := r.async(everywhere("y"))
-	r.until(func() bool { return r.pastEvaluation() })
+	multi := r.async(putInAllGroups("y"))
+	r.awaitReleasingSyncs(func() bool { return r.pastEvaluation() })
 	r.SetLeaderTerm(0)
 	require.ErrorIs(t, (<-multi).err, group.ErrLeaderChanged)
 
 	// End an epoch while the sequencer is still fencing the groups.
 	r.lead()
 	r.settle(func() bool { return false })
-	_, err := r.Do(t.Context(), everywhere("z"), evaluate.TableVersion{})
+	_, err := r.Do(t.Context(), putInAllGroups("z"), evaluate.TableVersion{})
 	require.ErrorIs(t, err, group.ErrNotSequencer)
 	r.SetLeaderTerm(0)
 	// End an epoch while the sequencer is completing the transaction that was decided above.
 	r.lead()
-	r.until(func() bool {
+	r.awaitReleasingSyncs(func() bool {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		return r.pendingCompletions > 0
 	})
-	_, err = r.Do(t.Context(), everywhere("z"), evaluate.TableVersion{})
+	_, err = r.Do(t.Context(), putInAllGroups("z"), evaluate.TableVersion{})
 	require.ErrorIs(t, err, group.ErrNotSequencer)
 	for range 2 {
 		r.SetLeaderTerm(0)
 	}
-	require.EqualValues(t, 1, r.ends.Load(), "only one epoch had begun")
+	require.EqualValues(t, 1, r.epochsEnded.Load(), "only one epoch had begun")
 	r.gate.open()
 	r.begin()
-	require.Equal(t, same("y@3"), r.all())
+	require.Equal(t, repeatForAllKeys("y@3"), r.getAll())
 	for place := range r.stores {
 		require.EqualValues(t, 3, r.applied(place).Revision, "group %d has its effects once", place)
 	}
-	require.EqualValues(t, 4, r.must(everywhere("z")).Revision)
+	require.EqualValues(t, 4, r.mustDo(putInAllGroups("z")).Revision)
 }
 
 // TestPowerLostBetweenDecisionAndCompletion runs multi-group transactions, and loses power at every log sync. Each
@@ -643,9 +643,9 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 		n := acked.Load() // Load before the crash: writes that are acknowledged later need not survive.
 		crashes = append(crashes, crash{mem.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 25 * rng.IntN(5), RNG: rng}), n})
 	}
-	r.must(&evaluate.LeaseGrant{ID: 7, TTL: 60})
+	r.mustDo(&evaluate.LeaseGrant{ID: 7, TTL: 60})
 	for i := int64(1); i <= 12; i++ {
-		txn := everywhere(fmt.Sprint(i))
+		txn := putInAllGroups(fmt.Sprint(i))
 		if i == 6 {
 			require.NoError(t, r.state.Flush())
 		}
@@ -655,7 +655,7 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 				op.(*evaluate.Put).Lease = 7
 			}
 		}
-		r.must(txn)
+		r.mustDo(txn)
 		acked.Store(i)
 	}
 	r.stop()
@@ -678,7 +678,7 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 		if n > c.acked {
 			lost++ // committed, but not yet acknowledged
 		}
-		require.Equal(t, same(r.get(keys[0])), r.all())
+		require.Equal(t, repeatForAllKeys(r.get(keys[0])), r.getAll())
 		if ok {
 			require.Equal(t, fmt.Sprint(n+1), rev)
 		}
@@ -690,8 +690,8 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 			require.Len(t, attached, 4)
 			require.Len(t, r.leases.Groups(7), 3)
 		}
-		require.Equal(t, n+2, r.must(everywhere("next")).Revision)
-		require.Equal(t, same(fmt.Sprintf("next@%d", n+2)), r.all())
+		require.Equal(t, n+2, r.mustDo(putInAllGroups("next")).Revision)
+		require.Equal(t, repeatForAllKeys(fmt.Sprintf("next@%d", n+2)), r.getAll())
 		r.stop()
 	}
 	t.Logf("%d crashes, %d with a decision to complete, %d with an unacknowledged transaction", len(crashes), counted, lost)
@@ -740,25 +740,25 @@ func FuzzDecodeEffects(f *testing.F) {
 	})
 }
 
-// TestAnsweredBehindTheEpoch ends the epoch while a change is being applied. The change must be acknowledged, and the
+// TestAcknowledgedAfterEpochEnd ends the epoch while a change is being applied. The change must be acknowledged, and the
 // member's current revision must include it.
-func TestAnsweredBehindTheEpoch(t *testing.T) {
+func TestAcknowledgedAfterEpochEnd(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
-	for _, op := range []evaluate.Op{put(keys[0], "x"), put(keys[3], "x"), everywhere("x"), &evaluate.Txn{
+	for _, op := range []evaluate.Op{put(keys[0], "x"), put(keys[3], "x"), putInAllGroups("x"), &evaluate.Txn{
 		Compare: []evaluate.Compare{{Key: []byte(keys[0]), Target: evaluate.CompareVersion, Result: evaluate.CompareGreater}},
 		Success: []evaluate.Op{put(keys[3], "y")},
 	}} {
 		r.begin()
 		var ended atomic.Bool
 		end := func(place int) {
-			if place == 3 || !r.needs(op).Has(r.members[3].ID()) {
+			if place == 3 || !r.needs(op).Has(r.replicas[3].ID()) {
 				r.line.End()
 				ended.Store(true)
 			}
 		}
 		r.onApplied.Store(&end)
-		res := r.must(op)
+		res := r.mustDo(op)
 		r.onApplied.Store(nil)
 		require.True(t, ended.Load())
 		require.Zero(t, r.line.Epoch())

@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// generations is the number of crashes that one data directory goes through in a test.
-const generations = 6
+// crashesPerDataDir is the number of crashes that one data directory goes through in a test.
+const crashesPerDataDir = 6
 
 // TestCrashes cuts the power of a member at a random disk write, possibly during startup. It does so repeatedly on one
 // data directory, under concurrent calls. After each restart:
@@ -28,12 +28,12 @@ const generations = 6
 //   - With several groups, a missing unacknowledged change may leave a gap in the revisions.
 func TestCrashes(t *testing.T) {
 	var total sim.Tally
-	for i := range histories(40) {
+	for i := range numHistories(40) {
 		seed := seedOf(i)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			replay(t, seed)
-			l := newLineage(t, seed)
-			for range generations {
+			logReplayOnFailure(t, seed)
+			l := newCrashSeries(t, seed)
+			for range crashesPerDataDir {
 				l.crash()
 			}
 			total.Add(l.tally)
@@ -46,12 +46,12 @@ func TestCrashes(t *testing.T) {
 // guarantees or stop. It must not acknowledge a change that it could not write.
 func TestFaults(t *testing.T) {
 	var total sim.Tally
-	for i := range histories(40) {
+	for i := range numHistories(40) {
 		seed := seedOf(i)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			replay(t, seed)
-			l := newLineage(t, seed)
-			for range generations {
+			logReplayOnFailure(t, seed)
+			l := newCrashSeries(t, seed)
+			for range crashesPerDataDir {
 				l.fault()
 			}
 			total.Add(l.tally)
@@ -60,8 +60,8 @@ func TestFaults(t *testing.T) {
 	t.Logf("%+v", total)
 }
 
-// lineage follows one data directory through a series of crashes.
-type lineage struct {
+// crashSeries follows one data directory through a series of crashes.
+type crashSeries struct {
 	tb   testing.TB
 	rng  *rand.Rand
 	disk disk
@@ -72,18 +72,18 @@ type lineage struct {
 	tally sim.Tally
 }
 
-func newLineage(tb testing.TB, seed uint64) *lineage {
+func newCrashSeries(tb testing.TB, seed uint64) *crashSeries {
 	tb.Helper()
 	rng := rand.New(rand.NewPCG(seed, 3))
-	l := &lineage{tb: tb, rng: rng, disk: newDisk(rng), model: sim.NewModel()}
+	l := &crashSeries{tb: tb, rng: rng, disk: newDisk(rng), model: sim.NewModel()}
 	if seed%4 >= 2 {
 		l.routes = groupsTable(tb)
 	}
 	return l
 }
 
-// moment picks the number of the write at which the disk fails. A low number makes it fail during the member's startup.
-func (l *lineage) moment() int64 {
+// pickFailingWrite picks the number of the write at which the disk fails. A low number makes it fail during the member's startup.
+func (l *crashSeries) pickFailingWrite() int64 {
 	switch l.rng.IntN(4) {
 	case 0:
 		return 1 + l.rng.Int64N(60)
@@ -95,15 +95,15 @@ func (l *lineage) moment() int64 {
 }
 
 // crash runs a member until the power fails, restarts it, and checks the recovered state.
-func (l *lineage) crash() {
+func (l *crashSeries) crash() {
 	l.tb.Helper()
 	l.tally.Crashes++
 	var left disk
 	var from, to int64 // the power fails between these logical times
-	recorder := sim.NewRecorder(crewSize)
+	recorder := sim.NewRecorder(numWorkers)
 	chance := rand.New(rand.NewPCG(l.rng.Uint64(), 4)) // used by the goroutine whose write triggers the crash
-	power := &outage{at: l.moment(), struck: make(chan struct{})}
-	power.strike = func() {
+	power := &outage{at: l.pickFailingWrite(), powerLost: make(chan struct{})}
+	power.onPowerLoss = func() {
 		from = recorder.Now()
 		left = l.disk.afterCrash(chance)
 		to = recorder.Now()
@@ -112,10 +112,10 @@ func (l *lineage) crash() {
 	require.NoError(l.tb, err)
 	require.NoError(l.tb, sim.CheckEqual(target, l.model))
 
-	crew := newCrew(l.rng.Uint64(), recorder, target, l.model)
+	crew := newWorkerPool(l.rng.Uint64(), recorder, target, l.model)
 	crew.start(150)
 	select {
-	case <-power.struck:
+	case <-power.powerLost:
 	case <-crew.done():
 		power.fail()
 	}
@@ -137,7 +137,7 @@ func (l *lineage) crash() {
 
 // recover opens a member on the crashed disk, and checks its state against the recorded calls. The power failed between
 // the logical times crashBegin and crashEnd.
-func (l *lineage) recover(calls []*sim.Call, crashBegin, crashEnd int64) {
+func (l *crashSeries) recover(calls []*sim.Call, crashBegin, crashEnd int64) {
 	l.tb.Helper()
 	l.tally.Add(tally(calls))
 	target, err := newMember(l.disk, nil, l.routes)
@@ -160,7 +160,7 @@ func (l *lineage) recover(calls []*sim.Call, crashBegin, crashEnd int64) {
 			return (c.End > crashBegin || c.Unknown) && leaseOf(c.Op) == lease
 		})
 	}
-	again := &sim.Replay{Model: l.model, Calls: calls, UpTo: head, Compacted: target.Compacted(), EventsAt: witness(target)}
+	again := &sim.Replay{Model: l.model, Calls: calls, UpTo: head, Compacted: target.Compacted(), EventsAt: eventsAtFunc(target)}
 	if l.routes != nil {
 		again.Crash = crashBegin
 	}
@@ -177,8 +177,8 @@ func (l *lineage) recover(calls []*sim.Call, crashBegin, crashEnd int64) {
 	require.NoError(l.tb, target.sink.check(l.model.History()))
 }
 
-// witness returns a function that reads the store's events at a revision. Use it as Replay.EventsAt.
-func witness(target *memberTarget) func(int64) ([]*mvccpb.Event, error) {
+// eventsAtFunc returns a function that reads the store's events at a revision. Use it as Replay.EventsAt.
+func eventsAtFunc(target *memberTarget) func(int64) ([]*mvccpb.Event, error) {
 	return func(revision int64) ([]*mvccpb.Event, error) {
 		return target.Changes([]byte{0}, []byte{0}, revision, revision)
 	}
@@ -196,7 +196,7 @@ func leaseOf(op evaluate.Op) int64 {
 
 // checkCompaction checks that no acknowledged compaction is lost, and that the compacted revision
 // was requested by some call.
-func (l *lineage) checkCompaction(target *memberTarget, calls []*sim.Call, from, to int64) {
+func (l *crashSeries) checkCompaction(target *memberTarget, calls []*sim.Call, from, to int64) {
 	l.tb.Helper()
 	least := max(0, l.model.Compacted())
 	possible := []int64{least}
@@ -214,7 +214,7 @@ func (l *lineage) checkCompaction(target *memberTarget, calls []*sim.Call, from,
 	require.Contains(l.tb, possible, target.Compacted())
 }
 
-func (l *lineage) checkHash(target *memberTarget) {
+func (l *crashSeries) checkHash(target *memberTarget) {
 	l.tb.Helper()
 	got, err := target.HashKV(0)
 	require.NoError(l.tb, err)
@@ -222,14 +222,14 @@ func (l *lineage) checkHash(target *memberTarget) {
 	l.tally.Hashes++
 }
 
-// exhaust writes to a member on a permanently broken disk, and checks that the member fails instead of blocking. The
+// writeUntilFailure writes to a member on a permanently broken disk, and checks that the member fails instead of blocking. The
 // member must fail at once if it cannot write its log. It may fail later if it cannot write its state.
-func (l *lineage) exhaust(target *memberTarget, crew *crew) {
+func (l *crashSeries) writeUntilFailure(target *memberTarget, crew *workerPool) {
 	l.tb.Helper()
 	big := bytes.Repeat([]byte("x"), 32<<10)
 	for range 100 {
-		for _, w := range crew.members {
-			if w.lost || w.call(&evaluate.Put{Key: []byte("s"), Value: big}).Unknown {
+		for _, w := range crew.allWorkers {
+			if w.outcomeUnknown || w.call(&evaluate.Put{Key: []byte("s"), Value: big}).Unknown {
 				target.awaitFailure()
 				require.Error(l.tb, target.failed(), "the member blocks on its disk without reporting a failure")
 				return
@@ -240,25 +240,25 @@ func (l *lineage) exhaust(target *memberTarget, crew *crew) {
 }
 
 // fault runs a member until the disk fails, restarts it, and checks the recovered state.
-func (l *lineage) fault() {
+func (l *crashSeries) fault() {
 	l.tb.Helper()
 	broken := &fault{
-		at: l.moment(), permanent: l.rng.IntN(2) == 0,
+		at: l.pickFailingWrite(), permanent: l.rng.IntN(2) == 0,
 		path: []string{"", "data/raft", "data/state"}[l.rng.IntN(3)],
 	}
-	recorder := sim.NewRecorder(crewSize)
+	recorder := sim.NewRecorder(numWorkers)
 	// Arm the fault only after the start, because Pebble's Open may hang or panic on a faulty disk.
 	target, err := newMember(l.disk, broken, l.routes)
 	require.NoError(l.tb, err)
 	broken.armed.Store(true)
-	crew := newCrew(l.rng.Uint64(), recorder, target, l.model)
+	crew := newWorkerPool(l.rng.Uint64(), recorder, target, l.model)
 	crew.start(150)
-	crew.workers.Wait()
+	crew.wg.Wait()
 	if broken.hit.Load() {
 		l.tally.Faults++
 	}
 	if broken.hit.Load() && broken.permanent {
-		l.exhaust(target, crew)
+		l.writeUntilFailure(target, crew)
 	}
 	if err := target.Close(); err != nil {
 		require.True(l.tb, broken.hit.Load(), err)

@@ -15,38 +15,38 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// crew is a set of concurrent workers on one store. Each worker uses both shared and private keys. As sim.Replay
+// workerPool is a set of concurrent workers on one store. Each worker uses both shared and private keys. As sim.Replay
 // requires, workers share no leases, and only worker 0 compacts.
-type crew struct {
-	target   *memberTarget
-	recorder *sim.Recorder
-	workers  sync.WaitGroup
-	members  []*worker
-	quit     atomic.Bool
+type workerPool struct {
+	target     *memberTarget
+	recorder   *sim.Recorder
+	wg         sync.WaitGroup
+	allWorkers []*worker
+	quit       atomic.Bool
 	// revision is the greatest store revision that any worker has seen. compacted is the greatest compacted
 	// revision that any worker has seen.
 	revision, compacted atomic.Int64
 }
 
-// leasesEach is the number of lease IDs that each worker uses.
-const leasesEach = 8
+// leasesPerWorker is the number of lease IDs that each worker uses.
+const leasesPerWorker = 8
 
-// crewSize is the number of workers in a crew.
-const crewSize = 6
+// numWorkers is the number of workers in a crew.
+const numWorkers = 6
 
-// newCrew prepares workers whose calls go to recorder. model holds the store's initial state.
-func newCrew(seed uint64, recorder *sim.Recorder, target *memberTarget, model *sim.Model) *crew {
-	c := &crew{target: target, recorder: recorder}
+// newWorkerPool prepares workers whose calls go to recorder. model holds the store's initial state.
+func newWorkerPool(seed uint64, recorder *sim.Recorder, target *memberTarget, model *sim.Model) *workerPool {
+	c := &workerPool{target: target, recorder: recorder}
 	c.revision.Store(model.Revision())
 	c.compacted.Store(max(0, model.Compacted()))
-	for i := range crewSize {
+	for i := range numWorkers {
 		w := &worker{
-			crew: c, number: i,
+			pool: c, number: i,
 			gen: sim.NewGenerator(seed<<8 + uint64(i)),
 			rng: rand.New(rand.NewPCG(seed, uint64(i))),
 		}
 		w.gen.Keys = nil
-		w.gen.LeaseBase = int64(i * leasesEach)
+		w.gen.LeaseBase = int64(i * leasesPerWorker)
 		shared, own := []string{"\x00", "s", "s\x00", "s/1", "\xff"}, []string{"w%d", "w%d\x00", "w%d/1", "w%d/2"}
 		if target.routes != nil {
 			shared = []string{"/registry/events/s", "/registry/minions/s", "/registry/pods/s", "/registry/pods0"}
@@ -62,53 +62,53 @@ func newCrew(seed uint64, recorder *sim.Recorder, target *memberTarget, model *s
 			w.gen.Weights.Compact = 0
 		}
 		for _, id := range model.Leases() {
-			if (id-1)/leasesEach == int64(i) {
+			if (id-1)/leasesPerWorker == int64(i) {
 				w.leases = append(w.leases, id)
 			}
 		}
-		c.members = append(c.members, w)
+		c.allWorkers = append(c.allWorkers, w)
 	}
 	return c
 }
 
 // start lets every worker make n calls.
-func (c *crew) start(n int) {
-	for _, w := range c.members {
-		c.workers.Go(func() { w.run(n) })
+func (c *workerPool) start(n int) {
+	for _, w := range c.allWorkers {
+		c.wg.Go(func() { w.run(n) })
 	}
 }
 
 // done returns a channel that is closed when all workers have finished.
-func (c *crew) done() <-chan struct{} {
+func (c *workerPool) done() <-chan struct{} {
 	done := make(chan struct{})
 	go func() {
-		c.workers.Wait()
+		c.wg.Wait()
 		close(done)
 	}()
 	return done
 }
 
 // stop waits for every worker to finish its current call, and prevents further calls.
-func (c *crew) stop() {
+func (c *workerPool) stop() {
 	c.quit.Store(true)
-	c.workers.Wait()
+	c.wg.Wait()
 }
 
 // worker is one caller. It implements sim.State for its generator.
 type worker struct {
-	crew   *crew
+	pool   *workerPool
 	number int
 	gen    *sim.Generator
 	rng    *rand.Rand
 	leases []int64
-	// lost is set if a call's outcome is unknown. The worker then stops.
-	lost bool
+	// outcomeUnknown is set if a call's outcome is unknown. The worker then stops.
+	outcomeUnknown bool
 }
 
 func (w *worker) run(n int) {
 	for range n {
 		op := w.gen.Next(w)
-		if w.lost || w.crew.quit.Load() {
+		if w.outcomeUnknown || w.pool.quit.Load() {
 			return
 		}
 		w.call(op)
@@ -116,24 +116,24 @@ func (w *worker) run(n int) {
 }
 
 func (w *worker) call(op evaluate.Op) *sim.Call {
-	do := w.crew.target.Do
-	if r, ok := op.(*evaluate.Range); ok && w.rng.IntN(4) == 0 && streams(r) {
+	do := w.pool.target.Do
+	if r, ok := op.(*evaluate.Range); ok && w.rng.IntN(4) == 0 && isStreamable(r) {
 		do = func(evaluate.Op) (evaluate.Result, error) {
-			return w.crew.target.RangeStream(r)
+			return w.pool.target.RangeStream(r)
 		}
 	}
-	c := w.crew.recorder.Do(w.number, op, do)
+	c := w.pool.recorder.Do(w.number, op, do)
 	switch {
 	case c.Unknown:
-		w.lost = true
+		w.outcomeUnknown = true
 		return c
 	case c.Err != nil:
 		return c
 	}
-	raise(&w.crew.revision, c.Result.Revision)
+	atomicMax(&w.pool.revision, c.Result.Revision)
 	switch op := op.(type) {
 	case *evaluate.Compact:
-		raise(&w.crew.compacted, op.Revision)
+		atomicMax(&w.pool.compacted, op.Revision)
 	case *evaluate.LeaseGrant:
 		w.leases = append(w.leases, op.ID)
 	case *evaluate.LeaseRevoke:
@@ -142,24 +142,24 @@ func (w *worker) call(op evaluate.Op) *sim.Call {
 	return c
 }
 
-// streams reports whether a range may be streamed.
-func streams(r *evaluate.Range) bool {
+// isStreamable reports whether a range may be streamed.
+func isStreamable(r *evaluate.Range) bool {
 	return r.SortTarget == evaluate.SortByKey && r.SortOrder == evaluate.SortNone &&
 		r.MinMod == 0 && r.MaxMod == 0 && r.MinCreate == 0 && r.MaxCreate == 0
 }
 
-func raise(v *atomic.Int64, to int64) {
+func atomicMax(v *atomic.Int64, to int64) {
 	for old := v.Load(); old < to && !v.CompareAndSwap(old, to); old = v.Load() {
 	}
 }
 
 // Revision, Compacted, Leases and Get implement sim.State.
-func (w *worker) Revision() int64  { return w.crew.revision.Load() }
-func (w *worker) Compacted() int64 { return w.crew.compacted.Load() }
+func (w *worker) Revision() int64  { return w.pool.revision.Load() }
+func (w *worker) Compacted() int64 { return w.pool.compacted.Load() }
 func (w *worker) Leases() []int64  { return w.leases }
 
 func (w *worker) Get(key []byte) *mvccpb.KeyValue {
-	if w.lost {
+	if w.outcomeUnknown {
 		return nil
 	}
 	if c := w.call(&evaluate.Range{Key: key}); !c.Unknown && len(c.Result.KVs) == 1 {
@@ -177,28 +177,28 @@ func tally(calls []*sim.Call) sim.Tally {
 	return t
 }
 
-// follower polls a store for new changes.
-type follower struct {
+// changePoller polls a store for new changes.
+type changePoller struct {
 	target *memberTarget
-	reads  []followed
+	reads  []polledEvents
 	err    error
 	quit   chan struct{}
 	done   chan struct{}
 }
 
-// followed is the result of one read: all events in [from, to].
-type followed struct {
+// polledEvents is the result of one read: all events in [from, to].
+type polledEvents struct {
 	from, to int64
 	events   []*mvccpb.Event
 }
 
-func newFollower(target *memberTarget) *follower {
-	f := &follower{target: target, quit: make(chan struct{}), done: make(chan struct{})}
+func newChangePoller(target *memberTarget) *changePoller {
+	f := &changePoller{target: target, quit: make(chan struct{}), done: make(chan struct{})}
 	go f.run()
 	return f
 }
 
-func (f *follower) run() {
+func (f *changePoller) run() {
 	defer close(f.done)
 	from := max(1, f.target.Compacted())
 	for {
@@ -212,7 +212,7 @@ func (f *follower) run() {
 			f.err = err
 			return
 		}
-		f.reads = append(f.reads, followed{from, to, events})
+		f.reads = append(f.reads, polledEvents{from, to, events})
 		from = to + 1
 		select {
 		case <-f.quit:
@@ -222,21 +222,21 @@ func (f *follower) run() {
 	}
 }
 
-func (f *follower) stop() error {
+func (f *changePoller) stop() error {
 	close(f.quit)
 	<-f.done
 	return f.err
 }
 
 // check compares the reads with the history.
-func (f *follower) check(history []*mvccpb.Event) error {
+func (f *changePoller) check(history []*mvccpb.Event) error {
 	for _, r := range f.reads {
 		want := slices.DeleteFunc(slices.Clone(history), func(e *mvccpb.Event) bool {
 			return e.Kv.ModRevision < r.from || e.Kv.ModRevision > r.to
 		})
 		// Compare only the last event of each key in each revision. A compaction at r.from may have removed a key's
 		// earlier events in that revision.
-		got, want := lastOfEach(r.events), lastOfEach(want)
+		got, want := lastEventPerKey(r.events), lastEventPerKey(want)
 		if got, want := sim.FormatEvents(got, false), sim.FormatEvents(want, false); got != want {
 			return fmt.Errorf("the changes from %d to %d were read as\n%s\nnot\n%s", r.from, r.to, got, want)
 		}
@@ -244,8 +244,8 @@ func (f *follower) check(history []*mvccpb.Event) error {
 	return nil
 }
 
-// lastOfEach keeps only the last event of each key in each revision.
-func lastOfEach(events []*mvccpb.Event) []*mvccpb.Event {
+// lastEventPerKey keeps only the last event of each key in each revision.
+func lastEventPerKey(events []*mvccpb.Event) []*mvccpb.Event {
 	var kept []*mvccpb.Event
 	for i, e := range events {
 		if !slices.ContainsFunc(events[i+1:], func(f *mvccpb.Event) bool {

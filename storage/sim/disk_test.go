@@ -18,14 +18,14 @@ import (
 
 // disk is an in-memory file system that outlives a member. By default, only synced data survives a power loss.
 type disk struct {
-	mem guarded
+	mem serializedMemFS
 	// journal lets some unsynced data survive a power loss. File blocks survive at random. Directory changes all
 	// survive, because Pebble relies on their order.
 	journal bool
 }
 
 func newDisk(rng *rand.Rand) disk {
-	return disk{mem: guarded{engine.NewCrashableMem(), new(sync.Mutex)}, journal: rng.IntN(2) == 0}
+	return disk{mem: serializedMemFS{engine.NewCrashableMem(), new(sync.Mutex)}, journal: rng.IntN(2) == 0}
 }
 
 // fs returns the file system that a member uses.
@@ -36,29 +36,29 @@ func (d disk) fs() engine.FS {
 	return d.mem
 }
 
-// guarded wraps a MemFS to prevent a deadlock. MemFS.Lock and MemFS.ReuseForWrite each take a read lock twice. They
+// serializedMemFS wraps a MemFS to prevent a deadlock. MemFS.Lock and MemFS.ReuseForWrite each take a read lock twice. They
 // would block forever if CrashClone asked for the write lock in between.
-type guarded struct {
+type serializedMemFS struct {
 	*engine.MemFS
 	mu *sync.Mutex
 }
 
-func (fs guarded) Lock(name string) (io.Closer, error) {
+func (fs serializedMemFS) Lock(name string) (io.Closer, error) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	return fs.MemFS.Lock(name)
 }
 
-func (fs guarded) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (fs serializedMemFS) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	return fs.MemFS.ReuseForWrite(from, to, category)
 }
 
-func (fs guarded) CrashClone(cfg engine.CrashCloneCfg) guarded {
+func (fs serializedMemFS) CrashClone(cfg engine.CrashCloneCfg) serializedMemFS {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	return guarded{fs.MemFS.CrashClone(cfg), new(sync.Mutex)}
+	return serializedMemFS{fs.MemFS.CrashClone(cfg), new(sync.Mutex)}
 }
 
 // afterCrash returns the disk as a power loss would leave it now.
@@ -104,16 +104,16 @@ type outage struct {
 	// at is the number of the write at which the power fails.
 	at    int64
 	count atomic.Int64
-	// strike is called when the power fails, on the goroutine that triggers the failure.
-	strike func()
-	struck chan struct{}
+	// onPowerLoss is called when the power fails, on the goroutine that triggers the failure.
+	onPowerLoss func()
+	powerLost   chan struct{}
 }
 
 // MaybeError implements errorfs.Injector.
 func (o *outage) MaybeError(op errorfs.Op) error {
 	if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && o.count.Add(1) == o.at {
-		o.strike()
-		close(o.struck)
+		o.onPowerLoss()
+		close(o.powerLost)
 	}
 	return nil
 }
@@ -121,20 +121,20 @@ func (o *outage) MaybeError(op errorfs.Op) error {
 // fail triggers the power loss now, unless it has already happened.
 func (o *outage) fail() {
 	if o.count.Add(o.at) < 2*o.at { // Push the count past o.at, so that no later write triggers the outage again.
-		o.strike()
-		close(o.struck)
+		o.onPowerLoss()
+		close(o.powerLost)
 	}
-	<-o.struck
+	<-o.powerLost
 }
 
 // String implements errorfs.Injector.
 func (o *outage) String() string { return fmt.Sprintf("power fails at write %d", o.at) }
 
-// yielding yields the processor at every sync, to imitate a slow disk.
-type yielding struct{}
+// slowSyncInjector yields the processor at every sync, to imitate a slow disk.
+type slowSyncInjector struct{}
 
 // MaybeError implements errorfs.Injector.
-func (yielding) MaybeError(op errorfs.Op) error {
+func (slowSyncInjector) MaybeError(op errorfs.Op) error {
 	switch op.Kind {
 	case errorfs.OpFileSync, errorfs.OpFileSyncData, errorfs.OpFileSyncTo:
 		for range 20 {
@@ -146,7 +146,7 @@ func (yielding) MaybeError(op errorfs.Op) error {
 }
 
 // String implements errorfs.Injector.
-func (yielding) String() string { return "syncs take time" }
+func (slowSyncInjector) String() string { return "syncs take time" }
 
 // errFault is the error of a faulty disk.
 var errFault = errors.New("the disk is broken")

@@ -37,10 +37,10 @@ func TestModelAgreesWithEtcd(t *testing.T) {
 		t.Skipf("%s does not name an etcd", etcdVariable)
 	}
 	var total sim.Tally
-	for i := range histories(5) {
+	for i := range numHistories(5) {
 		seed := seedOf(i)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			replay(t, seed)
+			logReplayOnFailure(t, seed)
 			h := newEtcdHistory(t, binary, seed)
 			h.run(2000)
 			total.Add(h.tally)
@@ -90,7 +90,7 @@ func (h *etcdHistory) run(ops int) {
 		op := h.gen.Next(h.model)
 		h.step(i, op)
 		if i%100 == 99 {
-			h.watches(20)
+			h.checkWatches(20)
 		}
 		if i%10 == 9 {
 			h.hash()
@@ -160,9 +160,9 @@ func (h *etcdHistory) hash() {
 	h.tally.Hashes++
 }
 
-// watches opens up to n watches on random spans from random revisions, and compares their past
+// checkWatches opens up to n watches on random spans from random revisions, and compares their past
 // events with the model.
-func (h *etcdHistory) watches(n int) {
+func (h *etcdHistory) checkWatches(n int) {
 	ctx, cancel := context.WithTimeout(h.tb.Context(), 30*time.Second)
 	defer cancel()
 	type watch struct {

@@ -21,7 +21,7 @@ func FuzzEvaluate(f *testing.F) {
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		src := &choices{data: data, rest: rand.NewPCG(1, 4)}
+		src := &fuzzSource{data: data, rest: rand.NewPCG(1, 4)}
 		target := newStoreTarget(t, 1)
 		target.rng = rand.New(src)
 		h := sim.NewHistoryFrom(src, target)
@@ -33,14 +33,14 @@ func FuzzEvaluate(f *testing.F) {
 	})
 }
 
-// choices is a rand.Source that is steered by the fuzzer's input. Each byte of that input becomes the top byte
+// fuzzSource is a rand.Source that is steered by the fuzzer's input. Each byte of that input becomes the top byte
 // of one value, until the input runs out. The top bits determine most random choices.
-type choices struct {
+type fuzzSource struct {
 	data []byte
 	rest rand.Source
 }
 
-func (c *choices) Uint64() uint64 {
+func (c *fuzzSource) Uint64() uint64 {
 	v := c.rest.Uint64()
 	if len(c.data) > 0 {
 		v = v>>8 | uint64(c.data[0])<<56

@@ -26,10 +26,10 @@ import (
 func TestGroups(t *testing.T) {
 	var total sim.Tally
 	var counts groupsTally
-	for i := range histories(60) {
+	for i := range numHistories(60) {
 		seed := seedOf(i)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			replay(t, seed)
+			logReplayOnFailure(t, seed)
 			target := newGroupsTarget(t, seed)
 			h := sim.NewHistory(seed, target)
 			h.Generator.AllowDuplicateKeys = seed%2 == 1
@@ -115,7 +115,7 @@ type groupsTarget struct {
 	// compacted is the revision of the last compaction that core has applied.
 	compacted int64
 	// leases holds the leases that core has applied.
-	leases map[int64]*leaseTarget
+	leases map[int64]*leaseState
 	counts groupsTally
 }
 
@@ -135,7 +135,7 @@ type groupEntry struct {
 	multiGroup bool
 }
 
-type leaseTarget struct {
+type leaseState struct {
 	ttl    int64
 	joined map[mvcc.GroupID]bool
 }
@@ -171,13 +171,13 @@ func (s *groupsTarget) open() error {
 	if err := s.loadLeases(); err != nil {
 		return err
 	}
-	if err := s.settle(); err != nil {
+	if err := s.applyAll(); err != nil {
 		return err
 	}
 	s.lastRevision = s.space.Revision()
 	cfg := evaluate.Config{
 		Leases: s, MinTTL: 2,
-		Next: s.next, CurrentRevision: s.Present, Compacted: s.decided, Panicked: reportPanic(s.tb),
+		Next: s.next, CurrentRevision: s.CurrentRevision, Compacted: s.compactedRevision, Panicked: reportPanic(s.tb),
 		Limits: func() evaluate.Limits { return evaluate.Limits{Bytes: 1 << 30, MaxListedKeys: s.maxListed} },
 	}
 	for id, g := range s.groups {
@@ -188,10 +188,10 @@ func (s *groupsTarget) open() error {
 }
 
 func (s *groupsTarget) loadLeases() error {
-	s.leases = map[int64]*leaseTarget{}
+	s.leases = map[int64]*leaseState{}
 	core := s.groups[mvcc.CoreGroup].store
 	err := core.Leases(func(id, ttl, _ int64) {
-		s.leases[id] = &leaseTarget{ttl: ttl, joined: map[mvcc.GroupID]bool{}}
+		s.leases[id] = &leaseState{ttl: ttl, joined: map[mvcc.GroupID]bool{}}
 	})
 	if err != nil {
 		return err
@@ -210,10 +210,10 @@ func (s *groupsTarget) next() int64 {
 	return s.lastRevision
 }
 
-func (s *groupsTarget) decided() int64 { return s.compacted }
+func (s *groupsTarget) compactedRevision() int64 { return s.compacted }
 
-// Present returns the newest revision that was applied or answered.
-func (s *groupsTarget) Present() int64 {
+// CurrentRevision returns the newest revision that was applied or answered.
+func (s *groupsTarget) CurrentRevision() int64 {
 	if s.applyAtOnce {
 		return s.space.Revision()
 	}
@@ -282,7 +282,7 @@ func (s *groupsTarget) apply(g *groupTarget, n int) error {
 			}
 		}
 	}
-	s.makeEffective()
+	s.maybeSetCompacted()
 	return nil
 }
 
@@ -290,7 +290,7 @@ func (s *groupsTarget) applyLeases(changes []mvcc.LeaseChange) {
 	for _, l := range changes {
 		switch l.Kind {
 		case mvcc.LeaseGranted:
-			s.leases[l.ID] = &leaseTarget{ttl: l.TTL, joined: map[mvcc.GroupID]bool{}}
+			s.leases[l.ID] = &leaseState{ttl: l.TTL, joined: map[mvcc.GroupID]bool{}}
 		case mvcc.LeaseRevoked:
 			delete(s.leases, l.ID)
 		case mvcc.LeaseJoined:
@@ -317,15 +317,15 @@ func (s *groupsTarget) closed() int64 {
 	return closed
 }
 
-// makeEffective puts the last compaction into effect once all groups have reached its revision.
-func (s *groupsTarget) makeEffective() {
+// maybeSetCompacted puts the last compaction into effect once all groups have reached its revision.
+func (s *groupsTarget) maybeSetCompacted() {
 	if s.batch == 0 && s.closed() >= s.compacted {
 		s.space.SetCompacted(s.compacted)
 	}
 }
 
-// settle applies everything.
-func (s *groupsTarget) settle() error {
+// applyAll applies everything.
+func (s *groupsTarget) applyAll() error {
 	err := s.release()
 	for _, g := range s.groups {
 		err = errors.Join(err, s.apply(g, len(g.log)))
@@ -384,7 +384,7 @@ func (s *groupsTarget) seal() ([]evaluate.GroupEffects, error) {
 func (s *groupsTarget) Do(op evaluate.Op) (evaluate.Result, error) {
 	ctx := context.Background()
 	if !sim.Writes(op) {
-		if err := s.settle(); err != nil {
+		if err := s.applyAll(); err != nil {
 			return evaluate.Result{}, err
 		}
 		if t, ok := op.(*evaluate.Txn); ok {
@@ -402,7 +402,7 @@ func (s *groupsTarget) Do(op evaluate.Op) (evaluate.Result, error) {
 		ctx = counts.With(ctx)
 	}
 	if _, ok := op.(*evaluate.Compact); ok && err == nil || s.applyAtOnce || s.rng.IntN(10) == 0 {
-		if serr := s.settle(); serr != nil {
+		if serr := s.applyAll(); serr != nil {
 			return evaluate.Result{}, serr
 		}
 	}
@@ -457,15 +457,15 @@ func (s *groupsTarget) evaluate(ctx context.Context, op evaluate.Op) (evaluate.R
 			}
 			return s.evaluate(ctx, op)
 		case errors.Is(err, evaluate.ErrMultiGroup):
-			return s.cross(ctx, op, groups)
+			return s.evaluateMultiGroup(ctx, op, groups)
 		}
 		return res, err
 	}
-	return s.cross(ctx, op, groups)
+	return s.evaluateMultiGroup(ctx, op, groups)
 }
 
-// cross evaluates a multi-group request as part of the open batch.
-func (s *groupsTarget) cross(ctx context.Context, op evaluate.Op, groups mvcc.GroupSet) (evaluate.Result, error) {
+// evaluateMultiGroup evaluates a multi-group request as part of the open batch.
+func (s *groupsTarget) evaluateMultiGroup(ctx context.Context, op evaluate.Op, groups mvcc.GroupSet) (evaluate.Result, error) {
 	s.counts.multiGroup++
 	if s.batch != 0 {
 		s.counts.batched++
@@ -487,13 +487,13 @@ func (s *groupsTarget) cross(ctx context.Context, op evaluate.Op, groups mvcc.Gr
 		if err := s.release(); err != nil {
 			return evaluate.Result{}, err
 		}
-		return s.cross(ctx, op, groups)
+		return s.evaluateMultiGroup(ctx, op, groups)
 	}
 	return res, err
 }
 
 func (s *groupsTarget) RangeStream(r *evaluate.Range) (evaluate.Result, error) {
-	if err := s.settle(); err != nil {
+	if err := s.applyAll(); err != nil {
 		return evaluate.Result{}, err
 	}
 	return sim.Collect(r, func(w *evaluate.Walk) (evaluate.Result, error) {
@@ -502,7 +502,7 @@ func (s *groupsTarget) RangeStream(r *evaluate.Range) (evaluate.Result, error) {
 }
 
 func (s *groupsTarget) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
-	if err := s.settle(); err != nil {
+	if err := s.applyAll(); err != nil {
 		return nil, err
 	}
 	var events []*mvccpb.Event
@@ -518,7 +518,7 @@ func (s *groupsTarget) Previous(key []byte, revision int64) (*mvccpb.KeyValue, e
 }
 
 func (s *groupsTarget) HashKV(revision int64) (uint32, error) {
-	if err := s.settle(); err != nil {
+	if err := s.applyAll(); err != nil {
 		return 0, err
 	}
 	if revision <= 0 {
@@ -536,7 +536,7 @@ func (s *groupsTarget) Revision() int64 { return s.lastRevision }
 func (s *groupsTarget) Compacted() int64 { return s.compacted }
 
 func (s *groupsTarget) Leases() ([]int64, error) {
-	if err := s.settle(); err != nil {
+	if err := s.applyAll(); err != nil {
 		return nil, err
 	}
 	var ids []int64
@@ -581,7 +581,7 @@ func (s *groupsTarget) Crash(rng *rand.Rand) error {
 
 func (s *groupsTarget) checkRows(m *sim.Model) {
 	s.tb.Helper()
-	require.NoError(s.tb, s.settle())
+	require.NoError(s.tb, s.applyAll())
 	var stores []*mvcc.Store
 	for _, g := range s.groups {
 		stores = append(stores, g.store)

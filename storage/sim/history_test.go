@@ -16,10 +16,10 @@ import (
 // the runs, the member has four groups.
 func TestHistories(t *testing.T) {
 	var total sim.Tally
-	for i := range histories(40) {
+	for i := range numHistories(40) {
 		seed := seedOf(i)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			replay(t, seed)
+			logReplayOnFailure(t, seed)
 			var routes *route.Table
 			if seed%4 >= 2 {
 				routes = groupsTable(t)
@@ -47,13 +47,13 @@ func TestHistories(t *testing.T) {
 // half of the seeds, the member has four groups.
 func TestConcurrentHistories(t *testing.T) {
 	var total sim.Tally
-	for i := range histories(40) {
+	for i := range numHistories(40) {
 		seed := seedOf(i)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			replay(t, seed)
+			logReplayOnFailure(t, seed)
 			var slow engine.Injector
 			if seed%2 == 1 {
-				slow = yielding{}
+				slow = slowSyncInjector{}
 			}
 			var routes *route.Table
 			if seed%4 >= 2 {
@@ -63,10 +63,10 @@ func TestConcurrentHistories(t *testing.T) {
 			require.NoError(t, err)
 			defer func() { require.NoError(t, target.Close()) }()
 
-			crew := newCrew(seed, sim.NewRecorder(crewSize), target, sim.NewModel())
-			follow := newFollower(target)
+			crew := newWorkerPool(seed, sim.NewRecorder(numWorkers), target, sim.NewModel())
+			follow := newChangePoller(target)
 			crew.start(150)
-			crew.workers.Wait()
+			crew.wg.Wait()
 			require.NoError(t, follow.stop())
 
 			model := sim.NewModel()

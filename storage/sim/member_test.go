@@ -39,8 +39,8 @@ type memberTarget struct {
 	sink      *sink
 	// failure is the channel for the member's fatal error.
 	failure chan error
-	// broken holds the member's fatal error, once it has been received.
-	broken error
+	// fatalErr holds the member's fatal error, once it has been received.
+	fatalErr error
 }
 
 // newMember opens a member on a disk. inj, if not nil, injects faults. The caller must close the member.
@@ -51,7 +51,7 @@ func newMember(d disk, inj engine.Injector, routes *route.Table) (*memberTarget,
 
 func (t *memberTarget) open(inj engine.Injector) error {
 	failure := make(chan error, 1)
-	t.sink, t.failure, t.broken = newSink(), failure, nil
+	t.sink, t.failure, t.fatalErr = newSink(), failure, nil
 	fs := t.disk.fs()
 	if inj != nil {
 		fs = engine.WrapFaulty(fs, inj)
@@ -61,7 +61,7 @@ func (t *memberTarget) open(inj engine.Injector) error {
 		err    error
 	}
 	done := make(chan opened, 1)
-	ctx, cancel := limited()
+	ctx, cancel := callContext()
 	defer cancel()
 	go func() {
 		m, err := member.Open(ctx, member.Config{
@@ -79,16 +79,16 @@ func (t *memberTarget) open(inj engine.Injector) error {
 			return o.err
 		}
 		t.Member = o.member
-	case t.broken = <-failure:
-		return t.broken
+	case t.fatalErr = <-failure:
+		return t.fatalErr
 	case <-ctx.Done():
 		return errors.New("timed out opening the member")
 	}
 	select {
 	case <-t.Ready():
 		return nil
-	case t.broken = <-failure:
-		return errors.Join(t.broken, t.Close())
+	case t.fatalErr = <-failure:
+		return errors.Join(t.fatalErr, t.Close())
 	case <-ctx.Done():
 		return errors.Join(errors.New("timed out waiting for the member to be ready"), t.Close())
 	}
@@ -97,20 +97,20 @@ func (t *memberTarget) open(inj engine.Injector) error {
 // failed returns the member's fatal error, or nil.
 func (t *memberTarget) failed() error {
 	select {
-	case t.broken = <-t.failure:
+	case t.fatalErr = <-t.failure:
 	default:
 	}
-	return t.broken
+	return t.fatalErr
 }
 
 // awaitFailure waits for the member's fatal error. The wait is needed because pending calls fail before the error is
 // reported.
 func (t *memberTarget) awaitFailure() {
-	ctx, cancel := limited()
+	ctx, cancel := callContext()
 	defer cancel()
 	if t.failed() == nil {
 		select {
-		case t.broken = <-t.failure:
+		case t.fatalErr = <-t.failure:
 		case <-ctx.Done():
 		}
 	}
@@ -120,13 +120,13 @@ func (t *memberTarget) awaitFailure() {
 func (t *memberTarget) Close() error {
 	done := make(chan error, 1)
 	go func() { done <- t.Member.Close() }()
-	ctx, cancel := limited()
+	ctx, cancel := callContext()
 	defer cancel()
 	if t.failed() == nil {
 		select {
 		case err := <-done:
 			return err
-		case t.broken = <-t.failure:
+		case t.fatalErr = <-t.failure:
 		case <-ctx.Done():
 			return errors.New("timed out closing the member")
 		}
@@ -137,17 +137,17 @@ func (t *memberTarget) Close() error {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
-		return t.broken
+		return t.fatalErr
 	}
 }
 
-// limited returns a context with a timeout so long that only a hanging call reaches it.
-func limited() (context.Context, context.CancelFunc) {
+// callContext returns a context with a timeout so long that only a hanging call reaches it.
+func callContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), callTimeout)
 }
 
 func (t *memberTarget) Do(op evaluate.Op) (evaluate.Result, error) {
-	ctx, cancel := limited()
+	ctx, cancel := callContext()
 	defer cancel()
 	if !sim.Writes(op) {
 		return t.Read(ctx, op, false, evaluate.TableVersion{})
@@ -156,7 +156,7 @@ func (t *memberTarget) Do(op evaluate.Op) (evaluate.Result, error) {
 }
 
 func (t *memberTarget) RangeStream(r *evaluate.Range) (evaluate.Result, error) {
-	ctx, cancel := limited()
+	ctx, cancel := callContext()
 	defer cancel()
 	return sim.Collect(r, func(w *evaluate.Walk) (evaluate.Result, error) {
 		return t.Member.RangeStream(ctx, r, false, evaluate.TableVersion{}, w)
@@ -164,7 +164,7 @@ func (t *memberTarget) RangeStream(r *evaluate.Range) (evaluate.Result, error) {
 }
 
 func (t *memberTarget) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
-	ctx, cancel := limited()
+	ctx, cancel := callContext()
 	defer cancel()
 	var events []*mvccpb.Event
 	err := t.Member.Changes(ctx, key, end, from, to, func(e *mvccpb.Event) error {
@@ -179,20 +179,20 @@ func (t *memberTarget) Previous(key []byte, revision int64) (*mvccpb.KeyValue, e
 }
 
 func (t *memberTarget) HashKV(revision int64) (uint32, error) {
-	ctx, cancel := limited()
+	ctx, cancel := callContext()
 	defer cancel()
 	res, err := t.Member.HashKV(ctx, revision)
 	return res.Hash, err
 }
 
 func (t *memberTarget) Leases() ([]int64, error) {
-	ctx, cancel := limited()
+	ctx, cancel := callContext()
 	defer cancel()
 	return t.Member.Leases(ctx)
 }
 
 func (t *memberTarget) Lease(id int64) (ttl int64, keys [][]byte, err error) {
-	ctx, cancel := limited()
+	ctx, cancel := callContext()
 	defer cancel()
 	info, err := t.LeaseTimeToLive(ctx, id, true)
 	return info.GrantedTTL, info.Keys, err

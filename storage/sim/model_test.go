@@ -18,7 +18,7 @@ func get(k string, revision int64) *evaluate.Range {
 	return &evaluate.Range{Key: []byte(k), Revision: revision}
 }
 
-func then(ops ...evaluate.Op) *evaluate.Txn { return &evaluate.Txn{Success: ops} }
+func txnOf(ops ...evaluate.Op) *evaluate.Txn { return &evaluate.Txn{Success: ops} }
 
 // TestModel shows the model's semantics by example. TestModelAgreesWithEtcd compares them with a real
 // etcd.
@@ -33,22 +33,22 @@ func TestModel(t *testing.T) {
 		{"what deletes nothing takes no revision", del("a"), `rev=1 {rev=1}`},
 		{"the first write is 2", put("a", "1"), `rev=2 {rev=2}`},
 		{
-			"a txn sees its own writes and is one revision", then(put("b", "2"), get("b", 0), del("a"), get("a", 0)),
+			"a txn sees its own writes and is one revision", txnOf(put("b", "2"), get("b", 0), del("a"), get("a", 0)),
 			`rev=3 {succeeded=true {rev=3} {rev=3 "b"="2" c3 m3 v1 count=1} {rev=3 deleted=1} {rev=3}}`,
 		},
 		{
-			"but not in the past", then(put("b", "3"), get("b", 3)),
+			"but not in the past", txnOf(put("b", "3"), get("b", 3)),
 			`rev=4 {succeeded=true {rev=4} {rev=4 "b"="2" c3 m3 v1 count=1}}`,
 		},
 		{
-			"and it is all or nothing", then(put("b", "4"), &evaluate.Put{Key: []byte("a"), IgnoreValue: true}),
+			"and it is all or nothing", txnOf(put("b", "4"), &evaluate.Put{Key: []byte("a"), IgnoreValue: true}),
 			`error: evaluate: key not found`,
 		},
 		{
-			"which can turn out half-way", then(del("b"), &evaluate.Put{Key: []byte("b"), IgnoreValue: true}),
+			"which can turn out half-way", txnOf(del("b"), &evaluate.Put{Key: []byte("b"), IgnoreValue: true}),
 			`error: evaluate: key not found`,
 		},
-		{"all compares see the state before the txn", then(put("a", "5"), &evaluate.Txn{
+		{"all compares see the state before the txn", txnOf(put("a", "5"), &evaluate.Txn{
 			Compare: []evaluate.Compare{{Target: evaluate.CompareCreate, Key: []byte("a")}},
 		}), `rev=5 {succeeded=true {rev=5} {succeeded=true}}`},
 		{"a missing value compares with nothing", &evaluate.Txn{
@@ -79,8 +79,8 @@ func TestModel(t *testing.T) {
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 }
 
-// TestGeneratorRepeats checks that a seed gives the same requests again.
-func TestGeneratorRepeats(t *testing.T) {
+// TestGeneratorIsDeterministic checks that a seed gives the same requests again.
+func TestGeneratorIsDeterministic(t *testing.T) {
 	ops := func(seed uint64) (all []string) {
 		g, m := sim.NewGenerator(seed), sim.NewModel()
 		for range 200 {

@@ -34,8 +34,8 @@ func TestAdoptCopiesTTL(t *testing.T) {
 	}
 }
 
-// overwritten returns a model in which one key was put at revisions 2 and 3.
-func overwritten(t *testing.T) *sim.Model {
+// modelWithOverwrittenKey returns a model in which one key was put at revisions 2 and 3.
+func modelWithOverwrittenKey(t *testing.T) *sim.Model {
 	t.Helper()
 	m := sim.NewModel()
 	for range 2 {
@@ -48,7 +48,7 @@ func overwritten(t *testing.T) *sim.Model {
 // A store may compact, and then crash before it answers. Compaction changes the result of HashKV. So the model must
 // accept the new hash once Model.Adopt has copied the store's compacted revision.
 func TestAdoptRecordsCompaction(t *testing.T) {
-	store, m := overwritten(t), overwritten(t)
+	store, m := modelWithOverwrittenKey(t), modelWithOverwrittenKey(t)
 	_, err := store.Do(&evaluate.Compact{Revision: 3})
 	require.NoError(t, err)
 	hash, err := store.HashKV(0)
@@ -62,7 +62,7 @@ func TestAdoptRecordsCompaction(t *testing.T) {
 // compaction began before the read ended, and survived the crash.
 func TestReplayUnansweredCompaction(t *testing.T) {
 	run := func(begin, kept int64) error {
-		return (&sim.Replay{Model: overwritten(t), UpTo: 4, Compacted: kept, Calls: []*sim.Call{
+		return (&sim.Replay{Model: modelWithOverwrittenKey(t), UpTo: 4, Compacted: kept, Calls: []*sim.Call{
 			{Worker: 0, Op: &evaluate.Compact{Revision: 3}, Unknown: true, Begin: begin, End: 9},
 			{Worker: 1, Op: &evaluate.Range{Key: []byte("k"), Revision: 2}, Err: mvcc.ErrCompacted, Begin: 2, End: 3},
 			{Worker: 1, Op: &evaluate.Put{Key: []byte("k")}, Result: evaluate.Result{Revision: 4}, Begin: 5, End: 6},
@@ -76,7 +76,7 @@ func TestReplayUnansweredCompaction(t *testing.T) {
 // Replay rolls back a call whose answer differs from the model's. A rolled-back compaction must not affect which hashes
 // the model accepts.
 func TestReplayRollsBackCompaction(t *testing.T) {
-	store, m := overwritten(t), overwritten(t)
+	store, m := modelWithOverwrittenKey(t), modelWithOverwrittenKey(t)
 	compact, put := &evaluate.Compact{Revision: 2}, &evaluate.Put{Key: []byte("k")}
 	require.Error(t, (&sim.Replay{Model: m, UpTo: 3, Calls: []*sim.Call{
 		{Op: compact, Err: mvcc.ErrCompacted, Begin: 1, End: 2},

@@ -14,11 +14,11 @@ var (
 	factorFlag = flag.Float64("factor", 1, "run this many times the usual number of histories")
 )
 
-// base is the first seed of this run.
-var base = seeds.First()
+// firstSeed is the first seed of this run.
+var firstSeed = seeds.First()
 
-// histories returns how many histories (random sequences of requests) a test runs. n is the test's default.
-func histories(n int) int {
+// numHistories returns how many histories (random sequences of requests) a test runs. n is the test's default.
+func numHistories(n int) int {
 	switch {
 	case *seedFlag != 0:
 		return 1
@@ -35,11 +35,11 @@ func seedOf(i int) uint64 {
 	if *seedFlag != 0 {
 		return *seedFlag
 	}
-	return base + uint64(i)
+	return firstSeed + uint64(i)
 }
 
-// replay registers a cleanup that prints how to rerun the test with this seed, if the test has failed.
-func replay(tb testing.TB, seed uint64) {
+// logReplayOnFailure registers a cleanup that prints how to rerun the test with this seed, if the test has failed.
+func logReplayOnFailure(tb testing.TB, seed uint64) {
 	tb.Helper()
 	tb.Cleanup(func() {
 		if tb.Failed() {

@@ -23,10 +23,10 @@ import (
 func TestStore(t *testing.T) {
 	var total sim.Tally
 	bulk := 0
-	for i := range histories(60) {
+	for i := range numHistories(60) {
 		seed := seedOf(i)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			replay(t, seed)
+			logReplayOnFailure(t, seed)
 			target := newStoreTarget(t, seed)
 			h := sim.NewHistory(seed, target)
 			h.Generator.AllowDuplicateKeys = seed%2 == 1
@@ -144,14 +144,14 @@ func (s *storeTarget) apply(n int) error {
 
 func (s *storeTarget) checkRows(m *sim.Model) {
 	s.tb.Helper()
-	require.NoError(s.tb, s.settle())
+	require.NoError(s.tb, s.applyAll())
 	checkRows(s.tb, s.db, m, s, s.store)
 }
 
 func (s *storeTarget) applied() int { return int(s.store.Applied().Index) }
 
-// settle applies everything.
-func (s *storeTarget) settle() error { return s.apply(len(s.log)) }
+// applyAll applies everything.
+func (s *storeTarget) applyAll() error { return s.apply(len(s.log)) }
 
 func (s *storeTarget) Do(op evaluate.Op) (evaluate.Result, error) {
 	return s.do(context.Background(), op)
@@ -159,7 +159,7 @@ func (s *storeTarget) Do(op evaluate.Op) (evaluate.Result, error) {
 
 func (s *storeTarget) do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	if !sim.Writes(op) {
-		if err := s.settle(); err != nil {
+		if err := s.applyAll(); err != nil {
 			return evaluate.Result{}, err
 		}
 		if t, ok := op.(*evaluate.Txn); ok {
@@ -173,7 +173,7 @@ func (s *storeTarget) do(ctx context.Context, op evaluate.Op) (evaluate.Result, 
 		s.log = append(s.log, entry)
 	}
 	if errors.Is(err, evaluate.ErrDrain) {
-		if err := s.settle(); err != nil {
+		if err := s.applyAll(); err != nil {
 			return evaluate.Result{}, err
 		}
 		return s.do(ctx, op)
@@ -209,7 +209,7 @@ func (s *storeTarget) do(ctx context.Context, op evaluate.Op) (evaluate.Result, 
 }
 
 func (s *storeTarget) RangeStream(r *evaluate.Range) (evaluate.Result, error) {
-	if err := s.settle(); err != nil {
+	if err := s.applyAll(); err != nil {
 		return evaluate.Result{}, err
 	}
 	return sim.Collect(r, func(w *evaluate.Walk) (evaluate.Result, error) {
@@ -218,7 +218,7 @@ func (s *storeTarget) RangeStream(r *evaluate.Range) (evaluate.Result, error) {
 }
 
 func (s *storeTarget) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
-	if err := s.settle(); err != nil {
+	if err := s.applyAll(); err != nil {
 		return nil, err
 	}
 	var events []*mvccpb.Event
@@ -234,7 +234,7 @@ func (s *storeTarget) Previous(key []byte, revision int64) (*mvccpb.KeyValue, er
 }
 
 func (s *storeTarget) HashKV(revision int64) (uint32, error) {
-	if err := s.settle(); err != nil {
+	if err := s.applyAll(); err != nil {
 		return 0, err
 	}
 	hash, _, _, err := s.store.HashKV(context.Background(), revision)
@@ -242,7 +242,7 @@ func (s *storeTarget) HashKV(revision int64) (uint32, error) {
 }
 
 func (s *storeTarget) Revision() int64 {
-	if err := s.settle(); err != nil {
+	if err := s.applyAll(); err != nil {
 		s.tb.Error(err)
 	}
 	return s.store.Revision()
@@ -251,7 +251,7 @@ func (s *storeTarget) Revision() int64 {
 func (s *storeTarget) Compacted() int64 { return s.store.Compacted() }
 
 func (s *storeTarget) Leases() ([]int64, error) {
-	if err := s.settle(); err != nil {
+	if err := s.applyAll(); err != nil {
 		return nil, err
 	}
 	var ids []int64

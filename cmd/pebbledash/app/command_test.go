@@ -205,7 +205,7 @@ func TestExitCodes(t *testing.T) {
 }
 
 // A command must exit soon after a stop signal, even if its work hangs.
-func TestCommandEnds(t *testing.T) {
+func TestCommandStopTimeout(t *testing.T) {
 	c := clock.NewManual(time.Unix(0, 0))
 	ctx, cancel := context.WithCancel(t.Context())
 	stuck, ended := make(chan struct{}), make(chan error, 1)
@@ -257,7 +257,7 @@ func TestCommandReadsAFile(t *testing.T) {
 }
 
 // A member that has data ignores a --discovery flag left over from its first start. A new member rejects the flag.
-func TestOldMemberIgnoresDiscovery(t *testing.T) {
+func TestExistingMemberIgnoresDiscovery(t *testing.T) {
 	dir := t.TempDir()
 	start := func() (cfg *options.CompletedConfig, err error) {
 		run := func(_ context.Context, c *options.CompletedConfig) error {

@@ -36,13 +36,13 @@ func TestConfigurations(t *testing.T) {
 	certs := &pki{dir: t.TempDir()}
 	certs.issue(t, "server")
 	datadriven.RunTest(t, "testdata/configurations.txt", func(t *testing.T, d *datadriven.TestData) string {
-		s := newStage(t, certs.dir)
+		s := newMemberEnv(t, certs.dir)
 		var args, environ []string
 		switch d.Cmd {
 		case "flags":
-			args = strings.Split(s.set(d.Input), "\n")
+			args = strings.Split(s.expand(d.Input), "\n")
 		case "variables":
-			for line := range strings.SplitSeq(s.set(d.Input), "\n") {
+			for line := range strings.SplitSeq(s.expand(d.Input), "\n") {
 				if flag, ok := strings.CutPrefix(line, "-- "); ok {
 					args = append(args, flag)
 				} else {
@@ -51,27 +51,27 @@ func TestConfigurations(t *testing.T) {
 			}
 		case "file":
 			path := filepath.Join(t.TempDir(), "etcd.yml")
-			require.NoError(t, os.WriteFile(path, []byte(s.set(d.Input)), 0o600))
+			require.NoError(t, os.WriteFile(path, []byte(s.expand(d.Input)), 0o600))
 			args = []string{"--config-file=" + path}
 			s.names = append(s.names, path, "/etc/etcd.yml")
 		default:
 			d.Fatalf(t, "unknown command %q", d.Cmd)
 		}
-		return s.play(t, args, environ)
+		return s.runMember(t, args, environ)
 	})
 }
 
-// stage is the environment in which one member runs. It maps the placeholder paths and addresses in the script to
+// memberEnv is the environment in which one member runs. It maps the placeholder paths and addresses in the script to
 // real ones.
-type stage struct {
+type memberEnv struct {
 	// names holds pairs: each real value is followed by its placeholder.
 	names   []string
 	metrics string
 }
 
-func newStage(t *testing.T, certs string) *stage {
+func newMemberEnv(t *testing.T, certs string) *memberEnv {
 	t.Helper()
-	s := &stage{}
+	s := &memberEnv{}
 	script := []string{
 		"127.0.0.1:2379", "127.0.0.1:2381", "192.0.2.1:2379", "192.0.2.1:2380", "localhost:2379", "localhost:2380",
 	}
@@ -85,14 +85,14 @@ func newStage(t *testing.T, certs string) *stage {
 	return s
 }
 
-func (s *stage) set(script string) string {
+func (s *memberEnv) expand(script string) string {
 	backwards := slices.Clone(s.names)
 	slices.Reverse(backwards)
 	return strings.NewReplacer(backwards...).Replace(script)
 }
 
-// play starts the member, reports its flags and warnings, and stops it.
-func (s *stage) play(t *testing.T, args, environ []string) string {
+// runMember starts the member, reports its flags and warnings, and stops it.
+func (s *memberEnv) runMember(t *testing.T, args, environ []string) string {
 	t.Helper()
 	var log lockedBuffer
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -58,7 +58,7 @@ func TestHistoryCommands(t *testing.T) {
 			object, err := yaml.YAMLToJSON([]byte(d.Input))
 			require.NoError(t, err)
 			if !strings.Contains(d.Input, "example.com") {
-				object = stored(t, string(object))
+				object = encodeStored(t, string(object))
 			}
 			r, err := client.Put(t.Context(), d.CmdArgs[0].Key, string(object))
 			require.NoError(t, err)
@@ -113,7 +113,7 @@ func TestHistorySkipsCorruptMember(t *testing.T) {
 
 // If an object has aged out of the history, the commands report where the history begins.
 // They must not claim that the object never existed.
-func TestHistoryForgotten(t *testing.T) {
+func TestHistoryAgedOut(t *testing.T) {
 	_, addr := startSingle(t, "--history=false")
 	client := connect(t, nil, "http://"+addr)
 	const key = "/registry/configmaps/shop/settings"
@@ -135,7 +135,7 @@ func TestHistoryForgotten(t *testing.T) {
 }
 
 // The commands warn if results may be incomplete because a resource's history is off.
-func TestHistoryNotKept(t *testing.T) {
+func TestHistoryOffForResource(t *testing.T) {
 	_, addr := startSingle(t, "--history-retention=24h,secrets#0")
 	client := connect(t, nil, "http://"+addr)
 	for range 3 { // revisions 2 to 4
@@ -245,7 +245,7 @@ func TestHistoryShrinksBetweenPages(t *testing.T) {
 func TestDiffOfUnknownKind(t *testing.T) {
 	diff := func(store func(value []byte) []byte) string {
 		version := func(data string) *historypb.Version {
-			value := stored(t, `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"c"},"data":{"k":"`+data+`"}}`)
+			value := encodeStored(t, `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"c"},"data":{"k":"`+data+`"}}`)
 			return &historypb.Version{Key: []byte("c"), Revision: 2, Value: store(value)}
 		}
 		var out strings.Builder
@@ -254,7 +254,7 @@ func TestDiffOfUnknownKind(t *testing.T) {
 		return out.String()
 	}
 	require.NotContains(t, diff(slices.Clone), "may differ")
-	require.Contains(t, diff(func(value []byte) []byte { return storedUnknown(t, value) }), "may differ")
+	require.Contains(t, diff(func(value []byte) []byte { return withUnknownKind(t, value) }), "may differ")
 }
 
 // A diff gives one reason for each version that cannot be decoded.

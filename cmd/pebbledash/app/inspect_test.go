@@ -29,8 +29,8 @@ import (
 
 var protobufMagic = []byte("k8s\x00")
 
-// stored returns an object as kube-apiserver stores it.
-func stored(t *testing.T, text string) []byte {
+// encodeStored returns an object as kube-apiserver stores it.
+func encodeStored(t *testing.T, text string) []byte {
 	t.Helper()
 	obj, _, err := scheme.Codecs.UniversalDeserializer().Decode([]byte(text), nil, nil)
 	require.NoError(t, err)
@@ -40,8 +40,8 @@ func stored(t *testing.T, text string) []byte {
 	return b.Bytes()
 }
 
-// storedUnknown returns the stored object, relabelled as a kind that this binary does not know.
-func storedUnknown(t *testing.T, object []byte) []byte {
+// withUnknownKind returns the stored object, relabelled as a kind that this binary does not know.
+func withUnknownKind(t *testing.T, object []byte) []byte {
 	t.Helper()
 	var u runtime.Unknown
 	require.NoError(t, u.Unmarshal(bytes.TrimPrefix(object, protobufMagic)))
@@ -51,8 +51,8 @@ func storedUnknown(t *testing.T, object []byte) []byte {
 	return append(append([]byte{}, protobufMagic...), b...)
 }
 
-// inspected returns the data directory of a stopped member with sample data.
-func inspected(t *testing.T) string {
+// sampleDataDir returns the data directory of a stopped member with sample data.
+func sampleDataDir(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "data")
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
@@ -63,13 +63,13 @@ func inspected(t *testing.T) string {
 	})
 	require.NoError(t, err)
 	<-m.Ready()
-	pod := stored(t, `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p","namespace":"ns","labels":{"app":"x"}},
+	pod := encodeStored(t, `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p","namespace":"ns","labels":{"app":"x"}},
 		"spec":{"containers":[{"name":"c","image":"i:1"}],"nodeName":"n"}}`)
 	for _, op := range []evaluate.Op{
 		&evaluate.LeaseGrant{ID: 0x4d, TTL: 1000},
 		&evaluate.Put{Key: []byte("/registry/pods/ns/p"), Value: []byte("no object")},
 		&evaluate.Put{Key: []byte("/registry/pods/ns/p"), Value: pod},
-		&evaluate.Put{Key: []byte("/registry/new.k8s.io/n"), Value: storedUnknown(t, pod)},
+		&evaluate.Put{Key: []byte("/registry/new.k8s.io/n"), Value: withUnknownKind(t, pod)},
 		&evaluate.Put{Key: []byte("/registry/x.io/widgets/w"), Value: []byte(`{"apiVersion":"x.io/v1","kind":"Widget","spec":{"size":9007199254740993}}`)},
 		&evaluate.Put{Key: []byte("/registry/leases/l"), Value: []byte("held"), Lease: 0x4d},
 		&evaluate.Put{Key: []byte("bin\x01"), Value: []byte("\xff\x00")},
@@ -91,7 +91,7 @@ var volatile = regexp.MustCompile(`entries \d+ to \d+`)
 // TestInspect runs the commands in testdata/inspect.txt, and checks their output and exit codes. In that file, DIR
 // stands for a data directory.
 func TestInspect(t *testing.T) {
-	dir := inspected(t)
+	dir := sampleDataDir(t)
 	datadriven.RunTest(t, "testdata/inspect.txt", func(t *testing.T, d *datadriven.TestData) string {
 		t.Helper()
 		args := strings.Fields(strings.ReplaceAll(d.Input, "DIR", dir))
@@ -110,7 +110,7 @@ func TestInspect(t *testing.T) {
 }
 
 func TestInspectGroups(t *testing.T) {
-	dir := inspected(t)
+	dir := sampleDataDir(t)
 	code, stdout, stderr := runMain(t, nil, "groups", dir, "-w", "json")
 	require.Zero(t, code, stderr)
 	var r groupsReport
@@ -132,7 +132,7 @@ func TestInspectGroups(t *testing.T) {
 }
 
 func TestInspectDamage(t *testing.T) {
-	dir := inspected(t)
+	dir := sampleDataDir(t)
 	tables, err := filepath.Glob(filepath.Join(dir, "state", "*.sst"))
 	require.NoError(t, err)
 	for _, name := range tables {
@@ -145,11 +145,11 @@ func TestInspectDamage(t *testing.T) {
 }
 
 // "verify" counts the problems that it does not print.
-func TestVerifyHiddenDamage(t *testing.T) {
+func TestVerifyCountsUnprintedProblems(t *testing.T) {
 	// Each stray row belongs to a different unknown group or table, so each is one problem.
 	for database, label := range map[string]string{"state": "damaged: ", "history": "damaged: history: "} {
 		t.Run(database, func(t *testing.T) {
-			dir := inspected(t)
+			dir := sampleDataDir(t)
 			db, err := engine.Open(engine.Config{
 				Dir: filepath.Join(dir, database), EnableWAL: database == "history", CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
 				Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
@@ -169,7 +169,7 @@ func TestVerifyHiddenDamage(t *testing.T) {
 
 // If a member's log is damaged, "dump" still shows its state, and warns that writes may be missing.
 func TestDumpWithDamagedLog(t *testing.T) {
-	dir := inspected(t)
+	dir := sampleDataDir(t)
 	logs, err := filepath.Glob(filepath.Join(dir, "raft", "*"))
 	require.NoError(t, err)
 	content, err := os.ReadFile(logs[0])
@@ -193,7 +193,7 @@ func TestInspectPartialChange(t *testing.T) {
 		"core": {pods: complete},
 		"":     {core: decide, pods: complete},
 	} {
-		dir := inspected(t)
+		dir := sampleDataDir(t)
 		db := openState(t, dir)
 		for g, apply := range applied {
 			store, err := mvcc.Open(db, g)
@@ -235,7 +235,7 @@ func (closedPipe) Write([]byte) (int, error) {
 }
 
 func TestInspectBrokenPipe(t *testing.T) {
-	dir := inspected(t)
+	dir := sampleDataDir(t)
 	for _, args := range [][]string{{"dump", dir}, {"dump", dir, "-w", "table"}, {"history", dir, "bad"}, {"groups", dir}, {"verify", dir}} {
 		var errs bytes.Buffer
 		require.Zero(t, Main(t.Context(), args, nil, io.Writer(closedPipe{}), &errs), errs.String())

@@ -43,7 +43,7 @@ func startSingle(t *testing.T, args ...string) (p *process, addr string) {
 	at := freeAddresses(t, 2)
 	p = start(t, nil, append(args, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],
 		"--listen-peer-urls=http://"+at[1], "--initial-advertise-peer-urls=http://"+at[1])...)
-	p.ready(t)
+	p.waitReady(t)
 	return p, at[0]
 }
 
@@ -85,8 +85,8 @@ func start(t *testing.T, resolver *net.Resolver, args ...string) *process {
 	return p
 }
 
-// ready waits until the member serves clients.
-func (p *process) ready(t *testing.T) {
+// waitReady waits until the member serves clients.
+func (p *process) waitReady(t *testing.T) {
 	t.Helper()
 	deadline := time.After(time.Minute)
 	for !strings.Contains(p.log.String(), "ready to serve client requests") {
@@ -148,7 +148,7 @@ func TestInitialCorruptCheck(t *testing.T) {
 	}
 	t.Run("ready", func(t *testing.T) {
 		p := start(t, nil, args...)
-		p.ready(t)
+		p.waitReady(t)
 		before, _, _ := strings.Cut(p.log.String(), "ready to serve client requests")
 		require.Contains(t, before, "compared this member's data")
 
@@ -197,7 +197,7 @@ func TestPlainTextAndTLSOnOneAddress(t *testing.T) {
 	at := freeAddresses(t, 2)
 	start(t, nil, "--data-dir="+t.TempDir(), "--cert-file="+certs.path("server.crt"), "--key-file="+certs.path("server.key"),
 		"--listen-client-urls=http://"+at[0]+",https://"+at[0], "--advertise-client-urls=http://"+at[0]+",https://"+at[0],
-		"--listen-peer-urls=http://"+at[1], "--initial-advertise-peer-urls=http://"+at[1]).ready(t)
+		"--listen-peer-urls=http://"+at[1], "--initial-advertise-peer-urls=http://"+at[1]).waitReady(t)
 	config := &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{pair}}
 	for _, url := range []string{"http://" + at[0], "https://" + at[0]} {
 		client := connect(t, config, url)
@@ -252,7 +252,7 @@ func TestUnixPeers(t *testing.T) {
 			"--listen-peer-urls="+peer, "--initial-advertise-peer-urls="+peer, "--initial-cluster="+strings.Join(cluster, ",")))
 	}
 	for _, m := range members {
-		m.ready(t)
+		m.waitReady(t)
 	}
 	requireCluster(t, []string{"m1", "m2", "m3"}, clients...)
 }
@@ -279,7 +279,7 @@ func TestDiscoveryInDNS(t *testing.T) {
 					"--listen-peer-urls="+c.scheme+"://"+peers[i], "--initial-advertise-peer-urls="+c.scheme+"://"+peers[i])...))
 			}
 			for _, m := range members {
-				m.ready(t)
+				m.waitReady(t)
 			}
 			requireCluster(t, []string{"m1", "m2", "m3"}, clients...)
 		})
@@ -313,7 +313,7 @@ func systemCertificate(t *testing.T) *pki {
 	certs := &pki{dir: t.TempDir()}
 	domainCert.Do(func() {
 		t.Setenv("GODEBUG", "x509usefallbackroots=1")
-		x509.SetFallbackRoots(trust(certs.issue(t, "domain", "example.test")))
+		x509.SetFallbackRoots(certPool(certs.issue(t, "domain", "example.test")))
 		var err, other error
 		domainCert.cert, err = os.ReadFile(certs.path("domain.crt"))
 		domainCert.key, other = os.ReadFile(certs.path("domain.key"))
@@ -386,7 +386,7 @@ func TestDiscoveryService(t *testing.T) {
 	}
 	members := []*process{member(0, "m1", "new"), member(1, "m2", "new"), member(2, "m3", "new")}
 	for _, m := range members {
-		m.ready(t)
+		m.waitReady(t)
 	}
 	requireCluster(t, []string{"m1", "m2", "m3"}, clients[:3]...)
 

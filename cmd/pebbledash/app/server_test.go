@@ -91,8 +91,8 @@ func (b *lockedBuffer) String() string {
 	return b.b.String()
 }
 
-// running is a server started by startServer.
-type running struct {
+// runningServer is a server started by startServer.
+type runningServer struct {
 	server *fakeServer
 	log    *lockedBuffer
 	notify *net.UnixConn
@@ -102,8 +102,8 @@ type running struct {
 	cfg    *options.CompletedConfig
 }
 
-// notified returns the next message that the server sends to the service manager.
-func (r *running) notified(t *testing.T) string {
+// nextNotification returns the next message that the server sends to the service manager.
+func (r *runningServer) nextNotification(t *testing.T) string {
 	t.Helper()
 	b := make([]byte, 100)
 	n, err := r.notify.Read(b)
@@ -124,14 +124,14 @@ func testConfig(t *testing.T, args ...string) *options.CompletedConfig {
 	return cfg
 }
 
-func startServer(t *testing.T, cfg *options.CompletedConfig) *running {
+func startServer(t *testing.T, cfg *options.CompletedConfig) *runningServer {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "notify")
 	notify, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
 	require.NoError(t, err)
 	t.Cleanup(func() { notify.Close() })
 
-	r := &running{log: &lockedBuffer{}, notify: notify, clock: clock.NewManual(time.Unix(0, 0)), done: make(chan error, 1), cfg: cfg}
+	r := &runningServer{log: &lockedBuffer{}, notify: notify, clock: clock.NewManual(time.Unix(0, 0)), done: make(chan error, 1), cfg: cfg}
 	opened := make(chan *fakeServer, 1)
 	rr := runner{
 		logClock: stoppedClock(),
@@ -159,7 +159,7 @@ func TestRun(t *testing.T) {
 	r := startServer(t, testConfig(t, "--max-wals=1"))
 	require.NotContains(t, r.log.String(), readyLine)
 	close(r.server.ready)
-	require.Equal(t, "READY=1", r.notified(t))
+	require.Equal(t, "READY=1", r.nextNotification(t))
 	require.Contains(t, r.log.String(), " INFO  "+readyLine+"\n")
 	require.Contains(t, r.log.String(), `WARN  configuration  warning="--max-wals has no effect: `)
 	require.Contains(t, r.log.String(), "WARN  found no member data: starting a new, empty store")
@@ -180,7 +180,7 @@ func TestRun(t *testing.T) {
 	require.Equal(t, os.FileMode(0o700), info.Mode().Perm())
 
 	r.cancel()
-	require.Equal(t, "STOPPING=1", r.notified(t))
+	require.Equal(t, "STOPPING=1", r.nextNotification(t))
 	require.NoError(t, <-r.done)
 	require.True(t, strings.HasSuffix(r.log.String(), " INFO  stopped\n"))
 	_, err = net.Dial("tcp", address)
@@ -190,7 +190,7 @@ func TestRun(t *testing.T) {
 func TestRunStopsBeforeReady(t *testing.T) {
 	r := startServer(t, testConfig(t))
 	r.cancel()
-	require.Equal(t, "STOPPING=1", r.notified(t))
+	require.Equal(t, "STOPPING=1", r.nextNotification(t))
 	require.NoError(t, <-r.done)
 	require.NotContains(t, r.log.String(), readyLine)
 }
@@ -235,7 +235,7 @@ func TestStopWithHangingCertReload(t *testing.T) {
 	})
 }
 
-func TestRunFailsOfAFullDisk(t *testing.T) {
+func TestRunFailsOnFullDisk(t *testing.T) {
 	r := startServer(t, testConfig(t))
 	full := &os.PathError{Op: "write", Path: "x", Err: syscall.ENOSPC}
 	r.server.stopErr = full
@@ -245,7 +245,7 @@ func TestRunFailsOfAFullDisk(t *testing.T) {
 }
 
 // The advice to check ownership is added only to permission errors that concern the data directory.
-func TestRemedyOfMissingRights(t *testing.T) {
+func TestPermissionErrorAdvice(t *testing.T) {
 	for path, helps := range map[string]bool{"/a/data/x": true, "/a/data": true, "/a": true, "/a/data-keys": false, "/etc/key.pem": false} {
 		err := fmt.Errorf("cannot start: %w", &os.PathError{Op: "open", Path: path, Err: syscall.EACCES})
 		require.Equal(t, helps, strings.Contains(withRemedy(err, "/a/data").Error(), "the directory's owner"), path)
@@ -334,7 +334,7 @@ func TestRunListeners(t *testing.T) {
 	require.NotNil(t, env.PeerDialTLS)
 	require.Contains(t, r.log.String(), "listening for other members")
 	close(r.server.ready)
-	require.Equal(t, "READY=1", r.notified(t))
+	require.Equal(t, "READY=1", r.nextNotification(t))
 	require.Contains(t, r.log.String(), "group=pods")
 
 	all := slices.Concat(env.ClientListeners, env.GroupListeners, env.PeerListeners, env.MetricsListeners)

@@ -187,7 +187,7 @@ func TestRestoreWithMixedPaths(t *testing.T) {
 }
 
 // A restore that cannot use --data-dir must not change anything there.
-func TestRestoreLeavesOthersAlone(t *testing.T) {
+func TestRestoreLeavesUnusableDataDirUnchanged(t *testing.T) {
 	path, dir := snapshotOf36(t), t.TempDir()
 	restore := func(to string) string {
 		_, _, stderr := runMain(t, nil, "snapshot", "restore", path, "--data-dir="+dir+to)

@@ -75,8 +75,8 @@ func (p *pki) issue(t *testing.T, name string, hosts ...string) tls.Certificate 
 	return cert
 }
 
-// greet connects to address, and returns the certificate that the server presents.
-func greet(t *testing.T, address string, client *tls.Config) (*x509.Certificate, error) {
+// fetchServerCert connects to address, and returns the certificate that the server presents.
+func fetchServerCert(t *testing.T, address string, client *tls.Config) (*x509.Certificate, error) {
 	t.Helper()
 	conn, err := tls.Dial("tcp", address, client)
 	if err != nil {
@@ -91,7 +91,7 @@ func greet(t *testing.T, address string, client *tls.Config) (*x509.Certificate,
 	return conn.ConnectionState().PeerCertificates[0], nil
 }
 
-func trust(certs ...tls.Certificate) *x509.CertPool {
+func certPool(certs ...tls.Certificate) *x509.CertPool {
 	pool := x509.NewCertPool()
 	for _, c := range certs {
 		pool.AddCert(c.Leaf)
@@ -99,7 +99,7 @@ func trust(certs ...tls.Certificate) *x509.CertPool {
 	return pool
 }
 
-const soon, often = 20 * time.Second, 5 * time.Millisecond
+const eventuallyTimeout, eventuallyTick = 20 * time.Second, 5 * time.Millisecond
 
 func TestTLS(t *testing.T) {
 	p := &pki{dir: t.TempDir()}
@@ -110,30 +110,30 @@ func TestTLS(t *testing.T) {
 		"--client-cert-auth", "--trusted-ca-file="+p.path("alice.crt"),
 	))
 	address := r.server.env.ClientListeners[0].Addr().String()
-	client := &tls.Config{RootCAs: trust(old), Certificates: []tls.Certificate{alice}, NextProtos: []string{"h2"}}
+	client := &tls.Config{RootCAs: certPool(old), Certificates: []tls.Certificate{alice}, NextProtos: []string{"h2"}}
 
-	_, err := greet(t, address, client)
+	_, err := fetchServerCert(t, address, client)
 	require.NoError(t, err)
-	_, err = greet(t, address, &tls.Config{RootCAs: trust(old)})
+	_, err = fetchServerCert(t, address, &tls.Config{RootCAs: certPool(old)})
 	require.ErrorContains(t, err, "certificate required")
 
 	// Renew the server's certificate, and then replace the CA. The server must then refuse clients of the old CA.
 	renewed := p.issue(t, "server")
-	client.RootCAs = trust(old, renewed)
+	client.RootCAs = certPool(old, renewed)
 	require.Eventually(t, func() bool {
-		got, err := greet(t, address, client)
+		got, err := fetchServerCert(t, address, client)
 		require.NoError(t, err)
 		return got.SerialNumber.Cmp(renewed.Leaf.SerialNumber) == 0
-	}, soon, often)
+	}, eventuallyTimeout, eventuallyTick)
 	bob := p.issue(t, "bob")
 	p.write(t, "alice.crt", &pem.Block{Type: "CERTIFICATE", Bytes: bob.Certificate[0]})
 	require.Eventually(t, func() bool {
 		r.clock.Advance(time.Minute)
-		_, err := greet(t, address, client)
+		_, err := fetchServerCert(t, address, client)
 		return err != nil
-	}, soon, often)
+	}, eventuallyTimeout, eventuallyTick)
 	client.Certificates = []tls.Certificate{bob}
-	_, err = greet(t, address, client)
+	_, err = fetchServerCert(t, address, client)
 	require.NoError(t, err)
 	require.Contains(t, r.log.String(), "reloaded certificates after their file changed")
 
@@ -160,11 +160,11 @@ func TestPeerTLS(t *testing.T) {
 		"--peer-client-cert-auth", "--peer-trusted-ca-file="+p.path("ca.crt"),
 	))
 	address, dial := r.server.env.PeerListeners[0].Addr().String(), r.server.env.PeerDialTLS
-	_, err := greet(t, address, dial())
+	_, err := fetchServerCert(t, address, dial())
 	require.NoError(t, err)
-	_, err = greet(t, address, &tls.Config{RootCAs: trust(cert)})
+	_, err = fetchServerCert(t, address, &tls.Config{RootCAs: certPool(cert)})
 	require.Error(t, err, "a member without a certificate is refused")
-	_, err = greet(t, address, &tls.Config{RootCAs: trust(cert), Certificates: []tls.Certificate{mallory}})
+	_, err = fetchServerCert(t, address, &tls.Config{RootCAs: certPool(cert), Certificates: []tls.Certificate{mallory}})
 	require.Error(t, err, "a certificate from another CA is refused")
 
 	// The dialing side verifies the server.
@@ -177,7 +177,7 @@ func TestPeerTLS(t *testing.T) {
 			conn.Close()
 		}
 	}()
-	_, err = greet(t, ls[0].Addr().String(), dial())
+	_, err = fetchServerCert(t, ls[0].Addr().String(), dial())
 	require.ErrorContains(t, err, "signed by unknown authority")
 
 	// Add the new CA first, and then replace the certificate. Both the listener and the dialer must reload the files.
@@ -190,9 +190,9 @@ func TestPeerTLS(t *testing.T) {
 	}
 	require.Eventually(t, func() bool {
 		r.clock.Advance(time.Minute)
-		got, err := greet(t, address, dial())
+		got, err := fetchServerCert(t, address, dial())
 		return err == nil && got.Subject.CommonName == "renewed"
-	}, soon, often)
+	}, eventuallyTimeout, eventuallyTick)
 	shown, err := dial().GetClientCertificate(nil)
 	require.NoError(t, err)
 	require.Equal(t, renewed.Certificate, shown.Certificate)
@@ -215,7 +215,7 @@ func TestTLSProtocols(t *testing.T) {
 				conn.Close()
 			}
 		}()
-		conn, err := tls.Dial("tcp", ls[0].Addr().String(), &tls.Config{RootCAs: trust(cert), NextProtos: []string{proto}})
+		conn, err := tls.Dial("tcp", ls[0].Addr().String(), &tls.Config{RootCAs: certPool(cert), NextProtos: []string{proto}})
 		require.NoError(t, err)
 		require.Equal(t, proto, conn.ConnectionState().NegotiatedProtocol)
 		conn.Close()
@@ -233,14 +233,14 @@ func TestAutoTLS(t *testing.T) {
 		pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "fixtures/client/cert.pem"), filepath.Join(dir, "fixtures/client/key.pem"))
 		require.NoError(t, err)
 		for _, host := range []string{"127.0.0.1", "a.example"} {
-			got, err := greet(t, r.server.env.ClientListeners[0].Addr().String(), &tls.Config{
-				RootCAs: trust(pair), ServerName: host,
+			got, err := fetchServerCert(t, r.server.env.ClientListeners[0].Addr().String(), &tls.Config{
+				RootCAs: certPool(pair), ServerName: host,
 				Time: func() time.Time { return time.Unix(3600, 0) }, // The server's manual clock is near 0.
 			})
 			require.NoError(t, err)
 			require.True(t, got.Equal(pair.Leaf))
 		}
-		got, err := greet(t, r.server.env.PeerListeners[0].Addr().String(), r.server.env.PeerDialTLS())
+		got, err := fetchServerCert(t, r.server.env.PeerListeners[0].Addr().String(), r.server.env.PeerDialTLS())
 		require.NoError(t, err)
 		require.False(t, got.Equal(pair.Leaf), "peers must use a different certificate")
 		r.cancel()

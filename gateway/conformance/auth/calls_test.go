@@ -35,20 +35,20 @@ func unary[Resp any, P interface {
 	return call{method, func(ctx context.Context, conn *grpc.ClientConn) string {
 		resp := P(new(Resp))
 		if err := conn.Invoke(ctx, method, req, resp); err != nil {
-			return failed(err)
+			return formatError(err)
 		}
 		return show(resp)
 	}}
 }
 
-// quiet is like unary, but shows only whether the call succeeded.
-func quiet[Resp any, P interface {
+// unaryStatusOnly is like unary, but shows only whether the call succeeded.
+func unaryStatusOnly[Resp any, P interface {
 	*Resp
 	proto.Message
 }](method string, req proto.Message) call {
 	return call{method, func(ctx context.Context, conn *grpc.ClientConn) string {
 		if err := conn.Invoke(ctx, method, req, P(new(Resp))); err != nil {
-			return failed(err)
+			return formatError(err)
 		}
 		return "OK"
 	}}
@@ -64,33 +64,33 @@ func streaming[Resp any, P interface {
 		defer cancel()
 		stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
 		if err != nil {
-			return failed(err)
+			return formatError(err)
 		}
 		for _, req := range reqs {
 			if err := stream.SendMsg(req); err != nil && !errors.Is(err, io.EOF) {
-				return failed(err)
+				return formatError(err)
 			}
 		}
 		if method == pb.Maintenance_Snapshot_FullMethodName {
 			if err := stream.CloseSend(); err != nil { // The server handles the request only after CloseSend.
-				return failed(err)
+				return formatError(err)
 			}
 		}
 		resp := P(new(Resp))
 		if err := stream.RecvMsg(resp); err != nil {
-			return failed(err)
+			return formatError(err)
 		}
 		return render(resp)
 	}}
 }
 
-func failed(err error) string {
+func formatError(err error) string {
 	s, _ := status.FromError(err)
 	return fmt.Sprintf("%s: %s", s.Code(), s.Message())
 }
 
-// differing lists the response fields whose values differ from run to run.
-var differing = []string{"clusterId", "memberId", "raftTerm", "ID", "TTL"}
+// volatileFields lists the response fields whose values differ from run to run.
+var volatileFields = []string{"clusterId", "memberId", "raftTerm", "ID", "TTL"}
 
 // show formats a response as one line: its revision, and the other fields as JSON.
 func show(m proto.Message) string {
@@ -110,13 +110,13 @@ func show(m proto.Message) string {
 	if _, ok := fields["token"]; ok {
 		fields["token"] = "<token>"
 	}
-	for _, f := range differing {
+	for _, f := range volatileFields {
 		delete(fields, f)
 	}
 	if len(fields) == 0 {
 		return out
 	}
-	text(fields)
+	decodeBase64(fields)
 	b, err = json.Marshal(fields)
 	if err != nil {
 		panic(err)
@@ -124,12 +124,12 @@ func show(m proto.Message) string {
 	return out + " " + strings.ReplaceAll(string(b), `"`, "")
 }
 
-// text decodes the base64 keys and values in v, in place.
-func text(v any) {
+// decodeBase64 decodes the base64 keys and values in v, in place.
+func decodeBase64(v any) {
 	switch v := v.(type) {
 	case []any:
 		for _, e := range v {
-			text(e)
+			decodeBase64(e)
 		}
 	case map[string]any:
 		for name, e := range v {
@@ -140,12 +140,12 @@ func text(v any) {
 				}
 				v[name] = strings.ReplaceAll(string(b), fromKey, "0x00")
 			}
-			text(e)
+			decodeBase64(e)
 		}
 	}
 }
 
-func watchAnswer(r *pb.WatchResponse) string {
+func formatWatchResponse(r *pb.WatchResponse) string {
 	out := fmt.Sprintf("OK rev=%d created=%t", r.Header.Revision, r.Created)
 	if r.Canceled {
 		out += " canceled " + r.CancelReason
@@ -187,7 +187,7 @@ func txn(success ...proto.Message) *pb.TxnRequest {
 	return r
 }
 
-func or(r *pb.TxnRequest, failure ...proto.Message) *pb.TxnRequest {
+func withElse(r *pb.TxnRequest, failure ...proto.Message) *pb.TxnRequest {
 	r.Failure = txn(failure...).Success
 	return r
 }
@@ -205,8 +205,8 @@ func watch(key, end string) *pb.WatchRequest {
 	}}
 }
 
-func watching(key, end string) call {
-	return streaming(pb.Watch_Watch_FullMethodName, watchAnswer, watch(key, end))
+func watchCall(key, end string) call {
+	return streaming(pb.Watch_Watch_FullMethodName, formatWatchResponse, watch(key, end))
 }
 
 func permission(role, key, end string, what authpb.Permission_Type) *pb.AuthRoleGrantPermissionRequest {
@@ -215,17 +215,17 @@ func permission(role, key, end string, what authpb.Permission_Type) *pb.AuthRole
 	}
 }
 
-func ranged(r *pb.RangeRequest, change func(*pb.RangeRequest)) call {
+func rangeCall(r *pb.RangeRequest, change func(*pb.RangeRequest)) call {
 	change(r)
 	return unary[pb.RangeResponse](pb.KV_Range_FullMethodName, r)
 }
 
-// streamed returns a RangeStream call. The call's output has all responses, and the error if there is one.
-func streamed(r *pb.RangeRequest) call {
+// rangeStreamCall returns a RangeStream call. The call's output has all responses, and the error if there is one.
+func rangeStreamCall(r *pb.RangeRequest) call {
 	return call{pb.KV_RangeStream_FullMethodName, func(ctx context.Context, conn *grpc.ClientConn) string {
 		stream, err := pb.NewKVClient(conn).RangeStream(ctx, r)
 		if err != nil {
-			return failed(err)
+			return formatError(err)
 		}
 		var out []string
 		for {
@@ -234,14 +234,14 @@ func streamed(r *pb.RangeRequest) call {
 				return strings.Join(out, " ")
 			}
 			if err != nil {
-				return strings.Join(append(out, failed(err)), " ")
+				return strings.Join(append(out, formatError(err)), " ")
 			}
 			out = append(out, show(resp.RangeResponse))
 		}
 	}}
 }
 
-func transacted(r *pb.TxnRequest) call {
+func txnCall(r *pb.TxnRequest) call {
 	return unary[pb.TxnResponse](pb.KV_Txn_FullMethodName, r)
 }
 
@@ -260,11 +260,11 @@ var calls = map[string]call{
 	"get-nothing":       unary[pb.RangeResponse](pb.KV_Range_FullMethodName, get("", "")),
 	"get-b-to-b":        unary[pb.RangeResponse](pb.KV_Range_FullMethodName, get("b", "b")),
 	"get-c-to-a":        unary[pb.RangeResponse](pb.KV_Range_FullMethodName, get("c", "a")),
-	"get-serializable":  ranged(get("a", ""), func(r *pb.RangeRequest) { r.Serializable = true }),
-	"count-a-to-e":      ranged(get("a", "e"), func(r *pb.RangeRequest) { r.CountOnly = true }),
-	"get-compacted":     ranged(get("a", ""), func(r *pb.RangeRequest) { r.Revision = 1 }),
-	"stream-a-to-d":     streamed(get("a", "d")),
-	"stream-all":        streamed(get(fromKey, fromKey)),
+	"get-serializable":  rangeCall(get("a", ""), func(r *pb.RangeRequest) { r.Serializable = true }),
+	"count-a-to-e":      rangeCall(get("a", "e"), func(r *pb.RangeRequest) { r.CountOnly = true }),
+	"get-compacted":     rangeCall(get("a", ""), func(r *pb.RangeRequest) { r.Revision = 1 }),
+	"stream-a-to-d":     rangeStreamCall(get("a", "d")),
+	"stream-all":        rangeStreamCall(get(fromKey, fromKey)),
 	"put-b":             unary[pb.PutResponse](pb.KV_Put_FullMethodName, put("b", 0)),
 	"put-b-before":      unary[pb.PutResponse](pb.KV_Put_FullMethodName, &pb.PutRequest{Key: []byte("b"), PrevKv: true}),
 	"put-l-before":      unary[pb.PutResponse](pb.KV_Put_FullMethodName, &pb.PutRequest{Key: []byte("l"), PrevKv: true}),
@@ -278,59 +278,59 @@ var calls = map[string]call{
 	"del-b-to-c":        unary[pb.DeleteRangeResponse](pb.KV_DeleteRange_FullMethodName, del("b", "c")),
 	"del-from-m":        unary[pb.DeleteRangeResponse](pb.KV_DeleteRange_FullMethodName, del("m", fromKey)),
 	"del-a-to-c":        unary[pb.DeleteRangeResponse](pb.KV_DeleteRange_FullMethodName, del("a", "c")),
-	"txn-empty":         transacted(txn()),
-	"txn-get":           transacted(txn(get("a", ""))),
-	"txn-get-two":       transacted(txn(get("a", ""), get("d", ""))),
-	"txn-if-a":          transacted(exists("a", "")),
-	"txn-if-d":          transacted(exists("d", "")),
-	"txn-if-range":      transacted(exists("a", "e")),
-	"txn-put":           transacted(txn(put("b", 0))),
-	"txn-else-put":      transacted(or(txn(get("a", "")), put("b", 0))),
-	"txn-put-leased-a":  transacted(txn(put("b", 7))),
-	"txn-put-before":    transacted(txn(&pb.PutRequest{Key: []byte("b"), PrevKv: true})),
-	"txn-del":           transacted(txn(del("b", ""))),
-	"txn-del-before":    transacted(txn(&pb.DeleteRangeRequest{Key: []byte("b"), PrevKv: true})),
-	"txn-nested-get":    transacted(txn(txn(get("a", "")))),
-	"txn-nested-if-d":   transacted(txn(exists("d", ""))),
-	"txn-nested-else":   transacted(txn(or(txn(get("a", "")), put("b", 0)))),
-	"txn-nested-put-l":  transacted(txn(txn(put("l", 0)))),
-	"compact":           quiet[pb.CompactionResponse](pb.KV_Compact_FullMethodName, &pb.CompactionRequest{Revision: 2}),
+	"txn-empty":         txnCall(txn()),
+	"txn-get":           txnCall(txn(get("a", ""))),
+	"txn-get-two":       txnCall(txn(get("a", ""), get("d", ""))),
+	"txn-if-a":          txnCall(exists("a", "")),
+	"txn-if-d":          txnCall(exists("d", "")),
+	"txn-if-range":      txnCall(exists("a", "e")),
+	"txn-put":           txnCall(txn(put("b", 0))),
+	"txn-else-put":      txnCall(withElse(txn(get("a", "")), put("b", 0))),
+	"txn-put-leased-a":  txnCall(txn(put("b", 7))),
+	"txn-put-before":    txnCall(txn(&pb.PutRequest{Key: []byte("b"), PrevKv: true})),
+	"txn-del":           txnCall(txn(del("b", ""))),
+	"txn-del-before":    txnCall(txn(&pb.DeleteRangeRequest{Key: []byte("b"), PrevKv: true})),
+	"txn-nested-get":    txnCall(txn(txn(get("a", "")))),
+	"txn-nested-if-d":   txnCall(txn(exists("d", ""))),
+	"txn-nested-else":   txnCall(txn(withElse(txn(get("a", "")), put("b", 0)))),
+	"txn-nested-put-l":  txnCall(txn(txn(put("l", 0)))),
+	"compact":           unaryStatusOnly[pb.CompactionResponse](pb.KV_Compact_FullMethodName, &pb.CompactionRequest{Revision: 2}),
 	"lease-grant":       unary[pb.LeaseGrantResponse](pb.Lease_LeaseGrant_FullMethodName, &pb.LeaseGrantRequest{TTL: 1000}),
 	"lease-grant-long":  unary[pb.LeaseGrantResponse](pb.Lease_LeaseGrant_FullMethodName, &pb.LeaseGrantRequest{TTL: 1 << 60}),
 	"lease-time-a":      unary[pb.LeaseTimeToLiveResponse](pb.Lease_LeaseTimeToLive_FullMethodName, &pb.LeaseTimeToLiveRequest{ID: 7}),
 	"lease-keys-a":      unary[pb.LeaseTimeToLiveResponse](pb.Lease_LeaseTimeToLive_FullMethodName, &pb.LeaseTimeToLiveRequest{ID: 7, Keys: true}),
 	"lease-keys-k":      unary[pb.LeaseTimeToLiveResponse](pb.Lease_LeaseTimeToLive_FullMethodName, &pb.LeaseTimeToLiveRequest{ID: 8, Keys: true}),
 	"lease-keys-none":   unary[pb.LeaseTimeToLiveResponse](pb.Lease_LeaseTimeToLive_FullMethodName, &pb.LeaseTimeToLiveRequest{ID: 99, Keys: true}),
-	"lease-list":        quiet[pb.LeaseLeasesResponse](pb.Lease_LeaseLeases_FullMethodName, &pb.LeaseLeasesRequest{}),
-	"lease-keep-a":      keeping(7),
-	"lease-keep-k":      keeping(8),
-	"lease-keep-none":   keeping(99),
+	"lease-list":        unaryStatusOnly[pb.LeaseLeasesResponse](pb.Lease_LeaseLeases_FullMethodName, &pb.LeaseLeasesRequest{}),
+	"lease-keep-a":      keepAliveCall(7),
+	"lease-keep-k":      keepAliveCall(8),
+	"lease-keep-none":   keepAliveCall(99),
 	"lease-revoke-a":    unary[pb.LeaseRevokeResponse](pb.Lease_LeaseRevoke_FullMethodName, &pb.LeaseRevokeRequest{ID: 7}),
 	"lease-revoke-k":    unary[pb.LeaseRevokeResponse](pb.Lease_LeaseRevoke_FullMethodName, &pb.LeaseRevokeRequest{ID: 8}),
 	"lease-revoke-none": unary[pb.LeaseRevokeResponse](pb.Lease_LeaseRevoke_FullMethodName, &pb.LeaseRevokeRequest{ID: 99}),
-	"watch-a":           watching("a", ""),
-	"watch-a-to-d":      watching("a", "d"),
-	"watch-a-to-e":      watching("a", "e"),
-	"watch-from-k":      watching("k", fromKey),
-	"watch-all":         watching("", fromKey),
-	"watch-nothing":     watching("c", "b"),
+	"watch-a":           watchCall("a", ""),
+	"watch-a-to-d":      watchCall("a", "d"),
+	"watch-a-to-e":      watchCall("a", "e"),
+	"watch-from-k":      watchCall("k", fromKey),
+	"watch-all":         watchCall("", fromKey),
+	"watch-nothing":     watchCall("c", "b"),
 
-	"member-list":        quiet[pb.MemberListResponse](pb.Cluster_MemberList_FullMethodName, &pb.MemberListRequest{}),
-	"member-list-now":    quiet[pb.MemberListResponse](pb.Cluster_MemberList_FullMethodName, &pb.MemberListRequest{Linearizable: true}),
-	"member-add-bad":     quiet[pb.MemberAddResponse](pb.Cluster_MemberAdd_FullMethodName, &pb.MemberAddRequest{PeerURLs: []string{"x"}}),
-	"member-add":         forOthers(quiet[pb.MemberAddResponse](pb.Cluster_MemberAdd_FullMethodName, &pb.MemberAddRequest{PeerURLs: []string{"http://127.0.0.1:1"}})),
-	"member-remove":      quiet[pb.MemberRemoveResponse](pb.Cluster_MemberRemove_FullMethodName, &pb.MemberRemoveRequest{ID: 1}),
-	"member-update":      quiet[pb.MemberUpdateResponse](pb.Cluster_MemberUpdate_FullMethodName, &pb.MemberUpdateRequest{ID: 1, PeerURLs: []string{"http://127.0.0.1:1"}}),
-	"member-promote":     quiet[pb.MemberPromoteResponse](pb.Cluster_MemberPromote_FullMethodName, &pb.MemberPromoteRequest{ID: 1}),
-	"alarm-get":          quiet[pb.AlarmResponse](pb.Maintenance_Alarm_FullMethodName, &pb.AlarmRequest{}),
-	"alarm-disarm":       quiet[pb.AlarmResponse](pb.Maintenance_Alarm_FullMethodName, &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, Alarm: pb.AlarmType_NOSPACE}),
-	"status":             quiet[pb.StatusResponse](pb.Maintenance_Status_FullMethodName, &pb.StatusRequest{}),
-	"defragment":         quiet[pb.DefragmentResponse](pb.Maintenance_Defragment_FullMethodName, &pb.DefragmentRequest{}),
-	"hash":               quiet[pb.HashResponse](pb.Maintenance_Hash_FullMethodName, &pb.HashRequest{}),
-	"hash-kv":            quiet[pb.HashKVResponse](pb.Maintenance_HashKV_FullMethodName, &pb.HashKVRequest{}),
+	"member-list":        unaryStatusOnly[pb.MemberListResponse](pb.Cluster_MemberList_FullMethodName, &pb.MemberListRequest{}),
+	"member-list-now":    unaryStatusOnly[pb.MemberListResponse](pb.Cluster_MemberList_FullMethodName, &pb.MemberListRequest{Linearizable: true}),
+	"member-add-bad":     unaryStatusOnly[pb.MemberAddResponse](pb.Cluster_MemberAdd_FullMethodName, &pb.MemberAddRequest{PeerURLs: []string{"x"}}),
+	"member-add":         skipForRoot(unaryStatusOnly[pb.MemberAddResponse](pb.Cluster_MemberAdd_FullMethodName, &pb.MemberAddRequest{PeerURLs: []string{"http://127.0.0.1:1"}})),
+	"member-remove":      unaryStatusOnly[pb.MemberRemoveResponse](pb.Cluster_MemberRemove_FullMethodName, &pb.MemberRemoveRequest{ID: 1}),
+	"member-update":      unaryStatusOnly[pb.MemberUpdateResponse](pb.Cluster_MemberUpdate_FullMethodName, &pb.MemberUpdateRequest{ID: 1, PeerURLs: []string{"http://127.0.0.1:1"}}),
+	"member-promote":     unaryStatusOnly[pb.MemberPromoteResponse](pb.Cluster_MemberPromote_FullMethodName, &pb.MemberPromoteRequest{ID: 1}),
+	"alarm-get":          unaryStatusOnly[pb.AlarmResponse](pb.Maintenance_Alarm_FullMethodName, &pb.AlarmRequest{}),
+	"alarm-disarm":       unaryStatusOnly[pb.AlarmResponse](pb.Maintenance_Alarm_FullMethodName, &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, Alarm: pb.AlarmType_NOSPACE}),
+	"status":             unaryStatusOnly[pb.StatusResponse](pb.Maintenance_Status_FullMethodName, &pb.StatusRequest{}),
+	"defragment":         unaryStatusOnly[pb.DefragmentResponse](pb.Maintenance_Defragment_FullMethodName, &pb.DefragmentRequest{}),
+	"hash":               unaryStatusOnly[pb.HashResponse](pb.Maintenance_Hash_FullMethodName, &pb.HashRequest{}),
+	"hash-kv":            unaryStatusOnly[pb.HashKVResponse](pb.Maintenance_HashKV_FullMethodName, &pb.HashKVRequest{}),
 	"snapshot":           streaming(pb.Maintenance_Snapshot_FullMethodName, func(*pb.SnapshotResponse) string { return "OK" }, &pb.SnapshotRequest{}),
-	"move-leader":        quiet[pb.MoveLeaderResponse](pb.Maintenance_MoveLeader_FullMethodName, &pb.MoveLeaderRequest{TargetID: 1}),
-	"downgrade":          quiet[pb.DowngradeResponse](pb.Maintenance_Downgrade_FullMethodName, &pb.DowngradeRequest{Version: "x"}),
+	"move-leader":        unaryStatusOnly[pb.MoveLeaderResponse](pb.Maintenance_MoveLeader_FullMethodName, &pb.MoveLeaderRequest{TargetID: 1}),
+	"downgrade":          unaryStatusOnly[pb.DowngradeResponse](pb.Maintenance_Downgrade_FullMethodName, &pb.DowngradeRequest{Version: "x"}),
 	"health":             unary[healthpb.HealthCheckResponse](healthpb.Health_Check_FullMethodName, &healthpb.HealthCheckRequest{}),
 	"auth-status":        unary[pb.AuthStatusResponse](pb.Auth_AuthStatus_FullMethodName, &pb.AuthStatusRequest{}),
 	"auth-enable":        unary[pb.AuthEnableResponse](pb.Auth_AuthEnable_FullMethodName, &pb.AuthEnableRequest{}),
@@ -382,14 +382,14 @@ var calls = map[string]call{
 	"role-delete-root":         unary[pb.AuthRoleDeleteResponse](pb.Auth_RoleDelete_FullMethodName, &pb.AuthRoleDeleteRequest{Role: "root"}),
 }
 
-func keeping(lease int64) call {
+func keepAliveCall(lease int64) call {
 	return streaming(pb.Lease_LeaseKeepAlive_FullMethodName,
 		func(r *pb.LeaseKeepAliveResponse) string { return fmt.Sprintf("OK alive=%t", r.TTL > 0) },
 		&pb.LeaseKeepAliveRequest{ID: lease})
 }
 
-// forOthers wraps c so that it is skipped for the root user. Use it for irreversible calls that only root may make.
-func forOthers(c call) call {
+// skipForRoot wraps c so that it is skipped for the root user. Use it for irreversible calls that only root may make.
+func skipForRoot(c call) call {
 	do := c.do
 	c.do = func(ctx context.Context, conn *grpc.ClientConn) string {
 		if isRoot(ctx) {

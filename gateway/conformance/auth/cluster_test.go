@@ -20,7 +20,7 @@ import (
 // withToken returns a context whose calls carry a token.
 func withToken(t *testing.T, token string) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	if token == "" {
 		return ctx

@@ -22,8 +22,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// patience bounds every call.
-const patience = 10 * time.Second
+// testTimeout bounds every call.
+const testTimeout = 10 * time.Second
 
 // caller is the identity of a client.
 type caller struct {
@@ -40,7 +40,7 @@ func isRoot(ctx context.Context) bool { return ctx.Value(rootKey{}) != nil }
 
 func (c *caller) call(t *testing.T, what call) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	if strings.Contains(c.name, "root") {
 		ctx = context.WithValue(ctx, rootKey{}, true)
@@ -75,7 +75,7 @@ func dial(t *testing.T, s *server.Server, config *tls.Config) *grpc.ClientConn {
 func fill(t *testing.T, conn *grpc.ClientConn) {
 	t.Helper()
 	auth := pb.NewAuthClient(conn)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	must := func(_ any, err error) {
 		t.Helper()
@@ -116,7 +116,7 @@ func fill(t *testing.T, conn *grpc.ClientConn) {
 
 func token(t *testing.T, conn *grpc.ClientConn, user string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	r, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: user, Password: user})
 	require.NoError(t, err)

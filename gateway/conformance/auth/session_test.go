@@ -26,7 +26,7 @@ func TestSession(t *testing.T) {
 	ctl := server.Peer(t, "etcdctl")
 	run := func(t *testing.T, line, stdin string) string {
 		t.Helper()
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		defer cancel()
 		cmd := exec.CommandContext(ctx, ctl.Path, append([]string{"--endpoints=" + s.Endpoint()}, strings.Fields(line)...)...)
 		cmd.Stdin = strings.NewReader(stdin)

@@ -220,7 +220,7 @@ func TestGapsAndLines(t *testing.T) {
 }
 
 // If someone removes all backups on which its segments build, "backup follow" takes a new backup ahead of schedule.
-func TestLineIsRemoved(t *testing.T) {
+func TestFollowAfterBackupsAreRemoved(t *testing.T) {
 	t.Parallel()
 	member := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path})
 	c, dir := etcdclient.New(t, clientv3.Config{}, member.Endpoint()), t.TempDir()

@@ -106,8 +106,8 @@ type call struct {
 	depth int
 }
 
-// nameless matches the parts of a function's name that denote closures, wrappers and pointer receivers.
-var nameless = regexp.MustCompile(`\.func\d+|\.gowrap\d+|-range\d+|-fm|\.\d+|\[\.\.\.\]|[(*)]`)
+// funcNameNoise matches the parts of a function's name that denote closures, wrappers and pointer receivers.
+var funcNameNoise = regexp.MustCompile(`\.func\d+|\.gowrap\d+|-range\d+|-fm|\.\d+|\[\.\.\.\]|[(*)]`)
 
 func parse(lines []byte) (calls []call) {
 	for line := range bytes.Lines(lines) {
@@ -115,7 +115,7 @@ func parse(lines []byte) (calls []call) {
 		frames := strings.Fields(stack)
 		calls = append(calls, call{
 			goroutine: goroutine, stack: stack, depth: strings.Count(stack, module) - 1,
-			function: nameless.ReplaceAllString(strings.TrimPrefix(frames[0], module), ""),
+			function: funcNameNoise.ReplaceAllString(strings.TrimPrefix(frames[0], module), ""),
 		})
 	}
 	return calls

@@ -16,17 +16,17 @@ func TestMutex(t *testing.T) {
 	c := startMember(t)
 	first, second, third := session(t, c), session(t, c), session(t, c)
 	mine, yours, theirs := concurrency.NewMutex(first, "/door"), concurrency.NewMutex(second, "/door"), concurrency.NewMutex(third, "/door")
-	require.NoError(t, mine.Lock(within(t)))
-	require.ErrorIs(t, yours.TryLock(within(t)), concurrency.ErrLocked)
+	require.NoError(t, mine.Lock(timeoutContext(t)))
+	require.ErrorIs(t, yours.TryLock(timeoutContext(t)), concurrency.ErrLocked)
 
 	// The owner can make its writes conditional on holding the lock.
-	r, err := c.Txn(within(t)).If(mine.IsOwner()).Then(clientv3.OpPut("/inside", "mine")).Commit()
+	r, err := c.Txn(timeoutContext(t)).If(mine.IsOwner()).Then(clientv3.OpPut("/inside", "mine")).Commit()
 	require.NoError(t, err)
 	require.True(t, r.Succeeded)
 
 	// A waiter that gives up leaves the queue.
 	queue := watch(t, c, "/door/")
-	impatient, cancel := context.WithCancel(within(t))
+	impatient, cancel := context.WithCancel(timeoutContext(t))
 	left := make(chan error, 1)
 	go func() { left <- yours.Lock(impatient) }()
 	require.True(t, queue().IsCreate())
@@ -34,19 +34,19 @@ func TestMutex(t *testing.T) {
 	require.ErrorIs(t, <-left, context.Canceled)
 	// A waiter that gives up before its put is acknowledged leaves its key behind. Delete the key in case that
 	// has happened.
-	_, err = c.Delete(within(t), fmt.Sprintf("/door/%x", second.Lease()))
+	_, err = c.Delete(timeoutContext(t), fmt.Sprintf("/door/%x", second.Lease()))
 	require.NoError(t, err)
 
 	// A waiter gets the lock when the owner's lease ends.
 	locked := make(chan error, 1)
-	go func() { locked <- theirs.Lock(within(t)) }()
+	go func() { locked <- theirs.Lock(timeoutContext(t)) }()
 	require.NoError(t, first.Close())
 	require.NoError(t, <-locked)
-	r, err = c.Txn(within(t)).If(mine.IsOwner()).Then(clientv3.OpPut("/inside", "mine")).Commit()
+	r, err = c.Txn(timeoutContext(t)).If(mine.IsOwner()).Then(clientv3.OpPut("/inside", "mine")).Commit()
 	require.NoError(t, err)
 	require.False(t, r.Succeeded)
-	require.NoError(t, theirs.Unlock(within(t)))
-	require.NoError(t, yours.TryLock(within(t)))
+	require.NoError(t, theirs.Unlock(timeoutContext(t)))
+	require.NoError(t, yours.TryLock(timeoutContext(t)))
 }
 
 func TestElection(t *testing.T) {
@@ -54,9 +54,9 @@ func TestElection(t *testing.T) {
 	c := startMember(t)
 	one, two := session(t, c), session(t, c)
 	first, second := concurrency.NewElection(one, "/bread"), concurrency.NewElection(two, "/bread")
-	_, err := first.Leader(within(t))
+	_, err := first.Leader(timeoutContext(t))
 	require.ErrorIs(t, err, concurrency.ErrElectionNoLeader)
-	seen := second.Observe(within(t))
+	seen := second.Observe(timeoutContext(t))
 	next := func() string {
 		t.Helper()
 		r := <-seen
@@ -64,23 +64,23 @@ func TestElection(t *testing.T) {
 		return string(r.Kvs[0].Value)
 	}
 
-	require.NoError(t, first.Campaign(within(t), "rye"))
+	require.NoError(t, first.Campaign(timeoutContext(t), "rye"))
 	require.Equal(t, "rye", next())
-	require.NoError(t, first.Proclaim(within(t), "wheat"))
+	require.NoError(t, first.Proclaim(timeoutContext(t), "wheat"))
 	require.Equal(t, "wheat", next())
 
 	won := make(chan error, 1)
-	go func() { won <- second.Campaign(within(t), "oats") }()
+	go func() { won <- second.Campaign(timeoutContext(t), "oats") }()
 	// A leader can resume with its key and revision.
 	again := concurrency.ResumeElection(one, "/bread", first.Key(), first.Rev())
-	require.NoError(t, again.Proclaim(within(t), "spelt"))
+	require.NoError(t, again.Proclaim(timeoutContext(t), "spelt"))
 	require.Equal(t, "spelt", next())
-	require.NoError(t, again.Resign(within(t)))
+	require.NoError(t, again.Resign(timeoutContext(t)))
 	require.NoError(t, <-won)
 	require.Equal(t, "oats", next())
-	require.ErrorIs(t, first.Proclaim(within(t), "rye"), concurrency.ErrElectionNotLeader)
+	require.ErrorIs(t, first.Proclaim(timeoutContext(t), "rye"), concurrency.ErrElectionNotLeader)
 	require.NoError(t, two.Close())
-	_, err = first.Leader(within(t))
+	_, err = first.Leader(timeoutContext(t))
 	require.ErrorIs(t, err, concurrency.ErrElectionNoLeader)
 }
 
@@ -98,7 +98,7 @@ func runSTM(t *testing.T, c *clientv3.Client, level concurrency.Isolation, reads
 		}
 		writes(stm)
 		return nil
-	}, concurrency.WithIsolation(level), concurrency.WithAbortContext(within(t)))
+	}, concurrency.WithIsolation(level), concurrency.WithAbortContext(timeoutContext(t)))
 	return attempts, saw, err
 }
 

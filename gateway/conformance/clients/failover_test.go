@@ -33,31 +33,31 @@ const (
 	retryPause = 10 * time.Millisecond
 )
 
-// play coordinates a failover test. Clients work in rounds, while the leader is killed and restarted twice.
-type play struct {
+// failoverTest coordinates a failover test. Clients work in rounds, while the leader is killed and restarted twice.
+type failoverTest struct {
 	members   []*server.Server
 	endpoints []string
 	rounds    chan string
 	over      chan struct{}
 }
 
-// A part is one client's workload. It runs until round returns false, and returns the first problem that it finds.
-type part func(ctx context.Context, p *play, c *clientv3.Client, round func() bool) error
+// A workload is one client's workload. It runs until round returns false, and returns the first problem that it finds.
+type workload func(ctx context.Context, p *failoverTest, c *clientv3.Client, round func() bool) error
 
-var parts = map[string]part{
-	"mutex":            mutexPart,
-	"election":         electionPart,
-	"stm":              stmPart,
-	"mirror":           mirrorPart,
-	"naming":           namingPart,
-	"leasing":          leasingPart,
-	"ordering":         orderingPart,
-	"lock service":     lockServicePart,
-	"election service": electionServicePart,
+var workloads = map[string]workload{
+	"mutex":            mutexWorkload,
+	"election":         electionWorkload,
+	"stm":              stmWorkload,
+	"mirror":           mirrorWorkload,
+	"naming":           namingWorkload,
+	"leasing":          leasingWorkload,
+	"ordering":         orderingWorkload,
+	"lock service":     lockServiceWorkload,
+	"election service": electionServiceWorkload,
 }
 
 func TestFailover(t *testing.T) {
-	p := &play{
+	p := &failoverTest{
 		members: server.RunCluster(t, server.Config{Binary: target.Path}, 3),
 		rounds:  make(chan string), over: make(chan struct{}),
 	}
@@ -67,7 +67,7 @@ func TestFailover(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
 	clients, ctx := errgroup.WithContext(ctx)
-	for name, do := range parts {
+	for name, do := range workloads {
 		c := dial(t, p.endpoints...)
 		clients.Go(func() error {
 			if err := do(ctx, p, c, func() bool { return p.round(ctx, name) }); err != nil {
@@ -76,7 +76,7 @@ func TestFailover(t *testing.T) {
 			return nil
 		})
 	}
-	err := p.direct(ctx, dial(t, p.endpoints...))
+	err := p.killAndRestartLeader(ctx, dial(t, p.endpoints...))
 	close(p.over)
 	// Check the clients' errors first, because they are more precise than err.
 	require.NoError(t, clients.Wait())
@@ -84,7 +84,7 @@ func TestFailover(t *testing.T) {
 }
 
 // round tells p that the named client has finished a round. It reports whether the client should run another round.
-func (p *play) round(ctx context.Context, name string) bool {
+func (p *failoverTest) round(ctx context.Context, name string) bool {
 	select {
 	case p.rounds <- name:
 		return true
@@ -94,7 +94,7 @@ func (p *play) round(ctx context.Context, name string) bool {
 	return false
 }
 
-func (p *play) direct(ctx context.Context, c *clientv3.Client) error {
+func (p *failoverTest) killAndRestartLeader(ctx context.Context, c *clientv3.Client) error {
 	var gone *server.Server
 	kill := func() (err error) {
 		if gone, err = p.leader(ctx, c); err == nil {
@@ -118,9 +118,9 @@ func (p *play) direct(ctx context.Context, c *clientv3.Client) error {
 
 // runRounds lets the clients run until actionDone delivers a result, and returns that result. If actionDone is nil,
 // runRounds waits until every client has finished minRounds rounds.
-func (p *play) runRounds(ctx context.Context, actionDone <-chan error) error {
+func (p *failoverTest) runRounds(ctx context.Context, actionDone <-chan error) error {
 	counts := map[string]int{}
-	for done := 0; actionDone != nil || done < len(parts); {
+	for done := 0; actionDone != nil || done < len(workloads); {
 		select {
 		case name := <-p.rounds:
 			if counts[name]++; counts[name] == minRounds {
@@ -135,9 +135,9 @@ func (p *play) runRounds(ctx context.Context, actionDone <-chan error) error {
 	return nil
 }
 
-func (p *play) leader(ctx context.Context, c *clientv3.Client) (*server.Server, error) {
+func (p *failoverTest) leader(ctx context.Context, c *clientv3.Client) (*server.Server, error) {
 	var found *server.Server
-	err := persist(ctx, func(ctx context.Context) error {
+	err := retry(ctx, func(ctx context.Context) error {
 		for i, e := range p.endpoints {
 			if s, err := c.Status(ctx, e); err == nil && s.Leader == s.Header.MemberId {
 				found = p.members[i]
@@ -149,8 +149,8 @@ func (p *play) leader(ctx context.Context, c *clientv3.Client) (*server.Server, 
 	return found, err
 }
 
-// persist retries do until it succeeds or ctx is done.
-func persist(ctx context.Context, do func(context.Context) error) error {
+// retry retries do until it succeeds or ctx is done.
+func retry(ctx context.Context, do func(context.Context) error) error {
 	ticker := clock.Real{}.NewTicker(retryPause)
 	defer ticker.Stop()
 	for {
@@ -170,15 +170,15 @@ func persist(ctx context.Context, do func(context.Context) error) error {
 
 // longSession returns a session whose lease outlasts the test.
 func longSession(ctx context.Context, c *clientv3.Client) (s *concurrency.Session, err error) {
-	err = persist(ctx, func(context.Context) (err error) {
+	err = retry(ctx, func(context.Context) (err error) {
 		s, err = concurrency.NewSession(c, concurrency.WithTTL(300))
 		return err
 	})
 	return s, err
 }
 
-// mutexPart runs several contenders for a lock, and checks that only one holds it at a time.
-func mutexPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
+// mutexWorkload runs several contenders for a lock, and checks that only one holds it at a time.
+func mutexWorkload(ctx context.Context, _ *failoverTest, c *clientv3.Client, round func() bool) error {
 	var inside atomic.Int32
 	var owners errgroup.Group
 	for range 3 {
@@ -189,7 +189,7 @@ func mutexPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bo
 		owners.Go(func() error {
 			mu := concurrency.NewMutex(s, "/mutex")
 			for {
-				if err := persist(ctx, mu.Lock); err != nil {
+				if err := retry(ctx, mu.Lock); err != nil {
 					return err
 				}
 				if n := inside.Add(1); n != 1 {
@@ -197,7 +197,7 @@ func mutexPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bo
 				}
 				more := round()
 				inside.Add(-1)
-				if err := persist(ctx, mu.Unlock); err != nil || !more {
+				if err := retry(ctx, mu.Unlock); err != nil || !more {
 					return err
 				}
 			}
@@ -206,8 +206,8 @@ func mutexPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bo
 	return owners.Wait()
 }
 
-// electionPart runs candidates that take turns as leader. Each leads until it resigns.
-func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
+// electionWorkload runs candidates that take turns as leader. Each leads until it resigns.
+func electionWorkload(ctx context.Context, _ *failoverTest, c *clientv3.Client, round func() bool) error {
 	var leading atomic.Int32
 	var candidates errgroup.Group
 	for i := range 3 {
@@ -219,13 +219,13 @@ func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func()
 			for {
 				// Use a new Election for each campaign, because an Election is not reliable after Resign.
 				e := concurrency.NewElection(s, "/election")
-				if err := persist(ctx, func(ctx context.Context) error { return e.Campaign(ctx, strconv.Itoa(i)) }); err != nil {
+				if err := retry(ctx, func(ctx context.Context) error { return e.Campaign(ctx, strconv.Itoa(i)) }); err != nil {
 					return err
 				}
 				if n := leading.Add(1); n != 1 {
 					return fmt.Errorf("%d candidates lead at once", n)
 				}
-				err := persist(ctx, func(ctx context.Context) error {
+				err := retry(ctx, func(ctx context.Context) error {
 					r, err := e.Leader(ctx)
 					if err == nil && string(r.Kvs[0].Key) != e.Key() {
 						return fmt.Errorf("the leader is %s, want %s", r.Kvs[0].Key, e.Key())
@@ -239,7 +239,7 @@ func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func()
 				leading.Add(-1)
 				key := e.Key()
 				// Delete the key to resign. A delete can be retried if its outcome is unknown.
-				err = persist(ctx, func(ctx context.Context) error {
+				err = retry(ctx, func(ctx context.Context) error {
 					_, err := c.Delete(ctx, key)
 					return err
 				})
@@ -252,13 +252,13 @@ func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func()
 	return candidates.Wait()
 }
 
-// stmPart transfers money between accounts at each isolation level that prevents lost updates, and
+// stmWorkload transfers money between accounts at each isolation level that prevents lost updates, and
 // checks the total.
-func stmPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
+func stmWorkload(ctx context.Context, _ *failoverTest, c *clientv3.Client, round func() bool) error {
 	const accounts, each = 5, 100
 	account := func(i int) string { return fmt.Sprintf("/account/%d", i%accounts) }
 	for i := range accounts {
-		if err := persist(ctx, func(ctx context.Context) error {
+		if err := retry(ctx, func(ctx context.Context) error {
 			_, err := c.Put(ctx, account(i), strconv.Itoa(each))
 			return err
 		}); err != nil {
@@ -270,7 +270,7 @@ func stmPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool
 		tellers.Go(func() error {
 			for n := 1; round(); n++ {
 				from, to := account(i*n), account(i*n+n%(accounts-1)+1)
-				if err := persist(ctx, func(ctx context.Context) error {
+				if err := retry(ctx, func(ctx context.Context) error {
 					_, err := concurrency.NewSTM(c, func(stm concurrency.STM) error {
 						have, err := strconv.Atoi(stm.Get(from))
 						if err != nil {
@@ -286,7 +286,7 @@ func stmPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool
 					return err
 				}
 				var sum int
-				if err := persist(ctx, func(ctx context.Context) error {
+				if err := retry(ctx, func(ctx context.Context) error {
 					sum = 0
 					r, err := c.Get(ctx, "/account/", clientv3.WithPrefix())
 					if err != nil {
@@ -310,15 +310,15 @@ func stmPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool
 	return tellers.Wait()
 }
 
-// mirrorPart writes keys while a mirror copies them. At the end it compares the copy with the store.
-func mirrorPart(ctx context.Context, p *play, c *clientv3.Client, round func() bool) error {
-	writer, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: patience})
+// mirrorWorkload writes keys while a mirror copies them. At the end it compares the copy with the store.
+func mirrorWorkload(ctx context.Context, p *failoverTest, c *clientv3.Client, round func() bool) error {
+	writer, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: testTimeout})
 	if err != nil {
 		return err
 	}
 	defer writer.Close()
 	write := func(key, value string) error {
-		return persist(ctx, func(ctx context.Context) error {
+		return retry(ctx, func(ctx context.Context) error {
 			_, err := writer.Put(ctx, key, value)
 			return err
 		})
@@ -347,7 +347,7 @@ func mirrorPart(ctx context.Context, p *play, c *clientv3.Client, round func() b
 			return err
 		}
 		if n%3 == 0 {
-			if err := persist(ctx, func(ctx context.Context) error {
+			if err := retry(ctx, func(ctx context.Context) error {
 				_, err := writer.Delete(ctx, "/mirror/"+key(n%7))
 				return err
 			}); err != nil {
@@ -356,7 +356,7 @@ func mirrorPart(ctx context.Context, p *play, c *clientv3.Client, round func() b
 		}
 	}
 	var all *clientv3.GetResponse
-	if err := persist(ctx, func(ctx context.Context) (err error) {
+	if err := retry(ctx, func(ctx context.Context) (err error) {
 		// Write an end marker. Once the mirror has seen this key, it has seen all changes.
 		if _, err = writer.Put(ctx, "/mirror/end", ""); err == nil {
 			all, err = writer.Get(ctx, "/mirror/", clientv3.WithPrefix())
@@ -370,7 +370,7 @@ func mirrorPart(ctx context.Context, p *play, c *clientv3.Client, round func() b
 			return err
 		}
 		apply(copied, r.Events)
-		if n := len(r.Events); n > 0 && r.Events[n-1].Kv.ModRevision >= modified(all) {
+		if n := len(r.Events); n > 0 && r.Events[n-1].Kv.ModRevision >= maxModRevision(all) {
 			break
 		}
 	}
@@ -385,22 +385,22 @@ func mirrorPart(ctx context.Context, p *play, c *clientv3.Client, round func() b
 	return nil
 }
 
-// modified returns the newest revision of the keys in a response.
-func modified(r *clientv3.GetResponse) (rev int64) {
+// maxModRevision returns the newest revision of the keys in a response.
+func maxModRevision(r *clientv3.GetResponse) (rev int64) {
 	for _, kv := range r.Kvs {
 		rev = max(rev, kv.ModRevision)
 	}
 	return rev
 }
 
-// namingPart changes an endpoint's address in each round, and waits until a watch reports the new address.
-func namingPart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
+// namingWorkload changes an endpoint's address in each round, and waits until a watch reports the new address.
+func namingWorkload(ctx context.Context, _ *failoverTest, c *clientv3.Client, round func() bool) error {
 	m, err := endpoints.NewManager(c, "naming")
 	if err != nil {
 		return err
 	}
 	var updates endpoints.WatchChannel
-	if err := persist(ctx, func(context.Context) (err error) {
+	if err := retry(ctx, func(context.Context) (err error) {
 		updates, err = m.NewWatchChannel(ctx) // The watch must outlive this attempt.
 		return err
 	}); err != nil {
@@ -408,7 +408,7 @@ func namingPart(ctx context.Context, _ *play, c *clientv3.Client, round func() b
 	}
 	for n := 1; round(); n++ {
 		addr := fmt.Sprintf("127.0.0.1:%d", n)
-		if err := persist(ctx, func(ctx context.Context) error {
+		if err := retry(ctx, func(ctx context.Context) error {
 			return m.AddEndpoint(ctx, "naming/a", endpoints.Endpoint{Addr: addr})
 		}); err != nil {
 			return err
@@ -428,9 +428,9 @@ func namingPart(ctx context.Context, _ *play, c *clientv3.Client, round func() b
 	return nil
 }
 
-// leasingPart writes with one client, and reads the writes with another that caches keys.
-func leasingPart(ctx context.Context, p *play, c *clientv3.Client, round func() bool) error {
-	other, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: patience})
+// leasingWorkload writes with one client, and reads the writes with another that caches keys.
+func leasingWorkload(ctx context.Context, p *failoverTest, c *clientv3.Client, round func() bool) error {
+	other, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: testTimeout})
 	if err != nil {
 		return err
 	}
@@ -447,13 +447,13 @@ func leasingPart(ctx context.Context, p *play, c *clientv3.Client, round func() 
 	defer stopWriter()
 	for n := 1; round(); n++ {
 		want := strconv.Itoa(n)
-		if err := persist(ctx, func(ctx context.Context) error {
+		if err := retry(ctx, func(ctx context.Context) error {
 			_, err := writer.Put(ctx, "/leased", want)
 			return err
 		}); err != nil {
 			return err
 		}
-		if err := persist(ctx, func(ctx context.Context) error {
+		if err := retry(ctx, func(ctx context.Context) error {
 			r, err := reader.Get(ctx, "/leased")
 			if err == nil && string(r.Kvs[0].Value) != want {
 				return fmt.Errorf("read %s after %s was written", r.Kvs[0].Value, want)
@@ -466,9 +466,9 @@ func leasingPart(ctx context.Context, p *play, c *clientv3.Client, round func() 
 	return nil
 }
 
-// orderingPart makes serializable reads. They may be stale, but their revisions must never decrease.
-func orderingPart(ctx context.Context, p *play, c *clientv3.Client, round func() bool) error {
-	members, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: patience})
+// orderingWorkload makes serializable reads. They may be stale, but their revisions must never decrease.
+func orderingWorkload(ctx context.Context, p *failoverTest, c *clientv3.Client, round func() bool) error {
+	members, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: testTimeout})
 	if err != nil {
 		return err
 	}
@@ -476,14 +476,14 @@ func orderingPart(ctx context.Context, p *play, c *clientv3.Client, round func()
 	kv := ordering.NewKV(members, ordering.NewOrderViolationSwitchEndpointClosure(members))
 	var last int64
 	for n := 1; round(); n++ {
-		if err := persist(ctx, func(ctx context.Context) error {
+		if err := retry(ctx, func(ctx context.Context) error {
 			_, err := c.Put(ctx, "/ordering", strconv.Itoa(n))
 			return err
 		}); err != nil {
 			return err
 		}
 		var r *clientv3.GetResponse
-		if err := persist(ctx, func(ctx context.Context) (err error) {
+		if err := retry(ctx, func(ctx context.Context) (err error) {
 			r, err = kv.Get(ctx, "/ordering", clientv3.WithSerializable())
 			return err
 		}); err != nil {
@@ -497,8 +497,8 @@ func orderingPart(ctx context.Context, p *play, c *clientv3.Client, round func()
 	return nil
 }
 
-// lockServicePart runs several clients of the Lock service, and checks that only one holds the lock at a time.
-func lockServicePart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
+// lockServiceWorkload runs several clients of the Lock service, and checks that only one holds the lock at a time.
+func lockServiceWorkload(ctx context.Context, _ *failoverTest, c *clientv3.Client, round func() bool) error {
 	locks := lockpb.NewLockClient(c.ActiveConnection())
 	var inside atomic.Int32
 	var owners errgroup.Group
@@ -510,7 +510,7 @@ func lockServicePart(ctx context.Context, _ *play, c *clientv3.Client, round fun
 		owners.Go(func() error {
 			for {
 				var held *lockpb.LockResponse
-				if err := persist(ctx, func(ctx context.Context) (err error) {
+				if err := retry(ctx, func(ctx context.Context) (err error) {
 					held, err = locks.Lock(ctx, &lockpb.LockRequest{Name: []byte("/lock"), Lease: int64(s.Lease())})
 					return err
 				}); err != nil {
@@ -521,7 +521,7 @@ func lockServicePart(ctx context.Context, _ *play, c *clientv3.Client, round fun
 				}
 				more := round()
 				inside.Add(-1)
-				if err := persist(ctx, func(ctx context.Context) error {
+				if err := retry(ctx, func(ctx context.Context) error {
 					_, err := locks.Unlock(ctx, &lockpb.UnlockRequest{Key: held.Key})
 					return err
 				}); err != nil || !more {
@@ -533,8 +533,8 @@ func lockServicePart(ctx context.Context, _ *play, c *clientv3.Client, round fun
 	return owners.Wait()
 }
 
-// electionServicePart repeatedly wins the election and proclaims a value.
-func electionServicePart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
+// electionServiceWorkload repeatedly wins the election and proclaims a value.
+func electionServiceWorkload(ctx context.Context, _ *failoverTest, c *clientv3.Client, round func() bool) error {
 	elections := electionpb.NewElectionClient(c.ActiveConnection())
 	name := []byte("/service")
 	s, err := longSession(ctx, c)
@@ -543,7 +543,7 @@ func electionServicePart(ctx context.Context, _ *play, c *clientv3.Client, round
 	}
 	for n := 1; round(); n++ {
 		value := []byte(strconv.Itoa(n))
-		if err := persist(ctx, func(ctx context.Context) error {
+		if err := retry(ctx, func(ctx context.Context) error {
 			won, err := elections.Campaign(ctx, &electionpb.CampaignRequest{Name: name, Lease: int64(s.Lease()), Value: value})
 			if err != nil {
 				return err

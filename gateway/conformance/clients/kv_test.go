@@ -27,7 +27,7 @@ func TestNamespace(t *testing.T) {
 	require.Equal(t, "inside", get(t, c, "mine/a"))
 	require.Equal(t, "a", string(event().Kv.Key))
 
-	r, err := kv.Txn(within(t)).If(clientv3.Compare(clientv3.Value("a"), "=", "inside")).
+	r, err := kv.Txn(timeoutContext(t)).If(clientv3.Compare(clientv3.Value("a"), "=", "inside")).
 		Then(clientv3.OpGet("", clientv3.WithFromKey()), clientv3.OpDelete("a", clientv3.WithPrevKV())).Commit()
 	require.NoError(t, err)
 	require.True(t, r.Succeeded)
@@ -35,11 +35,11 @@ func TestNamespace(t *testing.T) {
 	require.Equal(t, "inside", string(r.Responses[1].GetResponseDeleteRange().PrevKvs[0].Value))
 	require.Equal(t, "outside", get(t, c, "a"))
 
-	granted, err := lease.Grant(within(t), 60)
+	granted, err := lease.Grant(timeoutContext(t), 60)
 	require.NoError(t, err)
-	_, err = kv.Put(within(t), "leased", "x", clientv3.WithLease(granted.ID))
+	_, err = kv.Put(timeoutContext(t), "leased", "x", clientv3.WithLease(granted.ID))
 	require.NoError(t, err)
-	ttl, err := lease.TimeToLive(within(t), granted.ID, clientv3.WithAttachedKeys())
+	ttl, err := lease.TimeToLive(timeoutContext(t), granted.ID, clientv3.WithAttachedKeys())
 	require.NoError(t, err)
 	require.Equal(t, [][]byte{[]byte("leased")}, ttl.Keys)
 }
@@ -59,7 +59,7 @@ func TestLeasing(t *testing.T) {
 
 	put(t, plain, "k", "1")
 	require.Equal(t, "1", get(t, reader, "k"))
-	owned, err := plain.Get(within(t), "leases/k")
+	owned, err := plain.Get(timeoutContext(t), "leases/k")
 	require.NoError(t, err)
 	require.Len(t, owned.Kvs, 1)
 	// The reader serves the key from memory, so it does not see a write by a plain client.
@@ -70,12 +70,12 @@ func TestLeasing(t *testing.T) {
 	require.Equal(t, "2", get(t, reader, "k"))
 	put(t, reader, "k", "3")
 	require.Equal(t, "3", get(t, writer, "k"))
-	r, err := writer.Txn(within(t)).If(clientv3.Compare(clientv3.Value("k"), "=", "3")).
+	r, err := writer.Txn(timeoutContext(t)).If(clientv3.Compare(clientv3.Value("k"), "=", "3")).
 		Then(clientv3.OpPut("k", "4"), clientv3.OpPut("other", "1")).Commit()
 	require.NoError(t, err)
 	require.True(t, r.Succeeded)
 	require.Equal(t, "4", get(t, reader, "k"))
-	_, err = reader.Delete(within(t), "k")
+	_, err = reader.Delete(timeoutContext(t), "k")
 	require.NoError(t, err)
 	require.Equal(t, "nothing", get(t, writer, "k"))
 }
@@ -89,12 +89,12 @@ func TestOrdering(t *testing.T) {
 	})
 	for _, value := range []string{"1", "2", "3"} {
 		written := put(t, kv, "k", value)
-		r, err := kv.Get(within(t), "k", clientv3.WithSerializable())
+		r, err := kv.Get(timeoutContext(t), "k", clientv3.WithSerializable())
 		require.NoError(t, err)
 		require.Equal(t, written.Header.Revision, r.Header.Revision)
 		require.Equal(t, value, string(r.Kvs[0].Value))
 	}
-	r, err := kv.Txn(within(t)).Then(clientv3.OpGet("k")).Commit()
+	r, err := kv.Txn(timeoutContext(t)).Then(clientv3.OpGet("k")).Commit()
 	require.NoError(t, err)
 	require.Equal(t, "3", string(r.Responses[0].GetResponseRange().Kvs[0].Value))
 }
@@ -108,14 +108,14 @@ func TestMirror(t *testing.T) {
 	}
 	put(t, c, "other", "x")
 	syncer := mirror.NewSyncer(c, "k", 0)
-	copied := base(within(t), t, syncer)
+	copied := syncBase(timeoutContext(t), t, syncer)
 	require.Len(t, copied, n)
 
 	put(t, c, key(0), "new")
-	_, err := c.Delete(within(t), key(1))
+	_, err := c.Delete(timeoutContext(t), key(1))
 	require.NoError(t, err)
 	put(t, c, "k-end", "")
-	ctx, cancel := context.WithCancel(within(t))
+	ctx, cancel := context.WithCancel(timeoutContext(t))
 	defer cancel()
 	for r := range syncer.SyncUpdates(ctx) {
 		require.NoError(t, r.Err())
@@ -129,8 +129,8 @@ func TestMirror(t *testing.T) {
 	require.Len(t, copied, n) // one key was deleted, and k-end was added
 }
 
-// base returns the keys and values that a syncer's SyncBase delivers.
-func base(ctx context.Context, t *testing.T, s mirror.Syncer) map[string]string {
+// syncBase returns the keys and values that a syncer's SyncBase delivers.
+func syncBase(ctx context.Context, t *testing.T, s mirror.Syncer) map[string]string {
 	t.Helper()
 	copied := map[string]string{}
 	responses, errs := s.SyncBase(ctx)
@@ -161,8 +161,8 @@ func TestSnapshot(t *testing.T) {
 	s := server.Run(t, server.Config{Binary: target.Path})
 	put(t, dial(t, s.Endpoint()), "k", "v")
 	path := filepath.Join(t.TempDir(), "snapshot.db")
-	version, err := snapshot.SaveWithVersion(within(t), zap.NewNop(), clientv3.Config{
-		Endpoints: []string{s.Endpoint()}, DialTimeout: patience, Logger: zap.NewNop(),
+	version, err := snapshot.SaveWithVersion(timeoutContext(t), zap.NewNop(), clientv3.Config{
+		Endpoints: []string{s.Endpoint()}, DialTimeout: testTimeout, Logger: zap.NewNop(),
 	}, path)
 	require.NoError(t, err)
 	require.Equal(t, "3.7.0", version)

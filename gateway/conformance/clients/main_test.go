@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// patience bounds every wait.
-const patience = 30 * time.Second
+// testTimeout bounds every wait.
+const testTimeout = 30 * time.Second
 
 // target is the program under test. It is set once, before any test runs.
 var target *server.Binary
@@ -38,13 +38,13 @@ func startMember(t *testing.T) *clientv3.Client {
 
 func dial(t *testing.T, endpoints ...string) *clientv3.Client {
 	t.Helper()
-	return etcdclient.New(t, clientv3.Config{DialTimeout: patience}, endpoints...)
+	return etcdclient.New(t, clientv3.Config{DialTimeout: testTimeout}, endpoints...)
 }
 
-// within returns a context that ends after patience.
-func within(t *testing.T) context.Context {
+// timeoutContext returns a context that ends after patience.
+func timeoutContext(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -58,7 +58,7 @@ func session(t *testing.T, c *clientv3.Client) *concurrency.Session {
 
 func put(t *testing.T, kv clientv3.KV, key, value string) *clientv3.PutResponse {
 	t.Helper()
-	r, err := kv.Put(within(t), key, value)
+	r, err := kv.Put(timeoutContext(t), key, value)
 	require.NoError(t, err)
 	return r
 }
@@ -66,7 +66,7 @@ func put(t *testing.T, kv clientv3.KV, key, value string) *clientv3.PutResponse 
 // watch returns a function that waits for the next event of the keys below prefix.
 func watch(t *testing.T, w clientv3.Watcher, prefix string) (next func() *clientv3.Event) {
 	t.Helper()
-	events := w.Watch(within(t), prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+	events := w.Watch(timeoutContext(t), prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
 	require.True(t, (<-events).Created)
 	return func() *clientv3.Event {
 		t.Helper()
@@ -79,7 +79,7 @@ func watch(t *testing.T, w clientv3.Watcher, prefix string) (next func() *client
 // get returns a key's value.
 func get(t *testing.T, kv clientv3.KV, key string) string {
 	t.Helper()
-	r, err := kv.Get(within(t), key)
+	r, err := kv.Get(timeoutContext(t), key)
 	require.NoError(t, err)
 	if len(r.Kvs) == 0 {
 		return "nothing"

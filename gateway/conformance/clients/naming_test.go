@@ -18,8 +18,8 @@ import (
 
 func key(i int) string { return fmt.Sprintf("k%05d", i) }
 
-// service starts a gRPC server that answers health checks, and returns its address.
-func service(t *testing.T) string {
+// startHealthServer starts a gRPC server that answers health checks, and returns its address.
+func startHealthServer(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -30,8 +30,8 @@ func service(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// ask sends a request, and returns the address of the server that answered.
-func ask(ctx context.Context, cc *grpc.ClientConn) (string, error) {
+// callHealthCheck sends a request, and returns the address of the server that answered.
+func callHealthCheck(ctx context.Context, cc *grpc.ClientConn) (string, error) {
 	var p peer.Peer
 	_, err := healthpb.NewHealthClient(cc).Check(ctx, &healthpb.HealthCheckRequest{}, grpc.Peer(&p), grpc.WaitForReady(true))
 	if err != nil {
@@ -43,11 +43,11 @@ func ask(ctx context.Context, cc *grpc.ClientConn) (string, error) {
 func TestNaming(t *testing.T) {
 	t.Parallel()
 	c := startMember(t)
-	first, second := service(t), service(t)
+	first, second := startHealthServer(t), startHealthServer(t)
 	manager, err := endpoints.NewManager(c, "service")
 	require.NoError(t, err)
-	require.NoError(t, manager.AddEndpoint(within(t), "service/a", endpoints.Endpoint{Addr: first, Metadata: "x"}))
-	updates, err := manager.NewWatchChannel(within(t))
+	require.NoError(t, manager.AddEndpoint(timeoutContext(t), "service/a", endpoints.Endpoint{Addr: first, Metadata: "x"}))
+	updates, err := manager.NewWatchChannel(timeoutContext(t))
 	require.NoError(t, err)
 	u := (<-updates)[0]
 	require.Equal(t, endpoints.Add, u.Op)
@@ -58,17 +58,17 @@ func TestNaming(t *testing.T) {
 	cc, err := grpc.NewClient("etcd:///service", grpc.WithResolvers(builder), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(t, err)
 	defer cc.Close()
-	who, err := ask(within(t), cc)
+	who, err := callHealthCheck(timeoutContext(t), cc)
 	require.NoError(t, err)
 	require.Equal(t, first, who)
 
 	// Add endpoint b and delete endpoint a in one update.
-	require.NoError(t, manager.Update(within(t), []*endpoints.UpdateWithOpts{
+	require.NoError(t, manager.Update(timeoutContext(t), []*endpoints.UpdateWithOpts{
 		endpoints.NewAddUpdateOpts("service/b", endpoints.Endpoint{Addr: second}),
 		endpoints.NewDeleteUpdateOpts("service/a"),
 	}))
-	for ctx := within(t); who != second; {
-		who, err = ask(ctx, cc)
+	for ctx := timeoutContext(t); who != second; {
+		who, err = callHealthCheck(ctx, cc)
 		require.NoError(t, err)
 	}
 	seen := map[endpoints.Operation]string{}
@@ -80,7 +80,7 @@ func TestNaming(t *testing.T) {
 		}
 	}
 	require.Equal(t, map[endpoints.Operation]string{endpoints.Add: "service/b", endpoints.Delete: "service/a"}, seen)
-	list, err := manager.List(within(t))
+	list, err := manager.List(timeoutContext(t))
 	require.NoError(t, err)
 	require.Equal(t, endpoints.Key2EndpointMap{"service/b": {Addr: second}}, list)
 }

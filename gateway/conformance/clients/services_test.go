@@ -16,7 +16,7 @@ import (
 
 func lease(t *testing.T, c *clientv3.Client) int64 {
 	t.Helper()
-	r, err := c.Grant(within(t), 60)
+	r, err := c.Grant(timeoutContext(t), 60)
 	require.NoError(t, err)
 	return int64(r.ID)
 }
@@ -34,16 +34,16 @@ func TestLockService(t *testing.T) {
 	locks := lockpb.NewLockClient(c.ActiveConnection())
 	door := []byte("door")
 	mine, yours := lease(t, c), lease(t, c)
-	held, err := locks.Lock(within(t), &lockpb.LockRequest{Name: door, Lease: mine})
+	held, err := locks.Lock(timeoutContext(t), &lockpb.LockRequest{Name: door, Lease: mine})
 	require.NoError(t, err)
-	again, err := locks.Lock(within(t), &lockpb.LockRequest{Name: door, Lease: mine})
+	again, err := locks.Lock(timeoutContext(t), &lockpb.LockRequest{Name: door, Lease: mine})
 	require.NoError(t, err)
 	require.Equal(t, held.Key, again.Key)
 	require.Equal(t, held.Header.Revision, again.Header.Revision)
 
 	queue := watch(t, c, "door/")
 	// A waiter that gives up leaves the queue.
-	ctx, cancel := context.WithCancel(within(t))
+	ctx, cancel := context.WithCancel(timeoutContext(t))
 	left := make(chan error, 1)
 	go func() {
 		_, err := locks.Lock(ctx, &lockpb.LockRequest{Name: door, Lease: yours})
@@ -57,26 +57,26 @@ func TestLockService(t *testing.T) {
 
 	next := make(chan *lockpb.LockResponse, 1)
 	go func() {
-		r, _ := locks.Lock(within(t), &lockpb.LockRequest{Name: door, Lease: yours})
+		r, _ := locks.Lock(timeoutContext(t), &lockpb.LockRequest{Name: door, Lease: yours})
 		next <- r
 	}()
 	require.True(t, queue().IsCreate())
-	_, err = locks.Unlock(within(t), &lockpb.UnlockRequest{Key: held.Key})
+	_, err = locks.Unlock(timeoutContext(t), &lockpb.UnlockRequest{Key: held.Key})
 	require.NoError(t, err)
 	require.NotNil(t, <-next)
 
 	// If the request has no lease, the server grants one.
-	r, err := locks.Lock(within(t), &lockpb.LockRequest{Name: []byte("window")})
+	r, err := locks.Lock(timeoutContext(t), &lockpb.LockRequest{Name: []byte("window")})
 	require.NoError(t, err)
-	kv, err := c.Get(within(t), string(r.Key))
+	kv, err := c.Get(timeoutContext(t), string(r.Key))
 	require.NoError(t, err)
-	ttl, err := c.TimeToLive(within(t), clientv3.LeaseID(kv.Kvs[0].Lease))
+	ttl, err := c.TimeToLive(timeoutContext(t), clientv3.LeaseID(kv.Kvs[0].Lease))
 	require.NoError(t, err)
 	require.Equal(t, int64(60), ttl.GrantedTTL)
 
-	_, err = locks.Lock(within(t), &lockpb.LockRequest{Name: door, Lease: 77})
+	_, err = locks.Lock(timeoutContext(t), &lockpb.LockRequest{Name: door, Lease: 77})
 	requireText(t, "etcdserver: requested lease not found", err)
-	_, err = locks.Unlock(within(t), &lockpb.UnlockRequest{})
+	_, err = locks.Unlock(timeoutContext(t), &lockpb.UnlockRequest{})
 	requireText(t, "etcdserver: key is not provided", err)
 }
 
@@ -85,10 +85,10 @@ func TestElectionService(t *testing.T) {
 	c := startMember(t)
 	elections := electionpb.NewElectionClient(c.ActiveConnection())
 	bread := []byte("bread")
-	_, err := elections.Leader(within(t), &electionpb.LeaderRequest{Name: bread})
+	_, err := elections.Leader(timeoutContext(t), &electionpb.LeaderRequest{Name: bread})
 	requireText(t, "election: no leader", err)
 
-	ctx, cancel := context.WithCancel(within(t))
+	ctx, cancel := context.WithCancel(timeoutContext(t))
 	seen, err := elections.Observe(ctx, &electionpb.LeaderRequest{Name: bread})
 	require.NoError(t, err)
 	next := func() string {
@@ -98,30 +98,30 @@ func TestElectionService(t *testing.T) {
 		return string(r.Kv.Value)
 	}
 	mine, yours := lease(t, c), lease(t, c)
-	won, err := elections.Campaign(within(t), &electionpb.CampaignRequest{Name: bread, Lease: mine, Value: []byte("rye")})
+	won, err := elections.Campaign(timeoutContext(t), &electionpb.CampaignRequest{Name: bread, Lease: mine, Value: []byte("rye")})
 	require.NoError(t, err)
 	require.Equal(t, mine, won.Leader.Lease)
 	require.Equal(t, "rye", next())
-	_, err = elections.Proclaim(within(t), &electionpb.ProclaimRequest{Leader: won.Leader, Value: []byte("wheat")})
+	_, err = elections.Proclaim(timeoutContext(t), &electionpb.ProclaimRequest{Leader: won.Leader, Value: []byte("wheat")})
 	require.NoError(t, err)
 	require.Equal(t, "wheat", next())
-	leader, err := elections.Leader(within(t), &electionpb.LeaderRequest{Name: bread})
+	leader, err := elections.Leader(timeoutContext(t), &electionpb.LeaderRequest{Name: bread})
 	require.NoError(t, err)
 	require.Equal(t, won.Leader.Key, leader.Kv.Key)
 	require.Equal(t, won.Leader.Rev, leader.Kv.CreateRevision)
 
 	other := make(chan *electionpb.CampaignResponse, 1)
 	go func() {
-		r, _ := elections.Campaign(within(t), &electionpb.CampaignRequest{Name: bread, Lease: yours, Value: []byte("oats")})
+		r, _ := elections.Campaign(timeoutContext(t), &electionpb.CampaignRequest{Name: bread, Lease: yours, Value: []byte("oats")})
 		other <- r
 	}()
-	_, err = elections.Resign(within(t), &electionpb.ResignRequest{Leader: won.Leader})
+	_, err = elections.Resign(timeoutContext(t), &electionpb.ResignRequest{Leader: won.Leader})
 	require.NoError(t, err)
 	require.NotNil(t, <-other)
 	require.Equal(t, "oats", next())
-	_, err = elections.Proclaim(within(t), &electionpb.ProclaimRequest{Leader: won.Leader})
+	_, err = elections.Proclaim(timeoutContext(t), &electionpb.ProclaimRequest{Leader: won.Leader})
 	requireText(t, "election: not leader", err)
-	_, err = elections.Resign(within(t), &electionpb.ResignRequest{})
+	_, err = elections.Resign(timeoutContext(t), &electionpb.ResignRequest{})
 	requireText(t, `"leader" field must be provided`, err)
 	cancel()
 	_, err = seen.Recv()
@@ -129,7 +129,7 @@ func TestElectionService(t *testing.T) {
 }
 
 // If an authenticated client cancels a waiting Lock call, its key must be removed from the lock's queue.
-func TestUsersGiveUpTheirPlaces(t *testing.T) {
+func TestCanceledLockRemovesWaiterKey(t *testing.T) {
 	t.Parallel()
 	if target.Target == server.Etcd {
 		// etcd uses no credentials when it tries to delete the waiter's key. The delete fails, and the key stays until
@@ -138,7 +138,7 @@ func TestUsersGiveUpTheirPlaces(t *testing.T) {
 	}
 	s := server.Run(t, server.Config{Binary: target.Path})
 	c := dial(t, s.Endpoint())
-	ctx := within(t)
+	ctx := timeoutContext(t)
 	_, err := c.UserAdd(ctx, "root", "secret")
 	require.NoError(t, err)
 	_, err = c.RoleAdd(ctx, "root")
@@ -148,7 +148,7 @@ func TestUsersGiveUpTheirPlaces(t *testing.T) {
 	_, err = c.AuthEnable(ctx)
 	require.NoError(t, err)
 
-	root, err := clientv3.New(clientv3.Config{Endpoints: []string{s.Endpoint()}, Username: "root", Password: "secret", DialTimeout: patience})
+	root, err := clientv3.New(clientv3.Config{Endpoints: []string{s.Endpoint()}, Username: "root", Password: "secret", DialTimeout: testTimeout})
 	require.NoError(t, err)
 	defer root.Close()
 	locks := lockpb.NewLockClient(root.ActiveConnection())

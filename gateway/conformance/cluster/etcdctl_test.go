@@ -15,7 +15,7 @@ import (
 func (s *session) expand(line string) string {
 	return variable.ReplaceAllStringFunc(line, func(v string) string {
 		parts := variable.FindStringSubmatch(v)
-		m := s.named(parts[1])
+		m := s.memberByName(parts[1])
 		switch parts[2] {
 		case ".peer":
 			return m.peer
@@ -39,7 +39,7 @@ func (s *session) etcdctl(line, targets, retry string) string {
 	if targets != "" {
 		members = nil
 		for _, name := range strings.Split(targets, ",") {
-			members = append(members, s.named(name))
+			members = append(members, s.memberByName(name))
 		}
 	}
 	var endpoints []string
@@ -47,7 +47,7 @@ func (s *session) etcdctl(line, targets, retry string) string {
 		endpoints = append(endpoints, m.client)
 	}
 	args := append([]string{"--endpoints=" + strings.Join(endpoints, ",")}, strings.Fields(s.expand(line))...)
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), testTimeout)
 	defer cancel()
 	for {
 		cmd := exec.CommandContext(s.t.Context(), s.ctl, args...)
@@ -59,14 +59,14 @@ func (s *session) etcdctl(line, targets, retry string) string {
 			masked := s.mask(string(out))
 			if targets == "leader" || targets == "follower" {
 				// Show roles instead of names, because the leader differs from run to run.
-				for role, m := range map[string]*member{"leader": s.leading, "follower": s.following} {
+				for role, m := range map[string]*member{"leader": s.lastLeader, "follower": s.lastFollower} {
 					masked = strings.NewReplacer("<"+m.name+">", "<"+role+">", "<"+m.name+" ", "<"+role+" ").Replace(masked)
 				}
 			}
 			return masked
 		}
 		select {
-		case <-s.clk.After(5 * pause):
+		case <-s.clk.After(5 * pollInterval):
 		case <-ctx.Done():
 			s.t.Fatalf("etcdctl %s still prints the error after all retries: %s", line, out)
 		}

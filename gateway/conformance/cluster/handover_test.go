@@ -25,9 +25,9 @@ func (s *session) handover() string {
 			require.NoError(s.t, err)
 		}
 	}
-	s.agree()
-	old := s.leading
-	elected, gone := s.handOver(old)
+	s.awaitLeader()
+	old := s.lastLeader
+	elected, gone := s.terminateLeader(old)
 	s.start([]string{old.name}, "existing", nil, "")
 	s.t.Logf("a new leader after %v, the old one gone after %v", elected, gone)
 	if elected > timeout/2 || gone > timeout/2 {
@@ -36,9 +36,9 @@ func (s *session) handover() string {
 	return "a new leader at a greater term, and the old one gone, within half of an election timeout\n"
 }
 
-// handOver sends SIGTERM to the leader. It returns how long the other members took to report a new leader, and how long
+// terminateLeader sends SIGTERM to the leader. It returns how long the other members took to report a new leader, and how long
 // the old leader took to exit.
-func (s *session) handOver(old *member) (elected, gone time.Duration) {
+func (s *session) terminateLeader(old *member) (elected, gone time.Duration) {
 	s.t.Helper()
 	before, err := s.status(old)
 	require.NoError(s.t, err)
@@ -68,7 +68,7 @@ func (s *session) awaitNewLeader(m *member, before *pb.StatusResponse, began tim
 		return 0, err
 	}
 	defer func() { _ = conn.Close() }()
-	for s.clk.Since(began) < patience {
+	for s.clk.Since(began) < testTimeout {
 		r, err := pb.NewMaintenanceClient(conn).Status(s.t.Context(), &pb.StatusRequest{})
 		if err != nil {
 			return 0, err
@@ -76,7 +76,7 @@ func (s *session) awaitNewLeader(m *member, before *pb.StatusResponse, began tim
 		if r.Leader != 0 && r.Leader != before.Leader && r.RaftTerm > before.RaftTerm {
 			return s.clk.Since(began), nil
 		}
-		<-s.clk.After(pause / 4)
+		<-s.clk.After(pollInterval / 4)
 	}
 	return 0, fmt.Errorf("%s did not report a new leader", m.name)
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
-// begin starts member i of a new cluster, and does not wait for it.
-func begin(t *testing.T, binary *server.Binary, peerURLs []string, i int, args ...string) *server.Server {
+// startWithoutWaiting starts member i of a new cluster, and does not wait for it.
+func startWithoutWaiting(t *testing.T, binary *server.Binary, peerURLs []string, i int, args ...string) *server.Server {
 	t.Helper()
 	s, err := server.New(server.Config{
 		Binary: binary.Path, DataDir: filepath.Join(t.TempDir(), "data"), Name: server.MemberName(i),
@@ -28,8 +28,8 @@ func begin(t *testing.T, binary *server.Binary, peerURLs []string, i int, args .
 	return s
 }
 
-// TestOneDirection runs two members, of which only one can connect to the other. Each leads in turn.
-func TestOneDirection(t *testing.T) {
+// TestOneWayPeerConnectivity runs two members, of which only one can connect to the other. Each leads in turn.
+func TestOneWayPeerConnectivity(t *testing.T) {
 	binary := program(t)
 	const steady = "--election-timeout=3000"
 	work := func(t *testing.T, members ...*server.Server) {
@@ -37,7 +37,7 @@ func TestOneDirection(t *testing.T) {
 		for _, m := range members {
 			select {
 			case <-m.Serving():
-			case <-clock.Real{}.After(patience):
+			case <-clock.Real{}.After(testTimeout):
 				t.Fatal("the members have no quorum")
 			}
 		}
@@ -60,7 +60,7 @@ func TestOneDirection(t *testing.T) {
 				t.Cleanup(func() { _ = l.Close() })
 				urls[1] = "http://" + l.Addr().String()
 			}
-			work(t, begin(t, binary, urls[:2], 0, steady), begin(t, binary, urls[:2], 1, steady, "--listen-peer-urls="+urls[2]))
+			work(t, startWithoutWaiting(t, binary, urls[:2], 0, steady), startWithoutWaiting(t, binary, urls[:2], 1, steady, "--listen-peer-urls="+urls[2]))
 		})
 	}
 	t.Run("certificate", func(t *testing.T) {
@@ -70,7 +70,7 @@ func TestOneDirection(t *testing.T) {
 		urls := []string{"https://" + addrs[0], "https://" + strings.Replace(addrs[1], "127.0.0.1", "127.0.0.2", 1)}
 		ca := newAuthority(t, t.TempDir())
 		require.NoError(t, ca.Issue("second", "member", "127.0.0.2"))
-		work(t, begin(t, binary, urls, 0, append(ca.flags(), steady)...), begin(t, binary, urls, 1,
+		work(t, startWithoutWaiting(t, binary, urls, 0, append(ca.flags(), steady)...), startWithoutWaiting(t, binary, urls, 1,
 			append(ca.flags(), steady, "--peer-cert-file="+ca.Path("second.crt"), "--peer-key-file="+ca.Path("second.key"))...))
 	})
 }
@@ -96,12 +96,12 @@ func TestSetMemberLocalAddr(t *testing.T) {
 	for on, want := range map[bool]string{true: own, false: "127.0.0.1"} {
 		l, err := ports.Listen()
 		require.NoError(t, err)
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		context.AfterFunc(ctx, func() { _ = l.Close() })
 		free, err := server.FreeURLs(1)
 		require.NoError(t, err)
 		urls := []string{strings.Replace(free[0], "127.0.0.1", own, 1), "http://" + l.Addr().String()}
-		s := begin(t, binary, urls, 0, "--listen-peer-urls="+free[0], fmt.Sprint("--feature-gates=SetMemberLocalAddr=", on))
+		s := startWithoutWaiting(t, binary, urls, 0, "--listen-peer-urls="+free[0], fmt.Sprint("--feature-gates=SetMemberLocalAddr=", on))
 		for range 3 { // The first connection checks whether the cluster exists; the others carry raft messages.
 			c, err := l.Accept()
 			require.NoError(t, err)

@@ -98,7 +98,7 @@ func (s *session) command(t *testing.T, d *datadriven.TestData) string {
 		}
 		return out.String()
 	case "leader":
-		return s.agree()
+		return s.awaitLeader()
 	case "hashes":
 		return s.hashes()
 	case "stop":
@@ -108,9 +108,9 @@ func (s *session) command(t *testing.T, d *datadriven.TestData) string {
 	case "wipe":
 		return s.each(names(d), "has no data", s.wipe)
 	case "move":
-		return s.each(names(d), "has another peer URL", s.move)
+		return s.each(names(d), "has another peer URL", s.swapPeerURL)
 	case "exits":
-		return s.exits(names(d)[0])
+		return s.awaitExit(names(d)[0])
 	case "handover":
 		return s.handover()
 	case "put":

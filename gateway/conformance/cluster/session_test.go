@@ -25,10 +25,10 @@ import (
 const (
 	// maxMembers is the maximum number of members that a script may use, including removed ones.
 	maxMembers = 9
-	// patience is the timeout of every wait in a script.
-	patience = 30 * time.Second
-	// pause is the interval of polling.
-	pause = 20 * time.Millisecond
+	// testTimeout is the timeout of every wait in a script.
+	testTimeout = 30 * time.Second
+	// pollInterval is the interval of polling.
+	pollInterval = 20 * time.Millisecond
 )
 
 // session is the cluster that a script runs against.
@@ -47,8 +47,8 @@ type session struct {
 	seen map[uint64]bool
 	// filled lists the keys that the last `fill` command wrote.
 	filled []string
-	// leading and following are the leader and a follower, as of the last `leader` command.
-	leading, following *member
+	// lastLeader and following are the leader and a follower, as of the last `leader` command.
+	lastLeader, lastFollower *member
 }
 
 // member is a member's name and addresses, and its process once started.
@@ -77,14 +77,14 @@ func newSession(t *testing.T, binary *server.Binary, ctl string) *session {
 	return s
 }
 
-// named returns the member with the given name, or with the role "leader" or "follower".
-func (s *session) named(name string) *member {
+// memberByName returns the member with the given name, or with the role "leader" or "follower".
+func (s *session) memberByName(name string) *member {
 	s.t.Helper()
 	switch name {
 	case "leader":
-		return s.leading
+		return s.lastLeader
 	case "follower":
-		return s.following
+		return s.lastFollower
 	}
 	i := slices.IndexFunc(s.members, func(m *member) bool { return m.name == name })
 	require.GreaterOrEqual(s.t, i, 0, "there is no member %s", name)
@@ -107,8 +107,8 @@ func (s *session) running() []*member {
 	return slices.DeleteFunc(slices.Clone(s.members), func(m *member) bool { return !m.running() })
 }
 
-// list joins the members' names with commas.
-func list(members []*member) string {
+// joinNames joins the members' names with commas.
+func joinNames(members []*member) string {
 	var all []string
 	for _, m := range members {
 		all = append(all, m.name)
@@ -123,7 +123,7 @@ func (s *session) each(names []string, result string, fn func(*member) error) st
 	errs := make([]error, len(names))
 	var all sync.WaitGroup
 	for i, name := range names {
-		m := s.named(name)
+		m := s.memberByName(name)
 		fmt.Fprintf(&out, "%s %s\n", name, result)
 		all.Go(func() { errs[i] = fn(m) })
 	}
@@ -174,7 +174,7 @@ func (s *session) newCluster(n int, tls bool, without string) string {
 	}
 	all.Wait()
 	require.NoError(s.t, errors.Join(errs...))
-	return list(s.running()) + " serve\n"
+	return joinNames(s.running()) + " serve\n"
 }
 
 // start starts the named members. If wantLog is not empty, start expects a failure instead: it starts only the
@@ -197,12 +197,12 @@ func (s *session) start(names []string, state string, flags []string, wantLog st
 	}
 	initial := slices.Clone(s.initialCluster)
 	for _, name := range names {
-		if m := s.named(name); !slices.Contains(initial, m.name+"="+m.peer) {
+		if m := s.memberByName(name); !slices.Contains(initial, m.name+"="+m.peer) {
 			initial = append(initial, m.name+"="+m.peer)
 		}
 	}
 	if wantLog != "" {
-		return s.startExpectingRefusal(s.named(names[0]), strings.Join(initial, ","), state, flags, wantLog)
+		return s.startExpectingRefusal(s.memberByName(names[0]), strings.Join(initial, ","), state, flags, wantLog)
 	}
 	return s.each(names, "serves", func(m *member) error {
 		return s.launch(s.t.Context(), m, strings.Join(initial, ","), state, flags...)
@@ -212,7 +212,7 @@ func (s *session) start(names []string, state string, flags []string, wantLog st
 // startExpectingRefusal starts a member that must refuse to serve, and returns its reason.
 func (s *session) startExpectingRefusal(m *member, initial, state string, flags []string, wantLog string) string {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), testTimeout)
 	defer cancel()
 	old, err := os.ReadFile(s.logOf(m))
 	if err != nil && !os.IsNotExist(err) {
@@ -230,7 +230,7 @@ func (s *session) startExpectingRefusal(m *member, initial, state string, flags 
 			require.Error(s.t, err, "%s serves clients, but must refuse to start", m.name)
 			require.True(s.t, said(), "%s did not log %q: %v", m.name, wantLog, err)
 			return fmt.Sprintf("%s does not serve: %s\n", m.name, wantLog)
-		case <-s.clk.After(pause):
+		case <-s.clk.After(pollInterval):
 			if said() {
 				cancel()
 			}
@@ -250,18 +250,18 @@ func (s *session) wipe(m *member) error {
 	return os.RemoveAll(filepath.Join(s.folder, m.name))
 }
 
-func (s *session) move(m *member) error {
+func (s *session) swapPeerURL(m *member) error {
 	m.peer, m.spare = m.spare, m.peer
 	return nil
 }
 
-// exits waits until a member exits by itself.
-func (s *session) exits(name string) string {
+// awaitExit waits until a member exits by itself.
+func (s *session) awaitExit(name string) string {
 	s.t.Helper()
-	m := s.named(name)
+	m := s.memberByName(name)
 	select {
 	case <-m.srv.Exited():
-	case <-s.clk.After(patience):
+	case <-s.clk.After(testTimeout):
 		s.t.Fatalf("%s did not exit", name)
 	}
 	state, err := m.srv.Stop()
@@ -269,20 +269,20 @@ func (s *session) exits(name string) string {
 	return fmt.Sprintf("%s ends by itself: %v\n", name, state)
 }
 
-// ask calls a member's API.
-func (s *session) ask(m *member, do func(context.Context, *clientv3.Client) error) error {
+// withClient calls a member's API.
+func (s *session) withClient(m *member, do func(context.Context, *clientv3.Client) error) error {
 	c, err := clientv3.New(clientv3.Config{Endpoints: []string{m.client}, Logger: zap.NewNop()})
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), testTimeout)
 	defer cancel()
 	return errors.Join(do(ctx, c), c.Close())
 }
 
 // status returns a member's status.
 func (s *session) status(m *member) (r *pb.StatusResponse, err error) {
-	err = s.ask(m, func(ctx context.Context, c *clientv3.Client) error {
+	err = s.withClient(m, func(ctx context.Context, c *clientv3.Client) error {
 		resp, err := c.Status(ctx, m.client)
 		r = (*pb.StatusResponse)(resp)
 		return err
@@ -296,7 +296,7 @@ func (s *session) memberLists() (lists [][]*pb.Member) {
 	s.t.Helper()
 	var errs error
 	for _, m := range s.running() {
-		err := s.ask(m, func(ctx context.Context, c *clientv3.Client) error {
+		err := s.withClient(m, func(ctx context.Context, c *clientv3.Client) error {
 			// Do not ask for a linearizable list, because there may be no quorum.
 			r, err := pb.NewClusterClient(c.ActiveConnection()).MemberList(ctx, &pb.MemberListRequest{})
 			if err == nil {
@@ -323,10 +323,10 @@ func (s *session) learnIDs() {
 	}
 }
 
-// agree waits until all running members report the same leader.
-func (s *session) agree() string {
+// awaitLeader waits until all running members report the same leader.
+func (s *session) awaitLeader() string {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), testTimeout)
 	defer cancel()
 	for {
 		leaders, voters := map[uint64]bool{}, map[uint64]*member{}
@@ -343,18 +343,18 @@ func (s *session) agree() string {
 		}
 		for id := range leaders {
 			if m := voters[id]; m != nil && len(leaders) == 1 {
-				s.leading, s.following = m, nil
+				s.lastLeader, s.lastFollower = m, nil
 				for _, v := range s.members {
 					if v != m && slices.Contains(slices.Collect(values(voters)), v) {
-						s.following = v
+						s.lastFollower = v
 						break
 					}
 				}
-				return list(s.running()) + " name the same leader\n"
+				return joinNames(s.running()) + " name the same leader\n"
 			}
 		}
 		select {
-		case <-s.clk.After(pause):
+		case <-s.clk.After(pollInterval):
 		case <-ctx.Done():
 			s.t.Fatalf("the members do not agree on a leader: they report %v", leaders)
 		}
@@ -376,7 +376,7 @@ func (s *session) hashes() string {
 	s.t.Helper()
 	var revision int64
 	hash := func(m *member, at int64) (r *pb.HashKVResponse) {
-		require.NoError(s.t, s.ask(m, func(ctx context.Context, c *clientv3.Client) error {
+		require.NoError(s.t, s.withClient(m, func(ctx context.Context, c *clientv3.Client) error {
 			// A linearizable read makes the member catch up.
 			all, err := c.Get(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
 			if err != nil {
@@ -402,11 +402,11 @@ func (s *session) hashes() string {
 			return fmt.Sprintf("%s differs: %v, not %v\n", m.name, r, first)
 		}
 	}
-	return fmt.Sprintf("%s have the same hash at revision %d\n", list(s.running()), revision)
+	return fmt.Sprintf("%s have the same hash at revision %d\n", joinNames(s.running()), revision)
 }
 
-// families are key prefixes, one for each default group.
-var families = []string{"/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/pods/"}
+// groupPrefixes are key prefixes, one for each default group.
+var groupPrefixes = []string{"/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/pods/"}
 
 // put writes n keys to all groups, concurrently and through all running members.
 func (s *session) put(n, size int) string {
@@ -417,7 +417,7 @@ func (s *session) put(n, size int) string {
 	}
 	c, err := clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
 	require.NoError(s.t, err)
-	ctx, cancel := context.WithTimeout(s.t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), 2*testTimeout)
 	defer cancel()
 	const workers = 16
 	errs := make([]error, workers)
@@ -425,7 +425,7 @@ func (s *session) put(n, size int) string {
 	for w := range workers {
 		all.Go(func() {
 			for i := w; i < n && errs[w] == nil; i += workers {
-				key := fmt.Sprintf("%s%06d", families[i%len(families)], i)
+				key := fmt.Sprintf("%s%06d", groupPrefixes[i%len(groupPrefixes)], i)
 				_, errs[w] = c.Put(ctx, key, strings.Repeat("p", size))
 			}
 		})
@@ -439,7 +439,7 @@ func (s *session) put(n, size int) string {
 func (s *session) fill(key string, size int) string {
 	s.t.Helper()
 	var refusal error
-	require.NoError(s.t, s.ask(s.running()[0], func(ctx context.Context, c *clientv3.Client) error {
+	require.NoError(s.t, s.withClient(s.running()[0], func(ctx context.Context, c *clientv3.Client) error {
 		for i := 0; refusal == nil; i++ {
 			k := fmt.Sprintf("%sfilled-%06d", key, i)
 			_, refusal = c.Put(ctx, k, strings.Repeat("f", size))
@@ -450,7 +450,7 @@ func (s *session) fill(key string, size int) string {
 		return nil
 	}))
 	// Check that all acknowledged keys exist.
-	require.NoError(s.t, s.ask(s.running()[0], func(ctx context.Context, c *clientv3.Client) error {
+	require.NoError(s.t, s.withClient(s.running()[0], func(ctx context.Context, c *clientv3.Client) error {
 		r, err := c.Get(ctx, key+"filled-", clientv3.WithPrefix(), clientv3.WithCountOnly())
 		require.EqualValues(s.t, len(s.filled), r.Count)
 		return err
@@ -462,7 +462,7 @@ func (s *session) fill(key string, size int) string {
 // shrink frees the space that fill has used.
 func (s *session) shrink() string {
 	s.t.Helper()
-	require.NoError(s.t, s.ask(s.running()[0], func(ctx context.Context, c *clientv3.Client) error {
+	require.NoError(s.t, s.withClient(s.running()[0], func(ctx context.Context, c *clientv3.Client) error {
 		var last int64
 		for _, k := range s.filled {
 			r, err := c.Delete(ctx, k)

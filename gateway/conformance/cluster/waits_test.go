@@ -45,7 +45,7 @@ func roles(t *testing.T, members []*server.Server) (leader *server.Server, id ui
 			}
 		}
 		return leader != nil
-	}, patience, pause, "no member leads")
+	}, testTimeout, pollInterval, "no member leads")
 	return leader, id, others
 }
 
@@ -95,7 +95,7 @@ func writesDuring(t *testing.T, members []*server.Server, event func()) (failure
 			before = append(before, done.Load())
 		}
 		for i, done := range counts {
-			require.Eventually(t, func() bool { return done.Load() >= before[i]+2 }, patience, pause, "writes make no progress")
+			require.Eventually(t, func() bool { return done.Load() >= before[i]+2 }, testTimeout, pollInterval, "writes make no progress")
 		}
 	}
 	progress()
@@ -107,8 +107,8 @@ func writesDuring(t *testing.T, members []*server.Server, event func()) (failure
 	return failures
 }
 
-// TestLeaderFailsNoWrite pauses, stops and removes the leader while clients write through the other members.
-func TestLeaderFailsNoWrite(t *testing.T) {
+// TestWritesSurviveLeaderDisruption pauses, stops and removes the leader while clients write through the other members.
+func TestWritesSurviveLeaderDisruption(t *testing.T) {
 	binary := program(t)
 	members := server.RunCluster(t, server.Config{
 		Binary: binary.Path, Args: []string{"--election-timeout=10000", "--strict-reconfig-check=false"},
@@ -143,8 +143,8 @@ func TestLeaderFailsNoWrite(t *testing.T) {
 	})
 }
 
-// TestLeaderVanishes pauses the leader until the others have replaced it. No write may be lost or applied twice.
-func TestLeaderVanishes(t *testing.T) {
+// TestPausedLeaderIsReplaced pauses the leader until the others have replaced it. No write may be lost or applied twice.
+func TestPausedLeaderIsReplaced(t *testing.T) {
 	members := server.RunCluster(t, server.Config{Binary: program(t).Path}, 3)
 	leader, _, others := roles(t, members)
 	writesDuring(t, others, func() {

@@ -27,13 +27,13 @@ var pictures = flag.String("pictures", "", "take pictures of all pages into this
 
 // Browser window sizes, in pixels.
 const (
-	wide   = 1400
-	narrow = 390
-	height = 900
+	desktopWidth = 1400
+	phoneWidth   = 390
+	height       = 900
 )
 
-// patience is how long a page may take to show something. It normally takes less than a tenth of that.
-const patience = 30 * time.Second
+// testTimeout is how long a page may take to show something. It normally takes less than a tenth of that.
+const testTimeout = 30 * time.Second
 
 // browser is a window of Chromium. Any error in it fails the test.
 type browser struct {
@@ -43,8 +43,8 @@ type browser struct {
 	// axe is the script of axe-core.
 	axe string
 
-	mu       sync.Mutex
-	troubles []string
+	mu         sync.Mutex
+	pageErrors []string
 }
 
 func findChromium(t *testing.T) string {
@@ -74,33 +74,33 @@ func open(t *testing.T, chromium, base string) *browser {
 	require.NoError(t, chromedp.Listen(ctx, func(event any) {
 		switch e := event.(type) {
 		case *runtime.EventExceptionThrown:
-			b.note("a script failed: " + e.ExceptionDetails.Text)
+			b.recordError("a script failed: " + e.ExceptionDetails.Text)
 		case *log.EventEntryAdded:
-			b.note("the browser complains: " + e.Entry.Text + " " + e.Entry.URL)
+			b.recordError("the browser complains: " + e.Entry.Text + " " + e.Entry.URL)
 		case *network.EventRequestWillBeSent:
 			if !strings.HasPrefix(e.Request.URL, base) {
-				b.note("a page asks for " + e.Request.URL)
+				b.recordError("a page asks for " + e.Request.URL)
 			}
 		}
 	}))
 	call(b, runtime.Enable, cdp.Empty{})
 	call(b, network.Enable, network.EnableParams{})
 	call(b, log.Enable, cdp.Empty{})
-	b.do(chromedp.EmulateViewport(wide, height), chromedp.Navigate(base+"/console/"))
+	b.do(chromedp.EmulateViewport(desktopWidth, height), chromedp.Navigate(base+"/console/"))
 	return b
 }
 
-func (b *browser) note(trouble string) {
+func (b *browser) recordError(trouble string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.troubles = append(b.troubles, trouble)
+	b.pageErrors = append(b.pageErrors, trouble)
 }
 
-// forgive discards the recorded errors that contain the given substring.
-func (b *browser) forgive(text string) {
+// discardErrors discards the recorded errors that contain the given substring.
+func (b *browser) discardErrors(text string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.troubles = slices.DeleteFunc(b.troubles, func(trouble string) bool { return strings.Contains(trouble, text) })
+	b.pageErrors = slices.DeleteFunc(b.pageErrors, func(trouble string) bool { return strings.Contains(trouble, text) })
 }
 
 func (b *browser) do(actions ...chromedp.Action[chromedp.Void]) {
@@ -111,7 +111,7 @@ func (b *browser) do(actions ...chromedp.Action[chromedp.Void]) {
 // get runs an action and returns its result.
 func get[T any](b *browser, action chromedp.Action[T]) T {
 	b.t.Helper()
-	ctx, cancel := context.WithTimeout(b.ctx, patience)
+	ctx, cancel := context.WithTimeout(b.ctx, testTimeout)
 	defer cancel()
 	result, err := chromedp.Run(ctx, action)
 	if err != nil {
@@ -136,7 +136,7 @@ func quoted(text string) string {
 func (b *browser) click(text, seen string) {
 	b.t.Helper()
 	b.do(chromedp.Click(`(//a[not(ancestor::details[not(@open)])]|//button|//summary)[normalize-space()=`+quoted(text)+`]`, chromedp.NodeVisible))
-	b.see(seen)
+	b.waitForText(seen)
 }
 
 // back navigates back, and waits for the expected text. It must be a test's last step: chromedp cannot find elements on
@@ -149,13 +149,13 @@ func (b *browser) back(seen string) {
 	})
 }
 
-// see waits until the page shows text.
-func (b *browser) see(text string) {
+// waitForText waits until the page shows text.
+func (b *browser) waitForText(text string) {
 	b.t.Helper()
 	b.do(chromedp.WaitVisible(`//main//*[not(ancestor::*[local-name()="svg"])][text()[contains(normalize-space(.), ` + quoted(text) + `)]]`))
 }
 
-func (b *browser) hides(texts ...string) {
+func (b *browser) requireAbsent(texts ...string) {
 	b.t.Helper()
 	all := get(b, chromedp.Evaluate[string](`document.documentElement.outerHTML`))
 	for _, text := range texts {
@@ -174,11 +174,11 @@ func (b *browser) fill(seen string, fields ...string) {
 			b.do(chromedp.Submit(chromedp.CSS(field)))
 		}
 	}
-	b.see(seen)
+	b.waitForText(seen)
 }
 
-// look runs the checks that apply to every page. With -pictures it also takes screenshots.
-func (b *browser) look(name string) {
+// checkPage runs the checks that apply to every page. With -pictures it also takes screenshots.
+func (b *browser) checkPage(name string) {
 	b.t.Helper()
 	require.Contains(b.t, get(b, chromedp.Title()), " · Pebbledash", name)
 	nodes := call(b, accessibility.GetFullAXTree, accessibility.GetFullAXTreeParams{}).Nodes
@@ -193,43 +193,43 @@ func (b *browser) look(name string) {
 		}
 	}
 	b.mu.Lock()
-	require.Empty(b.t, b.troubles, name)
+	require.Empty(b.t, b.pageErrors, name)
 	b.mu.Unlock()
 	for _, scheme := range []string{"light", "dark"} {
-		b.prefer(scheme)
-		b.judge(name + ", " + scheme)
+		b.setColorScheme(scheme)
+		b.checkAccessibility(name + ", " + scheme)
 	}
 	// The page must fit a narrow window without horizontal scrolling.
-	b.do(chromedp.EmulateViewport(narrow, height))
+	b.do(chromedp.EmulateViewport(phoneWidth, height))
 	require.Zero(b.t, get(b, chromedp.Evaluate[int](`document.documentElement.scrollWidth - document.documentElement.clientWidth`)), name)
 	require.Zero(b.t, get(b, chromedp.Evaluate[int](`[...document.querySelectorAll(".diff td")].filter((e) => e.getBoundingClientRect().right > innerWidth).length`)), name)
-	b.do(chromedp.EmulateViewport(wide, height))
+	b.do(chromedp.EmulateViewport(desktopWidth, height))
 	if *pictures == "" {
 		return
 	}
 	require.NoError(b.t, os.MkdirAll(*pictures, 0o755))
 	for _, scheme := range []string{"light", "dark"} {
-		b.prefer(scheme)
-		for _, width := range []int64{wide, narrow} {
+		b.setColorScheme(scheme)
+		for _, width := range []int64{desktopWidth, phoneWidth} {
 			b.do(chromedp.EmulateViewport(width, height))
 			picture := get(b, chromedp.CaptureScreenshot())
 			require.NoError(b.t, os.WriteFile(filepath.Join(*pictures, fmt.Sprintf("%s-%s-%d.png", name, scheme, width)), picture, 0o644))
 		}
 	}
 	call(b, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{})
-	b.do(chromedp.EmulateViewport(wide, height))
+	b.do(chromedp.EmulateViewport(desktopWidth, height))
 }
 
-// prefer sets the browser's preferred colour scheme: dark or light.
-func (b *browser) prefer(scheme string) {
+// setColorScheme sets the browser's preferred colour scheme: dark or light.
+func (b *browser) setColorScheme(scheme string) {
 	b.t.Helper()
 	call(b, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{
 		Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}},
 	})
 }
 
-// judge runs axe-core, which finds accessibility problems that affect screen readers, keyboards and low vision.
-func (b *browser) judge(name string) {
+// checkAccessibility runs axe-core, which finds accessibility problems that affect screen readers, keyboards and low vision.
+func (b *browser) checkAccessibility(name string) {
 	b.t.Helper()
 	yes := true
 	answer := call(b, runtime.Evaluate, runtime.EvaluateParams{
@@ -243,8 +243,8 @@ func (b *browser) judge(name string) {
 	}
 }
 
-// without disables JavaScript while fn runs.
-func (b *browser) without(fn func()) {
+// withoutJavaScript disables JavaScript while fn runs.
+func (b *browser) withoutJavaScript(fn func()) {
 	b.t.Helper()
 	call(b, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: true})
 	fn()

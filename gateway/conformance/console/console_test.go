@@ -12,11 +12,11 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// These script injections change the page's title if the browser runs them. plantedName has no slash, so it fits into
+// These script injections change the page's title if the browser runs them. markupName has no slash, so it fits into
 // one segment of a key.
 const (
-	planted     = `<script>document.title="broken"</script>`
-	plantedName = `<img src=x onerror=document.title="broken">`
+	scriptPayload = `<script>document.title="broken"</script>`
+	markupName    = `<img src=x onerror=document.title="broken">`
 )
 
 // TestConsole clicks through all pages.
@@ -32,7 +32,7 @@ func TestConsole(t *testing.T) {
 
 	const in, apps = "/api/v1/namespaces/shop", "/apis/apps/v1/namespaces/shop/deployments"
 	k.create(t, "/api/v1/namespaces", `{"metadata":{"name":"shop"}}`)
-	first := k.create(t, in+"/configmaps", `{"metadata":{"name":"settings"},"data":{"colour":"red","planted":"`+strings.ReplaceAll(planted, `"`, `\"`)+`"}}`)
+	first := k.create(t, in+"/configmaps", `{"metadata":{"name":"settings"},"data":{"colour":"red","planted":"`+strings.ReplaceAll(scriptPayload, `"`, `\"`)+`"}}`)
 	k.create(t, in+"/secrets", `{"metadata":{"name":"password"},"stringData":{"p":"hunter2"}}`)
 	k.create(t, apps, `{"metadata":{"name":"web"},"spec":{"replicas":2,"selector":{"matchLabels":{"app":"web"}},
 		"template":{"metadata":{"labels":{"app":"web"}},"spec":{"containers":[{"name":"web","image":"web:1"}]}}}}`)
@@ -42,14 +42,14 @@ func TestConsole(t *testing.T) {
 	k.change(t, in+"/configmaps/settings", `{"data":{"colour":"green"}}`)
 	k.change(t, in+"/secrets/password", `{"stringData":{"p":"hunter3"}}`)
 	// Put the invalid objects under resources that kube-apiserver does not read.
-	put(t, store.Endpoint(), "/registry/example.com/widgets/shop/"+planted, planted)
-	put(t, store.Endpoint(), "/registry/example.com/"+plantedName+"/"+plantedName+"/a", planted)
+	put(t, store.Endpoint(), "/registry/example.com/widgets/shop/"+scriptPayload, scriptPayload)
+	put(t, store.Endpoint(), "/registry/example.com/"+markupName+"/"+markupName+"/a", scriptPayload)
 
 	b := open(t, chromium, urls[0])
-	b.see("Last backup")
-	b.see("events")                                                           // "events" is a raft group
+	b.waitForText("Last backup")
+	b.waitForText("events")                                                   // "events" is a raft group
 	b.do(chromedp.WaitReady(chromedp.CSS(`[data-plot=revision] path[d*=L]`))) // the plot has two points
-	b.look("overview")
+	b.checkPage("overview")
 	// The page's numbers change all the time, but the text for screen readers must change only with the cluster's
 	// health.
 	get(b, chromedp.Evaluate[bool](`(window.news = 0, new MutationObserver(() => news++).observe(document.getElementById("health"), {childList: true, subtree: true}), true)`))
@@ -63,93 +63,93 @@ func TestConsole(t *testing.T) {
 	require.True(t, get(b, chromedp.Evaluate[bool](`document.activeElement === document.body || document.getElementById("main").contains(document.activeElement)`)))
 
 	b.click("What fills it", "Counted at")
-	b.see(plantedName + ".example.com")
-	b.look("store")
-	b.click(plantedName+".example.com", "All resources")
-	b.see(plantedName)
-	b.look("planted-resource")
+	b.waitForText(markupName + ".example.com")
+	b.checkPage("store")
+	b.click(markupName+".example.com", "All resources")
+	b.waitForText(markupName)
+	b.checkPage("planted-resource")
 	b.click("All resources", "Counted at")
 	b.do(chromedp.Click(chromedp.CSS(`th a[href*=writes]`)))
 	b.do(chromedp.WaitReady(chromedp.CSS(`th[aria-sort] a[href*=writes]`)))
 	b.click("configmaps", "All resources")
-	b.look("resource")
+	b.checkPage("resource")
 	b.click("shop", "settings")
-	b.look("keys")
+	b.checkPage("keys")
 	b.click("registry/", "example.com/")
 	b.click("example.com/", "widgets/")
 	b.click("widgets/", "shop/")
 	b.click("shop/", "<script>")
-	b.click(strings.TrimSuffix(planted, "script>"), "script>") // The slash in "</script>" splits the name in two.
-	b.click("script>", planted)
-	b.look("planted")
+	b.click(strings.TrimSuffix(scriptPayload, "script>"), "script>") // The slash in "</script>" splits the name in two.
+	b.click("script>", scriptPayload)
+	b.checkPage("planted")
 
 	// Browse to an object, its earlier versions, and their differences.
 	b.click("Keys", "configmaps/")
-	b.look("folders")
+	b.checkPage("folders")
 	b.click("configmaps/", "shop/")
 	b.click("shop/", "settings")
 	b.click("settings", "colour: green")
-	b.see(planted)
+	b.waitForText(scriptPayload)
 	b.click("Managed fields", "manager: bob")
-	b.look("object")
+	b.checkPage("object")
 	b.click("Its history", "data.colour: red → green")
-	b.look("versions")
+	b.checkPage("versions")
 	b.do(chromedp.Click(chromedp.CSS(`.versions a`)))
-	b.see("pebbledash history apply /registry/configmaps/shop/settings --at=")
-	b.look("diff")
+	b.waitForText("pebbledash history apply /registry/configmaps/shop/settings --at=")
+	b.checkPage("diff")
 	b.click("In one column", "colour: red")
-	b.look("diff-lines")
+	b.checkPage("diff-lines")
 
 	// A Secret stays hidden until the user asks to see it. This applies to its earlier versions too.
 	b.click("Keys", "secrets/")
 	b.click("secrets/", "shop/")
 	b.click("shop/", "password")
 	b.click("password", "This is a secret.")
-	b.hides("aHVudGVyMw")
+	b.requireAbsent("aHVudGVyMw")
 	b.click("Show it", "aHVudGVyMw")
 	b.click("Its history", "data.p: changed")
-	b.hides("aHVudGVy")
+	b.requireAbsent("aHVudGVy")
 	b.do(chromedp.Click(chromedp.CSS(`.versions a`)))
-	b.see("(before)")
-	b.hides("aHVudGVy")
+	b.waitForText("(before)")
+	b.requireAbsent("aHVudGVy")
 	b.click("Show it", "aHVudGVyMg")
 
 	// List the changes in one namespace.
 	b.click("History", "secrets/shop/password")
-	b.see("endpointslices/default/kubernetes")
+	b.waitForText("endpointslices/default/kubernetes")
 	b.fill("deployments/shop/web", "of", "shop")
 	b.do(chromedp.WaitReady(chromedp.CSS(`[name=of][value=shop]`)))
-	b.see("spec.replicas: 2 → 5")
-	b.hides("hunter", "endpointslices/default/kubernetes")
-	b.look("changed")
+	b.waitForText("spec.replicas: 2 → 5")
+	b.requireAbsent("hunter", "endpointslices/default/kubernetes")
+	b.checkPage("changed")
 
 	b.fill(`no such resource: "deploymnets"`, "of", "deploymnets/web")
-	b.forgive("404")
-	b.look("no-such-resource")
+	b.discardErrors("404")
+	b.checkPage("no-such-resource")
 	b.fill("spec.replicas: 2 → 5", "of", "deployments/web")
-	b.hides("configmaps/shop/settings")
+	b.requireAbsent("configmaps/shop/settings")
 	b.do(chromedp.Click(chromedp.CSS(`.changes a`)))
-	b.see("replicas: 5")
-	b.look("diff-deployment")
+	b.waitForText("replicas: 5")
+	b.checkPage("diff-deployment")
 	b.click("Its history", "spec.replicas: 2 → 5")
-	b.look("versions-deployment")
+	b.checkPage("versions-deployment")
 
 	// The search field is on every page.
 	b.do(chromedp.SendKeys(chromedp.CSS(`header input`), "WEB:1\r"))
-	b.see("spec.template.spec.containers[0].image: web:1")
+	b.waitForText("spec.template.spec.containers[0].image: web:1")
 	b.fill("Kinds", "q", "admin")
-	b.look("find")
+	b.checkPage("find")
 	b.fill("Nothing matches.", "q", "hunter3")
 	b.fill("password", "q", "", "kind", "secret", "namespace", "shop")
 
 	// Browse the cluster at an earlier revision.
 	b.click("Keys", "configmaps/")
 	b.fill("This is the state at", "at", first)
-	b.look("then")
+	b.checkPage("then")
 	b.click("configmaps/", "This is the state at")
 	b.click("shop/", "settings")
 	b.click("settings", "colour: red")
-	b.see("Restore this version")
+	b.waitForText("Restore this version")
 	b.click("Back to now", "colour: green")
 
 	// A date that the user types is converted with the UTC offset of that date, not today's. The test uses a winter
@@ -164,17 +164,17 @@ func TestConsole(t *testing.T) {
 
 	// The Live page shows changes as they happen, including kube-apiserver's lease renewals.
 	b.click("Live", "/registry/secrets/shop/password")
-	b.see(plantedName)
+	b.waitForText(markupName)
 	k.change(t, in+"/configmaps/settings", `{"data":{"colour":"blue"}}`)
 	// Look for the change in the first three rows, because lease renewals may push it down. An earlier change of
 	// "settings" is also listed, but below those rows.
 	b.do(chromedp.WaitVisible(chromedp.CSS(`#changes tbody tr:nth-child(-n+3) a[href*="settings"]`)))
-	b.look("live")
+	b.checkPage("live")
 	b.click("Pause", "/registry/secrets/shop/password")
 	b.do(chromedp.WaitVisible(chromedp.CSS(`#pause[aria-pressed=true]`)))
 
 	// Without scripts, everything works except live updates.
-	b.without(func() {
+	b.withoutJavaScript(func() {
 		b.click("Live", "/registry/secrets/shop/password")
 		b.click("Overview", "Last backup")
 		b.click("What fills it", "Counted at")

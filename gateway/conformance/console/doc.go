@@ -3,7 +3,7 @@
 //
 //	make console
 //
-// TestSickCluster mounts a small file system, which requires root.
+// TestUnhealthyCluster mounts a small file system, which requires root.
 //
 // The tests need Chromium, axe-core and a kube-apiserver, and are skipped without them. install.sh installs the first
 // two, and benchmarks/peers/build.sh builds kube-apiserver. With -pictures=FOLDER the tests take screenshots of all

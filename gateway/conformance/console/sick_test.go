@@ -17,9 +17,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// TestSickCluster checks the overview while the first member's certificate is about to expire, the second
+// TestUnhealthyCluster checks the overview while the first member's certificate is about to expire, the second
 // member's disk fills up, and the third member dies.
-func TestSickCluster(t *testing.T) {
+func TestUnhealthyCluster(t *testing.T) {
 	chromium, small := findChromium(t), t.TempDir()
 	if err := syscall.Mount("tmpfs", small, "tmpfs", 0, "size=512m"); err != nil {
 		t.Skipf("cannot mount a small file system: %v", err)
@@ -53,7 +53,7 @@ func TestSickCluster(t *testing.T) {
 	require.Equal(t, make([]error, 3), errs)
 
 	b := open(t, chromium, urls[3])
-	b.see("m1: The certificate for clients expires in 23 hours.")
+	b.waitForText("m1: The certificate for clients expires in 23 hours.")
 	// leave fills the small file system, leaving only the given number of bytes free. After each call, the page
 	// must show the new warning without a reload.
 	leave := func(name string, bytes int64) {
@@ -65,19 +65,19 @@ func TestSickCluster(t *testing.T) {
 		require.NoError(t, syscall.Fallocate(int(f.Fd()), 0, 0, int64(fs.Bavail)*fs.Bsize-bytes))
 	}
 	leave("first", 200<<20)
-	b.see("m2: The disk is filling up")
+	b.waitForText("m2: The disk is filling up")
 	wait(t, "the log warns", func() bool { return strings.Contains(members[1].LogTail(), "is filling up") })
 	leave("second", 20<<20)
-	b.see("m2: The disk is nearly full")
+	b.waitForText("m2: The disk is nearly full")
 	require.NoError(t, members[2].Kill())
-	b.see("m3: The member is down")
-	b.see("not connected")
+	b.waitForText("m3: The member is down")
+	b.waitForText("not connected")
 	b.do(chromedp.WaitVisible(chromedp.CSS(`[data-cell$=".disk"].bad`)))
-	b.hides("All is well")
-	b.look("sick")
+	b.requireAbsent("All is well")
+	b.checkPage("sick")
 
 	require.NoError(t, members[1].Kill())
-	b.see("m1: No leader is known")
+	b.waitForText("m1: No leader is known")
 	b.do(chromedp.WaitReady(chromedp.CSS(`[data-cell="groups.core.leader"].bad`)))
-	b.look("no-quorum")
+	b.checkPage("no-quorum")
 }

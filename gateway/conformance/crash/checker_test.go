@@ -20,7 +20,7 @@ type counts struct {
 	acknowledged int // acknowledged writes that are in the history
 	late         int // unacknowledged writes that are in the history
 	lost         int // unacknowledged writes that are not in the history
-	looks        int // correct responses to reads
+	reads        int // correct responses to reads
 	expired      int // leases that expired
 	gaps         int // revisions that were skipped at a kill
 }
@@ -36,7 +36,7 @@ func (c *checker) advance(rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for r := c.model.Revision + 1; r <= rev; r++ {
-		c.revision(r)
+		c.checkRevision(r)
 	}
 	for _, r := range slices.Sorted(maps.Keys(c.writes)) {
 		c.Violation("%v is not in the history, which ends at revision %d", c.writes[r], rev)
@@ -48,13 +48,13 @@ func (c *checker) advance(rev int64) {
 		}
 	}
 	clear(c.open)
-	for _, l := range c.looks {
-		c.look(l)
+	for _, l := range c.reads {
+		c.checkRead(l)
 	}
-	c.looks = nil
+	c.reads = nil
 	for _, r := range slices.Sorted(maps.Keys(c.revokes)) {
 		for _, o := range c.revokes[r] {
-			c.look(look{what: o.String(), rev: o.rev, key: everything, end: everything, shown: c.unattached(o)})
+			c.checkRead(readResult{desc: o.String(), rev: o.rev, key: everything, end: everything, items: c.unattached(o)})
 		}
 	}
 	clear(c.revokes)
@@ -66,17 +66,17 @@ func (c *checker) unattached(o *op) []item {
 	return slices.DeleteFunc(all, func(i item) bool { return i.Lease == o.revoke })
 }
 
-// look compares the result of a read with the model.
-func (c *checker) look(l look) {
-	if want := c.model.Scan(l.key, l.end, l.rev); !slices.Equal(want, l.shown) {
-		c.Violation("%s: [%q, %q) at revision %d was %s", l.what, l.key, l.end, l.rev, difference(want, l.shown))
+// checkRead compares the result of a read with the model.
+func (c *checker) checkRead(l readResult) {
+	if want := c.model.Scan(l.key, l.end, l.rev); !slices.Equal(want, l.items) {
+		c.Violation("%s: [%q, %q) at revision %d was %s", l.desc, l.key, l.end, l.rev, difference(want, l.items))
 		return
 	}
-	c.counts.looks++
+	c.counts.reads++
 }
 
-// revision checks the next revision, and applies it to the model.
-func (c *checker) revision(rev int64) {
+// checkRevision checks the next revision, and applies it to the model.
+func (c *checker) checkRevision(rev int64) {
 	seen, ok := c.history.at(rev)
 	if !ok {
 		if c.mayBeMissing(rev) {
@@ -86,7 +86,7 @@ func (c *checker) revision(rev int64) {
 		}
 		return // If a write was acknowledged at this revision, checker.advance reports it.
 	}
-	if o := c.explain(rev, seen); o != nil {
+	if o := c.findOp(rev, seen); o != nil {
 		c.compare(o, rev, seen.events)
 		delete(c.open, o.id)
 	}
@@ -95,22 +95,22 @@ func (c *checker) revision(rev int64) {
 
 // mayBeMissing reports whether a kill or a leader change may have caused revision rev to be skipped.
 func (c *checker) mayBeMissing(rev int64) bool {
-	for i, l := range c.lives {
-		if l.hadFailure && l.mark < rev && (i+1 == len(c.lives) || rev < c.lives[i+1].mark) {
+	for i, l := range c.serverRuns {
+		if l.hadFailure && l.markerRev < rev && (i+1 == len(c.serverRuns) || rev < c.serverRuns[i+1].markerRev) {
 			return true
 		}
 	}
-	for i := range len(c.lives) - 1 {
-		if c.lives[i].maxSeen < rev && rev < c.lives[i+1].mark {
+	for i := range len(c.serverRuns) - 1 {
+		if c.serverRuns[i].maxSeen < rev && rev < c.serverRuns[i+1].markerRev {
 			return true
 		}
 	}
 	return false
 }
 
-// explain returns the op that created revision rev, or nil. A revision without an op is a violation, unless a lease
+// findOp returns the op that created revision rev, or nil. A revision without an op is a violation, unless a lease
 // expiry created it.
-func (c *checker) explain(rev int64, seen account) *op {
+func (c *checker) findOp(rev int64, seen observedRevision) *op {
 	if o := c.writes[rev]; o != nil {
 		delete(c.writes, rev)
 		c.counts.acknowledged++
@@ -118,7 +118,7 @@ func (c *checker) explain(rev int64, seen account) *op {
 	}
 	for _, e := range seen.events {
 		if !e.Removed {
-			return c.explainPut(rev, e)
+			return c.findPutOp(rev, e)
 		}
 	}
 	for _, o := range c.revokes[rev] {
@@ -129,7 +129,7 @@ func (c *checker) explain(rev int64, seen account) *op {
 	}
 	for _, id := range slices.Sorted(maps.Keys(c.open)) {
 		o := c.open[id]
-		if o.outcome != unanswered || !c.model.holds(o) || !c.inTime(o, rev) {
+		if o.outcome != unanswered || !c.model.holds(o) || !c.couldHaveCreated(o, rev) {
 			continue
 		}
 		if events, _ := c.model.effects(o, rev); slices.Equal(events, seen.events) {
@@ -137,14 +137,14 @@ func (c *checker) explain(rev int64, seen account) *op {
 			return o
 		}
 	}
-	if !c.expiry(rev, seen) {
+	if !c.checkLeaseExpiry(rev, seen) {
 		c.Violation("revision %d has the events %v, which no request caused", rev, seen.events)
 	}
 	return nil
 }
 
-// explainPut returns the op that wrote e's value. The value contains the op's id.
-func (c *checker) explainPut(rev int64, e event) *op {
+// findPutOp returns the op that wrote e's value. The value contains the op's id.
+func (c *checker) findPutOp(rev int64, e event) *op {
 	o := c.open[idIn(e.Value)]
 	switch {
 	case o == nil:
@@ -152,9 +152,9 @@ func (c *checker) explainPut(rev int64, e event) *op {
 		return nil
 	case o.outcome != unanswered:
 		c.Violation("revision %d has %v of %v", rev, e, o)
-	case !c.inTime(o, rev):
+	case !c.couldHaveCreated(o, rev):
 		c.Violation("revision %d has %v of %v, which was sent before a kill; the first write after the restart has revision %d",
-			rev, e, o, c.lives[o.life+1].mark)
+			rev, e, o, c.serverRuns[o.serverRun+1].markerRev)
 	case !c.model.holds(o):
 		c.Violation("revision %d has %v of %v, whose guard did not hold", rev, e, o)
 	default:
@@ -163,10 +163,10 @@ func (c *checker) explainPut(rev int64, e event) *op {
 	return o
 }
 
-// inTime reports whether o, an op that got no answer, could have created revision rev. Such an op cannot take
+// couldHaveCreated reports whether o, an op that got no answer, could have created revision rev. Such an op cannot take
 // effect once the server has restarted and made a new write.
-func (c *checker) inTime(o *op, rev int64) bool {
-	return o.life+1 >= len(c.lives) || rev < c.lives[o.life+1].mark
+func (c *checker) couldHaveCreated(o *op, rev int64) bool {
+	return o.serverRun+1 >= len(c.serverRuns) || rev < c.serverRuns[o.serverRun+1].markerRev
 }
 
 // compare checks an op's events and response against the model.
@@ -182,21 +182,21 @@ func (c *checker) compare(o *op, rev int64, got []event) {
 		c.Violation("%v was applied, but its guard did not hold", o)
 	}
 	for i, before := range was {
-		if !slices.Equal(before, o.was[i]) {
-			c.Violation("%v: the response has a wrong previous state for step %d: %s", o, i, difference(before, o.was[i]))
+		if !slices.Equal(before, o.prevItems[i]) {
+			c.Violation("%v: the response has a wrong previous state for step %d: %s", o, i, difference(before, o.prevItems[i]))
 		}
 	}
 }
 
-// expiry reports whether revision rev resulted from a lease expiring. If so, it also checks that the lease did
+// checkLeaseExpiry reports whether revision rev resulted from a lease expiring. If so, it also checks that the lease did
 // not expire early.
-func (c *checker) expiry(rev int64, seen account) bool {
+func (c *checker) checkLeaseExpiry(rev int64, seen observedRevision) bool {
 	for _, id := range slices.Sorted(maps.Keys(c.leases)) {
 		l := c.leases[id]
 		if !l.short() || l.revoked || !slices.Equal(removals(c.model.attached(id, c.model.Revision), rev), seen.events) {
 			continue
 		}
-		if after := seen.when.Sub(l.requestedAt); after < time.Duration(l.ttl)*time.Second {
+		if after := seen.receivedAt.Sub(l.requestedAt); after < time.Duration(l.ttl)*time.Second {
 			c.Violation("revision %d is the expiry of lease %d with a TTL of %d s, only %v after the grant request", rev, id, l.ttl, after)
 		}
 		c.counts.expired++

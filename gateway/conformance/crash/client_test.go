@@ -70,7 +70,7 @@ func (c *client) write(ctx context.Context, o *op) error {
 		return err
 	}
 	o.rev = header.Revision
-	c.ledger.heard(header)
+	c.ledger.checkHeader(header)
 	c.ledger.done(o)
 	return nil
 }
@@ -93,14 +93,14 @@ func (c *client) send(ctx context.Context, o *op) (*pb.ResponseHeader, error) {
 			return nil, err
 		}
 		o.outcome = applied
-		return r.Header, o.removed(r)
+		return r.Header, o.recordDelete(r)
 	default:
 		r, err := c.kv.Put(ctx, o.steps[0].putRequest())
 		if err != nil {
 			return nil, err
 		}
 		o.outcome = applied
-		o.replaced(r)
+		o.recordPut(r)
 		return r.Header, nil
 	}
 }
@@ -113,48 +113,48 @@ func (c *client) sendTxn(ctx context.Context, o *op) (*pb.ResponseHeader, error)
 	if !r.Succeeded {
 		o.outcome = refused
 		if o.guard == nil || len(r.Responses) != 1 || r.Responses[0].GetResponseRange() == nil {
-			return nil, errAnswer
+			return nil, errResponseMismatch
 		}
 		o.found = itemsOf(r.Responses[0].GetResponseRange().Kvs)
 		return r.Header, nil
 	}
 	o.outcome = applied
 	if len(r.Responses) != len(o.steps) {
-		return nil, errAnswer
+		return nil, errResponseMismatch
 	}
 	for i, s := range o.steps {
 		put, del := r.Responses[i].GetResponsePut(), r.Responses[i].GetResponseDeleteRange()
 		switch {
 		case s.remove && del != nil:
-			if err := o.removed(del); err != nil {
+			if err := o.recordDelete(del); err != nil {
 				return nil, err
 			}
 		case !s.remove && put != nil:
-			o.replaced(put)
+			o.recordPut(put)
 		default:
-			return nil, errAnswer
+			return nil, errResponseMismatch
 		}
 	}
 	return r.Header, nil
 }
 
-// errAnswer means that a response does not fit its request. It is always a violation.
-var errAnswer = errors.New("the response does not match the request")
+// errResponseMismatch means that a response does not fit its request. It is always a violation.
+var errResponseMismatch = errors.New("the response does not match the request")
 
-func (o *op) removed(r *pb.DeleteRangeResponse) error {
-	o.was = append(o.was, itemsOf(r.PrevKvs))
+func (o *op) recordDelete(r *pb.DeleteRangeResponse) error {
+	o.prevItems = append(o.prevItems, itemsOf(r.PrevKvs))
 	if r.Deleted != int64(len(r.PrevKvs)) {
-		return errAnswer
+		return errResponseMismatch
 	}
 	return nil
 }
 
-func (o *op) replaced(r *pb.PutResponse) {
+func (o *op) recordPut(r *pb.PutResponse) {
 	before := []item{}
 	if r.PrevKv != nil {
 		before = append(before, keystate.ItemOf(r.PrevKv))
 	}
-	o.was = append(o.was, before)
+	o.prevItems = append(o.prevItems, before)
 }
 
 func (s step) putRequest() *pb.PutRequest {
@@ -193,12 +193,12 @@ func (c *client) read(ctx context.Context, what string, req *pb.RangeRequest) (*
 	defer cancel()
 	// The response's revision must be at least maxSeen. Serializable reads are no exception, because this member has
 	// already reported maxSeen since its last start.
-	maxSeen, seenIn := c.ledger.highestBy()
+	maxSeen, seenIn := c.ledger.maxSeenWithSource()
 	r, err := c.kv.Range(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	c.ledger.heard(r.Header)
+	c.ledger.checkHeader(r.Header)
 	c.ledger.recordRead(what, req, r, maxSeen, seenIn)
 	return r, nil
 }
@@ -221,16 +221,16 @@ func (c *client) hash(ctx context.Context, rev int64) (hash, error) {
 func (c *client) grant(ctx context.Context, l *lease) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	c.ledger.granting(l)
+	c.ledger.recordGrantRequest(l)
 	r, err := c.lease.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: l.id, TTL: l.ttl})
 	if err != nil {
 		return err
 	}
-	c.ledger.heard(r.Header)
+	c.ledger.checkHeader(r.Header)
 	if r.ID != l.id || r.TTL < l.ttl {
 		c.ledger.Violation("lease %d of %d s was granted as %d of %d s", l.id, l.ttl, r.ID, r.TTL)
 	}
-	c.ledger.granted(l, r.TTL)
+	c.ledger.recordGranted(l, r.TTL)
 	return nil
 }
 

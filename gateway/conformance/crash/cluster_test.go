@@ -35,22 +35,22 @@ const (
 type cluster struct {
 	clk    clock.Clock
 	cfg    server.Config
-	others []*other // in the order in which they were added
+	others []*otherMember // in the order in which they were added
 	joined int
 	client pb.ClusterClient
 
-	figures clusterFigures
+	stats clusterStats
 }
 
-type clusterFigures struct {
+type clusterStats struct {
 	outages, added, removed int
-	first                   int // members that restarted before the others
-	late                    int // members that stayed down until the cluster worked again
-	moved                   int // leader transfers under load
+	earlyRestarts           int // members that restarted before the others
+	lateRestarts            int // members that stayed down until the cluster worked again
+	leaderTransfers         int // leader transfers under load
 }
 
-// other is a member that the clients do not use.
-type other struct {
+// otherMember is a member that the clients do not use.
+type otherMember struct {
 	*server.Server
 	up bool
 }
@@ -58,7 +58,7 @@ type other struct {
 // TestKillCluster repeatedly kills all members of a cluster, and adds and removes members in between. Clients use one
 // member, which must obey the same rules as a single server; see doc.go.
 func TestKillCluster(t *testing.T) {
-	outages := max(1, int(number(t, killsVariable, defaultKills))/killsPerOutage)
+	outages := max(1, int(uintFromEnv(t, killsVariable, defaultKills))/killsPerOutage)
 	seed := seeds.First()
 	t.Logf("%s, %d outages, seed %d", target.Path, outages, seed)
 
@@ -66,13 +66,13 @@ func TestKillCluster(t *testing.T) {
 	s.begin(t)
 	s.cluster.client = pb.NewClusterClient(s.conn)
 	for range outages {
-		if s.over() {
+		if s.hasViolation() {
 			break
 		}
 		s.clusterRound(t)
 	}
 	s.report(t.Output(), seed)
-	t.Logf("%+v", s.cluster.figures)
+	t.Logf("%+v", s.cluster.stats)
 	if n, lines := s.Violations(); n > 0 {
 		for _, line := range lines {
 			t.Error(line)
@@ -96,10 +96,10 @@ func newClusterSession(t *testing.T, seed uint64) *session {
 		if i == 0 {
 			s.server = m
 		} else {
-			s.cluster.others = append(s.cluster.others, &other{m, true})
+			s.cluster.others = append(s.cluster.others, &otherMember{m, true})
 		}
 	}
-	s.started()
+	s.recordStart()
 	return s
 }
 
@@ -121,19 +121,19 @@ func (s *session) clusterRound(t *testing.T) {
 	}
 	s.load(t, func(ctx context.Context) {
 		s.afterAcks(ctx, maxAcks/4)
-		s.moveLead(ctx)
+		s.transferLeadership(ctx)
 		s.afterAcks(ctx, maxAcks/4)
-		s.ledger.goingDown()
+		s.ledger.expectErrors()
 		if err := errors.Join(s.server.Kill(), c.kill(c.others...)); err != nil {
 			t.Fatal(err)
 		}
-		s.figures.kills++
+		s.stats.kills++
 	})
-	if s.over() {
+	if s.hasViolation() {
 		return
 	}
-	c.figures.outages++
-	c.figures.first += len(first)
+	c.stats.outages++
+	c.stats.earlyRestarts += len(first)
 	// First restart the minority that fell behind. Then restart just enough members to form a majority.
 	starting := []<-chan error{c.start(ctx, first...)}
 	select {
@@ -141,17 +141,17 @@ func (s *session) clusterRound(t *testing.T) {
 	case <-ctx.Done():
 	}
 	enough := size / 2 // s.server needs this many other members for a majority.
-	rest := slices.DeleteFunc(slices.Clone(c.others), func(o *other) bool { return slices.Contains(first, o) })
+	rest := slices.DeleteFunc(slices.Clone(c.others), func(o *otherMember) bool { return slices.Contains(first, o) })
 	now := max(0, enough-len(first))
 	starting = append(starting, c.start(ctx, rest[:now]...))
 	if err := s.server.Restart(ctx); err != nil {
 		s.Violation("the server did not start, although a majority (%d of %d) is up: %v", size/2+1, size, err)
 		return
 	}
-	s.started()
-	s.mark(t)
+	s.recordStart()
+	s.writeMarker(t)
 	// The cluster works again. Restart the remaining members.
-	c.figures.late += len(rest) - now
+	c.stats.lateRestarts += len(rest) - now
 	starting = append(starting, c.start(ctx, rest[now:]...))
 	for _, started := range starting {
 		if err := <-started; err != nil {
@@ -218,7 +218,7 @@ func (c *cluster) idOf(ctx context.Context, url string) (id uint64, initial []st
 	return id, initial, nil
 }
 
-func (c *cluster) remove(ctx context.Context, o *other) error {
+func (c *cluster) remove(ctx context.Context, o *otherMember) error {
 	if err := c.retry(ctx, "", func(ctx context.Context) error {
 		id, _, err := c.idOf(ctx, o.PeerURL())
 		if err != nil || id == 0 {
@@ -229,8 +229,8 @@ func (c *cluster) remove(ctx context.Context, o *other) error {
 	}); err != nil {
 		return fmt.Errorf("remove: %w", err)
 	}
-	c.others = slices.DeleteFunc(c.others, func(a *other) bool { return a == o })
-	c.figures.removed++
+	c.others = slices.DeleteFunc(c.others, func(a *otherMember) bool { return a == o })
+	c.stats.removed++
 	return errors.Join(o.Kill(), os.RemoveAll(o.DataDir()))
 }
 
@@ -262,7 +262,7 @@ func (c *cluster) add(ctx context.Context, t *testing.T, learner bool) error {
 	cfg.InitialCluster = strings.Join(append(initial, cfg.Name+"="+cfg.PeerURL), ",")
 	cfg.Args = append(slices.Clone(cfg.Args), "--initial-cluster-state=existing")
 	cfg.DataDir = filepath.Join(cfg.DataDir, cfg.Name)
-	o := &other{server.Run(t, cfg), true}
+	o := &otherMember{server.Run(t, cfg), true}
 	if learner {
 		if err := c.retry(ctx, "can only promote a learner member", func(ctx context.Context) error {
 			_, err := c.client.MemberPromote(ctx, &pb.MemberPromoteRequest{ID: id})
@@ -272,11 +272,11 @@ func (c *cluster) add(ctx context.Context, t *testing.T, learner bool) error {
 		}
 	}
 	c.others = append(c.others, o)
-	c.figures.added++
+	c.stats.added++
 	return nil
 }
 
-func (c *cluster) kill(others ...*other) error {
+func (c *cluster) kill(others ...*otherMember) error {
 	var errs []error
 	for _, o := range others {
 		o.up = false
@@ -287,7 +287,7 @@ func (c *cluster) kill(others ...*other) error {
 
 // start starts members in the background. It cannot wait for each one in turn, because a member is not ready
 // until a majority is running. The returned channel receives nil once all of them serve, or else an error.
-func (c *cluster) start(ctx context.Context, others ...*other) <-chan error {
+func (c *cluster) start(ctx context.Context, others ...*otherMember) <-chan error {
 	done := make(chan error, 1)
 	errs := make(chan error, len(others))
 	for _, o := range others {
@@ -304,9 +304,9 @@ func (c *cluster) start(ctx context.Context, others ...*other) <-chan error {
 	return done
 }
 
-// moveLead transfers the leadership to the member that the clients use, or away from that member if it is the
+// transferLeadership transfers the leadership to the member that the clients use, or away from that member if it is the
 // leader. It ignores failures.
-func (s *session) moveLead(ctx context.Context) {
+func (s *session) transferLeadership(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout/5)
 	defer cancel()
 	own, err := pb.NewMaintenanceClient(s.conn).Status(ctx, &pb.StatusRequest{})
@@ -328,7 +328,7 @@ func (s *session) moveLead(ctx context.Context) {
 				from, to = conn, own.Header.MemberId
 			}
 			if _, err = pb.NewMaintenanceClient(from).MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: to}); err == nil {
-				s.cluster.figures.moved++
+				s.cluster.stats.leaderTransfers++
 			}
 			_ = conn.Close()
 			return

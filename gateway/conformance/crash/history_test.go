@@ -14,18 +14,18 @@ type history struct {
 	clk clock.Clock
 
 	mu        sync.Mutex
-	revisions map[int64]account // guarded by mu
-	events    int               // number of events compared or recorded; guarded by mu
+	revisions map[int64]observedRevision // guarded by mu
+	events    int                        // number of events compared or recorded; guarded by mu
 }
 
-// account holds the events of a revision, and the time when a watcher first received them.
-type account struct {
-	events []event
-	when   time.Time
+// observedRevision holds the events of a revision, and the time when a watcher first received them.
+type observedRevision struct {
+	events     []event
+	receivedAt time.Time
 }
 
 func newHistory(clk clock.Clock) *history {
-	return &history{clk: clk, revisions: map[int64]account{}}
+	return &history{clk: clk, revisions: map[int64]observedRevision{}}
 }
 
 // add records the events of a whole revision. It fails if they differ from an earlier report.
@@ -35,7 +35,7 @@ func (h *history) add(rev int64, events []event) error {
 	h.events += len(events)
 	first, ok := h.revisions[rev]
 	if !ok {
-		h.revisions[rev] = account{events, h.clk.Now()}
+		h.revisions[rev] = observedRevision{events, h.clk.Now()}
 		return nil
 	}
 	if !slices.Equal(first.events, events) {
@@ -44,14 +44,14 @@ func (h *history) add(rev int64, events []event) error {
 	return nil
 }
 
-func (h *history) at(rev int64) (account, bool) {
+func (h *history) at(rev int64) (observedRevision, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	r, ok := h.revisions[rev]
 	return r, ok
 }
 
-func (h *history) compared() int {
+func (h *history) eventCount() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.events

@@ -56,26 +56,26 @@ func TestKillHistory(t *testing.T) {
 	}
 	kills := 1
 	if !testing.Short() {
-		kills = max(3, int(number(t, killsVariable, defaultKills))/5)
+		kills = max(3, int(uintFromEnv(t, killsVariable, defaultKills))/5)
 	}
 	seed := seeds.First()
 	t.Logf("%d kills of each kind, seed %d", kills, seed)
 	for _, p := range phases {
 		t.Run(p.name, func(t *testing.T) {
-			s := newPast(t, p, seed)
-			for s.amid < kills {
+			s := newHistoryRun(t, p, seed)
+			for s.interruptions < kills {
 				// A kill may come too late to interrupt the phase, so allow extra attempts.
-				require.Less(t, s.kills, 20*kills, "too few kills interrupted a %s: %d", p.name, s.amid)
+				require.Less(t, s.kills, 20*kills, "too few kills interrupted a %s: %d", p.name, s.interruptions)
 				s.round()
 			}
-			t.Logf("interrupted a %s in %d of %d kills, %d versions", p.name, s.amid, s.kills, len(s.written))
+			t.Logf("interrupted a %s in %d of %d kills, %d versions", p.name, s.interruptions, s.kills, len(s.written))
 		})
 	}
 }
 
-// past holds the state of one test run: a cluster and all acknowledged writes. The test kills the first member
+// historyRun holds the state of one test run: a cluster and all acknowledged writes. The test kills the first member
 // repeatedly.
-type past struct {
+type historyRun struct {
 	phase
 	t      *testing.T
 	random *rand.Rand
@@ -84,7 +84,7 @@ type past struct {
 	victim *server.Server
 	client *clientv3.Client
 
-	kills, amid int
+	kills, interruptions int
 	// written are the acknowledged changes, in order.
 	written []change
 
@@ -102,9 +102,9 @@ type change struct {
 	value []byte
 }
 
-func newPast(t *testing.T, p phase, seed uint64) *past {
+func newHistoryRun(t *testing.T, p phase, seed uint64) *historyRun {
 	t.Helper()
-	s := &past{phase: p, t: t, random: rand.New(rand.NewPCG(seed, 0)), signal: make(chan struct{}, 1)}
+	s := &historyRun{phase: p, t: t, random: rand.New(rand.NewPCG(seed, 0)), signal: make(chan struct{}, 1)}
 	urls, err := server.FreeURLs(2 * p.members)
 	require.NoError(t, err)
 	all := make([]*server.Server, p.members)
@@ -118,7 +118,7 @@ func newPast(t *testing.T, p phase, seed uint64) *past {
 			Args: append(server.LogArgs(target.Target, p.shortLogs), "--log-level=debug"),
 		}
 		if i == 0 {
-			cfg.OnLine = s.line
+			cfg.OnLine = s.onLogLine
 			s.cfg = cfg
 		}
 		all[i], err = server.New(cfg)
@@ -139,13 +139,13 @@ func newPast(t *testing.T, p phase, seed uint64) *past {
 	return s
 }
 
-func (s *past) dial(endpoint string) *clientv3.Client {
+func (s *historyRun) dial(endpoint string) *clientv3.Client {
 	s.t.Helper()
 	return etcdclient.New(s.t, clientv3.Config{DialTimeout: requestTimeout}, endpoint)
 }
 
-// line receives each log line of the first member.
-func (s *past) line(line []byte) {
+// onLogLine receives each log line of the first member.
+func (s *historyRun) onLogLine(line []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -161,7 +161,7 @@ func (s *past) line(line []byte) {
 }
 
 // write makes n changes.
-func (s *past) write(n int) {
+func (s *historyRun) write(n int) {
 	s.t.Helper()
 	for n += len(s.written); len(s.written) < n; {
 		require.NoError(s.t, s.change(s.t.Context()))
@@ -169,7 +169,7 @@ func (s *past) write(n int) {
 }
 
 // change puts or deletes a random key, and records the change. Deleting a missing key records nothing.
-func (s *past) change(ctx context.Context) error {
+func (s *historyRun) change(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	resource := []string{"pods", "configmaps"}[s.random.IntN(2)]
@@ -196,7 +196,7 @@ func (s *past) change(ctx context.Context) error {
 }
 
 // load changes keys in the background until the returned function is called or a request fails.
-func (s *past) load() (end func()) {
+func (s *historyRun) load() (end func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -215,21 +215,21 @@ func compact(ctx context.Context, c *clientv3.Client, rev int64) error {
 	return err
 }
 
-func (s *past) newest() int64 { return s.written[len(s.written)-1].rev }
+func (s *historyRun) lastRev() int64 { return s.written[len(s.written)-1].rev }
 
 // round writes changes, and kills the member at a random point in the phase under test. It then restarts the
 // member and checks the history.
-func (s *past) round() {
+func (s *historyRun) round() {
 	t := s.t
 	t.Helper()
 	s.write(400) // Write enough to overflow a small history or a short raft log.
 	started := make(chan error, 1)
 	if s.restartFlags == nil {
-		s.arm()
-		newest := s.newest()
+		s.resetPhase()
+		newest := s.lastRev()
 		go func() { started <- compact(t.Context(), s.client, newest) }()
 	} else {
-		require.NoError(t, compact(t.Context(), s.client, s.newest()))
+		require.NoError(t, compact(t.Context(), s.client, s.lastRev()))
 		require.NoError(t, s.victim.Kill())
 		if s.members > 1 {
 			// The victim may have been the leader. Wait for the new leader with a read, because a failed write
@@ -237,7 +237,7 @@ func (s *past) round() {
 			_, err := s.client.Get(t.Context(), "x")
 			require.NoError(t, err)
 			s.write(100)
-			require.NoError(t, compact(t.Context(), s.client, s.newest()))
+			require.NoError(t, compact(t.Context(), s.client, s.lastRev()))
 		}
 		cfg := s.cfg
 		cfg.Args = append(cfg.Args[:len(cfg.Args):len(cfg.Args)], s.restartFlags...)
@@ -245,7 +245,7 @@ func (s *past) round() {
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, next.Kill()) })
 		s.victim = next
-		s.arm()
+		s.resetPhase()
 		go func() { started <- next.Restart(t.Context()) }()
 	}
 	end := s.load()
@@ -265,7 +265,7 @@ func (s *past) round() {
 	s.kills++
 	s.mu.Lock()
 	if s.active > 0 {
-		s.amid++
+		s.interruptions++
 	}
 	s.mu.Unlock()
 
@@ -280,11 +280,11 @@ func (s *past) round() {
 	s.check()
 	// Compact again, and repeat the check. After this compaction, only the history has the older versions.
 	s.write(1)
-	require.NoError(t, compact(t.Context(), s.dial(next.Endpoint()), s.newest()))
+	require.NoError(t, compact(t.Context(), s.dial(next.Endpoint()), s.lastRev()))
 	s.check()
 }
 
-func (s *past) arm() {
+func (s *historyRun) resetPhase() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.active = 0
@@ -295,7 +295,7 @@ func (s *past) arm() {
 }
 
 // history returns the first member's history.
-func (s *past) history() (*historypb.Head, []*historypb.Version) {
+func (s *historyRun) history() (*historypb.Head, []*historypb.Version) {
 	t := s.t
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
@@ -323,11 +323,11 @@ func (s *past) history() (*historypb.Head, []*historypb.Version) {
 }
 
 // check compares the first member's history with the acknowledged writes.
-func (s *past) check() {
+func (s *historyRun) check() {
 	t := s.t
 	t.Helper()
 	head, all := s.history()
-	require.GreaterOrEqual(t, head.Revision, s.newest())
+	require.GreaterOrEqual(t, head.Revision, s.lastRev())
 	if s.keepsAll {
 		require.Zero(t, head.Since, "the history is incomplete")
 	}

@@ -8,11 +8,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// life is one run of the server, from the moment it is ready until it is killed.
-type life struct {
-	// mark is the revision of the first write in this run of the server. A request that was sent during an earlier
+// serverRun is one run of the server, from the moment it is ready until it is killed.
+type serverRun struct {
+	// markerRev is the revision of the first write in this run of the server. A request that was sent during an earlier
 	// run must not take effect after that revision.
-	mark int64
+	markerRev int64
 	// maxSeen is the highest revision that any client had seen when the server died.
 	maxSeen int64
 	// hadFailure is set if a request failed during this run of the server. Requests may fail only while a cluster
@@ -55,16 +55,16 @@ type ledger struct {
 	mu sync.Mutex
 	// mu guards the fields below.
 
-	maxSeen int64          // the highest revision in any answer
-	seenIn  string         // where maxSeen came from, for error messages
-	down    bool           // the server is being killed, so errors are expected
-	open    map[string]*op // ops not yet found in the server's history, by ID
-	writes  map[int64]*op  // acknowledged ops that made a revision, by revision
-	revokes map[int64][]*op
-	looks   []look
-	lives   []life
-	leases  map[int64]*lease
-	hashes  []hash
+	maxSeen    int64          // the highest revision in any answer
+	seenIn     string         // where maxSeen came from, for error messages
+	down       bool           // the server is being killed, so errors are expected
+	open       map[string]*op // ops not yet found in the server's history, by ID
+	writes     map[int64]*op  // acknowledged ops that made a revision, by revision
+	revokes    map[int64][]*op
+	reads      []readResult
+	serverRuns []serverRun
+	leases     map[int64]*lease
+	hashes     []hash
 	// compactions are in the order of their revisions.
 	compactions []compaction
 	cluster     uint64 // the cluster ID that every header must have
@@ -89,7 +89,7 @@ func newLedger(v *verdict) *ledger {
 func (l *ledger) begin(o *op) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	o.life, o.maxSeen, o.seenIn = len(l.lives)-1, l.maxSeen, l.seenIn
+	o.serverRun, o.maxSeen, o.seenIn = len(l.serverRuns)-1, l.maxSeen, l.seenIn
 	l.open[o.id] = o
 }
 
@@ -109,10 +109,10 @@ func (l *ledger) done(o *op) {
 	if o.rev < atLeast {
 		l.Violation("%v is too old: before it was sent, revision %d was reported by %s", o, o.maxSeen, o.seenIn)
 	}
-	l.tellLocked(o.rev, o.String)
+	l.recordSeenLocked(o.rev, o.String)
 	switch {
 	case o.outcome == refused:
-		l.looks = append(l.looks, look{"the else branch of " + o.String(), o.guard.key, "", o.rev, o.found})
+		l.reads = append(l.reads, readResult{"the else branch of " + o.String(), o.guard.key, "", o.rev, o.found})
 		if len(o.found) > 0 && o.found[0].Mod == o.guard.mod || len(o.found) == 0 && o.guard.mod == 0 {
 			l.Violation("%v, but its guard holds for %v", o, o.found)
 		}
@@ -125,7 +125,7 @@ func (l *ledger) done(o *op) {
 		l.writes[o.rev] = o
 	default:
 		for _, s := range o.steps {
-			l.looks = append(l.looks, look{"the answer to " + o.String(), s.key, s.end, o.rev, nil})
+			l.reads = append(l.reads, readResult{"the answer to " + o.String(), s.key, s.end, o.rev, nil})
 		}
 	}
 }
@@ -139,7 +139,7 @@ func (l *ledger) recordRead(what string, req *pb.RangeRequest, r *pb.RangeRespon
 		l.Violation("%s of %s returned revision %d, but before it was sent, revision %d was reported by %s",
 			what, req.Key, r.Header.Revision, maxSeen, seenIn)
 	}
-	l.tellLocked(r.Header.Revision, func() string { return fmt.Sprintf("%s of %s", what, req.Key) })
+	l.recordSeenLocked(r.Header.Revision, func() string { return fmt.Sprintf("%s of %s", what, req.Key) })
 	at := req.Revision
 	if at == 0 {
 		at = r.Header.Revision
@@ -147,11 +147,11 @@ func (l *ledger) recordRead(what string, req *pb.RangeRequest, r *pb.RangeRespon
 	if r.Count != int64(len(r.Kvs)) {
 		l.Violation("%s of %s has a count of %d, but %d keys", what, req.Key, r.Count, len(r.Kvs))
 	}
-	l.looks = append(l.looks, look{what, string(req.Key), string(req.RangeEnd), at, itemsOf(r.Kvs)})
+	l.reads = append(l.reads, readResult{what, string(req.Key), string(req.RangeEnd), at, itemsOf(r.Kvs)})
 }
 
-// heard checks the IDs and the term in a response header.
-func (l *ledger) heard(h *pb.ResponseHeader) {
+// checkHeader checks the IDs and the term in a response header.
+func (l *ledger) checkHeader(h *pb.ResponseHeader) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.cluster == 0 {
@@ -166,27 +166,27 @@ func (l *ledger) heard(h *pb.ResponseHeader) {
 	l.term = h.RaftTerm
 }
 
-// highest returns the highest revision that any client has seen.
-func (l *ledger) highest() int64 {
-	rev, _ := l.highestBy()
+// maxSeenRev returns the highest revision that any client has seen.
+func (l *ledger) maxSeenRev() int64 {
+	rev, _ := l.maxSeenWithSource()
 	return rev
 }
 
-// highestBy is like highest, and also describes the response or watcher that reported the revision.
-func (l *ledger) highestBy() (int64, string) {
+// maxSeenWithSource is like highest, and also describes the response or watcher that reported the revision.
+func (l *ledger) maxSeenWithSource() (int64, string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.maxSeen, l.seenIn
 }
 
-// tell records that a watcher has seen a revision.
-func (l *ledger) tell(rev int64, by string) {
+// recordSeen records that a watcher has seen a revision.
+func (l *ledger) recordSeen(rev int64, by string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.tellLocked(rev, func() string { return by })
+	l.recordSeenLocked(rev, func() string { return by })
 }
 
-func (l *ledger) tellLocked(rev int64, by func() string) {
+func (l *ledger) recordSeenLocked(rev int64, by func() string) {
 	if rev > l.maxSeen {
 		l.maxSeen, l.seenIn = rev, by()
 	}
@@ -205,8 +205,8 @@ func (l *ledger) afterAcks(n int) <-chan struct{} {
 	return reached
 }
 
-// goingDown records that errors are expected from now on. Call it before a kill, and call startLife after the restart.
-func (l *ledger) goingDown() {
+// expectErrors records that errors are expected from now on. Call it before a kill, and call startServerRun after the restart.
+func (l *ledger) expectErrors() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.down, l.goalReached = true, nil
@@ -223,30 +223,30 @@ func (l *ledger) isDown() bool {
 func (l *ledger) recordFailure() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.lives[len(l.lives)-1].hadFailure = true
+	l.serverRuns[len(l.serverRuns)-1].hadFailure = true
 	return l.clustered
 }
 
-// endLife records the highest revision that clients saw before the server died.
+// endServerRun records the highest revision that clients saw before the server died.
 //
 // REQUIRES: no client is running.
-func (l *ledger) endLife() {
+func (l *ledger) endServerRun() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.lives[len(l.lives)-1].maxSeen = l.maxSeen
+	l.serverRuns[len(l.serverRuns)-1].maxSeen = l.maxSeen
 }
 
-func (l *ledger) startLife() {
+func (l *ledger) startServerRun() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.down = false
-	l.lives = append(l.lives, life{})
+	l.serverRuns = append(l.serverRuns, serverRun{})
 }
 
-func (l *ledger) marked(rev int64) {
+func (l *ledger) recordMarker(rev int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.lives[len(l.lives)-1].mark = rev
+	l.serverRuns[len(l.serverRuns)-1].markerRev = rev
 }
 
 // compactedAtLeast is the highest revision whose compaction was acknowledged.
@@ -273,15 +273,15 @@ func (l *ledger) compactedAtMost() int64 {
 	return rev
 }
 
-// compacting records a compaction request.
-func (l *ledger) compacting(rev int64) {
+// recordCompactRequest records a compaction request.
+func (l *ledger) recordCompactRequest(rev int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.compactions = append(l.compactions, compaction{rev: rev})
 }
 
-// compacted records that a compaction succeeded.
-func (l *ledger) compacted(rev int64) {
+// recordCompacted records that a compaction succeeded.
+func (l *ledger) recordCompacted(rev int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i := range l.compactions {
@@ -311,33 +311,33 @@ func (l *ledger) settleCompactions(rev int64) error {
 	return nil
 }
 
-// granting records that a lease is about to be requested.
-func (l *ledger) granting(of *lease) {
+// recordGrantRequest records that a lease is about to be requested.
+func (l *ledger) recordGrantRequest(of *lease) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.leases[of.id] = of
 }
 
-func (l *ledger) granted(of *lease, ttl int64) {
+func (l *ledger) recordGranted(of *lease, ttl int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	of.granted, of.ttl = true, ttl
 }
 
-func (l *ledger) revoking(of *lease) {
+func (l *ledger) recordRevokeRequest(of *lease) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	of.revoking = true
 }
 
-func (l *ledger) revoked(of *lease) {
+func (l *ledger) recordRevoked(of *lease) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	of.revoked = true
 }
 
-// hashed records a response to HashKV.
-func (l *ledger) hashed(h hash) {
+// recordHash records a response to HashKV.
+func (l *ledger) recordHash(h hash) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.hashes = append(l.hashes, h)

@@ -33,25 +33,25 @@ func TestMain(m *testing.M) {
 
 // TestKill kills a single server under load; see doc.go.
 func TestKill(t *testing.T) {
-	kills := int(number(t, killsVariable, defaultKills))
+	kills := int(uintFromEnv(t, killsVariable, defaultKills))
 	seed := seeds.First()
 	t.Logf("%s, %d kills, seed %d", target.Path, kills, seed)
 
 	s := newSession(t, seed)
 	s.begin(t)
 	for range kills {
-		if s.over() {
+		if s.hasViolation() {
 			break
 		}
 		s.round(t)
 	}
-	if !s.over() {
+	if !s.hasViolation() {
 		s.finish(t)
 	}
 	s.report(t.Output(), seed)
 	for _, task := range tasks {
 		// If the run had at least ten kills per task, each task must have been interrupted at least once.
-		if s.figures.kills >= 10*len(tasks) && s.figures.amid[task.name] == 0 && (task.name != "backup" || target.Target != server.Etcd) {
+		if s.stats.kills >= 10*len(tasks) && s.stats.killsByTask[task.name] == 0 && (task.name != "backup" || target.Target != server.Etcd) {
 			t.Errorf("the server was never killed during a %s", task.name)
 		}
 	}
@@ -65,7 +65,7 @@ func TestKill(t *testing.T) {
 	}
 }
 
-func number(t *testing.T, variable string, otherwise uint64) uint64 {
+func uintFromEnv(t *testing.T, variable string, otherwise uint64) uint64 {
 	t.Helper()
 	text := os.Getenv(variable)
 	if text == "" {

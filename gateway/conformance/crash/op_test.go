@@ -42,10 +42,10 @@ type guard struct {
 
 // op is a write and its outcome.
 type op struct {
-	id    string // the prefix of every value that the op writes
-	life  int    // index of the server run that the op was sent to
-	guard *guard
-	steps []step
+	id        string // the prefix of every value that the op writes
+	serverRun int    // index of the server run that the op was sent to
+	guard     *guard
+	steps     []step
 	// revoke is the ID of a lease to revoke. If it is set, guard and steps are empty.
 	revoke int64
 
@@ -54,10 +54,10 @@ type op struct {
 	// seenIn describes the response or watcher that reported maxSeen.
 	seenIn string
 
-	outcome outcome
-	rev     int64    // the revision in the response's header
-	was     [][]item // for each step, the previous values that the response reported
-	found   []item   // the key's state, if the guard did not hold
+	outcome   outcome
+	rev       int64    // the revision in the response's header
+	prevItems [][]item // for each step, the previous values that the response reported
+	found     []item   // the key's state, if the guard did not hold
 }
 
 type outcome int
@@ -75,7 +75,7 @@ func (o *op) changed() bool {
 		return false
 	}
 	for i, s := range o.steps {
-		if !s.remove || len(o.was[i]) > 0 {
+		if !s.remove || len(o.prevItems[i]) > 0 {
 			return true
 		}
 	}
@@ -128,10 +128,10 @@ func idIn(value string) string {
 	return id
 }
 
-// look is the result of a range request at a revision.
-type look struct {
-	what     string // describes the request
+// readResult is the result of a range request at a revision.
+type readResult struct {
+	desc     string // describes the request
 	key, end string
 	rev      int64
-	shown    []item
+	items    []item
 }

@@ -25,7 +25,7 @@ const (
 
 	connections = 4 // number of gRPC connections that the writers share
 
-	maxMarks = 10 // maximum number of attempts at the first write after a start
+	maxMarkerAttempts = 10 // maximum number of attempts at the first write after a start
 
 	// Each round kills the server after a random number of responses: up to maxAcks in most rounds, and up to fewAcks
 	// in the others.
@@ -55,16 +55,16 @@ type session struct {
 	cluster *cluster // nil for a single server
 
 	verified int64 // the revision up to which watchers have been checked
-	figures  figures
-	// spans limits how long killAmid lets each kind of task, such as a backup, run before it kills the server.
-	spans map[string]time.Duration
+	stats    sessionStats
+	// maxKillDelays limits how long killDuringTask lets each kind of task, such as a backup, run before it kills the server.
+	maxKillDelays map[string]time.Duration
 }
 
 func newSession(t *testing.T, seed uint64) *session {
 	t.Helper()
 	s := newIdleSession(seed)
 	s.server = server.Run(t, serverConfig(t))
-	s.started()
+	s.recordStart()
 	return s
 }
 
@@ -83,14 +83,14 @@ func newIdleSession(seed uint64) *session {
 	s := &session{
 		verdict: v, ledger: newLedger(v), clk: clock.Real{},
 		random: rand.New(rand.NewPCG(seed, 0)), seed: seed, verified: firstRevision - 1,
-		spans: map[string]time.Duration{}, figures: figures{amid: map[string]int{}},
+		maxKillDelays: map[string]time.Duration{}, stats: sessionStats{killsByTask: map[string]int{}},
 	}
 	s.checker = newChecker(s.ledger, newHistory(s.clk))
 	return s
 }
 
-// over reports whether a violation has been found, which ends the session.
-func (s *session) over() bool {
+// hasViolation reports whether a violation has been found, which ends the session.
+func (s *session) hasViolation() bool {
 	n, _ := s.Violations()
 	return n > 0
 }
@@ -132,8 +132,8 @@ func (s *session) begin(t *testing.T) {
 		{name: "client/v3's watch of all keys", key: everything, end: everything, prev: true, history: all},
 		{name: "client/v3's watch of all keys in fragments", key: root, end: clientv3.GetPrefixRangeEnd(root), fragment: true, history: all},
 		{name: "watch of shared keys", key: sharedRoot, end: clientv3.GetPrefixRangeEnd(sharedRoot), rawStream: true, prev: true},
-		{name: "watch of one shared key", key: numbered(sharedRoot, 0), rawStream: true},
-		{name: "client/v3's watch of one shared key", key: numbered(sharedRoot, 1), prev: true},
+		{name: "watch of one shared key", key: numberedKey(sharedRoot, 0), rawStream: true},
+		{name: "client/v3's watch of one shared key", key: numberedKey(sharedRoot, 1), prev: true},
 		{name: "client/v3's watch of one writer's keys", key: ownRoot(0), end: clientv3.GetPrefixRangeEnd(ownRoot(0))},
 		{name: "client/v3's watch of leased keys", key: leaseRoot, end: clientv3.GetPrefixRangeEnd(leaseRoot), prev: true},
 	}
@@ -147,24 +147,24 @@ func (s *session) begin(t *testing.T) {
 			}
 		})
 	}
-	s.mark(t)
+	s.writeMarker(t)
 }
 
-// started records that the server is ready.
-func (s *session) started() {
-	s.ledger.startLife()
-	s.figures.starts = append(s.figures.starts, s.server.StartDuration())
+// recordStart records that the server is ready.
+func (s *session) recordStart() {
+	s.ledger.startServerRun()
+	s.stats.starts = append(s.stats.starts, s.server.StartDuration())
 }
 
-// mark makes the first write after the server starts. Every watch receives this write. The write's revision is the
+// writeMarker makes the first write after the server starts. Every watch receives this write. The write's revision is the
 // boundary between the server's previous run and the new one.
-func (s *session) mark(t *testing.T) {
+func (s *session) writeMarker(t *testing.T) {
 	t.Helper()
-	life := len(s.ledger.lives) - 1
-	err := s.tryMark(t, fmt.Sprintf("mark%d", life))
+	life := len(s.ledger.serverRuns) - 1
+	err := s.tryWriteMarker(t, fmt.Sprintf("mark%d", life))
 	// A cluster may still be electing its leader.
-	for again := 1; err != nil && s.cluster != nil && again < maxMarks; again++ {
-		err = s.tryMark(t, fmt.Sprintf("mark%d.%d", life, again))
+	for again := 1; err != nil && s.cluster != nil && again < maxMarkerAttempts; again++ {
+		err = s.tryWriteMarker(t, fmt.Sprintf("mark%d.%d", life, again))
 	}
 	if err != nil {
 		t.Errorf("the first write after a start failed: %v", err)
@@ -172,7 +172,7 @@ func (s *session) mark(t *testing.T) {
 	}
 }
 
-func (s *session) tryMark(t *testing.T, id string) error {
+func (s *session) tryWriteMarker(t *testing.T, id string) error {
 	t.Helper()
 	o := &op{id: id}
 	written := map[string]bool{}
@@ -180,9 +180,9 @@ func (s *session) tryMark(t *testing.T, id string) error {
 		key := w.key
 		switch {
 		case w.end == everything:
-			key = root + mark
+			key = root + markerKey
 		case w.end != "":
-			key += mark
+			key += markerKey
 		}
 		if !written[key] {
 			o.steps = append(o.steps, step{key: key, value: o.id + idSeparator})
@@ -192,7 +192,7 @@ func (s *session) tryMark(t *testing.T, id string) error {
 	if err := newClient(s.ledger, s.conn).write(t.Context(), o); err != nil {
 		return err
 	}
-	s.ledger.marked(o.rev)
+	s.ledger.recordMarker(o.rev)
 	return nil
 }
 
@@ -200,11 +200,11 @@ func (s *session) tryMark(t *testing.T, id string) error {
 func (s *session) round(t *testing.T) {
 	t.Helper()
 	s.load(t, func(ctx context.Context) { s.kill(ctx, t) })
-	if s.over() || !s.restart(t) {
+	if s.hasViolation() || !s.restart(t) {
 		return
 	}
-	s.mark(t)
-	if s.random.IntN(4) > 0 || s.over() { // After a violation, verify at once for a full report.
+	s.writeMarker(t)
+	if s.random.IntN(4) > 0 || s.hasViolation() { // After a violation, verify at once for a full report.
 		s.verify(t)
 	}
 }
@@ -224,7 +224,7 @@ func (s *session) load(t *testing.T, fn func(context.Context)) {
 	}
 	stop := make(chan struct{})
 	var working sync.WaitGroup
-	life := len(s.ledger.lives) - 1
+	life := len(s.ledger.serverRuns) - 1
 	for i := range writers {
 		w := &writer{
 			client: newClient(s.ledger, conns[i%connections]), clk: s.clk, number: i, name: fmt.Sprintf("%d.%d", life, i),
@@ -241,7 +241,7 @@ func (s *session) load(t *testing.T, fn func(context.Context)) {
 			t.Error(err)
 		}
 	}
-	s.ledger.endLife()
+	s.ledger.endServerRun()
 }
 
 // kill waits for a random number of responses. It then kills the server, either after a short delay or in the
@@ -255,7 +255,7 @@ func (s *session) kill(ctx context.Context, t *testing.T) {
 	delay := max(0, time.Duration(s.random.Int64N(int64(2*maxDelay)))-maxDelay)
 	s.afterAcks(ctx, acks)
 	if s.random.IntN(2) == 0 {
-		s.killAmid(ctx, t)
+		s.killDuringTask(ctx, t)
 		return
 	}
 	select {
@@ -263,11 +263,11 @@ func (s *session) kill(ctx context.Context, t *testing.T) {
 	case <-s.server.Exited():
 		s.Violation("the server exited unexpectedly; end of its log:\n%s", s.server.LogTail())
 	}
-	s.ledger.goingDown()
+	s.ledger.expectErrors()
 	if err := s.server.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	s.figures.kills++
+	s.stats.kills++
 }
 
 // afterAcks waits until n ops have been answered, or the session is over.
@@ -287,25 +287,25 @@ func (s *session) afterAcks(ctx context.Context, n int) {
 func (s *session) restart(t *testing.T) bool {
 	t.Helper()
 	for s.random.IntN(4) == 0 {
-		usual := median(s.figures.starts)
+		usual := median(s.stats.starts)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(s.random.Int64N(int64(usual))))
 		err := s.server.Restart(ctx)
 		cancel()
 		if err == nil { // The server was ready before the kill.
-			s.started()
+			s.recordStart()
 			return true
 		}
 		if !errors.Is(err, context.DeadlineExceeded) {
 			s.Violation("%v", err)
 			return false
 		}
-		s.figures.startKills++
+		s.stats.startKills++
 	}
 	if err := s.server.Restart(t.Context()); err != nil {
 		s.Violation("%v", err)
 		return false
 	}
-	s.started()
+	s.recordStart()
 	return true
 }
 
@@ -313,24 +313,24 @@ func (s *session) restart(t *testing.T) bool {
 func (s *session) finish(t *testing.T) {
 	t.Helper()
 	s.load(t, func(ctx context.Context) { s.afterAcks(ctx, maxAcks) })
-	if s.over() {
+	if s.hasViolation() {
 		return
 	}
-	s.verifyUpTo(t, s.ledger.highest())
+	s.verifyUpTo(t, s.ledger.maxSeenRev())
 	s.waitForLeases(t)
 	s.verifyBackups(t.Context())
-	s.ledger.goingDown()
+	s.ledger.expectErrors()
 	if _, err := s.server.Stop(); err != nil {
 		s.Violation("%v", err)
 		return
 	}
-	s.ledger.endLife()
+	s.ledger.endServerRun()
 	if err := s.server.Restart(t.Context()); err != nil {
 		s.Violation("%v", err)
 		return
 	}
-	s.started()
-	s.mark(t)
+	s.recordStart()
+	s.writeMarker(t)
 	s.verify(t)
 }
 
@@ -339,7 +339,7 @@ func (s *session) waitForLeases(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
 	defer cancel()
-	for !s.over() {
+	for !s.hasViolation() {
 		var left []item
 		for _, i := range s.checker.model.Scan(everything, everything, s.checker.model.Revision) {
 			if l := s.ledger.leases[i.Lease]; l != nil && l.short() {
@@ -353,6 +353,6 @@ func (s *session) waitForLeases(t *testing.T) {
 			s.Violation("the leases of %v did not expire: %v", left, err)
 			return
 		}
-		s.verifyUpTo(t, s.watches[0].at())
+		s.verifyUpTo(t, s.watches[0].reachedRev())
 	}
 }

@@ -22,10 +22,10 @@ type task struct {
 	do   func(context.Context, *session) error
 }
 
-// tasks lists the operations that killAmid interrupts, in rotation.
+// tasks lists the operations that killDuringTask interrupts, in rotation.
 var tasks = []task{
 	{"compaction", func(ctx context.Context, s *session) error {
-		w := &writer{client: newClient(s.ledger, s.conn), watches: s.watches, random: rand.New(rand.NewPCG(s.seed, uint64(s.figures.kills)))}
+		w := &writer{client: newClient(s.ledger, s.conn), watches: s.watches, random: rand.New(rand.NewPCG(s.seed, uint64(s.stats.kills)))}
 		return w.compact(ctx, true)
 	}},
 	{"snapshot", func(ctx context.Context, s *session) error {
@@ -39,7 +39,7 @@ var tasks = []task{
 	}},
 	{"backup", func(ctx context.Context, s *session) error { return s.backup(ctx) }},
 	{"stop", func(_ context.Context, s *session) error {
-		s.ledger.goingDown()
+		s.ledger.expectErrors()
 		state, err := s.server.Stop()
 		if err != nil {
 			return err
@@ -52,17 +52,17 @@ var tasks = []task{
 	}},
 }
 
-// killAmid starts the next task, such as a backup, and kills the server after a random delay. The kill should interrupt
-// the task. So killAmid shortens future delays if the task finished first, and lengthens them otherwise.
-func (s *session) killAmid(ctx context.Context, t *testing.T) {
+// killDuringTask starts the next task, such as a backup, and kills the server after a random delay. The kill should interrupt
+// the task. So killDuringTask shortens future delays if the task finished first, and lengthens them otherwise.
+func (s *session) killDuringTask(ctx context.Context, t *testing.T) {
 	t.Helper()
-	task := tasks[s.figures.kills%len(tasks)]
+	task := tasks[s.stats.kills%len(tasks)]
 	if task.name == "backup" && target.Target == server.Etcd {
 		task = tasks[0]
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	span := max(s.spans[task.name], time.Millisecond)
+	span := max(s.maxKillDelays[task.name], time.Millisecond)
 	over := make(chan error, 1)
 	began := s.clk.Now()
 	go func() { over <- task.do(ctx, s) }()
@@ -80,18 +80,18 @@ func (s *session) killAmid(ctx context.Context, t *testing.T) {
 	if early != nil {
 		s.Violation("a %s failed before the kill: %v", task.name, early)
 	}
-	s.ledger.goingDown()
+	s.ledger.expectErrors()
 	if err := s.server.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	s.figures.kills++
+	s.stats.kills++
 	cancel()
 	if done || <-over == nil {
-		s.spans[task.name] = s.clk.Since(began) / 2
+		s.maxKillDelays[task.name] = s.clk.Since(began) / 2
 		return
 	}
-	s.spans[task.name] = 2 * span
-	s.figures.amid[task.name]++
+	s.maxKillDelays[task.name] = 2 * span
+	s.stats.killsByTask[task.name]++
 }
 
 func (s *session) repository() string {

@@ -16,9 +16,9 @@ import (
 
 const (
 	// These constants limit how many revisions, hashes and leases are checked after each kill.
-	randomRevisions = 3
-	lastHashes      = 20
-	someLeases      = 20
+	randomRevisions  = 3
+	lastHashes       = 20
+	maxLeasesChecked = 20
 
 	// spreadSeconds is how far a lease's TTL may exceed the granted TTL after a restart. Like etcd, a restarted server
 	// extends some leases to spread out their expiry.
@@ -28,9 +28,9 @@ const (
 // verify compares the restarted server with the ledger. No writer runs, but leases may expire meanwhile.
 func (s *session) verify(t *testing.T) {
 	t.Helper()
-	upTo := s.ledger.lives[len(s.ledger.lives)-1].mark
+	upTo := s.ledger.serverRuns[len(s.ledger.serverRuns)-1].markerRev
 	s.verifyUpTo(t, upTo)
-	if s.over() { // After a violation the model is unreliable.
+	if s.hasViolation() { // After a violation the model is unreliable.
 		return
 	}
 	c := newClient(s.ledger, s.conn)
@@ -41,7 +41,7 @@ func (s *session) verify(t *testing.T) {
 			s.Violation("%v", err)
 		}
 	}
-	s.figures.verified++
+	s.stats.verified++
 }
 
 // verifyUpTo waits until all watchers have reached revision upTo. It then checks the responses so far against
@@ -91,7 +91,7 @@ func (s *session) verifyHistory(ctx context.Context, _ *client, upTo int64) erro
 	if err != nil {
 		return fmt.Errorf("reading history again from revision %d: %w", from, err)
 	}
-	s.figures.replayed += int(upTo - max(from, 1))
+	s.stats.replayed += int(upTo - max(from, 1))
 	return s.ledger.settleCompactions(from)
 }
 
@@ -156,7 +156,7 @@ func (s *session) verifyHashes(ctx context.Context, c *client, upTo int64) error
 		case is != was:
 			s.Violation("HashKV was %+v, and is %+v", was, is)
 		}
-		s.figures.hashes++
+		s.stats.hashes++
 	}
 	return nil
 }
@@ -188,7 +188,7 @@ func (s *session) verifyLeases(ctx context.Context, c *client, upTo int64) error
 		alive = append(alive, l)
 	}
 	s.random.Shuffle(len(alive), func(i, j int) { alive[i], alive[j] = alive[j], alive[i] })
-	for _, l := range alive[:min(someLeases, len(alive))] {
+	for _, l := range alive[:min(maxLeasesChecked, len(alive))] {
 		if err := s.verifyLease(ctx, c, l, upTo); err != nil {
 			return err
 		}
@@ -217,6 +217,6 @@ func (s *session) verifyLease(ctx context.Context, c *client, l *lease, upTo int
 	if r.GrantedTTL != l.ttl || r.TTL <= 0 || r.TTL > l.ttl+spreadSeconds {
 		s.Violation("lease %d has %d of %d s left, it was granted for %d s", l.id, r.TTL, r.GrantedTTL, l.ttl)
 	}
-	s.figures.leases++
+	s.stats.leases++
 	return c.keepAlive(ctx, l)
 }

@@ -32,23 +32,23 @@ type watcher struct {
 	mu sync.Mutex
 	// mu guards the fields below.
 
-	reached  int64     // all events up to this revision have been received
-	events   int64     // the revision of the last event
-	pending  []notice  // revisions that were received but not yet checked
-	streams  int       // number of streams opened
-	progress int       // number of progress notifications received
-	advanced chan bool // capacity 1; signaled when watcher.reached may have changed
+	reached      int64            // all events up to this revision have been received
+	lastEventRev int64            // the revision of the last event
+	pending      []revisionEvents // revisions that were received but not yet checked
+	streams      int              // number of streams opened
+	progress     int              // number of progress notifications received
+	advanced     chan bool        // capacity 1; signaled when watcher.reached may have changed
 }
 
-// notice holds the events of one revision, as a watcher received them.
-type notice struct {
+// revisionEvents holds the events of one revision, as a watcher received them.
+type revisionEvents struct {
 	rev    int64
 	events []event
 	prev   []*mvccpb.KeyValue
 }
 
-// take records a watch response.
-func (w *watcher) take(header int64, events []*mvccpb.Event) {
+// recordResponse records a watch response.
+func (w *watcher) recordResponse(header int64, events []*mvccpb.Event) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(events) == 0 {
@@ -64,27 +64,27 @@ func (w *watcher) take(header int64, events []*mvccpb.Event) {
 		if n < 0 {
 			n = len(events)
 		}
-		w.takeRevision(rev, events[:n])
+		w.recordRevision(rev, events[:n])
 		events = events[n:]
 	}
-	w.ledger.tell(w.reached, w.name)
+	w.ledger.recordSeen(w.reached, w.name)
 	select {
 	case w.advanced <- true:
 	default:
 	}
 }
 
-// takeRevision records the events of a whole revision.
+// recordRevision records the events of a whole revision.
 //
 // REQUIRES: mu.
-func (w *watcher) takeRevision(rev int64, events []*mvccpb.Event) {
+func (w *watcher) recordRevision(rev int64, events []*mvccpb.Event) {
 	if rev <= w.reached {
 		w.ledger.Violation("%s received revision %d (%v ...) after everything up to %d (last event: %d)",
-			w.name, rev, keystate.EventOf(events[0]), w.reached, w.events)
+			w.name, rev, keystate.EventOf(events[0]), w.reached, w.lastEventRev)
 		return
 	}
-	w.reached, w.events = rev, rev
-	n := notice{rev: rev}
+	w.reached, w.lastEventRev = rev, rev
+	n := revisionEvents{rev: rev}
 	for _, e := range events {
 		n.events = append(n.events, keystate.EventOf(e))
 		n.prev = append(n.prev, e.PrevKv)
@@ -97,7 +97,7 @@ func (w *watcher) takeRevision(rev int64, events []*mvccpb.Event) {
 	}
 }
 
-func (w *watcher) at() int64 {
+func (w *watcher) reachedRev() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.reached
@@ -105,11 +105,11 @@ func (w *watcher) at() int64 {
 
 // wait waits until the watcher has received everything up to rev.
 func (w *watcher) wait(ctx context.Context, rev int64) error {
-	for w.at() < rev {
+	for w.reachedRev() < rev {
 		select {
 		case <-w.advanced:
 		case <-ctx.Done():
-			return fmt.Errorf("%s has only reached revision %d, want %d: %w", w.name, w.at(), rev, ctx.Err())
+			return fmt.Errorf("%s has only reached revision %d, want %d: %w", w.name, w.reachedRev(), rev, ctx.Err())
 		}
 	}
 	return nil
@@ -122,7 +122,7 @@ func (w *watcher) check(c *checker, prevRev, upTo int64) {
 	for rev := prevRev + 1; rev <= upTo; rev++ {
 		seen, _ := c.history.at(rev)
 		want := slices.DeleteFunc(slices.Clone(seen.events), func(e event) bool { return !keystate.Covers(w.key, w.end, e.Key) })
-		var got notice
+		var got revisionEvents
 		if len(w.pending) > 0 && w.pending[0].rev == rev {
 			got, w.pending = w.pending[0], w.pending[1:]
 		}
@@ -162,7 +162,7 @@ func (w *watcher) watchLibrary(ctx context.Context, client *clientv3.Client) {
 			w.ledger.Violation("%s is cancelled: %v", w.name, err)
 			return
 		}
-		w.take(r.Header.Revision, r.Events)
+		w.recordResponse(r.Header.Revision, r.Events)
 	}
 	if ctx.Err() == nil {
 		w.ledger.Violation("%s has ended", w.name)
@@ -185,7 +185,7 @@ func (w *watcher) watchOnce(ctx context.Context, conn *grpc.ClientConn) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := openWatch(ctx, conn, &pb.WatchCreateRequest{
-		Key: []byte(w.key), RangeEnd: []byte(w.end), StartRevision: w.at() + 1, PrevKv: w.prev, ProgressNotify: true,
+		Key: []byte(w.key), RangeEnd: []byte(w.end), StartRevision: w.reachedRev() + 1, PrevKv: w.prev, ProgressNotify: true,
 	})
 	if err != nil {
 		return err
@@ -203,7 +203,7 @@ func (w *watcher) watchOnce(ctx context.Context, conn *grpc.ClientConn) error {
 			return fmt.Errorf("cancelled: %s, compacted at %d", r.CancelReason, r.CompactRevision)
 		case r.Created:
 		default:
-			w.take(r.Header.Revision, r.Events)
+			w.recordResponse(r.Header.Revision, r.Events)
 		}
 	}
 }

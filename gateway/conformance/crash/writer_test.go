@@ -27,12 +27,12 @@ const (
 	sharedKeys = 15
 	leaseKeys  = 12
 	shortKeys  = 50      // for leases that expire
-	mark       = "~mark" // a key name that sorts last under each prefix
+	markerKey  = "~mark" // a key name that sorts last under each prefix
 )
 
 func ownRoot(writer int) string { return fmt.Sprintf("%sown/%d/", root, writer) }
 
-func numbered(folder string, n int) string { return fmt.Sprintf("%s%02d", folder, n) }
+func numberedKey(folder string, n int) string { return fmt.Sprintf("%s%02d", folder, n) }
 
 const (
 	// shortTTL is the shortest TTL, in seconds, that etcd grants with its default timeouts.
@@ -53,10 +53,10 @@ type writer struct {
 	library *clientv3.Client // the client that the watchers use
 	watches []*watcher
 
-	sent   int
-	mods   map[string]int64 // the last known mod revisions of shared keys
-	leases []*lease
-	shorts int
+	sent        int
+	mods        map[string]int64 // the last known mod revisions of shared keys
+	leases      []*lease
+	shortLeases int
 }
 
 // run sends requests until the server goes down or stop is closed. If a request fails before the test has
@@ -72,13 +72,13 @@ func (w *writer) run(ctx context.Context, stop <-chan struct{}) {
 		switch {
 		case err == nil:
 			continue
-		case !errors.Is(err, errAnswer) && !w.ledger.isDown() && isElection(err) && w.ledger.recordFailure():
+		case !errors.Is(err, errResponseMismatch) && !w.ledger.isDown() && isLeaderChangeError(err) && w.ledger.recordFailure():
 			select {
 			case <-w.clk.After(electionPause):
 				continue
 			case <-stop:
 			}
-		case errors.Is(err, errAnswer) || !w.ledger.isDown():
+		case errors.Is(err, errResponseMismatch) || !w.ledger.isDown():
 			w.ledger.Violation("writer %s: %v", w.name, err)
 		}
 		return
@@ -88,8 +88,8 @@ func (w *writer) run(ctx context.Context, stop <-chan struct{}) {
 // electionPause is how long a writer waits when there may be no leader.
 const electionPause = 50 * time.Millisecond
 
-// isElection reports whether err could have been caused by a change of leader.
-func isElection(err error) bool {
+// isLeaderChangeError reports whether err could have been caused by a change of leader.
+func isLeaderChangeError(err error) bool {
 	code := status.Code(err)
 	return code == codes.Unavailable || code == codes.DeadlineExceeded || strings.Contains(err.Error(), "raft proposal dropped")
 }
@@ -101,7 +101,7 @@ func (w *writer) act(ctx context.Context) error {
 		do     func(context.Context) error
 	}
 	choices := []choice{
-		{30, w.put}, {10, w.remove}, {30, w.update}, {12, w.several}, {8, w.get}, {2, w.list}, {3, w.getOld}, {1, w.watchNew},
+		{30, w.put}, {10, w.remove}, {30, w.update}, {12, w.multiKeyTxn}, {8, w.get}, {2, w.list}, {3, w.getOld}, {1, w.watchNew},
 	}
 	switch w.number {
 	case 0:
@@ -129,20 +129,20 @@ func (w *writer) op() *op {
 	return &op{id: fmt.Sprintf("%s.%d", w.name, w.sent)}
 }
 
-// stone is the text that pads values.
-var stone = strings.Repeat("stone ", 3000)
+// padding is the text that pads values.
+var padding = strings.Repeat("stone ", 3000)
 
 // value returns a value for an op. Most values are small, and a few are large.
 func (w *writer) value(o *op) string {
 	n := w.random.IntN(200)
 	if w.random.IntN(50) == 0 {
-		n = w.random.IntN(len(stone))
+		n = w.random.IntN(len(padding))
 	}
-	return o.id + idSeparator + stone[:n]
+	return o.id + idSeparator + padding[:n]
 }
 
-func (w *writer) ownKey() string    { return numbered(ownRoot(w.number), w.random.IntN(ownKeys)) }
-func (w *writer) sharedKey() string { return numbered(sharedRoot, w.random.IntN(sharedKeys)) }
+func (w *writer) ownKey() string    { return numberedKey(ownRoot(w.number), w.random.IntN(ownKeys)) }
+func (w *writer) sharedKey() string { return numberedKey(sharedRoot, w.random.IntN(sharedKeys)) }
 
 func (w *writer) put(ctx context.Context) error {
 	o := w.op()
@@ -157,7 +157,7 @@ func (w *writer) remove(ctx context.Context) error {
 	if w.random.IntN(4) == 0 {
 		s.end = s.key + "\xff"
 		if w.random.IntN(2) == 0 {
-			s.end = numbered(ownRoot(w.number), ownKeys)
+			s.end = numberedKey(ownRoot(w.number), ownKeys)
 		}
 	}
 	o.steps = []step{s}
@@ -189,12 +189,12 @@ func (w *writer) update(ctx context.Context) error {
 	return nil
 }
 
-// several sends a transaction of several puts and deletions, which must be applied atomically.
-func (w *writer) several(ctx context.Context) error {
+// multiKeyTxn sends a transaction of several puts and deletions, which must be applied atomically.
+func (w *writer) multiKeyTxn(ctx context.Context) error {
 	o := w.op()
 	keys := w.random.Perm(ownKeys)[:2+w.random.IntN(5)]
 	for _, k := range keys {
-		o.steps = append(o.steps, step{key: numbered(ownRoot(w.number), k), value: w.value(o)})
+		o.steps = append(o.steps, step{key: numberedKey(ownRoot(w.number), k), value: w.value(o)})
 	}
 	if w.random.IntN(2) == 0 {
 		o.steps[1] = step{remove: true, key: o.steps[1].key}
@@ -227,7 +227,7 @@ func (w *writer) list(ctx context.Context) error {
 func (w *writer) watchNew(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	told, toldBy := w.ledger.highestBy()
+	told, toldBy := w.ledger.maxSeenWithSource()
 	stream, err := openWatch(ctx, w.conn, &pb.WatchCreateRequest{
 		Key: []byte(everything), RangeEnd: []byte(everything), ProgressNotify: true,
 	})
@@ -253,7 +253,7 @@ func (w *writer) watchNew(ctx context.Context) error {
 
 // getOld reads at an old revision, which a concurrent compaction may remove.
 func (w *writer) getOld(ctx context.Context) error {
-	rev := w.between(w.ledger.compactedAtMost(), w.ledger.highest())
+	rev := w.randomRevision(w.ledger.compactedAtMost(), w.ledger.maxSeenRev())
 	_, err := w.read(ctx, "a get at a revision", &pb.RangeRequest{
 		Key: []byte(sharedRoot), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(sharedRoot)), Revision: rev,
 	})
@@ -263,7 +263,7 @@ func (w *writer) getOld(ctx context.Context) error {
 	return err
 }
 
-func (w *writer) between(low, high int64) int64 {
+func (w *writer) randomRevision(low, high int64) int64 {
 	low = max(low, 1)
 	return low + w.random.Int64N(high-low+1)
 }
@@ -280,37 +280,37 @@ func (w *writer) compact(ctx context.Context, physical bool) error {
 	// the lower revision.
 	w.ledger.compactionMu.Lock()
 	defer w.ledger.compactionMu.Unlock()
-	low, high := w.ledger.compactedAtMost()+1, w.ledger.highest()
+	low, high := w.ledger.compactedAtMost()+1, w.ledger.maxSeenRev()
 	for _, watch := range w.watches {
-		high = min(high, watch.at())
+		high = min(high, watch.reachedRev())
 	}
 	if low > high {
 		return nil
 	}
 	rev := high
 	if w.random.IntN(2) == 0 {
-		rev = w.between(low, high)
+		rev = w.randomRevision(low, high)
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	w.ledger.compacting(rev)
+	w.ledger.recordCompactRequest(rev)
 	r, err := w.kv.Compact(ctx, &pb.CompactionRequest{Revision: rev, Physical: physical})
 	if err != nil {
 		return err
 	}
-	w.ledger.heard(r.Header)
-	w.ledger.compacted(rev)
+	w.ledger.checkHeader(r.Header)
+	w.ledger.recordCompacted(rev)
 	return nil
 }
 
 func (w *writer) takeHash(ctx context.Context) error {
-	rev := w.between(w.ledger.compactedAtMost(), w.ledger.highest())
+	rev := w.randomRevision(w.ledger.compactedAtMost(), w.ledger.maxSeenRev())
 	h, err := w.hash(ctx, rev)
 	if w.isCompacted(err, rev) {
 		return nil
 	}
 	if err == nil {
-		w.ledger.hashed(h)
+		w.ledger.recordHash(h)
 	}
 	return err
 }
@@ -327,19 +327,19 @@ func (w *writer) askProgress(ctx context.Context) error {
 func (w *writer) useLease(ctx context.Context) error {
 	if len(w.leases) == 0 || len(w.leases) < maxLongLeases && w.random.IntN(10) == 0 {
 		l := &lease{id: w.random.Int64N(1<<40) + 1, ttl: longTTL, requestedAt: w.clk.Now()}
-		if w.shorts < maxShortLeases && w.random.IntN(3) == 0 {
+		if w.shortLeases < maxShortLeases && w.random.IntN(3) == 0 {
 			l.ttl = shortTTL
 		}
 		if err := w.grant(ctx, l); err != nil {
 			return err
 		}
 		o := w.op()
-		o.steps = []step{w.leased(o, l)}
+		o.steps = []step{w.leasedPut(o, l)}
 		if l.short() {
 			// A short lease may expire at any time, so use it for only one write. That write attaches a key to the
 			// lease, so that the expiry appears in the history as the deletion of the key.
-			w.shorts++
-			return w.writeShort(ctx, o)
+			w.shortLeases++
+			return w.writeWithShortLease(ctx, o)
 		}
 		w.leases = append(w.leases, l)
 		return w.write(ctx, o)
@@ -351,18 +351,18 @@ func (w *writer) useLease(ctx context.Context) error {
 	case 0:
 		w.leases = append(w.leases[:i:i], w.leases[i+1:]...)
 		o.revoke = l.id
-		w.ledger.revoking(l)
+		w.ledger.recordRevokeRequest(l)
 		if err := w.write(ctx, o); err != nil {
 			return err
 		}
-		w.ledger.revoked(l)
+		w.ledger.recordRevoked(l)
 		return nil
 	case 1:
 		return w.keepAlive(ctx, l)
 	default:
-		o.steps = []step{w.leased(o, l)}
+		o.steps = []step{w.leasedPut(o, l)}
 		if w.random.IntN(4) == 0 {
-			other := w.leased(o, w.leases[w.random.IntN(len(w.leases))])
+			other := w.leasedPut(o, w.leases[w.random.IntN(len(w.leases))])
 			if other.key != o.steps[0].key {
 				o.steps = append(o.steps, other)
 			}
@@ -371,17 +371,17 @@ func (w *writer) useLease(ctx context.Context) error {
 	}
 }
 
-// leased returns a put that attaches a key to l. The put detaches the key from any previous lease.
-func (w *writer) leased(o *op, l *lease) step {
-	key := numbered(leaseRoot, w.random.IntN(leaseKeys))
+// leasedPut returns a put that attaches a key to l. The put detaches the key from any previous lease.
+func (w *writer) leasedPut(o *op, l *lease) step {
+	key := numberedKey(leaseRoot, w.random.IntN(leaseKeys))
 	if l.short() {
-		key = numbered(leaseRoot+"short/", w.random.IntN(shortKeys))
+		key = numberedKey(leaseRoot+"short/", w.random.IntN(shortKeys))
 	}
 	return step{key: key, value: w.value(o), lease: l.id}
 }
 
-// writeShort is like write, but ignores "lease not found". On a slow machine a short lease may expire before the write.
-func (w *writer) writeShort(ctx context.Context, o *op) error {
+// writeWithShortLease is like write, but ignores "lease not found". On a slow machine a short lease may expire before the write.
+func (w *writer) writeWithShortLease(ctx context.Context, o *op) error {
 	err := w.write(ctx, o)
 	if status.Code(err) == codes.NotFound && strings.Contains(err.Error(), "lease not found") {
 		return nil

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// electorate tracks which members are voters, according to the responses to membership changes.
-type electorate struct {
+// voterSet tracks which members are voters, according to the responses to membership changes.
+type voterSet struct {
 	// voters lists the current voters, oldest first.
 	voters []*member
 	// oldVoters lists the voters from before the last membership change. A member still counts these as the
@@ -24,19 +24,19 @@ type electorate struct {
 	oldVoters []*member
 }
 
-func (e *electorate) agreed() { e.oldVoters = e.voters }
+func (e *voterSet) forgetOldVoters() { e.oldVoters = e.voters }
 
-func (e *electorate) change(voters []*member) { e.oldVoters, e.voters = e.voters, voters }
+func (e *voterSet) change(voters []*member) { e.oldVoters, e.voters = e.voters, voters }
 
-// elects reports whether the given members are a majority of the voters, both before and after the last membership
+// isQuorumInBoth reports whether the given members are a majority of the voters, both before and after the last membership
 // change. If so, they can elect a leader even if they have not learned of the change.
-func (e *electorate) elects(some []*member) bool {
+func (e *voterSet) isQuorumInBoth(some []*member) bool {
 	return isMajority(some, e.voters) && isMajority(some, e.oldVoters)
 }
 
-// mayElect reports whether the given members are a majority of the voters, either before or after the last membership
+// isQuorumInEither reports whether the given members are a majority of the voters, either before or after the last membership
 // change.
-func (e *electorate) mayElect(some []*member) bool {
+func (e *voterSet) isQuorumInEither(some []*member) bool {
 	return isMajority(some, e.voters) || isMajority(some, e.oldVoters)
 }
 
@@ -61,14 +61,14 @@ const (
 	memberRemoved  = "removal"
 )
 
-// act is one step of adding or removing a member.
-type act struct {
+// membershipStep is one step of adding or removing a member.
+type membershipStep struct {
 	change string // addition, promotion or removal; "" if the membership does not change
 	do     func(context.Context) error
 }
 
 // perform runs acts in order. Before each membership change it records the applied index of the group core.
-func (s *session) perform(ctx context.Context, acts []act) error {
+func (s *session) perform(ctx context.Context, acts []membershipStep) error {
 	for _, a := range acts {
 		if a.change != "" && s.target == server.Pebbledash {
 			up := slices.IndexFunc(s.voters, func(m *member) bool { return m.up.Load() })
@@ -76,7 +76,7 @@ func (s *session) perform(ctx context.Context, acts []act) error {
 			if err != nil {
 				return err
 			}
-			s.unchanged = uint64(metrics[metricApplied][core])
+			s.indexBeforeChange = uint64(metrics[metricApplied][core])
 		}
 		if err := a.do(ctx); err != nil {
 			return err
@@ -85,16 +85,16 @@ func (s *session) perform(ctx context.Context, acts []act) error {
 	return nil
 }
 
-// vacant returns the members that are outside the cluster: removed, or not yet added.
-func (s *session) vacant() []*member {
+// nonMembers returns the members that are outside the cluster: removed, or not yet added.
+func (s *session) nonMembers() []*member {
 	return slices.DeleteFunc(slices.Clone(s.members), func(m *member) bool { return !m.leaving.Load() })
 }
 
-// admit returns the steps that add m to the cluster as a new member. If learner is true, m joins as a learner and is
+// addMemberSteps returns the steps that add m to the cluster as a new member. If learner is true, m joins as a learner and is
 // then promoted.
-func (s *session) admit(m *member, learner bool) []act {
+func (s *session) addMemberSteps(m *member, learner bool) []membershipStep {
 	var id uint64
-	acts := []act{{memberAdded, func(ctx context.Context) error {
+	acts := []membershipStep{{memberAdded, func(ctx context.Context) error {
 		err := s.reconfigure(ctx, "already exists", func(ctx context.Context, c pb.ClusterClient) error {
 			_, err := c.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{s.peerURL(m)}, IsLearner: learner})
 			return err
@@ -119,7 +119,7 @@ func (s *session) admit(m *member, learner bool) []act {
 	if !learner {
 		return acts
 	}
-	return append(acts, act{memberPromoted, func(ctx context.Context) error {
+	return append(acts, membershipStep{memberPromoted, func(ctx context.Context) error {
 		err := s.reconfigure(ctx, notLearner, func(ctx context.Context, c pb.ClusterClient) error {
 			_, err := c.MemberPromote(ctx, &pb.MemberPromoteRequest{ID: id})
 			return err
@@ -132,9 +132,9 @@ func (s *session) admit(m *member, learner bool) []act {
 	}})
 }
 
-// dismiss returns the steps that remove m from the cluster and leave its place vacant.
-func (s *session) dismiss(m *member) []act {
-	return []act{{memberRemoved, func(ctx context.Context) error {
+// removeMemberSteps returns the steps that remove m from the cluster and leave its place vacant.
+func (s *session) removeMemberSteps(m *member) []membershipStep {
+	return []membershipStep{{memberRemoved, func(ctx context.Context) error {
 		m.leaving.Store(true)
 		err := s.reconfigure(ctx, "", func(ctx context.Context, c pb.ClusterClient) error {
 			_, id, err := s.joinConfig(ctx, m, c)
@@ -177,20 +177,20 @@ func (s *session) reconfigure(ctx context.Context, doneSuffix string, call func(
 	})
 }
 
-// agree waits until all members know of the last membership change, and checks that the cluster lists the expected
+// awaitMembership waits until all members know of the last membership change, and checks that the cluster lists the expected
 // voters.
-func (s *session) agree(ctx context.Context) error {
+func (s *session) awaitMembership(ctx context.Context) error {
 	for range 2 {
 		// Write in two rounds, so that every log on disk shows the membership change as committed. A member saves a new
 		// commit index with its next write to the log.
-		if err := s.ensureAll(ctx); err != nil {
+		if err := s.ensureAllRunning(ctx); err != nil {
 			return err
 		}
 		if err := s.writeSlowly(ctx); err != nil {
 			return err
 		}
 	}
-	s.agreed()
+	s.forgetOldVoters()
 	var want, got []string
 	for _, m := range s.voters {
 		want = append(want, s.peerURL(m))

@@ -16,22 +16,22 @@ import (
 )
 
 const (
-	// troubleTime is how long the test keeps a member paused or slow. awayTime is how long it keeps a member down.
-	troubleTime, awayTime = 5 * time.Second, 10 * time.Second
+	// degradedDuration is how long the test keeps a member paused or slow. downtime is how long it keeps a member down.
+	degradedDuration, downtime = 5 * time.Second, 10 * time.Second
 	// slowRate is the bandwidth of a slow link in each direction.
 	slowRate = "2mbit"
 )
 
-// chores are routine operations. A chore that affects one member picks the leader, which is the worst case for
+// maintenanceTasks are routine operations. A chore that affects one member picks the leader, which is the worst case for
 // clients.
-var chores = []struct {
+var maintenanceTasks = []struct {
 	name string
 	do   func(*statefulSet)
 }{
 	{"rolling update", (*statefulSet).update},
 	{"node drained", (*statefulSet).drain},
 	{"member replaced", (*statefulSet).replaceLeader},
-	{"certificates renewed", (*statefulSet).renew},
+	{"certificates renewed", (*statefulSet).rotateCerts},
 	{"VM paused", (*statefulSet).pauseLeader},
 	{"slow disk", (*statefulSet).slowDisks},
 	{"slow link", (*statefulSet).slowLinks},
@@ -43,7 +43,7 @@ func (s *statefulSet) update() {
 	for _, p := range slices.Backward(s.pods) {
 		p.delete()
 		p.start()
-		s.awaitReady(seconds(s.manifest.Spec.MinReadySeconds)/s.haste, p)
+		s.awaitReady(seconds(s.manifest.Spec.MinReadySeconds)/s.speedup, p)
 	}
 }
 
@@ -53,8 +53,8 @@ func (s *statefulSet) drain() {
 	p, _ := s.roles()
 	p.delete()
 	require.NoError(s.t, s.isolate(p.node))
-	<-s.clk.After(awayTime / s.haste)
-	require.NoError(s.t, s.around([]int{p.node}, true, s.mend))
+	<-s.clk.After(downtime / s.speedup)
+	require.NoError(s.t, s.forEachLink([]int{p.node}, true, s.restoreLink))
 	p.start()
 }
 
@@ -63,7 +63,7 @@ func (s *statefulSet) replaceLeader() {
 	p, via := s.roles()
 	status, err := s.status(s.t.Context(), p.member)
 	require.NoError(s.t, err)
-	p.release()
+	p.stopSupervising()
 	require.NoError(s.t, s.kill(p.member))
 	require.NoError(s.t, os.RemoveAll(p.srv.DataDir()))
 	// step retries call until it succeeds. errAlreadyDone counts as success: it shows that an earlier attempt took
@@ -92,8 +92,8 @@ func (s *statefulSet) replaceLeader() {
 	})
 }
 
-// renew replaces all certificates, and waits until every member presents its new certificate to clients.
-func (s *statefulSet) renew() {
+// rotateCerts replaces all certificates, and waits until every member presents its new certificate to clients.
+func (s *statefulSet) rotateCerts() {
 	s.issue()
 	for _, p := range s.pods {
 		want, err := tls.LoadX509KeyPair(p.flag("cert-file"), p.flag("key-file"))
@@ -115,7 +115,7 @@ func (s *statefulSet) renew() {
 func (s *statefulSet) pauseLeader() {
 	p, _ := s.roles()
 	require.NoError(s.t, s.pause(p.member))
-	<-s.clk.After(troubleTime)
+	<-s.clk.After(degradedDuration)
 	require.NoError(s.t, s.resume(p.member))
 }
 
@@ -124,7 +124,7 @@ func (s *statefulSet) slowDisks() {
 	leader, follower := s.roles()
 	for _, p := range []*pod{follower, leader} {
 		require.NoError(s.t, p.disk.throttle(slowWrites))
-		<-s.clk.After(troubleTime)
+		<-s.clk.After(degradedDuration)
 		require.NoError(s.t, p.disk.throttle(0))
 	}
 }
@@ -134,7 +134,7 @@ func (s *statefulSet) slowLinks() {
 	leader, follower := s.roles()
 	for _, p := range []*pod{follower, leader} {
 		require.NoError(s.t, s.limit(p.node, slowRate))
-		<-s.clk.After(troubleTime)
+		<-s.clk.After(degradedDuration)
 		require.NoError(s.t, s.limit(p.node, "10gbit"))
 	}
 }
@@ -142,11 +142,11 @@ func (s *statefulSet) slowLinks() {
 // cutPower kills all members. It restarts the first member at once, and the others after a delay.
 func (s *statefulSet) cutPower() {
 	for _, p := range s.pods {
-		p.release()
+		p.stopSupervising()
 	}
 	require.NoError(s.t, s.kill(s.members...))
 	s.pods[0].start()
-	<-s.clk.After(awayTime / s.haste)
+	<-s.clk.After(downtime / s.speedup)
 	for _, p := range s.pods[1:] {
 		p.start()
 	}

@@ -80,9 +80,9 @@ func classify(q *request, err error) outcome {
 	}
 }
 
-// strange reports whether o failed with an error that no injected fault explains, such as an invalid request or an
+// isUnexpectedFailure reports whether o failed with an error that no injected fault explains, such as an invalid request or an
 // internal error.
-func strange(o *op) bool {
+func isUnexpectedFailure(o *op) bool {
 	if o.outcome != unknown {
 		return false
 	}
@@ -103,7 +103,7 @@ func strange(o *op) bool {
 	return true
 }
 
-var errAnswer = errors.New("the response does not match the request")
+var errResponseMismatch = errors.New("the response does not match the request")
 
 func (c *client) send(ctx context.Context, q *request) (answer, error) {
 	switch {
@@ -112,13 +112,13 @@ func (c *client) send(ctx context.Context, q *request) (answer, error) {
 		if err != nil {
 			return answer{}, err
 		}
-		return answer{rev: r.Revision, held: true, lease: int64(r.ID)}, nil
+		return answer{rev: r.Revision, succeeded: true, lease: int64(r.ID)}, nil
 	case q.revoke != 0:
 		r, err := c.library.Revoke(ctx, clientv3.LeaseID(q.revoke))
 		if err != nil {
 			return answer{}, err
 		}
-		return answer{rev: r.Header.Revision, held: true}, nil
+		return answer{rev: r.Header.Revision, succeeded: true}, nil
 	case q.txn:
 		return c.sendTxn(ctx, q)
 	}
@@ -128,11 +128,11 @@ func (c *client) send(ctx context.Context, q *request) (answer, error) {
 	}
 	switch {
 	case r.Get() != nil:
-		return answer{rev: r.Get().Header.Revision, held: true, parts: []part{partOfRange((*pb.RangeResponse)(r.Get()))}}, nil
+		return answer{rev: r.Get().Header.Revision, succeeded: true, parts: []stepResult{partOfRange((*pb.RangeResponse)(r.Get()))}}, nil
 	case r.Put() != nil:
-		return answer{rev: r.Put().Header.Revision, held: true, parts: []part{partOfPut((*pb.PutResponse)(r.Put()))}}, nil
+		return answer{rev: r.Put().Header.Revision, succeeded: true, parts: []stepResult{partOfPut((*pb.PutResponse)(r.Put()))}}, nil
 	default:
-		return answer{rev: r.Del().Header.Revision, held: true, parts: []part{partOfDelete((*pb.DeleteRangeResponse)(r.Del()))}}, nil
+		return answer{rev: r.Del().Header.Revision, succeeded: true, parts: []stepResult{partOfDelete((*pb.DeleteRangeResponse)(r.Del()))}}, nil
 	}
 }
 
@@ -145,13 +145,13 @@ func (c *client) sendTxn(ctx context.Context, q *request) (answer, error) {
 	if err != nil {
 		return answer{}, err
 	}
-	a := answer{rev: r.Header.Revision, held: r.Succeeded}
-	steps := q.branch(a.held)
+	a := answer{rev: r.Header.Revision, succeeded: r.Succeeded}
+	steps := q.branch(a.succeeded)
 	if len(r.Responses) != len(steps) {
-		return answer{}, errAnswer
+		return answer{}, errResponseMismatch
 	}
 	for i, s := range steps {
-		var p part
+		var p stepResult
 		got, put, del := r.Responses[i].GetResponseRange(), r.Responses[i].GetResponsePut(), r.Responses[i].GetResponseDeleteRange()
 		switch {
 		case s.verb == get && got != nil:
@@ -161,7 +161,7 @@ func (c *client) sendTxn(ctx context.Context, q *request) (answer, error) {
 		case put != nil:
 			p = partOfPut(put)
 		default:
-			return answer{}, errAnswer
+			return answer{}, errResponseMismatch
 		}
 		a.parts = append(a.parts, p)
 	}
@@ -200,19 +200,19 @@ func opOf(s step, serializable bool) clientv3.Op {
 	}
 }
 
-func partOfRange(r *pb.RangeResponse) part {
-	return part{items: storedAll(r.Kvs), count: r.Count, more: r.More}
+func partOfRange(r *pb.RangeResponse) stepResult {
+	return stepResult{items: internItems(r.Kvs), count: r.Count, more: r.More}
 }
 
-func partOfDelete(r *pb.DeleteRangeResponse) part {
-	return part{items: storedAll(r.PrevKvs), count: r.Deleted}
+func partOfDelete(r *pb.DeleteRangeResponse) stepResult {
+	return stepResult{items: internItems(r.PrevKvs), count: r.Deleted}
 }
 
-func partOfPut(r *pb.PutResponse) part {
+func partOfPut(r *pb.PutResponse) stepResult {
 	if r.PrevKv == nil {
-		return part{}
+		return stepResult{}
 	}
-	return part{items: []stored{storedOf(r.PrevKv)}}
+	return stepResult{items: []itemHandle{internItem(r.PrevKv)}}
 }
 
 // doUntilAnswered repeats a request until it is answered. It gives up after waitTimeout.

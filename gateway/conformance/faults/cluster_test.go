@@ -33,8 +33,8 @@ const (
 	// as a suffix: the error for a learner that has not caught up contains the same words.
 	notLearner = "can only promote a learner member"
 
-	// noClusters is the error text of a program that does not support more than one member.
-	noClusters = "only clusters of one member are supported"
+	// singleMemberOnlyText is the error text of a program that does not support more than one member.
+	singleMemberOnlyText = "only clusters of one member are supported"
 )
 
 // memberArgs are the flags of every member. Watchers get frequent progress notifications. The election timeouts are
@@ -58,8 +58,8 @@ type member struct {
 	// full is set if the disk was full at any time in this run of the process. A full disk may make the process exit.
 	full atomic.Bool
 	// leaving is set while the member is being removed or is outside the cluster. Such a member must not be started.
-	leaving atomic.Bool
-	witness *witness
+	leaving    atomic.Bool
+	logScanner *logScanner
 	// generation counts the members that have held this position in the cluster, including the current one.
 	generation int
 }
@@ -74,9 +74,9 @@ type cluster struct {
 	folder  string
 	logs    string
 	members []*member // members[i] is node i+1
-	// founders is the number of initial members. The others may join later.
-	founders int
-	disks    bool
+	// initialSize is the number of initial members. The others may join later.
+	initialSize int
+	disks       bool
 }
 
 // newCluster starts a cluster, and stops it when the test ends. size is the number of members, and spares is the number
@@ -84,7 +84,7 @@ type cluster struct {
 func newCluster(ctx context.Context, t *testing.T, program *server.Binary, size, spares int, disks, shortLogs bool, args ...string) *cluster {
 	t.Helper()
 	c := &cluster{
-		network: newNetwork(t, size+spares), founders: size, clk: clock.Real{}, program: program.Path, target: program.Target,
+		network: newNetwork(t, size+spares), initialSize: size, clk: clock.Real{}, program: program.Path, target: program.Target,
 		folder: t.TempDir(), logs: t.ArtifactDir(), disks: disks,
 		args: slices.Concat(memberArgs, server.LogArgs(program.Target, shortLogs), args),
 	}
@@ -94,17 +94,17 @@ func newCluster(ctx context.Context, t *testing.T, program *server.Binary, size,
 		}
 	})
 	for i := range size + spares {
-		m := &member{node: i + 1, witness: newWitness()}
+		m := &member{node: i + 1, logScanner: newLogScanner()}
 		m.leaving.Store(i >= size)
 		c.members = append(c.members, m)
 		if err := c.prepare(m); err != nil {
 			t.Fatal(err)
 		}
 	}
-	err := c.together(c.members[:size], func(m *member) error { return c.launch(ctx, m, c.initial(), "new") })
+	err := c.forEachConcurrently(c.members[:size], func(m *member) error { return c.launch(ctx, m, c.initialCluster(), "new") })
 	if err != nil {
-		if strings.Contains(err.Error(), noClusters) {
-			t.Skipf("%s cannot form a cluster: %s", filepath.Base(program.Path), noClusters)
+		if strings.Contains(err.Error(), singleMemberOnlyText) {
+			t.Skipf("%s cannot form a cluster: %s", filepath.Base(program.Path), singleMemberOnlyText)
 		}
 		t.Fatal(err)
 	}
@@ -149,10 +149,10 @@ func (c *cluster) endpoints() []string {
 	return all
 }
 
-// initial returns the value of --initial-cluster for the cluster's initial members.
-func (c *cluster) initial() string {
+// initialCluster returns the value of --initial-cluster for the cluster's initial members.
+func (c *cluster) initialCluster() string {
 	var all []string
-	for _, m := range c.members[:c.founders] {
+	for _, m := range c.members[:c.initialSize] {
 		all = append(all, fmt.Sprintf("m%d=%s", m.node, c.peerURL(m)))
 	}
 	return strings.Join(all, ",")
@@ -160,15 +160,15 @@ func (c *cluster) initial() string {
 
 // launch starts a new member on an empty folder, and returns when it serves.
 func (c *cluster) launch(ctx context.Context, m *member, initial, state string) error {
-	if err := c.settle(m, initial, state); err != nil {
+	if err := c.configure(m, initial, state); err != nil {
 		return err
 	}
-	return c.ensure(ctx, m)
+	return c.ensureRunning(ctx, m)
 }
 
-// settle configures a new member without starting it. The new member reuses m's network namespace, address and
+// configure configures a new member without starting it. The new member reuses m's network namespace, address and
 // disk.
-func (c *cluster) settle(m *member, initial, state string) (err error) {
+func (c *cluster) configure(m *member, initial, state string) (err error) {
 	m.name = m.nextName()
 	m.generation++
 	folder := c.folder
@@ -181,7 +181,7 @@ func (c *cluster) settle(m *member, initial, state string) (err error) {
 		ClientURL: c.clientURL(m), PeerURL: c.peerURL(m), InitialCluster: initial,
 		Args:   append(c.argsOf(m), "--initial-cluster-state="+state),
 		Env:    []string{"PEBBLEDASH_WRONG_CLOCK=" + clocks[(m.node-1)%len(clocks)]},
-		OnLine: m.witness.line,
+		OnLine: m.logScanner.onLogLine,
 	})
 	m.up.Store(false)
 	m.leaving.Store(false)
@@ -205,8 +205,8 @@ func (c *cluster) argsOf(m *member) []string {
 	return slices.Clone(c.args)
 }
 
-// together runs the given function concurrently, once for each member.
-func (c *cluster) together(members []*member, do func(*member) error) error {
+// forEachConcurrently runs the given function concurrently, once for each member.
+func (c *cluster) forEachConcurrently(members []*member, do func(*member) error) error {
 	errs := make([]error, len(members))
 	var all sync.WaitGroup
 	for i, m := range members {
@@ -218,7 +218,7 @@ func (c *cluster) together(members []*member, do func(*member) error) error {
 
 // kill sends SIGKILL to the members concurrently.
 func (c *cluster) kill(members ...*member) error {
-	return c.together(members, func(m *member) error {
+	return c.forEachConcurrently(members, func(m *member) error {
 		m.up.Store(false)
 		return m.srv.Kill()
 	})
@@ -226,10 +226,10 @@ func (c *cluster) kill(members ...*member) error {
 
 // restart starts members that were killed or have exited, and returns when they serve.
 func (c *cluster) restart(ctx context.Context, members ...*member) error {
-	return c.together(members, func(m *member) error {
+	return c.forEachConcurrently(members, func(m *member) error {
 		m.up.Store(true)
 		m.full.Store(m.disk != nil && m.disk.isFull())
-		m.witness.started()
+		m.logScanner.recordStart()
 		err := m.srv.Restart(ctx)
 		if ctx.Err() != nil {
 			m.up.Store(false) // Restart has given up waiting, and killed the process.
@@ -238,9 +238,9 @@ func (c *cluster) restart(ctx context.Context, members ...*member) error {
 	})
 }
 
-// ensure starts a member unless it is running. If the member has exited by itself, ensure returns an error. The
+// ensureRunning starts a member unless it is running. If the member has exited by itself, ensure returns an error. The
 // exception is a member whose disk was full: that exit is expected, so ensure restarts the member.
-func (c *cluster) ensure(ctx context.Context, m *member) error {
+func (c *cluster) ensureRunning(ctx context.Context, m *member) error {
 	switch {
 	case m.leaving.Load():
 		return nil
@@ -426,7 +426,7 @@ func (c *cluster) join(ctx context.Context, m *member, via pb.ClusterClient) err
 
 // retry calls fn until it succeeds, with a timeout for each attempt.
 func (c *cluster) retry(ctx context.Context, fn func(context.Context) error) error {
-	return c.repeat(ctx, func(ctx context.Context) error {
+	return c.retryWithoutTimeout(ctx, func(ctx context.Context) error {
 		// If the leader fails, a membership change may be lost and never answered.
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
@@ -434,8 +434,8 @@ func (c *cluster) retry(ctx context.Context, fn func(context.Context) error) err
 	})
 }
 
-// repeat is like retry, but does not limit the time of each attempt.
-func (c *cluster) repeat(ctx context.Context, do func(context.Context) error) error {
+// retryWithoutTimeout is like retry, but does not limit the time of each attempt.
+func (c *cluster) retryWithoutTimeout(ctx context.Context, do func(context.Context) error) error {
 	var last error
 	for {
 		err := do(ctx)
@@ -473,8 +473,8 @@ func (c *cluster) close() error {
 	return errors.Join(errs...)
 }
 
-// tails returns the last lines of each member's log, to help explain a failure.
-func (c *cluster) tails() string {
+// logTails returns the last lines of each member's log, to help explain a failure.
+func (c *cluster) logTails() string {
 	var b strings.Builder
 	for _, m := range c.members {
 		if m.srv != nil {

@@ -22,8 +22,8 @@ type fault struct {
 	measuredFrom string
 	// disks is set if each member needs its own disk.
 	disks bool
-	// calm is set if nothing fails: every request must be answered, and revisions have no gaps.
-	calm bool
+	// faultFree is set if nothing fails: every request must be answered, and revisions have no gaps.
+	faultFree bool
 	// stages names the operations that the fault interrupts. If there are any, the members keep short raft logs, so
 	// that a lagging member soon needs a snapshot.
 	stages []string
@@ -42,8 +42,8 @@ type fault struct {
 const (
 	// faultDuration is how long most faults last.
 	faultDuration = 1500 * time.Millisecond
-	// deposeDuration is how long a leader must be unreachable to lose its leadership.
-	deposeDuration = 2500 * time.Millisecond
+	// leaderLossDuration is how long a leader must be unreachable to lose its leadership.
+	leaderLossDuration = 2500 * time.Millisecond
 
 	// valuesPerFlood is the maximum number of values that one call of flood writes.
 	valuesPerFlood = 150
@@ -56,7 +56,7 @@ const (
 
 // suite lists all faults, in the order in which the report shows them.
 var suite = []fault{
-	{name: "none", minMembers: 1, calm: true, runOnce: none},
+	{name: "none", minMembers: 1, faultFree: true, runOnce: noFault},
 	{name: "kill -9 leader", minMembers: 1, measuredFrom: "kill", runOnce: killLeader},
 	{name: "kill -9 follower", long: true, minMembers: 3, measuredFrom: "kill", runOnce: killFollower},
 	{name: "kill -9 majority", minMembers: 3, measuredFrom: "restart", runOnce: killMajority},
@@ -65,7 +65,7 @@ var suite = []fault{
 	{name: "partition minority", long: true, minMembers: 3, measuredFrom: "cut", runOnce: partitionMinority},
 	{name: "asymmetric partition", minMembers: 3, measuredFrom: "cut", runOnce: partitionOneWay},
 	{name: "flapping partition", minMembers: 3, measuredFrom: "first cut", runOnce: flap},
-	{name: "SIGSTOP leader", minMembers: 1, measuredFrom: "SIGSTOP", runOnce: stopLeader},
+	{name: "SIGSTOP leader", minMembers: 1, measuredFrom: "SIGSTOP", runOnce: suspendLeader},
 	{name: "slow disk", long: true, minMembers: 1, measuredFrom: "slow", disks: true, runOnce: slowDisk},
 	{name: "hanging disk", long: true, minMembers: 1, measuredFrom: "hang", disks: true, runOnce: hangDisk},
 	{name: "full disk", minMembers: 1, measuredFrom: "full", disks: true, runOnce: fullDisk},
@@ -74,16 +74,16 @@ var suite = []fault{
 	{name: "members added", long: true, minMembers: 1, measuredFrom: "majority", spares: 2, outages: true, runOnce: addMembers},
 	{name: "members lost", long: true, minMembers: 3, measuredFrom: "majority", outages: true, runOnce: loseMembers},
 	{name: "kill after a change of members", minMembers: 3, measuredFrom: "majority", spares: 2, outages: true, runOnce: killAfterChange},
-	{name: "in a restore", minMembers: 3, measuredFrom: "end", disks: true, runOnce: inRestore, stages: []string{"restore"}},
-	{name: "in a start or stop", minMembers: 3, measuredFrom: "end", disks: true, runOnce: inStart, stages: []string{"start", "stop"}},
+	{name: "in a restore", minMembers: 3, measuredFrom: "end", disks: true, runOnce: interruptRestore, stages: []string{"restore"}},
+	{name: "in a start or stop", minMembers: 3, measuredFrom: "end", disks: true, runOnce: interruptStartAndStop, stages: []string{"start", "stop"}},
 	{
-		name: "in a change of members", minMembers: 3, measuredFrom: "end", disks: true, runOnce: inChange,
+		name: "in a change of members", minMembers: 3, measuredFrom: "end", disks: true, runOnce: interruptMemberChange,
 		stages: []string{"update", "removal", "addition", "first restore", "promotion"},
 	},
-	{name: "in a compaction or copy", minMembers: 3, measuredFrom: "end", disks: true, runOnce: inCopy, stages: []string{"compaction", "snapshot", "backup"}},
+	{name: "in a compaction or copy", minMembers: 3, measuredFrom: "end", disks: true, runOnce: interruptMaintenance, stages: []string{"compaction", "snapshot", "backup"}},
 }
 
-func none(ctx context.Context, s *session, _ int) error { return s.wait(ctx, faultDuration) }
+func noFault(ctx context.Context, s *session, _ int) error { return s.wait(ctx, faultDuration) }
 
 // killLeader kills the leader, and starts it again.
 func killLeader(ctx context.Context, s *session, _ int) error {
@@ -120,9 +120,9 @@ func (s *session) follower(ctx context.Context, n int) (*member, error) {
 func (s *session) crash(ctx context.Context, m *member) error {
 	if len(s.members) == 1 {
 		// Restart the only member at once, because no write can succeed without it.
-		return s.strike(ctx, func() error { return errors.Join(s.kill(m), s.restart(ctx, m)) })
+		return s.injectFault(ctx, func() error { return errors.Join(s.kill(m), s.restart(ctx, m)) })
 	}
-	if err := s.strike(ctx, func() error { return s.kill(m) }); err != nil {
+	if err := s.injectFault(ctx, func() error { return s.kill(m) }); err != nil {
 		return err
 	}
 	if err := s.wait(ctx, faultDuration); err != nil {
@@ -145,15 +145,15 @@ func killMajority(ctx context.Context, s *session, n int) error {
 	if err := s.kill(victims...); err != nil {
 		return err
 	}
-	if err := s.noWrites(ctx, faultDuration, len(s.members)-len(victims), len(s.members)); err != nil {
+	if err := s.checkNoWrites(ctx, faultDuration, len(s.members)-len(victims), len(s.members)); err != nil {
 		return err
 	}
-	return s.strike(ctx, func() error { return s.restart(ctx, victims...) })
+	return s.injectFault(ctx, func() error { return s.restart(ctx, victims...) })
 }
 
-// noWrites waits for d, and checks that only serializable reads were answered meanwhile. The two member counts are used
+// checkNoWrites waits for d, and checks that only serializable reads were answered meanwhile. The two member counts are used
 // only in the failure message.
-func (s *session) noWrites(ctx context.Context, d time.Duration, running, total int) error {
+func (s *session) checkNoWrites(ctx context.Context, d time.Duration, running, total int) error {
 	since := s.recorder.now()
 	if err := s.wait(ctx, d); err != nil {
 		return err
@@ -172,7 +172,7 @@ func restartAll(ctx context.Context, s *session, _ int) error {
 	if err := s.kill(s.members...); err != nil {
 		return err
 	}
-	return s.strike(ctx, func() error { return s.restart(ctx, s.members...) })
+	return s.injectFault(ctx, func() error { return s.restart(ctx, s.members...) })
 }
 
 // partition cuts members off from the other members. If n is odd, it also cuts them off from the clients.
@@ -185,10 +185,10 @@ func (s *session) partition(ctx context.Context, n int, members ...*member) erro
 	if n%2 == 1 {
 		cut = s.isolate
 	}
-	if err := s.strike(ctx, func() error { return cut(nodes...) }); err != nil {
+	if err := s.injectFault(ctx, func() error { return cut(nodes...) }); err != nil {
 		return err
 	}
-	if err := s.wait(ctx, deposeDuration); err != nil {
+	if err := s.wait(ctx, leaderLossDuration); err != nil {
 		return err
 	}
 	return s.heal()
@@ -223,7 +223,7 @@ func partitionOneWay(ctx context.Context, s *session, n int) error {
 		return err
 	}
 	rest := s.others(leader)
-	if err := s.strike(ctx, func() error {
+	if err := s.injectFault(ctx, func() error {
 		for _, m := range rest {
 			from, to := leader.node, m.node
 			if n%3 == 1 {
@@ -237,7 +237,7 @@ func partitionOneWay(ctx context.Context, s *session, n int) error {
 	}); err != nil {
 		return err
 	}
-	if err := s.wait(ctx, deposeDuration); err != nil {
+	if err := s.wait(ctx, leaderLossDuration); err != nil {
 		return err
 	}
 	return s.heal()
@@ -253,7 +253,7 @@ func flap(ctx context.Context, s *session, _ int) error {
 		}
 		return s.split(m.node)
 	}
-	if err := s.strike(ctx, cut); err != nil {
+	if err := s.injectFault(ctx, cut); err != nil {
 		return err
 	}
 	for range 5 {
@@ -264,27 +264,27 @@ func flap(ctx context.Context, s *session, _ int) error {
 	return s.heal()
 }
 
-// stopLeader pauses the leader with SIGSTOP. When the member resumes, requests are waiting for it, and it still
+// suspendLeader pauses the leader with SIGSTOP. When the member resumes, requests are waiting for it, and it still
 // believes that it is the leader.
-func stopLeader(ctx context.Context, s *session, _ int) error {
+func suspendLeader(ctx context.Context, s *session, _ int) error {
 	m, err := s.leader(ctx)
 	if err != nil {
 		return err
 	}
 	if len(s.members) == 1 {
-		if err := errors.Join(s.pause(m), s.wait(ctx, deposeDuration)); err != nil {
+		if err := errors.Join(s.pause(m), s.wait(ctx, leaderLossDuration)); err != nil {
 			return err
 		}
-		return s.strike(ctx, func() error { return s.resume(m) })
+		return s.injectFault(ctx, func() error { return s.resume(m) })
 	}
-	if err := s.strike(ctx, func() error { return s.pause(m) }); err != nil {
+	if err := s.injectFault(ctx, func() error { return s.pause(m) }); err != nil {
 		return errors.Join(err, s.resume(m))
 	}
-	return errors.Join(s.wait(ctx, deposeDuration), s.resume(m))
+	return errors.Join(s.wait(ctx, leaderLossDuration), s.resume(m))
 }
 
-// someone returns the leader if n is even, and a follower otherwise.
-func (s *session) someone(ctx context.Context, n int) (*member, error) {
+// leaderOrFollower returns the leader if n is even, and a follower otherwise.
+func (s *session) leaderOrFollower(ctx context.Context, n int) (*member, error) {
 	if n%2 == 0 {
 		return s.leader(ctx)
 	}
@@ -294,12 +294,12 @@ func (s *session) someone(ctx context.Context, n int) (*member, error) {
 // slowDisk limits a member's disk to a few writes a second. If devices cannot be throttled, it alternately
 // freezes and thaws the disk.
 func slowDisk(ctx context.Context, s *session, n int) error {
-	m, err := s.someone(ctx, n)
+	m, err := s.leaderOrFollower(ctx, n)
 	if err != nil {
 		return err
 	}
 	if canThrottle() {
-		if err := s.strike(ctx, func() error { return m.disk.throttle(slowWrites) }); err != nil {
+		if err := s.injectFault(ctx, func() error { return m.disk.throttle(slowWrites) }); err != nil {
 			return err
 		}
 		return errors.Join(s.wait(ctx, 2*faultDuration), m.disk.throttle(0))
@@ -313,7 +313,7 @@ func slowDisk(ctx context.Context, s *session, n int) error {
 		}
 		stopped <- err
 	}()
-	err = s.strike(ctx, func() error { return nil })
+	err = s.injectFault(ctx, func() error { return nil })
 	err = errors.Join(err, s.wait(ctx, 2*faultDuration))
 	stop()
 	return errors.Join(err, <-stopped)
@@ -321,26 +321,26 @@ func slowDisk(ctx context.Context, s *session, n int) error {
 
 // hangDisk freezes a member's disk for a while.
 func hangDisk(ctx context.Context, s *session, n int) error {
-	m, err := s.someone(ctx, n)
+	m, err := s.leaderOrFollower(ctx, n)
 	if err != nil {
 		return err
 	}
 	if len(s.members) == 1 {
-		if err := errors.Join(m.disk.freeze(), s.wait(ctx, deposeDuration)); err != nil {
+		if err := errors.Join(m.disk.freeze(), s.wait(ctx, leaderLossDuration)); err != nil {
 			return err
 		}
-		return s.strike(ctx, m.disk.thaw)
+		return s.injectFault(ctx, m.disk.thaw)
 	}
-	if err := s.strike(ctx, m.disk.freeze); err != nil {
+	if err := s.injectFault(ctx, m.disk.freeze); err != nil {
 		return errors.Join(err, m.disk.thaw())
 	}
-	return errors.Join(s.wait(ctx, deposeDuration), m.disk.thaw())
+	return errors.Join(s.wait(ctx, leaderLossDuration), m.disk.thaw())
 }
 
 // fullDisk fills a member's disk. The member may exit or continue. If it has exited, it is restarted when
 // there is space again.
 func fullDisk(ctx context.Context, s *session, n int) error {
-	m, err := s.someone(ctx, n)
+	m, err := s.leaderOrFollower(ctx, n)
 	if err != nil {
 		return err
 	}
@@ -349,9 +349,9 @@ func fullDisk(ctx context.Context, s *session, n int) error {
 			return err
 		}
 		s.flood(ctx, m)
-		return s.strike(ctx, func() error { return s.freeDisk(ctx, m) })
+		return s.injectFault(ctx, func() error { return s.freeDisk(ctx, m) })
 	}
-	if err := s.strike(ctx, func() error { return s.fill(m) }); err != nil {
+	if err := s.injectFault(ctx, func() error { return s.fill(m) }); err != nil {
 		return err
 	}
 	s.flood(ctx, m)
@@ -360,11 +360,11 @@ func fullDisk(ctx context.Context, s *session, n int) error {
 
 // flood writes enough to exhaust any space that a member has preallocated.
 func (s *session) flood(ctx context.Context, m *member) {
-	c := &client{name: "flood", recorder: s.recorder, library: s.all}
+	c := &client{name: "flood", recorder: s.recorder, library: s.clusterClient}
 	stone := strings.Repeat("stone ", floodBytes/6)
 	for n := 0; n < valuesPerFlood && s.flooded < maxFloodValues && !m.hasExited(); n++ {
 		s.flooded++
-		if o := c.do(ctx, request{then: []step{{verb: put, key: numbered(prefixes[n%len(prefixes)], 0), value: stone}}}); o.outcome != answered {
+		if o := c.do(ctx, request{then: []step{{verb: put, key: numberedKey(prefixes[n%len(prefixes)], 0), value: stone}}}); o.outcome != answered {
 			_ = s.wait(ctx, failurePause) // The next step notices if ctx is done.
 		}
 	}
@@ -384,7 +384,7 @@ func (s *session) freeDisk(ctx context.Context, m *member) error {
 	if !m.up.Load() {
 		return nil // The member is about to be stopped, or has not been started yet.
 	}
-	return s.ensure(ctx, m)
+	return s.ensureRunning(ctx, m)
 }
 
 // moveLeader transfers the leadership a few times. A transfer may fail if the leader has changed
@@ -398,7 +398,7 @@ func moveLeader(ctx context.Context, s *session, n int) error {
 		}
 		rest := s.others(leader)
 		to := rest[(n+i)%len(rest)]
-		err = s.strike(ctx, func() error { return s.move(ctx, leader, to) })
+		err = s.injectFault(ctx, func() error { return s.transferLeadership(ctx, leader, to) })
 		if errors.Is(err, errNotMoved) {
 			failed = errors.Join(failed, err)
 		} else if err != nil {
@@ -408,7 +408,7 @@ func moveLeader(ctx context.Context, s *session, n int) error {
 			return err
 		}
 	}
-	if s.struck == 0 {
+	if s.injectedFaults == 0 {
 		return failed
 	}
 	return nil
@@ -416,8 +416,8 @@ func moveLeader(ctx context.Context, s *session, n int) error {
 
 var errNotMoved = errors.New("cannot transfer the leadership")
 
-// move transfers the leadership from one member to another.
-func (s *session) move(ctx context.Context, from, to *member) error {
+// transferLeadership transfers the leadership from one member to another.
+func (s *session) transferLeadership(ctx context.Context, from, to *member) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
 	r, err := s.status(ctx, to)
@@ -432,15 +432,15 @@ func (s *session) move(ctx context.Context, from, to *member) error {
 
 // replaceMember replaces a member with a new one. Successive calls alternate between a follower and the leader.
 func replaceMember(ctx context.Context, s *session, n int) error {
-	m, err := s.someone(ctx, n+1)
+	m, err := s.leaderOrFollower(ctx, n+1)
 	if err != nil {
 		return err
 	}
 	measured := make(chan error, 1)
 	removed := func() {
 		since := s.recorder.now()
-		s.struck++
-		go func() { measured <- s.nextWrite(ctx, since) }()
+		s.injectedFaults++
+		go func() { measured <- s.measureRecovery(ctx, since) }()
 	}
 	if err := s.replace(ctx, m, removed); err != nil {
 		return err

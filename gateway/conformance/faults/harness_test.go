@@ -21,7 +21,7 @@ import (
 // TestNetwork checks that cutting a link drops packets in one direction only, even on open connections. The dropped
 // data must arrive after the link is repaired.
 func TestNetwork(t *testing.T) {
-	needs(t)
+	skipUnlessNamespaces(t)
 	n := newNetwork(t, 2)
 	listen := func(node int) net.Listener {
 		t.Helper()
@@ -57,7 +57,7 @@ func TestNetwork(t *testing.T) {
 	require.NoError(t, n.cut(2, 1))
 	require.True(t, say(here, there, "still here", waitTimeout))
 	require.False(t, say(there, here, "nobody hears this", briefDuration))
-	require.NoError(t, n.mend(2, 1))
+	require.NoError(t, n.restoreLink(2, 1))
 	require.NoError(t, here.SetReadDeadline(clock.Real{}.Now().Add(waitTimeout)))
 	heard := make([]byte, len("nobody hears this"))
 	_, err = io.ReadFull(here, heard)
@@ -75,14 +75,14 @@ func TestNetwork(t *testing.T) {
 	require.Error(t, err)
 	require.NoError(t, n.heal())
 
-	require.NoError(t, n.sever(1))
+	require.NoError(t, n.resetConnections(1))
 	_, err = here.Write([]byte("nobody hears this"))
 	require.Error(t, err, "the kernel does not break connections: it needs CONFIG_INET_DIAG_DESTROY")
 }
 
 // TestDisk checks that a disk can be frozen, filled and slowed down, and that it recovers each time.
 func TestDisk(t *testing.T) {
-	needs(t)
+	skipUnlessNamespaces(t)
 	n := newNetwork(t, 0)
 	d, err := newDisk(n.scratch(), "test")
 	require.NoError(t, err)
@@ -135,7 +135,7 @@ func TestDisk(t *testing.T) {
 
 // TestClear checks that clear removes the processes, disks and namespaces that a killed test run has left behind.
 func TestClear(t *testing.T) {
-	needs(t)
+	skipUnlessNamespaces(t)
 	n := newNetwork(t, 1)
 	d, err := newDisk(n.scratch(), "test")
 	require.NoError(t, err)

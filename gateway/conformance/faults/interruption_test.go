@@ -14,7 +14,7 @@ type interruption struct {
 	leader bool
 	// slow is set if the interruption needs a long time to take effect.
 	slow       bool
-	lasts      time.Duration
+	duration   time.Duration
 	begin, end func(context.Context, *session, *member) error
 }
 
@@ -22,32 +22,32 @@ type interruption struct {
 const briefDuration = 300 * time.Millisecond
 
 var interruptions = []interruption{
-	{name: "kill -9", lasts: briefDuration, begin: killed, end: alive},
-	{name: "kill -9 leader", leader: true, lasts: briefDuration, begin: killed, end: alive},
-	{name: "SIGSTOP", lasts: faultDuration, begin: still, end: awake},
-	{name: "SIGSTOP leader", leader: true, lasts: deposeDuration, begin: still, end: awake},
-	{name: "full disk", slow: true, lasts: faultDuration, begin: full, end: emptied},
-	{name: "slow disk", slow: true, lasts: faultDuration, begin: slowDown, end: quick},
+	{name: "kill -9", duration: briefDuration, begin: killMember, end: restartMember},
+	{name: "kill -9 leader", leader: true, duration: briefDuration, begin: killMember, end: restartMember},
+	{name: "SIGSTOP", duration: faultDuration, begin: pauseMember, end: resumeMember},
+	{name: "SIGSTOP leader", leader: true, duration: leaderLossDuration, begin: pauseMember, end: resumeMember},
+	{name: "full disk", slow: true, duration: faultDuration, begin: fillMemberDisk, end: freeMemberDisk},
+	{name: "slow disk", slow: true, duration: faultDuration, begin: throttleDisk, end: unthrottleDisk},
 }
 
-func killed(_ context.Context, s *session, m *member) error  { return s.kill(m) }
-func alive(ctx context.Context, s *session, m *member) error { return s.ensure(ctx, m) }
+func killMember(_ context.Context, s *session, m *member) error      { return s.kill(m) }
+func restartMember(ctx context.Context, s *session, m *member) error { return s.ensureRunning(ctx, m) }
 
-func still(_ context.Context, s *session, m *member) error { return s.pause(m) }
-func awake(_ context.Context, s *session, m *member) error { return s.resume(m) }
+func pauseMember(_ context.Context, s *session, m *member) error  { return s.pause(m) }
+func resumeMember(_ context.Context, s *session, m *member) error { return s.resume(m) }
 
-func full(_ context.Context, s *session, m *member) error      { return s.fill(m) }
-func emptied(ctx context.Context, s *session, m *member) error { return s.freeDisk(ctx, m) }
+func fillMemberDisk(_ context.Context, s *session, m *member) error   { return s.fill(m) }
+func freeMemberDisk(ctx context.Context, s *session, m *member) error { return s.freeDisk(ctx, m) }
 
-// slowDown limits a disk to a few writes a second, or freezes it if devices cannot be throttled.
-func slowDown(_ context.Context, _ *session, m *member) error {
+// throttleDisk limits a disk to a few writes a second, or freezes it if devices cannot be throttled.
+func throttleDisk(_ context.Context, _ *session, m *member) error {
 	if canThrottle() {
 		return m.disk.throttle(slowWrites)
 	}
 	return m.disk.freeze()
 }
 
-func quick(_ context.Context, _ *session, m *member) error {
+func unthrottleDisk(_ context.Context, _ *session, m *member) error {
 	if canThrottle() {
 		return m.disk.throttle(0)
 	}

@@ -12,8 +12,8 @@ import (
 
 // history is everything that a session has recorded.
 type history struct {
-	ops   []*op
-	truth *truth
+	ops          []*op
+	finalHistory *finalHistory
 	// sightings are the revisions that watchers have received.
 	sightings []sighting
 	// mayLeaveGaps is set if the injected fault may cause revisions to be skipped.
@@ -28,7 +28,7 @@ type sighting struct {
 	by  string // the observer, if it is not an op
 }
 
-func (s sighting) who() string {
+func (s sighting) observer() string {
 	if s.op != nil {
 		return s.op.String()
 	}
@@ -64,11 +64,11 @@ type judge struct {
 	model  *model
 	counts counts
 
-	byID      map[int64]*op
-	changes   map[int64]*op // acknowledged changes, by revision
-	removers  []*op         // deletions and lease revocations whose revisions have not been found yet
-	revokedAt map[int64]int64
-	floors    []sighting // the highest revision that clients had seen at each time; sorted by time
+	byID          map[int64]*op
+	changes       map[int64]*op // acknowledged changes, by revision
+	removers      []*op         // deletions and lease revocations whose revisions have not been found yet
+	revokedAt     map[int64]int64
+	maxSeenByTime []sighting // the highest revision that clients had seen at each time; sorted by time
 }
 
 // checkHistory runs all checks on a history. The returned judge holds the results.
@@ -77,25 +77,25 @@ func checkHistory(v *verdict, h *history) *judge {
 		verdict: v, history: h, model: newModel(),
 		byID: map[int64]*op{}, changes: map[int64]*op{}, revokedAt: map[int64]int64{},
 	}
-	j.sort()
+	j.buildIndexes()
 	j.replay()
-	j.lost()
-	j.answers()
-	j.realTime()
+	j.checkNoLostWrites()
+	j.checkReads()
+	j.checkRealTimeOrder()
 	return j
 }
 
-// sort fills the judge's lookup tables from the recorded requests.
-func (j *judge) sort() {
+// buildIndexes fills the judge's lookup tables from the recorded requests.
+func (j *judge) buildIndexes() {
 	var all []sighting
 	for _, o := range j.ops {
-		o.place = 0
+		o.createdRev = 0
 		j.byID[o.id] = o
 		if o.outcome == answered {
 			all = append(all, sighting{at: o.returnedAt, rev: o.rev, op: o})
 		}
 		switch {
-		case o.changes():
+		case o.createdRevision():
 			if other := j.changes[o.rev]; other != nil {
 				j.Violation("revision %d was given twice: to %v and to %v", o.rev, other, o)
 			}
@@ -104,27 +104,27 @@ func (j *judge) sort() {
 			j.removers = append(j.removers, o)
 		}
 	}
-	j.floors = append(all, j.sightings...)
-	slices.SortStableFunc(j.floors, func(a, b sighting) int { return int(a.at - b.at) })
-	for i := 1; i < len(j.floors); i++ {
-		if j.floors[i].rev < j.floors[i-1].rev {
-			j.floors[i].rev, j.floors[i].op, j.floors[i].by = j.floors[i-1].rev, j.floors[i-1].op, j.floors[i-1].by
+	j.maxSeenByTime = append(all, j.sightings...)
+	slices.SortStableFunc(j.maxSeenByTime, func(a, b sighting) int { return int(a.at - b.at) })
+	for i := 1; i < len(j.maxSeenByTime); i++ {
+		if j.maxSeenByTime[i].rev < j.maxSeenByTime[i-1].rev {
+			j.maxSeenByTime[i].rev, j.maxSeenByTime[i].op, j.maxSeenByTime[i].by = j.maxSeenByTime[i-1].rev, j.maxSeenByTime[i-1].op, j.maxSeenByTime[i-1].by
 		}
 	}
 }
 
-// floor returns the highest revision that any client had seen before the given time.
-func (j *judge) floor(at time.Duration) sighting {
-	i := sort.Search(len(j.floors), func(i int) bool { return j.floors[i].at >= at })
+// maxSeenBefore returns the highest revision that any client had seen before the given time.
+func (j *judge) maxSeenBefore(at time.Duration) sighting {
+	i := sort.Search(len(j.maxSeenByTime), func(i int) bool { return j.maxSeenByTime[i].at >= at })
 	if i == 0 {
 		return sighting{rev: firstRevision - 1, by: "nobody"}
 	}
-	return j.floors[i-1]
+	return j.maxSeenByTime[i-1]
 }
 
 // replay goes through the revisions in order, and finds the request that created each one.
 func (j *judge) replay() {
-	for _, rev := range j.truth.revs {
+	for _, rev := range j.finalHistory.revs {
 		before := j.model.Revision
 		if rev <= before {
 			j.Violation("revision %d comes after %d in the history", rev, before)
@@ -136,27 +136,27 @@ func (j *judge) replay() {
 				j.Violation("there is no revision between %d and %d", before, rev)
 			}
 		}
-		events := plain(j.truth.at[rev])
-		o := j.explain(rev, events)
+		events := eventValues(j.finalHistory.eventsByRev[rev])
+		o := j.findOp(rev, events)
 		if o != nil {
-			o.place = rev
-			j.place(o, rev, events)
+			o.createdRev = rev
+			j.checkChange(o, rev, events)
 		}
-		j.attach(rev, events)
+		j.checkRevokedLeases(rev, events)
 		j.model.Apply(rev, events)
 	}
 	for _, o := range j.ops {
 		switch {
 		case o.outcome == refused:
 			j.counts.refused++
-		case o.outcome == unknown && o.place == 0:
+		case o.outcome == unknown && o.createdRev == 0:
 			j.counts.absent++
 		}
 	}
 }
 
-// explain finds the request that created revision rev.
-func (j *judge) explain(rev int64, events []event) *op {
+// findOp finds the request that created revision rev.
+func (j *judge) findOp(rev int64, events []event) *op {
 	if o := j.changes[rev]; o != nil {
 		return o
 	}
@@ -168,8 +168,8 @@ func (j *judge) explain(rev int64, events []event) *op {
 		switch {
 		case o == nil:
 			j.Violation("revision %d has %v, which no request caused", rev, e)
-		case o.place != 0:
-			j.Violation("revision %d has %v, and so has revision %d: %v", rev, e, o.place, o)
+		case o.createdRev != 0:
+			j.Violation("revision %d has %v, and so has revision %d: %v", rev, e, o.createdRev, o)
 		case o.outcome != unknown:
 			j.Violation("revision %d has %v, of %v", rev, e, o)
 		default:
@@ -177,11 +177,11 @@ func (j *judge) explain(rev int64, events []event) *op {
 		}
 		return nil
 	}
-	return j.explainRemoval(rev, events)
+	return j.findDeleteOp(rev, events)
 }
 
-// explainRemoval finds the request that created a revision that has only deletions.
-func (j *judge) explainRemoval(rev int64, events []event) *op {
+// findDeleteOp finds the request that created a revision that has only deletions.
+func (j *judge) findDeleteOp(rev int64, events []event) *op {
 	// If several requests fit, prefer the most specific one (the lowest rank). The more general requests remain
 	// available to explain later revisions.
 	rank := func(o *op) int {
@@ -201,10 +201,10 @@ func (j *judge) explainRemoval(rev int64, events []event) *op {
 		if o.revoke != 0 && o.outcome == answered && o.rev < rev {
 			continue
 		}
-		if !slices.Equal(execute(past{j.model, j.model.Revision}, &o.request, rev).events, events) {
+		if !slices.Equal(execute(modelView{j.model, j.model.Revision}, &o.request, rev).events, events) {
 			continue
 		}
-		if j.floor(o.sentAt).rev >= rev {
+		if j.maxSeenBefore(o.sentAt).rev >= rev {
 			tooLate = i
 			continue
 		}
@@ -216,7 +216,7 @@ func (j *judge) explainRemoval(rev int64, events []event) *op {
 	case best < 0 && tooLate >= 0:
 		o := j.removers[tooLate]
 		j.Violation("revision %d has the events %v, which only %v explains; but revision %d was seen before that request was sent",
-			rev, events, o, j.floor(o.sentAt).rev)
+			rev, events, o, j.maxSeenBefore(o.sentAt).rev)
 		return nil
 	case best < 0:
 		j.Violation("revision %d has the events %v, which no request caused", rev, events)
@@ -227,12 +227,12 @@ func (j *judge) explainRemoval(rev int64, events []event) *op {
 	return o
 }
 
-// place checks that o, applied to the previous state, produces the events of revision rev.
-func (j *judge) place(o *op, rev int64, events []event) {
+// checkChange checks that o, applied to the previous state, produces the events of revision rev.
+func (j *judge) checkChange(o *op, rev int64, events []event) {
 	if o.revoke != 0 {
 		j.revokedAt[o.revoke] = rev
 	}
-	x := execute(past{j.model, j.model.Revision}, &o.request, rev)
+	x := execute(modelView{j.model, j.model.Revision}, &o.request, rev)
 	if !slices.Equal(x.events, events) {
 		j.Violation("revision %d, of %v, is %s", rev, o, keystate.Difference(x.events, events, event.String))
 	}
@@ -248,13 +248,13 @@ func (j *judge) place(o *op, rev int64, events []event) {
 
 // compare checks a response against the expected one.
 func (j *judge) compare(o *op, x execution) {
-	if x.held != o.held {
-		j.Violation("%v: the guards held: %t, want %t", o, o.held, x.held)
+	if x.succeeded != o.succeeded {
+		j.Violation("%v: the guards held: %t, want %t", o, o.succeeded, x.succeeded)
 		return
 	}
 	for i, want := range x.parts {
 		if i >= len(o.parts) || !want.equal(o.parts[i]) {
-			got := part{}
+			got := stepResult{}
 			if i < len(o.parts) {
 				got = o.parts[i]
 			}
@@ -264,8 +264,8 @@ func (j *judge) compare(o *op, x execution) {
 	}
 }
 
-// attach checks that no key is attached to a revoked lease.
-func (j *judge) attach(rev int64, events []event) {
+// checkRevokedLeases checks that no key is attached to a revoked lease.
+func (j *judge) checkRevokedLeases(rev int64, events []event) {
 	j.removers = slices.DeleteFunc(j.removers, func(o *op) bool {
 		// Record the revocations of leases that had no keys. Such a revocation produces no events, so take its revision
 		// from its response.
@@ -282,28 +282,28 @@ func (j *judge) attach(rev int64, events []event) {
 	}
 }
 
-// lost checks that the history contains every acknowledged change.
-func (j *judge) lost() {
+// checkNoLostWrites checks that the history contains every acknowledged change.
+func (j *judge) checkNoLostWrites() {
 	for _, rev := range slices.Sorted(maps.Keys(j.changes)) {
-		if o := j.changes[rev]; o.place == 0 {
-			j.Violation("lost: %v is not in the history, which ends at %d", o, j.truth.last())
+		if o := j.changes[rev]; o.createdRev == 0 {
+			j.Violation("lost: %v is not in the history, which ends at %d", o, j.finalHistory.last())
 		}
 	}
 }
 
-// answers checks the responses to requests that changed nothing.
-func (j *judge) answers() {
+// checkReads checks the responses to requests that changed nothing.
+func (j *judge) checkReads() {
 	for _, o := range j.ops {
 		switch {
 		case o.outcome == refused && strings.Contains(o.failure, leaseNotFound):
 			j.checkRefusal(o)
-		case o.outcome != answered || o.grant || o.changes():
+		case o.outcome != answered || o.grant || o.createdRevision():
 		case o.revoke != 0:
-			if left := (past{j.model, o.rev}).attached(o.revoke); len(left) > 0 {
+			if left := (modelView{j.model, o.rev}).attached(o.revoke); len(left) > 0 {
 				j.Violation("%v: at that revision %v is still attached", o, left[0].Value())
 			}
-		case o.rev > j.truth.last():
-			j.Violation("%v: the history ends at %d", o, j.truth.last())
+		case o.rev > j.finalHistory.last():
+			j.Violation("%v: the history ends at %d", o, j.finalHistory.last())
 		default:
 			at := o.rev
 			if old := o.then[0].rev; old != 0 {
@@ -311,7 +311,7 @@ func (j *judge) answers() {
 					j.Violation("%v: the requested revision is in the future", o)
 				}
 			}
-			j.compare(o, execute(past{j.model, at}, &o.request, 0))
+			j.compare(o, execute(modelView{j.model, at}, &o.request, 0))
 			j.counts.reads++
 		}
 	}
@@ -336,22 +336,22 @@ func (j *judge) checkRefusal(o *op) {
 	j.Violation("%v: no client had revoked the lease", o)
 }
 
-// realTime checks that the order of revisions agrees with real time.
-func (j *judge) realTime() {
+// checkRealTimeOrder checks that the order of revisions agrees with real time.
+func (j *judge) checkRealTimeOrder() {
 	for _, o := range j.ops {
 		at := o.rev
 		if o.outcome != answered {
-			at = o.place
+			at = o.createdRev
 		}
 		if o.serializable || at == 0 {
 			continue
 		}
-		floor := j.floor(o.sentAt)
-		switch isChange := o.place != 0; {
-		case isChange && o.place <= floor.rev:
-			j.Violation("%v made revision %d, but before it was sent, revision %d was seen by %s", o, o.place, floor.rev, floor.who())
+		floor := j.maxSeenBefore(o.sentAt)
+		switch isChange := o.createdRev != 0; {
+		case isChange && o.createdRev <= floor.rev:
+			j.Violation("%v made revision %d, but before it was sent, revision %d was seen by %s", o, o.createdRev, floor.rev, floor.observer())
 		case !isChange && at < floor.rev:
-			j.Violation("%v: before it was sent, revision %d was seen by %s", o, floor.rev, floor.who())
+			j.Violation("%v: before it was sent, revision %d was seen by %s", o, floor.rev, floor.observer())
 		}
 	}
 	j.checkCausality()
@@ -359,15 +359,15 @@ func (j *judge) realTime() {
 
 // checkCausality checks that each write was sent before any client saw its revision.
 func (j *judge) checkCausality() {
-	sent := make(map[int64]time.Duration, len(j.truth.revs))
+	sent := make(map[int64]time.Duration, len(j.finalHistory.revs))
 	for _, o := range j.ops {
-		if o.place != 0 {
-			sent[o.place] = o.sentAt
+		if o.createdRev != 0 {
+			sent[o.createdRev] = o.sentAt
 		}
 	}
 	// latest[i] is the time by which clients had sent all the writes up to revision revs[i].
-	latest := make([]time.Duration, 0, len(j.truth.revs))
-	for i, rev := range j.truth.revs {
+	latest := make([]time.Duration, 0, len(j.finalHistory.revs))
+	for i, rev := range j.finalHistory.revs {
 		at := sent[rev]
 		if i > 0 {
 			at = max(at, latest[i-1])
@@ -375,9 +375,9 @@ func (j *judge) checkCausality() {
 		latest = append(latest, at)
 	}
 	check := func(s sighting) {
-		i := sort.Search(len(j.truth.revs), func(i int) bool { return j.truth.revs[i] > s.rev })
+		i := sort.Search(len(j.finalHistory.revs), func(i int) bool { return j.finalHistory.revs[i] > s.rev })
 		if i > 0 && latest[i-1] > s.at {
-			j.Violation("%s saw revision %d at %v, but a request up to that revision was sent only at %v", s.who(), s.rev, s.at, latest[i-1])
+			j.Violation("%s saw revision %d at %v, but a request up to that revision was sent only at %v", s.observer(), s.rev, s.at, latest[i-1])
 		}
 	}
 	for _, s := range j.sightings {

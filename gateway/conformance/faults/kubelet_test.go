@@ -26,8 +26,8 @@ type pod struct {
 	set *statefulSet
 	// readySince is nil while the pod is not ready.
 	readySince atomic.Pointer[time.Time]
-	// release stops the probes and the restarts of the container. The container's process keeps running.
-	release func()
+	// stopSupervising stops the probes and the restarts of the container. The container's process keeps running.
+	stopSupervising func()
 }
 
 func seconds[N int32 | int64](n N) time.Duration { return time.Duration(n) * time.Second }
@@ -49,22 +49,22 @@ func (p *pod) start(more ...string) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var kubelet sync.WaitGroup
 	kubelet.Go(func() {
-		for p.watch(ctx); ctx.Err() == nil; p.watch(ctx) {
+		for p.runProbes(ctx); ctx.Err() == nil; p.runProbes(ctx) {
 			s.restarts.Add(1)
 			p.terminate()
 			<-s.clk.After(time.Second)
 			assert.NoError(s.t, p.srv.StartAsync())
 		}
 	})
-	p.release = func() {
+	p.stopSupervising = func() {
 		cancel()
 		kubelet.Wait()
 	}
-	s.t.Cleanup(p.release)
+	s.t.Cleanup(p.stopSupervising)
 }
 
-// watch runs the probes until the container exits or fails its startup or liveness probe.
-func (p *pod) watch(ctx context.Context) {
+// runProbes runs the probes until the container exits or fails its startup or liveness probe.
+func (p *pod) runProbes(ctx context.Context) {
 	defer p.readySince.Store(nil)
 	var readiness sync.WaitGroup
 	defer readiness.Wait()
@@ -80,7 +80,7 @@ func (p *pod) watch(ctx context.Context) {
 			probe, failures = c.LivenessProbe, 0
 		case ctx.Err() == nil:
 			failures++
-			p.set.unalive.Add(1)
+			p.set.probeFailures.Add(1)
 		}
 	}
 }
@@ -99,7 +99,7 @@ func (p *pod) watchReadiness(ctx context.Context, probe *corev1.Probe) {
 // awaitPeriod waits for the probe's period. It returns false if ctx is done first.
 func (p *pod) awaitPeriod(ctx context.Context, probe *corev1.Probe) bool {
 	select {
-	case <-p.set.clk.After(seconds(probe.PeriodSeconds) / p.set.haste):
+	case <-p.set.clk.After(seconds(probe.PeriodSeconds) / p.set.speedup):
 		return true
 	case <-ctx.Done():
 		return false
@@ -136,6 +136,6 @@ func (p *pod) terminate() {
 
 // delete imitates kubectl delete pod.
 func (p *pod) delete() {
-	p.release()
+	p.stopSupervising()
 	p.terminate()
 }

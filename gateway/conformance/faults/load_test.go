@@ -20,17 +20,17 @@ const (
 	leasedKeys = 4 // per prefix
 	maxLeases  = 2 // per worker
 
-	// pause is the longest wait between two requests of a worker. It keeps the load low enough for three members
+	// maxRequestPause is the longest wait between two requests of a worker. It keeps the load low enough for three members
 	// on two cores.
-	pause = 12 * time.Millisecond
+	maxRequestPause = 12 * time.Millisecond
 	// failurePause is the additional wait after a failed request.
 	failurePause = 40 * time.Millisecond
 
 	maxAge = 60 // how many revisions back a read of a past revision may go
 )
 
-func numbered(prefix string, n int) string { return fmt.Sprintf("%sk%02d", prefix, n) }
-func leased(prefix string, n int) string   { return fmt.Sprintf("%sleased%02d", prefix, n) }
+func numberedKey(prefix string, n int) string { return fmt.Sprintf("%sk%02d", prefix, n) }
+func leasedKey(prefix string, n int) string   { return fmt.Sprintf("%sleased%02d", prefix, n) }
 
 // worker is a client that sends one random request after another.
 type worker struct {
@@ -50,7 +50,7 @@ func newWorker(c *client, seed, number uint64) *worker {
 func (w *worker) run(ctx context.Context, stop <-chan struct{}) {
 	for {
 		o := w.do(ctx, w.request())
-		wait := time.Duration(w.random.Int64N(int64(pause)))
+		wait := time.Duration(w.random.Int64N(int64(maxRequestPause)))
 		if o.outcome == answered {
 			w.learn(o)
 		} else {
@@ -73,7 +73,7 @@ func (w *worker) learn(o *op) {
 	if o.grant {
 		w.leases = append(w.leases, o.lease)
 	}
-	for i, s := range o.branch(o.held) {
+	for i, s := range o.branch(o.succeeded) {
 		switch s.verb {
 		case put:
 			w.mods[s.key] = o.rev
@@ -101,12 +101,12 @@ func (w *worker) request() request {
 		{16, w.put},
 		{3, w.remove},
 		{34, w.update},
-		{8, w.several},
-		{6, w.look},
+		{8, w.multiGroupTxn},
+		{6, w.multiGroupRead},
 		{12, w.get},
 		{4, w.list},
 		{4, w.listAll},
-		{6, w.old},
+		{6, w.readOldRevision},
 		{3, w.removeRange},
 		{8, w.useLease},
 	}
@@ -125,7 +125,7 @@ func (w *worker) request() request {
 }
 
 func (w *worker) prefix() string { return prefixes[w.random.IntN(len(prefixes))] }
-func (w *worker) key() string    { return numbered(w.prefix(), w.random.IntN(sharedKeys)) }
+func (w *worker) key() string    { return numberedKey(w.prefix(), w.random.IntN(sharedKeys)) }
 
 // oneIn returns true with a probability of 1/n.
 func (w *worker) oneIn(n int) bool { return w.random.IntN(n) == 0 }
@@ -158,8 +158,8 @@ func (w *worker) update() request {
 	return q
 }
 
-// some returns two to four different prefixes.
-func (w *worker) some() []string {
+// randomPrefixes returns two to four different prefixes.
+func (w *worker) randomPrefixes() []string {
 	var some []string
 	for _, i := range w.random.Perm(len(prefixes))[:2+w.random.IntN(3)] {
 		some = append(some, prefixes[i])
@@ -167,11 +167,11 @@ func (w *worker) some() []string {
 	return some
 }
 
-// several returns a transaction that changes keys of several groups, sometimes with guards and a read.
-func (w *worker) several() request {
+// multiGroupTxn returns a transaction that changes keys of several groups, sometimes with guards and a read.
+func (w *worker) multiGroupTxn() request {
 	q := request{txn: true}
-	for i, prefix := range w.some() {
-		key := numbered(prefix, w.random.IntN(sharedKeys))
+	for i, prefix := range w.randomPrefixes() {
+		key := numberedKey(prefix, w.random.IntN(sharedKeys))
 		if i < 2 && w.oneIn(2) {
 			q.guards = append(q.guards, guard{key, w.mods[key]})
 			q.otherwise = append(q.otherwise, step{verb: get, key: key})
@@ -190,12 +190,12 @@ func (w *worker) several() request {
 	return q
 }
 
-// look returns a transaction that reads keys of several groups.
-func (w *worker) look() request {
+// multiGroupRead returns a transaction that reads keys of several groups.
+func (w *worker) multiGroupRead() request {
 	q := request{txn: true}
-	for _, prefix := range w.some() {
+	for _, prefix := range w.randomPrefixes() {
 		if w.oneIn(2) {
-			q.then = append(q.then, step{verb: get, key: numbered(prefix, w.random.IntN(sharedKeys))})
+			q.then = append(q.then, step{verb: get, key: numberedKey(prefix, w.random.IntN(sharedKeys))})
 		} else {
 			q.then = append(q.then, step{verb: get, key: prefix, end: clientv3.GetPrefixRangeEnd(prefix)})
 		}
@@ -220,13 +220,13 @@ func (w *worker) list() request {
 func (w *worker) listAll() request {
 	s := step{verb: get, key: registry, end: clientv3.GetPrefixRangeEnd(registry)}
 	if w.oneIn(3) {
-		s = step{verb: get, key: numbered(prefixes[1], 4), end: numbered(prefixes[3], 4)}
+		s = step{verb: get, key: numberedKey(prefixes[1], 4), end: numberedKey(prefixes[3], 4)}
 	}
 	return request{then: []step{s}}
 }
 
-// old returns a read at a recent past revision.
-func (w *worker) old() request {
+// readOldRevision returns a read at a recent past revision.
+func (w *worker) readOldRevision() request {
 	q := w.listAll()
 	if w.oneIn(2) {
 		q = w.get()
@@ -242,9 +242,9 @@ func (w *worker) old() request {
 func (w *worker) removeRange() request {
 	prefix := w.prefix()
 	n := w.random.IntN(sharedKeys)
-	s := step{verb: remove, key: numbered(prefix, n), end: numbered(prefix, n+3), prev: w.oneIn(2)}
+	s := step{verb: remove, key: numberedKey(prefix, n), end: numberedKey(prefix, n+3), prev: w.oneIn(2)}
 	if w.oneIn(6) {
-		s.key, s.end = numbered(prefixes[0], 6), numbered(prefixes[2], 2)
+		s.key, s.end = numberedKey(prefixes[0], 6), numberedKey(prefixes[2], 2)
 	}
 	return request{then: []step{s}}
 }
@@ -261,8 +261,8 @@ func (w *worker) useLease() request {
 		return request{revoke: id}
 	}
 	q := request{txn: true}
-	for _, prefix := range w.some() {
-		s := w.putStep(leased(prefix, w.random.IntN(leasedKeys)))
+	for _, prefix := range w.randomPrefixes() {
+		s := w.putStep(leasedKey(prefix, w.random.IntN(leasedKeys)))
 		s.lease = id
 		q.then = append(q.then, s)
 	}

@@ -99,7 +99,7 @@ func TestFaults(t *testing.T) {
 	if testing.Short() {
 		t.Skip("not in -short")
 	}
-	needs(t)
+	skipUnlessNamespaces(t)
 	seed := *seedFlag
 	if seed == 0 {
 		seed = seeds.First()
@@ -125,26 +125,26 @@ func TestFaults(t *testing.T) {
 func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 	t.Helper()
 	s := newSession(t.Context(), t, p, f, *membersFlag, seed)
-	r := row{fault: f.name, program: string(p.Target), since: f.measuredFrom, members: *membersFlag}
+	r := row{fault: f.name, program: string(p.Target), measuredFrom: f.measuredFrom, members: *membersFlag}
 	defer func() {
 		r.failed = t.Failed() && r.violations == 0
 		rows = append(rows, r)
 	}()
-	err := s.play(t.Context(), *durationFlag, seed)
-	r.stages, r.reached, r.truncated, r.restored = s.stages(), s.reached, s.truncations(), s.restores()
-	r.duration, r.faults, r.next, r.ops, r.pause = s.recorder.now(), s.struck, s.next, len(s.recorder.ops), longestPause(s.recorder.ops)
+	err := s.runWithFaults(t.Context(), *durationFlag, seed)
+	r.stages, r.interruptionCounts, r.truncated, r.restored = s.stages(), s.interruptionCounts, s.truncations(), s.restores()
+	r.duration, r.faults, r.recoveryTimes, r.ops, r.pause = s.recorder.now(), s.injectedFaults, s.recoveryTimes, len(s.recorder.ops), longestPause(s.recorder.ops)
 	if err != nil {
-		t.Errorf("%v\n%s%s", err, s.positions(t.Context()), s.tails())
+		t.Errorf("%v\n%s%s", err, s.describeGroups(t.Context()), s.logTails())
 		s.keepLogs(t)
 	} else {
 		s.judge(t, &r)
-		for _, what := range s.unreached() {
+		for _, what := range s.untestedCases() {
 			t.Errorf("the session did not cover %s", what)
 		}
 	}
 	for _, m := range s.members {
 		// Tolerate a panic of etcd under a disk fault: etcd panics when its disk is full.
-		if broken := m.witness.panicked(); broken != "" && (p.Target == server.Pebbledash || !s.fault.disks) {
+		if broken := m.logScanner.panicked(); broken != "" && (p.Target == server.Pebbledash || !s.fault.disks) {
 			s.Violation("%s has panicked: %s", m.name, broken)
 		}
 	}
@@ -168,28 +168,28 @@ func (s *session) judge(t *testing.T, r *row) {
 	t.Helper()
 	h, err := s.history(t.Context())
 	if err != nil {
-		t.Errorf("%v\n%s", err, s.tails())
+		t.Errorf("%v\n%s", err, s.logTails())
 		return
 	}
 	began := s.clk.Now()
 	j := checkHistory(s.verdict, h)
 	judged := s.clk.Since(began)
 	for _, l := range s.logs {
-		r.events += checkWatch(s.verdict, l, h.truth, j.model, s.until)
+		r.events += checkWatch(s.verdict, l, h.finalHistory, j.model, s.finalRev)
 	}
 	began = s.clk.Now()
 	windows := linearize(s.verdict, h, j.model, windowOps)
 	t.Logf("%d requests judged in %v, %d watches; by porcupine in %v, in %d windows",
 		len(h.ops), judged, len(s.logs), s.clk.Since(began), windows)
-	r.revisions, r.gaps, r.watches = len(h.truth.revs), j.counts.gaps, len(s.logs)
+	r.revisions, r.gaps, r.watches = len(h.finalHistory.revs), j.counts.gaps, len(s.logs)
 	for _, o := range h.ops {
 		if o.outcome == unknown {
 			r.unknown++
 		}
-		if o.outcome == refused && strings.Contains(o.failure, compactedText) && o.then[0].rev >= s.recorder.compacting.Load() {
+		if o.outcome == refused && strings.Contains(o.failure, compactedText) && o.then[0].rev >= s.recorder.requestedCompactRev.Load() {
 			s.Violation("%v", o)
 		}
-		if strange(o) || s.fault.calm && o.outcome != answered && !strings.Contains(o.failure, leaseNotFound) {
+		if isUnexpectedFailure(o) || s.fault.faultFree && o.outcome != answered && !strings.Contains(o.failure, leaseNotFound) {
 			s.Violation("%v", o)
 		}
 	}

@@ -8,38 +8,38 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
-// snapshot is the store at a revision.
-type snapshot interface {
+// storeView is the store at a revision.
+type storeView interface {
 	// scan returns the items of a range, sorted by key.
-	scan(key, end string) []stored
+	scan(key, end string) []itemHandle
 	// attached returns the keys that are attached to a lease.
-	attached(lease int64) []stored
+	attached(lease int64) []itemHandle
 }
 
 // execution holds the effects of a request, and its response.
 type execution struct {
-	held   bool
-	parts  []part
-	events []event // in the order of steps
+	succeeded bool
+	parts     []stepResult
+	events    []event // in the order of steps
 }
 
 // execute runs a request on a snapshot. Any changes get the revision rev. This function is the complete
 // specification of the store.
-func execute(s snapshot, q *request, rev int64) execution {
+func execute(s storeView, q *request, rev int64) execution {
 	if q.revoke != 0 {
-		return execution{held: true, events: removals(s.attached(q.revoke), rev)}
+		return execution{succeeded: true, events: removals(s.attached(q.revoke), rev)}
 	}
-	x := execution{held: holds(s, q)}
-	o := overlay{snapshot: s}
-	for _, st := range q.branch(x.held) {
+	x := execution{succeeded: guardsHold(s, q)}
+	o := overlay{storeView: s}
+	for _, st := range q.branch(x.succeeded) {
 		x.parts = append(x.parts, o.step(st, rev))
 	}
 	x.events = o.events
 	return x
 }
 
-// holds reports whether a request's guards are satisfied.
-func holds(s snapshot, q *request) bool {
+// guardsHold reports whether a request's guards are satisfied.
+func guardsHold(s storeView, q *request) bool {
 	for _, g := range q.guards {
 		var mod int64
 		if found := s.scan(g.key, ""); len(found) > 0 {
@@ -52,7 +52,7 @@ func holds(s snapshot, q *request) bool {
 	return true
 }
 
-func removals(items []stored, rev int64) []event {
+func removals(items []itemHandle, rev int64) []event {
 	var events []event
 	for _, i := range items {
 		events = append(events, removal(i.Value().Key, rev))
@@ -66,11 +66,11 @@ func removal(key string, rev int64) event {
 
 // overlay is a snapshot plus the changes that the earlier steps of the same request have made.
 type overlay struct {
-	snapshot
+	storeView
 	events []event
 }
 
-func (o *overlay) step(s step, rev int64) part {
+func (o *overlay) step(s step, rev int64) stepResult {
 	switch s.verb {
 	case put:
 		before := o.scan(s.key, "")
@@ -81,13 +81,13 @@ func (o *overlay) step(s step, rev int64) part {
 		}
 		o.events = append(o.events, event{Item: i})
 		if !s.prev {
-			return part{}
+			return stepResult{}
 		}
-		return part{items: before}
+		return stepResult{items: before}
 	case remove:
 		gone := o.scan(s.key, s.end)
 		o.events = append(o.events, removals(gone, rev)...)
-		p := part{count: int64(len(gone))}
+		p := stepResult{count: int64(len(gone))}
 		if s.prev {
 			p.items = gone
 		}
@@ -98,16 +98,16 @@ func (o *overlay) step(s step, rev int64) part {
 }
 
 // getResponse builds the response to a get from the matching items. It cuts off the list at limit.
-func getResponse(items []stored, limit int64) part {
-	p := part{items: items, count: int64(len(items))}
+func getResponse(items []itemHandle, limit int64) stepResult {
+	p := stepResult{items: items, count: int64(len(items))}
 	if limit > 0 && p.count > limit {
 		p.items, p.more = items[:limit], true
 	}
 	return p
 }
 
-func (o *overlay) scan(key, end string) []stored {
-	items := o.snapshot.scan(key, end)
+func (o *overlay) scan(key, end string) []itemHandle {
+	items := o.storeView.scan(key, end)
 	for _, e := range o.events {
 		if keystate.Covers(key, end, e.Key) {
 			items = withEvent(items, e)
@@ -117,8 +117,8 @@ func (o *overlay) scan(key, end string) []stored {
 }
 
 // withEvent applies an event to a sorted list, and returns the result. It does not modify the original list.
-func withEvent(items []stored, e event) []stored {
-	i, known := slices.BinarySearchFunc(items, e.Key, func(s stored, key string) int {
+func withEvent(items []itemHandle, e event) []itemHandle {
+	i, known := slices.BinarySearchFunc(items, e.Key, func(s itemHandle, key string) int {
 		return strings.Compare(s.Value().Key, key)
 	})
 	switch {
@@ -136,21 +136,21 @@ func withEvent(items []stored, e event) []stored {
 }
 
 // model is the expected store, with all its revisions.
-type model = keystate.Model[stored]
+type model = keystate.Model[itemHandle]
 
 func newModel() *model { return keystate.NewModel(unique.Make[item]) }
 
 // firstRevision is the revision of a new store's first change.
 const firstRevision = 2
 
-// past is a view of the model at revision rev.
-type past struct {
+// modelView is a view of the model at revision rev.
+type modelView struct {
 	*model
 	rev int64
 }
 
-func (p past) scan(key, end string) []stored { return p.Scan(key, end, p.rev) }
+func (p modelView) scan(key, end string) []itemHandle { return p.Scan(key, end, p.rev) }
 
-func (p past) attached(lease int64) []stored {
-	return slices.DeleteFunc(p.scan(everything, everything), func(s stored) bool { return s.Value().Lease != lease })
+func (p modelView) attached(lease int64) []itemHandle {
+	return slices.DeleteFunc(p.scan(everything, everything), func(s itemHandle) bool { return s.Value().Lease != lease })
 }

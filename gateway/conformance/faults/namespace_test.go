@@ -10,10 +10,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// needs skips the test if network namespaces are not available.
-func needs(t *testing.T) {
+// skipUnlessNamespaces skips the test if network namespaces are not available.
+func skipUnlessNamespaces(t *testing.T) {
 	t.Helper()
-	if why := capable(); why != "" {
+	if why := unsupportedReason(); why != "" {
 		t.Skip(why)
 	}
 }

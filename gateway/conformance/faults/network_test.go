@@ -21,11 +21,11 @@ const (
 	// slots is the maximum number of networks on one machine at a time.
 	slots = 16
 
-	// clients is the node number of the test process, in which all clients run.
-	clients = 254
+	// clientNode is the node number of the test process, in which all clients run.
+	clientNode = 254
 
-	// nowhere is a MAC address that no node has. Packets to it are lost silently.
-	nowhere = "02:00:0a:61:ff:ff"
+	// unusedMAC is a MAC address that no node has. Packets to it are lost silently.
+	unusedMAC = "02:00:0a:61:ff:ff"
 )
 
 // network consists of a switch, one namespace for each member, and links from the members and the clients to the
@@ -49,8 +49,8 @@ type network struct {
 	size int // number of members
 }
 
-// capable returns "" if this machine can create a test network. Otherwise it returns the reason why it cannot.
-func capable() string {
+// unsupportedReason returns "" if this machine can create a test network. Otherwise it returns the reason why it cannot.
+func unsupportedReason() string {
 	if os.Geteuid() != 0 {
 		return "needs root, for network namespaces and mounts"
 	}
@@ -123,7 +123,7 @@ func (n *network) namespace(node int) string { return n.name("m" + strconv.Itoa(
 
 func (n *network) address(node int) string { return fmt.Sprintf("10.97.%d.%d", n.slot, node) }
 
-func (n *network) hardware(node int) string {
+func (n *network) macAddress(node int) string {
 	return fmt.Sprintf("02:00:0a:61:%02x:%02x", n.slot, node)
 }
 
@@ -135,7 +135,7 @@ func (n *network) scratch() string {
 
 // nodes returns the numbers of all nodes, including clients.
 func (n *network) nodes() []int {
-	all := []int{clients}
+	all := []int{clientNode}
 	for i := range n.size {
 		all = append(all, i+1)
 	}
@@ -164,7 +164,7 @@ func (n *network) build() error {
 // plug connects a node to the switch.
 func (n *network) plug(node int) error {
 	sw, port := n.name("s"), fmt.Sprintf("p%d", node)
-	if node != clients {
+	if node != clientNode {
 		ns := n.namespace(node)
 		if err := run("ip", "netns", "add", ns); err != nil {
 			return err
@@ -174,11 +174,11 @@ func (n *network) plug(node int) error {
 		}
 	}
 	for _, args := range [][]string{
-		{"link", "add", n.device(node), "address", n.hardware(node), "type", "veth", "peer", "name", port, "netns", sw},
+		{"link", "add", n.device(node), "address", n.macAddress(node), "type", "veth", "peer", "name", port, "netns", sw},
 		{"addr", "add", n.address(node) + "/24", "dev", n.device(node)},
 		{"link", "set", n.device(node), "up"},
 	} {
-		if err := n.in(node, args...); err != nil {
+		if err := n.runIP(node, args...); err != nil {
 			return err
 		}
 	}
@@ -186,27 +186,27 @@ func (n *network) plug(node int) error {
 }
 
 func (n *network) device(node int) string {
-	if node == clients {
+	if node == clientNode {
 		return n.name("c")
 	}
 	return "eth0"
 }
 
-func (n *network) in(node int, args ...string) error {
-	if node != clients {
+func (n *network) runIP(node int, args ...string) error {
+	if node != clientNode {
 		args = append([]string{"-n", n.namespace(node)}, args...)
 	}
 	return run("ip", args...)
 }
 
 // cut drops all packets from one node to another. The other direction still works.
-func (n *network) cut(from, to int) error { return n.tell(from, to, nowhere) }
+func (n *network) cut(from, to int) error { return n.setARPEntry(from, to, unusedMAC) }
 
-// mend undoes cut.
-func (n *network) mend(from, to int) error { return n.tell(from, to, n.hardware(to)) }
+// restoreLink undoes cut.
+func (n *network) restoreLink(from, to int) error { return n.setARPEntry(from, to, n.macAddress(to)) }
 
-func (n *network) tell(from, to int, hardware string) error {
-	return n.in(from, "neigh", "replace", n.address(to), "lladdr", hardware, "dev", n.device(from), "nud", "permanent")
+func (n *network) setARPEntry(from, to int, hardware string) error {
+	return n.runIP(from, "neigh", "replace", n.address(to), "lladdr", hardware, "dev", n.device(from), "nud", "permanent")
 }
 
 // limit sets the bandwidth of a member's link in both directions. rate is in the syntax of tc.
@@ -219,16 +219,16 @@ func (n *network) limit(node int, rate string) error {
 
 // split cuts the links between the given members and all other members, in both directions. Clients can still reach all
 // members.
-func (n *network) split(some ...int) error { return n.around(some, false, n.cut) }
+func (n *network) split(some ...int) error { return n.forEachLink(some, false, n.cut) }
 
 // isolate is like split, and also cuts the members off from the clients.
-func (n *network) isolate(some ...int) error { return n.around(some, true, n.cut) }
+func (n *network) isolate(some ...int) error { return n.forEachLink(some, true, n.cut) }
 
-// around calls fn for each link between the given nodes and the other nodes, once in each direction.
-func (n *network) around(nodes []int, alsoClients bool, fn func(from, to int) error) error {
+// forEachLink calls fn for each link between the given nodes and the other nodes, once in each direction.
+func (n *network) forEachLink(nodes []int, alsoClients bool, fn func(from, to int) error) error {
 	var errs []error
 	for _, a := range n.nodes() {
-		if slices.Contains(nodes, a) || a == clients && !alsoClients {
+		if slices.Contains(nodes, a) || a == clientNode && !alsoClients {
 			continue
 		}
 		for _, b := range nodes {
@@ -238,10 +238,10 @@ func (n *network) around(nodes []int, alsoClients bool, fn func(from, to int) er
 	return errors.Join(errs...)
 }
 
-// sever resets the connections between a node and other members, and discards the data in flight.
-func (n *network) sever(node int) error {
+// resetConnections resets the connections between a node and other members, and discards the data in flight.
+func (n *network) resetConnections(node int) error {
 	for _, other := range n.nodes() {
-		if other == node || other == clients {
+		if other == node || other == clientNode {
 			continue
 		}
 		for _, way := range [][2]int{{node, other}, {other, node}} {
@@ -259,7 +259,7 @@ func (n *network) heal() error {
 	for _, a := range n.nodes() {
 		for _, b := range n.nodes() {
 			if a != b {
-				errs = append(errs, n.mend(a, b))
+				errs = append(errs, n.restoreLink(a, b))
 			}
 		}
 	}
@@ -296,8 +296,8 @@ func (n *network) clear() error {
 
 // unplugClients deletes the link between the clients and the switch. It succeeds if the link does not exist.
 func (n *network) unplugClients() error {
-	err := run("ip", "link", "del", n.device(clients))
-	if _, missing := net.InterfaceByName(n.device(clients)); missing != nil {
+	err := run("ip", "link", "del", n.device(clientNode))
+	if _, missing := net.InterfaceByName(n.device(clientNode)); missing != nil {
 		return nil //nolint:nilerr // The link is gone, regardless of the command's result.
 	}
 	return err

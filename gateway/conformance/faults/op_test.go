@@ -20,25 +20,25 @@ type (
 
 const everything = keystate.Everything
 
-// stored refers to an interned key-value pair. Interning saves memory, because many responses contain the same pair.
-type stored = unique.Handle[item]
+// itemHandle refers to an interned key-value pair. Interning saves memory, because many responses contain the same pair.
+type itemHandle = unique.Handle[item]
 
-func storedOf(kv *mvccpb.KeyValue) stored { return unique.Make(keystate.ItemOf(kv)) }
+func internItem(kv *mvccpb.KeyValue) itemHandle { return unique.Make(keystate.ItemOf(kv)) }
 
-func storedAll(kvs []*mvccpb.KeyValue) []stored {
-	all := make([]stored, 0, len(kvs))
+func internItems(kvs []*mvccpb.KeyValue) []itemHandle {
+	all := make([]itemHandle, 0, len(kvs))
 	for _, kv := range kvs {
-		all = append(all, storedOf(kv))
+		all = append(all, internItem(kv))
 	}
 	return all
 }
 
-// told is an interned event.
-type told = unique.Handle[event]
+// eventHandle is an interned event.
+type eventHandle = unique.Handle[event]
 
-func toldOf(e *mvccpb.Event) told { return unique.Make(keystate.EventOf(e)) }
+func internEvent(e *mvccpb.Event) eventHandle { return unique.Make(keystate.EventOf(e)) }
 
-func showTold(e told) string { return e.Value().String() }
+func formatEvent(e eventHandle) string { return e.Value().String() }
 
 // verb is the kind of a step.
 type verb int
@@ -133,19 +133,19 @@ func (q *request) String() string {
 	return b.String()
 }
 
-// A part is the response to one step of a request. If the step is a put or a removal, part.items holds the
+// A stepResult is the response to one step of a request. If the step is a put or a removal, part.items holds the
 // previous values.
-type part struct {
-	items []stored
+type stepResult struct {
+	items []itemHandle
 	count int64 // number of keys found or removed
 	more  bool
 }
 
-func (p part) equal(o part) bool {
+func (p stepResult) equal(o stepResult) bool {
 	return p.count == o.count && p.more == o.more && slices.Equal(p.items, o.items)
 }
 
-func (p part) String() string {
+func (p stepResult) String() string {
 	items := make([]item, 0, len(p.items))
 	for _, i := range p.items {
 		items = append(items, i.Value())
@@ -159,10 +159,10 @@ func (p part) String() string {
 
 // answer is the server's response.
 type answer struct {
-	rev   int64 // the revision in the header
-	held  bool  // true if all guards were satisfied, or there were none
-	parts []part
-	lease int64 // the ID of a granted lease
+	rev       int64 // the revision in the header
+	succeeded bool  // true if all guards were satisfied, or there were none
+	parts     []stepResult
+	lease     int64 // the ID of a granted lease
 }
 
 // outcome is the client's knowledge of whether its request took effect.
@@ -191,9 +191,9 @@ type op struct {
 	// returnedAt is when the outcome became known, on the same clock as sentAt.
 	returnedAt time.Duration
 
-	// place is the revision that the request created, as determined from the cluster's events. It is 0 if the
+	// createdRev is the revision that the request created, as determined from the cluster's events. It is 0 if the
 	// request created none.
-	place int64
+	createdRev int64
 }
 
 func (o *op) String() string {
@@ -208,13 +208,13 @@ func (o *op) String() string {
 	}
 }
 
-// changes reports whether the response proves that the request created a revision. It returns false for a lease
+// createdRevision reports whether the response proves that the request created a revision. It returns false for a lease
 // revocation, whose response does not show whether any keys were deleted.
-func (o *op) changes() bool {
+func (o *op) createdRevision() bool {
 	if o.outcome != answered || o.grant || o.revoke != 0 {
 		return false
 	}
-	for i, s := range o.branch(o.held) {
+	for i, s := range o.branch(o.succeeded) {
 		if s.verb == put || s.verb == remove && o.parts[i].count > 0 {
 			return true
 		}

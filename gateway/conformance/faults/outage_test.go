@@ -44,20 +44,20 @@ func outageArgs(shortLogs bool) []string {
 // It kills and restarts all members once, after either the removals or the additions.
 func addMembers(ctx context.Context, s *session, n int) error {
 	s.beginChanges()
-	shrunk := len(s.vacant()) == 0
+	shrunk := len(s.nonMembers()) == 0
 	if shrunk {
-		oldest, err := s.oldest(ctx, n)
+		oldest, err := s.oldestVoters(ctx, n)
 		if err != nil {
 			return err
 		}
 		for _, m := range oldest {
-			if err := s.perform(ctx, s.dismiss(m)); err != nil {
+			if err := s.perform(ctx, s.removeMemberSteps(m)); err != nil {
 				return err
 			}
 		}
 		// Every other time, cause the outage after the removals instead of after the additions.
 		if n%2 == 1 {
-			if err := s.agree(ctx); err != nil {
+			if err := s.awaitMembership(ctx); err != nil {
 				return err
 			}
 			if err := s.outage(ctx, nil, s.rounds%2 == 0); err != nil {
@@ -65,15 +65,15 @@ func addMembers(ctx context.Context, s *session, n int) error {
 			}
 		}
 	}
-	for i, m := range s.vacant() {
-		if err := s.perform(ctx, s.admit(m, (n+i)%2 == 0)); err != nil {
+	for i, m := range s.nonMembers() {
+		if err := s.perform(ctx, s.addMemberSteps(m, (n+i)%2 == 0)); err != nil {
 			return err
 		}
 	}
 	if shrunk && n%2 == 1 {
 		return nil
 	}
-	if err := s.agree(ctx); err != nil {
+	if err := s.awaitMembership(ctx); err != nil {
 		return err
 	}
 	return s.outage(ctx, nil, s.rounds%2 == 0)
@@ -100,15 +100,15 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		// Make the newest member the leader, so that none of the older members sends the next snapshot. They must keep
 		// an outdated state on disk for this test, and sending a snapshot would bring it up to date.
 		if left == 1 {
-			if err := s.giveLead(ctx, s.voters[len(s.voters)-1]); err != nil {
+			if err := s.tryMakeLeader(ctx, s.voters[len(s.voters)-1]); err != nil {
 				return err
 			}
 		}
-		if err := s.perform(ctx, append(s.dismiss(m), s.admit(m, true)...)); err != nil {
+		if err := s.perform(ctx, append(s.removeMemberSteps(m), s.addMemberSteps(m, true)...)); err != nil {
 			return err
 		}
 	}
-	if err := s.agree(ctx); err != nil {
+	if err := s.awaitMembership(ctx); err != nil {
 		return err
 	}
 	return s.outage(ctx, nil, s.rounds%2 == 1)
@@ -119,24 +119,24 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 func killAfterChange(ctx context.Context, s *session, n int) error {
 	s.beginChanges()
 	change := []string{memberPromoted, memberRemoved, memberAdded}[n%3]
-	var acts []act
-	vacant := s.vacant()
+	var acts []membershipStep
+	vacant := s.nonMembers()
 	if len(vacant) == 0 || change == memberRemoved {
 		for _, m := range vacant {
-			if err := s.perform(ctx, s.admit(m, true)); err != nil {
+			if err := s.perform(ctx, s.addMemberSteps(m, true)); err != nil {
 				return err
 			}
 		}
 		var err error
-		if vacant, err = s.oldest(ctx, n/3); err != nil {
+		if vacant, err = s.oldestVoters(ctx, n/3); err != nil {
 			return err
 		}
 		for _, m := range vacant {
-			acts = append(acts, s.dismiss(m)...)
+			acts = append(acts, s.removeMemberSteps(m)...)
 		}
 	}
 	for i, m := range vacant {
-		acts = append(acts, s.admit(m, change == memberPromoted || i == 0)...)
+		acts = append(acts, s.addMemberSteps(m, change == memberPromoted || i == 0)...)
 	}
 	last := len(acts) - 1
 	for acts[last].change != change {
@@ -160,9 +160,9 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	return s.perform(ctx, acts[last+1:])
 }
 
-// oldest returns the oldest voters, for the caller to remove. n selects the variant of the test: even variants leave
+// oldestVoters returns the oldest voters, for the caller to remove. n selects the variant of the test: even variants leave
 // the leader out.
-func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
+func (s *session) oldestVoters(ctx context.Context, n int) ([]*member, error) {
 	leader, err := s.leader(ctx)
 	if err != nil {
 		return nil, err
@@ -176,15 +176,15 @@ func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	return all[:s.fault.spares], nil
 }
 
-// giveLead makes the given member the leader of all groups. If the leadership cannot be moved at the moment,
-// giveLead gives up and returns nil.
-func (s *session) giveLead(ctx context.Context, to *member) error {
+// tryMakeLeader makes the given member the leader of all groups. If the leadership cannot be moved at the moment,
+// tryMakeLeader gives up and returns nil.
+func (s *session) tryMakeLeader(ctx context.Context, to *member) error {
 	from, err := s.leader(ctx)
 	if err != nil {
 		return err
 	}
 	if from != to {
-		if err := s.move(ctx, from, to); errors.Is(err, errNotMoved) {
+		if err := s.transferLeadership(ctx, from, to); errors.Is(err, errNotMoved) {
 			return nil
 		} else if err != nil {
 			return err
@@ -195,7 +195,7 @@ func (s *session) giveLead(ctx context.Context, to *member) error {
 	}
 	waiting, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	_ = s.repeat(waiting, func(ctx context.Context) error { // Ignore the error: the leader may have changed again.
+	_ = s.retryWithoutTimeout(waiting, func(ctx context.Context) error { // Ignore the error: the leader may have changed again.
 		metrics, err := s.groupMetrics(ctx, to)
 		for group, leads := range metrics[metricLeads] {
 			if leads == 0 {
@@ -209,9 +209,9 @@ func (s *session) giveLead(ctx context.Context, to *member) error {
 
 // writeSlowly makes a few writes. It pauses after each write, so that all members learn of the commit.
 func (s *session) writeSlowly(ctx context.Context) error {
-	c := &client{name: "slow client", recorder: s.recorder, library: s.all}
+	c := &client{name: "slow client", recorder: s.recorder, library: s.clusterClient}
 	for i := range slowWriteCount {
-		q := request{then: []step{{verb: put, key: numbered(prefixes[len(prefixes)-1], i)}}}
+		q := request{then: []step{{verb: put, key: numberedKey(prefixes[len(prefixes)-1], i)}}}
 		if _, err := c.doUntilAnswered(ctx, q); err != nil {
 			return err
 		}
@@ -236,22 +236,22 @@ func (s *session) outage(ctx context.Context, leader *member, killAtOnce bool) (
 	}
 	// Restart in three steps: a minority (order[:few]), then enough for a majority (order[:enough]), then the rest.
 	few := 0
-	for !s.mayElect(order[:few+1]) {
+	for !s.isQuorumInEither(order[:few+1]) {
 		few++
 	}
 	enough := few + 1
-	for enough < len(order) && !s.elects(order[:enough]) {
+	for enough < len(order) && !s.isQuorumInBoth(order[:enough]) {
 		enough++
 	}
 	for _, m := range order[:enough] {
-		if err := s.examine(ctx, m); err != nil {
+		if err := s.countIfStale(ctx, m); err != nil {
 			return err
 		}
 	}
 	var starts []<-chan error
 	if few > 0 {
 		starts = append(starts, s.restartAsync(ctx, order[:few]...))
-		if err := s.noWrites(ctx, minorityDuration, few, len(s.voters)); err != nil {
+		if err := s.checkNoWrites(ctx, minorityDuration, few, len(s.voters)); err != nil {
 			return err
 		}
 	}
@@ -262,13 +262,13 @@ func (s *session) outage(ctx context.Context, leader *member, killAtOnce bool) (
 	}
 	limited, cancel := context.WithTimeout(ctx, majorityTimeout)
 	defer cancel()
-	if err := s.strike(limited, func() error {
+	if err := s.injectFault(limited, func() error {
 		starts = append(starts, s.restartAsync(ctx, order[few:enough]...))
 		return nil
 	}); err != nil {
 		return fmt.Errorf("%d of %d members are up: %w", enough, len(s.voters), err)
 	}
-	if err := s.await(ctx, s.recorder.after(answersWhileDegraded)); err != nil {
+	if err := s.await(ctx, s.recorder.afterAnswers(answersWhileDegraded)); err != nil {
 		return err
 	}
 	starts = append(starts, s.restartAsync(ctx, order[enough:]...))
@@ -294,7 +294,7 @@ func (s *session) killMembers(ctx context.Context, leader *member, killAtOnce bo
 		// have not applied the change need a quorum of the old voters.
 		left := without(rest, m)
 		if !killAtOnce && m != leader && len(left) < len(rest) &&
-			(s.elects(left) || slices.Contains(left, leader) && isMajority(left, s.voters)) {
+			(s.isQuorumInBoth(left) || slices.Contains(left, leader) && isMajority(left, s.voters)) {
 			first, rest = append(first, m), left
 		}
 	}
@@ -306,7 +306,7 @@ func (s *session) killMembers(ctx context.Context, leader *member, killAtOnce bo
 		if _, err := s.write(ctx); err != nil {
 			return nil, err
 		}
-		if err := s.await(ctx, s.recorder.after(answersWhileDegraded)); err != nil {
+		if err := s.await(ctx, s.recorder.afterAnswers(answersWhileDegraded)); err != nil {
 			return nil, err
 		}
 	}
@@ -342,9 +342,9 @@ func (s *session) beginChanges() {
 	}
 }
 
-// examine reads a killed member's files. It increments s.behind if the last membership change is in the log, but not
+// countIfStale reads a killed member's files. It increments s.behind if the last membership change is in the log, but not
 // yet in the state.
-func (s *session) examine(ctx context.Context, m *member) error {
+func (s *session) countIfStale(ctx context.Context, m *member) error {
 	if s.target != server.Pebbledash {
 		return nil
 	}
@@ -363,8 +363,8 @@ func (s *session) examine(ctx context.Context, m *member) error {
 		return err
 	}
 	for _, g := range files.Groups {
-		if g.Name == core && g.Applied <= s.unchanged && g.Last > s.unchanged {
-			s.behind++
+		if g.Name == core && g.Applied <= s.indexBeforeChange && g.Last > s.indexBeforeChange {
+			s.staleMembers++
 		}
 	}
 	return nil

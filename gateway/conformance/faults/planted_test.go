@@ -22,10 +22,10 @@ type scene struct {
 }
 
 func newScene() *scene {
-	s := &scene{history: history{truth: newTruth()}, model: newModel(), watch: newWatchLog("a watch", everything, everything, firstRevision)}
+	s := &scene{history: history{finalHistory: newFinalHistory()}, model: newModel(), watch: newWatchLog("a watch", everything, everything, firstRevision)}
 	s.watch.prev, s.watch.sessionLong = true, true
 	s.watch.open(0)
-	s.watch.take(delivery{kind: created, rev: firstRevision - 1})
+	s.watch.record(delivery{kind: created, rev: firstRevision - 1})
 	return s
 }
 
@@ -55,31 +55,31 @@ func (s *scene) do(q request) *op {
 func (s *scene) execute(o *op) {
 	if o.grant {
 		s.lease++
-		o.answer = answer{rev: s.model.Revision, held: true, lease: s.lease}
+		o.answer = answer{rev: s.model.Revision, succeeded: true, lease: s.lease}
 		return
 	}
 	rev := s.model.Revision + 1
-	at := past{s.model, s.model.Revision}
+	at := modelView{s.model, s.model.Revision}
 	if len(o.then) == 1 && o.then[0].rev != 0 {
 		at.rev = o.then[0].rev
 	}
 	x := execute(at, &o.request, rev)
 	if len(x.events) > 0 {
-		s.reveal(rev, x.events, o.returnedAt)
+		s.applyAndDeliver(rev, x.events, o.returnedAt)
 	}
-	o.answer = answer{rev: s.model.Revision, held: x.held, parts: x.parts}
+	o.answer = answer{rev: s.model.Revision, succeeded: x.succeeded, parts: x.parts}
 }
 
-// reveal applies a revision, and delivers it to the watcher.
-func (s *scene) reveal(rev int64, all []event, at time.Duration) {
-	d := delivery{at: at, kind: events, rev: rev, prev: make([]stored, len(all))}
+// applyAndDeliver applies a revision, and delivers it to the watcher.
+func (s *scene) applyAndDeliver(rev int64, all []event, at time.Duration) {
+	d := delivery{at: at, kind: events, rev: rev, prev: make([]itemHandle, len(all))}
 	for i, e := range all {
 		d.prev[i], _ = s.model.At(e.Key, s.model.Revision)
 	}
-	d.events = handles(all)
-	s.truth.add(rev, d.events)
+	d.events = internEvents(all)
+	s.finalHistory.add(rev, d.events)
 	s.model.Apply(rev, all)
-	s.watch.take(d)
+	s.watch.record(d)
 }
 
 // verdicts returns the violations found by checkHistory, linearize and checkWatch, in that order.
@@ -88,7 +88,7 @@ func (s *scene) verdicts() (string, string, string) {
 	s.sightings = s.watch.sightings()
 	j := checkHistory(&v[0], &s.history)
 	linearize(&v[1], &s.history, j.model, windowOps)
-	checkWatch(&v[2], s.watch, s.truth, j.model, s.truth.last())
+	checkWatch(&v[2], s.watch, s.finalHistory, j.model, s.finalHistory.last())
 	var said [3]string
 	for i := range v {
 		_, lines := v[i].Violations()
@@ -97,13 +97,13 @@ func (s *scene) verdicts() (string, string, string) {
 	return said[0], said[1], said[2]
 }
 
-func putting(key string) request { return request{then: []step{{verb: put, key: key, prev: true}}} }
-func getting(key string) request { return request{then: []step{{verb: get, key: key}}} }
-func removing(key, end string) request {
+func putRequest(key string) request { return request{then: []step{{verb: put, key: key, prev: true}}} }
+func getRequest(key string) request { return request{then: []step{{verb: get, key: key}}} }
+func deleteRequest(key, end string) request {
 	return request{then: []step{{verb: remove, key: key, end: end, prev: true}}}
 }
 
-func swapping(key string, mod int64) request {
+func casRequest(key string, mod int64) request {
 	return request{
 		txn: true, guards: []guard{{key, mod}},
 		then: []step{{verb: put, key: key}}, otherwise: []step{{verb: get, key: key}},
@@ -112,13 +112,13 @@ func swapping(key string, mod int64) request {
 
 // lose removes a revision from the final history and from the watcher's log.
 func (s *scene) lose(rev int64) {
-	s.truth.revs = slices.DeleteFunc(s.truth.revs, func(r int64) bool { return r == rev })
-	delete(s.truth.at, rev)
+	s.finalHistory.revs = slices.DeleteFunc(s.finalHistory.revs, func(r int64) bool { return r == rev })
+	delete(s.finalHistory.eventsByRev, rev)
 	s.watch.deliveries = slices.DeleteFunc(s.watch.deliveries, func(d delivery) bool { return d.kind == events && d.rev == rev })
 }
 
-// of finds the delivery that holds the events of revision rev, and returns its index in s.watch.deliveries.
-func (s *scene) of(rev int64) int {
+// deliveryIndex finds the delivery that holds the events of revision rev, and returns its index in s.watch.deliveries.
+func (s *scene) deliveryIndex(rev int64) int {
 	return slices.IndexFunc(s.watch.deliveries, func(d delivery) bool { return d.kind == events && d.rev == rev })
 }
 
@@ -128,215 +128,215 @@ func timeOut(o *op) *op {
 	return o
 }
 
-// TestPlanted runs the checkers on handwritten histories, both correct and faulty. Each case states which checkers must
+// TestCheckersOnHandwrittenHistories runs the checkers on handwritten histories, both correct and faulty. Each case states which checkers must
 // report a violation.
-func TestPlanted(t *testing.T) {
+func TestCheckersOnHandwrittenHistories(t *testing.T) {
 	const found = "finds no order"
 	for name, c := range map[string]struct {
 		play                    func(s *scene)
 		judge, porcupine, watch string // the violation that each checker must report; "" for none
 	}{
 		"all is well": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/b"))
-			s.do(swapping("/a", 2))
-			s.do(swapping("/a", 2))
-			s.do(getting("/a"))
+			s.do(putRequest("/a"))
+			s.do(putRequest("/b"))
+			s.do(casRequest("/a", 2))
+			s.do(casRequest("/a", 2))
+			s.do(getRequest("/a"))
 			s.do(request{then: []step{{verb: get, key: "/", end: "0", rev: 3}}})
-			s.do(removing("/a", ""))
-			s.do(removing("/a", ""))
+			s.do(deleteRequest("/a", ""))
+			s.do(deleteRequest("/a", ""))
 			s.do(request{then: []step{{verb: get, key: "/", end: "0", limit: 1}}})
 			l := s.do(request{grant: true})
 			s.do(request{txn: true, then: []step{{verb: put, key: "/a", lease: l.lease}, {verb: put, key: "/c", lease: l.lease}, {verb: get, key: "/", end: "0"}}})
 			s.do(request{revoke: l.lease})
 			s.do(request{revoke: l.lease})
-			s.watch.take(delivery{at: s.now, kind: progress, rev: 7})
+			s.watch.record(delivery{at: s.now, kind: progress, rev: 7})
 		}},
 		"of unknown outcome, there": {play: func(s *scene) {
-			s.do(putting("/a"))
-			timeOut(s.do(putting("/a")))
-			timeOut(s.do(removing("/a", "")))
-			s.do(getting("/a"))
+			s.do(putRequest("/a"))
+			timeOut(s.do(putRequest("/a")))
+			timeOut(s.do(deleteRequest("/a", "")))
+			s.do(getRequest("/a"))
 		}},
 		"of unknown outcome, not there": {play: func(s *scene) {
-			s.do(putting("/a"))
-			timeOut(s.do(putting("/a")))
+			s.do(putRequest("/a"))
+			timeOut(s.do(putRequest("/a")))
 			s.lose(3)
 		}},
 		"of unknown outcome, there later": {play: func(s *scene) {
-			s.do(putting("/a"))
-			o := timeOut(s.do(putting("/a")))
-			s.ops[1] = s.do(getting("/a"))
+			s.do(putRequest("/a"))
+			o := timeOut(s.do(putRequest("/a")))
+			s.ops[1] = s.do(getRequest("/a"))
 			s.ops[2] = o
 			o.sentAt, o.returnedAt = 2*tick, 2*tick+1
 		}},
 		"of unknown outcome, twice": {play: func(s *scene) {
-			timeOut(s.do(putting("/a")))
-			s.reveal(3, []event{{Item: item{Key: "/a", Value: valueOf(1, ""), Create: 2, Mod: 3, Version: 2}}}, s.now)
+			timeOut(s.do(putRequest("/a")))
+			s.applyAndDeliver(3, []event{{Item: item{Key: "/a", Value: valueOf(1, ""), Create: 2, Mod: 3, Version: 2}}}, s.now)
 		}, judge: "and so has revision 2", porcupine: found},
 		"of unknown outcome, before it was sent": {play: func(s *scene) {
-			s.do(putting("/a"))
-			o := timeOut(s.do(removing("/a", "")))
-			s.do(putting("/b"))
+			s.do(putRequest("/a"))
+			o := timeOut(s.do(deleteRequest("/a", "")))
+			s.do(putRequest("/b"))
 			o.sentAt = s.now
 		}, judge: "before that request was sent", porcupine: found},
 		"of unknown outcome, half": {play: func(s *scene) {
 			timeOut(s.do(request{txn: true, then: []step{{verb: put, key: "/a"}, {verb: put, key: "/b"}}}))
-			s.truth.at[2] = s.truth.at[2][:1]
+			s.finalHistory.eventsByRev[2] = s.finalHistory.eventsByRev[2][:1]
 		}, judge: "is 1, want 2", porcupine: found, watch: ": 2, want 1"},
 		"a lost write": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/b"))
+			s.do(putRequest("/a"))
+			s.do(putRequest("/b"))
 			s.lose(3)
 		}, judge: "lost: #2", porcupine: found},
 		"a lost write, with others behind it": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/b"))
-			s.do(putting("/c"))
-			s.do(getting("/b"))
+			s.do(putRequest("/a"))
+			s.do(putRequest("/b"))
+			s.do(putRequest("/c"))
+			s.do(getRequest("/b"))
 			s.lose(3)
 		}, judge: "lost: #2", porcupine: found},
 		"a lost write, its revision given to another": {play: func(s *scene) {
-			s.do(putting("/a"))
-			timeOut(s.do(putting("/b")))
+			s.do(putRequest("/a"))
+			timeOut(s.do(putRequest("/b")))
 			o := *s.ops[1]
-			o.id, o.outcome, o.answer = 3, answered, answer{rev: 3, held: true, parts: []part{{}}}
+			o.id, o.outcome, o.answer = 3, answered, answer{rev: 3, succeeded: true, parts: []stepResult{{}}}
 			o.then = []step{{verb: put, key: "/b", value: valueOf(3, ""), prev: true}}
 			s.ops = append(s.ops, &o)
 		}, judge: "revision 3, of #3", porcupine: found},
 		"a stale read": {play: func(s *scene) {
-			s.do(putting("/a"))
-			old := s.do(getting("/a"))
-			s.do(putting("/a"))
-			o := s.do(getting("/a"))
+			s.do(putRequest("/a"))
+			old := s.do(getRequest("/a"))
+			s.do(putRequest("/a"))
+			o := s.do(getRequest("/a"))
 			o.answer = old.answer
 		}, judge: "before it was sent, revision 3 was seen by", porcupine: found},
 		"a stale read with a new header": {play: func(s *scene) {
-			s.do(putting("/a"))
-			old := s.do(getting("/a"))
-			s.do(putting("/a"))
-			s.do(getting("/a")).parts = old.parts
+			s.do(putRequest("/a"))
+			old := s.do(getRequest("/a"))
+			s.do(putRequest("/a"))
+			s.do(getRequest("/a")).parts = old.parts
 		}, judge: "the answer of step 0 is", porcupine: found},
 		"a stale list of one group": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/b"))
-			s.do(putting("/a"))
+			s.do(putRequest("/a"))
+			s.do(putRequest("/b"))
+			s.do(putRequest("/a"))
 			o := s.do(request{then: []step{{verb: get, key: "/", end: "0"}}})
 			old, _ := s.model.At("/a", 2)
 			o.parts[0].items[0] = old
 		}, judge: "the answer of step 0 is", porcupine: found},
 		"a stale read behind a watch": {play: func(s *scene) {
-			s.do(putting("/a"))
-			old := s.do(getting("/a"))
-			timeOut(s.do(putting("/a")))
-			s.do(getting("/a")).answer = old.answer
+			s.do(putRequest("/a"))
+			old := s.do(getRequest("/a"))
+			timeOut(s.do(putRequest("/a")))
+			s.do(getRequest("/a")).answer = old.answer
 		}, judge: "before it was sent, revision 3 was seen by a watch"},
 		"a read of the future": {play: func(s *scene) {
-			s.do(putting("/a"))
-			o := s.do(getting("/a"))
-			s.do(putting("/a"))
-			o.answer = s.do(getting("/a")).answer
+			s.do(putRequest("/a"))
+			o := s.do(getRequest("/a"))
+			s.do(putRequest("/a"))
+			o.answer = s.do(getRequest("/a")).answer
 		}, judge: "up to that revision was sent only at", porcupine: found},
 		"a wrong read of the past": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/a"))
-			q := getting("/a")
+			s.do(putRequest("/a"))
+			s.do(putRequest("/a"))
+			q := getRequest("/a")
 			q.then[0].rev = 2
 			o := s.do(q)
-			o.parts = s.do(getting("/a")).parts
+			o.parts = s.do(getRequest("/a")).parts
 		}, judge: "the answer of step 0 is", porcupine: found},
 		"a wrong count": {play: func(s *scene) {
-			s.do(putting("/a"))
+			s.do(putRequest("/a"))
 			s.do(request{then: []step{{verb: get, key: "/", end: "0", limit: 5}}}).parts[0].count = 2
 		}, judge: "the answer of step 0 is", porcupine: found},
 		"a serializable read of the past": {play: func(s *scene) {
-			s.do(putting("/a"))
-			old := s.do(getting("/a"))
-			s.do(putting("/a"))
-			o := s.do(getting("/a"))
+			s.do(putRequest("/a"))
+			old := s.do(getRequest("/a"))
+			s.do(putRequest("/a"))
+			o := s.do(getRequest("/a"))
 			o.serializable, o.answer = true, old.answer
 		}},
 		"a serializable read of what never was": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/a"))
-			o := s.do(getting("/a"))
+			s.do(putRequest("/a"))
+			s.do(putRequest("/a"))
+			o := s.do(getRequest("/a"))
 			o.serializable, o.rev = true, 2
 		}, judge: "the answer of step 0 is"},
 		"a reused revision": {play: func(s *scene) {
-			s.do(putting("/a"))
-			o := s.do(putting("/b"))
+			s.do(putRequest("/a"))
+			o := s.do(putRequest("/b"))
 			s.lose(3)
 			o.rev = 2
 		}, judge: "revision 2 was given twice", porcupine: found},
 		"a revision for two requests": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/b")).rev = 2
-			s.truth.at[2] = append(s.truth.at[2], s.truth.at[3]...)
+			s.do(putRequest("/a"))
+			s.do(putRequest("/b")).rev = 2
+			s.finalHistory.eventsByRev[2] = append(s.finalHistory.eventsByRev[2], s.finalHistory.eventsByRev[3]...)
 			s.lose(3)
 		}, judge: "revision 2 was given twice", porcupine: found, watch: ": 1, want 2"},
 		"a split revision": {play: func(s *scene) {
 			o := s.do(request{txn: true, then: []step{{verb: put, key: "/a"}, {verb: put, key: "/b"}}})
-			s.truth, s.watch = newTruth(), newScene().watch
+			s.finalHistory, s.watch = newFinalHistory(), newScene().watch
 			s.model = newModel()
-			s.reveal(2, []event{{Item: item{Key: "/a", Value: valueOf(o.id, ""), Create: 2, Mod: 2, Version: 1}}}, s.now)
-			s.reveal(3, []event{{Item: item{Key: "/b", Value: valueOf(o.id, ""), Create: 3, Mod: 3, Version: 1}}}, s.now)
+			s.applyAndDeliver(2, []event{{Item: item{Key: "/a", Value: valueOf(o.id, ""), Create: 2, Mod: 2, Version: 1}}}, s.now)
+			s.applyAndDeliver(3, []event{{Item: item{Key: "/b", Value: valueOf(o.id, ""), Create: 3, Mod: 3, Version: 1}}}, s.now)
 		}, judge: "is 1, want 2", porcupine: found},
 		"a gap without a fault": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.reveal(4, []event{{Item: item{Key: "/b", Value: valueOf(2, ""), Create: 4, Mod: 4, Version: 1}}}, s.now+tick)
+			s.do(putRequest("/a"))
+			s.applyAndDeliver(4, []event{{Item: item{Key: "/b", Value: valueOf(2, ""), Create: 4, Mod: 4, Version: 1}}}, s.now+tick)
 			s.ops = append(s.ops, timeOut(&op{
 				request: request{then: []step{{verb: put, key: "/b", value: valueOf(2, "")}}}, id: 2, sentAt: s.now,
 			}))
 		}, judge: "no revision between 2 and 4"},
 		"a gap with a fault": {play: func(s *scene) {
 			s.mayLeaveGaps = true
-			s.do(putting("/a"))
-			s.reveal(4, []event{{Item: item{Key: "/b", Value: valueOf(2, ""), Create: 4, Mod: 4, Version: 1}}}, s.now+tick)
+			s.do(putRequest("/a"))
+			s.applyAndDeliver(4, []event{{Item: item{Key: "/b", Value: valueOf(2, ""), Create: 4, Mod: 4, Version: 1}}}, s.now+tick)
 			s.ops = append(s.ops, timeOut(&op{
 				request: request{then: []step{{verb: put, key: "/b", value: valueOf(2, "")}}}, id: 2, sentAt: s.now,
 			}))
 		}},
 		"a write that nobody asked for": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.reveal(3, []event{{Item: item{Key: "/b", Value: "ghost", Create: 3, Mod: 3, Version: 1}}}, s.now)
+			s.do(putRequest("/a"))
+			s.applyAndDeliver(3, []event{{Item: item{Key: "/b", Value: "ghost", Create: 3, Mod: 3, Version: 1}}}, s.now)
 		}, judge: "no request caused", porcupine: found},
 		"a removal that nobody asked for": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.reveal(3, []event{removal("/a", 3)}, s.now)
+			s.do(putRequest("/a"))
+			s.applyAndDeliver(3, []event{removal("/a", 3)}, s.now)
 		}, judge: "no request caused", porcupine: found},
 		"a write that was refused": {play: func(s *scene) {
-			o := s.do(putting("/a"))
+			o := s.do(putRequest("/a"))
 			o.outcome, o.failure = refused, "connection refused"
 		}, judge: "refused: connection refused", porcupine: found},
 		"a write of another value": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.truth.at[2] = handles([]event{{Item: item{Key: "/a", Value: valueOf(1, "x"), Create: 2, Mod: 2, Version: 1}}})
-			s.watch.deliveries[s.of(2)].events = s.truth.at[2]
+			s.do(putRequest("/a"))
+			s.finalHistory.eventsByRev[2] = internEvents([]event{{Item: item{Key: "/a", Value: valueOf(1, "x"), Create: 2, Mod: 2, Version: 1}}})
+			s.watch.deliveries[s.deliveryIndex(2)].events = s.finalHistory.eventsByRev[2]
 		}, judge: "revision 2, of #1", porcupine: found},
 		"a wrong version": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.truth.at[2] = handles([]event{{Item: item{Key: "/a", Value: valueOf(1, ""), Create: 2, Mod: 2, Version: 2}}})
-			s.watch.deliveries[s.of(2)].events = s.truth.at[2]
+			s.do(putRequest("/a"))
+			s.finalHistory.eventsByRev[2] = internEvents([]event{{Item: item{Key: "/a", Value: valueOf(1, ""), Create: 2, Mod: 2, Version: 2}}})
+			s.watch.deliveries[s.deliveryIndex(2)].events = s.finalHistory.eventsByRev[2]
 		}, judge: "revision 2, of #1", porcupine: found},
 		"a wrong previous state in an answer": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/a")).parts[0].items = nil
+			s.do(putRequest("/a"))
+			s.do(putRequest("/a")).parts[0].items = nil
 		}, judge: "the answer of step 0 is", porcupine: found},
 		"a swap on the wrong revision": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(swapping("/a", 2)).guards[0].mod = 1
+			s.do(putRequest("/a"))
+			s.do(casRequest("/a", 2)).guards[0].mod = 1
 		}, judge: "is 1, want 0", porcupine: found},
 		"a swap that lost, and should not": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(swapping("/a", 1)).guards[0].mod = 2
+			s.do(putRequest("/a"))
+			s.do(casRequest("/a", 1)).guards[0].mod = 2
 		}, judge: "the guards held: false, want true", porcupine: found},
 		"two swaps on one revision": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(swapping("/a", 2))
-			s.do(swapping("/a", 3)).guards[0].mod = 2
+			s.do(putRequest("/a"))
+			s.do(casRequest("/a", 2))
+			s.do(casRequest("/a", 3)).guards[0].mod = 2
 		}, judge: "revision 4, of #3", porcupine: found},
 		"an order against real time": {play: func(s *scene) {
-			a, b := s.do(putting("/a")), s.do(putting("/b"))
+			a, b := s.do(putRequest("/a")), s.do(putRequest("/b"))
 			a.sentAt, a.returnedAt, b.sentAt, b.returnedAt = b.sentAt, b.returnedAt, a.sentAt, a.returnedAt
 		}, judge: "before it was sent, revision 3 was seen by", porcupine: found},
 		"a lease that outlives its end": {play: func(s *scene) {
@@ -351,8 +351,8 @@ func TestPlanted(t *testing.T) {
 			l := s.do(request{grant: true}).lease
 			s.do(request{txn: true, then: []step{{verb: put, key: "/a", lease: l}, {verb: put, key: "/b", lease: l}}})
 			s.do(request{revoke: l})
-			s.truth.at[3] = s.truth.at[3][:1]
-			s.watch.deliveries[s.of(3)].events = s.truth.at[3]
+			s.finalHistory.eventsByRev[3] = s.finalHistory.eventsByRev[3][:1]
+			s.watch.deliveries[s.deliveryIndex(3)].events = s.finalHistory.eventsByRev[3]
 		}, judge: "no request caused", porcupine: found},
 		"a key with a lease that is gone": {play: func(s *scene) {
 			l := s.do(request{grant: true}).lease
@@ -368,52 +368,52 @@ func TestPlanted(t *testing.T) {
 		}, judge: "no client had revoked"},
 
 		"an event twice": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.watch.deliveries = append(s.watch.deliveries, s.watch.deliveries[s.of(2)])
+			s.do(putRequest("/a"))
+			s.watch.deliveries = append(s.watch.deliveries, s.watch.deliveries[s.deliveryIndex(2)])
 		}, watch: "after everything up to 2"},
 		"an event twice in a response": {play: func(s *scene) {
-			s.do(putting("/a"))
-			d := &s.watch.deliveries[s.of(2)]
+			s.do(putRequest("/a"))
+			d := &s.watch.deliveries[s.deliveryIndex(2)]
 			d.events, d.prev = append(d.events, d.events[0]), append(d.prev, d.prev[0])
 		}, watch: ": 2, want 1"},
 		"an event twice, over a broken stream": {play: func(s *scene) {
-			s.do(putting("/a"))
+			s.do(putRequest("/a"))
 			s.watch.open(s.now)
-			s.watch.deliveries = append(s.watch.deliveries, s.watch.deliveries[s.of(2)])
+			s.watch.deliveries = append(s.watch.deliveries, s.watch.deliveries[s.deliveryIndex(2)])
 		}, watch: "after everything up to 2"},
 		"a missing event": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/b"))
-			s.do(putting("/c"))
-			s.watch.deliveries = slices.Delete(s.watch.deliveries, s.of(3), s.of(3)+1)
+			s.do(putRequest("/a"))
+			s.do(putRequest("/b"))
+			s.do(putRequest("/c"))
+			s.watch.deliveries = slices.Delete(s.watch.deliveries, s.deliveryIndex(3), s.deliveryIndex(3)+1)
 		}, watch: ": 1, want 2"},
 		"a missing event at the end": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/b"))
-			s.watch.deliveries = slices.Delete(s.watch.deliveries, s.of(3), s.of(3)+1)
+			s.do(putRequest("/a"))
+			s.do(putRequest("/b"))
+			s.watch.deliveries = slices.Delete(s.watch.deliveries, s.deliveryIndex(3), s.deliveryIndex(3)+1)
 		}, watch: "missed 1 events"},
 		"an event of a revision that was lost": {play: func(s *scene) {
-			s.do(putting("/a"))
-			o := timeOut(s.do(putting("/b")))
-			d := s.watch.deliveries[s.of(3)]
+			s.do(putRequest("/a"))
+			o := timeOut(s.do(putRequest("/b")))
+			d := s.watch.deliveries[s.deliveryIndex(3)]
 			s.lose(3)
 			s.model = newModel()
 			s.watch.deliveries = append(s.watch.deliveries, d)
 			s.now = o.returnedAt
 		}, watch: "the history ends at 2"},
 		"events out of order": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/b"))
-			a, b := s.of(2), s.of(3)
+			s.do(putRequest("/a"))
+			s.do(putRequest("/b"))
+			a, b := s.deliveryIndex(2), s.deliveryIndex(3)
 			w := s.watch.deliveries
 			w[a], w[b] = w[b], w[a]
 		}, watch: ": 1, want 2"},
 		"events out of order in a response": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/b"))
-			a, b := s.of(2), s.of(3)
+			s.do(putRequest("/a"))
+			s.do(putRequest("/b"))
+			a, b := s.deliveryIndex(2), s.deliveryIndex(3)
 			w := s.watch.deliveries
-			w[b].events = []told{w[b].events[0], w[a].events[0]}
+			w[b].events = []eventHandle{w[b].events[0], w[a].events[0]}
 			w[b].prev = nil
 			s.watch.deliveries = slices.Delete(w, a, a+1)
 		}, watch: "out of order"},
@@ -431,35 +431,35 @@ func TestPlanted(t *testing.T) {
 			s.split(true)
 		}, watch: "did not request them"},
 		"progress ahead of events": {play: func(s *scene) {
-			s.do(putting("/a"))
-			i := s.of(2)
+			s.do(putRequest("/a"))
+			i := s.deliveryIndex(2)
 			s.watch.deliveries = slices.Insert(s.watch.deliveries, i, delivery{at: s.now, kind: progress, rev: 2})
 		}, watch: "ahead of 1 events"},
 		"progress that goes back": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/a"))
-			s.watch.take(delivery{at: s.now, kind: progress, rev: 2})
+			s.do(putRequest("/a"))
+			s.do(putRequest("/a"))
+			s.watch.record(delivery{at: s.now, kind: progress, rev: 2})
 		}, watch: "progress to 2 at 8ms, after 3"},
 		"an event that differs": {play: func(s *scene) {
-			s.do(putting("/a"))
-			d := &s.watch.deliveries[s.of(2)]
+			s.do(putRequest("/a"))
+			d := &s.watch.deliveries[s.deliveryIndex(2)]
 			e := d.events[0].Value()
 			e.Value = "other"
-			d.events = handles([]event{e})
+			d.events = internEvents([]event{e})
 		}, watch: "[0] is put /a=other@2/2/1, want put /a=1@2/2/1"},
 		"a wrong previous state of an event": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/a"))
-			s.watch.deliveries[s.of(3)].prev = nil
+			s.do(putRequest("/a"))
+			s.do(putRequest("/a"))
+			s.watch.deliveries[s.deliveryIndex(3)].prev = nil
 		}, watch: "previous state nothing, want /a=1@2/2/1"},
 		"an event from before the start": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.do(putting("/b"))
+			s.do(putRequest("/a"))
+			s.do(putRequest("/b"))
 			s.watch.deliveries[0].rev = 3
 		}, watch: "after everything up to 2"},
 		"an event before it was sent": {play: func(s *scene) {
-			s.do(putting("/a"))
-			s.watch.deliveries[s.of(2)].at = -1
+			s.do(putRequest("/a"))
+			s.watch.deliveries[s.deliveryIndex(2)].at = -1
 		}, judge: "up to that revision was sent only at"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -481,7 +481,7 @@ func TestPlanted(t *testing.T) {
 
 // split delivers revision 2 in two responses.
 func (s *scene) split(fragment bool) {
-	i := s.of(2)
+	i := s.deliveryIndex(2)
 	d := s.watch.deliveries[i]
 	first, second := d, d
 	first.events, first.prev, first.fragment = d.events[:1], nil, fragment
@@ -489,8 +489,8 @@ func (s *scene) split(fragment bool) {
 	s.watch.deliveries = slices.Replace(s.watch.deliveries, i, i+1, first, second)
 }
 
-// crowd builds a correct history of n random requests that overlap in time.
-func crowd(random *rand.Rand, n int) *scene {
+// concurrentHistory builds a correct history of n random requests that overlap in time.
+func concurrentHistory(random *rand.Rand, n int) *scene {
 	s := newScene()
 	keys := []string{"/a", "/b", "/c", "/d"}
 	key := func() string { return keys[random.IntN(len(keys))] }
@@ -499,22 +499,22 @@ func crowd(random *rand.Rand, n int) *scene {
 		var q request
 		switch k := key(); random.IntN(8) {
 		case 0, 1:
-			q = putting(k)
+			q = putRequest(k)
 		case 2:
-			q = removing(k, "")
+			q = deleteRequest(k, "")
 		case 3:
-			q = removing("/b", "/d")
+			q = deleteRequest("/b", "/d")
 		case 4:
-			q = swapping(k, mods[k])
+			q = casRequest(k, mods[k])
 		case 5:
 			q = request{txn: true, then: []step{{verb: put, key: k}, {verb: get, key: "/", end: "0"}, {verb: remove, key: "/e"}}}
 		case 6:
-			q = getting(k)
+			q = getRequest(k)
 		default:
 			q = request{then: []step{{verb: get, key: "/", end: "0", limit: random.Int64N(4)}}}
 		}
 		o := s.do(q)
-		if o.changes() && len(o.then) > 0 && o.then[0].verb == put {
+		if o.createdRevision() && len(o.then) > 0 && o.then[0].verb == put {
 			mods[o.then[0].key] = o.rev
 		}
 		// Widen the request's interval, so that it overlaps with others.
@@ -527,12 +527,12 @@ func crowd(random *rand.Rand, n int) *scene {
 	return s
 }
 
-// TestCrowd checks that all checkers accept a correct history of overlapping requests. Porcupine must also accept the
+// TestCheckersAcceptConcurrentHistory checks that all checkers accept a correct history of overlapping requests. Porcupine must also accept the
 // history when the search is split into small windows.
-func TestCrowd(t *testing.T) {
+func TestCheckersAcceptConcurrentHistory(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		s := crowd(random, 120)
+		s := concurrentHistory(random, 120)
 		judge, porcupine, watch := s.verdicts()
 		require.Empty(t, judge+porcupine+watch, "seed %d", seed)
 		var v verdict
@@ -543,13 +543,13 @@ func TestCrowd(t *testing.T) {
 	}
 }
 
-// TestPlantedInCrowd plants a fault in a history of many overlapping requests. Each function below plants one fault,
+// TestCheckersRejectFaultyConcurrentHistory plants a fault in a history of many overlapping requests. Each function below plants one fault,
 // and returns true for the checkers that must detect it.
-func TestPlantedInCrowd(t *testing.T) {
+func TestCheckersRejectFaultyConcurrentHistory(t *testing.T) {
 	faults := map[string]func(s *scene, random *rand.Rand) (judge, porcupine, watch bool){
 		"lost write": func(s *scene, random *rand.Rand) (bool, bool, bool) {
-			o := pick(random, s.ops, func(o *op) bool { return o.changes() })
-			s.truth.revs = slices.DeleteFunc(s.truth.revs, func(r int64) bool { return r == o.rev })
+			o := pick(random, s.ops, func(o *op) bool { return o.createdRevision() })
+			s.finalHistory.revs = slices.DeleteFunc(s.finalHistory.revs, func(r int64) bool { return r == o.rev })
 			return true, false, true
 		},
 		"stale read": func(s *scene, random *rand.Rand) (bool, bool, bool) {
@@ -560,12 +560,12 @@ func TestPlantedInCrowd(t *testing.T) {
 			// from just before that change.
 			var known int64
 			for _, other := range s.ops {
-				if other.changes() && other.returnedAt < o.sentAt {
+				if other.createdRevision() && other.returnedAt < o.sentAt {
 					known = max(known, other.rev)
 				}
 			}
 			o.rev = known - 1
-			o.parts = execute(past{s.model, o.rev}, &o.request, 0).parts
+			o.parts = execute(modelView{s.model, o.rev}, &o.request, 0).parts
 			return true, true, false
 		},
 		"wrong read": func(s *scene, random *rand.Rand) (bool, bool, bool) {
@@ -578,8 +578,8 @@ func TestPlantedInCrowd(t *testing.T) {
 			return true, true, false
 		},
 		"reused revision": func(s *scene, random *rand.Rand) (bool, bool, bool) {
-			a := pick(random, s.ops, func(o *op) bool { return o.changes() })
-			b := pick(random, s.ops, func(o *op) bool { return o.changes() && o.rev != a.rev })
+			a := pick(random, s.ops, func(o *op) bool { return o.createdRevision() })
+			b := pick(random, s.ops, func(o *op) bool { return o.createdRevision() && o.rev != a.rev })
 			b.rev = a.rev
 			return true, true, false
 		},
@@ -605,7 +605,7 @@ func TestPlantedInCrowd(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			for seed := range uint64(50) {
 				random := rand.New(rand.NewPCG(seed, 1))
-				s := crowd(random, 120)
+				s := concurrentHistory(random, 120)
 				judge, porcupine, watch := plant(s, random)
 				gotJudge, gotPorcupine, gotWatch := s.verdicts()
 				for _, v := range []struct {
@@ -638,9 +638,9 @@ func (s *scene) someDelivery(random *rand.Rand) int {
 	}
 }
 
-// TestWindow checks that porcupine finishes a search over windowOps requests within its timeout.
-func TestWindow(t *testing.T) {
-	s := crowd(rand.New(rand.NewPCG(1, 2)), 2*windowOps)
+// TestPorcupineWindowFinishesInTime checks that porcupine finishes a search over windowOps requests within its timeout.
+func TestPorcupineWindowFinishesInTime(t *testing.T) {
+	s := concurrentHistory(rand.New(rand.NewPCG(1, 2)), 2*windowOps)
 	var v verdict
 	j := checkHistory(&v, &s.history)
 	require.Greater(t, linearize(&v, &s.history, j.model, windowOps), 1)

@@ -22,48 +22,48 @@ const (
 	porcupineTimeout = time.Minute
 )
 
-// placed is a request with its position in the order of all requests. A change is placed at the revision that it
+// orderedOp is a request with its position in the order of all requests. A change is placed at the revision that it
 // created. A read is placed at the revision in its response header, after that revision's change.
-type placed struct {
+type orderedOp struct {
 	*op
 	rev     int64
 	change  bool
 	prevRev int64 // for a change, the previous revision
 }
 
-// line is porcupine's state: the whole store at a revision. It is immutable, so that the search can backtrack.
-type line struct {
+// storeState is porcupine's state: the whole store at a revision. It is immutable, so that the search can backtrack.
+type storeState struct {
 	rev    int64
-	reads  int      // number of reads checked so far at this revision
-	items  []stored // sorted by key
-	parent *line    // the state at the previous revision
+	reads  int          // number of reads checked so far at this revision
+	items  []itemHandle // sorted by key
+	parent *storeState  // the state at the previous revision
 }
 
-func (l *line) scan(key, end string) []stored {
+func (l *storeState) scan(key, end string) []itemHandle {
 	i := sort.Search(len(l.items), func(i int) bool { return l.items[i].Value().Key >= key })
-	items := []stored{}
+	items := []itemHandle{}
 	for ; i < len(l.items) && keystate.Covers(key, end, l.items[i].Value().Key); i++ {
 		items = append(items, l.items[i])
 	}
 	return items
 }
 
-func (l *line) attached(lease int64) []stored {
-	return slices.DeleteFunc(slices.Clone(l.items), func(s stored) bool { return s.Value().Lease != lease })
+func (l *storeState) attached(lease int64) []itemHandle {
+	return slices.DeleteFunc(slices.Clone(l.items), func(s itemHandle) bool { return s.Value().Lease != lease })
 }
 
 // order sorts the requests by the revision at which they were executed. It omits serializable reads, and unanswered
 // requests that had no effect.
-func order(h *history) []placed {
-	var all []placed
+func order(h *history) []orderedOp {
+	var all []orderedOp
 	changes := []int64{firstRevision - 1}
 	for _, o := range h.ops {
-		p := placed{op: o, change: true}
+		p := orderedOp{op: o, change: true}
 		switch {
-		case o.changes():
+		case o.createdRevision():
 			p.rev = o.rev
-		case o.place != 0: // a request of unknown outcome, or a revocation
-			p.rev = o.place
+		case o.createdRev != 0: // a request of unknown outcome, or a revocation
+			p.rev = o.createdRev
 		case o.outcome == answered && !o.serializable && !o.grant && o.revoke == 0:
 			p.rev, p.change = o.rev, false
 		default:
@@ -86,14 +86,14 @@ func order(h *history) []placed {
 			p.rev = upTo(p.rev)
 		}
 	}
-	slices.SortStableFunc(all, func(a, b placed) int { return cmp.Compare(a.rev, b.rev) })
+	slices.SortStableFunc(all, func(a, b orderedOp) int { return cmp.Compare(a.rev, b.rev) })
 	return all
 }
 
 // linearize uses porcupine to search for an order of all requests that agrees with real time and with the model. The
 // whole store is treated as one object.
 //
-// REQUIRES: checkHistory has run on h, and has set op.place.
+// REQUIRES: checkHistory has run on h, and has set op.createdRev.
 func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 	begin := int64(firstRevision - 1)
 	// Search one window of revisions at a time. Each window starts from the final state of the previous window.
@@ -106,12 +106,12 @@ func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 		for _, p := range all[:n] {
 			end = max(end, p.rev)
 		}
-		last := past{m, end}
+		last := modelView{m, end}
 		if n == len(all) {
-			last.rev = max(end, h.truth.last())
+			last.rev = max(end, h.finalHistory.last())
 		}
 		windows++
-		switch porcupine.CheckOperationsTimeout(storeModel(all[:n], past{m, begin}), operations(all[:n], end, last), porcupineTimeout) {
+		switch porcupine.CheckOperationsTimeout(storeModel(all[:n], modelView{m, begin}), operations(all[:n], end, last), porcupineTimeout) {
 		case porcupine.Ok:
 		case porcupine.Illegal:
 			v.Violation("porcupine finds no order of revisions %d to %d (%d requests)", begin, end, n)
@@ -126,7 +126,7 @@ func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 }
 
 // operations converts requests to porcupine's form, and appends a read of the final state.
-func operations(all []placed, end int64, last past) []porcupine.Operation {
+func operations(all []orderedOp, end int64, last modelView) []porcupine.Operation {
 	ops := make([]porcupine.Operation, 0, len(all)+1)
 	for i := range all {
 		p := &all[i]
@@ -136,16 +136,16 @@ func operations(all []placed, end int64, last past) []porcupine.Operation {
 		}
 		ops = append(ops, porcupine.Operation{Input: p, Call: int64(p.sentAt), Return: ret})
 	}
-	look := &placed{rev: end, op: &op{
+	look := &orderedOp{rev: end, op: &op{
 		request: request{then: []step{{verb: get, key: everything, end: everything}}},
-		answer:  answer{held: true, parts: []part{getResponse(last.scan(everything, everything), 0)}},
+		answer:  answer{succeeded: true, parts: []stepResult{getResponse(last.scan(everything, everything), 0)}},
 		outcome: answered,
 	}}
 	return append(ops, porcupine.Operation{Input: look, Call: math.MaxInt64 - 1, Return: math.MaxInt64})
 }
 
 // storeModel returns porcupine's model of the store, starting from the given state.
-func storeModel(all []placed, initial past) porcupine.Model {
+func storeModel(all []orderedOp, initial modelView) porcupine.Model {
 	// Count the reads at each revision. Step uses the counts to prune the search: it accepts a change only after
 	// it has accepted every read at the previous revision. The pruning loses no valid order, because such a read
 	// would fail if it came after the change.
@@ -157,11 +157,11 @@ func storeModel(all []placed, initial past) porcupine.Model {
 	}
 	return porcupine.Model{
 		Init: func() any {
-			return &line{rev: initial.rev, items: initial.scan(everything, everything)}
+			return &storeState{rev: initial.rev, items: initial.scan(everything, everything)}
 		},
 		// To shorten porcupine's search, accept requests only in the order of their revisions.
 		Step: func(state, input, _ any) (bool, any) {
-			l, p := state.(*line), input.(*placed)
+			l, p := state.(*storeState), input.(*orderedOp)
 			if p.change {
 				if p.prevRev != l.rev || l.reads != reads[l.rev] {
 					return false, nil
@@ -171,25 +171,25 @@ func storeModel(all []placed, initial past) porcupine.Model {
 			return l.read(p)
 		},
 		Equal: func(a, b any) bool {
-			l, o := a.(*line), b.(*line)
+			l, o := a.(*storeState), b.(*storeState)
 			return l.rev == o.rev && l.reads == o.reads && slices.Equal(l.items, o.items)
 		},
 		Hash: func(state any) uint64 {
-			l := state.(*line)
+			l := state.(*storeState)
 			return uint64(l.rev)*1_000_003 + uint64(l.reads)
 		},
-		DescribeOperation: func(input, _ any) string { return input.(*placed).String() },
-		DescribeState:     func(state any) string { return fmt.Sprint(state.(*line).rev) },
+		DescribeOperation: func(input, _ any) string { return input.(*orderedOp).String() },
+		DescribeState:     func(state any) string { return fmt.Sprint(state.(*storeState).rev) },
 	}
 }
 
 // change applies a request that created a revision.
-func (l *line) change(p *placed) (bool, any) {
+func (l *storeState) change(p *orderedOp) (bool, any) {
 	x := execute(l, &p.request, p.rev)
 	if len(x.events) == 0 || !p.agrees(x) {
 		return false, nil
 	}
-	next := &line{rev: p.rev, items: l.items, parent: l}
+	next := &storeState{rev: p.rev, items: l.items, parent: l}
 	for _, e := range x.events {
 		next.items = withEvent(next.items, e)
 	}
@@ -197,7 +197,7 @@ func (l *line) change(p *placed) (bool, any) {
 }
 
 // read checks a request that changed nothing.
-func (l *line) read(p *placed) (bool, any) {
+func (l *storeState) read(p *orderedOp) (bool, any) {
 	if p.rev != l.rev {
 		return false, nil
 	}
@@ -218,9 +218,9 @@ func (l *line) read(p *placed) (bool, any) {
 }
 
 // agrees reports whether a request's response, if it has one, matches an execution.
-func (p *placed) agrees(x execution) bool {
+func (p *orderedOp) agrees(x execution) bool {
 	if p.outcome != answered || p.revoke != 0 {
 		return true
 	}
-	return p.held == x.held && slices.EqualFunc(p.parts, x.parts, part.equal)
+	return p.succeeded == x.succeeded && slices.EqualFunc(p.parts, x.parts, stepResult.equal)
 }

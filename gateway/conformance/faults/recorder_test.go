@@ -14,16 +14,16 @@ type recorder struct {
 	start time.Time
 	// timeout is how long clients wait for a response.
 	timeout time.Duration
-	// compacting is the highest revision whose compaction was requested.
-	compacting atomic.Int64
+	// requestedCompactRev is the highest revision whose compaction was requested.
+	requestedCompactRev atomic.Int64
 
 	mu  sync.Mutex
 	ops []*op // guarded by mu; an op belongs to its client until the request returns
 	// failures counts errors by their text.
-	failures map[string]int // guarded by mu
-	answers  int            // guarded by mu
-	reached  chan struct{}  // closed when answers reaches atLeast; guarded by mu
-	atLeast  int            // guarded by mu
+	failures      map[string]int // guarded by mu
+	answers       int            // guarded by mu
+	targetReached chan struct{}  // closed when answers reaches targetAnswers; guarded by mu
+	targetAnswers int            // guarded by mu
 	// resumed is closed when paused workers may continue. It is nil while they are not paused. Guarded by mu.
 	resumed chan struct{}
 }
@@ -95,19 +95,19 @@ func (r *recorder) end(o *op) {
 		r.failures[o.failure]++
 		return
 	}
-	if r.answers++; r.reached != nil && r.answers >= r.atLeast {
-		close(r.reached)
-		r.reached = nil
+	if r.answers++; r.targetReached != nil && r.answers >= r.targetAnswers {
+		close(r.targetReached)
+		r.targetReached = nil
 	}
 }
 
-// after returns a channel that is closed when n more requests have been answered.
+// afterAnswers returns a channel that is closed when n more requests have been answered.
 //
 // REQUIRES: the channel of the previous call is closed.
-func (r *recorder) after(n int) <-chan struct{} {
+func (r *recorder) afterAnswers(n int) <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	done := make(chan struct{})
-	r.reached, r.atLeast = done, r.answers+n
+	r.targetReached, r.targetAnswers = done, r.answers+n
 	return done
 }

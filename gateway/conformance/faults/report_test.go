@@ -11,25 +11,25 @@ import (
 
 // row holds the results of one program under one fault.
 type row struct {
-	fault, program string
-	since          string
-	members        int
-	failed         bool // the trial failed without a violation
-	duration       time.Duration
-	faults         int
-	ops            int
-	unknown        int
-	revisions      int
-	gaps           int
-	events         int
-	watches        int
-	violations     int
-	truncated      int // log truncations; a lower bound
-	restored       int // restored snapshots: of a group, or of etcd's whole store
-	stages         []string
-	reached        map[spot]int
-	next           []time.Duration // for each injected fault, the time until the next successful write
-	pause          time.Duration   // the longest time between two writes
+	fault, program     string
+	measuredFrom       string
+	members            int
+	failed             bool // the trial failed without a violation
+	duration           time.Duration
+	faults             int
+	ops                int
+	unknown            int
+	revisions          int
+	gaps               int
+	events             int
+	watches            int
+	violations         int
+	truncated          int // log truncations; a lower bound
+	restored           int // restored snapshots: of a group, or of etcd's whole store
+	stages             []string
+	interruptionCounts map[interruptionCase]int
+	recoveryTimes      []time.Duration // for each injected fault, the time until the next successful write
+	pause              time.Duration   // the longest time between two writes
 }
 
 // sum merges the rows that have the same fault and program.
@@ -38,7 +38,7 @@ func sum(rows []row) []row {
 	for _, r := range rows {
 		i := slices.IndexFunc(all, func(o row) bool { return o.fault == r.fault && o.program == r.program })
 		if i < 0 {
-			r.reached = maps.Clone(r.reached)
+			r.interruptionCounts = maps.Clone(r.interruptionCounts)
 			all = append(all, r)
 			continue
 		}
@@ -55,10 +55,10 @@ func sum(rows []row) []row {
 		o.violations += r.violations
 		o.truncated += r.truncated
 		o.restored += r.restored
-		o.next = append(o.next, r.next...)
+		o.recoveryTimes = append(o.recoveryTimes, r.recoveryTimes...)
 		o.pause = max(o.pause, r.pause)
-		for where, n := range r.reached {
-			o.reached[where] += n
+		for where, n := range r.interruptionCounts {
+			o.interruptionCounts[where] += n
 		}
 	}
 	return all
@@ -74,9 +74,9 @@ func report(w io.Writer, rows []row) {
 	fmt.Fprintln(table, "fault\tprogram\tmembers\tfaults\tduration\trequests\tunknown\trevisions\tgaps\tevents\ttruncated\trestored\tviolations\tnext write, median\tworst\tsince\tlongest pause")
 	for _, r := range rows {
 		median, worst, since := "", "", ""
-		if len(r.next) > 0 {
-			sorted := slices.Sorted(slices.Values(r.next))
-			median, worst, since = milliseconds(sorted[len(sorted)/2]), milliseconds(sorted[len(sorted)-1]), r.since
+		if len(r.recoveryTimes) > 0 {
+			sorted := slices.Sorted(slices.Values(r.recoveryTimes))
+			median, worst, since = milliseconds(sorted[len(sorted)/2]), milliseconds(sorted[len(sorted)-1]), r.measuredFrom
 		}
 		violations := fmt.Sprint(r.violations)
 		if r.failed {
@@ -105,7 +105,7 @@ func reportStages(w io.Writer, rows []row) {
 		for _, stage := range r.stages {
 			fmt.Fprintf(table, "%s\t%s", stage, r.program)
 			for _, i := range interruptions {
-				fmt.Fprintf(table, "\t%d", r.reached[spot{stage, i.name}])
+				fmt.Fprintf(table, "\t%d", r.interruptionCounts[interruptionCase{stage, i.name}])
 			}
 			fmt.Fprintln(table)
 		}
@@ -117,7 +117,7 @@ func reportStages(w io.Writer, rows []row) {
 func longestPause(ops []*op) time.Duration {
 	var rets []time.Duration
 	for _, o := range ops {
-		if o.changes() {
+		if o.createdRevision() {
 			rets = append(rets, o.returnedAt)
 		}
 	}

@@ -25,7 +25,7 @@ const (
 	waitTimeout = 60 * time.Second
 
 	workersPerMember = 2 // for each member, the workers that use only that member
-	workersOfAll     = 3 // workers that use all members
+	clusterWorkers   = 3 // workers that use all members
 
 	probeInterval = 10 * time.Millisecond
 
@@ -41,32 +41,32 @@ type session struct {
 	random   *rand.Rand
 	fault    *fault
 
-	all     *clientv3.Client // connected to all members
-	running sync.WaitGroup   // the watchers' goroutines
+	clusterClient *clientv3.Client // connected to all members
+	running       sync.WaitGroup   // the watchers' goroutines
 
 	mu   sync.Mutex
 	logs []*watchLog // guarded by mu
 
-	spans   map[string]time.Duration // the maximum delay before an operation is interrupted, by operation name
-	reached map[spot]int
-	rounds  int
-	trims   trims
+	maxDelays          map[string]time.Duration // the maximum delay before an operation is interrupted, by operation name
+	interruptionCounts map[interruptionCase]int
+	rounds             int
+	truncationCounter  truncationCounter
 
-	electorate
-	unchanged uint64 // core's applied index before the last membership change
-	behind    int    // number of killed members whose state on disk lacked a logged membership change
+	voterSet
+	indexBeforeChange uint64 // core's applied index before the last membership change
+	staleMembers      int    // number of killed members whose state on disk lacked a logged membership change
 
-	next    []time.Duration // for each injected fault, the time until the next successful write
-	struck  int             // number of faults injected
-	flooded int             // number of large values written
-	until   int64           // the revision of the last write, which all session-long watches must reach
+	recoveryTimes  []time.Duration // for each injected fault, the time until the next successful write
+	injectedFaults int             // number of faults injected
+	flooded        int             // number of large values written
+	finalRev       int64           // the revision of the last write, which all session-long watches must reach
 }
 
 // newSession starts a cluster for a fault, and connects a client to it.
 func newSession(ctx context.Context, t *testing.T, program *server.Binary, f *fault, size int, seed uint64) *session {
 	t.Helper()
 	var args []string
-	if f.calm {
+	if f.faultFree {
 		args = append(args, "--election-timeout=10000") // A busy machine must not cause an election.
 	}
 	if f.outages {
@@ -75,24 +75,24 @@ func newSession(ctx context.Context, t *testing.T, program *server.Binary, f *fa
 	s := &session{
 		verdict: &verdict{}, cluster: newCluster(ctx, t, program, size, f.spares, f.disks, len(f.stages) > 0 || *shortFlag, args...),
 		random: rand.New(rand.NewPCG(seed, 0)), fault: f,
-		spans: map[string]time.Duration{}, reached: map[spot]int{},
+		maxDelays: map[string]time.Duration{}, interruptionCounts: map[interruptionCase]int{},
 	}
-	s.electorate = electorate{voters: s.members[:size], oldVoters: s.members[:size]}
+	s.voterSet = voterSet{voters: s.members[:size], oldVoters: s.members[:size]}
 	s.recorder = newRecorder(s.clk)
-	if f.calm {
+	if f.faultFree {
 		s.recorder.timeout = waitTimeout // Every request must be answered, even on a busy machine.
 	}
 	var err error
-	if s.all, err = dial(s.endpoints()...); err != nil {
+	if s.clusterClient, err = dial(s.endpoints()...); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = s.all.Close() })
+	t.Cleanup(func() { _ = s.clusterClient.Close() })
 	return s
 }
 
-// play runs workers and watchers while it injects the fault repeatedly. It injects the fault at least once, and
+// runWithFaults runs workers and watchers while it injects the fault repeatedly. It injects the fault at least once, and
 // continues for at least the given duration.
-func (s *session) play(ctx context.Context, duration time.Duration, seed uint64) error {
+func (s *session) runWithFaults(ctx context.Context, duration time.Duration, seed uint64) error {
 	watching, stopWatching := context.WithCancel(ctx)
 	defer func() { stopWatching(); s.running.Wait() }()
 	s.startWatchers(watching, seed)
@@ -102,7 +102,7 @@ func (s *session) play(ctx context.Context, duration time.Duration, seed uint64)
 	defer stopWorking()
 	stop := make(chan struct{})
 	var workers sync.WaitGroup
-	warm := s.recorder.after(200)
+	warm := s.recorder.afterAnswers(200)
 	for _, w := range s.workers(seed) {
 		workers.Go(func() { w.run(working, stop) })
 	}
@@ -111,15 +111,15 @@ func (s *session) play(ctx context.Context, duration time.Duration, seed uint64)
 	first := s.random.IntN(6)
 	// A fault can come too late to interrupt the operation under test. In that case run more rounds, up to this limit.
 	const maxRounds = 12
-	for began, n := s.recorder.now(), 0; err == nil && (n == 0 || s.recorder.now()-began < duration || n < maxRounds && len(s.unreached()) > 0); n++ {
+	for began, n := s.recorder.now(), 0; err == nil && (n == 0 || s.recorder.now()-began < duration || n < maxRounds && len(s.untestedCases()) > 0); n++ {
 		s.rounds++
 		err = s.fault.runOnce(ctx, s, first+n)
 		s.recorder.resumeWorkers()
 		if err == nil {
-			err = s.ensureAll(ctx)
+			err = s.ensureAllRunning(ctx)
 		}
 		if err == nil {
-			err = s.await(ctx, s.recorder.after(100))
+			err = s.await(ctx, s.recorder.afterAnswers(100))
 		}
 	}
 	close(stop)
@@ -163,30 +163,30 @@ func (s *session) workers(seed uint64) []*worker {
 			add(fmt.Sprintf("worker %d of member %d", i+1, m.node), m.lib)
 		}
 	}
-	for i := range workersOfAll {
-		add(fmt.Sprintf("worker %d of all", i+1), s.all)
+	for i := range clusterWorkers {
+		add(fmt.Sprintf("worker %d of all", i+1), s.clusterClient)
 	}
 	return all
 }
 
-func (s *session) add(l *watchLog) {
+func (s *session) addWatchLog(l *watchLog) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.logs = append(s.logs, l)
 }
 
-// newest returns the newest revision that a watcher has received.
-func (s *session) newest() int64 {
+// newestRev returns the newest revision that a watcher has received.
+func (s *session) newestRev() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return max(s.logs[0].at()-1, firstRevision)
+	return max(s.logs[0].resumeRev()-1, firstRevision)
 }
 
-// log creates and registers the watchLog for a watch that stays open for the whole session.
-func (s *session) log(name, key, end string) *watchLog {
+// registerSessionWatch creates and registers the watchLog for a watch that stays open for the whole session.
+func (s *session) registerSessionWatch(name, key, end string) *watchLog {
 	l := newWatchLog(name, key, end, firstRevision)
 	l.sessionLong = true
-	s.add(l)
+	s.addWatchLog(l)
 	return l
 }
 
@@ -197,7 +197,7 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 		conn := m.lib.ActiveConnection()
 
 		// Watch all keys on a long-lived stream, with PrevKv and progress notifications.
-		all := s.log(who+" watch of everything", everything, everything)
+		all := s.registerSessionWatch(who+" watch of everything", everything, everything)
 		all.prev, all.progress = true, true
 		lasting := &stream{verdict: s.verdict, recorder: s.recorder, conn: conn, logs: []*watchLog{all}, requireLeader: true}
 		s.running.Go(func() { lasting.run(ctx) })
@@ -206,46 +206,46 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 		// and is reopened periodically.
 		broken := &stream{
 			verdict: s.verdict, recorder: s.recorder, conn: conn, requestsProgress: true,
-			life: 700*time.Millisecond + time.Duration(m.node)*130*time.Millisecond,
+			lifetime: 700*time.Millisecond + time.Duration(m.node)*130*time.Millisecond,
 		}
 		for i, prefix := range prefixes {
-			l := s.log(who+" watch of "+prefix, prefix, clientv3.GetPrefixRangeEnd(prefix))
+			l := s.registerSessionWatch(who+" watch of "+prefix, prefix, clientv3.GetPrefixRangeEnd(prefix))
 			l.prev, l.fragment, l.progress = i%2 == 0, i == 1, i == 2
 			broken.logs = append(broken.logs, l)
 		}
-		broken.logs = append(broken.logs, s.log(who+" watch of a key", numbered(prefixes[0], 0), ""))
+		broken.logs = append(broken.logs, s.registerSessionWatch(who+" watch of a key", numberedKey(prefixes[0], 0), ""))
 		s.running.Go(func() { broken.run(ctx) })
 
 		// Run short-lived watches that start at old revisions.
-		r := &roamer{
-			verdict: s.verdict, name: who, recorder: s.recorder, conn: conn, newest: s.newest, add: s.add,
+		r := &shortWatcher{
+			verdict: s.verdict, name: who, recorder: s.recorder, conn: conn, newest: s.newestRev, add: s.addWatchLog,
 			random: rand.New(rand.NewPCG(seed, uint64(1000+m.node))),
 		}
 		s.running.Go(func() { r.run(ctx) })
 	}
-	all := s.log("client/v3's watch of everything", everything, everything)
-	all.prev, all.library, all.progress = true, true, true
-	s.running.Go(func() { watchLibrary(ctx, s.verdict, s.recorder, s.all, all, true) })
-	lasting := s.log("client/v3's watch of "+registry, registry, clientv3.GetPrefixRangeEnd(registry))
-	lasting.library, lasting.fragment = true, true
-	s.running.Go(func() { watchLibrary(ctx, s.verdict, s.recorder, s.all, lasting, false) })
+	all := s.registerSessionWatch("client/v3's watch of everything", everything, everything)
+	all.prev, all.usesClientv3, all.progress = true, true, true
+	s.running.Go(func() { watchLibrary(ctx, s.verdict, s.recorder, s.clusterClient, all, true) })
+	lasting := s.registerSessionWatch("client/v3's watch of "+registry, registry, clientv3.GetPrefixRangeEnd(registry))
+	lasting.usesClientv3, lasting.fragment = true, true
+	s.running.Go(func() { watchLibrary(ctx, s.verdict, s.recorder, s.clusterClient, lasting, false) })
 }
 
-// strike calls inject to cause a fault, and measures the time until a later write is answered.
-func (s *session) strike(ctx context.Context, inject func() error) error {
+// injectFault calls inject to cause a fault, and measures the time until a later write is answered.
+func (s *session) injectFault(ctx context.Context, inject func() error) error {
 	since := s.recorder.now()
 	if err := inject(); err != nil {
 		return err
 	}
-	s.struck++
-	return s.nextWrite(ctx, since)
+	s.injectedFaults++
+	return s.measureRecovery(ctx, since)
 }
 
-// nextWrite waits until a write is answered, and records the time from start to that answer.
-func (s *session) nextWrite(ctx context.Context, start time.Duration) error {
+// measureRecovery waits until a write is answered, and records the time from start to that answer.
+func (s *session) measureRecovery(ctx context.Context, start time.Duration) error {
 	at, err := s.write(ctx)
 	if err == nil {
-		s.next = append(s.next, at-start)
+		s.recoveryTimes = append(s.recoveryTimes, at-start)
 	}
 	return err
 }
@@ -264,7 +264,7 @@ func (s *session) write(ctx context.Context) (time.Duration, error) {
 		m := s.members[n%len(s.members)]
 		c := &client{name: fmt.Sprintf("probe of member %d", m.node), recorder: s.recorder, library: m.lib}
 		probes.Go(func() {
-			o := c.do(ctx, request{then: []step{{verb: put, key: numbered(prefixes[n%len(prefixes)], n%sharedKeys)}}})
+			o := c.do(ctx, request{then: []step{{verb: put, key: numberedKey(prefixes[n%len(prefixes)], n%sharedKeys)}}})
 			if o.outcome == answered {
 				once.Do(func() { done <- o.returnedAt })
 			}
@@ -279,22 +279,22 @@ func (s *session) write(ctx context.Context) (time.Duration, error) {
 	}
 }
 
-// ensureAll restarts the members that are down, and waits until each member serves.
-func (s *session) ensureAll(ctx context.Context) error {
+// ensureAllRunning restarts the members that are down, and waits until each member serves.
+func (s *session) ensureAllRunning(ctx context.Context) error {
 	for _, m := range s.members {
 		if m.leaving.Load() {
 			continue
 		}
-		if err := s.ensure(ctx, m); err != nil {
+		if err := s.ensureRunning(ctx, m); err != nil {
 			return err
 		}
-		ended, err := s.serves(ctx, m)
+		ended, err := s.awaitServing(ctx, m)
 		if ended {
 			// The member has just exited, as a late effect of a full disk. Restart it.
-			if err := s.ensure(ctx, m); err != nil {
+			if err := s.ensureRunning(ctx, m); err != nil {
 				return err
 			}
-			_, err = s.serves(ctx, m)
+			_, err = s.awaitServing(ctx, m)
 		}
 		if err != nil {
 			return err
@@ -303,20 +303,20 @@ func (s *session) ensureAll(ctx context.Context) error {
 	return nil
 }
 
-// serves waits until m answers a read, or until its process exits.
-func (s *session) serves(ctx context.Context, m *member) (ended bool, err error) {
+// awaitServing waits until m answers a read, or until its process exits.
+func (s *session) awaitServing(ctx context.Context, m *member) (ended bool, err error) {
 	ctx, cancel := s.whileUp(ctx, m)
 	defer cancel()
 	c := &client{name: fmt.Sprintf("member %d's", m.node), recorder: s.recorder, library: m.lib}
-	_, err = c.doUntilAnswered(ctx, request{then: []step{{verb: get, key: numbered(prefixes[0], 0)}}})
+	_, err = c.doUntilAnswered(ctx, request{then: []step{{verb: get, key: numberedKey(prefixes[0], 0)}}})
 	return err != nil && m.hasExited(), err
 }
 
 // finish makes a last change, which all watchers must receive, and reads the whole store through every
 // member.
 func (s *session) finish(ctx context.Context, stopWatching func()) error {
-	c := &client{name: "the last client", recorder: s.recorder, library: s.all}
-	last := request{txn: true, then: []step{{verb: put, key: numbered(prefixes[0], 0)}}}
+	c := &client{name: "the last client", recorder: s.recorder, library: s.clusterClient}
+	last := request{txn: true, then: []step{{verb: put, key: numberedKey(prefixes[0], 0)}}}
 	for _, prefix := range prefixes[1:] {
 		last.then = append(last.then, step{verb: put, key: prefix + "last"})
 	}
@@ -336,7 +336,7 @@ func (s *session) finish(ctx context.Context, stopWatching func()) error {
 			}
 		}
 	}
-	s.until = o.rev
+	s.finalRev = o.rev
 	stopWatching()
 	s.running.Wait()
 	s.verifyBackups(ctx)
@@ -372,23 +372,23 @@ func (s *session) history(ctx context.Context) (*history, error) {
 		if err != nil {
 			return nil, err
 		}
-		h := &history{mayLeaveGaps: !s.fault.calm}
-		compacted := s.recorder.compacting.Load()
+		h := &history{mayLeaveGaps: !s.fault.faultFree}
+		compacted := s.recorder.requestedCompactRev.Load()
 		for _, m := range s.members {
-			t, err := readTruth(ctx, m.lib, s.logs[0].truth(compacted), last)
+			t, err := readFinalHistory(ctx, m.lib, s.logs[0].historyUpTo(compacted), last)
 			switch {
 			case err != nil:
 				return nil, fmt.Errorf("%s's history: %w", m.name, err)
-			case h.truth == nil:
-				h.truth = t
+			case h.finalHistory == nil:
+				h.finalHistory = t
 			default:
-				s.sameTruth(m, h.truth, t)
+				s.checkSameHistory(m, h.finalHistory, t)
 			}
 		}
 		for range extraHashChecks {
-			s.sameHash(ctx, compacted+1+s.random.Int64N(last-compacted))
+			s.checkSameHash(ctx, compacted+1+s.random.Int64N(last-compacted))
 		}
-		s.sameHash(ctx, last)
+		s.checkSameHash(ctx, last)
 		if now, err := s.revision(ctx); err != nil {
 			return nil, err
 		} else if now != last {
@@ -404,18 +404,18 @@ func (s *session) history(ctx context.Context) (*history, error) {
 
 // revision returns the store's current revision.
 func (s *session) revision(ctx context.Context) (int64, error) {
-	r, err := s.all.Get(ctx, numbered(prefixes[0], 0))
+	r, err := s.clusterClient.Get(ctx, numberedKey(prefixes[0], 0))
 	if err != nil {
 		return 0, err
 	}
 	return r.Header.Revision, nil
 }
 
-// sameTruth compares two members' histories.
-func (s *session) sameTruth(m *member, want, got *truth) {
+// checkSameHistory compares two members' histories.
+func (s *session) checkSameHistory(m *member, want, got *finalHistory) {
 	for _, rev := range want.revs {
-		if a, b := want.at[rev], got.at[rev]; !slices.Equal(a, b) {
-			s.Violation("revision %d differs between %s and %s: %s", rev, m.name, s.members[0].name, keystate.Difference(a, b, showTold))
+		if a, b := want.eventsByRev[rev], got.eventsByRev[rev]; !slices.Equal(a, b) {
+			s.Violation("revision %d differs between %s and %s: %s", rev, m.name, s.members[0].name, keystate.Difference(a, b, formatEvent))
 			return
 		}
 	}
@@ -424,8 +424,8 @@ func (s *session) sameTruth(m *member, want, got *truth) {
 	}
 }
 
-// sameHash compares the members' HashKV.
-func (s *session) sameHash(ctx context.Context, rev int64) {
+// checkSameHash compares the members' HashKV.
+func (s *session) checkSameHash(ctx context.Context, rev int64) {
 	var first *pb.HashKVResponse
 	for _, m := range s.members {
 		r, err := pb.NewMaintenanceClient(m.lib.ActiveConnection()).HashKV(ctx, &pb.HashKVRequest{Revision: rev})
@@ -441,9 +441,9 @@ func (s *session) sameHash(ctx context.Context, rev int64) {
 	}
 }
 
-// readTruth reads the revisions in (t.upTo, last] with a watch, and appends them to t.
+// readFinalHistory reads the revisions in (t.upTo, last] with a watch, and appends them to t.
 // REQUIRES: t already holds the revisions that have been compacted.
-func readTruth(ctx context.Context, lib *clientv3.Client, t *truth, last int64) (*truth, error) {
+func readFinalHistory(ctx context.Context, lib *clientv3.Client, t *finalHistory, last int64) (*finalHistory, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for r := range lib.Watch(ctx, everything, clientv3.WithRange(everything), clientv3.WithRev(t.upTo+1)) {
@@ -455,9 +455,9 @@ func readTruth(ctx context.Context, lib *clientv3.Client, t *truth, last int64) 
 			if rev > last {
 				return t, nil
 			}
-			var these []told
+			var these []eventHandle
 			for len(all) > 0 && all[0].Kv.ModRevision == rev {
-				these = append(these, toldOf(all[0]))
+				these = append(these, internEvent(all[0]))
 				all = all[1:]
 			}
 			t.add(rev, these)

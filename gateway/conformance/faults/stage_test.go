@@ -32,20 +32,20 @@ type stage struct {
 	awaitBegin func(context.Context) error
 }
 
-// spot pairs an operation, such as "restore", with a way to interrupt it, such as "kill -9".
-type spot struct{ stage, interruption string }
+// interruptionCase pairs an operation, such as "restore", with a way to interrupt it, such as "kill -9".
+type interruptionCase struct{ stage, interruption string }
 
 const (
 	// The test interrupts an operation after a random delay. After each successful interruption, it doubles the maximum
-	// delay, to reach the operation's later steps. firstSpan and longestSpan bound the doubled value.
-	firstSpan   = time.Millisecond
-	longestSpan = time.Second
+	// delay, to reach the operation's later steps. minDelayLimit and maxDelayLimit bound the doubled value.
+	minDelayLimit = time.Millisecond
+	maxDelayLimit = time.Second
 )
 
-// disturb runs the operation st and interrupts it with a fault, such as a full disk. It picks the fault that has been
+// runInterrupted runs the operation st and interrupts it with a fault, such as a full disk. It picks the fault that has been
 // tested least with this operation.
-func (s *session) disturb(ctx context.Context, st *stage) error {
-	who, i := st.member, s.rarest(st.name)
+func (s *session) runInterrupted(ctx context.Context, st *stage) error {
+	who, i := st.member, s.leastUsedInterruption(st.name)
 	if i.leader {
 		var err error
 		if who, err = s.leader(ctx); err != nil {
@@ -62,42 +62,42 @@ func (s *session) disturb(ctx context.Context, st *stage) error {
 		// test.
 		err = i.begin(ctx, s, who)
 		begin()
-		s.reached[spot{st.name, i.name}]++
+		s.interruptionCounts[interruptionCase{st.name, i.name}]++
 	} else {
 		begin()
 		err = s.interruptRunning(ctx, st, i, who, over)
 	}
-	s.struck++
-	if err := errors.Join(err, s.wait(ctx, i.lasts), i.end(ctx, s, who)); err != nil {
+	s.injectedFaults++
+	if err := errors.Join(err, s.wait(ctx, i.duration), i.end(ctx, s, who)); err != nil {
 		return fmt.Errorf("%s of %s, with %s: %w", st.name, st.member.name, i.name, err)
 	}
 	since := s.recorder.now()
 	if err := <-over; err != nil {
 		// Retry the stage. A full disk may have made the stage's member exit, so first restart the member if needed.
 		again := func(ctx context.Context) error {
-			if err := s.ensure(ctx, st.member); err != nil {
+			if err := s.ensureRunning(ctx, st.member); err != nil {
 				return err
 			}
 			return st.do(ctx)
 		}
-		if err := s.repeat(ctx, again); err != nil {
+		if err := s.retryWithoutTimeout(ctx, again); err != nil {
 			return fmt.Errorf("%s of %s, with %s: %w", st.name, st.member.name, i.name, err)
 		}
 	}
 	reviving, stop := context.WithCancel(ctx)
 	var reviver sync.WaitGroup
-	reviver.Go(func() { s.revive(reviving, who) })
+	reviver.Go(func() { s.restartAfterFullDisk(reviving, who) })
 	defer reviver.Wait()
 	defer stop()
-	return s.nextWrite(ctx, since)
+	return s.measureRecovery(ctx, since)
 }
 
-// revive restarts m whenever m exits because of a full disk. It keeps checking until ctx is done, because m may
+// restartAfterFullDisk restarts m whenever m exits because of a full disk. It keeps checking until ctx is done, because m may
 // exit long after its disk was full, and the cluster may need m for a quorum.
-func (s *session) revive(ctx context.Context, m *member) {
+func (s *session) restartAfterFullDisk(ctx context.Context, m *member) {
 	for ctx.Err() == nil {
 		if m.up.Load() && m.full.Load() && m.hasExited() {
-			_ = s.ensure(ctx, m) // s.ensureAll reports a persistent error later.
+			_ = s.ensureRunning(ctx, m) // s.ensureAllRunning reports a persistent error later.
 		}
 		_ = s.wait(ctx, retryPause) // The loop checks ctx.
 	}
@@ -112,7 +112,7 @@ func (s *session) interruptRunning(ctx context.Context, st *stage, i *interrupti
 			return fmt.Errorf("the stage did not begin: %w", err)
 		}
 	}
-	span := s.spans[st.name]
+	span := s.maxDelays[st.name]
 	if span > 0 {
 		select {
 		case <-s.clk.After(time.Duration(s.random.Int64N(int64(span)))):
@@ -128,24 +128,24 @@ func (s *session) interruptRunning(ctx context.Context, st *stage, i *interrupti
 		over <- err
 		if err == nil {
 			// The fault came too late: the operation had already finished. Inject the next fault sooner.
-			s.spans[st.name] = min(span, s.recorder.now()-began) / 2
+			s.maxDelays[st.name] = min(span, s.recorder.now()-began) / 2
 			return nil
 		}
 	default:
 	}
 	// The fault came while the operation was running. Let the next fault come later, to test the operation's later
 	// steps.
-	s.spans[st.name] = min(max(2*span, firstSpan), longestSpan)
-	s.reached[spot{st.name, i.name}]++
+	s.maxDelays[st.name] = min(max(2*span, minDelayLimit), maxDelayLimit)
+	s.interruptionCounts[interruptionCase{st.name, i.name}]++
 	return nil
 }
 
-// rarest returns the fault that has interrupted the named operation least often. It breaks ties at random.
-func (s *session) rarest(name string) *interruption {
+// leastUsedInterruption returns the fault that has interrupted the named operation least often. It breaks ties at random.
+func (s *session) leastUsedInterruption(name string) *interruption {
 	var best *interruption
 	for _, n := range s.random.Perm(len(interruptions)) {
 		i := &interruptions[n]
-		if best == nil || s.reached[spot{name, i.name}] < s.reached[spot{name, best.name}] {
+		if best == nil || s.interruptionCounts[interruptionCase{name, i.name}] < s.interruptionCounts[interruptionCase{name, best.name}] {
 			best = i
 		}
 	}
@@ -159,16 +159,16 @@ func (s *session) stages() []string {
 	})
 }
 
-// unreached describes the cases that have not been tested yet, such as "kill -9 in a restore".
-func (s *session) unreached() []string {
+// untestedCases describes the cases that have not been tested yet, such as "kill -9 in a restore".
+func (s *session) untestedCases() []string {
 	var all []string
-	if s.fault.outages && s.behind == 0 && s.target == server.Pebbledash && !*shortFlag {
+	if s.fault.outages && s.staleMembers == 0 && s.target == server.Pebbledash && !*shortFlag {
 		all = append(all, "a restart of a member whose disk lacks a membership change")
 	}
 	for _, name := range s.stages() {
 		hits, none := 0, []string(nil)
 		for _, i := range interruptions {
-			n := s.reached[spot{name, i.name}]
+			n := s.interruptionCounts[interruptionCase{name, i.name}]
 			if hits += n; n == 0 {
 				none = append(none, fmt.Sprintf("%s in a %s", i.name, name))
 			}
@@ -197,7 +197,7 @@ func (s *session) forceSnapshot(ctx context.Context, m *member, n int) (back fun
 	case 1:
 		err, back = s.stall(m), func(context.Context) error { return s.resume(m) }
 	default:
-		err, back = s.kill(m), func(ctx context.Context) error { return s.ensure(ctx, m) }
+		err, back = s.kill(m), func(ctx context.Context) error { return s.ensureRunning(ctx, m) }
 	}
 	if err != nil {
 		return nil, err
@@ -205,11 +205,11 @@ func (s *session) forceSnapshot(ctx context.Context, m *member, n int) (back fun
 	waiting, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer s.startWriteBurst(waiting, s.others(m)).Wait()
 	defer cancel()
-	if err := s.repeat(waiting, lacks); err != nil {
+	if err := s.retryWithoutTimeout(waiting, lacks); err != nil {
 		return nil, errors.Join(err, back(ctx))
 	}
 	// Discard the messages that are buffered for the member. They would let it catch up without a snapshot.
-	return back, s.sever(m.node)
+	return back, s.resetConnections(m.node)
 }
 
 // stall pauses a member, and makes sure that no message from another member reaches it.
@@ -219,7 +219,7 @@ func (s *session) stall(m *member) error {
 	}
 	// Break the open connections, which would buffer messages until m resumes. New connections cannot be made while
 	// m is paused.
-	return s.sever(m.node)
+	return s.resetConnections(m.node)
 }
 
 // inflightEntries is the number of log entries that a member may still receive while it is being cut off, paused or
@@ -235,11 +235,11 @@ func (s *session) truncationCheck(ctx context.Context, m *member) (func(context.
 		// entries that m already has.
 		had := map[*member]int{}
 		for _, o := range s.others(m) {
-			had[o] = o.witness.count(func() int { return o.witness.truncated })
+			had[o] = o.logScanner.count(func() int { return o.logScanner.truncated })
 		}
 		return func(context.Context) error {
 			for o, n := range had {
-				if o.witness.count(func() int { return o.witness.truncated }) < n+2 {
+				if o.logScanner.count(func() int { return o.logScanner.truncated }) < n+2 {
 					return fmt.Errorf("%s has not truncated its log", o.name)
 				}
 			}
@@ -266,22 +266,22 @@ func (s *session) truncationCheck(ctx context.Context, m *member) (func(context.
 	}, nil
 }
 
-// calmRestores is the number of uninterrupted restores before each interrupted restore.
-const calmRestores = 4
+// uninterruptedRestores is the number of uninterrupted restores before each interrupted restore.
+const uninterruptedRestores = 4
 
-// inRestore repeatedly makes a follower catch up from a snapshot.
-func inRestore(ctx context.Context, s *session, n int) error {
+// interruptRestore repeatedly makes a follower catch up from a snapshot.
+func interruptRestore(ctx context.Context, s *session, n int) error {
 	m, err := s.follower(ctx, n)
 	if err != nil {
 		return err
 	}
-	for i := range calmRestores {
+	for i := range uninterruptedRestores {
 		back, err := s.forceSnapshot(ctx, m, i)
 		if err != nil {
 			return err
 		}
 		doing, cancel := context.WithTimeout(ctx, waitTimeout)
-		err = s.restoring("restore", m, back).do(doing)
+		err = s.restoreStage("restore", m, back).do(doing)
 		cancel()
 		if err != nil {
 			return fmt.Errorf("restore of %s: %w", m.name, err)
@@ -291,18 +291,18 @@ func inRestore(ctx context.Context, s *session, n int) error {
 	if err != nil {
 		return err
 	}
-	return s.disturb(ctx, s.restoring("restore", m, back))
+	return s.runInterrupted(ctx, s.restoreStage("restore", m, back))
 }
 
-// restoring returns an operation that reconnects or restarts the lagging member m, and waits until m has caught up from
+// restoreStage returns an operation that reconnects or restarts the lagging member m, and waits until m has caught up from
 // a snapshot.
-func (s *session) restoring(name string, m *member, back func(context.Context) error) *stage {
-	w := m.witness
-	began, restored := w.count(func() int { return w.began }), w.count(func() int { return w.restored })
+func (s *session) restoreStage(name string, m *member, back func(context.Context) error) *stage {
+	w := m.logScanner
+	began, restored := w.count(func() int { return w.restoresBegun }), w.count(func() int { return w.restored })
 	return &stage{
 		name: name, member: m,
 		do: func(ctx context.Context) error {
-			if err := errors.Join(back(ctx), s.ensure(ctx, m)); err != nil {
+			if err := errors.Join(back(ctx), s.ensureRunning(ctx, m)); err != nil {
 				return err
 			}
 			ctx, cancel := s.whileUp(ctx, m)
@@ -311,10 +311,10 @@ func (s *session) restoring(name string, m *member, back func(context.Context) e
 			if err := w.await(ctx, func() bool { return w.restored > restored }); err != nil {
 				return err
 			}
-			return s.repeat(ctx, func(ctx context.Context) error { return s.caughtUp(ctx, m) })
+			return s.retryWithoutTimeout(ctx, func(ctx context.Context) error { return s.checkCaughtUp(ctx, m) })
 		},
 		awaitBegin: func(ctx context.Context) error {
-			return w.await(ctx, func() bool { return w.began > began })
+			return w.await(ctx, func() bool { return w.restoresBegun > began })
 		},
 	}
 }
@@ -330,7 +330,7 @@ func (s *session) startBurst(ctx context.Context, members []*member, newRequest 
 		c := &client{name: fmt.Sprintf("close client %d of %s", i+1, m.name), recorder: s.recorder, library: m.lib}
 		clients.Go(func() {
 			for n := i; ctx.Err() == nil; n++ {
-				key := numbered(prefixes[n%len(prefixes)], n/len(prefixes)%sharedKeys)
+				key := numberedKey(prefixes[n%len(prefixes)], n/len(prefixes)%sharedKeys)
 				if o := c.do(ctx, newRequest(key)); o.outcome != answered {
 					_ = s.wait(ctx, failurePause) // The loop checks ctx.
 				}
@@ -354,9 +354,9 @@ func (s *session) startWriteBurst(ctx context.Context, members []*member) *sync.
 	})
 }
 
-// caughtUp returns an error as long as m is still restoring a raft snapshot.
-func (s *session) caughtUp(ctx context.Context, m *member) error {
-	pending := m.witness.pending()
+// checkCaughtUp returns an error as long as m is still restoring a raft snapshot.
+func (s *session) checkCaughtUp(ctx context.Context, m *member) error {
+	pending := m.logScanner.pending()
 	if len(pending) == 0 {
 		return nil
 	}
@@ -372,32 +372,32 @@ func (s *session) caughtUp(ctx context.Context, m *member) error {
 	return nil
 }
 
-// inStart injects two faults: the first during a member's start, and the second during a graceful stop.
-func inStart(ctx context.Context, s *session, n int) error {
-	m, err := s.someone(ctx, n)
+// interruptStartAndStop injects two faults: the first during a member's start, and the second during a graceful stop.
+func interruptStartAndStop(ctx context.Context, s *session, n int) error {
+	m, err := s.leaderOrFollower(ctx, n)
 	if err != nil {
 		return err
 	}
 	if err := s.kill(m); err != nil {
 		return err
 	}
-	if err := s.disturb(ctx, &stage{
-		name: "start", member: m, do: func(ctx context.Context) error { return s.ensure(ctx, m) },
+	if err := s.runInterrupted(ctx, &stage{
+		name: "start", member: m, do: func(ctx context.Context) error { return s.ensureRunning(ctx, m) },
 	}); err != nil {
 		return err
 	}
-	if err := s.ensureAll(ctx); err != nil {
+	if err := s.ensureAllRunning(ctx); err != nil {
 		return err
 	}
-	if m, err = s.someone(ctx, n+1); err != nil {
+	if m, err = s.leaderOrFollower(ctx, n+1); err != nil {
 		return err
 	}
-	if err := s.disturb(ctx, &stage{
+	if err := s.runInterrupted(ctx, &stage{
 		name: "stop", member: m, do: func(context.Context) error { return s.stop(m) },
 	}); err != nil {
 		return err
 	}
-	return s.ensure(ctx, m)
+	return s.ensureRunning(ctx, m)
 }
 
 // stop stops a member with SIGTERM. It returns an error if the member was killed instead.
@@ -416,10 +416,10 @@ func (s *session) stop(m *member) error {
 	return nil
 }
 
-// inChange replaces a member, and interrupts each step of the replacement. The steps are: update the old
+// interruptMemberChange replaces a member, and interrupts each step of the replacement. The steps are: update the old
 // member's peer URL, remove the old member, add a learner, start the learner, and promote it.
-func inChange(ctx context.Context, s *session, n int) error {
-	old, err := s.someone(ctx, n+1)
+func interruptMemberChange(ctx context.Context, s *session, n int) error {
+	old, err := s.leaderOrFollower(ctx, n+1)
 	if err != nil {
 		return err
 	}
@@ -431,7 +431,7 @@ func inChange(ctx context.Context, s *session, n int) error {
 	// Send each attempt to a different member, because an injected fault can take a member down.
 	others, attempt := s.others(old), 0
 	change := func(name, doneSuffix string, do func(context.Context, pb.ClusterClient) error) error {
-		return s.disturb(ctx, &stage{name: name, member: others[n%len(others)], do: func(ctx context.Context) error {
+		return s.runInterrupted(ctx, &stage{name: name, member: others[n%len(others)], do: func(ctx context.Context) error {
 			ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 			defer cancel()
 			attempt++
@@ -468,10 +468,10 @@ func inChange(ctx context.Context, s *session, n int) error {
 	if err != nil {
 		return err
 	}
-	if err := s.settle(old, initial, "existing"); err != nil {
+	if err := s.configure(old, initial, "existing"); err != nil {
 		return err
 	}
-	if err := s.disturb(ctx, s.restoring("first restore", old, func(ctx context.Context) error { return s.ensure(ctx, old) })); err != nil {
+	if err := s.runInterrupted(ctx, s.restoreStage("first restore", old, func(ctx context.Context) error { return s.ensureRunning(ctx, old) })); err != nil {
 		return err
 	}
 	return change("promotion", notLearner, func(ctx context.Context, c pb.ClusterClient) error {
@@ -480,9 +480,9 @@ func inChange(ctx context.Context, s *session, n int) error {
 	})
 }
 
-// inCopy interrupts a compaction, a snapshot and a backup.
-func inCopy(ctx context.Context, s *session, n int) error {
-	m, err := s.someone(ctx, n)
+// interruptMaintenance interrupts a compaction, a snapshot and a backup.
+func interruptMaintenance(ctx context.Context, s *session, n int) error {
+	m, err := s.leaderOrFollower(ctx, n)
 	if err != nil {
 		return err
 	}
@@ -490,7 +490,7 @@ func inCopy(ctx context.Context, s *session, n int) error {
 	if err != nil {
 		return err
 	}
-	s.recorder.compacting.Store(at)
+	s.recorder.requestedCompactRev.Store(at)
 	stages := []*stage{
 		{name: "compaction", member: m, do: func(ctx context.Context) error { return s.compact(ctx, m, at) }},
 		{name: "snapshot", member: m, do: func(ctx context.Context) error { return s.snapshot(ctx, m) }},
@@ -499,7 +499,7 @@ func inCopy(ctx context.Context, s *session, n int) error {
 		stages = append(stages, &stage{name: "backup", member: m, do: func(ctx context.Context) error { return s.backup(ctx, m) }})
 	}
 	for _, st := range stages {
-		if err := errors.Join(s.disturb(ctx, st), s.ensureAll(ctx)); err != nil {
+		if err := errors.Join(s.runInterrupted(ctx, st), s.ensureAllRunning(ctx)); err != nil {
 			return err
 		}
 	}
@@ -575,10 +575,10 @@ const compactionMargin = 400
 func (s *session) compactableRevision(ctx context.Context) (int64, error) {
 	for {
 		at := s.watchedRevision() - compactionMargin
-		if at > s.recorder.compacting.Load() {
+		if at > s.recorder.requestedCompactRev.Load() {
 			return at, nil
 		}
-		if err := s.await(ctx, s.recorder.after(100)); err != nil {
+		if err := s.await(ctx, s.recorder.afterAnswers(100)); err != nil {
 			return 0, err
 		}
 	}
@@ -591,7 +591,7 @@ func (s *session) watchedRevision() int64 {
 	at := int64(math.MaxInt64)
 	for _, l := range s.logs {
 		if l.sessionLong {
-			at = min(at, l.at()-1)
+			at = min(at, l.resumeRev()-1)
 		}
 	}
 	return at

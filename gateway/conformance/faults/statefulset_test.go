@@ -34,18 +34,18 @@ type statefulSet struct {
 	t        *testing.T
 	manifest appsv1.StatefulSet
 	pods     []*pod
-	// haste is the factor by which the test is sped up. It shortens the probe periods and the members' downtimes.
-	haste time.Duration
+	// speedup is the factor by which the test is sped up. It shortens the probe periods and the members' downtimes.
+	speedup time.Duration
 	// authorities maps the name of each secret volume to the CA that signs its certificates.
 	authorities map[string]*certs.Authority
 	clientTLS   *tls.Config
-	// unalive counts failed startup and liveness probes. restarts counts container restarts.
-	unalive, restarts atomic.Int64
+	// probeFailures counts failed startup and liveness probes. restarts counts container restarts.
+	probeFailures, restarts atomic.Int64
 }
 
 func newStatefulSet(t *testing.T, program *server.Binary, size int) *statefulSet {
 	t.Helper()
-	s := &statefulSet{t: t, haste: 1, authorities: map[string]*certs.Authority{}, cluster: &cluster{
+	s := &statefulSet{t: t, speedup: 1, authorities: map[string]*certs.Authority{}, cluster: &cluster{
 		network: newNetwork(t, size), clk: clock.Real{}, program: program.Path, folder: t.TempDir(), logs: t.ArtifactDir(),
 	}}
 	t.Cleanup(func() { require.NoError(t, s.close()) })
@@ -60,7 +60,7 @@ func newStatefulSet(t *testing.T, program *server.Binary, size int) *statefulSet
 	require.Equal(t, appsv1.RollingUpdateStatefulSetStrategyType, s.manifest.Spec.UpdateStrategy.Type)
 	require.Equal(t, &appsv1.RollingUpdateStatefulSetStrategy{Partition: new(int32(0))}, s.manifest.Spec.UpdateStrategy.RollingUpdate)
 	if size > int(*s.manifest.Spec.Replicas) {
-		s.haste = 5
+		s.speedup = 5
 	}
 	for i := range size {
 		m := &member{node: i + 1, name: fmt.Sprintf("%s-%d", s.manifest.Name, i)}
@@ -130,7 +130,7 @@ func (s *statefulSet) await(do func(context.Context) error) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 5*waitTimeout)
 	defer cancel()
 	if err := s.retry(ctx, do); err != nil {
-		s.t.Fatalf("%v\n%s", err, s.tails())
+		s.t.Fatalf("%v\n%s", err, s.logTails())
 	}
 }
 

@@ -12,12 +12,12 @@ import (
 )
 
 const (
-	// askInterval is how often watchers request progress.
-	askInterval = 150 * time.Millisecond
+	// progressRequestInterval is how often watchers request progress.
+	progressRequestInterval = 150 * time.Millisecond
 	// reopenPause is how long a watcher waits before it opens a stream again.
 	reopenPause = 30 * time.Millisecond
-	// roamInterval is how often the test starts a new short-lived watch.
-	roamInterval = 400 * time.Millisecond
+	// shortWatchInterval is how often the test starts a new short-lived watch.
+	shortWatchInterval = 400 * time.Millisecond
 )
 
 // stream runs watches on a raw gRPC stream. Whenever the gRPC stream breaks, it opens a new one.
@@ -30,14 +30,14 @@ type stream struct {
 	requestsProgress bool
 	// requireLeader asks the member to end the stream if there is no leader. kube-apiserver asks for the same.
 	requireLeader bool
-	// life is the time after which the client breaks the stream; 0 means never.
-	life time.Duration
+	// lifetime is the time after which the client breaks the stream; 0 means never.
+	lifetime time.Duration
 }
 
 // run watches until ctx ends.
 func (s *stream) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		s.once(ctx)
+		s.watchOnce(ctx)
 		select {
 		case <-s.recorder.clk.After(reopenPause):
 		case <-ctx.Done():
@@ -45,12 +45,12 @@ func (s *stream) run(ctx context.Context) {
 	}
 }
 
-// once watches until the stream breaks.
-func (s *stream) once(ctx context.Context) {
+// watchOnce watches until the stream breaks.
+func (s *stream) watchOnce(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if s.life > 0 {
-		ctx, cancel = context.WithTimeout(ctx, s.life)
+	if s.lifetime > 0 {
+		ctx, cancel = context.WithTimeout(ctx, s.lifetime)
 		defer cancel()
 	}
 	if s.requireLeader {
@@ -71,7 +71,7 @@ func (s *stream) once(ctx context.Context) {
 	created := make([]bool, len(s.logs))
 	for {
 		r, err := w.Recv()
-		if err != nil || !s.take(r, created) {
+		if err != nil || !s.handleResponse(r, created) {
 			return
 		}
 	}
@@ -80,21 +80,21 @@ func (s *stream) once(ctx context.Context) {
 // checkCompacted checks that the server was right to cancel a watch as compacted. The cancellation is right
 // only if at least one watch in logs needed a revision that may have been compacted.
 func checkCompacted(v *verdict, r *recorder, logs []*watchLog, compacted int64) {
-	asked := r.compacting.Load()
+	asked := r.requestedCompactRev.Load()
 	for _, l := range logs {
-		if !l.sessionLong && l.at() <= asked {
+		if !l.sessionLong && l.resumeRev() <= asked {
 			return
 		}
 	}
 	v.Violation("%s was cancelled as compacted at %d, but it was at %d, and the highest requested compaction is %d",
-		logs[0].name, compacted, logs[0].at(), asked)
+		logs[0].name, compacted, logs[0].resumeRev(), asked)
 }
 
 // askForProgress sends progress requests until ctx is done. No other goroutine may send on w meanwhile.
 func (s *stream) askForProgress(ctx context.Context, w pb.Watch_WatchClient) {
 	for {
 		select {
-		case <-s.recorder.clk.After(askInterval):
+		case <-s.recorder.clk.After(progressRequestInterval):
 		case <-ctx.Done():
 			return
 		}
@@ -104,8 +104,8 @@ func (s *stream) askForProgress(ctx context.Context, w pb.Watch_WatchClient) {
 	}
 }
 
-// take records a response, and reports whether the stream continues.
-func (s *stream) take(r *pb.WatchResponse, isCreated []bool) bool {
+// handleResponse records a response, and reports whether the stream continues.
+func (s *stream) handleResponse(r *pb.WatchResponse, isCreated []bool) bool {
 	now := s.recorder.now()
 	if r.Canceled {
 		if r.CompactRevision != 0 {
@@ -117,7 +117,7 @@ func (s *stream) take(r *pb.WatchResponse, isCreated []bool) bool {
 		// This progress notification is for all watches of the stream.
 		for i, l := range s.logs {
 			if isCreated[i] {
-				l.take(deliveryOf(now, r.Header.Revision, false, nil))
+				l.record(deliveryOf(now, r.Header.Revision, false, nil))
 			}
 		}
 		return true
@@ -129,10 +129,10 @@ func (s *stream) take(r *pb.WatchResponse, isCreated []bool) bool {
 	}
 	if r.Created {
 		isCreated[i] = true
-		s.logs[i].take(delivery{at: now, kind: created, rev: r.Header.Revision})
+		s.logs[i].record(delivery{at: now, kind: created, rev: r.Header.Revision})
 		return true
 	}
-	s.logs[i].take(deliveryOf(now, r.Header.Revision, r.Fragment, r.Events))
+	s.logs[i].record(deliveryOf(now, r.Header.Revision, r.Fragment, r.Events))
 	return true
 }
 
@@ -159,7 +159,7 @@ func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv
 			case w.Err() != nil || w.Canceled:
 			case len(w.Events) == 0 && !w.IsProgressNotify():
 			default:
-				l.take(deliveryOf(r.now(), w.Header.Revision, false, w.Events))
+				l.record(deliveryOf(r.now(), w.Header.Revision, false, w.Events))
 			}
 		}
 		cancel()
@@ -170,9 +170,9 @@ func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv
 	}
 }
 
-// roamer repeatedly starts short watches, at old revisions or at the current one. Each watch runs until it has caught
+// shortWatcher repeatedly starts short watches, at old revisions or at the current one. Each watch runs until it has caught
 // up with the revision that was current at its start.
-type roamer struct {
+type shortWatcher struct {
 	*verdict
 	name     string
 	recorder *recorder
@@ -182,17 +182,17 @@ type roamer struct {
 	add      func(*watchLog)
 }
 
-func (r *roamer) run(ctx context.Context) {
+func (r *shortWatcher) run(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
-		r.once(ctx, n)
+		r.watchOnce(ctx, n)
 		select {
-		case <-r.recorder.clk.After(roamInterval):
+		case <-r.recorder.clk.After(shortWatchInterval):
 		case <-ctx.Done():
 		}
 	}
 }
 
-func (r *roamer) once(ctx context.Context, n int) {
+func (r *shortWatcher) watchOnce(ctx context.Context, n int) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	newest := r.newest()
@@ -200,7 +200,7 @@ func (r *roamer) once(ctx context.Context, n int) {
 	if r.random.IntN(12) == 0 {
 		age = newest - 1
 	}
-	start := max(newest-r.random.Int64N(max(1, age)), r.recorder.compacting.Load()+1)
+	start := max(newest-r.random.Int64N(max(1, age)), r.recorder.requestedCompactRev.Load()+1)
 	name := fmt.Sprintf("%s's watch %d from %d", r.name, n, start)
 	if r.random.IntN(4) == 0 {
 		start, name = 0, fmt.Sprintf("%s's watch %d from now", r.name, n)
@@ -217,7 +217,7 @@ func (r *roamer) once(ctx context.Context, n int) {
 	go func() {
 		defer close(done)
 		s := &stream{verdict: r.verdict, recorder: r.recorder, conn: r.conn, logs: []*watchLog{l}, requestsProgress: true}
-		s.once(watching)
+		s.watchOnce(watching)
 	}()
 	// Ignore the error: the member may be cut off or stopped.
 	_ = l.wait(ctx, newest)

@@ -19,41 +19,41 @@ import (
 type watchJudge struct {
 	*verdict
 	*watchLog
-	truth *truth
-	model *model
+	finalHistory *finalHistory
+	model        *model
 
-	next   int64    // the first revision that has not been delivered
-	parts  []told   // the events received so far in a fragmented response
-	prevs  []stored // the PrevKv of each of these events
-	right  int      // number of correct events
-	stream int64    // the greatest revision delivered since the stream was opened
-	begun  bool     // set once the field "next" has its initial value
+	next          int64         // the first revision that has not been delivered
+	parts         []eventHandle // the events received so far in a fragmented response
+	prevs         []itemHandle  // the PrevKv of each of these events
+	correctEvents int           // number of correct events
+	streamRev     int64         // the greatest revision delivered since the stream was opened
+	begun         bool          // set once the field "next" has its initial value
 }
 
 // checkWatch checks the responses to a watch, and returns the number of correct events. If the watch lasted
 // for the whole session, it must have received all its events up to finalRev.
-func checkWatch(v *verdict, w *watchLog, t *truth, m *model, finalRev int64) int {
-	j := &watchJudge{verdict: v, watchLog: w, truth: t, model: m}
+func checkWatch(v *verdict, w *watchLog, t *finalHistory, m *model, finalRev int64) int {
+	j := &watchJudge{verdict: v, watchLog: w, finalHistory: t, model: m}
 	for _, d := range w.deliveries {
-		if !j.delivery(d) {
-			return j.right
+		if !j.checkDelivery(d) {
+			return j.correctEvents
 		}
 	}
 	if left := t.eventsIn(w.key, w.end, j.next, finalRev); w.sessionLong && len(left) > 0 {
 		j.Violation("%s only reached revision %d, and missed %d events from %v on", w.name, j.next-1, len(left), left[0].Value())
 	}
-	return j.right
+	return j.correctEvents
 }
 
-// delivery reports whether the watcher's next response is correct. Checking stops at the first wrong response.
-func (j *watchJudge) delivery(d delivery) bool {
-	if d.rev > j.truth.last() && d.kind != opened {
-		j.Violation("%s received revision %d at %v; the history ends at %d", j.name, d.rev, d.at, j.truth.last())
+// checkDelivery reports whether the watcher's next response is correct. Checking stops at the first wrong response.
+func (j *watchJudge) checkDelivery(d delivery) bool {
+	if d.rev > j.finalHistory.last() && d.kind != opened {
+		j.Violation("%s received revision %d at %v; the history ends at %d", j.name, d.rev, d.at, j.finalHistory.last())
 		return false
 	}
 	switch d.kind {
 	case opened:
-		j.parts, j.prevs, j.stream = nil, nil, 0
+		j.parts, j.prevs, j.streamRev = nil, nil, 0
 		if j.begun = d.rev != 0; j.begun {
 			j.next = d.rev
 		}
@@ -64,35 +64,35 @@ func (j *watchJudge) delivery(d delivery) bool {
 		}
 		return true
 	case progress:
-		return j.progressed(d)
+		return j.checkProgress(d)
 	default:
-		return j.happened(d)
+		return j.checkEvents(d)
 	}
 }
 
-func (j *watchJudge) progressed(d delivery) bool {
-	if d.rev < j.stream && !j.library {
-		j.Violation("%s received progress to %d at %v, after %d", j.name, d.rev, d.at, j.stream)
+func (j *watchJudge) checkProgress(d delivery) bool {
+	if d.rev < j.streamRev && !j.usesClientv3 {
+		j.Violation("%s received progress to %d at %v, after %d", j.name, d.rev, d.at, j.streamRev)
 		return false
 	}
 	if len(j.parts) > 0 {
 		j.Violation("%s received progress to %d at %v amid the fragments of %v", j.name, d.rev, d.at, j.parts[0].Value())
 		return false
 	}
-	if left := j.truth.eventsIn(j.key, j.end, j.next, d.rev); len(left) > 0 {
+	if left := j.finalHistory.eventsIn(j.key, j.end, j.next, d.rev); len(left) > 0 {
 		j.Violation("%s received progress to %d at %v, ahead of %d events from %v on", j.name, d.rev, d.at, len(left), left[0].Value())
 		return false
 	}
-	j.stream = max(j.stream, d.rev)
+	j.streamRev = max(j.streamRev, d.rev)
 	j.next = max(j.next, d.rev+1)
 	return true
 }
 
-func (j *watchJudge) happened(d delivery) bool {
+func (j *watchJudge) checkEvents(d delivery) bool {
 	j.parts = append(j.parts, d.events...)
 	prev := d.prev
 	if prev == nil {
-		prev = make([]stored, len(d.events))
+		prev = make([]itemHandle, len(d.events))
 	}
 	j.prevs = append(j.prevs, prev...)
 	if d.fragment {
@@ -106,7 +106,7 @@ func (j *watchJudge) happened(d delivery) bool {
 	j.parts, j.prevs = nil, nil
 	from, to := got[0].Value().Mod, got[len(got)-1].Value().Mod
 	switch {
-	case !slices.IsSortedFunc(got, func(a, b told) int { return int(a.Value().Mod - b.Value().Mod) }):
+	case !slices.IsSortedFunc(got, func(a, b eventHandle) int { return int(a.Value().Mod - b.Value().Mod) }):
 		j.Violation("%s received events out of order at %v: revisions %d to %d", j.name, d.at, from, to)
 		return false
 	case from < j.next:
@@ -116,8 +116,8 @@ func (j *watchJudge) happened(d delivery) bool {
 		j.Violation("%s received revision %d at %v in a response of revision %d", j.name, to, d.at, d.rev)
 		return false
 	}
-	if want := j.truth.eventsIn(j.key, j.end, j.next, to); !slices.Equal(want, got) {
-		j.Violation("%s received revisions %d to %d at %v: %s", j.name, j.next, to, d.at, keystate.Difference(want, got, showTold))
+	if want := j.finalHistory.eventsIn(j.key, j.end, j.next, to); !slices.Equal(want, got) {
+		j.Violation("%s received revisions %d to %d at %v: %s", j.name, j.next, to, d.at, keystate.Difference(want, got, formatEvent))
 		return false
 	}
 	for i, e := range got {
@@ -125,22 +125,22 @@ func (j *watchJudge) happened(d delivery) bool {
 			return false
 		}
 	}
-	j.right += len(got)
-	j.stream, j.next = max(j.stream, to), to+1
+	j.correctEvents += len(got)
+	j.streamRev, j.next = max(j.streamRev, to), to+1
 	return true
 }
 
 // checkPrevKV reports whether got is the correct previous state (PrevKv) for the event e.
-func (j *watchJudge) checkPrevKV(e event, got stored) bool {
-	var want stored
+func (j *watchJudge) checkPrevKV(e event, got itemHandle) bool {
+	var want itemHandle
 	if j.prev {
 		want, _ = j.model.At(e.Key, e.Mod-1)
 	}
 	if got == want {
 		return true
 	}
-	show := func(s stored) string {
-		if s == (stored{}) {
+	show := func(s itemHandle) string {
+		if s == (itemHandle{}) {
 			return "nothing"
 		}
 		return s.Value().String()

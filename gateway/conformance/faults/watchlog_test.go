@@ -27,8 +27,8 @@ type delivery struct {
 	kind     kind
 	rev      int64 // the revision in the header
 	fragment bool  // more fragments of this response follow
-	events   []told
-	prev     []stored // the PrevKv of each event; nil if no event has a PrevKv
+	events   []eventHandle
+	prev     []itemHandle // the PrevKv of each event; nil if no event has a PrevKv
 }
 
 // watchLog records a watcher's requests and deliveries.
@@ -38,8 +38,8 @@ type watchLog struct {
 	prev     bool
 	fragment bool
 	progress bool
-	// library is set if the watch uses client/v3, which resumes a broken stream itself.
-	library bool
+	// usesClientv3 is set if the watch uses client/v3, which resumes a broken stream itself.
+	usesClientv3 bool
 	// sessionLong is set if the watch lasts for the whole session. Such a watch must receive the last write.
 	sessionLong bool
 
@@ -53,8 +53,8 @@ func newWatchLog(name, key, end string, start int64) *watchLog {
 	return &watchLog{name: name, key: key, end: end, next: start, advanced: make(chan struct{}, 1)}
 }
 
-// at returns the revision at which the watcher must resume.
-func (w *watchLog) at() int64 {
+// resumeRev returns the revision at which the watcher must resume.
+func (w *watchLog) resumeRev() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.next
@@ -68,9 +68,9 @@ func (w *watchLog) open(at time.Duration) int64 {
 	return w.next
 }
 
-// take records a response without checking it. It also tracks the revision at which to resume the watch, as a
+// record records a response without checking it. It also tracks the revision at which to resume the watch, as a
 // client would.
-func (w *watchLog) take(d delivery) {
+func (w *watchLog) record(d delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.deliveries = append(w.deliveries, d)
@@ -93,12 +93,12 @@ func deliveryOf(at time.Duration, header int64, fragment bool, all []*mvccpb.Eve
 		d.kind = progress
 	}
 	for i, e := range all {
-		d.events = append(d.events, toldOf(e))
+		d.events = append(d.events, internEvent(e))
 		if e.PrevKv != nil {
 			if d.prev == nil {
-				d.prev = make([]stored, len(all))
+				d.prev = make([]itemHandle, len(all))
 			}
-			d.prev[i] = storedOf(e.PrevKv)
+			d.prev[i] = internItem(e.PrevKv)
 		}
 	}
 	return d
@@ -106,11 +106,11 @@ func deliveryOf(at time.Duration, header int64, fragment bool, all []*mvccpb.Eve
 
 // wait waits until a watcher has received everything up to a revision.
 func (w *watchLog) wait(ctx context.Context, rev int64) error {
-	for w.at() <= rev {
+	for w.resumeRev() <= rev {
 		select {
 		case <-w.advanced:
 		case <-ctx.Done():
-			return fmt.Errorf("%s is still waiting for revision %d, and must reach %d: %w", w.name, w.at(), rev, ctx.Err())
+			return fmt.Errorf("%s is still waiting for revision %d, and must reach %d: %w", w.name, w.resumeRev(), rev, ctx.Err())
 		}
 	}
 	return nil
@@ -140,12 +140,12 @@ func (w *watchLog) sightings() []sighting {
 	return all
 }
 
-// truth returns the events that the watcher has received up to revision upTo. The test uses them for compacted
+// historyUpTo returns the events that the watcher has received up to revision upTo. The test uses them for compacted
 // revisions, which it can no longer read from the store.
 //
 // REQUIRES: w watches all keys, without fragments, and has received a revision after upTo.
-func (w *watchLog) truth(upTo int64) *truth {
-	t := newTruth()
+func (w *watchLog) historyUpTo(upTo int64) *finalHistory {
+	t := newFinalHistory()
 	for _, d := range w.deliveries {
 		for all := d.events; len(all) > 0; {
 			rev := all[0].Value().Mod

@@ -23,8 +23,8 @@ import (
 )
 
 var (
-	weeklyFlag = flag.String("weekly", "", "clusters for TestWeekly, as MEMBERSxMEGABYTES,...")
-	choresFlag = flag.String("chores", "", "a regular expression for the chores of TestWeekly")
+	weeklyFlag = flag.String("weekly", "", "clusters for TestRoutineMaintenance, as MEMBERSxMEGABYTES,...")
+	choresFlag = flag.String("chores", "", "a regular expression for the chores of TestRoutineMaintenance")
 )
 
 const (
@@ -39,13 +39,13 @@ const (
 // resources lists Kubernetes resources that are stored in different raft groups.
 var resources = []string{"pods", "leases", "events", "configmaps"}
 
-// TestWeekly is the benchmark behind "make bench-weekly". It fails only if an operation in the chores table
+// TestRoutineMaintenance is the benchmark behind "make bench-weekly". It fails only if an operation in the chores table
 // cannot be completed.
-func TestWeekly(t *testing.T) {
+func TestRoutineMaintenance(t *testing.T) {
 	if *weeklyFlag == "" {
 		t.Skip("only with -weekly")
 	}
-	needs(t)
+	skipUnlessNamespaces(t)
 	if !canThrottle() {
 		t.Skip("needs " + throttleFile)
 	}
@@ -58,12 +58,12 @@ func TestWeekly(t *testing.T) {
 		var size, megabytes int
 		_, err := fmt.Sscanf(shape, "%dx%d", &size, &megabytes)
 		require.NoError(t, err, shape)
-		lines := make([]string, len(chores))
+		lines := make([]string, len(maintenanceTasks))
 		for _, program := range programs(t) {
 			t.Run(shape+"/"+string(program.Target), func(t *testing.T) {
 				s := newStatefulSet(t, program, size)
 				s.fill(megabytes)
-				for i, c := range chores {
+				for i, c := range maintenanceTasks {
 					if wanted.MatchString(c.name) {
 						t.Log(s.clk.Now().Format(time.TimeOnly), c.name)
 						lines[i] += fmt.Sprintf("%s\t%s\t%s\t%s\n", shape, c.name, program.Target, s.measure(c.do))
@@ -94,7 +94,7 @@ func (s *statefulSet) fill(megabytes int) {
 	puts.SetLimit(32)
 	for i := range megabytes * 1e6 / fillBytes {
 		puts.Go(func() error {
-			return s.repeat(ctx, func(ctx context.Context) error {
+			return s.retryWithoutTimeout(ctx, func(ctx context.Context) error {
 				_, err := leader.lib.Put(ctx, resourceKey("fill", i), randomValue(fillBytes))
 				return err
 			})
@@ -118,7 +118,7 @@ func (s *statefulSet) awaitServed() {
 // measure runs a maintenance task while one client writes and another reads. It returns the measurements as
 // tab-separated columns.
 func (s *statefulSet) measure(chore func(*statefulSet)) string {
-	s.unalive.Store(0)
+	s.probeFailures.Store(0)
 	s.restarts.Store(0)
 	var clients sync.WaitGroup
 	defer clients.Wait()
@@ -141,7 +141,7 @@ func (s *statefulSet) measure(chore func(*statefulSet)) string {
 	<-s.clk.After(time.Second)
 	stop()
 	clients.Wait()
-	return fmt.Sprintf("%.0f\t%s\t%s\t%d\t%d", took.Seconds(), writes.figures("writes"), reads.figures("reads"), s.unalive.Load(), s.restarts.Load())
+	return fmt.Sprintf("%.0f\t%s\t%s\t%d\t%d", took.Seconds(), writes.summarize("writes"), reads.summarize("reads"), s.probeFailures.Load(), s.restarts.Load())
 }
 
 // caller is a client that knows all endpoints, as kube-apiserver does.
@@ -152,12 +152,12 @@ type caller struct {
 	mu sync.Mutex // guards the fields below
 	// failures counts failed requests by their error.
 	failures map[string]int
-	// answered is the time of the last successful request.
-	answered time.Time
+	// lastSuccess is the time of the last successful request.
+	lastSuccess time.Time
 	// pause is the longest interval without a successful request.
 	pause time.Duration
-	// resumed is the end of the longest pause.
-	resumed time.Time
+	// longestPauseEnd is the end of the longest pause.
+	longestPauseEnd time.Time
 	// slowest is the duration of the slowest request.
 	slowest time.Duration
 }
@@ -169,7 +169,7 @@ func (s *statefulSet) newCaller() *caller {
 	}
 	lib, err := dialTLS(s.clientTLS, endpoints...)
 	require.NoError(s.t, err)
-	return &caller{set: s, lib: lib, failures: map[string]int{}, answered: s.clk.Now()}
+	return &caller{set: s, lib: lib, failures: map[string]int{}, lastSuccess: s.clk.Now()}
 }
 
 // run sends requests until ctx ends, and waits for their outcomes.
@@ -185,14 +185,14 @@ func (c *caller) run(ctx context.Context, call func(ctx context.Context, key str
 			defer cancel()
 			began := c.set.clk.Now()
 			_, err := call(ctx, resourceKey("load", i%100))
-			c.note(began, err)
+			c.recordResult(began, err)
 		})
 		<-ticker.C()
 	}
-	c.note(c.set.clk.Now(), nil) // Count the time since the last answer as a pause too.
+	c.recordResult(c.set.clk.Now(), nil) // Count the time since the last answer as a pause too.
 }
 
-func (c *caller) note(began time.Time, err error) {
+func (c *caller) recordResult(began time.Time, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := c.set.clk.Now()
@@ -201,18 +201,18 @@ func (c *caller) note(began time.Time, err error) {
 		c.failures[err.Error()]++
 		return
 	}
-	if pause := now.Sub(c.answered); pause > c.pause {
-		c.pause, c.resumed = pause, now
+	if pause := now.Sub(c.lastSuccess); pause > c.pause {
+		c.pause, c.longestPauseEnd = pause, now
 	}
-	c.answered = now
+	c.lastSuccess = now
 }
 
-// figures logs the longest pause and the errors. It returns three columns: failed requests, longest pause and slowest
+// summarize logs the longest pause and the errors. It returns three columns: failed requests, longest pause and slowest
 // request.
 //
 // REQUIRES: run has returned.
-func (c *caller) figures(kind string) string {
-	c.set.t.Logf("  %s paused for %d ms until %s", kind, c.pause.Milliseconds(), c.resumed.Format("15:04:05.000"))
+func (c *caller) summarize(kind string) string {
+	c.set.t.Logf("  %s paused for %d ms until %s", kind, c.pause.Milliseconds(), c.longestPauseEnd.Format("15:04:05.000"))
 	failed := 0
 	for _, text := range slices.Sorted(maps.Keys(c.failures)) {
 		failed += c.failures[text]

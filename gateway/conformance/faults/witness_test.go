@@ -21,32 +21,32 @@ import (
 
 // These are the log messages that a witness looks for. They cover both Pebbledash and etcd.
 var (
-	// takingLines and tookLines mark the start and the end of a restore from another member's snapshot.
-	takingLines = [][]byte{[]byte(`"receiving a snapshot"`), []byte(`"taking a snapshot"`), []byte(`"receiving database snapshot"`)}
-	tookLines   = [][]byte{[]byte(`"applied a snapshot"`), []byte(`"took a snapshot"`), []byte(`"applied snapshot"`)}
+	// restoreStartLines and restoreEndLines mark the start and the end of a restore from another member's snapshot.
+	restoreStartLines = [][]byte{[]byte(`"receiving a snapshot"`), []byte(`"taking a snapshot"`), []byte(`"receiving database snapshot"`)}
+	restoreEndLines   = [][]byte{[]byte(`"applied a snapshot"`), []byte(`"took a snapshot"`), []byte(`"applied snapshot"`)}
 	// truncatedLines holds the message that etcd logs when it has saved a snapshot. etcd then truncates its raft
 	// log, unless it logs one of notTruncatedLines. For Pebbledash, the test reads the truncations from a metric.
 	truncatedLines    = [][]byte{[]byte(`"saved snapshot to disk"`)}
 	notTruncatedLines = [][]byte{[]byte(`"skip compaction since there is an inflight snapshot"`)}
-	brokenLines       = [][]byte{[]byte("panic: "), []byte("fatal error: "), []byte("WARNING: DATA RACE")}
+	panicLines        = [][]byte{[]byte("panic: "), []byte("fatal error: "), []byte("WARNING: DATA RACE")}
 )
 
-// witness scans a member's output for messages about snapshot restores, log truncations and panics.
-type witness struct {
-	mu        sync.Mutex
-	taking    map[string]uint64 // the snapshot index of each group that is being restored; guarded by mu
-	began     int               // number of restores begun; guarded by mu
-	restored  int               // guarded by mu
-	truncated int               // number of truncations of etcd's log; guarded by mu
-	broken    string            // the first line of a panic; guarded by mu
-	changed   chan struct{}     // closed when any of the fields above changes; guarded by mu
+// logScanner scans a member's output for messages about snapshot restores, log truncations and panics.
+type logScanner struct {
+	mu              sync.Mutex
+	pendingRestores map[string]uint64 // the snapshot index of each group that is being restored; guarded by mu
+	restoresBegun   int               // number of restores begun; guarded by mu
+	restored        int               // guarded by mu
+	truncated       int               // number of truncations of etcd's log; guarded by mu
+	panicLine       string            // the first line of a panic; guarded by mu
+	changed         chan struct{}     // closed when any of the fields above changes; guarded by mu
 }
 
-func newWitness() *witness {
-	return &witness{taking: map[string]uint64{}, changed: make(chan struct{})}
+func newLogScanner() *logScanner {
+	return &logScanner{pendingRestores: map[string]uint64{}, changed: make(chan struct{})}
 }
 
-func isOne(line []byte, of [][]byte) bool {
+func containsAny(line []byte, of [][]byte) bool {
 	for _, text := range of {
 		if bytes.Contains(line, text) {
 			return true
@@ -70,23 +70,23 @@ func indexIn(line []byte) uint64 {
 	return index
 }
 
-// line is called for each line of the member's log.
-func (w *witness) line(line []byte) {
+// onLogLine is called for each line of the member's log.
+func (w *logScanner) onLogLine(line []byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
-	case isOne(line, takingLines):
-		w.taking[groupIn(line)] = indexIn(line)
-		w.began++
-	case isOne(line, tookLines):
-		delete(w.taking, groupIn(line))
+	case containsAny(line, restoreStartLines):
+		w.pendingRestores[groupIn(line)] = indexIn(line)
+		w.restoresBegun++
+	case containsAny(line, restoreEndLines):
+		delete(w.pendingRestores, groupIn(line))
 		w.restored++
-	case isOne(line, truncatedLines):
+	case containsAny(line, truncatedLines):
 		w.truncated++
-	case isOne(line, notTruncatedLines):
+	case containsAny(line, notTruncatedLines):
 		w.truncated--
-	case w.broken == "" && isOne(line, brokenLines):
-		w.broken = string(line)
+	case w.panicLine == "" && containsAny(line, panicLines):
+		w.panicLine = string(line)
 	default:
 		return
 	}
@@ -94,15 +94,15 @@ func (w *witness) line(line []byte) {
 	w.changed = make(chan struct{})
 }
 
-// started records that the member has a new process.
-func (w *witness) started() {
+// recordStart records that the member has a new process.
+func (w *logScanner) recordStart() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	clear(w.taking)
+	clear(w.pendingRestores)
 }
 
 // await waits until the given condition returns true. It calls the condition with mu held.
-func (w *witness) await(ctx context.Context, is func() bool) error {
+func (w *logScanner) await(ctx context.Context, is func() bool) error {
 	for {
 		w.mu.Lock()
 		ok, changed := is(), w.changed
@@ -119,22 +119,22 @@ func (w *witness) await(ctx context.Context, is func() bool) error {
 }
 
 // panicked returns the first line of the member's panic, or "" if the member has not panicked.
-func (w *witness) panicked() string {
+func (w *logScanner) panicked() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.broken
+	return w.panicLine
 }
 
 // pending returns the raft index of each snapshot that the member is restoring, by group. It relies on the member's log
 // messages. The result may include a snapshot that the member turned out not to need, because no completion is logged
 // in that case.
-func (w *witness) pending() map[string]uint64 {
+func (w *logScanner) pending() map[string]uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return maps.Clone(w.taking)
+	return maps.Clone(w.pendingRestores)
 }
 
-func (w *witness) count(what func() int) int {
+func (w *logScanner) count(what func() int) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return what()
@@ -178,8 +178,8 @@ func (c *cluster) groupMetrics(ctx context.Context, m *member) (map[string]map[s
 	return all, nil
 }
 
-// positions describes the state of each member's groups, to help explain a failure.
-func (c *cluster) positions(ctx context.Context) string {
+// describeGroups describes the state of each member's groups, to help explain a failure.
+func (c *cluster) describeGroups(ctx context.Context) string {
 	var b strings.Builder
 	for _, m := range c.members {
 		metrics, err := c.groupMetrics(ctx, m)
@@ -213,9 +213,9 @@ func (c *cluster) keepLogs(t *testing.T) {
 	}
 }
 
-// trims counts how often the members truncate their raft logs. The count comes from periodic samples of their
+// truncationCounter counts how often the members truncate their raft logs. The count comes from periodic samples of their
 // metrics. So if a member is killed, its truncations since the last sample are missed.
-type trims struct {
+type truncationCounter struct {
 	last  map[string]float64 // the last sampled value of each counter, by member and group
 	count int
 }
@@ -225,7 +225,7 @@ const sampleInterval = 500 * time.Millisecond
 
 // countTruncations samples the members' metrics of log truncations until ctx ends.
 func (s *session) countTruncations(ctx context.Context) {
-	s.trims.last = map[string]float64{}
+	s.truncationCounter.last = map[string]float64{}
 	for ctx.Err() == nil {
 		for _, m := range s.members {
 			metrics, err := s.groupMetrics(ctx, m)
@@ -234,12 +234,12 @@ func (s *session) countTruncations(ctx context.Context) {
 			}
 			for group, n := range metrics[metricTruncations] {
 				key := m.name + group
-				if n >= s.trims.last[key] {
-					s.trims.count += int(n - s.trims.last[key])
+				if n >= s.truncationCounter.last[key] {
+					s.truncationCounter.count += int(n - s.truncationCounter.last[key])
 				} else { // The counter was reset by a restart.
-					s.trims.count += int(n)
+					s.truncationCounter.count += int(n)
 				}
-				s.trims.last[key] = n
+				s.truncationCounter.last[key] = n
 			}
 		}
 		select {
@@ -251,9 +251,9 @@ func (s *session) countTruncations(ctx context.Context) {
 
 // truncations returns the number of log truncations of all members.
 func (s *session) truncations() int {
-	n := s.trims.count
+	n := s.truncationCounter.count
 	for _, m := range s.members {
-		n += m.witness.count(func() int { return m.witness.truncated })
+		n += m.logScanner.count(func() int { return m.logScanner.truncated })
 	}
 	return n
 }
@@ -261,7 +261,7 @@ func (s *session) truncations() int {
 // restores returns the number of completed restores.
 func (s *session) restores() (n int) {
 	for _, m := range s.members {
-		n += m.witness.count(func() int { return m.witness.restored })
+		n += m.logScanner.count(func() int { return m.logScanner.restored })
 	}
 	return n
 }

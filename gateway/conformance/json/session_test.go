@@ -25,8 +25,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// patience bounds every wait of a script.
-const patience = 30 * time.Second
+// testTimeout bounds every wait of a script.
+const testTimeout = 30 * time.Second
 
 // TestSessions runs the scripts of testdata, each with a server of its own. The
 // commands:
@@ -59,7 +59,7 @@ func TestSessions(t *testing.T) {
 			t.Parallel()
 			s := &session{binary: binary.Path, streams: map[string]stream{}, pending: map[string]*pending{}}
 			s.serve(t, false)
-			defer s.leave()
+			defer s.closeAll()
 			datadriven.RunTest(t, path, s.run)
 		})
 	}
@@ -80,7 +80,7 @@ type session struct {
 // pending is a request that is not answered at once.
 type pending struct {
 	answer chan string
-	leave  context.CancelFunc
+	cancel context.CancelFunc
 }
 
 // stream is a streaming response or a WebSocket.
@@ -111,9 +111,9 @@ func (s *session) serve(t *testing.T, secure bool, flags ...string) {
 	t.Cleanup(s.client.CloseIdleConnections)
 }
 
-func (s *session) leave() {
+func (s *session) closeAll() {
 	for _, p := range s.pending {
-		p.leave()
+		p.cancel()
 	}
 	for _, st := range s.streams {
 		st.close()
@@ -122,7 +122,7 @@ func (s *session) leave() {
 
 func (s *session) run(t *testing.T, d *datadriven.TestData) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	var path, as string
 	if len(d.CmdArgs) > 0 && strings.HasPrefix(d.CmdArgs[0].Key, "/") {
@@ -136,24 +136,24 @@ func (s *session) run(t *testing.T, d *datadriven.TestData) string {
 	case "post", "get", "put", "options":
 		var show string
 		d.MaybeScanArgs(t, "show", &show)
-		return s.each(ctx, strings.ToUpper(d.Cmd), path, d.Input, show)
+		return s.sendEach(ctx, strings.ToUpper(d.Cmd), path, d.Input, show)
 	case "big":
 		var size int
 		d.ScanArgs(t, "bytes", &size)
 		value := base64.StdEncoding.EncodeToString(make([]byte, size))
-		return s.ask(ctx, http.MethodPost, "/v3/kv/put", nil, `{"key":"YQ==","value":"`+value+`"}`, "")
+		return s.request(ctx, http.MethodPost, "/v3/kv/put", nil, `{"key":"YQ==","value":"`+value+`"}`, "")
 	case "start":
 		ctx, cancel := context.WithCancel(t.Context())
 		p := &pending{make(chan string, 1), cancel}
 		s.pending[as] = p
 		body := s.fill(d.Input)
-		go func() { p.answer <- s.ask(ctx, http.MethodPost, path, nil, body, "") }()
+		go func() { p.answer <- s.request(ctx, http.MethodPost, path, nil, body, "") }()
 		return ""
 	case "abandon":
 		var watchers int
 		d.ScanArgs(t, "watchers", &watchers)
 		server.AwaitWatchers(t, s.server.Endpoint(), watchers)
-		s.pending[as].leave()
+		s.pending[as].cancel()
 		<-s.pending[as].answer
 		return ""
 	case "finish":
@@ -178,7 +178,7 @@ func (s *session) run(t *testing.T, d *datadriven.TestData) string {
 		n := 1
 		d.MaybeScanArgs(t, "lines", &n)
 		var out strings.Builder
-		timer := time.AfterFunc(patience, s.streams[as].close)
+		timer := time.AfterFunc(testTimeout, s.streams[as].close)
 		defer timer.Stop()
 		for range n {
 			line, err := s.streams[as].line()
@@ -206,7 +206,7 @@ func lines(input string) []string {
 	return strings.Split(input, "\n")
 }
 
-func (s *session) each(ctx context.Context, method, path, input, show string) string {
+func (s *session) sendEach(ctx context.Context, method, path, input, show string) string {
 	header := http.Header{}
 	var out strings.Builder
 	asked := false
@@ -217,16 +217,16 @@ func (s *session) each(ctx context.Context, method, path, input, show string) st
 			continue
 		}
 		asked = true
-		out.WriteString(s.ask(ctx, method, path, header, s.fill(line), show))
+		out.WriteString(s.request(ctx, method, path, header, s.fill(line), show))
 	}
 	if !asked {
-		out.WriteString(s.ask(ctx, method, path, header, "", show))
+		out.WriteString(s.request(ctx, method, path, header, "", show))
 	}
 	return out.String()
 }
 
-// ask sends one request, and returns the answer as text for the script's output.
-func (s *session) ask(ctx context.Context, method, path string, header http.Header, body, show string) string {
+// request sends one request, and returns the answer as text for the script's output.
+func (s *session) request(ctx context.Context, method, path string, header http.Header, body, show string) string {
 	req, err := http.NewRequestWithContext(ctx, method, s.server.Endpoint()+path, strings.NewReader(body))
 	if err != nil {
 		return err.Error() + "\n"
@@ -267,7 +267,7 @@ func (s *session) ask(ctx context.Context, method, path string, header http.Head
 // open starts a streaming request. With ws it opens a WebSocket, and sends each line of body as a message.
 func (s *session) open(ctx context.Context, path string, ws bool, body string) (stream, error) {
 	if ws {
-		dialer := websocket.Dialer{TLSClientConfig: s.tls, HandshakeTimeout: patience}
+		dialer := websocket.Dialer{TLSClientConfig: s.tls, HandshakeTimeout: testTimeout}
 		url := strings.Replace(s.server.Endpoint(), "http", "ws", 1) + path
 		conn, resp, err := dialer.DialContext(ctx, url, nil)
 		if err != nil {
@@ -326,8 +326,8 @@ func (s *session) fill(line string) string {
 var headerRevision = regexp.MustCompile(`"revision": *"\d+", *`)
 
 var (
-	leaseID = regexp.MustCompile(`"ID":"(\d{10,})"`)
-	tokenIn = regexp.MustCompile(`"token":"([^"]+)"`)
+	leaseID      = regexp.MustCompile(`"ID":"(\d{10,})"`)
+	tokenPattern = regexp.MustCompile(`"token":"([^"]+)"`)
 )
 
 // masks hide the output that differs from run to run. They are applied in order.
@@ -354,7 +354,7 @@ func (s *session) mask(line string) string {
 	if m := leaseID.FindStringSubmatch(line); m != nil && !strings.Contains(line, `"members"`) {
 		s.lease = m[1]
 	}
-	if m := tokenIn.FindStringSubmatch(line); m != nil {
+	if m := tokenPattern.FindStringSubmatch(line); m != nil {
 		s.token = m[1]
 		line = strings.ReplaceAll(line, s.token, "<token>")
 	}

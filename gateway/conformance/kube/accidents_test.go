@@ -73,7 +73,7 @@ func startUndoCluster(t *testing.T) *cluster {
 	if os.Getenv(envRun) != "1" || os.Getenv(envUndo) != "1" {
 		t.Skipf("takes minutes: use `make kube-undo`, or set %s=1 and %s=1", envRun, envUndo)
 	}
-	b, err := decodeBinaries(os.Getenv(envInside))
+	b, err := decodeBinaries(os.Getenv(envChildBinaries))
 	require.NoError(t, err)
 	return startCluster(t, layout{members: 1}, workFolder(t), b, &report{})
 }
@@ -96,7 +96,7 @@ func TestAccidents(t *testing.T) {
 				c.run(t, command)
 			}
 			broken := c.contents(t)
-			harmed := differing(want, broken)
+			harmed := differingKeys(want, broken)
 			require.NotEmpty(t, harmed)
 			for _, key := range harmed {
 				if a.untouchedKeys != "" && regexp.MustCompile(a.untouchedKeys).MatchString(key) {
@@ -113,9 +113,9 @@ func TestAccidents(t *testing.T) {
 				named = c.history(t, append([]string{"apply", good, "--yes"}, strings.Fields(a.byName)...)...)
 				require.Equal(t, strings.Count(a.byName, "/"), strings.Count(named, " created\n"))
 			}
-			c.settle(t)
+			c.waitForWorkloads(t)
 			got := c.contents(t)
-			wrong := differing(want, got)
+			wrong := differingKeys(want, got)
 			fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%s\n", a.name, len(harmed), strings.Count(plan, " created\n"), strings.Count(plan, " changed\n"),
 				strings.Count(named, " created\n"), strings.Count(plan, "\nleave "), len(want), len(wrong), took.Round(10*time.Millisecond))
 			for _, key := range wrong {
@@ -136,14 +136,14 @@ func TestAccidents(t *testing.T) {
 
 func (c *cluster) populate(t *testing.T) {
 	t.Helper()
-	c.define(t, "Certificate", "certificates.cert-manager.io", "Namespaced")
-	c.define(t, "ClusterIssuer", "clusterissuers.cert-manager.io", "Cluster")
-	c.define(t, "IPPool", "ippools.crd.projectcalico.org", "Cluster")
-	c.define(t, "IPAMBlock", "ipamblocks.crd.projectcalico.org", "Cluster")
-	c.define(t, "GlobalNetworkPolicy", "globalnetworkpolicies.crd.projectcalico.org", "Cluster")
+	c.createCRD(t, "Certificate", "certificates.cert-manager.io", "Namespaced")
+	c.createCRD(t, "ClusterIssuer", "clusterissuers.cert-manager.io", "Cluster")
+	c.createCRD(t, "IPPool", "ippools.crd.projectcalico.org", "Cluster")
+	c.createCRD(t, "IPAMBlock", "ipamblocks.crd.projectcalico.org", "Cluster")
+	c.createCRD(t, "GlobalNetworkPolicy", "globalnetworkpolicies.crd.projectcalico.org", "Cluster")
 	for i := range 8 {
 		// Include three spare volumes, so that the test can catch a restored claim that binds to the wrong volume.
-		c.declare(t, volumeManifest(fmt.Sprint("pool-", i), "pool", "Retain"))
+		c.applyManifests(t, volumeManifest(fmt.Sprint("pool-", i), "pool", "Retain"))
 	}
 	c.run(t, "apply -f testdata/applications.yaml")
 	c.run(t, "create quota limits -n store --hard=services=10,persistentvolumeclaims=5,configmaps=20")
@@ -151,7 +151,7 @@ func (c *cluster) populate(t *testing.T) {
 	c.run(t, "helm upgrade blog testdata/chart -n blog --set=tag=2")
 	c.run(t, "helm install wiki testdata/chart -n blog --set=tag=2")
 	c.run(t, "create secret generic api-tls -n billing --from-literal=serial=0 --field-manager=cert-manager-certificates-issuing")
-	c.settle(t)
+	c.waitForWorkloads(t)
 	c.run(t, `patch serviceaccount default -n store -p {"automountServiceAccountToken":false}`)
 }
 
@@ -189,8 +189,8 @@ func (c *cluster) run(t *testing.T, command string) {
 	require.NoError(t, err, "%s: %s", command, out)
 }
 
-// settle waits until the applications run, with their volumes and tokens.
-func (c *cluster) settle(t *testing.T) {
+// waitForWorkloads waits until the applications run, with their volumes and tokens.
+func (c *cluster) waitForWorkloads(t *testing.T) {
 	t.Helper()
 	for _, workload := range []string{"deployment/web -n store", "statefulset/db -n store", "deployment/blog -n blog", "deployment/wiki -n blog"} {
 		c.run(t, "rollout status --timeout=180s "+workload)
@@ -236,7 +236,7 @@ func (c *cluster) contents(t *testing.T) map[string]string {
 	return contents
 }
 
-func differing(a, b map[string]string) (keys []string) {
+func differingKeys(a, b map[string]string) (keys []string) {
 	for _, contents := range []map[string]string{a, b} {
 		for key := range contents {
 			if a[key] != b[key] {
@@ -248,8 +248,8 @@ func differing(a, b map[string]string) (keys []string) {
 	return slices.Compact(keys)
 }
 
-// TestUndoAmongMany measures how long it takes to undo ten changes in a cluster with many objects.
-func TestUndoAmongMany(t *testing.T) {
+// TestUndoInLargeCluster measures how long it takes to undo ten changes in a cluster with many objects.
+func TestUndoInLargeCluster(t *testing.T) {
 	const edits, prefix = 10, "/registry/configmaps/default/"
 	c := startUndoCluster(t)
 	c.installOperators(t)

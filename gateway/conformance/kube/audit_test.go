@@ -27,12 +27,12 @@ const (
 	auditManifests = "../../../manifests/audit/"
 	// auditPort is the operators' port of the first member.
 	auditPort = 2383
-	// confidential is a marker that the test puts into request bodies. It must not appear in the audit log.
-	confidential = "confidential-text"
+	// bodyMarker is a marker that the test puts into request bodies. It must not appear in the audit log.
+	bodyMarker = "confidential-text"
 )
 
-// audited is a cluster of three members, with a kube-apiserver that posts its audit events to the first member.
-type audited struct {
+// auditCluster is a cluster of three members, with a kube-apiserver that posts its audit events to the first member.
+type auditCluster struct {
 	*cluster
 	tokens map[string]string
 }
@@ -42,7 +42,7 @@ func TestAudit(t *testing.T) {
 	if os.Getenv(envRun) != "1" || targetIsEtcd() {
 		t.Skipf("runs kube-apiserver on Pebbledash: use `make kube`, or set %s=1", envRun)
 	}
-	b, err := decodeBinaries(os.Getenv(envInside))
+	b, err := decodeBinaries(os.Getenv(envChildBinaries))
 	require.NoError(t, err)
 	c := startAudited(t, b)
 	defer c.stop(t)
@@ -55,11 +55,11 @@ func TestAudit(t *testing.T) {
 	t.Run("no bodies", c.testNoBodies)
 }
 
-func startAudited(t *testing.T, b binaries) *audited {
+func startAudited(t *testing.T, b binaries) *auditCluster {
 	t.Helper()
 	dir := t.TempDir()
-	c := &audited{&cluster{t: t, layout: layout{members: 3}, dir: dir, bin: b, creds: newCredentials(t, dir), report: &report{}}, map[string]string{}}
-	t.Cleanup(func() { c.explain(t) })
+	c := &auditCluster{&cluster{t: t, layout: layout{members: 3}, dir: dir, bin: b, creds: newCredentials(t, dir), report: &report{}}, map[string]string{}}
+	t.Cleanup(func() { c.logUnknownWarnings(t) })
 	admin := c.creds.addUser(t, "admin", "system:masters")
 	for _, user := range []string{"alice", "bob", "carol"} {
 		c.tokens[user] = c.creds.addUser(t, user, "dev")
@@ -96,16 +96,16 @@ func startAudited(t *testing.T, b binaries) *audited {
 	return c
 }
 
-func (c *audited) client(user string) *api { return newAPI(apiURL, c.tokens[user], c.creds.ca) }
+func (c *auditCluster) client(user string) *api { return newAPI(apiURL, c.tokens[user], c.creds.ca) }
 
-// as runs kubectl in the namespace nsShop, with the identity of the given user.
-func (c *audited) as(t *testing.T, user string, args ...string) string {
+// kubectlAs runs kubectl in the namespace nsShop, with the identity of the given user.
+func (c *auditCluster) kubectlAs(t *testing.T, user string, args ...string) string {
 	t.Helper()
 	return c.kubectl(t, append([]string{"--token=" + c.tokens[user], "-n", nsShop}, args...)...)
 }
 
 // versionsAt runs "pebbledash history versions" against the member with the given index.
-func (c *audited) versionsAt(t *testing.T, member int, args ...string) string {
+func (c *auditCluster) versionsAt(t *testing.T, member int, args ...string) string {
 	t.Helper()
 	out, err := c.runHistory(t, "", slices.Concat([]string{"versions", "-n", nsShop}, args, c.memberFlags(member))...)
 	require.NoError(t, err)
@@ -113,7 +113,7 @@ func (c *audited) versionsAt(t *testing.T, member int, args ...string) string {
 }
 
 // wantAuthors waits until a member reports the given authors for an object's versions. It returns the versions.
-func (c *audited) wantAuthors(t *testing.T, member int, object string, want ...string) (records []*historyclient.Record) {
+func (c *auditCluster) wantAuthors(t *testing.T, member int, object string, want ...string) (records []*historyclient.Record) {
 	t.Helper()
 	for began := now(); ; pauseFor(t.Context(), time.Second) {
 		var got []string
@@ -132,15 +132,15 @@ func (c *audited) wantAuthors(t *testing.T, member int, object string, want ...s
 	}
 }
 
-func (c *audited) testDeploymentAuthors(t *testing.T) {
-	c.as(t, "carol", "create", "deployment", "web", "--image=web:1", "--replicas=2")
-	c.as(t, "alice", "scale", "deployment", "web", "--replicas=5")
-	c.as(t, "bob", "scale", "deployment", "web", "--replicas=6")
-	c.as(t, "alice", "scale", "deployment", "web", "--replicas=0")
-	c.as(t, "bob", "set", "image", "deployment/web", "web=web:2")
-	c.as(t, "alice", "set", "image", "deployment/web", "web=web:3", "--dry-run=server")
-	c.as(t, "alice", "delete", "deployment", "web", "--dry-run=server")
-	c.as(t, "carol", "delete", "deployment", "web")
+func (c *auditCluster) testDeploymentAuthors(t *testing.T) {
+	c.kubectlAs(t, "carol", "create", "deployment", "web", "--image=web:1", "--replicas=2")
+	c.kubectlAs(t, "alice", "scale", "deployment", "web", "--replicas=5")
+	c.kubectlAs(t, "bob", "scale", "deployment", "web", "--replicas=6")
+	c.kubectlAs(t, "alice", "scale", "deployment", "web", "--replicas=0")
+	c.kubectlAs(t, "bob", "set", "image", "deployment/web", "web=web:2")
+	c.kubectlAs(t, "alice", "set", "image", "deployment/web", "web=web:3", "--dry-run=server")
+	c.kubectlAs(t, "alice", "delete", "deployment", "web", "--dry-run=server")
+	c.kubectlAs(t, "carol", "delete", "deployment", "web")
 	c.kubectl(t, "-n", nsShop, "create", "deployment", "web", "--image=web:1", "--as=bob", "--as-group=dev")
 	var records []*historyclient.Record
 	for member := range c.store {
@@ -164,7 +164,7 @@ func (c *audited) testDeploymentAuthors(t *testing.T) {
 }
 
 // page fetches a page from the operators' port of the last member.
-func (c *audited) page(t *testing.T, path string) string {
+func (c *auditCluster) page(t *testing.T, path string) string {
 	t.Helper()
 	body, err := server.Fetch(t.Context(), c.creds.clientTLS(t), "https://"+address(auditPort, len(c.store)-1)+path)
 	require.NoError(t, err)
@@ -173,14 +173,14 @@ func (c *audited) page(t *testing.T, path string) string {
 
 // testTwoWriters lets two users write in turn with the same client program. They write so fast that some writes share a
 // timestamp.
-func (c *audited) testTwoWriters(t *testing.T) {
+func (c *auditCluster) testTwoWriters(t *testing.T) {
 	const with = " with Go-http-client"
-	c.as(t, "carol", "create", "configmap", "turns", "--from-literal=turn=none")
-	c.as(t, "carol", "create", "secret", "generic", "turns")
+	c.kubectlAs(t, "carol", "create", "configmap", "turns", "--from-literal=turn=none")
+	c.kubectlAs(t, "carol", "create", "secret", "generic", "turns")
 	want, users := []string{"carol with kubectl-create"}, []string{"alice", "bob"}
 	clients := []*api{c.client(users[0]), c.client(users[1])}
 	for i := range 10 {
-		_, err := clients[i%2].patch(t.Context(), "/api/v1/namespaces/shop/configmaps/turns", fmt.Sprintf(`{"data":{"turn":"%s-%d"}}`, confidential, i))
+		_, err := clients[i%2].patch(t.Context(), "/api/v1/namespaces/shop/configmaps/turns", fmt.Sprintf(`{"data":{"turn":"%s-%d"}}`, bodyMarker, i))
 		require.NoError(t, err)
 		want = append(want, users[i%2]+with)
 	}
@@ -190,7 +190,7 @@ func (c *audited) testTwoWriters(t *testing.T) {
 
 	// Now write a Secret. The audit events of Secrets have no bodies, so the authors of its versions are less certain.
 	for i, client := range clients {
-		_, err := client.patch(t.Context(), "/api/v1/namespaces/shop/secrets/turns", fmt.Sprintf(`{"stringData":{"turn":"%s-%d"}}`, confidential, i))
+		_, err := client.patch(t.Context(), "/api/v1/namespaces/shop/secrets/turns", fmt.Sprintf(`{"stringData":{"turn":"%s-%d"}}`, bodyMarker, i))
 		require.NoError(t, err)
 	}
 	// The last version of the Secret may match both patch requests, so its author is shown as "alice or bob". On a
@@ -200,7 +200,7 @@ func (c *audited) testTwoWriters(t *testing.T) {
 	t.Log("\n" + c.versionsAt(t, 2, "secrets/turns"))
 }
 
-func (c *audited) testDeletionAuthors(t *testing.T) {
+func (c *auditCluster) testDeletionAuthors(t *testing.T) {
 	const pods, maps = "/api/v1/namespaces/shop/pods/", "/api/v1/namespaces/shop/configmaps/"
 	alice, bob, ctx := c.client("alice"), c.client("bob"), t.Context()
 	must := func(o *object, err error) *object {
@@ -209,7 +209,7 @@ func (c *audited) testDeletionAuthors(t *testing.T) {
 	}
 	generated := must(alice.create(ctx, maps, `{"metadata":{"generateName":"g-","labels":{"a":"b"}}}`)).Metadata.Name
 	must(alice.create(ctx, maps, `{"metadata":{"name":"held","finalizers":["example.com/f"]}}`))
-	must(bob.do(ctx, http.MethodDelete, maps, pairs([]string{"labelSelector", "a=b"}), "", nil))
+	must(bob.do(ctx, http.MethodDelete, maps, queryValues([]string{"labelSelector", "a=b"}), "", nil))
 	must(bob.delete(ctx, maps+"held", nil))
 	must(alice.patch(ctx, maps+"held", `{"metadata":{"finalizers":null}}`))
 	must(alice.create(ctx, pods, `{"metadata":{"name":"p"},"spec":{"nodeName":"n","containers":[{"name":"c","image":"i"}]}}`))
@@ -227,7 +227,7 @@ func (c *audited) testDeletionAuthors(t *testing.T) {
 
 // testWebhookOutage changes objects while the member that receives the audit events is down. The outage lasts a minute,
 // except with -short.
-func (c *audited) testWebhookOutage(t *testing.T) {
+func (c *auditCluster) testWebhookOutage(t *testing.T) {
 	c.store[0].process.kill(t)
 	killed, receiver := now(), c.store[0]
 	c.store = c.store[1:] // Omit the killed member: c.check expects all of c.store to be running.
@@ -236,10 +236,10 @@ func (c *audited) testWebhookOutage(t *testing.T) {
 		_, err := c.api.patch(t.Context(), "/api/v1/namespaces/shop", `{"metadata":{"labels":{"outage":"yes"}}}`)
 		return err == nil
 	})
-	c.as(t, "carol", "create", "deployment", "api", "--image=api:1")
-	c.as(t, "alice", "scale", "deployment", "api", "--replicas=5")
-	c.as(t, "bob", "set", "image", "deployment/api", "api=api:2")
-	c.as(t, "carol", "delete", "deployment", "api")
+	c.kubectlAs(t, "carol", "create", "deployment", "api", "--image=api:1")
+	c.kubectlAs(t, "alice", "scale", "deployment", "api", "--replicas=5")
+	c.kubectlAs(t, "bob", "set", "image", "deployment/api", "api=api:2")
+	c.kubectlAs(t, "carol", "delete", "deployment", "api")
 	c.wantAuthors(t, 1, "deployments/api", "kubectl-create", "kubectl(scale)", "kubectl-set", "")
 	if !testing.Short() {
 		pauseFor(t.Context(), time.Minute-now().Sub(killed))
@@ -253,7 +253,7 @@ func (c *audited) testWebhookOutage(t *testing.T) {
 	require.Contains(t, c.versionsAt(t, 0, "deployments/web"), "admin as bob [dev]", "earlier authors must survive kill -9")
 }
 
-func (c *audited) testNoBodies(t *testing.T) {
+func (c *auditCluster) testNoBodies(t *testing.T) {
 	for _, m := range c.store {
 		all, err := os.ReadFile(m.process.log)
 		require.NoError(t, err)
@@ -264,7 +264,7 @@ func (c *audited) testNoBodies(t *testing.T) {
 			}
 			return err
 		}))
-		require.Equal(t, []bool{true, false}, []bool{strings.Contains(string(all), `"user":"alice"`), strings.Contains(string(all), confidential)},
+		require.Equal(t, []bool{true, false}, []bool{strings.Contains(string(all), `"user":"alice"`), strings.Contains(string(all), bodyMarker)},
 			"the logs of %s must contain the user, and must not contain the request body", m.name)
 	}
 }

@@ -21,11 +21,11 @@ import (
 // envFollow names the variable that sets how long TestBackups runs.
 const envFollow = "PEBBLEDASH_KUBE_FOLLOW"
 
-// maxLoss is how far the backups may lag behind the cluster. A restore must bring back all older writes.
-const maxLoss = 10 * time.Second
+// maxBackupLag is how far the backups may lag behind the cluster. A restore must bring back all older writes.
+const maxBackupLag = 10 * time.Second
 
-// backedUp is a cluster that "pebbledash backup follow" backs up continuously.
-type backedUp struct {
+// backupCluster is a cluster that "pebbledash backup follow" backs up continuously.
+type backupCluster struct {
 	*cluster
 	repository backups.Repository
 	proxy      *backups.Proxy
@@ -39,10 +39,10 @@ func TestBackups(t *testing.T) {
 	}
 	length, err := time.ParseDuration(os.Getenv(envFollow))
 	require.NoError(t, err)
-	b, err := decodeBinaries(os.Getenv(envInside))
+	b, err := decodeBinaries(os.Getenv(envChildBinaries))
 	require.NoError(t, err)
 	bucket := backups.RunBucket(t)
-	c := backedUp{
+	c := backupCluster{
 		cluster:    startCluster(t, layout{members: 3, flags: []string{backups.WholeHistory}}, workFolder(t), b, &report{}),
 		repository: backups.NewRepository(t, b.store, bucket.URL), proxy: bucket.NewProxy(t),
 	}
@@ -64,14 +64,14 @@ func TestBackups(t *testing.T) {
 	t.Logf("%d requests to the bucket have failed\n%s", c.proxy.Failed(), c.repository.Run(t, "list"))
 	// Restore 20 revisions, and compare each with the witness's history.
 	c.repository.CompareMoments(t, witness, spans, 20)
-	c.disaster(t)
+	c.destroyAndRestore(t)
 	stopLoad()
 	c.follower.End(t, syscall.SIGTERM)
 	t.Log("\n" + c.repository.Run(t, "verify"))
 	c.stop(t)
 }
 
-func (c *backedUp) follow(t *testing.T) {
+func (c *backupCluster) follow(t *testing.T) {
 	t.Helper()
 	c.follower = c.repository.At(c.proxy.URL).Follow(t, "--endpoints="+strings.Join(c.endpoints(clientPort), ","), "--incremental-every=30s", "--full-every=3m")
 }
@@ -91,7 +91,7 @@ func (c *cluster) churn(ctx context.Context) {
 }
 
 // withFaults injects one fault after another for the given duration. It injects each fault at least once.
-func (c *backedUp) withFaults(t *testing.T, length time.Duration) {
+func (c *backupCluster) withFaults(t *testing.T, length time.Duration) {
 	t.Helper()
 	failing := func(share float64, d time.Duration) {
 		c.proxy.Fail(share)
@@ -122,11 +122,11 @@ func (c *backedUp) withFaults(t *testing.T, length time.Duration) {
 	}
 }
 
-// disaster destroys all members and their disks, and restores them as described in docs/operations/backup.md.
-func (c *backedUp) disaster(t *testing.T) {
+// destroyAndRestore destroys all members and their disks, and restores them as described in docs/operations/backup.md.
+func (c *backupCluster) destroyAndRestore(t *testing.T) {
 	t.Helper()
 	c.kubectl(t, "-n", nsShop, "create", "configmap", "before-the-disaster")
-	pauseFor(t.Context(), maxLoss)
+	pauseFor(t.Context(), maxBackupLag)
 	lost := now()
 	c.follower.End(t, os.Kill)
 	for _, m := range c.store {
@@ -139,7 +139,7 @@ func (c *backedUp) disaster(t *testing.T) {
 	newest := spans[len(spans)-1]
 	t.Logf("the repository ends %v before the disaster", lost.Sub(newest.To.Time))
 	for _, m := range c.store {
-		args := []string{"restore", "--line=" + newest.Line, "--at=" + format(newest.To.Revision), "--bump-revision=1000000000", "--mark-compacted"}
+		args := []string{"restore", "--line=" + newest.Line, "--at=" + formatRevision(newest.To.Revision), "--bump-revision=1000000000", "--mark-compacted"}
 		for _, arg := range m.args {
 			if strings.HasPrefix(arg, "--name=") || strings.HasPrefix(arg, "--data-dir=") || strings.HasPrefix(arg, "--initial-") {
 				args = append(args, arg)

@@ -108,7 +108,7 @@ func (a *api) do(ctx context.Context, method, path string, query url.Values, con
 }
 
 func (a *api) get(ctx context.Context, path string, query ...string) (*object, error) {
-	return a.do(ctx, http.MethodGet, path, pairs(query), "", nil)
+	return a.do(ctx, http.MethodGet, path, queryValues(query), "", nil)
 }
 
 func (a *api) create(ctx context.Context, path string, body any) (*object, error) {
@@ -127,8 +127,8 @@ func (a *api) delete(ctx context.Context, path string, body any) (*object, error
 	return a.do(ctx, http.MethodDelete, path, nil, "application/json", body)
 }
 
-// pairs builds a query from alternating keys and values.
-func pairs(kv []string) url.Values {
+// queryValues builds a query from alternating keys and values.
+func queryValues(kv []string) url.Values {
 	q := url.Values{}
 	for i := 0; i+1 < len(kv); i += 2 {
 		q.Add(kv[i], kv[i+1])
@@ -155,7 +155,7 @@ type watch struct {
 
 // watch opens a watch. It adds watch=true to the query.
 func (a *api) watch(ctx context.Context, path string, query ...string) (*watch, error) {
-	resp, err := a.Get(ctx, path+"?"+pairs(append(query, "watch", "true")).Encode())
+	resp, err := a.Get(ctx, path+"?"+queryValues(append(query, "watch", "true")).Encode())
 	if err != nil {
 		return nil, err
 	}

@@ -46,13 +46,13 @@ type cluster struct {
 	bin    binaries
 	api    *api
 
-	creds      *credentials
-	kubeconfig string // path of the administrator's kubeconfig
-	viewer     string // the token of a user who initially has no permissions
+	creds       *credentials
+	kubeconfig  string // path of the administrator's kubeconfig
+	viewerToken string // the token of a user who initially has no permissions
 
-	store     []*storeMember
-	apiserver *process
-	others    []*process // controllers, scheduler, nodes
+	store          []*storeMember
+	apiserver      *process
+	otherProcesses []*process // controllers, scheduler, nodes
 
 	report *report
 
@@ -68,7 +68,7 @@ type cluster struct {
 func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cluster {
 	t.Helper()
 	c := &cluster{t: t, layout: l, dir: dir, bin: b, creds: newCredentials(t, dir), report: r}
-	t.Cleanup(func() { c.explain(t) })
+	t.Cleanup(func() { c.logUnknownWarnings(t) })
 	admin := c.creds.addUser(t, "admin", "system:masters")
 	controllers := c.creds.addUser(t, "system:kube-controller-manager")
 	scheduler := c.creds.addUser(t, "system:kube-scheduler")
@@ -77,7 +77,7 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 		kubelets = append(kubelets, c.creds.addUser(t, "system:node:"+node, "system:nodes"))
 	}
 	store := c.creds.addUser(t, storeUser)
-	c.viewer = c.creds.addUser(t, viewer)
+	c.viewerToken = c.creds.addUser(t, viewer)
 	c.creds.writeTokens(t)
 	c.kubeconfig = c.creds.kubeconfig(t, "admin", apiURL, admin)
 	c.api = newAPI(apiURL, admin, c.creds.ca)
@@ -86,14 +86,14 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 	if !targetIsEtcd() {
 		c.serveOperators(t, store)
 	}
-	r.measure("store: start to ready", c.startStore(t, c.store...))
+	r.addDuration("store: start to ready", c.startStore(t, c.store...))
 
 	began := now()
 	c.apiserver = startProcess(t, dir, "kube-apiserver", b.apiserver, c.apiserverArgs()...)
 	c.waitReady(t, stepTimeout)
-	r.measure("kube-apiserver: start to ready", now().Sub(began))
+	r.addDuration("kube-apiserver: start to ready", now().Sub(began))
 
-	c.others = append(c.others, startProcess(t, dir, "kube-controller-manager", b.controllers,
+	c.otherProcesses = append(c.otherProcesses, startProcess(t, dir, "kube-controller-manager", b.controllers,
 		"--kubeconfig="+c.creds.kubeconfig(t, "controllers", apiURL, controllers),
 		"--bind-address=127.0.0.1",
 		"--use-service-account-credentials",
@@ -111,7 +111,7 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 	// Cleanups run in reverse order, so this one runs after the nodes are killed.
 	t.Cleanup(func() { c.tidyNodes(t) })
 	for i, node := range nodeNames {
-		c.others = append(c.others, startProcess(t, dir, "node-"+node, b.hollowNode,
+		c.otherProcesses = append(c.otherProcesses, startProcess(t, dir, "node-"+node, b.hollowNode,
 			"--morph=kubelet", "--name="+node,
 			"--kubeconfig="+c.creds.kubeconfig(t, "node-"+node, apiURL, kubelets[i]),
 			"--use-host-image-service=false",
@@ -121,7 +121,7 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 		c.kubectl(t, "wait", "--for=create", "node/"+node, "--timeout=90s")
 	}
 	c.kubectl(t, "wait", "--for=condition=Ready", "node", "--all", "--timeout=90s")
-	r.measure("nodes: kube-apiserver's start to ready", now().Sub(began))
+	r.addDuration("nodes: kube-apiserver's start to ready", now().Sub(began))
 	return c
 }
 
@@ -154,7 +154,7 @@ func (c *cluster) check(t *testing.T) {
 	for _, m := range c.store {
 		m.process.check(t)
 	}
-	for _, p := range append([]*process{c.apiserver}, c.others...) {
+	for _, p := range append([]*process{c.apiserver}, c.otherProcesses...) {
 		p.check(t)
 	}
 }
@@ -162,8 +162,8 @@ func (c *cluster) check(t *testing.T) {
 // stop stops all processes. It stops each client before the server that the client uses.
 func (c *cluster) stop(t *testing.T) {
 	t.Helper()
-	for i := len(c.others) - 1; i >= 0; i-- {
-		c.others[i].stop(t, 10*time.Second)
+	for i := len(c.otherProcesses) - 1; i >= 0; i-- {
+		c.otherProcesses[i].stop(t, 10*time.Second)
 	}
 	// Kill kube-apiserver, because a graceful stop would wait for its watchers.
 	c.apiserver.kill(t)
@@ -208,8 +208,8 @@ func (c *cluster) kubectlCommand(ctx context.Context, args ...string) *exec.Cmd 
 	return cmd
 }
 
-// refuseKubectl requires that kubectl fails with an error that contains the given text.
-func (c *cluster) refuseKubectl(t *testing.T, text, stdin string, args ...string) {
+// wantKubectlError requires that kubectl fails with an error that contains the given text.
+func (c *cluster) wantKubectlError(t *testing.T, text, stdin string, args ...string) {
 	t.Helper()
 	out, err := c.tryKubectl(t, stdin, args...)
 	if err == nil {
@@ -225,7 +225,7 @@ var hollowNodeFolder = regexp.MustCompile(`Using (\S+) as root dir for hollow-ku
 // tidyNodes removes the files that hollow nodes leave in /tmp. The nodes ignore TMPDIR.
 func (c *cluster) tidyNodes(t *testing.T) {
 	t.Helper()
-	for _, p := range c.others {
+	for _, p := range c.otherProcesses {
 		log, err := os.ReadFile(p.log)
 		if err != nil {
 			t.Error(err)

@@ -51,7 +51,7 @@ func stone(i, size int) string {
 }
 
 func (c *cluster) testCustomResources(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	ctx := t.Context()
 	c.kubectlIn(t, stoneDefinition, "apply", "-f", "-")
 	c.kubectl(t, "wait", "--for=condition=Established", "crd/stones.example.invalid", "--timeout=90s")
@@ -78,7 +78,7 @@ func (c *cluster) testCustomResources(t *testing.T) {
 		all.WriteString(stone(i, i+1))
 	}
 	c.kubectlIn(t, all.String(), "apply", "-f", "-")
-	c.refuseKubectl(t, "spec.size", stone(99, 0), "create", "-f", "-")
+	c.wantKubectlError(t, "spec.size", stone(99, 0), "create", "-f", "-")
 	for i := range stonesCount {
 		w.nextOf(t, "ADDED", fmt.Sprintf("stone-%02d", i))
 	}
@@ -108,7 +108,7 @@ func (c *cluster) testCustomResources(t *testing.T) {
 // testDefinitionDeletion deletes the CustomResourceDefinition. kube-apiserver must first delete all its custom
 // resources.
 func (c *cluster) testDefinitionDeletion(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	before, err := c.api.get(t.Context(), stonesPath)
 	if err != nil {
 		t.Fatal(err)

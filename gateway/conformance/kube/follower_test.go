@@ -74,7 +74,7 @@ func (f *follower) read(w *watch, revision string, onEvent func(event) error) (s
 		if e.Type == "ERROR" {
 			return revision, &kubeclient.Error{Code: e.Object.Code, Reason: e.Object.Reason, Message: e.Object.Message}
 		}
-		if older, err := goesBack(revision, e.Object.Metadata.ResourceVersion); err != nil || older {
+		if older, err := revisionDecreased(revision, e.Object.Metadata.ResourceVersion); err != nil || older {
 			return revision, fmt.Errorf("%s after revision %s (%w)", e, revision, errors.Join(err, errOrder))
 		}
 		revision = e.Object.Metadata.ResourceVersion
@@ -89,8 +89,8 @@ func (f *follower) read(w *watch, revision string, onEvent func(event) error) (s
 
 var errOrder = errors.New("the resourceVersions of a watch must not decrease")
 
-// goesBack reports whether revision next is before prev.
-func goesBack(prev, next string) (bool, error) {
+// revisionDecreased reports whether revision next is before prev.
+func revisionDecreased(prev, next string) (bool, error) {
 	l, err := strconv.ParseInt(prev, 10, 64)
 	if err != nil {
 		return false, err
@@ -101,25 +101,25 @@ func goesBack(prev, next string) (bool, error) {
 
 // ledger records the objects of one collection. They come either from write responses or from a watch.
 type ledger struct {
-	mu      sync.Mutex
-	changed *sync.Cond        // uses mu
-	noted   map[string]string // name to resourceVersion; guarded by mu
+	mu       sync.Mutex
+	changed  *sync.Cond        // uses mu
+	versions map[string]string // name to resourceVersion; guarded by mu
 }
 
 func newLedger() *ledger {
-	l := &ledger{noted: map[string]string{}}
+	l := &ledger{versions: map[string]string{}}
 	l.changed = sync.NewCond(&l.mu)
 	return l
 }
 
-// note records an object. It fails if the name is already recorded.
-func (l *ledger) note(o *object) error {
+// record records an object. It fails if the name is already recorded.
+func (l *ledger) record(o *object) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if earlier, ok := l.noted[o.Metadata.Name]; ok {
+	if earlier, ok := l.versions[o.Metadata.Name]; ok {
 		return fmt.Errorf("%s was recorded at revision %s, and again at %s", o.Metadata.Name, earlier, o.Metadata.ResourceVersion)
 	}
-	l.noted[o.Metadata.Name] = o.Metadata.ResourceVersion
+	l.versions[o.Metadata.Name] = o.Metadata.ResourceVersion
 	l.changed.Broadcast()
 	return nil
 }
@@ -127,15 +127,15 @@ func (l *ledger) note(o *object) error {
 func (l *ledger) len() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.noted)
+	return len(l.versions)
 }
 
 // snapshot returns a copy of l.noted.
 func (l *ledger) snapshot() map[string]string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	copied := make(map[string]string, len(l.noted))
-	for name, revision := range l.noted {
+	copied := make(map[string]string, len(l.versions))
+	for name, revision := range l.versions {
 		copied[name] = revision
 	}
 	return copied
@@ -151,9 +151,9 @@ func (l *ledger) wait(ctx context.Context, cond func(noted map[string]string) bo
 	defer stop()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for !cond(l.noted) {
+	for !cond(l.versions) {
 		if err := context.Cause(ctx); err != nil {
-			return fmt.Errorf("with %d objects recorded: %w", len(l.noted), err)
+			return fmt.Errorf("with %d objects recorded: %w", len(l.versions), err)
 		}
 		l.changed.Wait()
 	}

@@ -38,7 +38,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	in("create", "service", "clusterip", "web", "--tcp=80")
 	in("create", "job", "pay", "--image="+image+":1")
 	c.wantShop(t)
-	good := "--at=" + format(c.revisionNow(t))
+	good := "--at=" + formatRevision(c.revisionNow(t))
 
 	// Start by undoing changes to objects that still exist.
 	change := func() {
@@ -61,7 +61,7 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	}
 
 	// Then delete the whole namespace, and start the undo before the deletion has finished.
-	changed := format(c.revisionNow(t))
+	changed := formatRevision(c.revisionNow(t))
 	change()
 	c.kubectl(t, "delete", "namespace", nsShop, "--wait=false")
 	c.history(t, "apply", "namespaces/"+nsShop, good, "--yes")
@@ -113,7 +113,7 @@ func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 	t.Helper()
 	c.installOperators(t)
 	c.kubectl(t, "-n", nsShop, "create", "rolebinding", "viewer", "--clusterrole=view", "--user="+viewer)
-	as := "--kubeconfig=" + c.creds.kubeconfig(t, viewer, apiURL, c.viewer)
+	as := "--kubeconfig=" + c.creds.kubeconfig(t, viewer, apiURL, c.viewerToken)
 	var out string
 	var err error
 	poll(t, stepTimeout, "the viewer's permissions to take effect", func(context.Context) bool {
@@ -137,7 +137,7 @@ func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 	if err != nil || !strings.Contains(string(found), "configmaps/settings") || strings.Contains(string(found), "secrets/") {
 		t.Errorf("find as the viewer: error %v, want config maps and no secrets:\n%s", err, found)
 	}
-	c.refuseKubectl(t, "forbidden", "", "get", "objectversions", "-n", nsShop, "--field-selector=resource=secrets", "--as="+viewer)
+	c.wantKubectlError(t, "forbidden", "", "get", "objectversions", "-n", nsShop, "--field-selector=resource=secrets", "--as="+viewer)
 	if out := c.kubectl(t, "get", "objectversions", "-n", nsShop, "--field-selector=resource=secrets", "-o", "yaml"); !strings.Contains(out, "p: aGlkZGVu") {
 		t.Errorf("the administrator does not see the secret:\n%s", out)
 	}
@@ -174,7 +174,7 @@ func (c *cluster) revisionNow(t *testing.T) int64 {
 	return r.Header.Revision
 }
 
-func format(revision int64) string { return strconv.FormatInt(revision, 10) }
+func formatRevision(revision int64) string { return strconv.FormatInt(revision, 10) }
 
 // history runs "pebbledash history".
 func (c *cluster) history(t *testing.T, args ...string) string {

@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	killWriters = 4
-	// killAfter is how many creations must be acknowledged before the test continues. The test waits for that
+	killTestWriters = 4
+	// writesPerPhase is how many creations must be acknowledged before the test continues. The test waits for that
 	// many before each kill and after each recovery.
-	killAfter = 150
+	writesPerPhase = 150
 	// storeTimeout is how long a request may take while the store has no leader. It equals etcd's request timeout
 	// for the default election timeout.
 	storeTimeout = 7 * time.Second
@@ -31,7 +31,7 @@ type span struct{ from, to int64 }
 
 // testKill kills the store's leader twice while config maps are being created. No acknowledged write may be lost.
 func (c *cluster) testKill(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	before := c.takeCensus(t)
 	renewals := map[string]string{}
 	for _, node := range nodeNames {
@@ -45,20 +45,20 @@ func (c *cluster) testKill(t *testing.T) {
 	defer cancel()
 	acked, seen := newLedger(), newLedger()
 	var wg sync.WaitGroup
-	ended := make(chan error, killWriters+1)
+	ended := make(chan error, killTestWriters+1)
 	f := &follower{api: c.api, path: configMaps(nsCrash)}
 	wg.Go(func() {
 		err := f.run(ctx, list.Metadata.ResourceVersion, func(e event) error {
 			if e.Type != "ADDED" {
 				return fmt.Errorf("got %s, want only creations", e)
 			}
-			return seen.note(&e.Object)
+			return seen.record(&e.Object)
 		})
 		ended <- err
 	})
 	var refusals atomic.Int64
 	enough := make(chan struct{})
-	for i := range killWriters {
+	for i := range killTestWriters {
 		wg.Go(func() { ended <- c.writeUntil(ctx, enough, i, acked, &refusals) })
 	}
 	func() {
@@ -71,13 +71,13 @@ func (c *cluster) testKill(t *testing.T) {
 			})
 		} else {
 			c.killOnce(t, "kill -9, restart after writes without the member", acked, seen, func() {
-				target := acked.len() + killAfter
+				target := acked.len() + writesPerPhase
 				waitFor(t, "writes without the leader", func() bool { return acked.len() >= target })
 			})
 		}
 		// Stop the writers. Their requests in flight still get responses.
 		close(enough)
-		for range killWriters {
+		for range killTestWriters {
 			if err := <-ended; err != nil {
 				t.Error(err)
 			}
@@ -96,7 +96,7 @@ func (c *cluster) testKill(t *testing.T) {
 	c.check(t)
 	c.report.add("kill -9, twice: config maps created", fmt.Sprintf("%d acknowledged, %d not", acked.len(), refusals.Load()))
 	c.report.add("kill -9, twice: events seen", fmt.Sprintf("%d, by %d watches", seen.len(), f.reopened+1))
-	c.report.measure("kill -9, twice: comparing it all", now().Sub(began))
+	c.report.addDuration("kill -9, twice: comparing it all", now().Sub(began))
 }
 
 // killOnce kills the store's leader, calls whileDown, and restarts the member. It returns when every writer has
@@ -107,7 +107,7 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, while
 	defer cancel()
 	more := func(l *ledger) {
 		t.Helper()
-		target := l.len() + killAfter
+		target := l.len() + writesPerPhase
 		if err := l.wait(ctx, func(noted map[string]string) bool { return len(noted) >= target }); err != nil {
 			t.Fatal(err)
 		}
@@ -122,16 +122,16 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, while
 	restarted := now()
 	took := c.startStore(t, victim)
 	up := now()
-	c.report.measure(what+": store restart", took)
+	c.report.addDuration(what+": store restart", took)
 
-	if err := acked.wait(ctx, func(noted map[string]string) bool { return len(noted) > len(known)+killWriters }); err != nil {
+	if err := acked.wait(ctx, func(noted map[string]string) bool { return len(noted) > len(known)+killTestWriters }); err != nil {
 		t.Fatal(err)
 	}
-	c.report.measure(what+": writes again, from kill", now().Sub(began))
-	c.report.measure(what+": writes again, from restart", now().Sub(restarted))
-	c.report.measure(what+": writes again, from store ready", now().Sub(up))
+	c.report.addDuration(what+": writes again, from kill", now().Sub(began))
+	c.report.addDuration(what+": writes again, from restart", now().Sub(restarted))
+	c.report.addDuration(what+": writes again, from store ready", now().Sub(up))
 	c.waitReady(t, stepTimeout)
-	c.report.measure(what+": readyz again, from store ready", now().Sub(up))
+	c.report.addDuration(what+": readyz again, from store ready", now().Sub(up))
 	more(acked)
 	// Wait until every writer has succeeded again. A writer may still be blocked in a request from before the kill.
 	err := acked.wait(ctx, func(noted map[string]string) bool {
@@ -141,14 +141,14 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, while
 				back[name[:len("writer-0")]] = true
 			}
 		}
-		return len(back) == killWriters
+		return len(back) == killTestWriters
 	})
 	if err != nil {
 		t.Fatalf("not every writer has resumed: %v", err)
 	}
 	c.waitSeen(t, acked, seen)
-	c.touchEverything(t)
-	c.report.measure(what+": every resource again, from store ready", now().Sub(up))
+	c.listEveryResource(t)
+	c.report.addDuration(what+": every resource again, from store ready", now().Sub(up))
 	if len(c.store) > 1 {
 		// Other members may have forwarded requests to the killed leader. Wait until these requests have timed out,
 		// so that kube-apiserver logs the timeouts within the recorded outage.
@@ -157,9 +157,9 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, while
 	c.outages = append(c.outages, span{from, c.apiserver.logSize(t)})
 }
 
-// touchEverything makes kube-apiserver reconnect to the store. It lists one object of every resource, because each
+// listEveryResource makes kube-apiserver reconnect to the store. It lists one object of every resource, because each
 // resource has its own connection.
-func (c *cluster) touchEverything(t *testing.T) {
+func (c *cluster) listEveryResource(t *testing.T) {
 	t.Helper()
 	for _, path := range c.resources(t) {
 		waitFor(t, path, func() bool {
@@ -233,12 +233,12 @@ func (c *cluster) writeUntil(ctx context.Context, enough <-chan struct{}, writer
 			pause(ctx)
 			continue
 		}
-		if older, err := goesBack(last, o.Metadata.ResourceVersion); err != nil || older {
+		if older, err := revisionDecreased(last, o.Metadata.ResourceVersion); err != nil || older {
 			return fmt.Errorf("%s was created at %s after one at %s (%w)", name, o.Metadata.ResourceVersion, last,
 				errors.Join(err, errOrder))
 		}
 		last = o.Metadata.ResourceVersion
-		if err := acked.note(o); err != nil {
+		if err := acked.record(o); err != nil {
 			return err
 		}
 	}
@@ -274,7 +274,7 @@ func (c *cluster) verifyWritten(t *testing.T, acked, seen *ledger) {
 			t.Errorf("the watch showed %s at %s, the list shows %q", name, revision, there[name])
 		}
 	}
-	if back, err := goesBack(slices.MaxFunc(slices.Collect(maps.Values(told)), byRevision), whole.Metadata.ResourceVersion); err != nil || back {
+	if back, err := revisionDecreased(slices.MaxFunc(slices.Collect(maps.Values(told)), byRevision), whole.Metadata.ResourceVersion); err != nil || back {
 		t.Errorf("the list has revision %s, which is older than an acknowledged creation (%v)", whole.Metadata.ResourceVersion, err)
 	}
 	for _, query := range [][]string{
@@ -313,7 +313,7 @@ func (c *cluster) getEach(t *testing.T, path string, want map[string]string) map
 			for name := range work {
 				o, err := c.api.get(t.Context(), path+"/"+name)
 				if err == nil {
-					err = got.note(o)
+					err = got.record(o)
 				}
 				if err != nil {
 					t.Errorf("%s: %v", name, err)
@@ -330,7 +330,7 @@ func (c *cluster) getEach(t *testing.T, path string, want map[string]string) map
 }
 
 func byRevision(a, b string) int {
-	if back, _ := goesBack(a, b); back {
+	if back, _ := revisionDecreased(a, b); back {
 		return 1
 	}
 	return -1

@@ -14,7 +14,7 @@ func TestKube(t *testing.T) {
 	if os.Getenv(envRun) != "1" {
 		t.Skipf("runs a Kubernetes control plane for some minutes: use `make kube`, or set %s=1", envRun)
 	}
-	b, err := decodeBinaries(os.Getenv(envInside))
+	b, err := decodeBinaries(os.Getenv(envChildBinaries))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +29,7 @@ func TestKube(t *testing.T) {
 		})
 	}
 	for _, l := range layouts {
-		if testing.Short() && !l.brief && l.name != layouts[0].name {
+		if testing.Short() && !l.runsInShort && l.name != layouts[0].name {
 			continue
 		}
 		t.Run(l.name, func(t *testing.T) {
@@ -37,14 +37,14 @@ func TestKube(t *testing.T) {
 			if err := os.Mkdir(dir, 0o700); err != nil {
 				t.Fatal(err)
 			}
-			session(t, l, dir, b, testing.Short() && l.brief)
+			runSession(t, l, dir, b, testing.Short() && l.runsInShort)
 		})
 	}
 }
 
-// session starts a cluster with one layout of the store, and runs all subtests on it. If brief is set, it skips the
+// runSession starts a cluster with one layout of the store, and runs all subtests on it. If brief is set, it skips the
 // subtests that do not depend on the layout.
-func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
+func runSession(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	t.Helper()
 	r := &report{}
 	// Cleanups run in reverse order. Register the report's cleanup first, so that it runs last.
@@ -100,7 +100,7 @@ func session(t *testing.T, l layout, dir string, b binaries, brief bool) {
 	c.finalLogSize = c.apiserver.logSize(t)
 	c.stop(t)
 	t.Run("storage log", c.testStorageLog)
-	r.measure("whole session", now().Sub(began))
+	r.addDuration("whole session", now().Sub(began))
 }
 
 // workFolder returns a folder for the processes' files. It is kept if the test fails.

@@ -23,7 +23,7 @@ const (
 // testPaging lists several hundred config maps in pages, and changes some config maps along the way. Every page must
 // have the first page's revision and a correct remainingItemCount.
 func (c *cluster) testPaging(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	ctx, path := t.Context(), configMaps(nsPages)
 	c.createMany(t, path, pagesCount)
 	whole, err := c.api.get(ctx, path)
@@ -174,7 +174,7 @@ func difference(want, got []string) string {
 // testCompaction waits until kube-apiserver has compacted the revision of testPaging's first page, and checks that
 // requests for that revision are refused as expired.
 func (c *cluster) testCompaction(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	ctx, path := t.Context(), configMaps(nsPages)
 	old := []string{"resourceVersion", c.firstPage.ResourceVersion, "resourceVersionMatch", "Exact"}
 	waitFor(t, "the first page's revision to be compacted", func() bool {
@@ -200,7 +200,7 @@ func (c *cluster) testCompaction(t *testing.T) {
 
 // testNamespaceDeletion deletes the namespaces, and checks that the controller manager deletes their objects.
 func (c *cluster) testNamespaceDeletion(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	c.kubectl(t, "delete", "namespace", nsSession, nsPages, nsCrash, "--timeout=150s")
 	for _, ns := range []string{nsSession, nsPages, nsCrash} {
 		for _, resource := range []string{

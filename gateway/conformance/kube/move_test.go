@@ -31,16 +31,16 @@ const (
 	// Ballast is random data that fills etcd. kube-apiserver does not cache it, because its keys belong to no resource.
 	ballastPrefix = "/registry/ballast/"
 	ballastBytes  = 125_000
-	// moveLimit is the timeout for steps that read all data.
-	moveLimit = 30 * time.Minute
+	// moveTimeout is the timeout for steps that read all data.
+	moveTimeout = 30 * time.Minute
 )
 
 // move is a Kubernetes cluster that the test migrates from one store to another.
 type move struct {
 	*cluster
 	megabytes int
-	// changes counts the calls of change.
-	changes int
+	// changeCount counts the calls of change.
+	changeCount int
 }
 
 // movedStore is the source or the destination of a move.
@@ -88,12 +88,12 @@ func TestMove(t *testing.T) {
 	require.NoError(t, os.RemoveAll(old.data))
 	m.verify(t, ours, objects)
 	objects = m.configMaps(t)
-	m.verify(t, m.goBack(t, ours), objects)
+	m.verify(t, m.moveBackToEtcd(t, ours), objects)
 }
 
 func newMove(t *testing.T) *move {
 	t.Helper()
-	b, err := decodeBinaries(os.Getenv(envInside))
+	b, err := decodeBinaries(os.Getenv(envChildBinaries))
 	require.NoError(t, err)
 	dir := workFolder(t)
 	c := &cluster{t: t, layout: layouts[0], dir: dir, bin: b, creds: newCredentials(t, dir), report: &report{}}
@@ -113,12 +113,12 @@ func runProgram(t *testing.T, program string, args ...string) {
 func (m *move) timed(what string, step func()) {
 	began := now()
 	step()
-	m.report.measure(what, now().Sub(began))
+	m.report.addDuration(what, now().Sub(began))
 	m.t.Logf("%s: %s", what, now().Sub(began))
 }
 
-// identity returns the data directory of store i, and the flags that are needed both to start it and to restore it.
-func (m *move) identity(i int) (data string, flags []string) {
+// dataDirAndFlags returns the data directory of store i, and the flags that are needed both to start it and to restore it.
+func (m *move) dataDirAndFlags(i int) (data string, flags []string) {
 	data, peer := filepath.Join(m.dir, fmt.Sprint("data-", i)), "http://"+address(peerPort, i)
 	return data, []string{"--name=m", "--data-dir=" + data, "--initial-cluster=m=" + peer, "--initial-advertise-peer-urls=" + peer}
 }
@@ -126,12 +126,12 @@ func (m *move) identity(i int) (data string, flags []string) {
 // serve starts store i.
 func (m *move) serve(t *testing.T, program string, i int, more ...string) *movedStore {
 	t.Helper()
-	data, flags := m.identity(i)
+	data, flags := m.dataDirAndFlags(i)
 	url := "http://" + address(clientPort, i)
 	p := startProcess(t, m.dir, fmt.Sprint("store-", i), program, append(append(flags, more...),
 		"--listen-client-urls="+url, "--advertise-client-urls="+url, "--listen-peer-urls=http://"+address(peerPort, i),
 		fmt.Sprint("--quota-backend-bytes=", int64(m.megabytes+1000)*2_000_000))...)
-	p.waitLog(t, 0, "ready to serve client requests", moveLimit)
+	p.waitLog(t, 0, "ready to serve client requests", moveTimeout)
 	return &movedStore{p, m.storeClient(t, url), url, data}
 }
 
@@ -170,13 +170,13 @@ func (s *movedStore) addExpiringKeys(t *testing.T) {
 
 func ballastKey(i int) string { return fmt.Sprintf("%s%08d", ballastPrefix, i) }
 
-func (m *move) ballast() int { return m.megabytes * (1_000_000 / ballastBytes) }
+func (m *move) ballastKeyCount() int { return m.megabytes * (1_000_000 / ballastBytes) }
 
 func (m *move) fill(t *testing.T, s *movedStore) {
 	t.Helper()
 	var puts errgroup.Group
 	puts.SetLimit(32)
-	for i := range m.ballast() {
+	for i := range m.ballastKeyCount() {
 		puts.Go(func() error {
 			value := make([]byte, ballastBytes)
 			_, _ = rand.Read(value)
@@ -197,19 +197,19 @@ func (m *move) useStore(t *testing.T, s *movedStore) {
 	interval := compactionInterval + time.Duration(m.megabytes)*5*time.Millisecond
 	args := append(m.apiserverArgs()[len(m.storeFlags()):], "--etcd-servers="+s.url, "--etcd-compaction-interval="+interval.String())
 	m.apiserver = startProcess(t, m.dir, "kube-apiserver", m.bin.apiserver, args...)
-	m.waitReady(t, moveLimit)
+	m.waitReady(t, moveTimeout)
 }
 
 // change creates an event and a config map, and every other time deletes an older config map.
 func (m *move) change(ctx context.Context) error {
-	m.changes++
-	if _, err := m.api.create(ctx, stormPath("events"), stormEvent(m.changes)); err != nil {
+	m.changeCount++
+	if _, err := m.api.create(ctx, stormPath("events"), stormEvent(m.changeCount)); err != nil {
 		return err
 	}
-	name := strconv.Itoa(m.changes)
+	name := strconv.Itoa(m.changeCount)
 	_, err := m.api.create(ctx, stormPath("configmaps"), object{APIVersion: "v1", Kind: "ConfigMap", Metadata: metadata{Name: name}})
-	if err == nil && m.changes%2 == 0 {
-		_, err = m.api.delete(ctx, stormPath(fmt.Sprint("configmaps/", m.changes/2)), nil)
+	if err == nil && m.changeCount%2 == 0 {
+		_, err = m.api.delete(ctx, stormPath(fmt.Sprint("configmaps/", m.changeCount/2)), nil)
 	}
 	if kubeclient.HasCode(err, http.StatusNotFound) {
 		return nil // The config map to delete was never created.
@@ -233,7 +233,7 @@ func (m *move) write(t *testing.T) (stop func()) {
 	return func() {
 		cancel()
 		writer.Wait()
-		m.report.add("over: changes during the copy", fmt.Sprintf("%d, of which %d failed", m.changes, failed))
+		m.report.add("over: changes during the copy", fmt.Sprintf("%d, of which %d failed", m.changeCount, failed))
 	}
 }
 
@@ -251,31 +251,31 @@ func (m *move) copyWithPauses(t *testing.T, from, to *movedStore, flags []string
 	for i := range movePauses {
 		m.timed(fmt.Sprint("over: copying, part ", i+1), func() {
 			start()
-			poll(t, moveLimit, "a part of the copy", func(context.Context) bool {
+			poll(t, moveTimeout, "a part of the copy", func(context.Context) bool {
 				mirror.check(t)
-				return to.revision(t) > int64(m.ballast()*(i+1)/(movePauses+1))
+				return to.revision(t) > int64(m.ballastKeyCount()*(i+1)/(movePauses+1))
 			})
 			mirror.kill(t)
 		})
-		require.Less(t, to.revision(t), int64(m.ballast()), "the copy was not interrupted: choose a greater size")
+		require.Less(t, to.revision(t), int64(m.ballastKeyCount()), "the copy was not interrupted: choose a greater size")
 		// While the migrate command is not running, delete a key in etcd. Then wait until kube-apiserver has compacted
 		// etcd past the deletion.
 		deleted, err := retryTimeouts(func() (*clientv3.DeleteResponse, error) { return from.client.Delete(t.Context(), ballastKey(i)) })
 		require.NoError(t, err)
-		poll(t, moveLimit, "kube-apiserver's compaction", func(ctx context.Context) bool {
+		poll(t, moveTimeout, "kube-apiserver's compaction", func(ctx context.Context) bool {
 			_, err := from.client.Get(ctx, "x", clientv3.WithRev(deleted.Header.Revision))
 			return errors.Is(err, rpctypes.ErrCompacted)
 		})
 	}
 	m.timed("over: copying, last part", func() {
 		start()
-		mirror.waitLog(t, 0, "in step", moveLimit)
+		mirror.waitLog(t, 0, "in step", moveTimeout)
 	})
 	return mirror
 }
 
-// goBack moves the data from Pebbledash to a new etcd, and compares all keys.
-func (m *move) goBack(t *testing.T, ours *movedStore) (etcd *movedStore) {
+// moveBackToEtcd moves the data from Pebbledash to a new etcd, and compares all keys.
+func (m *move) moveBackToEtcd(t *testing.T, ours *movedStore) (etcd *movedStore) {
 	t.Helper()
 	m.apiserver.kill(t)
 	last := ours.revision(t)
@@ -285,7 +285,7 @@ func (m *move) goBack(t *testing.T, ours *movedStore) (etcd *movedStore) {
 		m.timed("back: snapshot save", func() {
 			runProgram(t, server.Peer(t, "etcdctl").Path, "--endpoints="+ours.url, "snapshot", "save", file)
 		})
-		_, flags := m.identity(2)
+		_, flags := m.dataDirAndFlags(2)
 		m.timed("back: etcdutl snapshot restore", func() {
 			runProgram(t, server.Peer(t, "etcdutl").Path, append([]string{"snapshot", "restore", file}, flags...)...)
 		})
@@ -322,7 +322,7 @@ func (m *move) verify(t *testing.T, s *movedStore, want dict) {
 	require.Equal(t, want, m.configMaps(t))
 	ballast, err := s.client.Get(t.Context(), ballastPrefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
 	require.NoError(t, err)
-	require.EqualValues(t, m.ballast()-movePauses, ballast.Count)
+	require.EqualValues(t, m.ballastKeyCount()-movePauses, ballast.Count)
 	waitFor(t, "the events to expire", func() bool {
 		events, err := m.api.get(t.Context(), stormPath("events"))
 		return err == nil && len(events.Items) == 0

@@ -26,9 +26,9 @@ const (
 	envStormEvents = "PEBBLEDASH_KUBE_EVENTS"
 	envStormPods   = "PEBBLEDASH_KUBE_PODS"
 
-	// envInside names the variable that passes the binaries' paths to the child process. It is set only inside the
+	// envChildBinaries names the variable that passes the binaries' paths to the child process. It is set only inside the
 	// network namespace.
-	envInside = "PEBBLEDASH_KUBE_INSIDE"
+	envChildBinaries = "PEBBLEDASH_KUBE_INSIDE"
 )
 
 // binaries are the absolute paths of the cluster's programs.
@@ -41,14 +41,14 @@ func TestMain(m *testing.M) {
 	if os.Getenv(envRun) != "1" {
 		os.Exit(m.Run())
 	}
-	if os.Getenv(envInside) != "" {
+	if os.Getenv(envChildBinaries) != "" {
 		if err := netns.RaiseLoopback(); err != nil {
 			fmt.Fprintln(os.Stderr, "kube: cannot raise the loopback interface:", err)
 			os.Exit(1)
 		}
 		os.Exit(m.Run())
 	}
-	code, err := runInside()
+	code, err := runInNetns()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "kube:", err)
 		os.Exit(1)
@@ -56,14 +56,14 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// runInside reruns this test binary in a new network namespace, and returns its exit code.
-func runInside() (int, error) {
+// runInNetns reruns this test binary in a new network namespace, and returns its exit code.
+func runInNetns() (int, error) {
 	// Find or build the programs now, because the namespace has no network.
 	b, err := findBinaries()
 	if err != nil {
 		return 0, err
 	}
-	return netns.Rerun(envInside + "=" + b.encode())
+	return netns.Rerun(envChildBinaries + "=" + b.encode())
 }
 
 // moduleRoot returns the absolute path of the module's root. It assumes that the test runs in this package's folder.
@@ -134,7 +134,7 @@ func (b binaries) encode() string {
 func decodeBinaries(s string) (binaries, error) {
 	p := strings.Split(s, "\n")
 	if len(p) != 6 {
-		return binaries{}, fmt.Errorf("%s holds %d paths, want 6", envInside, len(p))
+		return binaries{}, fmt.Errorf("%s holds %d paths, want 6", envChildBinaries, len(p))
 	}
 	return binaries{p[0], p[1], p[2], p[3], p[4], p[5]}, nil
 }

@@ -64,12 +64,12 @@ func (c *cluster) wantRefused(t *testing.T, err error, code int) {
 }
 
 func (c *cluster) testNamespaces(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	for _, ns := range []string{nsSession, nsPages, nsCrash} {
 		c.kubectl(t, "create", "namespace", ns)
 		c.kubectl(t, "label", "namespace", ns, "suite=kube")
 	}
-	c.refuseKubectl(t, "AlreadyExists", "", "create", "namespace", nsSession)
+	c.wantKubectlError(t, "AlreadyExists", "", "create", "namespace", nsSession)
 	// The controller manager creates these objects in every namespace.
 	for _, ns := range []string{nsSession, nsPages, nsCrash} {
 		c.kubectl(t, "wait", "-n", ns, "--for=create", "serviceaccount/default", "configmap/kube-root-ca.crt", "--timeout=90s")
@@ -83,12 +83,12 @@ func (c *cluster) testNamespaces(t *testing.T) {
 }
 
 func (c *cluster) testConfigMaps(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	ctx, path := t.Context(), configMaps(nsSession)
 	get := func() *object { return c.kubectlGet(t, "configmap", "settings", "-n", nsSession) }
 
 	c.kubectl(t, "create", "configmap", "settings", "-n", nsSession, "--from-literal=a=1")
-	c.refuseKubectl(t, "already exists", "", "create", "configmap", "settings", "-n", nsSession)
+	c.wantKubectlError(t, "already exists", "", "create", "configmap", "settings", "-n", nsSession)
 	created := get()
 	c.wantData(t, created, dict{"a": "1"})
 
@@ -105,7 +105,7 @@ func (c *cluster) testConfigMaps(t *testing.T) {
 	if updated.revision(t) <= created.revision(t) {
 		t.Fatalf("an update took the resourceVersion from %d to %d", created.revision(t), updated.revision(t))
 	}
-	c.refuseKubectl(t, "Conflict", string(raw), "replace", "-f", "-")
+	c.wantKubectlError(t, "Conflict", string(raw), "replace", "-f", "-")
 	_, err = c.api.update(ctx, path+"/settings", changed)
 	c.wantRefused(t, err, http.StatusConflict)
 	c.wantData(t, get(), dict{"a": "2"})
@@ -131,7 +131,7 @@ func (c *cluster) testConfigMaps(t *testing.T) {
 	if _, err = c.api.delete(ctx, path+"/settings", deleteOptions(patched.Metadata.ResourceVersion)); err != nil {
 		t.Fatal(err)
 	}
-	c.refuseKubectl(t, "NotFound", "", "get", "configmap", "settings", "-n", nsSession)
+	c.wantKubectlError(t, "NotFound", "", "get", "configmap", "settings", "-n", nsSession)
 	_, err = c.api.get(ctx, path+"/settings")
 	c.wantRefused(t, err, http.StatusNotFound)
 }
@@ -143,7 +143,7 @@ func deleteOptions(revision string) string {
 // testOptimisticUpdates lets several clients increment a counter in one object. If two conflicting updates
 // were both acknowledged, the sum would be too low.
 func (c *cluster) testOptimisticUpdates(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	const clients, each = 4, 10
 	ctx, path := t.Context(), configMaps(nsSession)+"/counter"
 	if _, err := c.api.create(ctx, configMaps(nsSession), newConfigMap("counter", dict{"n": "0"})); err != nil {
@@ -187,17 +187,17 @@ func (c *cluster) testOptimisticUpdates(t *testing.T) {
 }
 
 func (c *cluster) testSecrets(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	c.kubectl(t, "create", "secret", "generic", "key", "-n", nsSession, "--from-literal=password=granite")
 	want := dict{"password": base64.StdEncoding.EncodeToString([]byte("granite"))}
 	c.wantData(t, c.kubectlGet(t, "secret", "key", "-n", nsSession), want)
 	c.kubectl(t, "patch", "secret", "key", "-n", nsSession, "-p", `{"immutable":true}`)
-	c.refuseKubectl(t, "immutable", "", "patch", "secret", "key", "-n", nsSession, "-p", `{"stringData":{"password":"chalk"}}`)
+	c.wantKubectlError(t, "immutable", "", "patch", "secret", "key", "-n", nsSession, "-p", `{"stringData":{"password":"chalk"}}`)
 	c.wantData(t, c.kubectlGet(t, "secret", "key", "-n", nsSession), want)
 }
 
 func (c *cluster) testServiceAccounts(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	c.kubectl(t, "create", "serviceaccount", "mason", "-n", nsSession)
 	token := strings.TrimSpace(c.kubectl(t, "create", "token", "mason", "-n", nsSession))
 	mason := newAPI(apiURL, token, c.creds.ca)
@@ -219,7 +219,7 @@ func (c *cluster) testServiceAccounts(t *testing.T) {
 const leasesPath = "/apis/coordination.k8s.io/v1/namespaces/"
 
 func (c *cluster) testLeases(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	ctx, path := t.Context(), leasesPath+nsSession+"/leases"
 	lease := object{
 		APIVersion: "coordination.k8s.io/v1", Kind: "Lease", Metadata: metadata{Name: "quarry"},
@@ -268,7 +268,7 @@ func (c *cluster) nodeRenewal(t *testing.T, node string) string {
 }
 
 func (c *cluster) testServerSideApply(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	apply := func(data string) string {
 		return "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: shared, namespace: " + nsSession + "}\ndata: " + data + "\n"
 	}
@@ -281,7 +281,7 @@ func (c *cluster) testServerSideApply(t *testing.T) {
 	c.kubectlIn(t, apply(`{size: small}`), as("bob")...)
 	c.wantData(t, get(), dict{"colour": "grey", "size": "small"})
 
-	c.refuseKubectl(t, `conflict with "alice"`, apply(`{colour: red, size: small}`), as("bob")...)
+	c.wantKubectlError(t, `conflict with "alice"`, apply(`{colour: red, size: small}`), as("bob")...)
 	c.wantData(t, get(), dict{"colour": "grey", "size": "small"})
 	c.kubectlIn(t, apply(`{colour: red, size: small}`), as("bob", "--force-conflicts")...)
 	c.wantData(t, get(), dict{"colour": "red", "size": "small"})
@@ -293,7 +293,7 @@ func (c *cluster) testServerSideApply(t *testing.T) {
 }
 
 func (c *cluster) testFinalizers(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	ctx, path := t.Context(), configMaps(nsSession)
 	o := newConfigMap("kept", nil)
 	o.Metadata.Finalizers = []string{"example.invalid/held"}
@@ -317,7 +317,7 @@ func (c *cluster) testFinalizers(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.nextOf(t, "MODIFIED", "kept")
-	c.refuseKubectl(t, "Forbidden", "", "patch", "configmap", "kept", "-n", nsSession,
+	c.wantKubectlError(t, "Forbidden", "", "patch", "configmap", "kept", "-n", nsSession,
 		"--type=merge", "-p", `{"metadata":{"finalizers":["example.invalid/held","example.invalid/late"]}}`)
 
 	c.kubectl(t, "patch", "configmap", "kept", "-n", nsSession, "--type=merge", "-p", `{"metadata":{"finalizers":null}}`)

@@ -148,7 +148,7 @@ func (c *cluster) testOperatorsRights(t *testing.T) {
 	} {
 		var got []string
 		for _, client := range clients {
-			got = append(got, plantedIn(t, client, operatorsPath+row.path, row.fields))
+			got = append(got, listTestObjects(t, client, operatorsPath+row.path, row.fields))
 		}
 		if got := strings.Join(got, " "); got != row.want {
 			t.Errorf("%s %s: got %s, want %s", row.path, row.fields, got, row.want)
@@ -173,9 +173,9 @@ func (c *cluster) apiAs(user string) *api {
 	return &as
 }
 
-// plantedIn lists the objects at the given API path. It returns the HTTP status code, followed by NAME for each object
+// listTestObjects lists the objects at the given API path. It returns the HTTP status code, followed by NAME for each object
 // called "planted-NAME".
-func plantedIn(t *testing.T, client *api, path, fields string) string {
+func listTestObjects(t *testing.T, client *api, path, fields string) string {
 	t.Helper()
 	list, err := client.get(t.Context(), path, "fieldSelector", fields)
 	for _, code := range []int{http.StatusForbidden, http.StatusNotFound} {

@@ -27,9 +27,9 @@ type report struct {
 	verified atomic.Int64
 }
 
-type row struct{ what, figure string }
+type row struct{ label, value string }
 
-func (r *report) measure(what string, took time.Duration) {
+func (r *report) addDuration(what string, took time.Duration) {
 	r.add(what, fmt.Sprintf("%.2f s", took.Seconds()))
 }
 
@@ -39,9 +39,9 @@ func (r *report) add(what, figure string) {
 	r.rows = append(r.rows, row{what, figure})
 }
 
-// begin checks that all processes are running, and arranges for the subtest to appear in the report. Each subtest of a
+// beginSubtest checks that all processes are running, and arranges for the subtest to appear in the report. Each subtest of a
 // session must call it first.
-func (c *cluster) begin(t *testing.T) {
+func (c *cluster) beginSubtest(t *testing.T) {
 	t.Helper()
 	began := now()
 	t.Cleanup(func() {
@@ -128,7 +128,7 @@ func (r *report) String() string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 3, ' ', 0)
 	for _, row := range r.rows {
-		_, _ = fmt.Fprintf(w, "%s\t%s\n", row.what, row.figure)
+		_, _ = fmt.Fprintf(w, "%s\t%s\n", row.label, row.value)
 	}
 	_, _ = fmt.Fprintf(w, "API objects verified\t%d\n", r.verified.Load())
 	_ = w.Flush()

@@ -25,17 +25,17 @@ const restoreRounds = 20
 // testRestores repeatedly makes one member catch up from snapshots, under load. kube-apiserver keeps reading
 // and watching through that member, and must see nothing worse than delays.
 func (c *cluster) testRestores(t *testing.T) {
-	c.begin(t)
-	victim := (c.place(c.leader(t)) + 1) % len(c.store)
+	c.beginSubtest(t)
+	victim := (c.memberIndex(c.leader(t)) + 1) % len(c.store)
 	from := c.apiserver.logSize(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	acked, enough := newLedger(), make(chan struct{})
 	var refusals atomic.Int64
 	var wg sync.WaitGroup
-	for i := range killWriters {
+	for i := range killTestWriters {
 		wg.Go(func() {
-			if err := c.writeUntil(ctx, enough, killWriters+i, acked, &refusals); err != nil {
+			if err := c.writeUntil(ctx, enough, killTestWriters+i, acked, &refusals); err != nil {
 				t.Error(err)
 			}
 		})
@@ -47,7 +47,7 @@ func (c *cluster) testRestores(t *testing.T) {
 		}
 	}
 	filler := c.storeClient(t, others...)
-	began := c.restores(t, victim)
+	began := c.snapshotsApplied(t, victim)
 	for range restoreRounds {
 		c.restoreOnce(t, victim, filler)
 	}
@@ -55,15 +55,15 @@ func (c *cluster) testRestores(t *testing.T) {
 	close(enough)
 	wg.Wait()
 	c.waitReady(t, stepTimeout)
-	c.touchEverything(t)
+	c.listEveryResource(t)
 	// The member may have forwarded requests before it was paused. Wait until they are answered or time out.
 	waitFor(t, "requests to time out", func() bool { return now().Sub(resumed) > storeTimeout })
 	c.outages = append(c.outages, span{from, c.apiserver.logSize(t)})
 	c.report.add("a member restored", fmt.Sprintf("%d times in %d rounds, %d config maps created, %d not",
-		c.restores(t, victim)-began, restoreRounds, acked.len(), refusals.Load()))
+		c.snapshotsApplied(t, victim)-began, restoreRounds, acked.len(), refusals.Load()))
 }
 
-func (c *cluster) place(m *storeMember) int {
+func (c *cluster) memberIndex(m *storeMember) int {
 	for i := range c.store {
 		if c.store[i] == m {
 			return i
@@ -80,7 +80,7 @@ const maxLateEntries = 30
 func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client) {
 	t.Helper()
 	p := c.store[victim].process
-	had := c.restores(t, victim)
+	had := c.snapshotsApplied(t, victim)
 	applied := c.groupMetric(t, victim, "pebbledash_group_applied_index")
 	if err := p.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
@@ -123,11 +123,11 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 	if err := p.cmd.Process.Signal(syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "a member to be restored", func() bool { return c.restores(t, victim) > had })
+	waitFor(t, "a member to be restored", func() bool { return c.snapshotsApplied(t, victim) > had })
 }
 
-// restores returns the number of snapshots that member i has applied so far.
-func (c *cluster) restores(t *testing.T, i int) int {
+// snapshotsApplied returns the number of snapshots that member i has applied so far.
+func (c *cluster) snapshotsApplied(t *testing.T, i int) int {
 	t.Helper()
 	log, err := os.ReadFile(c.store[i].process.log)
 	if err != nil {
@@ -159,7 +159,7 @@ func (c *cluster) groupMetric(t *testing.T, i int, name string) map[string]float
 
 // testCaches checks that kube-apiserver's lists of every resource match the keys in the store.
 func (c *cluster) testCaches(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	client := c.storeClient(t)
 	for _, path := range c.resources(t) {
 		// Take a cached list, and then a consistent list.

@@ -29,18 +29,18 @@ const baselineHead = `# What kube-apiserver says about its storage, at levels W 
 // The section headings in the baseline file.
 const (
 	sectionAlways = "[always]"
-	sectionAway   = "[store away]"
+	sectionOutage = "[store away]"
 )
 
 var (
 	// klogLine matches kube-apiserver's own log lines. Its etcd client logs JSON instead.
 	klogLine = regexp.MustCompile(`^([IWEF])\d{4} \d\d:\d\d:\d\d\.\d+ +\d+ ([^ ]+\.go):\d+\] (.*)$`)
 
-	// aboutStorage matches the log lines about storage, by their source file or text.
-	aboutStorage = regexp.MustCompile(`(?i)etcd|storage|cacher|watch ?cache|compact|grpc|lease|rpc error|revision|` +
+	// storageLinePattern matches the log lines about storage, by their source file or text.
+	storageLinePattern = regexp.MustCompile(`(?i)etcd|storage|cacher|watch ?cache|compact|grpc|lease|rpc error|revision|` +
 		`resource ?version|healthz|readyz|reflector|transport|status\.go|timeout|timed out|deadline`)
-	// harmless matches lines that are not the store's fault.
-	harmless = regexp.MustCompile(`^Skipping API .* because it has no resources|stream closed|client disconnected|` +
+	// harmlessLinePattern matches lines that are not the store's fault.
+	harmlessLinePattern = regexp.MustCompile(`^Skipping API .* because it has no resources|stream closed|client disconnected|` +
 		// If a dial takes 250 ms, gRPC also dials the store's next address. The first success aborts the other dials.
 		`createTransport failed to connect .*(use of closed network connection|operation was canceled|context canceled)|` +
 		// Two controllers race to update Pebbledash's APIService. The baseline run with etcd has no such APIService,
@@ -70,12 +70,12 @@ var replacements = []struct {
 	{regexp.MustCompile(`\b\d+(\.\d+)?\b`), "N"},
 }
 
-// complaint returns the normalised form of a warning or error about storage. It returns "" for any other line.
-func complaint(line string) string {
+// normalizeWarning returns the normalised form of a warning or error about storage. It returns "" for any other line.
+func normalizeWarning(line string) string {
 	level, source, text := "W", "etcd-client", ""
 	if m := klogLine.FindStringSubmatch(line); m != nil {
 		level, source, text = m[1], m[2], m[3]
-		if level == "I" || harmless.MatchString(text) || !aboutStorage.MatchString(source+" "+text) {
+		if level == "I" || harmlessLinePattern.MatchString(text) || !storageLinePattern.MatchString(source+" "+text) {
 			return ""
 		}
 	} else {
@@ -92,24 +92,24 @@ func complaint(line string) string {
 	return level + " " + source + "] " + text
 }
 
-// complaints maps each normalised line to one of its raw lines.
-type complaints map[string]string
+// storageWarnings maps each normalised line to one of its raw lines.
+type storageWarnings map[string]string
 
-func (c complaints) addFrom(log []byte) {
+func (c storageWarnings) addFrom(log []byte) {
 	lines := bufio.NewScanner(bytes.NewReader(log))
 	lines.Buffer(nil, 16<<20)
 	for lines.Scan() {
-		if line := complaint(lines.Text()); line != "" {
+		if line := normalizeWarning(lines.Text()); line != "" {
 			c[line] = lines.Text()
 		}
 	}
 }
 
 // baseline is the content of the baseline file.
-type baseline map[string]complaints // by section
+type baseline map[string]storageWarnings // by section
 
 func readBaseline(path string) (baseline, error) {
-	b := baseline{sectionAlways: {}, sectionAway: {}}
+	b := baseline{sectionAlways: {}, sectionOutage: {}}
 	raw, err := os.ReadFile(path)
 	if err != nil {
 		return b, err
@@ -133,7 +133,7 @@ func readBaseline(path string) (baseline, error) {
 func (b baseline) write(path string) error {
 	var out strings.Builder
 	out.WriteString(baselineHead)
-	for _, section := range []string{sectionAlways, sectionAway} {
+	for _, section := range []string{sectionAlways, sectionOutage} {
 		out.WriteString("\n" + section + "\n")
 		for _, line := range slices.Sorted(maps.Keys(b[section])) {
 			out.WriteString(line + "\n")
@@ -147,7 +147,7 @@ func (b baseline) write(path string) error {
 
 // unknown returns the original text of the log lines that are not in the baseline. It ignores lines about lost
 // connections if they were logged during an outage of the store.
-func (b baseline) unknown(normal, inOutage complaints) (raw []string) {
+func (b baseline) unknown(normal, inOutage storageWarnings) (raw []string) {
 	for _, line := range slices.Sorted(maps.Keys(normal)) {
 		if _, known := b[sectionAlways][line]; !known {
 			raw = append(raw, normal[line])
@@ -155,7 +155,7 @@ func (b baseline) unknown(normal, inOutage complaints) (raw []string) {
 	}
 	for _, line := range slices.Sorted(maps.Keys(inOutage)) {
 		_, known := b[sectionAlways][line]
-		_, knownAway := b[sectionAway][line]
+		_, knownAway := b[sectionOutage][line]
 		if !known && !knownAway && !connectionLost.MatchString(line) {
 			raw = append(raw, inOutage[line]+"   (while the store was killed)")
 		}
@@ -163,7 +163,7 @@ func (b baseline) unknown(normal, inOutage complaints) (raw []string) {
 	return raw
 }
 
-func TestComplaint(t *testing.T) {
+func TestNormalizeWarning(t *testing.T) {
 	for _, test := range []struct{ name, line, want string }{
 		{
 			"a connection",
@@ -205,17 +205,17 @@ func TestComplaint(t *testing.T) {
 		{"the client's information", `{"level":"info","logger":"etcd-client","msg":"trying again"}`, ""},
 		{"no klog line", "goroutine 1 [running]: etcd", ""},
 	} {
-		if got := complaint(test.line); got != test.want {
+		if got := normalizeWarning(test.line); got != test.want {
 			t.Errorf("%s:\n got %s\nwant %s", test.name, got, test.want)
 		}
 	}
 }
 
-func TestUnknown(t *testing.T) {
-	b := baseline{sectionAlways: {"W a": ""}, sectionAway: {"W b": ""}}
+func TestLinesMissingFromBaseline(t *testing.T) {
+	b := baseline{sectionAlways: {"W a": ""}, sectionOutage: {"W b": ""}}
 	got := b.unknown(
-		complaints{"W a": "1 a", "W b": "1 b", "W c": "1 c", "W d: connection refused": "1 d"},
-		complaints{"W a": "2 a", "W b": "2 b", "W c": "2 c", "W d: connection refused": "2 d"})
+		storageWarnings{"W a": "1 a", "W b": "1 b", "W c": "1 c", "W d: connection refused": "1 d"},
+		storageWarnings{"W a": "2 a", "W b": "2 b", "W c": "2 c", "W d: connection refused": "2 d"})
 	want := []string{"1 b", "1 c", "1 d", "2 c   (while the store was killed)"}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
@@ -224,13 +224,13 @@ func TestUnknown(t *testing.T) {
 
 // readStorageLog reads kube-apiserver's log up to the given offset. It returns the complaints about storage, split by
 // whether the store was up or down.
-func (c *cluster) readStorageLog(t *testing.T, to int64) (normal, inOutage complaints) {
+func (c *cluster) readStorageLog(t *testing.T, to int64) (normal, inOutage storageWarnings) {
 	t.Helper()
 	log, err := os.ReadFile(c.apiserver.log)
 	if err != nil {
 		t.Fatal(err)
 	}
-	normal, inOutage = complaints{}, complaints{}
+	normal, inOutage = storageWarnings{}, storageWarnings{}
 	var at int64
 	for _, s := range c.outages {
 		normal.addFrom(log[at:s.from])
@@ -241,8 +241,8 @@ func (c *cluster) readStorageLog(t *testing.T, to int64) (normal, inOutage compl
 	return normal, inOutage
 }
 
-// explain helps to diagnose a failed test. It logs the messages of kube-apiserver that do not occur with etcd.
-func (c *cluster) explain(t *testing.T) {
+// logUnknownWarnings helps to diagnose a failed test. It logs the messages of kube-apiserver that do not occur with etcd.
+func (c *cluster) logUnknownWarnings(t *testing.T) {
 	t.Helper()
 	if !t.Failed() || c.apiserver == nil || c.finalLogSize != 0 {
 		return
@@ -264,7 +264,7 @@ func (c *cluster) explain(t *testing.T) {
 
 // testStorageLog compares kube-apiserver's log, up to its shutdown, with the baseline.
 func (c *cluster) testStorageLog(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	always, away := c.readStorageLog(t, c.finalLogSize)
 	c.report.add("kube-apiserver's complaints about storage", fmt.Sprintf("%d kinds, %d more while the store was down",
 		len(always), len(away)))
@@ -278,7 +278,7 @@ func (c *cluster) testStorageLog(t *testing.T) {
 			t.Fatal(err)
 		}
 		maps.Copy(b[sectionAlways], always)
-		maps.Copy(b[sectionAway], away)
+		maps.Copy(b[sectionOutage], away)
 		if err := b.write(baselinePath); err != nil {
 			t.Fatal(err)
 		}

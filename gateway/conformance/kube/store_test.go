@@ -30,15 +30,15 @@ type layout struct {
 	flags []string
 	// eventTTL overrides kube-apiserver's --event-ttl, unless it is zero.
 	eventTTL time.Duration
-	// brief is set if this configuration is also tested under -short, with fewer subtests.
-	brief bool
+	// runsInShort is set if this configuration is also tested under -short, with fewer subtests.
+	runsInShort bool
 }
 
 var layouts = []layout{
 	{name: "one member", members: 1},
 	{name: "three members", members: 3},
 	{name: "overrides to one member", members: 1, overrides: true},
-	{name: "overrides to three members", members: 3, overrides: true, brief: true},
+	{name: "overrides to three members", members: 3, overrides: true, runsInShort: true},
 	// These limits make many requests wait in a queue. The responses may be slow, but must be correct.
 	{name: "few seats", members: 1, flags: []string{"--max-requests-inflight=20", "--max-mutating-requests-inflight=10"}},
 }

@@ -33,7 +33,7 @@ func TestStorm(t *testing.T) {
 	if os.Getenv(envRun) != "1" || os.Getenv(envStorm) != "1" {
 		t.Skipf("takes a quarter of an hour: use `make kube-storm`, or set %s=1 and %s=1", envRun, envStorm)
 	}
-	b, err := decodeBinaries(os.Getenv(envInside))
+	b, err := decodeBinaries(os.Getenv(envChildBinaries))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,26 +50,26 @@ func TestStorm(t *testing.T) {
 	beside := c.startBystander(t)
 	began := now()
 	c.createAll(t, "events", events, stormEvent)
-	r.measure("events: creation", now().Sub(began))
+	r.addDuration("events: creation", now().Sub(began))
 	beside.end(t, r, "while events are created")
 	c.wantNoFailures(t, "while events are created", before, c.countStoreRequests(t))
 
 	// Restart the store. This renews all leases at the same time, so the events will expire together.
 	c.store[0].process.stop(t, stepTimeout)
-	r.measure("store: restart to ready", c.startStore(t, c.store[0]))
+	r.addDuration("store: restart to ready", c.startStore(t, c.store[0]))
 	restarted := now()
 	c.waitReady(t, stepTimeout)
 
 	before, beside = c.countStoreRequests(t), c.startBystander(t)
 	began = now()
 	c.createAll(t, "pods", pods, stormPod)
-	r.measure("pods: creation", now().Sub(began))
+	r.addDuration("pods: creation", now().Sub(began))
 	began = now()
 	if _, err := c.api.delete(t.Context(), stormPath("pods"), nil); err != nil {
 		t.Fatalf("delete all pods: %v", err)
 	}
 	waitFor(t, "all pods to be deleted", func() bool { return c.countOf(t, "pods") == 0 })
-	r.measure("pods: deletion", now().Sub(began))
+	r.addDuration("pods: deletion", now().Sub(began))
 	beside.end(t, r, "while pods are created and deleted")
 	c.wantNoFailures(t, "while pods are created and deleted", before, c.countStoreRequests(t))
 	if left := c.countOf(t, "events"); left < int64(events) {
@@ -85,8 +85,8 @@ func TestStorm(t *testing.T) {
 		}
 		return left == 0
 	})
-	r.measure("events: restart to first expiry", first.Sub(restarted))
-	r.measure("events: first to last expiry", now().Sub(first))
+	r.addDuration("events: restart to first expiry", first.Sub(restarted))
+	r.addDuration("events: first to last expiry", now().Sub(first))
 	beside.end(t, r, "while events expire")
 	c.wantNoFailures(t, "while events expire", before, c.countStoreRequests(t))
 	c.check(t)
@@ -159,10 +159,10 @@ func (c *cluster) countOf(t *testing.T, resource string) int64 {
 
 // bystander is a client that keeps changing and watching one object during TestStorm.
 type bystander struct {
-	stop            context.CancelFunc
-	all             sync.WaitGroup
-	calls, events   atomic.Int64
-	longest, silent time.Duration
+	stop                         context.CancelFunc
+	wg                           sync.WaitGroup
+	calls, events                atomic.Int64
+	maxWriteLatency, maxEventGap time.Duration
 }
 
 func (c *cluster) startBystander(t *testing.T) *bystander {
@@ -174,7 +174,7 @@ func (c *cluster) startBystander(t *testing.T) *bystander {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	b := &bystander{stop: cancel}
-	b.all.Go(func() {
+	b.wg.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			began := now()
 			_, err := c.api.patch(ctx, stormPath("configmaps")+"/"+name, fmt.Sprintf(`{"data":{"n":"%d"}}`, i))
@@ -186,16 +186,16 @@ func (c *cluster) startBystander(t *testing.T) *bystander {
 				return
 			}
 			b.calls.Add(1)
-			b.longest = max(b.longest, now().Sub(began))
+			b.maxWriteLatency = max(b.maxWriteLatency, now().Sub(began))
 			pauseFor(ctx, bystanderPause)
 		}
 	})
-	b.all.Go(func() {
+	b.wg.Go(func() {
 		f := &follower{api: c.api, path: stormPath("configmaps"), query: []string{"fieldSelector", "metadata.name=" + name}}
 		last := now()
 		err := f.run(ctx, o.Metadata.ResourceVersion, func(event) error {
 			b.events.Add(1)
-			b.silent = max(b.silent, now().Sub(last))
+			b.maxEventGap = max(b.maxEventGap, now().Sub(last))
 			last = now()
 			return nil
 		})
@@ -210,10 +210,10 @@ func (c *cluster) startBystander(t *testing.T) *bystander {
 func (b *bystander) end(t *testing.T, r *report, when string) {
 	t.Helper()
 	b.stop()
-	b.all.Wait()
+	b.wg.Wait()
 	if b.calls.Load() == 0 || b.events.Load() == 0 {
 		t.Errorf("%s, the other client made %d changes and received %d events; want at least one of each", when, b.calls.Load(), b.events.Load())
 	}
-	r.measure("longest change of another object "+when, b.longest)
-	r.measure("longest time between two events of it "+when, b.silent)
+	r.addDuration("longest change of another object "+when, b.maxWriteLatency)
+	r.addDuration("longest time between two events of it "+when, b.maxEventGap)
 }

@@ -32,7 +32,7 @@ func (c *cluster) testUndoDoesNoHarm(t *testing.T) {
 	t.Run("lost disk", c.testUndoLostDisk)
 	t.Run("certificate request", c.testUndoCertificateRequest)
 	t.Run("job", c.testUndoJob)
-	t.Run("notes of controllers", c.testUndoNotes)
+	t.Run("notes of controllers", c.testUndoOperationalState)
 	t.Run("unknown field", c.testUndoUnknownField)
 	t.Run("server-side apply", c.testUndoServerSideApply)
 	t.Run("requests", c.testUndoRequests)
@@ -41,10 +41,10 @@ func (c *cluster) testUndoDoesNoHarm(t *testing.T) {
 // moment returns the --at flag for the current revision.
 func (c *cluster) moment(t *testing.T) string {
 	t.Helper()
-	return "--at=" + format(c.revisionNow(t))
+	return "--at=" + formatRevision(c.revisionNow(t))
 }
 
-func (c *cluster) declare(t *testing.T, manifests ...string) {
+func (c *cluster) applyManifests(t *testing.T, manifests ...string) {
 	t.Helper()
 	c.kubectlIn(t, "---\n"+strings.Join(manifests, "\n---\n"), "apply", "-f", "-")
 }
@@ -71,11 +71,11 @@ func claimManifest(name, class, volume string) string {
   accessModes: [ReadWriteOnce], storageClassName: %s, volumeName: %q, resources: {requests: {storage: 1Gi}}}}`, name, class, volume)
 }
 
-// define creates a CustomResourceDefinition that accepts any fields, and waits until the resource is served.
-func (c *cluster) define(t *testing.T, kind, resource, scope string) {
+// createCRD creates a CustomResourceDefinition that accepts any fields, and waits until the resource is served.
+func (c *cluster) createCRD(t *testing.T, kind, resource, scope string) {
 	t.Helper()
 	plural, group, _ := strings.Cut(resource, ".")
-	c.declare(t, fmt.Sprintf(`{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: %s}, spec: {
+	c.applyManifests(t, fmt.Sprintf(`{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: %s}, spec: {
   group: %s, scope: %s, names: {kind: %s, plural: %s}, versions: [{name: v1, served: true, storage: true,
   schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}}`, resource, group, scope, kind, plural))
 	waitFor(t, resource+" to be served", func() bool {
@@ -94,13 +94,13 @@ func (c *cluster) boundVolume(t *testing.T, claim string) string {
 func (c *cluster) testUndoVolumes(t *testing.T) {
 	bonds := map[string]string{"a": "vol-3", "b": "vol-2", "c": "vol-1"}
 	for claim, volume := range bonds {
-		c.declare(t, volumeManifest(volume, "manual", "Retain"), claimManifest(claim, "manual", volume))
+		c.applyManifests(t, volumeManifest(volume, "manual", "Retain"), claimManifest(claim, "manual", volume))
 		c.boundVolume(t, claim)
 	}
 	good := c.moment(t)
 	c.kubectl(t, "delete", "pvc", "a", "b", "c")
 	c.kubectl(t, "delete", "pv", "vol-1", "vol-3") // vol-2 remains, in the phase Released.
-	c.declare(t, claimManifest("stranger", "manual", ""))
+	c.applyManifests(t, claimManifest("stranger", "manual", ""))
 
 	plan := c.history(t, "apply", "-A", good, "--yes")
 	for claim, volume := range bonds {
@@ -114,7 +114,7 @@ func (c *cluster) testUndoVolumes(t *testing.T) {
 func (c *cluster) testUndoLostDisk(t *testing.T) {
 	provisioned := strings.Replace(volumeManifest("dynamic", "fast", "Delete"),
 		"name: dynamic", "name: dynamic, annotations: {pv.kubernetes.io/provisioned-by: csi.example.com}", 1)
-	c.declare(t, provisioned, claimManifest("db", "fast", "dynamic"))
+	c.applyManifests(t, provisioned, claimManifest("db", "fast", "dynamic"))
 	c.boundVolume(t, "db")
 	good := c.moment(t)
 	c.kubectl(t, "delete", "pvc/db")
@@ -159,7 +159,7 @@ func (c *cluster) testUndoCertificateRequest(t *testing.T) {
 // startJob creates a Job whose pod is never scheduled, so that the test decides when the Job finishes.
 func (c *cluster) startJob(t *testing.T, name string) (finishAndDelete func()) {
 	t.Helper()
-	c.declare(t, fmt.Sprintf(`{apiVersion: batch/v1, kind: Job, metadata: {name: %s}, spec: {template: {spec: {
+	c.applyManifests(t, fmt.Sprintf(`{apiVersion: batch/v1, kind: Job, metadata: {name: %s}, spec: {template: {spec: {
   schedulerName: none, restartPolicy: Never, containers: [{name: main, image: pay}]}}}}`, name))
 	return func() {
 		var pod string
@@ -196,10 +196,10 @@ func (c *cluster) autoscale(t *testing.T, namespace, name string, replicas int) 
 	c.kubectl(t, "-n", namespace, "patch", "hpa", name, "-p", `{"spec":{"minReplicas":1}}`)
 }
 
-func (c *cluster) testUndoNotes(t *testing.T) {
+func (c *cluster) testUndoOperationalState(t *testing.T) {
 	node := "node/" + nodeNames[1]
-	c.define(t, "IPAMBlock", "ipamblocks.crd.projectcalico.org", "Cluster")
-	c.declare(t,
+	c.createCRD(t, "IPAMBlock", "ipamblocks.crd.projectcalico.org", "Cluster")
+	c.applyManifests(t,
 		`{apiVersion: crd.projectcalico.org/v1, kind: IPAMBlock, metadata: {name: block}, spec: {allocations: [0]}}`,
 		`{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-7}, spec: {
   attacher: csi.example.com, nodeName: node-7, source: {persistentVolumeName: disk}}}`,

@@ -20,7 +20,7 @@ import (
 type change struct{ eventType, name, revision string }
 
 func (c *cluster) testWatch(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	c.testKubectlWatch(t)
 
 	ctx, path := t.Context(), configMaps(nsSession)
@@ -221,18 +221,18 @@ func (c *cluster) testKubectlWatch(t *testing.T) {
 
 // expiry is an Event object with a TTL, and the watch that waits for its deletion.
 type expiry struct {
-	name    string
-	created time.Time // a time just before the create request
-	gone    chan time.Time
-	failed  chan error
-	cluster *cluster
+	name      string
+	created   time.Time // a time just before the create request
+	deletedAt chan time.Time
+	failed    chan error
+	cluster   *cluster
 }
 
 // createExpiringEvent creates an event and watches it from then on.
 func (c *cluster) createExpiringEvent(t *testing.T, name string) *expiry {
 	t.Helper()
 	path := "/api/v1/namespaces/" + nsSession + "/events"
-	x := &expiry{name: name, created: now(), gone: make(chan time.Time, 1), failed: make(chan error, 1), cluster: c}
+	x := &expiry{name: name, created: now(), deletedAt: make(chan time.Time, 1), failed: make(chan error, 1), cluster: c}
 	o, err := c.api.create(t.Context(), path, object{
 		APIVersion: "v1", Kind: "Event", Metadata: metadata{Name: name}, Type: "Normal", Reason: "Testing",
 		InvolvedObject: dict{"kind": "Namespace", "name": nsSession, "namespace": nsSession},
@@ -252,7 +252,7 @@ func (x *expiry) follow(ctx context.Context, path, revision string) {
 		if e.Type != "DELETED" {
 			return fmt.Errorf("watching an event: got %s", e)
 		}
-		x.gone <- now()
+		x.deletedAt <- now()
 		return errStop
 	})
 	if err != nil {
@@ -262,7 +262,7 @@ func (x *expiry) follow(ctx context.Context, path, revision string) {
 
 // test waits until the Kubernetes Event is deleted, and checks that it lived for at least its TTL.
 func (x *expiry) test(t *testing.T) {
-	x.cluster.begin(t)
+	x.cluster.beginSubtest(t)
 	ctx, cancel := context.WithTimeout(t.Context(), stepTimeout)
 	defer cancel()
 	select {
@@ -270,9 +270,9 @@ func (x *expiry) test(t *testing.T) {
 		t.Fatal(err)
 	case <-ctx.Done():
 		t.Fatalf("the event %s still exists %s after its creation", x.name, now().Sub(x.created))
-	case at := <-x.gone:
+	case at := <-x.deletedAt:
 		lived := at.Sub(x.created)
-		x.cluster.report.measure("event "+x.name+": lived, of a TTL of "+eventTTL.String(), lived)
+		x.cluster.report.addDuration("event "+x.name+": lived, of a TTL of "+eventTTL.String(), lived)
 		if lived < eventTTL {
 			t.Fatalf("the event %s lived only %s", x.name, lived)
 		}

@@ -15,7 +15,7 @@ import (
 const image = "example.invalid/web"
 
 func (c *cluster) testDeployments(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	c.kubectl(t, "create", "deployment", "web", "-n", nsSession, "--image="+image+":1", "--replicas=3")
 	c.wantRollout(t, 3, image+":1")
 	c.scale(t, "10")
@@ -30,7 +30,7 @@ func (c *cluster) testDeployments(t *testing.T) {
 
 // testDeploymentsAfterKill checks that controllers, scheduler and nodes still see each other's changes.
 func (c *cluster) testDeploymentsAfterKill(t *testing.T) {
-	c.begin(t)
+	c.beginSubtest(t)
 	c.wantRollout(t, 2, image+":1")
 	c.scale(t, "6")
 	c.wantRollout(t, 6, image+":1")
@@ -91,9 +91,9 @@ func (c *cluster) podsIn(t *testing.T, namespace, selector string) []string {
 	return pods
 }
 
-// quarryJob is a Job that completes on hollow nodes, where containers never exit by themselves. Its postStart hook
+// selfCompletingJob is a Job that completes on hollow nodes, where containers never exit by themselves. Its postStart hook
 // fails on purpose. The node then stops the container, and the fake runtime reports exit code 0.
-const quarryJob = `
+const selfCompletingJob = `
 apiVersion: batch/v1
 kind: Job
 metadata: {name: quarry, namespace: ` + nsSession + `}
@@ -110,8 +110,8 @@ spec:
 `
 
 func (c *cluster) testJobs(t *testing.T) {
-	c.begin(t)
-	c.kubectlIn(t, quarryJob, "create", "-f", "-")
+	c.beginSubtest(t)
+	c.kubectlIn(t, selfCompletingJob, "create", "-f", "-")
 	c.kubectl(t, "wait", "--for=condition=Complete", "job/quarry", "-n", nsSession, "--timeout=90s")
 	if got := c.kubectl(t, "get", "job", "quarry", "-n", nsSession, "-o", "jsonpath={.status.succeeded}"); got != "4" {
 		t.Fatalf("%s pods of the job succeeded, want 4", got)

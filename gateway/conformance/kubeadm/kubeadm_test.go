@@ -28,9 +28,9 @@ import (
 )
 
 const (
-	patience = 60 * time.Second
-	pause    = 20 * time.Millisecond
-	node     = "node-1"
+	testTimeout  = 60 * time.Second
+	pollInterval = 20 * time.Millisecond
+	node         = "node-1"
 )
 
 // manifest describes etcd's pod according to kubeadm's source.
@@ -200,11 +200,11 @@ func TestStaticPod(t *testing.T) {
 	}()
 
 	// Repeat the startup probe until it succeeds, as the kubelet does.
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	for probe(ctx, metrics+m.probes[2]) != nil {
 		select {
-		case <-clock.Real{}.After(pause):
+		case <-clock.Real{}.After(pollInterval):
 		case <-ctx.Done():
 			t.Fatal("timed out waiting for the startup probe")
 		}
@@ -224,7 +224,7 @@ func TestStaticPod(t *testing.T) {
 	}
 	apiserver, err := ca.Client("kube-apiserver-etcd-client")
 	require.NoError(t, err)
-	require.NoError(t, put(apiserver, patience))
+	require.NoError(t, put(apiserver, testTimeout))
 	require.Error(t, put(ca.Anonymous(), 5*time.Second), "a client without a certificate was accepted")
 }
 

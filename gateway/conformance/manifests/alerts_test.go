@@ -15,9 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// healthy holds the time series of three healthy members, with one sample a minute. It includes the series that the
+// healthySeries holds the time series of three healthy members, with one sample a minute. It includes the series that the
 // recording rules would produce.
-const healthy = `load 1m
+const healthySeries = `load 1m
 	up{job="pebbledash",instance="m1"} 1+0x60
 	up{job="pebbledash",instance="m2"} 1+0x60
 	up{job="pebbledash",instance="m3"} 1+0x60
@@ -53,8 +53,8 @@ const healthy = `load 1m
 	pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="segment"} 0+1x60
 `
 
-// ill maps each alert to the time series that must make it fire.
-var ill = map[string]string{
+// faultySeries maps each alert to the time series that must make it fire.
+var faultySeries = map[string]string{
 	"PebbledashMemberDown":       `up{job="pebbledash",instance="m4"} 0+0x60`,
 	"PebbledashMemberMissing":    knownPeers(4),
 	"PebbledashQuorumEndangered": "up{job=\"pebbledash\",instance=\"m4\"} 0+0x60\n\tup{job=\"pebbledash\",instance=\"m5\"} 0+0x60\n\tup{job=\"pebbledash\",instance=\"m6\"} 0+0x60",
@@ -107,7 +107,7 @@ func knownPeers(n int) string {
 
 // TestAlerts checks that no alert fires on a healthy cluster, and that each fault fires only its own alerts.
 func TestAlerts(t *testing.T) {
-	groups, errs := rulefmt.Parse([]byte(read(t, root+"/monitoring/rules.yaml")), false, model.LegacyValidation, language, slog.New(slog.DiscardHandler))
+	groups, errs := rulefmt.Parse([]byte(read(t, root+"/monitoring/rules.yaml")), false, model.LegacyValidation, promQLParser, slog.New(slog.DiscardHandler))
 	require.Empty(t, errs)
 	alerts, records := map[string]string{}, map[string]string{}
 	for _, g := range groups.Groups {
@@ -119,20 +119,20 @@ func TestAlerts(t *testing.T) {
 			}
 		}
 	}
-	require.ElementsMatch(t, slices.Collect(maps.Keys(alerts)), slices.Collect(maps.Keys(ill)))
-	require.Empty(t, firing(t, alerts, healthy+"\t"+knownPeers(3)+"\n"))
-	for name, series := range ill {
+	require.ElementsMatch(t, slices.Collect(maps.Keys(alerts)), slices.Collect(maps.Keys(faultySeries)))
+	require.Empty(t, firingAlerts(t, alerts, healthySeries+"\t"+knownPeers(3)+"\n"))
+	for name, series := range faultySeries {
 		want := []string{name}
 		if name == "PebbledashQuorumEndangered" {
 			want = append(want, "PebbledashMemberDown")
 		}
-		require.ElementsMatch(t, want, firing(t, alerts, healthy+"\t"+series+"\n"), name)
+		require.ElementsMatch(t, want, firingAlerts(t, alerts, healthySeries+"\t"+series+"\n"), name)
 	}
 
 	// Prometheus has no "up" series for a pod that cannot be scheduled. The alerts must notice such missing members.
 	require.ElementsMatch(t, []string{"PebbledashMemberMissing", "PebbledashQuorumEndangered"},
-		firing(t, alerts, "load 1m\n\t"+`up{job="pebbledash",instance="m1"} 1+0x60`+"\n\t"+knownPeers(3)))
-	require.ElementsMatch(t, []string{"PebbledashQuorumEndangered", "PebbledashBackupDown"}, firing(t, alerts, `load 1m
+		firingAlerts(t, alerts, "load 1m\n\t"+`up{job="pebbledash",instance="m1"} 1+0x60`+"\n\t"+knownPeers(3)))
+	require.ElementsMatch(t, []string{"PebbledashQuorumEndangered", "PebbledashBackupDown"}, firingAlerts(t, alerts, `load 1m
 	up{job="pebbledash",instance="m1"} 1+0x30 stale
 	up{job="pebbledash-backup",instance="f1"} 1+0x30 stale`))
 
@@ -145,31 +145,31 @@ func TestAlerts(t *testing.T) {
 		`pebbledash_member_voters{job="pebbledash",instance="m1"} 3+0x60
 	` + knownPeers(7): false,
 	} {
-		require.Equal(t, lost, slices.Contains(firing(t, alerts, healthy+"\t"+series+"\n"), "PebbledashQuorumEndangered"), series)
+		require.Equal(t, lost, slices.Contains(firingAlerts(t, alerts, healthySeries+"\t"+series+"\n"), "PebbledashQuorumEndangered"), series)
 	}
 
 	alone := "load 1m\n\t" + `up{job="pebbledash",instance="m1"} 1+0x60
 	etcd_server_is_learner{job="pebbledash",instance="m1"} 1+0x60
 	pebbledash_member_voters{job="pebbledash",instance="m1"} 1+0x60`
-	require.Contains(t, firing(t, alerts, alone), "PebbledashQuorumEndangered", "only a learner is left")
-	require.NotContains(t, firing(t, alerts, "load 1m\n\t"+`up{job="pebbledash",instance="m1"} 1+0x60
+	require.Contains(t, firingAlerts(t, alerts, alone), "PebbledashQuorumEndangered", "only a learner is left")
+	require.NotContains(t, firingAlerts(t, alerts, "load 1m\n\t"+`up{job="pebbledash",instance="m1"} 1+0x60
 	up{job="pebbledash",instance="m2"} 1+0x60
 	etcd_server_is_learner{job="pebbledash",instance="m2"} 1+0x60
 	`+knownPeers(2)), "PebbledashQuorumEndangered", "a voter and a learner of release c6eac26")
 
 	// The alert must also fire if the gap counter is already 1 at the first scrape.
 	require.Equal(t, []string{"PebbledashBackupGap"},
-		firing(t, alerts, healthy+"\t"+`pebbledash_backup_gaps_total{job="pebbledash-backup",instance="f2"} _x50 1+0x10`))
+		firingAlerts(t, alerts, healthySeries+"\t"+`pebbledash_backup_gaps_total{job="pebbledash-backup",instance="f2"} _x50 1+0x10`))
 
 	// The recording rules must work with the extra labels, such as pod, that the Prometheus operator adds to every
 	// series.
-	require.Contains(t, firing(t, records, `load 1m
+	require.Contains(t, firingAlerts(t, records, `load 1m
 	pebbledash_member_group_versions_bytes{job="pebbledash",instance="m1",pod="m1",group="core"} 9+0x60
 	etcd_server_quota_backend_bytes{job="pebbledash",instance="m1",pod="m1"} 10+0x60`), "pebbledash:quota_used:ratio")
 }
 
-// firing evaluates the alerts on the given series at the one-hour mark, and returns the names of those that fire.
-func firing(t *testing.T, alerts map[string]string, series string) []string {
+// firingAlerts evaluates the alerts on the given series at the one-hour mark, and returns the names of those that fire.
+func firingAlerts(t *testing.T, alerts map[string]string, series string) []string {
 	t.Helper()
 	storage := promqltest.LoadedStorage(t, series)
 	engine := promqltest.NewTestEngine(t, false, 0, 1000)

@@ -91,7 +91,7 @@ func checkServerFlags(t *testing.T, content string) error {
 	server := filepath.Join(cache, "bin", "kube-apiserver-"+version[1])
 	args := append(lines(content), "--version")
 	if _, err := os.Stat(server); err != nil {
-		return serverFlagsByName(t, args)
+		return checkServerFlagNames(t, args)
 	}
 	out, err := exec.CommandContext(t.Context(), server, args...).CombinedOutput()
 	if err != nil {
@@ -103,8 +103,8 @@ func checkServerFlags(t *testing.T, content string) error {
 	return checkOverrides(args)
 }
 
-// serverFlagsByName checks only the names of the flags. It is the fallback if kube-apiserver is not built.
-func serverFlagsByName(t *testing.T, args []string) error {
+// checkServerFlagNames checks only the names of the flags. It is the fallback if kube-apiserver is not built.
+func checkServerFlagNames(t *testing.T, args []string) error {
 	t.Helper()
 	t.Log("there is no kube-apiserver; make kube builds it")
 	known := regexp.MustCompile(`^--(etcd-(servers|servers-overrides|cafile|certfile|keyfile)=.+|storage-backend=etcd3|version|` +

@@ -22,8 +22,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// patience bounds every wait.
-const patience = 2 * time.Minute
+// testTimeout bounds every wait.
+const testTimeout = 2 * time.Minute
 
 // program returns the path of pebbledash.
 func program(t *testing.T) string {
@@ -121,12 +121,12 @@ func (n *node) start(all *objects) (stop func()) {
 			}
 		}
 	}
-	client := http.Client{Timeout: patience}
+	client := http.Client{Timeout: testTimeout}
 	for _, url := range probes {
 		require.Eventually(n.t, func() bool {
 			answer, err := client.Get(url)
 			return err == nil && answer.Body.Close() == nil && answer.StatusCode == http.StatusOK
-		}, patience, 50*time.Millisecond, url)
+		}, testTimeout, 50*time.Millisecond, url)
 	}
 	return stop
 }
@@ -141,7 +141,7 @@ func TestChartRuns(t *testing.T) {
 		network: fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(256)),
 	}
 	n.issue(first)
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*testTimeout)
 	defer cancel()
 	connect := func(member int) *clientv3.Client {
 		config, err := n.authorities["pebbledash-ca"].Client("kube-apiserver-etcd-client")
@@ -168,7 +168,7 @@ func TestChartRuns(t *testing.T) {
 		require.Eventually(t, func() bool {
 			return exec.CommandContext(ctx, n.binary, "backup", "restore", fmt.Sprint("--at=", revision),
 				"--repository="+filepath.Join(n.dir, "bucket"), "--data-dir="+filepath.Join(t.TempDir(), "data")).Run() == nil
-		}, patience, 200*time.Millisecond, "the bucket does not get revision %d", revision)
+		}, testTimeout, 200*time.Millisecond, "the bucket does not get revision %d", revision)
 	}
 
 	stop := n.start(first)

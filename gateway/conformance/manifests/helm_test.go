@@ -95,8 +95,8 @@ func TestChartOfOneMember(t *testing.T) {
 	require.Contains(t, spec.Containers[0].Args, "--initial-cluster=pebbledash-0=https://pebbledash-0.pebbledash.pebbledash.svc:2380")
 }
 
-// TestChartWithEverything renders the chart with as many options set as possible.
-func TestChartWithEverything(t *testing.T) {
+// TestChartWithAllOptions renders the chart with as many options set as possible.
+func TestChartWithAllOptions(t *testing.T) {
 	all := render(t, "other", read(t, "testdata/everything.yaml"))
 	require.Len(t, all.pods, 2)
 	follow, members := all.pods[0], all.pods[1]
@@ -147,7 +147,7 @@ func TestChartWithEverything(t *testing.T) {
 	require.Equal(t, read(t, root+"/monitoring/dashboard.json"), all.configMaps[0].Data["pebbledash.json"])
 }
 
-func TestChartRefuses(t *testing.T) {
+func TestChartRefusesInvalidValues(t *testing.T) {
 	for values, want := range map[string]string{
 		"{member: 1}":                                          "member",
 		"{members: null}":                                      "members",

@@ -64,8 +64,8 @@ var kinds = []kind{
 	{"Containerfile", checkContainerfile, []string{"FROM gcr", "FORM gcr", "golang:1.26", "golang:1.25", "--from=build /src", "--from=built /src", "USER 65532:65532", "USER 0:0", "debian12", "debian13", "ENTRYPOINT [", "ENTRYPOINTS [", "--data-dir=", "--datadir=", `CMD ["`, `CMD ["--listen-client-urls=http://0.0.0.0:2379", "`}},
 }
 
-// unchecked lists the file extensions that have no check here, with the reasons.
-var unchecked = map[string]string{
+// uncheckedExtensions lists the file extensions that have no check here, with the reasons.
+var uncheckedExtensions = map[string]string{
 	".md": "for reading; the pages with commands are run by gateway/conformance/operations",
 	".sh": "TestClusterScript runs it",
 }
@@ -102,7 +102,7 @@ func TestManifests(t *testing.T) {
 		if path == chart {
 			return filepath.SkipDir // see helm_test.go
 		}
-		if err == nil && !d.IsDir() && unchecked[filepath.Ext(path)] == "" {
+		if err == nil && !d.IsDir() && uncheckedExtensions[filepath.Ext(path)] == "" {
 			require.True(t, checked[path], "nothing checks %s", path)
 		}
 		return err

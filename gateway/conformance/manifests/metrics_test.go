@@ -23,8 +23,8 @@ func newLabels(names ...string) labels {
 	return set
 }
 
-// foreign holds the metrics of other programs.
-var foreign = map[string]labels{
+// externalMetrics holds the metrics of other programs.
+var externalMetrics = map[string]labels{
 	"up":                                   {},
 	"node_filesystem_avail_bytes":          newLabels("device", "fstype", "mountpoint"), // from node_exporter
 	"node_filesystem_size_bytes":           newLabels("device", "fstype", "mountpoint"),
@@ -32,8 +32,8 @@ var foreign = map[string]labels{
 	"kubelet_volume_stats_capacity_bytes":  newLabels("namespace", "persistentvolumeclaim"),
 }
 
-// seldom is the set of metrics that appear only after a rare event, such as an alarm. TestSeldomMetrics checks them.
-var seldom = map[string]labels{
+// rareMetrics is the set of metrics that appear only after a rare event, such as an alarm. TestRareMetrics checks them.
+var rareMetrics = map[string]labels{
 	"etcd_debugging_server_alarms":                   newLabels("server_id", "alarm_type"),
 	"pebbledash_flowcontrol_rejected_requests_total": newLabels("priority_level", "resource", "reason"),
 	"etcd_network_peer_round_trip_time_seconds":      newLabels("To"),
@@ -68,25 +68,25 @@ func knownMetrics(t *testing.T) map[string]labels {
 		}
 	}
 	require.Greater(t, len(known), 140)
-	for name, set := range seldom {
+	for name, set := range rareMetrics {
 		kind := "counter"
 		if strings.HasSuffix(name, "_seconds") {
 			kind = "histogram"
 		}
 		add(name, kind, strings.Join(slices.Collect(maps.Keys(set)), ","))
 	}
-	for name, set := range foreign {
+	for name, set := range externalMetrics {
 		add(name, "gauge", strings.Join(slices.Collect(maps.Keys(set)), ","))
 	}
 	return known
 }
 
-var language = parser.NewParser(parser.Options{})
+var promQLParser = parser.NewParser(parser.Options{})
 
 // checkQuery parses a PromQL expression, checks that its metrics and labels exist, and returns the labels
 // of its result.
 func checkQuery(known map[string]labels, query string) (labels, error) {
-	expr, err := language.ParseExpr(query)
+	expr, err := promQLParser.ParseExpr(query)
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +115,7 @@ func resultLabels(known map[string]labels, node parser.Node) (labels, error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := has(of, n.Grouping); err != nil {
+		if err := checkHasLabels(of, n.Grouping); err != nil {
 			return nil, err
 		}
 		switch {
@@ -136,7 +136,7 @@ func resultLabels(known map[string]labels, node parser.Node) (labels, error) {
 		}
 		if m := n.VectorMatching; m != nil {
 			for _, side := range []labels{left, right} {
-				if err := has(side, m.MatchingLabels); err != nil {
+				if err := checkHasLabels(side, m.MatchingLabels); err != nil {
 					return nil, err
 				}
 			}
@@ -181,7 +181,7 @@ func resultLabels(known map[string]labels, node parser.Node) (labels, error) {
 	return nil, fmt.Errorf("%T is not known here", node)
 }
 
-func has(set labels, names []string) error {
+func checkHasLabels(set labels, names []string) error {
 	for _, n := range names {
 		if !set[n] {
 			return fmt.Errorf("there is no label %q among %v", n, slices.Sorted(maps.Keys(set)))

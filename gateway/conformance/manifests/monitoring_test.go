@@ -41,7 +41,7 @@ func checkScrape(_ *testing.T, content string) error {
 
 func checkRules(t *testing.T, content string) error {
 	t.Helper()
-	groups, errs := rulefmt.Parse([]byte(content), false, model.LegacyValidation, language, slog.New(slog.DiscardHandler))
+	groups, errs := rulefmt.Parse([]byte(content), false, model.LegacyValidation, promQLParser, slog.New(slog.DiscardHandler))
 	if len(errs) > 0 {
 		return errors.Join(errs...)
 	}

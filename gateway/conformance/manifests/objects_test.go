@@ -23,7 +23,7 @@ import (
 
 // objects holds the objects that a file declares.
 type objects struct {
-	pods         []podOf
+	pods         []podInfo
 	services     []*corev1.Service
 	issuers      map[string]*certmanager.Issuer
 	certificates []*certmanager.Certificate
@@ -33,9 +33,9 @@ type objects struct {
 	rules        []*monitoringv1.PrometheusRule
 }
 
-// A podOf holds the spec and labels of a pod. For a pod of a StatefulSet, it also holds the volume claims and
+// A podInfo holds the spec and labels of a pod. For a pod of a StatefulSet, it also holds the volume claims and
 // the service name.
-type podOf struct {
+type podInfo struct {
 	spec    *corev1.PodSpec
 	labels  map[string]string
 	claims  []corev1.PersistentVolumeClaim
@@ -65,15 +65,15 @@ func decode(content string) (*objects, error) {
 		case "v1 Pod":
 			p := new(corev1.Pod)
 			into(p)
-			all.pods = append(all.pods, podOf{spec: &p.Spec, labels: p.Labels})
+			all.pods = append(all.pods, podInfo{spec: &p.Spec, labels: p.Labels})
 		case "apps/v1 StatefulSet":
 			s := new(appsv1.StatefulSet)
 			into(s)
-			all.pods = append(all.pods, podOf{&s.Spec.Template.Spec, s.Spec.Template.Labels, s.Spec.VolumeClaimTemplates, s.Spec.ServiceName})
+			all.pods = append(all.pods, podInfo{&s.Spec.Template.Spec, s.Spec.Template.Labels, s.Spec.VolumeClaimTemplates, s.Spec.ServiceName})
 		case "apps/v1 Deployment":
 			d := new(appsv1.Deployment)
 			into(d)
-			all.pods = append(all.pods, podOf{spec: &d.Spec.Template.Spec, labels: d.Spec.Template.Labels})
+			all.pods = append(all.pods, podInfo{spec: &d.Spec.Template.Spec, labels: d.Spec.Template.Labels})
 		case "policy/v1 PodDisruptionBudget":
 			into(appendNew(&all.budgets))
 		case "v1 ConfigMap":
@@ -130,10 +130,10 @@ func checkObjects(t *testing.T, content string) error {
 	return errors.Join(append(errs, checkCertificates(all))...)
 }
 
-var variable = regexp.MustCompile(`\$\(([A-Z_]+)\)`)
+var envRefPattern = regexp.MustCompile(`\$\(([A-Z_]+)\)`)
 
 // checkPod checks that a pod's probes, ports, volumes and flags are consistent.
-func checkPod(t *testing.T, pod podOf) error {
+func checkPod(t *testing.T, pod podInfo) error {
 	t.Helper()
 	c := pod.spec.Containers[0]
 	ports := portNames(c)
@@ -175,8 +175,8 @@ func checkPod(t *testing.T, pod podOf) error {
 	}
 	var args []string
 	for _, arg := range append(c.Command[1:], c.Args...) {
-		arg = variable.ReplaceAllStringFunc(arg, func(v string) string {
-			return env[variable.FindStringSubmatch(v)[1]]
+		arg = envRefPattern.ReplaceAllStringFunc(arg, func(v string) string {
+			return env[envRefPattern.FindStringSubmatch(v)[1]]
 		})
 		args = append(args, arg)
 		if path, file := strings.CutPrefix(flagValue(arg), "/"); file && !mounted(c, "/"+path) {
@@ -211,7 +211,7 @@ func portNames(c corev1.Container) map[string]int32 {
 }
 
 // checkServices checks that the services select the pod and its ports, and that a StatefulSet's service exists.
-func checkServices(pod podOf, services []*corev1.Service) error {
+func checkServices(pod podInfo, services []*corev1.Service) error {
 	ports, found := portNames(pod.spec.Containers[0]), pod.service == ""
 	for _, s := range services {
 		found = found || s.Name == pod.service

@@ -13,9 +13,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestSeldomMetrics checks the metrics that a member exports only if it has a peer, or after an alarm was
+// TestRareMetrics checks the metrics that a member exports only if it has a peer, or after an alarm was
 // raised.
-func TestSeldomMetrics(t *testing.T) {
+func TestRareMetrics(t *testing.T) {
 	binary, err := server.Resolve(t.Context())
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, binary.Close()) })
@@ -33,7 +33,7 @@ func TestSeldomMetrics(t *testing.T) {
 	text, err := io.ReadAll(answer.Body)
 	require.NoError(t, err)
 	require.NoError(t, answer.Body.Close())
-	for name, want := range seldom {
+	for name, want := range rareMetrics {
 		if name == "pebbledash_flowcontrol_rejected_requests_total" {
 			continue // gateway/admission tests this metric.
 		}

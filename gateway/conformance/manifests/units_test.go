@@ -43,8 +43,8 @@ func checkUnit(t *testing.T, content string) error {
 	return nil
 }
 
-// known lists the allowed sections and keys of a unit.
-var known = map[string]string{
+// allowedUnitKeys lists the allowed sections and keys of a unit.
+var allowedUnitKeys = map[string]string{
 	"[Unit]": "Description Documentation Wants After",
 	"[Service]": "Type ExecStart EnvironmentFile User Group StateDirectory StateDirectoryMode UMask TimeoutStartSec TimeoutStopSec " +
 		"Restart RestartSec RestartPreventExitStatus LimitNOFILE OOMScoreAdjust NoNewPrivileges CapabilityBoundingSet AmbientCapabilities " +
@@ -59,7 +59,7 @@ func checkKeys(content string) error {
 	keys := ""
 	for _, line := range lines(content) {
 		if strings.HasPrefix(line, "[") {
-			if keys = known[line]; keys == "" {
+			if keys = allowedUnitKeys[line]; keys == "" {
 				return fmt.Errorf("there is no section %s", line)
 			}
 			continue

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// leftOut lists the metrics of etcd that Pebbledash does not export, each with the reason.
-var leftOut = map[string]string{
+// omittedMetrics lists the metrics of etcd that Pebbledash does not export, each with the reason.
+var omittedMetrics = map[string]string{
 	"etcd_debugging_disk_backend_commit_rebalance_duration_seconds": "it measures bbolt, which the store does not use",
 	"etcd_debugging_disk_backend_commit_spill_duration_seconds":     "it measures bbolt, which the store does not use",
 	"etcd_debugging_disk_backend_commit_write_duration_seconds":     "it measures bbolt, which the store does not use",
@@ -53,7 +53,7 @@ var leftOut = map[string]string{
 	"etcd_server_heartbeat_send_failures_total": "heartbeats do not wait for the disk",
 }
 
-const etcdList = "testdata/etcd-3.7.txt"
+const etcdMetricsFile = "testdata/etcd-3.7.txt"
 
 // testEtcd compares names, types, labels and buckets with those of a real etcd.
 func testEtcd(t *testing.T, scrapes []scrape) {
@@ -69,9 +69,9 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 				fmt.Fprintf(&b, "%s %s\n", name, theirs[name])
 			}
 		}
-		require.NoError(t, os.WriteFile(etcdList, []byte(b.String()), 0o644))
+		require.NoError(t, os.WriteFile(etcdMetricsFile, []byte(b.String()), 0o644))
 	}
-	file, err := os.ReadFile(etcdList)
+	file, err := os.ReadFile(etcdMetricsFile)
 	require.NoError(t, err)
 	theirs := map[string]string{}
 	for line := range strings.Lines(string(file)) {
@@ -82,7 +82,7 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 	require.Greater(t, len(theirs), 80)
 	for name, want := range theirs {
 		got, there := ours[name]
-		_, out := leftOut[name]
+		_, out := omittedMetrics[name]
 		switch {
 		case out && there:
 			t.Errorf("%s is exported, but listed in leftOut", name)
@@ -93,7 +93,7 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 			t.Errorf("%s is\n%s, in etcd it is\n%s", name, got, want)
 		}
 	}
-	for name := range leftOut {
+	for name := range omittedMetrics {
 		require.Contains(t, theirs, name, "etcd has no such metric")
 	}
 	for name := range ours {

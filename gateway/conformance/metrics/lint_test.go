@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// lintKnown lists the metric names that promtool rejects. We keep them, because etcd uses the same names.
-var lintKnown = map[string]bool{
+// lintExceptions lists the metric names that promtool rejects. We keep them, because etcd uses the same names.
+var lintExceptions = map[string]bool{
 	"etcd_debugging_lease_ttl_total":                                true,
 	"etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds": true,
 	"etcd_debugging_mvcc_db_compaction_total_duration_milliseconds": true,
@@ -35,12 +35,12 @@ func testLint(t *testing.T, scrapes []scrape) {
 		require.NoError(t, err)
 		for _, p := range problems {
 			met[p.Metric] = true
-			if !lintKnown[p.Metric] {
+			if !lintExceptions[p.Metric] {
 				t.Errorf("%s: %s", p.Metric, p.Text)
 			}
 		}
 	}
-	for name := range lintKnown {
+	for name := range lintExceptions {
 		require.True(t, strings.HasPrefix(name, "etcd_"), "rename %s: only etcd's names may be exempt", name)
 		require.True(t, met[name], "%s passes the linter; remove it from lintKnown", name)
 	}

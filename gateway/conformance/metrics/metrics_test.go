@@ -22,8 +22,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected files")
 
-// steadyLeader prevents elections on a busy machine. An election would make writes fail, and change the raft terms.
-const steadyLeader = "--election-timeout=5000"
+// longElectionTimeoutFlag prevents elections on a busy machine. An election would make writes fail, and change the raft terms.
+const longElectionTimeoutFlag = "--election-timeout=5000"
 
 // scrape is one member's /metrics.
 type scrape struct {
@@ -47,7 +47,7 @@ func runAndScrape(t *testing.T, binary *server.Binary, n int, args ...string) []
 	members := server.RunCluster(t, server.Config{Binary: binary.Path, Args: append([]string{"--metrics=extensive"}, args...)}, n)
 	var scrapes []scrape
 	for _, m := range members {
-		use(t, m)
+		sendWorkload(t, m)
 	}
 	for _, m := range members {
 		c := client(t, m)
@@ -63,7 +63,7 @@ func client(t *testing.T, m *server.Server) *clientv3.Client {
 	return etcdclient.New(t, clientv3.Config{}, m.Endpoint())
 }
 
-func use(t *testing.T, m *server.Server) {
+func sendWorkload(t *testing.T, m *server.Server) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -107,7 +107,7 @@ func use(t *testing.T, m *server.Server) {
 // As in etcd, a follower's own metrics count the writes sent to it: as pending while they wait, and as failed
 // when they fail.
 func TestFailedWrites(t *testing.T) {
-	members := server.RunCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path, Args: []string{steadyLeader}}, 3)
+	members := server.RunCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path, Args: []string{longElectionTimeoutFlag}}, 3)
 	is := func(m *server.Server, name string, want int) bool {
 		got, _ := value(read(t, m), "etcd_server_"+name, nil)
 		return int(got) == want
@@ -145,7 +145,7 @@ func TestFailedWrites(t *testing.T) {
 // TestMetrics starts a single member and a cluster of three, and runs all checks on their metrics.
 func TestMetrics(t *testing.T) {
 	binary := server.PebbledashOnly(t)
-	one, three := runAndScrape(t, binary, 1, "--group-quota-backend-bytes=events=1000000000")[0], runAndScrape(t, binary, 3, steadyLeader)
+	one, three := runAndScrape(t, binary, 1, "--group-quota-backend-bytes=events=1000000000")[0], runAndScrape(t, binary, 3, longElectionTimeoutFlag)
 	t.Run("etcd", func(t *testing.T) { testEtcd(t, append(three, one)) })
 	t.Run("mixin", func(t *testing.T) { testMixin(t, one, three) })
 	t.Run("lint", func(t *testing.T) { testLint(t, append(three, one)) })

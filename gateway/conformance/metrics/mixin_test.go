@@ -23,13 +23,13 @@ func testMixin(t *testing.T, one scrape, three []scrape) {
 			names++
 			if strings.HasPrefix(m.name, "etcd_network_peer_") {
 				for _, s := range three {
-					requireMetric(t, s, line.of, m)
+					requireMetric(t, s, line.title, m)
 				}
 				continue
 			}
-			requireMetric(t, one, line.of, m)
+			requireMetric(t, one, line.title, m)
 			for _, s := range three {
-				requireMetric(t, s, line.of, m)
+				requireMetric(t, s, line.title, m)
 			}
 		}
 	}
@@ -39,8 +39,8 @@ func testMixin(t *testing.T, one scrape, three []scrape) {
 
 // mixinLine is one alert or panel of etcd-mixin, with the metrics that it reads.
 type mixinLine struct {
-	kind, of string
-	metrics  []mixinMetric
+	kind, title string
+	metrics     []mixinMetric
 }
 
 type mixinMetric struct {
@@ -61,7 +61,7 @@ func mixinLines(t *testing.T) []mixinLine {
 			continue
 		}
 		require.Contains(t, []string{"alert", "panel"}, words[0])
-		l := mixinLine{kind: words[0], of: words[1]}
+		l := mixinLine{kind: words[0], title: words[1]}
 		for _, w := range words[2:] {
 			parts := mixinWord.FindStringSubmatch(w)
 			require.NotNil(t, parts, "%q", w)

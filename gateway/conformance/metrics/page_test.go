@@ -32,7 +32,7 @@ are about the group core. Also:
 | --- | --- | --- | --- |
 `
 
-const pageLeftOut = `
+const omittedSectionHead = `
 Metrics of etcd 3.7 that Pebbledash does not have:
 
 | metric | reason |
@@ -59,9 +59,9 @@ func testPage(t *testing.T, scrapes []scrape) {
 		labels, _, _ := strings.Cut(rest, "}")
 		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", name, kind, strings.ReplaceAll(labels, ",", ", "), help[name])
 	}
-	b.WriteString(pageLeftOut)
-	for _, name := range slices.Sorted(maps.Keys(leftOut)) {
-		fmt.Fprintf(&b, "| %s | %s |\n", name, leftOut[name])
+	b.WriteString(omittedSectionHead)
+	for _, name := range slices.Sorted(maps.Keys(omittedMetrics)) {
+		fmt.Fprintf(&b, "| %s | %s |\n", name, omittedMetrics[name])
 	}
 	if *rewrite {
 		require.NoError(t, os.WriteFile(page, []byte(b.String()), 0o644))

@@ -59,9 +59,9 @@ func (c *collector) Export(_ context.Context, r *collectorpb.ExportTraceServiceR
 	return &collectorpb.ExportTraceServiceResponse{}, nil
 }
 
-// call waits for the span of the given method. It returns that span and its children. The children are sorted
+// waitForSpan waits for the span of the given method. It returns that span and its children. The children are sorted
 // by start time.
-func (c *collector) call(t *testing.T, method string) (span *tracepb.Span, children []*tracepb.Span) {
+func (c *collector) waitForSpan(t *testing.T, method string) (span *tracepb.Span, children []*tracepb.Span) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		c.mu.Lock()
@@ -103,16 +103,16 @@ func requireChildSpans(t *testing.T, span *tracepb.Span, children []*tracepb.Spa
 }
 
 const (
-	traceID    = "0123456789abcdef0123456789abcdef"
-	wanted     = "00-" + traceID + "-00f067aa0ba902b7-01"
-	notWanted  = "00-" + traceID + "-00f067aa0ba902b7-00"
-	atOnce     = "OTEL_BSP_SCHEDULE_DELAY=50" // milliseconds
-	putMethod  = "etcdserverpb.KV/Put"
-	getMethod  = "etcdserverpb.KV/Range"
-	deleteCall = "etcdserverpb.KV/DeleteRange"
+	traceID         = "0123456789abcdef0123456789abcdef"
+	sampledParent   = "00-" + traceID + "-00f067aa0ba902b7-01"
+	unsampledParent = "00-" + traceID + "-00f067aa0ba902b7-00"
+	fastExportEnv   = "OTEL_BSP_SCHEDULE_DELAY=50" // milliseconds
+	putMethod       = "etcdserverpb.KV/Put"
+	getMethod       = "etcdserverpb.KV/Range"
+	deleteMethod    = "etcdserverpb.KV/DeleteRange"
 )
 
-func within(ctx context.Context, parent string) context.Context {
+func withTraceParent(ctx context.Context, parent string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, "traceparent", parent)
 }
 
@@ -122,31 +122,31 @@ func TestTracingConfigFile(t *testing.T) {
 	binary, to := server.PebbledashOnly(t), newCollector(t)
 	file := filepath.Join(t.TempDir(), "tracing.yaml")
 	require.NoError(t, os.WriteFile(file, []byte("apiVersion: apiserver.config.k8s.io/v1\nkind: TracingConfiguration\nendpoint: "+to.addr+"\n"), 0o600))
-	m := server.Run(t, server.Config{Binary: binary.Path, Name: "a", Args: []string{"--tracing-config-file=" + file}, Env: []string{atOnce}})
+	m := server.Run(t, server.Config{Binary: binary.Path, Name: "a", Args: []string{"--tracing-config-file=" + file}, Env: []string{fastExportEnv}})
 	c, ctx := client(t, m), t.Context()
 
 	_, err := c.Delete(ctx, "/registry/pods/a")
 	require.NoError(t, err)
-	_, err = c.Delete(within(ctx, notWanted), "/registry/pods/a")
+	_, err = c.Delete(withTraceParent(ctx, unsampledParent), "/registry/pods/a")
 	require.NoError(t, err)
-	_, err = c.Put(within(ctx, wanted), "/registry/pods/a", "v")
+	_, err = c.Put(withTraceParent(ctx, sampledParent), "/registry/pods/a", "v")
 	require.NoError(t, err)
-	_, err = c.Get(within(ctx, wanted), "/registry/pods/a")
+	_, err = c.Get(withTraceParent(ctx, sampledParent), "/registry/pods/a")
 	require.NoError(t, err)
 
-	put, children := to.call(t, putMethod)
+	put, children := to.waitForSpan(t, putMethod)
 	require.Equal(t, "\x01\x23\x45\x67\x89\xab\xcd\xef\x01\x23\x45\x67\x89\xab\xcd\xef", string(put.TraceId))
 	require.Equal(t, "\x00\xf0\x67\xaa\x0b\xa9\x02\xb7", string(put.ParentSpanId))
 	require.Equal(t, tracepb.Span_SPAN_KIND_SERVER, put.Kind)
 	requireChildSpans(t, put, children, "pending evaluate log commit apply")
-	get, children := to.call(t, getMethod)
+	get, children := to.waitForSpan(t, getMethod)
 	requireChildSpans(t, get, children, "point read")
 
 	to.mu.Lock()
 	defer to.mu.Unlock()
 	require.Equal(t, "pebbledash", to.resourceAttrs["service.name"])
 	require.Equal(t, "a", to.resourceAttrs["service.instance.id"])
-	require.False(t, slices.ContainsFunc(to.spans, func(s *tracepb.Span) bool { return s.Name == deleteCall }),
+	require.False(t, slices.ContainsFunc(to.spans, func(s *tracepb.Span) bool { return s.Name == deleteMethod }),
 		"requests that were not sampled must not be traced")
 }
 
@@ -155,7 +155,7 @@ func TestTracingConfigFile(t *testing.T) {
 func TestDistributedTracing(t *testing.T) {
 	binary := server.Program(t)
 	to := newCollector(t)
-	m := server.Run(t, server.Config{Binary: binary.Path, Env: []string{atOnce}, Args: []string{
+	m := server.Run(t, server.Config{Binary: binary.Path, Env: []string{fastExportEnv}, Args: []string{
 		"--enable-distributed-tracing", "--distributed-tracing-address=" + to.addr,
 		"--distributed-tracing-service-name=store", "--distributed-tracing-instance-id=one",
 		"--distributed-tracing-sampling-rate=1000000",
@@ -163,7 +163,7 @@ func TestDistributedTracing(t *testing.T) {
 	c := client(t, m)
 	_, err := c.Put(t.Context(), "k", "v")
 	require.NoError(t, err)
-	span, _ := to.call(t, putMethod)
+	span, _ := to.waitForSpan(t, putMethod)
 	require.Empty(t, span.ParentSpanId)
 	require.NotEmpty(t, span.TraceId)
 	require.Subset(t, attributes(span), []string{
@@ -186,8 +186,8 @@ func attributes(s *tracepb.Span) []string {
 // TestTracesOfCluster traces a write and a linearizable read on a member that is not the sequencer.
 func TestTracesOfCluster(t *testing.T) {
 	binary, to := server.PebbledashOnly(t), newCollector(t)
-	members := server.RunCluster(t, server.Config{Binary: binary.Path, Env: []string{atOnce}, Args: []string{
-		"--enable-distributed-tracing", "--distributed-tracing-address=" + to.addr, steadyLeader,
+	members := server.RunCluster(t, server.Config{Binary: binary.Path, Env: []string{fastExportEnv}, Args: []string{
+		"--enable-distributed-tracing", "--distributed-tracing-address=" + to.addr, longElectionTimeoutFlag,
 	}}, 3)
 	var follower *clientv3.Client
 	for _, m := range members {
@@ -199,19 +199,19 @@ func TestTracesOfCluster(t *testing.T) {
 		}
 	}
 	require.NotNil(t, follower)
-	_, err := follower.Put(within(t.Context(), wanted), "/registry/pods/a", "v")
+	_, err := follower.Put(withTraceParent(t.Context(), sampledParent), "/registry/pods/a", "v")
 	require.NoError(t, err)
-	put, children := to.call(t, putMethod)
+	put, children := to.waitForSpan(t, putMethod)
 	requireChildSpans(t, put, children, "forward wait")
-	_, err = follower.Get(within(t.Context(), wanted), "/registry/pods/a")
+	_, err = follower.Get(withTraceParent(t.Context(), sampledParent), "/registry/pods/a")
 	require.NoError(t, err)
-	get, children := to.call(t, getMethod)
+	get, children := to.waitForSpan(t, getMethod)
 	requireChildSpans(t, get, children, "point wait read")
 }
 
 // TestNoCollector enables tracing while the collector is down. The member must still serve requests, and stop in time.
 func TestNoCollector(t *testing.T) {
-	m := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path, Env: []string{atOnce}, Args: []string{
+	m := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path, Env: []string{fastExportEnv}, Args: []string{
 		"--enable-distributed-tracing", "--distributed-tracing-address=127.0.0.1:1",
 		"--distributed-tracing-sampling-rate=1000000",
 	}})

@@ -19,13 +19,13 @@ func value(s scrape, name string, labels map[string]string) (sum float64, found 
 			matches = matches && has[k] == v
 		}
 		if matches {
-			sum, found = sum+number(m), true
+			sum, found = sum+metricValue(m), true
 		}
 	}
 	return sum, found
 }
 
-func number(m *dto.Metric) float64 {
+func metricValue(m *dto.Metric) float64 {
 	if h := m.GetHistogram(); h != nil {
 		return float64(h.GetSampleCount())
 	}

@@ -28,9 +28,9 @@ import (
 
 const (
 	systemd = "../../../manifests/systemd"
-	// startPatience and stopPatience limit how long systemctl waits for a unit to start and to stop.
-	startPatience = time.Minute
-	stopPatience  = 30 * time.Second
+	// startTimeout and stopTimeout limit how long systemctl waits for a unit to start and to stop.
+	startTimeout = time.Minute
+	stopTimeout  = 30 * time.Second
 )
 
 // machines simulates m1, m2, m3 and the operator's machine in one folder.
@@ -87,7 +87,7 @@ func newMachines(t *testing.T, program string, certificates bool) *machines {
 	}
 	m.install(t, filepath.Join(systemd, "pebbledash@.service"), "etc/systemd/system/pebbledash@.service")
 	if certificates {
-		m.certify(t)
+		m.createCertificates(t)
 	}
 
 	socket := filepath.Join(m.root, "socket")
@@ -120,8 +120,8 @@ func (m *machines) command(t *testing.T, name, text string) {
 	require.NoError(t, os.WriteFile(filepath.Join(m.root, "bin", name), []byte("#!/bin/bash\n"+text+"\n"), 0o700))
 }
 
-// certify creates the certificate files that are named in the env files. All machines share these certificates.
-func (m *machines) certify(t *testing.T) {
+// createCertificates creates the certificate files that are named in the env files. All machines share these certificates.
+func (m *machines) createCertificates(t *testing.T) {
 	t.Helper()
 	folder := filepath.Join(m.root, "etc/pebbledash/tls")
 	for authority, files := range map[string][]string{"ca": {"server", "client"}, "peer-ca": {"peer"}} {
@@ -257,7 +257,7 @@ func (m *machines) start(ctx context.Context, instance string, wait bool) error 
 	if err != nil || !wait {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, startPatience)
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	select {
 	case <-u.ready:
@@ -331,7 +331,7 @@ func (m *machines) stop(ctx context.Context, instance string) error {
 	if err := u.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, stopPatience)
+	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
 	select {
 	case <-u.exited:
@@ -379,7 +379,7 @@ func (m *machines) run(ctx context.Context, text string, path ...string) (string
 	cmd.Env = []string{"HOME=" + m.root, "PATH=" + strings.Join(append(path, filepath.Join(m.root, "bin"), os.Getenv("PATH")), ":")}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = stopPatience
+	cmd.WaitDelay = stopTimeout
 	out, err := cmd.CombinedOutput()
 	// Kill the script's background processes.
 	_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)

@@ -16,8 +16,8 @@ import (
 
 const (
 	pages = "../../../docs/operations"
-	// pagePatience is the timeout for running one page.
-	pagePatience = 2 * time.Minute
+	// pageTimeout is the timeout for running one page.
+	pageTimeout = 2 * time.Minute
 )
 
 // TestPages runs the shell commands shown in docs/operations and in the systemd README.
@@ -76,7 +76,7 @@ func runPage(t *testing.T, program, file string, requireOutcome bool) {
 		peer := server.Peer(t, name)
 		require.NoError(t, os.Symlink(peer.Path, filepath.Join(m.root, "bin", name)))
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), pagePatience)
+	ctx, cancel := context.WithTimeout(t.Context(), pageTimeout)
 	defer cancel()
 	out, err := m.run(ctx, m.localize(script(blocks)), filepath.Join(m.root, "usr/local/bin"))
 	t.Logf("%s", out)

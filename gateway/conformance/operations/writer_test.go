@@ -26,23 +26,23 @@ const (
 	callTimeout = 30 * time.Second
 )
 
-// restarts is the maximum number of times that one test stops the leader.
-const restarts = 3
+// maxLeaderStops is the maximum number of times that one test stops the leader.
+const maxLeaderStops = 3
 
 // writer puts keys one at a time, and reads each key back. It uses client/v3 with all endpoints, and never retries a
 // failed call.
 type writer struct {
 	client *clientv3.Client
 	cancel context.CancelFunc
-	all    sync.WaitGroup
+	wg     sync.WaitGroup
 
 	mu    sync.Mutex
 	calls int
-	// unknown holds the errors of writes that may or may not have happened.
-	unknown []string
+	// unknownOutcomeErrs holds the errors of writes that may or may not have happened.
+	unknownOutcomeErrs []string
 	// failed holds all other errors.
-	failed []string
-	slow   time.Duration
+	failed     []string
+	maxLatency time.Duration
 }
 
 // writer implements the shell commands "writer start ENDPOINTS" and "writer stop". "writer stop" fails if a writer has
@@ -67,7 +67,7 @@ func (m *machines) writer(words []string) (string, error) {
 		var said strings.Builder
 		var errs []error
 		for _, w := range m.writers {
-			allowed := writers * restarts
+			allowed := writers * maxLeaderStops
 			if m.requireOutcome {
 				allowed = 0
 			}
@@ -102,7 +102,7 @@ func startWriter(folder string, endpoints []string) (*writer, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	w := &writer{client: client, cancel: cancel}
 	for i := range writers {
-		w.all.Go(func() { w.run(ctx, i) })
+		w.wg.Go(func() { w.run(ctx, i) })
 	}
 	return w, nil
 }
@@ -136,14 +136,14 @@ func (w *writer) call(ctx context.Context, write bool, f func(context.Context) e
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.calls++
-	w.slow = max(w.slow, realTime.Since(begin))
+	w.maxLatency = max(w.maxLatency, realTime.Since(begin))
 	switch {
 	case err == nil:
 	case write && code(err) == codes.Unavailable:
 		// The leader may have died with this write in flight, and the client library retries only reads. In that
 		// case Pebbledash returns "leader changed" at once. etcd 3.7.4 takes seven seconds to return "request timed
 		// out, possibly due to previous leader failure", and sometimes does so even after a graceful stop.
-		w.unknown = append(w.unknown, err.Error())
+		w.unknownOutcomeErrs = append(w.unknownOutcomeErrs, err.Error())
 	default:
 		w.failed = append(w.failed, err.Error())
 	}
@@ -161,16 +161,16 @@ func code(err error) codes.Code {
 // outcome, and no other errors.
 func (w *writer) stop(maxUnknown int) (string, error) {
 	w.cancel()
-	w.all.Wait()
+	w.wg.Wait()
 	if err := w.client.Close(); err != nil && !errors.Is(err, context.Canceled) {
 		return "", err
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	said := fmt.Sprintf("%d calls, the slowest took %v; the outcome of %d writes is not known; %d calls failed\n%s\n",
-		w.calls, w.slow, len(w.unknown), len(w.failed), strings.Join(append(w.unknown, w.failed...), "\n"))
+		w.calls, w.maxLatency, len(w.unknownOutcomeErrs), len(w.failed), strings.Join(append(w.unknownOutcomeErrs, w.failed...), "\n"))
 	switch {
-	case len(w.failed) > 0 || len(w.unknown) > maxUnknown:
+	case len(w.failed) > 0 || len(w.unknownOutcomeErrs) > maxUnknown:
 		return said, errors.New(said)
 	case w.calls == 0:
 		return said, errors.New("nothing was written")

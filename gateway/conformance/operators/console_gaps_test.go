@@ -16,13 +16,13 @@ import (
 
 // The tests in this file check that a page tells its reader when it is incomplete.
 
-// pagesOf returns a function that fetches a console page and asserts that the response has the given status
+// pageFetcher returns a function that fetches a console page and asserts that the response has the given status
 // code.
-func pagesOf(t *testing.T, port string) func(code int, format string, args ...any) string {
+func pageFetcher(t *testing.T, port string) func(code int, format string, args ...any) string {
 	t.Helper()
 	return func(code int, format string, args ...any) string {
 		t.Helper()
-		got, body := ask(t, http.DefaultClient, "http://127.0.0.1:"+port+"/console/"+fmt.Sprintf(format, args...), nil)
+		got, body := httpGet(t, http.DefaultClient, "http://127.0.0.1:"+port+"/console/"+fmt.Sprintf(format, args...), nil)
 		require.Equal(t, code, got, body)
 		return html.UnescapeString(body)
 	}
@@ -48,7 +48,7 @@ func compact(t *testing.T, c *clientv3.Client, revision int64) {
 
 func TestConsoleWithoutHistory(t *testing.T) {
 	c, port := startConsole(t, "--history=false")
-	page := pagesOf(t, port)
+	page := pageFetcher(t, port)
 	const key = "/registry/configmaps/two/0"
 	first := putMany(t, c, "/registry/configmaps/two/", 1)
 	_, err := c.Delete(t.Context(), key)
@@ -68,7 +68,7 @@ func TestConsoleWithoutHistory(t *testing.T) {
 
 func TestConsoleWithoutHistoryOfSecrets(t *testing.T) {
 	c, port := startConsole(t, "--history-retention=24h,secrets#0")
-	page := pagesOf(t, port)
+	page := pageFetcher(t, port)
 	compacted := putMany(t, c, "/registry/pods/one/", 1)
 	compact(t, c, compacted)
 	const warning = "keeps no history of secrets"
@@ -80,7 +80,7 @@ func TestConsoleWithoutHistoryOfSecrets(t *testing.T) {
 
 func TestConsoleWithManyChanges(t *testing.T) {
 	c, port := startConsole(t, "--max-txn-ops=1000")
-	page := pagesOf(t, port)
+	page := pageFetcher(t, port)
 	pods := putMany(t, c, "/registry/pods/two/", 300)
 	require.Contains(t, page(http.StatusOK, "live"), "Some changes of this revision are not shown.")
 
@@ -108,14 +108,14 @@ func TestConsoleDiffOfLongValues(t *testing.T) {
 	before, err := c.Put(t.Context(), "long", long+"a")
 	require.NoError(t, err)
 	put(t, c, "long", long+"b")
-	require.Contains(t, pagesOf(t, port)(http.StatusOK, "diff?key=long&from=%d", before.Header.Revision), "Only the first 64 KiB are compared.")
+	require.Contains(t, pageFetcher(t, port)(http.StatusOK, "diff?key=long&from=%d", before.Header.Revision), "Only the first 64 KiB are compared.")
 }
 
 // A member with a CORRUPT alarm must refuse to serve old versions, because an undo would write them back.
 func TestObjectVersionsOfCorruptMember(t *testing.T) {
 	c, port := startConsole(t)
 	versions := "http://127.0.0.1:" + port + "/apis/" + v1alpha1.GroupVersion.String() + "/namespaces/one/objectversions"
-	code, body := ask(t, http.DefaultClient, versions, nil)
+	code, body := httpGet(t, http.DefaultClient, versions, nil)
 	require.Equal(t, http.StatusOK, code, body)
 	got, err := c.Get(t.Context(), "k")
 	require.NoError(t, err)
@@ -123,7 +123,7 @@ func TestObjectVersionsOfCorruptMember(t *testing.T) {
 		&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: got.Header.MemberId, Alarm: pb.AlarmType_CORRUPT})
 	require.NoError(t, err)
 	for _, query := range []string{"", "?fieldSelector=search%3Dwidget"} {
-		code, body = ask(t, http.DefaultClient, versions+query, nil)
+		code, body = httpGet(t, http.DefaultClient, versions+query, nil)
 		require.Equal(t, http.StatusServiceUnavailable, code, body)
 		require.Contains(t, body, "CORRUPT")
 		require.Contains(t, body, `"MemberCorrupt"`, "clients look for this cause")

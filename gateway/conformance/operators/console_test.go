@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/console"
 )
 
-// planted is a script that would change a page's title if a browser ran it.
-const planted = `<script>document.title="broken"</script>`
+// xssPayload is a script that would change a page's title if a browser ran it.
+const xssPayload = `<script>document.title="broken"</script>`
 
 const password = "hunter2"
 
@@ -34,20 +34,20 @@ func startConsole(t *testing.T, flags ...string) (*clientv3.Client, string) {
 	c := etcdclient.New(t, clientv3.Config{}, s.Endpoint())
 	secret := base64.StdEncoding.EncodeToString([]byte(password))
 	for key, value := range map[string]string{
-		"/registry/configmaps/one/a":            `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"},"data":{"x":"` + strings.ReplaceAll(planted, `"`, `\"`) + `"}}`,
-		"/registry/configmaps/one/" + planted:   planted,
-		"/registry/secrets/one/s":               `{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s","annotations":{"kubectl.kubernetes.io/last-applied-configuration":"` + secret + `"}},"data":{"password":"` + secret + `"}}`,
-		"/registry/example.com/widgets/one/w":   `{"apiVersion":"example.com/v1","kind":"Widget","metadata":{"name":"w"},"spec":{"size":3}}`,
-		"/registry/secrets/one/not-an-object":   password,
-		"/registry/configmaps/one/binary":       "\x00\xff\x01",
-		"/registry/configmaps/one/is-encrypted": "k8s:enc:aescbc:v1:key1:xyz",
+		"/registry/configmaps/one/a":             `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"},"data":{"x":"` + strings.ReplaceAll(xssPayload, `"`, `\"`) + `"}}`,
+		"/registry/configmaps/one/" + xssPayload: xssPayload,
+		"/registry/secrets/one/s":                `{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s","annotations":{"kubectl.kubernetes.io/last-applied-configuration":"` + secret + `"}},"data":{"password":"` + secret + `"}}`,
+		"/registry/example.com/widgets/one/w":    `{"apiVersion":"example.com/v1","kind":"Widget","metadata":{"name":"w"},"spec":{"size":3}}`,
+		"/registry/secrets/one/not-an-object":    password,
+		"/registry/configmaps/one/binary":        "\x00\xff\x01",
+		"/registry/configmaps/one/is-encrypted":  "k8s:enc:aescbc:v1:key1:xyz",
 	} {
 		put(t, c, key, value)
 	}
 	return c, u.Port()
 }
 
-func pageOf(key string) string { return "object?key=" + url.QueryEscape(key) }
+func objectPagePath(key string) string { return "object?key=" + url.QueryEscape(key) }
 
 // The console's pages show the stored data as text, and do not interpret it as HTML.
 func TestConsole(t *testing.T) {
@@ -59,29 +59,29 @@ func TestConsole(t *testing.T) {
 		"store":                                 "widgets.example.com",
 		"keys":                                  ">configmaps/<",
 		"keys?prefix=/registry/configmaps/one/": ">is-encrypted<",
-		pageOf("/registry/configmaps/one/a"):    html.EscapeString(planted),
-		pageOf("/registry/configmaps/one/" + planted):                 html.EscapeString(planted),
-		pageOf("/registry/configmaps/one/binary"):                     "00 ff 01",
-		pageOf("/registry/configmaps/one/is-encrypted"):               "is encrypted by kube-apiserver (aescbc:v1:key1)",
-		pageOf("/registry/example.com/widgets/one/w"):                 "size: 3",
-		pageOf("/registry/secrets/one/s"):                             "*** (7 bytes)",
-		pageOf("/registry/secrets/one/s") + "&reveal=yes":             covered,
-		pageOf("/registry/secrets/one/not-an-object"):                 "This is a secret.",
-		pageOf("/registry/secrets/one/not-an-object") + "&reveal=yes": password,
-		"live?prefix=/registry/":                                      "/registry/",
+		objectPagePath("/registry/configmaps/one/a"):                          html.EscapeString(xssPayload),
+		objectPagePath("/registry/configmaps/one/" + xssPayload):              html.EscapeString(xssPayload),
+		objectPagePath("/registry/configmaps/one/binary"):                     "00 ff 01",
+		objectPagePath("/registry/configmaps/one/is-encrypted"):               "is encrypted by kube-apiserver (aescbc:v1:key1)",
+		objectPagePath("/registry/example.com/widgets/one/w"):                 "size: 3",
+		objectPagePath("/registry/secrets/one/s"):                             "*** (7 bytes)",
+		objectPagePath("/registry/secrets/one/s") + "&reveal=yes":             covered,
+		objectPagePath("/registry/secrets/one/not-an-object"):                 "This is a secret.",
+		objectPagePath("/registry/secrets/one/not-an-object") + "&reveal=yes": password,
+		"live?prefix=/registry/":                                              "/registry/",
 	} {
-		code, body := ask(t, http.DefaultClient, base+page, nil)
+		code, body := httpGet(t, http.DefaultClient, base+page, nil)
 		require.Equal(t, http.StatusOK, code, "%s: %s", page, body)
 		require.Contains(t, body, want, page)
-		require.NotContains(t, body, planted, page)
+		require.NotContains(t, body, xssPayload, page)
 		if !strings.Contains(page, "reveal") {
 			require.NotContains(t, body, covered, page)
 			require.NotContains(t, body, password, page)
 		}
 	}
-	code, _ := ask(t, http.DefaultClient, base+pageOf("nothing"), nil)
+	code, _ := httpGet(t, http.DefaultClient, base+objectPagePath("nothing"), nil)
 	require.Equal(t, http.StatusNotFound, code)
-	code, body := ask(t, http.DefaultClient, base+"live/changes?prefix=/registry/secrets/&from=0", nil)
+	code, body := httpGet(t, http.DefaultClient, base+"live/changes?prefix=/registry/secrets/&from=0", nil)
 	require.Equal(t, http.StatusOK, code)
 	require.Contains(t, body, `"kind":"created","key":"/registry/secrets/one/s"`)
 }
@@ -90,13 +90,13 @@ func TestConsole(t *testing.T) {
 func TestConsoleAfterCompaction(t *testing.T) {
 	c, port := startConsole(t)
 	put(t, c, "/registry/example.com/widgets/one/w", `{"apiVersion":"example.com/v1","kind":"Widget","metadata":{"name":"w"},"spec":{"size":4}}`)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	last, err := c.Delete(ctx, "/registry/configmaps/one/a")
 	require.NoError(t, err)
 	base := "http://127.0.0.1:" + port + "/console/"
 	page := func() string {
-		code, body := ask(t, http.DefaultClient, base+"changed?from=2&of=one&to="+strconv.FormatInt(last.Header.Revision, 10), nil)
+		code, body := httpGet(t, http.DefaultClient, base+"changed?from=2&of=one&to="+strconv.FormatInt(last.Header.Revision, 10), nil)
 		require.Equal(t, http.StatusOK, code, body)
 		_, rows, ok := strings.Cut(body, "<tbody>")
 		require.True(t, ok, body)
@@ -109,13 +109,13 @@ func TestConsoleAfterCompaction(t *testing.T) {
 	_, err = c.Compact(ctx, last.Header.Revision, clientv3.WithCompactPhysical())
 	require.NoError(t, err)
 	require.Equal(t, before, page())
-	code, body := ask(t, http.DefaultClient, base+pageOf("/registry/configmaps/one/a")+"&at="+strconv.FormatInt(last.Header.Revision-1, 10), nil)
+	code, body := httpGet(t, http.DefaultClient, base+objectPagePath("/registry/configmaps/one/a")+"&at="+strconv.FormatInt(last.Header.Revision-1, 10), nil)
 	require.Equal(t, http.StatusOK, code, body)
-	require.Contains(t, body, html.EscapeString(planted))
-	code, body = ask(t, http.DefaultClient, base+"keys?prefix=/registry/configmaps/&at="+strconv.FormatInt(last.Header.Revision-1, 10), nil)
+	require.Contains(t, body, html.EscapeString(xssPayload))
+	code, body = httpGet(t, http.DefaultClient, base+"keys?prefix=/registry/configmaps/&at="+strconv.FormatInt(last.Header.Revision-1, 10), nil)
 	require.Equal(t, http.StatusOK, code, body)
 	require.Contains(t, body, ">one/<")
-	code, body = ask(t, http.DefaultClient, base+"changed?from=now&of=one", nil)
+	code, body = httpGet(t, http.DefaultClient, base+"changed?from=now&of=one", nil)
 	require.Equal(t, http.StatusOK, code, body)
 	require.NotContains(t, body, "widgets", "from=now must not list earlier changes")
 }
@@ -125,7 +125,7 @@ func TestConsoleAfterCompaction(t *testing.T) {
 func TestConsoleRights(t *testing.T) {
 	c, port := startConsole(t)
 	local := "http://127.0.0.1:" + port + "/console/"
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	then, err := c.Get(ctx, "k")
 	require.NoError(t, err)
@@ -157,17 +157,17 @@ func TestConsoleRights(t *testing.T) {
 		for code, queries := range map[int][]string{http.StatusOK: of.may, http.StatusForbidden: of.mayNot} {
 			for _, q := range queries {
 				page := local + route + q
-				got, body := ask(t, http.DefaultClient, page, reader)
+				got, body := httpGet(t, http.DefaultClient, page, reader)
 				require.Equal(t, code, got, "%s: %s", page, body)
 				require.NotContains(t, body, ">secrets<", page)
 				require.NotContains(t, body, "secrets/one", page)
-				got, _ = ask(t, http.DefaultClient, page, nil)
+				got, _ = httpGet(t, http.DefaultClient, page, nil)
 				require.Equal(t, http.StatusUnauthorized, got, page)
-				got, _ = ask(t, http.DefaultClient, page, func(r *http.Request) { r.SetBasicAuth("reader", "wrong") })
+				got, _ = httpGet(t, http.DefaultClient, page, func(r *http.Request) { r.SetBasicAuth("reader", "wrong") })
 				require.Equal(t, http.StatusUnauthorized, got, page)
-				got, _ = ask(t, http.DefaultClient, page, func(r *http.Request) { reader(r); r.Method = http.MethodPost })
+				got, _ = httpGet(t, http.DefaultClient, page, func(r *http.Request) { reader(r); r.Method = http.MethodPost })
 				require.Equal(t, http.StatusMethodNotAllowed, got, page)
-				got, _ = ask(t, http.DefaultClient, page, func(r *http.Request) { reader(r); r.Header.Set("Sec-Fetch-Site", "cross-site") })
+				got, _ = httpGet(t, http.DefaultClient, page, func(r *http.Request) { reader(r); r.Header.Set("Sec-Fetch-Site", "cross-site") })
 				require.Equal(t, http.StatusForbidden, got, page)
 			}
 		}

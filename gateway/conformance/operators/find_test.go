@@ -43,10 +43,10 @@ func TestFind(t *testing.T) {
 		"kind:deploymnets":   {problem: `no such resource: "deploymnets"`},
 		"ns:three":           {problem: "no such namespace"},
 	} {
-		code, page := ask(t, http.DefaultClient, base+"/console/find?q="+url.QueryEscape(query), nil)
+		code, page := httpGet(t, http.DefaultClient, base+"/console/find?q="+url.QueryEscape(query), nil)
 		require.Equal(t, want.problem == "", code == http.StatusOK, query)
 		require.Contains(t, html.UnescapeString(page), want.problem, query)
-		require.Equal(t, want.keys, linked(t, page, "object"), query)
+		require.Equal(t, want.keys, linkedKeys(t, page, "object"), query)
 
 		out, notes, err := find("-w", "json", query)
 		require.Equal(t, want.keys == nil, err != nil, "%s: %s", query, notes)
@@ -58,7 +58,7 @@ func TestFind(t *testing.T) {
 		require.Equal(t, want.keys, keys, query)
 
 		selector := regexp.MustCompile(`[=,]`).ReplaceAllString(query, `\$0`)
-		code, body := ask(t, http.DefaultClient, base+group+"objectversions?fieldSelector="+url.QueryEscape("search="+selector), nil)
+		code, body := httpGet(t, http.DefaultClient, base+apiPath+"objectversions?fieldSelector="+url.QueryEscape("search="+selector), nil)
 		require.Equal(t, want.problem == "", code == http.StatusOK, body)
 		var list v1alpha1.ObjectVersionList
 		require.NoError(t, json.Unmarshal([]byte(body), &list))
@@ -71,13 +71,13 @@ func TestFind(t *testing.T) {
 	_, notes, err = find("--kind=deploy", "--limit=1")
 	require.NoError(t, err)
 	require.Contains(t, notes, "1 of 2 matches")
-	_, page := ask(t, http.DefaultClient, base+"/console/find?q=document.title&namespace=one", nil)
+	_, page := httpGet(t, http.DefaultClient, base+"/console/find?q=document.title&namespace=one", nil)
 	require.Contains(t, page, "2 matches")
-	require.NotContains(t, page, planted)
+	require.NotContains(t, page, xssPayload)
 }
 
-// linked finds the links in page that point to /console/<to>, and returns their keys without the prefix /registry/.
-func linked(t *testing.T, page, to string) (keys []string) {
+// linkedKeys finds the links in page that point to /console/<to>, and returns their keys without the prefix /registry/.
+func linkedKeys(t *testing.T, page, to string) (keys []string) {
 	t.Helper()
 	for _, match := range regexp.MustCompile(`href="/console/`+to+`\?key=([^"&]+)"`).FindAllStringSubmatch(page, -1) {
 		key, err := url.QueryUnescape(match[1])
@@ -115,12 +115,12 @@ func TestConsoleScopes(t *testing.T) {
 		"/registry/deployments/b": {bank},
 		"plain/":                  {"plain/a"},
 	} {
-		code, page := ask(t, http.DefaultClient, base+"changed?from=1&of="+of, nil)
+		code, page := httpGet(t, http.DefaultClient, base+"changed?from=1&of="+of, nil)
 		require.Equal(t, http.StatusOK, code, page)
-		require.Equal(t, want, linked(t, page, "versions"), "history of %s", of)
-		code, page = ask(t, http.DefaultClient, base+"live?of="+of, nil)
+		require.Equal(t, want, linkedKeys(t, page, "versions"), "history of %s", of)
+		code, page = httpGet(t, http.DefaultClient, base+"live?of="+of, nil)
 		require.Equal(t, http.StatusOK, code, page)
-		require.Equal(t, want, linked(t, page, "object"), "live of %s", of)
+		require.Equal(t, want, linkedKeys(t, page, "object"), "live of %s", of)
 	}
 	for page, want := range map[string]string{
 		"changed?of=deploymnets/web":      "no such resource",
@@ -131,13 +131,13 @@ func TestConsoleScopes(t *testing.T) {
 		"live?of=deploymnets/web":         "no such resource",
 		"live?of=shpo":                    "no such namespace or resource",
 	} {
-		code, body := ask(t, http.DefaultClient, base+page, nil)
+		code, body := httpGet(t, http.DefaultClient, base+page, nil)
 		require.Equal(t, http.StatusNotFound, code, page)
 		require.Contains(t, body, want, page)
 		require.NotContains(t, body, "Nothing has changed", page)
 	}
-	_, page := ask(t, http.DefaultClient, base+"changed?from=now&of=deployments/web", nil)
+	_, page := httpGet(t, http.DefaultClient, base+"changed?from=now&of=deployments/web", nil)
 	require.Contains(t, page, "Nothing has changed")
-	_, page = ask(t, http.DefaultClient, base+"keys?prefix=/registry/deployments/", nil)
+	_, page = httpGet(t, http.DefaultClient, base+"keys?prefix=/registry/deployments/", nil)
 	require.Regexp(t, `(?s)>bank/<.*?"n">1<.*>shop/<.*?"n">2<.*>All<.*?"n">3<`, page)
 }

@@ -22,16 +22,16 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// patience is the timeout of each request.
-const patience = 30 * time.Second
+// testTimeout is the timeout of each request.
+const testTimeout = 30 * time.Second
 
 // target is the program under test. It is set once, before any test runs.
 var target *server.Binary
 
 func TestMain(m *testing.M) { os.Exit(server.RunTests(m, &target)) }
 
-// group is the URL path of the API's resources.
-const group = "/apis/pebbledash.github.io/v1alpha1/"
+// apiPath is the URL path of the API's resources.
+const apiPath = "/apis/pebbledash.github.io/v1alpha1/"
 
 // start starts a member that serves the operators' API. It returns a client of the member, and the API's URL.
 func start(t *testing.T) (*clientv3.Client, string) {
@@ -44,7 +44,7 @@ func start(t *testing.T) (*clientv3.Client, string) {
 
 func put(t *testing.T, c *clientv3.Client, key, value string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	_, err := c.Put(ctx, key, value)
 	require.NoError(t, err)
@@ -60,7 +60,7 @@ func kubectl(t *testing.T, api string, args ...string) string {
 	if _, err := exec.LookPath("kubectl"); err != nil {
 		t.Skip("there is no kubectl")
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "kubectl", append([]string{"--server=" + api, "--cache-dir=" + t.TempDir()}, args...)...)
 	cmd.Env = append(os.Environ(), "KUBECONFIG=/dev/null")
@@ -119,16 +119,16 @@ func TestKubectl(t *testing.T) {
 // A watch that starts at a list's resource version delivers the later changes.
 func TestWatch(t *testing.T) {
 	c, api := start(t)
-	code, body := ask(t, http.DefaultClient, api+group+"clustermembers", nil)
+	code, body := httpGet(t, http.DefaultClient, api+apiPath+"clustermembers", nil)
 	require.Equal(t, http.StatusOK, code, body)
 	var list struct {
 		Metadata struct{ ResourceVersion string }
 	}
 	require.NoError(t, json.Unmarshal([]byte(body), &list))
 
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	url := api + group + "clustermembers?watch=true&resourceVersion=" + list.Metadata.ResourceVersion
+	url := api + apiPath + "clustermembers?watch=true&resourceVersion=" + list.Metadata.ResourceVersion
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
 	require.NoError(t, err)
 	resp, err := http.DefaultClient.Do(req)
@@ -160,10 +160,10 @@ func TestWatch(t *testing.T) {
 	require.Equal(t, "DELETED", kind)
 }
 
-// ask sends a GET request, and returns the status and the body. editRequest may be nil.
-func ask(t *testing.T, client *http.Client, url string, editRequest func(*http.Request)) (code int, body string) {
+// httpGet sends a GET request, and returns the status and the body. editRequest may be nil.
+func httpGet(t *testing.T, client *http.Client, url string, editRequest func(*http.Request)) (code int, body string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
 	require.NoError(t, err)
@@ -181,7 +181,7 @@ func ask(t *testing.T, client *http.Client, url string, editRequest func(*http.R
 // enableAuth adds the users root and reader, with the passwords "secret of NAME". reader may read the given prefix.
 func enableAuth(t *testing.T, c *clientv3.Client, prefix string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	for _, user := range []string{"root", "reader"} {
 		_, err := c.UserAdd(ctx, user, "secret of "+user)
@@ -207,28 +207,28 @@ func TestUsers(t *testing.T) {
 	as := func(user, password string) func(*http.Request) {
 		return func(r *http.Request) { r.SetBasicAuth(user, password) }
 	}
-	stored := api + group + "storedresources"
+	stored := api + apiPath + "storedresources"
 	for name, change := range map[string]func(*http.Request){
 		"nobody": nil, "wrong password": as("root", "x"), "unknown": as("x", "x"),
 		"wrong token": func(r *http.Request) { r.Header.Set("Authorization", "Bearer x.1") },
 		// Proxy headers alone do not authenticate a caller.
 		"said to be root": func(r *http.Request) { r.Header.Set("X-Remote-User", "root") },
 	} {
-		for _, page := range []string{stored, api + group + "clustermembers", api + "/apis", api + "/openapi/v3"} {
-			code, body := ask(t, http.DefaultClient, page, change)
+		for _, page := range []string{stored, api + apiPath + "clustermembers", api + "/apis", api + "/openapi/v3"} {
+			code, body := httpGet(t, http.DefaultClient, page, change)
 			require.Equal(t, http.StatusUnauthorized, code, "%s: %s: %s", name, page, body)
 		}
 	}
-	code, body := ask(t, http.DefaultClient, stored, as("root", "secret of root"))
+	code, body := httpGet(t, http.DefaultClient, stored, as("root", "secret of root"))
 	require.Equal(t, http.StatusOK, code, body)
 	require.Contains(t, body, `"name":"secrets"`)
-	code, body = ask(t, http.DefaultClient, stored, as("reader", "secret of reader"))
+	code, body = httpGet(t, http.DefaultClient, stored, as("reader", "secret of reader"))
 	require.Equal(t, http.StatusOK, code, body)
 	require.Contains(t, body, `"name":"configmaps"`)
 	require.NotContains(t, body, "secrets")
-	code, _ = ask(t, http.DefaultClient, stored+"/secrets", as("reader", "secret of reader"))
+	code, _ = httpGet(t, http.DefaultClient, stored+"/secrets", as("reader", "secret of reader"))
 	require.Equal(t, http.StatusNotFound, code)
-	code, _ = ask(t, http.DefaultClient, stored+"/configmaps", func(r *http.Request) {
+	code, _ = httpGet(t, http.DefaultClient, stored+"/configmaps", func(r *http.Request) {
 		as("root", "secret of root")(r)
 		r.Method = http.MethodDelete
 	})
@@ -259,7 +259,7 @@ func TestCertificates(t *testing.T) {
 		code   int
 	}{{known, http.StatusOK}, {stranger, http.StatusUnauthorized}, {ours.Anonymous(), http.StatusUnauthorized}} {
 		client := &http.Client{Transport: &http.Transport{TLSClientConfig: c.config}}
-		code, body := ask(t, client, api+group+"raftgroups", nil)
+		code, body := httpGet(t, client, api+apiPath+"raftgroups", nil)
 		require.Equal(t, c.code, code, body)
 	}
 }

@@ -53,9 +53,9 @@ func startThree(t *testing.T, configureLast func(*server.Config)) (
 	consoleURL = urls[3] + console.Path
 	return members, consoleURL, func(text string) (page string) {
 		require.Eventually(t, func() bool {
-			_, page = ask(t, http.DefaultClient, consoleURL, nil)
+			_, page = httpGet(t, http.DefaultClient, consoleURL, nil)
 			return strings.Contains(html.UnescapeString(page), text)
-		}, patience, 250*time.Millisecond, text)
+		}, testTimeout, 250*time.Millisecond, text)
 		return page
 	}
 }
@@ -112,13 +112,13 @@ func TestConsoleOfCutOffMember(t *testing.T) {
 		case route == "state" || route == "live/changes":
 			require.Equal(t, "true", staleHeader(route), route)
 		case filepath.Ext(route) == "":
-			_, page := ask(t, http.DefaultClient, consoleURL+route, nil)
+			_, page := httpGet(t, http.DefaultClient, consoleURL+route, nil)
 			require.Contains(t, page, shown, route)
 		}
 	}
 
 	require.NoError(t, members[1].Restart(t.Context()))
-	require.Eventually(t, func() bool { return staleHeader("live/changes") == "false" }, patience, 50*time.Millisecond)
+	require.Eventually(t, func() bool { return staleHeader("live/changes") == "false" }, testTimeout, 50*time.Millisecond)
 }
 
 // Without a quorum a cached login still works, but it must not help to guess the password.
@@ -131,7 +131,7 @@ func TestLoginWithoutQuorum(t *testing.T) {
 	enableAuth(t, c, "/registry/")
 	logIn := func(password string) int {
 		url := strings.TrimSuffix(consoleURL, console.Path) + "/apis"
-		code, _ := ask(t, http.DefaultClient, url, func(r *http.Request) { r.SetBasicAuth("root", password) })
+		code, _ := httpGet(t, http.DefaultClient, url, func(r *http.Request) { r.SetBasicAuth("root", password) })
 		return code
 	}
 	require.Equal(t, http.StatusOK, logIn("secret of root"))
@@ -150,7 +150,7 @@ func TestLoginWithoutQuorum(t *testing.T) {
 	require.Eventually(t, func() bool {
 		log, _ := os.ReadFile(members[0].LogPath())
 		return strings.Contains(string(log), `"authentication failed","user":"root"`)
-	}, patience, 50*time.Millisecond)
+	}, testTimeout, 50*time.Millisecond)
 }
 
 func TestOverviewWithReleasedMember(t *testing.T) {

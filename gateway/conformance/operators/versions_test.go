@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// settings returns a config map as kube-apiserver would store it in JSON.
-func settings(namespace, name, colour string) string {
+// configMapJSON returns a config map as kube-apiserver would store it in JSON.
+func configMapJSON(namespace, name, colour string) string {
 	return fmt.Sprintf(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":%q,"namespace":%q,"labels":{"is":%q}},"data":{"colour":%q}}`,
 		name, namespace, colour, colour)
 }
@@ -41,10 +41,10 @@ func versionsOf(t *testing.T, page string) (all []string, next string) {
 // print the same output whether it uses this API or connects directly to a member.
 func TestObjectVersions(t *testing.T) {
 	c, api := start(t)
-	put(t, c, "/registry/configmaps/one/a", settings("one", "a", "red"))   // revision 2
-	put(t, c, "/registry/configmaps/one/a", settings("one", "a", "green")) // revision 3
-	put(t, c, "/registry/configmaps/one/b", settings("one", "b", "red"))   // revision 4
-	put(t, c, "/registry/configmaps/two/a", settings("two", "a", "red"))   // revision 5
+	put(t, c, "/registry/configmaps/one/a", configMapJSON("one", "a", "red"))   // revision 2
+	put(t, c, "/registry/configmaps/one/a", configMapJSON("one", "a", "green")) // revision 3
+	put(t, c, "/registry/configmaps/one/b", configMapJSON("one", "b", "red"))   // revision 4
+	put(t, c, "/registry/configmaps/two/a", configMapJSON("two", "a", "red"))   // revision 5
 	put(t, c, "/registry/example.com/widgets/w", `{"apiVersion":"example.com/v1","kind":"Widget","metadata":{"name":"w"}}`)
 	put(t, c, "/registry/namespaces/one", `{"apiVersion":"v1","kind":"Namespace","metadata":{"name":"one"}}`)
 	put(t, c, "/registry/ranges/serviceips", `{"kind":"RangeAllocation","apiVersion":"v1","metadata":{}}`)
@@ -77,7 +77,7 @@ func TestObjectVersions(t *testing.T) {
 				for k, v := range c.query {
 					query[k] = v
 				}
-				code, body := ask(t, http.DefaultClient, api+group+c.path+"objectversions?"+query.Encode(), nil)
+				code, body := httpGet(t, http.DefaultClient, api+apiPath+c.path+"objectversions?"+query.Encode(), nil)
 				require.Equal(t, http.StatusOK, code, body)
 				var page []string
 				page, next = versionsOf(t, body)
@@ -92,20 +92,20 @@ func TestObjectVersions(t *testing.T) {
 		"fieldSelector=from%3Dnever", "fieldSelector=from%3D1000", "fieldSelector=from%3D5,to%3D4", "continue=x", "fieldSelector=resource%3Dnodes",
 		"fieldSelector=resource%3Dconfigmaps,resource%3Dsecrets",
 	} {
-		code, body := ask(t, http.DefaultClient, api+group+"namespaces/one/objectversions?"+bad, nil)
+		code, body := httpGet(t, http.DefaultClient, api+apiPath+"namespaces/one/objectversions?"+bad, nil)
 		require.Equal(t, http.StatusBadRequest, code, "%s: %s", bad, body)
 	}
 	for _, missing := range []string{"configmaps:a:4", "configmaps:a:1000", "configmaps:a:x", "configmaps:a", "a", "configmaps:c:3"} {
-		code, body := ask(t, http.DefaultClient, api+group+"namespaces/one/objectversions/"+missing, nil)
+		code, body := httpGet(t, http.DefaultClient, api+apiPath+"namespaces/one/objectversions/"+missing, nil)
 		require.Equal(t, http.StatusNotFound, code, "%s: %s", missing, body)
 	}
 
 	// A store without users serves anonymous callers. But it refuses a request whose proxy headers (X-Remote-User)
 	// do not come from a known kube-apiserver.
-	code, body := ask(t, http.DefaultClient, api+group+"objectversions", func(r *http.Request) { r.Header.Set("X-Remote-User", "somebody") })
+	code, body := httpGet(t, http.DefaultClient, api+apiPath+"objectversions", func(r *http.Request) { r.Header.Set("X-Remote-User", "somebody") })
 	require.Equal(t, http.StatusUnauthorized, code, body)
 	// To prevent DNS rebinding attacks, the member also refuses a request with an unknown Host header.
-	code, body = ask(t, http.DefaultClient, api+group+"objectversions", func(r *http.Request) { r.Host = "example.com" })
+	code, body = httpGet(t, http.DefaultClient, api+apiPath+"objectversions", func(r *http.Request) { r.Host = "example.com" })
 	require.Equal(t, http.StatusForbidden, code, body)
 
 	// The command gives the same output with a kubeconfig as with a member's endpoint.
@@ -145,13 +145,13 @@ func run(t *testing.T, name string, args ...string) string {
 func TestObjectVersionsOfUsers(t *testing.T) {
 	c, api := start(t)
 	for _, namespace := range []string{"one", "two"} {
-		put(t, c, "/registry/configmaps/"+namespace+"/a", settings(namespace, "a", "red"))
-		put(t, c, "/registry/secrets/"+namespace+"/a", settings(namespace, "a", "hidden"))
+		put(t, c, "/registry/configmaps/"+namespace+"/a", configMapJSON(namespace, "a", "red"))
+		put(t, c, "/registry/secrets/"+namespace+"/a", configMapJSON(namespace, "a", "hidden"))
 	}
 	enableAuth(t, c, "/registry/configmaps/one/")
 
 	as := func(user, path string) (int, string) {
-		return ask(t, http.DefaultClient, api+group+path, func(r *http.Request) { r.SetBasicAuth(user, "secret of "+user) })
+		return httpGet(t, http.DefaultClient, api+apiPath+path, func(r *http.Request) { r.SetBasicAuth(user, "secret of "+user) })
 	}
 	for path, want := range map[string]int{
 		"objectversions": http.StatusOK, "namespaces/one/objectversions": http.StatusOK,
@@ -186,14 +186,14 @@ func TestObjectVersionsOfUsers(t *testing.T) {
 }
 
 // In the name "gadgets.v2.io", the API group is "v2.io". The server must not mistake "v2" for an API version.
-func TestObjectVersionInGroupLikeAVersion(t *testing.T) {
+func TestAPIGroupNotMistakenForVersion(t *testing.T) {
 	c, api := start(t)
-	put(t, c, "/registry/v2.io/gadgets/one/g", settings("one", "g", "red"))
+	put(t, c, "/registry/v2.io/gadgets/one/g", configMapJSON("one", "g", "red"))
 	const name = "gadgets.v2.io:g:2"
 	require.Contains(t, kubectl(t, api, "get", "ov", "-n", "one"), name)
 	require.Equal(t, "created", kubectl(t, api, "get", "ov", "-n", "one", name, "-o", "jsonpath={.change}"))
 
 	// In "widgets.v1.example.com", "v1" is the API version. The server must accept this form, as kubectl does.
-	put(t, c, "/registry/example.com/widgets/one/w", settings("one", "w", "red"))
+	put(t, c, "/registry/example.com/widgets/one/w", configMapJSON("one", "w", "red"))
 	require.Equal(t, "created", kubectl(t, api, "get", "ov", "-n", "one", "widgets.v1.example.com:w:3", "-o", "jsonpath={.change}"))
 }

@@ -24,18 +24,18 @@ import (
 )
 
 const (
-	// founders is the initial number of members.
-	founders = 3
+	// initialSize is the initial number of members.
+	initialSize = 3
 	// finalSize is the number of members after the cluster has grown.
 	finalSize = 5
-	// patience is the timeout of every wait.
-	patience = time.Minute
-	// poll is the interval of polling.
-	poll = 20 * time.Millisecond
+	// testTimeout is the timeout of every wait.
+	testTimeout = time.Minute
+	// pollInterval is the interval of polling.
+	pollInterval = 20 * time.Millisecond
 	// electionTimeout is the members' --election-timeout.
 	electionTimeout = time.Second
-	// maxAnswer is the limit on the size of a response, in bytes. It is large enough for a read of all keys.
-	maxAnswer = 1 << 30
+	// maxResponseBytes is the limit on the size of a response, in bytes. It is large enough for a read of all keys.
+	maxResponseBytes = 1 << 30
 )
 
 // member holds a member's name and addresses, and its process once it has been started.
@@ -51,8 +51,8 @@ type member struct {
 	id     uint64 // set only for added members
 }
 
-// runs reports whether a member was started and not killed.
-func (m *member) runs() bool { return m.srv != nil && !m.isDead }
+// isRunning reports whether a member was started and not killed.
+func (m *member) isRunning() bool { return m.srv != nil && !m.isDead }
 
 // cluster holds the members that one round of the test runs.
 type cluster struct {
@@ -77,9 +77,9 @@ func newCluster(t *testing.T, program string) *cluster {
 		m := &member{name: server.MemberName(i), client: urls[3*i], peer: urls[3*i+1], metrics: urls[3*i+2]}
 		m.conn, err = grpc.NewClient("passthrough:///"+strings.TrimPrefix(m.client, "http://"),
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
-			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxAnswer)),
+			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseBytes)),
 			grpc.WithConnectParams(grpc.ConnectParams{
-				Backoff:           backoff.Config{BaseDelay: poll, Multiplier: 1.2, MaxDelay: 10 * poll},
+				Backoff:           backoff.Config{BaseDelay: pollInterval, Multiplier: 1.2, MaxDelay: 10 * pollInterval},
 				MinConnectTimeout: time.Second,
 			}))
 		require.NoError(t, err)
@@ -95,8 +95,8 @@ func newCluster(t *testing.T, program string) *cluster {
 	return c
 }
 
-// begin starts a member, and does not wait.
-func (c *cluster) begin(m *member, initial []*member, state string) {
+// startAsync starts a member, and does not wait.
+func (c *cluster) startAsync(m *member, initial []*member, state string) {
 	c.t.Helper()
 	var all []string
 	for _, i := range initial {
@@ -119,7 +119,7 @@ func (c *cluster) begin(m *member, initial []*member, state string) {
 // awaitServing waits until the members serve clients.
 func (c *cluster) awaitServing(members ...*member) {
 	c.t.Helper()
-	late := c.clk.After(patience)
+	late := c.clk.After(testTimeout)
 	for _, m := range members {
 		select {
 		case <-m.srv.Serving():
@@ -131,12 +131,12 @@ func (c *cluster) awaitServing(members ...*member) {
 	}
 }
 
-// startFounders starts the founding members.
-func (c *cluster) startFounders() {
+// startInitialMembers starts the founding members.
+func (c *cluster) startInitialMembers() {
 	c.t.Helper()
-	first := c.members[:founders]
+	first := c.members[:initialSize]
 	for _, m := range first {
-		c.begin(m, first, "new")
+		c.startAsync(m, first, "new")
 	}
 	c.awaitServing(first...)
 	c.voters = [][]*member{first}
@@ -156,11 +156,11 @@ func (c *cluster) kill(members []*member) {
 }
 
 func (c *cluster) running() []*member {
-	return slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return !m.runs() })
+	return slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return !m.isRunning() })
 }
 
-// votes returns how many of the given members are voters.
-func votes(voters, members []*member) (n int) {
+// countVoters returns how many of the given members are voters.
+func countVoters(voters, members []*member) (n int) {
 	for _, m := range members {
 		if slices.Contains(voters, m) {
 			n++
@@ -171,18 +171,18 @@ func votes(voters, members []*member) (n int) {
 
 // isMajority reports whether the given members can certainly elect a leader.
 func (c *cluster) isMajority(some []*member) bool {
-	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return votes(v, some) <= len(v)/2 })
+	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return countVoters(v, some) <= len(v)/2 })
 }
 
 // isMinority reports whether the given members are certain to be too few to elect a leader.
 func (c *cluster) isMinority(some []*member) bool {
-	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return votes(v, some) > len(v)/2 })
+	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return countVoters(v, some) > len(v)/2 })
 }
 
-// change makes a membership change. It tries the given members in turn, until an attempt succeeds or ctx ends.
-func (c *cluster) change(ctx context.Context, by []*member, alreadyDoneText string, do func(context.Context, pb.ClusterClient) error) error {
+// changeMembership makes a membership change. It tries the given members in turn, until an attempt succeeds or ctx ends.
+func (c *cluster) changeMembership(ctx context.Context, by []*member, alreadyDoneText string, do func(context.Context, pb.ClusterClient) error) error {
 	for i := 0; ; i++ {
-		bounded, cancel := context.WithTimeout(ctx, patience/4)
+		bounded, cancel := context.WithTimeout(ctx, testTimeout/4)
 		err := do(bounded, pb.NewClusterClient(by[i%len(by)].conn))
 		cancel()
 		// An error with alreadyDoneText means that an earlier attempt has succeeded.
@@ -190,7 +190,7 @@ func (c *cluster) change(ctx context.Context, by []*member, alreadyDoneText stri
 			return nil
 		}
 		select {
-		case <-c.clk.After(poll):
+		case <-c.clk.After(pollInterval):
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %w", ctx.Err(), err)
 		}
@@ -199,14 +199,14 @@ func (c *cluster) change(ctx context.Context, by []*member, alreadyDoneText stri
 
 // add adds m to the cluster through the MemberAdd RPC, and sets m.id.
 func (c *cluster) add(ctx context.Context, by []*member, m *member, learner bool) error {
-	err := c.change(ctx, by, "Peer URLs already exists", func(ctx context.Context, api pb.ClusterClient) error {
+	err := c.changeMembership(ctx, by, "Peer URLs already exists", func(ctx context.Context, api pb.ClusterClient) error {
 		_, err := api.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{m.peer}, IsLearner: learner})
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return c.change(ctx, by, "\x00", func(ctx context.Context, api pb.ClusterClient) error {
+	return c.changeMembership(ctx, by, "\x00", func(ctx context.Context, api pb.ClusterClient) error {
 		r, err := api.MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
 		if err != nil {
 			return err
@@ -223,17 +223,17 @@ func (c *cluster) add(ctx context.Context, by []*member, m *member, learner bool
 
 // promote makes a learner a voter.
 func (c *cluster) promote(ctx context.Context, by []*member, m *member) error {
-	return c.change(ctx, by, "can only promote a learner member", func(ctx context.Context, api pb.ClusterClient) error {
+	return c.changeMembership(ctx, by, "can only promote a learner member", func(ctx context.Context, api pb.ClusterClient) error {
 		_, err := api.MemberPromote(ctx, &pb.MemberPromoteRequest{ID: m.id})
 		return err
 	})
 }
 
-// hasLeader is the metric that reports whether a member knows a leader.
-const hasLeader = "etcd_server_has_leader"
+// hasLeaderMetric is the metric that reports whether a member knows a leader.
+const hasLeaderMetric = "etcd_server_has_leader"
 
-// isSet reports whether a member's metric has the value 1. ok is false if the member does not serve its metrics.
-func (c *cluster) isSet(ctx context.Context, m *member, metric string) (is, ok bool) {
+// metricIsOne reports whether a member's metric has the value 1. ok is false if the member does not serve its metrics.
+func (c *cluster) metricIsOne(ctx context.Context, m *member, metric string) (is, ok bool) {
 	page, err := server.Fetch(ctx, nil, m.metrics+"/metrics")
 	return strings.Contains(page, "\n"+metric+" 1\n"), err == nil
 }
@@ -242,7 +242,7 @@ func (c *cluster) isSet(ctx context.Context, m *member, metric string) (is, ok b
 func TestErrorPageIsNotMetrics(t *testing.T) {
 	pages := httptest.NewServer(http.NotFoundHandler())
 	defer pages.Close()
-	_, ok := (&cluster{t: t}).isSet(t.Context(), &member{metrics: pages.URL}, hasLeader)
+	_, ok := (&cluster{t: t}).metricIsOne(t.Context(), &member{metrics: pages.URL}, hasLeaderMetric)
 	require.False(t, ok)
 }
 

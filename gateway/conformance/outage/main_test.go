@@ -28,25 +28,25 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// figures are the counters of one round, or of all rounds with one program.
-type figures struct {
-	rounds, bad, kills           int
-	acknowledged, lost           int
-	withoutLeader, withoutQuorum int
-	ended                        int
+// roundStats are the counters of one round, or of all rounds with one program.
+type roundStats struct {
+	rounds, failedRounds, kills       int
+	acknowledged, lost                int
+	majorityTimeouts, minorityLeaders int
+	unexpectedExits                   int
 }
 
-func (f *figures) include(o *figures) {
+func (f *roundStats) addRound(o *roundStats) {
 	f.rounds++
-	if o.lost+o.withoutLeader+o.withoutQuorum+o.ended > 0 {
-		f.bad++
+	if o.lost+o.majorityTimeouts+o.minorityLeaders+o.unexpectedExits > 0 {
+		f.failedRounds++
 	}
 	f.kills += o.kills
 	f.acknowledged += o.acknowledged
 	f.lost += o.lost
-	f.withoutLeader += o.withoutLeader
-	f.withoutQuorum += o.withoutQuorum
-	f.ended += o.ended
+	f.majorityTimeouts += o.majorityTimeouts
+	f.minorityLeaders += o.minorityLeaders
+	f.unexpectedExits += o.unexpectedExits
 }
 
 // TestOutages runs the rounds; see doc.go.
@@ -56,7 +56,7 @@ func TestOutages(t *testing.T) {
 	if testing.Short() {
 		n = min(n, 1)
 	}
-	all := map[string]*figures{}
+	all := map[string]*roundStats{}
 	names := strings.Split(*programs, ",")
 	for _, name := range names {
 		t.Run(name, func(t *testing.T) {
@@ -74,9 +74,9 @@ func TestOutages(t *testing.T) {
 			default:
 				t.Fatalf("unknown program %q in -programs", name)
 			}
-			all[name] = &figures{}
+			all[name] = &roundStats{}
 			for seed := seeds.First(); n > all[name].rounds; seed++ {
-				t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { all[name].include(play(t, before, after, seed)) })
+				t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { all[name].addRound(runRound(t, before, after, seed)) })
 				if t.Context().Err() != nil {
 					break
 				}
@@ -87,13 +87,13 @@ func TestOutages(t *testing.T) {
 }
 
 // report prints a summary with one line for each program.
-func report(w io.Writer, names []string, all map[string]*figures) {
+func report(w io.Writer, names []string, all map[string]*roundStats) {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(table, "program\trounds\tbad rounds\tkills\tacknowledged writes\tlost writes\tmajority without leader\tminority with leader\tunexpected exits\t")
 	for _, name := range names {
 		f := all[name]
-		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t\n", name, f.rounds, f.bad, f.kills, f.acknowledged, f.lost,
-			f.withoutLeader, f.withoutQuorum, f.ended)
+		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t\n", name, f.rounds, f.failedRounds, f.kills, f.acknowledged, f.lost,
+			f.majorityTimeouts, f.minorityLeaders, f.unexpectedExits)
 	}
 	_ = table.Flush() // Ignore errors: this is only the test's own output.
 }

@@ -18,7 +18,7 @@ import (
 // round is one run of the scenario in doc.go.
 type round struct {
 	*cluster
-	figures
+	roundStats
 	rng    *rand.Rand
 	ledger *ledger
 	// killedEarly lists the members that were killed while the others kept running.
@@ -33,40 +33,40 @@ type round struct {
 // release at commit c6eac26 loses writes.
 const secondSeed = 265
 
-// play runs a round. The members start with oldProgram, and restart with newProgram after they are killed.
-func play(t *testing.T, oldProgram, newProgram string, seed uint64) *figures {
+// runRound runs a round. The members start with oldProgram, and restart with newProgram after they are killed.
+func runRound(t *testing.T, oldProgram, newProgram string, seed uint64) *roundStats {
 	t.Helper()
 	r := &round{
 		cluster: newCluster(t, oldProgram), rng: rand.New(rand.NewPCG(seed, secondSeed)),
 		ledger: &ledger{written: map[string]int64{}}, lostKeys: map[string]bool{},
 	}
-	r.startFounders()
+	r.startInitialMembers()
 	// Vary the load, to vary how often the members save the commit index. A member saves that index when it writes
 	// log entries, so a busy member saves it often, and an idle member seldom.
 	loads := []load{{1, 300 * time.Millisecond}, {1, 150 * time.Millisecond}, {4, 150 * time.Millisecond}, {4, 0}}
 	load := loads[r.rng.IntN(len(loads))]
-	r.say("%s form a cluster; clients: %d, pauses between writes: up to %v", names(r.running()), load.clients, load.pause)
-	stop := r.ledger.write(t.Context(), r.clk, r.members, seed, load)
+	r.logf("%s form a cluster; clients: %d, pauses between writes: up to %v", names(r.running()), load.clients, load.pause)
+	stop := r.ledger.startWriters(t.Context(), r.clk, r.members, seed, load)
 	defer stop()
 	r.awaitWrites(50)
 	r.grow()
-	r.end()
+	r.killAll()
 	stop()
 	r.acknowledged = len(r.ledger.written)
 	r.program, r.isUpgrade = newProgram, oldProgram != newProgram
 	r.restartAndVerify()
 	r.lost = len(r.lostKeys)
-	return &r.figures
+	return &r.roundStats
 }
 
-// say logs an event of the round, so that a failure can be understood.
-func (r *round) say(format string, args ...any) {
+// logf logs an event of the round, so that a failure can be understood.
+func (r *round) logf(format string, args ...any) {
 	r.t.Helper()
 	r.t.Logf(format, args...)
 }
 
-// wrong reports a test error, and increments *count.
-func (r *round) wrong(count *int, format string, args ...any) {
+// failAndCount reports a test error, and increments *count.
+func (r *round) failAndCount(count *int, format string, args ...any) {
 	r.t.Helper()
 	*count++
 	r.t.Errorf(format, args...)
@@ -87,9 +87,9 @@ func names(members []*member) string {
 func (r *round) awaitWrites(n int) {
 	n = r.rng.IntN(n)
 	select {
-	case <-r.ledger.more(n):
-	case <-r.clk.After(patience):
-		r.withoutLeader++
+	case <-r.ledger.afterWrites(n):
+	case <-r.clk.After(testTimeout):
+		r.majorityTimeouts++
 		r.t.Fatalf("with %s running, no writes are acknowledged", names(r.running()))
 	}
 }
@@ -99,16 +99,16 @@ func (r *round) awaitWrites(n int) {
 //   - It returns right after the change.
 //   - It kills all members during the change.
 func (r *round) grow() {
-	for i, m := range r.members[founders:] {
-		ctx, cancel := context.WithTimeout(r.t.Context(), 2*patience)
+	for i, m := range r.members[initialSize:] {
+		ctx, cancel := context.WithTimeout(r.t.Context(), 2*testTimeout)
 		defer cancel()
 		learner, now := r.rng.IntN(2) == 0, r.voters[0]
 		with := append(slices.Clone(now), m)
-		isLast := founders+i+1 == finalSize
+		isLast := initialSize+i+1 == finalSize
 		amid := isLast && r.rng.IntN(4) == 0
 		if learner {
 			require.NoError(r.t, r.add(ctx, now, m, true))
-			r.begin(m, with, "existing")
+			r.startAsync(m, with, "existing")
 			r.awaitServing(m)
 			r.awaitWrites(20)
 		}
@@ -128,9 +128,9 @@ func (r *round) grow() {
 		if learner {
 			how = "is added as a learner and promoted"
 		}
-		r.say("%s %s, after %d writes", m.name, how, r.count())
+		r.logf("%s %s, after %d writes", m.name, how, r.ackedWrites())
 		if !learner {
-			r.begin(m, with, "existing")
+			r.startAsync(m, with, "existing")
 			r.awaitServing(m)
 		}
 		if !isLast || r.rng.IntN(2) == 0 {
@@ -152,24 +152,24 @@ func (r *round) killDuringChange(ctx context.Context, change func(context.Contex
 	if <-changed == nil {
 		r.voters = r.voters[1:]
 	}
-	r.say("%s was becoming a voter; change acknowledged: %t", newVoters[len(newVoters)-1].name, len(r.voters) == 1)
+	r.logf("%s was becoming a voter; change acknowledged: %t", newVoters[len(newVoters)-1].name, len(r.voters) == 1)
 }
 
-func (r *round) count() int {
+func (r *round) ackedWrites() int {
 	r.ledger.mu.Lock()
 	defer r.ledger.mu.Unlock()
 	return len(r.ledger.written)
 }
 
 func (r *round) killNow(members []*member) {
-	r.say("%s: kill -9, after %d writes", names(members), r.count())
+	r.logf("%s: kill -9, after %d writes", names(members), r.ackedWrites())
 	r.kill(members)
 	r.kills += len(members)
 }
 
-// end kills all running members. Sometimes it first kills only a minority, and lets the remaining members
+// killAll kills all running members. Sometimes it first kills only a minority, and lets the remaining members
 // accept more writes.
-func (r *round) end() {
+func (r *round) killAll() {
 	running := r.running()
 	if len(running) == 0 {
 		return
@@ -180,8 +180,8 @@ func (r *round) end() {
 	case 2, 3:
 		// Kill some of the original members early, but spare the leader. The aim is to restart members whose state on
 		// disk predates all membership changes.
-		for _, m := range running[:founders] {
-			if leads, _ := r.isSet(r.t.Context(), m, "etcd_server_is_leader"); !leads && len(r.killedEarly) < founders-1 {
+		for _, m := range running[:initialSize] {
+			if leads, _ := r.metricIsOne(r.t.Context(), m, "etcd_server_is_leader"); !leads && len(r.killedEarly) < initialSize-1 {
 				r.killedEarly = append(r.killedEarly, m)
 			}
 		}
@@ -203,7 +203,7 @@ func (r *round) restartAndVerify() {
 	r.rng.Shuffle(len(order), func(i, j int) { order[i], order[j] = order[j], order[i] })
 	if r.rng.IntN(4) > 0 {
 		slices.SortStableFunc(order, func(a, b *member) int {
-			return votes(r.killedEarly, []*member{b}) - votes(r.killedEarly, []*member{a})
+			return countVoters(r.killedEarly, []*member{b}) - countVoters(r.killedEarly, []*member{a})
 		})
 	}
 	few, enough := 0, 1
@@ -243,21 +243,21 @@ func (r *round) restartAndVerify() {
 // start starts members that were killed.
 func (r *round) start(members []*member, what string) {
 	for _, m := range members {
-		r.begin(m, r.members, "existing")
+		r.startAsync(m, r.members, "existing")
 	}
-	r.say("restarted %s (%s)", names(members), what)
+	r.logf("restarted %s (%s)", names(members), what)
 }
 
 // requireNoLeader requires that a minority has no leader and answers no request.
 func (r *round) requireNoLeader(some []*member) {
-	ctx, cancel := context.WithTimeout(r.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(r.t.Context(), testTimeout)
 	defer cancel()
 	for _, m := range some {
-		for ok := false; !ok; _, ok = r.isSet(ctx, m, hasLeader) {
+		for ok := false; !ok; _, ok = r.metricIsOne(ctx, m, hasLeaderMetric) {
 			select {
-			case <-r.clk.After(poll):
+			case <-r.clk.After(pollInterval):
 			case <-m.srv.Exited():
-				r.wrong(&r.ended, "%s exited unexpectedly", m.name)
+				r.failAndCount(&r.unexpectedExits, "%s exited unexpectedly", m.name)
 				return
 			case <-ctx.Done():
 				r.t.Fatalf("%s does not start", m.name)
@@ -280,11 +280,11 @@ func (r *round) requireNoLeader(some []*member) {
 	led := ""
 	for ctx.Err() == nil && led == "" {
 		for _, m := range some {
-			if leads, _ := r.isSet(ctx, m, hasLeader); leads {
+			if leads, _ := r.metricIsOne(ctx, m, hasLeaderMetric); leads {
 				led = m.name
 			}
 		}
-		<-r.clk.After(poll)
+		<-r.clk.After(pollInterval)
 	}
 	readers.Wait()
 	answered.Range(func(name, _ any) bool {
@@ -292,26 +292,26 @@ func (r *round) requireNoLeader(some []*member) {
 		return false
 	})
 	if led != "" {
-		r.wrong(&r.withoutQuorum, "%s has a leader, although only a minority is running: %s", led, names(some))
+		r.failAndCount(&r.minorityLeaders, "%s has a leader, although only a minority is running: %s", led, names(some))
 	}
 }
 
 // verifyMajority requires that each member of a running majority answers a read, and has all acknowledged writes. It
 // returns false if the round should stop.
 func (r *round) verifyMajority(majority []*member) bool {
-	ctx, cancel := context.WithTimeout(r.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(r.t.Context(), testTimeout)
 	defer cancel()
 	for _, m := range majority {
-		there, err := r.readSoon(ctx, m)
+		there, err := r.readWithRetry(ctx, m)
 		if isLearner(err) && slices.ContainsFunc(r.voters, func(v []*member) bool { return !slices.Contains(v, m) }) {
 			continue // The member was not promoted.
 		}
 		if err != nil {
 			select {
 			case <-m.srv.Exited():
-				r.wrong(&r.ended, "%s exited unexpectedly", m.name)
+				r.failAndCount(&r.unexpectedExits, "%s exited unexpectedly", m.name)
 			default:
-				r.wrong(&r.withoutLeader, "%s did not answer within %v, although a majority (%s) is running: %v", m.name, patience, names(majority), err)
+				r.failAndCount(&r.majorityTimeouts, "%s did not answer within %v, although a majority (%s) is running: %v", m.name, testTimeout, names(majority), err)
 			}
 			return false
 		}
@@ -327,8 +327,8 @@ func (r *round) verifyMajority(majority []*member) bool {
 	return true
 }
 
-// readSoon reads all keys from m. It retries until m answers or exits.
-func (r *round) readSoon(ctx context.Context, m *member) (there map[string]int64, err error) {
+// readWithRetry reads all keys from m. It retries until m answers or exits.
+func (r *round) readWithRetry(ctx context.Context, m *member) (there map[string]int64, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
@@ -343,7 +343,7 @@ func (r *round) readSoon(ctx context.Context, m *member) (there map[string]int64
 			return there, err
 		}
 		select {
-		case <-r.clk.After(poll):
+		case <-r.clk.After(pollInterval):
 		case <-ctx.Done():
 			return nil, err
 		}

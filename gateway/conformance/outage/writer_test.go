@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// attempt is the timeout of one write.
-const attempt = 5 * time.Second
+// writeTimeout is the timeout of one write.
+const writeTimeout = 5 * time.Second
 
 // load describes the clients: how many run concurrently, and the longest pause between two writes of a client.
 type load struct {
@@ -21,8 +21,8 @@ type load struct {
 	pause   time.Duration
 }
 
-// families are key prefixes: one for each default group, and one for core.
-var families = []string{"/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/pods/", "core/"}
+// keyPrefixes are key prefixes: one for each default group, and one for core.
+var keyPrefixes = []string{"/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/pods/", "core/"}
 
 // ledger maps the key of every acknowledged write to its revision. Each key is written once, and its value equals
 // the key.
@@ -45,8 +45,8 @@ func (l *ledger) add(key string, revision int64) {
 	}
 }
 
-// more returns a channel that is closed when n more writes have been acknowledged. One caller at a time may wait.
-func (l *ledger) more(n int) <-chan struct{} {
+// afterWrites returns a channel that is closed when n more writes have been acknowledged. One caller at a time may wait.
+func (l *ledger) afterWrites(n int) <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	reached := make(chan struct{})
@@ -70,23 +70,23 @@ func (l *ledger) missing(stored map[string]int64) (keys []string) {
 	return keys
 }
 
-// write starts clients that write until stop is called. stop waits for them.
-func (l *ledger) write(ctx context.Context, clk clock.Clock, members []*member, seed uint64, load load) (stop func()) {
+// startWriters starts clients that write until stop is called. stop waits for them.
+func (l *ledger) startWriters(ctx context.Context, clk clock.Clock, members []*member, seed uint64, load load) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
 	for c := range load.clients {
 		all.Go(func() {
 			rng := rand.New(rand.NewPCG(seed, uint64(c)))
 			for i := 0; ctx.Err() == nil; i++ {
-				key := fmt.Sprintf("%s%d-%06d", families[rng.IntN(len(families))], c, i)
-				bounded, cancel := context.WithTimeout(ctx, attempt)
+				key := fmt.Sprintf("%s%d-%06d", keyPrefixes[rng.IntN(len(keyPrefixes))], c, i)
+				bounded, cancel := context.WithTimeout(ctx, writeTimeout)
 				r, err := members[rng.IntN(len(members))].kv.Put(bounded, &pb.PutRequest{Key: []byte(key), Value: []byte(key)})
 				cancel()
 				wait := time.Duration(rng.Int64N(int64(load.pause) + 1))
 				if err == nil {
 					l.add(key, r.Header.Revision)
 				} else {
-					wait = poll // The member may be down.
+					wait = pollInterval // The member may be down.
 				}
 				if wait > 0 {
 					select {

@@ -19,10 +19,10 @@ import (
 )
 
 const (
-	// patience is the timeout of a whole test. Only a test that hangs reaches it.
-	patience = 5 * time.Minute
-	// pace is the time between two polls.
-	pace = 20 * time.Millisecond
+	// testTimeout is the timeout of a whole test. Only a test that hangs reaches it.
+	testTimeout = 5 * time.Minute
+	// pollInterval is the time between two polls.
+	pollInterval = 20 * time.Millisecond
 )
 
 type member struct {
@@ -53,23 +53,23 @@ func newCluster(t *testing.T, size int, args ...string) *cluster {
 		t.Skip("not in -short")
 	}
 	program := server.Program(t)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	c := &cluster{t: t, ctx: ctx, program: program}
 	var err error
 	c.peers, err = server.FreeURLs(size)
 	require.NoError(t, err)
 	for range size {
-		c.begin(args...)
+		c.startMember(args...)
 	}
 	for _, m := range c.members {
-		c.until(m, m.serves)
+		c.waitUntil(m, m.isServing)
 	}
 	return c
 }
 
-// begin starts a member for the first unused URL in c.peers.
-func (c *cluster) begin(args ...string) *member {
+// startMember starts a member for the first unused URL in c.peers.
+func (c *cluster) startMember(args ...string) *member {
 	t, i := c.t, len(c.members)
 	urls, err := server.FreeURLs(2)
 	require.NoError(t, err)
@@ -98,7 +98,7 @@ func (c *cluster) begin(args ...string) *member {
 	return m
 }
 
-func (m *member) serves() bool {
+func (m *member) isServing() bool {
 	select {
 	case <-m.Serving():
 		return true
@@ -107,12 +107,12 @@ func (m *member) serves() bool {
 	}
 }
 
-// until calls done repeatedly until it returns true. The test fails if m exits first.
-func (c *cluster) until(m *member, done func() bool) {
+// waitUntil calls done repeatedly until it returns true. The test fails if m exits first.
+func (c *cluster) waitUntil(m *member, done func() bool) {
 	c.t.Helper()
 	for !done() {
 		select {
-		case <-clock.Real{}.After(pace):
+		case <-clock.Real{}.After(pollInterval):
 		case <-m.Exited():
 			c.t.Fatal("the member has exited")
 		case <-c.ctx.Done():
@@ -121,9 +121,9 @@ func (c *cluster) until(m *member, done func() bool) {
 	}
 }
 
-// roles returns the leader and a follower.
-func (c *cluster) roles() (leader, follower *member) {
-	c.until(c.members[0], func() bool {
+// leaderAndFollower returns the leader and a follower.
+func (c *cluster) leaderAndFollower() (leader, follower *member) {
+	c.waitUntil(c.members[0], func() bool {
 		for i, m := range c.members {
 			if s := c.status(m); s.Leader == s.Header.MemberId {
 				leader, follower = m, c.members[(i+1)%len(c.members)]
@@ -146,7 +146,7 @@ func (c *cluster) put(m *member, chunks int) int64 {
 	value := make([]byte, chunks*chunkBytes)
 	_, _ = rand.Read(value)
 	var res *clientv3.PutResponse
-	c.until(m, func() bool {
+	c.waitUntil(m, func() bool {
 		res, _ = m.client.Put(c.ctx, rand.Text(), string(value))
 		return res != nil
 	})
@@ -162,12 +162,12 @@ func (m *member) probe(ctx context.Context, path string) int {
 // expect checks the status codes of m's /livez, /readyz and /health.
 func (c *cluster) expect(m *member, livez, readyz, health int) {
 	c.t.Helper()
-	c.until(m, func() bool { return m.probe(c.ctx, "/metrics") == ok })
+	c.waitUntil(m, func() bool { return m.probe(c.ctx, "/metrics") == statusOK })
 	var all sync.WaitGroup
 	for path, want := range map[string]int{"/livez": livez, "/readyz": readyz, "/health": health} {
 		all.Go(func() {
-			if want == ok {
-				assert.Equal(c.t, ok, m.probe(c.ctx, path), path)
+			if want == statusOK {
+				assert.Equal(c.t, statusOK, m.probe(c.ctx, path), path)
 				return
 			}
 			// Accept a timeout too, because a kubelet also treats it as a failure.

@@ -16,11 +16,11 @@ const chunkBytes = 32 << 10
 // link is a proxy in front of a member. It lets a test control how far the member lags, on a machine of any speed.
 type link struct {
 	// If throttled is set, each connection pauses after every chunk until passChunk is called.
-	throttled atomic.Bool
-	turns     chan struct{}
-	// maxBack limits how many bytes the member may send to the client on one connection. At the limit, the link
+	throttled    atomic.Bool
+	chunkPermits chan struct{}
+	// maxReplyBytes limits how many bytes the member may send to the client on one connection. At the limit, the link
 	// closes the connection.
-	maxBack int64
+	maxReplyBytes int64
 }
 
 func newLink(t *testing.T, fromURL, toURL string, maxBack int64) *link {
@@ -28,7 +28,7 @@ func newLink(t *testing.T, fromURL, toURL string, maxBack int64) *link {
 	listener, err := net.Listen("tcp", strings.TrimPrefix(fromURL, "http://"))
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = listener.Close() })
-	l := &link{turns: make(chan struct{}), maxBack: maxBack}
+	l := &link{chunkPermits: make(chan struct{}), maxReplyBytes: maxBack}
 	go func() {
 		for {
 			from, err := listener.Accept()
@@ -50,7 +50,7 @@ func (l *link) forward(from net.Conn, address string, done <-chan struct{}) {
 	defer to.Close()
 	go func() {
 		defer from.Close()
-		_, _ = io.CopyN(from, to, l.maxBack)
+		_, _ = io.CopyN(from, to, l.maxReplyBytes)
 	}()
 	for {
 		if _, err := io.CopyN(to, from, chunkBytes); err != nil {
@@ -58,7 +58,7 @@ func (l *link) forward(from net.Conn, address string, done <-chan struct{}) {
 		}
 		if l.throttled.Load() {
 			select {
-			case <-l.turns:
+			case <-l.chunkPermits:
 			case <-done:
 				return
 			}
@@ -69,7 +69,7 @@ func (l *link) forward(from net.Conn, address string, done <-chan struct{}) {
 // passChunk lets one chunk pass, and reports whether a connection was waiting to send it.
 func (l *link) passChunk() bool {
 	select {
-	case l.turns <- struct{}{}:
+	case l.chunkPermits <- struct{}{}:
 		return true
 	default:
 		return false

@@ -28,17 +28,17 @@ func TestClusterWithBlockedLog(t *testing.T) {
 	require.ErrorIs(t, err, syscall.EAGAIN, "the pipe must be full")
 
 	// The transfer is retried, because a busy machine may cause an election.
-	c.until(c.members[0], func() bool {
-		leader, follower := c.roles()
+	c.waitUntil(c.members[0], func() bool {
+		leader, follower := c.leaderAndFollower()
 		_, err := leader.client.MoveLeader(c.ctx, c.status(follower).Header.MemberId)
 		return err == nil
 	})
-	leader, _ := c.roles()
+	leader, _ := c.leaderAndFollower()
 	require.NoError(t, leader.Kill())
 	survivors := slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return m == leader })
 	for _, m := range survivors {
 		c.put(m, 1)
-		c.until(m, func() bool { return m.probe(c.ctx, "/readyz") == ok })
+		c.waitUntil(m, func() bool { return m.probe(c.ctx, "/readyz") == statusOK })
 	}
 	state, err := survivors[0].Stop()
 	require.NoError(t, err)

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-const ok, fails = http.StatusOK, http.StatusServiceUnavailable
+const statusOK, unavailable = http.StatusOK, http.StatusServiceUnavailable
 
 // A member passes its initial data check and serves requests, even if it never catches up with the leader.
 func TestStartWhileLagging(t *testing.T) {
@@ -27,7 +27,7 @@ func TestStartWhileLagging(t *testing.T) {
 	if c.program.Target == server.Etcd {
 		t.Skip("etcd receives entries over its own connections, which do not pass the link")
 	}
-	leader, m := c.roles()
+	leader, m := c.leaderAndFollower()
 	_, err := m.Stop()
 	require.NoError(t, err)
 	for range 32 {
@@ -36,7 +36,7 @@ func TestStartWhileLagging(t *testing.T) {
 	m.link.throttled.Store(true)
 	require.NoError(t, m.StartAsync())
 	for range 8 {
-		c.until(m, m.link.passChunk)
+		c.waitUntil(m, m.link.passChunk)
 	}
 	// The link passes only one chunk each time the test polls, so replicating these writes to m takes longer than the
 	// request timeout.
@@ -44,30 +44,30 @@ func TestStartWhileLagging(t *testing.T) {
 		c.put(leader, 20)
 		m.link.passChunk()
 	}
-	c.until(m, func() bool {
+	c.waitUntil(m, func() bool {
 		if m.link.passChunk() {
 			c.put(leader, 1)
 		}
-		return m.serves()
+		return m.isServing()
 	})
 	require.Less(t, c.localRevision(m), c.localRevision(leader))
-	c.expect(m, ok, fails, fails)
+	c.expect(m, statusOK, unavailable, unavailable)
 }
 
 // TestQuorumLost kills all members but one. The survivor knows that a revision exists, but has not received the
 // changes of that revision.
 func TestQuorumLost(t *testing.T) {
 	c := newCluster(t, 3)
-	leader, m := c.roles()
+	leader, m := c.leaderAndFollower()
 	ours := c.program.Target == server.Pebbledash
 	m.link.throttled.Store(ours)
 	written := c.put(leader, 4)
-	c.until(m, func() bool {
+	c.waitUntil(m, func() bool {
 		if m.link.passChunk() {
 			c.put(leader, 4)
 		}
 		// A linearizable read makes m learn the leader's revision. The read may time out while m catches up.
-		ctx, cancel := context.WithTimeout(c.ctx, 10*pace)
+		ctx, cancel := context.WithTimeout(c.ctx, 10*pollInterval)
 		defer cancel()
 		_, _ = m.client.Get(ctx, "key")
 		heard := c.status(m).Header.Revision
@@ -82,14 +82,14 @@ func TestQuorumLost(t *testing.T) {
 		require.Less(t, c.localRevision(m), c.status(m).Header.Revision)
 	}
 	// Check that these requests are answered promptly. If each took a second, the loop would exceed the test's timeout.
-	for range int(patience.Seconds()) {
+	for range int(testTimeout.Seconds()) {
 		c.localRevision(m)
-		require.Equal(t, ok, m.probe(c.ctx, "/health?serializable=true"))
+		require.Equal(t, statusOK, m.probe(c.ctx, "/health?serializable=true"))
 	}
-	c.expect(m, ok, fails, fails)
+	c.expect(m, statusOK, unavailable, unavailable)
 }
 
-func TestReadyMeansServed(t *testing.T) {
+func TestReadyOnlyAfterInitialCorruptCheck(t *testing.T) {
 	c := newCluster(t, 1)
 	m := c.members[0]
 	for range 48 {
@@ -98,10 +98,10 @@ func TestReadyMeansServed(t *testing.T) {
 	require.NoError(t, m.Kill())
 	require.NoError(t, os.Remove(m.ownLog))
 	require.NoError(t, m.StartAsync())
-	c.until(m, func() bool { return m.probe(c.ctx, "/readyz") == ok })
+	c.waitUntil(m, func() bool { return m.probe(c.ctx, "/readyz") == statusOK })
 	readyAt := clock.Real{}.Now()
 	var line []byte
-	c.until(m, func() bool {
+	c.waitUntil(m, func() bool {
 		log, err := os.ReadFile(m.ownLog)
 		require.NoError(t, err)
 		line = regexp.MustCompile(`.*(compared this member's data|initial corruption checking passed).*\n`).Find(log)
@@ -114,8 +114,8 @@ func TestReadyMeansServed(t *testing.T) {
 	require.NotZero(t, checked.At)
 	require.Less(t, checked.At, readyAt)
 	c.localRevision(m)
-	require.Equal(t, ok, m.probe(c.ctx, "/livez"))
-	require.Equal(t, ok, m.probe(c.ctx, "/health"))
+	require.Equal(t, statusOK, m.probe(c.ctx, "/livez"))
+	require.Equal(t, statusOK, m.probe(c.ctx, "/health"))
 }
 
 func TestStartWithoutQuorum(t *testing.T) {
@@ -125,25 +125,25 @@ func TestStartWithoutQuorum(t *testing.T) {
 	}
 	m := c.members[0]
 	require.NoError(t, m.StartAsync())
-	c.expect(m, ok, fails, fails)
-	require.Equal(t, ok, m.probe(c.ctx, "/health?serializable=true"))
+	c.expect(m, statusOK, unavailable, unavailable)
+	require.Equal(t, statusOK, m.probe(c.ctx, "/health?serializable=true"))
 	require.NoError(t, c.members[1].StartAsync())
-	c.until(m, func() bool { return m.probe(c.ctx, "/readyz") == ok })
+	c.waitUntil(m, func() bool { return m.probe(c.ctx, "/readyz") == statusOK })
 }
 
 func TestStartWhileCatchingUp(t *testing.T) {
 	c := newCluster(t, 3, server.LogArgs(server.Etcd, true)...) // etcd's flags, which Pebbledash also accepts
-	leader, m := c.roles()
+	leader, m := c.leaderAndFollower()
 	require.NoError(t, m.Kill())
 	for range 100 {
 		c.put(leader, 2)
 	}
 	m.link.throttled.Store(true)
 	require.NoError(t, m.StartAsync())
-	c.until(m, m.link.passChunk)
-	c.expect(m, ok, fails, fails)
+	c.waitUntil(m, m.link.passChunk)
+	c.expect(m, statusOK, unavailable, unavailable)
 	m.link.throttled.Store(false)
-	c.until(m, func() bool { return !m.link.passChunk() && m.serves() && m.probe(c.ctx, "/readyz") == ok })
+	c.waitUntil(m, func() bool { return !m.link.passChunk() && m.isServing() && m.probe(c.ctx, "/readyz") == statusOK })
 }
 
 func TestLearnerIsNotReady(t *testing.T) {
@@ -153,9 +153,9 @@ func TestLearnerIsNotReady(t *testing.T) {
 	_, err = c.members[0].client.MemberAddAsLearner(c.ctx, urls)
 	require.NoError(t, err)
 	c.peers = append(c.peers, urls...)
-	m := c.begin("--initial-cluster-state=existing")
-	c.until(m, m.serves)
-	c.expect(m, ok, fails, ok)
+	m := c.startMember("--initial-cluster-state=existing")
+	c.waitUntil(m, m.isServing)
+	c.expect(m, statusOK, unavailable, statusOK)
 	c.localRevision(m)
 }
 
@@ -169,9 +169,9 @@ func TestProbesWithAlarms(t *testing.T) {
 	}
 	c.localRevision(m) // Make sure that the client is connected.
 	raise(pb.AlarmType_NOSPACE)
-	c.expect(m, ok, ok, fails)
+	c.expect(m, statusOK, statusOK, unavailable)
 	raise(pb.AlarmType_CORRUPT)
-	c.expect(m, ok, fails, fails)
+	c.expect(m, statusOK, unavailable, unavailable)
 }
 
 // TestWritesAtPausedLeader pauses the leader until another member is elected, and sends writes to the paused member.
@@ -181,7 +181,7 @@ func TestWritesAtPausedLeader(t *testing.T) {
 	if c.program.Target == server.Etcd {
 		t.Skip("etcd loses the writes that it accepts before it learns of the new leader")
 	}
-	leader, other := c.roles()
+	leader, other := c.leaderAndFollower()
 	c.localRevision(leader) // Make sure that the client is connected.
 	require.NoError(t, leader.Signal(syscall.SIGSTOP))
 	c.put(other, 0)

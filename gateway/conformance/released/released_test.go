@@ -65,7 +65,7 @@ var (
 )
 
 // flag is the description of a flag in --help.
-type flag struct{ short, kind, byDefault string }
+type flag struct{ short, kind, defaultValue string }
 
 func flags(t *testing.T, binary string, command []string) map[string]flag {
 	t.Helper()
@@ -74,7 +74,7 @@ func flags(t *testing.T, binary string, command []string) map[string]flag {
 		// Treat the flag types "string" and "strings" as equal, because a list flag also accepts a single value.
 		f := flag{short: m[1], kind: strings.TrimSuffix(m[3], "s")}
 		if d := defaultText.FindStringSubmatch(m[4]); d != nil {
-			f.byDefault = d[1]
+			f.defaultValue = d[1]
 		}
 		found[m[2]] = f
 	}
@@ -167,7 +167,7 @@ func testCommands(t *testing.T, old release, today string) {
 			all++
 			require.Contains(t, is, name, command)
 			if byDefault, ok := newDefaults[name]; ok {
-				want.byDefault = byDefault
+				want.defaultValue = byDefault
 			}
 			require.Equal(t, want, is[name], "%v --%s", command, name)
 		}
@@ -194,8 +194,8 @@ func get(t *testing.T, url string) (status int, kind, body string) {
 	return resp.StatusCode, resp.Header.Get("Content-Type"), string(content)
 }
 
-// checks is the pattern for the "ok" lines of a verbose health page.
-var checks = regexp.MustCompile(`(?m)^\[\+\].* ok$`)
+// passedCheckPattern is the pattern for the "ok" lines of a verbose health page.
+var passedCheckPattern = regexp.MustCompile(`(?m)^\[\+\].* ok$`)
 
 // TestPages compares the HTTP pages of the current version with those of each release, on every port.
 func TestPages(t *testing.T) { eachRelease(t, testPages) }
@@ -212,7 +212,7 @@ func testPages(t *testing.T, old release, today string) {
 		status, kind, body := get(t, to+page)
 		require.Equal(t, wantStatus, status, "%s: %s", page, body)
 		require.Equal(t, wantKind, kind, page)
-		require.Subset(t, checks.FindAllString(body, -1), checks.FindAllString(wantBody, -1), page)
+		require.Subset(t, passedCheckPattern.FindAllString(body, -1), passedCheckPattern.FindAllString(wantBody, -1), page)
 	}
 	for _, page := range pages {
 		compare(wasMetrics, isMetrics, page)

@@ -19,12 +19,12 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// refusesAnonymous checks that the operators' plain HTTP endpoint refuses requests without credentials.
-func (m *member) refusesAnonymous(t *testing.T) {
+// requireAnonymousRefused checks that the operators' plain HTTP endpoint refuses requests without credentials.
+func (m *member) requireAnonymousRefused(t *testing.T) {
 	t.Helper()
 	m.put(t, "/registry/secrets/a/b", "secret")
 	for _, path := range []string{
-		group + "objectversions", group + "clustermembers", group + "storedresources",
+		apiPath + "objectversions", apiPath + "clustermembers", apiPath + "storedresources",
 		"/console/", "/console/object?reveal=yes&key=/registry/secrets/a/b",
 	} {
 		code, _ := get(t, nil, m.plain+path)
@@ -32,16 +32,16 @@ func (m *member) refusesAnonymous(t *testing.T) {
 	}
 }
 
-func TestPlainURLBesideClientCertificates(t *testing.T) {
+func TestPlainHTTPWithClientCertAuth(t *testing.T) {
 	t.Parallel()
 	m := start(t, newAuthority(t), server.Config{})
-	m.refusesAnonymous(t)
+	m.requireAnonymousRefused(t)
 	log, err := os.ReadFile(m.LogPath())
 	require.NoError(t, err)
 	require.Contains(t, string(log), m.plain+" will refuse every request")
 }
 
-func TestNoWayAroundKubeAPIServer(t *testing.T) {
+func TestOperatorsKubeconfigRefusesAnonymous(t *testing.T) {
 	t.Parallel()
 	absent, err := server.FreeURLs(1)
 	require.NoError(t, err)
@@ -49,9 +49,9 @@ func TestNoWayAroundKubeAPIServer(t *testing.T) {
 	require.NoError(t, os.WriteFile(config, []byte(`{"apiVersion":"v1","kind":"Config","current-context":"c",
 		"clusters":[{"name":"c","cluster":{"server":"`+absent[0]+`"}}],"contexts":[{"name":"c","context":{"cluster":"c"}}]}`), 0o600))
 	m := start(t, nil, server.Config{Args: []string{"--operators-kubeconfig=" + config}})
-	m.refusesAnonymous(t)
+	m.requireAnonymousRefused(t)
 	m.enableAuth(t)
-	code, body := get(t, nil, withPassword(m.plain, "root")+group+"clustermembers")
+	code, body := get(t, nil, withPassword(m.plain, "root")+apiPath+"clustermembers")
 	require.Equal(t, http.StatusOK, code, body)
 }
 
@@ -61,7 +61,7 @@ func withPassword(url, user string) string {
 }
 
 // A request that selects objects by name or namespace must return only keys that the user is allowed to read.
-func TestRightsApplyToKeysRead(t *testing.T) {
+func TestSelectorsReturnOnlyPermittedKeys(t *testing.T) {
 	t.Parallel()
 	m := start(t, newAuthority(t), server.Config{})
 	for _, key := range []string{"configmaps/shop/a", "configmaps/shop/z", "namespaces/shop", "secrets/kube-system/shop-admin", "secrets/shop/shop-admin"} {
@@ -71,17 +71,17 @@ func TestRightsApplyToKeysRead(t *testing.T) {
 	m.addUser(t, "half", "/registry/", "/registry/configmaps/shop/m")
 	m.enableAuth(t)
 
-	_, body := get(t, m.as(t, "shop"), m.secure+group+"objectversions?fieldSelector=resource=secrets,objectName=shop-admin")
+	_, body := get(t, m.clientTLS(t, "shop"), m.secure+apiPath+"objectversions?fieldSelector=resource=secrets,objectName=shop-admin")
 	assert.Contains(t, body, `"namespace":"shop"`)
 	assert.NotContains(t, body, "kube-system")
 	for _, user := range []string{"half", "root"} {
-		_, body = m.call(t, m.as(t, user),
+		_, body = m.call(t, m.clientTLS(t, user),
 			`pebbledash.history.v1.History/Versions key:"/registry/" range_end:"/registry/configmaps/shop/m" namespace:"shop"`)
 		assert.Equal(t, []string{"/registry/configmaps/shop/a"}, regexp.MustCompile(`/registry/[^"]*`).FindAllString(body, -1), user)
 	}
 }
 
-func TestContinueTokenNamesNothingHidden(t *testing.T) {
+func TestContinueTokenHidesForbiddenKeys(t *testing.T) {
 	t.Parallel()
 	m := start(t, nil, server.Config{})
 	for i := range 65 { // Write more data than the server scans for one page.
@@ -91,7 +91,7 @@ func TestContinueTokenNamesNothingHidden(t *testing.T) {
 	m.addUser(t, "shop", "/registry/secrets/shop/", "/registry/secrets/shop0")
 	m.enableAuth(t)
 
-	_, body := get(t, nil, withPassword(m.plain, "shop")+group+"objectversions?limit=1")
+	_, body := get(t, nil, withPassword(m.plain, "shop")+apiPath+"objectversions?limit=1")
 	var list struct{ Metadata struct{ Continue string } }
 	require.NoError(t, json.Unmarshal([]byte(body), &list))
 	text, err := base64.RawURLEncoding.DecodeString(list.Metadata.Continue)
@@ -112,16 +112,16 @@ func TestPasswordOutlivesItsToken(t *testing.T) {
 	for _, role := range []string{"a", "b"} {
 		_, err := m.root.RoleAdd(t.Context(), role)
 		require.NoError(t, err)
-		code, _ := get(t, m.as(t, "nobody"), withPassword(m.secure, "root")+"/console/keys")
+		code, _ := get(t, m.clientTLS(t, "nobody"), withPassword(m.secure, "root")+"/console/keys")
 		require.Equal(t, http.StatusOK, code)
 	}
 
 	// If the client sends its own token, and the token is outdated, the client gets an error rather than an empty list.
 	login, err := m.root.Authenticate(t.Context(), "root", "root")
 	require.NoError(t, err)
-	client := http.Client{Transport: &http.Transport{TLSClientConfig: m.as(t, "nobody"), DisableKeepAlives: true}}
+	client := http.Client{Transport: &http.Transport{TLSClientConfig: m.clientTLS(t, "nobody"), DisableKeepAlives: true}}
 	for _, want := range []int{http.StatusOK, http.StatusUnauthorized} {
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, m.secure+group+"objectversions", nil)
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, m.secure+apiPath+"objectversions", nil)
 		require.NoError(t, err)
 		req.Header.Set("Authorization", "Bearer "+login.Token)
 		resp, err := client.Do(req)
@@ -134,7 +134,7 @@ func TestPasswordOutlivesItsToken(t *testing.T) {
 }
 
 // Some shipped configurations have no TLS. They must refuse requests from web pages, even if a page uses DNS rebinding.
-func TestShippedConfigurationsRefuseWebPages(t *testing.T) {
+func TestShippedConfigsRefuseCrossOriginRequests(t *testing.T) {
 	t.Parallel()
 	for _, file := range []string{"Makefile", "manifests/packages/files/pebbledash.env"} {
 		text, err := os.ReadFile("../../../" + file)
@@ -149,7 +149,7 @@ func TestShippedConfigurationsRefuseWebPages(t *testing.T) {
 			http.StatusMisdirectedRequest: {"Origin", "http://pages.example", "Host", "pages.example"},
 		} {
 			for method, url := range map[string]string{
-				http.MethodPost: m.Endpoint() + "/v3/maintenance/status", http.MethodGet: m.plain + group + "storedresources",
+				http.MethodPost: m.Endpoint() + "/v3/maintenance/status", http.MethodGet: m.plain + apiPath + "storedresources",
 			} {
 				resp, err := send(t.Context(), nil, method, url, header...)
 				require.NoError(t, err)
@@ -167,7 +167,7 @@ func TestWebSocketOrigin(t *testing.T) {
 	for origin, want := range map[string]int{
 		m.plain: http.StatusSwitchingProtocols, "http://pages.example": http.StatusForbidden, m.metrics: http.StatusForbidden,
 	} {
-		url := strings.Replace(m.plain, "http", "ws", 1) + group + "raftgroups?watch=true"
+		url := strings.Replace(m.plain, "http", "ws", 1) + apiPath + "raftgroups?watch=true"
 		conn, resp, err := websocket.DefaultDialer.DialContext(t.Context(), url, http.Header{"Origin": {origin}})
 		if err == nil {
 			require.NoError(t, conn.Close())
@@ -181,20 +181,20 @@ func TestWebSocketOrigin(t *testing.T) {
 func TestWatchWithoutResourceVersion(t *testing.T) {
 	t.Parallel()
 	m := start(t, nil, server.Config{})
-	code, body := get(t, nil, m.plain+group+"clustermembers?watch=true&timeoutSeconds=1")
+	code, body := get(t, nil, m.plain+apiPath+"clustermembers?watch=true&timeoutSeconds=1")
 	require.Equal(t, http.StatusOK, code)
 	require.NotContains(t, body, "BOOKMARK")
 }
 
 // A watch stops showing a resource when the permission is revoked, and ends when its user is deleted.
-func TestWatchFollowsRights(t *testing.T) {
+func TestWatchObeysPermissionChanges(t *testing.T) {
 	t.Parallel()
 	m := start(t, newAuthority(t), server.Config{})
 	m.put(t, "/registry/secrets/a/b", "value")
 	m.addUser(t, "reader", "/registry/secrets/", "/registry/secrets0")
 	m.addUser(t, "pods", "/registry/pods/", "/registry/pods0")
 	m.enableAuth(t)
-	resp, err := send(t.Context(), m.as(t, "reader"), http.MethodGet, m.secure+group+"storedresources?watch=true&allowWatchBookmarks=true")
+	resp, err := send(t.Context(), m.clientTLS(t, "reader"), http.MethodGet, m.secure+apiPath+"storedresources?watch=true&allowWatchBookmarks=true")
 	require.NoError(t, err)
 	defer resp.Body.Close()
 	events := json.NewDecoder(resp.Body)

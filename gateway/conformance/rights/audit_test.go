@@ -22,10 +22,10 @@ func TestOnlyKubeAPIServerSendsAuditEvents(t *testing.T) {
 	require.NoError(t, err)
 	foreign.RootCAs = m.ca.Anonymous().RootCAs
 	for c, want := range map[caller]int{
-		{"kube-apiserver", m.as(t, "kube-apiserver")}: http.StatusOK,
-		{"root", m.as(t, "root")}:                     http.StatusForbidden,
-		{"another authority", foreign}:                http.StatusUnauthorized,
-		{"no certificate", m.ca.Anonymous()}:          http.StatusUnauthorized,
+		{"kube-apiserver", m.clientTLS(t, "kube-apiserver")}: http.StatusOK,
+		{"root", m.clientTLS(t, "root")}:                     http.StatusForbidden,
+		{"another authority", foreign}:                       http.StatusUnauthorized,
+		{"no certificate", m.ca.Anonymous()}:                 http.StatusUnauthorized,
 	} {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, m.secure+"/audit",
 			strings.NewReader(`{"kind":"EventList","apiVersion":"audit.k8s.io/v1","items":[]}`))

@@ -19,9 +19,9 @@ import (
 )
 
 const (
-	// patience is the timeout of a request.
-	patience = 3 * time.Minute
-	group    = "/apis/pebbledash.github.io/v1alpha1/"
+	// testTimeout is the timeout of a request.
+	testTimeout = 3 * time.Minute
+	apiPath     = "/apis/pebbledash.github.io/v1alpha1/"
 )
 
 // target is the program under test. It is set before any test runs.
@@ -59,7 +59,7 @@ func start(t *testing.T, ca *certs.Authority, cfg server.Config) *member {
 	var root *tls.Config
 	if ca != nil {
 		require.NoError(t, ca.Issue("server", "server", "127.0.0.1"))
-		operators, cfg.ClientURL, root = operators+","+m.secure, https(urls[3]), m.as(t, "root")
+		operators, cfg.ClientURL, root = operators+","+m.secure, https(urls[3]), m.clientTLS(t, "root")
 		cfg.Args = append(cfg.Args, "--client-cert-auth", "--trusted-ca-file="+ca.Path("ca.crt"),
 			"--cert-file="+ca.Path("server.crt"), "--key-file="+ca.Path("server.key"))
 	}
@@ -71,7 +71,7 @@ func start(t *testing.T, ca *certs.Authority, cfg server.Config) *member {
 
 func https(url string) string { return strings.Replace(url, "http:", "https:", 1) }
 
-func (m *member) as(t *testing.T, user string) *tls.Config {
+func (m *member) clientTLS(t *testing.T, user string) *tls.Config {
 	t.Helper()
 	config, err := m.ca.Client(user)
 	require.NoError(t, err)
@@ -114,7 +114,7 @@ func send(ctx context.Context, as *tls.Config, method, url string, header ...str
 		r.Header.Set(header[i], header[i+1])
 	}
 	r.Host = r.Header.Get("Host")
-	client := http.Client{Transport: &http.Transport{TLSClientConfig: as, DisableKeepAlives: true}, Timeout: patience}
+	client := http.Client{Transport: &http.Transport{TLSClientConfig: as, DisableKeepAlives: true}, Timeout: testTimeout}
 	return client.Do(r)
 }
 

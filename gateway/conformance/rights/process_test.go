@@ -98,7 +98,7 @@ func TestStoredTextIsEscaped(t *testing.T) {
 	for _, args := range []string{"diff", "changes", "changes -w json", "versions pods/b -w yaml"} {
 		check(run(t, target.Path, strings.Fields("history "+args+" -n a --from=1 --endpoints="+m.Endpoint())...))
 	}
-	_, table := get(t, nil, m.plain+group+"objectversions?includeObject=None", "Accept", "application/json;as=Table;v=v1;g=meta.k8s.io")
+	_, table := get(t, nil, m.plain+apiPath+"objectversions?includeObject=None", "Accept", "application/json;as=Table;v=v1;g=meta.k8s.io")
 	check(table)
 	_, err = m.Stop()
 	require.NoError(t, err)
@@ -122,12 +122,12 @@ func TestSecureURLWithoutCertificate(t *testing.T) {
 
 // Unauthenticated callers open more connections than the member's file limit allows. Health probes, legitimate requests
 // and an existing watch must keep working.
-func TestIdleStrangers(t *testing.T) {
+func TestIdleUnauthenticatedConnections(t *testing.T) {
 	const files = 256
 	program := wrapperScript(t, "ulimit -n "+strconv.Itoa(files))
 	t.Parallel()
 	m := start(t, newAuthority(t), server.Config{Binary: program})
-	watch, err := send(t.Context(), m.as(t, "root"), http.MethodGet, m.secure+group+"clustermembers?watch=true&allowWatchBookmarks=true")
+	watch, err := send(t.Context(), m.clientTLS(t, "root"), http.MethodGet, m.secure+apiPath+"clustermembers?watch=true&allowWatchBookmarks=true")
 	require.NoError(t, err)
 	defer watch.Body.Close()
 	for _, url := range []string{m.plain, m.metrics} {
@@ -137,7 +137,7 @@ func TestIdleStrangers(t *testing.T) {
 				require.NoError(t, err)
 				t.Cleanup(func() { _ = conn.Close() })
 				if says != "" {
-					require.NoError(t, conn.SetDeadline(clock.Real{}.Now().Add(patience)))
+					require.NoError(t, conn.SetDeadline(clock.Real{}.Now().Add(testTimeout)))
 					_, err = io.WriteString(conn, says)
 					require.NoError(t, err)
 					_, err = conn.Read(make([]byte, 1))
@@ -147,7 +147,7 @@ func TestIdleStrangers(t *testing.T) {
 		}
 	}
 	for _, url := range []string{m.metrics, m.secure, m.Endpoint()} {
-		code, _ := get(t, m.as(t, "root"), url+"/version")
+		code, _ := get(t, m.clientTLS(t, "root"), url+"/version")
 		require.Equal(t, http.StatusOK, code, url)
 	}
 	peer, err := server.FreeURLs(1)

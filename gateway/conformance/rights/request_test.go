@@ -51,9 +51,9 @@ func fetch(t *testing.T, as *tls.Config, url string) (result, body string) {
 // countingText appears on a console page that is not ready yet and must be reloaded.
 const countingText = "is being counted"
 
-// denial matches etcd's permission errors by their text. Some of them have no specific gRPC code, and a watch reports
+// permissionErrorPattern matches etcd's permission errors by their text. Some of them have no specific gRPC code, and a watch reports
 // them inside a response.
-var denial = regexp.MustCompile(`permission denied|user name not found|user name is empty`)
+var permissionErrorPattern = regexp.MustCompile(`permission denied|user name not found|user name is empty`)
 
 // call makes a gRPC call. request has the form "<method> <message in protobuf text format>". The result is one of:
 //   - "denied" for a permission error
@@ -71,7 +71,7 @@ func (m *member) call(t *testing.T, as *tls.Config, request string) (result, bod
 	conn, err := grpc.NewClient(strings.TrimPrefix(m.Endpoint(), "https://"), grpc.WithTransportCredentials(credentials.NewTLS(as)))
 	require.NoError(t, err)
 	defer conn.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, "/"+name)
 	if err != nil {
@@ -86,7 +86,7 @@ func (m *member) call(t *testing.T, as *tls.Config, request string) (result, bod
 		out := dynamicpb.NewMessage(method.Output())
 		err = stream.RecvMsg(out)
 		require.NotEqual(t, codes.DeadlineExceeded, status.Code(err), request)
-		if body = fmt.Sprint(body, out, err); denial.MatchString(body) {
+		if body = fmt.Sprint(body, out, err); permissionErrorPattern.MatchString(body) {
 			return "denied", body
 		}
 	}

@@ -34,8 +34,8 @@ type caller struct {
 	tls  *tls.Config
 }
 
-// TestTable sends each request in testdata/table.txt with several identities, from anonymous to root.
-func TestTable(t *testing.T) {
+// TestAccessMatrix sends each request in testdata/table.txt with several identities, from anonymous to root.
+func TestAccessMatrix(t *testing.T) {
 	t.Parallel()
 	m := start(t, newAuthority(t), server.Config{Args: []string{auditFlag}})
 	for _, o := range objects {
@@ -47,7 +47,7 @@ func TestTable(t *testing.T) {
 	require.NoError(t, err)
 	wrong.RootCAs = m.ca.Anonymous().RootCAs
 	callers := []caller{
-		{"no-cert", m.ca.Anonymous()}, {"wrong-cert", wrong}, {"no-user", m.as(t, "nobody")}, {"shop", m.as(t, "shop")}, {"root", m.as(t, "root")},
+		{"no-cert", m.ca.Anonymous()}, {"wrong-cert", wrong}, {"no-user", m.clientTLS(t, "nobody")}, {"shop", m.clientTLS(t, "shop")}, {"root", m.clientTLS(t, "root")},
 	}
 	routes := m.routes(t)
 
@@ -59,10 +59,10 @@ func TestTable(t *testing.T) {
 		}
 		fmt.Fprintln(table, "request")
 		for row := range strings.SplitSeq(d.Input, "\n") {
-			request := strings.Replace(row, "API/", group, 1)
+			request := strings.Replace(row, "API/", apiPath, 1)
 			routes[d.Cmd] = slices.DeleteFunc(routes[d.Cmd], func(route *regexp.Regexp) bool { return route.MatchString(request) })
 			for _, c := range callers {
-				result, body := m.ask(t, d.Cmd, c, request)
+				result, body := m.sendToListener(t, d.Cmd, c, request)
 				fmt.Fprint(table, result, revealedObjects(request, body), "\t")
 				if c.name != "root" {
 					require.NotRegexp(t, "foreign|namespace", revealedObjects(request, body), "%s asks for %s", c.name, row)
@@ -78,8 +78,8 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// ask sends a request to a listener, which is named as in testdata/table.txt.
-func (m *member) ask(t *testing.T, listener string, c caller, request string) (result, body string) {
+// sendToListener sends a request to a listener, which is named as in testdata/table.txt.
+func (m *member) sendToListener(t *testing.T, listener string, c caller, request string) (result, body string) {
 	t.Helper()
 	switch listener {
 	case "clients-grpc":
@@ -129,15 +129,15 @@ func (m *member) routes(t *testing.T) map[string][]*regexp.Regexp {
 		add("clients-https", path+"(/.*)?")
 	}
 	var index struct{ Paths []string }
-	_, body = get(t, m.as(t, "root"), m.secure+"/")
+	_, body = get(t, m.clientTLS(t, "root"), m.secure+"/")
 	require.NoError(t, json.Unmarshal([]byte(body), &index))
 	for _, path := range index.Paths {
 		add("operators", regexp.MustCompile(`^(/healthz|/livez|/readyz)/.*`).ReplaceAllString(path, "$1"))
 	}
 	var spec struct{ Paths map[string]any }
-	_, body = get(t, m.as(t, "root"), m.secure+"/openapi/v2")
+	_, body = get(t, m.clientTLS(t, "root"), m.secure+"/openapi/v2")
 	require.NoError(t, json.Unmarshal([]byte(body), &spec))
-	require.Contains(t, spec.Paths, group+"objectversions")
+	require.Contains(t, spec.Paths, apiPath+"objectversions")
 	for path := range spec.Paths {
 		add("operators", path)
 	}

@@ -20,7 +20,7 @@ func normalize(req proto.Message, a answer) answer {
 	if a.err != nil {
 		return a
 	}
-	plainHeader(a.resp)
+	normalizeHeader(a.resp)
 	switch r := a.resp.(type) {
 	case *pb.RangeResponse:
 		normalizeRange(req.(*pb.RangeRequest), r)
@@ -41,8 +41,8 @@ func normalize(req proto.Message, a answer) answer {
 	return a
 }
 
-// plainHeader reduces a header to its revision.
-func plainHeader(resp proto.Message) {
+// normalizeHeader reduces a header to its revision.
+func normalizeHeader(resp proto.Message) {
 	m := resp.ProtoReflect()
 	field := m.Descriptor().Fields().ByName("header")
 	if field == nil || !m.Has(field) {
@@ -63,16 +63,16 @@ func normalizeTxn(req *pb.TxnRequest, r *pb.TxnResponse) {
 	for i, op := range r.Responses {
 		switch op := op.Response.(type) {
 		case *pb.ResponseOp_ResponseRange:
-			plainHeader(op.ResponseRange)
+			normalizeHeader(op.ResponseRange)
 			if q := branch[i].GetRequestRange(); q != nil {
 				normalizeRange(q, op.ResponseRange)
 			}
 		case *pb.ResponseOp_ResponsePut:
-			plainHeader(op.ResponsePut)
+			normalizeHeader(op.ResponsePut)
 		case *pb.ResponseOp_ResponseDeleteRange:
-			plainHeader(op.ResponseDeleteRange)
+			normalizeHeader(op.ResponseDeleteRange)
 		case *pb.ResponseOp_ResponseTxn:
-			plainHeader(op.ResponseTxn)
+			normalizeHeader(op.ResponseTxn)
 			if q := branch[i].GetRequestTxn(); q != nil {
 				normalizeTxn(q, op.ResponseTxn)
 			}
@@ -86,7 +86,7 @@ func normalizeRange(req *pb.RangeRequest, r *pb.RangeResponse) {
 			kv.Lease = 0
 		}
 	}
-	if target := targetOf(req.SortTarget); target != nil && r.Count > maxStableSort {
+	if target := compareFuncFor(req.SortTarget); target != nil && r.Count > maxStableSort {
 		for rest := r.Kvs; len(rest) > 0; {
 			n := 1
 			for n < len(rest) && target(rest[n], rest[0]) == 0 {
@@ -98,8 +98,8 @@ func normalizeRange(req *pb.RangeRequest, r *pb.RangeResponse) {
 	}
 }
 
-// targetOf returns the comparison function for a sort target, or nil if the target is the key.
-func targetOf(t pb.RangeRequest_SortTarget) func(a, b *mvccpb.KeyValue) int {
+// compareFuncFor returns the comparison function for a sort target, or nil if the target is the key.
+func compareFuncFor(t pb.RangeRequest_SortTarget) func(a, b *mvccpb.KeyValue) int {
 	switch t {
 	case pb.RangeRequest_VERSION:
 		return func(a, b *mvccpb.KeyValue) int { return cmp.Compare(a.Version, b.Version) }

@@ -14,7 +14,7 @@ import (
 // second, so a compaction can remove the events before etcd reads them.
 func TestLostWatches(t *testing.T) {
 	reference, under := programs(t)
-	r := newRunner(t, []kind{reference, {name: "one member", members: 1, lax: under.Target == server.Etcd, binary: under.Path}})
+	r := newRunner(t, []kind{reference, {name: "one member", members: 1, allowEtcdQuirks: under.Target == server.Etcd, binary: under.Path}})
 	defer r.close()
 
 	run := func(steps ...step) {

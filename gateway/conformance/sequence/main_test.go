@@ -18,7 +18,7 @@ var (
 	shrinkFlag = flag.Duration("shrink", 2*time.Minute, "how long to search for a shorter sequence that shows a difference")
 )
 
-var maxRequest = fmt.Sprintf("--max-request-bytes=%d", requestBytes)
+var maxRequestBytesFlag = fmt.Sprintf("--max-request-bytes=%d", requestBytes)
 
 // programs returns the reference etcd and the program under test.
 func programs(t *testing.T) (reference kind, under *server.Binary) {
@@ -27,7 +27,7 @@ func programs(t *testing.T) (reference kind, under *server.Binary) {
 		t.Skip("builds etcd where it is not cached")
 	}
 	etcd := server.Peer(t, "etcd")
-	return kind{name: "etcd", members: 1, args: []string{maxRequest, "--unsafe-no-fsync"}, binary: etcd.Path}, server.Program(t)
+	return kind{name: "etcd", members: 1, args: []string{maxRequestBytesFlag, "--unsafe-no-fsync"}, binary: etcd.Path}, server.Program(t)
 }
 
 // kinds are the systems that are compared with the reference, which is one member of etcd.
@@ -47,9 +47,9 @@ func TestSequence(t *testing.T) {
 			if len(k.args) > 0 {
 				continue
 			}
-			k.args, k.lax = []string{"--unsafe-no-fsync"}, true
+			k.args, k.allowEtcdQuirks = []string{"--unsafe-no-fsync"}, true
 		}
-		k.args = append([]string{maxRequest}, k.args...)
+		k.args = append([]string{maxRequestBytesFlag}, k.args...)
 		others = append(others, k)
 	}
 
@@ -84,11 +84,11 @@ func TestSequence(t *testing.T) {
 
 // tally counts requests and events, to show how much a run has exercised.
 type tally struct {
-	requests, errors, watches, events, fragments, progress, hashes, canceled, lost, behind int
+	requests, errors, watches, events, fragments, progress, hashes, canceled, lost, lagWaits int
 }
 
 func (c tally) String() string {
 	return fmt.Sprintf("%d requests, %d of them refused; %d watches with %d events, %d responses in fragments, "+
 		"%d ended by compactions, %d by etcd alone; %d progress notifications; %d hashes; a member was behind %d times",
-		c.requests, c.errors, c.watches, c.events, c.fragments, c.canceled, c.lost, c.progress, c.hashes, c.behind)
+		c.requests, c.errors, c.watches, c.events, c.fragments, c.canceled, c.lost, c.progress, c.hashes, c.lagWaits)
 }

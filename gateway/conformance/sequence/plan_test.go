@@ -11,9 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// families holds one set of keys per raft group, including keys at the borders of the group's range. The last set
+// groupKeys holds one set of keys per raft group, including keys at the borders of the group's range. The last set
 // belongs to core.
-var families = [][]string{
+var groupKeys = [][]string{
 	{
 		"/registry/event", "/registry/events", "/registry/events/", "/registry/events/default/a",
 		"/registry/events/default/b", "/registry/events/kube-system/a", "/registry/events0",
@@ -31,13 +31,13 @@ var families = [][]string{
 }
 
 const (
-	// lanes is the number of watch streams per system. maxWatches is the number of watches that may be open at once.
-	lanes, maxWatches = 6, 16
-	// bigValue is the maximum length of the occasional large value.
-	bigValue = 48 << 10
+	// numWatchStreams is the number of watch streams per system. maxWatches is the number of watches that may be open at once.
+	numWatchStreams, maxWatches = 6, 16
+	// maxValueBytes is the maximum length of the occasional large value.
+	maxValueBytes = 48 << 10
 
-	// A burst is burstPuts puts of burstValue bytes each. It is too large for one watch response.
-	burstPuts, burstValue = 16, 64 << 10
+	// A burst is burstPuts puts of burstValueBytes bytes each. It is too large for one watch response.
+	burstPuts, burstValueBytes = 16, 64 << 10
 	// requestBytes is the server's --max-request-bytes. A watch response is limited to this size plus 512 KiB.
 	requestBytes = 256 << 10
 )
@@ -55,7 +55,7 @@ type planner struct {
 }
 
 // openWatch identifies a watch that is not cancelled yet.
-type openWatch struct{ number, lane int }
+type openWatch struct{ number, streamIndex int }
 
 func newPlanner(seed uint64) *planner {
 	p := &planner{
@@ -64,7 +64,7 @@ func newPlanner(seed uint64) *planner {
 		model: sim.NewModel(),
 	}
 	p.gen.Weights.Compact = 1
-	p.gen.MaxBigValueBytes = bigValue
+	p.gen.MaxBigValueBytes = maxValueBytes
 	return p
 }
 
@@ -80,12 +80,12 @@ func (p *planner) plan(n int) []step {
 
 func (p *planner) oneIn(n int) bool { return p.rng.IntN(n) == 0 }
 
-// focus chooses the keys that the next request can use. They come from one, two or all of the key sets in [families].
-func (p *planner) focus() {
-	order := p.rng.Perm(len(families))[:[]int{1, 2, len(families)}[p.rng.IntN(3)]]
+// chooseKeys chooses the keys that the next request can use. They come from one, two or all of the key sets in [groupKeys].
+func (p *planner) chooseKeys() {
+	order := p.rng.Perm(len(groupKeys))[:[]int{1, 2, len(groupKeys)}[p.rng.IntN(3)]]
 	p.gen.Keys = nil
 	for _, i := range order {
-		for _, k := range families[i] {
+		for _, k := range groupKeys[i] {
 			p.gen.Keys = append(p.gen.Keys, []byte(k))
 		}
 	}
@@ -97,7 +97,7 @@ func (p *planner) next() step {
 		p.queue = p.queue[1:]
 		return s
 	}
-	p.focus()
+	p.chooseKeys()
 	if p.oneIn(400) {
 		p.burst()
 		return p.next()
@@ -110,13 +110,13 @@ func (p *planner) next() step {
 	case 5, 6:
 		return step{req: &pb.HashKVRequest{Revision: max(0, p.gen.Revision(p.model))}}
 	case 7:
-		return step{req: p.refused()}
+		return step{req: p.invalidRequest()}
 	case 8, 9, 10, 11, 12:
-		return p.ask(p.kubernetes())
+		return p.stepFor(p.kubernetesTxn())
 	case 13, 14:
 		return p.rangeStream()
 	default:
-		return p.ask(p.generate())
+		return p.stepFor(p.generate())
 	}
 }
 
@@ -124,22 +124,22 @@ func (p *planner) next() step {
 func (p *planner) generate() evaluate.Op {
 	for {
 		op := p.gen.Next(p.model)
-		if t, ok := op.(*evaluate.Txn); !ok || !rewrites(t.Success) && !rewrites(t.Failure) {
+		if t, ok := op.(*evaluate.Txn); !ok || !hasNestedPutThenDelete(t.Success) && !hasNestedPutThenDelete(t.Failure) {
 			return op
 		}
 	}
 }
 
-// rewrites looks for two nested transactions where the first puts a key and the second deletes that key. It reports
+// hasNestedPutThenDelete looks for two nested transactions where the first puts a key and the second deletes that key. It reports
 // whether ops has such a pair.
-func rewrites(ops []evaluate.Op) bool {
+func hasNestedPutThenDelete(ops []evaluate.Op) bool {
 	var puts []*evaluate.Put
 	for _, op := range ops {
 		t, ok := op.(*evaluate.Txn)
 		if !ok {
 			continue
 		}
-		if rewrites(t.Success) || rewrites(t.Failure) {
+		if hasNestedPutThenDelete(t.Success) || hasNestedPutThenDelete(t.Failure) {
 			return true
 		}
 		for _, d := range opsOfType[*evaluate.DeleteRange](t) {
@@ -178,8 +178,8 @@ func covers(d *evaluate.DeleteRange, key []byte) bool {
 	}
 }
 
-// ask turns an op into a step, and applies the op to the model.
-func (p *planner) ask(op evaluate.Op) step {
+// stepFor turns an op into a step, and applies the op to the model.
+func (p *planner) stepFor(op evaluate.Op) step {
 	p.dropUnsafeLimits(op)
 	s := step{req: request(op), op: op}
 	all := p.oneIn(6)
@@ -187,15 +187,15 @@ func (p *planner) ask(op evaluate.Op) step {
 	case *pb.RangeRequest:
 		r.Serializable = all
 	case *pb.TxnRequest:
-		serialize(r, all)
+		setSerializable(r, all)
 	}
 	// Ignore the model's error: the servers will refuse the request in the same way.
 	_, _ = p.model.Do(op)
 	return s
 }
 
-// serialize sets the Serializable field of each top-level read in t to the given value.
-func serialize(t *pb.TxnRequest, all bool) {
+// setSerializable sets the Serializable field of each top-level read in t to the given value.
+func setSerializable(t *pb.TxnRequest, all bool) {
 	for _, ops := range [][]*pb.RequestOp{t.Success, t.Failure} {
 		for _, op := range ops {
 			if r := op.GetRequestRange(); r != nil {
@@ -227,8 +227,8 @@ func (p *planner) dropUnsafeLimits(op evaluate.Op) {
 	}
 }
 
-// kubernetes returns one of the transactions that kube-apiserver sends.
-func (p *planner) kubernetes() evaluate.Op {
+// kubernetesTxn returns one of the transactions that kube-apiserver sends.
+func (p *planner) kubernetesTxn() evaluate.Op {
 	key := p.gen.Key()
 	var mod int64
 	if kv := p.model.Get(key); kv != nil && !p.oneIn(5) {
@@ -259,7 +259,7 @@ func (p *planner) rangeStream() step {
 		op.MinMod, op.MaxMod, op.MinCreate, op.MaxCreate = 0, 0, 0, 0
 		op.SortOrder %= evaluate.SortDescend
 	}
-	s := p.ask(op)
+	s := p.stepFor(op)
 	s.stream = true
 	return s
 }
@@ -279,8 +279,8 @@ func (p *planner) lease() proto.Message {
 	}
 }
 
-// refused returns an invalid request.
-func (p *planner) refused() proto.Message {
+// invalidRequest returns an invalid request.
+func (p *planner) invalidRequest() proto.Message {
 	key, value := p.gen.Key(), []byte("refused")
 	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: value}}}
 	remove := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}}
@@ -319,8 +319,8 @@ func (p *planner) refused() proto.Message {
 func (p *planner) burst() {
 	from := p.model.Revision()
 	for range burstPuts {
-		put := &evaluate.Put{Key: p.gen.Key(), Value: bytes.Repeat([]byte{'a' + byte(p.rng.IntN(26))}, burstValue)}
-		p.queue = append(p.queue, p.ask(put))
+		put := &evaluate.Put{Key: p.gen.Key(), Value: bytes.Repeat([]byte{'a' + byte(p.rng.IntN(26))}, burstValueBytes)}
+		p.queue = append(p.queue, p.stepFor(put))
 	}
 	r := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: from, Fragment: !p.oneIn(4), PrevKv: p.oneIn(2)}
 	p.queue = append(p.queue, p.createWatch(r))
@@ -332,7 +332,7 @@ func (p *planner) watch() step {
 		i := p.rng.IntN(len(p.open))
 		w := p.open[i]
 		p.open = append(p.open[:i], p.open[i+1:]...)
-		return step{req: &pb.WatchCancelRequest{}, watch: w.number, lane: w.lane}
+		return step{req: &pb.WatchCancelRequest{}, watch: w.number, streamIndex: w.streamIndex}
 	}
 	r := &pb.WatchCreateRequest{PrevKv: p.oneIn(2), Fragment: p.oneIn(3), ProgressNotify: p.oneIn(4)}
 	r.Key, r.RangeEnd = p.gen.Span()
@@ -354,7 +354,7 @@ func (p *planner) watch() step {
 
 // createWatch assigns a number, a stream and an ID to a new watch, and returns the step that creates it.
 func (p *planner) createWatch(r *pb.WatchCreateRequest) step {
-	w := openWatch{number: p.created, lane: p.rng.IntN(lanes)}
+	w := openWatch{number: p.created, streamIndex: p.rng.IntN(numWatchStreams)}
 	p.created++
 	switch p.rng.IntN(8) {
 	case 0: // The server chooses an id.
@@ -366,7 +366,7 @@ func (p *planner) createWatch(r *pb.WatchCreateRequest) step {
 	if !isEmptyRange(r) {
 		p.open = append(p.open, w)
 	}
-	return step{req: r, watch: w.number, lane: w.lane}
+	return step{req: r, watch: w.number, streamIndex: w.streamIndex}
 }
 
 // isEmptyRange reports whether a watch's range cannot contain any key. Servers refuse such a watch.

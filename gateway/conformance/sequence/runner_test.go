@@ -33,16 +33,16 @@ type runner struct {
 	model *sim.Model
 	// compactions holds every revision at which the store was compacted.
 	compactions map[int64]bool
-	watches     map[int]*watched
+	watches     map[int]*watchState
 
 	mu    sync.Mutex // guards tally
 	tally tally
 }
 
-// watched describes one watch. The test opens the same watch on each of the servers that it compares.
-type watched struct {
-	number, lane int
-	req          *pb.WatchCreateRequest
+// watchState describes one watch. The test opens the same watch on each of the servers that it compares.
+type watchState struct {
+	number, streamIndex int
+	req                 *pb.WatchCreateRequest
 	// next is the lowest revision whose events have not been compared yet.
 	next int64
 	// startCompacted is set if the watch began below the compacted revision.
@@ -77,7 +77,7 @@ func newRunner(t *testing.T, kinds []kind) *runner {
 func startRunner(ctx context.Context, kinds []kind, folder string) (*runner, error) {
 	r := &runner{
 		systems: make([]*system, len(kinds)), model: sim.NewModel(),
-		compactions: map[int64]bool{}, watches: map[int]*watched{},
+		compactions: map[int64]bool{}, watches: map[int]*watchState{},
 	}
 	errs := make([]error, len(kinds))
 	var all sync.WaitGroup
@@ -131,7 +131,7 @@ func (r *runner) run(ctx context.Context, steps []step) (*difference, error) {
 	for i, s := range steps {
 		_, compacts := s.req.(*pb.CompactionRequest)
 		if compacts || i%checkEvery == checkEvery-1 {
-			if d, err := r.checkpoint(ctx); d != nil || err != nil {
+			if d, err := r.compareWatchEvents(ctx); d != nil || err != nil {
 				return complete(i, d, err)
 			}
 		}
@@ -142,12 +142,12 @@ func (r *runner) run(ctx context.Context, steps []step) (*difference, error) {
 			return complete(i, d, err)
 		}
 	}
-	d, err := r.checkpoint(ctx)
+	d, err := r.compareWatchEvents(ctx)
 	if d == nil && err == nil {
-		d, err = r.sameHashes(ctx)
+		d, err = r.compareHashes(ctx)
 	}
 	for _, s := range r.systems {
-		r.tally.behind += s.settles
+		r.tally.lagWaits += s.lagWaits
 	}
 	return complete(len(steps)-1, d, err)
 }
@@ -156,7 +156,7 @@ func (r *runner) run(ctx context.Context, steps []step) (*difference, error) {
 func (r *runner) step(ctx context.Context, st step) (*difference, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if r.leaveOut(st) {
+	if r.shouldSkip(st) {
 		return nil, nil
 	}
 	answers := make([]answer, len(r.systems))
@@ -164,7 +164,7 @@ func (r *runner) step(ctx context.Context, st step) (*difference, error) {
 		if st.local() {
 			// Lease changes do not advance the revision, so an etcd member can be at the current revision and still
 			// have stale leases. Force a linearizable read before a lease request.
-			if err := s.settle(ctx, s.memberFor(st), r.model.Revision(), s.lax && usesLeases(st)); err != nil {
+			if err := s.waitForRevision(ctx, s.memberFor(st), r.model.Revision(), s.allowEtcdQuirks && usesLeases(st)); err != nil {
 				return err
 			}
 		}
@@ -182,7 +182,7 @@ func (r *runner) step(ctx context.Context, st step) (*difference, error) {
 			return &difference{system: s.name, text: st.String(), want: answers[0].String(), got: got.String()}, nil
 		}
 	}
-	return nil, r.follow(st, answers[0])
+	return nil, r.updateModel(st, answers[0])
 }
 
 // usesLeases reports whether a step reads or renews leases.
@@ -195,8 +195,8 @@ func usesLeases(st step) bool {
 	}
 }
 
-// leaveOut reports whether a step must be skipped.
-func (r *runner) leaveOut(st step) bool {
+// shouldSkip reports whether a step must be skipped.
+func (r *runner) shouldSkip(st step) bool {
 	switch req := st.req.(type) {
 	case *pb.HashKVRequest:
 		// Skip HashKV at the revision of a compaction; see exception 6 in doc.go.
@@ -209,17 +209,17 @@ func (r *runner) leaveOut(st step) bool {
 	}
 }
 
-// follow updates the model and the set of open watches from etcd's response to a step.
-func (r *runner) follow(st step, a answer) error {
+// updateModel updates the model and the set of open watches from etcd's response to a step.
+func (r *runner) updateModel(st step, a answer) error {
 	switch req := st.req.(type) {
 	case *pb.HashKVRequest:
 		r.tally.hashes++
 	case *pb.WatchCreateRequest:
 		if resp := a.resp.(*pb.WatchResponse); !resp.Canceled {
 			r.tally.watches++
-			r.watches[st.watch] = &watched{
-				number: st.watch, lane: st.lane, req: req,
-				next: startOf(req, r.model.Revision()), startCompacted: req.StartRevision != 0 && req.StartRevision < r.model.Compacted(),
+			r.watches[st.watch] = &watchState{
+				number: st.watch, streamIndex: st.streamIndex, req: req,
+				next: firstRevisionOf(req, r.model.Revision()), startCompacted: req.StartRevision != 0 && req.StartRevision < r.model.Compacted(),
 			}
 		}
 	case *pb.WatchCancelRequest:
@@ -241,8 +241,8 @@ func (r *runner) follow(st step, a answer) error {
 	return nil
 }
 
-// startOf returns the first revision whose events a new watch receives.
-func startOf(req *pb.WatchCreateRequest, head int64) int64 {
+// firstRevisionOf returns the first revision whose events a new watch receives.
+func firstRevisionOf(req *pb.WatchCreateRequest, head int64) int64 {
 	if req.StartRevision == 0 {
 		return head + 1
 	}
@@ -257,9 +257,9 @@ func revisionOf(resp proto.Message) int64 {
 	return h.GetHeader().GetRevision()
 }
 
-// checkpoint waits until every watch has received all events up to the current revision, and then compares
+// compareWatchEvents waits until every watch has received all events up to the current revision, and then compares
 // the events.
-func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
+func (r *runner) compareWatchEvents(ctx context.Context) (*difference, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	head := r.model.Revision()
@@ -294,7 +294,7 @@ func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
 			continue
 		}
 		for i, s := range r.systems {
-			text := fmt.Sprintf("watch number %d on stream %d, %v: events from %d to %d", number, w.lane, w.req, w.next, head)
+			text := fmt.Sprintf("watch number %d on stream %d, %v: events from %d to %d", number, w.streamIndex, w.req, w.next, head)
 			if !sameEvents(got[i][number], got[0][number]) || ends[i][number] != ends[0][number] {
 				return &difference{
 					system: s.name, text: text,
@@ -317,16 +317,16 @@ func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
 }
 
 // isLost reports whether any etcd server cancelled w before w received its first event or progress notification.
-func (r *runner) isLost(w *watched) bool {
+func (r *runner) isLost(w *watchState) bool {
 	for i, s := range r.systems {
-		if in := s.lanes[w.lane].inbox(w.number); !w.startCompacted && in.cancelResp != nil && !in.synced && (i == 0 || s.lax) {
+		if in := s.watchStreams[w.streamIndex].inbox(w.number); !w.startCompacted && in.cancelResp != nil && !in.synced && (i == 0 || s.allowEtcdQuirks) {
 			return true
 		}
 	}
 	return false
 }
 
-func sortedNumbers(watches map[int]*watched) []int {
+func sortedNumbers(watches map[int]*watchState) []int {
 	var numbers []int
 	for n := range watches {
 		numbers = append(numbers, n)
@@ -340,7 +340,7 @@ func sameEvents(a, b []*mvccpb.Event) bool {
 }
 
 // filter removes the events that a watch did not ask for.
-func filter(events []*mvccpb.Event, w *watched) []*mvccpb.Event {
+func filter(events []*mvccpb.Event, w *watchState) []*mvccpb.Event {
 	return slices.DeleteFunc(events, func(e *mvccpb.Event) bool {
 		return slices.Contains(w.req.Filters, pb.WatchCreateRequest_NOPUT) && e.Type == mvccpb.Event_PUT ||
 			slices.Contains(w.req.Filters, pb.WatchCreateRequest_NODELETE) && e.Type == mvccpb.Event_DELETE
@@ -352,11 +352,11 @@ func filter(events []*mvccpb.Event, w *watched) []*mvccpb.Event {
 func (s *system) collect(
 	ctx context.Context, r *runner, head int64, want, got map[int][]*mvccpb.Event, ends map[int]string,
 ) error {
-	for n, l := range s.lanes {
-		mine := map[int]*watched{}
+	for n, l := range s.watchStreams {
+		mine := map[int]*watchState{}
 		quiet := true
 		for number, w := range r.watches {
-			if w.lane == n {
+			if w.streamIndex == n {
 				mine[number] = w
 				quiet = quiet && !w.startCompacted && !w.lost && w.req.StartRevision <= head
 			}
@@ -393,7 +393,7 @@ func (s *system) collect(
 				return fmt.Errorf("%s, stream %d: %w", s.name, n, err)
 			}
 		}
-		if err := l.checkNotes(mine, head, want); err != nil {
+		if err := l.checkNotifications(mine, head, want); err != nil {
 			return fmt.Errorf("%s, stream %d: %w", s.name, n, err)
 		}
 		l.mu.Lock()
@@ -407,8 +407,8 @@ func (s *system) collect(
 				ends[number] = normalize(nil, answer{resp: proto.Clone(in.cancelResp)}).String()
 			}
 		}
-		r.count(len(l.notes), l.fragments)
-		l.notes, l.fragments = nil, 0
+		r.count(len(l.notifications), l.fragments)
+		l.notifications, l.fragments = nil, 0
 		l.mu.Unlock()
 	}
 	return nil
@@ -424,7 +424,7 @@ func (r *runner) count(notes, fragments int) {
 
 // awaitProgress requests progress until the stream reports the given head revision. A lagging member may report an
 // earlier revision first.
-func (s *system) awaitProgress(ctx context.Context, l *lane, head int64) error {
+func (s *system) awaitProgress(ctx context.Context, l *watchStream, head int64) error {
 	for {
 		l.mu.Lock()
 		known := l.progress
@@ -435,7 +435,7 @@ func (s *system) awaitProgress(ctx context.Context, l *lane, head int64) error {
 		select {
 		case <-l.changed:
 			continue
-		case <-s.clk.After(50 * pause):
+		case <-s.clk.After(50 * pollInterval):
 		case <-ctx.Done():
 			return fmt.Errorf("progress reached revision %d, want %d", known, head)
 		}
@@ -447,11 +447,11 @@ func (s *system) awaitProgress(ctx context.Context, l *lane, head int64) error {
 	}
 }
 
-// checkNotes checks that no progress notification arrived before the events that it covers.
-func (l *lane) checkNotes(mine map[int]*watched, head int64, want map[int][]*mvccpb.Event) error {
+// checkNotifications checks that no progress notification arrived before the events that it covers.
+func (l *watchStream) checkNotifications(mine map[int]*watchState, head int64, want map[int][]*mvccpb.Event) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, n := range l.notes {
+	for _, n := range l.notifications {
 		if n.revision > head {
 			return fmt.Errorf("progress reports revision %d, but the last revision is %d", n.revision, head)
 		}
@@ -475,8 +475,8 @@ func (l *lane) checkNotes(mine map[int]*watched, head int64, want map[int][]*mvc
 	return nil
 }
 
-// sameHashes checks that all members of all systems return the same HashKV.
-func (r *runner) sameHashes(ctx context.Context) (*difference, error) {
+// compareHashes checks that all members of all systems return the same HashKV.
+func (r *runner) compareHashes(ctx context.Context) (*difference, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	if r.compactions[r.model.Revision()] {

@@ -28,7 +28,7 @@ type step struct {
 	// stream is set if a RangeRequest is to be sent as a RangeStream.
 	stream bool
 	// watch is the number of the watch to create or cancel. lane is the index of its stream.
-	watch, lane int
+	watch, streamIndex int
 }
 
 // local reports whether a member answers the step from its own state, without asking the leader.
@@ -76,7 +76,7 @@ func (s step) String() string {
 			text += " serializable"
 		}
 	case *pb.WatchCreateRequest, *pb.WatchCancelRequest:
-		text = fmt.Sprintf("watch number %d on stream %d: %s", s.watch, s.lane, text)
+		text = fmt.Sprintf("watch number %d on stream %d: %s", s.watch, s.streamIndex, text)
 	}
 	return fmt.Sprintf("at m%d: %s", s.member+1, text)
 }

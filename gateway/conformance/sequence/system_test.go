@@ -19,8 +19,8 @@ import (
 const (
 	// requestTimeout is how long the test waits for a server before failing.
 	requestTimeout = 30 * time.Second
-	// pause is the interval of polling.
-	pause = 2 * time.Millisecond
+	// pollInterval is the interval of polling.
+	pollInterval = 2 * time.Millisecond
 	// maxMessageBytes exceeds the size of any response.
 	maxMessageBytes = 256 << 20
 )
@@ -31,21 +31,21 @@ type kind struct {
 	binary  string
 	members int
 	args    []string
-	// lax makes the test allow for etcd's known quirks, such as stale leases on a member.
-	lax bool
+	// allowEtcdQuirks makes the test allow for etcd's known quirks, such as stale leases on a member.
+	allowEtcdQuirks bool
 }
 
 // system is a running server or cluster. The embedded kind describes how it is started.
 type system struct {
 	kind
-	clk     clock.Clock
-	servers []*server.Server
-	conns   []*grpc.ClientConn
-	lanes   []*lane
-	// settled holds the latest revision that each member is known to have reached.
-	settled []int64
-	// settles counts how often settle had to wait for a lagging member.
-	settles int
+	clk          clock.Clock
+	servers      []*server.Server
+	conns        []*grpc.ClientConn
+	watchStreams []*watchStream
+	// reachedRevisions holds the latest revision that each member is known to have reached.
+	reachedRevisions []int64
+	// lagWaits counts how often settle had to wait for a lagging member.
+	lagWaits int
 }
 
 // open starts a system on empty data.
@@ -54,7 +54,7 @@ func open(ctx context.Context, k kind, folder string) (*system, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &system{kind: k, clk: clock.Real{}, settled: make([]int64, k.members)}
+	s := &system{kind: k, clk: clock.Real{}, reachedRevisions: make([]int64, k.members)}
 	s.servers, err = server.StartCluster(ctx, server.Config{Binary: k.binary, DataDir: folder, Args: k.args}, k.members)
 	if err != nil {
 		return nil, err
@@ -69,19 +69,19 @@ func open(ctx context.Context, k kind, folder string) (*system, error) {
 		}
 		s.conns = append(s.conns, conn)
 	}
-	for i := range lanes {
-		l, err := newLane(s.conns[i%k.members])
+	for i := range numWatchStreams {
+		l, err := newWatchStream(s.conns[i%k.members])
 		if err != nil {
 			return nil, errors.Join(err, s.close())
 		}
-		s.lanes = append(s.lanes, l)
+		s.watchStreams = append(s.watchStreams, l)
 	}
 	return s, nil
 }
 
 func (s *system) close() error {
 	var errs []error
-	for _, l := range s.lanes {
+	for _, l := range s.watchStreams {
 		l.close()
 	}
 	for _, c := range s.conns {
@@ -106,15 +106,15 @@ func (s *system) logs() string {
 func (s *system) memberFor(st step) int {
 	switch st.req.(type) {
 	case *pb.WatchCreateRequest, *pb.WatchCancelRequest:
-		return st.lane % s.members
+		return st.streamIndex % s.members
 	default:
 		return st.member % s.members
 	}
 }
 
-// settle waits until a member's serializable reads have reached a revision.
-func (s *system) settle(ctx context.Context, member int, revision int64, force bool) error {
-	if s.settled[member] >= revision && !force {
+// waitForRevision waits until a member's serializable reads have reached a revision.
+func (s *system) waitForRevision(ctx context.Context, member int, revision int64, force bool) error {
+	if s.reachedRevisions[member] >= revision && !force {
 		return nil
 	}
 	kv := pb.NewKVClient(s.conns[member])
@@ -130,15 +130,15 @@ func (s *system) settle(ctx context.Context, member int, revision int64, force b
 		case resp.Header.Revision < revision && !r.Serializable:
 			return fmt.Errorf("%s: a linearizable read at m%d shows revision %d, but the last revision is %d", s.name, member+1, resp.Header.Revision, revision)
 		case resp.Header.Revision == revision && r.Serializable:
-			s.settled[member] = revision
+			s.reachedRevisions[member] = revision
 			return nil
 		case r.Serializable && !behind:
 			behind = true
-			s.settles++
+			s.lagWaits++
 		}
 		if r.Serializable {
 			select {
-			case <-s.clk.After(pause):
+			case <-s.clk.After(pollInterval):
 			case <-ctx.Done():
 				return fmt.Errorf("%s: m%d still shows revision %d in a serializable read, want %d",
 					s.name, member+1, resp.Header.Revision, revision)
@@ -152,9 +152,9 @@ func (s *system) do(ctx context.Context, st step) answer {
 	member := s.memberFor(st)
 	switch r := st.req.(type) {
 	case *pb.WatchCreateRequest:
-		return s.lanes[st.lane].create(ctx, st.watch, r)
+		return s.watchStreams[st.streamIndex].create(ctx, st.watch, r)
 	case *pb.WatchCancelRequest:
-		return s.lanes[st.lane].cancel(ctx, st.watch)
+		return s.watchStreams[st.streamIndex].cancel(ctx, st.watch)
 	default:
 		return send(ctx, s.conns[member], st)
 	}

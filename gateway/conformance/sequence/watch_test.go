@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// lane is one Watch stream, which carries several watches.
-type lane struct {
+// watchStream is one Watch stream, which carries several watches.
+type watchStream struct {
 	stream       grpc.BidiStreamingClient[pb.WatchRequest, pb.WatchResponse]
 	cancelStream context.CancelFunc
 	// control receives the response to each WatchCreateRequest and WatchCancelRequest.
@@ -29,13 +29,13 @@ type lane struct {
 	nextID int64
 	// progress is the last revision that was reported for the whole stream.
 	progress int64
-	// notes holds the progress notifications that have not been checked yet.
-	notes     []note
-	fragments int
+	// notifications holds the progress notifications that have not been checked yet.
+	notifications []progressNotification
+	fragments     int
 }
 
-// note records a progress notification.
-type note struct {
+// progressNotification records a progress notification.
+type progressNotification struct {
 	revision int64
 	// eventCounts has an entry for each notified watch, keyed by the watch's number. The value is how many events
 	// the watch had received before the notification.
@@ -59,14 +59,14 @@ type inbox struct {
 	partial bool
 }
 
-func newLane(conn *grpc.ClientConn) (*lane, error) {
+func newWatchStream(conn *grpc.ClientConn) (*watchStream, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	stream, err := pb.NewWatchClient(conn).Watch(ctx)
 	if err != nil {
 		cancel()
 		return nil, err
 	}
-	l := &lane{
+	l := &watchStream{
 		stream: stream, cancelStream: cancel,
 		control: make(chan *pb.WatchResponse, 1), done: make(chan struct{}), changed: make(chan struct{}, 1),
 		byID: map[int64]*inbox{}, byNumber: map[int]*inbox{},
@@ -75,17 +75,17 @@ func newLane(conn *grpc.ClientConn) (*lane, error) {
 	return l, nil
 }
 
-func (l *lane) close() {
+func (l *watchStream) close() {
 	l.cancelStream()
 	<-l.done
 }
 
-func (l *lane) receive() {
+func (l *watchStream) receive() {
 	defer close(l.done)
 	for {
 		r, err := l.stream.Recv()
 		if err == nil {
-			err = l.take(r)
+			err = l.handleResponse(r)
 		}
 		if err != nil {
 			l.mu.Lock()
@@ -98,15 +98,15 @@ func (l *lane) receive() {
 	}
 }
 
-func (l *lane) wake() {
+func (l *watchStream) wake() {
 	select {
 	case l.changed <- struct{}{}:
 	default:
 	}
 }
 
-// take records a response, or hands it to the caller that waits for it.
-func (l *lane) take(r *pb.WatchResponse) error {
+// handleResponse records a response, or hands it to the caller that waits for it.
+func (l *watchStream) handleResponse(r *pb.WatchResponse) error {
 	if r.Created || r.Canceled && r.CompactRevision == 0 {
 		l.control <- r
 		return nil
@@ -116,11 +116,11 @@ func (l *lane) take(r *pb.WatchResponse) error {
 	defer l.wake()
 	if r.WatchId == -1 {
 		l.progress = max(l.progress, r.Header.Revision)
-		n := note{r.Header.Revision, map[int]int{}}
+		n := progressNotification{r.Header.Revision, map[int]int{}}
 		for number, w := range l.byNumber {
 			n.eventCounts[number] = w.dropped + len(w.events)
 		}
-		l.notes = append(l.notes, n)
+		l.notifications = append(l.notifications, n)
 		return nil
 	}
 	w := l.byID[r.WatchId]
@@ -133,7 +133,7 @@ func (l *lane) take(r *pb.WatchResponse) error {
 		w.cancelResp = r
 		return nil
 	case len(r.Events) == 0:
-		l.notes = append(l.notes, note{r.Header.Revision, map[int]int{w.number: w.dropped + len(w.events)}})
+		l.notifications = append(l.notifications, progressNotification{r.Header.Revision, map[int]int{w.number: w.dropped + len(w.events)}})
 		return nil
 	}
 	if r.Fragment {
@@ -151,8 +151,8 @@ func (l *lane) take(r *pb.WatchResponse) error {
 	return nil
 }
 
-// ask sends a request and waits for its answer.
-func (l *lane) ask(ctx context.Context, r *pb.WatchRequest) answer {
+// roundTrip sends a request and waits for its answer.
+func (l *watchStream) roundTrip(ctx context.Context, r *pb.WatchRequest) answer {
 	if err := l.stream.Send(r); err != nil {
 		return answer{err: err}
 	}
@@ -168,7 +168,7 @@ func (l *lane) ask(ctx context.Context, r *pb.WatchRequest) answer {
 }
 
 // create opens a watch and registers it under the given number.
-func (l *lane) create(ctx context.Context, number int, r *pb.WatchCreateRequest) answer {
+func (l *watchStream) create(ctx context.Context, number int, r *pb.WatchCreateRequest) answer {
 	// Events may arrive right after the response, so register the inbox before sending the request. The watch's ID
 	// is predictable, because the server assigns IDs in ascending order.
 	l.mu.Lock()
@@ -186,7 +186,7 @@ func (l *lane) create(ctx context.Context, number int, r *pb.WatchCreateRequest)
 		l.byNumber[number] = w
 	}
 	l.mu.Unlock()
-	a := l.ask(ctx, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}})
+	a := l.roundTrip(ctx, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}})
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	resp, _ := a.resp.(*pb.WatchResponse)
@@ -203,14 +203,14 @@ func (l *lane) create(ctx context.Context, number int, r *pb.WatchCreateRequest)
 }
 
 // cancel cancels the watch with the given number. It fails if there is none.
-func (l *lane) cancel(ctx context.Context, number int) answer {
+func (l *watchStream) cancel(ctx context.Context, number int) answer {
 	l.mu.Lock()
 	w := l.byNumber[number]
 	l.mu.Unlock()
 	if w == nil {
 		return answer{err: errors.New("no such watch")}
 	}
-	a := l.ask(ctx, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{
+	a := l.roundTrip(ctx, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{
 		CancelRequest: &pb.WatchCancelRequest{WatchId: w.id},
 	}})
 	l.mu.Lock()
@@ -221,14 +221,14 @@ func (l *lane) cancel(ctx context.Context, number int) answer {
 }
 
 // inbox returns a copy of the inbox of an open watch.
-func (l *lane) inbox(number int) inbox {
+func (l *watchStream) inbox(number int) inbox {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return *l.byNumber[number]
 }
 
 // waitUntil blocks until cond returns true. It calls cond with l.mu held.
-func (l *lane) waitUntil(ctx context.Context, cond func() bool) error {
+func (l *watchStream) waitUntil(ctx context.Context, cond func() bool) error {
 	for {
 		l.mu.Lock()
 		ok, err := cond(), l.err

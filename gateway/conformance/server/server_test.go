@@ -48,7 +48,7 @@ func fakeMember(play string) int {
 	return 5
 }
 
-func fake(tb testing.TB, play string) Config {
+func fakeMemberConfig(tb testing.TB, play string) Config {
 	tb.Helper()
 	exe, err := os.Executable()
 	require.NoError(tb, err)
@@ -60,13 +60,13 @@ func fake(tb testing.TB, play string) Config {
 }
 
 func TestStartReportsHowItFailed(t *testing.T) {
-	_, err := Start(t.Context(), fake(t, "refuses to start"))
+	_, err := Start(t.Context(), fakeMemberConfig(t, "refuses to start"))
 	require.ErrorContains(t, err, "exit status 3")
 	require.ErrorContains(t, err, "no such flag", "the error quotes the log")
 
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	_, err = Start(ctx, fake(t, "is never ready"))
+	_, err = Start(ctx, fakeMemberConfig(t, "is never ready"))
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 
 	_, err = Start(t.Context(), Config{Binary: "/nonexistent", DataDir: t.TempDir()})
@@ -78,7 +78,7 @@ func TestStartReportsHowItFailed(t *testing.T) {
 func TestReadyLine(t *testing.T) {
 	for _, play := range []string{"says it in pieces", "says it on stdout"} {
 		t.Run(play, func(t *testing.T) {
-			s := Run(t, fake(t, play))
+			s := Run(t, fakeMemberConfig(t, play))
 			require.Positive(t, s.StartDuration())
 			require.Contains(t, s.LogTail(), "I am "+play)
 		})
@@ -86,7 +86,7 @@ func TestReadyLine(t *testing.T) {
 }
 
 func TestLifecycle(t *testing.T) {
-	s := Run(t, fake(t, "says it on stdout"))
+	s := Run(t, fakeMemberConfig(t, "says it on stdout"))
 	endpoint, first := s.Endpoint(), s.Pid()
 	require.ErrorContains(t, s.Restart(t.Context()), "is still running")
 
@@ -105,15 +105,15 @@ func TestLifecycle(t *testing.T) {
 	require.Equal(t, 5, state.ExitCode(), "the process did not handle SIGTERM")
 }
 
-func TestExitedTellsOfItsOwnEnd(t *testing.T) {
-	s := Run(t, fake(t, "ends by itself"))
+func TestExitedReportsUnrequestedExit(t *testing.T) {
+	s := Run(t, fakeMemberConfig(t, "ends by itself"))
 	<-s.Exited()
 	state, err := s.Stop()
 	require.NoError(t, err)
 	require.Equal(t, 4, state.ExitCode())
 }
 
-func TestEnvironmentIsCleanOfEtcdsVariables(t *testing.T) {
+func TestEtcdEnvVarsAreNotInherited(t *testing.T) {
 	t.Setenv("ETCD_NAME", "someone else")
 	cfg := Config{Env: []string{"A=b"}}
 	for _, kv := range cfg.environ() {

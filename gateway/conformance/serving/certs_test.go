@@ -61,7 +61,7 @@ func (f folder) put(t *testing.T, name string, c tls.Certificate) {
 	f.write(t, name+".key", &pem.Block{Type: "PRIVATE KEY", Bytes: der})
 }
 
-func (f folder) trust(t *testing.T, name string, authorities ...*certs.Authority) {
+func (f folder) writeCABundle(t *testing.T, name string, authorities ...*certs.Authority) {
 	t.Helper()
 	var blocks []*pem.Block
 	for _, a := range authorities {

@@ -20,10 +20,10 @@ import (
 )
 
 const (
-	// patience bounds every wait and every request.
-	patience = 30 * time.Second
-	pause    = 10 * time.Millisecond
-	loaders  = 4
+	// testTimeout bounds every wait and every request.
+	testTimeout  = 30 * time.Second
+	pollInterval = 10 * time.Millisecond
+	loaders      = 4
 )
 
 // secureConfig configures a member to require client certificates on all listeners, using the certificate files in f.
@@ -60,7 +60,7 @@ func put(t *testing.T, endpoint string, config *tls.Config) error {
 	t.Helper()
 	c := connect(t, endpoint, config)
 	defer c.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	_, err := c.Put(ctx, "k", "v")
 	return err
@@ -85,14 +85,14 @@ func waitRefused(t *testing.T, endpoint string, config *tls.Config, wantText str
 	t.Helper()
 	var err error
 	require.Eventually(t, func() bool {
-		err = refusal(t, endpoint, config)
+		err = rejectionError(t, endpoint, config)
 		return err != nil && strings.Contains(err.Error(), wantText)
-	}, patience, pause, "%s does not say %q", endpoint, wantText)
+	}, testTimeout, pollInterval, "%s does not say %q", endpoint, wantText)
 }
 
-// refusal returns the error with which a server rejects a client. If the server accepts the client, refusal returns a
+// rejectionError returns the error with which a server rejects a client. If the server accepts the client, refusal returns a
 // read error after a second.
-func refusal(t *testing.T, endpoint string, config *tls.Config) error {
+func rejectionError(t *testing.T, endpoint string, config *tls.Config) error {
 	t.Helper()
 	u, err := url.Parse(endpoint)
 	require.NoError(t, err)
@@ -118,12 +118,12 @@ type load struct {
 	config   func() *tls.Config
 	stopping atomic.Bool
 	puts     atomic.Int64
-	all      sync.WaitGroup
+	wg       sync.WaitGroup
 }
 
 func (l *load) start() {
 	for i := range loaders {
-		l.all.Go(func() { l.put(fmt.Sprintf("load/%d", i)) })
+		l.wg.Go(func() { l.put(fmt.Sprintf("load/%d", i)) })
 	}
 }
 
@@ -137,7 +137,7 @@ func (l *load) put(key string) {
 	for version := int64(1); !l.stopping.Load(); version += 2 {
 		fresh := connect(l.t, l.endpoint, l.config())
 		for _, c := range []*clientv3.Client{staying, fresh} {
-			bounded, cancel := context.WithTimeout(ctx, patience)
+			bounded, cancel := context.WithTimeout(ctx, testTimeout)
 			_, err := c.Put(bounded, key, "v")
 			cancel()
 			if err != nil {
@@ -160,7 +160,7 @@ func (l *load) put(key string) {
 					}
 					seen++
 				}
-			case <-time.After(patience): //nolint:forbidigo // The bound of a test.
+			case <-time.After(testTimeout): //nolint:forbidigo // The bound of a test.
 				l.t.Errorf("watch of %s: silent", key)
 				l.stopping.Store(true)
 			}
@@ -168,13 +168,13 @@ func (l *load) put(key string) {
 	}
 }
 
-// during surrounds a call of fn with client traffic: it waits for several requests to complete before and after the
+// runWithTraffic surrounds a call of fn with client traffic: it waits for several requests to complete before and after the
 // call.
-func (l *load) during(fn func()) {
+func (l *load) runWithTraffic(fn func()) {
 	l.t.Helper()
 	for range 2 {
 		before := l.puts.Load()
-		require.Eventually(l.t, func() bool { return l.stopping.Load() || l.puts.Load() >= before+4*loaders }, patience, pause)
+		require.Eventually(l.t, func() bool { return l.stopping.Load() || l.puts.Load() >= before+4*loaders }, testTimeout, pollInterval)
 		if fn != nil {
 			fn()
 			fn = nil
@@ -184,7 +184,7 @@ func (l *load) during(fn func()) {
 
 func (l *load) stop() {
 	l.stopping.Store(true)
-	l.all.Wait()
+	l.wg.Wait()
 }
 
 // TestRotationUnderLoad replaces the certificate, the key and the CA while clients send requests. Every request must
@@ -192,7 +192,7 @@ func (l *load) stop() {
 func TestRotationUnderLoad(t *testing.T) {
 	f := folder(t.TempDir())
 	first, second := newAuthority(t, "first CA"), newAuthority(t, "second CA")
-	f.trust(t, "ca.crt", first)
+	f.writeCABundle(t, "ca.crt", first)
 	f.put(t, "server", issue(t, first, "one"))
 	cfg, ops := secureConfig(t, f)
 	s := server.Run(t, cfg)
@@ -210,7 +210,7 @@ func TestRotationUnderLoad(t *testing.T) {
 		require.Eventually(t, func() bool {
 			got, err := presentedName(t, endpoint, as(mine.Load()))
 			return err == nil && got == name
-		}, patience, pause, name)
+		}, testTimeout, pollInterval, name)
 	}
 	l := &load{t: t, endpoint: s.Endpoint(), config: func() *tls.Config { return as(mine.Load()) }}
 	l.start()
@@ -218,30 +218,30 @@ func TestRotationUnderLoad(t *testing.T) {
 	endpoints := []string{s.Endpoint(), s.PeerURL(), ops}
 	for round := range 3 {
 		name := fmt.Sprintf("renewed %d", round)
-		l.during(func() { f.put(t, "server", issue(t, first, name)) })
+		l.runWithTraffic(func() { f.put(t, "server", issue(t, first, name)) })
 		for _, e := range endpoints {
 			await(e, name)
 		}
 	}
 	// The member ignores a broken key or CA file.
-	l.during(func() {
+	l.runWithTraffic(func() {
 		f.write(t, "server.key")
 		f.write(t, "ca.crt")
 	})
-	l.during(func() { f.trust(t, "ca.crt", first, second) })
-	require.Eventually(t, func() bool { return put(t, s.Endpoint(), as(&renewed)) == nil }, patience, pause)
-	l.during(func() { f.put(t, "server", issue(t, second, "two")) })
+	l.runWithTraffic(func() { f.writeCABundle(t, "ca.crt", first, second) })
+	require.Eventually(t, func() bool { return put(t, s.Endpoint(), as(&renewed)) == nil }, testTimeout, pollInterval)
+	l.runWithTraffic(func() { f.put(t, "server", issue(t, second, "two")) })
 	for _, e := range endpoints {
 		await(e, "two")
 	}
-	l.during(func() { mine.Store(&renewed) })
-	f.trust(t, "ca.crt", second)
+	l.runWithTraffic(func() { mine.Store(&renewed) })
+	f.writeCABundle(t, "ca.crt", second)
 	// The first CA is no longer trusted. Every listener refuses that CA's certificates, and tells the client why.
 	for _, e := range endpoints {
 		waitRefused(t, e, as(&old), "tls: unknown certificate authority")
 		waitRefused(t, e, &tls.Config{RootCAs: pool(second)}, "tls: certificate required")
 	}
-	l.during(nil)
+	l.runWithTraffic(nil)
 	l.stop()
 	t.Logf("%d requests", l.puts.Load())
 
@@ -257,7 +257,7 @@ func TestRotationUnderLoad(t *testing.T) {
 func TestRotationBetweenMembers(t *testing.T) {
 	f := folder(t.TempDir())
 	first, second := newAuthority(t, "first CA"), newAuthority(t, "second CA")
-	f.trust(t, "ca.crt", first)
+	f.writeCABundle(t, "ca.crt", first)
 	f.put(t, "member", issue(t, first, "one"))
 	members := startSecureCluster(t, f)
 	writes := func() {
@@ -267,7 +267,7 @@ func TestRotationBetweenMembers(t *testing.T) {
 		}
 	}
 	writes()
-	f.trust(t, "ca.crt", first, second)
+	f.writeCABundle(t, "ca.crt", first, second)
 	next := issue(t, second, "two")
 	trusted := &tls.Config{RootCAs: pool(first, second), Certificates: []tls.Certificate{next}}
 	reach := func(name string) {
@@ -276,13 +276,13 @@ func TestRotationBetweenMembers(t *testing.T) {
 			require.Eventually(t, func() bool {
 				got, err := presentedName(t, m.PeerURL(), trusted)
 				return err == nil && got == name
-			}, patience, pause)
+			}, testTimeout, pollInterval)
 		}
 	}
 	reach("one")
 	f.put(t, "member", next)
 	reach("two")
-	f.trust(t, "ca.crt", second)
+	f.writeCABundle(t, "ca.crt", second)
 	writes()
 	// Each member restarts, and connects to the others with the new certificates.
 	for _, m := range members {

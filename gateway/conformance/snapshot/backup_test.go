@@ -39,10 +39,10 @@ func backup(t *testing.T, binary, url, repository string, more ...string) (r rep
 	return r
 }
 
-// fails runs a command that must fail, and returns its error output.
-func fails(t *testing.T, binary string, args ...string) string {
+// runExpectingFailure runs a command that must fail, and returns its error output.
+func runExpectingFailure(t *testing.T, binary string, args ...string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, binary, args...)
 	out, err := cmd.CombinedOutput()
@@ -52,7 +52,7 @@ func fails(t *testing.T, binary string, args ...string) string {
 	return string(out)
 }
 
-func fromRepository(t *testing.T, binary, repository, id, dir string, ps []place, i int, more ...string) {
+func restoreBackup(t *testing.T, binary, repository, id, dir string, ps []memberURLs, i int, more ...string) {
 	t.Helper()
 	run(t, binary, append([]string{
 		"backup", "restore", id, "--repository=" + repository, "--data-dir=" + dir, "--name=" + fmt.Sprintf("m%d", i),
@@ -60,8 +60,8 @@ func fromRepository(t *testing.T, binary, repository, id, dir string, ps []place
 	}, more...)...)
 }
 
-// stored returns the content files of a backup repository, with their sizes.
-func stored(t *testing.T, repository string) map[string]int64 {
+// repositoryFiles returns the content files of a backup repository, with their sizes.
+func repositoryFiles(t *testing.T, repository string) map[string]int64 {
 	t.Helper()
 	files := map[string]int64{}
 	require.NoError(t, filepath.WalkDir(filepath.Join(repository, "files"), func(path string, d fs.DirEntry, err error) error {
@@ -84,16 +84,16 @@ func TestBackupRoundTrip(t *testing.T) {
 	folder := t.TempDir()
 	dir := func(name string) string { return filepath.Join(folder, name) }
 	repository := dir("repository")
-	one := places(t, 1)
+	one := newMemberURLs(t, 1)
 	source := start(t, binary, dir("source"), one, 0)
 	c := client(t, one[0].client, "")
 	fillKeys(t, c)
 	addUsers(t, c)
-	want := look(t, one[0].client)
+	want := readClientView(t, one[0].client)
 
-	require.Contains(t, fails(t, binary, "backup", "create", "--endpoints="+one[0].client, "--repository="+repository),
+	require.Contains(t, runExpectingFailure(t, binary, "backup", "create", "--endpoints="+one[0].client, "--repository="+repository),
 		"etcdserver: user name is empty")
-	require.Contains(t, fails(t, binary, "backup", "create", "--endpoints="+one[0].client, "--repository="+repository, "--user=reader:"+password),
+	require.Contains(t, runExpectingFailure(t, binary, "backup", "create", "--endpoints="+one[0].client, "--repository="+repository, "--user=reader:"+password),
 		"permission denied")
 	root := "--user=root:" + password
 	made := backup(t, binary, one[0].client, repository, root)
@@ -102,21 +102,21 @@ func TestBackupRoundTrip(t *testing.T) {
 	stop(t, source)
 	run(t, binary, "backup", "verify", "--repository="+repository)
 
-	fromRepository(t, binary, repository, "latest", dir("one"), one, 0)
+	restoreBackup(t, binary, repository, "latest", dir("one"), one, 0)
 	again := start(t, binary, dir("one"), one, 0)
-	same(t, want, look(t, one[0].client), "restored")
+	requireSameView(t, want, readClientView(t, one[0].client), "restored")
 	stop(t, again)
 	again = start(t, binary, dir("one"), one, 0)
-	same(t, want, look(t, one[0].client), "after a restart")
+	requireSameView(t, want, readClientView(t, one[0].client), "after a restart")
 	second := backup(t, binary, one[0].client, repository, root)
 	stop(t, again)
 
-	three := places(t, 3)
+	three := newMemberURLs(t, 3)
 	members := make([]*server.Server, 3)
 	errs := make([]error, 3)
 	var all sync.WaitGroup
 	for i := range three {
-		fromRepository(t, binary, repository, second.ID, dir(fmt.Sprint("three-", i)), three, i)
+		restoreBackup(t, binary, repository, second.ID, dir(fmt.Sprint("three-", i)), three, i)
 	}
 	for i := range three {
 		all.Go(func() { members[i], errs[i] = launch(t.Context(), binary, dir(fmt.Sprint("three-", i)), three, i) })
@@ -124,7 +124,7 @@ func TestBackupRoundTrip(t *testing.T) {
 	all.Wait()
 	require.NoError(t, errors.Join(errs...))
 	for _, p := range three {
-		same(t, want, look(t, p.client), "of three members")
+		requireSameView(t, want, readClientView(t, p.client), "of three members")
 	}
 	r, err := client(t, three[1].client, "root").Put(t.Context(), "new", "1")
 	require.NoError(t, err)
@@ -135,7 +135,7 @@ func TestBackupRoundTrip(t *testing.T) {
 
 	// After a restore with --bump-revision and --mark-compacted, a read at the original revision must fail as
 	// compacted.
-	fromRepository(t, binary, repository, made.ID, dir("bumped"), one, 0, "--bump-revision=1000", "--mark-compacted")
+	restoreBackup(t, binary, repository, made.ID, dir("bumped"), one, 0, "--bump-revision=1000", "--mark-compacted")
 	bumped := start(t, binary, dir("bumped"), one, 0)
 	c = client(t, one[0].client, "root")
 	_, err = c.Get(t.Context(), "plain", clientv3.WithRev(want.Revision))
@@ -153,8 +153,8 @@ func value(n int) string {
 	return string(b)
 }
 
-// families lists key prefixes that belong to different raft groups.
-var families = []string{"/registry/pods/default/", "/registry/events/default/", "/registry/leases/kube-node-lease/", "/registry/configmaps/"}
+// groupPrefixes lists key prefixes that belong to different raft groups.
+var groupPrefixes = []string{"/registry/pods/default/", "/registry/events/default/", "/registry/leases/kube-node-lease/", "/registry/configmaps/"}
 
 // write keeps putting keys into all groups until ctx is done. It attaches some keys to leases, and revokes some leases.
 func write(ctx context.Context, c *clientv3.Client) error {
@@ -163,7 +163,7 @@ func write(ctx context.Context, c *clientv3.Client) error {
 		if err != nil {
 			return err
 		}
-		for j, f := range families {
+		for j, f := range groupPrefixes {
 			var opts []clientv3.OpOption
 			if (i+j)%2 == 0 {
 				opts = append(opts, clientv3.WithLease(lease.ID))
@@ -181,10 +181,10 @@ func write(ctx context.Context, c *clientv3.Client) error {
 	return nil
 }
 
-// answers returns a member's keys at about 20 revisions in [from, to], followed by the events in (from, to].
-func answers(t *testing.T, url string, from, to int64) (out []string) {
+// dumpRevisions returns a member's keys at about 20 revisions in [from, to], followed by the events in (from, to].
+func dumpRevisions(t *testing.T, url string, from, to int64) (out []string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	c := client(t, url, "")
 	for rev := from; rev <= to; rev += max(1, (to-from)/20) {
@@ -212,9 +212,9 @@ func answers(t *testing.T, url string, from, to int64) (out []string) {
 	return out
 }
 
-// TestBackupBesideWrites takes backups while clients write, and compares each backup with the source at the backup's
+// TestBackupDuringWrites takes backups while clients write, and compares each backup with the source at the backup's
 // revision.
-func TestBackupBesideWrites(t *testing.T) {
+func TestBackupDuringWrites(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")
 	}
@@ -222,11 +222,11 @@ func TestBackupBesideWrites(t *testing.T) {
 	folder := t.TempDir()
 	dir := func(name string) string { return filepath.Join(folder, name) }
 	repository := dir("repository")
-	ps := places(t, 2)
+	ps := newMemberURLs(t, 2)
 	source := start(t, binary, dir("source"), ps[:1], 0)
 	c := client(t, ps[0].client, "")
 	for i := range 100 {
-		_, err := c.Put(t.Context(), fmt.Sprint(families[i%4], i%30), value(100))
+		_, err := c.Put(t.Context(), fmt.Sprint(groupPrefixes[i%4], i%30), value(100))
 		require.NoError(t, err)
 	}
 	_, err := c.Compact(t.Context(), 60)
@@ -242,9 +242,9 @@ func TestBackupBesideWrites(t *testing.T) {
 	require.NoError(t, <-written)
 	for i, b := range made {
 		require.EqualValues(t, 60, b.Compacted)
-		fromRepository(t, binary, repository, b.ID, dir(fmt.Sprint(i)), ps[1:], 0)
+		restoreBackup(t, binary, repository, b.ID, dir(fmt.Sprint(i)), ps[1:], 0)
 		restored := start(t, binary, dir(fmt.Sprint(i)), ps[1:], 0)
-		require.Equal(t, answers(t, ps[0].client, b.Compacted, b.Revision), answers(t, ps[1].client, b.Compacted, b.Revision))
+		require.Equal(t, dumpRevisions(t, ps[0].client, b.Compacted, b.Revision), dumpRevisions(t, ps[1].client, b.Compacted, b.Revision))
 		of := client(t, ps[1].client, "")
 		want, err := c.HashKV(t.Context(), ps[0].client, b.Revision)
 		require.NoError(t, err)
@@ -271,7 +271,7 @@ func fillLarge(t *testing.T, c *clientv3.Client, mib int) {
 	for w := range clients {
 		all.Go(func() {
 			for i := w; i < mib*4 && errs[w] == nil; i += clients {
-				_, errs[w] = c.Put(t.Context(), fmt.Sprintf("%s%06d", families[i%4], i), value(size))
+				_, errs[w] = c.Put(t.Context(), fmt.Sprintf("%s%06d", groupPrefixes[i%4], i), value(size))
 			}
 		})
 	}
@@ -288,17 +288,17 @@ func TestBackupIsIncremental(t *testing.T) {
 	binary := server.PebbledashOnly(t).Path
 	folder := t.TempDir()
 	repository := filepath.Join(folder, "repository")
-	ps := places(t, 1)
+	ps := newMemberURLs(t, 1)
 	source := start(t, binary, filepath.Join(folder, "source"), ps, 0)
 	c := client(t, ps[0].client, "")
 	fillLarge(t, c, compactionMiB)
 	first := backup(t, binary, ps[0].client, repository)
-	before := stored(t, repository)
+	before := repositoryFiles(t, repository)
 	_, err := c.Put(t.Context(), "one", "more")
 	require.NoError(t, err)
 	last := backup(t, binary, ps[0].client, repository)
 	added := int64(0)
-	for path, size := range stored(t, repository) {
+	for path, size := range repositoryFiles(t, repository) {
 		if _, ok := before[path]; !ok {
 			added += size
 		}
@@ -311,11 +311,11 @@ func TestBackupIsIncremental(t *testing.T) {
 	require.Contains(t, run(t, binary, "backup", "verify", "--repository="+repository), last.ID)
 	require.NotContains(t, run(t, binary, "backup", "list", "--repository="+repository), first.ID)
 	total := int64(0)
-	for _, size := range stored(t, repository) {
+	for _, size := range repositoryFiles(t, repository) {
 		total += size
 	}
 	require.LessOrEqual(t, total, last.TotalBytes, "prune left files that no backup needs")
-	fromRepository(t, binary, repository, "latest", filepath.Join(folder, "restored"), ps, 0)
+	restoreBackup(t, binary, repository, "latest", filepath.Join(folder, "restored"), ps, 0)
 	restored := start(t, binary, filepath.Join(folder, "restored"), ps, 0)
 	r, err := client(t, ps[0].client, "").Get(t.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
 	require.NoError(t, err)
@@ -323,18 +323,18 @@ func TestBackupIsIncremental(t *testing.T) {
 	stop(t, restored)
 }
 
-// valve is a proxy that stops forwarding after a given number of bytes from the server.
-type valve struct {
+// stallingProxy is a proxy that stops forwarding after a given number of bytes from the server.
+type stallingProxy struct {
 	net.Listener
-	// shut is closed when forwarding has stopped.
-	shut chan struct{}
+	// stalled is closed when forwarding has stopped.
+	stalled chan struct{}
 }
 
-func newValve(t *testing.T, to string, most int64) *valve {
+func newStallingProxy(t *testing.T, to string, most int64) *stallingProxy {
 	t.Helper()
 	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	v := &valve{l, make(chan struct{})}
+	v := &stallingProxy{l, make(chan struct{})}
 	t.Cleanup(func() { _ = l.Close() })
 	go func() {
 		in, err := l.Accept()
@@ -351,7 +351,7 @@ func newValve(t *testing.T, to string, most int64) *valve {
 			_ = out.Close()
 		}()
 		_, _ = io.CopyN(in, out, most)
-		close(v.shut)
+		close(v.stalled)
 		// Keep the connections open until the test ends, without reading from the server.
 		<-t.Context().Done()
 		_ = in.Close()
@@ -368,7 +368,7 @@ func TestBackupKilled(t *testing.T) {
 	binary := server.PebbledashOnly(t).Path
 	folder := t.TempDir()
 	repository, data := filepath.Join(folder, "repository"), filepath.Join(folder, "source")
-	ps := places(t, 1)
+	ps := newMemberURLs(t, 1)
 	source := start(t, binary, data, ps, 0)
 	c := client(t, ps[0].client, "")
 	fillLarge(t, c, 20)
@@ -376,13 +376,13 @@ func TestBackupKilled(t *testing.T) {
 	fillLarge(t, c, 20)
 
 	create := func() (*exec.Cmd, *bytes.Buffer) {
-		v := newValve(t, ps[0].client, 5<<20)
+		v := newStallingProxy(t, ps[0].client, 5<<20)
 		cmd := exec.CommandContext(t.Context(), binary, "backup", "create",
 			"--endpoints=http://"+v.Addr().String(), "--repository="+repository, "--full")
 		var out bytes.Buffer
 		cmd.Stdout, cmd.Stderr = &out, &out
 		require.NoError(t, cmd.Start())
-		<-v.shut
+		<-v.stalled
 		return cmd, &out
 	}
 	names := func(dir string) []string {
@@ -405,8 +405,8 @@ func TestBackupKilled(t *testing.T) {
 	tool, _ := create()
 	require.NotEmpty(t, names(filepath.Join(data, "checkpoints")))
 	// A concurrent command gets an error that explains the conflict.
-	require.Contains(t, fails(t, binary, "backup", "create", "--endpoints="+ps[0].client, "--repository="+repository), "is in use")
-	require.Contains(t, fails(t, binary, "backup", "prune", "--keep=1", "--repository="+repository), "is in use")
+	require.Contains(t, runExpectingFailure(t, binary, "backup", "create", "--endpoints="+ps[0].client, "--repository="+repository), "is in use")
+	require.Contains(t, runExpectingFailure(t, binary, "backup", "prune", "--keep=1", "--repository="+repository), "is in use")
 	require.NoError(t, tool.Process.Kill())
 	require.Error(t, tool.Wait())
 	sound()
@@ -439,14 +439,14 @@ func TestBackupDamage(t *testing.T) {
 	binary := server.PebbledashOnly(t).Path
 	folder := t.TempDir()
 	repository := filepath.Join(folder, "repository")
-	ps := places(t, 1)
+	ps := newMemberURLs(t, 1)
 	source := start(t, binary, filepath.Join(folder, "source"), ps, 0)
 	_, err := client(t, ps[0].client, "").Put(t.Context(), "/registry/pods/a", value(1000))
 	require.NoError(t, err)
 	made := backup(t, binary, ps[0].client, repository)
 	stop(t, source)
 	largest, size := "", int64(0)
-	for path, n := range stored(t, repository) {
+	for path, n := range repositoryFiles(t, repository) {
 		if n > size {
 			largest, size = path, n
 		}
@@ -463,7 +463,7 @@ func TestBackupDamage(t *testing.T) {
 			require.NoError(t, os.WriteFile(path, changed, 0o600))
 		}
 		for _, args := range [][]string{{"backup", "verify", "--repository=" + repository}, restore} {
-			said := fails(t, binary, args...)
+			said := runExpectingFailure(t, binary, args...)
 			for _, c := range complaints {
 				require.Contains(t, said, c, args)
 			}
@@ -486,6 +486,6 @@ func TestBackupDamage(t *testing.T) {
 	source = start(t, binary, filepath.Join(folder, "source"), ps, 0)
 	backup(t, binary, ps[0].client, repository)
 	stop(t, source)
-	require.Contains(t, fails(t, binary, "backup", "restore", "x", "--repository="+repository), "has no backup \"x\"")
-	require.Contains(t, fails(t, binary, "backup", "list", "--repository="+folder), "is not a backup repository")
+	require.Contains(t, runExpectingFailure(t, binary, "backup", "restore", "x", "--repository="+repository), "has no backup \"x\"")
+	require.Contains(t, runExpectingFailure(t, binary, "backup", "list", "--repository="+folder), "is not a backup repository")
 }

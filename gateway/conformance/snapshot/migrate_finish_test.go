@@ -13,14 +13,14 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// TestFinishWhileLeasesEnd checks that "migrate finish" does not mistake an expiring lease for a write to the source. A
+// TestFinishWhileLeasesExpire checks that "migrate finish" does not mistake an expiring lease for a write to the source. A
 // client's deletion of a leased key must still count as a write.
-func TestFinishWhileLeasesEnd(t *testing.T) {
+func TestFinishWhileLeasesExpire(t *testing.T) {
 	t.Parallel()
-	eachSource(t, testLeasesEnd)
+	eachSource(t, testLeasesExpire)
 }
 
-func testLeasesEnd(t *testing.T, b binaries, from, to string) {
+func testLeasesExpire(t *testing.T, b binaries, from, to string) {
 	t.Helper()
 	source := client(t, from, "")
 	var leases []clientv3.LeaseID
@@ -112,7 +112,7 @@ func TestFinishReportsLosses(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b, from, to := resolve(t), places(t, 1), places(t, 1)
+			b, from, to := findBinaries(t), newMemberURLs(t, 1), newMemberURLs(t, 1)
 			old, err := launch(t.Context(), b.etcd, t.TempDir(), from, 0)
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = old.Kill() })
@@ -147,12 +147,12 @@ func TestFinishReportsLosses(t *testing.T) {
 	}
 }
 
-// TestFinishNeedsRoom migrates to a member whose quotas are too small. The running migration must warn, and "migrate
+// TestFinishFailsOverQuota migrates to a member whose quotas are too small. The running migration must warn, and "migrate
 // finish" must fail. After a restart with larger quotas, "migrate finish" must succeed.
-func TestFinishNeedsRoom(t *testing.T) {
+func TestFinishFailsOverQuota(t *testing.T) {
 	t.Parallel()
-	b := resolve(t)
-	from, to := places(t, 1), places(t, 1)
+	b := findBinaries(t)
+	from, to := newMemberURLs(t, 1), newMemberURLs(t, 1)
 	startNew(t, b.etcd, from)
 	do(t, client(t, from[0].client, ""), clientv3.OpPut("/registry/pods/p", strings.Repeat("v", 950_000)))
 	dir := filepath.Join(t.TempDir(), "m")

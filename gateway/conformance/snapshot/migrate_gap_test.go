@@ -38,8 +38,8 @@ func finish(t *testing.T, b binaries, from, to string) {
 // TestMigrationRefusesRestoredSource checks that a migration stops if the source is restored from an old snapshot.
 func TestMigrationRefusesRestoredSource(t *testing.T) {
 	t.Parallel()
-	b := resolve(t)
-	from, to := places(t, 1), places(t, 1)
+	b := findBinaries(t)
+	from, to := newMemberURLs(t, 1), newMemberURLs(t, 1)
 	old := start(t, b.etcd, filepath.Join(t.TempDir(), "old"), from, 0)
 	t.Cleanup(func() { _ = old.Kill() })
 	startNew(t, b.pebbledash, to)
@@ -52,7 +52,7 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 
 	// The restore rolls back key "a". It also raises the revision and marks the new revision as compacted, so to
 	// clients the restore looks like a compaction.
-	dir := restoreEach(t, from, bumped([]string{b.etcdutl, "snapshot", "restore", file}, 1000))
+	dir := restoreEach(t, from, withBumpRevision([]string{b.etcdutl, "snapshot", "restore", file}, 1000))
 	defer server.End(t, startAll(t, b.etcd, dir, from)[0])
 	m := newMigration(t, b, from[0].client, to[0].client)
 	_, done := m.start()
@@ -63,15 +63,15 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 // TestMigrationFromBumpedSource finishes migrations from an etcd that was restored with --bump-revision.
 func TestMigrationFromBumpedSource(t *testing.T) {
 	t.Parallel()
-	b := resolve(t)
-	from := places(t, 1)
+	b := findBinaries(t)
+	from := newMemberURLs(t, 1)
 	old := start(t, b.etcd, filepath.Join(t.TempDir(), "old"), from, 0)
 	t.Cleanup(func() { _ = old.Kill() })
 	source, file := client(t, from[0].client, ""), filepath.Join(t.TempDir(), "snapshot.db")
 	do(t, source, clientv3.OpPut("a", "1"), clientv3.OpPut("b", "1"), clientv3.OpPut("c", "1"), clientv3.OpPut("c", "2"))
 	run(t, b.etcdctl, "--endpoints="+from[0].client, "snapshot", "save", file)
 	require.NoError(t, old.Kill())
-	dir := restoreEach(t, from, bumped([]string{b.etcdutl, "snapshot", "restore", file}, 1000))
+	dir := restoreEach(t, from, withBumpRevision([]string{b.etcdutl, "snapshot", "restore", file}, 1000))
 	defer server.End(t, startAll(t, b.etcd, dir, from)[0])
 
 	for _, changes := range [][]clientv3.Op{
@@ -80,7 +80,7 @@ func TestMigrationFromBumpedSource(t *testing.T) {
 		{clientv3.OpDelete("", clientv3.WithPrefix())},
 	} {
 		do(t, source, changes...)
-		to := places(t, 1)
+		to := newMemberURLs(t, 1)
 		startNew(t, b.pebbledash, to)
 		mirrorOnce(t, b, from[0].client, to[0].client)
 		finish(t, b, from[0].client, to[0].client)
@@ -92,7 +92,7 @@ func TestMigrationFromBumpedSource(t *testing.T) {
 // start of its history.
 func TestMigratedHistoryBeginsAtTheCompaction(t *testing.T) {
 	t.Parallel()
-	b := resolve(t)
+	b := findBinaries(t)
 	from, to := startPair(t, b)
 	source := client(t, from[0].client, "")
 	do(t, source, clientv3.OpPut("a", "1"), clientv3.OpPut("b", "1"), clientv3.OpPut("a", "2"), clientv3.OpPut("b", "2"))
@@ -126,9 +126,9 @@ func TestMigratedHistoryBeginsAtTheCompaction(t *testing.T) {
 // TestMigrationThroughProxy migrates through etcd's grpc-proxy, which changes the codes of errors.
 func TestMigrationThroughProxy(t *testing.T) {
 	t.Parallel()
-	b := resolve(t)
+	b := findBinaries(t)
 	from, to := startPair(t, b)
-	proxy := places(t, 1)[0].client
+	proxy := newMemberURLs(t, 1)[0].client
 	server.RunProgram(t, exec.CommandContext(t.Context(), b.etcd, "grpc-proxy", "start", "--data-dir="+t.TempDir(),
 		"--endpoints="+from[0].client, "--listen-addr="+strings.TrimPrefix(proxy, "http://")), filepath.Join(t.TempDir(), "proxy.log"))
 	source := client(t, from[0].client, "")
@@ -144,7 +144,7 @@ func TestMigrationThroughProxy(t *testing.T) {
 // TestMigrationNoticesSkippedRevision drops a response of the source's watch, as an old etcd may do.
 func TestMigrationNoticesSkippedRevision(t *testing.T) {
 	t.Parallel()
-	b := resolve(t)
+	b := findBinaries(t)
 	from, to := startPair(t, b)
 	source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
 	do(t, source, clientv3.OpPut("a", "1"))
@@ -162,7 +162,7 @@ func TestMigrationNoticesSkippedRevision(t *testing.T) {
 	do(t, source, clientv3.OpPut("skipped", "1"))
 	<-dropped
 	do(t, source, clientv3.OpPut("b", "1"))
-	reached(t, dst, revisionOf(t, source))
+	waitForRevision(t, dst, revisionOf(t, source))
 	kill()
 	finish(t, b, from[0].client, to[0].client)
 }
@@ -171,7 +171,7 @@ func TestMigrationNoticesSkippedRevision(t *testing.T) {
 // late batch from an earlier, killed migrate process must not disturb the run.
 func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	t.Parallel()
-	b := resolve(t)
+	b := findBinaries(t)
 	from, to := startPair(t, b)
 	source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
 	do(t, source, clientv3.OpPut("gone/early", "1"), clientv3.OpPut("a", "1"))
@@ -193,7 +193,7 @@ func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 		return true
 	}))
 	m.start()
-	require.Eventually(t, func() bool { return batches.Load() > 0 }, patience, 20*time.Millisecond)
+	require.Eventually(t, func() bool { return batches.Load() > 0 }, testTimeout, 20*time.Millisecond)
 	// Simulate a delayed batch from an earlier "migrate" process. The batch takes revision 4, which the running process
 	// is about to use for different changes.
 	late, err := migrationpb.NewMigrationClient(dst.ActiveConnection()).Mirror(t.Context())
@@ -209,7 +209,7 @@ func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 
 	// Let one batch through, so that the destination is only partly caught up. A backup taken now must be valid.
 	gate <- struct{}{}
-	require.Eventually(t, func() bool { return revisionOf(t, dst) > 4 }, patience, 20*time.Millisecond)
+	require.Eventually(t, func() bool { return revisionOf(t, dst) > 4 }, testTimeout, 20*time.Millisecond)
 	middle, repository := revisionOf(t, dst), filepath.Join(t.TempDir(), "repository")
 	backup(t, b.pebbledash, to[0].client, repository)
 	run(t, b.pebbledash, "backup", "verify", "--repository="+repository)

@@ -31,7 +31,7 @@ func waitForText(t *testing.T, path string, texts ...string) (content string) {
 		all, _ := os.ReadFile(path)
 		content = string(all)
 		return slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(content, text) })
-	}, patience, 20*time.Millisecond, "%q in %s", texts, path)
+	}, testTimeout, 20*time.Millisecond, "%q in %s", texts, path)
 	return content
 }
 
@@ -42,11 +42,11 @@ func (m *migration) finish() (string, error) {
 // eachSource runs a migration test twice: with etcd as the source, and with Pebbledash as the source.
 func eachSource(t *testing.T, test func(t *testing.T, b binaries, from, to string)) {
 	t.Helper()
-	b := resolve(t)
+	b := findBinaries(t)
 	for name, binary := range map[string]string{"etcd": b.etcd, "pebbledash": b.pebbledash} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			from, to := places(t, 1), places(t, 1)
+			from, to := newMemberURLs(t, 1), newMemberURLs(t, 1)
 			startNew(t, binary, from)
 			startNew(t, b.pebbledash, to)
 			test(t, b, from[0].client, to[0].client)
@@ -65,7 +65,7 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 	t.Helper()
 	const large, values, rounds = 256 << 10, 56, 3
 	source, dst := client(t, from, ""), client(t, to, "")
-	key := func(round int, name string) string { return fmt.Sprint(families[round], "/", name) }
+	key := func(round int, name string) string { return fmt.Sprint(groupPrefixes[round], "/", name) }
 	var leases []clientv3.LeaseID
 	for round := range rounds {
 		lease, err := source.Grant(t.Context(), 3600)
@@ -100,7 +100,7 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 		kill, _ := m.start()
 		// Kill migrate during its initial copy. In the last round, kill it after it has caught up instead.
 		if round < rounds-1 {
-			require.Eventually(t, func() bool { return revisionOf(t, dst) > before }, patience, 20*time.Millisecond)
+			require.Eventually(t, func() bool { return revisionOf(t, dst) > before }, testTimeout, 20*time.Millisecond)
 			require.Less(t, revisionOf(t, dst), filled)
 		} else {
 			waitForText(t, m.output, "in step")
@@ -142,7 +142,7 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 // copy. The second process must wait.
 func TestSecondMigrationWaitsForTheCopy(t *testing.T) {
 	t.Parallel()
-	b := resolve(t)
+	b := findBinaries(t)
 	from, to := startPair(t, b)
 	source := client(t, from[0].client, "")
 	do(t, source, clientv3.OpPut("a", "1"))

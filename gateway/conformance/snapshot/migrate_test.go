@@ -67,23 +67,23 @@ func (m *migration) start() (kill func(), done <-chan error) {
 // try runs "pebbledash migrate" with args to completion, and returns its output.
 func (m *migration) try(args ...string) (string, error) {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(m.t.Context(), testTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, m.binary, append([]string{"migrate"}, args...)...).CombinedOutput()
 	return string(out), err
 }
 
 // startPair starts a new etcd as the source of a migration, and a new Pebbledash as its destination.
-func startPair(t *testing.T, b binaries) (from, to []place) {
+func startPair(t *testing.T, b binaries) (from, to []memberURLs) {
 	t.Helper()
-	from, to = places(t, 1), places(t, 1)
+	from, to = newMemberURLs(t, 1), newMemberURLs(t, 1)
 	startNew(t, b.etcd, from)
 	startNew(t, b.pebbledash, to)
 	return from, to
 }
 
 // startNew starts the members of a new cluster.
-func startNew(t *testing.T, binary string, ps []place) []*server.Server {
+func startNew(t *testing.T, binary string, ps []memberURLs) []*server.Server {
 	t.Helper()
 	members, errs := make([]*server.Server, len(ps)), make([]error, len(ps))
 	folder := t.TempDir()
@@ -101,10 +101,10 @@ func startNew(t *testing.T, binary string, ps []place) []*server.Server {
 	return members
 }
 
-// reached waits until a cluster has reached a revision.
-func reached(t *testing.T, c *clientv3.Client, revision int64) {
+// waitForRevision waits until a cluster has reached a revision.
+func waitForRevision(t *testing.T, c *clientv3.Client, revision int64) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	now, err := c.Get(ctx, "\x00")
 	require.NoError(t, err)
@@ -124,13 +124,13 @@ type writers struct {
 	t    *testing.T
 	c    *clientv3.Client
 	stop atomic.Bool
-	all  sync.WaitGroup
+	wg   sync.WaitGroup
 }
 
 func startWriters(t *testing.T, c *clientv3.Client, n int) *writers {
 	t.Helper()
 	w := &writers{t: t, c: c}
-	w.all.Go(func() { // Unlike the other writers, this one never waits for a lease to expire.
+	w.wg.Go(func() { // Unlike the other writers, this one never waits for a lease to expire.
 		for n := 0; !w.stop.Load(); n++ {
 			if _, err := c.Put(t.Context(), "steady", fmt.Sprint(n)); err != nil {
 				t.Errorf("writing to the source: %v", err)
@@ -139,7 +139,7 @@ func startWriters(t *testing.T, c *clientv3.Client, n int) *writers {
 		}
 	})
 	for i := range n {
-		w.all.Go(func() { w.write(rand.New(rand.NewPCG(uint64(i), 7))) })
+		w.wg.Go(func() { w.write(rand.New(rand.NewPCG(uint64(i), 7))) })
 	}
 	return w
 }
@@ -148,7 +148,7 @@ func startWriters(t *testing.T, c *clientv3.Client, n int) *writers {
 // data does not change after write returns.
 func (w *writers) write(rng *rand.Rand) {
 	ctx := w.t.Context()
-	key := func() string { return fmt.Sprint(families[rng.IntN(len(families))], rng.IntN(40)) }
+	key := func() string { return fmt.Sprint(groupPrefixes[rng.IntN(len(groupPrefixes))], rng.IntN(40)) }
 	var leases []clientv3.LeaseID
 	for n := 0; !w.stop.Load(); n++ {
 		var err error
@@ -159,12 +159,12 @@ func (w *writers) write(rng *rand.Rand) {
 			_, err = w.c.Delete(ctx, key())
 		case k < 32:
 			// The four keys must differ, because etcd refuses a transaction that writes a key twice.
-			f := families[rng.IntN(len(families))]
+			f := groupPrefixes[rng.IntN(len(groupPrefixes))]
 			_, err = w.c.Txn(ctx).Then(
 				clientv3.OpPut("txn/a", "1"), clientv3.OpPut(f+"b", "2"), clientv3.OpDelete("plain/c"), clientv3.OpPut("txn/d", "3"),
 			).Commit()
 		case k == 32:
-			f := families[rng.IntN(len(families))]
+			f := groupPrefixes[rng.IntN(len(groupPrefixes))]
 			for i := 0; i < 150 && err == nil; i++ {
 				_, err = w.c.Put(ctx, fmt.Sprintf("%smany/%d", f, i), "x")
 			}
@@ -182,7 +182,7 @@ func (w *writers) write(rng *rand.Rand) {
 			_, err = w.c.Revoke(ctx, leases[0])
 			leases = leases[1:]
 		case k == 39 && n%10 == 0:
-			err = w.runOut(fmt.Sprint("short/", n))
+			err = w.expireLease(fmt.Sprint("short/", n))
 		}
 		if err != nil {
 			w.t.Errorf("writing to the source: %v", err)
@@ -191,8 +191,8 @@ func (w *writers) write(rng *rand.Rand) {
 	}
 }
 
-// runOut grants a lease of one second, and waits until it expires.
-func (w *writers) runOut(key string) error {
+// expireLease grants a lease of one second, and waits until it expires.
+func (w *writers) expireLease(key string) error {
 	ctx := w.t.Context()
 	l, err := w.c.Grant(ctx, 1)
 	if err != nil {
@@ -219,7 +219,7 @@ func (w *writers) runOut(key string) error {
 
 func (w *writers) finish() {
 	w.stop.Store(true)
-	w.all.Wait()
+	w.wg.Wait()
 }
 
 func revisionOf(t *testing.T, c *clientv3.Client) int64 {
@@ -242,8 +242,8 @@ func TestMigration(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")
 	}
-	b := resolve(t)
-	from, to := places(t, 1), places(t, 3)
+	b := findBinaries(t)
+	from, to := newMemberURLs(t, 1), newMemberURLs(t, 3)
 	startNew(t, b.etcd, from)
 	old := client(t, from[0].client, "")
 	fillKeys(t, old)
@@ -258,10 +258,10 @@ func TestMigration(t *testing.T) {
 	w := startWriters(t, old, 4)
 	m := newMigration(t, b, from[0].client, to[0].client, to[1].client, to[2].client)
 	kill, _ := m.start()
-	reached(t, clients[1], 3)
+	waitForRevision(t, clients[1], 3)
 	kill() // possibly while it replays the snapshot
 	kill, _ = m.start()
-	reached(t, clients[1], revisionOf(t, old))
+	waitForRevision(t, clients[1], revisionOf(t, old))
 
 	_, err := clients[1].Put(t.Context(), "foreign", "1")
 	require.Equal(t, codes.FailedPrecondition, status.Code(err), "%v", err)
@@ -274,7 +274,7 @@ func TestMigration(t *testing.T) {
 	require.ErrorContains(t, err, "a migration from")
 
 	compact(t, old, 100)
-	reached(t, clients[1], revisionOf(t, old)+300)
+	waitForRevision(t, clients[1], revisionOf(t, old)+300)
 	kill()
 	// Pretend that migrate was killed after replaying the snapshot and before removing the snapshot's file.
 	now, err := old.Get(t.Context(), "\x00")
@@ -283,10 +283,10 @@ func TestMigration(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(filepath.Dir(m.output), left), nil, 0o600))
 	require.NoError(t, members[0].Kill())
 	_, done := m.start()
-	reached(t, clients[1], revisionOf(t, old)+300)
+	waitForRevision(t, clients[1], revisionOf(t, old)+300)
 	require.NoError(t, members[0].Restart(t.Context()))
 	require.NoError(t, members[1].Kill())
-	reached(t, clients[2], revisionOf(t, old)+300)
+	waitForRevision(t, clients[2], revisionOf(t, old)+300)
 	require.NoError(t, members[1].Restart(t.Context()))
 
 	out, err := m.try(append([]string{"finish"}, m.flags...)...)
@@ -298,10 +298,10 @@ func TestMigration(t *testing.T) {
 	require.NoError(t, err, out)
 	require.Contains(t, out, "finished: both clusters are at revision")
 	require.NoError(t, <-done, "the mirror must exit cleanly after finish")
-	want := look(t, from[0].client)
+	want := readClientView(t, from[0].client)
 	require.NotEmpty(t, want.Leases)
 	for _, p := range to {
-		same(t, want, look(t, p.client), "after the migration")
+		requireSameView(t, want, readClientView(t, p.client), "after the migration")
 	}
 	r, err := client(t, to[2].client, "root").Put(t.Context(), "new", "1")
 	require.NoError(t, err)
@@ -322,8 +322,8 @@ func TestMigrationIsRefused(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts three members")
 	}
-	b := resolve(t)
-	one, other, to := places(t, 1), places(t, 1), places(t, 1)
+	b := findBinaries(t)
+	one, other, to := newMemberURLs(t, 1), newMemberURLs(t, 1), newMemberURLs(t, 1)
 	startNew(t, b.etcd, one)
 	startNew(t, b.etcd, other)
 	startNew(t, b.pebbledash, to)
@@ -349,7 +349,7 @@ func TestMigrationIsRefused(t *testing.T) {
 	refused("the same cluster ID", "--from="+to[0].client, "--to="+to[0].client, "--work-dir="+t.TempDir())
 
 	_, ended := m.start()
-	reached(t, dst, 2)
+	waitForRevision(t, dst, 2)
 	refused("a migration from "+one[0].client, "--from="+other[0].client, "--to="+to[0].client, "--work-dir="+t.TempDir())
 
 	out, err := m.try("abort", "--to="+to[0].client)
@@ -357,7 +357,7 @@ func TestMigrationIsRefused(t *testing.T) {
 	select {
 	case err := <-ended:
 		require.Error(t, err)
-	case <-clock.Real{}.After(patience):
+	case <-clock.Real{}.After(testTimeout):
 		t.Fatal("the migration of an idle source has not noticed the abort")
 	}
 	_, err = dst.Put(t.Context(), "b", "1")
@@ -371,7 +371,7 @@ func TestMigrationKeepsLeases(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts two members")
 	}
-	b := resolve(t)
+	b := findBinaries(t)
 	from, to := startPair(t, b)
 	source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
 	const ttl = 5
@@ -385,7 +385,7 @@ func TestMigrationKeepsLeases(t *testing.T) {
 	require.NoError(t, err)
 	m := newMigration(t, b, from[0].client, to[0].client)
 	kill, _ := m.start()
-	reached(t, dst, 2)
+	waitForRevision(t, dst, 2)
 	clk := clock.Real{}
 	began := clk.Now()
 	for range alive {
@@ -414,10 +414,10 @@ func TestMigrationOfLargeRevisions(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")
 	}
-	b := resolve(t)
+	b := findBinaries(t)
 	for name, binary := range map[string]string{"etcd": b.etcd, "pebbledash": b.pebbledash} {
 		t.Run(name, func(t *testing.T) {
-			from, to := places(t, 1), places(t, 1)
+			from, to := newMemberURLs(t, 1), newMemberURLs(t, 1)
 			startNew(t, binary, from)
 			startNew(t, b.pebbledash, to)
 			source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
@@ -434,11 +434,11 @@ func TestMigrationOfLargeRevisions(t *testing.T) {
 			}
 			m := newMigration(t, b, from[0].client, to[0].client)
 			_, done := m.start()
-			reached(t, dst, revisionOf(t, source))
+			waitForRevision(t, dst, revisionOf(t, source))
 			deleted, err := source.Delete(t.Context(), "many/", clientv3.WithPrefix())
 			require.NoError(t, err)
 			require.EqualValues(t, keys, deleted.Deleted)
-			reached(t, dst, deleted.Header.Revision)
+			waitForRevision(t, dst, deleted.Header.Revision)
 			out, err := m.try(append([]string{"finish"}, m.flags...)...)
 			require.NoError(t, err, out)
 			require.NoError(t, <-done)
@@ -452,25 +452,25 @@ func TestMigrationOfLargeRevisions(t *testing.T) {
 // TestMigrationOverTLS migrates between two clusters that require client certificates. Each cluster has its own
 // certificate authority. If the command is run without a certificate, it must explain why it gets no answer.
 func TestMigrationOverTLS(t *testing.T) {
-	b := resolve(t)
-	secured := func(binary string) (place, *certs.Authority) {
-		p := places(t, 1)[0]
+	b := findBinaries(t)
+	secured := func(binary string) (memberURLs, *certs.Authority) {
+		p := newMemberURLs(t, 1)[0]
 		p.client = strings.Replace(p.client, "http:", "https:", 1)
 		ca, err := certs.New(t.TempDir(), "clients of "+p.client)
 		require.NoError(t, err)
 		require.NoError(t, ca.Issue("server", "server", "127.0.0.1"))
 		require.NoError(t, ca.Issue("client", "client"))
-		s, err := launch(t.Context(), binary, filepath.Join(t.TempDir(), "m"), []place{p}, 0,
+		s, err := launch(t.Context(), binary, filepath.Join(t.TempDir(), "m"), []memberURLs{p}, 0,
 			"--cert-file="+ca.Path("server.crt"), "--key-file="+ca.Path("server.key"),
 			"--trusted-ca-file="+ca.Path("ca.crt"), "--client-cert-auth")
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, s.Kill()) })
 		return p, ca
 	}
-	connect := func(p place, ca *certs.Authority) *clientv3.Client {
+	connect := func(p memberURLs, ca *certs.Authority) *clientv3.Client {
 		config, err := ca.Client("client")
 		require.NoError(t, err)
-		return etcdclient.New(t, clientv3.Config{TLS: config, DialTimeout: patience}, p.client)
+		return etcdclient.New(t, clientv3.Config{TLS: config, DialTimeout: testTimeout}, p.client)
 	}
 	from, fromCA := secured(b.etcd)
 	to, toCA := secured(b.pebbledash)
@@ -490,10 +490,10 @@ func TestMigrationOverTLS(t *testing.T) {
 			"--"+side.name+"-cert="+side.ca.Path("client.crt"), "--"+side.name+"-key="+side.ca.Path("client.key"))
 	}
 	_, done := m.start()
-	reached(t, next, revisionOf(t, old))
+	waitForRevision(t, next, revisionOf(t, old))
 	_, err = old.Put(t.Context(), "late", "1")
 	require.NoError(t, err)
-	reached(t, next, revisionOf(t, old))
+	waitForRevision(t, next, revisionOf(t, old))
 	out, err = m.try(append([]string{"finish"}, m.flags...)...)
 	require.NoError(t, err, out)
 	require.NoError(t, <-done)

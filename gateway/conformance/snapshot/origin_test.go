@@ -26,7 +26,7 @@ type restoreCommands struct {
 
 func takeCopies(t *testing.T, b binaries) (r restoreCommands) {
 	t.Helper()
-	one, dir := places(t, 1), t.TempDir()
+	one, dir := newMemberURLs(t, 1), t.TempDir()
 	s := start(t, b.pebbledash, filepath.Join(dir, "data"), one, 0)
 	defer server.End(t, s)
 	c, repository := client(t, one[0].client, ""), filepath.Join(dir, "repository")
@@ -44,12 +44,12 @@ func takeCopies(t *testing.T, b binaries) (r restoreCommands) {
 	return r
 }
 
-func bumped(command []string, by int) []string {
+func withBumpRevision(command []string, by int) []string {
 	return slices.Concat(command, []string{"--mark-compacted", fmt.Sprint("--bump-revision=", by)})
 }
 
-// byRelease returns a copy of command that runs the release at commit c6eac26 instead of the current version.
-func byRelease(t *testing.T, command []string) []string {
+// withReleasedBinary returns a copy of command that runs the release at commit c6eac26 instead of the current version.
+func withReleasedBinary(t *testing.T, command []string) []string {
 	t.Helper()
 	old := server.Peer(t, "pebbledash-released-2")
 	return append([]string{old.Path}, command[1:]...)
@@ -57,7 +57,7 @@ func byRelease(t *testing.T, command []string) []string {
 
 // restoreEach restores the data directory of member i with commands[i], skipping nil commands. It returns the directory
 // prefix to pass to startAll.
-func restoreEach(t *testing.T, ps []place, commands ...[]string) (dir string) {
+func restoreEach(t *testing.T, ps []memberURLs, commands ...[]string) (dir string) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "m")
 	for i, command := range commands {
@@ -71,8 +71,8 @@ func restoreEach(t *testing.T, ps []place, commands ...[]string) (dir string) {
 	return dir
 }
 
-// begin starts a member, and does not wait for it.
-func begin(t *testing.T, binary, dir string, ps []place, i int, args ...string) *server.Server {
+// startAsync starts a member, and does not wait for it.
+func startAsync(t *testing.T, binary, dir string, ps []memberURLs, i int, args ...string) *server.Server {
 	t.Helper()
 	s, err := server.New(server.Config{
 		Binary: binary, Name: fmt.Sprint("m", i), DataDir: fmt.Sprint(dir, i),
@@ -96,42 +96,42 @@ func requireRefusal(t *testing.T, s *server.Server) {
 	require.NotContains(t, log, readyText, "the member serves, but must be refused")
 }
 
-// TestDifferentRestoresMakeNoCluster starts pairs of members whose initial states differ.
-func TestDifferentRestoresMakeNoCluster(t *testing.T) {
+// TestDifferentRestoresDoNotFormCluster starts pairs of members whose initial states differ.
+func TestDifferentRestoresDoNotFormCluster(t *testing.T) {
 	t.Parallel()
-	b := resolve(t)
+	b := findBinaries(t)
 	r := takeCopies(t, b)
 	for name, pair := range map[string][][]string{
 		"backups":                    {r.backup, r.laterBackup},
 		"snapshots of one revision":  {r.snapshot, r.laterSnapshot},
-		"bumps":                      {bumped(r.snapshot, 100), bumped(r.snapshot, 1000)},
+		"bumps":                      {withBumpRevision(r.snapshot, 100), withBumpRevision(r.snapshot, 1000)},
 		"one is not restored":        {r.snapshot, nil},
-		"restored by an old version": {byRelease(t, r.backup), byRelease(t, r.laterBackup)},
+		"restored by an old version": {withReleasedBinary(t, r.backup), withReleasedBinary(t, r.laterBackup)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			ps := places(t, 2)
+			ps := newMemberURLs(t, 2)
 			dir := restoreEach(t, ps, pair...)
-			one, other := begin(t, b.pebbledash, dir, ps, 0), begin(t, b.pebbledash, dir, ps, 1)
+			one, other := startAsync(t, b.pebbledash, dir, ps, 0), startAsync(t, b.pebbledash, dir, ps, 1)
 			requireRefusal(t, one)
 			requireRefusal(t, other)
 		})
 	}
 }
 
-// TestEqualRestoresMakeACluster restores two members from the same backup, with different versions of the
+// TestEqualRestoresFormCluster restores two members from the same backup, with different versions of the
 // program. The two must form a cluster. They must refuse a third member that was restored from another backup.
-func TestEqualRestoresMakeACluster(t *testing.T) {
+func TestEqualRestoresFormCluster(t *testing.T) {
 	t.Parallel()
-	b := resolve(t)
-	r, ps := takeCopies(t, b), places(t, 4)
-	right := bumped(r.laterBackup, 1000)
-	dir := restoreEach(t, ps[:3], right, byRelease(t, right), bumped(r.backup, 1000))
+	b := findBinaries(t)
+	r, ps := takeCopies(t, b), newMemberURLs(t, 4)
+	right := withBumpRevision(r.laterBackup, 1000)
+	dir := restoreEach(t, ps[:3], right, withReleasedBinary(t, right), withBumpRevision(r.backup, 1000))
 	first := []*server.Server{
-		begin(t, b.pebbledash, dir, ps[:3], 0, "--strict-reconfig-check=false"),
-		begin(t, b.pebbledash, dir, ps[:3], 1, "--strict-reconfig-check=false"),
+		startAsync(t, b.pebbledash, dir, ps[:3], 0, "--strict-reconfig-check=false"),
+		startAsync(t, b.pebbledash, dir, ps[:3], 1, "--strict-reconfig-check=false"),
 	}
-	odd := begin(t, b.pebbledash, dir, ps[:3], 2)
+	odd := startAsync(t, b.pebbledash, dir, ps[:3], 2)
 	requireRefusal(t, odd)
 	for _, s := range first {
 		waitForText(t, s.LogPath(), readyText)
@@ -139,7 +139,7 @@ func TestEqualRestoresMakeACluster(t *testing.T) {
 	// A new member can join. It too refuses the member that was restored from the other backup.
 	_, err := client(t, ps[0].client, "").MemberAddAsLearner(t.Context(), []string{ps[3].peer})
 	require.NoError(t, err)
-	joined := begin(t, b.pebbledash, dir, ps, 3, "--initial-cluster-state=existing")
+	joined := startAsync(t, b.pebbledash, dir, ps, 3, "--initial-cluster-state=existing")
 	waitForText(t, joined.LogPath(), readyText)
 	waitForText(t, joined.LogPath(), refusalText)
 
@@ -147,7 +147,7 @@ func TestEqualRestoresMakeACluster(t *testing.T) {
 	require.NoError(t, odd.Kill())
 	// Restore the refused member from the right backup, and run it with an older release. That release does not tell
 	// its peers which backup it was restored from. The peers must accept the member anyway.
-	mended := begin(t, byRelease(t, right)[0], restoreEach(t, ps[:3], nil, nil, right), ps[:3], 2)
+	mended := startAsync(t, withReleasedBinary(t, right)[0], restoreEach(t, ps[:3], nil, nil, right), ps[:3], 2)
 	waitForText(t, mended.LogPath(), readyText)
 }
 
@@ -156,23 +156,23 @@ func TestEqualRestoresMakeACluster(t *testing.T) {
 // recovery steps in docs/configuration.md must then repair the cluster.
 func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 	t.Parallel()
-	b := resolve(t)
+	b := findBinaries(t)
 	r := takeCopies(t, b)
-	older, newer := byRelease(t, bumped(r.backup, 1000)), byRelease(t, bumped(r.laterBackup, 1000))
+	older, newer := withReleasedBinary(t, withBumpRevision(r.backup, 1000)), withReleasedBinary(t, withBumpRevision(r.laterBackup, 1000))
 	for name, commands := range map[string][][]string{
 		"one is behind": {newer, newer, older},
 		"one is ahead":  {older, older, newer},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			ps := places(t, 3)
+			ps := newMemberURLs(t, 3)
 			dir := restoreEach(t, ps, commands...)
 			// Member 2 was restored from a different backup. Start it last, so that it does not become the leader.
 			startInOrder := func(binary string, args ...string) []*server.Server {
-				members := []*server.Server{begin(t, binary, dir, ps, 0, args...), begin(t, binary, dir, ps, 1, args...)}
+				members := []*server.Server{startAsync(t, binary, dir, ps, 0, args...), startAsync(t, binary, dir, ps, 1, args...)}
 				waitForText(t, members[0].LogPath(), readyText)
 				waitForText(t, members[1].LogPath(), readyText)
-				return append(members, begin(t, binary, dir, ps, 2, args...))
+				return append(members, startAsync(t, binary, dir, ps, 2, args...))
 			}
 			// Form the cluster with the release at commit c6eac26, which accepts members that were restored from
 			// different backups. Then upgrade.
@@ -194,7 +194,7 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 				return err == nil && slices.ContainsFunc(list.Alarms, func(a *pb.AlarmMember) bool {
 					return a.Alarm == pb.AlarmType_CORRUPT && a.MemberID == odd.Header.MemberId
 				})
-			}, patience, 50*time.Millisecond)
+			}, testTimeout, 50*time.Millisecond)
 
 			// Restart without --corrupt-check-time, so that no corruption check raises the alarm again after it is
 			// disarmed.
@@ -209,7 +209,7 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 			require.NoError(t, err)
 			_, err = c.MemberAdd(t.Context(), []string{ps[2].peer})
 			require.NoError(t, err)
-			added := begin(t, b.pebbledash, filepath.Join(t.TempDir(), "data"), ps, 2, "--initial-cluster-state=existing")
+			added := startAsync(t, b.pebbledash, filepath.Join(t.TempDir(), "data"), ps, 2, "--initial-cluster-state=existing")
 			waitForText(t, added.LogPath(), readyText)
 			_, err = c.Put(t.Context(), "k", "v")
 			require.NoError(t, err)

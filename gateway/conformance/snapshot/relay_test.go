@@ -57,7 +57,7 @@ func relayBothWays(t *testing.T, url string, allowFn func(method string, size in
 		}
 		return err
 	}))
-	own := places(t, 1)[0].client
+	own := newMemberURLs(t, 1)[0].client
 	l, err := net.Listen("tcp", strings.TrimPrefix(own, "http://"))
 	require.NoError(t, err)
 	go func() { _ = s.Serve(l) }()

@@ -21,7 +21,7 @@ func TestReleasedData(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts fourteen members")
 	}
-	b := resolve(t)
+	b := findBinaries(t)
 	server.EachRelease(t, func(t *testing.T, _ string, old *server.Binary) {
 		t.Helper()
 		testReleasedData(t, b, old.Path)
@@ -30,7 +30,7 @@ func TestReleasedData(t *testing.T) {
 
 func testReleasedData(t *testing.T, b binaries, old string) {
 	t.Helper()
-	folder, one := t.TempDir(), places(t, 1)
+	folder, one := t.TempDir(), newMemberURLs(t, 1)
 	dir := func(name string) string { return filepath.Join(folder, name) }
 	// save takes a snapshot and a backup of the running member.
 	save := func(binary, name string) {
@@ -42,7 +42,7 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 	checkData := func(binary, data string, beforeStop func()) {
 		t.Helper()
 		s := start(t, binary, dir(data), one, 0)
-		same(t, want, look(t, one[0].client), data)
+		requireSameView(t, want, readClientView(t, one[0].client), data)
 		beforeStop()
 		stop(t, s)
 	}
@@ -51,7 +51,7 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 	c := client(t, one[0].client, "")
 	fillKeys(t, c)
 	addUsers(t, c)
-	want = look(t, one[0].client)
+	want = readClientView(t, one[0].client)
 	save(old, "old")
 	stop(t, s)
 
@@ -59,7 +59,7 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 		run(t, step.by, "backup", "verify", "--repository="+dir("repository"))
 		restore(t, step.by, dir(step.of+".db"), dir("snapshot-of-"+step.of), one, 0)
 		checkData(step.by, "snapshot-of-"+step.of, func() {})
-		fromRepository(t, step.by, dir("repository"), "latest", dir("backup-of-"+step.of), one, 0)
+		restoreBackup(t, step.by, dir("repository"), "latest", dir("backup-of-"+step.of), one, 0)
 		checkData(step.by, "backup-of-"+step.of, func() {})
 		if step.made != "" {
 			checkData(step.by, "data", func() { save(step.by, step.made) })
@@ -76,16 +76,16 @@ func TestReleasedDataAfterKill(t *testing.T) {
 	today := server.PebbledashOnly(t).Path
 	server.EachRelease(t, func(t *testing.T, _ string, old *server.Binary) {
 		t.Helper()
-		one, dir := places(t, 1), filepath.Join(t.TempDir(), "data")
+		one, dir := newMemberURLs(t, 1), filepath.Join(t.TempDir(), "data")
 		s := start(t, old.Path, dir, one, 0)
 		c := client(t, one[0].client, "")
 		fillKeys(t, c)
 		addUsers(t, c)
-		want := look(t, one[0].client)
+		want := readClientView(t, one[0].client)
 		for _, binary := range []string{old.Path, today, today} {
 			require.NoError(t, s.Kill())
 			s = start(t, binary, dir, one, 0)
-			same(t, want, look(t, one[0].client), binary)
+			requireSameView(t, want, readClientView(t, one[0].client), binary)
 		}
 		stop(t, s)
 	})
@@ -94,30 +94,30 @@ func TestReleasedDataAfterKill(t *testing.T) {
 // manyKeys is enough keys for a bulk delete. The current version uses bulk deletes only if all members support them.
 const manyKeys = 6000
 
-// everyKind sends requests of all kinds, each as large as the limits allow.
-func everyKind(t *testing.T, c *clientv3.Client) {
+// sendAllRequestKinds sends requests of all kinds, each as large as the limits allow.
+func sendAllRequestKinds(t *testing.T, c *clientv3.Client) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	lease, err := c.Grant(ctx, 600)
 	require.NoError(t, err)
 	value := strings.Repeat("v", 1<<20)
 	var all, gone []clientv3.Op
 	for i := range 100 {
-		key := fmt.Sprint(families[i%len(families)], "kind/", i)
+		key := fmt.Sprint(groupPrefixes[i%len(groupPrefixes)], "kind/", i)
 		all = append(all, clientv3.OpPut(key, value[:10_000], clientv3.WithLease(lease.ID)))
 		gone = append(gone, clientv3.OpDelete(key))
 	}
 	for from := 0; from < manyKeys; from += 100 {
 		var some []clientv3.Op
 		for i := range 100 {
-			some = append(some, clientv3.OpPut(fmt.Sprint(families[from/100%len(families)], "many/", from+i), "v"))
+			some = append(some, clientv3.OpPut(fmt.Sprint(groupPrefixes[from/100%len(groupPrefixes)], "many/", from+i), "v"))
 		}
 		_, err := c.Txn(ctx).Then(some...).Commit()
 		require.NoError(t, err)
 	}
 	for _, op := range []clientv3.Op{
-		clientv3.OpPut(families[0]+"kind", value), clientv3.OpTxn(nil, all, nil),
+		clientv3.OpPut(groupPrefixes[0]+"kind", value), clientv3.OpTxn(nil, all, nil),
 		clientv3.OpTxn(nil, gone[:50], nil), clientv3.OpDelete("/registry/", clientv3.WithRange("/registry/q")),
 	} {
 		_, err = c.Do(ctx, op)
@@ -131,11 +131,11 @@ func everyKind(t *testing.T, c *clientv3.Client) {
 	require.NoError(t, err)
 }
 
-// lead makes member i the leader.
-func lead(t *testing.T, ps []place, i int) {
+// moveLeaderTo makes member i the leader.
+func moveLeaderTo(t *testing.T, ps []memberURLs, i int) {
 	t.Helper()
 	require.Eventually(t, func() bool {
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		defer cancel()
 		next, err := client(t, ps[i].client, "").Status(ctx, ps[i].client)
 		if err != nil || next.Leader == next.Header.MemberId {
@@ -148,7 +148,7 @@ func lead(t *testing.T, ps []place, i int) {
 			}
 		}
 		return false
-	}, patience, 50*time.Millisecond)
+	}, testTimeout, 50*time.Millisecond)
 }
 
 // TestRollingUpgrade upgrades a cluster from each released version, member by member, while a client writes. One
@@ -166,14 +166,14 @@ func TestRollingUpgrade(t *testing.T) {
 
 func testRollingUpgrade(t *testing.T, today, old string) {
 	t.Helper()
-	ps, folder := places(t, 3), filepath.Join(t.TempDir(), "m")
+	ps, folder := newMemberURLs(t, 3), filepath.Join(t.TempDir(), "m")
 	members := startAll(t, old, folder, ps)
 	t.Cleanup(func() {
 		for _, m := range members {
 			server.End(t, m)
 		}
 	})
-	c := etcdclient.New(t, clientv3.Config{DialTimeout: patience}, ps[0].client, ps[1].client, ps[2].client)
+	c := etcdclient.New(t, clientv3.Config{DialTimeout: testTimeout}, ps[0].client, ps[1].client, ps[2].client)
 
 	ctx, end := context.WithCancel(t.Context())
 	written := make(chan []string)
@@ -181,7 +181,7 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 		var acknowledged []string
 		for i := 0; ctx.Err() == nil; i++ {
 			key := fmt.Sprintf("written/%06d", i)
-			attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
+			attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), testTimeout)
 			if _, err := c.Put(attempt, key, "x"); err == nil {
 				acknowledged = append(acknowledged, key)
 			}
@@ -199,8 +199,8 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 		members[step.member], err = launch(t.Context(), step.binary, fmt.Sprint(folder, step.member), ps, step.member)
 		require.NoError(t, err)
 		for _, i := range []int{step.member, (step.member + 1) % 3} {
-			lead(t, ps, i)
-			everyKind(t, client(t, ps[(i+1)%3].client, ""))
+			moveLeaderTo(t, ps, i)
+			sendAllRequestKinds(t, client(t, ps[(i+1)%3].client, ""))
 		}
 	}
 	end()
@@ -237,7 +237,7 @@ func TestReleasedCommands(t *testing.T) {
 	today, old := server.PebbledashOnly(t).Path, server.Peer(t, "pebbledash-released").Path
 	for _, c := range []struct{ name, command, member string }{{"released", old, today}, {"today's", today, old}} {
 		t.Run(c.name, func(t *testing.T) {
-			from, to := places(t, 1), places(t, 1)
+			from, to := newMemberURLs(t, 1), newMemberURLs(t, 1)
 			startNew(t, c.member, from)
 			startNew(t, c.member, to)
 			source := client(t, from[0].client, "")
@@ -246,17 +246,17 @@ func TestReleasedCommands(t *testing.T) {
 
 			repository := filepath.Join(t.TempDir(), "repository")
 			made := backup(t, c.command, from[0].client, repository, "--user=root:"+password)
-			require.Equal(t, look(t, from[0].client).Revision, made.Revision)
+			require.Equal(t, readClientView(t, from[0].client).Revision, made.Revision)
 			// Verify with the current version, which can read backups made by either version.
 			run(t, today, "backup", "verify", "--repository="+repository)
 
 			m := newMigration(t, binaries{pebbledash: c.command}, from[0].client, to[0].client)
 			_, done := m.start()
-			reached(t, client(t, to[0].client, ""), made.Revision)
+			waitForRevision(t, client(t, to[0].client, ""), made.Revision)
 			out, err := m.try(append([]string{"finish"}, m.flags...)...)
 			require.NoError(t, err, out)
 			require.NoError(t, <-done)
-			same(t, look(t, from[0].client), look(t, to[0].client), "after the migration")
+			requireSameView(t, readClientView(t, from[0].client), readClientView(t, to[0].client), "after the migration")
 		})
 	}
 }

@@ -24,14 +24,14 @@ import (
 )
 
 const (
-	patience = 60 * time.Second
-	password = "secret"
+	testTimeout = 60 * time.Second
+	password    = "secret"
 )
 
 // binaries holds the paths of the programs that the tests run.
 type binaries struct{ pebbledash, etcd, etcdctl, etcdutl, newestEtcdutl string }
 
-func resolve(t *testing.T) binaries {
+func findBinaries(t *testing.T) binaries {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("needs an etcd, which may have to be built")
@@ -49,7 +49,7 @@ func resolve(t *testing.T) binaries {
 
 func run(t *testing.T, name string, args ...string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	var complaint strings.Builder
@@ -59,21 +59,21 @@ func run(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-// place holds the URLs of a member.
-type place struct{ client, peer string }
+// memberURLs holds the URLs of a member.
+type memberURLs struct{ client, peer string }
 
-func places(t *testing.T, n int) []place {
+func newMemberURLs(t *testing.T, n int) []memberURLs {
 	t.Helper()
 	urls, err := server.FreeURLs(2 * n)
 	require.NoError(t, err)
-	var out []place
+	var out []memberURLs
 	for i := range n {
-		out = append(out, place{urls[2*i], urls[2*i+1]})
+		out = append(out, memberURLs{urls[2*i], urls[2*i+1]})
 	}
 	return out
 }
 
-func initialCluster(ps []place) string {
+func initialCluster(ps []memberURLs) string {
 	var parts []string
 	for i, p := range ps {
 		parts = append(parts, fmt.Sprintf("m%d=%s", i, p.peer))
@@ -82,14 +82,14 @@ func initialCluster(ps []place) string {
 }
 
 // start starts member i of a new or restored cluster.
-func start(t *testing.T, binary, dir string, ps []place, i int) *server.Server {
+func start(t *testing.T, binary, dir string, ps []memberURLs, i int) *server.Server {
 	t.Helper()
 	s, err := launch(t.Context(), binary, dir, ps, i)
 	require.NoError(t, err)
 	return s
 }
 
-func launch(ctx context.Context, binary, dir string, ps []place, i int, args ...string) (*server.Server, error) {
+func launch(ctx context.Context, binary, dir string, ps []memberURLs, i int, args ...string) (*server.Server, error) {
 	return server.Start(ctx, server.Config{
 		Binary: binary, Name: fmt.Sprintf("m%d", i), DataDir: dir, LogPath: dir + ".log",
 		ClientURL: ps[i].client, PeerURL: ps[i].peer, InitialCluster: initialCluster(ps), Args: args,
@@ -97,7 +97,7 @@ func launch(ctx context.Context, binary, dir string, ps []place, i int, args ...
 }
 
 // startAll starts all members of a cluster. The data directory of member i is dir with i appended.
-func startAll(t *testing.T, binary, dir string, ps []place, args ...string) []*server.Server {
+func startAll(t *testing.T, binary, dir string, ps []memberURLs, args ...string) []*server.Server {
 	t.Helper()
 	members, errs := make([]*server.Server, len(ps)), make([]error, len(ps))
 	var all sync.WaitGroup
@@ -115,7 +115,7 @@ func stop(t *testing.T, s *server.Server) {
 	require.NoError(t, err)
 }
 
-func restore(t *testing.T, binary, file, dir string, ps []place, i int) {
+func restore(t *testing.T, binary, file, dir string, ps []memberURLs, i int) {
 	t.Helper()
 	run(t, binary, "snapshot", "restore", file, "--data-dir="+dir, "--name="+fmt.Sprintf("m%d", i),
 		"--initial-cluster="+initialCluster(ps), "--initial-advertise-peer-urls="+ps[i].peer)
@@ -123,7 +123,7 @@ func restore(t *testing.T, binary, file, dir string, ps []place, i int) {
 
 func client(t *testing.T, url, user string) *clientv3.Client {
 	t.Helper()
-	cfg := clientv3.Config{DialTimeout: patience}
+	cfg := clientv3.Config{DialTimeout: testTimeout}
 	if user != "" {
 		cfg.Username, cfg.Password = user, password
 	}
@@ -163,8 +163,8 @@ func fillKeys(t *testing.T, c *clientv3.Client) {
 	put("after the compaction", "1")
 }
 
-// raise activates the NOSPACE alarm, which forbids writes that grow the store.
-func raise(t *testing.T, c *clientv3.Client) {
+// raiseNoSpaceAlarm activates the NOSPACE alarm, which forbids writes that grow the store.
+func raiseNoSpaceAlarm(t *testing.T, c *clientv3.Client) {
 	t.Helper()
 	_, err := pb.NewMaintenanceClient(c.ActiveConnection()).Alarm(t.Context(), &pb.AlarmRequest{
 		Action: pb.AlarmRequest_ACTIVATE, MemberID: 0xab, Alarm: pb.AlarmType_NOSPACE,
@@ -204,9 +204,9 @@ type clientView struct {
 	Alarms     []string
 }
 
-func look(t *testing.T, url string) clientView {
+func readClientView(t *testing.T, url string) clientView {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	c := client(t, url, "root")
 	hash, err := c.HashKV(ctx, url, 0)
@@ -273,13 +273,13 @@ func look(t *testing.T, url string) clientView {
 	_, err = reader.Delete(ctx, "/registry/pods/x") // Use a delete, because a put could fail with NOSPACE.
 	require.ErrorContains(t, err, "permission denied")
 	_, err = clientv3.New(clientv3.Config{
-		Endpoints: []string{url}, Logger: zap.NewNop(), DialTimeout: patience, Username: "root", Password: "wrong",
+		Endpoints: []string{url}, Logger: zap.NewNop(), DialTimeout: testTimeout, Username: "root", Password: "wrong",
 	})
 	require.ErrorContains(t, err, "authentication failed")
 	return s
 }
 
-func same(t *testing.T, want, got clientView, where string) {
+func requireSameView(t *testing.T, want, got clientView, where string) {
 	t.Helper()
 	require.Equal(t, want.AtRevision, got.AtRevision, where)
 	require.Equal(t, want.History, got.History, where)
@@ -294,7 +294,7 @@ func TestRoundTrip(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts six members")
 	}
-	b := resolve(t)
+	b := findBinaries(t)
 	folder := t.TempDir()
 	dir := func(name string) string { return filepath.Join(folder, name) }
 	save := func(url, name string) string {
@@ -306,14 +306,14 @@ func TestRoundTrip(t *testing.T) {
 		}
 		return file
 	}
-	one := places(t, 1)
+	one := newMemberURLs(t, 1)
 
 	etcd := start(t, b.etcd, dir("etcd"), one, 0)
 	source := client(t, one[0].client, "")
 	fillKeys(t, source)
-	raise(t, source)
+	raiseNoSpaceAlarm(t, source)
 	addUsers(t, source)
-	want := look(t, one[0].client)
+	want := readClientView(t, one[0].client)
 	require.Len(t, want.Leases, 2)
 	require.Equal(t, []string{"NOSPACE of ab"}, want.Alarms)
 	of := save(one[0].client, "of-etcd.db")
@@ -321,20 +321,20 @@ func TestRoundTrip(t *testing.T) {
 
 	restore(t, b.pebbledash, of, dir("pebbledash"), one, 0)
 	ours := start(t, b.pebbledash, dir("pebbledash"), one, 0)
-	same(t, want, look(t, one[0].client), "restored from etcd's snapshot")
+	requireSameView(t, want, readClientView(t, one[0].client), "restored from etcd's snapshot")
 	back := save(one[0].client, "of-pebbledash.db")
 	stop(t, ours)
 	// The restored state must survive a restart.
 	ours = start(t, b.pebbledash, dir("pebbledash"), one, 0)
-	same(t, want, look(t, one[0].client), "after a restart")
+	requireSameView(t, want, readClientView(t, one[0].client), "after a restart")
 	stop(t, ours)
 
 	restore(t, b.etcdutl, back, dir("etcd-again"), one, 0)
 	etcd = start(t, b.etcd, dir("etcd-again"), one, 0)
-	same(t, want, look(t, one[0].client), "back in etcd")
+	requireSameView(t, want, readClientView(t, one[0].client), "back in etcd")
 	stop(t, etcd)
 
-	three := places(t, 3)
+	three := newMemberURLs(t, 3)
 	for i := range three {
 		restore(t, b.pebbledash, back, dir(fmt.Sprint("three-", i)), three, i)
 	}
@@ -345,7 +345,7 @@ func TestRoundTrip(t *testing.T) {
 		}
 	}()
 	for _, p := range three {
-		same(t, want, look(t, p.client), "of three members")
+		requireSameView(t, want, readClientView(t, p.client), "of three members")
 	}
 	c := client(t, three[1].client, "root")
 	_, err := c.Put(t.Context(), "new", "1")
@@ -363,10 +363,10 @@ func TestLastMember(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")
 	}
-	b := resolve(t)
+	b := findBinaries(t)
 	folder := t.TempDir()
 	dir := func(name string) string { return filepath.Join(folder, name) }
-	three := places(t, 3)
+	three := newMemberURLs(t, 3)
 	// Writes would fail during an election. Use a long timeout, so that a busy machine does not trigger one.
 	members := startAll(t, b.pebbledash, dir("three-"), three, "--election-timeout=5000")
 	c := client(t, three[0].client, "")
@@ -397,7 +397,7 @@ func TestLastMember(t *testing.T) {
 		require.Equal(t, last+1, put.Header.Revision)
 		stop(t, m)
 	}
-	one := places(t, 1)
+	one := newMemberURLs(t, 1)
 	restore(t, b.pebbledash, dir("left.db"), dir("one"), one, 0)
 	goesOn(start(t, b.pebbledash, dir("one"), one, 0))
 	forced, err := launch(t.Context(), b.pebbledash, dir("three-2"), three, 2, "--force-new-cluster")
@@ -407,8 +407,8 @@ func TestLastMember(t *testing.T) {
 
 // If etcd is started on a Pebbledash data directory by mistake, it must fail rather than create an empty cluster.
 func TestEtcdRefusesOurDirectory(t *testing.T) {
-	b := resolve(t)
-	dir, one := filepath.Join(t.TempDir(), "data"), places(t, 1)
+	b := findBinaries(t)
+	dir, one := filepath.Join(t.TempDir(), "data"), newMemberURLs(t, 1)
 	// Imitate an empty directory left over from an earlier etcd installation.
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "member", "snap"), 0o700))
 	stop(t, start(t, b.pebbledash, dir, one, 0))

@@ -83,7 +83,7 @@ func TestReleasedReadsTables(t *testing.T) {
 		t.Skip("may have to build the released version")
 	}
 	today, old := server.PebbledashOnly(t).Path, server.Peer(t, "pebbledash-released").Path
-	ps, folder := places(t, 2), filepath.Join(t.TempDir(), "m")
+	ps, folder := newMemberURLs(t, 2), filepath.Join(t.TempDir(), "m")
 	// A long election timeout keeps the leader stable on a busy machine.
 	args := []string{"--memtable-mib=4", "--heartbeat-interval=500", "--election-timeout=5000"}
 	members := startAll(t, old, folder, ps, args...)
@@ -108,7 +108,7 @@ func TestReleasedReadsTables(t *testing.T) {
 		require.Less(t, i, 1000, "no LSM compaction has run")
 		var some []clientv3.Op
 		for j := range 10 {
-			key := fmt.Sprint(families[j%len(families)], i%folders, "/", j)
+			key := fmt.Sprint(groupPrefixes[j%len(groupPrefixes)], i%folders, "/", j)
 			some = append(some, clientv3.OpPut(key, fmt.Sprint(i, text)), clientv3.OpPut(key+"/short", fmt.Sprint(i, text[:200])))
 		}
 		_, err := c.Txn(t.Context()).Then(some...).Commit()

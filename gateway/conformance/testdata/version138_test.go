@@ -119,7 +119,7 @@ func runCacherOfVersion(t *testing.T) {
 	})
 	for _, fromCache := range []bool{true, false} {
 		t.Run(fmt.Sprintf("ConsistentGetFromCache=%t", fromCache), func(t *testing.T) {
-			gate(t, features.ConsistentGetFromCache, fromCache)
+			setFeatureGate(t, features.ConsistentGetFromCache, fromCache)
 			t.Run("OptimisticConcurrency", func(t *testing.T) {
 				opts := cacherDefaults(t)
 				opts.transformer = newPrefixTransformer()

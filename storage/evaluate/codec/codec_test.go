@@ -182,9 +182,9 @@ func TestEmptyIsNil(t *testing.T) {
 	require.Equal(t, evaluate.Result{}, r)
 }
 
-// TestDecodedBytesAreTheInputs checks that decoded byte strings alias the input, and that appending to one does
+// TestDecodedBytesAliasInput checks that decoded byte strings alias the input, and that appending to one does
 // not overwrite the next.
-func TestDecodedBytesAreTheInputs(t *testing.T) {
+func TestDecodedBytesAliasInput(t *testing.T) {
 	b := codec.AppendOp(nil, &evaluate.Put{Key: []byte("key"), Value: []byte("value")})
 	op, err := codec.DecodeOp(b)
 	require.NoError(t, err)

@@ -19,9 +19,9 @@ var otherDefaults = map[string]string{
 	"initial-cluster": "it follows from --name and --initial-advertise-peer-urls",
 }
 
-// TestEveryNameOfEtcd checks every flag and configuration key of etcd 3.4 and later. Each must exist here, accept
+// TestAllEtcdFlagsAndKeys checks every flag and configuration key of etcd 3.4 and later. Each must exist here, accept
 // etcd's default, and appear in docs/flags.md. Run with -rewrite to regenerate docs/flags.md.
-func TestEveryNameOfEtcd(t *testing.T) {
+func TestAllEtcdFlagsAndKeys(t *testing.T) {
 	// etcdfiles/names.sh generates this list.
 	list, err := os.ReadFile("etcdfiles/names.txt")
 	require.NoError(t, err)

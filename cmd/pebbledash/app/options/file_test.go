@@ -22,7 +22,7 @@ func config(t *testing.T, file string) *CompletedConfig {
 	return cfg
 }
 
-func wide(order binary.AppendByteOrder, s string) string {
+func encodeUTF16(order binary.AppendByteOrder, s string) string {
 	var b []byte
 	for _, unit := range utf16.Encode([]rune(s)) {
 		b = order.AppendUint16(b, unit)
@@ -31,7 +31,7 @@ func wide(order binary.AppendByteOrder, s string) string {
 }
 
 // A configuration file means the same regardless of its encoding and layout.
-func TestFileAsPeopleSaveIt(t *testing.T) {
+func TestFileEncodingsAndLayouts(t *testing.T) {
 	const plain = `name: infra-ä
 data-dir: /var/lib/etcd
 quota-backend-bytes: 9223372036854775807
@@ -45,8 +45,8 @@ client-transport-security:
 	replaced := func(pairs ...string) string { return strings.NewReplacer(pairs...).Replace(plain) }
 	for name, file := range map[string]string{
 		"byte order mark":         "\ufeff" + plain,
-		"UTF-16, little endian":   wide(binary.LittleEndian, "\ufeff"+plain),
-		"UTF-16, big endian":      wide(binary.BigEndian, "\ufeff"+plain),
+		"UTF-16, little endian":   encodeUTF16(binary.LittleEndian, "\ufeff"+plain),
+		"UTF-16, big endian":      encodeUTF16(binary.BigEndian, "\ufeff"+plain),
 		"Windows' ends of lines":  replaced("\n", "\r\n"),
 		"trailing blanks":         replaced("\n", "  \t\n"),
 		"tabs before values":      replaced(": ", ":\t"),
@@ -169,7 +169,7 @@ func TestAdvertisedHost(t *testing.T) {
 func TestFileErrors(t *testing.T) {
 	for _, bad := range []struct{ file, want string }{
 		{"name: a\npeer-transport-security:\n\tcert-file: x\n", "line 3 is indented with a tab, but YAML needs spaces"},
-		{wide(binary.LittleEndian, "name: a\n"), "contains NUL bytes, so it may be in UTF-16"},
+		{encodeUTF16(binary.LittleEndian, "name: a\n"), "contains NUL bytes, so it may be in UTF-16"},
 		{"name: f\xfcr", "line 1 is not in UTF-8"},
 		{"name: a\ndata-dir:\u00a0b", "line 2 has a non-breaking space"},
 		{"```yaml\nname: a\n```\n", "line 1 is a Markdown code fence, not YAML"},
@@ -203,7 +203,7 @@ func FuzzApplyFile(f *testing.F) {
 
 // Quotes and blanks around the value of an environment variable are ignored. Some programs keep these characters when
 // they load an environment file.
-func TestVariablesAsPeopleSaveThem(t *testing.T) {
+func TestVariablesIgnoreQuotesAndBlanks(t *testing.T) {
 	want, errs := parse(nil, []string{"ETCD_NAME=a", "ETCD_LISTEN_PEER_URLS=http://127.0.0.1:1", "ETCD_MAX_TXN_OPS=7"})
 	require.Empty(t, errs)
 	for name, environ := range map[string][]string{
@@ -258,7 +258,7 @@ func TestNearest(t *testing.T) {
 }
 
 // A configuration file must restrict the accepted certificates at least as much as the same file does in etcd.
-func TestFileLimitsCertificates(t *testing.T) {
+func TestFileRestrictsAllowedCertificates(t *testing.T) {
 	cfg := config(t, `
 listen-client-urls: https://127.0.0.1:2379
 advertise-client-urls: https://127.0.0.1:2379

@@ -49,10 +49,10 @@ func TestScripts(t *testing.T) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			if d.Cmd == "plan" {
 				c = &model{t: t, live: map[Ref]*unstructured.Unstructured{}}
-				c.play("kubectl v1 Namespace shop")
+				c.runCommand("kubectl v1 Namespace shop")
 			}
 			for line := range strings.Lines(d.Input) {
-				c.play(strings.TrimSpace(line))
+				c.runCommand(strings.TrimSpace(line))
 			}
 			c.log = nil
 			if d.Cmd != "do" {
@@ -84,14 +84,14 @@ type model struct {
 	log   []string
 }
 
-func (c *model) play(line string) {
+func (c *model) runCommand(line string) {
 	switch words := strings.Fields(line); words[0] {
 	case "moment":
 		c.changes = map[Ref]*Change{}
 	case "unseen":
 		changes := c.changes
 		c.changes = nil
-		c.play(strings.TrimPrefix(line, "unseen "))
+		c.runCommand(strings.TrimPrefix(line, "unseen "))
 		c.changes = changes
 	case "delete":
 		before := len(c.live)
@@ -264,8 +264,8 @@ func (c *model) write(ref Ref, obj *unstructured.Unstructured, dryRun bool) (run
 	return obj, nil
 }
 
-// TestRemaining checks that only the conditions that delay a namespace's deletion are reported.
-func TestRemaining(t *testing.T) {
+// TestDeletionStatus checks that only the conditions that delay a namespace's deletion are reported.
+func TestDeletionStatus(t *testing.T) {
 	namespace := &unstructured.Unstructured{Object: map[string]any{"status": map[string]any{"conditions": []any{
 		map[string]any{"type": "NamespaceDeletionContentFailure", "status": "False", "message": "none"},
 		map[string]any{"type": "NamespaceDeletionDiscoveryFailure", "status": "True", "message": "metrics.k8s.io is stale"},

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 #
-# make.sh VERSION... makes the snapshots that TestRestoreOfOlder restores: each of a real
+# make.sh VERSION... makes the snapshots that TestRestoreOlderEtcdSnapshots restores: each of a real
 # etcd of that version, built through the module proxy, with what its clients saw.
 #
 #   storage/member/testdata/etcd/make.sh v3.4.13 v3.5.35 v3.6.16
