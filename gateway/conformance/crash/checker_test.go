@@ -48,8 +48,8 @@ func (c *checker) advance(rev int64) {
 		}
 	}
 	clear(c.open)
-	for _, l := range c.reads {
-		c.checkRead(l)
+	for _, read := range c.reads {
+		c.checkRead(read)
 	}
 	c.reads = nil
 	for _, r := range slices.Sorted(maps.Keys(c.revokes)) {
@@ -67,9 +67,9 @@ func (c *checker) unattached(o *op) []item {
 }
 
 // checkRead compares the result of a read with the model.
-func (c *checker) checkRead(l readResult) {
-	if want := c.model.Scan(l.key, l.end, l.rev); !slices.Equal(want, l.items) {
-		c.Violation("%s: [%q, %q) at revision %d was %s", l.desc, l.key, l.end, l.rev, difference(want, l.items))
+func (c *checker) checkRead(r readResult) {
+	if want := c.model.Scan(r.key, r.end, r.rev); !slices.Equal(want, r.items) {
+		c.Violation("%s: [%q, %q) at revision %d was %s", r.desc, r.key, r.end, r.rev, difference(want, r.items))
 		return
 	}
 	c.counts.reads++
@@ -95,8 +95,8 @@ func (c *checker) checkRevision(rev int64) {
 
 // mayBeMissing reports whether a kill or a leader change may have caused revision rev to be skipped.
 func (c *checker) mayBeMissing(rev int64) bool {
-	for i, l := range c.serverRuns {
-		if l.hadFailure && l.markerRev < rev && (i+1 == len(c.serverRuns) || rev < c.serverRuns[i+1].markerRev) {
+	for i, run := range c.serverRuns {
+		if run.hadFailure && run.markerRev < rev && (i+1 == len(c.serverRuns) || rev < c.serverRuns[i+1].markerRev) {
 			return true
 		}
 	}
@@ -171,7 +171,7 @@ func (c *checker) couldHaveCreated(o *op, rev int64) bool {
 
 // compare checks an op's events and response against the model.
 func (c *checker) compare(o *op, rev int64, got []event) {
-	events, was := c.model.effects(o, rev)
+	events, prevItems := c.model.effects(o, rev)
 	if !slices.Equal(events, got) {
 		c.Violation("revision %d, of %v, is %s", rev, o, difference(events, got))
 	}
@@ -181,15 +181,15 @@ func (c *checker) compare(o *op, rev int64, got []event) {
 	if !c.model.holds(o) {
 		c.Violation("%v was applied, but its guard did not hold", o)
 	}
-	for i, before := range was {
+	for i, before := range prevItems {
 		if !slices.Equal(before, o.prevItems[i]) {
 			c.Violation("%v: the response has a wrong previous state for step %d: %s", o, i, difference(before, o.prevItems[i]))
 		}
 	}
 }
 
-// checkLeaseExpiry reports whether revision rev resulted from a lease expiring. If so, it also checks that the lease did
-// not expire early.
+// checkLeaseExpiry reports whether revision rev resulted from a lease expiring. If so, it also checks that the lease
+// did not expire early.
 func (c *checker) checkLeaseExpiry(rev int64, seen observedRevision) bool {
 	for _, id := range slices.Sorted(maps.Keys(c.leases)) {
 		l := c.leases[id]

@@ -75,7 +75,7 @@ func (c *client) write(ctx context.Context, o *op) error {
 	return nil
 }
 
-// send sends o with the RPC that real clients would use, and sets o.outcome, o.was and o.found from the response.
+// send sends o with the RPC that real clients would use, and sets o.outcome, o.prevItems and o.found from the response.
 func (c *client) send(ctx context.Context, o *op) (*pb.ResponseHeader, error) {
 	switch {
 	case o.revoke != 0:
@@ -188,7 +188,7 @@ func (o *op) txnRequest() *pb.TxnRequest {
 }
 
 // read reads a range and records the result.
-func (c *client) read(ctx context.Context, what string, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+func (c *client) read(ctx context.Context, desc string, req *pb.RangeRequest) (*pb.RangeResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	// The response's revision must be at least maxSeen. Serializable reads are no exception, because this member has
@@ -199,7 +199,7 @@ func (c *client) read(ctx context.Context, what string, req *pb.RangeRequest) (*
 		return nil, err
 	}
 	c.ledger.checkHeader(r.Header)
-	c.ledger.recordRead(what, req, r, maxSeen, seenIn)
+	c.ledger.recordRead(desc, req, r, maxSeen, seenIn)
 	return r, nil
 }
 

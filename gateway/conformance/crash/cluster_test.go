@@ -115,8 +115,8 @@ func (s *session) clusterRound(t *testing.T) {
 	}
 	size := len(c.others) + 1
 	// Kill a minority before the load begins, so that it falls behind.
-	first := slices.Clone(c.others[:(size-1)/2])
-	if err := c.kill(first...); err != nil {
+	early := slices.Clone(c.others[:(size-1)/2])
+	if err := c.kill(early...); err != nil {
 		t.Fatal(err)
 	}
 	s.load(t, func(ctx context.Context) {
@@ -133,16 +133,16 @@ func (s *session) clusterRound(t *testing.T) {
 		return
 	}
 	c.stats.outages++
-	c.stats.earlyRestarts += len(first)
+	c.stats.earlyRestarts += len(early)
 	// First restart the minority that fell behind. Then restart just enough members to form a majority.
-	starting := []<-chan error{c.start(ctx, first...)}
+	starting := []<-chan error{c.start(ctx, early...)}
 	select {
 	case <-s.clk.After(minorityDuration):
 	case <-ctx.Done():
 	}
 	enough := size / 2 // s.server needs this many other members for a majority.
-	rest := slices.DeleteFunc(slices.Clone(c.others), func(o *otherMember) bool { return slices.Contains(first, o) })
-	now := max(0, enough-len(first))
+	rest := slices.DeleteFunc(slices.Clone(c.others), func(o *otherMember) bool { return slices.Contains(early, o) })
+	now := max(0, enough-len(early))
 	starting = append(starting, c.start(ctx, rest[:now]...))
 	if err := s.server.Restart(ctx); err != nil {
 		s.Violation("the server did not start, although a majority (%d of %d) is up: %v", size/2+1, size, err)

@@ -16,7 +16,7 @@
 //	verify_test.go    compares the restarted server with the model
 //	killhistory_test.go
 //	                  kills a member while it changes its database of old versions (storage/history)
-//	judge_test.go     faulty histories that the checker must reject
+//	faulty_test.go    faulty histories that the checker must reject
 //	report_test.go    the summary at the end of a run
 //
 // To run it:

@@ -62,13 +62,13 @@ func TestKillHistory(t *testing.T) {
 	t.Logf("%d kills of each kind, seed %d", kills, seed)
 	for _, p := range phases {
 		t.Run(p.name, func(t *testing.T) {
-			s := newHistoryRun(t, p, seed)
-			for s.interruptions < kills {
+			h := newHistoryRun(t, p, seed)
+			for h.interruptions < kills {
 				// A kill may come too late to interrupt the phase, so allow extra attempts.
-				require.Less(t, s.kills, 20*kills, "too few kills interrupted a %s: %d", p.name, s.interruptions)
-				s.round()
+				require.Less(t, h.kills, 20*kills, "too few kills interrupted a %s: %d", p.name, h.interruptions)
+				h.round()
 			}
-			t.Logf("interrupted a %s in %d of %d kills, %d versions", p.name, s.interruptions, s.kills, len(s.written))
+			t.Logf("interrupted a %s in %d of %d kills, %d versions", p.name, h.interruptions, h.kills, len(h.written))
 		})
 	}
 }
@@ -104,7 +104,7 @@ type change struct {
 
 func newHistoryRun(t *testing.T, p phase, seed uint64) *historyRun {
 	t.Helper()
-	s := &historyRun{phase: p, t: t, random: rand.New(rand.NewPCG(seed, 0)), signal: make(chan struct{}, 1)}
+	h := &historyRun{phase: p, t: t, random: rand.New(rand.NewPCG(seed, 0)), signal: make(chan struct{}, 1)}
 	urls, err := server.FreeURLs(2 * p.members)
 	require.NoError(t, err)
 	all := make([]*server.Server, p.members)
@@ -118,8 +118,8 @@ func newHistoryRun(t *testing.T, p phase, seed uint64) *historyRun {
 			Args: append(server.LogArgs(target.Target, p.shortLogs), "--log-level=debug"),
 		}
 		if i == 0 {
-			cfg.OnLine = s.onLogLine
-			s.cfg = cfg
+			cfg.OnLine = h.onLogLine
+			h.cfg = cfg
 		}
 		all[i], err = server.New(cfg)
 		require.NoError(t, err)
@@ -128,54 +128,54 @@ func newHistoryRun(t *testing.T, p phase, seed uint64) *historyRun {
 	}
 	starts.Wait()
 	require.NoError(t, errors.Join(errs...))
-	s.victim = all[0]
+	h.victim = all[0]
 	// Write through the last member. In a cluster of three, that member is never killed.
-	s.client = s.dial(all[p.members-1].Endpoint())
+	h.client = h.dial(all[p.members-1].Endpoint())
 	require.Eventually(t, func() bool {
-		s.write(1)
-		_, versions := s.history()
+		h.write(1)
+		_, versions := h.history()
 		return len(versions) > 0 && versions[len(versions)-1].Time > 0
 	}, time.Minute, 50*time.Millisecond, "the newest version has no timestamp")
-	return s
+	return h
 }
 
-func (s *historyRun) dial(endpoint string) *clientv3.Client {
-	s.t.Helper()
-	return etcdclient.New(s.t, clientv3.Config{DialTimeout: requestTimeout}, endpoint)
+func (h *historyRun) dial(endpoint string) *clientv3.Client {
+	h.t.Helper()
+	return etcdclient.New(h.t, clientv3.Config{DialTimeout: requestTimeout}, endpoint)
 }
 
 // onLogLine receives each log line of the first member.
-func (s *historyRun) onLogLine(line []byte) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (h *historyRun) onLogLine(line []byte) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
 	switch {
-	case bytes.Contains(line, []byte(s.endLog)):
-		s.active--
-	case bytes.Contains(line, []byte(s.beginLog)):
-		s.active++
+	case bytes.Contains(line, []byte(h.endLog)):
+		h.active--
+	case bytes.Contains(line, []byte(h.beginLog)):
+		h.active++
 		select {
-		case s.signal <- struct{}{}:
+		case h.signal <- struct{}{}:
 		default:
 		}
 	}
 }
 
 // write makes n changes.
-func (s *historyRun) write(n int) {
-	s.t.Helper()
-	for n += len(s.written); len(s.written) < n; {
-		require.NoError(s.t, s.change(s.t.Context()))
+func (h *historyRun) write(n int) {
+	h.t.Helper()
+	for n += len(h.written); len(h.written) < n; {
+		require.NoError(h.t, h.change(h.t.Context()))
 	}
 }
 
 // change puts or deletes a random key, and records the change. Deleting a missing key records nothing.
-func (s *historyRun) change(ctx context.Context) error {
+func (h *historyRun) change(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	resource := []string{"pods", "configmaps"}[s.random.IntN(2)]
-	c := change{key: fmt.Sprintf("/registry/%s/shop/%d", resource, s.random.IntN(20))}
-	if s.random.IntN(10) == 0 {
-		r, err := s.client.Delete(ctx, c.key)
+	resource := []string{"pods", "configmaps"}[h.random.IntN(2)]
+	c := change{key: fmt.Sprintf("/registry/%s/shop/%d", resource, h.random.IntN(20))}
+	if h.random.IntN(10) == 0 {
+		r, err := h.client.Delete(ctx, c.key)
 		if err != nil || r.Deleted == 0 {
 			return err
 		}
@@ -183,25 +183,25 @@ func (s *historyRun) change(ctx context.Context) error {
 	} else {
 		c.value = make([]byte, 4096)
 		for i := range c.value {
-			c.value[i] = byte(s.random.Uint32())
+			c.value[i] = byte(h.random.Uint32())
 		}
-		r, err := s.client.Put(ctx, c.key, string(c.value))
+		r, err := h.client.Put(ctx, c.key, string(c.value))
 		if err != nil {
 			return err
 		}
 		c.rev = r.Header.Revision
 	}
-	s.written = append(s.written, c)
+	h.written = append(h.written, c)
 	return nil
 }
 
 // load changes keys in the background until the returned function is called or a request fails.
-func (s *historyRun) load() (end func()) {
-	ctx, cancel := context.WithCancel(s.t.Context())
+func (h *historyRun) load() (end func()) {
+	ctx, cancel := context.WithCancel(h.t.Context())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for s.change(ctx) == nil {
+		for h.change(ctx) == nil {
 		}
 	}()
 	return func() { cancel(); <-done }
@@ -215,92 +215,92 @@ func compact(ctx context.Context, c *clientv3.Client, rev int64) error {
 	return err
 }
 
-func (s *historyRun) lastRev() int64 { return s.written[len(s.written)-1].rev }
+func (h *historyRun) lastRev() int64 { return h.written[len(h.written)-1].rev }
 
 // round writes changes, and kills the member at a random point in the phase under test. It then restarts the
 // member and checks the history.
-func (s *historyRun) round() {
-	t := s.t
+func (h *historyRun) round() {
+	t := h.t
 	t.Helper()
-	s.write(400) // Write enough to overflow a small history or a short raft log.
+	h.write(400) // Write enough to overflow a small history or a short raft log.
 	started := make(chan error, 1)
-	if s.restartFlags == nil {
-		s.resetPhase()
-		newest := s.lastRev()
-		go func() { started <- compact(t.Context(), s.client, newest) }()
+	if h.restartFlags == nil {
+		h.resetPhase()
+		lastRev := h.lastRev()
+		go func() { started <- compact(t.Context(), h.client, lastRev) }()
 	} else {
-		require.NoError(t, compact(t.Context(), s.client, s.lastRev()))
-		require.NoError(t, s.victim.Kill())
-		if s.members > 1 {
+		require.NoError(t, compact(t.Context(), h.client, h.lastRev()))
+		require.NoError(t, h.victim.Kill())
+		if h.members > 1 {
 			// The victim may have been the leader. Wait for the new leader with a read, because a failed write
 			// would have an unknown outcome.
-			_, err := s.client.Get(t.Context(), "x")
+			_, err := h.client.Get(t.Context(), "x")
 			require.NoError(t, err)
-			s.write(100)
-			require.NoError(t, compact(t.Context(), s.client, s.lastRev()))
+			h.write(100)
+			require.NoError(t, compact(t.Context(), h.client, h.lastRev()))
 		}
-		cfg := s.cfg
-		cfg.Args = append(cfg.Args[:len(cfg.Args):len(cfg.Args)], s.restartFlags...)
+		cfg := h.cfg
+		cfg.Args = append(cfg.Args[:len(cfg.Args):len(cfg.Args)], h.restartFlags...)
 		next, err := server.New(cfg)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, next.Kill()) })
-		s.victim = next
-		s.resetPhase()
+		h.victim = next
+		h.resetPhase()
 		go func() { started <- next.Restart(t.Context()) }()
 	}
-	end := s.load()
+	end := h.load()
 	late := clock.Real{}.NewTimer(time.Minute)
 	defer late.Stop()
 	select {
-	case <-s.signal:
+	case <-h.signal:
 	case <-late.C():
-		require.Fail(t, "the phase did not begin", "no %s within a minute; end of the log:\n%s", s.name, s.victim.LogTail())
+		require.Fail(t, "the phase did not begin", "no %s within a minute; end of the log:\n%s", h.name, h.victim.LogTail())
 	}
 	// Wait, so that the kill hits a random point of the operation.
-	<-clock.Real{}.NewTimer(time.Duration(s.random.Int64N(int64(5 * time.Millisecond)))).C()
-	require.NoError(t, s.victim.Kill())
+	<-clock.Real{}.NewTimer(time.Duration(h.random.Int64N(int64(5 * time.Millisecond)))).C()
+	require.NoError(t, h.victim.Kill())
 	err := <-started // the kill may have caused an error
-	s.t.Logf("killed during %s: %v", s.name, err)
+	h.t.Logf("killed during %s: %v", h.name, err)
 	end()
-	s.kills++
-	s.mu.Lock()
-	if s.active > 0 {
-		s.interruptions++
+	h.kills++
+	h.mu.Lock()
+	if h.active > 0 {
+		h.interruptions++
 	}
-	s.mu.Unlock()
+	h.mu.Unlock()
 
-	out, err := exec.CommandContext(t.Context(), target.Path, "verify", s.victim.DataDir()).CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), target.Path, "verify", h.victim.DataDir()).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	require.Contains(t, string(out), "history: ")
-	next, err := server.New(s.cfg)
+	next, err := server.New(h.cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, next.Kill()) })
-	s.victim = next
+	h.victim = next
 	require.NoError(t, next.Restart(t.Context()))
-	s.check()
+	h.check()
 	// Compact again, and repeat the check. After this compaction, only the history has the older versions.
-	s.write(1)
-	require.NoError(t, compact(t.Context(), s.dial(next.Endpoint()), s.lastRev()))
-	s.check()
+	h.write(1)
+	require.NoError(t, compact(t.Context(), h.dial(next.Endpoint()), h.lastRev()))
+	h.check()
 }
 
-func (s *historyRun) resetPhase() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.active = 0
+func (h *historyRun) resetPhase() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.active = 0
 	select {
-	case <-s.signal:
+	case <-h.signal:
 	default:
 	}
 }
 
 // history returns the first member's history.
-func (s *historyRun) history() (*historypb.Head, []*historypb.Version) {
-	t := s.t
+func (h *historyRun) history() (*historypb.Head, []*historypb.Version) {
+	t := h.t
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
 	defer cancel()
-	c := s.dial(s.victim.Endpoint())
+	c := h.dial(h.victim.Endpoint())
 	_, err := c.Get(ctx, "x") // a linearizable read makes the member catch up
 	require.NoError(t, err)
 	stream, err := historypb.NewHistoryClient(c.ActiveConnection()).Versions(ctx, &historypb.VersionsRequest{
@@ -323,12 +323,12 @@ func (s *historyRun) history() (*historypb.Head, []*historypb.Version) {
 }
 
 // check compares the first member's history with the acknowledged writes.
-func (s *historyRun) check() {
-	t := s.t
+func (h *historyRun) check() {
+	t := h.t
 	t.Helper()
-	head, all := s.history()
-	require.GreaterOrEqual(t, head.Revision, s.lastRev())
-	if s.keepsAll {
+	head, all := h.history()
+	require.GreaterOrEqual(t, head.Revision, h.lastRev())
+	if h.keepsAll {
 		require.Zero(t, head.Since, "the history is incomplete")
 	}
 	type place struct {
@@ -336,10 +336,10 @@ func (s *historyRun) check() {
 		rev int64
 	}
 	acknowledged := map[place]bool{}
-	for _, c := range s.written {
+	for _, c := range h.written {
 		acknowledged[place{c.key, c.rev}] = true
 	}
-	changes := slices.Clone(s.written)
+	changes := slices.Clone(h.written)
 	have := map[place]*historypb.Version{}
 	for _, v := range all {
 		at := place{string(v.Key), v.Revision}

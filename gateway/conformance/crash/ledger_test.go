@@ -132,22 +132,22 @@ func (l *ledger) done(o *op) {
 
 // recordRead records the result of a range request. maxSeen is the highest revision that any client had seen before the
 // request. seenIn describes where maxSeen was reported.
-func (l *ledger) recordRead(what string, req *pb.RangeRequest, r *pb.RangeResponse, maxSeen int64, seenIn string) {
+func (l *ledger) recordRead(desc string, req *pb.RangeRequest, r *pb.RangeResponse, maxSeen int64, seenIn string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if r.Header.Revision < maxSeen {
 		l.Violation("%s of %s returned revision %d, but before it was sent, revision %d was reported by %s",
-			what, req.Key, r.Header.Revision, maxSeen, seenIn)
+			desc, req.Key, r.Header.Revision, maxSeen, seenIn)
 	}
-	l.recordSeenLocked(r.Header.Revision, func() string { return fmt.Sprintf("%s of %s", what, req.Key) })
+	l.recordSeenLocked(r.Header.Revision, func() string { return fmt.Sprintf("%s of %s", desc, req.Key) })
 	at := req.Revision
 	if at == 0 {
 		at = r.Header.Revision
 	}
 	if r.Count != int64(len(r.Kvs)) {
-		l.Violation("%s of %s has a count of %d, but %d keys", what, req.Key, r.Count, len(r.Kvs))
+		l.Violation("%s of %s has a count of %d, but %d keys", desc, req.Key, r.Count, len(r.Kvs))
 	}
-	l.reads = append(l.reads, readResult{what, string(req.Key), string(req.RangeEnd), at, itemsOf(r.Kvs)})
+	l.reads = append(l.reads, readResult{desc, string(req.Key), string(req.RangeEnd), at, itemsOf(r.Kvs)})
 }
 
 // checkHeader checks the IDs and the term in a response header.
@@ -172,7 +172,7 @@ func (l *ledger) maxSeenRev() int64 {
 	return rev
 }
 
-// maxSeenWithSource is like highest, and also describes the response or watcher that reported the revision.
+// maxSeenWithSource is like maxSeenRev, and also describes the response or watcher that reported the revision.
 func (l *ledger) maxSeenWithSource() (int64, string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -205,7 +205,8 @@ func (l *ledger) afterAcks(n int) <-chan struct{} {
 	return reached
 }
 
-// expectErrors records that errors are expected from now on. Call it before a kill, and call startServerRun after the restart.
+// expectErrors records that errors are expected from now on. Call it before a kill, and call startServerRun after the
+// restart.
 func (l *ledger) expectErrors() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -273,7 +274,6 @@ func (l *ledger) compactedAtMost() int64 {
 	return rev
 }
 
-// recordCompactRequest records a compaction request.
 func (l *ledger) recordCompactRequest(rev int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -19,10 +19,10 @@ func (m *model) attached(lease, rev int64) []item {
 // effects returns the events that o must cause at revision rev, and the previous values for each of its steps.
 //
 // REQUIRES: m.Revision == rev-1.
-func (m *model) effects(o *op, rev int64) (events []event, was [][]item) {
+func (m *model) effects(o *op, rev int64) (events []event, prevItems [][]item) {
 	for _, s := range o.steps {
 		before := m.Scan(s.key, s.end, m.Revision)
-		was = append(was, before)
+		prevItems = append(prevItems, before)
 		if s.remove {
 			events = append(events, removals(before, rev)...)
 			continue
@@ -36,7 +36,7 @@ func (m *model) effects(o *op, rev int64) (events []event, was [][]item) {
 	if o.revoke != 0 {
 		events = removals(m.attached(o.revoke, m.Revision), rev)
 	}
-	return events, was
+	return events, prevItems
 }
 
 // holds reports whether an op's guard is satisfied.

@@ -56,7 +56,8 @@ type session struct {
 
 	verified int64 // the revision up to which watchers have been checked
 	stats    sessionStats
-	// maxKillDelays limits how long killDuringTask lets each kind of task, such as a backup, run before it kills the server.
+	// maxKillDelays limits how long killDuringTask lets each kind of task, such as a backup, run before it kills the
+	// server.
 	maxKillDelays map[string]time.Duration
 }
 
@@ -156,15 +157,15 @@ func (s *session) recordStart() {
 	s.stats.starts = append(s.stats.starts, s.server.StartDuration())
 }
 
-// writeMarker makes the first write after the server starts. Every watch receives this write. The write's revision is the
-// boundary between the server's previous run and the new one.
+// writeMarker makes the first write after the server starts. Every watch receives this write. The write's revision is
+// the boundary between the server's previous run and the new one.
 func (s *session) writeMarker(t *testing.T) {
 	t.Helper()
-	life := len(s.ledger.serverRuns) - 1
-	err := s.tryWriteMarker(t, fmt.Sprintf("mark%d", life))
+	runIndex := len(s.ledger.serverRuns) - 1
+	err := s.tryWriteMarker(t, fmt.Sprintf("mark%d", runIndex))
 	// A cluster may still be electing its leader.
 	for again := 1; err != nil && s.cluster != nil && again < maxMarkerAttempts; again++ {
-		err = s.tryWriteMarker(t, fmt.Sprintf("mark%d.%d", life, again))
+		err = s.tryWriteMarker(t, fmt.Sprintf("mark%d.%d", runIndex, again))
 	}
 	if err != nil {
 		t.Errorf("the first write after a start failed: %v", err)
@@ -224,11 +225,11 @@ func (s *session) load(t *testing.T, fn func(context.Context)) {
 	}
 	stop := make(chan struct{})
 	var working sync.WaitGroup
-	life := len(s.ledger.serverRuns) - 1
+	runIndex := len(s.ledger.serverRuns) - 1
 	for i := range writers {
 		w := &writer{
-			client: newClient(s.ledger, conns[i%connections]), clk: s.clk, number: i, name: fmt.Sprintf("%d.%d", life, i),
-			random:  rand.New(rand.NewPCG(s.seed, uint64(1+life*writers+i))),
+			client: newClient(s.ledger, conns[i%connections]), clk: s.clk, number: i, name: fmt.Sprintf("%d.%d", runIndex, i),
+			random:  rand.New(rand.NewPCG(s.seed, uint64(1+runIndex*writers+i))),
 			library: s.library, watches: s.watches, mods: map[string]int64{},
 		}
 		working.Go(func() { w.run(ctx, stop) })

@@ -52,8 +52,9 @@ var tasks = []task{
 	}},
 }
 
-// killDuringTask starts the next task, such as a backup, and kills the server after a random delay. The kill should interrupt
-// the task. So killDuringTask shortens future delays if the task finished first, and lengthens them otherwise.
+// killDuringTask starts the next task, such as a backup, and kills the server after a random delay. The kill should
+// interrupt the task. So killDuringTask shortens future delays if the task finished first, and lengthens them
+// otherwise.
 func (s *session) killDuringTask(ctx context.Context, t *testing.T) {
 	t.Helper()
 	task := tasks[s.stats.kills%len(tasks)]
@@ -62,14 +63,14 @@ func (s *session) killDuringTask(ctx context.Context, t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	span := max(s.maxKillDelays[task.name], time.Millisecond)
+	delayLimit := max(s.maxKillDelays[task.name], time.Millisecond)
 	over := make(chan error, 1)
 	began := s.clk.Now()
 	go func() { over <- task.do(ctx, s) }()
 	var early error
 	done := true
 	select {
-	case <-s.clk.After(time.Duration(s.random.Int64N(int64(span)))):
+	case <-s.clk.After(time.Duration(s.random.Int64N(int64(delayLimit)))):
 		select {
 		case early = <-over:
 		default:
@@ -90,7 +91,7 @@ func (s *session) killDuringTask(ctx context.Context, t *testing.T) {
 		s.maxKillDelays[task.name] = s.clk.Since(began) / 2
 		return
 	}
-	s.maxKillDelays[task.name] = 2 * span
+	s.maxKillDelays[task.name] = 2 * delayLimit
 	s.stats.killsByTask[task.name]++
 }
 

@@ -47,7 +47,6 @@ type revisionEvents struct {
 	prev   []*mvccpb.KeyValue
 }
 
-// recordResponse records a watch response.
 func (w *watcher) recordResponse(header int64, events []*mvccpb.Event) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -84,14 +83,14 @@ func (w *watcher) recordRevision(rev int64, events []*mvccpb.Event) {
 		return
 	}
 	w.reached, w.lastEventRev = rev, rev
-	n := revisionEvents{rev: rev}
+	received := revisionEvents{rev: rev}
 	for _, e := range events {
-		n.events = append(n.events, keystate.EventOf(e))
-		n.prev = append(n.prev, e.PrevKv)
+		received.events = append(received.events, keystate.EventOf(e))
+		received.prev = append(received.prev, e.PrevKv)
 	}
-	w.pending = append(w.pending, n)
+	w.pending = append(w.pending, received)
 	if w.history != nil {
-		if err := w.history.add(rev, n.events); err != nil {
+		if err := w.history.add(rev, received.events); err != nil {
 			w.ledger.Violation("%s: %v", w.name, err)
 		}
 	}

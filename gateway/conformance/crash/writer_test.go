@@ -129,7 +129,6 @@ func (w *writer) op() *op {
 	return &op{id: fmt.Sprintf("%s.%d", w.name, w.sent)}
 }
 
-// padding is the text that pads values.
 var padding = strings.Repeat("stone ", 3000)
 
 // value returns a value for an op. Most values are small, and a few are large.
@@ -208,11 +207,11 @@ func (w *writer) multiKeyTxn(ctx context.Context) error {
 // get reads a key, either linearizably or serializably.
 func (w *writer) get(ctx context.Context) error {
 	req := &pb.RangeRequest{Key: []byte(w.sharedKey()), Serializable: w.random.IntN(3) == 0}
-	what := "a get"
+	desc := "a get"
 	if req.Serializable {
-		what = "a serializable get"
+		desc = "a serializable get"
 	}
-	_, err := w.read(ctx, what, req)
+	_, err := w.read(ctx, desc, req)
 	return err
 }
 
@@ -227,7 +226,7 @@ func (w *writer) list(ctx context.Context) error {
 func (w *writer) watchNew(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	told, toldBy := w.ledger.maxSeenWithSource()
+	maxSeen, seenIn := w.ledger.maxSeenWithSource()
 	stream, err := openWatch(ctx, w.conn, &pb.WatchCreateRequest{
 		Key: []byte(everything), RangeEnd: []byte(everything), ProgressNotify: true,
 	})
@@ -239,8 +238,8 @@ func (w *writer) watchNew(ctx context.Context) error {
 		return err
 	}
 	began := r.Header.Revision
-	if !r.Created || began < told {
-		w.ledger.Violation("a new watch begins at revision %d, but before it was created, revision %d was reported by %s", began, told, toldBy)
+	if !r.Created || began < maxSeen {
+		w.ledger.Violation("a new watch begins at revision %d, but before it was created, revision %d was reported by %s", began, maxSeen, seenIn)
 	}
 	if r, err = stream.Recv(); err != nil {
 		return err
@@ -380,7 +379,8 @@ func (w *writer) leasedPut(o *op, l *lease) step {
 	return step{key: key, value: w.value(o), lease: l.id}
 }
 
-// writeWithShortLease is like write, but ignores "lease not found". On a slow machine a short lease may expire before the write.
+// writeWithShortLease is like write, but ignores "lease not found". On a slow machine a short lease may expire before
+// the write.
 func (w *writer) writeWithShortLease(ctx context.Context, o *op) error {
 	err := w.write(ctx, o)
 	if status.Code(err) == codes.NotFound && strings.Contains(err.Error(), "lease not found") {

@@ -24,20 +24,20 @@ type voterSet struct {
 	oldVoters []*member
 }
 
-func (e *voterSet) forgetOldVoters() { e.oldVoters = e.voters }
+func (v *voterSet) forgetOldVoters() { v.oldVoters = v.voters }
 
-func (e *voterSet) change(voters []*member) { e.oldVoters, e.voters = e.voters, voters }
+func (v *voterSet) change(voters []*member) { v.oldVoters, v.voters = v.voters, voters }
 
-// isQuorumInBoth reports whether the given members are a majority of the voters, both before and after the last membership
-// change. If so, they can elect a leader even if they have not learned of the change.
-func (e *voterSet) isQuorumInBoth(some []*member) bool {
-	return isMajority(some, e.voters) && isMajority(some, e.oldVoters)
+// isQuorumInBoth reports whether the given members are a majority of the voters, both before and after the last
+// membership change. If so, they can elect a leader even if they have not learned of the change.
+func (v *voterSet) isQuorumInBoth(some []*member) bool {
+	return isMajority(some, v.voters) && isMajority(some, v.oldVoters)
 }
 
-// isQuorumInEither reports whether the given members are a majority of the voters, either before or after the last membership
-// change.
-func (e *voterSet) isQuorumInEither(some []*member) bool {
-	return isMajority(some, e.voters) || isMajority(some, e.oldVoters)
+// isQuorumInEither reports whether the given members are a majority of the voters, either before or after the last
+// membership change.
+func (v *voterSet) isQuorumInEither(some []*member) bool {
+	return isMajority(some, v.voters) || isMajority(some, v.oldVoters)
 }
 
 func isMajority(some, voters []*member) bool {
@@ -67,10 +67,10 @@ type membershipStep struct {
 	do     func(context.Context) error
 }
 
-// perform runs acts in order. Before each membership change it records the applied index of the group core.
-func (s *session) perform(ctx context.Context, acts []membershipStep) error {
-	for _, a := range acts {
-		if a.change != "" && s.target == server.Pebbledash {
+// perform runs the steps in order. Before each membership change it records the applied index of the group core.
+func (s *session) perform(ctx context.Context, steps []membershipStep) error {
+	for _, st := range steps {
+		if st.change != "" && s.target == server.Pebbledash {
 			up := slices.IndexFunc(s.voters, func(m *member) bool { return m.up.Load() })
 			metrics, err := readMember(ctx, s.cluster, s.voters[max(up, 0)], s.groupMetrics)
 			if err != nil {
@@ -78,7 +78,7 @@ func (s *session) perform(ctx context.Context, acts []membershipStep) error {
 			}
 			s.indexBeforeChange = uint64(metrics[metricApplied][core])
 		}
-		if err := a.do(ctx); err != nil {
+		if err := st.do(ctx); err != nil {
 			return err
 		}
 	}
@@ -90,11 +90,11 @@ func (s *session) nonMembers() []*member {
 	return slices.DeleteFunc(slices.Clone(s.members), func(m *member) bool { return !m.leaving.Load() })
 }
 
-// addMemberSteps returns the steps that add m to the cluster as a new member. If learner is true, m joins as a learner and is
-// then promoted.
+// addMemberSteps returns the steps that add m to the cluster as a new member. If learner is true, m joins as a learner
+// and is then promoted.
 func (s *session) addMemberSteps(m *member, learner bool) []membershipStep {
 	var id uint64
-	acts := []membershipStep{{memberAdded, func(ctx context.Context) error {
+	steps := []membershipStep{{memberAdded, func(ctx context.Context) error {
 		err := s.reconfigure(ctx, "already exists", func(ctx context.Context, c pb.ClusterClient) error {
 			_, err := c.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{s.peerURL(m)}, IsLearner: learner})
 			return err
@@ -117,9 +117,9 @@ func (s *session) addMemberSteps(m *member, learner bool) []membershipStep {
 		return s.launch(ctx, m, initial, "existing")
 	}}}
 	if !learner {
-		return acts
+		return steps
 	}
-	return append(acts, membershipStep{memberPromoted, func(ctx context.Context) error {
+	return append(steps, membershipStep{memberPromoted, func(ctx context.Context) error {
 		err := s.reconfigure(ctx, notLearner, func(ctx context.Context, c pb.ClusterClient) error {
 			_, err := c.MemberPromote(ctx, &pb.MemberPromoteRequest{ID: id})
 			return err
@@ -177,8 +177,8 @@ func (s *session) reconfigure(ctx context.Context, doneSuffix string, call func(
 	})
 }
 
-// awaitMembership waits until all members know of the last membership change, and checks that the cluster lists the expected
-// voters.
+// awaitMembership waits until all members know of the last membership change, and checks that the cluster lists the
+// expected voters.
 func (s *session) awaitMembership(ctx context.Context) error {
 	for range 2 {
 		// Write in two rounds, so that every log on disk shows the membership change as committed. A member saves a new

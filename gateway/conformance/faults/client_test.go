@@ -80,8 +80,8 @@ func classify(q *request, err error) outcome {
 	}
 }
 
-// isUnexpectedFailure reports whether o failed with an error that no injected fault explains, such as an invalid request or an
-// internal error.
+// isUnexpectedFailure reports whether o failed with an error that no injected fault explains, such as an invalid
+// request or an internal error.
 func isUnexpectedFailure(o *op) bool {
 	if o.outcome != unknown {
 		return false
@@ -151,19 +151,19 @@ func (c *client) sendTxn(ctx context.Context, q *request) (answer, error) {
 		return answer{}, errResponseMismatch
 	}
 	for i, s := range steps {
-		var p stepResult
+		var result stepResult
 		got, put, del := r.Responses[i].GetResponseRange(), r.Responses[i].GetResponsePut(), r.Responses[i].GetResponseDeleteRange()
 		switch {
 		case s.verb == get && got != nil:
-			p = partOfRange(got)
+			result = partOfRange(got)
 		case s.verb == remove && del != nil:
-			p = partOfDelete(del)
+			result = partOfDelete(del)
 		case put != nil:
-			p = partOfPut(put)
+			result = partOfPut(put)
 		default:
 			return answer{}, errResponseMismatch
 		}
-		a.parts = append(a.parts, p)
+		a.parts = append(a.parts, result)
 	}
 	return a, nil
 }

@@ -166,7 +166,7 @@ func (c *cluster) launch(ctx context.Context, m *member, initial, state string) 
 	return c.ensureRunning(ctx, m)
 }
 
-// configure configures a new member without starting it. The new member reuses m's network namespace, address and
+// configure sets up a new member without starting it. The new member reuses m's network namespace, address and
 // disk.
 func (c *cluster) configure(m *member, initial, state string) (err error) {
 	m.name = m.nextName()
@@ -205,7 +205,6 @@ func (c *cluster) argsOf(m *member) []string {
 	return slices.Clone(c.args)
 }
 
-// forEachConcurrently runs the given function concurrently, once for each member.
 func (c *cluster) forEachConcurrently(members []*member, do func(*member) error) error {
 	errs := make([]error, len(members))
 	var all sync.WaitGroup
@@ -238,8 +237,8 @@ func (c *cluster) restart(ctx context.Context, members ...*member) error {
 	})
 }
 
-// ensureRunning starts a member unless it is running. If the member has exited by itself, ensure returns an error. The
-// exception is a member whose disk was full: that exit is expected, so ensure restarts the member.
+// ensureRunning starts a member unless it is running. If the member has exited by itself, ensureRunning returns an
+// error. The exception is a member whose disk was full: that exit is expected, so ensureRunning restarts the member.
 func (c *cluster) ensureRunning(ctx context.Context, m *member) error {
 	switch {
 	case m.leaving.Load():

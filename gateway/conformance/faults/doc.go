@@ -7,7 +7,7 @@
 //	interruption_test.go  failures in the middle of those operations
 //	changes_test.go     members are added and removed, step by step
 //	outage_test.go      kills and restarts all members after a membership change
-//	witness_test.go     reads the members' logs and metrics
+//	logscanner_test.go  reads the members' logs and metrics
 //	session_test.go     one run of a cluster under load and under one kind of fault
 //	cluster_test.go     members: start, kill, pause, replace
 //	network_test.go     a namespace for each member, and links that can be cut one way
@@ -21,18 +21,18 @@
 //	op_test.go          requests and responses
 //	recorder_test.go    all requests, with their times
 //	watchlog_test.go    a watcher's deliveries
-//	truth_test.go       the final history, read by a watch of all keys
+//	finalhistory_test.go  the final history, read by a watch of all keys
 //	model_test.go       the specification of the store
 //	judge_test.go       checks requests against the final history, in linear time
 //	porcupine_test.go   checks the requests again, by searching for a valid order
 //	watchjudge_test.go  checks watches against the final history
-//	planted_test.go     faulty histories that the checkers must reject
+//	checkers_test.go    faulty histories that the checkers must reject
 //	report_test.go      the summary at the end of a run
 //
 // The benchmark of routine maintenance (make bench-weekly) uses the same networks and disks:
 //
-//	weekly_test.go       the load, and the figures
-//	chores_test.go       rolling update, drained node, replaced member, ...
+//	weekly_test.go       the load, and the measurements
+//	maintenance_test.go  rolling update, drained node, replaced member, ...
 //	statefulset_test.go  a cluster as manifests/statefulset describes it
 //	kubelet_test.go      starts, probes and stops a pod
 //

@@ -151,8 +151,8 @@ func killMajority(ctx context.Context, s *session, n int) error {
 	return s.injectFault(ctx, func() error { return s.restart(ctx, victims...) })
 }
 
-// checkNoWrites waits for d, and checks that only serializable reads were answered meanwhile. The two member counts are used
-// only in the failure message.
+// checkNoWrites waits for d, and checks that only serializable reads were answered meanwhile. The two member counts are
+// used only in the failure message.
 func (s *session) checkNoWrites(ctx context.Context, d time.Duration, running, total int) error {
 	since := s.recorder.now()
 	if err := s.wait(ctx, d); err != nil {
@@ -416,7 +416,6 @@ func moveLeader(ctx context.Context, s *session, n int) error {
 
 var errNotMoved = errors.New("cannot transfer the leadership")
 
-// transferLeadership transfers the leadership from one member to another.
 func (s *session) transferLeadership(ctx context.Context, from, to *member) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()

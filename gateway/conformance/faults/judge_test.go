@@ -346,12 +346,12 @@ func (j *judge) checkRealTimeOrder() {
 		if o.serializable || at == 0 {
 			continue
 		}
-		floor := j.maxSeenBefore(o.sentAt)
+		maxSeen := j.maxSeenBefore(o.sentAt)
 		switch isChange := o.createdRev != 0; {
-		case isChange && o.createdRev <= floor.rev:
-			j.Violation("%v made revision %d, but before it was sent, revision %d was seen by %s", o, o.createdRev, floor.rev, floor.observer())
-		case !isChange && at < floor.rev:
-			j.Violation("%v: before it was sent, revision %d was seen by %s", o, floor.rev, floor.observer())
+		case isChange && o.createdRev <= maxSeen.rev:
+			j.Violation("%v made revision %d, but before it was sent, revision %d was seen by %s", o, o.createdRev, maxSeen.rev, maxSeen.observer())
+		case !isChange && at < maxSeen.rev:
+			j.Violation("%v: before it was sent, revision %d was seen by %s", o, maxSeen.rev, maxSeen.observer())
 		}
 	}
 	j.checkCausality()

@@ -20,8 +20,8 @@ const (
 	leasedKeys = 4 // per prefix
 	maxLeases  = 2 // per worker
 
-	// maxRequestPause is the longest wait between two requests of a worker. It keeps the load low enough for three members
-	// on two cores.
+	// maxRequestPause is the longest wait between two requests of a worker. It keeps the load low enough for three
+	// members on two cores.
 	maxRequestPause = 12 * time.Millisecond
 	// failurePause is the additional wait after a failed request.
 	failurePause = 40 * time.Millisecond
@@ -160,11 +160,11 @@ func (w *worker) update() request {
 
 // randomPrefixes returns two to four different prefixes.
 func (w *worker) randomPrefixes() []string {
-	var some []string
+	var chosen []string
 	for _, i := range w.random.Perm(len(prefixes))[:2+w.random.IntN(3)] {
-		some = append(some, prefixes[i])
+		chosen = append(chosen, prefixes[i])
 	}
-	return some
+	return chosen
 }
 
 // multiGroupTxn returns a transaction that changes keys of several groups, sometimes with guards and a read.

@@ -144,8 +144,8 @@ func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 	}
 	for _, m := range s.members {
 		// Tolerate a panic of etcd under a disk fault: etcd panics when its disk is full.
-		if broken := m.logScanner.panicked(); broken != "" && (p.Target == server.Pebbledash || !s.fault.disks) {
-			s.Violation("%s has panicked: %s", m.name, broken)
+		if panicLine := m.logScanner.panicked(); panicLine != "" && (p.Target == server.Pebbledash || !s.fault.disks) {
+			s.Violation("%s has panicked: %s", m.name, panicLine)
 		}
 	}
 	n, lines := s.Violations()

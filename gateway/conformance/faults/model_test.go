@@ -23,7 +23,7 @@ type execution struct {
 	events    []event // in the order of steps
 }
 
-// execute runs a request on a snapshot. Any changes get the revision rev. This function is the complete
+// execute runs a request on a view of the store. Any changes get the revision rev. This function is the complete
 // specification of the store.
 func execute(s storeView, q *request, rev int64) execution {
 	if q.revoke != 0 {
@@ -64,7 +64,7 @@ func removal(key string, rev int64) event {
 	return event{Item: item{Key: key, Mod: rev}, Removed: true}
 }
 
-// overlay is a snapshot plus the changes that the earlier steps of the same request have made.
+// overlay is a storeView plus the changes that the earlier steps of the same request have made.
 type overlay struct {
 	storeView
 	events []event
@@ -87,11 +87,11 @@ func (o *overlay) step(s step, rev int64) stepResult {
 	case remove:
 		gone := o.scan(s.key, s.end)
 		o.events = append(o.events, removals(gone, rev)...)
-		p := stepResult{count: int64(len(gone))}
+		r := stepResult{count: int64(len(gone))}
 		if s.prev {
-			p.items = gone
+			r.items = gone
 		}
-		return p
+		return r
 	default:
 		return getResponse(o.scan(s.key, s.end), s.limit)
 	}
@@ -99,11 +99,11 @@ func (o *overlay) step(s step, rev int64) stepResult {
 
 // getResponse builds the response to a get from the matching items. It cuts off the list at limit.
 func getResponse(items []itemHandle, limit int64) stepResult {
-	p := stepResult{items: items, count: int64(len(items))}
-	if limit > 0 && p.count > limit {
-		p.items, p.more = items[:limit], true
+	r := stepResult{items: items, count: int64(len(items))}
+	if limit > 0 && r.count > limit {
+		r.items, r.more = items[:limit], true
 	}
-	return p
+	return r
 }
 
 func (o *overlay) scan(key, end string) []itemHandle {
@@ -118,8 +118,8 @@ func (o *overlay) scan(key, end string) []itemHandle {
 
 // withEvent applies an event to a sorted list, and returns the result. It does not modify the original list.
 func withEvent(items []itemHandle, e event) []itemHandle {
-	i, known := slices.BinarySearchFunc(items, e.Key, func(s itemHandle, key string) int {
-		return strings.Compare(s.Value().Key, key)
+	i, known := slices.BinarySearchFunc(items, e.Key, func(h itemHandle, key string) int {
+		return strings.Compare(h.Value().Key, key)
 	})
 	switch {
 	case e.Removed && !known:
@@ -149,8 +149,8 @@ type modelView struct {
 	rev int64
 }
 
-func (p modelView) scan(key, end string) []itemHandle { return p.Scan(key, end, p.rev) }
+func (v modelView) scan(key, end string) []itemHandle { return v.Scan(key, end, v.rev) }
 
-func (p modelView) attached(lease int64) []itemHandle {
-	return slices.DeleteFunc(p.scan(everything, everything), func(s itemHandle) bool { return s.Value().Lease != lease })
+func (v modelView) attached(lease int64) []itemHandle {
+	return slices.DeleteFunc(v.scan(everything, everything), func(h itemHandle) bool { return h.Value().Lease != lease })
 }

@@ -49,7 +49,8 @@ type network struct {
 	size int // number of members
 }
 
-// unsupportedReason returns "" if this machine can create a test network. Otherwise it returns the reason why it cannot.
+// unsupportedReason returns "" if this machine can create a test network. Otherwise it returns the reason why it
+// cannot.
 func unsupportedReason() string {
 	if os.Geteuid() != 0 {
 		return "needs root, for network namespaces and mounts"
@@ -133,7 +134,7 @@ func (n *network) scratch() string {
 	return filepath.Join(os.TempDir(), fmt.Sprintf("pebbledash-faults-%d", n.slot))
 }
 
-// nodes returns the numbers of all nodes, including clients.
+// nodes returns the numbers of all nodes, including clientNode.
 func (n *network) nodes() []int {
 	all := []int{clientNode}
 	for i := range n.size {
@@ -205,8 +206,8 @@ func (n *network) cut(from, to int) error { return n.setARPEntry(from, to, unuse
 // restoreLink undoes cut.
 func (n *network) restoreLink(from, to int) error { return n.setARPEntry(from, to, n.macAddress(to)) }
 
-func (n *network) setARPEntry(from, to int, hardware string) error {
-	return n.runIP(from, "neigh", "replace", n.address(to), "lladdr", hardware, "dev", n.device(from), "nud", "permanent")
+func (n *network) setARPEntry(from, to int, mac string) error {
+	return n.runIP(from, "neigh", "replace", n.address(to), "lladdr", mac, "dev", n.device(from), "nud", "permanent")
 }
 
 // limit sets the bandwidth of a member's link in both directions. rate is in the syntax of tc.
@@ -253,7 +254,7 @@ func (n *network) resetConnections(node int) error {
 	return nil
 }
 
-// heal mends all links.
+// heal restores all links.
 func (n *network) heal() error {
 	var errs []error
 	for _, a := range n.nodes() {

@@ -20,7 +20,8 @@ type (
 
 const everything = keystate.Everything
 
-// itemHandle refers to an interned key-value pair. Interning saves memory, because many responses contain the same pair.
+// itemHandle refers to an interned key-value pair. Interning saves memory, because many responses contain the same
+// pair.
 type itemHandle = unique.Handle[item]
 
 func internItem(kv *mvccpb.KeyValue) itemHandle { return unique.Make(keystate.ItemOf(kv)) }
@@ -133,7 +134,7 @@ func (q *request) String() string {
 	return b.String()
 }
 
-// A stepResult is the response to one step of a request. If the step is a put or a removal, part.items holds the
+// A stepResult is the response to one step of a request. If the step is a put or a removal, stepResult.items holds the
 // previous values.
 type stepResult struct {
 	items []itemHandle
@@ -141,17 +142,17 @@ type stepResult struct {
 	more  bool
 }
 
-func (p stepResult) equal(o stepResult) bool {
-	return p.count == o.count && p.more == o.more && slices.Equal(p.items, o.items)
+func (r stepResult) equal(o stepResult) bool {
+	return r.count == o.count && r.more == o.more && slices.Equal(r.items, o.items)
 }
 
-func (p stepResult) String() string {
-	items := make([]item, 0, len(p.items))
-	for _, i := range p.items {
+func (r stepResult) String() string {
+	items := make([]item, 0, len(r.items))
+	for _, i := range r.items {
 		items = append(items, i.Value())
 	}
-	s := fmt.Sprintf("%d", p.count)
-	if p.more {
+	s := fmt.Sprintf("%d", r.count)
+	if r.more {
 		s += " more"
 	}
 	return fmt.Sprintf("%s %v", s, items)
@@ -223,8 +224,8 @@ func (o *op) createdRevision() bool {
 }
 
 // branch returns the steps that run, depending on whether the guards held.
-func (q *request) branch(held bool) []step {
-	if held {
+func (q *request) branch(succeeded bool) []step {
+	if succeeded {
 		return q.then
 	}
 	return q.otherwise

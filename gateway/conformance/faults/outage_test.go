@@ -119,37 +119,37 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 func killAfterChange(ctx context.Context, s *session, n int) error {
 	s.beginChanges()
 	change := []string{memberPromoted, memberRemoved, memberAdded}[n%3]
-	var acts []membershipStep
-	vacant := s.nonMembers()
-	if len(vacant) == 0 || change == memberRemoved {
-		for _, m := range vacant {
+	var steps []membershipStep
+	nonMembers := s.nonMembers()
+	if len(nonMembers) == 0 || change == memberRemoved {
+		for _, m := range nonMembers {
 			if err := s.perform(ctx, s.addMemberSteps(m, true)); err != nil {
 				return err
 			}
 		}
 		var err error
-		if vacant, err = s.oldestVoters(ctx, n/3); err != nil {
+		if nonMembers, err = s.oldestVoters(ctx, n/3); err != nil {
 			return err
 		}
-		for _, m := range vacant {
-			acts = append(acts, s.removeMemberSteps(m)...)
+		for _, m := range nonMembers {
+			steps = append(steps, s.removeMemberSteps(m)...)
 		}
 	}
-	for i, m := range vacant {
-		acts = append(acts, s.addMemberSteps(m, change == memberPromoted || i == 0)...)
+	for i, m := range nonMembers {
+		steps = append(steps, s.addMemberSteps(m, change == memberPromoted || i == 0)...)
 	}
-	last := len(acts) - 1
-	for acts[last].change != change {
+	last := len(steps) - 1
+	for steps[last].change != change {
 		last--
 	}
-	if err := s.perform(ctx, acts[:last]); err != nil {
+	if err := s.perform(ctx, steps[:last]); err != nil {
 		return err
 	}
 	leader, err := s.leader(ctx)
 	if err != nil {
 		return err
 	}
-	if err := s.perform(ctx, acts[last:last+1]); err != nil {
+	if err := s.perform(ctx, steps[last:last+1]); err != nil {
 		return err
 	}
 	// After a removal, kill all members at once, to test that they have saved the removal's commit index in time. A
@@ -157,11 +157,11 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	if err := s.outage(ctx, leader, change == memberRemoved || s.rounds%2 == 0); err != nil {
 		return fmt.Errorf("after the %s: %w", change, err)
 	}
-	return s.perform(ctx, acts[last+1:])
+	return s.perform(ctx, steps[last+1:])
 }
 
-// oldestVoters returns the oldest voters, for the caller to remove. n selects the variant of the test: even variants leave
-// the leader out.
+// oldestVoters returns the oldest voters, for the caller to remove. n selects the variant of the test: even variants
+// leave the leader out.
 func (s *session) oldestVoters(ctx context.Context, n int) ([]*member, error) {
 	leader, err := s.leader(ctx)
 	if err != nil {
@@ -342,8 +342,8 @@ func (s *session) beginChanges() {
 	}
 }
 
-// countIfStale reads a killed member's files. It increments s.behind if the last membership change is in the log, but not
-// yet in the state.
+// countIfStale reads a killed member's files. It increments s.staleMembers if the last membership change is in the log,
+// but not yet in the state.
 func (s *session) countIfStale(ctx context.Context, m *member) error {
 	if s.target != server.Pebbledash {
 		return nil

@@ -39,17 +39,17 @@ type storeState struct {
 	parent *storeState  // the state at the previous revision
 }
 
-func (l *storeState) scan(key, end string) []itemHandle {
-	i := sort.Search(len(l.items), func(i int) bool { return l.items[i].Value().Key >= key })
+func (s *storeState) scan(key, end string) []itemHandle {
+	i := sort.Search(len(s.items), func(i int) bool { return s.items[i].Value().Key >= key })
 	items := []itemHandle{}
-	for ; i < len(l.items) && keystate.Covers(key, end, l.items[i].Value().Key); i++ {
-		items = append(items, l.items[i])
+	for ; i < len(s.items) && keystate.Covers(key, end, s.items[i].Value().Key); i++ {
+		items = append(items, s.items[i])
 	}
 	return items
 }
 
-func (l *storeState) attached(lease int64) []itemHandle {
-	return slices.DeleteFunc(slices.Clone(l.items), func(s itemHandle) bool { return s.Value().Lease != lease })
+func (s *storeState) attached(lease int64) []itemHandle {
+	return slices.DeleteFunc(slices.Clone(s.items), func(h itemHandle) bool { return h.Value().Lease != lease })
 }
 
 // order sorts the requests by the revision at which they were executed. It omits serializable reads, and unanswered
@@ -58,21 +58,21 @@ func order(h *history) []orderedOp {
 	var all []orderedOp
 	changes := []int64{firstRevision - 1}
 	for _, o := range h.ops {
-		p := orderedOp{op: o, change: true}
+		ordered := orderedOp{op: o, change: true}
 		switch {
 		case o.createdRevision():
-			p.rev = o.rev
+			ordered.rev = o.rev
 		case o.createdRev != 0: // a request of unknown outcome, or a revocation
-			p.rev = o.createdRev
+			ordered.rev = o.createdRev
 		case o.outcome == answered && !o.serializable && !o.grant && o.revoke == 0:
-			p.rev, p.change = o.rev, false
+			ordered.rev, ordered.change = o.rev, false
 		default:
 			continue
 		}
-		if p.change {
-			changes = append(changes, p.rev)
+		if ordered.change {
+			changes = append(changes, ordered.rev)
 		}
-		all = append(all, p)
+		all = append(all, ordered)
 	}
 	slices.Sort(changes)
 	upTo := func(rev int64) int64 { // the last change at or before rev
@@ -80,10 +80,10 @@ func order(h *history) []orderedOp {
 		return changes[max(i-1, 0)]
 	}
 	for i := range all {
-		if p := &all[i]; p.change {
-			p.prevRev = upTo(p.rev - 1)
+		if ordered := &all[i]; ordered.change {
+			ordered.prevRev = upTo(ordered.rev - 1)
 		} else {
-			p.rev = upTo(p.rev)
+			ordered.rev = upTo(ordered.rev)
 		}
 	}
 	slices.SortStableFunc(all, func(a, b orderedOp) int { return cmp.Compare(a.rev, b.rev) })
@@ -103,8 +103,8 @@ func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 			n++
 		}
 		end := begin
-		for _, p := range all[:n] {
-			end = max(end, p.rev)
+		for _, o := range all[:n] {
+			end = max(end, o.rev)
 		}
 		last := modelView{m, end}
 		if n == len(all) {
@@ -129,19 +129,19 @@ func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 func operations(all []orderedOp, end int64, last modelView) []porcupine.Operation {
 	ops := make([]porcupine.Operation, 0, len(all)+1)
 	for i := range all {
-		p := &all[i]
-		ret := int64(p.returnedAt)
-		if p.outcome == unknown {
+		o := &all[i]
+		ret := int64(o.returnedAt)
+		if o.outcome == unknown {
 			ret = math.MaxInt64
 		}
-		ops = append(ops, porcupine.Operation{Input: p, Call: int64(p.sentAt), Return: ret})
+		ops = append(ops, porcupine.Operation{Input: o, Call: int64(o.sentAt), Return: ret})
 	}
-	look := &orderedOp{rev: end, op: &op{
+	readAll := &orderedOp{rev: end, op: &op{
 		request: request{then: []step{{verb: get, key: everything, end: everything}}},
 		answer:  answer{succeeded: true, parts: []stepResult{getResponse(last.scan(everything, everything), 0)}},
 		outcome: answered,
 	}}
-	return append(ops, porcupine.Operation{Input: look, Call: math.MaxInt64 - 1, Return: math.MaxInt64})
+	return append(ops, porcupine.Operation{Input: readAll, Call: math.MaxInt64 - 1, Return: math.MaxInt64})
 }
 
 // storeModel returns porcupine's model of the store, starting from the given state.
@@ -150,9 +150,9 @@ func storeModel(all []orderedOp, initial modelView) porcupine.Model {
 	// it has accepted every read at the previous revision. The pruning loses no valid order, because such a read
 	// would fail if it came after the change.
 	reads := map[int64]int{}
-	for _, p := range all {
-		if !p.change {
-			reads[p.rev]++
+	for _, o := range all {
+		if !o.change {
+			reads[o.rev]++
 		}
 	}
 	return porcupine.Model{
@@ -161,22 +161,22 @@ func storeModel(all []orderedOp, initial modelView) porcupine.Model {
 		},
 		// To shorten porcupine's search, accept requests only in the order of their revisions.
 		Step: func(state, input, _ any) (bool, any) {
-			l, p := state.(*storeState), input.(*orderedOp)
-			if p.change {
-				if p.prevRev != l.rev || l.reads != reads[l.rev] {
+			s, o := state.(*storeState), input.(*orderedOp)
+			if o.change {
+				if o.prevRev != s.rev || s.reads != reads[s.rev] {
 					return false, nil
 				}
-				return l.change(p)
+				return s.change(o)
 			}
-			return l.read(p)
+			return s.read(o)
 		},
 		Equal: func(a, b any) bool {
-			l, o := a.(*storeState), b.(*storeState)
-			return l.rev == o.rev && l.reads == o.reads && slices.Equal(l.items, o.items)
+			s, other := a.(*storeState), b.(*storeState)
+			return s.rev == other.rev && s.reads == other.reads && slices.Equal(s.items, other.items)
 		},
 		Hash: func(state any) uint64 {
-			l := state.(*storeState)
-			return uint64(l.rev)*1_000_003 + uint64(l.reads)
+			s := state.(*storeState)
+			return uint64(s.rev)*1_000_003 + uint64(s.reads)
 		},
 		DescribeOperation: func(input, _ any) string { return input.(*orderedOp).String() },
 		DescribeState:     func(state any) string { return fmt.Sprint(state.(*storeState).rev) },
@@ -184,12 +184,12 @@ func storeModel(all []orderedOp, initial modelView) porcupine.Model {
 }
 
 // change applies a request that created a revision.
-func (l *storeState) change(p *orderedOp) (bool, any) {
-	x := execute(l, &p.request, p.rev)
-	if len(x.events) == 0 || !p.agrees(x) {
+func (s *storeState) change(o *orderedOp) (bool, any) {
+	x := execute(s, &o.request, o.rev)
+	if len(x.events) == 0 || !o.agrees(x) {
 		return false, nil
 	}
-	next := &storeState{rev: p.rev, items: l.items, parent: l}
+	next := &storeState{rev: o.rev, items: s.items, parent: s}
 	for _, e := range x.events {
 		next.items = withEvent(next.items, e)
 	}
@@ -197,30 +197,30 @@ func (l *storeState) change(p *orderedOp) (bool, any) {
 }
 
 // read checks a request that changed nothing.
-func (l *storeState) read(p *orderedOp) (bool, any) {
-	if p.rev != l.rev {
+func (s *storeState) read(o *orderedOp) (bool, any) {
+	if o.rev != s.rev {
 		return false, nil
 	}
-	at := l
-	if old := p.then[0].rev; old != 0 {
+	at := s
+	if old := o.then[0].rev; old != 0 {
 		for at != nil && at.rev > old {
 			at = at.parent
 		}
 	}
 	// Skip the comparison if the read asks for a revision older than all available states. checkHistory checks such
 	// reads.
-	if at != nil && !p.agrees(execute(at, &p.request, 0)) {
+	if at != nil && !o.agrees(execute(at, &o.request, 0)) {
 		return false, nil
 	}
-	next := *l
+	next := *s
 	next.reads++
 	return true, &next
 }
 
 // agrees reports whether a request's response, if it has one, matches an execution.
-func (p *orderedOp) agrees(x execution) bool {
-	if p.outcome != answered || p.revoke != 0 {
+func (o *orderedOp) agrees(x execution) bool {
+	if o.outcome != answered || o.revoke != 0 {
 		return true
 	}
-	return p.succeeded == x.succeeded && slices.EqualFunc(p.parts, x.parts, stepResult.equal)
+	return o.succeeded == x.succeeded && slices.EqualFunc(o.parts, x.parts, stepResult.equal)
 }

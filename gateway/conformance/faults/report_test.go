@@ -57,8 +57,8 @@ func sum(rows []row) []row {
 		o.restored += r.restored
 		o.recoveryTimes = append(o.recoveryTimes, r.recoveryTimes...)
 		o.pause = max(o.pause, r.pause)
-		for where, n := range r.interruptionCounts {
-			o.interruptionCounts[where] += n
+		for c, n := range r.interruptionCounts {
+			o.interruptionCounts[c] += n
 		}
 	}
 	return all

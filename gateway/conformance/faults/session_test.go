@@ -90,8 +90,8 @@ func newSession(ctx context.Context, t *testing.T, program *server.Binary, f *fa
 	return s
 }
 
-// runWithFaults runs workers and watchers while it injects the fault repeatedly. It injects the fault at least once, and
-// continues for at least the given duration.
+// runWithFaults runs workers and watchers while it injects the fault repeatedly. It injects the fault at least once,
+// and continues for at least the given duration.
 func (s *session) runWithFaults(ctx context.Context, duration time.Duration, seed uint64) error {
 	watching, stopWatching := context.WithCancel(ctx)
 	defer func() { stopWatching(); s.running.Wait() }()
@@ -217,11 +217,11 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 		s.running.Go(func() { broken.run(ctx) })
 
 		// Run short-lived watches that start at old revisions.
-		r := &shortWatcher{
+		short := &shortWatcher{
 			verdict: s.verdict, name: who, recorder: s.recorder, conn: conn, newest: s.newestRev, add: s.addWatchLog,
 			random: rand.New(rand.NewPCG(seed, uint64(1000+m.node))),
 		}
-		s.running.Go(func() { r.run(ctx) })
+		s.running.Go(func() { short.run(ctx) })
 	}
 	all := s.registerSessionWatch("client/v3's watch of everything", everything, everything)
 	all.prev, all.usesClientv3, all.progress = true, true, true
@@ -345,20 +345,20 @@ func (s *session) finish(ctx context.Context, stopWatching func()) error {
 
 // readAtAllMembers reads everything through every member.
 func (s *session) readAtAllMembers(ctx context.Context, c *client) error {
-	look := request{then: []step{{verb: get, key: everything, end: everything}}}
+	readAll := request{then: []step{{verb: get, key: everything, end: everything}}}
 	for _, m := range s.members {
 		own := &client{name: fmt.Sprintf("member %d's", m.node), recorder: s.recorder, library: m.lib}
-		if _, err := own.doUntilAnswered(ctx, look); err != nil {
+		if _, err := own.doUntilAnswered(ctx, readAll); err != nil {
 			return err
 		}
 		// Read the member's own state, without asking the others.
-		local := look
+		local := readAll
 		local.serializable = true
 		if _, err := own.doUntilAnswered(ctx, local); err != nil {
 			return err
 		}
 	}
-	_, err := c.doUntilAnswered(ctx, look)
+	_, err := c.doUntilAnswered(ctx, readAll)
 	return err
 }
 
@@ -375,14 +375,14 @@ func (s *session) history(ctx context.Context) (*history, error) {
 		h := &history{mayLeaveGaps: !s.fault.faultFree}
 		compacted := s.recorder.requestedCompactRev.Load()
 		for _, m := range s.members {
-			t, err := readFinalHistory(ctx, m.lib, s.logs[0].historyUpTo(compacted), last)
+			final, err := readFinalHistory(ctx, m.lib, s.logs[0].historyUpTo(compacted), last)
 			switch {
 			case err != nil:
 				return nil, fmt.Errorf("%s's history: %w", m.name, err)
 			case h.finalHistory == nil:
-				h.finalHistory = t
+				h.finalHistory = final
 			default:
-				s.checkSameHistory(m, h.finalHistory, t)
+				s.checkSameHistory(m, h.finalHistory, final)
 			}
 		}
 		for range extraHashChecks {
@@ -441,29 +441,29 @@ func (s *session) checkSameHash(ctx context.Context, rev int64) {
 	}
 }
 
-// readFinalHistory reads the revisions in (t.upTo, last] with a watch, and appends them to t.
-// REQUIRES: t already holds the revisions that have been compacted.
-func readFinalHistory(ctx context.Context, lib *clientv3.Client, t *finalHistory, last int64) (*finalHistory, error) {
+// readFinalHistory reads the revisions in (h.upTo, last] with a watch, and appends them to h.
+// REQUIRES: h already holds the revisions that have been compacted.
+func readFinalHistory(ctx context.Context, lib *clientv3.Client, h *finalHistory, last int64) (*finalHistory, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	for r := range lib.Watch(ctx, everything, clientv3.WithRange(everything), clientv3.WithRev(t.upTo+1)) {
+	for r := range lib.Watch(ctx, everything, clientv3.WithRange(everything), clientv3.WithRev(h.upTo+1)) {
 		if err := r.Err(); err != nil {
 			return nil, err
 		}
 		for all := r.Events; len(all) > 0; {
 			rev := all[0].Kv.ModRevision
 			if rev > last {
-				return t, nil
+				return h, nil
 			}
 			var these []eventHandle
 			for len(all) > 0 && all[0].Kv.ModRevision == rev {
 				these = append(these, internEvent(all[0]))
 				all = all[1:]
 			}
-			t.add(rev, these)
+			h.add(rev, these)
 		}
-		if t.last() >= last {
-			return t, nil
+		if h.last() >= last {
+			return h, nil
 		}
 	}
 	return nil, errors.Join(ctx.Err(), errors.New("the watch has ended"))

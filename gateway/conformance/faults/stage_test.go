@@ -42,8 +42,8 @@ const (
 	maxDelayLimit = time.Second
 )
 
-// runInterrupted runs the operation st and interrupts it with a fault, such as a full disk. It picks the fault that has been
-// tested least with this operation.
+// runInterrupted runs the operation st and interrupts it with a fault, such as a full disk. It picks the fault that has
+// been tested least with this operation.
 func (s *session) runInterrupted(ctx context.Context, st *stage) error {
 	who, i := st.member, s.leastUsedInterruption(st.name)
 	if i.leader {
@@ -84,16 +84,16 @@ func (s *session) runInterrupted(ctx context.Context, st *stage) error {
 			return fmt.Errorf("%s of %s, with %s: %w", st.name, st.member.name, i.name, err)
 		}
 	}
-	reviving, stop := context.WithCancel(ctx)
-	var reviver sync.WaitGroup
-	reviver.Go(func() { s.restartAfterFullDisk(reviving, who) })
-	defer reviver.Wait()
+	restarting, stop := context.WithCancel(ctx)
+	var restarter sync.WaitGroup
+	restarter.Go(func() { s.restartAfterFullDisk(restarting, who) })
+	defer restarter.Wait()
 	defer stop()
 	return s.measureRecovery(ctx, since)
 }
 
-// restartAfterFullDisk restarts m whenever m exits because of a full disk. It keeps checking until ctx is done, because m may
-// exit long after its disk was full, and the cluster may need m for a quorum.
+// restartAfterFullDisk restarts m whenever m exits because of a full disk. It keeps checking until ctx is done, because
+// m may exit long after its disk was full, and the cluster may need m for a quorum.
 func (s *session) restartAfterFullDisk(ctx context.Context, m *member) {
 	for ctx.Err() == nil {
 		if m.up.Load() && m.full.Load() && m.hasExited() {
@@ -112,10 +112,10 @@ func (s *session) interruptRunning(ctx context.Context, st *stage, i *interrupti
 			return fmt.Errorf("the stage did not begin: %w", err)
 		}
 	}
-	span := s.maxDelays[st.name]
-	if span > 0 {
+	maxDelay := s.maxDelays[st.name]
+	if maxDelay > 0 {
 		select {
-		case <-s.clk.After(time.Duration(s.random.Int64N(int64(span)))):
+		case <-s.clk.After(time.Duration(s.random.Int64N(int64(maxDelay)))):
 		case err := <-over:
 			over <- err
 		}
@@ -128,19 +128,20 @@ func (s *session) interruptRunning(ctx context.Context, st *stage, i *interrupti
 		over <- err
 		if err == nil {
 			// The fault came too late: the operation had already finished. Inject the next fault sooner.
-			s.maxDelays[st.name] = min(span, s.recorder.now()-began) / 2
+			s.maxDelays[st.name] = min(maxDelay, s.recorder.now()-began) / 2
 			return nil
 		}
 	default:
 	}
 	// The fault came while the operation was running. Let the next fault come later, to test the operation's later
 	// steps.
-	s.maxDelays[st.name] = min(max(2*span, minDelayLimit), maxDelayLimit)
+	s.maxDelays[st.name] = min(max(2*maxDelay, minDelayLimit), maxDelayLimit)
 	s.interruptionCounts[interruptionCase{st.name, i.name}]++
 	return nil
 }
 
-// leastUsedInterruption returns the fault that has interrupted the named operation least often. It breaks ties at random.
+// leastUsedInterruption returns the fault that has interrupted the named operation least often. It breaks ties at
+// random.
 func (s *session) leastUsedInterruption(name string) *interruption {
 	var best *interruption
 	for _, n := range s.random.Perm(len(interruptions)) {
@@ -266,7 +267,7 @@ func (s *session) truncationCheck(ctx context.Context, m *member) (func(context.
 	}, nil
 }
 
-// uninterruptedRestores is the number of uninterrupted restores before each interrupted restore.
+// uninterruptedRestores is the number of restores that run without a fault before each interrupted one.
 const uninterruptedRestores = 4
 
 // interruptRestore repeatedly makes a follower catch up from a snapshot.
@@ -294,11 +295,11 @@ func interruptRestore(ctx context.Context, s *session, n int) error {
 	return s.runInterrupted(ctx, s.restoreStage("restore", m, back))
 }
 
-// restoreStage returns an operation that reconnects or restarts the lagging member m, and waits until m has caught up from
-// a snapshot.
+// restoreStage returns an operation that reconnects or restarts the lagging member m, and waits until m has caught up
+// from a snapshot.
 func (s *session) restoreStage(name string, m *member, back func(context.Context) error) *stage {
-	w := m.logScanner
-	began, restored := w.count(func() int { return w.restoresBegun }), w.count(func() int { return w.restored })
+	scanner := m.logScanner
+	begun, restored := scanner.count(func() int { return scanner.restoresBegun }), scanner.count(func() int { return scanner.restored })
 	return &stage{
 		name: name, member: m,
 		do: func(ctx context.Context) error {
@@ -308,13 +309,13 @@ func (s *session) restoreStage(name string, m *member, back func(context.Context
 			ctx, cancel := s.whileUp(ctx, m)
 			defer s.startReadBurst(ctx, m).Wait()
 			defer cancel()
-			if err := w.await(ctx, func() bool { return w.restored > restored }); err != nil {
+			if err := scanner.await(ctx, func() bool { return scanner.restored > restored }); err != nil {
 				return err
 			}
 			return s.retryWithoutTimeout(ctx, func(ctx context.Context) error { return s.checkCaughtUp(ctx, m) })
 		},
 		awaitBegin: func(ctx context.Context) error {
-			return w.await(ctx, func() bool { return w.restoresBegun > began })
+			return scanner.await(ctx, func() bool { return scanner.restoresBegun > begun })
 		},
 	}
 }

@@ -170,8 +170,8 @@ func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv
 	}
 }
 
-// shortWatcher repeatedly starts short watches, at old revisions or at the current one. Each watch runs until it has caught
-// up with the revision that was current at its start.
+// shortWatcher repeatedly starts short watches, at old revisions or at the current one. Each watch runs until it has
+// caught up with the revision that was current at its start.
 type shortWatcher struct {
 	*verdict
 	name     string
@@ -182,41 +182,41 @@ type shortWatcher struct {
 	add      func(*watchLog)
 }
 
-func (r *shortWatcher) run(ctx context.Context) {
+func (w *shortWatcher) run(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
-		r.watchOnce(ctx, n)
+		w.watchOnce(ctx, n)
 		select {
-		case <-r.recorder.clk.After(shortWatchInterval):
+		case <-w.recorder.clk.After(shortWatchInterval):
 		case <-ctx.Done():
 		}
 	}
 }
 
-func (r *shortWatcher) watchOnce(ctx context.Context, n int) {
+func (w *shortWatcher) watchOnce(ctx context.Context, n int) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	newest := r.newest()
+	newest := w.newest()
 	age := min(newest-1, 400)
-	if r.random.IntN(12) == 0 {
+	if w.random.IntN(12) == 0 {
 		age = newest - 1
 	}
-	start := max(newest-r.random.Int64N(max(1, age)), r.recorder.requestedCompactRev.Load()+1)
-	name := fmt.Sprintf("%s's watch %d from %d", r.name, n, start)
-	if r.random.IntN(4) == 0 {
-		start, name = 0, fmt.Sprintf("%s's watch %d from now", r.name, n)
+	start := max(newest-w.random.Int64N(max(1, age)), w.recorder.requestedCompactRev.Load()+1)
+	name := fmt.Sprintf("%s's watch %d from %d", w.name, n, start)
+	if w.random.IntN(4) == 0 {
+		start, name = 0, fmt.Sprintf("%s's watch %d from now", w.name, n)
 	}
 	l := newWatchLog(name, everything, everything, start)
-	if r.random.IntN(2) == 0 {
-		l.key = prefixes[r.random.IntN(len(prefixes))]
+	if w.random.IntN(2) == 0 {
+		l.key = prefixes[w.random.IntN(len(prefixes))]
 		l.end = clientv3.GetPrefixRangeEnd(l.key)
 	}
-	l.prev, l.fragment, l.progress = r.random.IntN(2) == 0, r.random.IntN(4) == 0, r.random.IntN(2) == 0
-	r.add(l)
+	l.prev, l.fragment, l.progress = w.random.IntN(2) == 0, w.random.IntN(4) == 0, w.random.IntN(2) == 0
+	w.add(l)
 	watching, stop := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		s := &stream{verdict: r.verdict, recorder: r.recorder, conn: r.conn, logs: []*watchLog{l}, requestsProgress: true}
+		s := &stream{verdict: w.verdict, recorder: w.recorder, conn: w.conn, logs: []*watchLog{l}, requestsProgress: true}
 		s.watchOnce(watching)
 	}()
 	// Ignore the error: the member may be cut off or stopped.

@@ -32,14 +32,14 @@ type watchJudge struct {
 
 // checkWatch checks the responses to a watch, and returns the number of correct events. If the watch lasted
 // for the whole session, it must have received all its events up to finalRev.
-func checkWatch(v *verdict, w *watchLog, t *finalHistory, m *model, finalRev int64) int {
-	j := &watchJudge{verdict: v, watchLog: w, finalHistory: t, model: m}
+func checkWatch(v *verdict, w *watchLog, h *finalHistory, m *model, finalRev int64) int {
+	j := &watchJudge{verdict: v, watchLog: w, finalHistory: h, model: m}
 	for _, d := range w.deliveries {
 		if !j.checkDelivery(d) {
 			return j.correctEvents
 		}
 	}
-	if left := t.eventsIn(w.key, w.end, j.next, finalRev); w.sessionLong && len(left) > 0 {
+	if left := h.eventsIn(w.key, w.end, j.next, finalRev); w.sessionLong && len(left) > 0 {
 		j.Violation("%s only reached revision %d, and missed %d events from %v on", w.name, j.next-1, len(left), left[0].Value())
 	}
 	return j.correctEvents
@@ -139,11 +139,11 @@ func (j *watchJudge) checkPrevKV(e event, got itemHandle) bool {
 	if got == want {
 		return true
 	}
-	show := func(s itemHandle) string {
-		if s == (itemHandle{}) {
+	show := func(h itemHandle) string {
+		if h == (itemHandle{}) {
 			return "nothing"
 		}
-		return s.Value().String()
+		return h.Value().String()
 	}
 	j.Violation("%s received %v with the previous state %s, want %s", j.name, e, show(got), show(want))
 	return false

@@ -68,7 +68,7 @@ func (w *watchLog) open(at time.Duration) int64 {
 	return w.next
 }
 
-// record records a response without checking it. It also tracks the revision at which to resume the watch, as a
+// record stores a response without checking it. It also tracks the revision at which to resume the watch, as a
 // client would.
 func (w *watchLog) record(d delivery) {
 	w.mu.Lock()
@@ -145,7 +145,7 @@ func (w *watchLog) sightings() []sighting {
 //
 // REQUIRES: w watches all keys, without fragments, and has received a revision after upTo.
 func (w *watchLog) historyUpTo(upTo int64) *finalHistory {
-	t := newFinalHistory()
+	h := newFinalHistory()
 	for _, d := range w.deliveries {
 		for all := d.events; len(all) > 0; {
 			rev := all[0].Value().Mod
@@ -154,12 +154,12 @@ func (w *watchLog) historyUpTo(upTo int64) *finalHistory {
 				n++
 			}
 			// Skip duplicates and events out of order. checkWatch reports them.
-			if rev > t.last() && rev <= upTo {
-				t.add(rev, all[:n:n])
+			if rev > h.last() && rev <= upTo {
+				h.add(rev, all[:n:n])
 			}
 			all = all[n:]
 		}
 	}
-	t.upTo = max(t.upTo, upTo)
-	return t
+	h.upTo = max(h.upTo, upTo)
+	return h
 }

@@ -39,7 +39,7 @@ const (
 // resources lists Kubernetes resources that are stored in different raft groups.
 var resources = []string{"pods", "leases", "events", "configmaps"}
 
-// TestRoutineMaintenance is the benchmark behind "make bench-weekly". It fails only if an operation in the chores table
+// TestRoutineMaintenance is the benchmark behind "make bench-weekly". It fails only if an operation in maintenanceTasks
 // cannot be completed.
 func TestRoutineMaintenance(t *testing.T) {
 	if *weeklyFlag == "" {
@@ -63,10 +63,10 @@ func TestRoutineMaintenance(t *testing.T) {
 			t.Run(shape+"/"+string(program.Target), func(t *testing.T) {
 				s := newStatefulSet(t, program, size)
 				s.fill(megabytes)
-				for i, c := range maintenanceTasks {
-					if wanted.MatchString(c.name) {
-						t.Log(s.clk.Now().Format(time.TimeOnly), c.name)
-						lines[i] += fmt.Sprintf("%s\t%s\t%s\t%s\n", shape, c.name, program.Target, s.measure(c.do))
+				for i, task := range maintenanceTasks {
+					if wanted.MatchString(task.name) {
+						t.Log(s.clk.Now().Format(time.TimeOnly), task.name)
+						lines[i] += fmt.Sprintf("%s\t%s\t%s\t%s\n", shape, task.name, program.Target, s.measure(task.do))
 					}
 				}
 			})
@@ -117,7 +117,7 @@ func (s *statefulSet) awaitServed() {
 
 // measure runs a maintenance task while one client writes and another reads. It returns the measurements as
 // tab-separated columns.
-func (s *statefulSet) measure(chore func(*statefulSet)) string {
+func (s *statefulSet) measure(task func(*statefulSet)) string {
 	s.probeFailures.Store(0)
 	s.restarts.Store(0)
 	var clients sync.WaitGroup
@@ -135,7 +135,7 @@ func (s *statefulSet) measure(chore func(*statefulSet)) string {
 	})
 	<-s.clk.After(time.Second)
 	began := s.clk.Now()
-	chore(s)
+	task(s)
 	s.awaitServed()
 	took := s.clk.Since(began)
 	<-s.clk.After(time.Second)
@@ -156,7 +156,7 @@ type caller struct {
 	lastSuccess time.Time
 	// pause is the longest interval without a successful request.
 	pause time.Duration
-	// longestPauseEnd is the end of the longest pause.
+	// longestPauseEnd is the time of the successful request that ended that interval.
 	longestPauseEnd time.Time
 	// slowest is the duration of the slowest request.
 	slowest time.Duration

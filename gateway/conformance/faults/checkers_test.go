@@ -128,8 +128,8 @@ func timeOut(o *op) *op {
 	return o
 }
 
-// TestCheckersOnHandwrittenHistories runs the checkers on handwritten histories, both correct and faulty. Each case states which checkers must
-// report a violation.
+// TestCheckersOnHandwrittenHistories runs the checkers on handwritten histories, both correct and faulty. Each case
+// states which checkers must report a violation.
 func TestCheckersOnHandwrittenHistories(t *testing.T) {
 	const found = "finds no order"
 	for name, c := range map[string]struct {
@@ -527,8 +527,8 @@ func concurrentHistory(random *rand.Rand, n int) *scene {
 	return s
 }
 
-// TestCheckersAcceptConcurrentHistory checks that all checkers accept a correct history of overlapping requests. Porcupine must also accept the
-// history when the search is split into small windows.
+// TestCheckersAcceptConcurrentHistory checks that all checkers accept a correct history of overlapping requests.
+// Porcupine must also accept the history when the search is split into small windows.
 func TestCheckersAcceptConcurrentHistory(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 0))
@@ -543,8 +543,8 @@ func TestCheckersAcceptConcurrentHistory(t *testing.T) {
 	}
 }
 
-// TestCheckersRejectFaultyConcurrentHistory plants a fault in a history of many overlapping requests. Each function below plants one fault,
-// and returns true for the checkers that must detect it.
+// TestCheckersRejectFaultyConcurrentHistory plants a fault in a history of many overlapping requests. Each function
+// below plants one fault, and returns true for the checkers that must detect it.
 func TestCheckersRejectFaultyConcurrentHistory(t *testing.T) {
 	faults := map[string]func(s *scene, random *rand.Rand) (judge, porcupine, watch bool){
 		"lost write": func(s *scene, random *rand.Rand) (bool, bool, bool) {

@@ -22,7 +22,7 @@ const (
 	slowRate = "2mbit"
 )
 
-// maintenanceTasks are routine operations. A chore that affects one member picks the leader, which is the worst case for
+// maintenanceTasks are routine operations. A task that affects one member picks the leader, which is the worst case for
 // clients.
 var maintenanceTasks = []struct {
 	name string

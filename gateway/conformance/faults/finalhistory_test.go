@@ -7,7 +7,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/keystate"
 )
 
-// finalHistory is the final history: the events of every revision. They come from a watch of all keys at the end of the
+// finalHistory holds the events of every revision. They come from a watch of all keys at the end of the
 // session.
 type finalHistory struct {
 	revs        []int64 // increasing
@@ -20,25 +20,25 @@ func newFinalHistory() *finalHistory {
 }
 
 // add adds the events of the next revision.
-func (t *finalHistory) add(rev int64, events []eventHandle) {
-	t.revs = append(t.revs, rev)
-	t.eventsByRev[rev] = events
+func (h *finalHistory) add(rev int64, events []eventHandle) {
+	h.revs = append(h.revs, rev)
+	h.eventsByRev[rev] = events
 }
 
 // last is the newest revision.
-func (t *finalHistory) last() int64 {
-	if len(t.revs) == 0 {
+func (h *finalHistory) last() int64 {
+	if len(h.revs) == 0 {
 		return firstRevision - 1
 	}
-	return t.revs[len(t.revs)-1]
+	return h.revs[len(h.revs)-1]
 }
 
 // eventsIn returns the events that a watch of a key range must receive for the revisions [from, to].
-func (t *finalHistory) eventsIn(key, end string, from, to int64) []eventHandle {
+func (h *finalHistory) eventsIn(key, end string, from, to int64) []eventHandle {
 	var events []eventHandle
-	i, _ := slices.BinarySearch(t.revs, from)
-	for ; i < len(t.revs) && t.revs[i] <= to; i++ {
-		for _, e := range t.eventsByRev[t.revs[i]] {
+	i, _ := slices.BinarySearch(h.revs, from)
+	for ; i < len(h.revs) && h.revs[i] <= to; i++ {
+		for _, e := range h.eventsByRev[h.revs[i]] {
 			if keystate.Covers(key, end, e.Value().Key) {
 				events = append(events, e)
 			}

@@ -19,7 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// These are the log messages that a witness looks for. They cover both Pebbledash and etcd.
+// These are the log messages that a logScanner looks for. They cover both Pebbledash and etcd.
 var (
 	// restoreStartLines and restoreEndLines mark the start and the end of a restore from another member's snapshot.
 	restoreStartLines = [][]byte{[]byte(`"receiving a snapshot"`), []byte(`"taking a snapshot"`), []byte(`"receiving database snapshot"`)}
@@ -46,8 +46,8 @@ func newLogScanner() *logScanner {
 	return &logScanner{pendingRestores: map[string]uint64{}, changed: make(chan struct{})}
 }
 
-func containsAny(line []byte, of [][]byte) bool {
-	for _, text := range of {
+func containsAny(line []byte, texts [][]byte) bool {
+	for _, text := range texts {
 		if bytes.Contains(line, text) {
 			return true
 		}
@@ -71,42 +71,42 @@ func indexIn(line []byte) uint64 {
 }
 
 // onLogLine is called for each line of the member's log.
-func (w *logScanner) onLogLine(line []byte) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (s *logScanner) onLogLine(line []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	switch {
 	case containsAny(line, restoreStartLines):
-		w.pendingRestores[groupIn(line)] = indexIn(line)
-		w.restoresBegun++
+		s.pendingRestores[groupIn(line)] = indexIn(line)
+		s.restoresBegun++
 	case containsAny(line, restoreEndLines):
-		delete(w.pendingRestores, groupIn(line))
-		w.restored++
+		delete(s.pendingRestores, groupIn(line))
+		s.restored++
 	case containsAny(line, truncatedLines):
-		w.truncated++
+		s.truncated++
 	case containsAny(line, notTruncatedLines):
-		w.truncated--
-	case w.panicLine == "" && containsAny(line, panicLines):
-		w.panicLine = string(line)
+		s.truncated--
+	case s.panicLine == "" && containsAny(line, panicLines):
+		s.panicLine = string(line)
 	default:
 		return
 	}
-	close(w.changed)
-	w.changed = make(chan struct{})
+	close(s.changed)
+	s.changed = make(chan struct{})
 }
 
 // recordStart records that the member has a new process.
-func (w *logScanner) recordStart() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	clear(w.pendingRestores)
+func (s *logScanner) recordStart() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	clear(s.pendingRestores)
 }
 
 // await waits until the given condition returns true. It calls the condition with mu held.
-func (w *logScanner) await(ctx context.Context, is func() bool) error {
+func (s *logScanner) await(ctx context.Context, is func() bool) error {
 	for {
-		w.mu.Lock()
-		ok, changed := is(), w.changed
-		w.mu.Unlock()
+		s.mu.Lock()
+		ok, changed := is(), s.changed
+		s.mu.Unlock()
 		if ok {
 			return nil
 		}
@@ -119,24 +119,24 @@ func (w *logScanner) await(ctx context.Context, is func() bool) error {
 }
 
 // panicked returns the first line of the member's panic, or "" if the member has not panicked.
-func (w *logScanner) panicked() string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.panicLine
+func (s *logScanner) panicked() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.panicLine
 }
 
 // pending returns the raft index of each snapshot that the member is restoring, by group. It relies on the member's log
 // messages. The result may include a snapshot that the member turned out not to need, because no completion is logged
 // in that case.
-func (w *logScanner) pending() map[string]uint64 {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return maps.Clone(w.pendingRestores)
+func (s *logScanner) pending() map[string]uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return maps.Clone(s.pendingRestores)
 }
 
-func (w *logScanner) count(what func() int) int {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (s *logScanner) count(what func() int) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	return what()
 }
 
@@ -213,8 +213,8 @@ func (c *cluster) keepLogs(t *testing.T) {
 	}
 }
 
-// truncationCounter counts how often the members truncate their raft logs. The count comes from periodic samples of their
-// metrics. So if a member is killed, its truncations since the last sample are missed.
+// truncationCounter counts how often the members truncate their raft logs. The count comes from periodic samples of
+// their metrics. So if a member is killed, its truncations since the last sample are missed.
 type truncationCounter struct {
 	last  map[string]float64 // the last sampled value of each counter, by member and group
 	count int

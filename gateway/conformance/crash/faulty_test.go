@@ -39,8 +39,8 @@ func (s *scene) recordSent(o *op) *op {
 }
 
 // recordResponse records a successful response to o. The response has revision rev and the given previous values.
-func (s *scene) recordResponse(o *op, rev int64, was ...[]item) {
-	o.outcome, o.rev, o.prevItems = applied, rev, was
+func (s *scene) recordResponse(o *op, rev int64, prevItems ...[]item) {
+	o.outcome, o.rev, o.prevItems = applied, rev, prevItems
 	s.done(o)
 }
 
