@@ -32,8 +32,8 @@ type cluster struct {
 	rng   *rand.Rand
 	nodes []*node
 	net   []packet
-	// independentSequencer is set if the test chooses the sequencer independently of the raft leader. This models a group other
-	// than core. If roaming is not set, the raft leader is the sequencer.
+	// independentSequencer is set if the test chooses the sequencer independently of the raft leader. This models a
+	// group other than core. Otherwise the raft leader is the sequencer.
 	independentSequencer bool
 	// epoch is the last epoch that the test has assigned to a sequencer.
 	epoch uint64
@@ -96,11 +96,11 @@ type call struct {
 	ended       bool
 }
 
-func newCluster(t *testing.T, seed uint64, size int, roaming bool) *cluster {
+func newCluster(t *testing.T, seed uint64, size int, independentSequencer bool) *cluster {
 	t.Helper()
 	cryptotest.SetGlobalRandom(t, seed) // Make raft's random election timeouts repeatable.
 	c := &cluster{
-		t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 0)), independentSequencer: roaming, cut: map[uint64]bool{},
+		t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 0)), independentSequencer: independentSequencer, cut: map[uint64]bool{},
 		history: map[int64]string{}, events: map[int64][]*mvccpb.Event{}, maxAnswered: 1,
 	}
 	for id := range uint64(size) {
@@ -123,11 +123,11 @@ func (c *cluster) voters() []uint64 {
 
 func (n *node) open() {
 	t := n.c.t
-	seen := &recordingObserver{}
+	observer := &recordingObserver{}
 	n.files = openFiles(t, n.fs, func(err error) { t.Errorf("replica %d: %v", n.id, err) })
 	require.NoError(t, mvcc.RemoveIngests(n.fs, "state"))
-	cfg := replicaConfig(t, n.files, n.id, n.c.voters(), seen)
-	n.seq = &testSequencer{recordingObserver: seen, line: cfg.Line}
+	cfg := replicaConfig(t, n.files, n.id, n.c.voters(), observer)
+	n.seq = &testSequencer{recordingObserver: observer, line: cfg.Line}
 	n.store, n.log, n.line, n.writer = cfg.Store, cfg.Log, cfg.Line, idleWriter(n.files.logs)
 	cfg.Writer, cfg.Transport, cfg.Observer = n.writer, n, n
 	cfg.Core = n
@@ -196,7 +196,8 @@ func (in ingest) Floor() int64 { return in.Scrubbed() }
 // Commit implements Rows.
 func (in ingest) Commit() error { return in.Ingest.Commit(context.Background(), in.store) }
 
-// receiveSnapshot makes the node receive the snapshot in p: it ingests the rows, and passes the raft message to the group.
+// receiveSnapshot makes the node receive the snapshot in p: it ingests the rows, and passes the raft message to the
+// group.
 func (n *node) receiveSnapshot(p packet) {
 	in, err := mvcc.NewIngest(n.files.state, n.fs, "state", mvcc.CoreGroup)
 	require.NoError(n.c.t, err)
@@ -266,7 +267,7 @@ func (n *node) Fenced(epoch, completed uint64) { n.seq.Fenced(epoch, completed) 
 // isSequencer reports whether a replica evaluates requests.
 func (n *node) isSequencer() bool { return n.group.seq.begun }
 
-// makeSequencer makes a replica the sequencer of a new epoch. REQUIRES: c.roaming is set.
+// makeSequencer makes a replica the sequencer of a new epoch. REQUIRES: c.independentSequencer is set.
 func (c *cluster) makeSequencer(n *node) {
 	c.epoch++
 	c.tally.Epochs++
@@ -360,29 +361,29 @@ func (c *cluster) step(faults bool) {
 		c.nodes[c.rng.IntN(len(c.nodes))].tick()
 		return
 	}
-	var can []func()
+	var enabled []func()
 	if len(c.net) > 0 {
-		can = append(can, func() { c.deliver(faults) }, func() { c.deliver(faults) }, func() { c.deliver(faults) })
+		enabled = append(enabled, func() { c.deliver(faults) }, func() { c.deliver(faults) }, func() { c.deliver(faults) })
 	}
 	for _, n := range c.nodes {
 		if n.hasInput() {
-			can = append(can, n.runOnce)
+			enabled = append(enabled, n.runOnce)
 		}
 		if len(n.writer.queue) > 0 {
-			can = append(can, n.write)
+			enabled = append(enabled, n.write)
 		}
 		if len(n.group.applier.queue) > 0 {
-			can = append(can, n.apply)
+			enabled = append(enabled, n.apply)
 		}
 	}
 	if len(c.pendingConfirms) > 0 {
-		can = append(can, c.answerOldestConfirm)
+		enabled = append(enabled, c.answerOldestConfirm)
 	}
-	if len(can) == 0 {
+	if len(enabled) == 0 {
 		c.nodes[c.rng.IntN(len(c.nodes))].tick()
 		return
 	}
-	can[c.rng.IntN(len(can))]()
+	enabled[c.rng.IntN(len(enabled))]()
 }
 
 // fault injects or heals a random fault.
@@ -759,17 +760,17 @@ func TestReplicas(t *testing.T) {
 	if testing.Short() {
 		seeds = 4
 	}
-	for _, roaming := range []bool{false, true} {
+	for _, independentSequencer := range []bool{false, true} {
 		var total clusterTally
 		for seed := range uint64(seeds) {
-			t.Run(fmt.Sprintf("roaming=%t/seed=%d", roaming, seed), func(t *testing.T) {
-				c := newCluster(t, seed, 3, roaming)
+			t.Run(fmt.Sprintf("roaming=%t/seed=%d", independentSequencer, seed), func(t *testing.T) {
+				c := newCluster(t, seed, 3, independentSequencer)
 				// With an even seed, the only faults are those of the network.
 				c.run(seed%2 == 1)
 				total.add(c.tally)
 			})
 		}
-		t.Logf("roaming=%t: %+v", roaming, total)
+		t.Logf("roaming=%t: %+v", independentSequencer, total)
 		require.True(t, total.Answered > 50*seeds && total.Unknown > seeds && total.Reads > 5*seeds, "too few events occurred: %+v", total)
 	}
 }

@@ -128,8 +128,8 @@ func TestConfChange(t *testing.T) {
 	require.ErrorIs(t, <-unanswered, ErrStopped)
 }
 
-// TestStaleConfChangeHasNoEffect checks that a configuration change has no effect if it was made in another epoch, or is
-// based on another configuration.
+// TestStaleConfChangeHasNoEffect checks that a configuration change has no effect if it was made in another epoch, or
+// is based on another configuration.
 func TestStaleConfChangeHasNoEffect(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)

@@ -75,8 +75,8 @@ func describe(data []byte, keys []string) EntryDescription {
 }
 
 // DescribeInFlight returns a description of each entry in flight.
-func (h *ManualGroup) DescribeInFlight(keys []string) (all []string) {
-	f := &h.applier.inflight
+func (g *ManualGroup) DescribeInFlight(keys []string) (all []string) {
+	f := &g.applier.inflight
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, e := range f.entries {

@@ -99,8 +99,9 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	require.False(t, refuses())
 }
 
-// TestTermIsDurableBeforeLeading checks that a candidate becomes leader only after its term is on disk. Otherwise it could crash,
-// forget the term, and win the same term again. Two different entries could then have the same index and term.
+// TestTermIsDurableBeforeLeading checks that a candidate becomes leader only after its term is on disk. Otherwise it
+// could crash, forget the term, and win the same term again. Two different entries could then have the same index and
+// term.
 func TestTermIsDurableBeforeLeading(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.closeAll()
@@ -232,8 +233,8 @@ func (r *recorder) Send(id mvcc.GroupID, ms []*raftpb.Message) {
 	r.Transport.Send(id, ms)
 }
 
-// TestSentMessagesAreImmutable checks that a message does not change once raft has handed it out. This property makes it
-// safe to encode a message while the log is being written.
+// TestSentMessagesAreImmutable checks that a message does not change once raft has handed it out. This property makes
+// it safe to encode a message while the log is being written.
 func TestSentMessagesAreImmutable(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
@@ -323,8 +324,8 @@ func TestSnapshotMetadataMismatch(t *testing.T) {
 	}
 }
 
-// TestUnreachableMemberPausesReplication checks that raft is told when a member is gone. Otherwise the leader would keep sending
-// every new entry to that member, as if the earlier ones had arrived.
+// TestUnreachableMemberPausesReplication checks that raft is told when a member is gone. Otherwise the leader would
+// keep sending every new entry to that member, as if the earlier ones had arrived.
 func TestUnreachableMemberPausesReplication(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
@@ -395,8 +396,8 @@ func TestConfChangeReplayIsDeterministic(t *testing.T) {
 	}
 }
 
-// TestLastVoterCannotBeRemoved: a configuration change that would remove the last voter has no effect. Raft would panic on such a
-// change, and would panic again after every restart.
+// TestLastVoterCannotBeRemoved: a configuration change that would remove the last voter has no effect. Raft would panic
+// on such a change, and would panic again after every restart.
 func TestLastVoterCannotBeRemoved(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -427,8 +428,8 @@ func TestRemovedLeaderStepsDown(t *testing.T) {
 	require.ErrorIs(t, <-answer, ErrNotSequencer)
 }
 
-// TestIsolatedReplicas cuts replicas off from the majority. An isolated leader must step down, and a reconnecting replica must
-// not disturb the others.
+// TestIsolatedReplicas cuts replicas off from the majority. An isolated leader must step down, and a reconnecting
+// replica must not disturb the others.
 func TestIsolatedReplicas(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()

@@ -106,8 +106,8 @@ func TestLooksRandom(t *testing.T) {
 	}
 }
 
-// TestEntryBuffersAreNotReused checks that an entry's buffer is not reused while the log or an observer refers to it. The
-// buffer must also have little spare capacity.
+// TestEntryBuffersAreNotReused checks that an entry's buffer is not reused while the log or an observer refers to it.
+// The buffer must also have little spare capacity.
 func TestEntryBuffersAreNotReused(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)

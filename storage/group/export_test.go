@@ -47,7 +47,8 @@ func (w *LogWriter) dequeue(n int) []appendRequest {
 	return work
 }
 
-// ManualGroup runs a Group without goroutines. The test runs each iteration of the loop or the applier by calling a method.
+// ManualGroup is a Group without goroutines. The test runs each iteration of the loop or the applier by calling a
+// method.
 type ManualGroup struct {
 	*Group
 	box   inputs
@@ -68,9 +69,9 @@ func OpenManual(cfg Config, duringEval func()) (*ManualGroup, error) {
 	g.eval = evaluate.New(cfg.Store, cfg.ID, evaluation)
 	g.eval.SetYieldInterval(1)
 	g.placeholderThreshold = 0
-	h := &ManualGroup{Group: g, ticks: make(chan time.Time, 1)}
-	g.ticks = h.ticks
-	return h, nil
+	mg := &ManualGroup{Group: g, ticks: make(chan time.Time, 1)}
+	g.ticks = mg.ticks
+	return mg, nil
 }
 
 // CheckEntry returns an error for data that no replica can apply.
@@ -80,97 +81,97 @@ func CheckEntry(data []byte) error {
 }
 
 // QueueTick queues a raft tick, which the group handles between two steps of a long evaluation.
-func (h *ManualGroup) QueueTick() {
+func (g *ManualGroup) QueueTick() {
 	select {
-	case h.ticks <- time.Time{}:
+	case g.ticks <- time.Time{}:
 	default:
 	}
 }
 
 // RunStartup does the work that the loop does before its first iteration.
-func (h *ManualGroup) RunStartup() {
-	if h.isAlone() {
-		h.campaignAlone()
+func (g *ManualGroup) RunStartup() {
+	if g.isAlone() {
+		g.campaignAlone()
 	}
-	h.handleReady()
+	g.handleReady()
 }
 
 // HasInput reports whether the loop's inbox holds any input.
-func (h *ManualGroup) HasInput() bool {
-	h.inbox.mu.Lock()
-	defer h.inbox.mu.Unlock()
-	b := &h.inbox.box
+func (g *ManualGroup) HasInput() bool {
+	g.inbox.mu.Lock()
+	defer g.inbox.mu.Unlock()
+	b := &g.inbox.box
 	return len(b.applied)+len(b.calls)+len(b.proposals)+len(b.reads)+len(b.steps) > 0
 }
 
 // RunOnce runs one iteration of the loop, which handles all pending inputs.
-func (h *ManualGroup) RunOnce() {
-	h.inbox.take(&h.box)
-	h.handle(&h.box)
-	h.evaluate()
-	h.handleReady()
+func (g *ManualGroup) RunOnce() {
+	g.inbox.take(&g.box)
+	g.handle(&g.box)
+	g.evaluate()
+	g.handleReady()
 }
 
 // Tick runs one iteration of the loop for a tick.
-func (h *ManualGroup) Tick() {
-	h.tick()
-	h.evaluate()
-	h.handleReady()
+func (g *ManualGroup) Tick() {
+	g.tick()
+	g.evaluate()
+	g.handleReady()
 }
 
 // ApplyQueueLen returns how many tasks wait for the applier.
-func (h *ManualGroup) ApplyQueueLen() int {
-	h.applier.mu.Lock()
-	defer h.applier.mu.Unlock()
-	return len(h.applier.queue)
+func (g *ManualGroup) ApplyQueueLen() int {
+	g.applier.mu.Lock()
+	defer g.applier.mu.Unlock()
+	return len(g.applier.queue)
 }
 
 // ApplyWaits reports whether the applier's next task will wait for the loop.
-func (h *ManualGroup) ApplyWaits() bool {
-	h.applier.mu.Lock()
-	defer h.applier.mu.Unlock()
-	return slices.ContainsFunc(h.applier.queue[0].m.GetEntries(), func(e *raftpb.Entry) bool {
+func (g *ManualGroup) ApplyWaits() bool {
+	g.applier.mu.Lock()
+	defer g.applier.mu.Unlock()
+	return slices.ContainsFunc(g.applier.queue[0].m.GetEntries(), func(e *raftpb.Entry) bool {
 		return e.GetType() != raftpb.EntryNormal
 	})
 }
 
 // Apply does the applier's next task.
-func (h *ManualGroup) Apply() error {
-	h.applier.mu.Lock()
-	t := h.applier.queue[0]
-	h.applier.queue = slices.Delete(h.applier.queue, 0, 1)
-	h.applier.mu.Unlock()
-	h.applier.applyMu.Lock() // Keeps the loop from applying concurrently.
-	defer h.applier.applyMu.Unlock()
-	return h.applier.do(t)
+func (g *ManualGroup) Apply() error {
+	g.applier.mu.Lock()
+	t := g.applier.queue[0]
+	g.applier.queue = slices.Delete(g.applier.queue, 0, 1)
+	g.applier.mu.Unlock()
+	g.applier.applyMu.Lock() // Keeps the loop from applying concurrently.
+	defer g.applier.applyMu.Unlock()
+	return g.applier.do(t)
 }
 
 // InFlight returns how many entries are in flight.
-func (h *ManualGroup) InFlight() int {
-	n, _ := h.applier.inflight.size()
+func (g *ManualGroup) InFlight() int {
+	n, _ := g.applier.inflight.size()
 	return n
 }
 
 // Held reports whether a multi-group request has called Hold and has not called Release yet.
-func (h *ManualGroup) Held() bool { return h.seq.hold != nil }
+func (g *ManualGroup) Held() bool { return g.seq.hold != nil }
 
 // Quiet reports whether the group has no pending requests and has applied all entries that it knows to be committed.
-func (h *ManualGroup) Quiet() bool {
-	n, _ := h.applier.inflight.size()
-	return n == 0 && len(h.queue)+len(h.reads.waiting)+len(h.reads.inflight)+len(h.incoming)+h.restoring == 0 &&
-		h.rn.BasicStatus().GetCommit() == h.AppliedIndex()
+func (g *ManualGroup) Quiet() bool {
+	n, _ := g.applier.inflight.size()
+	return n == 0 && len(g.queue)+len(g.reads.waiting)+len(g.reads.inflight)+len(g.incoming)+g.restoring == 0 &&
+		g.rn.BasicStatus().GetCommit() == g.AppliedIndex()
 }
 
 // Abort ends the group as Stop does, and fails all pending requests.
-func (h *ManualGroup) Abort() {
-	h.failAll()
-	close(h.stopped)
+func (g *ManualGroup) Abort() {
+	g.failAll()
+	close(g.stopped)
 }
 
 // Propose is like Do, but does not wait. Call Outcome once Answered returns true.
-func (h *ManualGroup) Propose(ctx context.Context, op evaluate.Op) *Proposal {
+func (g *ManualGroup) Propose(ctx context.Context, op evaluate.Op) *Proposal {
 	p := &Proposal{ctx: ctx, Op: op, size: evaluate.Size(op), done: make(chan struct{})}
-	h.DoAsync([]*Proposal{p})
+	g.DoAsync([]*Proposal{p})
 	return p
 }
 

@@ -50,8 +50,8 @@ func TestFences(t *testing.T) {
 	a.propose(put("k", 3)).requireFailure(t, ErrNotSequencer)
 }
 
-// TestOldEpochEntryAfterFenceIsDropped logs a new epoch's fence between two entries of the old epoch. The first entry takes effect. All
-// replicas drop the second, and its caller gets ErrLeaderChanged.
+// TestOldEpochEntryAfterFenceIsDropped logs a new epoch's fence between two entries of the old epoch. The first entry
+// takes effect. All replicas drop the second, and its caller gets ErrLeaderChanged.
 func TestOldEpochEntryAfterFenceIsDropped(t *testing.T) {
 	c, a, b := newForwardingCluster(t)
 	defer c.closeAll()
@@ -89,8 +89,8 @@ func TestOldEpochEntryAfterFenceIsDropped(t *testing.T) {
 	c.judge()
 }
 
-// TestStaleSequencerEntriesAreDropped replaces a sequencer without telling it. The old sequencer keeps proposing entries until it
-// applies the new fence. All these entries must be dropped.
+// TestStaleSequencerEntriesAreDropped replaces a sequencer without telling it. The old sequencer keeps proposing
+// entries until it applies the new fence. All these entries must be dropped.
 func TestStaleSequencerEntriesAreDropped(t *testing.T) {
 	c, a, b := newForwardingCluster(t)
 	defer c.closeAll()
@@ -112,9 +112,9 @@ func TestStaleSequencerEntriesAreDropped(t *testing.T) {
 	c.judge()
 }
 
-// TestDeposedSequencerAppliesSuccessorEntries lets a deposed sequencer apply its successor's fence and entries. These entries reuse revisions
-// that the old sequencer had assigned. The old sequencer must not mistake the entries for its own, or expose their
-// revisions.
+// TestDeposedSequencerAppliesSuccessorEntries lets a deposed sequencer apply its successor's fence and entries. These
+// entries reuse revisions that the old sequencer had assigned. The old sequencer must not mistake the entries for its
+// own, or expose their revisions.
 func TestDeposedSequencerAppliesSuccessorEntries(t *testing.T) {
 	c, a, _ := newForwardingCluster(t)
 	defer c.closeAll()
@@ -303,9 +303,9 @@ func TestDecisionsAndCompletions(t *testing.T) {
 	require.EqualValues(t, 8, a.store.Applied().Completed)
 }
 
-// TestEvaluationAfterEpochEndIsDropped checks that an entry evaluated by a deposed sequencer is dropped. The deposed member has
-// already applied entries of the new epoch in the background. But its raft loop has not noticed yet, and evaluates one
-// more request.
+// TestEvaluationAfterEpochEndIsDropped checks that an entry evaluated by a deposed sequencer is dropped. The deposed
+// member has already applied entries of the new epoch in the background. But its raft loop has not noticed yet, and
+// evaluates one more request.
 func TestEvaluationAfterEpochEndIsDropped(t *testing.T) {
 	c, a, b := newForwardingCluster(t)
 	defer c.closeAll()

@@ -263,8 +263,8 @@ func TestEntriesAreBounded(t *testing.T) {
 	require.Equal(t, before+2, r.AppliedIndex(), "eight requests, of which four fill an entry")
 }
 
-// TestBacklogOfNoopRequests queues several batches of requests that change nothing. All must be answered without waiting for
-// a tick.
+// TestBacklogOfNoopRequests queues several batches of requests that change nothing. All must be answered without
+// waiting for a tick.
 func TestBacklogOfNoopRequests(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -374,16 +374,16 @@ func (l *listener) Finished(ps []*Proposal) { (*l)(ps) }
 
 // TestNotifyBatchesPerListener checks that notify calls each listener once, with only that listener's proposals.
 func TestNotifyBatchesPerListener(t *testing.T) {
-	var told [2]int
+	var notified [2]int
 	var audiences [2]listener
 	ps := make([]*Proposal, 7)
 	for i := range audiences {
 		audiences[i] = func(ps []*Proposal) {
-			require.Zero(t, told[i], "each listener is called once")
+			require.Zero(t, notified[i], "each listener is called once")
 			for _, p := range ps {
 				require.Same(t, &audiences[i], p.listener)
 			}
-			told[i] = len(ps)
+			notified[i] = len(ps)
 		}
 	}
 	for i := range ps {
@@ -391,7 +391,7 @@ func TestNotifyBatchesPerListener(t *testing.T) {
 		ps[i].Set(t.Context(), noopTxn("a"), &audiences[i%3%2])
 	}
 	notify(ps)
-	require.Equal(t, [2]int{5, 2}, told)
+	require.Equal(t, [2]int{5, 2}, notified)
 }
 
 // TestAbandonedRequestsDoNotFillQueue: abandoned requests do not fill the queue while evaluation is

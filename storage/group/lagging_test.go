@@ -14,8 +14,8 @@ func (c *cluster) isolate(n *node) {
 	c.net = nil
 }
 
-// TestLaggingMemberDelaysCampaign checks that a lagging member gives the others time to campaign first. If none of them does, the
-// lagging member campaigns.
+// TestLaggingMemberDelaysCampaign checks that a lagging member gives the others time to campaign first. If none of them
+// does, the lagging member campaigns.
 func TestLaggingMemberDelaysCampaign(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()

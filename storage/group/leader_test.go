@@ -391,10 +391,10 @@ func TestDroppedReadIndexIsRetried(t *testing.T) {
 // TestAnswersOfADeposedLeader: a replaced sequencer answers no request successfully, even before it learns of its
 // successor.
 func TestAnswersOfADeposedLeader(t *testing.T) {
-	for _, roaming := range []bool{false, true} {
-		c := newCluster(t, 1, 3, roaming)
+	for _, independentSequencer := range []bool{false, true} {
+		c := newCluster(t, 1, 3, independentSequencer)
 		a := c.elect(1)
-		if roaming {
+		if independentSequencer {
 			c.makeSequencer(a)
 			c.settle()
 		}
@@ -402,7 +402,7 @@ func TestAnswersOfADeposedLeader(t *testing.T) {
 		c.settle()
 		p.requireSuccess(t)
 		b := c.isolateAndElect(a)
-		if roaming {
+		if independentSequencer {
 			c.makeSequencer(b)
 			c.runUntilIdle(c.nodes...)
 		}
@@ -410,7 +410,7 @@ func TestAnswersOfADeposedLeader(t *testing.T) {
 		q := b.propose(put("k", 2))
 		c.runUntilIdle(c.nodes...)
 		q.requireSuccess(t)
-		if !roaming {
+		if !independentSequencer {
 			// The deposed leader's ReadIndex request gets no answer.
 			require.False(t, stale.Answered())
 		}
@@ -468,8 +468,8 @@ func mvccPut(key string, revision int64) []byte {
 	return e.Bytes()
 }
 
-// TestOutOfSequenceEntriesAreDropped appends entries whose epoch or number is not the expected one. Every replica must drop their effects
-// and continue.
+// TestOutOfSequenceEntriesAreDropped appends entries whose epoch or number is not the expected one. Every replica must
+// drop their effects and continue.
 func TestOutOfSequenceEntriesAreDropped(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
@@ -553,8 +553,8 @@ func TestFailedApply(t *testing.T) {
 	p.requireFailure(t, ErrStopped)
 }
 
-// TestMessageSizeLimitWithPlaceholders checks that messages do not grow much beyond their size limit when entries are long.
-// Raft cannot ensure this, because it sees only a short placeholder for each long entry (see placeholder.go).
+// TestMessageSizeLimitWithPlaceholders checks that messages do not grow much beyond their size limit when entries are
+// long. Raft cannot ensure this, because it sees only a short placeholder for each long entry (see placeholder.go).
 func TestMessageSizeLimitWithPlaceholders(t *testing.T) {
 	const entries, size = 20, maxMessageBytes / 4
 	c := newCluster(t, 1, 3, false)
@@ -618,8 +618,8 @@ func TestCommitIndexIsStored(t *testing.T) {
 	}
 }
 
-// TestStaleCommitIndexIsRewrittenAfterRestart restarts a replica whose commit index on disk is out of date. Opening the log corrects the
-// index only in memory, so the next append must write it to disk.
+// TestStaleCommitIndexIsRewrittenAfterRestart restarts a replica whose commit index on disk is out of date. Opening the
+// log corrects the index only in memory, so the next append must write it to disk.
 func TestStaleCommitIndexIsRewrittenAfterRestart(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()

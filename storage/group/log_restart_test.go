@@ -95,8 +95,8 @@ func TestSnapshotResetsLog(t *testing.T) {
 	}
 }
 
-// TestTruncateDuringSnapshotRestore checks that Truncate has no effect in two cases: when the state is ahead of the log, and
-// while a snapshot is replacing the log's entries.
+// TestTruncateDuringSnapshotRestore checks that Truncate has no effect in two cases: when the state is ahead of the
+// log, and while a snapshot is replacing the log's entries.
 func TestTruncateDuringSnapshotRestore(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -501,7 +501,6 @@ func exchange(a, b *raftReplica) {
 	}
 }
 
-// formatLogBounds formats the bounds of a log.
 func formatLogBounds(t *testing.T, l *Log) string {
 	t.Helper()
 	first, err := l.FirstIndex()
@@ -622,8 +621,8 @@ func TestPowerLostWhileRaftRestores(t *testing.T) {
 	leader.close()
 }
 
-// TestStorageAppendWithSnapshotAndEntries shows that a single MsgStorageAppend from raft can carry both a snapshot and the entries that
-// follow it.
+// TestStorageAppendWithSnapshotAndEntries shows that a single MsgStorageAppend from raft can carry both a snapshot and
+// the entries that follow it.
 func TestStorageAppendWithSnapshotAndEntries(t *testing.T) {
 	leader := newLeader(t)
 	learner := newLearner(t, engine.NewCrashableMem())

@@ -487,8 +487,8 @@ func (h *logHistory) truncateModel(index uint64) {
 	}
 }
 
-// checkAfterReopen prepares a reopened log for use, and checks its initial state. It repeats the last truncation if a crash
-// has undone that truncation.
+// checkAfterReopen prepares a reopened log for use, and checks its initial state. It repeats the last truncation if a
+// crash has undone that truncation.
 func (h *logHistory) checkAfterReopen() {
 	first, err := h.log.FirstIndex()
 	require.NoError(h.t, err)
@@ -621,13 +621,13 @@ func TestSlowLogReadDoesNotBlockWrites(t *testing.T) {
 	require.NoError(t, l.log.Bootstrap(0, 0))
 	l.write(appendMessage(1, 0, 0, logEntry(1, 1, 10), logEntry(2, 1, 10), logEntry(3, 1, 10)))
 	reads := 0
-	var during func()
+	var onRead func()
 	log, err := OpenLog(readHookLogs{l.store, func() {
 		reads++
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			during()
+			onRead()
 		}()
 		late := clock.Real{}.NewTimer(time.Minute)
 		defer late.Stop()
@@ -638,11 +638,11 @@ func TestSlowLogReadDoesNotBlockWrites(t *testing.T) {
 		}
 	}}, 1)
 	require.NoError(t, err)
-	during = func() { _, _ = log.LastIndex() }
+	onRead = func() { _, _ = log.LastIndex() }
 	entries, err := log.Entries(1, 4, 1<<62)
 	require.NoError(t, err)
 	require.Len(t, entries, 3)
-	during = func() {
+	onRead = func() {
 		if err := log.Truncate(2); err != nil {
 			t.Error(err)
 		}
@@ -652,8 +652,8 @@ func TestSlowLogReadDoesNotBlockWrites(t *testing.T) {
 	require.Equal(t, 2, reads)
 }
 
-// TestConfChangesCountAsCommittedAfterRestart checks that every configuration change in a log, except the last one, counts as
-// committed after a restart. This holds even for a change beyond the stored commit index.
+// TestConfChangesCountAsCommittedAfterRestart checks that every configuration change in a log, except the last one,
+// counts as committed after a restart. This holds even for a change beyond the stored commit index.
 func TestConfChangesCountAsCommittedAfterRestart(t *testing.T) {
 	change := func(index uint64) *raftpb.Entry {
 		e := logEntry(index, 1, 0)

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// measuringTransport is a Transport that measures messages and records the size of the longest one. The embedded Transport
+// measuringTransport is a Transport that records the size of the longest message. The embedded Transport
 // delivers the messages.
 type measuringTransport struct {
 	directTransport
@@ -24,24 +24,24 @@ type measuringTransport struct {
 }
 
 // Send implements Transport.
-func (s *measuringTransport) Send(g mvcc.GroupID, ms []*raftpb.Message) {
+func (t *measuringTransport) Send(g mvcc.GroupID, ms []*raftpb.Message) {
 	for _, m := range ms {
-		s.longest.Store(max(s.longest.Load(), int64(proto.Size(m))))
+		t.longest.Store(max(t.longest.Load(), int64(proto.Size(m))))
 	}
-	s.directTransport.Send(g, ms)
+	t.directTransport.Send(g, ms)
 }
 
 // startThree starts three replicas, and makes the first one the leader.
-func startThree(t *testing.T, w *measuringTransport, pieceBytes int) []*replica {
+func startThree(t *testing.T, transport *measuringTransport, pieceBytes int) []*replica {
 	t.Helper()
-	w.to = map[uint64]*Group{}
+	transport.to = map[uint64]*Group{}
 	var all []*replica
 	for id := uint64(1); id <= 3; id++ {
 		fs := engine.NewMem()
-		r := makeReplica(t, fs, fs, id, []uint64{1, 2, 3}, w)
+		r := makeReplica(t, fs, fs, id, []uint64{1, 2, 3}, transport)
 		r.cfg.PieceBytes = pieceBytes
 		r.store.SetLongBytes(4 * pieceBytes)
-		w.to[id] = r.Group
+		transport.to[id] = r.Group
 		all = append(all, r)
 	}
 	for _, r := range all {
@@ -57,8 +57,8 @@ func startThree(t *testing.T, w *measuringTransport, pieceBytes int) []*replica 
 func TestPieces(t *testing.T) {
 	const pieceBytes, keys, keyBytes = 64 << 10, 2000, 2000
 	rng := rand.NewChaCha8([32]byte{})
-	w := &measuringTransport{}
-	all := startThree(t, w, pieceBytes)
+	transport := &measuringTransport{}
+	all := startThree(t, transport, pieceBytes)
 	r := all[0]
 	for range keys / 50 {
 		txn := &evaluate.Txn{}
@@ -71,12 +71,12 @@ func TestPieces(t *testing.T) {
 		r.do(t, txn)
 	}
 	before := r.store.Revision()
-	w.longest.Store(0)
+	transport.longest.Store(0)
 	index := r.AppliedIndex()
 	res := r.do(t, &evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")})
 	require.EqualValues(t, keys, res.Deleted)
 	require.Equal(t, before+1, res.Revision)
-	require.Less(t, w.longest.Load(), int64(maxMessageBytes+2*pieceBytes))
+	require.Less(t, transport.longest.Load(), int64(maxMessageBytes+2*pieceBytes))
 	require.GreaterOrEqual(t, r.AppliedIndex(), index+keys*keyBytes/pieceBytes, "the entry was logged in pieces")
 	require.Equal(t, before+2, r.do(t, put("after", 1)).Revision)
 	for _, other := range all {
@@ -128,8 +128,8 @@ func TestTooLarge(t *testing.T) {
 
 // TestYieldToRaft checks that a leader exchanges raft messages while its loop is busy.
 func TestYieldToRaft(t *testing.T) {
-	w := &measuringTransport{}
-	all := startThree(t, w, defaultPieceBytes)
+	transport := &measuringTransport{}
+	all := startThree(t, transport, defaultPieceBytes)
 	r := all[0]
 	r.do(t, put("k", 1))
 	var confirmed atomic.Bool

@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestDeposedLeaderResolvesPlaceholders deposes a leader right after it has proposed a long entry. To avoid copying such an
-// entry, a leader gives raft a short placeholder, and substitutes the real data in outgoing messages. The substitution
-// must continue after the leader is deposed, because some followers may accept its last messages.
+// TestDeposedLeaderResolvesPlaceholders deposes a leader right after it has proposed a long entry. To avoid copying
+// such an entry, a leader gives raft a short placeholder, and substitutes the real data in outgoing messages. The
+// substitution must continue after the leader is deposed, because some followers may accept its last messages.
 func TestDeposedLeaderResolvesPlaceholders(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()

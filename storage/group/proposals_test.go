@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// newForwardingCluster returns a cluster of three in which replica 2 is the raft leader and replica 1 is the sequencer. The
-// sequencer's proposals are therefore forwarded.
+// newForwardingCluster returns a cluster of three in which replica 2 is the raft leader and replica 1 is the sequencer.
+// The sequencer's proposals are therefore forwarded.
 func newForwardingCluster(t *testing.T) (c *cluster, sequencer, leader *node) {
 	t.Helper()
 	c = newCluster(t, 1, 3, true)
@@ -23,7 +23,7 @@ func newForwardingCluster(t *testing.T) (c *cluster, sequencer, leader *node) {
 	return c, sequencer, leader
 }
 
-// interceptProposals intercepts and returns the proposals that are on their way to the given replica.
+// interceptProposals takes the proposals for the given replica out of the network, and returns them.
 func (c *cluster) interceptProposals(to uint64) (ps []packet) {
 	var rest []packet
 	for _, p := range c.net {

@@ -92,71 +92,71 @@ type recordingObserver struct {
 }
 
 // Applied implements Observer.
-func (s *recordingObserver) Applied(_ uint64, out *mvcc.Outcome) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.events = append(s.events, out.Events...)
-	s.batches++
+func (o *recordingObserver) Applied(_ uint64, out *mvcc.Outcome) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.events = append(o.events, out.Events...)
+	o.batches++
 	for _, l := range out.Leases {
-		if s.leases == nil {
-			s.leases = map[int64]bool{}
+		if o.leases == nil {
+			o.leases = map[int64]bool{}
 		}
-		s.leases[l.ID] = l.Kind != mvcc.LeaseRevoked
+		o.leases[l.ID] = l.Kind != mvcc.LeaseRevoked
 	}
 }
 
 // eventCount returns the number of events that were observed.
-func (s *recordingObserver) eventCount() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return len(s.events)
+func (o *recordingObserver) eventCount() int {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return len(o.events)
 }
 
 // Compacted implements Observer.
-func (s *recordingObserver) Compacted(int64) {
-	if s.onCompacted != nil {
-		s.onCompacted()
+func (o *recordingObserver) Compacted(int64) {
+	if o.onCompacted != nil {
+		o.onCompacted()
 	}
 }
 
 // Restoring implements Observer.
-func (s *recordingObserver) Restoring(int64) {}
+func (o *recordingObserver) Restoring(int64) {}
 
 // Restored implements Observer.
-func (s *recordingObserver) Restored(mvcc.Applied) {}
+func (o *recordingObserver) Restored(mvcc.Applied) {}
 
 // LeadershipChanged implements Observer.
-func (s *recordingObserver) LeadershipChanged(term uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.leaderTerms = append(s.leaderTerms, term)
+func (o *recordingObserver) LeadershipChanged(term uint64) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.leaderTerms = append(o.leaderTerms, term)
 }
 
 // Fenced implements Observer.
-func (s *recordingObserver) Fenced(epoch, _ uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.fences = append(s.fences, epoch)
+func (o *recordingObserver) Fenced(epoch, _ uint64) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.fences = append(o.fences, epoch)
 }
 
 // Changed implements Observer.
-func (s *recordingObserver) Changed() {}
+func (o *recordingObserver) Changed() {}
 
 // Configured implements Observer.
-func (s *recordingObserver) Configured() {}
+func (o *recordingObserver) Configured() {}
 
 // Exists implements evaluate.Leases.
-func (s *recordingObserver) Exists(id int64) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.leases[id]
+func (o *recordingObserver) Exists(id int64) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.leases[id]
 }
 
 // Joined implements evaluate.Leases.
-func (s *recordingObserver) Joined(id int64, _ mvcc.GroupID) bool { return s.Exists(id) }
+func (o *recordingObserver) Joined(id int64, _ mvcc.GroupID) bool { return o.Exists(id) }
 
 // Groups implements evaluate.Leases.
-func (s *recordingObserver) Groups(int64) []mvcc.GroupID { return nil }
+func (o *recordingObserver) Groups(int64) []mvcc.GroupID { return nil }
 
 // testSequencer is an Observer that replaces storage/sequencer for a single group. The raft leader
 // is the sequencer, and the term is the epoch.
@@ -272,7 +272,7 @@ func makeReplica(
 
 // replicaConfig opens a replica's store and log, bootstraps them, and fills in a Config except for the fields that
 // differ between tests.
-func replicaConfig(tb testing.TB, f files, id uint64, voters []uint64, s *recordingObserver) Config {
+func replicaConfig(tb testing.TB, f files, id uint64, voters []uint64, o *recordingObserver) Config {
 	tb.Helper()
 	store, err := mvcc.Open(f.state, mvcc.CoreGroup)
 	require.NoError(tb, err)
@@ -280,10 +280,10 @@ func replicaConfig(tb testing.TB, f files, id uint64, voters []uint64, s *record
 	require.NoError(tb, err)
 	require.NoError(tb, Bootstrap(log, store, voters, nil, f.state.Flush))
 	require.NoError(tb, store.Leases(func(id, _, _ int64) {
-		if s.leases == nil {
-			s.leases = map[int64]bool{}
+		if o.leases == nil {
+			o.leases = map[int64]bool{}
 		}
-		s.leases[id] = true
+		o.leases[id] = true
 	}))
 	closed, err := store.Closed()
 	require.NoError(tb, err)
@@ -292,7 +292,7 @@ func replicaConfig(tb testing.TB, f files, id uint64, voters []uint64, s *record
 	})
 	return Config{
 		ID: mvcc.CoreGroup, Replica: id, Log: log, Store: store, Line: line,
-		Evaluation: evaluate.Config{Leases: s, MinTTL: 2, CurrentRevision: line.Current},
+		Evaluation: evaluate.Config{Leases: o, MinTTL: 2, CurrentRevision: line.Current},
 		Clock:      clock.NewManual(time.Unix(0, 0)), Tick: 100 * time.Millisecond, ElectionTicks: 10,
 		Logger: slog.New(slog.DiscardHandler),
 		Fatal:  func(err error) { tb.Errorf("fatal: %v", err) },

@@ -23,16 +23,16 @@ import (
 type directTransport struct{ to map[uint64]*Group }
 
 // Send implements Transport.
-func (w *directTransport) Send(_ mvcc.GroupID, ms []*raftpb.Message) {
+func (t *directTransport) Send(_ mvcc.GroupID, ms []*raftpb.Message) {
 	for _, m := range ms {
-		if g := w.to[m.GetTo()]; g != nil {
+		if g := t.to[m.GetTo()]; g != nil {
 			g.Step(proto.Clone(m).(*raftpb.Message))
 		}
 	}
 }
 
 // SendSnapshot implements Transport.
-func (w *directTransport) SendSnapshot(mvcc.GroupID, *raftpb.Message) {
+func (t *directTransport) SendSnapshot(mvcc.GroupID, *raftpb.Message) {
 	panic("unexpected snapshot: no replica should lag")
 }
 
@@ -52,14 +52,14 @@ func TestRunningReplicas(t *testing.T) {
 	}
 	var values sync.Map // by revision
 	all := map[uint64]*replica{}
-	w := &directTransport{to: map[uint64]*Group{}}
+	transport := &directTransport{to: map[uint64]*Group{}}
 	for id := uint64(1); id <= 3; id++ {
 		fs := engine.NewMem()
-		r := makeReplica(t, fs, fs, id, []uint64{1, 2, 3}, w)
+		r := makeReplica(t, fs, fs, id, []uint64{1, 2, 3}, transport)
 		all[id] = r
 	}
 	for id, r := range all {
-		w.to[id] = r.Group
+		transport.to[id] = r.Group
 	}
 	for _, r := range all {
 		r.Start()

@@ -63,8 +63,8 @@ func (s *script) create(d *datadriven.TestData) {
 	s.c = c
 	s.act(c.members, anyAction)
 	s.printChanges()
-	for _, h := range c.members[0].groups {
-		h.RequestLeadership(true)
+	for _, mg := range c.members[0].groups {
+		mg.RequestLeadership(true)
 	}
 	s.act(c.members, anyAction)
 	s.printChanges()

@@ -47,7 +47,7 @@ const (
 	callWrite callKind = iota
 	callRead
 	callSerializableRead
-	// callProbe are writes that are retried until they succeed.
+	// callProbe marks a write that is retried until it succeeds.
 	callProbe
 	// writesWithAnswerLimit marks a write whose answer is limited to a tiny size. Some answers exceed the limit.
 	writesWithAnswerLimit

@@ -59,8 +59,8 @@ type cluster struct {
 	deposing *member
 	// deposed is the most recently deposed member. It might not have noticed yet.
 	deposed *member
-	// delayToDeposed is set if messages to the deposed member are delayed rather than lost. They may then arrive while that
-	// member is evaluating or proposing a request.
+	// delayToDeposed is set if messages to the deposed member are delayed rather than lost. They may then arrive while
+	// that member is evaluating or proposing a request.
 	delayToDeposed bool
 	// noMultiGroup stops clients from sending multi-group requests to a deposed sequencer. Such a request would hang
 	// there, and block all other requests.
@@ -138,8 +138,8 @@ type tally struct {
 	Overthrown int
 	// Overtaken counts how often a sequencer learned of its successor through a fence in a non-core group.
 	Overtaken int
-	// LateNews counts how often a deposed leader learned of its successor while a group's loop was in the middle of
-	// a turn.
+	// LateNews counts how often a deposed leader learned of its successor while a group's loop was in the middle of an
+	// iteration.
 	LateNews int
 	// Between counts how often the simulation interrupted a group's loop or applier to run something else.
 	Between     int
@@ -286,15 +286,15 @@ func (c *cluster) collectActions() {
 		if !m.up || m.pause.all > c.now {
 			continue
 		}
-		for i, h := range m.groups {
-			if m.pause.loops[i] <= c.now && h.HasInput() {
+		for i, mg := range m.groups {
+			if m.pause.loops[i] <= c.now && mg.HasInput() {
 				c.enabledActions = append(c.enabledActions, action{kind: runsLoop, m: m, i: i})
 			}
 			switch w := m.waitingAppliers[i]; {
 			case m.pause.appliers[i] > c.now:
 			case w != nil && w.atGate.Load():
 				c.enabledActions = append(c.enabledActions, action{kind: resumesApplier, m: m, i: i})
-			case w == nil && h.ApplyQueueLen() > 0:
+			case w == nil && mg.ApplyQueueLen() > 0:
 				c.enabledActions = append(c.enabledActions, action{kind: applies, m: m, i: i})
 			}
 		}

@@ -154,7 +154,7 @@ func (c *cluster) cutLink() {
 	c.net.setCut(a.id, b.id, true)
 }
 
-// partition splits the network into two random partitions.
+// partition splits the network in two at random.
 func (c *cluster) partition() {
 	side := map[uint64]bool{}
 	if m := c.pickTarget(); m != nil {
@@ -303,7 +303,7 @@ func (c *cluster) readyToDepose() bool {
 		c.deposing = nil
 		return false
 	}
-	return m != nil && !slices.ContainsFunc(m.groups, func(h *group.ManualGroup) bool { return h.InFlight() > 0 || c.noMultiGroup && h.Held() })
+	return m != nil && !slices.ContainsFunc(m.groups, func(mg *group.ManualGroup) bool { return mg.InFlight() > 0 || c.noMultiGroup && mg.Held() })
 }
 
 func (c *cluster) deposeNow(m *member) {
@@ -334,9 +334,9 @@ func (c *cluster) deposeNow(m *member) {
 	// The successor's epoch can begin only when every group has a reachable leader. So in most runs, make the successor
 	// the leader of all groups.
 	all := c.rng.IntN(4) > 0
-	for g, h := range other.groups {
+	for g, mg := range other.groups {
 		if all || g == 0 || c.rng.IntN(2) == 0 {
-			h.RequestLeadership(true)
+			mg.RequestLeadership(true)
 		}
 	}
 }
@@ -357,7 +357,7 @@ func (c *cluster) splitBrain() {
 	}
 	c.noMultiGroup = c.rng.IntN(2) == 0
 	c.deposeNow(m)
-	drift := m.tickWeight
+	tickWeight := m.tickWeight
 	m.tickWeight = 0
 	epochs := c.epochs
 	for until := c.now + 2000; c.now < until && c.epochs == epochs; {
@@ -370,7 +370,7 @@ func (c *cluster) splitBrain() {
 	for range 100 + c.rng.IntN(300) {
 		c.step()
 	}
-	m.tickWeight = drift
+	m.tickWeight = tickWeight
 	for range c.rng.IntN(500) {
 		c.step()
 	}
@@ -393,8 +393,8 @@ func (c *cluster) overtake(m *member) {
 	c.faults.colocateLeaders = false // Otherwise the old sequencer would take the leadership back.
 	for ; c.now < began+2000 && c.epochs == epochs; c.step() {
 		if (c.now-began)%200 == 0 {
-			for _, h := range other.groups {
-				h.RequestLeadership(true) // This has no effect in groups that the member already leads.
+			for _, mg := range other.groups {
+				mg.RequestLeadership(true) // This has no effect in groups that the member already leads.
 			}
 		}
 		if other.core().Status().Leader == other.id {
@@ -409,7 +409,7 @@ func (c *cluster) overtake(m *member) {
 	}
 }
 
-// releaseDelayedMessages releases the delayed messages to the deposed member, so that it learns of its successor.
+// releaseDelayedMessages lets messages reach the deposed member, so that it learns of its successor.
 func (c *cluster) releaseDelayedMessages() {
 	c.delayToDeposed = false
 	c.tally.LateNews++
@@ -504,7 +504,7 @@ func (c *cluster) setConnected(m *member, connected bool) {
 // findRestoring sets c.restoring to a member that is restoring a snapshot, and reports whether there is one.
 func (c *cluster) findRestoring() bool {
 	c.restoring = c.randomMember(func(m *member) bool {
-		return m.up && slices.ContainsFunc(m.groups, func(h *group.ManualGroup) bool { return h.Restoring() > 0 })
+		return m.up && slices.ContainsFunc(m.groups, func(mg *group.ManualGroup) bool { return mg.Restoring() > 0 })
 	})
 	return c.restoring != nil
 }
@@ -628,9 +628,9 @@ func (c *cluster) quiet() bool {
 		if m.inConfChange || m.line.Closed() != c.truth.last() || m.space.Compacted() != m.compactions.Decided {
 			return false
 		}
-		for g, h := range m.groups {
-			a, b := h.Status(), sequencer.groups[g].Status()
-			if !h.Quiet() || a.Leader == 0 || a != b || !h.Replicas().Equal(core) {
+		for g, mg := range m.groups {
+			a, b := mg.Status(), sequencer.groups[g].Status()
+			if !mg.Quiet() || a.Leader == 0 || a != b || !mg.Replicas().Equal(core) {
 				return false
 			}
 		}

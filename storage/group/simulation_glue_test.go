@@ -71,12 +71,11 @@ func (m *member) retryAtSequencer(t *task, try func(tried func(error)), done fun
 			done(err)
 			return
 		}
-		news, ticks := m.changeCount, m.ticks
-		t.wait(func() bool { return m.changeCount != news || m.ticks != ticks }, func() { m.retryAtSequencer(t, try, done) })
+		changeCount, ticks := m.changeCount, m.ticks
+		t.wait(func() bool { return m.changeCount != changeCount || m.ticks != ticks }, func() { m.retryAtSequencer(t, try, done) })
 	})
 }
 
-// doAtSequencer executes a request at the sequencer.
 func (m *member) doAtSequencer(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	m.tryAtSequencer(ctx, t, op, func(res evaluate.Result, err error) {
 		uncounted, ok := errors.AsType[*evaluate.UncountedError](err)
@@ -119,16 +118,16 @@ func (m *member) tryAtSequencer(ctx context.Context, t *task, op evaluate.Op, do
 func (m *member) doMultiGroup(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	var res evaluate.Result
 	var err error
-	var over atomic.Bool
+	var finished atomic.Bool
 	go func() {
 		res, err = m.sequencer.Do(ctx, op, evaluate.TableVersion{})
-		over.Store(true)
+		finished.Store(true)
 	}()
 	m.c.waitIdle()
-	t.wait(over.Load, func() { done(res, err) })
+	t.wait(finished.Load, func() { done(res, err) })
 }
 
-// forward forwards the request to the sequencer and waits until the result can be read at this member.
+// forward sends the request to the sequencer and waits until the result can be read at this member.
 func (m *member) forward(ctx context.Context, t *task, op evaluate.Op, done func(evaluate.Result, error)) {
 	m.call(t, &remoteCall{ctx: ctx, op: op}, func(k *remoteCall) {
 		if k.err != nil {
@@ -195,7 +194,8 @@ func (m *member) readRevision(t *task, groups mvcc.GroupSet, serializable bool, 
 	m.linearizableRevision(t, groups, done)
 }
 
-// serializableRevision chooses the revision for a serializable read. It imitates serializableRevision in storage/member.
+// serializableRevision chooses the revision for a serializable read. It imitates serializableRevision in
+// storage/member.
 func (m *member) serializableRevision(t *task, groups mvcc.GroupSet, done func(int64, error)) {
 	closed := func() {
 		// A former sequencer may read above the closed revision. It knows which writes it evaluated during its epoch,
@@ -228,9 +228,9 @@ func (m *member) serializableRevision(t *task, groups mvcc.GroupSet, done func(i
 
 func (m *member) closedRevision(t *task, done func(int64, error)) {
 	t.wait(func() bool { return m.ready }, func() {
-		shown, until := m.line.Current(), m.ticks+m.c.electionTicks
-		t.wait(func() bool { return m.line.Closed() >= shown || m.ticks >= until }, func() {
-			t.timedOut = m.line.Closed() < shown
+		exposed, until := m.line.Current(), m.ticks+m.c.electionTicks
+		t.wait(func() bool { return m.line.Closed() >= exposed || m.ticks >= until }, func() {
+			t.timedOut = m.line.Closed() < exposed
 			compacted := m.space.Compacted()
 			t.wait(func() bool { return m.line.Closed() >= compacted }, func() { done(m.line.Closed(), nil) })
 		})
@@ -275,8 +275,8 @@ func (m *member) hasPoint(groups mvcc.GroupSet, p revline.Point) bool {
 	return m.line.WaitPoint(canceledCtx, groups, p) == nil
 }
 
-// readPointQueue holds the linearizable reads that are waiting to get their revision from the sequencer. All waiting reads
-// share one request.
+// readPointQueue holds the linearizable reads that are waiting to get their revision from the sequencer. All waiting
+// reads share one request.
 type readPointQueue struct {
 	waiting []*pointWait
 	asking  bool
@@ -331,7 +331,7 @@ func (m *member) askPoints(t *task) {
 	})
 }
 
-// readPointAtSequencer computes a read point at the sequencer.
+// readPointAtSequencer computes the revision at which to serve a read.
 func (m *member) readPointAtSequencer(t *task, groups mvcc.GroupSet, done func(revline.Point, error)) {
 	w := &pointWait{}
 	compacted := m.space.Compacted()
@@ -355,9 +355,9 @@ type leaderColocator struct {
 // tick advances all timers of a member.
 func (m *member) tick() {
 	m.ticks++
-	for i, h := range m.groups {
+	for i, mg := range m.groups {
 		if m.pause.loops[i] <= m.c.now {
-			runBusy(&m.busy[i].loop, h.Tick)
+			runBusy(&m.busy[i].loop, mg.Tick)
 		}
 	}
 	for i := range m.colocator.ticksSinceRequest {
@@ -405,7 +405,7 @@ func (m *member) colocateLeaders() {
 }
 
 func (m *member) checkSequencer() {
-	inAll := !slices.ContainsFunc(m.groups, func(h *group.ManualGroup) bool { return !h.Replicas().Has(m.id) })
+	inAll := !slices.ContainsFunc(m.groups, func(mg *group.ManualGroup) bool { return !mg.Replicas().Has(m.id) })
 	if m.core().Status().Leader != m.id || m.isSequencer && inAll {
 		m.colocator.stalledTicks = 0
 		return
@@ -432,8 +432,8 @@ func (m *member) otherVoter() uint64 {
 func (m *member) onMemberDown(id uint64) {
 	m.connected[id] = false
 	led := m.core().Status().Leader == id
-	for _, h := range m.groups {
-		h.ReportMemberDown(id, false)
+	for _, mg := range m.groups {
+		mg.ReportMemberDown(id, false)
 	}
 	voters := m.core().Replicas().Voters
 	if !led || !slices.Contains(voters, m.id) {

@@ -188,8 +188,8 @@ func (c *cluster) judgeAnswer(k *call) {
 	}
 }
 
-// judgeStaleRead checks a serializable read that a lagging member has answered. The answer must match the model's state at
-// the answer's older revision.
+// judgeStaleRead checks a serializable read that a lagging member has answered. The answer must match the model's state
+// at the answer's older revision.
 func (c *cluster) judgeStaleRead(k *call, r *evaluate.Range) {
 	if k.kind != callSerializableRead {
 		violated("call %d, %s, shows revision %d, behind %d", k.n, sim.FormatOp(r), k.res.Revision, c.model.Revision())

@@ -248,7 +248,7 @@ func (m *member) evaluateConfig() evaluate.Config {
 	}
 }
 
-// loadPos sets m.pos[g] from the state of group g, after the member has started or has restored a snapshot.
+// loadPos sets m.appliedCounts[g] from the state of group g, after the member has started or has restored a snapshot.
 func (m *member) loadPos(g int) {
 	a := m.stores[g].Applied()
 	t := &m.c.truth
@@ -275,7 +275,7 @@ func (m *member) openGroups() {
 	var groups []*group.Group
 	var core group.Core // nil for core itself, which is opened first
 	for i, g := range m.c.groups {
-		h, err := group.OpenManual(group.Config{
+		mg, err := group.OpenManual(group.Config{
 			ID: g, Replica: m.id, Log: m.logOf[i], Writer: m.writer, Store: m.stores[i],
 			Line: m.line, Evaluation: m.evaluateConfig(),
 			Observer: observer{m, i}, Core: core, Transport: m,
@@ -284,15 +284,15 @@ func (m *member) openGroups() {
 			Formats: func() group.Formats { return m.c.beforePieces(m, i) },
 		}, func() { m.c.maybeInterleave(m, i) })
 		must(err)
-		m.groups = append(m.groups, h)
-		groups = append(groups, h.Group)
+		m.groups = append(m.groups, mg)
+		groups = append(groups, mg.Group)
 		core = groups[0]
 	}
 	m.loadMembers()
 	m.colocator.ticksSinceRequest = make([]int, len(m.groups))
 	m.sequencer.Start(groups)
-	for i, h := range m.groups {
-		runBusy(&m.busy[i].loop, h.RunStartup)
+	for i, mg := range m.groups {
+		runBusy(&m.busy[i].loop, mg.RunStartup)
 	}
 }
 
@@ -357,7 +357,8 @@ func (m *member) revisions() []int64 {
 	return revs
 }
 
-// crash crashes the member. keptLog and keptState decide whether unsynced writes to the log and to the state survive.
+// crash cuts the member's power. keptLog and keptState decide whether unsynced writes to the log and to the state
+// survive.
 func (m *member) crash(keptLog, keptState bool) {
 	crash := func(fs *engine.MemFS, kept bool) *engine.MemFS {
 		cfg := engine.CrashCloneCfg{}
@@ -378,8 +379,8 @@ func (m *member) crash(keptLog, keptState bool) {
 func (m *member) halt() {
 	m.up, m.pause.all = false, 0
 	close(m.dead)
-	for _, h := range m.groups {
-		h.Abort()
+	for _, mg := range m.groups {
+		mg.Abort()
 	}
 	m.sequencer.End()
 	m.c.failRemoteCalls(m)
@@ -436,8 +437,8 @@ func (m *member) check() {
 	if len(m.publications) > 0 {
 		all := m.publications
 		m.publications = nil
-		for _, t := range all {
-			m.checkPublication(t)
+		for _, p := range all {
+			m.checkPublication(p)
 		}
 	}
 	if len(m.uncheckedExposed) > 0 {
@@ -453,8 +454,8 @@ func (m *member) check() {
 	m.checkAppliedOwnChanges()
 }
 
-// checkAppliedOwnChanges verifies HasAppliedOwnChanges, which lets a former sequencer read above its closed revision. Whenever such a
-// read is allowed, the member must have applied all of the group's changes up to the read's revision.
+// checkAppliedOwnChanges verifies HasAppliedOwnChanges, which lets a former sequencer read above its closed revision.
+// Whenever such a read is allowed, the member must have applied all of the group's changes up to the read's revision.
 func (m *member) checkAppliedOwnChanges() {
 	rev := m.line.Current()
 	if rev <= m.line.Closed() {
@@ -480,30 +481,30 @@ func (m *member) checkNoRevisionGaps() {
 	m.gapsCheckedUpTo = closed
 }
 
-func (m *member) checkPublication(t publication) {
-	if t.revision < m.published || t.restored && t.revision == m.published {
-		violated("member %d publishes %d after %d", m.id, t.revision, m.published)
+func (m *member) checkPublication(p publication) {
+	if p.revision < m.published || p.restored && p.revision == m.published {
+		violated("member %d publishes %d after %d", m.id, p.revision, m.published)
 	}
-	m.c.checkClosed(m, t.revision, "what is published")
-	want := m.c.truth.between(m.published, t.revision)
-	if t.restored || len(t.bulk) > 0 {
-		m.checkChanges(m.published, t.revision, want)
+	m.c.checkClosed(m, p.revision, "what is published")
+	want := m.c.truth.between(m.published, p.revision)
+	if p.restored || len(p.bulk) > 0 {
+		m.checkChanges(m.published, p.revision, want)
 	}
-	if t.restored {
+	if p.restored {
 		m.c.tally.Restored++
-		m.published = t.revision
+		m.published = p.revision
 		return
 	}
 	want = slices.DeleteFunc(slices.Clone(want), func(e *mvccpb.Event) bool {
 		return e.Type == mvccpb.Event_DELETE &&
-			slices.ContainsFunc(t.bulk, func(s mvcc.Span) bool { return s.Contains(e.Kv.Key) }) &&
-			!slices.ContainsFunc(t.events, func(f *mvccpb.Event) bool { return sameEvent(e, f) })
+			slices.ContainsFunc(p.bulk, func(s mvcc.Span) bool { return s.Contains(e.Kv.Key) }) &&
+			!slices.ContainsFunc(p.events, func(f *mvccpb.Event) bool { return sameEvent(e, f) })
 	})
-	if !slices.EqualFunc(t.events, want, sameEvent) {
-		violated("member %d publishes, after %d and up to %d,\n%s\nwhich should be\n%s", m.id, m.published, t.revision,
-			formatEvents(t.events), formatEvents(want))
+	if !slices.EqualFunc(p.events, want, sameEvent) {
+		violated("member %d publishes, after %d and up to %d,\n%s\nwhich should be\n%s", m.id, m.published, p.revision,
+			formatEvents(p.events), formatEvents(want))
 	}
-	m.published = t.revision
+	m.published = p.revision
 }
 
 // checkChanges checks the store's events for the revisions in (after, upTo]. Watchers depend on these stored events
@@ -716,9 +717,9 @@ func (g gate) Now() time.Time {
 
 // apply runs the next task of a group's applier. A task that must wait for the loop runs on its own goroutine.
 func (m *member) apply(g int) {
-	h := m.groups[g]
-	if !h.ApplyWaits() {
-		runBusy(&m.busy[g].applier, func() { must(h.Apply()) })
+	mg := m.groups[g]
+	if !mg.ApplyWaits() {
+		runBusy(&m.busy[g].applier, func() { must(mg.Apply()) })
 		return
 	}
 	m.waitingAppliers[g] = &waitingApplier{open: make(chan struct{}, 1)}
@@ -729,7 +730,7 @@ func (m *member) apply(g int) {
 			}
 			m.waitingAppliers[g] = nil
 		}()
-		if err := h.Apply(); err != group.ErrStopped { //nolint:errorlint // The applier returns it unwrapped.
+		if err := mg.Apply(); err != group.ErrStopped { //nolint:errorlint // The applier returns it unwrapped.
 			must(err)
 		}
 	}()

@@ -131,12 +131,12 @@ func (m *member) reconcileReplicas(t *task, to group.Replicas, done func(error))
 			done(nil)
 			return
 		}
-		h := m.groups[i]
-		m.proposeUntil(t, forever, func() bool { return h.Replicas().Equal(to) }, func() {
-			from := h.Replicas()
+		mg := m.groups[i]
+		m.proposeUntil(t, forever, func() bool { return mg.Replicas().Equal(to) }, func() {
+			from := mg.Replicas()
 			if change, ok := nextConfChange(from, to); ok {
 				m.c.trackChange(m, i)
-				h.ProposeConfChange(from, change.kind, change.id, nil)
+				mg.ProposeConfChange(from, change.kind, change.id, nil)
 			}
 		}, func(err error) {
 			if err != nil {
@@ -183,7 +183,7 @@ func (m *member) commitExtraEntry(t *task, done func(error)) {
 	next(0)
 }
 
-// nextConfChange mirrors member.nextConfChange.
+// nextConfChange mirrors the function of the same name in storage/member.
 func nextConfChange(from, to group.Replicas) (memberChange, bool) {
 	for _, id := range to.Voters {
 		if !slices.Contains(from.Voters, id) {
@@ -206,8 +206,8 @@ func nextConfChange(from, to group.Replicas) (memberChange, bool) {
 // forever is the deadline, in ticks, of a caller that never gives up.
 const forever = math.MaxInt
 
-// proposeUntil calls propose repeatedly, and stops when the given condition holds. It times out when m.ticks reaches tick.
-// This imitates proposeUntil in storage/member.
+// proposeUntil calls propose repeatedly, and stops when the given condition holds. It times out when m.ticks reaches
+// tick. This imitates proposeUntil in storage/member.
 func (m *member) proposeUntil(t *task, tick int, is func() bool, propose func(), done func(error)) {
 	switch {
 	case is():
@@ -240,8 +240,8 @@ func (m *member) reconcileWithCore() {
 		return
 	}
 	core := m.core().Replicas()
-	for _, h := range m.groups[1:] {
-		if !h.Replicas().Equal(core) {
+	for _, mg := range m.groups[1:] {
+		if !mg.Replicas().Equal(core) {
 			m.inConfChange = true
 			t := m.newTask()
 			t.wait(always, func() { m.reconcileReplicas(t, core, func(error) { m.inConfChange = false }) })

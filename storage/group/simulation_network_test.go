@@ -284,19 +284,19 @@ type snapshotTransfer struct {
 }
 
 // reportOutcome reports to the sender whether the snapshot has arrived.
-func (r *snapshotTransfer) reportOutcome(ok bool) {
-	if !r.done && r.from.up && r.from.incarnation == r.incarnation {
-		r.from.groups[r.group].SnapshotSent(r.to, ok)
+func (t *snapshotTransfer) reportOutcome(ok bool) {
+	if !t.done && t.from.up && t.from.incarnation == t.incarnation {
+		t.from.groups[t.group].SnapshotSent(t.to, ok)
 	}
-	r.done = true
+	t.done = true
 }
 
 // sendSnapshot sends the next pending snapshot. The snapshot contains the group's current state.
 func (m *member) sendSnapshot() {
-	e := m.exports[0]
+	pending := m.exports[0]
 	m.exports = slices.Delete(m.exports, 0, 1)
-	r := &snapshotTransfer{from: m, incarnation: m.incarnation, to: e.raft.GetTo(), group: e.group}
-	out, err := m.stores[e.group].Export(1 + m.c.rng.IntN(4000))
+	t := &snapshotTransfer{from: m, incarnation: m.incarnation, to: pending.raft.GetTo(), group: pending.group}
+	out, err := m.stores[pending.group].Export(1 + m.c.rng.IntN(4000))
 	must(err)
 	for {
 		chunk, err := out.Next()
@@ -304,19 +304,19 @@ func (m *member) sendSnapshot() {
 			break
 		}
 		must(err)
-		r.chunks = append(r.chunks, slices.Clone(chunk))
+		t.chunks = append(t.chunks, slices.Clone(chunk))
 	}
 	conf := &raftpb.ConfState{}
 	must(proto.Unmarshal(out.ConfState(), conf))
 	applied := out.Applied()
 	must(out.Close())
-	e.raft.Snapshot = &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{
+	pending.raft.Snapshot = &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{
 		ConfState: conf, Index: &applied.Index, Term: &applied.Term,
 	}}
-	r.raft, err = proto.Marshal(e.raft)
+	t.raft, err = proto.Marshal(pending.raft)
 	must(err)
-	m.c.trace("member %d sends group %d to %d, as of entry %d", m.id, e.group, r.to, applied.Index)
-	m.c.net.send(m, r.to, &packet{kind: carriesRows, rows: r})
+	m.c.trace("member %d sends group %d to %d, as of entry %d", m.id, pending.group, t.to, applied.Index)
+	m.c.net.send(m, t.to, &packet{kind: carriesRows, rows: t})
 }
 
 // rows holds a snapshot's rows at the receiving member.
@@ -331,11 +331,10 @@ func (r rows) Commit() error { return r.Ingest.Commit(context.Background(), r.st
 // Floor implements group.Rows.
 func (r rows) Floor() int64 { return r.Scrubbed() }
 
-// receiveSnapshot receives a snapshot.
-func (m *member) receiveSnapshot(r *snapshotTransfer) {
-	in, err := mvcc.NewIngest(m.state, m.stateFS, "ingest", m.c.groups[r.group])
+func (m *member) receiveSnapshot(t *snapshotTransfer) {
+	in, err := mvcc.NewIngest(m.state, m.stateFS, "ingest", m.c.groups[t.group])
 	must(err)
-	chunks := r.chunks
+	chunks := t.chunks
 	broken := m.c.faults.lose > 0 && m.c.rng.IntN(8) == 0
 	if broken {
 		chunks = chunks[:m.c.rng.IntN(len(chunks))]
@@ -345,12 +344,12 @@ func (m *member) receiveSnapshot(r *snapshotTransfer) {
 	}
 	if broken {
 		in.Drop()
-		r.reportOutcome(false)
+		t.reportOutcome(false)
 		return
 	}
 	must(in.Finish())
 	msg := &raftpb.Message{}
-	must(proto.Unmarshal(r.raft, msg))
-	m.groups[r.group].StepSnapshot(&group.Incoming{Message: msg, Rows: rows{in, m.stores[r.group]}})
-	r.reportOutcome(true)
+	must(proto.Unmarshal(t.raft, msg))
+	m.groups[t.group].StepSnapshot(&group.Incoming{Message: msg, Rows: rows{in, m.stores[t.group]}})
+	t.reportOutcome(true)
 }

@@ -40,9 +40,9 @@ func (c *cluster) trackChange(m *member, g int) {
 
 // hasReached reports whether the membership change has reached the given step.
 func (w *watchedChange) hasReached(step changeStep) bool {
-	h, log := w.m.groups[w.g], w.m.logOf[w.g]
+	mg, log := w.m.groups[w.g], w.m.logOf[w.g]
 	if step == changeProposed {
-		return !h.HasInput()
+		return !mg.HasInput()
 	}
 	if last, err := log.LastIndex(); w.index == 0 && last > w.prevIndex {
 		must(err)
@@ -58,7 +58,7 @@ func (w *watchedChange) hasReached(step changeStep) bool {
 	case w.index == 0:
 		return false
 	case step == changeCommitted:
-		return h.Status().Commit >= w.index
+		return mg.Status().Commit >= w.index
 	case step == changeApplied:
 		return w.m.stores[w.g].Applied().Index >= w.index
 	case step == changeAnswered:
@@ -157,7 +157,8 @@ func (c *cluster) crashDuringReconfig() {
 	}
 }
 
-// killMemberPermanently takes a member down permanently, if the remaining voters still form a quorum. REQUIRES: c.quiet returns true.
+// killMemberPermanently takes a member down permanently, if the remaining voters still form a quorum. REQUIRES: c.quiet
+// returns true.
 func (c *cluster) killMemberPermanently() {
 	m := c.randomMember(isUp)
 	voters := m.core().Replicas().Voters

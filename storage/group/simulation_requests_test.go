@@ -278,8 +278,8 @@ func (r *requestGenerator) next() (op evaluate.Op, kind callKind) {
 	}
 }
 
-// changedKeys reports whether an answered request has changed a key. It returns false for a lease revocation, whose answer
-// does not show whether keys were deleted.
+// changedKeys reports whether an answered request has changed a key. It returns false for a lease revocation, whose
+// answer does not show whether keys were deleted.
 func changedKeys(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:

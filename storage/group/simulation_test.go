@@ -167,9 +167,9 @@ func (c *cluster) describe() string {
 		epoch, begun := m.sequencer.Epoch()
 		fmt.Fprintf(&b, "    epoch %d (%t), closed %d, present %d, compacted %d of %d, changing %t\n",
 			epoch, begun, m.line.Closed(), m.line.Current(), m.space.Compacted(), m.compactions.Decided, m.inConfChange)
-		for g, h := range m.groups {
+		for g, mg := range m.groups {
 			fmt.Fprintf(&b, "    group %d: %+v, applied %+v, replicas %v, quiet %t, mail %t, tasks %d\n",
-				g, h.Status(), m.stores[g].Applied(), h.Replicas(), h.Quiet(), h.HasInput(), h.ApplyQueueLen())
+				g, mg.Status(), m.stores[g].Applied(), mg.Replicas(), mg.Quiet(), mg.HasInput(), mg.ApplyQueueLen())
 		}
 	}
 	return b.String()

@@ -85,11 +85,11 @@ func (g *groupTruth) countUpTo(rev int64) int {
 	return n
 }
 
-// recordChanges takes note of the latest changes on a replica of group g. pos is the number of revisions that the replica had
-// before, and the result is the number that it has now.
-func (t *truth) recordChanges(g, pos int, place mvcc.Applied, out *mvcc.Outcome) int {
+// recordChanges records the latest changes on a replica of group g. count is the number of revisions that the replica
+// had before, and the result is the number that it has now.
+func (t *truth) recordChanges(g, count int, applied mvcc.Applied, out *mvcc.Outcome) int {
 	gt := &t.groups[g]
-	for i := 0; i < len(out.Events); pos++ {
+	for i := 0; i < len(out.Events); count++ {
 		main := out.Events[i].Kv.ModRevision
 		n := i + 1
 		for n < len(out.Events) && out.Events[n].Kv.ModRevision == main {
@@ -97,37 +97,37 @@ func (t *truth) recordChanges(g, pos int, place mvcc.Applied, out *mvcc.Outcome)
 		}
 		p := groupEvents{g, out.Events[i:n:n], out.Subs[i:n:n]}
 		i = n
-		if pos < len(gt.revisions) {
-			if gt.revisions[pos] != main {
-				violated("group %d: revision %d where another replica has %d", g, main, gt.revisions[pos])
+		if count < len(gt.revisions) {
+			if gt.revisions[count] != main {
+				violated("group %d: revision %d where another replica has %d", g, main, gt.revisions[count])
 			}
 			t.byRevision[main].checkSame(p)
 			continue
 		}
 		t.add(g, main, p)
 	}
-	t.recordApplied(g, place)
-	if want := gt.revisionAt(pos); place.Revision != want {
-		violated("group %d: entry %d ends at revision %d, which should be %d", g, place.Index, place.Revision, want)
+	t.recordApplied(g, applied)
+	if want := gt.revisionAt(count); applied.Revision != want {
+		violated("group %d: entry %d ends at revision %d, which should be %d", g, applied.Index, applied.Revision, want)
 	}
-	return pos
+	return count
 }
 
-func (g *groupTruth) revisionAt(pos int) int64 {
-	if pos == 0 {
+func (g *groupTruth) revisionAt(count int) int64 {
+	if count == 0 {
 		return mvcc.FirstRevision
 	}
-	return g.revisions[pos-1]
+	return g.revisions[count-1]
 }
 
 // recordApplied records a replica's applied state in group g. It checks that every other replica had the same state at
 // the same log index.
-func (t *truth) recordApplied(g int, place mvcc.Applied) {
-	places := t.groups[g].appliedAt
-	if before, ok := places[place.Index]; ok && before != place {
-		violated("group %d: replicas differ after entry %d: %+v and %+v", g, place.Index, place, before)
+func (t *truth) recordApplied(g int, applied mvcc.Applied) {
+	appliedAt := t.groups[g].appliedAt
+	if before, ok := appliedAt[applied.Index]; ok && before != applied {
+		violated("group %d: replicas differ after entry %d: %+v and %+v", g, applied.Index, applied, before)
 	}
-	places[place.Index] = place
+	appliedAt[applied.Index] = applied
 }
 
 // add records a revision that is applied for the first time.

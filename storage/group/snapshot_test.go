@@ -160,8 +160,8 @@ func TestUnwantedSnapshots(t *testing.T) {
 	require.Equal(t, countingRows{dropped: 2}, *rows)
 }
 
-// TestSnapshotAcknowledgesPendingWrites makes the sequencer lag so far that its own writes come back to it in a snapshot. It must answer
-// the callers of those writes, and advance its closed revision.
+// TestSnapshotAcknowledgesPendingWrites makes the sequencer lag so far that its own writes come back to it in a
+// snapshot. It must answer the callers of those writes, and advance its closed revision.
 func TestSnapshotAcknowledgesPendingWrites(t *testing.T) {
 	c, a, b := newForwardingCluster(t)
 	defer c.closeAll()
@@ -368,8 +368,8 @@ func (c *cluster) runWithoutApplyOn(but *node) {
 	}
 }
 
-// TestConfChangeSupersededBySnapshot adds a learner and removes it again. A lagging replica learns of the removal from a
-// snapshot, before it has applied the addition. Applying the addition late must not bring the learner back.
+// TestConfChangeSupersededBySnapshot adds a learner and removes it again. A lagging replica learns of the removal from
+// a snapshot, before it has applied the addition. Applying the addition late must not bring the learner back.
 func TestConfChangeSupersededBySnapshot(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()

@@ -18,20 +18,20 @@ import (
 // busy holds two flags for a group: whether its loop is running, and whether its applier is running.
 type busy struct{ loop, applier bool }
 
-func runBusy(busy *bool, turn func()) {
+func runBusy(busy *bool, run func()) {
 	*busy = true
-	turn()
+	run()
 	*busy = false
 }
 
 // noGroup is passed in place of a group index for a multi-group request.
 const noGroup = -1
 
-// maybeInterleave simulates concurrency. It is called while group g of member m is at work, and sometimes lets other parts of
-// the cluster run before it returns. For a multi-group request, g is noGroup.
+// maybeInterleave simulates concurrency. It is called while group g of member m is at work, and sometimes lets other
+// parts of the cluster run before it returns. For a multi-group request, g is noGroup.
 func (c *cluster) maybeInterleave(m *member, g int) {
-	// If m.waits[g] is set, this call may come from the applier's own goroutine. Only the main goroutine is allowed to
-	// drive the simulation.
+	// If m.waitingAppliers[g] is set, this call may come from the applier's own goroutine. Only the main goroutine is
+	// allowed to drive the simulation.
 	if c.interleaving || !m.up || g != noGroup && m.waitingAppliers[g] != nil {
 		return
 	}
@@ -41,8 +41,8 @@ func (c *cluster) maybeInterleave(m *member, g int) {
 	c.waitIdle() // If the group's loop has woken an applier, let that applier run first.
 	c.interleaving = true
 	defer func() { c.interleaving = false }()
-	can := c.enabledActions
-	defer func() { c.enabledActions = can }()
+	enabled := c.enabledActions
+	defer func() { c.enabledActions = enabled }()
 	for range 1 + c.rng.IntN(4) {
 		if g != noGroup && c.rng.IntN(8) == 0 {
 			m.groups[g].QueueTick()
@@ -78,7 +78,7 @@ func (m *member) supersedes(oldLeader *member, g int) bool {
 // canInterleave reports whether the action can run nested inside another action. A group's loop or applier must not be
 // entered while it is already running.
 func (a action) canInterleave() bool {
-	switch a.kind { //nolint:exhaustive // The other kinds are not turns.
+	switch a.kind { //nolint:exhaustive // The other kinds run neither a loop nor an applier.
 	case runsLoop:
 		return !a.m.busy[a.i].loop
 	case applies, resumesApplier, writesTombstones:

@@ -40,28 +40,28 @@ type replicaState struct {
 
 func (k replicaState) last() uint64 { return k.truncated + uint64(len(k.terms)) }
 
-func (w *scriptPrinter) printf(format string, args ...any) { fmt.Fprintf(&w.out, format+"\n", args...) }
+func (p *scriptPrinter) printf(format string, args ...any) { fmt.Fprintf(&p.out, format+"\n", args...) }
 
-func (w *scriptPrinter) take() string {
-	defer w.out.Reset()
-	return w.out.String()
+func (p *scriptPrinter) take() string {
+	defer p.out.Reset()
+	return p.out.String()
 }
 
 // forget discards the status that was last printed for a member.
-func (w *scriptPrinter) forget(member uint64) {
-	for r := range w.known {
+func (p *scriptPrinter) forget(member uint64) {
+	for r := range p.known {
 		if r.member == member {
-			delete(w.known, r)
+			delete(p.known, r)
 		}
 	}
-	delete(w.sequencers, member)
+	delete(p.sequencers, member)
 }
 
 // printChanges prints the changes since the last call.
 func (s *script) printChanges() {
-	w := &s.printer
-	if w.known == nil {
-		w.known, w.sequencers = map[replica]replicaState{}, map[uint64]bool{}
+	p := &s.printer
+	if p.known == nil {
+		p.known, p.sequencers = map[replica]replicaState{}, map[uint64]bool{}
 	}
 	for _, m := range s.c.members {
 		if !m.up {
@@ -69,23 +69,23 @@ func (s *script) printChanges() {
 		}
 		for g := range m.groups {
 			r := replica{m.id, g}
-			before, ran := w.known[r]
+			before, ran := p.known[r]
 			now := s.stateOf(m, g)
-			w.known[r] = now
+			p.known[r] = now
 			what := formatStartState(now)
 			if ran {
 				what = s.changes(m, g, before, now)
 			}
 			if len(what) > 0 {
-				w.printf("%s %s: %s", m.name(), s.groups[g], strings.Join(what, "; "))
+				p.printf("%s %s: %s", m.name(), s.groups[g], strings.Join(what, "; "))
 			}
 		}
-		if m.isSequencer != w.sequencers[m.id] {
-			w.sequencers[m.id] = m.isSequencer
+		if m.isSequencer != p.sequencers[m.id] {
+			p.sequencers[m.id] = m.isSequencer
 			if epoch, _ := m.sequencer.Epoch(); m.isSequencer {
-				w.printf("%s is the sequencer of epoch %d", m.name(), epoch)
+				p.printf("%s is the sequencer of epoch %d", m.name(), epoch)
 			} else {
-				w.printf("%s is not the sequencer any more", m.name())
+				p.printf("%s is not the sequencer any more", m.name())
 			}
 		}
 	}
@@ -94,23 +94,22 @@ func (s *script) printChanges() {
 		case !k.ended:
 			return false
 		case k.err != nil:
-			w.printf("%s: %v", k.name, k.err)
+			p.printf("%s: %v", k.name, k.err)
 		case k.kind == callSerializableRead:
-			w.printf("%s: found %d at revision %d", k.name, len(k.res.KVs), k.res.Revision)
+			p.printf("%s: found %d at revision %d", k.name, len(k.res.KVs), k.res.Revision)
 		default:
-			w.printf("%s: revision %d", k.name, k.res.Revision)
+			p.printf("%s: revision %d", k.name, k.res.Revision)
 		}
 		return true
 	})
 }
 
-// stateOf returns the state of a replica.
 func (s *script) stateOf(m *member, g int) replicaState {
-	h, log := m.groups[g], m.logOf[g]
-	status, applied, replicas := h.Status(), m.stores[g].Applied(), h.Replicas()
+	mg, log := m.groups[g], m.logOf[g]
+	status, applied, replicas := mg.Status(), m.stores[g].Applied(), mg.Replicas()
 	now := replicaState{
 		leader: status.Leader, term: status.Term, commit: status.Commit,
-		voters: replicas.Voters, learners: replicas.Learners, inFlight: h.DescribeInFlight(s.keys),
+		voters: replicas.Voters, learners: replicas.Learners, inFlight: mg.DescribeInFlight(s.keys),
 		applied: applied.Index, epoch: applied.Epoch, number: applied.EntryNumber, pieces: uint64(len(m.stores[g].Staged())),
 	}
 	first, err := log.FirstIndex()
@@ -248,12 +247,12 @@ type run struct {
 	description string
 }
 
-func (rs *runs) add(index uint64, what string) {
-	if n := len(*rs); n > 0 && (*rs)[n-1].description == what {
+func (rs *runs) add(index uint64, description string) {
+	if n := len(*rs); n > 0 && (*rs)[n-1].description == description {
 		(*rs)[n-1].to = index
 		return
 	}
-	*rs = append(*rs, run{index, index, what})
+	*rs = append(*rs, run{index, index, description})
 }
 
 func (r run) indexes() string {
