@@ -29,8 +29,8 @@ func (a joinHandler) Call(ctx context.Context, _ uint64, _ byte, _ []byte) ([]by
 	return json.Marshal(joinResponse{Members: a.members})
 }
 
-// TestJoinPrefersCurrentMemberList checks that fetchMemberList prefers an answer that lists the joining member. A member
-// that has just started may answer sooner, with an outdated list.
+// TestJoinPrefersCurrentMemberList checks that fetchMemberList prefers an answer that lists the joining member. A
+// member that has just started may answer sooner, with an outdated list.
 func TestJoinPrefersCurrentMemberList(t *testing.T) {
 	serve := func(id uint64, gate <-chan struct{}, members ...Info) string {
 		l, err := ports.Listen()

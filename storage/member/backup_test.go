@@ -290,8 +290,8 @@ func TestBackupRefusesOtherRoutes(t *testing.T) {
 	require.ErrorIs(t, err, os.ErrNotExist)
 }
 
-// TestBackupRetriesAfterCompaction checks that the member retries a checkpoint if a concurrent compaction passes the checkpoint's
-// revision.
+// TestBackupRetriesAfterCompaction checks that the member retries a checkpoint if a concurrent compaction passes the
+// checkpoint's revision.
 func TestBackupRetriesAfterCompaction(t *testing.T) {
 	var m *member.Member
 	links := 0

@@ -33,9 +33,9 @@ type crashCluster struct {
 
 // newCrashCluster starts a cluster with the given number of founding members. Any further arguments are functions
 // that modify each member's Config.
-func newCrashCluster(t *testing.T, lost, founders int, more ...func(*member.Config)) *crashCluster {
+func newCrashCluster(t *testing.T, lossPercent, founders int, more ...func(*member.Config)) *crashCluster {
 	t.Helper()
-	c := &crashCluster{dead: map[string]*atomic.Bool{}, lossPercent: lost}
+	c := &crashCluster{dead: map[string]*atomic.Bool{}, lossPercent: lossPercent}
 	c.cluster = newCluster(t, 0, func(cfg *member.Config) {
 		dead := new(atomic.Bool)
 		c.mu.Lock()
@@ -140,11 +140,11 @@ var lossPercentByCrash = map[string]int{"killed": 0, "power lost": 100}
 // TestPromotedMajoritySurvivesCrash crashes all members as soon as the promotions of two learners are acknowledged. The
 // two promoted members are a majority, and must be able to continue without the member that founded the cluster.
 func TestPromotedMajoritySurvivesCrash(t *testing.T) {
-	for name, lost := range lossPercentByCrash {
+	for name, lossPercent := range lossPercentByCrash {
 		t.Run(name, func(t *testing.T) {
 			// A promotion waits at most one election timeout for the members to save their commit indexes. The test
 			// needs those indexes on disk, so it uses a long timeout.
-			c := newCrashCluster(t, lost, 1, withStableLeader)
+			c := newCrashCluster(t, lossPercent, 1, withStableLeader)
 			a := c.nodes[0]
 			b := c.addAndStart(a, true)
 			d := c.addAndStart(a, true)
@@ -164,9 +164,9 @@ func TestPromotedMajoritySurvivesCrash(t *testing.T) {
 // TestFounderDoesNotElectItself starts a cluster with one member, adds two voters, and crashes the first
 // member. After a restart, that member must remember the other voters, and so must not elect itself.
 func TestFounderDoesNotElectItself(t *testing.T) {
-	for name, lost := range lossPercentByCrash {
+	for name, lossPercent := range lossPercentByCrash {
 		t.Run(name, func(t *testing.T) {
-			c := newCrashCluster(t, lost, 1)
+			c := newCrashCluster(t, lossPercent, 1)
 			a := c.nodes[0]
 			b := c.addAndStart(a, true)
 			d := c.addAndStart(a, true)
@@ -185,13 +185,13 @@ func TestFounderDoesNotElectItself(t *testing.T) {
 	}
 }
 
-// TestStaleMinorityElectsNoLeader grows a cluster from three members to five, and then crashes two of the original three. When
-// these two restart, they must not elect a leader: they are no longer a majority, and they have missed
+// TestStaleMinorityElectsNoLeader grows a cluster from three members to five, and then crashes two of the original
+// three. When these two restart, they must not elect a leader: they are no longer a majority, and they have missed
 // acknowledged writes.
 func TestStaleMinorityElectsNoLeader(t *testing.T) {
-	for name, lost := range lossPercentByCrash {
+	for name, lossPercent := range lossPercentByCrash {
 		t.Run(name, func(t *testing.T) {
-			c := newCrashCluster(t, lost, 3)
+			c := newCrashCluster(t, lossPercent, 3)
 			leader := c.leader()
 			d, e := c.addAndStart(leader, false), c.addAndStart(leader, false)
 			leader.put("k", "")

@@ -17,8 +17,8 @@ type skewedClock struct {
 	offset time.Duration
 }
 
-func (w skewedClock) Now() time.Time                  { return w.Real.Now().Add(w.offset) }
-func (w skewedClock) Since(t time.Time) time.Duration { return w.Now().Sub(t) }
+func (c skewedClock) Now() time.Time                  { return c.Real.Now().Add(c.offset) }
+func (c skewedClock) Since(t time.Time) time.Duration { return c.Now().Sub(t) }
 
 // TestTokensWithClockSkew checks that members accept each other's tokens although their clocks differ by
 // hours.

@@ -101,7 +101,7 @@ func TestStartOnAFullDisk(t *testing.T) {
 	require.Greater(t, refused, 10)
 }
 
-// hangingDisk is a disk whose writes hang while silence.on is true.
+// hangingDisk is a disk whose writes hang while hangingDisk.on is true.
 type hangingDisk struct {
 	on atomic.Bool
 	// hung is closed when the first operation hangs.
@@ -115,33 +115,33 @@ func newHangingDisk() *hangingDisk {
 	return &hangingDisk{hung: make(chan struct{}), release: make(chan struct{})}
 }
 
-func (s *hangingDisk) inject(op errorfs.Op) error {
-	if s.on.Load() && isWrite(op) {
-		s.once.Do(func() { close(s.hung) })
-		<-s.release
+func (d *hangingDisk) inject(op errorfs.Op) error {
+	if d.on.Load() && isWrite(op) {
+		d.once.Do(func() { close(d.hung) })
+		<-d.release
 	}
 	return nil
 }
 
 // Open can be cancelled while the disk hangs. The data directory stays locked until the disk responds again.
 func TestStartOnHangingDisk(t *testing.T) {
-	disk, quiet := crashedDisk(t), newHangingDisk()
+	disk, hanging := crashedDisk(t), newHangingDisk()
 	fs := engine.WrapFaulty(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if strings.Contains(op.Path, "/state/") {
-			quiet.on.Store(true)
+			hanging.on.Store(true)
 		}
-		return quiet.inject(op)
+		return hanging.inject(op)
 	}))
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
-		<-quiet.hung
+		<-hanging.hung
 		cancel()
 	}()
 	_, err := openOn(ctx, t, fs, shortTimerClock{})
 	require.ErrorIs(t, err, context.Canceled)
 	_, err = openOn(t.Context(), t, disk, clock.Real{})
 	require.ErrorIs(t, err, member.ErrLocked, "the directory must stay locked while a write hangs")
-	close(quiet.release)
+	close(hanging.release)
 	require.Eventually(t, func() bool {
 		m, err := openOn(t.Context(), t, disk, clock.Real{})
 		if err != nil {
@@ -154,15 +154,15 @@ func TestStartOnHangingDisk(t *testing.T) {
 
 // A member closes in bounded time when its disk hangs.
 func TestStopOnHangingDisk(t *testing.T) {
-	quiet := newHangingDisk()
-	m, err := openOn(t.Context(), t, engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(quiet.inject)), shortTimerClock{})
+	hanging := newHangingDisk()
+	m, err := openOn(t.Context(), t, engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(hanging.inject)), shortTimerClock{})
 	require.NoError(t, err)
 	<-m.Ready()
 	do(t, m, &evaluate.Put{Key: []byte("k"), Value: []byte("v")})
-	quiet.on.Store(true)
-	defer close(quiet.release)
+	hanging.on.Store(true)
+	defer close(hanging.release)
 	require.ErrorContains(t, m.Close(), "were not closed within")
-	<-quiet.hung
+	<-hanging.hung
 }
 
 // If the state cannot be flushed, the member must report a fatal error, and blocked writers must not prevent its

@@ -202,8 +202,8 @@ func newCluster(t *testing.T, size int, configure func(*member.Config)) *cluster
 	return c
 }
 
-// withStableLeader raises the election timeout to 3 s, so that the leader stays in place on a busy machine. Leadership transfers
-// stay fast, and so do elections after the leader's process has exited.
+// withStableLeader raises the election timeout to 3 s, so that the leader stays in place on a busy machine. Leadership
+// transfers stay fast, and so do elections after the leader's process has exited.
 func withStableLeader(cfg *member.Config) { cfg.ElectionTicks = 100 }
 
 // add prepares another member without starting it.
@@ -530,8 +530,8 @@ func TestClusterLeases(t *testing.T) {
 	require.Error(t, err)
 }
 
-// TestMoveLeaderDuringWrites moves the sequencer from member to member, while clients write to all members. No acknowledged write
-// is lost, and no revision is used twice.
+// TestMoveLeaderDuringWrites moves the sequencer from member to member, while clients write to all members. No
+// acknowledged write is lost, and no revision is used twice.
 func TestMoveLeaderDuringWrites(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	stop := make(chan struct{})
@@ -863,7 +863,7 @@ func TestJoinIsRefused(t *testing.T) {
 	added.requireOpenFails("has already been bootstrapped, but its data directory is empty")
 }
 
-// TestLastVoterCannotBeRemoved: the last voter cannot be removed, even if there are learners and LaxReconfig is set.
+// The last voter cannot be removed, even if there are learners and LaxReconfig is set.
 func TestLastVoterCannotBeRemoved(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.LaxReconfig = true })
 	added := c.add(true)

@@ -108,11 +108,11 @@ type hangingCopyFS struct {
 	hang func()
 }
 
-func (d hangingCopyFS) MkdirAll(dir string, perm fs.FileMode) error {
+func (f hangingCopyFS) MkdirAll(dir string, perm fs.FileMode) error {
 	if strings.Contains(dir, "checkpoints/") {
-		d.hang()
+		f.hang()
 	}
-	return d.FS.MkdirAll(dir, perm)
+	return f.FS.MkdirAll(dir, perm)
 }
 
 // A comparison omits a member that is connected but never finishes its hash.

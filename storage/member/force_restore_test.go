@@ -285,9 +285,9 @@ type restoreSteps struct {
 	afterRestore func(*cluster)
 }
 
-// newHalfRestoredNode returns the only survivor of a three-member cluster, stopped and configured with --force-new-cluster.
-// The parameter "ahead" names a group that the survivor has restored from a raft snapshot. The parameter "held" names a
-// group whose snapshot was held back.
+// newHalfRestoredNode returns the only survivor of a three-member cluster, stopped and configured with
+// --force-new-cluster. The parameter "ahead" names a group that the survivor has restored from a raft snapshot. The
+// parameter "held" names a group whose snapshot was held back.
 func newHalfRestoredNode(t *testing.T, held, ahead string, steps restoreSteps) *node {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")

@@ -99,11 +99,11 @@ func TestJoinerCanDowngrade(t *testing.T) {
 	c.requireSameData()
 }
 
-// TestSingleMemberRaisesFormatLevel: a single member raises the format level at once.
+// A single member raises the format level at once.
 func TestSingleMemberRaisesFormatLevel(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Formats = newerFormats })
 	require.Equal(t, newerFormats, c.nodes[0].Formats())
 }
 
-// levelNotRaisedMessage is the message that the sequencer logs when it has polled the members and cannot raise the format level.
+// levelNotRaisedMessage is what the sequencer logs when it has polled the members and cannot raise the format level.
 const levelNotRaisedMessage = "cannot switch to a newer data format yet"

@@ -27,23 +27,23 @@ type batchListener struct {
 	onAnswer func(*group.Proposal)
 }
 
-func (c *batchListener) Finished(ps []*group.Proposal) {
+func (l *batchListener) Finished(ps []*group.Proposal) {
 	for _, p := range ps {
-		if c.onAnswer != nil {
-			c.onAnswer(p)
+		if l.onAnswer != nil {
+			l.onAnswer(p)
 		}
-		c.Done()
+		l.Done()
 	}
 }
 
 // submitBatch submits requests as one WriteBatch.
-func (n *node) submitBatch(ctx context.Context, c *batchListener, ops ...evaluate.Op) []*group.Proposal {
+func (n *node) submitBatch(ctx context.Context, listener *batchListener, ops ...evaluate.Op) []*group.Proposal {
 	n.c.t.Helper()
 	all := n.NewWriteBatch()
 	ps := make([]*group.Proposal, len(ops))
 	for i, op := range ops {
 		p := &group.Proposal{}
-		p.Set(ctx, op, c)
+		p.Set(ctx, op, listener)
 		// Retry, because the sequencer briefly refuses batches after its process has stalled, as can happen on a busy
 		// machine.
 		if add := func() bool { return all.Add(p) }; !add() {
@@ -51,7 +51,7 @@ func (n *node) submitBatch(ctx context.Context, c *batchListener, ops ...evaluat
 		}
 		ps[i] = p
 	}
-	c.Add(len(ops))
+	listener.Add(len(ops))
 	all.Submit()
 	return ps
 }

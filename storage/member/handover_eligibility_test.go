@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestNoLeaderTransferToRestoringMember checks that a member that is receiving a snapshot does not become the leader. Neither
-// MoveLeader nor a stopping leader may transfer the leadership to it.
+// TestNoLeaderTransferToRestoringMember checks that a member that is receiving a snapshot does not become the leader.
+// Neither MoveLeader nor a stopping leader may transfer the leadership to it.
 func TestNoLeaderTransferToRestoringMember(t *testing.T) {
 	fs, open := blockIncomingSnapshots()
 	defer open()

@@ -247,8 +247,8 @@ type frozenClock struct {
 
 func (c *frozenClock) Now() time.Time { return c.now }
 
-// TestHistoryStartWithEqualTimestamps freezes the clock, so that all versions get the same timestamp. After dropping some of them,
-// the history must report correctly from which revision it is complete.
+// TestHistoryStartWithEqualTimestamps freezes the clock, so that all versions get the same timestamp. After dropping
+// some of them, the history must report correctly from which revision it is complete.
 func TestHistoryStartWithEqualTimestamps(t *testing.T) {
 	now := &frozenClock{now: clock.Real{}.Now()}
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = now })

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestVersionsPaging checks the paging of Member.Versions. A window collects one page. The input is out of order and has
-// duplicates, but the pages must be sorted and free of duplicates.
+// TestVersionsPaging checks the paging of Member.Versions. A window collects one page. The input is out of order and
+// has duplicates, but the pages must be sorted and free of duplicates.
 func TestVersionsPaging(t *testing.T) {
 	windows := 0
 	for seed := range uint64(300) {
@@ -75,8 +75,8 @@ func TestVersionsPaging(t *testing.T) {
 	require.Greater(t, windows, 900, "too few cases needed several windows")
 }
 
-// TestChangedKeysPaging lists, page by page, the keys that changed between two revisions. An unchanged key must never be
-// listed, wherever the page breaks fall.
+// TestChangedKeysPaging lists, page by page, the keys that changed between two revisions. An unchanged key must never
+// be listed, wherever the page breaks fall.
 func TestChangedKeysPaging(t *testing.T) {
 	cut := 0
 	for seed := range uint64(500) {

@@ -20,9 +20,9 @@ type hookReader struct {
 
 func (r hookReader) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	kv, err := r.Reader.Get(key, rev)
-	if then := *r.afterGet; then != nil {
+	if hook := *r.afterGet; hook != nil {
 		*r.afterGet = nil
-		then()
+		hook()
 	}
 	return kv, err
 }
@@ -30,9 +30,9 @@ func (r hookReader) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 // TestCompactionOvertakesTransaction checks that a transaction's comparison and branch see the same state, even if a
 // compaction runs between them.
 func TestCompactionOvertakesTransaction(t *testing.T) {
-	var then func()
+	var afterGet func()
 	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) {
-		cfg.WrapReader = func(r evaluate.Reader) evaluate.Reader { return hookReader{r, &then} }
+		cfg.WrapReader = func(r evaluate.Reader) evaluate.Reader { return hookReader{r, &afterGet} }
 	})
 	defer func() { require.NoError(t, m.Close()) }()
 	k := []byte("k")
@@ -46,7 +46,7 @@ func TestCompactionOvertakesTransaction(t *testing.T) {
 
 	// Run these writes after the transaction's comparison and before its branch. They change the compared key, and
 	// compact away the revision that the branch reads.
-	then = func() {
+	afterGet = func() {
 		put()
 		do(t, m, &evaluate.Compact{Revision: 3})
 	}
@@ -59,7 +59,7 @@ func TestCompactionOvertakesTransaction(t *testing.T) {
 	// reads the compacted revision 2.
 	put()
 	once.Compare[0].Number = 5
-	then = func() { do(t, m, &evaluate.Compact{Revision: 5}) }
+	afterGet = func() { do(t, m, &evaluate.Compact{Revision: 5}) }
 	_, err = m.Read(t.Context(), once, false, evaluate.TableVersion{})
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 }

@@ -15,8 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// stubMember is a stub member with two groups. The test decides when the groups apply entries, and when the sequencer's
-// promises arrive.
+// stubMember has two groups. The test decides when the groups apply entries, and when the sequencer's promises arrive.
 type stubMember struct {
 	*Member
 	core    *mvcc.Store
@@ -35,120 +34,120 @@ func newStubMember(t *testing.T) *stubMember {
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	routes, err := route.Parse("pods#pods", "/registry")
 	require.NoError(t, err)
-	l := &stubMember{Member: newMember(Config{})}
+	m := &stubMember{Member: newMember(Config{})}
 	stores := map[mvcc.GroupID]*mvcc.Store{}
-	cfg := revline.Config{Sink: l, OnAdvance: l.compactions.advance}
+	cfg := revline.Config{Sink: m, OnAdvance: m.compactions.advance}
 	for i, g := range routes.Groups() {
 		stores[g.ID], err = mvcc.Open(db, g.ID)
 		require.NoError(t, err)
 		stores[g.ID].DeferCompactions()
-		l.applied[i] = mvcc.Applied{Index: 1, Revision: 1}
-		cfg.Groups, cfg.Applied = append(cfg.Groups, g.ID), append(cfg.Applied, l.applied[i])
+		m.applied[i] = mvcc.Applied{Index: 1, Revision: 1}
+		cfg.Groups, cfg.Applied = append(cfg.Groups, g.ID), append(cfg.Applied, m.applied[i])
 	}
-	l.core = stores[mvcc.CoreGroup]
-	l.backend.space, l.backend.line = keyspace.New(routes, stores), revline.New(cfg)
-	return l
+	m.core = stores[mvcc.CoreGroup]
+	m.backend.space, m.backend.line = keyspace.New(routes, stores), revline.New(cfg)
+	return m
 }
 
 // Publish implements revline.Sink.
-func (l *stubMember) Publish(_ []*mvccpb.Event, revision int64) {
-	if l.onPublish != nil {
-		l.onPublish(revision)
+func (m *stubMember) Publish(_ []*mvccpb.Event, revision int64) {
+	if m.onPublish != nil {
+		m.onPublish(revision)
 	}
 }
 
 // PublishBulk implements revline.Sink.
-func (l *stubMember) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision int64) {
-	l.Publish(events, revision)
+func (m *stubMember) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision int64) {
+	m.Publish(events, revision)
 }
 
 // Restored implements revline.Sink.
-func (l *stubMember) Restored(int64) {}
+func (m *stubMember) Restored(int64) {}
 
 // apply makes one group apply an entry with the given revision. Core has groupIndex 0.
-func (l *stubMember) apply(groupIndex int, revision int64, out *mvcc.Outcome) {
-	a := &l.applied[groupIndex]
+func (m *stubMember) apply(groupIndex int, revision int64, out *mvcc.Outcome) {
+	a := &m.applied[groupIndex]
 	a.Index++
 	a.Revision = max(a.Revision, revision)
-	observer{l.Member, groupIndex}.Applied(a.Index, out)
-	l.backend.line.Applied(mvcc.CoreGroup+mvcc.GroupID(groupIndex), *a, out)
+	observer{m.Member, groupIndex}.Applied(a.Index, out)
+	m.backend.line.Applied(mvcc.CoreGroup+mvcc.GroupID(groupIndex), *a, out)
 	for _, rev := range out.Compactions {
-		observer{l.Member, groupIndex}.Compacted(rev)
+		observer{m.Member, groupIndex}.Compacted(rev)
 	}
 }
 
 // applyCompactions applies a compaction in the core group for each of the given revisions.
-func (l *stubMember) applyCompactions(revisions ...int64) {
+func (m *stubMember) applyCompactions(revisions ...int64) {
 	for _, rev := range revisions {
-		l.apply(0, 0, &mvcc.Outcome{Compactions: []int64{rev}, Compacted: rev})
+		m.apply(0, 0, &mvcc.Outcome{Compactions: []int64{rev}, Compacted: rev})
 	}
 }
 
 // promise imitates a promise from the sequencer. It closes the given revision at the groups' current applied indexes.
-func (l *stubMember) promise(closed int64) {
-	l.backend.line.AddPromise(revline.Promise{
-		Closed: closed, Indexes: []uint64{l.applied[0].Index, l.applied[1].Index},
+func (m *stubMember) promise(closed int64) {
+	m.backend.line.AddPromise(revline.Promise{
+		Closed: closed, Indexes: []uint64{m.applied[0].Index, m.applied[1].Index},
 	})
 }
 
 // When a sequencer's epoch ends, the member must not fall back behind the writes that it has acknowledged. Serializable
 // reads must see these writes, and new watches must start after them.
 func TestAcknowledgedWritesVisibleAfterEpoch(t *testing.T) {
-	l := newStubMember(t)
-	close(l.readiness.ready)
-	for place := range l.applied {
-		l.applied[place].Epoch = 1
-		l.apply(place, 1, &mvcc.Outcome{})
+	m := newStubMember(t)
+	close(m.readiness.ready)
+	for groupIndex := range m.applied {
+		m.applied[groupIndex].Epoch = 1
+		m.apply(groupIndex, 1, &mvcc.Outcome{})
 	}
-	require.True(t, l.backend.line.Begin(1))
-	l.seq.isLocal.Store(true)
+	require.True(t, m.backend.line.Begin(1))
+	m.seq.isLocal.Store(true)
 	pods := mvcc.GroupSet(0).With(mvcc.CoreGroup + 1)
 	shown := func(groups mvcc.GroupSet) int64 {
-		rev, err := l.reads.revision(t.Context(), groups, true)
+		rev, err := m.reads.revision(t.Context(), groups, true)
 		require.NoError(t, err)
 		return rev
 	}
-	l.backend.line.Next(mvcc.CoreGroup)     // revision 2
-	l.backend.line.Next(mvcc.CoreGroup + 1) // 3
-	l.backend.line.Next(mvcc.CoreGroup)     // 4
-	l.apply(0, 2, &mvcc.Outcome{})
+	m.backend.line.Next(mvcc.CoreGroup)     // revision 2
+	m.backend.line.Next(mvcc.CoreGroup + 1) // 3
+	m.backend.line.Next(mvcc.CoreGroup)     // 4
+	m.apply(0, 2, &mvcc.Outcome{})
 	require.EqualValues(t, 2, shown(mvcc.OnlyCore))
 	type answer struct {
 		revision int64
 		err      error
 	}
 	waits := make(chan answer, 1)
-	l.backend.line.Next(mvcc.CoreGroup) // revision 5
-	l.apply(0, 4, &mvcc.Outcome{})
+	m.backend.line.Next(mvcc.CoreGroup) // revision 5
+	m.apply(0, 4, &mvcc.Outcome{})
 	go func() {
-		rev, err := l.reads.revision(t.Context(), pods, true)
+		rev, err := m.reads.revision(t.Context(), pods, true)
 		waits <- answer{rev, err}
 	}()
-	l.backend.line.End()
+	m.backend.line.End()
 	// Revision 5 was in the log before the epoch ended, so it is still applied and acknowledged.
-	l.apply(0, 5, &mvcc.Outcome{})
-	require.EqualValues(t, 5, l.Revision())
+	m.apply(0, 5, &mvcc.Outcome{})
+	require.EqualValues(t, 5, m.Revision())
 	require.Equal(t, answer{2, nil}, <-waits, "revision 3 may still be applied, so the read must stay below it")
-	l.seq.isLocal.Store(false)
+	m.seq.isLocal.Store(false)
 	require.EqualValues(t, 5, shown(mvcc.OnlyCore))
-	l.apply(1, 3, &mvcc.Outcome{})
+	m.apply(1, 3, &mvcc.Outcome{})
 	require.EqualValues(t, 5, shown(pods))
-	require.EqualValues(t, 2, l.Closed())
+	require.EqualValues(t, 2, m.Closed())
 }
 
-// TestSerializableReadWithoutPromise stalls the closed revision by sending no promises. A serializable read of one group must
-// nevertheless see everything that the group has applied.
+// TestSerializableReadWithoutPromise stalls the closed revision by sending no promises. A serializable read of one
+// group must nevertheless see everything that the group has applied.
 func TestSerializableReadWithoutPromise(t *testing.T) {
-	l := newStubMember(t)
-	close(l.readiness.ready)
-	l.cfg.TickInterval, l.cfg.ElectionTicks = time.Hour, 10
-	l.health.closedRevStall.ticks.Store(10)
-	l.apply(0, 2, &mvcc.Outcome{})
-	l.apply(1, 4, &mvcc.Outcome{})
-	l.backend.line.ObserveRevision(5)
+	m := newStubMember(t)
+	close(m.readiness.ready)
+	m.cfg.TickInterval, m.cfg.ElectionTicks = time.Hour, 10
+	m.health.closedRevStall.ticks.Store(10)
+	m.apply(0, 2, &mvcc.Outcome{})
+	m.apply(1, 4, &mvcc.Outcome{})
+	m.backend.line.ObserveRevision(5)
 	pods := mvcc.GroupSet(0).With(mvcc.CoreGroup + 1)
 	for groups, want := range map[mvcc.GroupSet]int64{pods: 4, mvcc.OnlyCore: 2, pods | mvcc.OnlyCore: 2} {
-		rev, err := l.reads.revision(t.Context(), groups, true)
+		rev, err := m.reads.revision(t.Context(), groups, true)
 		require.NoError(t, err)
 		require.Equal(t, want, rev)
 	}
@@ -157,8 +156,8 @@ func TestSerializableReadWithoutPromise(t *testing.T) {
 // A member can be unable to serve reads while it catches up from raft snapshots. It must pass the liveness check during
 // that time, because a restart would not help.
 func TestLivenessDuringSnapshotCatchUp(t *testing.T) {
-	l := newStubMember(t)
-	l.backend.space.SetCompacted(10)
-	require.Less(t, l.Closed(), l.Compacted())
-	require.NoError(t, l.Alive([]byte("health")))
+	m := newStubMember(t)
+	m.backend.space.SetCompacted(10)
+	require.Less(t, m.Closed(), m.Compacted())
+	require.NoError(t, m.Alive([]byte("health")))
 }

@@ -19,8 +19,8 @@ type steppedClock struct {
 	elapsedNanos *atomic.Int64
 }
 
-func (h steppedClock) Now() time.Time                  { return time.Unix(1e9, h.elapsedNanos.Load()) }
-func (h steppedClock) Since(t time.Time) time.Duration { return h.Now().Sub(t) }
+func (c steppedClock) Now() time.Time                  { return time.Unix(1e9, c.elapsedNanos.Load()) }
+func (c steppedClock) Since(t time.Time) time.Duration { return c.Now().Sub(t) }
 
 // TestAddWhileOneIsDown checks etcd 3.7's rule for adding a member: the healthy voters must form a quorum of the
 // enlarged cluster. A voter is healthy once it has been connected for five seconds. A cluster of one is exempt.
@@ -89,7 +89,7 @@ type fixedClock struct {
 	at time.Time
 }
 
-func (s fixedClock) Now() time.Time { return s.at }
+func (c fixedClock) Now() time.Time { return c.at }
 
 // TestReaddRemovedMember adds a member, removes it, and adds it again while the clocks stand still.
 func TestReaddRemovedMember(t *testing.T) {

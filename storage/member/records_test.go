@@ -82,8 +82,8 @@ func TestRecords(t *testing.T) {
 	}
 }
 
-// TestConcurrentRecordWritesConflict checks that if concurrent writers have read the same version of a table, only one of
-// them succeeds.
+// TestConcurrentRecordWritesConflict checks that if concurrent writers have read the same version of a table, only one
+// of them succeeds.
 func TestConcurrentRecordWritesConflict(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	const each = 20

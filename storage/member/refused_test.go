@@ -20,8 +20,7 @@ import (
 // Member IDs for the tests below.
 const localID, removedID, otherRemovedID = 1, 2, 3
 
-// removalFixture is a fixture for testing member removals. Its Member is a stub that holds only the states of two
-// groups.
+// removalFixture has a stub Member that holds only the states of two groups.
 type removalFixture struct {
 	*Member
 	t       *testing.T
@@ -104,9 +103,9 @@ func TestConcurrentRemovals(t *testing.T) {
 	require.Error(t, handler{r.Member}.Admit(removedID))
 }
 
-// TestRemovalFlushWaitsForAllGroups removes a member from core while another group needs its vote. The removal deletes the
-// member's address, which the other group would need after a restart. So the removal must not be flushed to disk until
-// both groups have removed the member.
+// TestRemovalFlushWaitsForAllGroups removes a member from core while another group needs its vote. The removal deletes
+// the member's address, which the other group would need after a restart. So the removal must not be flushed to disk
+// until both groups have removed the member.
 func TestRemovalFlushWaitsForAllGroups(t *testing.T) {
 	var flushes atomic.Int64
 	r := newRemoval(t, func() { flushes.Add(1) })
@@ -121,9 +120,9 @@ func TestRemovalFlushWaitsForAllGroups(t *testing.T) {
 	require.Positive(t, flushes.Load())
 }
 
-// TestRemovalIsFlushedBeforeRefusal checks that a member's removal is flushed to disk before its connections are refused. The
-// test readmits a second member at the same time. This catches code that flushes only when the number of refused
-// members grows.
+// TestRemovalIsFlushedBeforeRefusal checks that a member's removal is flushed to disk before its connections are
+// refused. The test readmits a second member at the same time. This catches code that flushes only when the number of
+// refused members grows.
 func TestRemovalIsFlushedBeforeRefusal(t *testing.T) {
 	r := newRemoval(t, func() {})
 	r.apply(1, []uint64{localID, removedID})

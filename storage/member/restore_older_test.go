@@ -33,8 +33,8 @@ func unzip(t *testing.T, path string) []byte {
 	return content
 }
 
-// TestRestoreOlderEtcdSnapshots restores snapshots of older etcd versions (testdata/etcd/make.sh), and compares the result
-// with the answers that etcd gave.
+// TestRestoreOlderEtcdSnapshots restores snapshots of older etcd versions (testdata/etcd/make.sh), and compares the
+// result with the answers that etcd gave.
 func TestRestoreOlderEtcdSnapshots(t *testing.T) {
 	files, err := filepath.Glob("testdata/etcd/*.db.gz")
 	require.NoError(t, err)

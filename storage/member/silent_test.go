@@ -130,8 +130,8 @@ func TestLearnerIsCutOff(t *testing.T) {
 	require.True(t, learner.IsConnected(leader.id()))
 }
 
-// TestJoinResumesWithoutInitialCluster: a member joins, and stops before it has received any state. After a restart it must
-// find the other members although its flags no longer name them.
+// TestJoinResumesWithoutInitialCluster: a member joins, and stops before it has received any state. After a restart it
+// must find the other members although its flags no longer name them.
 func TestJoinResumesWithoutInitialCluster(t *testing.T) {
 	joined := false
 	c := newCluster(t, 1, func(cfg *member.Config) {

@@ -269,8 +269,8 @@ func scaleForShort(n int) int {
 	return n
 }
 
-// checkCopiesDuringWrites copies a member repeatedly, during concurrent writes, compactions and lease revocations. Each copy must
-// match the original at the copy's revision.
+// checkCopiesDuringWrites copies a member repeatedly, during concurrent writes, compactions and lease revocations. Each
+// copy must match the original at the copy's revision.
 func checkCopiesDuringWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")

@@ -75,8 +75,8 @@ func TestSnapshotCount(t *testing.T) {
 	c.requireSameData()
 }
 
-// laggingCluster is a cluster whose third member is stopped. That member needs a snapshot, because the log of the group "pods"
-// was truncated in its absence.
+// laggingCluster is a cluster whose third member is stopped. That member needs a snapshot, because the log of the group
+// "pods" was truncated in its absence.
 type laggingCluster struct {
 	*cluster
 	registries  map[string]*prometheus.Registry
@@ -149,7 +149,8 @@ func (l *laggingCluster) awaitTruncated(n *node, index float64) {
 	l.eventually(func() bool { return l.metric(n, "pebbledash_group_log_first_index") > index+1 }, "a log is not truncated")
 }
 
-// blockIncomingSnapshots returns a file system wrapper that blocks incoming snapshots, and a function that unblocks them.
+// blockIncomingSnapshots returns a file system wrapper that blocks incoming snapshots, and a function that unblocks
+// them.
 func blockIncomingSnapshots() (fs func(engine.FS) engine.FS, open func()) {
 	opened := make(chan struct{})
 	return func(fs engine.FS) engine.FS {
@@ -310,8 +311,8 @@ func TestLargeEntriesInDatabase(t *testing.T) {
 	require.EqualValues(t, 50, cfg.CatchUpTruncateIndex(log, 50), "entries after the applied index must be kept")
 }
 
-// TestSnapshotToFullDisk sends a snapshot to a member whose disk is full. The leader must retry with backoff, and succeed once
-// there is room. Both members must throttle their log messages about the failures.
+// TestSnapshotToFullDisk sends a snapshot to a member whose disk is full. The leader must retry with backoff, and
+// succeed once there is room. Both members must throttle their log messages about the failures.
 func TestSnapshotToFullDisk(t *testing.T) {
 	disk := &smallDisk{}
 	l := newLaggingCluster(t, func(fs engine.FS) engine.FS { disk.FS = fs; return disk }, nil)

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestDelayableRaftMessages checks which raft messages may be delayed. A message may be delayed if it is not urgent, or if
-// it carries no new information.
+// TestDelayableRaftMessages checks which raft messages may be delayed. A message may be delayed if it is not urgent, or
+// if it carries no new information.
 func TestDelayableRaftMessages(t *testing.T) {
 	message := func(typ raftpb.MessageType, change func(*raftpb.Message)) *raftpb.Message {
 		m := &raftpb.Message{Type: typ.Enum()}

@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// pausableHost lets a test pause a member, by serving as its clock and listener. A paused member gets no ticks, and reads
-// nothing from the connections that it has accepted. Pings are disabled, so these connections do not time out.
+// pausableHost lets a test pause a member, by serving as its clock and listener. A paused member gets no ticks, and
+// reads nothing from the connections that it has accepted. Pings are disabled, so these connections do not time out.
 type pausableHost struct {
 	clock.Real
 	net.Listener
@@ -82,7 +82,8 @@ func (c hostConn) Close() error {
 	return c.Conn.Close()
 }
 
-// newPausableCluster starts a cluster of three members that can be paused. setTimeouts should set a long election timeout.
+// newPausableCluster starts a cluster of three members that can be paused. setTimeouts should set a long election
+// timeout.
 func newPausableCluster(t *testing.T, setTimeouts func(*member.Config)) (*cluster, map[string]*pausableHost) {
 	t.Helper()
 	hosts := map[string]*pausableHost{}
@@ -177,7 +178,7 @@ func TestStopTransfersAllLeaderships(t *testing.T) {
 			}
 			id, stopped := n.id(), n.Member
 			c.eventually(n.LeadersArePlaced, "the leads do not settle")
-			timeout := clock.Real{}.After(3 * time.Second) // the election timeout that steady sets
+			timeout := clock.Real{}.After(3 * time.Second) // the election timeout that withStableLeader sets
 			n.close()
 			select {
 			case <-timeout:
@@ -189,7 +190,7 @@ func TestStopTransfersAllLeaderships(t *testing.T) {
 	}
 }
 
-// TestAbandonedMembershipChangeIsNotApplied: a membership change whose caller has given up does not happen later.
+// A membership change whose caller has given up does not happen later.
 func TestAbandonedMembershipChangeIsNotApplied(t *testing.T) {
 	c, hosts := newPausableCluster(t, withStableLeader)
 	leader := c.leader()
@@ -216,8 +217,8 @@ func TestAbandonedMembershipChangeIsNotApplied(t *testing.T) {
 	unchanged()
 }
 
-// TestUncommittedMembershipChangeTimesOut checks that a membership change times out if the followers answer heartbeats but
-// cannot write their logs.
+// TestUncommittedMembershipChangeTimesOut checks that a membership change times out if the followers answer heartbeats
+// but cannot write their logs.
 func TestUncommittedMembershipChangeTimesOut(t *testing.T) {
 	c, disks := newHangingLogCluster(t, func(*member.Config) {})
 	leader := c.leader()
@@ -229,8 +230,8 @@ func TestUncommittedMembershipChangeTimesOut(t *testing.T) {
 	require.ErrorIs(t, err, group.ErrTimeout)
 }
 
-// TestLeaderTransferToSilentMemberFails checks that a leadership transfer to a silent member is refused. The silent member must not keep
-// the leader from stopping.
+// TestLeaderTransferToSilentMemberFails checks that a leadership transfer to a silent member is refused. The silent
+// member must not keep the leader from stopping.
 func TestLeaderTransferToSilentMemberFails(t *testing.T) {
 	c, hosts := newPausableCluster(t, withStableLeader)
 	leader := c.leader()

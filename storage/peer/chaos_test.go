@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// TestRandomConnectionBreaks breaks the connection at random bytes while it carries messages and calls. Messages may be lost, but
-// not duplicated or reordered. No call may be handled twice.
+// TestRandomConnectionBreaks breaks the connection at random bytes while it carries messages and calls. Messages may be
+// lost, but not duplicated or reordered. No call may be handled twice.
 func TestRandomConnectionBreaks(t *testing.T) {
 	for seed := range uint64(4) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) { testRandomConnectionBreaks(t, rand.New(rand.NewPCG(seed, 0))) })

@@ -175,7 +175,6 @@ func eventually(tb testing.TB, ok func() bool) {
 // the scheduler would never poll the network.
 func yield() { <-clock.Real{}.After(200 * time.Microsecond) }
 
-// metricSum returns the sum of a metric's values.
 func (n *node) metricSum(tb testing.TB, name string) float64 {
 	tb.Helper()
 	families, err := n.reg.Gather()

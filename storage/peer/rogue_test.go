@@ -32,10 +32,10 @@ func (blockingHandler) Call(ctx context.Context, _ uint64, _ byte, _ []byte) ([]
 	return nil, ctx.Err()
 }
 
-func (s blockingHandler) Snapshot(_ context.Context, _ uint64, _ []byte, next func() ([]byte, error)) error {
+func (h blockingHandler) Snapshot(_ context.Context, _ uint64, _ []byte, next func() ([]byte, error)) error {
 	for {
 		if _, err := next(); err != nil {
-			s.snapshots <- err
+			h.snapshots <- err
 			return err
 		}
 	}
@@ -56,9 +56,9 @@ func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 	t.Helper()
 	l, err := ports.Listen()
 	require.NoError(t, err)
-	s := blockingHandler{make(chan error, 1)}
+	h := blockingHandler{make(chan error, 1)}
 	tr := New(Config{
-		ClusterID: 1, MemberID: 2, Handler: s, Listeners: []net.Listener{l},
+		ClusterID: 1, MemberID: 2, Handler: h, Listeners: []net.Listener{l},
 		Dial: DialConfig{Timeout: greetedWithin}, MaxCalls: 2,
 	})
 	served := make(chan error, 1)
@@ -69,7 +69,7 @@ func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 	})
 	return &rogue{
 		dialer: dialer{cfg: DialConfig{Timeout: 10 * time.Second}, clock: clock.Real{}, buffers: new(bufferpool.Pool)},
-		url:    "http://" + l.Addr().String(), hello: hello{version, oldestVersion, 1, 7, 2, ""}, sink: s, target: tr,
+		url:    "http://" + l.Addr().String(), hello: hello{version, oldestVersion, 1, 7, 2, ""}, sink: h, target: tr,
 	}
 }
 
@@ -82,7 +82,6 @@ func (r *rogue) stream(t *testing.T, method string) grpc.ClientStream {
 	return st
 }
 
-// recvUntilEnd receives until the stream ends.
 func recvUntilEnd(st grpc.ClientStream) error {
 	for {
 		var m message
@@ -176,8 +175,8 @@ func TestFramesThatEndTheConnection(t *testing.T) {
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))
 }
 
-// TestQueuedRefusalsAreBounded makes more calls than the limit allows, and reads no answers. The queued refusals must not
-// grow without bound.
+// TestQueuedRefusalsAreBounded makes more calls than the limit allows, and reads no answers. The queued refusals must
+// not grow without bound.
 func TestQueuedRefusalsAreBounded(t *testing.T) {
 	r := newRogue(t, time.Minute)
 	st := r.stream(t, talkMethod)

@@ -112,7 +112,6 @@ func ignoreEOF(err error) error {
 	return err
 }
 
-// endlessChunks yields chunks forever.
 func endlessChunks() ([]byte, error) { return make([]byte, 10<<10), nil }
 
 // TestAbortedSnapshotIsNotEOF aborts a snapshot in several ways. The receiver must never see io.EOF.
@@ -180,8 +179,8 @@ func TestAbortedSnapshotIsNotEOF(t *testing.T) {
 	require.InDelta(t, 4, a.metricSum(t, "etcd_network_snapshot_send_failures"), 0)
 }
 
-// TestSnapshotReceiverErrorReachesSender checks that if the receiver returns an error in the middle of a snapshot, the sender gets
-// that error.
+// TestSnapshotReceiverErrorReachesSender checks that if the receiver returns an error in the middle of a snapshot, the
+// sender gets that error.
 func TestSnapshotReceiverErrorReachesSender(t *testing.T) {
 	from, to := pair(t, &handler{}, &handler{
 		snapshot: func(_ context.Context, _ uint64, _ []byte, next func() ([]byte, error)) error {

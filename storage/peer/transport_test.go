@@ -23,7 +23,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// withTLS configures a node to use TLS.
 func withTLS(tb testing.TB) func(*peer.Config) {
 	tb.Helper()
 	server, client := certificate(tb)
@@ -95,22 +94,22 @@ type orderChecker struct {
 
 func newOrderChecker() *orderChecker { return &orderChecker{arrived: make(chan struct{}, 1)} }
 
-func (s *orderChecker) raft(_ uint64, group uint16, p []byte) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (c *orderChecker) raft(_ uint64, group uint16, p []byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	n := binary.BigEndian.Uint64(p)
-	if n <= s.last[group] {
-		s.violation = fmt.Sprintf("group %d: %d after %d", group, n, s.last[group])
+	if n <= c.last[group] {
+		c.violation = fmt.Sprintf("group %d: %d after %d", group, n, c.last[group])
 	}
 	for _, b := range p[8:] {
 		if b != byte(n) {
-			s.violation = fmt.Sprintf("message %d of group %d is damaged", n, group)
+			c.violation = fmt.Sprintf("message %d of group %d is damaged", n, group)
 		}
 	}
-	s.last[group] = n
-	s.got++
+	c.last[group] = n
+	c.got++
 	select {
-	case s.arrived <- struct{}{}:
+	case c.arrived <- struct{}{}:
 	default:
 	}
 }
@@ -121,11 +120,11 @@ func numberedPayload(n uint64, size int) []byte {
 
 // TestOrder checks that messages arrive in order under load. Each group sends at the highest rate that causes no drops.
 func TestOrder(t *testing.T) {
-	s := newOrderChecker()
-	from, to := pair(t, &handler{}, &handler{raft: s.raft})
+	checker := newOrderChecker()
+	from, to := pair(t, &handler{}, &handler{raft: checker.raft})
 	const each = 2000
 	var senders sync.WaitGroup
-	for group := range s.last {
+	for group := range checker.last {
 		senders.Go(func() {
 			rng := rand.New(rand.NewPCG(uint64(group), 0))
 			for n := range uint64(each) {
@@ -137,7 +136,7 @@ func TestOrder(t *testing.T) {
 					size = rng.IntN(20 << 10)
 				}
 				for n%16 == 0 && from.metricSum(t, "pebbledash_peer_queued_bytes") > 20<<20 {
-					<-s.arrived
+					<-checker.arrived
 				}
 				from.Send(to.id, uint16(group), numberedPayload(n+1, size), rng.IntN(3) == 0)
 			}
@@ -145,16 +144,16 @@ func TestOrder(t *testing.T) {
 	}
 	senders.Wait()
 	eventually(t, func() bool {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return s.got == each*len(s.last)
+		checker.mu.Lock()
+		defer checker.mu.Unlock()
+		return checker.got == each*len(checker.last)
 	})
-	require.Empty(t, s.violation)
+	require.Empty(t, checker.violation)
 	require.Zero(t, from.metricSum(t, "etcd_network_peer_sent_failures_total"))
 }
 
-// TestNoticesCoalesceOnBlockedConnection calls Notify repeatedly on a blocked connection. Newer payloads must replace the
-// unsent older payloads.
+// TestNoticesCoalesceOnBlockedConnection calls Notify repeatedly on a blocked connection. Newer payloads must replace
+// the unsent older payloads.
 func TestNoticesCoalesceOnBlockedConnection(t *testing.T) {
 	notices := make(chan string, 1000)
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{notice: func(_ uint64, p []byte) { notices <- string(p[:4]) }})
@@ -406,7 +405,8 @@ func TestLost(t *testing.T) {
 	require.Empty(t, a.h.events, "Lost is called once per loss")
 }
 
-// TestBrokenConnectionDoesNotReportLost checks that Lost is not called if connections break while the member keeps listening.
+// TestBrokenConnectionDoesNotReportLost checks that Lost is not called if connections break while the member keeps
+// listening.
 func TestBrokenConnectionDoesNotReportLost(t *testing.T) {
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{})
 	p := newProxy(t, b)
@@ -494,17 +494,17 @@ func TestServeReturnsListenerError(t *testing.T) {
 // TestNewConnectionReplacesOld runs two processes that claim to be the same member. All messages of the old
 // connection are handled before any of the new one.
 func TestNewConnectionReplacesOld(t *testing.T) {
-	s := newOrderChecker()
+	checker := newOrderChecker()
 	var reading atomic.Int32
 	called := make(chan struct{}, 5)
 	b := start(t, 2, &handler{
 		raft: func(from uint64, group uint16, p []byte) {
 			if reading.Add(1) > 1 {
-				s.mu.Lock()
-				s.violation = "two at once"
-				s.mu.Unlock()
+				checker.mu.Lock()
+				checker.violation = "two at once"
+				checker.mu.Unlock()
 			}
-			s.raft(from, group, p)
+			checker.raft(from, group, p)
 			reading.Add(-1)
 		},
 		call: func(ctx context.Context, _ uint64, _ byte, _ []byte) ([]byte, error) {
@@ -525,7 +525,7 @@ func TestNewConnectionReplacesOld(t *testing.T) {
 		for range 100 {
 			a.Send(2, 0, numberedPayload(n.Add(1), 100), false)
 		}
-		receive(t, s.arrived)
+		receive(t, checker.arrived)
 		if calls != nil {
 			require.ErrorIs(t, receive(t, calls), peer.ErrUnknown, "the call over the old connection")
 		}
@@ -537,7 +537,7 @@ func TestNewConnectionReplacesOld(t *testing.T) {
 		}()
 		receive(t, called)
 	}
-	require.Empty(t, s.violation)
+	require.Empty(t, checker.violation)
 }
 
 // TestOldConnectionEndsFirst checks that a new connection waits while the handler is busy with a message of the old
@@ -605,7 +605,8 @@ func TestNonPeerConnectionsAreClosed(t *testing.T) {
 	connect(t, a, b)
 }
 
-// TestSilentClientsDoNotBlockMembers checks that a member can connect even if silent clients have used up MaxConnections.
+// TestSilentClientsDoNotBlockMembers checks that a member can connect even if silent clients have used up
+// MaxConnections.
 func TestSilentClientsDoNotBlockMembers(t *testing.T) {
 	const most = 4
 	b := start(t, 2, &handler{}, func(c *peer.Config) { c.Dial.Timeout, c.MaxConnections = time.Hour, most })

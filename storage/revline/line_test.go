@@ -18,7 +18,7 @@ import (
 type rig struct {
 	*Line
 	groups []mvcc.Applied
-	// notifications lists the notifications that the Line has sent, in order.
+	// notifications lists what the Line has sent, in order.
 	notifications []string
 }
 
@@ -102,7 +102,6 @@ func (r *rig) apply(g int, revisions ...int64) {
 
 func (r *rig) next(g int) int64 { return r.Next(mvcc.GroupID(g + 1)) }
 
-// currentAndClosed returns the results of Current and Closed.
 func (r *rig) currentAndClosed() [2]int64 { return [2]int64{r.Current(), r.Closed()} }
 
 func TestNew(t *testing.T) {
@@ -446,8 +445,8 @@ func TestRestored(t *testing.T) {
 	require.Equal(t, []string{"publish 11: a@11"}, r.takeNotifications())
 }
 
-// TestRestartPublishesNoPartialRevision checks that the line never publishes an incomplete revision after a restart. One group has applied
-// its part of the revision before the restart. The other group applies its part afterwards.
+// TestRestartPublishesNoPartialRevision checks that the line never publishes an incomplete revision after a restart.
+// One group has applied its part of the revision before the restart. The other group applies its part afterwards.
 func TestRestartPublishesNoPartialRevision(t *testing.T) {
 	r := newRig(2, func(c *Config) {
 		c.Applied = []mvcc.Applied{{Index: 9, Revision: 8}, {Index: 5, Revision: 5}}
@@ -460,8 +459,8 @@ func TestRestartPublishesNoPartialRevision(t *testing.T) {
 	require.Equal(t, []string{"restored 8", "publish 9: b@9"}, r.takeNotifications())
 }
 
-// TestNotificationOrder checks the order of notifications: Config.Sink, Config.OnAdvance, waiting goroutines, Config.OnPromise.
-// It also checks that OnAdvance and OnPromise can call the Line without a deadlock.
+// TestNotificationOrder checks the order of notifications: Config.Sink, Config.OnAdvance, waiting goroutines,
+// Config.OnPromise. It also checks that OnAdvance and OnPromise can call the Line without a deadlock.
 func TestNotificationOrder(t *testing.T) {
 	var r *rig
 	r = newRig(1, func(c *Config) {
@@ -695,7 +694,7 @@ func TestLineConcurrently(t *testing.T) {
 	require.Positive(t, sink.events)
 }
 
-// orderCheckingSink is a sink that checks that events are published in revision order.
+// orderCheckingSink checks that events are published in revision order.
 type orderCheckingSink struct {
 	t        *testing.T
 	revision int64

@@ -13,15 +13,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// mergeFixture is a fixture that feeds random changes to a [Line]. Some revisions span several groups.
+// mergeFixture feeds random changes to a [Line]. Some revisions span several groups.
 type mergeFixture struct {
 	t    *testing.T
 	rng  *rand.Rand
 	line *Line
 	// allEvents holds all events, in order.
 	allEvents []*mvccpb.Event
-	// entries holds each group's changes. at[g] is the number of changes that group g has applied.
-	entries   [][]change
+	// entries holds each group's changes.
+	entries [][]change
+	// nextEntry[g] is the number of changes that group g has applied.
 	nextEntry []int
 	applied   []mvcc.Applied
 	// published is the last revision that the sink has received.
@@ -43,28 +44,28 @@ type change struct {
 
 func newMergeFixture(t *testing.T, seed uint64) *mergeFixture {
 	t.Helper()
-	h := &mergeFixture{t: t, rng: rand.New(rand.NewPCG(seed, 0)), published: 1}
-	groups := 1 + h.rng.IntN(5)
-	h.entries, h.nextEntry = make([][]change, groups), make([]int, groups)
+	f := &mergeFixture{t: t, rng: rand.New(rand.NewPCG(seed, 0)), published: 1}
+	groups := 1 + f.rng.IntN(5)
+	f.entries, f.nextEntry = make([][]change, groups), make([]int, groups)
 	revision := int64(1)
 	for range 150 {
-		revision += 1 + h.rng.Int64N(2)*h.rng.Int64N(2) // gaps are legal
+		revision += 1 + f.rng.Int64N(2)*f.rng.Int64N(2) // gaps are legal
 		changes := map[int]*change{}
-		for sub := range 1 + h.rng.IntN(4) {
+		for sub := range 1 + f.rng.IntN(4) {
 			// Most revisions have events in only one group.
 			g := int(revision) % groups
 			if revision%5 == 0 {
-				g = h.rng.IntN(groups)
+				g = f.rng.IntN(groups)
 			}
 			e := &mvccpb.Event{Kv: &mvccpb.KeyValue{
 				Key: fmt.Appendf(nil, "%d.%d", revision, sub), ModRevision: revision,
-				Value: make([]byte, h.rng.IntN(200)),
+				Value: make([]byte, f.rng.IntN(200)),
 			}}
-			h.allEvents = append(h.allEvents, e)
+			f.allEvents = append(f.allEvents, e)
 			if changes[g] == nil {
 				changes[g] = &change{revision: revision}
 			}
-			if h.rng.IntN(20) == 0 {
+			if f.rng.IntN(20) == 0 {
 				changes[g].bulk = append(changes[g].bulk, mvcc.BulkDelete{
 					Rev: mvcc.Revision{Main: revision, Sub: int64(sub)}, Keys: 1, First: e.Kv.Key, Last: e.Kv.Key,
 				})
@@ -73,26 +74,26 @@ func newMergeFixture(t *testing.T, seed uint64) *mergeFixture {
 			changes[g].events, changes[g].subs = append(changes[g].events, e), append(changes[g].subs, uint32(sub))
 		}
 		for g, p := range changes {
-			h.entries[g] = append(h.entries[g], *p)
+			f.entries[g] = append(f.entries[g], *p)
 		}
 	}
-	cfg := Config{Sink: h}
-	if h.rng.IntN(2) == 0 {
-		h.maxBytes = 1000 + h.rng.IntN(5000)
-		cfg.MaxHeldBytes = h.maxBytes
+	cfg := Config{Sink: f}
+	if f.rng.IntN(2) == 0 {
+		f.maxBytes = 1000 + f.rng.IntN(5000)
+		cfg.MaxHeldBytes = f.maxBytes
 	}
 	for g := range groups {
 		cfg.Groups = append(cfg.Groups, mvcc.GroupID(g+1))
 		cfg.Applied = append(cfg.Applied, mvcc.Applied{Index: 1, Revision: 1})
 	}
-	h.applied = slices.Clone(cfg.Applied)
-	h.line = New(cfg)
-	return h
+	f.applied = slices.Clone(cfg.Applied)
+	f.line = New(cfg)
+	return f
 }
 
 // between returns the keys of the expected events with revisions in (from, to].
-func (h *mergeFixture) between(from, to int64) (names []string) {
-	for _, e := range h.allEvents {
+func (f *mergeFixture) between(from, to int64) (names []string) {
+	for _, e := range f.allEvents {
 		if e.Kv.ModRevision > from && e.Kv.ModRevision <= to {
 			names = append(names, string(e.Kv.Key))
 		}
@@ -101,20 +102,20 @@ func (h *mergeFixture) between(from, to int64) (names []string) {
 }
 
 // Publish implements Sink. It checks that events holds every event since the previous call, in order.
-func (h *mergeFixture) Publish(events []*mvccpb.Event, revision int64) {
-	require.Greater(h.t, revision, h.published)
+func (f *mergeFixture) Publish(events []*mvccpb.Event, revision int64) {
+	require.Greater(f.t, revision, f.published)
 	var got []string
 	for _, e := range events {
 		got = append(got, string(e.Kv.Key))
 	}
-	require.Equal(h.t, strings.Join(h.between(h.published, revision), " "), strings.Join(got, " "))
-	h.published = revision
-	h.publishedEvents += len(events)
+	require.Equal(f.t, strings.Join(f.between(f.published, revision), " "), strings.Join(got, " "))
+	f.published = revision
+	f.publishedEvents += len(events)
 }
 
 // PublishBulk implements Sink. It expects all changes of exactly one revision.
-func (h *mergeFixture) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
-	require.Greater(h.t, revision, h.published)
+func (f *mergeFixture) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
+	require.Greater(f.t, revision, f.published)
 	var got []string
 	for _, e := range events {
 		got = append(got, string(e.Kv.Key))
@@ -123,135 +124,135 @@ func (h *mergeFixture) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, re
 		got = append(got, string(s.Key))
 	}
 	slices.Sort(got)
-	require.Equal(h.t, h.between(h.published, revision), got)
-	require.Equal(h.t, h.between(revision-1, revision), got)
-	h.published = revision
-	h.publishedEvents += len(got)
-	h.bulk++
+	require.Equal(f.t, f.between(f.published, revision), got)
+	require.Equal(f.t, f.between(revision-1, revision), got)
+	f.published = revision
+	f.publishedEvents += len(got)
+	f.bulk++
 }
 
 // Restored implements Sink.
-func (h *mergeFixture) Restored(revision int64) {
-	require.Greater(h.t, revision, h.published)
-	h.published = revision
-	h.restored++
+func (f *mergeFixture) Restored(revision int64) {
+	require.Greater(f.t, revision, f.published)
+	f.published = revision
+	f.restored++
 }
 
 // apply applies a group's next changes as one batch. It returns false if there are none.
-func (h *mergeFixture) apply(g int) bool {
-	left := h.entries[g][h.nextEntry[g]:]
+func (f *mergeFixture) apply(g int) bool {
+	left := f.entries[g][f.nextEntry[g]:]
 	if len(left) == 0 {
 		return false
 	}
 	out := &mvcc.Outcome{}
-	for _, c := range left[:1+h.rng.IntN(min(4, len(left)))] {
-		h.nextEntry[g]++
-		h.applied[g].Index++
-		h.applied[g].Revision = c.revision
+	for _, c := range left[:1+f.rng.IntN(min(4, len(left)))] {
+		f.nextEntry[g]++
+		f.applied[g].Index++
+		f.applied[g].Revision = c.revision
 		out.Events, out.Subs = append(out.Events, c.events...), append(out.Subs, c.subs...)
 		out.Bulk = append(out.Bulk, c.bulk...)
 	}
-	h.line.Applied(mvcc.GroupID(g+1), h.applied[g], out)
+	f.line.Applied(mvcc.GroupID(g+1), f.applied[g], out)
 	return true
 }
 
 // restore simulates a snapshot that advances group g past its next few changes.
-func (h *mergeFixture) restore(g int) {
-	n := h.rng.IntN(10)
-	for ; n > 0 && h.nextEntry[g] < len(h.entries[g]); n-- {
-		h.applied[g].Index++
-		h.applied[g].Revision = h.entries[g][h.nextEntry[g]].revision
-		h.nextEntry[g]++
+func (f *mergeFixture) restore(g int) {
+	n := f.rng.IntN(10)
+	for ; n > 0 && f.nextEntry[g] < len(f.entries[g]); n-- {
+		f.applied[g].Index++
+		f.applied[g].Revision = f.entries[g][f.nextEntry[g]].revision
+		f.nextEntry[g]++
 	}
-	h.line.Restored(mvcc.GroupID(g+1), h.applied[g])
+	f.line.Restored(mvcc.GroupID(g+1), f.applied[g])
 }
 
 // promise delivers a valid Promise for a random revision. The revision may be ahead of the applied changes.
-func (h *mergeFixture) promise() {
-	closed := h.allEvents[h.rng.IntN(len(h.allEvents))].Kv.ModRevision
-	if h.rng.IntN(3) > 0 {
+func (f *mergeFixture) promise() {
+	closed := f.allEvents[f.rng.IntN(len(f.allEvents))].Kv.ModRevision
+	if f.rng.IntN(3) > 0 {
 		// Usually pick a revision near the applied revision.
-		closed = h.applied[h.rng.IntN(len(h.applied))].Revision + h.rng.Int64N(5)
+		closed = f.applied[f.rng.IntN(len(f.applied))].Revision + f.rng.Int64N(5)
 	}
-	closed = min(closed, h.allEvents[len(h.allEvents)-1].Kv.ModRevision)
+	closed = min(closed, f.allEvents[len(f.allEvents)-1].Kv.ModRevision)
 	p := Promise{Closed: closed}
-	for _, entries := range h.entries {
+	for _, entries := range f.entries {
 		n := 0
 		for n < len(entries) && entries[n].revision <= closed {
 			n++
 		}
 		p.Indexes = append(p.Indexes, uint64(1+n))
 	}
-	h.line.AddPromise(p)
+	f.line.AddPromise(p)
 }
 
-func (h *mergeFixture) check() {
+func (f *mergeFixture) check() {
 	var held int
 	revisions := map[int64]int{}
-	for _, q := range h.line.merge.queues {
-		require.Len(h.t, q.subs, len(q.events))
+	for _, q := range f.line.merge.queues {
+		require.Len(f.t, q.subs, len(q.events))
 		for _, e := range q.events {
 			held += eventBytes(e)
 			revisions[e.Kv.ModRevision] += eventBytes(e)
-			require.Greater(h.t, e.Kv.ModRevision, h.line.Closed(), "published already")
+			require.Greater(f.t, e.Kv.ModRevision, f.line.Closed(), "published already")
 		}
 	}
-	require.Equal(h.t, held, h.line.merge.queuedBytes)
-	if h.maxBytes > 0 {
+	require.Equal(f.t, held, f.line.merge.queuedBytes)
+	if f.maxBytes > 0 {
 		largest := 0
 		for _, n := range revisions {
 			largest = max(largest, n)
 		}
-		require.LessOrEqual(h.t, held, h.maxBytes+largest)
+		require.LessOrEqual(f.t, held, f.maxBytes+largest)
 	}
-	require.Equal(h.t, h.line.Closed(), h.published)
+	require.Equal(f.t, f.line.Closed(), f.published)
 }
 
 // TestMerge applies the changes of several groups, and delivers promises, in random order. The Line must publish the
 // events in revision order, and report any gap.
 func TestMerge(t *testing.T) {
-	var restored, together, bulk int
+	var restored, publishedEvents, bulk int
 	for seed := range uint64(300) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			h := newMergeFixture(t, seed)
-			snapshots := h.rng.IntN(3) == 0
-			for left := len(h.entries); left > 0; {
-				switch n := h.rng.IntN(40); {
+			f := newMergeFixture(t, seed)
+			snapshots := f.rng.IntN(3) == 0
+			for left := len(f.entries); left > 0; {
+				switch n := f.rng.IntN(40); {
 				case n < 10:
-					h.promise()
+					f.promise()
 				case n == 10 && snapshots:
-					h.restore(h.rng.IntN(len(h.entries)))
+					f.restore(f.rng.IntN(len(f.entries)))
 				default:
-					h.apply(h.rng.IntN(len(h.entries)))
+					f.apply(f.rng.IntN(len(f.entries)))
 				}
-				h.check()
+				f.check()
 				left = 0
-				for g := range h.entries {
-					if h.nextEntry[g] < len(h.entries[g]) {
+				for g := range f.entries {
+					if f.nextEntry[g] < len(f.entries[g]) {
 						left++
 					}
 				}
 			}
-			last := h.allEvents[len(h.allEvents)-1].Kv.ModRevision
+			last := f.allEvents[len(f.allEvents)-1].Kv.ModRevision
 			p := Promise{Closed: last}
-			for g := range h.applied {
-				p.Indexes = append(p.Indexes, h.applied[g].Index)
+			for g := range f.applied {
+				p.Indexes = append(p.Indexes, f.applied[g].Index)
 			}
-			h.line.AddPromise(p)
-			require.Equal(t, last, h.published)
-			h.check()
-			require.Zero(t, h.line.merge.queuedBytes)
-			if h.maxBytes == 0 && !snapshots {
-				require.Zero(t, h.restored)
-				require.Equal(t, len(h.allEvents), h.publishedEvents)
+			f.line.AddPromise(p)
+			require.Equal(t, last, f.published)
+			f.check()
+			require.Zero(t, f.line.merge.queuedBytes)
+			if f.maxBytes == 0 && !snapshots {
+				require.Zero(t, f.restored)
+				require.Equal(t, len(f.allEvents), f.publishedEvents)
 			}
-			restored += h.restored
-			together += h.publishedEvents
-			bulk += h.bulk
+			restored += f.restored
+			publishedEvents += f.publishedEvents
+			bulk += f.bulk
 		})
 	}
 	require.Greater(t, restored, 300)
-	require.Greater(t, together, 20_000)
+	require.Greater(t, publishedEvents, 20_000)
 	require.Greater(t, bulk, 1000)
 }
 
@@ -260,69 +261,69 @@ func TestMerge(t *testing.T) {
 func TestSequencersPublish(t *testing.T) {
 	for seed := range uint64(100) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			h := newMergeFixture(t, seed)
-			for g := range h.applied {
-				h.applied[g].Epoch = 1
-				h.line.Applied(mvcc.GroupID(g+1), h.applied[g], &mvcc.Outcome{})
+			f := newMergeFixture(t, seed)
+			for g := range f.applied {
+				f.applied[g].Epoch = 1
+				f.line.Applied(mvcc.GroupID(g+1), f.applied[g], &mvcc.Outcome{})
 			}
-			require.True(t, h.line.Begin(1))
+			require.True(t, f.line.Begin(1))
 			// owners maps each revision to its groups. A revision with several owners is multi-group.
 			owners := map[int64][]int{}
-			for g, entries := range h.entries {
+			for g, entries := range f.entries {
 				for _, c := range entries {
 					owners[c.revision] = append(owners[c.revision], g)
 				}
 			}
 			var handedOut int64 = 1
-			last := h.allEvents[len(h.allEvents)-1].Kv.ModRevision
+			last := f.allEvents[len(f.allEvents)-1].Kv.ModRevision
 			var multiGroup int64
-			for h.published < last {
-				if handedOut < last && h.rng.IntN(3) == 0 && multiGroup == 0 {
+			for f.published < last {
+				if handedOut < last && f.rng.IntN(3) == 0 && multiGroup == 0 {
 					handedOut++
 					switch groups := owners[handedOut]; len(groups) {
 					case 0: // a gap: the request failed after taking the revision
-						g := mvcc.GroupID(1 + h.rng.IntN(len(h.entries)))
-						require.Equal(t, handedOut, h.line.Next(g))
-						h.line.mu.Lock()
-						s := &h.line.groups[h.line.groupIndex(g)]
+						g := mvcc.GroupID(1 + f.rng.IntN(len(f.entries)))
+						require.Equal(t, handedOut, f.line.Next(g))
+						f.line.mu.Lock()
+						s := &f.line.groups[f.line.groupIndex(g)]
 						s.outstanding = s.outstanding[:len(s.outstanding)-1]
-						h.line.mu.Unlock()
+						f.line.mu.Unlock()
 					case 1:
-						require.Equal(t, handedOut, h.line.Next(mvcc.GroupID(groups[0]+1)))
+						require.Equal(t, handedOut, f.line.Next(mvcc.GroupID(groups[0]+1)))
 					default:
 						var changed mvcc.GroupSet
 						for _, g := range groups {
 							changed = changed.With(mvcc.GroupID(g + 1))
 						}
-						h.line.SetMultiGroupScope(changed)
-						require.Equal(t, handedOut, h.line.NextMultiGroup())
+						f.line.SetMultiGroupScope(changed)
+						require.Equal(t, handedOut, f.line.NextMultiGroup())
 						multiGroup = handedOut
 					}
 				}
-				g := h.rng.IntN(len(h.entries))
-				if h.nextEntry[g] < len(h.entries[g]) && h.entries[g][h.nextEntry[g]].revision <= handedOut {
+				g := f.rng.IntN(len(f.entries))
+				if f.nextEntry[g] < len(f.entries[g]) && f.entries[g][f.nextEntry[g]].revision <= handedOut {
 					// Apply only one change, because the next change's revision might not be handed out yet.
-					c := h.entries[g][h.nextEntry[g]]
-					h.nextEntry[g]++
-					h.applied[g].Index++
-					h.applied[g].Revision = c.revision
-					h.line.Applied(mvcc.GroupID(g+1), h.applied[g], &mvcc.Outcome{Events: c.events, Subs: c.subs, Bulk: c.bulk})
+					c := f.entries[g][f.nextEntry[g]]
+					f.nextEntry[g]++
+					f.applied[g].Index++
+					f.applied[g].Revision = c.revision
+					f.line.Applied(mvcc.GroupID(g+1), f.applied[g], &mvcc.Outcome{Events: c.events, Subs: c.subs, Bulk: c.bulk})
 				}
 				if multiGroup > 0 {
-					require.Less(t, h.published, multiGroup)
-					if !slices.ContainsFunc(owners[multiGroup], func(g int) bool { return h.applied[g].Revision < multiGroup }) {
-						h.line.SettleMultiGroup()
+					require.Less(t, f.published, multiGroup)
+					if !slices.ContainsFunc(owners[multiGroup], func(g int) bool { return f.applied[g].Revision < multiGroup }) {
+						f.line.SettleMultiGroup()
 						multiGroup = 0
 					}
 				}
-				h.check()
+				f.check()
 			}
 		})
 	}
 }
 
-// TestMergePanicsOnDuplicateRevision checks that the merge panics if two groups report an event at the same revision and
-// sub-revision. Otherwise the change would be published twice.
+// TestMergePanicsOnDuplicateRevision checks that the merge panics if two groups report an event at the same revision
+// and sub-revision. Otherwise the change would be published twice.
 func TestMergePanicsOnDuplicateRevision(t *testing.T) {
 	r := newRig(2, nil)
 	for g := range mvcc.GroupID(2) {

@@ -360,8 +360,8 @@ func (m *scriptMember) next(keys []string) {
 	m.s.printf("%s takes revision %d for %s", m.name, rev, strings.Join(keys, " "))
 }
 
-// consumeEntry consumes the next entry of a group, and reports whether the entry takes effect. A change takes effect only if it
-// has the same epoch as the last fence.
+// consumeEntry consumes the next entry of a group, and reports whether the entry takes effect. A change takes effect
+// only if it has the same epoch as the last fence.
 func (m *scriptMember) consumeEntry(g int) (e scriptEntry, counts bool) {
 	a := &m.applied[g]
 	e = m.s.logs[g][a.Index]

@@ -14,8 +14,8 @@ import (
 
 // fakeReplica describes one replica for FindAbandoned.
 type fakeReplica struct {
-	// The next four fields describe the applied state. stored.completed is the ID of the last completed decision.
-	// stored.decision, if set, gets the ID 50.
+	// The next four fields describe the applied state. fakeReplica.completed is the ID of the last completed decision.
+	// fakeReplica.decision, if set, gets the ID 50.
 	epoch, completed uint64
 	revisions        []int64
 	decision         []byte
@@ -23,8 +23,8 @@ type fakeReplica struct {
 	log []group.Unapplied
 }
 
-func (s fakeReplica) EachUnapplied(_ *mvcc.Store, fn func(group.Unapplied) error) error {
-	for i, e := range s.log {
+func (r fakeReplica) EachUnapplied(_ *mvcc.Store, fn func(group.Unapplied) error) error {
+	for i, e := range r.log {
 		if e.Kind == group.KindPiece {
 			continue
 		}
@@ -36,20 +36,20 @@ func (s fakeReplica) EachUnapplied(_ *mvcc.Store, fn func(group.Unapplied) error
 	return nil
 }
 
-func (s fakeReplica) open(t *testing.T, db *engine.DB, id mvcc.GroupID) StoredReplica {
+func (r fakeReplica) open(t *testing.T, db *engine.DB, id mvcc.GroupID) StoredReplica {
 	t.Helper()
 	store, err := mvcc.Open(db, id)
 	require.NoError(t, err)
 	b := store.NewBatch()
-	b.SetEpochPosition(s.epoch, 1)
-	b.SetCompleted(s.completed)
-	if s.decision != nil {
-		require.NoError(t, b.SetDecision(50, s.decision))
+	b.SetEpochPosition(r.epoch, 1)
+	b.SetCompleted(r.completed)
+	if r.decision != nil {
+		require.NoError(t, b.SetDecision(50, r.decision))
 	}
-	require.NoError(t, b.Add(99, 1, putsAt(s.revisions...)))
+	require.NoError(t, b.Add(99, 1, putsAt(r.revisions...)))
 	_, err = b.Commit()
 	require.NoError(t, err)
-	return StoredReplica{Log: s, Store: store}
+	return StoredReplica{Log: r, Store: store}
 }
 
 func putsAt(revisions ...int64) []byte {

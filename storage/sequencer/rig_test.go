@@ -147,18 +147,18 @@ type rig struct {
 	deferred    atomic.Pointer[[]func()]
 	// onApplied, if not nil, is called when a group has applied entries, before the revision line is notified. Its
 	// argument is the group's index.
-	onApplied atomic.Pointer[func(place int)]
+	onApplied atomic.Pointer[func(groupIndex int)]
 	clock     *clock.Manual
 	progress  [4]atomic.Pointer[mvcc.Applied] // copies of each store's progress, safe for any goroutine to read
 }
 
 // applied returns how far the given group has applied its log.
-func (r *rig) applied(place int) mvcc.Applied { return *r.progress[place].Load() }
+func (r *rig) applied(groupIndex int) mvcc.Applied { return *r.progress[groupIndex].Load() }
 
 // recordProgress records the group's progress. Only the applier may call it.
-func (r *rig) recordProgress(place int) {
-	applied := r.stores[place].Applied()
-	r.progress[place].Store(&applied)
+func (r *rig) recordProgress(groupIndex int) {
+	applied := r.stores[groupIndex].Applied()
+	r.progress[groupIndex].Store(&applied)
 }
 
 // observer passes the events of one group to the rig.
@@ -295,8 +295,8 @@ func (r *rig) needs(op evaluate.Op) mvcc.GroupSet { return evaluate.Needs(op, r.
 // lead calls SetLeaderTerm with an epoch greater than all earlier ones, and returns that epoch.
 func (r *rig) lead() uint64 {
 	var epoch uint64
-	for place := range r.stores {
-		epoch = max(epoch, r.applied(place).Epoch)
+	for groupIndex := range r.stores {
+		epoch = max(epoch, r.applied(groupIndex).Epoch)
 	}
 	r.mu.Lock()
 	epoch = max(epoch, r.epoch)
@@ -312,8 +312,8 @@ func (r *rig) begin() uint64 {
 	return epoch
 }
 
-// awaitReleasingSyncs waits for done() to return true. If the test has blocked the syncs of the raft log, this method lets them
-// through one at a time.
+// awaitReleasingSyncs waits for done() to return true. If the test has blocked the syncs of the raft log, this method
+// lets them through one at a time.
 func (r *rig) awaitReleasingSyncs(done func() bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -341,8 +341,8 @@ func (r *rig) await(done func() bool) {
 	}
 }
 
-// settle yields to other goroutines for a while, or until done returns true. Unlike rig.awaitReleasingSyncs, it does not
-// release log syncs that wait at the gate.
+// settle yields to other goroutines for a while, or until done returns true. Unlike rig.awaitReleasingSyncs, it does
+// not release log syncs that wait at the gate.
 func (r *rig) settle(done func() bool) {
 	for range 3000 {
 		if done() {

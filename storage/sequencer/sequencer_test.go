@@ -228,8 +228,8 @@ func (r *rig) queued() int {
 	return len(r.queue)
 }
 
-// TestCoreServesBeforeCompletion checks that core serves writes and reads as soon as it has applied its part of a decision. The other
-// groups must stay unreadable at that revision until they have applied their parts.
+// TestCoreServesBeforeCompletion checks that core serves writes and reads as soon as it has applied its part of a
+// decision. The other groups must stay unreadable at that revision until they have applied their parts.
 func TestCoreServesBeforeCompletion(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -250,8 +250,8 @@ func TestCoreServesBeforeCompletion(t *testing.T) {
 	require.Equal(t, []string{"y@3", "x@2", "x@2", "x@2"}, r.getAll())
 }
 
-// TestSingleGroupWriteLogsNoDecision runs a transaction that reads one group and changes another. Only one group changes, so core
-// must log no decision.
+// TestSingleGroupWriteLogsNoDecision runs a transaction that reads one group and changes another. Only one group
+// changes, so core must log no decision.
 func TestSingleGroupWriteLogsNoDecision(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -276,8 +276,8 @@ func TestSingleGroupWriteLogsNoDecision(t *testing.T) {
 	id, _, err = r.stores[0].Decision()
 	require.NoError(t, err)
 	require.NotZero(t, id)
-	for place := 1; place < len(r.stores); place++ {
-		require.Equal(t, id, r.applied(place).Completed)
+	for groupIndex := 1; groupIndex < len(r.stores); groupIndex++ {
+		require.Equal(t, id, r.applied(groupIndex).Completed)
 	}
 }
 
@@ -494,8 +494,8 @@ func TestRoundIsBounded(t *testing.T) {
 	require.EqualValues(t, 4, r.counts.rounds.Load()-before)
 }
 
-// TestEpochEndsAtEachTxnStep ends the epoch at each step of a multi-group transaction. The caller is answered once, and in
-// the next epoch the transaction has taken effect in all groups or in none.
+// TestEpochEndsAtEachTxnStep ends the epoch at each step of a multi-group transaction. The caller is answered once, and
+// in the next epoch the transaction has taken effect in all groups or in none.
 func TestEpochEndsAtEachTxnStep(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -522,8 +522,8 @@ func TestEpochEndsAtEachTxnStep(t *testing.T) {
 		{name: "the completions are not applied", decided: true, reach: func(t *testing.T, r *rig) {
 			t.Helper()
 			r.awaitReleasingSyncs(func() bool { return r.applied(0).Revision >= 3 })
-			for place := 1; place < len(r.stores); place++ {
-				require.Less(t, r.applied(place).Revision, int64(3))
+			for groupIndex := 1; groupIndex < len(r.stores); groupIndex++ {
+				require.Less(t, r.applied(groupIndex).Revision, int64(3))
 			}
 		}},
 		{name: "the epoch is not confirmed", op: &evaluate.Txn{
@@ -619,8 +619,8 @@ func TestEpochEndsDuringStartup(t *testing.T) {
 	r.gate.open()
 	r.begin()
 	require.Equal(t, repeatForAllKeys("y@3"), r.getAll())
-	for place := range r.stores {
-		require.EqualValues(t, 3, r.applied(place).Revision, "group %d has its effects once", place)
+	for groupIndex := range r.stores {
+		require.EqualValues(t, 3, r.applied(groupIndex).Revision, "group %d has its effects once", groupIndex)
 	}
 	require.EqualValues(t, 4, r.mustDo(putInAllGroups("z")).Revision)
 }
@@ -665,8 +665,8 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 		r := newRig(t, c.fs)
 		id, _, err := r.stores[0].Decision()
 		require.NoError(t, err)
-		for place := 1; place < len(r.stores); place++ {
-			if r.applied(place).Completed < id {
+		for groupIndex := 1; groupIndex < len(r.stores); groupIndex++ {
+			if r.applied(groupIndex).Completed < id {
 				counted++
 				break
 			}
@@ -740,8 +740,8 @@ func FuzzDecodeEffects(f *testing.F) {
 	})
 }
 
-// TestAcknowledgedAfterEpochEnd ends the epoch while a change is being applied. The change must be acknowledged, and the
-// member's current revision must include it.
+// TestAcknowledgedAfterEpochEnd ends the epoch while a change is being applied. The change must be acknowledged, and
+// the member's current revision must include it.
 func TestAcknowledgedAfterEpochEnd(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -751,8 +751,8 @@ func TestAcknowledgedAfterEpochEnd(t *testing.T) {
 	}} {
 		r.begin()
 		var ended atomic.Bool
-		end := func(place int) {
-			if place == 3 || !r.needs(op).Has(r.replicas[3].ID()) {
+		end := func(groupIndex int) {
+			if groupIndex == 3 || !r.needs(op).Has(r.replicas[3].ID()) {
 				r.line.End()
 				ended.Store(true)
 			}

@@ -51,8 +51,8 @@ func (c *stallingConn) Close() error {
 	return c.Conn.Close()
 }
 
-// pendingCalls counts a member's unanswered calls to its peers. It returns 0 until the send queues are empty, so that a test
-// can wait for its calls to be sent.
+// pendingCalls counts a member's unanswered calls to its peers. It returns 0 until the send queues are empty, so that a
+// test can wait for its calls to be sent.
 func pendingCalls(t *testing.T, reg *prometheus.Registry) (n int) {
 	t.Helper()
 	families, err := reg.Gather()
@@ -72,8 +72,8 @@ func pendingCalls(t *testing.T, reg *prometheus.Registry) (n int) {
 	return n
 }
 
-// TestIdempotentRequestsRetryAfterLeaderStops checks that an idempotent request is retried if the leader stops before it answers.
-// Without the retry, a lease renewal would fail, and the client would think that it had lost its lock.
+// TestIdempotentRequestsRetryAfterLeaderStops checks that an idempotent request is retried if the leader stops before
+// it answers. Without the retry, a lease renewal would fail, and the client would think that it had lost its lock.
 func TestIdempotentRequestsRetryAfterLeaderStops(t *testing.T) {
 	listeners, registries := map[string]*stallingListener{}, map[string]*prometheus.Registry{}
 	var mu sync.Mutex // guards the maps
@@ -90,7 +90,7 @@ func TestIdempotentRequestsRetryAfterLeaderStops(t *testing.T) {
 		asker = c.nodes[1]
 	}
 	leader.do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
-	questions := map[string]func() error{
+	requests := map[string]func() error{
 		"renew": func() error {
 			ttl, err := asker.LeaseRenew(t.Context(), 7)
 			if err == nil && ttl != 600 {
@@ -107,14 +107,14 @@ func TestIdempotentRequestsRetryAfterLeaderStops(t *testing.T) {
 
 	listeners[leader.name].stalled.Store(true)
 	var asked sync.WaitGroup
-	for name, ask := range questions {
+	for name, ask := range requests {
 		asked.Go(func() {
 			if err := ask(); err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
 		})
 	}
-	c.eventually(func() bool { return pendingCalls(t, registries[asker.name]) >= len(questions) }, "the leader is not asked")
+	c.eventually(func() bool { return pendingCalls(t, registries[asker.name]) >= len(requests) }, "the leader is not asked")
 	leader.close()
 	asked.Wait()
 }

@@ -12,9 +12,9 @@ import (
 
 // A removed member is allowed to connect as long as any group lists it as a replica.
 func TestRemovedMemberAdmittedWhileReplica(t *testing.T) {
-	l := newStubMember(t)
+	m := newStubMember(t)
 	for i, voters := range [][]uint64{{1, 3}, {1, 2, 3}} {
-		store := l.backend.space.Store(mvcc.CoreGroup + mvcc.GroupID(i))
+		store := m.backend.space.Store(mvcc.CoreGroup + mvcc.GroupID(i))
 		conf, err := proto.Marshal(&raftpb.ConfState{Voters: voters})
 		require.NoError(t, err)
 		batch := store.NewBatch()
@@ -22,16 +22,16 @@ func TestRemovedMemberAdmittedWhileReplica(t *testing.T) {
 		require.NoError(t, batch.Add(1, 1, nil))
 		_, err = batch.Commit()
 		require.NoError(t, err)
-		l.backend.replicas = append(l.backend.replicas, &replica{store: store})
+		m.backend.replicas = append(m.backend.replicas, &replica{store: store})
 	}
 	removed := map[uint64]bool{2: true, 4: true}
-	l.id.MemberID = 3
-	needed, err := l.membership.stillNeeded(removed)
+	m.id.MemberID = 3
+	needed, err := m.membership.stillNeeded(removed)
 	require.NoError(t, err)
 	require.Equal(t, map[uint64]bool{2: true}, needed)
 
-	l.id.MemberID = 5 // This member is not a voter.
-	needed, err = l.membership.stillNeeded(removed)
+	m.id.MemberID = 5 // This member is not a voter.
+	needed, err = m.membership.stillNeeded(removed)
 	require.NoError(t, err)
 	require.Equal(t, removed, needed)
 }
