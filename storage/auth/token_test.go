@@ -23,7 +23,8 @@ import (
 
 var startTime = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
-// testTokensFactory returns a function that creates a member's Tokens for an --auth-token value. All members share one clock.
+// testTokensFactory returns a function that creates a member's Tokens for an --auth-token value. All members share one
+// clock.
 func testTokensFactory(t *testing.T, spec string, c clock.Clock, files map[string][]byte) func(member uint64) Tokens {
 	t.Helper()
 	m, err := NewTokensFactory(TokenConfig{Spec: spec, SimpleTTL: time.Minute, Clock: c, ReadFile: fakeReadFile(files)})
@@ -196,8 +197,9 @@ func TestSimpleTokensWithClockSkew(t *testing.T) {
 	requireTokenRefused(t, m(1, times), st, mustIssue(t, m(9, fakeMembers{clock: clk}), st, "alice"))
 }
 
-// TestSimpleTokensCannotBeForgedFromBackup upgrades the signing of tokens from a cluster-wide secret to per-member keys. Backups
-// contain that secret, so it must be useless for forging tokens afterwards. Clients must not notice the upgrade.
+// TestSimpleTokensCannotBeForgedFromBackup upgrades the signing of tokens from a cluster-wide secret to per-member
+// keys. Backups contain that secret, so it must be useless for forging tokens afterwards. Clients must not notice the
+// upgrade.
 func TestSimpleTokensCannotBeForgedFromBackup(t *testing.T) {
 	clk, upgrading := clock.NewManual(startTime), true
 	m, err := NewTokensFactory(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})

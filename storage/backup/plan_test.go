@@ -175,8 +175,8 @@ func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	require.Equal(t, "b:40-40 ", coverage(t, cfg))
 }
 
-// TestNewestWithDamagedManifest checks that Catalog.Newest does not fall back to an older Line if the newest manifest is
-// damaged.
+// TestNewestWithDamagedManifest checks that Catalog.Newest does not fall back to an older Line if the newest manifest
+// is damaged.
 func TestNewestWithDamagedManifest(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	addToLine(t, cfg, "a", 10, atSecond(0))

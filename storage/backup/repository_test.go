@@ -247,7 +247,8 @@ func TestEncryption(t *testing.T) {
 	require.NotContains(t, err.Error(), "HUNTER")
 }
 
-// TestInvalidRepositoriesAndNamesAreRefused checks that foreign directories, newer formats and unsafe file names are refused.
+// TestInvalidRepositoriesAndNamesAreRefused checks that foreign directories, newer formats and unsafe file names are
+// refused.
 func TestInvalidRepositoriesAndNamesAreRefused(t *testing.T) {
 	dir := t.TempDir()
 	cfg := backup.Config{Dir: dir}

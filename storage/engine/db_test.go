@@ -55,7 +55,8 @@ func replaceUntil(t *testing.T, isDone func() bool, readers ...func(db *engine.D
 	wg.Wait()
 }
 
-// checkSingleReplace returns an error unless all rows of span b come from a single Replace, possibly followed by later writes.
+// checkSingleReplace returns an error unless all rows of span b come from a single Replace, possibly followed by later
+// writes.
 func checkSingleReplace(it *pebble.Iterator) error {
 	rows, value := 0, ""
 	for ok := it.First(); ok; ok = it.Next() {

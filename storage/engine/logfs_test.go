@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestLogsArePreallocated checks that write-ahead logs are preallocated, and that their unused space is never replayed. It
-// covers new and recycled logs, after a close and after a crash.
+// TestLogsArePreallocated checks that write-ahead logs are preallocated, and that their unused space is never replayed.
+// It covers new and recycled logs, after a close and after a crash.
 func TestLogsArePreallocated(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "db")
 	const memtable = 1 << 20

@@ -50,8 +50,8 @@ func openBusyDB(t *testing.T, fs engine.FS) *pebble.DB {
 type quietLogger struct{ t *testing.T }
 
 func (quietLogger) Infof(string, ...any)                {}
-func (s quietLogger) Errorf(format string, args ...any) { s.t.Errorf(format, args...) }
-func (s quietLogger) Fatalf(format string, args ...any) { panic(fmt.Sprintf(format, args...)) }
+func (l quietLogger) Errorf(format string, args ...any) { l.t.Errorf(format, args...) }
+func (l quietLogger) Fatalf(format string, args ...any) { panic(fmt.Sprintf(format, args...)) }
 
 // manifest returns the newest manifest of a database.
 func manifest(t *testing.T, fs engine.FS, dir string) (path string, content []byte) {

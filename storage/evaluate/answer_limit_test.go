@@ -23,17 +23,17 @@ const (
 
 func largeKey(i int) []byte { return fmt.Appendf(nil, "k%03d", i) }
 
-// newLargeEvalRig returns a store with large values. The evaluator calls Config.OnYield after it has read one, so
-// bench.yields counts such reads.
+// newLargeEvalRig returns an evalRig whose store has large values. The evaluator calls Config.OnYield after it has read
+// one, so evalRig.yields counts such reads.
 func newLargeEvalRig(t *testing.T) *evalRig {
 	t.Helper()
-	b := newEvalRig(t)
+	rig := newEvalRig(t)
 	for i := range largeKeys {
-		b.entry(put(string(largeKey(i)), strings.Repeat("v", largeValue)))
+		rig.entry(put(string(largeKey(i)), strings.Repeat("v", largeValue)))
 	}
-	b.apply()
-	b.yields = 0
-	return b
+	rig.apply()
+	rig.yields = 0
+	return rig
 }
 
 // eachLargeKey returns a transaction with one op for each key of newLargeEvalRig. Each op is in a nested transaction.
@@ -61,14 +61,14 @@ func TestAnswerLimitStopsEarly(t *testing.T) {
 		"prefix":  {op: &evaluate.DeleteRange{Key: []byte("k"), End: []byte("l"), PrevKV: true}, scans: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newLargeEvalRig(t)
-			b.eval.Begin(nil)
-			_, err := b.eval.Do(evaluate.WithMaxAnswer(t.Context(), allowed*largeValue), tc.op)
+			rig := newLargeEvalRig(t)
+			rig.eval.Begin(nil)
+			_, err := rig.eval.Do(evaluate.WithMaxAnswer(t.Context(), allowed*largeValue), tc.op)
 			require.ErrorIs(t, err, evaluate.ErrAnswerTooLong)
-			require.InDelta(t, allowed+tc.scans, b.yields, 1)
-			require.Zero(t, b.eval.Len())
+			require.InDelta(t, allowed+tc.scans, rig.yields, 1)
+			require.Zero(t, rig.eval.Len())
 
-			res, err := b.eval.Do(t.Context(), tc.op)
+			res, err := rig.eval.Do(t.Context(), tc.op)
 			require.NoError(t, err)
 			require.Greater(t, res.Bytes(), largeKeys*largeValue)
 		})
@@ -76,15 +76,15 @@ func TestAnswerLimitStopsEarly(t *testing.T) {
 }
 
 func TestLargeComparisonsLetRaftRun(t *testing.T) {
-	b := newLargeEvalRig(t)
+	rig := newLargeEvalRig(t)
 	one := evaluate.Compare{Key: largeKey(0), Target: evaluate.CompareValue, Result: evaluate.CompareNotEqual}
 	all := one
 	all.End = []byte("l")
 	for _, compares := range [][]evaluate.Compare{slices.Repeat([]evaluate.Compare{one}, largeKeys), {all}} {
-		b.yields = 0
-		results, _ := b.entry(&evaluate.Txn{Compare: compares})
+		rig.yields = 0
+		results, _ := rig.entry(&evaluate.Txn{Compare: compares})
 		require.True(t, results[0].Succeeded)
-		require.GreaterOrEqual(t, b.yields, largeKeys)
+		require.GreaterOrEqual(t, rig.yields, largeKeys)
 	}
 }
 
@@ -98,18 +98,18 @@ func TestShortScansLetRaftRun(t *testing.T) {
 		"deletes":     {Success: slices.Repeat([]evaluate.Op{&evaluate.DeleteRange{Key: key, End: end}}, scans)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newEvalRig(t)
-			b.entry(put("k1", "v"))
-			b.apply()
+			rig := newEvalRig(t)
+			rig.entry(put("k1", "v"))
+			rig.apply()
 			if name != "deletes" {
 				canceled, cancel := context.WithCancel(t.Context())
 				cancel()
-				_, err := evaluate.ReadTxn(canceled, b.store, b.store.Revision(), txn)
+				_, err := evaluate.ReadTxn(canceled, rig.store, rig.store.Revision(), txn)
 				require.ErrorIs(t, err, context.Canceled)
 			}
-			b.yields = 0
-			b.entry(txn)
-			require.GreaterOrEqual(t, b.yields, scans)
+			rig.yields = 0
+			rig.entry(txn)
+			require.GreaterOrEqual(t, rig.yields, scans)
 		})
 	}
 }
@@ -117,14 +117,14 @@ func TestShortScansLetRaftRun(t *testing.T) {
 // TestKeysOnlyFreesValues checks that an answer without values does not keep them in memory. The store returns a key
 // and its value in one allocation.
 func TestKeysOnlyFreesValues(t *testing.T) {
-	b := newLargeEvalRig(t)
+	rig := newLargeEvalRig(t)
 	for name, op := range map[string]*evaluate.Range{
 		"get":             {Key: largeKey(0), KeysOnly: true},
 		"sorted by value": {Key: largeKey(0), End: largeKey(1), KeysOnly: true, SortTarget: evaluate.SortByValue},
 	} {
 		t.Run(name, func(t *testing.T) {
-			state := &trackingReader{Reader: b.store}
-			res, err := evaluate.Read(t.Context(), state, b.store.Revision(), op)
+			state := &trackingReader{Reader: rig.store}
+			res, err := evaluate.Read(t.Context(), state, rig.store.Revision(), op)
 			require.NoError(t, err)
 			require.Len(t, state.values, 1)
 			require.Zero(t, state.live())
@@ -226,9 +226,9 @@ func (c trackingCursor) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
 
 // TestSortedRangeDropsSurplus checks that a sorted range with a small limit never holds the whole range in memory.
 func TestSortedRangeDropsSurplus(t *testing.T) {
-	b := newLargeEvalRig(t)
-	state := &trackingReader{Reader: b.store}
-	res, err := evaluate.Read(t.Context(), state, b.store.Revision(), &evaluate.Range{
+	rig := newLargeEvalRig(t)
+	state := &trackingReader{Reader: rig.store}
+	res, err := evaluate.Read(t.Context(), state, rig.store.Revision(), &evaluate.Range{
 		Key: []byte("k"), End: []byte("l"), Limit: 2, SortTarget: evaluate.SortByMod, SortOrder: evaluate.SortDescend,
 	})
 	require.NoError(t, err)

@@ -60,55 +60,55 @@ func newEvalRig(t *testing.T) *evalRig {
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	b := &evalRig{t: t}
-	b.store, err = mvcc.Open(db, mvcc.CoreGroup)
+	rig := &evalRig{t: t}
+	rig.store, err = mvcc.Open(db, mvcc.CoreGroup)
 	require.NoError(t, err)
-	revision := b.store.Revision()
-	b.eval = evaluate.New(b.store, mvcc.CoreGroup, evaluate.Config{
-		Leases: singleLease{b: b}, MinTTL: 2,
-		Next:     func() int64 { revision++; b.revisionsAssigned++; return revision },
-		Panicked: func(evaluate.Op, any, []byte) { b.panicked++ },
-		OnYield:  func() { b.yields++ },
+	revision := rig.store.Revision()
+	rig.eval = evaluate.New(rig.store, mvcc.CoreGroup, evaluate.Config{
+		Leases: singleLease{b: rig}, MinTTL: 2,
+		Next:     func() int64 { revision++; rig.revisionsAssigned++; return revision },
+		Panicked: func(evaluate.Op, any, []byte) { rig.panicked++ },
+		OnYield:  func() { rig.yields++ },
 		Limits: func() evaluate.Limits {
-			return evaluate.Limits{Bytes: cmp.Or(b.maxBytes, 1<<30), TooLarge: errLimit, MaxListedKeys: b.maxListedKeys}
+			return evaluate.Limits{Bytes: cmp.Or(rig.maxBytes, 1<<30), TooLarge: errLimit, MaxListedKeys: rig.maxListedKeys}
 		},
 	})
-	return b
+	return rig
 }
 
 // entry evaluates ops into one entry, and returns their results and errors.
-func (b *evalRig) entry(ops ...evaluate.Op) (results []evaluate.Result, errs []error) {
-	b.t.Helper()
-	b.eval.Begin(nil)
+func (rig *evalRig) entry(ops ...evaluate.Op) (results []evaluate.Result, errs []error) {
+	rig.t.Helper()
+	rig.eval.Begin(nil)
 	for _, op := range ops {
-		res, err := b.eval.Do(b.t.Context(), op)
+		res, err := rig.eval.Do(rig.t.Context(), op)
 		results, errs = append(results, res), append(errs, err)
 	}
-	if encoded, ok := b.eval.Seal(0); ok {
-		b.entries = append(b.entries, encoded)
+	if encoded, ok := rig.eval.Seal(0); ok {
+		rig.entries = append(rig.entries, encoded)
 	}
 	return results, errs
 }
 
 // apply applies every entry in flight.
-func (b *evalRig) apply() {
-	b.t.Helper()
-	for _, effects := range b.entries {
-		b.applied++
-		batch := b.store.NewBatch()
-		require.NoError(b.t, batch.Add(b.applied, 1, effects))
+func (rig *evalRig) apply() {
+	rig.t.Helper()
+	for _, effects := range rig.entries {
+		rig.applied++
+		batch := rig.store.NewBatch()
+		require.NoError(rig.t, batch.Add(rig.applied, 1, effects))
 		_, err := batch.Commit()
-		require.NoError(b.t, err)
-		b.eval.Applied()
+		require.NoError(rig.t, err)
+		rig.eval.Applied()
 	}
-	b.entries = nil
+	rig.entries = nil
 }
 
 // keys returns the store's contents as "key=value@mod".
-func (b *evalRig) keys() (out []string) {
-	b.t.Helper()
-	res, err := evaluate.Read(b.t.Context(), b.store, b.store.Revision(), &evaluate.Range{Key: []byte{0}, End: []byte{0}})
-	require.NoError(b.t, err)
+func (rig *evalRig) keys() (out []string) {
+	rig.t.Helper()
+	res, err := evaluate.Read(rig.t.Context(), rig.store, rig.store.Revision(), &evaluate.Range{Key: []byte{0}, End: []byte{0}})
+	require.NoError(rig.t, err)
 	for _, kv := range res.KVs {
 		out = append(out, string(kv.Key)+"="+string(kv.Value)+"@"+string(rune('0'+kv.ModRevision)))
 	}
@@ -122,8 +122,8 @@ func put(key, value string) *evaluate.Put {
 // A panic fails only its own request. Its changes are undone, and the other requests of the entry do not
 // see them.
 func TestPanicIsContained(t *testing.T) {
-	b := newEvalRig(t)
-	results, errs := b.entry(
+	rig := newEvalRig(t)
+	results, errs := rig.entry(
 		put("a", "1"),
 		(*evaluate.Put)(nil),
 		&evaluate.Txn{Success: []evaluate.Op{put("lost", "1"), (*evaluate.DeleteRange)(nil)}},
@@ -135,41 +135,41 @@ func TestPanicIsContained(t *testing.T) {
 	require.NoError(t, errs[3])
 	require.EqualValues(t, 2, results[0].Revision)
 	require.EqualValues(t, 3, results[3].Revision)
-	require.Equal(t, 2, b.panicked)
-	b.apply()
-	require.Equal(t, []string{"a=1@2", "b=2@3"}, b.keys())
-	require.EqualValues(t, 3, b.store.Revision())
+	require.Equal(t, 2, rig.panicked)
+	rig.apply()
+	require.Equal(t, []string{"a=1@2", "b=2@3"}, rig.keys())
+	require.EqualValues(t, 3, rig.store.Revision())
 
 	// The next request does not see the key that the failed request put.
-	results, errs = b.entry(&evaluate.DeleteRange{Key: []byte("lost")})
+	results, errs = rig.entry(&evaluate.DeleteRange{Key: []byte("lost")})
 	require.NoError(t, errs[0])
 	require.Zero(t, results[0].Deleted)
 }
 
 // A read at a revision that is still in flight waits until the store has applied it.
 func TestReadOfInFlightRevisionWaitsForApply(t *testing.T) {
-	b := newEvalRig(t)
-	b.entry(put("a", "1"))
+	rig := newEvalRig(t)
+	rig.entry(put("a", "1"))
 	read := &evaluate.Txn{Success: []evaluate.Op{
 		&evaluate.Range{Key: []byte("a"), Revision: 2}, put("b", "2"),
 	}}
-	_, errs := b.entry(read)
+	_, errs := rig.entry(read)
 	require.ErrorIs(t, errs[0], evaluate.ErrDrain)
-	b.apply()
-	results, errs := b.entry(read)
+	rig.apply()
+	results, errs := rig.entry(read)
 	require.NoError(t, errs[0])
 	require.Equal(t, "1", string(results[0].Responses[0].KVs[0].Value))
-	b.apply()
-	require.Equal(t, []string{"a=1@2", "b=2@3"}, b.keys())
+	rig.apply()
+	require.Equal(t, []string{"a=1@2", "b=2@3"}, rig.keys())
 }
 
 // Reads of single keys and of ranges see the effects in flight. The revision in the answer includes those effects.
 func TestInFlightIsSeen(t *testing.T) {
-	b := newEvalRig(t)
-	b.entry(put("a", "1"), put("c", "1"), put("d", "1"))
-	b.apply()
-	b.entry(put("b", "2"), &evaluate.DeleteRange{Key: []byte("c")})
-	results, errs := b.entry(&evaluate.Txn{
+	rig := newEvalRig(t)
+	rig.entry(put("a", "1"), put("c", "1"), put("d", "1"))
+	rig.apply()
+	rig.entry(put("b", "2"), &evaluate.DeleteRange{Key: []byte("c")})
+	results, errs := rig.entry(&evaluate.Txn{
 		Compare: []evaluate.Compare{{Target: evaluate.CompareMod, Key: []byte("b"), Number: 5}},
 		Success: []evaluate.Op{
 			&evaluate.DeleteRange{Key: []byte("a")},
@@ -188,14 +188,14 @@ func TestInFlightIsSeen(t *testing.T) {
 	require.Equal(t, []string{"b", "d"}, seen)
 	require.Len(t, results[0].Responses[3].KVs, 1, "the filter must match the transaction's own change")
 	require.EqualValues(t, 7, results[0].Responses[3].KVs[0].ModRevision)
-	b.apply()
-	require.Equal(t, []string{"b=2@5", "d=1@4", "e=3@7"}, b.keys())
+	rig.apply()
+	require.Equal(t, []string{"b=2@5", "d=1@4", "e=3@7"}, rig.keys())
 }
 
-// TestAppliedValuesAreFreed checks that the values of an applied request can be garbage-collected. Reused buffers must not
-// keep them alive, whatever the size of the request.
+// TestAppliedValuesAreFreed checks that the values of an applied request can be garbage-collected. Reused buffers must
+// not keep them alive, whatever the size of the request.
 func TestAppliedValuesAreFreed(t *testing.T) {
-	b := newEvalRig(t)
+	rig := newEvalRig(t)
 	for n := 1; n <= 1024; n *= 2 {
 		values := make([]weak.Pointer[[1 << 10]byte], n)
 		txn := &evaluate.Txn{}
@@ -204,15 +204,15 @@ func TestAppliedValuesAreFreed(t *testing.T) {
 			values[i] = weak.Make(v)
 			txn.Success = append(txn.Success, &evaluate.Put{Key: fmt.Append(nil, i), Value: v[:]})
 		}
-		_, errs := b.entry(txn)
+		_, errs := rig.entry(txn)
 		require.NoError(t, errs[0])
-		b.apply()
+		rig.apply()
 		runtime.GC()
 		for i := range values {
 			require.Nil(t, values[i].Value(), "change %d of %d", i, n)
 		}
 	}
-	runtime.KeepAlive(b)
+	runtime.KeepAlive(rig)
 }
 
 // The evaluator must not recover from a panic in the Config.OnYield callback. The callback runs raft, and a panic in
@@ -229,33 +229,33 @@ func TestPanicInOnYield(t *testing.T) {
 
 // The expiry of a lease must not revoke a new lease with the same ID whose grant is in flight.
 func TestExpirySparesGrantInFlight(t *testing.T) {
-	b := newEvalRig(t)
-	b.lease = 7
+	rig := newEvalRig(t)
+	rig.lease = 7
 	ctx := evaluate.OnlyIfDue(t.Context(), func(int64) bool { return true })
-	b.eval.Begin(nil)
+	rig.eval.Begin(nil)
 	for _, op := range []evaluate.Op{&evaluate.LeaseRevoke{ID: 7}, &evaluate.LeaseGrant{ID: 7, TTL: 600}} {
-		_, err := b.eval.Do(ctx, op)
+		_, err := rig.eval.Do(ctx, op)
 		require.NoError(t, err)
 	}
-	_, err := b.eval.Do(ctx, &evaluate.LeaseRevoke{ID: 7})
+	_, err := rig.eval.Do(ctx, &evaluate.LeaseRevoke{ID: 7})
 	require.ErrorIs(t, err, lease.ErrNotFound)
 }
 
 // A checkpoint skips the leases that are no longer due, or whose grant is in flight. It still records the others.
 func TestCheckpointOnlyIfDue(t *testing.T) {
-	b := newEvalRig(t)
-	b.entry(&evaluate.LeaseGrant{ID: 1, TTL: 600}, &evaluate.LeaseGrant{ID: 2, TTL: 600})
-	b.apply()
-	b.entry(&evaluate.LeaseGrant{ID: 3, TTL: 600})
-	b.eval.Begin(nil)
-	_, err := b.eval.Do(evaluate.OnlyIfDue(t.Context(), func(id int64) bool { return id != 1 }), &evaluate.LeaseCheckpoint{
+	rig := newEvalRig(t)
+	rig.entry(&evaluate.LeaseGrant{ID: 1, TTL: 600}, &evaluate.LeaseGrant{ID: 2, TTL: 600})
+	rig.apply()
+	rig.entry(&evaluate.LeaseGrant{ID: 3, TTL: 600})
+	rig.eval.Begin(nil)
+	_, err := rig.eval.Do(evaluate.OnlyIfDue(t.Context(), func(id int64) bool { return id != 1 }), &evaluate.LeaseCheckpoint{
 		Remaining: []lease.Remaining{{ID: 1, Seconds: 5}, {ID: 2, Seconds: 5}, {ID: 3, Seconds: 5}},
 	})
 	require.NoError(t, err)
-	encoded, _ := b.eval.Seal(0)
-	b.entries = append(b.entries, encoded)
-	b.apply()
-	leases, err := b.store.AllLeases()
+	encoded, _ := rig.eval.Seal(0)
+	rig.entries = append(rig.entries, encoded)
+	rig.apply()
+	leases, err := rig.store.AllLeases()
 	require.NoError(t, err)
 	require.Equal(t, []mvcc.Lease{{ID: 1, TTL: 600}, {ID: 2, TTL: 600, Remaining: 5}, {ID: 3, TTL: 600}}, leases)
 }

@@ -46,11 +46,11 @@ type fuzzSource struct {
 	rest rand.Source
 }
 
-func (c *fuzzSource) Uint64() uint64 {
-	v := c.rest.Uint64()
-	if len(c.data) > 0 {
-		v = v>>8 | uint64(c.data[0])<<56
-		c.data = c.data[1:]
+func (s *fuzzSource) Uint64() uint64 {
+	v := s.rest.Uint64()
+	if len(s.data) > 0 {
+		v = v>>8 | uint64(s.data[0])<<56
+		s.data = s.data[1:]
 	}
 	return v
 }

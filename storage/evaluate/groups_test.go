@@ -90,8 +90,8 @@ func newGroupScript(tb testing.TB) *groupScript {
 	return s
 }
 
-// TestMultiGroupHidesUnpublishedRevision sets up a revision that is applied, but not yet visible to clients. A no-op transaction
-// must not report that revision, and a later write must not reuse it.
+// TestMultiGroupHidesUnpublishedRevision sets up a revision that is applied, but not yet visible to clients. A no-op
+// transaction must not report that revision, and a later write must not reuse it.
 func TestMultiGroupHidesUnpublishedRevision(t *testing.T) {
 	s := newGroupScript(t)
 	batch := s.space.Store(s.table.Of([]byte("/r/pods/a"))).NewBatch()
@@ -435,8 +435,8 @@ func TestRevisionIsTakenLast(t *testing.T) {
 	require.Equal(t, []int64{2, main, 2}, of(kv))
 }
 
-// TestRevisionFiltersSeeOwnTxnWrites checks revision filters on keys that the same transaction has written. The filters must
-// use the transaction's revision, although it is assigned only at the end of the evaluation.
+// TestRevisionFiltersSeeOwnTxnWrites checks revision filters on keys that the same transaction has written. The filters
+// must use the transaction's revision, although it is assigned only at the end of the evaluation.
 func TestRevisionFiltersSeeOwnTxnWrites(t *testing.T) {
 	s := newGroupScript(t)
 	events, pods := s.groups[2], s.groups[3]

@@ -13,43 +13,43 @@ import (
 
 const manyKeys = 20_000
 
-func (b *evalRig) putMany() {
-	b.t.Helper()
+func (rig *evalRig) putMany() {
+	rig.t.Helper()
 	txn := &evaluate.Txn{}
 	for i := range manyKeys {
 		txn.Success = append(txn.Success, put(fmt.Sprintf("k%05d", i), "v"))
 	}
-	_, errs := b.entry(txn)
-	require.NoError(b.t, errs[0])
+	_, errs := rig.entry(txn)
+	require.NoError(rig.t, errs[0])
 }
 
 // requireYields checks that fn causes repeated calls of Config.OnYield.
-func (b *evalRig) requireYields(what string, fn func()) {
-	b.t.Helper()
-	before := b.yields
+func (rig *evalRig) requireYields(what string, fn func()) {
+	rig.t.Helper()
+	before := rig.yields
 	fn()
-	require.Greater(b.t, b.yields-before, manyKeys/1100, what)
+	require.Greater(rig.t, rig.yields-before, manyKeys/1100, what)
 }
 
 // TestLongLoopsYield checks that every loop over many keys calls Config.OnYield. These loops include
 // the scan over deleted keys, and the cleanup that runs after an entry has been applied.
 func TestLongLoopsYield(t *testing.T) {
-	b := newEvalRig(t)
+	rig := newEvalRig(t)
 	all := &evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")}
-	b.requireYields("puts", b.putMany)
-	b.requireYields("the end of an entry", b.apply)
-	b.requireYields("a count", func() {
-		b.entry(&evaluate.Txn{Success: []evaluate.Op{
+	rig.requireYields("puts", rig.putMany)
+	rig.requireYields("the end of an entry", rig.apply)
+	rig.requireYields("a count", func() {
+		rig.entry(&evaluate.Txn{Success: []evaluate.Op{
 			&evaluate.Range{Key: []byte("k"), End: []byte("l"), CountOnly: true}, put("x", "1"),
 		}})
 	})
-	b.requireYields("a deletion", func() {
-		results, _ := b.entry(all)
+	rig.requireYields("a deletion", func() {
+		results, _ := rig.entry(all)
 		require.EqualValues(t, manyKeys, results[0].Deleted)
 	})
-	b.apply()
-	b.requireYields("a deletion of deleted keys", func() {
-		results, _ := b.entry(all)
+	rig.apply()
+	rig.requireYields("a deletion of deleted keys", func() {
+		results, _ := rig.entry(all)
 		require.Zero(t, results[0].Deleted)
 	})
 }
@@ -57,14 +57,14 @@ func TestLongLoopsYield(t *testing.T) {
 // TestRangesOfATransaction checks that each range sees the transaction's earlier deletions and puts, and the effects in
 // flight. It covers spans of every kind.
 func TestRangesOfATransaction(t *testing.T) {
-	b := newEvalRig(t)
-	b.entry(put("b", "1"), put("a", "1"), put("d", "1"))
-	b.apply()
-	b.entry(put("c", "2"), &evaluate.DeleteRange{Key: []byte("a")}, put("e", "2"))
+	rig := newEvalRig(t)
+	rig.entry(put("b", "1"), put("a", "1"), put("d", "1"))
+	rig.apply()
+	rig.entry(put("c", "2"), &evaluate.DeleteRange{Key: []byte("a")}, put("e", "2"))
 	count := func(key, end string) *evaluate.Range {
 		return &evaluate.Range{Key: []byte(key), End: []byte(end), CountOnly: true}
 	}
-	results, errs := b.entry(&evaluate.Txn{Success: []evaluate.Op{
+	results, errs := rig.entry(&evaluate.Txn{Success: []evaluate.Op{
 		count("a", "z"), count("c", "d"), count("c", "\x00"), count("z", "a"),
 		put("f", "3"), put("a", "3"), count("a", "b"), count("e", "g"),
 		&evaluate.DeleteRange{Key: []byte("b"), End: []byte("f")}, count("a", "\x00"),
@@ -76,16 +76,16 @@ func TestRangesOfATransaction(t *testing.T) {
 		counts = append(counts, r.Count+r.Deleted)
 	}
 	require.Equal(t, []int64{4, 1, 3, 0, 0, 0, 1, 2, 4, 2, 2, 0}, counts)
-	b.apply()
-	require.Empty(t, b.keys())
+	rig.apply()
+	require.Empty(t, rig.keys())
 }
 
 // TestLimit checks that a request that exceeds Limits.Bytes has no effect, and takes no revision.
 func TestLimit(t *testing.T) {
-	b := newEvalRig(t)
-	b.putMany()
-	b.apply()
-	b.maxBytes = 1000
+	rig := newEvalRig(t)
+	rig.putMany()
+	rig.apply()
+	rig.maxBytes = 1000
 	for _, op := range []evaluate.Op{
 		&evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")},
 		&evaluate.Txn{Success: []evaluate.Op{
@@ -93,36 +93,36 @@ func TestLimit(t *testing.T) {
 			&evaluate.DeleteRange{Key: []byte("k00020"), End: []byte("k00040")},
 		}},
 	} {
-		_, errs := b.entry(op)
+		_, errs := rig.entry(op)
 		require.ErrorIs(t, errs[0], errLimit)
 	}
-	results, errs := b.entry(&evaluate.DeleteRange{Key: []byte("k00000"), End: []byte("k00020")})
+	results, errs := rig.entry(&evaluate.DeleteRange{Key: []byte("k00000"), End: []byte("k00020")})
 	require.NoError(t, errs[0])
 	require.EqualValues(t, 3, results[0].Revision)
 	require.EqualValues(t, 20, results[0].Deleted)
 }
 
-// TestLeaseKeyCountDuringLongApply checks that a lease's keys cannot be counted while the store is partway through applying a
-// long entry.
+// TestLeaseKeyCountDuringLongApply checks that a lease's keys cannot be counted while the store is partway through
+// applying a long entry.
 func TestLeaseKeyCountDuringLongApply(t *testing.T) {
 	const keys = 50
-	b := newEvalRig(t)
-	b.lease, b.maxListedKeys = 7, 10
-	b.store.SetLongBytes(100)
-	b.entry(put("a", "1"))
-	b.apply()
+	rig := newEvalRig(t)
+	rig.lease, rig.maxListedKeys = 7, 10
+	rig.store.SetLongBytes(100)
+	rig.entry(put("a", "1"))
+	rig.apply()
 	puts := &evaluate.Txn{}
 	for i := range keys {
-		puts.Success = append(puts.Success, &evaluate.Put{Key: fmt.Appendf(nil, "k%d", i), Lease: b.lease})
+		puts.Success = append(puts.Success, &evaluate.Put{Key: fmt.Appendf(nil, "k%d", i), Lease: rig.lease})
 	}
-	_, errs := b.entry(puts)
+	_, errs := rig.entry(puts)
 	require.NoError(t, errs[0])
-	batch := b.store.NewBatch()
-	require.NoError(t, batch.Add(2, 1, b.entries[0]))
+	batch := rig.store.NewBatch()
+	require.NoError(t, batch.Add(2, 1, rig.entries[0]))
 
 	revoke := func(ctx context.Context) (uncounted *evaluate.UncountedError) {
-		b.eval.Begin(nil)
-		_, err := b.eval.Do(ctx, &evaluate.LeaseRevoke{ID: b.lease})
+		rig.eval.Begin(nil)
+		_, err := rig.eval.Do(ctx, &evaluate.LeaseRevoke{ID: rig.lease})
 		require.True(t, err == nil || errors.As(err, &uncounted), err)
 		return uncounted
 	}
@@ -137,7 +137,7 @@ func TestLeaseKeyCountDuringLongApply(t *testing.T) {
 	}
 	_, err := batch.Commit()
 	require.NoError(t, err)
-	b.eval.Applied()
+	rig.eval.Applied()
 	counts, err := u.Count(ctx)
 	require.NoError(t, err)
 	require.False(t, u.WasBusy(ctx, counts))
@@ -147,10 +147,10 @@ func TestLeaseKeyCountDuringLongApply(t *testing.T) {
 // The evaluator refuses a bulk delete until the caller has counted the keys to delete. The delete must eventually
 // succeed, although thousands of unrelated keys change between each count and the retry.
 func TestBulkDeleteAmongWrites(t *testing.T) {
-	b := newEvalRig(t)
-	b.maxListedKeys = 1
-	b.entry(put("a1", "1"), put("a2", "1"), put("a3", "1"))
-	b.apply()
+	rig := newEvalRig(t)
+	rig.maxListedKeys = 1
+	rig.entry(put("a1", "1"), put("a2", "1"), put("a3", "1"))
+	rig.apply()
 	others := &evaluate.Txn{}
 	for i := range 5000 {
 		others.Success = append(others.Success, put(fmt.Sprintf("k%05d", i), "v"))
@@ -158,8 +158,8 @@ func TestBulkDeleteAmongWrites(t *testing.T) {
 	ctx := t.Context()
 	for attempt := 0; ; attempt++ {
 		require.Less(t, attempt, 10)
-		b.eval.Begin(nil)
-		res, err := b.eval.Do(ctx, &evaluate.DeleteRange{Key: []byte("a"), End: []byte("b")})
+		rig.eval.Begin(nil)
+		res, err := rig.eval.Do(ctx, &evaluate.DeleteRange{Key: []byte("a"), End: []byte("b")})
 		uncounted, ok := errors.AsType[*evaluate.UncountedError](err)
 		if !ok {
 			require.NoError(t, err)
@@ -170,23 +170,23 @@ func TestBulkDeleteAmongWrites(t *testing.T) {
 		counts, err := uncounted.Count(ctx)
 		require.NoError(t, err)
 		ctx = counts.With(ctx)
-		b.entry(others)
-		b.apply()
+		rig.entry(others)
+		rig.apply()
 	}
 }
 
-// TestUncountedBulkDeleteTakesNoRevision checks a bulk delete that is refused because its keys must be counted first. The refused
-// request must not consume a revision.
+// TestUncountedBulkDeleteTakesNoRevision checks a bulk delete that is refused because its keys must be counted first.
+// The refused request must not consume a revision.
 func TestUncountedBulkDeleteTakesNoRevision(t *testing.T) {
-	b := newEvalRig(t)
-	b.maxListedKeys = 3
+	rig := newEvalRig(t)
+	rig.maxListedKeys = 3
 	var puts []evaluate.Op
 	for i := range 20 {
 		puts = append(puts, put(fmt.Sprintf("k%02d", i), "v"))
 	}
-	b.entry(puts...)
-	b.apply()
-	ctx, taken := t.Context(), b.revisionsAssigned
+	rig.entry(puts...)
+	rig.apply()
+	ctx, assigned := t.Context(), rig.revisionsAssigned
 	txn := &evaluate.Txn{Success: []evaluate.Op{
 		put("a", "1"),
 		&evaluate.DeleteRange{Key: []byte("k00"), End: []byte("k02")},
@@ -195,16 +195,16 @@ func TestUncountedBulkDeleteTakesNoRevision(t *testing.T) {
 	}}
 	tries := 0
 	for ; ; tries++ {
-		b.eval.Begin(nil)
-		res, err := b.eval.Do(ctx, txn)
-		effects, _ := b.eval.Seal(0)
+		rig.eval.Begin(nil)
+		res, err := rig.eval.Do(ctx, txn)
+		effects, _ := rig.eval.Seal(0)
 		uncounted, ok := errors.AsType[*evaluate.UncountedError](err)
 		if !ok {
 			require.NoError(t, err)
 			require.Equal(t, []int64{0, 2, 2, 15}, []int64{
 				res.Responses[0].Deleted, res.Responses[1].Deleted, res.Responses[2].Deleted, res.Responses[3].Deleted,
 			})
-			b.entries = append(b.entries, effects)
+			rig.entries = append(rig.entries, effects)
 			break
 		}
 		counts, err := uncounted.Count(ctx)
@@ -212,24 +212,24 @@ func TestUncountedBulkDeleteTakesNoRevision(t *testing.T) {
 		ctx = counts.With(ctx)
 	}
 	require.Equal(t, 1, tries)
-	require.Equal(t, taken+1, b.revisionsAssigned)
-	b.apply()
-	require.Len(t, b.keys(), 2)
+	require.Equal(t, assigned+1, rig.revisionsAssigned)
+	rig.apply()
+	require.Len(t, rig.keys(), 2)
 }
 
 // A range delete becomes a bulk delete if its scan is long, even if the scan finds only tombstones.
 func TestLongScanMakesBulkDelete(t *testing.T) {
 	const longScan = 17 * 1024
-	b := newEvalRig(t)
-	b.putMany()
-	b.apply()
-	b.entry(&evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")})
-	b.apply()
-	b.maxListedKeys = 100
+	rig := newEvalRig(t)
+	rig.putMany()
+	rig.apply()
+	rig.entry(&evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")})
+	rig.apply()
+	rig.maxListedKeys = 100
 	for rows, wantBulk := range map[int]bool{longScan - 1: false, longScan: true} {
 		del := &evaluate.DeleteRange{Key: []byte("k"), End: fmt.Appendf(nil, "k%05d", rows)}
 		for _, op := range []evaluate.Op{del, &evaluate.Txn{Success: []evaluate.Op{del, put("x", "1")}}} {
-			_, errs := b.entry(op)
+			_, errs := rig.entry(op)
 			if wantBulk {
 				require.ErrorAs(t, errs[0], new(*evaluate.UncountedError), "%T over %d rows", op, rows)
 			} else {

@@ -139,8 +139,8 @@ func openLarge(b *testing.B, now clock.Clock) (*engine.DB, *mvcc.Store, history.
 	}
 }
 
-// BenchmarkReadKeyVersions reads one key's versions from a day of history, both for a busy key and for a key that changes
-// hourly. It reports the first read separately.
+// BenchmarkReadKeyVersions reads one key's versions from a day of history, both for a busy key and for a key that
+// changes hourly. It reports the first read separately.
 func BenchmarkReadKeyVersions(b *testing.B) {
 	const slots, tables, perTable = 150, 2, 1200
 	now := clock.NewManual(time.Unix(1_800_000_000, 0))

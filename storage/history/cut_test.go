@@ -53,8 +53,8 @@ func (m *member) valuesAt(at time.Time) map[string]string {
 	return now
 }
 
-// TestInterruptedCutKeepsKeysDeleted interrupts the history while it is dropping old versions to save space. The interruption falls
-// between a deleted key's tombstone and its last value. The key must not reappear.
+// TestInterruptedCutKeepsKeysDeleted interrupts the history while it is dropping old versions to save space. The
+// interruption falls between a deleted key's tombstone and its last value. The key must not reappear.
 func TestInterruptedCutKeepsKeysDeleted(t *testing.T) {
 	const rowsPerRead = 1 << 12
 	h := newTimeline(6)
@@ -101,9 +101,9 @@ func TestInterruptedCutKeepsKeysDeleted(t *testing.T) {
 		require.Equal(t, want, m.valuesAt(since))
 	}
 	ended := 0
-	for asks := 0; ; asks++ {
+	for calls := 0; ; calls++ {
 		forgotten := m.history.SlotTrims.Load()
-		err := m.history.Trim(&countdownContext{t.Context(), asks})
+		err := m.history.Trim(&countdownContext{t.Context(), calls})
 		if err == nil {
 			break
 		}
@@ -117,8 +117,8 @@ func TestInterruptedCutKeepsKeysDeleted(t *testing.T) {
 	right()
 }
 
-// writeBurst writes n random values to a few keys, and scrubs the old versions into the history. The clock jumps back every
-// 40 writes.
+// writeBurst writes n random values to a few keys, and scrubs the old versions into the history. The clock jumps back
+// every 40 writes.
 func (m *member) writeBurst(n int) {
 	m.t.Helper()
 	for i := range n {
@@ -182,8 +182,9 @@ func TestUnknownFreeSpace(t *testing.T) {
 	require.LessOrEqual(t, int64(used), m.cfg.Limits.MaxBytes)
 }
 
-// TestTrimDeletesWholeSlotIfCutFails covers a slot (ten minutes of history) that exceeds the size limit. Trim normally deletes only the oldest
-// part of the slot. If the disk is too full or the slot is unreadable, Trim must delete the whole slot.
+// TestTrimDeletesWholeSlotIfCutFails covers a slot (ten minutes of history) that exceeds the size limit. Trim normally
+// deletes only the oldest part of the slot. If the disk is too full or the slot is unreadable, Trim must delete the
+// whole slot.
 func TestTrimDeletesWholeSlotIfCutFails(t *testing.T) {
 	for name, left := range map[string]uint64{"small disk": 512<<20 + 50<<10, "bad sectors": 1 << 30, "nothing": 1 << 30} {
 		t.Run(name, func(t *testing.T) {
@@ -211,7 +212,8 @@ func TestTrimDeletesWholeSlotIfCutFails(t *testing.T) {
 	}
 }
 
-// TestSingleResourceUsesOneTable enables the history for a single resource, and checks that all its versions go into one table.
+// TestSingleResourceUsesOneTable enables the history for a single resource, and checks that all its versions go into
+// one table.
 func TestSingleResourceUsesOneTable(t *testing.T) {
 	h := newTimeline(9)
 	m := newMember(t, h, func(cfg *history.Config) {

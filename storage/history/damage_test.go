@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// checkDamagedHistoryIsReplaced damages a history's files that match pattern. The next start must move the history's directory aside
-// and create an empty history.
+// checkDamagedHistoryIsReplaced damages the history files that match pattern. The next start must move the history's
+// directory aside and create an empty history.
 func checkDamagedHistoryIsReplaced(t *testing.T, pattern string, damage func(path string) error) {
 	t.Helper()
 	h, dir := newTimeline(3), filepath.Join(t.TempDir(), "history")

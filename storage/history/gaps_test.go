@@ -36,8 +36,8 @@ func (m *member) checkCovered() (missing int) {
 	return missing
 }
 
-// TestHistoryEnabledAfterScrub creates a history after some versions have already been scrubbed. The history must not claim to have
-// those versions.
+// TestHistoryEnabledAfterScrub creates a history after some versions have already been scrubbed. The history must not
+// claim to have those versions.
 func TestHistoryEnabledAfterScrub(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -59,8 +59,8 @@ func TestHistoryEnabledAfterScrub(t *testing.T) {
 	require.Len(t, m.history.Covered(mvcc.CoreGroup), 1)
 }
 
-// TestFailedScrubPartLeavesGap scrubs one revision in several parts, and makes the history fail to store one part. The history must
-// report the revision as incomplete, although the later parts succeed.
+// TestFailedScrubPartLeavesGap scrubs one revision in several parts, and makes the history fail to store one part. The
+// history must report the revision as incomplete, although the later parts succeed.
 func TestFailedScrubPartLeavesGap(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -140,28 +140,28 @@ func TestClockSkew(t *testing.T) {
 // TestLimitsChange restarts a member with different limits. If the earlier limits made the history drop some
 // versions, the history must not claim to have those versions after the restart.
 func TestLimitsChange(t *testing.T) {
-	m := newRetentionFixture(t)
+	f := newRetentionFixture(t)
 	long := history.Limits{Retention: 3 * day, MaxBytes: 1 << 30}
 	short := history.Limits{Retention: 2 * time.Hour, MaxBytes: 1 << 30}
 	for i, limits := range []map[string]history.Limits{
 		{"secrets": {}, "pods": short}, {"nodes": long}, {"secrets": long, "pods": long}, {}, {"nodes": {}, "pods": long}, {"nodes": long},
 	} {
-		require.NoError(t, m.state.Flush()) // Flush, or the restart would replay the whole log.
-		m.close()
-		m.cfg.Resources = limits
-		m.open()
-		m.apply()
+		require.NoError(t, f.state.Flush()) // Flush, or the restart would replay the whole log.
+		f.close()
+		f.cfg.Resources = limits
+		f.open()
+		f.apply()
 		for range 2 {
 			for key := range retentions {
 				if l, own := limits[strings.Split(key, "/")[2]]; !own || l != (history.Limits{}) {
-					m.checkComplete(key)
+					f.checkComplete(key)
 				}
 			}
-			m.simulate(30)
-			require.NoError(t, m.history.Trim(t.Context()))
+			f.simulate(30)
+			require.NoError(t, f.history.Trim(t.Context()))
 		}
 		if i == 2 {
-			m.checkAge("/registry/pods/a", 3*day)
+			f.checkAge("/registry/pods/a", 3*day)
 		}
 	}
 }

@@ -240,8 +240,8 @@ func prefix(p string) mvcc.Span {
 	return mvcc.Span{Key: []byte(p), End: append([]byte(p[:len(p)-1]), p[len(p)-1]+1)}
 }
 
-// TestCompleteAfterCrashesDuringScrub crashes members during scrubs. The members scrub at different times. In the end, each member's
-// history must contain every freed version exactly once.
+// TestCompleteAfterCrashesDuringScrub crashes members during scrubs. The members scrub at different times. In the end,
+// each member's history must contain every freed version exactly once.
 func TestCompleteAfterCrashesDuringScrub(t *testing.T) {
 	seeds := uint64(40)
 	if testing.Short() {
@@ -349,9 +349,9 @@ func newRetentionFixture(t *testing.T) *retentionFixture {
 }
 
 // simulate runs the given number of hours of writes and compactions.
-func (m *retentionFixture) simulate(hours int) {
-	m.t.Helper()
-	h := m.h
+func (f *retentionFixture) simulate(hours int) {
+	f.t.Helper()
+	h := f.h
 	for i := range hours * 4 {
 		h.write(15*time.Minute, "/registry/pods/a", "/registry/secrets/a", "/registry/nodes/a", "/registry/secretsx/a")
 		if i%9 == 0 {
@@ -362,8 +362,8 @@ func (m *retentionFixture) simulate(hours int) {
 		}
 	}
 	h.compact(h.rev)
-	m.apply()
-	m.scrub(1000, nil)
+	f.apply()
+	f.scrub(1000, nil)
 }
 
 // checkComplete checks that a key's history has no gaps after the time that Store.Since returns.
@@ -382,19 +382,19 @@ func (m *member) checkComplete(key string) (since time.Time, got []string) {
 }
 
 // checkAge checks that key's history reaches back to the time now-ago, and is complete from that time on.
-func (m *retentionFixture) checkAge(key string, ago time.Duration) {
-	m.t.Helper()
-	since, got := m.checkComplete(key)
-	if first := m.h.time.Add(-ago); first.After(m.start) {
-		require.False(m.t, since.After(first), "%v %v", since, first)
-		require.Less(m.t, first.Sub(since), 30*time.Minute)
+func (f *retentionFixture) checkAge(key string, ago time.Duration) {
+	f.t.Helper()
+	since, got := f.checkComplete(key)
+	if first := f.h.time.Add(-ago); first.After(f.start) {
+		require.False(f.t, since.After(first), "%v %v", since, first)
+		require.Less(f.t, first.Sub(since), 30*time.Minute)
 	} else {
-		require.True(m.t, since.IsZero())
+		require.True(f.t, since.IsZero())
 	}
-	for _, v := range m.h.want(func(v *version) bool {
-		return v.key == key && !v.replacedAt.IsZero() && v.replacedAt.Before(m.h.time.Add(-ago-11*time.Minute))
+	for _, v := range f.h.want(func(v *version) bool {
+		return v.key == key && !v.replacedAt.IsZero() && v.replacedAt.Before(f.h.time.Add(-ago-11*time.Minute))
 	}) {
-		require.NotContains(m.t, got, v)
+		require.NotContains(f.t, got, v)
 	}
 }
 
@@ -404,51 +404,51 @@ var retentions = map[string]time.Duration{
 	"/registry/nodes/slow": day, "/registry/pods/slow": 2 * time.Hour, "/registry/secretsx/a": day,
 }
 
-func (m *retentionFixture) check() {
-	m.t.Helper()
+func (f *retentionFixture) check() {
+	f.t.Helper()
 	for key, ago := range retentions {
-		m.checkAge(key, ago)
+		f.checkAge(key, ago)
 	}
 }
 
 // TestCrashDuringTrim kills a member at each file operation while Trim deletes expired versions. After each crash, the
 // history must report correctly how far back it reaches. The next Trim must finish the deletion.
 func TestCrashDuringTrim(t *testing.T) {
-	m := newRetentionFixture(t)
-	m.simulate(8)
-	require.NoError(t, m.state.Flush()) // Flush, or the restart would replay the whole log.
-	before := m.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: m.h.rng})
+	f := newRetentionFixture(t)
+	f.simulate(8)
+	require.NoError(t, f.state.Flush()) // Flush, or the restart would replay the whole log.
+	before := f.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: f.h.rng})
 	kills := 0
 	for {
-		m.close()
-		plain := before.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: m.h.rng})
+		f.close()
+		plain := before.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: f.h.rng})
 		var forgets atomic.Bool
 		var count atomic.Int64
 		var left atomic.Pointer[engine.MemFS]
-		m.fs, m.cfg.FS = plain, engine.WrapFaulty(plain, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		f.fs, f.cfg.FS = plain, engine.WrapFaulty(plain, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if forgets.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite && count.Add(1) == int64(kills+1) {
 				left.Store(plain.CrashClone(engine.CrashCloneCfg{}))
 			}
 			return nil
 		}))
-		m.open()
-		m.apply()
-		m.scrub(1000, nil)
+		f.open()
+		f.apply()
+		f.scrub(1000, nil)
 		forgets.Store(true)
-		require.NoError(t, m.history.Trim(t.Context()))
+		require.NoError(t, f.history.Trim(t.Context()))
 		forgets.Store(false)
-		m.check()
+		f.check()
 		if left.Load() == nil {
 			break
 		}
 		kills++
-		m.crash(left.Load())
+		f.crash(left.Load())
 		for key := range retentions {
-			m.checkComplete(key)
+			f.checkComplete(key)
 		}
-		m.scrub(1000, nil)
-		require.NoError(t, m.history.Trim(t.Context()))
-		m.check()
+		f.scrub(1000, nil)
+		require.NoError(t, f.history.Trim(t.Context()))
+		f.check()
 	}
 	require.Greater(t, kills, 10)
 }
@@ -456,11 +456,11 @@ func TestCrashDuringTrim(t *testing.T) {
 // TestRetention checks the retention periods of individual resources, and the common period that applies to all other
 // keys.
 func TestRetention(t *testing.T) {
-	m := newRetentionFixture(t)
-	check, have := m.check, m.checkAge
+	f := newRetentionFixture(t)
+	check, have := f.check, f.checkAge
 	round := func(hours int) {
-		m.simulate(hours)
-		require.NoError(t, m.history.Trim(t.Context()))
+		f.simulate(hours)
+		require.NoError(t, f.history.Trim(t.Context()))
 	}
 	round(1)
 	check()
@@ -470,23 +470,23 @@ func TestRetention(t *testing.T) {
 	check()
 	round(60)
 	check()
-	_, ok := m.history.Since(all)
+	_, ok := f.history.Since(all)
 	require.False(t, ok, "the span includes events, which have no history")
-	m.crash(m.crashClone())
+	f.crash(f.crashClone())
 	check()
-	require.NoError(t, m.history.Trim(t.Context()))
+	require.NoError(t, f.history.Trim(t.Context()))
 	check()
 
 	// Versions that the new limits do not keep are dropped.
-	require.NoError(t, m.history.Close())
-	m.cfg.Resources = map[string]history.Limits{"nodes": {}}
+	require.NoError(t, f.history.Close())
+	f.cfg.Resources = map[string]history.Limits{"nodes": {}}
 	var err error
-	m.history, err = history.Open(m.cfg)
+	f.history, err = history.Open(f.cfg)
 	require.NoError(t, err)
-	require.NoError(t, m.history.Trim(t.Context()))
-	require.Empty(t, m.read(mvcc.SpanOf([]byte("/registry/nodes/a"), nil), time.Time{}, farFuture, false))
+	require.NoError(t, f.history.Trim(t.Context()))
+	require.Empty(t, f.read(mvcc.SpanOf([]byte("/registry/nodes/a"), nil), time.Time{}, farFuture, false))
 	have("/registry/secrets/a", day)
-	since, ok := m.history.Since(prefix("/registry/pods/"))
+	since, ok := f.history.Since(prefix("/registry/pods/"))
 	require.True(t, ok)
 	require.False(t, since.IsZero(), "deletions under the earlier limits must still count")
 }
@@ -547,8 +547,8 @@ func (h *timeline) randomDigits(n int) string {
 	return b.String()
 }
 
-// TestWriteBurstOverSizeLimit exceeds the size limit with a short burst of writes. The history must keep the newest versions, and report
-// correctly how far back it reaches.
+// TestWriteBurstOverSizeLimit exceeds the size limit with a short burst of writes. The history must keep the newest
+// versions, and report correctly how far back it reaches.
 func TestWriteBurstOverSizeLimit(t *testing.T) {
 	const most = 400 << 10
 	for name, keys := range map[string]int{"few objects": 3, "many objects": 1000} {
@@ -616,8 +616,8 @@ func TestWriteBurstOverSizeLimit(t *testing.T) {
 	}
 }
 
-// TestSizeLimitDuringLargeScrub has one scrub copy far more data into the history than the size limit allows. Disk usage must stay near
-// the limit throughout.
+// TestSizeLimitDuringLargeScrub has one scrub copy far more data into the history than the size limit allows. Disk
+// usage must stay near the limit throughout.
 func TestSizeLimitDuringLargeScrub(t *testing.T) {
 	const most = 400 << 10
 	h := newTimeline(5)
@@ -641,8 +641,8 @@ func TestSizeLimitDuringLargeScrub(t *testing.T) {
 	m.checkComplete("/registry/pods/1")
 }
 
-// TestDiskFailureDoesNotStopScrub makes the history's disk writes fail from some point on. Scrubs must continue, and the history must
-// report its gaps.
+// TestDiskFailureDoesNotStopScrub makes the history's disk writes fail from some point on. Scrubs must continue, and
+// the history must report its gaps.
 func TestDiskFailureDoesNotStopScrub(t *testing.T) {
 	for fails := range 60 {
 		h := newTimeline(uint64(fails))
@@ -688,8 +688,8 @@ func TestDiskFailureDoesNotStopScrub(t *testing.T) {
 	}
 }
 
-// TestRevisionsWithoutTimeAreSkipped checks that the history skips revisions that have no recorded time, and does not count them as lost.
-// Later revisions with times must be kept.
+// TestRevisionsWithoutTimeAreSkipped checks that the history skips revisions that have no recorded time, and does not
+// count them as lost. Later revisions with times must be kept.
 func TestRevisionsWithoutTimeAreSkipped(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -707,7 +707,7 @@ func TestRevisionsWithoutTimeAreSkipped(t *testing.T) {
 	require.Positive(t, m.history.Versions.Load())
 }
 
-// TestUnreadableHistoryIsMovedAside checks that an unreadable history is moved aside, and a new one begins.
+// TestUnreadableHistoryIsMovedAside checks that an unreadable history is moved aside, and that a new one begins.
 func TestUnreadableHistoryIsMovedAside(t *testing.T) {
 	h := newTimeline(3)
 	m := newMember(t, h, nil)

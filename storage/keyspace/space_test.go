@@ -322,8 +322,8 @@ func TestSpaceMatchesSingleStore(t *testing.T) {
 	}
 }
 
-// newFilledSpace returns a Space with n keys in each group. The groups are written in turn, and the i-th key written has
-// revision i+2.
+// newFilledSpace returns a Space with n keys in each group. The groups are written in turn, and the i-th key written
+// has revision i+2.
 func newFilledSpace(tb testing.TB, n int) (*keyspace.Space, map[mvcc.GroupID]*mvcc.Store) {
 	tb.Helper()
 	space, table, stores := newSpace(tb)

@@ -25,7 +25,7 @@ type storePair struct {
 	fs           *engine.MemFS
 	db           *engine.DB
 	perKey, bulk *mvcc.Store
-	// log holds the entries applied to twins.bulk, for replay after a crash.
+	// log holds the entries applied to storePair.bulk, for replay after a crash.
 	log  [][]byte
 	keys map[string]mvcc.Head
 	main int64
@@ -35,86 +35,86 @@ type storePair struct {
 
 func newStorePair(t *testing.T, seed uint64) *storePair {
 	t.Helper()
-	tw := &storePair{t: t, rng: rand.New(rand.NewPCG(seed, 0)), fs: engine.NewCrashableMem(), keys: map[string]mvcc.Head{}, main: 1}
+	pair := &storePair{t: t, rng: rand.New(rand.NewPCG(seed, 0)), fs: engine.NewCrashableMem(), keys: map[string]mvcc.Head{}, main: 1}
 	db, err := openDB(engine.NewMem())
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	tw.perKey, err = mvcc.Open(db, mvcc.CoreGroup)
+	pair.perKey, err = mvcc.Open(db, mvcc.CoreGroup)
 	require.NoError(t, err)
-	tw.open()
-	t.Cleanup(func() { require.NoError(t, tw.db.Close()) })
-	return tw
+	pair.open()
+	t.Cleanup(func() { require.NoError(t, pair.db.Close()) })
+	return pair
 }
 
-func (tw *storePair) open() {
+func (pair *storePair) open() {
 	var err error
-	tw.db, err = openDB(tw.fs)
-	require.NoError(tw.t, err)
-	tw.bulk, err = mvcc.Open(tw.db, mvcc.CoreGroup)
-	require.NoError(tw.t, err)
-	for i := tw.bulk.Applied().Index; i < uint64(len(tw.log)); i++ {
-		tw.apply(tw.bulk, i+1, tw.log[i])
+	pair.db, err = openDB(pair.fs)
+	require.NoError(pair.t, err)
+	pair.bulk, err = mvcc.Open(pair.db, mvcc.CoreGroup)
+	require.NoError(pair.t, err)
+	for i := pair.bulk.Applied().Index; i < uint64(len(pair.log)); i++ {
+		pair.apply(pair.bulk, i+1, pair.log[i])
 	}
 }
 
-func (tw *storePair) apply(s *mvcc.Store, index uint64, effects []byte) {
+func (pair *storePair) apply(s *mvcc.Store, index uint64, effects []byte) {
 	b := s.NewBatch()
-	require.NoError(tw.t, b.Add(index, 1, effects))
+	require.NoError(pair.t, b.Add(index, 1, effects))
 	_, err := b.Commit()
-	require.NoError(tw.t, err)
+	require.NoError(pair.t, err)
 }
 
 // crash simulates a crash of tw.bulk: it reopens the store, discarding any unflushed data.
-func (tw *storePair) crash() {
-	if tw.rng.IntN(2) == 0 {
-		require.NoError(tw.t, tw.db.Flush())
+func (pair *storePair) crash() {
+	if pair.rng.IntN(2) == 0 {
+		require.NoError(pair.t, pair.db.Flush())
 	}
-	left := tw.fs.CrashClone(engine.CrashCloneCfg{})
-	require.NoError(tw.t, tw.db.Close())
-	tw.fs = left
-	tw.open()
+	left := pair.fs.CrashClone(engine.CrashCloneCfg{})
+	require.NoError(pair.t, pair.db.Close())
+	pair.fs = left
+	pair.open()
 }
 
 // restore simulates a raft snapshot from a replica that has written fewer tombstones. It exports tw.bulk, writes some
 // more tombstones, and then ingests the export into tw.bulk. The check function runs during the ingest.
-func (tw *storePair) restore(check func()) {
-	rows := chunks(tw.t, tw.bulk, 1000)
-	_, err := tw.bulk.WriteTombstones(tw.t.Context(), 1+tw.rng.IntN(20))
-	require.NoError(tw.t, err)
-	ingestWithHook(tw.t, tw.db, tw.fs, tw.bulk, mvcc.CoreGroup, 1<<20, rows, check)
+func (pair *storePair) restore(check func()) {
+	rows := chunks(pair.t, pair.bulk, 1000)
+	_, err := pair.bulk.WriteTombstones(pair.t.Context(), 1+pair.rng.IntN(20))
+	require.NoError(pair.t, err)
+	ingestWithHook(pair.t, pair.db, pair.fs, pair.bulk, mvcc.CoreGroup, 1<<20, rows, check)
 }
 
-func (tw *storePair) key() string { return fmt.Sprintf("k%02d", tw.rng.IntN(30)) }
+func (pair *storePair) key() string { return fmt.Sprintf("k%02d", pair.rng.IntN(30)) }
 
 // change makes one random change: it puts a few keys, deletes a range, or deletes a lease's keys. A delete is
 // sometimes followed by one put.
-func (tw *storePair) change() {
+func (pair *storePair) change() {
 	named, bulk := mvcc.NewEffects(nil), mvcc.NewEffects(nil)
 	both := func(fn func(*mvcc.Effects)) { fn(named); fn(bulk) }
-	both(func(e *mvcc.Effects) { e.Revision(tw.main + 1) })
+	both(func(e *mvcc.Effects) { e.Revision(pair.main + 1) })
 	sub := int64(0)
 	put := func(key string, lease int64) {
-		before := tw.keys[key]
+		before := pair.keys[key]
 		h := mvcc.Head{Create: before.Create, Version: before.Version + 1, Lease: lease}
 		if before.Version == 0 {
-			h.Create = tw.main + 1
+			h.Create = pair.main + 1
 		}
-		both(func(e *mvcc.Effects) { e.Put(sub, []byte(key), h, before.Lease, fmt.Append(nil, tw.main)) })
+		both(func(e *mvcc.Effects) { e.Put(sub, []byte(key), h, before.Lease, fmt.Append(nil, pair.main)) })
 		sub++
-		h.Mod = tw.main + 1
-		tw.keys[key] = h
+		h.Mod = pair.main + 1
+		pair.keys[key] = h
 	}
-	if tw.rng.IntN(3) > 0 {
-		for range 1 + tw.rng.IntN(4) {
-			if key := tw.key(); tw.keys[key].Mod <= tw.main {
-				put(key, tw.rng.Int64N(3))
+	if pair.rng.IntN(3) > 0 {
+		for range 1 + pair.rng.IntN(4) {
+			if key := pair.key(); pair.keys[key].Mod <= pair.main {
+				put(key, pair.rng.Int64N(3))
 			}
 		}
 	} else {
-		first, last, lease := tw.key(), tw.key(), tw.rng.Int64N(3)
+		first, last, lease := pair.key(), pair.key(), pair.rng.Int64N(3)
 		d := mvcc.BulkDelete{Lease: lease}
 		var gone []string
-		for key, h := range tw.keys {
+		for key, h := range pair.keys {
 			if key >= first && key <= last && (lease == 0 || h.Lease == lease) {
 				gone = append(gone, key)
 			}
@@ -124,68 +124,68 @@ func (tw *storePair) change() {
 			return
 		}
 		for _, key := range gone {
-			named.Delete(sub, []byte(key), tw.keys[key].Lease)
-			delete(tw.keys, key)
+			named.Delete(sub, []byte(key), pair.keys[key].Lease)
+			delete(pair.keys, key)
 			d.KeyBytes += int64(len(key))
 			sub++
 		}
 		d.Keys, d.First, d.Last = int64(len(gone)), []byte(gone[0]), []byte(gone[len(gone)-1])
 		bulk.Bulk(&d)
-		tw.deletes++
-		if tw.rng.IntN(3) == 0 {
+		pair.deletes++
+		if pair.rng.IntN(3) == 0 {
 			put("other", 1)
 		}
 	}
-	tw.main++
-	tw.log = append(tw.log, bulk.Bytes())
-	tw.apply(tw.perKey, uint64(len(tw.log)), named.Bytes())
-	tw.apply(tw.bulk, uint64(len(tw.log)), bulk.Bytes())
+	pair.main++
+	pair.log = append(pair.log, bulk.Bytes())
+	pair.apply(pair.perKey, uint64(len(pair.log)), named.Bytes())
+	pair.apply(pair.bulk, uint64(len(pair.log)), bulk.Bytes())
 }
 
-func (tw *storePair) compact() {
-	main := tw.perKey.Compacted() + 1 + tw.rng.Int64N(tw.main)
-	if main > tw.main {
+func (pair *storePair) compact() {
+	main := pair.perKey.Compacted() + 1 + pair.rng.Int64N(pair.main)
+	if main > pair.main {
 		return
 	}
 	e := mvcc.NewEffects(nil)
 	e.Compact(main)
-	tw.log = append(tw.log, e.Bytes())
-	tw.apply(tw.perKey, uint64(len(tw.log)), e.Bytes())
-	tw.apply(tw.bulk, uint64(len(tw.log)), e.Bytes())
+	pair.log = append(pair.log, e.Bytes())
+	pair.apply(pair.perKey, uint64(len(pair.log)), e.Bytes())
+	pair.apply(pair.bulk, uint64(len(pair.log)), e.Bytes())
 }
 
 // readAll runs every kind of read, and returns the results as text. It reads the changes in the revision range
 // [from, to], and the keys as of the end of that range.
-func (tw *storePair) readAll(s *mvcc.Store, from, to int64, one string) (out []string) {
+func (pair *storePair) readAll(s *mvcc.Store, from, to int64, one string) (out []string) {
 	ctx := context.Background()
 	sc, err := s.Scan(ctx, mvcc.Span{}, to)
-	require.NoError(tw.t, err)
+	require.NoError(pair.t, err)
 	for sc.Next() {
 		kv, err := sc.KV(false)
-		require.NoError(tw.t, err)
+		require.NoError(pair.t, err)
 		out = append(out, fmt.Sprint(kv))
 	}
-	require.NoError(tw.t, errors.Join(sc.Err(), sc.Close()))
+	require.NoError(pair.t, errors.Join(sc.Err(), sc.Close()))
 	kv, err := s.Get([]byte(one), to)
-	require.NoError(tw.t, err)
+	require.NoError(pair.t, err)
 	out = append(out, fmt.Sprint(one, kv))
 	for _, span := range []mvcc.Span{{}, mvcc.SpanOf([]byte(one), nil), {Key: []byte("k1"), End: []byte("k2")}} {
-		require.NoError(tw.t, s.Changes(ctx, span, from, to, func(e *mvccpb.Event) error {
+		require.NoError(pair.t, s.Changes(ctx, span, from, to, func(e *mvccpb.Event) error {
 			out = append(out, sim.FormatEvent(e, false))
 			return nil
 		}))
 	}
 	for lease := range int64(3) {
 		keys, err := s.LeaseKeys(lease)
-		require.NoError(tw.t, err)
+		require.NoError(pair.t, err)
 		out = append(out, fmt.Sprintf("%d %s", lease, keys))
 	}
 	hash, _, compacted, err := s.HashKV(ctx, to)
-	require.NoError(tw.t, err)
+	require.NoError(pair.t, err)
 	n, err := s.CountSelection(ctx, mvcc.Selection{Lease: 1})
-	require.NoError(tw.t, err)
+	require.NoError(pair.t, err)
 	m, err := s.CountSelection(ctx, mvcc.Selection{Span: mvcc.Span{Key: []byte(one)}})
-	require.NoError(tw.t, err)
+	require.NoError(pair.t, err)
 	return append(out, fmt.Sprintf("%x %d %+v %+v", hash, compacted, n, m))
 }
 
@@ -198,45 +198,45 @@ func TestBulkDeletes(t *testing.T) {
 	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			tw := newStorePair(t, uint64(seed))
+			pair := newStorePair(t, uint64(seed))
 			same := func() {
-				to := tw.main - tw.rng.Int64N(min(tw.main, 5))
-				to = max(to, tw.perKey.Compacted(), 1)
-				from := to - tw.rng.Int64N(min(to, 20))
-				from = max(from, tw.perKey.Compacted(), 1)
-				one := tw.key()
-				require.Equal(t, tw.readAll(tw.perKey, from, to, one), tw.readAll(tw.bulk, from, to, one), "from %d to %d", from, to)
+				to := pair.main - pair.rng.Int64N(min(pair.main, 5))
+				to = max(to, pair.perKey.Compacted(), 1)
+				from := to - pair.rng.Int64N(min(to, 20))
+				from = max(from, pair.perKey.Compacted(), 1)
+				one := pair.key()
+				require.Equal(t, pair.readAll(pair.perKey, from, to, one), pair.readAll(pair.bulk, from, to, one), "from %d to %d", from, to)
 			}
 			for range 200 {
-				switch n := tw.rng.IntN(40); {
+				switch n := pair.rng.IntN(40); {
 				case n == 0:
-					tw.crash()
+					pair.crash()
 				case n == 1:
-					tw.compact()
-				case n == 2 && len(tw.log) > 0:
-					tw.restore(same)
+					pair.compact()
+				case n == 2 && len(pair.log) > 0:
+					pair.restore(same)
 				case n < 15:
-					_, err := tw.bulk.WriteTombstones(t.Context(), 1+tw.rng.IntN(3))
+					_, err := pair.bulk.WriteTombstones(t.Context(), 1+pair.rng.IntN(3))
 					require.NoError(t, err)
 				case n < 18:
-					for _, s := range []*mvcc.Store{tw.perKey, tw.bulk} {
-						require.NoError(t, s.Scrub(1+tw.rng.IntN(5), func() bool { return tw.rng.IntN(3) > 0 }))
+					for _, s := range []*mvcc.Store{pair.perKey, pair.bulk} {
+						require.NoError(t, s.Scrub(1+pair.rng.IntN(5), func() bool { return pair.rng.IntN(3) > 0 }))
 					}
 				default:
-					tw.change()
+					pair.change()
 				}
-				if tw.bulk.MissingTombstones() > 0 {
+				if pair.bulk.MissingTombstones() > 0 {
 					missing++
 				}
 				same()
-				require.Equal(t, tw.perKey.Applied(), tw.bulk.Applied())
+				require.Equal(t, pair.perKey.Applied(), pair.bulk.Applied())
 			}
-			require.NoError(t, tw.bulk.FinishDeletes(t.Context(), mvcc.Latest))
-			for _, s := range []*mvcc.Store{tw.perKey, tw.bulk} {
+			require.NoError(t, pair.bulk.FinishDeletes(t.Context(), mvcc.Latest))
+			for _, s := range []*mvcc.Store{pair.perKey, pair.bulk} {
 				require.NoError(t, s.Scrub(10, func() bool { return true }))
 			}
-			require.Equal(t, mustVerify(t, tw.perKey), mustVerify(t, tw.bulk))
-			require.Positive(t, tw.deletes)
+			require.Equal(t, mustVerify(t, pair.perKey), mustVerify(t, pair.bulk))
+			require.Positive(t, pair.deletes)
 		})
 	}
 	require.Greater(t, missing, 16*seeds)
@@ -246,11 +246,11 @@ func TestBulkDeletes(t *testing.T) {
 // the lease index need no tombstone, but must count toward the limit.
 func TestTombstonesAreWrittenInSteps(t *testing.T) {
 	const keys, step = 100, 10
-	tw := newStorePair(t, 1)
+	pair := newStorePair(t, 1)
 	e := mvcc.NewEffects(nil)
 	commit := func() {
-		tw.log = append(tw.log, e.Bytes())
-		tw.apply(tw.bulk, uint64(len(tw.log)), e.Bytes())
+		pair.log = append(pair.log, e.Bytes())
+		pair.apply(pair.bulk, uint64(len(pair.log)), e.Bytes())
 		e = mvcc.NewEffects(nil)
 	}
 	e.Revision(2)
@@ -266,12 +266,12 @@ func TestTombstonesAreWrittenInSteps(t *testing.T) {
 	steps := 0
 	for more := true; more; steps++ {
 		var err error
-		more, err = tw.bulk.WriteTombstones(t.Context(), step)
+		more, err = pair.bulk.WriteTombstones(t.Context(), step)
 		require.NoError(t, err)
 	}
 	require.Equal(t, 2*keys/step+1, steps)
-	require.Zero(t, tw.bulk.MissingTombstones())
-	rows := mustVerify(t, tw.bulk)
+	require.Zero(t, pair.bulk.MissingTombstones())
+	rows := mustVerify(t, pair.bulk)
 	require.Zero(t, rows.Attached)
 	require.EqualValues(t, keys, rows.Tombstones)
 }
@@ -280,12 +280,12 @@ func TestTombstonesAreWrittenInSteps(t *testing.T) {
 // rows may remain.
 func TestWriteTombstonesDuringChanges(t *testing.T) {
 	for seed := range uint64(5) {
-		tw := newStorePair(t, seed)
+		pair := newStorePair(t, seed)
 		ctx, stop := context.WithCancel(t.Context())
 		ended := make(chan error)
 		go func() {
 			for n := 1; ; n = n%5 + 1 {
-				if _, err := tw.bulk.WriteTombstones(ctx, n); err != nil || ctx.Err() != nil {
+				if _, err := pair.bulk.WriteTombstones(ctx, n); err != nil || ctx.Err() != nil {
 					ended <- err
 					return
 				}
@@ -293,15 +293,15 @@ func TestWriteTombstonesDuringChanges(t *testing.T) {
 			}
 		}()
 		for range 2000 {
-			tw.change()
+			pair.change()
 		}
 		stop()
 		if err := <-ended; !errors.Is(err, context.Canceled) {
 			require.NoError(t, err)
 		}
-		require.NoError(t, tw.bulk.FinishDeletes(t.Context(), mvcc.Latest))
-		require.Equal(t, mustVerify(t, tw.perKey), mustVerify(t, tw.bulk))
-		require.Equal(t, tw.readAll(tw.perKey, 1, tw.main, "k00"), tw.readAll(tw.bulk, 1, tw.main, "k00"))
+		require.NoError(t, pair.bulk.FinishDeletes(t.Context(), mvcc.Latest))
+		require.Equal(t, mustVerify(t, pair.perKey), mustVerify(t, pair.bulk))
+		require.Equal(t, pair.readAll(pair.perKey, 1, pair.main, "k00"), pair.readAll(pair.bulk, 1, pair.main, "k00"))
 	}
 }
 
@@ -313,45 +313,45 @@ func mustVerify(t *testing.T, s *mvcc.Store) mvcc.Rows {
 	return rows
 }
 
-// TestBackupWithPendingTombstones restores a backup that was taken while bulk deletes were writing their tombstones. The
-// restored store must show exactly the deletions up to the backup's revision.
+// TestBackupWithPendingTombstones restores a backup that was taken while bulk deletes were writing their tombstones.
+// The restored store must show exactly the deletions up to the backup's revision.
 func TestBackupWithPendingTombstones(t *testing.T) {
 	amid, before := 0, 0
 	for seed := range uint64(40) {
-		tw := newStorePair(t, seed)
+		pair := newStorePair(t, seed)
 		for range 30 {
-			tw.change()
+			pair.change()
 		}
-		at := tw.main
-		want := tw.readAll(tw.perKey, 1, at, "k07")
+		at := pair.main
+		want := pair.readAll(pair.perKey, 1, at, "k07")
 		// finishMode selects when the test calls FinishDeletes for the backup's revision: before the later
 		// changes (0), after them (1), or never (2).
 		finishMode := seed % 3
 		if finishMode == 0 {
-			require.NoError(t, tw.bulk.FinishDeletes(t.Context(), at))
-		} else if tw.bulk.MissingTombstones() > 0 {
+			require.NoError(t, pair.bulk.FinishDeletes(t.Context(), at))
+		} else if pair.bulk.MissingTombstones() > 0 {
 			before++
 		}
 		for range 20 {
-			tw.change()
-			_, err := tw.bulk.WriteTombstones(t.Context(), 1+tw.rng.IntN(2))
+			pair.change()
+			_, err := pair.bulk.WriteTombstones(t.Context(), 1+pair.rng.IntN(2))
 			require.NoError(t, err)
 		}
 		if finishMode == 1 {
-			require.NoError(t, tw.bulk.FinishDeletes(t.Context(), at))
+			require.NoError(t, pair.bulk.FinishDeletes(t.Context(), at))
 		}
-		if tw.bulk.MissingTombstones() > 0 {
+		if pair.bulk.MissingTombstones() > 0 {
 			amid++
 		}
-		require.NoError(t, tw.db.Flush())
-		db, err := openDB(tw.fs.CrashClone(engine.CrashCloneCfg{}))
+		require.NoError(t, pair.db.Flush())
+		db, err := openDB(pair.fs.CrashClone(engine.CrashCloneCfg{}))
 		require.NoError(t, err)
 		_, err = mvcc.Adopt(t.Context(), db, []mvcc.GroupID{mvcc.CoreGroup}, mvcc.AdoptConfig{BackupRevision: at, Revision: at})
 		require.NoError(t, err)
 		s, err := mvcc.Open(db, mvcc.CoreGroup)
 		require.NoError(t, err)
 		require.Zero(t, s.MissingTombstones())
-		require.Equal(t, want, tw.readAll(s, 1, at, "k07"), "seed %d", seed)
+		require.Equal(t, want, pair.readAll(s, 1, at, "k07"), "seed %d", seed)
 		mustVerify(t, s)
 		require.NoError(t, db.Close())
 	}
@@ -362,7 +362,7 @@ func TestBackupWithPendingTombstones(t *testing.T) {
 // TestBulkDeleteReadsDuringIngest checks that deleted keys do not reappear in a read that overlaps with an ingest. The
 // ingest replaces the store's rows with an older copy, which lacks some of the store's tombstones.
 func TestBulkDeleteReadsDuringIngest(t *testing.T) {
-	tw := newStorePair(t, 1)
+	pair := newStorePair(t, 1)
 	e := mvcc.NewEffects(nil)
 	e.Revision(2)
 	for i := range int64(3) {
@@ -370,27 +370,27 @@ func TestBulkDeleteReadsDuringIngest(t *testing.T) {
 	}
 	e.Revision(3)
 	e.Bulk(&mvcc.BulkDelete{Keys: 3, KeyBytes: 6, First: []byte("k0"), Last: []byte("k2")})
-	tw.apply(tw.bulk, 1, e.Bytes())
-	rows := chunks(t, tw.bulk, 1000)
+	pair.apply(pair.bulk, 1, e.Bytes())
+	rows := chunks(t, pair.bulk, 1000)
 	changes := func(span mvcc.Span) (n int, err error) {
-		return n, tw.bulk.Changes(t.Context(), span, 3, 3, func(*mvccpb.Event) error { n++; return nil })
+		return n, pair.bulk.Changes(t.Context(), span, 3, 3, func(*mvccpb.Event) error { n++; return nil })
 	}
 	for name, read := range map[string]func() (found int, err error){
 		"key": func() (int, error) {
-			kv, err := tw.bulk.Get([]byte("k1"), 3)
+			kv, err := pair.bulk.Get([]byte("k1"), 3)
 			if kv == nil {
 				return 0, err
 			}
 			return 1, err
 		},
 		"range": func() (int, error) {
-			sc, err := tw.bulk.Scan(t.Context(), mvcc.Span{}, 3)
+			sc, err := pair.bulk.Scan(t.Context(), mvcc.Span{}, 3)
 			require.NoError(t, err)
 			n, err := sc.CountRest()
 			return int(n), errors.Join(err, sc.Close())
 		},
 		"keys of a lease": func() (int, error) {
-			keys, err := tw.bulk.LeaseKeys(7)
+			keys, err := pair.bulk.LeaseKeys(7)
 			return len(keys), err
 		},
 		"changes": func() (int, error) {
@@ -403,7 +403,7 @@ func TestBulkDeleteReadsDuringIngest(t *testing.T) {
 		},
 		"history of a key": func() (int, error) {
 			deletions := 0
-			err := tw.bulk.History(t.Context(), []byte("k1"), func(v *mvcc.Version) error {
+			err := pair.bulk.History(t.Context(), []byte("k1"), func(v *mvcc.Version) error {
 				if v.Tombstone {
 					deletions++
 				}
@@ -413,7 +413,7 @@ func TestBulkDeleteReadsDuringIngest(t *testing.T) {
 		},
 		"versions": func() (int, error) {
 			deletions := 0
-			err := tw.bulk.Versions(t.Context(), mvcc.SpanOf([]byte{0}, []byte{0}), 3, nil, func(v *mvcc.Version) error {
+			err := pair.bulk.Versions(t.Context(), mvcc.SpanOf([]byte{0}, []byte{0}), 3, nil, func(v *mvcc.Version) error {
 				if v.Tombstone {
 					deletions++
 				}
@@ -423,7 +423,7 @@ func TestBulkDeleteReadsDuringIngest(t *testing.T) {
 		},
 		"changed keys": func() (int, error) {
 			keys := map[string]struct{}{}
-			ok, err := tw.bulk.ChangedSince(t.Context(), mvcc.Span{}, 2, 100, keys)
+			ok, err := pair.bulk.ChangedSince(t.Context(), mvcc.Span{}, 2, 100, keys)
 			if !ok {
 				return 0, err // ChangedSince gave up; a real caller would then scan all keys.
 			}
@@ -431,21 +431,21 @@ func TestBulkDeleteReadsDuringIngest(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			require.NoError(t, tw.bulk.FinishDeletes(t.Context(), 3))
+			require.NoError(t, pair.bulk.FinishDeletes(t.Context(), 3))
 			came := false
-			tw.bulk.SetBeforeViewHook(func() {
+			pair.bulk.SetBeforeViewHook(func() {
 				if !came {
 					came = true
-					ingest(t, tw.db, tw.fs, tw.bulk, mvcc.CoreGroup, 1<<20, rows)
+					ingest(t, pair.db, pair.fs, pair.bulk, mvcc.CoreGroup, 1<<20, rows)
 				}
 			})
 			found, err := read()
-			tw.bulk.SetBeforeViewHook(nil)
+			pair.bulk.SetBeforeViewHook(nil)
 			require.NoError(t, err)
 			require.Zero(t, found)
 			require.True(t, came)
 			if name != "versions" { // In the case "versions", the missing tombstones have been written by now.
-				require.EqualValues(t, 3, tw.bulk.MissingTombstones())
+				require.EqualValues(t, 3, pair.bulk.MissingTombstones())
 			}
 		})
 	}
@@ -468,8 +468,8 @@ func (c hookContext) Err() error {
 func TestNewViewDuringIngest(t *testing.T) {
 	// The test runs the ingest from a hook in ctx.Err. Use many keys, because only a long scan calls ctx.Err.
 	const keys = 1100
-	tw := newStorePair(t, 1)
-	second, err := mvcc.Open(tw.db, 2)
+	pair := newStorePair(t, 1)
+	second, err := mvcc.Open(pair.db, 2)
 	require.NoError(t, err)
 	span := mvcc.BulkDelete{Keys: keys, KeyBytes: 5 * keys, First: []byte("k0000"), Last: []byte("z")}
 	e := mvcc.NewEffects(nil)
@@ -479,10 +479,10 @@ func TestNewViewDuringIngest(t *testing.T) {
 	}
 	e.Revision(3)
 	e.Bulk(&span)
-	tw.apply(tw.bulk, 1, e.Bytes())
-	rows := chunks(t, tw.bulk, 100_000)
-	tw.apply(second, 1, e.Bytes())
-	for _, s := range []*mvcc.Store{tw.bulk, second} {
+	pair.apply(pair.bulk, 1, e.Bytes())
+	rows := chunks(t, pair.bulk, 100_000)
+	pair.apply(second, 1, e.Bytes())
+	for _, s := range []*mvcc.Store{pair.bulk, second} {
 		require.NoError(t, s.FinishDeletes(t.Context(), 3))
 	}
 	e = mvcc.NewEffects(nil)
@@ -491,16 +491,16 @@ func TestNewViewDuringIngest(t *testing.T) {
 	e.Revision(5)
 	span.Keys, span.KeyBytes = 1, 1
 	e.Bulk(&span)
-	tw.apply(second, 2, e.Bytes())
+	pair.apply(second, 2, e.Bytes())
 
 	came := false
 	ctx := hookContext{t.Context(), func() {
 		if !came {
 			came = true
-			ingest(t, tw.db, tw.fs, tw.bulk, mvcc.CoreGroup, 1<<20, rows)
+			ingest(t, pair.db, pair.fs, pair.bulk, mvcc.CoreGroup, 1<<20, rows)
 		}
 	}}
-	view, err := mvcc.NewView(ctx, []*mvcc.Store{tw.bulk, second}, 5, func() int64 { return 0 })
+	view, err := mvcc.NewView(ctx, []*mvcc.Store{pair.bulk, second}, 5, func() int64 { return 0 })
 	require.NoError(t, err)
 	defer view.Close()
 	require.True(t, came)
@@ -517,15 +517,15 @@ func TestNewViewDuringIngest(t *testing.T) {
 // TestVersionsInLacksTombstones checks that VersionsIn fails if tombstones are missing, instead of omitting the
 // deletions.
 func TestVersionsInLacksTombstones(t *testing.T) {
-	tw := newStorePair(t, 1)
+	pair := newStorePair(t, 1)
 	e := mvcc.NewEffects(nil)
 	e.Revision(2)
 	e.Put(0, []byte("a"), mvcc.Head{Create: 2, Version: 1}, 0, nil)
 	e.Revision(3)
 	e.Bulk(&mvcc.BulkDelete{Keys: 1, KeyBytes: 1, First: []byte("a"), Last: []byte("a")})
-	tw.apply(tw.bulk, 1, e.Bytes())
+	pair.apply(pair.bulk, 1, e.Bytes())
 	read := func(upTo int64) (n int, err error) {
-		err = tw.bulk.VersionsIn(t.Context(), tw.db, mvcc.Span{}, upTo, func(*mvcc.Version) error { n++; return nil })
+		err = pair.bulk.VersionsIn(t.Context(), pair.db, mvcc.Span{}, upTo, func(*mvcc.Version) error { n++; return nil })
 		return n, err
 	}
 	n, err := read(2)
@@ -534,7 +534,7 @@ func TestVersionsInLacksTombstones(t *testing.T) {
 	n, err = read(3)
 	require.ErrorIs(t, err, mvcc.ErrTombstonesPending)
 	require.Zero(t, n)
-	require.NoError(t, tw.bulk.FinishDeletes(t.Context(), 3))
+	require.NoError(t, pair.bulk.FinishDeletes(t.Context(), 3))
 	n, err = read(3)
 	require.NoError(t, err)
 	require.Equal(t, 2, n)

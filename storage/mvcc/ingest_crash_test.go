@@ -114,16 +114,16 @@ func newIngestCrash(t *testing.T, seed uint64) *ingestCrash {
 func (c *ingestCrash) maybeCrash() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	between := c.committing.Load() > 0
+	duringIngest := c.committing.Load() > 0
 	rare := 400
-	if between {
+	if duringIngest {
 		rare = 60
 	}
 	if len(c.crashes) >= 30 || c.rng.IntN(rare) > 0 {
 		return
 	}
 	var now crash
-	now.duringIngest = between
+	now.duringIngest = duringIngest
 	for g := range crashGroups {
 		now.durable[g], now.applied[g] = c.durable[g].Load(), c.applied[g].Load()
 	}

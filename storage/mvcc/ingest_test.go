@@ -494,7 +494,8 @@ func TestIngestRefuses(t *testing.T) {
 	}
 }
 
-// TestIngestRefusesIncompleteOrStaleSnapshot checks that a store refuses a snapshot that is incomplete, or older than the store's own state.
+// TestIngestRefusesIncompleteOrStaleSnapshot checks that a store refuses a snapshot that is incomplete, or older than
+// the store's own state.
 func TestIngestRefusesIncompleteOrStaleSnapshot(t *testing.T) {
 	from := newScript(t)
 	from.apply([]string{"put a 1", "put a 2"})

@@ -3,8 +3,8 @@ package mvcc
 // SetTableBytes makes the ingest write tables of about n bytes.
 func (in *Ingest) SetTableBytes(n uint64) { in.tableBytes = n }
 
-// SetAfterReplaceHook makes Commit call fn after replacing the rows in Pebble, and before updating the store's in-memory
-// state.
+// SetAfterReplaceHook makes Commit call fn after replacing the rows in Pebble, and before updating the store's
+// in-memory state.
 func (in *Ingest) SetAfterReplaceHook(fn func()) { in.afterReplaceHook = fn }
 
 // Scrubbing reports whether a step of Scrub is running or blocked.

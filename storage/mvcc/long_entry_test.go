@@ -210,8 +210,8 @@ func TestAdoptDropsPartlyWrittenEntry(t *testing.T) {
 	sameRows(t, want, adopt(db))
 }
 
-// TestStagedPiecesSurviveRestart stores the pieces of a large entry with Batch.Stage. They must keep their order and survive a restart,
-// until Unstage drops them.
+// TestStagedPiecesSurviveRestart stores the pieces of a large entry with Batch.Stage. They must keep their order and
+// survive a restart, until Unstage drops them.
 func TestStagedPiecesSurviveRestart(t *testing.T) {
 	db, _ := openMem(t)
 	s := openStore(t, db, mvcc.CoreGroup)

@@ -166,8 +166,8 @@ func TestKeeper(t *testing.T) {
 	}
 }
 
-// TestIngestDuringScrubWithKeeper ingests a snapshot in the middle of a scrub. Scrub plans its deletions ahead, and must discard the
-// plan for the old rows.
+// TestIngestDuringScrubWithKeeper ingests a snapshot in the middle of a scrub. Scrub plans its deletions ahead, and
+// must discard the plan for the old rows.
 func TestIngestDuringScrubWithKeeper(t *testing.T) {
 	s, other := newScript(t), newScript(t)
 	for _, s := range []*script{s, other} {

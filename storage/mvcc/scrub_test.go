@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestInterruptedScrubKeepsTombstone interrupts a scrub and reopens the store. If a key was deleted exactly at the reopened
-// store's compacted revision, Store.Changes must deliver that deletion.
+// TestInterruptedScrubKeepsTombstone interrupts a scrub and reopens the store. If a key was deleted exactly at the
+// reopened store's compacted revision, Store.Changes must deliver that deletion.
 func TestInterruptedScrubKeepsTombstone(t *testing.T) {
 	for steps := 1; steps <= 6; steps++ {
 		t.Run(fmt.Sprint(steps), func(t *testing.T) {
@@ -36,8 +36,9 @@ func TestInterruptedScrubKeepsTombstone(t *testing.T) {
 	}
 }
 
-// TestScrubStepCoversWholeRevisions checks that each step of Scrub handles whole revisions. After a restart, a store allows
-// reads at the last fully scrubbed revision. These reads would miss keys if the next revision were partly scrubbed.
+// TestScrubStepCoversWholeRevisions checks that each step of Scrub handles whole revisions. After a restart, a store
+// allows reads at the last fully scrubbed revision. These reads would miss keys if the next revision were partly
+// scrubbed.
 func TestScrubStepCoversWholeRevisions(t *testing.T) {
 	for i := range 30 {
 		rows, steps := 1+i/3, 1+i%3

@@ -10,7 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// applyTimestampedPuts applies one put for each revision in [from, to]. A revision gets the timestamp seconds[rev], if present.
+// applyTimestampedPuts applies one put for each revision in [from, to]. A revision gets the timestamp seconds[rev], if
+// present.
 func applyTimestampedPuts(t *testing.T, s *mvcc.Store, index uint64, seconds map[int64]int64, from, to int64) {
 	t.Helper()
 	b := s.NewBatch()

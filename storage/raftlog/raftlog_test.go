@@ -134,8 +134,8 @@ func (l *modelLog) truncate(rng *rand.Rand, g mvcc.GroupID) Change {
 	return Change{Group: g, Truncate: &upTo}
 }
 
-// TestRandomOperations writes to the logs of several groups, truncates them, and simulates power failures, all at random. The
-// run must include reused and removed segments.
+// TestRandomOperations writes to the logs of several groups, truncates them, and simulates power failures, all at
+// random. The run must include reused and removed segments.
 func TestRandomOperations(t *testing.T) {
 	var overwritten, removed, lost int
 	for seed := range uint64(30) {
@@ -473,9 +473,9 @@ func TestFilesMissing(t *testing.T) {
 	}
 }
 
-// TestCorruptOverwriteAtSegmentEnd overwrites a log entry, and then corrupts the record that holds the new entry. That record is
-// the last in its segment, so the corruption looks like a harmless torn write. Open must detect the loss from the next
-// segment, which states where the log ended.
+// TestCorruptOverwriteAtSegmentEnd overwrites a log entry, and then corrupts the record that holds the new entry. That
+// record is the last in its segment, so the corruption looks like a harmless torn write. Open must detect the loss from
+// the next segment, which states where the log ended.
 func TestCorruptOverwriteAtSegmentEnd(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 1<<20)
@@ -497,7 +497,8 @@ func TestCorruptOverwriteAtSegmentEnd(t *testing.T) {
 	require.ErrorContains(t, err, "one file ends at entry 2 of term 1, but the next file expects it to end at entry 2 of term 2")
 }
 
-// TestOversizedChangeIsRefused writes a change that does not fit the format. Write must refuse the change and write nothing.
+// TestOversizedChangeIsRefused writes a change that does not fit the format. Write must refuse the change and write
+// nothing.
 func TestOversizedChangeIsRefused(t *testing.T) {
 	f := openFiles(t, engine.NewMem(), 1<<20)
 	err := f.Write([]Change{{Group: 1, Restart: &Position{}, HardState: make([]byte, 1<<16)}}, true)

@@ -32,11 +32,11 @@ func TestCrashes(t *testing.T) {
 		seed := seedOf(i)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			logReplayOnFailure(t, seed)
-			l := newCrashSeries(t, seed)
+			s := newCrashSeries(t, seed)
 			for range crashesPerDataDir {
-				l.crash()
+				s.crash()
 			}
-			total.Add(l.tally)
+			total.Add(s.tally)
 		})
 	}
 	t.Logf("%+v", total)
@@ -50,11 +50,11 @@ func TestFaults(t *testing.T) {
 		seed := seedOf(i)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			logReplayOnFailure(t, seed)
-			l := newCrashSeries(t, seed)
+			s := newCrashSeries(t, seed)
 			for range crashesPerDataDir {
-				l.fault()
+				s.fault()
 			}
-			total.Add(l.tally)
+			total.Add(s.tally)
 		})
 	}
 	t.Logf("%+v", total)
@@ -75,74 +75,75 @@ type crashSeries struct {
 func newCrashSeries(tb testing.TB, seed uint64) *crashSeries {
 	tb.Helper()
 	rng := rand.New(rand.NewPCG(seed, 3))
-	l := &crashSeries{tb: tb, rng: rng, disk: newDisk(rng), model: sim.NewModel()}
+	s := &crashSeries{tb: tb, rng: rng, disk: newDisk(rng), model: sim.NewModel()}
 	if seed%4 >= 2 {
-		l.routes = groupsTable(tb)
+		s.routes = groupsTable(tb)
 	}
-	return l
+	return s
 }
 
-// pickFailingWrite picks the number of the write at which the disk fails. A low number makes it fail during the member's startup.
-func (l *crashSeries) pickFailingWrite() int64 {
-	switch l.rng.IntN(4) {
+// pickFailingWrite picks the number of the write at which the disk fails. A low number makes it fail during the
+// member's startup.
+func (s *crashSeries) pickFailingWrite() int64 {
+	switch s.rng.IntN(4) {
 	case 0:
-		return 1 + l.rng.Int64N(60)
+		return 1 + s.rng.Int64N(60)
 	case 1:
-		return 1 + l.rng.Int64N(500)
+		return 1 + s.rng.Int64N(500)
 	default:
-		return 1 + l.rng.Int64N(3000)
+		return 1 + s.rng.Int64N(3000)
 	}
 }
 
 // crash runs a member until the power fails, restarts it, and checks the recovered state.
-func (l *crashSeries) crash() {
-	l.tb.Helper()
-	l.tally.Crashes++
+func (s *crashSeries) crash() {
+	s.tb.Helper()
+	s.tally.Crashes++
 	var left disk
 	var from, to int64 // the power fails between these logical times
 	recorder := sim.NewRecorder(numWorkers)
-	chance := rand.New(rand.NewPCG(l.rng.Uint64(), 4)) // used by the goroutine whose write triggers the crash
-	power := &outage{at: l.pickFailingWrite(), powerLost: make(chan struct{})}
+	chance := rand.New(rand.NewPCG(s.rng.Uint64(), 4)) // used by the goroutine whose write triggers the crash
+	power := &outage{at: s.pickFailingWrite(), powerLost: make(chan struct{})}
 	power.onPowerLoss = func() {
 		from = recorder.Now()
-		left = l.disk.afterCrash(chance)
+		left = s.disk.afterCrash(chance)
 		to = recorder.Now()
 	}
-	target, err := newMember(l.disk, power, l.routes)
-	require.NoError(l.tb, err)
-	require.NoError(l.tb, sim.CheckEqual(target, l.model))
+	target, err := newMember(s.disk, power, s.routes)
+	require.NoError(s.tb, err)
+	require.NoError(s.tb, sim.CheckEqual(target, s.model))
 
-	crew := newWorkerPool(l.rng.Uint64(), recorder, target, l.model)
-	crew.start(150)
+	pool := newWorkerPool(s.rng.Uint64(), recorder, target, s.model)
+	pool.start(150)
 	select {
 	case <-power.powerLost:
-	case <-crew.done():
+	case <-pool.done():
 		power.fail()
 	}
-	crew.stop()
+	pool.stop()
 	calls := recorder.Calls()
 
 	// The simulated crash only cloned the disk, and did not stop the member. So the member's state must reflect all
 	// calls.
-	whole := l.model.Clone()
-	require.NoError(l.tb, (&sim.Replay{Model: whole, Calls: calls}).Run())
-	require.NoError(l.tb, sim.CheckEqual(target, whole))
-	require.NoError(l.tb, target.failed())
-	require.NoError(l.tb, target.sink.check(whole.History()))
-	require.NoError(l.tb, target.Close())
+	whole := s.model.Clone()
+	require.NoError(s.tb, (&sim.Replay{Model: whole, Calls: calls}).Run())
+	require.NoError(s.tb, sim.CheckEqual(target, whole))
+	require.NoError(s.tb, target.failed())
+	require.NoError(s.tb, target.sink.check(whole.History()))
+	require.NoError(s.tb, target.Close())
 
-	l.disk = left
-	l.recover(calls, from, to)
+	s.disk = left
+	s.recover(calls, from, to)
 }
 
 // recover opens a member on the crashed disk, and checks its state against the recorded calls. The power failed between
 // the logical times crashBegin and crashEnd.
-func (l *crashSeries) recover(calls []*sim.Call, crashBegin, crashEnd int64) {
-	l.tb.Helper()
-	l.tally.Add(tally(calls))
-	target, err := newMember(l.disk, nil, l.routes)
-	require.NoError(l.tb, err, "a start after a crash")
-	defer func() { require.NoError(l.tb, target.Close()) }()
+func (s *crashSeries) recover(calls []*sim.Call, crashBegin, crashEnd int64) {
+	s.tb.Helper()
+	s.tally.Add(tally(calls))
+	target, err := newMember(s.disk, nil, s.routes)
+	require.NoError(s.tb, err, "a start after a crash")
+	defer func() { require.NoError(s.tb, target.Close()) }()
 	// A call that ended before the crash must have taken effect. A call that began after the crash must have no effect.
 	head := target.Revision()
 	for _, c := range calls {
@@ -150,31 +151,31 @@ func (l *crashSeries) recover(calls []*sim.Call, crashBegin, crashEnd int64) {
 			continue
 		}
 		if c.End < crashBegin && c.Result.Revision > head {
-			l.tb.Fatalf("this was answered before the crash, but the revision is %d after it:\n%s", head, c)
+			s.tb.Fatalf("this was answered before the crash, but the revision is %d after it:\n%s", head, c)
 		}
 	}
-	l.checkCompaction(target, calls, crashBegin, crashEnd)
+	s.checkCompaction(target, calls, crashBegin, crashEnd)
 
 	unsure := func(lease int64) bool {
 		return slices.ContainsFunc(calls, func(c *sim.Call) bool {
 			return (c.End > crashBegin || c.Unknown) && leaseOf(c.Op) == lease
 		})
 	}
-	again := &sim.Replay{Model: l.model, Calls: calls, UpTo: head, Compacted: target.Compacted(), EventsAt: eventsAtFunc(target)}
-	if l.routes != nil {
+	again := &sim.Replay{Model: s.model, Calls: calls, UpTo: head, Compacted: target.Compacted(), EventsAt: eventsAtFunc(target)}
+	if s.routes != nil {
 		again.Crash = crashBegin
 	}
 	err = again.Run()
 	if errors.Is(err, mvcc.ErrCompacted) {
-		l.tb.Skip("a compaction has removed the events that identify a revision's writer")
+		s.tb.Skip("a compaction has removed the events that identify a revision's writer")
 	}
-	require.NoError(l.tb, err)
-	require.Equal(l.tb, head, l.model.Revision())
-	require.NoError(l.tb, l.model.Adopt(target, unsure))
-	require.NoError(l.tb, sim.CheckEqual(target, l.model))
-	l.checkHash(target)
-	require.NoError(l.tb, target.failed())
-	require.NoError(l.tb, target.sink.check(l.model.History()))
+	require.NoError(s.tb, err)
+	require.Equal(s.tb, head, s.model.Revision())
+	require.NoError(s.tb, s.model.Adopt(target, unsure))
+	require.NoError(s.tb, sim.CheckEqual(target, s.model))
+	s.checkHash(target)
+	require.NoError(s.tb, target.failed())
+	require.NoError(s.tb, target.sink.check(s.model.History()))
 }
 
 // eventsAtFunc returns a function that reads the store's events at a revision. Use it as Replay.EventsAt.
@@ -196,9 +197,9 @@ func leaseOf(op evaluate.Op) int64 {
 
 // checkCompaction checks that no acknowledged compaction is lost, and that the compacted revision
 // was requested by some call.
-func (l *crashSeries) checkCompaction(target *memberTarget, calls []*sim.Call, from, to int64) {
-	l.tb.Helper()
-	least := max(0, l.model.Compacted())
+func (s *crashSeries) checkCompaction(target *memberTarget, calls []*sim.Call, from, to int64) {
+	s.tb.Helper()
+	least := max(0, s.model.Compacted())
 	possible := []int64{least}
 	for _, c := range calls {
 		op, ok := c.Op.(*evaluate.Compact)
@@ -210,60 +211,60 @@ func (l *crashSeries) checkCompaction(target *memberTarget, calls []*sim.Call, f
 			least = max(least, op.Revision)
 		}
 	}
-	require.GreaterOrEqual(l.tb, target.Compacted(), least, "a compaction is lost")
-	require.Contains(l.tb, possible, target.Compacted())
+	require.GreaterOrEqual(s.tb, target.Compacted(), least, "a compaction is lost")
+	require.Contains(s.tb, possible, target.Compacted())
 }
 
-func (l *crashSeries) checkHash(target *memberTarget) {
-	l.tb.Helper()
+func (s *crashSeries) checkHash(target *memberTarget) {
+	s.tb.Helper()
 	got, err := target.HashKV(0)
-	require.NoError(l.tb, err)
-	require.True(l.tb, l.model.IsHashKV(0, got))
-	l.tally.Hashes++
+	require.NoError(s.tb, err)
+	require.True(s.tb, s.model.IsHashKV(0, got))
+	s.tally.Hashes++
 }
 
-// writeUntilFailure writes to a member on a permanently broken disk, and checks that the member fails instead of blocking. The
-// member must fail at once if it cannot write its log. It may fail later if it cannot write its state.
-func (l *crashSeries) writeUntilFailure(target *memberTarget, crew *workerPool) {
-	l.tb.Helper()
+// writeUntilFailure writes to a member on a permanently broken disk, and checks that the member fails instead of
+// blocking. The member must fail at once if it cannot write its log. It may fail later if it cannot write its state.
+func (s *crashSeries) writeUntilFailure(target *memberTarget, pool *workerPool) {
+	s.tb.Helper()
 	big := bytes.Repeat([]byte("x"), 32<<10)
 	for range 100 {
-		for _, w := range crew.allWorkers {
+		for _, w := range pool.allWorkers {
 			if w.outcomeUnknown || w.call(&evaluate.Put{Key: []byte("s"), Value: big}).Unknown {
 				target.awaitFailure()
-				require.Error(l.tb, target.failed(), "the member blocks on its disk without reporting a failure")
+				require.Error(s.tb, target.failed(), "the member blocks on its disk without reporting a failure")
 				return
 			}
 		}
 	}
-	l.tb.Fatal("the member keeps acknowledging writes on a broken disk")
+	s.tb.Fatal("the member keeps acknowledging writes on a broken disk")
 }
 
 // fault runs a member until the disk fails, restarts it, and checks the recovered state.
-func (l *crashSeries) fault() {
-	l.tb.Helper()
+func (s *crashSeries) fault() {
+	s.tb.Helper()
 	broken := &fault{
-		at: l.pickFailingWrite(), permanent: l.rng.IntN(2) == 0,
-		path: []string{"", "data/raft", "data/state"}[l.rng.IntN(3)],
+		at: s.pickFailingWrite(), permanent: s.rng.IntN(2) == 0,
+		path: []string{"", "data/raft", "data/state"}[s.rng.IntN(3)],
 	}
 	recorder := sim.NewRecorder(numWorkers)
 	// Arm the fault only after the start, because Pebble's Open may hang or panic on a faulty disk.
-	target, err := newMember(l.disk, broken, l.routes)
-	require.NoError(l.tb, err)
+	target, err := newMember(s.disk, broken, s.routes)
+	require.NoError(s.tb, err)
 	broken.armed.Store(true)
-	crew := newWorkerPool(l.rng.Uint64(), recorder, target, l.model)
-	crew.start(150)
-	crew.wg.Wait()
+	pool := newWorkerPool(s.rng.Uint64(), recorder, target, s.model)
+	pool.start(150)
+	pool.wg.Wait()
 	if broken.hit.Load() {
-		l.tally.Faults++
+		s.tally.Faults++
 	}
 	if broken.hit.Load() && broken.permanent {
-		l.writeUntilFailure(target, crew)
+		s.writeUntilFailure(target, pool)
 	}
 	if err := target.Close(); err != nil {
-		require.True(l.tb, broken.hit.Load(), err)
+		require.True(s.tb, broken.hit.Load(), err)
 	}
 	broken.armed.Store(false) // Let the member's remaining goroutines finish.
-	l.disk = l.disk.afterCrash(l.rng)
-	l.recover(recorder.Calls(), recorder.Now(), recorder.Now())
+	s.disk = s.disk.afterCrash(s.rng)
+	s.recover(recorder.Calls(), recorder.Now(), recorder.Now())
 }

@@ -36,8 +36,8 @@ func (d disk) fs() engine.FS {
 	return d.mem
 }
 
-// serializedMemFS wraps a MemFS to prevent a deadlock. MemFS.Lock and MemFS.ReuseForWrite each take a read lock twice. They
-// would block forever if CrashClone asked for the write lock in between.
+// serializedMemFS wraps a MemFS to prevent a deadlock. MemFS.Lock and MemFS.ReuseForWrite each take a read lock twice.
+// They would block forever if CrashClone asked for the write lock in between.
 type serializedMemFS struct {
 	*engine.MemFS
 	mu *sync.Mutex

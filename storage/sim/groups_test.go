@@ -162,8 +162,8 @@ func (s *groupsTarget) open() error {
 		if g.store, err = mvcc.Open(s.db, id); err != nil {
 			return err
 		}
-		if decided := g.store.DeferCompactions(); id == mvcc.CoreGroup {
-			s.compacted = decided
+		if compacted := g.store.DeferCompactions(); id == mvcc.CoreGroup {
+			s.compacted = compacted
 		}
 		stores[id], g.eval = g.store, nil
 	}
@@ -324,7 +324,6 @@ func (s *groupsTarget) maybeSetCompacted() {
 	}
 }
 
-// applyAll applies everything.
 func (s *groupsTarget) applyAll() error {
 	err := s.release()
 	for _, g := range s.groups {

@@ -150,7 +150,6 @@ func (s *storeTarget) checkRows(m *sim.Model) {
 
 func (s *storeTarget) applied() int { return int(s.store.Applied().Index) }
 
-// applyAll applies everything.
 func (s *storeTarget) applyAll() error { return s.apply(len(s.log)) }
 
 func (s *storeTarget) Do(op evaluate.Op) (evaluate.Result, error) {

@@ -31,17 +31,17 @@ type workerPool struct {
 // leasesPerWorker is the number of lease IDs that each worker uses.
 const leasesPerWorker = 8
 
-// numWorkers is the number of workers in a crew.
+// numWorkers is the number of workers in a workerPool.
 const numWorkers = 6
 
 // newWorkerPool prepares workers whose calls go to recorder. model holds the store's initial state.
 func newWorkerPool(seed uint64, recorder *sim.Recorder, target *memberTarget, model *sim.Model) *workerPool {
-	c := &workerPool{target: target, recorder: recorder}
-	c.revision.Store(model.Revision())
-	c.compacted.Store(max(0, model.Compacted()))
+	p := &workerPool{target: target, recorder: recorder}
+	p.revision.Store(model.Revision())
+	p.compacted.Store(max(0, model.Compacted()))
 	for i := range numWorkers {
 		w := &worker{
-			pool: c, number: i,
+			pool: p, number: i,
 			gen: sim.NewGenerator(seed<<8 + uint64(i)),
 			rng: rand.New(rand.NewPCG(seed, uint64(i))),
 		}
@@ -66,32 +66,32 @@ func newWorkerPool(seed uint64, recorder *sim.Recorder, target *memberTarget, mo
 				w.leases = append(w.leases, id)
 			}
 		}
-		c.allWorkers = append(c.allWorkers, w)
+		p.allWorkers = append(p.allWorkers, w)
 	}
-	return c
+	return p
 }
 
 // start lets every worker make n calls.
-func (c *workerPool) start(n int) {
-	for _, w := range c.allWorkers {
-		c.wg.Go(func() { w.run(n) })
+func (p *workerPool) start(n int) {
+	for _, w := range p.allWorkers {
+		p.wg.Go(func() { w.run(n) })
 	}
 }
 
 // done returns a channel that is closed when all workers have finished.
-func (c *workerPool) done() <-chan struct{} {
+func (p *workerPool) done() <-chan struct{} {
 	done := make(chan struct{})
 	go func() {
-		c.wg.Wait()
+		p.wg.Wait()
 		close(done)
 	}()
 	return done
 }
 
 // stop waits for every worker to finish its current call, and prevents further calls.
-func (c *workerPool) stop() {
-	c.quit.Store(true)
-	c.wg.Wait()
+func (p *workerPool) stop() {
+	p.quit.Store(true)
+	p.wg.Wait()
 }
 
 // worker is one caller. It implements sim.State for its generator.
@@ -101,7 +101,7 @@ type worker struct {
 	gen    *sim.Generator
 	rng    *rand.Rand
 	leases []int64
-	// outcomeUnknown is set if a call's outcome is unknown. The worker then stops.
+	// outcomeUnknown stops the worker. It is set once a call has an unknown outcome.
 	outcomeUnknown bool
 }
 
@@ -193,44 +193,44 @@ type polledEvents struct {
 }
 
 func newChangePoller(target *memberTarget) *changePoller {
-	f := &changePoller{target: target, quit: make(chan struct{}), done: make(chan struct{})}
-	go f.run()
-	return f
+	p := &changePoller{target: target, quit: make(chan struct{}), done: make(chan struct{})}
+	go p.run()
+	return p
 }
 
-func (f *changePoller) run() {
-	defer close(f.done)
-	from := max(1, f.target.Compacted())
+func (p *changePoller) run() {
+	defer close(p.done)
+	from := max(1, p.target.Compacted())
 	for {
-		to := f.target.Closed()
-		events, err := f.target.Changes([]byte{0}, []byte{0}, from, to)
+		to := p.target.Closed()
+		events, err := p.target.Changes([]byte{0}, []byte{0}, from, to)
 		switch {
 		case errors.Is(err, mvcc.ErrCompacted):
-			from = f.target.Compacted()
+			from = p.target.Compacted()
 			continue
 		case err != nil:
-			f.err = err
+			p.err = err
 			return
 		}
-		f.reads = append(f.reads, polledEvents{from, to, events})
+		p.reads = append(p.reads, polledEvents{from, to, events})
 		from = to + 1
 		select {
-		case <-f.quit:
+		case <-p.quit:
 			return
-		case <-f.target.sink.more:
+		case <-p.target.sink.more:
 		}
 	}
 }
 
-func (f *changePoller) stop() error {
-	close(f.quit)
-	<-f.done
-	return f.err
+func (p *changePoller) stop() error {
+	close(p.quit)
+	<-p.done
+	return p.err
 }
 
 // check compares the reads with the history.
-func (f *changePoller) check(history []*mvccpb.Event) error {
-	for _, r := range f.reads {
+func (p *changePoller) check(history []*mvccpb.Event) error {
+	for _, r := range p.reads {
 		want := slices.DeleteFunc(slices.Clone(history), func(e *mvccpb.Event) bool {
 			return e.Kv.ModRevision < r.from || e.Kv.ModRevision > r.to
 		})
