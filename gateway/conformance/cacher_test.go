@@ -215,8 +215,8 @@ func (s *cachedStore) compactAndRestart(ctx context.Context, t *testing.T, resou
 	s.open(t)
 }
 
-// cacheWaitingStore is a store whose Create waits until the cache has the new object. Some suites need this, because they
-// watch the cache right after Create.
+// cacheWaitingStore is a store whose Create waits until the cache has the new object. Some suites need this, because
+// they watch the cache right after Create.
 type cacheWaitingStore struct{ *cachedStore }
 
 func (s *cacheWaitingStore) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {

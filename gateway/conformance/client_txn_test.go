@@ -35,8 +35,8 @@ func ops(reqs ...proto.Message) []*pb.RequestOp {
 	return all
 }
 
-func txn(ifs []*pb.Compare, then, els []*pb.RequestOp) *pb.TxnRequest {
-	return &pb.TxnRequest{Compare: ifs, Success: then, Failure: els}
+func txn(compares []*pb.Compare, then, els []*pb.RequestOp) *pb.TxnRequest {
+	return &pb.TxnRequest{Compare: compares, Success: then, Failure: els}
 }
 
 // cmp makes a comparison such as cmp("k", "version", "=", 3).

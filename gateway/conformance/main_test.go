@@ -51,7 +51,7 @@ func everythingRan() bool {
 	return !testing.Short()
 }
 
-// tally counts the outcomes of cases. A case is a test or subtest that calls once(t).
+// tally counts the outcomes of cases. A case is a test or subtest that calls registerCase(t).
 type tally struct {
 	mu      sync.Mutex
 	passed  int
@@ -117,8 +117,8 @@ func (c *tally) report(w io.Writer) {
 	}
 }
 
-// registerCase counts the test as one case in the summary, and skips the test if skips_test.go lists it. Every case must call
-// once(t), directly or through a helper.
+// registerCase counts the test as one case in the summary, and skips the test if skips_test.go lists it. Every case
+// must call registerCase(t), directly or through a helper.
 func registerCase(t *testing.T) {
 	t.Helper()
 	reason := "by the suite itself"

@@ -42,8 +42,8 @@ var skippedSuites = map[string]map[string]string{
 // versionFile.
 var versionFuncs = map[string]string{"etcd3_test.go": "runEtcd3OfVersion", "cacher_test.go": "runCacherOfVersion"}
 
-// TestEverySuiteIsRunOrSkipped checks that every test suite that Kubernetes exports is either listed in skippedSuites, or is
-// run against both the etcd3 store and the watch cache. This catches new suites in k8s.io/apiserver.
+// TestEverySuiteIsRunOrSkipped checks that every test suite that Kubernetes exports is either listed in skippedSuites,
+// or is run against both the etcd3 store and the watch cache. This catches new suites in k8s.io/apiserver.
 func TestEverySuiteIsRunOrSkipped(t *testing.T) {
 	suites := exportedSuites(t)
 	t.Logf("%d suites", len(suites))
@@ -78,7 +78,7 @@ func TestEverySuiteIsRunOrSkipped(t *testing.T) {
 	}
 }
 
-// README.md names every case and every suite that is left out.
+// README.md names every case and every suite that is skipped.
 func TestReadmeListsSkippedTests(t *testing.T) {
 	registerCase(t)
 	readme, err := os.ReadFile("README.md")

@@ -41,8 +41,8 @@ type failoverTest struct {
 	over      chan struct{}
 }
 
-// A workload is one client's workload. It runs until round returns false, and returns the first problem that it finds.
-type workload func(ctx context.Context, p *failoverTest, c *clientv3.Client, round func() bool) error
+// A workload is what one client does. It runs until round returns false, and returns the first problem that it finds.
+type workload func(ctx context.Context, f *failoverTest, c *clientv3.Client, round func() bool) error
 
 var workloads = map[string]workload{
 	"mutex":            mutexWorkload,
@@ -57,72 +57,72 @@ var workloads = map[string]workload{
 }
 
 func TestFailover(t *testing.T) {
-	p := &failoverTest{
+	f := &failoverTest{
 		members: server.RunCluster(t, server.Config{Binary: target.Path}, 3),
 		rounds:  make(chan string), over: make(chan struct{}),
 	}
-	for _, m := range p.members {
-		p.endpoints = append(p.endpoints, m.Endpoint())
+	for _, m := range f.members {
+		f.endpoints = append(f.endpoints, m.Endpoint())
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
 	clients, ctx := errgroup.WithContext(ctx)
 	for name, do := range workloads {
-		c := dial(t, p.endpoints...)
+		c := dial(t, f.endpoints...)
 		clients.Go(func() error {
-			if err := do(ctx, p, c, func() bool { return p.round(ctx, name) }); err != nil {
+			if err := do(ctx, f, c, func() bool { return f.round(ctx, name) }); err != nil {
 				return fmt.Errorf("%s: %w", name, err)
 			}
 			return nil
 		})
 	}
-	err := p.killAndRestartLeader(ctx, dial(t, p.endpoints...))
-	close(p.over)
+	err := f.killAndRestartLeader(ctx, dial(t, f.endpoints...))
+	close(f.over)
 	// Check the clients' errors first, because they are more precise than err.
 	require.NoError(t, clients.Wait())
 	require.NoError(t, err)
 }
 
-// round tells p that the named client has finished a round. It reports whether the client should run another round.
-func (p *failoverTest) round(ctx context.Context, name string) bool {
+// round records that the named client has finished a round. It reports whether the client should run another round.
+func (f *failoverTest) round(ctx context.Context, name string) bool {
 	select {
-	case p.rounds <- name:
+	case f.rounds <- name:
 		return true
-	case <-p.over:
+	case <-f.over:
 	case <-ctx.Done():
 	}
 	return false
 }
 
-func (p *failoverTest) killAndRestartLeader(ctx context.Context, c *clientv3.Client) error {
+func (f *failoverTest) killAndRestartLeader(ctx context.Context, c *clientv3.Client) error {
 	var gone *server.Server
 	kill := func() (err error) {
-		if gone, err = p.leader(ctx, c); err == nil {
+		if gone, err = f.leader(ctx, c); err == nil {
 			err = gone.Kill()
 		}
 		return err
 	}
 	restart := func() error { return gone.Restart(ctx) }
 	for _, act := range []func() error{kill, restart, kill, restart} {
-		if err := p.runRounds(ctx, nil); err != nil {
+		if err := f.runRounds(ctx, nil); err != nil {
 			return err
 		}
 		acted := make(chan error, 1)
 		go func() { acted <- act() }()
-		if err := p.runRounds(ctx, acted); err != nil {
+		if err := f.runRounds(ctx, acted); err != nil {
 			return err
 		}
 	}
-	return p.runRounds(ctx, nil)
+	return f.runRounds(ctx, nil)
 }
 
 // runRounds lets the clients run until actionDone delivers a result, and returns that result. If actionDone is nil,
 // runRounds waits until every client has finished minRounds rounds.
-func (p *failoverTest) runRounds(ctx context.Context, actionDone <-chan error) error {
+func (f *failoverTest) runRounds(ctx context.Context, actionDone <-chan error) error {
 	counts := map[string]int{}
 	for done := 0; actionDone != nil || done < len(workloads); {
 		select {
-		case name := <-p.rounds:
+		case name := <-f.rounds:
 			if counts[name]++; counts[name] == minRounds {
 				done++
 			}
@@ -135,12 +135,12 @@ func (p *failoverTest) runRounds(ctx context.Context, actionDone <-chan error) e
 	return nil
 }
 
-func (p *failoverTest) leader(ctx context.Context, c *clientv3.Client) (*server.Server, error) {
+func (f *failoverTest) leader(ctx context.Context, c *clientv3.Client) (*server.Server, error) {
 	var found *server.Server
 	err := retry(ctx, func(ctx context.Context) error {
-		for i, e := range p.endpoints {
+		for i, e := range f.endpoints {
 			if s, err := c.Status(ctx, e); err == nil && s.Leader == s.Header.MemberId {
-				found = p.members[i]
+				found = f.members[i]
 				return nil
 			}
 		}
@@ -149,7 +149,7 @@ func (p *failoverTest) leader(ctx context.Context, c *clientv3.Client) (*server.
 	return found, err
 }
 
-// retry retries do until it succeeds or ctx is done.
+// retry calls do until it succeeds or ctx is done.
 func retry(ctx context.Context, do func(context.Context) error) error {
 	ticker := clock.Real{}.NewTicker(retryPause)
 	defer ticker.Stop()
@@ -311,8 +311,8 @@ func stmWorkload(ctx context.Context, _ *failoverTest, c *clientv3.Client, round
 }
 
 // mirrorWorkload writes keys while a mirror copies them. At the end it compares the copy with the store.
-func mirrorWorkload(ctx context.Context, p *failoverTest, c *clientv3.Client, round func() bool) error {
-	writer, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: testTimeout})
+func mirrorWorkload(ctx context.Context, f *failoverTest, c *clientv3.Client, round func() bool) error {
+	writer, err := clientv3.New(clientv3.Config{Endpoints: f.endpoints, DialTimeout: testTimeout})
 	if err != nil {
 		return err
 	}
@@ -385,7 +385,6 @@ func mirrorWorkload(ctx context.Context, p *failoverTest, c *clientv3.Client, ro
 	return nil
 }
 
-// maxModRevision returns the newest revision of the keys in a response.
 func maxModRevision(r *clientv3.GetResponse) (rev int64) {
 	for _, kv := range r.Kvs {
 		rev = max(rev, kv.ModRevision)
@@ -429,8 +428,8 @@ func namingWorkload(ctx context.Context, _ *failoverTest, c *clientv3.Client, ro
 }
 
 // leasingWorkload writes with one client, and reads the writes with another that caches keys.
-func leasingWorkload(ctx context.Context, p *failoverTest, c *clientv3.Client, round func() bool) error {
-	other, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: testTimeout})
+func leasingWorkload(ctx context.Context, f *failoverTest, c *clientv3.Client, round func() bool) error {
+	other, err := clientv3.New(clientv3.Config{Endpoints: f.endpoints, DialTimeout: testTimeout})
 	if err != nil {
 		return err
 	}
@@ -467,8 +466,8 @@ func leasingWorkload(ctx context.Context, p *failoverTest, c *clientv3.Client, r
 }
 
 // orderingWorkload makes serializable reads. They may be stale, but their revisions must never decrease.
-func orderingWorkload(ctx context.Context, p *failoverTest, c *clientv3.Client, round func() bool) error {
-	members, err := clientv3.New(clientv3.Config{Endpoints: p.endpoints, DialTimeout: testTimeout})
+func orderingWorkload(ctx context.Context, f *failoverTest, c *clientv3.Client, round func() bool) error {
+	members, err := clientv3.New(clientv3.Config{Endpoints: f.endpoints, DialTimeout: testTimeout})
 	if err != nil {
 		return err
 	}

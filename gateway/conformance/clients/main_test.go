@@ -41,7 +41,7 @@ func dial(t *testing.T, endpoints ...string) *clientv3.Client {
 	return etcdclient.New(t, clientv3.Config{DialTimeout: testTimeout}, endpoints...)
 }
 
-// timeoutContext returns a context that ends after patience.
+// timeoutContext returns a context that ends after testTimeout.
 func timeoutContext(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)

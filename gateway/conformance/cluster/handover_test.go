@@ -36,8 +36,8 @@ func (s *session) handover() string {
 	return "a new leader at a greater term, and the old one gone, within half of an election timeout\n"
 }
 
-// terminateLeader sends SIGTERM to the leader. It returns how long the other members took to report a new leader, and how long
-// the old leader took to exit.
+// terminateLeader sends SIGTERM to the leader. It returns how long the other members took to report a new leader, and
+// how long the old leader took to exit.
 func (s *session) terminateLeader(old *member) (elected, gone time.Duration) {
 	s.t.Helper()
 	before, err := s.status(old)

@@ -26,8 +26,7 @@ const (
 	// maxMembers is the maximum number of members that a script may use, including removed ones.
 	maxMembers = 9
 	// testTimeout is the timeout of every wait in a script.
-	testTimeout = 30 * time.Second
-	// pollInterval is the interval of polling.
+	testTimeout  = 30 * time.Second
 	pollInterval = 20 * time.Millisecond
 )
 
@@ -47,7 +46,7 @@ type session struct {
 	seen map[uint64]bool
 	// filled lists the keys that the last `fill` command wrote.
 	filled []string
-	// lastLeader and following are the leader and a follower, as of the last `leader` command.
+	// lastLeader and lastFollower are the leader and a follower, as of the last `leader` command.
 	lastLeader, lastFollower *member
 }
 

@@ -143,7 +143,8 @@ func TestWritesSurviveLeaderDisruption(t *testing.T) {
 	})
 }
 
-// TestPausedLeaderIsReplaced pauses the leader until the others have replaced it. No write may be lost or applied twice.
+// TestPausedLeaderIsReplaced pauses the leader until the others have replaced it. No write may be lost or applied
+// twice.
 func TestPausedLeaderIsReplaced(t *testing.T) {
 	members := server.RunCluster(t, server.Config{Binary: program(t).Path}, 3)
 	leader, _, others := roles(t, members)

@@ -90,17 +90,17 @@ func open(t *testing.T, chromium, base string) *browser {
 	return b
 }
 
-func (b *browser) recordError(trouble string) {
+func (b *browser) recordError(pageError string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.pageErrors = append(b.pageErrors, trouble)
+	b.pageErrors = append(b.pageErrors, pageError)
 }
 
 // discardErrors discards the recorded errors that contain the given substring.
 func (b *browser) discardErrors(text string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.pageErrors = slices.DeleteFunc(b.pageErrors, func(trouble string) bool { return strings.Contains(trouble, text) })
+	b.pageErrors = slices.DeleteFunc(b.pageErrors, func(pageError string) bool { return strings.Contains(pageError, text) })
 }
 
 func (b *browser) do(actions ...chromedp.Action[chromedp.Void]) {
@@ -149,7 +149,6 @@ func (b *browser) back(seen string) {
 	})
 }
 
-// waitForText waits until the page shows text.
 func (b *browser) waitForText(text string) {
 	b.t.Helper()
 	b.do(chromedp.WaitVisible(`//main//*[not(ancestor::*[local-name()="svg"])][text()[contains(normalize-space(.), ` + quoted(text) + `)]]`))
@@ -228,7 +227,8 @@ func (b *browser) setColorScheme(scheme string) {
 	})
 }
 
-// checkAccessibility runs axe-core, which finds accessibility problems that affect screen readers, keyboards and low vision.
+// checkAccessibility runs axe-core, which finds accessibility problems that affect screen readers, keyboards and low
+// vision.
 func (b *browser) checkAccessibility(name string) {
 	b.t.Helper()
 	yes := true

@@ -27,7 +27,7 @@ const (
 	auditManifests = "../../../manifests/audit/"
 	// auditPort is the operators' port of the first member.
 	auditPort = 2383
-	// bodyMarker is a marker that the test puts into request bodies. It must not appear in the audit log.
+	// bodyMarker is a text that the test puts into request bodies. It must not appear in the audit log.
 	bodyMarker = "confidential-text"
 )
 

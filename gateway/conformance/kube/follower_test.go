@@ -112,7 +112,7 @@ func newLedger() *ledger {
 	return l
 }
 
-// record records an object. It fails if the name is already recorded.
+// record adds an object to the ledger. It fails if the name is already recorded.
 func (l *ledger) record(o *object) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -130,7 +130,7 @@ func (l *ledger) len() int {
 	return len(l.versions)
 }
 
-// snapshot returns a copy of l.noted.
+// snapshot returns a copy of l.versions.
 func (l *ledger) snapshot() map[string]string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -142,7 +142,7 @@ func (l *ledger) snapshot() map[string]string {
 }
 
 // wait blocks until cond returns true, or ctx ends.
-func (l *ledger) wait(ctx context.Context, cond func(noted map[string]string) bool) error {
+func (l *ledger) wait(ctx context.Context, cond func(versions map[string]string) bool) error {
 	stop := context.AfterFunc(ctx, func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()

@@ -108,7 +108,7 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, while
 	more := func(l *ledger) {
 		t.Helper()
 		target := l.len() + writesPerPhase
-		if err := l.wait(ctx, func(noted map[string]string) bool { return len(noted) >= target }); err != nil {
+		if err := l.wait(ctx, func(versions map[string]string) bool { return len(versions) >= target }); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -124,7 +124,7 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, while
 	up := now()
 	c.report.addDuration(what+": store restart", took)
 
-	if err := acked.wait(ctx, func(noted map[string]string) bool { return len(noted) > len(known)+killTestWriters }); err != nil {
+	if err := acked.wait(ctx, func(versions map[string]string) bool { return len(versions) > len(known)+killTestWriters }); err != nil {
 		t.Fatal(err)
 	}
 	c.report.addDuration(what+": writes again, from kill", now().Sub(began))
@@ -134,9 +134,9 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, while
 	c.report.addDuration(what+": readyz again, from store ready", now().Sub(up))
 	more(acked)
 	// Wait until every writer has succeeded again. A writer may still be blocked in a request from before the kill.
-	err := acked.wait(ctx, func(noted map[string]string) bool {
+	err := acked.wait(ctx, func(versions map[string]string) bool {
 		back := map[string]bool{}
-		for name := range noted {
+		for name := range versions {
 			if _, old := known[name]; !old {
 				back[name[:len("writer-0")]] = true
 			}
@@ -203,9 +203,9 @@ func (c *cluster) waitSeen(t *testing.T, acked, seen *ledger) {
 	ctx, cancel := context.WithTimeout(t.Context(), stepTimeout)
 	defer cancel()
 	told := acked.snapshot()
-	err := seen.wait(ctx, func(noted map[string]string) bool {
+	err := seen.wait(ctx, func(versions map[string]string) bool {
 		for name := range told {
-			if _, ok := noted[name]; !ok {
+			if _, ok := versions[name]; !ok {
 				return false
 			}
 		}

@@ -26,8 +26,8 @@ const (
 	envStormEvents = "PEBBLEDASH_KUBE_EVENTS"
 	envStormPods   = "PEBBLEDASH_KUBE_PODS"
 
-	// envChildBinaries names the variable that passes the binaries' paths to the child process. It is set only inside the
-	// network namespace.
+	// envChildBinaries names the variable that passes the binaries' paths to the child process. It is set only inside
+	// the network namespace.
 	envChildBinaries = "PEBBLEDASH_KUBE_INSIDE"
 )
 

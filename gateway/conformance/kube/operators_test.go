@@ -173,8 +173,8 @@ func (c *cluster) apiAs(user string) *api {
 	return &as
 }
 
-// listTestObjects lists the objects at the given API path. It returns the HTTP status code, followed by NAME for each object
-// called "planted-NAME".
+// listTestObjects lists the objects at the given API path. It returns the HTTP status code, followed by NAME for each
+// object called "planted-NAME".
 func listTestObjects(t *testing.T, client *api, path, fields string) string {
 	t.Helper()
 	list, err := client.get(t.Context(), path, "fieldSelector", fields)

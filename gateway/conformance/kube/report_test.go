@@ -29,18 +29,18 @@ type report struct {
 
 type row struct{ label, value string }
 
-func (r *report) addDuration(what string, took time.Duration) {
-	r.add(what, fmt.Sprintf("%.2f s", took.Seconds()))
+func (r *report) addDuration(label string, took time.Duration) {
+	r.add(label, fmt.Sprintf("%.2f s", took.Seconds()))
 }
 
-func (r *report) add(what, figure string) {
+func (r *report) add(label, value string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.rows = append(r.rows, row{what, figure})
+	r.rows = append(r.rows, row{label, value})
 }
 
-// beginSubtest checks that all processes are running, and arranges for the subtest to appear in the report. Each subtest of a
-// session must call it first.
+// beginSubtest checks that all processes are running, and arranges for the subtest to appear in the report. Each
+// subtest of a session must call it first.
 func (c *cluster) beginSubtest(t *testing.T) {
 	t.Helper()
 	began := now()

@@ -95,12 +95,12 @@ func normalizeWarning(line string) string {
 // storageWarnings maps each normalised line to one of its raw lines.
 type storageWarnings map[string]string
 
-func (c storageWarnings) addFrom(log []byte) {
+func (w storageWarnings) addFrom(log []byte) {
 	lines := bufio.NewScanner(bytes.NewReader(log))
 	lines.Buffer(nil, 16<<20)
 	for lines.Scan() {
 		if line := normalizeWarning(lines.Text()); line != "" {
-			c[line] = lines.Text()
+			w[line] = lines.Text()
 		}
 	}
 }
@@ -222,7 +222,7 @@ func TestLinesMissingFromBaseline(t *testing.T) {
 	}
 }
 
-// readStorageLog reads kube-apiserver's log up to the given offset. It returns the complaints about storage, split by
+// readStorageLog reads kube-apiserver's log up to the given offset. It returns the warnings about storage, split by
 // whether the store was up or down.
 func (c *cluster) readStorageLog(t *testing.T, to int64) (normal, inOutage storageWarnings) {
 	t.Helper()
@@ -241,7 +241,8 @@ func (c *cluster) readStorageLog(t *testing.T, to int64) (normal, inOutage stora
 	return normal, inOutage
 }
 
-// logUnknownWarnings helps to diagnose a failed test. It logs the messages of kube-apiserver that do not occur with etcd.
+// logUnknownWarnings helps to diagnose a failed test. It logs the messages of kube-apiserver that do not occur with
+// etcd.
 func (c *cluster) logUnknownWarnings(t *testing.T) {
 	t.Helper()
 	if !t.Failed() || c.apiserver == nil || c.finalLogSize != 0 {

@@ -126,9 +126,9 @@ func (c *cluster) createAll(t *testing.T, resource string, n int, object func(i 
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var next atomic.Int64
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for range stormClients {
-		all.Go(func() {
+		wg.Go(func() {
 			for i := int(next.Add(1)); i <= n && ctx.Err() == nil; i = int(next.Add(1)) {
 				if _, err := c.api.create(ctx, stormPath(resource), object(i)); err != nil && ctx.Err() == nil {
 					t.Errorf("%s, object %d of %d: %v", resource, i, n, err)
@@ -137,7 +137,7 @@ func (c *cluster) createAll(t *testing.T, resource string, n int, object func(i 
 			}
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	if t.Failed() {
 		t.FailNow()
 	}

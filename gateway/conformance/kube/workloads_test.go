@@ -91,8 +91,8 @@ func (c *cluster) podsIn(t *testing.T, namespace, selector string) []string {
 	return pods
 }
 
-// selfCompletingJob is a Job that completes on hollow nodes, where containers never exit by themselves. Its postStart hook
-// fails on purpose. The node then stops the container, and the fake runtime reports exit code 0.
+// selfCompletingJob is a Job that completes on hollow nodes, where containers never exit by themselves. Its postStart
+// hook fails on purpose. The node then stops the container, and the fake runtime reports exit code 0.
 const selfCompletingJob = `
 apiVersion: batch/v1
 kind: Job

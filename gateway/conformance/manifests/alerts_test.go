@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// healthySeries holds the time series of three healthy members, with one sample a minute. It includes the series that the
-// recording rules would produce.
+// healthySeries holds the time series of three healthy members, with one sample a minute. It includes the series that
+// the recording rules would produce.
 const healthySeries = `load 1m
 	up{job="pebbledash",instance="m1"} 1+0x60
 	up{job="pebbledash",instance="m2"} 1+0x60

@@ -22,7 +22,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected files")
 
-// longElectionTimeoutFlag prevents elections on a busy machine. An election would make writes fail, and change the raft terms.
+// longElectionTimeoutFlag prevents elections on a busy machine. An election would make writes fail, and change the raft
+// terms.
 const longElectionTimeoutFlag = "--election-timeout=5000"
 
 // scrape is one member's /metrics.

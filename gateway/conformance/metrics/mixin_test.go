@@ -76,14 +76,14 @@ func mixinLines(t *testing.T) []mixinLine {
 	return lines
 }
 
-func requireMetric(t *testing.T, s scrape, of string, m mixinMetric) {
+func requireMetric(t *testing.T, s scrape, title string, m mixinMetric) {
 	t.Helper()
 	f := s.families[strings.TrimSuffix(m.name, "_bucket")]
-	if !assertTrue(t, f != nil && len(f.GetMetric()) > 0, "%s reads %s, which does not exist", of, m.name) {
+	if !assertTrue(t, f != nil && len(f.GetMetric()) > 0, "%s reads %s, which does not exist", title, m.name) {
 		return
 	}
 	if strings.HasSuffix(m.name, "_bucket") {
-		assertTrue(t, f.GetMetric()[0].GetHistogram() != nil, "%s reads %s, which is not a histogram", of, m.name)
+		assertTrue(t, f.GetMetric()[0].GetHistogram() != nil, "%s reads %s, which is not a histogram", title, m.name)
 	}
 	for _, label := range m.labels {
 		for _, one := range f.GetMetric() {
@@ -91,7 +91,7 @@ func requireMetric(t *testing.T, s scrape, of string, m mixinMetric) {
 			for _, l := range one.GetLabel() {
 				names = append(names, l.GetName())
 			}
-			assertTrue(t, slices.Contains(names, label), "%s reads label %s of %s, which does not exist", of, label, m.name)
+			assertTrue(t, slices.Contains(names, label), "%s reads label %s of %s, which does not exist", title, label, m.name)
 		}
 	}
 }

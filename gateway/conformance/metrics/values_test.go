@@ -32,7 +32,7 @@ func metricValue(m *dto.Metric) float64 {
 	return m.GetGauge().GetValue() + m.GetCounter().GetValue() + m.GetUntyped().GetValue()
 }
 
-// testValues checks the metrics' values after the requests that use() sends.
+// testValues checks the metrics' values after the requests that sendWorkload sends.
 func testValues(t *testing.T, one scrape, three []scrape) {
 	t.Helper()
 	require := require.New(t)
@@ -46,8 +46,8 @@ func testValues(t *testing.T, one scrape, three []scrape) {
 		require.True(found, "%s %v", name, by)
 		return int64(v)
 	}
-	// use() makes four puts, and a transaction with two more puts. It deletes one key directly, and two by revoking
-	// their lease.
+	// sendWorkload makes four puts, and a transaction with two more puts. It deletes one key directly, and two by
+	// revoking their lease.
 	require.EqualValues(6, get(one, "etcd_mvcc_put_total"))
 	require.EqualValues(3, get(one, "etcd_mvcc_delete_total"))
 	require.EqualValues(1, get(one, "etcd_mvcc_txn_total"))

@@ -120,7 +120,8 @@ func (m *machines) command(t *testing.T, name, text string) {
 	require.NoError(t, os.WriteFile(filepath.Join(m.root, "bin", name), []byte("#!/bin/bash\n"+text+"\n"), 0o700))
 }
 
-// createCertificates creates the certificate files that are named in the env files. All machines share these certificates.
+// createCertificates creates the certificate files that are named in the env files. All machines share these
+// certificates.
 func (m *machines) createCertificates(t *testing.T) {
 	t.Helper()
 	folder := filepath.Join(m.root, "etc/pebbledash/tls")

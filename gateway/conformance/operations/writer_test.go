@@ -38,7 +38,7 @@ type writer struct {
 
 	mu    sync.Mutex
 	calls int
-	// unknownOutcomeErrs holds the errors of writes that may or may not have happened.
+	// unknownOutcomeErrs holds the errors of writes that might or might not have happened.
 	unknownOutcomeErrs []string
 	// failed holds all other errors.
 	failed     []string

@@ -29,12 +29,11 @@ const (
 	// finalSize is the number of members after the cluster has grown.
 	finalSize = 5
 	// testTimeout is the timeout of every wait.
-	testTimeout = time.Minute
-	// pollInterval is the interval of polling.
+	testTimeout  = time.Minute
 	pollInterval = 20 * time.Millisecond
 	// electionTimeout is the members' --election-timeout.
 	electionTimeout = time.Second
-	// maxResponseBytes is the limit on the size of a response, in bytes. It is large enough for a read of all keys.
+	// maxResponseBytes is large enough for a read of all keys.
 	maxResponseBytes = 1 << 30
 )
 
@@ -131,7 +130,6 @@ func (c *cluster) awaitServing(members ...*member) {
 	}
 }
 
-// startInitialMembers starts the founding members.
 func (c *cluster) startInitialMembers() {
 	c.t.Helper()
 	first := c.members[:initialSize]
@@ -179,7 +177,8 @@ func (c *cluster) isMinority(some []*member) bool {
 	return !slices.ContainsFunc(c.voters, func(v []*member) bool { return countVoters(v, some) > len(v)/2 })
 }
 
-// changeMembership makes a membership change. It tries the given members in turn, until an attempt succeeds or ctx ends.
+// changeMembership makes a membership change. It tries the given members in turn, until an attempt succeeds or ctx
+// ends.
 func (c *cluster) changeMembership(ctx context.Context, by []*member, alreadyDoneText string, do func(context.Context, pb.ClusterClient) error) error {
 	for i := 0; ; i++ {
 		bounded, cancel := context.WithTimeout(ctx, testTimeout/4)

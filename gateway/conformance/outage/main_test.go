@@ -36,17 +36,17 @@ type roundStats struct {
 	unexpectedExits                   int
 }
 
-func (f *roundStats) addRound(o *roundStats) {
-	f.rounds++
+func (s *roundStats) addRound(o *roundStats) {
+	s.rounds++
 	if o.lost+o.majorityTimeouts+o.minorityLeaders+o.unexpectedExits > 0 {
-		f.failedRounds++
+		s.failedRounds++
 	}
-	f.kills += o.kills
-	f.acknowledged += o.acknowledged
-	f.lost += o.lost
-	f.majorityTimeouts += o.majorityTimeouts
-	f.minorityLeaders += o.minorityLeaders
-	f.unexpectedExits += o.unexpectedExits
+	s.kills += o.kills
+	s.acknowledged += o.acknowledged
+	s.lost += o.lost
+	s.majorityTimeouts += o.majorityTimeouts
+	s.minorityLeaders += o.minorityLeaders
+	s.unexpectedExits += o.unexpectedExits
 }
 
 // TestOutages runs the rounds; see doc.go.
@@ -91,9 +91,9 @@ func report(w io.Writer, names []string, all map[string]*roundStats) {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(table, "program\trounds\tbad rounds\tkills\tacknowledged writes\tlost writes\tmajority without leader\tminority with leader\tunexpected exits\t")
 	for _, name := range names {
-		f := all[name]
-		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t\n", name, f.rounds, f.failedRounds, f.kills, f.acknowledged, f.lost,
-			f.majorityTimeouts, f.minorityLeaders, f.unexpectedExits)
+		s := all[name]
+		fmt.Fprintf(table, "%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t\n", name, s.rounds, s.failedRounds, s.kills, s.acknowledged, s.lost,
+			s.majorityTimeouts, s.minorityLeaders, s.unexpectedExits)
 	}
 	_ = table.Flush() // Ignore errors: this is only the test's own output.
 }

@@ -21,7 +21,7 @@ type load struct {
 	pause   time.Duration
 }
 
-// keyPrefixes are key prefixes: one for each default group, and one for core.
+// keyPrefixes has one prefix for each default group, and one for core.
 var keyPrefixes = []string{"/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/pods/", "core/"}
 
 // ledger maps the key of every acknowledged write to its revision. Each key is written once, and its value equals
@@ -45,7 +45,8 @@ func (l *ledger) add(key string, revision int64) {
 	}
 }
 
-// afterWrites returns a channel that is closed when n more writes have been acknowledged. One caller at a time may wait.
+// afterWrites returns a channel that is closed when n more writes have been acknowledged. One caller at a time may
+// wait.
 func (l *ledger) afterWrites(n int) <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -20,8 +20,7 @@ import (
 
 const (
 	// testTimeout is the timeout of a whole test. Only a test that hangs reaches it.
-	testTimeout = 5 * time.Minute
-	// pollInterval is the time between two polls.
+	testTimeout  = 5 * time.Minute
 	pollInterval = 20 * time.Millisecond
 )
 
@@ -74,14 +73,14 @@ func (c *cluster) startMember(args ...string) *member {
 	urls, err := server.FreeURLs(2)
 	require.NoError(t, err)
 	dir := t.TempDir()
-	maxBack := int64(math.MaxInt64)
+	maxReplyBytes := int64(math.MaxInt64)
 	if c.program.Target == server.Pebbledash {
 		// The test makes a member lag by throttling the connections that it accepts. But the member could also catch up
-		// over connections that it opens itself. To prevent this, the proxies close a connection after maxBack bytes of
+		// over connections that it opens itself. To prevent this, the proxies close a connection after maxReplyBytes of
 		// replies.
-		maxBack = 2 * chunkBytes
+		maxReplyBytes = 2 * chunkBytes
 	}
-	m := &member{probeURL: urls[0], ownLog: filepath.Join(dir, "log"), link: newLink(t, c.peers[i], urls[1], maxBack)}
+	m := &member{probeURL: urls[0], ownLog: filepath.Join(dir, "log"), link: newLink(t, c.peers[i], urls[1], maxReplyBytes)}
 	m.Server, err = server.New(server.Config{
 		Binary: c.program.Path, DataDir: filepath.Join(dir, "data"), Name: server.MemberName(i),
 		PeerURL: urls[1], InitialCluster: server.InitialCluster(c.peers),
@@ -121,7 +120,6 @@ func (c *cluster) waitUntil(m *member, done func() bool) {
 	}
 }
 
-// leaderAndFollower returns the leader and a follower.
 func (c *cluster) leaderAndFollower() (leader, follower *member) {
 	c.waitUntil(c.members[0], func() bool {
 		for i, m := range c.members {

@@ -23,12 +23,12 @@ type link struct {
 	maxReplyBytes int64
 }
 
-func newLink(t *testing.T, fromURL, toURL string, maxBack int64) *link {
+func newLink(t *testing.T, fromURL, toURL string, maxReplyBytes int64) *link {
 	t.Helper()
 	listener, err := net.Listen("tcp", strings.TrimPrefix(fromURL, "http://"))
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = listener.Close() })
-	l := &link{chunkPermits: make(chan struct{}), maxReplyBytes: maxBack}
+	l := &link{chunkPermits: make(chan struct{}), maxReplyBytes: maxReplyBytes}
 	go func() {
 		for {
 			from, err := listener.Accept()

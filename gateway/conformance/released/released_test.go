@@ -166,8 +166,8 @@ func testCommands(t *testing.T, old release, today string) {
 		for name, want := range flags(t, old.path, command) {
 			all++
 			require.Contains(t, is, name, command)
-			if byDefault, ok := newDefaults[name]; ok {
-				want.defaultValue = byDefault
+			if defaultValue, ok := newDefaults[name]; ok {
+				want.defaultValue = defaultValue
 			}
 			require.Equal(t, want, is[name], "%v --%s", command, name)
 		}

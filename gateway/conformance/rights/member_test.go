@@ -105,7 +105,7 @@ func (m *member) enableAuth(t *testing.T) {
 }
 
 // send sends a request on a new connection. header holds alternating names and values.
-func send(ctx context.Context, as *tls.Config, method, url string, header ...string) (*http.Response, error) {
+func send(ctx context.Context, tlsConfig *tls.Config, method, url string, header ...string) (*http.Response, error) {
 	r, err := http.NewRequestWithContext(ctx, method, url, http.NoBody)
 	if err != nil {
 		return nil, err
@@ -114,13 +114,13 @@ func send(ctx context.Context, as *tls.Config, method, url string, header ...str
 		r.Header.Set(header[i], header[i+1])
 	}
 	r.Host = r.Header.Get("Host")
-	client := http.Client{Transport: &http.Transport{TLSClientConfig: as, DisableKeepAlives: true}, Timeout: testTimeout}
+	client := http.Client{Transport: &http.Transport{TLSClientConfig: tlsConfig, DisableKeepAlives: true}, Timeout: testTimeout}
 	return client.Do(r)
 }
 
-func get(t *testing.T, as *tls.Config, url string, header ...string) (code int, body string) {
+func get(t *testing.T, tlsConfig *tls.Config, url string, header ...string) (code int, body string) {
 	t.Helper()
-	resp, err := send(t.Context(), as, http.MethodGet, url, header...)
+	resp, err := send(t.Context(), tlsConfig, http.MethodGet, url, header...)
 	require.NoError(t, err)
 	defer resp.Body.Close()
 	b, err := io.ReadAll(resp.Body)

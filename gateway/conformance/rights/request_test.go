@@ -26,12 +26,12 @@ import (
 
 // fetch returns the status and the body of a page. The status is "-" if the connection is refused. For a watch, fetch
 // reads the initial events.
-func fetch(t *testing.T, as *tls.Config, url string) (result, body string) {
+func fetch(t *testing.T, tlsConfig *tls.Config, url string) (result, body string) {
 	t.Helper()
 	if strings.Contains(url, "/watch/") {
 		url += "?watch=true&allowWatchBookmarks=true"
 	}
-	resp, err := send(t.Context(), as, http.MethodGet, url)
+	resp, err := send(t.Context(), tlsConfig, http.MethodGet, url)
 	if err != nil {
 		return "-", ""
 	}
@@ -43,7 +43,7 @@ func fetch(t *testing.T, as *tls.Config, url string) (result, body string) {
 		all.WriteString(body)
 	}
 	if strings.Contains(all.String(), countingText) {
-		return fetch(t, as, url)
+		return fetch(t, tlsConfig, url)
 	}
 	return strconv.Itoa(resp.StatusCode), all.String()
 }
@@ -51,15 +51,15 @@ func fetch(t *testing.T, as *tls.Config, url string) (result, body string) {
 // countingText appears on a console page that is not ready yet and must be reloaded.
 const countingText = "is being counted"
 
-// permissionErrorPattern matches etcd's permission errors by their text. Some of them have no specific gRPC code, and a watch reports
-// them inside a response.
+// permissionErrorPattern matches etcd's permission errors by their text. Some of them have no specific gRPC code, and a
+// watch reports them inside a response.
 var permissionErrorPattern = regexp.MustCompile(`permission denied|user name not found|user name is empty`)
 
 // call makes a gRPC call. request has the form "<method> <message in protobuf text format>". The result is one of:
 //   - "denied" for a permission error
 //   - "-" if the connection is refused
 //   - "passes" for success or any other error
-func (m *member) call(t *testing.T, as *tls.Config, request string) (result, body string) {
+func (m *member) call(t *testing.T, tlsConfig *tls.Config, request string) (result, body string) {
 	t.Helper()
 	name, text, _ := strings.Cut(request, " ")
 	found, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.Replace(name, "/", ".", 1)))
@@ -68,7 +68,7 @@ func (m *member) call(t *testing.T, as *tls.Config, request string) (result, bod
 	in := dynamicpb.NewMessage(method.Input())
 	require.NoError(t, prototext.Unmarshal([]byte(text), in))
 
-	conn, err := grpc.NewClient(strings.TrimPrefix(m.Endpoint(), "https://"), grpc.WithTransportCredentials(credentials.NewTLS(as)))
+	conn, err := grpc.NewClient(strings.TrimPrefix(m.Endpoint(), "https://"), grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig)))
 	require.NoError(t, err)
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)

@@ -31,7 +31,8 @@ var groupKeys = [][]string{
 }
 
 const (
-	// numWatchStreams is the number of watch streams per system. maxWatches is the number of watches that may be open at once.
+	// numWatchStreams is the number of watch streams per system. maxWatches is the number of watches that may be open
+	// at once.
 	numWatchStreams, maxWatches = 6, 16
 	// maxValueBytes is the maximum length of the occasional large value.
 	maxValueBytes = 48 << 10
@@ -80,7 +81,8 @@ func (p *planner) plan(n int) []step {
 
 func (p *planner) oneIn(n int) bool { return p.rng.IntN(n) == 0 }
 
-// chooseKeys chooses the keys that the next request can use. They come from one, two or all of the key sets in [groupKeys].
+// chooseKeys chooses the keys that the next request can use. They come from one, two or all of the key sets in
+// [groupKeys].
 func (p *planner) chooseKeys() {
 	order := p.rng.Perm(len(groupKeys))[:[]int{1, 2, len(groupKeys)}[p.rng.IntN(3)]]
 	p.gen.Keys = nil
@@ -130,8 +132,8 @@ func (p *planner) generate() evaluate.Op {
 	}
 }
 
-// hasNestedPutThenDelete looks for two nested transactions where the first puts a key and the second deletes that key. It reports
-// whether ops has such a pair.
+// hasNestedPutThenDelete looks for two nested transactions where the first puts a key and the second deletes that key.
+// It reports whether ops has such a pair.
 func hasNestedPutThenDelete(ops []evaluate.Op) bool {
 	var puts []*evaluate.Put
 	for _, op := range ops {
@@ -279,7 +281,6 @@ func (p *planner) lease() proto.Message {
 	}
 }
 
-// invalidRequest returns an invalid request.
 func (p *planner) invalidRequest() proto.Message {
 	key, value := p.gen.Key(), []byte("refused")
 	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: value}}}

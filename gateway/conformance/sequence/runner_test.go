@@ -352,7 +352,7 @@ func filter(events []*mvccpb.Event, w *watchState) []*mvccpb.Event {
 func (s *system) collect(
 	ctx context.Context, r *runner, head int64, want, got map[int][]*mvccpb.Event, ends map[int]string,
 ) error {
-	for n, l := range s.watchStreams {
+	for n, ws := range s.watchStreams {
 		mine := map[int]*watchState{}
 		quiet := true
 		for number, w := range r.watches {
@@ -365,17 +365,17 @@ func (s *system) collect(
 		// does not overtake the events.
 		ask := quiet && len(mine) > 0
 		if ask {
-			if err := l.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{
+			if err := ws.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{
 				ProgressRequest: &pb.WatchProgressRequest{},
 			}}); err != nil {
 				return fmt.Errorf("%s: %w", s.name, err)
 			}
 		}
 		var missing string
-		if err := l.waitUntil(ctx, func() bool {
+		if err := ws.waitUntil(ctx, func() bool {
 			missing = ""
 			for number, w := range mine {
-				in := l.byNumber[number]
+				in := ws.byNumber[number]
 				if w.lost || !w.startCompacted && in.cancelResp != nil {
 					continue
 				}
@@ -389,16 +389,16 @@ func (s *system) collect(
 			return fmt.Errorf("%s, stream %d: %s: %w", s.name, n, missing, err)
 		}
 		if ask {
-			if err := s.awaitProgress(ctx, l, head); err != nil {
+			if err := s.awaitProgress(ctx, ws, head); err != nil {
 				return fmt.Errorf("%s, stream %d: %w", s.name, n, err)
 			}
 		}
-		if err := l.checkNotifications(mine, head, want); err != nil {
+		if err := ws.checkNotifications(mine, head, want); err != nil {
 			return fmt.Errorf("%s, stream %d: %w", s.name, n, err)
 		}
-		l.mu.Lock()
+		ws.mu.Lock()
 		for number := range mine {
-			in := l.byNumber[number]
+			in := ws.byNumber[number]
 			got[number] = in.events
 			in.synced = in.synced || ask || len(in.events) > 0
 			in.dropped += len(in.events)
@@ -407,39 +407,39 @@ func (s *system) collect(
 				ends[number] = normalize(nil, answer{resp: proto.Clone(in.cancelResp)}).String()
 			}
 		}
-		r.count(len(l.notifications), l.fragments)
-		l.notifications, l.fragments = nil, 0
-		l.mu.Unlock()
+		r.count(len(ws.notifications), ws.fragments)
+		ws.notifications, ws.fragments = nil, 0
+		ws.mu.Unlock()
 	}
 	return nil
 }
 
 // count adds to r.tally. It is safe for concurrent use.
-func (r *runner) count(notes, fragments int) {
+func (r *runner) count(notifications, fragments int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.tally.progress += notes
+	r.tally.progress += notifications
 	r.tally.fragments += fragments
 }
 
 // awaitProgress requests progress until the stream reports the given head revision. A lagging member may report an
 // earlier revision first.
-func (s *system) awaitProgress(ctx context.Context, l *watchStream, head int64) error {
+func (s *system) awaitProgress(ctx context.Context, ws *watchStream, head int64) error {
 	for {
-		l.mu.Lock()
-		known := l.progress
-		l.mu.Unlock()
+		ws.mu.Lock()
+		known := ws.progress
+		ws.mu.Unlock()
 		if known >= head {
 			return nil
 		}
 		select {
-		case <-l.changed:
+		case <-ws.changed:
 			continue
 		case <-s.clk.After(50 * pollInterval):
 		case <-ctx.Done():
 			return fmt.Errorf("progress reached revision %d, want %d", known, head)
 		}
-		if err := l.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{
+		if err := ws.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{
 			ProgressRequest: &pb.WatchProgressRequest{},
 		}}); err != nil {
 			return err
@@ -448,10 +448,10 @@ func (s *system) awaitProgress(ctx context.Context, l *watchStream, head int64) 
 }
 
 // checkNotifications checks that no progress notification arrived before the events that it covers.
-func (l *watchStream) checkNotifications(mine map[int]*watchState, head int64, want map[int][]*mvccpb.Event) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, n := range l.notifications {
+func (ws *watchStream) checkNotifications(mine map[int]*watchState, head int64, want map[int][]*mvccpb.Event) error {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	for _, n := range ws.notifications {
 		if n.revision > head {
 			return fmt.Errorf("progress reports revision %d, but the last revision is %d", n.revision, head)
 		}
@@ -460,7 +460,7 @@ func (l *watchStream) checkNotifications(mine map[int]*watchState, head int64, w
 			if w == nil || w.startCompacted || w.lost {
 				continue // The watch was cancelled, or is about to be.
 			}
-			in := l.byNumber[number]
+			in := ws.byNumber[number]
 			must := in.dropped
 			for _, e := range in.events {
 				if e.Kv.ModRevision <= n.revision {

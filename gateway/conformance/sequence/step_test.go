@@ -27,7 +27,7 @@ type step struct {
 	op evaluate.Op
 	// stream is set if a RangeRequest is to be sent as a RangeStream.
 	stream bool
-	// watch is the number of the watch to create or cancel. lane is the index of its stream.
+	// watch is the number of the watch to create or cancel. streamIndex is the index of its stream.
 	watch, streamIndex int
 }
 

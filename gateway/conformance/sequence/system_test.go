@@ -19,8 +19,7 @@ import (
 const (
 	// requestTimeout is how long the test waits for a server before failing.
 	requestTimeout = 30 * time.Second
-	// pollInterval is the interval of polling.
-	pollInterval = 2 * time.Millisecond
+	pollInterval   = 2 * time.Millisecond
 	// maxMessageBytes exceeds the size of any response.
 	maxMessageBytes = 256 << 20
 )
@@ -44,7 +43,7 @@ type system struct {
 	watchStreams []*watchStream
 	// reachedRevisions holds the latest revision that each member is known to have reached.
 	reachedRevisions []int64
-	// lagWaits counts how often settle had to wait for a lagging member.
+	// lagWaits counts how often waitForRevision had to wait for a lagging member.
 	lagWaits int
 }
 
@@ -70,19 +69,19 @@ func open(ctx context.Context, k kind, folder string) (*system, error) {
 		s.conns = append(s.conns, conn)
 	}
 	for i := range numWatchStreams {
-		l, err := newWatchStream(s.conns[i%k.members])
+		ws, err := newWatchStream(s.conns[i%k.members])
 		if err != nil {
 			return nil, errors.Join(err, s.close())
 		}
-		s.watchStreams = append(s.watchStreams, l)
+		s.watchStreams = append(s.watchStreams, ws)
 	}
 	return s, nil
 }
 
 func (s *system) close() error {
 	var errs []error
-	for _, l := range s.watchStreams {
-		l.close()
+	for _, ws := range s.watchStreams {
+		ws.close()
 	}
 	for _, c := range s.conns {
 		errs = append(errs, c.Close())

@@ -34,7 +34,6 @@ type watchStream struct {
 	fragments     int
 }
 
-// progressNotification records a progress notification.
 type progressNotification struct {
 	revision int64
 	// eventCounts has an entry for each notified watch, keyed by the watch's number. The value is how many events
@@ -66,64 +65,64 @@ func newWatchStream(conn *grpc.ClientConn) (*watchStream, error) {
 		cancel()
 		return nil, err
 	}
-	l := &watchStream{
+	ws := &watchStream{
 		stream: stream, cancelStream: cancel,
 		control: make(chan *pb.WatchResponse, 1), done: make(chan struct{}), changed: make(chan struct{}, 1),
 		byID: map[int64]*inbox{}, byNumber: map[int]*inbox{},
 	}
-	go l.receive()
-	return l, nil
+	go ws.receive()
+	return ws, nil
 }
 
-func (l *watchStream) close() {
-	l.cancelStream()
-	<-l.done
+func (ws *watchStream) close() {
+	ws.cancelStream()
+	<-ws.done
 }
 
-func (l *watchStream) receive() {
-	defer close(l.done)
+func (ws *watchStream) receive() {
+	defer close(ws.done)
 	for {
-		r, err := l.stream.Recv()
+		r, err := ws.stream.Recv()
 		if err == nil {
-			err = l.handleResponse(r)
+			err = ws.handleResponse(r)
 		}
 		if err != nil {
-			l.mu.Lock()
-			l.err = err
-			l.mu.Unlock()
-			l.wake()
-			close(l.control)
+			ws.mu.Lock()
+			ws.err = err
+			ws.mu.Unlock()
+			ws.wake()
+			close(ws.control)
 			return
 		}
 	}
 }
 
-func (l *watchStream) wake() {
+func (ws *watchStream) wake() {
 	select {
-	case l.changed <- struct{}{}:
+	case ws.changed <- struct{}{}:
 	default:
 	}
 }
 
 // handleResponse records a response, or hands it to the caller that waits for it.
-func (l *watchStream) handleResponse(r *pb.WatchResponse) error {
+func (ws *watchStream) handleResponse(r *pb.WatchResponse) error {
 	if r.Created || r.Canceled && r.CompactRevision == 0 {
-		l.control <- r
+		ws.control <- r
 		return nil
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	defer l.wake()
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	defer ws.wake()
 	if r.WatchId == -1 {
-		l.progress = max(l.progress, r.Header.Revision)
+		ws.progress = max(ws.progress, r.Header.Revision)
 		n := progressNotification{r.Header.Revision, map[int]int{}}
-		for number, w := range l.byNumber {
+		for number, w := range ws.byNumber {
 			n.eventCounts[number] = w.dropped + len(w.events)
 		}
-		l.notifications = append(l.notifications, n)
+		ws.notifications = append(ws.notifications, n)
 		return nil
 	}
-	w := l.byID[r.WatchId]
+	w := ws.byID[r.WatchId]
 	switch {
 	case w == nil:
 		return fmt.Errorf("a response for watch id %d, which does not exist: %v", r.WatchId, r)
@@ -133,11 +132,11 @@ func (l *watchStream) handleResponse(r *pb.WatchResponse) error {
 		w.cancelResp = r
 		return nil
 	case len(r.Events) == 0:
-		l.notifications = append(l.notifications, progressNotification{r.Header.Revision, map[int]int{w.number: w.dropped + len(w.events)}})
+		ws.notifications = append(ws.notifications, progressNotification{r.Header.Revision, map[int]int{w.number: w.dropped + len(w.events)}})
 		return nil
 	}
 	if r.Fragment {
-		l.fragments++
+		ws.fragments++
 	}
 	if first := r.Events[0].Kv.ModRevision; !w.partial && first <= w.last {
 		return fmt.Errorf("watch number %d got revision %d after %d in another response", w.number, first, w.last)
@@ -152,14 +151,14 @@ func (l *watchStream) handleResponse(r *pb.WatchResponse) error {
 }
 
 // roundTrip sends a request and waits for its answer.
-func (l *watchStream) roundTrip(ctx context.Context, r *pb.WatchRequest) answer {
-	if err := l.stream.Send(r); err != nil {
+func (ws *watchStream) roundTrip(ctx context.Context, r *pb.WatchRequest) answer {
+	if err := ws.stream.Send(r); err != nil {
 		return answer{err: err}
 	}
 	select {
-	case resp, ok := <-l.control:
+	case resp, ok := <-ws.control:
 		if !ok {
-			return answer{err: l.err} // l.err was set before the channel was closed, so no lock is needed.
+			return answer{err: ws.err} // ws.err was set before the channel was closed, so no lock is needed.
 		}
 		return answer{resp: resp}
 	case <-ctx.Done():
@@ -168,33 +167,33 @@ func (l *watchStream) roundTrip(ctx context.Context, r *pb.WatchRequest) answer 
 }
 
 // create opens a watch and registers it under the given number.
-func (l *watchStream) create(ctx context.Context, number int, r *pb.WatchCreateRequest) answer {
+func (ws *watchStream) create(ctx context.Context, number int, r *pb.WatchCreateRequest) answer {
 	// Events may arrive right after the response, so register the inbox before sending the request. The watch's ID
 	// is predictable, because the server assigns IDs in ascending order.
-	l.mu.Lock()
+	ws.mu.Lock()
 	w := &inbox{number: number, id: r.WatchId}
 	if w.id == 0 && !isEmptyRange(r) {
-		for l.byID[l.nextID] != nil {
-			l.nextID++
+		for ws.byID[ws.nextID] != nil {
+			ws.nextID++
 		}
-		w.id = l.nextID
-		l.nextID++
+		w.id = ws.nextID
+		ws.nextID++
 	}
-	inUse := l.byID[w.id] != nil
+	inUse := ws.byID[w.id] != nil
 	if !inUse {
-		l.byID[w.id] = w
-		l.byNumber[number] = w
+		ws.byID[w.id] = w
+		ws.byNumber[number] = w
 	}
-	l.mu.Unlock()
-	a := l.roundTrip(ctx, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}})
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	ws.mu.Unlock()
+	a := ws.roundTrip(ctx, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}})
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
 	resp, _ := a.resp.(*pb.WatchResponse)
 	switch {
 	case inUse || resp.GetCanceled() || a.err != nil:
 		if !inUse {
-			delete(l.byID, w.id)
-			delete(l.byNumber, number)
+			delete(ws.byID, w.id)
+			delete(ws.byNumber, number)
 		}
 	case resp.WatchId != w.id:
 		return answer{err: fmt.Errorf("the watch got id %d and not %d", resp.WatchId, w.id)}
@@ -203,36 +202,36 @@ func (l *watchStream) create(ctx context.Context, number int, r *pb.WatchCreateR
 }
 
 // cancel cancels the watch with the given number. It fails if there is none.
-func (l *watchStream) cancel(ctx context.Context, number int) answer {
-	l.mu.Lock()
-	w := l.byNumber[number]
-	l.mu.Unlock()
+func (ws *watchStream) cancel(ctx context.Context, number int) answer {
+	ws.mu.Lock()
+	w := ws.byNumber[number]
+	ws.mu.Unlock()
 	if w == nil {
 		return answer{err: errors.New("no such watch")}
 	}
-	a := l.roundTrip(ctx, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{
+	a := ws.roundTrip(ctx, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{
 		CancelRequest: &pb.WatchCancelRequest{WatchId: w.id},
 	}})
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.byID, w.id)
-	delete(l.byNumber, number)
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	delete(ws.byID, w.id)
+	delete(ws.byNumber, number)
 	return a
 }
 
 // inbox returns a copy of the inbox of an open watch.
-func (l *watchStream) inbox(number int) inbox {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return *l.byNumber[number]
+func (ws *watchStream) inbox(number int) inbox {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	return *ws.byNumber[number]
 }
 
-// waitUntil blocks until cond returns true. It calls cond with l.mu held.
-func (l *watchStream) waitUntil(ctx context.Context, cond func() bool) error {
+// waitUntil blocks until cond returns true. It calls cond with ws.mu held.
+func (ws *watchStream) waitUntil(ctx context.Context, cond func() bool) error {
 	for {
-		l.mu.Lock()
-		ok, err := cond(), l.err
-		l.mu.Unlock()
+		ws.mu.Lock()
+		ok, err := cond(), ws.err
+		ws.mu.Unlock()
 		switch {
 		case ok:
 			return nil
@@ -240,7 +239,7 @@ func (l *watchStream) waitUntil(ctx context.Context, cond func() bool) error {
 			return err
 		}
 		select {
-		case <-l.changed:
+		case <-ws.changed:
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -90,7 +90,7 @@ func waitRefused(t *testing.T, endpoint string, config *tls.Config, wantText str
 	}, testTimeout, pollInterval, "%s does not say %q", endpoint, wantText)
 }
 
-// rejectionError returns the error with which a server rejects a client. If the server accepts the client, refusal returns a
+// rejectionError returns the error with which a server rejects a client. If the server accepts the client, it returns a
 // read error after a second.
 func rejectionError(t *testing.T, endpoint string, config *tls.Config) error {
 	t.Helper()
@@ -168,8 +168,8 @@ func (l *load) put(key string) {
 	}
 }
 
-// runWithTraffic surrounds a call of fn with client traffic: it waits for several requests to complete before and after the
-// call.
+// runWithTraffic surrounds a call of fn with client traffic: it waits for several requests to complete before and after
+// the call.
 func (l *load) runWithTraffic(fn func()) {
 	l.t.Helper()
 	for range 2 {
@@ -303,9 +303,9 @@ func startSecureCluster(t *testing.T, f folder) []*server.Server {
 	}
 	members, errs := make([]*server.Server, n), make([]error, n)
 	dir := t.TempDir()
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range n {
-		all.Go(func() {
+		wg.Go(func() {
 			members[i], errs[i] = server.Start(t.Context(), server.Config{
 				Binary: target.Path, Name: server.MemberName(i), DataDir: fmt.Sprintf("%s/m%d", dir, i),
 				PeerURL: urls[i], InitialCluster: server.InitialCluster(urls),
@@ -316,7 +316,7 @@ func startSecureCluster(t *testing.T, f folder) []*server.Server {
 			})
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	for i, m := range members {
 		if m != nil {
 			t.Cleanup(func() {

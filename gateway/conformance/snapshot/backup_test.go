@@ -52,11 +52,11 @@ func runExpectingFailure(t *testing.T, binary string, args ...string) string {
 	return string(out)
 }
 
-func restoreBackup(t *testing.T, binary, repository, id, dir string, ps []memberURLs, i int, more ...string) {
+func restoreBackup(t *testing.T, binary, repository, id, dir string, urls []memberURLs, i int, more ...string) {
 	t.Helper()
 	run(t, binary, append([]string{
 		"backup", "restore", id, "--repository=" + repository, "--data-dir=" + dir, "--name=" + fmt.Sprintf("m%d", i),
-		"--initial-cluster=" + initialCluster(ps), "--initial-advertise-peer-urls=" + ps[i].peer,
+		"--initial-cluster=" + initialCluster(urls), "--initial-advertise-peer-urls=" + urls[i].peer,
 	}, more...)...)
 }
 
@@ -114,17 +114,17 @@ func TestBackupRoundTrip(t *testing.T) {
 	three := newMemberURLs(t, 3)
 	members := make([]*server.Server, 3)
 	errs := make([]error, 3)
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range three {
 		restoreBackup(t, binary, repository, second.ID, dir(fmt.Sprint("three-", i)), three, i)
 	}
 	for i := range three {
-		all.Go(func() { members[i], errs[i] = launch(t.Context(), binary, dir(fmt.Sprint("three-", i)), three, i) })
+		wg.Go(func() { members[i], errs[i] = launch(t.Context(), binary, dir(fmt.Sprint("three-", i)), three, i) })
 	}
-	all.Wait()
+	wg.Wait()
 	require.NoError(t, errors.Join(errs...))
-	for _, p := range three {
-		requireSameView(t, want, readClientView(t, p.client), "of three members")
+	for _, u := range three {
+		requireSameView(t, want, readClientView(t, u.client), "of three members")
 	}
 	r, err := client(t, three[1].client, "root").Put(t.Context(), "new", "1")
 	require.NoError(t, err)
@@ -222,9 +222,9 @@ func TestBackupDuringWrites(t *testing.T) {
 	folder := t.TempDir()
 	dir := func(name string) string { return filepath.Join(folder, name) }
 	repository := dir("repository")
-	ps := newMemberURLs(t, 2)
-	source := start(t, binary, dir("source"), ps[:1], 0)
-	c := client(t, ps[0].client, "")
+	urls := newMemberURLs(t, 2)
+	source := start(t, binary, dir("source"), urls[:1], 0)
+	c := client(t, urls[0].client, "")
 	for i := range 100 {
 		_, err := c.Put(t.Context(), fmt.Sprint(groupPrefixes[i%4], i%30), value(100))
 		require.NoError(t, err)
@@ -236,19 +236,19 @@ func TestBackupDuringWrites(t *testing.T) {
 	go func() { written <- write(ctx, c) }()
 	var made []report
 	for range 3 {
-		made = append(made, backup(t, binary, ps[0].client, repository))
+		made = append(made, backup(t, binary, urls[0].client, repository))
 	}
 	end()
 	require.NoError(t, <-written)
 	for i, b := range made {
 		require.EqualValues(t, 60, b.Compacted)
-		restoreBackup(t, binary, repository, b.ID, dir(fmt.Sprint(i)), ps[1:], 0)
-		restored := start(t, binary, dir(fmt.Sprint(i)), ps[1:], 0)
-		require.Equal(t, dumpRevisions(t, ps[0].client, b.Compacted, b.Revision), dumpRevisions(t, ps[1].client, b.Compacted, b.Revision))
-		of := client(t, ps[1].client, "")
-		want, err := c.HashKV(t.Context(), ps[0].client, b.Revision)
+		restoreBackup(t, binary, repository, b.ID, dir(fmt.Sprint(i)), urls[1:], 0)
+		restored := start(t, binary, dir(fmt.Sprint(i)), urls[1:], 0)
+		require.Equal(t, dumpRevisions(t, urls[0].client, b.Compacted, b.Revision), dumpRevisions(t, urls[1].client, b.Compacted, b.Revision))
+		of := client(t, urls[1].client, "")
+		want, err := c.HashKV(t.Context(), urls[0].client, b.Revision)
 		require.NoError(t, err)
-		got, err := of.HashKV(t.Context(), ps[1].client, b.Revision)
+		got, err := of.HashKV(t.Context(), urls[1].client, b.Revision)
 		require.NoError(t, err)
 		require.Equal(t, want.Hash, got.Hash)
 		require.Equal(t, want.CompactRevision, got.CompactRevision)
@@ -267,15 +267,15 @@ func fillLarge(t *testing.T, c *clientv3.Client, mib int) {
 	t.Helper()
 	const size, clients = 256 << 10, 8
 	errs := make([]error, clients)
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for w := range clients {
-		all.Go(func() {
+		wg.Go(func() {
 			for i := w; i < mib*4 && errs[w] == nil; i += clients {
 				_, errs[w] = c.Put(t.Context(), fmt.Sprintf("%s%06d", groupPrefixes[i%4], i), value(size))
 			}
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	require.NoError(t, errors.Join(errs...))
 }
 
@@ -288,15 +288,15 @@ func TestBackupIsIncremental(t *testing.T) {
 	binary := server.PebbledashOnly(t).Path
 	folder := t.TempDir()
 	repository := filepath.Join(folder, "repository")
-	ps := newMemberURLs(t, 1)
-	source := start(t, binary, filepath.Join(folder, "source"), ps, 0)
-	c := client(t, ps[0].client, "")
+	urls := newMemberURLs(t, 1)
+	source := start(t, binary, filepath.Join(folder, "source"), urls, 0)
+	c := client(t, urls[0].client, "")
 	fillLarge(t, c, compactionMiB)
-	first := backup(t, binary, ps[0].client, repository)
+	first := backup(t, binary, urls[0].client, repository)
 	before := repositoryFiles(t, repository)
 	_, err := c.Put(t.Context(), "one", "more")
 	require.NoError(t, err)
-	last := backup(t, binary, ps[0].client, repository)
+	last := backup(t, binary, urls[0].client, repository)
 	added := int64(0)
 	for path, size := range repositoryFiles(t, repository) {
 		if _, ok := before[path]; !ok {
@@ -315,9 +315,9 @@ func TestBackupIsIncremental(t *testing.T) {
 		total += size
 	}
 	require.LessOrEqual(t, total, last.TotalBytes, "prune left files that no backup needs")
-	restoreBackup(t, binary, repository, "latest", filepath.Join(folder, "restored"), ps, 0)
-	restored := start(t, binary, filepath.Join(folder, "restored"), ps, 0)
-	r, err := client(t, ps[0].client, "").Get(t.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
+	restoreBackup(t, binary, repository, "latest", filepath.Join(folder, "restored"), urls, 0)
+	restored := start(t, binary, filepath.Join(folder, "restored"), urls, 0)
+	r, err := client(t, urls[0].client, "").Get(t.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
 	require.NoError(t, err)
 	require.EqualValues(t, compactionMiB*4+1, r.Count)
 	stop(t, restored)
@@ -334,7 +334,7 @@ func newStallingProxy(t *testing.T, to string, most int64) *stallingProxy {
 	t.Helper()
 	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	v := &stallingProxy{l, make(chan struct{})}
+	proxy := &stallingProxy{l, make(chan struct{})}
 	t.Cleanup(func() { _ = l.Close() })
 	go func() {
 		in, err := l.Accept()
@@ -351,13 +351,13 @@ func newStallingProxy(t *testing.T, to string, most int64) *stallingProxy {
 			_ = out.Close()
 		}()
 		_, _ = io.CopyN(in, out, most)
-		close(v.stalled)
+		close(proxy.stalled)
 		// Keep the connections open until the test ends, without reading from the server.
 		<-t.Context().Done()
 		_ = in.Close()
 		_ = out.Close()
 	}()
-	return v
+	return proxy
 }
 
 // TestBackupKilled kills the backup command in the middle of a backup, and then does the same to the server.
@@ -368,21 +368,21 @@ func TestBackupKilled(t *testing.T) {
 	binary := server.PebbledashOnly(t).Path
 	folder := t.TempDir()
 	repository, data := filepath.Join(folder, "repository"), filepath.Join(folder, "source")
-	ps := newMemberURLs(t, 1)
-	source := start(t, binary, data, ps, 0)
-	c := client(t, ps[0].client, "")
+	urls := newMemberURLs(t, 1)
+	source := start(t, binary, data, urls, 0)
+	c := client(t, urls[0].client, "")
 	fillLarge(t, c, 20)
-	first := backup(t, binary, ps[0].client, repository)
+	first := backup(t, binary, urls[0].client, repository)
 	fillLarge(t, c, 20)
 
 	create := func() (*exec.Cmd, *bytes.Buffer) {
-		v := newStallingProxy(t, ps[0].client, 5<<20)
+		proxy := newStallingProxy(t, urls[0].client, 5<<20)
 		cmd := exec.CommandContext(t.Context(), binary, "backup", "create",
-			"--endpoints=http://"+v.Addr().String(), "--repository="+repository, "--full")
+			"--endpoints=http://"+proxy.Addr().String(), "--repository="+repository, "--full")
 		var out bytes.Buffer
 		cmd.Stdout, cmd.Stderr = &out, &out
 		require.NoError(t, cmd.Start())
-		<-v.stalled
+		<-proxy.stalled
 		return cmd, &out
 	}
 	names := func(dir string) []string {
@@ -405,13 +405,13 @@ func TestBackupKilled(t *testing.T) {
 	tool, _ := create()
 	require.NotEmpty(t, names(filepath.Join(data, "checkpoints")))
 	// A concurrent command gets an error that explains the conflict.
-	require.Contains(t, runExpectingFailure(t, binary, "backup", "create", "--endpoints="+ps[0].client, "--repository="+repository), "is in use")
+	require.Contains(t, runExpectingFailure(t, binary, "backup", "create", "--endpoints="+urls[0].client, "--repository="+repository), "is in use")
 	require.Contains(t, runExpectingFailure(t, binary, "backup", "prune", "--keep=1", "--repository="+repository), "is in use")
 	require.NoError(t, tool.Process.Kill())
 	require.Error(t, tool.Wait())
 	sound()
 	require.NotEmpty(t, names(filepath.Join(repository, "tmp")))
-	second := backup(t, binary, ps[0].client, repository)
+	second := backup(t, binary, urls[0].client, repository)
 	require.Empty(t, names(filepath.Join(repository, "tmp")))
 	sound()
 
@@ -423,12 +423,12 @@ func TestBackupKilled(t *testing.T) {
 	require.NoError(t, tool.Process.Signal(os.Interrupt))
 	require.Error(t, tool.Wait(), out.String())
 	require.Empty(t, names(filepath.Join(repository, "tmp")), out.String())
-	source = start(t, binary, data, ps, 0)
+	source = start(t, binary, data, urls, 0)
 	require.Empty(t, names(filepath.Join(data, "checkpoints")))
-	r, err := client(t, ps[0].client, "").Get(t.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
+	r, err := client(t, urls[0].client, "").Get(t.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
 	require.NoError(t, err)
 	require.EqualValues(t, 80, r.Count)
-	third := backup(t, binary, ps[0].client, repository)
+	third := backup(t, binary, urls[0].client, repository)
 	require.Greater(t, third.Revision, second.Revision)
 	stop(t, source)
 	sound()
@@ -439,11 +439,11 @@ func TestBackupDamage(t *testing.T) {
 	binary := server.PebbledashOnly(t).Path
 	folder := t.TempDir()
 	repository := filepath.Join(folder, "repository")
-	ps := newMemberURLs(t, 1)
-	source := start(t, binary, filepath.Join(folder, "source"), ps, 0)
-	_, err := client(t, ps[0].client, "").Put(t.Context(), "/registry/pods/a", value(1000))
+	urls := newMemberURLs(t, 1)
+	source := start(t, binary, filepath.Join(folder, "source"), urls, 0)
+	_, err := client(t, urls[0].client, "").Put(t.Context(), "/registry/pods/a", value(1000))
 	require.NoError(t, err)
-	made := backup(t, binary, ps[0].client, repository)
+	made := backup(t, binary, urls[0].client, repository)
 	stop(t, source)
 	largest, size := "", int64(0)
 	for path, n := range repositoryFiles(t, repository) {
@@ -483,8 +483,8 @@ func TestBackupDamage(t *testing.T) {
 
 	// If a file is missing from the repository, the next backup fetches it again.
 	require.NoError(t, os.Remove(largest))
-	source = start(t, binary, filepath.Join(folder, "source"), ps, 0)
-	backup(t, binary, ps[0].client, repository)
+	source = start(t, binary, filepath.Join(folder, "source"), urls, 0)
+	backup(t, binary, urls[0].client, repository)
 	stop(t, source)
 	require.Contains(t, runExpectingFailure(t, binary, "backup", "restore", "x", "--repository="+repository), "has no backup \"x\"")
 	require.Contains(t, runExpectingFailure(t, binary, "backup", "list", "--repository="+folder), "is not a backup repository")

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// TestFinishWhileLeasesExpire checks that "migrate finish" does not mistake an expiring lease for a write to the source. A
-// client's deletion of a leased key must still count as a write.
+// TestFinishWhileLeasesExpire checks that "migrate finish" does not mistake an expiring lease for a write to the
+// source. A client's deletion of a leased key must still count as a write.
 func TestFinishWhileLeasesExpire(t *testing.T) {
 	t.Parallel()
 	eachSource(t, testLeasesExpire)
@@ -147,8 +147,8 @@ func TestFinishReportsLosses(t *testing.T) {
 	}
 }
 
-// TestFinishFailsOverQuota migrates to a member whose quotas are too small. The running migration must warn, and "migrate
-// finish" must fail. After a restart with larger quotas, "migrate finish" must succeed.
+// TestFinishFailsOverQuota migrates to a member whose quotas are too small. The running migration must warn, and
+// "migrate finish" must fail. After a restart with larger quotas, "migrate finish" must succeed.
 func TestFinishFailsOverQuota(t *testing.T) {
 	t.Parallel()
 	b := findBinaries(t)

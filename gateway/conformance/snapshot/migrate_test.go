@@ -83,15 +83,17 @@ func startPair(t *testing.T, b binaries) (from, to []memberURLs) {
 }
 
 // startNew starts the members of a new cluster.
-func startNew(t *testing.T, binary string, ps []memberURLs) []*server.Server {
+func startNew(t *testing.T, binary string, urls []memberURLs) []*server.Server {
 	t.Helper()
-	members, errs := make([]*server.Server, len(ps)), make([]error, len(ps))
+	members, errs := make([]*server.Server, len(urls)), make([]error, len(urls))
 	folder := t.TempDir()
-	var all sync.WaitGroup
-	for i := range ps {
-		all.Go(func() { members[i], errs[i] = launch(t.Context(), binary, filepath.Join(folder, fmt.Sprint(i)), ps, i) })
+	var wg sync.WaitGroup
+	for i := range urls {
+		wg.Go(func() {
+			members[i], errs[i] = launch(t.Context(), binary, filepath.Join(folder, fmt.Sprint(i)), urls, i)
+		})
 	}
-	all.Wait()
+	wg.Wait()
 	require.NoError(t, errors.Join(errs...))
 	t.Cleanup(func() {
 		for _, m := range members {
@@ -101,7 +103,6 @@ func startNew(t *testing.T, binary string, ps []memberURLs) []*server.Server {
 	return members
 }
 
-// waitForRevision waits until a cluster has reached a revision.
 func waitForRevision(t *testing.T, c *clientv3.Client, revision int64) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
@@ -251,8 +252,8 @@ func TestMigration(t *testing.T) {
 	old = client(t, from[0].client, "root")
 	members := startNew(t, b.pebbledash, to)
 	clients := make([]*clientv3.Client, 3)
-	for i, p := range to {
-		clients[i] = client(t, p.client, "")
+	for i, u := range to {
+		clients[i] = client(t, u.client, "")
 	}
 
 	w := startWriters(t, old, 4)
@@ -300,8 +301,8 @@ func TestMigration(t *testing.T) {
 	require.NoError(t, <-done, "the mirror must exit cleanly after finish")
 	want := readClientView(t, from[0].client)
 	require.NotEmpty(t, want.Leases)
-	for _, p := range to {
-		requireSameView(t, want, readClientView(t, p.client), "after the migration")
+	for _, u := range to {
+		requireSameView(t, want, readClientView(t, u.client), "after the migration")
 	}
 	r, err := client(t, to[2].client, "root").Put(t.Context(), "new", "1")
 	require.NoError(t, err)
@@ -454,23 +455,23 @@ func TestMigrationOfLargeRevisions(t *testing.T) {
 func TestMigrationOverTLS(t *testing.T) {
 	b := findBinaries(t)
 	secured := func(binary string) (memberURLs, *certs.Authority) {
-		p := newMemberURLs(t, 1)[0]
-		p.client = strings.Replace(p.client, "http:", "https:", 1)
-		ca, err := certs.New(t.TempDir(), "clients of "+p.client)
+		u := newMemberURLs(t, 1)[0]
+		u.client = strings.Replace(u.client, "http:", "https:", 1)
+		ca, err := certs.New(t.TempDir(), "clients of "+u.client)
 		require.NoError(t, err)
 		require.NoError(t, ca.Issue("server", "server", "127.0.0.1"))
 		require.NoError(t, ca.Issue("client", "client"))
-		s, err := launch(t.Context(), binary, filepath.Join(t.TempDir(), "m"), []memberURLs{p}, 0,
+		s, err := launch(t.Context(), binary, filepath.Join(t.TempDir(), "m"), []memberURLs{u}, 0,
 			"--cert-file="+ca.Path("server.crt"), "--key-file="+ca.Path("server.key"),
 			"--trusted-ca-file="+ca.Path("ca.crt"), "--client-cert-auth")
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, s.Kill()) })
-		return p, ca
+		return u, ca
 	}
-	connect := func(p memberURLs, ca *certs.Authority) *clientv3.Client {
+	connect := func(u memberURLs, ca *certs.Authority) *clientv3.Client {
 		config, err := ca.Client("client")
 		require.NoError(t, err)
-		return etcdclient.New(t, clientv3.Config{TLS: config, DialTimeout: testTimeout}, p.client)
+		return etcdclient.New(t, clientv3.Config{TLS: config, DialTimeout: testTimeout}, u.client)
 	}
 	from, fromCA := secured(b.etcd)
 	to, toCA := secured(b.pebbledash)

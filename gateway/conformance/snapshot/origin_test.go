@@ -57,14 +57,14 @@ func withReleasedBinary(t *testing.T, command []string) []string {
 
 // restoreEach restores the data directory of member i with commands[i], skipping nil commands. It returns the directory
 // prefix to pass to startAll.
-func restoreEach(t *testing.T, ps []memberURLs, commands ...[]string) (dir string) {
+func restoreEach(t *testing.T, urls []memberURLs, commands ...[]string) (dir string) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "m")
 	for i, command := range commands {
 		if command != nil {
 			run(t, command[0], slices.Concat(command[1:], []string{
 				fmt.Sprint("--data-dir=", dir, i), fmt.Sprint("--name=m", i),
-				"--initial-cluster=" + initialCluster(ps), "--initial-advertise-peer-urls=" + ps[i].peer,
+				"--initial-cluster=" + initialCluster(urls), "--initial-advertise-peer-urls=" + urls[i].peer,
 			})...)
 		}
 	}
@@ -72,11 +72,11 @@ func restoreEach(t *testing.T, ps []memberURLs, commands ...[]string) (dir strin
 }
 
 // startAsync starts a member, and does not wait for it.
-func startAsync(t *testing.T, binary, dir string, ps []memberURLs, i int, args ...string) *server.Server {
+func startAsync(t *testing.T, binary, dir string, urls []memberURLs, i int, args ...string) *server.Server {
 	t.Helper()
 	s, err := server.New(server.Config{
 		Binary: binary, Name: fmt.Sprint("m", i), DataDir: fmt.Sprint(dir, i),
-		ClientURL: ps[i].client, PeerURL: ps[i].peer, InitialCluster: initialCluster(ps), Args: args,
+		ClientURL: urls[i].client, PeerURL: urls[i].peer, InitialCluster: initialCluster(urls), Args: args,
 	})
 	require.NoError(t, err)
 	require.NoError(t, s.StartAsync())
@@ -110,9 +110,9 @@ func TestDifferentRestoresDoNotFormCluster(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			ps := newMemberURLs(t, 2)
-			dir := restoreEach(t, ps, pair...)
-			one, other := startAsync(t, b.pebbledash, dir, ps, 0), startAsync(t, b.pebbledash, dir, ps, 1)
+			urls := newMemberURLs(t, 2)
+			dir := restoreEach(t, urls, pair...)
+			one, other := startAsync(t, b.pebbledash, dir, urls, 0), startAsync(t, b.pebbledash, dir, urls, 1)
 			requireRefusal(t, one)
 			requireRefusal(t, other)
 		})
@@ -124,22 +124,22 @@ func TestDifferentRestoresDoNotFormCluster(t *testing.T) {
 func TestEqualRestoresFormCluster(t *testing.T) {
 	t.Parallel()
 	b := findBinaries(t)
-	r, ps := takeCopies(t, b), newMemberURLs(t, 4)
+	r, urls := takeCopies(t, b), newMemberURLs(t, 4)
 	right := withBumpRevision(r.laterBackup, 1000)
-	dir := restoreEach(t, ps[:3], right, withReleasedBinary(t, right), withBumpRevision(r.backup, 1000))
+	dir := restoreEach(t, urls[:3], right, withReleasedBinary(t, right), withBumpRevision(r.backup, 1000))
 	first := []*server.Server{
-		startAsync(t, b.pebbledash, dir, ps[:3], 0, "--strict-reconfig-check=false"),
-		startAsync(t, b.pebbledash, dir, ps[:3], 1, "--strict-reconfig-check=false"),
+		startAsync(t, b.pebbledash, dir, urls[:3], 0, "--strict-reconfig-check=false"),
+		startAsync(t, b.pebbledash, dir, urls[:3], 1, "--strict-reconfig-check=false"),
 	}
-	odd := startAsync(t, b.pebbledash, dir, ps[:3], 2)
+	odd := startAsync(t, b.pebbledash, dir, urls[:3], 2)
 	requireRefusal(t, odd)
 	for _, s := range first {
 		waitForText(t, s.LogPath(), readyText)
 	}
 	// A new member can join. It too refuses the member that was restored from the other backup.
-	_, err := client(t, ps[0].client, "").MemberAddAsLearner(t.Context(), []string{ps[3].peer})
+	_, err := client(t, urls[0].client, "").MemberAddAsLearner(t.Context(), []string{urls[3].peer})
 	require.NoError(t, err)
-	joined := startAsync(t, b.pebbledash, dir, ps, 3, "--initial-cluster-state=existing")
+	joined := startAsync(t, b.pebbledash, dir, urls, 3, "--initial-cluster-state=existing")
 	waitForText(t, joined.LogPath(), readyText)
 	waitForText(t, joined.LogPath(), refusalText)
 
@@ -147,7 +147,7 @@ func TestEqualRestoresFormCluster(t *testing.T) {
 	require.NoError(t, odd.Kill())
 	// Restore the refused member from the right backup, and run it with an older release. That release does not tell
 	// its peers which backup it was restored from. The peers must accept the member anyway.
-	mended := startAsync(t, withReleasedBinary(t, right)[0], restoreEach(t, ps[:3], nil, nil, right), ps[:3], 2)
+	mended := startAsync(t, withReleasedBinary(t, right)[0], restoreEach(t, urls[:3], nil, nil, right), urls[:3], 2)
 	waitForText(t, mended.LogPath(), readyText)
 }
 
@@ -165,20 +165,20 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			ps := newMemberURLs(t, 3)
-			dir := restoreEach(t, ps, commands...)
+			urls := newMemberURLs(t, 3)
+			dir := restoreEach(t, urls, commands...)
 			// Member 2 was restored from a different backup. Start it last, so that it does not become the leader.
 			startInOrder := func(binary string, args ...string) []*server.Server {
-				members := []*server.Server{startAsync(t, binary, dir, ps, 0, args...), startAsync(t, binary, dir, ps, 1, args...)}
+				members := []*server.Server{startAsync(t, binary, dir, urls, 0, args...), startAsync(t, binary, dir, urls, 1, args...)}
 				waitForText(t, members[0].LogPath(), readyText)
 				waitForText(t, members[1].LogPath(), readyText)
-				return append(members, startAsync(t, binary, dir, ps, 2, args...))
+				return append(members, startAsync(t, binary, dir, urls, 2, args...))
 			}
 			// Form the cluster with the release at commit c6eac26, which accepts members that were restored from
 			// different backups. Then upgrade.
 			members := startInOrder(older[0])
 			waitForText(t, members[2].LogPath(), readyText)
-			odd, err := client(t, ps[2].client, "").Status(t.Context(), ps[2].client)
+			odd, err := client(t, urls[2].client, "").Status(t.Context(), urls[2].client)
 			require.NoError(t, err)
 			restart := func(args ...string) {
 				for _, s := range members {
@@ -188,7 +188,7 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 				members = startInOrder(b.pebbledash, args...)
 			}
 			restart("--corrupt-check-time=200ms")
-			c := client(t, ps[0].client, "")
+			c := client(t, urls[0].client, "")
 			require.Eventually(t, func() bool {
 				list, err := c.AlarmList(t.Context())
 				return err == nil && slices.ContainsFunc(list.Alarms, func(a *pb.AlarmMember) bool {
@@ -199,7 +199,7 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 			// Restart without --corrupt-check-time, so that no corruption check raises the alarm again after it is
 			// disarmed.
 			restart("--strict-reconfig-check=false")
-			c = client(t, ps[0].client, "")
+			c = client(t, urls[0].client, "")
 			_, err = c.Put(t.Context(), "k", "v")
 			require.ErrorIs(t, err, rpctypes.ErrCorrupt)
 			_, err = c.MemberRemove(t.Context(), odd.Header.MemberId)
@@ -207,15 +207,15 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 			_ = members[2].Kill() // A removed member may have exited already.
 			_, err = c.AlarmDisarm(t.Context(), &clientv3.AlarmMember{})
 			require.NoError(t, err)
-			_, err = c.MemberAdd(t.Context(), []string{ps[2].peer})
+			_, err = c.MemberAdd(t.Context(), []string{urls[2].peer})
 			require.NoError(t, err)
-			added := startAsync(t, b.pebbledash, filepath.Join(t.TempDir(), "data"), ps, 2, "--initial-cluster-state=existing")
+			added := startAsync(t, b.pebbledash, filepath.Join(t.TempDir(), "data"), urls, 2, "--initial-cluster-state=existing")
 			waitForText(t, added.LogPath(), readyText)
 			_, err = c.Put(t.Context(), "k", "v")
 			require.NoError(t, err)
 			want, err := c.Get(t.Context(), "", clientv3.WithPrefix())
 			require.NoError(t, err)
-			got, err := client(t, ps[2].client, "").Get(t.Context(), "", clientv3.WithPrefix())
+			got, err := client(t, urls[2].client, "").Get(t.Context(), "", clientv3.WithPrefix())
 			require.NoError(t, err)
 			require.Equal(t, fmt.Sprint(want.Kvs), fmt.Sprint(got.Kvs))
 		})

@@ -132,18 +132,18 @@ func sendAllRequestKinds(t *testing.T, c *clientv3.Client) {
 }
 
 // moveLeaderTo makes member i the leader.
-func moveLeaderTo(t *testing.T, ps []memberURLs, i int) {
+func moveLeaderTo(t *testing.T, urls []memberURLs, i int) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		defer cancel()
-		next, err := client(t, ps[i].client, "").Status(ctx, ps[i].client)
+		next, err := client(t, urls[i].client, "").Status(ctx, urls[i].client)
 		if err != nil || next.Leader == next.Header.MemberId {
 			return err == nil
 		}
-		for _, p := range ps {
-			c := client(t, p.client, "")
-			if s, err := c.Status(ctx, p.client); err == nil && s.Leader == s.Header.MemberId {
+		for _, u := range urls {
+			c := client(t, u.client, "")
+			if s, err := c.Status(ctx, u.client); err == nil && s.Leader == s.Header.MemberId {
 				_, _ = c.MoveLeader(ctx, next.Header.MemberId)
 			}
 		}
@@ -166,14 +166,14 @@ func TestRollingUpgrade(t *testing.T) {
 
 func testRollingUpgrade(t *testing.T, today, old string) {
 	t.Helper()
-	ps, folder := newMemberURLs(t, 3), filepath.Join(t.TempDir(), "m")
-	members := startAll(t, old, folder, ps)
+	urls, folder := newMemberURLs(t, 3), filepath.Join(t.TempDir(), "m")
+	members := startAll(t, old, folder, urls)
 	t.Cleanup(func() {
 		for _, m := range members {
 			server.End(t, m)
 		}
 	})
-	c := etcdclient.New(t, clientv3.Config{DialTimeout: testTimeout}, ps[0].client, ps[1].client, ps[2].client)
+	c := etcdclient.New(t, clientv3.Config{DialTimeout: testTimeout}, urls[0].client, urls[1].client, urls[2].client)
 
 	ctx, end := context.WithCancel(t.Context())
 	written := make(chan []string)
@@ -196,11 +196,11 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 	}{{0, today}, {1, today}, {1, old}, {1, today}, {2, today}} {
 		stop(t, members[step.member])
 		var err error
-		members[step.member], err = launch(t.Context(), step.binary, fmt.Sprint(folder, step.member), ps, step.member)
+		members[step.member], err = launch(t.Context(), step.binary, fmt.Sprint(folder, step.member), urls, step.member)
 		require.NoError(t, err)
 		for _, i := range []int{step.member, (step.member + 1) % 3} {
-			moveLeaderTo(t, ps, i)
-			sendAllRequestKinds(t, client(t, ps[(i+1)%3].client, ""))
+			moveLeaderTo(t, urls, i)
+			sendAllRequestKinds(t, client(t, urls[(i+1)%3].client, ""))
 		}
 	}
 	end()
@@ -217,11 +217,11 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 		require.True(t, there[key], "%s was acknowledged, but is missing", key)
 	}
 	var hashes []uint32
-	for _, p := range ps {
-		of := client(t, p.client, "")
+	for _, u := range urls {
+		of := client(t, u.client, "")
 		_, err := of.Get(t.Context(), "x") // a linearizable read makes the member catch up
 		require.NoError(t, err)
-		r, err := of.HashKV(t.Context(), p.client, last.Header.Revision)
+		r, err := of.HashKV(t.Context(), u.client, last.Header.Revision)
 		require.NoError(t, err)
 		hashes = append(hashes, r.Hash)
 	}

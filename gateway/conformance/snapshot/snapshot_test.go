@@ -59,7 +59,6 @@ func run(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-// memberURLs holds the URLs of a member.
 type memberURLs struct{ client, peer string }
 
 func newMemberURLs(t *testing.T, n int) []memberURLs {
@@ -73,38 +72,38 @@ func newMemberURLs(t *testing.T, n int) []memberURLs {
 	return out
 }
 
-func initialCluster(ps []memberURLs) string {
+func initialCluster(urls []memberURLs) string {
 	var parts []string
-	for i, p := range ps {
-		parts = append(parts, fmt.Sprintf("m%d=%s", i, p.peer))
+	for i, u := range urls {
+		parts = append(parts, fmt.Sprintf("m%d=%s", i, u.peer))
 	}
 	return strings.Join(parts, ",")
 }
 
 // start starts member i of a new or restored cluster.
-func start(t *testing.T, binary, dir string, ps []memberURLs, i int) *server.Server {
+func start(t *testing.T, binary, dir string, urls []memberURLs, i int) *server.Server {
 	t.Helper()
-	s, err := launch(t.Context(), binary, dir, ps, i)
+	s, err := launch(t.Context(), binary, dir, urls, i)
 	require.NoError(t, err)
 	return s
 }
 
-func launch(ctx context.Context, binary, dir string, ps []memberURLs, i int, args ...string) (*server.Server, error) {
+func launch(ctx context.Context, binary, dir string, urls []memberURLs, i int, args ...string) (*server.Server, error) {
 	return server.Start(ctx, server.Config{
 		Binary: binary, Name: fmt.Sprintf("m%d", i), DataDir: dir, LogPath: dir + ".log",
-		ClientURL: ps[i].client, PeerURL: ps[i].peer, InitialCluster: initialCluster(ps), Args: args,
+		ClientURL: urls[i].client, PeerURL: urls[i].peer, InitialCluster: initialCluster(urls), Args: args,
 	})
 }
 
 // startAll starts all members of a cluster. The data directory of member i is dir with i appended.
-func startAll(t *testing.T, binary, dir string, ps []memberURLs, args ...string) []*server.Server {
+func startAll(t *testing.T, binary, dir string, urls []memberURLs, args ...string) []*server.Server {
 	t.Helper()
-	members, errs := make([]*server.Server, len(ps)), make([]error, len(ps))
-	var all sync.WaitGroup
-	for i := range ps {
-		all.Go(func() { members[i], errs[i] = launch(t.Context(), binary, fmt.Sprint(dir, i), ps, i, args...) })
+	members, errs := make([]*server.Server, len(urls)), make([]error, len(urls))
+	var wg sync.WaitGroup
+	for i := range urls {
+		wg.Go(func() { members[i], errs[i] = launch(t.Context(), binary, fmt.Sprint(dir, i), urls, i, args...) })
 	}
-	all.Wait()
+	wg.Wait()
 	require.NoError(t, errors.Join(errs...))
 	return members
 }
@@ -115,10 +114,10 @@ func stop(t *testing.T, s *server.Server) {
 	require.NoError(t, err)
 }
 
-func restore(t *testing.T, binary, file, dir string, ps []memberURLs, i int) {
+func restore(t *testing.T, binary, file, dir string, urls []memberURLs, i int) {
 	t.Helper()
 	run(t, binary, "snapshot", "restore", file, "--data-dir="+dir, "--name="+fmt.Sprintf("m%d", i),
-		"--initial-cluster="+initialCluster(ps), "--initial-advertise-peer-urls="+ps[i].peer)
+		"--initial-cluster="+initialCluster(urls), "--initial-advertise-peer-urls="+urls[i].peer)
 }
 
 func client(t *testing.T, url, user string) *clientv3.Client {
@@ -138,11 +137,11 @@ func fillKeys(t *testing.T, c *clientv3.Client) {
 		_, err := c.Put(ctx, key, value, opts...)
 		require.NoError(t, err)
 	}
-	families := []string{"/registry/pods/default/p", "/registry/events/default/e", "/registry/leases/kube-node-lease/l", "plain"}
+	prefixes := []string{"/registry/pods/default/p", "/registry/events/default/e", "/registry/leases/kube-node-lease/l", "plain"}
 	for i := range 120 {
-		put(fmt.Sprintf("%s%d", families[i%4], i%24), fmt.Sprintf("value %d", i))
+		put(fmt.Sprintf("%s%d", prefixes[i%4], i%24), fmt.Sprintf("value %d", i))
 		if i%7 == 6 {
-			_, err := c.Delete(ctx, fmt.Sprintf("%s%d", families[(i/7)%4], i%24))
+			_, err := c.Delete(ctx, fmt.Sprintf("%s%d", prefixes[(i/7)%4], i%24))
 			require.NoError(t, err)
 		}
 	}
@@ -344,8 +343,8 @@ func TestRoundTrip(t *testing.T) {
 			stop(t, m)
 		}
 	}()
-	for _, p := range three {
-		requireSameView(t, want, readClientView(t, p.client), "of three members")
+	for _, u := range three {
+		requireSameView(t, want, readClientView(t, u.client), "of three members")
 	}
 	c := client(t, three[1].client, "root")
 	_, err := c.Put(t.Context(), "new", "1")
@@ -370,10 +369,10 @@ func TestLastMember(t *testing.T) {
 	// Writes would fail during an election. Use a long timeout, so that a busy machine does not trigger one.
 	members := startAll(t, b.pebbledash, dir("three-"), three, "--election-timeout=5000")
 	c := client(t, three[0].client, "")
-	families := []string{"/registry/pods/default/p", "/registry/events/default/e", "/registry/leases/kube-node-lease/l", "plain"}
+	prefixes := []string{"/registry/pods/default/p", "/registry/events/default/e", "/registry/leases/kube-node-lease/l", "plain"}
 	var last int64
 	for i := range 200 {
-		r, err := c.Put(t.Context(), fmt.Sprintf("%s%d", families[i%4], i), fmt.Sprint(i))
+		r, err := c.Put(t.Context(), fmt.Sprintf("%s%d", prefixes[i%4], i), fmt.Sprint(i))
 		require.NoError(t, err)
 		last = r.Header.Revision
 	}

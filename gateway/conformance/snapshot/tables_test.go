@@ -83,10 +83,10 @@ func TestReleasedReadsTables(t *testing.T) {
 		t.Skip("may have to build the released version")
 	}
 	today, old := server.PebbledashOnly(t).Path, server.Peer(t, "pebbledash-released").Path
-	ps, folder := newMemberURLs(t, 2), filepath.Join(t.TempDir(), "m")
+	urls, folder := newMemberURLs(t, 2), filepath.Join(t.TempDir(), "m")
 	// A long election timeout keeps the leader stable on a busy machine.
 	args := []string{"--memtable-mib=4", "--heartbeat-interval=500", "--election-timeout=5000"}
-	members := startAll(t, old, folder, ps, args...)
+	members := startAll(t, old, folder, urls, args...)
 	t.Cleanup(func() {
 		for _, m := range members {
 			server.End(t, m)
@@ -95,16 +95,16 @@ func TestReleasedReadsTables(t *testing.T) {
 	then := func(binary string) {
 		t.Helper()
 		var err error
-		members[1], err = launch(t.Context(), binary, folder+"1", ps, 1, args...)
+		members[1], err = launch(t.Context(), binary, folder+"1", urls, 1, args...)
 		require.NoError(t, err)
 	}
 
 	stop(t, members[1])
 	then(today)
-	c, state := client(t, ps[1].client, ""), filepath.Join(folder+"1", "state")
+	c, state := client(t, urls[1].client, ""), filepath.Join(folder+"1", "state")
 	text := strings.Repeat("Kubernetes' objects compress well. ", 3000)
 	const folders = 7
-	for i := 0; i < folders || compactedBytes(t, ps[1].client) == 0; i++ {
+	for i := 0; i < folders || compactedBytes(t, urls[1].client) == 0; i++ {
 		require.Less(t, i, 1000, "no LSM compaction has run")
 		var some []clientv3.Op
 		for j := range 10 {
@@ -123,15 +123,15 @@ func TestReleasedReadsTables(t *testing.T) {
 	require.NotZero(t, count(t, state, "*.blob", arePackedValues))
 	run(t, old, "verify", folder+"1")
 	then(old)
-	c = client(t, ps[1].client, "") // a new client has no reconnect backoff
+	c = client(t, urls[1].client, "") // a new client has no reconnect backoff
 	is, err := c.Get(t.Context(), "\x00", clientv3.WithFromKey())
 	require.NoError(t, err)
 	require.Equal(t, want.Kvs, is.Kvs)
 	var hashes []uint32
-	for _, p := range ps {
-		_, err := client(t, p.client, "").Get(t.Context(), "x") // a linearizable read makes the member catch up
+	for _, u := range urls {
+		_, err := client(t, u.client, "").Get(t.Context(), "x") // a linearizable read makes the member catch up
 		require.NoError(t, err)
-		r, err := c.HashKV(t.Context(), p.client, want.Header.Revision)
+		r, err := c.HashKV(t.Context(), u.client, want.Header.Revision)
 		require.NoError(t, err)
 		hashes = append(hashes, r.Hash)
 	}

@@ -15,8 +15,8 @@ import (
 
 // Some of Kubernetes' suites assume an idle machine. The store wrappers in this file make them pass on a busy one.
 
-// watchSyncStore is a store whose Create waits until all watches have received the new object. The watch semantics suites
-// need this, because they wait only 0.15 seconds for the event.
+// watchSyncStore is a store whose Create waits until all watches have received the new object. The watch semantics
+// suites need this, because they wait only 0.15 seconds for the event.
 type watchSyncStore struct {
 	storage.Interface
 
