@@ -174,7 +174,7 @@ func testListsWithoutQuorum(t *testing.T, confirmsOnce bool) {
 	store := newFakeStore()
 	store.leader.Store(0)
 	asked := make(chan struct{}, 100)
-	var confirmed sync.Map // the contexts of the requests that have called confirm
+	var confirmed sync.Map // the contexts of the requests that have called onReadIndex
 	store.onReadIndex = func(ctx context.Context) error {
 		if _, again := confirmed.LoadOrStore(ctx, true); confirmsOnce && !again {
 			return nil

@@ -125,7 +125,7 @@ func TestUnreadableUsers(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCUserEmpty, err)
 }
 
-// passwordStore blocks logins until goOn is closed.
+// passwordStore blocks logins until unblock is closed.
 type passwordStore struct {
 	*fakeStore
 	unblock chan struct{}

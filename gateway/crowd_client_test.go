@@ -29,8 +29,8 @@ type socket struct {
 }
 
 func (s *socket) Read(b []byte) (int, error) {
-	if held := s.readBlocker.Load(); held != nil {
-		<-*held
+	if blocker := s.readBlocker.Load(); blocker != nil {
+		<-*blocker
 	}
 	return s.Conn.Read(b)
 }
@@ -46,23 +46,23 @@ type crowdConn struct {
 }
 
 // blockReads stops the client from reading until release is called.
-func (l *crowdConn) blockReads() (release func()) {
-	s, held := l.socket.Load(), make(chan struct{})
+func (c *crowdConn) blockReads() (release func()) {
+	s, blocker := c.socket.Load(), make(chan struct{})
 	if s != nil {
-		s.readBlocker.Store(&held)
+		s.readBlocker.Store(&blocker)
 	}
 	return func() {
 		if s != nil {
 			s.readBlocker.Store(nil)
 		}
-		close(held)
+		close(blocker)
 	}
 }
 
 // reset closes the connection with a TCP reset.
-func (l *crowdConn) reset() {
-	l.brokenOnPurpose.Store(true)
-	if s := l.socket.Load(); s != nil {
+func (c *crowdConn) reset() {
+	c.brokenOnPurpose.Store(true)
+	if s := c.socket.Load(); s != nil {
 		if tcp, ok := s.Conn.(*net.TCPConn); ok {
 			_ = tcp.SetLinger(0)
 		}
@@ -77,7 +77,7 @@ type worker struct {
 	name   string
 	rng    *rand.Rand
 	conn   *crowdConn
-	ctx    context.Context //nolint:containedctx // It is the line's.
+	ctx    context.Context //nolint:containedctx // It belongs to the connection's session.
 	// modRevisions holds the latest ModRevision that this worker has seen for each key.
 	modRevisions map[keyScope]int64
 	puts         int
@@ -128,7 +128,7 @@ func (w *worker) checkError(what string, err error, givesUp bool) {
 
 var errWrongAnswer = errors.New("the answer is wrong")
 
-// reportWrongAnswer fails the test because of a wrong answer.
+// reportWrongAnswer fails the test, and returns errWrongAnswer.
 func (w *worker) reportWrongAnswer(format string, args ...any) error {
 	w.errorf(format, args...)
 	return errWrongAnswer
@@ -140,7 +140,7 @@ func (w *worker) key() keyScope {
 	return keyScope{crowdResources[w.rng.IntN(len(crowdResources))], w.client, fmt.Sprintf("%s-%d", w.name, w.rng.IntN(4))}
 }
 
-func (w *worker) value(at keyScope) []byte {
+func (w *worker) value(scope keyScope) []byte {
 	w.puts++
 	size := w.rng.IntN(2000)
 	switch w.rng.IntN(100) {
@@ -149,55 +149,55 @@ func (w *worker) value(at keyScope) []byte {
 	case 1, 2, 3:
 		size = 40 << 10 // This size exceeds maxAsyncBytes.
 	}
-	return fmt.Appendf(make([]byte, 0, 100+size), "%v %d %s", at, w.puts, slices.Repeat([]byte{byte('a' + w.puts%26)}, size))
+	return fmt.Appendf(make([]byte, 0, 100+size), "%v %d %s", scope, w.puts, slices.Repeat([]byte{byte('a' + w.puts%26)}, size))
 }
 
 // recordWrite records an acknowledged change.
-func (w *worker) recordWrite(call string, at keyScope, rev, before int64, value []byte) error {
+func (w *worker) recordWrite(call string, scope keyScope, rev, before int64, value []byte) error {
 	if rev <= before {
-		return w.reportWrongAnswer("%s of %v has revision %d, after a client has seen %d", call, at, rev, before)
+		return w.reportWrongAnswer("%s of %v has revision %d, after a client has seen %d", call, scope, rev, before)
 	}
-	c := observation{call: call, scope: at, rev: rev, want: scopeState{modRevision: rev}}
-	if w.modRevisions[at] = 0; value != nil {
-		c.want.count, c.want.sum, w.modRevisions[at] = 1, sumOfPut(at.String(), value, rev), rev
+	o := observation{call: call, scope: scope, rev: rev, want: scopeState{modRevision: rev}}
+	if w.modRevisions[scope] = 0; value != nil {
+		o.want.count, o.want.sum, w.modRevisions[scope] = 1, sumOfPut(scope.String(), value, rev), rev
 	}
-	w.checker.addObservations(c)
+	w.checker.addObservations(o)
 	w.observeRevision(rev)
 	return nil
 }
 
 // recordRead saves the answer to a single-key Range, so that the test can check it later.
-func (w *worker) recordRead(call string, at keyScope, rev int64, kvs []*mvccpb.KeyValue) error {
-	c := observation{call: call, scope: at, rev: rev, want: scopeState{modRevision: unknownRevision}}
-	w.modRevisions[at] = 0
+func (w *worker) recordRead(call string, scope keyScope, rev int64, kvs []*mvccpb.KeyValue) error {
+	o := observation{call: call, scope: scope, rev: rev, want: scopeState{modRevision: unknownRevision}}
+	w.modRevisions[scope] = 0
 	for _, kv := range kvs {
-		if string(kv.Key) != at.String() || len(kvs) > 1 {
-			return w.reportWrongAnswer("%s of %v returned %d keys, including %s", call, at, len(kvs), kv.Key)
+		if string(kv.Key) != scope.String() || len(kvs) > 1 {
+			return w.reportWrongAnswer("%s of %v returned %d keys, including %s", call, scope, len(kvs), kv.Key)
 		}
-		c.want.add(kv)
-		c.want.modRevision, w.modRevisions[at] = kv.ModRevision, kv.ModRevision
+		o.want.add(kv)
+		o.want.modRevision, w.modRevisions[scope] = kv.ModRevision, kv.ModRevision
 	}
-	w.checker.addObservations(c)
+	w.checker.addObservations(o)
 	return nil
 }
 
 func (w *worker) put(ctx context.Context) error {
-	at, before := w.key(), w.maxSeenRevision.Load()
-	value, prev := w.value(at), w.rng.IntN(4) == 0
-	resp, err := w.kv().Put(ctx, &pb.PutRequest{Key: []byte(at.String()), Value: value, PrevKv: prev})
+	scope, before := w.key(), w.maxSeenRevision.Load()
+	value, prev := w.value(scope), w.rng.IntN(4) == 0
+	resp, err := w.kv().Put(ctx, &pb.PutRequest{Key: []byte(scope.String()), Value: value, PrevKv: prev})
 	if err != nil {
 		return err
 	}
-	if p := resp.PrevKv; p != nil && string(p.Key) != at.String() {
-		return w.reportWrongAnswer("a put of %v returned the previous key %s", at, p.Key)
+	if p := resp.PrevKv; p != nil && string(p.Key) != scope.String() {
+		return w.reportWrongAnswer("a put of %v returned the previous key %s", scope, p.Key)
 	}
-	return w.recordWrite("put", at, resp.Header.Revision, before, value)
+	return w.recordWrite("put", scope, resp.Header.Revision, before, value)
 }
 
 // update creates, changes or deletes a key the way kube-apiserver does.
 func (w *worker) update(ctx context.Context) error {
-	at, before := w.key(), w.maxSeenRevision.Load()
-	key, mod, value := at.String(), w.modRevisions[at], w.value(at)
+	scope, before := w.key(), w.maxSeenRevision.Load()
+	key, mod, value := scope.String(), w.modRevisions[scope], w.value(scope)
 	r := kubeTxn(key, mod)
 	change := r.Success[0]
 	if mod > 0 && w.rng.IntN(4) == 0 {
@@ -211,28 +211,28 @@ func (w *worker) update(ctx context.Context) error {
 		return err
 	}
 	if len(resp.Responses) != 1 {
-		return w.reportWrongAnswer("an update of %v has %d answers", at, len(resp.Responses))
+		return w.reportWrongAnswer("an update of %v has %d answers", scope, len(resp.Responses))
 	}
 	if resp.Succeeded {
 		if value != nil && resp.Responses[0].GetResponsePut() == nil || value == nil && resp.Responses[0].GetResponseDeleteRange().GetDeleted() != 1 {
-			return w.reportWrongAnswer("an update of %v was answered by %v", at, resp.Responses[0])
+			return w.reportWrongAnswer("an update of %v was answered by %v", scope, resp.Responses[0])
 		}
-		return w.recordWrite("update", at, resp.Header.Revision, before, value)
+		return w.recordWrite("update", scope, resp.Header.Revision, before, value)
 	}
 	kvs := resp.Responses[0].GetResponseRange().GetKvs()
-	if err := w.recordRead("failed update", at, resp.Header.Revision, kvs); err != nil || w.modRevisions[at] != mod {
+	if err := w.recordRead("failed update", scope, resp.Header.Revision, kvs); err != nil || w.modRevisions[scope] != mod {
 		return err
 	}
-	return w.reportWrongAnswer("an update of %v at revision %d failed, although the key is unchanged", at, mod)
+	return w.reportWrongAnswer("an update of %v at revision %d failed, although the key is unchanged", scope, mod)
 }
 
 // putTwoResources runs one transaction that puts two keys of different resources.
 func (w *worker) putTwoResources(ctx context.Context) error {
-	at, before := w.key(), w.maxSeenRevision.Load()
-	other := at
-	other.resource = crowdResources[(slices.Index(crowdResources, at.resource)+1)%len(crowdResources)]
-	values := [][]byte{w.value(at), w.value(other)}
-	r := &pb.TxnRequest{Success: ops{opPut(at.String()), opPut(other.String())}}
+	scope, before := w.key(), w.maxSeenRevision.Load()
+	other := scope
+	other.resource = crowdResources[(slices.Index(crowdResources, scope.resource)+1)%len(crowdResources)]
+	values := [][]byte{w.value(scope), w.value(other)}
+	r := &pb.TxnRequest{Success: ops{opPut(scope.String()), opPut(other.String())}}
 	for i, op := range r.Success {
 		op.GetRequestPut().Value = values[i]
 	}
@@ -240,19 +240,19 @@ func (w *worker) putTwoResources(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(w.recordWrite("both", at, resp.Header.Revision, before, values[0]), w.recordWrite("both", other, resp.Header.Revision, before, values[1]))
+	return errors.Join(w.recordWrite("both", scope, resp.Header.Revision, before, values[0]), w.recordWrite("both", other, resp.Header.Revision, before, values[1]))
 }
 
 func (w *worker) get(ctx context.Context) error {
-	at, before := w.key(), w.maxSeenRevision.Load()
-	resp, err := w.kv().Range(ctx, &pb.RangeRequest{Key: []byte(at.String())})
+	scope, before := w.key(), w.maxSeenRevision.Load()
+	resp, err := w.kv().Range(ctx, &pb.RangeRequest{Key: []byte(scope.String())})
 	if err != nil {
 		return err
 	}
 	if resp.Header.Revision < before {
 		return w.reportWrongAnswer("a get has revision %d, after a client has seen %d", resp.Header.Revision, before)
 	}
-	return w.recordRead("get", at, resp.Header.Revision, resp.Kvs)
+	return w.recordRead("get", scope, resp.Header.Revision, resp.Kvs)
 }
 
 // tryForbiddenKey accesses another client's key, and expects to be denied.
@@ -279,19 +279,19 @@ func (w *worker) tryForbiddenKey(ctx context.Context) error {
 // list lists either the worker's keys of one resource, or all configmaps. It chooses at random between a single
 // Range, several pages, and a RangeStream.
 func (w *worker) list(ctx context.Context) error {
-	at := keyScope{w.key().resource, w.client, ""}
+	scope := keyScope{w.key().resource, w.client, ""}
 	if w.rng.IntN(4) == 0 {
-		at = keyScope{"configmaps", "", ""}
+		scope = keyScope{"configmaps", "", ""}
 	}
 	before := w.maxSeenRevision.Load()
 	r := &pb.RangeRequest{}
-	r.Key, r.RangeEnd = at.keys()
+	r.Key, r.RangeEnd = scope.keys()
 	var rev int64
 	is := scopeState{modRevision: unknownRevision}
 	note := func(resp *pb.RangeResponse) error {
 		for _, kv := range resp.Kvs {
-			if !at.has(keyScopeOf(kv.Key)) {
-				return w.reportWrongAnswer("a list of %v has %s", at, kv.Key)
+			if !scope.has(keyScopeOf(kv.Key)) {
+				return w.reportWrongAnswer("a list of %v has %s", scope, kv.Key)
 			}
 			is.add(kv)
 		}
@@ -344,9 +344,9 @@ func (w *worker) list(ctx context.Context) error {
 		}
 	}
 	if rev < before {
-		return w.reportWrongAnswer("a %s of %v has revision %d, after a client has seen %d", call, at, rev, before)
+		return w.reportWrongAnswer("a %s of %v has revision %d, after a client has seen %d", call, scope, rev, before)
 	}
-	w.checker.addObservations(observation{call, at, rev, is})
+	w.checker.addObservations(observation{call, scope, rev, is})
 	return nil
 }
 
@@ -361,24 +361,24 @@ func (w *worker) pause(limit time.Duration) {
 // watch opens a watch on a range, changes a key in that range, and waits for the events.
 func (w *worker) watch(ctx context.Context) error {
 	own := w.key()
-	at := own
-	if at.name = ""; w.rng.IntN(4) == 0 {
-		at = keyScope{"configmaps", "", ""}
-		own.resource = at.resource
+	scope := own
+	if scope.name = ""; w.rng.IntN(4) == 0 {
+		scope = keyScope{"configmaps", "", ""}
+		own.resource = scope.resource
 	}
 	stream, err := pb.NewWatchClient(w.conn).Watch(ctx)
 	if err != nil {
 		return err
 	}
 	create := &pb.WatchCreateRequest{PrevKv: w.rng.IntN(2) == 0, ProgressNotify: w.rng.IntN(2) == 0}
-	create.Key, create.RangeEnd = at.keys()
+	create.Key, create.RangeEnd = scope.keys()
 	if w.rng.IntN(2) == 0 {
 		create.StartRevision = max(w.roundStart.Load(), w.maxSeenRevision.Load()-w.rng.Int64N(100))
 	}
 	if err := stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	seen := watchRecord{scope: at, from: create.StartRevision}
+	seen := watchRecord{scope: scope, from: create.StartRevision}
 	defer func() { w.checker.addWatch(seen) }()
 	var awaited int64
 	for left := 1 + w.rng.IntN(5); ; {
@@ -396,7 +396,7 @@ func (w *worker) watch(ctx context.Context) error {
 			seen.from = resp.Header.Revision + 1
 		case resp.Canceled:
 			if resp.CompactRevision <= seen.from {
-				return w.reportWrongAnswer("a watch of %v was canceled: %v", at, resp)
+				return w.reportWrongAnswer("a watch of %v was canceled: %v", scope, resp)
 			}
 			return nil
 		case !resp.Created:
@@ -437,12 +437,12 @@ func (w *worker) lease(ctx context.Context) error {
 		return err
 	}
 	// Use a separate key, because an earlier cancelled put might still overwrite one of the worker's usual keys.
-	at, before := w.key(), w.maxSeenRevision.Load()
-	at.name = fmt.Sprintf("%s-lease-%d", w.name, w.puts)
-	value := w.value(at)
-	resp, err := w.kv().Put(ctx, &pb.PutRequest{Key: []byte(at.String()), Value: value, Lease: lease.ID})
+	scope, before := w.key(), w.maxSeenRevision.Load()
+	scope.name = fmt.Sprintf("%s-lease-%d", w.name, w.puts)
+	value := w.value(scope)
+	resp, err := w.kv().Put(ctx, &pb.PutRequest{Key: []byte(scope.String()), Value: value, Lease: lease.ID})
 	if err == nil {
-		err = w.recordWrite("put with a lease", at, resp.Header.Revision, before, value)
+		err = w.recordWrite("put with a lease", scope, resp.Header.Revision, before, value)
 	}
 	if err != nil {
 		return err
@@ -463,7 +463,7 @@ func (w *worker) lease(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return w.recordWrite("revoked lease", at, revoked.Header.Revision, resp.Header.Revision, nil)
+	return w.recordWrite("revoked lease", scope, revoked.Header.Revision, resp.Header.Revision, nil)
 }
 
 // work makes calls until its client disconnects.
@@ -498,46 +498,46 @@ func (w *worker) work() {
 }
 
 // runSession connects a client, runs its workers for a while, and disconnects in one of several ways.
-func (c *crowd) runSession(client string, dice *rand.Rand, workers []*worker) {
-	l := c.dial(client)
+func (c *crowd) runSession(client string, rng *rand.Rand, workers []*worker) {
+	conn := c.dial(client)
 	ctx, cancel := context.WithCancel(c.t.Context())
 	defer cancel()
 	var working sync.WaitGroup
-	for _, w := range workers[:1+dice.IntN(len(workers))] {
-		w.conn, w.ctx = l, ctx
+	for _, w := range workers[:1+rng.IntN(len(workers))] {
+		w.conn, w.ctx = conn, ctx
 		working.Go(w.work)
 	}
-	pause := func(most time.Duration) { <-clock.Real{}.After(time.Duration(dice.Int64N(int64(most)))) }
+	pause := func(most time.Duration) { <-clock.Real{}.After(time.Duration(rng.Int64N(int64(most)))) }
 	silent := time.Second
-	if c.allowStalls && dice.IntN(4) == 0 {
+	if c.allowStalls && rng.IntN(4) == 0 {
 		silent = 3 * maxSeatHoldTime / 2 // A stall longer than maxSeatHoldTime makes lists lose their seats.
 	}
 	pause(1500 * time.Millisecond)
-	switch dice.IntN(6) {
+	switch rng.IntN(6) {
 	case 0: // The client finishes its calls.
 	case 1: // The client cancels all calls.
-		l.disconnecting.Store(true)
+		conn.disconnecting.Store(true)
 		cancel()
 	case 2: // The client closes the connection.
-		l.disconnecting.Store(true)
-		l.brokenOnPurpose.Store(true)
-		_ = l.Close()
+		conn.disconnecting.Store(true)
+		conn.brokenOnPurpose.Store(true)
+		_ = conn.Close()
 	case 3: // The client resets the connection.
-		l.disconnecting.Store(true)
-		l.reset()
+		conn.disconnecting.Store(true)
+		conn.reset()
 	case 4: // The client stops reading for a while.
-		release := l.blockReads()
+		release := conn.blockReads()
 		pause(silent)
 		release()
 		pause(time.Second)
 	case 5: // The client stops reading, and then resets the connection.
-		release := l.blockReads()
+		release := conn.blockReads()
 		pause(silent)
-		l.disconnecting.Store(true)
-		l.reset()
+		conn.disconnecting.Store(true)
+		conn.reset()
 		release()
 	}
-	l.disconnecting.Store(true)
+	conn.disconnecting.Store(true)
 	working.Wait()
-	_ = l.Close()
+	_ = conn.Close()
 }

@@ -141,13 +141,13 @@ func newCrowd(t *testing.T, clients []string, plain bool) *crowd {
 
 // dial connects a client, using its certificate.
 func (c *crowd) dial(client string) *crowdConn {
-	l := new(crowdConn)
+	cc := new(crowdConn)
 	by := credentials.NewTLS(c.identities[client])
 	if c.noTLSOrAuth {
 		by = insecure.NewCredentials()
 	}
 	var err error
-	l.ClientConn, err = grpc.NewClient(c.addr, grpc.WithTransportCredentials(by),
+	cc.ClientConn, err = grpc.NewClient(c.addr, grpc.WithTransportCredentials(by),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
@@ -155,13 +155,13 @@ func (c *crowd) dial(client string) *crowdConn {
 				return nil, err
 			}
 			s := &socket{Conn: conn}
-			l.socket.Store(s)
+			cc.socket.Store(s)
 			return s, nil
 		}))
 	if err != nil {
 		panic(err) // The address is always valid.
 	}
-	return l
+	return cc
 }
 
 // populate creates the users, and enough objects for long lists.
@@ -206,7 +206,7 @@ func (c *crowd) populate() {
 	}
 }
 
-// follow watches all keys from the given revision, and records the events in c.judge. The returned function waits
+// follow watches all keys from the given revision, and records the events in c.checker. The returned function waits
 // for the remaining events and stops the watch.
 func (c *crowd) follow(from int64) (finish func()) {
 	t := c.t
@@ -315,8 +315,9 @@ func (c *crowd) waitCounts() (all, givenUp int) {
 	return all, givenUp
 }
 
-// busyReasons describes why the server is not idle. It lists unfinished calls, and each metric in atZero that is not 0.
-func (c *crowd) busyReasons(atZero ...string) (list []string) {
+// busyReasons describes why the server is not idle. It lists unfinished calls, and each metric in idleMetrics that is
+// not 0.
+func (c *crowd) busyReasons(idleMetrics ...string) (list []string) {
 	families, err := c.metrics.Gather()
 	require.NoError(c.t, err)
 	calls := 0.0
@@ -328,7 +329,7 @@ func (c *crowd) busyReasons(atZero ...string) (list []string) {
 				calls += m.GetCounter().GetValue()
 			case name == "grpc_server_handled_total":
 				calls -= m.GetCounter().GetValue()
-			case slices.Contains(atZero, name) && n != 0:
+			case slices.Contains(idleMetrics, name) && n != 0:
 				list = append(list, fmt.Sprint(name, m.Label, " is ", n))
 			}
 		}
@@ -339,8 +340,8 @@ func (c *crowd) busyReasons(atZero ...string) (list []string) {
 	return list
 }
 
-// storeIdleMetrics lists the metrics that are 0 when the store is idle. The store may become idle later than the server,
-// because it still finishes cancelled writes.
+// storeIdleMetrics lists the metrics that are 0 when the store is idle. The store may become idle later than the
+// server, because it still finishes cancelled writes.
 var storeIdleMetrics = []string{
 	"etcd_server_proposals_pending",
 	"pebbledash_group_inflight_bytes",
@@ -389,10 +390,10 @@ func (c *crowd) round(seed uint64, clients map[string][]*worker, length time.Dur
 	quiet.Go(func() { worst = c.runQuietClient(&stopping) })
 	end := clock.Real{}.Now().Add(length)
 	for name, workers := range clients {
-		dice := rand.New(rand.NewPCG(seed, workers[0].rng.Uint64()))
+		rng := rand.New(rand.NewPCG(seed, workers[0].rng.Uint64()))
 		all.Go(func() {
 			for c.failures.Load() == 0 && (clock.Real{}).Now().Before(end) {
-				c.runSession(name, dice, workers)
+				c.runSession(name, rng, workers)
 			}
 		})
 	}
@@ -412,10 +413,10 @@ func (c *crowd) round(seed uint64, clients map[string][]*worker, length time.Dur
 func (c *crowd) stop(clients map[string][]*worker) {
 	var all sync.WaitGroup
 	for name, workers := range clients {
-		dice := rand.New(rand.NewPCG(workers[0].rng.Uint64(), 0))
+		rng := rand.New(rand.NewPCG(workers[0].rng.Uint64(), 0))
 		all.Go(func() {
 			for !c.stopped.Load() {
-				c.runSession(name, dice, workers)
+				c.runSession(name, rng, workers)
 			}
 		})
 	}
@@ -438,7 +439,6 @@ func (c *crowd) stop(clients map[string][]*worker) {
 	c.t.Logf("stopped in %v", took)
 }
 
-// waitIdle waits until the server is idle.
 func (c *crowd) waitIdle() {
 	all := slices.Concat(serverIdleMetrics, storeIdleMetrics)
 	var left []string

@@ -34,8 +34,8 @@ var errMirroring = status.Error(codes.FailedPrecondition, "pebbledash: a migrati
 // A translation maps a sentinel error of the storage packages to etcd's gRPC error.
 type translation struct{ storage, grpc error }
 
-// translations has a row for each exported storage error that a request can return. TestEverySentinelIsTranslated checks
-// this. The most frequent errors come first.
+// translations has a row for each exported storage error that a request can return. TestEverySentinelIsTranslated
+// checks this. The most frequent errors come first.
 var translations = [...]translation{
 	{mvcc.ErrCompacted, rpctypes.ErrGRPCCompacted},
 	{mvcc.ErrFutureRevision, rpctypes.ErrGRPCFutureRev},

@@ -78,32 +78,32 @@ type transcriber struct {
 	answers strings.Builder
 }
 
-func (i *transcriber) recordResponse(question string, m proto.Message, err error) {
-	fmt.Fprintf(&i.answers, "%s\n    %s\n", question, render(m, err))
+func (tr *transcriber) recordResponse(question string, m proto.Message, err error) {
+	fmt.Fprintf(&tr.answers, "%s\n    %s\n", question, render(m, err))
 }
 
-func (i *transcriber) get(question string, r *pb.RangeRequest) {
-	resp, err := i.kv.Range(i.ctx, r)
-	i.recordResponse("range "+question, resp, err)
+func (tr *transcriber) get(question string, r *pb.RangeRequest) {
+	resp, err := tr.kv.Range(tr.ctx, r)
+	tr.recordResponse("range "+question, resp, err)
 }
 
-func (i *transcriber) put(question string, r *pb.PutRequest) {
-	resp, err := i.kv.Put(i.ctx, r)
-	i.recordResponse("put "+question, resp, err)
+func (tr *transcriber) put(question string, r *pb.PutRequest) {
+	resp, err := tr.kv.Put(tr.ctx, r)
+	tr.recordResponse("put "+question, resp, err)
 }
 
-func (i *transcriber) del(question string, r *pb.DeleteRangeRequest) {
-	resp, err := i.kv.DeleteRange(i.ctx, r)
-	i.recordResponse("delete "+question, resp, err)
+func (tr *transcriber) del(question string, r *pb.DeleteRangeRequest) {
+	resp, err := tr.kv.DeleteRange(tr.ctx, r)
+	tr.recordResponse("delete "+question, resp, err)
 }
 
-func (i *transcriber) txn(question string, r *pb.TxnRequest) {
-	resp, err := i.kv.Txn(i.ctx, r)
-	i.recordResponse("txn "+question, resp, err)
+func (tr *transcriber) txn(question string, r *pb.TxnRequest) {
+	resp, err := tr.kv.Txn(tr.ctx, r)
+	tr.recordResponse("txn "+question, resp, err)
 }
 
-func (i *transcriber) stream(question string, r *pb.RangeRequest) {
-	stream, err := i.kv.RangeStream(i.ctx, r)
+func (tr *transcriber) stream(question string, r *pb.RangeRequest) {
+	stream, err := tr.kv.RangeStream(tr.ctx, r)
 	whole := &pb.RangeResponse{}
 	for err == nil {
 		var m *pb.RangeStreamResponse
@@ -114,78 +114,78 @@ func (i *transcriber) stream(question string, r *pb.RangeRequest) {
 	if errors.Is(err, io.EOF) {
 		err = nil
 	}
-	i.recordResponse("stream "+question, whole, err)
+	tr.recordResponse("stream "+question, whole, err)
 }
 
 func recordTranscript(t *testing.T, cc *grpc.ClientConn) string {
 	t.Helper()
-	i := &transcriber{ctx: testContext(t), kv: pb.NewKVClient(cc)}
-	i.askKeys()
-	i.askTxns()
-	i.askLeases(t, pb.NewLeaseClient(cc))
-	i.askRanges()
-	i.askCompactions()
-	i.askOtherServices(cc)
-	return i.answers.String()
+	tr := &transcriber{ctx: testContext(t), kv: pb.NewKVClient(cc)}
+	tr.askKeys()
+	tr.askTxns()
+	tr.askLeases(t, pb.NewLeaseClient(cc))
+	tr.askRanges()
+	tr.askCompactions()
+	tr.askOtherServices(cc)
+	return tr.answers.String()
 }
 
-func (i *transcriber) askKeys() {
+func (tr *transcriber) askKeys() {
 	b := func(s string) []byte { return []byte(s) }
-	i.get("of a fresh store", &pb.RangeRequest{Key: b("a")})
-	i.get("without a key", &pb.RangeRequest{})
-	i.get("in an unknown order", &pb.RangeRequest{Key: b("a"), SortOrder: 7})
-	i.get("by an unknown target", &pb.RangeRequest{Key: b("a"), SortTarget: -1})
-	i.get("at -1", &pb.RangeRequest{Key: b("a"), Revision: -1})
-	i.get("in the future", &pb.RangeRequest{Key: b("a"), Revision: 99})
-	i.put("a key", &pb.PutRequest{Key: b("a"), Value: b("1")})
-	i.put("it again", &pb.PutRequest{Key: b("a"), Value: b("2"), PrevKv: true})
-	i.put("without a key", &pb.PutRequest{Value: b("2"), PrevKv: true})
-	i.put("ignoring the value of no key", &pb.PutRequest{Key: b("x"), IgnoreValue: true})
-	i.put("ignoring the lease of no key", &pb.PutRequest{Key: b("x"), IgnoreLease: true})
-	i.put("ignoring the value that it gives", &pb.PutRequest{Key: b("x"), Value: b("1"), IgnoreValue: true})
-	i.put("ignoring the lease that it gives", &pb.PutRequest{Key: b("x"), Lease: 1, IgnoreLease: true})
-	i.put("with no such lease", &pb.PutRequest{Key: b("x"), Lease: 1})
-	i.put("too large", &pb.PutRequest{Key: b("x"), Value: make([]byte, 1600<<10)})
-	i.put("so large that it is not read", &pb.PutRequest{Key: b("x"), Value: make([]byte, 3<<20)})
-	i.put("as large as can be", &pb.PutRequest{Key: b("x"), Value: make([]byte, 1536<<10-26)})
-	i.put("a byte or two larger", &pb.PutRequest{Key: b("x"), Value: make([]byte, 1536<<10-24)})
-	i.del("without a key", &pb.DeleteRangeRequest{})
-	i.del("of nothing", &pb.DeleteRangeRequest{Key: b("zz")})
-	i.del("of a key", &pb.DeleteRangeRequest{Key: b("x")})
-	i.del("with the end first", &pb.DeleteRangeRequest{Key: b("b"), RangeEnd: b("a")})
-	i.del("of all", &pb.DeleteRangeRequest{Key: b("\x00"), RangeEnd: b("\x00"), PrevKv: true})
+	tr.get("of a fresh store", &pb.RangeRequest{Key: b("a")})
+	tr.get("without a key", &pb.RangeRequest{})
+	tr.get("in an unknown order", &pb.RangeRequest{Key: b("a"), SortOrder: 7})
+	tr.get("by an unknown target", &pb.RangeRequest{Key: b("a"), SortTarget: -1})
+	tr.get("at -1", &pb.RangeRequest{Key: b("a"), Revision: -1})
+	tr.get("in the future", &pb.RangeRequest{Key: b("a"), Revision: 99})
+	tr.put("a key", &pb.PutRequest{Key: b("a"), Value: b("1")})
+	tr.put("it again", &pb.PutRequest{Key: b("a"), Value: b("2"), PrevKv: true})
+	tr.put("without a key", &pb.PutRequest{Value: b("2"), PrevKv: true})
+	tr.put("ignoring the value of no key", &pb.PutRequest{Key: b("x"), IgnoreValue: true})
+	tr.put("ignoring the lease of no key", &pb.PutRequest{Key: b("x"), IgnoreLease: true})
+	tr.put("ignoring the value that it gives", &pb.PutRequest{Key: b("x"), Value: b("1"), IgnoreValue: true})
+	tr.put("ignoring the lease that it gives", &pb.PutRequest{Key: b("x"), Lease: 1, IgnoreLease: true})
+	tr.put("with no such lease", &pb.PutRequest{Key: b("x"), Lease: 1})
+	tr.put("too large", &pb.PutRequest{Key: b("x"), Value: make([]byte, 1600<<10)})
+	tr.put("so large that it is not read", &pb.PutRequest{Key: b("x"), Value: make([]byte, 3<<20)})
+	tr.put("as large as can be", &pb.PutRequest{Key: b("x"), Value: make([]byte, 1536<<10-26)})
+	tr.put("a byte or two larger", &pb.PutRequest{Key: b("x"), Value: make([]byte, 1536<<10-24)})
+	tr.del("without a key", &pb.DeleteRangeRequest{})
+	tr.del("of nothing", &pb.DeleteRangeRequest{Key: b("zz")})
+	tr.del("of a key", &pb.DeleteRangeRequest{Key: b("x")})
+	tr.del("with the end first", &pb.DeleteRangeRequest{Key: b("b"), RangeEnd: b("a")})
+	tr.del("of all", &pb.DeleteRangeRequest{Key: b("\x00"), RangeEnd: b("\x00"), PrevKv: true})
 }
 
-func (i *transcriber) askTxns() {
-	i.txn("of nothing", &pb.TxnRequest{})
-	i.txn("put", &pb.TxnRequest{Success: ops{opPut("a")}})
-	i.txn("range, put, range, delete, range", &pb.TxnRequest{
+func (tr *transcriber) askTxns() {
+	tr.txn("of nothing", &pb.TxnRequest{})
+	tr.txn("put", &pb.TxnRequest{Success: ops{opPut("a")}})
+	tr.txn("range, put, range, delete, range", &pb.TxnRequest{
 		Success: ops{opRange("a", ""), opPut("b"), opRange("a", "z"), opDel("a", ""), opRange("a", "z")},
 	})
-	i.txn("delete of nothing, range", &pb.TxnRequest{Success: ops{opDel("q", ""), opRange("a", "z")}})
-	i.txn("delete of nothing, put, delete of nothing", &pb.TxnRequest{Success: ops{opDel("q", ""), opPut("d"), opDel("q", "")}})
-	i.txn("nested", &pb.TxnRequest{Success: ops{
+	tr.txn("delete of nothing, range", &pb.TxnRequest{Success: ops{opDel("q", ""), opRange("a", "z")}})
+	tr.txn("delete of nothing, put, delete of nothing", &pb.TxnRequest{Success: ops{opDel("q", ""), opPut("d"), opDel("q", "")}})
+	tr.txn("nested", &pb.TxnRequest{Success: ops{
 		opTxn(ops{opPut("c"), opRange("c", "")}, nil), opRange("c", ""), opTxn(nil, nil),
 	}})
-	i.txn("failed", &pb.TxnRequest{
+	tr.txn("failed", &pb.TxnRequest{
 		Compare: []*pb.Compare{{Key: []byte("a"), Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: 77}}},
 		Success: ops{opPut("a")}, Failure: ops{opRange("b", "")},
 	})
-	i.txn("of an operation that is none", &pb.TxnRequest{Success: ops{{}}})
-	i.txn("in the future", &pb.TxnRequest{Success: ops{
+	tr.txn("of an operation that is none", &pb.TxnRequest{Success: ops{{}}})
+	tr.txn("in the future", &pb.TxnRequest{Success: ops{
 		opPut("a"), {Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("a"), Revision: 999}}},
 	}})
-	i.txn("put, put", &pb.TxnRequest{Success: ops{opPut("k"), opPut("k")}})
-	i.txn("put, delete", &pb.TxnRequest{Success: ops{opPut("k"), opDel("k", "")}})
-	i.txn("delete, delete", &pb.TxnRequest{Success: ops{opDel("k", ""), opDel("a", "z")}})
-	i.txn("nested delete, nested put", &pb.TxnRequest{Success: ops{opTxn(ops{opDel("k", "")}, nil), opTxn(ops{opPut("k")}, nil)}})
-	i.txn("put or delete", &pb.TxnRequest{Success: ops{opTxn(ops{opPut("k")}, ops{opDel("k", "")})}})
-	i.txn("delete or put", &pb.TxnRequest{Success: ops{opTxn(ops{opDel("k", "")}, ops{opPut("k")})}})
-	i.txn("put or put", &pb.TxnRequest{Success: ops{opTxn(ops{opPut("k")}, ops{opPut("k")})}})
-	i.txn("put, nested delete", &pb.TxnRequest{Success: ops{opPut("k"), opTxn(ops{opDel("a", "z")}, nil)}})
+	tr.txn("put, put", &pb.TxnRequest{Success: ops{opPut("k"), opPut("k")}})
+	tr.txn("put, delete", &pb.TxnRequest{Success: ops{opPut("k"), opDel("k", "")}})
+	tr.txn("delete, delete", &pb.TxnRequest{Success: ops{opDel("k", ""), opDel("a", "z")}})
+	tr.txn("nested delete, nested put", &pb.TxnRequest{Success: ops{opTxn(ops{opDel("k", "")}, nil), opTxn(ops{opPut("k")}, nil)}})
+	tr.txn("put or delete", &pb.TxnRequest{Success: ops{opTxn(ops{opPut("k")}, ops{opDel("k", "")})}})
+	tr.txn("delete or put", &pb.TxnRequest{Success: ops{opTxn(ops{opDel("k", "")}, ops{opPut("k")})}})
+	tr.txn("put or put", &pb.TxnRequest{Success: ops{opTxn(ops{opPut("k")}, ops{opPut("k")})}})
+	tr.txn("put, nested delete", &pb.TxnRequest{Success: ops{opPut("k"), opTxn(ops{opDel("a", "z")}, nil)}})
 
 	compare := func(question string, c *pb.Compare) {
-		i.txn("if "+question, &pb.TxnRequest{Compare: []*pb.Compare{c}})
+		tr.txn("if "+question, &pb.TxnRequest{Compare: []*pb.Compare{c}})
 	}
 	there, gone, end := []byte("k"), []byte("gone"), []byte("gonf")
 	compare("no key", &pb.Compare{})
@@ -204,23 +204,23 @@ func (i *transcriber) askTxns() {
 	for n := range 129 {
 		many = append(many, opRange(fmt.Sprint(n), ""))
 	}
-	i.txn("of 129", &pb.TxnRequest{Success: many})
-	i.txn("of 128, nested", &pb.TxnRequest{Success: ops{opTxn(many[:128], nil)}})
+	tr.txn("of 129", &pb.TxnRequest{Success: many})
+	tr.txn("of 128, nested", &pb.TxnRequest{Success: ops{opTxn(many[:128], nil)}})
 }
 
-func (i *transcriber) askLeases(t *testing.T, client pb.LeaseClient) {
+func (tr *transcriber) askLeases(t *testing.T, client pb.LeaseClient) {
 	t.Helper()
 	grant := func(question string, id, ttl int64) {
-		resp, err := client.LeaseGrant(i.ctx, &pb.LeaseGrantRequest{ID: id, TTL: ttl})
-		i.recordResponse("grant "+question, resp, err)
+		resp, err := client.LeaseGrant(tr.ctx, &pb.LeaseGrantRequest{ID: id, TTL: ttl})
+		tr.recordResponse("grant "+question, resp, err)
 	}
 	revoke := func(question string, id int64) {
-		resp, err := client.LeaseRevoke(i.ctx, &pb.LeaseRevokeRequest{ID: id})
-		i.recordResponse("revoke "+question, resp, err)
+		resp, err := client.LeaseRevoke(tr.ctx, &pb.LeaseRevokeRequest{ID: id})
+		tr.recordResponse("revoke "+question, resp, err)
 	}
 	ttl := func(question string, id int64, keys bool) {
-		resp, err := client.LeaseTimeToLive(i.ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: keys})
-		i.recordResponse("time to live "+question, resp, err)
+		resp, err := client.LeaseTimeToLive(tr.ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: keys})
+		tr.recordResponse("time to live "+question, resp, err)
 	}
 	grant("a lease", 5, 500)
 	grant("it again", 5, 500)
@@ -231,31 +231,31 @@ func (i *transcriber) askLeases(t *testing.T, client pb.LeaseClient) {
 	grant("for too long", 8, 9_000_000_001)
 	grant("for as long as can be", 9, 9_000_000_000)
 	grant("with any ID", 0, 5000)
-	i.put("with a lease", &pb.PutRequest{Key: []byte("leased"), Lease: 5})
+	tr.put("with a lease", &pb.PutRequest{Key: []byte("leased"), Lease: 5})
 	ttl("of a lease", 5, false)
 	ttl("with keys", 5, true)
 	ttl("of no lease", 555, true)
 	ttl("of 0", 0, true)
-	leases, err := client.LeaseLeases(i.ctx, &pb.LeaseLeasesRequest{})
-	i.recordResponse("leases", leases, err)
-	stream, err := client.LeaseKeepAlive(i.ctx)
+	leases, err := client.LeaseLeases(tr.ctx, &pb.LeaseLeasesRequest{})
+	tr.recordResponse("leases", leases, err)
+	stream, err := client.LeaseKeepAlive(tr.ctx)
 	require.NoError(t, err)
 	for _, id := range []int64{5, 555, 0} {
 		require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: id}))
 		resp, err := stream.Recv()
-		i.recordResponse(fmt.Sprint("keep alive ", id), resp, err)
+		tr.recordResponse(fmt.Sprint("keep alive ", id), resp, err)
 	}
 	revoke("one with a key", 5)
 	revoke("it again", 5)
 	revoke("0", 0)
 }
 
-func (i *transcriber) askRanges() {
+func (tr *transcriber) askRanges() {
 	for n := range 12 {
-		i.put("one of twelve", &pb.PutRequest{Key: fmt.Appendf(nil, "s%02d", n), Value: []byte{byte('z' - n)}})
+		tr.put("one of twelve", &pb.PutRequest{Key: fmt.Appendf(nil, "s%02d", n), Value: []byte{byte('z' - n)}})
 	}
 	all := func() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte("s"), RangeEnd: []byte("t")} }
-	for _, ask := range []func(string, *pb.RangeRequest){i.get, i.stream} {
+	for _, ask := range []func(string, *pb.RangeRequest){tr.get, tr.stream} {
 		with := func(question string, change func(*pb.RangeRequest)) {
 			r := all()
 			change(r)
@@ -283,16 +283,16 @@ func (i *transcriber) askRanges() {
 	}
 	r := all()
 	r.SortOrder, r.SortTarget, r.Limit = pb.RangeRequest_ASCEND, pb.RangeRequest_VALUE, 3
-	i.get("by value", r)
+	tr.get("by value", r)
 	r = all()
 	r.SortTarget = pb.RangeRequest_VALUE // Set no limit: with a limit, etcd would sort only the keys that it has read.
-	i.get("by value, without an order", r)
+	tr.get("by value, without an order", r)
 }
 
-func (i *transcriber) askCompactions() {
+func (tr *transcriber) askCompactions() {
 	compact := func(rev int64, physical bool) {
-		resp, err := i.kv.Compact(i.ctx, &pb.CompactionRequest{Revision: rev, Physical: physical})
-		i.recordResponse(fmt.Sprintf("compact at %d, physical: %t", rev, physical), resp, err)
+		resp, err := tr.kv.Compact(tr.ctx, &pb.CompactionRequest{Revision: rev, Physical: physical})
+		tr.recordResponse(fmt.Sprintf("compact at %d, physical: %t", rev, physical), resp, err)
 	}
 	compact(-1, false)
 	compact(3, true)
@@ -300,48 +300,48 @@ func (i *transcriber) askCompactions() {
 	compact(2, false)
 	compact(999, false)
 	compact(4, false)
-	for _, ask := range []func(string, *pb.RangeRequest){i.get, i.stream} {
+	for _, ask := range []func(string, *pb.RangeRequest){tr.get, tr.stream} {
 		ask("below the compaction", &pb.RangeRequest{Key: []byte("a"), Revision: 3})
 		ask("at the compaction", &pb.RangeRequest{Key: []byte("a"), Revision: 4})
 	}
-	i.txn("below the compaction", &pb.TxnRequest{Success: ops{
+	tr.txn("below the compaction", &pb.TxnRequest{Success: ops{
 		{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("a"), Revision: 3}}},
 	}})
 }
 
-func (i *transcriber) askOtherServices(cc *grpc.ClientConn) {
+func (tr *transcriber) askOtherServices(cc *grpc.ClientConn) {
 	cluster := pb.NewClusterClient(cc)
-	members, err := cluster.MemberList(i.ctx, &pb.MemberListRequest{Linearizable: true})
-	i.recordResponse("members", members, err)
-	added, err := cluster.MemberAdd(i.ctx, &pb.MemberAddRequest{PeerURLs: []string{"nonsense"}})
-	i.recordResponse("add a member with bad URLs", added, err)
-	removed, err := cluster.MemberRemove(i.ctx, &pb.MemberRemoveRequest{ID: 4})
-	i.recordResponse("remove a member that is not there", removed, err)
-	promoted, err := cluster.MemberPromote(i.ctx, &pb.MemberPromoteRequest{ID: members.GetHeader().GetMemberId()})
-	i.recordResponse("promote a voter", promoted, err)
+	members, err := cluster.MemberList(tr.ctx, &pb.MemberListRequest{Linearizable: true})
+	tr.recordResponse("members", members, err)
+	added, err := cluster.MemberAdd(tr.ctx, &pb.MemberAddRequest{PeerURLs: []string{"nonsense"}})
+	tr.recordResponse("add a member with bad URLs", added, err)
+	removed, err := cluster.MemberRemove(tr.ctx, &pb.MemberRemoveRequest{ID: 4})
+	tr.recordResponse("remove a member that is not there", removed, err)
+	promoted, err := cluster.MemberPromote(tr.ctx, &pb.MemberPromoteRequest{ID: members.GetHeader().GetMemberId()})
+	tr.recordResponse("promote a voter", promoted, err)
 
 	maintenance := pb.NewMaintenanceClient(cc)
-	alarms, err := maintenance.Alarm(i.ctx, &pb.AlarmRequest{})
-	i.recordResponse("alarms", alarms, err)
-	defragmented, err := maintenance.Defragment(i.ctx, &pb.DefragmentRequest{})
-	i.recordResponse("defragment", defragmented, err)
-	moved, err := maintenance.MoveLeader(i.ctx, &pb.MoveLeaderRequest{TargetID: 4})
-	i.recordResponse("move the leader to a stranger", moved, err)
-	moved, err = maintenance.MoveLeader(i.ctx, &pb.MoveLeaderRequest{TargetID: members.GetHeader().GetMemberId()})
-	i.recordResponse("move the leader to the leader", moved, err)
-	hash, err := maintenance.HashKV(i.ctx, &pb.HashKVRequest{Revision: 2})
-	i.recordResponse("hash below the compaction", hash, err)
-	hash, err = maintenance.HashKV(i.ctx, &pb.HashKVRequest{Revision: 999})
-	i.recordResponse("hash of the future", hash, err)
+	alarms, err := maintenance.Alarm(tr.ctx, &pb.AlarmRequest{})
+	tr.recordResponse("alarms", alarms, err)
+	defragmented, err := maintenance.Defragment(tr.ctx, &pb.DefragmentRequest{})
+	tr.recordResponse("defragment", defragmented, err)
+	moved, err := maintenance.MoveLeader(tr.ctx, &pb.MoveLeaderRequest{TargetID: 4})
+	tr.recordResponse("move the leader to a stranger", moved, err)
+	moved, err = maintenance.MoveLeader(tr.ctx, &pb.MoveLeaderRequest{TargetID: members.GetHeader().GetMemberId()})
+	tr.recordResponse("move the leader to the leader", moved, err)
+	hash, err := maintenance.HashKV(tr.ctx, &pb.HashKVRequest{Revision: 2})
+	tr.recordResponse("hash below the compaction", hash, err)
+	hash, err = maintenance.HashKV(tr.ctx, &pb.HashKVRequest{Revision: 999})
+	tr.recordResponse("hash of the future", hash, err)
 
 	auth := pb.NewAuthClient(cc)
-	state, err := auth.AuthStatus(i.ctx, &pb.AuthStatusRequest{})
-	i.recordResponse("authentication", state, err)
-	token, err := auth.Authenticate(i.ctx, &pb.AuthenticateRequest{Name: "a", Password: "b"})
-	i.recordResponse("authenticate", token, err)
-	users, err := auth.UserList(i.ctx, &pb.AuthUserListRequest{})
-	i.recordResponse("users", users, err)
-	user, err := auth.UserGet(i.ctx, &pb.AuthUserGetRequest{Name: "u"})
-	i.recordResponse("a user", user, err)
-	i.recordResponse("no such method", nil, cc.Invoke(i.ctx, "/etcdserverpb.KV/Nonsense", &pb.PutRequest{}, &pb.PutResponse{}))
+	state, err := auth.AuthStatus(tr.ctx, &pb.AuthStatusRequest{})
+	tr.recordResponse("authentication", state, err)
+	token, err := auth.Authenticate(tr.ctx, &pb.AuthenticateRequest{Name: "a", Password: "b"})
+	tr.recordResponse("authenticate", token, err)
+	users, err := auth.UserList(tr.ctx, &pb.AuthUserListRequest{})
+	tr.recordResponse("users", users, err)
+	user, err := auth.UserGet(tr.ctx, &pb.AuthUserGetRequest{Name: "u"})
+	tr.recordResponse("a user", user, err)
+	tr.recordResponse("no such method", nil, cc.Invoke(tr.ctx, "/etcdserverpb.KV/Nonsense", &pb.PutRequest{}, &pb.PutResponse{}))
 }

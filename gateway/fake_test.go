@@ -45,7 +45,7 @@ type fakeStore struct {
 	extent evaluate.Extent
 	// streams counts the long lists that were read.
 	streams atomic.Int64
-	// onReadIndex waits for a quorum. If it is nil, a quorum is always available.
+	// onReadIndex simulates the wait for a quorum. If it is nil, a quorum is always available.
 	onReadIndex func(context.Context) error
 	leader      atomic.Uint64
 	// learner makes this member a learner.
@@ -337,7 +337,7 @@ func (f *fakeStore) WriteRecords(_ context.Context, table string, version int64,
 	}
 	f.versions[table]++
 	if f.onRecordsChanged != nil {
-		// Release the lock, because f.changed reads the table.
+		// Release the lock, because f.onRecordsChanged reads the table.
 		f.recordsMu.Unlock()
 		f.onRecordsChanged(table)
 		f.recordsMu.Lock()

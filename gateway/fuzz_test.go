@@ -28,7 +28,7 @@ func seed(f *testing.F, messages ...proto.Message) {
 	f.Add([]byte("\xff\xff\xff\xff"))
 }
 
-// These options discard unknown fields. Such fields never reach the log, so they do not count toward a request's size.
+// Unknown fields never reach the log, so they do not count toward a request's size.
 var discardUnknown = proto.UnmarshalOptions{DiscardUnknown: true}
 
 func FuzzRange(f *testing.F) {

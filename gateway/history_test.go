@@ -84,8 +84,8 @@ func (p signalingClock) NewTimer(d time.Duration) clock.Timer {
 	return timer
 }
 
-// TestHistoryConcurrencyLimit starts more reads of the history than may run at once. An extra read waits for its turn, and is
-// refused after maxHistoryWait.
+// TestHistoryConcurrencyLimit starts more reads of the history than may run at once. An extra read waits for its turn,
+// and is refused after maxHistoryWait.
 func TestHistoryConcurrencyLimit(t *testing.T) {
 	store, manual := newFakeStore(), signalingClock{clock.NewManual(time.Unix(1, 0)), make(chan struct{}, 1)}
 	running, goOn := make(chan struct{}), make(chan struct{})

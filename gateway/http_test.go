@@ -144,8 +144,8 @@ func (s *checkedStore) Checks() []member.Check {
 	return []member.Check{
 		{Name: "group_core", Run: func(context.Context) error { return nil }},
 		{Name: "disk", Run: func(context.Context) error {
-			if wrong := s.failureReason.Load(); wrong != nil {
-				return errors.New(*wrong)
+			if reason := s.failureReason.Load(); reason != nil {
+				return errors.New(*reason)
 			}
 			return nil
 		}},

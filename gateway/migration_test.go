@@ -25,12 +25,12 @@ type endlessStream struct {
 	messages int
 }
 
-func (e *endlessStream) RecvMsg(m any) error {
-	e.messages++
+func (s *endlessStream) RecvMsg(m any) error {
+	s.messages++
 	proto.Merge(m.(*migrationpb.MirrorRequest), &migrationpb.MirrorRequest{
 		After: 1, More: true,
 		Revisions: []*migrationpb.Revision{{Revision: 2, Changes: []*migrationpb.Change{{
-			Sub: int64(e.messages), Key: []byte("k"), Value: make([]byte, 1<<20), CreateRevision: 2, Version: 1,
+			Sub: int64(s.messages), Key: []byte("k"), Value: make([]byte, 1<<20), CreateRevision: 2, Version: 1,
 		}}}},
 	})
 	return nil
@@ -38,10 +38,10 @@ func (e *endlessStream) RecvMsg(m any) error {
 
 // A revision that is too large is refused before all of it is in memory.
 func TestMirrorRefusesOversizedRevision(t *testing.T) {
-	e := &endlessStream{}
-	_, _, err := receiveMirror(e)
+	s := &endlessStream{}
+	_, _, err := receiveMirror(s)
 	require.Equal(t, codes.ResourceExhausted, status.Code(err), "%v", err)
-	require.Equal(t, maxMirrorBytes>>20, e.messages)
+	require.Equal(t, maxMirrorBytes>>20, s.messages)
 }
 
 // Begin must refuse to migrate into a cluster that is in use. It must not block that cluster's writes even briefly,
@@ -77,7 +77,8 @@ func TestMigrationFromItself(t *testing.T) {
 	require.ErrorContains(t, err, "this cluster itself")
 }
 
-// A call that exceeds RequestTimeout must fail with etcd's timeout error, because gateway/migrate repeats only such calls.
+// A call that exceeds RequestTimeout must fail with etcd's timeout error, because gateway/migrate repeats only such
+// calls.
 func TestMigrationCallTimesOut(t *testing.T) {
 	store := newFakeStore()
 	_, err := store.WriteRecords(t.Context(), member.MirrorTable, 0, []mvcc.RecordWrite{{Key: member.MirrorOn, Value: []byte("{}")}})

@@ -25,8 +25,8 @@ const (
 	largePreviousBytes = 100_000
 )
 
-// serveLargePrevious starts a server whose revision 4 deletes keys with large values. The delete events are small, but with
-// PrevKv they exceed MaxRevisionBytes. Revisions 3 and 5 each put a small key.
+// serveLargePrevious starts a server whose revision 4 deletes keys with large values. The delete events are small, but
+// with PrevKv they exceed MaxRevisionBytes. Revisions 3 and 5 each put a small key.
 func serveLargePrevious(t *testing.T, cfg Config) *watchRig {
 	t.Helper()
 	w := serveWatch(t, cfg, watchcache.Config{MaxRevisionBytes: 5 * largePreviousBytes / 2})
@@ -177,8 +177,8 @@ func TestWatchLargePreviousValuesLive(t *testing.T) {
 	}
 }
 
-// serveLargePreviousNearLimit starts a server whose revision 4 deletes large values. With PrevKv, the events barely fit in a
-// response.
+// serveLargePreviousNearLimit starts a server whose revision 4 deletes large values. With PrevKv, the events barely fit
+// in a response.
 func serveLargePreviousNearLimit(t *testing.T) *watchRig {
 	t.Helper()
 	return serveLargePrevious(t, Config{

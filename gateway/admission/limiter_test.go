@@ -53,7 +53,7 @@ func newLimiter(t *testing.T, cfg Config) *Limiter {
 	return l
 }
 
-// sleep sleeps for d. Under synctest, the sleep takes no real time.
+// sleep takes no real time under synctest.
 func sleep(d time.Duration) { <-clock.Real{}.After(d) }
 
 // serve admits and runs a request, as the gateway does.

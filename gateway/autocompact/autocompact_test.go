@@ -42,7 +42,7 @@ func newRig(period time.Duration, revisions int64) *rig {
 
 func (r *rig) revision() int64 { return 1 + 10*int64(r.clk.Since(r.start)/time.Minute) }
 
-// advance advances the clock tick by tick, and returns the revisions that were compacted meanwhile.
+// advance moves the clock tick by tick, and returns the revisions that were compacted meanwhile.
 func (r *rig) advance(t *testing.T, d time.Duration) []int64 {
 	t.Helper()
 	r.compacted = nil

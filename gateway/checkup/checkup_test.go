@@ -80,7 +80,7 @@ func newCluster() *cluster {
 	return c
 }
 
-// advance advances the clocks, and samples the metrics like Run, but less often.
+// advance moves the clocks forward, and samples the metrics like Run, but less often.
 func (c *cluster) advance(d time.Duration) {
 	for _, f := range c {
 		for range 4 {

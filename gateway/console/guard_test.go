@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestRemoteAndCrossSiteRequestsAreRefused checks a store that has no users. Every route of the console must then refuse requests from
-// other machines, and from the pages of other web sites.
+// TestRemoteAndCrossSiteRequestsAreRefused checks a store that has no users. Every route of the console must then
+// refuse requests from other machines, and from the pages of other web sites.
 func TestRemoteAndCrossSiteRequestsAreRefused(t *testing.T) {
 	// Leave Source nil, so that the test panics if the console reads anything before it refuses a request.
 	pages, err := New(Config{

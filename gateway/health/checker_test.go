@@ -16,7 +16,6 @@ import (
 )
 
 type fakeMember struct {
-	// linearizableReadErr is the error that linearizable reads return.
 	linearizableReadErr error
 	alarms              []string
 	noLeader, learner   bool

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// withManagedFields returns a JSON object with the given field managers. "one@10" stands for a manager named "one" that wrote at
-// 00:00:10.
+// withManagedFields returns a JSON object with the given field managers. "one@10" stands for a manager named "one" that
+// wrote at 00:00:10.
 func withManagedFields(kind string, managers ...string) string {
 	var entries []string
 	for _, m := range managers {

@@ -96,7 +96,8 @@ func TestBatchHandler(t *testing.T) {
 	require.NoError(t, <-served)
 }
 
-// TestBatchHandlerCancellation checks that a call's handler gets exactly one notification when the client stops waiting.
+// TestBatchHandlerCancellation checks that a call's handler gets exactly one notification when the client stops
+// waiting.
 func TestBatchHandlerCancellation(t *testing.T) {
 	l := listen(t)
 	srv := New(Config{})

@@ -19,21 +19,21 @@ func corkedStreams(t *testing.T, n int, patience time.Duration) (*windowClient, 
 		<-s.Context().Done()
 		return nil
 	}
-	p := newWindowClient(t, cfg)
-	p.conn.server.maxCorkDelay = patience
-	p.startCalls(n, askStream, 0)
+	w := newWindowClient(t, cfg)
+	w.conn.server.maxCorkDelay = patience
+	w.startCalls(n, askStream, 0)
 	streams := make([]*serverStream, n)
 	for i := range streams {
 		streams[i] = <-opened
 		streams[i].UseCorks()
 		streams[i].Cork()
 	}
-	return p, streams
+	return w, streams
 }
 
-func (p *windowClient) awaitBytes(s *serverStream) {
-	p.t.Helper()
-	p.waitFor("no message arrived", func() bool { return p.stateOf(s.call.id).bytes > 0 })
+func (w *windowClient) awaitBytes(s *serverStream) {
+	w.t.Helper()
+	w.waitFor("no message arrived", func() bool { return w.stateOf(s.call.id).bytes > 0 })
 }
 
 // TestCorksMakeOneWrite checks that nothing is written until the last stream is uncorked, and that
@@ -60,24 +60,24 @@ func TestCorksMakeOneWrite(t *testing.T) {
 	require.Equal(t, 51*frame, socket.out.Len(), "a message was held back although no stream is corked")
 }
 
-// TestCorkIsReleasedWithoutUncork calls Cork on a stream, which delays the messages of other streams. The stream never calls Uncork, but
-// those messages must eventually be sent.
+// TestCorkIsReleasedWithoutUncork calls Cork on a stream, which delays the messages of other streams. The stream never
+// calls Uncork, but those messages must eventually be sent.
 func TestCorkIsReleasedWithoutUncork(t *testing.T) {
 	for name, c := range map[string]struct {
 		patience time.Duration
 		end      func(*windowClient, *serverStream)
 	}{
 		"silent":   {maxCorkDelay, func(*windowClient, *serverStream) {}},
-		"canceled": {time.Hour, func(p *windowClient, s *serverStream) { p.cancel(s.call.id) }},
+		"canceled": {time.Hour, func(w *windowClient, s *serverStream) { w.cancel(s.call.id) }},
 		"unread":   {time.Hour, func(_ *windowClient, s *serverStream) { _ = s.SendMsg(zeroAnswer{size: mib}) }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p, streams := corkedStreams(t, 2, c.patience)
-			c.end(p, streams[0])
+			w, streams := corkedStreams(t, 2, c.patience)
+			c.end(w, streams[0])
 			streams[0].Cork()
 			require.NoError(t, streams[1].SendMsg(zeroAnswer{size: 100}))
 			streams[1].Uncork()
-			p.awaitBytes(streams[1])
+			w.awaitBytes(streams[1])
 		})
 	}
 }

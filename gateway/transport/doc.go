@@ -155,8 +155,8 @@
 //     grpc-go also sends pings to measure bandwidth, and pings again right after each ack. To slow these pings down,
 //     their acks wait for 32 KiB of output, or for a tick. TestWindowProbe.
 //  14. A draining connection waits for the answer to its ping, for its calls, and for the client to close.
-//     If the client does not answer the ping or does not close, the wait ends after some ticks. TestGracefulStopWithIdleClient,
-//     TestGracefulStopWithUnreadAnswer.
+//     If the client does not answer the ping or does not close, the wait ends after some ticks.
+//     TestGracefulStopWithIdleClient, TestGracefulStopWithUnreadAnswer.
 //  15. GracefulStop waits for connections and handlers. Calling Stop ends the wait. TestStopEndsGracefulStop.
 //  16. A message waits to share a write with other streams that are about to send (see [Corker]). The write happens
 //     when all these streams have called Uncork, or when a timer fires. TestCorkIsReleasedWithoutUncork.

@@ -114,7 +114,7 @@ func TestUnreadOutputStopsInput(t *testing.T) {
 // TestRapidReset checks that canceled calls count against maxOrphans as long as their handlers run.
 func TestRapidReset(t *testing.T) {
 	srv, e := run(t, Config{})
-	e.entered, e.waitEnded = make(chan struct{}, 1<<20), make(chan error) // Handlers block on e.left before they return.
+	e.entered, e.waitEnded = make(chan struct{}, 1<<20), make(chan error) // Handlers block on e.waitEnded before they return.
 	r := dialRaw(t, srv, false)
 	_, err := r.push(blockedTimeout, 64<<20, func(i int) []byte {
 		if i%2 == 1 {
@@ -282,8 +282,8 @@ func TestStalledAnswers(t *testing.T) {
 	time := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: time})
 	time.WaitForTimers(1)
-	pass := func(ticks int) { advanceTicks(srv, time, ticks) }
-	pass(100)
+	elapse := func(ticks int) { advanceTicks(srv, time, ticks) }
+	elapse(100)
 	r := dialRaw(t, srv, true)
 	frames, id := r.unaryCall(strings.Repeat("v", 2*defaultWindow))
 	_, err := r.write(frames)
@@ -295,9 +295,9 @@ func TestStalledAnswers(t *testing.T) {
 		}
 	}
 	awaitWritten(t, connsOf(srv)[0])
-	pass(30)
+	elapse(30)
 	require.Len(t, connsOf(srv)[0].callsNow(), 1)
-	pass(40)
+	elapse(40)
 	kind, stream, code := r.next()
 	for kind == framePing {
 		kind, stream, code = r.next()

@@ -26,8 +26,8 @@ func (markerCodec) Get(n int) *[]byte { b := make([]byte, n); return &b }
 
 func (m markerCodec) Put(*[]byte) { m.freed() }
 
-// TestAnswersAreFreedOutsideLock checks that unsent answers are freed outside the connection's lock. Freeing an answer runs
-// a callback, and the callback may need that lock.
+// TestAnswersAreFreedOutsideLock checks that unsent answers are freed outside the connection's lock. Freeing an answer
+// runs a callback, and the callback may need that lock.
 func TestAnswersAreFreedOutsideLock(t *testing.T) {
 	for name, end := range map[string]func(t *testing.T, e *echo, c *conn, r *raw){
 		"given up before": func(t *testing.T, e *echo, _ *conn, r *raw) {

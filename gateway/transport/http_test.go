@@ -64,27 +64,27 @@ func TestHTTP(t *testing.T) {
 	require.Len(t, connsOf(srv), 1)
 }
 
-// TestTooManyHTTPRequests checks that an HTTP request beyond maxHTTPRequests is refused, that gRPC calls still pass, and
-// that a finished request makes room for another.
+// TestTooManyHTTPRequests checks that an HTTP request beyond maxHTTPRequests is refused, that gRPC calls still pass,
+// and that a finished request makes room for another.
 func TestTooManyHTTPRequests(t *testing.T) {
 	cfg := blankConfig(func() {})
 	cfg.HTTP = http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
-	p := newWindowClient(t, cfg)
+	w := newWindowClient(t, cfg)
 	get := func() uint32 {
-		id := p.stream
-		p.stream += 2
-		p.send(append(appendFrame(nil, 3, frameHeaders, flagEndHeaders, id), 0x82, 0x86, 0x84)) // GET, http, /
+		id := w.stream
+		w.stream += 2
+		w.send(append(appendFrame(nil, 3, frameHeaders, flagEndHeaders, id), 0x82, 0x86, 0x84)) // GET, http, /
 		return id
 	}
 	first := get()
 	for range maxHTTPRequests - 1 {
 		get()
 	}
-	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, p.awaitEnds(get()))
-	p.requireOK(p.startCalls(1, askRead, 1)...)
-	p.cancel(first)
+	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, w.awaitEnds(get()))
+	w.requireOK(w.startCalls(1, askRead, 1)...)
+	w.cancel(first)
 	last := get()
-	p.waitFor("the request was not served", func() bool { return p.conn.calls[last] != nil })
+	w.waitFor("the request was not served", func() bool { return w.conn.calls[last] != nil })
 }
 
 // An unread response is reset at its write deadline. Without a deadline, the client may pause it indefinitely.
@@ -102,19 +102,19 @@ func TestWriteDeadline(t *testing.T) {
 			failed <- r.Method
 		}
 	})
-	p := newWindowClient(t, cfg)
+	wc := newWindowClient(t, cfg)
 	const get, post = 0x82, 0x83 // entries of HPACK's static table
 	request := func(method byte) uint32 {
-		id := p.stream
-		p.stream += 2
-		p.send(append(appendFrame(nil, 3, frameHeaders, flagEndHeaders, id), method, 0x86, 0x84)) // http, /
+		id := wc.stream
+		wc.stream += 2
+		wc.send(append(appendFrame(nil, 3, frameHeaders, flagEndHeaders, id), method, 0x86, 0x84)) // http, /
 		<-started
-		p.waitFor("the response did not fill its window", func() bool { return !p.conn.calls[id].readyLocked() })
+		wc.waitFor("the response did not fill its window", func() bool { return !wc.conn.calls[id].readyLocked() })
 		return id
 	}
 	withDeadline, withoutDeadline := request(get), request(post)
-	p.advanceSeconds(200)
-	require.Equal(t, map[string]int{"INTERNAL_ERROR": 1}, p.awaitEnds(withDeadline))
+	wc.advanceSeconds(200)
+	require.Equal(t, map[string]int{"INTERNAL_ERROR": 1}, wc.awaitEnds(withDeadline))
 	require.Equal(t, http.MethodGet, <-failed)
-	require.True(t, holdsUnderLock(p.conn, func() bool { return p.conn.calls[withoutDeadline] != nil }))
+	require.True(t, holdsUnderLock(wc.conn, func() bool { return wc.conn.calls[withoutDeadline] != nil }))
 }

@@ -48,8 +48,8 @@ func TestEmptyFrameBeforeMessage(t *testing.T) {
 	require.Equal(t, message("hello"), b)
 }
 
-// TestMessageIsNotOverwritten checks that the result of Call.Message is never overwritten and has little spare capacity. The
-// cases split the message into frames in different ways.
+// TestMessageIsNotOverwritten checks that the result of Call.Message is never overwritten and has little spare
+// capacity. The cases split the message into frames in different ways.
 func TestMessageIsNotOverwritten(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&echoDesc, &echo{})
@@ -166,8 +166,8 @@ func TestResetWhileWritten(t *testing.T) {
 	require.Zero(t, others, "freed buffers were sent")
 }
 
-// TestPostponedCallsAreBounded keeps sending calls without reading the answers. The server queues these calls, and must limit
-// their memory.
+// TestPostponedCallsAreBounded keeps sending calls without reading the answers. The server queues these calls, and must
+// limit their memory.
 func TestPostponedCallsAreBounded(t *testing.T) {
 	srv, _, address := serve(t, Config{Clock: clock.NewManual(now()), Codec: poisonCodec{defaultCodec()}})
 	nc, err := net.Dial("tcp", address)

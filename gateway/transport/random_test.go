@@ -30,9 +30,9 @@ func TestNoMissedWakeups(t *testing.T) {
 func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 0))
-	p := newWindowClient(t, blankConfig(runtime.Gosched))
+	w := newWindowClient(t, blankConfig(runtime.Gosched))
 	upload := zeroAnswerRequest(askWrite, 1, streamWindow)
-	ids, want := p.startCalls(1, askRead, 0), map[uint32]int{1: messagePrefix}
+	ids, want := w.startCalls(1, askRead, 0), map[uint32]int{1: messagePrefix}
 	some := func() []uint32 {
 		from := rng.IntN(len(ids))
 		return ids[from:min(len(ids), from+rng.IntN(20))]
@@ -40,50 +40,50 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 	for range 100 {
 		switch rng.IntN(12) {
 		case 0:
-			p.cancel(some()...)
+			w.cancel(some()...)
 		case 1:
-			p.expire(some()...)
+			w.expire(some()...)
 		case 2:
-			p.advanceSeconds(rng.IntN(7))
+			w.advanceSeconds(rng.IntN(7))
 		case 3:
-			p.setWindows([]uint32{0, 100, defaultWindow}[rng.IntN(3)])
+			w.setWindows([]uint32{0, 100, defaultWindow}[rng.IntN(3)])
 		case 4:
 			for _, id := range some() {
-				p.send(appendWindowUpdate(nil, id, 1+rng.IntN(mib)))
+				w.send(appendWindowUpdate(nil, id, 1+rng.IntN(mib)))
 			}
 		case 5:
 			for range rng.IntN(maxUploads) {
-				p.upload(upload[:100])
+				w.upload(upload[:100])
 			}
-			ids = append(ids, p.upload(upload[:streamWindow]))
+			ids = append(ids, w.upload(upload[:streamWindow]))
 		case 6:
-			p.settle()
+			w.settle()
 		default:
 			kind := []byte{askRead, askWrite, askLong, askStream}[rng.IntN(4)]
 			size := []int{1, 30_000, 200_000, 8 * mib}[rng.IntN(4)]
-			for _, id := range p.startCalls(1+rng.IntN(12), kind, size) {
+			for _, id := range w.startCalls(1+rng.IntN(12), kind, size) {
 				ids = append(ids, id)
 				want[id] = messagePrefix + size + map[byte]int{askLong: size, askStream: messagePrefix + size}[kind]
 			}
 		}
-		requireInvariants(t, p.conn, waited)
+		requireInvariants(t, w.conn, waited)
 	}
 	if seed%4 == 0 {
-		p.setWindows(1 << 30)
+		w.setWindows(1 << 30)
 	}
-	for seconds := 0; len(p.conn.callsNow()) > 0; seconds++ {
+	for seconds := 0; len(w.conn.callsNow()) > 0; seconds++ {
 		require.Less(t, seconds, 1000, "some calls never ended")
-		p.advanceSeconds(1)
-		for id, s := range p.conn.callsNow() {
-			if seconds > 100 && holdsUnderLock(p.conn, func() bool { return s.incoming != nil && s.running }) {
-				p.cancel(id) // A stream may stay paused forever, so cancel it.
+		w.advanceSeconds(1)
+		for id, s := range w.conn.callsNow() {
+			if seconds > 100 && holdsUnderLock(w.conn, func() bool { return s.incoming != nil && s.running }) {
+				w.cancel(id) // A stream may stay paused forever, so cancel it.
 			}
 		}
-		requireInvariants(t, p.conn, waited)
+		requireInvariants(t, w.conn, waited)
 	}
-	p.settle()
+	w.settle()
 	for _, id := range ids {
-		if got := p.stateOf(id); got.end == endOK {
+		if got := w.stateOf(id); got.end == endOK {
 			require.Equal(t, want[id], got.bytes, "stream %d", id)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestStopClosesConnectionsConcurrently checks that Stop closes connections concurrently. Closing a TLS connection takes
+// Stop must close connections concurrently. Closing a TLS connection takes
 // seconds if its client does not read.
 func TestStopClosesConnectionsConcurrently(t *testing.T) {
 	from := httptest.NewTLSServer(nil) // started only to get a test certificate

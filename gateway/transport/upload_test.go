@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestCanceledUploadsDoNotLeak checks that nothing leaks when calls are cancelled while they wait for their turn to upload a
-// large message.
+// TestCanceledUploadsDoNotLeak checks that nothing leaks when calls are cancelled while they wait for their turn to
+// upload a large message.
 func TestCanceledUploadsDoNotLeak(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, false)
@@ -38,7 +38,8 @@ func TestCanceledUploadsDoNotLeak(t *testing.T) {
 	require.LessOrEqual(t, c.uploads.waiting.Len(), 1)
 }
 
-// TestUploadBeyondWindowIsReset checks that a stream is reset if it sends more of a large message than its window allows.
+// TestUploadBeyondWindowIsReset checks that a stream is reset if it sends more of a large message than its window
+// allows.
 func TestUploadBeyondWindowIsReset(t *testing.T) {
 	srv, _ := run(t, Config{})
 	r := dialRaw(t, srv, true)

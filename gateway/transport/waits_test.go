@@ -31,56 +31,56 @@ func TestUnreadStreams(t *testing.T) {
 	cfg := blankConfig(func() {})
 	var stalled atomic.Int64
 	cfg.Stalled = func(string) { stalled.Add(1) }
-	p := newWindowClient(t, cfg)
-	ids := p.startCalls(100, askStream, mib+defaultWindow-messagePrefix)
-	p.settle()
-	require.Equal(t, 100*mib, p.conn.queuedNow())
+	w := newWindowClient(t, cfg)
+	ids := w.startCalls(100, askStream, mib+defaultWindow-messagePrefix)
+	w.settle()
+	require.Equal(t, 100*mib, w.conn.queuedNow())
 	for _, kind := range []byte{askRead, askWrite, askLong, askStream} {
-		p.requireOK(p.startCalls(1, kind, 20_000)...)
+		w.requireOK(w.startCalls(1, kind, 20_000)...)
 	}
-	p.advanceSeconds(4)
+	w.advanceSeconds(4)
 	require.Zero(t, stalled.Load())
-	p.advanceSeconds(1)
-	require.Equal(t, maxUnreadBytes, p.conn.queuedNow())
-	p.advanceSeconds(200)
-	p.setWindows(maxWindow)
-	require.Equal(t, map[string]int{endOK: 64, "INTERNAL_ERROR": 36}, p.awaitEnds(ids...))
+	w.advanceSeconds(1)
+	require.Equal(t, maxUnreadBytes, w.conn.queuedNow())
+	w.advanceSeconds(200)
+	w.setWindows(maxWindow)
+	require.Equal(t, map[string]int{endOK: 64, "INTERNAL_ERROR": 36}, w.awaitEnds(ids...))
 	require.EqualValues(t, 36, stalled.Load())
 }
 
 // burst makes n calls, and blocks their handlers until all calls are sent. runCount counts the handler invocations.
-func burst(t *testing.T, n int, kind byte) (p *windowClient, ids []uint32, runCount *atomic.Int64) {
+func burst(t *testing.T, n int, kind byte) (w *windowClient, ids []uint32, runCount *atomic.Int64) {
 	t.Helper()
 	var gate sync.WaitGroup
 	gate.Add(1)
 	runCount = new(atomic.Int64)
-	p = newWindowClient(t, blankConfig(func() { runCount.Add(1); gate.Wait() }))
-	ids = p.startCalls(n, kind, mib)
+	w = newWindowClient(t, blankConfig(func() { runCount.Add(1); gate.Wait() }))
+	ids = w.startCalls(n, kind, mib)
 	gate.Done()
-	p.settle()
-	return p, ids, runCount
+	w.settle()
+	return w, ids, runCount
 }
 
 // TestBurstOfReads checks that the unread answers of many concurrent reads stay within their memory budget. Later calls
 // must not be delayed, and every read must eventually be answered.
 func TestBurstOfReads(t *testing.T) {
 	const n = 200
-	p, ids, runs := burst(t, n, askRead)
-	require.LessOrEqual(t, p.conn.queuedNow(), maxUnreadBytes)
-	p.requireOK(p.startCalls(1, askWrite, 10)...)
-	p.requireOK(p.startCalls(1, askRead, 50_000)...)
-	p.setWindows(maxWindow)
-	p.requireOK(ids...)
+	w, ids, runs := burst(t, n, askRead)
+	require.LessOrEqual(t, w.conn.queuedNow(), maxUnreadBytes)
+	w.requireOK(w.startCalls(1, askWrite, 10)...)
+	w.requireOK(w.startCalls(1, askRead, 50_000)...)
+	w.setWindows(maxWindow)
+	w.requireOK(ids...)
 	require.EqualValues(t, 2+n+n-maxUnreadBytes/mib, runs.Load())
 }
 
 // TestBurstOfWrites sends so many writes that the server drops some answers to save memory. Those calls must fail,
 // because it is unsafe to run a write again.
 func TestBurstOfWrites(t *testing.T) {
-	p, ids, runs := burst(t, 300, askWrite)
-	require.LessOrEqual(t, p.conn.queuedNow(), 256*mib)
-	p.setWindows(maxWindow)
-	require.Equal(t, map[string]int{endOK: 256, "2": 44}, p.awaitEnds(ids...))
+	w, ids, runs := burst(t, 300, askWrite)
+	require.LessOrEqual(t, w.conn.queuedNow(), 256*mib)
+	w.setWindows(maxWindow)
+	require.Equal(t, map[string]int{endOK: 256, "2": 44}, w.awaitEnds(ids...))
 	require.EqualValues(t, 300, runs.Load())
 }
 
@@ -88,23 +88,23 @@ func TestBurstOfWrites(t *testing.T) {
 // different way.
 func TestPostponedCallsResume(t *testing.T) {
 	for name, end := range map[string]func(*windowClient, ...uint32){
-		"read":     func(p *windowClient, _ ...uint32) { p.setWindows(mib << 4) },
+		"read":     func(w *windowClient, _ ...uint32) { w.setWindows(mib << 4) },
 		"canceled": (*windowClient).cancel,
-		"stalled":  func(p *windowClient, _ ...uint32) { p.advanceSeconds(5) },
+		"stalled":  func(w *windowClient, _ ...uint32) { w.advanceSeconds(5) },
 	} {
 		for _, kind := range []byte{askRead, askWrite} {
 			t.Run(name+"/"+string(kind), func(t *testing.T) {
-				p := newWindowClient(t, blankConfig(func() {}))
-				unread := p.startCalls(9, kind, 8*mib)
-				p.settle()
-				waiting := p.startCalls(2, kind, mib)
-				p.settle()
-				p.expire(waiting[0])
-				require.Equal(t, map[string]int{"4": 1}, p.awaitEnds(waiting[0]))
-				require.Zero(t, p.stateOf(waiting[1]).bytes, "the call has not waited")
-				p.send(appendWindowUpdate(nil, waiting[1], mib))
-				end(p, unread...)
-				p.requireOK(waiting[1])
+				w := newWindowClient(t, blankConfig(func() {}))
+				unread := w.startCalls(9, kind, 8*mib)
+				w.settle()
+				waiting := w.startCalls(2, kind, mib)
+				w.settle()
+				w.expire(waiting[0])
+				require.Equal(t, map[string]int{"4": 1}, w.awaitEnds(waiting[0]))
+				require.Zero(t, w.stateOf(waiting[1]).bytes, "the call has not waited")
+				w.send(appendWindowUpdate(nil, waiting[1], mib))
+				end(w, unread...)
+				w.requireOK(waiting[1])
 			})
 		}
 	}
@@ -118,15 +118,15 @@ func TestSendersAreWoken(t *testing.T) {
 	} {
 		for _, kind := range []byte{askLong, askStream} {
 			t.Run(name+"/"+string(kind), func(t *testing.T) {
-				p := newWindowClient(t, blankConfig(func() {}))
-				unread := p.startCalls(40, kind, 2*mib)
-				p.settle()
-				require.Greater(t, p.conn.queuedNow(), maxUnreadBytes)
-				other := p.startCalls(1, askWrite, 10)
-				end(p, unread...)
-				p.requireOK(other...)
-				p.advanceSeconds(60)
-				require.Empty(t, p.conn.callsNow())
+				w := newWindowClient(t, blankConfig(func() {}))
+				unread := w.startCalls(40, kind, 2*mib)
+				w.settle()
+				require.Greater(t, w.conn.queuedNow(), maxUnreadBytes)
+				other := w.startCalls(1, askWrite, 10)
+				end(w, unread...)
+				w.requireOK(other...)
+				w.advanceSeconds(60)
+				require.Empty(t, w.conn.callsNow())
 			})
 		}
 	}
@@ -134,47 +134,47 @@ func TestSendersAreWoken(t *testing.T) {
 
 // TestStalledUploads checks that stalled uploads do not block other uploads, and are eventually reset.
 func TestStalledUploads(t *testing.T) {
-	p := newWindowClient(t, blankConfig(func() {}))
+	w := newWindowClient(t, blankConfig(func() {}))
 	m := zeroAnswerRequest(askWrite, 1, 2*streamWindow)
 	// The server has maxUploads slots for large uploads. Fill them all with uploads that stall.
 	var stalled []uint32
 	for range 10 * maxUploads {
-		stalled = append(stalled, p.upload(m[:100]))
+		stalled = append(stalled, w.upload(m[:100]))
 	}
-	id := p.upload(m[:streamWindow])
-	p.settle()
-	require.Zero(t, p.stateOf(id).granted, "the upload has not waited")
-	p.advanceSeconds(2)
-	p.waitFor("the upload did not get a turn", func() bool { return p.stateOf(id).granted >= len(m)-streamWindow })
-	p.send(dataFrames(id, flagEndStream, m[streamWindow:]))
-	p.requireOK(id)
+	id := w.upload(m[:streamWindow])
+	w.settle()
+	require.Zero(t, w.stateOf(id).granted, "the upload has not waited")
+	w.advanceSeconds(2)
+	w.waitFor("the upload did not get a turn", func() bool { return w.stateOf(id).granted >= len(m)-streamWindow })
+	w.send(dataFrames(id, flagEndStream, m[streamWindow:]))
+	w.requireOK(id)
 	// A stalled upload can resume and finish at a slow pace.
 	for m = m[100:]; len(m) > 100_000; m = m[100_000:] {
-		p.send(dataFrames(stalled[0], 0, m[:100_000]))
-		p.advanceSeconds(50)
+		w.send(dataFrames(stalled[0], 0, m[:100_000]))
+		w.advanceSeconds(50)
 	}
-	p.send(dataFrames(stalled[0], flagEndStream, m))
-	require.Equal(t, map[string]int{endOK: 1, "REFUSED_STREAM": len(stalled) - 1}, p.awaitEnds(stalled...))
+	w.send(dataFrames(stalled[0], flagEndStream, m))
+	require.Equal(t, map[string]int{endOK: 1, "REFUSED_STREAM": len(stalled) - 1}, w.awaitEnds(stalled...))
 }
 
 // TestStalledUploadsGiveMemoryBack lets stalled uploads take all the memory. A short request must still succeed, and a
 // long request must succeed soon afterwards.
 func TestStalledUploadsGiveMemoryBack(t *testing.T) {
-	p := newWindowClient(t, blankConfig(func() {}))
+	w := newWindowClient(t, blankConfig(func() {}))
 	m := zeroAnswerRequest(askWrite, 1, 2*mib-14)
 	for i := range maxUploads {
 		if i == maxUploadBytes/(2*mib) {
-			p.settle()
-			p.advanceSeconds(uploadStallTicks) // The earlier uploads now count as stalled, so the server admits more.
+			w.settle()
+			w.advanceSeconds(uploadStallTicks) // The earlier uploads now count as stalled, so the server admits more.
 		}
-		p.upload(m[:len(m)-1])
+		w.upload(m[:len(m)-1])
 	}
-	p.waitFor("the uploads did not use up the memory", func() bool { return p.conn.incompleteBytes == maxIncompleteBytes })
+	w.waitFor("the uploads did not use up the memory", func() bool { return w.conn.incompleteBytes == maxIncompleteBytes })
 	for _, m := range [][]byte{zeroAnswerRequest(askWrite, 1, 0), m} {
-		id := p.upload(m)
-		p.send(data(id, flagEndStream, nil))
-		p.requireOK(id)
-		p.advanceSeconds(5)
+		id := w.upload(m)
+		w.send(data(id, flagEndStream, nil))
+		w.requireOK(id)
+		w.advanceSeconds(5)
 	}
 }
 
@@ -198,14 +198,14 @@ func TestSecondMessage(t *testing.T) {
 // resume once their handlers return.
 func TestReaderWaitsForOrphans(t *testing.T) {
 	gate := make(chan struct{})
-	p := newWindowClient(t, blankConfig(func() { <-gate }))
-	ids := p.startCalls(maxOrphans, askWrite, 1)
-	p.cancel(ids[1:]...)
-	_, err := p.write(appendReset(nil, ids[0], codeCancel))
+	w := newWindowClient(t, blankConfig(func() { <-gate }))
+	ids := w.startCalls(maxOrphans, askWrite, 1)
+	w.cancel(ids[1:]...)
+	_, err := w.write(appendReset(nil, ids[0], codeCancel))
 	require.NoError(t, err)
-	p.waitFor("the canceled calls did not reach maxOrphans", func() bool { return p.conn.orphans == maxOrphans })
+	w.waitFor("the canceled calls did not reach maxOrphans", func() bool { return w.conn.orphans == maxOrphans })
 	close(gate)
-	p.requireOK(p.startCalls(1, askWrite, 1)...)
+	w.requireOK(w.startCalls(1, askWrite, 1)...)
 }
 
 // TestReaderWaitsForWriter checks that the server stops reading while its output is unread. If the client starts to
@@ -268,14 +268,14 @@ func TestLonePingIsAnswered(t *testing.T) {
 
 // TestCallWithoutMessage checks that a call that sends only headers is eventually reset.
 func TestCallWithoutMessage(t *testing.T) {
-	p := newWindowClient(t, blankConfig(func() {}))
-	p.advanceSeconds(100)
-	headers, id := p.request(pathUnary, 0)
-	p.send(headers)
-	p.advanceSeconds(30)
-	require.NotEmpty(t, p.conn.callsNow())
-	p.advanceSeconds(31)
-	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, p.awaitEnds(id))
+	w := newWindowClient(t, blankConfig(func() {}))
+	w.advanceSeconds(100)
+	headers, id := w.request(pathUnary, 0)
+	w.send(headers)
+	w.advanceSeconds(30)
+	require.NotEmpty(t, w.conn.callsNow())
+	w.advanceSeconds(31)
+	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, w.awaitEnds(id))
 }
 
 // TestWindowProbe checks that the server delays its acks of grpc-go's windowProbe pings, and that the client's windows
@@ -298,23 +298,23 @@ func TestWindowProbe(t *testing.T) {
 	for range 20 {
 		call(100)
 	}
-	p := &windowClient{t: t, conn: connsOf(srv)[0]}
-	p.waitFor("the ack of the first probe was not delayed", func() bool {
-		return p.conn.probePending && p.conn.probeAckEnd == 0
+	w := &windowClient{t: t, conn: connsOf(srv)[0]}
+	w.waitFor("the ack of the first probe was not delayed", func() bool {
+		return w.conn.probePending && w.conn.probeAckEnd == 0
 	})
-	p.conn.tick(srv.ticks.Load())
-	p.waitFor("the tick did not ack the probe", func() bool { return !p.conn.probePending })
+	w.conn.tick(srv.ticks.Load())
+	w.waitFor("the tick did not ack the probe", func() bool { return !w.conn.probePending })
 	for range 10 {
 		call(mib)
 	}
-	p.waitFor("the client did not widen its windows", func() bool { return p.conn.initialWindow > defaultWindow })
+	w.waitFor("the client did not widen its windows", func() bool { return w.conn.initialWindow > defaultWindow })
 }
 
 type discardCodec struct{ encoding.CodecV2 }
 
 func (discardCodec) Unmarshal(mem.BufferSlice, any) error { return nil }
 
-// TestEndingAllCallsTakesLinearTime checks that ending all calls of a connection takes linear time.
+// Ending all calls of a connection must take linear time.
 func TestEndingAllCallsTakesLinearTime(t *testing.T) {
 	c := New(Config{}).newConn(&scriptedConn{}, nil)
 	c.sendWindow = 0

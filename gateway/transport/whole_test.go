@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestPartialCallDoesNotDelayCompleteCall checks that a complete call is answered while the next call has only partly arrived.
+// TestPartialCallDoesNotDelayCompleteCall checks that a complete call is answered while the next call has only partly
+// arrived.
 func TestPartialCallDoesNotDelayCompleteCall(t *testing.T) {
 	srv, _ := run(t, Config{})
 	// Connect over a pipe. With a pipe, as with TLS, the server cannot detect whether more data is waiting.

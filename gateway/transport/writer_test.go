@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestReaderDoesNotBlockOnQueuedOutput checks that the goroutine that reads a connection does not get stuck writing output
-// that other goroutines have queued. If it got stuck, the server would read nothing from the connection while
+// TestReaderDoesNotBlockOnQueuedOutput checks that the goroutine that reads a connection does not get stuck writing
+// output that other goroutines have queued. If it got stuck, the server would read nothing from the connection while
 // sending a large list over TLS.
 func TestReaderDoesNotBlockOnQueuedOutput(t *testing.T) {
 	const large = 8 << 20
@@ -122,8 +122,8 @@ func TestContextEndsWithUnreadAnswer(t *testing.T) {
 	}
 }
 
-// TestWriteAfterIdleIsNotStalled queues output on a long-idle connection. The connection must not look stalled before the
-// writer has started.
+// TestWriteAfterIdleIsNotStalled queues output on a long-idle connection. The connection must not look stalled before
+// the writer has started.
 func TestWriteAfterIdleIsNotStalled(t *testing.T) {
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})

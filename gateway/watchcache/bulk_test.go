@@ -66,8 +66,8 @@ func TestBulk(t *testing.T) {
 	require.Zero(t, r.store.views.Load())
 }
 
-// TestUnwatchedBulkIsNotLoaded checks that the hub does not load the events of an unwatched bulk delete. The hub must also release
-// its read view of the store.
+// TestUnwatchedBulkIsNotLoaded checks that the hub does not load the events of an unwatched bulk delete. The hub must
+// also release its read view of the store.
 func TestUnwatchedBulkIsNotLoaded(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=1 b=1")
@@ -135,8 +135,8 @@ func TestBulkCompactedBeforeLoad(t *testing.T) {
 	require.Equal(t, []string{"a: compacted 4"}, r.await(s, 1))
 }
 
-// TestPublishBulkDuringClose checks that PublishBulk leaks no read view if it runs during or after Close. A leaked view would
-// keep the store from closing.
+// TestPublishBulkDuringClose checks that PublishBulk leaks no read view if it runs during or after Close. A leaked view
+// would keep the store from closing.
 func TestPublishBulkDuringClose(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=1 b=1")

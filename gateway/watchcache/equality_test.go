@@ -275,7 +275,6 @@ func (b *hubPair) collectWatch(hub *watchcache.Hub, watch watchcache.Watch) (out
 	}
 }
 
-// metricSum returns the sum of a metric.
 func (b *hubPair) metricSum(name string) (n float64) {
 	families, err := b.reg.Gather()
 	require.NoError(b.t, err)

@@ -287,8 +287,8 @@ func TestPreloadStopsAtLargeRevision(t *testing.T) {
 	require.Less(t, store.events.Load(), int64(500))
 }
 
-// TestManyWatchersCatchUp makes many watchers catch up at once. To serve them faster, the hub indexes its recent events by key. The
-// index must not change which events a watcher receives.
+// TestManyWatchersCatchUp makes many watchers catch up at once. To serve them faster, the hub indexes its recent events
+// by key. The index must not change which events a watcher receives.
 func TestManyWatchersCatchUp(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 100 * eventOverhead, ChunkEvents: 7})
 	for i := range 90 {

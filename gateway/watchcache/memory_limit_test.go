@@ -93,8 +93,8 @@ func TestObjectsOutliveEvents(t *testing.T) {
 	require.EqualValues(t, 957, kv.ModRevision)
 }
 
-// TestObjectsOutliveOldVersions updates a few keys until their old versions exceed the memory limit. The current objects
-// must stay cached.
+// TestObjectsOutliveOldVersions updates a few keys until their old versions exceed the memory limit. The current
+// objects must stay cached.
 func TestObjectsOutliveOldVersions(t *testing.T) {
 	hub := NewHub(Config{Resources: threeResources{}, BufferEvents: 1 << 20, MaxBytes: 8 << 20})
 	hub.Publish(nil, 1)

@@ -99,12 +99,12 @@ type model struct {
 func (m *model) awaitRevision(revision int64) {
 	for {
 		m.mu.Lock()
-		moved, done := m.revisionChanged, m.done
+		changed, done := m.revisionChanged, m.done
 		m.mu.Unlock()
 		if done || m.store.Revision() >= revision {
 			return
 		}
-		<-moved
+		<-changed
 	}
 }
 

@@ -12,8 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// A keyScope identifies a key or a key prefix below /registry. If the name field is empty, the spot covers all of
-// one client's keys in the resource. If the client field is empty, the spot covers the whole resource.
+// A keyScope identifies a key or a key prefix below /registry. If the name field is empty, the scope covers all of
+// one client's keys in the resource. If the client field is empty, the scope covers the whole resource.
 type keyScope struct{ resource, client, name string }
 
 func (s keyScope) String() string {
@@ -70,11 +70,11 @@ func sumOfPut(key string, value []byte, rev int64) uint64 {
 }
 
 func keyEventOf(e *mvccpb.Event) keyEvent {
-	f := keyEvent{scope: keyScopeOf(e.Kv.Key), rev: e.Kv.ModRevision}
+	event := keyEvent{scope: keyScopeOf(e.Kv.Key), rev: e.Kv.ModRevision}
 	if e.Type == mvccpb.Event_PUT {
-		f.sum = sumOf(e.Kv)
+		event.sum = sumOf(e.Kv)
 	}
-	return f
+	return event
 }
 
 // scopeState summarizes a key, or all keys with a prefix, at one revision.
@@ -89,12 +89,12 @@ func (s *scopeState) add(kv *mvccpb.KeyValue) {
 	s.sum ^= sumOf(kv)
 }
 
-// A observation records what the server answered about a key or a key prefix at one revision.
+// An observation records what the server answered about a key or a key prefix at one revision.
 type observation struct {
 	call  string
 	scope keyScope
 	rev   int64
-	// want summarizes the keys in the answer. want.changed is -1 if the revision of their last change is unknown.
+	// want summarizes the keys in the answer. want.modRevision is unknownRevision if the answer does not show it.
 	want scopeState
 }
 
@@ -121,72 +121,72 @@ func newHistoryChecker() *historyChecker {
 	return &historyChecker{state: map[keyScope]*scopeState{}, sums: map[keyScope]uint64{}}
 }
 
-func (j *historyChecker) addEvents(f ...keyEvent) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	j.history = append(j.history, f...)
+func (c *historyChecker) addEvents(e ...keyEvent) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.history = append(c.history, e...)
 }
 
-func (j *historyChecker) addObservations(c ...observation) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	j.observations = append(j.observations, c...)
+func (c *historyChecker) addObservations(o ...observation) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.observations = append(c.observations, o...)
 }
 
-func (j *historyChecker) addWatch(w watchRecord) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	j.watches = append(j.watches, w)
+func (c *historyChecker) addWatch(w watchRecord) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.watches = append(c.watches, w)
 }
 
-func (j *historyChecker) apply(f keyEvent) {
-	before := j.sums[f.scope]
-	for _, at := range [...]keyScope{f.scope, {resource: f.scope.resource, client: f.scope.client}, {resource: f.scope.resource}} {
-		s := j.state[at]
+func (c *historyChecker) apply(e keyEvent) {
+	before := c.sums[e.scope]
+	for _, scope := range [...]keyScope{e.scope, {resource: e.scope.resource, client: e.scope.client}, {resource: e.scope.resource}} {
+		s := c.state[scope]
 		if s == nil {
 			s = new(scopeState)
-			j.state[at] = s
+			c.state[scope] = s
 		}
 		if before != 0 {
 			s.count--
 		}
-		if f.sum != 0 {
+		if e.sum != 0 {
 			s.count++
 		}
-		s.sum ^= before ^ f.sum
-		s.modRevision = f.rev
+		s.sum ^= before ^ e.sum
+		s.modRevision = e.rev
 	}
-	if j.sums[f.scope] = f.sum; f.sum == 0 {
-		delete(j.sums, f.scope)
+	if c.sums[e.scope] = e.sum; e.sum == 0 {
+		delete(c.sums, e.scope)
 	}
 }
 
-// verify checks the collected answers and forgets them. The caller must first wait until j.history has all events.
-func (j *historyChecker) verify() (verdicts []string) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
+// verify checks the collected answers and forgets them. The caller must first wait until c.history has all events.
+func (c *historyChecker) verify() (verdicts []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	accuse := func(format string, args ...any) {
 		if len(verdicts) < 20 {
 			verdicts = append(verdicts, fmt.Sprintf(format, args...))
 		}
 	}
-	for i, f := range j.history {
-		if i > 0 && f.rev < j.history[i-1].rev {
-			accuse("the history goes back from revision %d to %d", j.history[i-1].rev, f.rev)
+	for i, e := range c.history {
+		if i > 0 && e.rev < c.history[i-1].rev {
+			accuse("the history goes back from revision %d to %d", c.history[i-1].rev, e.rev)
 		}
 	}
-	for _, w := range j.watches {
-		first, _ := slices.BinarySearchFunc(j.history, w.from, func(f keyEvent, rev int64) int { return cmp.Compare(f.rev, rev) })
+	for _, w := range c.watches {
+		first, _ := slices.BinarySearchFunc(c.history, w.from, func(e keyEvent, rev int64) int { return cmp.Compare(e.rev, rev) })
 		n := 0
-		for _, f := range j.history[first:] {
-			if f.rev > w.to {
+		for _, e := range c.history[first:] {
+			if e.rev > w.to {
 				break
 			}
-			if !w.scope.has(f.scope) {
+			if !w.scope.has(e.scope) {
 				continue
 			}
-			if n >= len(w.events) || w.events[n] != f {
-				accuse("a watch of %v from revision %d to %d: event %d of %d should be %v", w.scope, w.from, w.to, n, len(w.events), f)
+			if n >= len(w.events) || w.events[n] != e {
+				accuse("a watch of %v from revision %d to %d: event %d of %d should be %v", w.scope, w.from, w.to, n, len(w.events), e)
 				n = len(w.events)
 				break
 			}
@@ -196,27 +196,27 @@ func (j *historyChecker) verify() (verdicts []string) {
 			accuse("a watch of %v from revision %d to %d: event %v is not in the history", w.scope, w.from, w.to, w.events[n])
 		}
 	}
-	slices.SortStableFunc(j.observations, func(a, b observation) int { return cmp.Compare(a.rev, b.rev) })
+	slices.SortStableFunc(c.observations, func(a, b observation) int { return cmp.Compare(a.rev, b.rev) })
 	next := 0
 	applyTo := func(rev int64) {
-		for ; next < len(j.history) && j.history[next].rev <= rev; next++ {
-			j.apply(j.history[next])
+		for ; next < len(c.history) && c.history[next].rev <= rev; next++ {
+			c.apply(c.history[next])
 		}
 	}
-	for _, c := range j.observations {
-		applyTo(c.rev)
+	for _, o := range c.observations {
+		applyTo(o.rev)
 		var is scopeState
-		if s := j.state[c.scope]; s != nil {
+		if s := c.state[o.scope]; s != nil {
 			is = *s
 		}
-		if c.want.modRevision == unknownRevision {
-			c.want.modRevision = is.modRevision
+		if o.want.modRevision == unknownRevision {
+			o.want.modRevision = is.modRevision
 		}
-		if c.want != is {
-			accuse("%s: %v at revision %d should be %+v, not %+v", c.call, c.scope, c.rev, is, c.want)
+		if o.want != is {
+			accuse("%s: %v at revision %d should be %+v, not %+v", o.call, o.scope, o.rev, is, o.want)
 		}
 	}
 	applyTo(math.MaxInt64)
-	j.history, j.observations, j.watches = nil, nil, nil
+	c.history, c.observations, c.watches = nil, nil, nil
 	return verdicts
 }

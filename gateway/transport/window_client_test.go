@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// zeroAnswer is a test answer that is filled with zeros. All blanks share the same memory.
+// zeroAnswer is a test answer that is filled with zeros. All such answers share the same memory.
 type zeroAnswer struct {
 	size       int
 	repeatable bool
@@ -83,7 +83,8 @@ func blankConfig(onCall func()) Config {
 	}
 }
 
-// zeroAnswerRequest returns a request for an answer of the given kind and size. The request is padded with padLen zeros.
+// zeroAnswerRequest returns a request for an answer of the given kind and size. The request is padded with padLen
+// zeros.
 func zeroAnswerRequest(kind byte, size, padLen int) []byte {
 	return message(string(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(size)), make([]byte, padLen)...)))
 }
@@ -99,7 +100,7 @@ type windowClient struct {
 	streams map[uint32]streamState
 }
 
-// streamState records what a proxy has received on one stream.
+// streamState records what a windowClient has received on one stream.
 type streamState struct {
 	bytes, granted int
 	// end is the stream's gRPC status code, or the name of the HTTP/2 error code if it was reset.
@@ -111,23 +112,23 @@ const endOK = "0"
 func newWindowClient(t *testing.T, cfg Config) *windowClient {
 	t.Helper()
 	srv, _ := run(t, cfg)
-	p := &windowClient{raw: dialRaw(t, srv, true), t: t, streams: map[uint32]streamState{}}
-	p.conn = connsOf(srv)[0]
-	go p.receive()
-	p.send(appendWindowUpdate(nil, 0, maxWindow-defaultWindow))
-	return p
+	w := &windowClient{raw: dialRaw(t, srv, true), t: t, streams: map[uint32]streamState{}}
+	w.conn = connsOf(srv)[0]
+	go w.receive()
+	w.send(appendWindowUpdate(nil, 0, maxWindow-defaultWindow))
+	return w
 }
 
-func (p *windowClient) receive() {
-	framer := http2.NewFramer(io.Discard, p.Conn)
+func (w *windowClient) receive() {
+	framer := http2.NewFramer(io.Discard, w.Conn)
 	framer.ReadMetaHeaders = hpack.NewDecoder(tableBytes, nil)
 	for {
 		frame, err := framer.ReadFrame()
 		if err != nil {
 			return
 		}
-		p.mu.Lock()
-		s := p.streams[frame.Header().StreamID]
+		w.mu.Lock()
+		s := w.streams[frame.Header().StreamID]
 		switch f := frame.(type) {
 		case *http2.DataFrame:
 			s.bytes += len(f.Data())
@@ -142,39 +143,39 @@ func (p *windowClient) receive() {
 				}
 			}
 		}
-		p.streams[frame.Header().StreamID] = s
-		p.mu.Unlock()
+		w.streams[frame.Header().StreamID] = s
+		w.mu.Unlock()
 	}
 }
 
 // send writes frames, and returns when the server has processed them.
-func (p *windowClient) send(frames ...[]byte) {
-	p.t.Helper()
-	_, err := p.write(frames...)
-	require.NoError(p.t, err)
-	_, err = p.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // This write returns once the server has processed the earlier frames.
-	require.NoError(p.t, err)
+func (w *windowClient) send(frames ...[]byte) {
+	w.t.Helper()
+	_, err := w.write(frames...)
+	require.NoError(w.t, err)
+	_, err = w.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // This write returns once the server has processed the earlier frames.
+	require.NoError(w.t, err)
 }
 
 // startCalls makes n calls at once.
-func (p *windowClient) startCalls(n int, kind byte, size int) (ids []uint32) {
+func (w *windowClient) startCalls(n int, kind byte, size int) (ids []uint32) {
 	path := pathUnary
 	if kind == askStream {
 		path = pathStream
 	}
 	var frames [][]byte
 	for range n {
-		h, id := p.request(path, 0)
+		h, id := w.request(path, 0)
 		frames, ids = append(frames, h, data(id, flagEndStream, zeroAnswerRequest(kind, size, 0))), append(ids, id)
 	}
-	p.send(frames...)
+	w.send(frames...)
 	return ids
 }
 
 // upload begins a unary call with the first part of its message.
-func (p *windowClient) upload(part []byte) uint32 {
-	h, id := p.request(pathUnary, 0)
-	p.send(h, dataFrames(id, 0, part))
+func (w *windowClient) upload(part []byte) uint32 {
+	h, id := w.request(pathUnary, 0)
+	w.send(h, dataFrames(id, 0, part))
 	return id
 }
 
@@ -186,75 +187,75 @@ func dataFrames(id uint32, flags byte, b []byte) (frames []byte) {
 	return append(frames, data(id, flags, b)...)
 }
 
-func (p *windowClient) setWindows(n uint32) {
-	p.send(appendSetting(appendFrame(nil, 6, frameSettings, 0, 0), settingInitialWindow, n))
+func (w *windowClient) setWindows(n uint32) {
+	w.send(appendSetting(appendFrame(nil, 6, frameSettings, 0, 0), settingInitialWindow, n))
 }
 
-func (p *windowClient) stateOf(id uint32) streamState {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.streams[id]
+func (w *windowClient) stateOf(id uint32) streamState {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.streams[id]
 }
 
 // awaitEnds waits until the given streams have ended. It returns the number of streams for each outcome.
-func (p *windowClient) awaitEnds(ids ...uint32) map[string]int {
-	p.t.Helper()
+func (w *windowClient) awaitEnds(ids ...uint32) map[string]int {
+	w.t.Helper()
 	counts := map[string]int{}
 	for _, id := range ids {
-		p.waitFor("timed out waiting for the end of stream "+strconv.Itoa(int(id)), func() bool { return p.stateOf(id).end != "" })
-		counts[p.stateOf(id).end]++
+		w.waitFor("timed out waiting for the end of stream "+strconv.Itoa(int(id)), func() bool { return w.stateOf(id).end != "" })
+		counts[w.stateOf(id).end]++
 	}
 	return counts
 }
 
-func (p *windowClient) requireOK(ids ...uint32) {
-	p.t.Helper()
-	require.Equal(p.t, map[string]int{endOK: len(ids)}, p.awaitEnds(ids...))
+func (w *windowClient) requireOK(ids ...uint32) {
+	w.t.Helper()
+	require.Equal(w.t, map[string]int{endOK: len(ids)}, w.awaitEnds(ids...))
 }
 
 // waitFor waits for a condition, which is evaluated with the connection locked.
-func (p *windowClient) waitFor(what string, cond func() bool) {
-	p.t.Helper()
-	require.Eventually(p.t, func() bool { return holdsUnderLock(p.conn, cond) }, testTimeout, pollInterval, what)
+func (w *windowClient) waitFor(what string, cond func() bool) {
+	w.t.Helper()
+	require.Eventually(w.t, func() bool { return holdsUnderLock(w.conn, cond) }, testTimeout, pollInterval, what)
 }
 
 // settle waits until the server can make no more progress without the client.
-func (p *windowClient) settle() {
-	p.t.Helper()
-	p.waitFor("the server did not become idle", func() bool {
-		for _, s := range p.conn.calls {
+func (w *windowClient) settle() {
+	w.t.Helper()
+	w.waitFor("the server did not become idle", func() bool {
+		for _, s := range w.conn.calls {
 			if s.running && s.readyLocked() {
 				return false
 			}
 		}
-		return !p.conn.writing && p.conn.out == nil && p.conn.orphans == 0
+		return !w.conn.writing && w.conn.out == nil && w.conn.orphans == 0
 	})
 }
 
 // advanceSeconds simulates the given number of seconds, with one tick of the connection per second.
-func (p *windowClient) advanceSeconds(seconds int) {
-	p.t.Helper()
+func (w *windowClient) advanceSeconds(seconds int) {
+	w.t.Helper()
 	for range seconds {
-		p.settle()
-		p.conn.tick(p.conn.server.ticks.Add(1))
+		w.settle()
+		w.conn.tick(w.conn.server.ticks.Add(1))
 	}
 }
 
 // expire makes the deadlines of the given calls expire now.
-func (p *windowClient) expire(ids ...uint32) {
-	p.conn.mu.Lock()
+func (w *windowClient) expire(ids ...uint32) {
+	w.conn.mu.Lock()
 	for _, id := range ids {
-		if s := p.conn.calls[id]; s != nil {
+		if s := w.conn.calls[id]; s != nil {
 			s.deadline = now()
 		}
 	}
-	p.conn.mu.Unlock()
-	p.conn.expire()
+	w.conn.mu.Unlock()
+	w.conn.expire()
 }
 
-func (p *windowClient) cancel(ids ...uint32) {
+func (w *windowClient) cancel(ids ...uint32) {
 	for _, id := range ids {
-		p.send(appendReset(nil, id, codeCancel))
+		w.send(appendReset(nil, id, codeCancel))
 	}
 }
 

@@ -16,7 +16,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// The -peers flag runs TestAbusiveClientMemory against a grpc-go server, for comparison. The test then checks no limits.
+// The -peers flag runs TestAbusiveClientMemory against a grpc-go server, for comparison. The test then checks no
+// limits.
 var useGRPCGo = flag.Bool("peers", false, "run TestAbusiveClientMemory against a grpc-go server, without checking limits")
 
 // abusiveClient describes a kind of abusive client, and the most memory that it may cost the server.
@@ -25,8 +26,7 @@ type abusiveClient struct {
 	// conns is the number of concurrent connections.
 	conns int
 	// maxKiB is the memory limit per connection, including the client's memory.
-	maxKiB int
-	// neverReads is set if the client never reads.
+	maxKiB     int
 	neverReads bool
 	next       func(r *raw, i int) []byte
 }
@@ -86,8 +86,8 @@ func abusiveClients() []abusiveClient {
 	}
 }
 
-// TestAbusiveClientMemory checks that an abusive client's connections stay within their memory limits, and that other clients are
-// still answered in time.
+// TestAbusiveClientMemory checks that an abusive client's connections stay within their memory limits, and that other
+// clients are still answered in time.
 func TestAbusiveClientMemory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("not in -short")
