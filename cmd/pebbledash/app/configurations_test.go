@@ -36,13 +36,13 @@ func TestConfigurations(t *testing.T) {
 	certs := &pki{dir: t.TempDir()}
 	certs.issue(t, "server")
 	datadriven.RunTest(t, "testdata/configurations.txt", func(t *testing.T, d *datadriven.TestData) string {
-		s := newMemberEnv(t, certs.dir)
+		e := newMemberEnv(t, certs.dir)
 		var args, environ []string
 		switch d.Cmd {
 		case "flags":
-			args = strings.Split(s.expand(d.Input), "\n")
+			args = strings.Split(e.expand(d.Input), "\n")
 		case "variables":
-			for line := range strings.SplitSeq(s.expand(d.Input), "\n") {
+			for line := range strings.SplitSeq(e.expand(d.Input), "\n") {
 				if flag, ok := strings.CutPrefix(line, "-- "); ok {
 					args = append(args, flag)
 				} else {
@@ -51,13 +51,13 @@ func TestConfigurations(t *testing.T) {
 			}
 		case "file":
 			path := filepath.Join(t.TempDir(), "etcd.yml")
-			require.NoError(t, os.WriteFile(path, []byte(s.expand(d.Input)), 0o600))
+			require.NoError(t, os.WriteFile(path, []byte(e.expand(d.Input)), 0o600))
 			args = []string{"--config-file=" + path}
-			s.names = append(s.names, path, "/etc/etcd.yml")
+			e.names = append(e.names, path, "/etc/etcd.yml")
 		default:
 			d.Fatalf(t, "unknown command %q", d.Cmd)
 		}
-		return s.runMember(t, args, environ)
+		return e.runMember(t, args, environ)
 	})
 }
 
@@ -71,28 +71,28 @@ type memberEnv struct {
 
 func newMemberEnv(t *testing.T, certs string) *memberEnv {
 	t.Helper()
-	s := &memberEnv{}
+	e := &memberEnv{}
 	script := []string{
 		"127.0.0.1:2379", "127.0.0.1:2381", "192.0.2.1:2379", "192.0.2.1:2380", "localhost:2379", "localhost:2380",
 	}
 	free := freeAddresses(t, len(script))
 	slices.Sort(free) // The output lists URLs in sorted order, so the real addresses must sort like their placeholders.
 	for i, address := range script {
-		s.names = append(s.names, free[i], address)
+		e.names = append(e.names, free[i], address)
 	}
-	s.metrics = free[1]
-	s.names = append(s.names, t.TempDir(), "/var/lib", certs, "/pki")
-	return s
+	e.metrics = free[1]
+	e.names = append(e.names, t.TempDir(), "/var/lib", certs, "/pki")
+	return e
 }
 
-func (s *memberEnv) expand(script string) string {
-	backwards := slices.Clone(s.names)
+func (e *memberEnv) expand(script string) string {
+	backwards := slices.Clone(e.names)
 	slices.Reverse(backwards)
 	return strings.NewReplacer(backwards...).Replace(script)
 }
 
 // runMember starts the member, reports its flags and warnings, and stops it.
-func (s *memberEnv) runMember(t *testing.T, args, environ []string) string {
+func (e *memberEnv) runMember(t *testing.T, args, environ []string) string {
 	t.Helper()
 	var log lockedBuffer
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -110,14 +110,14 @@ func (s *memberEnv) runMember(t *testing.T, args, environ []string) string {
 		case <-time.After(5 * time.Millisecond):
 		}
 	}
-	answer, err := http.Get("http://" + s.metrics + "/flagz")
+	answer, err := http.Get("http://" + e.metrics + "/flagz")
 	require.NoError(t, err)
 	page, err := io.ReadAll(answer.Body)
 	require.NoError(t, errors.Join(err, answer.Body.Close()))
 	cancel()
 	require.NoError(t, <-done)
 
-	defaults := map[string]string{"listen-metrics-urls": "http://" + s.metrics} // added by the test
+	defaults := map[string]string{"listen-metrics-urls": "http://" + e.metrics} // added by the test
 	for _, fs := range options.New().Flags().FlagSets {
 		fs.VisitAll(func(f *pflag.Flag) {
 			if _, ok := defaults[f.Name]; !ok {
@@ -137,5 +137,5 @@ func (s *memberEnv) runMember(t *testing.T, args, environ []string) string {
 			fmt.Fprintf(&out, "log: %s\n", entry.Warning)
 		}
 	}
-	return strings.NewReplacer(s.names...).Replace(out.String())
+	return strings.NewReplacer(e.names...).Replace(out.String())
 }
