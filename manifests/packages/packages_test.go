@@ -23,7 +23,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// buildTestRelease builds a release with a dummy file as the program. The bill of materials is generated from the test binary.
+// buildTestRelease builds a release with a dummy file as the program. The bill of materials is generated from the test
+// binary.
 func buildTestRelease(t *testing.T, version string) *release {
 	t.Helper()
 	r := &release{root: "../..", out: t.TempDir(), work: t.TempDir(), version: version, time: time.Unix(1_800_000_000, 0).UTC()}
