@@ -40,61 +40,61 @@ type limiterRig struct {
 
 func newLimiterRig(t *testing.T, open, pending int) *limiterRig {
 	t.Helper()
-	h := &limiterRig{t: t, clock: clock.NewManual(time.Unix(1, 0))}
-	h.Limiter = New(Config{
-		MaxOpen: open, MaxPending: pending, Clock: h.clock, Logger: slog.New(slog.NewTextHandler(&h.log, nil)),
+	r := &limiterRig{t: t, clock: clock.NewManual(time.Unix(1, 0))}
+	r.Limiter = New(Config{
+		MaxOpen: open, MaxPending: pending, Clock: r.clock, Logger: slog.New(slog.NewTextHandler(&r.log, nil)),
 	})
-	return h
+	return r
 }
 
 // connect passes a connection from the given address to Limiter.Admit. If sentData is set, the connection has
 // already sent data.
-func (h *limiterRig) connect(from string, sentData bool) (c *fakeConn, g *Slot, ok bool) {
-	h.t.Helper()
+func (r *limiterRig) connect(from string, sentData bool) (c *fakeConn, g *Slot, ok bool) {
+	r.t.Helper()
 	c = &fakeConn{from: from}
 	watched := &conn{Wrapper: Wrapper{c}}
 	if sentData {
 		_, err := watched.Read(make([]byte, 1))
-		require.NoError(h.t, err)
+		require.NoError(r.t, err)
 	}
-	g, ok = h.Admit(watched)
+	g, ok = r.Admit(watched)
 	return c, g, ok
 }
 
-// TestOldestSilentConnectionIsEvicted checks that the oldest silent connection is evicted first. A connection that has sent data
-// is evicted only after gracePeriod.
+// TestOldestSilentConnectionIsEvicted checks that the oldest silent connection is evicted first. A connection that has
+// sent data is evicted only after gracePeriod.
 func TestOldestSilentConnectionIsEvicted(t *testing.T) {
-	h := newLimiterRig(t, 100, 4)
-	speaking, _, ok := h.connect("10.0.0.1", true)
+	r := newLimiterRig(t, 100, 4)
+	speaking, _, ok := r.connect("10.0.0.1", true)
 	require.True(t, ok)
-	silent, _, ok := h.connect("10.0.0.2", false)
+	silent, _, ok := r.connect("10.0.0.2", false)
 	require.True(t, ok)
-	late, _, ok := h.connect("10.0.0.3", false)
+	late, _, ok := r.connect("10.0.0.3", false)
 	require.True(t, ok)
-	_, known, ok := h.connect("10.0.0.4", true)
+	_, known, ok := r.connect("10.0.0.4", true)
 	require.True(t, ok)
-	require.Equal(t, 4, h.NumPending())
+	require.Equal(t, 4, r.NumPending())
 
 	for _, victim := range []*fakeConn{silent, late} {
 		require.False(t, victim.closed)
-		_, _, ok = h.connect("10.0.0.5", true)
+		_, _, ok = r.connect("10.0.0.5", true)
 		require.True(t, ok)
 		require.True(t, victim.closed)
-		require.Equal(t, 4, h.NumPending())
-		require.Equal(t, 4, h.NumOpen())
+		require.Equal(t, 4, r.NumPending())
+		require.Equal(t, 4, r.NumOpen())
 	}
-	require.EqualValues(t, 2, h.Dropped())
-	require.Contains(t, h.log.String(), "address=10.0.0.2:1")
+	require.EqualValues(t, 2, r.Dropped())
+	require.Contains(t, r.log.String(), "address=10.0.0.2:1")
 
-	_, _, ok = h.connect("10.0.0.6", true)
+	_, _, ok = r.connect("10.0.0.6", true)
 	require.False(t, ok, "no pending connection is silent")
-	require.EqualValues(t, 1, h.Refused())
-	h.clock.Advance(gracePeriod)
+	require.EqualValues(t, 1, r.Refused())
+	r.clock.Advance(gracePeriod)
 	known.MarkEstablished()
-	_, _, ok = h.connect("10.0.0.6", true)
+	_, _, ok = r.connect("10.0.0.6", true)
 	require.True(t, ok)
 	require.False(t, speaking.closed, "there was room")
-	_, _, ok = h.connect("10.0.0.7", true)
+	_, _, ok = r.connect("10.0.0.7", true)
 	require.True(t, ok)
 	require.True(t, speaking.closed, "its patience has expired")
 }
@@ -102,60 +102,60 @@ func TestOldestSilentConnectionIsEvicted(t *testing.T) {
 // TestPerAddressLimit opens a new connection from an address that is at its limit. The new connection must
 // either evict another connection from the same address, or be refused.
 func TestPerAddressLimit(t *testing.T) {
-	h := newLimiterRig(t, 8, 4)
+	r := newLimiterRig(t, 8, 4)
 	const greedy, other = "2001:db8::1", "10.0.0.1"
-	first, _, ok := h.connect(other, false)
+	first, _, ok := r.connect(other, false)
 	require.True(t, ok)
 	for i := range 20 {
 		// Addresses in one IPv6 network count as one address.
-		_, _, ok := h.connect([]string{greedy, "2001:db8::2"}[i%2], false)
+		_, _, ok := r.connect([]string{greedy, "2001:db8::2"}[i%2], false)
 		require.True(t, ok)
 	}
 	require.False(t, first.closed)
-	require.Equal(t, 4, h.NumPending())
+	require.Equal(t, 4, r.NumPending())
 
 	// Only pending connections are evicted. So if an address has reached its limit and none of its connections is
 	// pending, a new connection from that address is refused.
-	h = newLimiterRig(t, 8, 4)
+	r = newLimiterRig(t, 8, 4)
 	var slots []*Slot
 	for range 6 {
-		_, g, ok := h.connect(greedy, true)
+		_, g, ok := r.connect(greedy, true)
 		require.True(t, ok)
 		g.MarkEstablished()
 		slots = append(slots, g)
 	}
-	_, _, ok = h.connect(greedy, true)
+	_, _, ok = r.connect(greedy, true)
 	require.False(t, ok)
 	for range 2 {
-		_, g, ok := h.connect(other, true)
+		_, g, ok := r.connect(other, true)
 		require.True(t, ok)
 		g.MarkEstablished()
 	}
-	_, _, ok = h.connect("10.0.0.2", true)
+	_, _, ok = r.connect("10.0.0.2", true)
 	require.False(t, ok, "full")
 	slots[0].Release()
 	slots[0].Release()
-	require.Equal(t, 7, h.NumOpen())
-	_, _, ok = h.connect(greedy, true)
+	require.Equal(t, 7, r.NumOpen())
+	_, _, ok = r.connect(greedy, true)
 	require.True(t, ok)
-	require.Len(t, h.hosts, 2)
+	require.Len(t, r.hosts, 2)
 }
 
 // TestClose: pending connections are closed, and new ones are refused.
 func TestClose(t *testing.T) {
-	h := newLimiterRig(t, 8, 4)
-	pending, g, ok := h.connect("10.0.0.1", true)
+	r := newLimiterRig(t, 8, 4)
+	pending, g, ok := r.connect("10.0.0.1", true)
 	require.True(t, ok)
-	known, settled, ok := h.connect("10.0.0.1", true)
+	known, settled, ok := r.connect("10.0.0.1", true)
 	require.True(t, ok)
 	settled.MarkEstablished()
-	h.Close()
+	r.Close()
 	require.True(t, pending.closed)
 	require.False(t, known.closed)
-	_, _, ok = h.connect("10.0.0.1", true)
+	_, _, ok = r.connect("10.0.0.1", true)
 	require.False(t, ok)
 	g.Release()
 	settled.Release()
-	require.Zero(t, h.NumOpen())
-	require.Empty(t, h.hosts)
+	require.Zero(t, r.NumOpen())
+	require.Empty(t, r.hosts)
 }
