@@ -13,7 +13,7 @@ import (
 func corkedStreams(t *testing.T, n int, patience time.Duration) (*windowClient, []*serverStream) {
 	t.Helper()
 	opened := make(chan *serverStream, n)
-	cfg := blankConfig(func() {})
+	cfg := zeroAnswerConfig(func() {})
 	cfg.Stream = func(_ any, s grpc.ServerStream, _ *grpc.StreamServerInfo, _ grpc.StreamHandler) error {
 		opened <- s.(*serverStream)
 		<-s.Context().Done()
@@ -39,7 +39,7 @@ func (w *windowClient) awaitBytes(s *serverStream) {
 // TestCorksMakeOneWrite checks that nothing is written until the last stream is uncorked, and that
 // everything is written then.
 func TestCorksMakeOneWrite(t *testing.T) {
-	srv, socket := New(blankConfig(func() {})), &scriptedConn{}
+	srv, socket := New(zeroAnswerConfig(func() {})), &scriptedConn{}
 	srv.maxCorkDelay = time.Hour
 	c := srv.newConn(socket, nil)
 	var streams []*serverStream

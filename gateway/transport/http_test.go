@@ -67,7 +67,7 @@ func TestHTTP(t *testing.T) {
 // TestTooManyHTTPRequests checks that an HTTP request beyond maxHTTPRequests is refused, that gRPC calls still pass,
 // and that a finished request makes room for another.
 func TestTooManyHTTPRequests(t *testing.T) {
-	cfg := blankConfig(func() {})
+	cfg := zeroAnswerConfig(func() {})
 	cfg.HTTP = http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	w := newWindowClient(t, cfg)
 	get := func() uint32 {
@@ -89,7 +89,7 @@ func TestTooManyHTTPRequests(t *testing.T) {
 
 // An unread response is reset at its write deadline. Without a deadline, the client may pause it indefinitely.
 func TestWriteDeadline(t *testing.T) {
-	cfg := blankConfig(func() {})
+	cfg := zeroAnswerConfig(func() {})
 	started, failed := make(chan struct{}), make(chan string, 2)
 	cfg.HTTP = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		controller := http.NewResponseController(w)

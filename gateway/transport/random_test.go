@@ -30,7 +30,7 @@ func TestNoMissedWakeups(t *testing.T) {
 func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 0))
-	w := newWindowClient(t, blankConfig(runtime.Gosched))
+	w := newWindowClient(t, zeroAnswerConfig(runtime.Gosched))
 	upload := zeroAnswerRequest(askWrite, 1, streamWindow)
 	ids, want := w.startCalls(1, askRead, 0), map[uint32]int{1: messagePrefix}
 	some := func() []uint32 {

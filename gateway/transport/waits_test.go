@@ -28,7 +28,7 @@ import (
 // TestUnreadStreams checks that unread streams delay no other call. The server resets only enough of these streams to
 // get back within the memory limit.
 func TestUnreadStreams(t *testing.T) {
-	cfg := blankConfig(func() {})
+	cfg := zeroAnswerConfig(func() {})
 	var stalled atomic.Int64
 	cfg.Stalled = func(string) { stalled.Add(1) }
 	w := newWindowClient(t, cfg)
@@ -54,7 +54,7 @@ func burst(t *testing.T, n int, kind byte) (w *windowClient, ids []uint32, runCo
 	var gate sync.WaitGroup
 	gate.Add(1)
 	runCount = new(atomic.Int64)
-	w = newWindowClient(t, blankConfig(func() { runCount.Add(1); gate.Wait() }))
+	w = newWindowClient(t, zeroAnswerConfig(func() { runCount.Add(1); gate.Wait() }))
 	ids = w.startCalls(n, kind, mib)
 	gate.Done()
 	w.settle()
@@ -94,7 +94,7 @@ func TestPostponedCallsResume(t *testing.T) {
 	} {
 		for _, kind := range []byte{askRead, askWrite} {
 			t.Run(name+"/"+string(kind), func(t *testing.T) {
-				w := newWindowClient(t, blankConfig(func() {}))
+				w := newWindowClient(t, zeroAnswerConfig(func() {}))
 				unread := w.startCalls(9, kind, 8*mib)
 				w.settle()
 				waiting := w.startCalls(2, kind, mib)
@@ -118,7 +118,7 @@ func TestSendersAreWoken(t *testing.T) {
 	} {
 		for _, kind := range []byte{askLong, askStream} {
 			t.Run(name+"/"+string(kind), func(t *testing.T) {
-				w := newWindowClient(t, blankConfig(func() {}))
+				w := newWindowClient(t, zeroAnswerConfig(func() {}))
 				unread := w.startCalls(40, kind, 2*mib)
 				w.settle()
 				require.Greater(t, w.conn.queuedNow(), maxUnreadBytes)
@@ -134,7 +134,7 @@ func TestSendersAreWoken(t *testing.T) {
 
 // TestStalledUploads checks that stalled uploads do not block other uploads, and are eventually reset.
 func TestStalledUploads(t *testing.T) {
-	w := newWindowClient(t, blankConfig(func() {}))
+	w := newWindowClient(t, zeroAnswerConfig(func() {}))
 	m := zeroAnswerRequest(askWrite, 1, 2*streamWindow)
 	// The server has maxUploads slots for large uploads. Fill them all with uploads that stall.
 	var stalled []uint32
@@ -160,7 +160,7 @@ func TestStalledUploads(t *testing.T) {
 // TestStalledUploadsGiveMemoryBack lets stalled uploads take all the memory. A short request must still succeed, and a
 // long request must succeed soon afterwards.
 func TestStalledUploadsGiveMemoryBack(t *testing.T) {
-	w := newWindowClient(t, blankConfig(func() {}))
+	w := newWindowClient(t, zeroAnswerConfig(func() {}))
 	m := zeroAnswerRequest(askWrite, 1, 2*mib-14)
 	for i := range maxUploads {
 		if i == maxUploadBytes/(2*mib) {
@@ -198,7 +198,7 @@ func TestSecondMessage(t *testing.T) {
 // resume once their handlers return.
 func TestReaderWaitsForOrphans(t *testing.T) {
 	gate := make(chan struct{})
-	w := newWindowClient(t, blankConfig(func() { <-gate }))
+	w := newWindowClient(t, zeroAnswerConfig(func() { <-gate }))
 	ids := w.startCalls(maxOrphans, askWrite, 1)
 	w.cancel(ids[1:]...)
 	_, err := w.write(appendReset(nil, ids[0], codeCancel))
@@ -268,7 +268,7 @@ func TestLonePingIsAnswered(t *testing.T) {
 
 // TestCallWithoutMessage checks that a call that sends only headers is eventually reset.
 func TestCallWithoutMessage(t *testing.T) {
-	w := newWindowClient(t, blankConfig(func() {}))
+	w := newWindowClient(t, zeroAnswerConfig(func() {}))
 	w.advanceSeconds(100)
 	headers, id := w.request(pathUnary, 0)
 	w.send(headers)
@@ -281,7 +281,7 @@ func TestCallWithoutMessage(t *testing.T) {
 // TestWindowProbe checks that the server delays its acks of grpc-go's windowProbe pings, and that the client's windows
 // still grow.
 func TestWindowProbe(t *testing.T) {
-	srv, _ := run(t, blankConfig(func() {}))
+	srv, _ := run(t, zeroAnswerConfig(func() {}))
 	client, err := grpc.NewClient("passthrough:///pipe", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(discardCodec{defaultCodec()})),
 		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {

@@ -47,9 +47,9 @@ const (
 
 const mib = 1 << 20
 
-// blankConfig returns the configuration of a server that answers with zero-filled messages. The server's clock is
+// zeroAnswerConfig returns the configuration of a server that answers with zero-filled messages. The server's clock is
 // stopped. Each unary call first runs onCall.
-func blankConfig(onCall func()) Config {
+func zeroAnswerConfig(onCall func()) Config {
 	zeros := make([]byte, 8*mib)
 	parse := func(r any) (byte, int) {
 		v := r.(*wrapperspb.BytesValue).Value

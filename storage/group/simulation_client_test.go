@@ -49,8 +49,8 @@ const (
 	callSerializableRead
 	// callProbe marks a write that is retried until it succeeds.
 	callProbe
-	// writesWithAnswerLimit marks a write whose answer is limited to a tiny size. Some answers exceed the limit.
-	writesWithAnswerLimit
+	// callWriteWithAnswerLimit marks a write whose answer is limited to a tiny size. Some answers exceed the limit.
+	callWriteWithAnswerLimit
 )
 
 // send sends a request to a member.
@@ -71,7 +71,7 @@ func (c *cluster) send(m *member, op evaluate.Op, kind callKind) *call {
 func (k *call) begin(c *cluster, m *member) {
 	ctx, cancel := context.WithCancel(context.Background())
 	k.cancel = cancel
-	if k.kind == writesWithAnswerLimit {
+	if k.kind == callWriteWithAnswerLimit {
 		ctx = evaluate.WithMaxAnswer(ctx, 1)
 	}
 	c.openCalls = append(c.openCalls, k)
@@ -146,7 +146,7 @@ func (c *cluster) checkSuccess(k *call) {
 	c.truth.recordVisible(rev, fmt.Sprintf("the answer to call %d", k.n))
 	if k.kind != callSerializableRead {
 		least := k.maxAnswered
-		if changedKeys(k.op, k.res) {
+		if hasChangedKeys(k.op, k.res) {
 			least = max(k.maxAnswered, k.maxExposed) + 1
 		}
 		if rev < least {
@@ -155,7 +155,7 @@ func (c *cluster) checkSuccess(k *call) {
 		}
 	}
 	k.checkMember()
-	if changedKeys(k.op, k.res) {
+	if hasChangedKeys(k.op, k.res) {
 		// A revision in an answer must have been applied by some member, so that it can no longer be lost.
 		if c.truth.byRevision[rev] == nil {
 			violated("call %d is answered with revision %d, which nobody has applied", k.n, rev)

@@ -23,7 +23,7 @@ func formatEvents(events []*mvccpb.Event) string { return sim.FormatEvents(event
 func (c *cluster) judge() {
 	seen := map[int64][]*call{}
 	for _, k := range c.answers {
-		if !changedKeys(k.op, k.res) {
+		if !hasChangedKeys(k.op, k.res) {
 			seen[k.res.Revision] = append(seen[k.res.Revision], k)
 		}
 	}

@@ -238,7 +238,7 @@ func (r *requestGenerator) next() (op evaluate.Op, kind callKind) {
 	case n < 50:
 		return r.noopTxn(r.group()), callWrite
 	case n < 52:
-		return r.putThenRangeTxn(), writesWithAnswerLimit
+		return r.putThenRangeTxn(), callWriteWithAnswerLimit
 	case n < 55:
 		return r.noopTxn(several), callWrite
 	case n < 58:
@@ -278,9 +278,9 @@ func (r *requestGenerator) next() (op evaluate.Op, kind callKind) {
 	}
 }
 
-// changedKeys reports whether an answered request has changed a key. It returns false for a lease revocation, whose
+// hasChangedKeys reports whether an answered request has changed a key. It returns false for a lease revocation, whose
 // answer does not show whether keys were deleted.
-func changedKeys(op evaluate.Op, res evaluate.Result) bool {
+func hasChangedKeys(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:
 		return true
@@ -288,7 +288,7 @@ func changedKeys(op evaluate.Op, res evaluate.Result) bool {
 		return res.Deleted > 0
 	case *evaluate.Txn:
 		for i, o := range branch(op, &res) {
-			if changedKeys(o, res.Responses[i]) {
+			if hasChangedKeys(o, res.Responses[i]) {
 				return true
 			}
 		}

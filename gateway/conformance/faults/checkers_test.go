@@ -514,7 +514,7 @@ func concurrentHistory(random *rand.Rand, n int) *scene {
 			q = request{then: []step{{verb: get, key: "/", end: "0", limit: random.Int64N(4)}}}
 		}
 		o := s.do(q)
-		if o.createdRevision() && len(o.then) > 0 && o.then[0].verb == put {
+		if o.provesChange() && len(o.then) > 0 && o.then[0].verb == put {
 			mods[o.then[0].key] = o.rev
 		}
 		// Widen the request's interval, so that it overlaps with others.
@@ -548,7 +548,7 @@ func TestCheckersAcceptConcurrentHistory(t *testing.T) {
 func TestCheckersRejectFaultyConcurrentHistory(t *testing.T) {
 	faults := map[string]func(s *scene, random *rand.Rand) (judge, porcupine, watch bool){
 		"lost write": func(s *scene, random *rand.Rand) (bool, bool, bool) {
-			o := pick(random, s.ops, func(o *op) bool { return o.createdRevision() })
+			o := pick(random, s.ops, func(o *op) bool { return o.provesChange() })
 			s.finalHistory.revs = slices.DeleteFunc(s.finalHistory.revs, func(r int64) bool { return r == o.rev })
 			return true, false, true
 		},
@@ -560,7 +560,7 @@ func TestCheckersRejectFaultyConcurrentHistory(t *testing.T) {
 			// from just before that change.
 			var known int64
 			for _, other := range s.ops {
-				if other.createdRevision() && other.returnedAt < o.sentAt {
+				if other.provesChange() && other.returnedAt < o.sentAt {
 					known = max(known, other.rev)
 				}
 			}
@@ -578,8 +578,8 @@ func TestCheckersRejectFaultyConcurrentHistory(t *testing.T) {
 			return true, true, false
 		},
 		"reused revision": func(s *scene, random *rand.Rand) (bool, bool, bool) {
-			a := pick(random, s.ops, func(o *op) bool { return o.createdRevision() })
-			b := pick(random, s.ops, func(o *op) bool { return o.createdRevision() && o.rev != a.rev })
+			a := pick(random, s.ops, func(o *op) bool { return o.provesChange() })
+			b := pick(random, s.ops, func(o *op) bool { return o.provesChange() && o.rev != a.rev })
 			b.rev = a.rev
 			return true, true, false
 		},

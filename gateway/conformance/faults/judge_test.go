@@ -95,7 +95,7 @@ func (j *judge) buildIndexes() {
 			all = append(all, sighting{at: o.returnedAt, rev: o.rev, op: o})
 		}
 		switch {
-		case o.createdRevision():
+		case o.provesChange():
 			if other := j.changes[o.rev]; other != nil {
 				j.Violation("revision %d was given twice: to %v and to %v", o.rev, other, o)
 			}
@@ -297,7 +297,7 @@ func (j *judge) checkReads() {
 		switch {
 		case o.outcome == refused && strings.Contains(o.failure, leaseNotFound):
 			j.checkRefusal(o)
-		case o.outcome != answered || o.grant || o.createdRevision():
+		case o.outcome != answered || o.grant || o.provesChange():
 		case o.revoke != 0:
 			if left := (modelView{j.model, o.rev}).attached(o.revoke); len(left) > 0 {
 				j.Violation("%v: at that revision %v is still attached", o, left[0].Value())

@@ -209,9 +209,9 @@ func (o *op) String() string {
 	}
 }
 
-// createdRevision reports whether the response proves that the request created a revision. It returns false for a lease
+// provesChange reports whether the response proves that the request created a revision. It returns false for a lease
 // revocation, whose response does not show whether any keys were deleted.
-func (o *op) createdRevision() bool {
+func (o *op) provesChange() bool {
 	if o.outcome != answered || o.grant || o.revoke != 0 {
 		return false
 	}

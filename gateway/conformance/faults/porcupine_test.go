@@ -60,7 +60,7 @@ func order(h *history) []orderedOp {
 	for _, o := range h.ops {
 		ordered := orderedOp{op: o, change: true}
 		switch {
-		case o.createdRevision():
+		case o.provesChange():
 			ordered.rev = o.rev
 		case o.createdRev != 0: // a request of unknown outcome, or a revocation
 			ordered.rev = o.createdRev

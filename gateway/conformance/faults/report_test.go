@@ -117,7 +117,7 @@ func reportStages(w io.Writer, rows []row) {
 func longestPause(ops []*op) time.Duration {
 	var rets []time.Duration
 	for _, o := range ops {
-		if o.createdRevision() {
+		if o.provesChange() {
 			rets = append(rets, o.returnedAt)
 		}
 	}
