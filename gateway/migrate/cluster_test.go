@@ -128,8 +128,20 @@ func TestLearnerIsSkipped(t *testing.T) {
 			retried = err
 			cancel()
 		}
-		require.Error(t, Run(ctx, Config{From: Endpoint{URLs: []string{learner, voter}}, Clock: clock.Real{}, OnRetry: onRetry}))
+		from, to := Endpoint{URLs: []string{learner, voter}}, Endpoint{URLs: []string{voter}}
+		require.Error(t, Run(ctx, Config{From: from, To: to, Clock: clock.Real{}, OnRetry: onRetry}))
 		require.ErrorIs(t, retried, rpctypes.ErrGRPCNotSupportedForLearner)
+	})
+	t.Run("only learners", func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		onRetry := func(error) {
+			t.Error("there is no other member to try")
+			cancel()
+		}
+		only := Endpoint{URLs: []string{learner}}
+		err := Run(ctx, Config{From: only, To: only, Clock: clock.Real{}, OnRetry: onRetry})
+		require.ErrorIs(t, err, rpctypes.ErrGRPCNotSupportedForLearner)
 	})
 	t.Run("login", func(t *testing.T) {
 		_, err := connect(t.Context(), Endpoint{URLs: []string{learner}, User: "root"}, 0)

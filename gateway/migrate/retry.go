@@ -24,8 +24,14 @@ const retryInterval = time.Second
 // mirror.
 func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirror) error) error {
 	var err error
+	learnerRefusals := 0 // in a row
 	for n := 0; ; n++ {
 		err = attempt(ctx, cfg, n, errors.Is(err, errSkipped), fn)
+		if !dial.IsLearner(err) {
+			learnerRefusals = 0
+		} else if learnerRefusals++; learnerRefusals >= len(cfg.From.URLs)*len(cfg.To.URLs) {
+			return err // Every pair of URLs includes a learner.
+		}
 		// The destination may suddenly require a login, because the migration's last step copies the source's auth
 		// settings. In that case retry: the next attempt will log in.
 		needsLogin := cfg.To.User != "" && err != nil &&
