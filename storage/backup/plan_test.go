@@ -261,6 +261,35 @@ func TestVerifyAfterFailedFlush(t *testing.T) {
 	require.Equal(t, want[1], got[1])
 }
 
+// If the scratch disk fails while Verify replays the segments, the findings about the backup itself are still reported.
+func TestVerifyKeepsFindingsAfterFailedFlush(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	addToLine(t, cfg, "a", 10, atSecond(10))
+	addSegment(t, cfg, "a", 10, 20, atSecond(20))
+	// verify lets the given number of tables be written.
+	verify := func(maxTables int64) (v backup.VerifyResult) {
+		var tables atomic.Int64
+		disk := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+			switch {
+			case !strings.HasSuffix(op.Path, ".sst"):
+			case op.Kind == errorfs.OpCreate:
+				tables.Add(1)
+			case op.Kind == errorfs.OpFileWrite && tables.Load() > maxTables:
+				return syscall.ENOSPC
+			}
+			return nil
+		}))
+		c := catalog(t, cfg)
+		require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), memScratch(disk), func(r backup.VerifyResult) { v = r }))
+		return v
+	}
+	want, got := verify(100), verify(1)
+	require.NoError(t, want.Err)
+	require.NotZero(t, want.Hash)
+	require.ErrorContains(t, got.Err, "the scratch directory is full")
+	require.Equal(t, want.Hash, got.Hash)
+}
+
 // If a prune removes a backup after the catalog was read, Verify does not report that backup as damaged.
 func TestVerifyDuringPrune(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}

@@ -104,30 +104,36 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 // runCheck restores and checks one backup and its segments. It adds the next backup's expected hash to replayedHashes.
 func (r *Repository) runCheck(ctx context.Context, c Check, s Scratch, replayedHashes map[string]uint32) (VerifyResult, error) {
 	m := c.Plan.Backup
-	// The callback can outlive WithRestored. It owns v and hashes until it sets ended.
+	// The callback can outlive WithRestored. So it works on its own v and hashes, and publishes copies of v.
 	v, hashes := VerifyResult{ID: m.ID, Revision: m.Revision}, maps.Clone(replayedHashes)
-	var ended atomic.Bool
+	var published atomic.Pointer[VerifyResult]
+	publish := func() {
+		result := v
+		result.Damage = slices.Clone(v.Damage)
+		published.Store(&result)
+	}
+	publish()
 	err := r.WithRestored(ctx, m.Plan(), s, func(restored *Restored) (err error) {
-		defer ended.Store(true)
+		defer publish()
 		if err := v.checkBackup(ctx, restored, m, hashes); err != nil || len(c.Plan.Segments) == 0 {
 			return err
 		}
+		publish()
 		if err := restored.advance(ctx, c.Plan); err != nil {
 			return err
 		}
 		v.Segments, v.ReachedRevision = len(c.Plan.Segments), c.Plan.Revision
 		if c.next == nil {
 			_, err = v.checkRows(ctx, restored)
-		} else if hashes[c.next.ID], err = restored.Hash(ctx, c.next.Revision); err != nil {
-			delete(hashes, c.next.ID)
+		} else {
+			hashes[c.next.ID], err = restored.Hash(ctx, c.next.Revision)
 		}
 		return err
 	})
-	if !ended.Load() {
-		return VerifyResult{ID: m.ID, Revision: m.Revision}, err
+	if err == nil {
+		maps.Copy(replayedHashes, hashes)
 	}
-	maps.Copy(replayedHashes, hashes)
-	return v, err
+	return *published.Load(), err
 }
 
 // wasPruned reports whether Prune has removed the backup or any segment that the check needs. Readers do not lock an S3
