@@ -46,9 +46,8 @@ func (d *DataDir) loadExistingVersion() error {
 	return err
 }
 
-// CheckReadable returns an error if this process lacks permission to read a database file, or if state/ or raft/ is a
-// broken link. It ignores other errors of the files. The check is needed because Pebble can report an unreadable file
-// as damaged.
+// CheckReadable returns an error if the directory cannot be listed, if state/ or raft/ is a broken link, or if this
+// process lacks permission to read a database file. Pebble could report these problems as damage.
 func (d *DataDir) CheckReadable() error {
 	for _, sub := range []string{stateName, logName, logFilesName, historyName} {
 		names, err := d.listContents(sub)
