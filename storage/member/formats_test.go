@@ -105,5 +105,5 @@ func TestSingleMemberRaisesFormatLevel(t *testing.T) {
 	require.Equal(t, newerFormats, c.nodes[0].Formats())
 }
 
-// levelNotRaisedMessage is what the sequencer logs when it has polled the members and cannot raise the format level.
+// levelNotRaisedMessage is logged when the sequencer has polled the members and cannot raise the format level.
 const levelNotRaisedMessage = "cannot switch to a newer data format yet"

@@ -763,7 +763,7 @@ func TestAcknowledgedAfterEpochEnd(t *testing.T) {
 		require.True(t, ended.Load())
 		require.Zero(t, r.line.Epoch())
 		require.Equal(t, res.Revision, r.line.Current())
-		require.True(t, r.line.HasAppliedOwnChanges(r.Sequencer.all, res.Revision),
+		require.True(t, r.line.HasAppliedOwnChanges(r.all, res.Revision),
 			"it can be read without the next sequencer")
 		r.End()
 	}

@@ -41,7 +41,7 @@ type failoverTest struct {
 	over      chan struct{}
 }
 
-// A workload is what one client does. It runs until round returns false, and returns the first problem that it finds.
+// A workload describes the requests of one client. It runs until round returns false, and returns the first problem that it finds.
 type workload func(ctx context.Context, f *failoverTest, c *clientv3.Client, round func() bool) error
 
 var workloads = map[string]workload{
