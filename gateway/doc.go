@@ -85,7 +85,7 @@
 //	stall_guard.go         the time limit for a client that has stopped reading or sending
 //	copy_limit.go          the time limit for a whole backup or snapshot
 //	metrics.go             metrics, and the classification of requests for their labels
-//	tracing.go             OpenTelemetry traces
+//	tracing.go             OpenTelemetry traces: the traceparent header, sampling and spans
 //	slow_log.go            the log of slow calls
 //	refusal_log.go         the log of calls that were refused because of a limit
 //

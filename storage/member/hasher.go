@@ -48,8 +48,7 @@ func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 // to avoid polluting the main cache.
 func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
-		// Read the compacted revision after copying the stores. An earlier value could miss a compaction that is
-		// already in the copy.
+		// Read the compacted revision after copying the stores, so that it covers every compaction in the copy.
 		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.backend.maxCompacted())
 		return err
 	})
