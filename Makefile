@@ -71,7 +71,7 @@ NAME ?= kubemark
 .PHONY: help
 help:
 	@echo 'make build        bin/pebbledash, optimised with a profile as in the packages (6 minutes the first time)'
-	@echo 'make build-dev    bin/pebbledash without the profile, for run, cluster and test (3 to 5 minutes the first time)'
+	@echo 'make build-dev    bin/pebbledash without the profile, for run, cluster and test (3 to 6 minutes the first time)'
 	@echo 'make dist         packages and images for linux, in ./dist (ARCHS=$(ARCHS))'
 	@echo 'make test-dist    install the packages in ./dist on a copy of this machine, and use them (as root)'
 	@echo 'make run          start a member on http://127.0.0.1:2379, data in ./data (ARGS=... for more flags)'
@@ -148,7 +148,7 @@ DEV_GOFLAGS := $(strip $(shell go env GOFLAGS) -tags=pebblegozstd '-gcflags=all=
 build-dev: export GOFLAGS := $(DEV_GOFLAGS)
 build-dev: LDFLAGS += -s
 build-dev:
-	$(call compile,,3 to 5,GOGC=off GOMEMLIMIT=1GiB)
+	$(call compile,,3 to 6,GOGC=off GOMEMLIMIT=1GiB)
 
 # See docs/install.md.
 .PHONY: dist
