@@ -27,10 +27,13 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirr
 	learnerRefusals := 0 // in a row
 	for n := 0; ; n++ {
 		err = attempt(ctx, cfg, n, errors.Is(err, errSkipped), fn)
-		if !dial.IsLearner(err) {
+		if dial.IsLearner(err) {
+			learnerRefusals++
+			if learnerRefusals >= len(cfg.From.URLs)*len(cfg.To.URLs) {
+				return err // Every pair of URLs includes a learner.
+			}
+		} else {
 			learnerRefusals = 0
-		} else if learnerRefusals++; learnerRefusals >= len(cfg.From.URLs)*len(cfg.To.URLs) {
-			return err // Every pair of URLs includes a learner.
 		}
 		// The destination may suddenly require a login, because the migration's last step copies the source's auth
 		// settings. In that case retry: the next attempt will log in.
