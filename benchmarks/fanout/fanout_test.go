@@ -1,12 +1,13 @@
 package fanout
 
 import (
-	"net"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
 // scriptedServer answers the first requests of a watch stream, one response each, and then ends the stream.
@@ -30,7 +31,7 @@ func (s *scriptedServer) Watch(stream pb.Watch_WatchServer) error {
 // serve starts a scriptedServer, and returns a connection to it.
 func serve(t *testing.T, responses ...*pb.WatchResponse) *grpc.ClientConn {
 	t.Helper()
-	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	listener, err := ports.Listen()
 	require.NoError(t, err)
 	server := grpc.NewServer()
 	pb.RegisterWatchServer(server, &scriptedServer{responses: responses})

@@ -99,7 +99,7 @@ func TestStatusSkipsStoppedMember(t *testing.T) {
 // serve runs s until the test ends, and returns its URL.
 func serve(t *testing.T, s *grpc.Server) string {
 	t.Helper()
-	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	l, err := ports.Listen()
 	require.NoError(t, err)
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(s.Stop)

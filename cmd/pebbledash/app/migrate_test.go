@@ -1,7 +1,6 @@
 package app
 
 import (
-	"net"
 	"strings"
 	"testing"
 
@@ -10,11 +9,12 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/serving"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
 func TestMigrateTLSFlags(t *testing.T) {
 	// The server has no services, so a command that reaches it fails with the code Unimplemented.
-	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	l, err := ports.Listen()
 	require.NoError(t, err)
 	s := grpc.NewServer()
 	go func() { _ = s.Serve(l) }()
