@@ -12,7 +12,9 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // formatSummary returns the summary of r, escaped for a terminal. Put the summary in a table's last column, because
@@ -49,7 +51,15 @@ func (wide wideTable) row(r *historyclient.Record, coloured bool, cells ...any) 
 	return append(cells, formatSummary(r, coloured))
 }
 
-func shortValue(_, value []byte) string { return shorten(value) }
+// newDescriber returns a Describer that shows the start of a value that is not an object, unless its key is a Secret's.
+func newDescriber(prefix route.Prefix) historyclient.Describer {
+	return historyclient.Describer{DescribeRaw: func(key, value []byte) string {
+		if search.ObjectRefOf(prefix, key).IsSecret() {
+			return "no object"
+		}
+		return shorten(value)
+	}}
+}
 
 // newHistoryChanges returns the "history changes" command.
 func newHistoryChanges(environ []string) *cobra.Command {
@@ -86,7 +96,7 @@ name them.`
 		hr.onlyChanged = true
 		var all []*historyclient.Record
 		numHidden, unreadable := 0, 0
-		before := historyclient.Describer{DescribeRaw: shortValue}
+		before := newDescriber(f.prefix)
 		_, err = hr.distinctVersions(targets, func(t target, v *historypb.Version) error {
 			if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
 				return nil

@@ -320,3 +320,24 @@ func TestHistoryOverlappingArguments(t *testing.T) {
 		})
 	}
 }
+
+// The key marks a value as a Secret, even if the value is no object.
+func TestHistoryHidesUndecodableSecret(t *testing.T) {
+	_, addr := startSingle(t)
+	client := connect(t, nil, "http://"+addr)
+	for key, value := range map[string]string{"/registry/secrets/shop/s": "hunter2", "/registry/configmaps/shop/c": "visible"} {
+		_, err := client.Put(t.Context(), key, value)
+		require.NoError(t, err)
+	}
+	for args, want := range map[string]string{
+		"changes -n shop":                    "visible",
+		"changes -n shop -w json":            "visible",
+		"versions secrets/s -n shop":         "created: no object",
+		"versions secrets/s -n shop -w json": "no object",
+	} {
+		code, stdout, stderr := runMain(t, nil, words("history "+args+" --from=1 --endpoints=http://"+addr)...)
+		require.Zero(t, code, stderr)
+		require.NotContains(t, stdout, "hunter2", args)
+		require.Contains(t, stdout, want, args)
+	}
+}

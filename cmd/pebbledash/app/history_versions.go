@@ -43,7 +43,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 		return output(cmd, environ, func(out io.Writer) error {
 			found, coloured := false, isColoured(cmd.OutOrStdout(), environ)
 			tabs := newTableWriter(out)
-			before := historyclient.Describer{DescribeRaw: shortValue}
+			before := newDescriber(f.prefix)
 			err := hr.versions(targets[0], func(v *historypb.Version) error {
 				if !found && format == formatTable {
 					tabs.row(wide.header("TIME", "REVISION")...)
