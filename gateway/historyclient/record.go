@@ -34,7 +34,7 @@ type Record struct {
 	// Authors lists the users who may have made the change. Only one of them actually made it.
 	Authors []*historypb.Author `json:"authors,omitempty"`
 	Changes []objects.Change    `json:"changes,omitempty"`
-	// Note explains why Changes is empty. For example, it may say that the value is not an object.
+	// Note explains why Changes is empty or incomplete. For example, it may say that the value is not an object.
 	Note string `json:"note,omitempty"`
 
 	// Millis is Time in milliseconds since 1970, or 0 if it is not known.
@@ -104,21 +104,31 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 		r.Note = "the previous version is unknown"
 	default:
 		r.FieldManagers = objects.Managers(d.Before, obj)
-		if r.Changes = objects.Changes(d.Before, obj); len(r.Changes) > 0 {
-			break
-		}
-		if objects.MayHideChange(prevValue, v.Value) {
-			r.Note = "may differ in fields that this binary does not know"
-		} else {
-			r.ChangeType = Unchanged
-		}
+		r.compare(d.Before, obj, prevValue, v.Value)
 	}
 	return r
 }
 
+const unknownFieldsNote = "may differ in fields that this binary does not know"
+
+// compare records the differences between two consecutive versions, given as objects and as stored values.
+func (r *Record) compare(before, after *unstructured.Unstructured, beforeValue, afterValue []byte) {
+	r.Changes = objects.Changes(before, after)
+	switch {
+	case len(r.Changes) > 0:
+		if objects.OnlyStatus(r.Changes) && !slices.Equal(objects.Losses(beforeValue), objects.Losses(afterValue)) {
+			r.Note = unknownFieldsNote
+		}
+	case objects.MayHideChange(beforeValue, afterValue):
+		r.Note = unknownFieldsNote
+	default:
+		r.ChangeType = Unchanged
+	}
+}
+
 // OnlyStatus reports whether a version changed nothing but the status.
 func (r *Record) OnlyStatus() bool {
-	return r.ChangeType == Unchanged || len(r.Changes) > 0 && objects.OnlyStatus(r.Changes)
+	return r.ChangeType == Unchanged || r.Note == "" && len(r.Changes) > 0 && objects.OnlyStatus(r.Changes)
 }
 
 // maxSummaryChanges is the maximum number of changed fields that a summary lists.

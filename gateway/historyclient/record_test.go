@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/encoding/protowire"
+	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
@@ -52,4 +53,22 @@ func TestChangeOfUnknownField(t *testing.T) {
 	require.Equal(t, "changed: may differ in fields that this binary does not know", r.Summary())
 	require.False(t, r.OnlyStatus())
 	require.Equal(t, "unchanged", describe(3, "new").Summary())
+}
+
+// A write that changes both the status and a field of a newer Kubernetes is not status-only.
+func TestChangeOfStatusAndUnknownField(t *testing.T) {
+	var d historyclient.Describer
+	describe := func(version int64, text, phase string) *historyclient.Record {
+		raw, err := (&corev1.Pod{Status: corev1.PodStatus{Phase: corev1.PodPhase(phase)}}).Marshal()
+		require.NoError(t, err)
+		raw = protowire.AppendString(protowire.AppendTag(raw, 99, protowire.BytesType), text)
+		value, err := (&runtime.Unknown{TypeMeta: runtime.TypeMeta{APIVersion: "v1", Kind: "Pod"}, Raw: raw}).Marshal()
+		require.NoError(t, err)
+		return d.Describe(&historypb.Version{Key: []byte("k"), Value: append([]byte("k8s\x00"), value...), Version: version})
+	}
+	describe(1, "old", "Pending")
+	r := describe(2, "new", "Running")
+	require.False(t, r.OnlyStatus())
+	require.Equal(t, "changed: may differ in fields that this binary does not know", r.Summary())
+	require.True(t, describe(3, "new", "Failed").OnlyStatus())
 }
