@@ -53,6 +53,8 @@ func (c *cut) bounds(st *Store) (all []engine.Range) {
 
 // cut deletes the old versions that c selects. It returns (false, nil) if the deletion is not possible, for example for
 // lack of disk space.
+//
+// REQUIRES: st.trimMu is held.
 func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	histogram, disk, all := sizeHistogram{buckets: map[int64]int64{}}, int64(0), c.bounds(st)
 	err = st.do(func() error {
@@ -80,6 +82,12 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if !st.hasSpace(uint64(disk)) {
 		return false, nil
 	}
+	if !st.lastCutFinished {
+		// The versions that an interrupted cut has deleted still take up space, so this cut would delete too much.
+		// Free that space, and let the caller plan again.
+		err := st.finishCut(ctx, all)
+		return err == nil, err
+	}
 	rev := histogram.cutRevision(1 - float64(c.targetBytes)/float64(max(disk, 1)))
 	if rev > st.cfg.Closed() {
 		return false, errBehind
@@ -95,16 +103,25 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	defer func() {
 		st.cfg.Logger.Debug("finished an attempt to delete old key versions", "from", c.slot.begin(), "error", err)
 	}()
+	st.lastCutFinished = false
 	for _, r := range all {
 		if err := st.deleteReplaced(ctx, r, rev); err != nil {
 			return false, err
 		}
-		// Deleting rows frees no disk space until an LSM compaction runs, so force one.
+	}
+	err = st.finishCut(ctx, all)
+	return err == nil, err
+}
+
+// finishCut frees the disk space of the deleted rows in the given ranges, by an LSM compaction.
+func (st *Store) finishCut(ctx context.Context, ranges []engine.Range) error {
+	for _, r := range ranges {
 		if err := st.do(func() error { return st.db.Compact(ctx, r.Lower, r.Upper) }); err != nil {
-			return false, err
+			return err
 		}
 	}
-	return true, nil
+	st.lastCutFinished = true
+	return nil
 }
 
 // noteCut records that the history is incomplete before revTime. Call it before c deletes any versions.

@@ -3,6 +3,7 @@ package history_test
 import (
 	"context"
 	"fmt"
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -236,4 +237,40 @@ func TestSingleResourceUsesOneTable(t *testing.T) {
 	require.True(t, since.IsZero())
 	require.Greater(t, len(m.read(all, time.Time{}, farFuture, false)), 400)
 	require.Equal(t, 1, tables)
+}
+
+// An interrupted cut leaves deleted versions on the disk. The next cut must not count them, or it deletes too much.
+func TestInterruptedCutIsNotRepeated(t *testing.T) {
+	const maxBytes = 300 << 10
+	// trim interrupts one call of Trim after the given number of checks of its context, and then trims to the end.
+	trim := func(checks int, restart bool) (versionsLeft int, interruptedCut bool) {
+		m := newMember(t, newTimeline(8), nil)
+		m.writeBurst(1000)
+		require.NoError(t, m.state.Flush())
+		m.close()
+		m.cfg.Limits.MaxBytes = maxBytes
+		m.open()
+		count := func() int { return len(m.read(all, time.Time{}, farFuture, false)) }
+		before := count()
+		err := m.history.Trim(&countdownContext{t.Context(), checks})
+		interruptedCut = err != nil && count() < before
+		if restart {
+			m.close()
+			m.open()
+		}
+		require.NoError(t, m.history.Trim(t.Context()))
+		return count(), interruptedCut
+	}
+	want, _ := trim(math.MaxInt, false)
+	interruptions := 0
+	for checks := range 6 {
+		for _, restart := range []bool{false, true} {
+			got, interruptedCut := trim(checks, restart)
+			require.InEpsilon(t, want, got, 0.1, "checks: %d, restart: %t", checks, restart)
+			if interruptedCut {
+				interruptions++
+			}
+		}
+	}
+	require.Positive(t, interruptions)
 }

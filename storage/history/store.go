@@ -70,6 +70,10 @@ type Store struct {
 	grown atomic.Bool
 
 	trimMu sync.Mutex // held by Trim, which may then take writeMu and mu
+	// lastCutFinished is false if a [cut] may have been interrupted, which is always possible after a start. It is
+	// guarded by trimMu.
+	lastCutFinished bool
+
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
