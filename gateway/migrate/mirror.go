@@ -8,6 +8,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -131,16 +133,17 @@ func (m *mirror) begin(ctx context.Context) error {
 	} else {
 		err = m.copyNewSnapshot(ctx)
 	}
-	if errors.Is(err, errTooLarge) {
-		// The error tells the user to compact away the oversized revision and run again. Remove the downloaded
-		// snapshot, because it contains that revision and the next run would reuse it.
-		return errors.Join(err, removeSnapshot(m.snapshotPath()))
-	}
-	if err != nil {
-		return err
+	if err != nil && !needsFreshStart(err) {
+		return err // The next attempt can continue with the downloaded snapshot.
 	}
 	// Even if this run fetched no snapshot, a killed run may have left one behind.
-	return removeSnapshot(m.snapshotPath())
+	return errors.Join(err, removeSnapshot(m.snapshotPath()))
+}
+
+// needsFreshStart reports whether err rules out continuing with the same snapshot of the source. This is so if the
+// snapshot has an oversized revision, if the source was restored, or if the destination refuses the migration.
+func needsFreshStart(err error) bool {
+	return errors.Is(err, errTooLarge) || errors.Is(err, errRestored) || status.Code(err) == codes.FailedPrecondition
 }
 
 // errRestored means that the source has lost changes that were already copied to the destination.
