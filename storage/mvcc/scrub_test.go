@@ -147,3 +147,30 @@ func TestScrubOfManyKeys(t *testing.T) {
 	}
 	require.Greater(t, parts, 6)
 }
+
+// After a restart, an interrupted scrub of a long revision must finish without another compaction. A store that is over
+// its quota refuses puts, so there might be no newer revision to compact.
+func TestScrubOfLongRevisionResumes(t *testing.T) {
+	const keys = 80
+	s := newScript(t)
+	for _, format := range []string{"put k%d 1", "del k%d"} {
+		var changes []string
+		for i := range keys {
+			changes = append(changes, fmt.Sprintf(format, i))
+		}
+		require.NotContains(t, s.apply([]string{strings.Join(changes, ";")}), "error")
+	}
+	require.NotContains(t, s.apply([]string{fmt.Sprintf("compact %d", s.store.Revision())}), "error")
+	require.NoError(t, s.store.Scrub(1, func() bool { return s.store.Scrubbed() < s.store.Revision() }))
+	require.True(t, s.store.IsPartlyScrubbed())
+
+	store, err := mvcc.Open(s.db, mvcc.CoreGroup)
+	require.NoError(t, err)
+	require.False(t, store.HasScrubbed(store.Revision()))
+	require.NoError(t, store.Scrub(1, func() bool { return true }))
+	require.Len(t, s.versions(t), keys, "only the tombstones at the compacted revision remain")
+
+	store, err = mvcc.Open(s.db, mvcc.CoreGroup)
+	require.NoError(t, err)
+	require.False(t, store.ScrubPending())
+}

@@ -2,6 +2,7 @@ package mvcc
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -14,6 +15,32 @@ import (
 //
 // A crash can therefore leave a revision marked as scrubbed, but only partly done. To finish the work, the store scrubs
 // that revision again after a restart.
+
+// hasUnscrubbedVersions reports whether the scrub of rev was interrupted. It checks only the revision's last change,
+// because that change is scrubbed last. If that change created a key, the result is false, and the next compaction
+// finishes the scrub.
+func (s *Store) hasUnscrubbedVersions(rev int64) (found bool, err error) {
+	index, err := s.db.NewIter(&engine.IterOptions{
+		LowerBound: s.group.revsKey(nil, Revision{Main: rev}), UpperBound: s.group.revsKey(nil, Revision{Main: rev + 1}),
+	})
+	if err != nil {
+		return false, err
+	}
+	defer func() { err = errors.Join(err, index.Close()) }()
+	if rev == 0 || !index.Last() {
+		return false, nil
+	}
+	key, err := index.ValueAndErr()
+	if err != nil {
+		return false, err
+	}
+	older, end := s.group.dataSeek(nil, key, rev-1), engine.AppendPrefix(s.group.dataPrefix(nil, key))
+	err = s.each(older, end, func(_, _ []byte) error {
+		found = true
+		return nil
+	})
+	return found, err
+}
 
 // scrubFrom returns the revision after which scrubbing should resume. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {

@@ -120,12 +120,16 @@ func (s *Store) load() error {
 	if err != nil {
 		return err
 	}
+	partlyScrubbed, err := s.hasUnscrubbedVersions(scrubbed)
+	if err != nil {
+		return fmt.Errorf("mvcc: cannot check whether compacted versions remain: %w", err)
+	}
 	s.applied, s.decidedCompaction = applied, compacted
 	if err := s.loadBytes(); err != nil {
 		return err
 	}
 	s.scrubbed.Store(scrubbed)
-	s.partlyScrubbed.Store(false)
+	s.partlyScrubbed.Store(partlyScrubbed)
 	s.scrubResumed = false
 	s.Compact(scrubbed)
 	if !s.compactionsDeferred {
