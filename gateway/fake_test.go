@@ -35,7 +35,7 @@ import (
 type fakeStore struct {
 	// aliveErr is the error that Alive returns.
 	aliveErr error
-	// compactWaitErr is the error that CompactWait returns.
+	// compactWaitErr is the error that CompactWait and Defragment return.
 	compactWaitErr error
 
 	do     func(context.Context, evaluate.Op) (evaluate.Result, error)
@@ -350,6 +350,8 @@ func (f *fakeStore) LinearizableMembers(context.Context) ([]member.Info, error) 
 }
 
 func (f *fakeStore) CompactWait(context.Context, int64) error { return f.compactWaitErr }
+
+func (f *fakeStore) Defragment(context.Context) error { return f.compactWaitErr }
 
 // serve serves store on a loopback port until the test ends.
 func serve(tb testing.TB, cfg Config, store Store) (s *Server, addr string) {

@@ -62,7 +62,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	})
 	// Wait until the last compaction has freed its space. Recovery scripts compact, defragment and then disarm the
 	// NOSPACE alarm, so they expect the space to be free when Defragment returns.
-	if err := s.store.CompactWait(ctx, s.store.Compacted()); err != nil {
+	if err := s.store.Defragment(ctx); err != nil {
 		return nil, toGRPC(err)
 	}
 	return &pb.DefragmentResponse{}, nil

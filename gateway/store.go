@@ -107,4 +107,6 @@ type Store interface {
 	MoveLeader(ctx context.Context, to uint64) error
 	// CompactWait waits until the compaction at rev has finished deleting old versions.
 	CompactWait(ctx context.Context, rev int64) error
+	// Defragment waits until all compacted versions are durably deleted.
+	Defragment(ctx context.Context) error
 }

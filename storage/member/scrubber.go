@@ -142,6 +142,15 @@ func (m *Member) CompactWait(ctx context.Context, rev int64) error {
 	return m.scrubber.wait(ctx, rev)
 }
 
+// Defragment waits until this member has deleted all compacted versions, and makes the deletion durable.
+func (m *Member) Defragment(ctx context.Context) error {
+	if err := m.scrubber.wait(ctx, m.Compacted()); err != nil {
+		return err
+	}
+	// Without the flush, a crash would bring the versions back, and they could raise the NOSPACE alarm again.
+	return m.withDatabases(ctx, func(context.Context) error { return m.backend.flushState() })
+}
+
 func (s *scrubber) wait(ctx context.Context, rev int64) error {
 	for {
 		progressed := s.progressed.wait()

@@ -86,3 +86,31 @@ func TestCompactWaitIgnoresLaterCompactions(t *testing.T) {
 	cancel()
 	require.NoError(t, m.Close())
 }
+
+// After Defragment, a crash must not bring back the freed versions. They could exceed the quota, and raise the NOSPACE
+// alarm again.
+func TestDefragmentIsDurable(t *testing.T) {
+	disk := engine.NewCrashableMem()
+	m := start(t, disk, nil)
+	for range 3 {
+		do(t, m, &evaluate.Put{Key: []byte("k")})
+	}
+	rev := m.Revision()
+	do(t, m, &evaluate.Compact{Revision: rev})
+	require.NoError(t, m.Defragment(t.Context()))
+	crashed := disk.CrashClone(engine.CrashCloneCfg{})
+	require.NoError(t, m.Close())
+
+	var scrubbedAgain atomic.Bool
+	m = start(t, crashed, nil, func(cfg *member.Config) {
+		cfg.Logger = slog.New(logHandlerFunc(func(message string) {
+			if message == "deleting compacted versions" {
+				scrubbedAgain.Store(true)
+			}
+		}))
+	})
+	require.NoError(t, m.CompactWait(t.Context(), rev))
+	require.NoError(t, m.Close())
+	require.Equal(t, rev, m.Scrubbed())
+	require.False(t, scrubbedAgain.Load())
+}
