@@ -17,7 +17,7 @@ func (c *Cluster) checkBackups(now time.Time) []Finding {
 	var times []time.Time
 	var lastFetch time.Time
 	// Backups made before knownSince may be missing from the members' health reports, because a member forgets its
-	// backups when it restarts.
+	// backups when it restarts, and a removed member sends no report.
 	var knownSince time.Time
 	for _, m := range c.Members {
 		if m.Report == nil {
@@ -32,8 +32,10 @@ func (c *Cluster) checkBackups(now time.Time) []Finding {
 		for _, t := range m.Report.Backups {
 			times = append(times, t.Add(-m.ClockOffset))
 		}
-		if started := m.Report.Started.Add(-m.ClockOffset); started.After(knownSince) {
-			knownSince = started
+		for _, t := range []time.Time{m.Report.Started, m.Report.LastRemoval} {
+			if t = t.Add(-m.ClockOffset); t.After(knownSince) {
+				knownSince = t
+			}
 		}
 	}
 	slices.SortFunc(times, time.Time.Compare)

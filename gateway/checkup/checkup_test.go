@@ -30,7 +30,7 @@ type fake struct {
 
 	freeBytes, leader uint64
 	closed, bytes     int64
-	isDown            bool
+	isDown, isRemoved bool
 	askErr, readErr   error
 	groupErr, diskErr error
 	rows              map[string][]byte
@@ -51,8 +51,13 @@ func (*fake) Alive([]byte) error           { return nil }
 func (f *fake) ReadIndex(context.Context) (int64, error)         { return 0, f.readErr }
 func (f *fake) Records(string) (int64, map[string][]byte, error) { return 1, f.rows, nil }
 
-func (*fake) Members() []member.Info {
-	return []member.Info{{ID: 1, Name: "m1"}, {ID: 2, Name: "m2"}, {ID: 3, Name: "m3"}}
+func (f *fake) Members() (infos []member.Info) {
+	for _, m := range f.all {
+		if !m.isRemoved {
+			infos = append(infos, member.Info{ID: m.id, Name: fmt.Sprint("m", m.id)})
+		}
+	}
+	return infos
 }
 
 func (f *fake) Checks() []member.Check {
@@ -223,6 +228,22 @@ func TestLateBackups(t *testing.T) {
 	require.True(t, c[0].Cluster(t.Context()).Followed)
 	c.advance(2 * maxFollowGap)
 	require.Equal(t, "warn [] The continuous backup has fetched nothing for 10 minutes.", c.findings(t))
+}
+
+// A removed member takes the times of its backups with it. The period for a late backup starts again at the removal.
+func TestBackupsOfRemovedMember(t *testing.T) {
+	for _, lookAtOnce := range []bool{true, false} {
+		c := newCluster()
+		c.advance(30 * 24 * time.Hour)
+		c[2].calls("Create").Inc()
+		require.Empty(t, c.findings(t))
+		c[2].isRemoved = true
+		if lookAtOnce {
+			require.Empty(t, c.findings(t))
+		}
+		c.advance(26 * time.Hour)
+		require.Equal(t, "warn [] No member has served a backup or a snapshot for 26 hours.", c.findings(t))
+	}
 }
 
 // A hung disk blocks only the goroutine that builds a report. Callers return when their context ends.

@@ -75,6 +75,10 @@ type Monitor struct {
 	backups []time.Time
 	// lastFetch is when "backup follow" was last seen fetching changes from this member.
 	lastFetch time.Time
+	// members lists the cluster's members at the time of the newest sample.
+	members []member.Info
+	// lastRemoval is the time of the latest sample at which a member had left that list.
+	lastRemoval time.Time
 
 	// collectMu guards the fields below, and is held while the members' health reports are collected. It is taken
 	// before mu.
@@ -134,7 +138,14 @@ func (m *Monitor) measure(r *Report) {
 	if s.fetches > m.latest.fetches && s.fetches-ago(shortWindow).fetches >= minFetches {
 		m.lastFetch = s.at
 	}
-	m.latest, r.LastFetch = s, m.adjustForClockStep(m.lastFetch)
+	members := m.cfg.Source.Members()
+	for _, old := range m.members {
+		if !slices.ContainsFunc(members, func(info member.Info) bool { return info.ID == old.ID }) {
+			m.lastRemoval = s.at
+		}
+	}
+	m.latest, m.members = s, members
+	r.LastFetch, r.LastRemoval = m.adjustForClockStep(m.lastFetch), m.adjustForClockStep(m.lastRemoval)
 	for _, t := range m.backups {
 		r.Backups = append(r.Backups, m.adjustForClockStep(t))
 	}
