@@ -206,7 +206,10 @@ func (h *Hub) dropOldLocked(n int) {
 // overrunLocked recovers when the window has dropped events that were not yet distributed to watchers. It stops live
 // delivery to all watchers. Each watcher then catches up on the missed events by itself.
 func (h *Hub) overrunLocked() {
-	h.overruns.Add(1)
+	// The metric reports overload. A reset, as after a raft snapshot, is no sign of overload.
+	if !h.pos.seg.wasReset {
+		h.overruns.Add(1)
+	}
 	end := func(sp *span) {
 		if idle := sp.finish(h.appendedRev); len(idle) > 0 {
 			h.wakeUps = append(h.wakeUps, wakeUp{sp, idle, h.appendedRev + 1})

@@ -466,6 +466,19 @@ func TestJoinWhileLastWatcherLeaves(t *testing.T) {
 	require.Equal(t, []string{"a@2: 2:a=1", "progress 2"}, r.drain(s))
 }
 
+// A snapshot makes live watchers catch up, but it is not an overrun.
+func TestRestoredIsNoOverrun(t *testing.T) {
+	r := newRig(t, Config{})
+	s := r.hub.NewStream()
+	r.add(s, "a", "", 0)
+	r.put("a=2")
+	r.hub.Restored(2)
+	r.pass()
+	require.Equal(t, []string{"a@2: 2:a=2"}, r.drain(s))
+	require.NotZero(t, r.store.changes.Load(), "the watcher must have read from the store")
+	require.Zero(t, r.hub.overruns.Load())
+}
+
 // In an overrun, events arrive so fast that the hub evicts some before distributing them to watchers. Every watcher
 // must then catch up from its last position.
 func TestOverrun(t *testing.T) {

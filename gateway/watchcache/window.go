@@ -30,6 +30,8 @@ type segment struct {
 	next atomic.Pointer[segment]
 	// evicted is set when the segment leaves the window.
 	evicted atomic.Bool
+	// wasReset is set if window.reset evicted the segment. Read it only after seeing that segment.evicted is set.
+	wasReset bool
 	// sorted is the cached result of byKey.
 	sorted atomic.Pointer[keyedEvents]
 	// bulk is the bulk delete in this segment, or nil. A bulk delete's revision gets a segment to itself. To avoid a
@@ -230,6 +232,7 @@ func (w *window) reset(base int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, old := range w.segments {
+		old.wasReset = true
 		old.evicted.Store(true)
 	}
 	w.segments = []*segment{seg}
