@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -29,7 +30,7 @@ type Config struct {
 	// Revision returns the newest revision.
 	Revision func() int64
 	// Compact compacts the store at the given revision. It returns mvcc.ErrCompacted if that revision is already
-	// compacted.
+	// compacted, and evaluate.ErrMirroring during a migration.
 	Compact func(ctx context.Context, revision int64) error
 
 	Clock  clock.Clock
@@ -111,6 +112,9 @@ func (r *runner) compact(ctx context.Context) {
 		return // Only the leader compacts. Other members still take samples, in case they become the leader.
 	}
 	err := r.Compact(ctx, target)
+	if errors.Is(err, evaluate.ErrMirroring) {
+		return // A migration copies the source cluster's compactions, and refuses all others.
+	}
 	if err != nil && !errors.Is(err, mvcc.ErrCompacted) {
 		// The next tick tries again.
 		r.Logger.Warn("cannot compact the store", slog.Int64("revision", target), slog.Any("error", err))

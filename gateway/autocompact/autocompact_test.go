@@ -1,6 +1,7 @@
 package autocompact
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"log/slog"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -99,6 +101,18 @@ func TestFailures(t *testing.T) {
 	r.advance(t, 10*time.Minute)
 	r.compactErr = nil
 	require.Empty(t, r.advance(t, 9*time.Minute))
+}
+
+// A migration refuses compactions. That is no reason for a warning, and the first tick after the migration compacts.
+func TestMigration(t *testing.T) {
+	var log bytes.Buffer
+	r := newRig(10*time.Minute, 0)
+	r.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	r.compactErr = evaluate.ErrMirroring
+	r.advance(t, 30*time.Minute)
+	require.Empty(t, log.String())
+	r.compactErr = nil
+	require.Equal(t, []int64{211}, r.advance(t, time.Minute))
 }
 
 func TestRunEnds(t *testing.T) {
