@@ -27,6 +27,9 @@ import (
 const (
 	// finishedRow is the row of member.MirrorTable that describes the last finished migration.
 	finishedRow = "finished"
+	// abortedRow is the row of member.MirrorTable that describes an aborted migration. Only the history reads it, to
+	// find the revision from which it is complete.
+	abortedRow = "aborted"
 	// maxMirrorBytes limits the size of one batch of changes that a migration sends. All changes of a revision must fit
 	// into one batch. The limit must be below peer.MaxPayloadBytes, because a member may forward the batch to the
 	// sequencer.
@@ -362,10 +365,24 @@ func (s *migrationServer) Abort(ctx context.Context, _ *migrationpb.AbortRequest
 		if m.running == nil {
 			return evaluate.ErrNotMirroring
 		}
-		if err := s.writeRow(ctx, m, member.MirrorOn, nil); err != nil {
+		revision, err := s.store.ReadIndex(ctx)
+		if err != nil {
 			return err
 		}
-		s.log.Warn("a migration was aborted", slog.String("source", m.running.Name), slog.Int64("revision", s.store.Revision()))
+		if m.running.Empty && revision > mvcc.FirstRevision {
+			// The copy might not have reached the source's compaction. Later revisions are this cluster's own, so the
+			// history has all of them.
+			end := *m.running
+			end.Base, end.GapEnd = min(end.Base, revision), min(end.GapEnd, revision)
+			err = s.writeRow(ctx, m, abortedRow, &end)
+		} else {
+			// No key was copied, so the history lacks nothing.
+			err = s.writeRow(ctx, m, member.MirrorOn, nil)
+		}
+		if err != nil {
+			return err
+		}
+		s.log.Warn("a migration was aborted", slog.String("source", m.running.Name), slog.Int64("revision", revision))
 		return nil
 	})
 	if err != nil {

@@ -12,12 +12,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// migration describes a running or finished migration. It is stored as JSON in member.MirrorTable.
+// migration describes a running, finished or aborted migration. It is stored as JSON in member.MirrorTable.
 type migration struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
-	// Base is the source cluster's compacted revision at the time of the migration's first snapshot. Never update it,
-	// because older releases of "pebbledash migrate" rely on the original value.
+	// Base is the source cluster's compacted revision at the time of the migration's first snapshot. Never update it
+	// while the migration runs, because older releases of "pebbledash migrate" rely on the original value.
 	Base int64 `json:"base"`
 	// GapEnd is 0 unless the source cluster compacted some revisions before the migration could copy them. It is then
 	// the revision of the latest such compaction. This cluster may lack versions below that revision.
@@ -79,7 +79,8 @@ func checkNotMigrating(ctx context.Context, store Store) error {
 	return err
 }
 
-// writeRow writes a row of member.MirrorTable. It fails if the table has changed since m was read.
+// writeRow writes a row of member.MirrorTable. It fails if the table has changed since m was read. Writing any row
+// but member.MirrorOn also ends the running migration.
 func (s *migrationServer) writeRow(ctx context.Context, m migrations, name string, row *migration) error {
 	w := mvcc.RecordWrite{Key: name}
 	var err error
@@ -89,7 +90,7 @@ func (s *migrationServer) writeRow(ctx context.Context, m migrations, name strin
 		}
 	}
 	writes := []mvcc.RecordWrite{w}
-	if name == finishedRow {
+	if name != member.MirrorOn {
 		writes = append(writes, mvcc.RecordWrite{Key: member.MirrorOn})
 	}
 	_, err = s.store.WriteRecords(ctx, member.MirrorTable, m.version, writes)

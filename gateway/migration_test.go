@@ -15,6 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -124,4 +125,55 @@ func TestMigrationDuringCorruptAlarm(t *testing.T) {
 	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
 	_, err = client.Abort(testContext(t), &migrationpb.AbortRequest{})
 	require.NoError(t, err)
+}
+
+// After an abort, the history still reports that it lacks the versions that the source had compacted.
+func TestHistoryAfterAbort(t *testing.T) {
+	for _, c := range []struct {
+		name string
+		// bases holds the source's compacted revision at each call of Begin.
+		bases []int64
+		// copied is the last revision that is copied before the abort.
+		copied, wantSince int64
+	}{
+		{"in step", []int64{4}, 10, 4},
+		{"after a gap", []int64{4, 8}, 10, 8},
+		{"during the first copy", []int64{40}, 10, 10},
+		{"during the copy of a gap", []int64{4, 80}, 10, 10},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			m := openMember(t, engine.NewMem(), nil)
+			_, addr := serve(t, Config{}, m)
+			ctx, client := testContext(t), migrationpb.NewMigrationClient(dial(t, addr))
+			begin := func(source uint64, base int64) {
+				_, err := client.Begin(ctx, &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: source}, Base: base})
+				require.NoError(t, err)
+			}
+			abort := func() (since int64) {
+				_, err := client.Abort(ctx, &migrationpb.AbortRequest{})
+				require.NoError(t, err)
+				require.NoError(t, m.Versions(ctx, &member.VersionsRequest{Key: []byte("k")},
+					func(h *member.VersionsHead) error { since = h.Since; return nil },
+					func(*member.PastVersion) error { return nil }))
+				return since
+			}
+			// A migration that has copied nothing has no effect on the history, or on the next migration.
+			begin(2, 1000)
+			require.Zero(t, abort())
+
+			for _, base := range c.bases {
+				begin(1, base)
+			}
+			_, err := m.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision, Revisions: []evaluate.MirrorRevision{{
+				Revision: c.copied, Changes: []evaluate.MirrorChange{{Key: []byte("k"), Create: 2, Version: 3}},
+			}}}, evaluate.TableVersion{})
+			require.NoError(t, err)
+			require.Equal(t, c.wantSince, abort())
+
+			st, err := client.Status(ctx, &migrationpb.StatusRequest{})
+			require.NoError(t, err)
+			require.False(t, st.On)
+			require.Nil(t, st.Source)
+		})
+	}
 }
