@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -18,11 +20,16 @@ import (
 )
 
 func scratchFlag(cmd *cobra.Command) *string {
-	return cmd.Flags().String("scratch-dir", "", "Directory with room for a temporary, unencrypted copy of the store. (default $TMPDIR)")
+	return cmd.Flags().String("scratch-dir", "", "Directory with room for a temporary, unencrypted copy of the store. "+
+		"If the command is killed, the copy stays there in pebbledash-*. (default $TMPDIR)")
 }
 
 // withScratch calls fn with a private temporary directory in parent, and a progress bar for totalBytes.
 func withScratch(cmd *cobra.Command, parent string, totalBytes int64, fn func(backup.Scratch, *progress) error) error {
+	// Catch SIGPIPE. Otherwise a write to a closed stdout or stderr would kill the process before it removes dir.
+	brokenPipe := make(chan os.Signal, 1)
+	signal.Notify(brokenPipe, syscall.SIGPIPE)
+	defer signal.Stop(brokenPipe)
 	dir, err := os.MkdirTemp(parent, "pebbledash-")
 	if err != nil {
 		return fmt.Errorf("--scratch-dir: %w", err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -15,11 +16,22 @@ const duplicateSignalWindow = 250 * time.Millisecond
 
 // StopOn returns a context that is canceled when one of the signals arrives. A second signal, at least
 // duplicateSignalWindow later, exits the process.
+//
+// SIGHUP also cancels the context, unless the process ignores it, as under nohup(1). SIGHUP does not count as a first
+// or second signal, because a closing terminal can cause several.
 func StopOn(ctx context.Context, signals ...os.Signal) context.Context {
 	ctx, cancel := context.WithCancel(ctx)
 	c := make(chan os.Signal, 2)
 	signal.Notify(c, signals...)
 	go handleSignals(c, cancel, func() { os.Exit(exitFailed) })
+	if !signal.Ignored(syscall.SIGHUP) {
+		hangup := make(chan os.Signal, 1)
+		signal.Notify(hangup, syscall.SIGHUP)
+		go func() {
+			<-hangup
+			cancel()
+		}()
+	}
 	return ctx
 }
 
