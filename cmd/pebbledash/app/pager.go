@@ -2,6 +2,7 @@ package app
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -53,21 +54,27 @@ func colour(text, code string) string {
 	return style(code) + text + style(uncoloured)
 }
 
-// output calls the given function to print the command's output. The function's writer is buffered, and escapes control
-// characters. On a terminal, the text is shown in a pager. It is not an error if the program that reads the text exits
-// early, as "head" does.
+// output calls the given function to print the command's output. The function's writer escapes control characters. On a
+// terminal, the text is shown in a pager. It is not an error if the program that reads the text exits early, as "head"
+// does.
+//
+// The text is collected in memory first. So the function can read a stream from a member, which would end the call if
+// it had to wait for a pager. Use writeBuffered for output that might not fit in memory.
 func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) error {
 	to := terminal.Raw(cmd.OutOrStdout())
-	withColours := func(out *terminal.Writer) error {
-		if isColoured(to, environ) {
-			out.Allowed = []string{style(red), style(green), style(cyan), style(uncoloured)}
-		}
-		return write(out)
+	var text bytes.Buffer
+	out := &terminal.Writer{To: &text}
+	if isColoured(to, environ) {
+		out.Allowed = []string{style(red), style(green), style(cyan), style(uncoloured)}
 	}
+	err := write(out)
 	if pager := pagerOf(environ); isTerminal(to) && pager != "" && pager != "cat" {
-		return page(cmd, pager, environ, withColours)
+		return cmp.Or(err, page(cmd, pager, environ, &text))
 	}
-	return writeBuffered(to, withColours)
+	if _, printErr := text.WriteTo(to); !errors.Is(printErr, syscall.EPIPE) {
+		return cmp.Or(err, printErr)
+	}
+	return err
 }
 
 func writeBuffered(w io.Writer, write func(*terminal.Writer) error) error {
@@ -82,8 +89,8 @@ func writeBuffered(w io.Writer, write func(*terminal.Writer) error) error {
 	return cmp.Or(err, flushErr)
 }
 
-// page shows the output in a pager. It returns when the user quits the pager, or when cmd's context is cancelled.
-func page(cmd *cobra.Command, shellCommand string, environ []string, write func(*terminal.Writer) error) error {
+// page shows the text in a pager. It returns when the user quits the pager, or when cmd's context is cancelled.
+func page(cmd *cobra.Command, shellCommand string, environ []string, text io.Reader) error {
 	if _, isSet := lookupEnv(environ, "LESS"); !isSet {
 		// FRX tells "less" to exit if the text fits the screen (F), show colours (R), and not clear the screen (X).
 		environ = append(slices.Clone(environ), "LESS=FRX")
@@ -92,16 +99,11 @@ func page(cmd *cobra.Command, shellCommand string, environ []string, write func(
 	// Send SIGTERM instead of SIGKILL, so that the pager can restore the terminal.
 	pager.Cancel = func() error { return pager.Process.Signal(syscall.SIGTERM) }
 	pager.Env, pager.Stdout, pager.Stderr = environ, terminal.Raw(cmd.OutOrStdout()), terminal.Raw(cmd.ErrOrStderr())
-	in, err := pager.StdinPipe()
-	if err == nil {
-		err = pager.Start()
-	}
-	if err != nil {
+	pager.Stdin = text
+	if err := pager.Start(); err != nil {
 		return fmt.Errorf("pager: %w", err)
 	}
-	err = writeBuffered(in, write)
-	_ = in.Close()
-	return cmp.Or(err, pagerError(shellCommand, pager.Wait()))
+	return pagerError(shellCommand, pager.Wait())
 }
 
 // pagerError returns an error only if the pager does not exist (exit code 127). It ignores other exit codes.

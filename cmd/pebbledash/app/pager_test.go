@@ -6,6 +6,9 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -72,6 +75,40 @@ func TestPager(t *testing.T) {
 	require.Equal(t, "+new\n", out.String())
 }
 
+// A command can read a stream while it writes its output. It must not wait for the reader of the output, because a
+// member ends a call whose client stops reading.
+func TestOutputDoesNotWaitForReader(t *testing.T) {
+	screen, terminal := openTerminal(t)
+	cmd := &cobra.Command{}
+	cmd.SetContext(t.Context())
+	text := bytes.Repeat([]byte("x"), 2<<20) // more than a pipe holds
+
+	// This pager reads its input only if the command has written all of it.
+	done := filepath.Join(t.TempDir(), "done")
+	environ := []string{"DONE=" + done, `PAGER=if test -e "$DONE"; then wc -c; else echo incomplete; fi`}
+	cmd.SetOut(terminal)
+	require.NoError(t, output(cmd, environ, func(out io.Writer) error {
+		if _, err := out.Write(text); err != nil {
+			return err
+		}
+		return os.WriteFile(done, nil, 0o600)
+	}))
+	got, err := bufio.NewReader(screen).ReadString('\n')
+	require.NoError(t, err)
+	require.Equal(t, strconv.Itoa(len(text)), strings.TrimSpace(got))
+
+	// The same holds for "pebbledash ... | less". The text before an error is printed too.
+	var pipe bytes.Buffer
+	cmd.SetOut(&pipe)
+	require.ErrorIs(t, output(cmd, nil, func(out io.Writer) error {
+		_, err := out.Write(text)
+		require.NoError(t, err)
+		require.Zero(t, pipe.Len())
+		return io.ErrUnexpectedEOF
+	}), io.ErrUnexpectedEOF)
+	require.Equal(t, len(text), pipe.Len())
+}
+
 // A broken pipe is harmless only if it comes from writing the output.
 func TestBrokenPipe(t *testing.T) {
 	require.ErrorIs(t, writeBuffered(io.Discard, func(*terminal.Writer) error { return syscall.EPIPE }), syscall.EPIPE)
@@ -83,6 +120,14 @@ func TestBrokenPipe(t *testing.T) {
 		require.NoError(t, writeBuffered(w, func(out *terminal.Writer) error {
 			_, err := out.Write(bytes.Repeat([]byte("x"), size))
 			return err
+		}))
+	}
+	cmd := &cobra.Command{}
+	cmd.SetOut(w)
+	for _, want := range []error{nil, syscall.EPIPE} {
+		require.Equal(t, want, output(cmd, nil, func(out io.Writer) error {
+			fmt.Fprintln(out, "text")
+			return want
 		}))
 	}
 	require.NoError(t, w.Close())
