@@ -35,6 +35,7 @@ func (c *cluster) testUndoDoesNoHarm(t *testing.T) {
 	t.Run("notes of controllers", c.testUndoOperationalState)
 	t.Run("unknown field", c.testUndoUnknownField)
 	t.Run("server-side apply", c.testUndoServerSideApply)
+	t.Run("applied namespace", c.testUndoAppliedNamespace)
 	t.Run("requests", c.testUndoRequests)
 }
 
@@ -277,6 +278,33 @@ func (c *cluster) testUndoServerSideApply(t *testing.T) {
 		apply(`{"a":"2"}`)
 		require.JSONEq(t, `{"a":"2"}`, c.field(t, "configmap/applied", ".data"))
 	}
+}
+
+// testUndoAppliedNamespace checks that a second undo can tell who has recreated a namespace. The namespace comes from
+// server-side apply, so the first undo returns its fields to the applier.
+func (c *cluster) testUndoAppliedNamespace(t *testing.T) {
+	const risk = "its namespace was recreated"
+	apply := func(manager, labels string) {
+		c.kubectlIn(t, `{"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "bank", "labels": `+labels+"}}",
+			"apply", "--server-side", "--field-manager="+manager, "-f", "-")
+	}
+	apply("kustomize-controller", `{"team":"a"}`)
+	c.kubectl(t, "-n", "bank", "create", "configmap", "rates")
+	good := c.moment(t)
+	c.kubectl(t, "delete", "namespace/bank")
+	c.history(t, "apply", "namespaces/bank", good, "--yes")
+	apply("kustomize-controller", `{"team":"b","kubernetes.io/metadata.name":"bank"}`) // must have no conflict
+	c.history(t, "apply", "namespaces/bank", good, "--yes")
+	plan := c.history(t, "apply", "configmaps/rates", "-n", "bank", good, "--dry-run")
+	wantPlan(t, plan, "create", "configmaps/rates -n bank", "you named it")
+	require.NotContains(t, plan, risk)
+
+	c.kubectl(t, "delete", "namespace/bank")
+	apply("operator", `{"team":"c"}`)
+	c.history(t, "apply", "namespaces/bank", good, "--yes")
+	require.Equal(t, "a", c.field(t, "namespace/bank", ".metadata.labels.team"))
+	plan = c.history(t, "apply", "configmaps/rates", "-n", "bank", good, "--dry-run")
+	wantPlan(t, plan, "create !", "configmaps/rates -n bank", risk)
 }
 
 // countRequests starts a proxy that counts requests to kube-apiserver. It returns a --kubeconfig flag that points to

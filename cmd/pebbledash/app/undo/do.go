@@ -135,9 +135,8 @@ func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	// managedFields entries from s.newest, the last version before the deletion.
 	var keptEntries []metav1.ManagedFieldsEntry
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
-		by := p.owners(s.newest)
-		for i, e := range s.newest.GetManagedFields() {
-			if !by[i].person && e.Subresource != "status" {
+		for _, e := range s.newest.GetManagedFields() {
+			if !p.ownerOf(e).person && e.Subresource != "status" {
 				keptEntries = append(keptEntries, e)
 			}
 		}
@@ -152,11 +151,9 @@ func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 		if err != nil {
 			return err
 		}
-		entries, err := transferFields(current.GetManagedFields(), keptEntries, oldEntries)
-		if err != nil {
+		if err := transferFields(current, keptEntries, oldEntries); err != nil {
 			return err
 		}
-		current.SetManagedFields(entries)
 		_, err = client.Update(ctx, current, updateOptions())
 		return err
 	})

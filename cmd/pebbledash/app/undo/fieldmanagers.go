@@ -26,6 +26,17 @@ var toolManagers = []string{
 // annotations is taken to be a person's tool rather than a controller.
 var toolAnnotations = []string{corev1.LastAppliedConfigAnnotation, "meta.helm.sh/release-name"}
 
+// creatorMark is the field that shows who created a namespace. kube-apiserver adds this label at creation, and makes
+// the creator its manager. The label never changes, so no update can acquire it.
+var creatorMark = fieldpath.MakePathOrDie("metadata", "labels", corev1.LabelMetadataName)
+
+// isCreatedByUndo reports whether an undo has created the namespace.
+func isCreatedByUndo(namespace *unstructured.Unstructured) bool {
+	return slices.ContainsFunc(namespace.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
+		return e.Manager == fieldManager && fieldsOf(e).Has(creatorMark)
+	})
+}
+
 // An owner is a field manager that owns a field or some of its subfields.
 type owner struct {
 	manager string
@@ -41,11 +52,18 @@ type owners []owner
 // kubectl, count as a person. p.Managers holds name patterns for more such tools.
 func (p *Plan) owners(obj *unstructured.Unstructured) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
-		o := owner{manager: entry.Manager, subfields: fieldsOf(entry)}
-		o.person = matchesAny(toolManagers, o.manager) || matchesAny(p.Managers, o.manager) || o.hasToolAnnotation()
-		all = append(all, o)
+		// Skip the undo's mark. It would make an operator's namespace count as a person's.
+		if o := p.ownerOf(entry); o.manager != fieldManager || !o.subfields.Equals(fieldpath.NewSet(creatorMark)) {
+			all = append(all, o)
+		}
 	}
 	return all
+}
+
+func (p *Plan) ownerOf(entry metav1.ManagedFieldsEntry) owner {
+	o := owner{manager: entry.Manager, subfields: fieldsOf(entry)}
+	o.person = matchesAny(toolManagers, o.manager) || matchesAny(p.Managers, o.manager) || o.hasToolAnnotation()
+	return o
 }
 
 func fieldsOf(entry metav1.ManagedFieldsEntry) *fieldpath.Set {
@@ -134,18 +152,25 @@ func (all owners) isWrittenByPerson(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields removes the undo's own entry from a managedFields list, and gives that entry's fields to other field
-// managers. It returns the updated list.
+// transferFields gives the fields of the undo's own entry in obj's managedFields to other field managers. It removes
+// that entry, except for the [creatorMark] of a namespace.
 //
 // Each field goes to the first preferred manager whose entry contains the field. If there is none, the field goes to
 // every fallback manager whose entry contains it. The remaining fields get no new owner.
-func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
+func transferFields(obj *unstructured.Unstructured, preferred, fallback []metav1.ManagedFieldsEntry) error {
+	entries := obj.GetManagedFields()
 	undoIndex := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if undoIndex < 0 {
-		return entries, nil
+		return nil
 	}
 	written := fieldsOf(entries[undoIndex])
-	entries = slices.Delete(entries, undoIndex, undoIndex+1)
+	if kindOf(obj) == kindNamespace && written.Has(creatorMark) {
+		if err := setFields(&entries[undoIndex], fieldpath.NewSet(creatorMark)); err != nil {
+			return err
+		}
+	} else {
+		entries = slices.Delete(entries, undoIndex, undoIndex+1)
+	}
 	for n, f := range slices.Concat(preferred, fallback) {
 		fields := fieldsOf(f).Intersection(written)
 		if n < len(preferred) {
@@ -162,11 +187,19 @@ func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([
 		default:
 			fields = fields.Union(fieldsOf(entries[i]))
 		}
-		encoded, err := fields.ToJSON()
-		if err != nil {
-			return nil, err
+		if err := setFields(&entries[i], fields); err != nil {
+			return err
 		}
-		entries[i].FieldsV1 = metav1.NewFieldsV1(string(encoded))
 	}
-	return entries, nil
+	obj.SetManagedFields(entries)
+	return nil
+}
+
+func setFields(entry *metav1.ManagedFieldsEntry, fields *fieldpath.Set) error {
+	encoded, err := fields.ToJSON()
+	if err != nil {
+		return err
+	}
+	entry.FieldsV1 = metav1.NewFieldsV1(string(encoded))
+	return nil
 }

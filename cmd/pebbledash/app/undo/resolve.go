@@ -198,7 +198,7 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 		p.deleting = append(p.deleting, ref)
 		s.skip(Refuse, fmt.Sprintf("%s is being deleted", ref))
 	case ref.Resource != namespaces || !liveParent.GetCreationTimestamp().After(s.old.GetCreationTimestamp().Time):
-	case p.owners(liveParent).names(true) != fieldManager:
+	case !isCreatedByUndo(liveParent):
 		s.addRisk("its namespace was recreated, so users of the new namespace can read this object")
 	case s.Resource == claims:
 		// An earlier undo recreated the namespace, but stopped before it reached this PersistentVolumeClaim. Claims are

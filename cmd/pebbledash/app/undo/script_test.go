@@ -9,11 +9,14 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -33,6 +36,7 @@ import (
 // Each line of a command's input is one of
 //
 //	MANAGER API-VERSION KIND [NAMESPACE/]NAME [YAML]   creates the object, or merges the YAML into it
+//	apply MANAGER API-VERSION KIND ...                 does the same with server-side apply
 //	delete NAME...
 //	unseen LINE                                        runs LINE without recording it in the history
 //	moment                                             marks the moment to go back to
@@ -103,6 +107,10 @@ func (c *model) runCommand(line string) {
 		}
 		require.Len(c.t, c.live, before-len(words[1:]), line)
 	default:
+		isApply := words[0] == "apply"
+		if isApply {
+			words = words[1:]
+		}
 		kind := schema.FromAPIVersionAndKind(words[1], words[2])
 		resource, _ := meta.UnsafeGuessKindToResource(kind)
 		ref := Ref{Resource: resource.GroupResource(), Name: words[3]}
@@ -110,12 +118,21 @@ func (c *model) runCommand(line string) {
 			ref.Namespace, ref.Name = namespace, name
 		}
 		obj := c.liveOrEmpty(ref, kind)
+		if isApply {
+			obj.Object = map[string]any{"apiVersion": words[1], "kind": words[2]}
+		}
 		obj.SetNamespace(ref.Namespace)
 		obj.SetName(ref.Name)
 		var patch map[string]any
 		require.NoError(c.t, yaml.Unmarshal([]byte(strings.Join(words[4:], " ")), &patch), line)
 		mergePatch(obj.Object, patch)
-		c.store(ref, obj, words[0])
+		if isApply {
+			applied, err := managerFor(kind).Apply(c.liveOrEmpty(ref, kind), obj, words[0], false)
+			require.NoError(c.t, err, line)
+			c.store(ref, withDefaults(applied.(*unstructured.Unstructured)))
+		} else {
+			c.update(ref, obj, words[0])
+		}
 	}
 }
 
@@ -155,13 +172,31 @@ func (c *model) change(ref Ref) *Change {
 	return c.changes[ref]
 }
 
-func (c *model) store(ref Ref, obj *unstructured.Unstructured, manager string) {
-	kind, types := obj.GroupVersionKind(), managedfields.NewDeducedTypeConverter()
+func managerFor(kind schema.GroupVersionKind) *managedfields.FieldManager {
+	types := managedfields.NewDeducedTypeConverter()
 	if scheme.Scheme.Recognizes(kind) {
 		types = applyconfigurations.NewTypeConverter(scheme.Scheme)
 	}
-	_, err := managedfieldstest.NewFakeFieldManager(types, kind).Update(c.liveOrEmpty(ref, kind), obj, manager)
+	return managedfieldstest.NewFakeFieldManager(types, kind)
+}
+
+// withDefaults labels a namespace with its name. kube-apiserver does that before it records the managers of a creation
+// or an update, but after it records those of a server-side apply.
+func withDefaults(obj *unstructured.Unstructured) *unstructured.Unstructured {
+	if kindOf(obj) == kindNamespace {
+		obj.SetLabels(labels.Merge(obj.GetLabels(), labels.Set{corev1.LabelMetadataName: obj.GetName()}))
+	}
+	return obj
+}
+
+func (c *model) update(ref Ref, obj *unstructured.Unstructured, manager string) {
+	kind := obj.GroupVersionKind()
+	_, err := managerFor(kind).Update(c.liveOrEmpty(ref, kind), withDefaults(obj), manager)
 	require.NoError(c.t, err)
+	c.store(ref, obj)
+}
+
+func (c *model) store(ref Ref, obj *unstructured.Unstructured) {
 	c.revision++
 	obj.SetResourceVersion(strconv.Itoa(c.revision))
 	if c.changes != nil {
@@ -260,7 +295,10 @@ func (c *model) write(ref Ref, obj *unstructured.Unstructured, dryRun bool) (run
 		}
 		c.log = append(c.log, fmt.Sprintf("  %s = %s\n", change.Path, c.encode(change.After)))
 	}
-	c.store(ref, obj, fieldManager)
+	if c.live[ref] == nil {
+		obj.SetCreationTimestamp(metav1.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)) // later than the times in the scripts
+	}
+	c.update(ref, obj, fieldManager)
 	return obj, nil
 }
 
