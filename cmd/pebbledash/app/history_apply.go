@@ -66,6 +66,11 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 			return err
 		}
 		u.history.warnNotKept(cmd.ErrOrStderr())
+		// A moment such as "10 minutes ago" moves with the clock, so a second run could restore the damage.
+		if plan.Count(undo.Create, undo.Update, undo.Refuse) > 0 {
+			fmt.Fprintf(cmd.ErrOrStderr(), "note: to repeat this undo, or to resume it after an interruption, use --at=%d\n",
+				max(u.history.head.GetFrom(), 1))
+		}
 		if *dryRun || plan.Count(undo.Create, undo.Update) == 0 {
 			return notRestoredError(plan.Count(undo.Refuse))
 		}
@@ -149,7 +154,8 @@ func (u *undoRun) confirm(plan *undo.Plan, server string) error {
 		fmt.Fprintln(u.cmd.ErrOrStderr())
 	}
 	if answer = strings.ToLower(strings.TrimSpace(answer)); answer != "y" && answer != "yes" {
-		return errors.New("nothing was changed; to apply the plan, run the command again and confirm it, or add --yes")
+		return fmt.Errorf("nothing was changed; to apply the plan, run the command again with --at=%d, and confirm it or "+
+			"add --yes", u.history.head.From)
 	}
 	return nil
 }
@@ -177,8 +183,7 @@ func awaitInput(ctx context.Context, readLine func() (string, error)) (string, e
 func (u *undoRun) do(plan *undo.Plan) error {
 	stderr := u.cmd.ErrOrStderr()
 	if plan.Count(undo.Update) > 0 {
-		fmt.Fprintf(stderr, "note: the current state of the objects stays in the history; to return to it, use "+
-			"--at=%d\n", u.history.head.To)
+		fmt.Fprintf(stderr, "note: to revert this undo and get the unwanted changes back, use --at=%d\n", u.history.head.To)
 	}
 	bar := newObjectBar(stderr)
 	defer bar.erase()
