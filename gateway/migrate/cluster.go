@@ -22,7 +22,6 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
-	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
 
@@ -50,17 +49,6 @@ type cluster struct {
 	runsPebbledash bool
 }
 
-// token is an authentication token that is sent with each call.
-type token string
-
-// GetRequestMetadata implements credentials.PerRPCCredentials.
-func (t token) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
-	return map[string]string{rpctypes.TokenFieldNameGRPC: string(t)}, nil
-}
-
-// RequireTransportSecurity implements credentials.PerRPCCredentials. Like etcd, it allows tokens without TLS.
-func (t token) RequireTransportSecurity() bool { return false }
-
 // connect connects to one of e's URLs and logs in. The attempt number selects the URL, so that each retry goes to the
 // next member. The dial options are for tests.
 func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialOption) (*cluster, error) {
@@ -75,10 +63,15 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 	if u.Scheme == "https" {
 		transport = credentials.NewTLS(e.TLS)
 	}
+	l := &login{user: e.User, password: e.Password}
+	if e.User != "" {
+		// The login's interceptor comes first, so that it sees the codes that retryOnTimeout restores.
+		options = append(options, grpc.WithChainUnaryInterceptor(l.interceptCall), grpc.WithStreamInterceptor(l.interceptStream))
+	}
 	options = append(options,
 		grpc.WithTransportCredentials(transport),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
-		grpc.WithUnaryInterceptor(retryOnTimeout),
+		grpc.WithChainUnaryInterceptor(retryOnTimeout),
 		// Send keepalives, because a host that loses power does not close its connections.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}),
 	)
@@ -90,14 +83,7 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 	if err != nil || e.User == "" {
 		return newCluster(conn), err
 	}
-	got, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: e.User, Password: e.Password})
-	if err == nil {
-		_ = conn.Close()
-		conn, err = grpc.NewClient(target, append(options, grpc.WithPerRPCCredentials(token(got.Token)))...)
-	} else if status.Code(err) == codes.FailedPrecondition && !dial.IsLearner(err) {
-		err = nil // authentication is not enabled yet
-	}
-	if err != nil {
+	if err := l.renew(ctx, conn, ""); err != nil {
 		_ = conn.Close()
 		return nil, fmt.Errorf("%s: %w", u.Host, err)
 	}
