@@ -22,6 +22,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
+const (
+	// partSuffix marks a snapshot whose download is incomplete.
+	partSuffix = ".part"
+	// readSuffix marks the snapshot of [readSnapshot].
+	readSuffix = ".users"
+)
+
 // snapshotPath is where the snapshot of the source is kept until it is replayed.
 func (m *mirror) snapshotPath() string {
 	return filepath.Join(m.cfg.WorkDir, "pebbledash-migrate-"+member.FormatID(m.source.ClusterId)+".db")
@@ -78,7 +85,7 @@ func (m *mirror) fetch(ctx context.Context, path string) (err error) {
 	if err != nil {
 		return fmt.Errorf("source: %w", err)
 	}
-	part := path + ".part"
+	part := path + partSuffix
 	file, err := os.OpenFile(part, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		return fmt.Errorf("cannot save the snapshot: %w", err)
@@ -115,8 +122,7 @@ func readSnapshot[T any](ctx context.Context, m *mirror, read func(*snapshot.Fil
 		return result, err
 	}
 	defer unlock()
-	// Use a fixed name, so that the next run removes any file that a killed process has left behind.
-	path := m.snapshotPath() + ".users"
+	path := m.snapshotPath() + readSuffix
 	defer func() { err = errors.Join(err, removeSnapshot(path)) }()
 	if err := m.fetch(ctx, path); err != nil {
 		return result, err
@@ -129,18 +135,29 @@ func readSnapshot[T any](ctx context.Context, m *mirror, read func(*snapshot.Fil
 	return result, errors.Join(err, file.Close())
 }
 
-// lockWorkDir locks the work directory, so that two migrations do not overwrite each other's snapshot file.
+// lockWorkDir locks the work directory, so that two migrations do not overwrite each other's snapshot file. It also
+// removes the files that a killed process has left behind, except the snapshot with which a migration can continue.
 func (m *mirror) lockWorkDir() (unlock func(), err error) {
 	dir, err := os.Open(m.cfg.WorkDir)
 	if err != nil {
 		return nil, err
 	}
 	unlock = func() { _ = dir.Close() }
-	// On errors other than EWOULDBLOCK, continue without the lock, because some network file systems cannot lock a
-	// directory. If two processes then garble the snapshot, snapshot.Open detects the damage.
-	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
+	switch err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); {
+	case errors.Is(err, syscall.EWOULDBLOCK):
 		unlock()
 		return nil, transientError("another migration is using the same work directory and is still copying data")
+	case err != nil:
+		// Continue without the lock, because some network file systems cannot lock a directory. If two processes then
+		// garble the snapshot, snapshot.Open detects the damage. Remove nothing, because the files might be in use.
+		return unlock, nil
+	}
+	// A process uses these files only while it holds the lock.
+	for _, suffix := range []string{partSuffix, readSuffix, readSuffix + partSuffix} {
+		if err := removeSnapshot(m.snapshotPath() + suffix); err != nil {
+			unlock()
+			return nil, err
+		}
 	}
 	return unlock, nil
 }

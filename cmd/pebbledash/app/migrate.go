@@ -66,6 +66,12 @@ func (f *sideFlags) endpoint(warnings io.Writer) (migrate.Endpoint, error) {
 	return e, nil
 }
 
+// snapshotFiles matches the snapshots of the source in the work directory.
+const snapshotFiles = "pebbledash-migrate-*.db*"
+
+// leftoverHint tells a user who abandons a migration which files to delete.
+const leftoverHint = "delete any files " + snapshotFiles + " in --work-dir, because they hold the old cluster's data"
+
 // migrateFlags are the flags of "migrate" and its subcommands.
 type migrateFlags struct {
 	from, to sideFlags
@@ -77,7 +83,8 @@ func (f *migrateFlags) add(fs *pflag.FlagSet) {
 	f.from.add(fs, "from", "the cluster to migrate")
 	f.to.add(fs, "to", "the Pebbledash to migrate to", "http://127.0.0.1:2379")
 	fs.StringVar(&f.workDir, "work-dir", ".", "Directory for temporary files: the old cluster's snapshot, and changes "+
-		"that arrive during the copy. The files are deleted at the end.")
+		"that arrive during the copy. An interrupted command can leave a snapshot there ("+snapshotFiles+"). "+
+		"The next run uses or deletes it.")
 }
 
 func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *migrateProgress, err error) {
@@ -113,7 +120,8 @@ When it reports "in step", stop the clients that write to the old cluster, run
 		err = migrate.Run(cmd.Context(), cfg)
 		show.end()
 		if cmd.Context().Err() != nil {
-			_, err = fmt.Fprintln(cmd.OutOrStdout(), "stopped; the migration is not finished: run the same command to continue")
+			_, err = fmt.Fprintln(cmd.OutOrStdout(), "stopped; the migration is not finished: run the same command to continue\n"+
+				"if you give up instead, "+leftoverHint)
 		}
 		if errors.Is(err, migrate.ErrFinished) && show.wasInStep {
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), err)
@@ -217,7 +225,7 @@ func newMigrateStatus() *cobra.Command {
 
 func newMigrateAbort() *cobra.Command {
 	return newMigrateRequestCommand("abort", "Abort a migration. The new cluster keeps the data copied so far", func(ctx context.Context, to migrate.Endpoint) (string, error) {
-		return "the migration was aborted; empty the new cluster before you start another migration", migrate.Abort(ctx, to)
+		return "the migration was aborted; empty the new cluster before you start another migration\n" + leftoverHint, migrate.Abort(ctx, to)
 	})
 }
 
