@@ -70,10 +70,9 @@ func (s *Store) CountSelection(ctx context.Context, sel Selection) (SelectionSta
 		return n, err
 	}
 	defer func() { _ = sc.Close() }()
+	sc.reportsProgress = true
 	for sc.Next() {
-		if n.Keys++; n.Keys%stepsPerCheck == 0 {
-			s.workDone.Add(1)
-		}
+		n.Keys++
 		n.KeyBytes += int64(len(sc.Key()))
 		if n.Keys == 1 {
 			n.First = bytes.Clone(sc.Key())
@@ -131,13 +130,18 @@ func (s *Store) countAttached(ctx context.Context, sel Selection) (n SelectionSt
 		return n, err
 	}
 	defer func() { err = errors.Join(err, keys.close()) }()
-	for keys.next() {
-		if n.Keys++; n.Keys%stepsPerCheck == 0 {
+	keys.visitSpared = true // Passing a stale row of the lease index is progress too.
+	for steps := 1; keys.next(); steps++ {
+		if steps%stepsPerCheck == 0 {
 			s.workDone.Add(1)
 			if err := ctx.Err(); err != nil {
 				return n, err
 			}
 		}
+		if keys.spared {
+			continue
+		}
+		n.Keys++
 		n.KeyBytes += int64(len(keys.key))
 		if n.Keys == 1 {
 			n.First = bytes.Clone(keys.key)

@@ -276,6 +276,41 @@ func TestTombstonesAreWrittenInSteps(t *testing.T) {
 	require.EqualValues(t, keys, rows.Tombstones)
 }
 
+// A count must report progress while it passes deleted keys, or else its request times out. A list must report none.
+func TestCountOfDeletedKeysReportsProgress(t *testing.T) {
+	const keys = 2048
+	pair := newStorePair(t, 1)
+	s := pair.bulk
+	e := mvcc.NewEffects(nil)
+	e.Revision(2)
+	for i := range int64(keys) {
+		e.Put(i, fmt.Appendf(nil, "k%04d", i), mvcc.Head{Create: 2, Version: 1, Lease: 7}, 0, nil)
+	}
+	pair.apply(s, 1, e.Bytes())
+	e = mvcc.NewEffects(nil)
+	e.Revision(3)
+	e.Bulk(&mvcc.BulkDelete{Keys: keys, KeyBytes: 5 * keys, First: []byte("k0000"), Last: []byte("k2047")})
+	pair.apply(s, 2, e.Bytes())
+
+	for name, sel := range map[string]mvcc.Selection{"range": {}, "lease": {Lease: 7}} {
+		t.Run(name, func(t *testing.T) {
+			before := s.WorkDone()
+			n, err := s.CountSelection(t.Context(), sel)
+			require.NoError(t, err)
+			require.Equal(t, mvcc.SelectionStats{Revision: 3}, n)
+			require.Greater(t, s.WorkDone(), before)
+		})
+	}
+
+	before := s.WorkDone()
+	sc, err := s.Scan(t.Context(), mvcc.Span{}, 2)
+	require.NoError(t, err)
+	n, err := sc.CountRest()
+	require.NoError(t, errors.Join(err, sc.Close()))
+	require.EqualValues(t, keys, n)
+	require.Equal(t, before, s.WorkDone())
+}
+
 // TestWriteTombstonesDuringChanges writes tombstones while keys are put, moved to other leases and deleted. No stale
 // rows may remain.
 func TestWriteTombstonesDuringChanges(t *testing.T) {

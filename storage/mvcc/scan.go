@@ -61,6 +61,8 @@ type Scanner struct {
 	started, done bool
 	// steps is the number of rows visited so far. The scan checks ctx once every stepsPerCheck rows.
 	steps int
+	// reportsProgress makes each such check raise [Store.WorkDone].
+	reportsProgress bool
 
 	key     []byte
 	mod     int64
@@ -155,6 +157,9 @@ func (sc *Scanner) nextInSegment() bool {
 	}
 	for ; ok; ok = sc.it.NextPrefix() {
 		if sc.steps++; sc.steps%stepsPerCheck == 0 {
+			if sc.reportsProgress {
+				sc.store.workDone.Add(1)
+			}
 			if sc.err = sc.ctx.Err(); sc.err != nil {
 				return false
 			}
