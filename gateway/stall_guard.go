@@ -23,17 +23,21 @@ import (
 const (
 	// maxStall is a call's time budget for waiting on its client. The call is ended when the budget runs out.
 	maxStall = time.Minute
+	// maxBackupStall replaces maxStall for backups. Their client reads nothing while it waits for its bucket, and allows
+	// a request to the bucket this much time (storage/backup/s3).
+	maxBackupStall = 5 * time.Minute
 	// stallCredit is added to the budget for each message, so that a slow but steady client can finish.
 	stallCredit = 10 * time.Second
 )
 
-// pinningMethods is the set of methods whose calls pin an old state of the store while they send their answer.
-var pinningMethods = map[string]bool{
-	pb.KV_RangeStream_FullMethodName:          true,
-	pb.Maintenance_Snapshot_FullMethodName:    true,
-	backuppb.Backup_Create_FullMethodName:     true,
-	backuppb.Backup_Changes_FullMethodName:    true,
-	historypb.History_Versions_FullMethodName: true,
+// stallBudgets holds the time budget of each method whose calls pin an old state of the store while they send their
+// answer.
+var stallBudgets = map[string]time.Duration{
+	pb.KV_RangeStream_FullMethodName:          maxStall,
+	pb.Maintenance_Snapshot_FullMethodName:    maxStall,
+	backuppb.Backup_Create_FullMethodName:     maxBackupStall,
+	backuppb.Backup_Changes_FullMethodName:    maxBackupStall,
+	historypb.History_Versions_FullMethodName: maxStall,
 }
 
 var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client has stopped reading or sending")
@@ -59,6 +63,8 @@ func (m *stallMonitor) count(method string) {
 type stallGuard struct {
 	monitor *stallMonitor
 	method  string
+	// budget is the initial and the largest value of stallGuard.left.
+	budget time.Duration
 	// left holds the remaining time that the call may spend waiting for its client.
 	left time.Duration
 	// stopping is closed when the server begins to shut down. The guard then aborts the call. The channel is nil if the
@@ -67,7 +73,7 @@ type stallGuard struct {
 }
 
 func (m *stallMonitor) newGuard(method string) stallGuard {
-	return stallGuard{monitor: m, method: method, left: maxStall}
+	return stallGuard{monitor: m, method: method, budget: maxStall, left: maxStall}
 }
 
 // guardedStream is a gRPC stream whose call is ended if it waits too long for its client.
@@ -77,16 +83,17 @@ type guardedStream struct {
 }
 
 func (m *stallMonitor) guardStream(method string, stream grpc.ServerStream) grpc.ServerStream {
-	if !pinningMethods[method] {
+	budget, ok := stallBudgets[method]
+	if !ok {
 		return stream
 	}
-	return &guardedStream{stream, m.newGuard(method)}
+	return &guardedStream{stream, stallGuard{monitor: m, method: method, budget: budget, left: budget}}
 }
 
 // SendMsg implements grpc.ServerStream. NB: after an error, another goroutine might still be reading m.
 func (s *guardedStream) SendMsg(m any) error {
 	if r, ok := s.ServerStream.(transport.Readier); ok && r.Ready() {
-		s.left = nextStallBudget(s.left, 0)
+		s.charge(0)
 		return s.ServerStream.SendMsg(m)
 	}
 	return s.wait(func() error { return s.ServerStream.SendMsg(m) })
@@ -107,7 +114,7 @@ func (g *stallGuard) wait(fn func() error) error {
 	go func() { done <- fn() }()
 	select {
 	case err := <-done:
-		g.left = nextStallBudget(g.left, g.monitor.clock.Since(start))
+		g.charge(g.monitor.clock.Since(start))
 		return err
 	case <-timer.C():
 		g.monitor.count(g.method)
@@ -125,7 +132,12 @@ func (g *stallGuard) waitReady(m *transport.LongMessage) error {
 	})
 }
 
-// nextStallBudget returns how long a call may wait for its client to read or send the next message.
+// charge updates the remaining time after the client has read or sent a message.
+func (g *stallGuard) charge(waited time.Duration) {
+	g.left = min(g.budget, g.left-waited+stallCredit)
+}
+
+// nextStallBudget is like [stallGuard.charge], for a call that has no guard and a budget of maxStall.
 func nextStallBudget(left, waited time.Duration) time.Duration {
 	return min(maxStall, left-waited+stallCredit)
 }
