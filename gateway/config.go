@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"cmp"
-	"crypto/tls"
 	"log/slog"
 	"math"
 	"time"
@@ -97,9 +96,6 @@ type Config struct {
 
 	// Admission decides when requests may run. If it is nil, every request runs immediately.
 	Admission *admission.Limiter
-
-	// TLS, if set, secures the listeners passed to Serve. Its callbacks can rotate the certificates.
-	TLS *tls.Config
 
 	// Tokens issues authentication tokens. Nil selects etcd's "simple" tokens.
 	Tokens auth.TokensFactory

@@ -24,7 +24,6 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
-	"github.com/pebbledash/pebbledash/gateway/connmux"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
@@ -115,7 +114,7 @@ func testOnePort(t *testing.T, by Transport) {
 			_, authenticated = p.AuthInfo.(credentials.TLSInfo)
 			return evaluate.Result{Revision: fakeRevision}, nil
 		}
-		_, addr := serve(t, Config{Transport: by, TLS: serverTLS}, store)
+		_, addr := serveTLS(t, Config{Transport: by}, serverTLS, store)
 		require.NoError(t, put(t, addr, secure))
 		require.True(t, authenticated)
 		proto, body, err := get(t, "https://"+addr+"/version", clientTLS)
@@ -134,7 +133,7 @@ func testOnePort(t *testing.T, by Transport) {
 		require.NoError(t, put(t, addr, grpc.WithTransportCredentials(credentials.NewTLS(both))))
 	})
 	t.Run("either", func(t *testing.T) {
-		s := New(Config{Transport: by, TLS: serverTLS}, newFakeStore())
+		s := New(Config{Transport: by}, newFakeStore())
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
 		served := make(chan error, 1)
@@ -156,26 +155,12 @@ func testOnePort(t *testing.T, by Transport) {
 			calls++
 			return serverTLS, nil
 		}}
-		_, addr := serve(t, Config{Transport: by, TLS: renewing}, newFakeStore())
+		_, addr := serveTLS(t, Config{Transport: by}, renewing, newFakeStore())
 		require.NoError(t, put(t, addr, secure))
 		proto, _, err := get(t, "https://"+addr+"/version", clientTLS)
 		require.NoError(t, err)
 		require.Equal(t, "HTTP/2.0", proto)
 		require.Equal(t, 2, calls)
-	})
-	t.Run("TLS listener", func(t *testing.T) {
-		s := New(Config{Transport: by}, newFakeStore())
-		l, err := tls.Listen("tcp", "127.0.0.1:0", connmux.ServerTLS(serverTLS))
-		require.NoError(t, err)
-		served := make(chan error, 1)
-		go func() { served <- s.Serve(l) }()
-		require.NoError(t, put(t, l.Addr().String(), secure))
-		proto, body, err := get(t, "https://"+l.Addr().String()+"/version", clientTLS)
-		require.NoError(t, err)
-		require.JSONEq(t, version, body)
-		require.Equal(t, "HTTP/2.0", proto)
-		s.Close()
-		require.NoError(t, <-served)
 	})
 }
 
@@ -250,7 +235,7 @@ func TestClientsOnNetHTTP(t *testing.T) {
 		t.Run(string(by), func(t *testing.T) {
 			serverTLS, clientTLS := newTLSConfigs(t)
 			// The whitelist applies only to requests without TLS.
-			s, addr := serve(t, Config{Transport: by, TLS: serverTLS, HostWhitelist: []string{"other"}}, newFakeStore())
+			s, addr := serveTLS(t, Config{Transport: by, HostWhitelist: []string{"other"}}, serverTLS, newFakeStore())
 			client := &http.Transport{TLSClientConfig: clientTLS, ForceAttemptHTTP2: true}
 			const putK = "\x00\x00\x00\x00\x03\x0a\x01k"
 			for _, c := range []struct{ method, path, contentType, body, version, want, status string }{

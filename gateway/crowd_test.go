@@ -130,11 +130,11 @@ func newCrowd(t *testing.T, clients []string, plain bool) *crowd {
 	if plain {
 		secure = nil
 	}
-	c.server, c.addr = serve(t, Config{
+	c.server, c.addr = serveTLS(t, Config{
 		Transport: by, Hub: hub, Admission: limiter, Routes: routes, Registerer: c.metrics, Gatherer: c.metrics,
-		TLS: secure, ClientCertAuth: true, BcryptCost: bcrypt.MinCost, StreamWorkers: 16,
+		ClientCertAuth: true, BcryptCost: bcrypt.MinCost, StreamWorkers: 16,
 		Logger: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError})),
-	}, m)
+	}, secure, m)
 	server.Store(c.server)
 	return c
 }

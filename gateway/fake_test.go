@@ -3,6 +3,7 @@ package gateway
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"io"
 	"maps"
 	"net"
@@ -21,6 +22,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/tap"
 
+	"github.com/pebbledash/pebbledash/gateway/connmux"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -356,10 +358,19 @@ func (f *fakeStore) Defragment(context.Context) error { return f.compactWaitErr 
 // serve serves store on a loopback port until the test ends.
 func serve(tb testing.TB, cfg Config, store Store) (s *Server, addr string) {
 	tb.Helper()
+	return serveTLS(tb, cfg, nil, store)
+}
+
+// serveTLS is like serve, but uses a TLS listener unless config is nil.
+func serveTLS(tb testing.TB, cfg Config, config *tls.Config, store Store) (s *Server, addr string) {
+	tb.Helper()
 	cfg.Transport = cmp.Or(cfg.Transport, Transport(os.Getenv("PEBBLEDASH_GRPC_TRANSPORT")))
 	s = New(cfg, store)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(tb, err)
+	if config != nil {
+		l = tls.NewListener(l, connmux.ServerTLS(config))
+	}
 	served := make(chan error, 1)
 	go func() { served <- s.Serve(l) }()
 	tb.Cleanup(func() {

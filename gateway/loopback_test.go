@@ -56,7 +56,7 @@ func TestLoopbackCallsKeepCallerIdentity(t *testing.T) {
 		<-goOn
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
-	s, addr := serve(t, Config{TLS: serverTLS}, store)
+	s, addr := serveTLS(t, Config{}, serverTLS, store)
 	plain, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	go func() { _ = s.ServeOptionalTLS(plain, serverTLS) }()
@@ -99,7 +99,7 @@ func TestCertificateOfAProxy(t *testing.T) {
 	serverTLS, clientTLS := newTLSConfigs(t)
 	serverTLS.ClientAuth, serverTLS.ClientCAs = tls.RequireAndVerifyClientCert, clientTLS.RootCAs
 	clientTLS.Certificates = serverTLS.Certificates
-	s, addr := serve(t, Config{TLS: serverTLS, ClientCertAuth: true, BcryptCost: bcrypt.MinCost}, newFakeStore())
+	s, addr := serveTLS(t, Config{ClientCertAuth: true, BcryptCost: bcrypt.MinCost}, serverTLS, newFakeStore())
 	conn := dial(t, addr, grpc.WithTransportCredentials(credentials.NewTLS(clientTLS)))
 	client := pb.NewAuthClient(conn)
 	_, err := client.UserAdd(testContext(t), &pb.AuthUserAddRequest{Name: "gateway", Password: "unused"})

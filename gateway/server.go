@@ -92,8 +92,8 @@ func New(cfg Config, store Store) *Server {
 		grpc.WithStaticStreamWindowSize(streamWindow), grpc.WithStaticConnWindowSize(connWindow))
 	s.users = newAuthority(&cfg, store, s.stopping)
 	s.mux = connmux.New(connmux.Config{
-		TLS: cfg.TLS, OnlyGRPC: cfg.Transport == TransportGRPCGo,
-		MaxConnections: cfg.MaxConnections, MaxPending: cfg.MaxPendingConnections, Logger: cfg.Logger, Clock: cfg.Clock,
+		OnlyGRPC: cfg.Transport == TransportGRPCGo, MaxConnections: cfg.MaxConnections, MaxPending: cfg.MaxPendingConnections,
+		Logger: cfg.Logger, Clock: cfg.Clock,
 	})
 	s.metrics = newServerMetrics(&cfg, s.codec, s.mux.Connections(), s.users)
 	s.tracer = newTracer(&cfg)
@@ -178,8 +178,8 @@ func (s *Server) options(creds credentials.TransportCredentials) []grpc.ServerOp
 	}
 }
 
-// Serve serves gRPC and HTTP on l, with TLS if Config.TLS is set. It returns nil when the server stops. It may be
-// called for several listeners.
+// Serve serves gRPC and HTTP on l. It returns nil when the server stops. It may be called for several listeners. For
+// TLS, l must be a TLS listener whose configuration comes from [connmux.ServerTLS].
 func (s *Server) Serve(l net.Listener) error {
 	return s.serveGRPC(s.mux.Listener(l))
 }

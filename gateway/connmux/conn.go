@@ -18,9 +18,8 @@ type conn struct {
 	entrance.Wrapper
 	raw  net.Conn
 	slot *entrance.Slot
-	// tls and tlsOptional are copied from the listener.
-	tls         *tls.Config
-	tlsOptional bool
+	// optionalTLS is copied from the listener.
+	optionalTLS *tls.Config
 	// peeked holds bytes that were read ahead. Read returns them first.
 	peeked []byte
 	// passedToHTTP is set once the HTTP server has the connection. Only the handshake's goroutine uses this field.

@@ -7,15 +7,15 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
 
-// Listener wraps l for the gRPC server. Its connections speak TLS if Config.TLS is set.
+// Listener wraps l for the gRPC server. If l is a TLS listener, its configuration must come from [ServerTLS].
 func (m *Mux) Listener(l net.Listener) net.Listener {
-	return &listener{Listener: l, mux: m, tls: m.tls}
+	return &listener{Listener: l, mux: m}
 }
 
 // OptionalTLSListener is like Listener, for a port that accepts both TLS and plain text. TLS connections use the given
 // configuration.
 func (m *Mux) OptionalTLSListener(l net.Listener, config *tls.Config) net.Listener {
-	return &listener{Listener: l, mux: m, tls: ServerTLS(config), tlsOptional: true}
+	return &listener{Listener: l, mux: m, optionalTLS: ServerTLS(config)}
 }
 
 // HTTPListener returns the listener for the HTTP server. That server's ConnState hook must be Mux.ConnState.
@@ -24,11 +24,8 @@ func (m *Mux) HTTPListener() net.Listener { return httpListener{m} }
 type listener struct {
 	net.Listener
 	mux *Mux
-	// tls is the TLS configuration for accepted connections. It is nil for plain text, and also if the embedded
-	// Listener already provides TLS.
-	tls *tls.Config
-	// tlsOptional allows both TLS and plain text. The client's first byte decides which is used.
-	tlsOptional bool
+	// optionalTLS, if set, allows both TLS and plain text. The client's first byte decides which is used.
+	optionalTLS *tls.Config
 }
 
 func (l *listener) Accept() (net.Conn, error) {
@@ -38,7 +35,7 @@ func (l *listener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		if slot, ok := l.mux.limiter.Admit(c); ok {
-			return &conn{Wrapper: entrance.Wrapper{Conn: c}, raw: c, slot: slot, tlsOptional: l.tlsOptional, tls: l.tls}, nil
+			return &conn{Wrapper: entrance.Wrapper{Conn: c}, raw: c, slot: slot, optionalTLS: l.optionalTLS}, nil
 		}
 		_ = c.Close()
 	}

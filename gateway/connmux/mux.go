@@ -31,8 +31,6 @@ var (
 
 // Config configures a Mux.
 type Config struct {
-	// TLS, if set, secures the connections accepted through Mux.Listener.
-	TLS *tls.Config
 	// OnlyGRPC is set if the gRPC server can serve only gRPC calls, and no other HTTP requests.
 	OnlyGRPC bool
 	// MaxConnections limits the connections across all listeners. MaxPending limits the connections whose protocol is
@@ -46,7 +44,6 @@ type Config struct {
 // A Mux passes each connection to the gRPC server or to the HTTP server. To intercept new connections, it acts as the
 // gRPC server's TransportCredentials.
 type Mux struct {
-	tls      *tls.Config
 	http     chan net.Conn
 	stopping chan struct{}
 	log      *slog.Logger
@@ -68,7 +65,7 @@ var _ credentials.TransportCredentials = (*Mux)(nil)
 
 // New returns a Mux.
 func New(cfg Config) *Mux {
-	m := &Mux{
+	return &Mux{
 		http:     make(chan net.Conn),
 		stopping: make(chan struct{}),
 		onlyGRPC: cfg.OnlyGRPC,
@@ -78,10 +75,6 @@ func New(cfg Config) *Mux {
 			MaxOpen: cfg.MaxConnections, MaxPending: cfg.MaxPending, Clock: cfg.Clock, Logger: cfg.Logger,
 		}),
 	}
-	if cfg.TLS != nil {
-		m.tls = ServerTLS(cfg.TLS)
-	}
-	return m
 }
 
 // Close closes the pending connections and the HTTP listener. It must be called only once.
@@ -100,21 +93,19 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	if !ok {
 		return nil, nil, errForeignConn
 	}
-	secure := c.tls != nil
-	if c.tlsOptional {
+	t, _ := c.raw.(*tls.Conn) // raw is already a TLS connection if it came from a TLS listener.
+	if c.optionalTLS != nil {
 		first := make([]byte, 1)
 		if _, err := io.ReadFull(c, first); err != nil {
 			return nil, nil, err
 		}
 		c.peeked = first
-		secure = first[0] == tlsHandshake
+		if first[0] == tlsHandshake {
+			t = tls.Server(&peekedConn{Conn: c.raw, peeked: first}, c.optionalTLS)
+			c.Conn, c.peeked = t, nil
+		}
 	}
 	var info credentials.AuthInfo
-	t, isTLS := c.raw.(*tls.Conn) // raw is already a TLS connection if it came from a TLS listener.
-	if secure && !isTLS {
-		t = tls.Server(&peekedConn{Conn: c.raw, peeked: c.peeked}, c.tls)
-		c.Conn, c.peeked = t, nil
-	}
 	if t != nil {
 		if err := t.HandshakeContext(context.WithValue(context.Background(), connKey{}, c)); err != nil {
 			m.handshakeFailed(c, err)
@@ -186,12 +177,9 @@ func (m *Mux) ClientHandshake(context.Context, string, net.Conn) (net.Conn, cred
 	return nil, nil, errCannotDial
 }
 
-// Info names the security protocol.
+// Info names no secure protocol, because the use of TLS depends on the listener.
 func (m *Mux) Info() credentials.ProtocolInfo {
-	if m.tls == nil {
-		return credentials.ProtocolInfo{SecurityProtocol: "insecure"}
-	}
-	return credentials.ProtocolInfo{SecurityProtocol: "tls"}
+	return credentials.ProtocolInfo{SecurityProtocol: "insecure"}
 }
 
 // Clone returns the Mux itself.

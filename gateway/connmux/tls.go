@@ -8,8 +8,8 @@ import (
 // connKey is the context key for the *conn on which a TLS handshake is running.
 type connKey struct{}
 
-// ServerTLS returns a copy of base that negotiates HTTP/2 or HTTP/1.1 with each client. Call it for listeners that do
-// not use a [Mux]. A Mux calls ServerTLS itself.
+// ServerTLS returns a copy of base that negotiates HTTP/2 or HTTP/1.1 with each client. Use it to configure a TLS
+// listener. [Mux.OptionalTLSListener] calls ServerTLS itself.
 func ServerTLS(base *tls.Config) *tls.Config {
 	withProto := func(c *tls.Config, proto string) *tls.Config {
 		c = c.Clone()
