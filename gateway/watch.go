@@ -3,8 +3,6 @@ package gateway
 import (
 	"context"
 	"errors"
-	"log/slog"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -15,8 +13,6 @@ import (
 )
 
 const (
-	// minProgressInterval is the lowest allowed value of Config.WatchProgressInterval.
-	minProgressInterval = 100 * time.Millisecond
 	// maxWatchRequests is how many unhandled requests a stream buffers.
 	maxWatchRequests = 16
 	// maxEndedIDs limits how many watch IDs a stream keeps reserved. When the server ends a watch, the ID stays
@@ -48,8 +44,6 @@ type watchServer struct {
 	// the stop channels.
 	stopped context.Context //nolint:containedctx // It is the server's.
 
-	// interval is the time between periodic progress notifications.
-	interval time.Duration
 	// unmeasuredSlot is a semaphore that lets one stream at a time build a large response in memory without first
 	// computing its size. Meanwhile, other streams use a slower method that limits their memory use (see
 	// watch_large.go).
@@ -62,16 +56,11 @@ type watchServer struct {
 	prevKVBudget *semaphore.Weighted
 }
 
-// init initializes the semaphores and the progress interval. s.cfg and s.log must already be set.
+// init initializes the semaphores. s.cfg must already be set.
 func (s *watchServer) init() {
 	s.unmeasuredSlot = make(chan struct{}, 1)
 	s.measuredBudget = semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes))
 	s.prevKVBudget = semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes / prevKVBudgetDivisor))
-	if s.interval = s.cfg.WatchProgressInterval; s.interval < minProgressInterval {
-		s.log.Warn("the progress notification interval is too short; using the minimum",
-			slog.Duration("interval", s.interval), slog.Duration("minimum", minProgressInterval))
-		s.interval = minProgressInterval
-	}
 }
 
 // watchRPC is the server's end of a Watch call.

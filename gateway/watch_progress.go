@@ -177,7 +177,7 @@ func (ws *watchStream) startTicker() {
 	if ws.ticker != nil {
 		return
 	}
-	interval := ws.server.interval
+	interval := ws.server.cfg.WatchProgressInterval
 	interval += time.Duration(rand.Int64N(int64(interval) / 10)) //nolint:gosec // Jitter.
 	ws.ticker = ws.server.clock.NewTicker(interval)
 	ws.ticks = ws.ticker.C()
