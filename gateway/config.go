@@ -67,9 +67,6 @@ type Config struct {
 	// 2 GiB, the most that etcd's clients accept.
 	MaxWatchResponseBytes int
 
-	// ServerVersion, ClusterVersion and StorageVersion are reported to clients. kube-apiserver enables some
-	// features depending on the etcd version in ServerVersion.
-	ServerVersion, ClusterVersion, StorageVersion string
 	// ProductVersion is Pebbledash's own version. Backups record it.
 	ProductVersion string
 	// QuotaBytes limits the total size of all versions of all keys. A negative value means no limit.
@@ -144,6 +141,14 @@ const (
 // DefaultQuotaBytes is the default of Config.QuotaBytes. It equals etcd's default.
 const DefaultQuotaBytes = 2 << 30
 
+// These versions of etcd are reported to clients. kube-apiserver enables some features depending on serverVersion.
+const (
+	minorVersion   = "3.7"
+	serverVersion  = minorVersion + ".4"
+	clusterVersion = minorVersion + ".0"
+	storageVersion = minorVersion + ".0"
+)
+
 const (
 	defaultMaxRequestBytes = 1536 << 10
 	// gRPC accepts messages of up to MaxRequestBytes + recvOverhead bytes.
@@ -168,9 +173,6 @@ func (c Config) withDefaults() Config {
 	c.SlowRequest = cmp.Or(c.SlowRequest, 300*time.Millisecond)
 	c.WatchProgressInterval = cmp.Or(c.WatchProgressInterval, 10*time.Minute)
 	c.MaxWatchResponseBytes = cmp.Or(c.MaxWatchResponseBytes, math.MaxInt32)
-	c.ServerVersion = cmp.Or(c.ServerVersion, "3.7.4")
-	c.ClusterVersion = cmp.Or(c.ClusterVersion, "3.7.0")
-	c.StorageVersion = cmp.Or(c.StorageVersion, "3.7.0")
 	c.QuotaBytes = cmp.Or(c.QuotaBytes, DefaultQuotaBytes)
 	if c.Routes == nil {
 		c.Routes = route.CoreOnly()

@@ -29,7 +29,7 @@ func (s *Server) initHTTP() {
 	s.access = httpaccess.New(httpaccess.Config{Origins: cfg.CORSOrigins, Hosts: cfg.HostWhitelist, Logger: s.log, Clock: s.clock})
 	checker := health.New(probeTarget{s.serviceBase}, cfg.Registerer, s.log)
 	etcd := pages.Etcd{
-		ServerVersion: cfg.ServerVersion, ClusterVersion: cfg.ClusterVersion, StorageVersion: cfg.StorageVersion,
+		ServerVersion: serverVersion, ClusterVersion: clusterVersion, StorageVersion: storageVersion,
 		Metrics:   promhttp.InstrumentMetricHandler(cfg.Registerer, promhttp.HandlerFor(cfg.Gatherer, promhttp.HandlerOpts{})),
 		Status:    s.store.Status,
 		Profiling: cfg.Profiling,

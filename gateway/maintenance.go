@@ -33,7 +33,7 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	st := s.store.Status()
 	resp := &pb.StatusResponse{
 		Header:           s.header(0),
-		Version:          s.cfg.ServerVersion,
+		Version:          serverVersion,
 		DbSize:           st.DBSize,
 		DbSizeInUse:      st.DBSize,
 		DbSizeQuota:      s.cfg.QuotaBytes,
@@ -42,7 +42,7 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 		RaftTerm:         st.Term,
 		RaftAppliedIndex: st.AppliedIndex,
 		IsLearner:        st.IsLearner,
-		StorageVersion:   s.cfg.StorageVersion,
+		StorageVersion:   storageVersion,
 		DowngradeInfo:    &pb.DowngradeInfo{},
 	}
 	if st.Leader == 0 {
@@ -132,9 +132,7 @@ func (s *maintenanceServer) Downgrade(ctx context.Context, r *pb.DowngradeReques
 		return nil, unimplemented("the store cannot be downgraded in place")
 	case pb.DowngradeRequest_CANCEL:
 		// As in etcd, cancelling succeeds even though no downgrade has begun.
-		major, rest, _ := strings.Cut(s.cfg.ClusterVersion, ".")
-		minor, _, _ := strings.Cut(rest, ".")
-		return &pb.DowngradeResponse{Header: s.header(0), Version: major + "." + minor}, nil
+		return &pb.DowngradeResponse{Header: s.header(0), Version: minorVersion}, nil
 	default:
 		return nil, status.Error(codes.Unknown, "etcdserver: unknown method")
 	}

@@ -77,14 +77,12 @@ func newServerMetrics(cfg *Config, c *codec, conns *entrance.Limiter, authority 
 	auto.NewGauge(prometheus.GaugeOpts{
 		Namespace: "etcd", Subsystem: "server", Name: "version",
 		Help:        "Which version is running. 1 for 'server_version' label with current version.",
-		ConstLabels: prometheus.Labels{"server_version": cfg.ServerVersion},
+		ConstLabels: prometheus.Labels{"server_version": serverVersion},
 	}).Set(1)
-	major, rest, _ := strings.Cut(cfg.ClusterVersion, ".")
-	minor, _, _ := strings.Cut(rest, ".")
 	auto.NewGauge(prometheus.GaugeOpts{
 		Namespace: "etcd", Subsystem: "cluster", Name: "version",
 		Help:        "Which version is running. 1 for 'cluster_version' label with current cluster version",
-		ConstLabels: prometheus.Labels{"cluster_version": major + "." + minor},
+		ConstLabels: prometheus.Labels{"cluster_version": minorVersion},
 	}).Set(1)
 	auto.NewGauge(prometheus.GaugeOpts{
 		Namespace: "etcd", Subsystem: "server", Name: "quota_backend_bytes",

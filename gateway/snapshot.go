@@ -19,7 +19,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerSt
 		return err
 	}
 	start := s.clock.Now()
-	out := &snapshotSender{stream: stream, version: s.cfg.StorageVersion, buf: make([]byte, 0, snapshotChunkBytes)}
+	out := &snapshotSender{stream: stream, version: storageVersion, buf: make([]byte, 0, snapshotChunkBytes)}
 	err = s.store.Snapshot(stream.Context(), func(size int64) io.Writer {
 		s.log.Info("sending a snapshot to a client", "bytes", size)
 		out.left, out.mayContinue = size, s.stalls.newCopyGuard(by, pb.Maintenance_Snapshot_FullMethodName, size)
