@@ -47,7 +47,7 @@ type Source interface {
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
 	RevisionTime(ctx context.Context, rev int64) (time.Time, error)
-	EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error)
+	EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) error
 }
 
 // Config configures the console. All fields are required unless noted.

@@ -155,7 +155,7 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 	})
 	now := c.Clock.Now()
 	replaced := map[string][]int64{}
-	_, err = c.Source.EachReplacedSize(r.Context(), func(begin time.Time, resource string, bytes int64) {
+	err = c.Source.EachReplacedSize(r.Context(), func(begin time.Time, resource string, bytes int64) {
 		const steps = int(plotPeriod / history.UsageResolution)
 		i := steps - 1 - int(now.Sub(begin)/history.UsageResolution)
 		if i < 0 || i >= steps {

@@ -93,19 +93,15 @@ func (kh *keyHistory) usableStoreFor(span mvcc.Span) *history.Store {
 
 // EachReplacedSize calls fn with the sizes of the old versions in the history. Each call covers the versions of one
 // resource that were replaced in one ten-minute period. The same resource and period can occur in several calls, so fn
-// should add up the sizes.
-//
-// The result is false if the member has no usable history.
+// should add up the sizes. If the member has no usable history, fn is never called.
 //
 // NB: after EachReplacedSize returns history.ErrFailed, another goroutine might still call fn.
-func (m *Member) EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
-	err = m.withDatabases(ctx, func(ctx context.Context) error {
+func (m *Member) EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) error {
+	return m.withDatabases(ctx, func(ctx context.Context) error {
 		a := m.history.usableStore()
 		if a == nil {
 			return nil
 		}
-		ok = true
 		return a.UsageOverTime(ctx, func(begin time.Time, resource string, u history.Usage) { fn(begin, resource, u.Bytes) })
 	})
-	return ok, err
 }
