@@ -136,7 +136,7 @@ func (c *conn) serve(onReady func()) {
 	openCalls := slices.Collect(maps.Values(c.calls))
 	c.mu.Unlock()
 	for _, s := range openCalls {
-		c.abandon(s, context.Canceled)
+		c.abandon(s)
 	}
 	c.flush() // The connection is closed, so this only frees the unsent output.
 	c.in.from = c.in.to
@@ -234,7 +234,7 @@ func (c *conn) handlerReturnedLocked(s *Call) {
 }
 
 // abandon ends a call whose client no longer waits for it.
-func (c *conn) abandon(s *Call, err error) {
+func (c *conn) abandon(s *Call) {
 	c.mu.Lock()
 	if s.closed {
 		c.mu.Unlock()
@@ -242,7 +242,7 @@ func (c *conn) abandon(s *Call, err error) {
 	}
 	c.removeLocked(s)
 	c.mu.Unlock()
-	s.cancelHandler(err)
+	s.cancelHandler(context.Canceled)
 }
 
 // recentStreams holds the IDs of the last few streams that the server ended early. A frame that still arrives for such

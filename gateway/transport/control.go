@@ -1,7 +1,6 @@
 package transport
 
 import (
-	"context"
 	"encoding/binary"
 	"math"
 )
@@ -153,7 +152,7 @@ func (c *conn) drop(s *Call) {
 		c.releaseRequestLocked(s)
 		return
 	}
-	c.abandon(s, context.Canceled)
+	c.abandon(s)
 }
 
 func (c *conn) handlePriority(stream uint32, p []byte) error {

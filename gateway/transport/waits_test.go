@@ -328,7 +328,7 @@ func TestEndingAllCallsTakesLinearTime(t *testing.T) {
 	require.Len(t, c.calls, c.activeCalls.Len())
 	queued := sysmon.CPUTime()
 	for _, s := range c.calls {
-		c.abandon(s, io.EOF)
+		c.abandon(s)
 	}
 	require.Zero(t, c.activeCalls.Len())
 	// Ending the calls should cost about as much CPU time as queueing them. If each call had to be searched for in
