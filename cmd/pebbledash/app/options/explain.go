@@ -45,8 +45,6 @@ func expectedValue(err *strconv.NumError) string {
 		return "true or false"
 	case err.Func == "ParseUint":
 		return "a whole number, 0 or more"
-	case err.Func == "ParseFloat":
-		return "a number"
 	}
 	return "a whole number"
 }
