@@ -192,8 +192,7 @@ func TestTombstonesDuringLongEntry(t *testing.T) {
 func TestAdoptDropsPartlyWrittenEntry(t *testing.T) {
 	adopt := func(db *engine.DB) []rawRow {
 		a := mvcc.AdoptConfig{BackupRevision: 2, Revision: 2}
-		_, err := mvcc.Adopt(context.Background(), db, []mvcc.GroupID{mvcc.CoreGroup}, a)
-		require.NoError(t, err)
+		require.NoError(t, mvcc.Adopt(context.Background(), db, []mvcc.GroupID{mvcc.CoreGroup}, a))
 		return dump(t, db, mvcc.CoreGroup)
 	}
 	db, _ := openMem(t)
