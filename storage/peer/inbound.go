@@ -52,7 +52,7 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 				cancel()
 			},
 			// A member can have up to 1<<slotBits pending calls. Make room for twice as many replies.
-			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, t.cfg.LazyDelay, t.clock),
+			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, lazyDelay, t.clock),
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
 		},

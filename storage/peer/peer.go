@@ -266,7 +266,7 @@ func (p *peer) newSession(url string, l carrier, st stream) *outbound {
 			member:   p.id,
 			stream:   st,
 			cut:      l.cut,
-			out:      newOutbox(p.t.cfg.MaxQueuedMessages, p.t.cfg.MaxQueuedBytes, p.t.cfg.LazyDelay, p.t.clock),
+			out:      newOutbox(maxQueuedMessages, maxQueuedBytes, lazyDelay, p.t.clock),
 			sent:     m.sentBytes.WithLabelValues(id),
 			received: m.receivedBytes.WithLabelValues(id),
 		},

@@ -89,12 +89,7 @@ type Config struct {
 	PingInterval time.Duration
 	// MaxSilence is how long a member may be silent without losing its connections. The minimum is twice PingInterval.
 	MaxSilence time.Duration
-	// LazyDelay is how long a non-urgent message may be held back, so that it can be sent together with later messages.
-	// See Transport.Send.
-	LazyDelay time.Duration
 
-	// MaxQueuedMessages and MaxQueuedBytes limit the size of each send queue. There is one queue per peer.
-	MaxQueuedMessages, MaxQueuedBytes int
 	// MaxCalls limits the concurrent calls to each member, and separately the calls from each member. An incoming call
 	// counts until its reply is sent. MaxCalls must not exceed 65536.
 	MaxCalls int
@@ -112,7 +107,15 @@ type Config struct {
 	MaxChunkBytes int
 }
 
-const defaultDialTimeout = 2 * time.Second
+const (
+	defaultDialTimeout = 2 * time.Second
+	// lazyDelay is how long a non-urgent message may be held back, so that it can be sent together with later messages.
+	// See Transport.Send.
+	lazyDelay = time.Millisecond
+	// maxQueuedMessages and maxQueuedBytes limit the size of each send queue. There is one queue per peer.
+	maxQueuedMessages = 16 << 10
+	maxQueuedBytes    = 64 << 20
+)
 
 func (c Config) withDefaults() Config {
 	c.Clock = cmp.Or(c.Clock, clock.Clock(clock.Real{}))
@@ -121,9 +124,6 @@ func (c Config) withDefaults() Config {
 	c.RedialMin = cmp.Or(c.RedialMin, 20*time.Millisecond)
 	c.RedialMax = cmp.Or(c.RedialMax, max(c.RedialMin, 500*time.Millisecond))
 	c.PingInterval = cmp.Or(c.PingInterval, time.Second)
-	c.LazyDelay = cmp.Or(c.LazyDelay, time.Millisecond)
-	c.MaxQueuedMessages = cmp.Or(c.MaxQueuedMessages, 16<<10)
-	c.MaxQueuedBytes = cmp.Or(c.MaxQueuedBytes, 64<<20)
 	c.MaxCalls = cmp.Or(c.MaxCalls, 4096)
 	c.MaxCallBytes = cmp.Or(c.MaxCallBytes, 256<<20)
 	c.MaxAsks = cmp.Or(c.MaxAsks, 64)
