@@ -181,7 +181,7 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 		t.log.Warn("refused a connection from a member", slog.String("peer", formatID(h.from)),
 			slog.String("address", raw.RemoteAddr().String()), slog.Any("error", refused.err()), slog.Int("suppressed", skipped))
 	}
-	return h, false, s.SendMsg(outgoing(refused.append(nil)))
+	return h, false, s.SendMsg(outgoing(refused.encode()))
 }
 
 // limitedListener closes connections that exceed Config.MaxConnections.

@@ -85,14 +85,14 @@ func (t *Transport) answerAsk(ctx context.Context, b []byte) ([]byte, error) {
 		defer func() { <-t.askSem }()
 	default:
 		t.metrics.busyCalls.Inc()
-		return failure{class: classBusy}.append(nil), nil
+		return failure{class: classBusy}.encode(), nil
 	}
 	reply, err := t.cfg.Handler.Call(ctx, 0, b[0], b[1:])
 	if err == nil && len(reply) > MaxPayloadBytes {
-		return failure{class: classUnknown, message: "the reply is too large"}.append(nil), nil
+		return failure{class: classUnknown, message: "the reply is too large"}.encode(), nil
 	}
 	if err != nil {
-		return failureOf(err).append(nil), nil
+		return failureOf(err).encode(), nil
 	}
 	return append([]byte{classNone}, reply...), nil
 }

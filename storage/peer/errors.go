@@ -95,9 +95,9 @@ func (f failure) record(id uint64) record {
 	return record{kind: recordFailure, id: id, method: f.class, code: f.code, payload: []byte(f.message)}
 }
 
-// append appends f to b, in the format that decodeAnswer reads.
-func (f failure) append(b []byte) []byte {
-	return append(append(b, f.class, f.code), f.message...)
+// encode returns f in the format that decodeAnswer reads.
+func (f failure) encode() []byte {
+	return append([]byte{f.class, f.code}, f.message...)
 }
 
 // decodeAnswer returns the payload or the error that b encodes. See doc.go for the format of an answer.

@@ -164,7 +164,7 @@ func FuzzGreeting(f *testing.F) {
 	f.Add(hello{1, 1, 2, 3, 4, ""}.encode())
 	f.Add(hello{1, 1, 2, 3, 4, "origin"}.encode())
 	f.Add(hello{1, 1, 2, 3, 4, ""}.welcome())
-	f.Add(failure{classRemote, 3, "no"}.append(nil))
+	f.Add(failure{classRemote, 3, "no"}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if h, err := decodeHello(b); err == nil {
 			require.Equal(t, b[:len(h.encode())], h.encode())

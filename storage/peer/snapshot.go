@@ -148,13 +148,13 @@ func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 		return err
 	}
 	if !t.registerSnapshot(&h, raw) {
-		return st.SendMsg(outgoing(failure{class: classBusy}.append(nil)))
+		return st.SendMsg(outgoing(failure{class: classBusy}.encode()))
 	}
 	defer t.unregisterSnapshot(&h)
 	// Call Admit again, in case the sender was removed since the first call. RemovePeer closes only the connections of
 	// registered snapshots, so it may have missed this connection.
 	if err := t.cfg.Handler.Admit(h.from); err != nil {
-		return st.SendMsg(outgoing(failureOf(err).append(nil)))
+		return st.SendMsg(outgoing(failureOf(err).encode()))
 	}
 	if err := st.SendMsg(outgoing(h.welcome())); err != nil {
 		return err
@@ -170,7 +170,7 @@ func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 		if t.snapshotErrors.shouldLog(h.from, err, start) {
 			t.log.Warn("cannot accept a snapshot", slog.String("peer", id), slog.Any("error", err))
 		}
-		return st.SendMsg(outgoing(failureOf(err).append(nil)))
+		return st.SendMsg(outgoing(failureOf(err).encode()))
 	}
 	m.success.WithLabelValues(id).Inc()
 	return st.SendMsg(outgoing([]byte{classNone}))
