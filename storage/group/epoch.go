@@ -34,7 +34,7 @@ func (g *Group) Fence(epoch uint64) {
 		if epoch <= g.seq.epoch {
 			return
 		}
-		g.endEpoch(ErrLeaderChanged)
+		g.endEpoch()
 		g.seq.epoch = epoch
 		g.proposeFence()
 	})
@@ -57,22 +57,22 @@ func (g *Group) Begin(epoch uint64) {
 
 // End ends this member's epoch, if any. Requests in flight fail with ErrLeaderChanged, and queued requests fail with
 // ErrNotSequencer.
-func (g *Group) End() { g.post(func() { g.endEpoch(ErrLeaderChanged) }) }
+func (g *Group) End() { g.post(g.endEpoch) }
 
-func (g *Group) endEpoch(err error) {
+func (g *Group) endEpoch() {
 	if g.seq.epoch == 0 {
 		return
 	}
 	g.seq = seqState{}
 	g.setSole()
-	g.counts.lost.Add(int64(g.applier.inflight.fail(err)))
-	g.failQueue(ErrNotSequencer)
+	g.counts.lost.Add(int64(g.applier.inflight.fail(ErrLeaderChanged)))
+	g.failQueue()
 }
 
-func (g *Group) failQueue(err error) {
+func (g *Group) failQueue() {
 	for _, p := range g.queue {
 		g.inbox.queued.Add(-1)
-		p.fail(err)
+		p.fail(ErrNotSequencer)
 	}
 	clear(g.queue)
 	g.queue = g.queue[:0]

@@ -175,6 +175,9 @@ func (g *ManualGroup) Propose(ctx context.Context, op evaluate.Op) *Proposal {
 	return p
 }
 
+// Refused returns how many entries raft has refused to log.
+func (g *Group) Refused() int64 { return g.counts.refused.Load() }
+
 // Answered reports whether the request is answered.
 func (p *Proposal) Answered() bool {
 	select {

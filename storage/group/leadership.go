@@ -63,8 +63,6 @@ type Progress struct {
 	Match uint64
 	// Last is the index of the last entry in the local log.
 	Last uint64
-	// Active is set if the other replica has answered within an election timeout.
-	Active bool
 }
 
 // Progress calls fn on the group's loop, with a map of every replica's progress. The map is empty unless this replica
@@ -75,7 +73,7 @@ func (g *Group) Progress(fn func(map[uint64]Progress)) error {
 		if s := g.rn.Status(); s.RaftState == raft.StateLeader {
 			last, _ := g.cfg.Log.LastIndex()
 			for id, p := range s.Progress {
-				out[id] = Progress{Match: p.Match, Last: max(last, p.Match), Active: p.RecentActive}
+				out[id] = Progress{Match: p.Match, Last: max(last, p.Match)}
 			}
 		}
 		fn(out)

@@ -31,9 +31,6 @@ type counts struct {
 // not stuck.
 func (g *Group) WorkDone() int64 { return g.counts.workDone.Load() }
 
-// Refused returns how many entries raft has refused to log.
-func (g *Group) Refused() int64 { return g.counts.refused.Load() }
-
 // LeaderChanges returns the number of leader changes seen.
 func (g *Group) LeaderChanges() int64 { return g.counts.leaderChanges.Load() }
 

@@ -155,7 +155,7 @@ func (g *Group) dropAbandoned() {
 // evaluate evaluates queued requests until the queue is empty or evaluation must pause.
 func (g *Group) evaluate() {
 	if len(g.queue) > 0 && g.seq.epoch == 0 {
-		g.failQueue(ErrNotSequencer)
+		g.failQueue()
 	}
 	// On a leader with other voters, this loop usually runs once: the new entry starts a log write, and canEvaluate
 	// returns false until that write is done.

@@ -100,8 +100,6 @@ func (rc *reconfig) checkCaughtUp(ctx context.Context, q caughtUpRequest) error 
 		return group.ErrNoLeader // We are no longer the leader. This error makes the caller retry.
 	}
 	pr, ok := all[q.Learner]
-	// NB: use isUnreachable, not pr.Active. Raft clears that flag once per election timeout, even for a healthy
-	// learner.
 	if !ok || pr.Match == 0 || rc.network.isUnreachable(q.Learner) ||
 		pr.Match*100 < pr.Last*minCaughtUpPercent && pr.Last-pr.Match > maxInflightEntries {
 		return ErrLearnerNotReady
