@@ -24,7 +24,7 @@ func (m *Member) abortOpen(ctx context.Context, opened *task) error {
 		return m.close()
 	})
 	if opened.finished() {
-		m.waitForTask(released, abortTimeout)
+		m.waitForTask(released)
 	}
 	switch err := m.Err(); {
 	case err != nil:
@@ -69,7 +69,7 @@ func (m *Member) awaitClosed(closed *task) error {
 	case <-closed.done:
 	case <-timer.C():
 	case <-failed:
-		m.waitForTask(closed, abortTimeout)
+		m.waitForTask(closed)
 	}
 	switch err := m.Err(); {
 	case errors.Is(err, ErrRemoved):

@@ -24,9 +24,9 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 	select {
 	case <-opened.done:
 	case <-m.failed:
-		m.waitForTask(opened, abortTimeout)
+		m.waitForTask(opened)
 	case <-ctx.Done():
-		m.waitForTask(opened, abortTimeout)
+		m.waitForTask(opened)
 	}
 	if opened.finished() && opened.err == nil {
 		return m, nil

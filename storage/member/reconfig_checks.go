@@ -69,7 +69,7 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 	}
 	// As in etcd, the healthy voters must form a quorum of the enlarged cluster. For this check, a new learner counts
 	// as a voter. A one-voter cluster is exempt, because it could otherwise never grow.
-	if len(v) > 1 && rc.network.countHealthy(v, healthInterval) < (len(v)+1)/2+1 {
+	if len(v) > 1 && rc.network.countHealthy(v) < (len(v)+1)/2+1 {
 		return ErrUnhealthy
 	}
 	return nil
@@ -90,7 +90,7 @@ func (rc *reconfig) checkRemove(members []Info, target Info) error {
 	if target.ID != rc.id.MemberID && rc.network.isUnreachable(target.ID) {
 		return nil // Removing an unreachable member cannot break the quorum.
 	}
-	if rc.network.countHealthy(v, healthInterval)-1 < 1+(len(v)-1)/2 {
+	if rc.network.countHealthy(v)-1 < 1+(len(v)-1)/2 {
 		return ErrUnhealthy
 	}
 	return nil

@@ -3,7 +3,6 @@ package member
 import (
 	"context"
 	"errors"
-	"time"
 )
 
 // errDatabaseFailed means that a database failure has terminated the task's goroutine.
@@ -35,7 +34,7 @@ func (t *task) finished() bool {
 	}
 }
 
-// waitForTask waits until t has finished, or until timeout has passed.
-func (e *env) waitForTask(t *task, timeout time.Duration) {
-	_ = e.await(context.Background(), t.done, timeout) // The context never ends, so await cannot fail.
+// waitForTask waits until t has finished, or until abortTimeout has passed.
+func (e *env) waitForTask(t *task) {
+	_ = e.await(context.Background(), t.done, abortTimeout) // The context never ends, so await cannot fail.
 }
