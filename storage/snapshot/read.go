@@ -158,7 +158,7 @@ func (f *File) Compacted() (compacted, scrubbed int64, err error) {
 			name string
 			to   *int64
 		}{{rowScheduledCompact, &compacted}, {rowFinishedCompact, &scrubbed}} {
-			value := rowOf(tx, bucketMeta, row.name)
+			value := metaRow(tx, row.name)
 			if value == nil {
 				continue
 			}
@@ -177,7 +177,7 @@ func (f *File) Compacted() (compacted, scrubbed int64, err error) {
 // StorageVersion returns the file's storage version, which is empty before etcd 3.6.
 func (f *File) StorageVersion() (version string, err error) {
 	err = f.view(func(tx *bbolt.Tx) error {
-		version = string(rowOf(tx, bucketMeta, rowStorageVersion))
+		version = string(metaRow(tx, rowStorageVersion))
 		return nil
 	})
 	return version, err
@@ -200,8 +200,8 @@ func (f *File) Tables() (Tables, error) {
 	return tables, nil
 }
 
-func rowOf(tx *bbolt.Tx, bucket, row string) []byte {
-	b := tx.Bucket([]byte(bucket))
+func metaRow(tx *bbolt.Tx, row string) []byte {
+	b := tx.Bucket([]byte(bucketMeta))
 	if b == nil {
 		return nil
 	}
