@@ -136,8 +136,3 @@ func (g *stallGuard) waitReady(m *transport.LongMessage) error {
 func (g *stallGuard) charge(waited time.Duration) {
 	g.left = min(g.budget, g.left-waited+stallCredit)
 }
-
-// nextStallBudget is like [stallGuard.charge], for a call that has no guard and a budget of maxStall.
-func nextStallBudget(left, waited time.Duration) time.Duration {
-	return min(maxStall, left-waited+stallCredit)
-}

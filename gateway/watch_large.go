@@ -245,8 +245,8 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 	r.freed = make(chan struct{}, left)
 	sent := make(chan error, 1)
 	go func() { sent <- ws.send(r) }()
-	began, allowance := ws.server.clock.Now(), maxStall
-	timer := ws.server.clock.NewTimer(allowance)
+	began, guard := ws.server.clock.Now(), ws.server.stalls.newGuard(pb.Watch_Watch_FullMethodName)
+	timer := ws.server.clock.NewTimer(guard.left)
 	defer timer.Stop()
 	for left > 0 || sent != nil {
 		select {
@@ -258,11 +258,11 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 		case <-r.freed:
 			left--
 			now := ws.server.clock.Now()
-			allowance = nextStallBudget(allowance, now.Sub(began))
+			guard.charge(now.Sub(began))
 			began = now
-			timer.Reset(allowance)
+			timer.Reset(guard.left)
 		case <-timer.C():
-			ws.server.stalls.count(pb.Watch_Watch_FullMethodName)
+			ws.server.stalls.count(guard.method)
 			return errStalled
 		case <-ws.server.stopping:
 			return rpctypes.ErrGRPCStopped
