@@ -8,7 +8,7 @@
 #   MEMBERS  how many, 1 to 5; 3 if not set
 #   ADDRESS  the loopback address to listen on; 127.0.0.1 if not set
 #   DATA     a folder for the members' data and logs; data/cluster if not set.
-#            An existing cluster there is started again.
+#            An existing cluster there is started again, and needs the same MEMBERS.
 #
 # Member m1 serves clients at 2379, other members at 2380 and the console at 2383;
 # m2 at 12379, 12380 and 12383; and so on.
@@ -24,17 +24,26 @@ data=${DATA:-data/cluster}
 [[ $address == 127.* ]] || { echo "cluster: ADDRESS is '$address' and must begin with 127." >&2; exit 2; }
 [[ -x bin/pebbledash ]] || { echo 'cluster: there is no bin/pebbledash; use make build' >&2; exit 2; }
 
+# A member with data ignores --initial-cluster, so MEMBERS cannot resize a cluster.
+existing=$members
+for i in {1..5}; do [[ ! -d $data/m$i ]] || existing=$i; done
+if ((existing != members)); then
+	echo "cluster: MEMBERS is $members, but $data holds a cluster of $existing; set MEMBERS=$existing, or set DATA to a new folder" >&2
+	exit 2
+fi
+
 client() { echo "http://$address:$((2379 + 10000 * ($1 - 1)))"; }
 peer() { echo "http://$address:$((2380 + 10000 * ($1 - 1)))"; }
 operators() { echo "http://$address:$((2383 + 10000 * ($1 - 1)))"; }
 join() { local IFS=,; echo "$*"; }
 
-# ready succeeds if a member serves clients.
+# ready succeeds if a member serves clients. The timeout lets the script handle a signal
+# while a member does not answer.
 ready() {
 	local status=
 	{
 		exec 3<>"/dev/tcp/$address/$((2379 + 10000 * ($1 - 1)))" &&
-			printf 'GET /readyz HTTP/1.0\r\nHost: localhost\r\n\r\n' >&3 && read -r _ status _ <&3
+			printf 'GET /readyz HTTP/1.0\r\nHost: localhost\r\n\r\n' >&3 && read -r -t 5 _ status _ <&3
 		exec 3>&-
 	} 2>/dev/null
 	[[ $status == 200 ]]
