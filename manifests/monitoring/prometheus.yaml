@@ -9,7 +9,7 @@ scrape_configs:
     static_configs:
       - targets: ["10.0.0.1:2381", "10.0.0.2:2381", "10.0.0.3:2381"]
 
-  # Members of the StatefulSet in manifests/statefulset.
+  # Members and followers in Kubernetes: manifests/statefulset and manifests/backup, or the Helm chart.
   - job_name: pebbledash-statefulset
     kubernetes_sd_configs:
       - role: pod
@@ -17,15 +17,19 @@ scrape_configs:
           names: [pebbledash]
     relabel_configs:
       - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_name, __meta_kubernetes_pod_container_port_name]
-        regex: pebbledash;metrics
+        regex: pebbledash(-backup)?;metrics
         action: keep
       - source_labels: [__meta_kubernetes_pod_name]
         target_label: instance
       - target_label: job
         replacement: pebbledash
+      # A follower must not count as a member. The chart gives both the same name label, so go by the port.
+      - source_labels: [__meta_kubernetes_pod_container_port_number]
+        regex: "2384"
+        target_label: job
+        replacement: pebbledash-backup
 
-  # "pebbledash backup follow": --listen-metrics. In Kubernetes, copy the job above with pebbledash-backup in
-  # its regex and its replacement.
+  # "pebbledash backup follow": --listen-metrics. Remove this job if the job above finds the follower.
   - job_name: pebbledash-backup
     static_configs:
       - targets: ["10.0.0.1:2384"]

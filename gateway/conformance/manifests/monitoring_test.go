@@ -15,12 +15,16 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/config"
 	_ "github.com/prometheus/prometheus/discovery/kubernetes" // registers kubernetes_sd_configs
+	promlabels "github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/relabel"
 	"github.com/prometheus/prometheus/model/rulefmt"
+	"github.com/stretchr/testify/require"
 )
 
 // metaLabels are the labels of Prometheus' service discovery that relabelling may use.
 var metaLabels = []string{
 	"__meta_kubernetes_pod_label_app_kubernetes_io_name", "__meta_kubernetes_pod_container_port_name", "__meta_kubernetes_pod_name",
+	"__meta_kubernetes_pod_container_port_number",
 }
 
 func checkScrape(_ *testing.T, content string) error {
@@ -37,6 +41,31 @@ func checkScrape(_ *testing.T, content string) error {
 		}
 	}
 	return nil
+}
+
+// TestScrapeJobs checks the job that each pod gets, in the plain manifests and in the chart. A follower that counted as
+// a member would hide a lost quorum.
+func TestScrapeJobs(t *testing.T) {
+	c, err := config.Load(read(t, root+"/monitoring/prometheus.yaml"), slog.New(slog.DiscardHandler))
+	require.NoError(t, err)
+	plain, err := decode(read(t, root+"/backup/deployment.yaml") + "---\n" + read(t, root+"/statefulset/pebbledash.yaml"))
+	require.NoError(t, err)
+	for _, all := range []*objects{render(t, "pebbledash", "backup: {repository: 's3://b', follow: {enabled: true}}"), plain} {
+		var targets []string
+		for _, pod := range all.pods {
+			for name, number := range portNames(pod.spec.Containers[0]) {
+				target := promlabels.NewBuilder(promlabels.FromStrings(
+					"__meta_kubernetes_pod_label_app_kubernetes_io_name", pod.labels["app.kubernetes.io/name"],
+					"__meta_kubernetes_pod_container_port_name", name,
+					"__meta_kubernetes_pod_container_port_number", fmt.Sprint(number),
+				))
+				if relabel.ProcessBuilder(target, c.ScrapeConfigs[1].RelabelConfigs...) {
+					targets = append(targets, fmt.Sprint(target.Get("job"), ":", number))
+				}
+			}
+		}
+		require.ElementsMatch(t, []string{"pebbledash:2381", "pebbledash-backup:2384"}, targets)
+	}
 }
 
 func checkRules(t *testing.T, content string) error {
