@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/prometheus/prometheus/promql/promqltest"
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	"sigs.k8s.io/yaml"
@@ -138,13 +139,32 @@ func TestChartWithAllOptions(t *testing.T) {
 	rules, err := yaml.Marshal(all.rules[0].Spec)
 	require.NoError(t, err)
 	require.NoError(t, checkRules(t, string(rules)))
-	require.Contains(t, string(rules), `absent(up{job="store-backup"} == 1)`, "a follower that never starts must alert")
 	selected := regexp.MustCompile(`job="([^"]*)"`).FindAllStringSubmatch(string(rules), -1)
 	require.NotEmpty(t, selected)
 	for _, job := range selected {
 		require.Contains(t, jobs, job[1])
 	}
 	require.Equal(t, read(t, root+"/monitoring/dashboard.json"), all.configMaps[0].Data["pebbledash.json"])
+}
+
+// The chart's PebbledashBackupDown also fires for a follower that has never started. It has the label job, by which
+// alerts are routed.
+func TestChartAlertsWithoutFollower(t *testing.T) {
+	var expr string
+	for _, group := range render(t, "other", read(t, "testdata/everything.yaml")).rules[0].Spec.Groups {
+		for _, rule := range group.Rules {
+			if rule.Alert == "PebbledashBackupDown" {
+				expr = rule.Expr.String()
+			}
+		}
+	}
+	promqltest.RunTest(t, fmt.Sprintf(`load 1m
+	up{job="store-backup",instance="f1"} _ 0 0 stale
+	up{job="store-backup",instance="f2"} _ _ 1 stale
+
+eval range from 0 to 3m step 1m (%s) * 0 + 1
+	{job="store-backup"} 1 1 _ 1
+`, expr), promqltest.NewTestEngine(t, false, 0, 1000))
 }
 
 func TestChartRefusesInvalidValues(t *testing.T) {

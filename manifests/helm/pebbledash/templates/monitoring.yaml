@@ -29,8 +29,8 @@ metadata:
 spec:
   {{- $rules := .Files.Get "files/rules.yaml" | required "files/rules.yaml is missing" }}
   {{- if .Values.backup.follow.enabled }}
-  {{- /* A follower is expected, so also alert if its pod has never started. */}}
-  {{- $rules = regexReplaceAllLiteral `max by \(job\) \(present_over_time\(up\{job="pebbledash-backup"\}.*` $rules `absent(up{job="pebbledash-backup"} == 1)` }}
+  {{- /* A follower is expected, so also alert if its pod has never started. absent() keeps the label job only for a plain selector. */}}
+  {{- $rules = regexReplaceAllLiteral `max by \(job\) \(present_over_time\(up\{job="pebbledash-backup"\}.*` $rules `absent(up{job="pebbledash-backup"}) or max by (job) (up{job="pebbledash-backup"}) == 0` }}
   {{- end }}
   {{- $rules
     | replace `job="pebbledash` (print `job="` $job)
