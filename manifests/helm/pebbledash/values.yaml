@@ -124,5 +124,6 @@ restore:
   at: ""
   # The line to restore from, as "pebbledash backup list" shows it, if several cover that moment.
   line: ""
-  # Added to the revision, so that clients that keep running do not see it go back.
+  # Added to the revision, so that clients that keep running do not see it go back. Double it if you
+  # restore the old cluster's data a second time: clients have seen the revisions of the first restore.
   bumpRevision: 1000000000
