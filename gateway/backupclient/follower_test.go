@@ -67,10 +67,16 @@ func changesAfter(revision int64) ([]*backuppb.ChangesResponse, error) {
 // serve runs a gRPC service until the test ends, and returns its endpoint.
 func serve(t *testing.T, desc *grpc.ServiceDesc, service any) string {
 	t.Helper()
-	listener, err := ports.Listen()
-	require.NoError(t, err)
 	server := grpc.NewServer()
 	server.RegisterService(desc, service)
+	return listen(t, server)
+}
+
+// listen runs a gRPC server until the test ends, and returns its endpoint.
+func listen(t *testing.T, server *grpc.Server) string {
+	t.Helper()
+	listener, err := ports.Listen()
+	require.NoError(t, err)
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(server.Stop)
 	return listener.Addr().String()

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
@@ -39,6 +41,8 @@ type segmenter struct {
 	// conn is the connection to a member, or nil after a failure. The token field authenticates the calls on conn.
 	conn  *grpc.ClientConn
 	token metadata.MD
+	// login is the request that obtains a new token.
+	login *pb.AuthenticateRequest
 	// firstEndpoint selects the endpoint to try first. It grows without bound, so use it modulo the number of
 	// endpoints.
 	firstEndpoint int
@@ -190,11 +194,9 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	if err := s.connect(ctx); err != nil {
 		return backup.Mark{}, err
 	}
-	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(ctx, s.token))
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	changes, err := dial.Within(headTimeout, errNoHead, func() (*changeStream, error) {
-		return openChanges(ctx, backuppb.NewBackupClient(s.conn), from.mark, false)
-	}, cancel)
+	changes, err := dial.Within(headTimeout, errNoHead, func() (*changeStream, error) { return s.open(ctx, from.mark) }, cancel)
 	if err != nil {
 		s.tryNextEndpoint()
 		return backup.Mark{}, err
@@ -219,6 +221,22 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	return head.To, nil
 }
 
+// open requests the changes that follow the given mark. If the member refuses the token, for example because it has
+// expired, open logs in again and repeats the request once.
+func (s *segmenter) open(ctx context.Context, after backup.Mark) (*changeStream, error) {
+	client := backuppb.NewBackupClient(s.conn)
+	changes, err := openChanges(metadata.NewOutgoingContext(ctx, s.token), client, after, false)
+	if !errors.Is(err, rpctypes.ErrGRPCInvalidAuthToken) {
+		return changes, err
+	}
+	r, err := pb.NewAuthClient(s.conn).Authenticate(ctx, s.login)
+	if err != nil {
+		return nil, err
+	}
+	s.token = metadata.Pairs(rpctypes.TokenFieldNameGRPC, r.Token)
+	return openChanges(metadata.NewOutgoingContext(ctx, s.token), client, after, false)
+}
+
 func (s *segmenter) connect(ctx context.Context) error {
 	if s.conn != nil {
 		return nil
@@ -227,6 +245,7 @@ func (s *segmenter) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	s.login = &pb.AuthenticateRequest{Name: cfg.User, Password: cfg.Password}
 	first := s.firstEndpoint % max(len(cfg.Endpoints), 1)
 	cfg.Endpoints = slices.Concat(cfg.Endpoints[first:], cfg.Endpoints[:first])
 	s.conn, err = dial.First(ctx, cfg, func(ctx context.Context, _ *grpc.ClientConn) error {
@@ -239,8 +258,7 @@ func (s *segmenter) connect(ctx context.Context) error {
 	return err
 }
 
-// tryNextEndpoint closes the connection, and makes the next connection attempt start at the next endpoint. Reconnecting
-// also replaces an expired token.
+// tryNextEndpoint closes the connection, and makes the next connection attempt start at the next endpoint.
 func (s *segmenter) tryNextEndpoint() {
 	s.disconnect()
 	s.firstEndpoint++

@@ -4,14 +4,20 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
@@ -85,4 +91,58 @@ func (s *hangingStream) RecvMsg(m any) error {
 	proto.Merge(m.(proto.Message), s.responses[0])
 	s.responses = s.responses[1:]
 	return nil
+}
+
+// tokenMember is a fakeMember that requires a token. The token is the number of logins so far.
+type tokenMember struct {
+	fakeMember
+	pb.UnimplementedAuthServer
+	logins, validToken atomic.Int64
+}
+
+func (m *tokenMember) Authenticate(_ context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
+	if r.Name != "root" || r.Password != "secret" {
+		return nil, rpctypes.ErrGRPCAuthFailed
+	}
+	return &pb.AuthenticateResponse{Token: strconv.FormatInt(m.logins.Add(1), 10)}, nil
+}
+
+func (m *tokenMember) Changes(r *backuppb.ChangesRequest, stream backuppb.Backup_ChangesServer) error {
+	tokens := metadata.ValueFromIncomingContext(stream.Context(), rpctypes.TokenFieldNameGRPC)
+	if !slices.Equal(tokens, []string{strconv.FormatInt(m.validToken.Load(), 10)}) {
+		return rpctypes.ErrGRPCInvalidAuthToken
+	}
+	return m.fakeMember.Changes(r, stream)
+}
+
+// An expired token costs one login on the same connection. It does not cost a segment.
+func TestExpiredToken(t *testing.T) {
+	m, server := &tokenMember{}, grpc.NewServer()
+	backuppb.RegisterBackupServer(server, m)
+	pb.RegisterAuthServer(server, m)
+	endpoint := listen(t, server)
+	f := followerOf(t, endpoint)
+	f.cfg.Dial = func() (dial.Config, error) {
+		return dial.Config{Endpoints: []string{endpoint}, DialTimeout: time.Minute, User: "root", Password: "secret"}, nil
+	}
+	f.next = &position{backup.LineName(""), backup.Mark{Revision: 1}}
+	r, err := backup.OpenOrCreate(t.Context(), f.cfg.Repository)
+	require.NoError(t, err)
+	s := &segmenter{Follower: f, repository: r}
+	defer s.disconnect()
+	require.NoError(t, s.connect(t.Context()))
+	conn := s.conn
+
+	for _, token := range []int64{1, 2, 2} {
+		m.validToken.Store(token)
+		require.NoError(t, s.step(t.Context()))
+		require.Equal(t, token, m.logins.Load())
+	}
+	require.EqualValues(t, 4, f.next.mark.Revision)
+	require.Same(t, conn, s.conn)
+
+	// The step fails if the member refuses the new token too.
+	m.validToken.Store(0)
+	require.ErrorIs(t, s.step(t.Context()), rpctypes.ErrGRPCInvalidAuthToken)
+	require.EqualValues(t, 3, m.logins.Load())
 }
