@@ -70,7 +70,7 @@ func (c *chain) find(cc *credentials.CredContext) (credentials.Value, error) {
 			return value, err
 		}
 		return value, errors.New("cannot load the profile's credentials from the AWS credentials file; " +
-			"check the file's syntax and AWS_PROFILE")
+			"check the file's syntax and AWS_PROFILE, and the profile's SSO session or credential_process if it has one")
 	}
 	if cmp.Or(c.getenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"), c.getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI")) != "" {
 		return c.use(cc, role)

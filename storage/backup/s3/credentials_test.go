@@ -34,6 +34,30 @@ func TestMissingCredentialsFile(t *testing.T) {
 	require.NotErrorIs(t, err, fs.ErrNotExist)
 }
 
+// The error for an unusable profile names the possible causes, and does not quote the file.
+func TestUnusableProfile(t *testing.T) {
+	server := httptest.NewServer(http.NotFoundHandler())
+	defer server.Close()
+	for _, name := range []string{"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_PROFILE", "AWS_CONFIG_FILE"} {
+		t.Setenv(name, "")
+	}
+	home := t.TempDir()
+	file := filepath.Join(home, "credentials")
+	t.Setenv("HOME", home)
+	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
+	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", file)
+	for cause, profile := range map[string]string{
+		"syntax": "hunter2", "credential_process": "credential_process = false hunter2", "SSO": "sso_session = hunter2",
+	} {
+		require.NoError(t, os.WriteFile(file, []byte("[default]\n"+profile), 0o600))
+		bucket, err := s3.New(s3.Config{Location: "s3://bucket", Endpoint: server.URL, Region: "r", Getenv: os.Getenv, Clock: clock.Real{}})
+		require.NoError(t, err)
+		_, err = bucket.Get(t.Context(), "REPOSITORY")
+		require.ErrorContains(t, err, cause)
+		require.NotContains(t, err.Error(), "hunter2")
+	}
+}
+
 // A failed renewal does not fail a request while the old credentials are valid.
 func TestFailedRenewal(t *testing.T) {
 	now := clock.NewManual(time.Unix(1000, 0))
