@@ -187,12 +187,14 @@ func (u *undoRun) do(plan *undo.Plan) error {
 	}
 	bar := newObjectBar(stderr)
 	defer bar.erase()
-	done, total, failed := 0, plan.Count(undo.Create, undo.Update), plan.Count(undo.Refuse)
+	done, total, failed := 0, plan.Count(undo.Create, undo.Update), 0
 	err := plan.Do(u.cmd.Context(), func(s *undo.Step, err error) {
 		bar.erase()
 		switch {
 		case err != nil:
-			failed++
+			if s.Writes() { // Refused steps are counted below.
+				failed++
+			}
 			fmt.Fprintf(stderr, "%s: %s\n", nameOf(s.Ref), terminal.EscapeLine(err.Error()))
 		case s.Action == undo.Create:
 			fmt.Fprintln(u.cmd.OutOrStdout(), nameOf(s.Ref), historyclient.Created)
@@ -200,12 +202,12 @@ func (u *undoRun) do(plan *undo.Plan) error {
 			fmt.Fprintln(u.cmd.OutOrStdout(), nameOf(s.Ref), historyclient.Changed)
 		}
 		done++
-		bar.set("writing", done, total)
+		bar.set("writing", min(done, total), total) // Do also reports endangered claims.
 	})
 	if err != nil {
 		return err
 	}
-	return notRestoredError(failed)
+	return notRestoredError(failed + plan.Count(undo.Refuse))
 }
 
 func notRestoredError(n int) error {

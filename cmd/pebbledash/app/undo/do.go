@@ -19,7 +19,13 @@ var errChanged = errors.New("the object, or one that it depends on, has changed 
 
 // Do carries out the plan's writes, one resource type at a time, and passes each outcome to the report function. If a
 // step fails, Do skips the steps that depend on it and continues with the rest.
+//
+// Do first refuses and reports the steps that have become unsafe since [Plan.Resolve]. It also reports each claim that
+// has become [Step.Urgent].
 func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
+	if err := p.recheck(ctx, report); err != nil {
+		return err
+	}
 	steps := p.writeSteps()
 	slices.SortFunc(steps, func(a, b *Step) int { return objects.CompareApplyOrder(a.After, b.After) })
 	for len(steps) > 0 {
@@ -38,6 +44,28 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 		steps = steps[n:]
 	}
 	return ctx.Err()
+}
+
+// recheck repeats the checks that protect disks, and reports the new refusals. The user may have read the plan for a
+// long time, and a write notices only the changes to its own object.
+func (p *Plan) recheck(ctx context.Context, report func(*Step, error)) error {
+	shown := map[*Step]string{}
+	for _, s := range p.Steps {
+		if s.Action == Refuse {
+			shown[s] = s.Reason
+		}
+	}
+	p.recheckReservations()
+	if err := p.guardUnselectedClaims(ctx, p.claimUsers()); err != nil {
+		return err
+	}
+	for _, s := range p.Steps {
+		if s.Action == Refuse && s.Reason != shown[s] {
+			s.failed = true
+			report(s, errors.New(s.Reason))
+		}
+	}
+	return nil
 }
 
 // do carries out one step by creating or updating its object. If the control plane is not ready, the write is retried

@@ -6,7 +6,7 @@
 //
 //	Add      takes one changed object from the history, and drafts a step: create, update or skip the object
 //	Resolve  checks the steps against the live cluster, and pairs PersistentVolumeClaims with their volumes
-//	Do       writes the objects
+//	Do       repeats the checks that protect disks, and writes the objects
 //
 // # Files
 //
@@ -21,7 +21,7 @@
 //	autoscalers.go    the search for workloads that an autoscaler controls
 //	claims.go         PersistentVolumeClaims: their workloads, their updates, and guards for terminating claims
 //	volumes.go        PersistentVolumes: their history, and their binding to a recreated or surviving claim
-//	do.go             Do: writes, retries, and restoration of field managers
+//	do.go             Do: the last checks, writes, retries, and restoration of field managers
 //	apiserver.go      clients for kube-apiserver, parallel calls, waits for deletions
 //
 // Package gateway/objects turns a stored object into a manifest. This package decides which fields to restore.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -70,6 +71,7 @@ func (p *Plan) finish() {
 		}
 	}
 	p.Steps = slices.DeleteFunc(p.Steps, func(s *Step) bool { return s.Action == unchanged })
+	maps.DeleteFunc(p.byRef, func(_ Ref, s *Step) bool { return s.Action == unchanged })
 	slices.SortFunc(p.Steps, func(a, b *Step) int {
 		return cmp.Or(cmp.Compare(a.Action, b.Action), cmp.Compare(a.Namespace, b.Namespace),
 			cmp.Compare(a.Resource.Resource, b.Resource.Resource), cmp.Compare(a.Name, b.Name))

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -110,6 +111,28 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	claim.needs = append(claim.needs, volume)
 	claim.Reason += "; bound to its volume " + name
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
+}
+
+// recheckReservations reads the history of the volumes again. It refuses each step that would reserve a volume that
+// fails [pastVolumes.check].
+func (p *Plan) recheckReservations() {
+	readPast := sync.OnceValues(p.readVolumes)
+	for _, s := range p.writeSteps() {
+		if !s.reserves {
+			continue
+		}
+		var live *unstructured.Unstructured
+		if s.Action == Update {
+			live = s.newest // The update fails if this copy is stale.
+		}
+		past, err := readPast()
+		if err == nil {
+			_, err = past.check(claimOf(s.After), s.Name, live, s.specificity == ByName)
+		}
+		if err != nil {
+			s.refuse(fmt.Errorf("cannot reuse the volume: %w", err))
+		}
+	}
 }
 
 // check uses the history to verify that the given PersistentVolume still holds the claim's data. It returns the
