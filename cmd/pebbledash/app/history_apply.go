@@ -66,10 +66,8 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 			return err
 		}
 		u.history.warnNotKept(cmd.ErrOrStderr())
-		// A moment such as "10 minutes ago" moves with the clock, so a second run could restore the damage.
 		if plan.Count(undo.Create, undo.Update, undo.Refuse) > 0 {
-			fmt.Fprintf(cmd.ErrOrStderr(), "note: to repeat this undo, or to resume it after an interruption, use --at=%d\n",
-				max(u.history.head.GetFrom(), 1))
+			u.noteRevision()
 		}
 		if *dryRun || plan.Count(undo.Create, undo.Update) == 0 {
 			return notRestoredError(plan.Count(undo.Refuse))
@@ -91,6 +89,13 @@ type undoRun struct {
 	targets []target
 	history *historyReader
 	config  undo.Config
+}
+
+// noteRevision tells the user the revision of --at. A moment such as "10 minutes ago" moves with the clock, so a second
+// run could restore the damage.
+func (u *undoRun) noteRevision() {
+	fmt.Fprintf(u.cmd.ErrOrStderr(), "note: to repeat this undo, or to resume it after an interruption, use --at=%d\n",
+		max(u.history.head.GetFrom(), 1))
 }
 
 // show writes one line for each object in the plan, followed by the diffs.

@@ -8,10 +8,13 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 )
 
 // A moment such as "10 minutes ago" moves with the clock. So "history apply" names the moment's revision whenever the
@@ -61,13 +64,10 @@ func TestApplyNamesRevision(t *testing.T) {
 				fmt.Fprintf(w, object, "good")
 			}))
 			defer api.Close()
-			kubeconfig := filepath.Join(t.TempDir(), "kubeconfig")
-			require.NoError(t, os.WriteFile(kubeconfig, fmt.Appendf(nil, `{current-context: c,
-contexts: [{name: c, context: {cluster: c}}], clusters: [{name: c, cluster: {server: %q}}]}`, api.URL), 0o600))
 
 			cmd := newHistoryApply(nil)
 			cmd.SilenceErrors, cmd.SilenceUsage = true, true
-			cmd.SetArgs(append(words(tc.args), "-n", "shop", "--at=2", "--endpoints=http://"+addr, "--kubeconfig="+kubeconfig))
+			cmd.SetArgs(append(words(tc.args), "-n", "shop", "--at=2", "--endpoints=http://"+addr, kubeconfigFlag(t, api.URL)))
 			cmd.SetIn(strings.NewReader("n\n"))
 			cmd.SetOut(io.Discard)
 			cmd.SetErr(stderr)
@@ -82,4 +82,94 @@ contexts: [{name: c, context: {cluster: c}}], clusters: [{name: c, cluster: {ser
 			}
 		})
 	}
+}
+
+// kubeconfigFlag writes a kubeconfig for the server, and returns the flag that selects it.
+func kubeconfigFlag(t *testing.T, server string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "kubeconfig")
+	require.NoError(t, os.WriteFile(path, fmt.Appendf(nil, `{current-context: c,
+contexts: [{name: c, context: {cluster: c}}], clusters: [{name: c, cluster: {server: %q}}]}`, server), 0o600))
+	return "--kubeconfig=" + path
+}
+
+// lateYes is a standard input that calls a function, and then answers "y".
+type lateYes func()
+
+func (fn lateYes) Read(p []byte) (int, error) {
+	fn()
+	return copy(p, "y\n"), nil
+}
+
+// "history apply" waits for the deletion of a namespace, and for the user's answer. It names the revision before it
+// waits, and it goes on although its token has expired during each wait.
+func TestApplyWaits(t *testing.T) {
+	const (
+		claim = `{"apiVersion":"v1","kind":"PersistentVolumeClaim","metadata":{"name":"data","namespace":"shop"},
+"spec":{"volumeName":"v"}}`
+		volume = `{"apiVersion":"v1","kind":"PersistentVolume","metadata":{"name":"v"},
+"spec":{"persistentVolumeReclaimPolicy":"Retain","claimRef":{"namespace":"shop","name":"data"}}}`
+		namespace = `{"apiVersion":"v1","kind":"Namespace","metadata":{"name":"shop","deletionTimestamp":%s}}`
+		key       = "/registry/persistentvolumeclaims/shop/data"
+	)
+	ctx := t.Context()
+	check := func(_ any, err error) {
+		t.Helper()
+		assert.NoError(t, err)
+	}
+	_, addr := startSingle(t, "--bcrypt-cost=4")
+	client := connect(t, nil, "http://"+addr)
+	check(client.Put(ctx, key, claim)) // revision 2
+	check(client.Delete(ctx, key))
+	for _, user := range []string{"root", "operator"} {
+		check(client.UserAdd(ctx, user, "secret"))
+		check(client.UserGrantRole(ctx, user, "root"))
+	}
+	check(client.AuthEnable(ctx))
+	root, err := clientv3.New(clientv3.Config{Endpoints: client.Endpoints(), Username: "root", Password: "secret", Logger: zap.NewNop()})
+	require.NoError(t, err)
+	defer root.Close()
+	var expiries, namespaceReads atomic.Int32
+	expireToken := func() {
+		check(root.UserChangePassword(ctx, "operator", "secret")) // This revokes the user's tokens.
+		expiries.Add(1)
+	}
+
+	stderr, err := os.Create(filepath.Join(t.TempDir(), "stderr"))
+	require.NoError(t, err)
+	defer stderr.Close()
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		switch name := filepath.Base(r.URL.Path); {
+		case name == "v":
+			fmt.Fprint(w, volume)
+		case name == "data":
+			w.WriteHeader(http.StatusNotFound)
+		case r.Method == http.MethodPost:
+			fmt.Fprint(w, claim)
+		case name == "shop" && namespaceReads.Add(1) == 1:
+			fmt.Fprintf(w, namespace, `"2026-01-01T00:00:00Z"`)
+		case name == "shop" && namespaceReads.Load() == 2: // The command is waiting.
+			printed, err := os.ReadFile(stderr.Name())
+			assert.NoError(t, err)
+			assert.Equal(t, "note: to repeat this undo, or to resume it after an interruption, use --at=2\n"+
+				"waiting until namespaces/shop is deleted\n", string(printed))
+			expireToken()
+			fallthrough
+		default:
+			fmt.Fprintf(w, namespace, "null")
+		}
+	}))
+	defer api.Close()
+
+	var stdout strings.Builder
+	cmd := newHistoryApply(nil)
+	cmd.SilenceErrors, cmd.SilenceUsage = true, true
+	cmd.SetArgs(append(words("pvc/data -n shop --at=2 --user=operator:secret"), "--endpoints=http://"+addr, kubeconfigFlag(t, api.URL)))
+	cmd.SetIn(lateYes(expireToken))
+	cmd.SetOut(&stdout)
+	cmd.SetErr(stderr)
+	require.NoError(t, cmd.ExecuteContext(ctx))
+	require.Contains(t, stdout.String(), "persistentvolumeclaims/data -n shop created\n")
+	require.EqualValues(t, 2, expiries.Load())
 }

@@ -2,7 +2,6 @@ package app
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -11,11 +10,9 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-	"google.golang.org/grpc"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 
-	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -260,11 +257,8 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyRea
 		return nil, err
 	}
 	cfg.AllowNoQuorum = hr.serializable
-	hr.conn, err = dial.First(cmd.Context(), cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
-		hr.ctx = ctx
-		return dial.CheckNotCorrupt(ctx, cfg, conn)
-	})
-	return hr, err
+	hr.dialConfig = cfg
+	return hr, hr.dial(cmd.Context())
 }
 
 // selectorFlag adds --selector.

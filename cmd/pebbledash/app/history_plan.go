@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -30,6 +31,10 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 		return nil, err
 	}
 	u.config.Volumes = func(fn func(*undo.Change)) error {
+		// The plan also calls this function after the user's answer, which can take any time.
+		if err := u.history.renewToken(u.cmd.Context()); err != nil {
+			return err
+		}
 		t := prefixTarget(prefix.Join(persistentVolumesResource) + "/")
 		t.resource = persistentVolumesResource
 		reader := *u.history
@@ -48,11 +53,16 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 		}
 	}
 	// If a namespace or CustomResourceDefinition is being deleted, wait until it is gone, and then plan again.
+	noteRevision := sync.OnceFunc(u.noteRevision) // The user may interrupt the wait.
 	waited, err := plan.AwaitDeletions(u.cmd.Context(), func(ref undo.Ref, remaining string) {
+		noteRevision()
 		fmt.Fprintln(u.cmd.ErrOrStderr(), strings.TrimSuffix("waiting until "+nameOf(ref)+" is deleted: "+terminal.EscapeLine(remaining), ": "))
 	})
 	if err != nil || !waited {
 		return plan, err
+	}
+	if err := u.history.renewToken(u.cmd.Context()); err != nil {
+		return nil, err
 	}
 	return u.planOnce(prefix)
 }
