@@ -48,7 +48,7 @@ not the data itself.
 			return err
 		}
 		hr.onlyChanged = true
-		return output(cmd, environ, func(out io.Writer) error {
+		err = output(cmd, environ, func(out io.Writer) error {
 			d := differ{reader: hr, out: out, coloured: isColoured(cmd.OutOrStdout(), environ)}
 			// Only the first and the last version of each object are compared.
 			var first, last *historypb.Version
@@ -73,21 +73,22 @@ not the data itself.
 				first, last = v, v
 				return err
 			})
-			if err == nil {
-				err = show()
-			}
 			if err != nil {
 				return err
 			}
-			hr.warnNotKept(cmd.ErrOrStderr())
-			if hr.head != nil && hr.head.To <= 1 {
-				fmt.Fprintln(cmd.ErrOrStderr(), "note: the store was still empty at the end of this period")
-			}
-			if note := hr.coverageNote(); note != "" {
-				return errors.New(note) // An empty diff would wrongly suggest that nothing changed.
-			}
-			return nil
+			return show()
 		})
+		if err != nil {
+			return err
+		}
+		hr.warnNotKept(cmd.ErrOrStderr())
+		if hr.head != nil && hr.head.To <= 1 {
+			fmt.Fprintln(cmd.ErrOrStderr(), "note: the store was still empty at the end of this period")
+		}
+		if note := hr.coverageNote(); note != "" {
+			return errors.New(note) // An empty diff would wrongly suggest that nothing changed.
+		}
+		return nil
 	}
 	return cmd
 }

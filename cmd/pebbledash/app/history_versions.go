@@ -40,8 +40,9 @@ func newHistoryVersions(environ []string) *cobra.Command {
 		}
 		defer hr.close()
 		hr.withAuthors = true
-		return output(cmd, environ, func(out io.Writer) error {
-			found, coloured := false, isColoured(cmd.OutOrStdout(), environ)
+		found := false
+		err = output(cmd, environ, func(out io.Writer) error {
+			coloured := isColoured(cmd.OutOrStdout(), environ)
 			tabs := newTableWriter(out)
 			before := newDescriber(f.prefix)
 			err := hr.versions(targets[0], func(v *historypb.Version) error {
@@ -59,20 +60,21 @@ func newHistoryVersions(environ []string) *cobra.Command {
 				tabs.row(wide.row(r, coloured, formatTime(r.Millis), r.Revision)...)
 				return tabs.err
 			})
-			if err == nil {
-				err = tabs.flush()
-			}
 			if err != nil {
 				return err
 			}
-			if note := hr.coverageNote(); note != "" {
-				fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)
-			}
-			if !found {
-				return fmt.Errorf("no versions found for %s", &targets[0])
-			}
-			return nil
+			return tabs.flush()
 		})
+		if err != nil {
+			return err
+		}
+		if note := hr.coverageNote(); note != "" {
+			fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)
+		}
+		if !found {
+			return fmt.Errorf("no versions found for %s", &targets[0])
+		}
+		return nil
 	})
 	return cmd
 }
