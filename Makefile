@@ -51,6 +51,8 @@ FAULTS ?=
 COUNT ?= 1
 # How many times the default number of random histories make test-long runs.
 FACTOR ?= 3
+# The parts of make test-long.
+LONG_PARTS ?= packages conformance modules model
 FUZZTIME ?= 30s
 # How many requests make sequence sends, made from SEED; 0 is any.
 OPS ?= 10000
@@ -112,17 +114,19 @@ help:
 	@echo 'make fuzz         each fuzz test for $(FUZZTIME) (FUZZTIME=...)'
 	@echo 'make clean        remove bin and dist; data stays'
 
-# compile builds bin/pebbledash. Its arguments are flags of go build, the minutes that it takes, and variables.
+# compile builds bin/pebbledash. Its arguments are flags of go build, and the minutes that it takes.
 #
 # With cgo Pebble keeps memtables and blocks outside Go's heap. Without it they double the size to
 # which the collector lets the heap grow.
+#
+# The compiler is faster if it collects garbage only when it needs to (GOGC, GOMEMLIMIT).
 #
 # The program is then copied, as an installation would do. Linux may map a file in pieces as large as
 # the writes that made it, and the linker's writes are large: 25 to 40 MiB more would be resident.
 define compile
 	@echo 'Building bin/pebbledash. The first build downloads and compiles about 1,300 packages, which takes'
 	@echo '$(2) minutes on two cores. Later builds compile only what has changed.'
-	CGO_ENABLED=1 $(3) go build -buildvcs=false $(1) -ldflags '$(LDFLAGS)' -o bin/pebbledash ./cmd/pebbledash
+	CGO_ENABLED=1 GOGC=off GOMEMLIMIT=1GiB go build -buildvcs=false $(1) -ldflags '$(LDFLAGS)' -o bin/pebbledash ./cmd/pebbledash
 	@cp bin/pebbledash bin/pebbledash.$$$$ && mv -f bin/pebbledash.$$$$ bin/pebbledash
 endef
 
@@ -143,12 +147,11 @@ UNOPTIMISED := k8s.io sigs.k8s.io github.com/google/cel-go github.com/google/gno
 DEV_GOFLAGS := $(strip $(shell go env GOFLAGS) -tags=pebblegozstd '-gcflags=all=-dwarf=false' \
 	$(UNOPTIMISED:%='-gcflags=%/...=-dwarf=false -N -l'))
 
-# The compiler is faster if it collects garbage only when it needs to.
 .PHONY: build-dev
 build-dev: export GOFLAGS := $(DEV_GOFLAGS)
 build-dev: LDFLAGS += -s
 build-dev:
-	$(call compile,,3 to 6,GOGC=off GOMEMLIMIT=1GiB)
+	$(call compile,,3 to 6)
 
 # See docs/install.md.
 .PHONY: dist
@@ -190,17 +193,18 @@ endif
 # In parts, so that make --keep-going runs them all, whatever fails. The packages that take longest are
 # named first, or nothing would run beside them at the end.
 .PHONY: test-long test-long-packages test-long-conformance test-long-modules test-long-model
-test-long: test-long-packages test-long-conformance test-long-modules test-long-model
+test-long: $(LONG_PARTS:%=test-long-%)
 
 # Without storage/sim, which test-long-model runs.
 test-long-packages: build
 	benchmarks/peers/build.sh etcd-all released-all
-	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) go test -timeout 20m ./storage/member $$(go list ./... | grep -v -e /gateway/conformance -e /storage/sim$$)
+	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) go test -vet=off -p 3 -timeout 20m ./storage/member $$(go list ./... | grep -v -e /gateway/conformance -e /storage/sim$$)
 
 # These wait for servers half of the time, so there are more of them at once.
+SLOWEST := snapshot faults calls operations backups outage cluster
 test-long-conformance: build
 	benchmarks/peers/build.sh etcd-all released-all
-	go test -p 3 -timeout 30m ./gateway/conformance/snapshot ./gateway/conformance/faults ./gateway/conformance/...
+	go test -vet=off -p 4 -timeout 30m $(SLOWEST:%=./gateway/conformance/%) ./gateway/conformance/...
 
 test-long-modules: build
 	$(call in-other-modules,go test -count=1 -timeout 20m ./...)
@@ -209,7 +213,7 @@ test-long-modules: build
 # and keeps little: collected less often, they take 30% less time. Keep the "=== RUN" lines:
 # .ci/run needs them to find the output of a failed test.
 test-long-model:
-	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) GOGC=400 go test -timeout 8m -count=1 -v ./storage/sim -factor $(FACTOR) | grep -v -e '^    --- PASS'
+	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) GOGC=400 go test -vet=off -timeout 20m -count=1 -v ./storage/sim -factor $(FACTOR) | grep -v -e '^    --- PASS'
 
 # in-other-modules runs a command in the folder of each nested module that has tests. Their tests need
 # -count=1: Go's test cache ignores files outside a module, such as bin/pebbledash and the manifests.
