@@ -47,7 +47,7 @@ func TestApplyNamesRevision(t *testing.T) {
 			defer stderr.Close()
 			printed := func() string {
 				text, err := os.ReadFile(stderr.Name())
-				assert.NoError(t, err)
+				assert.NoError(t, err) //nolint:testifylint // The handler calls this on its own goroutine.
 				return string(text)
 			}
 			writes := 0
