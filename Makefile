@@ -198,13 +198,13 @@ test-long: $(LONG_PARTS:%=test-long-%)
 # Without storage/sim, which test-long-model runs.
 test-long-packages: build
 	benchmarks/peers/build.sh etcd-all released-all
-	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) go test -vet=off -p 3 -timeout 20m ./storage/member $$(go list ./... | grep -v -e /gateway/conformance -e /storage/sim$$)
+	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) go test -vet=off -timeout 20m ./storage/member $$(go list ./... | grep -v -e /gateway/conformance -e /storage/sim$$)
 
 # These wait for servers half of the time, so there are more of them at once.
 SLOWEST := snapshot faults calls operations backups outage cluster
 test-long-conformance: build
 	benchmarks/peers/build.sh etcd-all released-all
-	go test -vet=off -p 4 -timeout 30m $(SLOWEST:%=./gateway/conformance/%) ./gateway/conformance/...
+	go test -vet=off -p 3 -timeout 30m $(SLOWEST:%=./gateway/conformance/%) ./gateway/conformance/...
 
 test-long-modules: build
 	$(call in-other-modules,go test -count=1 -timeout 20m ./...)
