@@ -114,19 +114,17 @@ help:
 	@echo 'make fuzz         each fuzz test for $(FUZZTIME) (FUZZTIME=...)'
 	@echo 'make clean        remove bin and dist; data stays'
 
-# compile builds bin/pebbledash. Its arguments are flags of go build, and the minutes that it takes.
+# compile builds bin/pebbledash. Its arguments are flags of go build, the minutes that it takes, and variables.
 #
 # With cgo Pebble keeps memtables and blocks outside Go's heap. Without it they double the size to
 # which the collector lets the heap grow.
-#
-# The compiler is faster if it collects garbage only when it needs to (GOGC, GOMEMLIMIT).
 #
 # The program is then copied, as an installation would do. Linux may map a file in pieces as large as
 # the writes that made it, and the linker's writes are large: 25 to 40 MiB more would be resident.
 define compile
 	@echo 'Building bin/pebbledash. The first build downloads and compiles about 1,300 packages, which takes'
 	@echo '$(2) minutes on two cores. Later builds compile only what has changed.'
-	CGO_ENABLED=1 GOGC=off GOMEMLIMIT=1GiB go build -buildvcs=false $(1) -ldflags '$(LDFLAGS)' -o bin/pebbledash ./cmd/pebbledash
+	CGO_ENABLED=1 $(3) go build -buildvcs=false $(1) -ldflags '$(LDFLAGS)' -o bin/pebbledash ./cmd/pebbledash
 	@cp bin/pebbledash bin/pebbledash.$$$$ && mv -f bin/pebbledash.$$$$ bin/pebbledash
 endef
 
@@ -147,11 +145,12 @@ UNOPTIMISED := k8s.io sigs.k8s.io github.com/google/cel-go github.com/google/gno
 DEV_GOFLAGS := $(strip $(shell go env GOFLAGS) -tags=pebblegozstd '-gcflags=all=-dwarf=false' \
 	$(UNOPTIMISED:%='-gcflags=%/...=-dwarf=false -N -l'))
 
+# The compiler is faster if it collects garbage only when it needs to.
 .PHONY: build-dev
 build-dev: export GOFLAGS := $(DEV_GOFLAGS)
 build-dev: LDFLAGS += -s
 build-dev:
-	$(call compile,,3 to 6)
+	$(call compile,,3 to 6,GOGC=off GOMEMLIMIT=1GiB)
 
 # See docs/install.md.
 .PHONY: dist
