@@ -370,8 +370,8 @@ func (s *migrationServer) Abort(ctx context.Context, _ *migrationpb.AbortRequest
 			return err
 		}
 		if m.running.Empty && revision > mvcc.FirstRevision {
-			// The copy might not have reached the source's compaction. Later revisions are this cluster's own, so the
-			// history has all of them.
+			// Record from which revision on the history is complete. Cap it at the current revision, because all later
+			// revisions will be written by this cluster.
 			end := *m.running
 			end.Base, end.GapEnd = min(end.Base, revision), min(end.GapEnd, revision)
 			err = s.writeRow(ctx, m, abortedRow, &end)

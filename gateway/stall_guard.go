@@ -23,8 +23,8 @@ import (
 const (
 	// maxStall is a call's time budget for waiting on its client. The call is ended when the budget runs out.
 	maxStall = time.Minute
-	// maxBackupStall replaces maxStall for backups. Their client reads nothing while it waits for its bucket, and allows
-	// a request to the bucket this much time (storage/backup/s3).
+	// maxBackupStall replaces maxStall for backups. The backup client reads nothing while it waits for its bucket. The
+	// value equals the timeout of one S3 request (storage/backup/s3).
 	maxBackupStall = 5 * time.Minute
 	// stallCredit is added to the budget for each message, so that a slow but steady client can finish.
 	stallCredit = 10 * time.Second

@@ -77,7 +77,7 @@ type Monitor struct {
 	lastFetch time.Time
 	// members lists the cluster's members at the time of the newest sample.
 	members []member.Info
-	// lastRemoval is the time of the latest sample at which a member had left that list.
+	// lastRemoval is the time of the latest sample that found a member removed from the cluster.
 	lastRemoval time.Time
 
 	// collectMu guards the fields below, and is held while the members' health reports are collected. It is taken

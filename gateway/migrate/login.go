@@ -16,7 +16,7 @@ import (
 )
 
 // A login adds a user's token to the calls on one connection, and renews the token. A token can expire during one long
-// step, such as a download. A new attempt would not help, because it repeats that step.
+// step, such as a download. Restarting the migration would not help, because it would repeat that step.
 type login struct {
 	user, password string
 

@@ -25,7 +25,7 @@ import (
 const (
 	// partSuffix marks a snapshot whose download is incomplete.
 	partSuffix = ".part"
-	// readSuffix marks the snapshot of [readSnapshot].
+	// readSuffix marks the temporary snapshot that [readSnapshot] downloads.
 	readSuffix = ".users"
 )
 

@@ -61,7 +61,7 @@ type Scanner struct {
 	started, done bool
 	// steps is the number of rows visited so far. The scan checks ctx once every stepsPerCheck rows.
 	steps int
-	// reportsProgress makes each such check raise [Store.WorkDone].
+	// reportsProgress makes the scan increment [Store.WorkDone] once every stepsPerCheck rows.
 	reportsProgress bool
 
 	key     []byte

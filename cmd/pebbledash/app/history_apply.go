@@ -91,8 +91,8 @@ type undoRun struct {
 	config  undo.Config
 }
 
-// noteRevision tells the user the revision of --at. A moment such as "10 minutes ago" moves with the clock, so a second
-// run could restore the damage.
+// noteRevision prints the revision that --at has selected, for use in a later run. A relative time such as "10 minutes
+// ago" moves with the clock, so a later run could select a state from after the accident.
 func (u *undoRun) noteRevision() {
 	fmt.Fprintf(u.cmd.ErrOrStderr(), "note: to repeat this undo, or to resume it after an interruption, use --at=%d\n",
 		max(u.history.head.GetFrom(), 1))
@@ -207,7 +207,7 @@ func (u *undoRun) do(plan *undo.Plan) error {
 			fmt.Fprintln(u.cmd.OutOrStdout(), nameOf(s.Ref), historyclient.Changed)
 		}
 		done++
-		bar.set("writing", min(done, total), total) // Do also reports endangered claims.
+		bar.set("writing", min(done, total), total) // plan.Do may report more steps than it writes.
 	})
 	if err != nil {
 		return err

@@ -51,7 +51,8 @@ func (wide wideTable) row(r *historyclient.Record, coloured bool, cells ...any) 
 	return append(cells, formatSummary(r, coloured))
 }
 
-// newDescriber returns a Describer that shows the start of a value that is not an object, unless its key is a Secret's.
+// newDescriber returns the Describer for the history commands. If a value is not an object, the Describer shows its
+// first bytes, unless the key belongs to a Secret.
 func newDescriber(prefix route.Prefix) historyclient.Describer {
 	return historyclient.Describer{DescribeRaw: func(key, value []byte) string {
 		if search.ObjectRefOf(prefix, key).IsSecret() {

@@ -31,7 +31,7 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 		return nil, err
 	}
 	u.config.Volumes = func(fn func(*undo.Change)) error {
-		// The plan also calls this function after the user's answer, which can take any time.
+		// This function runs again after the confirmation prompt. The token may have expired by then.
 		if err := u.history.renewToken(u.cmd.Context()); err != nil {
 			return err
 		}

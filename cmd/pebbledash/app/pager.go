@@ -58,8 +58,8 @@ func colour(text, code string) string {
 // terminal, the text is shown in a pager. It is not an error if the program that reads the text exits early, as "head"
 // does.
 //
-// The text is collected in memory first. So the function can read a stream from a member, which would end the call if
-// it had to wait for a pager. Use writeBuffered for output that might not fit in memory.
+// The text is collected in memory first, because a member ends a stream that is not read while the pager waits for the
+// user. Use writeBuffered for output that might not fit in memory.
 func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) error {
 	to := terminal.Raw(cmd.OutOrStdout())
 	var text bytes.Buffer

@@ -17,8 +17,8 @@ const duplicateSignalWindow = 250 * time.Millisecond
 // StopOn returns a context that is canceled when one of the signals arrives. A second signal, at least
 // duplicateSignalWindow later, exits the process.
 //
-// SIGHUP also cancels the context, unless the process ignores it, as under nohup(1). SIGHUP does not count as a first
-// or second signal, because a closing terminal can cause several.
+// SIGHUP also cancels the context, unless the process ignores it, as under nohup(1). A repeated SIGHUP does not exit
+// the process, because a closing terminal can send several.
 func StopOn(ctx context.Context, signals ...os.Signal) context.Context {
 	ctx, cancel := context.WithCancel(ctx)
 	c := make(chan os.Signal, 2)

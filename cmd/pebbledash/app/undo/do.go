@@ -46,8 +46,8 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 	return ctx.Err()
 }
 
-// recheck repeats the checks that protect disks, and reports the new refusals. The user may have read the plan for a
-// long time, and a write notices only the changes to its own object.
+// recheck repeats the checks that protect disks, and reports the new refusals. The cluster may have changed while
+// the user was reading the plan.
 func (p *Plan) recheck(ctx context.Context, report func(*Step, error)) error {
 	shown := map[*Step]string{}
 	for _, s := range p.Steps {

@@ -52,7 +52,8 @@ type owners []owner
 // kubectl, count as a person. p.Managers holds name patterns for more such tools.
 func (p *Plan) owners(obj *unstructured.Unstructured) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
-		// Skip the undo's mark. It would make an operator's namespace count as a person's.
+		// Skip an entry of the undo that holds only creatorMark. Otherwise a namespace that an operator manages would
+		// seem to be managed by a person.
 		if o := p.ownerOf(entry); o.manager != fieldManager || !o.subfields.Equals(fieldpath.NewSet(creatorMark)) {
 			all = append(all, o)
 		}
