@@ -89,8 +89,7 @@ func Reads(loads []Load) bool {
 // NeedsFullAPI reports whether the load needs the full etcd API, which kine lacks.
 func (l Load) NeedsFullAPI() bool { return l.kind == put || l.kind == serializableGet }
 
-// folders returns a key prefix for each of the load's resources, such as "/registry/pods/benchmark/". The prefixes do
-// not include l.folder.
+// folders returns a key prefix for each of the load's resources, such as "/registry/pods/benchmark/".
 func (l Load) folders() []string {
 	if len(l.resources) == 0 {
 		return []string{"/registry/benchmark/"}
