@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -65,10 +66,9 @@ func TestFailedScrubPartLeavesGap(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
 	m.close()
-	fail := false
+	var fail atomic.Bool
 	m.cfg.FS = engine.WrapFaulty(m.fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if fail && op.Kind == errorfs.OpCreate && strings.Contains(op.Path, "incoming") {
-			fail = false
+		if op.Kind == errorfs.OpCreate && strings.Contains(op.Path, "incoming") && fail.Swap(false) {
 			return errorfs.ErrInjected
 		}
 		return nil
@@ -82,7 +82,7 @@ func TestFailedScrubPartLeavesGap(t *testing.T) {
 	h.write(time.Minute, keys...)
 	h.compact(h.rev)
 	m.apply()
-	fail = true
+	fail.Store(true)
 	m.scrub(1, nil)
 	require.EqualValues(t, 1, m.history.FailedSaves.Load())
 	require.Positive(t, m.checkCovered())
