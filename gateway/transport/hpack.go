@@ -230,7 +230,10 @@ func readString(b []byte) (raw, rest []byte, err error) {
 
 // decodeString decodes the result of readString. The decoded string is at most 8/5 times as long as raw.
 func decodeString(raw []byte) (string, error) {
-	_, text, _ := readNumber(raw, 7) // readString has checked the length prefix.
+	n, text, err := readNumber(raw, 7)
+	if err != nil || n != uint64(len(text)) {
+		return "", errMalformedBlock
+	}
 	if raw[0]&0x80 == 0 {
 		return string(text), nil
 	}

@@ -50,8 +50,8 @@ const (
 	numSteps
 )
 
-// A Request holds the times at which one request passed its steps. Its methods may be called concurrently. Marking a
-// nil Request does nothing, so nil stands for a request that is not traced.
+// A Request holds the times at which one request passed its steps. Its methods may be called concurrently. The methods
+// of a nil Request do nothing, so nil stands for a request that is not traced.
 type Request struct {
 	clock clock.Clock
 	// at holds the time of each step in Unix nanoseconds, or 0 if the request has not passed the step.
@@ -77,6 +77,9 @@ func (r *Request) MarkAt(s Step, at time.Time) {
 
 // At returns the time at which the request passed a step, or false if it has not.
 func (r *Request) At(s Step) (time.Time, bool) {
+	if r == nil {
+		return time.Time{}, false
+	}
 	ns := r.at[s].Load()
 	return time.Unix(0, ns), ns != 0
 }

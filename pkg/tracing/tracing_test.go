@@ -34,4 +34,6 @@ func TestContext(t *testing.T) {
 func TestNotTraced(t *testing.T) {
 	ctx := t.Context()
 	require.Zero(t, testing.AllocsPerRun(100, func() { From(ctx).Mark(Applied) }))
+	_, ok := From(ctx).At(Applied)
+	require.False(t, ok)
 }

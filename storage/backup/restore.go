@@ -170,9 +170,10 @@ func (rs *Restore) adopt(ctx context.Context, bump int64) error {
 	if rs.Revision = rs.position.Revision + bump; bump > 0 {
 		rs.Compacted = rs.Revision
 	}
-	return mvcc.Adopt(ctx, rs.DB, rs.groups, mvcc.AdoptConfig{
+	_, err := mvcc.Adopt(ctx, rs.DB, rs.groups, mvcc.AdoptConfig{
 		BackupRevision: rs.position.Revision, Revision: rs.Revision, Compacted: rs.Compacted, Keep: rs.Keep,
 	})
+	return err
 }
 
 // advance applies the given incremental backups, and then p.Segments.

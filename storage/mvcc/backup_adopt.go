@@ -21,6 +21,15 @@ type AdoptConfig struct {
 	Keep func(table, row string) bool
 }
 
+// AdoptResult is the result of Adopt.
+type AdoptResult struct {
+	// DroppedVersions counts the versions that were discarded because they were written while the backup was being
+	// taken.
+	DroppedVersions int64
+	// RecreatedLeases counts the revoked leases that Adopt recreated because restored keys use them.
+	RecreatedLeases int64
+}
+
 // recreatedLeaseTTL is the TTL, in seconds, of a lease that Adopt recreates. A restore can bring back keys whose lease
 // was revoked during the backup. The short TTL makes these keys expire promptly.
 const recreatedLeaseTTL = 1
@@ -28,9 +37,10 @@ const recreatedLeaseTTL = 1
 // adopter holds the state of one call of Adopt. It writes in batches of limited size.
 type adopter struct {
 	AdoptConfig
-	ctx   context.Context
-	db    *engine.DB
-	batch *engine.Batch
+	ctx    context.Context
+	db     *engine.DB
+	batch  *engine.Batch
+	result AdoptResult
 }
 
 // Adopt turns db, a Pebble checkpoint from a backup, into the initial state of a new cluster. It undoes all changes to
@@ -39,13 +49,13 @@ type adopter struct {
 //
 // Leases cannot be rolled back, because they have no old versions. If a restored key refers to a revoked lease, Adopt
 // recreates the lease.
-func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, cfg AdoptConfig) error {
+func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, cfg AdoptConfig) (AdoptResult, error) {
 	ad := &adopter{AdoptConfig: cfg, ctx: ctx, db: db, batch: db.NewBatch()}
 	defer func() { _ = ad.batch.Close() }()
 	if err := ad.run(groups); err != nil {
-		return fmt.Errorf("mvcc: cannot prepare the backup's data for the restored member: %w", err)
+		return AdoptResult{}, fmt.Errorf("mvcc: cannot prepare the backup's data for the restored member: %w", err)
 	}
-	return nil
+	return ad.result, nil
 }
 
 func (ad *adopter) run(groups []GroupID) error {
@@ -191,6 +201,7 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err = errors.Join(err, closer.Close()); err != nil {
 		return 0, err
 	}
+	ad.result.DroppedVersions++
 	if h.Lease != 0 {
 		err = ad.batch.Delete(g.attachKey(nil, h.Lease, key), nil)
 	}
@@ -241,6 +252,7 @@ func (ad *adopter) repairLeases(g GroupID) error {
 		if !exists {
 			// The lease was revoked during the backup, but its keys are being restored. Recreate it with a short TTL,
 			// so that these keys expire.
+			ad.result.RecreatedLeases++
 			if err := ad.batch.Set(CoreGroup.leaseKey(nil, id), appendLease(nil, recreatedLeaseTTL, 0), nil); err != nil {
 				return err
 			}

@@ -381,7 +381,7 @@ func TestBackupWithPendingTombstones(t *testing.T) {
 		require.NoError(t, pair.db.Flush())
 		db, err := openDB(pair.fs.CrashClone(engine.CrashCloneCfg{}))
 		require.NoError(t, err)
-		err = mvcc.Adopt(t.Context(), db, []mvcc.GroupID{mvcc.CoreGroup}, mvcc.AdoptConfig{BackupRevision: at, Revision: at})
+		_, err = mvcc.Adopt(t.Context(), db, []mvcc.GroupID{mvcc.CoreGroup}, mvcc.AdoptConfig{BackupRevision: at, Revision: at})
 		require.NoError(t, err)
 		s, err := mvcc.Open(db, mvcc.CoreGroup)
 		require.NoError(t, err)

@@ -37,10 +37,12 @@ type Ingest struct {
 	// last is the greatest row key received from the snapshot so far.
 	last []byte
 	// keys holds the Pebble keys of the group's metadata rows, to recognize these rows in the received snapshot.
-	keys struct{ applied, closed, restored, scrubbed []byte }
+	keys struct{ applied, closed, confState, restored, scrubbed []byte }
 
 	// applied is the applied log position in the received snapshot.
 	applied Applied
+	// conf is the raft configuration in the received snapshot.
+	conf []byte
 	// scrubbed is the revision up to which the snapshot's sender has deleted compacted versions.
 	scrubbed int64
 	// bulk holds the pending bulk deletes in the received snapshot.
@@ -65,6 +67,7 @@ func NewIngest(db *engine.DB, fs engine.FS, dir string, g GroupID) (*Ingest, err
 	}
 	in.keys.applied = g.metaKey(metaApplied)
 	in.keys.closed = g.metaKey(metaClosed)
+	in.keys.confState = g.metaKey(metaConfState)
 	in.keys.restored = g.metaKey(metaRestored)
 	in.keys.scrubbed = g.metaKey(metaScrubbed)
 	if err := fs.MkdirAll(in.dir, 0o700); err != nil {
@@ -182,6 +185,8 @@ func (in *Ingest) captureMetadata(key, value []byte) (err error) {
 		if in.applied.Index == 0 {
 			return errors.New("the snapshot has an invalid applied index of 0")
 		}
+	case bytes.Equal(key, in.keys.confState):
+		in.conf = bytes.Clone(value)
 	case bytes.Equal(key, in.keys.scrubbed):
 		if len(value) != 8 {
 			return fmt.Errorf("metadata row %s has an invalid value: %x", metaScrubbed, value)
@@ -229,6 +234,9 @@ func (in *Ingest) closeTable() error {
 
 // Applied returns the applied position stored in the received rows. It is valid after the last chunk.
 func (in *Ingest) Applied() Applied { return in.applied }
+
+// ConfState returns the raft configuration stored in the received rows, or nil. It is valid after the last chunk.
+func (in *Ingest) ConfState() []byte { return in.conf }
 
 // Scrubbed returns the revision up to which the snapshot's sender has deleted compacted versions. It is valid after the
 // last chunk.

@@ -192,7 +192,8 @@ func TestTombstonesDuringLongEntry(t *testing.T) {
 func TestAdoptDropsPartlyWrittenEntry(t *testing.T) {
 	adopt := func(db *engine.DB) []rawRow {
 		a := mvcc.AdoptConfig{BackupRevision: 2, Revision: 2}
-		require.NoError(t, mvcc.Adopt(context.Background(), db, []mvcc.GroupID{mvcc.CoreGroup}, a))
+		_, err := mvcc.Adopt(context.Background(), db, []mvcc.GroupID{mvcc.CoreGroup}, a)
+		require.NoError(t, err)
 		return dump(t, db, mvcc.CoreGroup)
 	}
 	db, _ := openMem(t)

@@ -167,7 +167,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		a.Revision = a.BackupRevision
 		d.MaybeScanArgs(t, "revision", &a.Revision)
 		d.MaybeScanArgs(t, "compacted", &a.Compacted)
-		err := mvcc.Adopt(t.Context(), s.db, []mvcc.GroupID{mvcc.CoreGroup}, a)
+		found, err := mvcc.Adopt(t.Context(), s.db, []mvcc.GroupID{mvcc.CoreGroup}, a)
 		if err != nil {
 			return "error: " + err.Error()
 		}
@@ -176,7 +176,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		s.log = nil
 		_, err = s.store.Verify(t.Context(), func([]byte) bool { return true }, func(damage string) { t.Error(damage) })
 		require.NoError(t, err)
-		return "ok"
+		return fmt.Sprintf("dropped %d versions, %d leases had been revoked", found.DroppedVersions, found.RecreatedLeases)
 
 	default:
 		t.Fatalf("unknown command %q", d.Cmd)

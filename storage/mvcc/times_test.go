@@ -87,7 +87,7 @@ func TestTimes(t *testing.T) {
 	require.NoError(t, err)
 
 	// Restoring to revision 12 drops the times of all later revisions.
-	err = mvcc.Adopt(t.Context(), s.db, []mvcc.GroupID{mvcc.CoreGroup}, mvcc.AdoptConfig{BackupRevision: 12, Revision: 20})
+	_, err = mvcc.Adopt(t.Context(), s.db, []mvcc.GroupID{mvcc.CoreGroup}, mvcc.AdoptConfig{BackupRevision: 12, Revision: 20})
 	require.NoError(t, err)
 	require.Equal(t, [2]int64{10, 21}, of(100))
 }
