@@ -27,7 +27,7 @@ func (s *Store) hasUnscrubbedVersions(rev int64) (found bool, err error) {
 		return false, err
 	}
 	defer func() { err = errors.Join(err, index.Close()) }()
-	if rev == 0 || !index.Last() {
+	if !index.Last() {
 		return false, nil
 	}
 	key, err := index.ValueAndErr()
