@@ -199,8 +199,10 @@ test-long-packages: build
 	benchmarks/peers/build.sh etcd-all released-all
 	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) go test -vet=off -timeout 20m ./storage/member $$(go list ./... | grep -v -e /gateway/conformance -e /storage/sim$$)
 
-# These wait for servers half of the time, so there are more of them at once.
+# The conformance packages that take longest.
 SLOWEST := snapshot faults calls operations backups outage cluster
+
+# These tests often wait for servers, so more packages run at once than there are processors.
 test-long-conformance: build
 	benchmarks/peers/build.sh etcd-all released-all
 	go test -vet=off -p 3 -timeout 30m $(SLOWEST:%=./gateway/conformance/%) ./gateway/conformance/...

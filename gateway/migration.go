@@ -370,8 +370,8 @@ func (s *migrationServer) Abort(ctx context.Context, _ *migrationpb.AbortRequest
 			return err
 		}
 		if m.running.Empty && revision > mvcc.FirstRevision {
-			// Record from which revision on the history is complete. Cap it at the current revision, because all later
-			// revisions will be written by this cluster.
+			// Record where the complete history begins. That is the current revision at the latest, because this
+			// cluster writes all later revisions itself.
 			end := *m.running
 			end.Base, end.GapEnd = min(end.Base, revision), min(end.GapEnd, revision)
 			err = s.writeRow(ctx, m, abortedRow, &end)
