@@ -6,10 +6,7 @@ import (
 	"slices"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/dial"
@@ -38,11 +35,8 @@ type segmenter struct {
 	*Follower
 	repository *backup.Repository
 
-	// conn is the connection to a member, or nil after a failure. The token field authenticates the calls on conn.
-	conn  *grpc.ClientConn
-	token metadata.MD
-	// login is the request that obtains a new token.
-	login *pb.AuthenticateRequest
+	// conn is the connection to a member, or nil after a failure.
+	conn *grpc.ClientConn
 	// firstEndpoint selects the endpoint to try first. It grows without bound, so use it modulo the number of
 	// endpoints.
 	firstEndpoint int
@@ -196,7 +190,9 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	changes, err := dial.Within(headTimeout, errNoHead, func() (*changeStream, error) { return s.open(ctx, from.mark) }, cancel)
+	changes, err := dial.Within(headTimeout, errNoHead, func() (*changeStream, error) {
+		return openChanges(ctx, backuppb.NewBackupClient(s.conn), from.mark, false)
+	}, cancel)
 	if err != nil {
 		s.tryNextEndpoint()
 		return backup.Mark{}, err
@@ -221,22 +217,6 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	return head.To, nil
 }
 
-// open requests the changes that follow the given mark. If the member refuses the token, for example because it has
-// expired, open logs in again and repeats the request once.
-func (s *segmenter) open(ctx context.Context, after backup.Mark) (*changeStream, error) {
-	client := backuppb.NewBackupClient(s.conn)
-	changes, err := openChanges(metadata.NewOutgoingContext(ctx, s.token), client, after, false)
-	if !errors.Is(err, rpctypes.ErrGRPCInvalidAuthToken) {
-		return changes, err
-	}
-	r, err := pb.NewAuthClient(s.conn).Authenticate(ctx, s.login)
-	if err != nil {
-		return nil, err
-	}
-	s.token = metadata.Pairs(rpctypes.TokenFieldNameGRPC, r.Token)
-	return openChanges(metadata.NewOutgoingContext(ctx, s.token), client, after, false)
-}
-
 func (s *segmenter) connect(ctx context.Context) error {
 	if s.conn != nil {
 		return nil
@@ -245,13 +225,9 @@ func (s *segmenter) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.login = &pb.AuthenticateRequest{Name: cfg.User, Password: cfg.Password}
 	first := s.firstEndpoint % max(len(cfg.Endpoints), 1)
 	cfg.Endpoints = slices.Concat(cfg.Endpoints[first:], cfg.Endpoints[:first])
-	s.conn, err = dial.First(ctx, cfg, func(ctx context.Context, _ *grpc.ClientConn) error {
-		s.token, _ = metadata.FromOutgoingContext(ctx)
-		return nil
-	})
+	s.conn, err = dial.First(ctx, cfg, func(context.Context, *grpc.ClientConn) error { return nil })
 	if err != nil {
 		s.firstEndpoint++
 	}

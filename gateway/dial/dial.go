@@ -17,7 +17,6 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
 
@@ -40,9 +39,8 @@ type Config struct {
 // The keepalive settings are those of etcd's clients. Keepalive pings detect a server that has vanished.
 const keepaliveTime, keepaliveTimeout = 30 * time.Second, 20 * time.Second
 
-// First returns the first connection for which onConnect succeeds. It tries the endpoints in order.
-//
-// The context passed to onConnect carries the user's token. Use that context for all RPCs on the connection.
+// First returns the first connection for which onConnect succeeds. It tries the endpoints in order. All calls on the
+// connection carry the user's token; see [Login].
 func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, conn *grpc.ClientConn) error) (*grpc.ClientConn, error) {
 	conn, learners, err := first(ctx, cfg, logIn, onConnect)
 	if !cannotServe(err) || ctx.Err() != nil {
@@ -97,18 +95,21 @@ func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) err
 // endpoints that turned out to be learners.
 func first(
 	ctx context.Context, cfg Config,
-	greetFn func(context.Context, Config, *grpc.ClientConn) (context.Context, error),
+	greetFn func(context.Context, *Login, *grpc.ClientConn) error,
 	onConnect func(context.Context, *grpc.ClientConn) error,
 ) (_ *grpc.ClientConn, learners []string, _ error) {
 	var errs []error
 	for _, endpoint := range cfg.Endpoints {
-		conn, err := connect(cfg, endpoint)
+		login := &Login{User: cfg.User, Password: cfg.Password}
+		conn, err := connect(cfg, endpoint, login.Options()...)
 		if err != nil {
 			return nil, learners, err
 		}
-		as, err := greetFn(ctx, cfg, conn)
+		greetCtx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
+		err = greetFn(greetCtx, login, conn)
+		cancel()
 		if err == nil {
-			err = onConnect(as, conn)
+			err = onConnect(ctx, conn)
 		}
 		if err == nil {
 			return conn, learners, nil
@@ -131,7 +132,7 @@ func first(
 }
 
 // connect creates a connection. It interprets the endpoint as etcdctl does.
-func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
+func connect(cfg Config, endpoint string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	scheme, address, ok := strings.Cut(endpoint, "://")
 	if !ok {
 		scheme, address = "", endpoint
@@ -152,40 +153,26 @@ func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 	} else if !strings.Contains(target, "%25") {
 		target = strings.ReplaceAll(target, "%", "%25") // gRPC parses the target as a URL, so escape any IPv6 zone.
 	}
-	return grpc.NewClient(target, grpc.WithTransportCredentials(creds),
+	return grpc.NewClient(target, append(opts, grpc.WithTransportCredentials(creds),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32))) // as in etcd's client
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))...) // as in etcd's client
 }
 
-// logIn logs in and returns a context with the user's token. It waits up to DialTimeout for the
-// server.
-func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Context, error) {
-	callCtx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
-	defer cancel()
-	auth := pb.NewAuthClient(conn)
-	if cfg.User == "" {
-		_, err := auth.AuthStatus(callCtx, &pb.AuthStatusRequest{})
-		if cannotServe(err) {
-			return nil, err
-		}
-		return ctx, nil // Any other result, error or not, shows that the server is up.
+// logIn logs in. For anonymous access it only checks that the member can serve.
+func logIn(ctx context.Context, login *Login, conn *grpc.ClientConn) error {
+	if login.User != "" {
+		return login.Authenticate(ctx, conn)
 	}
-	r, err := auth.Authenticate(callCtx, &pb.AuthenticateRequest{Name: cfg.User, Password: cfg.Password})
-	switch {
-	case status.Code(err) == codes.FailedPrecondition && !IsLearner(err): // Authentication is off. Continue without a token, as etcdctl does.
-		return ctx, nil
-	case err != nil:
-		return nil, err
+	if _, err := pb.NewAuthClient(conn).AuthStatus(ctx, &pb.AuthStatusRequest{}); cannotServe(err) {
+		return err
 	}
-	return metadata.AppendToOutgoingContext(ctx, "token", r.Token), nil
+	return nil // Any other result, error or not, shows that the server is up.
 }
 
-// ping checks that the member answers within DialTimeout. It needs no quorum.
-func ping(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Context, error) {
-	callCtx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
-	defer cancel()
-	if _, err := pb.NewMaintenanceClient(conn).Status(callCtx, &pb.StatusRequest{}); isUnreachable(err) {
-		return nil, err
+// ping checks that the member answers. It needs no quorum.
+func ping(ctx context.Context, _ *Login, conn *grpc.ClientConn) error {
+	if _, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{}); isUnreachable(err) {
+		return err
 	}
-	return ctx, nil
+	return nil
 }

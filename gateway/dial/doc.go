@@ -1,5 +1,6 @@
 // Package dial connects a command to a member, as etcdctl does. It takes the first endpoint that
-// answers, and logs in if a user is given.
+// answers, and logs in if a user is given. A [Login] sends the user's token with each call, and renews
+// it when it expires.
 //
-// It has no state, and [First] may be called concurrently.
+// [First] may be called concurrently.
 package dial

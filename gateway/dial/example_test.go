@@ -18,7 +18,6 @@ func ExampleFirst() {
 
 	cfg := dial.Config{Endpoints: []string{endpoint}, DialTimeout: time.Minute}
 	conn, err := dial.First(context.Background(), cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
-		// If cfg names a user, ctx carries the user's token.
 		resp, err := pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte("greeting"), Value: []byte("hello")})
 		if err == nil {
 			fmt.Println("written at revision", resp.Header.Revision)

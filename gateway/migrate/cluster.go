@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
 
@@ -63,11 +64,8 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 	if u.Scheme == "https" {
 		transport = credentials.NewTLS(e.TLS)
 	}
-	l := &login{user: e.User, password: e.Password}
-	if e.User != "" {
-		// The login's interceptor comes first, so that it sees the codes that retryOnTimeout restores.
-		options = append(options, grpc.WithChainUnaryInterceptor(l.interceptCall), grpc.WithStreamInterceptor(l.interceptStream))
-	}
+	login := &dial.Login{User: e.User, Password: e.Password}
+	options = append(options, login.Options()...)
 	options = append(options,
 		grpc.WithTransportCredentials(transport),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
@@ -80,10 +78,10 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 	}
 	target := strings.ReplaceAll(u.Host, "%", "%25") // gRPC parses the target as a URL, so escape any IPv6 zone.
 	conn, err := grpc.NewClient(target, options...)
-	if err != nil || e.User == "" {
-		return newCluster(conn), err
+	if err != nil {
+		return nil, err
 	}
-	if err := l.renew(ctx, conn, ""); err != nil {
+	if err := login.Authenticate(ctx, conn); err != nil {
 		_ = conn.Close()
 		return nil, fmt.Errorf("%s: %w", u.Host, err)
 	}

@@ -28,7 +28,6 @@
 //	follow.go       the main loop, which mirrors watched changes, leases and compactions
 //	progress.go     phases and progress reports
 //	cluster.go      the connection to the source or the destination, and simple calls on it
-//	login.go        the user's token on such a connection, and its renewal
 //	spool.go        the watch of the source, and its queue on disk
 //	snapshot.go     download and replay of the source's snapshot; the lock on the work directory
 //	batch.go        batches of revisions and leases for the destination

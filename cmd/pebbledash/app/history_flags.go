@@ -2,6 +2,7 @@ package app
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -10,9 +11,11 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"google.golang.org/grpc"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 
+	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -230,7 +233,7 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyRea
 	if f.consistency != "l" && f.consistency != "s" {
 		return nil, usageError{fmt.Errorf("--consistency must be \"l\" (linearizable) or \"s\" (serializable), not %q", f.consistency)}
 	}
-	hr := &historyReader{serializable: f.consistency == "s"}
+	hr := &historyReader{ctx: cmd.Context(), serializable: f.consistency == "s"}
 	now := time.Now()
 	var err error
 	if hr.from, err = historyclient.ParseMoment(from, now); err != nil {
@@ -248,7 +251,6 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyRea
 		if err != nil {
 			return nil, err
 		}
-		hr.ctx = cmd.Context()
 		hr.kube, err = newKubeHistory(config, prefix)
 		return hr, err
 	}
@@ -257,8 +259,10 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyRea
 		return nil, err
 	}
 	cfg.AllowNoQuorum = hr.serializable
-	hr.dialConfig = cfg
-	return hr, hr.dial(cmd.Context())
+	hr.conn, err = dial.First(hr.ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
+		return dial.CheckNotCorrupt(ctx, cfg, conn)
+	})
+	return hr, err
 }
 
 // selectorFlag adds --selector.

@@ -31,10 +31,6 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 		return nil, err
 	}
 	u.config.Volumes = func(fn func(*undo.Change)) error {
-		// This function runs again after the confirmation prompt. The token may have expired by then.
-		if err := u.history.renewToken(u.cmd.Context()); err != nil {
-			return err
-		}
 		t := prefixTarget(prefix.Join(persistentVolumesResource) + "/")
 		t.resource = persistentVolumesResource
 		reader := *u.history
@@ -60,9 +56,6 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 	})
 	if err != nil || !waited {
 		return plan, err
-	}
-	if err := u.history.renewToken(u.cmd.Context()); err != nil {
-		return nil, err
 	}
 	return u.planOnce(prefix)
 }

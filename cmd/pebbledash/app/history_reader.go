@@ -13,7 +13,6 @@ import (
 	"google.golang.org/grpc/status"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
-	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
@@ -23,12 +22,10 @@ import (
 type historyReader struct {
 	conn *grpc.ClientConn
 	kube *kubeHistory // nil if conn is set
-	// dialConfig holds the endpoints and credentials of conn.
-	dialConfig dial.Config
 	// local, if not nil, reads versions from a restored backup instead of a member.
 	local func(target, func(*historypb.Version) error) error
 	// ctx is the context for all calls to the member.
-	ctx          context.Context //nolint:containedctx // It carries the credentials.
+	ctx          context.Context //nolint:containedctx // A reader lives for one command.
 	serializable bool
 	// onlyChanged lets the server leave out keys that have not changed since the start of the time range.
 	onlyChanged bool
@@ -103,24 +100,6 @@ func (hr *historyReader) definitions(f *historyFlags, name string) (found []obje
 		err = readDefinition("")
 	}
 	return found, err
-}
-
-// dial connects to a member, and logs in.
-func (hr *historyReader) dial(ctx context.Context) (err error) {
-	hr.conn, err = dial.First(ctx, hr.dialConfig, func(ctx context.Context, conn *grpc.ClientConn) error {
-		hr.ctx = ctx
-		return dial.CheckNotCorrupt(ctx, hr.dialConfig, conn)
-	})
-	return err
-}
-
-// renewToken connects and logs in again if --user is set. Call it after a long pause, because tokens expire.
-func (hr *historyReader) renewToken(ctx context.Context) error {
-	if hr.dialConfig.User == "" {
-		return nil
-	}
-	hr.close()
-	return hr.dial(ctx)
 }
 
 func (hr *historyReader) close() {
