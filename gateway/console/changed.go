@@ -281,7 +281,7 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 		if err := c.loadPrevious(&change); err != nil {
 			return err
 		}
-		describer := historyclient.Describer{DescribeRaw: c.summarizeValue}
+		describer := historyclient.Describer{Prefix: c.Prefix, Excerpt: shorten}
 		if change.before != nil {
 			describer.Describe(change.before)
 		}

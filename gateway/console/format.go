@@ -87,14 +87,6 @@ func textOrHexDump(value []byte, limit int) (text string, truncated bool) {
 
 func isControl(r rune) bool { return r < ' ' && r != '\n' && r != '\r' && r != '\t' || r == 0x7f }
 
-// summarizeValue summarizes a value that is not an object. It never reveals a value that may be a Secret.
-func (c *console) summarizeValue(key, value []byte) string {
-	if c.isSecretKey(key) {
-		return "no object"
-	}
-	return shorten(value)
-}
-
 // shorten truncates a value to one short line.
 func shorten(value []byte) string {
 	const maxBytes = 60

@@ -75,7 +75,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	if err != nil {
 		return "", nil, err
 	}
-	describer := historyclient.Describer{DescribeRaw: c.summarizeValue, Authors: c.Authors}
+	describer := historyclient.Describer{Prefix: c.Prefix, Excerpt: shorten, Authors: c.Authors}
 	for i, v := range last {
 		if t := c.rowOf(describer.Describe(v)); i > 0 || !truncated {
 			p.Versions = append(p.Versions, t)

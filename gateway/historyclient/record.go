@@ -12,6 +12,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -44,8 +45,11 @@ type Record struct {
 // Describer turns a sequence of versions into Records. It compares each version with the previous version of the same
 // key.
 type Describer struct {
-	// DescribeRaw is called for a value that is not a Kubernetes object. It returns the text for Record.Note.
-	DescribeRaw func(key, value []byte) string
+	// Prefix is kube-apiserver's --etcd-prefix. It identifies the keys of Secrets.
+	Prefix route.Prefix
+	// Excerpt shortens a value that is not a Kubernetes object, for Record.Note. It is never called for a Secret. If it
+	// is nil, the note gives only the value's size.
+	Excerpt func(value []byte) string
 	// Authors looks up the users who may have made a change. If it is nil, Describe uses Version.Authors.
 	Authors AuthorsFunc
 	// Object is decoded from the version last passed to Describe. It is nil if that version is a deletion or cannot be
@@ -64,7 +68,7 @@ type Describer struct {
 // Describe returns a [Record] of the change that produced v. It remembers v for the next call.
 func (d *Describer) Describe(v *historypb.Version) *Record {
 	if d.key != string(v.Key) {
-		*d = Describer{DescribeRaw: d.DescribeRaw, Authors: d.Authors, key: string(v.Key)}
+		*d = Describer{Prefix: d.Prefix, Excerpt: d.Excerpt, Authors: d.Authors, key: string(v.Key)}
 	}
 	d.Before = d.Object
 	r := &Record{Revision: v.Revision, Key: string(v.Key), ChangeType: Changed, Millis: v.Time, Authors: v.Authors}
@@ -95,7 +99,7 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 	case errors.As(err, &enc):
 		r.Note = fmt.Sprintf("%d bytes, encrypted by kube-apiserver (%s)", len(v.Value), enc.Provider)
 	case errors.Is(err, objects.ErrNotObject):
-		r.Note = d.DescribeRaw(v.Key, v.Value)
+		r.Note = d.describeRaw(v)
 	case err != nil && !errors.Is(err, objects.ErrMetadataOnly):
 		r.Note = err.Error()
 	case r.ChangeType == Created:
@@ -107,6 +111,17 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 		r.compare(d.Before, obj, prevValue, v.Value)
 	}
 	return r
+}
+
+// describeRaw returns the note for a value that is not a Kubernetes object.
+func (d *Describer) describeRaw(v *historypb.Version) string {
+	switch {
+	case d.Excerpt == nil:
+		return fmt.Sprintf("%d bytes (not a Kubernetes object)", len(v.Value))
+	case search.ObjectRefOf(d.Prefix, v.Key).IsSecret():
+		return "no object"
+	}
+	return d.Excerpt(v.Value)
 }
 
 const unknownFieldsNote = "may differ in fields that this binary does not know"

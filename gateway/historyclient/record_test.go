@@ -32,9 +32,19 @@ func TestDescribeAfterGap(t *testing.T) {
 	}
 }
 
+// The store may hold the Secrets of several clusters, each below its own --etcd-prefix.
+func TestExcerptHidesSecrets(t *testing.T) {
+	d := historyclient.Describer{Prefix: "/registry", Excerpt: func(value []byte) string { return string(value) }}
+	for key, want := range map[string]string{
+		"/registry/secrets/shop/s": "no object", "/other/secrets/shop/s": "no object", "/registry/configmaps/secrets/c": "hunter2",
+	} {
+		require.Equal(t, want, d.Describe(&historypb.Version{Key: []byte(key), Value: []byte("hunter2")}).Note, key)
+	}
+}
+
 // Lists of changes hide status-only changes. They must not hide a write that empties a value.
 func TestEmptiedValue(t *testing.T) {
-	d := historyclient.Describer{DescribeRaw: func(_, value []byte) string { return string(value) }}
+	d := historyclient.Describer{Prefix: "/registry", Excerpt: func(value []byte) string { return string(value) }}
 	d.Describe(&historypb.Version{Key: []byte("k"), Value: []byte("v"), CreateRevision: 2, Version: 1})
 	require.False(t, d.Describe(&historypb.Version{Key: []byte("k"), CreateRevision: 2, Version: 2}).OnlyStatus())
 }

@@ -66,9 +66,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		return nil, apierrors.NewTooManyRequests("too many concurrent reads of the history", 1)
 	}
 	defer done()
-	p := &page{versions: s, query: q, mayRead: may, describer: historyclient.Describer{Authors: s.cfg.Authors, DescribeRaw: func(_, value []byte) string {
-		return fmt.Sprintf("%d bytes (not a Kubernetes object)", len(value))
-	}}}
+	p := &page{versions: s, query: q, mayRead: may, describer: historyclient.Describer{Authors: s.cfg.Authors}}
 	p.list.Items = []v1alpha1.ObjectVersion{}
 	r := p.versionsRequest()
 	if q.after != nil {

@@ -12,9 +12,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
-	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // formatSummary returns the summary of r, escaped for a terminal. Put the summary in a table's last column, because
@@ -49,17 +47,6 @@ func (wide wideTable) row(r *historyclient.Record, coloured bool, cells ...any) 
 		cells = append(cells, textCell(historyclient.UserAgents(r.Authors)), textCell(historyclient.AuditIDs(r.Authors)))
 	}
 	return append(cells, formatSummary(r, coloured))
-}
-
-// newDescriber returns the Describer for the history commands. If a value is not an object, the Describer shows its
-// first bytes, unless the key belongs to a Secret.
-func newDescriber(prefix route.Prefix) historyclient.Describer {
-	return historyclient.Describer{DescribeRaw: func(key, value []byte) string {
-		if search.ObjectRefOf(prefix, key).IsSecret() {
-			return "no object"
-		}
-		return shorten(value)
-	}}
 }
 
 // newHistoryChanges returns the "history changes" command.
@@ -97,7 +84,7 @@ name them.`
 		hr.onlyChanged = true
 		var all []*historyclient.Record
 		numHidden, unreadable := 0, 0
-		before := newDescriber(f.prefix)
+		before := historyclient.Describer{Prefix: f.prefix, Excerpt: shorten}
 		_, err = hr.distinctVersions(targets, func(t target, v *historypb.Version) error {
 			if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
 				return nil

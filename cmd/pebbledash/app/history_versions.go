@@ -44,7 +44,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 		err = output(cmd, environ, func(out io.Writer) error {
 			coloured := isColoured(cmd.OutOrStdout(), environ)
 			tabs := newTableWriter(out)
-			before := newDescriber(f.prefix)
+			before := historyclient.Describer{Prefix: f.prefix, Excerpt: shorten}
 			err := hr.versions(targets[0], func(v *historypb.Version) error {
 				if !found && format == formatTable {
 					tabs.row(wide.header("TIME", "REVISION")...)
