@@ -37,7 +37,8 @@
 //	restore.go               creates a data directory from a backup or a snapshot file
 //	force.go                 --force-new-cluster
 //	dataloss.go              dataLossGuard: keeps a member out of raft if it has lost its data
-//	readiness.go             readiness: when a starting member can serve; publishes its name and client URLs
+//	readiness.go             readiness: when a starting member can serve
+//	publisher.go             publisher: stores a starting member's name and client URLs in the member list
 //
 // The data directory and its databases:
 //
@@ -70,9 +71,9 @@
 //	read_changes.go          past events and previous values, for watches
 //	scan.go                  long scans of keys or versions, with limited use of the block cache
 //	heldreader.go            a reader that keeps the databases open during shutdown
-//	records.go               records: reads, caches and writes the tables of cluster data; applies alarms
+//	records.go               records: reads, caches and writes the tables of cluster data
 //	tableversion.go          the check that a table version is current, and its encoding
-//	mirror.go                detects a running migration, which blocks client writes and lease expiry
+//	restrictions.go          restrictions: stops writes and lease expiry during a CORRUPT alarm or a migration
 //	leases.go                leases: tracks granted and revoked leases, and their groups
 //	leasekeeper.go           leaseKeeper: renews, describes and expires leases
 //

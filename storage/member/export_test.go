@@ -231,7 +231,7 @@ func (m *Member) LastDecision() uint64 {
 // PublishAgain stores the member's name and client URLs in the member list again, and reports whether that succeeded.
 func (m *Member) PublishAgain(ctx context.Context) bool {
 	m.readiness.published.Store(false)
-	m.publish(ctx)
+	m.publisher.run(ctx)
 	return m.readiness.published.Load()
 }
 

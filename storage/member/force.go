@@ -82,7 +82,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 
 // mightBeInOldCluster reports whether a peer might belong to the cluster from which --force-new-cluster split this
 // member. The caller must refuse such a peer, because the two clusters' raft logs have diverged.
-func (m *Member) mightBeInOldCluster(id uint64) bool {
+func (h handler) mightBeInOldCluster(id uint64) bool {
+	m := h.m
 	if !m.readiness.wasSequencer.Load() {
 		// Suspect every peer for now, because the removal of the old members might not be applied yet.
 		return true

@@ -14,9 +14,8 @@ import (
 // Each remaining call gets its own goroutine.
 func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
 	b := wp.newBatch()
-	isCorrupt := wp.corruptAlarm.Load() // During a CORRUPT alarm, doLocal refuses the writes.
 	for _, c := range calls {
-		if isCorrupt || !b.addIncoming(c) {
+		if !b.addIncoming(c) {
 			c.Serve()
 		}
 	}
@@ -32,7 +31,7 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 		return false
 	}
 	op, tableVersion, err := decodeWrite(c.Method(), c.Payload())
-	if err != nil || !isShort(op) {
+	if err != nil || !wp.canBatch(op) {
 		return false
 	}
 	ctx := c.Context()

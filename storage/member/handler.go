@@ -19,7 +19,7 @@ type handler struct{ m *Member }
 func (h handler) Raft(from uint64, g uint16, payload []byte) {
 	h.m.network.heardFrom(from)
 	if g == progressGroup {
-		h.m.handleProgressRequest(payload)
+		h.serveProgress(payload)
 		return
 	}
 	i := int(g) - int(mvcc.CoreGroup)
@@ -53,7 +53,7 @@ func (h handler) Notice(from uint64, payload []byte) {
 func (h handler) Call(ctx context.Context, from uint64, method byte, payload []byte) ([]byte, error) {
 	m := h.m
 	if method == methodJoin {
-		return m.serveJoin(ctx, payload)
+		return h.serveJoin(ctx, payload)
 	}
 	if from == 0 {
 		return nil, toRemote(errors.New("member: the caller is not a cluster member"))
@@ -74,7 +74,7 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 	case method == methodTokenKeys:
 		reply = m.tokenKeys.serve()
 	case method == methodReport:
-		reply = m.serveReport(ctx)
+		reply = h.serveReport(ctx)
 	case method == methodAudit:
 		reply, err = m.history.serveAudit(payload)
 	case method == methodLeaving:
@@ -82,7 +82,7 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 	case !m.seq.isLocal.Load():
 		err = group.ErrNotSequencer
 	default:
-		reply, err = m.serveAsSequencer(ctx, method, payload)
+		reply, err = h.serveAsSequencer(ctx, method, payload)
 	}
 	if err != nil {
 		return nil, toRemote(err)
@@ -91,7 +91,8 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 }
 
 // serveAsSequencer answers a call to the sequencer, from this member or another.
-func (m *Member) serveAsSequencer(ctx context.Context, method byte, payload []byte) ([]byte, error) {
+func (h handler) serveAsSequencer(ctx context.Context, method byte, payload []byte) ([]byte, error) {
+	m := h.m
 	switch method {
 	case methodDo, methodDoChecked:
 		return m.writes.serveWrite(ctx, method, payload)
@@ -128,7 +129,7 @@ func (h handler) Admit(from uint64) error {
 	if h.m.membership.isRefused(from) {
 		return toRemote(ErrRemoved)
 	}
-	if h.m.cfg.ForceNewCluster && h.m.mightBeInOldCluster(from) {
+	if h.m.cfg.ForceNewCluster && h.mightBeInOldCluster(from) {
 		return toRemote(errors.New("member: the two members are no longer in the same cluster: one was started with --force-new-cluster"))
 	}
 	return nil

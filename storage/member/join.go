@@ -38,7 +38,8 @@ const (
 	currentMembers
 )
 
-func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) {
+func (h handler) serveJoin(ctx context.Context, payload []byte) ([]byte, error) {
+	m := h.m
 	if err := m.membership.awaitReplay(ctx); err != nil {
 		return nil, toRemote(err)
 	}

@@ -220,11 +220,3 @@ func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.C
 	}
 	wg.Wait()
 }
-
-// ReleaseLeases ends the pause in lease expiry that Config.HoldLeases requested.
-func (m *Member) ReleaseLeases(ctx context.Context) error {
-	m.leases.pauseMu.Lock()
-	m.leases.released = true
-	m.leases.pauseMu.Unlock()
-	return m.withDatabases(ctx, func(context.Context) error { return m.updateRestrictions() })
-}

@@ -18,12 +18,6 @@ type leases struct {
 	*lease.Lessor
 	journal leaseJournal
 
-	// pauseMu guards leases.released, and serializes the calls that pause or resume lease expiry. Lock order: pauseMu
-	// before the locks of Member.records and of the Lessor.
-	pauseMu sync.Mutex
-	// released is set by Member.ReleaseLeases. Until then, Config.HoldLeases keeps leases from expiring.
-	released bool
-
 	mu            sync.RWMutex // guards the map below; no other lock is taken while it is held
 	groupsByLease map[int64][]mvcc.GroupID
 }

@@ -3,7 +3,6 @@ package member
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/throttle"
@@ -20,17 +19,19 @@ type Member struct {
 	seq     *sequencerLink
 
 	// The parts that serve requests.
-	reads       *readPath
-	writes      *writePath
-	records     *records
-	leases      *leases
-	leaseKeeper *leaseKeeper
+	reads        *readPath
+	writes       *writePath
+	records      *records
+	leases       *leases
+	leaseKeeper  *leaseKeeper
+	restrictions *restrictions
 
 	// The parts that manage the cluster.
 	membership    *membership
 	dataLossGuard *dataLossGuard
 	reconfig      *reconfig
 	formats       *formats
+	publisher     *publisher
 	placer        *leaderPlacer
 	handover      *handover
 	transport     *raftTransport
@@ -53,8 +54,6 @@ type Member struct {
 	hasher    *hasher
 	comparer  *comparer
 
-	// mirroring is set while a migration from another cluster is running, according to this member's replica of core.
-	mirroring atomic.Bool
 	// dropWarnings throttles the warning that watch events were dropped from memory.
 	dropWarnings throttle.Throttle
 	closeOnce    sync.Once
@@ -69,7 +68,7 @@ func newMember(cfg Config) *Member {
 	m := &Member{env: e}
 	m.backend = &backend{env: e, flushed: make(chan struct{}, 1)}
 	m.network = &network{env: e, backend: m.backend, connectedAt: map[uint64]time.Time{}}
-	m.seq = &sequencerLink{env: e, backend: m.backend, network: m.network, serve: m.serveAsSequencer}
+	m.seq = &sequencerLink{env: e, backend: m.backend, network: m.network, serve: handler{m}.serveAsSequencer}
 	m.membership = &membership{env: e, backend: m.backend, network: m.network}
 	m.dataLossGuard = &dataLossGuard{env: e, backend: m.backend, network: m.network, confirmedBy: map[uint64]bool{}}
 	m.readiness = &readiness{env: e, backend: m.backend, ready: make(chan struct{})}
@@ -79,13 +78,14 @@ func newMember(cfg Config) *Member {
 	m.compactions = &compactions{env: e, backend: m.backend, scrubDue: make(chan struct{}, 1)}
 	m.records = &records{env: e, backend: m.backend, seq: m.seq}
 	m.leases = &leases{env: e, backend: m.backend}
+	m.restrictions = &restrictions{env: e, records: m.records, leases: m.leases}
 	m.reads = &readPath{
 		env: e, backend: m.backend, network: m.network, seq: m.seq, readiness: m.readiness, health: m.health,
 		compactions: m.compactions,
 	}
 	m.writes = &writePath{
 		env: e, backend: m.backend, network: m.network, seq: m.seq, pauses: m.pauses, compactions: m.compactions,
-		records: m.records, leases: m.leases, reads: m.reads,
+		records: m.records, leases: m.leases, restrictions: m.restrictions, reads: m.reads,
 	}
 	m.leaseKeeper = &leaseKeeper{env: e, backend: m.backend, seq: m.seq, leases: m.leases, writes: m.writes}
 	m.handover = &handover{env: e, backend: m.backend, network: m.network, seq: m.seq}
@@ -100,6 +100,10 @@ func newMember(cfg Config) *Member {
 	m.formats = &formats{
 		env: e, backend: m.backend, network: m.network, seq: m.seq, membership: m.membership, records: m.records,
 		writes: m.writes, reconfig: m.reconfig,
+	}
+	m.publisher = &publisher{
+		env: e, backend: m.backend, seq: m.seq, membership: m.membership, dataLossGuard: m.dataLossGuard,
+		readiness: m.readiness, reads: m.reads, reconfig: m.reconfig, formats: m.formats,
 	}
 	m.transport = &raftTransport{env: e, backend: m.backend, network: m.network, seq: m.seq, records: m.records}
 	m.truncator = &truncator{env: e, backend: m.backend, network: m.network}

@@ -1,7 +1,6 @@
 package member
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -72,15 +71,6 @@ func findMember(members []Info, id uint64) (Info, bool) {
 		return Info{}, false
 	}
 	return members[i], true
-}
-
-// LinearizableMembers returns the cluster's members, including every change that was acknowledged before the call.
-func (m *Member) LinearizableMembers(ctx context.Context) ([]Info, error) {
-	reply, err := m.seq.callIdempotent(ctx, methodLinearizableMembers, nil)
-	if err != nil {
-		return nil, err
-	}
-	return decodeMembers(reply)
 }
 
 type membersAnswer struct {

@@ -3,7 +3,9 @@ package member
 import (
 	"errors"
 	"fmt"
+	"slices"
 
+	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -96,6 +98,30 @@ func (o observer) loadMembers() {
 			o.m.fail(err)
 		}
 	}
+}
+
+// recordsChanged is called after the given tables have changed. A nil slice stands for all tables.
+func (m *Member) recordsChanged(tables []string) {
+	tables = m.records.invalidate(tables)
+	if slices.Contains(tables, MirrorTable) || slices.Contains(tables, alarm.Table) {
+		if err := m.restrictions.load(); err != nil {
+			m.fail(err)
+			return
+		}
+	}
+	if slices.Contains(tables, formatsTable) {
+		if err := m.formats.load(); err != nil {
+			m.fail(err)
+			return
+		}
+	}
+	if m.cfg.RecordsChanged != nil {
+		for _, t := range tables {
+			m.cfg.RecordsChanged(t)
+		}
+	}
+	// Notify last, so that waiters see the effects of the callbacks above.
+	m.records.changed.notify()
 }
 
 // onEpochBegin is called when this member has become the sequencer.

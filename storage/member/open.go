@@ -69,7 +69,7 @@ func (m *Member) open(ctx context.Context) error {
 	if err := m.leases.load(m.backend.core.store); err != nil {
 		return err
 	}
-	if err := m.loadMirroring(); err != nil {
+	if err := m.restrictions.load(); err != nil {
 		return err
 	}
 	if err := m.formats.load(); err != nil {
@@ -177,7 +177,7 @@ func (m *Member) evaluateConfig() evaluate.Config {
 	return evaluate.Config{
 		Leases: m.leases, MinTTL: lease.MinTTL(m.cfg.TickInterval, m.cfg.ElectionTicks),
 		CurrentRevision: m.backend.line.Current, Compacted: m.compactions.decided.Load,
-		Mirroring: m.mirroring.Load, CheckVersion: m.records.checkVersion, Limits: m.formats.limits, Panicked: m.panicked,
+		Mirroring: m.restrictions.mirroring.Load, CheckVersion: m.records.checkVersion, Limits: m.formats.limits, Panicked: m.panicked,
 		Time: func() int64 { return group.Time(m.Formats(), m.cfg.Clock) },
 	}
 }
@@ -232,7 +232,7 @@ func (m *Member) startWorkers() {
 			m.run(m.membership.connectAfterJoin)
 		}
 	}
-	m.run(m.publish)
+	m.run(m.publisher.run)
 	m.run(m.scrubber.loop)
 	m.workers.Go(func() { fitCache(m.stopCtx, m.backend.cache, m.cfg.MemTableBytes, m.Bytes) })
 	if m.history.store != nil {

@@ -27,8 +27,8 @@ func (m *Member) RequestProgress(key []byte, revision int64) {
 	}
 }
 
-func (m *Member) handleProgressRequest(payload []byte) {
-	if revision, n := binary.Uvarint(payload); n > 0 && m.cfg.ProgressWanted != nil {
-		m.cfg.ProgressWanted(payload[n:], int64(revision))
+func (h handler) serveProgress(payload []byte) {
+	if revision, n := binary.Uvarint(payload); n > 0 && h.m.cfg.ProgressWanted != nil {
+		h.m.cfg.ProgressWanted(payload[n:], int64(revision))
 	}
 }

@@ -57,7 +57,7 @@ const (
 )
 
 // isForSequencer reports whether the given peer RPC must be sent to the sequencer. Keep the cases in sync with those in
-// [Member.serveAsSequencer].
+// [handler.serveAsSequencer].
 func isForSequencer(method byte) bool {
 	switch method {
 	case methodDo, methodDoChecked, methodWorkCounter, methodPoint, methodRenew, methodTimeToLive,

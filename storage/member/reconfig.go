@@ -122,6 +122,19 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 	}
 }
 
+// LinearizableMembers returns the cluster's members, including every change that was acknowledged before the call.
+func (m *Member) LinearizableMembers(ctx context.Context) ([]Info, error) {
+	return m.reconfig.linearizableMembers(ctx)
+}
+
+func (rc *reconfig) linearizableMembers(ctx context.Context) ([]Info, error) {
+	reply, err := rc.seq.callIdempotent(ctx, methodLinearizableMembers, nil)
+	if err != nil {
+		return nil, err
+	}
+	return decodeMembers(reply)
+}
+
 // serveLinearizableMembers returns the encoded member list. It first confirms that this member is still the sequencer,
 // because any other member's list may lack acknowledged changes.
 func (rc *reconfig) serveLinearizableMembers(ctx context.Context) ([]byte, error) {

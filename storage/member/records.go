@@ -9,7 +9,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -57,56 +56,6 @@ func (rs *records) invalidate(tables []string) []string {
 	}
 	rs.tables.Store(&now)
 	return tables
-}
-
-// recordsChanged is called after the given tables have changed. A nil slice stands for all tables.
-func (m *Member) recordsChanged(tables []string) {
-	tables = m.records.invalidate(tables)
-	if slices.Contains(tables, MirrorTable) {
-		if err := m.loadMirroring(); err != nil {
-			m.fail(err)
-			return
-		}
-	}
-	if slices.Contains(tables, alarm.Table) {
-		if err := m.updateRestrictions(); err != nil {
-			m.fail(err)
-			return
-		}
-	}
-	if slices.Contains(tables, formatsTable) {
-		if err := m.formats.load(); err != nil {
-			m.fail(err)
-			return
-		}
-	}
-	if m.cfg.RecordsChanged != nil {
-		for _, t := range tables {
-			m.cfg.RecordsChanged(t)
-		}
-	}
-	// Notify last, so that waiters see the effects of the callbacks above.
-	m.records.changed.notify()
-}
-
-// updateRestrictions stops or resumes writes and lease expiry. A CORRUPT alarm stops both. A migration stops lease
-// expiry, because clients send their renewals to the old cluster.
-func (m *Member) updateRestrictions() error {
-	m.leases.pauseMu.Lock()
-	defer m.leases.pauseMu.Unlock()
-	_, rows, err := m.records.read(alarm.Table)
-	if err != nil {
-		return err
-	}
-	isCorrupt := false
-	for row := range rows {
-		a, ok := alarm.Parse(row)
-		isCorrupt = isCorrupt || ok && a.Kind == alarm.Corrupt
-	}
-	m.writes.corruptAlarm.Store(isCorrupt)
-	paused := isCorrupt || m.mirroring.Load() || m.cfg.HoldLeases && !m.leases.released
-	m.leases.Pause(paused, m.cfg.electionTimeout())
-	return nil
 }
 
 // Records returns the version and the rows of this member's copy of a table. The version is the number of changes to

@@ -22,9 +22,9 @@ func (m *Member) AskReport(ctx context.Context, id uint64) ([]byte, error) {
 	return reply, err
 }
 
-func (m *Member) serveReport(ctx context.Context) []byte {
-	if m.cfg.Report == nil {
+func (h handler) serveReport(ctx context.Context) []byte {
+	if h.m.cfg.Report == nil {
 		return nil
 	}
-	return m.cfg.Report(ctx)
+	return h.m.cfg.Report(ctx)
 }

@@ -3,7 +3,6 @@ package member
 import (
 	"context"
 	"errors"
-	"sync/atomic"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -17,18 +16,17 @@ var ErrCorruptAlarm = errors.New("member: writes are refused during a CORRUPT al
 // for ordinary writes, and [writePath.do] for writes that may block, such as range deletes.
 type writePath struct {
 	*env
-	backend     *backend
-	network     *network
-	seq         *sequencerLink
-	pauses      *pauseDetector
-	compactions *compactions
-	records     *records
-	leases      *leases
-	reads       *readPath
+	backend      *backend
+	network      *network
+	seq          *sequencerLink
+	pauses       *pauseDetector
+	compactions  *compactions
+	records      *records
+	leases       *leases
+	restrictions *restrictions
+	reads        *readPath
 
 	pending pendingAnswers
-	// corruptAlarm is set while any member has a CORRUPT alarm, according to this member's replica of core.
-	corruptAlarm atomic.Bool
 }
 
 // Do runs a write request, and returns once this member has applied it. If Do returns [ErrCorruptAlarm] or an error
@@ -94,7 +92,7 @@ func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, tableVersion e
 	for {
 		// The gateway has already checked for a CORRUPT alarm. But a forwarded request was checked on another member,
 		// which might not know of the alarm yet.
-		if wp.corruptAlarm.Load() && !runsDuringCorruptAlarm(op) {
+		if wp.restrictions.corrupt.Load() && !runsDuringCorruptAlarm(op) {
 			return evaluate.Result{}, ErrCorruptAlarm
 		}
 		res, err := wp.tryLocal(ctx, op, tableVersion)

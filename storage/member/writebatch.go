@@ -31,7 +31,7 @@ func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 func (b *WriteBatch) Add(p *group.Proposal) (ok bool) {
 	wp := b.writes
 	switch {
-	case wp == nil, !isShort(p.Op):
+	case wp == nil, !wp.canBatch(p.Op):
 	case !wp.seq.isLocal.Load():
 		ok = b.addRemote(p)
 	default:
@@ -50,11 +50,12 @@ func NeedsRetry(err error) bool {
 		errors.Is(err, evaluate.ErrMirroring) || errors.Is(err, evaluate.ErrRecordsChanged)
 }
 
-// isShort reports whether op is a put, a delete of a single key, or a transaction without range deletes.
-func isShort(op evaluate.Op) bool {
+// canBatch reports whether op is a put, a delete of a single key, or a transaction without range deletes. It returns
+// false during a CORRUPT alarm, so that doLocal refuses the write.
+func (wp *writePath) canBatch(op evaluate.Op) bool {
 	switch op.(type) {
 	case *evaluate.Put, *evaluate.DeleteRange, *evaluate.Txn:
-		return !evaluate.DeletesRanges(op)
+		return !evaluate.DeletesRanges(op) && !wp.restrictions.corrupt.Load()
 	}
 	return false
 }
