@@ -27,7 +27,6 @@
 //	config.go, store.go    the configuration with its defaults, and the Store interface
 //	services.go            construction and registration of the services
 //	service_base.go        the dependencies and helpers that the services share
-//	records.go             refresh of the cached alarms and users
 //	http.go                HTTP on the client and metrics ports
 //	probe_target.go        the member's answers to health probes
 //

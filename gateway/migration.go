@@ -87,7 +87,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 			if contents, err := s.contents(ctx); err != nil || contents != "" {
 				return cmp.Or(err, errNotEmpty(contents))
 			}
-			m.running = &migration{ClusterID: from.ClusterId, Name: from.Name, Base: r.Base}
+			m.running = &migrationRecord{ClusterID: from.ClusterId, Name: from.Name, Base: r.Base}
 			if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
 				return err
 			}

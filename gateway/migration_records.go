@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// migration describes a running, finished or aborted migration. It is stored as JSON in member.MirrorTable.
-type migration struct {
+// migrationRecord describes a running, finished or aborted migration. It is stored as JSON in member.MirrorTable.
+type migrationRecord struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
 	// Base is the source cluster's compacted revision at the time of the migration's first snapshot. Never update it
@@ -32,9 +32,9 @@ type migration struct {
 type migrations struct {
 	version int64
 	// running is the migration in progress, or nil.
-	running *migration
+	running *migrationRecord
 	// finished is the last migration that has finished, or nil.
-	finished *migration
+	finished *migrationRecord
 }
 
 // localMigrations reads this member's copy of the migration records, which may be stale.
@@ -49,9 +49,9 @@ func currentMigrations(ctx context.Context, store Store) (migrations, error) {
 
 func decodeMigrations(version int64, rows map[string][]byte, err error) (migrations, error) {
 	m := migrations{version: version}
-	for name, to := range map[string]**migration{member.MirrorOn: &m.running, finishedRow: &m.finished} {
+	for name, to := range map[string]**migrationRecord{member.MirrorOn: &m.running, finishedRow: &m.finished} {
 		if row, ok := rows[name]; ok && err == nil {
-			*to = new(migration)
+			*to = new(migrationRecord)
 			err = json.Unmarshal(row, *to)
 		}
 	}
@@ -81,7 +81,7 @@ func checkNotMigrating(ctx context.Context, store Store) error {
 
 // writeRow writes a row of member.MirrorTable. It fails if the table has changed since m was read. Writing any row
 // but member.MirrorOn also ends the running migration.
-func (s *migrationServer) writeRow(ctx context.Context, m migrations, name string, row *migration) error {
+func (s *migrationServer) writeRow(ctx context.Context, m migrations, name string, row *migrationRecord) error {
 	w := mvcc.RecordWrite{Key: name}
 	var err error
 	if row != nil {

@@ -10,7 +10,7 @@
 //	shallow.go  a reader that blanks out deeply nested JSON
 //	event.go    reduction of one audit event to the writes that it reports
 //	finder.go   lookup of the requests near a change, and the list of their authors
-//	match.go    the degree of certainty that a given request made a change
+//	change.go   change: how certain it is that a given request made a change
 //
 // # Invariants
 //

@@ -5,14 +5,14 @@
 //
 // # Files
 //
-//	create.go    Run: chooses the member, the kind of backup and its line; takes an incremental backup
-//	full.go      takes a full backup: asks for a checkpoint, and receives its files
-//	changes.go   the Changes RPC: reads a change set, or confirms a mark
-//	hash.go      asks a member for its HashKV
-//	stall.go     timeouts for a member that stops sending
-//	follower.go  Follower: resumes, takes the scheduled backups, and prunes
-//	segments.go  segmenter: the Follower's loop that stores a segment every few seconds
-//	metrics.go   the Follower's metrics
+//	creator.go    Run: chooses the member, the kind of backup and its line; takes an incremental backup
+//	full.go       takes a full backup: asks for a checkpoint, and receives its files
+//	changes.go    the Changes RPC: reads a change set, or confirms a mark
+//	hash.go       asks a member for its HashKV
+//	stall.go      timeouts for a member that stops sending
+//	follower.go   Follower: resumes, takes the scheduled backups, and prunes
+//	segmenter.go  segmenter: the Follower's loop that stores a segment every few seconds
+//	metrics.go    the Follower's metrics
 //
 // # Invariants
 //

@@ -6,7 +6,7 @@
 //	tls.go          the first load of the files, and the configurations for listeners and outgoing connections
 //	reload.go       the loop that reloads changed files
 //	verify.go       checks of the other side's certificate: its chain, names and address
-//	authorities.go  the file of trusted CAs
+//	ca_file.go      the file of trusted CAs
 //	revoked.go      the file of revoked certificates
 //	expiration.go   the validity periods of this member's certificates
 //	selfsigned.go   creation of a self-signed certificate

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"crypto/sha256"
-	"flag"
 	"fmt"
 	"io"
 	"log"
@@ -38,21 +37,6 @@ type program struct {
 	// manual is the man page. The completions map holds a completion script for each shell.
 	manual      []byte
 	completions map[string][]byte
-}
-
-func main() {
-	log.SetFlags(0)
-	r := &release{}
-	archs := flag.String("archs", "amd64,arm64", "architectures, comma-separated")
-	flag.StringVar(&r.root, "root", "../..", "the checkout")
-	flag.StringVar(&r.out, "out", "../../dist", "output directory, which must not exist")
-	flag.StringVar(&r.version, "version", "unknown", "version of the program")
-	flag.StringVar(&r.ldflags, "ldflags", "", "flags for the linker")
-	flag.Parse()
-	r.archs = strings.Split(*archs, ",")
-	if err := r.make(); err != nil {
-		log.Fatal("error: ", err)
-	}
 }
 
 func (r *release) make() error {

@@ -30,7 +30,7 @@
 //	encryption.go      keys, and encryption of objects with the library filippo.io/age
 //	compression.go     storing and reading a change set with zstd
 //	manifest.go        Manifest, File and Sum: their encoding and validation
-//	create.go          Creation: adding one full or incremental backup
+//	creation.go        Creation: adding one full or incremental backup
 //	changes.go         the format of change sets, and their writer
 //	changes_reader.go  the reader of change sets
 //	segment.go         naming, listing, adding and reading segments; a line's name and newest revision (Tip)

@@ -25,7 +25,7 @@
 //
 //	events.go       handling of Pebble's events and log messages
 //	stalls.go       counters of write stalls and slow disk operations
-//	metrics.go      the Collector of metrics for Prometheus
+//	collector.go    the Collector of metrics for Prometheus
 //
 //	fs.go           the file system interface, free space, directory syncs, and file systems for tests
 //	tablefs.go      buffered writes to tables and blob files

@@ -30,7 +30,7 @@
 //
 // # Files
 //
-//	op.go             the types of operations and results, and estimates of an operation's size
+//	op.go             Op, the simple operations, Result, and estimates of an operation's size
 //	needs.go          the groups that a request touches
 //	config.go         the configuration, and the limits on a request's changes
 //	state.go          the interfaces to the applied state
@@ -42,14 +42,15 @@
 //	request.go        one request's changes, from its provisional revision to its effects
 //
 //	single_ops.go     single operations: puts, deletes, reads within writes, compactions, leases, records
-//	txn.go            transactions and their comparisons
-//	range.go          range reads, whole or streamed
+//	txn.go            Txn: transactions and their comparisons
+//	range.go          Range: range reads, whole or streamed
 //	answer_limit.go   the size of answers, and its limit
 //	bulk.go           deletes of too many keys to list in an entry
 //	mirror.go         replay of another cluster's changes during a migration
 //
 //	overlay.go        the unapplied changes of earlier requests
 //	working_state.go  reads that merge the applied state, the overlay, and the request's own changes
+//	merged_cursor.go  the cursor for scans of that merged state
 //	keyruns.go        a list of changed keys that can be searched by range
 //	head_cache.go     a cache of the metadata of recently used keys
 package evaluate

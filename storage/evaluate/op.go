@@ -13,44 +13,6 @@ import (
 // the evaluator and the answers to later requests may share its byte slices.
 type Op interface{ isOp() }
 
-// SortTarget names the field by which a Range sorts.
-type SortTarget int8
-
-// The sort targets, numbered as in etcd.
-const (
-	SortByKey SortTarget = iota
-	SortByVersion
-	SortByCreate
-	SortByMod
-	SortByValue
-)
-
-// SortOrder is the direction of a Range's sort.
-type SortOrder int8
-
-// The sort orders, numbered as in etcd. SortNone has the same effect as SortAscend, as in etcd.
-const (
-	SortNone SortOrder = iota
-	SortAscend
-	SortDescend
-)
-
-// Range reads the keys in [Key, End). As in etcd, an empty End selects only Key, and an End of "\x00" means no upper
-// bound.
-type Range struct {
-	Key, End []byte
-	// Limit limits the number of keys in the answer. Zero means no limit.
-	Limit int64
-	// Revision is the revision to read at. Zero or less means the current revision.
-	Revision   int64
-	SortTarget SortTarget
-	SortOrder  SortOrder
-	KeysOnly   bool
-	CountOnly  bool
-	// These bounds filter the returned keys, but do not affect the count. Zero means no bound.
-	MinMod, MaxMod, MinCreate, MaxCreate int64
-}
-
 // Put writes one key.
 type Put struct {
 	Key, Value  []byte
@@ -64,53 +26,6 @@ type Put struct {
 type DeleteRange struct {
 	Key, End []byte
 	PrevKV   bool
-}
-
-// CompareTarget names the field that a Compare tests.
-type CompareTarget int8
-
-// The compare targets, numbered as in etcd.
-const (
-	CompareVersion CompareTarget = iota
-	CompareCreate
-	CompareMod
-	CompareValue
-	CompareLease
-)
-
-// CompareResult is the relation that a Compare tests for.
-type CompareResult int8
-
-// The comparison operators of a transaction's conditions, numbered as in etcd.
-const (
-	CompareEqual CompareResult = iota
-	CompareGreater
-	CompareLess
-	CompareNotEqual
-)
-
-// Compare is one condition of a Txn. If End is set, the condition must hold for every key in the range.
-//
-// For a missing key or an empty range, the version, revisions and lease are 0, and every comparison of the value is
-// false.
-type Compare struct {
-	Target   CompareTarget
-	Result   CompareResult
-	Key, End []byte
-	// Number is compared with the key's version, revision or lease. Value is compared with the key's value.
-	Number int64
-	Value  []byte
-}
-
-// MaxTxnDepth limits the nesting of transactions, so that a request cannot exhaust the stack. Code that walks an
-// unchecked transaction must stop at this depth.
-const MaxTxnDepth = 128
-
-// Txn runs its Success branch if every Compare holds, and its Failure branch otherwise. A branch may contain *Range,
-// *Put, *DeleteRange and *Txn.
-type Txn struct {
-	Compare          []Compare
-	Success, Failure []Op
 }
 
 // Compact discards the key versions that are needed only for reads below Revision.

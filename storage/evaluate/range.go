@@ -13,6 +13,44 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
+// SortTarget names the field by which a Range sorts.
+type SortTarget int8
+
+// The sort targets, numbered as in etcd.
+const (
+	SortByKey SortTarget = iota
+	SortByVersion
+	SortByCreate
+	SortByMod
+	SortByValue
+)
+
+// SortOrder is the direction of a Range's sort.
+type SortOrder int8
+
+// The sort orders, numbered as in etcd. SortNone has the same effect as SortAscend, as in etcd.
+const (
+	SortNone SortOrder = iota
+	SortAscend
+	SortDescend
+)
+
+// Range reads the keys in [Key, End). As in etcd, an empty End selects only Key, and an End of "\x00" means no upper
+// bound.
+type Range struct {
+	Key, End []byte
+	// Limit limits the number of keys in the answer. Zero means no limit.
+	Limit int64
+	// Revision is the revision to read at. Zero or less means the current revision.
+	Revision   int64
+	SortTarget SortTarget
+	SortOrder  SortOrder
+	KeysOnly   bool
+	CountOnly  bool
+	// These bounds filter the returned keys, but do not affect the count. Zero means no bound.
+	MinMod, MaxMod, MinCreate, MaxCreate int64
+}
+
 // A source is a view of the key space. A Range reads from it.
 type source interface {
 	get(key []byte) (*mvccpb.KeyValue, error)

@@ -10,6 +10,53 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
+// CompareTarget names the field that a Compare tests.
+type CompareTarget int8
+
+// The compare targets, numbered as in etcd.
+const (
+	CompareVersion CompareTarget = iota
+	CompareCreate
+	CompareMod
+	CompareValue
+	CompareLease
+)
+
+// CompareResult is the relation that a Compare tests for.
+type CompareResult int8
+
+// The comparison operators of a transaction's conditions, numbered as in etcd.
+const (
+	CompareEqual CompareResult = iota
+	CompareGreater
+	CompareLess
+	CompareNotEqual
+)
+
+// Compare is one condition of a Txn. If End is set, the condition must hold for every key in the range.
+//
+// For a missing key or an empty range, the version, revisions and lease are 0, and every comparison of the value is
+// false.
+type Compare struct {
+	Target   CompareTarget
+	Result   CompareResult
+	Key, End []byte
+	// Number is compared with the key's version, revision or lease. Value is compared with the key's value.
+	Number int64
+	Value  []byte
+}
+
+// MaxTxnDepth limits the nesting of transactions, so that a request cannot exhaust the stack. Code that walks an
+// unchecked transaction must stop at this depth.
+const MaxTxnDepth = 128
+
+// Txn runs its Success branch if every Compare holds, and its Failure branch otherwise. A branch may contain *Range,
+// *Put, *DeleteRange and *Txn.
+type Txn struct {
+	Compare          []Compare
+	Success, Failure []Op
+}
+
 // A transaction is evaluated in three passes, as in etcd:
 //
 //  1. Evaluate all comparisons, including nested ones, against the state before the transaction.

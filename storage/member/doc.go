@@ -115,7 +115,8 @@
 //	history_time.go          converts between times and revisions
 //	history_extent.go        how far back the history is complete
 //	audit.go                 opens the audit log, and shares it with the other members
-//	backup.go                backups: Checkpoint, the files of a full backup
+//	backup.go                backups: creates checkpoints, and limits their number
+//	checkpoint.go            Checkpoint, the files of a full backup
 //	backup_changes.go        change sets, and the marks from which they continue
 //	backup_leases.go         the journal of lease changes for change sets
 //	snapshot.go              writes etcd's snapshot file

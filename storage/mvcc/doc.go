@@ -11,7 +11,7 @@
 //	revision.go         Revision, and the checks that a revision can be read
 //	span.go             Span, a range of user keys
 //	groupset.go         GroupSet, a set of group IDs
-//	keys.go             GroupID, and the encoding of Pebble keys
+//	groupid.go          GroupID, and the encoding of Pebble keys
 //	head.go             Head, the metadata of a version, and the encoding of a version's row
 //	meta.go             metadata rows: applied position, closed revision, raft configuration, last decision
 //	metrics.go          counters of activity, the size for the quota, and the size on disk
@@ -46,9 +46,9 @@
 //	view_readahead.go   batched reading of a View's versions
 //	restore.go          import of etcd's snapshot files
 //	delta.go            the versions between two revisions, for incremental backups
-//	backup_adopt.go     restore of a full backup's checkpoint
+//	backup_adopter.go   restore of a full backup's checkpoint
 //	backup_replay.go    restore of incremental backups on top of a full backup
-//	verify.go           checks of all rows against the invariants
+//	verifier.go         checks of all rows against the invariants
 //
 // # Layout
 //

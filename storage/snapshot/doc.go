@@ -8,7 +8,7 @@
 //
 //	format.go       the names of buckets and rows, and the types and encodings of the rows
 //	write.go        Writer: plans and writes a file
-//	read.go         File: opens a file, verifies its SHA-256 or its pages, and reads its buckets
+//	file.go         File: opens a file, verifies its SHA-256 or its pages, and reads its buckets
 //	hash.go         checksums of a file's data: HashKV and Fingerprint
 //	status.go       the result of "snapshot status"
 //	packed.go       unpacks a zip or gzip file
