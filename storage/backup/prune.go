@@ -57,10 +57,23 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p PruneResult, 
 			}
 		}
 	}
-	for _, s := range c.unneededSegments(kept) {
+	expired, orphans := c.unneededSegments(kept)
+	// Remove the expired segments newest first, and before the backups that they follow. A partial Prune then shortens
+	// a span, and leaves no hole that Verify would report (see TestPartialPrune).
+	var segments []string
+	var segmentBytes int64
+	for _, s := range slices.Backward(expired) {
+		segments, segmentBytes = append(segments, s.object()), segmentBytes+s.Size
+	}
+	if err := r.remove(ctx, lock, segments); err != nil {
+		return p, err
+	}
+	p.Files, p.Bytes = len(segments), segmentBytes
+	// Remove the orphans after their backups. Otherwise a restore of the end of their line could silently stop early.
+	for _, s := range orphans {
 		unneeded[s.object()] = s.Size
 	}
-	// Remove the manifests first, and durably. Otherwise a power failure could leave a manifest without files.
+	// Remove the manifests before the files, and durably. Otherwise a power failure could leave a manifest without files.
 	if err := r.remove(ctx, lock, manifests); err != nil {
 		return p, err
 	}
@@ -141,19 +154,26 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 
 // unneededSegments returns the segments that Prune may remove. If needsSegments[id] is true, the segments after the
 // backup with that ID are kept.
-func (c *Catalog) unneededSegments(needsSegments map[string]bool) []Segment {
+//
+// The expired segments precede such a backup, and are in the order of [Line.Segments]. The orphans belong to lines that
+// have no such backup.
+func (c *Catalog) unneededSegments(needsSegments map[string]bool) (expired, orphans []Segment) {
 	// Start with the segments that have no backup left. A restore can apply a segment only on top of a backup.
-	unneeded := slices.Clone(c.orphans)
+	orphans = slices.Clone(c.orphans)
 	for _, l := range c.Lines {
 		// Find the oldest backup that is marked in needsSegments. The segments before that backup can be removed.
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return needsSegments[m.ID] })
+		if first < 0 {
+			orphans = append(orphans, l.Segments...)
+			continue
+		}
 		for _, s := range l.Segments {
-			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {
-				unneeded = append(unneeded, s)
+			if s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {
+				expired = append(expired, s)
 			}
 		}
 	}
-	return unneeded
+	return expired, orphans
 }
 
 // removalsPerCheck is how many objects Prune removes between two checks of its lock.

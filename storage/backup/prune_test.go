@@ -2,6 +2,7 @@ package backup_test
 
 import (
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -62,6 +63,51 @@ func TestPruneAfterKilledPrune(t *testing.T) {
 	require.Equal(t, 1, p.Files)
 	cfg.FS = mem.CrashClone(engine.CrashCloneCfg{})
 	require.Equal(t, []string{kept.ID}, catalog(t, cfg).IDs)
+}
+
+// TestPartialPrune stops a Prune before each of its requests. Verify must find no missing revisions, and a restore of
+// the end of a line must either reach that end or fail.
+func TestPartialPrune(t *testing.T) {
+	// The Prune removes the line "old", the backup at revision 20, and the segments up to revision 50.
+	for name, firstRevision := range map[string]int64{"segments of a kept backup": 10, "segments of a removed backup": 20} {
+		t.Run(name, func(t *testing.T) {
+			bucket := &memBucket{objects: map[string][]byte{}}
+			cfg := backup.Config{Store: bucket}
+			addToLine(t, cfg, "old", 10, atSecond(0))
+			addSegment(t, cfg, "old", 10, 20, atSecond(20))
+			addSegment(t, cfg, "old", 20, 30, atSecond(30))
+			addToLine(t, cfg, "a", 10, atSecond(3600))
+			addToLine(t, cfg, "a", 20, atSecond(7220))
+			addToLine(t, cfg, "a", 55, atSecond(7255))
+			for after := firstRevision; after < 60; after += 10 {
+				addSegment(t, cfg, "a", after, after+10, atSecond(7210+int(after)))
+			}
+			var states []map[string][]byte
+			bucket.beforeRequest = func() {
+				if len(states) == 0 || len(states[len(states)-1]) != len(bucket.objects) {
+					states = append(states, maps.Clone(bucket.objects))
+				}
+			}
+			p, err := open(t, cfg).Prune(t.Context(), backup.Retention{Last: 1, Hourly: 2})
+			require.NoError(t, err)
+			require.Equal(t, "a:10-10 a:55-60 ", coverage(t, cfg))
+			require.Len(t, states, 1+len(p.Removed)+p.Files)
+
+			for _, objects := range states {
+				cfg := backup.Config{Store: &memBucket{objects: objects}}
+				c := catalog(t, cfg)
+				require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), memScratch(engine.NewMem()), func(v backup.VerifyResult) {
+					require.NotContains(t, strings.Join(v.Damage, "\n"), "are missing")
+				}))
+				end, err := c.Newest("")
+				require.NoError(t, err)
+				require.EqualValues(t, 60, end.Revision)
+				if end, err := c.Newest(backup.LineName("old")); err == nil {
+					require.EqualValues(t, 30, end.Revision)
+				}
+			}
+		})
+	}
 }
 
 // TestPruneWithHiddenManifest makes a manifest appear in the directory listing, while every access
