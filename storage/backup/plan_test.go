@@ -306,6 +306,30 @@ func TestVerifyDuringPrune(t *testing.T) {
 	require.ErrorContains(t, got.Err, "prune")
 }
 
+// A bucket removes several segments at once, so a catalog that is read during a prune can have a hole. Verify does not
+// report a hole as damage if the segment after it was pruned. A segment that is listed but cannot be found was not pruned.
+func TestVerifyHoleDuringPrune(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	addToLine(t, cfg, "a", 10, atSecond(0))
+	addSegment(t, cfg, "a", 20, 30, atSecond(30))
+	addToLine(t, cfg, "a", 40, atSecond(3600))
+	checks := catalog(t, cfg).Checks(list(t, cfg)[:1])
+	verify := func(fs engine.FS) (v backup.VerifyResult) {
+		r := open(t, backup.Config{Dir: "r", FS: fs})
+		require.NoError(t, r.Verify(t.Context(), checks, memScratch(engine.NewMem()), func(got backup.VerifyResult) { v = got }))
+		return v
+	}
+	v := verify(failingFS(cfg.FS, errorfs.OpOpen, "30-", os.ErrNotExist))
+	require.Contains(t, strings.Join(v.Damage, "\n"), "revisions 11 to 20 are missing")
+
+	p, err := open(t, cfg).Prune(t.Context(), backup.Retention{Hourly: 2})
+	require.NoError(t, err)
+	require.Empty(t, p.Removed)
+	v = verify(cfg.FS)
+	require.NotContains(t, strings.Join(v.Damage, "\n"), "are missing")
+	require.ErrorContains(t, v.Err, "pruned during verification")
+}
+
 // TestRevisionGaps checks Find and Verify when the changes of revisions 21 to 30 are lost, or were compacted before
 // they were stored.
 func TestRevisionGaps(t *testing.T) {

@@ -69,6 +69,8 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 	return checks
 }
 
+var errPruned = errors.New("the backup or its later changes were pruned during verification")
+
 // Verify restores each backup into the scratch directory, checks its rows and its hash, and calls onResult. It returns
 // an error only if ctx ends.
 func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onResult func(VerifyResult)) error {
@@ -77,7 +79,7 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 	replayedHashes := map[string]uint32{}
 	for _, c := range checks {
 		v, err := r.runCheck(ctx, c, s, replayedHashes)
-		pruned := err != nil && r.wasPruned(ctx, c)
+		pruned := err != nil && r.wasPruned(ctx, v.ID, c.Plan.Segments...)
 		if c.hole != nil && !pruned {
 			v.Err = r.checkHole(ctx, c.hole, &v)
 		}
@@ -86,7 +88,7 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 		}
 		switch {
 		case pruned:
-			v.Err = errors.New("the backup or its later changes were pruned during verification")
+			v.Err = errPruned
 		case errors.As(err, new(unreadableError)):
 			v.Err = err
 		case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
@@ -136,14 +138,14 @@ func (r *Repository) runCheck(ctx context.Context, c Check, s Scratch, replayedH
 	return *published.Load(), err
 }
 
-// wasPruned reports whether Prune has removed the backup or any segment that the check needs. Readers do not lock an S3
-// bucket, so Prune can run during a check.
-func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
+// wasPruned reports whether Prune has removed the backup with the given ID, or any of the segments. Readers do not lock
+// an S3 bucket, so Prune can run during a check.
+func (r *Repository) wasPruned(ctx context.Context, id string, segments ...Segment) bool {
 	now, err := r.Catalog(ctx)
 	if err != nil {
 		return false
 	}
-	if !slices.Contains(now.IDs, c.Plan.Backup.ID) {
+	if !slices.Contains(now.IDs, id) {
 		return true
 	}
 	listed := map[string]bool{}
@@ -152,7 +154,7 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 			listed[s.object()] = true
 		}
 	}
-	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
+	return slices.ContainsFunc(segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
 // checkHole adds the hole h to v.Damage, unless the hole is expected. A hole is expected if a backup follows it and the
@@ -164,6 +166,10 @@ func (r *Repository) checkHole(ctx context.Context, h *Hole, v *VerifyResult) er
 		compacted = changes.Head.Compacted
 		return nil
 	})
+	// A bucket removes several segments at once, in any order. So a running Prune can cause a hole for a moment.
+	if errors.Is(err, fs.ErrNotExist) && r.wasPruned(ctx, v.ID, h.Next) {
+		return errPruned
+	}
 	if h.Bridged && errors.As(err, new(unreadableError)) {
 		return err
 	}
