@@ -124,10 +124,10 @@ func (f *Follower) Run(ctx context.Context) error {
 		// After a failed backup, prune only if the disk is full. Pruning would delete the files written so far, and we
 		// want the next attempt to reuse them.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-			f.prune(ctx, repository)
+			f.prune(ctx, repository, untilNextBackup)
 		}
 		if err == nil {
-			f.sleep(ctx, min(untilNextBackup, minIntervalsBetweenBackups*f.cfg.Interval-f.cfg.Clock.Since(began)), nil)
+			f.sleep(ctx, min(f.cfg.IncrementalEvery, minIntervalsBetweenBackups*f.cfg.Interval)-f.cfg.Clock.Since(began), nil)
 			untilNextBackup = f.cfg.IncrementalEvery - f.cfg.Clock.Since(began)
 		}
 	}
@@ -144,6 +144,23 @@ func (f *Follower) sleep(ctx context.Context, d time.Duration, wake <-chan struc
 	case <-ctx.Done():
 	}
 	return ctx.Err() == nil
+}
+
+// sleepUnlessBackupNeeded waits until d has passed. It returns false at once if ctx ends or a backup is needed.
+func (f *Follower) sleepUnlessBackupNeeded(ctx context.Context, d time.Duration) bool {
+	timer := f.cfg.Clock.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C():
+		return true
+	case <-f.backupNeeded:
+		select {
+		case f.backupNeeded <- struct{}{}: // Leave the signal for Run.
+		default:
+		}
+	case <-ctx.Done():
+	}
+	return false
 }
 
 // resume continues from the repository's last revision. It returns the time until the next backup is due.
@@ -255,11 +272,20 @@ func (f *Follower) markCaughtUpLocked(t time.Time) {
 	}
 }
 
-func (f *Follower) prune(ctx context.Context, r *backup.Repository) {
+// prune applies the retention rule. While the repository is in use, for example by the backup of a second Follower, it
+// tries again until the next backup. It counts at most one failure.
+func (f *Follower) prune(ctx context.Context, r *backup.Repository, untilNextBackup time.Duration) {
 	if f.cfg.Retention == (backup.Retention{}) {
 		return
 	}
+	began := f.cfg.Clock.Now()
 	p, err := r.Prune(ctx, f.cfg.Retention)
+	for pause := f.cfg.Interval; errors.Is(err, backup.ErrInUse); pause *= 2 {
+		if f.cfg.Clock.Since(began)+pause >= untilNextBackup || !f.sleepUnlessBackupNeeded(ctx, pause) {
+			break
+		}
+		p, err = r.Prune(ctx, f.cfg.Retention)
+	}
 	switch {
 	case errors.Is(err, backup.ErrInUse):
 		f.metrics.failures.WithLabelValues(taskPrune).Inc()

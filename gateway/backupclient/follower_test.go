@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
@@ -162,6 +163,62 @@ func TestResumeAfterDamagedSegment(t *testing.T) {
 			for _, file := range damaged {
 				require.Equal(t, tc.needsBackup, strings.Contains(log.String(), file), log.String())
 			}
+		})
+	}
+}
+
+// hookedClock is a manual clock that calls onTimer after it starts a timer.
+type hookedClock struct {
+	*clock.Manual
+	onTimer func(time.Duration)
+}
+
+func (c hookedClock) NewTimer(d time.Duration) clock.Timer {
+	defer c.onTimer(d)
+	return c.Manual.NewTimer(d)
+}
+
+// If another process is taking a backup, a Follower tries to prune until its own next backup is due or needed. It counts
+// a failure only if it gives up.
+func TestPruneOfLockedRepository(t *testing.T) {
+	for name, tc := range map[string]struct {
+		// unlockAt and needBackupAt are the numbers of the pauses in which these events happen.
+		unlockAt, needBackupAt    int
+		pauses, failures, backups int
+	}{
+		"the other backup ends": {unlockAt: 2, pauses: 2, failures: 0, backups: 1},
+		"the lock stays":        {pauses: 4, failures: 1, backups: 2},
+		"a backup is needed":    {needBackupAt: 2, pauses: 2, failures: 1, backups: 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, manual := followerOf(t, ""), clock.NewManual(time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC))
+			f.cfg.Interval, f.cfg.Retention = 2*time.Second, backup.Retention{Last: 1}
+			r, err := backup.OpenOrCreate(t.Context(), backup.Config{Dir: t.TempDir()})
+			require.NoError(t, err)
+			addBackup(t, r, 1, manual.Now())
+			addBackup(t, r, 2, manual.Now())
+			lock, err := r.Lock(t.Context(), backup.ToCreate)
+			require.NoError(t, err)
+			defer func() { require.NoError(t, lock.Close()) }()
+			pauses := 0
+			f.cfg.Clock = hookedClock{manual, func(d time.Duration) {
+				switch pauses++; pauses {
+				case tc.needBackupAt:
+					f.backupNeeded <- struct{}{}
+					return
+				case tc.unlockAt:
+					require.NoError(t, lock.Close())
+				}
+				manual.Advance(d)
+			}}
+
+			f.prune(t.Context(), r, time.Minute)
+			require.EqualValues(t, tc.failures, testutil.ToFloat64(f.metrics.failures.WithLabelValues(taskPrune)))
+			require.Equal(t, tc.pauses, pauses)
+			require.Equal(t, tc.needBackupAt > 0, len(f.backupNeeded) > 0, "the request for a backup must stay")
+			ids, err := r.IDs(t.Context())
+			require.NoError(t, err)
+			require.Len(t, ids, tc.backups)
 		})
 	}
 }
