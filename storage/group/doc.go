@@ -29,7 +29,7 @@
 //
 // # Files
 //
-//	group.go          the Group, its Config and errors, and the loop that ticks raft and handles its Ready
+//	group.go          the Group, its Config, Observer and errors, and the loop that ticks raft and handles its Ready
 //	inbox.go          the queue of the loop's inputs
 //	yield.go          raft's ticks and messages during a long evaluation
 //	message_check.go  Step, and its checks of messages from other members
