@@ -121,7 +121,7 @@ func (c *cluster) apiserverArgs() []string {
 // alive returns an error if any process has exited unexpectedly.
 func (c *cluster) alive() error {
 	for _, p := range append([]*child{c.apiserver}, c.others...) {
-		if err := p.alive(); err != nil {
+		if err := p.CheckRunning(); err != nil {
 			return err
 		}
 	}
@@ -133,15 +133,15 @@ func (c *cluster) stop() error {
 	var errs []error
 	for _, p := range slices.Backward(c.others) {
 		// Kill the process. Hollow nodes cannot stop gracefully, and the controllers and the scheduler stop slowly.
-		errs = append(errs, p.kill())
+		errs = append(errs, p.Kill())
 	}
 	if c.apiserver != nil {
 		// Kill kube-apiserver, because a graceful shutdown would wait for its watchers.
-		errs = append(errs, c.apiserver.kill())
+		errs = append(errs, c.apiserver.Kill())
 	}
 	if c.store != nil {
 		for _, m := range c.store.members {
-			errs = append(errs, m.stop())
+			errs = append(errs, m.Stop(stopGrace))
 		}
 	}
 	return errors.Join(append(errs, c.tidyNodes())...)

@@ -162,7 +162,7 @@ func restoreSnapshot(ctx context.Context, t *turn) error {
 	return t.inOrder(
 		plannedStep{"kube-apiserver and the members end", func() error {
 			// Kill kube-apiserver, because a graceful shutdown would wait for its watchers.
-			if err := api.kill(); err != nil {
+			if err := api.Kill(); err != nil {
 				return err
 			}
 			for i := range s.members {

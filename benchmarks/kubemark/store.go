@@ -171,7 +171,7 @@ func (s *store) stopMember(i int) error {
 	if err != nil {
 		return err
 	}
-	if err := m.stop(); err != nil {
+	if err := m.Stop(stopGrace); err != nil {
 		return err
 	}
 	s.stoppedUsage.CPU += used.CPU

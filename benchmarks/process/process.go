@@ -10,16 +10,16 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
 )
 
 const (
@@ -42,7 +42,7 @@ type Server struct {
 
 	cmd    *exec.Cmd
 	dir    string
-	exited chan struct{}
+	child  *subprocess.Process
 	killed bool // set by Kill, until the server is started again
 }
 
@@ -52,21 +52,15 @@ type memberConfig struct{ name, client, peer, initial string }
 // Start starts the server, and returns once the server responds. The server keeps any data from earlier runs, and
 // appends its output to s.dir/log.
 func (s *Server) Start(ctx context.Context) error {
-	log, err := os.OpenFile(s.log(), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
-	if err != nil {
-		return err
-	}
-	defer log.Close()
 	cmd := exec.Command(s.binary, append(arguments(s.binary, s.dir, s.member), s.args...)...)
 	cmd.Dir = s.dir
 	cmd.Env = Environ()
-	cmd.Stdout, cmd.Stderr = log, log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	s.cmd, s.killed = cmd, false
 	begin := time.Now()
-	if s.exited, err = Launch(cmd); err != nil {
+	child, err := subprocess.Start("the server", cmd, s.log())
+	if err != nil {
 		return err
 	}
+	s.cmd, s.child, s.killed = cmd, child, false
 	if err := s.waitReady(ctx); err != nil {
 		err = fmt.Errorf("%s does not respond: %w; last log lines:\n%s", s.binary, err, LogTail(s.log()))
 		return errors.Join(err, s.Kill())
@@ -109,31 +103,15 @@ func Environ() []string {
 	return slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, "ETCD_") })
 }
 
-// Launch starts a process, and returns a channel that is closed when the process exits. If the process cannot be
-// started, Launch returns an error and closes the channel.
-func Launch(cmd *exec.Cmd) (exited chan struct{}, err error) {
-	exited = make(chan struct{})
-	started := make(chan error)
-	go func() {
-		// Keep this thread alive. With Pdeathsig, the kernel kills the child process as soon as this thread exits.
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-		err := cmd.Start()
-		started <- err
-		if err == nil {
-			_ = cmd.Wait() // The result is in cmd.ProcessState.
-		}
-		close(exited)
-	}()
-	return exited, <-started
-}
+// Launch is [subprocess.Launch].
+func Launch(cmd *exec.Cmd) (exited chan struct{}, err error) { return subprocess.Launch(cmd) }
 
 func (s *Server) waitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	go func() {
 		select {
-		case <-s.exited:
+		case <-s.child.Exited:
 			cancel()
 		case <-ctx.Done():
 		}
@@ -180,42 +158,22 @@ func CloseAll(conns []*grpc.ClientConn) {
 	}
 }
 
-// maxTailBytes is the maximum number of bytes that LogTail returns from a log file.
-const maxTailBytes = 2 << 10
-
-// LogTail returns the end of a log file, or the error text if the file cannot be read.
-func LogTail(name string) string {
-	log, err := os.ReadFile(name)
-	if err != nil {
-		return err.Error()
-	}
-	return string(log[max(0, len(log)-maxTailBytes):])
-}
+// LogTail is [subprocess.LogTail].
+func LogTail(path string) string { return subprocess.LogTail(path) }
 
 // Stop sends SIGTERM and waits for the server to exit.
 func (s *Server) Stop() error {
 	if s.killed {
 		return nil
 	}
-	if err := s.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		return fmt.Errorf("the server exited unexpectedly: %w; last log lines:\n%s", err, LogTail(s.log()))
+	if err := s.child.CheckRunning(); err != nil {
+		return err
 	}
-	select {
-	case <-s.exited:
-		return nil
-	case <-time.After(stopTimeout):
-		return errors.Join(fmt.Errorf("process %d did not exit within %v of SIGTERM",
-			s.cmd.Process.Pid, stopTimeout), s.Kill())
-	}
+	return s.child.Stop(stopTimeout)
 }
 
 // Kill kills the server and waits for it to exit. A later Stop does nothing.
 func (s *Server) Kill() error {
 	s.killed = true
-	err := s.cmd.Process.Kill()
-	if errors.Is(err, os.ErrProcessDone) {
-		err = nil
-	}
-	<-s.exited
-	return err
+	return s.child.Kill()
 }

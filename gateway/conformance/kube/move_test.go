@@ -23,6 +23,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
 )
 
 const (
@@ -82,8 +83,8 @@ func TestMove(t *testing.T) {
 		m.report.add("over: leases that expired during finish", fmt.Sprint(old.revision(t)-before))
 		m.useStore(t, ours)
 	})
-	<-mirror.exited
-	require.NoError(t, mirror.err, mirror.tail(5))
+	<-mirror.Exited
+	require.True(t, mirror.Cmd.ProcessState.Success(), "%v\n%s", mirror.Cmd.ProcessState, subprocess.LogTail(mirror.log))
 	old.kill(t)
 	require.NoError(t, os.RemoveAll(old.data))
 	m.verify(t, ours, objects)

@@ -11,21 +11,19 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
 )
 
 // process is one running program of the cluster. It writes directly to a log file, so no output is lost if the test
 // dies.
 type process struct {
+	*subprocess.Process
 	name string
 	log  string // path of the file with its stdout and stderr; a restart appends
-	cmd  *exec.Cmd
 
-	// exited is closed when the process has exited, after err is set.
-	exited chan struct{}
-	err    error
 	// exitExpected is set before the test stops or kills the process. The exit is then not a failure.
 	exitExpected atomic.Bool
 }
@@ -33,24 +31,14 @@ type process struct {
 // startProcess starts bin, which is killed at the latest when t ends.
 func startProcess(t *testing.T, dir, name, bin string, args ...string) *process {
 	t.Helper()
-	p := &process{name: name, log: filepath.Join(dir, name+".log"), exited: make(chan struct{})}
-	out, err := os.OpenFile(p.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		t.Fatal(err)
-	}
-	p.cmd = exec.Command(bin, args...)
-	p.cmd.Stdout, p.cmd.Stderr = out, out
-	p.cmd.Dir = dir
-	p.cmd.Env = append(os.Environ(), "TMPDIR="+dir, "HOME="+dir)
-	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := p.cmd.Start(); err != nil {
+	p := &process{name: name, log: filepath.Join(dir, name+".log")}
+	cmd := exec.Command(bin, args...)
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), "TMPDIR="+dir, "HOME="+dir)
+	var err error
+	if p.Process, err = subprocess.Start(name, cmd, p.log); err != nil {
 		t.Fatalf("start %s: %v", name, err)
 	}
-	_ = out.Close()
-	go func() {
-		p.err = p.cmd.Wait()
-		close(p.exited)
-	}()
 	t.Cleanup(func() { p.kill(t) })
 	return p
 }
@@ -58,12 +46,8 @@ func startProcess(t *testing.T, dir, name, bin string, args ...string) *process 
 // check fails the test if the process has exited unexpectedly.
 func (p *process) check(t *testing.T) {
 	t.Helper()
-	select {
-	case <-p.exited:
-		if !p.exitExpected.Load() {
-			t.Fatalf("%s exited unexpectedly (%v); end of its log:\n%s", p.name, p.err, p.tail(20))
-		}
-	default:
+	if err := p.CheckRunning(); err != nil && !p.exitExpected.Load() {
+		t.Fatal(err)
 	}
 }
 
@@ -71,10 +55,9 @@ func (p *process) check(t *testing.T) {
 func (p *process) kill(t *testing.T) {
 	t.Helper()
 	p.exitExpected.Store(true)
-	if err := p.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
+	if err := p.Kill(); err != nil {
 		t.Errorf("kill %s: %v", p.name, err)
 	}
-	<-p.exited
 }
 
 // stop sends SIGTERM, and then SIGKILL if the process does not exit within grace.
@@ -82,16 +65,10 @@ func (p *process) stop(t *testing.T, grace time.Duration) {
 	t.Helper()
 	p.check(t)
 	p.exitExpected.Store(true)
-	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
+	if err := p.Stop(grace); errors.Is(err, subprocess.ErrNoExit) {
+		t.Log(err)
+	} else if err != nil {
 		t.Errorf("stop %s: %v", p.name, err)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), grace)
-	defer cancel()
-	select {
-	case <-p.exited:
-	case <-ctx.Done():
-		t.Logf("%s did not exit within %s of SIGTERM", p.name, grace)
-		p.kill(t)
 	}
 }
 
@@ -116,16 +93,6 @@ func (p *process) waitLog(t *testing.T, from int64, text string, within time.Dur
 		}
 		return strings.Contains(string(all[from:]), text)
 	})
-}
-
-// tail returns the last n lines of the log.
-func (p *process) tail(n int) string {
-	all, err := os.ReadFile(p.log)
-	if err != nil {
-		return err.Error()
-	}
-	lines := strings.Split(strings.TrimRight(string(all), "\n"), "\n")
-	return strings.Join(lines[max(0, len(lines)-n):], "\n")
 }
 
 // poll checks a condition every 50 ms until it holds, and fails the test after the timeout. Use poll only if there is

@@ -82,10 +82,10 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 	p := c.store[victim].process
 	had := c.snapshotsApplied(t, victim)
 	applied := c.groupMetric(t, victim, "pebbledash_group_applied_index")
-	if err := p.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+	if err := p.Cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = p.cmd.Process.Signal(syscall.SIGCONT) }() // In case the test fails while the member is paused.
+	defer func() { _ = p.Cmd.Process.Signal(syscall.SIGCONT) }() // In case the test fails while the member is paused.
 	// Cut the member's peer connections. Otherwise the connections would buffer messages during the pause, and
 	// deliver them when the member resumes. While it is paused, the member cannot establish new connections.
 	port := strconv.Itoa(peerPort + victim*portStep)
@@ -120,7 +120,7 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 		}
 		return false
 	})
-	if err := p.cmd.Process.Signal(syscall.SIGCONT); err != nil {
+	if err := p.Cmd.Process.Signal(syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "a member to be restored", func() bool { return c.snapshotsApplied(t, victim) > had })

@@ -18,12 +18,11 @@
 //	cluster.go    clusters of several members, with free ports
 //	testing.go    the body of TestMain, and programs and members for one test
 //	temporary.go  a temporary member for Example functions
-//	program.go    child processes other than members
-//	process*.go   the child process, its signals and its exit
-//	logfile.go    the log file, and detection of the ready line
+//	logfile.go    the lines of the log, and detection of the ready line
 //	logs.go       flags that control how soon raft logs are truncated
 //	http.go       Get and Fetch, which read an HTTP page
 //	watchers.go   AwaitWatchers, which waits until a member has n watches
+//	subprocess/   the child process, its log file, its signals and its exit
 //
 // # Invariants
 //

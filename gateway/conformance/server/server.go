@@ -5,11 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
@@ -111,6 +112,13 @@ type Server struct {
 	startup time.Duration
 }
 
+// process is one run of the member's program.
+type process struct {
+	*subprocess.Process
+	// ready is closed when the process has logged readyLine.
+	ready chan struct{}
+}
+
 // New returns a member that is not running. Start it with [Server.Restart] or [Server.StartAsync] before calling any
 // method that uses its process. [Server.Kill], however, may be called at any time.
 func New(cfg Config) (*Server, error) {
@@ -142,18 +150,18 @@ func (s *Server) Restart(ctx context.Context) error {
 		return fmt.Errorf("server: cannot start %s: %w", s.cfg.Binary, err)
 	}
 	select {
-	case <-p.log.ready:
+	case <-p.ready:
 		s.mu.Lock()
 		s.startup = s.clk.Since(begin)
 		s.mu.Unlock()
 		return nil
-	case <-p.exited:
-		err = errors.New(p.state.String())
+	case <-p.Exited:
+		err = errors.New(p.Cmd.ProcessState.String())
 	case <-ctx.Done():
-		err = errors.Join(ctx.Err(), p.kill())
+		err = errors.Join(ctx.Err(), p.Kill())
 	}
 	return fmt.Errorf("server: %s did not become ready: %w; end of its log:\n%s",
-		s.cfg.Binary, err, logTail(s.cfg.LogPath))
+		s.cfg.Binary, err, subprocess.LogTail(s.cfg.LogPath))
 }
 
 // StartAsync starts the process like Restart, but does not wait. Use it if the member cannot serve until others have
@@ -166,27 +174,30 @@ func (s *Server) StartAsync() error {
 }
 
 // Serving returns a channel that is closed once the current process serves clients.
-func (s *Server) Serving() <-chan struct{} { return s.current().log.ready }
+func (s *Server) Serving() <-chan struct{} { return s.current().ready }
 
 func (s *Server) launch() (*process, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.proc != nil {
 		select {
-		case <-s.proc.exited:
+		case <-s.proc.Exited:
 		default:
-			return nil, fmt.Errorf("process %d is still running", s.proc.cmd.Process.Pid)
+			return nil, fmt.Errorf("process %d is still running", s.proc.Cmd.Process.Pid)
 		}
 	}
 	if err := os.MkdirAll(s.cfg.DataDir, 0o700); err != nil {
 		return nil, err
 	}
-	p, err := startProcess(s.cfg.Binary, s.cfg.args(), s.cfg.environ(), s.cfg.LogPath, s.cfg.OnLine)
+	log := &logWatcher{ready: make(chan struct{}), onLine: s.cfg.OnLine}
+	cmd := exec.Command(s.cfg.Binary, s.cfg.args()...)
+	cmd.Env, cmd.Stdout = s.cfg.environ(), log
+	p, err := subprocess.Start("member "+s.cfg.Name, cmd, s.cfg.LogPath)
 	if err != nil {
 		return nil, err
 	}
-	s.proc = p
-	return p, nil
+	s.proc = &process{Process: p, ready: log.ready}
+	return s.proc, nil
 }
 
 func (s *Server) current() *process {
@@ -208,10 +219,10 @@ func (s *Server) DataDir() string { return s.cfg.DataDir }
 func (s *Server) LogPath() string { return s.cfg.LogPath }
 
 // LogTail returns the end of the log.
-func (s *Server) LogTail() string { return logTail(s.cfg.LogPath) }
+func (s *Server) LogTail() string { return subprocess.LogTail(s.cfg.LogPath) }
 
 // Pid returns the ID of the latest process, which may have exited.
-func (s *Server) Pid() int { return s.current().cmd.Process.Pid }
+func (s *Server) Pid() int { return s.current().Cmd.Process.Pid }
 
 // StartDuration is how long the latest start took, from the fork until the
 // member served clients.
@@ -222,16 +233,16 @@ func (s *Server) StartDuration() time.Duration {
 }
 
 // Exited returns a channel that is closed when the current process has exited. Each restart has a new channel.
-func (s *Server) Exited() <-chan struct{} { return s.current().exited }
+func (s *Server) Exited() <-chan struct{} { return s.current().Exited }
 
 // Signal sends the process a signal, such as SIGSTOP, and does not wait. It returns nil if the process has already
 // exited.
-func (s *Server) Signal(sig os.Signal) error { return s.current().signal(sig) }
+func (s *Server) Signal(sig os.Signal) error { return s.current().Signal(sig) }
 
 // Kill sends SIGKILL to the process, if there is one, and waits until it has exited.
 func (s *Server) Kill() error {
 	if p := s.current(); p != nil {
-		return p.kill()
+		return p.Kill()
 	}
 	return nil
 }
@@ -240,17 +251,9 @@ func (s *Server) Kill() error {
 // The returned state has an exit code for Pebbledash, but not for etcd, which is terminated by the signal.
 func (s *Server) Stop() (*os.ProcessState, error) {
 	p := s.current()
-	if err := p.signal(syscall.SIGTERM); err != nil {
+	err := p.Stop(stopTimeout)
+	if err != nil && !errors.Is(err, subprocess.ErrNoExit) {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
-	defer cancel()
-	select {
-	case <-p.exited:
-		return p.state, nil
-	case <-ctx.Done():
-		err := errors.Join(fmt.Errorf("server: process %d did not exit within %v of SIGTERM",
-			p.cmd.Process.Pid, stopTimeout), p.kill())
-		return p.state, err
-	}
+	return p.Cmd.ProcessState, err
 }

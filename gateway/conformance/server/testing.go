@@ -4,9 +4,12 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"testing"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
 )
 
 // IDPattern matches the ID of a member, a cluster or a lease in etcdctl's output. The length varies because etcdctl
@@ -90,6 +93,25 @@ func RunCluster(tb testing.TB, cfg Config, n int) []*Server {
 		killOnCleanup(tb, s)
 	}
 	return members
+}
+
+// RunProgram starts a program other than a cluster member. It appends the program's output to logPath, and kills the
+// program when the test ends. The returned channel is closed when the program has exited.
+func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
+	tb.Helper()
+	p, err := subprocess.Start(cmd.Path, cmd, logPath)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	tb.Cleanup(func() {
+		if err := p.Kill(); err != nil {
+			tb.Error(err)
+		}
+		if tb.Failed() {
+			tb.Logf("end of the log %s:\n%s", logPath, subprocess.LogTail(logPath))
+		}
+	})
+	return p.Exited
 }
 
 // setTempPaths sets cfg.DataDir and cfg.LogPath to paths in the test's temporary folders, unless they are already set.
