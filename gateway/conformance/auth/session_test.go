@@ -48,25 +48,7 @@ func TestSession(t *testing.T) {
 			return ""
 		}
 		require.Equal(t, "etcdctl", d.Cmd)
-		var out strings.Builder
-		var line, stdin string
-		flush := func() {
-			if line != "" {
-				out.WriteString("$ " + line + "\n" + run(t, line, stdin))
-			}
-			stdin = ""
-		}
-		for l := range strings.Lines(d.Input) {
-			l = strings.TrimSuffix(l, "\n")
-			if in, ok := strings.CutPrefix(l, "<"); ok {
-				stdin += strings.TrimPrefix(in, " ") + "\n"
-				continue
-			}
-			flush()
-			line = l
-		}
-		flush()
-		return out.String()
+		return server.RunScript(d.Input, func(line, stdin string) string { return "$ " + line + "\n" + run(t, line, stdin) })
 	})
 }
 

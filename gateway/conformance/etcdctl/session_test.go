@@ -67,26 +67,7 @@ func TestSession(t *testing.T) {
 			d.ScanArgs(t, "lines", &lines)
 			return watch(t, d.Input, lines)
 		}
-		var out strings.Builder
-		var line string
-		var stdin strings.Builder
-		flush := func() {
-			if line != "" {
-				out.WriteString(run(t, line, stdin.String()))
-			}
-			stdin.Reset()
-		}
-		for l := range strings.Lines(d.Input) {
-			l = strings.TrimSuffix(l, "\n")
-			if in, ok := strings.CutPrefix(l, "<"); ok {
-				stdin.WriteString(strings.TrimPrefix(in, " ") + "\n")
-				continue
-			}
-			flush()
-			line = l
-		}
-		flush()
-		return out.String()
+		return server.RunScript(d.Input, func(line, stdin string) string { return run(t, line, stdin) })
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
@@ -15,6 +16,24 @@ import (
 // IDPattern matches the ID of a member, a cluster or a lease in etcdctl's output. The length varies because etcdctl
 // omits leading zeros.
 var IDPattern = regexp.MustCompile(`\b[0-9a-f]{11,16}\b`)
+
+// RunScript calls run for each command line of an etcdctl script, and joins the results. A line that begins with "<"
+// is not a command, but standard input for the preceding one.
+func RunScript(script string, run func(line, stdin string) string) string {
+	var out strings.Builder
+	var line, stdin string
+	for next := range strings.SplitSeq(script+"\n", "\n") { // The final empty line runs the last command.
+		if in, ok := strings.CutPrefix(next, "<"); ok {
+			stdin += strings.TrimPrefix(in, " ") + "\n"
+			continue
+		}
+		if line != "" {
+			out.WriteString(run(line, stdin))
+		}
+		line, stdin = next, ""
+	}
+	return out.String()
+}
 
 // RunTests is the body of a TestMain. It sets *target to the program under test, and returns the tests' exit code.
 func RunTests(m *testing.M, target **Binary) int {
