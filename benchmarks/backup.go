@@ -18,6 +18,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/pebbledash/pebbledash/benchmarks/process"
+	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
 )
 
 // backupEvery selects the keys that are rewritten between two backups: every 101st. The stride is prime, so that the
@@ -137,7 +138,7 @@ func (r backupRun) measureFollow(ctx context.Context) error {
 	write := func() error { return r.fillStore(ctx, r.server, followEvery) }
 	follower := r.backup(ctx, "follow")
 	err := r.addRow("writes of 9%, followed", follower, func() (err error) {
-		exited, err := process.Launch(follower)
+		exited, err := subprocess.Launch(follower)
 		if err != nil {
 			return err
 		}

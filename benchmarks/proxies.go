@@ -20,6 +20,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
+	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
@@ -195,7 +196,7 @@ func (p proxy) start(ctx context.Context, dir, backend string) (string, error) {
 	}
 	cmd := exec.CommandContext(ctx, p.name, strings.Fields(fill(p.args))...)
 	cmd.Stderr, cmd.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if _, err := process.Launch(cmd); err != nil {
+	if _, err := subprocess.Launch(cmd); err != nil {
 		return "", err
 	}
 	conn, err := process.Dial(freeAddresses[0])

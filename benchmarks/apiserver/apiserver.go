@@ -13,13 +13,13 @@ import (
 	"os"
 	"os/exec"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/pebbledash/pebbledash/benchmarks/kubemark/exposition"
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
+	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
@@ -31,8 +31,7 @@ type Server struct {
 	url, token string
 	ca         *certs.Authority
 	client     *http.Client
-	cmd        *exec.Cmd
-	exited     chan struct{}
+	child      *subprocess.Process
 }
 
 // Start starts kube-apiserver with its files in dir, and returns when it is ready.
@@ -52,28 +51,23 @@ func Start(ctx context.Context, binary, dir string, store process.Cluster) (*Ser
 	if err != nil {
 		return nil, err
 	}
-	log, err := os.Create(ca.Path("kube-apiserver.log"))
-	if err != nil {
-		return nil, err
-	}
-	defer log.Close()
 	var endpoints []string
 	for _, member := range store {
 		endpoints = append(endpoints, "http://"+member.Address)
 	}
-	s.cmd = exec.Command(binary, "--etcd-servers="+strings.Join(endpoints, ","),
+	cmd := exec.Command(binary, "--etcd-servers="+strings.Join(endpoints, ","),
 		"--bind-address="+host, "--secure-port="+port, "--advertise-address="+host, "--endpoint-reconciler-type=none",
 		"--tls-cert-file="+ca.Path("server.crt"), "--tls-private-key-file="+ca.Path("server.key"),
 		"--token-auth-file="+ca.Path("tokens"), "--authorization-mode=Node,RBAC", "--disable-admission-plugins=ServiceAccount",
 		"--service-account-issuer=https://kubernetes.default.svc", "--service-cluster-ip-range=10.96.0.0/16",
 		"--service-account-key-file="+ca.Path("server.crt"), "--service-account-signing-key-file="+ca.Path("server.key"))
-	s.cmd.Stdout, s.cmd.Stderr, s.cmd.SysProcAttr = log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if s.exited, err = process.Launch(s.cmd); err != nil {
+	log := ca.Path("kube-apiserver.log")
+	if s.child, err = subprocess.Start("kube-apiserver", cmd, log); err != nil {
 		return nil, err
 	}
 	if err := s.awaitReady(ctx); err != nil {
 		s.Stop()
-		return nil, fmt.Errorf("kube-apiserver: %w\n%s", err, process.LogTail(log.Name()))
+		return nil, fmt.Errorf("kube-apiserver: %w\n%s", err, subprocess.LogTail(log))
 	}
 	return s, nil
 }
@@ -83,7 +77,7 @@ func (s *Server) awaitReady(ctx context.Context) error {
 	defer cancel()
 	for s.call(ctx, http.MethodGet, "/readyz", "", io.Discard) != nil {
 		select {
-		case <-s.exited:
+		case <-s.child.Exited:
 			return errors.New("the process exited before it was ready")
 		default:
 		}
@@ -95,10 +89,7 @@ func (s *Server) awaitReady(ctx context.Context) error {
 }
 
 // Stop kills kube-apiserver, because a graceful shutdown would wait for its watches to end.
-func (s *Server) Stop() {
-	_ = s.cmd.Process.Kill() // It may have exited already.
-	<-s.exited
-}
+func (s *Server) Stop() { _ = s.child.Kill() }
 
 // call sends one request, and copies the answer to out.
 func (s *Server) call(ctx context.Context, method, path, body string, out io.Writer) error {

@@ -62,7 +62,7 @@ func (s *Server) Start(ctx context.Context) error {
 	}
 	s.cmd, s.child, s.killed = cmd, child, false
 	if err := s.waitReady(ctx); err != nil {
-		err = fmt.Errorf("%s does not respond: %w; last log lines:\n%s", s.binary, err, LogTail(s.log()))
+		err = fmt.Errorf("%s does not respond: %w; last log lines:\n%s", s.binary, err, subprocess.LogTail(s.log()))
 		return errors.Join(err, s.Kill())
 	}
 	s.StartupTime = time.Since(begin)
@@ -102,9 +102,6 @@ func arguments(binary, dir string, member memberConfig) []string {
 func Environ() []string {
 	return slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, "ETCD_") })
 }
-
-// Launch is [subprocess.Launch].
-func Launch(cmd *exec.Cmd) (exited chan struct{}, err error) { return subprocess.Launch(cmd) }
 
 func (s *Server) waitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
@@ -157,9 +154,6 @@ func CloseAll(conns []*grpc.ClientConn) {
 		_ = conn.Close() // An error is harmless, because all calls have finished.
 	}
 }
-
-// LogTail is [subprocess.LogTail].
-func LogTail(path string) string { return subprocess.LogTail(path) }
 
 // Stop sends SIGTERM and waits for the server to exit.
 func (s *Server) Stop() error {

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
 )
 
 // TestUsage measures a process that computes and writes.
@@ -28,7 +30,7 @@ func TestUsage(t *testing.T) {
 	require.NoError(t, err)
 	in, err := cmd.StdinPipe()
 	require.NoError(t, err)
-	exited, err := Launch(cmd)
+	exited, err := subprocess.Launch(cmd)
 	require.NoError(t, err)
 	s := &Server{cmd: cmd, dir: dir}
 	_, err = out.Read(make([]byte, len("written\n")))
@@ -85,7 +87,7 @@ func TestRestart(t *testing.T) {
 	bin := filepath.Join(dir, "server")
 	require.NoError(t, os.WriteFile(bin, []byte("#!/bin/sh\necho started $1; exec sleep 60\n"), 0o700))
 	s := &Server{binary: bin, member: memberConfig{name: "m1", client: "127.0.0.1:1"}, dir: dir}
-	starts := func() int { return strings.Count(LogTail(filepath.Join(dir, "log")), "started --name=m1") }
+	starts := func() int { return strings.Count(subprocess.LogTail(filepath.Join(dir, "log")), "started --name=m1") }
 	for i := range 2 {
 		ctx, cancel := context.WithCancel(t.Context())
 		restarted := make(chan error, 1)
