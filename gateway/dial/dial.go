@@ -52,8 +52,8 @@ func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, 
 			return conn, nil
 		}
 	}
-	// A learner is the last resort. It serves only a few calls, such as a full backup.
-	if cfg.Endpoints = learners; len(learners) > 0 {
+	// A learner is the last resort. It serves only a few calls, such as a full backup. It refuses logins.
+	if cfg.Endpoints, cfg.User = learners, ""; len(learners) > 0 {
 		conn, _, failed := first(ctx, cfg, ping, onConnect)
 		if failed == nil {
 			return conn, nil

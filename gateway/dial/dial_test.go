@@ -58,8 +58,20 @@ func TestLearnerIsTheLastResort(t *testing.T) {
 		require.NoError(t, conn.Close())
 	}
 
-	cfg := dial.Config{Endpoints: []string{noQuorum, learner}, DialTimeout: time.Minute}
-	_, err := dial.First(t.Context(), cfg, func(context.Context, *grpc.ClientConn) error { return io.ErrShortWrite })
+	// A learner refuses logins, but it serves the stream of a full backup.
+	cfg := dial.Config{Endpoints: []string{learner}, User: "root", DialTimeout: time.Minute}
+	conn, err := dial.First(t.Context(), cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
+		stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, "/test.Backup/Create")
+		if err != nil {
+			return err
+		}
+		return stream.RecvMsg(new(emptypb.Empty))
+	})
+	require.NoError(t, err)
+	require.NoError(t, conn.Close())
+
+	cfg = dial.Config{Endpoints: []string{noQuorum, learner}, DialTimeout: time.Minute}
+	_, err = dial.First(t.Context(), cfg, func(context.Context, *grpc.ClientConn) error { return io.ErrShortWrite })
 	require.ErrorIs(t, err, io.ErrShortWrite, "the learner's refusal to log in must not hide the real error")
 	require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader, "the learner's error must not hide the voter's")
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // A Login adds a user's token to the calls on one connection. If the member refuses the token, the Login gets a new one
-// and repeats the call once.
+// and repeats the call once. A stream of many requests cannot be repeated, so it always starts with a new token.
 type Login struct {
 	// User is empty for anonymous access.
 	User, Password string
@@ -85,7 +85,7 @@ func (l *Login) interceptStream(ctx context.Context, desc *grpc.StreamDesc, conn
 		}
 		return open(withToken(ctx, l.currentToken()), desc, conn, method, opts...)
 	}
-	if desc.ClientStreams { // A stream of many requests cannot be repeated.
+	if desc.ClientStreams {
 		return openWithNewToken()
 	}
 	stream, err := open(withToken(ctx, token), desc, conn, method, opts...)
@@ -132,8 +132,9 @@ func (s *repeatableStream) RecvMsg(m any) error {
 // Maintenance service of etcd 3.5 return the code Unknown.
 func isTokenRefused(err error) bool {
 	message := status.Convert(err).Message()
-	// A JWT also becomes invalid when any user or role changes.
-	return strings.HasSuffix(message, ": invalid auth token") || message == rpctypes.ErrorDesc(rpctypes.ErrGRPCAuthOldRevision)
+	return strings.HasSuffix(message, ": invalid auth token") ||
+		message == rpctypes.ErrorDesc(rpctypes.ErrGRPCAuthOldRevision) || // A user or a role has changed.
+		message == rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty) // Authentication was off at the last login.
 }
 
 func withToken(ctx context.Context, token string) context.Context {

@@ -114,6 +114,7 @@ func TestExpiredToken(t *testing.T) {
 		"calls":                          invalid,
 		"calls through a proxy":          status.Error(codes.Unknown, rpctypes.ErrorDesc(invalid)),
 		"calls after users have changed": rpctypes.ErrGRPCAuthOldRevision,
+		"calls after auth enable":        rpctypes.ErrGRPCUserEmpty,
 		"calls to etcd 3.5":              status.Error(codes.Unknown, "auth: invalid auth token"),
 	} {
 		t.Run(name, func(t *testing.T) {
