@@ -67,20 +67,25 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 		}
 		return nil
 	})
-	for _, r := range all {
-		if err == nil {
-			err = st.forEachRow(ctx, r, func(row *replacedRow) error {
-				histogram.add(row.replacedBy, row.size)
-				return nil
-			})
-		}
-	}
 	if err != nil {
 		return false, err
 	}
 	// Check for free disk space first, because Pebble must rewrite the sstables to remove the deleted versions.
 	if !st.hasSpace(uint64(disk)) {
 		return false, nil
+	}
+	// The caller retries often while the member is behind, so do not read all rows each time.
+	if st.awaitedRev > st.cfg.Closed() {
+		return false, errBehind
+	}
+	for _, r := range all {
+		err := st.forEachRow(ctx, r, func(row *replacedRow) error {
+			histogram.add(row.replacedBy, row.size)
+			return nil
+		})
+		if err != nil {
+			return false, err
+		}
 	}
 	if !st.lastCutFinished {
 		// The versions that an interrupted cut has deleted still take up space, so this cut would delete too much.
@@ -90,6 +95,7 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	}
 	rev := histogram.cutRevision(1 - float64(c.targetBytes)/float64(max(disk, 1)))
 	if rev > st.cfg.Closed() {
+		st.awaitedRev = rev
 		return false, errBehind
 	}
 	since, err := st.latestTimeUpTo(rev)

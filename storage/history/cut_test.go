@@ -274,3 +274,31 @@ func TestInterruptedCutIsNotRepeated(t *testing.T) {
 	}
 	require.Positive(t, interruptions)
 }
+
+// A cut waits until the member has replayed its log. The retries must not read the slot, and must still free a full
+// disk.
+func TestCutWaitsForReplay(t *testing.T) {
+	for _, diskFills := range []bool{false, true} {
+		m := newMember(t, newTimeline(8), nil)
+		m.writeBurst(1000)
+		require.NoError(t, m.state.Flush())
+		m.close()
+		closed, disk := int64(1), &smallDisk{FS: m.fs, left: 1 << 30}
+		m.cfg.FS, m.cfg.Limits.MaxBytes, m.cfg.Closed = disk, 300<<10, func() int64 { return closed }
+		m.open()
+		require.ErrorContains(t, m.history.Trim(t.Context()), "replayed its raft log")
+		// Trim checks its context once for the slot. A read of the slot's rows would check it again, and fail.
+		require.ErrorContains(t, m.history.Trim(&countdownContext{t.Context(), 1}), "replayed its raft log")
+
+		if diskFills {
+			disk.left = 512<<20 + 50<<10
+		} else {
+			closed = m.h.rev
+		}
+		require.NoError(t, m.history.Trim(t.Context()))
+		used, err := m.history.DiskUsage()
+		require.NoError(t, err)
+		require.Equal(t, diskFills, used == 0, "%d bytes", used)
+		require.LessOrEqual(t, int64(used), m.cfg.Limits.MaxBytes)
+	}
+}

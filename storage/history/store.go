@@ -73,6 +73,8 @@ type Store struct {
 	// lastCutFinished is false if a [cut] may have been interrupted, which is always possible after a start. It is
 	// guarded by trimMu.
 	lastCutFinished bool
+	// awaitedRev is the revision of the last [cut] that had to wait for the raft log's replay. It is guarded by trimMu.
+	awaitedRev int64
 
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
