@@ -31,8 +31,8 @@ func (c *Config) logCheckInterval() time.Duration {
 	return max(time.Duration(entries)*checkIntervalPerEntry, minLogCheckInterval)
 }
 
-// loop truncates the logs after each flush of the state. It forces a flush if a log grows by Config.SnapshotCount
-// entries.
+// loop truncates the logs after each flush of the state, and when laggards might have released entries. It forces a
+// flush if a log grows by Config.SnapshotCount entries.
 func (tr *truncator) loop(ctx context.Context) {
 	ticker := tr.cfg.Clock.NewTicker(tr.cfg.logCheckInterval())
 	defer ticker.Stop()
@@ -44,11 +44,12 @@ func (tr *truncator) loop(ctx context.Context) {
 		case <-tr.backend.flushed:
 			tr.updateLaggards(ctx)
 		case <-ticker.C():
-			tr.updateLaggards(ctx)
-			if !tr.isLogLong() {
+			hadLaggards := tr.updateLaggards(ctx)
+			if tr.isLogLong() {
+				err = tr.backend.flushState()
+			} else if !hadLaggards {
 				continue
 			}
-			err = tr.backend.flushState()
 		}
 		if err == nil {
 			err = tr.truncate()
@@ -121,14 +122,17 @@ func logBytesAfter(log *group.Log, index uint64) int64 {
 // updateLaggards releases the log entries that laggards no longer need. A laggard is a replica that is catching up
 // after a snapshot. If a group still holds more than Config.HeldLogBytes for laggards, updateLaggards gives up on the
 // slowest ones until the limit is met. The abandoned replicas will need another snapshot.
-func (tr *truncator) updateLaggards(ctx context.Context) {
+//
+// It reports whether any group had a laggard before the call.
+func (tr *truncator) updateLaggards(ctx context.Context) (hadLaggards bool) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {
 			continue
 		}
+		hadLaggards = true
 		all, err := r.progress(ctx)
 		if err != nil {
-			return // The member is stopping.
+			return false // The member is stopping.
 		}
 		r.laggards.updateProgress(all, tr.cfg.catchUpTruncateIndex(r.log, r.AppliedIndex()), tr.network.isLongSilent)
 		for held := r.heldBytes(); held > tr.cfg.HeldLogBytes; held = r.heldBytes() {
@@ -139,4 +143,5 @@ func (tr *truncator) updateLaggards(ctx context.Context) {
 			}
 		}
 	}
+	return hadLaggards
 }

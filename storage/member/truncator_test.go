@@ -189,6 +189,25 @@ func TestLogIsHeld(t *testing.T) {
 	l.eventually(func() bool { return l.metric(leader, "pebbledash_member_held_log_bytes") == 0 }, "the log is still held")
 }
 
+// The leader truncates the log that it has held for a snapshot's receiver, even if the log has fewer than SnapshotCount
+// entries and no more writes arrive.
+func TestReleasedLogIsTruncated(t *testing.T) {
+	fs, open := blockIncomingSnapshots()
+	defer open()
+	l := newLaggingCluster(t, fs, nil)
+	leader := l.leader()
+	require.NoError(t, l.laggingNode.open())
+	l.eventually(func() bool { return l.laggingNode.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
+	at := l.metric(leader, "pebbledash_group_applied_index")
+	l.write(20, 1000)
+	require.NoError(t, leader.Defragment(t.Context())) // This flushes the state.
+	require.LessOrEqual(t, l.metric(leader, "pebbledash_group_log_first_index"), at+1)
+	open()
+	l.laggingNode.awaitReady()
+	l.awaitTruncated(leader, at+10)
+	require.GreaterOrEqual(t, l.metric(leader, "pebbledash_group_log_entries"), 5.0, "CatchUpEntries must be kept")
+}
+
 // TestHeldLogIsBounded writes heavily while a replica receives a snapshot. The leader keeps the new log entries for
 // that replica, but must truncate its log once they exceed HeldLogBytes.
 func TestHeldLogIsBounded(t *testing.T) {
