@@ -113,7 +113,7 @@ func NewCollector(names []string, groups []*Group) *Collector {
 		func(s *sample) *atomic.Int64 { return &s.counts.committed })
 	counter("proposals_lost_total", "Requests whose outcome is unknown because this member stopped being the sequencer.",
 		func(s *sample) *atomic.Int64 { return &s.counts.lost })
-	counter("proposals_abandoned_total", "Requests whose callers stopped waiting for the outcome.",
+	counter("proposals_abandoned_total", "Requests whose callers stopped waiting for the outcome. Multi-group requests count in core.",
 		func(s *sample) *atomic.Int64 { return &s.counts.abandoned })
 	counter("proposals_refused_total", "Entries that raft dropped, and that were proposed again.",
 		func(s *sample) *atomic.Int64 { return &s.counts.refused })

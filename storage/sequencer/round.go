@@ -94,6 +94,7 @@ func (s *Sequencer) Do(ctx context.Context, op evaluate.Op, tableVersion evaluat
 		return c.res, c.err
 	case <-ctx.Done():
 		s.withdraw(c)
+		s.groups[0].Abandoned() // Core's metric counts the multi-group requests.
 		return evaluate.Result{}, ctx.Err()
 	}
 }

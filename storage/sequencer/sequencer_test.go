@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -438,6 +439,16 @@ func TestCancelledRequestLeavesQueue(t *testing.T) {
 	require.NoError(t, (<-first).err)
 	require.NoError(t, (<-next).err)
 	require.Equal(t, repeatForAllKeys("y@3"), r.getAll())
+
+	reg := prometheus.NewRegistry()
+	reg.MustRegister(group.NewCollector([]string{"core"}, r.groups[:1]))
+	families, err := reg.Gather()
+	require.NoError(t, err)
+	values := map[string]float64{}
+	for _, f := range families {
+		values[f.GetName()] = f.GetMetric()[0].GetCounter().GetValue()
+	}
+	require.EqualValues(t, 1, values["pebbledash_group_proposals_abandoned_total"])
 }
 
 // A request that changed nothing fails with the error of its confirmation. Its outcome is known, so it can be retried.
