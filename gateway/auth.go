@@ -51,7 +51,7 @@ func (s *authServer) AuthDisable(ctx context.Context, _ *pb.AuthDisableRequest) 
 func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
 	token, err := s.users.Authenticate(ctx, r.Name, r.Password)
 	if err != nil {
-		return nil, toGRPC(err)
+		return nil, toGRPC(translateTimeout(ctx, err))
 	}
 	return &pb.AuthenticateResponse{Header: s.header(0), Token: token}, nil
 }

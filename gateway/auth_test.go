@@ -206,6 +206,20 @@ func TestAuthChangeTimesOut(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 }
 
+// The first login after a restore writes the secret for tokens. That write must time out like any other.
+func TestFirstLoginTimesOut(t *testing.T) {
+	store := newFakeStore()
+	s, addr := serve(t, Config{BcryptCost: bcrypt.MinCost}, store)
+	populate(t, s, pb.NewAuthClient(dial(t, addr)))
+	st := s.users.Current()
+	_, err := store.WriteRecords(t.Context(), auth.Table, st.Version(), toRecords(st.SetSecret(nil)))
+	require.NoError(t, err)
+
+	_, addr = serve(t, Config{RequestTimeout: time.Millisecond}, stalledRecords{store})
+	_, err = pb.NewAuthClient(dial(t, addr)).Authenticate(testContext(t), &pb.AuthenticateRequest{Name: "alice", Password: "alice"})
+	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
+}
+
 // The permission check of a put with a lease waits for a quorum. This wait counts against the timeout of the put.
 func TestLeaseCheckSharesTheWriteTimeout(t *testing.T) {
 	store := newFakeStore()

@@ -21,7 +21,7 @@ func newAuthority(cfg *Config, store Store, stopping <-chan struct{}) *users.Aut
 	}
 	return users.New(users.Config{
 		Store: store, Tokens: newTokens(store.Status().MemberID, store), ClientCertAuth: cfg.ClientCertAuth,
-		BcryptCost: cfg.BcryptCost, Stopping: stopping, Logger: cfg.Logger, Clock: cfg.Clock,
+		BcryptCost: cfg.BcryptCost, RequestTimeout: cfg.RequestTimeout, Stopping: stopping, Logger: cfg.Logger, Clock: cfg.Clock,
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/throttle"
@@ -32,6 +33,8 @@ type Config struct {
 	ClientCertAuth bool
 	// BcryptCost is the cost of new password hashes. 0 or a cost out of range means bcrypt's default.
 	BcryptCost int
+	// RequestTimeout limits the write of the secret for tokens, which the first login after a restore makes.
+	RequestTimeout time.Duration
 	// Stopping is closed when the server begins to stop.
 	Stopping <-chan struct{}
 

@@ -62,7 +62,10 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 		}
 		if st.NeedsSecret() {
 			// A restored cluster has no secret for signing tokens yet. Create the secret and start over.
-			if err := a.write(ctx, st, st.SetSecret(NewSecret())); err != nil && !errors.Is(err, evaluate.ErrRecordsChanged) {
+			bounded, cancel := context.WithTimeout(ctx, a.cfg.RequestTimeout)
+			err := a.write(bounded, st, st.SetSecret(NewSecret()))
+			cancel()
+			if err != nil && !errors.Is(err, evaluate.ErrRecordsChanged) {
 				return "", err
 			}
 			continue
