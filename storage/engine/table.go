@@ -49,6 +49,10 @@ func setPackedOptions(opts *pebble.Options) {
 	opts.L0StopWritesThreshold = 1 << 20
 	opts.LBaseMaxBytes = 1 << 50
 	opts.Experimental.ReadSamplingMultiplier = -1
+	// Turn value blocks off in LSM compactions too. EstimateDiskUsage cannot tell which keys a value block belongs to.
+	opts.Experimental.SpanPolicyFunc = func([]byte) (pebble.SpanPolicy, []byte, error) {
+		return pebble.SpanPolicy{DisableValueSeparationBySuffix: true}, nil, nil
+	}
 }
 
 // bottomLevel is the last LSM level. When Replace ingests tables, Pebble puts them in this level.

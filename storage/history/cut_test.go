@@ -302,3 +302,19 @@ func TestCutWaitsForReplay(t *testing.T) {
 		require.LessOrEqual(t, int64(used), m.cfg.Limits.MaxBytes)
 	}
 }
+
+// A cut rewrites sstables, and can merge those of two resources. The size of each resource must still be measured
+// correctly, or the cut is repeated until nothing is left.
+func TestCutBesideAnotherResource(t *testing.T) {
+	m := newMember(t, newTimeline(8), func(cfg *history.Config) {
+		cfg.Resources["pods"] = history.Limits{Retention: day, MaxBytes: 300 << 10}
+	})
+	m.writeBurst(1000)
+	for i := range 1000 {
+		m.h.writeValue(time.Millisecond, func() string { return m.h.randomDigits(800) }, fmt.Sprintf("/registry/nodes/%d", i%7))
+	}
+	m.writeBurst(1)
+	require.NoError(t, m.history.Trim(t.Context()))
+	require.Positive(t, m.history.SlotTrims.Load())
+	require.Greater(t, len(m.read(prefix("/registry/pods/"), time.Time{}, farFuture, false)), 200)
+}
