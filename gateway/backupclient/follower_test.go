@@ -213,7 +213,7 @@ func TestPruneOfLockedRepository(t *testing.T) {
 			}}
 
 			f.prune(t.Context(), r, time.Minute)
-			require.EqualValues(t, tc.failures, testutil.ToFloat64(f.metrics.failures.WithLabelValues(taskPrune)))
+			require.InDelta(t, tc.failures, testutil.ToFloat64(f.metrics.failures.WithLabelValues(taskPrune)), 0)
 			require.Equal(t, tc.pauses, pauses)
 			require.Equal(t, tc.needBackupAt > 0, len(f.backupNeeded) > 0, "the request for a backup must stay")
 			ids, err := r.IDs(t.Context())

@@ -448,7 +448,7 @@ func TestCancelledRequestLeavesQueue(t *testing.T) {
 	for _, f := range families {
 		values[f.GetName()] = f.GetMetric()[0].GetCounter().GetValue()
 	}
-	require.EqualValues(t, 1, values["pebbledash_group_proposals_abandoned_total"])
+	require.InDelta(t, 1, values["pebbledash_group_proposals_abandoned_total"], 0)
 }
 
 // A request that changed nothing fails with the error of its confirmation. Its outcome is known, so it can be retried.
