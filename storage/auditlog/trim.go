@@ -48,12 +48,12 @@ func (l *Log) trim(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		used, err := l.db.EstimateDiskUsage(tableBounds(tableOutbox).LowerBound, tableBounds(tableRequests).UpperBound)
+		used, err := l.measure(ctx)
 		if err != nil {
 			return err
 		}
 		l.cfg.Metrics.diskBytes.Set(float64(used))
-		if int64(used) <= l.cfg.MaxBytes || floor > now {
+		if used <= l.cfg.MaxBytes || floor > now {
 			return nil
 		}
 		// The log is still too large. Delete the oldest quarter of the remaining time range.
@@ -61,6 +61,21 @@ func (l *Log) trim(ctx context.Context) error {
 		floor += (now-floor)/4 + 1
 		l.cfg.Logger.Info("this member's audit log is full; deleting its oldest events", "before", time.Unix(floor*60, 0), "max_bytes", l.cfg.MaxBytes)
 	}
+}
+
+// measure returns the log's size on disk. A size above Config.MaxBytes does not include deleted rows.
+func (l *Log) measure(ctx context.Context) (int64, error) {
+	lower, upper := tableBounds(tableOutbox).LowerBound, tableBounds(tableRequests).UpperBound
+	used, err := l.db.EstimateDiskUsage(lower, upper)
+	if err != nil || int64(used) <= l.cfg.MaxBytes {
+		return int64(used), err
+	}
+	// If a trim was interrupted, the rows that it deleted still take space.
+	if err := l.db.Compact(ctx, lower, upper); err != nil {
+		return 0, err
+	}
+	used, err = l.db.EstimateDiskUsage(lower, upper)
+	return int64(used), err
 }
 
 // deleteBefore deletes the requests that ended before floor, or before their resource's retention cutoff
