@@ -58,6 +58,11 @@ func minuteKey(resource []byte, minute int64) []byte {
 	return binary.BigEndian.AppendUint64(append(append([]byte{tableRequests}, resource...), 0), uint64(minute))
 }
 
+// boundsBefore returns the key range of a resource's requests that ended before minute.
+func boundsBefore(resource string, minute int64) (lower, upper []byte) {
+	return engine.AppendPrefix(minuteKey([]byte(resource), 0)), engine.AppendPrefix(minuteKey([]byte(resource), minute))
+}
+
 func requestKey(resource []byte, minute int64, name string, class int, end int64) []byte {
 	return binary.BigEndian.AppendUint64(append(append(minuteKey(resource, minute), name...), 0, byte(class)), uint64(max(end, 0)))
 }

@@ -176,8 +176,7 @@ func TestFindWithDeletedCandidate(t *testing.T) {
 	l.Add(request(pod, "alice", at, 0))
 	l.Add(request(pod, "bob", now.Now(), 0))
 	l.writeQueue()
-	_, err = l.deleteBefore(t.Context(), minuteOf(now.Now().UnixMilli()))
-	require.NoError(t, err)
+	require.NoError(t, l.deleteBefore(t.Context(), minuteOf(now.Now().UnixMilli())))
 	require.Empty(t, usersAt(t, l, pod, at))
 	require.NoError(t, l.Close())
 

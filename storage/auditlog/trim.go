@@ -44,8 +44,7 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 	now := minuteOf(l.cfg.Clock.Now().UnixMilli())
 	for floor := int64(0); ; {
-		oldest, err := l.deleteBefore(ctx, floor)
-		if err != nil {
+		if err := l.deleteBefore(ctx, floor); err != nil {
 			return err
 		}
 		used, err := l.measure(ctx)
@@ -56,9 +55,10 @@ func (l *Log) trim(ctx context.Context) error {
 		if used <= l.cfg.MaxBytes || floor > now {
 			return nil
 		}
-		// The log is still too large. Delete the oldest quarter of the remaining time range.
-		floor = max(floor, min(oldest, now))
-		floor += (now-floor)/4 + 1
+		// The log is still too large. Free up to a quarter of the limit too, so that the next writes fit.
+		if floor, err = l.nextFloor(floor, now, used-l.cfg.MaxBytes+l.cfg.MaxBytes/4); err != nil {
+			return err
+		}
 		l.cfg.Logger.Info("this member's audit log is full; deleting its oldest events", "before", time.Unix(floor*60, 0), "max_bytes", l.cfg.MaxBytes)
 	}
 }
@@ -78,30 +78,61 @@ func (l *Log) measure(ctx context.Context) (int64, error) {
 	return int64(used), err
 }
 
-// deleteBefore deletes the requests that ended before floor, or before their resource's retention cutoff
-// (Config.Horizon). It returns a lower bound on the end times of the remaining requests. Times are in minutes since
-// 1970.
-func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
+// nextFloor returns the latest minute before which the log holds at most excessBytes. But the result lies after floor
+// and after the minute of the oldest request, so that a trim makes progress. It is at most now+1.
+func (l *Log) nextFloor(floor, now, excessBytes int64) (int64, error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {
 		return 0, err
 	}
+	oldest := now
+	for _, first := range resources {
+		oldest = min(oldest, first)
+	}
+	low, high := max(floor, oldest)+1, now
+	for low < high {
+		middle := (low + high + 1) / 2
+		size, err := l.db.EstimateDiskUsage(numberKey(tableOutbox, 0), numberKey(tableOutbox, uint64(middle*int64(time.Minute))))
+		if err != nil {
+			return 0, err
+		}
+		for resource := range resources {
+			n, err := l.db.EstimateDiskUsage(boundsBefore(resource, middle))
+			if err != nil {
+				return 0, err
+			}
+			size += n
+		}
+		if int64(size) <= excessBytes {
+			low = middle
+		} else {
+			high = middle - 1
+		}
+	}
+	return low, nil
+}
+
+// deleteBefore deletes the requests that ended before floor, or before their resource's retention cutoff
+// (Config.Horizon). Times are in minutes since 1970.
+func (l *Log) deleteBefore(ctx context.Context, floor int64) error {
+	resources, err := l.oldestMinutes()
+	if err != nil {
+		return err
+	}
 	if floor > l.floor.Load() {
 		l.floor.Store(floor)
 		if err := l.db.Set(numberKey(tableFloor, 0), binary.BigEndian.AppendUint64(nil, uint64(floor)), engine.NoSync); err != nil {
-			return 0, err
+			return err
 		}
 	}
-	oldest = math.MaxInt64
-	for resource, first := range resources {
+	for resource := range resources {
 		keep := max(floor, minuteOf(l.cfg.Horizon([]byte(resource)).UnixMilli()))
-		oldest = min(oldest, max(first, keep))
-		lower, upper := minuteKey([]byte(resource), 0), minuteKey([]byte(resource), keep)
-		if err := l.deleteRange(ctx, engine.AppendPrefix(lower), engine.AppendPrefix(upper)); err != nil {
-			return 0, err
+		lower, upper := boundsBefore(resource, keep)
+		if err := l.deleteRange(ctx, lower, upper); err != nil {
+			return err
 		}
 	}
-	return oldest, l.trimOutbox(ctx, time.Unix(floor*60, 0))
+	return l.trimOutbox(ctx, time.Unix(floor*60, 0))
 }
 
 // trimOutbox deletes old entries from the outbox, the table from which other members copy audit events. An entry is old

@@ -48,3 +48,19 @@ func TestTrimAfterInterruptedTrim(t *testing.T) {
 	require.Len(t, usersAt(t, l, pod, now.Now()), 1)
 	require.LessOrEqual(t, testutil.ToFloat64(cfg.Metrics.diskBytes), float64(cfg.MaxBytes))
 }
+
+// A log that is a little too large loses only its oldest requests, however the requests are spread over time.
+func TestTrimAfterBurst(t *testing.T) {
+	cfg, now := testConfig()
+	cfg.MaxBytes = 350_000
+	l := openIdle(t, cfg)
+	writeMinutes(l, now, pod, 20)
+	middle := now.Now()
+	writeMinutes(l, now, pod, 19)
+	now.Advance(20 * time.Hour)
+	writeMinutes(l, now, pod, 1)
+	require.NoError(t, l.trim(t.Context()))
+	require.Positive(t, l.floor.Load())
+	require.Len(t, usersAt(t, l, pod, middle), 1)
+	require.LessOrEqual(t, testutil.ToFloat64(cfg.Metrics.diskBytes), float64(cfg.MaxBytes))
+}
