@@ -102,6 +102,10 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if err != nil || rev == 0 || since.IsZero() {
 		return false, err
 	}
+	// rev can lie far beyond the slot (see fillReplacedBy), but the slot's versions were all replaced before its end.
+	if end := (c.slot + 1).begin(); since.After(end) {
+		since = end
+	}
 	if err := st.noteCut(c, rev, since); err != nil {
 		return false, err
 	}
@@ -132,7 +136,7 @@ func (st *Store) finishCut(ctx context.Context, ranges []engine.Range) error {
 
 // noteCut records that the history is incomplete before revTime. Call it before c deletes any versions.
 //
-// REQUIRES: c deletes only versions that were replaced at or before revision rev, and rev already existed at revTime.
+// REQUIRES: c deletes only versions that were replaced at or before both revision rev and revTime.
 func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return st.do(func() error {
 		st.writeMu.Lock()

@@ -129,9 +129,7 @@ func (m *member) writeBurst(n int) {
 		}
 		m.h.writeValue(after, func() string { return m.h.randomDigits(800) }, fmt.Sprintf("/registry/pods/%d", i%7))
 	}
-	m.h.compact(m.h.rev)
-	m.apply()
-	m.scrub(1000, nil)
+	m.scrubAll()
 }
 
 // TestCutWithClockSkew trims the history to its size limit while timestamps often jump backwards. The remaining
@@ -310,11 +308,39 @@ func TestCutBesideAnotherResource(t *testing.T) {
 		cfg.Resources["pods"] = history.Limits{Retention: day, MaxBytes: 300 << 10}
 	})
 	m.writeBurst(1000)
-	for i := range 1000 {
-		m.h.writeValue(time.Millisecond, func() string { return m.h.randomDigits(800) }, fmt.Sprintf("/registry/nodes/%d", i%7))
-	}
+	m.h.writeRandom("nodes", 1000, 7)
 	m.writeBurst(1)
 	require.NoError(t, m.history.Trim(t.Context()))
 	require.Positive(t, m.history.SlotTrims.Load())
 	require.Greater(t, len(m.read(prefix("/registry/pods/"), time.Time{}, farFuture, false)), 200)
+}
+
+// writeRandom writes n random values of 800 bytes to the given number of keys of a resource.
+func (h *timeline) writeRandom(resource string, n, keys int) {
+	for i := range n {
+		h.writeValue(time.Millisecond, func() string { return h.randomDigits(800) }, fmt.Sprintf("/registry/%s/%d", resource, i%keys))
+	}
+}
+
+// scrubAll compacts all revisions, and scrubs the old versions into the history.
+func (m *member) scrubAll() {
+	m.t.Helper()
+	m.h.compact(m.h.rev)
+	m.apply()
+	m.scrub(1000, nil)
+}
+
+// A cut in an old slot must not move the start of the history past the slots that follow.
+func TestCutKeepsLaterSlotsReadable(t *testing.T) {
+	h := newTimeline(8)
+	m := newMember(t, h, func(cfg *history.Config) { cfg.Limits.MaxBytes = 800 << 10 })
+	h.writeRandom("pods", 1400, 700)
+	h.time = h.time.Add(time.Hour)
+	later := h.time
+	h.writeRandom("pods", 700, 700)
+	m.scrubAll()
+	require.NoError(t, m.history.Trim(t.Context()))
+	since, _ := m.checkComplete("/registry/pods/1")
+	require.False(t, since.IsZero())
+	require.True(t, since.Before(later), "the history starts at %s", since)
 }
