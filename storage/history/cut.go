@@ -35,14 +35,15 @@ type cut struct {
 	targetBytes int64
 }
 
-// bounds returns the ranges of Pebble keys from which c will delete old versions.
+// bounds returns the ranges of Pebble keys from which c will delete old versions. Each lies within one section
+// (see keyRange.section).
 func (c *cut) bounds(st *Store) (all []engine.Range) {
 	for at, p := range st.classes.ranges {
 		if c.class >= 0 && p.class != c.class {
 			continue
 		}
 		lower, upper := st.rangeBounds(c.slot, at)
-		if n := len(all); n > 0 && bytes.Equal(all[n-1].Upper, lower) {
+		if n := len(all); n > 0 && bytes.Equal(all[n-1].Upper, lower) && p.section == st.classes.ranges[at-1].section {
 			all[n-1].Upper = upper
 		} else {
 			all = append(all, engine.Range{Lower: lower, Upper: upper})
@@ -150,7 +151,17 @@ func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64)
 	var keys [][]byte
 	var newest replacedRow
 	deleteAll := func(keys [][]byte) error {
+		if len(keys) == 0 {
+			return nil
+		}
 		return st.do(func() error {
+			// Flush before and after, to give the deletions an sstable of their own. With other rows it would span
+			// several sections and slots, and the LSM compaction would merge their sstables.
+			st.writeMu.Lock()
+			defer st.writeMu.Unlock()
+			if err := st.db.Flush(); err != nil {
+				return err
+			}
 			batch := st.db.NewBatch()
 			defer func() { _ = batch.Close() }()
 			for _, key := range keys {
@@ -158,7 +169,10 @@ func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64)
 					return err
 				}
 			}
-			return batch.Commit(engine.NoSync)
+			if err := batch.Commit(engine.NoSync); err != nil {
+				return err
+			}
+			return st.db.Flush()
 		})
 	}
 	err := st.forEachRow(ctx, in, func(row *replacedRow) error {

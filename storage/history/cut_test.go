@@ -344,3 +344,34 @@ func TestCutKeepsLaterSlotsReadable(t *testing.T) {
 	require.False(t, since.IsZero())
 	require.True(t, since.Before(later), "the history starts at %s", since)
 }
+
+// A small resource must not be charged for a block of its large neighbours.
+func TestSmallResourceBesideLargeOnes(t *testing.T) {
+	for name, change := range map[string]func(*history.Config){
+		"no cut": func(*history.Config) {},
+		"cut of a resource": func(cfg *history.Config) {
+			cfg.Resources["secrets"] = history.Limits{Retention: day, MaxBytes: 300 << 10}
+		},
+		"cut of all": func(cfg *history.Config) { cfg.Limits.MaxBytes = 900 << 10 },
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newTimeline(8)
+			m := newMember(t, h, func(cfg *history.Config) {
+				cfg.Resources["roles"] = history.Limits{Retention: day, MaxBytes: 30 << 10}
+				change(cfg)
+			})
+			h.writeRandom("nodes", 100, 7)
+			h.writeRandom("secrets", 100, 7)
+			m.scrubAll()
+			h.writeRandom("nodes", 1000, 7)
+			h.writeRandom("roles", 5, 1)
+			h.writeRandom("secrets", 700, 7)
+			m.scrubAll()
+			want := m.read(prefix("/registry/roles/"), time.Time{}, farFuture, false)
+			require.NotEmpty(t, want)
+			require.NoError(t, m.history.Trim(t.Context()))
+			require.Equal(t, want, m.read(prefix("/registry/roles/"), time.Time{}, farFuture, false))
+			require.Equal(t, name != "no cut", m.history.SlotTrims.Load() > 0)
+		})
+	}
+}

@@ -106,7 +106,7 @@ func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.nowSl
 // revision at which that version became obsolete, for example by being overwritten.
 func (k *keeper) Wants(key []byte, by int64) bool {
 	// Skip the revisions that are already in the history (k.covered), because a scrub may repeat work after a crash.
-	return k.err == nil && k.history.classes.keeps(k.history.classes.classOf(key, &k.rangeHint), key) && !contains(k.covered, by)
+	return k.err == nil && k.history.classes.keeps(k.history.classes.lookup(key, &k.rangeHint).class, key) && !contains(k.covered, by)
 }
 
 // Keep implements mvcc.Keeper.

@@ -35,6 +35,9 @@ type class struct {
 type keyRange struct {
 	start string
 	class int
+	// section numbers the runs of adjacent ranges in which only one class has a history. An sstable should stay within
+	// one section, because Pebble's size estimate charges a range for each whole block that it overlaps.
+	section int
 }
 
 // classes maps keys to their limits. It is immutable.
@@ -59,11 +62,11 @@ func newClasses(prefix route.Prefix, common Limits, byResource map[string]Limits
 	// Keys outside the root prefix use the limits of the resource named [Other]. If no such limits are configured, the
 	// map lookup returns 0, the index of the default limits.
 	other := c.byName[Other]
-	c.ranges = []keyRange{{"", other}, {root, 0}, {route.PathEnd(root), other}}
+	c.ranges = []keyRange{{class: other}, {start: root}, {start: route.PathEnd(root), class: other}}
 	for name, i := range c.byName {
 		if name != Other {
 			start := root + name + "/"
-			c.ranges = append(c.ranges, keyRange{start, i}, keyRange{route.PathEnd(start), 0})
+			c.ranges = append(c.ranges, keyRange{start: start, class: i}, keyRange{start: route.PathEnd(start)})
 		}
 	}
 	slices.SortStableFunc(c.ranges, func(a, b keyRange) int { return cmp.Compare(a.start, b.start) })
@@ -77,6 +80,13 @@ func newClasses(prefix route.Prefix, common Limits, byResource map[string]Limits
 			c.ranges = slices.Delete(c.ranges, i, i+1)
 		}
 	}
+	section, lastClass := 0, 0
+	for i, p := range c.ranges {
+		if c.all[p.class].keeps() && p.class != lastClass {
+			section, lastClass = section+1, p.class
+		}
+		c.ranges[i].section = section
+	}
 	return c
 }
 
@@ -89,16 +99,16 @@ func (c *classes) resource(key []byte) []byte {
 	return name
 }
 
-// classOf finds the limits that apply to key, and returns their index in c.all. Passing the same hint to successive
-// calls speeds up the lookup of neighbouring keys.
-func (c *classes) classOf(key []byte, hint *int) int {
+// lookup returns the range that contains key. Passing the same hint to successive calls speeds up the lookup of
+// neighbouring keys.
+func (c *classes) lookup(key []byte, hint *int) keyRange {
 	if string(key) < c.ranges[*hint].start || *hint+1 < len(c.ranges) && string(key) >= c.ranges[*hint+1].start {
 		*hint = c.rangeOf(key)
 	}
-	return c.ranges[*hint].class
+	return c.ranges[*hint]
 }
 
-// keeps reports whether the history is turned on for key. The first argument must be the result of classOf for key.
+// keeps reports whether the history is turned on for key. The first argument must be the key's class.
 func (c *classes) keeps(class int, key []byte) bool {
 	return c.all[class].keeps() && string(key) != compactRevKey
 }

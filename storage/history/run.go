@@ -18,13 +18,14 @@ type run struct {
 }
 
 // runWriter writes versions to a set of non-overlapping sstables. All versions in one sstable belong to the same
-// ten-minute period and have the same retention limits. So they expire together, and the file can be deleted whole.
+// ten-minute period and to the same section (see keyRange.section). So they expire together, and the file can be deleted
+// whole.
 type runWriter struct {
 	history *Store
 	run
 	table *engine.TableWriter // the sstable being written, or nil
-	// class identifies the retention limits that all keys in the current sstable share.
-	class int
+	// section is the keyRange.section of all keys in the current sstable.
+	section int
 	// rangeHint is the previous key's index in classes.ranges. It speeds up the lookup of the next key.
 	rangeHint int
 	// resource is the Kubernetes resource of the last added key.
@@ -74,8 +75,8 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 		}
 	}
 	isNew := len(w.slots) == 0 || w.slots[len(w.slots)-1] != s
-	if class := w.history.classes.classOf(key, &w.rangeHint); w.table == nil || class != w.class || isNew {
-		w.class = class
+	if section := w.history.classes.lookup(key, &w.rangeHint).section; w.table == nil || section != w.section || isNew {
+		w.section = section
 		if err := w.next(); err != nil {
 			return err
 		}
