@@ -375,3 +375,19 @@ func TestSmallResourceBesideLargeOnes(t *testing.T) {
 		})
 	}
 }
+
+// Two resources get limits, and their empty key ranges lie within an sstable of other resources. Trim must end.
+func TestTrimEndsWithEmptyResources(t *testing.T) {
+	h := newTimeline(8)
+	m := newMember(t, h, nil)
+	h.writeRandom("nodes", 100, 7)
+	h.writeRandom("secrets", 100, 7)
+	m.scrubAll()
+	require.NoError(t, m.state.Flush())
+	m.close()
+	m.cfg.Resources["pods"] = history.Limits{Retention: day, MaxBytes: 10 << 10}
+	m.cfg.Resources["roles"] = m.cfg.Resources["pods"]
+	m.open()
+	require.NoError(t, m.history.Trim(&countdownContext{t.Context(), 1000}))
+	require.Zero(t, m.history.SlotTrims.Load())
+}

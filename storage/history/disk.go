@@ -24,6 +24,25 @@ func (st *Store) diskUsage() (uint64, error) {
 	return st.db.EstimateDiskUsage(engine.AppendPrefix([]byte{tableVersions}), engine.AppendPrefix([]byte{tableVersions + 1}))
 }
 
+// rangeBytes estimates the size of [lower, upper) on disk. An empty range has size 0, even if it lies within a block of
+// other rows. Otherwise Trim would try forever to shrink it.
+func (st *Store) rangeBytes(lower, upper []byte) (uint64, error) {
+	if found, err := st.hasRows(lower, upper); err != nil || !found {
+		return 0, err
+	}
+	return st.db.EstimateDiskUsage(lower, upper)
+}
+
+// hasRows reports whether [lower, upper) contains a row.
+func (st *Store) hasRows(lower, upper []byte) (bool, error) {
+	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
+	if err != nil {
+		return false, err
+	}
+	found := it.First()
+	return found, errors.Join(it.Error(), it.Close())
+}
+
 var errNoSpace = fmt.Errorf("history: less than %d MiB of disk space is free", minFreeBytes>>20)
 
 // checkSpace returns an error if the disk is nearly full or the database has failed.

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"math"
 	"time"
-
-	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
 // retentionMargin extends the retention period, to allow for clock skew between sequencers and for the one-second
@@ -97,7 +95,7 @@ func (st *Store) planClassTrim(slots []slot, firstKept []slot, class int, maxByt
 			if p.class != class {
 				continue
 			}
-			size, err := st.db.EstimateDiskUsage(st.rangeBounds(slots[i], at))
+			size, err := st.rangeBytes(st.rangeBounds(slots[i], at))
 			if err != nil {
 				return nil, err
 			}
@@ -146,12 +144,8 @@ func (st *Store) trimSlots(ctx context.Context, slots, firstKept []slot) error {
 // excise deletes the versions in [lower, upper), and records that they are missing. The range must lie within the given
 // ten-minute period.
 func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upper []byte) error {
-	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
-	if err != nil {
-		return err
-	}
-	hasRows := it.First()
-	if err := errors.Join(it.Error(), it.Close()); err != nil || !hasRows {
+	found, err := st.hasRows(lower, upper)
+	if err != nil || !found {
 		return err
 	}
 	// Record the deletion first, so that the history never looks complete when it is not.
