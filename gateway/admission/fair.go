@@ -22,6 +22,9 @@ const (
 	// maxDurationEstimate caps the estimated duration of a request. The estimate is an average over recent requests, so
 	// without the cap one server stall would distort the order in which queues are served.
 	maxDurationEstimate = 20 * time.Millisecond
+	// chargePerSeat is the charge that adds as much to a queue's load as one seat. With a much smaller value, wide
+	// lists pile up in a few queues. With a much larger one, narrow requests wait for the charges of wide lists.
+	chargePerSeat = 250 * time.Millisecond
 )
 
 var dealer = func() *shufflesharding.Dealer {
@@ -47,6 +50,8 @@ type waiter struct {
 type queue struct {
 	first, last *waiter
 	length      int
+	// waitingSeats is the number of seats that the waiting requests need.
+	waitingSeats int64
 	// number is the queue's index in fairQueues.all.
 	number int
 	// start is the queue's virtual start time. It grows by seats * duration for each request served from this queue.
@@ -86,18 +91,23 @@ type queueCharge struct {
 	began   time.Time
 }
 
-// push appends w to the shortest of the queues that its flow may use. It returns false if they are all full.
-func (f *fairQueues) push(w *waiter, flow uint64) bool {
+// push appends w to the least loaded of the queues that its flow may use. It skips the queues that already hold
+// maxLength requests, and returns false if none is left.
+func (f *fairQueues) push(w *waiter, flow uint64, maxLength int) bool {
 	var q *queue
+	var least int64
 	// Shuffle sharding assigns a few queues to each flow.
 	dealer.Deal(flow, func(i int) {
 		other := &f.all[i]
 		other.number = i
-		if q == nil || other.length < q.length || other.length == q.length && other.start < q.start {
-			q = other
+		if other.length >= maxLength {
+			return
+		}
+		if load := f.load(other); q == nil || load < least || load == least && other.start < q.start {
+			q, least = other, load
 		}
 	})
-	if q.length >= queueLength {
+	if q == nil {
 		return false
 	}
 	if q.length == 0 {
@@ -113,7 +123,16 @@ func (f *fairQueues) push(w *waiter, flow uint64) bool {
 	}
 	q.last = w
 	q.length++
+	q.waitingSeats += w.seats
 	return true
+}
+
+// load estimates the work that would delay a new request in q, in seats.
+//
+// A queue's length is a poor measure. After a slow, wide list, the queue is empty, but its charge keeps it from being
+// served for many seconds. Running requests count too, because most of their cost is charged when they finish.
+func (f *fairQueues) load(q *queue) int64 {
+	return q.waitingSeats + q.seats + int64(max(q.start-f.virtualTime, 0)/chargePerSeat)
 }
 
 // first returns the waiting request that should run next, or nil if there is none. It does not remove the request.
@@ -163,6 +182,7 @@ func (f *fairQueues) remove(w *waiter) {
 		q.last = w.prev
 	}
 	w.queue, w.next, w.prev = nil, nil, nil
+	q.waitingSeats -= w.seats
 	if q.length--; q.length == 0 {
 		f.busy &^= 1 << q.number
 	}

@@ -132,16 +132,13 @@ func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 
 // pushLocked adds w to a queue. If that would exceed a limit, it returns queueFull or bytesFull instead.
 func (g *gate) pushLocked(w *waiter, a *arrival) reason {
-	if !g.fair.push(w, a.flow) {
-		return queueFull
-	}
 	freeBytes := maxWaitingBytes - g.waitingBytes.Load()
-	if w.prev != nil {
-		freeBytes -= reservedBytes
+	maxLength, refusal := queueLength, queueFull
+	if a.bytes > max(freeBytes-reservedBytes, 0) {
+		maxLength, refusal = 1, bytesFull // The request needs the reserve, so it must join an empty queue.
 	}
-	if a.bytes > max(freeBytes, 0) {
-		g.fair.remove(w)
-		return bytesFull
+	if a.bytes > max(freeBytes, 0) || !g.fair.push(w, a.flow, maxLength) {
+		return refusal
 	}
 	return admitted
 }

@@ -40,6 +40,7 @@ func newLimiter(t *testing.T, cfg Config) *Limiter {
 			for i := range g.fair.all {
 				require.Zero(t, g.fair.all[i].executing, g.name)
 				require.Zero(t, g.fair.all[i].seats, g.name)
+				require.Zero(t, g.fair.all[i].waitingSeats, g.name)
 			}
 		}
 		for _, r := range l.allResources() {
@@ -381,6 +382,35 @@ func TestFairAfterStall(t *testing.T) {
 		all.Wait()
 		require.LessOrEqual(t, longest, 8*took)
 	})
+}
+
+// A slow, wide list delays its queue for a long time. A client that shares this queue uses its other queues instead.
+func TestFairAfterWideList(t *testing.T) {
+	const seats, wideFlow, narrowFlow = 50, 0, 20 * numQueues
+	clk := clock.NewManual(time.Unix(0, 0))
+	g := newGate("lists", seats, clk)
+	var h Handoff
+	require.True(t, g.tryEnter(1))
+	wide := &waiter{seats: seats}
+	require.Equal(t, admitted, g.enqueue(wide, &arrival{flow: wideFlow}, &h))
+	shared := wide.queue
+	require.Contains(t, dealer.DealIntoHand(narrowFlow, nil), shared.number)
+	requireAvoided := func(when string) {
+		t.Helper()
+		for range seats {
+			w := &waiter{seats: 1}
+			require.Equal(t, admitted, g.enqueue(w, &arrival{flow: narrowFlow}, &h))
+			require.NotNil(t, w.queue, "the request must wait")
+			require.NotEqual(t, shared.number, w.queue.number, when)
+		}
+	}
+	requireAvoided("while the list waits")
+	g.leave(1, queueCharge{}, &h)
+	require.EqualValues(t, seats, shared.seats)
+	requireAvoided("while the list runs")
+	clk.Advance(3 * time.Second)
+	g.leave(seats, wide.charge, &h)
+	requireAvoided("after the list")
 }
 
 // A flood of large requests leaves room in the queues for other clients.
