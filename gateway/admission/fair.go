@@ -22,8 +22,8 @@ const (
 	// maxDurationEstimate caps the estimated duration of a request. The estimate is an average over recent requests, so
 	// without the cap one server stall would distort the order in which queues are served.
 	maxDurationEstimate = 20 * time.Millisecond
-	// chargePerSeat is the charge that adds as much to a queue's load as one seat. With a much smaller value, wide
-	// lists pile up in a few queues. With a much larger one, narrow requests wait for the charges of wide lists.
+	// chargePerSeat converts a queue's charge to seats, in fairQueues.load. If it were much smaller, wide lists would
+	// pile up in a few queues. If it were much larger, narrow requests would wait behind wide lists.
 	chargePerSeat = 250 * time.Millisecond
 )
 

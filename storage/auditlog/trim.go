@@ -63,7 +63,7 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// measure returns the log's size on disk. A size above Config.MaxBytes does not include deleted rows.
+// measure returns the log's size on disk. If the log is over its limit, measure first frees the space of deleted rows.
 func (l *Log) measure(ctx context.Context) (int64, error) {
 	lower, upper := tableBounds(tableOutbox).LowerBound, tableBounds(tableRequests).UpperBound
 	used, err := l.db.EstimateDiskUsage(lower, upper)
@@ -78,8 +78,8 @@ func (l *Log) measure(ctx context.Context) (int64, error) {
 	return int64(used), err
 }
 
-// nextFloor returns the latest minute before which the log holds at most excessBytes. But the result lies after floor
-// and after the minute of the oldest request, so that a trim makes progress. It is at most now+1.
+// nextFloor returns the minute up to which a trim must delete to free about excessBytes. The result is always greater
+// than floor, and at most now+1.
 func (l *Log) nextFloor(floor, now, excessBytes int64) (int64, error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {

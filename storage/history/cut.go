@@ -103,7 +103,7 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if err != nil || rev == 0 || since.IsZero() {
 		return false, err
 	}
-	// rev can lie far beyond the slot (see fillReplacedBy), but the slot's versions were all replaced before its end.
+	// The cut deletes only from this slot, so the history after the slot stays complete.
 	if end := (c.slot + 1).begin(); since.After(end) {
 		since = end
 	}
@@ -155,8 +155,8 @@ func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64)
 			return nil
 		}
 		return st.do(func() error {
-			// Flush before and after, to give the deletions an sstable of their own. With other rows it would span
-			// several sections and slots, and the LSM compaction would merge their sstables.
+			// Flush before and after, so that the deletions get an sstable of their own. A shared sstable would span
+			// several resources, and the LSM compaction would then merge the files of those resources.
 			st.writeMu.Lock()
 			defer st.writeMu.Unlock()
 			if err := st.db.Flush(); err != nil {

@@ -35,8 +35,8 @@ type class struct {
 type keyRange struct {
 	start string
 	class int
-	// section numbers the runs of adjacent ranges in which only one class has a history. An sstable should stay within
-	// one section, because Pebble's size estimate charges a range for each whole block that it overlaps.
+	// section identifies the adjacent ranges that may share an sstable. Two classes with a history never share one,
+	// because Pebble could not estimate their sizes separately.
 	section int
 }
 
