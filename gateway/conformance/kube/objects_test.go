@@ -72,7 +72,10 @@ func (c *cluster) testNamespaces(t *testing.T) {
 	c.wantKubectlError(t, "AlreadyExists", "", "create", "namespace", nsSession)
 	// The controller manager creates these objects in every namespace.
 	for _, ns := range []string{nsSession, nsPages, nsCrash} {
-		c.kubectl(t, "wait", "-n", ns, "--for=create", "serviceaccount/default", "configmap/kube-root-ca.crt", "--timeout=90s")
+		// Wait for one object at a time. If several are missing, kubectl fails at once.
+		for _, object := range []string{"serviceaccount/default", "configmap/kube-root-ca.crt"} {
+			c.kubectl(t, "wait", "-n", ns, "--for=create", object, "--timeout=90s")
+		}
 	}
 	names := strings.Fields(c.kubectl(t, "get", "namespaces", "-l", "suite=kube", "-o", "name"))
 	want := []string{"namespace/" + nsCrash, "namespace/" + nsPages, "namespace/" + nsSession}
