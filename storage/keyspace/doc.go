@@ -10,6 +10,11 @@
 // As an exception, the sequencer may read a group's newest state while it blocks all other writes to that group (see
 // group.Group.Hold).
 //
+// # Files
+//
+//	space.go    Space: finds the stores for a key or a span, and reads from them
+//	pending.go  PendingCompactions: the queue of compaction revisions that this member has not reached yet
+//
 // # Invariants
 //
 //  1. The result of a read does not depend on which groups own its keys. A single store with the rows
