@@ -154,13 +154,18 @@ func (f *Follower) sleepUnlessBackupNeeded(ctx context.Context, d time.Duration)
 	case <-timer.C():
 		return true
 	case <-f.backupNeeded:
-		select {
-		case f.backupNeeded <- struct{}{}: // Leave the signal for Run.
-		default:
-		}
+		f.requestBackup() // Leave the signal for Run.
 	case <-ctx.Done():
 	}
 	return false
+}
+
+// requestBackup asks Run for a backup at once. It does not block.
+func (f *Follower) requestBackup() {
+	select {
+	case f.backupNeeded <- struct{}{}:
+	default:
+	}
 }
 
 // resume continues from the repository's last revision. It returns the time until the next backup is due.

@@ -134,10 +134,7 @@ func (s *segmenter) step(ctx context.Context) error {
 func (s *segmenter) startOverLocked() {
 	s.next, s.restorable = nil, false
 	s.metrics.gaps.Inc()
-	select {
-	case s.backupNeeded <- struct{}{}:
-	default:
-	}
+	s.requestBackup()
 }
 
 // checkLine checks that the repository has a base backup for the segments being written, because segments cannot be
