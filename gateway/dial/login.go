@@ -128,7 +128,7 @@ func (s *repeatableStream) RecvMsg(m any) error {
 	return stream.RecvMsg(m)
 }
 
-// isTokenRefused reports whether a new login can cure err. It checks only the message, because proxies and the
+// isTokenRefused reports whether err calls for a new login. It checks only the message, because proxies and the
 // Maintenance service of etcd 3.5 return the code Unknown.
 func isTokenRefused(err error) bool {
 	message := status.Convert(err).Message()

@@ -129,7 +129,7 @@ func (p *Process) Stop(timeout time.Duration) error {
 	return fmt.Errorf("%s %w within %v of SIGTERM", p.name, ErrNoExit, timeout)
 }
 
-// LogTail returns whole lines, until it has reached both of these sizes.
+// These are the minimum sizes of the result of LogTail, if the log is long enough.
 const (
 	minTailLines = 20
 	minTailBytes = 2 << 10
