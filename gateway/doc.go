@@ -68,7 +68,7 @@
 //
 //	lease.go               the Lease service
 //	lock.go, election.go   the Lock and Election services
-//	lock_client.go         the etcd client through which Lock and Election call this server
+//	lock_client.go         the etcd client through which Lock and Election call this server, and its retries
 //	auth.go, cluster.go    the Auth and Cluster services
 //	maintenance.go         the Maintenance service, except for Snapshot and Alarm
 //	snapshot.go            Maintenance's Snapshot

@@ -3,5 +3,8 @@
 //
 // Liveness fails only if a restart may help. Readiness fails whenever a client's read would fail.
 //
+// A [Checker] serves the probes of one [Member]. gateway/checkup, in contrast, examines the whole cluster for the
+// console.
+//
 // The handlers may be called concurrently.
 package health

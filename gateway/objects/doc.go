@@ -18,7 +18,7 @@
 //	secret.go         redaction of the data in Secrets
 //	fieldmanager.go   the field managers that made a change; detection of changes that mark an object for deletion
 //	lastmanager.go    fast lookup of an object's newest field manager
-//	manifest.go       manifests for kubectl apply, their order, and the objects that need none
+//	manifest.go       manifests for kubectl apply, with special rules for Jobs and Pods; their order; objects that need none
 //
 // Two related tasks are done elsewhere: cmd/pebbledash/app/undo chooses the fields to restore, and storage/route maps
 // resources to their keys.
