@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -224,9 +225,10 @@ func (c *model) plan(d *datadriven.TestData) *Plan {
 		return true, obj, err
 	})
 	plan := NewPlan(Config{Client: client, Selector: labels.Everything(), Volumes: func(fn func(*Change)) error {
-		for ref, change := range c.changes {
+		// The history is sorted by key.
+		for _, ref := range slices.SortedFunc(maps.Keys(c.changes), func(a, b Ref) int { return strings.Compare(a.Name, b.Name) }) {
 			if ref.Resource == volumes {
-				fn(change)
+				fn(c.changes[ref])
 			}
 		}
 		return nil

@@ -33,13 +33,13 @@ type pastVolume struct {
 // pastVolumes holds the PersistentVolumes that have changed since the target time of the undo.
 type pastVolumes struct {
 	byName map[string]*pastVolume
-	// newUserOfDisk maps a disk to the name of a PersistentVolume that began using the disk after the undo's target
-	// time.
-	newUserOfDisk map[string]string
+	// newUsersOfDisk maps a disk to the names of the PersistentVolumes that began using it after the undo's target time.
+	// A name may occur several times.
+	newUsersOfDisk map[string][]string
 }
 
 func (p *Plan) readVolumes() (pastVolumes, error) {
-	all := pastVolumes{map[string]*pastVolume{}, map[string]string{}}
+	all := pastVolumes{map[string]*pastVolume{}, map[string][]string{}}
 	err := p.Volumes(func(c *Change) {
 		v := &pastVolume{}
 		for _, value := range append(c.Intermediate, c.Last) {
@@ -50,7 +50,8 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 				v.err = errors.New(losses[0].Reason)
 			}
 			if v.versions = append(v.versions, obj); !c.Existed || diskOf(obj) != diskOf(v.versions[0]) {
-				all.newUserOfDisk[diskOf(obj)] = c.Name
+				disk := diskOf(obj)
+				all.newUsersOfDisk[disk] = append(all.newUsersOfDisk[disk], c.Name)
 			}
 		}
 		if c.Existed && c.Old == nil {
@@ -158,8 +159,10 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 			return nil, errors.New("the volume now refers to another disk")
 		}
 	}
-	if other := past.newUserOfDisk[diskOf(last)]; other != "" && other != name {
-		return nil, fmt.Errorf("the volume's disk has since been reused by volume %s", other)
+	for _, other := range past.newUsersOfDisk[diskOf(last)] {
+		if other != name {
+			return nil, fmt.Errorf("the volume's disk has since been reused by volume %s", other)
+		}
 	}
 	policy := nestedString(last, "spec", "persistentVolumeReclaimPolicy")
 	isReserved := claimOf(last) == claim && nestedString(last, "spec", "claimRef", "uid") == "" && policy != "Recycle"
