@@ -72,12 +72,11 @@ func (f *finder) span(paths []string, namespace string) (key, end []byte) {
 // consider adds the cursor's key to the response if it matches.
 func (f *finder) consider(c mvcc.Cursor) error {
 	key := c.Key()
-	shortKey := key
+	prefixLen := 0
 	if f.ref.Path != nil {
-		// Strip --etcd-prefix. Otherwise a search for "registry" would match every key.
-		shortKey = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:]
+		prefixLen = len(strings.TrimSuffix(string(f.prefix), "/")) + 1
 	}
-	needsValue := f.matcher.needsValue(shortKey)
+	needsValue := f.matcher.needsValue(key, prefixLen)
 	if len(f.matcher.missingWords) > 0 && f.ref.IsSecret() {
 		return nil
 	}

@@ -74,10 +74,12 @@ func (m *matcher) wants(ref ObjectRef) bool {
 }
 
 // needsValue reports whether the key's value must be read to decide the match. It also sets m.missingWords.
-func (m *matcher) needsValue(key []byte) bool {
+// prefixLen is the length of --etcd-prefix in the key, with its trailing slash.
+func (m *matcher) needsValue(key []byte, prefixLen int) bool {
 	m.folded, m.missingWords = lowerASCII(m.folded, key), m.missingWords[:0]
 	for _, w := range m.words {
-		if !bytes.Contains(m.folded, w.text) {
+		// A match must end after the prefix. Otherwise a search for "registry" would match every key.
+		if !bytes.Contains(m.folded[max(0, prefixLen+1-len(w.text)):], w.text) {
 			m.missingWords = append(m.missingWords, w)
 		}
 	}
