@@ -47,7 +47,7 @@ func (m *member) valuesAt(at time.Time) map[string]string {
 		}
 		return nil
 	}
-	require.NoError(m.t, m.history.ReadSince(m.t.Context(), all, at, add))
+	require.NoError(m.t, m.history.ReadSince(m.t.Context(), all, at, add, add))
 	for key := range m.h.current {
 		require.NoError(m.t, m.store.History(m.t.Context(), []byte(key), add))
 	}

@@ -128,10 +128,11 @@ func TestClockSkew(t *testing.T) {
 		// ReadSince must find each version when it is given a time just before the version was replaced.
 		for _, v := range h.all[:len(h.all)-1] {
 			found := false
-			require.NoError(t, m.history.ReadSince(t.Context(), all, v.replacedAt.Add(-time.Second), func(r *mvcc.Version) error {
+			find := func(r *mvcc.Version) error {
 				found = found || r.Rev == v.rev
 				return nil
-			}))
+			}
+			require.NoError(t, m.history.ReadSince(t.Context(), all, v.replacedAt.Add(-time.Second), find, find))
 			require.True(t, found, "%s, replaced at %s", v, v.replacedAt)
 		}
 	})

@@ -32,11 +32,15 @@ func (st *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, f
 // versions have timestamps that are too early, and ReadSince would otherwise miss them.
 const clockSkewMargin = time.Hour + slotSpan
 
-// ReadSince is like [Store.Read], but reads from the given time to the present. It starts somewhat earlier to allow for
-// clock skew, so fn may see older versions. Pass the zero time to read the whole history.
-func (st *Store) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, fn func(*mvcc.Version) error) error {
+// ReadSince is like [Store.Read], but reads from the given time to the present. Pass the zero time to read the whole
+// history.
+//
+// To allow for clock skew, ReadSince also reads a few earlier periods. It passes their versions to onEarly instead of fn.
+func (st *Store) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, onEarly, fn func(*mvcc.Version) error) error {
 	if !since.IsZero() {
-		since = since.Add(-clockSkewMargin)
+		if err := st.Read(ctx, span, since.Add(-clockSkewMargin), since.Add(-slotSpan), onEarly); err != nil {
+			return err
+		}
 	}
 	return st.Read(ctx, span, since, MaxTime, fn)
 }

@@ -67,6 +67,8 @@ type PastVersion struct {
 	Time time.Time
 	// replaced is set if the version comes from the history. Such a version is never current.
 	replaced bool
+	// early is set if the history dates the version's replacement before the start of the request.
+	early bool
 }
 
 var (
@@ -261,7 +263,7 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 		if err != nil {
 			return err
 		}
-		if err := a.ReadSince(ctx, span, since, w.addReplaced); err != nil {
+		if err := a.ReadSince(ctx, span, since, w.addEarly, w.addReplaced); err != nil {
 			return fmt.Errorf("pebbledash: cannot read the history: %w", err)
 		}
 	}
@@ -279,35 +281,44 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes from w the keys that wrongly appear to exist at revision w.head.From. The history can have gaps, in
-// which revisions are missing. A key that was deleted in a gap has no tombstone, so its last version looks current.
+// hideStale removes from w the keys that wrongly appear to exist at revision w.head.From. If the read has missed a key's
+// tombstone, the key's last version looks current.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.versions[:0]
-	for _, v := range w.versions {
-		if v.replaced && !v.Tombstone && v.Rev.Main <= w.head.From {
-			g := kh.backend.space.Of(v.Key)
-			from, _, afterGap := completeFrom(kh.usableStore(), g, kh.backend.space.Store(g))
-			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// The history has a gap between v and revision w.head.From, so the key may have been deleted in the
-				// gap. The history holds only superseded versions, so a key that survived the gap must have a later
-				// version. Look at the key's first version after w.head.From. Keep v only if that version is a
-				// tombstone, or a put with v's create revision.
-				next := window{
-					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: smallBatchBytes,
-					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},
-				}
-				if err := kh.fill(ctx, &next, mvcc.SpanOf(v.Key, nil)); err != nil {
-					return err
-				}
-				if len(next.versions) == 0 || !next.versions[0].Tombstone && next.versions[0].Head.Create != v.Head.Create {
-					continue
-				}
+	for i, v := range w.versions {
+		if w.shows(i) && kh.mayLackTombstone(&v, w.head.From) {
+			// The history holds only superseded versions. So if the key existed at w.head.From, it has a later version,
+			// which is a tombstone or has v's create revision.
+			next := window{
+				head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: smallBatchBytes,
+				lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},
+			}
+			if err := kh.fill(ctx, &next, mvcc.SpanOf(v.Key, nil)); err != nil {
+				return err
+			}
+			if len(next.versions) == 0 || !next.versions[0].Tombstone && next.versions[0].Head.Create != v.Head.Create {
+				continue
 			}
 		}
 		kept = append(kept, v)
 	}
 	w.versions = kept
 	return nil
+}
+
+// mayLackTombstone reports whether a read may have missed a deletion of v's key between v and revision rev.
+func (kh *keyHistory) mayLackTombstone(v *PastVersion, rev int64) bool {
+	if !v.replaced || v.Rev.Main > rev {
+		return false
+	}
+	if v.early {
+		// If a clock was set back, the tombstone can lie before the periods that were read.
+		return true
+	}
+	// A deletion in a gap of the history leaves no tombstone.
+	g := kh.backend.space.Of(v.Key)
+	gapEnd, _, hasGap := completeFrom(kh.usableStore(), g, kh.backend.space.Store(g))
+	return hasGap && v.Rev.Main < gapEnd && gapEnd <= rev
 }
 
 // versionsOf reads the versions of the keys in span from r's store, and adds them to w.

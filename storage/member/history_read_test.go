@@ -328,6 +328,37 @@ func TestDeletedDuringAGap(t *testing.T) {
 	require.Equal(t, []string{fmt.Sprintf("%s@%d old", stays, old)}, got)
 }
 
+// TestDeletedAfterClockStep sets the clock back, so that a tombstone is stored in an earlier period than the versions
+// before it. A read that skips that period must not show the key.
+func TestDeletedAfterClockStep(t *testing.T) {
+	now := new(jumpingClock)
+	c := newCluster(t, 1, func(cfg *member.Config) {
+		withHistory(cfg)
+		cfg.Clock, cfg.History.Retention = now, 24*time.Hour
+	})
+	n := c.nodes[0]
+	c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
+	const gone, stays = "/registry/pods/a/gone", "/registry/pods/a/stays"
+	now.ahead.Store(int64(45 * time.Minute))
+	old := n.put(stays, "old")
+	n.put(gone, "1")
+	n.compact(n.put(gone, "2"))
+
+	now.ahead.Store(0)
+	n.do(&evaluate.DeleteRange{Key: []byte(gone)})
+	n.compact(n.put("other", ""))
+
+	now.ahead.Store(int64(100 * time.Minute))
+	at := member.Moment{Revision: n.put("other", "")}
+	// This version is also replaced in an earlier period, but it did exist at the moment.
+	now.ahead.Store(int64(60 * time.Minute))
+	n.compact(n.put(stays, "new"))
+
+	_, got, err := n.versions(&member.VersionsRequest{Key: []byte("/registry/pods/"), End: []byte("/registry/pods0"), From: at, To: at})
+	require.NoError(t, err)
+	require.Equal(t, []string{fmt.Sprintf("%s@%d old", stays, old)}, got)
+}
+
 // The history of a resource with a retention of 0 begins at the last compaction.
 func TestSinceWithoutRetention(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) {

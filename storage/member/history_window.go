@@ -104,6 +104,11 @@ func (w *window) addReplaced(v *mvcc.Version) error {
 	return w.insert(PastVersion{Version: *v, replaced: true})
 }
 
+// addEarly is like addReplaced, but also sets PastVersion.early.
+func (w *window) addEarly(v *mvcc.Version) error {
+	return w.insert(PastVersion{Version: *v, replaced: true, early: true})
+}
+
 func (w *window) insert(c PastVersion) error {
 	if ok, err := w.accepts(c.Key, c.Rev); err != nil || !ok {
 		return err
