@@ -132,6 +132,7 @@ func TestAuthors(t *testing.T) {
 		{"conditional update", pod(), pod(labelled), []call{{user: "alice", verb: "update", requestVersion: "19", response: pod(v20)}, {user: "bob", verb: "patch", response: pod(v20)}}, "alice"},
 		{"scaled to zero", replicas(1), replicas(0), []call{{user: "alice", verb: "patch", sub: "scale", response: pod(v20)}}, "alice"},
 		{"only a scale without effect", pod(), pod(labelled), []call{{user: "bob", verb: "patch", sub: "scale", response: pod(v20)}}, "probably bob"},
+		{"only a scale without effect after a removal", replicas(1), strings.Replace(replicas(1), `"replicas":1`, "", 1), []call{{user: "bob", verb: "patch", sub: "scale", response: pod(v20)}}, "probably bob"},
 		{"only a patch without effect", pod(labelled), pod(), []call{{user: "bob", verb: "patch", response: pod(v20)}}, "probably bob"},
 		{"only a later patch of the tool", pod(), pod(managed), []call{{user: "bob", verb: "patch", agent: "edit", after: time.Second, response: pod(v20)}}, "probably bob"},
 		{"only a repeated delete", encrypted, encrypted, []call{{user: "bob", verb: "delete", response: pod(graceful, v20)}}, "probably bob"},
@@ -169,10 +170,13 @@ func TestAuthors(t *testing.T) {
 		{"marked", pod(), pod(graceful), []call{{user: "alice", verb: "delete", response: pod(graceful, v20)}, {user: "node", verb: "delete", response: pod(immediate, v21)}, bob}, "alice"},
 		{"removed after its grace period", pod(immediate), "", []call{{user: "alice", verb: "delete", response: pod(graceful, v19)}, {user: "node", verb: "delete", response: pod(immediate, v20)}}, "node"},
 		{"marked and removed at once", pod(), pod(immediate), []call{{user: "alice", verb: "delete", response: pod(immediate, v21)}}, "probably alice"},
+		{"encrypted, marked and removed at once", encrypted, encrypted, []call{{user: "alice", verb: "delete", response: pod(immediate, v21)}, bob}, "probably alice or bob"},
+		{"marked and removed at once after an unknown version", encrypted, pod(immediate), []call{{user: "alice", verb: "delete", response: pod(immediate, v21)}}, "probably alice"},
 		{"evicted", pod(), pod(graceful), []call{{user: "alice", verb: "create", sub: "eviction"}, {user: "bob", verb: "create", sub: "eviction", request: `{"deleteOptions":{"dryRun":["All"]}}`}}, "probably alice"},
 		{"finalized", pod(marked, finalizer), "", []call{{user: "alice", verb: "delete"}, {user: "bob", verb: "patch", response: pod(marked, v19)}}, "bob"},
 		{"patched during the removal", pod(immediate), "", []call{{user: "node", verb: "delete"}, {user: "bob", verb: "patch", response: pod(immediate, v19)}}, "probably node or bob"},
 		{"finalized without bodies", pod(marked, finalizer), "", []call{{user: "alice", verb: "delete"}, bob}, "probably bob"},
+		{"encrypted and finalized without bodies", encrypted, "", []call{{user: "alice", verb: "delete"}, bob}, "probably alice or bob"},
 		{"before the finalizer went", pod(marked, finalizer), pod(marked, finalizer, labelled), []call{{user: "bob", verb: "patch", response: pod(marked, v20)}}, ""},
 	} {
 		var log memoryLog

@@ -152,7 +152,7 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
 	// Scaling leaves no timestamp in managedFields. So check only that scaling could have caused this change.
 	if r.Subresource == "scale" {
-		return c.prev != nil && c.cur != nil && c.allowsSubresource(r)
+		return c.prev != nil && c.cur != nil && c.allowsSubresource(r) && !c.onlyRemoves()
 	}
 	return len(c.managers) > 0 && slices.ContainsFunc(c.cur.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == r.Manager && e.Subresource == r.Subresource && e.Time != nil && e.Time.Unix() >= time.UnixMilli(r.Start).Unix()
@@ -191,11 +191,10 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 // matchDeletionMark rates how likely it is that a delete request caused this update. In Kubernetes, a delete often just
 // sets deletionTimestamp, which is stored as an update.
 func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
+	// If the old or the new object is unavailable, we cannot tell whether deletionTimestamp is new.
+	isUnknown := c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil
 	switch {
-	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
-		// The old or the new object is unavailable, so we cannot tell whether deletionTimestamp is new.
-		return min(c.matchRevision(r), maybeMatch)
-	case !c.marksDeletion:
+	case !isUnknown && !c.marksDeletion:
 		// An eviction adds a condition to the pod's status before deleting the pod.
 		if r.Subresource == "eviction" && c.prev != nil && len(c.managers) == 0 && objects.OnlyStatus(objects.Changes(c.prev, c.cur)) {
 			return maybeMatch
@@ -204,10 +203,14 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	case r.Revision > c.Revision:
 		// The request's response has a later revision than this change. The two can match only if the request wrote
 		// twice. A delete with a grace period of 0 does that: it sets deletionTimestamp, and then removes the pod.
-		if grace := c.cur.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
-			return maybeMatch
+		if c.cur != nil {
+			if grace := c.cur.GetDeletionGracePeriodSeconds(); grace == nil || *grace != 0 {
+				return noMatch
+			}
 		}
-		return noMatch
+		return maybeMatch
+	case isUnknown:
+		return min(c.matchRevision(r), maybeMatch)
 	case c.isListedBy(r):
 		return namedMatch
 	}
@@ -242,7 +245,8 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 		}
 		return maybeMatch
 	case auditlog.Update:
-		if r.Revision == 0 && c.wasMarkedForDeletion() && hadFinalizers {
+		// The update might have cleared the last finalizer. Only the old object can rule that out.
+		if r.Revision == 0 && (c.prev == nil || c.wasMarkedForDeletion() && hadFinalizers) {
 			return maybeMatch
 		}
 	case auditlog.Delete:
