@@ -3,10 +3,13 @@ package member_test
 import (
 	"context"
 	"log/slog"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -113,4 +116,49 @@ func TestDefragmentIsDurable(t *testing.T) {
 	require.NoError(t, m.Close())
 	require.Equal(t, rev, m.Scrubbed())
 	require.False(t, scrubbedAgain.Load())
+}
+
+// Defragment must wait for a compaction that the member has not applied yet. Without a leader it must still work.
+func TestDefragmentOnLaggingMember(t *testing.T) {
+	var stalledName atomic.Value
+	resumed := make(chan struct{})
+	resume := sync.OnceFunc(func() { close(resumed) })
+	defer resume()
+	c := newCluster(t, 3, func(cfg *member.Config) {
+		withStableLeader(cfg)
+		name := cfg.Name
+		cfg.FS = engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if stalledName.Load() == name && strings.Contains(op.Path, "raft/") {
+				<-resumed
+			}
+			return nil
+		}))
+	})
+	leader, follower := c.leader(), c.nodes[0]
+	if follower == leader {
+		follower = c.nodes[1]
+	}
+	c.eventually(leader.LeadersArePlaced, "the groups have different leaders")
+	leader.put("k", "old")
+	rev := leader.put("k", "new")
+	require.Equal(t, "new", follower.get("k"))
+	before := follower.Bytes()
+
+	stalledName.Store(follower.name)
+	leader.do(&evaluate.Compact{Revision: rev})
+	require.Zero(t, follower.Compacted())
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	require.Error(t, follower.Defragment(ctx))
+	resume()
+	require.NoError(t, follower.Defragment(t.Context()))
+	require.Less(t, follower.Bytes(), before)
+
+	for _, n := range c.nodes {
+		if n != follower {
+			n.close()
+		}
+	}
+	c.eventually(follower.IsCutOff, "the member still has a leader")
+	require.NoError(t, follower.Defragment(t.Context()))
 }
