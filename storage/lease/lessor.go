@@ -196,14 +196,19 @@ func (le *Lessor) Revoked(id int64) {
 }
 
 // Checkpointed applies a checkpoint from the log. The last argument is the number of seconds that the lease has left. A
-// value of 0 clears the checkpoint. The lease's current expiry time does not change.
+// value of 0 clears the checkpoint, as the last step of a renewal. Other values do not change the lease's expiry time.
 func (le *Lessor) Checkpointed(id, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
-	if l := le.leases[id]; l != nil {
-		l.remaining = remaining
-		l.checkpointUncertain = false
+	l := le.leases[id]
+	if l == nil {
+		return
 	}
+	if remaining == 0 && l.remaining > 0 && le.primary && !l.revoking {
+		// Renew again, because a promotion since [Lessor.Renew] may have restarted the lease from the old checkpoint.
+		le.renewLocked(l)
+	}
+	l.remaining, l.checkpointUncertain = remaining, false
 }
 
 // Exists reports whether a lease with the given ID exists.

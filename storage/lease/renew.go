@@ -41,18 +41,23 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	case l.revoking:
 		return 0, false, le.retryChanLocked(id), nil
 	}
-	now := le.now()
-	le.expireAtLocked(l, saturatingAdd(now, seconds(l.ttl)))
+	le.renewLocked(l)
 	if l.checkpointing {
 		// A checkpoint with the old remaining time is being written. Wait for it to finish, so that it cannot undo this
 		// renewal.
 		return 0, false, le.retryChanLocked(id), nil
 	}
-	if l.pos[byCheckpoint] < 0 {
-		le.planCheckpointLocked(l, now)
-	}
 	le.metrics.renewed.Inc()
 	return l.ttl, l.remaining > 0 || l.checkpointUncertain, nil, nil
+}
+
+// renewLocked gives a lease its full TTL. It schedules a checkpoint, unless one is scheduled or in flight.
+func (le *Lessor) renewLocked(l *lease) {
+	now := le.now()
+	le.expireAtLocked(l, saturatingAdd(now, seconds(l.ttl)))
+	if !l.checkpointing && l.pos[byCheckpoint] < 0 {
+		le.planCheckpointLocked(l, now)
+	}
 }
 
 // retryChanLocked returns a channel that is closed when a renewal of the lease should try again.
