@@ -16,8 +16,8 @@ import (
 // errCompactedDuringCompare means that the two hashes cover different revisions and cannot be compared.
 const errCompactedDuringCompare = transientError("the source was compacted during the comparison")
 
-// compareKeys checks that both clusters have the same hash of all versions up to the given revision. The clusters must
-// have the same compacted revision.
+// compareKeys checks that both clusters have the same HashKV at the given revision. The clusters must have the same
+// compacted revision.
 func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, compacted int64, err error) {
 	if err := m.followLeasesAndCompactions(ctx); err != nil {
 		return 0, 0, err
