@@ -34,8 +34,8 @@ const (
 	// objectsShare keeps large resources out of the cache. A resource's objects are loaded only if their total size is
 	// at most Config.MaxBytes/objectsShare. Once loaded, they may grow to twice that limit.
 	objectsShare = 8
-	// hitsBeforeUnused is the number of consecutive cache hits on other resources that makes a resource count as
-	// unused. An unused resource's objects may be evicted to make room for another resource.
+	// hitsBeforeUnused defines when a resource counts as unused: after this many consecutive cache hits on other
+	// resources. An unused resource's objects may be evicted to make room for another resource.
 	hitsBeforeUnused = 100
 )
 

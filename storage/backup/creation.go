@@ -68,7 +68,7 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 
 // pointAfter returns the lowest Point at which a new backup sorts after m and after all segments of m's line.
 func (r *Repository) pointAfter(ctx context.Context, m *Manifest) (Point, error) {
-	// If their Points are equal, a new backup sorts after another backup, but before a segment.
+	// At an equal Point, a new backup sorts after an older backup, but before a segment.
 	p := m.Point()
 	segments, err := r.Segments(ctx, m.Line)
 	for _, s := range segments {

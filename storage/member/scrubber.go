@@ -87,8 +87,8 @@ func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 	if t := s.tail.Load(); t != nil && t.To >= rev {
 		return nil
 	}
-	// The checksum must start at the previous compaction, so compute the checksum only if the last scrub ended exactly
-	// at a recent compaction. After a restart or a raft snapshot, the last scrub might have stopped halfway.
+	// The checksum must start at a compacted revision. After a restart or a raft snapshot, the last scrub might have
+	// stopped between two compactions. Skip the checksum in that case.
 	from := s.backend.core.store.Scrubbed()
 	if from != 0 && !s.compactions.isRecent(from) {
 		return nil

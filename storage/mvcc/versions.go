@@ -66,8 +66,8 @@ var ErrTombstonesPending = errors.New("mvcc: cannot read key versions until a bu
 
 // VersionsIn is like [Store.Versions], but reads from db, which is the store's database or a copy of it.
 //
-// The bulk deletes up to revision upTo must have written all their tombstones in span. Otherwise VersionsIn returns
-// ErrTombstonesPending without calling fn.
+// Each [BulkDelete] at or below revision upTo must have written all its tombstones in span. Otherwise VersionsIn
+// returns ErrTombstonesPending without calling fn.
 func (s *Store) VersionsIn(ctx context.Context, db *engine.DB, span Span, upTo int64, fn func(*Version) error) error {
 	return s.versionsIn(ctx, func(opts *engine.IterOptions) (*engine.Iterator, error) {
 		it, err := db.NewIter(opts)

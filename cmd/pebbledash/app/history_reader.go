@@ -108,8 +108,8 @@ func (hr *historyReader) close() {
 	}
 }
 
-// distinctVersions calls fn for the versions of all targets, and returns the targets that have no versions. If targets
-// overlap, each key is passed to fn only with the first target that contains it.
+// distinctVersions calls fn for the versions of all targets, and returns the targets that have no versions. If several
+// targets contain a key, its versions count only for the first of them.
 func (hr *historyReader) distinctVersions(targets []target, fn func(target, *historypb.Version) error) (empty []target, err error) {
 	owners := map[string]int{}
 	for i, t := range targets {

@@ -66,7 +66,7 @@ func (f *sideFlags) endpoint(warnings io.Writer) (migrate.Endpoint, error) {
 	return e, nil
 }
 
-// snapshotFiles matches the snapshots of the source in the work directory.
+// snapshotFiles matches the files in --work-dir that hold snapshots of the old cluster.
 const snapshotFiles = "pebbledash-migrate-*.db*"
 
 // leftoverHint tells a user who abandons a migration which files to delete.

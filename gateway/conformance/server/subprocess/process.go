@@ -14,7 +14,7 @@ import (
 )
 
 // ErrNoExit means that Stop had to kill the process.
-var ErrNoExit = errors.New("did not exit")
+var ErrNoExit = errors.New("the process did not exit")
 
 // Process is one run of a program.
 type Process struct {
@@ -56,7 +56,8 @@ func Start(name string, cmd *exec.Cmd, logPath string) (*Process, error) {
 	return &Process{Cmd: cmd, Exited: exited, name: name, logPath: logPath}, nil
 }
 
-// Launch starts cmd as it is. It returns a channel that is closed when the process has exited or has failed to start.
+// Launch starts cmd without changing its settings. It returns a channel that is closed when the process has exited or
+// has failed to start.
 func Launch(cmd *exec.Cmd) (exited chan struct{}, err error) {
 	exited = make(chan struct{})
 	started := make(chan error)
@@ -126,7 +127,7 @@ func (p *Process) Stop(timeout time.Duration) error {
 	if err := p.Kill(); err != nil {
 		return err
 	}
-	return fmt.Errorf("%s %w within %v of SIGTERM", p.name, ErrNoExit, timeout)
+	return fmt.Errorf("killed %s %v after SIGTERM: %w", p.name, timeout, ErrNoExit)
 }
 
 // These are the minimum sizes of the result of LogTail, if the log is long enough.
