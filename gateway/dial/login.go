@@ -55,7 +55,7 @@ func (l *Login) renew(ctx context.Context, conn *grpc.ClientConn, old string) er
 		return nil
 	}
 	r, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: l.User, Password: l.Password})
-	// FailedPrecondition means that authentication is off, unless it comes from a learner.
+	// Unless the member is a learner, FailedPrecondition means that authentication is off.
 	if err != nil && (status.Code(err) != codes.FailedPrecondition || IsLearner(err)) {
 		return err
 	}

@@ -78,7 +78,7 @@ func (m *matcher) wants(ref ObjectRef) bool {
 func (m *matcher) needsValue(key []byte, prefixLen int) bool {
 	m.folded, m.missingWords = lowerASCII(m.folded, key), m.missingWords[:0]
 	for _, w := range m.words {
-		// A match must end after the prefix. Otherwise a search for "registry" would match every key.
+		// Ignore matches that lie entirely in the prefix. Otherwise a search for "registry" would match every key.
 		if !bytes.Contains(m.folded[max(0, prefixLen+1-len(w.text)):], w.text) {
 			m.missingWords = append(m.missingWords, w)
 		}

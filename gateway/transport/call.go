@@ -86,7 +86,7 @@ type Call struct {
 	lastDataEnd int64
 	// progressAt is when the call last received or sent data, on the server's coarse clock (Server.ticks).
 	progressAt uint32
-	// writeDeadline is the value of Server.ticks at which an unread HTTP response is reset, or 0 if there is none.
+	// writeDeadline is the value of Server.ticks at which an unread HTTP response is reset. Zero means no deadline.
 	writeDeadline uint32
 	// heldBytes is the size of the memory held for the request while it is arriving, or while the call waits to run.
 	heldBytes int32

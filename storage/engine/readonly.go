@@ -110,8 +110,8 @@ func (r readOnlyFS) Lock(name string) (io.Closer, error) {
 	return lock, err
 }
 
-// lockShared takes a read lock on a file, which works on a read-only mount too. The lock conflicts with the write lock
-// of a member that uses another mount. If the file system does not support locks, lockShared succeeds without one.
+// lockShared takes a read lock on a file, which works on a read-only mount too. It fails if a member has locked the
+// same file through a writable mount. If the file system does not support locks, lockShared succeeds without locking.
 func (r readOnlyFS) lockShared(name string) (io.Closer, error) {
 	file, err := r.Open(name)
 	if err != nil {

@@ -35,8 +35,8 @@ type class struct {
 type keyRange struct {
 	start string
 	class int
-	// section identifies the adjacent ranges that may share an sstable. Two classes with a history never share one,
-	// because Pebble could not estimate their sizes separately.
+	// section identifies the adjacent ranges that may share an sstable. Classes that keep a history must not share an
+	// sstable with each other, or Pebble would be unable to estimate their sizes separately.
 	section int
 }
 

@@ -96,7 +96,7 @@ type DataDir struct {
 	foreignFiles []string
 }
 
-// newDataDir applies the defaults of cfg. It does not touch the disk.
+// newDataDir returns a DataDir for cfg, using defaults for unset fields. It does not touch the disk.
 func newDataDir(cfg DataDirConfig) (*DataDir, error) {
 	if cfg.Dir == "" {
 		return nil, errors.New("no data directory specified")
@@ -305,7 +305,7 @@ var pebbleFile = regexp.MustCompile(`^(LOCK|(MANIFEST|OPTIONS)-\d+|marker\..+|.+
 func (d *DataDir) listLogDatabase() ([]string, error) {
 	names, err := d.list(logName)
 	names = slices.DeleteFunc(names, func(name string) bool { return !pebbleFile.MatchString(name) })
-	// A database has more than .log files. On their own, these may be an operator's files, such as 20250101.log.
+	// If all names end in .log, there is no database. The files may be an operator's logs, such as 20250101.log.
 	if !slices.ContainsFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".log") }) {
 		return nil, err
 	}

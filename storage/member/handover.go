@@ -236,7 +236,7 @@ func (ho *handover) candidates(ctx context.Context) []uint64 {
 	if err != nil {
 		return nil
 	}
-	// NB: raft's RecentActive flag would not do. Raft clears it periodically, even for a healthy member.
+	// NB: do not use raft's RecentActive flag here. Raft clears it periodically, even for a healthy member.
 	ids = slices.DeleteFunc(ids, ho.network.isUnreachable)
 	slices.SortStableFunc(ids, func(a, b uint64) int { return cmp.Compare(all[b].Match, all[a].Match) })
 	return ids

@@ -27,8 +27,8 @@ type SelectionStats struct {
 	First, Last []byte
 }
 
-// ApplyChange adjusts the counts and bounds after a key's version has changed from prev to cur. prevLive and curLive
-// report whether the key existed before and after.
+// ApplyChange adjusts the counts and bounds for a change to key. prev and cur describe the key before and after the
+// change. prevLive and curLive report whether the key existed at those times.
 func (stats *SelectionStats) ApplyChange(s Selection, key []byte, prev Head, prevLive bool, cur Head, curLive bool) {
 	had, has := s.has(key, prev, prevLive), s.has(key, cur, curLive)
 	switch {
@@ -130,7 +130,7 @@ func (s *Store) countAttached(ctx context.Context, sel Selection) (n SelectionSt
 		return n, err
 	}
 	defer func() { err = errors.Join(err, keys.close()) }()
-	keys.visitSpared = true // Passing a stale row of the lease index is progress too.
+	keys.visitSpared = true // Visit stale rows of the lease index too, so that they count toward s.workDone.
 	for steps := 1; keys.next(); steps++ {
 		if steps%stepsPerCheck == 0 {
 			s.workDone.Add(1)

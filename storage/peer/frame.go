@@ -23,7 +23,7 @@ const (
 	maxMessageBytes = MaxPayloadBytes + MaxNoticeBytes + maxFrameBytes
 	// maxRecordHead is the maximum size of a record's header: kind, ID, method, error code and payload length.
 	maxRecordHead = 1 + binary.MaxVarintLen64 + 2 + binary.MaxVarintLen64
-	// zeroCopyThreshold is the size below which a payload is copied into the frame. Larger ones are sent by
+	// zeroCopyThreshold is the size below which a payload is copied into the frame. Larger payloads are sent by
 	// reference.
 	zeroCopyThreshold = 8 << 10
 )

@@ -49,7 +49,7 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 		}
 	}
 	// If a namespace or CustomResourceDefinition is being deleted, wait until it is gone, and then plan again.
-	noteRevision := sync.OnceFunc(u.noteRevision) // The user may interrupt the wait.
+	noteRevision := sync.OnceFunc(u.noteRevision) // Tell the user how to resume, in case the wait is interrupted.
 	waited, err := plan.AwaitDeletions(u.cmd.Context(), func(ref undo.Ref, remaining string) {
 		noteRevision()
 		fmt.Fprintln(u.cmd.ErrOrStderr(), strings.TrimSuffix("waiting until "+nameOf(ref)+" is deleted: "+terminal.EscapeLine(remaining), ": "))

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// maxDamage is the maximum number of damage reports that are printed for one group, for the history, or for the
-// rest of the directory.
+// maxDamage is the maximum number of damage reports to print. The limit applies separately to each group, the history,
+// and the rest of the directory.
 const maxDamage = 20
 
 func newVerify() *cobra.Command {
