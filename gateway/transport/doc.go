@@ -138,7 +138,7 @@
 //  6. A large upload waits for a slot. At most 64 uploads, totaling at most 96 MiB, run at a time. When an
 //     upload ends, or delivers less than 16 KiB in two ticks, releaseSlotLocked gives its slot to another upload.
 //     TestStalledUploads.
-//  7. A unary call waits for DATA frames with the rest of its request. If the client never sends them, the call is
+//  7. A unary call waits for the remaining DATA frames of its request. If the client never sends them, the call is
 //     reset after the long timeout. If incomplete messages hold more than 64 MiB, the short timeout applies instead.
 //     TestStalledUploadsGiveMemoryBack, TestSecondMessage.
 //  8. RecvMsg and reads of an HTTP request's Body wait for DATA. If they run on a goroutine that outlives the handler,

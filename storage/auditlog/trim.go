@@ -55,7 +55,7 @@ func (l *Log) trim(ctx context.Context) error {
 		if used <= l.cfg.MaxBytes || floor > now {
 			return nil
 		}
-		// The log is still too large. Free up to a quarter of the limit too, so that the next writes fit.
+		// The log is still too large. Shrink it to about three quarters of the limit, so that the next writes fit.
 		if floor, err = l.nextFloor(floor, now, used-l.cfg.MaxBytes+l.cfg.MaxBytes/4); err != nil {
 			return err
 		}

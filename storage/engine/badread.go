@@ -55,8 +55,8 @@ func (f *scannedTable) ReadAt(p []byte, offset int64) (int, error) {
 func (f *scannedTable) Close() error {
 	err := cmp.Or(f.readErr, f.File.Close())
 	if err == nil && f.corrupt.Load() {
-		// Wrap ErrCorruption, because any other error would stop the database after some retries. Breaker.Open cannot
-		// close a database that has stopped.
+		// Wrap ErrCorruption, because any other error would stop the database after some retries. A stopped database
+		// cannot be closed, and Breaker.Open needs to close a damaged one.
 		return fmt.Errorf("engine: the database has a corrupt block: %w", pebble.ErrCorruption)
 	}
 	return err

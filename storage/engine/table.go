@@ -49,7 +49,7 @@ func setPackedOptions(opts *pebble.Options) {
 	opts.L0StopWritesThreshold = 1 << 20
 	opts.LBaseMaxBytes = 1 << 50
 	opts.Experimental.ReadSamplingMultiplier = -1
-	// Turn value blocks off in LSM compactions too. EstimateDiskUsage cannot tell which keys a value block belongs to.
+	// Keep LSM compactions from writing value blocks. EstimateDiskUsage cannot tell which keys such a block belongs to.
 	opts.Experimental.SpanPolicyFunc = func([]byte) (pebble.SpanPolicy, []byte, error) {
 		return pebble.SpanPolicy{DisableValueSeparationBySuffix: true}, nil, nil
 	}

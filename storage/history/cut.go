@@ -89,8 +89,8 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 		}
 	}
 	if !st.lastCutFinished {
-		// The versions that an interrupted cut has deleted still take up space, so this cut would delete too much.
-		// Free that space, and let the caller plan again.
+		// An earlier cut may have been interrupted. Its deleted versions would still take up space, and make c delete
+		// too much. Free that space, and let the caller plan again.
 		err := st.finishCut(ctx, all)
 		return err == nil, err
 	}

@@ -123,7 +123,7 @@
 //
 // Monitoring:
 //
-//	health.go                health: checks for stalled groups, a stalled closed revision and the disk
+//	health.go                health: checks the groups, the closed revision and the disk
 //	pauses.go                pauseDetector: detects that the process was suspended
 //	report.go                fetches another member's health report
 //	hasher.go                hasher: checksums of this member

@@ -17,8 +17,8 @@ import (
 // that revision again after a restart.
 
 // hasUnscrubbedVersions reports whether the scrub of rev was interrupted. It checks only the revision's last change,
-// because that change is scrubbed last. If the key of that change has no version before rev, the result is false, and
-// the next compaction finishes the scrub.
+// because that change is scrubbed last. The check misses an interruption if the key of that change has no version
+// before rev. In that case the next compaction finishes the scrub.
 func (s *Store) hasUnscrubbedVersions(rev int64) (found bool, err error) {
 	index, err := s.db.NewIter(&engine.IterOptions{
 		LowerBound: s.group.revsKey(nil, Revision{Main: rev}), UpperBound: s.group.revsKey(nil, Revision{Main: rev + 1}),

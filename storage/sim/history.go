@@ -34,8 +34,8 @@ type Target interface {
 	Crash(rng *rand.Rand) error
 }
 
-// ActionIntervals sets how often a random test performs each action between requests: a check, a restart or a crash.
-// For example, if Crash is 120, there is one crash per 120 requests on average. 0 means never.
+// ActionIntervals sets how often a random test performs each check, restart or crash. For example, if Crash is 120,
+// there is one crash per 120 requests on average. 0 means never.
 type ActionIntervals struct {
 	Stream, Pages, Changes, Hash, Leases, Restart, Crash int
 }

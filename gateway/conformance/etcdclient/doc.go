@@ -1,5 +1,6 @@
-// Package etcdclient connects tests to members with etcd's Go client. It is not part of the package server, because
-// the module gateway/conformance/console imports server and does not depend on etcd's client.
+// Package etcdclient lets tests connect to members through etcd's Go client. It is separate from
+// gateway/conformance/server, so that the module gateway/conformance/console can import that package without depending
+// on etcd's client.
 //
 // New may be called concurrently.
 package etcdclient

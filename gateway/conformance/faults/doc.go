@@ -1,5 +1,5 @@
 // Package faults runs a cluster of real processes on networks and disks that fail, while clients write, read and watch.
-// It then checks all responses. It runs unchanged on Pebbledash and on etcd, and has only tests.
+// It then checks all responses. The package contains only tests, which run unchanged on Pebbledash and on etcd.
 //
 //	main_test.go        flags, and one test for each fault
 //	fault_test.go       the faults: how each begins, lasts and ends
@@ -74,6 +74,6 @@
 // After the restart, this member relies on its saved commit index to apply the change. A session with an outage fault
 // must produce this case at least once, except on etcd or with -short-logs.
 //
-// The load is paused during most membership changes. This tests that a member saves its commit index even when no
-// client writes afterwards.
+// The load is paused during most membership changes, to test that a member saves its commit index even when no client
+// writes afterwards.
 package faults
