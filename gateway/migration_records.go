@@ -79,8 +79,8 @@ func checkNotMigrating(ctx context.Context, store Store) error {
 	return err
 }
 
-// writeRow writes a row of member.MirrorTable. It fails if the table has changed since m was read. Writing any row
-// but member.MirrorOn also ends the running migration.
+// writeRow writes a row of member.MirrorTable. It fails if the table has changed since m was read. If name is not
+// member.MirrorOn, writeRow also ends the running migration.
 func (s *migrationServer) writeRow(ctx context.Context, m migrations, name string, row *migrationRecord) error {
 	w := mvcc.RecordWrite{Key: name}
 	var err error

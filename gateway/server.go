@@ -30,7 +30,8 @@ const (
 	// 16 MiB.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
-	// maxHeaderBytes limits the headers of a client's call with grpc-go. gateway/transport has the same limit.
+	// maxHeaderBytes limits the size of a call's headers when grpc-go serves clients. gateway/transport has the same
+	// limit.
 	maxHeaderBytes = 64 << 10
 )
 

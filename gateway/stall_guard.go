@@ -30,7 +30,7 @@ const (
 	stallCredit = 10 * time.Second
 )
 
-// stallBudgets holds the time budget of each method whose calls pin an old state of the store while they send their
+// stallBudgets maps methods to their time budgets. These methods pin an old state of the store while they send an
 // answer.
 var stallBudgets = map[string]time.Duration{
 	pb.KV_RangeStream_FullMethodName:          maxStall,

@@ -18,9 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minIntervalsBetweenBackups limits how often unscheduled backups are taken. Such a backup is needed when a
-	// compaction discards changes that were not copied yet. The backup starts at least this many times
-	// FollowConfig.Interval after the start of the last successful backup. Scheduled backups are not delayed.
+	// minIntervalsBetweenBackups is the minimum time from the start of a successful backup to the start of an
+	// unscheduled one, in units of FollowConfig.Interval. An unscheduled backup is needed when a compaction discards
+	// changes that were not copied yet. Scheduled backups are not delayed.
 	minIntervalsBetweenBackups = 5
 )
 
@@ -277,8 +277,8 @@ func (f *Follower) markCaughtUpLocked(t time.Time) {
 	}
 }
 
-// prune applies the retention rule. While the repository is in use, for example by the backup of a second Follower, it
-// tries again until the next backup. It counts at most one failure.
+// prune applies the retention rule. If the repository is in use, for example by another Follower's backup, prune
+// retries until the next backup is due. Each call adds at most one failure to the metrics.
 func (f *Follower) prune(ctx context.Context, r *backup.Repository, untilNextBackup time.Duration) {
 	if f.cfg.Retention == (backup.Retention{}) {
 		return

@@ -1,4 +1,4 @@
-// Package lint enforces the rules of STYLE.md that can be checked with only the go command: the direction of imports,
-// the use of libraries, the names of packages and files, the doc.go files, the wording of comments and texts, and the log
-// key for errors. It also checks the links and tables of the documentation. It has only tests.
+// Package lint enforces the rules of STYLE.md that need no tool other than the go command: the direction of imports,
+// the use of libraries, the names of packages and files, the doc.go files, the wording of comments and texts, and the
+// log key for errors. It also checks the links and tables of the documentation. It has only tests.
 package lint

@@ -121,8 +121,8 @@ const (
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits a delete's scan for its keys to about 17,000 rows: a scan checks its context once every 1024
-	// rows. A delete that needs a longer scan becomes a bulk delete.
+	// maxScanChecks is how many times a delete may check its context while it scans for keys. There is one check every
+	// 1024 rows, so the scan stops after about 17,000 rows. A delete that needs a longer scan becomes a bulk delete.
 	maxScanChecks = 16
 	// maxRangeScanChecks is the same limit for the scan of a key range, which also checks its context at the start.
 	maxRangeScanChecks = maxScanChecks + 1
@@ -203,8 +203,9 @@ func (r *request) countFirst() error {
 	return nil
 }
 
-// fitsListLimit reports whether the spans hold few enough keys to delete one by one. The limit applies to the whole
-// transaction, so each operation other than these range deletes counts as one key.
+// fitsListLimit reports whether the keys in spans are few enough to be deleted one by one. Each span belongs to one
+// DeleteRange of the transaction. The limit applies to the whole transaction, so each of the remaining operations
+// counts as one key.
 func (r *request) fitsListLimit(spans []mvcc.Span) (bool, error) {
 	remaining := r.s.limits.MaxListedKeys - (len(r.ops) - len(spans))
 	for _, span := range spans {

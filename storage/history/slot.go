@@ -77,7 +77,7 @@ func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// addSlots adds newSlots to st.cachedSlots. Call it before ingesting versions into them.
+// addSlots adds newSlots to st.cachedSlots. Call it before ingesting versions into the new slots.
 func (st *Store) addSlots(newSlots []slot) {
 	st.mu.Lock()
 	defer st.mu.Unlock()

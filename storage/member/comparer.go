@@ -147,8 +147,8 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Give the other members twice as long as our own hash took, plus the request timeout. Count from when we began, so
-	// the timer covers only the time that remains.
+	// Give the other members twice as long as our own hash took, plus the request timeout. The time that we spent
+	// hashing counts toward this total, so the timer runs only for the rest.
 	took := cp.cfg.Clock.Since(began)
 	retry := recheck{timeout: 2*took + cp.requestTimeout()}
 	timer := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())

@@ -80,7 +80,7 @@ func (ms *membership) awaitReplay(ctx context.Context) error {
 	return ms.withDatabases(ctx, func(context.Context) error { return ms.load() })
 }
 
-// joinTimeout limits how long fetchMemberList waits for answers, unless twice the dial timeout is longer.
+// joinTimeout is the minimum timeout of fetchMemberList. A long dial timeout extends it.
 const joinTimeout = 5 * time.Second
 
 // join asks an existing cluster for this member's identity.

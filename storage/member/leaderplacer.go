@@ -117,7 +117,8 @@ func (p *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 	}
 }
 
-// preferredLeader returns the member that should lead a group other than core if SpreadLeaders is set.
+// preferredLeader returns the member that should lead r's group. It is used only with SpreadLeaders, and never for
+// core.
 func (p *leaderPlacer) preferredLeader(r *replica) uint64 {
 	voters := p.backend.core.Replicas().Voters
 	if len(voters) == 0 {

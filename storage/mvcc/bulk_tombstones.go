@@ -168,10 +168,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: hold s.commitMu from the start of this scan until writeTombstones has advanced d.lastKey. Batch.Commit
-		// keeps those of the lease's obsolete index rows that sort after d.lastKey, because it expects a later scan to
-		// delete them. Without the lock, Commit could keep a row that this scan has already passed. That row would
-		// never be deleted.
+		// NB: hold s.commitMu from the start of this scan until writeTombstones has advanced d.lastKey. If an obsolete
+		// index row of the lease sorts after d.lastKey, Batch.Commit leaves it for a later scan to delete. Without the
+		// lock, Commit could leave a row that this scan has already passed. That row would never be deleted.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -309,10 +308,10 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, laterDeletes bulkD
 // attachedAgain reports whether a key that was deleted at revision minRev has been recreated with the given lease.
 // seekKey is the Pebble key at which to find the key's newest version.
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
-	// Check every version, back to the newest fully applied one. The newest version alone is not enough, because it can
-	// come from a partly written log entry. Suppose that this entry revokes the lease and then puts the key without a
-	// lease. The newest version then has no lease, but the revocation still needs the lease index to find the key (see
-	// TestTombstonesDuringLongEntry).
+	// Check the versions from newest to oldest, and stop after the first one that is fully applied. Checking only the
+	// newest version is not enough, because it can come from a partly written log entry. Suppose that this entry
+	// revokes the lease and then puts the key without a lease. The newest version then has no lease, but the revocation
+	// still needs the lease index to find the key (see TestTombstonesDuringLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

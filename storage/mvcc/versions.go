@@ -204,8 +204,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 	return k.maybeEmitTombstone(maxRevision, emitVersion)
 }
 
-// keyVersions follows the stored versions of one key, oldest first. It adds the tombstones of pending bulk deletes,
-// which might not be written yet. These synthetic tombstones have no sub-revision.
+// keyVersions follows the stored versions of one key, oldest first. It adds tombstones for pending bulk deletes,
+// because the real tombstones might not be written yet. The added tombstones have no sub-revision.
 type keyVersions struct {
 	key []byte
 	// from is the lowest revision for which to add a tombstone. Invariant: from >= 1.

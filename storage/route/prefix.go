@@ -25,7 +25,7 @@ func (p Prefix) Join(relPath string) string { return path.Join(string(p), relPat
 // Root returns the prefix with a trailing slash, such as "/registry/".
 func (p Prefix) Root() string { return strings.TrimSuffix(string(p), "/") + "/" }
 
-// PathEnd returns the exclusive end of the key range below path. For "/a/" it returns "/a0".
+// PathEnd returns the exclusive end of the range of keys that start with path. For "/a/" it returns "/a0".
 //
 // REQUIRES: path ends with a slash.
 func PathEnd[T string | []byte](path T) T { return T(string(path[:len(path)-1]) + string(rune('/'+1))) }

@@ -39,7 +39,7 @@ func checkSameAnswer(got, want string) error {
 	return fmt.Errorf("sim: the answers differ\nstore: %s\nmodel: %s", got, want)
 }
 
-// sameRevisions compares the current and the compacted revision of the store with the model's.
+// sameRevisions checks that the store and the model have the same current revision and the same compacted revision.
 func sameRevisions(t Target, m *Model) error {
 	return checkSameAnswer(
 		fmt.Sprintf("revision %d, compacted %d", t.Revision(), t.Compacted()),
