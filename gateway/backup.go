@@ -18,7 +18,7 @@ const (
 	// backupChunkBytes is the maximum number of file bytes in one message.
 	backupChunkBytes = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message. The
-	// client may send one request per file to its bucket before it answers, and must answer within maxBackupStall.
+	// client must answer within maxBackupStall, and might first have to look up each file in the bucket.
 	maxAnnouncedFiles = 50
 	// maxAnnouncedBytes limits how much file data is read to compute the checksums for one message. The limit is
 	// checked only between files, so the total can exceed it.

@@ -135,7 +135,7 @@ func (g *gate) pushLocked(w *waiter, a *arrival) reason {
 	freeBytes := maxWaitingBytes - g.waitingBytes.Load()
 	maxLength, refusal := queueLength, queueFull
 	if a.bytes > max(freeBytes-reservedBytes, 0) {
-		maxLength, refusal = 1, bytesFull // The request needs the reserve, so it must join an empty queue.
+		maxLength, refusal = 1, bytesFull // Only a request that joins an empty queue may use reservedBytes.
 	}
 	if a.bytes > max(freeBytes, 0) || !g.fair.push(w, a.flow, maxLength) {
 		return refusal

@@ -141,7 +141,8 @@ func (m *mirror) begin(ctx context.Context) error {
 }
 
 // needsFreshStart reports whether err rules out continuing with the same snapshot of the source. This is so if the
-// snapshot has an oversized revision, if the source was restored, or if the destination refuses the migration.
+// changes of one revision do not fit into a batch, if the source was restored, or if the destination refuses the
+// migration.
 func needsFreshStart(err error) bool {
 	return errors.Is(err, errTooLarge) || errors.Is(err, errRestored) || status.Code(err) == codes.FailedPrecondition
 }

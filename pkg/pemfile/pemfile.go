@@ -68,8 +68,9 @@ func LoadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
 	return pair, nil
 }
 
-// LoadClientTLS returns a client's TLS configuration. Without caFile, it trusts the system's CAs. Without certFile, it
-// has no client certificate. Errors name the flags --cacert, --cert and --key, with flagPrefix after the dashes.
+// LoadClientTLS returns a client's TLS configuration. If caFile is empty, the client trusts the system's CAs. If
+// certFile is empty, the client has no certificate. Error messages refer to the flags --cacert, --cert and --key, with
+// flagPrefix inserted after the dashes.
 func LoadClientTLS(flagPrefix, caFile, certFile, keyFile string) (*tls.Config, error) {
 	cfg := &tls.Config{MinVersion: tls.VersionTLS12}
 	if caFile != "" {
@@ -88,7 +89,7 @@ func LoadClientTLS(flagPrefix, caFile, certFile, keyFile string) (*tls.Config, e
 	return cfg, nil
 }
 
-// Read returns the content of a file that passes [Check].
+// Read reads a file and validates its content with [Check].
 func Read(file string) ([]byte, error) {
 	content, err := os.ReadFile(file)
 	if err != nil {

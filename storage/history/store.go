@@ -73,7 +73,8 @@ type Store struct {
 	// lastCutFinished is false if a [cut] may have been interrupted, which is always possible after a start. It is
 	// guarded by trimMu.
 	lastCutFinished bool
-	// awaitedRev is the revision of the last [cut] that had to wait for the raft log's replay. It is guarded by trimMu.
+	// awaitedRev is the revision that the member must reach before a postponed [cut] is tried again. The member can be
+	// behind while it replays the raft log. The field is guarded by trimMu.
 	awaitedRev int64
 
 	// writeMu serialises writes. Its holder may take mu, but no other lock.

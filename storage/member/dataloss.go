@@ -50,8 +50,8 @@ func (g *dataLossGuard) awaitUsedLog(ctx context.Context) (err error) {
 	return err
 }
 
-// confirm asks a peer whether this member has run before. If so, an empty raft log means that the data is lost, and
-// confirm stops the member. The caller must try again after an error.
+// confirm asks a peer whether the local member has run before. If so, the empty raft log means that the data is lost,
+// and confirm stops the local member. The caller must try again after an error.
 func (g *dataLossGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil

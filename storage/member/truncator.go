@@ -31,8 +31,8 @@ func (c *Config) logCheckInterval() time.Duration {
 	return max(time.Duration(entries)*checkIntervalPerEntry, minLogCheckInterval)
 }
 
-// loop truncates the logs after each flush of the state, and when laggards might have released entries. It forces a
-// flush if a log grows by Config.SnapshotCount entries.
+// loop truncates the logs after each flush of the state, and also periodically while any group has laggards. It forces
+// a flush if a log grows by Config.SnapshotCount entries.
 func (tr *truncator) loop(ctx context.Context) {
 	ticker := tr.cfg.Clock.NewTicker(tr.cfg.logCheckInterval())
 	defer ticker.Stop()

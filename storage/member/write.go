@@ -138,7 +138,7 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, tableVersion 
 	return res, err
 }
 
-// countRetryDelay is the delay before a large delete is retried, if the store was too busy to count the keys.
+// countRetryDelay is how long a large delete waits to retry after the store was too busy to count its keys.
 const countRetryDelay = 10 * time.Millisecond
 
 // count counts the keys that a large delete would remove. Evaluation refuses such a delete until its keys are counted,

@@ -10,9 +10,9 @@ import "errors"
 //     the evaluation of writes do see them. That is correct for evaluation, which must see all earlier writes.
 //  2. A crash is harmless, because the entry is applied again and writes the same rows.
 //  3. A marker row, metaPartlyApplied, tells [Store.Verify] not to report the new rows as corruption.
-//  4. [Store.WriteTombstones] must not remove a key from the lease index just because the key's new version lacks the
-//     lease. The entry may have revoked the lease before writing that version, and the revocation needs the index to
-//     find the key (see attachedAgain).
+//  4. [Store.WriteTombstones] must also check a key's older versions before it removes the key from the lease index.
+//     The entry might revoke the key's lease and then put the key without a lease. The newest version then has no
+//     lease, but the revocation still needs the index to find the key (see attachedAgain).
 
 // defaultLongBytes is the default for SetLongBytes. If an entry's effects exceed this size, they are written in
 // batches of about this size.

@@ -119,8 +119,7 @@ const timestampPruneSlack = time.Hour
 
 // PruneTimestamps deletes the timestamps that are older than t, whether or not their revisions are compacted.
 //
-// The last timestamp before t is kept, because it also dates the following revisions that have no timestamp of their
-// own.
+// The last timestamp before t is kept, because it also applies to later revisions, up to the next timestamp.
 func (s *Store) PruneTimestamps(t, now time.Time) error {
 	// Hold scrubMu, so that a snapshot cannot replace the store's rows during this call (see [Ingest]).
 	s.scrubMu.Lock()

@@ -58,7 +58,7 @@ func (f *sideFlags) endpoint(warnings io.Writer) (migrate.Endpoint, error) {
 	}
 	e.TLS.InsecureSkipVerify = f.insecureSkipVerify
 	for _, url := range f.urls {
-		// Do not refuse the URL, because command lines for released versions must keep working.
+		// Only warn, because earlier releases accepted certificates with an http:// URL.
 		if (f.caFile != "" || f.certFile != "") && strings.HasPrefix(strings.ToLower(url), "http://") {
 			_, _ = fmt.Fprintf(warnings, "warning: the connection to %s is not encrypted, and ignores the certificates given for --%s; use https://\n", url, f.side)
 		}
@@ -69,7 +69,7 @@ func (f *sideFlags) endpoint(warnings io.Writer) (migrate.Endpoint, error) {
 // snapshotFiles matches the files in --work-dir that hold snapshots of the old cluster.
 const snapshotFiles = "pebbledash-migrate-*.db*"
 
-// leftoverHint tells a user who abandons a migration which files to delete.
+// leftoverHint tells the user which files to delete after abandoning a migration.
 const leftoverHint = "delete any files " + snapshotFiles + " in --work-dir, because they hold the old cluster's data"
 
 // migrateFlags are the flags of "migrate" and its subcommands.

@@ -22,7 +22,7 @@ var IDPattern = regexp.MustCompile(`\b[0-9a-f]{11,16}\b`)
 func RunScript(script string, run func(line, stdin string) string) string {
 	var out strings.Builder
 	var line, stdin string
-	for next := range strings.SplitSeq(script+"\n", "\n") { // The final empty line runs the last command.
+	for next := range strings.SplitSeq(script+"\n", "\n") { // The extra "\n" makes the loop run the last command.
 		if in, ok := strings.CutPrefix(next, "<"); ok {
 			stdin += strings.TrimPrefix(in, " ") + "\n"
 			continue

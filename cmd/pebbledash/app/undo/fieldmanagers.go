@@ -26,8 +26,8 @@ var toolManagers = []string{
 // annotations is taken to be a person's tool rather than a controller.
 var toolAnnotations = []string{corev1.LastAppliedConfigAnnotation, "meta.helm.sh/release-name"}
 
-// creatorMark is the field that shows who created a namespace. kube-apiserver adds this label at creation, and makes
-// the creator its manager. The label never changes, so no update can acquire it.
+// creatorMark is the path of a label that identifies a namespace's creator. kube-apiserver adds the label to each new
+// namespace, and records the creator as the label's owner. The value never changes, so updates do not change the owner.
 var creatorMark = fieldpath.MakePathOrDie("metadata", "labels", corev1.LabelMetadataName)
 
 // isCreatedByUndo reports whether an undo has created the namespace.
@@ -52,8 +52,8 @@ type owners []owner
 // kubectl, count as a person. p.Managers holds name patterns for more such tools.
 func (p *Plan) owners(obj *unstructured.Unstructured) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
-		// Skip an entry of the undo that holds only creatorMark. Otherwise a namespace that an operator manages would
-		// seem to be managed by a person.
+		// Skip the undo's field manager if it owns only creatorMark. Otherwise a namespace that a controller manages
+		// would seem to be managed by a person.
 		if o := p.ownerOf(entry); o.manager != fieldManager || !o.subfields.Equals(fieldpath.NewSet(creatorMark)) {
 			all = append(all, o)
 		}
@@ -153,11 +153,11 @@ func (all owners) isWrittenByPerson(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields gives the fields of the undo's own entry in obj's managedFields to other field managers. It removes
-// that entry, except for the [creatorMark] of a namespace.
+// transferFields transfers ownership of obj's fields from the undo to other field managers. The undo keeps only the
+// [creatorMark] of a namespace.
 //
-// Each field goes to the first preferred manager whose entry contains the field. If there is none, the field goes to
-// every fallback manager whose entry contains it. The remaining fields get no new owner.
+// The arguments preferred and fallback list the candidates. Each field goes to the first preferred candidate that lists
+// the field, or else to every fallback candidate that lists it. The remaining fields get no new owner.
 func transferFields(obj *unstructured.Unstructured, preferred, fallback []metav1.ManagedFieldsEntry) error {
 	entries := obj.GetManagedFields()
 	undoIndex := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })

@@ -27,10 +27,10 @@ type Process struct {
 	logPath string
 }
 
-// Start starts cmd, and appends its output to the file logPath. Errors call the process by the given name.
+// Start starts cmd, and appends its output to the file logPath. The name identifies the process in error messages.
 //
-// If cmd.Stdout is set, it gets a copy of both streams, after the file. Otherwise the process writes directly to the
-// file, so no output is lost if the parent dies.
+// If cmd.Stdout is set, both stdout and stderr are written first to the file and then to cmd.Stdout. Otherwise the
+// process writes directly to the file, so no output is lost if the parent dies.
 func Start(name string, cmd *exec.Cmd, logPath string) (*Process, error) {
 	log, err := os.OpenFile(logPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
