@@ -177,7 +177,7 @@ func (m *Mux) ClientHandshake(context.Context, string, net.Conn) (net.Conn, cred
 	return nil, nil, errCannotDial
 }
 
-// Info names no secure protocol, because the use of TLS depends on the listener.
+// Info always reports the protocol as "insecure", because the use of TLS depends on the listener.
 func (m *Mux) Info() credentials.ProtocolInfo {
 	return credentials.ProtocolInfo{SecurityProtocol: "insecure"}
 }

@@ -31,7 +31,7 @@ const (
 	// maxChangesRead and maxVersionsRead limit how much is read for one page.
 	maxChangesRead  = 10_000
 	maxVersionsRead = 10_000
-	// readByRevision reads in batches of growing size. firstBatchRevisions is the initial size, in revisions.
+	// firstBatchRevisions is the number of revisions in readByRevision's first batch. Later batches are larger.
 	firstBatchRevisions = 64
 )
 

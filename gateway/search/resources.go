@@ -46,7 +46,8 @@ func (r ObjectRef) InNamespace(namespace string) bool {
 	return string(r.Namespace) == namespace || string(r.Path) == "namespaces" && string(r.Name) == namespace
 }
 
-// IsSecret reports whether the key belongs to a Secret. A key outside --etcd-prefix counts if it contains "/secrets/".
+// IsSecret reports whether the key belongs to a Secret. A key outside --etcd-prefix is treated as a Secret if it
+// contains "/secrets/".
 func (r ObjectRef) IsSecret() bool {
 	return string(r.Path) == "secrets" || r.Path == nil && bytes.Contains(r.Name, []byte("/secrets/"))
 }

@@ -40,8 +40,8 @@ type Config struct {
 	// Codec encodes and decodes messages. The default is protobuf.
 	Codec encoding.CodecV2
 	// DecodeNoCopy, if set, decodes a request without copying. The decoded request may point into the message's bytes,
-	// because the server never overwrites them. If it cannot decode a message, it must leave the request empty and
-	// return false. The server then uses Codec.
+	// because the server never overwrites them. If DecodeNoCopy cannot decode a message, it must leave the request
+	// empty and return false. The server then uses Codec.
 	DecodeNoCopy func(message []byte, request any) bool
 	// EncodeShort, if set, encodes an answer of at most MaxShort bytes and appends it to b. It returns false to fall
 	// back to Codec. It runs with the connection locked.

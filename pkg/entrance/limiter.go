@@ -119,7 +119,8 @@ func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
 	return victim, ok
 }
 
-// threeQuarters returns the share of a connection limit for one client address, or for all busy HTTP connections.
+// threeQuarters returns the part of the connection limit n that one client address may use. The same cap applies to
+// the total number of busy HTTP connections.
 func threeQuarters(n int) int { return n - n/4 }
 
 // victimLocked picks a connection to evict among those that have not finished their handshake, or returns nil. If a

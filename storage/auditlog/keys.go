@@ -58,7 +58,7 @@ func minuteKey(resource []byte, minute int64) []byte {
 	return binary.BigEndian.AppendUint64(append(append([]byte{tableRequests}, resource...), 0), uint64(minute))
 }
 
-// boundsBefore returns the key range of a resource's requests that ended before minute.
+// boundsBefore returns the key range of a resource's requests that ended before the given minute.
 func boundsBefore(resource string, minute int64) (lower, upper []byte) {
 	return engine.AppendPrefix(minuteKey([]byte(resource), 0)), engine.AppendPrefix(minuteKey([]byte(resource), minute))
 }

@@ -88,8 +88,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 			}
 		}
 	}
-	// Keep the backup that "restore latest" would use. It is not always the newest backup, which may come from a member
-	// with outdated data.
+	// Keep the backup that "restore latest" would use. That can be an older backup, if the newest one comes from a
+	// member with outdated data.
 	kept[newestEnd(c.Lines).plan.Backup.ID] = true
 	return kept
 }

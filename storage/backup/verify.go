@@ -166,7 +166,7 @@ func (r *Repository) checkHole(ctx context.Context, h *Hole, v *VerifyResult) er
 		compacted = changes.Head.Compacted
 		return nil
 	})
-	// A bucket removes several segments at once, in any order. So a running Prune can cause a hole for a moment.
+	// Prune removes segments from an S3 bucket concurrently, in any order. So a hole can appear while Prune runs.
 	if errors.Is(err, fs.ErrNotExist) && r.wasPruned(ctx, v.ID, h.Next) {
 		return errPruned
 	}

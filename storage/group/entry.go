@@ -54,8 +54,8 @@ type entry struct {
 }
 
 // isNext reports whether e has the group's current epoch and the next number in sequence. A piece must also directly
-// follow the pieces that the group has stored. Replicas drop all other entries, except newer fences (docs/protocol.md,
-// section 2).
+// follow the pieces that the group has stored. If isNext returns false, replicas drop the entry, unless it is a newer
+// fence (docs/protocol.md, section 2).
 func (e *entry) isNext(epoch, lastNumber uint64, storedPieces int) bool {
 	isPiece := e.kind == KindPiece || e.kind == KindEnd
 	return e.epoch == epoch && e.number == lastNumber+1 && (!isPiece || e.id == uint64(storedPieces))

@@ -205,7 +205,7 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 		return
 	}
 	if remaining == 0 && l.remaining > 0 && le.primary && !l.revoking {
-		// Renew again, because a promotion since [Lessor.Renew] may have restarted the lease from the old checkpoint.
+		// Renew again, because a promotion after [Lessor.Renew] may have restarted the lease from the old checkpoint.
 		le.renewLocked(l)
 	}
 	l.remaining, l.checkpointUncertain = remaining, false

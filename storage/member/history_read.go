@@ -67,7 +67,7 @@ type PastVersion struct {
 	Time time.Time
 	// replaced is set if the version comes from the history. Such a version is never current.
 	replaced bool
-	// early is set if the history dates the version's replacement before the start of the request.
+	// early is set if the version was replaced before VersionsRequest.From, according to the history's timestamps.
 	early bool
 }
 
@@ -76,7 +76,8 @@ var (
 	ErrNoTimestamps = errors.New("pebbledash: this member has no timestamps for its revisions; specify a revision instead of a time (timestamps are recorded once all members are upgraded)")
 	// ErrFromAfterTo means that From is after To.
 	ErrFromAfterTo = errors.New("pebbledash: the start of the interval is after its end")
-	// ErrVersionsDropped means that requested versions were dropped, or the history store failed, during the read.
+	// ErrVersionsDropped means that some of the requested versions were dropped during the read. It is also returned if
+	// the history store fails during the read.
 	ErrVersionsDropped = errors.New("pebbledash: the oldest versions were dropped from the history during the read; retry the request")
 )
 
@@ -312,7 +313,7 @@ func (kh *keyHistory) mayLackTombstone(v *PastVersion, rev int64) bool {
 		return false
 	}
 	if v.early {
-		// If a clock was set back, the tombstone can lie before the periods that were read.
+		// If a clock was set back, the tombstone's timestamp can be older than the time range that was read.
 		return true
 	}
 	// A deletion in a gap of the history leaves no tombstone.

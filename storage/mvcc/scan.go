@@ -190,8 +190,8 @@ func (sc *Scanner) nextSegment() {
 }
 
 // seekVisible moves the iterator past versions that are newer than the scan's revision, and sets sc.key to the
-// iterator's key. The first result reports whether that key exists at the scan's revision. The second is false at the
-// end or on an error.
+// iterator's key. The first result reports whether that key exists at the scan's revision. The second is false if no
+// rows are left or an error occurs.
 func (sc *Scanner) seekVisible() (live, ok bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())

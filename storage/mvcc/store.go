@@ -72,8 +72,8 @@ type Store struct {
 	partlyAppliedRev int64
 	// longBytes is the size above which a log entry's effects are written in several batches. See SetLongBytes.
 	longBytes int
-	// compactionsDeferred is set if a compaction takes effect only when [Store.Compact] is called, rather than when its
-	// log entry is applied.
+	// compactionsDeferred delays each compaction until [Store.Compact] is called. By default, a compaction takes effect
+	// when its log entry is applied.
 	compactionsDeferred bool
 
 	// bytes is the uncompressed size of the stored versions: all bytes ever written, minus those freed.

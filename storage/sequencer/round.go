@@ -94,13 +94,13 @@ func (s *Sequencer) Do(ctx context.Context, op evaluate.Op, tableVersion evaluat
 		return c.res, c.err
 	case <-ctx.Done():
 		s.withdraw(c)
-		s.groups[0].Abandoned() // Core's metric counts the multi-group requests.
+		s.groups[0].Abandoned() // An abandoned multi-group request is counted in core's metrics.
 		return evaluate.Result{}, ctx.Err()
 	}
 }
 
-// withdraw removes c from the queue. If c is the current pause, withdraw resumes the groups. A request that a round has
-// already taken is not affected.
+// withdraw removes c from the queue. If c comes from [Sequencer.Pause] and has paused the groups, withdraw resumes
+// them. Any other request that a round has already taken is not affected.
 func (s *Sequencer) withdraw(c *call) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
