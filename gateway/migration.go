@@ -27,8 +27,8 @@ import (
 const (
 	// finishedRow is the row of member.MirrorTable that describes the last finished migration.
 	finishedRow = "finished"
-	// abortedRow is the row of member.MirrorTable that describes an aborted migration. Only the history reads it, to
-	// find the revision from which it is complete.
+	// abortedRow is the row of member.MirrorTable that describes an aborted migration. The row is read only to find
+	// the revision at which the complete history begins.
 	abortedRow = "aborted"
 	// maxMirrorBytes limits the size of one batch of changes that a migration sends. All changes of a revision must fit
 	// into one batch. The limit must be below peer.MaxPayloadBytes, because a member may forward the batch to the
@@ -370,7 +370,7 @@ func (s *migrationServer) Abort(ctx context.Context, _ *migrationpb.AbortRequest
 			return err
 		}
 		if m.running.Empty && revision > mvcc.FirstRevision {
-			// Record where the complete history begins. That is the current revision at the latest, because this
+			// Record where the complete history begins. It begins at or before the current revision, because this
 			// cluster writes all later revisions itself.
 			end := *m.running
 			end.Base, end.GapEnd = min(end.Base, revision), min(end.GapEnd, revision)

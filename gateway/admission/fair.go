@@ -22,8 +22,8 @@ const (
 	// maxDurationEstimate caps the estimated duration of a request. The estimate is an average over recent requests, so
 	// without the cap one server stall would distort the order in which queues are served.
 	maxDurationEstimate = 20 * time.Millisecond
-	// chargePerSeat converts a queue's charge to seats, in fairQueues.load. If it were much smaller, wide lists would
-	// pile up in a few queues. If it were much larger, narrow requests would wait behind wide lists.
+	// chargePerSeat is the amount of virtual time that fairQueues.load counts as one seat. With a much smaller value,
+	// wide lists would pile up in a few queues. With a much larger one, narrow requests would wait behind wide lists.
 	chargePerSeat = 250 * time.Millisecond
 )
 
@@ -129,8 +129,8 @@ func (f *fairQueues) push(w *waiter, flow uint64, maxLength int) bool {
 
 // load estimates the work that would delay a new request in q, in seats.
 //
-// A queue's length is a poor measure. After a slow, wide list, the queue is empty, but its charge keeps it from being
-// served for many seconds. Running requests count too, because most of their cost is charged when they finish.
+// A queue's length is a poor measure. A queue that was charged for a slow, wide list can be empty and still have to
+// wait many seconds for its turn. Running requests count too, because most of their cost is charged when they finish.
 func (f *fairQueues) load(q *queue) int64 {
 	return q.waitingSeats + q.seats + int64(max(q.start-f.virtualTime, 0)/chargePerSeat)
 }

@@ -2,8 +2,8 @@
 // answers, and logs in if a user is given. A [Login] sends the user's token with each call, and renews
 // it when it expires.
 //
-// The package also recognises the errors of unreachable members and learners. [Within] limits the wait for a stream.
-// gateway/migrate makes its own connections, but uses Login and Within.
+// The package also recognises errors that mean that a member is unreachable or is a learner. [Within] limits the time
+// for opening a stream. gateway/migrate makes its own connections, but uses Login and Within.
 //
 // [First] may be called concurrently.
 package dial

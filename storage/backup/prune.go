@@ -58,8 +58,8 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p PruneResult, 
 		}
 	}
 	expired, orphans := c.unneededSegments(kept)
-	// Remove the expired segments newest first, and before the backups that they follow. A partial Prune then shortens
-	// a span, and leaves no hole that Verify would report (see TestPartialPrune).
+	// Remove the expired segments before removing any backup, and start with the newest segment. In this order, an
+	// interrupted Prune only shortens a span. It leaves no hole that Verify would report (see TestPartialPrune).
 	var segments []string
 	var segmentBytes int64
 	for _, s := range slices.Backward(expired) {
@@ -69,11 +69,12 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p PruneResult, 
 		return p, err
 	}
 	p.Files, p.Bytes = len(segments), segmentBytes
-	// Remove the orphans after their backups. Otherwise a restore of the end of their line could silently stop early.
+	// Remove the orphaned segments only after the backups. If a backup outlived its segments, a restore to the end of
+	// its line could silently stop early.
 	for _, s := range orphans {
 		unneeded[s.object()] = s.Size
 	}
-	// Remove the manifests before the files, and durably. Otherwise a power failure could leave a manifest without files.
+	// Durably remove the manifests first. Otherwise a power failure could leave a manifest whose files are gone.
 	if err := r.remove(ctx, lock, manifests); err != nil {
 		return p, err
 	}
@@ -152,11 +153,11 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the segments that Prune may remove. If needsSegments[id] is true, the segments after the
-// backup with that ID are kept.
+// unneededSegments returns the segments that Prune may remove. It keeps the segments that follow a backup whose ID is
+// marked true in needsSegments.
 //
-// The expired segments precede such a backup, and are in the order of [Line.Segments]. The orphans belong to lines that
-// have no such backup.
+// A segment is expired if it precedes the oldest marked backup of its line. It is an orphan if its line has no marked
+// backup. The expired segments are in the order of [Line.Segments].
 func (c *Catalog) unneededSegments(needsSegments map[string]bool) (expired, orphans []Segment) {
 	// Start with the segments that have no backup left. A restore can apply a segment only on top of a backup.
 	orphans = slices.Clone(c.orphans)

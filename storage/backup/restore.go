@@ -75,8 +75,10 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
-// StoppableProgress returns a callback that calls fn until stop is called. stop waits for a running call. Use it for a
-// [Restore] under an [engine.Breaker], which can keep running after its caller has returned.
+// StoppableProgress returns a callback that calls fn until stop is called. If fn is running, stop waits for it.
+//
+// Use StoppableProgress when a [Restore] runs inside [engine.Breaker.Do], because the restore can keep running after
+// that call has returned.
 func StoppableProgress(fn func(n int64)) (progress func(n int64), stop func()) {
 	var mu sync.Mutex // guards stopped, and is held while fn runs
 	stopped := false

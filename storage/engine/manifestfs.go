@@ -27,10 +27,11 @@ type shortManifestFS struct {
 	vfs.FS
 	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
-	// hasWAL is set if the database has a write-ahead log. If so, Open checks the manifest for damage. Without this
-	// check, Pebble would drop the tables listed after the damage but still replay the log, which would leave a gap in
-	// the data. Without a log, such damage only rolls the database back to an earlier state, and the caller must detect
-	// the rollback.
+	// hasWAL is set if the database has a write-ahead log. It makes the Open method check the manifest for damage.
+	//
+	// Pebble drops the tables that a manifest lists after a damaged record. Replaying the log would then leave a gap in
+	// the data. A database that has no log only rolls back to an earlier state, and the caller must detect the
+	// rollback.
 	hasWAL bool
 	// opened is set once the database is open. Manifests are then no longer shortened, because Pebble's checkpoints
 	// must copy the original file.

@@ -608,7 +608,8 @@ func (g *Group) write(m *raftpb.Message) {
 	g.cfg.Writer.submit(appendRequest{log: g.cfg.Log, msg: m, done: g.inbox.step})
 }
 
-// maxInlineRequests is the largest batch that the loop applies inline. Handing it to the applier would take longer.
+// maxInlineRequests limits the number of requests in a batch that the loop applies inline. For such a small batch, a
+// handoff to the applier would take longer.
 const maxInlineRequests = 2
 
 // mayApplyInline reports whether the loop may apply entries itself, which requires a sole voter and light load.

@@ -24,8 +24,8 @@ func (st *Store) diskUsage() (uint64, error) {
 	return st.db.EstimateDiskUsage(engine.AppendPrefix([]byte{tableVersions}), engine.AppendPrefix([]byte{tableVersions + 1}))
 }
 
-// rangeBytes estimates the size of [lower, upper) on disk. An empty range has size 0, even if it lies within a block of
-// other rows. Otherwise Trim would try forever to shrink it.
+// rangeBytes estimates the size of [lower, upper) on disk. It returns 0 if the range has no rows, even if the range
+// lies within a block of other rows. A nonzero size would make Trim try forever to shrink the range.
 func (st *Store) rangeBytes(lower, upper []byte) (uint64, error) {
 	if found, err := st.hasRows(lower, upper); err != nil || !found {
 		return 0, err

@@ -56,6 +56,7 @@ func (d *DataDir) holder() string {
 	if n, err := strconv.Atoi(pid); !ok || err != nil || n <= 0 {
 		return "another process"
 	}
-	// Only members write the file. If a member was killed, the file is stale, and a command may hold the lock.
+	// The file might be left over from a killed member. Commands such as "pebbledash dump" take the lock without
+	// updating the file.
 	return fmt.Sprintf("process %s on host %q, or by a command that reads the directory", pid, host)
 }

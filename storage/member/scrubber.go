@@ -144,8 +144,8 @@ func (m *Member) CompactWait(ctx context.Context, rev int64) error {
 
 // Defragment waits until this member has deleted all compacted versions, and makes the deletion durable.
 func (m *Member) Defragment(ctx context.Context) error {
-	// A lagging member might not have applied the last compaction yet. Skip this wait without a leader, because etcd's
-	// Defragment needs no quorum.
+	// Catch up first, because this member might not have applied the last compaction yet. Skip this step if the leader
+	// is unreachable, because etcd's Defragment needs no quorum.
 	if !m.IsCutOff() {
 		if _, err := m.ReadIndex(ctx); err != nil {
 			return err

@@ -207,7 +207,7 @@ func (u *undoRun) do(plan *undo.Plan) error {
 			fmt.Fprintln(u.cmd.OutOrStdout(), nameOf(s.Ref), historyclient.Changed)
 		}
 		done++
-		bar.set("writing", min(done, total), total) // plan.Do may report more steps than it writes.
+		bar.set("writing", min(done, total), total) // done also counts refused steps, but total does not.
 	})
 	if err != nil {
 		return err

@@ -20,8 +20,8 @@ var errChanged = errors.New("the object, or one that it depends on, has changed 
 // Do carries out the plan's writes, one resource type at a time, and passes each outcome to the report function. If a
 // step fails, Do skips the steps that depend on it and continues with the rest.
 //
-// Do first refuses and reports the steps that have become unsafe since [Plan.Resolve]. It also reports each claim that
-// has become [Step.Urgent].
+// Before writing, Do refuses and reports the steps that have become unsafe since [Plan.Resolve]. It also reports each
+// PersistentVolumeClaim whose data is newly at risk (see [Step.Urgent]).
 func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 	if err := p.recheck(ctx, report); err != nil {
 		return err
@@ -46,8 +46,8 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 	return ctx.Err()
 }
 
-// recheck repeats the checks that protect disks, and reports the new refusals. The cluster may have changed while
-// the user was reading the plan.
+// recheck repeats the checks that protect the data on volumes, and reports the new refusals. The cluster may have
+// changed while the user was reading the plan.
 func (p *Plan) recheck(ctx context.Context, report func(*Step, error)) error {
 	shown := map[*Step]string{}
 	for _, s := range p.Steps {

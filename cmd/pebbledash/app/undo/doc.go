@@ -6,14 +6,14 @@
 //
 //	Add      takes one changed object from the history, and drafts a step: create, update or skip the object
 //	Resolve  checks the steps against the live cluster, and pairs PersistentVolumeClaims with their volumes
-//	Do       repeats the checks that protect disks, and writes the objects
+//	Do       repeats the checks that protect the data on volumes, and writes the objects
 //
 // # Files
 //
 //	plan.go           the plan, and Add's choice of an action
 //	step.go           the step and action for one object
 //	rules.go          rules for skipped objects, and warnings about risky changes
-//	fieldmanagers.go  the owners of fields (people's tools or controllers), and transfers between them
+//	fieldmanagers.go  the owners of fields (people's tools or controllers), and changes of ownership
 //	prepare.go        the desired manifest for an update or a creation, and the reason for that step
 //	merge.go          the field-by-field merge of old and current versions
 //	manifest.go       the fields that a manifest keeps, its overlay on a live object, and access to fields
