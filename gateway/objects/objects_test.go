@@ -312,6 +312,18 @@ func TestDiffOfControlCharacters(t *testing.T) {
 	require.Contains(t, diff, `a: "\x9B31m"`)
 }
 
+// The YAML library's own order of keys is random for keys that mix digits and letters, such as hashes.
+func TestDiffOrderOfKeys(t *testing.T) {
+	data := map[string]any{}
+	for i := range byte(100) {
+		data[fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte{i}))] = "v"
+	}
+	obj := &unstructured.Unstructured{Object: map[string]any{"data": data}}
+	diff, err := objects.Diff(obj, obj, "a", "b")
+	require.NoError(t, err)
+	require.Empty(t, diff)
+}
+
 // Some tools copy a Secret's data into an annotation. A diff must hide such annotations.
 func TestCopiesOfSecrets(t *testing.T) {
 	secret := func(password string) *unstructured.Unstructured {
