@@ -15,7 +15,8 @@ import (
 
 // Change is a field that differs between two versions of an object.
 type Change struct {
-	// Path is the field's path, such as spec.template.spec.containers[web].image.
+	// Path is the field's path, such as spec.template.spec.containers[web].image. If the items of a list have
+	// changed their order, the path selects all of their names, as in spec.initContainers[*].name.
 	Path string `json:"path"`
 	// Before and After are the field's values, or nil if it is absent.
 	Before any `json:"before,omitempty"`
@@ -67,9 +68,18 @@ func (c *comparison) maps(path string, before, after map[string]any) {
 			a, _ := after[name].(map[string]any)
 			c.maps(fieldPath, b, a) // Compare annotations one by one, even if one of the two objects has none.
 		default:
-			c.values(fieldPath, before[name], after[name])
+			c.values(fieldPath, fieldValue(before, name), fieldValue(after, name))
 		}
 	}
+}
+
+// fieldValue returns nil only for an absent field. A custom resource can also have a field that is null.
+func fieldValue(fields map[string]any, name string) any {
+	value, ok := fields[name]
+	if ok && value == nil {
+		return json.RawMessage("null")
+	}
+	return value
 }
 
 func (c *comparison) values(path string, before, after any) {
@@ -105,6 +115,9 @@ func (c *comparison) lists(path string, before, after []any) bool {
 		if !ok {
 			continue
 		}
+		if !slices.Equal(namesIn(order, a), namesIn(orderAfter, b)) {
+			c.all = append(c.all, Change{Path: path + "[*]." + field, Before: order, After: slices.Clone(orderAfter)})
+		}
 		added := slices.DeleteFunc(orderAfter, func(name string) bool { return b[name] != nil })
 		for _, name := range append(order, added...) {
 			c.values(path+"["+name+"]", b[name], a[name])
@@ -112,6 +125,11 @@ func (c *comparison) lists(path string, before, after []any) bool {
 		return true
 	}
 	return false
+}
+
+// namesIn returns the names that are keys of items, in their given order.
+func namesIn(names []string, items map[string]any) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return items[name] == nil })
 }
 
 // byField indexes the list's items by the given field. It returns false unless every item has a distinct value in that

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -181,6 +182,22 @@ func TestChanges(t *testing.T) {
 	for _, text := range []string{changes, diff, more, fmt.Sprint(after.Object)} {
 		require.NotContains(t, text, "aGlkZGVu")
 		require.NotContains(t, text, "c2VjcmV0")
+	}
+}
+
+// A version without changes counts as unchanged, and lists of changes hide it. So Changes must miss no difference.
+func TestChangesOfOrderAndNull(t *testing.T) {
+	widget := func(spec string) *unstructured.Unstructured {
+		return parse(t, `{"apiVersion":"example.com/v1","kind":"Widget","spec":`+spec+`}`)
+	}
+	for _, c := range []struct{ before, after, want string }{
+		{`[{"name":"a"},{"name":"b"}]`, `[{"name":"b"},{"name":"a"}]`, `spec[*].name: ["a","b"] → ["b","a"]`},
+		{`[{"name":"a"},{"name":"b"}]`, `[{"name":"b"}]`, `spec[a]: - {"name":"a"}`},
+		{`[{"name":"b"}]`, `[{"name":"a"},{"name":"b"}]`, `spec[a]: + {"name":"a"}`},
+		{`{"b":null}`, `{"a":null,"b":null}`, `spec.a: + null`},
+		{`{"a":1}`, `{"a":null}`, `spec.a: 1 → null`},
+	} {
+		assert.Equal(t, "["+c.want+"\n]", sprint(objects.Changes(widget(c.before), widget(c.after))))
 	}
 }
 
