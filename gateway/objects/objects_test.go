@@ -353,6 +353,16 @@ func TestCopiesOfSecrets(t *testing.T) {
 	require.NotContains(t, diff+objects.Changes(before, after)[0].String(), "hunter")
 }
 
+// Changes hides the data of a Secret that kube-apiserver would have refused, too.
+func TestChangesOfMalformedSecrets(t *testing.T) {
+	before, err := objects.Decode([]byte(`{"kind":"Secret","data":[{"name":"a","value":"hunter1"}]}`))
+	require.NoError(t, err)
+	after, err := objects.Decode([]byte(`{"kind":"Secret","data":[{"name":"a","value":"hunter2"}],
+		"metadata":{"annotations":{"original":"hunter2"}}}`))
+	require.NoError(t, err)
+	require.Equal(t, "[data[a].value: changed\nmetadata: + ***\n]", sprint(objects.Changes(before, after)))
+}
+
 func TestHasCompleted(t *testing.T) {
 	for object, want := range map[string]bool{
 		`{"apiVersion":"batch/v1","kind":"Job","metadata":{"name":"j"}}`:                                                                     false,
