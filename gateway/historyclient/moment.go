@@ -105,6 +105,10 @@ func parseClockTime(text string, now time.Time) (time.Time, bool) {
 	}
 	for _, layout := range []string{time.DateTime, "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly} {
 		if at, err := time.ParseInLocation(layout, text, now.Location()); err == nil {
+			wall, _ := time.Parse(layout, text) // The text has just been parsed with this layout.
+			if last, ok := lastOccurrence(wall, now); ok && layout != time.DateOnly {
+				at = last
+			}
 			return at, true
 		}
 	}
@@ -123,12 +127,23 @@ func parseClockTime(text string, now time.Time) (time.Time, bool) {
 // lastTimeOfDay returns the last time, up to now, at which the local clock showed timeOfDay.
 func lastTimeOfDay(timeOfDay, now time.Time) time.Time {
 	for year, month, day := now.Date(); ; day-- {
-		at := time.Date(year, month, day, timeOfDay.Hour(), timeOfDay.Minute(), timeOfDay.Second(), 0, now.Location())
-		// When daylight saving time ends, an hour repeats. time.Date may return either occurrence.
-		for _, other := range []time.Time{at.Add(time.Hour), at, at.Add(-time.Hour)} {
-			if other.Hour() == at.Hour() && other.Minute() == at.Minute() && !other.After(now) {
-				return other
-			}
+		wall := time.Date(year, month, day, timeOfDay.Hour(), timeOfDay.Minute(), timeOfDay.Second(), 0, time.UTC)
+		if at, ok := lastOccurrence(wall, now); ok {
+			return at
 		}
 	}
+}
+
+// lastOccurrence returns the last time, up to now, at which the local clock showed the date and time that wall has in
+// UTC. Daylight saving time repeats some times and skips others, and time.Date is ambiguous for both.
+func lastOccurrence(wall, now time.Time) (time.Time, bool) {
+	// Try the zone's offset after a possible shift of the clock, and then the offset before it.
+	for _, days := range []int{1, -1} {
+		_, offset := wall.AddDate(0, 0, days).In(now.Location()).Zone()
+		at := wall.Add(-time.Duration(offset) * time.Second).In(now.Location())
+		if _, actual := at.Zone(); actual == offset && !at.After(now) {
+			return at, true
+		}
+	}
+	return time.Time{}, false
 }

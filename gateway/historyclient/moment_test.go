@@ -50,19 +50,28 @@ func TestMilliseconds(t *testing.T) {
 	require.Equal(t, int64(1e12-500), m.GetTime())
 }
 
-// When daylight saving time ends, one hour repeats. A time of day in that hour means its most recent
-// occurrence.
-func TestRepeatedHour(t *testing.T) {
-	for name, repeatsAt := range map[string]time.Time{
-		"Europe/Berlin":    time.Date(2026, 10, 25, 1, 0, 0, 0, time.UTC),
-		"America/New_York": time.Date(2026, 11, 1, 6, 0, 0, 0, time.UTC),
-	} {
+// A local time means the last time that the clock showed it, even if daylight saving time repeats or skips that time.
+func TestDaylightSavingTime(t *testing.T) {
+	const step = 30 * time.Minute
+	for _, name := range []string{"Europe/Berlin", "America/New_York", "America/Santiago", "Australia/Lord_Howe"} {
 		zone, err := time.LoadLocation(name)
 		require.NoError(t, err)
-		for _, want := range []time.Time{repeatsAt.Add(-30 * time.Minute), repeatsAt.Add(30 * time.Minute)} {
-			m, err := historyclient.ParseMoment(want.In(zone).Format("15:04"), want.Add(15*time.Minute).In(zone))
-			require.NoError(t, err)
-			require.Equal(t, want.UnixMilli(), m.GetTime(), name)
+		start, end := time.Date(2025, 7, 1, 0, 0, 0, 0, zone).ZoneBounds()
+		for _, shift := range []time.Time{start, end} {
+			for now := shift.Add(-4 * step); now.Before(shift.Add(4 * step)); now = now.Add(step) {
+				seen := map[string]bool{}
+				for at := now; now.Sub(at) < 26*time.Hour; at = at.Add(-step) {
+					for _, text := range []string{at.Format("15:04"), at.Format("2006-01-02 15:04")} {
+						if seen[text] {
+							continue
+						}
+						seen[text] = true
+						m, err := historyclient.ParseMoment(text, now)
+						require.NoError(t, err, "at %s", now)
+						require.Equal(t, at.UnixMilli(), m.GetTime(), "%s at %s", text, now)
+					}
+				}
+			}
 		}
 	}
 }
