@@ -230,6 +230,25 @@ func TestLateBackups(t *testing.T) {
 	require.Equal(t, "warn [] The continuous backup has fetched nothing for 10 minutes.", c.findings(t))
 }
 
+// An incremental "backup create" never calls Create. It calls Changes twice: for a check, and for the data.
+func TestIncrementalBackups(t *testing.T) {
+	c := newCluster()
+	fetches := c[1].calls("Changes")
+	for range 30 {
+		fetches.Inc()
+		c.advance(2 * time.Minute)
+		fetches.Inc()
+		c.advance(58 * time.Minute)
+	}
+	require.Empty(t, c.findings(t))
+	require.False(t, c[0].Cluster(t.Context()).Followed)
+	for range 2 { // The checks succeed, but the transfers fail.
+		fetches.Inc()
+		c.advance(time.Hour)
+	}
+	require.Equal(t, "warn [] No member has served a backup or a snapshot for 2 hours. Before that, there was one every 60 minutes.", c.findings(t))
+}
+
 // A removed member takes the times of its backups with it. The period for a late backup starts again at the removal.
 func TestBackupsOfRemovedMember(t *testing.T) {
 	for _, lookAtOnce := range []bool{true, false} {

@@ -102,8 +102,8 @@ type sample struct {
 	syncs, waits map[float64]float64
 	// certExpiry holds the expiry times of the certificates, indexed by side: "clients" or "members".
 	certExpiry map[string]time.Time
-	// backups counts completed backups and snapshots. fetches counts the Backup.Changes RPCs, with which backup clients
-	// fetch new changes.
+	// backups counts completed full backups and snapshots. fetches counts the Backup.Changes RPCs, with which backup
+	// clients fetch new changes.
 	backups, fetches float64
 }
 

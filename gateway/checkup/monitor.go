@@ -25,6 +25,9 @@ const (
 	// "backup follow" counts as running if Backup.Changes was called at least minFetches times in five minutes. A
 	// single backup makes fewer calls.
 	minFetches = 5
+	// An incremental backup never calls Backup.Create. It makes incrementalFetches calls of Backup.Changes: one for a
+	// check, and one for the data.
+	incrementalFetches = 2
 )
 
 // Source is the part of *member.Member that a Monitor uses.
@@ -132,10 +135,13 @@ func (m *Monitor) measure(r *Report) {
 		return m.samples[0]
 	}
 	s.addFindings(r, ago)
-	if s.backups > m.latest.backups {
+	hasFetched := s.fetches > m.latest.fetches
+	isFollowed := hasFetched && s.fetches-ago(shortWindow).fetches >= minFetches
+	isIncremental := hasFetched && !isFollowed && s.fetches-ago(longWindow).fetches >= incrementalFetches
+	if s.backups > m.latest.backups || isIncremental {
 		m.backups = append(m.backups[max(0, len(m.backups)+1-maxBackups):], s.at)
 	}
-	if s.fetches > m.latest.fetches && s.fetches-ago(shortWindow).fetches >= minFetches {
+	if isFollowed {
 		m.lastFetch = s.at
 	}
 	members := m.cfg.Source.Members()
