@@ -3,8 +3,11 @@ package watchcache
 import (
 	"bytes"
 	"fmt"
+	"strings"
 	"testing"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
@@ -73,6 +76,22 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 	require.Zero(t, hub.overruns.Load())
 	change(16*mib, true)
 	require.InDelta(t, minRecentBytes, hub.window.bytes.Load(), slack*mib*2)
+}
+
+// Preloaded events obey the memory limits, and show in the metrics of their resource.
+func TestPreloadObeysLimits(t *testing.T) {
+	const maxBytes = 1 << 20
+	reg, store := prometheus.NewPedanticRegistry(), newFakeStore()
+	value := strings.Repeat("v", 64<<10)
+	for range 2 * minRecentBytes / len(value) {
+		store.apply(change{"p/a", value})
+	}
+	hub := NewHub(Config{Resources: threeResources{}, MaxBytes: maxBytes, Registerer: reg})
+	hub.bind(store, store.Revision())
+	hub.preload()
+	assert.LessOrEqual(t, hub.window.bytes.Load(), int64(minRecentBytes))
+	assert.LessOrEqual(t, hub.resources.bytes.Load(), int64(maxBytes))
+	assert.Equal(t, []string{"p/"}, scrape(t, reg))
 }
 
 // TestObjectsOutliveEvents checks that each event is applied to the cached objects before the buffer drops it.

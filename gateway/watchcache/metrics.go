@@ -131,7 +131,8 @@ func (rs *resources) resourcesToReport() []*resource {
 	// because they come from keys, which clients choose freely.
 	seenNames := map[string]bool{}
 	all = slices.DeleteFunc(all, func(r *resource) bool {
-		if r.activity() == 0 || seenNames[r.name] || len(r.name) > maxLabelBytes || !utf8.ValidString(r.name) {
+		isInactive := r.activity() == 0 && r.buffer.bytes.Load() == 0 // Preloaded events are no activity.
+		if isInactive || seenNames[r.name] || len(r.name) > maxLabelBytes || !utf8.ValidString(r.name) {
 			return true
 		}
 		seenNames[r.name] = true

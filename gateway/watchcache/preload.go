@@ -8,7 +8,7 @@ import (
 )
 
 // preload tries to fill up to an eighth of the window with the latest events, so that watchers that reconnect after a
-// restart need not read the store.
+// restart need not read the store. It stays within the limit for recent events.
 func (h *Hub) preload() {
 	to := h.window.start.Load()
 	from := max(to-h.cfg.PreloadRevisions+1, h.source.Compacted(), 1)
@@ -16,7 +16,7 @@ func (h *Hub) preload() {
 		return
 	}
 	const few = 16
-	budget := int(h.window.maxBytes / 8)
+	budget := int(h.recent.limit(h.window.maxBytes / 8))
 	var revisions []batch
 	// Event sizes are unknown, so read backwards in small steps to stay near the budget.
 	last, size := to, 0

@@ -315,6 +315,7 @@ func (rs *resources) prepend(base, to int64, revisions []batch) {
 	for _, r := range *rs.byPath.Load() {
 		r.buffer.prepend(base, to, before[r])
 	}
+	rs.shrinkBuffers()
 }
 
 // hit counts a cache hit for r, and marks r as recently read.
