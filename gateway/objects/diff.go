@@ -2,13 +2,12 @@ package objects
 
 import (
 	"fmt"
-	"maps"
-	"slices"
 
 	"github.com/pmezard/go-difflib/difflib"
-	"go.yaml.in/yaml/v2"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
 // Diff returns a unified diff of two versions of an object, as YAML. It omits managed fields and hides the data of
@@ -48,30 +47,10 @@ func lines(obj *unstructured.Unstructured) ([]string, error) {
 	if obj == nil {
 		return nil, nil
 	}
-	text, err := yaml.Marshal(withSortedKeys(obj.Object))
+	text, err := terminal.YAML(obj.Object)
 	if err != nil {
 		return nil, fmt.Errorf("cannot write an object as YAML: %w", err)
 	}
 	all := difflib.SplitLines(string(text))
 	return all[:len(all)-1], nil // Drop the blank element after the final newline.
-}
-
-// withSortedKeys returns a copy of value whose maps have a fixed order. The YAML library's own order varies between
-// calls if keys mix digits and letters, so a diff would show unchanged lines as moved.
-func withSortedKeys(value any) any {
-	switch value := value.(type) {
-	case map[string]any:
-		var fields yaml.MapSlice
-		for _, name := range slices.Sorted(maps.Keys(value)) {
-			fields = append(fields, yaml.MapItem{Key: name, Value: withSortedKeys(value[name])})
-		}
-		return fields
-	case []any:
-		items := make([]any, len(value))
-		for i, item := range value {
-			items[i] = withSortedKeys(item)
-		}
-		return items
-	}
-	return value
 }
