@@ -100,8 +100,8 @@ func (m *metrics) observePromotion(err error) {
 	m.promoteFailures.WithLabelValues("other").Inc()
 }
 
-// observeReadIndex updates the failure counters after the ReadIndex step of a linearizable read. A read that the client
-// cancelled is not a failure.
+// observeReadIndex updates the failure counters after the ReadIndex step of a linearizable read. A read is not a failure
+// if the client cancelled it or the client's deadline passed.
 func (m *metrics) observeReadIndex(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
