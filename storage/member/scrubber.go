@@ -144,18 +144,33 @@ func (m *Member) CompactWait(ctx context.Context, rev int64) error {
 
 // Defragment waits until this member has deleted all compacted versions, and makes the deletion durable.
 func (m *Member) Defragment(ctx context.Context) error {
-	// Catch up first, because this member might not have applied the last compaction yet. Skip this step if the leader
-	// is unreachable, because etcd's Defragment needs no quorum.
-	if !m.IsCutOff() {
-		if _, err := m.ReadIndex(ctx); err != nil {
-			return err
-		}
+	if err := m.awaitLastCompaction(ctx); err != nil {
+		return err
 	}
 	if err := m.scrubber.wait(ctx, m.Compacted()); err != nil {
 		return err
 	}
 	// Without the flush, a crash would bring the versions back, and they could raise the NOSPACE alarm again.
 	return m.withDatabases(ctx, func(context.Context) error { return m.backend.flushState() })
+}
+
+// awaitLastCompaction waits until the cluster's last compaction has taken effect on this member. It does not wait if
+// the member has no leader, because etcd's Defragment needs no quorum.
+func (m *Member) awaitLastCompaction(ctx context.Context) error {
+	for !m.IsCutOff() {
+		// Limit each attempt, to notice the loss of the leader.
+		attempt, cancel := context.WithTimeout(ctx, 2*m.cfg.electionTimeout())
+		p, err := m.reads.awaitPoint(attempt, mvcc.OnlyCore)
+		timedOut := attempt.Err() != nil && ctx.Err() == nil
+		cancel()
+		if err == nil {
+			return m.compactions.wait(ctx, p.Compacted)
+		}
+		if !timedOut {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s *scrubber) wait(ctx context.Context, rev int64) error {

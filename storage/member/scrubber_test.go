@@ -118,7 +118,7 @@ func TestDefragmentIsDurable(t *testing.T) {
 	require.False(t, scrubbedAgain.Load())
 }
 
-// Defragment must wait for a compaction that the member has not applied yet. Without a leader it must still work.
+// Defragment must wait for a compaction that the member has not applied yet.
 func TestDefragmentOnLaggingMember(t *testing.T) {
 	var stalledName atomic.Value
 	resumed := make(chan struct{})
@@ -149,16 +149,21 @@ func TestDefragmentOnLaggingMember(t *testing.T) {
 	require.Zero(t, follower.Compacted())
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	require.Error(t, follower.Defragment(ctx))
+	require.ErrorIs(t, follower.Defragment(ctx), context.DeadlineExceeded)
 	resume()
 	require.NoError(t, follower.Defragment(t.Context()))
 	require.Less(t, follower.Bytes(), before)
+}
 
+// Defragment needs no quorum, even if the leader has not noticed the loss yet.
+func TestDefragmentWithoutQuorum(t *testing.T) {
+	c := newCluster(t, 3, nil)
+	leader := c.leader()
 	for _, n := range c.nodes {
-		if n != follower {
+		if n != leader {
 			n.close()
 		}
 	}
-	c.eventually(follower.IsCutOff, "the member still has a leader")
-	require.NoError(t, follower.Defragment(t.Context()))
+	require.NoError(t, leader.Defragment(t.Context()))
+	require.True(t, leader.IsCutOff())
 }
