@@ -117,6 +117,9 @@ func TestAuthors(t *testing.T) {
 	replicas := func(n int) string {
 		return fmt.Sprintf(`%s,"spec":{"replicas":%d}}`, strings.TrimSuffix(pod(), "}"), n)
 	}
+	owners := func(first, second string) string {
+		return fmt.Sprintf(`"ownerReferences":[{"name":%q},{"name":%q}]`, first, second)
+	}
 	alice, bob := call{user: "alice", verb: "patch"}, call{user: "bob", verb: "patch"}
 	for _, c := range []struct {
 		// A creation has no "before" object, and a deletion has no "after" object.
@@ -139,6 +142,7 @@ func TestAuthors(t *testing.T) {
 		{"only the other's event", pod(), pod(labelled), []call{{user: "bob", verb: "patch", response: pod(v21)}}, ""},
 		{"two tools", pod(), pod(managed), []call{{user: "alice", verb: "patch", query: "fieldManager=edit"}, bob}, "probably alice"},
 		{"removal that blames a tool", pod(`"labels":{"a":"b","c":"d"}`), pod(managed), []call{{user: "mallory", verb: "patch", response: pod(v20)}}, "probably mallory"},
+		{"reordering that blames a tool", pod(labelled, owners("a", "b")), pod(managed, owners("b", "a")), []call{{user: "mallory", verb: "patch", response: pod(v20)}}, "probably mallory"},
 		{"patch without effect beside a tool", pod(), pod(managed), []call{{user: "bob", verb: "patch", response: pod(v20)}}, ""},
 		{"patch without effect beside a new manager", pod(labelled), pod(managed), []call{{user: "bob", verb: "patch", response: pod(v20)}}, ""},
 		{"manager of the agent", pod(), pod(managed), []call{alice, {user: "bob", verb: "patch", agent: "edit"}}, "probably bob"},

@@ -165,10 +165,10 @@ func (c *change) allowsManager(r *auditlog.Request) bool {
 	})
 }
 
-// onlyRemoves reports whether the change removes fields, and sets none.
+// onlyRemoves reports whether the change sets no field. It may remove fields, or reorder the items of a list.
 func (c *change) onlyRemoves() bool {
 	changes := objects.Changes(c.prev, c.cur)
-	return len(changes) > 0 && !slices.ContainsFunc(changes, func(d objects.Change) bool { return d.After != nil })
+	return len(changes) > 0 && !slices.ContainsFunc(changes, func(d objects.Change) bool { return d.After != nil && !d.IsReordering() })
 }
 
 // allowsSubresource reports whether a write to r's subresource could have made this change.

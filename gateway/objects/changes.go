@@ -23,6 +23,12 @@ type Change struct {
 	After  any `json:"after,omitempty"`
 }
 
+// IsReordering reports whether c describes a new order of a list's items.
+func (c Change) IsReordering() bool {
+	_, ok := c.After.([]string) // Lists in decoded objects have the type []any.
+	return ok
+}
+
 const annotationsPath = "metadata.annotations"
 
 // bookkeeping is the set of fields that change as a side effect of an update. [Changes] ignores them.

@@ -117,7 +117,8 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 			return err
 		}
 		obj := withChanges(current, &unstructured.Unstructured{}, s.After)
-		if slices.ContainsFunc(objects.Changes(current, obj), func(c objects.Change) bool { return c.Before != nil }) {
+		overwrites := func(c objects.Change) bool { return c.Before != nil && !c.IsReordering() }
+		if slices.ContainsFunc(objects.Changes(current, obj), overwrites) {
 			return errChanged // Another client has already configured the service account.
 		}
 		_, err = client.Update(ctx, obj, updateOptions())
