@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -30,6 +31,8 @@ type backupServer struct {
 	*serviceBase
 	backuppb.UnsafeBackupServer
 	stalls *stallMonitor
+	// changeSets counts the Changes calls that have sent all their changes.
+	changeSets prometheus.Counter
 }
 
 type backupStream = grpc.BidiStreamingServer[backuppb.CreateRequest, backuppb.CreateResponse]

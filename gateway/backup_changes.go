@@ -32,7 +32,11 @@ func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream)
 		return err
 	}
 	out := changesSender{stream, s.stalls.newCopyGuard(by, backuppb.Backup_Changes_FullMethodName, s.store.Bytes())}
-	return toGRPC(s.store.WriteChanges(ctx, after, r.AllowGap, out))
+	if err := s.store.WriteChanges(ctx, after, r.AllowGap, out); err != nil {
+		return toGRPC(err)
+	}
+	s.changeSets.Inc()
+	return nil
 }
 
 // source returns this member's IDs, name, product version and active alarms, to be sent to a backup client.

@@ -32,7 +32,7 @@ type serverMetrics struct {
 	keepAliveFailures, watchFailures streamFailures
 	alarms                           *prometheus.GaugeVec
 	requestSeconds                   *prometheus.HistogramVec
-	stalledStreams                   prometheus.Counter
+	stalledStreams, changeSets       prometheus.Counter
 	largeWatchBytes                  prometheus.Gauge
 
 	clientRequests *prometheus.CounterVec
@@ -122,6 +122,8 @@ func newServerMetrics(cfg *Config, c *codec, conns *entrance.Limiter, authority 
 	})
 	m.stalledStreams = counter("pebbledash", "gateway", "stalled_streams_total",
 		"Calls that the server ended because the client stopped reading or sending.").WithLabelValues()
+	m.changeSets = counter("pebbledash", "gateway", "sent_change_sets_total",
+		"Sets of changes that were sent completely, for incremental and continuous backups.").WithLabelValues()
 	failures := counter("etcd", "network", "server_stream_failures_total",
 		"The total number of stream failures from the local server.", "Type", "API")
 	failuresOf := func(api string) streamFailures {

@@ -220,33 +220,29 @@ func TestLateBackups(t *testing.T) {
 	}
 	c.advance(2 * time.Hour)
 	require.Equal(t, "warn [] No member has served a backup or a snapshot for 3 hours. Before that, there was one every 60 minutes.", c.findings(t))
-	fetches := c[1].calls("Changes")
-	fetches.Inc()
-	require.NotEmpty(t, c.findings(t))
-	fetches.Add(minFetches)
+	c[1].metrics.NewCounter(prometheus.CounterOpts{Name: changeSetsMetric}).Add(minFetches)
 	require.Empty(t, c.findings(t))
 	require.True(t, c[0].Cluster(t.Context()).Followed)
 	c.advance(2 * maxFollowGap)
 	require.Equal(t, "warn [] The continuous backup has fetched nothing for 10 minutes.", c.findings(t))
 }
 
-// An incremental "backup create" never calls Create. It calls Changes twice: for a check, and for the data.
+// An incremental backup counts when its changes are sent. The checks before a transfer do not count.
 func TestIncrementalBackups(t *testing.T) {
 	c := newCluster()
-	fetches := c[1].calls("Changes")
+	checks, fetches := c[1].calls("Changes"), c[1].metrics.NewCounter(prometheus.CounterOpts{Name: changeSetsMetric})
 	for range 30 {
-		fetches.Inc()
-		c.advance(2 * time.Minute)
-		fetches.Inc()
-		c.advance(58 * time.Minute)
-	}
-	require.Empty(t, c.findings(t))
-	require.False(t, c[0].Cluster(t.Context()).Followed)
-	for range 2 { // The checks succeed, but the transfers fail.
-		fetches.Inc()
 		c.advance(time.Hour)
+		checks.Inc()
+		fetches.Inc()
+		require.Empty(t, c.findings(t))
 	}
-	require.Equal(t, "warn [] No member has served a backup or a snapshot for 2 hours. Before that, there was one every 60 minutes.", c.findings(t))
+	require.False(t, c[0].Cluster(t.Context()).Followed)
+	for range 18 { // The checks succeed, but the transfers fail.
+		checks.Inc()
+		c.advance(10 * time.Minute)
+	}
+	require.Equal(t, "warn [] No member has served a backup or a snapshot for 3 hours. Before that, there was one every 60 minutes.", c.findings(t))
 }
 
 // A removed member takes the times of its backups with it. The period for a late backup starts again at the removal.

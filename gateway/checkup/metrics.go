@@ -16,6 +16,7 @@ const (
 	waitMetric        = "pebbledash_flowcontrol_request_wait_duration_seconds"
 	certificateMetric = "pebbledash_serving_certificate_expiration_timestamp_seconds"
 	handledMetric     = "grpc_server_handled_total"
+	changeSetsMetric  = "pebbledash_gateway_sent_change_sets_total"
 )
 
 const (
@@ -102,8 +103,8 @@ type sample struct {
 	syncs, waits map[float64]float64
 	// certExpiry holds the expiry times of the certificates, indexed by side: "clients" or "members".
 	certExpiry map[string]time.Time
-	// backups counts completed full backups and snapshots. fetches counts the Backup.Changes RPCs, with which backup
-	// clients fetch new changes.
+	// backups counts completed full backups and snapshots. fetches counts the change sets that incremental and
+	// continuous backups have fetched.
 	backups, fetches float64
 }
 
@@ -140,9 +141,9 @@ func (s *sample) add(name string, m *dto.Metric) {
 		switch Label(m, "grpc_service") + "/" + Label(m, "grpc_method") {
 		case "pebbledash.backup.v1.Backup/Create", "etcdserverpb.Maintenance/Snapshot":
 			s.backups += value
-		case "pebbledash.backup.v1.Backup/Changes":
-			s.fetches += value
 		}
+	case changeSetsMetric:
+		s.fetches = value
 	default:
 		if series := s.series[name]; series != nil {
 			labels := ""

@@ -22,12 +22,9 @@ const (
 	readTimeout = time.Second
 	// maxBackups is how many backups a member remembers.
 	maxBackups = 4
-	// "backup follow" counts as running if Backup.Changes was called at least minFetches times in five minutes. A
-	// single backup makes fewer calls.
+	// minFetches is how many change sets "backup follow" must fetch in five minutes to count as running. Less frequent
+	// fetches count as incremental backups.
 	minFetches = 5
-	// An incremental backup never calls Backup.Create. It makes incrementalFetches calls of Backup.Changes: one for a
-	// check, and one for the data.
-	incrementalFetches = 2
 )
 
 // Source is the part of *member.Member that a Monitor uses.
@@ -137,8 +134,7 @@ func (m *Monitor) measure(r *Report) {
 	s.addFindings(r, ago)
 	hasFetched := s.fetches > m.latest.fetches
 	isFollowed := hasFetched && s.fetches-ago(shortWindow).fetches >= minFetches
-	isIncremental := hasFetched && !isFollowed && s.fetches-ago(longWindow).fetches >= incrementalFetches
-	if s.backups > m.latest.backups || isIncremental {
+	if s.backups > m.latest.backups || hasFetched && !isFollowed {
 		m.backups = append(m.backups[max(0, len(m.backups)+1-maxBackups):], s.at)
 	}
 	if isFollowed {

@@ -43,6 +43,9 @@ func TestBackupDuringCorruptAlarm(t *testing.T) {
 	require.Equal(t, "m2 incremental", create(both))
 	require.Equal(t, "m1 full", create(suspect))
 	require.Equal(t, "m2 full", create(both))
+	metrics, err := server.Fetch(t.Context(), nil, members[1].Endpoint()+"/metrics")
+	require.NoError(t, err)
+	require.Contains(t, metrics, "\npebbledash_gateway_sent_change_sets_total 1\n", "only the incremental backup counts")
 	require.NoError(t, members[1].Kill())
 	require.Equal(t, "m1 full", create(suspect), "the only copy that is left must be saved")
 }
