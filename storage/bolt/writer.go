@@ -44,9 +44,9 @@ const (
 // Layout describes a bbolt file before it is written. [Plan] computes it.
 type Layout struct {
 	root uint64
-	// namesPage is the first page of the tree of bucket names, which comes last in the file.
-	namesPage uint64
-	pages     uint64
+	// endPage is the first page after the last bucket. Only pages of the tree of bucket names follow.
+	endPage uint64
+	pages   uint64
 }
 
 // Size returns the length of the file.
@@ -61,7 +61,7 @@ func Plan(addRows func(*Writer) error) (Layout, error) {
 // Write writes the file to out. The layout must come from [Plan], and addRows must produce the same rows as it did for
 // Plan.
 func Write(out io.Writer, l Layout, addRows func(*Writer) error) error {
-	w := &Writer{out: out, next: firstPage, plannedEndPage: l.namesPage}
+	w := &Writer{out: out, next: firstPage, plannedEndPage: l.endPage}
 	for i := range uint64(2) {
 		w.writeMeta(l, i)
 	}
@@ -101,10 +101,9 @@ func (w *Writer) run(fill func(*Writer) error) (Layout, error) {
 	if err := fill(w); err != nil {
 		return Layout{}, err
 	}
-	w.closeBucket(w.plannedEndPage)
-	names := w.next
+	end := w.closeBucket(w.plannedEndPage)
 	root := w.finish(&w.names, 0)
-	return Layout{root: root, namesPage: names, pages: w.next}, w.err
+	return Layout{root: root, endPage: end, pages: w.next}, w.err
 }
 
 // Bucket begins a bucket; the rows that follow are in it.
@@ -114,16 +113,19 @@ func (w *Writer) Bucket(name string) error {
 	return w.err
 }
 
-// closeBucket finishes the current bucket. If the bucket ends before page number endPage, padding fills the gap.
-func (w *Writer) closeBucket(endPage uint64) {
+// closeBucket finishes the current bucket. If the bucket ends before page number endPage, padding fills the gap. It
+// returns the first page after the bucket.
+func (w *Writer) closeBucket(endPage uint64) (end uint64) {
 	if !w.inBucket {
-		return
+		return w.next
 	}
 	w.inBucket = false
 	root := w.finish(&w.rows, endPage)
+	end = w.next // Adding the name may write pages of w.names.
 	row := binary.LittleEndian.AppendUint64(make([]byte, 0, 16), root)
 	row = binary.LittleEndian.AppendUint64(row, 0) // the bucket's sequence number
 	w.put(&w.names, flagBucket, w.name, len(row), func(dst []byte) []byte { return append(dst, row...) })
+	return end
 }
 
 // Set adds a row to the bucket.

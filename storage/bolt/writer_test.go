@@ -156,6 +156,17 @@ func TestRandom(t *testing.T) {
 	}
 }
 
+// TestManyBuckets checks a file in which the last bucket's name starts a new leaf. A leaf holds 30 of these names.
+func TestManyBuckets(t *testing.T) {
+	var buckets []bucket
+	for n := range 31 {
+		buckets = append(buckets, bucket{name: fmt.Sprintf("%0101d", n)})
+	}
+	db := open(t, write(t, fillWith(buckets)), true)
+	checkFile(t, db)
+	requireBuckets(t, db, buckets)
+}
+
 // TestBboltCanModifyFile checks that bbolt can modify a written file, as etcd does after a restore.
 func TestBboltCanModifyFile(t *testing.T) {
 	// A leaf holds 30 rows, and a branch holds 123 leaves. So with 3691 to 3720 rows the last leaf would be alone in a
