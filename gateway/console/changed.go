@@ -269,13 +269,25 @@ func (c *console) readByKey(ctx context.Context, by gateway.Caller, req *member.
 	return all, err
 }
 
-// addRows adds the changes to the page, newest first. It stops after maxDescribeTime.
+// addRows adds the changes to the page, newest first. It stops after maxDescribeTime. The next page starts with a whole
+// revision, so addRows leaves out a revision that fits only in part, unless it is the first.
 func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error {
 	all.sortAndTrim()
 	began := c.Clock.Now()
+	rows, hidden := 0, int64(0) // These count the changes of the revisions that are complete.
 	for i, change := range all.all {
+		rev, newestRev := change.after.Revision, all.all[0].after.Revision
+		if i > 0 && rev != all.all[i-1].after.Revision {
+			if rev <= all.newestDroppedRev {
+				break
+			}
+			rows, hidden = len(p.Changes), p.HiddenStatusChanges
+		}
 		if len(p.Changes) == maxRows || i%16 == 15 && c.Clock.Now().Sub(began) > maxDescribeTime {
-			p.continueAt(max(change.after.Revision, all.newestDroppedRev), all.all[0].after.Revision)
+			if rev != newestRev {
+				p.Changes, p.HiddenStatusChanges = p.Changes[:rows], hidden
+			}
+			p.continueAt(rev, newestRev)
 			return nil
 		}
 		if err := c.loadPrevious(&change); err != nil {
