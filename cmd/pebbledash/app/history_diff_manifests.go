@@ -110,7 +110,7 @@ func (d *differ) show(oldest, newest *historypb.Version, filter func(...*unstruc
 	after, noteAfter := decodeVersion(newest)
 	name := printable(newest.Key)
 	if noteBefore+noteAfter != "" {
-		if string(oldest.GetValue()) == string(newest.GetValue()) {
+		if noteBefore == noteAfter && string(oldest.GetValue()) == string(newest.GetValue()) { // A missing key has no note.
 			return nil
 		}
 		_, err := fmt.Fprintf(d.out, "%s differs: %s\n", name, strings.Trim(noteBefore+", "+noteAfter, ", "))
