@@ -144,7 +144,8 @@ func (m *Member) CompactWait(ctx context.Context, rev int64) error {
 
 // Defragment waits until this member has deleted all compacted versions, and makes the deletion durable.
 func (m *Member) Defragment(ctx context.Context) error {
-	if err := m.awaitLastCompaction(ctx); err != nil {
+	// A lagging member might not have applied the last compaction yet. As in etcd, Defragment needs no quorum.
+	if err := m.catchUp(ctx); err != nil {
 		return err
 	}
 	if err := m.scrubber.wait(ctx, m.Compacted()); err != nil {
@@ -154,21 +155,18 @@ func (m *Member) Defragment(ctx context.Context) error {
 	return m.withDatabases(ctx, func(context.Context) error { return m.backend.flushState() })
 }
 
-// awaitLastCompaction waits until the cluster's last compaction has taken effect on this member. It does not wait if
-// the member has no leader, because etcd's Defragment needs no quorum.
-func (m *Member) awaitLastCompaction(ctx context.Context) error {
+// catchUp is like [Member.ReadIndex], but retries after timeouts, and returns nil if the member has no leader.
+func (m *Member) catchUp(ctx context.Context) error {
+	// Start with a short attempt, to notice a lost leader early. The request timeout limits the later attempts.
+	attempt, cancel := context.WithTimeout(ctx, 2*m.cfg.electionTimeout())
+	defer cancel()
 	for !m.IsCutOff() {
-		// Limit each attempt, to notice the loss of the leader.
-		attempt, cancel := context.WithTimeout(ctx, 2*m.cfg.electionTimeout())
-		p, err := m.reads.awaitPoint(attempt, mvcc.OnlyCore)
-		timedOut := attempt.Err() != nil && ctx.Err() == nil
-		cancel()
-		if err == nil {
-			return m.compactions.wait(ctx, p.Compacted)
-		}
-		if !timedOut {
+		_, err := m.ReadIndex(attempt)
+		timedOut := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, group.ErrTimeout)
+		if !timedOut || ctx.Err() != nil {
 			return err
 		}
+		attempt = ctx
 	}
 	return nil
 }

@@ -118,7 +118,7 @@ func TestDefragmentIsDurable(t *testing.T) {
 	require.False(t, scrubbedAgain.Load())
 }
 
-// Defragment must wait for a compaction that the member has not applied yet.
+// Defragment must wait for a compaction that the member has not applied yet, even beyond the request timeout.
 func TestDefragmentOnLaggingMember(t *testing.T) {
 	var stalledName atomic.Value
 	resumed := make(chan struct{})
@@ -147,9 +147,14 @@ func TestDefragmentOnLaggingMember(t *testing.T) {
 	stalledName.Store(follower.name)
 	leader.do(&evaluate.Compact{Revision: rev})
 	require.Zero(t, follower.Compacted())
-	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	timeout := 12 * time.Second // The request timeout is 11 s.
+	if testing.Short() {
+		timeout = 200 * time.Millisecond
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	require.ErrorIs(t, follower.Defragment(ctx), context.DeadlineExceeded)
+	require.Error(t, ctx.Err(), "Defragment gave up before its caller")
 	resume()
 	require.NoError(t, follower.Defragment(t.Context()))
 	require.Less(t, follower.Bytes(), before)
