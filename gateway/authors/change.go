@@ -134,9 +134,9 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 		return noMatch
 	case !c.allowsManager(r):
 		// managedFields credits the change to a different field manager, which normally rules out r. But if a change
-		// only removes fields, kube-apiserver records no manager for it. In that case r's client could have made the
+		// sets no field, kube-apiserver might record no manager for it. In that case r's client could have made the
 		// change, and forged the other manager's entry.
-		if r.Revision == c.Revision && c.onlyRemoves() {
+		if r.Revision == c.Revision && c.setsNoField() {
 			return maybeMatch
 		}
 		return noMatch
@@ -152,7 +152,7 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
 	// Scaling leaves no timestamp in managedFields. So check only that scaling could have caused this change.
 	if r.Subresource == "scale" {
-		return c.prev != nil && c.cur != nil && c.allowsSubresource(r) && !c.onlyRemoves()
+		return c.prev != nil && c.cur != nil && c.allowsSubresource(r) && !c.setsNoField()
 	}
 	return len(c.managers) > 0 && slices.ContainsFunc(c.cur.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == r.Manager && e.Subresource == r.Subresource && e.Time != nil && e.Time.Unix() >= time.UnixMilli(r.Start).Unix()
@@ -165,8 +165,8 @@ func (c *change) allowsManager(r *auditlog.Request) bool {
 	})
 }
 
-// onlyRemoves reports whether the change sets no field. It may remove fields, or reorder the items of a list.
-func (c *change) onlyRemoves() bool {
+// setsNoField reports whether the change only removes fields or reorders the items of lists.
+func (c *change) setsNoField() bool {
 	changes := objects.Changes(c.prev, c.cur)
 	return len(changes) > 0 && !slices.ContainsFunc(changes, func(d objects.Change) bool { return d.After != nil && !d.IsReordering() })
 }

@@ -227,7 +227,7 @@ func TestLateBackups(t *testing.T) {
 	require.Equal(t, "warn [] The continuous backup has fetched nothing for 10 minutes.", c.findings(t))
 }
 
-// An incremental backup counts when its changes are sent. The checks before a transfer do not count.
+// An incremental backup counts when its changes are sent. Calls that only check a mark do not count.
 func TestIncrementalBackups(t *testing.T) {
 	c := newCluster()
 	checks, fetches := c[1].calls("Changes"), c[1].metrics.NewCounter(prometheus.CounterOpts{Name: changeSetsMetric})

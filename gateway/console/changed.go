@@ -269,12 +269,12 @@ func (c *console) readByKey(ctx context.Context, by gateway.Caller, req *member.
 	return all, err
 }
 
-// addRows adds the changes to the page, newest first. It stops after maxDescribeTime. The next page starts with a whole
-// revision, so addRows leaves out a revision that fits only in part, unless it is the first.
+// addRows adds the changes to the page, newest first. It stops after maxDescribeTime. If a revision does not fit
+// completely, addRows leaves it to the next page. Only the page's newest revision can be cut short.
 func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error {
 	all.sortAndTrim()
 	began := c.Clock.Now()
-	rows, hidden := 0, int64(0) // These count the changes of the revisions that are complete.
+	rows, hidden := 0, int64(0) // The page's counts after the last complete revision.
 	for i, change := range all.all {
 		rev, newestRev := change.after.Revision, all.all[0].after.Revision
 		if i > 0 && rev != all.all[i-1].after.Revision {

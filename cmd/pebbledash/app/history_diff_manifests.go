@@ -110,7 +110,8 @@ func (d *differ) show(oldest, newest *historypb.Version, filter func(...*unstruc
 	after, noteAfter := decodeVersion(newest)
 	name := printable(newest.Key)
 	if noteBefore+noteAfter != "" {
-		if noteBefore == noteAfter && string(oldest.GetValue()) == string(newest.GetValue()) { // A missing key has no note.
+		// Compare the notes too, to tell an empty value from a missing key.
+		if noteBefore == noteAfter && string(oldest.GetValue()) == string(newest.GetValue()) {
 			return nil
 		}
 		_, err := fmt.Fprintf(d.out, "%s differs: %s\n", name, strings.Trim(noteBefore+", "+noteAfter, ", "))
