@@ -354,6 +354,16 @@ func TestDeletedAfterClockStep(t *testing.T) {
 	now.ahead.Store(int64(60 * time.Minute))
 	n.compact(n.put(stays, "new"))
 
+	var times []time.Time
+	require.NoError(t, n.Versions(t.Context(), &member.VersionsRequest{Key: []byte(gone)},
+		func(*member.VersionsHead) error { return nil },
+		func(v *member.PastVersion) error {
+			times = append(times, v.Time)
+			return nil
+		}))
+	require.Len(t, times, 3)
+	require.Greater(t, times[1].Sub(times[2]), 30*time.Minute, "the tombstone is not dated before the previous version")
+
 	_, got, err := n.versions(&member.VersionsRequest{Key: []byte("/registry/pods/"), End: []byte("/registry/pods0"), From: at, To: at})
 	require.NoError(t, err)
 	require.Equal(t, []string{fmt.Sprintf("%s@%d old", stays, old)}, got)
