@@ -8,7 +8,7 @@
 #           kube-apiserver kube-controller-manager kube-scheduler kubemark
 #           hollow-nodes, many of kubemark's nodes in one process (kube/hollow-nodes)
 #           pebbledash-released, this project as it was released first, out of git;
-#           pebbledash-released-2, its second release
+#           pebbledash-released-2 and -3, its second and third release
 #   groups  etcd-all kube-all released-all
 #
 # It prints the absolute path of every binary asked for on stdout, one a line,
@@ -32,10 +32,10 @@ readonly kube_toolchain=go1.27.3
 # kubemark has left Kubernetes in 1.38, so hollow nodes are of the last version that has it.
 readonly hollow_version=v1.37.1
 # What members of today's version must be able to run beside, and whose data they must read.
-readonly released_commit=58fbc72 released_2_commit=c6eac26
+readonly released_commit=58fbc72 released_2_commit=c6eac26 released_3_commit=5972a1f
 
 readonly etcd_names=(etcd etcdctl etcdutl)
-readonly released_names=(pebbledash-released pebbledash-released-2)
+readonly released_names=(pebbledash-released pebbledash-released-2 pebbledash-released-3)
 readonly kube_names=(kube-apiserver kube-controller-manager kube-scheduler kubemark hollow-nodes)
 
 say() { printf 'peers: %s\n' "$*" >&2; }
@@ -68,7 +68,13 @@ version_of() {
 	etcd) echo "$etcd_version" ;;
 	kine) echo "$kine_version" ;;
 	kube) if [[ $1 == kube-* ]]; then echo "$kube_version"; else echo "$hollow_version"; fi ;;
-	released) if [[ $1 == *-2 ]]; then echo "$released_2_commit"; else echo "$released_commit"; fi ;;
+	released)
+		case $1 in
+		*-2) echo "$released_2_commit" ;;
+		*-3) echo "$released_3_commit" ;;
+		*) echo "$released_commit" ;;
+		esac
+		;;
 	esac
 }
 
