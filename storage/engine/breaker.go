@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -86,6 +87,9 @@ func (b *Breaker) Do(fn func() error) error {
 // A damaged database is closed before Open returns, so that the caller can safely replace its directory. If closing
 // times out, the returned error wraps ErrStillOpen.
 func (b *Breaker) Open(cfg Config, load func(*DB) error) error {
+	if err := checkIfSuspect(cmp.Or(cfg.FS, OSFS()), cfg.Dir); err != nil {
+		return err
+	}
 	cfg.Fatal = b.Fatal
 	// Use no blob files. Pebble 2.1.7 panics if it opens a corrupt one, and a Breaker cannot recover from a panic in an
 	// LSM compaction.
@@ -126,4 +130,26 @@ func (b *Breaker) Open(cfg Config, load func(*DB) error) error {
 	case <-timer.C():
 		return errors.Join(err, ErrStillOpen)
 	}
+}
+
+// suspectName is the name of the empty file that MarkSuspect creates.
+const suspectName = "SUSPECT"
+
+// MarkSuspect makes the next [Breaker.Open] read all files of the database in dir, and fail if one is damaged.
+func MarkSuspect(fs FS, dir string) error {
+	f, err := fs.Create(fs.PathJoin(dir, suspectName), "pebbledash-note")
+	if err != nil {
+		return err
+	}
+	return f.Close()
+}
+
+func checkIfSuspect(fs FS, dir string) error {
+	if names, _ := fs.List(dir); !slices.Contains(names, suspectName) { // Open reports an error.
+		return nil
+	}
+	if err := CheckFiles(fs, dir, "", func(int) error { return nil }); err != nil {
+		return err
+	}
+	return fs.Remove(fs.PathJoin(dir, suspectName))
 }

@@ -1,6 +1,9 @@
 package engine
 
-import "fmt"
+import (
+	"errors"
+	"fmt"
+)
 
 // Checkpoint copies db to dir without blocking writers. It hard-links the SSTables, so dir must be on the same file
 // system. The copy is consistent, but may lack the latest commits if they are not flushed yet.
@@ -9,7 +12,8 @@ import "fmt"
 func Checkpoint(db *DB, dir string) error {
 	db.replaceMu.RLock()
 	defer db.replaceMu.RUnlock()
-	if err := db.pebble.Checkpoint(dir); err != nil {
+	// Pebble copies the manifest from the disk, and does not notice if its end is missing.
+	if err := errors.Join(db.pebble.Checkpoint(dir), db.CheckManifest()); err != nil {
 		return fmt.Errorf("engine: cannot create a checkpoint: %w", err)
 	}
 	return nil

@@ -8,16 +8,51 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/record"
 )
 
+// A FileError says that a file or directory is damaged, missing or unreadable.
+type FileError struct {
+	Path string
+	Err  error
+}
+
+func (e *FileError) Error() string { return fmt.Sprintf("%s is damaged: %v", e.Path, e.Err) }
+
+// Unwrap returns the cause.
+func (e *FileError) Unwrap() error { return e.Err }
+
+// Damaged turns the failure to read or decode path into a [FileError]. It returns err unchanged if err is nil, is a
+// FileError already, or says nothing about the file.
+func Damaged(path string, err error) error {
+	if err == nil || isEnvironmental(err) || errors.As(err, new(*FileError)) {
+		return err
+	}
+	return &FileError{Path: path, Err: err}
+}
+
+// isEnvironmental reports whether err comes from a lack of rights or resources, or from another process's lock.
+func isEnvironmental(err error) bool {
+	return slices.ContainsFunc([]error{
+		fs.ErrPermission, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EAGAIN,
+		syscall.ENOTDIR,
+	}, func(target error) bool { return errors.Is(err, target) })
+}
+
+// IsDamage reports whether err means that stored data cannot be read back.
+func IsDamage(err error) bool {
+	return errors.As(err, new(*FileError)) || pebble.IsCorruptionError(err)
+}
+
 // IsBroken reports whether an error from opening a database means that a file is corrupt, missing or of the wrong size.
 func IsBroken(err error) bool {
 	// Pebble has no sentinel for a table of the wrong size (see TestTruncatedTable in storage/history).
-	return pebble.IsCorruptionError(err) || errors.Is(err, fs.ErrNotExist) ||
+	return IsDamage(err) || errors.Is(err, fs.ErrNotExist) ||
 		err != nil && strings.Contains(err.Error(), "object size mismatch")
 }
 
@@ -50,15 +85,12 @@ func checkManifest(f File, name string, size int64) (err error) {
 	if !record.IsInvalidRecord(err) {
 		return err
 	}
-	// A header holds a checksum (4 bytes), a length (2) and a type (1). A record of type fullType lies within one
-	// block.
-	const blockBytes, headerBytes, fullType = 32 << 10, 7, 1
-	tail := make([]byte, min(size, blockBytes))
+	tail := make([]byte, min(size, manifestBlockBytes))
 	if _, err := f.ReadAt(tail, size-int64(len(tail))); err != nil {
 		return err
 	}
-	for ; len(tail) > headerBytes; tail = tail[1:] {
-		if int(binary.LittleEndian.Uint16(tail[4:])) == len(tail)-headerBytes && tail[6] == fullType {
+	for ; len(tail) > chunkHeaderBytes; tail = tail[1:] {
+		if int(binary.LittleEndian.Uint16(tail[4:])) == len(tail)-chunkHeaderBytes && tail[6] == fullChunk {
 			if _, err := record.NewReader(bytes.NewReader(tail), 0).Next(); err == nil {
 				return fmt.Errorf("%w: %s has an invalid record before its end", pebble.ErrCorruption, name)
 			}

@@ -15,6 +15,9 @@ import (
 // Open every read view through DB. A view opened directly in Pebble could see a half-finished [Replace].
 type DB struct {
 	pebble *pebble.DB
+	// fs and dir locate the files. fs is the caller's file system, without our wrappers.
+	fs  FS
+	dir string
 	// packed is set if the database is tuned for rarely read data, with stronger compression (see Config.Packed).
 	packed bool
 	// excises is a pointer to failStop.excises, if the database is writable.
@@ -27,8 +30,8 @@ type DB struct {
 	replaceState atomic.Pointer[replacement]
 }
 
-func newDB(db *pebble.DB) *DB {
-	d := &DB{pebble: db, excises: new(atomic.Int32)}
+func newDB(db *pebble.DB, fs FS, dir string) *DB {
+	d := &DB{pebble: db, fs: fs, dir: dir, excises: new(atomic.Int32)}
 	d.replaceState.Store(&replacement{})
 	return d
 }

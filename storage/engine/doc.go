@@ -40,4 +40,10 @@
 //	breaker.go      the Breaker, which lets the process outlive a failed database
 //	guard.go        the Guard, which turns a panic or runtime.Goexit in one call into an error
 //	damage.go       recognition of a damaged database
+//	checkedfs.go    the file system that reports every failed read of a table or blob file
+//	checkfile.go    verification of all checksums in one such file
+//	inventory.go    the files that the manifest lists, and the check of all of them
+//	uncached_*.go   reads that bypass the page cache
+//	salvage*.go     reading what is left of a damaged database, and of its manifests
+//	note.go         the Note, a small file that is overwritten in place
 package engine

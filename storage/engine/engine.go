@@ -99,7 +99,7 @@ type Config struct {
 	// Stalls, if not nil, keeps track of Pebble's write stalls. Clock measures their duration.
 	Stalls *Stalls
 	Clock  clock.Clock
-	// Fatal is called when the disk has failed. It is required, and must not block.
+	// Fatal is called when the disk has failed, or a file is damaged (see [IsDamage]). It is required, and must not block.
 	//
 	// If the failure interrupts a commit, the data is not durable and must not be acknowledged. So the commit never
 	// returns: the committing goroutine exits after calling Fatal.
@@ -120,6 +120,9 @@ type Config struct {
 func Open(cfg Config) (*DB, error) {
 	if cfg.Fatal == nil {
 		return nil, errors.New("engine: Config.Fatal must be set")
+	}
+	if cfg.FS == nil {
+		cfg.FS = OSFS()
 	}
 	stop := newFailStop(cfg.Fatal)
 	stop.walErrorsFatal = cfg.handleCorruption != nil // A Breaker must survive a failure of the write-ahead log.
@@ -155,6 +158,9 @@ func Open(cfg Config) (*DB, error) {
 	// Turn on Pebble's detection of slow disk operations. It is off by default for a custom file system.
 	opts.WithFSDefaults()
 	stop.FS = &preallocFS{opts.FS}
+	if cfg.handleCorruption == nil {
+		stop.FS = &checkedFS{FS: stop.FS, onDamage: stop.fail}
+	}
 	manifests := &shortManifestFS{FS: &markerFS{&bufferedFS{stop}}, minBytes: cmp.Or(cfg.longManifestBytes, longManifestBytes), hasWAL: cfg.EnableWAL}
 	opts.FS = manifests
 	if cfg.Cache != nil {
@@ -178,7 +184,7 @@ func Open(cfg Config) (*DB, error) {
 		return nil, fmt.Errorf("engine: cannot open the database in %s: %w", cfg.Dir, err)
 	}
 	manifests.opened.Store(true)
-	d := newDB(db)
+	d := newDB(db, cfg.FS, cfg.Dir)
 	d.packed, d.excises = cfg.Packed, &stop.excises
 	return d, nil
 }

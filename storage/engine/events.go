@@ -32,7 +32,7 @@ func listener(cfg Config) *pebble.EventListener {
 			}
 		},
 		DataCorruption: func(info pebble.DataCorruptionInfo) {
-			cfg.Fatal(fmt.Errorf("engine: corrupt data in %s: %w", info.Path, info.Details))
+			cfg.Fatal(corruptionError(info))
 		},
 		DiskSlow: func(info pebble.DiskSlowInfo) {
 			cfg.Stalls.SlowDisk()
@@ -59,6 +59,10 @@ func listener(cfg Config) *pebble.EventListener {
 			}
 		},
 	}
+}
+
+func corruptionError(info pebble.DataCorruptionInfo) error {
+	return &FileError{Path: info.Path, Err: fmt.Errorf("corrupt data: %w", info.Details)}
 }
 
 // logger adapts Pebble's logging to slog. Pebble reports a failed commit through Fatalf, which must

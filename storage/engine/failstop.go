@@ -140,11 +140,6 @@ func (fs *failStop) wrapNew(f vfs.File, name string, err error) (vfs.File, error
 // Open implements FS.
 func (fs *failStop) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	f, err := fs.FS.Open(name, opts...)
-	if err != nil && fs.failed.Load() && strings.HasSuffix(name, blobSuffix) {
-		// The database has failed, so its directory may have been deleted. Do not wrap err, because Pebble panics if a
-		// blob file is missing.
-		return nil, fmt.Errorf("engine: cannot open %s, because the database has failed", name)
-	}
 	if err == nil && fs.opening.Load() && (strings.HasSuffix(name, logSuffix) || strings.HasPrefix(fs.PathBase(name), manifestPrefix)) {
 		return &rereadFile{File: f, name: name}, nil
 	}

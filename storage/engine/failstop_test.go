@@ -3,7 +3,6 @@ package engine
 import (
 	"context"
 	"errors"
-	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -22,21 +21,8 @@ func TestNothingIsRemovedAfterAbort(t *testing.T) {
 	require.Equal(t, []string{"needed"}, left)
 }
 
-// Pebble panics if a blob file is missing. The owner of a failed database may have deleted its files.
-func TestMissingBlobFileAfterFailure(t *testing.T) {
-	fs := newFailStop(func(error) {})
-	fs.FS = NewMem()
-	require.NoError(t, fs.finishOpen())
-	_, err := fs.Open("000007.blob")
-	require.ErrorIs(t, err, os.ErrNotExist)
-	fs.fail(errors.New("the disk is full"))
-	_, err = fs.Open("000007.blob")
-	require.Error(t, err)
-	require.NotErrorIs(t, err, os.ErrNotExist)
-}
-
 func TestExciseIsNotCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	require.NoError(t, newDB(nil).guardExcise(ctx, context.Context.Err))
+	require.NoError(t, newDB(nil, nil, "").guardExcise(ctx, context.Context.Err))
 }

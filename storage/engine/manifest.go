@@ -61,25 +61,42 @@ type edit struct {
 
 type (
 	tableField struct {
-		level, number uint64
+		level, number, size uint64
 		// backing is the number of the file that holds a virtual table's data.
 		backing uint64
 		// isVirtual is set for a virtual table, which is a part of another SSTable file.
 		isVirtual bool
+		// keys holds the table's first and last key, and blobs the IDs of its blob files. keys is valid only as long as
+		// the record.
+		keys  Range
+		blobs []uint64
 		// field holds the raw bytes that describe this table in the manifest, including the leading tag.
 		field []byte
 	}
 	backingField struct{ number, size uint64 }
 	blobField    struct {
-		id, number uint64
-		field      []byte
+		id, number, size uint64
+		field            []byte
 	}
 )
 
 // shortManifest reads a manifest, and returns an equivalent one that lists only the live files. This saves memory in
 // Open: to load a manifest, Pebble allocates ten times the file's size.
 func shortManifest(in io.Reader) ([]byte, error) {
-	m := manifestState{tables: map[uint64]tableField{}, backings: map[uint64]uint64{}, blobs: map[uint64]blobField{}}
+	m, err := readManifest(in)
+	if err != nil {
+		return nil, err
+	}
+	return m.file()
+}
+
+func newManifestState() *manifestState {
+	return &manifestState{tables: map[uint64]tableField{}, backings: map[uint64]uint64{}, blobs: map[uint64]blobField{}}
+}
+
+// readManifest applies all edits of a manifest.
+func readManifest(in io.Reader) (*manifestState, error) {
+	m := newManifestState()
 	records := record.NewReader(in, 0)
 	var buf bytes.Buffer
 	for {
@@ -106,6 +123,11 @@ func shortManifest(in io.Reader) ([]byte, error) {
 			return nil, fmt.Errorf("%w: the backing file of virtual sstable %d is not listed", errUnknownManifest, t.number)
 		}
 	}
+	return m, nil
+}
+
+// file returns a manifest whose only edit adds the files of m.
+func (m *manifestState) file() ([]byte, error) {
 	var out bytes.Buffer
 	w := record.NewWriter(&out)
 	r, err := w.Next()
@@ -150,10 +172,8 @@ func (m *manifestState) decodeField(r *fieldReader, e *edit) error {
 	case tagDeletedTable:
 		e.deletedTables = append(e.deletedTables, tableField{level: r.number(), number: r.number()})
 	case tagNewTable, tagNewTableFields:
-		t := tableField{level: r.number(), number: r.number()}
-		r.number()
-		r.string()
-		r.string()
+		t := tableField{level: r.number(), number: r.number(), size: r.number()}
+		t.keys = Range{r.key(), r.key()}
 		r.number()
 		r.number()
 		if tag == tagNewTableFields {
@@ -168,8 +188,7 @@ func (m *manifestState) decodeField(r *fieldReader, e *edit) error {
 	case tagDeletedBacking:
 		e.deletedBackings = append(e.deletedBackings, backingField{number: r.number()})
 	case tagNewBlob:
-		b := blobField{id: r.number(), number: r.number()}
-		r.number()
+		b := blobField{id: r.number(), number: r.number(), size: r.number()}
 		r.number()
 		r.number()
 		b.field = start[:len(start)-len(r.rest)]
@@ -291,6 +310,13 @@ func (r *fieldReader) string() []byte {
 	return s
 }
 
+// key reads a key, and strips its sequence number and kind.
+func (r *fieldReader) key() []byte {
+	const trailerBytes = 8
+	s := r.string()
+	return s[:max(0, len(s)-trailerBytes)]
+}
+
 // tableFields reads the tagged fields of a table, up to tableEnd.
 func (r *fieldReader) tableFields(t *tableField) error {
 	for !r.truncated {
@@ -304,7 +330,7 @@ func (r *fieldReader) tableFields(t *tableField) error {
 		case tableBlobs:
 			r.number()
 			for n := r.number(); n > 0 && !r.truncated; n-- {
-				r.number()
+				t.blobs = append(t.blobs, r.number())
 				r.number()
 			}
 		default:

@@ -23,7 +23,8 @@ type ReadConfig struct {
 	HasWAL bool
 	// CacheBytes bounds the block cache.
 	CacheBytes int64
-	// Fatal must be set. It is called on an unrecoverable error, and the calling goroutine then exits.
+	// Fatal must be set. It is called for damage, and on an unrecoverable error, after which the calling goroutine
+	// exits.
 	Fatal func(err error)
 
 	longManifestBytes int64 // if not 0, overrides the constant longManifestBytes; only tests set it
@@ -38,20 +39,31 @@ func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 	if cfg.FS == nil {
 		cfg.FS = vfs.Default
 	}
+	if err := checkBlobSizes(cfg.FS, cfg.Dir); err != nil {
+		return nil, err
+	}
+	return openReadOnly(cfg)
+}
+
+func openReadOnly(cfg ReadConfig) (*DB, error) {
+	checked := &checkedFS{FS: ReadOnlyFS(cfg.FS), onDamage: cfg.Fatal}
 	opts := &pebble.Options{
-		FS:                 &shortManifestFS{FS: ReadOnlyFS(cfg.FS), minBytes: cmp.Or(cfg.longManifestBytes, longManifestBytes), hasWAL: cfg.HasWAL},
+		FS:                 &shortManifestFS{FS: checked, minBytes: cmp.Or(cfg.longManifestBytes, longManifestBytes), hasWAL: cfg.HasWAL},
 		ReadOnly:           true,
 		FormatMajorVersion: formatVersion,
 		CacheSize:          cfg.CacheBytes,
 		MaxOpenFiles:       4096,
 		Logger:             logger{slog.New(slog.DiscardHandler), cfg.Fatal},
+		EventListener: &pebble.EventListener{
+			DataCorruption: func(info pebble.DataCorruptionInfo) { cfg.Fatal(corruptionError(info)) },
+		},
 	}
 	setTableOptions(opts)
 	db, err := pebble.Open(cfg.Dir, opts)
 	if err != nil {
 		return nil, fmt.Errorf("engine: cannot open the database in %s: %w", cfg.Dir, err)
 	}
-	return newDB(db), nil
+	return newDB(db, cfg.FS, cfg.Dir), nil
 }
 
 // CheckLevels reads the whole database, including shadowed rows. It returns an error if a block's checksum is wrong or

@@ -1,0 +1,6 @@
+//go:build !linux
+
+package engine
+
+// Uncached returns fs. Only on Linux does it bypass the page cache.
+func Uncached(fs FS) FS { return fs }
