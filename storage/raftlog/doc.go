@@ -37,6 +37,9 @@
 //	files.go     Files and the types of its API; opening, closing, and reading entries
 //	write.go     writing changes as one record, and applying them in memory
 //	load.go      replaying the segments for Open, and detecting damage
+//	mark.go      the Mark, which tells a damaged end of the log from a torn write
+//	check.go     verification of the files while they are in use
+//	remains.go   reading what is left of damaged files
 //	grouplog.go  the in-memory index of one group's entries
 //	segment.go   naming, starting, preallocating, reusing and removing segments; copying an idle group's entries
 //	record.go    encoding and decoding of records
@@ -49,6 +52,8 @@
 //     only for their entries, and all segments before the oldest needed entry are obsolete.
 //  3. A segment is overwritten only after a synced record has dropped all of the segment's entries.
 //  4. Open syncs the data that it finds before relying on it, unless Config.ReadOnly is set.
+//  5. The stored [Mark] is never ahead of the synced records. It is written after each sync, before Write returns.
+//     So a log that ends before the mark is damaged. Only after a power cut can the mark lack a synced record.
 //
 // Write, Read and Load may be called concurrently.
 package raftlog

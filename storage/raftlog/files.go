@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -50,7 +51,14 @@ type Config struct {
 	FS  engine.FS
 	// SegmentBytes defaults to DefaultSegmentBytes.
 	SegmentBytes int64
-	// ReadOnly opens the files only for reading.
+	// MarkPath, if set, is the file that stores the [Mark]. It should be outside Dir, so that the two are not lost
+	// together.
+	MarkPath string
+	// Born becomes Mark.Born if there are no log files yet.
+	Born int64
+	// Logger receives warnings. May be nil.
+	Logger *slog.Logger
+	// ReadOnly opens the files only for reading, until [Files.Resume] is called.
 	ReadOnly bool
 	// Fatal is called when a write or sync fails. It must not block. It is required unless ReadOnly is set.
 	Fatal func(error)
@@ -61,6 +69,10 @@ type Files struct {
 	cfg Config
 	// bytesWritten counts all bytes written. size is the current total size of the log files.
 	bytesWritten, size atomic.Int64
+	// note is the open file of Config.MarkPath, or nil.
+	note *engine.Note
+	// markUnsynced is set if that file has changed since its last sync.
+	markUnsynced atomic.Bool
 
 	// writeMu serializes writers, and guards the fields between here and mu. Acquire writeMu before mu.
 	writeMu sync.Mutex
@@ -69,6 +81,8 @@ type Files struct {
 	// unsynced is set if the last write to the log file was not synced.
 	unsynced bool
 	failed   bool
+	// lastRecord is the offset of the last record that Open has replayed.
+	lastRecord int64
 	// locations holds the file position of each raft entry in the record that is being written. The slice is reused.
 	locations []entryLocation
 
@@ -80,23 +94,46 @@ type Files struct {
 	segments []*segment
 	// groups is sorted by ID.
 	groups []*groupLog
+	mark   Mark
+	// firstReplayed is a segment number. Open skips the segments below it.
+	firstReplayed uint64
 }
 
-// Open reads all log files. It returns an error if entries are missing or damaged.
+// Open reads all log files. If entries are missing or damaged, it changes nothing and returns an [engine.FileError].
 func Open(cfg Config) (*Files, error) {
 	cfg.SegmentBytes = cmp.Or(cfg.SegmentBytes, DefaultSegmentBytes)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	f := &Files{cfg: cfg}
-	if err := f.load(); err != nil {
-		return nil, errors.Join(fmt.Errorf("raftlog: cannot open the raft log in %s: %w", cfg.Dir, err), f.Close())
+	err := engine.Damaged(cfg.Dir, f.load())
+	if err == nil && !cfg.ReadOnly {
+		err = f.Resume()
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("raftlog: cannot open the raft log: %w", err), f.Close())
 	}
 	return f, nil
 }
+
+// Resume prepares files that were opened with Config.ReadOnly for writing. REQUIRES: no other call is in progress.
+func (f *Files) Resume() error {
+	if len(f.segments) > 0 {
+		if err := f.openForAppend(f.lastRecord, f.newest().end); err != nil {
+			return err
+		}
+	}
+	return f.openMark()
+}
+
+func (f *Files) newest() *segment { return f.segments[len(f.segments)-1] }
 
 // Close closes the files. REQUIRES: no other call is in progress.
 func (f *Files) Close() error {
 	var err error
 	if f.w.file != nil {
 		err = f.w.file.Close()
+	}
+	if f.note != nil {
+		err = errors.Join(err, f.SyncMark(), f.note.Close())
 	}
 	for _, s := range f.segments {
 		err = errors.Join(err, s.close())
@@ -198,19 +235,27 @@ func (f *Files) readEntry(g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
 		return nil, err
 	}
 	defer f.unpin(s)
+	return f.readEntryAt(s, loc, g, index)
+}
+
+func (f *Files) readEntryAt(s *segment, loc entryLocation, g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
 	file, err := f.reader(s)
 	if err != nil {
-		return nil, err
+		return nil, engine.Damaged(f.path(s), err)
 	}
 	row := make([]byte, entryHeaderBytes+int(loc.length))
 	if _, err := file.ReadAt(row, loc.offset); err != nil && !errors.Is(err, io.EOF) {
-		return nil, err
+		return nil, engine.Damaged(f.path(s), err)
 	}
 	e, ok := decodeEntry(g, index, row)
 	if !ok || e.GetTerm() != loc.term || byte(e.GetType()) != loc.entryType {
-		return nil, fmt.Errorf("%s is damaged at byte %d", f.path(s), loc.offset)
+		return nil, f.damagedAt(s, loc.offset)
 	}
 	return e, nil
+}
+
+func (f *Files) damagedAt(s *segment, offset int64) error {
+	return engine.Damaged(f.path(s), fmt.Errorf("wrong checksum at byte %d", offset))
 }
 
 // pin locates an entry, and protects its file from reuse and removal until unpin is called. While the file is pinned,

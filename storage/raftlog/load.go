@@ -21,8 +21,8 @@ const (
 	maxEntries = 1 << 28
 )
 
-// load reads the log files.
-func (f *Files) load() error {
+// list fills f.segments.
+func (f *Files) list() error {
 	names, err := f.cfg.FS.List(f.cfg.Dir)
 	if err != nil {
 		return err
@@ -39,16 +39,24 @@ func (f *Files) load() error {
 		}
 	}
 	slices.SortFunc(f.segments, func(a, b *segment) int { return cmp.Compare(a.number, b.number) })
+	return nil
+}
+
+// load reads the log files.
+func (f *Files) load() error {
+	if err := f.list(); err != nil {
+		return err
+	}
 	first, err := f.firstNeeded()
 	if err != nil {
 		return err
 	}
-	var last, end int64
 	for i, s := range f.segments[first:] {
 		if i > 0 && s.number != f.segments[first+i-1].number+1 {
 			return fmt.Errorf("the raft log file that precedes %s is missing", f.path(s))
 		}
-		if last, end, err = f.replay(s, i == 0); err != nil {
+		f.firstReplayed = f.segments[first].number
+		if f.lastRecord, s.end, err = f.replay(s, i == 0); err != nil {
 			return err
 		}
 	}
@@ -58,15 +66,12 @@ func (f *Files) load() error {
 		}
 		l.markWritten()
 	}
-	if f.cfg.ReadOnly || len(f.segments) == 0 {
-		return nil
-	}
-	return f.openForAppend(last, end)
+	return f.loadMark()
 }
 
 // openForAppend opens the newest log file for appending. The file's last record occupies the offsets [start, end).
 func (f *Files) openForAppend(start, end int64) error {
-	s := f.segments[len(f.segments)-1]
+	s := f.newest()
 	var err error
 	if f.w.file, err = f.cfg.FS.OpenReadWrite(f.path(s), diskWriteCategory); err != nil {
 		return err
@@ -86,6 +91,13 @@ func (f *Files) openForAppend(start, end int64) error {
 		if f.w.write(record); f.w.err != nil {
 			return f.w.err
 		}
+	}
+	var id [idBytes]byte
+	if _, err := f.w.file.ReadAt(id[:], end); err == nil && binary.BigEndian.Uint64(id[:]) == s.id {
+		f.cfg.Logger.Warn("ignoring an incomplete record at the end of the raft log; this is normal after a crash during a write",
+			"file", f.path(s), "offset", end)
+		// Keep the bytes, in case they are a synced record that was damaged right after a power cut.
+		s.isSealed = end > 0
 	}
 	return errors.Join(f.w.file.Sync(), engine.SyncDir(f.cfg.FS, f.cfg.Dir))
 }
@@ -195,21 +207,21 @@ func (f *Files) eachRecord(s *segment, fn func([]item) error) (last, end int64, 
 	}
 	// The file is damaged if a complete record follows the incomplete one. Include the incomplete record's own offset
 	// in the search, in case that record is intact on disk and the first read returned bad data.
-	more, err := hasRecord(file, s, end)
+	_, more, err := findRecord(file, s, end)
 	if err == nil && more {
-		err = fmt.Errorf("%s is damaged at byte %d", f.path(s), end)
+		err = f.damagedAt(s, end)
 	}
 	return last, end, err
 }
 
-// hasRecord reports whether a complete record begins at or after offset.
-func hasRecord(file io.ReaderAt, s *segment, offset int64) (bool, error) {
+// findRecord returns the start of the first complete record at or after offset.
+func findRecord(file io.ReaderAt, s *segment, offset int64) (start int64, found bool, err error) {
 	id := binary.BigEndian.AppendUint64(nil, s.id)
 	buf := make([]byte, readBytes)
 	for {
 		n, err := file.ReadAt(buf, offset)
 		if err != nil && !errors.Is(err, io.EOF) {
-			return false, err
+			return 0, false, err
 		}
 		for at := 0; ; at++ {
 			i := bytes.Index(buf[at:n], id)
@@ -220,11 +232,11 @@ func hasRecord(file io.ReaderAt, s *segment, offset int64) (bool, error) {
 			rest := io.NewSectionReader(file, offset+int64(at), math.MaxInt64-offset-int64(at))
 			r := recordReader{in: bufio.NewReaderSize(rest, readBytes), id: s.id}
 			if _, err := r.read(); !errors.Is(err, errBadRecord) {
-				return err == nil, err
+				return offset + int64(at), err == nil, err
 			}
 		}
 		if n < len(buf) {
-			return false, nil
+			return 0, false, nil
 		}
 		offset += int64(n - len(id) + 1)
 	}

@@ -419,7 +419,7 @@ func TestFlippedBytes(t *testing.T) {
 		flip(at)
 		f, err := Open(Config{Dir: testDir, FS: fs, ReadOnly: true})
 		if at < ends[4] {
-			require.ErrorContains(t, err, "is damaged at byte ", "byte %d", at)
+			require.ErrorContains(t, err, "is damaged: wrong checksum at byte ", "byte %d", at)
 		} else {
 			require.NoError(t, err)
 			if at < ends[5] {

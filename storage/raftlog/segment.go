@@ -32,6 +32,10 @@ type segment struct {
 	number, id uint64
 	// size is the file's size. Only the newest segment's size changes, and only while Files.writeMu is held.
 	size int64
+	// end is the offset that follows the last record. Files.mu guards it.
+	end int64
+	// isSealed is set if no record may be added, although the segment is not full.
+	isSealed bool
 	// reader is the file opened for reading, or nil before the first read. Files.mu guards it.
 	reader engine.File
 	// readers counts the reads in progress, which keep the segment from being reused or removed. Files.mu guards it.
@@ -51,6 +55,12 @@ func (f *Files) path(s *segment) string {
 	return f.cfg.FS.PathJoin(f.cfg.Dir, fmt.Sprintf("%016x-%016x.log", s.number, s.id))
 }
 
+// IsFileName reports whether name is that of a log file.
+func IsFileName(name string) bool {
+	_, ok := parseName(name)
+	return ok
+}
+
 // parseName parses a segment's file name, as built by Files.path.
 func parseName(name string) (*segment, bool) {
 	s := &segment{}
@@ -61,12 +71,12 @@ func parseName(name string) (*segment, bool) {
 // beginRecord starts a log record of about the given size, in a new segment if the current one is full. If any log
 // truncations are not yet on disk, it writes them to the record.
 func (f *Files) beginRecord(bytes int64) (*segment, error) {
-	if f.w.file == nil || f.w.offset >= f.cfg.SegmentBytes {
+	if f.w.file == nil || f.w.offset >= f.cfg.SegmentBytes || f.newest().isSealed {
 		if err := f.beginSegment(); err != nil {
 			return nil, err
 		}
 	}
-	s := f.segments[len(f.segments)-1]
+	s := f.newest()
 	if err := f.preallocate(s, bytes); err != nil {
 		return nil, err
 	}
@@ -89,6 +99,7 @@ func (f *Files) beginRecord(bytes int64) (*segment, error) {
 func (f *Files) writeStates() {
 	f.mu.Lock()
 	oldestNeeded := f.segments[f.countObsolete()].number
+	f.firstReplayed = max(f.firstReplayed, oldestNeeded)
 	f.mu.Unlock()
 	f.w.item(itemOldestNeeded, 0)
 	f.w.uint64(oldestNeeded)

@@ -89,6 +89,10 @@ func (f *Files) write(changes []Change, sync bool) error {
 	if err := f.applyRecord(at, changes); err != nil || f.unsynced {
 		return err
 	}
+	// Store the mark before the caller acknowledges the write.
+	if err := f.storeMark(); err != nil {
+		return err
+	}
 	return f.removeObsolete()
 }
 
@@ -131,6 +135,7 @@ func (f *Files) writeChange(at *segment, c *Change) {
 func (f *Files) applyRecord(at *segment, changes []Change) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	at.end = f.w.offset
 	if f.w.offset > at.size {
 		f.size.Add(f.w.offset - at.size)
 		at.size = f.w.offset
@@ -157,6 +162,7 @@ func (f *Files) applyRecord(at *segment, changes []Change) error {
 		}
 	}
 	if !f.unsynced {
+		f.mark.Segment, f.mark.Offset = at.number, at.end
 		for _, l := range f.groups {
 			l.markWritten()
 		}

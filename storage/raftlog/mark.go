@@ -1,0 +1,105 @@
+package raftlog
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// A Mark says how far the files are synced. It advances with every synced write, and only damage sets it back. Its JSON
+// is part of the protocol between members.
+type Mark struct {
+	// Born is the time at which the files were empty, in Unix nanoseconds. It tells them from those of a member that
+	// was wiped. It is 0 if it is unknown.
+	Born int64 `json:"born"`
+	// Segment and Offset locate the end of the last synced record.
+	Segment uint64 `json:"segment"`
+	Offset  int64  `json:"offset"`
+}
+
+// Before reports whether m is an earlier position than other.
+func (m Mark) Before(other Mark) bool {
+	return m.Segment < other.Segment || m.Segment == other.Segment && m.Offset < other.Offset
+}
+
+// markBytes is the size of a stored Mark: its three numbers, big-endian.
+const markBytes = 3 * 8
+
+// Mark returns how far the files are synced.
+func (f *Files) Mark() Mark {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.mark
+}
+
+// readMark returns the stored mark. Without one it returns the zero value, which every log has reached.
+func (f *Files) readMark() Mark {
+	if f.cfg.MarkPath == "" {
+		return Mark{}
+	}
+	b, err := engine.ReadNote(f.cfg.FS, f.cfg.MarkPath)
+	if len(b) < markBytes {
+		if !errors.Is(err, fs.ErrNotExist) {
+			f.cfg.Logger.Warn("cannot read how far the raft log was synced; damage at its end would pass for a torn write", "error", err)
+		}
+		return Mark{}
+	}
+	be := binary.BigEndian
+	return Mark{Born: int64(be.Uint64(b)), Segment: be.Uint64(b[8:]), Offset: int64(be.Uint64(b[16:]))}
+}
+
+// loadMark sets f.mark to the end of the replayed files. It returns an error if they were once synced further.
+func (f *Files) loadMark() error {
+	stored := f.readMark()
+	f.mark = Mark{Born: f.cfg.Born}
+	if len(f.segments) > 0 {
+		f.mark = Mark{Born: stored.Born, Segment: f.newest().number, Offset: f.newest().end}
+	}
+	if len(f.segments) == 0 && stored.Segment > 0 {
+		return errors.New("the member has run before, but its raft log is missing")
+	}
+	if f.mark.Segment < stored.Segment {
+		return fmt.Errorf("its newest file, %016x-*.log, is missing", stored.Segment)
+	}
+	for _, s := range f.segments {
+		if s.number == stored.Segment && s.number >= f.firstReplayed && s.end < stored.Offset {
+			return fmt.Errorf("%s was synced up to byte %d, but is intact only up to byte %d", f.path(s), stored.Offset, s.end)
+		}
+	}
+	return nil
+}
+
+// openMark durably stores f.mark, and keeps its file open.
+func (f *Files) openMark() (err error) {
+	if f.cfg.MarkPath == "" {
+		return nil
+	}
+	if f.note, err = engine.OpenNote(f.cfg.FS, f.cfg.MarkPath); err != nil {
+		return err
+	}
+	return errors.Join(f.storeMark(), f.SyncMark(), engine.SyncDir(f.cfg.FS, f.cfg.FS.PathDir(f.cfg.MarkPath)))
+}
+
+// storeMark writes f.mark without a sync. REQUIRES: the log is synced that far.
+func (f *Files) storeMark() error {
+	if f.note == nil {
+		return nil
+	}
+	var b [markBytes]byte
+	binary.BigEndian.PutUint64(b[:], uint64(f.mark.Born))
+	binary.BigEndian.PutUint64(b[8:], f.mark.Segment)
+	binary.BigEndian.PutUint64(b[16:], uint64(f.mark.Offset))
+	defer f.markUnsynced.Store(true)
+	return f.note.Write(b[:])
+}
+
+// SyncMark makes the stored mark survive a power cut. It does not delay writers.
+func (f *Files) SyncMark() error {
+	if !f.markUnsynced.Swap(false) {
+		return nil
+	}
+	return f.note.Sync()
+}
