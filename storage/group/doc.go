@@ -58,6 +58,8 @@
 //	lagging.go        rules for elections and transfers with lagging replicas
 //	replicas.go       the list of voters and learners
 //	conf.go           proposing, encoding and applying configuration changes
+//	forgotten.go      noticing that a replica has forgotten what it acknowledged
+//	salvage.go        applying what is left of a damaged log
 //	force_sole.go     forcibly reducing a group to one replica; scanning the unapplied entries beforehand
 //
 //	metrics.go        counters, their accessors, and the Collector

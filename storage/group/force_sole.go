@@ -61,44 +61,62 @@ type Unapplied struct {
 // REQUIRES: the group is not open yet. Call [Log.OtherReplicas] first, because it finishes any interrupted snapshot
 // restore.
 func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
-	applied := store.Applied()
-	epoch, number, pieces := applied.Epoch, applied.EntryNumber, slices.Clone(store.Staged())
 	l.mu.Lock()
-	committed, last := l.hard.GetCommit(), l.last
+	w, last := newUnappliedWalk(store, l.hard.GetCommit(), fn), l.last
 	l.mu.Unlock()
-	visit := func(re *raftpb.Entry) error {
-		e, err := decodeEntry(re.GetData())
-		switch {
-		case err != nil:
-			return err
-		case e.kind == KindFence && e.epoch > epoch:
-			epoch, number, pieces = e.epoch, 0, nil
-		case e.kind == KindFence, !e.isNext(epoch, number, len(pieces)):
-			return nil
-		case e.kind == KindPiece:
-			pieces = append(pieces, bytes.Clone(e.effects))
-			return nil
-		case e.kind == KindEnd:
-			if e, err = joinPieces(pieces, e); err != nil {
-				return err
-			}
-			number, pieces = number+1, nil
-		default:
-			number++
-		}
-		return fn(Unapplied{
-			Index: re.GetIndex(), Epoch: e.epoch, Kind: e.kind, Committed: re.GetIndex() <= committed,
-			Completes: e.id, Effects: e.effects, Others: e.others,
-		})
-	}
 	var entryErr error
-	_, err := l.readEntries(applied.Index+1, last+1, func(re *raftpb.Entry) (done bool) {
-		if re.GetType() == raftpb.EntryNormal && len(re.GetData()) > 0 {
-			entryErr = visit(re)
-		}
+	_, err := l.readEntries(store.Applied().Index+1, last+1, func(re *raftpb.Entry) (done bool) {
+		entryErr = w.visit(re)
 		return entryErr != nil
 	})
 	return errors.Join(err, entryErr)
+}
+
+// unappliedWalk follows a log by the rules of the applier, and passes on the entries that would take effect.
+type unappliedWalk struct {
+	epoch, number, committed uint64
+	pieces                   [][]byte
+	// isAfterGap makes the walk go on with the next entry that is not stale, whatever its number.
+	isAfterGap bool
+	fn         func(Unapplied) error
+}
+
+func newUnappliedWalk(store *mvcc.Store, committed uint64, fn func(Unapplied) error) *unappliedWalk {
+	applied := store.Applied()
+	return &unappliedWalk{epoch: applied.Epoch, number: applied.EntryNumber, committed: committed, pieces: slices.Clone(store.Staged()), fn: fn}
+}
+
+func (w *unappliedWalk) visit(re *raftpb.Entry) error {
+	if re.GetType() != raftpb.EntryNormal || len(re.GetData()) == 0 {
+		return nil
+	}
+	e, err := decodeEntry(re.GetData())
+	if w.isAfterGap && e.kind != KindFence && (e.epoch > w.epoch || e.epoch == w.epoch && e.number > w.number+1) {
+		w.epoch, w.number, w.pieces = e.epoch, e.number-1, nil
+	}
+	switch {
+	case err != nil:
+		return err
+	case e.kind == KindFence && e.epoch > w.epoch:
+		w.epoch, w.number, w.pieces = e.epoch, 0, nil
+	case e.kind == KindFence, !e.isNext(w.epoch, w.number, len(w.pieces)):
+		return nil
+	case e.kind == KindPiece:
+		w.pieces = append(w.pieces, bytes.Clone(e.effects))
+		return nil
+	case e.kind == KindEnd:
+		if e, err = joinPieces(w.pieces, e); err != nil {
+			return err
+		}
+		w.number, w.pieces = w.number+1, nil
+	default:
+		w.number++
+	}
+	w.isAfterGap = false
+	return w.fn(Unapplied{
+		Index: re.GetIndex(), Epoch: e.epoch, Kind: e.kind, Committed: re.GetIndex() <= w.committed,
+		Completes: e.id, Effects: e.effects, Others: e.others,
+	})
 }
 
 // MakeSole durably makes the given member the group's only replica, by removing the other members. It commits the log

@@ -18,6 +18,10 @@ func (g *Group) Step(m *raftpb.Message) {
 		g.cfg.Logger.Warn("dropped an invalid raft message", "type", m.GetType().String(), "from", m.GetFrom(), "error", err)
 		return
 	}
+	if err := g.cfg.Log.checkRemembered(m); err != nil {
+		g.cfg.Fatal(err)
+		return
+	}
 	g.inbox.step(m)
 }
 

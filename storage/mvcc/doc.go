@@ -48,6 +48,7 @@
 //	delta.go            the versions between two revisions, for incremental backups
 //	backup_adopter.go   restore of a full backup's checkpoint
 //	backup_replay.go    restore of incremental backups on top of a full backup
+//	rebuild.go          a consistent state from the readable rows of a damaged one
 //	verifier.go         checks of all rows against the invariants
 //
 // # Layout

@@ -35,6 +35,9 @@ func Ask(ctx context.Context, urls []string, cfg DialConfig, method byte, payloa
 	return nil, errors.Join(errs...)
 }
 
+// IsNotListening reports whether an error of Ask means that the host has answered, and nothing listens at the URL.
+func IsNotListening(err error) bool { return errors.As(err, new(*unreachableError)) }
+
 func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byte) ([]byte, error) {
 	l, err := d.open(url)
 	if err != nil {
@@ -43,6 +46,9 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 	defer l.close()
 	// Connect first, so that a failure to connect is ErrNotSent rather than ErrUnknown.
 	if err := d.waitConnected(ctx, l); err != nil {
+		if l.refused.Load() {
+			err = &unreachableError{err}
+		}
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
 	request := append(append(make([]byte, 0, 1+len(payload)), method), payload...)

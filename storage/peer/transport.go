@@ -304,6 +304,9 @@ func (t *Transport) RemovePeer(id uint64) {
 
 func (t *Transport) peer(id uint64) *peer { return (*t.peers.Load())[id] }
 
+// HasConnection reports whether a connection to the member is open.
+func (t *Transport) HasConnection(id uint64) bool { return t.session(id) != nil }
+
 // session returns the outbound connection to a member, or nil.
 func (t *Transport) session(id uint64) *outbound {
 	if p := t.peer(id); p != nil {

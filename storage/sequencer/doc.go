@@ -10,8 +10,8 @@
 // The package only coordinates: storage/evaluate evaluates the requests, and storage/group writes the log. This package
 // has no long-lived goroutine. The groups call it from their event loops, and those calls never block.
 //
-// Two functions work on the data of a stopped member: [FindAbandoned] for --force-new-cluster, and [LastDecision] for
-// storage/inspect.
+// Some functions work on the data of a stopped member: [FindAbandoned] for --force-new-cluster, and [LastDecision] and
+// those of replay.go for storage/inspect.
 //
 // # Files
 //
@@ -20,6 +20,7 @@
 //	decision.go   the encoding of a decision's effects, and LastDecision
 //	pause.go      pausing all groups, so that another member can take over
 //	abandoned.go  the search for entries that were never committed (FindAbandoned)
+//	replay.go     finishing decisions in salvaged data
 //	metrics.go    metrics
 //
 // # Invariants
