@@ -30,6 +30,7 @@ type Config struct {
 // Dir is a data directory that is open for inspection. Call Close when done.
 type Dir struct {
 	dir    *member.DataDir
+	fs     engine.FS
 	id     member.Identity
 	routes *route.Table
 	// The raft logs are in logFiles or in logDB. If they cannot be read, both are nil and logsErr holds the reason.
@@ -51,10 +52,13 @@ func Open(cfg Config) (*Dir, error) {
 		cfg.FS = engine.OSFS()
 	}
 	dir, err := member.OpenForInspection(member.DataDirConfig{Dir: cfg.Dir, FS: cfg.FS})
+	if engine.IsDamage(err) {
+		return nil, &Damage{"", err.Error()}
+	}
 	if err != nil {
 		return nil, err
 	}
-	d := &Dir{dir: dir, guarded: engine.NewGuard(), historyBytes: cmp.Or(cfg.HistoryBytes, 128<<20)}
+	d := &Dir{dir: dir, fs: cfg.FS, guarded: engine.NewGuard(), historyBytes: cmp.Or(cfg.HistoryBytes, 128<<20)}
 	d.id, _ = dir.Identity()
 	if d.routes, err = route.Decode(d.id.Routes); err != nil {
 		return nil, errors.Join(err, d.Close())

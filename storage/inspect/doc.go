@@ -1,6 +1,6 @@
 // Package inspect reads the data directory of a stopped member: the state of its groups, the keys
 // at a revision, and all versions of a key. It also checks the directory for damage. The commands
-// "verify", "dump", "history" and "groups" use this package.
+// "verify", "salvage", "dump", "history" and "groups" use this package.
 //
 // # Files
 //
@@ -10,6 +10,7 @@
 //	versionwindow.go  sorts versions for History, in bounded memory
 //	logs.go           opens the raft logs, which are in files or in a database
 //	verify.go         the checks for damage, and the advice to the operator
+//	salvage.go        Salvage, which turns a damaged directory into a snapshot
 //
 // # Invariants
 //

@@ -208,8 +208,7 @@ func TestEmptiedVolumesAreDamage(t *testing.T) {
 	_, err := member.Open(t.Context(), memberConfig(t, fs, "data", 0))
 	require.ErrorContains(t, err, "has run before")
 	damage, _ := verify(t, openDir(t, fs, "data"))
-	require.Len(t, damage, 1)
-	require.Contains(t, damage[0], "has run before")
+	require.Contains(t, strings.Join(damage, "\n"), "has run before")
 }
 
 // A partly applied entry does not count as damage.
@@ -567,7 +566,7 @@ func TestDamagedLogFile(t *testing.T) {
 	require.Len(t, groups, 4)
 	require.Len(t, damage, 5, "%q", damage)
 	for _, d := range damage {
-		require.Contains(t, d, path+" is damaged at byte ")
+		require.Contains(t, d, path+" is damaged: wrong checksum at byte ")
 	}
 	_, err = raftlog.Open(raftlog.Config{Dir: "data/raft", FS: fs, Fatal: func(err error) { t.Error(err) }})
 	require.ErrorContains(t, err, path+" is damaged at byte ")

@@ -9,12 +9,14 @@ import (
 
 // openLogs opens the logs, and returns an error if a file is damaged.
 func (d *Dir) openLogs(fs engine.FS) error {
-	dir, exists, err := d.dir.LogFiles()
+	_, exists, err := d.dir.LogFiles()
 	if err != nil {
 		return err
 	}
 	if exists {
-		d.logFiles, err = raftlog.Open(raftlog.Config{Dir: dir, FS: engine.ReadOnlyFS(fs), ReadOnly: true})
+		cfg := d.dir.LogConfig()
+		cfg.ReadOnly = true
+		d.logFiles, err = raftlog.Open(cfg)
 	} else {
 		d.logDB, err = d.open(engine.ReadConfig{Dir: d.dir.LogDir(), FS: fs, HasWAL: true})
 	}

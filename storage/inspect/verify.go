@@ -44,7 +44,7 @@ func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(Veri
 	for _, part := range []struct {
 		name  string
 		check func() error
-	}{{"the logs", d.checkLogs}, {"the state", func() error { return engine.CheckLevels(d.state) }}} {
+	}{{"the logs", d.checkLogs}, {"the state", func() error { return d.checkState(ctx) }}} {
 		if err := d.guard(part.check); err != nil {
 			report(Damage{"", fmt.Sprintf("%s cannot be read: %v", part.name, err)})
 		}
@@ -71,6 +71,13 @@ func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(Veri
 		report(Damage{"", err.Error()})
 	}
 	return ctx.Err()
+}
+
+func (d *Dir) checkState(ctx context.Context) error {
+	if err := engine.CheckFiles(d.fs, d.dir.StateDir(), "", func(int) error { return ctx.Err() }); err != nil {
+		return err
+	}
+	return engine.CheckLevels(d.state)
 }
 
 func (d *Dir) checkLogs() error {
@@ -108,7 +115,7 @@ func (d *Dir) verifyGroup(ctx context.Context, g route.Group, v *VerifyResult, r
 	}
 	if infoErr != nil {
 		reportf("%v", infoErr)
-	} else if err := verifyLog(store, &info, reportf); err != nil {
+	} else if err := d.verifyLog(store, reportf); err != nil {
 		return err
 	} else if g.ID == mvcc.CoreGroup {
 		if err := d.dir.CheckNotLost(store.Applied(), info.Bootstrapped); err != nil {
@@ -121,23 +128,13 @@ func (d *Dir) verifyGroup(ctx context.Context, g route.Group, v *VerifyResult, r
 }
 
 // verifyLog compares a group's log with its state.
-func verifyLog(store *mvcc.Store, g *Group, reportf func(string, ...any)) error {
-	restored, term, err := store.Restored()
+func (d *Dir) verifyLog(store *mvcc.Store, reportf func(string, ...any)) error {
+	log, err := d.openLog(store.Group())
 	if err != nil {
 		return err
 	}
-	applied := g.Applied
-	switch {
-	case !g.Bootstrapped:
-		if applied.Index > 0 && (applied.Index != 1 || applied.EntryNumber > 0) {
-			reportf("entries up to %d have been applied, but the raft log was never written", applied.Index)
-		}
-	case applied.Index < g.First-1:
-		reportf("entries up to %d have been applied, but the raft log only begins at entry %d", applied.Index, g.First)
-	case applied.Index > g.Last && (applied.Index != restored || applied.Term != term):
-		reportf("entries up to %d have been applied, but the raft log ends at entry %d", applied.Index, g.Last)
-	case g.Commit > max(g.Last, applied.Index):
-		reportf("entry %d is committed, but the log ends at entry %d", g.Commit, g.Last)
+	if err := log.CheckState(store); err != nil {
+		reportf("%v", err)
 	}
 	return nil
 }
@@ -189,9 +186,8 @@ func reportUnknownRows(db *engine.DB, prefix string, knownIDs map[mvcc.GroupID]b
 }
 
 // advice tells the operator what to do about damage.
-const advice = "do not start a member from this directory. If the other members are healthy, replace this member with " +
-	"a new, empty one (etcdctl member remove, then member add). Otherwise, restore a snapshot (pebbledash snapshot " +
-	"restore)"
+const advice = "if the other members are healthy, move this directory away and start the member, which then repairs " +
+	"itself. Otherwise, restore a backup, or rescue the readable data (pebbledash salvage)"
 
 // Advice returns the remedy for a damaged data directory.
 func Advice() string { return advice }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -34,14 +35,15 @@ type backend struct {
 	groups mvcc.GroupSet
 	space  *keyspace.Space
 	line   *revline.Line
+	// lacksSpace is set if the last raft snapshot was refused because the disk is too full.
+	lacksSpace atomic.Bool
 }
 
 func (be *backend) openDatabases() error {
-	logs, err := be.openLogs()
+	err := be.openLogs()
 	if err != nil {
 		return err
 	}
-	be.logs = logs
 	// Pebble counts its memtables against the cache's capacity. So make room for two memtables, plus at least
 	// CacheBytes/2 for cached blocks.
 	be.cache = engine.NewCache(max(be.cfg.CacheBytes, be.cfg.CacheBytes/2+2*int64(be.cfg.MemTableBytes)))

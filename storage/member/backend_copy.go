@@ -85,7 +85,7 @@ func (be *backend) linkState() (dir string, err error) {
 		return "", err
 	}
 	dir = be.cfg.FS.PathJoin(be.dir.checkpointsDir(), fmt.Sprintf("%016x", rand.Uint64()))
-	return dir, engine.Checkpoint(be.state, dir)
+	return dir, be.failIfDamaged(engine.Checkpoint(be.state, dir))
 }
 
 // removeCheckpoints removes the checkpoints that an earlier process has left.

@@ -12,7 +12,14 @@ import (
 // bind opens the data directory and returns the member's identity. A new member gets its identity from the flags, or
 // from the cluster that it joins. Later starts read the identity from the directory.
 func bind(ctx context.Context, cfg Config) (*DataDir, Identity, error) {
-	dir, err := OpenDataDir(DataDirConfig{Dir: cfg.Dir, FS: cfg.FS, Logger: cfg.Logger, Formats: cfg.Formats})
+	// Look for a verdict first. In the middle of a repair, the directory may look like anything.
+	dir, err := newDataDir(cfg.dataDirConfig())
+	if err == nil {
+		err = dir.checkNoVerdict(cfg.ForceNewCluster)
+	}
+	if err == nil {
+		dir, err = OpenDataDir(cfg.dataDirConfig())
+	}
 	if err != nil {
 		return nil, Identity{}, err
 	}
@@ -52,29 +59,36 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 		Name: self.Name, ClusterID: initial.ID, MemberID: self.ID,
 		Routes: cfg.Routes.String(), Voters: initial.Members,
 	}
-	began := emptyOrigin()
+	cluster := joinResponse{Origin: emptyOrigin()}
 	if cfg.Join {
-		var answer joinResponse
-		if id, answer, err = join(ctx, cfg, initial, self); err != nil {
-			return Identity{}, err
-		}
-		dir.clusterFormats, began = answer.Formats, answer.Origin
-		if err := dir.rememberPeers(answer.peerURLsExcept(id.MemberID)); err != nil {
-			return Identity{}, fmt.Errorf("member: cannot write the peer URLs to data directory %s: %w", cfg.Dir, err)
-		}
-	} else if err := checkNew(ctx, cfg, initial, self); err != nil {
+		id, cluster, err = join(ctx, cfg, initial, self)
+	} else {
+		err = checkNew(ctx, cfg, initial, self)
+	}
+	if err != nil {
 		return Identity{}, err
 	}
-	if err := dir.writeOrigin(began); err != nil {
-		return Identity{}, err
+	return id, dir.initialize(id, cluster, cfg.Version)
+}
+
+// initialize makes a new directory that of a member of the given cluster.
+func (d *DataDir) initialize(id Identity, cluster joinResponse, createdBy string) error {
+	d.clusterFormats = cluster.Formats
+	if id.Joined {
+		if err := d.rememberPeers(cluster.peerURLsExcept(id.MemberID)); err != nil {
+			return fmt.Errorf("member: cannot write the peer URLs to data directory %s: %w", d.dir, err)
+		}
 	}
-	if err := dir.Bind(id, cfg.Version); err != nil {
-		return Identity{}, fmt.Errorf("member: %w", err)
+	if err := d.writeOrigin(cluster.Origin); err != nil {
+		return err
 	}
-	if err := dir.RaiseFormats(dir.clusterFormats); err != nil {
-		return Identity{}, fmt.Errorf("member: %w", err)
+	if err := d.Bind(id, createdBy); err != nil {
+		return fmt.Errorf("member: %w", err)
 	}
-	return id, nil
+	if err := d.RaiseFormats(d.clusterFormats); err != nil {
+		return fmt.Errorf("member: %w", err)
+	}
+	return nil
 }
 
 // checkNewTimeout is how long a new member waits for its peers to report an existing cluster. Members that start
@@ -96,18 +110,16 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 		// No member answered, so assume that the cluster is new. Fail only if ctx has ended.
 		return ctx.Err()
 	}
-	listed, isListed := findMember(answer.Members, self.ID)
-	if hasServed(listed) {
-		// This member has served clients before, but its data directory is empty. So the member has lost its data.
-		return errBootstrapped(listed)
+	if former, found := formerSelf(&cfg, answer); found {
+		return errEmptied(former, answer)
 	}
-	if answer.ClusterID != initial.ID || !isListed {
+	if _, isListed := findMember(answer.Members, self.ID); answer.ClusterID != initial.ID || !isListed {
 		// The peer is in another cluster. Perhaps the operator forgot --initial-cluster-state=existing.
 		if err := checkNotMeantToJoin(answer, self, others); err != nil {
 			return err
 		}
 	}
-	return checkRoutesMatch(cfg, answer)
+	return checkRoutesMatch(cfg.Routes.String(), answer)
 }
 
 // checkNotMeantToJoin returns an error if this member's flags describe a new cluster, although the operator apparently
@@ -119,7 +131,7 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	cluster := FormatID(running.ClusterID)
 	var pairs []string
 	for _, m := range running.Members {
-		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
+		if hasServed(m) && m.isAt(self.PeerURLs) {
 			// A member of the running cluster has our peer URL. The operator is probably replacing that cluster with a
 			// new one at the same addresses, so allow the start.
 			return nil
@@ -143,8 +155,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 
 // checkRoutesMatch returns an error if this member's flags assign keys to raft groups differently than the cluster
 // does.
-func checkRoutesMatch(cfg Config, answer joinResponse) error {
-	if flags := cfg.Routes.String(); answer.Routes != flags {
+func checkRoutesMatch(flags string, answer joinResponse) error {
+	if answer.Routes != flags {
 		return fmt.Errorf("this member's --resource-groups or --etcd-prefix does not match the cluster: the cluster "+
 			"assigns keys to raft groups as %q, but the flags specify %q; use the same values on all members",
 			answer.Routes, flags)
@@ -156,10 +168,21 @@ func checkRoutesMatch(cfg Config, answer joinResponse) error {
 // them just before it first serves.
 func hasServed(m Info) bool { return len(m.ClientURLs) > 0 }
 
-func errBootstrapped(m Info) error {
-	return fmt.Errorf("member %s has already been bootstrapped, but its data directory is empty, so it cannot rejoin "+
-		"with its old identity: remove the member (etcdctl member remove %s), and add it again",
-		FormatID(m.ID), FormatID(m.ID))
+// hasRun is like hasServed, but also true for a member that is being repaired.
+func hasRun(m Info) bool { return hasServed(m) || m.Replaces != 0 }
+
+// formerSelf returns the entry of a running cluster under which this member has run before. It goes by the peer URLs,
+// because a repair changes the ID.
+func formerSelf(cfg *Config, running joinResponse) (Info, bool) {
+	initial, self := cfg.initialMembers()
+	for _, m := range running.Members {
+		// Another --initial-cluster-token asks for another cluster. But a restore has a token of its own.
+		if hasRun(m) && (m.ID == self.ID || m.isAt(cfg.ownPeerURLs()) &&
+			(cfg.Join || running.Origin.isRestored() || initial.mayHaveGrownFrom(running.ClusterID))) {
+			return m, true
+		}
+	}
+	return Info{}, false
 }
 
 // checkRestored returns an error if this member was reset to a backup while the rest of its cluster kept running. For
@@ -183,8 +206,12 @@ func (be *backend) checkRestored(ctx context.Context, core *replica) error {
 	if answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {
 		return nil
 	}
+	return be.errRestoredTwice()
+}
+
+func (be *backend) errRestoredTwice() error {
 	return fmt.Errorf("member %[1]s was restored, so it cannot rejoin the running cluster: "+
-		"delete the directory %[2]s, remove the member (etcdctl member remove %[1]s), and add it again; "+
+		"empty the directory %[2]s, and start the member without a restore to have it repaired; "+
 		"to restore the whole cluster instead, stop all other members first",
-		FormatID(self.ID), be.cfg.Dir)
+		FormatID(be.id.MemberID), be.cfg.Dir)
 }

@@ -10,10 +10,10 @@ import (
 	"io/fs"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
 // CheckpointFile is one file of a Checkpoint.
@@ -73,7 +73,7 @@ func (c *Checkpoint) Open(f CheckpointFile) (io.ReadCloser, error) {
 }
 
 // Sum returns the SHA-256 of a file, and the number of bytes read to compute it. The sums of sstables and blob files
-// are cached across checkpoints.
+// are cached across checkpoints. If such a file is damaged, Sum fails and stops the member.
 func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Size]byte, read int64, err error) {
 	s := c.backups
 	s.mu.Lock()
@@ -96,7 +96,7 @@ func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Siz
 		if errors.Is(err, io.EOF) {
 			break
 		}
-		if err = errors.Join(err, ctx.Err()); err != nil {
+		if err = errors.Join(s.failIfDamaged(engine.Damaged(f.Name, err)), ctx.Err()); err != nil {
 			return sum, read, fmt.Errorf("member: cannot compute the checksum of %s in the backup checkpoint: %w", f.Name, err)
 		}
 	}
@@ -105,7 +105,11 @@ func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Siz
 	}
 	sum = [sha256.Size]byte(hash.Sum(nil))
 	// Only table and blob files are immutable. Other files may differ between checkpoints.
-	if strings.HasSuffix(f.Name, ".sst") || strings.HasSuffix(f.Name, ".blob") {
+	if engine.IsDataFile(f.Name) {
+		// Check after summing. Later damage shows when the backup compares the bytes with this sum.
+		if err := engine.CheckFile(s.cfg.FS, s.cfg.FS.PathJoin(c.dir, f.Name), func(int) error { return ctx.Err() }); err != nil {
+			return sum, read, s.failIfDamaged(err)
+		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.sums == nil {

@@ -103,7 +103,7 @@ func (m *Member) closeFiles() error {
 		// Closing a failed database may hang. Leave its files as a crash would; a restart recovers from that.
 		return err
 	}
-	var errs []error
+	errs := []error{m.witness.close()}
 	if m.history.store != nil {
 		errs = append(errs, m.history.store.Close())
 	}

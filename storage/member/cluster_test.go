@@ -860,7 +860,7 @@ func TestJoinIsRefused(t *testing.T) {
 	first.awaitPublished()
 	added.close()
 	added.fs = engine.NewMem()
-	added.requireOpenFails("has already been bootstrapped, but its data directory is empty")
+	added.requireOpenFails("has already been bootstrapped, but has lost its data")
 }
 
 // The last voter cannot be removed, even if there are learners and LaxReconfig is set.

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -24,6 +25,8 @@ import (
 type Config struct {
 	// Dir is the data directory. Required.
 	Dir string
+	// WALDir is the directory of the raft log. If it is empty, or if Dir holds a log, the log is in Dir.
+	WALDir string
 	// FS is the file system. If it is nil, the operating system's file system is used.
 	FS engine.FS
 	// Name, PeerURLs, ClientURLs, InitialCluster and ClusterToken correspond to etcd's flags.
@@ -41,6 +44,13 @@ type Config struct {
 	// ForceNewCluster makes an existing member the only member of its cluster, after a permanent loss of quorum.
 	// Writes that reached only the other members are lost.
 	ForceNewCluster bool
+	// AutoRepair allows [Repair] to replace the member's data with that of its peers.
+	AutoRepair bool
+	// FileCheckInterval is how often all files are read in the background. 0 means never.
+	FileCheckInterval time.Duration
+	// FoundingDelay is how long the only member of a new cluster waits before it serves. If it was emptied, the members
+	// of its old cluster can tell it so meanwhile.
+	FoundingDelay time.Duration
 	// HoldLeases keeps leases from expiring until Member.ReleaseLeases is called. Use it when clients cannot renew
 	// their leases yet.
 	HoldLeases bool
@@ -169,4 +179,27 @@ func (c *Config) dialConfig() peer.DialConfig {
 // dialTimeout limits the time to connect to another member. As in etcd, it grows with the election timeout.
 func (c *Config) dialTimeout() time.Duration {
 	return time.Second + max(c.electionTimeout(), time.Second)
+}
+
+func (c *Config) dataDirConfig() DataDirConfig {
+	return DataDirConfig{Dir: c.Dir, WALDir: c.WALDir, FS: c.FS, Logger: c.Logger, Formats: c.Formats}
+}
+
+// initialMembers returns InitialCluster, and this member's entry in it. It returns zero values if the flag is invalid.
+func (c *Config) initialMembers() (InitialCluster, InitialMember) {
+	initial, _ := ParseInitialCluster(c.InitialCluster, c.ClusterToken)
+	self, err := initial.Member(cmp.Or(c.InitialName, c.Name))
+	if err != nil {
+		return InitialCluster{}, InitialMember{}
+	}
+	return initial, self
+}
+
+// initialPeerURLs returns the peer URLs of the other members in InitialCluster.
+func (c *Config) initialPeerURLs() []string { return otherPeerURLs(c.initialMembers()) }
+
+// ownPeerURLs returns the URLs under which a cluster may list this member.
+func (c *Config) ownPeerURLs() []string {
+	_, self := c.initialMembers()
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(self.PeerURLs, c.PeerURLs))))
 }

@@ -12,10 +12,12 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
 // The layout of a data directory:
@@ -23,9 +25,14 @@ import (
 //	<dir>/VERSION       the member's identity and the format of its data (versionfile.go)
 //	<dir>/LOCK          empty; locked while a process has the directory open
 //	<dir>/LOCK.pid      the process that has the lock, for error messages
-//	<dir>/PEERS         the peer URLs of the cluster that this member has joined (peersfile.go)
+//	<dir>/PEERS         the other members' peer URLs (peersfile.go)
 //	<dir>/ORIGIN        identifies the data that the cluster started from (origin.go)
 //	<dir>/STARTED       exists once the member has stored data; used to detect data loss (started.go)
+//	<dir>/SYNCED        how far the raft logs are synced (raftlog.Mark)
+//	<dir>/SEEN          how far the other members' logs are synced (witness.go)
+//	<dir>/REPAIR        why the member cannot use its data, and its recent repairs (verdict.go)
+//	<dir>/WALDIR        where the raft logs are, if not in raft/ (waldir.go)
+//	<dir>/damaged/      the old files during a repair; stray/ if they are kept afterwards (aside.go)
 //	<dir>/raft/         the raft logs (storage/raftlog); named raft.tmp/ during conversion from log/
 //	<dir>/log/          the raft logs in their old format, a Pebble database
 //	<dir>/state/        the state, in Pebble
@@ -44,6 +51,7 @@ const (
 	tempName    = "VERSION.tmp"
 	lockName    = "LOCK"
 	holderName  = "LOCK.pid"
+	markName    = "SYNCED"
 	logName     = "log"
 	stateName   = "state"
 
@@ -72,6 +80,8 @@ const diskWriteCategory = "pebbledash-datadir"
 // DataDirConfig specifies the data directory to open.
 type DataDirConfig struct {
 	Dir string
+	// WALDir is as in Config.
+	WALDir string
 	// FS defaults to the operating system's file system.
 	FS engine.FS
 	// Logger receives warnings. May be nil.
@@ -86,6 +96,11 @@ type DataDir struct {
 	dir    string
 	lock   io.Closer
 	logger *slog.Logger
+	// walDir stands for the subdirectory raft/, unless it is empty. walLock is its lock.
+	walDir  string
+	walLock io.Closer
+	// replaceMu lets several goroutines call replaceFile, which has one temporary file.
+	replaceMu sync.Mutex
 	// maxFormats is the highest data format level that this process can read.
 	maxFormats group.Formats
 	// clusterFormats is the format level of the cluster that a new member joins, or 0.
@@ -117,6 +132,9 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := d.chooseLogDir(cfg.WALDir); err != nil {
+		return nil, err
+	}
 	// Inspect before writing anything, so that a foreign directory stays untouched.
 	version, err := d.inspect()
 	if err != nil {
@@ -127,7 +145,7 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 	}
 	d.warnOfMode()
 	if version == nil {
-		if err := d.makeDir(); err != nil {
+		if err := d.makeDir(d.dir); err != nil {
 			return nil, fmt.Errorf("cannot create data directory %s: %w", d.dir, err)
 		}
 	}
@@ -143,6 +161,9 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 
 // loadUnderLock inspects the directory a second time, now that this process holds the directory's lock.
 func (d *DataDir) loadUnderLock() error {
+	if err := d.lockLogDir(); err != nil {
+		return err
+	}
 	if err := d.writeHolder(); err != nil {
 		return fmt.Errorf("cannot write to data directory %s: %w", d.dir, err)
 	}
@@ -158,7 +179,7 @@ func (d *DataDir) loadUnderLock() error {
 		}
 		return d.checkLinks()
 	}
-	for _, leftover := range []string{tempName, startedName} {
+	for _, leftover := range []string{tempName, startedName, markName, seenName} {
 		if err := d.fs.Remove(d.path(leftover)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("cannot write to data directory %s: %w", d.dir, err)
 		}
@@ -265,6 +286,11 @@ func (d *DataDir) LogFiles() (dir string, exists bool, err error) {
 	return dir, err == nil && len(rows) == 0, err
 }
 
+// LogConfig returns the configuration that locates the raft log files.
+func (d *DataDir) LogConfig() raftlog.Config {
+	return raftlog.Config{Dir: d.path(logFilesName), FS: d.fs, MarkPath: d.path(markName), Logger: d.logger}
+}
+
 // StateDir returns the directory of the state. That directory exists once the data directory has been initialized.
 func (d *DataDir) StateDir() string { return d.path(stateName) }
 
@@ -278,10 +304,18 @@ func (d *DataDir) checkpointsDir() string { return d.path(checkpointsName) }
 func (d *DataDir) Close() error {
 	// Ignore the error, because a leftover LOCK.pid does no harm.
 	_ = d.fs.Remove(d.path(holderName))
+	if d.walLock != nil {
+		return errors.Join(d.walLock.Close(), d.lock.Close())
+	}
 	return d.lock.Close()
 }
 
-func (d *DataDir) path(name string) string { return d.fs.PathJoin(d.dir, name) }
+func (d *DataDir) path(name string) string {
+	if name == logFilesName && d.walDir != "" {
+		return d.walDir
+	}
+	return d.fs.PathJoin(d.dir, name)
+}
 
 // list returns the file names in a subdirectory. It returns nil if the subdirectory does not exist.
 func (d *DataDir) list(sub string) ([]string, error) {
@@ -292,10 +326,14 @@ func (d *DataDir) list(sub string) ([]string, error) {
 	return names, err
 }
 
-// listContents is like list, but omits lost+found, which even an empty mount point has.
+// listContents is like list, but omits lost+found, which even an empty mount point has. It also omits
+// what a repair has set aside, and the operator's files in --wal-dir.
 func (d *DataDir) listContents(sub string) ([]string, error) {
 	names, err := d.list(sub)
-	return slices.DeleteFunc(names, func(name string) bool { return name == lostAndFound }), err
+	return slices.DeleteFunc(names, func(name string) bool {
+		return name == lostAndFound || name == damagedName || name == strayName ||
+			sub == logFilesName && d.walDir != "" && !raftlog.IsFileName(name)
+	}), err
 }
 
 // pebbleFile matches the names of the files of a Pebble database.
@@ -330,19 +368,19 @@ func (d *DataDir) exists(path string) bool {
 	return err == nil
 }
 
-// makeDir durably creates the directory and its parents.
-func (d *DataDir) makeDir() error {
+// makeDir durably creates a directory and its parents.
+func (d *DataDir) makeDir(dir string) error {
 	var parents []string
 	// numMissing is the number of directories that MkdirAll must create.
 	numMissing := 0
-	for at := d.dir; d.fs.PathDir(at) != at; at = d.fs.PathDir(at) {
+	for at := dir; d.fs.PathDir(at) != at; at = d.fs.PathDir(at) {
 		parents = append(parents, d.fs.PathDir(at))
 		if !d.exists(at) {
 			numMissing = len(parents)
 		}
 	}
 	if numMissing > 0 {
-		if err := d.fs.MkdirAll(d.dir, dirMode); err != nil {
+		if err := d.fs.MkdirAll(dir, dirMode); err != nil {
 			return err
 		}
 	}
@@ -372,7 +410,7 @@ func (d *DataDir) create(v *versionFile) error {
 	}
 	logDir := logFilesName
 	if v.format < group.LogFileFormats {
-		logDir = logName
+		logDir, d.walDir = logName, ""
 		// An interrupted first start may have left raft/ behind. Remove it, because older releases delete log/ if raft/
 		// exists.
 		if err := d.checkRemoved(logFilesName, d.fs.Remove(d.path(logFilesName))); err != nil {
@@ -385,7 +423,7 @@ func (d *DataDir) create(v *versionFile) error {
 		}
 	}
 	// Make the new subdirectories durable before writing the VERSION file.
-	if err := engine.SyncDir(d.fs, d.dir); err != nil {
+	if err := errors.Join(d.recordLogDir(), engine.SyncDir(d.fs, d.dir)); err != nil {
 		return err
 	}
 	return d.replaceFile(versionName, content)
@@ -393,6 +431,8 @@ func (d *DataDir) create(v *versionFile) error {
 
 // replaceFile writes a file atomically and durably.
 func (d *DataDir) replaceFile(name string, content []byte) error {
+	d.replaceMu.Lock()
+	defer d.replaceMu.Unlock()
 	if err := d.writeFile(tempName, content, true); err != nil {
 		return err
 	}

@@ -11,20 +11,24 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
 // maxForeignFiles is how many unrelated files a new data directory may contain. More files suggest that --data-dir is
 // wrong. A few are allowed because RKE2, OpenShift and Bitnami put their own files in the data directory.
 const maxForeignFiles = 10
 
-// HoldsMember reports whether dir is an initialized data directory. If it is not, HoldsMember checks that a new member
-// could use it, and returns any problem as an error. A missing directory is fine.
+// HoldsMember reports whether dir belongs to a member, even a damaged one. If not, HoldsMember checks that a new
+// member could use it, and returns any problem as an error. A missing directory is fine.
 func HoldsMember(dir string) (bool, error) {
 	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
 		return err == nil, err
 	}
 	d := &DataDir{fs: engine.OSFS(), dir: dir}
 	_, err := d.inspect()
+	if engine.IsDamage(err) || HasVerdict(dir) {
+		return true, nil
+	}
 	return false, err
 }
 
@@ -45,6 +49,9 @@ func (d *DataDir) inspect() (*versionFile, error) {
 	names, err := d.list("")
 	if err != nil {
 		return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
+	}
+	if d.walDir != "" {
+		names = append(names, logFilesName)
 	}
 	if slices.Contains(names, versionName) {
 		v, err := d.readVersion()
@@ -70,7 +77,7 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		default:
 			return v, nil
 		}
-		return nil, fmt.Errorf("data directory %s is missing the subdirectory %s/: restore the whole data directory from a backup, or remove the member and add it again with an empty data directory", d.dir, lost)
+		return nil, engine.Damaged(d.dir, fmt.Errorf("it is missing the subdirectory %s/", lost))
 	}
 	return nil, d.inspectNew(names)
 }
@@ -115,11 +122,16 @@ func (d *DataDir) inspectNew(names []string) error {
 	d.foreignFiles = nil
 	for _, name := range names {
 		switch name {
-		case tempName, lockName, holderName, peersName, originName, startedName, lostAndFound, FixturesName:
+		case tempName, lockName, holderName, peersName, originName, startedName, lostAndFound, FixturesName,
+			markName, seenName, repairName, walDirName, damagedName, strayName:
 		case logName, logFilesName, stateName, checkpointsName, historyName:
 			data, err := d.listContents(name)
 			if err != nil {
 				return fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
+			}
+			// An interrupted restore has neither the file STARTED nor a raft log.
+			if len(data) > 0 && (slices.Contains(names, startedName) || slices.ContainsFunc(data, raftlog.IsFileName)) {
+				return engine.Damaged(d.dir, fmt.Errorf("the %s file is missing, but %s contains data", versionName, d.path(name)))
 			}
 			if len(data) > 0 {
 				return fmt.Errorf("cannot open data directory %s: the %s file is missing, but %s/ contains data (%s); "+

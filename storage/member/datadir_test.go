@@ -207,7 +207,7 @@ func TestDataDirRefuses(t *testing.T) {
 		{"a state without VERSION", "state/ contains data", map[string]string{"state/MANIFEST-000001": ""}},
 		{"a file in place of a directory", "not a directory", map[string]string{"log": ""}},
 		{
-			"the log is gone", "data directory /var/lib/pebbledash is missing the subdirectory log/: restore the whole data directory from a backup, or remove the member and add it again with an empty data directory",
+			"the log is gone", "/var/lib/pebbledash is damaged: it is missing the subdirectory log/",
 			map[string]string{"VERSION": testVersion, "state/x": ""},
 		},
 		{"the log files are gone", "is missing the subdirectory raft/", map[string]string{"VERSION": version(`"format": 1`, `"format": 6`, "46bebc5b", "1e9db2f8"), "state/x": ""}},
@@ -217,7 +217,7 @@ func TestDataDirRefuses(t *testing.T) {
 			"newer", `refusing to open data directory /var/lib/pebbledash: the data was written by a newer Pebbledash (got format level 99, want at most 6; the directory was created by version "9.9.9"); upgrade the binary`,
 			map[string]string{"VERSION": `{"format": 99, "created_by": "9.9.9", "cluster_id": 17, "shape": "round"}`},
 		},
-		{"empty VERSION", "/var/lib/pebbledash/VERSION is damaged, refusing to open the data directory: unexpected end of JSON input", map[string]string{"VERSION": ""}},
+		{"empty VERSION", "/var/lib/pebbledash/VERSION is damaged: unexpected end of JSON input", map[string]string{"VERSION": ""}},
 		{"not JSON", "invalid character", map[string]string{"VERSION": "v3\n"}},
 		{"a number", "cannot unmarshal", map[string]string{"VERSION": "3.5\n"}},
 		{"not an object", "cannot unmarshal", map[string]string{"VERSION": "[]"}},

@@ -8,6 +8,11 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
 // dataLossGuard stops a member from taking part in raft if the member has lost its data. Such a member could help to
@@ -17,11 +22,15 @@ import (
 // messages until its peers confirm that it is new. If the peers are down, it keeps asking.
 type dataLossGuard struct {
 	*env
-	backend *backend
-	network *network
+	backend    *backend
+	network    *network
+	membership *membership
+	readiness  *readiness
 
 	// unconfirmed is set until enough peers confirm that this member is new.
 	unconfirmed atomic.Bool
+	// isSoleFounder is set if this member has begun an empty store by itself, in this process.
+	isSoleFounder bool
 	// warnedOf holds the IDs of the peers that we have already logged a warning about.
 	warnedOf sync.Map
 
@@ -39,7 +48,10 @@ func (g *dataLossGuard) looksNew() bool {
 // drops raft messages until its peers confirm that it is new.
 //
 // Call arm after handling --force-new-cluster, which writes to the log.
-func (g *dataLossGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
+func (g *dataLossGuard) arm() {
+	g.unconfirmed.Store(g.looksNew())
+	g.isSoleFounder = len(g.id.Voters) == 1 && g.backend.origin == emptyOrigin() && g.backend.core.log.IsUnused()
+}
 
 // awaitUsedLog waits until a newly bootstrapped member has written to its raft log. Call it before publishing the
 // client URLs, because a member with published URLs and an empty log is assumed to have lost its data.
@@ -64,9 +76,10 @@ func (g *dataLossGuard) confirm(ctx context.Context, other uint64) error {
 	if err != nil {
 		return err
 	}
-	self, _ := findMember(answer.Members, g.id.MemberID)
-	mismatch := checkRoutesMatch(g.cfg, answer)
+	g.judge(summons{Cluster: answer})
+	mismatch := checkRoutesMatch(g.cfg.Routes.String(), answer)
 	switch {
+	case g.err() != nil:
 	case len(answer.Members) == 0:
 		return fmt.Errorf("member %s is still joining, and does not have the member list yet", FormatID(other))
 	case mismatch != nil && slices.ContainsFunc(answer.Members, hasServed):
@@ -79,23 +92,129 @@ func (g *dataLossGuard) confirm(ctx context.Context, other uint64) error {
 				"peer", FormatID(other), "error", mismatch)
 		}
 		return mismatch
-	case !hasServed(self):
-		g.mu.Lock()
-		defer g.mu.Unlock()
+	default:
 		// The peer says that we are new, but it may have lost its own data and forgotten us. If the answer shows that
 		// any member has served clients, the peer has kept its data, so this one answer is enough. Otherwise wait until
-		// a quorum, including this member, agrees that we are new.
-		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
-			g.unconfirmed.Store(false)
-			return nil
+		// a quorum, including this member, agrees that we are new, and the others have had their chance to object.
+		g.mu.Lock()
+		g.confirmedBy[other] = true
+		hasQuorum := len(g.confirmedBy) >= len(g.id.Voters)/2
+		g.mu.Unlock()
+		if !slices.ContainsFunc(answer.Members, hasServed) && (!hasQuorum || !g.askAbsent(ctx)) {
+			return errors.New("the raft log is empty; waiting for more peers to confirm that this member is new")
 		}
-		return errors.New("the raft log is empty; waiting for more peers to confirm " +
-			"that this member is new, to rule out data loss")
-	case g.unconfirmed.Load():
-		// The peer says that we have served clients, but this process has not started serving yet. So we ran before,
-		// and our empty log means that we lost our data.
-		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
-			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))
+		g.unconfirmed.Store(false)
 	}
 	return nil
+}
+
+// absentTimeouts is the number of election timeouts for which a new cluster waits for an initial member whose host does
+// not answer. DNS may need 30 seconds to learn a pod's new address.
+const absentTimeouts = 45
+
+// askAbsent asks the initial members that have not confirmed this one. It reports whether a new cluster may begin
+// without them. The calls are anonymous, because a member of the old cluster may refuse this one's connections.
+func (g *dataLossGuard) askAbsent(ctx context.Context) bool {
+	var mustWait atomic.Bool
+	var asks sync.WaitGroup
+	for _, v := range g.id.Voters {
+		g.mu.Lock()
+		isAbsent := v.ID != g.id.MemberID && !g.confirmedBy[v.ID]
+		g.mu.Unlock()
+		if !isAbsent {
+			continue
+		}
+		asks.Go(func() {
+			switch answer, err := fetchMemberList(ctx, g.cfg, v.PeerURLs, knownMembers, nil); {
+			case err == nil:
+				g.judge(summons{Cluster: answer})
+			case errors.Is(fromRemote(err), errUnderRepair):
+				mustWait.Store(true)
+			case !peer.IsNotListening(err) && g.cfg.Clock.Since(g.began) < absentTimeouts*g.cfg.electionTimeout():
+				mustWait.Store(true)
+				g.cfg.Logger.Info("waiting for an initial member that does not answer, in case it has the cluster's data", "name", v.Name)
+			}
+		})
+	}
+	asks.Wait()
+	return !mustWait.Load() && g.err() == nil
+}
+
+// loop keeps asking the absent members until this member is confirmed. Older releases send no summons.
+func (g *dataLossGuard) loop(ctx context.Context) {
+	for g.unconfirmed.Load() && g.await(ctx, nil, 2*g.cfg.electionTimeout()) == nil {
+		g.askAbsent(ctx)
+	}
+}
+
+// yieldAge is the age up to which a new store gives way to a single member of an older cluster. Later such a member is
+// more likely a leftover.
+const yieldAge = 10 * time.Minute
+
+// judge stops this member if a running cluster has known it with other data.
+func (g *dataLossGuard) judge(s summons) {
+	former, found := findMember(s.Cluster.Members, g.id.MemberID)
+	if !found && !g.id.Joined {
+		former, _ = formerSelf(&g.cfg, s.Cluster)
+	}
+	if !hasRun(former) {
+		return
+	}
+	mark := g.backend.mark()
+	isOtherPast := former.ID != g.id.MemberID || s.Cluster.ClusterID != g.id.ClusterID || isReborn(mark, s.Seen)
+	isYoung := g.cfg.Clock.Since(time.Unix(0, mark.Born)) < yieldAge
+	switch {
+	case g.backend.origin.isRestored() && !g.id.Joined:
+		// A restore is meant to replace the old cluster, which may still be running.
+		if g.unconfirmed.Load() && s.Cluster.ClusterID == g.id.ClusterID && g.backend.origin.admit(string(s.Cluster.Origin.encode())) == nil {
+			g.fail(g.backend.errRestoredTwice())
+		}
+	case g.unconfirmed.Load():
+		g.fail(errEmptied(former, s.Cluster))
+	case isOtherPast && (isYoung || s.HasLeader && g.membership.hasAlwaysBeenAlone()):
+		g.failEmptied(former, s.Cluster)
+	}
+}
+
+// failEmptied stops a member that has begun a store beside its cluster.
+func (g *dataLossGuard) failEmptied(former Info, cluster joinResponse) {
+	damage := errEmptied(former, cluster)
+	damage.HasStrayWrites = g.backend.line.Current() > mvcc.FirstRevision || !g.isSoleFounder || g.readiness.isReady()
+	g.fail(damage)
+}
+
+// admit stops a sole founder when a member that it has never added connects to it.
+func (g *dataLossGuard) admit(from uint64) error {
+	if !g.isSoleFounder || from == 0 || g.cfg.Clock.Since(g.began) >= yieldAge || !g.membership.hasAlwaysBeenAlone() {
+		return nil
+	}
+	g.failEmptied(Info{ID: g.id.MemberID}, joinResponse{})
+	return toRemote(errUnderRepair)
+}
+
+// awaitSummons gives the old cluster of a sole founder, if there is one, the time to reach it.
+func (g *dataLossGuard) awaitSummons(ctx context.Context) {
+	isEmpty := g.backend.origin == emptyOrigin() && g.backend.line.Current() == mvcc.FirstRevision
+	if g.cfg.FoundingDelay > 0 && isEmpty && g.membership.hasAlwaysBeenAlone() {
+		g.sleep(ctx, g.cfg.FoundingDelay)
+	}
+}
+
+// onRemoved stops a member whose ID the cluster has removed. If a later member has served at the same peer URLs, the
+// directory was rolled back to before a replacement.
+func (g *dataLossGuard) onRemoved() {
+	if g.readiness.isReady() || !g.cfg.AutoRepair {
+		g.fail(ErrRemoved)
+		return
+	}
+	g.run(func(ctx context.Context) {
+		own := g.cfg.ownPeerURLs()
+		answer, _ := fetchMemberList(ctx, g.cfg, g.membership.describe().peerURLsExcept(g.id.MemberID), knownMembers, own)
+		for _, later := range membersAt(answer.Members, own) {
+			if later.ID != g.id.MemberID && hasRun(later) {
+				g.fail(fmt.Errorf("%w: it has since run as member %s", group.ErrForgot, FormatID(later.ID)))
+			}
+		}
+		g.fail(ErrRemoved)
+	})
 }

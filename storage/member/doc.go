@@ -40,6 +40,19 @@
 //	readiness.go             readiness: when a starting member can serve
 //	publisher.go             publisher: stores a starting member's name and client URLs in the member list
 //
+// Damage and repair:
+//
+//	examine.go               the checks of a directory before anything in it is changed
+//	patrol.go                patrol: reads all files in the background
+//	witness.go               witness: remembers how far the others' logs are, and so finds a directory that was rolled back
+//	summons.go               tells a member that does not connect about its cluster
+//	verdict.go               DamageError, and the file REPAIR
+//	repair.go                Repair, which gets a member without usable data a new place in its cluster
+//	repair_listen.go         what such a member answers to its peers
+//	reconfig_replace.go      the cluster's side of that
+//	aside.go                 moves the old files away
+//	recovery.go              recovery: stores a running member's verdict, and finishes a repair
+//
 // The data directory and its databases:
 //
 //	datadir.go               DataDir, its layout, creation, format level and file helpers
@@ -47,8 +60,10 @@
 //	datadir_lock.go          the files LOCK and LOCK.pid
 //	versionfile.go           the file VERSION
 //	origin.go                the file ORIGIN, which identifies the data that the cluster began with
-//	peersfile.go             the file PEERS, with which a joining member finds its cluster again
+//	peersfile.go             the file PEERS, with which a joining or damaged member finds its cluster again
 //	started.go               the file STARTED, and the check for an emptied directory
+//	waldir.go                --wal-dir, and the file WALDIR
+//	checkedjson.go           the checksum of the files ORIGIN and REPAIR
 //	permissions.go           file modes
 //	inspect.go               opens a stopped member's directory read-only
 //	backend.go               backend: opens and flushes the state; queries over all replicas
@@ -135,8 +150,8 @@
 //
 // # Invariants
 //
-//  1. A data directory belongs to one member of one cluster forever. Only the process that holds its lock
-//     may use it.
+//  1. A data directory belongs to one member of one cluster, until Repair empties it. Only the process that holds
+//     its lock may use it.
 //  2. A log is truncated only up to the last entry that the state has on disk. A periodic check flushes the state
 //     when Config.SnapshotCount entries are waiting to be truncated. For slow followers, the log keeps
 //     Config.CatchUpEntries extra entries, unless they take too much disk space.
@@ -152,6 +167,8 @@
 //  7. The databases are closed only when no goroutine uses them any more. A goroutine must call env.hold to
 //     keep them open, unless it is one of the member's background workers (env.workers). Close does not wait
 //     for calls that hang on a failed disk. The directory then stays locked until the process ends (closing.go).
+//  8. A member that may have forgotten an entry or a vote never takes part in raft under its old ID again. Open changes
+//     no data before it has examined the directory, and a repair deletes none before the member has caught up.
 //
 // All methods of a Member may be called concurrently. A WriteBatch, a Checkpoint and a DataDir are not safe
 // for concurrent use.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/tracing"
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
@@ -46,19 +47,34 @@ func (e *env) run(work func(context.Context)) {
 
 // fail stops the member after an unrecoverable failure.
 func (e *env) fail(err error) {
+	damage := asDamage(err, e.cfg.Dir)
+	if damage != nil {
+		err = damage
+	}
 	if !e.failure.CompareAndSwap(nil, &err) {
 		return
 	}
 	close(e.failed)
-	if errors.Is(err, ErrRemoved) {
+	switch {
+	case damage != nil:
+		e.cfg.Logger.Error("stopping the member, because it cannot use its data", "error", damage.Cause)
+	case errors.Is(err, ErrRemoved):
 		e.cfg.Logger.Warn("stopping because this member was removed from the cluster; its data directory can be deleted", "data_dir", e.cfg.Dir)
-	} else {
+	default:
 		e.cfg.Logger.Error("stopping the member after a fatal error; acknowledged writes are safe", "error", err)
 	}
 	e.stop()
 	if e.cfg.Fatal != nil {
 		e.cfg.Fatal(err)
 	}
+}
+
+// failIfDamaged stops the member if err means that one of its files is damaged. It returns err.
+func (e *env) failIfDamaged(err error) error {
+	if engine.IsDamage(err) {
+		e.fail(err)
+	}
+	return err
 }
 
 // Err returns the failure that has stopped the member, or nil.

@@ -245,3 +245,31 @@ func (m *Member) CompactAhead(rev int64) {
 
 // NotifyRestoring notifies the member as if core were about to apply a snapshot that is compacted at floor.
 func (m *Member) NotifyRestoring(floor int64) { observer{m, 0}.Restoring(floor) }
+
+// Fail stops the member as a fatal error does, without a handover or a flush.
+func (m *Member) Fail(err error) { m.fail(err) }
+
+// Flush makes the state durable, and truncates the logs.
+func (m *Member) Flush() error { return errors.Join(m.backend.flushState(), m.truncator.truncate()) }
+
+// CheckFiles runs one round of the check of all files without pauses, and reports whether the state is damaged. The
+// member then stops once the others can repair it.
+func (m *Member) CheckFiles(ctx context.Context) (isDamaged bool) {
+	_ = m.withDatabases(ctx, func(ctx context.Context) error {
+		damage := m.patrol.round(ctx, func(int) error { return nil })
+		m.run(func(ctx context.Context) {
+			for damage != nil && m.patrol.wait(ctx, m.cfg.TickInterval, damage) == nil {
+				continue
+			}
+		})
+		isDamaged = damage != nil
+		return nil
+	})
+	return isDamaged
+}
+
+// HasSeen reports whether m remembers how far the other member's log is now.
+func (m *Member) HasSeen(other *Member) bool {
+	seen := m.witness.markOf(other.id.MemberID)
+	return seen != nil && *seen == other.backend.mark()
+}

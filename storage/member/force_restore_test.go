@@ -378,7 +378,7 @@ func TestForceNewClusterWithShortLog(t *testing.T) {
 
 	force = true
 	for range 5 {
-		n.requireOpenFails("is outside the raft log's range")
+		n.requireOpenFails("was synced up to byte")
 	}
 }
 

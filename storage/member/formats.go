@@ -187,6 +187,10 @@ func (fm *formats) checkJoiner(ctx context.Context, peerLevel group.Formats) err
 	if _, _, err := fm.records.getLatest(ctx, formatsTable); err == nil {
 		level = fm.level()
 	}
+	return checkCanRead(peerLevel, level)
+}
+
+func checkCanRead(peerLevel, level group.Formats) error {
 	if peerLevel < level {
 		return fmt.Errorf("the cluster uses data format %d, but this binary supports only formats up to %d; upgrade "+
 			"this member to the same version as the others", level, peerLevel)

@@ -23,7 +23,7 @@ func (h handler) Raft(from uint64, g uint16, payload []byte) {
 		return
 	}
 	i := int(g) - int(mvcc.CoreGroup)
-	if i < 0 || i >= len(h.m.backend.replicas) || h.m.dataLossGuard.unconfirmed.Load() {
+	if i < 0 || i >= len(h.m.backend.replicas) || h.ignoresRaft(from) {
 		return
 	}
 	msg := &raftpb.Message{}
@@ -33,10 +33,15 @@ func (h handler) Raft(from uint64, g uint16, payload []byte) {
 	h.m.backend.replicas[i].Step(msg)
 }
 
+// ignoresRaft reports whether this member or the sender may have forgotten what it once told the other.
+func (h handler) ignoresRaft(from uint64) bool {
+	return h.m.dataLossGuard.unconfirmed.Load() || h.m.witness.unvouched.Load() || h.m.witness.isStranger(from)
+}
+
 // Notice implements peer.Handler.
 func (h handler) Notice(from uint64, payload []byte) {
 	p, err := revline.DecodePromise(payload, len(h.m.backend.replicas))
-	if err != nil {
+	if err != nil || h.m.witness.isStranger(from) {
 		return
 	}
 	h.m.promises.note(&p)
@@ -52,15 +57,21 @@ func (h handler) Notice(from uint64, payload []byte) {
 // Call implements peer.Handler.
 func (h handler) Call(ctx context.Context, from uint64, method byte, payload []byte) ([]byte, error) {
 	m := h.m
-	if method == methodJoin {
+	switch {
+	case method == methodJoin:
 		return h.serveJoin(ctx, payload)
-	}
-	if from == 0 {
+	case method == methodSummon:
+		return h.serveSummons(payload)
+	case method == methodReplace && from == 0:
+		return h.serveReplace(ctx, payload)
+	case from == 0:
 		return nil, toRemote(errors.New("member: the caller is not a cluster member"))
 	}
 	var reply []byte
 	var err error
 	switch {
+	case method == methodWitness:
+		reply, err = m.witness.serve(from, payload)
 	case method == methodHash:
 		reply, err = m.comparer.serveHash(ctx, payload)
 	case method == methodAppliedIndexes:
@@ -106,6 +117,8 @@ func (h handler) serveAsSequencer(ctx context.Context, method byte, payload []by
 		return m.leaseKeeper.serveTimeToLive(ctx, payload)
 	case methodMembers:
 		return m.reconfig.serveChange(ctx, payload)
+	case methodReplace:
+		return m.reconfig.serveReplace(ctx, payload)
 	case methodRecords:
 		return m.records.serveVersion(ctx, payload)
 	case methodLinearizableMembers:
@@ -116,7 +129,7 @@ func (h handler) serveAsSequencer(ctx context.Context, method byte, payload []by
 
 // Snapshot implements peer.Handler.
 func (h handler) Snapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
-	if h.m.dataLossGuard.unconfirmed.Load() {
+	if h.ignoresRaft(from) {
 		// Refuse the snapshot, because this member may have lost its data. After installing a snapshot, the member
 		// would no longer have an empty raft log, so the next start could not detect the loss.
 		return errors.New("member: snapshot refused: the receiving member is still checking for data loss")
@@ -132,12 +145,13 @@ func (h handler) Admit(from uint64) error {
 	if h.m.cfg.ForceNewCluster && h.mightBeInOldCluster(from) {
 		return toRemote(errors.New("member: the two members are no longer in the same cluster: one was started with --force-new-cluster"))
 	}
-	return nil
+	return h.m.dataLossGuard.admit(from)
 }
 
 // Connected implements peer.Handler.
 func (h handler) Connected(id uint64) {
 	h.m.network.noteConnected(id)
+	h.m.witness.wake.notify()
 	h.m.run(func(ctx context.Context) { h.m.network.retryWhileConnected(ctx, id, h.m.dataLossGuard.confirm) })
 	h.m.run(func(ctx context.Context) { h.m.network.retryWhileConnected(ctx, id, h.m.clocks.fetchOffset) })
 	h.m.run(func(ctx context.Context) { h.m.network.retryWhileConnected(ctx, id, h.m.tokenKeys.fetch) })
@@ -154,6 +168,6 @@ func (h handler) Lost(id uint64) {
 // Refused implements peer.Handler. It stops this member if a peer rejects our connection because we have been removed.
 func (h handler) Refused(_ uint64, err error) {
 	if errors.Is(fromRemote(err), ErrRemoved) {
-		h.m.fail(ErrRemoved)
+		h.m.dataLossGuard.onRemoved()
 	}
 }

@@ -50,9 +50,11 @@ func (m *Member) Alive(key []byte) error {
 	return err
 }
 
-// Checks returns the health checks: one per group, one for the closed revision, and one for the disk. The list never
-// changes.
-func (m *Member) Checks() []Check { return m.health.checks() }
+// Checks returns the health checks: one per group, one for the closed revision, one for the disk, and one for
+// repairs. The list never changes.
+func (m *Member) Checks() []Check {
+	return append(m.health.checks(), Check{"repair", m.recovery.check})
+}
 
 func (hl *health) checks() []Check {
 	var checks []Check
@@ -105,7 +107,17 @@ func (hl *health) diskProblem() error {
 	if stalled := hl.backend.writer.CurrentWriteDuration(); stalled >= hl.cfg.electionTimeout() {
 		return fmt.Errorf("a write to the raft log has been stalled for %v", stalled)
 	}
-	left, total, known, err := engine.SpaceLeft(hl.cfg.FS, hl.cfg.Dir)
+	err := hl.spaceProblem(hl.cfg.Dir)
+	if wal := hl.backend.dir.walDir; err == nil && wal != "" {
+		if err = hl.spaceProblem(wal); err != nil {
+			err = fmt.Errorf("--wal-dir: %w", err)
+		}
+	}
+	return err
+}
+
+func (hl *health) spaceProblem(dir string) error {
+	left, total, known, err := engine.SpaceLeft(hl.cfg.FS, dir)
 	switch {
 	case err != nil:
 		return fmt.Errorf("cannot determine the free disk space: %w", err)

@@ -57,9 +57,9 @@ func testHealthChecks(t *testing.T, routes *route.Table) {
 	for _, c := range m.Checks() {
 		names = append(names, c.Name)
 	}
-	want := "group_core closed_revision disk"
+	want := "group_core closed_revision disk repair"
 	if routes != nil {
-		want = "group_core group_events group_leases group_pods closed_revision disk"
+		want = "group_core group_events group_leases group_pods closed_revision disk repair"
 	}
 	require.Equal(t, want, strings.Join(names, " "))
 	require.Empty(t, failedChecks(t, m))

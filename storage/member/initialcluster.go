@@ -110,3 +110,20 @@ func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advert
 	return fmt.Errorf("--initial-advertise-peer-urls has %s, which is missing from --initial-cluster=%s (%w)",
 		strings.Join(missing(m.PeerURLs, advertised), ","), FormatPeerURLs(name, m.PeerURLs), cause)
 }
+
+// mayHaveGrownFrom reports whether some or all of the members, with the same token, would found the given cluster.
+func (c InitialCluster) mayHaveGrownFrom(cluster uint64) bool {
+	const maxFounders = 12 // This bounds the number of subsets.
+	for subset := 1; subset < 1<<min(len(c.Members), maxFounders); subset++ {
+		var ids []uint64
+		for i, m := range c.Members {
+			if subset>>i&1 == 1 {
+				ids = append(ids, m.ID)
+			}
+		}
+		if ClusterID(ids) == cluster {
+			return true
+		}
+	}
+	return false
+}

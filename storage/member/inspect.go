@@ -11,6 +11,20 @@ import (
 // OpenForInspection opens the data directory of a stopped member in read-only mode. It locks the directory, so that the
 // member cannot start. It returns ErrLocked if the member is running.
 func OpenForInspection(cfg DataDirConfig) (*DataDir, error) {
+	return openReadOnly(cfg, (*DataDir).loadExistingVersion)
+}
+
+// OpenForSalvage is like OpenForInspection, but accepts a damaged directory. The result may have no identity.
+func OpenForSalvage(cfg DataDirConfig) (*DataDir, error) {
+	return openReadOnly(cfg, func(d *DataDir) error {
+		if err := d.loadExistingVersion(); err != nil && !engine.IsDamage(err) {
+			return err
+		}
+		return d.CheckReadable()
+	})
+}
+
+func openReadOnly(cfg DataDirConfig, load func(*DataDir) error) (*DataDir, error) {
 	d, err := newDataDir(cfg)
 	if err != nil {
 		return nil, err
@@ -19,9 +33,10 @@ func OpenForInspection(cfg DataDirConfig) (*DataDir, error) {
 	if _, err := d.fs.Stat(d.dir); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("there is no data directory %s", d.dir)
 	}
+	d.followLogDir()
 	// Check that this is a Pebbledash data directory before creating a LOCK file in it. Check again under the lock,
 	// because the directory may have changed.
-	if err := d.loadExistingVersion(); err != nil {
+	if err := load(d); err != nil {
 		return nil, err
 	}
 	if err := d.takeLock(); err != nil {
@@ -30,7 +45,7 @@ func OpenForInspection(cfg DataDirConfig) (*DataDir, error) {
 		}
 		return nil, err
 	}
-	if err := d.loadExistingVersion(); err != nil {
+	if err := load(d); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
 	return d, nil
@@ -71,4 +86,10 @@ func (d *DataDir) CheckReadable() error {
 func (d *DataDir) HasHistory() bool {
 	names, err := d.listContents(historyName)
 	return err != nil || len(names) > 0
+}
+
+// RestoredRevision returns the revision with which the cluster began, or 0 if it is unknown.
+func (d *DataDir) RestoredRevision() int64 {
+	o, _, _ := d.readOrigin()
+	return o.Revision
 }

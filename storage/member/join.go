@@ -1,7 +1,6 @@
 package member
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -43,9 +42,7 @@ func (h handler) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 	if err := m.membership.awaitReplay(ctx); err != nil {
 		return nil, toRemote(err)
 	}
-	answer := joinResponse{
-		ClusterID: m.id.ClusterID, Routes: m.id.Routes, Members: m.Members(), Origin: m.backend.origin,
-	}
+	answer := m.membership.describe()
 	joinerLevel := group.FirstFormats
 	if len(payload) > 1 {
 		level, _ := binary.Uvarint(payload[1:])
@@ -65,6 +62,11 @@ func (h handler) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 	}
 	answer.Formats = m.Formats()
 	return json.Marshal(answer)
+}
+
+// describe returns what this member knows about its cluster, except for the format level.
+func (ms *membership) describe() joinResponse {
+	return joinResponse{ClusterID: ms.id.ClusterID, Routes: ms.id.Routes, Members: ms.list(), Origin: ms.backend.origin}
 }
 
 // awaitReplay waits until core's log is replayed, and reloads the member list. Call it before sending the list to a
@@ -95,6 +97,9 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	if err != nil {
 		return Identity{}, joinResponse{}, fmt.Errorf("cannot join the cluster: cannot reach its members: %w", err)
 	}
+	if former, found := formerSelf(&cfg, answer); found {
+		return Identity{}, joinResponse{}, errEmptied(former, answer)
+	}
 	// As in etcd, --initial-cluster must name exactly the cluster's members.
 	nameByURL := map[string]string{}
 	for _, m := range initial.Members {
@@ -121,10 +126,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 		return Identity{}, joinResponse{}, fmt.Errorf("the cluster has no member with the peer URLs %v: "+
 			"add this member first (etcdctl member add %s --peer-urls=...)", self.PeerURLs, cfg.Name)
 	}
-	if hasServed(*me) {
-		return Identity{}, joinResponse{}, errBootstrapped(*me)
-	}
-	if err := checkRoutesMatch(cfg, answer); err != nil {
+	if err := checkRoutesMatch(cfg.Routes.String(), answer); err != nil {
 		return Identity{}, joinResponse{}, err
 	}
 	if len(nameByURL) != numURLs {
@@ -137,11 +139,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 }
 
 // has reports whether any member in the answer has one of the given peer URLs.
-func (r joinResponse) has(urls []string) bool {
-	return slices.ContainsFunc(r.Members, func(m Info) bool {
-		return slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(urls, u) })
-	})
-}
+func (r joinResponse) has(urls []string) bool { return len(membersAt(r.Members, urls)) > 0 }
 
 func (r joinResponse) peerURLsExcept(id uint64) (urls []string) {
 	for _, m := range r.Members {
@@ -171,11 +169,7 @@ func (ms *membership) connectAfterJoin(ctx context.Context) {
 		ms.cfg.Logger.Warn("cannot read the other members' peer URLs from the data directory; set --initial-cluster",
 			"error", err)
 	}
-	if initial, err := ParseInitialCluster(ms.cfg.InitialCluster, ms.cfg.ClusterToken); err == nil {
-		if self, err := initial.Member(cmp.Or(ms.cfg.InitialName, ms.cfg.Name)); err == nil {
-			urls = append(urls, otherPeerURLs(initial, self)...)
-		}
-	}
+	urls = append(urls, ms.cfg.initialPeerURLs()...)
 	slices.Sort(urls)
 	urls = slices.Compact(urls)
 	for len(ms.list()) == 0 {

@@ -43,38 +43,51 @@ var (
 	errMountPoint     = errors.New("cannot replace the raft log directory, which might be a mount point")
 )
 
-// openLogs opens the raft logs. If they are in the old format, a Pebble database, it tries to convert them to log
-// files.
-func (be *backend) openLogs() (logStore, error) {
-	dir, exists, err := be.dir.LogFiles()
+// openLogs opens the raft logs for writing. If they are in the old format, a Pebble database, it tries to convert them to
+// log files.
+//
+// REQUIRES: be.logs holds the result of [DataDir.examine].
+func (be *backend) openLogs() error {
+	if files, ok := be.logs.(logFiles); ok {
+		// Remove the old log database. It may be left over from moving the logs to files.
+		if err := errors.Join(be.removeLogRows(), be.dir.recordLogDir()); err != nil {
+			return err
+		}
+		return files.Resume()
+	}
+	rows, err := be.openLogRows()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if !exists {
-		rows, err := be.openLogRows()
-		// If the format level is below LogFileFormats, leave the logs in the database. An older binary must still be
-		// able to open this directory.
-		if err != nil || be.dir.Formats() < group.LogFileFormats {
-			return rows, err
-		}
-		err = be.moveLogs(rows)
-		if errors.Is(err, errNoSpaceForLogs) || errors.Is(err, errMountPoint) {
-			be.cfg.Logger.Warn("cannot move the raft logs from the database to files; the next start tries again", "dir", be.dir.LogDir(), "error", err)
-			return rows, nil
-		}
-		if err := errors.Join(err, rows.Close()); err != nil {
-			return nil, fmt.Errorf("member: cannot move the raft logs from the database to files: %w", err)
-		}
+	// If the format level is below LogFileFormats, leave the logs in the database. An older binary must still be
+	// able to open this directory.
+	if be.dir.Formats() < group.LogFileFormats {
+		be.logs = rows
+		return nil
 	}
-	// Remove the old log database. It may be left over from moving the logs to files.
-	if err := be.removeLogRows(); err != nil {
-		return nil, err
+	err = be.moveLogs(rows)
+	if errors.Is(err, errNoSpaceForLogs) || errors.Is(err, errMountPoint) {
+		be.cfg.Logger.Warn("cannot move the raft logs from the database to files; the next start tries again", "dir", be.dir.LogDir(), "error", err)
+		be.logs = rows
+		return nil
 	}
-	files, err := raftlog.Open(be.logConfig(dir))
+	if err := errors.Join(err, rows.Close()); err != nil {
+		return fmt.Errorf("member: cannot move the raft logs from the database to files: %w", err)
+	}
+	files, err := raftlog.Open(be.logConfig())
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return logFiles{files}, nil
+	be.logs = logFiles{files}
+	return be.removeLogRows()
+}
+
+// mark returns how far the raft logs are synced, or the zero value if they are in the old format.
+func (be *backend) mark() raftlog.Mark {
+	if files, ok := be.logs.(logFiles); ok {
+		return files.Mark()
+	}
+	return raftlog.Mark{}
 }
 
 // removeLogRows removes the old log database. It deletes only the files in log/ that are named like Pebble's.
@@ -96,8 +109,10 @@ func (be *backend) removeLogRows() error {
 	return err
 }
 
-func (be *backend) logConfig(dir string) raftlog.Config {
-	return raftlog.Config{Dir: dir, FS: be.cfg.FS, Fatal: be.fail}
+func (be *backend) logConfig() raftlog.Config {
+	cfg := be.dir.LogConfig()
+	cfg.Born, cfg.Fatal = be.cfg.Clock.Now().UnixNano(), be.fail
+	return cfg
 }
 
 func (be *backend) openLogRows() (logRows, error) {
@@ -136,7 +151,7 @@ func (be *backend) moveLogs(from group.Logs) error {
 	if err := be.cfg.FS.MkdirAll(temp, dirMode); err != nil {
 		return err
 	}
-	to, err := raftlog.Open(be.logConfig(temp))
+	to, err := raftlog.Open(raftlog.Config{Dir: temp, FS: be.cfg.FS, Fatal: be.fail})
 	if err != nil {
 		return err
 	}

@@ -29,6 +29,8 @@ type Member struct {
 	// The parts that manage the cluster.
 	membership    *membership
 	dataLossGuard *dataLossGuard
+	witness       *witness
+	recovery      *recovery
 	reconfig      *reconfig
 	formats       *formats
 	publisher     *publisher
@@ -53,6 +55,7 @@ type Member struct {
 	pauses    *pauseDetector
 	hasher    *hasher
 	comparer  *comparer
+	patrol    *patrol
 
 	// dropWarnings throttles the warning that watch events were dropped from memory.
 	dropWarnings throttle.Throttle
@@ -70,8 +73,12 @@ func newMember(cfg Config) *Member {
 	m.network = &network{env: e, backend: m.backend, connectedAt: map[uint64]time.Time{}}
 	m.seq = &sequencerLink{env: e, backend: m.backend, network: m.network, serve: handler{m}.serveAsSequencer}
 	m.membership = &membership{env: e, backend: m.backend, network: m.network}
-	m.dataLossGuard = &dataLossGuard{env: e, backend: m.backend, network: m.network, confirmedBy: map[uint64]bool{}}
 	m.readiness = &readiness{env: e, backend: m.backend, ready: make(chan struct{})}
+	m.dataLossGuard = &dataLossGuard{
+		env: e, backend: m.backend, network: m.network, membership: m.membership, readiness: m.readiness, confirmedBy: map[uint64]bool{},
+	}
+	m.witness = &witness{env: e, backend: m.backend, network: m.network, membership: m.membership, readiness: m.readiness}
+	m.patrol = &patrol{env: e, backend: m.backend, network: m.network, membership: m.membership}
 	m.promises = &promises{env: e, backend: m.backend, network: m.network}
 	m.health = &health{env: e, backend: m.backend}
 	m.pauses = &pauseDetector{env: e, backend: m.backend, seq: m.seq}
@@ -97,13 +104,14 @@ func newMember(cfg Config) *Member {
 		env: e, backend: m.backend, network: m.network, seq: m.seq, membership: m.membership, handover: m.handover,
 		changeSem: make(chan struct{}, 1),
 	}
+	m.recovery = &recovery{env: e, backend: m.backend, membership: m.membership, reconfig: m.reconfig}
 	m.formats = &formats{
 		env: e, backend: m.backend, network: m.network, seq: m.seq, membership: m.membership, records: m.records,
 		writes: m.writes, reconfig: m.reconfig,
 	}
 	m.publisher = &publisher{
 		env: e, backend: m.backend, seq: m.seq, membership: m.membership, dataLossGuard: m.dataLossGuard,
-		readiness: m.readiness, reads: m.reads, reconfig: m.reconfig, formats: m.formats,
+		readiness: m.readiness, reads: m.reads, reconfig: m.reconfig, formats: m.formats, recovery: m.recovery,
 	}
 	m.transport = &raftTransport{env: e, backend: m.backend, network: m.network, seq: m.seq, records: m.records}
 	m.truncator = &truncator{env: e, backend: m.backend, network: m.network}

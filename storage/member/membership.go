@@ -16,6 +16,18 @@ type Info struct {
 	PeerURLs   []string `json:"peer_urls"`
 	ClientURLs []string `json:"client_urls"`
 	IsLearner  bool     `json:"-"`
+	// Replaces is set in a learner that is being repaired. It is the ID under which that member was a voter.
+	Replaces uint64 `json:"replaces,omitempty"`
+}
+
+// isAt reports whether the member has one of the given peer URLs.
+func (i Info) isAt(urls []string) bool {
+	return slices.ContainsFunc(i.PeerURLs, func(u string) bool { return slices.Contains(urls, u) })
+}
+
+// membersAt returns the members that have one of the given peer URLs. There are two in the middle of a replacement.
+func membersAt(members []Info, urls []string) []Info {
+	return slices.DeleteFunc(slices.Clone(members), func(i Info) bool { return !i.isAt(urls) })
 }
 
 func (i Info) row() []byte { return mustJSON(i) }
@@ -63,6 +75,13 @@ func (ms *membership) list() []Info {
 		members[i].IsLearner = slices.Contains(r.Learners, members[i].ID)
 	}
 	return members
+}
+
+// hasAlwaysBeenAlone reports whether the cluster has never had a second member.
+func (ms *membership) hasAlwaysBeenAlone() bool {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	return len(ms.members) == 1 && len(ms.removed) == 0
 }
 
 func findMember(members []Info, id uint64) (Info, bool) {

@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -35,6 +36,14 @@ type network struct {
 func (nw *network) serve(ctx context.Context) {
 	if err := nw.peers.Serve(); err != nil && ctx.Err() == nil {
 		nw.fail(fmt.Errorf("member: cannot accept connections from other members: %w", err))
+	}
+}
+
+// closeAfterDamage ends all connections as soon as the member fails because of damage. The other members then elect a
+// leader at once, without waiting for this member's clients to drain.
+func (nw *network) closeAfterDamage(ctx context.Context) {
+	if <-ctx.Done(); errors.As(nw.err(), new(*DamageError)) {
+		nw.peers.Close()
 	}
 }
 

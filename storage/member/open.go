@@ -17,6 +17,8 @@ import (
 
 // Open opens or creates the member's data, and starts the member's groups. Cancelling ctx aborts Open. The member
 // serves clients once the channel from [Member.Ready] is closed.
+//
+// If the data is damaged or lost, the error is a *DamageError.
 func Open(ctx context.Context, cfg Config) (*Member, error) {
 	m := newMember(cfg)
 	m.tokenKeys.renew(m.now())
@@ -34,14 +36,43 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 	return nil, m.abortOpen(ctx, opened)
 }
 
-func (m *Member) open(ctx context.Context) error {
-	var err error
+// examine finds the member's identity, and checks its data without changing it.
+func (m *Member) examine(ctx context.Context) (err error) {
 	if m.backend.dir, m.id, err = bind(ctx, m.cfg); err != nil {
 		return err
 	}
 	if m.backend.routes, err = route.Decode(m.id.Routes); err != nil {
 		return err
 	}
+	if m.recovery.record, err = m.backend.dir.readRepair(); err != nil {
+		return err
+	}
+	files, err := m.backend.dir.examine(m.backend.logConfig())
+	if files != nil {
+		m.backend.logs = logFiles{files}
+	}
+	m.witness.opened = m.backend.mark()
+	return err
+}
+
+func (m *Member) open(ctx context.Context) error {
+	err := m.examine(ctx)
+	if damage := asDamage(err, m.cfg.Dir); damage != nil {
+		damage.AtStart = true
+		return damage
+	}
+	if err != nil {
+		return err
+	}
+	// Do not leave the verdict to Close, which may hang on the failed database.
+	m.workers.Go(func() {
+		<-m.stopCtx.Done()
+		m.recovery.condemn()
+	})
+	return m.failIfDamaged(m.start(ctx))
+}
+
+func (m *Member) start(ctx context.Context) error {
 	// The disk may be full, so delete leftover files before opening the databases. Deleting a partial snapshot is safe,
 	// because the leader resends it.
 	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
@@ -65,6 +96,7 @@ func (m *Member) open(ctx context.Context) error {
 		return err
 	}
 	m.dataLossGuard.arm()
+	m.witness.load()
 	m.leases.Lessor = lease.New(lease.Config{Clock: m.cfg.Clock, Registerer: m.cfg.Registerer})
 	if err := m.leases.load(m.backend.core.store); err != nil {
 		return err
@@ -228,11 +260,17 @@ func (m *Member) startWorkers() {
 	})
 	if m.network.peers != nil {
 		m.run(m.network.serve)
+		m.run(m.network.closeAfterDamage)
+		m.run(m.witness.loop)
+		m.run(m.dataLossGuard.loop)
+		m.run(m.membership.keepPeersFile)
 		if m.id.Joined {
 			m.run(m.membership.connectAfterJoin)
 		}
 	}
 	m.run(m.publisher.run)
+	m.run(m.recovery.logProgress)
+	m.run(m.patrol.loop)
 	m.run(m.scrubber.loop)
 	m.workers.Go(func() { fitCache(m.stopCtx, m.backend.cache, m.cfg.MemTableBytes, m.Bytes) })
 	if m.history.store != nil {

@@ -1,11 +1,13 @@
 package member
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -32,6 +34,8 @@ func emptyOrigin() origin {
 	return origin{Revision: mvcc.FirstRevision, Source: "an empty data directory"}
 }
 
+func (o origin) isRestored() bool { return o != origin{} && o != emptyOrigin() }
+
 func (o origin) String() string {
 	state := fmt.Sprintf("revision %d, compacted at %d", o.Revision, o.Compacted)
 	if o.Source == "" {
@@ -53,13 +57,13 @@ func (o origin) admit(encoded string) error {
 		return nil
 	}
 	return fmt.Errorf("the members were created from different data: the connecting member was created from %s, but the "+
-		"receiving member was created from %s; restore all members from the same backup or snapshot, with the "+
-		"same --bump-revision", other, o)
+		"receiving member was created from %s; if the cluster works without one of the two, empty that one's data directory; "+
+		"otherwise restore all members from the same backup or snapshot, with the same --bump-revision", other, o)
 }
 
 // writeOrigin durably writes o to the ORIGIN file.
 func (d *DataDir) writeOrigin(o origin) error {
-	if err := d.replaceFile(originName, o.encode()); err != nil {
+	if err := d.replaceFile(originName, encodeChecked(o)); err != nil {
 		return fmt.Errorf("member: cannot write %s: %w", d.path(originName), err)
 	}
 	return nil
@@ -72,10 +76,10 @@ func (d *DataDir) readOrigin() (o origin, found bool, err error) {
 		return o, false, nil
 	}
 	if err == nil {
-		err = json.Unmarshal(content, &o)
+		err = decodeChecked(content, &o)
 	}
 	if err != nil {
-		return o, true, fmt.Errorf("member: cannot read %s (you can copy it from any other member): %w", d.path(originName), err)
+		return o, true, engine.Damaged(d.path(originName), fmt.Errorf("%w (you can copy it from any other member, or delete it)", err))
 	}
 	return o, true, nil
 }
@@ -85,8 +89,14 @@ func (d *DataDir) readOrigin() (o origin, found bool, err error) {
 // REQUIRES: this process has not yet bootstrapped core.
 func (be *backend) loadOrigin(core *replica) (err error) {
 	var found bool
-	if be.origin, found, err = be.dir.readOrigin(); found || core.log.Bootstrapped() || be.id.Joined {
+	if be.origin, found, err = be.dir.readOrigin(); err != nil || !found && (core.log.Bootstrapped() || be.id.Joined) {
 		return err
+	}
+	if found {
+		if content, err := be.dir.readFile(originName); err != nil || bytes.Contains(content, []byte(checksumKey)) {
+			return err
+		}
+		return be.dir.writeOrigin(be.origin) // An older release wrote the file without a checksum.
 	}
 	// An older release restored this member without writing the ORIGIN file, which identifies the restored data. This
 	// is the first start after the restore, so the file can be derived from core's state.

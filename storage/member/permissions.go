@@ -27,6 +27,7 @@ func MakePrivate(dir string) error {
 	for _, name := range []string{
 		historyName, historyName + history.DamagedSuffix, checkpointsName, stateName, logName, logFilesName,
 		tempLogFilesName, versionName, tempName, lockName, holderName, peersName, originName, startedName, etcdName,
+		markName, seenName, repairName, walDirName,
 	} {
 		if name == logName && len(logManifests) == 0 {
 			continue // log/ holds no database, so it belongs to the operator.

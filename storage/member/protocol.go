@@ -3,6 +3,7 @@ package member
 import (
 	"errors"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/lease"
@@ -56,12 +57,24 @@ const (
 	methodAudit
 )
 
+// The methods that find and repair lost data. Their numbers are part of the protocol too.
+const (
+	// methodWitness tells any member how far the caller's log is synced, and asks what that member remembers.
+	methodWitness byte = iota + 32
+	// methodSummon is an anonymous call that carries a [summons].
+	methodSummon
+	// methodReplace carries a [replaceRequest]: anonymously to any member, and from there to the sequencer.
+	methodReplace
+	// methodConfirmReplace is an anonymous call that asks whether the receiver wants to join under a given ID.
+	methodConfirmReplace
+)
+
 // isForSequencer reports whether the given peer RPC must be sent to the sequencer. Keep the cases in sync with those in
 // [handler.serveAsSequencer].
 func isForSequencer(method byte) bool {
 	switch method {
 	case methodDo, methodDoChecked, methodWorkCounter, methodPoint, methodRenew, methodTimeToLive,
-		methodMembers, methodRecords, methodLinearizableMembers:
+		methodMembers, methodRecords, methodLinearizableMembers, methodReplace:
 		return true
 	}
 	return false
@@ -80,10 +93,14 @@ var remoteErrors = map[byte]error{
 	40: ErrMemberNotFound, 41: ErrMemberExists, 42: ErrPeerURLExists, 43: ErrNotLearner,
 	44: ErrLearnerNotReady, 45: ErrTooManyLearners, 46: ErrNotEnoughStarted, 47: ErrUnhealthy,
 	48: ErrRemoved, 49: ErrCorruptAlarm,
+	60: errUnderRepair,
 }
 
 // toRemote encodes an error for another member.
 func toRemote(err error) error {
+	if engine.IsDamage(err) {
+		err = group.ErrStopped // This member is stopping, and the caller may try another.
+	}
 	for code, e := range remoteErrors {
 		if errors.Is(err, e) {
 			return &peer.RemoteError{Code: code, Message: e.Error()}

@@ -19,6 +19,7 @@ type publisher struct {
 	reads         *readPath
 	reconfig      *reconfig
 	formats       *formats
+	recovery      *recovery
 }
 
 // run stores this member's name and client URLs in the member list. The member becomes ready only afterwards, so
@@ -34,6 +35,8 @@ func (p *publisher) run(ctx context.Context) {
 		}
 	}
 	p.reconfig.waitInSync(ctx)
+	p.recovery.finish(ctx)
+	p.dataLossGuard.awaitSummons(ctx)
 	// A sole member raises the format level before becoming ready, so that the first clients can use all features.
 	if r := p.backend.core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && p.formats.level() < p.cfg.Formats {
 		if err := p.formats.maybeRaise(ctx); err != nil {

@@ -179,7 +179,8 @@ func (rt *raftTransport) checkDiskSpace(s *raftpb.Snapshot) error {
 		return nil
 	}
 	left, _, known, err := engine.SpaceLeft(rt.cfg.FS, rt.cfg.Dir)
-	if err == nil && known && left < binary.BigEndian.Uint64(size) {
+	lacksSpace := err == nil && known && left < binary.BigEndian.Uint64(size)
+	if rt.backend.lacksSpace.Store(lacksSpace); lacksSpace {
 		return errNoSpaceForSnapshot
 	}
 	return nil
@@ -258,6 +259,7 @@ func (rt *raftTransport) receiveRows(r *replica, next func() ([]byte, error)) (r
 			break
 		}
 		if err == nil {
+			r.receivedBytes.Add(int64(len(chunk)))
 			err = in.Add(chunk)
 		}
 		if err != nil {

@@ -37,12 +37,19 @@ func (rd *readiness) update() {
 	}
 }
 
-// wait blocks until the member is ready.
-func (rd *readiness) wait(ctx context.Context) error {
+func (rd *readiness) isReady() bool {
 	select {
 	case <-rd.ready:
-		return nil
+		return true
 	default:
+		return false
+	}
+}
+
+// wait blocks until the member is ready.
+func (rd *readiness) wait(ctx context.Context) error {
+	if rd.isReady() {
+		return nil
 	}
 	select {
 	case <-rd.ready:

@@ -49,6 +49,8 @@ type reconfig struct {
 	changeSem chan struct{}
 	// outcomeUnknown is set while the outcome of a proposed membership change is unknown.
 	outcomeUnknown atomic.Bool
+	// lastReplace is when this member last replaced another. changeSem guards it.
+	lastReplace time.Time
 }
 
 // memberChange is one membership change. Its JSON is part of the protocol between members.
@@ -162,6 +164,21 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	if err := json.Unmarshal(payload, &change); err != nil {
 		return nil, err
 	}
+	return rc.exclusively(ctx, func() error {
+		if change.IsRetry && rc.isApplied(change) {
+			return nil
+		}
+		err := rc.makeChange(ctx, change)
+		if change.Promote {
+			rc.metrics.observePromotion(err)
+		}
+		return err
+	})
+}
+
+// exclusively calls fn at the sequencer, while no other membership change is in progress. It returns the encoded member
+// list once all groups have fn's changes.
+func (rc *reconfig) exclusively(ctx context.Context, fn func() error) ([]byte, error) {
 	if err := rc.begin(ctx); err != nil {
 		return nil, err
 	}
@@ -172,14 +189,8 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	if err := rc.settle(ctx); err != nil {
 		return nil, err
 	}
-	if !change.IsRetry || !rc.isApplied(change) {
-		err := rc.makeChange(ctx, change)
-		if change.Promote {
-			rc.metrics.observePromotion(err)
-		}
-		if err != nil {
-			return nil, err
-		}
+	if err := fn(); err != nil {
+		return nil, err
 	}
 	if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas()); err != nil {
 		return nil, err
@@ -276,6 +287,11 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 			return ErrUnhealthy // Other voters are reachable, but none is ready to take over.
 		}
 	}
+	return rc.carryOut(ctx, change)
+}
+
+// carryOut makes a membership change that has been checked.
+func (rc *reconfig) carryOut(ctx context.Context, change memberChange) error {
 	// Confirm that there is a quorum. Otherwise the change could stay in the log, and take effect long after the caller
 	// has timed out.
 	if _, err := rc.seq.localPoint(ctx, 0); err != nil {

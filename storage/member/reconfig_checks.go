@@ -36,6 +36,7 @@ func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error
 		return rc.checkRemove(members, existing)
 	case change.Promote:
 		change.Info = existing
+		change.Info.Replaces = 0
 		if !existing.IsLearner {
 			return ErrNotLearner
 		}

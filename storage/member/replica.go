@@ -20,6 +20,8 @@ type replica struct {
 	laggards laggards
 	// incomingSnapshots is the number of snapshots being received.
 	incomingSnapshots atomic.Int64
+	// receivedBytes counts the bytes of all incoming snapshots.
+	receivedBytes atomic.Int64
 	// lastAckedIndex is the log index in this replica's last response to a raft append.
 	lastAckedIndex atomic.Uint64
 	// completed is the ID of the last multi-group change that this group applied before the current epoch.

@@ -13,6 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
 	"github.com/pebbledash/pebbledash/storage/route"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
@@ -24,6 +25,8 @@ type RestoreConfig struct {
 	Files *BackupFiles
 	// Dir is the data directory to create. It must be missing or empty.
 	Dir string
+	// WALDir is as in Config. It must hold no raft log.
+	WALDir string
 	// FS is the file system. If it is nil, the operating system's file system is used.
 	FS engine.FS
 	// Name, PeerURLs, InitialCluster, ClusterToken and Routes are as in Config.
@@ -91,12 +94,15 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ RestoreResult, err error
 	if err := initial.CheckAdvertised(ctx, cfg.Name, cfg.PeerURLs, ResolveTCP); err != nil {
 		return RestoreResult{}, err
 	}
+	if names, _ := cfg.FS.List(cfg.WALDir); cfg.WALDir != "" && slices.ContainsFunc(names, raftlog.IsFileName) {
+		return RestoreResult{}, fmt.Errorf("--wal-dir=%s holds a raft log: set another --wal-dir, or move the log away", cfg.WALDir)
+	}
 	cfg.Dir = cfg.FS.PathJoin(cfg.Dir) // Clean the path, so that prepareCleanup and DataDir see the same directory.
 	remove, err := prepareCleanup(cfg.FS, cfg.Dir)
 	if err != nil {
 		return RestoreResult{}, err
 	}
-	dir, err := OpenDataDir(DataDirConfig{Dir: cfg.Dir, FS: cfg.FS, Logger: cfg.Logger})
+	dir, err := OpenDataDir(DataDirConfig{Dir: cfg.Dir, WALDir: cfg.WALDir, FS: cfg.FS, Logger: cfg.Logger})
 	if err != nil {
 		_, stateErr := cfg.FS.Stat(cfg.FS.PathJoin(cfg.Dir, stateName))
 		if !errors.Is(stateErr, fs.ErrNotExist) || errors.Is(err, ErrLocked) {
@@ -149,7 +155,7 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 		}
 		return func() error {
 			var errs []error
-			for _, name := range []string{versionName, tempName, originName, logName, logFilesName, stateName, historyName, lockName, holderName, etcdName} {
+			for _, name := range []string{versionName, tempName, originName, walDirName, logName, logFilesName, stateName, historyName, lockName, holderName, etcdName} {
 				errs = append(errs, fsys.RemoveAll(fsys.PathJoin(dir, name)))
 			}
 			return errors.Join(errs...)

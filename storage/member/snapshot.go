@@ -40,8 +40,13 @@ func (bk *backups) snapshot(ctx context.Context, begin func(size int64) io.Write
 		return err
 	}
 	defer view.Close()
+	return WriteSnapshot(ctx, view, begin)
+}
+
+// WriteSnapshot is like [Member.Snapshot], but writes the given view of a state.
+func WriteSnapshot(ctx context.Context, view *mvcc.View, begin func(size int64) io.Writer) error {
 	src := snapshot.Source{View: view}
-	if err := bk.addClusterData(&src); err != nil {
+	if err := addClusterData(&src); err != nil {
 		return err
 	}
 	b, err := snapshot.New(ctx, src)
@@ -71,7 +76,7 @@ func (bk *backups) newView(ctx context.Context) (*mvcc.View, error) {
 }
 
 // addClusterData reads the members, users and alarms from src.View, and adds them to src for the snapshot file.
-func (bk *backups) addClusterData(src *snapshot.Source) error {
+func addClusterData(src *snapshot.Source) error {
 	version, rows, err := src.View.Records(auth.Table)
 	if err != nil {
 		return err

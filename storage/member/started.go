@@ -18,10 +18,8 @@ const startedName = "STARTED"
 //
 // REQUIRES: core's state is durable.
 func (d *DataDir) markStarted() error {
-	_, err := d.readFile(startedName)
+	_, err := d.fs.Stat(d.path(startedName))
 	if errors.Is(err, fs.ErrNotExist) {
-		// Do not use replaceFile here. RaiseFormats may call replaceFile concurrently, and both calls would use the
-		// same temporary file.
 		err = errors.Join(d.writeFile(startedName, nil, true), engine.SyncDir(d.fs, d.dir))
 	}
 	if err != nil {
@@ -50,12 +48,11 @@ func (d *DataDir) checkLogNotLost(hasLog bool) error {
 	if hasLog {
 		return nil
 	}
-	switch _, err := d.readFile(startedName); {
+	switch _, err := d.fs.Stat(d.path(startedName)); {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:
 		return fmt.Errorf("member: cannot read %s: %w", d.path(startedName), err)
 	}
-	return fmt.Errorf("the member in %s has run before, but its raft log is missing: check that all volumes are "+
-		"mounted; if the data is lost, remove the member and add it again with an empty data directory", d.dir)
+	return fmt.Errorf("the member in %s has run before, but its raft log is missing: check that all volumes are mounted", d.dir)
 }

@@ -44,6 +44,11 @@ func (tr *truncator) loop(ctx context.Context) {
 		case <-tr.backend.flushed:
 			tr.updateLaggards(ctx)
 		case <-ticker.C():
+			if files, ok := tr.backend.logs.(logFiles); ok {
+				if err = files.SyncMark(); err != nil {
+					break
+				}
+			}
 			hadLaggards := tr.updateLaggards(ctx)
 			if tr.isLogLong() {
 				err = tr.backend.flushState()

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/crc32"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
@@ -91,7 +92,7 @@ func decodeVersion(content []byte, maxFormat group.Formats) (*versionFile, error
 	if err := json.Unmarshal(content, &head); err != nil {
 		return nil, err
 	}
-	if head.Format > maxFormat {
+	if head.Format > maxFormat && !hasDamagedLevel(content, maxFormat) {
 		return nil, fmt.Errorf("%w (got format level %d, want at most %d; the directory was created by version %q)",
 			errNewerFormat, head.Format, maxFormat, head.CreatedBy)
 	}
@@ -113,6 +114,19 @@ func decodeVersion(content []byte, maxFormat group.Formats) (*versionFile, error
 		return nil, err
 	}
 	return &versionFile{format: j.Format, identity: id, createdBy: j.CreatedBy}, nil
+}
+
+// hasDamagedLevel reports whether the checksum of a VERSION file fits one of the format levels up to maxFormat. A
+// higher level in that file is then not the work of a newer release.
+func hasDamagedLevel(content []byte, maxFormat group.Formats) bool {
+	var j versionJSON
+	_ = json.Unmarshal(content, &j) // After an error, no checksum fits.
+	for j.Format = group.FirstFormats; j.Format <= maxFormat; j.Format++ {
+		if j.CRC32C == j.checksum() {
+			return true
+		}
+	}
+	return false
 }
 
 func (j versionJSON) identity() (Identity, error) {
@@ -137,14 +151,14 @@ func (j versionJSON) identity() (Identity, error) {
 func (d *DataDir) readVersion() (*versionFile, error) {
 	content, err := d.readFile(versionName)
 	if err != nil {
-		return nil, fmt.Errorf("cannot read %s: %w", d.path(versionName), err)
+		return nil, engine.Damaged(d.path(versionName), err)
 	}
 	v, err := decodeVersion(content, d.maxFormats)
 	if errors.Is(err, errNewerFormat) {
 		return nil, fmt.Errorf("refusing to open data directory %s: %w; upgrade the binary", d.dir, err)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s is damaged, refusing to open the data directory: %w", d.path(versionName), err)
+		return nil, engine.Damaged(d.path(versionName), err)
 	}
 	return v, nil
 }

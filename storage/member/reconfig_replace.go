@@ -1,0 +1,162 @@
+package member
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/peer"
+)
+
+// replaceRequest asks the cluster to put a new, empty member in the place of the one at PeerURLs. It may be repeated.
+// Its JSON is part of the protocol between members.
+type replaceRequest struct {
+	// NewID is random, so it also identifies the process that asks.
+	NewID uint64 `json:"new_id"`
+	// OldID and ClusterID are 0 if the caller does not know them.
+	OldID     uint64        `json:"old_id"`
+	ClusterID uint64        `json:"cluster_id"`
+	Name      string        `json:"name"`
+	PeerURLs  []string      `json:"peer_urls"`
+	Routes    string        `json:"routes"`
+	Formats   group.Formats `json:"formats"`
+}
+
+// replaceAnswer has either a refusal, or the ID under which the caller joins the cluster.
+type replaceAnswer struct {
+	Refusal string       `json:"refusal,omitempty"`
+	ID      uint64       `json:"id,omitempty"`
+	Cluster joinResponse `json:"cluster,omitzero"`
+}
+
+var errNoHealthyQuorum = errors.New("the other members are not a healthy quorum")
+
+// serveReplace answers a member under repair. Any member can, with the sequencer's help.
+func (h handler) serveReplace(ctx context.Context, payload []byte) ([]byte, error) {
+	var q replaceRequest
+	if err := json.Unmarshal(payload, &q); err != nil || q.NewID == 0 {
+		return nil, errors.New("member: received a malformed request for a replacement")
+	}
+	answer, err := h.replace(ctx, q)
+	if errors.Is(err, ErrMemberExists) {
+		return nil, toRemote(err)
+	}
+	if err != nil {
+		answer = replaceAnswer{Refusal: err.Error()}
+	}
+	return mustJSON(answer), nil
+}
+
+func (h handler) replace(ctx context.Context, q replaceRequest) (replaceAnswer, error) {
+	m := h.m
+	if err := m.membership.awaitReplay(ctx); err != nil {
+		return replaceAnswer{}, err
+	}
+	cluster := m.membership.describe()
+	cluster.Formats = m.Formats()
+	if q.ClusterID != 0 && q.ClusterID != cluster.ClusterID {
+		return replaceAnswer{}, fmt.Errorf("the other members belong to cluster %s, not to %s; to join theirs, empty the data directory",
+			FormatID(cluster.ClusterID), FormatID(q.ClusterID))
+	}
+	if err := cmp.Or(checkRoutesMatch(q.Routes, cluster), checkCanRead(q.Formats, cluster.Formats)); err != nil {
+		return replaceAnswer{}, err
+	}
+	// A person may have made the replacement. The cluster might have no quorum until that new member joins.
+	if listed := membersAt(cluster.Members, q.PeerURLs); len(listed) == 1 && listed[0].Name == "" && m.membership.isRemoved(q.OldID) {
+		return replaceAnswer{ID: listed[0].ID, Cluster: cluster}, m.reconfig.confirmReplace(ctx, listed[0], q)
+	}
+	if m.Leader() == 0 {
+		return replaceAnswer{}, errNoHealthyQuorum
+	}
+	reply, err := m.seq.callIdempotent(ctx, methodReplace, mustJSON(q))
+	if err == nil {
+		cluster.Members, err = decodeMembers(reply)
+	}
+	return replaceAnswer{ID: q.NewID, Cluster: cluster}, err
+}
+
+// serveReplace runs at the sequencer. It adds the new member as a learner, and then removes the old one. In this order
+// the peer URLs are listed after any crash, so a caller that is not listed was removed on purpose.
+func (rc *reconfig) serveReplace(ctx context.Context, payload []byte) ([]byte, error) {
+	var q replaceRequest
+	if err := json.Unmarshal(payload, &q); err != nil {
+		return nil, err
+	}
+	return rc.exclusively(ctx, func() error {
+		members := rc.membership.list()
+		added, isAdded := findMember(members, q.NewID)
+		old := slices.DeleteFunc(membersAt(members, q.PeerURLs), func(i Info) bool { return i.ID == q.NewID })
+		switch {
+		case rc.membership.isRemoved(q.NewID), isAdded && (!added.IsLearner || hasServed(added)):
+			return ErrMemberExists // The caller's directory was rolled back to the middle of an earlier repair.
+		case len(old) == 0 && isAdded:
+			return nil
+		case len(old) == 0:
+			return fmt.Errorf("the cluster has no member with the peer URLs %v; add it with etcdctl member add", q.PeerURLs)
+		}
+		if err := rc.checkReplace(members, old, q.NewID); err != nil {
+			return err
+		}
+		added = Info{ID: q.NewID, Name: q.Name, PeerURLs: old[0].PeerURLs}
+		for _, i := range old {
+			if err := rc.confirmReplace(ctx, i, q); err != nil {
+				return err
+			}
+			if !i.IsLearner || i.Replaces != 0 {
+				added.Replaces = i.ID
+			}
+		}
+		rc.cfg.Logger.Warn("replacing a member that cannot use its data", "name", q.Name, "member", FormatID(old[0].ID), "new_member", FormatID(q.NewID))
+		rc.lastReplace = rc.cfg.Clock.Now()
+		var err error
+		if !isAdded {
+			err = rc.carryOut(ctx, memberChange{Kind: group.AddLearner, Info: added})
+		}
+		for _, i := range old {
+			if err == nil {
+				err = rc.carryOut(ctx, memberChange{Kind: group.RemoveReplica, Info: Info{ID: i.ID}})
+			}
+		}
+		return err
+	})
+}
+
+// rejoinTimeout is how long a replacement that does not connect keeps the next one waiting.
+const rejoinTimeout = 30 * time.Second
+
+// checkReplace returns an error if the old members cannot be replaced now.
+func (rc *reconfig) checkReplace(members, old []Info, newID uint64) error {
+	var others []Info
+	for _, i := range members {
+		_, isOld := findMember(old, i.ID)
+		switch {
+		case isOld && (i.ID == rc.id.MemberID || rc.network.peers.HasConnection(i.ID)):
+			return fmt.Errorf("another process still runs as member %s; stop one of the two", FormatID(i.ID))
+		case isOld, i.ID == newID:
+		case !i.IsLearner:
+			others = append(others, i)
+		case i.Replaces != 0 && (!rc.network.isUnreachable(i.ID) || rc.cfg.Clock.Since(rc.lastReplace) < rejoinTimeout):
+			return fmt.Errorf("member %s is being repaired, and only one is repaired at a time", i.Name)
+		}
+	}
+	if !rc.cfg.LaxReconfig && rc.network.countHealthy(others) <= len(voters(members))/2 {
+		return errNoHealthyQuorum
+	}
+	return nil
+}
+
+// confirmReplace checks that the request comes from the process that answers at the member's peer URLs. Before it
+// answers, that process durably gives up its old ID.
+func (rc *reconfig) confirmReplace(ctx context.Context, old Info, q replaceRequest) error {
+	ctx, cancel := rc.withRequestTimeout(ctx)
+	defer cancel()
+	if _, err := peer.Ask(ctx, old.PeerURLs, rc.cfg.dialConfig(), methodConfirmReplace, mustJSON(q.NewID)); err != nil {
+		return fmt.Errorf("the request was not confirmed at %v, where another process may be listening: %w", old.PeerURLs, err)
+	}
+	return nil
+}
