@@ -130,6 +130,11 @@ type tally struct {
 	LostForGood int
 	// These count the power failures right after each step of a membership change.
 	FailedProposed, FailedLogged, FailedCommitted, FailedApplied, FailedAnswered int
+	// Repairs counts the members that were replaced. Twins counts those that kept running meanwhile. Harmless counts the
+	// members that needed no repair after their files were harmed.
+	Repairs, Twins, Harmless int
+	// These count the power failures during each membership change of a repair.
+	KilledAdding, KilledRemoving, KilledPromoting int
 	// ReadsOfOwn counts the serializable reads that former sequencers served above their closed revision.
 	ReadsOfOwn int
 	// ConfNotes counts how often all groups were asked to save their commit indexes after a membership change.

@@ -159,11 +159,15 @@ func (c *cluster) openLogs(fs engine.FS) logStore {
 		db := c.openDB(fs, "log")
 		return rowStore{group.NewRowLogs(db), db}
 	}
+	logs, err := c.openLogFiles(fs)
+	must(err)
+	return logs
+}
+
+func (c *cluster) openLogFiles(fs engine.FS) (*raftlog.Files, error) {
 	must(fs.MkdirAll("log", 0o700))
 	must(engine.SyncDir(fs, ""))
-	files, err := raftlog.Open(raftlog.Config{Dir: "log", FS: fs, SegmentBytes: 64 << 10, Fatal: c.fatal})
-	must(err)
-	return files
+	return raftlog.Open(raftlog.Config{Dir: "log", MarkPath: "log/SYNCED", FS: fs, SegmentBytes: 64 << 10, Logger: quietLog, Fatal: c.fatal})
 }
 
 func (c *cluster) openDB(fs engine.FS, dir string) *engine.DB {

@@ -149,9 +149,14 @@ func (c *cluster) crashDuringReconfig() {
 			break
 		}
 	}
+	c.powerOffAround(w.m)
+}
+
+// powerOffAround cuts the power of one member, and usually of all others too.
+func (c *cluster) powerOffAround(one *member) {
 	alone := c.rng.IntN(4) == 0
 	for _, m := range c.members {
-		if m.up && (!alone || m == w.m) {
+		if m.up && (!alone || m == one) {
 			c.powerOff(m)
 		}
 	}

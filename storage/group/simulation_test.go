@@ -119,11 +119,13 @@ func (c *cluster) schedule(thoroughly bool) {
 	c.planFaults()
 	c.tally.Schedules++
 	revisions := len(c.truth.revisions)
-	switch c.rng.IntN(10) {
-	case 0, 1:
+	switch n := c.rng.IntN(10); {
+	case n < 2:
 		c.outage()
-	case 2:
+	case n == 2:
 		c.splitBrain()
+	case n < 5 && c.canDamage():
+		c.damage()
 	default:
 		for range 200 + c.rng.IntN(1500) {
 			c.step()
