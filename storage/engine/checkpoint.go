@@ -16,5 +16,5 @@ func Checkpoint(db *DB, dir string) error {
 	if err := errors.Join(db.pebble.Checkpoint(dir), db.CheckManifest()); err != nil {
 		return fmt.Errorf("engine: cannot create a checkpoint: %w", err)
 	}
-	return nil
+	return checkSizes(db.fs, dir, "")
 }

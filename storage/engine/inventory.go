@@ -88,14 +88,15 @@ func checkSize(fs FS, path string, want int64) error {
 	return Damaged(path, err)
 }
 
-// checkBlobSizes returns an error if a closed database lacks a blob file or a part of one. Pebble checks only tables.
-func checkBlobSizes(fs FS, dir string) error {
+// checkSizes returns an error if a closed database lacks a data file with the given suffix, or a part of one. When it
+// opens a database, Pebble checks only the tables.
+func checkSizes(fs FS, dir, suffix string) error {
 	if has, err := HasDataFiles(fs, dir); !has {
 		return err
 	}
 	files, err := readInventory(fs, dir)
 	for name, size := range files {
-		if err == nil && strings.HasSuffix(name, blobSuffix) {
+		if err == nil && strings.HasSuffix(name, suffix) {
 			err = checkSize(fs, fs.PathJoin(dir, name), size)
 		}
 	}
@@ -117,7 +118,7 @@ func (d *DB) CheckManifest() error {
 	if err != nil {
 		return err
 	}
-	files, err := readLiveInventory(d.fs, d.dir)
+	files, err := readLiveInventory(Uncached(d.fs), d.dir)
 	if err != nil {
 		return err
 	}

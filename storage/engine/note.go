@@ -26,6 +26,9 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
+// ErrBadNote means that a Note is torn or damaged.
+var ErrBadNote = errors.New("wrong checksum")
+
 // ReadNote returns the content of the [Note] at path.
 func ReadNote(fs FS, path string) ([]byte, error) {
 	f, err := fs.Open(path)
@@ -42,7 +45,7 @@ func ReadNote(fs FS, path string) ([]byte, error) {
 			return b[noteHeaderBytes:end], nil
 		}
 	}
-	return nil, fmt.Errorf("%s has a wrong checksum", path)
+	return nil, fmt.Errorf("%s: %w", path, ErrBadNote)
 }
 
 // OpenNote opens the Note at path for writing, and creates it if necessary.

@@ -39,7 +39,7 @@ func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 	if cfg.FS == nil {
 		cfg.FS = vfs.Default
 	}
-	if err := checkBlobSizes(cfg.FS, cfg.Dir); err != nil {
+	if err := checkSizes(cfg.FS, cfg.Dir, blobSuffix); err != nil {
 		return nil, err
 	}
 	return openReadOnly(cfg)

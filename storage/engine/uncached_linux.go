@@ -3,6 +3,7 @@ package engine
 import (
 	"errors"
 	"io"
+	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sys/unix"
@@ -70,3 +71,21 @@ func (f *uncachedFile) fill(start int64) error {
 
 // Close implements File.
 func (f *uncachedFile) Close() error { return errors.Join(unix.Munmap(f.buf), f.File.Close()) }
+
+// DropCache asks the kernel to forget the clean pages of the files in dir. It skips those that it cannot open, and lock
+// files, because closing one would release its lock.
+func DropCache(fs FS, dir string) {
+	names, _ := fs.List(dir)
+	for _, name := range names {
+		path := fs.PathJoin(dir, name)
+		if info, err := fs.Stat(path); err != nil || !info.Mode().IsRegular() || strings.Contains(name, "LOCK") {
+			continue
+		}
+		if f, err := fs.Open(path); err == nil {
+			if f.Fd() != vfs.InvalidFd {
+				_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+			}
+			_ = f.Close() // Nothing was written.
+		}
+	}
+}

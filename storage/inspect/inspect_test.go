@@ -207,8 +207,8 @@ func TestEmptiedVolumesAreDamage(t *testing.T) {
 	}
 	_, err := member.Open(t.Context(), memberConfig(t, fs, "data", 0))
 	require.ErrorContains(t, err, "has run before")
-	damage, _ := verify(t, openDir(t, fs, "data"))
-	require.Contains(t, strings.Join(damage, "\n"), "has run before")
+	_, err = inspect.Open(inspect.Config{Dir: "data", FS: fs})
+	require.ErrorContains(t, err, "the data directory is damaged")
 }
 
 // A partly applied entry does not count as damage.
@@ -569,7 +569,7 @@ func TestDamagedLogFile(t *testing.T) {
 		require.Contains(t, d, path+" is damaged: wrong checksum at byte ")
 	}
 	_, err = raftlog.Open(raftlog.Config{Dir: "data/raft", FS: fs, Fatal: func(err error) { t.Error(err) }})
-	require.ErrorContains(t, err, path+" is damaged at byte ")
+	require.ErrorContains(t, err, path+" is damaged: wrong checksum at byte ")
 }
 
 // TestDamagedLogManifest checks that Verify finds a changed byte in the manifest of the old log database, as a start

@@ -31,6 +31,10 @@ func (d *DataDir) setAside(r repairRecord) (string, error) {
 		aside = d.fs.PathJoin(strayName, FormatID(r.NewID))
 	}
 	for _, sub := range dataSubdirs() {
+		// No other member can give back the history and the audit log. For them, a repair is like a raft snapshot.
+		if sub == historyName && r.Verdict.Harm != harmEmptied && !r.Verdict.HasStrayWrites {
+			continue
+		}
 		names, err := d.listContents(sub)
 		if sub == logName {
 			names, err = d.listLogDatabase()

@@ -157,7 +157,7 @@ func (g *dataLossGuard) judge(s summons) {
 	if !found && !g.id.Joined {
 		former, _ = formerSelf(&g.cfg, s.Cluster)
 	}
-	if !hasRun(former) {
+	if !hasRun(former) || s.To != 0 && s.To != former.ID {
 		return
 	}
 	mark := g.backend.mark()
@@ -171,8 +171,12 @@ func (g *dataLossGuard) judge(s summons) {
 		}
 	case g.unconfirmed.Load():
 		g.fail(errEmptied(former, s.Cluster))
-	case isOtherPast && (isYoung || s.HasLeader && g.membership.hasAlwaysBeenAlone()):
+	case !isOtherPast, !isYoung && (!s.HasLeader || !g.membership.hasAlwaysBeenAlone()):
+	case isYoung || g.backend.line.Current() == mvcc.FirstRevision:
 		g.failEmptied(former, s.Cluster)
+	default:
+		g.fail(&DamageError{verdict: verdict{Harm: harmDiverged, Cause: fmt.Sprintf(
+			"this member has a store of its own, but the running cluster %s lists it as a member", FormatID(s.Cluster.ClusterID))}})
 	}
 }
 
@@ -209,7 +213,11 @@ func (g *dataLossGuard) onRemoved() {
 	}
 	g.run(func(ctx context.Context) {
 		own := g.cfg.ownPeerURLs()
-		answer, _ := fetchMemberList(ctx, g.cfg, g.membership.describe().peerURLsExcept(g.id.MemberID), knownMembers, own)
+		peers := g.membership.describe().peerURLsExcept(g.id.MemberID)
+		answer, err := fetchMemberList(ctx, g.cfg, peers, knownMembers, own)
+		for retries := 2; err != nil && retries > 0; retries-- { // Nothing restarts a removed member.
+			answer, err = fetchMemberList(ctx, g.cfg, peers, knownMembers, own)
+		}
 		for _, later := range membersAt(answer.Members, own) {
 			if later.ID != g.id.MemberID && hasRun(later) {
 				g.fail(fmt.Errorf("%w: it has since run as member %s", group.ErrForgot, FormatID(later.ID)))

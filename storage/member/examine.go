@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -20,7 +21,7 @@ func (d *DataDir) examine(logConfig raftlog.Config) (files *raftlog.Files, err e
 	guard := engine.NewGuard()
 	err = guard.Do(func() error {
 		_, inFiles, err := d.LogFiles()
-		if err != nil {
+		if err := cmp.Or(err, d.checkLogOwner()); err != nil {
 			return err
 		}
 		if inFiles {
@@ -91,6 +92,10 @@ func (d *DataDir) readState(guard *engine.Guard) (*engine.DB, error) {
 
 // examineAll is like examine, but reads every byte that the member needs. It begins with the suspected file, if any.
 func (d *DataDir) examineAll(suspect string, pace engine.Pace) (err error) {
+	// A page may be wrong only in memory. The member would read it again after a check of the disk has passed.
+	for _, sub := range []string{"", stateName, logFilesName, logName} {
+		engine.DropCache(d.fs, d.path(sub))
+	}
 	if d.version, err = d.inspect(); err != nil {
 		return err
 	}

@@ -256,9 +256,10 @@ func (m *Member) Flush() error { return errors.Join(m.backend.flushState(), m.tr
 // member then stops once the others can repair it.
 func (m *Member) CheckFiles(ctx context.Context) (isDamaged bool) {
 	_ = m.withDatabases(ctx, func(ctx context.Context) error {
-		damage := m.patrol.round(ctx, func(int) error { return nil })
+		_ = m.patrol.round(ctx, func(int) error { return nil })
+		damage := m.patrol.stateDamage.Load()
 		m.run(func(ctx context.Context) {
-			for damage != nil && m.patrol.wait(ctx, m.cfg.TickInterval, damage) == nil {
+			for damage != nil && m.patrol.wait(ctx, m.cfg.TickInterval) == nil {
 				continue
 			}
 		})
@@ -273,3 +274,6 @@ func (m *Member) HasSeen(other *Member) bool {
 	seen := m.witness.markOf(other.id.MemberID)
 	return seen != nil && *seen == other.backend.mark()
 }
+
+// CheckDispensable returns the reason why damage in cold data does not stop the member.
+func (m *Member) CheckDispensable(ctx context.Context) error { return m.patrol.checkDispensable(ctx) }

@@ -72,6 +72,8 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 	switch {
 	case method == methodWitness:
 		reply, err = m.witness.serve(from, payload)
+	case method == methodIsSound:
+		err = h.serveIsSound(ctx)
 	case method == methodHash:
 		reply, err = m.comparer.serveHash(ctx, payload)
 	case method == methodAppliedIndexes:

@@ -78,7 +78,7 @@ func (m *Member) start(ctx context.Context) error {
 	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
 		return err
 	}
-	if err := errors.Join(m.backend.removeCheckpoints(), m.history.removeIfOff()); err != nil {
+	if err := errors.Join(m.backend.removeCheckpoints(), m.history.removeIfOff(), m.backend.dir.recordLogOwner()); err != nil {
 		return err
 	}
 	if err := m.backend.openDatabases(); err != nil {

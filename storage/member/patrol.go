@@ -4,8 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"math/rand/v2"
-	"slices"
+	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -31,6 +30,8 @@ type patrol struct {
 	network    *network
 	membership *membership
 
+	// stateDamage is what the last round found in the tables and blob files of the state, or nil.
+	stateDamage atomic.Pointer[DamageError]
 	// damaged is the number of databases in which the last round found damage.
 	damaged atomic.Int64
 	// bytesRead counts the bytes of all rounds.
@@ -41,80 +42,112 @@ type patrol struct {
 
 func (p *patrol) loop(ctx context.Context) {
 	interval := p.cfg.FileCheckInterval
-	var stateDamage error
-	for pause := min(interval, patrolDelay); interval > 0 && p.wait(ctx, pause, stateDamage) == nil; {
+	for pause := min(interval, patrolDelay); interval > 0 && p.wait(ctx, pause) == nil; {
 		began := p.cfg.Clock.Now()
-		stateDamage = p.round(ctx, p.pace(ctx))
+		err := p.round(ctx, p.pace(ctx))
 		pause = max(interval-p.cfg.Clock.Since(began), minPatrolPause)
+		if err != nil && ctx.Err() == nil {
+			p.cfg.Logger.Warn("cannot check this member's files", "error", err)
+			pause = min(pause, patrolDelay)
+		}
 	}
 }
 
 // wait pauses between rounds. If the state is damaged, it stops the member as soon as the others can repair it. Until
 // then the member is of more use running: it stops anyway if a request needs the damaged block.
-func (p *patrol) wait(ctx context.Context, pause time.Duration, stateDamage error) error {
-	if stateDamage == nil || !p.cfg.AutoRepair {
+func (p *patrol) wait(ctx context.Context, pause time.Duration) error {
+	damage := p.stateDamage.Load()
+	if damage == nil || !p.cfg.AutoRepair {
 		return p.await(ctx, nil, pause)
 	}
-	for began := p.cfg.Clock.Now(); ctx.Err() == nil && p.cfg.Clock.Since(began) < pause; {
-		// Pause at random, so that members that wait for the same event do not stop together.
-		if p.sleep(ctx, rand.N(min(pause, reminderInterval))); ctx.Err() == nil && p.isDispensable() {
-			p.fail(stateDamage)
+	for began, logged := p.cfg.Clock.Now(), ""; ctx.Err() == nil && p.cfg.Clock.Since(began) < pause; {
+		if err := p.checkDispensable(ctx); err == nil {
+			p.fail(damage)
+		} else if err.Error() != logged {
+			logged = err.Error()
+			p.cfg.Logger.Warn("the repair of a damaged file must wait", "error", err)
 		}
+		p.sleep(ctx, min(pause, reminderInterval))
 	}
 	return ctx.Err()
 }
 
-// isDispensable reports whether the other voters are a quorum, and none is being repaired.
-func (p *patrol) isDispensable() bool {
-	members, connected := p.membership.list(), 0
-	for _, i := range voters(members) {
-		if p.network.peers != nil && p.network.peers.HasConnection(i.ID) {
-			connected++
+// checkDispensable returns an error unless the other voters can serve without this member, and repair it.
+func (p *patrol) checkDispensable(ctx context.Context) error {
+	dir, members, sound := p.backend.dir, p.membership.list(), 0
+	for _, i := range members {
+		if i.ID == p.id.MemberID || p.network.peers == nil || !p.network.peers.HasConnection(i.ID) {
+			continue
 		}
+		if i.Replaces != 0 {
+			return fmt.Errorf("member %s is being repaired", i.Name)
+		}
+		ctx, cancel := p.withRequestTimeout(ctx)
+		if _, err := p.network.peers.Call(ctx, i.ID, methodIsSound, nil); err == nil && !i.IsLearner {
+			sound++
+		}
+		cancel()
 	}
-	return connected > len(voters(members))/2 && !slices.ContainsFunc(members, func(i Info) bool { return i.Replaces != 0 })
+	if sound <= len(voters(members))/2 {
+		return errors.New("too few other members are up to date, and have found their own files intact")
+	}
+	left, _, known, err := engine.SpaceLeft(p.cfg.FS, dir.StateDir())
+	if err == nil && known && int64(left) < engine.DataBytes(p.cfg.FS, dir.StateDir()) {
+		return errors.New("the disk has no room for a second copy of the data: enlarge it, or stop the member and empty its data directory")
+	}
+	return nil
 }
 
-// round reads every file once. It returns the damage that it has found in the state's tables and blob files.
-func (p *patrol) round(ctx context.Context, pace engine.Pace) (stateDamage error) {
+// serveIsSound answers methodIsSound.
+func (h handler) serveIsSound(ctx context.Context) error {
+	if p := h.m.patrol; p.stateDamage.Load() != nil || p.finished.Load() == 0 && p.cfg.FileCheckInterval > 0 {
+		return errors.New("member: the files are not known to be intact")
+	}
+	_, err := h.m.ReadIndex(ctx)
+	return err
+}
+
+// round reads every file once. It returns an error if it cannot tell whether they are damaged.
+func (p *patrol) round(ctx context.Context, pace engine.Pace) error {
 	dir := p.backend.dir
-	if err := p.checkRestartable(pace); p.isDamage(ctx, err) {
+	if err := p.checkRestartable(pace); engine.IsDamage(err) && ctx.Err() == nil {
 		// Further writes would not survive a restart. Flush, so that "salvage" needs nothing from a damaged log.
-		p.fail(errors.Join(err, p.backend.flushState()))
-		return nil
+		p.fail(err)
+		flushed, err := p.backend.state.AsyncFlush()
+		return cmp.Or(err, p.await(context.WithoutCancel(ctx), flushed, abortTimeout))
+	} else if err != nil {
+		return err
 	}
 	damaged := int64(0)
-	for _, db := range []string{dir.HistoryDir(), p.cfg.FS.PathJoin(dir.HistoryDir(), auditName)} {
+	for _, db := range []string{dir.StateDir(), dir.HistoryDir(), p.cfg.FS.PathJoin(dir.HistoryDir(), auditName)} {
 		if !dir.exists(db) {
 			continue
 		}
-		if err := engine.CheckFiles(p.cfg.FS, db, "", pace); p.isDamage(ctx, err) {
+		err := engine.CheckFiles(p.cfg.FS, db, "", pace)
+		damage := asDamage(err, p.cfg.Dir)
+		switch {
+		case ctx.Err() != nil, err != nil && damage == nil:
+			return cmp.Or(ctx.Err(), err)
+		case db == dir.StateDir():
+			if p.stateDamage.Store(damage); damage != nil {
+				damaged++
+				p.cfg.Logger.Error("a file is damaged; this member stops when a request needs the file, or when the other members can repair it", "error", damage)
+			}
+		case damage != nil:
 			damaged++
 			p.cfg.Logger.Error("a file of the history is damaged; the next start begins a new history",
 				"error", errors.Join(err, engine.MarkSuspect(p.cfg.FS, db)))
 		}
 	}
-	if err := engine.CheckFiles(p.cfg.FS, dir.StateDir(), "", pace); p.isDamage(ctx, err) {
-		damaged, stateDamage = damaged+1, err
-		p.cfg.Logger.Error("a file is damaged; this member stops when a request needs the file, or when the other members can repair it",
-			"error", asDamage(err, p.cfg.Dir))
-	}
 	p.damaged.Store(damaged)
 	p.finished.Store(p.cfg.Clock.Now().Unix())
-	return stateDamage
-}
-
-// isDamage reports whether a check has found damage. It logs other failures.
-func (p *patrol) isDamage(ctx context.Context, err error) bool {
-	if err != nil && !engine.IsDamage(err) && ctx.Err() == nil {
-		p.cfg.Logger.Warn("cannot check this member's files", "error", err)
-	}
-	return engine.IsDamage(err) && ctx.Err() == nil
+	return nil
 }
 
 // checkRestartable reads the files that only a start needs.
 func (p *patrol) checkRestartable(pace engine.Pace) error {
 	dir := p.backend.dir
+	engine.DropCache(p.cfg.FS, p.cfg.Dir)
 	_, versionErr := dir.readVersion()
 	_, _, originErr := dir.readOrigin()
 	if err := cmp.Or(versionErr, originErr, p.backend.state.CheckManifest()); err != nil {

@@ -67,6 +67,8 @@ const (
 	methodReplace
 	// methodConfirmReplace is an anonymous call that asks whether the receiver wants to join under a given ID.
 	methodConfirmReplace
+	// methodIsSound fails unless the receiver has caught up, and has found its files intact.
+	methodIsSound
 )
 
 // isForSequencer reports whether the given peer RPC must be sent to the sequencer. Keep the cases in sync with those in

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/peer"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
 // replaceRequest asks the cluster to put a new, empty member in the place of the one at PeerURLs. It may be repeated.
@@ -25,6 +26,9 @@ type replaceRequest struct {
 	PeerURLs  []string      `json:"peer_urls"`
 	Routes    string        `json:"routes"`
 	Formats   group.Formats `json:"formats"`
+	// Origin and Seen are what the caller's files ORIGIN and SEEN still say about its cluster.
+	Origin origin                  `json:"origin,omitzero"`
+	Seen   map[uint64]raftlog.Mark `json:"seen,omitempty"`
 }
 
 // replaceAnswer has either a refusal, or the ID under which the caller joins the cluster.
@@ -63,11 +67,16 @@ func (h handler) replace(ctx context.Context, q replaceRequest) (replaceAnswer, 
 		return replaceAnswer{}, fmt.Errorf("the other members belong to cluster %s, not to %s; to join theirs, empty the data directory",
 			FormatID(cluster.ClusterID), FormatID(q.ClusterID))
 	}
+	// The IDs follow from the flags, so they are the same after a restore, or after all other members have lost their data.
+	if seen, ok := q.Seen[m.id.MemberID]; ok && isReborn(m.backend.mark(), &seen) || cluster.Origin.admit(string(q.Origin.encode())) != nil {
+		return replaceAnswer{}, errors.New("the other members have begun a new store, so this directory may have the last " +
+			"copy of the old one; to join them, move it away")
+	}
 	if err := cmp.Or(checkRoutesMatch(q.Routes, cluster), checkCanRead(q.Formats, cluster.Formats)); err != nil {
 		return replaceAnswer{}, err
 	}
 	// A person may have made the replacement. The cluster might have no quorum until that new member joins.
-	if listed := membersAt(cluster.Members, q.PeerURLs); len(listed) == 1 && listed[0].Name == "" && m.membership.isRemoved(q.OldID) {
+	if listed := membersAt(cluster.Members, q.PeerURLs); len(listed) == 1 && listed[0].Name == "" && listed[0].ID != q.OldID {
 		return replaceAnswer{ID: listed[0].ID, Cluster: cluster}, m.reconfig.confirmReplace(ctx, listed[0], q)
 	}
 	if m.Leader() == 0 {

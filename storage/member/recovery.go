@@ -114,7 +114,8 @@ func (rv *recovery) status() RepairStatus {
 	summary := fmt.Sprintf("the member's data directory was %s; the member is copying the data from the other members: "+
 		"%d MiB received, %d of %d groups complete", record.Verdict.Harm, bytes>>20, done, len(rv.backend.replicas))
 	if rv.backend.lacksSpace.Load() {
-		summary += "; the disk has no room for the copy: enlarge it, or delete the old files in " + rv.backend.dir.path(damagedName)
+		summary += "; the disk has no room for the copy: enlarge it, or delete the folders named " +
+			damagedName + " and " + strayName + " below " + rv.cfg.Dir
 	}
 	return RepairStatus{RepairCopying, summary}
 }

@@ -89,6 +89,8 @@ type repairer struct {
 	// peers holds every known peer URL of the other members.
 	peers  []string
 	status RepairStatus
+	// commitErr is the result of the last commit.
+	commitErr error
 }
 
 // load gathers what the directory still knows.
@@ -106,6 +108,9 @@ func (r *repairer) load() (err error) {
 		r.record = r.record.withVerdict(&r.damage.verdict)
 	}
 	v := r.record.Verdict
+	if r.damage.File == r.dir.path(repairName) { // The file may be readable now.
+		r.damage = &DamageError{verdict: *v, dir: r.cfg.Dir}
+	}
 	v.OldID = cmp.Or(v.OldID, r.id.MemberID)
 	r.newID = cmp.Or(r.record.NewID, randomID())
 	r.addPeers(v.Peers)
@@ -149,8 +154,10 @@ func (r *repairer) recheck(ctx context.Context) (isWhole bool, err error) {
 		return false, nil
 	}
 	r.setStatus(RepairChecking, "is checking all its files")
+	r.cfg.Logger.Info("checking all files", "cause", r.damage.Cause)
 	switch err := r.dir.examineAll(r.damage.File, func(int) error { return ctx.Err() }); {
 	case engine.IsDamage(err):
+		r.damage = asDamage(err, r.cfg.Dir) // It may be another file.
 		return false, nil
 	case err != nil:
 		return false, err
@@ -206,6 +213,12 @@ func (r *repairer) run(ctx context.Context) error {
 		if refusal == nil {
 			return r.rejoin(cluster)
 		}
+		r.mu.Lock()
+		err := r.commitErr
+		r.mu.Unlock()
+		if err != nil {
+			return fmt.Errorf("%s; cannot begin the repair: %w; free some space, or replace the disk", r.damage.Cause, err)
+		}
 		if r.cfg.Clock.Since(checked) >= recheckInterval {
 			if isWhole, err := r.recheck(ctx); isWhole || err != nil {
 				return err
@@ -237,9 +250,13 @@ func (r *repairer) ask(ctx context.Context) (joinResponse, error) {
 	}
 	r.mu.Unlock()
 	if r.damage.Harm != harmEmptied {
+		// These files may be damaged too.
 		request.ClusterID = r.id.ClusterID
+		request.Origin, _, _ = r.dir.readOrigin()
+		request.Seen, _ = r.dir.readSeen()
 	}
-	refusal := errors.New("no other member answers")
+	var refusal error
+	silence := errors.New("no other member answers")
 	for _, url := range peers {
 		askCtx, cancel := context.WithTimeout(ctx, 2*r.requestTimeout())
 		reply, err := peer.Ask(askCtx, []string{url}, r.cfg.dialConfig(), methodReplace, mustJSON(request))
@@ -257,10 +274,13 @@ func (r *repairer) ask(ctx context.Context) (joinResponse, error) {
 			return joinResponse{}, cmp.Or(r.commit(randomID()), errors.New("the new ID has been used before"))
 		case errors.Is(fromRemote(err), errUnderRepair):
 		case errors.As(err, new(*peer.RemoteError)):
-			refusal = fmt.Errorf("the member at %s runs an older version, which cannot replace members; upgrade it", url)
+			refusal = fmt.Errorf("the member at %s runs an older version, which cannot replace members; replace this "+
+				"member by hand, or upgrade the leader", url)
+		default:
+			silence = fmt.Errorf("%w: %w", silence, err)
 		}
 	}
-	return joinResponse{}, refusal
+	return joinResponse{}, cmp.Or(refusal, silence)
 }
 
 // commit durably gives up the old identity for the given one.
@@ -277,8 +297,8 @@ func (r *repairer) commitLocked(id uint64) error {
 		record.Repairs = append(recent(record.Repairs, now), now)
 	}
 	record.NewID, record.Verdict.Peers = id, r.peers
-	if err := r.dir.writeRepair(record); err != nil {
-		return err
+	if r.commitErr = r.dir.writeRepair(record); r.commitErr != nil {
+		return r.commitErr
 	}
 	r.record, r.newID = record, id
 	return nil
@@ -291,6 +311,10 @@ func (r *repairer) rejoin(cluster joinResponse) error {
 	defer r.mu.Unlock()
 	self, _ := findMember(cluster.Members, r.newID)
 	r.record.Promote = self.Replaces != 0
+	// A person has added the new member, perhaps after --force-new-cluster on a member that lacked writes.
+	if self.Name == "" && r.damage.Harm != harmEmptied {
+		r.record.Verdict.HasStrayWrites = true
+	}
 	if err := r.dir.writeRepair(r.record); err != nil {
 		return err
 	}

@@ -15,7 +15,7 @@ var errUnderRepair = errors.New("member: this member is being repaired")
 func (r *repairer) listen() (stop func()) {
 	t := peer.New(peer.Config{
 		ClusterID: r.id.ClusterID, MemberID: r.record.Verdict.OldID, Handler: repairHandler{repairer: r},
-		Listeners: r.cfg.PeerListeners, Dial: r.cfg.dialConfig(), Clock: r.cfg.Clock,
+		Listeners: r.cfg.PeerListeners, Dial: r.cfg.dialConfig(), Clock: r.cfg.Clock, Logger: r.cfg.Logger,
 	})
 	served := startTask(t.Serve)
 	return func() {

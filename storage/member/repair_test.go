@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
@@ -151,6 +152,48 @@ func TestYoungStoreGivesWay(t *testing.T) {
 	c.all = c.all[:1]
 	c.start(survivor)
 	c.requireWhole()
+}
+
+// A damaged member may have the last copy of the data. It must not exchange that for an empty store.
+func TestLastCopyIsNotRepaired(t *testing.T) {
+	t.Parallel()
+	c := newMachines(t, 3, nil)
+	last, wiped := c.all[0], c.all[1:]
+	c.write(last, 1)
+	c.awaitSeen()
+	for _, m := range c.all {
+		m.kill()
+	}
+	for _, m := range wiped {
+		m.wipe()
+	}
+	c.start(wiped...)
+	last.flipInLog(groupKeys[0])
+	last.start()
+	last.awaitWaiting("the last copy")
+}
+
+// A member with damage in cold data must keep serving while the others could not repair it. Its history survives a repair.
+func TestColdDamageWaitsForSoundQuorum(t *testing.T) {
+	t.Parallel()
+	harm := cell{file: "state/*.blob", fault: "truncated", role: "follower"}
+	c, m, _ := harm.prepare(t)
+	m.await("not dispensable", func() bool { return m.ready().CheckDispensable(t.Context()) == nil })
+	other := c.all[2]
+	other.stop()
+	other.cfg.FileCheckInterval = time.Hour
+	c.start(other)
+	require.ErrorContains(t, m.ready().CheckDispensable(t.Context()), "have found their own files intact")
+
+	damaged := m.ready()
+	overwrite(t, m.disk.Load(), "data/history/witness", "x")
+	harm.harm(t, m, nil, c.rng)
+	damaged.CheckFiles(t.Context())
+	other.ready().CheckFiles(t.Context())
+	m.await("not stopped", func() bool { return damaged.Err() != nil })
+	c.requireWhole()
+	require.NotEqual(t, damaged.Status().MemberID, m.ready().Status().MemberID)
+	require.Contains(t, readTree(m.disk.Load(), "data/history"), "data/history/witness")
 }
 
 // A host that does not answer may have the data. A majority without data must wait for it.
@@ -437,7 +480,15 @@ func TestWALDir(t *testing.T) {
 		c.requireWhole()
 		require.NotEqual(t, id, m.ready().Status().MemberID)
 		id = m.ready().Status().MemberID
-		require.Len(t, readTree(m.disk.Load(), "wal"), 1)
+		require.Len(t, readTree(m.disk.Load(), "wal"), 2, "want a segment and OWNER")
 		require.Empty(t, readTree(m.disk.Load(), "data/raft"))
 	}
+
+	// The volume is missing at one start, and back at the next.
+	restart("mount-point")
+	c.requireWhole()
+	m.stop()
+	m.cfg.AutoRepair = false
+	restart("wal")
+	require.ErrorContains(t, m.awaitExit(), "holds the raft log of member")
 }

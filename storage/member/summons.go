@@ -12,6 +12,8 @@ import (
 // know no peer, and may refuse their connections. The JSON is part of the protocol between members.
 type summons struct {
 	Cluster joinResponse `json:"cluster"`
+	// To is the ID of the member that the sender means, or 0. Its successor may listen at the same URLs.
+	To uint64 `json:"to"`
 	// Seen is the receiver's newest mark that the sender remembers, or nil.
 	Seen      *raftlog.Mark `json:"seen,omitempty"`
 	HasLeader bool          `json:"has_leader"`
@@ -19,7 +21,7 @@ type summons struct {
 
 // summon sends a summons to a peer that has served before. It logs what is wrong with that peer.
 func (w *witness) summon(ctx context.Context, c *contact) {
-	s := summons{Cluster: w.membership.describe(), Seen: w.markOf(c.id), HasLeader: w.backend.core.Status().Leader != 0}
+	s := summons{Cluster: w.membership.describe(), To: c.id, Seen: w.markOf(c.id), HasLeader: w.backend.core.Status().Leader != 0}
 	info, _ := findMember(s.Cluster.Members, c.id)
 	if !hasRun(info) {
 		return

@@ -55,7 +55,8 @@ func (e *DamageError) Unwrap() error { return e.cause }
 
 // lostQuorumRemedy says what to do if too few members have their data.
 const lostQuorumRemedy = "if a majority of the members has lost its data, start the member with the newest data once " +
-	"with --force-new-cluster and add the others to it, or restore a backup"
+	"with --force-new-cluster and add the others to it; or stop all members, move their data directories away, and " +
+	"restore a backup or the result of \"pebbledash salvage\""
 
 func (e *DamageError) remedy() string {
 	const replace = "start this member with --auto-repair, or replace it (etcdctl member remove, empty its data " +
@@ -174,8 +175,8 @@ func (d *DataDir) checkNoVerdict(forceNewCluster bool) error {
 	case v == nil:
 		return err
 	case d.hasRejoined(r):
-	case forceNewCluster && r.NewID == 0 && (v.Harm == harmRolledBack || v.Harm == harmDiverged):
-		// These verdicts compare the member with others, and the operator has chosen this one.
+	case forceNewCluster && d.exists(d.path(startedName)) && (v.Harm != harmEmptied || v.HasStrayWrites) && (v.Harm != harmDamaged || r.NewID != 0):
+		// The operator has chosen this member's data over that of the others. The start still examines the files.
 	default:
 		return &DamageError{verdict: *v}
 	}

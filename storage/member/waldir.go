@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"slices"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
@@ -83,4 +84,33 @@ func (d *DataDir) lockLogDir() (err error) {
 		return fmt.Errorf("cannot lock --wal-dir=%s, which must be writable and used by only one member: %w", d.walDir, err)
 	}
 	return nil
+}
+
+// ownerName is the name of the [engine.Note] in --wal-dir that holds the ID of the log's member. If the volume is
+// missing at one start, a repair gives the member a new ID, and the volume may later return with the old log.
+const ownerName = "OWNER"
+
+// checkLogOwner returns an error if --wal-dir is known to hold the log of another member.
+func (d *DataDir) checkLogOwner() error {
+	if d.walDir == "" {
+		return nil
+	}
+	owner, _ := engine.ReadNote(d.fs, d.fs.PathJoin(d.walDir, ownerName)) // A log that was moved there has none.
+	files, err := d.listContents(logFilesName)
+	if id := FormatID(d.version.identity.MemberID); len(files) > 0 && len(owner) > 0 && string(owner) != id {
+		return fmt.Errorf("--wal-dir=%s holds the raft log of member %q, not of %s", d.walDir, owner, id)
+	}
+	return err
+}
+
+// recordLogOwner writes the file OWNER. REQUIRES: checkLogOwner has passed.
+func (d *DataDir) recordLogOwner() error {
+	if d.walDir == "" {
+		return nil
+	}
+	note, err := engine.OpenNote(d.fs, d.fs.PathJoin(d.walDir, ownerName))
+	if err != nil {
+		return err
+	}
+	return errors.Join(note.Write([]byte(FormatID(d.version.identity.MemberID))), note.Sync(), note.Close(), engine.SyncDir(d.fs, d.walDir))
 }

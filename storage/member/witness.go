@@ -71,16 +71,23 @@ func isReborn(mark raftlog.Mark, seen *raftlog.Mark) bool {
 
 // load reads the file SEEN. REQUIRES: the logs are open, and no peer is connected yet.
 func (w *witness) load() {
-	w.seen, w.vouchers = map[uint64]raftlog.Mark{}, map[uint64]bool{}
-	content, err := engine.ReadNote(w.cfg.FS, w.backend.dir.path(seenName))
-	if err == nil {
-		err = json.Unmarshal(content, &w.seen)
-	}
+	seen, err := w.backend.dir.readSeen()
+	w.seen, w.vouchers = seen, map[uint64]bool{}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		w.cfg.Logger.Warn("cannot read what this member knew about the other members' logs; starting anew", "error", err)
 	}
 	// An unused log is the business of dataLossGuard.
 	w.unvouched.Store(!w.cfg.ForceNewCluster && !w.backend.core.log.IsUnused())
+}
+
+// readSeen reads the file SEEN. It returns a map even on an error.
+func (d *DataDir) readSeen() (map[uint64]raftlog.Mark, error) {
+	seen := map[uint64]raftlog.Mark{}
+	content, err := engine.ReadNote(d.fs, d.path(seenName))
+	if err == nil {
+		err = json.Unmarshal(content, &seen)
+	}
+	return seen, err
 }
 
 func (w *witness) isStranger(id uint64) bool {

@@ -36,24 +36,30 @@ func (f *Files) Mark() Mark {
 }
 
 // readMark returns the stored mark. Without one it returns the zero value, which every log has reached.
-func (f *Files) readMark() Mark {
+func (f *Files) readMark() (Mark, error) {
 	if f.cfg.MarkPath == "" {
-		return Mark{}
+		return Mark{}, nil
 	}
 	b, err := engine.ReadNote(f.cfg.FS, f.cfg.MarkPath)
-	if len(b) < markBytes {
-		if !errors.Is(err, fs.ErrNotExist) {
-			f.cfg.Logger.Warn("cannot read how far the raft log was synced; damage at its end would pass for a torn write", "error", err)
-		}
-		return Mark{}
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return Mark{}, nil
+	case err != nil && !errors.Is(err, engine.ErrBadNote):
+		return Mark{}, fmt.Errorf("cannot read %s (you can delete it): %w", f.cfg.MarkPath, err)
+	case len(b) < markBytes:
+		f.cfg.Logger.Warn("cannot read how far the raft log was synced; damage at its end would pass for a torn write", "error", err)
+		return Mark{}, nil
 	}
 	be := binary.BigEndian
-	return Mark{Born: int64(be.Uint64(b)), Segment: be.Uint64(b[8:]), Offset: int64(be.Uint64(b[16:]))}
+	return Mark{Born: int64(be.Uint64(b)), Segment: be.Uint64(b[8:]), Offset: int64(be.Uint64(b[16:]))}, nil
 }
 
 // loadMark sets f.mark to the end of the replayed files. It returns an error if they were once synced further.
 func (f *Files) loadMark() error {
-	stored := f.readMark()
+	stored, err := f.readMark()
+	if err != nil {
+		return err
+	}
 	f.mark = Mark{Born: f.cfg.Born}
 	if len(f.segments) > 0 {
 		f.mark = Mark{Born: stored.Born, Segment: f.newest().number, Offset: f.newest().end}

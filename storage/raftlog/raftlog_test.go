@@ -682,6 +682,14 @@ func FuzzSegment(f *testing.F) {
 		_, err = file.Write(slices.Clone(content))
 		require.NoError(t, err)
 		require.NoError(t, file.Close())
+		remains := OpenRemains(Config{Dir: testDir, FS: fs}, func(error) {})
+		for _, g := range remains.Groups() {
+			_ = remains.Each(g, remains.Last(g)-1, func(e *raftpb.Entry) error {
+				require.Contains(t, string(content), string(e.GetData()))
+				return nil
+			})
+		}
+		require.NoError(t, remains.Close())
 		files, err := Open(Config{Dir: testDir, FS: fs, Fatal: func(err error) { t.Error(err) }})
 		if err != nil {
 			return
