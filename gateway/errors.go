@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/lease"
@@ -21,6 +22,9 @@ import (
 
 // errInternal is returned for a request that caused a panic. The cause appears only in the log.
 var errInternal = status.Error(codes.Internal, "pebbledash: internal error; see the server's log")
+
+// errDamaged is returned for a request that met a damaged file. With this code, clients repeat a read at another member.
+var errDamaged = status.Error(codes.Unavailable, "pebbledash: this member's data is damaged; see its log, and use another member")
 
 // errAnswerTooLong is returned for a request whose answer exceeds a size limit.
 var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the response is too large, so nothing was "+
@@ -52,6 +56,8 @@ var translations = [...]translation{
 	{group.ErrLeaderChanged, rpctypes.ErrGRPCLeaderChanged},
 	{group.ErrTimeout, rpctypes.ErrGRPCTimeout},
 	{group.ErrTooManyRequests, rpctypes.ErrGRPCRequestTooManyRequests},
+	{group.ErrForgot, errDamaged},
+	{group.ErrLeaderForgot, errDamaged},
 	{group.ErrStopped, rpctypes.ErrGRPCStopped},
 	{member.ErrTooLargeToForward, status.Error(codes.InvalidArgument, "pebbledash: request is too large: requests over "+
 		"64 MiB must be sent directly to the leader")},
@@ -116,6 +122,9 @@ func toGRPC(err error) error {
 		if errors.Is(err, translations[i].storage) {
 			return translations[i].grpc
 		}
+	}
+	if engine.IsDamage(err) {
+		return errDamaged
 	}
 	if s, ok := err.(interface{ GRPCStatus() *status.Status }); ok {
 		// Avoid errors.As: it would unwrap err, and lose the outer error's text.

@@ -34,6 +34,7 @@ type fake struct {
 	askErr, readErr   error
 	groupErr, diskErr error
 	rows              map[string][]byte
+	repair            member.RepairStatus
 }
 
 func (f *fake) Groups() []member.GroupStatus {
@@ -47,6 +48,8 @@ func (f *fake) IsConnected(id uint64) bool { return !f.all[id-1].isDown }
 func (f *fake) Closed() int64              { return f.closed }
 func (f *fake) Bytes() int64               { return f.bytes }
 func (*fake) Alive([]byte) error           { return nil }
+
+func (f *fake) RepairOf(id uint64) member.RepairStatus { return f.all[id-1].repair }
 
 func (f *fake) ReadIndex(context.Context) (int64, error)         { return 0, f.readErr }
 func (f *fake) Records(string) (int64, map[string][]byte, error) { return 1, f.rows, nil }
@@ -153,6 +156,7 @@ func TestFindings(t *testing.T) {
 		{func(c *cluster) { c[0].closed, c[1].closed = 5000, 4500 }, "warn [m3] The member is more than 1000 revisions behind."},
 		{func(c *cluster) { c[1].closed, c[2].closed = 5000, 5000 }, "warn [m1] The member is more than 1000 revisions behind."},
 		{func(c *cluster) { c[2].isDown = true }, "warn [m3] The member is down, or cannot be reached from this one."},
+		{func(c *cluster) { c[2].repair.Step = member.RepairWaiting }, "warn [m3] The member cannot use its data, and waits for its repair."},
 		{func(c *cluster) { c[2].askErr = context.DeadlineExceeded }, "warn [m3] The member is running, but has not reported its status."},
 		{
 			func(c *cluster) { c[2].askErr = member.ErrNoReports },

@@ -119,10 +119,14 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 
 // fetchReport fetches another member's health report into other.Report. On failure it records the reason, if known.
 func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
+	if repair := m.cfg.Source.RepairOf(other.ID); repair.Step != member.NoRepair {
+		other.markAbsent("being repaired", "The member cannot use its data, and waits for its repair.", "It reports: "+repair.Summary+".")
+		return
+	}
 	if !m.cfg.Source.IsConnected(other.ID) {
 		other.markAbsent("not connected", "The member is down, or cannot be reached from this one.",
 			"The cluster works only while a majority of its members is available. Start the member, or check the network. "+
-				"If its data is lost, remove it and add it again.")
+				"If its data is lost, it repairs itself when it starts.")
 		return
 	}
 	closed, asked := m.cfg.Source.Closed(), m.cfg.Clock.Now()

@@ -49,6 +49,13 @@ const diskAdvice = "Give the member a faster or dedicated disk, and check what e
 
 // rules mirror the alerts in manifests/monitoring/rules.yaml.
 var rules = []rule{
+	{"pebbledash_member_damaged_databases", 0, 0, Finding{
+		Level: Bad, Topic: TopicDisk, Summary: "A file is damaged.", Advice: "The member's log names the file and the remedy. Check the disk.",
+	}},
+	{"pebbledash_member_recent_repairs", 0, 0, Finding{
+		Level: Warn, Topic: TopicDisk, Summary: "In the last 24 hours, the member could not use its data and had to repair itself.",
+		Advice: "The member's log has the cause. Unless its data was deleted on purpose, check the disk.",
+	}},
 	{"pebbledash_engine_failed_compactions_total", longWindow, 0, Finding{
 		Level: Bad, Summary: "LSM compactions have failed in the last 15 minutes.", Advice: "The member's log has the cause. Check the disk and its free space.",
 	}},

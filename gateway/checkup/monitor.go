@@ -32,6 +32,7 @@ type Source interface {
 	Status() member.Status
 	Members() []member.Info
 	IsConnected(id uint64) bool
+	RepairOf(id uint64) member.RepairStatus
 	Closed() int64
 	Bytes() int64
 	Groups() []member.GroupStatus

@@ -22,10 +22,13 @@ type Mux struct {
 
 // NewMux returns a Mux that serves etcd's HTTP endpoints, such as /version and /metrics.
 func NewMux(etcd Etcd) *Mux {
-	m := &Mux{mux: http.NewServeMux()}
+	m := NewEmptyMux()
 	etcd.install(m)
 	return m
 }
+
+// NewEmptyMux returns a Mux without pages.
+func NewEmptyMux() *Mux { return &Mux{mux: http.NewServeMux()} }
 
 // Handle registers a handler for a path, like [http.ServeMux.Handle].
 //

@@ -161,6 +161,25 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "LSM compactions of {{ $labels.database }} fail on {{ $labels.instance }}: the log says why."
+      - alert: PebbledashFileDamaged
+        expr: pebbledash_member_damaged_databases{job="pebbledash"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A file of {{ $labels.instance }} is damaged."
+          description: The member's log names the file. See docs/operations/damage.md.
+      - alert: PebbledashRepairUnfinished
+        expr: pebbledash_member_repair_step{job="pebbledash"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its data, and its repair has not finished."
+          description: The member's log says how far it is, or what it waits for. See docs/operations/damage.md.
+      - alert: PebbledashMemberRepaired
+        expr: pebbledash_member_recent_repairs{job="pebbledash"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} had to repair itself in the last 24 hours."
+          description: Unless its data was deleted on purpose, check its disk.
       - alert: PebbledashHistoryFailed
         expr: pebbledash_archive_has_failed{job="pebbledash"} == 1
         labels: {severity: warning}

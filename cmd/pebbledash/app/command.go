@@ -63,6 +63,12 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	if err == nil {
 		return 0
 	}
+	if errors.Is(err, errRestart) {
+		if ctx.Err() != nil {
+			return 0
+		}
+		return ExitRestart
+	}
 	if errors.As(err, &daemonError{}) {
 		// A daemon must exit even if stderr is blocked. Cancel ctx to start the printTimeout below.
 		stop()
@@ -199,7 +205,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 		restore, _, _ := cmd.Find([]string{parent, "restore"})
 		addSkipExisting(restore)
 	}
-	cmd.AddCommand(newVerify(), newDump(), newHistory(environ), newGroups(), newFind(environ))
+	cmd.AddCommand(newVerify(), newSalvage(), newDump(), newHistory(environ), newGroups(), newFind(environ))
 	cmd.AddCommand(newProxyStubCommands()...)
 	cmd.AddCommand(newCompletionCommand(), newManualCommand(sections), newVersionCommand())
 	cmd.Long += commandList(cmd)

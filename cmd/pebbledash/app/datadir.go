@@ -7,8 +7,11 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"net"
+	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -32,7 +35,7 @@ func prepareDataDir(ctx context.Context, cfg *options.CompletedConfig, logger *s
 		}
 		if cfg.NewCluster && !cfg.ForceNewCluster {
 			dir, _ := filepath.Abs(cfg.DataDir)
-			logger.Warn("found no member data: starting a new, empty store; if you expected data, stop and check --data-dir",
+			logger.Warn("found no member data: starting a new, empty store, unless another member knows this one; if you expected data, stop and check --data-dir",
 				"data_dir", cmp.Or(dir, cfg.DataDir))
 		}
 	}
@@ -61,6 +64,32 @@ func checkFirstStart(ctx context.Context, cfg *options.CompletedConfig) error {
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
 	return initial.CheckAdvertised(ctx, cfg.Name, options.Strings(cfg.AdvertisePeerURLs), member.ResolveTCP)
+}
+
+// foundingDelay returns [member.Config.FoundingDelay]. Members summon an absent one every three heartbeats, but an
+// attempt to reach a host that was down must time out first.
+func foundingDelay(c *options.CompletedConfig) time.Duration {
+	isLocal := !slices.ContainsFunc(c.AdvertisePeerURLs, func(u url.URL) bool {
+		network, _ := options.Address(u)
+		return network != "unix" && u.Hostname() != "localhost" && !net.ParseIP(u.Hostname()).IsLoopback()
+	})
+	switch {
+	case !isLocal:
+		return 3 * c.ElectionTimeout
+	case c.InitialClusterIsDefault:
+		return 0
+	}
+	return 6 * c.HeartbeatInterval
+}
+
+// separateWALDir returns the absolute path of --wal-dir. It returns "" if the flag names a place in the data directory,
+// as etcd's default does.
+func separateWALDir(dataDir, walDir string) string {
+	if walDir == "" || isBelow(dataDir, walDir) {
+		return ""
+	}
+	abs, _ := filepath.Abs(walDir)
+	return cmp.Or(abs, walDir)
 }
 
 // withRemedy adds advice for the operator if err comes from the data directory's file system.

@@ -17,6 +17,7 @@
 //	tls.go                     the server's certificates
 //	member_server.go           the wiring of member, watch cache, gateway, operators' API and auto-compaction
 //	corruption.go              the comparison with the other members' data at startup
+//	repair.go                  the probes during a repair, and the restart of the process
 //	audit.go                   the audit log and its webhook
 //	checkup.go                 the checkup monitor
 //	sweep.go                   periodic cleanup of idle resources
@@ -46,6 +47,7 @@
 //	inspect_groups.go          "groups"
 //	inspect_history.go         "history" itself, which prints a key's versions from a data directory
 //	inspect_verify.go          "verify"
+//	salvage.go                 "salvage"
 //	find.go                    "find", at a member or through kube-apiserver
 //	version.go                 "version", and the version of the build
 //	manual.go                  "man" and "completion"

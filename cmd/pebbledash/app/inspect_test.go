@@ -141,7 +141,7 @@ func TestInspectDamage(t *testing.T) {
 	code, _, stderr := runMain(t, nil, "verify", dir)
 	require.Equal(t, exitFailed, code)
 	require.Contains(t, stderr, "error: the data directory is damaged: ")
-	require.Contains(t, stderr, "pebbledash snapshot restore")
+	require.Contains(t, stderr, "pebbledash salvage")
 }
 
 // "verify" counts the problems that it does not print.

@@ -108,6 +108,12 @@ func open(ctx context.Context, env *Env) (server, error) {
 		s.hub.Close()
 		s.cancel()
 		s.traces.stop(context.Background())
+		if damage, ok := errors.AsType[*member.DamageError](err); ok && damage.AtStart {
+			return nil, repair(ctx, env, s.memberConfig(ver), damage)
+		}
+		if needsRestart(env, err) {
+			return nil, errors.Join(err, errRestart)
+		}
 		return nil, err
 	}
 	if err := member.MakePrivate(c.DataDir); err != nil {
@@ -175,6 +181,7 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 	env, c := s.env, s.env.Config
 	return member.Config{
 		Dir:                     c.DataDir,
+		WALDir:                  separateWALDir(c.DataDir, c.WALDir),
 		Name:                    c.Name,
 		PeerURLs:                options.Strings(c.AdvertisePeerURLs),
 		ClientURLs:              options.Strings(c.AdvertiseClientURLs),
@@ -184,6 +191,9 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 		ClusterToken:            c.InitialClusterToken,
 		Join:                    !c.NewCluster,
 		ForceNewCluster:         c.ForceNewCluster,
+		AutoRepair:              c.AutoRepair,
+		FileCheckInterval:       c.FileCheckInterval,
+		FoundingDelay:           foundingDelay(c),
 		HoldLeases:              c.InitialCorruptCheck, // Clients cannot renew leases during the check, so pause expiry.
 		Routes:                  c.Routes,
 		PeerListeners:           netListeners(env.PeerListeners),

@@ -23,8 +23,7 @@ type restoreFlags struct {
 
 func (f *restoreFlags) add(fs *pflag.FlagSet) {
 	fs.StringVar(&f.dataDir, "data-dir", "", "Data directory to create. It must be missing or empty. (default ${name}.etcd)")
-	fs.StringVar(&f.walDir, "wal-dir", "", "No effect: the raft log is always stored in --data-dir. If set, it must be "+
-		"a path inside --data-dir.")
+	fs.StringVar(&f.walDir, "wal-dir", "", "Directory of the raft log, if it is outside --data-dir. Give the member the same flag.")
 	fs.StringVar(&f.cluster, "initial-cluster", "default=http://localhost:2380", "Members of the new cluster, as name=url,name=url.")
 	fs.StringVar(&f.token, "initial-cluster-token", "etcd-cluster", "Name of the cluster; distinguishes clusters that were started with the same URLs.")
 	fs.StringVar(&f.peerURLs, "initial-advertise-peer-urls", "http://localhost:2380", "URLs at which other members reach this one.")
@@ -42,17 +41,13 @@ func (f *restoreFlags) config() (member.RestoreConfig, error) {
 		return member.RestoreConfig{}, usageError{errors.New("--bump-revision is too large")}
 	}
 	f.dataDir = cmp.Or(f.dataDir, f.name+".etcd")
-	if f.walDir != "" && !isBelow(f.dataDir, f.walDir) {
-		return member.RestoreConfig{}, usageError{fmt.Errorf("--wal-dir=%s is not supported: the raft log is "+
-			"always stored in --data-dir", f.walDir)}
-	}
 	var peerURLs options.URLs
 	if err := peerURLs.Set(f.peerURLs); err != nil {
 		return member.RestoreConfig{}, fmt.Errorf("--initial-advertise-peer-urls: %w", err)
 	}
 	ver, _ := Version()
 	return member.RestoreConfig{
-		Dir: f.dataDir, Name: f.name, PeerURLs: options.Strings(peerURLs),
+		Dir: f.dataDir, WALDir: separateWALDir(f.dataDir, f.walDir), Name: f.name, PeerURLs: options.Strings(peerURLs),
 		InitialCluster: f.cluster, ClusterToken: f.token, BumpRevision: int64(f.bump), Version: ver,
 	}, nil
 }

@@ -136,7 +136,10 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	if err != nil {
 		return ignoreIfCanceled(ctx, logger, fmt.Errorf("cannot start: %w", withRemedy(err, cfg.DataDir)))
 	}
-	return withRemedy(r.serve(ctx, env, srv), cfg.DataDir)
+	if err = r.serve(ctx, env, srv); needsRestart(env, err) {
+		return errors.Join(err, errRestart)
+	}
+	return withRemedy(err, cfg.DataDir)
 }
 
 // ignoreIfCanceled returns err, or nil if ctx was canceled during startup.
@@ -189,7 +192,9 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 			running = false
 		}
 	}
-	r.notify(env.Logger, "STOPPING=1")
+	if !errors.As(failure, new(*member.DamageError)) { // The service manager would kill a process that goes on to repair.
+		r.notify(env.Logger, "STOPPING=1")
+	}
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
 	// Put a time limit on the shutdown, so that it cannot hang. [Main] has such a limit for shutdowns caused by a

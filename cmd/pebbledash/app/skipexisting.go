@@ -39,8 +39,7 @@ func addSkipExisting(cmd *cobra.Command) {
 			return err
 		}
 		if isBelow(dir, flags.Lookup("wal-dir").Value.String()) {
-			// The restore command uses --wal-dir only to check that it is inside --data-dir. That check would fail
-			// once --data-dir points at the staging directory, so clear --wal-dir.
+			// The path would count as a separate directory once --data-dir points at the staging directory.
 			_ = flags.Set("wal-dir", "")
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.

@@ -72,7 +72,6 @@ func TestSnapshotRestoreCommand(t *testing.T) {
 		{[]string{path, "--bump-revision=5"}, exitUsage, "must be set together"},
 		{[]string{path, "--mark-compacted"}, exitUsage, "must be set together"},
 		{[]string{path, "--bump-revision=18446744073709551615", "--mark-compacted"}, exitUsage, "too large"},
-		{[]string{path, "--wal-dir=/elsewhere"}, exitUsage, "the raft log is always stored in --data-dir"},
 		{[]string{path, path}, exitUsage, "but got 2"},
 		{[]string{}, exitUsage, "but got 0"},
 		{[]string{path, "--resource-groups=?"}, exitFailed, "resource-groups"},
@@ -178,8 +177,9 @@ func TestRestoreWithMixedPaths(t *testing.T) {
 	}{
 		{"a", dir + "/a/wal", "false", 0},
 		{dir + "/b", "b/wal", "true", 0},
-		{"c", dir + "/wal", "false", exitUsage},
-		{dir + "/d", "wal", "true", exitUsage},
+		{"c", dir + "/wal-c", "false", 0},
+		{dir + "/d", "wal-d", "true", 0},
+		{"e", "wal-c", "false", exitFailed}, // It holds the log of c.
 	} {
 		code, _, stderr := runMain(t, nil, "snapshot", "restore", path, "--data-dir="+c.data, "--wal-dir="+c.wal, "--skip-existing="+c.skip)
 		require.Equal(t, c.want, code, "%v: %s", c, stderr)

@@ -19,6 +19,8 @@ type CompletedConfig struct {
 	// Name is the member's name, which is unique in its cluster.
 	Name    string
 	DataDir string
+	// WALDir is the directory of the raft log, or "".
+	WALDir string
 
 	ListenPeerURLs    []url.URL
 	AdvertisePeerURLs []url.URL
@@ -134,6 +136,10 @@ type CompletedConfig struct {
 
 	// InitialCorruptCheck makes the member compare its data with the other members before serving.
 	InitialCorruptCheck bool
+	// AutoRepair lets a member with damaged or lost data copy it from the others.
+	AutoRepair bool
+	// FileCheckInterval is how often a member reads all its files. 0 means never.
+	FileCheckInterval time.Duration
 	// CorruptCheckTime is how often the leader compares the data of all members. 0 means never.
 	CorruptCheckTime time.Duration
 	// CompactHashCheckTime is like CorruptCheckTime, but the check runs only after a new compaction.

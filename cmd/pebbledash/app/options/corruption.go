@@ -34,14 +34,18 @@ var gates = map[string]string{
 	"TxnModeWriteWithSharedBuffer": whyBolt,
 }
 
-// CheckOptions configure the comparison of the members' data.
+// CheckOptions configure the checks and the repair of the members' data.
 type CheckOptions struct {
-	Gates            string
-	CorruptCheckTime time.Duration
-	CompactHashTime  time.Duration
+	Gates             string
+	CorruptCheckTime  time.Duration
+	CompactHashTime   time.Duration
+	AutoRepair        bool
+	FileCheckInterval time.Duration
 }
 
-func newCheckOptions() *CheckOptions { return &CheckOptions{CompactHashTime: time.Minute} }
+func newCheckOptions() *CheckOptions {
+	return &CheckOptions{CompactHashTime: time.Minute, AutoRepair: true, FileCheckInterval: 12 * time.Hour}
+}
 
 // AddFlags adds the flags for feature gates and corruption checks to fs.
 func (o *CheckOptions) AddFlags(fs *pflag.FlagSet) {
@@ -55,6 +59,11 @@ func (o *CheckOptions) AddFlags(fs *pflag.FlagSet) {
 			"mismatch raises the CORRUPT alarm.")
 	fs.DurationVar(&o.CompactHashTime, "compact-hash-check-time", o.CompactHashTime,
 		"How often the leader checks for a new compaction if CompactHashCheck is enabled.")
+	fs.BoolVar(&o.AutoRepair, "auto-repair", o.AutoRepair,
+		"If this member's data is damaged, emptied or rolled back, copy it from the other members. The member gets a new "+
+			"ID. If false, such a member stops.")
+	fs.DurationVar(&o.FileCheckInterval, "file-check-interval", o.FileCheckInterval,
+		"How often this member slowly reads all its files to find damage; 0 disables the check.")
 }
 
 // gatesValue implements pflag.Value for --feature-gates. As in etcd, the values accumulate if the flag is repeated.
@@ -99,6 +108,9 @@ func (o *CheckOptions) Validate() []error {
 	if o.CorruptCheckTime < 0 {
 		errs = append(errs, fmt.Errorf("--corrupt-check-time must not be negative, but is %v", o.CorruptCheckTime))
 	}
+	if o.FileCheckInterval < 0 {
+		errs = append(errs, fmt.Errorf("--file-check-interval must not be negative, but is %v", o.FileCheckInterval))
+	}
 	if o.CompactHashTime <= 0 {
 		errs = append(errs, fmt.Errorf("--compact-hash-check-time must be more than 0, not %v", o.CompactHashTime))
 	}
@@ -108,6 +120,7 @@ func (o *CheckOptions) Validate() []error {
 func (o *CheckOptions) applyTo(c *CompletedConfig) {
 	on, _ := o.features() // Validate has rejected invalid values.
 	c.InitialCorruptCheck = on[initialCorruptCheck]
+	c.AutoRepair, c.FileCheckInterval = o.AutoRepair, o.FileCheckInterval
 	c.CorruptCheckTime = o.CorruptCheckTime
 	if on[compactHashCheck] {
 		c.CompactHashCheckTime = o.CompactHashTime

@@ -18,6 +18,7 @@ const (
 type MemberOptions struct {
 	Name           string
 	DataDir        string
+	WALDir         string
 	HeartbeatMS    uint
 	ElectionMS     uint
 	ListenPeerURLs URLs
@@ -42,6 +43,8 @@ func newMemberOptions() *MemberOptions {
 func (o *MemberOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.Name, "name", o.Name, "Name of this member, unique in its cluster.")
 	fs.StringVar(&o.DataDir, "data-dir", o.DataDir, "Directory of this member's data. (default ${name}.etcd)")
+	fs.StringVar(&o.WALDir, "wal-dir", o.WALDir,
+		"Directory of the raft log, to put it on a disk of its own. A log that is already in --data-dir stays there until you move it.")
 	fs.UintVar(&o.HeartbeatMS, "heartbeat-interval", o.HeartbeatMS, "Milliseconds between heartbeats of a leader.")
 	fs.UintVar(&o.ElectionMS, "election-timeout", o.ElectionMS,
 		"Milliseconds without a heartbeat after which a follower starts an election; at least five heartbeat intervals.")
@@ -82,7 +85,7 @@ func (o *MemberOptions) Validate() []error {
 }
 
 func (o *MemberOptions) applyTo(c *CompletedConfig) {
-	c.Name, c.DataDir = o.Name, o.DataDir
+	c.Name, c.DataDir, c.WALDir = o.Name, o.DataDir, o.WALDir
 	c.ListenPeerURLs = o.ListenPeerURLs.list()
 	c.HeartbeatInterval = time.Duration(o.HeartbeatMS) * time.Millisecond
 	c.ElectionTimeout = time.Duration(o.ElectionMS) * time.Millisecond

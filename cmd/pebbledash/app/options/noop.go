@@ -43,7 +43,7 @@ var noopFlags = []noopFlag{
 	{name: "socket-reuse-port", etcdDefault: false, reason: "a second process cannot open the data directory"},
 	{name: "unsafe-no-fsync", etcdDefault: false, reason: "acknowledged writes are always durable"},
 	{name: "v2-deprecation", etcdDefault: "write-only", reason: "there is no v2 store"},
-	{name: "wal-dir", etcdDefault: "", reason: "the raft log is always stored in --data-dir; put --data-dir on the faster disk"},
+
 	{name: "warning-apply-duration", etcdDefault: 100 * time.Millisecond, reason: "use " +
 		"--warning-unary-request-duration to log slow requests"},
 }
