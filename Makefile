@@ -103,6 +103,8 @@ help:
 	@echo '                  $(DURATION) a fault, COUNT times (DURATION=... COUNT=... FAULTS=in_a_restore SHORT_LOGS=1 CLOCKS=1; as root)'
 	@echo 'make calls        the functions that one put enters, in their order (docs/architecture.md)'
 	@echo 'make simulate     $(CLUSTERS) simulated clusters through 20 schedules of faults each (CLUSTERS=... FIRST=...)'
+	@echo 'make damage       every kind of damage to every kind of file, and a power cut at each step of a repair'
+	@echo 'make kube-repair  three members with REPAIR_MB (1000) below kube-apiserver, each damaged and then wiped'
 	@echo 'make mutants      bugs planted in a copy, which the simulation must find'
 	@echo 'make bench        every benchmark beside etcd, kept in benchmarks/results, and which figures are reached (some 90 minutes)'
 	@echo 'make bench-quick  a short benchmark beside etcd (some 4 minutes; BENCH=... for its flags, as for those below)'
@@ -333,6 +335,15 @@ calls:
 .PHONY: simulate
 simulate:
 	go test -timeout 3h ./storage/group -run TestSimulation -count=1 -v -clusters $(CLUSTERS) -first $(FIRST) -restores=$(SHORT_LOGS) | grep -v -e '^===' -e '^    --- PASS' -e digest
+
+.PHONY: damage
+damage:
+	go test ./storage/member -count=1 -v -timeout 60m -parallel 8 -run 'TestDamageMatrix|TestPowerCutAtEachStepOfRepair' -all-cells
+
+.PHONY: kube-repair
+kube-repair: build
+	benchmarks/peers/build.sh etcd-all kube-all
+	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_REPAIR_MB=$(or $(REPAIR_MB),1000) go test ./gateway/conformance/kube -count=1 -v -timeout 60m -run TestRepair
 
 .PHONY: mutants
 mutants:

@@ -141,6 +141,7 @@ func (s *session) launch(ctx context.Context, m *member, initial, state string, 
 		Binary: s.binary.Path, Name: m.name, DataDir: filepath.Join(s.folder, m.name),
 		LogPath: s.logOf(m), ClientURL: m.client, PeerURL: m.peer, InitialCluster: initial,
 		Args: append(args, flags...),
+		Env:  []string{"ETCD_AUTO_REPAIR=false"}, // As in etcd, the operator replaces a member.
 	})
 	if err != nil {
 		return err

@@ -136,17 +136,23 @@ var laterMethods = map[string]string{
 	"etcdserverpb.KV": "RangeStream", "grpc.health.v1.Health": "List", "pebbledash.history.v1.History": "Versions",
 }
 
+// operatorPages are the paths that the operators' port has served since the second release.
+var operatorPages = []string{
+	"/", "/version", "/livez?verbose", "/readyz?verbose", "/healthz?verbose", "/readyz/shutdown", "/statusz",
+	"/apis", "/apis/pebbledash.github.io", "/apis/pebbledash.github.io/v1alpha1", "/openapi/v2", "/openapi/v3",
+	"/console/", "/console/store", "/console/keys", "/console/live", "/console/live/changes", "/console/state",
+	"/console/console.css", "/console/console.js", "/console/icon.svg",
+}
+
 // releases describes the released versions, by the names that server.EachRelease gives them.
 var releases = map[string]release{
-	"released": {methods: []map[string]string{firstMethods}},
-	"released-2": {
-		methods: []map[string]string{firstMethods, laterMethods},
-		operatorPages: []string{
-			"/", "/version", "/livez?verbose", "/readyz?verbose", "/healthz?verbose", "/readyz/shutdown", "/statusz",
-			"/apis", "/apis/pebbledash.github.io", "/apis/pebbledash.github.io/v1alpha1", "/openapi/v2", "/openapi/v3",
-			"/console/", "/console/store", "/console/keys", "/console/live", "/console/live/changes", "/console/state",
-			"/console/console.css", "/console/console.js", "/console/icon.svg",
+	"released":   {methods: []map[string]string{firstMethods}},
+	"released-2": {methods: []map[string]string{firstMethods, laterMethods}, operatorPages: operatorPages},
+	"released-3": {
+		methods: []map[string]string{
+			firstMethods, laterMethods, {"pebbledash.backup.v1.Backup": "Changes", "pebbledash.search.v1.Search": "Find"},
 		},
+		operatorPages: append([]string{"/console/find"}, operatorPages...),
 	},
 }
 

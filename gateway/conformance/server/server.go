@@ -67,22 +67,22 @@ func (c *Config) complete() error {
 	if c.PeerURL == "" {
 		c.PeerURL = "http://" + addrs[1]
 	}
-	if c.InitialCluster == "" {
-		c.InitialCluster = c.Name + "=" + c.PeerURL
-	}
 	return nil
 }
 
 func (c *Config) args() []string {
-	return append([]string{
+	args := []string{
 		"--name=" + c.Name,
 		"--data-dir=" + c.DataDir,
 		"--listen-client-urls=" + c.ClientURL,
 		"--advertise-client-urls=" + c.ClientURL,
 		"--listen-peer-urls=" + c.PeerURL,
 		"--initial-advertise-peer-urls=" + c.PeerURL,
-		"--initial-cluster=" + c.InitialCluster,
-	}, c.Args...)
+	}
+	if c.InitialCluster != "" {
+		args = append(args, "--initial-cluster="+c.InitialCluster)
+	}
+	return append(args, c.Args...)
 }
 
 func (c *Config) environ() []string {
