@@ -57,6 +57,9 @@ func TestEveryFailedReadIsReported(t *testing.T) {
 			var isReported atomic.Bool
 			cfg.Fatal = func(err error) { isReported.Store(engine.IsDamage(err)) }
 			db, err := engine.Open(cfg)
+			if engine.IsDamage(err) {
+				continue // Pebble reads the properties of tables in the background.
+			}
 			require.NoError(t, err)
 			if got, closer, err := db.Get(key); err == nil {
 				require.Equal(t, value, got, "%s, byte %d", name, at)

@@ -265,7 +265,7 @@ func TestDamagedFile(t *testing.T) {
 	require.Error(t, it.Error())
 	require.Error(t, it.Close())
 	require.NotNil(t, fatal.Load())
-	require.ErrorContains(t, *fatal.Load(), "engine: corrupt data in db/")
+	require.ErrorContains(t, *fatal.Load(), ".sst is damaged: corrupt data")
 	require.NoError(t, db.Close())
 }
 

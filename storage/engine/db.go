@@ -64,6 +64,10 @@ func (d *DB) Get(key []byte) (value []byte, closer io.Closer, err error) {
 			continue
 		}
 		value, closer, err = d.pebble.Get(key)
+		// If a blob file cannot be read, Pebble returns an empty value, and the error only from Close.
+		if it, ok := closer.(*Iterator); ok && it.Error() != nil {
+			return nil, nil, it.Close()
+		}
 		if d.replaceState.Load() == before {
 			return value, closer, err
 		}

@@ -27,7 +27,7 @@ func WithLongManifest(cfg ReadConfig, long int64) ReadConfig {
 var ShortManifest = shortManifest
 
 // NewDB wraps an open Pebble database in a DB.
-func NewDB(db *pebble.DB) *DB { return newDB(db, nil, "") }
+func NewDB(db *pebble.DB, fs FS, dir string) *DB { return newDB(db, fs, dir) }
 
 // PebbleOf returns the Pebble database of a DB.
 func PebbleOf(db *DB) *pebble.DB { return db.pebble }

@@ -237,13 +237,20 @@ func (fs *failStop) open(dir string, opts *pebble.Options) (*pebble.DB, error) {
 		db, err := pebble.Open(dir, opts)
 		done <- result{db, err}
 	}()
+	var err error
 	select {
 	case r := <-done:
-		if err := fs.finishOpen(); err != nil {
-			return nil, err
+		if err = fs.finishOpen(); err == nil {
+			return r.db, r.err
 		}
-		return r.db, r.err
-	case err := <-fs.openErr:
-		return nil, err
+		done <- r
+	case err = <-fs.openErr:
 	}
+	// Pebble would read the statistics of a damaged table again and again.
+	go func() {
+		if r := <-done; r.db != nil && IsDamage(err) {
+			_ = r.db.Close()
+		}
+	}()
+	return nil, err
 }

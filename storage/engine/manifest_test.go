@@ -179,7 +179,7 @@ func TestShortManifestIsEquivalent(t *testing.T) {
 		fs := engine.NewCrashableMem()
 		require.NoError(t, fs.MkdirAll("in", 0o700))
 		p := openBusyDB(t, fs)
-		db := engine.NewDB(p)
+		db := engine.NewDB(p, fs, "db")
 		for step := range 300 {
 			span := byte('a' + rng.IntN(5))
 			lower, upper := spanBounds(span)
@@ -310,7 +310,8 @@ func TestOldManifest(t *testing.T) {
 		require.Equal(t, map[string]int{"kept": 10}, spanValues(t, db, 'a'))
 		require.NoError(t, db.Close())
 		// Open must shorten the manifest, because Pebble allocates 40 bytes for each byte of manifest that it reads.
-		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(8*size))
+		// Each of our two passes allocates 5.
+		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(16*size))
 	}
 	allocated(func() (*engine.DB, error) {
 		return engine.OpenReadOnly(engine.ReadConfig{Dir: "db", FS: fs, CacheBytes: 1 << 20, Fatal: func(err error) { t.Error(err) }})

@@ -36,7 +36,7 @@ func (s *Salvage) Run() (err error) {
 	if err != nil {
 		s.OnDamage(&FileError{s.Dir, err})
 	}
-	m := salvageManifest(s.FS, s.Dir, names, s.OnDamage)
+	m := s.salvageManifest(names)
 	isIntact := s.checkTables(m, names)
 	all, err := s.open(m.only(func(file string) bool {
 		_, isUsable := isIntact[file]

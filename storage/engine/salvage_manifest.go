@@ -22,21 +22,26 @@ const (
 )
 
 // salvageManifest returns the files that the readable records of the manifests in dir describe. It needs no marker.
-func salvageManifest(fs FS, dir string, names []string, onDamage func(error)) *manifestState {
+func (s *Salvage) salvageManifest(names []string) *manifestState {
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !strings.HasPrefix(name, manifestPrefix) })
 	slices.SortFunc(names, func(a, b string) int { return cmp.Or(len(a)-len(b), cmp.Compare(a, b)) })
 	m := newManifestState()
 	// An older manifest can make up for the first record of the next, which lists all files.
 	for _, name := range names {
-		path := fs.PathJoin(dir, name)
+		path := s.FS.PathJoin(s.Dir, name)
 		var content []byte
-		f, err := fs.Open(path)
+		f, err := s.FS.Open(path)
 		if err == nil {
 			content, err = io.ReadAll(f)
 			err = errors.Join(err, f.Close())
 		}
-		if err := errors.Join(err, salvageRecords(content, m.applyLeniently)); err != nil {
-			onDamage(&FileError{path, err})
+		hasGap, damage := salvageRecords(content, m.applyLeniently)
+		if err := errors.Join(err, damage); err != nil {
+			s.OnDamage(&FileError{path, err})
+		}
+		// A lost end only makes the database older. After a gap it looks new, but may lack any row.
+		if hasGap {
+			s.OnHole(Range{})
 		}
 	}
 	m.comparer = []byte(cockroachkvs.Comparer.Name)
@@ -46,8 +51,9 @@ func salvageManifest(fs FS, dir string, names []string, onDamage func(error)) *m
 }
 
 // salvageRecords calls fn for each intact record of a manifest. It mends a chunk in which one bit is wrong, because
-// the loss of a record can make whole tables unreadable. It returns the first damage.
-func salvageRecords(content []byte, fn func(record []byte)) (damage error) {
+// the loss of a record can make whole tables unreadable. It returns the first damage, and whether an intact chunk
+// follows a lost one.
+func salvageRecords(content []byte, fn func(record []byte)) (hasGap bool, damage error) {
 	var record []byte
 	for at, isInStep := 0, true; at < len(content); {
 		rest := content[at:min(len(content), at-at%manifestBlockBytes+manifestBlockBytes)]
@@ -62,6 +68,7 @@ func salvageRecords(content []byte, fn func(record []byte)) (damage error) {
 		if n == 0 && isInStep {
 			n = mendChunk(rest)
 		}
+		hasGap = hasGap || n > 0 && !isInStep
 		if isInStep = n > 0; !isInStep {
 			record, at = nil, at+1
 			continue
@@ -78,7 +85,7 @@ func salvageRecords(content []byte, fn func(record []byte)) (damage error) {
 			record = nil
 		}
 	}
-	return damage
+	return hasGap, damage
 }
 
 // chunkBytes returns the size of the chunk at the start of b, or 0 if no intact chunk is there.

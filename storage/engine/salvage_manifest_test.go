@@ -15,7 +15,7 @@ func FuzzSalvageRecords(f *testing.F) {
 	f.Add([]byte("\x00\x00\x00\x00\xff\xff\x01"), uint(33))
 	f.Fuzz(func(t *testing.T, content []byte, bit uint) {
 		content = content[:min(len(content), 1000)]
-		_ = salvageRecords(slices.Clone(content), func(r []byte) { require.Less(t, len(r), len(content)) })
+		_, _ = salvageRecords(slices.Clone(content), func(r []byte) { require.Less(t, len(r), len(content)) })
 
 		var file bytes.Buffer
 		w, want := record.NewWriter(&file), []string{"a" + string(content), "last"}
@@ -26,7 +26,8 @@ func FuzzSalvageRecords(f *testing.F) {
 		require.NoError(t, w.Close())
 		file.Bytes()[bit/8%uint(file.Len())] ^= 1 << (bit % 8)
 		var got []string
-		_ = salvageRecords(file.Bytes(), func(r []byte) { got = append(got, string(r)) })
+		hasGap, _ := salvageRecords(file.Bytes(), func(r []byte) { got = append(got, string(r)) })
 		require.Equal(t, want, got)
+		require.False(t, hasGap)
 	})
 }
