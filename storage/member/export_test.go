@@ -277,3 +277,17 @@ func (m *Member) HasSeen(other *Member) bool {
 
 // CheckDispensable returns the reason why damage in cold data does not stop the member.
 func (m *Member) CheckDispensable(ctx context.Context) error { return m.patrol.checkDispensable(ctx) }
+
+// Discard frees the databases of a member that has failed and was closed. They would run until the process ends.
+func (m *Member) Discard() {
+	closers := []io.Closer{m.backend.state, m.backend.logs}
+	if m.history.store != nil {
+		closers = append(closers, m.history.store)
+	}
+	for _, c := range closers {
+		go func() {
+			defer func() { _ = recover() }() // A failed database may hang or panic.
+			_ = c.Close()
+		}()
+	}
+}

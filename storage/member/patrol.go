@@ -112,7 +112,9 @@ func (p *patrol) round(ctx context.Context, pace engine.Pace) error {
 	dir := p.backend.dir
 	if err := p.checkRestartable(pace); engine.IsDamage(err) && ctx.Err() == nil {
 		// Further writes would not survive a restart. Flush, so that "salvage" needs nothing from a damaged log.
-		p.fail(err)
+		if p.fail(err); p.backend.state.CheckManifest() != nil {
+			return err
+		}
 		flushed, err := p.backend.state.AsyncFlush()
 		return cmp.Or(err, p.await(context.WithoutCancel(ctx), flushed, abortTimeout))
 	} else if err != nil {

@@ -47,6 +47,8 @@ type machine struct {
 	exit   error
 	// beforeExit holds the files as that process found them.
 	beforeExit map[string]string
+	// failed holds the members whose databases are still open.
+	failed []*member.Member
 }
 
 // machines is a cluster, and the writes that it has acknowledged.
@@ -92,6 +94,9 @@ func newMachine(t *testing.T, cfg member.Config, addr string) *machine {
 	t.Cleanup(func() {
 		if m.kill(); t.Failed() {
 			t.Logf("log of %s:\n%s", cfg.Name, log.tail())
+		}
+		for _, failed := range m.failed {
+			failed.Discard()
 		}
 	})
 	return m
@@ -178,6 +183,9 @@ func (m *machine) runProcess(ctx context.Context) (again bool, err error) {
 			running.Fail(errDead)
 		}
 		err = errors.Join(running.Close(), running.Err())
+		if running.Err() != nil {
+			m.failed = append(m.failed, running)
+		}
 	}
 	return errors.As(err, new(*member.DamageError)), err
 }

@@ -179,7 +179,6 @@ func TestRestoreWithMixedPaths(t *testing.T) {
 		{dir + "/b", "b/wal", "true", 0},
 		{"c", dir + "/wal-c", "false", 0},
 		{dir + "/d", "wal-d", "true", 0},
-		{"e", "wal-c", "false", exitFailed}, // It holds the log of c.
 	} {
 		code, _, stderr := runMain(t, nil, "snapshot", "restore", path, "--data-dir="+c.data, "--wal-dir="+c.wal, "--skip-existing="+c.skip)
 		require.Equal(t, c.want, code, "%v: %s", c, stderr)

@@ -28,6 +28,7 @@ func TestReleasedAuditLog(t *testing.T) {
 	require.NoError(t, err)
 	r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, old.secure+"/audit", strings.NewReader(fmt.Sprintf(
 		`{"kind":"EventList","apiVersion":"audit.k8s.io/v1","items":[{"auditID":"a","level":"RequestResponse","stage":"ResponseComplete",
+		"requestURI":"/api/v1/namespaces/shop/configmaps",
 		"verb":"create","user":{"username":"alice"},"objectRef":{"resource":"configmaps","namespace":"shop","name":"c"},
 		"responseStatus":{"code":201},"requestReceivedTimestamp":%q,"stageTimestamp":%q,"responseObject":`+object+`}]}`,
 		received, now(), fmt.Sprintf(`,"resourceVersion":"%d"`, put.Header.Revision))))
