@@ -336,9 +336,12 @@ calls:
 simulate:
 	go test -timeout 3h ./storage/group -run TestSimulation -count=1 -v -clusters $(CLUSTERS) -first $(FIRST) -restores=$(SHORT_LOGS) | grep -v -e '^===' -e '^    --- PASS' -e digest
 
+# In many processes, because a failed database keeps its memory.
 .PHONY: damage
 damage:
-	go test ./storage/member -count=1 -v -timeout 60m -parallel 8 -run 'TestDamageMatrix|TestPowerCutAtEachStepOfRepair' -all-cells
+	for part in TestDamageMatrix/,{bit,zeros,truncated,missing,older,EIO},{stopped,killed,running}, TestPowerCutAtEachStepOfRepair; do \
+		go test ./storage/member -count=1 -v -parallel 4 -run $$part -all-cells || exit; \
+	done
 
 .PHONY: kube-repair
 kube-repair: build
