@@ -50,7 +50,7 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 // NB: to parse the start of a period, use parseStart instead. Its zero result means the beginning of the history, not
 // "now".
 func (c *console) momentOf(text string) (member.Moment, error) {
-	if strings.TrimSpace(text) == "now" {
+	if historyclient.IsNow(text) {
 		return member.Moment{}, nil
 	}
 	return c.parseStart(text)

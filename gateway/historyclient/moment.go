@@ -1,34 +1,63 @@
 package historyclient
 
 import (
+	"errors"
 	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // MomentHelp lists the forms that ParseMoment accepts.
-const MomentHelp = `now, "10 minutes ago", 90m, 14:05, "2026-12-01 14:05", 2026-12-01T14:05:00Z, or a revision`
+const MomentHelp = `now, "10 minutes ago", 90m, 14:05, "yesterday 2:05 PM", "2026-12-01 14:05", 2026-12-01T14:05:00Z, or a revision`
 
 // momentUnits maps the names of time units to their durations.
 var momentUnits = map[string]time.Duration{
 	"ms": time.Millisecond, "s": time.Second, "sec": time.Second, "second": time.Second,
 	"m": time.Minute, "min": time.Minute, "minute": time.Minute,
-	"h": time.Hour, "hour": time.Hour, "d": 24 * time.Hour, "day": 24 * time.Hour, "week": 7 * 24 * time.Hour,
+	"h": time.Hour, "hr": time.Hour, "hour": time.Hour, "d": 24 * time.Hour, "day": 24 * time.Hour,
+	"w": 7 * 24 * time.Hour, "wk": 7 * 24 * time.Hour, "week": 7 * 24 * time.Hour,
 }
+
+// The errors of the parsers complete a sentence that begins with the user's text.
+var errNoMoment = errors.New("is not a time or a revision; use a value such as " + MomentHelp)
+
+var (
+	// calendarUnit matches a number of months or years. "M" stands for months in some tools, and for minutes in others.
+	calendarUnit = regexp.MustCompile(`\d ?M\b|(?i:(\d ?|^a )(mo|month|y|yr|year)s?\b)`)
+	article      = regexp.MustCompile(`^an? `)
+)
+
+// normalize removes the quotes, invisible characters and unusual blanks that come with pasted text.
+func normalize(text string) string {
+	text = strings.Map(func(r rune) rune {
+		if unicode.Is(unicode.Cf, r) {
+			return -1
+		}
+		return r
+	}, text)
+	text = strings.TrimSpace(text)
+	if isQuote := func(r rune) bool { return unicode.Is(unicode.Quotation_Mark, r) }; strings.IndexFunc(text, isQuote) == 0 {
+		text = strings.TrimFunc(text, isQuote)
+	}
+	return strings.Join(strings.Fields(text), " ")
+}
+
+// IsNow reports whether text is the moment "now".
+func IsNow(text string) bool { return strings.EqualFold(normalize(text), "now") }
 
 // ParseMoment parses one of the forms in [MomentHelp], and returns nil for "". A time of day means its most recent
 // occurrence.
 func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
-	text = strings.TrimSpace(text)
-	switch text {
-	case "":
+	if strings.TrimSpace(text) == "" {
 		return nil, nil
-	case "now":
+	}
+	if text = normalize(text); IsNow(text) {
 		// Represent "now" by a time that is later than any member's clock.
 		return &historypb.Moment{At: &historypb.Moment_Time{Time: 1 << 52}}, nil
 	}
@@ -38,12 +67,17 @@ func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 		}
 		return &historypb.Moment{At: &historypb.Moment_Revision{Revision: rev}}, nil
 	}
-	at, ok := parseAgo(text, now)
-	if !ok {
-		at, ok = parseClockTime(text, now)
+	at, err := parseClockTime(text, now)
+	if err != nil && calendarUnit.MatchString(text) {
+		err = errors.New(`is ambiguous: months and years vary in length, and "M" may mean months; use minutes, hours, days or weeks`)
+	} else if ago, ok := parseAgo(text, now); ok {
+		at, err = ago, nil
 	}
-	if !ok || at.UnixMilli() < 0 {
-		return nil, fmt.Errorf("%q is not a time or a revision; use a value such as %s", text, MomentHelp)
+	if err == nil && at.UnixMilli() < 0 {
+		err = errNoMoment
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%q %w", text, err)
 	}
 	if at.After(now) {
 		return nil, fmt.Errorf("%q is in the future", text)
@@ -65,7 +99,8 @@ func MomentOf(text string, now time.Time) (at member.Moment, err error) {
 
 // parseAgo parses a duration such as "1h30m", "10 minutes ago" or "1.5 hours", and subtracts it from the current time.
 func parseAgo(text string, now time.Time) (time.Time, bool) {
-	text = strings.TrimSpace(strings.TrimSuffix(text, "ago"))
+	text = strings.TrimSpace(strings.TrimSuffix(strings.ToLower(text), "ago"))
+	text = strings.NewReplacer(", ", " ", " and ", " ").Replace(article.ReplaceAllString(text, "1 "))
 	if d, err := time.ParseDuration(text); err == nil && d >= 0 {
 		return now.Add(-d), true
 	}
@@ -87,63 +122,4 @@ func parseAgo(text string, now time.Time) (time.Time, bool) {
 			return now.Add(-time.Duration(total)), true
 		}
 	}
-}
-
-// zone matches a trailing time zone, as in "14:30 UTC" or "14:30+02:00".
-var zone = regexp.MustCompile(`(:[0-9.]+) ?(Z|UTC|GMT|[+-][0-9]{2}:?[0-9]{2})$`)
-
-// parseClockTime parses a date or a time of day. The time zone defaults to now.Location().
-func parseClockTime(text string, now time.Time) (time.Time, bool) {
-	if m := zone.FindStringSubmatchIndex(text); m != nil {
-		offset, err := time.Parse("-0700", strings.NewReplacer(":", "", "Z", "+0000", "UTC", "+0000", "GMT", "+0000").Replace(text[m[4]:]))
-		if err != nil {
-			return now, false
-		}
-		_, seconds := offset.Zone()
-		now = now.In(time.FixedZone("", seconds))
-		text = text[:m[3]]
-	}
-	for _, layout := range []string{time.DateTime, "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly} {
-		if at, err := time.ParseInLocation(layout, text, now.Location()); err == nil {
-			wall, _ := time.Parse(layout, text) // The text has just been parsed with this layout.
-			if last, ok := lastOccurrence(wall, now); ok && layout != time.DateOnly {
-				at = last
-			}
-			return at, true
-		}
-	}
-	// Accept the output of date(1), but only in UTC or the local zone: other zone names are ambiguous.
-	if at, err := time.ParseInLocation(time.UnixDate, text, now.Location()); err == nil {
-		return at, at.Location() == now.Location() || at.Location() == time.UTC
-	}
-	for _, layout := range []string{"15:04", time.TimeOnly} {
-		if at, err := time.Parse(layout, text); err == nil {
-			return lastTimeOfDay(at, now), true
-		}
-	}
-	return now, false
-}
-
-// lastTimeOfDay returns the last time, up to now, at which the local clock showed timeOfDay.
-func lastTimeOfDay(timeOfDay, now time.Time) time.Time {
-	for year, month, day := now.Date(); ; day-- {
-		wall := time.Date(year, month, day, timeOfDay.Hour(), timeOfDay.Minute(), timeOfDay.Second(), 0, time.UTC)
-		if at, ok := lastOccurrence(wall, now); ok {
-			return at
-		}
-	}
-}
-
-// lastOccurrence returns the last time, up to now, at which the local clock showed the date and time that wall has in
-// UTC. Daylight saving time repeats some times and skips others, and time.Date is ambiguous for both.
-func lastOccurrence(wall, now time.Time) (time.Time, bool) {
-	// Try the zone's offset after a possible shift of the clock, and then the offset before it.
-	for _, days := range []int{1, -1} {
-		_, offset := wall.AddDate(0, 0, days).In(now.Location()).Zone()
-		at := wall.Add(-time.Duration(offset) * time.Second).In(now.Location())
-		if _, actual := at.Zone(); actual == offset && !at.After(now) {
-			return at, true
-		}
-	}
-	return time.Time{}, false
 }

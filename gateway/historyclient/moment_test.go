@@ -44,6 +44,41 @@ func TestParseMoment(t *testing.T) {
 	}
 }
 
+func TestTypedAndPastedMoments(t *testing.T) {
+	berlin, err := time.LoadLocation("Europe/Berlin")
+	require.NoError(t, err)
+	now := time.Date(2026, 12, 1, 15, 5, 0, 0, berlin)
+	for ago, texts := range map[time.Duration][]string{
+		time.Hour: {
+			"2:05 PM", "2:05pm", "02:05:00 p.m.", "2:05\u202fPM", "Today at 14:05", "1 hr ago", "an hour ago", "60 Minutes Ago", "1H",
+			"\ufeff“14:05”\r\n", "14:05 CET", "15:05 CEST", "15:05 UTC+2", "18:35 GMT+5:30", "2026-12-01t13:05:00z",
+			"2026-12-01 13:05:00 +0000 UTC", "2026-12-01 14:05:00.000000001 +0100 CET m=+0.25", "2026-12-01 10:05:00 -0300 -03",
+			"2026-12-01 13:05:00+00", "2026/12/01 14:05:00", "2026-12-01 14:05:00,000", "Tue, 01 Dec 2026 13:05:00 GMT",
+			"Tue 2026-12-01 14:05:00 CET", "Tue Dec  1 02:05:00 PM CET 2026", "December 1, 2026 at 2:05 PM", "14:05 Dec 1 2026",
+			"Tue Dec 01 2026 08:05:00 GMT-0500 (Eastern Standard Time)",
+		},
+		65 * time.Minute: {"2 PM", "1 hour and 5 mins ago"},
+		3 * time.Hour:    {"12:05 PM"},
+		15 * time.Hour:   {"12:05 AM"},
+		25 * time.Hour:   {"yesterday 14:05", "Yesterday, 2:05 PM", "14:05 yesterday", "yesterday 13:05 UTC"},
+	} {
+		for _, text := range texts {
+			m, err := historyclient.ParseMoment(text, now)
+			require.NoError(t, err)
+			require.Equal(t, ago, now.Sub(time.UnixMilli(m.GetTime())), text)
+		}
+	}
+	for text, cause := range map[string]string{
+		"yesterday": "add a time of day", "01/02/2026 14:05": "order of day and month", "1.2.2026": "order of day and month",
+		"14:05 CST": "not the local time zone", "10M": "may mean months", "a month ago": "vary in length",
+		"today 16:00": "in the future", "14:05 PM": "is not a time", `""`: "is not a time", "10'": "is not a time",
+	} {
+		_, err := historyclient.ParseMoment(text, now)
+		require.ErrorContains(t, err, cause, text)
+	}
+	require.True(t, historyclient.IsNow(" Now"))
+}
+
 func TestMilliseconds(t *testing.T) {
 	m, err := historyclient.ParseMoment("500 ms ago", time.UnixMilli(1e12))
 	require.NoError(t, err)
@@ -77,7 +112,7 @@ func TestDaylightSavingTime(t *testing.T) {
 }
 
 func FuzzParseMoment(f *testing.F) {
-	for _, s := range []string{"10 minutes ago", "14:05", "2026-12-01T14:05:00Z", "7", "now", "1h2m"} {
+	for _, s := range []string{"10 minutes ago", "14:05", "2026-12-01T14:05:00Z", "7", "now", "1h2m", "yesterday 2:05 PM", "2026-12-01 13:05:00 +0000 UTC"} {
 		f.Add(s)
 	}
 	now := time.Date(2026, 12, 1, 14, 5, 30, 0, time.UTC)
