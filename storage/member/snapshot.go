@@ -4,11 +4,8 @@ import (
 	"context"
 	"errors"
 	"io"
-	"maps"
 	"slices"
 
-	"github.com/pebbledash/pebbledash/storage/alarm"
-	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
@@ -76,23 +73,10 @@ func (bk *backups) newView(ctx context.Context) (*mvcc.View, error) {
 }
 
 // addClusterData reads the members, users and alarms from src.View, and adds them to src for the snapshot file.
-func addClusterData(src *snapshot.Source) error {
-	version, rows, err := src.View.Records(auth.Table)
-	if err != nil {
+func addClusterData(src *snapshot.Source) (err error) {
+	if src.Tables, err = snapshot.TablesOf(src.View); err != nil {
 		return err
 	}
-	users, err := auth.Load(version, rows)
-	if err != nil {
-		return err
-	}
-	if src.Tables, err = users.Buckets(); err != nil {
-		return err
-	}
-	_, alarms, err := src.View.Records(alarm.Table)
-	if err != nil {
-		return err
-	}
-	maps.Copy(src.Tables, alarm.Buckets(alarms))
 	row, err := src.View.ConfState()
 	if err != nil {
 		return err

@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/pebbledash/pebbledash/storage/alarm"
+	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/bolt"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -31,6 +33,25 @@ type Source struct {
 	Removed          []uint64
 	// Tables holds the rows of the bbolt buckets "alarm", "auth", "authRoles" and "authUsers".
 	Tables Tables
+}
+
+// TablesOf returns the users, roles and alarms of a view, for [Source.Tables].
+func TablesOf(view *mvcc.View) (Tables, error) {
+	version, rows, err := view.Records(auth.Table)
+	if err != nil {
+		return nil, err
+	}
+	users, err := auth.Load(version, rows)
+	if err != nil {
+		return nil, err
+	}
+	tables, err := users.Buckets()
+	if err != nil {
+		return nil, err
+	}
+	_, alarms, err := view.Records(alarm.Table)
+	maps.Copy(tables, alarm.Buckets(alarms))
+	return tables, err
 }
 
 const writeBufferBytes = 64 << 10
