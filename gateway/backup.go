@@ -21,8 +21,8 @@ const (
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message. The
 	// client must answer within maxBackupStall, and might first have to look up each file in the bucket.
 	maxAnnouncedFiles = 50
-	// maxAnnouncedBytes limits how much file data is read to compute the checksums for one message. The limit is
-	// checked only between files, so the total can exceed it.
+	// maxAnnouncedBytes limits the total size of the files in one message, because the member and the client may have
+	// to read them. The limit is checked only between files, so the total can exceed it.
 	maxAnnouncedBytes = 64 << 20
 )
 
@@ -33,6 +33,8 @@ type backupServer struct {
 	stalls *stallMonitor
 	// changeSets counts the Changes calls that have sent all their changes.
 	changeSets prometheus.Counter
+	// rehearsal holds the times that "backup follow" has last reported, for gateway/checkup.
+	rehearsal *prometheus.GaugeVec
 }
 
 type backupStream = grpc.BidiStreamingServer[backuppb.CreateRequest, backuppb.CreateResponse]
@@ -127,11 +129,11 @@ func (b *backupSender) announce(files []member.CheckpointFile) (n int, err error
 	var msg backuppb.Files
 	for read := int64(0); n < len(files) && n < maxAnnouncedFiles && read < maxAnnouncedBytes; n++ {
 		f := files[n]
-		sum, bytesRead, err := b.Sum(b.stream.Context(), f)
+		sum, _, err := b.Sum(b.stream.Context(), f)
 		if err != nil {
 			return 0, err
 		}
-		read += bytesRead
+		read += f.Size
 		msg.Files = append(msg.Files, &backuppb.File{Name: f.Name, Size: uint64(f.Size), Sha256: sum[:]})
 	}
 	return n, b.stream.Send(&backuppb.CreateResponse{What: &backuppb.CreateResponse_Files{Files: &msg}})

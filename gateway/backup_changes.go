@@ -36,6 +36,10 @@ func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream)
 		return toGRPC(err)
 	}
 	s.changeSets.Inc()
+	if r.Rehearsal != nil {
+		s.rehearsal.WithLabelValues("last").Set(float64(r.Rehearsal.Last))
+		s.rehearsal.WithLabelValues("deadline").Set(float64(r.Rehearsal.Deadline))
+	}
 	return nil
 }
 

@@ -30,7 +30,7 @@ type serverMetrics struct {
 	methods map[string]*methodMetrics
 
 	keepAliveFailures, watchFailures streamFailures
-	alarms                           *prometheus.GaugeVec
+	alarms, rehearsal                *prometheus.GaugeVec
 	requestSeconds                   *prometheus.HistogramVec
 	stalledStreams, changeSets       prometheus.Counter
 	largeWatchBytes                  prometheus.Gauge
@@ -124,6 +124,12 @@ func newServerMetrics(cfg *Config, c *codec, conns *entrance.Limiter, authority 
 		"Calls that the server ended because the client stopped reading or sending.").WithLabelValues()
 	m.changeSets = counter("pebbledash", "gateway", "sent_change_sets_total",
 		"Sets of changes that were sent completely, for incremental and continuous backups.").WithLabelValues()
+	m.rehearsal = auto.NewGaugeVec(prometheus.GaugeOpts{
+		Namespace: "pebbledash", Subsystem: "gateway", Name: "backup_rehearsal_timestamp_seconds",
+		Help: "Time of the last successful trial restore, and the deadline for the next, as a backup follower has reported them, or 0.",
+	}, []string{"time"})
+	m.rehearsal.WithLabelValues("last")
+	m.rehearsal.WithLabelValues("deadline")
 	failures := counter("etcd", "network", "server_stream_failures_total",
 		"The total number of stream failures from the local server.", "Type", "API")
 	failuresOf := func(api string) streamFailures {

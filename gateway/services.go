@@ -59,7 +59,7 @@ func (s *Server) registerServices() {
 		lockpb.RegisterLockServer(g, &lockServer{clients: clients})
 		electionpb.RegisterElectionServer(g, &electionServer{clients: clients})
 		migrationpb.RegisterMigrationServer(g, migration)
-		backuppb.RegisterBackupServer(g, &backupServer{serviceBase: base, stalls: s.stalls, changeSets: s.metrics.changeSets})
+		backuppb.RegisterBackupServer(g, &backupServer{serviceBase: base, stalls: s.stalls, changeSets: s.metrics.changeSets, rehearsal: s.metrics.rehearsal})
 		historypb.RegisterHistoryServer(g, s.history)
 		searchpb.RegisterSearchServer(g, s.search)
 		// As in etcd, the health service knows only the empty service name, which stands for the whole

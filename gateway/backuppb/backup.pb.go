@@ -489,7 +489,9 @@ type ChangesRequest struct {
 	// allow_gap accepts a change set that skips compacted revisions.
 	AllowGap bool `protobuf:"varint,2,opt,name=allow_gap,json=allowGap,proto3" json:"allow_gap,omitempty"`
 	// check_only checks the mark, and sends no changes.
-	CheckOnly     bool `protobuf:"varint,3,opt,name=check_only,json=checkOnly,proto3" json:"check_only,omitempty"`
+	CheckOnly bool `protobuf:"varint,3,opt,name=check_only,json=checkOnly,proto3" json:"check_only,omitempty"`
+	// rehearsal is set by "backup follow". The member shows it in the console.
+	Rehearsal     *Rehearsal `protobuf:"bytes,4,opt,name=rehearsal,proto3" json:"rehearsal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -545,6 +547,68 @@ func (x *ChangesRequest) GetCheckOnly() bool {
 	return false
 }
 
+func (x *ChangesRequest) GetRehearsal() *Rehearsal {
+	if x != nil {
+		return x.Rehearsal
+	}
+	return nil
+}
+
+// Rehearsal describes the trial restores of a repository. The times are in seconds since 1970.
+type Rehearsal struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// last is the time of the last successful one, or 0.
+	Last int64 `protobuf:"varint,1,opt,name=last,proto3" json:"last,omitempty"`
+	// deadline is when the next success is overdue, or 0 if there is no schedule.
+	Deadline      int64 `protobuf:"varint,2,opt,name=deadline,proto3" json:"deadline,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Rehearsal) Reset() {
+	*x = Rehearsal{}
+	mi := &file_gateway_backuppb_backup_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Rehearsal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Rehearsal) ProtoMessage() {}
+
+func (x *Rehearsal) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_backuppb_backup_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Rehearsal.ProtoReflect.Descriptor instead.
+func (*Rehearsal) Descriptor() ([]byte, []int) {
+	return file_gateway_backuppb_backup_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Rehearsal) GetLast() int64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
+func (x *Rehearsal) GetDeadline() int64 {
+	if x != nil {
+		return x.Deadline
+	}
+	return 0
+}
+
 type ChangesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// chunk is the next part of the change set.
@@ -557,7 +621,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_gateway_backuppb_backup_proto_msgTypes[7]
+	mi := &file_gateway_backuppb_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -569,7 +633,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_backuppb_backup_proto_msgTypes[7]
+	mi := &file_gateway_backuppb_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -582,7 +646,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_gateway_backuppb_backup_proto_rawDescGZIP(), []int{7}
+	return file_gateway_backuppb_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ChangesResponse) GetChunk() []byte {
@@ -636,12 +700,16 @@ const file_gateway_backuppb_backup_proto_rawDesc = "" +
 	"\x04Mark\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x10\n" +
 	"\x03sum\x18\x02 \x01(\rR\x03sum\x12\x18\n" +
-	"\alineage\x18\x03 \x01(\tR\alineage\"~\n" +
+	"\alineage\x18\x03 \x01(\tR\alineage\"\xbd\x01\n" +
 	"\x0eChangesRequest\x120\n" +
 	"\x05after\x18\x01 \x01(\v2\x1a.pebbledash.backup.v1.MarkR\x05after\x12\x1b\n" +
 	"\tallow_gap\x18\x02 \x01(\bR\ballowGap\x12\x1d\n" +
 	"\n" +
-	"check_only\x18\x03 \x01(\bR\tcheckOnly\"[\n" +
+	"check_only\x18\x03 \x01(\bR\tcheckOnly\x12=\n" +
+	"\trehearsal\x18\x04 \x01(\v2\x1f.pebbledash.backup.v1.RehearsalR\trehearsal\";\n" +
+	"\tRehearsal\x12\x12\n" +
+	"\x04last\x18\x01 \x01(\x03R\x04last\x12\x1a\n" +
+	"\bdeadline\x18\x02 \x01(\x03R\bdeadline\"[\n" +
 	"\x0fChangesResponse\x12\x14\n" +
 	"\x05chunk\x18\x01 \x01(\fR\x05chunk\x122\n" +
 	"\x06source\x18\x02 \x01(\v2\x1a.pebbledash.backup.v1.HeadR\x06source2\xbf\x01\n" +
@@ -661,7 +729,7 @@ func file_gateway_backuppb_backup_proto_rawDescGZIP() []byte {
 	return file_gateway_backuppb_backup_proto_rawDescData
 }
 
-var file_gateway_backuppb_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_gateway_backuppb_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_gateway_backuppb_backup_proto_goTypes = []any{
 	(*CreateRequest)(nil),   // 0: pebbledash.backup.v1.CreateRequest
 	(*CreateResponse)(nil),  // 1: pebbledash.backup.v1.CreateResponse
@@ -670,7 +738,8 @@ var file_gateway_backuppb_backup_proto_goTypes = []any{
 	(*File)(nil),            // 4: pebbledash.backup.v1.File
 	(*Mark)(nil),            // 5: pebbledash.backup.v1.Mark
 	(*ChangesRequest)(nil),  // 6: pebbledash.backup.v1.ChangesRequest
-	(*ChangesResponse)(nil), // 7: pebbledash.backup.v1.ChangesResponse
+	(*Rehearsal)(nil),       // 7: pebbledash.backup.v1.Rehearsal
+	(*ChangesResponse)(nil), // 8: pebbledash.backup.v1.ChangesResponse
 }
 var file_gateway_backuppb_backup_proto_depIdxs = []int32{
 	2, // 0: pebbledash.backup.v1.CreateResponse.head:type_name -> pebbledash.backup.v1.Head
@@ -678,16 +747,17 @@ var file_gateway_backuppb_backup_proto_depIdxs = []int32{
 	5, // 2: pebbledash.backup.v1.Head.mark:type_name -> pebbledash.backup.v1.Mark
 	4, // 3: pebbledash.backup.v1.Files.files:type_name -> pebbledash.backup.v1.File
 	5, // 4: pebbledash.backup.v1.ChangesRequest.after:type_name -> pebbledash.backup.v1.Mark
-	2, // 5: pebbledash.backup.v1.ChangesResponse.source:type_name -> pebbledash.backup.v1.Head
-	0, // 6: pebbledash.backup.v1.Backup.Create:input_type -> pebbledash.backup.v1.CreateRequest
-	6, // 7: pebbledash.backup.v1.Backup.Changes:input_type -> pebbledash.backup.v1.ChangesRequest
-	1, // 8: pebbledash.backup.v1.Backup.Create:output_type -> pebbledash.backup.v1.CreateResponse
-	7, // 9: pebbledash.backup.v1.Backup.Changes:output_type -> pebbledash.backup.v1.ChangesResponse
-	8, // [8:10] is the sub-list for method output_type
-	6, // [6:8] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	7, // 5: pebbledash.backup.v1.ChangesRequest.rehearsal:type_name -> pebbledash.backup.v1.Rehearsal
+	2, // 6: pebbledash.backup.v1.ChangesResponse.source:type_name -> pebbledash.backup.v1.Head
+	0, // 7: pebbledash.backup.v1.Backup.Create:input_type -> pebbledash.backup.v1.CreateRequest
+	6, // 8: pebbledash.backup.v1.Backup.Changes:input_type -> pebbledash.backup.v1.ChangesRequest
+	1, // 9: pebbledash.backup.v1.Backup.Create:output_type -> pebbledash.backup.v1.CreateResponse
+	8, // 10: pebbledash.backup.v1.Backup.Changes:output_type -> pebbledash.backup.v1.ChangesResponse
+	9, // [9:11] is the sub-list for method output_type
+	7, // [7:9] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_gateway_backuppb_backup_proto_init() }
@@ -706,7 +776,7 @@ func file_gateway_backuppb_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_backuppb_backup_proto_rawDesc), len(file_gateway_backuppb_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

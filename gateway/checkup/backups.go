@@ -12,7 +12,41 @@ const (
 	maxFollowGap = 5 * time.Minute
 )
 
-// checkBackups returns a [Finding] if the next backup is late. It also sets c.LastBackup and c.Followed.
+// Rehearsal describes the trial restores of a backup repository. Both times may be zero.
+type Rehearsal struct {
+	// Last is the time of the last success.
+	Last time.Time `json:"last,omitzero"`
+	// Deadline is when the next success is overdue.
+	Deadline time.Time `json:"deadline,omitzero"`
+}
+
+// maxTimestamp bounds the times that a client reports, in seconds. JSON cannot encode years after 9999.
+const maxTimestamp = 1 << 37
+
+// set takes a time from a series of rehearsalMetric.
+func (r *Rehearsal) set(label string, seconds float64) {
+	switch at := time.Unix(int64(seconds), 0); {
+	case seconds <= 0 || seconds > maxTimestamp:
+	case label == "last":
+		r.Last = at
+	default:
+		r.Deadline = at
+	}
+}
+
+// checkRehearsal returns a [Finding] if a running "backup follow" has missed its deadline for a trial restore.
+func (c *Cluster) checkRehearsal(now time.Time) []Finding {
+	if !c.Followed || c.Rehearsal.Deadline.IsZero() || now.Before(c.Rehearsal.Deadline) {
+		return nil
+	}
+	return []Finding{{
+		Level: Warn, Summary: "The rehearsal of a restore has failed or is overdue.",
+		Advice: `Read the log of "pebbledash backup follow". If its key can only write, check the job that runs "pebbledash backup rehearse".`,
+	}}
+}
+
+// checkBackups returns a [Finding] if the next backup or rehearsal is late. It also sets c.LastBackup, c.Followed and
+// c.Rehearsal.
 func (c *Cluster) checkBackups(now time.Time) []Finding {
 	var times []time.Time
 	var lastFetch time.Time
@@ -27,7 +61,7 @@ func (c *Cluster) checkBackups(now time.Time) []Finding {
 			continue
 		}
 		if t := m.Report.LastFetch; !t.IsZero() && t.Add(-m.ClockOffset).After(lastFetch) {
-			lastFetch = t.Add(-m.ClockOffset)
+			lastFetch, c.Rehearsal = t.Add(-m.ClockOffset), m.Report.Rehearsal
 		}
 		for _, t := range m.Report.Backups {
 			times = append(times, t.Add(-m.ClockOffset))
@@ -62,7 +96,7 @@ func (c *Cluster) checkBackups(now time.Time) []Finding {
 		f.Summary += " Before that, there was one every " + FormatDuration(interval) + "."
 	}
 	if age <= maxAge {
-		return nil
+		return c.checkRehearsal(now)
 	}
 	return []Finding{f}
 }

@@ -231,6 +231,19 @@ func TestLateBackups(t *testing.T) {
 	require.Equal(t, "warn [] The continuous backup has fetched nothing for 10 minutes.", c.findings(t))
 }
 
+func TestRehearsals(t *testing.T) {
+	c := newCluster()
+	times := c[1].metrics.NewGaugeVec(prometheus.GaugeOpts{Name: rehearsalMetric}, []string{"time"})
+	now := c[1].cfg.Clock.Now().Unix()
+	times.WithLabelValues("last").Set(float64(now - 3600))
+	times.WithLabelValues("deadline").Set(float64(now + 60))
+	c[1].metrics.NewCounter(prometheus.CounterOpts{Name: changeSetsMetric}).Add(minFetches)
+	require.Empty(t, c.findings(t))
+	require.Equal(t, now-3600, c[0].Cluster(t.Context()).Rehearsal.Last.Unix())
+	c.advance(2 * time.Minute)
+	require.Equal(t, "warn [] The rehearsal of a restore has failed or is overdue.", c.findings(t))
+}
+
 // An incremental backup counts when its changes are sent. Calls that only check a mark do not count.
 func TestIncrementalBackups(t *testing.T) {
 	c := newCluster()

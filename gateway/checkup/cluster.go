@@ -37,6 +37,8 @@ type Cluster struct {
 	LastBackup time.Time
 	// Followed is set while "backup follow" is copying the cluster's changes.
 	Followed bool
+	// Rehearsal is the last report of "backup follow" on its trial restores.
+	Rehearsal Rehearsal
 }
 
 // Member describes the health of one member.

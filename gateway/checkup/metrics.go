@@ -17,6 +17,7 @@ const (
 	certificateMetric = "pebbledash_serving_certificate_expiration_timestamp_seconds"
 	handledMetric     = "grpc_server_handled_total"
 	changeSetsMetric  = "pebbledash_gateway_sent_change_sets_total"
+	rehearsalMetric   = "pebbledash_gateway_backup_rehearsal_timestamp_seconds"
 )
 
 const (
@@ -113,6 +114,7 @@ type sample struct {
 	// backups counts completed full backups and snapshots. fetches counts the change sets that incremental and
 	// continuous backups have fetched.
 	backups, fetches float64
+	rehearsal        Rehearsal
 }
 
 func newSample(at time.Time, families []*dto.MetricFamily) *sample {
@@ -151,6 +153,8 @@ func (s *sample) add(name string, m *dto.Metric) {
 		}
 	case changeSetsMetric:
 		s.fetches = value
+	case rehearsalMetric:
+		s.rehearsal.set(Label(m, "time"), value)
 	default:
 		if series := s.series[name]; series != nil {
 			labels := ""

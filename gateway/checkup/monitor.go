@@ -149,6 +149,7 @@ func (m *Monitor) measure(r *Report) {
 	}
 	m.latest, m.members = s, members
 	r.LastFetch, r.LastRemoval = m.adjustForClockStep(m.lastFetch), m.adjustForClockStep(m.lastRemoval)
+	r.Rehearsal = s.rehearsal
 	for _, t := range m.backups {
 		r.Backups = append(r.Backups, m.adjustForClockStep(t))
 	}

@@ -55,6 +55,8 @@ type Report struct {
 	Backups []time.Time `json:"backups,omitempty"`
 	// LastFetch is when "backup follow" last fetched changes from the member. It is zero if there was no fetch.
 	LastFetch time.Time `json:"followed,omitzero"`
+	// Rehearsal holds the times that "backup follow" has reported with its last fetch.
+	Rehearsal Rehearsal `json:"rehearsal,omitzero"`
 	// LastRemoval is when the member last noticed that a member had been removed. It is zero if it noticed no removal.
 	LastRemoval time.Time `json:"lastRemoval,omitzero"`
 	Findings    []Finding `json:"findings,omitempty"`

@@ -106,6 +106,17 @@ func lastBackup(c *checkup.Cluster, now time.Time) string {
 	return checkup.FormatDuration(now.Sub(c.LastBackup)) + " ago"
 }
 
+// lastRehearsal returns the second line of the overview's backup tile.
+func lastRehearsal(c *checkup.Cluster, now time.Time) string {
+	switch {
+	case !c.Rehearsal.Last.IsZero():
+		return "restore rehearsed " + checkup.FormatDuration(max(now.Sub(c.Rehearsal.Last), 0)) + " ago"
+	case c.Followed:
+		return "no restore rehearsed"
+	}
+	return "served by a member"
+}
+
 func memberName(members []v1alpha1.ClusterMember, id string) string {
 	for _, m := range members {
 		if m.Name == id && m.Status.MemberName != "" {

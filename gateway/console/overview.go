@@ -73,6 +73,7 @@ func (c *console) loadOverview(r *http.Request, o *overview) error {
 	}
 	cluster := c.Checkup(r.Context())
 	o.State.Health, o.State.Members, o.State.Backup = findings(cluster), conditions(cluster), lastBackup(cluster, c.Clock.Now())
+	o.State.Rehearsal = lastRehearsal(cluster, c.Clock.Now())
 	for _, m := range o.Members {
 		if cells := o.State.Members[m.Name]; cells != nil {
 			cells["role"] = cell{Text: string(m.Status.Role)}
@@ -93,8 +94,9 @@ type state struct {
 	Waiting     float64 `json:"waiting"` // number of waiting requests
 	Watches     float64 `json:"watches"`
 	// Members holds the cells of the HTML table of members, indexed by member ID and then by column.
-	Members map[string]map[string]cell `json:"members"`
-	Backup  string                     `json:"backup"`
+	Members   map[string]map[string]cell `json:"members"`
+	Backup    string                     `json:"backup"`
+	Rehearsal string                     `json:"rehearsal"`
 	// Levels holds the priority levels of requests, indexed by name.
 	Levels map[string]*level `json:"levels"`
 }
