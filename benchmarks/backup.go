@@ -124,7 +124,7 @@ func (r backupRun) backups(ctx context.Context) error {
 	// Compact, as kube-apiserver would between two backups.
 	err := compactAll(ctx, r.kv)
 	if err == nil {
-		err = r.command("increment of 1%", r.backup(ctx, "create"))
+		err = r.command("increment of 1%", r.backup(ctx, "create", "--quick"))
 	}
 	data := filepath.Join(r.out, "data")
 	if err == nil {
@@ -136,7 +136,7 @@ func (r backupRun) backups(ctx context.Context) error {
 // measureFollow measures the same writes twice: with and without "backup follow" running.
 func (r backupRun) measureFollow(ctx context.Context) error {
 	write := func() error { return r.fillStore(ctx, r.server, followEvery) }
-	follower := r.backup(ctx, "follow")
+	follower := r.backup(ctx, "follow", "--rehearse-every=0")
 	err := r.addRow("writes of 9%, followed", follower, func() (err error) {
 		exited, err := subprocess.Launch(follower)
 		if err != nil {

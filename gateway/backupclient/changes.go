@@ -64,18 +64,20 @@ type changeStream struct {
 	stream   backuppb.Backup_ChangesClient
 	unread   []byte
 	received int64
+	// hasFailed is set if the member has ended the stream with an error, or has stalled.
+	hasFailed bool
 }
 
 // openChanges requests the changes that follow the given mark. It returns once it has received their header, a
 // [backup.ChangesHead].
-func openChanges(ctx context.Context, client backuppb.BackupClient, after backup.Mark, allowGap bool) (_ *changeStream, err error) {
+func openChanges(ctx context.Context, client backuppb.BackupClient, after backup.Mark, allowGap bool, rehearsal *backuppb.Rehearsal) (_ *changeStream, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer func() {
 		if err != nil {
 			cancel()
 		}
 	}()
-	stream, first, err := startChanges(ctx, client, &backuppb.ChangesRequest{After: markProto(after), AllowGap: allowGap})
+	stream, first, err := startChanges(ctx, client, &backuppb.ChangesRequest{After: markProto(after), AllowGap: allowGap, Rehearsal: rehearsal})
 	if err != nil {
 		return nil, err
 	}
@@ -95,7 +97,7 @@ func openChanges(ctx context.Context, client backuppb.BackupClient, after backup
 
 func (c *changeStream) receive() error {
 	msg, err := recvWithTimeout(c.stream.Recv, c.close)
-	c.unread = msg.GetChunk()
+	c.unread, c.hasFailed = msg.GetChunk(), err != nil && !errors.Is(err, io.EOF)
 	if c.received += int64(len(c.unread)); c.progress != nil {
 		c.progress(c.received)
 	}

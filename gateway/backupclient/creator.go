@@ -2,8 +2,10 @@ package backupclient
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -39,6 +41,8 @@ type Options struct {
 	// NB: setting this field also puts Run into "backup follow" mode, so only a [Follower] may set it. In that mode,
 	// Run refuses members that lack a quorum or have a CORRUPT alarm.
 	onBegin func(line string, mark backup.Mark)
+	// fullEvery is [FollowConfig.FullEvery].
+	fullEvery time.Duration
 }
 
 // Run adds a backup to a repository. The backup is incremental if the cluster's revisions continue from the previous
@@ -49,20 +53,16 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 	if opts.Progress == nil {
 		opts.Progress = func(Progress) {}
 	}
+	// After a CORRUPT alarm, the earlier backups are suspect too.
+	opts.Full = opts.Full || to.Previous != nil && hasCorruptAlarm(to.Previous)
 	c := creator{to: to, cancel: cancel, Options: opts}
-	var err error
-	if p := to.Previous; p != nil && p.Line != "" {
-		if c.tip, _, err = to.Tip(ctx, p.Line, p); err != nil {
-			return nil, err
-		}
-	}
 	// "backup create" (onBegin == nil) may use a member that has no quorum. "backup follow" must not.
 	cfg.AllowNoQuorum = c.onBegin == nil
-	conn, err := dial.First(ctx, cfg, c.beginWithTimeout)
+	conn, err := dial.First(ctx, cfg, c.start)
 	if err != nil && len(c.corruptEndpoints) > 0 && c.onBegin == nil {
 		// Every usable member has a CORRUPT alarm. Accept one of them, because a damaged backup is better than none.
 		c.allowCorrupt = true
-		conn, err = dial.First(ctx, cfg, c.beginWithTimeout)
+		conn, err = dial.First(ctx, cfg, c.start)
 	}
 	if err != nil {
 		return nil, err
@@ -86,6 +86,8 @@ type creator struct {
 	// tip identifies the newest revision that is already backed up, including changes stored by "backup follow". It is
 	// zero if there is no earlier backup to continue.
 	tip backup.Mark
+	// mayExtend is set if an incremental backup is wanted, and the files of the previous backup have been checked.
+	mayExtend bool
 	// allowCorrupt allows a full backup of a member that has a CORRUPT alarm.
 	allowCorrupt bool
 	// corruptEndpoints lists the endpoints that were skipped because of a CORRUPT alarm.
@@ -94,6 +96,22 @@ type creator struct {
 	// The following fields are set by creator.begin.
 	manifest *backup.Manifest
 	transfer func(context.Context) error
+}
+
+// start finds the backup on which to build, checks its files, and begins the new backup.
+func (c *creator) start(ctx context.Context, conn *grpc.ClientConn) error {
+	choosing, cancel := context.WithTimeout(ctx, beginTimeout)
+	defer cancel()
+	err := c.choosePrevious(choosing, backuppb.NewBackupClient(conn))
+	if c.isFatal(err) || status.Code(err) == codes.DeadlineExceeded || errors.As(err, new(repositoryError)) {
+		return err
+	}
+	if c.mayExtend = err == nil && !c.Full && !c.isFullDue(); c.mayExtend {
+		if err := c.to.CheckPrevious(ctx); err != nil {
+			return err
+		}
+	}
+	return c.beginWithTimeout(ctx, conn)
 }
 
 // beginWithTimeout is like begin, but gives up after beginTimeout.
@@ -110,7 +128,7 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 		// discard.
 		return errCorruptAlarm
 	}
-	if !c.Full && c.to.CanExtend() && !hasCorruptAlarm(c.to.Previous) {
+	if c.mayExtend && c.to.CanExtend() && !hasCorruptAlarm(c.to.Previous) {
 		err := c.beginIncremental(ctx, backuppb.NewBackupClient(conn))
 		if err == nil || c.isFatal(err) {
 			return err
@@ -123,6 +141,14 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 	return err
 }
 
+// isFullDue reports whether a Follower's last full backup is about c.fullEvery old, or older.
+func (c *creator) isFullDue() bool {
+	// The clock may jump, so do not use the current time. Instead, estimate the current time as p's time plus one
+	// interval. Add another half interval for jitter.
+	p := c.to.Previous
+	return c.onBegin != nil && p != nil && p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+c.to.Interval*3/2 > c.fullEvery
+}
+
 // isFatal reports whether to give up after an error from the Changes RPC, instead of falling back to a full backup.
 func (c *creator) isFatal(err error) bool {
 	// "backup create" (onBegin == nil) always falls back to a full backup. "backup follow" falls back only if the error
@@ -133,7 +159,7 @@ func (c *creator) isFatal(err error) bool {
 
 func (c *creator) beginIncremental(ctx context.Context, client backuppb.BackupClient) error {
 	previous := c.to.Previous
-	changes, err := openChanges(ctx, client, previous.Mark, true)
+	changes, err := openChanges(ctx, client, previous.Mark, true, nil)
 	if err != nil {
 		return err
 	}
@@ -171,35 +197,4 @@ func hasCorruptAlarm(m *backup.Manifest) bool {
 		return prototext.Unmarshal([]byte(text), &a) == nil && a.Alarm == pb.AlarmType_CORRUPT &&
 			(a.MemberID == 0 || member.FormatID(a.MemberID) == m.MemberID)
 	})
-}
-
-// chooseLine returns the name of the line (unbroken sequence of revisions) for the full backup m. Normally m joins the
-// previous backup's line. But the cluster may have diverged from that line, for example through a restore, so
-// chooseLine asks the member. If the cluster has diverged, m starts a new line.
-//
-// If the member gives no clear answer, "backup create" starts a new line and sets m.Unconfirmed. For "backup follow",
-// chooseLine returns the error instead.
-func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
-	// Derive the names of backup lines deterministically, so that concurrent backups choose the same name.
-	seed := m.ClusterID
-	if p := c.to.Previous; p != nil {
-		if seed += p.ID; p.Line != "" {
-			err := checkMark(ctx, client, c.tip)
-			if err == nil || c.isFatal(err) {
-				return p.Line, err
-			}
-			m.Unconfirmed = m.Unconfirmed || !isDiverged(err)
-		}
-	}
-	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// A failed backup may have left a line with this name in the repository. Reuse that line only if the member
-		// confirms that the line's revisions are part of the cluster's past.
-		tip, _, err := c.to.Tip(ctx, line, nil)
-		if err != nil || tip.Revision == 0 {
-			return line, err
-		}
-		if err := checkMark(ctx, client, tip); err == nil || c.isFatal(err) {
-			return line, err
-		}
-	}
 }

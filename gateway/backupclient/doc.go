@@ -5,13 +5,15 @@
 //
 // # Files
 //
-//	creator.go    Run: chooses the member, the kind of backup and its line; takes an incremental backup
+//	creator.go    Run: chooses the member and the kind of backup; takes an incremental backup
+//	line.go       finds the line that a cluster continues, or names a new one
 //	full.go       takes a full backup: asks for a checkpoint, and receives its files
 //	changes.go    the Changes RPC: reads a change set, or confirms a mark
 //	hash.go       asks a member for its HashKV
 //	stall.go      timeouts for a member that stops sending
 //	follower.go   Follower: resumes, takes the scheduled backups, and prunes
 //	segmenter.go  segmenter: the Follower's loop that stores a segment every few seconds
+//	rehearser.go  rehearser: the Follower's loop that tries a restore on a schedule
 //	metrics.go    the Follower's metrics
 //
 // # Invariants

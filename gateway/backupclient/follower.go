@@ -1,9 +1,11 @@
 package backupclient
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -37,6 +39,14 @@ type FollowConfig struct {
 	FullEvery time.Duration
 	// Retention is applied after each backup. The zero value keeps everything.
 	Retention backup.Retention
+	// OtherLines is [backup.PruneOptions.OtherLines].
+	OtherLines time.Duration
+	// MaxReuseAge is [backup.Creation.MaxReuseAge]. Its default is at least FullEvery.
+	MaxReuseAge time.Duration
+	// RehearseEvery is the time between trial restores. Zero turns them off.
+	RehearseEvery time.Duration
+	// ScratchDir has room for a trial restore. It defaults to $TMPDIR.
+	ScratchDir string
 
 	Clock      clock.Clock
 	Logger     *slog.Logger
@@ -50,6 +60,20 @@ type Follower struct {
 	metrics *metrics
 	// backupNeeded signals that a backup is needed at once.
 	backupNeeded chan struct{}
+	// backupAdded wakes the rehearser.
+	backupAdded chan struct{}
+	startedAt   time.Time
+
+	// Only Run's goroutine uses the next four fields.
+
+	// line is the line of the last backup that has begun, or "".
+	line string
+	// fullAt is when this process's last successful full backup began.
+	fullAt time.Time
+	// failed is the last attempt at a backup, if it has failed.
+	failed *backup.Creation
+	// firstEndpoint counts the failed backups, so that each attempt begins with another member.
+	firstEndpoint int
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// next is where the next segment starts. If it is nil, no segments are stored until a backup begins.
@@ -66,6 +90,10 @@ type Follower struct {
 	backedUpAt time.Time
 	// caughtUp is set when this process first brings the repository up to date.
 	caughtUp bool
+	// rehearsedAt is the time of the current line's last successful rehearsal, or zero.
+	rehearsedAt time.Time
+	// damagedAt is when a rehearsal last found data that cannot be restored, or zero.
+	damagedAt time.Time
 }
 
 // position identifies a revision of the cluster, together with the [backup.Line] that contains the revision.
@@ -77,7 +105,10 @@ type position struct {
 // NewFollower returns a Follower, and registers its metrics.
 func NewFollower(cfg FollowConfig) *Follower {
 	now := cfg.Clock.Now()
-	f := &Follower{cfg: cfg, backupNeeded: make(chan struct{}, 1), coveredAt: now, backedUpAt: now}
+	f := &Follower{
+		cfg: cfg, backupNeeded: make(chan struct{}, 1), backupAdded: make(chan struct{}, 1),
+		startedAt: now, coveredAt: now, backedUpAt: now,
+	}
 	f.metrics = newMetrics(f)
 	return f
 }
@@ -109,9 +140,12 @@ func (f *Follower) Run(ctx context.Context) error {
 			return nil
 		}
 	}
-	var segments sync.WaitGroup
-	defer segments.Wait()
-	segments.Go(func() { (&segmenter{Follower: f, repository: repository}).run(ctx) })
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	tasks.Go(func() { (&segmenter{Follower: f, repository: repository}).run(ctx) })
+	if f.cfg.RehearseEvery > 0 {
+		tasks.Go(func() { (&rehearser{Follower: f, repository: repository}).run(ctx) })
+	}
 	for pause := f.cfg.Interval; f.sleep(ctx, untilNextBackup, f.backupNeeded); {
 		began := f.cfg.Clock.Now()
 		err := f.backUp(ctx, began)
@@ -161,11 +195,21 @@ func (f *Follower) sleepUnlessBackupNeeded(ctx context.Context, d time.Duration)
 }
 
 // requestBackup asks Run for a backup at once. It does not block.
-func (f *Follower) requestBackup() {
+func (f *Follower) requestBackup() { signal(f.backupNeeded) }
+
+func signal(c chan<- struct{}) {
 	select {
-	case f.backupNeeded <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
+}
+
+// dialConfig returns the configuration for a connection that tries the nth endpoint first, modulo their number.
+func (f *Follower) dialConfig(n int) (dial.Config, error) {
+	cfg, err := f.cfg.Dial()
+	n %= max(len(cfg.Endpoints), 1)
+	cfg.Endpoints = slices.Concat(cfg.Endpoints[n:], cfg.Endpoints[:n])
+	return cfg, err
 }
 
 // resume continues from the repository's last revision. It returns the time until the next backup is due.
@@ -174,9 +218,13 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	if err != nil || len(c.Backups) == 0 {
 		return 0, err
 	}
-	newest := c.Backups[len(c.Backups)-1]
-	if newest.Line == "" || hasCorruptAlarm(newest) {
-		return 0, nil
+	cfg, err := f.cfg.Dial()
+	if err != nil {
+		return 0, err
+	}
+	newest, err := LastBackup(ctx, cfg, r, c)
+	if err != nil || newest.Line == "" || hasCorruptAlarm(newest) {
+		return 0, err
 	}
 	tip, damage, err := r.Tip(ctx, newest.Line, newest)
 	if err != nil {
@@ -185,7 +233,7 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	for _, err := range damage {
 		f.cfg.Logger.Warn("a backup segment is damaged; taking a new backup", "error", err)
 	}
-	spans := c.Lines[len(c.Lines)-1].Spans()
+	spans := c.Lines[slices.IndexFunc(c.Lines, func(l *backup.Line) bool { return l.Name == newest.Line })].Spans()
 	end := spans[len(spans)-1].To
 	f.cfg.Logger.Info("resuming from the last stored revision", "line", newest.Line, "revision", tip.Revision)
 
@@ -199,7 +247,8 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	// Check for damage even if the revisions match. A damaged segment makes a restore fail, whether or not the segment
 	// contains a new revision.
 	f.restorable = end.Revision == tip.Revision && len(damage) == 0
-	if !f.restorable {
+	// After a rotation of the key, a full backup is due.
+	if !f.restorable || newest.KeyID != f.cfg.Repository.Key.ID() {
 		return 0, nil
 	}
 	return f.cfg.IncrementalEvery - now.Sub(f.backedUpAt), nil
@@ -207,7 +256,7 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 
 // backUp adds a backup.
 func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
-	from, err := f.cfg.Dial()
+	from, err := f.dialConfig(f.firstEndpoint)
 	if err != nil {
 		return err
 	}
@@ -221,21 +270,16 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, to.Close()) }()
-	to.Interval = f.cfg.IncrementalEvery
-	opts := Options{onBegin: f.onBackupBegin}
-	if p := to.Previous; p != nil {
-		// Take a full backup if the last full backup is about f.cfg.FullEvery old, or older. The clock may jump, so do
-		// not use the current time. Instead, estimate the current time as p's time plus one interval. Add another half
-		// interval for jitter.
-		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
-	}
-	m, err := Run(ctx, from, to, opts)
+	m, err := f.runBackup(ctx, from, to)
 	if err != nil {
 		return err
 	}
+	if m.Kind() == backup.KindFull {
+		f.fullAt = began
+	}
 	f.metrics.recordAdded(m.Kind(), m.NewBytes)
 	f.cfg.Logger.Info("added a backup", "id", m.ID, "kind", m.Kind(), "line", m.Line, "revision", m.Revision,
-		"new_bytes", m.NewBytes, "unconfirmed", m.Unconfirmed, "took", f.cfg.Clock.Since(began))
+		"new_bytes", m.NewBytes, "unconfirmed", m.Unconfirmed, "has_hash", m.Hash != nil, "took", f.cfg.Clock.Since(began))
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -245,7 +289,33 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 		f.markCaughtUpLocked(began)
 	}
 	f.extendLocked(m.Point())
+	if f.damagedAt.After(f.fullAt) {
+		f.requestBackup() // A rehearsal has failed meanwhile, and onBackupBegin may have dropped its request.
+	}
+	signal(f.backupAdded)
 	return nil
+}
+
+// runBackup calls [Run] with the Follower's settings.
+func (f *Follower) runBackup(ctx context.Context, from dial.Config, to *backup.Creation) (*backup.Manifest, error) {
+	// Full backups and rehearsals read the stored files, so the incremental backups between them need not.
+	to.Interval, to.Quick = f.cfg.IncrementalEvery, true
+	to.MaxReuseAge = cmp.Or(f.cfg.MaxReuseAge, max(backup.DefaultMaxReuseAge, f.cfg.FullEvery))
+	if f.failed != nil {
+		to.Resume(f.failed)
+	}
+	f.mu.Lock()
+	opts := Options{Full: f.damagedAt.After(f.fullAt), onBegin: f.onBackupBegin, fullEvery: f.cfg.FullEvery}
+	f.mu.Unlock()
+	m, err := Run(ctx, from, to, opts)
+	for _, err := range to.Damage {
+		f.cfg.Logger.Warn("a stored file is unusable, so older backups may be incomplete", "error", err)
+	}
+	if f.failed = nil; err != nil {
+		f.failed = to
+		f.firstEndpoint++
+	}
+	return m, err
 }
 
 // onBackupBegin is called when a backup begins. It makes the Follower store further changes as a continuation of that
@@ -253,6 +323,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	f.line = line
 	// Start copying changes without waiting for the backup to finish. A backup can take long, and the cluster might
 	// compact the changes in the meantime.
 	if f.next == nil || f.next.line != line {
@@ -283,13 +354,20 @@ func (f *Follower) prune(ctx context.Context, r *backup.Repository, untilNextBac
 	if f.cfg.Retention == (backup.Retention{}) {
 		return
 	}
-	began := f.cfg.Clock.Now()
-	p, err := r.Prune(ctx, f.cfg.Retention)
+	f.mu.Lock()
+	isSuspect := f.damagedAt.After(f.rehearsedAt)
+	f.mu.Unlock()
+	if isSuspect {
+		f.reportFailure(ctx, taskPrune, errors.New("the older backups are kept until a rehearsal succeeds"))
+		return
+	}
+	began, opts := f.cfg.Clock.Now(), backup.PruneOptions{Retention: f.cfg.Retention, OtherLines: f.cfg.OtherLines, Line: f.line}
+	p, err := r.PruneWith(ctx, opts)
 	for pause := f.cfg.Interval; errors.Is(err, backup.ErrInUse); pause *= 2 {
 		if f.cfg.Clock.Since(began)+pause >= untilNextBackup || !f.sleepUnlessBackupNeeded(ctx, pause) {
 			break
 		}
-		p, err = r.Prune(ctx, f.cfg.Retention)
+		p, err = r.PruneWith(ctx, opts)
 	}
 	switch {
 	case errors.Is(err, backup.ErrInUse):

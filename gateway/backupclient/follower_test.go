@@ -223,6 +223,23 @@ func TestPruneOfLockedRepository(t *testing.T) {
 	}
 }
 
+// After a rehearsal has found damage, a Follower keeps the older backups until a rehearsal succeeds.
+func TestNoPruneAfterFailedRehearsal(t *testing.T) {
+	f := followerOf(t, "")
+	f.cfg.Retention, f.damagedAt = backup.Retention{Last: 1}, f.startedAt
+	r, err := backup.OpenOrCreate(t.Context(), f.cfg.Repository)
+	require.NoError(t, err)
+	addBackup(t, r, 1, f.startedAt)
+	addBackup(t, r, 2, f.startedAt)
+	for _, want := range []int{2, 1} {
+		f.prune(t.Context(), r, time.Minute)
+		ids, err := r.IDs(t.Context())
+		require.NoError(t, err)
+		require.Len(t, ids, want)
+		f.rehearsedAt = f.damagedAt.Add(time.Hour)
+	}
+}
+
 // addBackup adds a full backup of one empty file.
 func addBackup(t *testing.T, r *backup.Repository, revision int64, at time.Time) *backup.Manifest {
 	t.Helper()

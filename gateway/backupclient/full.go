@@ -1,6 +1,7 @@
 package backupclient
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -9,9 +10,11 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
@@ -48,16 +51,19 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		return errOldMember
 	}
 	// Request the member's HashKV now, because the backup's revision may be compacted by the end of the transfer.
-	hash := make(chan *backup.Hash, 1)
-	go func() { hash <- askHash(ctx, conn, head) }()
+	var hashing errgroup.Group
+	hashing.Go(func() (err error) {
+		m.Hash, err = askHash(ctx, conn, head)
+		return err
+	})
 	c.manifest = m
 	c.transfer = func(ctx context.Context) error {
 		r := receiver{stream: stream, cancel: c.cancel, to: c.to, report: c.Progress, progress: Progress{Total: int64(head.Bytes)}}
 		if err := r.run(ctx, head.Files); err != nil {
 			return err
 		}
-		m.Hash = <-hash
-		return ctx.Err()
+		err := hashing.Wait()
+		return cmp.Or(ctx.Err(), err)
 	}
 	return nil
 }
@@ -85,6 +91,24 @@ type receiver struct {
 	chunk []byte
 	// left is the number of unread bytes in the current file, including those in receiver.chunk.
 	left int64
+	// checkTime is the time spent on reading back stored files, minus checkCredit for each batch of files.
+	checkTime time.Duration
+}
+
+// The member waits while a receiver reads back stored files, and ends a call that has kept it waiting too long
+// (gateway/stall_guard.go). So a receiver whose checkTime exceeds maxCheckTime fetches the files instead.
+const (
+	maxCheckTime = 2 * time.Minute
+	checkCredit  = 10 * time.Second
+)
+
+func (r *receiver) tryReuse(ctx context.Context, f backup.File) (bool, error) {
+	if r.checkTime > maxCheckTime {
+		return false, nil
+	}
+	began := clock.Real{}.Now()
+	defer func() { r.checkTime += clock.Real{}.Since(began) }()
+	return r.to.TryReuse(ctx, f)
 }
 
 func (r *receiver) run(ctx context.Context, total uint64) error {
@@ -124,6 +148,7 @@ func (r *receiver) recv() (*backuppb.CreateResponse, error) {
 
 // receive fetches and stores the announced files that the repository lacks.
 func (r *receiver) receive(ctx context.Context, announced []*backuppb.File) error {
+	r.checkTime = max(r.checkTime-checkCredit, 0)
 	var wanted backuppb.CreateRequest
 	files := make([]backup.File, len(announced))
 	for i, f := range announced {
@@ -131,7 +156,7 @@ func (r *receiver) receive(ctx context.Context, announced []*backuppb.File) erro
 			return fmt.Errorf("the server announced file %q with a checksum of the wrong length (%d bytes)", f.Name, len(f.Sha256))
 		}
 		files[i] = backup.File{Name: f.Name, Size: int64(f.Size), SHA: backup.Sum(f.Sha256)}
-		switch reused, err := r.to.TryReuse(ctx, files[i]); {
+		switch reused, err := r.tryReuse(ctx, files[i]); {
 		case err != nil:
 			return err
 		case reused:

@@ -2,10 +2,15 @@ package backupclient
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/dial"
@@ -37,13 +42,20 @@ func hashKV(ctx context.Context, conn *grpc.ClientConn, revision int64) (backup.
 }
 
 // askHash asks the member for its HashKV at the backup's revision, so that the restored data can be verified later. It
-// returns nil if no suitable hash is available.
-func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
-	// Discard the hash if its compact revision is older than the backup's compact revision. Such a hash covers versions
-	// that the backup lacks. This happens if the store was compacted at exactly head.Revision: as in etcd, HashKV then
-	// returns the hash from before the compaction.
-	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
-		return &hash
+// returns nil if no suitable hash is available. It returns an error if the member may be unable to read its data.
+func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) (*backup.Hash, error) {
+	switch hash, err := hashKV(ctx, conn, head.Revision); {
+	case err == nil && hash.Compacted >= head.Compacted:
+		return &hash, nil
+	case err == nil:
+		// The hash covers versions that the backup lacks. This happens if the store was compacted at exactly
+		// head.Revision: as in etcd, HashKV then returns the hash from before the compaction.
+	case isCompacted(err), dial.IsLearner(err), status.Code(err) == codes.Unimplemented:
+	case status.Code(err) == codes.DeadlineExceeded: // A very large store must still be backed up.
+	case errors.Is(err, rpctypes.ErrGRPCTimeout), errors.Is(err, rpctypes.ErrGRPCNoLeader): // The member has no quorum.
+	default:
+		return nil, fmt.Errorf("member %s could not compute the hash of its data, so the data may be damaged; "+
+			"check its log, and back up another member: %w", head.Member, err)
 	}
-	return nil
+	return nil, nil
 }

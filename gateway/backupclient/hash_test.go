@@ -2,16 +2,19 @@ package backupclient
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // deadlineReporter answers HashKV with the number of seconds until the call's deadline, or 0 if it has none.
@@ -38,7 +41,39 @@ func TestAskHashHasDeadline(t *testing.T) {
 	conn, err := grpc.NewClient(endpoint, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, conn.Close()) }()
-	hash := askHash(t.Context(), conn, &backuppb.Head{Revision: 1})
+	hash, err := askHash(t.Context(), conn, &backuppb.Head{Revision: 1})
+	require.NoError(t, err)
 	require.NotNil(t, hash)
 	require.InDelta(t, hashTimeout.Seconds(), hash.Sum, hashTimeout.Seconds()/2)
+}
+
+// failingHasher answers HashKV with an error.
+type failingHasher struct {
+	pb.UnimplementedMaintenanceServer
+	err error
+}
+
+func (h failingHasher) HashKV(context.Context, *pb.HashKVRequest) (*pb.HashKVResponse, error) {
+	return nil, h.err
+}
+
+// A backup fails if the member cannot read its data. The follower's next attempt uses another member, whose reason to
+// give no hash is harmless.
+func TestBackupOfDamagedMember(t *testing.T) {
+	var endpoints []string
+	for _, err := range []error{errors.New("checksum mismatch"), rpctypes.ErrGRPCCompacted} {
+		server := grpc.NewServer()
+		pb.RegisterMaintenanceServer(server, failingHasher{err: err})
+		backuppb.RegisterBackupServer(server, fakeMember{head: &backuppb.Head{
+			Revision: 1, Mark: &backuppb.Mark{Revision: 1}, Routes: route.CoreOnly().String(), Files: 1,
+		}})
+		endpoints = append(endpoints, listen(t, server))
+	}
+	f := followerOf(t, "")
+	f.cfg.Dial = func() (dial.Config, error) { return dial.Config{Endpoints: endpoints, DialTimeout: time.Minute}, nil }
+	require.ErrorContains(t, f.backUp(t.Context(), f.startedAt), "checksum mismatch")
+	ids, err := f.failed.IDs(t.Context())
+	require.NoError(t, err)
+	require.Empty(t, ids)
+	require.NoError(t, f.backUp(t.Context(), f.startedAt))
 }

@@ -12,10 +12,11 @@ import (
 // These are values of the metric labels "task" and "kind". The label "kind" can also have the value backup.KindFull or
 // backup.KindIncremental.
 const (
-	taskSegment = "segment"
-	taskBackup  = "backup"
-	taskPrune   = "prune"
-	kindSegment = "segment"
+	taskSegment   = "segment"
+	taskBackup    = "backup"
+	taskPrune     = "prune"
+	taskRehearsal = "rehearsal"
+	kindSegment   = "segment"
 )
 
 type metrics struct {
@@ -42,6 +43,12 @@ func newMetrics(f *Follower) *metrics {
 	auto.NewGauge(prometheus.GaugeOpts{
 		Name: "pebbledash_backup_schedule_seconds", Help: "Value of --incremental-every.",
 	}).Set(f.cfg.IncrementalEvery.Seconds())
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_backup_last_rehearsal_timestamp_seconds", Help: "Time of the last successful trial restore, or 0.",
+	}, func() float64 { return float64(f.rehearsal().Last) })
+	auto.NewGauge(prometheus.GaugeOpts{
+		Name: "pebbledash_backup_rehearsal_schedule_seconds", Help: "Value of --rehearse-every.",
+	}).Set(f.cfg.RehearseEvery.Seconds())
 	m := &metrics{
 		revision: auto.NewGauge(prometheus.GaugeOpts{Name: "pebbledash_backup_revision", Help: "Newest revision that can be restored."}),
 		gaps: auto.NewCounter(prometheus.CounterOpts{
@@ -50,13 +57,13 @@ func newMetrics(f *Follower) *metrics {
 				"when all backups of the current line are removed.",
 		}),
 		failures: auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_failures_total", Help: "Failed " +
-			"attempts to store changes, take a backup, or prune the repository, by task."}, []string{"task"}),
+			"attempts to store changes, take a backup, prune the repository, or rehearse a restore, by task."}, []string{"task"}),
 		count: auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_added_total", Help: "Number of " +
 			"backups and segments added to the repository. A segment holds changes made between backups."}, []string{"kind"}),
 		bytes: auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_added_bytes_total", Help: "Bytes " +
 			"added to the repository by backups and by the changes stored between them (segments)."}, []string{"kind"}),
 	}
-	for _, task := range []string{taskSegment, taskBackup, taskPrune} {
+	for _, task := range []string{taskSegment, taskBackup, taskPrune, taskRehearsal} {
 		m.failures.WithLabelValues(task)
 	}
 	for _, kind := range []string{kindSegment, backup.KindFull, backup.KindIncremental} {

@@ -57,7 +57,9 @@ func (s *segmenter) run(ctx context.Context) {
 			s.reportFailureThrottled(ctx, err)
 		}
 		if n%stepsPerCheck == 0 {
-			s.checkLine(ctx)
+			if err := s.checkLine(ctx); err != nil {
+				s.reportFailure(ctx, taskSegment, err)
+			}
 		}
 		select {
 		case <-ticker.C():
@@ -140,19 +142,19 @@ func (s *segmenter) startOverLocked() {
 // checkLine checks that the repository has a base backup for the segments being written, because segments cannot be
 // restored without one. Another process may have pruned the backups. If no suitable backup is left, checkLine requests
 // a new one.
-func (s *segmenter) checkLine(ctx context.Context) {
+func (s *segmenter) checkLine(ctx context.Context) error {
 	s.mu.Lock()
 	from, baseID, restorable := s.next, s.baseID, s.restorable
 	s.mu.Unlock()
 	if !restorable {
-		return
+		return nil
 	}
 	if ids, err := s.repository.IDs(ctx); err != nil || slices.Contains(ids, baseID) {
-		return
+		return err
 	}
 	c, err := s.repository.Catalog(ctx)
 	if err != nil {
-		return
+		return err
 	}
 	backupIndex := slices.IndexFunc(c.Backups, func(m *backup.Manifest) bool { return m.Line == from.line })
 
@@ -167,6 +169,7 @@ func (s *segmenter) checkLine(ctx context.Context) {
 		s.startOverLocked()
 		s.cfg.Logger.Warn("the base backup is missing from the repository; taking a new backup", "line", from.line)
 	}
+	return nil
 }
 
 func (s *segmenter) reportFailureThrottled(ctx context.Context, err error) {
@@ -188,7 +191,7 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	changes, err := dial.Within(headTimeout, errNoHead, func() (*changeStream, error) {
-		return openChanges(ctx, backuppb.NewBackupClient(s.conn), from.mark, false)
+		return openChanges(ctx, backuppb.NewBackupClient(s.conn), from.mark, false, s.rehearsal())
 	}, cancel)
 	if err != nil {
 		s.tryNextEndpoint()
@@ -203,7 +206,7 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 		return head.To, nil
 	}
 	size, err := s.repository.AddSegment(ctx, from.line, head, changes)
-	if errors.Is(err, errStalled) || errors.Is(ctx.Err(), context.DeadlineExceeded) {
+	if changes.hasFailed || errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		s.tryNextEndpoint()
 	}
 	if err != nil {
@@ -218,12 +221,10 @@ func (s *segmenter) connect(ctx context.Context) error {
 	if s.conn != nil {
 		return nil
 	}
-	cfg, err := s.cfg.Dial()
+	cfg, err := s.dialConfig(s.firstEndpoint)
 	if err != nil {
 		return err
 	}
-	first := s.firstEndpoint % max(len(cfg.Endpoints), 1)
-	cfg.Endpoints = slices.Concat(cfg.Endpoints[first:], cfg.Endpoints[:first])
 	s.conn, err = dial.First(ctx, cfg, func(context.Context, *grpc.ClientConn) error { return nil })
 	if err != nil {
 		s.firstEndpoint++

@@ -47,16 +47,6 @@ type Catalog struct {
 	vanishedErr error
 }
 
-// Line holds the backups and segments of one unbroken sequence of revisions. A cluster that was restored or replaced
-// begins a new line. A backup written by an older release forms a line by itself, named after the backup's ID.
-type Line struct {
-	Name string
-	// Backups is sorted by revision, and is not empty.
-	Backups []*Manifest
-	// Segments is sorted by To and then by Time.
-	Segments []Segment
-}
-
 // Catalog reads all manifests, and lists the [Segment] files.
 func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 	ids, err := r.IDs(ctx)
@@ -110,9 +100,6 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 	return c, err
 }
 
-// ClusterID returns the ID of the cluster from which l's backups were taken.
-func (l *Line) ClusterID() string { return l.Backups[0].ClusterID }
-
 // Span is a range of a [Line]'s revisions that can all be restored.
 type Span struct {
 	From, To Point
@@ -127,18 +114,22 @@ type step struct {
 	segment *Segment
 }
 
-// Spans returns the restorable ranges of l, in order.
-func (l *Line) Spans() (spans []Span) {
-	var steps []step
+// steps returns l's backups and segments, in the order in which a restore applies them.
+func (l *Line) steps() (steps []step) {
 	for _, m := range l.Backups {
 		steps = append(steps, step{Point: m.Point(), backup: m})
 	}
 	for i := range l.Segments {
 		s := &l.Segments[i]
-		steps = append(steps, step{Point: Point{s.To, s.Time}, segment: s})
+		steps = append(steps, step{Point: s.point(), segment: s})
 	}
 	slices.SortStableFunc(steps, func(a, b step) int { return a.Compare(b.Point) })
-	for _, s := range steps {
+	return steps
+}
+
+// Spans returns the restorable ranges of l, in order.
+func (l *Line) Spans() (spans []Span) {
+	for _, s := range l.steps() {
 		startRevision := s.Revision
 		if s.segment != nil {
 			startRevision = s.segment.After

@@ -119,6 +119,14 @@ func (r *ChangesReader) Versions(fn func(v *mvcc.Version, leaseTTL int64) error)
 	return nil
 }
 
+// skipVersions reads the rest of the change set, and verifies its checksum.
+func (r *ChangesReader) skipVersions() error {
+	if err := r.Versions(func(*mvcc.Version, int64) error { return nil }); err != nil {
+		return damagedError{fmt.Errorf("the file is damaged: %w", err)}
+	}
+	return nil
+}
+
 // advance reads the next record. It allocates memory only as bytes arrive, so a corrupt length cannot cause a
 // huge allocation.
 func (r *ChangesReader) advance() {

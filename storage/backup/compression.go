@@ -12,8 +12,8 @@ import (
 const compressionWindow = 4 << 20
 
 // putChanges compresses a change set, and stores it.
-func (r *Repository) putChanges(ctx context.Context, name string, changes io.Reader) (*summedWriter, error) {
-	u, err := r.put(ctx, name)
+func (r *Repository) putChanges(ctx context.Context, name string, note []byte, changes io.Reader) (*summedWriter, error) {
+	u, err := r.put(ctx, name, note)
 	if err != nil {
 		return nil, r.writeError(err)
 	}

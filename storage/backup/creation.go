@@ -6,30 +6,43 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	mathrand "math/rand/v2"
 	"slices"
 	"strings"
 	"time"
-
-	"filippo.io/age"
 )
 
 // Creation adds one backup to a repository. It must be closed, and is not safe for concurrent use.
 //
 // For a full backup, call TryReuse for each file, and call Write if the repository lacks the file. For an incremental
-// backup, call WriteIncrement. In both cases, end with Finish.
+// backup, call CheckPrevious, CanExtend and WriteIncrement. In both cases, end with Finish.
 type Creation struct {
 	*Repository
-	// Previous is the newest backup whose manifest is intact, or nil.
+	// Previous is the backup on which the new one builds, or nil. It is the newest backup whose manifest is intact,
+	// unless SetPrevious has chosen another.
 	Previous *Manifest
 	// Interval is the time between backups, if they follow a schedule. See nextSteadyTime.
 	Interval time.Duration
+	// MaxReuseAge is the age from which a stored file is uploaded again, because a bucket's lifecycle rules and locks
+	// count from the upload. Zero means DefaultMaxReuseAge.
+	MaxReuseAge time.Duration
+	// Quick lets an incremental backup build on files without reading them, if their sizes and times are unchanged.
+	Quick bool
+	// Damage lists the stored files that were read for reuse, and turned out to be unusable.
+	Damage []error
 
 	lock Lock
-	// stored maps the name of each file under the repository's files/ directory to its size.
-	stored map[string]int64
-	// generations maps the checksum of each file in the previous backup to its [File.Generation]. A stored file is
-	// named "<checksum>_<generation>", so both parts are needed to find and reuse the file.
+	// newest is the newest backup of any line whose manifest is intact, or nil.
+	newest *Manifest
+	// checked has an entry for each object that was read back or written. The value is true if the object is usable.
+	checked map[string]bool
+	// ciphertexts describes the objects that are known to be encrypted with the current key.
+	ciphertexts map[string]Digest
+	// stored lists the repository's files/ directory.
+	stored map[string]Object
+	// generations maps the checksum of each file in the previous or the new backup to its [File.Generation]. A stored
+	// file is named "<checksum>_<generation>", so both parts are needed to find and reuse the file.
 	generations map[Sum]string
 	// earliest is the lowest Point at which the new backup sorts after the previous backup, and after all segments of
 	// the previous backup's [Line]. Segments added since the new backup began are ignored.
@@ -44,26 +57,47 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Creation{Repository: r, lock: lock, generations: map[Sum]string{}}
+	c := &Creation{Repository: r, lock: lock, checked: map[string]bool{}, ciphertexts: map[string]Digest{}}
 	err = r.writeError(r.store.Clean(ctx))
 	if err == nil {
 		c.stored, err = r.storedFiles(ctx)
 	}
 	if err == nil {
-		c.Previous, err = r.Newest(ctx)
+		c.newest, err = r.Newest(ctx)
 	}
-	if err == nil && c.Previous != nil && c.Previous.Line != "" {
-		c.earliest, err = r.pointAfter(ctx, c.Previous)
+	if err == nil {
+		err = c.SetPrevious(ctx, c.newest)
 	}
 	if err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
-	if c.Previous != nil {
-		for _, f := range c.Previous.Files {
-			c.generations[f.SHA] = f.Generation
+	return c, nil
+}
+
+// SetPrevious makes the new backup build on m, which may be nil.
+//
+// REQUIRES: m is the last backup of its line, and no file has been added yet.
+func (c *Creation) SetPrevious(ctx context.Context, m *Manifest) (err error) {
+	if c.Previous, c.generations = m, map[Sum]string{}; m == nil {
+		return nil
+	}
+	for _, f := range m.allFiles() {
+		c.generations[f.SHA] = f.Generation
+		if m.KeyID == c.key.ID() {
+			c.ciphertexts[f.object()] = f.Ciphertext
 		}
 	}
-	return c, nil
+	if m.Line != "" {
+		c.earliest, err = c.pointAfter(ctx, m)
+	}
+	return err
+}
+
+// Resume lets c reuse the uploads of a failed attempt, even if the key is write-only.
+//
+// REQUIRES: both attempts use the same repository and key.
+func (c *Creation) Resume(failed *Creation) {
+	maps.Copy(c.ciphertexts, failed.ciphertexts)
 }
 
 // pointAfter returns the lowest Point at which a new backup sorts after m and after all segments of m's line.
@@ -79,65 +113,22 @@ func (r *Repository) pointAfter(ctx context.Context, m *Manifest) (Point, error)
 	return p, err
 }
 
-// generationOf returns the [File.Generation] under which to store f.
-func (c *Creation) generationOf(f File) string {
-	switch generation, ok := c.generations[f.SHA]; {
-	case !c.store.LocksExpire():
-		// This repository's locks cannot expire, so no Prune runs concurrently, and the file needs no generation. Omit
-		// the generation, so that older releases can read the backup.
-		return ""
-	case ok:
-		return generation
-	case c.Previous == nil:
-		return firstGeneration
-	}
-	// The file is new, so a concurrent Prune could mistake it for an unused file. Tag it with the newest backup's ID,
-	// because Prune spares all files with that tag.
-	return c.Previous.ID
-}
-
 // Close unlocks the repository.
 func (c *Creation) Close() error { return c.lock.Close() }
 
-// has reports whether the repository contains f with the expected size. A file of the wrong size counts as missing, so
-// that the new backup replaces the damaged copy.
-func (c *Creation) has(f File) bool {
-	size, ok := c.stored[f.object()]
-	if c.key != nil {
-		// Encryption adds bytes, so check only that the stored file is larger than the plaintext.
-		return size > f.Size
-	}
-	return ok && size == f.Size
-}
-
-// TryReuse tries to reuse a stored copy of f for the new backup. It returns false if the repository has no such copy.
-func (c *Creation) TryReuse(ctx context.Context, f File) (bool, error) {
-	f.Generation = c.generationOf(f)
-	if err := f.check(); err != nil || !c.has(f) {
-		return false, err
-	}
-	if _, inPrevious := c.generations[f.SHA]; c.key != nil && !inPrevious {
-		switch err := c.get(ctx, f.object(), func(io.Reader) error { return nil }); {
-		case errors.As(err, new(*age.NoIdentityMatchError)):
-			// Another writer used a different encryption key. Replacing the file would break that writer's backups.
-			return false, fmt.Errorf("cannot decrypt a file in the repository; all writers must use the same encryption keys: %w", err)
-		case isDamage(err):
-			return false, nil
-		case err != nil:
-			return false, err
-		}
-	}
-	c.next.Files = append(c.next.Files, f)
-	return true, nil
-}
-
 // Write adds a file to the backup, and checks the file's content against the size and the checksum in f.
 func (c *Creation) Write(ctx context.Context, f File, content io.Reader) error {
-	f.Generation = c.generationOf(f)
 	if err := f.check(); err != nil {
 		return err
 	}
-	u, err := c.put(ctx, f.object())
+	if f.Generation = c.generations[f.SHA]; c.checked[f.object()] {
+		// Another file of this backup has the same content.
+		c.addFile(f)
+		_, err := io.Copy(io.Discard, content)
+		return err
+	}
+	_, f.Generation = c.newGenerations(f)
+	u, err := c.put(ctx, f.object(), nil)
 	if err != nil {
 		return c.writeError(err)
 	}
@@ -146,26 +137,26 @@ func (c *Creation) Write(ctx context.Context, f File, content io.Reader) error {
 	if _, err := io.Copy(w, content); err != nil {
 		return err
 	}
-	if got := w.sum(); w.size != f.Size || got != f.SHA {
-		return fmt.Errorf("file %s was damaged in transit: received %d bytes with checksum %s, expected %d bytes with checksum %s", f.Name, w.size, got, f.Size, f.SHA)
+	if got := w.digest(); got != (Digest{f.Size, f.SHA}) {
+		return fmt.Errorf("file %s was damaged in transit: received %d bytes with checksum %s, expected %d bytes with checksum %s", f.Name, got.Size, got.SHA, f.Size, f.SHA)
 	}
 	if err := u.Commit(); err != nil {
 		return c.writeError(err)
 	}
 	c.next.NewBytes += f.Size
-	c.next.Files = append(c.next.Files, f)
+	c.checked[f.object()], c.ciphertexts[f.object()] = true, w.ciphertext()
+	c.addFile(f)
 	return nil
 }
 
-// maxIncrements limits the number of incremental backups on top of one full backup.
-const maxIncrements = 500
-
-// CanExtend reports whether the new backup can be an incremental backup on top of c.Previous. All files of c.Previous
-// must exist, and its increments must be few enough and small enough for a fast restore.
-func (c *Creation) CanExtend() bool {
-	p := c.Previous
-	return p != nil && p.Line != "" && len(p.Increments) < maxIncrements && sizeOf(p.Increments) < sizeOf(p.Files) &&
-		!slices.ContainsFunc(p.allFiles(), func(f File) bool { return !c.has(f) })
+// addFile adds a stored file to the new manifest.
+func (c *Creation) addFile(f File) {
+	f.Ciphertext, c.generations[f.SHA] = c.ciphertexts[f.object()], f.Generation
+	if f.isIncrement() {
+		c.next.Increments = append(c.next.Increments, f)
+	} else {
+		c.next.Files = append(c.next.Files, f)
+	}
 }
 
 // WriteIncrement stores a change set that continues c.Previous.
@@ -174,14 +165,17 @@ func (c *Creation) WriteIncrement(ctx context.Context, changes io.Reader) error 
 	// Other backup files are named after their checksum. This file is streamed, so its checksum is not known yet. Give
 	// it a random name.
 	f := File{Name: incrementPrefix + strings.ToLower(rand.Text())}
-	f.Generation = c.generationOf(f)
-	w, err := c.putChanges(ctx, f.object(), changes)
+	_, f.Generation = c.newGenerations(f)
+	w, err := c.putChanges(ctx, f.object(), nil, changes)
 	if err != nil {
 		return err
 	}
-	f.Size, f.SHA = w.size, w.sum()
+	f.Size, f.SHA, c.ciphertexts[f.object()] = w.size, w.digest().SHA, w.ciphertext()
 	full := c.Previous.Checkpoint()
-	c.next = Manifest{Full: &full, Files: c.Previous.Files, Increments: append(slices.Clone(c.Previous.Increments), f), NewBytes: f.Size}
+	c.next = Manifest{Full: &full, NewBytes: f.Size}
+	for _, f := range append(c.Previous.allFiles(), f) {
+		c.addFile(f)
+	}
 	return nil
 }
 
@@ -189,14 +183,17 @@ func (c *Creation) WriteIncrement(ctx context.Context, changes io.Reader) error 
 func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	now := c.clock.Now().UTC()
 	m.Time = now
-	m.SteadyTime, m.Interval = nextSteadyTime(c.Previous, now, c.Interval)
+	m.SteadyTime, m.Interval = nextSteadyTime(c.newest, now, c.Interval)
 	if p := c.Previous; p != nil && p.Line == m.Line && c.earliest.Revision == m.Revision && m.MemberTime.Before(c.earliest.Time) {
 		// Backups and segments with the same revision are ordered by time. The new backup m has the newest users and
 		// leases, so it must sort last. Advance its time accordingly.
 		m.MemberTime = c.earliest.Time
 	}
 	m.NewBytes, m.Files, m.Full, m.Increments = c.next.NewBytes, slices.Clone(c.next.Files), c.next.Full, c.next.Increments
-	m.Format = m.leastFormat()
+	m.Format, m.KeyID = m.leastFormat(), c.key.ID()
+	if p := c.Previous; p != nil && p.Line != "" && p.Line == m.Line {
+		m.LineBegan = p.lineBegan()
+	}
 	slices.SortFunc(m.Files, func(a, b File) int { return strings.Compare(a.Name, b.Name) })
 	if err := m.check(); err != nil {
 		return fmt.Errorf("the backup is invalid: %w", err)
@@ -228,9 +225,9 @@ func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 		return err
 	}
 	// Our lock has expired, so a Prune may be running. The files of our backup m are safe as long as Prune sees m or
-	// c.Previous as the newest backup. So fail if another process has added a backup since c.Previous.
+	// c.newest as the newest backup. So fail if another process has added a backup since c.newest.
 	ids, err := c.IDs(ctx)
-	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
+	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.newest == nil || id > c.newest.ID) }) {
 		return c.lock.Err()
 	}
 	return err
@@ -243,10 +240,8 @@ func (c *Creation) checkStored(ctx context.Context, m *Manifest) (err error) {
 	if c.stored, err = c.storedFiles(ctx); err != nil {
 		return err
 	}
-	for _, f := range m.allFiles() {
-		if !c.has(f) {
-			return fmt.Errorf("%w: %s", errRemoved, c.nameOf(f.object()))
-		}
+	if err := c.checkListed(c.stored, m.allFiles()...); err != nil {
+		return fmt.Errorf("%w: %w", errRemoved, err)
 	}
 	return nil
 }

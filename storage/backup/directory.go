@@ -48,6 +48,10 @@ func (d *directory) String() string { return d.root }
 func (d *directory) path(name string) string { return d.fs.PathJoin(d.root, name) }
 
 func (d *directory) List(ctx context.Context, dir string, fn func(string, int64) error) error {
+	return d.ListObjects(ctx, dir, func(o Object) error { return fn(o.Name, o.Size) })
+}
+
+func (d *directory) ListObjects(ctx context.Context, dir string, fn func(Object) error) error {
 	names, err := d.fs.List(d.path(dir))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -65,14 +69,14 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 			// manifests and the REPOSITORY file to fn anyway. If a manifest seemed to be gone, Prune would delete that
 			// backup's files. If REPOSITORY seemed to be gone, a writer could overwrite it.
 			if dir == backupsName || name == labelName {
-				err = fn(name, 0)
+				err = fn(Object{Name: name})
 			}
 		case statErr != nil:
 			err = statErr
 		case info.IsDir():
-			err = d.List(ctx, name, fn)
+			err = d.ListObjects(ctx, name, fn)
 		default:
-			err = fn(name, info.Size())
+			err = fn(Object{Name: name, Size: info.Size(), Modified: info.ModTime()})
 		}
 		if err != nil {
 			return err
@@ -87,7 +91,7 @@ func (d *directory) Get(_ context.Context, name string) (io.ReadCloser, error) {
 
 func (d *directory) Put(_ context.Context, name string) (Upload, error) {
 	temp := rand.Text()
-	if strings.HasPrefix(name, changesName+"/") {
+	if strings.HasPrefix(name, changesName+"/") || strings.HasPrefix(name, rehearsalsName+"/") { // These are written without a lock.
 		temp = segmentTempPrefix + temp
 	}
 	u := &fileUpload{d: d, name: name, temp: d.path(path.Join(tempName, temp))}

@@ -20,6 +20,7 @@
 //     Pruning uses the generation to spare recent uploads ([File.Generation]).
 //
 // A restore to a moment starts from the newest backup before that moment, and applies the segments up to the moment.
+// If one of these objects is unusable, it takes a detour through older backups, other segments or later increments.
 //
 // # Files
 //
@@ -27,21 +28,28 @@
 //	objects.go         reading and writing one object; the errors for damaged and unreadable objects
 //	store.go           the interfaces Store, Upload and Lock
 //	directory.go       the Store in a directory, with its file locks
-//	encryption.go      keys, and encryption of objects with the library filippo.io/age
+//	keyfile.go         reading and generating key files
+//	encryption.go      Key: encryption of objects with the library filippo.io/age
 //	compression.go     storing and reading a change set with zstd
 //	manifest.go        Manifest, File and Sum: their encoding and validation
 //	creation.go        Creation: adding one full or incremental backup
+//	reuse.go           which stored files a new backup may build on, and the names of new copies
 //	changes.go         the format of change sets, and their writer
 //	changes_reader.go  the reader of change sets
 //	segment.go         naming, listing, adding and reading segments; a line's name and newest revision (Tip)
 //	mark.go            Mark, which identifies a revision even if another line reuses its number
 //
-//	catalog.go         Catalog, Line, Span, Hole and Point: what a repository can restore
+//	catalog.go         Catalog, Span, Hole and Point: what a repository can restore
+//	line.go            Line: whether lines follow each other, or come from clusters that ran at the same time
 //	plan.go            choice of the backup and segments for an ID, a revision or a time
+//	detour.go          plans that avoid lost, damaged and archived objects
 //	restore.go         copying a checkpoint's files, and applying the later changes
 //	restore_leases.go  tracking of leases during a restore
-//	scratch.go         Restored: a temporary restore, for reading a backup's keys and hash
+//	scratch.go         Restored: a temporary restore, for reading a backup's keys and hash, or exporting it
+//	scratch_dir.go     temporary directories, and the removal of abandoned ones
 //	verify.go          verification of backups and segments by trial restores
+//	verify_cache.go    local copies of the objects that several trial restores need
+//	rehearsal.go       the trial restore of the newest moment, and the record of its success
 //	retention.go       the age of backups, and the choice of those to keep
 //	prune.go           removal of expired backups, and of unneeded files and segments
 //
@@ -52,6 +60,7 @@
 //	files/<ab>/<abcd...>    a file of a checkpoint, named by its SHA-256 and, in a bucket, its generation
 //	files/increments/<name> an increment, compressed with zstd; in a bucket its name has a generation too
 //	changes/<line>/<name>   a segment, compressed with zstd: segment.go
+//	rehearsals/<line>/<id>  an empty record, named after the time of a successful rehearsal
 //	lock, create.lock, tmp/ locks and unfinished objects, if the repository is a directory
 //	locks/                  locks, if the repository is a bucket
 //
@@ -73,6 +82,8 @@
 //     (nextSteadyTime).
 //  6. A repository cannot be created in a place that holds unrelated files. If unrelated files appear later, this
 //     package does not delete them (ownNamesPattern).
+//  7. A backup never relies on replacing an object in a bucket, so a write-once bucket works.
+//  8. The backups of one line do not count against the retention of a line that overlaps it in time.
 //
 // A [Repository] is safe for concurrent use. A backup in progress ([Creation]) or a [Restore] is not.
 package backup

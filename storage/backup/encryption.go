@@ -1,64 +1,90 @@
 package backup
 
 import (
+	"bytes"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 
 	"filippo.io/age"
 )
 
 // Key encrypts and decrypts the files of a repository. It uses the "age" format (https://age-encryption.org).
+//
+// The cluster's data is encrypted for the first key of a key file, the data key. Manifests hold no keys or values of
+// the cluster, and are encrypted for all keys of the file. So a writer needs only the public half of the data key.
 type Key struct {
 	identities []age.Identity
-	recipient  age.Recipient
+	// recipients begins with the data key.
+	recipients []age.Recipient
+	// dataIdentity is the private half of the data key, or nil.
+	dataIdentity age.Identity
+	// canReadManifests is set if one of the identities belongs to one of the recipients.
+	canReadManifests bool
 }
 
-// ParseKey reads a key file in the format that age-keygen writes. The file holds one or more identities (private keys).
-// Encryption uses the first identity. Decryption tries all of them.
-func ParseKey(in io.Reader) (*Key, error) {
-	identities, err := age.ParseIdentities(in)
-	if err != nil {
-		// Drop the library's error, because it may quote the secret key.
-		return nil, errors.New("the file does not contain a valid encryption key; create one with \"pebbledash " +
-			"backup keygen\" or age-keygen")
+// addPair adds a public key and its private half, which may be nil.
+func (k *Key) addPair(recipient age.Recipient, identity age.Identity) {
+	// age refuses to encrypt a file for both post-quantum and classic keys.
+	if len(k.recipients) == 0 || isPostQuantum(recipient) == isPostQuantum(k.recipients[0]) {
+		k.recipients = append(k.recipients, recipient)
+		k.canReadManifests = k.canReadManifests || identity != nil
 	}
-	switch first := identities[0].(type) {
-	case *age.X25519Identity:
-		return &Key{identities, first.Recipient()}, nil
-	case *age.HybridIdentity:
-		return &Key{identities, first.Recipient()}, nil
-	default:
-		return nil, fmt.Errorf("the key file contains an encryption key of unsupported type %T", first)
+	if identity != nil {
+		k.identities = append(k.identities, identity)
+		if fingerprint(recipient) == k.ID() {
+			k.dataIdentity = identity
+		}
 	}
 }
 
-// NewKeyFile returns the content of a new key file.
-func NewKeyFile() (string, error) {
-	identity, err := age.GenerateX25519Identity()
-	if err != nil {
-		return "", err
-	}
-	return fmt.Sprintf("# public key: %s\n%s\n", identity.Recipient(), identity), nil
+func isPostQuantum(r age.Recipient) bool {
+	_, ok := r.(*age.HybridRecipient)
+	return ok
 }
+
+func fingerprint(r age.Recipient) string {
+	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Append(nil, r)))
+}
+
+// ID returns the fingerprint of the key that encrypts new data, or "" if k is nil.
+func (k *Key) ID() string {
+	if k == nil {
+		return ""
+	}
+	return fingerprint(k.recipients[0])
+}
+
+// IsWriteOnly reports whether k is unable to decrypt the data that it encrypts. k may be nil.
+func (k *Key) IsWriteOnly() bool { return k != nil && k.dataIdentity == nil }
 
 // encryptedUpload encrypts an object.
 type encryptedUpload struct {
 	Upload
-	plain io.WriteCloser
+	plain      io.WriteCloser
+	ciphertext *digester
 }
 
-// encrypt returns an Upload that encrypts into u. If k is nil, it returns u.
-func (k *Key) encrypt(u Upload) (Upload, error) {
+// encrypt returns an Upload that encrypts the named object into u. If k is nil, it returns u. The note may be nil; see
+// [notingRecipient].
+func (k *Key) encrypt(u Upload, name string, note []byte) (_ Upload, err error) {
 	if k == nil {
 		return u, nil
 	}
-	plain, err := age.Encrypt(u, k.recipient)
-	if err != nil {
+	recipients := k.recipients[:1]
+	if strings.HasPrefix(name, backupsName+"/") {
+		recipients = k.recipients
+	} else if note != nil && len(k.recipients) > 1 {
+		recipients = []age.Recipient{notingRecipient{k.recipients[0], k, note}}
+	}
+	e := &encryptedUpload{Upload: u, ciphertext: newDigester()}
+	if e.plain, err = age.Encrypt(io.MultiWriter(e.ciphertext, u), recipients...); err != nil {
 		u.Abort()
 		return nil, err
 	}
-	return &encryptedUpload{u, plain}, nil
+	return e, nil
 }
 
 func (u *encryptedUpload) Write(p []byte) (int, error) { return u.plain.Write(p) }
@@ -77,3 +103,57 @@ func (k *Key) decrypt(ciphertext io.Reader) (io.Reader, error) {
 	}
 	return age.Decrypt(ciphertext, k.identities...)
 }
+
+// encryptForAll encrypts a short message for all keys of the file.
+func (k *Key) encryptForAll(message []byte) ([]byte, error) {
+	ciphertext, err := age.EncryptReader(bytes.NewReader(message), k.recipients...)
+	if err != nil {
+		return nil, err
+	}
+	return io.ReadAll(ciphertext)
+}
+
+// noteStanza is the type of the age stanza that holds a note. It is part of the file format.
+const noteStanza = "pebbledash-note"
+
+// notingRecipient adds a note to the header of an age file. All keys of the key file can decrypt the note, and other
+// readers of the format skip it. A segment's note is the [Mark] of its end, at which a write-only follower resumes.
+type notingRecipient struct {
+	age.Recipient
+	key  *Key
+	note []byte
+}
+
+// Wrap implements age.Recipient.
+func (r notingRecipient) Wrap(fileKey []byte) ([]*age.Stanza, error) {
+	stanzas, err := r.Recipient.Wrap(fileKey)
+	if err != nil {
+		return nil, err
+	}
+	body, err := r.key.encryptForAll(r.note)
+	return append(stanzas, &age.Stanza{Type: noteStanza, Body: body}), err
+}
+
+// noteFinder is an age.Identity that matches no file, but keeps the file's encrypted note.
+type noteFinder struct{ body []byte }
+
+// Unwrap implements age.Identity.
+func (f *noteFinder) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
+	for _, s := range stanzas {
+		if s.Type == noteStanza {
+			f.body = s.Body
+		}
+	}
+	return nil, age.ErrIncorrectIdentity
+}
+
+// readNote returns the note of an age file.
+func (k *Key) readNote(ciphertext io.Reader) (io.Reader, error) {
+	var finder noteFinder
+	if _, err := age.Decrypt(ciphertext, &finder); finder.body == nil {
+		return nil, err
+	}
+	return k.decrypt(bytes.NewReader(finder.body))
+}
+
+func isWrongKey(err error) bool { return errors.As(err, new(*age.NoIdentityMatchError)) }

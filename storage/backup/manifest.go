@@ -55,6 +55,10 @@ type Manifest struct {
 	// Line is the name of the unbroken sequence of revisions to which the backup belongs. Older releases leave Line,
 	// Mark and MemberTime empty.
 	Line string `json:"line,omitempty"`
+	// LineBegan is the time of the line's first backup, which may have been pruned. Older releases leave it empty.
+	LineBegan time.Time `json:"line_began,omitzero"`
+	// KeyID is the [Key.ID] of the key that encrypts all of the backup's files. Older releases leave it empty.
+	KeyID string `json:"key_id,omitempty"`
 	// Mark identifies the backup's revision uniquely. A revision number is not enough, because a restored cluster
 	// reuses revision numbers.
 	Mark Mark `json:"mark,omitzero"`
@@ -129,12 +133,21 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is a suffix of the file's name in an S3 bucket. Repositories in a local directory do not use it.
+	// Generation is a suffix of the file's name in an S3 bucket. A directory uses it only for a second encrypted copy.
 	//
 	// The suffix protects the uploads of an unfinished backup from [Repository.Prune], which can run concurrently if a
 	// bucket's lock expires. Each new file takes the ID of the newest finished backup as its suffix, or firstGeneration
-	// if there is none. Prune spares all files that carry the newest backup's ID.
+	// if there is none. If that name is taken, the suffix is a slightly later ID. Prune spares all files that carry the
+	// newest backup's ID or a later one.
 	Generation string `json:"generation,omitempty"`
+	// Ciphertext describes the stored bytes of an encrypted file, so that a writer can check them without decrypting.
+	Ciphertext Digest `json:"ciphertext,omitzero"`
+}
+
+// Digest is the size and the checksum of a sequence of bytes.
+type Digest struct {
+	Size int64 `json:"size"`
+	SHA  Sum   `json:"sha256"`
 }
 
 const (
@@ -148,11 +161,13 @@ const (
 // incrementPrefix is the name prefix of the files in [Manifest.Increments]. The rest of each name is random.
 const incrementPrefix = "increment-"
 
+func (f File) isIncrement() bool { return strings.HasPrefix(f.Name, incrementPrefix) }
+
 // object returns the file's name in the repository. Subdirectories keep any one directory from growing too large.
 func (f File) object() string {
 	name := f.SHA.String()
 	dir := name[:2]
-	if strings.HasPrefix(f.Name, incrementPrefix) {
+	if f.isIncrement() {
 		dir, name = "increments", f.Name
 	}
 	if f.Generation != "" {

@@ -9,6 +9,7 @@ import (
 	"io"
 	"io/fs"
 	"strings"
+	"syscall"
 )
 
 // get calls fn with the decrypted content of an object.
@@ -17,7 +18,7 @@ func (r *Repository) get(ctx context.Context, name string, fn func(io.Reader) er
 	if errors.Is(err, fs.ErrNotExist) {
 		return err
 	} else if err != nil {
-		return unreadableError{err}
+		return unreadableError{fmt.Errorf("cannot read %s: %w", r.nameOf(name), err)}
 	}
 	defer func() { _ = in.Close() }()
 	stored := &errorRecordingReader{Reader: in}
@@ -63,12 +64,35 @@ type unreadableError struct{ error }
 
 func (e unreadableError) Unwrap() error { return e.error }
 
-func (r *Repository) put(ctx context.Context, name string) (Upload, error) {
+// isObjectFault reports whether err, from reading an object, concerns only that object. It returns false if err is nil,
+// or if the whole store is unreachable.
+func (r *Repository) isObjectFault(ctx context.Context, err error) bool {
+	if err == nil || ctx.Err() != nil {
+		return false
+	}
+	return !errors.As(err, new(unreadableError)) || r.plain().get(ctx, labelName, func(io.Reader) error { return nil }) == nil
+}
+
+func isDiskFull(err error) bool {
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+}
+
+// contextReader returns a reader that fails once ctx has ended.
+func contextReader(ctx context.Context, in io.Reader) io.Reader {
+	return readerFunc(func(p []byte) (int, error) {
+		if err := ctx.Err(); err != nil {
+			return 0, err
+		}
+		return in.Read(p)
+	})
+}
+
+func (r *Repository) put(ctx context.Context, name string, note []byte) (Upload, error) {
 	u, err := r.store.Put(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	return r.key.encrypt(u)
+	return r.key.encrypt(u, name, note)
 }
 
 func (r *Repository) read(ctx context.Context, name string, limit int64) (content []byte, err error) {
@@ -85,7 +109,7 @@ func (r *Repository) read(ctx context.Context, name string, limit int64) (conten
 }
 
 func (r *Repository) write(ctx context.Context, name string, content []byte) error {
-	u, err := r.put(ctx, name)
+	u, err := r.put(ctx, name, nil)
 	if err != nil {
 		return err
 	}
@@ -96,26 +120,43 @@ func (r *Repository) write(ctx context.Context, name string, content []byte) err
 	return u.Commit()
 }
 
-// summedWriter writes to an upload, and tracks the size and checksum of the data.
-type summedWriter struct {
-	r    *Repository
-	to   Upload
+// digester is an io.Writer that computes a [Digest].
+type digester struct {
 	hash hash.Hash
 	size int64
 }
 
-func (r *Repository) summed(to Upload) *summedWriter {
-	return &summedWriter{r: r, to: to, hash: sha256.New()}
+func newDigester() *digester { return &digester{hash: sha256.New()} }
+
+func (d *digester) Write(p []byte) (int, error) {
+	d.size += int64(len(p))
+	return d.hash.Write(p)
 }
 
+func (d *digester) digest() Digest { return Digest{d.size, Sum(d.hash.Sum(nil))} }
+
+// summedWriter writes to an upload, and tracks the size and checksum of the data.
+type summedWriter struct {
+	*digester
+	r  *Repository
+	to Upload
+}
+
+func (r *Repository) summed(to Upload) *summedWriter { return &summedWriter{newDigester(), r, to} }
+
 func (w *summedWriter) Write(p []byte) (int, error) {
-	w.hash.Write(p)
-	w.size += int64(len(p))
+	_, _ = w.digester.Write(p) // A hash never fails.
 	n, err := w.to.Write(p)
 	return n, w.r.writeError(err)
 }
 
-func (w *summedWriter) sum() Sum { return Sum(w.hash.Sum(nil)) }
+// ciphertext describes the stored bytes of a committed upload. It is zero if the upload is not encrypted.
+func (w *summedWriter) ciphertext() Digest {
+	if u, ok := w.to.(*encryptedUpload); ok {
+		return u.ciphertext.digest()
+	}
+	return Digest{}
+}
 
 func (r *Repository) readError(err error) error {
 	return fmt.Errorf("cannot read repository %s: %w", r, err)

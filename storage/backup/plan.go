@@ -5,8 +5,9 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // Latest can be given in place of a backup ID to restore the newest state. Latest is refused if the repository holds
@@ -23,6 +24,8 @@ type Plan struct {
 	Segments []Segment
 	// Partial is true if the last of Plan.Segments is applied only in part, up to Revision.
 	Partial bool
+	// Avoided describes the unusable objects that the plan works around. See [Catalog.Readable].
+	Avoided []error
 }
 
 // Plan returns the plan that restores exactly this backup.
@@ -39,6 +42,17 @@ func (p *Plan) Bytes() int64 {
 	return n
 }
 
+// objects returns the names of the objects that a restore of the plan reads.
+func (p *Plan) objects() (names []string) {
+	for _, f := range p.Backup.allFiles() {
+		names = append(names, f.object())
+	}
+	for _, s := range p.Segments {
+		names = append(names, s.object())
+	}
+	return names
+}
+
 // Find returns the plan that restores the backup with the given ID. id may also be Latest.
 func (c *Catalog) Find(id string) (*Plan, error) {
 	r := c.repository
@@ -48,15 +62,9 @@ func (c *Catalog) Find(id string) (*Plan, error) {
 		}
 		return nil, cmp.Or(c.Damaged[id], fmt.Errorf("repository %s has no backup %q; see \"pebbledash backup list\"", r, id))
 	}
-	for _, id := range c.IDs {
-		if err := c.Damaged[id]; err != nil {
-			return nil, fmt.Errorf("%w; specify a backup ID or a point in time instead of %q", err, Latest)
-		}
-	}
 	for _, m := range c.Backups {
 		if first := c.Backups[0].ClusterID; m.ClusterID != first {
-			return nil, fmt.Errorf("repository %s has backups of several clusters (%s and %s): "+
-				"specify a backup ID, or set --at; see \"pebbledash backup list\"", r, first, m.ClusterID)
+			return nil, ambiguous(fmt.Sprintf("repository %s has backups of several clusters (%s and %s)", r, first, m.ClusterID), c.lastLines())
 		}
 	}
 	return c.Newest("")
@@ -64,31 +72,35 @@ func (c *Catalog) Find(id string) (*Plan, error) {
 
 // lines returns the named line, or all lines if name is empty.
 func (c *Catalog) lines(name string) ([]*Line, error) {
+	if n := len(c.IDs); len(c.Lines) == 0 && n > 0 {
+		return nil, c.Damaged[c.IDs[n-1]]
+	}
 	if len(c.Lines) == 0 {
 		return nil, fmt.Errorf("repository %s has no backups", c.repository)
 	}
 	if name == "" {
 		return c.Lines, nil
 	}
-	if i := slices.IndexFunc(c.Lines, func(l *Line) bool { return l.Name == name }); i >= 0 {
-		return c.Lines[i : i+1], nil
+	if l := c.line(name); l != nil {
+		return []*Line{l}, nil
 	}
 	return nil, fmt.Errorf("repository %s has no backup line named %q; run \"pebbledash backup list\" to see the names", c.repository, name)
 }
 
 // Newest returns the plan that restores the most recent state in the repository. If a line name is given, Newest
-// searches only that [Line]. It fails if the repository lacks changes that the restore needs.
+// searches only that [Line]. It fails if the repository lacks changes that the restore needs, or if several lines
+// might be meant.
 func (c *Catalog) Newest(line string) (*Plan, error) {
-	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
-		return nil, fmt.Errorf("cannot restore the latest state, because the newest backup is unreadable: %w; "+
-			"choose a time or revision with --at, or a backup line with --line "+
-			"(see \"pebbledash backup list\")", c.Damaged[c.IDs[n-1]])
-	}
 	lines, err := c.lines(line)
 	if err != nil {
 		return nil, err
 	}
 	newest := newestEnd(lines)
+	if line == "" {
+		if err := c.checkNewest(c.line(newest.plan.Line)); err != nil {
+			return nil, err
+		}
+	}
 	if p := newest.plan; newest.hole != nil {
 		return nil, fmt.Errorf("cannot restore the latest state of backup line %s: %v; "+
 			"to restore the latest available point (%v), use --line=%s --at=%d",
@@ -146,32 +158,62 @@ func (c *Catalog) At(ctx context.Context, lineName string, target Point) (*Plan,
 	if err != nil {
 		return nil, err
 	}
-	var plans []*Plan
-	var names []string
+	var covering, candidates []*Line
 	for _, l := range lines {
-		p, err := c.lineAt(ctx, l, target)
-		if err != nil {
-			return nil, err
-		}
-		if p != nil {
-			plans, names = append(plans, p), append(names, l.Name)
+		if span, _ := l.locate(target); span != nil {
+			covering = append(covering, l)
 		}
 	}
-	switch len(plans) {
-	case 0:
+	if len(covering) == 0 {
 		return nil, notCovered(lines, target)
-	case 1:
-		return plans[0], nil
 	}
-	return nil, fmt.Errorf("the requested time or revision is ambiguous: several backup lines contain it (%s); "+
-		"run \"pebbledash backup list\" and choose one with --line", strings.Join(names, " and "))
+	// A cluster that ran at the same time may be the one that the user means, even if its line has a gap there or has
+	// ended. Its copy must not be restored in its place.
+	found := covering[0]
+	for _, l := range lines {
+		isRival := !l.sharesCluster(found) && !l.precedes(found) && !found.precedes(l)
+		if slices.Contains(covering, l) || isRival && l.mightMean(target, found) {
+			candidates = append(candidates, l)
+		}
+	}
+	if len(candidates) > 1 {
+		return nil, ambiguous("it may belong to several backup lines", candidates)
+	}
+	return c.lineAt(ctx, found, target)
 }
 
-// lineAt is like At for one line. It returns nil if l does not cover the point.
+// lineAt is like At for a line that covers the point.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
-	// Find the last step (a backup or segment) at or before the requested time or revision.
-	var found *Span
-	var before int
+	span, i := l.locate(at)
+	from := span.steps[i]
+	if at.Revision != 0 || from.Time.Equal(at.Time) || span.steps[i+1].Revision == from.Revision {
+		return span.plan(l, i, cmp.Or(at.Revision, from.Revision)), nil
+	}
+	// Each segment that contains the next revision knows the times of the revisions up to the next step.
+	d := c.newDetour(l)
+	for _, s := range span.steps[i+1:] {
+		if s.segment == nil || s.segment.After > from.Revision {
+			continue
+		}
+		changes, err := c.repository.scanSegment(ctx, *s.segment)
+		if err == nil {
+			return span.plan(l, i, revisionAt(changes.Moments, from.Revision, span.steps[i+1].Revision, at.Time)), nil
+		}
+		if !c.repository.isObjectFault(ctx, err) {
+			return nil, err
+		}
+		d.record(s.segment.object(), err)
+	}
+	earlier, err := d.approach(ctx, from.Point)
+	if err != nil {
+		return nil, err
+	}
+	return nil, d.refuse(ctx, earlier, from.Point)
+}
+
+// locate returns the span that covers a revision or a time, or nil. It also returns the index of the span's last step at
+// or before that point.
+func (l *Line) locate(at Point) (found *Span, before int) {
 	var width time.Duration
 	for _, span := range l.Spans() {
 		for i, s := range span.steps {
@@ -190,17 +232,7 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 			}
 		}
 	}
-	if found == nil {
-		return nil, nil
-	}
-	if at.Revision != 0 {
-		return found.plan(l, before, at.Revision), nil
-	}
-	rev, err := c.revisionAt(ctx, found, before, at.Time)
-	if err != nil {
-		return nil, err
-	}
-	return found.plan(l, before, rev), nil
+	return found, before
 }
 
 // minClockJump is the threshold for suspecting a clock jump. Consecutive backups or segments are checked for a jump
@@ -220,25 +252,14 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
 
-// revisionAt returns the revision that was current at time t.
-//
-// REQUIRES: t equals span.steps[i].Time, or lies between that time and span.steps[i+1].Time.
-func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time) (int64, error) {
-	from := span.steps[i]
-	s := span.segmentAfter(i)
-	if from.Time.Equal(t) || s == nil {
-		return from.Revision, nil
-	}
-	rev := span.steps[i+1].Revision
-	err := c.repository.readSegment(ctx, *s, func(changes *ChangesReader) error {
-		for _, m := range changes.Moments {
-			if m.Revision > from.Revision && m.Time.After(t) {
-				rev = min(rev, m.Revision-1)
-			}
+// revisionAt returns the revision in [from, to] that was current at time t.
+func revisionAt(moments []mvcc.Moment, from, to int64, t time.Time) int64 {
+	for _, m := range moments {
+		if m.Revision > from && m.Time.After(t) {
+			to = min(to, m.Revision-1)
 		}
-		return nil
-	})
-	return rev, err
+	}
+	return to
 }
 
 // segmentAfter returns the first segment that contains revision span.steps[i].Revision+1, or nil.

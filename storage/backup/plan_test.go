@@ -172,7 +172,7 @@ func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	addToLine(t, cfg, "b", 40, atSecond(40))
 	_, err = prune(t.Context(), cfg, 1)
 	require.NoError(t, err)
-	require.Equal(t, "b:40-40 ", coverage(t, cfg))
+	require.Equal(t, "a:20-30 b:40-40 ", coverage(t, cfg), "the lines overlap, so b has not replaced a")
 }
 
 // TestNewestWithDamagedManifest checks that Catalog.Newest does not fall back to an older Line if the newest manifest

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"slices"
 	"strings"
+	"time"
 )
 
 // PruneResult is the result of Prune.
@@ -18,19 +20,41 @@ type PruneResult struct {
 	Bytes int64
 }
 
+// DefaultOtherLines is the usual value of [PruneOptions.OtherLines].
+const DefaultOtherLines = 7 * 24 * time.Hour
+
+// PruneOptions configures [Repository.PruneWith].
+type PruneOptions struct {
+	// Retention is applied to each cluster's backups separately. It may be zero if Discard is set.
+	Retention Retention
+	// OtherLines is how long a line must go without a backup before a later line counts as its replacement. Lines that
+	// overlap in time never replace each other.
+	OtherLines time.Duration
+	// Line, if set, restricts the retention rule to that line and the lines that it has replaced.
+	Line string
+	// Discard names a line to remove completely.
+	Discard string
+}
+
 // Prune removes the backups that the rule does not keep. It then removes the files and segments that are no longer
 // needed. If it is interrupted, the next Prune completes the work.
 //
 // It is safe to run Prune while other processes create backups. This holds even if Prune's lock expires midway.
-func (r *Repository) Prune(ctx context.Context, rule Retention) (p PruneResult, err error) {
-	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || rule.Within < 0 || rule == (Retention{}) {
+func (r *Repository) Prune(ctx context.Context, rule Retention) (PruneResult, error) {
+	return r.PruneWith(ctx, PruneOptions{Retention: rule})
+}
+
+// PruneWith is like Prune, but has options for a repository with several lines.
+func (r *Repository) PruneWith(ctx context.Context, opts PruneOptions) (p PruneResult, err error) {
+	rule := opts.Retention
+	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || min(rule.Within, opts.OtherLines) < 0 || rule == (Retention{}) && opts.Discard == "" {
 		return p, errors.New("the --keep flags must not be negative, and at least one must be positive")
 	}
 	// If this process stalls, its lock on a bucket can expire, and another process can start a backup while Prune is
 	// deleting. To protect that concurrent backup, Prune follows three rules (see TestFrozenPrune):
 	//
 	//  1. Delete only files that existed before Prune took the lock, so that the concurrent backup's uploads are safe.
-	//  2. Keep the last finished backup, because the concurrent backup may reuse its files.
+	//  2. Keep each cluster's last finished backup, because the concurrent backup may reuse its files.
 	//  3. Keep the files that interrupted backups have left behind since the last finished backup, because the
 	//     concurrent backup may reuse them.
 	c, unneeded, lock, err := r.listAndLock(ctx)
@@ -38,12 +62,12 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p PruneResult, 
 		return p, err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	if err := c.checkPrunable(rule, unneeded); err != nil {
+	kept, err := c.selectKept(opts, unneeded)
+	if err != nil {
 		return p, fmt.Errorf("nothing was removed: %w", err)
 	}
 	ownNames := ownNamesPattern()
-	maps.DeleteFunc(unneeded, func(name string, _ int64) bool { return !ownNames.MatchString(name) || c.isAfterNewestBackup(name) })
-	kept := rule.keeps(c)
+	maps.DeleteFunc(unneeded, func(name string, _ Object) bool { return !ownNames.MatchString(name) || c.isAfterNewestBackup(name) })
 	var removed, manifests []string
 	for _, id := range c.IDs {
 		if _, ok := kept[id]; !ok && ownNames.MatchString(manifestName(id)) {
@@ -72,26 +96,63 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p PruneResult, 
 	// Remove the orphaned segments only after the backups. If a backup outlived its segments, a restore to the end of
 	// its line could silently stop early.
 	for _, s := range orphans {
-		unneeded[s.object()] = s.Size
+		unneeded[s.object()] = Object{Size: s.Size}
 	}
 	// Durably remove the manifests first. Otherwise a power failure could leave a manifest whose files are gone.
 	if err := r.remove(ctx, lock, manifests); err != nil {
 		return p, err
 	}
 	p.Removed = removed
-	if err := r.remove(ctx, lock, slices.Sorted(maps.Keys(unneeded))); err != nil {
+	// Begin with the oldest files, because a write-once bucket may still protect the recent ones.
+	files := slices.Sorted(maps.Keys(unneeded))
+	slices.SortStableFunc(files, func(a, b string) int { return unneeded[a].Modified.Compare(unneeded[b].Modified) })
+	if err := r.remove(ctx, lock, files); err != nil {
 		return p, err
 	}
-	for _, size := range unneeded {
+	for _, o := range unneeded {
 		p.Files++
-		p.Bytes += size
+		p.Bytes += o.Size
 	}
-	return p, r.writeError(r.store.Clean(ctx))
+	records, err := c.expiredRehearsals(ctx)
+	return p, errors.Join(err, r.remove(ctx, lock, records), r.writeError(r.store.Clean(ctx)))
+}
+
+// selectKept is like [Retention.keeps], but treats each cluster separately.
+func (c *Catalog) selectKept(opts PruneOptions, stored map[string]Object) (map[string]bool, error) {
+	if err := c.checkPrunable(opts.Retention); err != nil {
+		return nil, err
+	}
+	if opts.Discard != "" {
+		if _, err := c.lines(opts.Discard); err != nil {
+			return nil, err
+		}
+		if len(c.Lines) == 1 {
+			return nil, fmt.Errorf("line %s is the only one in the repository", opts.Discard)
+		}
+		c = c.without(opts.Discard)
+	}
+	kept := map[string]bool{}
+	for i, s := range c.successions(opts.OtherLines) {
+		// If the newest backup is incomplete, the older ones may be the only ones that can be restored.
+		newest := s.Backups[len(s.Backups)-1]
+		err := c.repository.checkListed(stored, newest.allFiles()...)
+		switch isSelected := opts.Retention != (Retention{}) && (opts.Line == "" || s.line(opts.Line) != nil); {
+		case isSelected && err == nil:
+			maps.Copy(kept, opts.Retention.keeps(s))
+		case isSelected && (i == 0 || opts.Line != ""):
+			return nil, fmt.Errorf("the newest backup, %s, is incomplete: %w; run \"pebbledash backup create\" first", newest.ID, err)
+		default:
+			for _, m := range s.Backups {
+				kept[m.ID] = true
+			}
+		}
+	}
+	return kept, nil
 }
 
 // listAndLock lists the stored files, reads the catalog, and then locks the repository for a Prune. It returns ErrInUse
 // if a backup was added or removed in the meantime.
-func (r *Repository) listAndLock(ctx context.Context) (c *Catalog, stored map[string]int64, lock Lock, err error) {
+func (r *Repository) listAndLock(ctx context.Context) (c *Catalog, stored map[string]Object, lock Lock, err error) {
 	before, err := r.IDs(ctx)
 	if err == nil {
 		stored, err = r.storedFiles(ctx)
@@ -123,7 +184,7 @@ func (c *Catalog) isAfterNewestBackup(name string) bool {
 }
 
 // checkPrunable returns an error if a Prune might remove something that is needed.
-func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
+func (c *Catalog) checkPrunable(rule Retention) error {
 	if c.vanishedErr != nil {
 		// A manifest appeared in the listing, but reading it returned "not found". The failure may be temporary, so
 		// stop rather than delete that backup's files as unused.
@@ -136,18 +197,8 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		}
 		// An unreadable backup might be intact, but encrypted with a different key. Refuse to prune if the retention
 		// rule might keep this backup. Its age is unknown, so any age-based rule might keep it.
-		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
+		if err != nil && (rule != Retention{Last: rule.Last} || rule.Last == 0 || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
-		}
-	}
-	if len(c.Backups) == 0 {
-		return nil
-	}
-	// If the newest backup is incomplete, the older ones may be the only ones that can be restored.
-	newest := c.Backups[len(c.Backups)-1]
-	for _, f := range newest.allFiles() {
-		if _, ok := stored[f.object()]; !ok {
-			return fmt.Errorf("the newest backup, %s, is incomplete: %s is missing; run \"pebbledash backup create\" first", newest.ID, c.repository.nameOf(f.object()))
 		}
 	}
 	return nil
@@ -185,7 +236,9 @@ func (r *Repository) remove(ctx context.Context, lock Lock, names []string) erro
 		if err := lock.Err(); err != nil {
 			return err
 		}
-		if err := r.store.Remove(ctx, batch); err != nil {
+		if err := r.store.Remove(ctx, batch); errors.Is(err, fs.ErrPermission) && r.store.LocksExpire() {
+			return fmt.Errorf("%w; allow the deletion, or set --keep-within to more than the bucket's retention period", r.writeError(err))
+		} else if err != nil {
 			return r.writeError(err)
 		}
 	}

@@ -29,20 +29,19 @@ func TestPruneWithoutOneKey(t *testing.T) {
 		require.NoError(t, err)
 		return backup.Config{Dir: "r", FS: mem, Key: key}
 	}
-	_, err = backup.OpenOrCreate(t.Context(), with(first))
+	_, err = backup.OpenOrCreate(t.Context(), with(first+added))
 	require.NoError(t, err)
-	m, err := create(t.Context(), with(added+first), content{"x": "1"}, 5, baseTime)
+	m, err := create(t.Context(), with(added), content{"x": "1"}, 5, baseTime)
 	require.NoError(t, err)
-	_, err = create(t.Context(), with(first), content{"x": "1"}, 6, atSecond(1))
-	require.ErrorContains(t, err, "encrypted with another key", "a backup must not use a file that it cannot decrypt")
-	_, err = create(t.Context(), with(first), content{"x": "2"}, 6, atSecond(1))
+	other, err := create(t.Context(), with(first), content{"x": "1"}, 6, atSecond(1))
 	require.NoError(t, err)
+	check(t, with(first), other.ID, content{"x": "1"})
 
 	for _, rule := range []backup.Retention{{Last: 2}, {Within: time.Hour}, {Last: 1, Weekly: 4}} {
 		_, err = open(t, with(first)).Prune(t.Context(), rule)
 		require.ErrorContains(t, err, "nothing was removed", rule)
 	}
-	check(t, with(added+first), m.ID, content{"x": "1"})
+	check(t, with(added), m.ID, content{"x": "1"})
 	p, err := prune(t.Context(), with(first), 1)
 	require.NoError(t, err)
 	require.Equal(t, []string{m.ID}, p.Removed)

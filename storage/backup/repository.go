@@ -15,18 +15,17 @@ import (
 	"strings"
 	"sync"
 
-	"filippo.io/age"
-
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
 // The names of the objects and directories in a repository. They are part of the file format.
 const (
-	labelName   = "REPOSITORY"
-	backupsName = "backups"
-	filesName   = "files"
-	changesName = "changes"
+	labelName      = "REPOSITORY"
+	backupsName    = "backups"
+	filesName      = "files"
+	changesName    = "changes"
+	rehearsalsName = "rehearsals"
 
 	manifestSuffix = ".json"
 )
@@ -110,6 +109,14 @@ func (r *Repository) String() string { return r.store.String() }
 // IsEncrypted reports whether the repository has a key.
 func (r *Repository) IsEncrypted() bool { return r.key != nil }
 
+// CheckCanRestore returns an error if the repository was opened with a key that cannot decrypt its data.
+func (r *Repository) CheckCanRestore() error {
+	if r.key.IsWriteOnly() {
+		return errors.New("--encryption-key-file begins with a public key, so it can only write backups: use the file that has the private key")
+	}
+	return nil
+}
+
 // plain returns a copy of r that does not encrypt or decrypt.
 func (r *Repository) plain() *Repository { return &Repository{store: r.store, clock: r.clock} }
 
@@ -120,15 +127,28 @@ func (r *Repository) readLabel(ctx context.Context) error {
 	if err != nil {
 		return r.readError(err)
 	}
-	if err := r.checkLabel(content); err != nil {
+	var l label
+	if err := r.decodeLabel(content, &l); err != nil {
 		return MismatchError{err}
 	}
-	return nil
+	if _, err := r.key.decrypt(bytes.NewReader(l.KeyCheck)); err == nil || len(l.KeyCheck) == 0 {
+		return nil
+	}
+	// The label is never rewritten, so it knows only the first key. After a rotation, the manifests know the new one.
+	ids, err := r.IDs(ctx)
+	if err != nil {
+		return err
+	}
+	for _, id := range slices.Backward(ids) {
+		if err := r.get(ctx, manifestName(id), func(io.Reader) error { return nil }); !r.isObjectFault(ctx, err) {
+			return err
+		}
+	}
+	return MismatchError{fmt.Errorf("--encryption-key-file does not contain the key of repository %s", r)}
 }
 
-func (r *Repository) checkLabel(content []byte) error {
-	var l label
-	switch err := json.Unmarshal(content, &l); {
+func (r *Repository) decodeLabel(content []byte, l *label) error {
+	switch err := json.Unmarshal(content, l); {
 	case err != nil || l.Format < plainFormat:
 		return fmt.Errorf("%s is damaged: replace it with {\"format\":%d}, or with {\"format\":%d} if the repository is encrypted",
 			r.nameOf(labelName), plainFormat, encryptedFormat)
@@ -138,11 +158,6 @@ func (r *Repository) checkLabel(content []byte) error {
 		return fmt.Errorf("repository %s is not encrypted: omit --encryption-key-file, or use a new repository", r)
 	case l.Format == encryptedFormat && r.key == nil:
 		return fmt.Errorf("repository %s is encrypted: set --encryption-key-file", r)
-	case len(l.KeyCheck) == 0:
-		return nil
-	}
-	if _, err := r.key.decrypt(bytes.NewReader(l.KeyCheck)); err != nil {
-		return fmt.Errorf("--encryption-key-file does not contain the key of repository %s", r)
 	}
 	return nil
 }
@@ -164,7 +179,8 @@ func ownNamesPattern() *regexp.Regexp {
 		labelName,
 		lockName,
 		regexp.QuoteMeta(createLockName),
-		LocksName + `/(` + string(ToCreate) + `|` + string(ToPrune) + `)-` + random,
+		LocksName + `/(` + string(ToCreate) + `|` + string(ToPrune) + `|released)-` + random + `(\.\d+)?`,
+		rehearsalsName + `/([0-9a-f]{12}|` + id + `)/` + id,
 		backupsName + `/` + manifest,
 		filesName + `/[0-9a-f]{2}/` + sum + generation,
 		filesName + `/increments/` + incrementPrefix + `[a-z2-7]{26}` + generation,
@@ -195,12 +211,8 @@ func (r *Repository) initialize(ctx context.Context) error {
 	}
 	l := label{Format: plainFormat}
 	if r.key != nil && err == nil {
-		var check bytes.Buffer
-		var w io.WriteCloser
-		if w, err = age.Encrypt(&check, r.key.recipient); err == nil {
-			err = w.Close()
-		}
-		l = label{Format: encryptedFormat, KeyCheck: check.Bytes()}
+		l.Format = encryptedFormat
+		l.KeyCheck, err = r.key.encryptForAll(nil)
 	}
 	var content []byte
 	if err == nil {
@@ -246,6 +258,9 @@ func (r *Repository) IDs(ctx context.Context) (ids []string, err error) {
 // Manifest reads the manifest of a backup.
 func (r *Repository) Manifest(ctx context.Context, id string) (*Manifest, error) {
 	content, err := r.read(ctx, manifestName(id), maxManifestBytes)
+	if errors.Is(err, ErrArchived) {
+		err = damagedError{err} // Callers skip this backup, and can still use the others.
+	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the manifest of backup %s: %w", id, err)
 	}
@@ -279,14 +294,35 @@ func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	return nil, err
 }
 
-func (r *Repository) storedFiles(ctx context.Context) (map[string]int64, error) {
-	sizes := map[string]int64{}
-	err := r.store.List(ctx, filesName, func(name string, size int64) error {
-		sizes[name] = size
+// storedFiles lists the files of all backups, by name.
+func (r *Repository) storedFiles(ctx context.Context) (stored map[string]Object, err error) {
+	stored = map[string]Object{}
+	add := func(o Object) error {
+		stored[o.Name] = o
 		return nil
-	})
+	}
+	if lister, ok := r.store.(ObjectLister); ok {
+		err = lister.ListObjects(ctx, filesName, add)
+	} else {
+		err = r.store.List(ctx, filesName, func(name string, size int64) error { return add(Object{Name: name, Size: size}) })
+	}
 	if err != nil {
 		return nil, r.readError(err)
 	}
-	return sizes, nil
+	return stored, nil
+}
+
+// checkListed returns an error if the result of storedFiles shows that one of the files cannot be restored.
+func (r *Repository) checkListed(stored map[string]Object, files ...File) error {
+	for _, f := range files {
+		switch o, ok := stored[f.object()]; {
+		case !ok:
+			return fmt.Errorf("%s is missing", r.nameOf(f.object()))
+		case o.Archived:
+			return fmt.Errorf("%s is archived", r.nameOf(o.Name))
+		case r.key == nil && o.Size != f.Size, r.key != nil && o.Size < max(f.Size+1, f.Ciphertext.Size):
+			return fmt.Errorf("%s has the wrong size", r.nameOf(o.Name))
+		}
+	}
+	return nil
 }

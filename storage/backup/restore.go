@@ -31,7 +31,7 @@ func (r *Repository) Copy(ctx context.Context, m *Manifest, to engine.FS, dir st
 			return errors.Join(err, out.Close())
 		})
 		if err != nil {
-			return fmt.Errorf("backup %s: cannot restore file %s: %w", m.ID, f.Name, err)
+			return inputError{fmt.Errorf("backup %s: cannot restore file %s: %w", m.ID, f.Name, err)}
 		}
 	}
 	return engine.SyncDir(to, dir)
@@ -198,11 +198,14 @@ func (rs *Restore) advance(ctx context.Context, increments []File, p *Plan) erro
 			})
 		})
 		if err != nil {
-			return fmt.Errorf("cannot apply the incremental changes of backup %s: %w", p.Backup.ID, err)
+			return inputError{fmt.Errorf("cannot apply the incremental changes of backup %s: %w", p.Backup.ID, err)}
 		}
 	}
 	err = r.eachSegment(ctx, p.Segments, func(i int, changes *ChangesReader) error {
 		rs.Progress(p.Segments[i].Size)
+		if i+1 < len(p.Segments) && p.Segments[i+1].increment != nil {
+			return rs.apply(ctx, changes, p.Segments[i+1].After, false)
+		}
 		return rs.apply(ctx, changes, p.Revision, p.Partial && i == len(p.Segments)-1)
 	})
 	if err != nil {
@@ -219,16 +222,15 @@ func (rs *Restore) advance(ctx context.Context, increments []File, p *Plan) erro
 	return rs.replay.Finish(ctx, leasesOf(rs.leases.fallback))
 }
 
-// apply applies the changes that are newer than rs.position. If partial is true, it stops at revision upTo.
+// apply applies the changes that are newer than rs.position, up to revision upTo. If partial is true, it leaves out
+// the leases, users and compaction at the change set's end.
 func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64, partial bool) error {
 	head, from := changes.Head, rs.position
 	if head.After.Revision > from.Revision || head.To.Revision < from.Revision || head.Gap && head.After.Revision != from.Revision {
 		return fmt.Errorf("cannot apply the changes from revision %d to %d: "+
 			"the data restored so far ends at revision %d", head.After.Revision, head.To.Revision, from.Revision)
 	}
-	if !partial {
-		upTo = head.To.Revision
-	}
+	upTo = min(upTo, head.To.Revision)
 	if head.Gap {
 		if err := rs.replay.Retain(ctx, changes.NextKept); err != nil {
 			return err
@@ -257,6 +259,9 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		if v.Rev.Main <= from.Revision || v.Rev.Main > upTo {
 			return nil
 		}
+		if v.Rev.Main == upTo && rs.position.Revision < upTo {
+			rs.position = Mark{Revision: upTo, Sum: ChangeSum(v)}
+		}
 		rs.leases.addFallback(mvcc.Lease{ID: v.Head.Lease, TTL: leaseTTL})
 		return rs.replay.Version(v)
 	})
@@ -267,11 +272,15 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		return fmt.Errorf("cannot apply the changes after revision %d, because the cluster was replaced or restored "+
 			"after the backup was taken", from.Revision)
 	}
-	if partial {
+	if upTo == head.To.Revision {
+		rs.position = head.To
+	} else if rs.position.Revision < upTo {
 		rs.position = Mark{Revision: upTo}
+	}
+	if partial {
 		return nil
 	}
 	rs.leases.apply(changes.State.Leases, head.AllLeases)
-	rs.position, rs.state, rs.Compacted = head.To, &changes.State, max(rs.Compacted, head.Compacted)
+	rs.state, rs.Compacted = &changes.State, max(rs.Compacted, min(head.Compacted, upTo))
 	return rs.replay.Compact(ctx, rs.Compacted)
 }

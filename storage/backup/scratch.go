@@ -6,10 +6,12 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
 const (
@@ -94,6 +96,28 @@ func (r *Restored) Hash(ctx context.Context, compacted int64) (uint32, error) {
 	}
 	sum, _, err := mvcc.HashKV(ctx, stores, r.restore.Revision, compacted)
 	return sum, err
+}
+
+// WriteSnapshot writes the restored state in etcd's snapshot format. The snapshot lists no members.
+func (r *Restored) WriteSnapshot(ctx context.Context, out io.Writer) error {
+	stores, err := r.stores()
+	if err != nil {
+		return err
+	}
+	view, err := mvcc.NewView(ctx, stores, r.restore.Revision, r.Compacted)
+	if err != nil {
+		return err
+	}
+	defer view.Close()
+	tables, err := snapshot.TablesOf(view)
+	if err != nil {
+		return err
+	}
+	w, err := snapshot.New(ctx, snapshot.Source{View: view, Tables: tables})
+	if err != nil {
+		return err
+	}
+	return w.Write(ctx, out)
 }
 
 // Keys calls fn with the current version of each key in span. It skips deleted keys, and keys for which filter returns

@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -15,8 +16,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-
-	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // Segment is a file of changes that "backup follow" has stored between backups. It holds every change in its revision
@@ -28,12 +27,20 @@ type Segment struct {
 	Time      time.Time
 	// Size is the size of the stored object.
 	Size int64
+
+	// increment is set if a [Plan] uses an increment in place of segments (detour.go).
+	increment *File
 }
+
+func (s Segment) point() Point { return Point{s.To, s.Time} }
 
 // segmentLayout is the layout of a segment's file name. It is part of the file format.
 const segmentLayout = "%019d-%d-%d"
 
 func (s Segment) object() string {
+	if s.increment != nil {
+		return s.increment.object()
+	}
 	return path.Join(changesName, s.Line, fmt.Sprintf(segmentLayout, s.To, s.Time.UnixMilli(), s.After))
 }
 
@@ -88,20 +95,14 @@ func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mar
 	for _, s := range slices.Backward(segments) {
 		// Stop at the first segment that sorts before m. If a segment ends at m's revision, the timestamps decide the
 		// order, as they do in a restore.
-		if m != nil && m.Point().Compare(Point{s.To, s.Time}) > 0 {
+		if m != nil && m.Point().Compare(s.point()) > 0 {
 			break
 		}
-		err := r.readSegment(ctx, s, func(changes *ChangesReader) error {
-			// Read the whole segment, because its checksum is at the end.
-			if err := changes.Versions(func(*mvcc.Version, int64) error { return nil }); err != nil {
-				return damagedError{err}
-			}
-			if s.To > tip.Revision {
-				tip = changes.Head.To
-			}
-			return nil
-		})
-		if !isDamage(err) {
+		end, err := r.endOf(ctx, s)
+		if err == nil && s.To > tip.Revision {
+			tip = end
+		}
+		if !isDamage(err) && !errors.Is(err, ErrArchived) {
 			return tip, damage, err
 		}
 		damage = append(damage, err)
@@ -109,12 +110,35 @@ func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mar
 	return tip, damage, err
 }
 
+// endOf returns the Mark at which a segment ends. It verifies the segment, unless a write-only key cannot decrypt it.
+func (r *Repository) endOf(ctx context.Context, s Segment) (end Mark, err error) {
+	changes, err := r.scanSegment(ctx, s)
+	if err == nil {
+		return changes.Head.To, nil
+	}
+	if !r.key.IsWriteOnly() || !isWrongKey(err) {
+		return end, err
+	}
+	err = r.plain().get(ctx, s.object(), func(in io.Reader) error {
+		note, err := r.key.readNote(in)
+		if err != nil || json.NewDecoder(note).Decode(&end) != nil || end.Revision != s.To {
+			return damagedError{fmt.Errorf("%s is damaged, or was written with another key file", r.nameOf(s.object()))}
+		}
+		return nil
+	})
+	return end, err
+}
+
 // AddSegment durably stores a change set as a segment, and returns its stored size.
 //
 // REQUIRES: the change set has no missing changes (head.Gap is false).
 func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHead, changes io.Reader) (int64, error) {
 	s := Segment{Line: line, After: head.After.Revision, To: head.To.Revision, Time: head.Time}
-	w, err := r.putChanges(ctx, s.object(), changes)
+	note, err := json.Marshal(head.To)
+	if err != nil {
+		return 0, err
+	}
+	w, err := r.putChanges(ctx, s.object(), note, changes)
 	if err != nil {
 		return 0, err
 	}
@@ -134,7 +158,19 @@ func (h ChangesHead) OrderedAfter(previous Point) ChangesHead {
 }
 
 func (r *Repository) readSegment(ctx context.Context, s Segment, fn func(*ChangesReader) error) error {
+	if f := s.increment; f != nil {
+		return r.readFile(ctx, *f, func(int64) {}, func(in io.Reader) error { return r.decodeChanges(f.object(), in, fn) })
+	}
 	return r.get(ctx, s.object(), func(in io.Reader) error { return r.decodeSegment(s, in, fn) })
+}
+
+// scanSegment reads a whole segment, because its checksum is at the end. Only the fields of the result can be used.
+func (r *Repository) scanSegment(ctx context.Context, s Segment) (scanned *ChangesReader, err error) {
+	err = r.readSegment(ctx, s, func(changes *ChangesReader) error {
+		scanned = changes
+		return changes.skipVersions()
+	})
+	return scanned, err
 }
 
 func (r *Repository) decodeSegment(s Segment, stored io.Reader, fn func(*ChangesReader) error) error {
@@ -163,7 +199,7 @@ func (r *Repository) eachSegment(ctx context.Context, segments []Segment, fn fun
 		contents := make([][]byte, len(batch))
 		var reads errgroup.Group
 		for i, s := range batch {
-			if s.Size <= readAheadBytes {
+			if s.Size <= readAheadBytes && s.increment == nil {
 				reads.Go(func() (err error) {
 					contents[i], err = r.read(ctx, s.object(), readAheadBytes)
 					return err
@@ -180,7 +216,7 @@ func (r *Repository) eachSegment(ctx context.Context, segments []Segment, fn fun
 			}
 		}
 		if err != nil {
-			return err
+			return inputError{err}
 		}
 	}
 	return nil

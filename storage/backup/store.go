@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"time"
 )
 
 // Store is a directory or a bucket that holds the objects of a repository. The name of an object is a slash-separated
@@ -18,7 +19,8 @@ type Store interface {
 	Get(ctx context.Context, name string) (io.ReadCloser, error)
 	// Put begins to write an object.
 	Put(ctx context.Context, name string) (Upload, error)
-	// Remove removes objects durably. They need not exist.
+	// Remove removes objects durably. They need not exist. If the store forbids a removal, the error wraps
+	// fs.ErrPermission.
 	Remove(ctx context.Context, names []string) error
 	// Lock locks the repository for the given purpose, or returns ErrInUse. It does not wait.
 	Lock(ctx context.Context, use LockPurpose) (Lock, error)
@@ -27,6 +29,22 @@ type Store interface {
 	// Clean removes the unfinished uploads of killed writers.
 	// REQUIRES: the repository is locked with ToCreate or ToPrune.
 	Clean(ctx context.Context) error
+}
+
+// Object describes an object of a [Store].
+type Object struct {
+	Name string
+	Size int64
+	// Modified is when the object was written, according to the store's clock. It is zero if unknown.
+	Modified time.Time
+	// Archived is set if the object was moved to a storage class from which it must be retrieved before a read.
+	Archived bool
+}
+
+// ObjectLister is implemented by a [Store] that knows more about its objects than their sizes.
+type ObjectLister interface {
+	// ListObjects is like Store.List.
+	ListObjects(ctx context.Context, dir string, fn func(Object) error) error
 }
 
 // Upload writes one object to a [Store].
@@ -61,3 +79,6 @@ type Lock interface {
 
 // ErrInUse means that another process holds a conflicting lock on the repository.
 var ErrInUse = errors.New("the repository is in use")
+
+// ErrArchived means that an object cannot be read until it is retrieved from an archive.
+var ErrArchived = errors.New("the object is archived: retrieve it with the provider's tools, and exempt the repository from the lifecycle rule")

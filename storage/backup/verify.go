@@ -69,16 +69,29 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 	return checks
 }
 
-var errPruned = errors.New("the backup or its later changes were pruned during verification")
+// ErrPruned means that a check could not finish, because its objects were removed meanwhile.
+var ErrPruned = errors.New("the backup or its later changes were pruned during verification")
 
 // Verify restores each backup into the scratch directory, checks its rows and its hash, and calls onResult. It returns
 // an error only if ctx ends.
+//
+// If there is room beside s.Dir, Verify keeps the objects that several checks need there, and downloads each only once.
 func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onResult func(VerifyResult)) error {
 	// replayedHashes holds the hash that each backup is expected to have, by backup ID. The hash comes from restoring
 	// the previous backup and applying the segments between the two.
 	replayedHashes := map[string]uint32{}
+	cache := newDownloadCache(r.store, checks, s)
+	defer cache.drop()
+	cached := &Repository{store: cache, key: r.key, clock: r.clock}
+	if _, isLocal := r.store.(*directory); isLocal {
+		cached = r
+	}
 	for _, c := range checks {
-		v, err := r.runCheck(ctx, c, s, replayedHashes)
+		v, err := cached.runCheck(ctx, c, s, replayedHashes)
+		if isDiskFull(err) && cache.drop() {
+			v, err = r.runCheck(ctx, c, s, replayedHashes)
+		}
+		cache.release(c.Plan)
 		pruned := err != nil && r.wasPruned(ctx, v.ID, c.Plan.Segments...)
 		if c.hole != nil && !pruned {
 			v.Err = r.checkHole(ctx, c.hole, &v)
@@ -88,10 +101,10 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 		}
 		switch {
 		case pruned:
-			v.Err = errPruned
+			v.Err = ErrPruned
 		case errors.As(err, new(unreadableError)):
 			v.Err = err
-		case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+		case isDiskFull(err):
 			v.Err = fmt.Errorf("the scratch directory is full (see --scratch-dir): %w", err)
 		case errors.Is(err, syscall.EIO), errors.Is(err, syscall.EROFS), errors.Is(err, syscall.EMFILE), errors.Is(err, fs.ErrPermission):
 			v.Err = fmt.Errorf("cannot restore into the scratch directory (see --scratch-dir): %w", err)
@@ -141,18 +154,16 @@ func (r *Repository) runCheck(ctx context.Context, c Check, s Scratch, replayedH
 // wasPruned reports whether Prune has removed the backup with the given ID, or any of the segments. Readers do not lock
 // an S3 bucket, so Prune can run during a check.
 func (r *Repository) wasPruned(ctx context.Context, id string, segments ...Segment) bool {
-	now, err := r.Catalog(ctx)
+	if ids, err := r.IDs(ctx); err != nil || !slices.Contains(ids, id) {
+		return err == nil
+	}
+	now, err := r.Segments(ctx, "")
 	if err != nil {
 		return false
 	}
-	if !slices.Contains(now.IDs, id) {
-		return true
-	}
 	listed := map[string]bool{}
-	for _, l := range now.Lines {
-		for _, s := range l.Segments {
-			listed[s.object()] = true
-		}
+	for _, s := range now {
+		listed[s.object()] = true
 	}
 	return slices.ContainsFunc(segments, func(s Segment) bool { return !listed[s.object()] })
 }
@@ -168,7 +179,7 @@ func (r *Repository) checkHole(ctx context.Context, h *Hole, v *VerifyResult) er
 	})
 	// Prune removes segments from an S3 bucket concurrently, in any order. So a hole can appear while Prune runs.
 	if errors.Is(err, fs.ErrNotExist) && r.wasPruned(ctx, v.ID, h.Next) {
-		return errPruned
+		return ErrPruned
 	}
 	if h.Bridged && errors.As(err, new(unreadableError)) {
 		return err

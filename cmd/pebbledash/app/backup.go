@@ -2,6 +2,7 @@ package app
 
 import (
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 
@@ -21,7 +22,7 @@ one backup. "follow" takes backups on a schedule and stores every change between
 S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, a web identity,
 ~/.aws/credentials, or the role of the container or the instance, in this order.`
 	cmd.AddCommand(newBackupCreate(environ), newBackupFollow(environ), newBackupList(environ), newBackupVerify(environ),
-		newBackupRestore(environ), newBackupPrune(environ), newBackupKeygen())
+		newBackupRehearse(environ), newBackupRestore(environ), newBackupPrune(environ), newBackupKeygen())
 	refuseUnknownSubcommands(cmd, "use pebbledash backup create to take a backup")
 	return cmd
 }
@@ -30,22 +31,50 @@ func newBackupKeygen() *cobra.Command {
 	cmd := newSubcommand("keygen <filename>", "Write a new key for --encryption-key-file")
 	cmd.Long = `Writes a new encryption key (an "age" identity) to a file. The file must not exist yet.
 Keep a copy of the key outside the cluster and the repository: without the key, the backups
-cannot be read.`
+cannot be read.
+
+With --writer, it writes a second file for "backup follow", "create" and "prune". That file can
+add and remove backups, but cannot decrypt their data.`
 	cmd.Args = oneFile
+	writerPath := cmd.Flags().String("writer", "", "Also write this key file, which cannot restore.")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
-		content, err := backup.NewKeyFile()
+		if *writerPath == "" {
+			content, err := backup.NewKeyFile()
+			if err != nil {
+				return err
+			}
+			return writeKeyFile(args[0], content)
+		}
+		complete, writer, err := backup.NewKeyFiles()
+		if err == nil {
+			err = writeKeyFile(args[0], complete)
+		}
 		if err != nil {
 			return err
 		}
-		file, err := os.OpenFile(args[0], os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-		if err != nil {
-			return err
-		}
-		_, err = file.WriteString(content)
-		if err = errors.Join(err, file.Sync(), file.Close(), engine.SyncDir(engine.OSFS(), filepath.Dir(args[0]))); err != nil {
+		if err := writeKeyFile(*writerPath, writer); err != nil {
 			return errors.Join(err, os.Remove(args[0]))
 		}
 		return nil
 	}
 	return cmd
+}
+
+func writeKeyFile(path, content string) error {
+	return writeNewFile(path, func(out io.Writer) error {
+		_, err := io.WriteString(out, content)
+		return err
+	})
+}
+
+// writeNewFile durably creates a file that only its owner can read. After a failure it removes the file.
+func writeNewFile(path string, write func(io.Writer) error) error {
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(write(file), file.Sync(), file.Close(), engine.SyncDir(engine.OSFS(), filepath.Dir(path))); err != nil {
+		return errors.Join(err, os.Remove(path))
+	}
+	return nil
 }

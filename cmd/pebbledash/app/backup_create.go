@@ -13,6 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
+const maxReuseAgeHelp = "Age at which a stored file is uploaded again instead of reused. " +
+	"A bucket's lifecycle rules and locks count from the upload."
+
 func newBackupCreate(environ []string) *cobra.Command {
 	cmd := newSubcommand("create", "Add a backup of a running cluster to a repository")
 	cmd.Long = `Adds a backup to a repository, and creates the repository if needed. The backup contains the whole
@@ -21,13 +24,22 @@ does not block writes.
 
 If the cluster still has all changes since the previous backup, the new backup is incremental: it
 stores only those changes. Once the incremental backups add up to the size of the last full
-backup, the next backup is a full backup.`
+backup, the next backup is a full backup.
+
+The command reads back the stored files on which the backup builds. It uploads new copies of
+those that are lost, damaged, archived, too old, or encrypted with an older key.`
 	cmd.Args = noArguments
 	repoFlags := addRepositoryFlags(cmd, environ)
 	full := cmd.Flags().Bool("full", false, "Take a full backup. Files that are already in the repository are not transferred again.")
+	quick := cmd.Flags().Bool("quick", false, "For an incremental backup, check only the sizes, times and storage classes of "+
+		"the stored files, instead of reading them.")
+	maxReuseAge := cmd.Flags().Duration("max-reuse-age", backup.DefaultMaxReuseAge, maxReuseAgeHelp)
 	var f clientFlags
 	f.add(cmd.Flags())
 	addWriteOutFlag(cmd, []string{formatSimple, formatJSON}, func(cmd *cobra.Command, _ []string, format string) (err error) {
+		if *maxReuseAge <= 0 {
+			return usageError{errors.New("--max-reuse-age must be positive")}
+		}
 		cfg, err := f.config(cmd, environ)
 		if err != nil {
 			return err
@@ -42,6 +54,7 @@ backup, the next backup is a full backup.`
 			return err
 		}
 		defer func() { err = errors.Join(err, to.Close()) }()
+		to.Quick, to.MaxReuseAge = *quick, *maxReuseAge
 		bar := newProgress(cmd.ErrOrStderr(), "backup", 0)
 		m, err := backupclient.Run(cmd.Context(), cfg, to, backupclient.Options{Full: *full, Progress: func(p backupclient.Progress) {
 			bar.set(p.Bytes, p.Total, humanBytes(p.New)+" new")
@@ -49,6 +62,9 @@ backup, the next backup is a full backup.`
 		bar.end()
 		if err != nil {
 			return err
+		}
+		for _, err := range to.Damage {
+			fmt.Fprintf(cmd.ErrOrStderr(), "warning: older backups may be incomplete: %v\n", err)
 		}
 		if len(m.Alarms) > 0 {
 			fmt.Fprintf(cmd.ErrOrStderr(), "warning: the cluster had active alarms when the backup was taken: %s\n", strings.Join(m.Alarms, ", "))

@@ -29,7 +29,7 @@ func newBackupFollow(environ []string) *cobra.Command {
 	cmd.Long = `Runs until it is stopped. It takes full and incremental backups on a schedule, and stores every
 change between backups. It deletes old backups unless a --keep flag retains them. If all --keep
 flags are 0, it deletes nothing. It retries after any failure, and keeps all its state in the
-repository.
+repository. It also rehearses a restore on a schedule; see "backup rehearse".
 
 List all members in --endpoints. If authentication is enabled, only root may run this command.`
 	cmd.Args = noArguments
@@ -42,15 +42,22 @@ List all members in --endpoints. If authentication is enabled, only root may run
 	fs.DurationVar(&cfg.IncrementalEvery, "incremental-every", time.Hour, "Interval between backups. A restore replays "+
 		"at most one interval of changes.")
 	fs.DurationVar(&cfg.FullEvery, "full-every", 24*time.Hour, "Time between two full backups.")
-	addRetentionFlags(fs, &cfg.Retention)
+	fs.DurationVar(&cfg.MaxReuseAge, "max-reuse-age", 0, maxReuseAgeHelp+" (default 168h, or --full-every if that is longer)")
+	fs.DurationVar(&cfg.RehearseEvery, "rehearse-every", 24*time.Hour, "Time between two trial restores into --scratch-dir. 0 turns them off.")
+	scratch := scratchFlag(cmd)
+	addRetentionFlags(fs, &cfg.Retention, &cfg.OtherLines)
 	address := fs.String("listen-metrics", "", "Address, as host:port, that serves /metrics, /livez and /readyz over HTTP.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if cfg.Interval < minFollowInterval || cfg.IncrementalEvery < cfg.Interval || cfg.FullEvery < cfg.IncrementalEvery {
 			return usageError{fmt.Errorf("the intervals must satisfy %v <= --interval <= --incremental-every <= --full-every", minFollowInterval)}
 		}
-		if r := cfg.Retention; min(r.Last, r.Hourly, r.Daily, r.Weekly) < 0 || r.Within < 0 {
+		if r := cfg.Retention; min(r.Last, r.Hourly, r.Daily, r.Weekly) < 0 || min(r.Within, cfg.OtherLines) < 0 {
 			return usageError{errors.New("the --keep flags must not be negative")}
 		}
+		if min(cfg.MaxReuseAge, cfg.RehearseEvery) < 0 {
+			return usageError{errors.New("--max-reuse-age and --rehearse-every must not be negative")}
+		}
+		cfg.ScratchDir = *scratch
 		if cfg.Repository, err = repoFlags.config(); err != nil {
 			return err
 		}

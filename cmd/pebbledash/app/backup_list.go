@@ -31,6 +31,8 @@ type backupReport struct {
 	Alarms     []string  `json:"alarms"`
 	Kind       string    `json:"kind"`
 	Line       string    `json:"line"`
+	// KeyID is the fingerprint of the key that encrypts the backup, if it is known.
+	KeyID string `json:"key_id,omitempty"`
 	// Damage is the error from reading the backup's damaged manifest file. If it is set, all fields except ID are
 	// empty.
 	Damage string `json:"damage,omitempty"`
@@ -42,7 +44,7 @@ func reportOf(m *backup.Manifest) backupReport {
 	return backupReport{
 		ID: m.ID, Time: m.Time, ClusterID: m.ClusterID, MemberID: m.MemberID, Member: m.Member, Version: m.Version,
 		Revision: m.Revision, Compacted: m.Compacted, Files: len(m.Files) + len(m.Increments), TotalBytes: m.Bytes(), NewBytes: m.NewBytes,
-		BasedOn: m.BasedOn, Alarms: append([]string{}, m.Alarms...), Kind: m.Kind(), Line: m.Plan().Line,
+		BasedOn: m.BasedOn, Alarms: append([]string{}, m.Alarms...), Kind: m.Kind(), Line: m.Plan().Line, KeyID: m.KeyID,
 	}
 }
 
@@ -96,7 +98,13 @@ func backupReports(c *backup.Catalog) []backupReport {
 
 func spanReports(c *backup.Catalog) []spanReport {
 	all := []spanReport{}
-	for _, l := range c.Lines {
+	// Scripts take the last row for the newest moment, so order the lines by their ends.
+	byEnd := func(a, b *backup.Line) int {
+		_, aEnded := a.Period()
+		_, bEnded := b.Period()
+		return aEnded.Compare(bEnded)
+	}
+	for _, l := range slices.SortedStableFunc(slices.Values(c.Lines), byEnd) {
 		spans := l.Spans()
 		for i, s := range spans {
 			if i > 0 {

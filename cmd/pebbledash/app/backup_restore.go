@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -23,8 +25,9 @@ import (
 // backupRestoreFlags are the flags of "backup restore".
 type backupRestoreFlags struct {
 	restoreFlags
-	at, line, namespace string
-	scratch             *string
+	at, line, namespace, snapshot string
+	dryRun                        bool
+	scratch                       *string
 }
 
 func newBackupRestore(environ []string) *cobra.Command {
@@ -41,7 +44,12 @@ different moments refuse to connect to each other.
 With --namespace, the command creates no data directory. It prints the namespace's objects as
 manifests, like "pebbledash history manifests":
 
-    pebbledash backup restore --at="3 hours ago" -n shop > shop.yaml`
+    pebbledash backup restore --at="3 hours ago" -n shop > shop.yaml
+
+With --to-snapshot, it writes the moment as a snapshot file that etcd can restore.
+
+If a file is lost, damaged or archived, the command uses other backups and changes that lead to
+the same moment. If there are none, it names the nearest moments that can be restored.`
 	repoFlags, fs := addRepositoryFlags(cmd, environ), cmd.Flags()
 	f := backupRestoreFlags{scratch: scratchFlag(cmd)}
 	f.add(fs)
@@ -50,6 +58,8 @@ manifests, like "pebbledash history manifests":
 		"A line is one unbroken sequence of revisions; \"backup list\" shows the lines.")
 	fs.StringVarP(&f.namespace, "namespace", "n", "", "Print the objects in this namespace as manifests, instead of "+
 		"creating a data directory.")
+	fs.StringVar(&f.snapshot, "to-snapshot", "", "Write this new, unencrypted file in etcd's snapshot format, instead of creating a data directory.")
+	fs.BoolVar(&f.dryRun, "dry-run", false, "Only read and check the files for the moment, and print the --line and --at that select it.")
 	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "The value of kube-apiserver's --etcd-prefix. "+
 		"Used only with --namespace.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -60,10 +70,14 @@ manifests, like "pebbledash history manifests":
 			return usageError{errors.New("--at cannot be combined with a backup ID")}
 		case len(args) == 0 && strings.TrimSpace(f.at) == "":
 			return usageError{fmt.Errorf("specify what to restore: give a backup ID or the word %q, or set --at", backup.Latest)}
-		case f.line != "" && f.at == "":
+		case f.line != "" && f.at == "" && args[0] != backup.Latest:
 			return usageError{errors.New("--line needs --at")}
 		case f.namespace != "" && f.dataDir != "":
 			return usageError{errors.New("--namespace cannot be combined with --data-dir: --namespace prints manifests and creates no data directory")}
+		case f.snapshot != "" && (f.namespace+f.dataDir != "" || f.bump > 0):
+			return usageError{errors.New("--to-snapshot cannot be combined with --namespace, --data-dir or --bump-revision")}
+		case f.dryRun && f.namespace+f.dataDir+f.snapshot != "":
+			return usageError{errors.New("--dry-run cannot be combined with --namespace, --data-dir or --to-snapshot")}
 		}
 		at, err := historyclient.ParseMoment(f.at, time.Now())
 		if err != nil {
@@ -73,15 +87,25 @@ manifests, like "pebbledash history manifests":
 		if err != nil {
 			return err
 		}
-		return repoFlags.read(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
+		return repoFlags.readData(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
 			p, err := f.plan(cmd, c, args, at)
 			if err != nil {
 				return err
 			}
-			if f.namespace != "" {
-				return f.printNamespace(cmd, environ, r, p)
+			warnOfAlternatives(cmd.ErrOrStderr(), c, p, f.line == "" && (historyclient.IsNow(f.at) || slices.Contains(args, backup.Latest)))
+			if f.dryRun {
+				return printReadable(cmd, c, p)
 			}
-			return restoreDataDir(cmd, r, p, cfg)
+			return c.Try(cmd.Context(), p, func(p *backup.Plan) error {
+				warnOfDetour(cmd.ErrOrStderr(), p)
+				switch {
+				case f.namespace != "":
+					return f.printNamespace(cmd, environ, r, p)
+				case f.snapshot != "":
+					return f.writeSnapshot(cmd, r, p)
+				}
+				return restoreDataDir(cmd, r, p, cfg)
+			})
 		})
 	}
 	return cmd
@@ -89,12 +113,56 @@ manifests, like "pebbledash history manifests":
 
 func (f *backupRestoreFlags) plan(cmd *cobra.Command, c *backup.Catalog, args []string, at *historypb.Moment) (*backup.Plan, error) {
 	switch {
-	case len(args) == 1:
+	case len(args) == 1 && f.line == "":
 		return c.Find(args[0])
-	case at == nil || strings.TrimSpace(f.at) == "now":
+	case at == nil || historyclient.IsNow(f.at):
 		return c.Newest(f.line)
 	}
 	return c.At(cmd.Context(), f.line, backup.Point{Revision: at.GetRevision(), Time: time.UnixMilli(at.GetTime())})
+}
+
+// warnOfAlternatives names the backups that the choice of p has passed over, and that the user might have meant.
+func warnOfAlternatives(out io.Writer, c *backup.Catalog, p *backup.Plan, isImplicit bool) {
+	for _, id := range c.IDs {
+		if err := c.Damaged[id]; err != nil && id > p.Backup.ID {
+			fmt.Fprintf(out, "warning: ignoring a later backup: %v\n", err)
+		}
+	}
+	if isImplicit && slices.ContainsFunc(c.Backups, func(m *backup.Manifest) bool { return m.Line != p.Backup.Line }) {
+		fmt.Fprintf(out, "warning: the repository has several backup lines; using the newest, %s of cluster %s (see \"pebbledash backup list\")\n",
+			p.Line, p.Backup.ClusterID)
+	}
+}
+
+func warnOfDetour(out io.Writer, p *backup.Plan) {
+	for _, err := range p.Avoided {
+		fmt.Fprintf(out, "warning: using other files, because one is unusable: %v\n", err)
+	}
+}
+
+// printReadable checks that p's moment can be restored, and prints the flags that select it.
+func printReadable(cmd *cobra.Command, c *backup.Catalog, p *backup.Plan) error {
+	p, err := c.Readable(cmd.Context(), p)
+	if err != nil {
+		return err
+	}
+	warnOfDetour(cmd.ErrOrStderr(), p)
+	fmt.Fprintf(cmd.ErrOrStderr(), "%v of cluster %s can be restored from %s\n", p.Point, p.Backup.ClusterID, humanBytes(p.Bytes()))
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "--line=%s --at=%d\n", p.Line, p.Revision)
+	return err
+}
+
+// writeSnapshot carries out the restore plan p in a scratch directory, and saves the result in etcd's format.
+func (f *backupRestoreFlags) writeSnapshot(cmd *cobra.Command, r *backup.Repository, p *backup.Plan) error {
+	err := writeNewFile(f.snapshot, func(out io.Writer) error {
+		return withScratch(cmd, *f.scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
+			return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) error { return restored.WriteSnapshot(cmd.Context(), out) })
+		})
+	})
+	if err == nil {
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "wrote %v of backup line %s to %s\n", p.Point, p.Line, f.snapshot)
+	}
+	return err
 }
 
 func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, cfg member.RestoreConfig) (err error) {

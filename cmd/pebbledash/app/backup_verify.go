@@ -6,7 +6,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -16,27 +15,25 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backupclient"
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/storage/backup"
-	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
 func scratchFlag(cmd *cobra.Command) *string {
 	return cmd.Flags().String("scratch-dir", "", "Directory with room for a temporary, unencrypted copy of the store. "+
-		"If the command is killed, the copy stays there in pebbledash-*. (default $TMPDIR)")
+		"If the command is killed, the copy stays there in pebbledash-* until the next run. (default $TMPDIR)")
 }
 
 // withScratch calls fn with a private temporary directory in parent, and a progress bar for totalBytes.
 func withScratch(cmd *cobra.Command, parent string, totalBytes int64, fn func(backup.Scratch, *progress) error) error {
-	// Catch SIGPIPE. Otherwise a write to a closed stdout or stderr would kill the process before it removes dir.
+	// Catch SIGPIPE. Otherwise a write to a closed stdout or stderr would kill the process before it cleans up.
 	brokenPipe := make(chan os.Signal, 1)
 	signal.Notify(brokenPipe, syscall.SIGPIPE)
 	defer signal.Stop(brokenPipe)
-	dir, err := os.MkdirTemp(parent, "pebbledash-")
-	if err != nil {
-		return fmt.Errorf("--scratch-dir: %w", err)
-	}
-	bar := newProgress(cmd.ErrOrStderr(), cmd.Name(), totalBytes)
-	defer bar.end()
-	return errors.Join(fn(backup.Scratch{FS: engine.OSFS(), Dir: filepath.Join(dir, "state"), Progress: bar.add}, bar), os.RemoveAll(dir))
+	return backup.WithScratch(parent, func(s backup.Scratch) error {
+		bar := newProgress(cmd.ErrOrStderr(), cmd.Name(), totalBytes)
+		defer bar.end()
+		s.Progress = bar.add
+		return fn(s, bar)
+	})
 }
 
 func newBackupVerify(environ []string) *cobra.Command {
@@ -60,7 +57,7 @@ hash with the running cluster's hash. The cluster must not have compacted that r
 		if *live && len(args) > 0 {
 			return usageError{errors.New("--against-cluster cannot be combined with backup IDs")}
 		}
-		return repoFlags.read(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
+		return repoFlags.readData(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
 			if !*live {
 				return verifyBackups(cmd, r, c, args, *scratch)
 			}
@@ -119,12 +116,12 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 		return err
 	}
 	slices.Sort(bad)
-	advice := `remove the damaged files, and run "pebbledash backup create --full"`
+	advice := `if the cluster still runs, run "pebbledash backup create --full"; "backup restore" avoids damaged files where it can`
 	if r.IsEncrypted() {
 		// Tell the user to check the encryption keys first, because a missing key makes an intact file look damaged.
 		advice = "first check that the key file contains every key that was used to write backups; if it does, " + advice
 	}
-	return fmt.Errorf("%d of %d backups failed the check (IDs: %s; details above); to repair the repository: %s",
+	return fmt.Errorf("%d of %d backups failed the check (IDs: %s; details above); %s",
 		len(bad), len(ids), strings.Join(bad, ", "), advice)
 }
 
@@ -152,7 +149,11 @@ func writeVerifyResult(out io.Writer, v backup.VerifyResult) {
 }
 
 func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, cfg dial.Config, scratch string) error {
-	p, err := c.Newest("")
+	last, err := backupclient.LastBackup(cmd.Context(), cfg, r, c)
+	if err != nil {
+		return err
+	}
+	p, err := c.Newest(last.Line)
 	if err != nil {
 		return err
 	}

@@ -140,7 +140,7 @@ func TestErrors(t *testing.T) {
 			stderr: "error: --at cannot be combined with a backup ID\nsee pebbledash --help\n",
 		},
 		{
-			name: "a restore of a line without a moment", args: []string{"backup", "restore", "latest", "--line=x"}, code: exitUsage,
+			name: "a restore of a line without a moment", args: []string{"backup", "restore", "20261201T140500.000Z", "--line=x"}, code: exitUsage,
 			stderr: "error: --line needs --at\nsee pebbledash --help\n",
 		},
 		{

@@ -39,6 +39,7 @@
 //	backup_follow.go           "backup follow", and its HTTP server
 //	backup_list.go             "backup list", and the reports of backups
 //	backup_prune.go            "backup prune", and the --keep flags
+//	backup_rehearse.go         "backup rehearse"
 //	backup_restore.go          "backup restore"
 //	backup_verify.go           "backup verify", and scratch directories
 //	migrate.go                 the "migrate" commands, with their flags and progress

@@ -20,10 +20,11 @@ import (
 
 // repositoryFlags are the flags that locate a backup repository and give access to it.
 type repositoryFlags struct {
-	environ                        []string
-	location, keyFile              string
-	s3Endpoint, s3Region, s3CAFile string
-	s3PathStyle                    bool
+	environ                         []string
+	location, keyFile               string
+	s3Endpoint, s3Region, s3CAFile  string
+	s3SSE, s3KMSKeyID               string
+	s3PathStyle, s3VirtualHostStyle bool
 }
 
 func addRepositoryFlags(cmd *cobra.Command, environ []string) *repositoryFlags {
@@ -37,6 +38,11 @@ func addRepositoryFlags(cmd *cobra.Command, environ []string) *repositoryFlags {
 		"certificate. [$AWS_CA_BUNDLE]")
 	fs.BoolVar(&f.s3PathStyle, "s3-path-style", false, "Always use path-style URLs, which have the bucket name in the "+
 		"path instead of the host name.")
+	fs.BoolVar(&f.s3VirtualHostStyle, "s3-virtual-host-style", false, "Always put the bucket name in the host name.")
+	fs.StringVar(&f.s3SSE, "s3-sse", "", "Server-side encryption that each upload asks for: AES256 (SSE-S3) or aws:kms "+
+		"(SSE-KMS). [$PEBBLEDASH_S3_SSE]")
+	fs.StringVar(&f.s3KMSKeyID, "s3-sse-kms-key-id", "", "KMS key for server-side encryption. It implies --s3-sse=aws:kms. "+
+		"[$PEBBLEDASH_S3_SSE_KMS_KEY_ID]")
 	return f
 }
 
@@ -70,7 +76,7 @@ func (f *repositoryFlags) config() (cfg backup.Config, err error) {
 		return cfg, err
 	case strings.Contains(location, "://"), strings.HasPrefix(location, "s3:"):
 		return cfg, usageError{errors.New("--repository must be a directory or s3://bucket/prefix")}
-	case f.s3Endpoint+f.s3Region+f.s3CAFile != "" || f.s3PathStyle:
+	case f.s3Endpoint+f.s3Region+f.s3CAFile+f.s3SSE+f.s3KMSKeyID != "" || f.s3PathStyle || f.s3VirtualHostStyle:
 		return cfg, usageError{errors.New("the --s3 flags need --repository=s3://bucket/prefix")}
 	}
 	cfg.Dir = location
@@ -79,8 +85,10 @@ func (f *repositoryFlags) config() (cfg backup.Config, err error) {
 
 func (f *repositoryFlags) bucket(location string) (_ *s3.Bucket, err error) {
 	cfg := s3.Config{
-		Location: location, PathStyle: f.s3PathStyle, Getenv: f.getenv, Clock: clock.Real{},
+		Location: location, PathStyle: f.s3PathStyle, VirtualHostStyle: f.s3VirtualHostStyle, Getenv: f.getenv, Clock: clock.Real{},
 		Endpoint: cmp.Or(f.s3Endpoint, f.getenv("AWS_ENDPOINT_URL_S3"), f.getenv("AWS_ENDPOINT_URL")),
+		SSE:      cmp.Or(f.s3SSE, f.getenv("PEBBLEDASH_S3_SSE")),
+		KMSKeyID: cmp.Or(f.s3KMSKeyID, f.getenv("PEBBLEDASH_S3_SSE_KMS_KEY_ID")),
 		Region:   cmp.Or(f.s3Region, f.getenv("AWS_REGION"), f.getenv("AWS_DEFAULT_REGION")),
 	}
 	path := f.s3CAFile
@@ -100,6 +108,9 @@ func (f *repositoryFlags) bucket(location string) (_ *s3.Bucket, err error) {
 }
 
 func readBackupKey(path string) (*backup.Key, error) {
+	if strings.Contains(path, "AGE-SECRET-KEY-") {
+		return nil, errors.New("the value must be the name of a file, not the key itself")
+	}
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -142,4 +153,14 @@ func (f *repositoryFlags) read(ctx context.Context, fn func(*backup.Repository, 
 		err = fn(r, c)
 	}
 	return errors.Join(err, lock.Close())
+}
+
+// readData is like read, for a command that decrypts the data of backups.
+func (f *repositoryFlags) readData(ctx context.Context, fn func(*backup.Repository, *backup.Catalog) error) error {
+	return f.read(ctx, func(r *backup.Repository, c *backup.Catalog) error {
+		if err := r.CheckCanRestore(); err != nil {
+			return configError{err}
+		}
+		return fn(r, c)
+	})
 }

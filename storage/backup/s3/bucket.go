@@ -6,16 +6,19 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net/http"
 	"net/url"
 	"strings"
 	"time"
 
 	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/encrypt"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
 // Scheme is the URL prefix of a repository in a bucket.
@@ -47,7 +50,13 @@ type Config struct {
 	RootCAs *x509.CertPool
 	// PathStyle puts the bucket's name in the URL's path, not in the host name. By default, minio-go chooses the style.
 	PathStyle bool
-	// Getenv reads the AWS_ variables that select credentials.
+	// VirtualHostStyle puts the bucket's name in the host name.
+	VirtualHostStyle bool
+	// SSE selects the server-side encryption that uploads ask for: "AES256", "aws:kms", or "" for the bucket's default.
+	SSE string
+	// KMSKeyID is the key for "aws:kms", and implies it.
+	KMSKeyID string
+	// Getenv reads the AWS_ variables that select credentials and dual-stack hosts.
 	Getenv func(string) string
 	Clock  clock.Clock
 }
@@ -59,6 +68,8 @@ type Bucket struct {
 	// prefix is empty, or ends with a slash.
 	prefix string
 	clock  clock.Clock
+	// sse is nil if uploads ask for no server-side encryption.
+	sse encrypt.ServerSide
 }
 
 // New returns the Bucket that cfg describes. It sends no request.
@@ -88,14 +99,45 @@ func New(cfg Config) (*Bucket, error) {
 		transport.TLSClientConfig.RootCAs = cfg.RootCAs
 	}
 	options := &minio.Options{Creds: newCredentials(cfg.Getenv, cfg.Clock), Secure: secure, Transport: xmlCheckTransport{transport}, Region: cfg.Region, MaxRetries: maxAttempts}
-	if cfg.PathStyle {
+	switch {
+	case cfg.PathStyle && cfg.VirtualHostStyle:
+		return nil, errors.New("--s3-path-style cannot be combined with --s3-virtual-host-style")
+	case cfg.PathStyle:
 		options.BucketLookup = minio.BucketLookupPath
+	case cfg.VirtualHostStyle && s3utils.IsValidIP(endpoint.Hostname()):
+		return nil, errors.New("--s3-virtual-host-style needs a host name in --s3-endpoint, not an IP address")
+	case cfg.VirtualHostStyle:
+		options.BucketLookup = minio.BucketLookupDNS
 	}
 	client, err := minio.NewCore(endpoint.Host, options)
 	if err != nil {
 		return nil, fmt.Errorf("--s3-endpoint: %w", err)
 	}
-	return &Bucket{client: client, name: name, prefix: prefix, clock: cfg.Clock}, nil
+	// minio-go prefers Amazon's dual-stack hosts, which bypass the private DNS names of a VPC endpoint.
+	client.SetS3EnableDualstack(strings.Contains(endpoint.Host, ".dualstack.") || strings.EqualFold(cfg.Getenv("AWS_USE_DUALSTACK_ENDPOINT"), "true"))
+	sse, err := cfg.serverSideEncryption()
+	if err != nil {
+		return nil, err
+	}
+	return &Bucket{client: client, name: name, prefix: prefix, clock: cfg.Clock, sse: sse}, nil
+}
+
+func (cfg Config) serverSideEncryption() (encrypt.ServerSide, error) {
+	switch strings.ToLower(cfg.SSE) {
+	case "":
+		if cfg.KMSKeyID == "" {
+			return nil, nil
+		}
+	case "aws:kms", "sse-kms":
+	case "aes256", "sse-s3":
+		if cfg.KMSKeyID != "" {
+			return nil, errors.New("--s3-sse-kms-key-id needs --s3-sse=aws:kms")
+		}
+		return encrypt.NewSSE(), nil
+	default:
+		return nil, fmt.Errorf("--s3-sse must be AES256 (SSE-S3) or aws:kms (SSE-KMS), not %q", cfg.SSE)
+	}
+	return encrypt.NewSSEKMS(cfg.KMSKeyID, nil)
 }
 
 // String implements backup.Store.
@@ -103,17 +145,21 @@ func (b *Bucket) String() string { return strings.TrimSuffix(Scheme+b.name+"/"+b
 
 // List implements backup.Store.
 func (b *Bucket) List(ctx context.Context, dir string, fn func(name string, size int64) error) error {
-	return b.list(ctx, dir, func(name string, o minio.ObjectInfo) error { return fn(name, o.Size) })
+	return b.ListObjects(ctx, dir, func(o backup.Object) error { return fn(o.Name, o.Size) })
 }
 
-func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.ObjectInfo) error) error {
+// ListObjects implements backup.ObjectLister.
+func (b *Bucket) ListObjects(ctx context.Context, dir string, fn func(backup.Object) error) error {
+	if dir != "" {
+		dir += "/"
+	}
+	return b.list(ctx, b.prefix+dir, fn)
+}
+
+func (b *Bucket) list(ctx context.Context, prefix string, fn func(backup.Object) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	idleTimer := b.cancelWhenIdle(ctx, cancel, requestTimeout)
-	prefix := b.prefix
-	if dir != "" {
-		prefix += dir + "/"
-	}
 	for o := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix, Recursive: true}) {
 		if o.Err != nil {
 			return cmp.Or(context.Cause(ctx), o.Err)
@@ -121,7 +167,11 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 		idleTimer.Reset(requestTimeout)
 		// Skip the empty objects that web consoles create to represent folders.
 		if !strings.HasSuffix(o.Key, "/") {
-			if err := fn(strings.TrimPrefix(o.Key, b.prefix), o); err != nil {
+			err := fn(backup.Object{
+				Name: strings.TrimPrefix(o.Key, b.prefix), Size: o.Size, Modified: o.LastModified,
+				Archived: o.StorageClass == "GLACIER" || o.StorageClass == "DEEP_ARCHIVE",
+			})
+			if err != nil {
 				return err
 			}
 		}
@@ -154,7 +204,9 @@ func (b *Bucket) Remove(ctx context.Context, names []string) error {
 	removals.SetLimit(maxRemovals)
 	for _, name := range names {
 		removals.Go(func() error {
-			if err := b.client.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}); !isMissing(err) {
+			if err := b.client.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}); isRefused(err) {
+				return fmt.Errorf("cannot remove %s: %w: %w", name, fs.ErrPermission, err)
+			} else if !isMissing(err) {
 				return err
 			}
 			return nil
@@ -164,6 +216,12 @@ func (b *Bucket) Remove(ctx context.Context, names []string) error {
 }
 
 func isMissing(err error) bool { return minio.ToErrorResponse(err).Code == minio.NoSuchKey }
+
+// isRefused reports whether a policy or a retention rule has forbidden a request.
+func isRefused(err error) bool {
+	response, _ := errors.AsType[minio.ErrorResponse](err)
+	return response.StatusCode == http.StatusForbidden || response.StatusCode == http.StatusConflict
+}
 
 // Clean implements backup.Store. It aborts old multipart uploads, because their parts are billed as storage.
 // A lack of permission to list or abort uploads is not an error.

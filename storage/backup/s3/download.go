@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"path"
 	"strings"
 
 	"github.com/minio/minio-go/v7"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
 // download reads an object. If the response is cut short, the download requests the remaining bytes.
@@ -50,7 +52,10 @@ func (d *download) request() error {
 	body, info, header, err := d.b.client.GetObject(ctx, d.b.name, d.key, options)
 	if err != nil {
 		cancel(nil)
-		if isMissing(err) {
+		if minio.ToErrorResponse(err).Code == "InvalidObjectState" {
+			return backup.ErrArchived
+		}
+		if isMissing(err) || minio.ToErrorResponse(err).Code == minio.AccessDenied && d.isUnlisted() {
 			return fmt.Errorf("%s: %w", d.key, fs.ErrNotExist)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
@@ -72,6 +77,19 @@ func (d *download) request() error {
 		return errors.Join(errors.New("cannot resume the download: the bucket did not send the requested range"), d.Close())
 	}
 	return nil
+}
+
+// isUnlisted reports whether a listing shows that the object does not exist. If a policy allows listing only one prefix,
+// a service may deny a read of a missing object instead of answering "not found".
+func (d *download) isUnlisted() bool {
+	// List the directory, because the policy might not allow the object's own name as a prefix.
+	dir, _ := path.Split(d.key)
+	return d.b.list(d.ctx, dir, func(o backup.Object) error {
+		if d.b.prefix+o.Name == d.key {
+			return fs.ErrExist
+		}
+		return nil
+	}) == nil
 }
 
 func (d *download) Read(p []byte) (int, error) {

@@ -6,11 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"time"
-
-	"github.com/minio/minio-go/v7"
 
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
@@ -21,6 +20,9 @@ import (
 // The holder renews its lock by rewriting the object. Without renewal, the lock expires after lockTTL, measured by the
 // bucket's clock. So a suspended process can lose its lock without noticing. [backup.Repository.Prune] is designed to
 // tolerate this.
+//
+// If the bucket refuses to rewrite the object, the holder writes "locks/<purpose>-<random>.<count>" instead. If the
+// holder cannot be sure that its objects are gone, it writes "locks/released-<random>", which cancels them.
 const (
 	locksName = backup.LocksName
 	// lockRenewInterval is how often the holder renews its lock.
@@ -31,13 +33,23 @@ const (
 	removeTimeout = time.Minute
 	// lockTTL is how long other processes consider a lock valid after it was written.
 	lockTTL = 3 * time.Minute
+	// lockWriteGrace is how long Close waits for a write of the lock that is in flight.
+	lockWriteGrace = 5 * time.Second
+	// unlockTimeout is the timeout for removing lock objects, and for cancelling them.
+	unlockTimeout  = 10 * time.Second
+	releasedPrefix = locksName + "/released-"
 )
 
 type lock struct {
-	b    *Bucket
-	name string
-	stop context.CancelFunc
-	done sync.WaitGroup
+	b *Bucket
+	// id is the random part of the lock's names.
+	id string
+	// names lists the objects that the holder has tried to write. Close reads it after the renewals have stopped.
+	names []string
+	// mayReappear is set if a write got no answer, so that it might still take effect. It is used like names.
+	mayReappear bool
+	stop        context.CancelFunc
+	done        sync.WaitGroup
 
 	mu sync.Mutex // guards the fields below
 	// written is the start time of the last successful upload of the lock object.
@@ -56,14 +68,15 @@ func (b *Bucket) Lock(ctx context.Context, use backup.LockPurpose) (backup.Lock,
 	if use == backup.ToRead {
 		return noLock{}, nil
 	}
-	l := &lock{b: b, name: path.Join(locksName, string(use)+"-"+rand.Text())}
-	ctx, l.stop = context.WithCancel(ctx)
+	id := rand.Text()
+	l := &lock{b: b, id: id, names: []string{path.Join(locksName, string(use)+"-"+id)}}
 	before, err := b.listLocks(ctx)
-	if err == nil {
-		l.written = b.clock.Now()
-		err = l.write(ctx)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
+	ctx, l.stop = context.WithCancel(ctx)
+	l.written = b.clock.Now()
+	if err = l.write(ctx); err == nil {
 		err = l.checkOthers(ctx, use, before)
 	}
 	if err != nil {
@@ -90,7 +103,7 @@ func (l *lock) write(ctx context.Context) error {
 	if err := l.Err(); err != nil {
 		return err
 	}
-	if err := l.b.putSmall(ctx, l.b.prefix+l.name, []byte("\n")); err != nil {
+	if err := l.put(ctx); err != nil {
 		return err
 	}
 	// Check again. If the lock expired during the write, another process may have locked the repository.
@@ -103,14 +116,39 @@ func (l *lock) write(ctx context.Context) error {
 	return nil
 }
 
+// put writes or rewrites the lock's object.
+func (l *lock) put(ctx context.Context) (err error) {
+	// Cancelling a request does not stop the bucket from carrying it out, possibly after Close has removed the object.
+	// So wait a little for the answer.
+	request, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer cancel(nil)
+	defer context.AfterFunc(ctx, func() { l.b.cancelWhenIdle(request, cancel, lockWriteGrace) })()
+	if len(l.names) == 1 {
+		err = l.b.putSmall(request, l.b.prefix+l.names[0], []byte("\n"))
+	}
+	if len(l.names) > 1 || isRefused(err) {
+		name := fmt.Sprintf("%s.%d", l.names[0], len(l.names))
+		l.names = append(l.names, name)
+		err = l.b.putSmall(request, l.b.prefix+name, []byte("\n"))
+	}
+	l.mayReappear = l.mayReappear || err != nil && !isRefused(err)
+	return err
+}
+
+// lockID returns the random part of a lock object's name.
+func lockID(name string) string {
+	_, id, _ := strings.Cut(strings.TrimSuffix(name, path.Ext(name)), "-")
+	return id
+}
+
 // LocksExpire implements backup.Store.
 func (*Bucket) LocksExpire() bool { return true }
 
 // listLocks returns the time of each lock's last write, according to the bucket's clock.
 func (b *Bucket) listLocks(ctx context.Context) (map[string]time.Time, error) {
 	written := map[string]time.Time{}
-	return written, b.list(ctx, locksName, func(name string, o minio.ObjectInfo) error {
-		written[name] = o.LastModified
+	return written, b.ListObjects(ctx, locksName, func(o backup.Object) error {
+		written[o.Name] = o.Modified
 		return nil
 	})
 }
@@ -122,11 +160,10 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	if err != nil {
 		return err
 	}
-	now, ok := written[l.name]
+	now, ok := written[l.names[len(l.names)-1]]
 	if !ok {
 		return errors.New("cannot lock the bucket: the lock object that was just written is missing from the bucket's listing")
 	}
-	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
 		// A lock has expired if it was written more than lockTTL before our own lock. A lock dated more than
@@ -136,11 +173,27 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 		// a lock that changed between our two listings never counts as expired.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockTTL {
 			expired = append(expired, name)
+		} else if _, isReleased := written[releasedPrefix+lockID(name)]; isReleased || lockID(name) == l.id {
+			continue
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
 			return fmt.Errorf("%w: another process holds %s; the lock of a killed process expires after %v", backup.ErrInUse, name, lockTTL)
 		}
 	}
-	_ = l.b.Remove(ctx, expired) // Ignore the error: a leftover expired lock blocks no process.
+	slices.SortFunc(expired, func(a, b string) int { return written[a].Compare(written[b]) })
+	_ = l.b.removeLocks(ctx, expired) // Ignore the error: a leftover expired lock blocks no process.
+	return nil
+}
+
+// removeLocks removes objects in order, and stops at the first failure. A write-once bucket can hold thousands of lock
+// objects, and lets only the oldest go.
+func (b *Bucket) removeLocks(ctx context.Context, names []string) error {
+	ctx, cancel := context.WithTimeout(ctx, unlockTimeout)
+	defer cancel()
+	for batch := range slices.Chunk(names, maxRemovals) {
+		if err := b.Remove(ctx, batch); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
@@ -156,12 +209,14 @@ func (l *lock) Err() error {
 	return nil
 }
 
-// Close removes the lock. If that fails, the lock expires.
+// Close releases the lock. If that fails, the lock expires.
 func (l *lock) Close() error {
 	l.stop()
 	l.done.Wait()
-	ctx, cancel := context.WithTimeout(context.Background(), lockRenewInterval)
-	defer cancel()
-	_ = l.b.Remove(ctx, []string{l.name})
+	if l.b.removeLocks(context.Background(), l.names) != nil || l.mayReappear {
+		ctx, cancel := context.WithTimeout(context.Background(), unlockTimeout)
+		defer cancel()
+		_ = l.b.putSmall(ctx, l.b.prefix+releasedPrefix+l.id, []byte("\n"))
+	}
 	return nil
 }

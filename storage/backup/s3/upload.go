@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/md5"
 	"encoding/base64"
+	"fmt"
 	"time"
 
 	"github.com/minio/minio-go/v7"
@@ -61,8 +62,8 @@ func (u *upload) sendPart() (err error) {
 	ctx, cancel := context.WithTimeout(u.ctx, requestTimeout)
 	defer cancel()
 	if u.id == "" {
-		if u.id, err = u.b.client.NewMultipartUpload(ctx, u.b.name, u.key, minio.PutObjectOptions{}); err != nil {
-			return err
+		if u.id, err = u.b.client.NewMultipartUpload(ctx, u.b.name, u.key, minio.PutObjectOptions{ServerSideEncryption: u.b.sse}); err != nil {
+			return explainDenial(err)
 		}
 	}
 	number := len(u.parts) + 1
@@ -95,7 +96,15 @@ func (b *Bucket) putSmall(ctx context.Context, key string, content []byte) error
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	_, err := b.client.PutObject(ctx, b.name, key, bytes.NewReader(content), int64(len(content)), contentMD5(content), "",
-		minio.PutObjectOptions{DisableContentSha256: true})
+		minio.PutObjectOptions{DisableContentSha256: true, ServerSideEncryption: b.sse})
+	return explainDenial(err)
+}
+
+// explainDenial adds the likely remedies to the error of a denied upload.
+func explainDenial(err error) error {
+	if minio.ToErrorResponse(err).Code == minio.AccessDenied {
+		return fmt.Errorf("%w (check the permission s3:PutObject, and whether the bucket's policy demands --s3-sse or --s3-sse-kms-key-id)", err)
+	}
 	return err
 }
 
