@@ -70,7 +70,8 @@ func RunBucket(tb testing.TB) *Bucket {
 	dir := tb.TempDir()
 	identities := filepath.Join(dir, "s3.json")
 	require.NoError(tb, os.WriteFile(identities, fmt.Appendf(nil,
-		`{"identities":[{"name":"test","credentials":[{"accessKey":%q,"secretKey":%q}],"actions":["Admin","Read","Write","List"]}]}`,
+		`{"identities":[{"name":"test","credentials":[{"accessKey":%q,"secretKey":%q}],"actions":["Admin","Read","Write","List"]}],`+
+			`"kms":{"default_provider":"local","providers":{"local":{"type":"local","enableOnDemandCreate":true}}}}`,
 		AccessKey, SecretKey), 0o600))
 	args := []string{
 		"-logtostderr", "server", "-dir=" + dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-master.peers=none",

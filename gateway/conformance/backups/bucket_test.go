@@ -32,6 +32,7 @@ func TestWithBucket(t *testing.T) {
 	b := RunBucket(t)
 	for name, test := range map[string]func(*testing.T, *Bucket){
 		"objects": testObjects, "pages": testPages, "locks": testLocks, "credentials": testCredentials, "follow": testFollow,
+		"keys": testKeys, "released": testReleased, "policies": testPolicies,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel() // The subtests mostly wait.
