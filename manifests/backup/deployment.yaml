@@ -72,6 +72,7 @@ spec:
           volumeMounts:
             - {name: client, mountPath: /etc/pebbledash/client, readOnly: true}
             - {name: backup, mountPath: /etc/pebbledash/backup, readOnly: true}
+            - {name: scratch, mountPath: /tmp}
       volumes:
         - name: client
           secret: {secretName: pebbledash-backup-client, defaultMode: 0440}
@@ -81,3 +82,6 @@ spec:
             defaultMode: 0440
             items:
               - {key: backup.key, path: backup.key}
+        # Rehearsals need twice the store's size.
+        - name: scratch
+          emptyDir: {}

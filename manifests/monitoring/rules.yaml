@@ -252,6 +252,23 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has missed changes, or the cluster was replaced."
           description: '"pebbledash backup list" shows the moments that cannot be restored.'
+      - alert: PebbledashBackupNotRehearsed
+        expr: >-
+          time() - max by (job) (pebbledash_backup_last_rehearsal_timestamp_seconds{job="pebbledash-backup"})
+          > 2 * min by (job) (pebbledash_backup_rehearsal_schedule_seconds{job="pebbledash-backup"} > 0)
+        # A new repository needs time for its first backup and rehearsal.
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: No restore has succeeded for two periods of --rehearse-every.
+          description: Read the follower's log. If its key can only write, check the job that runs "pebbledash backup rehearse".
+      - alert: PebbledashBackupRehearsalFails
+        # The follower tries again after an hour.
+        expr: increase(pebbledash_backup_failures_total{job="pebbledash-backup",task="rehearsal"}[90m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} could not restore the newest backup."
+          description: The follower's log says why. "pebbledash backup verify" checks the older backups.
       - alert: PebbledashBackupPruneFails
         # The follower prunes after each backup. Set [6h] to six times --incremental-every.
         expr: increase(pebbledash_backup_failures_total{job="pebbledash-backup",task="prune"}[6h]) > 3

@@ -49,6 +49,9 @@ const healthySeries = `load 1m
 	pebbledash_flowcontrol_request_wait_duration_seconds_bucket{job="pebbledash",instance="m1",priority_level="lists",le="0.1"} 0+60x60
 	pebbledash_flowcontrol_request_wait_duration_seconds_bucket{job="pebbledash",instance="m1",priority_level="lists",le="+Inf"} 0+60x60
 	pebbledash_gateway_refused_connections_total{job="pebbledash",instance="m1"} 0+0x60
+	pebbledash_backup_last_rehearsal_timestamp_seconds{job="pebbledash-backup",instance="f1"} 60+0x60
+	pebbledash_backup_rehearsal_schedule_seconds{job="pebbledash-backup",instance="f1"} 86400+0x60
+	pebbledash_backup_rehearsal_schedule_seconds{job="pebbledash-backup",instance="f2"} 0+0x60
 	pebbledash_backup_gaps_total{job="pebbledash-backup",instance="f1"} 1+0x60
 	pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="segment"} 0+1x60
 `
@@ -95,8 +98,10 @@ var faultySeries = map[string]string{
 	"PebbledashBackupLags": `pebbledash_backup_lag_seconds{job="pebbledash-backup",instance="f1"} 0+60x60`,
 	"PebbledashBackupLate": "pebbledash_backup_last_backup_age_seconds{job=\"pebbledash-backup\",instance=\"f1\"} 9000+60x60\n" +
 		"\tpebbledash_backup_schedule_seconds{job=\"pebbledash-backup\",instance=\"f1\"} 3600+0x60",
-	"PebbledashBackupGap":        `pebbledash_backup_gaps_total{job="pebbledash-backup",instance="f2"} 0+1x60`,
-	"PebbledashBackupPruneFails": `pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="prune"} 0+1x60`,
+	"PebbledashBackupNotRehearsed":   `pebbledash_backup_rehearsal_schedule_seconds{job="pebbledash-backup",instance="f3"} 60+0x60`,
+	"PebbledashBackupRehearsalFails": `pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="rehearsal"} 0+0x30 1+0x29`,
+	"PebbledashBackupGap":            `pebbledash_backup_gaps_total{job="pebbledash-backup",instance="f2"} 0+1x60`,
+	"PebbledashBackupPruneFails":     `pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="prune"} 0+1x60`,
 }
 
 // knownPeers returns the Prometheus series that member m1 exports when it knows of n members.

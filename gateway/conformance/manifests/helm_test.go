@@ -185,6 +185,19 @@ func TestChartRefusesInvalidValues(t *testing.T) {
 	}
 }
 
+// A drill restores from one repository, and follows into another.
+func TestChartOfDrill(t *testing.T) {
+	all := render(t, "pebbledash", `{restore: {at: 5, repository: 's3://b/production', encryptionKeySecret: complete},
+  backup: {repository: 's3://b/drill', encryptionKeySecret: writer, follow: {enabled: true}}}`)
+	follow, members := all.pods[0].spec, all.pods[1].spec
+	require.Contains(t, members.InitContainers[0].Args, "--repository=s3://b/production")
+	require.Contains(t, follow.Containers[0].Args, "--repository=s3://b/drill")
+	require.True(t, mounted(follow.Containers[0], "/tmp/scratch"))
+	for name, spec := range map[string]*corev1.PodSpec{"complete": members, "writer": follow} {
+		require.Equal(t, name, spec.Volumes[len(spec.Volumes)-1].Secret.SecretName)
+	}
+}
+
 // The chart must accept null for restore.at, because that is how a value is unset in Helm.
 func TestChartWithoutRestore(t *testing.T) {
 	all := render(t, "pebbledash", "{restore: {at: null}, backup: {repository: 's3://b'}}")

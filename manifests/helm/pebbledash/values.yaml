@@ -91,7 +91,7 @@ monitoring:
   job: ""
 
 backup:
-  # The repository for follow and restore, as s3://bucket/prefix.
+  # The repository that follow writes to, as s3://bucket/prefix. Give each cluster its own.
   repository: ""
   s3:
     # URL of the service. Default: AWS.
@@ -100,6 +100,12 @@ backup:
     region: ""
     # Put the bucket's name into the path, not the host name. Most services other than AWS need it.
     pathStyle: false
+    # Put the bucket's name into the host name.
+    virtualHostStyle: false
+    # Server-side encryption that each upload asks for: AES256 or aws:kms.
+    sse: ""
+    # The KMS key for aws:kms.
+    kmsKeyID: ""
     # A Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
     credentialsSecret: ""
     # A Secret whose key ca.crt verifies the service.
@@ -113,15 +119,22 @@ backup:
     enabled: false
     # More flags, such as --full-every=12h or --keep-daily=30.
     extraArgs: []
+    # The source of the volume for rehearsals and "backup verify", such as {ephemeral: ...}. It needs twice
+    # the store's size, and holds an unencrypted copy during a rehearsal. Default: an emptyDir.
+    scratchVolume: {}
     # Resources of its pod.
     resources:
       requests: {cpu: 100m, memory: 256Mi}
       limits: {memory: 1Gi}
 
 restore:
-  # Restore members with empty volumes from backup.repository, to this time (2026-12-01T14:05:00Z) or
+  # Restore members with empty volumes from the repository, to this time (2026-12-01T14:05:00Z) or
   # revision. Volumes that hold a member are never changed. Unset it when the cluster runs.
   at: ""
+  # The repository to restore from. Default: backup.repository.
+  repository: ""
+  # A Secret whose key "key" decrypts that repository. Default: backup.encryptionKeySecret.
+  encryptionKeySecret: ""
   # The line to restore from, as "pebbledash backup list" shows it, if several cover that moment.
   line: ""
   # Added to the revision, so that clients that keep running do not see it go back. Double it if you

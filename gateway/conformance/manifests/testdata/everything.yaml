@@ -18,7 +18,7 @@ podAnnotations: {example.com/owner: platform}
 monitoring: {podMonitor: true, rules: true, dashboard: true, labels: {prometheus: main}, job: store}
 backup:
   repository: s3://backups/production
-  s3: {endpoint: "https://s3.example.com", region: home, pathStyle: true, credentialsSecret: credentials, caSecret: authority}
+  s3: {endpoint: "https://s3.example.com", region: home, pathStyle: true, sse: "aws:kms", kmsKeyID: alias/backups, credentialsSecret: credentials, caSecret: authority}
   serviceAccountName: bucket-writer
   encryptionKeySecret: identity
   follow: {enabled: true, extraArgs: [--keep-daily=30], resources: {limits: {memory: 2Gi}}}

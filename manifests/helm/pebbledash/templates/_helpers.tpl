@@ -105,9 +105,8 @@ securityContext:
     drop: [ALL]
 {{- end }}
 
-{{/* The flags, variables, mounts and volumes with which follow and restore reach the repository. */}}
+{{/* The flags, variables, mounts and volumes with which follow and restore reach the repository. Each takes values like .Values.backup. */}}
 {{- define "pebbledash.repository.args" -}}
-{{- with .Values.backup -}}
 - {{ printf "--repository=%s" (required "backup.follow.enabled and restore.at need backup.repository" .repository) | quote }}
 {{- with .s3.endpoint }}
 - {{ printf "--s3-endpoint=%s" . | quote }}
@@ -118,6 +117,15 @@ securityContext:
 {{- if .s3.pathStyle }}
 - --s3-path-style
 {{- end }}
+{{- if .s3.virtualHostStyle }}
+- --s3-virtual-host-style
+{{- end }}
+{{- with .s3.sse }}
+- {{ printf "--s3-sse=%s" . | quote }}
+{{- end }}
+{{- with .s3.kmsKeyID }}
+- {{ printf "--s3-sse-kms-key-id=%s" . | quote }}
+{{- end }}
 {{- if .s3.caSecret }}
 - --s3-cacert=/etc/pebbledash/s3/ca.crt
 {{- end }}
@@ -125,30 +133,29 @@ securityContext:
 - --encryption-key-file=/etc/pebbledash/encryption/key
 {{- end }}
 {{- end }}
-{{- end }}
 
 {{- define "pebbledash.repository.env" -}}
-{{- with .Values.backup.s3.credentialsSecret }}
+{{- with .s3.credentialsSecret }}
 envFrom:
   - secretRef: {name: {{ quote . }}}
 {{- end }}
 {{- end }}
 
 {{- define "pebbledash.repository.mounts" -}}
-{{- if .Values.backup.s3.caSecret }}
+{{- if .s3.caSecret }}
 - {name: s3, mountPath: /etc/pebbledash/s3, readOnly: true}
 {{- end }}
-{{- if .Values.backup.encryptionKeySecret }}
+{{- if .encryptionKeySecret }}
 - {name: encryption, mountPath: /etc/pebbledash/encryption, readOnly: true}
 {{- end }}
 {{- end }}
 
 {{- define "pebbledash.repository.volumes" -}}
-{{- with .Values.backup.s3.caSecret }}
+{{- with .s3.caSecret }}
 - name: s3
   secret: {secretName: {{ quote . }}, defaultMode: 0440}
 {{- end }}
-{{- with .Values.backup.encryptionKeySecret }}
+{{- with .encryptionKeySecret }}
 - name: encryption
   secret: {secretName: {{ quote . }}, defaultMode: 0440}
 {{- end }}

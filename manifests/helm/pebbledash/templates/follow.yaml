@@ -33,11 +33,11 @@ spec:
             - --cert=/etc/pebbledash/client/tls.crt
             - --key=/etc/pebbledash/client/tls.key
             - --listen-metrics=0.0.0.0:2384
-            {{- include "pebbledash.repository.args" . | nindent 12 }}
+            {{- include "pebbledash.repository.args" .Values.backup | nindent 12 }}
             {{- range .Values.backup.follow.extraArgs }}
             - {{ quote . }}
             {{- end }}
-          {{- include "pebbledash.repository.env" . | indent 10 }}
+          {{- include "pebbledash.repository.env" .Values.backup | indent 10 }}
           ports:
             - {name: metrics, containerPort: 2384}
           livenessProbe:
@@ -52,9 +52,12 @@ spec:
           resources: {{- toYaml .Values.backup.follow.resources | nindent 12 }}
           volumeMounts:
             - {name: client, mountPath: /etc/pebbledash/client, readOnly: true}
-            {{- include "pebbledash.repository.mounts" . | indent 12 }}
+            - {name: scratch, mountPath: /tmp}
+            {{- include "pebbledash.repository.mounts" .Values.backup | indent 12 }}
       volumes:
         - name: client
           secret: {secretName: {{ include "pebbledash.secret" (list . "backup") }}, defaultMode: 0440}
-        {{- include "pebbledash.repository.volumes" . | indent 8 }}
+        - name: scratch
+          {{- .Values.backup.follow.scratchVolume | default (dict "emptyDir" dict) | toYaml | nindent 10 }}
+        {{- include "pebbledash.repository.volumes" .Values.backup | indent 8 }}
 {{- end }}

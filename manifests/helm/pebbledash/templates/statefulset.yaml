@@ -7,6 +7,7 @@
 {{- if and $at (not (regexMatch `^([0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[-+][0-9:]+))$` $at)) }}
 {{- fail "restore.at must be a revision or a time such as 2026-12-01T14:05:00Z, so that all members restore the same moment; pebbledash backup list shows what is covered" }}
 {{- end }}
+{{- $source := merge (pick .Values.restore "repository" "encryptionKeySecret") .Values.backup }}
 {{- if and $at (ne .Values.clusterState "new") }}
 {{- fail "restore.at makes a new cluster, and clusterState=existing joins one: set only one of them" }}
 {{- end }}
@@ -93,18 +94,18 @@ spec:
             - --bump-revision={{ . }}
             - --mark-compacted
             {{- end }}
-            {{- include "pebbledash.repository.args" . | nindent 12 }}
+            {{- include "pebbledash.repository.args" $source | nindent 12 }}
             {{- include "pebbledash.identity" . | nindent 12 }}
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-          {{- include "pebbledash.repository.env" . | indent 10 }}
+          {{- include "pebbledash.repository.env" $source | indent 10 }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - {name: data, mountPath: /var/lib/pebbledash}
-            {{- include "pebbledash.repository.mounts" . | indent 12 }}
+            {{- include "pebbledash.repository.mounts" $source | indent 12 }}
       {{- end }}
       containers:
         - name: pebbledash
@@ -172,7 +173,7 @@ spec:
         - name: peer
           secret: {secretName: {{ include "pebbledash.secret" (list . "peer") }}, defaultMode: 0440}
         {{- if $at }}
-        {{- include "pebbledash.repository.volumes" . | indent 8 }}
+        {{- include "pebbledash.repository.volumes" $source | indent 8 }}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
