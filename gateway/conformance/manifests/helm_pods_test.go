@@ -71,15 +71,21 @@ func (n *node) issue(all *objects) {
 // command returns a command that runs container c as a local process.
 func (n *node) command(spec *corev1.PodSpec, c corev1.Container, pod, address string) *exec.Cmd {
 	pairs := []string{"0.0.0.0", address, "s3://bucket", filepath.Join(n.dir, "bucket")}
+	tmp := "/nonexistent"
 	for _, m := range c.VolumeMounts {
 		dir := filepath.Join(n.dir, "claims", pod)
 		for _, v := range spec.Volumes {
-			if v.Name == m.Name {
+			if v.Name == m.Name && v.EmptyDir != nil {
+				dir = filepath.Join(n.dir, v.Name)
+			} else if v.Name == m.Name {
 				dir = filepath.Join(n.dir, v.Secret.SecretName)
 			}
 		}
 		require.NoError(n.t, os.MkdirAll(dir, 0o700))
 		pairs = append(pairs, m.MountPath, dir)
+		if m.MountPath == "/tmp" {
+			tmp = dir
+		}
 	}
 	args := argsOf(c, pod)
 	for i, arg := range args {
@@ -87,7 +93,7 @@ func (n *node) command(spec *corev1.PodSpec, c corev1.Container, pod, address st
 	}
 	cmd := exec.CommandContext(n.t.Context(), n.binary, args...)
 	// Simulate a read-only root file system.
-	cmd.Env = []string{"TMPDIR=/nonexistent", "HOME=/nonexistent"}
+	cmd.Env = []string{"TMPDIR=" + tmp, "HOME=/nonexistent"}
 	cmd.Stdout, cmd.Stderr = n.t.Output(), n.t.Output()
 	return cmd
 }

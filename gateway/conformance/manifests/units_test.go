@@ -46,7 +46,7 @@ func checkUnit(t *testing.T, content string) error {
 // allowedUnitKeys lists the allowed sections and keys of a unit.
 var allowedUnitKeys = map[string]string{
 	"[Unit]": "Description Documentation Wants After",
-	"[Service]": "Type ExecStart EnvironmentFile User Group StateDirectory StateDirectoryMode UMask TimeoutStartSec TimeoutStopSec " +
+	"[Service]": "Type ExecStart Environment EnvironmentFile User Group StateDirectory StateDirectoryMode UMask TimeoutStartSec TimeoutStopSec " +
 		"Restart RestartSec RestartPreventExitStatus LimitNOFILE OOMScoreAdjust NoNewPrivileges CapabilityBoundingSet AmbientCapabilities " +
 		"ProtectSystem ProtectHome ProtectProc ProtectClock ProtectHostname ProtectControlGroups ProtectKernelLogs ProtectKernelModules " +
 		"ProtectKernelTunables PrivateTmp PrivateDevices PrivateUsers DevicePolicy RestrictAddressFamilies RestrictNamespaces " +
