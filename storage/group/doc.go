@@ -38,7 +38,6 @@
 //	epoch.go          fencing, beginning and ending an epoch; pausing evaluation (Hold, Release)
 //	propose.go        evaluating requests into entries, proposing entries, answering requests that changed nothing
 //	inflight.go       the queue of entries that are built but not yet applied
-//	placeholder.go    proposing a large entry without a copy
 //	applier.go        applying committed entries to the state
 //
 //	entry.go          the kinds of entries, and their encoding

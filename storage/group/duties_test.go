@@ -242,7 +242,7 @@ func TestSentMessagesAreImmutable(t *testing.T) {
 	r := &recorder{Transport: a}
 	a.group.cfg.Transport = r
 	for i := range 10 {
-		a.propose(put("k", bytes.Repeat([]byte{byte(i)}, i*defaultPlaceholderThreshold)))
+		a.propose(put("k", bytes.Repeat([]byte{byte(i)}, i<<10)))
 		if i == 5 {
 			c.isolateAndElect(a)
 			clear(c.cut)
@@ -357,9 +357,8 @@ func TestInFlightIsBounded(t *testing.T) {
 	defer c.closeAll()
 	a := c.elect(1)
 	a.onLoop(func(g *Group) {
-		g.placeholderThreshold = 2 * maxMessageBytes
 		for range entries {
-			require.NoError(t, g.proposeToRaft(make([]byte, maxMessageBytes)))
+			require.NoError(t, g.rn.Propose(make([]byte, maxMessageBytes)))
 		}
 	})
 	sent := 0

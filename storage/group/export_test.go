@@ -68,7 +68,6 @@ func OpenManual(cfg Config, duringEval func()) (*ManualGroup, error) {
 	evaluation.OnYield = func() { duringEval(); g.yieldToRaft() }
 	g.eval = evaluate.New(cfg.Store, cfg.ID, evaluation)
 	g.eval.SetYieldInterval(1)
-	g.placeholderThreshold = 0
 	mg := &ManualGroup{Group: g, ticks: make(chan time.Time, 1)}
 	g.ticks = mg.ticks
 	return mg, nil

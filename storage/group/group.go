@@ -53,8 +53,6 @@ const (
 	maxInflightMessages = 256
 	// maxInflightBytes limits the size of the entries that a follower has been sent but has not acknowledged. It keeps
 	// one group from overflowing the send queue, which all groups share.
-	//
-	// NB: the limit can be exceeded, because raft underestimates the size of some entries (see placeholder.go).
 	maxInflightBytes = 16 << 20
 )
 
@@ -163,17 +161,7 @@ type Group struct {
 	// lastBatchLen is the number of requests in the most recently evaluated batch.
 	lastBatchLen int
 	compressor   compressor
-	// realData holds the data of large entries that were just proposed. Raft is given short placeholders instead, so
-	// that it does not copy the data (see placeholder.go).
-	realData [][]byte
-	// realDataTerm is the raft term in which the entries in Group.realData were proposed.
-	realDataTerm uint64
-	// realDataSize is the total size in bytes of the entry data in Group.realData.
-	realDataSize int
-	// placeholderThreshold is a size in bytes. For entries at least this large, raft is given a short placeholder
-	// instead of the data.
-	placeholderThreshold int
-	role                 raft.StateType
+	role         raft.StateType
 	// leaderlessTicks counts the ticks for which no leader has been known.
 	leaderlessTicks int
 	// ticks is the ticker's channel. It is nil until the loop runs.
@@ -233,7 +221,7 @@ func Open(cfg Config) (*Group, error) {
 	cfg.PieceBytes = cmp.Or(cfg.PieceBytes, defaultPieceBytes)
 	g := &Group{
 		cfg: cfg, stop: make(chan struct{}), stopped: make(chan struct{}), ready: make(chan struct{}),
-		unconfirmed: map[*unconfirmed]struct{}{}, placeholderThreshold: defaultPlaceholderThreshold,
+		unconfirmed: map[*unconfirmed]struct{}{},
 	}
 	if cfg.Core == nil {
 		g.cfg.Core = g
@@ -485,7 +473,6 @@ func (g *Group) handleReady() {
 }
 
 func (g *Group) handleOneReady(rd raft.Ready) {
-	g.resolvePlaceholders(&rd)
 	if rd.SoftState != nil {
 		g.role = rd.RaftState
 		g.reads.leaderChanged(g)

@@ -553,9 +553,8 @@ func TestFailedApply(t *testing.T) {
 	p.requireFailure(t, ErrStopped)
 }
 
-// TestMessageSizeLimitWithPlaceholders checks that messages do not grow much beyond their size limit when entries are
-// long. Raft cannot ensure this, because it sees only a short placeholder for each long entry (see placeholder.go).
-func TestMessageSizeLimitWithPlaceholders(t *testing.T) {
+// TestMessageSizeLimit checks that messages do not grow much beyond their size limit when entries are long.
+func TestMessageSizeLimit(t *testing.T) {
 	const entries, size = 20, maxMessageBytes / 4
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
@@ -563,7 +562,7 @@ func TestMessageSizeLimitWithPlaceholders(t *testing.T) {
 	a.onLoop(func(g *Group) {
 		g.rn.ReportUnreachable(2) // Raft now sends replica 2 one message and waits for the answer.
 		for range entries {
-			require.NoError(t, g.proposeToRaft(make([]byte, size)))
+			require.NoError(t, g.rn.Propose(make([]byte, size)))
 		}
 		// Replica 2's answer arrives before the next Ready, as it can during a long evaluation.
 		g.step(&raftpb.Message{

@@ -24,7 +24,7 @@ func (g *Group) Step(m *raftpb.Message) {
 var (
 	errEmptyProposal = errors.New("the proposal is empty")
 	errLocalMessage  = errors.New("unexpected ReadIndex message from another member")
-	// errPlaceholder means that another member sent an entry without filling in its data (see placeholder.go). Only
+	// errPlaceholder means that another member sent an entry without filling in its data (see isPlaceholder). Only
 	// older releases do that.
 	errPlaceholder = errors.New("a received raft entry contains a placeholder instead of its data")
 )

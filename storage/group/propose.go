@@ -78,7 +78,7 @@ func (g *Group) proposePending() {
 		if !ok {
 			return
 		}
-		if err := g.proposeToRaft(data); err != nil {
+		if err := g.rn.Propose(data); err != nil {
 			g.counts.refused.Add(1)
 			g.seq.dropped = true
 			if !errors.Is(err, raft.ErrProposalDropped) {

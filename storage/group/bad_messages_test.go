@@ -4,52 +4,16 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 )
-
-// TestDeposedLeaderResolvesPlaceholders deposes a leader right after it has proposed a long entry. To avoid copying
-// such an entry, a leader gives raft a short placeholder, and substitutes the real data in outgoing messages. The
-// substitution must continue after the leader is deposed, because some followers may accept its last messages.
-func TestDeposedLeaderResolvesPlaceholders(t *testing.T) {
-	c := newCluster(t, 1, 3, false)
-	defer c.closeAll()
-	a := c.elect(1)
-	require.Empty(t, c.net)
-	a.onLoop(func(g *Group) {
-		last, err := g.cfg.Log.LastIndex()
-		require.NoError(t, err)
-		term, err := g.cfg.Log.Term(last)
-		require.NoError(t, err)
-		fence := entry{kind: KindFence, effects: nil, epoch: 1}
-		long := append(fence.encode(), make([]byte, defaultPlaceholderThreshold)...)
-		require.NoError(t, g.proposeToRaft(long))
-		require.Len(t, g.realData, 1)
-		next := g.rn.BasicStatus().GetTerm() + 1
-		g.step(&raftpb.Message{
-			Type: raftpb.MsgApp.Enum(), From: proto.Uint64(2), To: proto.Uint64(1), Term: &next, Index: &last, LogTerm: &term,
-			Entries: []*raftpb.Entry{{Index: proto.Uint64(last + 1), Term: &next}},
-		})
-		require.Equal(t, raft.StateFollower, g.rn.BasicStatus().RaftState)
-	})
-	sent := 0
-	for _, p := range c.net {
-		for _, e := range p.message.GetEntries() {
-			require.Greater(t, len(e.GetData()), defaultPlaceholderThreshold)
-			sent++
-		}
-	}
-	require.Equal(t, 2, sent, "the entry is on its way to both others")
-	c.net = nil
-}
 
 // TestBadMessages checks that Step drops messages that would make raft or this package panic.
 func TestBadMessages(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
 	a := c.elect(1)
-	placeholder := []byte{placeholderFormat, 0, 0, 0, 7}
+	placeholder := []byte{0, 0, 0, 0, 7}
 	position := func(index, term uint64, data []byte) *raftpb.Entry {
 		return &raftpb.Entry{Index: &index, Term: &term, Data: data}
 	}
