@@ -74,7 +74,10 @@ func (t *Transport) newServer() *grpc.Server {
 	s.RegisterService(&grpc.ServiceDesc{
 		ServiceName: serviceName,
 		HandlerType: (*any)(nil),
-		Streams:     []grpc.StreamDesc{streams("Talk", t.serveTalk), streams("Snapshot", t.serveSnapshot), streams("CallBack", t.acceptCallback)},
+		Streams: []grpc.StreamDesc{
+			streams("Talk", t.serveTalk), streams("Control", t.serveControl),
+			streams("Snapshot", t.serveSnapshot), streams("CallBack", t.acceptCallback),
+		},
 		Methods: []grpc.MethodDesc{
 			unary("Ask", t.answerAsk),
 			unary("Ping", func(context.Context, []byte) ([]byte, error) { return nil, nil }),

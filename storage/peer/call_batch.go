@@ -29,7 +29,7 @@ func (c *AsyncCall) Outcome() (reply []byte, err error) { return c.pending.reply
 // CallAsync sends a batch of calls to a member. Config.OnCallsDone receives the outcomes, possibly
 // before CallAsync returns.
 func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
-	s := t.session(to)
+	s, detour := t.routeCall(to)
 	var failed []*AsyncCall
 	fail := func(c *AsyncCall, err error) {
 		c.pending.err = err
@@ -45,7 +45,7 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 			fail(c, fmt.Errorf("%w: the payload of %d bytes is too large", ErrNotSent, len(c.Payload)))
 			continue
 		}
-		c.pending.async, c.pending.method = c, c.Method
+		c.pending.async, c.pending.method, c.pending.to = c, c.Method, to
 		id, err := s.calls.add(&c.pending)
 		if err != nil {
 			fail(c, notSent(err))
@@ -53,7 +53,9 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 		}
 		c.id = id
 		c.via.Store(s)
-		records = append(records, record{kind: recordCall, method: c.Method, id: id, payload: c.Payload, call: &c.pending})
+		r := callRecord(detour, c.Method, c.Payload)
+		r.id, r.call = id, &c.pending
+		records = append(records, r)
 	}
 	if len(records) > 0 {
 		queued, err := s.out.pushAll(records)

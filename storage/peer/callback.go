@@ -42,7 +42,7 @@ func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
 // returned stream has completed its handshake. It is closed when ctx is done.
 func (p *peer) askForCallback(ctx context.Context, method string) (*callback, error) {
 	in := p.t.inbound(p.id)
-	if in == nil || !in.supportsCallback || in.out.push(record{kind: recordCallBack}, false) != nil {
+	if in == nil || in.version < callbackVersion || in.out.push(record{kind: recordCallBack}, false) != nil {
 		return nil, errNoCallback
 	}
 	limit, cancel := context.WithTimeout(ctx, p.t.cfg.Dial.Timeout)
@@ -142,6 +142,8 @@ func (p *peer) serveCallback() error {
 	switch string(m.take()) {
 	case talkMethod:
 		err = p.t.serveTalk(dialedCallback{st, p.id}, l.conn.Load())
+	case controlMethod:
+		err = p.t.serveControl(dialedCallback{st, p.id}, l.conn.Load())
 	case snapshotMethod:
 		err = p.t.serveSnapshot(dialedCallback{st, p.id}, l.conn.Load())
 	default:

@@ -15,6 +15,8 @@ type pendingCall struct {
 	err   error
 	// method is the call's method. It is set before the call is added to the callTable.
 	method byte
+	// to is the member that is to handle the call, or 0 if this member only passes the call on. It is set with method.
+	to uint64
 
 	// sent is set once the connection's writer goroutine has taken the call from the send queue. outbox.mu guards it.
 	sent bool
@@ -95,12 +97,12 @@ func (t *callTable) remove(id uint64) *pendingCall {
 	return c
 }
 
-// find returns the IDs of the calls for which matchMethod returns true.
-func (t *callTable) find(matchMethod func(method byte) bool) (ids []uint64) {
+// find returns the IDs of the calls to a member for which matchMethod returns true.
+func (t *callTable) find(to uint64, matchMethod func(method byte) bool) (ids []uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i, s := range t.slots {
-		if s.call != nil && matchMethod(s.call.method) {
+		if s.call != nil && s.call.to == to && matchMethod(s.call.method) {
 			ids = append(ids, s.uses<<slotBits|uint64(i))
 		}
 	}

@@ -35,6 +35,7 @@ const (
 const (
 	serviceName    = "pebbledash.Peer"
 	talkMethod     = "/" + serviceName + "/Talk"
+	controlMethod  = "/" + serviceName + "/Control"
 	snapshotMethod = "/" + serviceName + "/Snapshot"
 	callBackMethod = "/" + serviceName + "/CallBack"
 	askMethod      = "/" + serviceName + "/Ask"
@@ -50,6 +51,8 @@ type DialConfig struct {
 	Addr netip.Addr
 	// Timeout limits the time to connect to one URL and complete the handshake. The default is 2 s.
 	Timeout time.Duration
+	// Connect, if set, replaces the operating system's network. Simulations set it.
+	Connect func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
 // canReach reports whether c.Addr is set and can be the source address of a connection to host.
@@ -143,7 +146,11 @@ func (d *dialer) open(rawURL string) (*link, error) {
 		if network == "tcp" && d.cfg.canReach(u.Hostname()) {
 			nd.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(d.cfg.Addr, 0))
 		}
-		c, err := nd.DialContext(ctx, network, address)
+		dial := nd.DialContext
+		if d.cfg.Connect != nil {
+			dial = d.cfg.Connect
+		}
+		c, err := dial(ctx, network, address)
 		if err != nil {
 			l.refused.Store(errors.Is(err, syscall.ECONNREFUSED) || network == "unix" && errors.Is(err, syscall.ENOENT))
 			return nil, err

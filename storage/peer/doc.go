@@ -5,9 +5,12 @@
 // is a request that gets a reply. A notice is a one-way status update, such as the sequencer's promise. Only the latest
 // notice matters, so older ones may be dropped.
 //
-// Each member dials every other member, so each pair has two connections. On the connection that it dialed, a member
-// sends the messages of all groups, and receives the replies to its calls. Each snapshot gets an extra connection, so
-// that it delays nothing else.
+// Each member dials every other member twice. On the main connection, it sends the entries of all groups, and receives
+// the replies to its calls. The control connection carries small messages that must not wait, such as heartbeats. Each
+// snapshot gets an extra connection, so that it delays nothing else.
+//
+// If the link between two members is cut, all their traffic takes a detour through other members. So the callers of
+// this package see no partial partitions: if A reaches B, and B reaches C, then A reaches C.
 //
 // A firewall may allow dialing in only one direction. The member that cannot dial then asks its peer to "call back",
 // that is, to open the connection instead.
@@ -30,6 +33,11 @@
 //	refusals.go    throttled logging of refused connections
 //	greet.go       the greeting's messages, and their checks of version, cluster and member
 //	callback.go    connections that the other member opens on request
+//	control.go     the control connection
+//
+//	router.go      finding cut links and detours, with pulses
+//	path.go        encoding of paths and pulses
+//	relay.go       sending, passing on and receiving the traffic that takes a detour
 //
 //	session.go     a stream's reader and writer loops
 //	outbox.go      a stream's send queue
@@ -53,8 +61,9 @@
 //  1. Send and Notify never block. A member that is stopped, slow or gone does not delay messages
 //     to others. Messages that do not fit are dropped and counted.
 //  2. Messages on one connection arrive in the order in which they were sent, at most once. A
-//     member reads only one incoming connection per sender at a time. A new connection takes over
-//     when the previous connection's reader has finished.
+//     member reads only one main connection per sender at a time. A new connection takes over
+//     when the previous connection's reader has finished. Messages can overtake each other when a
+//     detour begins or ends.
 //  3. If a call fails with ErrNotSent or ErrBusy, the receiver never handles it. If a call fails
 //     with ErrUnknown, the receiver may have handled it, or may handle it later.
 //  4. A Handler gets a context with each call. That context ends when the caller gives up or becomes
@@ -80,10 +89,14 @@
 //	         5 reply     id, length, payload
 //	         6 failure   id, class byte, code byte, length, message
 //	         7 call back (since version 2)
+//	         8 pulse         length, payload (since version 3, like the following)
+//	         9 relayed       group, kind byte (1, 2 or 8), length, path, payload
+//	        10 relayed call  id, method byte, length, path, payload
+//	path     count byte, member IDs (8 bytes each) from the sender to the receiver
 //
 // The class byte gives the type of an error (see errors.go). The code byte is an error code that the Handler chooses.
 //
-// The dialing side sends records of kinds 1 to 4, and the accepting side sends kinds 5 to 7. Every stream
+// The dialing side sends records of kinds 1 to 4, 9 and 10, and the accepting side sends kinds 5 to 7. Every stream
 // begins with a greeting. The dialing side sends a hello, and gets a welcome or a refusal:
 //
 //	hello    newest version byte, oldest version byte,
@@ -92,15 +105,19 @@
 //	welcome  0, version byte, cluster ID (8 bytes), member ID (8 bytes)
 //	refusal  class byte (not 0), code byte, message
 //
+// Method Control is like Talk, but only the dialing side sends, and only records of kinds 1, 8 and 9. A pulse is a byte
+// that is 1 if the receiver's pulses arrive, followed by the sender's paths. A relayed pulse names the sender's process.
+//
 // Method Snapshot is a stream. After the greeting, each message from the sender begins with a byte for its kind:
 //
 //	1 header  begins the snapshot
 //	2 chunk   carries a whole chunk of data, or the rest of a split chunk
 //	3 end     ends the snapshot; the receiver then sends an answer (see below)
 //	4 part    carries part of a chunk that continues in the next message
+//	5 header  begins a snapshot that takes a detour; the header follows a path
 //
 // Method CallBack is the stream that B opens when A asks it to call back (record 7). After the greeting, A sends the
-// full name of the method that it wants, Talk or Snapshot. The stream then continues as if A had dialed that method,
+// full name of the method that it wants, such as Talk. The stream then continues as if A had dialed that method,
 // starting with a new greeting.
 //
 // The methods Ask and Ping are unary. Ask takes a method byte and a payload, and returns an answer. Ping

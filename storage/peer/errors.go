@@ -43,6 +43,7 @@ const (
 	classCluster = 4
 	classMember  = 5
 	classVersion = 6
+	classNotSent = 7
 )
 
 // maxErrorTextBytes limits the text of an error on the wire.
@@ -56,6 +57,9 @@ type failure struct {
 
 // failureOf converts a Handler's error to its wire form.
 func failureOf(err error) failure {
+	if relayed, ok := errors.AsType[relayError](err); ok {
+		return relayed.failure
+	}
 	var remote *RemoteError
 	f := failure{class: classRemote}
 	switch {
@@ -79,6 +83,8 @@ func (f failure) err() error {
 		return ErrBusy
 	case classUnknown:
 		return fmt.Errorf("%w: %s", ErrUnknown, f.message)
+	case classNotSent:
+		return fmt.Errorf("%w: %s", ErrNotSent, f.message)
 	case classCluster:
 		return fmt.Errorf("%w: %s", ErrClusterMismatch, f.message)
 	case classMember:

@@ -30,19 +30,23 @@ const (
 
 // These numbers identify the kind of a message on the wire. They are part of the protocol, and must not be changed.
 const (
-	recordRaft     = 1
-	recordNotice   = 2
-	recordCall     = 3
-	recordCancel   = 4
-	recordReply    = 5
-	recordFailure  = 6
-	recordCallBack = 7
+	recordRaft        = 1
+	recordNotice      = 2
+	recordCall        = 3
+	recordCancel      = 4
+	recordReply       = 5
+	recordFailure     = 6
+	recordCallBack    = 7
+	recordPulse       = 8
+	recordRelayed     = 9
+	recordRelayedCall = 10
 )
 
 // record is one item of a frame, such as a raft message, a call or a reply. A frame is one gRPC message.
 type record struct {
 	kind byte
-	// method is the RPC to call. In a recordFailure, it holds the failure's class.
+	// method is the RPC to call. In a recordFailure, it holds the failure's class. In a recordRelayed, it holds the
+	// kind of the original record.
 	method byte
 	// code is the RemoteError.Code of a failed call. Only a recordFailure uses it.
 	code byte
@@ -60,8 +64,8 @@ func (r *record) size() int { return maxRecordHead + len(r.payload) }
 func (r *record) appendHead(b []byte) []byte {
 	b = append(b, r.kind)
 	switch r.kind {
-	case recordNotice:
-	case recordCall:
+	case recordNotice, recordPulse:
+	case recordCall, recordRelayed, recordRelayedCall:
 		b = append(binary.AppendUvarint(b, r.id), r.method)
 	case recordFailure:
 		b = append(binary.AppendUvarint(b, r.id), r.method, r.code)
@@ -157,12 +161,15 @@ func (d *decoder) next(r *record) bool {
 	}
 	*r = record{kind: d.byte()}
 	switch r.kind {
-	case recordRaft:
+	case recordRaft, recordRelayed:
 		if r.id = d.uint(); r.id > math.MaxUint16 {
 			d.fail("the group ID exceeds 16 bits")
 		}
-	case recordNotice:
-	case recordCall:
+		if r.kind == recordRelayed {
+			r.method = d.byte()
+		}
+	case recordNotice, recordPulse:
+	case recordCall, recordRelayedCall:
 		r.id, r.method = d.uint(), d.byte()
 	case recordReply:
 		r.id = d.uint()

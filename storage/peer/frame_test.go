@@ -14,16 +14,18 @@ import (
 )
 
 func randomRecord(rng *rand.Rand) record {
-	r := record{kind: byte(1 + rng.IntN(recordCallBack))}
+	r := record{kind: byte(1 + rng.IntN(recordRelayedCall))}
 	switch r.kind {
 	case recordCallBack:
 		return r
 	case recordRaft:
 		r.id = uint64(rng.IntN(math.MaxUint16 + 1))
-	case recordNotice:
+	case recordRelayed:
+		r.id, r.method = uint64(rng.IntN(math.MaxUint16+1)), byte(rng.Uint32())
+	case recordNotice, recordPulse:
 	case recordFailure:
 		r.id, r.method, r.code = rng.Uint64()>>rng.IntN(64), byte(rng.Uint32()), byte(rng.Uint32())
-	case recordCall:
+	case recordCall, recordRelayedCall:
 		r.id, r.method = rng.Uint64()>>rng.IntN(64), byte(rng.Uint32())
 	default:
 		r.id = rng.Uint64() >> rng.IntN(64)
@@ -171,7 +173,7 @@ func FuzzGreeting(f *testing.F) {
 			_ = h.check(2, 4)
 		}
 		if (hello{1, 1, 2, 3, 4, ""}).checkAnswer(b) == nil {
-			require.Equal(t, hello{1, 1, 2, 3, 4, ""}.welcome(), b[:welcomeBytes])
+			require.Equal(t, hello{b[1], 1, 2, 3, 4, ""}.welcome(), b[:welcomeBytes])
 		}
 	})
 }

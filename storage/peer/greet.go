@@ -7,10 +7,12 @@ import (
 
 // version and oldestVersion are the newest and the oldest supported version of the protocol.
 const (
-	version       = 2
+	version       = 3
 	oldestVersion = 1
 	// callbackVersion is the first protocol version in which a member can ask another member to dial it back.
 	callbackVersion = 2
+	// controlVersion is the first protocol version with control connections and detours.
+	controlVersion = 3
 )
 
 // wrongClusterRemedy tells the operator how to fix a cluster ID mismatch. Both members log it, because either may be

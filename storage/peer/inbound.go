@@ -12,9 +12,8 @@ type inbound struct {
 	session
 	// ctx is canceled when the connection closes.
 	ctx context.Context
-	// supportsCallback is set if the peer supports callbacks: this member can ask the peer, over this connection, to
-	// open a new connection (see callback.go).
-	supportsCallback bool
+	// version is the protocol version of the connection.
+	version byte
 	// finished is closed when the connection delivers no more input.
 	finished chan struct{}
 	// batch holds the calls decoded from the current gRPC message. Only the reader goroutine uses it.
@@ -56,10 +55,10 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
 		},
-		ctx:              ctx,
-		supportsCallback: h.newest >= callbackVersion,
-		finished:         make(chan struct{}),
-		active:           map[uint64]*Incoming{},
+		ctx:      ctx,
+		version:  min(version, h.newest),
+		finished: make(chan struct{}),
+		active:   map[uint64]*Incoming{},
 	}
 	defer in.cut()
 	defer t.unregisterInbound(in)
@@ -119,7 +118,9 @@ func (s *inbound) handleRecord(r *record) error {
 		h.Raft(s.member, uint16(r.id), r.payload)
 	case recordNotice:
 		h.Notice(s.member, r.payload)
-	case recordCall:
+	case recordRelayed:
+		return s.t.receiveRelayed(s.member, r, mainLane)
+	case recordCall, recordRelayedCall:
 		return s.begin(r)
 	case recordCancel:
 		s.cancelCall(r.id)
@@ -132,7 +133,7 @@ func (s *inbound) handleRecord(r *record) error {
 // begin accepts a call from another member. It refuses the call as busy if the connection would exceed Config.MaxCalls
 // or Config.MaxCallBytes.
 func (s *inbound) begin(r *record) error {
-	c := &Incoming{in: s, id: r.id, method: r.method, payload: r.payload, size: len(r.payload)}
+	c := &Incoming{in: s, id: r.id, method: r.method, payload: r.payload, size: len(r.payload), isRelayed: r.kind == recordRelayedCall}
 	c.callContext.Context = s.ctx
 	s.mu.Lock()
 	s.count++
@@ -150,7 +151,7 @@ func (s *inbound) begin(r *record) error {
 		s.t.metrics.busyCalls.Inc()
 		return s.fail(c.id, failure{class: classBusy})
 	}
-	if s.t.cfg.HandleBatch == nil {
+	if s.t.cfg.HandleBatch == nil || c.isRelayed {
 		c.Serve()
 	} else {
 		s.batch = append(s.batch, c)

@@ -14,6 +14,8 @@ type Incoming struct {
 	method  byte
 	payload []byte
 	size    int
+	// isRelayed is set if the call takes a detour. Its payload then begins with a path.
+	isRelayed bool
 }
 
 // Context returns a context that ends when the caller gives up or becomes unreachable.
@@ -30,7 +32,11 @@ func (c *Incoming) Serve() { c.in.t.workers.do(c) }
 
 // handle runs the call's handler, on a worker.
 func (c *Incoming) handle() {
-	reply, err := c.in.t.cfg.Handler.Call(c.stdContext(), c.in.member, c.method, c.payload)
+	serve := c.in.t.cfg.Handler.Call
+	if c.isRelayed {
+		serve = c.in.t.serveRelayedCall
+	}
+	reply, err := serve(c.stdContext(), c.in.member, c.method, c.payload)
 	c.in.answer([]record{c.answer(reply, err)})
 }
 

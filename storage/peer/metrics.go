@@ -104,6 +104,7 @@ type queueCollector struct{ t *Transport }
 var (
 	descBytes   = prometheus.NewDesc("pebbledash_peer_queued_bytes", "Bytes that wait to be sent to a member.", []string{"To"}, nil)
 	descRecords = prometheus.NewDesc("pebbledash_peer_queued_records", "Messages and calls that wait to be sent to a member.", []string{"To"}, nil)
+	descDetour  = prometheus.NewDesc("pebbledash_peer_detour", "Whether the link to a member is cut, and other members relay its messages.", []string{"To"}, nil)
 	descCalls   = prometheus.NewDesc("pebbledash_peer_calls", "Calls to another member that are waiting for a reply.", []string{"To"}, nil)
 )
 
@@ -112,17 +113,22 @@ func (queueCollector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- descBytes
 	ch <- descRecords
 	ch <- descCalls
+	ch <- descDetour
 }
 
 // Collect implements prometheus.Collector.
 func (c queueCollector) Collect(ch chan<- prometheus.Metric) {
 	for id, p := range *c.t.peers.Load() {
-		var bytes, records, calls float64
+		var bytes, records, calls, detour float64
+		if c.t.router.distantProcess(id) != "" {
+			detour = 1
+		}
 		if s := p.session.Load(); s != nil {
 			bytes, records, calls = float64(s.out.bytes.Load()), float64(s.out.messages.Load()), float64(s.calls.len())
 		}
 		ch <- prometheus.MustNewConstMetric(descBytes, prometheus.GaugeValue, bytes, formatID(id))
 		ch <- prometheus.MustNewConstMetric(descRecords, prometheus.GaugeValue, records, formatID(id))
 		ch <- prometheus.MustNewConstMetric(descCalls, prometheus.GaugeValue, calls, formatID(id))
+		ch <- prometheus.MustNewConstMetric(descDetour, prometheus.GaugeValue, detour, formatID(id))
 	}
 }

@@ -3,6 +3,7 @@ package peer
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 )
 
@@ -13,23 +14,26 @@ type outbound struct {
 	url   string
 	since time.Time
 	calls callTable
+	// control is the send queue of the control connection, or nil if there is none.
+	control atomic.Pointer[outbox]
 	// finishedCalls holds the asynchronous calls whose replies arrived in the current gRPC message. Only the reader
 	// goroutine uses it.
 	finishedCalls []*AsyncCall
 }
 
 // call sends a call to the other member, and waits for its answer or the end of ctx.
-func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byte, error) {
+func (s *outbound) call(ctx context.Context, to uint64, r record) ([]byte, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, notSent(err)
 	}
 	c := s.t.calls.get()
-	c.method = method
+	c.method, c.to = r.method, to
 	id, err := s.calls.add(c)
 	if err != nil {
 		return nil, notSent(err)
 	}
-	if err := s.out.push(record{kind: recordCall, method: method, id: id, payload: payload, call: c}, false); err != nil {
+	r.id, r.call = id, c
+	if err := s.out.push(r, false); err != nil {
 		if s.calls.remove(id) == nil {
 			<-c.done // The connection has broken. Wait until the call has been marked as failed.
 		}
@@ -61,10 +65,10 @@ func (s *outbound) retract(id uint64, c *pendingCall) error {
 	return ErrUnknown
 }
 
-// abandon fails each pending call for which matchMethod returns true.
-func (s *outbound) abandon(matchMethod func(method byte) bool) {
+// abandon fails each pending call to a member for which matchMethod returns true.
+func (s *outbound) abandon(to uint64, matchMethod func(method byte) bool) {
 	var finished []*AsyncCall
-	for _, id := range s.calls.find(matchMethod) {
+	for _, id := range s.calls.find(to, matchMethod) {
 		if c := s.calls.remove(id); c != nil {
 			c.err = s.retract(id, c)
 			finished = c.finish(finished)

@@ -290,7 +290,7 @@ func TestAbandonedCalls(t *testing.T) {
 	call := func(method byte) <-chan error {
 		done, queued := make(chan error, 1), s.out.messages.Load()
 		go func() {
-			_, err := s.call(t.Context(), method, nil)
+			_, err := s.call(t.Context(), 2, callRecord(nil, method, nil))
 			done <- err
 		}()
 		require.Eventually(t, func() bool { return s.out.messages.Load() > queued }, time.Minute, time.Millisecond)
@@ -300,7 +300,7 @@ func TestAbandonedCalls(t *testing.T) {
 	call(2)
 	first := s.out.take(nil)[0]
 	unsent := call(1)
-	s.abandon(func(method byte) bool { return method == 1 })
+	s.abandon(2, func(method byte) bool { return method == 1 })
 	require.ErrorIs(t, <-sent, ErrUnknown)
 	require.ErrorIs(t, <-unsent, ErrNotSent)
 	require.Equal(t, []record{{kind: recordCancel, id: first.id}}, s.out.take(nil))

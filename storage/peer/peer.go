@@ -53,7 +53,7 @@ func newPeer(t *Transport, id uint64, urls []string) *peer {
 		dropped:     t.metrics.sentFailures.WithLabelValues(formatID(id)),
 		kicks:       make(chan struct{}, 1),
 		callbacks:   make(chan *callback),
-		callbackSem: make(chan struct{}, t.cfg.MaxSnapshots+1),
+		callbackSem: make(chan struct{}, t.cfg.MaxSnapshots+2),
 		urls:        urls,
 		failures:    map[string]string{},
 	}
@@ -122,11 +122,13 @@ func (p *peer) run() {
 		// Until graceDeadline, the peer is not reported as down, even if it refuses our dials. A peer behind a firewall
 		// may always refuse them. After the connection breaks, such a peer needs time to dial us again.
 		graceDeadline time.Time
+		// announced names the process for which Handler.Connected was called because of a detour.
+		announced string
 	)
 	for {
 		hadURLs := len(p.dialURLs()) > 0
 		s, refused := p.connect()
-		switch {
+		switch distant := p.t.router.distantProcess(p.id); {
 		case p.ctx.Err() != nil:
 			if s != nil {
 				s.link.close()
@@ -137,7 +139,7 @@ func (p *peer) run() {
 			if p.ctx.Err() != nil {
 				return
 			}
-			broken = true
+			broken, announced = true, ""
 			if s.url == callbackURL && hadURLs {
 				graceDeadline = p.t.clock.Now().Add(p.t.cfg.RedialMax)
 			}
@@ -146,8 +148,14 @@ func (p *peer) run() {
 				pause = 0
 				continue
 			}
+		case distant != "":
+			if distant != announced {
+				broken, announced = true, distant
+				p.log.Warn("the link to a member is cut; other members relay its messages")
+				p.t.cfg.Handler.Connected(p.id)
+			}
 		case refused && broken && !p.t.clock.Now().Before(graceDeadline):
-			broken = false
+			broken, announced = false, ""
 			p.log.Warn("a member is down: its address refuses connections")
 			p.t.cfg.Handler.Lost(p.id)
 		}
@@ -240,6 +248,26 @@ func (p *peer) dial(ctx context.Context, urls []string, method string) (l *link,
 	return l, st, err
 }
 
+// dialExtra opens a connection besides the main one. It dials the peer, or asks the peer to dial this member.
+func (p *peer) dialExtra(ctx context.Context, method string) (carrier, stream, error) {
+	s := p.session.Load()
+	// If the peer had to open the current session's connection, ask it to open this connection too. Dial the
+	// peer only if that fails.
+	viaCallback := s != nil && s.url == callbackURL
+	if viaCallback {
+		if c, err := p.askForCallback(ctx, method); err == nil {
+			return c, c, nil
+		}
+	}
+	l, st, err := p.dial(ctx, p.dialURLs(), method)
+	if err != nil && !viaCallback {
+		if c, err := p.askForCallback(ctx, method); err == nil {
+			return c, c, nil
+		}
+	}
+	return l, st, err
+}
+
 // reportConnectFailure is called when a connection attempt fails. It does not log repeated errors.
 func (p *peer) reportConnectFailure(url string, err error, unreachable bool) {
 	kind := "failed"
@@ -290,6 +318,7 @@ func (p *peer) runSession(s *outbound) {
 	})
 
 	p.begin(s)
+	ends.Go(func() { p.keepControl(s) })
 	active := p.t.metrics.active.WithLabelValues(p.t.metrics.local, formatID(p.id))
 	active.Inc()
 	p.log.Info("connected to a member", slog.String("url", s.url))

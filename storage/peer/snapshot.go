@@ -22,6 +22,8 @@ const (
 	// A chunk larger than Config.MaxChunkBytes is sent as snapshotPart messages and a final snapshotChunk. Members that
 	// run an older release do not know snapshotPart, but they cannot receive so large a chunk anyway.
 	snapshotPart = 4
+	// snapshotRelayedHeader replaces snapshotHeader on a detour.
+	snapshotRelayedHeader = 5
 )
 
 // maxPartsBytes limits the total size of a snapshot chunk that is split over several messages. The limit is high
@@ -34,7 +36,10 @@ const maxPartsBytes = 4 << 30
 // nextChunk supplies the data, and returns io.EOF at the end. It may reuse its buffer between calls. SendSnapshot reads
 // at most a few MiB ahead of the receiver.
 func (t *Transport) SendSnapshot(ctx context.Context, to uint64, header []byte, nextChunk func() ([]byte, error)) error {
-	p := t.peer(to)
+	p, headerKind := t.peer(to), byte(snapshotHeader)
+	if detour := t.router.detour(to); detour != nil {
+		p, headerKind, header = t.peer(detour[1]), snapshotRelayedHeader, detour.wrap(header)
+	}
 	if p == nil {
 		return fmt.Errorf("%w: member %s is not a known peer", ErrNotSent, formatID(to))
 	}
@@ -42,7 +47,7 @@ func (t *Transport) SendSnapshot(ctx context.Context, to uint64, header []byte, 
 	start := t.clock.Now()
 	m.inflight.WithLabelValues(id).Inc()
 	defer m.inflight.WithLabelValues(id).Dec()
-	err := p.sendSnapshot(ctx, header, nextChunk)
+	err := p.sendSnapshot(ctx, headerKind, header, nextChunk)
 	m.seconds.WithLabelValues(id).Observe(t.clock.Since(start).Seconds())
 	if err != nil {
 		m.failures.WithLabelValues(id).Inc()
@@ -52,12 +57,12 @@ func (t *Transport) SendSnapshot(ctx context.Context, to uint64, header []byte, 
 	return nil
 }
 
-func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]byte, error)) error {
+func (p *peer) sendSnapshot(ctx context.Context, headerKind byte, header []byte, next func() ([]byte, error)) error {
 	parent := ctx
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
-	l, st, err := p.dialForSnapshot(ctx)
+	l, st, err := p.dialExtra(ctx, snapshotMethod)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNotSent, preferContextErr(parent, err))
 	}
@@ -79,7 +84,7 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 		answered <- err
 	})
 
-	err = p.sendCopy(st, snapshotHeader, header)
+	err = p.sendCopy(st, headerKind, header)
 	for err == nil {
 		var chunk []byte
 		if chunk, err = next(); errors.Is(err, io.EOF) {
@@ -104,26 +109,6 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 
 func snapshotSendError(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", ErrUnknown, preferContextErr(ctx, err))
-}
-
-// dialForSnapshot opens a connection for sending a snapshot. It dials the peer, or asks the peer to dial this member.
-func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
-	s := p.session.Load()
-	// If the peer had to open the current session's connection, ask it to open the snapshot's connection too. Dial the
-	// peer only if that fails.
-	viaCallback := s != nil && s.url == callbackURL
-	if viaCallback {
-		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {
-			return c, c, nil
-		}
-	}
-	l, st, err := p.dial(ctx, p.dialURLs(), snapshotMethod)
-	if err != nil && !viaCallback {
-		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {
-			return c, c, nil
-		}
-	}
-	return l, st, err
 }
 
 // sendCopy sends a copy of b as a message of a snapshot. It returns io.EOF if the stream has ended. Call st.RecvMsg to
@@ -226,6 +211,9 @@ func (t *Transport) receiveSnapshot(st stream, from uint64) error {
 	kind, header, err := in.receive()
 	if err != nil {
 		return err
+	}
+	if kind == snapshotRelayedHeader {
+		return t.receiveRelayedSnapshot(st.Context(), from, header, in.next)
 	}
 	if kind != snapshotHeader {
 		return fmt.Errorf("%w: unexpected message kind %d in a snapshot", ErrProtocol, kind)

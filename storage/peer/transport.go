@@ -3,6 +3,7 @@ package peer
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -24,11 +25,10 @@ import (
 // Handler receives the input from other members. Its methods are called concurrently, unless noted. They must not call
 // [Transport.Close].
 type Handler interface {
-	// Raft is called for each incoming raft message. The method owns the payload, and must not block. Calls for one
-	// sender are never concurrent.
+	// Raft is called for each incoming raft message. The method owns the payload, and must not block.
 	Raft(from uint64, group uint16, payload []byte)
-	// Notice receives a payload that another member sent with [Transport.Notify]. A payload never overtakes that
-	// member's earlier raft messages. Notice owns the payload, and must not block.
+	// Notice receives a payload that another member sent with [Transport.Notify].
+	// Notice owns the payload, and must not block.
 	Notice(from uint64, payload []byte)
 	// Call handles a request from another member, and returns the reply. The sender's ID is 0 if the sender is
 	// anonymous (see [Ask]). ctx ends when the sender gives up or becomes unreachable. The handler owns the payload,
@@ -40,12 +40,13 @@ type Handler interface {
 	// Snapshot receives a snapshot, one chunk per call of nextChunk. The handler owns the chunks. nextChunk returns
 	// io.EOF only if the snapshot is complete. An error from the handler reaches the sender as described for Call.
 	Snapshot(ctx context.Context, from uint64, header []byte, nextChunk func() ([]byte, error)) error
-	// Admit returns an error to refuse a member's connection. It may run twice for one connection, and must not block.
+	// Admit returns an error to refuse a member's connection. It may run twice for one connection, and runs for each
+	// message that takes a detour. It must not block.
 	Admit(from uint64) error
 
 	// Connected, Lost and Refused must not block. For any one member, a single goroutine calls all three methods.
 
-	// Connected is called when a connection to a member is established.
+	// Connected is called when a connection to a member is established, or a detour replaces it.
 	Connected(member uint64)
 	// Lost is called when a member's process is gone: the connection has broken, and nothing listens at the member's
 	// URLs. It is called at most once for each broken connection.
@@ -87,6 +88,8 @@ type Config struct {
 	RedialMin, RedialMax time.Duration
 	// PingInterval is the time between two pings.
 	PingInterval time.Duration
+	// PulseInterval is the time between two pulses. Traffic takes a detour after two or three intervals without one.
+	PulseInterval time.Duration
 	// MaxSilence is how long a member may be silent without losing its connections. The minimum is twice PingInterval.
 	MaxSilence time.Duration
 
@@ -124,6 +127,7 @@ func (c Config) withDefaults() Config {
 	c.RedialMin = cmp.Or(c.RedialMin, 20*time.Millisecond)
 	c.RedialMax = cmp.Or(c.RedialMax, max(c.RedialMin, 500*time.Millisecond))
 	c.PingInterval = cmp.Or(c.PingInterval, time.Second)
+	c.PulseInterval = cmp.Or(c.PulseInterval, 200*time.Millisecond)
 	c.MaxCalls = cmp.Or(c.MaxCalls, 4096)
 	c.MaxCallBytes = cmp.Or(c.MaxCallBytes, 256<<20)
 	c.MaxAsks = cmp.Or(c.MaxAsks, 64)
@@ -146,6 +150,7 @@ type Transport struct {
 	buffers bufferpool.Pool
 	calls   callPool
 	dialer  dialer
+	router  router
 	grpc    *grpc.Server
 	workers *workers
 	askSem  chan struct{}
@@ -162,6 +167,8 @@ type Transport struct {
 	// background tracks the goroutines that dial other members and run the resulting connections.
 	background sync.WaitGroup
 	closeOnce  sync.Once
+	// routerOnce starts the router when the first peer is added.
+	routerOnce sync.Once
 
 	// peers holds the members to dial. The map is copy-on-write, under mu.
 	peers atomic.Pointer[map[uint64]*peer]
@@ -198,6 +205,8 @@ func New(cfg Config) *Transport {
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.peers.Store(&map[uint64]*peer{})
 	t.dialer = dialer{cfg: cfg.Dial, clock: t.clock, buffers: &t.buffers}
+	t.router = router{t: t, process: rand.Text(), neighbors: map[uint64]neighbor{}, distant: map[uint64]distantMember{}}
+	t.router.detours.Store(&map[uint64]path{})
 	t.metrics = newMetrics(cfg.Registerer, t)
 	t.grpc = t.newServer()
 	return t
@@ -250,6 +259,16 @@ func (t *Transport) SetPeer(id uint64, urls []string) {
 	t.addPeerLocked(id, urls)
 }
 
+// KeepPeer adds a member whose URLs are unknown, unless it is a peer already. Once that member has connected, the
+// Transport asks it to call back.
+func (t *Transport) KeepPeer(id uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil {
+		t.addPeerLocked(id, nil)
+	}
+}
+
 // maxPeers is the number of peers at which addUnknownPeer stops adding new ones.
 const maxPeers = 256
 
@@ -279,6 +298,7 @@ func (t *Transport) addPeerLocked(id uint64, urls []string) {
 	peers[id] = p
 	t.peers.Store(&peers)
 	t.background.Go(p.run)
+	t.routerOnce.Do(func() { t.background.Go(t.router.run) })
 }
 
 // RemovePeer closes the connections to and from a member, and drops its queued messages.
@@ -322,34 +342,56 @@ func (t *Transport) inbound(id uint64) *inbound {
 // Send queues a raft message without blocking, or drops the message if it cannot be queued. A lazy message may wait
 // briefly to share a gRPC message with others. The payload must not be modified afterwards.
 func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
+	t.send(to, record{kind: recordRaft, id: uint64(group), payload: payload}, mainLane, lazy)
+}
+
+// SendControl is like Send, for a small message. The message may overtake all traffic except for other such messages.
+func (t *Transport) SendControl(to uint64, group uint16, payload []byte, lazy bool) {
+	t.send(to, record{kind: recordRaft, id: uint64(group), payload: payload}, controlLane, lazy)
+}
+
+func (t *Transport) send(to uint64, r record, l lane, lazy bool) {
+	if len(r.payload) > MaxPayloadBytes {
+		if p := t.peer(to); p != nil {
+			p.drop(dropLong, 1)
+		}
+		return
+	}
+	if detour := t.router.detour(to); detour != nil {
+		to, r = detour[1], relayed(detour, r)
+	}
+	t.enqueue(to, r, l, lazy)
+}
+
+// enqueue queues a one-way record on the direct link to a member, or drops it.
+func (t *Transport) enqueue(to uint64, r record, l lane, lazy bool) {
 	p := t.peer(to)
 	if p == nil {
 		return
 	}
-	s := p.session.Load()
-	switch {
-	case s == nil:
+	err := errClosed
+	if s := p.session.Load(); s != nil {
+		err = s.outboxOf(l).push(r, lazy)
+	}
+	if errors.Is(err, errFull) {
+		p.drop(dropFull, 1)
+	} else if err != nil {
 		p.drop(dropUnconnected, 1)
-	case len(payload) > MaxPayloadBytes:
-		p.drop(dropLong, 1)
-	default:
-		if err := s.out.push(record{kind: recordRaft, id: uint64(group), payload: payload}, lazy); errors.Is(err, errFull) {
-			p.drop(dropFull, 1)
-		} else if err != nil {
-			p.drop(dropUnconnected, 1)
-		}
 	}
 }
 
 // Notify sends a notice, a one-way message that is queued after all earlier messages. A newer notice can replace an
-// unsent one. If there is no connection, the newest notice is kept until the member is connected.
+// unsent one. If there is no connection, the newest notice is kept until the member is connected. On a detour, a
+// notice may be lost.
 //
 // The payload must not be modified afterwards. REQUIRES: len(payload) <= MaxNoticeBytes.
 func (t *Transport) Notify(to uint64, payload []byte) {
 	if len(payload) > MaxNoticeBytes {
 		panic(fmt.Sprintf("peer: a notice of %d bytes exceeds MaxNoticeBytes", len(payload)))
 	}
-	if p := t.peer(to); p != nil {
+	if detour := t.router.detour(to); detour != nil {
+		t.enqueue(detour[1], relayed(detour, record{kind: recordNotice, payload: payload}), mainLane, false)
+	} else if p := t.peer(to); p != nil {
 		p.notify(payload)
 	}
 }
@@ -363,24 +405,30 @@ func (t *Transport) Call(ctx context.Context, to uint64, method byte, payload []
 	if len(payload) > MaxPayloadBytes {
 		return nil, fmt.Errorf("%w: the payload of %d bytes is too large", ErrNotSent, len(payload))
 	}
-	s := t.session(to)
+	s, detour := t.routeCall(to)
 	if s == nil {
 		return nil, fmt.Errorf("%w: no connection to member %s", ErrNotSent, formatID(to))
 	}
-	return s.call(ctx, method, payload)
+	return s.call(ctx, to, callRecord(detour, method, payload))
 }
 
 // HasPendingCall reports whether any call to the member is still unanswered. A call counts only if the given function
 // returns true for the call's method.
 func (t *Transport) HasPendingCall(to uint64, matches func(method byte) bool) bool {
-	s := t.session(to)
-	return s != nil && len(s.calls.find(matches)) > 0
+	for _, p := range *t.peers.Load() { // A call may have taken a detour.
+		if s := p.session.Load(); s != nil && len(s.calls.find(to, matches)) > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // Abandon gives up on the matching calls to a member. Queued calls fail with ErrNotSent, and sent calls fail with
 // ErrUnknown. The connection stays open.
 func (t *Transport) Abandon(to uint64, matches func(method byte) bool) {
-	if s := t.session(to); s != nil {
-		s.abandon(matches)
+	for _, p := range *t.peers.Load() {
+		if s := p.session.Load(); s != nil {
+			s.abandon(to, matches)
+		}
 	}
 }
