@@ -38,6 +38,7 @@
 //	epoch.go          fencing, beginning and ending an epoch; pausing evaluation (Hold, Release)
 //	propose.go        evaluating requests into entries, proposing entries, answering requests that changed nothing
 //	inflight.go       the queue of entries that are built but not yet applied
+//	pacer.go          the budget of bytes in flight, which keeps a storm in its group
 //	applier.go        applying committed entries to the state
 //
 //	entry.go          the kinds of entries, and their encoding
@@ -54,6 +55,8 @@
 //
 //	readindex.go      leadership confirmation for reads (ReadIndex)
 //	leadership.go     transferring leadership, reporting that a member is down, reading the followers' progress
+//	election.go       more time for elections while disks are slow
+//	probe.go          repeating large appends without their entries
 //	lagging.go        rules for elections and transfers with lagging replicas
 //	replicas.go       the list of voters and learners
 //	conf.go           proposing, encoding and applying configuration changes

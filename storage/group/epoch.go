@@ -64,6 +64,9 @@ func (g *Group) endEpoch() {
 		return
 	}
 	g.seq = seqState{}
+	for len(g.flights.all) > 0 {
+		g.cfg.Pacer.end(g.flights.pop(), false)
+	}
 	g.setSole()
 	g.counts.lost.Add(int64(g.applier.inflight.fail(ErrLeaderChanged)))
 	g.failQueue()

@@ -108,6 +108,8 @@ type Config struct {
 	Log     *Log
 	Writer  *LogWriter
 	Store   *mvcc.Store
+	// Pacer, if set, limits the bytes in flight. All groups of a member share it.
+	Pacer *Pacer
 	// Line hands out revisions, and tracks the closed revision.
 	Line *revline.Line
 	// Evaluation configures the evaluator. The group itself sets Evaluation.Next and Evaluation.OnYield.
@@ -162,6 +164,9 @@ type Group struct {
 	lastBatchLen int
 	compressor   compressor
 	role         raft.StateType
+	election     electionTimer
+	probes       probes
+	flights      flights
 	// leaderlessTicks counts the ticks for which no leader has been known.
 	leaderlessTicks int
 	// ticks is the ticker's channel. It is nil until the loop runs.
@@ -221,7 +226,7 @@ func Open(cfg Config) (*Group, error) {
 	cfg.PieceBytes = cmp.Or(cfg.PieceBytes, defaultPieceBytes)
 	g := &Group{
 		cfg: cfg, stop: make(chan struct{}), stopped: make(chan struct{}), ready: make(chan struct{}),
-		unconfirmed: map[*unconfirmed]struct{}{},
+		unconfirmed: map[*unconfirmed]struct{}{}, probes: probes{},
 	}
 	if cfg.Core == nil {
 		g.cfg.Core = g
@@ -371,7 +376,9 @@ func (g *Group) campaignAlone() {
 }
 
 func (g *Group) tick() {
-	g.rn.Tick()
+	if g.election.tick(g.rn.BasicStatus().Lead, g.cfg.ElectionTicks) {
+		g.rn.Tick()
+	}
 	g.leaderlessTicks++
 	if g.rn.BasicStatus().Lead != raft.None {
 		g.leaderlessTicks = 0
@@ -414,6 +421,7 @@ func (g *Group) written(m *raftpb.Message) {
 
 // stored is called once m is durable in the log. It delivers the responses attached to m.
 func (g *Group) stored(m *raftpb.Message) {
+	g.election.logged(m)
 	if len(m.GetEntries()) > 0 {
 		g.appending--
 		g.logged()
@@ -429,6 +437,8 @@ func (g *Group) stored(m *raftpb.Message) {
 
 func (g *Group) step(m *raftpb.Message) {
 	switch {
+	case m.GetType() == raftpb.MsgAppResp:
+		delete(g.probes, m.GetFrom())
 	case m.GetType() == raftpb.MsgTransferLeader && g.role == raft.StateLeader && !g.isNearlyCaughtUp(m.GetFrom()):
 		// Refuse the transfer, because its target lags. Writes would stall until the target caught up.
 		return
@@ -506,6 +516,9 @@ func (g *Group) handleOneReady(rd raft.Ready) {
 			switch {
 			case m.GetType() == raftpb.MsgSnap:
 				g.cfg.Transport.SendSnapshot(g.cfg.ID, m)
+			case m.GetType() == raftpb.MsgApp:
+				g.probes.trim(m)
+				out = append(out, m)
 			case m.GetType() == raftpb.MsgPreVote && g.yieldsElection():
 				// Drop the pre-vote request, so that a more up-to-date replica can win.
 			case m.GetType() == raftpb.MsgVote:
@@ -542,9 +555,11 @@ func (g *Group) apply(m *raftpb.Message) {
 
 // log passes m to the log writer. If only the commit index has changed, the write is deferred to save a sync.
 func (g *Group) log(m *raftpb.Message) {
-	// If m changes only the commit index, keep the index in memory until the next append. Losing it in a crash is safe
-	// (docs/protocol.md, section 8).
-	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
+	if g.cfg.Log.changesVote(m) {
+		g.election.logging(m, g.cfg.ElectionTicks)
+	} else if len(m.GetEntries()) == 0 {
+		// m changes only the commit index, so keep the index in memory until the next append. Losing it in a crash is
+		// safe (docs/protocol.md, section 8).
 		if m.Term != nil {
 			g.deferredHardState = hardStateOf(m)
 		}
@@ -609,6 +624,7 @@ func (g *Group) noteApplied(a appliedNote) {
 	if a.epoch == g.seq.epoch {
 		for range a.evaluated {
 			g.eval.Applied()
+			g.cfg.Pacer.end(g.flights.pop(), true)
 		}
 		for _, c := range a.calls {
 			c.fn(c.index)
@@ -618,6 +634,7 @@ func (g *Group) noteApplied(a appliedNote) {
 			g.proposePending()
 		}
 	}
+	g.election.applied(a.term)
 	if a.response != nil {
 		g.step(a.response)
 		g.cfg.Log.setRaftApplied(g.rn.BasicStatus().Applied)
@@ -651,6 +668,9 @@ func (g *Group) setSole() {
 
 func (g *Group) publish() {
 	s := g.rn.BasicStatus()
+	if s.Lead != raft.None {
+		g.election.ended()
+	}
 	now := Status{Leader: s.Lead, Term: s.GetTerm(), Commit: s.GetCommit()}
 	before := *g.status.Load()
 	if before == now {

@@ -561,6 +561,7 @@ func TestMessageSizeLimit(t *testing.T) {
 	a := c.elect(1)
 	a.onLoop(func(g *Group) {
 		g.rn.ReportUnreachable(2) // Raft now sends replica 2 one message and waits for the answer.
+		require.NoError(t, g.rn.Propose(nil))
 		for range entries {
 			require.NoError(t, g.rn.Propose(make([]byte, size)))
 		}

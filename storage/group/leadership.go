@@ -6,12 +6,12 @@ import (
 )
 
 // RequestLeadership asks the leader to transfer leadership to this replica. If leaderGone is set or no leader is known,
-// the replica campaigns at once, unless it is already a candidate.
+// the replica campaigns at once, unless an election is under way.
 func (g *Group) RequestLeadership(leaderGone bool) {
 	g.post(func() {
 		s := g.rn.BasicStatus()
 		switch {
-		case s.Lead == g.cfg.Replica:
+		case s.Lead == g.cfg.Replica || g.election.isPaused():
 		case leaderGone || s.Lead == raft.None:
 			// Campaign as if leadership had been transferred, to bypass the pre-vote and the leader lease.
 			g.step(&raftpb.Message{
@@ -49,7 +49,7 @@ func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 		if err := g.rn.ForgetLeader(); err != nil {
 			g.cfg.Logger.Debug("could not make raft forget the unreachable leader", "error", err)
 		}
-		if campaign {
+		if campaign && !g.election.isPaused() {
 			if err := g.rn.Campaign(); err != nil {
 				g.cfg.Logger.Debug("could not start an election", "error", err)
 			}

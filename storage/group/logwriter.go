@@ -22,6 +22,8 @@ type LogWriter struct {
 	syncSeconds prometheus.Observer
 	// began is the start time of the current write, or nil.
 	began atomic.Pointer[time.Time]
+	// lastNanos is the duration of the last finished write.
+	lastNanos atomic.Int64
 	// writeMu is held during a write. It guards LogWriter.failed and LogWriter.changes. Acquire it before mu.
 	writeMu sync.Mutex
 	// failed is set once a write has failed. Nothing may be written after that.
@@ -66,6 +68,11 @@ func (w *LogWriter) CurrentWriteDuration() time.Duration {
 		return w.clock.Since(*began)
 	}
 	return 0
+}
+
+// Latency returns the duration of the last write, or of the current one if that is longer.
+func (w *LogWriter) Latency() time.Duration {
+	return max(w.CurrentWriteDuration(), time.Duration(w.lastNanos.Load()))
 }
 
 func (w *LogWriter) signal() {
@@ -158,6 +165,7 @@ func (w *LogWriter) commit() {
 		began := w.clock.Now()
 		w.began.Store(&began)
 		defer func() {
+			w.lastNanos.Store(int64(w.clock.Since(began)))
 			w.began.Store(nil)
 			if w.syncSeconds != nil {
 				w.syncSeconds.Observe(w.clock.Since(began).Seconds())

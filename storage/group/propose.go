@@ -3,6 +3,7 @@ package group
 import (
 	"errors"
 	"slices"
+	"time"
 
 	"go.etcd.io/raft/v3"
 
@@ -91,14 +92,14 @@ func (g *Group) proposePending() {
 // proposeAgain re-proposes the in-flight entries if they may have been lost. Replicas drop the duplicates
 // (docs/protocol.md, section 2).
 func (g *Group) proposeAgain() {
-	n, _ := g.applier.inflight.size()
+	n, bytes := g.applier.inflight.size()
 	if n == 0 {
 		g.seq.dropped = false
 		return
 	}
 	s := g.rn.BasicStatus()
 	leaderChanged := s.Lead != g.seq.lead || s.GetTerm() != g.seq.term
-	stalled := s.Lead != g.cfg.Replica && g.seq.stalledTicks > reproposeTicks
+	stalled := s.Lead != g.cfg.Replica && g.seq.stalledTicks > reproposeTicks+min(bytes/reproposeBytesPerTick, 5*g.cfg.ElectionTicks)
 	if s.Lead == raft.None || !leaderChanged && !stalled && !g.seq.dropped {
 		return
 	}
@@ -108,8 +109,11 @@ func (g *Group) proposeAgain() {
 }
 
 // reproposeTicks is a timeout for entries that were forwarded to the leader. They are presumed lost after this many
-// ticks without progress.
-const reproposeTicks = 3
+// ticks without progress, and one more for each reproposeBytesPerTick. Otherwise their copies would clog a thin link.
+const (
+	reproposeTicks        = 3
+	reproposeBytesPerTick = 16 << 10
+)
 
 // Limits on the entries in flight per group.
 const (
@@ -160,10 +164,14 @@ func (g *Group) evaluate() {
 	// On a leader with other voters, this loop usually runs once: the new entry starts a log write, and canEvaluate
 	// returns false until that write is done.
 	for g.seq.begun && (g.seq.hold == nil || g.seq.queueFirst) && !g.seq.drain && len(g.queue) > 0 && g.canEvaluate() {
+		budgetBytes, now := g.cfg.Pacer.budget(g.cfg.ID)
+		if g.flights.bytes >= budgetBytes {
+			break
+		}
 		if g.seq.hold != nil {
 			g.seq.queueFirst = false
 		}
-		g.evaluateEntry()
+		g.evaluateEntry(budgetBytes, now)
 	}
 	if len(g.queue) == 0 && g.seq.queueFirst {
 		g.seq.queueFirst = false
@@ -175,11 +183,13 @@ func (g *Group) evaluate() {
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests, collects their effects in one entry, and proposes that entry.
-func (g *Group) evaluateEntry() {
+func (g *Group) evaluateEntry(budgetBytes int, now time.Time) {
 	number := g.seq.number + 1
+	// Leave room for a second entry, so that logging, sending and applying overlap.
+	limit := min(maxEntryBytes, max(budgetBytes/2, minBudgetBytes), budgetBytes-g.flights.bytes)
 	size := 0
 	n := 0
-	for ; n < len(g.queue) && n < maxEntryRequests && (n == 0 || size < maxEntryBytes); n++ {
+	for ; n < len(g.queue) && n < maxEntryRequests && (n == 0 || size < limit); n++ {
 		size += g.queue[n].size
 	}
 	room := size + 64*n + 64
@@ -238,11 +248,24 @@ func (g *Group) evaluateEntry() {
 		return
 	}
 	g.seq.number = number
+	g.beginFlight(changed, budgetBytes, now)
 	if g.cfg.Traced {
 		g.noteTraced(changed)
 	}
 	g.propose(inflightEntry{epoch: g.seq.epoch, number: number, data: sealed, waiting: changed, evaluated: true})
 	g.handleReady()
+}
+
+// beginFlight tells the Pacer about an entry with the given requests.
+func (g *Group) beginFlight(ps []*Proposal, budgetBytes int, began time.Time) {
+	f := flight{began: began}
+	for _, p := range ps {
+		f.isLoading = g.flights.bytes+f.bytes >= minBudgetBytes
+		f.bytes += p.size
+	}
+	f.isLimited = g.flights.bytes+f.bytes >= budgetBytes/2
+	g.cfg.Pacer.begin(g.cfg.ID, &f)
+	g.flights.push(f)
 }
 
 // isRedirect reports whether err is an internal signal to retry the request: either as a multi-group request, or after

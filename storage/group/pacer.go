@@ -1,0 +1,144 @@
+package group
+
+import (
+	"math"
+	"sync"
+	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+const (
+	// minBudgetBytes is the least budget. A group may always have one request in flight, whatever its size.
+	minBudgetBytes = 16 << 10
+	// An entry may take delayFactor times as long as it would without load, and at least minTargetDelay.
+	delayFactor    = 3
+	minTargetDelay = 4 * time.Millisecond
+	// remeasureDelays is the age, in target delays, at which the delay without load is measured again.
+	remeasureDelays = 32
+	// activeTimeout is how long a group is protected after its last write. A kubelet renews its lease every 10 s.
+	activeTimeout = 15 * time.Second
+)
+
+// Pacer makes the group that overloads the disks, the links or the processors wait, so that the other groups do not.
+//
+// A write that has its revision delays the watches of all groups, so the waiting must happen before evaluation. The
+// Pacer gives each group the same budget of bytes in flight. It shrinks the budget while entries take much longer than
+// they do without load, and raises it otherwise. So it needs to know neither the scarce resource nor its capacity, and
+// a cluster that is merely slow or far apart is not held back.
+//
+// The groups of a member share one Pacer. A nil Pacer sets no limit.
+type Pacer struct {
+	clock clock.Clock
+
+	mu          sync.Mutex // guards the fields below. No other lock is taken while it is held
+	budgetBytes int
+	// baseDelay estimates the time from evaluating an entry to applying it, without load.
+	baseDelay time.Duration
+	// loadedSince is the start of the first loading entry since baseDelay was measured, or zero.
+	loadedSince time.Time
+	// numLoading counts the loading entries in flight.
+	numLoading int
+	// lastGroup is the group that has written last, at lastWrite. lastOtherWrite is the last write of any other group.
+	lastGroup                 mvcc.GroupID
+	lastWrite, lastOtherWrite time.Time
+}
+
+// flight describes an entry between its evaluation and its application.
+type flight struct {
+	began time.Time
+	// bytes is the size of the entry's requests.
+	bytes int
+	// isLoading is set if the entry would not have fit into the least budget.
+	isLoading bool
+	// isLimited is set if the group had used at least half of its budget.
+	isLimited bool
+	// isUnloaded is set if no loading entry was in flight, in any group.
+	isUnloaded bool
+}
+
+// NewPacer returns a Pacer for the groups of one member.
+func NewPacer(c clock.Clock) *Pacer { return &Pacer{clock: c, budgetBytes: 4 * minBudgetBytes} }
+
+func (p *Pacer) targetDelayLocked() time.Duration {
+	return max(delayFactor*p.baseDelay, minTargetDelay)
+}
+
+// budget returns the bytes that a group may have in flight, and the current time.
+func (p *Pacer) budget(g mvcc.GroupID) (bytes int, now time.Time) {
+	if p == nil {
+		return math.MaxInt, now
+	}
+	now = p.clock.Now()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case g == p.lastGroup && now.Sub(p.lastOtherWrite) > activeTimeout:
+		return math.MaxInt, now
+	case !p.loadedSince.IsZero() && now.Sub(p.loadedSince) > remeasureDelays*p.targetDelayLocked():
+		return minBudgetBytes, now
+	}
+	return p.budgetBytes, now
+}
+
+// begin is called when a group proposes an entry.
+func (p *Pacer) begin(g mvcc.GroupID, f *flight) {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if g != p.lastGroup {
+		p.lastGroup, p.lastOtherWrite = g, p.lastWrite
+	}
+	p.lastWrite = f.began
+	if f.isLoading {
+		if p.numLoading++; p.loadedSince.IsZero() {
+			p.loadedSince = f.began
+		}
+	}
+	f.isUnloaded = p.numLoading == 0
+}
+
+// end is called when an entry is applied, or when its epoch has ended.
+func (p *Pacer) end(f flight, isApplied bool) {
+	if p == nil {
+		return
+	}
+	delay := max(p.clock.Since(f.began), 1)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if f.isLoading {
+		p.numLoading--
+	}
+	if !isApplied {
+		return
+	}
+	if f.isUnloaded || f.isLoading && delay < p.baseDelay {
+		p.baseDelay += (delay - p.baseDelay) / 4
+	}
+	if f.isUnloaded {
+		p.loadedSince = time.Time{}
+	}
+	// Each entry changes the budget by a share of its own size. So one budget's worth of entries at most doubles or
+	// halves it.
+	change := min(max(float64(p.targetDelayLocked())/float64(delay)-1, -0.5), 1)
+	if change > 0 && f.isLimited || change < 0 && f.isLoading {
+		p.budgetBytes = min(max(p.budgetBytes+int(change*float64(f.bytes)), minBudgetBytes), maxInflightBytes)
+	}
+}
+
+// flights holds a group's evaluated entries in flight, the oldest first. Only the group's loop uses it.
+type flights struct {
+	all   []flight
+	bytes int
+}
+
+func (fs *flights) push(f flight) { fs.all, fs.bytes = append(fs.all, f), fs.bytes+f.bytes }
+
+func (fs *flights) pop() flight {
+	f := fs.all[0]
+	fs.all, fs.bytes = append(fs.all[:0], fs.all[1:]...), fs.bytes-f.bytes
+	return f
+}
