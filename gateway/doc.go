@@ -67,6 +67,7 @@
 //	watch_progress.go      progress notifications: periodic ones, and those for kube-apiserver's reads
 //
 //	lease.go               the Lease service
+//	lease_keepalive.go     its stream of renewals
 //	lock.go, election.go   the Lock and Election services
 //	lock_client.go         the etcd client through which Lock and Election call this server, and its retries
 //	auth.go, cluster.go    the Auth and Cluster services

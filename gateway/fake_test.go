@@ -173,12 +173,14 @@ func (f *fakeStore) ChangesAt(int64) (each func(context.Context, func(*mvccpb.Ev
 
 func (f *fakeStore) Previous([]byte, int64) (*mvccpb.KeyValue, error) { return nil, nil }
 
-func (f *fakeStore) LeaseRenew(_ context.Context, id int64) (int64, error) {
-	if id != 1 {
-		return 0, lease.ErrNotFound
+func (f *fakeStore) LeaseRenewBatch(_ context.Context, ids []int64) ([]int64, error) {
+	if ids[0] != 1 {
+		return []int64{0}, nil
 	}
-	return 60, nil
+	return []int64{60}, nil
 }
+
+func (f *fakeStore) IsFollowing() bool { return f.Leader() != 0 }
 
 func (f *fakeStore) LeaseTimeToLive(_ context.Context, id int64, keys bool) (member.LeaseInfo, error) {
 	if id != 1 {

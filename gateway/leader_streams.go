@@ -42,7 +42,7 @@ func (l *leaderStreams) end() {
 	clear(l.streams)
 }
 
-// monitorLeader checks periodically that the member has a leader. After too long without a leader, it ends the streams
+// monitorLeader checks periodically that the member follows a leader. After too long without one, it ends the streams
 // that clients opened with etcd's "require leader" option.
 func (s *Server) monitorLeader() {
 	ticker := s.clock.NewTicker(s.cfg.ElectionTimeout)
@@ -54,7 +54,7 @@ func (s *Server) monitorLeader() {
 			return
 		case <-ticker.C():
 		}
-		if s.store.Leader() != 0 {
+		if s.store.IsFollowing() {
 			missed = 0
 			continue
 		}

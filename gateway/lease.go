@@ -3,12 +3,10 @@ package gateway
 import (
 	"context"
 	"errors"
-	"io"
 	"math/rand/v2"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -136,39 +134,4 @@ func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 		leases[i] = &pb.LeaseStatus{ID: id}
 	}
 	return &pb.LeaseLeasesResponse{Header: s.header(0), Leases: leases}, nil
-}
-
-// LeaseKeepAlive renews leases in the order of the requests, until the stream ends.
-func (s *leaseServer) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]) error {
-	return s.serveUntilStop(stream.Context(), pb.Lease_LeaseKeepAlive_FullMethodName, func() error { return s.keepAlive(stream) })
-}
-
-func (s *leaseServer) keepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]) error {
-	for {
-		r, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			s.streamFailed(stream.Context(), err, s.failures.receive)
-			return err
-		}
-		// Build the header before renewing, because the client assumes that the lease was alive at the header's
-		// revision. A header built later could carry a revision at which the lease was already revoked.
-		resp := &pb.LeaseKeepAliveResponse{Header: s.header(0), ID: r.ID}
-		if err := s.checkPermission(stream.Context(), func(by Caller) error { return s.users.CheckRenewal(by, r.ID) }); err != nil {
-			return err
-		}
-		resp.TTL, err = s.store.LeaseRenew(stream.Context(), r.ID)
-		switch {
-		case errors.Is(err, lease.ErrNotFound):
-			resp.TTL = 0
-		case err != nil:
-			return toGRPC(err)
-		}
-		if err := stream.Send(resp); err != nil {
-			s.streamFailed(stream.Context(), err, s.failures.send)
-			return err
-		}
-	}
 }

@@ -2,6 +2,8 @@ package gateway
 
 import (
 	"context"
+	"io"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -64,4 +66,56 @@ func TestLeaseGrantTimesOut(t *testing.T) {
 			requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 		})
 	}
+}
+
+// batchedLeases is a store whose first renewal waits. It gives each lease its ID as the TTL.
+type batchedLeases struct {
+	*fakeStore
+	release <-chan struct{}
+	calls   *atomic.Int64
+}
+
+func (b batchedLeases) LeaseRenewBatch(_ context.Context, ids []int64) ([]int64, error) {
+	<-b.release
+	b.calls.Add(1)
+	return ids[:min(len(ids), 300)], nil
+}
+
+// renewalStream requests the leases 1 to n, and collects the answers.
+type renewalStream struct {
+	keepAliveStream
+	t       *testing.T
+	n, last int64
+	drained chan struct{}
+	answers []*pb.LeaseKeepAliveResponse
+}
+
+func (s *renewalStream) Context() context.Context { return s.t.Context() }
+
+func (s *renewalStream) Recv() (*pb.LeaseKeepAliveRequest, error) {
+	if s.last++; s.last > s.n {
+		close(s.drained)
+		return nil, io.EOF
+	}
+	return &pb.LeaseKeepAliveRequest{ID: s.last}, nil
+}
+
+func (s *renewalStream) Send(r *pb.LeaseKeepAliveResponse) error {
+	s.answers = append(s.answers, r)
+	return nil
+}
+
+// The renewals that arrive during a round trip share the next one. All are answered in order, even after the client has
+// closed its side of the stream.
+func TestRenewalsShareRoundTrips(t *testing.T) {
+	stream := &renewalStream{t: t, n: 1000, drained: make(chan struct{})}
+	store := batchedLeases{newFakeStore(), stream.drained, new(atomic.Int64)}
+	s, _ := serve(t, Config{}, store)
+	require.NoError(t, (&leaseServer{serviceBase: s.serviceBase}).LeaseKeepAlive(stream))
+	require.Len(t, stream.answers, 1000)
+	for i, r := range stream.answers {
+		require.EqualValues(t, i+1, r.ID)
+		require.Equal(t, r.ID, r.TTL)
+	}
+	require.LessOrEqual(t, store.calls.Load(), int64(5))
 }

@@ -51,7 +51,8 @@ type Store interface {
 	// Compacted returns the revision of the last compaction, or 0.
 	Compacted() int64
 
-	LeaseRenew(ctx context.Context, id int64) (ttl int64, err error)
+	// LeaseRenewBatch renews the first leases of ids, at least one. The TTL of a lease that does not exist is 0.
+	LeaseRenewBatch(ctx context.Context, ids []int64) (ttls []int64, err error)
 	LeaseTimeToLive(ctx context.Context, id int64, keys bool) (member.LeaseInfo, error)
 	Leases(ctx context.Context) ([]int64, error)
 	// LeaseKeys returns the keys of a lease. It reads this member's applied state.
@@ -63,6 +64,8 @@ type Store interface {
 	Leader() uint64
 	Term() uint64
 	IsLearner() bool
+	// IsFollowing reports whether the member has a leader, and receives the changes of all groups.
+	IsFollowing() bool
 	// Checks returns the store's readiness checks.
 	Checks() []member.Check
 	auth.Members

@@ -54,6 +54,8 @@ type Config struct {
 	PeerTLSOnly bool
 	// PeerLocalAddr is the source address of connections to other members. If it is zero, the system chooses one.
 	PeerLocalAddr netip.Addr
+	// PeerConnect, if set, opens the connections to other members. Simulations set it.
+	PeerConnect func(ctx context.Context, network, address string) (net.Conn, error)
 	// SpreadLeaders distributes the leadership of the groups over the members.
 	SpreadLeaders bool
 	// LaxReconfig allows a membership change without checking that the cluster will still have a quorum.
@@ -163,7 +165,7 @@ func (c *Config) electionTimeout() time.Duration {
 }
 
 func (c *Config) dialConfig() peer.DialConfig {
-	return peer.DialConfig{TLS: c.PeerTLS, Addr: c.PeerLocalAddr, Timeout: c.dialTimeout()}
+	return peer.DialConfig{TLS: c.PeerTLS, Addr: c.PeerLocalAddr, Timeout: c.dialTimeout(), Connect: c.PeerConnect}
 }
 
 // dialTimeout limits the time to connect to another member. As in etcd, it grows with the election timeout.

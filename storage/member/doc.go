@@ -102,7 +102,7 @@
 //	formats.go               formats: raises the format level to the newest that all members can read
 //	leaderplacer.go          leaderPlacer: places each group's leadership; reacts to lost leaders and a stalled disk
 //	handover.go              handover: picks a successor and transfers leadership, at shutdown or on request
-//	handover_eligibility.go  whether a member has caught up enough to become the sequencer
+//	handover_eligibility.go  whether another member can become the sequencer, and would do better
 //
 // Old versions and backups:
 //

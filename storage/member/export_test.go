@@ -245,3 +245,6 @@ func (m *Member) CompactAhead(rev int64) {
 
 // NotifyRestoring notifies the member as if core were about to apply a snapshot that is compacted at floor.
 func (m *Member) NotifyRestoring(floor int64) { observer{m, 0}.Restoring(floor) }
+
+// StopLastGroup stops this member's replica of the last group.
+func (m *Member) StopLastGroup() { m.backend.replicas[len(m.backend.replicas)-1].Stop() }

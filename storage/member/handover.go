@@ -215,14 +215,6 @@ func (ho *handover) successor(ctx context.Context) uint64 {
 	return 0
 }
 
-// successorWithTimeout picks a voter to take over as the sequencer. It returns 0 if it finds none within half an
-// election timeout.
-func (ho *handover) successorWithTimeout() uint64 {
-	ctx, cancel := context.WithTimeout(ho.stopCtx, ho.cfg.electionTimeout()/2)
-	defer cancel()
-	return ho.successor(ctx)
-}
-
 // candidates returns the other reachable voters, in descending order of their match index in core.
 // REQUIRES: this member leads core.
 func (ho *handover) candidates(ctx context.Context) []uint64 {

@@ -4,36 +4,72 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"slices"
+	"time"
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// This file keeps a lagging member from becoming the sequencer, because all requests would have to wait until that
-// member has caught up (docs/protocol.md, section 3). The other members do not transfer core's leadership to a lagging
-// member, and a lagging member waits longer than usual before it starts an election.
+// This file finds out how well another member would lead. A lagging member must not become the sequencer, because all
+// requests would have to wait until that member has caught up (docs/protocol.md, section 3). And an election is only
+// worth its cost if the new leader does better than the old one.
 
-// serveAppliedIndexes tells a peer how far this member has caught up. It returns each group's applied index, ordered by
-// group ID, or nil if this member is unfit to become the sequencer. The encoding is part of the peer protocol.
+// fitness is a member's answer to methodAppliedIndexes.
+type fitness struct {
+	// applied holds each group's applied index, ordered by group ID. It is nil if the member's release does not tell.
+	applied []uint64
+	// logLatency is the duration of the member's recent log writes. It is 0 if the member's release does not tell.
+	logLatency time.Duration
+}
+
+// encode returns varints: the indexes, and then the latency in nanoseconds. The encoding is part of the peer protocol.
+func (f fitness) encode() (b []byte) {
+	for _, index := range f.applied {
+		b = binary.AppendUvarint(b, index)
+	}
+	return binary.AppendUvarint(b, uint64(f.logLatency))
+}
+
+func decodeFitness(b []byte, groups int) (f fitness, ok bool) {
+	for range groups {
+		index, n := binary.Uvarint(b)
+		if n <= 0 {
+			return fitness{}, false
+		}
+		f.applied, b = append(f.applied, index), b[n:]
+	}
+	nanos, _ := binary.Uvarint(b)
+	f.logLatency = time.Duration(nanos)
+	return f, f.logLatency >= 0
+}
+
+// serveAppliedIndexes returns this member's encoded [fitness], or nil if it is unfit to become the sequencer.
 func (ho *handover) serveAppliedIndexes() []byte {
 	if !ho.backend.hasAllReplicas() || ho.backend.isRestoring() {
 		return nil
 	}
-	var out []byte
+	f := fitness{logLatency: ho.backend.writer.Latency()}
 	for _, r := range ho.backend.replicas {
-		out = binary.AppendUvarint(out, r.AppliedIndex())
+		f.applied = append(f.applied, r.AppliedIndex())
 	}
-	return out
+	return f.encode()
 }
 
 // canBeSequencer reports whether another member is nearly caught up and is not stopping.
 func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
+	_, ok := ho.askFitness(ctx, id)
+	return ok
+}
+
+// askFitness is like canBeSequencer, and also returns the member's answer.
+func (ho *handover) askFitness(ctx context.Context, id uint64) (_ fitness, canBeSequencer bool) {
 	if ho.network.isLeaving(id) {
-		return false
+		return fitness{}, false
 	}
 	for _, r := range ho.backend.replicas {
 		if r.laggards.needsSnapshot(id, r.Status().Term) {
-			return false
+			return fitness{}, false
 		}
 	}
 	// Limit the wait, because a member that is slow to reply would be a slow sequencer.
@@ -43,14 +79,54 @@ func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 	if err != nil {
 		// A member that runs an older release rejects this call. Assume that such a member can be the sequencer.
 		_, refused := errors.AsType[*peer.RemoteError](err)
-		return refused
+		return fitness{}, refused
 	}
-	for _, r := range ho.backend.replicas {
-		index, n := binary.Uvarint(reply)
-		if n <= 0 || index+group.MaxLeadLag < r.AppliedIndex() {
-			return false
+	f, ok := decodeFitness(reply, len(ho.backend.replicas))
+	for i, index := range f.applied {
+		ok = ok && index+group.MaxLeadLag >= ho.backend.replicas[i].AppliedIndex()
+	}
+	return f, ok
+}
+
+// betterVoter asks all other voters for their fitness. If at least n of them can be the sequencer and satisfy isBetter,
+// it returns one of these. Otherwise it returns 0.
+func (ho *handover) betterVoter(ctx context.Context, n int, isBetter func(fitness) bool) uint64 {
+	if !ho.network.canElect() {
+		return 0
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	others := ho.backend.core.Replicas().Without(ho.id.MemberID).Voters
+	answers := make(chan uint64, len(others))
+	for _, id := range others {
+		go func() {
+			if f, ok := ho.askFitness(ctx, id); !ok || !isBetter(f) {
+				id = 0
+			}
+			answers <- id
+		}()
+	}
+	var better []uint64
+	for range others {
+		if id := <-answers; id != 0 {
+			better = append(better, id)
 		}
-		reply = reply[n:]
+		if len(better) >= n {
+			cancel()
+		}
 	}
-	return true
+	if len(better) < n {
+		return 0
+	}
+	return slices.Min(better)
+}
+
+// isAhead reports whether the other member has applied more than this one in some group.
+func (ho *handover) isAhead(f fitness) bool {
+	for i, index := range f.applied {
+		if index > ho.backend.replicas[i].AppliedIndex() {
+			return true
+		}
+	}
+	return f.applied == nil
 }

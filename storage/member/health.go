@@ -24,7 +24,8 @@ const (
 // health detects when a group or the closed revision stops advancing.
 type health struct {
 	*env
-	backend *backend
+	backend  *backend
+	promises *promises
 
 	// applyStalls and commitStalls have one counter per group. The counters measure how long the group has been
 	// stuck applying or committing log entries.
@@ -68,11 +69,21 @@ func (hl *health) checks() []Check {
 	}
 	return append(checks,
 		Check{"closed_revision", func(context.Context) error {
-			return hl.closedProblem(hl.backend.line.Closed(), hl.backend.line.Current(), hl.stalledFor(&hl.closedRevStall))
+			return hl.closedProblem(hl.backend.line.Closed(), hl.knownRevision(), hl.stalledFor(&hl.closedRevStall))
 		}},
 		Check{"disk", func(context.Context) error { return hl.diskProblem() }},
 	)
 }
+
+// IsFollowing reports whether this member receives the changes of all groups. If it does not, its watches go stale.
+func (m *Member) IsFollowing() bool {
+	hl := m.health
+	isStuck := hl.backend.line.Closed() < hl.promises.closed() && hl.stalledFor(&hl.closedRevStall) >= hl.stallTimeout()
+	return m.Leader() != 0 && !isStuck
+}
+
+// knownRevision returns the greatest revision that this member has heard of.
+func (hl *health) knownRevision() int64 { return max(hl.backend.line.Current(), hl.promises.closed()) }
 
 func (hl *health) groupProblem(leader, committed, applied uint64, stalled time.Duration) error {
 	switch lag := committed - min(committed, applied); {
@@ -147,5 +158,5 @@ func (hl *health) tick() {
 		hl.applyStalls[i].observe(applied, r.Status().Commit)
 		hl.commitStalls[i].observe(applied, applied+uint64(min(r.InFlight(), 1)))
 	}
-	hl.closedRevStall.observe(uint64(hl.backend.line.Closed()), uint64(hl.backend.line.Current()))
+	hl.closedRevStall.observe(uint64(hl.backend.line.Closed()), uint64(hl.knownRevision()))
 }

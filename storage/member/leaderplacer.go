@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -33,6 +34,8 @@ type leaderPlacer struct {
 	// warnedSlow is set after a warning about a slow write to the raft log. It prevents further warnings about that
 	// write.
 	warnedSlow bool
+	// givingWay is set while a goroutine looks for a better leader. That goroutine clears it.
+	givingWay atomic.Bool
 }
 
 // loop moves the leadership of every group to core's leader, unless SpreadLeaders is set. It also runs the member's
@@ -101,7 +104,7 @@ func (p *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 		to := p.preferredLeader(r)
 		if to != p.id.MemberID && !p.network.isUnreachable(to) && !p.network.isLeaving(to) {
 			p.ticksSinceMove[i] = 0
-			r.TransferLeadership(to)
+			p.run(func(ctx context.Context) { p.spread(ctx, r, to) })
 		}
 	case !leadsCore || s.Leader == p.id.MemberID:
 	case leaderless:
@@ -114,6 +117,14 @@ func (p *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 	case !p.cfg.SpreadLeaders:
 		p.ticksSinceMove[i] = 0
 		r.RequestLeadership(false)
+	}
+}
+
+// spread transfers a group to its preferred leader, unless that member lags, or a slow disk would prolong the election.
+func (p *leaderPlacer) spread(ctx context.Context, r *replica, to uint64) {
+	f, ok := p.handover.askFitness(ctx, to)
+	if ok && max(f.logLatency, p.backend.writer.Latency()) < p.cfg.electionTimeout()/slowDiskFactor && to == p.preferredLeader(r) {
+		r.TransferLeadership(to)
 	}
 }
 
@@ -143,40 +154,59 @@ func (p *leaderPlacer) reportSlow(took time.Duration) {
 	}
 }
 
-// checkDisk transfers the leadership of this member's groups if a log write has been stalled for an election timeout.
-// The other members would not notice the stall, because raft's heartbeats do not wait for the disk.
+// slowDiskFactor is how many times as long as the other members' a log write must take to justify an election.
+const slowDiskFactor = 4
+
+// checkDisk transfers the leadership of this member's groups if a log write has been stalled for an election timeout,
+// and a quorum has much faster disks. The other members would not notice the stall, because raft's heartbeats do not
+// wait for the disk.
 func (p *leaderPlacer) checkDisk() {
 	stalled := p.backend.writer.CurrentWriteDuration()
 	p.reportSlow(stalled)
-	if stalled < p.cfg.electionTimeout() {
-		return
-	}
-	if to := p.handover.successorWithTimeout(); to != 0 {
-		for _, r := range p.backend.replicas {
-			if p.backend.leads(r) {
-				p.cfg.Logger.Warn("a write to the raft log has stalled; transferring leadership", "group", r.name, "to", FormatID(to))
-				r.TransferLeadership(to)
-			}
-		}
+	if stalled >= p.cfg.electionTimeout() && slices.ContainsFunc(p.backend.replicas, p.backend.leads) {
+		p.giveWay("a write to the raft log has stalled; transferring leadership", p.backend.replicas,
+			len(p.backend.core.Replicas().Voters)/2+1, func(f fitness) bool { return f.logLatency <= stalled/slowDiskFactor })
 	}
 }
 
-// checkSequencer hands core's leadership to another member if this member has led core for three election timeouts
-// without becoming a working sequencer. That can happen if one of its replicas is missing or far behind.
+// takeoverWrites is a generous count of the consecutive log writes with which a new sequencer takes over the groups.
+const takeoverWrites = 16
+
+// checkSequencer hands core's leadership to a member that is further ahead, if this member has led core for three
+// election timeouts without becoming a working sequencer. That can happen if one of its replicas is missing or far
+// behind. The time for the log writes does not count.
 func (p *leaderPlacer) checkSequencer() {
 	if !p.backend.leads(p.backend.core) || p.seq.isLocal.Load() && p.backend.hasAllReplicas() {
 		p.waitTicks = 0
 		return
 	}
-	if p.waitTicks++; p.waitTicks < 3*p.cfg.ElectionTicks {
+	if p.waitTicks++; p.waitTicks < 3*p.cfg.ElectionTicks+int(takeoverWrites*p.backend.writer.Latency()/p.cfg.TickInterval) {
 		return
 	}
 	p.waitTicks = 0
-	if to := p.handover.successorWithTimeout(); to != 0 {
-		p.cfg.Logger.Warn("this member leads the core group but is still not ready for writes; "+
-			"transferring leadership", "to", FormatID(to))
-		p.backend.core.TransferLeadership(to)
+	p.giveWay("this member leads the core group but is still not ready for writes; transferring leadership",
+		p.backend.replicas[:1], 1, func(f fitness) bool { return !p.backend.hasAllReplicas() || p.handover.isAhead(f) })
+}
+
+// giveWay transfers the leadership of the groups if at least n other voters would do better. It does not block.
+func (p *leaderPlacer) giveWay(warning string, groups []*replica, n int, isBetter func(fitness) bool) {
+	if p.network.peers == nil || p.givingWay.Swap(true) {
+		return
 	}
+	p.run(func(ctx context.Context) {
+		defer p.givingWay.Store(false)
+		to := p.handover.betterVoter(ctx, n, isBetter)
+		if to == 0 {
+			return
+		}
+		for _, r := range groups {
+			if p.backend.leads(r) {
+				p.cfg.Logger.Warn(warning, "group", r.name, "to", FormatID(to)) //nolint:sloglint // The callers pass constants.
+				r.TransferLeadership(to)
+			}
+		}
+		p.sleep(ctx, p.cfg.electionTimeout()/2) // Another transfer would abort this one.
+	})
 }
 
 // onLost is called when another member's process has terminated. If that member led the core group, the remaining

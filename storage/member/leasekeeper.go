@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"slices"
 	"sync"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -20,6 +21,8 @@ const (
 	maxExpiryBatchKeys = 1000
 	// checkpointBatch is the maximum number of leases whose remaining TTLs are saved in one write.
 	checkpointBatch = 1000
+	// maxRenewBatch is the maximum number of leases that one call renews. It is part of the protocol between members.
+	maxRenewBatch = 4096
 )
 
 // leaseKeeper renews and expires leases while this member is the sequencer.
@@ -42,47 +45,87 @@ type LeaseInfo struct {
 
 // LeaseRenew resets a lease's TTL, and returns the new TTL in seconds. It may return lease.ErrNotFound.
 func (m *Member) LeaseRenew(ctx context.Context, id int64) (int64, error) {
-	reply, err := m.seq.callIdempotent(ctx, methodRenew, binary.AppendVarint(nil, id))
+	ttls, err := m.LeaseRenewBatch(ctx, []int64{id})
 	if err != nil {
 		return 0, err
 	}
-	ttl, n := binary.Varint(reply)
-	if n <= 0 {
-		return 0, errBadLease
+	if ttls[0] == 0 {
+		return 0, lease.ErrNotFound
 	}
-	return ttl, nil
+	return ttls[0], nil
+}
+
+// LeaseRenewBatch renews the first leases of ids, at least one, in one round trip. It returns their new TTLs in
+// seconds, with 0 for a lease that does not exist.
+func (m *Member) LeaseRenewBatch(ctx context.Context, ids []int64) ([]int64, error) {
+	reply, err := m.seq.callIdempotent(ctx, methodRenew, encodeVarints(ids[:min(len(ids), maxRenewBatch)]))
+	if errors.Is(err, lease.ErrNotFound) {
+		return []int64{0}, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return decodeVarints(reply, len(ids))
 }
 
 var errBadLease = errors.New("member: malformed lease message from another member")
 
-// serveRenew implements LeaseRenew on the sequencer.
-func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, error) {
-	id, n := binary.Varint(payload)
-	if n <= 0 {
-		return nil, errBadLease
+func encodeVarints(values []int64) (b []byte) {
+	for _, v := range values {
+		b = binary.AppendVarint(b, v)
 	}
-	ttl, reset, err := lk.leases.Renew(ctx, id)
-	if errors.Is(err, lease.ErrNotFound) {
-		// A client gives up its lease on "not found", so this answer must be certain. Confirm that we are still the
-		// sequencer, because a newer sequencer may have granted the lease.
+	return b
+}
+
+// decodeVarints decodes at least one value, and at most limit.
+func decodeVarints(b []byte, limit int) (values []int64, _ error) {
+	for len(b) > 0 || len(values) == 0 {
+		v, n := binary.Varint(b)
+		if n <= 0 || len(values) == limit {
+			return nil, errBadLease
+		}
+		values, b = append(values, v), b[n:]
+	}
+	return values, nil
+}
+
+// serveRenew implements LeaseRenewBatch on the sequencer.
+func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, error) {
+	ids, err := decodeVarints(payload, maxRenewBatch)
+	if err != nil {
+		return nil, err
+	}
+	epoch := lk.backend.line.Epoch()
+	ttls := make([]int64, len(ids))
+	var resets []lease.Remaining
+	for i, id := range ids {
+		ttl, reset, err := lk.leases.Renew(ctx, id)
+		if err != nil && !errors.Is(err, lease.ErrNotFound) {
+			return nil, toNotSequencerError(err)
+		}
+		if ttls[i] = ttl; reset {
+			resets = append(resets, lease.Remaining{ID: id})
+		}
+	}
+	if len(resets) > 0 {
+		if _, err := lk.writes.doLocal(ctx, &evaluate.LeaseCheckpoint{Remaining: resets}, evaluate.TableVersion{}); err != nil {
+			return nil, err
+		}
+	}
+	// Confirm that we are still the sequencer. A newer one would not know of the renewals, and may have granted a lease
+	// that we have not found.
+	if len(resets) < len(ids) && (slices.Contains(ttls, 0) || !lk.backend.core.IsSoleVoter()) {
 		if _, err := lk.seq.localPoint(ctx, mvcc.OnlyCore); err != nil {
 			return nil, err
 		}
 	}
-	if err != nil {
-		return nil, toNotSequencerError(err)
+	switch {
+	case lk.backend.line.Epoch() != epoch:
+		return nil, group.ErrNotSequencer
+	case len(ids) == 1 && ttls[0] == 0:
+		return nil, lease.ErrNotFound // Older releases expect this error.
 	}
-	if reset {
-		op := &evaluate.LeaseCheckpoint{Remaining: []lease.Remaining{{ID: id}}}
-		if _, err := lk.writes.doLocal(ctx, op, evaluate.TableVersion{}); err != nil {
-			return nil, err
-		}
-	} else if !lk.backend.core.IsSoleVoter() {
-		if _, err = lk.seq.localPoint(ctx, mvcc.OnlyCore); err != nil {
-			return nil, err
-		}
-	}
-	return binary.AppendVarint(nil, ttl), nil
+	return encodeVarints(ttls), nil
 }
 
 // toNotSequencerError turns lease.ErrNotPrimary into group.ErrNotSequencer, which makes the caller retry at the next

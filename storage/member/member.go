@@ -73,7 +73,7 @@ func newMember(cfg Config) *Member {
 	m.dataLossGuard = &dataLossGuard{env: e, backend: m.backend, network: m.network, confirmedBy: map[uint64]bool{}}
 	m.readiness = &readiness{env: e, backend: m.backend, ready: make(chan struct{})}
 	m.promises = &promises{env: e, backend: m.backend, network: m.network}
-	m.health = &health{env: e, backend: m.backend}
+	m.health = &health{env: e, backend: m.backend, promises: m.promises}
 	m.pauses = &pauseDetector{env: e, backend: m.backend, seq: m.seq}
 	m.compactions = &compactions{env: e, backend: m.backend, scrubDue: make(chan struct{}, 1)}
 	m.records = &records{env: e, backend: m.backend, seq: m.seq}

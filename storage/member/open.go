@@ -184,6 +184,7 @@ func (m *Member) evaluateConfig() evaluate.Config {
 
 func (m *Member) startGroups() error {
 	var groups []*group.Group
+	pacer := group.NewPacer(m.cfg.Clock)
 	for i, r := range m.backend.replicas {
 		cfg := group.Config{
 			ID: r.id, Replica: m.id.MemberID, Log: r.log, Writer: m.backend.writer, Store: r.store,
@@ -191,7 +192,7 @@ func (m *Member) startGroups() error {
 			Observer: observer{m, i}, Transport: m.transport,
 			Clock: m.cfg.Clock, Tick: m.cfg.TickInterval, ElectionTicks: m.cfg.ElectionTicks,
 			Logger: m.cfg.Logger.With("group", r.name), Fatal: m.fail, ApplySeconds: m.metrics,
-			Traced: m.cfg.Traced, Formats: m.Formats,
+			Traced: m.cfg.Traced, Formats: m.Formats, Pacer: pacer,
 		}
 		if r.id == mvcc.CoreGroup {
 			cfg.Behind = m.promises.isBehind
@@ -259,5 +260,7 @@ func (m *Member) openPeers() {
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
 		// Use the same limit as raft, whose followers wait at most two election timeouts to hear from their leader.
 		MaxSilence: 2 * m.cfg.electionTimeout(),
+		// Find a detour before a cut link causes an election.
+		PulseInterval: m.cfg.electionTimeout() / 5,
 	})
 }

@@ -49,6 +49,14 @@ func (ps *promises) note(p *revline.Promise) {
 	}
 }
 
+// closed returns the closed revision that a sequencer has last announced, or 0.
+func (ps *promises) closed() int64 {
+	if p := ps.newest.Load(); p != nil {
+		return p.Closed
+	}
+	return 0
+}
+
 // isBehind reports whether this member has a lot to catch up on, which makes it a poor choice for the next sequencer.
 func (ps *promises) isBehind() bool {
 	for i := range ps.backend.replicas {

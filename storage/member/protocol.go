@@ -16,7 +16,7 @@ const (
 	methodDo byte = iota + 1
 	// methodPoint asks the sequencer for the revision and the log indexes that a linearizable read must wait for.
 	methodPoint
-	// methodRenew asks the sequencer to renew a lease.
+	// methodRenew asks the sequencer to renew leases. An older release renews only the first one.
 	methodRenew
 	// methodTimeToLive asks the sequencer for a lease's granted and remaining TTL.
 	methodTimeToLive
@@ -41,7 +41,7 @@ const (
 	methodFormats
 	// methodTime asks any member for the time on its clock.
 	methodTime
-	// methodAppliedIndexes asks any member for the applied index of each of its groups.
+	// methodAppliedIndexes asks any member for the applied index of each of its groups, and the latency of its log.
 	methodAppliedIndexes
 	// methodTokenKeys asks any member for the keys with which it signs auth tokens.
 	methodTokenKeys

@@ -35,8 +35,23 @@ func (rt *raftTransport) Send(g mvcc.GroupID, messages []*raftpb.Message) {
 			rt.sendLong(g, msg, payload)
 			continue
 		}
-		rt.network.peers.Send(msg.GetTo(), uint16(g), payload, rt.canWait(rt.backend.replicas[g-mvcc.CoreGroup], msg))
+		send := rt.network.peers.Send
+		if isControl(msg) {
+			send = rt.network.peers.SendControl
+		}
+		send(msg.GetTo(), uint16(g), payload, rt.canWait(rt.backend.replicas[g-mvcc.CoreGroup], msg))
 	}
+}
+
+// isControl reports whether a message must not wait behind entries and forwarded requests. Such a message is small, and
+// does not depend on the appends that were sent before it.
+func isControl(msg *raftpb.Message) bool {
+	switch msg.GetType() { //nolint:exhaustive // All other types keep their order.
+	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp, raftpb.MsgAppResp,
+		raftpb.MsgPreVote, raftpb.MsgPreVoteResp, raftpb.MsgVote, raftpb.MsgVoteResp:
+		return true
+	}
+	return false
 }
 
 // canWait reports whether a message may be delayed a little, to be batched with others to the same member.

@@ -60,6 +60,7 @@ func (rp *readPath) atHead(
 		if err != nil {
 			return evaluate.Result{}, err
 		}
+		rp.noteShown(groups, head)
 		trace.Mark(tracing.Ready)
 		trace.Mark(tracing.Reading)
 		res, err := fn(head)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
@@ -37,8 +38,37 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 		// This member did not catch up in time. Fall back to the newest revision that the requested groups have fully
 		// applied, although clients may have seen a higher one.
 		rev = rp.backend.line.CompleteRevision(groups)
+		// If one of the groups lags, that revision can lack keys of another group that clients have read here. The
+		// client is better served by another member, unless the cluster has lost its quorum.
+		if rev < min(currentRev, rp.shownRevision(groups)) && rp.backend.core.Status().Leader != 0 {
+			return 0, group.ErrTimeout
+		}
 	}
 	return rev, err
+}
+
+// noteShown is called before the groups are read at the given revision.
+func (rp *readPath) noteShown(groups mvcc.GroupSet, rev int64) {
+	if rev <= rp.backend.line.Closed() {
+		return // No later read goes below the closed revision.
+	}
+	for _, r := range rp.backend.replicas {
+		for shown := min(rev, r.store.Revision()); groups.Has(r.id); {
+			if old := r.shownRevision.Load(); old >= shown || r.shownRevision.CompareAndSwap(old, shown) {
+				break
+			}
+		}
+	}
+}
+
+// shownRevision returns a revision at which the groups have every change that earlier reads of them have seen.
+func (rp *readPath) shownRevision(groups mvcc.GroupSet) (rev int64) {
+	for _, r := range rp.backend.replicas {
+		if groups.Has(r.id) {
+			rev = max(rev, r.shownRevision.Load())
+		}
+	}
+	return rev
 }
 
 // closedRevision returns this member's closed revision. If clients may have seen a higher revision, closedRevision

@@ -32,10 +32,6 @@ func (ms *membership) load() error {
 	ms.mu.Unlock()
 	// We are about to refuse connections from a removed member, and that member will then shut down. Flush the removal
 	// to disk first. Otherwise we could forget the removal in a crash, and wait forever for that member's vote.
-	//
-	// NB: do not flush before every group has applied the removal. The removal deletes the member's address, and a
-	// flush makes that deletion durable. After a restart, a group that still needed the member's vote would be unable
-	// to reach the member.
 	if hasNewRefusal {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -47,6 +43,12 @@ func (ms *membership) load() error {
 	if ms.network.peers != nil {
 		for id := range refused {
 			ms.network.peers.RemovePeer(id)
+		}
+		// The removal has deleted the member's address. If a group still needs its vote, it must call back.
+		for id := range needed {
+			if slices.ContainsFunc(ms.backend.replicas, func(r *replica) bool { return r.Replicas().Has(id) }) {
+				ms.network.peers.KeepPeer(id)
+			}
 		}
 		for _, info := range members {
 			if info.ID != ms.id.MemberID {

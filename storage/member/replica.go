@@ -22,6 +22,8 @@ type replica struct {
 	incomingSnapshots atomic.Int64
 	// lastAckedIndex is the log index in this replica's last response to a raft append.
 	lastAckedIndex atomic.Uint64
+	// shownRevision is at least the revision of the group's newest change that a read has seen above the closed revision.
+	shownRevision atomic.Int64
 	// completed is the ID of the last multi-group change that this group applied before the current epoch.
 	completed atomic.Uint64
 }

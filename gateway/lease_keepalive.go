@@ -1,0 +1,90 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"io"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+)
+
+// maxQueuedRenewals limits the renewals that a stream reads ahead, and thus the size of a batch.
+const maxQueuedRenewals = 1024
+
+type keepAliveStream = grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]
+
+// LeaseKeepAlive renews leases in the order of the requests, until the stream ends. A quorum must confirm each renewal,
+// so the requests that arrive during one round trip share the next one.
+func (s *leaseServer) LeaseKeepAlive(stream keepAliveStream) error {
+	return s.serveUntilStop(stream.Context(), pb.Lease_LeaseKeepAlive_FullMethodName, func() error { return s.keepAlive(stream) })
+}
+
+func (s *leaseServer) keepAlive(stream keepAliveStream) error {
+	ctx, cancel := context.WithCancel(stream.Context())
+	defer cancel()
+	queue := make(chan int64, maxQueuedRenewals)
+	var receiveErr error // set before the queue is closed
+	go func() {
+		defer close(queue)
+		defer func() {
+			if p := recover(); p != nil {
+				receiveErr = s.panicError(pb.Lease_LeaseKeepAlive_FullMethodName, p)
+			}
+		}()
+		receiveErr = s.receiveRenewals(ctx, stream, queue)
+	}()
+	for id := range queue {
+		ids := []int64{id}
+		for range len(queue) {
+			ids = append(ids, <-queue)
+		}
+		if err := s.renew(stream, ids); err != nil {
+			return err
+		}
+	}
+	return receiveErr
+}
+
+// receiveRenewals queues the IDs of the requested leases, until the stream ends or a request is refused.
+func (s *leaseServer) receiveRenewals(ctx context.Context, stream keepAliveStream, queue chan<- int64) error {
+	for {
+		r, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			s.streamFailed(ctx, err, s.failures.receive)
+			return err
+		}
+		if err := s.checkPermission(ctx, func(by Caller) error { return s.users.CheckRenewal(by, r.ID) }); err != nil {
+			return err
+		}
+		select {
+		case queue <- r.ID:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// renew renews the leases, and sends the answers.
+func (s *leaseServer) renew(stream keepAliveStream, ids []int64) error {
+	for len(ids) > 0 {
+		// Build the header before renewing, because the client assumes that the lease was alive at the header's
+		// revision. A header built later could carry a revision at which the lease was already revoked.
+		header := s.header(0)
+		ttls, err := s.store.LeaseRenewBatch(stream.Context(), ids)
+		if err != nil {
+			return toGRPC(err)
+		}
+		for i, ttl := range ttls {
+			if err := stream.Send(&pb.LeaseKeepAliveResponse{Header: header, ID: ids[i], TTL: ttl}); err != nil {
+				s.streamFailed(stream.Context(), err, s.failures.send)
+				return err
+			}
+		}
+		ids = ids[len(ttls):]
+	}
+	return nil
+}

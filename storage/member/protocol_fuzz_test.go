@@ -1,0 +1,32 @@
+package member
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func FuzzFitness(f *testing.F) {
+	f.Add(fitness{[]uint64{1, 300}, time.Second}.encode())
+	f.Add([]byte{1, 2}) // An older release sends no latency.
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if want, ok := decodeFitness(b, 2); ok {
+			got, _ := decodeFitness(want.encode(), 2)
+			require.Equal(t, want, got)
+		}
+	})
+}
+
+func FuzzRenewals(f *testing.F) {
+	f.Add(encodeVarints([]int64{1, -300}))
+	f.Add(encodeVarints([]int64{1, 2, 3, 4}))
+	f.Add([]byte{})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if want, err := decodeVarints(b, 3); err == nil {
+			require.Contains(t, []int{1, 2, 3}, len(want))
+			got, _ := decodeVarints(encodeVarints(want), 3)
+			require.Equal(t, want, got)
+		}
+	})
+}
