@@ -1,0 +1,56 @@
+package liveness
+
+import (
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// disk is a file system in memory on which the syncs of the raft log take time.
+//
+// NB: simulated time stands still while a goroutine waits for a mutex. So a test must not let a member truncate its
+// log during a slow sync.
+type disk struct {
+	engine.FS
+	// syncNanos is the duration of each sync.
+	syncNanos atomic.Int64
+}
+
+func (d *disk) setSync(t time.Duration) { d.syncNanos.Store(int64(t)) }
+
+func (d *disk) Create(name string, category vfs.DiskWriteCategory) (engine.File, error) {
+	f, err := d.FS.Create(name, category)
+	return d.wrap(name, f), err
+}
+
+func (d *disk) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (engine.File, error) {
+	f, err := d.FS.OpenReadWrite(name, category, opts...)
+	return d.wrap(name, f), err
+}
+
+func (d *disk) wrap(name string, f engine.File) engine.File {
+	if f == nil || !strings.Contains(name, "/raft") {
+		return f
+	}
+	return logFile{f, d}
+}
+
+type logFile struct {
+	engine.File
+	disk *disk
+}
+
+func (f logFile) SyncData() error {
+	// Wait in steps, so that the sync ends when the disk recovers.
+	for began := now(); ; {
+		left := time.Duration(f.disk.syncNanos.Load()) - now().Sub(began)
+		if left <= 0 {
+			return f.File.SyncData()
+		}
+		pass(min(left, electionTimeout))
+	}
+}

@@ -1,0 +1,105 @@
+package liveness
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// thinLink is 20 Mbit/s.
+const thinLink = 2_500_000
+
+// Writes that fill the links for several election timeouts are slow, but they succeed, and cause no election.
+func TestBurstOnThinLinks(t *testing.T) {
+	for _, burst := range []struct {
+		writes, valueBytes, bytesPerSecond int
+		atFollowers, spread                bool
+	}{
+		{writes: 40, valueBytes: 250_000, bytesPerSecond: thinLink},
+		{writes: 40, valueBytes: 250_000, bytesPerSecond: thinLink, spread: true},
+		{writes: 1, valueBytes: 1_400_000, bytesPerSecond: thinLink / 8},
+		{writes: 1, valueBytes: 1_400_000, bytesPerSecond: thinLink / 4, spread: true},
+		{writes: 30, valueBytes: 250_000, bytesPerSecond: thinLink, atFollowers: true},
+	} {
+		simulate(t, fmt.Sprintf("writes=%d", burst.writes), setup{size: 3, spread: burst.spread}, func(c *cluster) {
+			c.net.shape(time.Millisecond, burst.bytesPerSecond)
+			terms, began, at := c.terms(), now(), []int{c.leader()}
+			if burst.atFollowers {
+				at = c.all(at...)
+			}
+			for i := range burst.writes {
+				c.clients.Go(func() {
+					_, err := c.put(c.members[at[i%len(at)]], events, burst.valueBytes)
+					assert.NoError(c.t, err)
+				})
+			}
+			c.clients.Wait()
+			require.Greater(c.t, now().Sub(began), 2*electionTimeout, "the links are not thin")
+			c.requireServes(3*electionTimeout, c.all()...)
+			require.Equal(c.t, terms, c.terms())
+		})
+	}
+}
+
+// storm lets many clients write at the leader for a while. Meanwhile another client writes leases at a follower, which
+// answers when its watches have the event. storm returns the sorted latencies of the leases, and the bytes that the
+// other clients wrote in a second.
+func (c *cluster) storm(d time.Duration, writers, valueBytes int, prefixes ...string) (latencies []time.Duration, bytesPerSecond int) {
+	leader, follower := c.members[c.leader()], c.members[c.all(c.leader())[0]]
+	began := now()
+	var written atomic.Int64
+	var wg sync.WaitGroup
+	for i := range writers {
+		wg.Go(func() {
+			for now().Sub(began) < d {
+				if _, err := c.put(leader, prefixes[i%len(prefixes)], valueBytes); !assert.NoError(c.t, err) {
+					return
+				}
+				written.Add(int64(valueBytes))
+			}
+		})
+	}
+	for now().Sub(began) < d {
+		pass(time.Duration(c.rng.Int64N(int64(20 * time.Millisecond))))
+		sent := now()
+		_, err := c.put(follower, leases, 500)
+		assert.NoError(c.t, err)
+		latencies = append(latencies, now().Sub(sent))
+	}
+	wg.Wait()
+	slices.Sort(latencies)
+	bytesPerSecond = int(float64(written.Load()) / now().Sub(began).Seconds())
+	c.t.Logf("leases: median %v, longest %v; storm: %d bytes a second", latencies[len(latencies)/2], slices.Max(latencies), bytesPerSecond)
+	return latencies, bytesPerSecond
+}
+
+func TestStormStaysInItsGroup(t *testing.T) {
+	const writers, valueBytes = 128, 16 << 10
+	// With one queue for all writes, a lease would wait this long.
+	const backlog = writers * valueBytes * time.Second / thinLink
+	for name, prefixes := range map[string][]string{"events": {events}, "core": {core}, "two": {events, pods}} {
+		simulate(t, name, setup{size: 3}, func(c *cluster) {
+			c.net.shape(time.Millisecond, thinLink)
+			latencies, bytesPerSecond := c.storm(4*time.Second, writers, valueBytes, prefixes...)
+			require.Less(c.t, slices.Max(latencies), backlog/5*time.Duration(len(prefixes)))
+			require.Greater(c.t, bytesPerSecond, thinLink*7/10)
+		})
+	}
+}
+
+// If writes take long whatever their size, then holding them back would help nobody.
+func TestDistanceIsNoOverload(t *testing.T) {
+	const writers, valueBytes, roundTrip = 64, 4 << 10, 80 * time.Millisecond
+	simulate(t, "80ms", setup{size: 3}, func(c *cluster) {
+		c.net.shape(roundTrip/2, 0)
+		c.requireServes(electionTimeout, c.all()...)
+		_, bytesPerSecond := c.storm(4*time.Second, writers, valueBytes, events)
+		require.Greater(c.t, bytesPerSecond, int(writers*valueBytes*time.Second/roundTrip)*8/10)
+	})
+}
