@@ -103,11 +103,13 @@ help:
 	@echo '                  $(DURATION) a fault, COUNT times (DURATION=... COUNT=... FAULTS=in_a_restore SHORT_LOGS=1 CLOCKS=1; as root)'
 	@echo 'make calls        the functions that one put enters, in their order (docs/architecture.md)'
 	@echo 'make simulate     $(CLUSTERS) simulated clusters through 20 schedules of faults each (CLUSTERS=... FIRST=...)'
+	@echo 'make liveness     simulated clusters with every graph of links, and slow disks, COUNT times (3 minutes)'
 	@echo 'make mutants      bugs planted in a copy, which the simulation must find'
 	@echo 'make bench        every benchmark beside etcd, kept in benchmarks/results, and which figures are reached (some 90 minutes)'
 	@echo 'make bench-quick  a short benchmark beside etcd (some 4 minutes; BENCH=... for its flags, as for those below)'
 	@echo 'make bench-MODE   one of them, not kept: $(BENCH_MODES)'
 	@echo 'make bench-weekly rolling update, drain, power cut, ... of the StatefulSet, beside etcd (20 minutes; WEEKLY=$(WEEKLY) CHORES=...; as root)'
+	@echo 'make bench-storms node leases while events overload processors, disk or links, beside etcd (5 minutes; as root)'
 	@echo 'make bench-goals  which figures are reached, by the results that were kept last'
 	@echo 'make bench-report draw all results that were kept: benchmarks/results/index.html'
 	@echo 'make profile      the CPU profile by which the compiler optimises bin/pebbledash (3 minutes, and all is compiled anew)'
@@ -334,6 +336,10 @@ calls:
 simulate:
 	go test -timeout 3h ./storage/group -run TestSimulation -count=1 -v -clusters $(CLUSTERS) -first $(FIRST) -restores=$(SHORT_LOGS) | grep -v -e '^===' -e '^    --- PASS' -e digest
 
+.PHONY: liveness
+liveness:
+	go test -timeout 3h ./storage/member/liveness -count=1 -rounds $(COUNT)
+
 .PHONY: mutants
 mutants:
 	storage/group/mutants.sh
@@ -346,6 +352,11 @@ bench: build
 bench-weekly: build
 	benchmarks/peers/build.sh etcd
 	go test -C gateway/conformance/faults -count=1 -v -timeout 2h -run TestRoutineMaintenance -peers -weekly=$(WEEKLY) -chores='$(CHORES)'
+
+.PHONY: bench-storms
+bench-storms: build
+	benchmarks/peers/build.sh etcd
+	go test -C gateway/conformance/faults -count=1 -v -timeout 1h -run TestStorms -peers -storm=12s
 
 .PHONY: bench-goals
 bench-goals:

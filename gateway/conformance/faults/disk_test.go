@@ -64,7 +64,7 @@ func newDisk(scratch, name string) (*disk, error) {
 	d.device = fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev))
 	// Reset the write limit, because a loop device keeps the limit that its previous user set.
 	if canThrottle() {
-		return d, d.throttle(0)
+		return d, errors.Join(d.throttle(0), d.limitBandwidth(0))
 	}
 	return d, nil
 }
@@ -77,6 +77,11 @@ func canThrottle() bool {
 // throttle limits the writes per second; 0 removes the limit.
 func (d *disk) throttle(writes int) error {
 	return os.WriteFile(throttleFile, fmt.Appendf(nil, "%s %d", d.device, writes), 0o600)
+}
+
+// limitBandwidth limits the bytes written per second; 0 removes the limit.
+func (d *disk) limitBandwidth(bytes int) error {
+	return os.WriteFile(strings.Replace(throttleFile, "iops", "bps", 1), fmt.Appendf(nil, "%s %d", d.device, bytes), 0o600)
 }
 
 // freeze blocks all writers. A blocked process cannot even be killed.

@@ -3,6 +3,7 @@
 //
 //	main_test.go        flags, and one test for each fault
 //	fault_test.go       the faults: how each begins, lasts and ends
+//	degraded_test.go    faults during which every group must keep serving
 //	stage_test.go       rare operations: restores, membership changes, ...
 //	interruption_test.go  failures in the middle of those operations
 //	changes_test.go     members are added and removed, step by step
@@ -11,6 +12,7 @@
 //	session_test.go     one run of a cluster under load and under one kind of fault
 //	cluster_test.go     members: start, kill, pause, replace
 //	network_test.go     a namespace for each member, and links that can be cut one way
+//	delay_test.go       delays the packets between members
 //	namespace_test.go   runs a function in a network namespace
 //	disk_test.go        disks that are slow, hang, or are full
 //	clocks_test.go      members whose clocks are skewed
@@ -35,6 +37,8 @@
 //	maintenance_test.go  rolling update, drained node, replaced member, ...
 //	statefulset_test.go  a cluster as manifests/statefulset describes it
 //	kubelet_test.go      starts, probes and stops a pod
+//
+// So does the benchmark of storms (make bench-storms), in storm_test.go.
 //
 // # The checker
 //

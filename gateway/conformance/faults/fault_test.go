@@ -65,8 +65,12 @@ var suite = []fault{
 	{name: "partition minority", long: true, minMembers: 3, measuredFrom: "cut", runOnce: partitionMinority},
 	{name: "asymmetric partition", minMembers: 3, measuredFrom: "cut", runOnce: partitionOneWay},
 	{name: "flapping partition", minMembers: 3, measuredFrom: "first cut", runOnce: flap},
+	{name: "partial partition", minMembers: 3, measuredFrom: "cut", runOnce: partitionPartially},
+	{name: "thin links", long: true, minMembers: 3, measuredFrom: "burst", runOnce: thinLinks},
+	{name: "distant members", long: true, minMembers: 3, measuredFrom: "kill", runOnce: distantMembers},
 	{name: "SIGSTOP leader", minMembers: 1, measuredFrom: "SIGSTOP", runOnce: suspendLeader},
 	{name: "slow disk", long: true, minMembers: 1, measuredFrom: "slow", disks: true, runOnce: slowDisk},
+	{name: "slow disks everywhere", long: true, minMembers: 1, measuredFrom: "slow", disks: true, runOnce: slowDisks},
 	{name: "hanging disk", long: true, minMembers: 1, measuredFrom: "hang", disks: true, runOnce: hangDisk},
 	{name: "full disk", minMembers: 1, measuredFrom: "full", disks: true, runOnce: fullDisk},
 	{name: "leader moved", minMembers: 3, measuredFrom: "move", runOnce: moveLeader},
@@ -416,10 +420,10 @@ func moveLeader(ctx context.Context, s *session, n int) error {
 
 var errNotMoved = errors.New("cannot transfer the leadership")
 
-func (s *session) transferLeadership(ctx context.Context, from, to *member) error {
+func (c *cluster) transferLeadership(ctx context.Context, from, to *member) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
-	r, err := s.status(ctx, to)
+	r, err := c.status(ctx, to)
 	if err == nil {
 		_, err = pb.NewMaintenanceClient(from.lib.ActiveConnection()).MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: r.Header.MemberId})
 	}

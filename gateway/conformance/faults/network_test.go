@@ -218,6 +218,14 @@ func (n *network) limit(node int, rate string) error {
 	return errors.Join(end(n.namespace(node), n.device(node)), end(n.name("s"), fmt.Sprintf("p%d", node)))
 }
 
+// unlimit undoes limit.
+func (n *network) unlimit(node int) error {
+	end := func(namespace, device string) error {
+		return run("tc", "-n", namespace, "qdisc", "del", "dev", device, "root")
+	}
+	return errors.Join(end(n.namespace(node), n.device(node)), end(n.name("s"), fmt.Sprintf("p%d", node)))
+}
+
 // split cuts the links between the given members and all other members, in both directions. Clients can still reach all
 // members.
 func (n *network) split(some ...int) error { return n.forEachLink(some, false, n.cut) }
