@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// maxQueuedRenewals limits the renewals that a stream reads ahead, and thus the size of a batch.
-const maxQueuedRenewals = 1024
+// maxBatchRenewals limits the renewals that share a round trip. A stream reads one such batch ahead.
+const maxBatchRenewals = 1024
 
 type keepAliveStream = grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]
 
@@ -23,7 +23,7 @@ func (s *leaseServer) LeaseKeepAlive(stream keepAliveStream) error {
 func (s *leaseServer) keepAlive(stream keepAliveStream) error {
 	ctx, cancel := context.WithCancel(stream.Context())
 	defer cancel()
-	queue := make(chan int64, maxQueuedRenewals)
+	queue := make(chan []int64, 1)
 	var receiveErr error // set before the queue is closed
 	go func() {
 		defer close(queue)
@@ -34,11 +34,7 @@ func (s *leaseServer) keepAlive(stream keepAliveStream) error {
 		}()
 		receiveErr = s.receiveRenewals(ctx, stream, queue)
 	}()
-	for id := range queue {
-		ids := []int64{id}
-		for range len(queue) {
-			ids = append(ids, <-queue)
-		}
+	for ids := range queue {
 		if err := s.renew(stream, ids); err != nil {
 			return err
 		}
@@ -46,8 +42,8 @@ func (s *leaseServer) keepAlive(stream keepAliveStream) error {
 	return receiveErr
 }
 
-// receiveRenewals queues the IDs of the requested leases, until the stream ends or a request is refused.
-func (s *leaseServer) receiveRenewals(ctx context.Context, stream keepAliveStream, queue chan<- int64) error {
+// receiveRenewals queues the IDs of the requested leases, until the stream ends. It must be the only sender on the queue.
+func (s *leaseServer) receiveRenewals(ctx context.Context, stream keepAliveStream, queue chan []int64) error {
 	for {
 		r, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -57,19 +53,32 @@ func (s *leaseServer) receiveRenewals(ctx context.Context, stream keepAliveStrea
 			s.streamFailed(ctx, err, s.failures.receive)
 			return err
 		}
-		if err := s.checkPermission(ctx, func(by Caller) error { return s.users.CheckRenewal(by, r.ID) }); err != nil {
-			return err
+		// Take back the batch that is still waiting, to extend it.
+		var ids []int64
+		select {
+		case ids = <-queue:
+		default:
+		}
+		if len(ids) == maxBatchRenewals {
+			queue <- ids
+			ids = nil
 		}
 		select {
-		case queue <- r.ID:
+		case queue <- append(ids, r.ID):
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// renew renews the leases, and sends the answers.
-func (s *leaseServer) renew(stream keepAliveStream, ids []int64) error {
+// renew renews the leases, and sends the answers. It stops at the first lease that the caller must not renew.
+func (s *leaseServer) renew(stream keepAliveStream, ids []int64) (refusal error) {
+	for i, id := range ids {
+		if refusal = s.checkPermission(stream.Context(), func(by Caller) error { return s.users.CheckRenewal(by, id) }); refusal != nil {
+			ids = ids[:i]
+			break
+		}
+	}
 	for len(ids) > 0 {
 		// Build the header before renewing, because the client assumes that the lease was alive at the header's
 		// revision. A header built later could carry a revision at which the lease was already revoked.
@@ -86,5 +95,5 @@ func (s *leaseServer) renew(stream keepAliveStream, ids []int64) error {
 		}
 		ids = ids[len(ttls):]
 	}
-	return nil
+	return refusal
 }

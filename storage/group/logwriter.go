@@ -22,8 +22,8 @@ type LogWriter struct {
 	syncSeconds prometheus.Observer
 	// began is the start time of the current write, or nil.
 	began atomic.Pointer[time.Time]
-	// lastNanos is the duration of the last finished write.
-	lastNanos atomic.Int64
+	// last describes the last finished write, or is nil.
+	last atomic.Pointer[finishedWrite]
 	// writeMu is held during a write. It guards LogWriter.failed and LogWriter.changes. Acquire it before mu.
 	writeMu sync.Mutex
 	// failed is set once a write has failed. Nothing may be written after that.
@@ -70,9 +70,20 @@ func (w *LogWriter) CurrentWriteDuration() time.Duration {
 	return 0
 }
 
+type finishedWrite struct {
+	began time.Time
+	took  time.Duration
+}
+
 // Latency returns the duration of the last write, or of the current one if that is longer.
 func (w *LogWriter) Latency() time.Duration {
-	return max(w.CurrentWriteDuration(), time.Duration(w.lastNanos.Load()))
+	// On an idle member, one slow write must not count forever.
+	const validFactor = 20
+	latency := w.CurrentWriteDuration()
+	if last := w.last.Load(); last != nil && w.clock.Since(last.began) < validFactor*last.took {
+		return max(latency, last.took)
+	}
+	return latency
 }
 
 func (w *LogWriter) signal() {
@@ -165,10 +176,11 @@ func (w *LogWriter) commit() {
 		began := w.clock.Now()
 		w.began.Store(&began)
 		defer func() {
-			w.lastNanos.Store(int64(w.clock.Since(began)))
+			took := w.clock.Since(began)
+			w.last.Store(&finishedWrite{began, took})
 			w.began.Store(nil)
 			if w.syncSeconds != nil {
-				w.syncSeconds.Observe(w.clock.Since(began).Seconds())
+				w.syncSeconds.Observe(took.Seconds())
 			}
 		}()
 	}

@@ -248,3 +248,8 @@ func (m *Member) NotifyRestoring(floor int64) { observer{m, 0}.Restoring(floor) 
 
 // StopLastGroup stops this member's replica of the last group.
 func (m *Member) StopLastGroup() { m.backend.replicas[len(m.backend.replicas)-1].Stop() }
+
+// RemoveFromCore proposes the removal of a member in core only.
+func (m *Member) RemoveFromCore(id uint64) {
+	m.backend.core.ProposeConfChange(m.backend.core.Replicas(), group.RemoveReplica, id, nil)
+}

@@ -17,6 +17,7 @@ func TestMemberThatMissesOneGroup(t *testing.T) {
 	leader := c.leader()
 	n := c.nodes[(slices.Index(c.nodes, leader)+1)%3]
 	c.eventually(leader.LeadersArePlaced, "the leader does not lead all groups")
+	c.eventually(n.LeadersArePlaced, "the follower does not know the leaders")
 	require.True(t, n.IsFollowing())
 	n.StopLastGroup()
 	for _, key := range groupKeys {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -79,7 +80,7 @@ func (hl *health) checks() []Check {
 func (m *Member) IsFollowing() bool {
 	hl := m.health
 	isStuck := hl.backend.line.Closed() < hl.promises.closed() && hl.stalledFor(&hl.closedRevStall) >= hl.stallTimeout()
-	return m.Leader() != 0 && !isStuck
+	return !isStuck && !slices.ContainsFunc(hl.backend.replicas, func(r *replica) bool { return r.Status().Leader == 0 })
 }
 
 // knownRevision returns the greatest revision that this member has heard of.
