@@ -83,6 +83,9 @@ func (b *WriteBatch) addRemote(p *group.Proposal) bool {
 		return false
 	}
 	f := &forwarded{pending: &wp.pending, proposal: p}
+	if g, ok := wp.leases.groupsOf(p.Op).Only(); ok {
+		f.Flow = uint16(g)
+	}
 	f.UserData, p.Executor = f, f
 	b.remote = append(b.remote, f)
 	return true

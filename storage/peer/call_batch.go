@@ -13,6 +13,9 @@ type AsyncCall struct {
 	// UserData is arbitrary data for the caller's use.
 	UserData any
 	Method   byte
+	// Flow names the kind of traffic. A flood of calls does not delay the small calls of other flows. Transport.Call
+	// uses flow 0.
+	Flow uint16
 	// Payload must not be modified, even after the call has finished.
 	Payload []byte
 
@@ -45,28 +48,37 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 			fail(c, fmt.Errorf("%w: the payload of %d bytes is too large", ErrNotSent, len(c.Payload)))
 			continue
 		}
-		c.pending.async, c.pending.method, c.pending.to = c, c.Method, to
-		id, err := s.calls.add(&c.pending)
+		r := callRecord(detour, c.Method, c.Payload)
+		c.pending = pendingCall{async: c, method: c.Method, to: to, flow: c.Flow, bytes: r.size()}
+		via := s.forCall(c.Flow, r.size())
+		id, err := via.calls.add(&c.pending)
 		if err != nil {
 			fail(c, notSent(err))
 			continue
 		}
-		c.id = id
-		c.via.Store(s)
-		r := callRecord(detour, c.Method, c.Payload)
-		r.id, r.call = id, &c.pending
-		records = append(records, r)
-	}
-	if len(records) > 0 {
-		queued, err := s.out.pushAll(records)
-		for _, r := range records[queued:] {
-			// If the call is no longer in s.calls, the connection has broken and the call has already failed.
-			if c := s.calls.remove(r.id); c != nil {
-				fail(c.async, notSent(err))
-			}
+		c.id, r.id, r.call = id, id, &c.pending
+		c.via.Store(via)
+		if via == s {
+			records = append(records, r)
+		} else {
+			via.pushCalls([]record{r}, fail)
 		}
 	}
+	if len(records) > 0 {
+		s.pushCalls(records, fail)
+	}
 	t.notifyCallsDone(failed)
+}
+
+// pushCalls queues asynchronous calls that are in s.calls, and fails those that do not fit.
+func (s *outbound) pushCalls(records []record, fail func(*AsyncCall, error)) {
+	queued, err := s.out.pushAll(records)
+	for _, r := range records[queued:] {
+		// If the call is no longer in s.calls, the connection has broken and the call has already failed.
+		if c := s.calls.remove(r.id); c != nil {
+			fail(c.async, notSent(err))
+		}
+	}
 }
 
 // Cancel aborts a pending call, and tells the other member to stop working on it. No outcome is reported for an aborted

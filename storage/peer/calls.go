@@ -3,6 +3,7 @@ package peer
 import (
 	"fmt"
 	"sync"
+	"sync/atomic"
 )
 
 // pendingCall is the caller's side of a call.
@@ -17,6 +18,9 @@ type pendingCall struct {
 	method byte
 	// to is the member that is to handle the call, or 0 if this member only passes the call on. It is set with method.
 	to uint64
+	// flow and bytes are the call's flow and size. They are set with method.
+	flow  uint16
+	bytes int
 
 	// sent is set once the connection's writer goroutine has taken the call from the send queue. outbox.mu guards it.
 	sent bool
@@ -39,6 +43,9 @@ func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 type callTable struct {
 	// max is the maximum number of concurrent calls. It must not exceed 1 << slotBits.
 	max int
+	// bytes and flowBytes hold the size of all calls, and of the calls of each flow.
+	bytes     atomic.Int64
+	flowBytes [numFlows]atomic.Int64
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu    sync.Mutex
@@ -74,7 +81,13 @@ func (t *callTable) add(c *pendingCall) (uint64, error) {
 	}
 	s := &t.slots[slot]
 	s.call = c
+	t.count(c.flow, c.bytes)
 	return s.uses<<slotBits | uint64(slot), nil
+}
+
+func (t *callTable) count(flow uint16, bytes int) {
+	t.bytes.Add(int64(bytes))
+	t.flowBytes[flow%numFlows].Add(int64(bytes))
 }
 
 // remove takes the call with the given ID out of the table, or returns nil if the ID is unknown. The caller must finish
@@ -92,6 +105,7 @@ func (t *callTable) remove(id uint64) *pendingCall {
 	}
 	c := s.call
 	s.call = nil
+	t.count(c.flow, -c.bytes)
 	s.uses++
 	t.free = append(t.free, slot)
 	return c

@@ -12,8 +12,16 @@ import (
 // companion, the control connection, for small messages that must not wait. The control connection ends with the main
 // one. Otherwise a leader whose entries do not arrive could stay in office.
 
-// maxControlBytes limits the size of a control connection's send queue.
-const maxControlBytes = 1 << 20
+const (
+	// maxControlBytes limits the size of a control connection's send queue.
+	maxControlBytes = 1 << 20
+	// congestedBytes is the size of the unanswered calls from which a main connection may have a backlog.
+	congestedBytes = 64 << 10
+	// maxBypassBytes limits the unanswered calls of one flow on a control connection.
+	maxBypassBytes = 32 << 10
+	// numFlows is the number of flows that are told apart (see AsyncCall.Flow).
+	numFlows = 16
+)
 
 // keepControl keeps a control connection open beside s, until s ends.
 func (p *peer) keepControl(s *outbound) {
@@ -40,22 +48,21 @@ func (p *peer) runControl(ctx context.Context, s *outbound) error {
 		return err
 	}
 	defer l.close()
-	control := s.session
-	control.stream, control.cut = st, l.cut
-	control.out = newOutbox(maxQueuedMessages, maxControlBytes, lazyDelay, p.t.clock)
+	control := p.newSession(s.url, l, st, maxControlBytes)
 	var helpers sync.WaitGroup
 	helpers.Go(func() { control.write(nil) })
 	helpers.Go(func() { l.watch(st.Context(), &p.t.cfg, func(time.Duration) {}) })
-	s.control.Store(control.out)
+	s.control.Store(control)
 	p.t.router.controlOpened(p.id)
 
-	err = control.read(unexpectedRecordError, func() {})
+	err = p.readReplies(control)
 
 	s.control.Store(nil)
 	l.cut()
 	if lost, _ := control.out.close(); lost > 0 {
 		p.drop(dropUnconnected, lost)
 	}
+	p.t.notifyCallsDone(control.calls.close(err))
 	helpers.Wait()
 	return err
 }
@@ -66,30 +73,20 @@ func (t *Transport) serveControl(st stream, raw net.Conn) error {
 	if !ok {
 		return err
 	}
-	in := t.inbound(h.from)
-	if in == nil {
+	main := t.inbound(h.from)
+	if main == nil {
 		return errClosed
 	}
-	defer context.AfterFunc(in.ctx, func() { _ = raw.Close() })()
+	in := t.newInbound(h, st, raw, controlLane)
+	defer in.cut()
+	defer context.AfterFunc(main.ctx, in.cut)()
+	if old := main.control.Swap(in); old != nil {
+		old.cut()
+	}
 	if err := st.SendMsg(outgoing(h.welcome())); err != nil {
 		return err
 	}
-	control := session{stream: st, received: in.received}
-	return control.read(func(r *record) error {
-		if err := in.ctx.Err(); err != nil {
-			return err
-		}
-		switch r.kind {
-		case recordRaft:
-			t.cfg.Handler.Raft(h.from, uint16(r.id), r.payload)
-			return nil
-		case recordPulse:
-			return t.router.receivePulse(h.from, r.payload)
-		case recordRelayed:
-			return t.receiveRelayed(h.from, r, controlLane)
-		}
-		return unexpectedRecordError(r)
-	}, func() {})
+	return in.serve()
 }
 
 // lane selects one of the two connections to a member.
@@ -103,7 +100,28 @@ const (
 // outboxOf returns the send queue of a lane. Without a control connection, both lanes use the main connection.
 func (s *outbound) outboxOf(l lane) *outbox {
 	if control := s.control.Load(); l == controlLane && control != nil {
-		return control
+		return control.out
 	}
 	return s.out
+}
+
+// forCall returns the connection for a call. A few calls of each flow bypass a backlog, so that only the flow that has
+// caused it waits.
+func (s *outbound) forCall(flow uint16, bytes int) *outbound {
+	control := s.control.Load()
+	if control != nil && s.calls.bytes.Load() >= congestedBytes && control.calls.flowBytes[flow%numFlows].Load()+int64(bytes) <= maxBypassBytes {
+		return control
+	}
+	return s
+}
+
+// outbounds yields all main and control connections.
+func (t *Transport) outbounds(yield func(*outbound) bool) {
+	for _, p := range *t.peers.Load() {
+		for s := p.session.Load(); s != nil; s = s.control.Load() {
+			if !yield(s) {
+				return
+			}
+		}
+	}
 }

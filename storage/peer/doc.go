@@ -105,7 +105,7 @@
 //	welcome  0, version byte, cluster ID (8 bytes), member ID (8 bytes)
 //	refusal  class byte (not 0), code byte, message
 //
-// Method Control is like Talk, but only the dialing side sends, and only records of kinds 1, 8 and 9. A pulse is a byte
+// Method Control is like Talk, and also carries the dialing side's pulses. A pulse is a byte
 // that is 1 if the receiver's pulses arrive, followed by the sender's paths. A relayed pulse names the sender's process.
 //
 // Method Snapshot is a stream. After the greeting, each message from the sender begins with a byte for its kind:

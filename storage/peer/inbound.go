@@ -5,13 +5,17 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 )
 
 // inbound is a connection on which this member receives a peer's messages and answers its calls.
 type inbound struct {
 	session
 	// ctx is canceled when the connection closes.
-	ctx context.Context
+	ctx  context.Context
+	lane lane
+	// control is the newest control connection that belongs to this main connection, or nil.
+	control atomic.Pointer[inbound]
 	// version is the protocol version of the connection.
 	version byte
 	// finished is closed when the connection delivers no more input.
@@ -37,29 +41,7 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 		return err
 	}
 	from := h.from
-	ctx, cancel := context.WithCancel(st.Context())
-	id := formatID(from)
-	in := &inbound{
-		session: session{
-			t:      t,
-			member: from,
-			stream: st,
-			cut: func() {
-				// Close the connection before canceling the handlers, so that their "context canceled" errors are never
-				// sent as replies.
-				_ = raw.Close()
-				cancel()
-			},
-			// A member can have up to 1<<slotBits pending calls. Make room for twice as many replies.
-			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, lazyDelay, t.clock),
-			sent:     t.metrics.sentBytes.WithLabelValues(id),
-			received: t.metrics.receivedBytes.WithLabelValues(id),
-		},
-		ctx:      ctx,
-		version:  min(version, h.newest),
-		finished: make(chan struct{}),
-		active:   map[uint64]*Incoming{},
-	}
+	in := t.newInbound(h, st, raw, mainLane)
 	defer in.cut()
 	defer t.unregisterInbound(in)
 	if !t.registerInbound(in) {
@@ -78,11 +60,43 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 	} else {
 		t.addUnknownPeer(in)
 	}
+	return in.serve()
+}
+
+func (t *Transport) newInbound(h hello, st stream, raw net.Conn, l lane) *inbound {
+	ctx, cancel := context.WithCancel(st.Context())
+	id := formatID(h.from)
+	return &inbound{
+		session: session{
+			t:      t,
+			member: h.from,
+			stream: st,
+			cut: func() {
+				// Close the connection before canceling the handlers, so that their "context canceled" errors are never
+				// sent as replies.
+				_ = raw.Close()
+				cancel()
+			},
+			// A member can have up to 1<<slotBits pending calls. Make room for twice as many replies.
+			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, lazyDelay, t.clock),
+			sent:     t.metrics.sentBytes.WithLabelValues(id),
+			received: t.metrics.receivedBytes.WithLabelValues(id),
+		},
+		lane:     l,
+		ctx:      ctx,
+		version:  min(version, h.newest),
+		finished: make(chan struct{}),
+		active:   map[uint64]*Incoming{},
+	}
+}
+
+// serve receives and answers until the connection breaks.
+func (s *inbound) serve() error {
 	var writer sync.WaitGroup
-	writer.Go(func() { in.write(in.repliesTaken) })
-	err = in.read(in.handleRecord, in.dispatchBatch)
-	in.cut()
-	in.out.close()
+	writer.Go(func() { s.write(s.repliesTaken) })
+	err := s.read(s.handleRecord, s.dispatchBatch)
+	s.cut()
+	s.out.close()
 	writer.Wait()
 	return err
 }
@@ -119,7 +133,9 @@ func (s *inbound) handleRecord(r *record) error {
 	case recordNotice:
 		h.Notice(s.member, r.payload)
 	case recordRelayed:
-		return s.t.receiveRelayed(s.member, r, mainLane)
+		return s.t.receiveRelayed(s.member, r, s.lane)
+	case recordPulse:
+		return s.t.router.receivePulse(s.member, r.payload)
 	case recordCall, recordRelayedCall:
 		return s.begin(r)
 	case recordCancel:

@@ -123,8 +123,10 @@ func (c queueCollector) Collect(ch chan<- prometheus.Metric) {
 		if c.t.router.distantProcess(id) != "" {
 			detour = 1
 		}
-		if s := p.session.Load(); s != nil {
-			bytes, records, calls = float64(s.out.bytes.Load()), float64(s.out.messages.Load()), float64(s.calls.len())
+		for s := p.session.Load(); s != nil; s = s.control.Load() {
+			bytes += float64(s.out.bytes.Load())
+			records += float64(s.out.messages.Load())
+			calls += float64(s.calls.len())
 		}
 		ch <- prometheus.MustNewConstMetric(descBytes, prometheus.GaugeValue, bytes, formatID(id))
 		ch <- prometheus.MustNewConstMetric(descRecords, prometheus.GaugeValue, records, formatID(id))

@@ -14,8 +14,8 @@ type outbound struct {
 	url   string
 	since time.Time
 	calls callTable
-	// control is the send queue of the control connection, or nil if there is none.
-	control atomic.Pointer[outbox]
+	// control is the control connection that belongs to this main connection, or nil.
+	control atomic.Pointer[outbound]
 	// finishedCalls holds the asynchronous calls whose replies arrived in the current gRPC message. Only the reader
 	// goroutine uses it.
 	finishedCalls []*AsyncCall
@@ -27,7 +27,8 @@ func (s *outbound) call(ctx context.Context, to uint64, r record) ([]byte, error
 		return nil, notSent(err)
 	}
 	c := s.t.calls.get()
-	c.method, c.to = r.method, to
+	c.method, c.to, c.bytes = r.method, to, r.size()
+	s = s.forCall(c.flow, c.bytes)
 	id, err := s.calls.add(c)
 	if err != nil {
 		return nil, notSent(err)

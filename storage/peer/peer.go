@@ -205,7 +205,7 @@ func (p *peer) connect() (s *outbound, allRefused bool) {
 		l, stream, err := p.t.dialer.greet(p.ctx, url, talkMethod, p.hello())
 		if err == nil {
 			clear(p.failures)
-			return p.newSession(url, l, stream), false
+			return p.newSession(url, l, stream, maxQueuedBytes), false
 		}
 		if p.ctx.Err() != nil {
 			return nil, false
@@ -216,7 +216,7 @@ func (p *peer) connect() (s *outbound, allRefused bool) {
 	}
 	c, err := p.askForCallback(p.ctx, talkMethod)
 	if err == nil {
-		return p.newSession(callbackURL, c, c), false
+		return p.newSession(callbackURL, c, c, maxQueuedBytes), false
 	}
 	if errors.As(err, new(*refusedError)) {
 		p.reportConnectFailure(callbackURL, err, false)
@@ -286,7 +286,7 @@ func (p *peer) reportConnectFailure(url string, err error, unreachable bool) {
 	}
 }
 
-func (p *peer) newSession(url string, l carrier, st stream) *outbound {
+func (p *peer) newSession(url string, l carrier, st stream, queueBytes int) *outbound {
 	id, m := formatID(p.id), p.t.metrics
 	return &outbound{
 		session: session{
@@ -294,7 +294,7 @@ func (p *peer) newSession(url string, l carrier, st stream) *outbound {
 			member:   p.id,
 			stream:   st,
 			cut:      l.cut,
-			out:      newOutbox(maxQueuedMessages, maxQueuedBytes, lazyDelay, p.t.clock),
+			out:      newOutbox(maxQueuedMessages, queueBytes, lazyDelay, p.t.clock),
 			sent:     m.sentBytes.WithLabelValues(id),
 			received: m.receivedBytes.WithLabelValues(id),
 		},
@@ -324,10 +324,7 @@ func (p *peer) runSession(s *outbound) {
 	p.log.Info("connected to a member", slog.String("url", s.url))
 	p.t.cfg.Handler.Connected(p.id)
 
-	err := s.read(func(r *record) error { return p.handleRecord(s, r) }, func() {
-		p.t.notifyCallsDone(s.finishedCalls)
-		s.finishedCalls = nil
-	})
+	err := p.readReplies(s)
 
 	p.end(s, err)
 	active.Dec()
@@ -335,6 +332,14 @@ func (p *peer) runSession(s *outbound) {
 	if p.ctx.Err() == nil {
 		p.log.Warn("the connection to a member broke", slog.String("url", s.url), slog.Any("error", err))
 	}
+}
+
+// readReplies reads from a connection until it breaks.
+func (p *peer) readReplies(s *outbound) error {
+	return s.read(func(r *record) error { return p.handleRecord(s, r) }, func() {
+		p.t.notifyCallsDone(s.finishedCalls)
+		s.finishedCalls = nil
+	})
 }
 
 // begin sets the peer's current connection to s.

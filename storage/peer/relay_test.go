@@ -111,6 +111,7 @@ func TestDetour(t *testing.T) {
 		require.ErrorIs(t, receive(t, failed), peer.ErrUnknown)
 		require.Equal(t, "canceled", receive(t, got))
 	}
+	nodes[1].await(t, "lost 3")
 	require.ErrorIs(t, call(echo), peer.ErrNotSent)
 }
 

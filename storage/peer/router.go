@@ -89,7 +89,9 @@ func (r *router) controlOpened(to uint64) {
 // controlOutbox returns the send queue of the control connection to a member, or nil.
 func (r *router) controlOutbox(to uint64) *outbox {
 	if s := r.t.session(to); s != nil {
-		return s.control.Load()
+		if control := s.control.Load(); control != nil {
+			return control.out
+		}
 	}
 	return nil
 }

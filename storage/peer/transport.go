@@ -68,7 +68,7 @@ type Config struct {
 	// ErrClusterMismatch.
 	AdmitFirstState func(theirs string) error
 	// HandleBatch, if set, receives the requests that have arrived together from one member. It must not block, and
-	// never runs concurrently for the same member. Each request must be completed exactly once, with Answers.Add or
+	// never runs concurrently for one connection. Each request must be completed exactly once, with Answers.Add or
 	// Incoming.Serve.
 	HandleBatch func(from uint64, calls []*Incoming)
 	// OnCallsDone is called with the outcomes of CallAsync. It must not block.
@@ -93,11 +93,11 @@ type Config struct {
 	// MaxSilence is how long a member may be silent without losing its connections. The minimum is twice PingInterval.
 	MaxSilence time.Duration
 
-	// MaxCalls limits the concurrent calls to each member, and separately the calls from each member. An incoming call
+	// MaxCalls limits the concurrent calls on each connection, at both of its ends. An incoming call
 	// counts until its reply is sent. MaxCalls must not exceed 65536.
 	MaxCalls int
-	// MaxCallBytes limits the total size of the incoming calls in progress, per member. The replies queued for each
-	// member have a separate limit of the same size.
+	// MaxCallBytes limits the total size of the incoming calls in progress, per connection. Its queued
+	// replies have a separate limit of the same size.
 	MaxCallBytes int
 	// MaxAsks limits the concurrent calls from senders that give no member ID, such as a joining member. See [Ask].
 	MaxAsks int
@@ -415,8 +415,8 @@ func (t *Transport) Call(ctx context.Context, to uint64, method byte, payload []
 // HasPendingCall reports whether any call to the member is still unanswered. A call counts only if the given function
 // returns true for the call's method.
 func (t *Transport) HasPendingCall(to uint64, matches func(method byte) bool) bool {
-	for _, p := range *t.peers.Load() { // A call may have taken a detour.
-		if s := p.session.Load(); s != nil && len(s.calls.find(to, matches)) > 0 {
+	for s := range t.outbounds { // A call may have taken a detour.
+		if len(s.calls.find(to, matches)) > 0 {
 			return true
 		}
 	}
@@ -426,9 +426,7 @@ func (t *Transport) HasPendingCall(to uint64, matches func(method byte) bool) bo
 // Abandon gives up on the matching calls to a member. Queued calls fail with ErrNotSent, and sent calls fail with
 // ErrUnknown. The connection stays open.
 func (t *Transport) Abandon(to uint64, matches func(method byte) bool) {
-	for _, p := range *t.peers.Load() {
-		if s := p.session.Load(); s != nil {
-			s.abandon(to, matches)
-		}
+	for s := range t.outbounds {
+		s.abandon(to, matches)
 	}
 }

@@ -47,18 +47,18 @@ func TestBurstOnThinLinks(t *testing.T) {
 	}
 }
 
-// storm lets many clients write at the leader for a while. Meanwhile another client writes leases at a follower, which
+// storm lets many clients write at one member for a while. Meanwhile another client writes leases at a follower, which
 // answers when its watches have the event. storm returns the sorted latencies of the leases, and the bytes that the
 // other clients wrote in a second.
-func (c *cluster) storm(d time.Duration, writers, valueBytes int, prefixes ...string) (latencies []time.Duration, bytesPerSecond int) {
-	leader, follower := c.members[c.leader()], c.members[c.all(c.leader())[0]]
+func (c *cluster) storm(at int, d time.Duration, writers, valueBytes int, prefixes ...string) (latencies []time.Duration, bytesPerSecond int) {
+	follower := c.members[c.all(c.leader())[0]]
 	began := now()
 	var written atomic.Int64
 	var wg sync.WaitGroup
 	for i := range writers {
 		wg.Go(func() {
 			for now().Sub(began) < d {
-				if _, err := c.put(leader, prefixes[i%len(prefixes)], valueBytes); !assert.NoError(c.t, err) {
+				if _, err := c.put(c.members[at], prefixes[i%len(prefixes)], valueBytes); !assert.NoError(c.t, err) {
 					return
 				}
 				written.Add(int64(valueBytes))
@@ -83,10 +83,14 @@ func TestStormStaysInItsGroup(t *testing.T) {
 	const writers, valueBytes = 128, 16 << 10
 	// With one queue for all writes, a lease would wait this long.
 	const backlog = writers * valueBytes * time.Second / thinLink
-	for name, prefixes := range map[string][]string{"events": {events}, "core": {core}, "two": {events, pods}} {
+	for name, prefixes := range map[string][]string{"events": {events}, "core": {core}, "two": {events, pods}, "forwarded": {events}} {
 		simulate(t, name, setup{size: 3}, func(c *cluster) {
 			c.net.shape(time.Millisecond, thinLink)
-			latencies, bytesPerSecond := c.storm(4*time.Second, writers, valueBytes, prefixes...)
+			at := c.leader()
+			if name == "forwarded" {
+				at = c.all(at)[0]
+			}
+			latencies, bytesPerSecond := c.storm(at, 4*time.Second, writers, valueBytes, prefixes...)
 			require.Less(c.t, slices.Max(latencies), backlog/5*time.Duration(len(prefixes)))
 			require.Greater(c.t, bytesPerSecond, thinLink*7/10)
 		})
@@ -99,7 +103,7 @@ func TestDistanceIsNoOverload(t *testing.T) {
 	simulate(t, "80ms", setup{size: 3}, func(c *cluster) {
 		c.net.shape(roundTrip/2, 0)
 		c.requireServes(electionTimeout, c.all()...)
-		_, bytesPerSecond := c.storm(4*time.Second, writers, valueBytes, events)
+		_, bytesPerSecond := c.storm(c.leader(), 4*time.Second, writers, valueBytes, events)
 		require.Greater(c.t, bytesPerSecond, int(writers*valueBytes*time.Second/roundTrip)*8/10)
 	})
 }
