@@ -12,6 +12,11 @@ import (
 const (
 	// minBudgetBytes is the least budget. A group may always have one request in flight, whatever its size.
 	minBudgetBytes = 16 << 10
+	// minBytesPerSecond is the rate that the budget allows in a slow cluster. Requests would otherwise time out while
+	// the budget grows.
+	minBytesPerSecond = 1 << 20
+	// slowDelay is the delay from which requests cannot afford to wait for a measurement.
+	slowDelay = 500 * time.Millisecond
 	// An entry may take delayFactor times as long as it would without load, and at least minTargetDelay.
 	delayFactor    = 3
 	minTargetDelay = 4 * time.Millisecond
@@ -36,6 +41,8 @@ type Pacer struct {
 	budgetBytes int
 	// baseDelay estimates the time from evaluating an entry to applying it, without load.
 	baseDelay time.Duration
+	// lastDelay is the delay of the last entry.
+	lastDelay time.Duration
 	// loadedSince is the start of the first loading entry since baseDelay was measured, or zero.
 	loadedSince time.Time
 	// numLoading counts the loading entries in flight.
@@ -76,10 +83,16 @@ func (p *Pacer) budget(g mvcc.GroupID) (bytes int, now time.Time) {
 	switch {
 	case g == p.lastGroup && now.Sub(p.lastOtherWrite) > activeTimeout:
 		return math.MaxInt, now
+	case p.lastDelay >= slowDelay:
+		return max(p.budgetBytes, bytesAtMinRate(p.lastDelay)), now
 	case !p.loadedSince.IsZero() && now.Sub(p.loadedSince) > remeasureDelays*p.targetDelayLocked():
 		return minBudgetBytes, now
 	}
-	return p.budgetBytes, now
+	return max(p.budgetBytes, bytesAtMinRate(p.baseDelay)), now
+}
+
+func bytesAtMinRate(d time.Duration) int {
+	return int(min(d.Seconds()*minBytesPerSecond, maxInflightBytes))
 }
 
 // begin is called when a group proposes an entry.
@@ -115,6 +128,7 @@ func (p *Pacer) end(f flight, isApplied bool) {
 	if !isApplied {
 		return
 	}
+	p.lastDelay = delay
 	if f.isUnloaded || f.isLoading && delay < p.baseDelay {
 		p.baseDelay += (delay - p.baseDelay) / 4
 	}

@@ -40,7 +40,7 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 		rev = rp.backend.line.CompleteRevision(groups)
 		// If one of the groups lags, that revision can lack keys of another group that clients have read here. The
 		// client is better served by another member, unless the cluster has lost its quorum.
-		if rev < min(currentRev, rp.shownRevision(groups)) && rp.backend.core.Status().Leader != 0 {
+		if rev < min(currentRev, rp.shownRevision(groups)) && !rp.network.isCutOff() {
 			return 0, group.ErrTimeout
 		}
 	}

@@ -40,10 +40,12 @@ const emptyDBSize = 20 << 10
 func (m *Member) Leader() uint64 { return m.backend.core.Status().Leader }
 
 // IsCutOff reports whether the member has no contact with core's leader. If so, the member's state may be stale.
-func (m *Member) IsCutOff() bool {
+func (m *Member) IsCutOff() bool { return m.network.isCutOff() }
+
+func (nw *network) isCutOff() bool {
 	// Also check that the leader is reachable, because raft on a learner keeps reporting a dead leader.
-	leader := m.Leader()
-	return leader == 0 || m.network.isUnreachable(leader)
+	leader := nw.backend.core.Status().Leader
+	return leader == 0 || nw.isUnreachable(leader)
 }
 
 // Term returns core's raft term.

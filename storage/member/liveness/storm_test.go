@@ -107,3 +107,13 @@ func TestDistanceIsNoOverload(t *testing.T) {
 		require.Greater(c.t, bytesPerSecond, int(writers*valueBytes*time.Second/roundTrip)*8/10)
 	})
 }
+
+// When all disks become slow under load, the budget must grow before requests time out.
+func TestSlowDisksAreNoOverload(t *testing.T) {
+	for _, sync := range []time.Duration{200 * time.Millisecond, slowSync} {
+		simulate(t, fmt.Sprintf("sync=%v", sync), setup{size: 3}, func(c *cluster) {
+			c.slowDown(sync, c.all()...)
+			c.storm(c.leader(), 30*sync, 128, 4<<10, pods)
+		})
+	}
+}
