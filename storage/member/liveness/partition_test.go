@@ -9,8 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// partitionBound is the time within which a member that reaches a majority serves again.
-const partitionBound = 10 * electionTimeout
+// partitionBound is the time within which a member that reaches a majority serves again. It allows for three
+// failed elections in a row, with their backoff.
+const partitionBound = 20 * electionTimeout
 
 // link is a pair of members.
 type link [2]int
@@ -109,8 +110,8 @@ func (c *cluster) requireSurvives(bound time.Duration, cut cuts) {
 		c.start(i)
 	}
 	c.requireServes(bound, cut.hubs(c.size)...)
-	pass(bound / 2)
-	c.requireServes(bound/2, cut.hubs(c.size)...)
+	pass(bound / 4)
+	c.requireServes(bound/4, cut.hubs(c.size)...)
 }
 
 // isSampled reports whether the i-th case of a long list is to run.

@@ -11,7 +11,7 @@ import (
 const (
 	slowSync = 1200 * time.Millisecond
 	// slowBound is the time within which a cluster with slow disks elects all its leaders, and serves again.
-	slowBound = 40 * electionTimeout
+	slowBound = 80 * electionTimeout
 )
 
 func (c *cluster) slowDown(sync time.Duration, members ...int) {
