@@ -105,11 +105,13 @@ help:
 	@echo 'make simulate     $(CLUSTERS) simulated clusters through 20 schedules of faults each (CLUSTERS=... FIRST=...)'
 	@echo 'make damage       every kind of damage to every kind of file, and a power cut at each step of a repair'
 	@echo 'make kube-repair  three members with REPAIR_MB (1000) below kube-apiserver, each damaged and then wiped'
+	@echo 'make liveness     simulated clusters with every graph of links, and slow disks, COUNT times (3 minutes)'
 	@echo 'make mutants      bugs planted in a copy, which the simulation must find'
 	@echo 'make bench        every benchmark beside etcd, kept in benchmarks/results, and which figures are reached (some 90 minutes)'
 	@echo 'make bench-quick  a short benchmark beside etcd (some 4 minutes; BENCH=... for its flags, as for those below)'
 	@echo 'make bench-MODE   one of them, not kept: $(BENCH_MODES)'
 	@echo 'make bench-weekly rolling update, drain, power cut, ... of the StatefulSet, beside etcd (20 minutes; WEEKLY=$(WEEKLY) CHORES=...; as root)'
+	@echo 'make bench-storms node leases while events overload processors, disk or links, beside etcd (5 minutes; as root)'
 	@echo 'make bench-goals  which figures are reached, by the results that were kept last'
 	@echo 'make bench-report draw all results that were kept: benchmarks/results/index.html'
 	@echo 'make profile      the CPU profile by which the compiler optimises bin/pebbledash (3 minutes, and all is compiled anew)'
@@ -348,6 +350,10 @@ kube-repair: build
 	benchmarks/peers/build.sh etcd-all kube-all
 	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_REPAIR_MB=$(or $(REPAIR_MB),1000) go test ./gateway/conformance/kube -count=1 -v -timeout 60m -run TestRepair
 
+.PHONY: liveness
+liveness:
+	go test -timeout 3h ./storage/member/liveness -count=1 -rounds $(COUNT)
+
 .PHONY: mutants
 mutants:
 	storage/group/mutants.sh
@@ -360,6 +366,11 @@ bench: build
 bench-weekly: build
 	benchmarks/peers/build.sh etcd
 	go test -C gateway/conformance/faults -count=1 -v -timeout 2h -run TestRoutineMaintenance -peers -weekly=$(WEEKLY) -chores='$(CHORES)'
+
+.PHONY: bench-storms
+bench-storms: build
+	benchmarks/peers/build.sh etcd
+	go test -C gateway/conformance/faults -count=1 -v -timeout 1h -run TestStorms -peers -storm=12s
 
 .PHONY: bench-goals
 bench-goals:

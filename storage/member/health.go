@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -24,7 +25,8 @@ const (
 // health detects when a group or the closed revision stops advancing.
 type health struct {
 	*env
-	backend *backend
+	backend  *backend
+	promises *promises
 
 	// applyStalls and commitStalls have one counter per group. The counters measure how long the group has been
 	// stuck applying or committing log entries.
@@ -70,11 +72,21 @@ func (hl *health) checks() []Check {
 	}
 	return append(checks,
 		Check{"closed_revision", func(context.Context) error {
-			return hl.closedProblem(hl.backend.line.Closed(), hl.backend.line.Current(), hl.stalledFor(&hl.closedRevStall))
+			return hl.closedProblem(hl.backend.line.Closed(), hl.knownRevision(), hl.stalledFor(&hl.closedRevStall))
 		}},
 		Check{"disk", func(context.Context) error { return hl.diskProblem() }},
 	)
 }
+
+// IsFollowing reports whether this member receives the changes of all groups. If it does not, its watches go stale.
+func (m *Member) IsFollowing() bool {
+	hl := m.health
+	isStuck := hl.backend.line.Closed() < hl.promises.closed() && hl.stalledFor(&hl.closedRevStall) >= hl.stallTimeout()
+	return !isStuck && !slices.ContainsFunc(hl.backend.replicas, func(r *replica) bool { return r.Status().Leader == 0 })
+}
+
+// knownRevision returns the greatest revision that this member has heard of.
+func (hl *health) knownRevision() int64 { return max(hl.backend.line.Current(), hl.promises.closed()) }
 
 func (hl *health) groupProblem(leader, committed, applied uint64, stalled time.Duration) error {
 	switch lag := committed - min(committed, applied); {
@@ -159,5 +171,5 @@ func (hl *health) tick() {
 		hl.applyStalls[i].observe(applied, r.Status().Commit)
 		hl.commitStalls[i].observe(applied, applied+uint64(min(r.InFlight(), 1)))
 	}
-	hl.closedRevStall.observe(uint64(hl.backend.line.Closed()), uint64(hl.backend.line.Current()))
+	hl.closedRevStall.observe(uint64(hl.backend.line.Closed()), uint64(hl.knownRevision()))
 }

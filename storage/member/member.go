@@ -80,7 +80,7 @@ func newMember(cfg Config) *Member {
 	m.witness = &witness{env: e, backend: m.backend, network: m.network, membership: m.membership, readiness: m.readiness}
 	m.patrol = &patrol{env: e, backend: m.backend, network: m.network, membership: m.membership}
 	m.promises = &promises{env: e, backend: m.backend, network: m.network}
-	m.health = &health{env: e, backend: m.backend}
+	m.health = &health{env: e, backend: m.backend, promises: m.promises}
 	m.pauses = &pauseDetector{env: e, backend: m.backend, seq: m.seq}
 	m.compactions = &compactions{env: e, backend: m.backend, scrubDue: make(chan struct{}, 1)}
 	m.records = &records{env: e, backend: m.backend, seq: m.seq}

@@ -3,6 +3,7 @@ package peer
 import (
 	"fmt"
 	"sync"
+	"sync/atomic"
 )
 
 // pendingCall is the caller's side of a call.
@@ -15,6 +16,11 @@ type pendingCall struct {
 	err   error
 	// method is the call's method. It is set before the call is added to the callTable.
 	method byte
+	// to is the member that is to handle the call, or 0 if this member only passes the call on. It is set with method.
+	to uint64
+	// flow and bytes are the call's flow and size. They are set with method.
+	flow  uint16
+	bytes int
 
 	// sent is set once the connection's writer goroutine has taken the call from the send queue. outbox.mu guards it.
 	sent bool
@@ -37,6 +43,9 @@ func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 type callTable struct {
 	// max is the maximum number of concurrent calls. It must not exceed 1 << slotBits.
 	max int
+	// bytes and flowBytes hold the size of all calls, and of the calls of each flow.
+	bytes     atomic.Int64
+	flowBytes [numFlows]atomic.Int64
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu    sync.Mutex
@@ -72,7 +81,13 @@ func (t *callTable) add(c *pendingCall) (uint64, error) {
 	}
 	s := &t.slots[slot]
 	s.call = c
+	t.count(c.flow, c.bytes)
 	return s.uses<<slotBits | uint64(slot), nil
+}
+
+func (t *callTable) count(flow uint16, bytes int) {
+	t.bytes.Add(int64(bytes))
+	t.flowBytes[flow%numFlows].Add(int64(bytes))
 }
 
 // remove takes the call with the given ID out of the table, or returns nil if the ID is unknown. The caller must finish
@@ -90,17 +105,18 @@ func (t *callTable) remove(id uint64) *pendingCall {
 	}
 	c := s.call
 	s.call = nil
+	t.count(c.flow, -c.bytes)
 	s.uses++
 	t.free = append(t.free, slot)
 	return c
 }
 
-// find returns the IDs of the calls for which matchMethod returns true.
-func (t *callTable) find(matchMethod func(method byte) bool) (ids []uint64) {
+// find returns the IDs of the calls to a member for which matchMethod returns true.
+func (t *callTable) find(to uint64, matchMethod func(method byte) bool) (ids []uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i, s := range t.slots {
-		if s.call != nil && matchMethod(s.call.method) {
+		if s.call != nil && s.call.to == to && matchMethod(s.call.method) {
 			ids = append(ids, s.uses<<slotBits|uint64(i))
 		}
 	}

@@ -53,7 +53,7 @@ func newPeer(t *Transport, id uint64, urls []string) *peer {
 		dropped:     t.metrics.sentFailures.WithLabelValues(formatID(id)),
 		kicks:       make(chan struct{}, 1),
 		callbacks:   make(chan *callback),
-		callbackSem: make(chan struct{}, t.cfg.MaxSnapshots+1),
+		callbackSem: make(chan struct{}, t.cfg.MaxSnapshots+2),
 		urls:        urls,
 		failures:    map[string]string{},
 	}
@@ -122,11 +122,13 @@ func (p *peer) run() {
 		// Until graceDeadline, the peer is not reported as down, even if it refuses our dials. A peer behind a firewall
 		// may always refuse them. After the connection breaks, such a peer needs time to dial us again.
 		graceDeadline time.Time
+		// announced names the process for which Handler.Connected was called because of a detour.
+		announced string
 	)
 	for {
 		hadURLs := len(p.dialURLs()) > 0
 		s, refused := p.connect()
-		switch {
+		switch distant := p.t.router.distantProcess(p.id); {
 		case p.ctx.Err() != nil:
 			if s != nil {
 				s.link.close()
@@ -137,7 +139,7 @@ func (p *peer) run() {
 			if p.ctx.Err() != nil {
 				return
 			}
-			broken = true
+			broken, announced = true, ""
 			if s.url == callbackURL && hadURLs {
 				graceDeadline = p.t.clock.Now().Add(p.t.cfg.RedialMax)
 			}
@@ -146,8 +148,14 @@ func (p *peer) run() {
 				pause = 0
 				continue
 			}
+		case distant != "":
+			if distant != announced {
+				broken, announced = true, distant
+				p.log.Warn("the link to a member is cut; other members relay its messages")
+				p.t.cfg.Handler.Connected(p.id)
+			}
 		case refused && broken && !p.t.clock.Now().Before(graceDeadline):
-			broken = false
+			broken, announced = false, ""
 			p.log.Warn("a member is down: its address refuses connections")
 			p.t.cfg.Handler.Lost(p.id)
 		}
@@ -197,7 +205,7 @@ func (p *peer) connect() (s *outbound, allRefused bool) {
 		l, stream, err := p.t.dialer.greet(p.ctx, url, talkMethod, p.hello())
 		if err == nil {
 			clear(p.failures)
-			return p.newSession(url, l, stream), false
+			return p.newSession(url, l, stream, maxQueuedBytes), false
 		}
 		if p.ctx.Err() != nil {
 			return nil, false
@@ -208,7 +216,7 @@ func (p *peer) connect() (s *outbound, allRefused bool) {
 	}
 	c, err := p.askForCallback(p.ctx, talkMethod)
 	if err == nil {
-		return p.newSession(callbackURL, c, c), false
+		return p.newSession(callbackURL, c, c, maxQueuedBytes), false
 	}
 	if errors.As(err, new(*refusedError)) {
 		p.reportConnectFailure(callbackURL, err, false)
@@ -240,6 +248,26 @@ func (p *peer) dial(ctx context.Context, urls []string, method string) (l *link,
 	return l, st, err
 }
 
+// dialExtra opens a connection besides the main one. It dials the peer, or asks the peer to dial this member.
+func (p *peer) dialExtra(ctx context.Context, method string) (carrier, stream, error) {
+	s := p.session.Load()
+	// If the peer had to open the current session's connection, ask it to open this connection too. Dial the
+	// peer only if that fails.
+	viaCallback := s != nil && s.url == callbackURL
+	if viaCallback {
+		if c, err := p.askForCallback(ctx, method); err == nil {
+			return c, c, nil
+		}
+	}
+	l, st, err := p.dial(ctx, p.dialURLs(), method)
+	if err != nil && !viaCallback {
+		if c, err := p.askForCallback(ctx, method); err == nil {
+			return c, c, nil
+		}
+	}
+	return l, st, err
+}
+
 // reportConnectFailure is called when a connection attempt fails. It does not log repeated errors.
 func (p *peer) reportConnectFailure(url string, err error, unreachable bool) {
 	kind := "failed"
@@ -258,7 +286,7 @@ func (p *peer) reportConnectFailure(url string, err error, unreachable bool) {
 	}
 }
 
-func (p *peer) newSession(url string, l carrier, st stream) *outbound {
+func (p *peer) newSession(url string, l carrier, st stream, queueBytes int) *outbound {
 	id, m := formatID(p.id), p.t.metrics
 	return &outbound{
 		session: session{
@@ -266,7 +294,7 @@ func (p *peer) newSession(url string, l carrier, st stream) *outbound {
 			member:   p.id,
 			stream:   st,
 			cut:      l.cut,
-			out:      newOutbox(maxQueuedMessages, maxQueuedBytes, lazyDelay, p.t.clock),
+			out:      newOutbox(maxQueuedMessages, queueBytes, lazyDelay, p.t.clock),
 			sent:     m.sentBytes.WithLabelValues(id),
 			received: m.receivedBytes.WithLabelValues(id),
 		},
@@ -290,15 +318,13 @@ func (p *peer) runSession(s *outbound) {
 	})
 
 	p.begin(s)
+	ends.Go(func() { p.keepControl(s) })
 	active := p.t.metrics.active.WithLabelValues(p.t.metrics.local, formatID(p.id))
 	active.Inc()
 	p.log.Info("connected to a member", slog.String("url", s.url))
 	p.t.cfg.Handler.Connected(p.id)
 
-	err := s.read(func(r *record) error { return p.handleRecord(s, r) }, func() {
-		p.t.notifyCallsDone(s.finishedCalls)
-		s.finishedCalls = nil
-	})
+	err := p.readReplies(s)
 
 	p.end(s, err)
 	active.Dec()
@@ -306,6 +332,14 @@ func (p *peer) runSession(s *outbound) {
 	if p.ctx.Err() == nil {
 		p.log.Warn("the connection to a member broke", slog.String("url", s.url), slog.Any("error", err))
 	}
+}
+
+// readReplies reads from a connection until it breaks.
+func (p *peer) readReplies(s *outbound) error {
+	return s.read(func(r *record) error { return p.handleRecord(s, r) }, func() {
+		p.t.notifyCallsDone(s.finishedCalls)
+		s.finishedCalls = nil
+	})
 }
 
 // begin sets the peer's current connection to s.
