@@ -239,14 +239,14 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 }
 
 // lookUpCounts looks up how many keys match sel in each group. The first result lists the groups whose count is missing
-// or too old. The second result holds, in key order, a BulkDelete for each other group that has matching keys.
+// or too old. The second result holds a BulkDelete for each other group that has matching keys.
 func (r *request) lookUpCounts(sel mvcc.Selection) (needed []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {
 			continue
 		}
 		c := &keyCount{store: seg.Store, Selection: mvcc.Selection{Span: seg.Span, Lease: sel.Lease}}
-		ok, err := r.recount(c)
+		ok, err := r.recount(c, seg.Owns)
 		switch {
 		case err != nil:
 			return nil, nil, err
@@ -263,7 +263,8 @@ func (r *request) lookUpCounts(sel mvcc.Selection) (needed []*keyCount, found []
 
 // recount updates c with the current number of keys to delete. It takes an earlier count from the request's context,
 // and corrects it for the writes since then. It returns false if the earlier count is missing or too old.
-func (r *request) recount(c *keyCount) (ok bool, err error) {
+// For the second argument, see mvcc.Segment.Owns.
+func (r *request) recount(c *keyCount, owns func(key []byte) bool) (ok bool, err error) {
 	if known := r.counts[c.id()]; known != nil {
 		c.SelectionStats = known.SelectionStats
 		return true, nil
@@ -283,7 +284,9 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 	// store, so that we cannot miss a write that is applied in between.
 	keys := map[string]struct{}{}
 	for _, k := range w.keysIn(c.Span) {
-		keys[k] = struct{}{}
+		if owns == nil || owns([]byte(k)) {
+			keys[k] = struct{}{}
+		}
 	}
 	if ok, err = c.store.ChangedSince(r.scanContext(), c.Span, c.Revision, c.recountLimit(), keys); !ok || err != nil {
 		return false, err

@@ -144,12 +144,15 @@ func (s *Space) scan(ctx context.Context, span mvcc.Span, rev int64) (*mvcc.Scan
 	return mvcc.ScanSegments(ctx, s.StoresOf(span), rev)
 }
 
-// StoresOf returns the stores that hold the keys of a span, in key order.
+// StoresOf returns the stores that hold the keys of a span, in key order unless their keys interleave.
 func (s *Space) StoresOf(span mvcc.Span) []mvcc.Segment {
 	parts := s.Segments(span, nil)
 	segments := make([]mvcc.Segment, len(parts))
 	for i, p := range parts {
 		segments[i] = mvcc.Segment{Store: s.stores[p.Group], Span: p.Span}
+		if p.Shared {
+			segments[i].Owns = func(key []byte) bool { return s.Of(key) == p.Group }
+		}
 	}
 	return segments
 }

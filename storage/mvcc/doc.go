@@ -29,6 +29,7 @@
 //
 //	get.go              reads of one key at a revision
 //	scan.go             reads of a range of keys at a revision
+//	scan_merge.go       reads of a range in which the keys of several stores interleave
 //	count.go            cached key counts for paged lists
 //	changes.go          events in revision order, and the check that a change was applied
 //	walk.go             the iterator over the revision indexes of one or more stores

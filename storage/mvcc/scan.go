@@ -16,6 +16,8 @@ import (
 type Segment struct {
 	Store *Store
 	Span  Span
+	// Owns is nil if Store holds all keys of Span. Otherwise it reports whether a key belongs to Store.
+	Owns func(key []byte) bool
 }
 
 // Cursor iterates over the keys of a span at one revision, in key order. It must be closed, and is
@@ -53,9 +55,11 @@ type Scanner struct {
 	openSegment
 	// rest holds the key ranges to scan after the current one.
 	rest []openSegment
-	ctx  context.Context
-	main int64
-	err  error
+	// merge is set if the key ranges overlap. It then owns the iterators, and openSegment is that of the current key.
+	merge *scanMerge
+	ctx   context.Context
+	main  int64
+	err   error
 
 	// started is set once the iterator is positioned. done is set when no rows are left.
 	started, done bool
@@ -99,8 +103,11 @@ func (s *Store) scan(ctx context.Context, span Span, rev int64) (*Scanner, error
 
 // ScanSegments opens one Scanner over several key ranges, which may be in different stores.
 //
-// REQUIRES: the ranges are disjoint and sorted.
+// REQUIRES: the ranges are disjoint and sorted, or all have Segment.Owns set.
 func ScanSegments(ctx context.Context, segments []Segment, rev int64) (*Scanner, error) {
+	if len(segments) > 0 && segments[0].Owns != nil {
+		return scanMerged(ctx, segments, rev)
+	}
 	sc := &Scanner{ctx: ctx, main: rev, rest: make([]openSegment, 0, len(segments))}
 	for _, seg := range segments {
 		open, err := seg.Store.openSegment(seg.Span, rev)
@@ -137,6 +144,9 @@ func (s *Store) ScanLatest(ctx context.Context, span Span) (*Scanner, error) {
 
 // Next implements Cursor.
 func (sc *Scanner) Next() bool {
+	if sc.merge != nil {
+		return sc.nextMerged()
+	}
 	for !sc.done && sc.err == nil {
 		if sc.it != nil && sc.nextInSegment() {
 			return true
@@ -302,6 +312,9 @@ func (sc *Scanner) Err() error { return sc.err }
 
 // Close closes the scanner's iterators.
 func (sc *Scanner) Close() error {
+	if sc.merge != nil {
+		return sc.merge.close()
+	}
 	err := sc.close()
 	for i := range sc.rest {
 		err = cmp.Or(err, sc.rest[i].close())

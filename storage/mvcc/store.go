@@ -175,7 +175,7 @@ func (s *Store) WorkDone() int64 { return s.workDone.Load() }
 func (s *Store) Group() GroupID { return s.group }
 
 // StoresOf returns the stores that hold the keys of span. For a single Store, the answer is always s itself.
-func (s *Store) StoresOf(span Span) []Segment { return []Segment{{s, span}} }
+func (s *Store) StoresOf(span Span) []Segment { return []Segment{{Store: s, Span: span}} }
 
 // Revision returns the greatest revision that readers may see.
 func (s *Store) Revision() int64 { return s.revision.Load() }

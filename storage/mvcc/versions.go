@@ -287,3 +287,27 @@ func (s *Store) FillNewer(all []KeyRevision) error {
 	}
 	return nil
 }
+
+// FirstKey returns the least key in span that has a stored version, or nil. The version may be a tombstone.
+func (s *Store) FirstKey(ctx context.Context, span Span) (first []byte, err error) {
+	err = s.eachRow(ctx, s.db.NewIter, span, func(it *engine.Iterator) (bool, error) {
+		key, _, err := splitDataKey(it.Key())
+		first = bytes.Clone(key)
+		return false, err
+	})
+	return first, err
+}
+
+// EachSize calls fn for each stored version up to revision upTo, with its share of [Store.Bytes]. It reads no values.
+func (s *Store) EachSize(ctx context.Context, upTo int64, fn func(key []byte, bytes int64)) error {
+	return s.eachRow(ctx, s.db.NewIter, Span{}, func(it *engine.Iterator) (bool, error) {
+		key, rev, err := splitDataKey(it.Key())
+		if value := it.LazyValue(); err == nil && rev.Main <= upTo {
+			fn(key, versionBytes(key, value.Len()))
+		}
+		return it.Next(), err
+	})
+}
+
+// ApproximateBytes returns about how much a new version adds to [Store.Bytes].
+func ApproximateBytes(key, value []byte) int64 { return versionBytes(key, len(value)) }

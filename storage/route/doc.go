@@ -43,6 +43,8 @@
 //	parse.go      parsing --resource-groups into a Table, and checks of names
 //	text.go       the text form in which a Table is stored
 //	prefix.go     the Prefix (--etcd-prefix), and the resource that a key belongs to
+//	pattern.go    prefixes with wildcards, which stand for many control planes
+//	planes.go     the set of control planes in a store, and how they are recognised
 //	resource.go   the path for a resource's name (PathOf); lists of built-in and ephemeral resources
 //	resources.go  IDs for a Table's resources, used in metrics
 //	settings.go   per-resource settings, such as --watch-cache-sizes=pods#5000

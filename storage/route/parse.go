@@ -25,10 +25,11 @@ const (
 //
 // Core has group ID 1. The other groups follow in the order of their names.
 func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
-	prefix, err := normalizePrefix(etcdPrefix)
+	pattern, err := ParsePattern(etcdPrefix)
 	if err != nil {
-		return nil, fmt.Errorf("--etcd-prefix: %w", err)
+		return nil, err
 	}
+	prefix := string(pattern)
 	owners, err := parseEntries(resourceGroups, prefix)
 	if err != nil {
 		return nil, fmt.Errorf("--resource-groups: %w", err)

@@ -150,7 +150,7 @@ func TestParseErrors(t *testing.T) {
 		{"Pods#a", "", `--resource-groups: resource "Pods": "Pods" is not a valid name`},
 		{"pods/#a", "", `--resource-groups: resource "pods/": "" is not a valid name`},
 		{"apps/*#a", "", `--resource-groups: resource "apps/*": "*" is not a valid name`},
-		{"/registry/pods/#a", "", `--resource-groups: resource "/registry/pods/": "registry/pods/" is not a valid name`},
+		{"/registry/pods/#a", "", `--resource-groups: "/registry/pods/" is a key, not a resource`},
 		{"Apps/x#a", "", `--resource-groups: resource "Apps/x" has an invalid API group: "Apps" is not a valid name`},
 		{"a..b/x#a", "", `--resource-groups: resource "a..b/x" has an invalid API group: "" is not a valid name`},
 		{strings.Repeat("a.", 150) + "b/x#a", "", "the name is longer than 253 characters"},
@@ -172,7 +172,7 @@ func TestParseErrors(t *testing.T) {
 		},
 		{many(15), "/registry", "--resource-groups names 15 groups, but at most 14 are allowed besides core; put several resources into one group"},
 		{"pods#a", "/reg istry", `--etcd-prefix: "/reg istry" has characters that cannot be used; use letters, digits and any of ._-~:@+/`},
-		{"", "/a,b", `--etcd-prefix: "/a,b" has characters`},
+		{"", "/a,b", `--etcd-prefix: "/a,b" is a list`},
 		{"", "/caf\u00e9", "--etcd-prefix"},
 		{"", "/\xff", "--etcd-prefix"},
 		{

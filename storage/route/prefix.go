@@ -45,7 +45,11 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	if len(key) < n || key[n-1] != '/' || string(key[:len(p)]) != string(p) {
 		return nil, false
 	}
-	path = key[n:]
+	return resourceAt(key[n:])
+}
+
+// resourceAt is like [Prefix.ResourceOf], for the part of a key that follows the prefix and its slash.
+func resourceAt(path []byte) (resource []byte, isObject bool) {
 	i := bytes.IndexByte(path, '/')
 	// Most resource paths have one segment, such as "pods". Include a second segment for paths such as "services/specs"
 	// and "example.com/widgets".
@@ -92,7 +96,13 @@ func (p Prefix) ResourceName(path string) string {
 
 // normalizePrefix cleans a prefix as kube-apiserver does. The result starts with a slash, and only "/" ends with one.
 func normalizePrefix(s string) (string, error) {
-	if !isPlain(s) {
+	switch {
+	case strings.ContainsAny(s, ",;"):
+		return "", fmt.Errorf("%q is a list, but only one prefix is allowed; members take a pattern such as /* for "+
+			"several control planes", s)
+	case strings.Contains(s, wildcard):
+		return "", fmt.Errorf("%q is a pattern; name the prefix of one control plane", s)
+	case !isPlain(s):
 		return "", fmt.Errorf("%q has characters that cannot be used; use letters, digits and any of ._-~:@+/", s)
 	}
 	return path.Join("/", s), nil

@@ -54,6 +54,9 @@ func PathOf(resource string) (string, error) {
 	if !grouped {
 		group, name = "", group
 	}
+	if group == "" && strings.Contains(name, "/") {
+		return "", fmt.Errorf("%q is a key, not a resource; leave out the prefix, as in pods or example.com/widgets", resource)
+	}
 	if err := checkLabel(name); err != nil {
 		return "", fmt.Errorf("resource %q: %w", resource, err)
 	}

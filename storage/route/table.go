@@ -1,6 +1,7 @@
 package route
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
@@ -25,6 +26,8 @@ type Group struct {
 type Segment struct {
 	Group mvcc.GroupID
 	Span  mvcc.Span
+	// Shared is set if other groups own keys in Span too.
+	Shared bool
 }
 
 // Table maps keys to groups. It is immutable, and may be used concurrently.
@@ -32,6 +35,9 @@ type Table struct {
 	prefix string
 	groups []Group
 	text   string
+	// patternSpan is nil unless prefix is a pattern. It then covers all keys that can match the pattern, and the
+	// borders are relative to the root of a control plane.
+	patternSpan *mvcc.Span
 
 	// owners[i] owns the keys in [borders[i], borders[i+1]). Invariant: borders[0] is the empty key, the borders are
 	// in ascending order, and adjacent owners differ.
@@ -64,6 +70,10 @@ func CoreOnly() *Table {
 // build creates a table. The groups must be sorted by ID.
 func build(prefix string, groups []groupRoutes) (*Table, error) {
 	t := &Table{prefix: prefix, groups: []Group{{mvcc.CoreGroup, CoreName}}}
+	root := ""
+	if head, _, isPattern := strings.Cut(prefix, wildcard); isPattern {
+		root, t.patternSpan = Prefix(prefix).Root(), &mvcc.Span{Key: []byte(head), End: []byte(PathEnd(head))}
+	}
 	var claims []claim
 	for _, g := range groups {
 		t.groups = append(t.groups, g.Group)
@@ -82,8 +92,8 @@ func build(prefix string, groups []groupRoutes) (*Table, error) {
 			return nil, fmt.Errorf("%s (in group %q) overlaps with %s (in group %q); remove one of the two",
 				claims[i-1].start, claims[i-1].group.Name, c.start, c.group.Name)
 		}
-		t.extend(c.start, c.group.ID)
-		t.extend(c.end, mvcc.CoreGroup)
+		t.extend(c.start[len(root):], c.group.ID)
+		t.extend(c.end[len(root):], mvcc.CoreGroup)
 	}
 	t.text = encode(prefix, groups)
 	if len(t.text) > maxTextBytes {
@@ -129,8 +139,28 @@ func (t *Table) EtcdPrefix() string { return t.prefix }
 // Equal reports whether two tables have the same groups with the same keys.
 func (t *Table) Equal(other *Table) bool { return t.text == other.text }
 
-// find returns the greatest i for which t.borders[i] <= key.
+// Misses returns those of the control planes whose keys all belong to core, although the table has other groups.
+func (t *Table) Misses(planes []Prefix) []Prefix {
+	if t.prefix == "" {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(planes), Prefix(t.prefix).Matches)
+}
+
+// find returns the index of the key's range in t.borders.
 func (t *Table) find(key []byte) int {
+	if t.patternSpan == nil {
+		return t.search(key)
+	}
+	n := Prefix(t.prefix).rootLen(key)
+	if n == 0 {
+		return 0 // The first range belongs to core.
+	}
+	return t.search(key[n:])
+}
+
+// search returns the greatest i for which t.borders[i] <= key.
+func (t *Table) search(key []byte) int {
 	lo, hi := 0, len(t.borders)
 	for hi-lo > 1 {
 		if mid := int(uint(lo+hi) / 2); string(t.borders[mid]) <= string(key) {
@@ -147,29 +177,70 @@ func (t *Table) Of(key []byte) mvcc.GroupID { return t.owners[t.find(key)] }
 
 // Segments splits a span by owner and appends the parts to dst, in key order. No part is empty, and adjacent parts
 // have different owners. The parts alias the span and the table, and must not be modified.
+//
+// Under a pattern, a span that is wider than one control plane has countless parts. Segments then returns the whole
+// span once for each group, with Segment.Shared set.
 func (t *Table) Segments(span mvcc.Span, dst []Segment) []Segment {
 	if span.Empty() {
 		return dst
 	}
-	for i := t.find(span.Key); ; i++ {
-		end, more := t.segmentEnd(i, span)
-		dst = append(dst, Segment{t.owners[i], mvcc.Span{Key: span.Key, End: end}})
-		if !more {
-			return dst
+	root, below, ok := t.relative(span)
+	if !ok {
+		owners := t.OwnersOf(span)
+		_, isSole := owners.Only()
+		for g := range owners.All() {
+			dst = append(dst, Segment{Group: g, Span: span, Shared: !isSole})
 		}
+		return dst
+	}
+	for i := t.search(below.Key); ; i++ {
+		end, more := t.segmentEnd(i, below)
+		if !more {
+			return append(dst, Segment{Group: t.owners[i], Span: span})
+		}
+		if root != nil {
+			end = slices.Clip(slices.Concat(root, end))
+		}
+		dst = append(dst, Segment{Group: t.owners[i], Span: mvcc.Span{Key: span.Key, End: end}})
 		span.Key = end
 	}
 }
 
-// OwnersOf returns the groups that own keys in a span. It does not allocate.
+// relative converts a span to the terms of t.borders, and also returns the root that it has cut off. Under a pattern,
+// ok is false unless the span lies in one control plane.
+func (t *Table) relative(span mvcc.Span) (root []byte, below mvcc.Span, ok bool) {
+	if t.patternSpan == nil {
+		return nil, span, true
+	}
+	n := Prefix(t.prefix).rootLen(span.Key)
+	if n == 0 {
+		return nil, span, false
+	}
+	root, below.Key = span.Key[:n], span.Key[n:]
+	if bytes.HasPrefix(span.End, root) {
+		below.End = span.End[n:]
+		return root, below, true
+	}
+	endsWithPlane := len(span.End) == n && bytes.HasPrefix(span.End, root[:n-1]) && span.End[n-1] == '/'+1
+	return root, below, endsWithPlane
+}
+
+// OwnersOf returns the groups that own keys in a span. Under a pattern it may return more. It does not allocate.
 func (t *Table) OwnersOf(span mvcc.Span) mvcc.GroupSet {
 	var owners mvcc.GroupSet
 	if span.Empty() {
 		return owners
 	}
-	for i := t.find(span.Key); ; i++ {
+	_, below, ok := t.relative(span)
+	if !ok {
+		if p := t.patternSpan; span.Single() || !p.Contains(span.Key) && !span.Contains(p.Key) {
+			return owners.With(mvcc.CoreGroup)
+		}
+		below = mvcc.Span{} // The span may cover a whole control plane.
+	}
+	for i := t.search(below.Key); ; i++ {
 		owners = owners.With(t.owners[i])
-		if _, more := t.segmentEnd(i, span); !more {
+		if _, more := t.segmentEnd(i, below); !more {
 			return owners
 		}
 	}

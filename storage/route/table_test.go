@@ -148,7 +148,7 @@ func TestSegments(t *testing.T) {
 			require.Empty(t, both)
 			continue
 		}
-		require.Equal(t, append(segments, Segment{core, span}), both)
+		require.Equal(t, append(segments, Segment{Group: core, Span: span}), both)
 		require.Equal(t, mvcc.GroupSet(0).With(core), CoreOnly().OwnersOf(span))
 	}
 	require.Len(t, table.Segments(mvcc.Span{}, nil), 13, "from the empty key on")

@@ -16,7 +16,8 @@ const maxTextBytes = 32 << 10
 //
 //	etcd-prefix=/registry core=1 events=2:/registry/events,/registry/events/
 //
-// The etcd-prefix field is for information only, and "core=1" is constant. Each further field describes one group, as
+// The etcd-prefix field is for information only, unless it is a pattern: then every KEY begins with it.
+// The field "core=1" is constant. Each further field describes one group, as
 // NAME=ID:KEY,KEY,... The groups are listed in ascending order of ID, and each ID is 2 or greater. A KEY that ends in a
 // slash stands for all keys with that prefix.
 //
@@ -65,14 +66,14 @@ func decode(text string) (*Table, error) {
 		return nil, fmt.Errorf("the routing table must have the form \"%s<prefix> %s <group>...\"",
 			prefixField, coreField)
 	}
-	if normal, err := normalizePrefix(prefix); err != nil || normal != prefix {
+	if normal, err := ParsePattern(prefix); err != nil || string(normal) != prefix {
 		return nil, fmt.Errorf("%q is not a valid key prefix", prefix)
 	}
 	var groups []groupRoutes
 	last := mvcc.CoreGroup
 	names := map[string]bool{CoreName: true}
 	for _, field := range fields[2:] {
-		g, err := decodeGroup(field)
+		g, err := decodeGroup(field, Prefix(prefix))
 		if err != nil {
 			return nil, fmt.Errorf("%q: %w", field, err)
 		}
@@ -89,7 +90,7 @@ func decode(text string) (*Table, error) {
 	return t, err
 }
 
-func decodeGroup(field string) (groupRoutes, error) {
+func decodeGroup(field string, prefix Prefix) (groupRoutes, error) {
 	name, rest, _ := strings.Cut(field, "=")
 	number, list, ok := strings.Cut(rest, ":")
 	if !ok {
@@ -104,7 +105,11 @@ func decodeGroup(field string) (groupRoutes, error) {
 	}
 	names := strings.Split(list, ",")
 	for i, n := range names {
-		if !strings.HasPrefix(n, "/") || !isPlain(n) || i > 0 && names[i-1] >= n {
+		below, isBelow := strings.CutPrefix(n, prefix.Root())
+		if prefix.IsPattern() && (!isBelow || below == "") {
+			return groupRoutes{}, fmt.Errorf("key %q is not below the pattern %s", n, prefix)
+		}
+		if !strings.HasPrefix(n, "/") || !isPlain(below) || i > 0 && names[i-1] >= n {
 			return groupRoutes{}, fmt.Errorf("invalid key %q: a group's keys must start with a slash, "+
 				"be in ascending order, and contain only letters, digits and these characters: ._-~:@+/", n)
 		}

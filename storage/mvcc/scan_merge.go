@@ -1,0 +1,56 @@
+package mvcc
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+)
+
+// scanMerge holds the scanners of stores whose keys interleave. No key is in two stores.
+type scanMerge struct {
+	parts []*Scanner
+	// current is the part with the current key, or nil before the first key.
+	current *Scanner
+}
+
+func scanMerged(ctx context.Context, segments []Segment, rev int64) (*Scanner, error) {
+	m := &scanMerge{}
+	for _, seg := range segments {
+		part, err := seg.Store.scan(ctx, seg.Span, rev)
+		if err != nil {
+			_ = m.close()
+			return nil, err
+		}
+		m.parts = append(m.parts, part)
+	}
+	return &Scanner{merge: m, ctx: ctx, main: rev}, nil
+}
+
+// nextMerged moves to the least remaining key of all parts.
+func (sc *Scanner) nextMerged() bool {
+	m := sc.merge
+	var least *Scanner
+	for _, part := range m.parts {
+		if m.current == nil || part == m.current {
+			part.Next()
+		}
+		if sc.err = cmp.Or(sc.err, part.err); sc.err != nil {
+			return false
+		}
+		if !part.done && (least == nil || bytes.Compare(part.key, least.key) < 0) {
+			least = part
+		}
+	}
+	if least == nil {
+		return false
+	}
+	m.current, sc.openSegment, sc.key, sc.mod = least, least.openSegment, least.key, least.mod
+	return true
+}
+
+func (m *scanMerge) close() (err error) {
+	for _, part := range m.parts {
+		err = cmp.Or(err, part.Close())
+	}
+	return err
+}
