@@ -22,6 +22,8 @@ type DB struct {
 	packed bool
 	// excises is a pointer to failStop.excises, if the database is writable.
 	excises *atomic.Int32
+	// rewrites is nil unless the database is writable.
+	rewrites *rewriteCount
 
 	// replaceMu keeps Replace from running during NewFileIters or Checkpoint. No other lock is taken under it.
 	replaceMu sync.RWMutex

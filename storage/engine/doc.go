@@ -19,6 +19,7 @@
 //	checkpoint.go   copies of a database, made with hard links
 //	table.go        the format of tables, and the TableWriter
 //	replace.go      atomic replacement of a key range with new tables
+//	rewrite.go      removal of the bytes of deleted rows from the disk
 //	readonly.go     read-only databases and file systems, and the check of all LSM levels
 //	cache.go        the adaptive block cache
 //	memory_*.go     release of freed memory to the operating system

@@ -168,12 +168,13 @@ func Open(cfg Config) (*DB, error) {
 		cfg.Cache.addDatabase(cfg.MemTableBytes)
 	}
 	setTableOptions(opts)
+	rewrites := new(rewriteCount)
 	if cfg.Packed {
 		setPackedOptions(opts)
 	} else if !cfg.noBlobFiles {
 		separation := valueSeparation
 		separation.MaxBlobReferenceDepth *= cfg.runs() / minRuns
-		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return separation }
+		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return rewrites.adjust(separation) }
 	}
 	// Pebble may defer an ingestion until a later flush. Forbid this if there is no write-ahead log, because the
 	// ingestion would not be durable. Also forbid it during an excise, which must finish before guardExcise returns.
@@ -185,6 +186,7 @@ func Open(cfg Config) (*DB, error) {
 	}
 	manifests.opened.Store(true)
 	d := newDB(db, cfg.FS, cfg.Dir)
+	d.rewrites = rewrites
 	d.packed, d.excises = cfg.Packed, &stop.excises
 	return d, nil
 }

@@ -42,6 +42,7 @@
 //	remains.go   reading what is left of damaged files
 //	grouplog.go  the in-memory index of one group's entries
 //	segment.go   naming, starting, preallocating, reusing and removing segments; copying an idle group's entries
+//	erase.go     removing the bytes of dropped entries from the disk
 //	record.go    encoding and decoding of records
 //
 // # Invariants

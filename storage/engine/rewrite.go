@@ -1,0 +1,138 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// rewriteCount counts the running calls of [DB.Rewrite].
+type rewriteCount struct{ atomic.Int32 }
+
+// adjust makes LSM compactions copy values to new blob files during a rewrite. Normally they keep the old files, with
+// the deleted values in them.
+func (c *rewriteCount) adjust(policy pebble.ValueSeparationPolicy) pebble.ValueSeparationPolicy {
+	if c.Load() > 0 {
+		policy.MaxBlobReferenceDepth = 0
+	}
+	return policy
+}
+
+// maxRewritePasses limits the attempts of a rewrite. An automatic LSM compaction can spoil an attempt.
+const maxRewritePasses = 4
+
+// Rewrite copies all rows to new files, and so leaves behind the bytes of the rows that were deleted before the call.
+// Reads and writes continue meanwhile. It needs as much free space as the database takes. [DB.AwaitDeletions] waits
+// until the old files are gone.
+//
+// REQUIRES: all keys lie strictly between 0x00 and 0xff.
+func (d *DB) Rewrite(ctx context.Context) error {
+	d.rewrites.Add(1)
+	defer d.rewrites.Add(-1)
+	flushed, err := d.AsyncFlush()
+	if err != nil {
+		return err
+	}
+	select {
+	case <-flushed:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	// Wait for the read views of NewFileIters. An older view would make Pebble keep deleted rows.
+	d.replaceMu.Lock()
+	old, err := d.liveFiles()
+	d.replaceMu.Unlock()
+	if err != nil {
+		return err
+	}
+	for range maxRewritePasses {
+		if err := d.compactAll(ctx); err != nil {
+			return fmt.Errorf("engine: cannot rewrite the database: %w", err)
+		}
+		live, err := d.liveFiles()
+		if err != nil {
+			return err
+		}
+		if maps.DeleteFunc(old, func(number uint64, _ bool) bool { return !live[number] }); len(old) == 0 {
+			return nil
+		}
+	}
+	return fmt.Errorf("engine: cannot rewrite the database: %d old files are still in use", len(old))
+}
+
+// compactAll runs an LSM compaction of all tables.
+func (d *DB) compactAll(ctx context.Context) (err error) {
+	// Pebble rewrites a table of the last level only if it lies between keys that come down from above. So delete two
+	// keys that enclose all others. The read view keeps Pebble from dropping these deletions on their way.
+	view := d.pebble.NewSnapshot()
+	defer func() { err = errors.Join(err, view.Close()) }()
+	first, last := AppendPrefix([]byte{0}), AppendPrefix([]byte{0xff})
+	if err := errors.Join(d.Delete(first, NoSync), d.Delete(last, NoSync)); err != nil {
+		return err
+	}
+	return d.Compact(ctx, first, last)
+}
+
+// liveFiles returns the numbers of the tables and the IDs of the blob files in use. Both come from one counter.
+func (d *DB) liveFiles() (map[uint64]bool, error) {
+	levels, err := d.pebble.SSTables()
+	live := map[uint64]bool{}
+	for _, table := range slices.Concat(levels...) {
+		live[uint64(table.BackingSSTNum)] = true
+		for _, id := range table.GetBlobReferenceFiles() {
+			live[uint64(id)] = true
+		}
+	}
+	return live, err
+}
+
+// deletionPollInterval is how often AwaitDeletions looks at the files.
+const deletionPollInterval = 20 * time.Millisecond
+
+// AwaitDeletions waits until the files that are obsolete now are durably deleted. An open iterator delays this.
+func (d *DB) AwaitDeletions(ctx context.Context) error {
+	ticker := clock.Real{}.NewTicker(deletionPollInterval) // Pebble deletes files by the real time.
+	defer ticker.Stop()
+	names, err := d.fs.List(d.dir)
+	if err != nil {
+		return err
+	}
+	for {
+		live, err := d.liveFiles()
+		if err != nil {
+			return err
+		}
+		// If Pebble has replaced a blob file by a smaller one, the ID in use is not the file's number. Then only the
+		// counters tell that the file is not obsolete.
+		blobs := d.Metrics().BlobFiles
+		names = slices.DeleteFunc(names, func(name string) bool {
+			ext := path.Ext(name)
+			number, err := strconv.ParseUint(strings.TrimSuffix(name, ext), 10, 64)
+			if err != nil || live[number] || ext != ".sst" && (ext != ".blob" || blobs.ZombieCount+blobs.ObsoleteCount == 0) {
+				return true
+			}
+			_, err = d.fs.Stat(d.fs.PathJoin(d.dir, name))
+			return errors.Is(err, os.ErrNotExist)
+		})
+		if len(names) == 0 {
+			return SyncDir(d.fs, d.dir)
+		}
+		select {
+		case <-ticker.C():
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
