@@ -2,6 +2,7 @@ package snapshot
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -31,6 +32,8 @@ type Source struct {
 	Removed          []uint64
 	// Tables holds the rows of the bbolt buckets "alarm", "auth", "authRoles" and "authUsers".
 	Tables Tables
+	// KeyPrefix, if set, limits the snapshot to the keys that begin with it, and to their leases.
+	KeyPrefix []byte
 }
 
 const writeBufferBytes = 64 << 10
@@ -40,7 +43,7 @@ type Writer struct {
 	src    Source
 	layout bolt.Layout
 	leases []Lease
-	// leaseIDs is the set of the IDs in Writer.leases.
+	// leaseIDs has the IDs in Writer.leases, and tells for each whether a key in the snapshot uses it.
 	leaseIDs map[int64]bool
 	// These fields count the rows and bytes in the bbolt bucket named "key".
 	rows, bytes int64
@@ -51,13 +54,16 @@ func New(ctx context.Context, src Source) (*Writer, error) {
 	wr := &Writer{src: src, leaseIDs: map[int64]bool{}}
 	err := src.View.Leases(func(id, ttl, remaining int64) {
 		wr.leases = append(wr.leases, Lease{id, ttl, remaining})
-		wr.leaseIDs[id] = true
+		wr.leaseIDs[id] = false
 	})
 	if err != nil {
 		return nil, err
 	}
 	if err := src.View.VersionsByKey(ctx, wr.count); err != nil {
 		return nil, fmt.Errorf("snapshot: %w", err)
+	}
+	if len(src.KeyPrefix) > 0 {
+		wr.leases = slices.DeleteFunc(wr.leases, func(l Lease) bool { return !wr.leaseIDs[l.ID] })
 	}
 	wr.layout, err = bolt.Plan(func(w *bolt.Writer) error {
 		return wr.fill(w, func() error { return w.Reserve(wr.rows+1, wr.bytes+revisionLen+1, revisionLen+1) })
@@ -96,6 +102,9 @@ const revokedTTL = 1
 
 // count adds v to wr.rows and wr.bytes, the totals of the bucket "key". Versions arrive in key order.
 func (wr *Writer) count(v *mvcc.Version, newest bool) error {
+	if !bytes.HasPrefix(v.Key, wr.src.KeyPrefix) {
+		return nil
+	}
 	wr.rows++
 	wr.bytes += revisionLen + int64(versionSize(v))
 	if v.Tombstone {
@@ -109,10 +118,10 @@ func (wr *Writer) count(v *mvcc.Version, newest bool) error {
 
 // noteLease adds a live key's lease to the snapshot, unless the lease is already there.
 func (wr *Writer) noteLease(id int64) {
-	if wr.leaseIDs[id] {
+	_, isKnown := wr.leaseIDs[id]
+	if wr.leaseIDs[id] = true; isKnown {
 		return
 	}
-	wr.leaseIDs[id] = true
 	// The lease was revoked after the snapshot's revision, but a key in the snapshot still uses it. Add the lease with
 	// a short TTL, so that its keys expire soon after a restore.
 	at, _ := slices.BinarySearchFunc(wr.leases, id, func(l Lease, id int64) int {
@@ -153,6 +162,9 @@ func (wr *Writer) fillKeys(ctx context.Context, w *bolt.Writer) error {
 	var last int64
 	var key []byte
 	err := view.Versions(ctx, func(v *mvcc.Version) error {
+		if !bytes.HasPrefix(v.Key, wr.src.KeyPrefix) {
+			return nil
+		}
 		last = max(last, v.Rev.Main)
 		key = appendRevision(key[:0], v.Rev)
 		if v.Tombstone {
