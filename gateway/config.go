@@ -81,9 +81,12 @@ type Config struct {
 
 	// Hub fans out the store's events. The caller creates it, because the store needs it before the Server exists.
 	Hub *watchcache.Hub
-	// Prefix is kube-apiserver's --etcd-prefix, such as /registry. Setting it speeds up kube-apiserver's consistent
-	// reads: when kube-apiserver reads a key such as /registry/pods, the watches on pods report their progress at once.
-	Prefix route.Prefix
+	// Planes holds the control planes in the store. By default it has only /registry.
+	Planes *route.Planes
+	// PlaneQuotas enforces the quotas of control planes. It may be nil.
+	PlaneQuotas PlaneQuotas
+	// Purger serves the Purge service. It may be nil.
+	Purger Purger
 	// Authors, if set, returns the users who may have written the version v. The parameter prev is the version that the
 	// History service listed just before v. NB: prev may be nil, or belong to a different key.
 	Authors func(prev, v *historypb.Version) []*historypb.Author
@@ -174,6 +177,9 @@ func (c Config) withDefaults() Config {
 	c.WatchProgressInterval = cmp.Or(c.WatchProgressInterval, 10*time.Minute)
 	c.MaxWatchResponseBytes = cmp.Or(c.MaxWatchResponseBytes, math.MaxInt32)
 	c.QuotaBytes = cmp.Or(c.QuotaBytes, DefaultQuotaBytes)
+	if c.Planes == nil {
+		c.Planes = route.NewPlanes(route.DefaultEtcdPrefix)
+	}
 	if c.Routes == nil {
 		c.Routes = route.CoreOnly()
 	}

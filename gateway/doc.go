@@ -75,6 +75,8 @@
 //	alarms.go              Maintenance's Alarm, and the cache of raised alarms
 //	backup.go              the Backup service: the files of a checkpoint
 //	backup_changes.go      the Backup service: the changes since an earlier backup
+//	control_planes.go      the ControlPlanes service
+//	purge.go               the Purge service
 //	history.go, search.go  the History and Search services, and their entry points for HTTP handlers
 //	migration.go           the Migration service
 //	migration_records.go   the stored state of migrations, and the errors for writes during a migration

@@ -33,6 +33,8 @@ var untranslatedErrors = map[string]string{
 	"group.ErrNoReplica":         "--force-new-cluster fails with it",
 	"member.ErrNoReports":        "only the console asks for reports",
 	"member.ErrLocked":           "only opening the member returns it",
+	"member.ErrTooManyPurges":    "the Purge service gives it a code",
+	"raftlog.ErrBusy":            "the member tries to erase again",
 	"mvcc.ErrCountBusy":          "the member counts again",
 	"mvcc.ErrPartlyApplied":      "only commands verify a store, without a server",
 	"mvcc.ErrBulkDiffers":        "the member logs it",

@@ -19,6 +19,12 @@ const (
 	keyOverhead   = 256
 )
 
+// PlaneQuotas is the part of *controlplanes.Meter that writes use.
+type PlaneQuotas interface {
+	Admits(op evaluate.Op, bytes int64) bool
+	CountRefusal(op evaluate.Op, bytes int64)
+}
+
 // allGroups is the set of all groups.
 const allGroups = ^mvcc.GroupSet(0)
 
@@ -56,6 +62,9 @@ func (w *writer) refusal(op evaluate.Op) (raise *alarm.Alarm, err error) {
 	case n == 0:
 		return nil, nil
 	case now.noSpace, now.groups != 0 && w.cost(op, now.groups) > 0:
+		return nil, rpctypes.ErrGRPCNoSpace
+	case w.cfg.PlaneQuotas != nil && !w.cfg.PlaneQuotas.Admits(op, n):
+		// Raise no alarm: it would fail the health checks that all control planes share.
 		return nil, rpctypes.ErrGRPCNoSpace
 	}
 	for g, quota := range w.groupQuotas {

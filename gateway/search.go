@@ -6,9 +6,12 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // SearchFunc searches the keys that the given filter accepts.
@@ -40,6 +43,14 @@ func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (
 }
 
 func (s *searchServer) findAs(ctx context.Context, by Caller, r *searchpb.FindRequest) (*searchpb.FindResponse, error) {
+	planes := s.cfg.Planes
+	if r.EtcdPrefix == "" {
+		prefix, err := route.Choose(planes.Configured(), by.ControlPlanes(planes.Seen()))
+		if err != nil {
+			return nil, status.Error(codes.InvalidArgument, err.Error())
+		}
+		r.EtcdPrefix = string(prefix)
+	}
 	found, err := s.run(ctx, r, by.Visible)
 	if err != nil {
 		return nil, toGRPC(err)

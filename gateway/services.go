@@ -18,7 +18,7 @@ import (
 func (s *Server) registerServices() {
 	base := s.serviceBase
 	refusals := &refusalLog{log: s.log, clock: s.clock}
-	resourceWatches := &resourceWatches{prefix: s.cfg.Prefix}
+	resourceWatches := &resourceWatches{planes: s.cfg.Planes}
 	clients := loopbackClients{loopback: s.loopback, lifetime: s.lifetime}
 	s.writer = newWriter(base)
 	s.admitter = &admitter{serviceBase: base, tracer: s.tracer, refusals: refusals, codec: s.codec, stalls: s.stalls}
@@ -61,6 +61,8 @@ func (s *Server) registerServices() {
 		migrationpb.RegisterMigrationServer(g, migration)
 		backuppb.RegisterBackupServer(g, &backupServer{serviceBase: base, stalls: s.stalls, changeSets: s.metrics.changeSets})
 		historypb.RegisterHistoryServer(g, s.history)
+		historypb.RegisterControlPlanesServer(g, &controlPlanesServer{serviceBase: base})
+		historypb.RegisterPurgeServer(g, &purgeServer{serviceBase: base})
 		searchpb.RegisterSearchServer(g, s.search)
 		// As in etcd, the health service knows only the empty service name, which stands for the whole
 		// server.

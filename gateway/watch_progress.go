@@ -26,8 +26,7 @@ import (
 // resourceWatches is an index of watches by resource, such as pods. It holds only whole-resource watches that accept
 // progress notifications.
 type resourceWatches struct {
-	// prefix is kube-apiserver's --etcd-prefix.
-	prefix route.Prefix
+	planes *route.Planes
 	// mu guards byRoot. No other lock is taken while it is held.
 	mu     sync.RWMutex
 	byRoot map[string]map[*watch]*watchStream
@@ -50,19 +49,22 @@ type watchProgress struct {
 
 // isRootKey reports whether key is the path of a resource without the trailing slash, such as /registry/pods.
 func (rw *resourceWatches) isRootKey(key []byte) bool {
-	if rw.prefix == "" {
-		return false
-	}
-	path, isObject := rw.prefix.ResourceOf(key)
+	path, isObject := rw.planes.ResourceOf(key)
 	return len(path) > 0 && !isObject && string(path) != "health" // kube-apiserver's probes read the key "health", which is not a resource.
 }
 
 // maybeWantProgress checks whether r is a linearizable read of a resource's root key, such as /registry/pods. If so, it
 // asks the watches of that resource to send a progress notification when they reach the given revision.
 func (s *kvServer) maybeWantProgress(r *pb.RangeRequest, revision int64) {
-	if len(r.RangeEnd) == 0 && !r.Serializable && r.Revision <= 0 && s.resourceWatches.isRootKey(r.Key) {
+	switch all := s.resourceWatches; {
+	case len(r.RangeEnd) > 0 || r.Serializable || r.Revision > 0:
+	case all.isRootKey(r.Key):
 		s.store.RequestProgress(r.Key, revision)
-		s.resourceWatches.wantProgress(r.Key, revision)
+		all.wantProgress(r.Key, revision)
+	case r.Limit == 1 && len(all.planes.RootOf(r.Key)) == 0:
+		// This may be a kube-apiserver whose control plane is not recognised. That guess is not worth a message to the
+		// other members.
+		all.wantProgress(r.Key, revision)
 	}
 }
 
@@ -96,11 +98,12 @@ func (p *watchProgress) raiseWantedRev(revision int64) bool {
 	}
 }
 
-// maybeAddResourceWatch adds a new watch to resourceWatches, if it covers exactly one resource.
+// maybeAddResourceWatch adds a new watch to resourceWatches, if it might cover exactly one resource. A new
+// kube-apiserver starts its watches before its control plane can be recognised.
 func (ws *watchStream) maybeAddResourceWatch(w *watch, r *pb.WatchCreateRequest) {
 	all := ws.server.resourceWatches
 	root, isPath := bytes.CutSuffix(r.Key, []byte("/"))
-	if !isPath || !all.isRootKey(root) || string(r.RangeEnd) != string(root)+"0" {
+	if !isPath || len(root) == 0 || string(r.RangeEnd) != string(root)+"0" {
 		return
 	}
 	w.progress.root = string(root)

@@ -11,12 +11,13 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 func (*fakeStore) RequestProgress([]byte, int64) {}
 
 func TestReadPushesProgress(t *testing.T) {
-	w := serveWatch(t, Config{Prefix: "/r", WatchProgressInterval: time.Hour}, watchcache.Config{})
+	w := serveWatch(t, Config{Planes: route.NewPlanes("/r"), WatchProgressInterval: time.Hour}, watchcache.Config{})
 	var answered atomic.Int64
 	w.store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
 		return evaluate.Result{Revision: answered.Load()}, nil
@@ -99,7 +100,7 @@ func TestReadPushesProgress(t *testing.T) {
 	}
 	w.cancel(0)
 	w.expect("#0@8 canceled")
-	require.Equal(t, 1, enlisted())
+	require.Equal(t, 2, enlisted())
 	w.store.hub.Close()
 	_, err := w.stream.Recv()
 	require.Error(t, err)

@@ -141,6 +141,9 @@ func (w *writer) do(ctx context.Context, op evaluate.Op, checked evaluate.TableV
 		if raise != nil {
 			w.alarms.raise(ctx, *raise)
 		}
+		if w.cfg.PlaneQuotas != nil {
+			w.cfg.PlaneQuotas.CountRefusal(op, w.cost(op, allGroups))
+		}
 		return res, err
 	}
 	res, err = w.store.Do(ctx, op, checked)

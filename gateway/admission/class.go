@@ -164,17 +164,15 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 // pointClass classifies a request for a single key. It returns [Leases] if the key holds a Kubernetes Lease object or
 // is under masterleases/. For any other key, it returns the given class.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
-	for _, root := range l.leaseRoots {
-		// Also match the root key itself, such as /registry/leases. kube-apiserver reads that key before it serves a
-		// Lease from its cache, so this read is just as urgent.
-		if n := len(root); len(key) >= n && string(key[:n]) == root && (len(key) == n || key[n] == '/') {
-			return Leases
-		}
+	// This also matches the root key itself, such as /registry/leases. kube-apiserver reads that key before it serves a
+	// Lease from its cache, so this read is just as urgent.
+	if name, _ := l.planes.ResourceOf(key); string(name) == "leases" || string(name) == "masterleases" {
+		return Leases
 	}
 	return class
 }
 
 // isHealth reports whether key is the one that health checks read.
 func (l *Limiter) isHealth(key []byte) bool {
-	return string(key) == l.healthKey || string(key) == "health"
+	return string(key[len(l.planes.RootOf(key)):]) == "health"
 }

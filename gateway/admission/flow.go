@@ -12,7 +12,7 @@ import (
 
 // A flow consists of all requests from one client for one resource. Each flow gets a fair share of the seats.
 // For example, a client that floods the server with events delays neither other clients nor its own requests
-// for pods.
+// for pods. If several control planes share the store, each of them is one flow instead.
 //
 // A client is identified by its certificate's common name, or else by its address without the port.
 

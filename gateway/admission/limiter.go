@@ -43,6 +43,10 @@ type Config struct {
 	Resources route.ResourceSettings
 	// Prefix is kube-apiserver's --etcd-prefix. It defaults to /registry.
 	Prefix route.Prefix
+	// Planes, if set, takes the place of Prefix.
+	Planes *route.Planes
+	// OnRequest, if set, is called with the first key of each request that has one.
+	OnRequest func(key []byte)
 	// MaxWait limits how long a request may wait for a seat. 0 means defaultMaxWait.
 	MaxWait time.Duration
 	// QuotaReached, if not nil, reports whether the store is out of quota. In that state, deletes and compactions are
@@ -80,9 +84,8 @@ type Limiter struct {
 	clock          clock.Clock
 	quotaReachedFn func() bool
 	seed           maphash.Seed
-	prefix         route.Prefix
-	healthKey      string
-	leaseRoots     []string
+	planes         *route.Planes
+	onRequest      func(key []byte)
 	// gates holds the concurrency limit of each request [Class], or nil for a class without a limit.
 	gates    [numClasses]*gate
 	maxWidth int
@@ -105,8 +108,8 @@ type Limiter struct {
 func New(cfg Config) (*Limiter, error) {
 	l := &Limiter{
 		maxWait: cfg.MaxWait, clock: cfg.Clock, quotaReachedFn: cfg.QuotaReached, seed: maphash.MakeSeed(),
-		prefix: cmp.Or(cfg.Prefix, route.DefaultEtcdPrefix),
-		other:  &resource{name: otherName},
+		planes: cmp.Or(cfg.Planes, route.NewPlanes(cmp.Or(cfg.Prefix, route.DefaultEtcdPrefix))), onRequest: cfg.OnRequest,
+		other: &resource{name: otherName},
 	}
 	if l.maxWait <= 0 {
 		l.maxWait = defaultMaxWait
@@ -114,8 +117,6 @@ func New(cfg Config) (*Limiter, error) {
 	if l.clock == nil {
 		l.clock = clock.Real{}
 	}
-	l.healthKey = l.prefix.Join("health")
-	l.leaseRoots = []string{l.prefix.Join("leases"), l.prefix.Join("masterleases")}
 	if cfg.MaxInflight < 0 || cfg.MaxMutatingInflight < 0 {
 		return nil, errors.New("admission: MaxInflight and MaxMutatingInflight must not be negative")
 	}
@@ -157,6 +158,12 @@ func (l *Limiter) quotaReached() bool { return l.quotaReachedFn != nil && l.quot
 func (l *Limiter) arrivalOf(ctx context.Context, r *resource, req any) arrival {
 	a := arrival{resource: r.name, client: clientOf(ctx)}
 	a.flow = l.flowOf(a.resource, a.client)
+	if l.planes.Count() > 1 {
+		// Give a control plane one flow. Otherwise it could fill all queues, by using many resources or addresses.
+		if root := l.planes.RootOf(l.classify("", req).key); len(root) > 0 {
+			a.flow = maphash.Bytes(l.seed, root)
+		}
+	}
 	if m, ok := req.(proto.Message); ok {
 		a.bytes = int64(proto.Size(m))
 	}

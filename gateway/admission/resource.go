@@ -41,7 +41,7 @@ type counts struct {
 
 // resourceOf returns the resource of a key. It allocates only for a new resource.
 func (l *Limiter) resourceOf(key []byte) *resource {
-	name, _ := l.prefix.ResourceOf(key)
+	name, _ := l.planes.ResourceOf(key)
 	resources := *l.resources.Load()
 	if r := resources[string(name)]; r != nil {
 		return r
@@ -94,7 +94,7 @@ func (l *Limiter) Sweep() {
 
 // isWhole reports whether a list that begins at the given key covers its whole resource.
 func (l *Limiter) isWhole(key []byte, r *resource) bool {
-	return r != l.other && len(key) > 0 && len(l.prefix.ResourcePath(key)) == len(key)
+	return r != l.other && len(key) > 0 && len(l.planes.ResourcePath(key)) == len(key)
 }
 
 // isSafeLabel reports whether name is safe to use as a metric label. Names come from keys, which can contain any bytes.

@@ -36,6 +36,9 @@ func (l *Limiter) Arrive(method string, req any) Visit {
 	v := Visit{limiter: l, class: c.class, resource: l.other, width: 1}
 	if c.key != nil {
 		v.resource = l.resourceOf(c.key)
+		if l.onRequest != nil {
+			l.onRequest(c.key)
+		}
 	}
 	width := 1
 	switch {

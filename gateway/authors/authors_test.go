@@ -22,6 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/auditlog"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // noon is the time of every change in these tests, in milliseconds since 1970. Every such change has revision 20.
@@ -52,7 +53,8 @@ func (l *memoryLog) post(name, body string) *httptest.ResponseRecorder {
 		r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{{Subject: pkix.Name{CommonName: name}}}}}
 	}
 	NewWebhook(WebhookConfig{
-		Sink: l, Verify: func(*http.Request) error { return nil }, AllowedNames: []string{"apiserver"}, Prefix: "/registry",
+		Sink: l, Verify: func(*http.Request) error { return nil }, AllowedNames: []string{"apiserver"},
+		Planes: route.NewPlanes("/registry"), Owned: func(*http.Request) []route.Prefix { return nil },
 		Clock: clock.NewManual(time.UnixMilli(noon)), Logger: slog.New(slog.DiscardHandler),
 	}).ServeHTTP(w, r)
 	return w

@@ -1,6 +1,7 @@
 package authors
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -16,8 +18,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Path is the webhook's path on the operators' listener.
+// Path is the webhook's path on the operators' listener. A control plane's prefix may follow it, as in /audit/team-a.
 const Path = "/audit"
+
+// AnyOwner is the entry of WebhookConfig.AllowedNames that lets each user send the events of its own control plane.
+const AnyOwner = "*"
 
 const (
 	// maxEventBytes limits the size of one audit event, including the request and response that it contains.
@@ -53,8 +58,10 @@ type WebhookConfig struct {
 	Verify func(*http.Request) error
 	// AllowedNames are the common names that may send events.
 	AllowedNames []string
-	// Prefix is kube-apiserver's --etcd-prefix.
-	Prefix route.Prefix
+	Planes       *route.Planes
+	// Owned returns the control planes in which the sender may write all keys. There are none while authentication is
+	// off.
+	Owned  func(*http.Request) []route.Prefix
 	Clock  clock.Clock
 	Logger *slog.Logger
 }
@@ -74,7 +81,8 @@ func NewWebhook(cfg WebhookConfig) *Webhook {
 
 // ServeHTTP implements http.Handler. It answers before the events are on disk.
 func (h *Webhook) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if code, err := h.authorize(r); err != nil {
+	prefix, code, err := h.authorize(r)
+	if err != nil {
 		if skipped, ok := h.warnThrottle.Allow(h.cfg.Clock.Now()); ok {
 			h.cfg.Logger.Warn("refused audit events", "client", r.RemoteAddr, "suppressed", skipped, "error", err)
 		}
@@ -86,26 +94,46 @@ func (h *Webhook) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "audit events must be sent with POST", http.StatusMethodNotAllowed)
 		return
 	}
-	if code, err := h.receive(w, r); err != nil {
+	if code, err := h.receive(w, r, prefix); err != nil {
 		h.cfg.Sink.Drop(1, err)
 		http.Error(w, err.Error(), code)
 	}
 }
 
-func (h *Webhook) authorize(r *http.Request) (code int, err error) {
+// authorize returns the control plane to which the sender's events belong.
+func (h *Webhook) authorize(r *http.Request) (prefix route.Prefix, code int, err error) {
 	if err := h.cfg.Verify(r); err != nil {
-		return http.StatusUnauthorized, err
+		return "", http.StatusUnauthorized, err
 	}
 	if r.TLS == nil || len(r.TLS.VerifiedChains) == 0 {
-		return http.StatusUnauthorized, errors.New("a client certificate is required to send audit events")
+		return "", http.StatusUnauthorized, errors.New("a client certificate is required to send audit events")
 	}
-	if name := r.TLS.VerifiedChains[0][0].Subject.CommonName; !slices.Contains(h.cfg.AllowedNames, name) {
-		return http.StatusForbidden, fmt.Errorf("the common name %q is not in --audit-webhook-allowed-cn", name)
+	name := r.TLS.VerifiedChains[0][0].Subject.CommonName
+	isListed := name != AnyOwner && slices.Contains(h.cfg.AllowedNames, name)
+	if !isListed && !slices.Contains(h.cfg.AllowedNames, AnyOwner) {
+		return "", http.StatusForbidden, fmt.Errorf("the common name %q is not in --audit-webhook-allowed-cn", name)
 	}
-	return http.StatusOK, nil
+	candidates, configured := h.cfg.Owned(r), h.cfg.Planes.Configured()
+	if len(candidates) == 0 {
+		if !isListed {
+			return "", http.StatusForbidden, fmt.Errorf("the common name %q is not in --audit-webhook-allowed-cn, and "+
+				"is not a user who may write all keys of a control plane", name)
+		}
+		candidates = h.cfg.Planes.Seen()
+	}
+	prefix, err = route.Choose(configured, candidates)
+	named := route.Prefix(strings.TrimSuffix(strings.TrimPrefix(r.URL.Path, Path), "/"))
+	switch {
+	case named == "" && err != nil:
+		return "", http.StatusBadRequest, errors.New("cannot tell to which control plane the events belong; append " +
+			"kube-apiserver's --etcd-prefix to the webhook's URL, as in /audit/team-a")
+	case named != "" && named != prefix && !slices.Contains(candidates, named):
+		return "", http.StatusForbidden, fmt.Errorf("%q has no control plane with the prefix %q", name, named)
+	}
+	return cmp.Or(named, prefix), http.StatusOK, nil
 }
 
-func (h *Webhook) receive(w http.ResponseWriter, r *http.Request) (code int, err error) {
+func (h *Webhook) receive(w http.ResponseWriter, r *http.Request, prefix route.Prefix) (code int, err error) {
 	timer := h.cfg.Clock.NewTimer(maxWait)
 	defer timer.Stop()
 	select {
@@ -121,7 +149,7 @@ func (h *Webhook) receive(w http.ResponseWriter, r *http.Request) (code int, err
 			h.cfg.Sink.Drop(1, errFuture)
 			return
 		}
-		for _, request := range e.requests(h.cfg.Prefix) {
+		for _, request := range e.requests(prefix) {
 			h.cfg.Sink.Add(request)
 		}
 	})

@@ -248,3 +248,19 @@ func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
 		r.Findings = append(r.Findings, f)
 	}
 }
+
+// ClientCertFinding returns the finding for a client's certificate with the given time left, if it expires soon.
+func ClientCertFinding(commonName string, left time.Duration) (f Finding, expiresSoon bool) {
+	f = Finding{
+		Level: Bad, AdminOnly: true,
+		Summary: fmt.Sprintf("The certificate of the client %q expires in %s.", commonName, FormatDuration(left)),
+		Advice: "A client cannot reconnect with an expired certificate. Renew it, and restart the client. For " +
+			"kube-apiserver, it is the file that --etcd-certfile points to.",
+	}
+	if left >= certCriticalPeriod {
+		f.Level = Warn
+	} else if left <= 0 {
+		f.Summary = fmt.Sprintf("The client %q is connected with a certificate that has expired.", commonName)
+	}
+	return f, left < certWarningPeriod
+}

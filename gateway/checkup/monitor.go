@@ -43,7 +43,7 @@ type Source interface {
 	AskReport(ctx context.Context, id uint64) ([]byte, error)
 }
 
-// Config configures a Monitor. All fields except the quotas are required.
+// Config configures a Monitor. All fields except the quotas and MoreFindings are required.
 type Config struct {
 	Source Source
 	// Space returns the free and the total bytes of the data directory's file system, or zeros if they are
@@ -53,10 +53,12 @@ type Config struct {
 	QuotaBytes int64
 	// GroupQuotaBytes holds the quotas of individual groups, by group name. It may be nil.
 	GroupQuotaBytes map[string]int64
-	Version         string
-	Gatherer        prometheus.Gatherer
-	Logger          *slog.Logger
-	Clock           clock.Clock
+	// MoreFindings returns further problems of this member.
+	MoreFindings func() []Finding
+	Version      string
+	Gatherer     prometheus.Gatherer
+	Logger       *slog.Logger
+	Clock        clock.Clock
 }
 
 // Monitor tracks the health of one member.
@@ -206,6 +208,9 @@ func (m *Monitor) buildReport(ctx context.Context) *Report {
 	r.DiskLeft, r.DiskTotal, _ = m.cfg.Space()
 	r.Findings = diskFindings(r.DiskLeft, r.DiskTotal)
 	m.check(ctx, r)
+	if m.cfg.MoreFindings != nil {
+		r.Findings = append(r.Findings, m.cfg.MoreFindings()...)
+	}
 	m.measure(r)
 	r.Revision, r.Time = m.cfg.Source.Closed(), m.cfg.Clock.Now()
 	return r

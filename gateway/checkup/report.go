@@ -34,6 +34,8 @@ type Finding struct {
 	Summary string   `json:"what"`
 	// Advice describes the consequences and the remedy.
 	Advice string `json:"advice"`
+	// AdminOnly is set if the finding names a control plane or a user, of which other users must not learn.
+	AdminOnly bool `json:"adminOnly,omitempty"`
 }
 
 // Report describes the health of a member. Its JSON is part of the protocol between members, so existing fields must

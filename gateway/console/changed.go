@@ -40,7 +40,11 @@ type changesPage struct {
 	scope scope
 	// Filter, From and To are the URL's query parameters, as in ?of=deployments/&from=2h&to=1h. An empty Filter selects
 	// all objects.
-	Filter, From, To  string
+	Filter, From, To string
+	// By selects the changes of one user or field manager.
+	By string
+	// records holds the changes that were read, the newest first.
+	records           []*historyclient.Record
 	ShowStatusChanges bool
 	Changes           []versionRow // the newest first
 	// HiddenStatusChanges is the number of changes that are left out of the page because they affect only an object's
@@ -85,6 +89,7 @@ func (p *changesPage) arguments() (args []string) {
 func (c *console) changesBetween(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	p := &changesPage{Filter: strings.TrimSpace(q.Get("of")), From: cmp.Or(q.Get("from"), "5m"), To: q.Get("to"), ShowStatusChanges: q.Get("status") == "yes"}
+	p.By = strings.TrimSpace(q.Get("by"))
 	err := c.fillChanges(r, p)
 	if err != nil {
 		err = p.capture(err)
@@ -93,7 +98,7 @@ func (c *console) changesBetween(r *http.Request) (string, any, error) {
 }
 
 func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
-	if p.scope, err = c.scopeOf(r, cmp.Or(p.Filter, c.Prefix.Root())); err != nil {
+	if p.scope, err = c.scopeOf(r, cmp.Or(p.Filter, c.prefix.Root())); err != nil {
 		return err
 	}
 	req := c.request(p.scope)
@@ -135,6 +140,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	if err := c.addRows(r.Context(), p, &all); err != nil {
 		return err
 	}
+	c.foldRows(p)
 	if p.Filter != "" && p.scope.Namespace == "" && len(all.all) == 0 {
 		if ok, err := c.hasVersions(r, p.scope, req.From); !ok && err == nil {
 			return cmp.Or(checkHistoryStart(p.Head),
@@ -147,6 +153,9 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	// Use revisions rather than times, so that the commands mean the same whenever and wherever they are run.
 	bounds := []string{"--from=" + strconv.FormatInt(p.Head.From, 10), "--to=" + strconv.FormatInt(p.Head.To, 10)}
+	if p.By != "" {
+		bounds = append(bounds, "--by="+p.By)
+	}
 	p.Command = c.command("changes", slices.Concat(args, bounds)...)
 	p.RestoreCommand = c.command("apply", append(args, atFlag(p.Head.From))...)
 	return nil
@@ -190,7 +199,7 @@ func (p *pairs) sortAndTrim() {
 // isWanted reports whether the page should show a key. The key must lie in the range returned by p.scope.keys().
 func (c *console) isWanted(p *changesPage, key []byte) bool {
 	hidesHeartbeats := p.Filter == "" || p.scope.Namespace != ""
-	return p.scope.has(c.Prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.Prefix.Root(), string(key)))
+	return p.scope.has(c.prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.prefix.Root(), string(key)))
 }
 
 // readByRevision reads the page's changes in batches of revisions, newest batch first. It returns mvcc.ErrCompacted if
@@ -269,7 +278,7 @@ func (c *console) readByKey(ctx context.Context, by gateway.Caller, req *member.
 	return all, err
 }
 
-// addRows adds the changes to the page, newest first. It stops after maxDescribeTime. If a revision does not fit
+// addRows adds the changes to p.records, newest first. It stops after maxDescribeTime. If a revision does not fit
 // completely, addRows leaves it to the next page. Only the page's newest revision can be cut short.
 func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error {
 	all.sortAndTrim()
@@ -281,11 +290,11 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 			if rev <= all.newestDroppedRev {
 				break
 			}
-			rows, hidden = len(p.Changes), p.HiddenStatusChanges
+			rows, hidden = len(p.records), p.HiddenStatusChanges
 		}
-		if len(p.Changes) == maxRows || i%16 == 15 && c.Clock.Now().Sub(began) > maxDescribeTime {
+		if len(p.records) == maxRows || i%16 == 15 && c.Clock.Now().Sub(began) > maxDescribeTime {
 			if rev != newestRev {
-				p.Changes, p.HiddenStatusChanges = p.Changes[:rows], hidden
+				p.records, p.HiddenStatusChanges = p.records[:rows], hidden
 			}
 			p.continueAt(rev, newestRev)
 			return nil
@@ -293,7 +302,7 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 		if err := c.loadPrevious(&change); err != nil {
 			return err
 		}
-		describer := historyclient.Describer{Prefix: c.Prefix, Excerpt: shorten}
+		describer := historyclient.Describer{Prefix: c.prefix, Excerpt: shorten}
 		if change.before != nil {
 			describer.Describe(change.before)
 		}
@@ -309,12 +318,29 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 			p.HiddenStatusChanges++
 			continue
 		}
-		p.Changes = append(p.Changes, c.rowOf(record))
+		p.records = append(p.records, record)
 	}
 	if all.newestDroppedRev != 0 {
 		p.continueAt(all.newestDroppedRev, all.all[0].after.Revision)
 	}
 	return nil
+}
+
+// foldRows turns p.records into the page's rows. It shows an action as one row.
+func (c *console) foldRows(p *changesPage) {
+	slices.Reverse(p.records)
+	all := historyclient.Actions(c.prefix, p.records)
+	actions, records := historyclient.Fold(historyclient.FilterBy(p.By, p.records), all)
+	for _, r := range slices.Backward(records) {
+		row := c.rowOf(r)
+		if a := actions[r]; a != nil {
+			row.ChangeType, row.Summary, row.UndoCommand = historyclient.Deleted, a.Summary(), c.command("apply", a.UndoArgs...)
+			for _, key := range a.Deleted {
+				row.Deleted = append(row.Deleted, versionRow{Key: key, ShortKey: c.shortKey(key)})
+			}
+		}
+		p.Changes = append(p.Changes, row)
+	}
 }
 
 // continueAt makes the next page of older changes start at nextRev. The caller passes the newest revision on the

@@ -40,7 +40,7 @@ func (stoppedClock) Now() time.Time { return time.Time{} }
 // Successive pages show each change once, even if a page reaches a limit in the middle of a revision.
 func TestPagesShowEachChangeOnce(t *testing.T) {
 	const revisions = 100
-	c := &console{Config: Config{Clock: stoppedClock{}}}
+	c := &console{prefix: "/registry", Config: Config{Clock: stoppedClock{}}}
 	value := make([]byte, maxPairBytes/10)
 	for i := range uint64(10) {
 		seed := seeds.First() + i
@@ -64,6 +64,7 @@ func TestPagesShowEachChangeOnce(t *testing.T) {
 			}
 			var p changesPage
 			require.NoError(t, c.addRows(t.Context(), &p, &all))
+			c.foldRows(&p)
 			for _, row := range p.Changes {
 				got[row.Revision]++
 			}

@@ -10,9 +10,9 @@ import (
 // The console shows commands for users to paste into a shell. Keys in these commands must be quoted so that they reach
 // the program unchanged.
 func TestCommand(t *testing.T) {
-	c := &console{Config: Config{Prefix: "/k8s"}}
+	c := &console{prefix: "/k8s"}
 	require.Equal(t, "pebbledash history apply /k8s/pods/a/b --at=7 --etcd-prefix=/k8s", c.commandFor("/k8s/pods/a/b", "apply", atFlag(7)))
-	c.Prefix = "/registry"
+	c.prefix = "/registry"
 	require.Equal(t, "pebbledash history apply /registry/pods/a/b --at=7", c.commandFor("/registry/pods/a/b", "apply", atFlag(7)))
 	for _, key := range []string{"--endpoints=http://example.com", "", "/registry/pods/", "/a\x00", "/a\n"} {
 		require.Empty(t, c.commandFor(key, "apply", atFlag(7)), key)

@@ -59,7 +59,9 @@ type Config struct {
 	API http.Handler
 	// Caller authenticates a request and returns its sender; see operators.Server.Caller.
 	Caller func(*http.Request) (gateway.Caller, error)
-	Prefix route.Prefix
+	// Verify checks a request's client certificate, as Caller does first.
+	Verify func(*http.Request) error
+	Planes *route.Planes
 	// QuotaBytes limits the total size of all versions of all keys. Zero or less means no quota.
 	QuotaBytes int64
 	Gatherer   prometheus.Gatherer
@@ -70,8 +72,8 @@ type Config struct {
 	Authors historyclient.AuthorsFunc
 	// Find searches for objects; see gateway.Server.Find.
 	Find func(context.Context, gateway.Caller, *searchpb.FindRequest) (*searchpb.FindResponse, error)
-	// Resources resolves a resource name; see search.Searcher.Resources.
-	Resources func(ctx context.Context, name string, visible search.Visible) (paths []string, err error)
+	// Searcher resolves the names of resources.
+	Searcher *search.Searcher
 	// Shares returns the largest namespaces and the busiest field managers; see operators.Server.Shares.
 	Shares func(resources []string) (namespaces, managers []v1alpha1.Share)
 	// Checkup returns the health of all members; see checkup.Monitor.Cluster.
@@ -126,6 +128,7 @@ type routeSpec struct {
 var routes = []routeSpec{
 	{path: "", page: "overview", fill: (*console).overview},
 	{path: "store", page: "store", fill: (*console).storeUsage},
+	{path: "planes", page: "planes", fill: (*console).controlPlanes},
 	{path: "find", page: "find", fill: (*console).find},
 	{path: "keys", page: "keys", fill: (*console).keys},
 	{path: "object", page: "object", fill: (*console).object},
@@ -150,7 +153,11 @@ func Routes() (all []string) {
 
 type console struct {
 	Config
-	pages map[string]*template.Template
+	// prefix is the control plane that a request looks at; see [console.forRequest].
+	prefix route.Prefix
+	// isShared is set if the request's user may see several control planes.
+	isShared bool
+	pages    map[string]*template.Template
 	// countSem ensures that only one goroutine at a time counts the stored resources.
 	countSem chan struct{}
 }
@@ -187,6 +194,11 @@ func (c *console) guard(next http.Handler) http.Handler {
 			http.Error(w, "this member cannot check credentials now: "+failureOf(err).Text, http.StatusServiceUnavailable)
 			return
 		}
+		if err != nil && c.Verify(r) != nil { // A password would not help.
+			http.Error(w, "the console requires a client certificate: "+failureOf(err).Text+"\nTo use it in a browser, run "+
+				"\"pebbledash console\" with etcdctl's --endpoints, --cacert, --cert and --key.", http.StatusUnauthorized)
+			return
+		}
 		if err != nil {
 			h.Set("WWW-Authenticate", `Basic realm="Pebbledash", charset="UTF-8"`)
 			http.Error(w, "the console requires client credentials: "+failureOf(err).Text, http.StatusUnauthorized)
@@ -217,11 +229,14 @@ type view struct {
 	Title, Active, User, Member string
 	IsCutOff                    bool
 	Data                        any
+	// Plane is the chosen control plane, if there is a choice.
+	Plane route.Prefix
 }
 
 // page returns the handler for one page. The handler passes the data from the fill function to the named template.
 func (c *console) page(name string, fill func(*console, *http.Request) (title string, data any, err error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		c := c.forRequest(w, r)
 		templateName, code := name, http.StatusOK
 		title, data, err := fill(c, r)
 		if err != nil {
@@ -230,7 +245,10 @@ func (c *console) page(name string, fill func(*console, *http.Request) (title st
 			code = form.status()
 		}
 		var out bytes.Buffer
-		v := view{title, name, callerOf(r).User(), c.Name, c.Source.IsCutOff(), data}
+		v := view{title, name, callerOf(r).User(), c.Name, c.Source.IsCutOff(), data, ""}
+		if c.isShared {
+			v.Plane = c.prefix
+		}
 		if err := c.pages[templateName].Execute(&out, v); err != nil {
 			c.Logger.Error("cannot render a page of the console", "page", name, "error", err)
 			http.Error(w, "cannot render the page", http.StatusInternalServerError)
@@ -245,7 +263,7 @@ func (c *console) page(name string, fill func(*console, *http.Request) (title st
 // jsonHandler returns a handler that sends the result of getData as JSON.
 func (c *console) jsonHandler(getData func(*console, *http.Request) (any, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		data, err := getData(c, r)
+		data, err := getData(c.forRequest(w, r), r)
 		if err != nil {
 			http.Error(w, err.Error(), codeOf(err))
 			return

@@ -8,6 +8,7 @@ import (
 	"github.com/pmezard/go-difflib/difflib"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -89,7 +90,12 @@ func (c *console) diff(r *http.Request) (string, any, error) {
 	p.compare(c.linesOf(&p))
 	if v := p.Before; v != nil {
 		if _, err := objects.Decode(v.Value); err == nil {
-			p.RestoreCommand = c.commandFor(p.Key, "apply", atFlag(v.Revision))
+			p.RestoreCommand = c.restoreCommand(p.Key, v.Revision, v.Value)
+			describer := historyclient.Describer{Prefix: c.prefix}
+			describer.Describe(v)
+			for _, a := range historyclient.Actions(c.prefix, []*historyclient.Record{describer.Describe(p.After)}) {
+				p.RestoreCommand = c.command("apply", a.UndoArgs...)
+			}
 		}
 	}
 	return "What changed in " + c.shortKey(p.Key), p, nil

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // TestCompare rebuilds both versions from a diff, in both the unified and the side-by-side view. It checks the lines,
@@ -81,7 +82,7 @@ func TestCompare(t *testing.T) {
 
 // The page warns if the versions differ in a field of a newer Kubernetes, which the diff cannot show.
 func TestDiffOfUnknownField(t *testing.T) {
-	c := &console{Config: Config{Prefix: "/registry", Clock: clock.NewManual(time.Unix(1, 0))}}
+	c := &console{prefix: "/registry", Config: Config{Planes: route.NewPlanes("/registry"), Clock: clock.NewManual(time.Unix(1, 0))}}
 	layout, err := c.parse("diff")
 	require.NoError(t, err)
 	for _, kind := range []string{"ConfigMap", "Novelty"} {

@@ -19,6 +19,8 @@
 //	usage.go          the page of space usage by resource
 //	keys.go           the page of keys and folders below a prefix
 //	object.go         the page of one object or value, and the check for keys of Secrets
+//	planes.go         the page of control planes, and the choice of one for the other pages
+//	proxy.go          the local proxy of "pebbledash console"
 //	find.go           the page of search results
 //	changed.go        the History page: changes between two moments
 //	versions.go       the page of one key's versions; the History page uses the same rows

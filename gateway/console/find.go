@@ -8,6 +8,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
 type findPage struct {
@@ -41,7 +42,7 @@ func (c *console) find(r *http.Request) (string, any, error) {
 	}
 	p.Query, p.Text = q, search.Query{Name: q.Name, Words: q.Words}.String()
 	p.Found, err = c.Find(r.Context(), callerOf(r), &searchpb.FindRequest{
-		Query: q.String(), Limit: pageLength, After: []byte(form.Get("after")), Serializable: true,
+		Query: q.String(), Limit: pageLength, After: []byte(form.Get("after")), Serializable: true, EtcdPrefix: string(c.prefix),
 	})
 	if err != nil {
 		return "Find", p, p.capture(err)
@@ -50,7 +51,7 @@ func (c *console) find(r *http.Request) (string, any, error) {
 		p.Next = Path + "find?" + url.Values{"q": {q.String()}, "after": {string(all[len(all)-1].Key)}}.Encode()
 	}
 	if text := q.String(); text != "" && !strings.HasPrefix(text, "-") {
-		p.Command = shellCommand("pebbledash find", text)
+		p.Command = terminal.ShellCommand("pebbledash find", c.withPrefix(text)...)
 	}
 	return "Find", p, nil
 }

@@ -59,7 +59,7 @@ const maxShownBytes = 64 << 10
 
 // shortKey removes kube-apiserver's prefix from key.
 func (c *console) shortKey(key string) string {
-	return cmp.Or(strings.TrimPrefix(key, c.Prefix.Root()), key)
+	return cmp.Or(strings.TrimPrefix(key, c.prefix.Root()), key)
 }
 
 func asYAML(v any) string {

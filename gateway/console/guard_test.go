@@ -14,6 +14,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // TestRemoteAndCrossSiteRequestsAreRefused checks a store that has no users. Every route of the console must then
@@ -23,7 +24,7 @@ func TestRemoteAndCrossSiteRequestsAreRefused(t *testing.T) {
 	pages, err := New(Config{
 		API:    http.NotFoundHandler(),
 		Caller: func(*http.Request) (gateway.Caller, error) { return gateway.Caller{}, nil },
-		Prefix: "/registry", Gatherer: prometheus.NewRegistry(), Logger: slog.New(slog.DiscardHandler), Clock: clock.Real{},
+		Planes: route.NewPlanes("/registry"), Gatherer: prometheus.NewRegistry(), Logger: slog.New(slog.DiscardHandler), Clock: clock.Real{},
 	})
 	require.NoError(t, err)
 	for name, change := range map[string]func(*http.Request){
@@ -76,6 +77,7 @@ func TestFailedLogin(t *testing.T) {
 		rpctypes.ErrGRPCNotSupportedForLearner: http.StatusServiceUnavailable,
 	} {
 		c := new(console)
+		c.Verify = func(*http.Request) error { return nil }
 		c.Caller = func(*http.Request) (gateway.Caller, error) {
 			// Return a copy of the error, as a gRPC call does.
 			return gateway.Caller{}, status.ErrorProto(status.Convert(cause).Proto())

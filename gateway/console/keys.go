@@ -58,7 +58,7 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	p := keysPage{Prefix: q.Get("prefix"), After: q.Get("after")}
 	if !q.Has("prefix") {
-		p.Prefix = c.Prefix.Root()
+		p.Prefix = c.prefix.Root()
 	}
 	var err error
 	if p.Moment, err = c.parsePageMoment(r, "keys", field{"prefix", p.Prefix}); err != nil {
@@ -89,8 +89,8 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 		p.Total.Bytes += e.Bytes
 		p.Total.IsLowerBound = p.Total.IsLowerBound || e.IsLowerBound
 	}
-	if at := search.ObjectRefOf(c.Prefix, []byte(p.Prefix)); at.Path != nil {
-		p.Filters = search.Query{Kinds: search.ResourceName(c.Prefix, string(at.Path)), Namespace: string(at.Namespace)}
+	if at := search.ObjectRefOf(c.prefix, []byte(p.Prefix)); at.Path != nil {
+		p.Filters = search.Query{Kinds: search.ResourceName(c.prefix, string(at.Path)), Namespace: string(at.Namespace)}
 	}
 	return "Keys", p, nil
 }

@@ -47,6 +47,8 @@ func (c *console) live(r *http.Request) (string, any, error) {
 	var err error
 	if q.Get("of") != "" {
 		p.Scope, err = c.scopeOf(r, p.Filter)
+	} else if p.Filter == "" && c.Planes.Count() > 1 {
+		p.Scope.Prefix = c.prefix.Root()
 	}
 	if err == nil {
 		p.changes, err = c.changesSince(r, p.Scope, 0)
@@ -99,7 +101,7 @@ func (c *console) changesSince(r *http.Request, selection scope, from int64) (an
 		return answer, err
 	}
 	// Hide Kubernetes Leases and Events by default. In a large cluster they would bury all other changes.
-	s.hidesHeartbeats = r.URL.Query().Get("all") != "yes" && !historyclient.IsHeartbeat(c.Prefix.Root(), selection.Prefix)
+	s.hidesHeartbeats = r.URL.Query().Get("all") != "yes" && !historyclient.IsHeartbeat(c.prefix.Root(), selection.Prefix)
 	closed := c.Source.Closed()
 	s.from, s.to = from, closed
 	answer = changes{Changes: []change{}, Next: closed + 1}
@@ -161,7 +163,7 @@ type changeRange struct {
 // changesIn appends the selected changes to out.Changes. If it stops at maxChanges, it sets out.Next.
 func (c *console) changesIn(ctx context.Context, s *changeRange, out *changes) error {
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
-		if !s.scope.has(c.Prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.Prefix.Root(), string(e.Kv.Key)) {
+		if !s.scope.has(c.prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.prefix.Root(), string(e.Kv.Key)) {
 			return nil
 		}
 		if n := len(out.Changes); n == maxChanges {

@@ -40,8 +40,11 @@ func (f finding) Parts() (all []part) {
 }
 
 // findings returns the cluster's health problems, most urgent first, or a single "good" finding if there are none.
-func findings(c *checkup.Cluster) (all []finding) {
+func findings(c *checkup.Cluster, isAdmin bool) (all []finding) {
 	for _, f := range c.Findings {
+		if f.AdminOnly && !isAdmin {
+			f.Summary, f.Advice = "A control plane or a client needs attention.", "Only administrators see the details."
+		}
 		if len(f.Members) > 0 {
 			f.Summary = strings.Join(f.Members, ", ") + ": " + f.Summary
 		}

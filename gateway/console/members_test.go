@@ -9,9 +9,9 @@ import (
 )
 
 func TestFindings(t *testing.T) {
-	require.Equal(t, "All is well.", findings(&checkup.Cluster{})[0].Summary)
+	require.Equal(t, "All is well.", findings(&checkup.Cluster{}, true)[0].Summary)
 	full := checkup.Finding{Level: checkup.Bad, Topic: checkup.TopicDisk, Members: []string{"m1", "m2"}, Summary: "Full.", Advice: "Enlarge it."}
-	require.Equal(t, []finding{{"bad", "m1, m2: Full.", "Enlarge it."}}, findings(&checkup.Cluster{Findings: []checkup.Finding{full}}))
+	require.Equal(t, []finding{{"bad", "m1, m2: Full.", "Enlarge it."}}, findings(&checkup.Cluster{Findings: []checkup.Finding{full}}, true))
 
 	cells := condition(&checkup.Member{Report: &checkup.Report{DiskLeft: 1 << 20, DiskTotal: 50 << 20}, Findings: []checkup.Finding{full}})
 	require.Equal(t, cell{"critical", checkup.Bad}, cells["condition"])

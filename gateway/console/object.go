@@ -74,7 +74,7 @@ func (c *console) object(r *http.Request) (string, any, error) {
 	p.IsSecret = c.isSecretKey([]byte(key))
 	p.show(value, r.URL.Query().Get("reveal") == "yes")
 	if p.Kind != "" && !p.Moment.isNow() {
-		p.RestoreCommand = c.commandFor(key, "apply", atFlag(p.Mod))
+		p.RestoreCommand = c.restoreCommand(key, p.Mod, value)
 	}
 	return c.shortKey(key), p, nil
 }
@@ -110,4 +110,4 @@ func (p *objectPage) show(value []byte, reveal bool) {
 	}
 }
 
-func (c *console) isSecretKey(key []byte) bool { return search.ObjectRefOf(c.Prefix, key).IsSecret() }
+func (c *console) isSecretKey(key []byte) bool { return search.IsSecretKey(c.Planes, c.prefix, key) }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/checkup"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/gateway/users"
 )
 
 type overview struct {
@@ -72,7 +73,7 @@ func (c *console) loadOverview(r *http.Request, o *overview) error {
 		}
 	}
 	cluster := c.Checkup(r.Context())
-	o.State.Health, o.State.Members, o.State.Backup = findings(cluster), conditions(cluster), lastBackup(cluster, c.Clock.Now())
+	o.State.Health, o.State.Members, o.State.Backup = findings(cluster, users.Admin(callerOf(r)) == nil), conditions(cluster), lastBackup(cluster, c.Clock.Now())
 	for _, m := range o.Members {
 		if cells := o.State.Members[m.Name]; cells != nil {
 			cells["role"] = cell{Text: string(m.Status.Role)}

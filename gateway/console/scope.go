@@ -45,7 +45,7 @@ func (c *console) request(s scope) *member.VersionsRequest {
 	r := &member.VersionsRequest{Namespace: s.Namespace}
 	r.Key, r.End = s.keys()
 	if s.Name != "" {
-		r.Visible = func(key []byte) (bool, error) { return s.has(c.Prefix, key), nil }
+		r.Visible = func(key []byte) (bool, error) { return s.has(c.prefix, key), nil }
 	}
 	return r
 }
@@ -78,9 +78,9 @@ func (c *console) scopeOf(r *http.Request, filter string) (scope, error) {
 	resource, rest, hasSlash := strings.Cut(filter, "/")
 	// The input is ambiguous. First try it as a namespace or, if it contains a slash, as a key relative to
 	// kube-apiserver's prefix. If nothing matches, look up the part before the first slash as a resource name.
-	guess, at := scope{Prefix: c.Prefix.Root(), Namespace: filter}, search.ObjectRefOf(c.Prefix, []byte(c.Prefix.Root()+filter))
+	guess, at := scope{Prefix: c.prefix.Root(), Namespace: filter}, search.ObjectRefOf(c.prefix, []byte(c.prefix.Root()+filter))
 	if hasSlash {
-		guess = scope{Prefix: c.Prefix.Root() + filter, Name: string(at.Name)}
+		guess = scope{Prefix: c.prefix.Root() + filter, Name: string(at.Name)}
 	}
 	var denied error
 	if !hasSlash || strings.Contains(string(at.Path), "/") {
@@ -114,7 +114,7 @@ func (c *console) scopeOf(r *http.Request, filter string) (scope, error) {
 
 // resourcePath returns the storage path of the resource with the given name. It fails if the name is ambiguous.
 func (c *console) resourcePath(r *http.Request, name string) (string, error) {
-	paths, err := c.Resources(r.Context(), name, callerOf(r).Visible)
+	paths, err := c.Searcher.In(c.prefix).Resources(r.Context(), name, callerOf(r).Visible)
 	if len(paths) > 1 {
 		return "", badRequest{fmt.Errorf("several API groups have a resource named %q: add the group, as in widgets.example.com", name)}
 	}
@@ -123,7 +123,7 @@ func (c *console) resourcePath(r *http.Request, name string) (string, error) {
 	}
 	// The history may still contain a custom resource whose definition has been deleted.
 	if path, pathErr := route.PathOf(objects.Resource(name)); pathErr == nil && status.Code(err) == codes.NotFound {
-		if ok, _ := c.hasVersions(r, scope{Prefix: c.Prefix.Root() + path + "/"}, member.Moment{}); ok {
+		if ok, _ := c.hasVersions(r, scope{Prefix: c.prefix.Root() + path + "/"}, member.Moment{}); ok {
 			return path, nil
 		}
 	}
@@ -132,7 +132,7 @@ func (c *console) resourcePath(r *http.Request, name string) (string, error) {
 
 // scopeIn selects objects of one resource. The last argument has the form "", "name", "namespace/" or "namespace/name".
 func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
-	s := scope{Prefix: c.Prefix.Root() + path + "/", Name: rest}
+	s := scope{Prefix: c.prefix.Root() + path + "/", Name: rest}
 	namespace, name, ok := strings.Cut(rest, "/")
 	if !ok {
 		if objects.ScopeOf(path) == objects.ClusterWide {
@@ -143,7 +143,7 @@ func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 	s.Prefix, s.Name = s.Prefix+rest, name
 	// Check that the namespace exists. Ignore errors, because the check reads all resources, and the user might lack
 	// permission for some.
-	if ok, err := c.hasVersions(r, scope{Prefix: c.Prefix.Root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
+	if ok, err := c.hasVersions(r, scope{Prefix: c.prefix.Root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
 		return s, status.Errorf(codes.NotFound, "no such namespace: %q", namespace)
 	}
 	return s, nil

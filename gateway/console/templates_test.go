@@ -12,6 +12,7 @@ func TestTemplatesMatchTheirData(t *testing.T) {
 	dataOf := map[string]any{
 		"overview": overview{}, "store": storePage{}, "find": &findPage{}, "keys": keysPage{}, "object": objectPage{},
 		"versions": versionsPage{}, "diff": diffPage{}, "changed": &changesPage{}, "live": &livePage{}, "error": failure{},
+		"planes": planesPage{},
 	}
 	for _, r := range routes {
 		if r.page != "" {

@@ -177,7 +177,7 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 			continue
 		}
 		f := resourceRow{StoredResource: i, Prefix: c.keysOf(i.Name), Percent: percent(sortColumn.number(&i.Status), sortColumn.number(&p.Total))}
-		if all := replaced[strings.Trim(strings.TrimPrefix(f.Prefix, c.Prefix.Root()), "/")]; all != nil && f.Prefix != "" {
+		if all := replaced[strings.Trim(strings.TrimPrefix(f.Prefix, c.prefix.Root()), "/")]; all != nil && f.Prefix != "" {
 			f.Plot, f.PlotMax = plot(all)
 			p.HasPlots = true
 		}
@@ -212,5 +212,5 @@ func (c *console) keysOf(name string) string {
 	if err != nil || name == route.OtherName {
 		return "" // The resource has no known prefix, so select all keys.
 	}
-	return c.Prefix.Join(path) + "/"
+	return c.prefix.Join(path) + "/"
 }

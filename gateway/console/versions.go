@@ -27,6 +27,9 @@ type versionRow struct {
 	ShortKey string
 	// X is the position on the timeline, from 0 to 1000.
 	X int64
+	// Deleted and UndoCommand are set if the row stands for a historyclient.Action.
+	Deleted     []versionRow
+	UndoCommand string
 }
 
 // Before returns the revision just before this version's.
@@ -75,7 +78,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	if err != nil {
 		return "", nil, err
 	}
-	describer := historyclient.Describer{Prefix: c.Prefix, Excerpt: shorten, Authors: c.Authors}
+	describer := historyclient.Describer{Prefix: c.prefix, Excerpt: shorten, Authors: c.Authors}
 	for i, v := range last {
 		if t := c.rowOf(describer.Describe(v)); i > 0 || !truncated {
 			p.Versions = append(p.Versions, t)

@@ -37,6 +37,8 @@ type Record struct {
 	Changes []objects.Change    `json:"changes,omitempty"`
 	// Note explains why Changes is empty or incomplete. For example, it may say that the value is not an object.
 	Note string `json:"note,omitempty"`
+	// Cause is the revision of the [Action] from which the change follows, or 0. [Actions] sets it.
+	Cause int64 `json:"cause,omitempty"`
 
 	// Millis is Time in milliseconds since 1970, or 0 if it is not known.
 	Millis int64 `json:"-"`
@@ -96,7 +98,7 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 	}
 	var enc *objects.EncryptedError
 	switch {
-	case errors.As(err, &enc):
+	case errors.As(err, &enc) && !enc.IsPurged():
 		r.Note = fmt.Sprintf("%d bytes, encrypted by kube-apiserver (%s)", len(v.Value), enc.Provider)
 	case errors.Is(err, objects.ErrNotObject):
 		r.Note = d.describeRaw(v)

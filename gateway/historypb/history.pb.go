@@ -9,12 +9,11 @@
 package historypb
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -594,6 +593,398 @@ func (x *Author) GetExact() bool {
 	return false
 }
 
+type ListControlPlanesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListControlPlanesRequest) Reset() {
+	*x = ListControlPlanesRequest{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListControlPlanesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListControlPlanesRequest) ProtoMessage() {}
+
+func (x *ListControlPlanesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListControlPlanesRequest.ProtoReflect.Descriptor instead.
+func (*ListControlPlanesRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{6}
+}
+
+type ListControlPlanesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// prefixes has kube-apiserver's --etcd-prefix for each control plane, sorted.
+	Prefixes []string `protobuf:"bytes,1,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
+	// configured is the member's --etcd-prefix, which may be a pattern.
+	Configured string `protobuf:"bytes,2,opt,name=configured,proto3" json:"configured,omitempty"`
+	// routed is set if the cluster has raft groups besides core. They hold only keys that match configured.
+	Routed        bool `protobuf:"varint,3,opt,name=routed,proto3" json:"routed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListControlPlanesResponse) Reset() {
+	*x = ListControlPlanesResponse{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListControlPlanesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListControlPlanesResponse) ProtoMessage() {}
+
+func (x *ListControlPlanesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListControlPlanesResponse.ProtoReflect.Descriptor instead.
+func (*ListControlPlanesResponse) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ListControlPlanesResponse) GetPrefixes() []string {
+	if x != nil {
+		return x.Prefixes
+	}
+	return nil
+}
+
+func (x *ListControlPlanesResponse) GetConfigured() string {
+	if x != nil {
+		return x.Configured
+	}
+	return ""
+}
+
+func (x *ListControlPlanesResponse) GetRouted() bool {
+	if x != nil {
+		return x.Routed
+	}
+	return false
+}
+
+type StartPurgeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ranges        []*KeyRange            `protobuf:"bytes,1,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StartPurgeRequest) Reset() {
+	*x = StartPurgeRequest{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartPurgeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartPurgeRequest) ProtoMessage() {}
+
+func (x *StartPurgeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartPurgeRequest.ProtoReflect.Descriptor instead.
+func (*StartPurgeRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *StartPurgeRequest) GetRanges() []*KeyRange {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
+// KeyRange selects keys as etcd's RangeRequest does.
+type KeyRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	RangeEnd      []byte                 `protobuf:"bytes,2,opt,name=range_end,json=rangeEnd,proto3" json:"range_end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyRange) Reset() {
+	*x = KeyRange{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyRange) ProtoMessage() {}
+
+func (x *KeyRange) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyRange.ProtoReflect.Descriptor instead.
+func (*KeyRange) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *KeyRange) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *KeyRange) GetRangeEnd() []byte {
+	if x != nil {
+		return x.RangeEnd
+	}
+	return nil
+}
+
+type StartPurgeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// number counts the cluster's purges.
+	Number int64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	// revision is the revision up to which replaced versions are erased.
+	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StartPurgeResponse) Reset() {
+	*x = StartPurgeResponse{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartPurgeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartPurgeResponse) ProtoMessage() {}
+
+func (x *StartPurgeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartPurgeResponse.ProtoReflect.Descriptor instead.
+func (*StartPurgeResponse) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *StartPurgeResponse) GetNumber() int64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *StartPurgeResponse) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type PurgeProgressRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PurgeProgressRequest) Reset() {
+	*x = PurgeProgressRequest{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgeProgressRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgeProgressRequest) ProtoMessage() {}
+
+func (x *PurgeProgressRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgeProgressRequest.ProtoReflect.Descriptor instead.
+func (*PurgeProgressRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{11}
+}
+
+type PurgeProgressResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Members       []*MemberPurgeProgress `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PurgeProgressResponse) Reset() {
+	*x = PurgeProgressResponse{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgeProgressResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgeProgressResponse) ProtoMessage() {}
+
+func (x *PurgeProgressResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgeProgressResponse.ProtoReflect.Descriptor instead.
+func (*PurgeProgressResponse) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *PurgeProgressResponse) GetMembers() []*MemberPurgeProgress {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+type MemberPurgeProgress struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// finished is the number up to which the member has finished all purges.
+	Finished int64 `protobuf:"varint,2,opt,name=finished,proto3" json:"finished,omitempty"`
+	// problem is the reason why the member does not advance, if there is one.
+	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MemberPurgeProgress) Reset() {
+	*x = MemberPurgeProgress{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MemberPurgeProgress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MemberPurgeProgress) ProtoMessage() {}
+
+func (x *MemberPurgeProgress) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MemberPurgeProgress.ProtoReflect.Descriptor instead.
+func (*MemberPurgeProgress) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *MemberPurgeProgress) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MemberPurgeProgress) GetFinished() int64 {
+	if x != nil {
+		return x.Finished
+	}
+	return 0
+}
+
+func (x *MemberPurgeProgress) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 var File_gateway_historypb_history_proto protoreflect.FileDescriptor
 
 const file_gateway_historypb_history_proto_rawDesc = "" +
@@ -645,9 +1036,36 @@ const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\n" +
 	"user_agent\x18\x05 \x01(\tR\tuserAgent\x12\x19\n" +
 	"\baudit_id\x18\x06 \x01(\tR\aauditId\x12\x14\n" +
-	"\x05exact\x18\a \x01(\bR\x05exact2j\n" +
+	"\x05exact\x18\a \x01(\bR\x05exact\"\x1a\n" +
+	"\x18ListControlPlanesRequest\"o\n" +
+	"\x19ListControlPlanesResponse\x12\x1a\n" +
+	"\bprefixes\x18\x01 \x03(\tR\bprefixes\x12\x1e\n" +
+	"\n" +
+	"configured\x18\x02 \x01(\tR\n" +
+	"configured\x12\x16\n" +
+	"\x06routed\x18\x03 \x01(\bR\x06routed\"L\n" +
+	"\x11StartPurgeRequest\x127\n" +
+	"\x06ranges\x18\x01 \x03(\v2\x1f.pebbledash.history.v1.KeyRangeR\x06ranges\"9\n" +
+	"\bKeyRange\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
+	"\trange_end\x18\x02 \x01(\fR\brangeEnd\"H\n" +
+	"\x12StartPurgeResponse\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x03R\x06number\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"\x16\n" +
+	"\x14PurgeProgressRequest\"]\n" +
+	"\x15PurgeProgressResponse\x12D\n" +
+	"\amembers\x18\x01 \x03(\v2*.pebbledash.history.v1.MemberPurgeProgressR\amembers\"_\n" +
+	"\x13MemberPurgeProgress\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\bfinished\x18\x02 \x01(\x03R\bfinished\x12\x18\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem2j\n" +
 	"\aHistory\x12_\n" +
-	"\bVersions\x12&.pebbledash.history.v1.VersionsRequest\x1a'.pebbledash.history.v1.VersionsResponse\"\x000\x01B4Z2github.com/pebbledash/pebbledash/gateway/historypbb\x06proto3"
+	"\bVersions\x12&.pebbledash.history.v1.VersionsRequest\x1a'.pebbledash.history.v1.VersionsResponse\"\x000\x012|\n" +
+	"\rControlPlanes\x12k\n" +
+	"\x04List\x12/.pebbledash.history.v1.ListControlPlanesRequest\x1a0.pebbledash.history.v1.ListControlPlanesResponse\"\x002\xd0\x01\n" +
+	"\x05Purge\x12^\n" +
+	"\x05Start\x12(.pebbledash.history.v1.StartPurgeRequest\x1a).pebbledash.history.v1.StartPurgeResponse\"\x00\x12g\n" +
+	"\bProgress\x12+.pebbledash.history.v1.PurgeProgressRequest\x1a,.pebbledash.history.v1.PurgeProgressResponse\"\x00B4Z2github.com/pebbledash/pebbledash/gateway/historypbb\x06proto3"
 
 var (
 	file_gateway_historypb_history_proto_rawDescOnce sync.Once
@@ -661,28 +1079,44 @@ func file_gateway_historypb_history_proto_rawDescGZIP() []byte {
 	return file_gateway_historypb_history_proto_rawDescData
 }
 
-var file_gateway_historypb_history_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_gateway_historypb_history_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_gateway_historypb_history_proto_goTypes = []any{
-	(*VersionsRequest)(nil),  // 0: pebbledash.history.v1.VersionsRequest
-	(*Moment)(nil),           // 1: pebbledash.history.v1.Moment
-	(*VersionsResponse)(nil), // 2: pebbledash.history.v1.VersionsResponse
-	(*Head)(nil),             // 3: pebbledash.history.v1.Head
-	(*Version)(nil),          // 4: pebbledash.history.v1.Version
-	(*Author)(nil),           // 5: pebbledash.history.v1.Author
+	(*VersionsRequest)(nil),           // 0: pebbledash.history.v1.VersionsRequest
+	(*Moment)(nil),                    // 1: pebbledash.history.v1.Moment
+	(*VersionsResponse)(nil),          // 2: pebbledash.history.v1.VersionsResponse
+	(*Head)(nil),                      // 3: pebbledash.history.v1.Head
+	(*Version)(nil),                   // 4: pebbledash.history.v1.Version
+	(*Author)(nil),                    // 5: pebbledash.history.v1.Author
+	(*ListControlPlanesRequest)(nil),  // 6: pebbledash.history.v1.ListControlPlanesRequest
+	(*ListControlPlanesResponse)(nil), // 7: pebbledash.history.v1.ListControlPlanesResponse
+	(*StartPurgeRequest)(nil),         // 8: pebbledash.history.v1.StartPurgeRequest
+	(*KeyRange)(nil),                  // 9: pebbledash.history.v1.KeyRange
+	(*StartPurgeResponse)(nil),        // 10: pebbledash.history.v1.StartPurgeResponse
+	(*PurgeProgressRequest)(nil),      // 11: pebbledash.history.v1.PurgeProgressRequest
+	(*PurgeProgressResponse)(nil),     // 12: pebbledash.history.v1.PurgeProgressResponse
+	(*MemberPurgeProgress)(nil),       // 13: pebbledash.history.v1.MemberPurgeProgress
 }
 var file_gateway_historypb_history_proto_depIdxs = []int32{
-	1, // 0: pebbledash.history.v1.VersionsRequest.from:type_name -> pebbledash.history.v1.Moment
-	1, // 1: pebbledash.history.v1.VersionsRequest.to:type_name -> pebbledash.history.v1.Moment
-	3, // 2: pebbledash.history.v1.VersionsResponse.head:type_name -> pebbledash.history.v1.Head
-	4, // 3: pebbledash.history.v1.VersionsResponse.versions:type_name -> pebbledash.history.v1.Version
-	5, // 4: pebbledash.history.v1.Version.authors:type_name -> pebbledash.history.v1.Author
-	0, // 5: pebbledash.history.v1.History.Versions:input_type -> pebbledash.history.v1.VersionsRequest
-	2, // 6: pebbledash.history.v1.History.Versions:output_type -> pebbledash.history.v1.VersionsResponse
-	6, // [6:7] is the sub-list for method output_type
-	5, // [5:6] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	1,  // 0: pebbledash.history.v1.VersionsRequest.from:type_name -> pebbledash.history.v1.Moment
+	1,  // 1: pebbledash.history.v1.VersionsRequest.to:type_name -> pebbledash.history.v1.Moment
+	3,  // 2: pebbledash.history.v1.VersionsResponse.head:type_name -> pebbledash.history.v1.Head
+	4,  // 3: pebbledash.history.v1.VersionsResponse.versions:type_name -> pebbledash.history.v1.Version
+	5,  // 4: pebbledash.history.v1.Version.authors:type_name -> pebbledash.history.v1.Author
+	9,  // 5: pebbledash.history.v1.StartPurgeRequest.ranges:type_name -> pebbledash.history.v1.KeyRange
+	13, // 6: pebbledash.history.v1.PurgeProgressResponse.members:type_name -> pebbledash.history.v1.MemberPurgeProgress
+	0,  // 7: pebbledash.history.v1.History.Versions:input_type -> pebbledash.history.v1.VersionsRequest
+	6,  // 8: pebbledash.history.v1.ControlPlanes.List:input_type -> pebbledash.history.v1.ListControlPlanesRequest
+	8,  // 9: pebbledash.history.v1.Purge.Start:input_type -> pebbledash.history.v1.StartPurgeRequest
+	11, // 10: pebbledash.history.v1.Purge.Progress:input_type -> pebbledash.history.v1.PurgeProgressRequest
+	2,  // 11: pebbledash.history.v1.History.Versions:output_type -> pebbledash.history.v1.VersionsResponse
+	7,  // 12: pebbledash.history.v1.ControlPlanes.List:output_type -> pebbledash.history.v1.ListControlPlanesResponse
+	10, // 13: pebbledash.history.v1.Purge.Start:output_type -> pebbledash.history.v1.StartPurgeResponse
+	12, // 14: pebbledash.history.v1.Purge.Progress:output_type -> pebbledash.history.v1.PurgeProgressResponse
+	11, // [11:15] is the sub-list for method output_type
+	7,  // [7:11] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_gateway_historypb_history_proto_init() }
@@ -700,9 +1134,9 @@ func file_gateway_historypb_history_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_historypb_history_proto_rawDesc), len(file_gateway_historypb_history_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   14,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   3,
 		},
 		GoTypes:           file_gateway_historypb_history_proto_goTypes,
 		DependencyIndexes: file_gateway_historypb_history_proto_depIdxs,

@@ -136,3 +136,259 @@ var History_ServiceDesc = grpc.ServiceDesc{
 	},
 	Metadata: "gateway/historypb/history.proto",
 }
+
+const (
+	ControlPlanes_List_FullMethodName = "/pebbledash.history.v1.ControlPlanes/List"
+)
+
+// ControlPlanesClient is the client API for ControlPlanes service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// ControlPlanes tells a client under which prefixes Kubernetes keeps its objects.
+type ControlPlanesClient interface {
+	// List returns the control planes of which the caller may read any key. It needs no quorum.
+	List(ctx context.Context, in *ListControlPlanesRequest, opts ...grpc.CallOption) (*ListControlPlanesResponse, error)
+}
+
+type controlPlanesClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewControlPlanesClient(cc grpc.ClientConnInterface) ControlPlanesClient {
+	return &controlPlanesClient{cc}
+}
+
+func (c *controlPlanesClient) List(ctx context.Context, in *ListControlPlanesRequest, opts ...grpc.CallOption) (*ListControlPlanesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListControlPlanesResponse)
+	err := c.cc.Invoke(ctx, ControlPlanes_List_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// ControlPlanesServer is the server API for ControlPlanes service.
+// All implementations must embed UnimplementedControlPlanesServer
+// for forward compatibility.
+//
+// ControlPlanes tells a client under which prefixes Kubernetes keeps its objects.
+type ControlPlanesServer interface {
+	// List returns the control planes of which the caller may read any key. It needs no quorum.
+	List(context.Context, *ListControlPlanesRequest) (*ListControlPlanesResponse, error)
+	mustEmbedUnimplementedControlPlanesServer()
+}
+
+// UnimplementedControlPlanesServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedControlPlanesServer struct{}
+
+func (UnimplementedControlPlanesServer) List(context.Context, *ListControlPlanesRequest) (*ListControlPlanesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method List not implemented")
+}
+func (UnimplementedControlPlanesServer) mustEmbedUnimplementedControlPlanesServer() {}
+func (UnimplementedControlPlanesServer) testEmbeddedByValue()                       {}
+
+// UnsafeControlPlanesServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to ControlPlanesServer will
+// result in compilation errors.
+type UnsafeControlPlanesServer interface {
+	mustEmbedUnimplementedControlPlanesServer()
+}
+
+func RegisterControlPlanesServer(s grpc.ServiceRegistrar, srv ControlPlanesServer) {
+	// If the following call panics, it indicates UnimplementedControlPlanesServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&ControlPlanes_ServiceDesc, srv)
+}
+
+func _ControlPlanes_List_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListControlPlanesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlPlanesServer).List(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ControlPlanes_List_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlPlanesServer).List(ctx, req.(*ListControlPlanesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// ControlPlanes_ServiceDesc is the grpc.ServiceDesc for ControlPlanes service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var ControlPlanes_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "pebbledash.history.v1.ControlPlanes",
+	HandlerType: (*ControlPlanesServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "List",
+			Handler:    _ControlPlanes_List_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "gateway/historypb/history.proto",
+}
+
+const (
+	Purge_Start_FullMethodName    = "/pebbledash.history.v1.Purge/Start"
+	Purge_Progress_FullMethodName = "/pebbledash.history.v1.Purge/Progress"
+)
+
+// PurgeClient is the client API for Purge service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Purge erases the values of old versions from the files of all members. It is for root only.
+type PurgeClient interface {
+	// Start compacts the store at its current revision, and records the purge. Each member then carries it out.
+	Start(ctx context.Context, in *StartPurgeRequest, opts ...grpc.CallOption) (*StartPurgeResponse, error)
+	// Progress tells how far each member has come.
+	Progress(ctx context.Context, in *PurgeProgressRequest, opts ...grpc.CallOption) (*PurgeProgressResponse, error)
+}
+
+type purgeClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewPurgeClient(cc grpc.ClientConnInterface) PurgeClient {
+	return &purgeClient{cc}
+}
+
+func (c *purgeClient) Start(ctx context.Context, in *StartPurgeRequest, opts ...grpc.CallOption) (*StartPurgeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StartPurgeResponse)
+	err := c.cc.Invoke(ctx, Purge_Start_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *purgeClient) Progress(ctx context.Context, in *PurgeProgressRequest, opts ...grpc.CallOption) (*PurgeProgressResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PurgeProgressResponse)
+	err := c.cc.Invoke(ctx, Purge_Progress_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// PurgeServer is the server API for Purge service.
+// All implementations must embed UnimplementedPurgeServer
+// for forward compatibility.
+//
+// Purge erases the values of old versions from the files of all members. It is for root only.
+type PurgeServer interface {
+	// Start compacts the store at its current revision, and records the purge. Each member then carries it out.
+	Start(context.Context, *StartPurgeRequest) (*StartPurgeResponse, error)
+	// Progress tells how far each member has come.
+	Progress(context.Context, *PurgeProgressRequest) (*PurgeProgressResponse, error)
+	mustEmbedUnimplementedPurgeServer()
+}
+
+// UnimplementedPurgeServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedPurgeServer struct{}
+
+func (UnimplementedPurgeServer) Start(context.Context, *StartPurgeRequest) (*StartPurgeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Start not implemented")
+}
+func (UnimplementedPurgeServer) Progress(context.Context, *PurgeProgressRequest) (*PurgeProgressResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Progress not implemented")
+}
+func (UnimplementedPurgeServer) mustEmbedUnimplementedPurgeServer() {}
+func (UnimplementedPurgeServer) testEmbeddedByValue()               {}
+
+// UnsafePurgeServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to PurgeServer will
+// result in compilation errors.
+type UnsafePurgeServer interface {
+	mustEmbedUnimplementedPurgeServer()
+}
+
+func RegisterPurgeServer(s grpc.ServiceRegistrar, srv PurgeServer) {
+	// If the following call panics, it indicates UnimplementedPurgeServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Purge_ServiceDesc, srv)
+}
+
+func _Purge_Start_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StartPurgeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PurgeServer).Start(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Purge_Start_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PurgeServer).Start(ctx, req.(*StartPurgeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Purge_Progress_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PurgeProgressRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PurgeServer).Progress(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Purge_Progress_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PurgeServer).Progress(ctx, req.(*PurgeProgressRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Purge_ServiceDesc is the grpc.ServiceDesc for Purge service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Purge_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "pebbledash.history.v1.Purge",
+	HandlerType: (*PurgeServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Start",
+			Handler:    _Purge_Start_Handler,
+		},
+		{
+			MethodName: "Progress",
+			Handler:    _Purge_Progress_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "gateway/historypb/history.proto",
+}

@@ -37,6 +37,7 @@
 //	compare.go      comparison of both clusters' hashes and leases
 //	write_guard.go  detection and counting of late client writes at the source
 //	status.go       Status and Abort, which try the destination's members until one answers
+//	routes.go       the check that the destination's raft groups fit the source's keys
 //	space.go        the check for free space at the destination
 //
 // In the destination, gateway/migration.go accepts or refuses each batch, and storage/evaluate evaluates it as a

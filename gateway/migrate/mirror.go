@@ -49,6 +49,8 @@ type mirror struct {
 	// needsSnapshot is set if the previous attempt's watch skipped revisions. A new watch might skip them too, so this
 	// attempt must catch up from a snapshot of the source.
 	needsSnapshot bool
+	// isResuming is set if an earlier attempt has begun the migration.
+	isResuming bool
 }
 
 // Run mirrors the source until ctx ends or a permanent error occurs.
@@ -128,7 +130,7 @@ func (m *mirror) begin(ctx context.Context) error {
 		return errors.New("the source and the destination have the same cluster ID; if they are different clusters, " +
 			"create the destination with another --initial-cluster-token")
 	}
-	if st.On && st.Source.GetClusterId() == m.source.ClusterId {
+	if m.isResuming = st.On && st.Source.GetClusterId() == m.source.ClusterId; m.isResuming {
 		err = m.resume(ctx, st.GetHeader().GetRevision(), st.Base)
 	} else {
 		err = m.copyNewSnapshot(ctx)
@@ -144,7 +146,8 @@ func (m *mirror) begin(ctx context.Context) error {
 // changes of one revision do not fit into a batch, if the source was restored, or if the destination refuses the
 // migration.
 func needsFreshStart(err error) bool {
-	return errors.Is(err, errTooLarge) || errors.Is(err, errRestored) || status.Code(err) == codes.FailedPrecondition
+	return errors.Is(err, errTooLarge) || errors.Is(err, errRestored) || errors.Is(err, errRoutesMiss) ||
+		status.Code(err) == codes.FailedPrecondition
 }
 
 // errRestored means that the source has lost changes that were already copied to the destination.

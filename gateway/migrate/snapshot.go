@@ -194,6 +194,9 @@ func (m *mirror) copySnapshot(ctx context.Context, file *snapshot.File) error {
 	if err != nil {
 		return err
 	}
+	if err := m.checkRoutes(ctx, file); err != nil {
+		return err
+	}
 	if err := m.beginBatches(ctx, compacted); err != nil {
 		return err
 	}

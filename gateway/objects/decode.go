@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -39,7 +40,19 @@ type EncryptedError struct {
 	Provider string
 }
 
+// IsPurged reports whether the value is not ciphertext, but history.PurgedValue.
+func (e *EncryptedError) IsPurged() bool { return strings.HasPrefix(e.Provider, "purged:") }
+
+// IsEncrypted reports whether kube-apiserver has encrypted a value.
+func IsEncrypted(value []byte) bool {
+	rest, ok := bytes.CutPrefix(value, encryptedPrefix)
+	return ok && !(&EncryptedError{providerOf(rest)}).IsPurged()
+}
+
 func (e *EncryptedError) Error() string {
+	if e.IsPurged() {
+		return `the value was erased by "history purge"`
+	}
 	return "the value is encrypted by kube-apiserver (" + e.Provider + ")"
 }
 

@@ -165,8 +165,12 @@ func IsAutoCreated(obj *unstructured.Unstructured) bool {
 		return true
 	}
 	switch kindOf(obj) {
-	case "Event/", "Event/events.k8s.io", "Lease/coordination.k8s.io", "EndpointSlice/discovery.k8s.io", "IPAddress/networking.k8s.io":
+	case "Event/", "Event/events.k8s.io", "Lease/coordination.k8s.io", "IPAddress/networking.k8s.io":
 		return true
+	case "EndpointSlice/discovery.k8s.io":
+		// People write EndpointSlices for Services without a selector. kube-apiserver writes the one for itself.
+		return strings.HasSuffix(obj.GetLabels()["endpointslice.kubernetes.io/managed-by"], "-controller.k8s.io") ||
+			obj.GetNamespace() == metav1.NamespaceDefault && obj.GetName() == "kubernetes"
 	case "APIService/apiregistration.k8s.io":
 		return obj.GetLabels()["kube-aggregator.kubernetes.io/automanaged"] != ""
 	case "Endpoints/":

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apiserver/pkg/authentication/authenticator"
@@ -133,20 +134,22 @@ func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	})
 }
 
-// mayRead reports whether the caller may see the resource that o describes. It checks only Pebbledash users, because
-// kube-apiserver has already authorized Kubernetes users.
+// mayRead reports whether the caller may see the resource that o describes. kube-apiserver has already authorized
+// Kubernetes users, but only for their own control plane.
 func (c *counter) mayRead(ctx context.Context, o object) bool {
-	userInfo, _ := request.UserFrom(ctx)
-	by, ok := userInfo.(*caller)
-	if !ok {
-		return true
-	}
 	path, ok := c.paths.Load(o.GetName())
 	if !ok {
 		return false
 	}
+	p, _ := path.(string)
+	userInfo, _ := request.UserFrom(ctx)
+	by, ok := userInfo.(*caller)
+	if !ok {
+		prefix, err := c.chooser.prefixFor(ctx)
+		return o.GetName() == route.OtherName || err == nil && strings.HasPrefix(p, prefix.Root())
+	}
 	key, end := []byte{0}, []byte{0} // By default, require the right to read all keys.
-	if p, _ := path.(string); p != "" {
+	if p != "" {
 		key, end = []byte(p), route.PathEnd([]byte(p))
 	}
 	// Permissions may have changed while the keys were counted, so check the current permissions too.

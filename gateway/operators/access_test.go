@@ -16,6 +16,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // A member that cannot check a password must not call it wrong.
@@ -28,7 +29,7 @@ func TestFailedLogin(t *testing.T) {
 			logins++
 			return gateway.Caller{}, failure
 		},
-		Prefix: "/registry", Logger: slog.New(slog.DiscardHandler), Clock: clock.Real{},
+		Planes: route.NewPlanes("/registry"), Logger: slog.New(slog.DiscardHandler), Clock: clock.Real{},
 	})
 	require.NoError(t, err)
 	defer s.Stop(t.Context())

@@ -2,8 +2,8 @@ package operators
 
 import (
 	"bytes"
+	"cmp"
 	"context"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,9 +33,10 @@ type counter struct {
 	lifetime context.Context //nolint:containedctx // It is the server's.
 	source   Source
 	routes   *route.Table
-	prefix   route.Prefix
+	planes   *route.Planes
+	chooser  *planeChooser
 	clock    clock.Clock
-	// paths maps the name of each resource to the prefix of its keys.
+	// paths maps the name of each resource to the prefix of its keys, or to "" if they have no common prefix.
 	paths sync.Map
 	// tallies holds the result of the last successful count, by resource name. It must not be modified.
 	tallies atomic.Pointer[map[string]tally]
@@ -49,6 +50,8 @@ type counter struct {
 
 // tally counts the keys of one resource.
 type tally struct {
+	// keyPrefix is the common prefix of the keys, such as /registry/pods/, or "".
+	keyPrefix  string
 	status     v1alpha1.StoredResourceStatus
 	namespaces map[string]*v1alpha1.Share
 	managers   map[string]*v1alpha1.Share
@@ -76,8 +79,8 @@ func (c *counter) load(context.Context) ([]object, error) {
 	all := map[string]tally{}
 	for path, t := range tallies {
 		r := &v1alpha1.StoredResource{Status: t.status}
-		r.Name = c.nameOf(path)
-		c.paths.Store(r.Name, path)
+		r.Name = cmp.Or(search.ResourceName("/", path), route.OtherName)
+		c.paths.Store(r.Name, t.keyPrefix)
 		r.Status.CountedAt = metav1.NewTime(now.Truncate(time.Second))
 		r.Status.Namespaces, r.Status.FieldManagers = t.rankings()
 		c.last = append(c.last, r)
@@ -99,18 +102,12 @@ func copies(all []object) []object {
 	return out
 }
 
-// nameOf returns kubectl's name, such as widgets.example.com, for the resource at a path.
-func (c *counter) nameOf(path string) string {
-	if path == "" {
-		return route.OtherName
-	}
-	return search.ResourceName(c.prefix, strings.TrimPrefix(path, c.prefix.Root()))
-}
-
-// count reads every stored version once, and returns a tally for each resource.
+// count reads every stored version once, and returns a tally for each resource, by its path. It counts the control plane
+// that [route.Choose] selects. If that is ambiguous, it adds up all control planes.
 func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	since := c.source.Compacted() + 1
 	tallies := map[string]*tally{}
+	chosen, _ := route.Choose(c.planes.Configured(), c.planes.Seen())
 	// prevVer is a copy of the version that the scan visited last. The scan visits each key's versions from the newest
 	// to the oldest.
 	var prevVer mvcc.Version
@@ -119,7 +116,7 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 		isLive, isOld := isNewest && !v.Tombstone, !isNewest && !v.Tombstone && prevVer.Rev.Main >= since
 		isWrite := v.Rev.Main >= since
 		if isLive || isOld || isWrite {
-			t, namespace := c.tally(tallies, v.Key, since), string(search.ObjectRefOf(c.prefix, v.Key).Namespace)
+			t, namespace := c.tally(tallies, chosen, v.Key, since)
 			size := int64(len(v.Key) + len(v.Value))
 			manager := ""
 			if !v.Tombstone && (isLive || isWrite) {
@@ -158,17 +155,25 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	return tallies, err
 }
 
-// tally returns the map entry for the key's resource, and creates the entry if needed.
-func (c *counter) tally(tallies map[string]*tally, key []byte, since int64) *tally {
-	path := c.prefix.ResourcePath(key)
-	t := tallies[string(path)]
+// tally returns the map entry for the key's resource, and creates the entry if needed. It also returns the key's
+// namespace.
+func (c *counter) tally(tallies map[string]*tally, chosen route.Prefix, key []byte, since int64) (*tally, string) {
+	prefix := chosen
+	if prefix == "" {
+		prefix = cmp.Or(c.planes.Of(key), c.planes.Configured())
+	}
+	ref := search.ObjectRefOf(prefix, key)
+	t := tallies[string(ref.Path)]
 	if t == nil {
 		t = &tally{namespaces: map[string]*v1alpha1.Share{}, managers: map[string]*v1alpha1.Share{}}
 		t.status.HistorySince = since
 		t.status.Group = c.groupOf(key)
-		tallies[string(path)] = t
+		if chosen != "" {
+			t.keyPrefix = string(chosen.ResourcePath(key))
+		}
+		tallies[string(ref.Path)] = t
 	}
-	return t
+	return t, string(ref.Namespace)
 }
 
 func (c *counter) groupOf(key []byte) string {

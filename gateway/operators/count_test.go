@@ -62,7 +62,7 @@ func TestCount(t *testing.T) {
 	}}
 	routes, err := route.Parse("", "/registry")
 	require.NoError(t, err)
-	c := &counter{lifetime: t.Context(), source: source, routes: routes, prefix: "/registry", clock: clock.NewManual(time.Unix(1, 0))}
+	c := &counter{lifetime: t.Context(), source: source, routes: routes, planes: route.NewPlanes("/registry"), clock: clock.NewManual(time.Unix(1, 0))}
 	all, err := c.load(t.Context())
 	require.NoError(t, err)
 	require.Len(t, all, 1, "all versions of secrets are compacted")
@@ -86,7 +86,7 @@ func TestCount(t *testing.T) {
 // Counting continues after its caller has cancelled, and the next caller gets the result.
 func TestCountOutlivesItsCaller(t *testing.T) {
 	source := &storedVersions{all: []mvcc.Version{{Rev: mvcc.Revision{Main: 2}, Key: []byte("/registry/pods/a/b")}}}
-	c := &counter{lifetime: t.Context(), source: source, routes: route.CoreOnly(), prefix: "/registry", clock: clock.NewManual(time.Unix(1, 0))}
+	c := &counter{lifetime: t.Context(), source: source, routes: route.CoreOnly(), planes: route.NewPlanes("/registry"), clock: clock.NewManual(time.Unix(1, 0))}
 	left, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, _ = c.load(left)
@@ -104,7 +104,7 @@ func TestFailedCountIsCached(t *testing.T) {
 		clk.Advance(time.Second)
 		return io.ErrUnexpectedEOF
 	}}
-	c := &counter{lifetime: t.Context(), source: source, routes: route.CoreOnly(), prefix: "/registry", clock: clk}
+	c := &counter{lifetime: t.Context(), source: source, routes: route.CoreOnly(), planes: route.NewPlanes("/registry"), clock: clk}
 	for range 2 {
 		_, err := c.load(t.Context())
 		require.ErrorIs(t, err, io.ErrUnexpectedEOF)

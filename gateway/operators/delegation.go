@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/apiserver/pkg/authentication/group"
 	"k8s.io/apiserver/pkg/authentication/request/headerrequest"
@@ -35,8 +37,9 @@ const (
 )
 
 // delegate returns a [gate] that relies on kube-apiserver to authenticate and authorize users. It watches
-// kube-apiserver's authentication settings for changes until ctx is done.
-func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gate, error) {
+// kube-apiserver's authentication settings for changes until ctx is done. It also connects the chooser to
+// kube-apiserver.
+func delegate(ctx context.Context, kubeconfig string, chooser *planeChooser, logger *slog.Logger) (*gate, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", kubeconfig, err)
@@ -45,6 +48,13 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	client, err := kubernetes.NewForConfig(config)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", kubeconfig, err)
+	}
+	chooser.configMapUID = func(ctx context.Context) (types.UID, error) {
+		m, err := client.CoreV1().ConfigMaps(authenticationNamespace).Get(ctx, authenticationConfigMap, metav1.GetOptions{})
+		if err != nil {
+			return "", err
+		}
+		return m.UID, nil
 	}
 	authorities, err := dynamiccertificates.NewDynamicCAFromConfigMapController("front-proxy",
 		authenticationNamespace, authenticationConfigMap, "requestheader-client-ca-file", client)

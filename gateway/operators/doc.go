@@ -21,6 +21,7 @@
 //	page.go               reading of one page of versions from the history
 //	objectref.go          conversion between a key and an object's resource, namespace and name
 //	versionauthorizer.go  permission checks for versions of objects
+//	planes.go             the kind ControlPlane, and the choice of a caller's control plane
 //	search.go             searches for current objects
 //
 // gateway/objects resolves kubectl's names to resources, and storage/route maps resources to their keys.

@@ -23,6 +23,7 @@ import (
 	"k8s.io/apiserver/pkg/endpoints/request"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 const groupsPath = "/apis/pebbledash.github.io/v1alpha1/raftgroups"
@@ -157,7 +158,7 @@ func TestPanicIsLogged(t *testing.T) {
 	})
 	check(send(t.Context(), withRecovery(h, logger), groupsPath, nil))
 
-	s, err := New(Config{Verify: func(*http.Request) error { panic("a bug") }, Prefix: "/registry", Logger: logger, Clock: clock.Real{}})
+	s, err := New(Config{Verify: func(*http.Request) error { panic("a bug") }, Planes: route.NewPlanes("/registry"), Logger: logger, Clock: clock.Real{}})
 	require.NoError(t, err)
 	defer s.Stop(t.Context())
 	check(send(t.Context(), s.API(), groupsPath, http.Header{"Authorization": {"Basic YTpi"}}))

@@ -114,14 +114,14 @@ func (p *page) versionsRequest() member.VersionsRequest {
 		// Without a namespace, the name does not identify a single key. Scan the whole resource.
 		ref.name = ""
 	}
-	r.Key, r.End = ref.keys(p.cfg.Prefix)
+	r.Key, r.End = ref.keys(p.prefix)
 	return r
 }
 
 // visible reports whether key matches the query and is readable by the user. The scan skips all other keys, so they
 // cannot leak through the page's continue token.
 func (p *page) visible(key []byte) (bool, error) {
-	if ref := objectRefOf(p.cfg.Prefix, key); ref == nil || !p.wants(ref) {
+	if ref := objectRefOf(p.prefix, key); ref == nil || !p.wants(ref) {
 		return false, nil
 	}
 	return p.mayRead(key)
@@ -130,6 +130,7 @@ func (p *page) visible(key []byte) (bool, error) {
 func (p *page) begin(h *member.VersionsHead) error {
 	p.list.ResourceVersion = strconv.FormatInt(h.Revision, 10)
 	p.list.History = v1alpha1.HistoryRange{From: h.From, To: h.To, Since: h.Since, SinceTime: microTime(h.SinceTime), NotKept: h.NotKept}
+	p.list.History.EtcdPrefix = string(p.prefix)
 	if p.after != nil {
 		p.list.History.From = p.after.From
 	}
@@ -147,7 +148,7 @@ func microTime(t time.Time) *metav1.MicroTime {
 // that the key's next version can be compared with v.
 func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
-	item, matchesLabels, err := p.toObjectVersion(v, objectRefOf(p.cfg.Prefix, v.Key))
+	item, matchesLabels, err := p.toObjectVersion(v, objectRefOf(p.prefix, v.Key))
 	if err != nil {
 		return err
 	}

@@ -23,6 +23,8 @@ import (
 
 // query selects the versions that a list request returns.
 type query struct {
+	// prefix is the caller's control plane.
+	prefix route.Prefix
 	// path is the resource's key path below --etcd-prefix, such as "pods". It is "" for all resources.
 	path string
 	// namespace and name restrict the query. An empty string matches all.

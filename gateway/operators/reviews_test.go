@@ -8,6 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apiserver/pkg/authorization/authorizer"
+
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 func TestReviewsAreBounded(t *testing.T) {
@@ -16,7 +18,7 @@ func TestReviewsAreBounded(t *testing.T) {
 		reviews++
 		return authorizer.DecisionNoOpinion, "", nil
 	})
-	u := &kubeUser{versionAuthorizer: &versionAuthorizer{prefix: "/registry", kube: deny}, decisions: map[objectRef]bool{}}
+	u := &kubeUser{versionAuthorizer: &versionAuthorizer{chooser: &planeChooser{planes: route.NewPlanes("/registry")}, kube: deny}, decisions: map[objectRef]bool{}}
 	var err error
 	for i := 0; i < 2*maxReviews && err == nil; i++ {
 		_, err = u.mayReadAny(t.Context(), objectRef{path: "secrets", namespace: strconv.Itoa(i)})

@@ -44,15 +44,16 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 	if options.LabelSelector != nil {
 		scope.Labels = options.LabelSelector.String()
 	}
-	may, err := s.authorizer.check(ctx, &query{})
+	var q query
+	may, err := s.authorizer.check(ctx, &q)
 	if err != nil {
 		return nil, err
 	}
-	r := &searchpb.FindRequest{Query: scope.String() + " " + text, After: after, Limit: min(options.Limit, search.MaxLimit)}
+	r := &searchpb.FindRequest{Query: scope.String() + " " + text, After: after, Limit: min(options.Limit, search.MaxLimit), EtcdPrefix: string(q.prefix)}
 	found, err := s.cfg.Search(ctx, r, func(key []byte) (bool, error) {
 		// Hide the objects of other namespaces. Let cluster-scoped objects pass, because the search also reads
 		// CustomResourceDefinitions through this filter.
-		if ref := objectRefOf(s.cfg.Prefix, key); ref == nil || scope.Namespace != "" && ref.namespace != "" && ref.namespace != scope.Namespace {
+		if ref := objectRefOf(q.prefix, key); ref == nil || scope.Namespace != "" && ref.namespace != "" && ref.namespace != scope.Namespace {
 			return false, nil
 		}
 		return may(key)

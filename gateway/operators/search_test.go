@@ -12,6 +12,7 @@ import (
 	"k8s.io/apiserver/pkg/endpoints/request"
 
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // A user of kube-apiserver can search only the objects that RBAC allows that user to list. In this test, these
@@ -24,7 +25,7 @@ func TestSearchFollowsRBAC(t *testing.T) {
 		return authorizer.DecisionNoOpinion, "", nil
 	})
 	var seen []string
-	s := &versions{cfg: &Config{Prefix: "/registry"}, authorizer: &versionAuthorizer{prefix: "/registry", kube: rbac}}
+	s := &versions{cfg: &Config{}, authorizer: &versionAuthorizer{chooser: &planeChooser{planes: route.NewPlanes("/registry")}, kube: rbac}}
 	s.cfg.Search = func(_ context.Context, _ *searchpb.FindRequest, visible func([]byte) (bool, error)) (*searchpb.FindResponse, error) {
 		for _, key := range []string{"/other/shop/a", "/registry/minions/a", "/registry/pods/bank/a", "/registry/pods/shop/a", "/registry/secrets/shop/a"} {
 			ok, err := visible([]byte(key))

@@ -13,6 +13,7 @@ import (
 	"k8s.io/apiserver/pkg/registry/rest"
 
 	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/gateway/controlplanes"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
@@ -49,7 +50,9 @@ type Config struct {
 	// CheckHost reports whether a request uses TLS or names an allowed host. If not, it writes an error response.
 	CheckHost func(http.ResponseWriter, *http.Request) bool
 	Routes    *route.Table
-	Prefix    route.Prefix
+	Planes    *route.Planes
+	// PlaneUsage returns the size and the load of each control plane.
+	PlaneUsage func() []controlplanes.Usage
 	// Kubeconfig is the optional path of a kubeconfig file for reaching kube-apiserver. If it is set, users can also
 	// call this API through kube-apiserver, which then decides their permissions.
 	Kubeconfig string
@@ -97,16 +100,17 @@ func New(cfg Config) (*Server, error) {
 
 func (s *Server) build(cfg *Config) error {
 	g := &gate{s.direct, readOnly(nil)}
-	versionAuth := &versionAuthorizer{prefix: cfg.Prefix}
+	chooser := &planeChooser{planes: cfg.Planes, source: cfg.Source}
+	versionAuth := &versionAuthorizer{chooser: chooser}
 	if cfg.Kubeconfig != "" {
-		k, err := delegate(s.ctx, cfg.Kubeconfig, cfg.Logger)
+		k, err := delegate(s.ctx, cfg.Kubeconfig, chooser, cfg.Logger)
 		if err != nil {
 			return err
 		}
 		g = &gate{union.New(k.authenticator, s.direct), readOnly(k.authorizer)}
 		versionAuth.kube = k.authorizer
 	}
-	s.counter = &counter{lifetime: s.ctx, source: cfg.Source, routes: cfg.Routes, prefix: cfg.Prefix, clock: cfg.Clock}
+	s.counter = &counter{lifetime: s.ctx, source: cfg.Source, routes: cfg.Routes, planes: cfg.Planes, chooser: chooser, clock: cfg.Clock}
 	rt, err := newRouter(s.ctx, storages(cfg, g, versionAuth, s.counter))
 	if err != nil {
 		return err
@@ -121,6 +125,7 @@ func storages(cfg *Config, g *gate, versionAuth *versionAuthorizer, count *count
 	all := map[string]rest.Storage{}
 	for _, s := range []*storage{
 		{kind: clusterMembers(), collection: newCollection(first, memberLoader(cfg.Source))},
+		{kind: controlPlanes(), collection: newCollection(first, planeLoader(cfg)), visible: mayReadPlane},
 		{kind: raftGroups(), collection: newCollection(first, groupLoader(cfg.Source))},
 		{kind: storedResources(), collection: newCollection(first, count.load), visible: count.mayRead},
 	} {

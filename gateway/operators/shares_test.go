@@ -26,7 +26,7 @@ func TestSharesOfAllResources(t *testing.T) {
 	}
 	routes, err := route.Parse("", "/registry")
 	require.NoError(t, err)
-	c := &counter{lifetime: t.Context(), source: source, routes: routes, prefix: "/registry", clock: clock.NewManual(time.Unix(1, 0))}
+	c := &counter{lifetime: t.Context(), source: source, routes: routes, planes: route.NewPlanes("/registry"), clock: clock.NewManual(time.Unix(1, 0))}
 	_, err = c.load(t.Context())
 	require.NoError(t, err)
 	namespaces, _ := (&Server{counter: c}).Shares([]string{"pods", "jobs"})

@@ -13,7 +13,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // namespacesPath is the storage path of Namespace objects, below --etcd-prefix.
@@ -24,7 +23,7 @@ var allResources = schema.GroupResource{Group: "*", Resource: "*"}
 
 // versionAuthorizer controls access to an object's versions. The user needs permission to read the object itself.
 type versionAuthorizer struct {
-	prefix route.Prefix
+	chooser *planeChooser
 	// kube authorizes the users of kube-apiserver. It is nil without a kubeconfig.
 	kube authorizer.Authorizer
 }
@@ -44,11 +43,14 @@ func resourceAt(path string) schema.GroupResource {
 }
 
 // check returns an error if the user lacks permission to read the resource or object that q asks for. On success it
-// returns a filter, which reports whether the user may read a given key.
+// returns a filter, which reports whether the user may read a given key. It also sets q.prefix.
 func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	info, ok := request.UserFrom(ctx)
 	if !ok {
 		return nil, apierrors.NewUnauthorized("the request has no authenticated user")
+	}
+	if q.prefix, err = a.chooser.prefixFor(ctx); err != nil {
+		return nil, err
 	}
 	named, allowed := objectRef{path: q.path, namespace: q.namespace, name: q.name}, q.path == ""
 	if by, ok := info.(*caller); ok {
@@ -57,7 +59,7 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 				errors.New("unauthenticated clients can read objects only through localhost; "+
 					"to allow other addresses, enable authentication or require client certificates"))
 		}
-		allowed = allowed || by.MayRead(named.keys(a.prefix))
+		allowed = allowed || by.MayRead(named.keys(q.prefix))
 		visible = func(key []byte) (bool, error) {
 			ok, err := by.Visible(key)
 			if err != nil {
@@ -68,7 +70,7 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	} else {
 		by := &kubeUser{versionAuthorizer: a, userInfo: info, decisions: map[objectRef]bool{}}
 		visible = func(key []byte) (bool, error) {
-			return by.mayReadAny(ctx, q.enclosingRefs(objectRefOf(a.prefix, key))...)
+			return by.mayReadAny(ctx, q.enclosingRefs(objectRefOf(q.prefix, key))...)
 		}
 		if !allowed {
 			allowed, err = by.mayReadAny(ctx, named)

@@ -60,11 +60,14 @@ func (f *finder) run(ctx context.Context, q Query, visible Visible) (err error) 
 // span returns one key range that covers all the given resources, so that they are read at the same revision.
 func (f *finder) span(paths []string, namespace string) (key, end []byte) {
 	if len(paths) == 0 {
-		return []byte{0}, []byte{0}
+		if f.prefix == f.planes.Configured() || f.planes.Count() <= 1 {
+			return []byte{0}, []byte{0} // Include the keys of clients other than Kubernetes.
+		}
+		paths, namespace = []string{""}, ""
 	}
 	var prefixes []string
 	for _, path := range paths {
-		prefixes = append(prefixes, f.keyPrefix(path+"/"+namespace))
+		prefixes = append(prefixes, f.keyPrefix(strings.TrimPrefix(path+"/"+namespace, "/")))
 	}
 	return []byte(slices.Min(prefixes)), route.PathEnd([]byte(slices.Max(prefixes)))
 }
@@ -77,7 +80,7 @@ func (f *finder) consider(c mvcc.Cursor) error {
 		prefixLen = len(strings.TrimSuffix(string(f.prefix), "/")) + 1
 	}
 	needsValue := f.matcher.needsValue(key, prefixLen)
-	if len(f.matcher.missingWords) > 0 && f.ref.IsSecret() {
+	if len(f.matcher.missingWords) > 0 && IsSecretKey(f.planes, f.prefix, key) {
 		return nil
 	}
 	isAfter := bytes.Compare(key, f.request.After) > 0

@@ -52,6 +52,16 @@ func (r ObjectRef) IsSecret() bool {
 	return string(r.Path) == "secrets" || r.Path == nil && bytes.Contains(r.Name, []byte("/secrets/"))
 }
 
+// IsSecretKey reports whether a key belongs to a Secret, under the given prefix or in the key's own control plane. So a
+// user cannot reveal a Secret by choosing a wrong prefix.
+func IsSecretKey(planes *route.Planes, prefix route.Prefix, key []byte) bool {
+	if !bytes.Contains(key, []byte("/secrets/")) {
+		return false
+	}
+	resource, _ := planes.ResourceOf(key)
+	return resource == nil || string(resource) == "secrets" || ObjectRefOf(prefix, key).IsSecret()
+}
+
 // ResourceName returns kubectl's name for a resource. path is the resource's storage path below --etcd-prefix.
 func ResourceName(prefix route.Prefix, path string) string {
 	name := prefix.ResourceName(prefix.Root() + path)

@@ -48,19 +48,28 @@ type Source interface {
 // Searcher searches the objects that one member stores.
 type Searcher struct {
 	source Source
+	planes *route.Planes
+	// prefix is the control plane that is searched; see [Searcher.In].
 	prefix route.Prefix
 	clock  clock.Clock
 	// running is a semaphore with one token per running search.
 	running chan struct{}
 }
 
-// New returns a Searcher. prefix is kube-apiserver's --etcd-prefix.
-func New(source Source, prefix route.Prefix, c clock.Clock) *Searcher {
+// New returns a Searcher. It searches the control plane at the member's --etcd-prefix, unless a request names another.
+func New(source Source, planes *route.Planes, c clock.Clock) *Searcher {
 	// Estimate the usable processors. NumCPU is too high under a container's CPU quota. GOMAXPROCS is too high on small
 	// machines, where the server doubles it at startup. So take the lower number.
 	processors := min(runtime.GOMAXPROCS(0), runtime.NumCPU())
 	slots := min(max(1, processors/2), maxSearches)
-	return &Searcher{source: source, prefix: prefix, clock: c, running: make(chan struct{}, slots)}
+	return &Searcher{source: source, planes: planes, prefix: planes.Configured(), clock: c, running: make(chan struct{}, slots)}
+}
+
+// In returns a Searcher for another control plane. It shares the limit on concurrent searches with s.
+func (s *Searcher) In(prefix route.Prefix) *Searcher {
+	other := *s
+	other.prefix = prefix
+	return &other
 }
 
 // withSlot waits for a turn to search, and calls fn with a context that ends after maxDuration.
@@ -103,6 +112,13 @@ func (s *Searcher) Find(ctx context.Context, r *searchpb.FindRequest, visible Vi
 	}
 	if r.Limit < 0 || r.Limit > MaxLimit {
 		return nil, status.Errorf(codes.InvalidArgument, "the limit must be between 1 and %d", MaxLimit)
+	}
+	if r.EtcdPrefix != "" {
+		prefix, err := route.ParsePrefix(r.EtcdPrefix)
+		if err != nil {
+			return nil, status.Error(codes.InvalidArgument, err.Error())
+		}
+		s = s.In(prefix)
 	}
 	f := &finder{Searcher: s, request: r, found: &searchpb.FindResponse{}}
 	err = s.withSlot(ctx, func(ctx context.Context) error { return f.run(ctx, q, visible) })

@@ -25,6 +25,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // store is a Source. It remembers which values were read.
@@ -102,7 +103,7 @@ func allowAll([]byte) (bool, error) { return true, nil }
 
 func find(t *testing.T, s *store, r *searchpb.FindRequest, visible Visible) (*searchpb.FindResponse, string) {
 	t.Helper()
-	found, err := New(s, "/registry", clock.Real{}).Find(t.Context(), r, visible)
+	found, err := New(s, route.NewPlanes("/registry"), clock.Real{}).Find(t.Context(), r, visible)
 	if err != nil {
 		return nil, status.Code(err).String() + ": " + status.Convert(err).Message()
 	}
@@ -205,12 +206,12 @@ func TestSearchIsBounded(t *testing.T) {
 // A member doubles GOMAXPROCS on a small machine. That must not raise the limit on concurrent searches.
 func TestSearchesLeaveHalfOfTheProcessors(t *testing.T) {
 	defer goruntime.GOMAXPROCS(goruntime.GOMAXPROCS(2 * goruntime.NumCPU()))
-	require.LessOrEqual(t, cap(New(nil, "/registry", clock.Real{}).running), max(1, goruntime.NumCPU()/2))
+	require.LessOrEqual(t, cap(New(nil, route.NewPlanes("/registry"), clock.Real{}).running), max(1, goruntime.NumCPU()/2))
 }
 
 func TestSearchTimeAndConcurrencyLimits(t *testing.T) {
 	s, now := newStore(t), clock.NewManual(time.Unix(1, 0))
-	searcher := New(s, "/registry", now)
+	searcher := New(s, route.NewPlanes("/registry"), now)
 	s.onKey = func(ctx context.Context, key string) {
 		if key == "/registry/pods/shop/db-1" {
 			now.Advance(maxDuration)

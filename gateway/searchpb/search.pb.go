@@ -32,7 +32,9 @@ type FindRequest struct {
 	// after leaves out the objects up to this key. They are still counted.
 	After []byte `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`
 	// serializable searches the member's local data, even without a quorum.
-	Serializable  bool `protobuf:"varint,4,opt,name=serializable,proto3" json:"serializable,omitempty"`
+	Serializable bool `protobuf:"varint,4,opt,name=serializable,proto3" json:"serializable,omitempty"`
+	// etcd_prefix selects a control plane. It is needed only if the caller may read several. Older members ignore it.
+	EtcdPrefix    string `protobuf:"bytes,5,opt,name=etcd_prefix,json=etcdPrefix,proto3" json:"etcd_prefix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -93,6 +95,13 @@ func (x *FindRequest) GetSerializable() bool {
 		return x.Serializable
 	}
 	return false
+}
+
+func (x *FindRequest) GetEtcdPrefix() string {
+	if x != nil {
+		return x.EtcdPrefix
+	}
+	return ""
 }
 
 type FindResponse struct {
@@ -369,12 +378,14 @@ var File_gateway_searchpb_search_proto protoreflect.FileDescriptor
 
 const file_gateway_searchpb_search_proto_rawDesc = "" +
 	"\n" +
-	"\x1dgateway/searchpb/search.proto\x12\x14pebbledash.search.v1\"s\n" +
+	"\x1dgateway/searchpb/search.proto\x12\x14pebbledash.search.v1\"\x94\x01\n" +
 	"\vFindRequest\x12\x14\n" +
 	"\x05query\x18\x01 \x01(\tR\x05query\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x03R\x05limit\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\fR\x05after\x12\"\n" +
-	"\fserializable\x18\x04 \x01(\bR\fserializable\"\xda\x02\n" +
+	"\fserializable\x18\x04 \x01(\bR\fserializable\x12\x1f\n" +
+	"\vetcd_prefix\x18\x05 \x01(\tR\n" +
+	"etcdPrefix\"\xda\x02\n" +
 	"\fFindResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x126\n" +
 	"\aobjects\x18\x02 \x03(\v2\x1c.pebbledash.search.v1.ObjectR\aobjects\x12\x12\n" +

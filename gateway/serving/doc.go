@@ -8,6 +8,7 @@
 //	verify.go       checks of the other side's certificate: its chain, names and address
 //	ca_file.go      the file of trusted CAs
 //	revoked.go      the file of revoked certificates
+//	clientcerts.go  the expiry of the clients' certificates
 //	expiration.go   the validity periods of this member's certificates
 //	selfsigned.go   creation of a self-signed certificate
 //	pages.go        /flagz and /statusz

@@ -61,6 +61,7 @@ type TLS struct {
 
 	// sources lists the configured files.
 	sources []source
+	clients clientCerts
 }
 
 // NewTLS loads the files that cfg names. Call [TLS.Run] to reload them when they change.
@@ -167,7 +168,13 @@ func (t *TLS) Server() *tls.Config {
 			return c, err
 		}
 		from := hello.Conn.RemoteAddr().String()
-		c.VerifyConnection = func(s tls.ConnectionState) error { return t.admitFrom(hello.Context(), s.PeerCertificates, from) }
+		c.VerifyConnection = func(s tls.ConnectionState) error {
+			err := t.admitFrom(hello.Context(), s.PeerCertificates, from)
+			if err == nil {
+				t.clients.add(c, s.PeerCertificates[0], t.clock.Now())
+			}
+			return err
+		}
 		return c, nil
 	}
 	return c

@@ -13,6 +13,7 @@
 //	http.go       identification of an HTTP caller, and whether the caller may see stored values
 //	logins.go     the cache of HTTP password logins
 //	password.go   password hashes, logins, and the secret for tokens
+//	planes.go     the control planes that a caller may read or owns
 //	rules.go      the permissions that ranges, writes, leases and streams need
 //
 // # Invariants

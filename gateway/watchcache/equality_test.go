@@ -298,7 +298,7 @@ func TestCachedMatchesUncached(t *testing.T) {
 		"roomy": {},
 		"short": {BufferEvents: 60, WindowEvents: 300, WindowBytes: 20_000, PreviousBytes: 1, ChunkEvents: 5},
 		"tight": {MaxBytes: 40_000, WindowBytes: 20_000},
-		"some":  {BufferSizes: map[string]int{"/registry/pods/": 0, "/registry/events/": 5, "/registry/leases/": 2000}},
+		"some":  {BufferSizes: map[string]int{"pods": 0, "events": 5, "leases": 2000}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newHubPair(t, rand.New(rand.NewPCG(seed, 1)), limits)

@@ -52,7 +52,7 @@ type Config struct {
 	// BufferEvents limits the events in each resource's [eventBuffer]. The default is 10,000. A negative value disables
 	// the buffers and the caching of objects.
 	BufferEvents int
-	// BufferSizes overrides BufferEvents for individual resources, identified by key prefix. A resource with size 0 is
+	// BufferSizes overrides BufferEvents for individual resources, identified by name. A resource with size 0 is
 	// not cached at all.
 	BufferSizes map[string]int
 	// MaxBytes limits the combined memory of the resources' event buffers, their cached objects, and the events' PrevKv

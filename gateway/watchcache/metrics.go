@@ -101,16 +101,21 @@ func (rs *resources) Describe(descs chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (rs *resources) Collect(metrics chan<- prometheus.Metric) {
-	for _, r := range rs.resourcesToReport() {
-		hits, misses := r.hits.Load(), r.misses.Load()
-		emit := func(d *prometheus.Desc, kind prometheus.ValueType, v int64) {
-			metrics <- prometheus.MustNewConstMetric(d, kind, float64(v), r.name) //nolint:promlinter // The linter cannot follow a parameter.
+	for name, all := range rs.resourcesToReport() {
+		var hits, misses, bytes, events, objects, lag int64
+		for _, r := range all {
+			count, size, behind := r.objects.count()
+			hits, misses, objects, lag = hits+r.hits.Load(), misses+r.misses.Load(), objects+count, lag+behind
+			bytes += size + r.buffer.bytes.Load()
+			events += r.buffer.nextSeq.Load() - r.buffer.oldest()
 		}
-		objects, size, lag := r.objects.count()
+		emit := func(d *prometheus.Desc, kind prometheus.ValueType, v int64) {
+			metrics <- prometheus.MustNewConstMetric(d, kind, float64(v), name) //nolint:promlinter // The linter cannot follow a parameter.
+		}
 		emit(descHits, prometheus.CounterValue, hits)
 		emit(descMisses, prometheus.CounterValue, misses)
-		emit(descBytes, prometheus.GaugeValue, size+r.buffer.bytes.Load())
-		emit(descEvents, prometheus.GaugeValue, r.buffer.nextSeq.Load()-r.buffer.oldest())
+		emit(descBytes, prometheus.GaugeValue, bytes)
+		emit(descEvents, prometheus.GaugeValue, events)
 		emit(descObjects, prometheus.GaugeValue, objects)
 		emit(descLag, prometheus.GaugeValue, lag)
 	}
@@ -121,24 +126,23 @@ func (rs *resources) Collect(metrics chan<- prometheus.Metric) {
 const maxLabelBytes = 320
 
 // resourcesToReport returns the resources whose metrics are exported. If there are more than maxReportedResources, it
-// prefers built-in resources, and then those that were cached first.
-func (rs *resources) resourcesToReport() []*resource {
+// prefers built-in resources, and then those that were cached first. Control planes share the names of resources.
+func (rs *resources) resourcesToReport() map[string][]*resource {
 	custom := func(r *resource) int { return min(1, strings.Count(r.name, ".")) }
 	all := slices.SortedFunc(maps.Values(*rs.byPath.Load()), func(a, b *resource) int {
 		return cmp.Or(cmp.Compare(custom(a), custom(b)), cmp.Compare(a.serial, b.serial))
 	})
-	// Skip inactive resources. Also skip names that are duplicates or unfit for a metric label. Such names can occur
+	// Skip inactive resources. Also skip names that are unfit for a metric label. Such names can occur
 	// because they come from keys, which clients choose freely.
-	seenNames := map[string]bool{}
-	all = slices.DeleteFunc(all, func(r *resource) bool {
+	byName := map[string][]*resource{}
+	for _, r := range all {
 		isInactive := r.activity() == 0 && r.buffer.bytes.Load() == 0 // Preloaded events are no activity.
-		if isInactive || seenNames[r.name] || len(r.name) > maxLabelBytes || !utf8.ValidString(r.name) {
-			return true
+		hasRoom := len(byName) < maxReportedResources || byName[r.name] != nil
+		if !isInactive && hasRoom && len(r.name) <= maxLabelBytes && utf8.ValidString(r.name) {
+			byName[r.name] = append(byName[r.name], r)
 		}
-		seenNames[r.name] = true
-		return false
-	})
-	return all[:min(len(all), maxReportedResources)]
+	}
+	return byName
 }
 
 // lag returns the number of published revisions that have yet to be fanned out to watchers.

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Resources maps keys to resources. route.Prefix implements it.
+// Resources maps keys to resources. route.Prefix implements it. The mapping must never change.
 type Resources interface {
 	// ResourcePath returns the prefix that identifies the key's resource, or nil if the key belongs to no resource.
 	// The prefix ends with a slash.
@@ -136,7 +136,8 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if r := all[string(path)]; r != nil {
 		return r
 	}
-	size, ok := rs.sizes[string(path)]
+	name := rs.mapper.ResourceName(string(path))
+	size, ok := rs.sizes[name]
 	if !ok {
 		size = rs.defaultBufferSize
 	}
@@ -150,7 +151,7 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 		return r
 	}
 	rs.lastSerial++
-	r := &resource{path: string(path), name: rs.mapper.ResourceName(string(path)), serial: rs.lastSerial, sweptActivity: -1}
+	r := &resource{path: string(path), name: name, serial: rs.lastSerial, sweptActivity: -1}
 	r.buffer.maxEvents, r.buffer.startRev = size, rs.bufferStartRev
 	r.buffer.total, r.buffer.bufferTotal, r.objects.total = &rs.bytes, &rs.eventBytes, &rs.bytes
 	r.objects.buffer = &r.buffer

@@ -52,7 +52,7 @@ metadata:
   name: pebbledash-operators-view
 rules:
   - apiGroups: [pebbledash.github.io]
-    resources: [clustermembers, raftgroups, storedresources]
+    resources: [clustermembers, controlplanes, raftgroups, storedresources]
     verbs: [get, list, watch]
 ---
 # A user who may view a namespace may read its history, but only for objects that the user may

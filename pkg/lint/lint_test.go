@@ -27,7 +27,7 @@ var allowedImporters = map[string][]string{
 	"github.com/grpc-ecosystem":           {"gateway"},
 	"github.com/gorilla/websocket":        {"gateway"},
 	"go.opentelemetry.io":                 {"gateway", "cmd"},
-	"k8s.io/apiserver":                    {"gateway/admission", "gateway/serving", "gateway/operators", "gateway/conformance"},
+	"k8s.io/apiserver":                    {"gateway/admission", "gateway/serving", "gateway/operators", "gateway/conformance", "cmd/pebbledash/app/decrypt"},
 	"k8s.io/component-base":               {"cmd", "gateway/serving", "gateway/conformance"},
 }
 

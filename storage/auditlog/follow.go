@@ -120,8 +120,8 @@ func (l *Log) decodeAnswer(answer []byte) (rows []row, err error) {
 		if err := json.Unmarshal(line, &r); err != nil {
 			return nil, fmt.Errorf("auditlog: %w", err)
 		}
-		// Skip keys that do not start with l.cfg.Prefix. The other member may have a different --etcd-prefix.
-		if row, err := newRow(l.cfg.Prefix, &r); err == nil && !time.UnixMilli(r.End).Before(l.cfg.Horizon([]byte(r.Key))) {
+		// Skip keys outside the known control planes. The other member may have a different --etcd-prefix.
+		if row, err := newRow(l.cfg.Planes, &r); err == nil && !time.UnixMilli(r.End).Before(l.cfg.Horizon([]byte(r.Key))) {
 			rows = append(rows, row)
 		}
 	}

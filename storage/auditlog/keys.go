@@ -33,8 +33,8 @@ type row struct {
 
 var errNoObject = errors.New("auditlog: not the storage key of a Kubernetes resource")
 
-func newRow(prefix route.Prefix, r *Request) (row, error) {
-	resource := prefix.ResourcePath([]byte(r.Key))
+func newRow(planes *route.Planes, r *Request) (row, error) {
+	resource := planes.ResourcePath([]byte(r.Key))
 	if resource == nil {
 		return row{}, errNoObject
 	}

@@ -22,8 +22,8 @@ import (
 type Config struct {
 	Dir string
 	FS  engine.FS
-	// Prefix is kube-apiserver's --etcd-prefix.
-	Prefix route.Prefix
+	// Planes holds the control planes whose requests are stored.
+	Planes *route.Planes
 	// Horizon returns the retention cutoff for an etcd key. The key's audit events are dropped if they are older than
 	// the cutoff. A cutoff in the future drops them all.
 	Horizon func(key []byte) time.Time
@@ -169,7 +169,7 @@ func (l *Log) Add(r *Request) {
 	if time.UnixMilli(r.End).Before(l.cfg.Horizon([]byte(r.Key))) {
 		return
 	}
-	row, err := newRow(l.cfg.Prefix, r)
+	row, err := newRow(l.cfg.Planes, r)
 	if err == nil {
 		err = l.enqueue(row)
 	}
@@ -266,7 +266,7 @@ func (l *Log) commit(rows []row, key, value []byte) error {
 // Find returns the requests for key that were running at any time in the interval [from, to]. If the log no longer
 // reaches back to the start of the interval, Find returns nil instead of an incomplete list.
 func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
-	resource := l.cfg.Prefix.ResourcePath([]byte(key))
+	resource := l.cfg.Planes.ResourcePath([]byte(key))
 	if resource == nil || from.Before(l.cfg.Horizon([]byte(key))) {
 		return nil, nil
 	}

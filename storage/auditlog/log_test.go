@@ -18,6 +18,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 const (
@@ -30,7 +31,7 @@ const (
 func testConfig() (Config, *clock.Manual) {
 	now := clock.NewManual(time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC))
 	return Config{
-		Dir: "audit", FS: engine.NewMem(), Prefix: "/registry", OutboxRetention: time.Hour, MaxBytes: 1 << 30,
+		Dir: "audit", FS: engine.NewMem(), Planes: route.NewPlanes("/registry"), OutboxRetention: time.Hour, MaxBytes: 1 << 30,
 		Horizon: func(key []byte) time.Time {
 			retentions := map[string]time.Duration{"pods": 24 * time.Hour, "secrets": time.Hour, "events": -time.Hour}
 			return now.Now().Add(-retentions[strings.Split(string(key), "/")[2]])

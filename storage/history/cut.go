@@ -38,12 +38,12 @@ type cut struct {
 // bounds returns the ranges of Pebble keys from which c will delete old versions. Each lies within one section
 // (see keyRange.section).
 func (c *cut) bounds(st *Store) (all []engine.Range) {
-	for at, p := range st.classes.ranges {
+	for at, p := range st.trimRanges {
 		if c.class >= 0 && p.class != c.class {
 			continue
 		}
 		lower, upper := st.rangeBounds(c.slot, at)
-		if n := len(all); n > 0 && bytes.Equal(all[n-1].Upper, lower) && p.section == st.classes.ranges[at-1].section {
+		if n := len(all); n > 0 && bytes.Equal(all[n-1].Upper, lower) && p.section == st.trimRanges[at-1].section {
 			all[n-1].Upper = upper
 		} else {
 			all = append(all, engine.Range{Lower: lower, Upper: upper})

@@ -25,6 +25,7 @@
 //	read.go        reads of versions
 //	trim.go        deletion of whole slots by age or size, and its background loop (Store.Run)
 //	cut.go         partial deletion of a large slot
+//	purge.go       erasure of chosen values from all files
 //	usage.go       the size of each resource's history
 //	disk.go        the total size on disk, and checks of the free space
 //	inspect.go     read-only opening, and verification of all rows

@@ -38,8 +38,6 @@ type keeper struct {
 	// nowSlot is the ten-minute period in which BeginRound was last called.
 	nowSlot slot
 	run     runWriter
-	// rangeHint is the previous key's index in classes.ranges. It speeds up the lookup of the next key.
-	rangeHint int
 }
 
 // BeginRound implements mvcc.Keeper.
@@ -106,7 +104,7 @@ func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.nowSl
 // revision at which that version became obsolete, for example by being overwritten.
 func (k *keeper) Wants(key []byte, by int64) bool {
 	// Skip the revisions that are already in the history (k.covered), because a scrub may repeat work after a crash.
-	return k.err == nil && k.history.classes.keeps(k.history.classes.lookup(key, &k.rangeHint).class, key) && !contains(k.covered, by)
+	return k.err == nil && k.history.classes.keeps(key) && !contains(k.covered, by)
 }
 
 // Keep implements mvcc.Keeper.

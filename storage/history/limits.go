@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -40,59 +41,80 @@ type keyRange struct {
 	section int
 }
 
-// classes maps keys to their limits. It is immutable.
+// classes maps keys to their limits. A resource has the same class in all control planes.
 type classes struct {
-	prefix route.Prefix
+	planes *route.Planes
 	all    []class
 	byName map[string]int
-	// ranges divides the key space into sorted ranges. All keys in a range have the same limits.
-	ranges []keyRange
+	// cached holds the last result of the ranges method.
+	cached atomic.Pointer[cachedRanges]
+}
+
+// keyRanges divides the key space into sorted ranges. All keys in a range have the same limits. It is immutable.
+type keyRanges []keyRange
+
+type cachedRanges struct {
+	ranges        keyRanges
+	planesVersion int64
 }
 
 // compactRevKey is the key that kube-apiservers use to coordinate compactions. The history does not keep it.
 const compactRevKey = "compact_rev_key"
 
-func newClasses(prefix route.Prefix, common Limits, byResource map[string]Limits) *classes {
-	c := &classes{prefix: prefix, all: []class{{"", common}}, byName: map[string]int{}}
+func newClasses(planes *route.Planes, common Limits, byResource map[string]Limits) *classes {
+	c := &classes{planes: planes, all: []class{{"", common}}, byName: map[string]int{}}
 	for _, name := range slices.Sorted(maps.Keys(byResource)) {
 		c.byName[name] = len(c.all)
 		c.all = append(c.all, class{name, byResource[name]})
 	}
-	root := prefix.Root()
-	// Keys outside the root prefix use the limits of the resource named [Other]. If no such limits are configured, the
-	// map lookup returns 0, the index of the default limits.
-	other := c.byName[Other]
-	c.ranges = []keyRange{{class: other}, {start: root}, {start: route.PathEnd(root), class: other}}
-	for name, i := range c.byName {
-		if name != Other {
-			start := root + name + "/"
-			c.ranges = append(c.ranges, keyRange{start: start, class: i}, keyRange{start: route.PathEnd(start)})
-		}
-	}
-	slices.SortStableFunc(c.ranges, func(a, b keyRange) int { return cmp.Compare(a.start, b.start) })
-	// If two ranges start at the same key, drop the one with the default limits.
-	for i := 0; i+1 < len(c.ranges); {
-		if c.ranges[i].start != c.ranges[i+1].start {
-			i++
-		} else if c.ranges[i].class != 0 {
-			c.ranges = slices.Delete(c.ranges, i+1, i+2)
-		} else {
-			c.ranges = slices.Delete(c.ranges, i, i+1)
-		}
-	}
-	section, lastClass := 0, 0
-	for i, p := range c.ranges {
-		if c.all[p.class].keeps() && p.class != lastClass {
-			section, lastClass = section+1, p.class
-		}
-		c.ranges[i].section = section
-	}
 	return c
+}
+
+// of returns the index in c.all of a key's class. For a name without limits of its own, c.byName yields 0, the index of
+// the default limits.
+func (c *classes) of(key []byte) int {
+	if len(c.planes.RootOf(key)) == 0 {
+		return c.byName[Other]
+	}
+	if name := c.resource(key); string(name) != Other {
+		return c.byName[string(name)]
+	}
+	return 0
+}
+
+// ranges returns the key ranges for the control planes that are known now.
+func (c *classes) ranges() keyRanges {
+	version := c.planes.Version()
+	if cached := c.cached.Load(); cached != nil && cached.planesVersion == version {
+		return cached.ranges
+	}
+	starts := []string{""}
+	for _, prefix := range c.planes.All() {
+		root := prefix.Root()
+		starts = append(starts, root, route.PathEnd(root))
+		for name := range c.byName {
+			starts = append(starts, root+name+"/", route.PathEnd(root+name+"/"))
+		}
+	}
+	slices.Sort(starts)
+	var ranges keyRanges
+	section, lastClass := 0, 0
+	for _, start := range starts {
+		class := c.of([]byte(start))
+		if c.all[class].keeps() && class != lastClass {
+			section, lastClass = section+1, class
+		}
+		if len(ranges) == 0 || ranges[len(ranges)-1].class != class {
+			ranges = append(ranges, keyRange{start, class, section})
+		}
+	}
+	c.cached.Store(&cachedRanges{ranges, version})
+	return ranges
 }
 
 // resource returns the name of the resource that a key belongs to.
 func (c *classes) resource(key []byte) []byte {
-	name, isObject := c.prefix.ResourceOf(key)
+	name, isObject := c.planes.ResourceOf(key)
 	if !isObject || len(name) == 0 {
 		return nil
 	}
@@ -101,21 +123,21 @@ func (c *classes) resource(key []byte) []byte {
 
 // lookup returns the range that contains key. Passing the same hint to successive calls speeds up the lookup of
 // neighbouring keys.
-func (c *classes) lookup(key []byte, hint *int) keyRange {
-	if string(key) < c.ranges[*hint].start || *hint+1 < len(c.ranges) && string(key) >= c.ranges[*hint+1].start {
-		*hint = c.rangeOf(key)
+func (ranges keyRanges) lookup(key []byte, hint *int) keyRange {
+	if string(key) < ranges[*hint].start || *hint+1 < len(ranges) && string(key) >= ranges[*hint+1].start {
+		*hint = ranges.indexOf(key)
 	}
-	return c.ranges[*hint]
+	return ranges[*hint]
 }
 
-// keeps reports whether the history is turned on for key. The first argument must be the key's class.
-func (c *classes) keeps(class int, key []byte) bool {
-	return c.all[class].keeps() && string(key) != compactRevKey
+// keeps reports whether the history is turned on for key.
+func (c *classes) keeps(key []byte) bool {
+	return c.all[c.of(key)].keeps() && string(key) != compactRevKey
 }
 
-// rangeOf returns the index in c.ranges of the key range that contains key.
-func (c *classes) rangeOf(key []byte) int {
-	i, found := slices.BinarySearchFunc(c.ranges, key, func(p keyRange, key []byte) int {
+// indexOf returns the index of the key range that contains key.
+func (ranges keyRanges) indexOf(key []byte) int {
+	i, found := slices.BinarySearchFunc(ranges, key, func(p keyRange, key []byte) int {
 		return strings.Compare(p.start, string(key))
 	})
 	if !found {
@@ -129,15 +151,17 @@ func (c *classes) touches(resource string, span mvcc.Span) bool {
 	if resource == Other {
 		return true
 	}
-	start := c.prefix.Root() + resource + "/"
-	return string(span.Key) < route.PathEnd(start) && (span.End == nil || string(span.End) > start)
+	return slices.ContainsFunc(c.planes.All(), func(prefix route.Prefix) bool {
+		start := prefix.Root() + resource + "/"
+		return string(span.Key) < route.PathEnd(start) && (span.End == nil || string(span.End) > start)
+	})
 }
 
 // inSpan returns the index in c.all of each [class] that overlaps span.
 func (c *classes) inSpan(span mvcc.Span) []int {
 	var in []int
-	for i := c.rangeOf(span.Key); i < len(c.ranges); i++ {
-		p := c.ranges[i]
+	ranges := c.ranges()
+	for _, p := range ranges[ranges.indexOf(span.Key):] {
 		if len(in) > 0 && span.End != nil && p.start >= string(span.End) {
 			break
 		}

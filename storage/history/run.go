@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -26,7 +27,8 @@ type runWriter struct {
 	table *engine.TableWriter // the sstable being written, or nil
 	// section is the keyRange.section of all keys in the current sstable.
 	section int
-	// rangeHint is the previous key's index in classes.ranges. It speeds up the lookup of the next key.
+	ranges  keyRanges
+	// rangeHint is the previous key's index in runWriter.ranges. It speeds up the lookup of the next key.
 	rangeHint int
 	// resource is the Kubernetes resource of the last added key.
 	resource []byte
@@ -38,7 +40,7 @@ type runWriter struct {
 }
 
 func newRunWriter(st *Store) runWriter {
-	return runWriter{history: st, run: run{usage: map[usageKey]*Usage{}}}
+	return runWriter{history: st, ranges: st.classes.ranges(), run: run{usage: map[usageKey]*Usage{}}}
 }
 
 func (w *runWriter) close() error {
@@ -75,7 +77,7 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 		}
 	}
 	isNew := len(w.slots) == 0 || w.slots[len(w.slots)-1] != s
-	if section := w.history.classes.lookup(key, &w.rangeHint).section; w.table == nil || section != w.section || isNew {
+	if section := w.ranges.lookup(key, &w.rangeHint).section; w.table == nil || section != w.section || isNew {
 		w.section = section
 		if err := w.next(); err != nil {
 			return err
@@ -112,6 +114,7 @@ func (st *Store) ingestRun(g mvcc.GroupID, done Interval, r *run) error {
 	defer st.writeMu.Unlock()
 	if len(r.paths) > 0 {
 		st.addSlots(r.slots)
+		maps.DeleteFunc(st.emptied, func(at slotClass, _ bool) bool { return slices.Contains(r.slots, at.slot) })
 		if err := st.db.Ingest(context.Background(), r.paths); err != nil {
 			return fmt.Errorf("history: cannot add old versions of keys to the database: %w", err)
 		}

@@ -67,11 +67,11 @@ func (st *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// rangeBounds returns the Pebble bounds of the key range st.classes.ranges[at] within the given ten-minute period.
+// rangeBounds returns the Pebble bounds of the key range st.trimRanges[at] within the given ten-minute period.
 func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
-	lower = s.versionsKey(nil, []byte(st.classes.ranges[at].start))
-	if at+1 < len(st.classes.ranges) {
-		return lower, s.versionsKey(nil, []byte(st.classes.ranges[at+1].start))
+	lower = s.versionsKey(nil, []byte(st.trimRanges[at].start))
+	if at+1 < len(st.trimRanges) {
+		return lower, s.versionsKey(nil, []byte(st.trimRanges[at+1].start))
 	}
 	_, upper = s.bounds()
 	return lower, upper

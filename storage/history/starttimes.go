@@ -155,7 +155,7 @@ func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 // Horizon returns the start time of the given key's history. If the history is turned off for the key, Horizon returns
 // [MaxTime], a time in the far future.
 func (st *Store) Horizon(key []byte) time.Time {
-	c := st.classes.all[st.classes.ranges[st.classes.rangeOf(key)].class]
+	c := st.classes.all[st.classes.of(key)]
 	if !c.keeps() {
 		return MaxTime
 	}

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -23,6 +24,8 @@ type Config struct {
 	FS engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
+	// Planes, if set, takes the place of Prefix.
+	Planes *route.Planes
 	// Limits holds the default age and size limits. A nonzero Limits.MaxBytes also caps the size of the whole history.
 	Limits Limits
 	// Resources overrides Limits for individual resources. It is keyed by the resource's path below Prefix
@@ -76,6 +79,11 @@ type Store struct {
 	// awaitedRev is the revision that the member must reach before a postponed [cut] is tried again. The member can be
 	// behind while it replays the raft log. The field is guarded by trimMu.
 	awaitedRev int64
+	// trimRanges holds the key ranges that the current Trim uses. It is guarded by trimMu.
+	trimRanges keyRanges
+	// emptied holds the classes that are known to have no versions in a slot. With many control planes, looking again
+	// at every Trim would be costly. It is guarded by writeMu.
+	emptied map[slotClass]bool
 
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
@@ -125,7 +133,7 @@ func Open(cfg Config) (*Store, error) {
 
 func newStore(cfg Config) *Store {
 	return &Store{
-		cfg: cfg, classes: newClasses(cfg.Prefix, cfg.Limits, cfg.Resources),
+		cfg: cfg, classes: newClasses(cmp.Or(cfg.Planes, route.NewPlanes(cfg.Prefix)), cfg.Limits, cfg.Resources),
 		startTimes: map[string]time.Time{},
 		breaker: engine.NewBreaker(func(err error) error {
 			cfg.Logger.Error("the history has failed; the member runs without a history until the next restart", "error", err)

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
+	"slices"
 	"time"
 )
 
@@ -55,6 +57,14 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	if err != nil || len(slots) == 0 {
 		return nil, err
 	}
+	if ranges := st.classes.ranges(); !slices.Equal(ranges, st.trimRanges) {
+		st.trimRanges, st.emptied = ranges, map[slotClass]bool{}
+	}
+	maps.DeleteFunc(st.emptied, func(at slotClass, _ bool) bool { return at.slot < slots[0] })
+	totalBytes, err := st.diskUsage()
+	if err != nil {
+		return nil, err
+	}
 	now := st.cfg.Clock.Now()
 	// For each set of retention limits, find the oldest ten-minute period to keep.
 	firstKept := make([]slot, len(st.classes.all))
@@ -67,7 +77,7 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	}
 	var next *cut
 	for i, c := range st.classes.all {
-		if i > 0 && c.keeps() && next == nil {
+		if i > 0 && c.keeps() && next == nil && int64(totalBytes) > c.MaxBytes {
 			if next, err = st.planClassTrim(slots, firstKept, i, c.MaxBytes); err != nil {
 				return nil, err
 			}
@@ -91,7 +101,7 @@ func (st *Store) planClassTrim(slots []slot, firstKept []slot, class int, maxByt
 	bytesLeft := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
 		n := int64(0)
-		for at, p := range st.classes.ranges {
+		for at, p := range st.trimRanges {
 			if p.class != class {
 				continue
 			}
@@ -122,12 +132,14 @@ func (st *Store) trimSlots(ctx context.Context, slots, firstKept []slot) error {
 			return err
 		}
 		// Find the key ranges whose versions in this period must be deleted. Delete adjacent ranges in one step.
-		for from := 0; from < len(st.classes.ranges); from++ {
+		for from := 0; from < len(st.trimRanges); from++ {
 			to := from
-			for to < len(st.classes.ranges) && s < firstKept[st.classes.ranges[to].class] {
+			for to < len(st.trimRanges) && s < firstKept[st.trimRanges[to].class] {
 				to++
 			}
-			if to == from {
+			mayHaveRows := func(r keyRange) bool { return !st.emptied[slotClass{s, r.class}] }
+			if !slices.ContainsFunc(st.trimRanges[from:to], mayHaveRows) {
+				from = to
 				continue
 			}
 			lower, _ := st.rangeBounds(s, from)
@@ -137,8 +149,19 @@ func (st *Store) trimSlots(ctx context.Context, slots, firstKept []slot) error {
 			}
 			from = to
 		}
+		for class, first := range firstKept {
+			if s < first {
+				st.emptied[slotClass{s, class}] = true
+			}
+		}
 	}
 	return nil
+}
+
+// slotClass identifies the versions of one class in one slot.
+type slotClass struct {
+	slot  slot
+	class int
 }
 
 // excise deletes the versions in [lower, upper), and records that they are missing. The range must lie within the given

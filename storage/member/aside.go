@@ -50,7 +50,7 @@ func (d *DataDir) setAside(r repairRecord) (string, error) {
 		}
 	}
 	d.version = nil
-	names := []string{markName, seenName, startedName, originName, peersName, versionName}
+	names := []string{markName, seenName, startedName, originName, peersName, purgedName, versionName}
 	return d.path(aside), d.move(names, d.dir, d.path(aside))
 }
 

@@ -1,12 +1,14 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/auditlog"
 	"github.com/pebbledash/pebbledash/storage/history"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 const (
@@ -29,7 +31,7 @@ func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) 
 		return nil, errors.New("member: cannot open this member's audit log, because the history is disabled or has failed")
 	}
 	log, err := auditlog.Open(auditlog.Config{
-		Dir: m.auditDir(), FS: m.cfg.FS, Prefix: m.cfg.History.Prefix,
+		Dir: m.auditDir(), FS: m.cfg.FS, Planes: cmp.Or(m.cfg.Planes, route.NewPlanes(m.cfg.History.Prefix)),
 		Horizon: h.Horizon, OutboxRetention: min(auditOutboxRetention, h.ShortestRetention()), MaxBytes: h.MaxBytes() / auditShare,
 		Peers: func() (ids []uint64) {
 			for _, other := range m.Members() {

@@ -56,6 +56,8 @@ type Config struct {
 	HoldLeases bool
 	// Routes assigns keys to groups, and must be the same on all members. If it is nil, core owns all keys.
 	Routes *route.Table
+	// Planes is the set to which Open adds the control planes in the store. It may be nil.
+	Planes *route.Planes
 	// PeerListeners accept connections from other members. If there are no listeners, this member runs alone.
 	PeerListeners []net.Listener
 	// PeerTLS returns the configuration for a connection to another member.

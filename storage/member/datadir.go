@@ -31,6 +31,7 @@ import (
 //	<dir>/SYNCED        how far the raft logs are synced (raftlog.Mark)
 //	<dir>/SEEN          how far the other members' logs are synced (witness.go)
 //	<dir>/REPAIR        why the member cannot use its data, and its recent repairs (verdict.go)
+//	<dir>/PURGED        the last purge that the member has finished (purger.go)
 //	<dir>/WALDIR        where the raft logs are, if not in raft/ (waldir.go)
 //	<dir>/damaged/      the old files during a repair; stray/ if they are kept afterwards (aside.go)
 //	<dir>/raft/         the raft logs (storage/raftlog); named raft.tmp/ during conversion from log/

@@ -128,6 +128,9 @@
 //	history_read.go          Versions, which reads from both the state and the history
 //	history_window.go        one page of the result of Versions
 //	history_time.go          converts between times and revisions
+//	history_planes.go        finds and measures the control planes
+//	history_purge.go         starts a purge, and reports each member's progress
+//	purger.go                purger: erases old values from this member's files
 //	history_extent.go        how far back the history is complete
 //	audit.go                 opens the audit log, and shares it with the other members
 //	backup.go                backups: creates checkpoints, and limits their number

@@ -90,6 +90,8 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 		reply = h.serveReport(ctx)
 	case method == methodAudit:
 		reply, err = m.history.serveAudit(payload)
+	case method == methodPurgeProgress:
+		reply, err = m.purger.serveProgress()
 	case method == methodLeaving:
 		err = m.handover.serveLeaving(ctx, from)
 	case !m.seq.isLocal.Load():

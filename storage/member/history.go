@@ -18,7 +18,7 @@ type HistoryConfig struct {
 	history.Limits
 	// Resources overrides the limits for individual resources. Its keys are paths below Prefix, such as "pods".
 	Resources map[string]history.Limits
-	// Prefix is kube-apiserver's --etcd-prefix.
+	// Prefix is kube-apiserver's --etcd-prefix. Config.Planes, if set, takes its place.
 	Prefix route.Prefix
 }
 
@@ -50,12 +50,16 @@ func (kh *keyHistory) removeIfOff() error {
 
 // open opens the history, if one is configured. The member starts even if that fails.
 func (kh *keyHistory) open() {
+	// The history's limits depend on the control planes, so find them first.
+	if err := kh.discoverPlanes(kh.stopCtx); err != nil {
+		kh.cfg.Logger.Warn("cannot find the control planes in the store", "error", err)
+	}
 	c, dir := kh.cfg.History, kh.backend.dir.HistoryDir()
 	if c == nil {
 		return
 	}
 	a, err := history.Open(history.Config{
-		Dir: dir, FS: kh.cfg.FS, Prefix: c.Prefix, Limits: c.Limits, Resources: c.Resources,
+		Dir: dir, FS: kh.cfg.FS, Prefix: c.Prefix, Planes: kh.cfg.Planes, Limits: c.Limits, Resources: c.Resources,
 		Clock: kh.cfg.Clock, Logger: kh.cfg.Logger, Closed: func() int64 { return kh.backend.line.Closed() },
 	})
 	if err != nil {

@@ -47,6 +47,7 @@ type Member struct {
 	tombstones  *tombstoneWriter
 	truncator   *truncator
 	history     *keyHistory
+	purger      *purger
 	backups     *backups
 
 	// The parts that monitor the member.
@@ -118,6 +119,7 @@ func newMember(cfg Config) *Member {
 	m.tombstones = &tombstoneWriter{env: e, backend: m.backend, due: make(chan struct{}, 1)}
 	m.history = &keyHistory{env: e, backend: m.backend, reads: m.reads, records: m.records}
 	m.scrubber = &scrubber{env: e, backend: m.backend, compactions: m.compactions, history: m.history}
+	m.purger = &purger{env: e, backend: m.backend, records: m.records, scrubber: m.scrubber, history: m.history}
 	m.hasher = &hasher{
 		env: e, backend: m.backend, readiness: m.readiness, compactions: m.compactions, scrubber: m.scrubber,
 	}

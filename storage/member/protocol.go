@@ -55,6 +55,8 @@ const (
 	methodReport
 	// methodAudit asks any member for the audit events that follow a cursor.
 	methodAudit
+	// methodPurgeProgress asks any member for its PurgeProgress.
+	methodPurgeProgress
 )
 
 // The methods that find and repair lost data. Their numbers are part of the protocol too.

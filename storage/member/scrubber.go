@@ -148,9 +148,11 @@ func (m *Member) Defragment(ctx context.Context) error {
 	if err := m.catchUp(ctx); err != nil {
 		return err
 	}
-	if err := m.scrubber.wait(ctx, m.Compacted()); err != nil {
+	compacted := m.Compacted()
+	if err := m.scrubber.wait(ctx, compacted); err != nil {
 		return err
 	}
+	m.purger.defragment(ctx, compacted)
 	// Without the flush, a crash would bring the versions back, and they could raise the NOSPACE alarm again.
 	return m.withDatabases(ctx, func(context.Context) error { return m.backend.flushState() })
 }

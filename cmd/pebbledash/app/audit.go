@@ -20,7 +20,7 @@ type audit struct {
 
 // openAudit sets up auditing. If auditing is disabled, it deletes any audit log left from earlier runs. A failure does
 // not stop the member.
-func openAudit(env *Env, m *member.Member, prefix route.Prefix) audit {
+func openAudit(env *Env, m *member.Member, planes *route.Planes, owned func(*http.Request) []route.Prefix) audit {
 	refuse := func(code int, reason string) audit {
 		return audit{webhook: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, reason, code) })}
 	}
@@ -37,7 +37,8 @@ func openAudit(env *Env, m *member.Member, prefix route.Prefix) audit {
 		return refuse(http.StatusServiceUnavailable, "the member cannot open its audit log")
 	}
 	return audit{log: log, authors: authors.Finder{Source: log}.Authors, webhook: authors.NewWebhook(authors.WebhookConfig{
-		Sink: log, Verify: env.VerifyClient, AllowedNames: env.Config.AuditWebhookAllowedCN, Prefix: prefix, Clock: env.Clock, Logger: env.Logger,
+		Sink: log, Verify: env.VerifyClient, AllowedNames: env.Config.AuditWebhookAllowedCN, Planes: planes, Owned: owned,
+		Clock: env.Clock, Logger: env.Logger,
 	})}
 }
 

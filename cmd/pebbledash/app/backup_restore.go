@@ -23,6 +23,7 @@ import (
 // backupRestoreFlags are the flags of "backup restore".
 type backupRestoreFlags struct {
 	restoreFlags
+	decrypter           decrypter
 	at, line, namespace string
 	scratch             *string
 }
@@ -50,8 +51,8 @@ manifests, like "pebbledash history manifests":
 		"A line is one unbroken sequence of revisions; \"backup list\" shows the lines.")
 	fs.StringVarP(&f.namespace, "namespace", "n", "", "Print the objects in this namespace as manifests, instead of "+
 		"creating a data directory.")
-	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "The value of kube-apiserver's --etcd-prefix. "+
-		"Used only with --namespace.")
+	fs.StringVar(&f.etcdPrefix, "etcd-prefix", "", "kube-apiserver's --etcd-prefix. With --namespace, it chooses among several control planes.")
+	f.decrypter.addFlag(fs)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		switch {
 		case len(args) > 1:
@@ -120,16 +121,25 @@ func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, cf
 // printNamespace carries out the restore plan p in a scratch directory, and prints a namespace's objects as manifests.
 func (f *backupRestoreFlags) printNamespace(cmd *cobra.Command, environ []string, r *backup.Repository, p *backup.Plan) error {
 	selected := historyFlags{etcdPrefix: f.etcdPrefix, namespace: f.namespace}
-	targets, err := selected.targets(nil)
-	if err != nil {
+	if _, err := selected.targets(nil); err != nil {
+		return err
+	}
+	if err := f.decrypter.load(cmd); err != nil {
 		return err
 	}
 	inNamespace := func(key []byte) bool { return search.ObjectRefOf(selected.prefix, key).InNamespace(f.namespace) }
 	var all []*unstructured.Unstructured
 	var unreadable []string
-	err = withScratch(cmd, *f.scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
+	err := withScratch(cmd, *f.scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
 		return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
-			hr := historyReader{head: &historypb.Head{From: p.Revision, To: p.Revision}}
+			if selected.prefix, err = planeIn(cmd.Context(), restored, f.etcdPrefix); err != nil {
+				return err
+			}
+			targets, err := selected.targets(nil)
+			if err != nil {
+				return err
+			}
+			hr := historyReader{ctx: cmd.Context(), decrypter: &f.decrypter, head: &historypb.Head{From: p.Revision, To: p.Revision}}
 			hr.local = func(t target, fn func(*historypb.Version) error) error {
 				return restored.Keys(cmd.Context(), mvcc.SpanOf([]byte(t.key), []byte(t.end)), inNamespace, func(v *mvcc.Version) error {
 					return fn(&historypb.Version{Key: bytes.Clone(v.Key), Value: bytes.Clone(v.Value), Revision: v.Rev.Main})

@@ -22,10 +22,25 @@ func (s *memberServer) startCheckup(version string) {
 			return left, total, err
 		},
 		QuotaBytes: cmp.Or(env.Config.QuotaBytes, gateway.DefaultQuotaBytes), GroupQuotaBytes: env.Config.GroupQuotaBytes,
-		Version: version, Gatherer: env.Registry, Logger: env.Logger, Clock: env.Clock,
+		MoreFindings: func() []checkup.Finding { return append(s.planeFindings(), s.clientCertFindings()...) },
+		Version:      version, Gatherer: env.Registry, Logger: env.Logger, Clock: env.Clock,
 	})
 	s.checkup.Store(m)
 	s.background.Go(func() { m.Run(s.lifetime) })
+}
+
+// clientCertFindings reports the first few certificates of clients that expire soon.
+func (s *memberServer) clientCertFindings() (all []checkup.Finding) {
+	if s.env.ClientCerts == nil {
+		return nil
+	}
+	const few = 3
+	for _, c := range s.env.ClientCerts() {
+		if f, ok := checkup.ClientCertFinding(c.CommonName, c.NotAfter.Sub(s.env.Clock.Now())); ok && len(all) < few {
+			all = append(all, f)
+		}
+	}
+	return all
 }
 
 // checkupReport returns this member's health report ([checkup.Report]) as JSON, to be sent to another member. It

@@ -19,6 +19,7 @@
 //	corruption.go              the comparison with the other members' data at startup
 //	repair.go                  the probes during a repair, and the restart of the process
 //	audit.go                   the audit log and its webhook
+//	planes.go                  the control planes of a member, and their warnings
 //	checkup.go                 the checkup monitor
 //	sweep.go                   periodic cleanup of idle resources
 //
@@ -40,6 +41,7 @@
 //	backup_list.go             "backup list", and the reports of backups
 //	backup_prune.go            "backup prune", and the --keep flags
 //	backup_restore.go          "backup restore"
+//	backup_plane.go            finds a control plane in a restored backup
 //	backup_verify.go           "backup verify", and scratch directories
 //	migrate.go                 the "migrate" commands, with their flags and progress
 //	inspect.go                 the common part of the commands that read a stopped member's data directory
@@ -48,6 +50,7 @@
 //	inspect_history.go         "history" itself, which prints a key's versions from a data directory
 //	inspect_verify.go          "verify"
 //	salvage.go                 "salvage"
+//	console.go                 "console"
 //	find.go                    "find", at a member or through kube-apiserver
 //	version.go                 "version", and the version of the build
 //	manual.go                  "man" and "completion"
@@ -56,7 +59,12 @@
 //	history_versions.go        "history versions"
 //	history_changes.go         "history changes", and the table rows that "history versions" also prints
 //	history_diff_manifests.go  "history diff" and "history manifests"
-//	history_apply.go           "history apply": shows the plan, asks for confirmation, and carries it out
+//	history_prefix.go          asks the store for the prefix of the control plane
+//	history_decrypt.go         --encryption-provider-config
+//	history_actions.go         deletions of namespaces and definitions, in "history changes" and "history apply"
+//	history_purge.go           "history purge"
+//	history_apply.go           "history apply": its flags, and the order of its steps
+//	history_undorun.go         shows the plan of an undo, asks for confirmation, and carries it out
 //	history_plan.go            the plan of "history apply", made from the changes in the history
 //	history_flags.go           historyFlags: turns flags and arguments into targets, a selector and a reader
 //	history_target.go          target: a range of keys to read

@@ -22,6 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // newFind returns the "find" command.
@@ -38,10 +39,9 @@ func newFind(environ []string) *cobra.Command {
 It searches all namespaces unless you name one, and only the objects that you may read. The values of
 Secrets are never searched. It fails if nothing matches.`
 	var f historyFlags
-	f.add(cmd, environ)
+	f.addForKeys(cmd, environ)
 	flags := cmd.Flags()
 	flags.Lookup("namespace").Usage = "Namespace. Empty for all."
-	flags.Lookup("etcd-prefix").Hidden = true // The search runs on a member, which already knows the prefix.
 	kinds := flags.String("kind", "", "Resource types to search, comma-separated and named as in kubectl, such as deploy,sts.")
 	selector := selectorFlag(cmd)
 	limit := flags.Int64("limit", search.DefaultLimit, fmt.Sprintf("Number of objects to list, at most %d.", search.MaxLimit))
@@ -60,11 +60,16 @@ Secrets are never searched. It fails if nothing matches.`
 			return err
 		}
 		defer hr.close()
+		if f.etcdPrefix != "" { // Otherwise the member chooses.
+			if f.prefix, err = f.askPrefix(hr, cmd.ErrOrStderr(), nil); err != nil {
+				return err
+			}
+		}
 		var found *searchpb.FindResponse
 		if hr.kube != nil {
 			found, err = hr.kube.find(hr.ctx, q, *limit)
 		} else {
-			found, err = findAtMember(hr, q, *limit)
+			found, err = findAtMember(hr, f.prefix, q, *limit)
 		}
 		if err != nil {
 			return err
@@ -77,8 +82,10 @@ Secrets are never searched. It fails if nothing matches.`
 	return cmd
 }
 
-func findAtMember(hr *historyReader, q search.Query, limit int64) (*searchpb.FindResponse, error) {
-	found, err := searchpb.NewSearchClient(hr.conn).Find(hr.ctx, &searchpb.FindRequest{Query: q.String(), Limit: limit, Serializable: hr.serializable})
+func findAtMember(hr *historyReader, prefix route.Prefix, q search.Query, limit int64) (*searchpb.FindResponse, error) {
+	found, err := searchpb.NewSearchClient(hr.conn).Find(hr.ctx, &searchpb.FindRequest{
+		Query: q.String(), Limit: limit, Serializable: hr.serializable, EtcdPrefix: string(prefix),
+	})
 	switch status.Code(err) {
 	case codes.Unimplemented:
 		return nil, errors.New("the server does not support search, because it is etcd or an older Pebbledash; choose " +

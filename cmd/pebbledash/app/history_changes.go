@@ -58,7 +58,8 @@ func newHistoryChanges(environ []string) *cobra.Command {
     pebbledash history changes deployments,configmaps --all-namespaces --from=14:05 --to=14:10
 
 Status-only changes are listed only with --status. Events and leases are listed only if you
-name them.`
+name them. The deletion of a namespace or a CustomResourceDefinition is one row, followed by the
+objects that went with it and the command that undoes it.`
 	var f historyFlags
 	f.add(cmd, environ)
 	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "Include all namespaces and cluster-scoped objects.")
@@ -66,6 +67,8 @@ name them.`
 	to := cmd.Flags().String("to", "", "End of the time range, in the same format as --from. Defaults to the current time.")
 	wide := wideFlag(cmd)
 	withStatus := cmd.Flags().Bool("status", false, "Include status-only changes, and writes that changed nothing.")
+	by := cmd.Flags().String("by", "", "List only the changes of this Kubernetes user or field manager, and those that followed from them.")
+	expand := cmd.Flags().Bool("expand", false, "Give each change a row, even if it follows from the deletion of a namespace or a definition.")
 	selectorText := selectorFlag(cmd)
 	addWriteOutFlag(cmd, []string{formatTable, formatJSON}, func(cmd *cobra.Command, args []string, format string) error {
 		targets, selector, err := f.selection(args, *selectorText)
@@ -106,6 +109,13 @@ name them.`
 			return err
 		}
 		slices.SortStableFunc(all, func(a, b *historyclient.Record) int { return cmp.Compare(a.Revision, b.Revision) })
+		actions, total := historyclient.Actions(f.prefix, all), len(all)
+		if all = historyclient.FilterBy(*by, all); len(all) == 0 && total > 0 {
+			return fmt.Errorf("none of the %d changes names %q; users are known only with kube-apiserver's audit webhook", total, *by)
+		}
+		if *expand {
+			actions = nil
+		}
 		if numHidden > 0 {
 			fmt.Fprintf(cmd.ErrOrStderr(), "note: %d status-only changes are not shown; use --status to show them\n", numHidden)
 		}
@@ -117,13 +127,15 @@ name them.`
 		}
 		hr.warnNotKept(cmd.ErrOrStderr())
 		return output(cmd, environ, func(out io.Writer) error {
-			return writeRecords(out, format, f.prefix.Root(), all, *wide, isColoured(cmd.OutOrStdout(), environ))
+			return f.writeRecords(out, format, all, actions, *wide, isColoured(cmd.OutOrStdout(), environ))
 		})
 	})
 	return cmd
 }
 
-func writeRecords(out io.Writer, format, root string, all []*historyclient.Record, wide wideTable, coloured bool) error {
+func (f *historyFlags) writeRecords(
+	out io.Writer, format string, all []*historyclient.Record, actions []*historyclient.Action, wide wideTable, coloured bool,
+) error {
 	if format == formatJSON {
 		enc := json.NewEncoder(out)
 		for _, r := range all {
@@ -139,8 +151,24 @@ func writeRecords(out io.Writer, format, root string, all []*historyclient.Recor
 	}
 	tabs := newTableWriter(out)
 	tabs.row(wide.header("TIME", "REVISION", "OBJECT")...)
+	shown, all := historyclient.Fold(all, actions)
 	for _, r := range all {
-		tabs.row(wide.row(r, coloured, formatTime(r.Millis), r.Revision, terminal.EscapeLine(strings.TrimPrefix(r.Key, root)))...)
+		row := wide.row(r, coloured, formatTime(r.Millis), r.Revision, f.shortKey(r.Key))
+		if a := shown[r]; a != nil {
+			row[len(row)-1] = a.Summary()
+		}
+		tabs.row(row...)
 	}
-	return tabs.flush()
+	err := tabs.flush()
+	for _, a := range actions {
+		if err == nil && shown[a.Request] != nil {
+			err = f.writeAction(out, a)
+		}
+	}
+	return err
+}
+
+// shortKey returns a key without the control plane's prefix, escaped for a terminal.
+func (f *historyFlags) shortKey(key string) string {
+	return terminal.EscapeLine(strings.TrimPrefix(key, f.prefix.Root()))
 }

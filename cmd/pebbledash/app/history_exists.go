@@ -17,7 +17,7 @@ import (
 // If it finds no key, it may return a hint for the user about how far back the history reaches.
 func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	reader, errFound := *hr, errors.New("found")
-	reader.from, reader.to, reader.onlyChanged, reader.withAuthors = nil, nil, false, false
+	reader.from, reader.to, reader.onlyChanged, reader.withAuthors, reader.decrypter = nil, nil, false, false, nil
 	err = reader.versions(t, func(*historypb.Version) error { return errFound })
 	if errors.Is(err, errFound) || isForbidden(err) {
 		return true, "", nil

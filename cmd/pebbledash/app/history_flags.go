@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"time"
@@ -31,20 +32,35 @@ type historyFlags struct {
 	namespace     string
 	allNamespaces bool
 	consistency   string
-	// prefix is the parsed form of etcdPrefix. It is set by [historyFlags.targets].
+	decrypter     decrypter
+	// args are the arguments of [historyFlags.targets].
+	args []string
+	// prefix is the control plane's prefix. It is provisional until [historyFlags.open] has asked the store.
 	prefix route.Prefix
 }
 
 func (f *historyFlags) add(cmd *cobra.Command, environ []string) {
+	f.addForKeys(cmd, environ)
+	f.decrypter.addFlag(cmd.Flags())
+}
+
+// addForKeys adds the flags for a command that reads no values.
+func (f *historyFlags) addForKeys(cmd *cobra.Command, environ []string) {
+	f.addForMembers(cmd, environ)
 	fs := cmd.Flags()
-	f.environ, f.set = environ, fs
-	fs.StringVarP(&f.namespace, "namespace", "n", "", "Namespace of the objects. Defaults to \"default\" if you name "+
-		"objects or resources as arguments.")
-	fs.StringVar(&f.etcdPrefix, "etcd-prefix", "/registry", "kube-apiserver's --etcd-prefix.")
 	fs.StringVar(&f.consistency, "consistency", "l", "Read consistency: l (linearizable) or s (serializable). "+
 		"Serializable reads use the member's local state, and work without a quorum.")
-	f.client.add(fs)
 	f.kube.add(fs)
+}
+
+// addForMembers adds the flags for a command that needs a quorum, and cannot go through kube-apiserver.
+func (f *historyFlags) addForMembers(cmd *cobra.Command, environ []string) {
+	fs := cmd.Flags()
+	f.environ, f.set, f.consistency = environ, fs, "l"
+	fs.StringVarP(&f.namespace, "namespace", "n", "", "Namespace of the objects. Defaults to \"default\" if you name "+
+		"objects or resources as arguments.")
+	fs.StringVar(&f.etcdPrefix, "etcd-prefix", "", "kube-apiserver's --etcd-prefix. Needed only to choose among several control planes.")
+	f.client.add(fs)
 }
 
 // PluginEnv is set in the environment when the program runs as a kubectl plugin.
@@ -53,7 +69,7 @@ const PluginEnv = "PEBBLEDASH_KUBECTL_PLUGIN=1"
 // usesAPIServer reports whether the command reads the history through kube-apiserver.
 func (f *historyFlags) usesAPIServer() bool {
 	isSet := func(e string) bool { return strings.HasPrefix(e, clientEnv+"ENDPOINTS=") && !strings.HasSuffix(e, "=") }
-	if f.set.Changed("endpoints") || slices.ContainsFunc(f.environ, isSet) {
+	if f.set.Lookup("kubeconfig") == nil || f.set.Changed("endpoints") || slices.ContainsFunc(f.environ, isSet) {
 		return false
 	}
 	return f.kube.kubeconfig != "" || f.kube.context != "" || slices.Contains(f.environ, PluginEnv)
@@ -63,8 +79,10 @@ func (f *historyFlags) usesAPIServer() bool {
 // kubectl, such as "pods" or "pods/web". If there are no arguments, the ranges cover everything in the namespaces that
 // --namespace or --all-namespaces specify.
 func (f *historyFlags) targets(args []string) (all []target, err error) {
-	if f.prefix, err = route.ParsePrefix(f.etcdPrefix); err != nil {
-		return nil, usageError{err}
+	if f.args = args; f.prefix == "" {
+		if f.prefix, err = route.ParsePrefix(cmp.Or(f.etcdPrefix, route.DefaultEtcdPrefix)); err != nil {
+			return nil, usageError{err}
+		}
 	}
 	if strings.Contains(f.namespace, "/") || f.namespace != "" && f.allNamespaces {
 		return nil, usageError{errors.New("--namespace must not contain a slash or be combined with --all-namespaces")}
@@ -207,26 +225,43 @@ func (f *historyFlags) target(path string, scope objects.Scope, name string) tar
 	return t
 }
 
-// open returns a reader for the history between two moments. If a target names a custom resource, open sets the
-// target's key range from the resource's CRD. It fails if a target names an unknown resource or namespace.
+// open returns a reader for the history between two moments. It updates the targets' key ranges with the store's prefix
+// and with the CRDs of custom resources. It fails if a target names an unknown resource or namespace.
+//
+// REQUIRES: the targets are the result of [historyFlags.targets].
 func (f *historyFlags) open(cmd *cobra.Command, start, end string, targets []target) (*historyReader, error) {
+	if err := f.decrypter.load(cmd); err != nil {
+		return nil, err
+	}
 	hr, err := f.connect(cmd, start, end)
 	if err != nil {
 		return nil, err
 	}
-	for i := range targets {
-		if t := &targets[i]; t.isCustom {
-			if err := hr.resolveCustomResource(f, t); err != nil {
-				hr.close()
-				return nil, err
-			}
-		}
-	}
-	if err := hr.checkNames(f.prefix, targets); err != nil {
+	if err := f.resolve(hr, cmd.ErrOrStderr(), targets); err != nil {
 		hr.close()
 		return nil, err
 	}
 	return hr, nil
+}
+
+func (f *historyFlags) resolve(hr *historyReader, notes io.Writer, targets []target) (err error) {
+	if f.prefix, err = f.askPrefix(hr, notes, targets); err != nil {
+		return err
+	}
+	hr.decrypter = &f.decrypter
+	moved, err := f.targets(f.args)
+	if err != nil {
+		return err
+	}
+	copy(targets, moved)
+	for i := range targets {
+		if t := &targets[i]; t.isCustom {
+			if err := hr.resolveCustomResource(f, t); err != nil {
+				return err
+			}
+		}
+	}
+	return hr.checkNames(f.prefix, targets)
 }
 
 func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyReader, error) {
@@ -243,15 +278,11 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyRea
 		return nil, usageError{err}
 	}
 	if f.usesAPIServer() {
-		prefix, err := route.ParsePrefix(f.etcdPrefix)
-		if err != nil {
-			return nil, usageError{err}
-		}
 		config, err := f.kube.config(cmd.ErrOrStderr())
 		if err != nil {
 			return nil, err
 		}
-		hr.kube, err = newKubeHistory(config, prefix)
+		hr.kube, err = newKubeHistory(config, f.prefix)
 		return hr, err
 	}
 	cfg, err := f.client.config(cmd, f.environ)

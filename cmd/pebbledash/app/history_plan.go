@@ -30,6 +30,9 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 	} else if err := u.checkCluster(prefix); err != nil {
 		return nil, err
 	}
+	if err := u.checkNamespaceDeletions(); err != nil {
+		return nil, err
+	}
 	u.config.Volumes = func(fn func(*undo.Change)) error {
 		t := prefixTarget(prefix.Join(persistentVolumesResource) + "/")
 		t.resource = persistentVolumesResource
@@ -120,7 +123,7 @@ func (u *undoRun) checkCluster(prefix route.Prefix) error {
 		reader := *u.history
 		err = reader.versions(keyTarget(prefix.Join("namespaces/"+metav1.NamespaceSystem)), func(v *historypb.Version) error {
 			if stored, err := objects.Decode(v.Value); err == nil && stored.GetUID() != live.GetUID() {
-				return errors.New(`the kubeconfig and --endpoints point to different clusters; check --context (to copy objects between clusters, use "history manifests")`)
+				return errors.New(`the kubeconfig and --endpoints point to different clusters; check --context and --etcd-prefix (to copy objects between clusters, use "history manifests")`)
 			}
 			return nil
 		})

@@ -27,6 +27,8 @@ type historyReader struct {
 	// ctx is the context for all calls to the member.
 	ctx          context.Context //nolint:containedctx // A reader lives for one command.
 	serializable bool
+	// decrypter is nil if the values are not needed.
+	decrypter *decrypter
 	// onlyChanged lets the server leave out keys that have not changed since the start of the time range.
 	onlyChanged bool
 	// withAuthors asks the server for the users who wrote each version.
@@ -149,6 +151,7 @@ func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error)
 			return nil
 		}
 		found = true
+		v.Value = hr.decrypter.maybeDecrypt(hr.ctx, v.Key, v.Value)
 		return fn(v)
 	}
 	if hr.local != nil {

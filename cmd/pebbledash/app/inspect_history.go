@@ -15,10 +15,14 @@ import (
 // newHistory returns the "history" command. Without a subcommand, it reads a data directory. Its subcommands query a
 // running member instead.
 func newHistory(environ []string) *cobra.Command {
+	var d decrypter
 	cmd := newDataDirCommand("history", "Show what changed, when and by whom, and restore earlier versions of objects",
 		[]string{"DATA_DIR", "KEY"}, []string{formatTable, formatSimple, formatJSON, formatYAML},
 		func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, args []string) error {
 			if err := noteUnapplied(cmd.ErrOrStderr(), dir); err != nil {
+				return err
+			}
+			if err := d.load(cmd); err != nil {
 				return err
 			}
 			table := newTableWriter(out)
@@ -28,6 +32,9 @@ func newHistory(environ []string) *cobra.Command {
 			found := false
 			err := dir.History(cmd.Context(), []byte(args[1]), func(v *mvcc.Version) error {
 				found = true
+				if d.keys != nil {
+					v.Value = d.maybeDecrypt(cmd.Context(), v.Key, v.Value)
+				}
 				return writeVersion(out, table, format, v)
 			})
 			if err == nil && !found {
@@ -38,6 +45,7 @@ func newHistory(environ []string) *cobra.Command {
 	cmd.Long = `Shows what changed, when and by whom, even after compactions, and restores earlier versions of objects.
 The commands below query a running member. To read a stopped member instead, pass its data directory
 and a key: this prints every stored version of that key.`
+	d.addFlag(cmd.Flags())
 	args, run := cmd.Args, cmd.RunE
 	cmd.Args = func(cmd *cobra.Command, cmdArgs []string) error {
 		if len(cmdArgs) == 0 {
@@ -51,7 +59,8 @@ and a key: this prints every stored version of that key.`
 		}
 		return run(cmd, cmdArgs)
 	}
-	cmd.AddCommand(newHistoryVersions(environ), newHistoryChanges(environ), newHistoryDiff(environ), newHistoryManifests(environ), newHistoryApply(environ))
+	cmd.AddCommand(newHistoryVersions(environ), newHistoryChanges(environ), newHistoryDiff(environ), newHistoryManifests(environ), newHistoryApply(environ),
+		newHistoryPurge(environ))
 	return cmd
 }
 

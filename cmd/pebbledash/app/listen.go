@@ -133,7 +133,7 @@ func (e *Env) listen(cs *certificates) error {
 	if e.OperatorListeners, err = listen(e.Config.ListenOperatorsURLs, cs.clients.ServerRequestingCert()); err != nil {
 		return err
 	}
-	e.VerifyClient = cs.clients.Verify
+	e.VerifyClient, e.ClientCerts = cs.clients.Verify, cs.clients.ClientCerts
 	e.PeerListeners, err = listen(e.Config.ListenPeerURLs, peerTLS)
 	return err
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/autocompact"
 	"github.com/pebbledash/pebbledash/gateway/checkup"
 	"github.com/pebbledash/pebbledash/gateway/console"
+	"github.com/pebbledash/pebbledash/gateway/controlplanes"
 	"github.com/pebbledash/pebbledash/gateway/operators"
 	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/gateway/serving"
@@ -38,6 +39,8 @@ const streamWorkers = 256
 type memberServer struct {
 	env     *Env
 	hub     *watchcache.Hub
+	planes  *route.Planes
+	meter   *controlplanes.Meter
 	member  *member.Member
 	gateway *gateway.Server
 	// operators is nil if the operators' API has no listeners.
@@ -64,20 +67,21 @@ type memberServer struct {
 // and gateway. Canceling ctx aborts the call.
 func open(ctx context.Context, env *Env) (server, error) {
 	c := env.Config
-	prefix, err := route.ParsePrefix(c.EtcdPrefix)
+	if err := adoptStoredPrefix(c, env.Logger); err != nil {
+		return nil, err
+	}
+	prefix, err := route.ParsePattern(c.EtcdPrefix)
 	if err != nil {
 		return nil, err
 	}
-	if c.History != nil {
-		c.History.Prefix = prefix
-	}
-	s := &memberServer{env: env, ready: make(chan struct{}), failed: make(chan error, 1)}
+	s := &memberServer{env: env, planes: route.NewPlanes(prefix), ready: make(chan struct{}), failed: make(chan error, 1)}
 	s.lifetime, s.cancel = context.WithCancel(context.Background())
 	limits, err := admission.New(admission.Config{
 		MaxInflight:         c.MaxRequestsInflight,
 		MaxMutatingInflight: c.MaxMutatingRequestsInflight,
 		Resources:           c.ResourceMaxInflight,
-		Prefix:              prefix,
+		Planes:              s.planes,
+		OnRequest:           func(key []byte) { s.meter.CountRequest(key) },
 		QuotaReached: func() bool {
 			g := s.atomicGateway.Load()
 			return g != nil && g.QuotaReached()
@@ -101,7 +105,8 @@ func open(ctx context.Context, env *Env) (server, error) {
 	s.startCodePageRelease()
 	tuneGOMAXPROCS(env.Logger) // Call this after admission.New, or it would double the CPU slots for wide lists.
 	applyMemoryLimit(c, env.Logger)
-	s.hub = newHub(env, prefix)
+	s.hub = newHub(env, s.planes)
+	s.meter = controlplanes.NewMeter(s.planes, c.PlaneQuotas, s.hub)
 	ver, _ := Version()
 	s.member, err = member.Open(ctx, s.memberConfig(ver))
 	if err != nil {
@@ -120,9 +125,9 @@ func open(ctx context.Context, env *Env) (server, error) {
 		env.Logger.Warn("other users may be able to read files in the data directory", "error", err)
 	}
 	s.hub.Start(s.member, s.member.Closed())
-	s.search = search.New(s.member, prefix, env.Clock)
-	s.audit = openAudit(env, s.member, prefix)
-	s.gateway = gateway.New(s.gatewayConfig(ver, prefix, limits, tokens), s.member)
+	s.search = search.New(s.member, s.planes, env.Clock)
+	s.audit = openAudit(env, s.member, s.planes, s.ownedPlanes)
+	s.gateway = gateway.New(s.gatewayConfig(ver, limits, tokens), s.member)
 	s.atomicGateway.Store(s.gateway)
 	// Reload the alarms and users, in case they have changed. While s.atomicGateway was nil, recordsChanged dropped all
 	// notifications.
@@ -130,9 +135,12 @@ func open(ctx context.Context, env *Env) (server, error) {
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		s.startAutoCompaction()
 	}
+	env.Registry.MustRegister(s.meter)
+	s.background.Go(func() { s.meter.Run(s.lifetime, s.member, env.Clock, env.Logger) })
+	s.background.Go(s.logPlaneFindings)
 	s.startCheckup(ver)
 	if len(env.OperatorListeners) > 0 {
-		if err := s.openOperators(prefix); err != nil {
+		if err := s.openOperators(); err != nil {
 			return nil, errors.Join(err, s.Stop(context.Background()))
 		}
 	}
@@ -145,24 +153,25 @@ func open(ctx context.Context, env *Env) (server, error) {
 }
 
 // openOperators creates the operators' API and the console.
-func (s *memberServer) openOperators(prefix route.Prefix) (err error) {
+func (s *memberServer) openOperators() (err error) {
 	env, c := s.env, s.env.Config
 	s.operators, err = operators.New(operators.Config{
-		Source: s.member, AcquireHistorySlot: s.gateway.AcquireHistorySlot, Caller: s.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes, Prefix: prefix,
+		Source: s.member, AcquireHistorySlot: s.gateway.AcquireHistorySlot, Caller: s.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes,
 		Search: s.gateway.Search, Kubeconfig: c.OperatorsKubeconfig, CheckHost: s.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
-		Authors: s.audit.authors,
+		Authors: s.audit.authors, Planes: s.planes, PlaneUsage: s.meter.Usage,
 	})
 	if err != nil {
 		return err
 	}
 	s.operators.Handle(authors.Path, s.audit.webhook)
+	s.operators.Handle(authors.Path+"/", s.audit.webhook)
 	if !c.Console {
 		return nil
 	}
 	pages, err := console.New(console.Config{
-		Source: s.member, API: s.operators.API(), Caller: s.operators.Caller, Prefix: prefix, Name: c.Name,
+		Source: s.member, API: s.operators.API(), Caller: s.operators.Caller, Planes: s.planes, Verify: env.VerifyClient, Name: c.Name,
 		QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), Gatherer: env.Registry,
-		Find: s.gateway.Find, Resources: s.search.Resources, Shares: s.operators.Shares, Checkup: s.checkup.Load().Cluster,
+		Find: s.gateway.Find, Searcher: s.search, Shares: s.operators.Shares, Checkup: s.checkup.Load().Cluster,
 		History: s.gateway.History, Authors: s.audit.authors, Logger: env.Logger, Clock: env.Clock,
 	})
 	if err != nil {
@@ -214,7 +223,8 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 		Logger:                  env.Logger,
 		Registerer:              env.Registry,
 		Traced:                  s.traces != nil,
-		Events:                  s.hub,
+		Events:                  s.meter,
+		Planes:                  s.planes,
 		History:                 c.History,
 		WrapReader:              s.hub.CachingReader,
 		RecordsChanged:          s.recordsChanged,
@@ -226,7 +236,7 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 
 // gatewayConfig returns the gateway's configuration.
 // REQUIRES: s.hub and s.traces are set.
-func (s *memberServer) gatewayConfig(ver string, prefix route.Prefix, limits *admission.Limiter, tokens auth.TokensFactory) gateway.Config {
+func (s *memberServer) gatewayConfig(ver string, limits *admission.Limiter, tokens auth.TokensFactory) gateway.Config {
 	env, c := s.env, s.env.Config
 	return gateway.Config{
 		MaxRequestBytes:       c.MaxRequestBytes,
@@ -247,7 +257,9 @@ func (s *memberServer) gatewayConfig(ver string, prefix route.Prefix, limits *ad
 		WatchProgressInterval: c.WatchProgressNotifyInterval,
 		Serving:               s.ready,
 		Hub:                   s.hub,
-		Prefix:                prefix,
+		Planes:                s.planes,
+		PlaneQuotas:           s.meter,
+		Purger:                s.member,
 		Search:                s.search.Find,
 		Authors:               s.audit.authors,
 		Admission:             limits,
@@ -303,15 +315,15 @@ func (s *memberServer) progressWanted(key []byte, revision int64) {
 }
 
 // newHub creates the watch cache.
-func newHub(env *Env, prefix route.Prefix) *watchcache.Hub {
+func newHub(env *Env, planes *route.Planes) *watchcache.Hub {
 	c := env.Config
 	cfg := watchcache.Config{Registerer: env.Registry}
 	if c.WatchCache {
-		cfg.Resources, cfg.MaxBytes = prefix, c.WatchCacheBytes
+		cfg.Resources, cfg.MaxBytes = cachedResources(sync.OnceValue(planes.Clone)), c.WatchCacheBytes
 		cfg.BufferEvents = cmp.Or(c.WatchCacheSize, -1) // To disable the buffer, the flag uses 0 but watchcache expects -1.
 		cfg.BufferSizes = map[string]int{}
 		for _, n := range c.WatchCacheSizes {
-			cfg.BufferSizes[prefix.Join(n.Path)+"/"] = n.Value
+			cfg.BufferSizes[route.Prefix("/").ResourceName(n.Path)] = n.Value
 		}
 	}
 	return watchcache.NewHub(cfg)

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/gateway/serving"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -42,6 +43,8 @@ type Env struct {
 	OperatorListeners []Listener
 	// VerifyClient verifies the client certificate of a request to the operators' API or the audit webhook.
 	VerifyClient func(*http.Request) error
+	// ClientCerts returns the certificates that clients use. It may be nil.
+	ClientCerts func() []serving.ClientCert
 	// PeerDialTLS returns the configuration for one TLS connection to another member.
 	PeerDialTLS func() *tls.Config
 }

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pebbledash/pebbledash/gateway/migrate"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
@@ -88,7 +90,7 @@ with the same --initial-cluster and --initial-cluster-token.`
 	fs.Uint64("initial-memory-map-size", 0, "No effect.")
 	fs.StringVar(&f.resourceGroups, "resource-groups", route.DefaultResourceGroups, "Kubernetes resources that get their own raft group; see the server's flag. Cannot be changed later.")
 	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "The value of kube-apiserver's --etcd-prefix. "+
-		"See the same flag in \"pebbledash --help\". Cannot be changed later.")
+		"If it is not set, the snapshot's keys decide. See the same flag in \"pebbledash --help\". Cannot be changed later.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error { return restore(cmd, &f, skipHash, args[0]) }
 	return cmd
 }
@@ -109,6 +111,9 @@ func restore(cmd *cobra.Command, f *restoreFlags, skipHash bool, path string) er
 	if cfg.File, err = snapshot.Open(cmd.Context(), plain, skipHash); err != nil {
 		return err
 	}
+	if err := fitRoutes(cmd, f, &cfg); err != nil {
+		return err
+	}
 	res, err := member.Restore(cmd.Context(), cfg)
 	if err != nil {
 		return err // The process is about to exit, so there is no need to close cfg.File.
@@ -118,4 +123,29 @@ func restore(cmd *cobra.Command, f *restoreFlags, skipHash bool, path string) er
 		path, f.dataDir, member.FormatID(res.MemberID), member.FormatID(res.ClusterID),
 		res.Revision, res.Compacted, res.Versions, res.Leases)
 	return errors.Join(err, cfg.File.Close())
+}
+
+// fitRoutes changes cfg.Routes if they miss all control planes in cfg.File. It fails instead if --etcd-prefix is set.
+func fitRoutes(cmd *cobra.Command, f *restoreFlags, cfg *member.RestoreConfig) error {
+	if cfg.Routes.EtcdPrefix() == "" {
+		return nil
+	}
+	configured := route.Prefix(cfg.Routes.EtcdPrefix())
+	all, err := migrate.ControlPlanes(cmd.Context(), cfg.File, configured)
+	missed := cfg.Routes.Misses(all)
+	if err != nil || len(missed) == 0 {
+		return err
+	}
+	pattern, ok := route.CommonPattern(all)
+	problem := fmt.Sprintf("the snapshot has Kubernetes objects below %s, which %s does not match", route.Summarize(missed), configured.Flag())
+	switch {
+	case len(missed) < len(all):
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s; they will all be in the raft group core\n", problem)
+		return nil
+	case !ok || cmd.Flags().Changed("etcd-prefix"):
+		return fmt.Errorf("%s; set %s here and on the members", problem, cmp.Or(pattern, missed[0]).Flag())
+	}
+	fmt.Fprintf(cmd.ErrOrStderr(), "note: chose %s from the snapshot's keys; add this flag to all members\n", pattern.Flag())
+	cfg.Routes, err = route.Parse(f.resourceGroups, string(pattern))
+	return err
 }

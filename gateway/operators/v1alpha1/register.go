@@ -15,6 +15,7 @@ var GroupVersion = schema.GroupVersion{Group: "pebbledash.github.io", Version: "
 func AddToScheme(s *runtime.Scheme) error {
 	s.AddKnownTypes(GroupVersion,
 		&ClusterMember{}, &ClusterMemberList{},
+		&ControlPlane{}, &ControlPlaneList{},
 		&RaftGroup{}, &RaftGroupList{},
 		&StoredResource{}, &StoredResourceList{},
 		&ObjectVersion{}, &ObjectVersionList{},

@@ -165,3 +165,49 @@ type StoredResourceList struct {
 	// Items are the resources.
 	Items []StoredResource `json:"items"`
 }
+
+// ControlPlane is a Kubernetes control plane that keeps its objects in the store. Its name is its prefix without the
+// first slash, and with commas for the other slashes.
+//
+// +k8s:deepcopy-gen:interfaces=k8s.io/apimachinery/pkg/runtime.Object
+type ControlPlane struct {
+	metav1.TypeMeta `json:",inline"`
+	// +optional
+	metav1.ObjectMeta `json:"metadata,omitempty"`
+
+	// Status holds the control plane's size and load.
+	Status ControlPlaneStatus `json:"status"`
+}
+
+// ControlPlaneStatus holds the size and the load of a control plane. The counts begin at the start of the member that
+// answers.
+type ControlPlaneStatus struct {
+	// Prefix is kube-apiserver's --etcd-prefix.
+	Prefix string `json:"prefix"`
+	// Routed is false if all keys are in the group core, although the store has other groups.
+	Routed bool `json:"routed"`
+	// Bytes is the size of all versions that no compaction has freed.
+	Bytes int64 `json:"bytes"`
+	// QuotaBytes is the limit for Bytes, or 0 if there is none.
+	QuotaBytes int64 `json:"quotaBytes"`
+	// Changes counts the puts and deletes in the whole cluster.
+	Changes int64 `json:"changes"`
+	// Requests counts the reads and writes that the member has received.
+	Requests int64 `json:"requests"`
+	// RequestsPerMinute is the recent growth of Requests.
+	RequestsPerMinute int64 `json:"requestsPerMinute"`
+	// Refused counts the writes that the member has refused because of the quota.
+	Refused int64 `json:"refused"`
+}
+
+// ControlPlaneList is a list of control planes.
+//
+// +k8s:deepcopy-gen:interfaces=k8s.io/apimachinery/pkg/runtime.Object
+type ControlPlaneList struct {
+	metav1.TypeMeta `json:",inline"`
+	// +optional
+	metav1.ListMeta `json:"metadata,omitempty"`
+
+	// Items are the control planes.
+	Items []ControlPlane `json:"items"`
+}

@@ -124,4 +124,7 @@ type HistoryRange struct {
 	// +optional
 	// +listType=set
 	NotKept []string `json:"notKept,omitempty"`
+	// EtcdPrefix is the prefix of the control plane to which the objects belong.
+	// +optional
+	EtcdPrefix string `json:"etcdPrefix,omitempty"`
 }

@@ -26,6 +26,21 @@ func (in ClusterMemberStatus) OpenAPIModelName() string {
 }
 
 // OpenAPIModelName returns the OpenAPI model name for this type.
+func (in ControlPlane) OpenAPIModelName() string {
+	return "io.github.pebbledash.v1alpha1.ControlPlane"
+}
+
+// OpenAPIModelName returns the OpenAPI model name for this type.
+func (in ControlPlaneList) OpenAPIModelName() string {
+	return "io.github.pebbledash.v1alpha1.ControlPlaneList"
+}
+
+// OpenAPIModelName returns the OpenAPI model name for this type.
+func (in ControlPlaneStatus) OpenAPIModelName() string {
+	return "io.github.pebbledash.v1alpha1.ControlPlaneStatus"
+}
+
+// OpenAPIModelName returns the OpenAPI model name for this type.
 func (in HistoryRange) OpenAPIModelName() string {
 	return "io.github.pebbledash.v1alpha1.HistoryRange"
 }

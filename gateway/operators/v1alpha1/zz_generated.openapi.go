@@ -19,6 +19,9 @@ func GetOpenAPIDefinitions(ref common.ReferenceCallback) map[string]common.OpenA
 		ClusterMember{}.OpenAPIModelName():                schema_pebbledash_gateway_operators_v1alpha1_ClusterMember(ref),
 		ClusterMemberList{}.OpenAPIModelName():            schema_pebbledash_gateway_operators_v1alpha1_ClusterMemberList(ref),
 		ClusterMemberStatus{}.OpenAPIModelName():          schema_pebbledash_gateway_operators_v1alpha1_ClusterMemberStatus(ref),
+		ControlPlane{}.OpenAPIModelName():                 schema_pebbledash_gateway_operators_v1alpha1_ControlPlane(ref),
+		ControlPlaneList{}.OpenAPIModelName():             schema_pebbledash_gateway_operators_v1alpha1_ControlPlaneList(ref),
+		ControlPlaneStatus{}.OpenAPIModelName():           schema_pebbledash_gateway_operators_v1alpha1_ControlPlaneStatus(ref),
 		HistoryRange{}.OpenAPIModelName():                 schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref),
 		ObjectVersion{}.OpenAPIModelName():                schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref),
 		ObjectVersionList{}.OpenAPIModelName():            schema_pebbledash_gateway_operators_v1alpha1_ObjectVersionList(ref),
@@ -330,6 +333,176 @@ func schema_pebbledash_gateway_operators_v1alpha1_ClusterMemberStatus(ref common
 	}
 }
 
+func schema_pebbledash_gateway_operators_v1alpha1_ControlPlane(ref common.ReferenceCallback) common.OpenAPIDefinition {
+	return common.OpenAPIDefinition{
+		Schema: spec.Schema{
+			SchemaProps: spec.SchemaProps{
+				Description: "ControlPlane is a Kubernetes control plane that keeps its objects in the store. Its name is its prefix without the first slash, and with commas for the other slashes.",
+				Type:        []string{"object"},
+				Properties: map[string]spec.Schema{
+					"kind": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Kind is a string value representing the REST resource this object represents. Servers may infer this from the endpoint the client submits requests to. Cannot be updated. In CamelCase. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds",
+							Type:        []string{"string"},
+							Format:      "",
+						},
+					},
+					"apiVersion": {
+						SchemaProps: spec.SchemaProps{
+							Description: "APIVersion defines the versioned schema of this representation of an object. Servers should convert recognized schemas to the latest internal value, and may reject unrecognized values. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources",
+							Type:        []string{"string"},
+							Format:      "",
+						},
+					},
+					"metadata": {
+						SchemaProps: spec.SchemaProps{
+							Default: map[string]interface{}{},
+							Ref:     ref(v1.ObjectMeta{}.OpenAPIModelName()),
+						},
+					},
+					"status": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Status holds the control plane's size and load.",
+							Default:     map[string]interface{}{},
+							Ref:         ref(ControlPlaneStatus{}.OpenAPIModelName()),
+						},
+					},
+				},
+				Required: []string{"status"},
+			},
+		},
+		Dependencies: []string{
+			ControlPlaneStatus{}.OpenAPIModelName(), v1.ObjectMeta{}.OpenAPIModelName()},
+	}
+}
+
+func schema_pebbledash_gateway_operators_v1alpha1_ControlPlaneList(ref common.ReferenceCallback) common.OpenAPIDefinition {
+	return common.OpenAPIDefinition{
+		Schema: spec.Schema{
+			SchemaProps: spec.SchemaProps{
+				Description: "ControlPlaneList is a list of control planes.",
+				Type:        []string{"object"},
+				Properties: map[string]spec.Schema{
+					"kind": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Kind is a string value representing the REST resource this object represents. Servers may infer this from the endpoint the client submits requests to. Cannot be updated. In CamelCase. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds",
+							Type:        []string{"string"},
+							Format:      "",
+						},
+					},
+					"apiVersion": {
+						SchemaProps: spec.SchemaProps{
+							Description: "APIVersion defines the versioned schema of this representation of an object. Servers should convert recognized schemas to the latest internal value, and may reject unrecognized values. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources",
+							Type:        []string{"string"},
+							Format:      "",
+						},
+					},
+					"metadata": {
+						SchemaProps: spec.SchemaProps{
+							Default: map[string]interface{}{},
+							Ref:     ref(v1.ListMeta{}.OpenAPIModelName()),
+						},
+					},
+					"items": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Items are the control planes.",
+							Type:        []string{"array"},
+							Items: &spec.SchemaOrArray{
+								Schema: &spec.Schema{
+									SchemaProps: spec.SchemaProps{
+										Ref: ref(ControlPlane{}.OpenAPIModelName()),
+									},
+								},
+							},
+						},
+					},
+				},
+				Required: []string{"items"},
+			},
+		},
+		Dependencies: []string{
+			ControlPlane{}.OpenAPIModelName(), v1.ListMeta{}.OpenAPIModelName()},
+	}
+}
+
+func schema_pebbledash_gateway_operators_v1alpha1_ControlPlaneStatus(ref common.ReferenceCallback) common.OpenAPIDefinition {
+	return common.OpenAPIDefinition{
+		Schema: spec.Schema{
+			SchemaProps: spec.SchemaProps{
+				Description: "ControlPlaneStatus holds the size and the load of a control plane. The counts begin at the start of the member that answers.",
+				Type:        []string{"object"},
+				Properties: map[string]spec.Schema{
+					"prefix": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Prefix is kube-apiserver's --etcd-prefix.",
+							Default:     "",
+							Type:        []string{"string"},
+							Format:      "",
+						},
+					},
+					"routed": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Routed is false if all keys are in the group core, although the store has other groups.",
+							Default:     false,
+							Type:        []string{"boolean"},
+							Format:      "",
+						},
+					},
+					"bytes": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Bytes is the size of all versions that no compaction has freed.",
+							Default:     0,
+							Type:        []string{"integer"},
+							Format:      "int64",
+						},
+					},
+					"quotaBytes": {
+						SchemaProps: spec.SchemaProps{
+							Description: "QuotaBytes is the limit for Bytes, or 0 if there is none.",
+							Default:     0,
+							Type:        []string{"integer"},
+							Format:      "int64",
+						},
+					},
+					"changes": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Changes counts the puts and deletes in the whole cluster.",
+							Default:     0,
+							Type:        []string{"integer"},
+							Format:      "int64",
+						},
+					},
+					"requests": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Requests counts the reads and writes that the member has received.",
+							Default:     0,
+							Type:        []string{"integer"},
+							Format:      "int64",
+						},
+					},
+					"requestsPerMinute": {
+						SchemaProps: spec.SchemaProps{
+							Description: "RequestsPerMinute is the recent growth of Requests.",
+							Default:     0,
+							Type:        []string{"integer"},
+							Format:      "int64",
+						},
+					},
+					"refused": {
+						SchemaProps: spec.SchemaProps{
+							Description: "Refused counts the writes that the member has refused because of the quota.",
+							Default:     0,
+							Type:        []string{"integer"},
+							Format:      "int64",
+						},
+					},
+				},
+				Required: []string{"prefix", "routed", "bytes", "quotaBytes", "changes", "requests", "requestsPerMinute", "refused"},
+			},
+		},
+	}
+}
+
 func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.ReferenceCallback) common.OpenAPIDefinition {
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
@@ -382,6 +555,13 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 									},
 								},
 							},
+						},
+					},
+					"etcdPrefix": {
+						SchemaProps: spec.SchemaProps{
+							Description: "EtcdPrefix is the prefix of the control plane to which the objects belong.",
+							Type:        []string{"string"},
+							Format:      "",
 						},
 					},
 				},

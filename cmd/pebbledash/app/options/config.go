@@ -8,6 +8,7 @@ import (
 
 	cliflag "k8s.io/component-base/cli/flag"
 
+	"github.com/pebbledash/pebbledash/gateway/controlplanes"
 	"github.com/pebbledash/pebbledash/gateway/serving"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -54,6 +55,10 @@ type CompletedConfig struct {
 	// MaxLearners is the maximum number of non-voting members.
 	MaxLearners int
 
+	// ResourceGroups is the value of --resource-groups.
+	ResourceGroups string
+	// PlaneQuotas holds the quotas of control planes.
+	PlaneQuotas controlplanes.Quotas
 	// EtcdPrefix is the value of --etcd-prefix.
 	EtcdPrefix string
 	// Routes assigns keys to raft groups in a new cluster. An existing member reads the routes from its data directory.

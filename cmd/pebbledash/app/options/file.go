@@ -15,6 +15,8 @@ import (
 
 	"github.com/spf13/pflag"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/pebbledash/pebbledash/pkg/jsonyaml"
 )
 
 // ConfigFileFlag is the flag that names the configuration file. As in etcd, the file overrides all other flags and
@@ -102,7 +104,7 @@ func (o *Options) ApplyFile(fs *pflag.FlagSet, data []byte) (warnings []string, 
 
 // parse returns the first YAML document in data, or nil if that document is empty.
 func (r *fileReader) parse(data []byte) (*yaml.Node, error) {
-	documents := yaml.NewDecoder(bytes.NewReader(data))
+	documents := yaml.NewDecoder(bytes.NewReader(jsonyaml.Normalize(data)))
 	var first, second yaml.Node
 	if err := documents.Decode(&first); errors.Is(err, io.EOF) {
 		r.warnings = append(r.warnings, "the configuration file is empty: all settings have their defaults")

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/pebbledash/pebbledash/gateway/controlplanes"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -19,6 +20,8 @@ type GroupOptions struct {
 	ListenURLs     GroupURLs
 	SpreadLeaders  bool
 	QuotaBytes     map[string]int64
+	// PlaneQuotas is the value of --control-plane-quota-bytes.
+	PlaneQuotas string
 }
 
 func newGroupOptions() *GroupOptions {
@@ -35,7 +38,11 @@ func (o *GroupOptions) AddFlags(fs *pflag.FlagSet) {
 			"resource#raft-group or api-group/resource#raft-group. If empty, all keys are in one raft group. Cannot "+
 			"be changed after the cluster is created.")
 	fs.StringVar(&o.EtcdPrefix, "etcd-prefix", o.EtcdPrefix,
-		"Key prefix under which the resources in --resource-groups are stored. Must match kube-apiserver's --etcd-prefix.")
+		"Key prefix under which the resources in --resource-groups are stored. Must match kube-apiserver's --etcd-prefix. "+
+			"A pattern such as /* or /clusters/* matches many control planes. If the flag is not set, an existing data directory keeps its prefix.")
+	fs.StringVar(&o.PlaneQuotas, "control-plane-quota-bytes", "",
+		"Quota of each Kubernetes control plane in the store, with exceptions by prefix, as in 1073741824,/large#4294967296. "+
+			"A control plane that reaches its quota cannot put keys; the others are not affected. 0 means no quota.")
 	fs.Var(&o.ListenURLs, "group-listen-client-urls",
 		"Additional client URLs for each raft group, as group=url,group=url. Use them in kube-apiserver's "+
 			"--etcd-servers-overrides. Every URL serves all keys, not only its group's keys. May be repeated.")
@@ -49,6 +56,9 @@ func (o *GroupOptions) AddFlags(fs *pflag.FlagSet) {
 func (o *GroupOptions) Validate() []error {
 	urls := URLs(o.ListenURLs.URLs())
 	errs := urls.checkBind("group-listen-client-urls")
+	if _, err := controlplanes.ParseQuotas(o.PlaneQuotas); err != nil {
+		errs = append(errs, fmt.Errorf("--control-plane-quota-bytes: %w", err))
+	}
 	routes, err := o.routes()
 	if err != nil {
 		return append(errs, err)
@@ -83,7 +93,8 @@ func (o *GroupOptions) applyTo(c *CompletedConfig) {
 	if o.ResourceGroups != route.DefaultResourceGroups {
 		c.warnOfAliases("resource-groups", o.ResourceGroups)
 	}
-	c.EtcdPrefix = o.EtcdPrefix
+	c.EtcdPrefix, c.ResourceGroups = o.EtcdPrefix, o.ResourceGroups
+	c.PlaneQuotas, _ = controlplanes.ParseQuotas(o.PlaneQuotas)
 	c.Routes, _ = o.routes() // Validate has rejected invalid values.
 	c.GroupListenClientURLs = o.ListenURLs.list()
 	c.SpreadLeaders = o.SpreadLeaders

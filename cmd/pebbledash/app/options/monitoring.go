@@ -49,7 +49,7 @@ func (o *MonitoringOptions) AddFlags(fs *pflag.FlagSet) {
 	ListVar(fs, &o.AuditWebhookAllowedCN, "audit-webhook-allowed-cn", o.AuditWebhookAllowedCN,
 		"Common names of the client certificates that may post kube-apiserver's audit events, comma-separated. Events "+
 			"are posted to /audit on --listen-operators-urls, and let the history show which user made each change. "+
-			"Set this flag on all members.")
+			"With *, each user may post the events of a control plane in which it may write all keys. Set this flag on all members.")
 }
 
 // Validate checks the monitoring flags, and returns an error for each problem that it finds.
@@ -74,7 +74,8 @@ func (c CompletedOptions) validateAuditWebhook() (errs []error) {
 		errs = append(errs, errors.New("--audit-webhook-allowed-cn needs --trusted-ca-file and an https URL in --listen-operators-urls"))
 	}
 	if !c.o.History.Enabled {
-		errs = append(errs, errors.New("--audit-webhook-allowed-cn cannot be used with --history=false"))
+		errs = append(errs, errors.New("--audit-webhook-allowed-cn cannot be used with --history=false, because audit "+
+			"events are part of the history; remove one of the two, or erase old values with \"pebbledash history purge\""))
 	}
 	return errs
 }

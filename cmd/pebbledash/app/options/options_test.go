@@ -131,7 +131,7 @@ func printDifference(b *strings.Builder, prefix string, standard, v reflect.Valu
 		default:
 			if _, isAddr := x.(netip.Addr); is.Kind() == reflect.Struct && !isAddr {
 				printDifference(b, name+".", was, is)
-			} else if was.Interface() != x {
+			} else if !reflect.DeepEqual(was.Interface(), x) {
 				fmt.Fprintf(b, "%s: %v\n", name, x)
 			}
 		}

@@ -150,6 +150,7 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.Action = unchanged
 		return
 	case s.old == nil:
+		s.Encrypted = objects.IsEncrypted(c.Old)
 		s.skip(Refuse, unreadable.Error())
 		return
 	}

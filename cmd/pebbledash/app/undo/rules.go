@@ -242,6 +242,10 @@ func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 		s.skip(Refuse, r.reason)
 	case r != &ruleControllerManaged:
 		s.skip(Leave, r.advice())
+		if release := s.old.GetAnnotations()["meta.helm.sh/release-name"]; r == &ruleRunsOnce && current == nil && release != "" {
+			s.Reason += fmt.Sprintf("; WARNING: the next \"helm upgrade\" of %s creates it and so runs it again, unless you "+
+				"remove it from the chart", release)
+		}
 	default:
 		s.skip(Follow, r.reason)
 		if by := metav1.GetControllerOf(s.old); by != nil {

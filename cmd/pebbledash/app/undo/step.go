@@ -54,6 +54,8 @@ type Step struct {
 	Risk string
 	// Urgent is set on a refused step if the user must act at once to avoid losing data. Reason says what to do.
 	Urgent bool
+	// Encrypted is set if the step is refused because kube-apiserver has encrypted the object.
+	Encrypted bool
 	// Before and After are the object's manifests before and after the write. Before is nil for a creation. Both are
 	// nil if the step writes nothing.
 	Before, After *unstructured.Unstructured

@@ -1,0 +1,107 @@
+package app
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/gateway/checkup"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// adoptStoredPrefix takes --etcd-prefix from the data directory if the flag is not set. "snapshot restore" may have
+// chosen that prefix by itself.
+func adoptStoredPrefix(c *options.CompletedConfig, logger *slog.Logger) (err error) {
+	isSet := c.EtcdPrefix != route.DefaultEtcdPrefix
+	for _, fs := range c.Flags.FlagSets {
+		isSet = isSet || fs.Changed("etcd-prefix")
+	}
+	if stored := member.StoredPrefix(c.DataDir); !isSet && stored != "" && stored != c.EtcdPrefix {
+		logger.Warn("using the data directory's prefix; set --etcd-prefix, which the member needs if it loses its data", "prefix", stored)
+		c.EtcdPrefix = stored
+		c.Routes, err = route.Parse(c.ResourceGroups, stored)
+	}
+	return err
+}
+
+// cachedResources implements watchcache.Resources. The cache needs a fixed mapping, so the function returns the control
+// planes as they were at its first call, which comes after the member has searched its state.
+type cachedResources func() *route.Planes
+
+func (planes cachedResources) ResourcePath(key []byte) []byte { return planes().ResourcePath(key) }
+
+func (planes cachedResources) ResourceName(path string) string {
+	return planes().Of([]byte(path)).ResourceName(path)
+}
+
+// ownedPlanes returns the control planes in which the sender of r may write all keys.
+func (s *memberServer) ownedPlanes(r *http.Request) []route.Prefix {
+	by, err := s.gateway.Caller(r)
+	if err != nil {
+		return nil
+	}
+	return slices.DeleteFunc(s.planes.Seen(), func(p route.Prefix) bool { return !by.Owns(p) })
+}
+
+// planeFindings reports the control planes that the raft groups miss, or whose quota is nearly used up.
+func (s *memberServer) planeFindings() (all []checkup.Finding) {
+	c := s.env.Config
+	var stored, full, unknown []route.Prefix
+	for _, u := range s.meter.Usage() {
+		if stored = append(stored, u.Prefix); u.QuotaBytes > 0 && u.Bytes >= u.QuotaBytes/5*4 {
+			full = append(full, u.Prefix)
+		}
+	}
+	seen := s.planes.Seen()
+	for p := range c.PlaneQuotas {
+		if p != "" && len(seen) > 0 && !slices.Contains(stored, p) {
+			unknown = append(unknown, p)
+		}
+	}
+	add := func(planes []route.Prefix, summary, advice string) {
+		if slices.Sort(planes); len(planes) > 0 {
+			all = append(all, checkup.Finding{Level: checkup.Warn, AdminOnly: true, Summary: fmt.Sprintf(summary, route.Summarize(planes)), Advice: advice})
+		}
+	}
+	if missed := c.Routes.Misses(stored); len(missed) > 0 {
+		pattern, _ := route.CommonPattern(append(seen, missed...))
+		add(missed, "The raft groups miss the keys below %s, because the cluster was created with "+s.planes.Configured().Flag()+".",
+			"All these keys are in the group core, so a storm of events can delay node leases. Restore a snapshot or "+
+				"migrate into a new cluster with "+cmp.Or(pattern, missed[0]).Flag()+" on all members.")
+	}
+	add(full, "The quota of the control plane is over 80%% used for %s.",
+		"At 100% that control plane cannot put keys. Delete objects and compact the store, or raise --control-plane-quota-bytes.")
+	add(unknown, "A quota is set for %s, but the store has no such control plane.", "Check the prefixes in --control-plane-quota-bytes.")
+	if len(seen) >= route.MaxPlanes {
+		add(seen, "The store has too many control planes: %s.", "Further ones have no quota, and are not listed. Move some to another store.")
+	}
+	return all
+}
+
+// planeLogInterval is how often the member looks for new problems of control planes to log.
+const planeLogInterval = 5 * time.Second
+
+// logPlaneFindings logs each problem of control planes when it appears, until the member stops.
+func (s *memberServer) logPlaneFindings() {
+	ticker := s.env.Clock.NewTicker(planeLogInterval)
+	defer ticker.Stop()
+	for logged := []checkup.Finding(nil); ; {
+		select {
+		case <-ticker.C():
+		case <-s.lifetime.Done():
+			return
+		}
+		all := s.planeFindings()
+		for _, f := range all {
+			if !slices.ContainsFunc(logged, func(old checkup.Finding) bool { return old.Summary == f.Summary }) {
+				s.env.Logger.Warn("a control plane needs attention", "problem", f.Summary, "advice", f.Advice)
+			}
+		}
+		logged = all
+	}
+}

@@ -1,0 +1,27 @@
+package gateway
+
+import (
+	"context"
+
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/users"
+)
+
+// controlPlanesServer serves the ControlPlanes service.
+type controlPlanesServer struct {
+	*serviceBase
+	historypb.UnsafeControlPlanesServer
+}
+
+// List returns the control planes of which the caller may read any key.
+func (s *controlPlanesServer) List(ctx context.Context, _ *historypb.ListControlPlanesRequest) (*historypb.ListControlPlanesResponse, error) {
+	by, err := s.users.Check(ctx, users.Authenticated)
+	if err != nil {
+		return nil, toGRPC(err)
+	}
+	resp := &historypb.ListControlPlanesResponse{Configured: string(s.cfg.Planes.Configured()), Routed: s.cfg.Routes.EtcdPrefix() != ""}
+	for _, p := range by.ControlPlanes(s.cfg.Planes.Seen()) {
+		resp.Prefixes = append(resp.Prefixes, string(p))
+	}
+	return resp, nil
+}

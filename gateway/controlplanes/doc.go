@@ -1,0 +1,14 @@
+// Package controlplanes keeps the size, the load and the quota of each control plane in a store. route.Planes decides
+// which keys form a control plane.
+//
+// Each member counts for itself, and stores nothing. A [Meter] adds up the published changes. After each compaction it
+// measures the stored versions again, without reading their values.
+//
+// # Invariants
+//
+//  1. A control plane is recognised before watchers see the change that reveals it, unless a raft snapshot brings it.
+//  2. A size counts all stored versions, as the store's quota does. It lacks the writes in flight, and it is too high
+//     between a compaction and the next measurement.
+//
+// All methods may be called concurrently.
+package controlplanes

@@ -1,0 +1,27 @@
+package controlplanes
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestParseQuotas(t *testing.T) {
+	q, err := ParseQuotas(" 10, large/ # 20 ,/free#0")
+	require.NoError(t, err)
+	require.Equal(t, []int64{10, 20, 0}, []int64{q.of("/any"), q.of("/large"), q.of("/free")})
+	for text, want := range map[string]string{"1Gi": "number of bytes", "-1": "number of bytes", "#1": "prefix#bytes", "1,2": "repeats", "/*#1": "pattern"} {
+		_, err := ParseQuotas(text)
+		require.ErrorContains(t, err, want)
+	}
+}
+
+func FuzzParseQuotas(f *testing.F) {
+	f.Add("1,/a#2")
+	f.Fuzz(func(t *testing.T, text string) {
+		q, _ := ParseQuotas(text)
+		for prefix, n := range q {
+			require.False(t, n < 0 || prefix.IsPattern())
+		}
+	})
+}

@@ -1,0 +1,87 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/users"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// maxPurgeBytes limits the size of a purge's key ranges, which every member keeps in memory.
+const maxPurgeBytes = 32 << 10
+
+// Purger is the part of *member.Member that the Purge service uses.
+type Purger interface {
+	Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.TableVersion) (number, revision int64, err error)
+	PurgeProgress(ctx context.Context) []member.PurgeProgress
+}
+
+// purgeServer serves the Purge service.
+type purgeServer struct {
+	*serviceBase
+	historypb.UnsafePurgeServer
+}
+
+// Start starts a purge.
+func (s *purgeServer) Start(ctx context.Context, r *historypb.StartPurgeRequest) (*historypb.StartPurgeResponse, error) {
+	by, err := s.users.IdentifyLatest(ctx)
+	if err == nil {
+		err = users.Admin(by)
+	}
+	switch {
+	case err != nil:
+		return nil, toGRPC(err)
+	case s.cfg.Purger == nil:
+		return nil, unimplemented("purging is not enabled on this server")
+	case s.IsCorrupt():
+		return nil, rpctypes.ErrGRPCCorrupt
+	case len(r.Ranges) == 0 || proto.Size(r) > maxPurgeBytes:
+		return nil, status.Errorf(codes.InvalidArgument, "pebbledash: a purge needs at least one key, and at most %d KiB of keys", maxPurgeBytes>>10)
+	}
+	var spans []mvcc.Span
+	for _, keys := range r.Ranges {
+		if len(keys.GetKey()) == 0 {
+			return nil, rpctypes.ErrGRPCEmptyKey
+		}
+		spans = append(spans, mvcc.SpanOf(keys.Key, keys.RangeEnd))
+	}
+	resp := &historypb.StartPurgeResponse{}
+	err = s.users.Write(ctx, by, users.Admin, func(checked evaluate.TableVersion) (err error) {
+		resp.Number, resp.Revision, err = s.cfg.Purger.Purge(ctx, spans, checked)
+		return err
+	})
+	switch {
+	case errors.Is(err, evaluate.ErrMirroring):
+		return nil, migratingError(s.store)
+	case errors.Is(err, member.ErrTooManyPurges):
+		return nil, status.Error(codes.FailedPrecondition, err.Error())
+	case err != nil:
+		return nil, toGRPC(err)
+	}
+	s.log.Info("started a purge", "purge", resp.Number, "revision", resp.Revision, "user", by.User(), "first_key", string(spans[0].Key), "ranges", len(spans))
+	return resp, nil
+}
+
+// Progress tells how far each member has come with the purges.
+func (s *purgeServer) Progress(ctx context.Context, _ *historypb.PurgeProgressRequest) (*historypb.PurgeProgressResponse, error) {
+	if err := s.checkPermission(ctx, users.Admin); err != nil {
+		return nil, err
+	}
+	if s.cfg.Purger == nil {
+		return nil, unimplemented("purging is not enabled on this server")
+	}
+	resp := &historypb.PurgeProgressResponse{}
+	for _, p := range s.cfg.Purger.PurgeProgress(ctx) {
+		resp.Members = append(resp.Members, &historypb.MemberPurgeProgress{Name: p.Name, Finished: p.Finished, Problem: p.Problem})
+	}
+	return resp, nil
+}

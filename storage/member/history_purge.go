@@ -1,0 +1,120 @@
+package member
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"math"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/peer"
+)
+
+// purgesTable has a row for each purge, so that a member that is down learns of it later. A row's key is the purge's
+// number in decimal, and its value is a [purge] as JSON. The number is the version of the table that added the row.
+// This is part of the file format, and should not be changed.
+const purgesTable = "purges"
+
+// maxPurges limits the purges that some member has yet to finish.
+const maxPurges = 256
+
+// ErrTooManyPurges means that a purge was refused, because too many earlier ones are unfinished.
+var ErrTooManyPurges = errors.New("pebbledash: too many purges are unfinished; start, upgrade or remove the members that have not finished them")
+
+// A purge erases the values of some keys' old versions, up to a revision.
+type purge struct {
+	Revision int64       `json:"revision"`
+	Spans    []mvcc.Span `json:"spans"`
+}
+
+func (p *purge) covers(key []byte, rev int64) bool {
+	return rev <= p.Revision && slices.ContainsFunc(p.Spans, func(s mvcc.Span) bool { return s.Contains(key) })
+}
+
+// PurgeProgress tells how far a member has come with the purges. Its JSON is part of the protocol between members.
+type PurgeProgress struct {
+	// Name is the member's name, or else its ID.
+	Name string `json:"-"`
+	// Finished is the number up to which the member has finished all purges.
+	Finished int64 `json:"finished"`
+	// Problem is the reason why the member does not advance, or "".
+	Problem string `json:"problem,omitempty"`
+}
+
+// Purge compacts the store at its current revision, and tells every member to erase the old values of the given keys
+// from its files. It does not wait for them; see [Member.PurgeProgress]. For the last argument, see [Member.Do].
+func (m *Member) Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.TableVersion) (number, revision int64, err error) {
+	finished := int64(math.MaxInt64)
+	for _, p := range m.PurgeProgress(ctx) {
+		finished = min(finished, p.Finished)
+	}
+	if revision, err = m.ReadIndex(ctx); err != nil {
+		return 0, 0, err
+	}
+	if _, err := m.Do(ctx, &evaluate.Compact{Revision: revision}, checked); err != nil && !errors.Is(err, mvcc.ErrCompacted) {
+		return 0, 0, err
+	}
+	row, err := json.Marshal(purge{revision, spans})
+	if err != nil {
+		return 0, 0, err
+	}
+	for {
+		version, rows, err := m.LinearizableRecords(ctx, purgesTable)
+		if err != nil {
+			return 0, 0, err
+		}
+		var writes []mvcc.RecordWrite
+		for key := range rows {
+			if n, err := strconv.ParseInt(key, 10, 64); err == nil && n <= finished {
+				writes = append(writes, mvcc.RecordWrite{Key: key})
+			}
+		}
+		if len(rows)-len(writes) >= maxPurges {
+			return 0, 0, ErrTooManyPurges
+		}
+		writes = append(writes, mvcc.RecordWrite{Key: strconv.FormatInt(version+1, 10), Value: row})
+		if number, err = m.WriteRecords(ctx, purgesTable, version, writes); !errors.Is(err, evaluate.ErrRecordsChanged) {
+			return number, revision, err
+		}
+	}
+}
+
+// PurgeProgress asks all members how far they have come with the purges.
+func (m *Member) PurgeProgress(ctx context.Context) []PurgeProgress {
+	ctx, cancel := m.withRequestTimeout(ctx)
+	defer cancel()
+	members := m.Members()
+	all := make([]PurgeProgress, len(members))
+	var wg sync.WaitGroup
+	for i, info := range members {
+		wg.Go(func() {
+			all[i] = m.askPurgeProgress(ctx, info.ID)
+			all[i].Name = cmp.Or(info.Name, FormatID(info.ID))
+		})
+	}
+	wg.Wait()
+	return all
+}
+
+func (m *Member) askPurgeProgress(ctx context.Context, id uint64) (p PurgeProgress) {
+	if id == m.id.MemberID {
+		return m.purger.progress()
+	}
+	absent := PurgeProgress{Problem: "it cannot be reached; it erases the values when it returns"}
+	if m.network.peers == nil || !m.IsConnected(id) {
+		return absent
+	}
+	reply, err := m.network.peers.Call(ctx, id, methodPurgeProgress, nil)
+	if _, refused := errors.AsType[*peer.RemoteError](err); refused {
+		return PurgeProgress{Problem: "it runs an older release; it erases the values when it is upgraded"}
+	}
+	if err != nil || json.Unmarshal(reply, &p) != nil {
+		return absent
+	}
+	return p
+}

@@ -1,0 +1,267 @@
+package member
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/history"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
+)
+
+const (
+	// purgedName is the file that holds PurgeProgress.Finished, in decimal. If it is missing or incomplete, the member
+	// repeats some purges.
+	purgedName = "PURGED"
+	// A failed purge is tried again after minPurgeRetryDelay. The delay doubles up to maxPurgeRetryDelay.
+	minPurgeRetryDelay = time.Minute
+	maxPurgeRetryDelay = time.Hour
+	// maxDefragmentWait is how long Defragment waits for the rewrite of the state. etcdctl gives up after 5 seconds.
+	maxDefragmentWait = 2 * time.Second
+)
+
+// A purger erases old values from this member's files. Each of its steps can be repeated after a crash.
+type purger struct {
+	*env
+	backend  *backend
+	records  *records
+	scrubber *scrubber
+	history  *keyHistory
+
+	finished atomic.Int64
+	// historyErased, stateErased and logsErased are the purges up to which each step has succeeded. A retry skips such a
+	// step, because it is costly. Only the loop uses them.
+	historyErased, stateErased, logsErased int64
+	// failure is the last attempt's failure, or nil while an attempt runs.
+	failure atomic.Pointer[purgeFailure]
+
+	// rewriteMu is held while the state is rewritten, and guards rewrittenRev. It is taken before any other lock.
+	rewriteMu sync.Mutex
+	// rewrittenRev is the compacted revision at the last rewrite for Defragment.
+	rewrittenRev int64
+}
+
+type purgeFailure struct {
+	number int64
+	err    error
+}
+
+func (p *purger) progress() PurgeProgress {
+	progress := PurgeProgress{Finished: p.finished.Load()}
+	// A newer purge gets an attempt of its own.
+	version, _, _ := p.records.get(purgesTable)
+	if f := p.failure.Load(); f != nil && f.number >= version {
+		progress.Problem = f.err.Error()
+	}
+	return progress
+}
+
+func (p *purger) serveProgress() ([]byte, error) { return json.Marshal(p.progress()) }
+
+// loop carries out the purges in purgesTable that this member has not finished.
+func (p *purger) loop(ctx context.Context) {
+	if text, err := p.backend.dir.readFile(purgedName); err == nil {
+		if n, err := strconv.ParseInt(string(text), 10, 64); err == nil {
+			p.finished.Store(n)
+		}
+	}
+	for delay := minPurgeRetryDelay; ctx.Err() == nil; {
+		changed := p.records.changed.wait()
+		p.failure.Store(nil)
+		version, rows, err := p.records.get(purgesTable)
+		if err == nil && version > p.finished.Load() {
+			err = p.finish(ctx, version, rows)
+		}
+		if err != nil && ctx.Err() == nil {
+			p.failure.Store(&purgeFailure{version, err})
+			p.cfg.Logger.Error("cannot erase purged values from this member's files", "retry_in", delay, "error", err)
+			_ = p.await(ctx, changed, delay)
+			delay = min(2*delay, maxPurgeRetryDelay)
+			continue
+		}
+		delay = minPurgeRetryDelay
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// finish carries out all unfinished purges in the given version of purgesTable.
+func (p *purger) finish(ctx context.Context, version int64, rows map[string][]byte) error {
+	var pending []purge
+	for key, row := range rows {
+		var one purge
+		number, err := strconv.ParseInt(key, 10, 64)
+		if err := errors.Join(err, json.Unmarshal(row, &one)); err != nil {
+			return fmt.Errorf("the record of purge %q is malformed: %w", key, err)
+		}
+		if number <= p.finished.Load() {
+			continue
+		}
+		pending = append(pending, one)
+		// After the scrub, the old versions are rows only in the history.
+		if err := p.scrubber.wait(ctx, one.Revision); err != nil {
+			return err
+		}
+	}
+	p.cfg.Logger.Info("erasing purged values from this member's files", "purge", version)
+	// Make the scrub durable, so that a crash cannot bring the versions back.
+	if err := p.backend.flushState(); err != nil {
+		return err
+	}
+	step := func(erased *int64, erase func(context.Context) error) (err error) {
+		if *erased < version {
+			err = erase(ctx)
+		}
+		if err == nil {
+			*erased = version
+		}
+		return err
+	}
+	err := errors.Join(
+		step(&p.historyErased, func(ctx context.Context) error { return p.eraseInHistory(ctx, pending) }),
+		step(&p.stateErased, p.eraseInState), step(&p.logsErased, p.eraseInLogs), p.checkNothingAside())
+	if err != nil {
+		return err
+	}
+	if err := p.backend.dir.writeFile(purgedName, strconv.AppendInt(nil, version, 10), true); err != nil {
+		return err
+	}
+	if err := engine.SyncDir(p.cfg.FS, p.cfg.Dir); err != nil {
+		return err
+	}
+	p.finished.Store(version)
+	p.cfg.Logger.Info("erased purged values from this member's files", "purge", version)
+	return nil
+}
+
+// checkNothingAside fails if a repair has set files aside. They may be the only copy of some writes, so a purge must not
+// delete them.
+func (p *purger) checkNothingAside() error {
+	for _, sub := range append(dataSubdirs(), "") {
+		for _, name := range []string{damagedName, strayName} {
+			if path := p.cfg.FS.PathJoin(p.backend.dir.path(sub), name); p.backend.dir.exists(path) {
+				return fmt.Errorf("%s holds files from before a repair; delete it once the member is repaired, and purge again", path)
+			}
+		}
+	}
+	return nil
+}
+
+func (p *purger) eraseInHistory(ctx context.Context, pending []purge) error {
+	if err := p.cfg.FS.RemoveAll(p.backend.dir.HistoryDir() + history.DamagedSuffix); err != nil || p.cfg.History == nil {
+		return err
+	}
+	store := p.history.usableStore()
+	if store == nil {
+		return errors.New("the member's history has failed; see its log, and restart it")
+	}
+	return store.Purge(ctx, func(key []byte, rev int64) bool {
+		return slices.ContainsFunc(pending, func(one purge) bool { return one.covers(key, rev) })
+	})
+}
+
+func (p *purger) eraseInState(ctx context.Context) error {
+	p.rewriteMu.Lock()
+	err := p.rewriteStateLocked(ctx)
+	p.rewriteMu.Unlock()
+	if err != nil {
+		return err
+	}
+	if err := p.backend.state.AwaitDeletions(ctx); err != nil {
+		return err
+	}
+	// A running backup has hard links to the old files.
+	dir := p.backend.dir.checkpointsDir()
+	names, err := p.cfg.FS.List(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	for _, name := range names {
+		for ctx.Err() == nil && p.backend.dir.exists(p.cfg.FS.PathJoin(dir, name)) {
+			p.sleep(ctx, p.cfg.electionTimeout())
+		}
+	}
+	return cmp.Or(err, ctx.Err())
+}
+
+func (p *purger) rewriteStateLocked(ctx context.Context) error {
+	needed := p.backend.state.Metrics().DiskSpaceUsage()
+	needed += needed/2 + minFreeBytes // Writes go on meanwhile.
+	if left, _, known, err := engine.SpaceLeft(p.cfg.FS, p.backend.dir.StateDir()); err == nil && known && left < needed {
+		return fmt.Errorf("rewriting the member's data needs %d MiB of free disk space, but only %d MiB are free", needed>>20, left>>20)
+	}
+	return p.backend.state.Rewrite(ctx)
+}
+
+// eraseInLogs drops all applied entries, including those that are normally kept for members that are down.
+func (p *purger) eraseInLogs(ctx context.Context) error {
+	files, ok := p.backend.logs.(logFiles)
+	if !ok {
+		return errors.New("the member's raft logs have the format of an older release; upgrade all members, and then restart this one")
+	}
+	mustDrop := map[*replica]uint64{}
+	for pause := p.cfg.electionTimeout(); ctx.Err() == nil; pause = p.cfg.TickInterval {
+		if err := p.backend.flushState(); err != nil {
+			return err
+		}
+		durable := map[*replica]uint64{}
+		for _, r := range p.backend.replicas {
+			applied, err := r.store.DurableApplied()
+			if err != nil {
+				return err
+			}
+			durable[r], mustDrop[r] = applied.Index, cmp.Or(mustDrop[r], applied.Index)
+		}
+		p.sleep(ctx, pause) // Let the running members fetch these entries, so that they need no snapshot.
+		isDropped := true
+		for r, index := range durable {
+			if err := r.log.Truncate(min(index, r.laggards.maxTruncateIndex())); err != nil {
+				return err
+			}
+			// Ask the files, which a concurrent truncation or a snapshot reaches last.
+			stored, _, err := files.Load(r.id, func(raftlog.Position, int) error { return nil })
+			isDropped = isDropped && err == nil && stored.Truncated.Index >= mustDrop[r]
+		}
+		if isDropped {
+			if err := files.Erase(); !errors.Is(err, raftlog.ErrBusy) {
+				return err
+			}
+		}
+		p.sleep(ctx, p.cfg.electionTimeout())
+	}
+	return ctx.Err()
+}
+
+// defragment rewrites the state, so that its files and later full backups lack the versions that the compaction at
+// revision rev has freed. A long rewrite continues in the background.
+//
+// REQUIRES: these versions are scrubbed.
+func (p *purger) defragment(ctx context.Context, rev int64) {
+	done := make(chan struct{})
+	p.run(func(ctx context.Context) {
+		defer close(done)
+		p.rewriteMu.Lock()
+		defer p.rewriteMu.Unlock()
+		if rev <= p.rewrittenRev || ctx.Err() != nil {
+			return
+		}
+		if err := p.rewriteStateLocked(ctx); err == nil {
+			p.rewrittenRev = rev
+			p.cfg.Logger.Info("rewrote the state without the compacted versions", "compacted_revision", rev)
+		} else if ctx.Err() == nil {
+			p.cfg.Logger.Warn("cannot rewrite the state; its files may still hold compacted versions", "error", err)
+		}
+	})
+	_ = p.await(ctx, done, maxDefragmentWait)
+}
