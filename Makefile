@@ -92,6 +92,7 @@ help:
 	@echo 'make kube         a Kubernetes control plane on top of it (builds Kubernetes the first time)'
 	@echo 'make kube-move    an etcd of MOVE_MB (8000) below kube-apiserver, moved over with two interruptions, and back'
 	@echo 'make kube-storm   200,000 events that end together, and 5,000 pods created and deleted at once, below kube-apiserver (a quarter of an hour)'
+	@echo 'make kube-tenants 102 control planes beside one that fills its quota and storms, on Pebbledash and on etcd'
 	@echo 'make kube-undo    ten accidents undone in a cluster with applications, and ten changes among 100,000 objects (needs helm or micromamba)'
 	@echo 'make kube-backup  a cluster followed into a bucket for $(FOLLOW) with faults, 20 moments restored, and all members lost (FOLLOW=...)'
 	@echo 'make kubemark     $(NODES) hollow nodes, $(PODS) pods and clients that load them, beside etcd'
@@ -305,6 +306,11 @@ older-etcd: build
 kube-undo: build
 	helm=$$(gateway/conformance/kube/install.sh); PATH=$$PATH:$$helm PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_UNDO=1 \
 		go test ./gateway/conformance/kube -count=1 -v -timeout 60m -run 'TestAccidents|TestUndoInLargeCluster'
+
+.PHONY: kube-tenants
+kube-tenants: build
+	benchmarks/peers/build.sh etcd-all kube-all
+	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_TENANTS=1 go test ./gateway/conformance/kube -count=1 -v -run TestTenants
 
 .PHONY: kube-backup
 kube-backup: build

@@ -58,7 +58,7 @@ func TestAudit(t *testing.T) {
 func startAudited(t *testing.T, b binaries) *auditCluster {
 	t.Helper()
 	dir := t.TempDir()
-	c := &auditCluster{&cluster{t: t, layout: layout{members: 3}, dir: dir, bin: b, creds: newCredentials(t, dir), report: &report{}}, map[string]string{}}
+	c := &auditCluster{&cluster{t: t, layout: layout{members: 3, hidesPrefix: true}, dir: dir, bin: b, creds: newCredentials(t, dir), report: &report{}}, map[string]string{}}
 	t.Cleanup(func() { c.logUnknownWarnings(t) })
 	admin := c.creds.addUser(t, "admin", "system:masters")
 	for _, user := range []string{"alice", "bob", "carol"} {
@@ -70,8 +70,7 @@ func startAudited(t *testing.T, b binaries) *auditCluster {
 	c.makeStore()
 	for i, m := range c.store {
 		m.args = append(m.args, "--listen-operators-urls=https://"+address(auditPort, i), "--console",
-			"--audit-webhook-allowed-cn=kube-apiserver-etcd-client", "--trusted-ca-file="+c.creds.path("ca.crt"),
-			"--cert-file="+c.creds.path("server.crt"), "--key-file="+c.creds.path("server.key"))
+			"--audit-webhook-allowed-cn=kube-apiserver-etcd-client")
 	}
 	c.startStore(t, c.store...)
 
@@ -155,7 +154,7 @@ func (c *auditCluster) testDeploymentAuthors(t *testing.T) {
 	t.Log("\n" + table)
 	api := operatorsPath + "namespaces/" + nsShop + "/objectversions?fieldSelector=resource=deployments"
 	for _, text := range []string{
-		table, c.page(t, api), c.page(t, "/console/versions?key=/registry/deployments/shop/web"), c.page(t, "/console/changed?of=shop"),
+		table, c.page(t, api), c.page(t, "/console/versions?key="+c.prefix()+"/deployments/shop/web"), c.page(t, "/console/changed?of=shop"),
 	} {
 		for _, want := range []string{"carol", "dev", "127.0.0.1", "kubectl/v", deleter.AuditId} {
 			require.Contains(t, text, want)

@@ -73,7 +73,8 @@ func TestBackups(t *testing.T) {
 
 func (c *backupCluster) follow(t *testing.T) {
 	t.Helper()
-	c.follower = c.repository.At(c.proxy.URL).Follow(t, "--endpoints="+strings.Join(c.endpoints(clientPort), ","), "--incremental-every=30s", "--full-every=3m")
+	c.follower = c.repository.At(c.proxy.URL).Follow(t, append(c.memberFlags(0)[1:],
+		"--endpoints="+strings.Join(c.endpoints(clientPort), ","), "--incremental-every=30s", "--full-every=3m")...)
 }
 
 // churn creates and deletes config maps, and scales a deployment, until ctx ends. It ignores failures.

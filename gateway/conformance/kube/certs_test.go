@@ -3,14 +3,22 @@
 package kube
 
 import (
+	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/base64"
+	"fmt"
+	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
 )
+
+// encryptionFile is kube-apiserver's --encryption-provider-config. Its provider authenticates each value's key, so
+// decrypting needs the right prefix.
+const encryptionFile = "encryption.yaml"
 
 // credentials holds the certificates and tokens of the cluster's processes. Its methods fail the test on an error.
 type credentials struct {
@@ -25,6 +33,10 @@ func newCredentials(t *testing.T, dir string) *credentials {
 	files, err := certs.NewKubernetes(dir, "pebbledash-operators.kube-system.svc")
 	require.NoError(t, err)
 	require.NoError(t, files.Issue("proxy", frontProxy))
+	require.NoError(t, os.WriteFile(files.Path(encryptionFile), fmt.Appendf(nil, `apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources: [{resources: [secrets], providers: [{aesgcm: {keys: [{name: k, secret: %q}]}}]}]
+`, base64.StdEncoding.EncodeToString([]byte(rand.Text()[:16]))), 0o600))
 	return &credentials{files: files, ca: files.Certificate()}
 }
 

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
@@ -27,7 +28,7 @@ const (
 // compaction.
 func testHistory(t *testing.T, dir string, b binaries) {
 	t.Helper()
-	c := startCluster(t, layout{members: 1}, dir, b, &report{})
+	c := startCluster(t, layout{members: 1, hidesPrefix: true}, dir, b, &report{})
 	defer c.stop(t)
 
 	c.kubectl(t, "create", "namespace", nsShop)
@@ -85,6 +86,8 @@ func testHistory(t *testing.T, dir string, b binaries) {
 	if got := c.history(t, "diff", "configmaps/settings", "-n", nsShop, from); !strings.Contains(got, "-  colour: red\n") {
 		t.Errorf("the difference is wrong:\n%s", got)
 	}
+	_, err = c.tryHistory(t, "", "apply", "-n", nsShop, good, "--yes", "--encryption-provider-config=")
+	require.ErrorContains(t, err, "nothing was changed, because some objects cannot be decrypted")
 	if got := c.history(t, "apply", "-n", nsShop, good, "--yes"); strings.Count(got, " created\n") != 5 {
 		t.Errorf("want 5 objects created, without the Job:\n%s", got)
 	}
@@ -138,12 +141,12 @@ func (c *cluster) testHistoryByKubeconfig(t *testing.T, changed, good string) {
 		t.Errorf("find as the viewer: error %v, want config maps and no secrets:\n%s", err, found)
 	}
 	c.wantKubectlError(t, "forbidden", "", "get", "objectversions", "-n", nsShop, "--field-selector=resource=secrets", "--as="+viewer)
-	if out := c.kubectl(t, "get", "objectversions", "-n", nsShop, "--field-selector=resource=secrets", "-o", "yaml"); !strings.Contains(out, "p: aGlkZGVu") {
+	if out := c.kubectl(t, "get", "objectversions", "-n", nsShop, "--field-selector=resource=secrets", "-o", "yaml"); !strings.Contains(out, "encrypted by kube-apiserver (aesgcm") {
 		t.Errorf("the administrator does not see the secret:\n%s", out)
 	}
 
 	// The undo also works when it is given only a kubeconfig, and not the store's address.
-	c.kubectl(t, "-n", nsShop, "delete", "deployment,configmap", "--all")
+	c.kubectl(t, "-n", nsShop, "delete", "deployment,configmap,secret", "--all")
 	if out, err := c.runHistory(t, "", "apply", "-n", nsShop, good, "--yes", "--kubeconfig="+c.kubeconfig); err != nil {
 		t.Errorf("%v:\n%s", err, out)
 	}
@@ -195,7 +198,7 @@ func (c *cluster) tryHistory(t *testing.T, stdin string, args ...string) (string
 // memberFlags returns the flags that connect a command to member i.
 func (c *cluster) memberFlags(i int) []string {
 	flags := []string{"--endpoints=" + c.endpoints(clientPort)[i]}
-	if os.Getenv(envTLS) == "1" {
+	if !c.layout.plain {
 		flags = append(flags, "--cacert="+c.creds.path("ca.crt"), "--cert="+c.creds.path("server.crt"), "--key="+c.creds.path("server.key"))
 	}
 	return flags
@@ -203,7 +206,7 @@ func (c *cluster) memberFlags(i int) []string {
 
 func (c *cluster) runHistory(t *testing.T, stdin string, args ...string) (string, error) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), c.bin.store, append([]string{"history"}, args...)...)
+	cmd := exec.CommandContext(t.Context(), c.bin.store, slices.Concat([]string{"history", args[0], c.encryptionFlag()}, args[1:])...)
 	cmd.Env = append(os.Environ(), "KUBECONFIG="+c.kubeconfig)
 	cmd.Stdin = strings.NewReader(stdin)
 	var stderr strings.Builder

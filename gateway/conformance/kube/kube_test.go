@@ -37,7 +37,7 @@ func TestKube(t *testing.T) {
 			if err := os.Mkdir(dir, 0o700); err != nil {
 				t.Fatal(err)
 			}
-			runSession(t, l, dir, b, testing.Short() && l.runsInShort)
+			runSession(t, l, dir, b, l.plain || testing.Short() && l.runsInShort)
 		})
 	}
 }
@@ -77,6 +77,11 @@ func runSession(t *testing.T, l layout, dir string, b binaries, brief bool) {
 		t.Run("jobs", c.testJobs)
 	}
 	t.Run("event ttl", expiry.test)
+	if l.plain { // The rest does not depend on TLS, encryption or the prefix.
+		c.wantNoFailures(t, "in the plain session", storeRequests{}, c.countStoreRequests(t))
+		c.stop(t)
+		return
+	}
 
 	expiry = c.createExpiringEvent(t, "before-the-crash")
 	c.wantNoFailures(t, "before kill -9", storeRequests{}, c.countStoreRequests(t))

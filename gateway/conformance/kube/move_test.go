@@ -30,7 +30,7 @@ const (
 	// envMove names the variable that sets the size of TestMove's etcd, in MB.
 	envMove = "PEBBLEDASH_KUBE_MOVE_MB"
 	// Ballast is random data that fills etcd. kube-apiserver does not cache it, because its keys belong to no resource.
-	ballastPrefix = "/registry/ballast/"
+	ballastPrefix = productionPrefix + "/ballast/"
 	ballastBytes  = 125_000
 	// moveTimeout is the timeout for steps that read all data.
 	moveTimeout = 30 * time.Minute
@@ -66,8 +66,11 @@ func TestMove(t *testing.T) {
 		return err == nil || kubeclient.HasCode(err, http.StatusConflict)
 	})
 	stopWrites := m.write(t)
-	ours := m.serve(t, m.bin.store, 1)
+	ours := m.serve(t, m.bin.store, 1, "--etcd-prefix="+m.prefix())
 	flags := []string{"--from=" + old.url, "--to=" + ours.url, "--work-dir=" + m.dir}
+	for _, flag := range m.memberFlags(0)[1:] {
+		flags = append(flags, "--from"+flag[1:], "--to"+flag[1:])
+	}
 	mirror := m.copyWithPauses(t, old, ours, flags)
 
 	old.addExpiringKeys(t)
@@ -129,8 +132,10 @@ func (m *move) dataDirAndFlags(i int) (data string, flags []string) {
 func (m *move) serve(t *testing.T, program string, i int, more ...string) *movedStore {
 	t.Helper()
 	data, flags := m.dataDirAndFlags(i)
-	url := "http://" + address(clientPort, i)
+	url := m.scheme() + address(clientPort, i)
 	p := startProcess(t, m.dir, fmt.Sprint("store-", i), program, append(append(flags, more...),
+		"--cert-file="+m.creds.path("server.crt"), "--key-file="+m.creds.path("server.key"),
+		"--trusted-ca-file="+m.creds.path("ca.crt"), "--client-cert-auth",
 		"--listen-client-urls="+url, "--advertise-client-urls="+url, "--listen-peer-urls=http://"+address(peerPort, i),
 		fmt.Sprint("--quota-backend-bytes=", int64(m.megabytes+1000)*2_000_000))...)
 	p.waitLog(t, 0, "ready to serve client requests", moveTimeout)
@@ -197,7 +202,8 @@ func (m *move) useStore(t *testing.T, s *movedStore) {
 	t.Helper()
 	// An etcd compaction reads all data, so lengthen the compaction interval in proportion to the data size.
 	interval := compactionInterval + time.Duration(m.megabytes)*5*time.Millisecond
-	args := append(m.apiserverArgs()[len(m.storeFlags()):], "--etcd-servers="+s.url, "--etcd-compaction-interval="+interval.String())
+	// The first argument is the cluster's own --etcd-servers.
+	args := append(m.apiserverArgs()[1:], "--etcd-servers="+s.url, "--etcd-compaction-interval="+interval.String())
 	m.apiserver = startProcess(t, m.dir, "kube-apiserver", m.bin.apiserver, args...)
 	m.waitReady(t, moveTimeout)
 }
@@ -285,7 +291,7 @@ func (m *move) moveBackToEtcd(t *testing.T, ours *movedStore) (etcd *movedStore)
 	m.timed("back: without kube-apiserver", func() {
 		file := filepath.Join(m.dir, "back.db")
 		m.timed("back: snapshot save", func() {
-			runProgram(t, server.Peer(t, "etcdctl").Path, "--endpoints="+ours.url, "snapshot", "save", file)
+			runProgram(t, server.Peer(t, "etcdctl").Path, append(m.memberFlags(0)[1:], "--endpoints="+ours.url, "snapshot", "save", file)...)
 		})
 		_, flags := m.dataDirAndFlags(2)
 		m.timed("back: etcdutl snapshot restore", func() {

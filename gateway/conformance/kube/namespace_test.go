@@ -20,7 +20,6 @@ const (
 	envTarget  = "PEBBLEDASH_CONFORMANCE_TARGET"
 	envRewrite = "PEBBLEDASH_KUBE_REWRITE"
 	envKeep    = "PEBBLEDASH_KUBE_KEEP"
-	envTLS     = "PEBBLEDASH_KUBE_TLS"
 
 	envStorm       = "PEBBLEDASH_KUBE_STORM"
 	envStormEvents = "PEBBLEDASH_KUBE_EVENTS"

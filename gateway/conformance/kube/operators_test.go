@@ -137,6 +137,7 @@ func (c *cluster) testOperatorsRights(t *testing.T) {
 	for _, row := range []struct{ path, fields, want string }{
 		// want lists one result for each user: stranger, viewer, reader, owner and the cluster's administrator.
 		{"clustermembers", "", "403 200 403 403 200"},
+		{"controlplanes", "", "403 200 403 403 200"},
 		{"raftgroups", "", "403 200 403 403 200"},
 		{"storedresources", "", "403 200 403 403 200"},
 		{own, "", "403 403 200+config 200+config+secret 200+config+secret"},

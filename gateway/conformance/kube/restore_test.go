@@ -181,7 +181,7 @@ func (c *cluster) testCaches(t *testing.T) {
 // It reads the store at the list's revision.
 func (c *cluster) compareCache(t *testing.T, client *clientv3.Client, what string, list *object) {
 	t.Helper()
-	stored, err := client.Get(t.Context(), "/registry/", clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithRev(list.revision(t)))
+	stored, err := client.Get(t.Context(), c.prefix()+"/", clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithRev(list.revision(t)))
 	if err != nil {
 		t.Errorf("%s: the store at %s: %v", what, list.Metadata.ResourceVersion, err)
 		return

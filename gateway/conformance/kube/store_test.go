@@ -18,12 +18,17 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // layout describes the store's members, and how kube-apiserver reaches them.
 type layout struct {
 	name    string
 	members int
+	// plain turns off what production clusters have: mutual TLS, encrypted Secrets, and a prefix other than /registry.
+	plain bool
+	// hidesPrefix is set if the members get no --etcd-prefix, and must recognise the control plane.
+	hidesPrefix bool
 	// overrides is set if each resource in serverOverrides has its own client port.
 	overrides bool
 	// flags are additional flags for Pebbledash members. etcd does not get them.
@@ -36,6 +41,7 @@ type layout struct {
 
 var layouts = []layout{
 	{name: "one member", members: 1},
+	{name: "plain", members: 1, plain: true, runsInShort: true},
 	{name: "three members", members: 3},
 	{name: "overrides to one member", members: 1, overrides: true},
 	{name: "overrides to three members", members: 3, overrides: true, runsInShort: true},
@@ -70,8 +76,23 @@ func address(port, i int) string {
 	return net.JoinHostPort("127.0.0.1", strconv.Itoa(port+i*portStep))
 }
 
-func scheme() string {
-	if os.Getenv(envTLS) == "1" {
+// productionPrefix is the --etcd-prefix of all layouts but the plain one.
+const productionPrefix = "/kubernetes.io"
+
+func (c *cluster) prefix() string {
+	if c.layout.plain {
+		return route.DefaultEtcdPrefix
+	}
+	return productionPrefix
+}
+
+// encryptionFlag returns the flag that gives kube-apiserver or a command the key of the Secrets.
+func (c *cluster) encryptionFlag() string {
+	return "--encryption-provider-config=" + c.creds.path(encryptionFile)
+}
+
+func (c *cluster) scheme() string {
+	if !c.layout.plain {
 		return "https://"
 	}
 	return "http://"
@@ -81,7 +102,7 @@ func scheme() string {
 func (c *cluster) endpoints(port int) []string {
 	var urls []string
 	for i := range c.layout.members {
-		urls = append(urls, scheme()+address(port, i))
+		urls = append(urls, c.scheme()+address(port, i))
 	}
 	return urls
 }
@@ -96,8 +117,9 @@ func (c *cluster) storeFlags() []string {
 		}
 		flags = append(flags, "--etcd-servers-overrides="+strings.Join(all, ","))
 	}
-	if os.Getenv(envTLS) == "1" {
+	if !c.layout.plain {
 		flags = append(flags,
+			"--etcd-prefix="+c.prefix(), c.encryptionFlag(),
 			"--etcd-cafile="+c.creds.path("ca.crt"),
 			"--etcd-certfile="+c.creds.path("server.crt"),
 			"--etcd-keyfile="+c.creds.path("server.key"))
@@ -113,13 +135,13 @@ func (c *cluster) makeStore() {
 	}
 	for i := range c.layout.members {
 		m := &storeMember{name: fmt.Sprintf("m%d", i+1)}
-		client, peer := scheme()+address(clientPort, i), scheme()+address(peerPort, i)
+		client, peer := c.scheme()+address(clientPort, i), c.scheme()+address(peerPort, i)
 		listen := client
 		if c.layout.overrides {
 			// Add a client URL for each resource in --etcd-servers-overrides. Pebbledash ties each URL to a group. For
 			// etcd, they are ordinary client URLs.
 			for j, o := range serverOverrides {
-				url := scheme() + address(groupPort+j, i)
+				url := c.scheme() + address(groupPort+j, i)
 				if targetIsEtcd() {
 					listen += "," + url
 				} else {
@@ -136,7 +158,7 @@ func (c *cluster) makeStore() {
 			"--initial-advertise-peer-urls="+peer,
 			"--initial-cluster="+strings.Join(initial, ","),
 			"--watch-progress-notify-interval=5s")
-		if os.Getenv(envTLS) == "1" {
+		if !c.layout.plain {
 			for _, of := range []string{"", "peer-"} {
 				m.args = append(m.args,
 					"--"+of+"cert-file="+c.creds.path("server.crt"),
@@ -146,6 +168,9 @@ func (c *cluster) makeStore() {
 			}
 		}
 		if !targetIsEtcd() {
+			if !c.layout.hidesPrefix {
+				m.args = append(m.args, "--etcd-prefix="+c.prefix())
+			}
 			m.args = append(m.args, c.layout.flags...)
 			if by := os.Getenv(server.TransportVariable); by != "" {
 				m.args = append(m.args, "--grpc-transport="+by)
@@ -178,7 +203,7 @@ func (c *cluster) startStore(t *testing.T, members ...*storeMember) time.Duratio
 // storeTLS returns the TLS configuration for connections to the store, or nil if TLS is off.
 func (c *cluster) storeTLS(t *testing.T) *tls.Config {
 	t.Helper()
-	if os.Getenv(envTLS) != "1" {
+	if c.layout.plain {
 		return nil
 	}
 	return c.creds.clientTLS(t)

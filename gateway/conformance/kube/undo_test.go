@@ -36,6 +36,7 @@ func (c *cluster) testUndoDoesNoHarm(t *testing.T) {
 	t.Run("unknown field", c.testUndoUnknownField)
 	t.Run("server-side apply", c.testUndoServerSideApply)
 	t.Run("applied namespace", c.testUndoAppliedNamespace)
+	t.Run("actions", c.testUndoActions)
 	t.Run("requests", c.testUndoRequests)
 }
 
@@ -238,7 +239,7 @@ func (c *cluster) testUndoOperationalState(t *testing.T) {
 // testUndoUnknownField checks that an undo refuses to restore a config map that has an unknown field. A newer
 // kube-apiserver could have stored such a field.
 func (c *cluster) testUndoUnknownField(t *testing.T) {
-	const key, magic = "/registry/configmaps/default/newer", "k8s\x00"
+	const key, magic = productionPrefix + "/configmaps/default/newer", "k8s\x00"
 	c.kubectl(t, "create", "configmap", "newer", "--from-literal=a=good")
 	store := c.storeClient(t)
 	got, err := store.Get(t.Context(), key)
@@ -305,6 +306,34 @@ func (c *cluster) testUndoAppliedNamespace(t *testing.T) {
 	require.Equal(t, "a", c.field(t, "namespace/bank", ".metadata.labels.team"))
 	plan = c.history(t, "apply", "configmaps/rates", "-n", "bank", good, "--dry-run")
 	wantPlan(t, plan, "create !", "configmaps/rates -n bank", risk)
+}
+
+// testUndoActions runs the commands that "history changes" offers for the deletion of a namespace and of a definition.
+func (c *cluster) testUndoActions(t *testing.T) {
+	c.createCRD(t, "Brick", "bricks.example.com", "Namespaced")
+	c.applyManifests(t, `{apiVersion: v1, kind: Namespace, metadata: {name: yard}}`,
+		`{apiVersion: v1, kind: Secret, metadata: {name: gate, namespace: yard}, stringData: {code: "123"}}`,
+		`{apiVersion: example.com/v1, kind: Brick, metadata: {name: red}}`)
+	from := "--from=" + formatRevision(c.revisionNow(t))
+	c.kubectl(t, "delete", "crd/bricks.example.com", "namespace/yard")
+	changes := c.history(t, "changes", "-A", from)
+	require.Regexp(t, `namespaces/yard .* deleted, with \d objects?\n`, changes)
+	require.Contains(t, changes, "\n    secrets/yard/gate\n")
+
+	// Just before the namespace is gone, it is empty.
+	deleted := regexp.MustCompile(`"revision":(\d+).*"what":"deleted"`).FindStringSubmatch(c.history(t, "versions", "namespaces/yard", "-w", "json"))
+	late := "--at=" + formatRevision(parseRevision(t, deleted[1])-1)
+	_, err := c.tryHistory(t, "", "apply", "namespaces/yard", late, "--yes")
+	require.ErrorContains(t, err, "would come back empty")
+	wantPlan(t, c.history(t, "apply", "-n", "yard", late, "--dry-run"), "create", "secrets/gate -n yard", "")
+
+	commands := regexp.MustCompile(`To undo it: pebbledash (.*)`).FindAllStringSubmatch(changes, -1)
+	require.Len(t, commands, 2, changes)
+	for _, command := range commands {
+		runProgram(t, "sh", "-c", `"$0" `+command[1]+` --yes --kubeconfig="$1"`, c.bin.store, c.kubeconfig)
+	}
+	require.Equal(t, "MTIz", c.field(t, "secret/gate -n yard", ".data.code"))
+	require.Equal(t, "red", c.field(t, "bricks.example.com/red", ".metadata.name"))
 }
 
 // countRequests starts a proxy that counts requests to kube-apiserver. It returns a --kubeconfig flag that points to

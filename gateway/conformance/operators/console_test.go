@@ -145,6 +145,7 @@ func TestConsoleRights(t *testing.T) {
 		"live":         {may: []string{"", "?of=secrets/s", "?of=one"}},
 		"find":         {may: []string{"", "?q=one", "?kind=secrets", "?q=name:s"}},
 		"live/changes": {[]string{"?prefix=/registry/configmaps/"}, []string{"", "?prefix=/registry/secrets/"}},
+		"planes":       everybody,
 		"state":        everybody,
 		"console.css":  everybody,
 		"console.js":   everybody,
