@@ -92,7 +92,7 @@ func decodeVersion(content []byte, maxFormat group.Formats) (*versionFile, error
 	if err := json.Unmarshal(content, &head); err != nil {
 		return nil, err
 	}
-	if head.Format > maxFormat && !hasDamagedLevel(content, maxFormat) {
+	if head.Format > maxFormat {
 		return nil, fmt.Errorf("%w (got format level %d, want at most %d; the directory was created by version %q)",
 			errNewerFormat, head.Format, maxFormat, head.CreatedBy)
 	}
@@ -116,17 +116,16 @@ func decodeVersion(content []byte, maxFormat group.Formats) (*versionFile, error
 	return &versionFile{format: j.Format, identity: id, createdBy: j.CreatedBy}, nil
 }
 
-// hasDamagedLevel reports whether the checksum of a VERSION file fits one of the format levels up to maxFormat. A
-// higher level in that file is then not the work of a newer release.
-func hasDamagedLevel(content []byte, maxFormat group.Formats) bool {
+// levelOfChecksum returns the format level up to maxFormat that the checksum of a VERSION file fits, if any.
+func levelOfChecksum(content []byte, maxFormat group.Formats) (group.Formats, bool) {
 	var j versionJSON
 	_ = json.Unmarshal(content, &j) // After an error, no checksum fits.
 	for j.Format = group.FirstFormats; j.Format <= maxFormat; j.Format++ {
 		if j.CRC32C == j.checksum() {
-			return true
+			return j.Format, true
 		}
 	}
-	return false
+	return 0, false
 }
 
 func (j versionJSON) identity() (Identity, error) {
@@ -155,7 +154,11 @@ func (d *DataDir) readVersion() (*versionFile, error) {
 	}
 	v, err := decodeVersion(content, d.maxFormats)
 	if errors.Is(err, errNewerFormat) {
-		return nil, fmt.Errorf("refusing to open data directory %s: %w; upgrade the binary", d.dir, err)
+		remedy := "upgrade the binary"
+		if level, ok := levelOfChecksum(content, d.maxFormats); ok {
+			remedy += fmt.Sprintf("; if no newer one has run here, %s is damaged: set its format to %d", versionName, level)
+		}
+		return nil, fmt.Errorf("refusing to open data directory %s: %w; %s", d.dir, err, remedy)
 	}
 	if err != nil {
 		return nil, engine.Damaged(d.path(versionName), err)
