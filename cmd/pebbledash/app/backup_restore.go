@@ -28,7 +28,7 @@ type backupRestoreFlags struct {
 	at, line, namespace, snapshot string
 	dryRun                        bool
 	scratch                       *string
-	decrypter           decrypter
+	decrypter                     decrypter
 }
 
 func newBackupRestore(environ []string) *cobra.Command {
