@@ -98,8 +98,9 @@ func (r *Restored) Hash(ctx context.Context, compacted int64) (uint32, error) {
 	return sum, err
 }
 
-// WriteSnapshot writes the restored state in etcd's snapshot format. The snapshot lists no members.
-func (r *Restored) WriteSnapshot(ctx context.Context, out io.Writer) error {
+// WriteSnapshot writes the restored state in etcd's snapshot format. The snapshot lists no members. If keyPrefix is
+// not empty, the snapshot has only the keys that begin with it and their leases, and no users, roles or alarms.
+func (r *Restored) WriteSnapshot(ctx context.Context, out io.Writer, keyPrefix string) error {
 	stores, err := r.stores()
 	if err != nil {
 		return err
@@ -109,11 +110,13 @@ func (r *Restored) WriteSnapshot(ctx context.Context, out io.Writer) error {
 		return err
 	}
 	defer view.Close()
-	tables, err := snapshot.TablesOf(view)
-	if err != nil {
-		return err
+	src := snapshot.Source{View: view, KeyPrefix: []byte(keyPrefix)}
+	if keyPrefix == "" {
+		if src.Tables, err = snapshot.TablesOf(view); err != nil {
+			return err
+		}
 	}
-	w, err := snapshot.New(ctx, snapshot.Source{View: view, Tables: tables})
+	w, err := snapshot.New(ctx, src)
 	if err != nil {
 		return err
 	}

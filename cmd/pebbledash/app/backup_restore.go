@@ -61,7 +61,8 @@ the same moment. If there are none, it names the nearest moments that can be res
 		"creating a data directory.")
 	fs.StringVar(&f.snapshot, "to-snapshot", "", "Write this new, unencrypted file in etcd's snapshot format, instead of creating a data directory.")
 	fs.BoolVar(&f.dryRun, "dry-run", false, "Only read and check the files for the moment, and print the --line and --at that select it.")
-	fs.StringVar(&f.etcdPrefix, "etcd-prefix", "", "kube-apiserver's --etcd-prefix. With --namespace, it chooses among several control planes.")
+	fs.StringVar(&f.etcdPrefix, "etcd-prefix", "", "kube-apiserver's --etcd-prefix. With --namespace, it chooses among several control planes. "+
+		"With --to-snapshot, the file has only this control plane.")
 	f.decrypter.addFlag(fs)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		switch {
@@ -77,6 +78,8 @@ the same moment. If there are none, it names the nearest moments that can be res
 			return usageError{errors.New("--namespace cannot be combined with --data-dir: --namespace prints manifests and creates no data directory")}
 		case f.snapshot != "" && (f.namespace+f.dataDir != "" || f.bump > 0):
 			return usageError{errors.New("--to-snapshot cannot be combined with --namespace, --data-dir or --bump-revision")}
+		case f.snapshot != "" && f.etcdPrefix == "" && fs.Changed("etcd-prefix"):
+			return usageError{errors.New("--etcd-prefix must not be empty; leave it out for a snapshot of all control planes")}
 		case f.dryRun && f.namespace+f.dataDir+f.snapshot != "":
 			return usageError{errors.New("--dry-run cannot be combined with --namespace, --data-dir or --to-snapshot")}
 		}
@@ -157,7 +160,16 @@ func printReadable(cmd *cobra.Command, c *backup.Catalog, p *backup.Plan) error 
 func (f *backupRestoreFlags) writeSnapshot(cmd *cobra.Command, r *backup.Repository, p *backup.Plan) error {
 	err := writeNewFile(f.snapshot, func(out io.Writer) error {
 		return withScratch(cmd, *f.scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
-			return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) error { return restored.WriteSnapshot(cmd.Context(), out) })
+			return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) error {
+				if f.etcdPrefix == "" {
+					return restored.WriteSnapshot(cmd.Context(), out, "")
+				}
+				prefix, err := planeIn(cmd.Context(), restored, f.etcdPrefix)
+				if err != nil {
+					return err
+				}
+				return restored.WriteSnapshot(cmd.Context(), out, prefix.Root())
+			})
 		})
 	})
 	if err == nil {
