@@ -61,7 +61,7 @@ the same moment. If there are none, it names the nearest moments that can be res
 		"creating a data directory.")
 	fs.StringVar(&f.snapshot, "to-snapshot", "", "Write this new, unencrypted file in etcd's snapshot format, instead of creating a data directory.")
 	fs.BoolVar(&f.dryRun, "dry-run", false, "Only read and check the files for the moment, and print the --line and --at that select it.")
-	fs.StringVar(&f.etcdPrefix, "etcd-prefix", "", "kube-apiserver's --etcd-prefix. With --namespace, it chooses among several control planes. "+
+	addPrefixFlag(fs, &f.etcdPrefix, "With --namespace, it chooses among several control planes. "+
 		"With --to-snapshot, the file has only this control plane.")
 	f.decrypter.addFlag(fs)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

@@ -59,8 +59,15 @@ func (f *historyFlags) addForMembers(cmd *cobra.Command, environ []string) {
 	f.environ, f.set, f.consistency = environ, fs, "l"
 	fs.StringVarP(&f.namespace, "namespace", "n", "", "Namespace of the objects. Defaults to \"default\" if you name "+
 		"objects or resources as arguments.")
-	fs.StringVar(&f.etcdPrefix, "etcd-prefix", "", "kube-apiserver's --etcd-prefix. Needed only to choose among several control planes.")
+	addPrefixFlag(fs, &f.etcdPrefix, "Needed only to choose among several control planes.")
 	f.client.add(fs)
+}
+
+// addPrefixFlag adds --etcd-prefix. Its value stays empty unless the user sets it, because the default applies only if
+// the store does not tell the prefix.
+func addPrefixFlag(fs *pflag.FlagSet, value *string, usage string) {
+	fs.StringVar(value, "etcd-prefix", route.DefaultEtcdPrefix, "kube-apiserver's --etcd-prefix. "+usage)
+	*value = ""
 }
 
 // PluginEnv is set in the environment when the program runs as a kubectl plugin.
