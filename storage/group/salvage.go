@@ -7,7 +7,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// DamagedLog is what is left of a group's log.
+// DamagedLog holds the readable entries of a group's log.
 type DamagedLog struct {
 	Remains *raftlog.Remains
 	// Gaps holds the first and the last index of each run of entries that the last EachUnapplied has missed.

@@ -75,7 +75,7 @@ func (d *DataDir) move(names []string, from, to string) error {
 func (d *DataDir) removeDamaged() (err error) {
 	for _, sub := range append(dataSubdirs(), "") {
 		if path := d.fs.PathJoin(d.path(sub), damagedName); d.exists(path) {
-			err = errors.Join(err, d.fs.RemoveAll(path))
+			err = errors.Join(err, d.fs.RemoveAll(path), engine.SyncDir(d.fs, d.path(sub)))
 		}
 	}
 	return err

@@ -30,7 +30,7 @@ type patrol struct {
 	network    *network
 	membership *membership
 
-	// stateDamage is what the last round found in the tables and blob files of the state, or nil.
+	// stateDamage is the last round's finding in the tables and blob files of the state, or nil.
 	stateDamage atomic.Pointer[DamageError]
 	// damaged is the number of databases in which the last round found damage.
 	damaged atomic.Int64

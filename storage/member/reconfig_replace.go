@@ -26,7 +26,7 @@ type replaceRequest struct {
 	PeerURLs  []string      `json:"peer_urls"`
 	Routes    string        `json:"routes"`
 	Formats   group.Formats `json:"formats"`
-	// Origin and Seen are what the caller's files ORIGIN and SEEN still say about its cluster.
+	// Origin and Seen come from the caller's files ORIGIN and SEEN, if those are readable.
 	Origin origin                  `json:"origin,omitzero"`
 	Seen   map[uint64]raftlog.Mark `json:"seen,omitempty"`
 }

@@ -170,7 +170,7 @@ func (w *witness) loop(ctx context.Context) {
 	}
 }
 
-// contact is what the witness knows about its exchanges with one peer.
+// contact holds the state of the exchanges with one peer.
 type contact struct {
 	id uint64
 	// connected is the start of the connection of the last exchange, and exchanged is the time of that exchange.

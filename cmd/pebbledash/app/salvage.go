@@ -58,7 +58,7 @@ func salvage(ctx context.Context, dir, path string, out io.Writer) (err error) {
 		Dir: dir, Scratch: filepath.Join(scratch, "state"),
 		Report: func(kind inspect.Finding, text string) {
 			if kind != inspect.FoundDamage {
-				outcome = "see above for what is lost or uncertain"
+				outcome = "see the losses and doubts above"
 			}
 			_, err := fmt.Fprintf(out, "%s: %s\n", kind, text)
 			printErr = cmp.Or(printErr, err)
