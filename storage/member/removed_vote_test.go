@@ -23,5 +23,5 @@ func TestRemovedMemberVotesAfterRestart(t *testing.T) {
 	last.close()
 	c.open(last)
 	last.put("k", "after")
-	<-c.nodes[1-slices.Index(c.nodes, last)].failed
+	require.Error(t, <-c.nodes[1-slices.Index(c.nodes, last)].failed)
 }

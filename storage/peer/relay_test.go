@@ -69,7 +69,7 @@ func TestDetour(t *testing.T) {
 		_, err := a.Call(t.Context(), 4, method, nil)
 		return err
 	}
-	require.EqualValues(t, 1, a.metricSum(t, "pebbledash_peer_detour"))
+	require.InDelta(t, 1, a.metricSum(t, "pebbledash_peer_detour"), 0)
 
 	a.Send(4, 5, []byte("entry"), false)
 	require.Equal(t, "entry from 1 in 5", receive(t, got))

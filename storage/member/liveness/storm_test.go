@@ -69,7 +69,7 @@ func (c *cluster) storm(at int, d time.Duration, writers, valueBytes int, prefix
 		pass(time.Duration(c.rng.Int64N(int64(20 * time.Millisecond))))
 		sent := now()
 		_, err := c.put(follower, leases, 500)
-		assert.NoError(c.t, err)
+		assert.NoError(c.t, err) //nolint:testifylint // The writers must end before the test does.
 		latencies = append(latencies, now().Sub(sent))
 	}
 	wg.Wait()
