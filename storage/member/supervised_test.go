@@ -155,8 +155,8 @@ func (m *machine) runProcess(ctx context.Context) (again bool, err error) {
 		return false, err
 	}
 	defer listener.Close()
-	cfg, failed := m.cfg, make(chan error, 1)
-	cfg.PeerListeners, cfg.Fatal = []net.Listener{listener}, func(err error) { failed <- err }
+	cfg, failed := m.cfg, make(chan struct{})
+	cfg.PeerListeners, cfg.Fatal = []net.Listener{listener}, func(error) { close(failed) }
 	cfg.FS = engine.WrapFaulty(m.disk.Load(), errorfs.InjectorFunc(func(op errorfs.Op) (err error) {
 		if inject := m.inject.Load(); inject != nil {
 			err = (*inject)(op)

@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"sync"
@@ -34,8 +35,8 @@ func TestRepair(t *testing.T) {
 	require.NoError(t, err)
 	r := &report{}
 	t.Cleanup(func() { t.Logf("a store of %d MB:\n%s", megabytes, r) })
-	c := startCluster(t, layout{members: 3}, workFolder(t), b, r)
-	c.testNamespaces(t)
+	c := startCluster(t, layout{members: 3, longLogs: true}, workFolder(t), b, r)
+	t.Run("namespaces", c.testNamespaces)
 	c.addBallast(t, megabytes)
 
 	list, err := c.api.get(t.Context(), configMaps(nsCrash))
@@ -66,6 +67,8 @@ func TestRepair(t *testing.T) {
 	c.waitSeen(t, acked, seen)
 	c.verifyWritten(t, acked, seen)
 	c.check(t)
+	cancel()
+	watch.Wait()
 	c.requireEqualHashes(t)
 }
 
@@ -98,11 +101,10 @@ func (c *cluster) harmAndAwaitRepair(t *testing.T, m *storeMember, wipe bool) ti
 		m.process = startProcess(c.t, c.dir, "store-"+m.name, c.bin.store, m.args...)
 	} else {
 		server.Damage(t, dir+"/state/*.blob", 100)
-		ctx, cancel := context.WithTimeout(t.Context(), storeTimeout)
-		defer cancel()
-		url := c.endpoints(clientPort)[c.memberIndex(m)]
-		_, err := c.storeClient(t, url).HashKV(ctx, url, 0)
-		require.Error(t, err, "a read of all values must meet the damage")
+		// Requests may find the blocks in a cache. A backup reads the files.
+		args := append([]string{"backup", "create", "--repository=" + t.TempDir()}, c.memberFlags(c.memberIndex(m))...)
+		out, err := exec.CommandContext(t.Context(), c.bin.store, args...).CombinedOutput()
+		require.Error(t, err, "%s", out)
 	}
 	m.process.waitLog(t, from, "this member is repaired", 10*stepTimeout)
 	m.process.waitLog(t, from, "ready to serve client requests", stepTimeout)

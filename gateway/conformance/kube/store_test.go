@@ -33,6 +33,8 @@ type layout struct {
 	overrides bool
 	// flags are additional flags for Pebbledash members. etcd does not get them.
 	flags []string
+	// longLogs keeps the raft logs of a cluster as long as they are by default.
+	longLogs bool
 	// eventTTL overrides kube-apiserver's --event-ttl, unless it is zero.
 	eventTTL time.Duration
 	// runsInShort is set if this configuration is also tested under -short, with fewer subtests.
@@ -177,7 +179,7 @@ func (c *cluster) makeStore() {
 			}
 			// If there are several members, keep the raft logs short, so that a lagging member needs snapshots to catch
 			// up. See testRestores.
-			m.args = append(m.args, server.LogArgs(server.Pebbledash, c.layout.members > 1)...)
+			m.args = append(m.args, server.LogArgs(server.Pebbledash, c.layout.members > 1 && !c.layout.longLogs)...)
 		}
 		c.store = append(c.store, m)
 	}
