@@ -15,7 +15,7 @@ func bind(ctx context.Context, cfg Config) (*DataDir, Identity, error) {
 	// Look for a verdict first. In the middle of a repair, the directory may look like anything.
 	dir, err := newDataDir(cfg.dataDirConfig())
 	if err == nil {
-		err = dir.checkNoVerdict(cfg.ForceNewCluster)
+		err = dir.checkNoVerdict(&cfg)
 	}
 	if err == nil {
 		dir, err = OpenDataDir(cfg.dataDirConfig())

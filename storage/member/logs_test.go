@@ -34,6 +34,7 @@ func TestLogsMoveToFiles(t *testing.T) {
 	logs := func(fs engine.FS) string {
 		names, err := fs.List("data")
 		require.NoError(t, err)
+		slices.Sort(names)
 		return strings.Join(slices.DeleteFunc(names, func(name string) bool { return name != "log" && name != "raft" }), " ")
 	}
 	require.Equal(t, "log", logs(fs))

@@ -64,7 +64,7 @@ func (rv *recovery) condemn() {
 // HasVerdict reports whether the data directory records damage, so that the next Open fails with a [DamageError].
 func HasVerdict(dir string) bool {
 	d := &DataDir{fs: engine.OSFS(), dir: dir, maxFormats: group.NewestFormats}
-	return errors.As(d.checkNoVerdict(false), new(*DamageError))
+	return errors.As(d.checkNoVerdict(&Config{}), new(*DamageError))
 }
 
 // finish ends a repair, if there is one: the member becomes a voter again, and deletes its old files.

@@ -169,13 +169,17 @@ func (d *DataDir) hasRejoined(r repairRecord) bool {
 }
 
 // checkNoVerdict returns a *DamageError if an earlier process has left a verdict that keeps the member from starting.
-func (d *DataDir) checkNoVerdict(forceNewCluster bool) error {
+func (d *DataDir) checkNoVerdict(cfg *Config) error {
+	stored, _ := d.readVersion() // The start reports an error.
 	r, err := d.readRepair()
 	switch v := r.Verdict; {
 	case v == nil:
 		return err
 	case d.hasRejoined(r):
-	case forceNewCluster && d.exists(d.path(startedName)) && (v.Harm != harmEmptied || v.HasStrayWrites) && (v.Harm != harmDamaged || r.NewID != 0):
+	case v.Harm == harmEmptied && r.NewID == 0 &&
+		(stored == nil && cfg.Join && !cfg.AutoRepair || stored != nil && stored.identity.Joined && stored.identity.MemberID != v.OldID):
+		// The operator is replacing the member by hand. A join refuses an ID that has served.
+	case cfg.ForceNewCluster && d.exists(d.path(startedName)) && (v.Harm != harmEmptied || v.HasStrayWrites) && (v.Harm != harmDamaged || r.NewID != 0):
 		// The operator has chosen this member's data over that of the others. The start still examines the files.
 	default:
 		return &DamageError{verdict: *v}
