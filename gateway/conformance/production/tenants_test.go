@@ -10,6 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
 func TestQuotaStopsOnlyItsControlPlane(t *testing.T) {
@@ -83,6 +85,10 @@ func TestRangesAcrossControlPlanes(t *testing.T) {
 		require.NoError(t, err)
 		require.EqualValues(t, 1, list.Count)
 	}
+	await(t, "the tombstones", func() bool {
+		metrics, err := server.Fetch(ctx, nil, m.Endpoint()+"/metrics")
+		return err == nil && strings.Contains(metrics, "\npebbledash_member_missing_tombstones 0\n")
+	})
 	_, err = m.Stop()
 	require.NoError(t, err)
 	m.run("verify", m.DataDir())
