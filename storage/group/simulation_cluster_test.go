@@ -443,6 +443,13 @@ func (c *cluster) request() {
 			sequencers = append(sequencers, m)
 		}
 	}
+	// A former sequencer is seldom above its closed revision, so do not leave a read there to chance.
+	if i := slices.IndexFunc(up, func(m *member) bool {
+		return !m.isSequencer && m.line.Current() > m.line.Closed() && m.line.HasAppliedOwnChanges(0, m.line.Current())
+	}); i >= 0 && c.rng.IntN(2) == 0 {
+		c.send(up[i], c.requests.rangeOp(c.requests.group()), callSerializableRead)
+		return
+	}
 	if len(sequencers) > 1 && c.rng.IntN(4) > 0 {
 		up = sequencers
 	}
