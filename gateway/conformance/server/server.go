@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync"
 	"time"
@@ -66,6 +67,10 @@ func (c *Config) complete() error {
 	}
 	if c.PeerURL == "" {
 		c.PeerURL = "http://" + addrs[1]
+	}
+	// etcd needs the flag. Pebbledash starts sooner without it, because it then expects no earlier cluster.
+	if c.InitialCluster == "" && filepath.Base(c.Binary) != "pebbledash" {
+		c.InitialCluster = c.Name + "=" + c.PeerURL
 	}
 	return nil
 }

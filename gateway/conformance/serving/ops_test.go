@@ -37,7 +37,7 @@ func TestPages(t *testing.T) {
 	const (
 		both, opsOnly = true, false
 		etcds         = `\[\+\]data_corruption ok\n\[\+\]serializable_read ok\n\[\+\]linearizable_read ok\n\[\+\]non_learner ok\n`
-		ours          = `\[\+\]group_core ok\n\[\+\]group_events ok\n\[\+\]group_leases ok\n\[\+\]group_pods ok\n\[\+\]closed_revision ok\n\[\+\]disk ok\n`
+		ours          = `\[\+\]group_core ok\n\[\+\]group_events ok\n\[\+\]group_leases ok\n\[\+\]group_pods ok\n\[\+\]closed_revision ok\n\[\+\]disk ok\n\[\+\]repair ok\n`
 	)
 	for _, c := range []struct {
 		path    string
@@ -58,7 +58,7 @@ func TestPages(t *testing.T) {
 		{"/readyz?verbose", opsOnly, `^` + etcds + ours + `ok\n$`},
 		{
 			"/readyz?verbose&exclude=disk&exclude=group_pods&exclude=group_leases", opsOnly,
-			`^` + etcds + `\[\+\]group_core ok\n\[\+\]group_events ok\n\[\+\]closed_revision ok\nok\n$`,
+			`^` + etcds + `\[\+\]group_core ok\n\[\+\]group_events ok\n\[\+\]closed_revision ok\n\[\+\]repair ok\nok\n$`,
 		},
 		{"/readyz/group_events", opsOnly, `^ok\n$`},
 		{"/readyz/disk?verbose", opsOnly, `^\[\+\]disk ok\nok\n$`},
