@@ -94,6 +94,8 @@ type Follower struct {
 	rehearsedAt time.Time
 	// damagedAt is when a rehearsal last found data that cannot be restored, or zero.
 	damagedAt time.Time
+	// hasVerdict is set once this process has rehearsed, or has found that no rehearsal is due.
+	hasVerdict bool
 }
 
 // position identifies a revision of the cluster, together with the [backup.Line] that contains the revision.
@@ -354,6 +356,13 @@ func (f *Follower) prune(ctx context.Context, r *backup.Repository, untilNextBac
 	if f.cfg.Retention == (backup.Retention{}) {
 		return
 	}
+	// An earlier process may have kept the older backups because its rehearsals failed.
+	began := f.cfg.Clock.Now()
+	for f.awaitsVerdict() {
+		if f.cfg.Clock.Since(began)+f.cfg.Interval >= untilNextBackup || !f.sleepUnlessBackupNeeded(ctx, f.cfg.Interval) {
+			return
+		}
+	}
 	f.mu.Lock()
 	isSuspect := f.damagedAt.After(f.rehearsedAt)
 	f.mu.Unlock()
@@ -361,7 +370,7 @@ func (f *Follower) prune(ctx context.Context, r *backup.Repository, untilNextBac
 		f.reportFailure(ctx, taskPrune, errors.New("the older backups are kept until a rehearsal succeeds"))
 		return
 	}
-	began, opts := f.cfg.Clock.Now(), backup.PruneOptions{Retention: f.cfg.Retention, OtherLines: f.cfg.OtherLines, Line: f.line}
+	opts := backup.PruneOptions{Retention: f.cfg.Retention, OtherLines: f.cfg.OtherLines, Line: f.line}
 	p, err := r.PruneWith(ctx, opts)
 	for pause := f.cfg.Interval; errors.Is(err, backup.ErrInUse); pause *= 2 {
 		if f.cfg.Clock.Since(began)+pause >= untilNextBackup || !f.sleepUnlessBackupNeeded(ctx, pause) {

@@ -50,6 +50,11 @@ func (r *rehearser) step(ctx context.Context) error {
 		return nil
 	}
 	r.recordRehearsal(last)
+	defer func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.hasVerdict = true
+	}()
 	every, began := r.cfg.RehearseEvery, r.cfg.Clock.Now()
 	if r.cfg.Repository.Key.IsWriteOnly() || began.Sub(last) < every || began.Sub(r.failedAt) < min(every, rehearsalRetryInterval) {
 		return nil
@@ -104,4 +109,11 @@ func (f *Follower) rehearsal() *backuppb.Rehearsal {
 		r.Deadline = since.Add(2 * f.cfg.RehearseEvery).Unix()
 	}
 	return r
+}
+
+// awaitsVerdict reports whether the first rehearsal of this process may still find damage.
+func (f *Follower) awaitsVerdict() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.cfg.RehearseEvery > 0 && f.restorable && !f.hasVerdict
 }

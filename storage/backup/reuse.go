@@ -60,6 +60,7 @@ func (c *Creation) CheckPrevious(ctx context.Context) error {
 			continue
 		}
 		if ok, err := c.isReusable(ctx, f); !ok {
+			c.checked[f.object()] = false // A write-only key may be unable to check the file.
 			return err
 		}
 	}
