@@ -20,7 +20,8 @@ import (
 
 const (
 	// purgedName is the file that holds PurgeProgress.Finished, in decimal. If it is missing or incomplete, the member
-	// repeats some purges.
+	// repeats some purges. The history has such a file too, because a late repetition would erase versions that were
+	// current at the purge.
 	purgedName = "PURGED"
 	// A failed purge is tried again after minPurgeRetryDelay. The delay doubles up to maxPurgeRetryDelay.
 	minPurgeRetryDelay = time.Minute
@@ -69,11 +70,8 @@ func (p *purger) serveProgress() ([]byte, error) { return json.Marshal(p.progres
 
 // loop carries out the purges in purgesTable that this member has not finished.
 func (p *purger) loop(ctx context.Context) {
-	if text, err := p.backend.dir.readFile(purgedName); err == nil {
-		if n, err := strconv.ParseInt(string(text), 10, 64); err == nil {
-			p.finished.Store(n)
-		}
-	}
+	p.finished.Store(p.readNumber(""))
+	p.historyErased = p.readNumber(historyName)
 	for delay := minPurgeRetryDelay; ctx.Err() == nil; {
 		changed := p.records.changed.wait()
 		p.failure.Store(nil)
@@ -108,7 +106,15 @@ func (p *purger) finish(ctx context.Context, version int64, rows map[string][]by
 		if number <= p.finished.Load() {
 			continue
 		}
-		pending = append(pending, one)
+		if number > p.historyErased {
+			pending = append(pending, one)
+		}
+		// The compaction takes effect only when all groups have caught up. Until then no scrub is pending.
+		for slices.ContainsFunc(p.backend.replicas, func(r *replica) bool { return r.store.Compacted() < one.Revision }) {
+			if p.sleep(ctx, p.cfg.TickInterval); ctx.Err() != nil {
+				return ctx.Err()
+			}
+		}
 		// After the scrub, the old versions are rows only in the history.
 		if err := p.scrubber.wait(ctx, one.Revision); err != nil {
 			return err
@@ -129,20 +135,31 @@ func (p *purger) finish(ctx context.Context, version int64, rows map[string][]by
 		return err
 	}
 	err := errors.Join(
-		step(&p.historyErased, func(ctx context.Context) error { return p.eraseInHistory(ctx, pending) }),
+		step(&p.historyErased, func(ctx context.Context) error { return p.eraseInHistory(ctx, version, pending) }),
 		step(&p.stateErased, p.eraseInState), step(&p.logsErased, p.eraseInLogs), p.checkNothingAside())
 	if err != nil {
 		return err
 	}
-	if err := p.backend.dir.writeFile(purgedName, strconv.AppendInt(nil, version, 10), true); err != nil {
-		return err
-	}
-	if err := engine.SyncDir(p.cfg.FS, p.cfg.Dir); err != nil {
+	if err := p.writeNumber("", version); err != nil {
 		return err
 	}
 	p.finished.Store(version)
 	p.cfg.Logger.Info("erased purged values from this member's files", "purge", version)
 	return nil
+}
+
+// readNumber returns the number in the file PURGED of a subdirectory, or 0 if it cannot be read.
+func (p *purger) readNumber(sub string) int64 {
+	text, _ := p.backend.dir.readFile(p.cfg.FS.PathJoin(sub, purgedName))
+	if n, err := strconv.ParseInt(string(text), 10, 64); err == nil {
+		return n
+	}
+	return 0
+}
+
+func (p *purger) writeNumber(sub string, n int64) error {
+	err := p.backend.dir.writeFile(p.cfg.FS.PathJoin(sub, purgedName), strconv.AppendInt(nil, n, 10), true)
+	return errors.Join(err, engine.SyncDir(p.cfg.FS, p.backend.dir.path(sub)))
 }
 
 // checkNothingAside fails if a repair has set files aside. They may be the only copy of some writes, so a purge must not
@@ -158,7 +175,7 @@ func (p *purger) checkNothingAside() error {
 	return nil
 }
 
-func (p *purger) eraseInHistory(ctx context.Context, pending []purge) error {
+func (p *purger) eraseInHistory(ctx context.Context, version int64, pending []purge) error {
 	if err := p.cfg.FS.RemoveAll(p.backend.dir.HistoryDir() + history.DamagedSuffix); err != nil || p.cfg.History == nil {
 		return err
 	}
@@ -166,9 +183,13 @@ func (p *purger) eraseInHistory(ctx context.Context, pending []purge) error {
 	if store == nil {
 		return errors.New("the member's history has failed; see its log, and restart it")
 	}
-	return store.Purge(ctx, func(key []byte, rev int64) bool {
+	err := store.Purge(ctx, func(key []byte, rev int64) bool {
 		return slices.ContainsFunc(pending, func(one purge) bool { return one.covers(key, rev) })
 	})
+	if err != nil {
+		return err
+	}
+	return p.writeNumber(historyName, version)
 }
 
 func (p *purger) eraseInState(ctx context.Context) error {

@@ -68,7 +68,7 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 		}
 		if !*skipEncrypted && slices.ContainsFunc(plan.Steps, func(s *undo.Step) bool { return s.Encrypted }) {
 			// Workloads that start without their Secrets can do harm, for example by making new passwords.
-			return errors.New("nothing was changed, because some objects cannot be decrypted; set --encryption-provider-config " +
+			return errors.New("nothing was changed, because some objects cannot be decrypted or were purged; set --encryption-provider-config " +
 				"to a file with the keys that kube-apiserver had then, or add --skip-encrypted to restore only the other objects")
 		}
 		if *dryRun || plan.Count(undo.Create, undo.Update) == 0 {
