@@ -18,6 +18,9 @@ import (
 
 // ControlPlanes returns the control planes that a member with the given --etcd-prefix would find in a snapshot.
 func ControlPlanes(ctx context.Context, file *snapshot.File, configured route.Prefix) ([]route.Prefix, error) {
+	if configured.IsPattern() {
+		configured = route.DefaultEtcdPrefix // Trust only markers: a pattern may also match their parent folders.
+	}
 	planes := route.NewPlanes(configured)
 	_, err := file.Versions(ctx, func(v *mvcc.Version) error {
 		planes.Observe(v.Key)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -101,12 +100,8 @@ func (c *planeChooser) prefixFor(ctx context.Context) (route.Prefix, error) {
 		return configured, nil
 	}
 	// The rights of a Kubernetes user hold only in that user's own cluster.
-	prefix, err := c.findKubePrefix(ctx, seen)
-	switch {
-	case err != nil || prefix != "":
+	if prefix, err := c.findKubePrefix(ctx, seen); err != nil || prefix != "" {
 		return prefix, err
-	case slices.Contains(seen, configured):
-		return configured, nil
 	}
 	return "", apierrors.NewBadRequest("cannot tell which control plane in the store belongs to this kube-apiserver; " +
 		"use \"pebbledash history\" with --endpoints")
