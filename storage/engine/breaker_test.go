@@ -61,7 +61,7 @@ func TestBreakerOpenClosesDatabaseDamagedDuringOpen(t *testing.T) {
 	setTableOptions(opts)
 	db, err := pebble.Open(cfg.Dir, opts)
 	require.NoError(t, err)
-	for range maxRuns + 1 {
+	for range l0Threshold + 1 {
 		require.NoError(t, db.Flush())
 		require.NoError(t, db.Set(AppendPrefix([]byte("k")), nil, Sync))
 	}

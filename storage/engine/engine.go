@@ -41,18 +41,21 @@ var (
 // older binary will refuse the files.
 const formatVersion = pebble.FormatValueSeparation
 
+// MinBlobValueBytes is the size from which a value is kept in a blob file. Smaller values are cheaper to read next to
+// their keys.
+const MinBlobValueBytes = 256
+
 // valueSeparation keeps values in blob files, apart from their keys, so that LSM compactions do not rewrite the values.
 // Without this policy, a benchmark of 1 KiB puts with random keys writes 1.7 times as many bytes to disk.
 //
 // See L. Lu et al.: WiscKey, FAST 2016, section 3.
 var valueSeparation = pebble.ValueSeparationPolicy{
-	Enabled: true,
-	// Small values are cheaper to read next to their keys.
-	MinimumSize: 256,
+	Enabled:     true,
+	MinimumSize: MinBlobValueBytes,
 	// Pebble rewrites the values of a key range once they are scattered over more than this many blob files. The limit
 	// is high because rewrites are costly. In a benchmark of 1 KiB puts, a limit of 20 doubled the CPU time and did not
 	// speed up range reads.
-	MaxBlobReferenceDepth: 80,
+	MaxBlobReferenceDepth: 320,
 	// Rewrite a blob file once 30% of it is garbage.
 	TargetGarbageRatio: 0.3,
 	// Leave new blob files alone, because the next MVCC compaction may free most of their values.
@@ -60,20 +63,13 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 }
 
 const (
-	// unsortedBytes sets two approximate thresholds. An LSM compaction starts when this much data has piled up in L0.
-	// Writes stall when this much data has piled up in memtables.
-	unsortedBytes = 128 << 20
-	// minRuns and maxRuns bound the number of memtable flushes that pile up before an LSM compaction. A higher number
-	// slows down reads, because a read must search the output of each flush.
-	minRuns, maxRuns = 4, 16
+	// Writes stall when about stallBytes have piled up in memtables, but only with minMemTables to maxMemTables of them.
+	stallBytes                 = 128 << 20
+	minMemTables, maxMemTables = 4, 16
+	// l0Threshold starts an LSM compaction when half as many flushes have piled up. A lower number rewrites the keys more
+	// often. A higher one slows down reads, which search the output of each flush.
+	l0Threshold = 16
 )
-
-// runs returns how many memtable flushes trigger an LSM compaction. Each flush adds one sorted run.
-func (c *Config) runs() int {
-	// Let more flushes pile up if memtables are small. Otherwise small memtables would cause more LSM compactions, and
-	// so more disk writes.
-	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), minRuns), maxRuns))
-}
 
 // Config configures one database.
 type Config struct {
@@ -139,21 +135,22 @@ func Open(cfg Config) (*DB, error) {
 			}
 		}
 	}
+	pace := new(writeback)
 	opts := &pebble.Options{
 		FS:                          cfg.FS,
 		FormatMajorVersion:          formatVersion,
 		DisableWAL:                  !cfg.EnableWAL,
 		CacheSize:                   cfg.CacheBytes,
 		MemTableSize:                cfg.MemTableBytes,
-		MemTableStopWritesThreshold: cfg.runs(),
-		L0CompactionThreshold:       cfg.runs(),
+		MemTableStopWritesThreshold: int(min(max(stallBytes/max(cfg.MemTableBytes, 1), minMemTables), maxMemTables)),
+		L0CompactionThreshold:       l0Threshold,
 		L0StopWritesThreshold:       1000,
-		LBaseMaxBytes:               64 << 20,
+		LBaseMaxBytes:               max(64<<20, l0Threshold/2*int64(cfg.MemTableBytes)),
 		MaxOpenFiles:                4096,
 		BytesPerSync:                1 << 20,
 		MaxManifestFileSize:         cmp.Or(cfg.manifestBytes, manifestBytes),
 		Logger:                      logger{cfg.Logger, stop.abort},
-		EventListener:               listener(cfg),
+		EventListener:               listener(cfg, pace),
 	}
 	// Turn on Pebble's detection of slow disk operations. It is off by default for a custom file system.
 	opts.WithFSDefaults()
@@ -161,7 +158,7 @@ func Open(cfg Config) (*DB, error) {
 	if cfg.handleCorruption == nil {
 		stop.FS = &checkedFS{FS: stop.FS, onDamage: stop.fail}
 	}
-	manifests := &shortManifestFS{FS: &markerFS{&bufferedFS{stop}}, minBytes: cmp.Or(cfg.longManifestBytes, longManifestBytes), hasWAL: cfg.EnableWAL}
+	manifests := &shortManifestFS{FS: &markerFS{&bufferedFS{stop, pace}}, minBytes: cmp.Or(cfg.longManifestBytes, longManifestBytes), hasWAL: cfg.EnableWAL}
 	opts.FS = manifests
 	if cfg.Cache != nil {
 		opts.Cache = cfg.Cache.blocks
@@ -172,9 +169,7 @@ func Open(cfg Config) (*DB, error) {
 	if cfg.Packed {
 		setPackedOptions(opts)
 	} else if !cfg.noBlobFiles {
-		separation := valueSeparation
-		separation.MaxBlobReferenceDepth *= cfg.runs() / minRuns
-		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return rewrites.adjust(separation) }
+		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return rewrites.adjust(valueSeparation) }
 	}
 	// Pebble may defer an ingestion until a later flush. Forbid this if there is no write-ahead log, because the
 	// ingestion would not be durable. Also forbid it during an excise, which must finish before guardExcise returns.

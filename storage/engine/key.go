@@ -52,5 +52,8 @@ func SplitVersion(key []byte) (prefix []byte, main, sub int64, err error) {
 	}
 }
 
+// Prefix returns a valid key without its terminator and revision.
+func Prefix(key []byte) []byte { return key[:len(key)-1-int(key[len(key)-1])] }
+
 // Compare orders two engine keys. Versions of the same key sort from newest to oldest.
 func Compare(a, b []byte) int { return cockroachkvs.Compare(a, b) }

@@ -19,13 +19,19 @@ const writeBufferBytes = 64 << 10
 //
 // Pass bufferedFS as a pointer. Pebble compares file systems with ==, which panics on a struct that holds an
 // uncomparable value.
-type bufferedFS struct{ vfs.FS }
+type bufferedFS struct {
+	vfs.FS
+	pace *writeback
+}
 
 // Create implements FS.
 func (fs *bufferedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := fs.FS.Create(name, category)
 	if err != nil || !strings.HasSuffix(name, tableSuffix) && !strings.HasSuffix(name, blobSuffix) {
 		return f, err
+	}
+	if f.Fd() != vfs.InvalidFd {
+		f = &portionedFile{File: f, pace: fs.pace}
 	}
 	return newBufferedFile(f), nil
 }

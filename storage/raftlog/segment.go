@@ -21,8 +21,8 @@ const (
 	maxCopyFraction = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// preallocateBytes is how much space [Files.preallocate] adds to a file at a time.
-	preallocateBytes = 1 << 20
+	// preallocateBytes is how much space [Files.preallocate] adds to a file at a time. The next sync waits for it.
+	preallocateBytes = 256 << 10
 	// diskWriteCategory labels the writes to the raft log's files in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
 )
