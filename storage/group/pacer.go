@@ -22,6 +22,10 @@ const (
 	minTargetDelay = 4 * time.Millisecond
 	// remeasureDelays is the age, in target delays, at which the delay without load is measured again.
 	remeasureDelays = 32
+	// maxOutliers is the number of long delays in a row that do not yet mean that the cluster has become slower.
+	maxOutliers = 2
+	// minRateWindow is the least time over which the throughput is averaged. It exceeds the periods of common throttles.
+	minRateWindow = 200 * time.Millisecond
 	// activeTimeout is how long a group is protected after its last write. A kubelet renews its lease every 10 s.
 	activeTimeout = 15 * time.Second
 )
@@ -41,10 +45,15 @@ type Pacer struct {
 	budgetBytes int
 	// baseDelay estimates the time from evaluating an entry to applying it, without load.
 	baseDelay time.Duration
+	// numOutliers counts the latest samples of baseDelay that were above the target delay.
+	numOutliers int
 	// lastDelay is the delay of the last entry.
 	lastDelay time.Duration
 	// loadedSince is the start of the first loading entry since baseDelay was measured, or zero.
 	loadedSince time.Time
+	// recentBytes is the size of the entries applied up to lastApplied, with weights that decay with their age.
+	recentBytes float64
+	lastApplied time.Time
 	// numLoading counts the loading entries in flight.
 	numLoading int
 	// lastGroup is the group that has written last, at lastWrite. lastOtherWrite is the last write of any other group.
@@ -130,17 +139,40 @@ func (p *Pacer) end(f flight, isApplied bool) {
 	}
 	p.lastDelay = delay
 	if f.isUnloaded || f.isLoading && delay < p.baseDelay {
-		p.baseDelay += (delay - p.baseDelay) / 4
+		p.measureLocked(delay)
 	}
-	if f.isUnloaded {
+	if f.isUnloaded && p.numOutliers == 0 {
 		p.loadedSince = time.Time{}
 	}
+	sustainedBytes := p.noteAppliedLocked(f.bytes, f.began.Add(delay))
 	// Each entry changes the budget by a share of its own size. So one budget's worth of entries at most doubles or
 	// halves it.
 	change := min(max(float64(p.targetDelayLocked())/float64(delay)-1, -0.5), 1)
 	if change > 0 && f.isLimited || change < 0 && f.isLoading {
-		p.budgetBytes = min(max(p.budgetBytes+int(change*float64(f.bytes)), minBudgetBytes), maxInflightBytes)
+		p.budgetBytes = max(min(p.budgetBytes+int(change*float64(f.bytes)), sustainedBytes, maxInflightBytes), minBudgetBytes)
 	}
+}
+
+// measureLocked adds a sample to baseDelay. Even an entry without load can wait for the flushes that a storm has caused,
+// so single outliers count for little.
+func (p *Pacer) measureLocked(delay time.Duration) {
+	if p.numOutliers++; delay <= p.targetDelayLocked() {
+		p.numOutliers = 0
+	}
+	if p.numOutliers <= maxOutliers && p.baseDelay > 0 {
+		delay = min(delay, 2*p.baseDelay)
+	}
+	p.baseDelay += (delay - p.baseDelay) / 4
+}
+
+// noteAppliedLocked returns twice the bytes that have lately been applied per target delay. A throttled disk or link is
+// very fast until its allowance is used up, so the delays alone would let the budget grow far too large.
+func (p *Pacer) noteAppliedLocked(bytes int, now time.Time) int {
+	target := p.targetDelayLocked()
+	window := max(minRateWindow, target).Seconds()
+	p.recentBytes = p.recentBytes*math.Exp(-max(now.Sub(p.lastApplied).Seconds(), 0)/window) + float64(bytes)
+	p.lastApplied = now
+	return int(2 * p.recentBytes * target.Seconds() / window)
 }
 
 // flights holds a group's evaluated entries in flight, the oldest first. Only the group's loop uses it.

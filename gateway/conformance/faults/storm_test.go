@@ -117,6 +117,7 @@ func (s storm) measure(t *testing.T, program *server.Binary, l layout) string {
 			require.NoError(t, c.limit(m.node, s.linkRate))
 		}
 	}
+	c.timeLeases(t, time.Second) // Meanwhile the leaders of the other groups follow core's.
 	quiet := c.timeLeases(t, *stormFlag/4)
 
 	lib, err := dial(url) // kube-apiserver also has a connection for each resource.
