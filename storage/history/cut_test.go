@@ -3,6 +3,7 @@ package history_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"math"
 	"strings"
 	"testing"
@@ -146,6 +147,20 @@ func TestCutWithClockSkew(t *testing.T) {
 	}
 	require.Greater(t, len(m.read(all, time.Time{}, farFuture, false)), 50)
 	require.Greater(t, m.history.SlotTrims.Load(), int64(10))
+}
+
+func TestWarningOfShortHistory(t *testing.T) {
+	for maxBytes, warnings := range map[int64]int{100 << 10: 1, 1 << 30: 0} {
+		var log strings.Builder
+		m := newMember(t, newTimeline(7), func(cfg *history.Config) {
+			cfg.Limits.MaxBytes, cfg.Logger = maxBytes, slog.New(slog.NewTextHandler(&log, nil))
+		})
+		for range 3 {
+			m.writeBurst(200)
+			require.NoError(t, m.history.Trim(t.Context()))
+		}
+		require.Equal(t, warnings, strings.Count(log.String(), "much less time than its retention"))
+	}
 }
 
 // smallDisk is a file system with a fixed number of free bytes.

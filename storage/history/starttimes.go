@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"maps"
@@ -113,7 +114,25 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	maps.Copy(st.startTimes, updated)
 	st.mu.Unlock()
 	st.SlotTrims.Add(1)
+	for name := range updated {
+		st.maybeWarnOfShortHistory(st.classes.all[st.classes.byName[name]], until)
+	}
 	return nil
+}
+
+// shortWarningInterval is the least time between two warnings that the history is short.
+const shortWarningInterval = time.Hour
+
+// maybeWarnOfShortHistory warns if a class has been trimmed to less than half of its retention.
+//
+// REQUIRES: st.writeMu is held.
+func (st *Store) maybeWarnOfShortHistory(c class, start time.Time) {
+	now := st.cfg.Clock.Now()
+	if holds := max(now.Sub(start), 0); c.keeps() && holds < c.Retention/2 && now.Sub(st.lastShortWarning) >= shortWarningInterval {
+		st.lastShortWarning = now
+		st.cfg.Logger.Warn("the history holds much less time than its retention; raise its size limit, or free disk space",
+			"resource", cmp.Or(c.name, "*"), "holds", holds.Round(time.Second), "retention", c.Retention, "max_bytes", min(c.MaxBytes, st.MaxBytes()))
+	}
 }
 
 // Since returns the start time of the given span's history. It returns the zero time if no old versions have been

@@ -87,7 +87,9 @@ type Store struct {
 
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
-	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
+	// lastShortWarning is when the last warning of a short history was logged. It is guarded by writeMu.
+	lastShortWarning time.Time
+	mu               sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// covered holds, for each group, the revision intervals that were fully copied to the history. An interval stays
 	// listed after its versions expire.
 	covered intervals
