@@ -290,14 +290,10 @@ func TestIDsOfTwoWriters(t *testing.T) {
 	require.Greater(t, len(ids), 1)
 }
 
-// TestFormatOfFullBackups checks that a full backup has format 1 in a directory, and format 2 in a bucket. Format 2
-// locks out older releases. They do not understand the file names used in buckets, and would delete the files as
-// unused.
+// The format locks out older releases, which cannot read head rows or the file names used in buckets.
 func TestFormatOfFullBackups(t *testing.T) {
-	for format, cfg := range map[int]backup.Config{
-		1: {Dir: "r", FS: engine.NewMem()},
-		2: {Store: &memBucket{objects: map[string][]byte{}}},
-	} {
+	const format = 3
+	for _, cfg := range []backup.Config{{Dir: "r", FS: engine.NewMem()}, {Store: &memBucket{objects: map[string][]byte{}}}} {
 		m, err := create(t.Context(), cfg, content{"x": "1"}, 5, baseTime)
 		require.NoError(t, err)
 		require.Equal(t, format, m.Format)

@@ -190,7 +190,7 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 		m.MemberTime = c.earliest.Time
 	}
 	m.NewBytes, m.Files, m.Full, m.Increments = c.next.NewBytes, slices.Clone(c.next.Files), c.next.Full, c.next.Increments
-	m.Format, m.KeyID = m.leastFormat(), c.key.ID()
+	m.Format, m.KeyID = headFormat, c.key.ID()
 	if p := c.Previous; p != nil && p.Line != "" && p.Line == m.Line {
 		m.LineBegan = p.lineBegan()
 	}

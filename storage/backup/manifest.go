@@ -18,11 +18,14 @@ import (
 
 // The format versions of manifests.
 const (
-	// basicFormat is the only format that older releases accept.
+	// basicFormat is the format of the first releases.
 	basicFormat = 1
 	// extendedFormat adds the fields Manifest.Increments and File.Generation. This format number makes older releases
 	// reject the manifest. Otherwise they would ignore these fields, and delete the backup's files as unused.
 	extendedFormat = 2
+	// headFormat means that the files may hold head rows (storage/mvcc). Older releases would restore them, and then fail
+	// to list keys.
+	headFormat = 3
 )
 
 // Manifest describes a backup. It lists every file that the backup needs, so it does not depend on other manifests. Its
@@ -218,10 +221,10 @@ var ErrNeedsUpgrade = errors.New("the backup needs a newer version of pebbledash
 // check validates the manifest.
 func (m *Manifest) check() error {
 	switch {
-	case m.Format > extendedFormat:
+	case m.Format > headFormat:
 		return fmt.Errorf("the manifest has format %d, but this binary supports only formats up to %d: %w",
-			m.Format, extendedFormat, ErrNeedsUpgrade)
-	case m.Format != m.leastFormat() || (m.Full != nil) != (len(m.Increments) > 0):
+			m.Format, headFormat, ErrNeedsUpgrade)
+	case m.Format < m.leastFormat() || (m.Full != nil) != (len(m.Increments) > 0):
 		return fmt.Errorf("inconsistent manifest (format %d, %d increments)",
 			m.Format, len(m.Increments))
 	case m.Line != "" && !isLine(m.Line):

@@ -126,7 +126,7 @@ func TestKeysOnlyFreesValues(t *testing.T) {
 			state := &trackingReader{Reader: rig.store}
 			res, err := evaluate.Read(t.Context(), state, rig.store.Revision(), op)
 			require.NoError(t, err)
-			require.Len(t, state.values, 1)
+			require.Equal(t, op.SortTarget == evaluate.SortByValue, len(state.values) > 0, "only a sort needs the value")
 			require.Zero(t, state.live())
 			require.Equal(t, largeKey(0), res.KVs[0].Key)
 		})
@@ -192,7 +192,9 @@ type trackingReader struct {
 
 func (r *trackingReader) track(kv *mvccpb.KeyValue, err error) (*mvccpb.KeyValue, error) {
 	r.mostLive = max(r.mostLive, r.live())
-	r.values = append(r.values, weak.Make(&kv.Value[0]))
+	if len(kv.Value) > 0 {
+		r.values = append(r.values, weak.Make(&kv.Value[0]))
+	}
 	return kv, err
 }
 

@@ -46,4 +46,6 @@ type Limits struct {
 	// MaxListedKeys is the maximum number of deleted keys that a request may list in its log entry, or 0 for no limit.
 	// A larger delete becomes a bulk delete.
 	MaxListedKeys int
+	// MarksImports is set if log entries may carry [mvcc.Effects.Imported].
+	MarksImports bool
 }

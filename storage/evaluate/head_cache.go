@@ -51,3 +51,21 @@ func (hs *heads) put(key string, h headOrNone) {
 		hs.bytes = 0
 	}
 }
+
+// UncachedKey returns the first key of a write, if evaluating the write would look up that key in the store.
+func (e *Evaluator) UncachedKey(op Op) (key []byte) {
+	switch op := op.(type) {
+	case *Put:
+		key = op.Key
+	case *DeleteRange:
+		key = op.Key
+	case *Txn:
+		if len(op.Compare) > 0 {
+			key = op.Compare[0].Key
+		}
+	}
+	if _, ok := e.w.heads.get(key); ok || e.w.unapplied(key) != nil {
+		return nil
+	}
+	return key
+}

@@ -133,6 +133,9 @@ func (m *MultiGroup) grow(int) {}
 
 // setRevision sets the revision for a group's subsequent effects.
 func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
+	if len(p.revisions) == 0 && m.limits.MarksImports && m.cfg.Mirroring != nil && m.cfg.Mirroring() {
+		p.effects.Imported()
+	}
 	// If this is the group's first revision in the batch, record the current time.
 	if len(p.revisions) == 0 && m.cfg.Time != nil {
 		if now := m.cfg.Time(); now != 0 {

@@ -240,8 +240,24 @@ func runRange(ctx context.Context, src source, r *Range) (Result, error) {
 	return res, cmp.Or(err, cur.Close())
 }
 
+// getKey returns a key, or nil if it does not exist. If keysOnly is set, the value is not read.
+func getKey(ctx context.Context, src source, key []byte, keysOnly bool) (*mvccpb.KeyValue, error) {
+	if !keysOnly {
+		return src.get(key)
+	}
+	cur, err := src.scan(WithRepeat(ctx), mvcc.SpanOf(key, nil)) // Caches must not take this for a list.
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = cur.Close() }()
+	if !cur.Next() {
+		return nil, cur.Err()
+	}
+	return cur.KV(true)
+}
+
 func runGet(ctx context.Context, src source, r *Range) (Result, error) {
-	kv, err := src.get(r.Key)
+	kv, err := getKey(ctx, src, r.Key, r.KeysOnly || r.CountOnly)
 	if err != nil || kv == nil {
 		return Result{}, err
 	}
@@ -251,9 +267,6 @@ func runGet(ctx context.Context, src source, r *Range) (Result, error) {
 	res := Result{Count: 1}
 	if r.CountOnly || !matchesFilters(r, kv) {
 		return res, nil
-	}
-	if r.KeysOnly {
-		kv = dropValue(kv)
 	}
 	res.KVs = []*mvccpb.KeyValue{kv}
 	return res, nil
@@ -360,7 +373,9 @@ func countFrom(src source, cur mvcc.Cursor, span mvcc.Span, n int64, lastKey []b
 		if err != nil {
 			return 0, err
 		}
-		total = n + rest
+		if total = n + rest; rest > 0 {
+			src.setCachedCount(span, total)
+		}
 	}
 	if n > 0 && total > n {
 		// Cache the number of remaining keys for the next page.
@@ -378,7 +393,10 @@ func countAll(ctx context.Context, src source, span mvcc.Span) (int64, error) {
 		return 0, err
 	}
 	n, err := cur.CountRest()
-	return n, cmp.Or(err, cur.Close())
+	if err = cmp.Or(err, cur.Close()); err == nil {
+		src.setCachedCount(span, n)
+	}
+	return n, err
 }
 
 func matchesFilters(r *Range, kv *mvccpb.KeyValue) bool {

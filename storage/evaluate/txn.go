@@ -195,7 +195,7 @@ func (r *request) runTxn(t *Txn, b *branches, res *Result) error {
 // holds reports whether the comparison c is true in src.
 func holds(ctx context.Context, src source, c *Compare) (bool, error) {
 	if len(c.End) == 0 {
-		kv, err := src.get(c.Key)
+		kv, err := getKey(ctx, src, c.Key, c.Target != CompareValue)
 		if err != nil || kv == nil {
 			return err == nil && holdsIfMissing(c), err
 		}

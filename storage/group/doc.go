@@ -36,6 +36,7 @@
 //
 //	proposal.go       a caller's request: submitting it (Do, DoAsync) and delivering its outcome
 //	epoch.go          fencing, beginning and ending an epoch; pausing evaluation (Hold, Release)
+//	prefetch.go       lookups of keys outside the loop, while they wait for the disk
 //	propose.go        evaluating requests into entries, proposing entries, answering requests that changed nothing
 //	inflight.go       the queue of entries that are built but not yet applied
 //	pacer.go          the budget of bytes in flight, which keeps a storm in its group

@@ -33,9 +33,11 @@ const (
 	// files right away, before they have agreed on a format level. That is safe, because each member reads only its own
 	// files.
 	LogFileFormats Formats = 6
+	// HeadFormats adds head rows to the state (storage/mvcc, head_row.go), and marks the entries of a migration.
+	HeadFormats Formats = 7
 
 	// NewestFormats is the highest level of data formats that this binary can read.
-	NewestFormats = LogFileFormats
+	NewestFormats = HeadFormats
 )
 
 // Time returns the current time in Unix milliseconds, for use in a log entry. It returns 0 if the format level is too

@@ -110,6 +110,8 @@ type Config struct {
 	Store   *mvcc.Store
 	// Pacer, if set, limits the bytes in flight. All groups of a member share it.
 	Pacer *Pacer
+	// HasSlowLookups, if set, reports whether lookups of keys wait for the disk. They then run outside the loop.
+	HasSlowLookups func() bool
 	// Line hands out revisions, and tracks the closed revision.
 	Line *revline.Line
 	// Evaluation configures the evaluator. The group itself sets Evaluation.Next and Evaluation.OnYield.
@@ -146,11 +148,12 @@ type Group struct {
 	rn   *raft.RawNode
 	eval *evaluate.Evaluator
 
-	inbox   inbox
-	applier applier
-	stop    chan struct{}
-	stopped chan struct{}
-	once    sync.Once
+	inbox      inbox
+	applier    applier
+	prefetches prefetches
+	stop       chan struct{}
+	stopped    chan struct{}
+	once       sync.Once
 
 	// The fields from here through Group.unlogged are accessed only by the group's loop.
 
@@ -232,6 +235,7 @@ func Open(cfg Config) (*Group, error) {
 		g.cfg.Core = g
 	}
 	g.inbox.wake = make(chan struct{}, 1)
+	g.prefetches.slots = make(chan struct{}, maxPrefetches)
 	g.status.Store(&Status{})
 	row, err := cfg.Store.ConfState()
 	if err != nil {
@@ -317,6 +321,7 @@ func (g *Group) Status() Status { return *g.status.Load() }
 func (g *Group) Stop() {
 	g.once.Do(func() { close(g.stop) })
 	<-g.stopped
+	g.prefetches.running.Wait()
 	g.applier.close()
 }
 
@@ -408,7 +413,7 @@ func (g *Group) handle(box *inputs) {
 	for _, call := range box.calls {
 		call()
 	}
-	g.queue = append(g.queue, box.proposals...)
+	g.enqueue(box.proposals)
 	g.dropAbandoned()
 	box.reset()
 }

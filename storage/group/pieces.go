@@ -42,7 +42,7 @@ var (
 func Limits(formats Formats) evaluate.Limits {
 	switch {
 	case formats >= BulkFormats:
-		return evaluate.Limits{Bytes: maxChangeBytes, TooLarge: ErrTooLarge, MaxListedKeys: maxListedKeys}
+		return evaluate.Limits{Bytes: maxChangeBytes, TooLarge: ErrTooLarge, MaxListedKeys: maxListedKeys, MarksImports: formats >= HeadFormats}
 	case formats >= PieceFormats:
 		return evaluate.Limits{Bytes: maxChangeBytes, TooLarge: ErrTooLarge}
 	default:

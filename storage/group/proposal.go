@@ -23,6 +23,8 @@ type Proposal struct {
 
 	ctx  context.Context
 	size int
+	// isPrefetched is set once Group.prefetch has looked up the request's key.
+	isPrefetched bool
 	// res and err are set before done is closed or the listener is called.
 	res      evaluate.Result
 	err      error

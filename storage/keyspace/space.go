@@ -162,17 +162,26 @@ func (s *Space) ScanLatest(ctx context.Context, span mvcc.Span) (*mvcc.Scanner, 
 	return s.scan(ctx, span, mvcc.Latest)
 }
 
-// CachedCount returns the number of keys in span at rev, if an earlier page of a list has counted them.
+// CachedCount returns the number of keys in span at rev, if it follows from an earlier count.
 func (s *Space) CachedCount(span mvcc.Span, rev int64) (int64, bool) {
 	if s.checkCompacted(rev) != nil {
 		// Report the count as unknown, so that the caller counts the keys itself and gets mvcc.ErrCompacted.
 		return 0, false
 	}
+	if st := s.singleStore(span); st != nil {
+		return st.CachedCount(span, rev)
+	}
 	return s.counts.Get(span, rev)
 }
 
 // SetCachedCount remembers the number of keys in span at rev.
-func (s *Space) SetCachedCount(span mvcc.Span, rev, n int64) { s.counts.Put(span, rev, n) }
+func (s *Space) SetCachedCount(span mvcc.Span, rev, n int64) {
+	if st := s.singleStore(span); st != nil {
+		st.SetCachedCount(span, rev, n)
+	} else {
+		s.counts.Put(span, rev, n)
+	}
+}
 
 // LeaseKeys returns the keys that are attached to a lease, in order.
 func (s *Space) LeaseKeys(id int64) ([][]byte, error) {

@@ -106,6 +106,8 @@ type DataDir struct {
 	maxFormats group.Formats
 	// clusterFormats is the format level of the cluster that a new member joins, or 0.
 	clusterFormats group.Formats
+	// minFormats is the format level of a state that was restored before Bind.
+	minFormats group.Formats
 	// version is the content of VERSION. It is nil in a new directory.
 	version *versionFile
 	// foreignFiles holds the names of any unrelated files that were in the directory before its initialization.
@@ -229,6 +231,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) error {
 	if d.maxFormats >= group.LogFileFormats && (!want.Joined || d.clusterFormats >= group.LogFileFormats) {
 		v.format = group.LogFileFormats
 	}
+	v.format = max(v.format, d.minFormats)
 	if err := d.create(v); err != nil {
 		return fmt.Errorf("cannot create data directory %s: %w", d.dir, err)
 	}

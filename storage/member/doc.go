@@ -114,6 +114,7 @@
 //	reconfig.go              reconfig: adds, updates, promotes and removes members, in all groups
 //	reconfig_checks.go       whether a membership change is valid and keeps a quorum
 //	reconfig_learners.go     whether a learner can be promoted
+//	headrows.go              the start of head rows and running counts at format level 7
 //	formats.go               formats: raises the format level to the newest that all members can read
 //	leaderplacer.go          leaderPlacer: places each group's leadership; reacts to lost leaders and a stalled disk
 //	handover.go              handover: picks a successor and transfers leadership, at shutdown or on request

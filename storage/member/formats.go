@@ -43,6 +43,8 @@ type formats struct {
 
 	// applied is the format level recorded in this member's replica of core.
 	applied atomic.Int64
+	// loaded is notified whenever the level has been read, or a snapshot has replaced a group's rows.
+	loaded notifier
 	// persistMu serializes changes to the data directory's format level.
 	persistMu sync.Mutex
 }
@@ -64,7 +66,13 @@ func (fm *formats) load() error {
 	if err := fm.persistLevel(level); err != nil {
 		return err
 	}
+	if level >= group.HeadFormats {
+		for _, s := range fm.backend.stores() {
+			s.EnableHeadRows()
+		}
+	}
 	fm.applied.Store(int64(level))
+	fm.loaded.notify()
 	return nil
 }
 

@@ -54,6 +54,7 @@ func (o observer) Restored(at mvcc.Applied) {
 	// Scrub again, because the snapshot may contain compacted versions that this member had already deleted.
 	o.m.compactions.wakeScrubber()
 	o.m.tombstones.wake()
+	o.m.formats.loaded.notify()
 	o.loadMembers()
 	if !o.isCore() {
 		return

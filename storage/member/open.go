@@ -176,6 +176,7 @@ func (m *Member) openReplicas(ctx context.Context) (err error) {
 func (m *Member) openLine() error {
 	line := revline.Config{
 		Sink:            m.cfg.Events,
+		Hashes:          &m.scrubber.journal,
 		OnAdvance:       m.onAdvance,
 		OnPromise:       m.promises.send,
 		OnEventsDropped: m.onEventsDropped,
@@ -224,7 +225,7 @@ func (m *Member) startGroups() error {
 			Observer: observer{m, i}, Transport: m.transport,
 			Clock: m.cfg.Clock, Tick: m.cfg.TickInterval, ElectionTicks: m.cfg.ElectionTicks,
 			Logger: m.cfg.Logger.With("group", r.name), Fatal: m.fail, ApplySeconds: m.metrics,
-			Traced: m.cfg.Traced, Formats: m.Formats, Pacer: pacer,
+			Traced: m.cfg.Traced, Formats: m.Formats, Pacer: pacer, HasSlowLookups: r.store.HasSlowLookups,
 		}
 		if r.id == mvcc.CoreGroup {
 			cfg.Behind = m.promises.isBehind
@@ -284,6 +285,8 @@ func (m *Member) startWorkers() {
 	m.run(m.placer.loop)
 	m.run(m.reconfig.reconcileWithCore)
 	m.run(m.formats.raise)
+	m.run(m.formats.addHeadRows)
+	m.run(m.enableRunningCounts)
 	m.run(m.tokenKeys.loop)
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -192,12 +193,13 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 }
 
 const (
-	restoreCacheBytes    = 64 << 20
+	restoreCacheBytes    = 128 << 20
 	restoreMemTableBytes = 32 << 20
 )
 
 // restoreState creates the Pebble database in dir, and fills it from the backup or snapshot file in cfg.
 func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (RestoreResult, error) {
+	dir.minFormats = group.HeadFormats
 	if err := cfg.FS.MkdirAll(dir.StateDir(), dirMode); err != nil {
 		return RestoreResult{}, err
 	}

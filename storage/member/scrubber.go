@@ -26,6 +26,8 @@ type scrubber struct {
 	// tail is a checksum of the changes between the last two compactions. It is saved for HashKV, because the scrub
 	// deletes some of these changes. It is nil until the first compaction after startup.
 	tail atomic.Pointer[mvcc.HashTail]
+	// journal holds checksums of the changes since the last compaction.
+	journal mvcc.HashJournal
 	// progressed is notified whenever the scrubber may have deleted more compacted versions.
 	progressed notifier
 }
@@ -93,7 +95,7 @@ func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 	if from != 0 && !s.compactions.isRecent(from) {
 		return nil
 	}
-	tail, err := mvcc.NewHashTail(ctx, s.backend.stores(), from, rev)
+	tail, err := mvcc.NewHashTail(ctx, s.backend.stores(), &s.journal, from, rev)
 	if err != nil && ctx.Err() == nil {
 		return fmt.Errorf("member: cannot hash the compacted versions before deleting them: %w", err)
 	}

@@ -159,7 +159,7 @@ func (ad *adopter) rollBackGroup(s *Store) error {
 			return err
 		}
 	}
-	for _, name := range []string{metaClosed, metaCompacted, metaConfState, metaDecision, metaRestored, metaPartlyApplied} {
+	for _, name := range []string{metaClosed, metaCompacted, metaConfState, metaDecision, metaRestored, metaPartlyApplied, metaHeadRows} {
 		if err := ad.batch.Delete(s.group.metaKey(name), nil); err != nil {
 			return err
 		}
@@ -205,13 +205,14 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if h.Lease != 0 {
 		err = ad.batch.Delete(g.attachKey(nil, h.Lease, key), nil)
 	}
-	err = errors.Join(err, ad.batch.Delete(data, nil), ad.batch.Delete(revs, nil))
+	// The head row must go too, because the new cluster will use this revision again.
+	err = errors.Join(err, ad.batch.Delete(data, nil), ad.batch.Delete(revs, nil), ad.batch.Delete(g.headKey(nil, key), nil))
 	if err != nil {
 		return 0, err
 	}
 	// If the key had a lease at the backup's revision, put the key back into the lease index.
-	restored := Head{}
-	if err := s.lookup(key, ad.BackupRevision, func(h Head, _ []byte) { restored = h }); err != nil || restored.Lease == 0 {
+	restored, _, err := s.HeadAt(key, ad.BackupRevision)
+	if err != nil || restored.Lease == 0 {
 		return freed, err
 	}
 	return freed, ad.batch.Set(g.attachKey(nil, restored.Lease, key), nil, nil)

@@ -23,7 +23,7 @@ type Replay struct {
 // NewReplay prepares to apply incremental backups to db. The groups in db must be at the given revision.
 func NewReplay(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupID, revision int64) *Replay {
 	r := &Replay{rows: NewRestore(db, groups, groupOf), revision: revision}
-	r.rows.last = Revision{Main: revision, Sub: maxSub}
+	r.rows.last, r.rows.rewritten = Revision{Main: revision, Sub: maxSub}, nil
 	return r
 }
 
@@ -80,7 +80,8 @@ func (r *Replay) remove(w *walk) error {
 	}
 	g := w.cur.store.group
 	r.rows.written[g] -= versionBytes(w.key, len(rec))
-	return errors.Join(r.rows.delete(g.dataKey(nil, w.key, w.rev)), r.rows.delete(g.revsKey(nil, w.rev)))
+	return errors.Join(r.rows.delete(g.dataKey(nil, w.key, w.rev)), r.rows.delete(g.revsKey(nil, w.rev)),
+		r.rows.delete(g.headKey(nil, w.key))) // If the key has a newer version, AddHeadRows brings its head row back.
 }
 
 // replayScrubRows is how many rows Compact deletes in one batch.

@@ -31,6 +31,8 @@ type Batch struct {
 	// time is the timestamp to store with the next revision, in Unix milliseconds. 0 means that there is none.
 	time int64
 
+	// isImported is set if the batch holds changes of a migration.
+	isImported bool
 	// indexed is the number of events in Batch.out that already have a row in the revision index.
 	indexed int
 
@@ -58,7 +60,7 @@ type Batch struct {
 
 // scratch holds memory that is reused from one batch to the next.
 type scratch struct {
-	keyBuf, valueBuf []byte
+	keyBuf, valueBuf, headBuf []byte
 	// eventsHint is the number of events in the previous batch, capped at maxEventsHint.
 	eventsHint int
 }
@@ -233,6 +235,9 @@ func (b *Batch) add(kind effectKind, r *effectReader) error {
 	case effectTime:
 		b.time = r.num()
 		return nil
+	case effectImported:
+		b.isImported = true
+		return nil
 	case effectBulk:
 		return b.addBulk(r)
 	}
@@ -252,9 +257,15 @@ func (b *Batch) addPut(r *effectReader) error {
 		return err
 	}
 	g := b.store.group
-	b.keyBuf = g.dataKey(b.keyBuf[:0], key, rev)
 	b.valueBuf = appendRecord(b.valueBuf[:0], h, nil)
 	length := len(b.valueBuf) + len(value)
+	if needsHeadRow(length) && b.store.writesHeadRows.Load() {
+		b.keyBuf, b.headBuf = g.headKey(b.keyBuf[:0], key), (&headRow{h, rev.Sub}).append(b.headBuf[:0])
+		if err := b.rows.Set(b.keyBuf, b.headBuf, nil); err != nil {
+			return err
+		}
+	}
+	b.keyBuf = g.dataKey(b.keyBuf[:0], key, rev)
 	row := b.rows.SetDeferred(len(b.keyBuf), length)
 	copy(row.Key, b.keyBuf)
 	copy(row.Value[copy(row.Value, b.valueBuf):], value)
@@ -290,6 +301,10 @@ func (b *Batch) addDelete(r *effectReader) error {
 		return r.err
 	}
 	if err := b.checkRevision(rev); err != nil {
+		return err
+	}
+	b.keyBuf = b.store.group.headKey(b.keyBuf[:0], key)
+	if err := b.rows.Delete(b.keyBuf, nil); err != nil {
 		return err
 	}
 	b.keyBuf = b.store.group.dataKey(b.keyBuf[:0], key, rev)
@@ -440,9 +455,13 @@ func (b *Batch) Commit() (Outcome, error) {
 			s.Compact(b.out.Compacted)
 		}
 	}
+	if b.out.Revision = b.next.Revision; b.isImported {
+		s.running.reset(b.out.Revision)
+	} else {
+		s.running.apply(&b.out)
+	}
 	// Store the revision last. If a reader sees the new revision, it then sees all of the batch's effects too.
 	s.revision.Store(b.next.Revision)
-	b.out.Revision = b.next.Revision
 	b.eventsHint = min(len(b.out.Events), maxEventsHint)
 	return b.out, nil
 }
@@ -473,12 +492,8 @@ func (b *Batch) commitBulk() error {
 
 // commitRows commits and closes a Pebble batch. Only the applying goroutine may call it.
 func (s *Store) commitRows(rows *engine.Batch) error {
-	// While a bulk delete is pending, WriteTombstones may write concurrently, so take the lock. Otherwise no lock is
-	// needed, because only this goroutine can start a new bulk delete.
-	if len(s.pending()) > 0 {
-		s.commitMu.Lock()
-		defer s.commitMu.Unlock()
-	}
+	s.commitMu.Lock()
+	defer s.commitMu.Unlock()
 	return commitAndClose(rows)
 }
 

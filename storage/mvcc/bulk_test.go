@@ -99,7 +99,8 @@ func (pair *storePair) change() {
 		if before.Version == 0 {
 			h.Create = pair.main + 1
 		}
-		both(func(e *mvcc.Effects) { e.Put(sub, []byte(key), h, before.Lease, fmt.Append(nil, pair.main)) })
+		value := fmt.Append(make([]byte, pair.main%3*engine.MinBlobValueBytes), pair.main)
+		both(func(e *mvcc.Effects) { e.Put(sub, []byte(key), h, before.Lease, value) })
 		sub++
 		h.Mod = pair.main + 1
 		pair.keys[key] = h
@@ -163,12 +164,16 @@ func (pair *storePair) readAll(s *mvcc.Store, from, to int64, one string) (out [
 	for sc.Next() {
 		kv, err := sc.KV(false)
 		require.NoError(pair.t, err)
-		out = append(out, fmt.Sprint(kv))
+		bare, err := sc.KV(true)
+		require.NoError(pair.t, err)
+		out = append(out, fmt.Sprint(kv, bare))
 	}
 	require.NoError(pair.t, errors.Join(sc.Err(), sc.Close()))
 	kv, err := s.Get([]byte(one), to)
 	require.NoError(pair.t, err)
-	out = append(out, fmt.Sprint(one, kv))
+	h, exists, err := s.HeadAt([]byte(one), to)
+	require.NoError(pair.t, err)
+	out = append(out, fmt.Sprint(one, kv, h, exists))
 	for _, span := range []mvcc.Span{{}, mvcc.SpanOf([]byte(one), nil), {Key: []byte("k1"), End: []byte("k2")}} {
 		require.NoError(pair.t, s.Changes(ctx, span, from, to, func(e *mvccpb.Event) error {
 			out = append(out, sim.FormatEvent(e, false))
@@ -190,7 +195,7 @@ func (pair *storePair) readAll(s *mvcc.Store, from, to int64, one string) (out [
 }
 
 // TestBulkDeletes checks that reads cannot tell a bulk delete from deletes of single keys. This must hold at every
-// revision, with any number of tombstones written, and after crashes.
+// revision, with any number of tombstones written, and after crashes. Only the store with bulk deletes has head rows.
 func TestBulkDeletes(t *testing.T) {
 	missing, seeds := 0, 30
 	if testing.Short() {
@@ -215,6 +220,10 @@ func TestBulkDeletes(t *testing.T) {
 					pair.compact()
 				case n == 2 && len(pair.log) > 0:
 					pair.restore(same)
+				case n < 6:
+					pair.bulk.EnableHeadRows()
+					_, err := pair.bulk.AddHeadRows()
+					require.NoError(t, err)
 				case n < 15:
 					_, err := pair.bulk.WriteTombstones(t.Context(), 1+pair.rng.IntN(3))
 					require.NoError(t, err)

@@ -115,18 +115,6 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	return true
 }
 
-// newestVersion returns a key's metadata as of the given main revision, and reports whether the key exists at that
-// revision. It ignores pending bulk deletes, and uses *seek as a scratch buffer.
-func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, main int64) (h Head, live bool, err error) {
-	*seek = s.group.dataSeek((*seek)[:0], key, main)
-	if !data.SeekPrefixGE(*seek) {
-		return h, false, data.Error()
-	}
-	var v Version
-	err = v.read(data)
-	return v.Head, err == nil && !v.Tombstone, err
-}
-
 // lease returns the lease that the current key was attached to.
 func (k *bulkKeys) lease() (int64, error) {
 	if k.scan != nil {
@@ -241,7 +229,9 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 			continue
 		}
 		rev := Revision{d.Rev.Main, d.Rev.Sub + next.written}
-		if err := errors.Join(b.Set(s.group.dataKey(nil, k.key, rev), nil, nil), b.Set(s.group.revsKey(nil, rev), k.key, nil)); err != nil {
+		err := errors.Join(b.Delete(s.group.headKey(nil, k.key), nil), b.Set(s.group.dataKey(nil, k.key, rev), nil, nil),
+			b.Set(s.group.revsKey(nil, rev), k.key, nil))
+		if err != nil {
 			return err
 		}
 		next.written++

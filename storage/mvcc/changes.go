@@ -82,6 +82,7 @@ func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 	same := true
 	for r := (effectReader{buf: effects}); same && len(r.buf) > 0; {
 		switch kind, _ := r.kind(); kind { // RevisionsOf has checked the encoding.
+		case effectImported:
 		case effectTime:
 			r.num()
 		case effectRevision:

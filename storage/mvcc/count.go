@@ -73,8 +73,16 @@ func (s *Store) CachedCount(span Span, rev int64) (int64, bool) {
 	if s.checkCompacted(rev) != nil {
 		return 0, false
 	}
+	if n, ok := s.running.get(span, rev); ok {
+		return n, true
+	}
 	return s.counts.Get(span, rev)
 }
 
 // SetCachedCount caches a span's key count at revision rev. REQUIRES: rev is visible to readers.
-func (s *Store) SetCachedCount(span Span, rev, n int64) { s.counts.Put(span, rev, n) }
+func (s *Store) SetCachedCount(span Span, rev, n int64) {
+	s.counts.Put(span, rev, n)
+	if s.keepsCounts.Load() {
+		s.running.put(span, rev, n)
+	}
+}

@@ -78,7 +78,7 @@ func TestDamagedRows(t *testing.T) {
 		{
 			"a version that is no version", rawKey('k', "a"),
 			[]byte{2, 2, 0},
-			"has no version",
+			"metadata is malformed",
 			map[string]func(*mvcc.Store) error{"scan": scan},
 		},
 		{

@@ -13,6 +13,7 @@
 //	groupset.go         GroupSet, a set of group IDs
 //	groupid.go          GroupID, and the encoding of Pebble keys
 //	head.go             Head, the metadata of a version, and the encoding of a version's row
+//	head_row.go         the copy of a key's metadata that spares reading a large value
 //	meta.go             metadata rows: applied position, closed revision, raft configuration, last decision
 //	metrics.go          counters of activity, the size for the quota, and the size on disk
 //
@@ -31,11 +32,13 @@
 //	scan.go             reads of a range of keys at a revision
 //	scan_merge.go       reads of a range in which the keys of several stores interleave
 //	count.go            cached key counts for paged lists
+//	count_running.go    key counts of large prefixes, kept current as changes are applied
 //	changes.go          events in revision order, and the check that a change was applied
 //	walk.go             the iterator over the revision indexes of one or more stores
 //	versions.go         Version, and reads of all stored versions of a key or span
 //	hash.go             etcd's HashKV
 //	hash_tail.go        HashKV at the compacted revision, from a checksum saved before the scrub
+//	hash_journal.go     checksums of recent changes, from which that checksum is put together
 //
 //	scrub.go            deletion of compacted versions
 //	scrublong.go        the scrub of a revision that is too large for one batch
@@ -46,6 +49,7 @@
 //	view.go             the View, from which etcd's snapshot files are written
 //	view_readahead.go   batched reading of a View's versions
 //	restore.go          import of etcd's snapshot files
+//	restore_rewritten.go  the keys of such an import that may have left their lease
 //	delta.go            the versions between two revisions, for incremental backups
 //	backup_adopter.go   restore of a full backup's checkpoint
 //	backup_replay.go    restore of incremental backups on top of a full backup
@@ -59,6 +63,7 @@
 //
 //	table        key                       value
 //	'k' data     user key @main.sub        create revision, version, lease ID, value; empty for a tombstone
+//	'k' head     user key                  main, sub, create revision, version, lease ID (head_row.go)
 //	'r' revs     main (8 bytes), sub (4)   user key
 //	'l' lease    lease id (8)              granted TTL, remaining TTL
 //	'j' join     lease id (8), group (2)   empty; the group is allowed to attach keys to the lease
@@ -79,7 +84,7 @@
 //     at some applied index. The exception is a very large entry, which takes several batches, and is applied again
 //     after a crash (long_entry.go). The store's revision advances only with the last batch, so a read at a revision
 //     never sees part of an entry. Reads without a revision, such as [Store.LeaseKeys], may see a partial entry.
-//  2. An 'r' row and its 'k' row are written and deleted together. The rows for a bulk delete are
+//  2. An 'r' row and its data row are written and deleted together. The rows for a bulk delete are
 //     written later; until then readers derive them from the 'b' row (bulk.go).
 //  3. Among a key's versions with main <= Compacted, only the newest can be read. The store starts to
 //     refuse reads below Compacted before it deletes any row below that revision. A read checks

@@ -25,6 +25,7 @@ import (
 //	records     table, version, number of rows; per row: name, then 0 (delete) or 1 and value
 //	bulk delete sub, number of keys, their total length, lease, first key, last key
 //	time        Unix milliseconds: when the following revision was made
+//	imported    no fields: the entry's changes come from another cluster
 type Effects struct{ buf []byte }
 
 // effectKind is the first byte of an effect.
@@ -43,6 +44,7 @@ const (
 	effectRecords    effectKind = 10
 	effectBulk       effectKind = 11
 	effectTime       effectKind = 12
+	effectImported   effectKind = 13
 )
 
 // NewEffects returns an Effects that appends to dst.
@@ -93,6 +95,10 @@ func (e *Effects) Time(ms int64) {
 	e.kind(effectTime)
 	e.num(ms)
 }
+
+// Imported marks the effects as those of a migration. It skips compacted versions, so a change's version number does
+// not tell whether the key existed before.
+func (e *Effects) Imported() { e.kind(effectImported) }
 
 // Bulk adds a bulk delete, at the current main revision.
 func (e *Effects) Bulk(d *BulkDelete) {
@@ -149,6 +155,7 @@ func (e *Effects) LeaseLeave(id int64, g GroupID) {
 var effectFields = [...]string{
 	effectRevision: "n", effectPut: "nbnnnnb", effectDelete: "nbn", effectGrant: "nn", effectRevoke: "n", effectCheckpoint: "nn",
 	effectCompact: "n", effectJoin: "nn", effectLeave: "nn", effectRecords: "bnn", effectBulk: "nnnnbb", effectTime: "n",
+	effectImported: "",
 }
 
 // RevisionsOf returns the main revisions that the encoded effects create, in order.
@@ -211,7 +218,7 @@ func (r *effectReader) bytes() []byte {
 func (r *effectReader) kind() (effectKind, error) {
 	k := effectKind(r.buf[0])
 	r.buf = r.buf[1:]
-	if k < effectRevision || k > effectTime {
+	if k < effectRevision || k > effectImported {
 		return 0, fmt.Errorf("mvcc: a change has the unknown kind %d; a newer Pebbledash may have written the change",
 			k)
 	}

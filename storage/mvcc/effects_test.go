@@ -190,7 +190,7 @@ func TestEffectsRefused(t *testing.T) {
 	}
 	t.Run("an unknown kind", func(t *testing.T) {
 		s := newScript(t)
-		for _, kind := range []byte{0, 13, 255} {
+		for _, kind := range []byte{0, 14, 255} {
 			b := s.store.NewBatch()
 			require.ErrorContains(t, b.Add(1, 1, []byte{kind, 1, 1, 1, 1, 1}), "a change has the unknown kind")
 			b.Drop()

@@ -39,11 +39,13 @@ type Export struct {
 	// closedKey and restoredKey are the keys of two rows that describe the member, not the group. The export skips
 	// these rows.
 	closedKey, restoredKey []byte
-	sum                    uint32 // the running checksum
-	rows                   uint64
-	buf                    []byte
-	started                bool // the iterator is positioned
-	ended                  bool // the last chunk has been returned
+	// headRowsKey is set if the receiver might not know head rows. The export then skips them, and this row.
+	headRowsKey []byte
+	sum         uint32 // the running checksum
+	rows        uint64
+	buf         []byte
+	started     bool // the iterator is positioned
+	ended       bool // the last chunk has been returned
 }
 
 // Export waits for the memtables to be flushed, and pins a view of the applied state. It may be called concurrently
@@ -57,6 +59,9 @@ func (s *Store) Export(maxBytes int) (*Export, error) {
 	e := &Export{
 		it: it, maxBytes: maxBytes,
 		closedKey: s.group.metaKey(metaClosed), restoredKey: s.group.metaKey(metaRestored),
+	}
+	if !s.writesHeadRows.Load() {
+		e.headRowsKey = s.group.metaKey(metaHeadRows)
 	}
 	if e.applied, err = s.viewApplied(it); err == nil {
 		e.conf, err = viewRow(it, s.group.metaKey(metaConfState))
@@ -86,6 +91,9 @@ func (e *Export) Next() ([]byte, error) {
 	for ; e.it.Valid(); e.it.Next() {
 		key := e.it.Key()
 		if bytes.Equal(key, e.closedKey) || bytes.Equal(key, e.restoredKey) {
+			continue
+		}
+		if e.headRowsKey != nil && (bytes.Equal(key, e.headRowsKey) || key[tablePrefixLen-1] == tableData && isHeadRow(key)) {
 			continue
 		}
 		value, err := e.it.ValueAndErr()

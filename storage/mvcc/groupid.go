@@ -186,7 +186,7 @@ func (g GroupID) checkKey(key []byte) error {
 		return fmt.Errorf("row %x does not belong to group %d", key, g)
 	}
 	switch table := key[2]; {
-	case table == tableData:
+	case table == tableData && !isHeadRow(key):
 		prefix, main, sub, err := engine.SplitVersion(key)
 		if err != nil || len(prefix) < tablePrefixLen || key[len(prefix)] != 0 || main <= 0 || sub > maxSub ||
 			(sub == 0) != (len(key) == len(prefix)+10) {

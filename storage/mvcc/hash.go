@@ -4,10 +4,9 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"fmt"
 	"hash/crc32"
 
-	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/encoding/protowire"
 )
 
 // HashKV returns the same checksum as etcd's HashKV (etcd, storage/mvcc/hash.go) for revision rev, or for the current
@@ -103,30 +102,38 @@ func (h *hasher) addAll(w *walk, compacted, liveRev int64) error {
 				continue
 			}
 		}
-		if err := h.add(w); err != nil {
+		var v Version
+		if err := w.read(&v); err != nil {
 			return err
 		}
+		h.add(&v)
 	}
 	return w.err
 }
 
-// add updates the hash with w's current change.
-func (h *hasher) add(w *walk) error {
-	var v Version
-	err := w.read(&v)
-	if err != nil {
-		return err
-	}
-	h.buf = binary.BigEndian.AppendUint64(h.buf[:0], uint64(w.rev.Main))
-	h.buf = append(h.buf, '_')
-	h.buf = binary.BigEndian.AppendUint64(h.buf, uint64(w.rev.Sub))
+// add updates the hash with a version as etcd stores it: its revision, and then a KeyValue in protobuf. It encodes the
+// fields itself, to avoid copying the value.
+func (h *hasher) add(v *Version) {
+	b := binary.BigEndian.AppendUint64(h.buf[:0], uint64(v.Rev.Main))
+	b = binary.BigEndian.AppendUint64(append(b, '_'), uint64(v.Rev.Sub))
 	if v.Tombstone {
-		h.buf = append(h.buf, 't')
+		b = append(b, 't')
 	}
-	if h.buf, err = (proto.MarshalOptions{Deterministic: true}).MarshalAppend(h.buf, v.Head.keyValue(v.Key, v.Value)); err != nil {
-		return fmt.Errorf("mvcc: cannot encode a key-value pair for hashing: %w", err)
+	field := func(number protowire.Number, kind protowire.Type, n int64) {
+		if n != 0 {
+			b = protowire.AppendVarint(protowire.AppendTag(b, number, kind), uint64(n))
+		}
 	}
-	h.sum = crc32.Update(h.sum, castagnoli, h.buf)
-	h.size += int64(len(h.buf))
-	return nil
+	field(1, protowire.BytesType, int64(len(v.Key)))
+	b = append(b, v.Key...)
+	field(2, protowire.VarintType, v.Head.Create)
+	field(3, protowire.VarintType, v.Head.Mod)
+	field(4, protowire.VarintType, v.Head.Version)
+	field(5, protowire.BytesType, int64(len(v.Value)))
+	valueAt := len(b)
+	field(6, protowire.VarintType, v.Head.Lease)
+	for _, part := range [][]byte{b[:valueAt], v.Value, b[valueAt:]} {
+		h.sum = crc32.Update(h.sum, castagnoli, part)
+	}
+	h.buf, h.size = b, h.size+int64(len(b)+len(v.Value))
 }

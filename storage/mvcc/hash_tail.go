@@ -24,7 +24,8 @@ type HashTail struct {
 // [Store.Scrubbed] differs from the revision of the previous compaction.
 //
 // REQUIRES: all changes up to the new compaction are applied, and Scrub is not running.
-func NewHashTail(ctx context.Context, stores []*Store, from, to int64) (*HashTail, error) {
+func NewHashTail(ctx context.Context, stores []*Store, journal *HashJournal, from, to int64) (*HashTail, error) {
+	runs := journal.take(from, to)
 	t := &HashTail{From: from, To: to}
 	if t.From >= to || !areScrubbed(stores, t.From) {
 		return nil, nil
@@ -41,18 +42,26 @@ func NewHashTail(ctx context.Context, stores []*Store, from, to int64) (*HashTai
 	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0
 	}
-	w, err := newWalk(ctx, stores, Span{}, first, to)
-	if err != nil {
-		return nil, err
+	// Read only the changes that the journal lacks.
+	for _, run := range append(runs, hashedRun{from: to}) {
+		if first <= run.from {
+			w, err := newWalk(ctx, stores, Span{}, first, run.from)
+			if err != nil {
+				return nil, err
+			}
+			err = h.addAll(w, t.From, t.From)
+			if w.close(); err != nil {
+				return nil, err
+			}
+		}
+		h.sum, h.size, first = joinChecksums(h.sum, run.sum, run.size), h.size+run.size, run.to+1
 	}
-	defer w.close()
 	// Check again, because a raft snapshot may have replaced a store's rows since the first call of areScrubbed.
 	if !areScrubbed(stores, t.From) {
 		return nil, nil
 	}
-	err = h.addAll(w, t.From, t.From)
 	t.sum, t.size = h.sum, h.size
-	return t, err
+	return t, nil
 }
 
 // areScrubbed reports whether the scrub has reached exactly revision rev in every store.

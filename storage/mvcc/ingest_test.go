@@ -442,7 +442,6 @@ func TestIngestRefuses(t *testing.T) {
 		{"a table that is not known", "has an unknown key prefix", [][]byte{rowsChunk(row("\x00\x01z\x00", ""))}},
 		{"a version in an unversioned table", "has an unexpected revision suffix", [][]byte{rowsChunk(row("\x00\x01l\x00\x00\x00\x00\x00\x00\x00\x00\x01\x09", ""))}},
 		{"a suffix longer than the key", "has an unexpected revision suffix", [][]byte{rowsChunk(row("\x00\x01l\xff", ""))}},
-		{"no version in a versioned table", "does not encode a key and a revision", [][]byte{rowsChunk(row("\x00\x01ka\x00", ""))}},
 		{"a version of another length", "does not encode a key and a revision", [][]byte{rowsChunk(row("\x00\x01k12345678901234\x0a", ""))}},
 		{"a version that reaches into the table", "does not encode a key and a revision", [][]byte{rowsChunk(row("\x00\x01k45678\x00\x00\x09", ""))}},
 		{"a version without a separator", "does not encode a key and a revision", [][]byte{rowsChunk(row("\x00\x01ka\x01\x00\x00\x00\x00\x00\x00\x00\x01\x09", ""))}},

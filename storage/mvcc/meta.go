@@ -30,6 +30,8 @@ const (
 	metaRestored = "restored"
 	// metaPartlyApplied: the highest revision written by a partly applied entry, 8 bytes; see long_entry.go.
 	metaPartlyApplied = "unfinished"
+	// metaHeadRows: the user key at which [Store.AddHeadRows] continues. It is empty once all keys are visited.
+	metaHeadRows = "heads"
 )
 
 // Applied is the position up to which the log has been applied.

@@ -44,6 +44,9 @@ func (r *Rebuild) Add(row, value []byte, isLost bool) (isAccounted bool, err err
 	r.groups[g] = true
 	switch row[tablePrefixLen-1] {
 	case tableData:
+		if isHeadRow(row) {
+			return true, nil
+		}
 		key, rev, err := splitDataKey(row)
 		if r.newest = max(r.newest, rev.Main); err != nil || isLost {
 			r.noteLost(g, key, rev)
@@ -105,7 +108,7 @@ func (r *Rebuild) Lost(fn func(LostVersion)) error {
 		if row := v.group.dataKey(nil, v.Key, rev); it.SeekGE(row) && bytes.Equal(it.Key(), row) {
 			continue
 		}
-		if it.SeekPrefixGE(v.group.dataPrefix(nil, v.Key)) {
+		if it.SeekPrefixGE(v.group.dataSeek(nil, v.Key, maxRevision)) {
 			_, newest, _ := splitDataKey(it.Key()) // Add has checked the key.
 			v.Newest = newest.Main
 		}

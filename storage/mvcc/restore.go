@@ -23,16 +23,18 @@ type Restore struct {
 	batch   *engine.Batch
 	last    Revision
 	written map[GroupID]int64
+	// rewritten is nil if the groups were not empty.
+	rewritten *rewrittenKeys
 	// leases holds the IDs of the restored leases.
-	leases           map[int64]bool
-	keyBuf, valueBuf []byte
+	leases                    map[int64]bool
+	keyBuf, valueBuf, headBuf []byte
 }
 
 // NewRestore returns a Restore that writes to the given groups in db.
 func NewRestore(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupID) *Restore {
 	return &Restore{
 		db: db, groups: groups, groupOf: groupOf, batch: db.NewBatch(),
-		written: map[GroupID]int64{}, leases: map[int64]bool{},
+		written: map[GroupID]int64{}, leases: map[int64]bool{}, rewritten: new(rewrittenKeys),
 	}
 }
 
@@ -54,15 +56,24 @@ func (r *Restore) Version(v *Version) error {
 		return fmt.Errorf("mvcc: restore: revision %d.%d of key %q has inconsistent metadata: version %d, create revision %d, mod revision %d",
 			rev.Main, rev.Sub, v.Key, v.Head.Version, v.Head.Create, v.Head.Mod)
 	}
-	r.last = rev
+	if r.last = rev; r.rewritten != nil {
+		r.rewritten.add(v)
+	}
 	g := r.groupOf(v.Key)
-	r.keyBuf = g.dataKey(r.keyBuf[:0], v.Key, rev)
 	r.valueBuf = r.valueBuf[:0]
 	if !v.Tombstone {
 		r.valueBuf = appendRecord(r.valueBuf, v.Head, v.Value)
 	}
 	r.written[g] += versionBytes(v.Key, len(r.valueBuf))
-	if err := r.set(r.keyBuf, r.valueBuf); err != nil {
+	var err error
+	if r.keyBuf = g.headKey(r.keyBuf[:0], v.Key); v.Tombstone {
+		err = r.delete(r.keyBuf)
+	} else if needsHeadRow(len(r.valueBuf)) {
+		r.headBuf = (&headRow{v.Head, rev.Sub}).append(r.headBuf[:0])
+		err = r.set(r.keyBuf, r.headBuf)
+	}
+	r.keyBuf = g.dataKey(r.keyBuf[:0], v.Key, rev)
+	if err := errors.Join(err, r.set(r.keyBuf, r.valueBuf)); err != nil {
 		return err
 	}
 	if !v.Tombstone && v.Head.Lease != 0 {
@@ -130,7 +141,7 @@ func (r *Restore) Finish(revision, compactedRev, scrubbedRev int64) error {
 			return err
 		}
 		applied := Applied{Revision: revision, Written: r.written[g]}
-		err := r.set(g.metaKey(metaApplied), applied.encode())
+		err := errors.Join(r.set(g.metaKey(metaApplied), applied.encode()), r.set(g.metaKey(metaHeadRows), nil))
 		if scrubbedRev > 0 {
 			err = errors.Join(err, r.set(g.metaKey(metaScrubbed), encodeRevision(scrubbedRev)))
 		}
@@ -180,6 +191,9 @@ func (r *Restore) pruneLeaseIndex(ctx context.Context, s *Store, fn func(lease i
 	lower, upper := s.group.bounds(tableAttach)
 	return s.each(lower, upper, func(row, _ []byte) error {
 		lease, key := splitAttachKey(row)
+		if !r.rewritten.mayHave(key) {
+			return fn(lease)
+		}
 		h, live, err := s.Head(key)
 		if err = errors.Join(err, ctx.Err()); err != nil {
 			return err

@@ -68,8 +68,10 @@ type Scanner struct {
 	// reportsProgress makes the scan increment [Store.WorkDone] once every stepsPerCheck rows.
 	reportsProgress bool
 
-	key     []byte
-	mod     int64
+	key []byte
+	rev Revision
+	// headRow is the last head row that the iterator has passed. Revisions are unique, so it cannot describe another key.
+	headRow headRow
 	seekBuf []byte
 }
 
@@ -204,6 +206,10 @@ func (sc *Scanner) nextSegment() {
 // rows are left or an error occurs.
 func (sc *Scanner) seekVisible() (live, ok bool) {
 	for {
+		if ok, err := sc.headRow.skip(sc.it); !ok {
+			sc.fail(err)
+			return false, false
+		}
 		key, rev, err := splitDataKey(sc.it.Key())
 		if err != nil {
 			sc.fail(err)
@@ -211,7 +217,7 @@ func (sc *Scanner) seekVisible() (live, ok bool) {
 		}
 		if rev.Main <= sc.main {
 			sc.key = key
-			sc.mod = rev.Main
+			sc.rev = rev
 			lv := sc.it.LazyValue()
 			live = lv.Len() > 0
 			if live && len(sc.deletes) > 0 {
@@ -237,12 +243,12 @@ func (sc *Scanner) lease() (int64, error) {
 
 // Head returns the metadata of the version at the scanner's position.
 func (sc *Scanner) Head() (Head, error) {
-	h, _, err := sc.record()
+	h, _, err := sc.record(true)
 	return h, err
 }
 
 // Mod returns the main revision of the key version at the scanner's position.
-func (sc *Scanner) Mod() int64 { return sc.mod }
+func (sc *Scanner) Mod() int64 { return sc.rev.Main }
 
 func (sc *Scanner) fail(err error) {
 	if err != nil && sc.err == nil {
@@ -253,18 +259,22 @@ func (sc *Scanner) fail(err error) {
 // Key returns the current key, valid until the next move.
 func (sc *Scanner) Key() []byte { return sc.key }
 
-// record returns the metadata and the value of the key version at the scanner's position.
-func (sc *Scanner) record() (h Head, value []byte, err error) {
+// record returns the metadata and the value of the key version at the scanner's position. If keysOnly is set, the
+// value may be missing.
+func (sc *Scanner) record(keysOnly bool) (h Head, value []byte, err error) {
+	if keysOnly && sc.headRow.describes(sc.rev) {
+		return sc.headRow.Head, nil, nil
+	}
 	rec, err := sc.it.ValueAndErr()
 	if err != nil {
 		return Head{}, nil, fmt.Errorf("mvcc: cannot read a value during a range scan: %w", err)
 	}
-	return splitRecord(rec, sc.mod)
+	return splitRecord(rec, sc.rev.Main)
 }
 
 // BorrowKV implements Cursor.
 func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
-	h, value, err := sc.record()
+	h, value, err := sc.record(keysOnly)
 	if err != nil {
 		return err
 	}
@@ -282,13 +292,13 @@ func (sc *Scanner) MaxSize() int {
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()
-	return tags + protowire.SizeBytes(len(sc.key)) + protowire.SizeVarint(uint64(sc.mod)) + protowire.SizeBytes(n)
+	return tags + protowire.SizeBytes(len(sc.key)) + protowire.SizeVarint(uint64(sc.rev.Main)) + protowire.SizeBytes(n)
 }
 
 // KV returns the current key and value; keysOnly leaves the value out. The
 // KeyValue belongs to the caller.
 func (sc *Scanner) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
-	h, value, err := sc.record()
+	h, value, err := sc.record(keysOnly)
 	if err != nil {
 		return nil, err
 	}

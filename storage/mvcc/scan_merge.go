@@ -44,7 +44,7 @@ func (sc *Scanner) nextMerged() bool {
 	if least == nil {
 		return false
 	}
-	m.current, sc.openSegment, sc.key, sc.mod = least, least.openSegment, least.key, least.mod
+	m.current, sc.openSegment, sc.key, sc.rev, sc.headRow = least, least.openSegment, least.key, least.rev, least.headRow
 	return true
 }
 

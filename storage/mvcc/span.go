@@ -29,6 +29,12 @@ func (s Span) Single() bool {
 	return len(s.End) == n+1 && s.End[n] == 0 && string(s.End[:n]) == string(s.Key)
 }
 
+// isPrefix reports whether the span holds exactly the keys that begin with s.Key.
+func (s Span) isPrefix() bool {
+	last := len(s.Key) - 1
+	return last >= 0 && len(s.End) == len(s.Key) && s.End[last] == s.Key[last]+1 && string(s.End[:last]) == string(s.Key[:last])
+}
+
 // intersect returns the intersection of two spans.
 func (s Span) intersect(other Span) Span {
 	if string(s.Key) < string(other.Key) {

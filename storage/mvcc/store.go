@@ -32,7 +32,7 @@ type Store struct {
 	scrubResumed bool
 	// roundChanges estimates how many changes fit in [Keeper.MaxRoundBytes]. 0 means no limit.
 	roundChanges int
-	// scrubMu serializes WriteTombstones, PruneTimestamps, Ingest.Commit, and the steps of Scrub.
+	// scrubMu serializes WriteTombstones, AddHeadRows, PruneTimestamps, Ingest.Commit, and the steps of Scrub.
 	// Lock order: scrubMu, then commitMu.
 	scrubMu sync.Mutex
 	// ingestCount counts the ingested raft snapshots. Readers and Scrub use it to detect that a snapshot was ingested
@@ -43,8 +43,8 @@ type Store struct {
 	// keeper receives the compacted versions that Scrub is about to delete. It is nil until SetKeeper is called.
 	keeper Keeper
 
-	// commitMu keeps the applier and [Store.WriteTombstones] from writing at the same time. No other lock is taken
-	// while it is held.
+	// commitMu keeps the applier from writing during [Store.WriteTombstones] and [Store.AddHeadRows]. No other lock is
+	// taken while it is held.
 	commitMu sync.Mutex
 	// bulk holds the unfinished BulkDeletes. The applying goroutine changes this field under either scrubMu
 	// or commitMu. So WriteTombstones, the only other writer, must hold both locks.
@@ -81,8 +81,16 @@ type Store struct {
 	// freed is the total size of the compacted versions that have been deleted. Guarded by scrubMu.
 	freed int64
 
-	counts Counts
-	stats  statCounters
+	// writesHeadRows is set by EnableHeadRows.
+	writesHeadRows atomic.Bool
+	// keepsCounts is set by EnableRunningCounts.
+	keepsCounts atomic.Bool
+	// meanReadWait is the time that a lookup of a key's metadata has lately spent reading files, in nanoseconds.
+	meanReadWait atomic.Int64
+
+	counts  Counts
+	running runningCounts
+	stats   statCounters
 }
 
 // Open opens the group's state in db. The database may be empty.
@@ -135,6 +143,7 @@ func (s *Store) load() error {
 	if !s.compactionsDeferred {
 		s.Compact(compacted)
 	}
+	s.running.reset(applied.Revision)
 	// Set s.revision last, so that a reader that sees the revision also sees all its effects. Batch.Commit uses the
 	// same order.
 	s.revision.Store(applied.Revision)

@@ -53,6 +53,8 @@ type verifier struct {
 	key []byte
 	// newer is the previously checked version. A key's versions are checked newest first.
 	newer version
+	// headRow is the last head row.
+	headRow headRow
 }
 
 type version struct {
@@ -168,6 +170,12 @@ func (v *verifier) checkTableIDs() error {
 }
 
 func (v *verifier) dataRow(key, row []byte) error {
+	if isHeadRow(key) {
+		if err := v.headRow.decode(row); err != nil {
+			v.damage("key %q: %v", engine.Prefix(key)[tablePrefixLen:], err)
+		}
+		return nil
+	}
 	user, rev, err := splitDataKey(key)
 	if err != nil {
 		return err
@@ -192,6 +200,9 @@ func (v *verifier) dataRow(key, row []byte) error {
 		cur.Head = Head{}
 	} else if !cur.consistent() {
 		v.damage("key %q at revision %d has inconsistent metadata: version %d, create revision %d", user, rev.Main, cur.Version, cur.Create)
+	}
+	if v.headRow.describes(rev) && v.headRow.Head != cur.Head {
+		v.damage("key %q at revision %d differs from the copy of its metadata", user, rev.Main)
 	}
 	switch {
 	case !first:

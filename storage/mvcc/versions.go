@@ -148,7 +148,11 @@ func (s *Store) eachRow(
 		if steps++; steps%stepsPerCheck == 0 && ctx.Err() != nil {
 			return ctx.Err()
 		}
-		ok, err = step(it)
+		if isHeadRow(it.Key()) {
+			ok = it.Next()
+		} else {
+			ok, err = step(it)
+		}
 	}
 	return errors.Join(err, it.Error())
 }
@@ -183,7 +187,7 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 	defer func() { _ = it.Close() }()
 	k := keyVersions{key: key, from: 1, bulk: bulk}
 	emitVersion := func(v Version) error { return fn(&v) }
-	for ok := it.Last(); ok; ok = it.Prev() {
+	for ok := it.Last(); ok && !isHeadRow(it.Key()); ok = it.Prev() {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -271,7 +275,7 @@ func (s *Store) FillNewer(all []KeyRevision) error {
 			continue
 		}
 		seek = s.group.dataKey(seek[:0], v.Key, v.Rev)
-		if !it.SeekLT(seek) {
+		if !it.SeekLT(seek) || isHeadRow(it.Key()) {
 			if err := it.Error(); err != nil {
 				return fmt.Errorf("mvcc: cannot look up the next version of a key: %w", err)
 			}

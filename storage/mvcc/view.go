@@ -134,6 +134,9 @@ func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, isNewest
 					return err
 				}
 			}
+			if isHeadRow(data.Key()) {
+				continue
+			}
 			key, rev, err := splitDataKey(data.Key())
 			if err != nil {
 				return err

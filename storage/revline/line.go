@@ -42,6 +42,8 @@ type Config struct {
 	//
 	// The revision that takes the most memory is not counted, so one huge write cannot overflow the buffer.
 	MaxHeldBytes int
+	// Hashes, if set, receives the events that the Sink receives.
+	Hashes *mvcc.HashJournal
 	// OnEventsDropped, if set, is called when unpublished events are dropped for exceeding MaxHeldBytes.
 	OnEventsDropped func()
 }
@@ -344,8 +346,13 @@ func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 		all, dropped = l.merge.addAndTake(groupIndex, outcome, closed)
 		l.publishMu.Lock()
 		l.mu.Unlock()
+		from := before
 		for _, p := range all {
 			l.publish(p)
+			if l.cfg.Hashes != nil && p.missingRev == 0 && len(p.bulk) == 0 {
+				l.cfg.Hashes.Add(from, p.revision, p.events, p.subs)
+			}
+			from = p.revision
 		}
 		l.published.Store(closed)
 		l.publishMu.Unlock()

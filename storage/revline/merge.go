@@ -67,13 +67,13 @@ func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []pu
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&
 		(n == 0 || out.Events[n-1].Kv.ModRevision <= closed) {
 		// In the usual case no event has to wait for another group, so bypass the queues.
-		return []publication{{events: out.Events, revision: closed}}, false
+		return []publication{{events: out.Events, subs: out.Subs, revision: closed}}, false
 	}
 	m.add(group, out)
 	all = m.takeBulk(closed)
-	events, missingRev := m.take(closed)
+	rest := m.take(closed)
 	if last := len(all) - 1; last < 0 || all[last].revision < closed {
-		all = append(all, publication{events: events, revision: closed, missingRev: missingRev})
+		all = append(all, rest)
 	}
 	return all, m.enforceLimit()
 }
@@ -143,6 +143,8 @@ func (m *merge) enforceLimit() (dropped bool) {
 // publication is one update for the [Sink].
 type publication struct {
 	events []*mvccpb.Event
+	// subs holds the sub-revision of each event.
+	subs []uint32
 	// bulk holds the spans of the revision's bulk deletes.
 	bulk     []mvcc.Span
 	revision int64
@@ -156,25 +158,24 @@ type publication struct {
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
 		main := m.bulk[0].Rev.Main
-		if before, missingRev := m.take(main - 1); len(before) > 0 || missingRev > 0 {
-			all = append(all, publication{events: before, revision: main - 1, missingRev: missingRev})
+		if before := m.take(main - 1); len(before.events) > 0 || before.missingRev > 0 {
+			all = append(all, before)
 		}
-		p := publication{revision: main}
+		p := m.take(main)
 		for len(m.bulk) > 0 && m.bulk[0].Rev.Main == main {
 			p.bulk = append(p.bulk, m.bulk[0].Span())
 			m.bulk = m.bulk[1:]
 		}
-		p.events, p.missingRev = m.take(main)
 		all = append(all, p)
 	}
 	return all
 }
 
-// take removes the events up to closedRev from the queues, and returns them. A non-zero missingRev means that the
-// events up to that revision are unavailable. The caller must report this gap before it publishes the returned events.
-func (m *merge) take(closedRev int64) (events []*mvccpb.Event, missingRev int64) {
+// take removes the events up to closedRev from the queues, and returns them.
+func (m *merge) take(closedRev int64) publication {
+	p := publication{revision: closedRev}
 	if m.missingRev > 0 {
-		missingRev = min(m.missingRev, closedRev)
+		p.missingRev = min(m.missingRev, closedRev)
 		if m.missingRev <= closedRev {
 			m.missingRev = 0
 		}
@@ -184,16 +185,16 @@ func (m *merge) take(closedRev int64) (events []*mvccpb.Event, missingRev int64)
 		q, end := m.next(closedRev)
 		if q == nil {
 			m.resetLargestUpTo(closedRev)
-			return events, missingRev
+			return p
 		}
 		n := q.countBefore(end)
 		if n == 0 {
 			panic(fmt.Sprintf("revline: two groups have an event at revision %d.%d", end.main, end.sub))
 		}
-		if events == nil {
-			events = q.events[:n:n]
+		if p.events == nil {
+			p.events, p.subs = q.events[:n:n], q.subs[:n:n]
 		} else {
-			events = append(events, q.events[:n]...)
+			p.events, p.subs = append(p.events, q.events[:n]...), append(p.subs, q.subs[:n]...)
 		}
 		q.drop(m, n)
 	}
