@@ -41,7 +41,8 @@
 //	stream.go          a stream: adding and removing watchers, and the next delivery
 //	catchup.go         reads for watchers that are behind
 //	progress.go        progress notifications, and the waking of streams that wait for a revision
-//	previous.go        previous values for PrevKv: their cache, their memory limit, and reads from the store
+//	previous.go        previous values for PrevKv: their memory limit, and reads from the store
+//	previous_values.go the cache of the values that will be previous values next
 //	bulk.go            bulk deletes, whose events are loaded on demand
 //	large_revision.go  chunked delivery of revisions too large for memory, with or without PrevKv
 //

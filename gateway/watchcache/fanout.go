@@ -151,12 +151,12 @@ func (h *Hub) appendLocked() {
 		}
 		n += len(b.events)
 		for _, e := range b.events {
+			h.found = h.index.stab(e.kv.Key, h.found[:0])
 			if remember {
-				if previous := h.prevKVCache.record(e); previous != nil {
+				if previous := h.prevKVCache.record(e, len(h.found) > 0); previous != nil {
 					h.attachments.setPrevious(e, previous)
 				}
 			}
-			h.found = h.index.stab(e.kv.Key, h.found[:0])
 			for _, sp := range h.found {
 				if len(sp.newEvents) == 0 {
 					h.touched = append(h.touched, sp)

@@ -44,8 +44,8 @@ type Config struct {
 	// PreloadRevisions limits the number of past revisions that Hub.Start reads into the window. The default is 10,000;
 	// a negative value disables preloading.
 	PreloadRevisions int64
-	// PreviousBytes limits the size of the cache that supplies PrevKv. The default is 16 MiB. The limit is lowered
-	// automatically for a small store (see recentLimit).
+	// PreviousBytes limits the size of the cache that supplies PrevKv. The default is half of MaxBytes. The limit is
+	// lowered automatically for a small store (see recentLimit).
 	PreviousBytes int
 	// Resources, if set, maps keys to Kubernetes resources, so that the hub can cache each one's events and objects.
 	Resources Resources
@@ -83,9 +83,9 @@ func (c Config) withDefaults() Config {
 	orDefault(&c.WindowBytes, 64<<20)
 	orDefault(&c.WindowEvents, 100_000)
 	c.PreloadRevisions = cmp.Or(c.PreloadRevisions, 10_000)
-	orDefault(&c.PreviousBytes, 16<<20)
 	c.BufferEvents = cmp.Or(c.BufferEvents, 10_000)
 	orDefault(&c.MaxBytes, 256<<20)
+	orDefault(&c.PreviousBytes, int(c.MaxBytes/2))
 	orDefault(&c.MaxPendingEvents, 1024)
 	orDefault(&c.MaxWatchers, 1_000_000)
 	orDefault(&c.MaxWatchKeyBytes, 512<<20)

@@ -636,25 +636,25 @@ func TestPrevious(t *testing.T) {
 }
 
 func TestPreviousValues(t *testing.T) {
-	p := previousValues{maxBytes: 10 * (eventOverhead + 2), recent: &recentLimit{}}
+	const large = 2 * smallValueBytes
+	p := previousValues{maxBytes: 10 * large, recent: &recentLimit{}}
 	p.recent.update(0)
 	rev := int64(1)
-	note := func(key string) *mvccpb.KeyValue {
+	note := func(key string, size int, isWatched bool) int64 {
 		rev++
-		e := newEvent(&mvccpb.Event{Kv: &mvccpb.KeyValue{Key: []byte(key), Value: []byte("v"), ModRevision: rev, CreateRevision: 1}})
-		return p.record(e)
+		e := newEvent(&mvccpb.Event{Kv: &mvccpb.KeyValue{Key: []byte(key), Value: make([]byte, size), ModRevision: rev, CreateRevision: 1}})
+		return p.record(e, isWatched).GetModRevision()
 	}
-	require.Nil(t, note("a"))
-	require.EqualValues(t, 2, note("a").ModRevision)
-	for range 5 {
-		note("b")
+	require.Zero(t, note("lease", 1, true))
+	require.Zero(t, note("pod", large, true))
+	require.EqualValues(t, 3, note("pod", large, true))
+	for i := range 100 {
+		note(fmt.Sprint(i), large, true)
 	}
-	require.EqualValues(t, 3, note("a").ModRevision, "from the old generation")
-	for range 11 {
-		note("b")
-	}
-	require.Nil(t, note("a"), "the key must be forgotten after two generations")
-	require.LessOrEqual(t, len(p.young)+len(p.old), 4)
+	require.Len(t, p.byKey, 10)
+	require.Zero(t, note("pod", large, true))
+	require.EqualValues(t, 2, note("lease", 1, false), "large values must not evict a small one")
+	require.Zero(t, note("lease", 1, true), "an unwatched change must not leave a stale version")
 }
 
 // If the hub lags behind the store, a second progress request must not delay the answer to the first.

@@ -11,55 +11,6 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/pbencode"
 )
 
-// previousValues caches the latest version of recently changed keys. When a key changes again, the cached version
-// becomes the new event's PrevKv. If the hub skips an event, a cached version may be stale, so the hub must clear the
-// cache. Hub.mu guards the cache.
-type previousValues struct {
-	// maxBytes limits the size of the cache.
-	maxBytes int64
-	recent   *recentLimit
-	bytes    int64
-	// These maps are the cache's two generations. When the young generation is full, it replaces the old generation.
-	young map[string]*lastVersion
-	old   map[string]*lastVersion
-}
-
-// lastVersion is an entry of the [previousValues] cache: a key's newest version. kv is nil if the key was deleted.
-type lastVersion struct{ kv *mvccpb.KeyValue }
-
-func (p *previousValues) clear() {
-	p.young, p.old, p.bytes = nil, nil, 0
-}
-
-// record makes e the newest version of its key. It returns the previous version, or nil if that is unknown.
-func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
-	if p.bytes += int64(e.bytes); p.bytes > p.recent.limit(p.maxBytes)/2 {
-		p.old, p.young, p.bytes = p.young, nil, int64(e.bytes)
-	}
-	kv := e.kv
-	last := p.young[string(kv.Key)]
-	if last == nil {
-		if last = p.old[string(kv.Key)]; last == nil {
-			last = &lastVersion{}
-		}
-		if p.young == nil {
-			p.young = make(map[string]*lastVersion)
-		}
-		p.young[string(kv.Key)] = last
-	}
-	previous = last.kv
-	last.kv = kv
-	if e.kind == mvccpb.Event_DELETE {
-		last.kv = nil
-	}
-	// Use the cached version as PrevKv only if it is older than the event. Otherwise return nil, so that PrevKv is read
-	// from the store if needed.
-	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
-		return nil
-	}
-	return previous
-}
-
 // attachments limits the memory of the previous values that are attached to events. It drops the oldest values first. A
 // dropped value is read from the store again if needed.
 type attachments struct {
