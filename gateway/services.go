@@ -20,7 +20,7 @@ func (s *Server) registerServices() {
 	refusals := &refusalLog{log: s.log, clock: s.clock}
 	resourceWatches := &resourceWatches{planes: s.cfg.Planes}
 	clients := loopbackClients{loopback: s.loopback, lifetime: s.lifetime}
-	s.writer = newWriter(base)
+	s.writer = newWriter(base, resourceWatches)
 	s.admitter = &admitter{serviceBase: base, tracer: s.tracer, refusals: refusals, codec: s.codec, stalls: s.stalls}
 
 	s.kv = &kvServer{

@@ -9,6 +9,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -19,9 +20,9 @@ import (
 // reports that revision. With etcd the wait takes up to 100 ms, because kube-apiserver asks for progress at that
 // interval.
 //
-// Pebbledash sends a progress notification as soon as the root key is read. The watch may be on any member, so the
-// member that serves the read sends a message to all other members. Losing that message is harmless, because
-// kube-apiserver soon asks for progress anyway.
+// Pebbledash sends a progress notification as soon as the root key is read, or a write has met a conflict. The watch
+// may be on any member, so the member that serves the request sends a message to all other members. Losing that message
+// is harmless, because kube-apiserver soon asks for progress anyway.
 
 // resourceWatches is an index of watches by resource, such as pods. It holds only whole-resource watches that accept
 // progress notifications.
@@ -65,6 +66,26 @@ func (s *kvServer) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 		// This may be a kube-apiserver whose control plane is not recognised. That guess is not worth a message to the
 		// other members.
 		all.wantProgress(r.Key, revision)
+	}
+}
+
+// wantProgressAfterConflict is called for a transaction whose comparison has failed. If the transaction does not read
+// the object in that case, kube-apiserver takes it from its cache, once its watch has reached the given revision.
+func (w *writer) wantProgressAfterConflict(t *evaluate.Txn, revision int64) {
+	if len(t.Compare) != 1 || t.Compare[0].Target != evaluate.CompareMod || len(t.Failure) > 0 {
+		return
+	}
+	all, key := w.resourceWatches, t.Compare[0].Key
+	if path, isObject := all.planes.ResourceOf(key); isObject && len(path) > 0 {
+		root := key[:len(all.planes.RootOf(key))+len(path)]
+		w.store.RequestProgress(root, revision)
+		all.wantProgress(root, revision)
+		return
+	}
+	// The control plane is not recognised. Try the key without the object's name, and then without its namespace.
+	for range 2 {
+		key = key[:max(bytes.LastIndexByte(key, '/'), 0)]
+		all.wantProgress(key, revision)
 	}
 }
 

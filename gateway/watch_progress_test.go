@@ -92,6 +92,15 @@ func TestReadPushesProgress(t *testing.T) {
 	w.store.write("/r/leases/a=5")
 	w.expect("#0@8")
 
+	// So does a conflict, unless its answer carries the object.
+	w.store.write("/r/leases/a=6")
+	update := &evaluate.Txn{Compare: []evaluate.Compare{{Target: evaluate.CompareMod, Key: []byte("/r/pods/web/a")}}}
+	w.server.writer.wantProgressAfterConflict(&evaluate.Txn{Compare: update.Compare, Failure: []evaluate.Op{&evaluate.Range{}}}, 9)
+	w.server.writer.writeResponse(update, &evaluate.Result{Revision: 9, Succeeded: true}, new(reusedAnswers))
+	expectNothing("9")
+	w.server.writer.writeResponse(update, &evaluate.Result{Revision: 9}, new(reusedAnswers))
+	w.expect("#0@9")
+
 	// Ended watches are removed from resourceWatches.
 	enlisted := func() int {
 		w.server.kv.resourceWatches.mu.RLock()
@@ -99,7 +108,7 @@ func TestReadPushesProgress(t *testing.T) {
 		return len(w.server.kv.resourceWatches.byRoot)
 	}
 	w.cancel(0)
-	w.expect("#0@8 canceled")
+	w.expect("#0@9 canceled")
 	require.Equal(t, 2, enlisted())
 	w.store.hub.Close()
 	_, err := w.stream.Recv()

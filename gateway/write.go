@@ -25,12 +25,13 @@ import (
 // writer runs the writes of the KV and Lease services.
 type writer struct {
 	*serviceBase
+	resourceWatches *resourceWatches
 	// groupQuotas holds the quotas of individual groups, in bytes.
 	groupQuotas map[route.Group]int64
 }
 
-func newWriter(base *serviceBase) *writer {
-	w := &writer{serviceBase: base, groupQuotas: map[route.Group]int64{}}
+func newWriter(base *serviceBase, watches *resourceWatches) *writer {
+	w := &writer{serviceBase: base, resourceWatches: watches, groupQuotas: map[route.Group]int64{}}
 	for name, n := range w.cfg.GroupQuotaBytes {
 		if g, ok := w.cfg.Routes.Lookup(name); ok && n > 0 {
 			w.groupQuotas[g] = n
@@ -88,6 +89,9 @@ func (w *writer) prepareWrite(
 func (w *writer) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reusedAnswers) any {
 	switch op := op.(type) {
 	case *evaluate.Txn:
+		if !res.Succeeded {
+			w.wantProgressAfterConflict(op, res.Revision)
+		}
 		a := resetOrNew(&reuse.txn)
 		w.fillHeader(&a.header, res.Revision)
 		return a.fill(op, res)
