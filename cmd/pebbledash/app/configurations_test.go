@@ -125,6 +125,9 @@ func (e *memberEnv) runMember(t *testing.T, args, environ []string) string {
 			}
 		})
 	}
+	for _, dependsOnMachine := range []string{"block-cache-mib", "memtable-mib", "watch-cache-max-mib"} {
+		delete(defaults, dependsOnMachine)
+	}
 	var out strings.Builder
 	for _, flag := range regexp.MustCompile(`(?m)^([a-z-]+)[:= ]+(.*)$`).FindAllStringSubmatch(string(page), -1) {
 		if standard, ok := defaults[flag[1]]; ok && standard != flag[2] && flag[2] != "CLASSIFIED" {

@@ -32,7 +32,6 @@
 //	runtime_limits.go          GOMAXPROCS, the runtime's monitor thread, and the cgroup's memory limit
 //	gcpace.go                  the heap's headroom, which sets the pace of garbage collections
 //	heap.go                    the return of unused heap when the process is idle
-//	code_pages*.go             the release of the executable's pages from memory
 //
 //	snapshot.go                "snapshot status" and "snapshot restore"
 //	backup.go                  "backup" and "backup keygen"

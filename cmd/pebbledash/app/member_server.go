@@ -102,7 +102,6 @@ func open(ctx context.Context, env *Env) (server, error) {
 		return nil, err
 	}
 	s.startGCPacer()
-	s.startCodePageRelease()
 	tuneGOMAXPROCS(env.Logger) // Call this after admission.New, or it would double the CPU slots for wide lists.
 	applyMemoryLimit(c, env.Logger)
 	s.hub = newHub(env, s.planes)
@@ -317,7 +316,7 @@ func (s *memberServer) progressWanted(key []byte, revision int64) {
 // newHub creates the watch cache.
 func newHub(env *Env, planes *route.Planes) *watchcache.Hub {
 	c := env.Config
-	cfg := watchcache.Config{Registerer: env.Registry}
+	cfg := watchcache.Config{Registerer: env.Registry, PreviousBytes: int(c.WatchCacheBytes / 2)}
 	if c.WatchCache {
 		cfg.Resources, cfg.MaxBytes = cachedResources(sync.OnceValue(planes.Clone)), c.WatchCacheBytes
 		cfg.BufferEvents = cmp.Or(c.WatchCacheSize, -1) // To disable the buffer, the flag uses 0 but watchcache expects -1.

@@ -64,14 +64,18 @@ func chooseGOMAXPROCS(processors, goDefault int, isSet bool) (n int, reason stri
 	return goDefault, "one thread per processor"
 }
 
-// These constants divide up the memory limit. If the limit is at least 2 GiB, the memory flags keep their defaults.
+// These constants divide up the memory limit.
 const (
-	// By default, each cache gets at most 1/cacheShare of the memory limit.
+	// Without a limit, the defaults are those for 1/machineShare of the machine, which the member may share with
+	// kube-apiserver, but at least those for minMachineBytes.
+	machineShare    = 4
+	minMachineBytes = 2 << 30
+	// By default, each cache gets 1/cacheShare of the memory limit.
 	cacheShare = 8
-	// By default, a memtable gets at most 1/memTableShare of the memory limit.
-	memTableShare  = 64
-	minCacheMiB    = 8
-	minMemTableMiB = 4
+	// By default, a memtable gets 1/memTableShare of the memory limit.
+	memTableShare                  = 128
+	minCacheMiB, maxCacheMiB       = 8, 4096
+	minMemTableMiB, maxMemTableMiB = 4, 32
 	// numMemTables is the number of Pebble memtables to reserve memory for: two for the state, and four for the raft
 	// log. (Older data directories keep the raft log in Pebble.) Further memtables take their memory from the block
 	// cache.
@@ -87,6 +91,8 @@ func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) {
 	limit, err := memlimit.FromCgroup()
 	switch {
 	case errors.Is(err, memlimit.ErrNoLimit), errors.Is(err, memlimit.ErrNoCgroup), errors.Is(err, memlimit.ErrCgroupsNotSupported):
+		total, _ := memlimit.FromSystem() // After an error, minMachineBytes applies.
+		fitMemory(c, max(total/machineShare, minMachineBytes))
 		return
 	case err != nil:
 		logger.Warn("cannot read the cgroup memory limit; assuming that there is no limit", "error", err)
@@ -103,26 +109,26 @@ func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) {
 		"block_cache_mib", c.CacheBytes>>20, "memtable_mib", c.MemTableBytes>>20, "watch_cache_mib", c.WatchCacheBytes>>20)
 }
 
-// fitMemory lowers the defaults of the memory flags to fit into the given memory limit, in bytes. It returns the number
-// of bytes left for Go's heap.
+// fitMemory derives the defaults of the memory flags from the given memory limit, in bytes. It returns the number of
+// bytes left for Go's heap.
 func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 	limitMiB := int64(min(limit, math.MaxInt64) >> 20)
-	fit := func(flag string, bytes, share, floor int64) int64 {
-		maxMiB := max(limitMiB/share, floor)
+	fit := func(flag string, bytes, share, floor, ceiling int64) int64 {
+		mib := min(max(limitMiB/share, floor), ceiling)
 		for _, section := range c.Flags.FlagSets {
 			f := section.Lookup(flag)
-			if f == nil || f.Changed || bytes>>20 <= maxMiB {
+			if f == nil || f.Changed {
 				continue
 			}
 			// Update the flag so that /flagz shows the new value. Set cannot fail for an integer.
-			_ = f.Value.Set(strconv.FormatInt(maxMiB, 10))
-			return maxMiB << 20
+			_ = f.Value.Set(strconv.FormatInt(mib, 10))
+			return mib << 20
 		}
 		return bytes
 	}
-	c.CacheBytes = fit("block-cache-mib", c.CacheBytes, cacheShare, minCacheMiB)
-	c.MemTableBytes = uint64(fit("memtable-mib", int64(c.MemTableBytes), memTableShare, minMemTableMiB))
-	c.WatchCacheBytes = fit("watch-cache-max-mib", c.WatchCacheBytes, cacheShare, minCacheMiB)
+	c.CacheBytes = fit("block-cache-mib", c.CacheBytes, cacheShare, minCacheMiB, maxCacheMiB)
+	c.MemTableBytes = uint64(fit("memtable-mib", int64(c.MemTableBytes), memTableShare, minMemTableMiB, maxMemTableMiB))
+	c.WatchCacheBytes = fit("watch-cache-max-mib", c.WatchCacheBytes, cacheShare, minCacheMiB, maxCacheMiB)
 	heap = limitMiB << 20
 	floor := heap / minHeapShare
 	heap -= heap / spareShare

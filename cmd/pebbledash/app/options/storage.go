@@ -69,11 +69,11 @@ func (o *StorageOptions) AddFlags(fs *pflag.FlagSet) {
 			"revisions in revision mode. 0 disables automatic compaction.")
 	fs.IntVar(&o.BlockCacheMiB, "block-cache-mib", o.BlockCacheMiB,
 		"Maximum size of the cache for blocks read from disk, in MiB. The cache grows only while cache misses are "+
-			"frequent. In a container, the default is at most 1/8 of the memory limit.")
+			"frequent. Without the flag, it is 1/8 of a container's memory limit, or 1/32 of a large machine, up to 4096.")
 	fs.IntVar(&o.MemTableMiB, "memtable-mib", o.MemTableMiB,
 		"Size of a memtable, in MiB. A memtable buffers changes before they are written to tables on disk. Usually two "+
-			"memtables are in memory, and a restart replays their contents from the log. In a container, the "+
-			"default is at most 1/64 of the memory limit.")
+			"memtables are in memory, and a restart replays their contents from the log. Without the flag, it "+
+			"is 4 to 32, depending on the memory.")
 }
 
 // Validate returns an error for each problem with the options.

@@ -35,7 +35,7 @@ func (o *WatchCacheOptions) AddFlags(fs *pflag.FlagSet) {
 		"Number of recent events to keep for individual resources (0 for none). A comma-separated list of resource#n "+
 			"or group/resource#n, such as pods#5000,nodes#1000.")
 	fs.IntVar(&o.MaxMiB, "watch-cache-max-mib", o.MaxMiB,
-		"Maximum memory for the events and objects of all resources, in MiB. The least recently read objects are dropped first. The default is at most an eighth of a container's memory limit.")
+		"Maximum memory for the events and objects of all resources, in MiB. The least recently read objects are dropped first. Previous values take up to half as much again. Without the flag, it follows the memory like --block-cache-mib.")
 }
 
 // Validate checks these options, and returns an error for each problem that it finds.
