@@ -25,7 +25,7 @@ GOLANGCI := $(CACHE)/tools/golangci-lint-$(GOLANGCI_VERSION)/golangci-lint
 ARCHS ?= amd64,arm64
 # Flags of benchmarks/run.sh, and the available benchmarks.
 BENCH ?=
-BENCH_MODES := apiserver quick full cluster compare lists leases large bulk compaction failover mix growth fanout proxies overload snapshot backup console
+BENCH_MODES := apiserver quick full cluster compare lists leases pods bulk compaction failover mix growth fanout proxies overload snapshot backup console
 # The clusters of make bench-weekly, as members x megabytes, and a regular expression for its chores.
 WEEKLY ?= 3x100,3x1000,5x10,7x10
 CHORES ?=

@@ -90,7 +90,7 @@ func measureCalls(ctx context.Context, t *turn, api *apiserver.Server, store pro
 		return err
 	}
 	var g errgroup.Group
-	g.Go(func() error { return takeProfile(ctx, store[0].Address, t.profileName("apiserver"), t.measure) })
+	g.Go(func() error { return takeProfile(ctx, store[0], t.profileName("apiserver"), t.measure) })
 	var calls int
 	usage, _, err := measureUsage(store, func() (err error) {
 		calls, err = callAt(ctx, apiRate, t.measure, api.Mixed)

@@ -166,7 +166,7 @@ func (t *turn) runBulk(ctx context.Context, method deleteMethod, keys int) (err 
 	var profiling errgroup.Group
 	profile := func() {
 		name := t.profileName("bulk-" + count(keys) + "-" + method.flag())
-		profiling.Go(func() error { return takeProfile(ctx, leader.Address, name, t.measure) })
+		profiling.Go(func() error { return takeProfile(ctx, leader, name, t.measure) })
 	}
 	began := time.Now()
 	numTimeouts := 0

@@ -25,11 +25,12 @@
 //	backup.go      snapshots, backups and restores of the filled store, and "backup follow"
 //	lists.go       unpaged, paged and streamed lists
 //	leases.go      leases granted and kept alive
-//	large.go       a large store: load, memory, disk, restart
 //	bulk.go        many keys deleted at once
 //	bystander.go   a client that measures how long a bulk deletion delays its puts and watch events
 //	compaction.go  write latency during a compaction, and write amplification
 //	failover.go    the next write after the leader's death
 //	mix.go         the requests of kube-apiserver, for a given number of nodes
+//	pods.go        random updates, lists and a compaction of many pods
+//	timeline.go    memory, disk and latency in the course of those two, and their chart
 //	growth.go      how cost grows with keys, watchers, groups and sizes
 package main

@@ -90,7 +90,7 @@ func runFanout(ctx context.Context, t *turn, shape fanoutShape) (err error) {
 			return err
 		},
 		Begin: func() (err error) {
-			go func() { profiled <- takeProfile(ctx, server.Address, profile, p.measure) }()
+			go func() { profiled <- takeProfile(ctx, server, profile, p.measure) }()
 			before, err = server.Usage()
 			return err
 		},

@@ -220,3 +220,6 @@ func growValues(ctx context.Context, t *turn) error {
 	}
 	return nil
 }
+
+// etcdMaxKeys limits the number of keys for etcd, so that its database stays within the recommended 8 GiB.
+const etcdMaxKeys = 4_000_000

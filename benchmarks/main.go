@@ -64,7 +64,7 @@ func run(ctx context.Context, args []string, out, progress io.Writer) error {
 			turns[i].dir = filepath.Join(dir, fmt.Sprintf("%d-%d", number, i))
 		}
 		if err := modes[mode].run(ctx, turns); err != nil {
-			return err
+			return errors.Join(err, results.write(out)) // The results so far may have taken an hour.
 		}
 	}
 	a.Finish()

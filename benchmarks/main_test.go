@@ -3,7 +3,6 @@
 package main
 
 import (
-	"errors"
 	"flag"
 	"os"
 	"path/filepath"
@@ -55,8 +54,8 @@ func TestParse(t *testing.T) {
 	require.Equal(t, []string{overload.Lists}, p.overloadKinds)
 
 	for _, bad := range []string{
-		"overload -server=a=b -around=x", "quick -server=a=b -keys=5", "large -server=a=b -keys=0", "mix -server=a=b -nodes=1,x", "quick -server=a=b -fill=5", "backup -server=a=b -value=0", "snapshot -server=a=b -fill=5 -value=6", "large -server=a=b -scatter", "", "slow", "quick", "-server=a", "-server=a=", "-server=a=b x", "-server=a=b -turns=0", "-server=a=b -loads=x",
-		"quick -server=a=b -rounds=2", "compare -server=a=b -rounds=-1", "mix -server=a=b -pods-per-node=0", "mix -server=a=b -pods-per-node=-1",
+		"overload -server=a=b -around=x", "quick -server=a=b -keys=5", "pods -server=a=b -keys=0", "mix -server=a=b -nodes=1,x", "quick -server=a=b -fill=5", "backup -server=a=b -value=0", "snapshot -server=a=b -fill=5 -value=6", "pods -server=a=b -scatter", "", "slow", "quick", "-server=a", "-server=a=", "-server=a=b x", "-server=a=b -turns=0", "-server=a=b -loads=x",
+		"quick -server=a=b -rounds=2", "compare -server=a=b -rounds=-1", "mix -server=a=b -share=0", "mix -server=a=b -share=-1",
 	} {
 		_, _, err := parse(strings.Fields(bad))
 		require.Error(t, err, bad)
@@ -124,11 +123,11 @@ func TestResourceGroups(t *testing.T) {
 
 func TestWithOverrides(t *testing.T) {
 	var names []string
-	for _, p := range withOverrides([]peer{{name: "a"}, {name: "b"}}) {
+	for _, p := range withOverrides([]peer{{name: "a"}, {name: "b", binary: "etcd"}}) {
 		names = append(names, p.name)
 		require.Equal(t, strings.HasSuffix(p.name, "-overrides"), p.overrides)
 	}
-	require.Equal(t, []string{"a", "a-overrides", "b-overrides", "b"}, names)
+	require.Equal(t, []string{"a", "b-overrides", "b"}, names)
 }
 
 // TestStoreKey checks that the keys are unique and cover all resources, even if only every n-th key is used.
@@ -155,38 +154,13 @@ func TestListSets(t *testing.T) {
 	require.Equal(t, "10k × 15 KiB", listSet{10_000, 15 << 10}.name())
 }
 
-func TestLargest(t *testing.T) {
-	for limit, want := range map[int]int{50: 0, 100: 100, 150: 150, 1000: 1000, 999: 950} {
-		asked := 0
-		got, err := largest(100, 100_000, 4, func(n int) (bool, error) {
-			asked++
-			return n <= limit, nil
-		})
-		require.NoError(t, err)
-		require.Equal(t, want, got, "%d is the most", limit)
-		require.Less(t, asked, 12)
-	}
-	got, err := largest(100, 1000, 4, func(int) (bool, error) { return true, nil })
-	require.NoError(t, err)
-	require.Equal(t, 800, got, "the search stays below its upper bound")
-	_, err = largest(1, 2, 3, func(int) (bool, error) { return false, errors.New("x") })
-	require.Error(t, err)
-}
-
 func TestMeetsMixSLO(t *testing.T) {
-	report := func(renew, get time.Duration) *mix.Report {
-		return &mix.Report{Kinds: []mix.KindReport{
-			{Kind: mix.Renew, Latencies: []time.Duration{renew}},
-			{Kind: mix.Get, Latencies: []time.Duration{get}},
-			{Kind: mix.List, Latencies: []time.Duration{time.Minute}},
-		}}
+	report := func(write time.Duration, failures int) *mix.Report {
+		return &mix.Report{Failures: failures, Latencies: map[mix.Kind][]time.Duration{mix.Write: {write}, mix.Restart: {time.Minute}}}
 	}
-	require.True(t, meetsMixSLO(report(mixMaxP99, mixMaxP99)))
-	require.False(t, meetsMixSLO(report(mixMaxP99+1, 1)))
-	require.False(t, meetsMixSLO(report(1, mixMaxP99+1)))
-	lost := report(1, 1)
-	lost.Missing = 1
-	require.False(t, meetsMixSLO(lost))
+	require.True(t, meetsMixSLO(report(mixMaxP99, 0)))
+	require.False(t, meetsMixSLO(report(mixMaxP99+1, 0)))
+	require.False(t, meetsMixSLO(report(1, 1)))
 }
 
 // The report's charts and performance goals may refer only to columns that exist in the result tables.
@@ -194,7 +168,7 @@ func TestReportUsesExistingColumns(t *testing.T) {
 	one, three := &plan{members: 1}, &plan{members: 3}
 	sheets := []sheet{
 		totalsSheet(one), totalsSheet(three), overloadSheet, overloadTrafficSheet, fanoutSheet, snapshotSheet(one), backupSheet(one), listSheet,
-		grantSheet, aliveSheet, largeSheet, compactionSheet, steadySheet, failoverSheet, mixSheet, mixKindSheet, mixMostSheet,
+		grantSheet, aliveSheet, podsSheet, choreSheet, compactionSheet, steadySheet, failoverSheet, mixSheet, mixKindSheet, mixMostSheet,
 		consoleSheet, besidePagesSheet, apiReadSheet, apiCallSheet,
 	}
 	for _, of := range []string{"keys", "watchers", "groups", "bytes"} {

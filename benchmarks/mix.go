@@ -7,194 +7,216 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime/debug"
 	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/benchmarks/mix"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
-	"github.com/pebbledash/pebbledash/pkg/ports"
-	"github.com/pebbledash/pebbledash/pkg/sysmon"
 )
 
 const (
-	// mixMaxP99 is the highest acceptable p99 latency. It does not apply to lists.
+	// mixMaxP99 is the highest acceptable p99 latency of writes.
 	mixMaxP99 = 100 * time.Millisecond
-	// findMaxNodes is the largest cluster size that -find tries.
-	findMaxNodes = 200_000
-	// findSteps is the number of bisection steps that -find takes.
-	findSteps = 4
+	// mixSampleInterval is the longest time between two samples of a run.
+	mixSampleInterval = 10 * time.Second
 )
 
 // The tables of the mix benchmark.
 var (
 	requestRate = &metric{"requests/s"}
-	mixFailures = &metric{"refused, unanswered, missing"}
+	writeRate   = &metric{"writes/s"}
+	mixFailures = &metric{"failures"}
 	mostNodes   = &metric{"nodes"}
 	clientCores = &metric{"client cores"}
+	diskReads   = &metric{"read MB/s"}
+	diskWrites  = &metric{"written MB/s"}
+	syncRate    = &metric{"log syncs/s"}
+	wakeUps     = &metric{"wake-ups/op"}
 
-	mixSheet = sheet{
-		"mix", "what kube-apiserver sends, from when each request was due: all but lists", "nodes",
-		[]*metric{p50, p99, worst, requestRate, cores, memory, mixFailures, clientCores},
+	mixColumns = []*metric{
+		writeRate, serverCPU, p50, p99, worst, mixFailures, cores, clientCores, memory, disk, diskReads, diskWrites, syncRate, wakeUps,
 	}
-	mixKindSheet = sheet{
-		"mix-kinds", "the same by kind of request", "nodes, kind", []*metric{p50, p99, worst, requestRate},
-	}
+	mixSheet     = sheet{"mix", "the writes of a cluster, from when each was due", "members, nodes, share", mixColumns}
+	mixKindSheet = sheet{"mix-kinds", "by kind of request", "load, kind", []*metric{p50, p99, worst, requestRate}}
 	mixMostSheet = sheet{
-		"mix-most", fmt.Sprintf("the most nodes with a p99 of %v at most", mixMaxP99), "", []*metric{mostNodes},
+		"mix-most", fmt.Sprintf("the most nodes without a failure, and with a p99 of %v at most", mixMaxP99), "members", []*metric{mostNodes},
 	}
+	choreSheet = sheet{"chores", "single operations, without other load", "store, operation", []*metric{tookSeconds, cpuSeconds}}
 )
 
-// runMix runs the mixed workload for each node count in t.nodes. With -find, it instead searches for the largest node
-// count at which the p99 latency stays within mixMaxP99.
+// mixStore is the store below the simulated kube-apiservers.
+type mixStore struct {
+	*turn
+	objects *mix.Cluster
+	// all holds every server.
+	all process.Cluster
+	// byResource holds one cluster for mix.Nodes and all other resources, and possibly clusters for single resources.
+	byResource map[string]process.Cluster
+	resources  []string
+}
+
+// withMixStore calls fn with an empty store that uses mutual TLS.
+func withMixStore(ctx context.Context, t *turn, fn func(*mixStore) error) (err error) {
+	// The clients share the processors with the store, so let them collect their garbage less often.
+	defer debug.SetGCPercent(debug.SetGCPercent(400))
+	s := &mixStore{turn: t, byResource: map[string]process.Cluster{}, resources: []string{mix.Nodes}}
+	s.objects = mix.NewCluster(s.dial)
+	if t.peer().overrides {
+		s.resources = append(s.resources, mix.Events, mix.Leases, mix.Pods)
+	}
+	for _, resource := range s.resources {
+		cluster, stop, startErr := t.startWith(ctx, process.Options{Args: []string{t.maxQuota()}, TLS: true, MemoryBytes: t.memoryMiB << 20})
+		if startErr != nil {
+			return startErr
+		}
+		defer func() { err = errors.Join(err, stop()) }()
+		s.all, s.byResource[resource] = append(s.all, cluster...), cluster
+	}
+	return fn(s)
+}
+
+// dial implements mix.Dialer. Each kube-apiserver uses one member.
+func (s *mixStore) dial(apiServer int, resource string) (*grpc.ClientConn, error) {
+	cluster, ok := s.byResource[resource]
+	if !ok {
+		cluster = s.byResource[mix.Nodes]
+	}
+	return cluster[apiServer%len(cluster)].Dial()
+}
+
+// runMix grows one store through the sizes in t.nodes, and measures each. It stops at the first that is not served in
+// time.
 func runMix(ctx context.Context, t *turn) error {
-	if t.find {
-		maxNodes, err := largest(t.nodes[0], findMaxNodes, findSteps, func(n int) (bool, error) {
-			report, err := measureMix(ctx, t, n)
-			if errors.Is(err, mix.ErrNotServed) {
-				fmt.Fprintf(t.progress, "%d nodes: %v\n", n, err)
-				return false, nil
-			}
+	return withMixStore(ctx, t, func(s *mixStore) error {
+		most, name := 0, ""
+		for _, nodes := range t.nodes {
+			name = fmt.Sprintf("%d, %d, %g", t.members, nodes, t.share)
+			report, err := s.measureLoad(ctx, mixSheet, name, mix.OfNodes(nodes, t.share), t.measure*3/4)
 			if err != nil {
-				return false, err
+				return fmt.Errorf("the run with %d nodes failed: %w", nodes, err)
 			}
-			ok := meetsMixSLO(report)
-			fmt.Fprintf(t.progress, "%d nodes: %v\n", n, map[bool]string{true: "in time", false: "too late"}[ok])
-			return ok, nil
-		})
+			if !meetsMixSLO(report) {
+				break
+			}
+			most = nodes
+		}
+		if len(t.nodes) > 1 {
+			t.add(mixMostSheet, fmt.Sprint(t.members), sample{mostNodes: float64(most)})
+		}
+		if t.members > 1 || t.peer().overrides {
+			return nil
+		}
+		return s.measureRecovery(ctx, name)
+	})
+}
+
+func meetsMixSLO(r *mix.Report) bool {
+	return r.Failures == 0 && milliseconds(r.Latencies[mix.Write], 0.99) <= mixMaxP99.Seconds()*1000
+}
+
+// chore measures one operation.
+func (s *mixStore) chore(name string, fn func() error) error {
+	if _, err := settle(s.all, settleTimeout); err != nil {
+		return err
+	}
+	usage, took, err := measureUsage(s.all, fn)
+	if err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	fmt.Fprintf(s.progress, "    %s: %.2f s, %.2f s of CPU\n", name, took.Seconds(), usage.CPU.Seconds())
+	s.add(choreSheet, name, sample{tookSeconds: took.Seconds(), cpuSeconds: usage.CPU.Seconds()})
+	return nil
+}
+
+// compactFully compacts all clusters at their current revision, and waits until the old versions are deleted.
+func (s *mixStore) compactFully(ctx context.Context) error {
+	for _, cluster := range s.byResource {
+		conn, err := cluster[0].Dial()
 		if err != nil {
 			return err
 		}
-		t.add(mixMostSheet, "", sample{mostNodes: float64(maxNodes)})
-		return nil
-	}
-	for _, n := range t.nodes {
-		if _, err := measureMix(ctx, t, n); err != nil {
-			return fmt.Errorf("the run with %d nodes failed: %w", n, err)
+		defer conn.Close()
+		kv := pb.NewKVClient(conn)
+		if err := compactAll(ctx, kv); err != nil {
+			return err
+		}
+		// kube-apiserver writes this key too. It gives the next compaction a higher revision.
+		if _, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("compact_rev_key")}); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// meetsMixSLO reports whether the store served every request of a mix, with a p99 latency within mixMaxP99.
-func meetsMixSLO(r *mix.Report) bool {
-	return r.Unanswered == 0 && r.Missing == 0 && r.Refused == 0 &&
-		milliseconds(r.NonListLatencies(), 0.99) <= mixMaxP99.Seconds()*1000 &&
-		milliseconds(r.LatenciesOf(mix.Renew), 0.99) <= mixMaxP99.Seconds()*1000
+// measureLoad fills the store for a workload, and measures that workload.
+func (s *mixStore) measureLoad(ctx context.Context, to sheet, name string, w mix.Workload, restartAt time.Duration) (*mix.Report, error) {
+	if err := s.chore(name+", filling", func() error { return s.objects.Grow(ctx, w) }); err != nil {
+		return nil, err
+	}
+	if err := s.chore(name+", first compaction", func() error { return s.compactFully(ctx) }); err != nil {
+		return nil, err
+	}
+	if _, err := idleMemory(s.all, settleTimeout); err != nil {
+		return nil, err
+	}
+	profiles := s.profileMembers(ctx, s.all, to.name)
+	line := &timeline{servers: s.all, progress: s.progress}
+	report, err := s.objects.Run(ctx, mix.Config{
+		Workload: w, Warmup: s.warmup, Measure: s.measure, Stores: s.resources, RestartAt: restartAt,
+		Sample:  func(writes []time.Duration) error { return line.add(ctx, writes) },
+		Samples: 4 * int(1+(s.measure-1)/(4*mixSampleInterval)),
+	})
+	if err = errors.Join(err, profiles.Wait()); err != nil {
+		return nil, err
+	}
+	if report.Failures > 0 {
+		fmt.Fprintf(s.progress, "    %d failures; the first: %v\n", report.Failures, report.FirstFailure)
+	}
+	last := len(line.points) - 1
+	row := line.between(0, last)
+	// Compactions lag behind the writes, so only the second half has its full share of them. The lists of a restart would
+	// weigh the more, the shorter the run is.
+	row[serverCPU] = line.between(last/2, int(time.Duration(last)*cmp.Or(restartAt, s.measure)/s.measure))[serverCPU]
+	peak, err := s.all.PeakBytes()
+	row[memory], row[mixFailures] = mib(peak), float64(report.Failures)
+	s.add(to, name, withLatencies(row, report.Latencies[mix.Write]))
+	for _, kind := range mix.Kinds[1:] {
+		if all := report.Latencies[kind]; len(all) > 0 {
+			s.add(mixKindSheet, name+", "+string(kind), withLatencies(sample{requestRate: float64(len(all)) / s.measure.Seconds()}, all))
+		}
+	}
+	if s.plot != "" && s.peerIndex == 0 {
+		err = errors.Join(err, line.draw(s.plot))
+	}
+	return report, err
 }
 
-// largest returns an estimate of the largest n in [first, limit] for which ok(n) is true, or 0 if there is none. It
-// doubles n until ok(n) is false, and then bisects for the given number of steps.
-func largest(first, limit, steps int, ok func(n int) (bool, error)) (int, error) {
-	highestPass, lowestFail := 0, 0
-	try := func(n int) error {
-		passed, err := ok(n)
-		if passed {
-			highestPass = n
-		} else {
-			lowestFail = n
-		}
+func withLatencies(s sample, sorted []time.Duration) sample {
+	s[p50], s[p99], s[worst] = milliseconds(sorted, 0.5), milliseconds(sorted, 0.99), milliseconds(sorted, 1)
+	return s
+}
+
+// measureRecovery kills and restarts a single member, and then gives it a second one.
+func (s *mixStore) measureRecovery(ctx context.Context, name string) error {
+	server := s.all[0]
+	if err := errors.Join(server.Kill(), server.Start(ctx)); err != nil {
 		return err
 	}
-	for n := first; lowestFail == 0 && n <= limit; n *= 2 {
-		if err := try(n); err != nil {
-			return 0, err
-		}
-	}
-	if highestPass == 0 || lowestFail == 0 {
-		return highestPass, nil
-	}
-	for range steps {
-		if err := try((highestPass + lowestFail) / 2); err != nil {
-			return 0, err
-		}
-	}
-	return highestPass, nil
-}
-
-// overrideResources lists the resources that each get a separate address if the -overrides flag is set.
-var overrideResources = []string{"events", "leases", "pods"}
-
-// startMix starts the servers for the "mix" benchmark. It returns the cluster, a function that maps a resource to
-// its server's address, and a function that stops the servers.
-//
-// If the run uses overrides, then events, leases and pods each get their own address, as with kube-apiserver's
-// --etcd-servers-overrides.
-func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
-	addresses := map[string]string{}
-	var args []string
-	peer := t.peer()
-	if peer.overrides && !process.IsEtcd(peer.binary) {
-		freeAddresses, err := ports.Free(len(overrideResources))
-		if err != nil {
-			return nil, nil, nil, err
-		}
-		for i, group := range overrideResources {
-			addresses[group] = freeAddresses[i]
-			args = append(args, "--group-listen-client-urls="+group+"=http://"+freeAddresses[i])
-		}
-	}
-	servers, stop, err := t.start(ctx, append(args, t.maxQuota())...)
+	s.add(choreSheet, name+", restart after kill -9", sample{tookSeconds: server.StartupTime.Seconds()})
+	conn, err := server.Dial()
 	if err != nil {
-		return nil, nil, nil, err
+		return err
 	}
-	if peer.overrides && process.IsEtcd(peer.binary) {
-		for _, group := range overrideResources {
-			extraServer, stopOne, err := t.start(ctx, t.maxQuota())
-			if err != nil {
-				return nil, nil, nil, errors.Join(err, stop())
-			}
-			addresses[group] = extraServer[0].Address
-			servers = append(servers, extraServer...)
-			before := stop
-			stop = func() error { return errors.Join(stopOne(), before()) }
-		}
-	}
-	return servers, func(resource string) string { return cmp.Or(addresses[resource], servers[0].Address) }, stop, nil
-}
-
-// measureMix measures the store under the load of a Kubernetes cluster with the given number of nodes.
-func measureMix(ctx context.Context, t *turn, nodes int) (report *mix.Report, err error) {
-	servers, address, stop, err := startMix(ctx, t)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, stop()) }()
-	var before, after process.Usage
-	var clientCPUBefore, clientCPUAfter time.Duration
-	if err := servers.ResetPeak(); err != nil {
-		return nil, err
-	}
-	report, err = mix.Run(ctx, mix.Config{
-		Nodes: nodes, PodsPerNode: t.podsPerNode, Address: address, Warmup: t.warmup, Measure: t.measure,
-		Begin: func() error { return readUsage(servers, &before, &clientCPUBefore) },
-		End:   func() error { return readUsage(servers, &after, &clientCPUAfter) },
+	defer conn.Close()
+	err = s.chore(name+", first count of events", func() error {
+		_, err := mix.CountOf(ctx, conn, mix.Events)
+		return err
 	})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	peak, err := servers.PeakBytes()
-	if err != nil {
-		return nil, err
-	}
-	latencies, seconds := report.NonListLatencies(), t.measure.Seconds()
-	t.add(mixSheet, fmt.Sprint(nodes), sample{
-		p50: milliseconds(latencies, 0.5), p99: milliseconds(latencies, 0.99), worst: milliseconds(latencies, 1),
-		requestRate: float64(len(latencies)) / seconds, cores: (after.CPU - before.CPU).Seconds() / seconds,
-		memory: mib(peak), mixFailures: float64(report.Refused + report.Unanswered + report.Missing),
-		clientCores: (clientCPUAfter - clientCPUBefore).Seconds() / seconds,
-	})
-	for _, k := range report.Kinds {
-		if len(k.Latencies) > 0 {
-			t.add(mixKindSheet, fmt.Sprintf("%d, %s", nodes, k.Kind), sample{
-				p50: milliseconds(k.Latencies, 0.5), p99: milliseconds(k.Latencies, 0.99), worst: milliseconds(k.Latencies, 1),
-				requestRate: float64(len(k.Latencies)) / seconds,
-			})
-		}
-	}
-	return report, nil
-}
-
-func readUsage(servers process.Cluster, usage *process.Usage, clientCPUTime *time.Duration) (err error) {
-	*clientCPUTime = sysmon.CPUTime()
-	*usage, err = servers.Usage()
-	return err
+	return s.chore(name+", adding a member", func() error { return server.AddAndKillMember(ctx) })
 }

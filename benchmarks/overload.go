@@ -88,7 +88,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 	}
 	began := time.Now()
 	profiled := make(chan error, 1)
-	go func() { profiled <- takeProfile(ctx, address, t.profileName("overload"), p.measure) }()
+	go func() { profiled <- takeProfile(ctx, server[0], t.profileName("overload"), p.measure) }()
 	loadedReport, err := runClients(ctx, overload.Nodes, address, p.warmup, p.measure)
 	if err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/benchmarks/overload"
+	"github.com/pebbledash/pebbledash/benchmarks/process"
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
@@ -23,7 +24,7 @@ import (
 type peer struct {
 	name, binary string
 	args         []string
-	// overrides is set if events, leases and pods each have a separate address, as with kube-apiserver's
+	// overrides is set if events, leases and pods each have a separate cluster, as with kube-apiserver's
 	// --etcd-servers-overrides.
 	overrides bool
 }
@@ -50,7 +51,7 @@ type plan struct {
 	value int64
 	// scatter is set if the keys are written in random order.
 	scatter bool
-	// keys is the maximum number of keys in the modes "large", "lists", "growth", "bulk" and "console".
+	// keys is the maximum number of keys in the modes "pods", "lists", "growth", "bulk" and "console".
 	keys int
 	// minKeys is the number of keys that the mode "bulk" starts with.
 	minKeys int
@@ -69,13 +70,14 @@ type plan struct {
 	// kills is the number of times that the leader is killed.
 	kills int
 	// nodes lists the numbers of Kubernetes nodes that the "mix" benchmark simulates.
-	nodes       []int
-	podsPerNode int
-	// find tells the "mix" benchmark to search for the largest number of nodes that a server handles with acceptable
-	// latency. The search starts at nodes[0].
-	find bool
-	// overrides is set to measure each server a second time, with separate addresses for events, leases and pods. This
-	// imitates kube-apiserver's --etcd-servers-overrides.
+	nodes []int
+	// share is the part of the nodes' full request rate that the "mix" benchmark sends.
+	share float64
+	// memoryMiB, if not 0, limits the memory of each member in the modes "mix" and "pods".
+	memoryMiB int64
+	// plot is the file for a chart of the first server's last run in those modes, or "".
+	plot string
+	// overrides is set to measure etcd a second time, with separate clusters for events, leases and pods.
 	overrides bool
 
 	// kubeAPIServer is the path of the kube-apiserver binary.
@@ -127,13 +129,13 @@ var modes = map[string]mode{
 	"backup":     {inTurn(runBackups), plan{turns: 1, measure: time.Second, members: 1, fill: 1 << 30, value: 1 << 10}},
 	"lists":      {inTurn(runLists), plan{turns: 3, measure: 3 * time.Second, members: 1, keys: 100_000}},
 	"leases":     {inTurn(runLeases), plan{turns: 3, warmup: time.Second, measure: 10 * time.Second, members: 1, leases: 10_000}},
-	"large":      {inTurn(runLarge), plan{turns: 1, measure: 1, members: 1, keys: 1_000_000}},
+	"pods":       {inTurn(runPods), plan{turns: 1, warmup: 2 * time.Second, measure: time.Minute, members: 1, keys: 150_000}},
 	"console":    {inTurn(runConsole), plan{turns: 1, measure: 20 * time.Second, members: 1, keys: 100_000}},
 	"bulk":       {inTurn(runBulk), plan{turns: 1, measure: 5 * time.Second, members: 1, keys: 1_000_000, minKeys: 10_000, deleteMethods: allDeleteMethods}},
 	"compaction": {inTurn(runCompaction), plan{turns: 1, measure: 10 * time.Second, members: 1, revisions: 1_000_000, puts: 200_000}},
 	"failover":   {inTurn(runFailover), plan{turns: 1, measure: 1, members: 3, kills: 20}},
 	"mix": {inTurn(runMix), plan{
-		turns: 3, warmup: 5 * time.Second, measure: 20 * time.Second, members: 1, nodes: []int{100, 1000, 5000}, podsPerNode: 3,
+		turns: 1, warmup: 4 * time.Second, measure: time.Minute, members: 1, nodes: []int{5000}, share: 1,
 	}},
 	"growth": {inTurn(runGrowth), plan{turns: 1, warmup: 500 * time.Millisecond, measure: 2 * time.Second, members: 1, keys: 1_000_000, growthDimensions: allGrowthDimensions()}},
 }
@@ -203,6 +205,7 @@ func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 		{"least-keys", defaults.minKeys > 0, p.minKeys > 0},
 		{"ways", defaults.deleteMethods != nil, p.deleteMethods != nil},
 		{"growing", defaults.growthDimensions != nil, p.growthDimensions != nil},
+		{"share", defaults.share > 0, p.share > 0},
 		{"kills", defaults.kills > 0, p.kills > 0},
 		{"leases", defaults.leases > 0, p.leases > 0},
 		{"revisions", defaults.revisions > 0, p.revisions > 0},
@@ -215,9 +218,6 @@ func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 		if f.used && !f.set {
 			return fmt.Errorf("-%s must be positive", f.name)
 		}
-	}
-	if defaults.podsPerNode > 0 && p.podsPerNode < 1 {
-		return errors.New("-pods-per-node must be positive")
 	}
 	if p.fill < p.value {
 		return errors.New("-fill must be at least as large as -value")
@@ -244,7 +244,7 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 		}
 		return nil
 	})
-	flags.Func("nodes", "`sizes` of clusters in mix, separated by commas", func(s string) error {
+	flags.Func("nodes", "`sizes` of clusters in mix, ascending and separated by commas", func(s string) error {
 		p.nodes = nil
 		for word := range strings.SplitSeq(s, ",") {
 			n, err := strconv.Atoi(word)
@@ -255,15 +255,15 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 		}
 		return nil
 	})
-	flags.IntVar(&p.podsPerNode, "pods-per-node", p.podsPerNode, "how many pods a node has in mix")
-	flags.BoolVar(&p.find, "find", p.find, "in mix, search for the most nodes that are served in time, starting at the first of -nodes")
-	flags.BoolVar(&p.overrides, "overrides", p.overrides,
-		"in mix, also measure with separate addresses for events, leases and pods (for etcd, separate processes)")
+	flags.Float64Var(&p.share, "share", p.share, "the part of the nodes' full request rate that mix sends")
+	flags.Int64Var(&p.memoryMiB, "memory-mib", 0, "in mix and pods, run each member in a cgroup with this much memory (as root)")
+	flags.StringVar(&p.plot, "plot", "", "in mix and pods, the SVG `file` for a chart of the first server's last run")
+	flags.BoolVar(&p.overrides, "overrides", p.overrides, "in mix, also measure etcd with separate clusters for events, leases and pods")
 	flags.IntVar(&p.members, "members", p.members, "the number of members of each server")
 	flags.Int64Var(&p.fill, "fill", p.fill, "the total bytes of values for snapshot and backup")
 	flags.Int64Var(&p.value, "value", p.value, "the bytes of each value for snapshot and backup")
 	flags.BoolVar(&p.scatter, "scatter", p.scatter, "put the keys for snapshot and backup in random order")
-	flags.IntVar(&p.keys, "keys", p.keys, "the greatest number of keys in large, lists, growth and bulk, and of pods in console")
+	flags.IntVar(&p.keys, "keys", p.keys, "the greatest number of keys in pods, lists, growth and bulk, and of pods in console")
 	flags.IntVar(&p.minKeys, "least-keys", p.minKeys, "the number of keys in the first step of bulk; each further step has ten times as many")
 	flags.Func("growing", "the dimensions of growth: keys, watchers, groups, values", func(s string) (err error) {
 		p.growthDimensions, err = workload.Pick("dimension", allGrowthDimensions(), func(g growthDimension) string { return g.name }, s)
@@ -303,19 +303,13 @@ func (p *plan) addPeer(text string) error {
 	return err
 }
 
-// withOverrides returns two entries for each server. One is unchanged, and the other imitates kube-apiserver's
-// --etcd-servers-overrides.
-func withOverrides(peers []peer) []peer {
-	var all []peer
-	for i, p := range peers {
-		overridden := p
-		overridden.name, overridden.overrides = p.name+"-overrides", true
-		if i == len(peers)-1 {
-			// Keep p at the end of the list, because reports use the last server as their baseline.
-			all = append(all, overridden, p)
-		} else {
-			all = append(all, p, overridden)
+// withOverrides adds a second entry before each etcd, which imitates kube-apiserver's --etcd-servers-overrides.
+func withOverrides(peers []peer) (all []peer) {
+	for _, p := range peers {
+		if process.IsEtcd(p.binary) {
+			all = append(all, peer{name: p.name + "-overrides", binary: p.binary, args: p.args, overrides: true})
 		}
+		all = append(all, p)
 	}
 	return all
 }

@@ -6,14 +6,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pebbledash/pebbledash/benchmarks/process"
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
@@ -32,43 +33,39 @@ func cellName(load workload.Load, shape workload.Shape) string {
 // takeProfiles takes a CPU profile of the server. In a cluster it profiles the leader and one follower.
 func (c *cell) takeProfiles(ctx context.Context) error {
 	if c.profile == "" || len(c.server) == 1 {
-		return takeProfile(ctx, c.leader.Address, c.profile, c.p.measure)
+		return takeProfile(ctx, c.leader, c.profile, c.p.measure)
 	}
 	follower := c.server[0]
 	if follower == c.leader {
 		follower = c.server[1]
 	}
 	leaderErr := make(chan error, 1)
-	go func() { leaderErr <- takeProfile(ctx, c.leader.Address, c.profile+"-leader", c.p.measure) }()
-	return errors.Join(takeProfile(ctx, follower.Address, c.profile+"-follower", c.p.measure), <-leaderErr)
+	go func() { leaderErr <- takeProfile(ctx, c.leader, c.profile+"-leader", c.p.measure) }()
+	return errors.Join(takeProfile(ctx, follower, c.profile+"-follower", c.p.measure), <-leaderErr)
 }
 
 // takeProfile fetches a CPU profile from a server and writes it to name.pprof. It does nothing if name is empty.
-func takeProfile(ctx context.Context, address, name string, length time.Duration) error {
+func takeProfile(ctx context.Context, server *process.Server, name string, length time.Duration) error {
 	if name == "" {
 		return nil
 	}
 	seconds := int(math.Max(1, math.Floor(length.Seconds())))
-	url := fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", address, seconds)
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
+	profile, err := server.Get(ctx, fmt.Sprintf("/debug/pprof/profile?seconds=%d", seconds))
 	if err != nil {
 		return err
-	}
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s: %s", url, resp.Status)
 	}
 	if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
 		return err
 	}
-	file, err := os.Create(name + ".pprof")
-	if err != nil {
-		return err
+	return os.WriteFile(name+".pprof", profile, 0o644)
+}
+
+// profileMembers starts a CPU profile of each server, for the warmup and the measurement.
+func (t *turn) profileMembers(ctx context.Context, servers process.Cluster, of string) *errgroup.Group {
+	var profiles errgroup.Group
+	for i, s := range servers {
+		name := t.profileName(fmt.Sprintf("%s-%dof%d", of, i+1, len(servers)))
+		profiles.Go(func() error { return takeProfile(ctx, s, name, t.warmup+t.measure) })
 	}
-	_, err = io.Copy(file, resp.Body)
-	return errors.Join(err, file.Close())
+	return &profiles
 }

@@ -16,7 +16,6 @@ make -s -C "$root" build >&2
 cp "$root/bin/pebbledash" "$dir"
 mkdir "$dir/profiles"
 measure() { "$here/run.sh" "$@" -turns=1 -server="pebbledash=$dir/pebbledash" -profiles="$dir/profiles"; }
-measure quick -measure=15s -loads=put256,put1k,txn1k,get1k -shapes=8/64,32/512
-measure cluster -members=3 -measure=10s -loads=txn1k -shapes=8/64
-measure overload -measure=10s
+measure mix -nodes=10000 -share=2 -measure=40s
+measure mix -members=3 -nodes=2000 -share=3 -measure=20s
 go tool pprof -proto -output="$root/cmd/pebbledash/cpu.pgo" "$dir"/profiles/*.pprof

@@ -77,8 +77,8 @@ main() {
 all() {
 	local run failed=()
 	for run in apiserver 'apiserver -members=3' 'full -turns=3' 'cluster -turns=3' 'overload -turns=2' fanout 'lists -turns=2' leases \
-		large 'large -keys=10000000' 'bulk -keys=100000' 'bulk -keys=100000 -members=3' compaction failover 'mix -turns=1 -overrides' \
-		'mix -turns=1 -nodes=1000 -find -warmup=3s -measure=10s' growth 'snapshot -fill=1073741824' backup console 'proxies -turns=1'; do
+		pods 'pods -members=3' 'bulk -keys=100000' 'bulk -keys=100000 -members=3' compaction failover mix \
+		'mix -members=3 -overrides -nodes=1000,2000,3000,4500,7000,10000' growth 'snapshot -fill=1073741824' backup console 'proxies -turns=1'; do
 		# shellcheck disable=SC2086 # Words.
 		"$here/run.sh" $run -save "$@" || failed+=("$run")
 	done

@@ -49,7 +49,7 @@ func runSnapshot(ctx context.Context, t *turn) (err error) {
 	var first, took time.Duration
 	profiled := make(chan error, 1)
 	c, err := measureFromIdle(server, func() error {
-		go func() { profiled <- takeProfile(ctx, server[0].Address, t.profileName("snapshot"), t.measure) }()
+		go func() { profiled <- takeProfile(ctx, server[0], t.profileName("snapshot"), t.measure) }()
 		var err error
 		size, first, took, err = downloadSnapshot(ctx, server[0].Address)
 		return err

@@ -13,7 +13,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
@@ -53,16 +52,20 @@ func (t *turn) add(s sheet, row string, one sample) { t.resultSet.add(s, row, t.
 // start launches the server in an empty directory. The given flags are added to the server's command line. The returned
 // function stops the server and removes the directory.
 func (t *turn) start(ctx context.Context, extraArgs ...string) (server process.Cluster, stop func() error, err error) {
+	return t.startWith(ctx, process.Options{Args: extraArgs})
+}
+
+func (t *turn) startWith(ctx context.Context, o process.Options) (server process.Cluster, stop func() error, err error) {
 	t.starts++
 	dir := filepath.Join(t.dir, fmt.Sprint(t.starts))
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, nil, err
 	}
-	args := slices.Concat(extraArgs, t.peer().args)
+	o.Args = slices.Concat(o.Args, t.peer().args)
 	if t.profiles != "" {
-		args = append([]string{"--enable-pprof"}, args...)
+		o.Args = append([]string{"--enable-pprof"}, o.Args...)
 	}
-	server, err = process.Start(ctx, t.peer().binary, dir, t.members, args...)
+	server, err = process.Start(ctx, t.peer().binary, dir, t.members, o)
 	if err != nil {
 		return nil, nil, errors.Join(err, os.RemoveAll(dir))
 	}
@@ -118,25 +121,6 @@ func settledOnDisk(server process.Cluster) (process.Usage, int64, error) {
 	}
 	space, err := server.DiskBytes()
 	return usage, space, err
-}
-
-// idleMemoryDelay is how long to wait before reading the idle memory. A server may be slow to release memory.
-const idleMemoryDelay = 30 * time.Second
-
-// peakAndIdleMemory returns the server's peak resident memory so far, and its idle resident memory after a pause of
-// idleMemoryDelay.
-func peakAndIdleMemory(ctx context.Context, server process.Cluster) (peak, idle int64, err error) {
-	if peak, err = server.PeakBytes(); err != nil {
-		return 0, 0, err
-	}
-	if _, err := settle(server, settleTimeout); err != nil {
-		return 0, 0, err
-	}
-	if err := openloop.Sleep(ctx, idleMemoryDelay); err != nil {
-		return 0, 0, err
-	}
-	idle, err = idleMemory(server, settleTimeout)
-	return peak, idle, err
 }
 
 // measureUsage calls fn, and returns the server's resource usage and the elapsed time.

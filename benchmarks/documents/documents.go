@@ -34,10 +34,9 @@ func Pod(i, v, size int) []byte {
 
 // The sizes of the objects that the "mix" benchmark writes.
 const (
-	LeaseBytes = 512
+	LeaseBytes = 870
 	EventBytes = 900
-	PodBytes   = 4 << 10
-	NodeBytes  = 8 << 10
+	NodeBytes  = 10_000
 )
 
 // Lease returns version v of the lease of node i.

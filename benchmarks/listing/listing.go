@@ -1,6 +1,8 @@
 package listing
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,6 +36,8 @@ var Methods = []Method{Whole, Pages, Stream}
 // Result describes a finished list.
 type Result struct {
 	Keys int
+	// Revision is the revision in the first header.
+	Revision int64
 	// First holds the time until the first response arrived. Took holds the duration of the whole list.
 	First, Took time.Duration
 }
@@ -48,36 +52,31 @@ const (
 	chunkResponse  = 1
 )
 
-// ListPage uses RangeStream to list the first PageKeys keys that begin with prefix.
-func ListPage(ctx context.Context, conn *grpc.ClientConn, prefix string) (Result, error) {
-	return list(ctx, conn, Stream, prefix, PageKeys)
-}
-
 // List lists the keys that begin with prefix.
 func List(ctx context.Context, conn *grpc.ClientConn, method Method, prefix string) (Result, error) {
-	return list(ctx, conn, method, prefix, 0)
+	request := &pb.RangeRequest{Key: []byte(prefix), RangeEnd: []byte(prefix)}
+	request.RangeEnd[len(prefix)-1]++
+	if method == Pages {
+		request.Limit = PageKeys
+	}
+	return Request(ctx, conn, method, request)
 }
 
-func list(ctx context.Context, conn *grpc.ClientConn, method Method, prefix string, limit int64) (Result, error) {
-	end := []byte(prefix)
-	end[len(end)-1]++
+// Request lists the keys of a request, whose limit is the size of a page. It modifies the request.
+func Request(ctx context.Context, conn *grpc.ClientConn, method Method, request *pb.RangeRequest) (Result, error) {
 	began := time.Now()
 	var r Result
-	request := &pb.RangeRequest{Key: []byte(prefix), RangeEnd: end, Limit: limit}
 	answer := func(data []byte) (chunk, error) {
 		if r.First == 0 {
 			r.First = time.Since(began)
 		}
 		c, err := parse(data)
-		r.Keys += c.keys
+		r.Keys, r.Revision = r.Keys+c.keys, cmp.Or(r.Revision, c.revision)
 		return c, err
 	}
 	var err error
 	switch method {
-	case Whole:
-		err = pages(ctx, conn, request, answer) // Without a limit there is one page.
-	case Pages:
-		request.Limit = PageKeys
+	case Whole, Pages:
 		err = pages(ctx, conn, request, answer)
 	case Stream:
 		err = stream(ctx, conn, request, answer)
@@ -117,13 +116,14 @@ func parse(data []byte) (chunk, error) {
 
 // pages reads all pages, at the revision of the first page.
 func pages(ctx context.Context, conn *grpc.ClientConn, request *pb.RangeRequest, answer func([]byte) (chunk, error)) error {
-	for {
+	for data := []byte(nil); ; {
 		var m raw.Message
 		err := conn.Invoke(ctx, pb.KV_Range_FullMethodName, request, &m, raw.Option(), grpc.MaxCallRecvMsgSize(math.MaxInt32))
 		if err != nil {
 			return err
 		}
-		c, err := answer(m.Take())
+		data = m.TakeInto(data)
+		c, err := answer(data)
 		if err != nil || !c.more {
 			return err
 		}
@@ -133,7 +133,7 @@ func pages(ctx context.Context, conn *grpc.ClientConn, request *pb.RangeRequest,
 		if request.Revision == 0 {
 			request.Revision = c.revision
 		}
-		request.Key = append(c.last, 0)
+		request.Key = append(bytes.Clone(c.last), 0)
 	}
 }
 
@@ -146,14 +146,15 @@ func stream(ctx context.Context, conn *grpc.ClientConn, request *pb.RangeRequest
 	if err := errors.Join(s.SendMsg(request), s.CloseSend()); err != nil {
 		return err
 	}
-	for {
+	for data := []byte(nil); ; {
 		var m raw.Message
 		if err := s.RecvMsg(&m); errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
 			return err
 		}
-		if _, err := answer(raw.Bytes(m.Take(), chunkResponse)); err != nil {
+		data = m.TakeInto(data)
+		if _, err := answer(raw.Bytes(data, chunkResponse)); err != nil {
 			return err
 		}
 	}

@@ -84,9 +84,6 @@ func TestList(t *testing.T) {
 			require.Len(t, f.requests, 1, how)
 		}
 	}
-	r, err := ListPage(t.Context(), conn, "/registry/pods/")
-	require.NoError(t, err)
-	require.Equal(t, PageKeys, r.Keys)
 	_, err = List(t.Context(), conn, "backwards", "/registry/pods/")
 	require.Error(t, err)
 }

@@ -1,11 +1,10 @@
-// Package mix sends the requests that kube-apiserver sends for a cluster of a given size. It is
-// like kubemark, but runs only the store. The request rates stay fixed even if the store falls
-// behind.
+// Package mix sends the requests that the kube-apiservers of a large cluster send. It is like kubemark, but runs only
+// the store. The request rates stay fixed even if the store falls behind.
 //
-//	mix.go       the steps of a run: connect, watch, send on schedule, record
-//	rates.go     the kinds of request, and the rate of each
-//	requests.go  sends one request of each kind, and compacts
-//	store.go     the resources and their stored objects
-//	watch.go     the watches of kube-apiserver's caches
-//	report.go    the results of a run
+//	workload.go   the objects and rates of a cluster
+//	cluster.go    the stored objects, and the filling of the store
+//	mix.go        the steps of a run: connect, watch, send on schedule, record
+//	requests.go   the requests of each kind
+//	apiserver.go  the connections, first lists and watches of one kube-apiserver
+//	report.go     the results of a run
 package mix

@@ -1,46 +1,32 @@
 package mix
 
-import (
-	"slices"
-	"time"
+import "time"
+
+// Kind is a kind of request.
+type Kind string
+
+// The kinds of request.
+const (
+	// Write stands for all writes. They are also recorded under the name of their resource.
+	Write    Kind = "all writes"
+	Expiry   Kind = "expiry of 1,000 events"
+	Revision Kind = "current revision"
+	Count    Kind = "count of events"
+	Compact  Kind = "compaction"
+	// Watched lasts from the time at which a write was due until its event arrives.
+	Watched Kind = "event delivered"
+	// Restart stands for all the lists of a kube-apiserver that starts.
+	Restart Kind = "first lists"
 )
 
-// Report holds the results of a run. Its latencies exclude the warmup.
+// Kinds lists all kinds.
+var Kinds = []Kind{Write, Leases, Nodes, Pods, Events, Expiry, Revision, Count, Compact, Watched, Restart}
+
+// Report holds the results of a run.
 type Report struct {
-	Kinds []KindReport
-	// Refused counts the requests that failed with "too many requests", and the lists whose revision was compacted.
-	Refused int
-	// Unanswered counts the requests that timed out.
-	Unanswered int
-	// Missing counts the watch events that did not arrive.
-	Missing int
-}
-
-// KindReport holds the results of one kind of request.
-type KindReport struct {
-	Kind Kind
-	// Latencies are sorted, and measured from the time at which each request was due.
-	Latencies []time.Duration
-}
-
-// NonListLatencies returns the sorted latencies of all requests except lists.
-func (r *Report) NonListLatencies() []time.Duration {
-	var all []time.Duration
-	for _, k := range r.Kinds {
-		if k.Kind != List && k.Kind != Watched {
-			all = append(all, k.Latencies...)
-		}
-	}
-	slices.Sort(all)
-	return all
-}
-
-// LatenciesOf returns the latencies of one kind of request.
-func (r *Report) LatenciesOf(k Kind) []time.Duration {
-	for _, one := range r.Kinds {
-		if one.Kind == k {
-			return one.Latencies
-		}
-	}
-	return nil
+	// Latencies are sorted, and measured from the time at which each request was due. They exclude the warmup.
+	Latencies map[Kind][]time.Duration
+	// Failures counts the failed requests, and the watches that have failed or lack events.
+	Failures     int
+	FirstFailure error
 }

@@ -2,198 +2,144 @@ package mix
 
 import (
 	"context"
-	"errors"
+	"encoding/binary"
 	"fmt"
+	"math/rand/v2"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
-	"github.com/pebbledash/pebbledash/benchmarks/documents"
-	"github.com/pebbledash/pebbledash/benchmarks/listing"
+	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/requests"
 )
 
-// kinds maps each kind of request to a function that sends the i-th request of that kind.
-func (r *run) kinds() map[Kind]func(ctx context.Context, i int, due time.Time) error {
-	return map[Kind]func(context.Context, int, time.Time) error{
-		Renew:  r.renew,
-		Update: r.update,
-		Create: r.create,
-		Delete: r.delete,
-		Event:  r.event,
-		Get: func(ctx context.Context, i int, _ time.Time) error {
-			one := r.resources[[]string{pods, nodes, leases}[i%3]]
-			return get(ctx, one, one.objects[i%len(one.objects)].key)
-		},
-		Revision: func(ctx context.Context, i int, _ time.Time) error {
-			one := r.resources[[]string{pods, nodes, leases, events}[i%4]]
-			return get(ctx, one, []byte("/registry/"+one.name))
-		},
-		Progress: func(_ context.Context, i int, due time.Time) error {
-			return r.watchers[[]string{pods, nodes, leases, events}[i%4]].askProgress(due)
-		},
-		List: func(ctx context.Context, i int, _ time.Time) error {
-			one := r.resources[[]string{pods, nodes}[i%2]]
-			_, err := listing.ListPage(ctx, one.conn, one.prefix())
-			return err
-		},
-		Grant: func(ctx context.Context, _ int, _ time.Time) error { return r.grant(ctx) },
-		Count: func(ctx context.Context, _ int, _ time.Time) error {
-			one := r.resources[events]
-			_, err := one.kv.Range(ctx, &pb.RangeRequest{Key: []byte("/registry/events/"), RangeEnd: []byte("/registry/events0"), CountOnly: true})
-			return err
-		},
-		Health: func(ctx context.Context, _ int, _ time.Time) error {
-			return get(ctx, r.resources[nodes], []byte("/registry/health"))
-		},
+// podStep is the time between two writes of a pod that starts or ends.
+const podStep = time.Second
+
+// schedule is a series of requests at random times.
+type schedule struct {
+	perSecond float64
+	send      func(ctx context.Context, i int, due time.Time)
+}
+
+func (r *run) schedules() []schedule {
+	w := &r.cfg.Workload
+	return []schedule{
+		{w.Renewals, func(ctx context.Context, i int, due time.Time) { r.update(ctx, r.leases, i%w.Nodes, due) }},
+		{w.NodeUpdates, func(ctx context.Context, i int, due time.Time) { r.update(ctx, r.nodes, i%w.Nodes, due) }},
+		{w.PodUpdates, func(ctx context.Context, _ int, due time.Time) { r.update(ctx, r.pods, rand.N(w.Pods), due) }},
+		{w.NewPods, r.startPod},
+		{w.NewPods, r.endPod},
+		{w.NewEvents, r.createEvent},
+		{w.NewEvents / eventsPerLease, r.expireEvents},
+		{float64(w.APIServers), func(ctx context.Context, i int, due time.Time) {
+			_, err := currentRevision(ctx, r.conn(i, Pods), Pods)
+			r.record(Revision, due, err)
+		}},
+		{float64(w.APIServers) / 60, func(ctx context.Context, i int, due time.Time) {
+			_, err := CountOf(ctx, r.conn(i, Events), Events)
+			r.record(Count, due, err)
+		}},
 	}
 }
 
-func get(ctx context.Context, one *resource, key []byte) error {
-	_, err := one.kv.Range(ctx, &pb.RangeRequest{Key: key, Limit: 1})
-	return err
+// conn returns the connection for request i. The kube-apiservers take turns.
+func (r *run) conn(i int, resource string) *grpc.ClientConn {
+	return r.apiServers[i%len(r.apiServers)].conns[resource]
 }
 
-func (r *run) renew(ctx context.Context, i int, due time.Time) error {
-	one := r.resources[leases]
-	node := i % len(one.objects)
-	return r.write(ctx, one, one.objects[node], due, false, func(v int) []byte { return documents.Lease(node, v) })
+// CountOf counts the objects of a resource.
+func CountOf(ctx context.Context, conn *grpc.ClientConn, resource string) (int64, error) {
+	request := Range(resource)
+	request.CountOnly = true
+	answer, err := pb.NewKVClient(conn).Range(ctx, request)
+	return answer.GetCount(), err
 }
 
-// update writes the status of a pod, or sometimes of a node. It causes conflicts as often as in a real cluster.
-func (r *run) update(ctx context.Context, i int, due time.Time) error {
-	stale := i*observedConflicts%observedUpdates < observedConflicts
-	one, size := r.resources[pods], documents.PodBytes
-	if i%10 == 0 {
-		one, size = r.resources[nodes], documents.NodeBytes
-	}
-	at := i * 7919 % len(one.objects) // Step by a prime, to spread the updates over all objects.
-	return r.write(ctx, one, one.objects[at], due, stale, func(v int) []byte { return documents.Pod(at, v, size) })
+func currentRevision(ctx context.Context, conn *grpc.ClientConn, resource string) (int64, error) {
+	answer, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte("/registry/" + resource), Limit: 1}, grpc.WaitForReady(true))
+	return answer.GetHeader().GetRevision(), err
 }
 
-// write sends an update of an object, and retries after a conflict. If stale is set, the first attempt uses an old
-// revision, to cause a conflict.
-func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time, stale bool, value func(v int) []byte) error {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.version++
-	mod := o.mod
-	if stale {
-		mod--
-	}
-	for {
-		t, err := one.kv.Txn(ctx, requests.Update(o.key, mod, value(o.version)))
-		if err != nil {
-			// The write may have been applied despite the error, which leaves o.mod out of date. That is harmless: the
-			// next update gets a conflict, and retries with the current revision.
-			return err
-		}
-		if t.Succeeded {
-			o.mod = t.Header.Revision
-			r.watchers[one.name].recordWrite(o.mod, due)
-			return nil
-		}
-		kvs := t.Responses[0].GetResponseRange().GetKvs()
-		if len(kvs) != 1 {
-			return fmt.Errorf("key %s does not exist", o.key)
-		}
-		mod = kvs[0].ModRevision
-	}
-}
-
-func (r *run) create(ctx context.Context, i int, due time.Time) error {
-	one := r.resources[pods]
-	key := one.newKey()
-	mod, err := r.put(ctx, one, key, documents.Pod(i, 0, documents.PodBytes), 0, due)
-	if err != nil {
-		return err
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.createdPods = append(r.createdPods, &object{key: key, mod: mod})
-	return nil
-}
-
-func (r *run) put(ctx context.Context, one *resource, key, value []byte, lease int64, due time.Time) (int64, error) {
-	t, err := one.kv.Txn(ctx, requests.Create(key, value, lease))
-	if err != nil {
-		return 0, err
-	}
-	if !t.Succeeded {
-		return 0, fmt.Errorf("key %s already exists", key)
-	}
-	r.watchers[one.name].recordWrite(t.Header.Revision, due)
-	return t.Header.Revision, nil
-}
-
-// errNotSent means that there was no pod to delete.
-var errNotSent = errors.New("mix: no request was sent")
-
-// delete removes the oldest of the pods created during the run. It returns errNotSent if none is left.
-func (r *run) delete(ctx context.Context, _ int, due time.Time) error {
-	r.mu.Lock()
-	if len(r.createdPods) == 0 {
-		r.mu.Unlock()
-		return errNotSent
-	}
-	o := r.createdPods[0]
-	r.createdPods = r.createdPods[1:]
-	r.mu.Unlock()
-	one := r.resources[pods]
-	t, err := one.kv.Txn(ctx, requests.Delete(o.key, o.mod))
-	if err != nil {
-		return err
-	}
-	if !t.Succeeded {
-		return fmt.Errorf("key %s was modified by another client", o.key)
-	}
-	r.watchers[one.name].recordWrite(t.Header.Revision, due)
-	return nil
-}
-
-func (r *run) event(ctx context.Context, i int, due time.Time) error {
-	one := r.resources[events]
-	_, err := r.put(ctx, one, one.newKey(), documents.Event(i), r.eventLease.Load(), due)
-	return err
-}
-
-// grant grants a new lease. Kubernetes events that are created from now on are attached to it.
-func (r *run) grant(ctx context.Context) error {
-	g, err := pb.NewLeaseClient(r.resources[events].conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: eventTTL})
-	if err != nil {
-		return err
-	}
-	r.eventLease.Store(g.ID)
-	return nil
-}
-
-// compact compacts each server once, as kube-apiserver does every five minutes. The revisions of roughly the last
-// second are kept.
-func (r *run) compact(ctx context.Context) error {
-	done := map[string]bool{}
-	for name, one := range r.resources {
-		address := r.cfg.Address(name)
-		if done[address] {
+// write sends a transaction on object i, and repeats it after a conflict.
+func (r *run) write(ctx context.Context, of *resource, i int, due time.Time, txn func(key []byte, mod int64) *pb.TxnRequest) {
+	for key, mod := of.key(i), of.mod(i); ; {
+		answer, err := pb.NewKVClient(r.conn(i, of.name)).Txn(ctx, txn(key, mod))
+		switch {
+		case err != nil:
+		case answer.Succeeded:
+			of.noteWrite(i, answer.Header.Revision)
+		case len(answer.Responses) == 1 && len(answer.Responses[0].GetResponseRange().GetKvs()) == 1:
+			mod = answer.Responses[0].GetResponseRange().Kvs[0].ModRevision
 			continue
+		default:
+			err = fmt.Errorf("unexpected conflict on key %s", key)
 		}
-		done[address] = true
-		t, err := one.kv.Txn(ctx, requests.Compactor(), grpc.WaitForReady(true))
-		if err != nil {
-			return fmt.Errorf("compaction: %w", err)
+		r.recorders[Write].Done(due)
+		r.record(Kind(of.name), due, err)
+		return
+	}
+}
+
+// update writes object i, which need not exist. The value begins with the due time, for the watchers.
+func (r *run) update(ctx context.Context, of *resource, i int, due time.Time) {
+	elapsed := due.Sub(r.begin)
+	value := of.value(&r.cfg.Workload, i, int(elapsed.Seconds()))
+	binary.BigEndian.PutUint64(value, uint64(elapsed))
+	r.write(ctx, of, i, due, func(key []byte, mod int64) *pb.TxnRequest { return requests.Update(key, mod, value) })
+}
+
+// startPod creates a pod, binds it, and writes its status twice.
+func (r *run) startPod(ctx context.Context, _ int, due time.Time) {
+	i := int(r.pods.next.Add(1)) - 1
+	for step := 0; step < 4 && openloop.SleepUntil(ctx, due) == nil; step, due = step+1, due.Add(podStep) {
+		r.update(ctx, r.pods, i, due)
+	}
+}
+
+// endPod marks the oldest pod as terminating, and then deletes it.
+func (r *run) endPod(ctx context.Context, _ int, due time.Time) {
+	i := int(r.pods.first.Add(1)) - 1
+	r.update(ctx, r.pods, i, due)
+	if due = due.Add(podStep); openloop.SleepUntil(ctx, due) == nil {
+		r.write(ctx, r.pods, i, due, requests.Delete)
+	}
+}
+
+func (r *run) createEvent(ctx context.Context, _ int, due time.Time) {
+	i := int(r.events.next.Add(1)) - 1
+	lease, err := r.leaseOf(ctx, r.conn(i, Events), i)
+	if err != nil {
+		r.record(Events, due, err)
+		return
+	}
+	r.write(ctx, r.events, i, due, func(key []byte, _ int64) *pb.TxnRequest {
+		return requests.Create(key, r.events.value(nil, i, 0), lease)
+	})
+}
+
+// expireEvents ends the lease of the oldest events.
+func (r *run) expireEvents(ctx context.Context, i int, due time.Time) {
+	id := r.events.first.Add(eventsPerLease) / eventsPerLease
+	_, err := pb.NewLeaseClient(r.conn(i, Events)).LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: id})
+	r.record(Expiry, due, err)
+}
+
+// compact compacts the store of a resource at intervals. Like kube-apiserver, it keeps the last interval's revisions.
+func (r *run) compact(ctx context.Context, resource string, from, end time.Time) {
+	interval := min(compactionInterval, r.cfg.Measure/(minCompactions+1))
+	conn := r.conn(0, resource)
+	var compacted, previous int64
+	for due := from; due.Before(end) && openloop.SleepUntil(ctx, due) == nil; due = due.Add(interval) {
+		if previous > compacted {
+			_, err := pb.NewKVClient(conn).Compact(ctx, &pb.CompactionRequest{Revision: previous})
+			r.record(Compact, due, err)
+			compacted = previous
 		}
-		// Compact each server only once, although several addresses may lead to it. The transaction above creates a
-		// key, and fails if the key exists. So a failure means that this server was already compacted.
-		if !t.Succeeded {
-			continue
-		}
-		retainedRevisions := int64(r.cfg.Nodes / nodePeriod)
-		_, err = one.kv.Compact(ctx, &pb.CompactionRequest{Revision: max(1, t.Header.Revision-retainedRevisions)})
-		if err != nil && status.Code(err) != codes.OutOfRange {
-			return errors.Join(errors.New("compaction"), err)
+		var err error
+		if previous, err = currentRevision(ctx, conn, resource); err != nil {
+			r.fail(err)
 		}
 	}
-	return nil
 }

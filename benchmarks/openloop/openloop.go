@@ -72,9 +72,11 @@ func Run(ctx context.Context, rate float64, seed uint64, begin, end time.Time, f
 // Recorder keeps the latencies of the requests that were due between two times.
 type Recorder struct {
 	from, to time.Time
-	mu       sync.Mutex // guards latencies
+	mu       sync.Mutex // guards the fields below
 	// latencies are measured from a request's due time to its response.
 	latencies []time.Duration
+	// reported is the number of latencies that Recent has returned.
+	reported int
 }
 
 // NewRecorder returns a Recorder for the requests that are scheduled to be sent in the interval [from, to).
@@ -98,4 +100,13 @@ func (r *Recorder) Latencies() []time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Sorted(slices.Values(r.latencies))
+}
+
+// Recent returns the latencies that were recorded since its last call, sorted.
+func (r *Recorder) Recent() []time.Duration {
+	r.mu.Lock()
+	recent := r.latencies[r.reported:]
+	r.reported = len(r.latencies)
+	r.mu.Unlock()
+	return slices.Sorted(slices.Values(recent))
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -21,16 +22,19 @@ import (
 type Cluster []*Server
 
 // Start starts a new cluster of n members, and waits until all members answer. Each member gets a subdirectory of dir.
-func Start(ctx context.Context, binary, dir string, n int, args ...string) (Cluster, error) {
+func Start(ctx context.Context, binary, dir string, n int, o Options) (Cluster, error) {
 	addrs, err := ports.Free(2 * n)
+	if err == nil && o.TLS {
+		err = o.issueCertificates(dir)
+	}
 	if err != nil {
 		return nil, err
 	}
 	var initial []string
 	members := make([]memberConfig, n)
 	for i := range members {
-		members[i] = memberConfig{name: fmt.Sprintf("m%d", i+1), client: addrs[2*i], peer: addrs[2*i+1]}
-		initial = append(initial, members[i].name+"=http://"+members[i].peer)
+		members[i] = memberConfig{name: fmt.Sprintf("m%d", i+1), client: addrs[2*i], peer: addrs[2*i+1], isTLS: o.TLS}
+		initial = append(initial, members[i].name+"="+url(o.TLS, members[i].peer))
 	}
 	servers, errs := make(Cluster, n), make([]error, n)
 	var wg sync.WaitGroup
@@ -41,7 +45,7 @@ func Start(ctx context.Context, binary, dir string, n int, args ...string) (Clus
 		if err := os.MkdirAll(filepath.Join(folder, "data"), 0o700); err != nil {
 			return nil, err
 		}
-		servers[i] = &Server{Address: member.client, binary: binary, member: member, args: args, dir: folder}
+		servers[i] = &Server{Address: member.client, binary: binary, member: member, options: o, dir: folder}
 		wg.Go(func() { errs[i] = servers[i].Start(ctx) })
 	}
 	wg.Wait()
@@ -56,6 +60,31 @@ func Start(ctx context.Context, binary, dir string, n int, args ...string) (Clus
 	return servers, nil
 }
 
+// AddAndKillMember gives the server's cluster a learner, and kills the learner as soon as it answers a read.
+func (s *Server) AddAndKillMember(ctx context.Context) error {
+	addrs, err := ports.Free(2)
+	if err != nil {
+		return err
+	}
+	conn, err := s.Dial()
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	peerURL := url(s.options.TLS, addrs[1])
+	added := &Server{Address: addrs[0], binary: s.binary, options: s.options, dir: s.dir + "-added", isLearner: true}
+	added.member = memberConfig{"added", addrs[0], addrs[1], s.member.initial + ",added=" + peerURL, s.options.TLS}
+	added.options.Args = append(slices.Clip(s.options.Args), "--initial-cluster-state=existing")
+	_, err = pb.NewClusterClient(conn).MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{peerURL}, IsLearner: true})
+	if err := errors.Join(err, os.Mkdir(added.dir, 0o700)); err != nil {
+		return err
+	}
+	if err := added.Start(ctx); err != nil {
+		return err
+	}
+	return added.Kill()
+}
+
 // leaderTimeout bounds the search for the leader.
 const leaderTimeout = 10 * time.Second
 
@@ -68,7 +97,7 @@ func (c Cluster) Leader(ctx context.Context) (*Server, error) {
 	defer cancel()
 	for {
 		for _, s := range c {
-			conn, err := Dial(s.Address)
+			conn, err := s.Dial()
 			if err != nil {
 				return nil, err
 			}
@@ -103,6 +132,8 @@ func (c Cluster) Usage() (Usage, error) {
 		}
 		sum.CPU += u.CPU
 		sum.WrittenBytes += u.WrittenBytes
+		sum.ReadBytes += u.ReadBytes
+		sum.WakeUps += u.WakeUps
 	}
 	return sum, nil
 }

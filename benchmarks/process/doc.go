@@ -5,5 +5,6 @@
 //
 //	process.go  one Server: flags, start, stop and kill; Launch and Dial
 //	cluster.go  several servers that form one store, their leader, and their total usage
+//	options.go  TLS, and the limit on memory
 //	usage.go    one server's CPU time, memory and disk usage, and the machine's idle time
 package process

@@ -6,7 +6,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -17,6 +19,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
@@ -36,25 +39,36 @@ type Server struct {
 	// StartupTime is the time from the start of the process until it answered its first linearizable read.
 	StartupTime time.Duration
 
-	binary string
-	member memberConfig
-	args   []string
+	isLearner bool
+	binary    string
+	member    memberConfig
+	options   Options
 
 	cmd    *exec.Cmd
 	dir    string
 	child  *subprocess.Process
-	killed bool // set by Kill, until the server is started again
+	cgroup string // the directory of the cgroup that limits the memory, if any
+	killed bool   // set by Kill, until the server is started again
 }
 
 // memberConfig holds a member's name, its addresses, and its --initial-cluster.
-type memberConfig struct{ name, client, peer, initial string }
+type memberConfig struct {
+	name, client, peer, initial string
+	isTLS                       bool
+}
 
 // Start starts the server, and returns once the server responds. The server keeps any data from earlier runs, and
 // appends its output to s.dir/log.
 func (s *Server) Start(ctx context.Context) error {
-	cmd := exec.Command(s.binary, append(arguments(s.binary, s.dir, s.member), s.args...)...)
+	cmd := exec.Command(s.binary, append(arguments(s.binary, s.dir, s.member), s.options.Args...)...)
 	cmd.Dir = s.dir
 	cmd.Env = Environ()
+	if limit := s.options.MemoryBytes; limit > 0 {
+		var err error
+		if s.cgroup, err = limitMemory(cmd, limit); err != nil {
+			return err
+		}
+	}
 	begin := time.Now()
 	child, err := subprocess.Start("the server", cmd, s.log())
 	if err != nil {
@@ -89,7 +103,7 @@ func arguments(binary, dir string, member memberConfig) []string {
 				"?_journal=WAL&cache=shared&_busy_timeout=30000&_txlock=immediate&_sync=FULL",
 		}
 	}
-	client, peer := "http://"+member.client, "http://"+member.peer
+	client, peer := url(member.isTLS, member.client), url(member.isTLS, member.peer)
 	return []string{
 		"--name=" + member.name, "--data-dir=" + data,
 		"--listen-client-urls=" + client, "--advertise-client-urls=" + client,
@@ -113,18 +127,45 @@ func (s *Server) waitReady(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 	}()
-	conn, err := Dial(s.Address)
+	conn, err := s.Dial()
 	if err != nil {
 		return err
 	}
-	_, err = pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte("/")}, grpc.WaitForReady(true))
+	_, err = pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte("/"), Serializable: s.isLearner}, grpc.WaitForReady(true))
 	return errors.Join(err, conn.Close())
 }
 
 // Dial opens a connection with a short reconnect backoff, so that it notices a starting server quickly.
-func Dial(address string) (*grpc.ClientConn, error) {
+func Dial(address string) (*grpc.ClientConn, error) { return dial(address, insecure.NewCredentials()) }
+
+// Dial is like the function Dial, but uses TLS if the server does.
+func (s *Server) Dial() (*grpc.ClientConn, error) {
+	if !s.options.TLS {
+		return Dial(s.Address)
+	}
+	return dial(s.Address, credentials.NewTLS(s.options.clientTLS))
+}
+
+// Get returns one of the server's HTTP pages.
+func (s *Server) Get(ctx context.Context, path string) ([]byte, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url(s.options.TLS, s.Address)+path, http.NoBody)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := (&http.Transport{TLSClientConfig: s.options.clientTLS, DisableKeepAlives: true, DisableCompression: true}).RoundTrip(req)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("%s: %s", req.URL, resp.Status)
+	}
+	return io.ReadAll(resp.Body)
+}
+
+func dial(address string, creds credentials.TransportCredentials) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+address,
-		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithTransportCredentials(creds),
 		grpc.WithDisableRetry(),
 		// Accept messages of any size, as etcd's client does. A slow watcher gets all missed events in one message.
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
@@ -160,6 +201,7 @@ func (s *Server) Stop() error {
 	if s.killed {
 		return nil
 	}
+	defer os.Remove(s.cgroup)
 	if err := s.child.CheckRunning(); err != nil {
 		return err
 	}
@@ -168,6 +210,7 @@ func (s *Server) Stop() error {
 
 // Kill kills the server and waits for it to exit. A later Stop does nothing.
 func (s *Server) Kill() error {
+	defer os.Remove(s.cgroup)
 	s.killed = true
 	return s.child.Kill()
 }

@@ -24,11 +24,15 @@ type Usage struct {
 	// WrittenBytes counts the bytes that the process wrote to disk. It includes all dirtied pages, except pages
 	// discarded before writeback.
 	WrittenBytes int64
+	// ReadBytes counts the bytes that were read from the disk, and not from its cache.
+	ReadBytes int64
+	// WakeUps counts how often the current threads have gone to sleep.
+	WakeUps int64
 }
 
 // Since returns the usage since an earlier reading.
 func (u Usage) Since(earlier Usage) Usage {
-	return Usage{CPU: u.CPU - earlier.CPU, WrittenBytes: u.WrittenBytes - earlier.WrittenBytes}
+	return Usage{u.CPU - earlier.CPU, u.WrittenBytes - earlier.WrittenBytes, u.ReadBytes - earlier.ReadBytes, u.WakeUps - earlier.WakeUps}
 }
 
 // Usage returns the resources that the server has used since its start.
@@ -46,7 +50,19 @@ func (s *Server) Usage() (Usage, error) {
 		return Usage{}, err
 	}
 	cancelled, err := field(io, "cancelled_write_bytes:")
-	return Usage{CPU: cpu, WrittenBytes: written - cancelled}, err
+	read, readErr := field(io, "read_bytes:")
+	return Usage{CPU: cpu, WrittenBytes: written - cancelled, ReadBytes: read, WakeUps: s.wakeUps()}, errors.Join(err, readErr)
+}
+
+// wakeUps ignores errors, because a thread may end at any time.
+func (s *Server) wakeUps() (sum int64) {
+	paths, _ := filepath.Glob(s.proc("task/*/status"))
+	for _, path := range paths {
+		status, _ := os.ReadFile(path)
+		n, _ := field(status, "voluntary_ctxt_switches:")
+		sum += n
+	}
+	return sum
 }
 
 // cpuTime returns the CPU time of a process. It is more precise than /proc/<pid>/stat, which counts hundredths of a

@@ -1,6 +1,8 @@
 package raw
 
 import (
+	"slices"
+
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/encoding/proto"
@@ -15,8 +17,12 @@ type Message struct{ buffers mem.BufferSlice }
 func (m *Message) Size() int { return m.buffers.Len() }
 
 // Take returns the message's bytes and frees the message.
-func (m *Message) Take() []byte {
-	data := m.buffers.Materialize()
+func (m *Message) Take() []byte { return m.TakeInto(nil) }
+
+// TakeInto is like Take, but reuses a buffer.
+func (m *Message) TakeInto(buffer []byte) []byte {
+	data := slices.Grow(buffer[:0], m.Size())[:m.Size()]
+	m.buffers.CopyTo(data)
 	m.Free()
 	return data
 }

@@ -28,17 +28,19 @@ type Goal struct {
 	BaselineRow string
 }
 
-const (
-	pebbledashPeer = "pebbledash"
-	// pebbledashClusterPeer is the name under which Pebbledash appears in benchmarks with several members.
-	pebbledashClusterPeer = "four-groups"
-)
+const pebbledashPeer = "pebbledash"
 
 // singleMemberModes lists the benchmark modes that measure a single member.
 var singleMemberModes = []string{"full", "quick"}
 
 // Goals lists all goals.
 var Goals = []Goal{
+	{"CPU of a write among 150,000 pods, one member", []string{"pods"}, "pods", "1", pebbledashPeer, "CPU µs/op", 0.3, false, false, ""},
+	{"the same, three members", []string{"pods"}, "pods", "3", pebbledashPeer, "CPU µs/op", 0.45, false, false, ""},
+	{"CPU of a list of their keys", []string{"pods"}, "chores", "1, list of keys", pebbledashPeer, "CPU s", 1, false, false, ""},
+	{"CPU of a compaction, with the history", []string{"pods"}, "chores", "1, compaction", pebbledashPeer, "CPU s", 2, false, false, ""},
+	{"time to list them in pages, one member", []string{"pods"}, "chores", "1, list in pages", pebbledashPeer, "took s", 0.4, false, false, ""},
+	{"time to list them in pages, three members", []string{"pods"}, "chores", "3, list in pages", pebbledashPeer, "took s", 0.4, false, false, ""},
 	{"p50 of a GET through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, GET", pebbledashPeer, "p50 ms", 2, false, true, ""},
 	{"p99 of a GET through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, GET", pebbledashPeer, "p99 ms", 6, false, true, ""},
 	{"p50 of a LIST through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, LIST", pebbledashPeer, "p50 ms", 2, false, true, ""},
@@ -48,28 +50,13 @@ var Goals = []Goal{
 	{"p50 of a LIST through kube-apiserver, three members, ms", []string{"apiserver"}, "apiserver-reads", "3, LIST", pebbledashPeer, "p50 ms", 3, false, true, ""},
 	{"p99 of a LIST through kube-apiserver, three members, ms", []string{"apiserver"}, "apiserver-reads", "3, LIST", pebbledashPeer, "p99 ms", 10, false, true, ""},
 	{"CPU for an API call, 200 a second", []string{"apiserver"}, "apiserver-calls", "1", pebbledashPeer, "CPU µs/op", 0.5, false, false, ""},
-	{"CPU of a put of 256 B, 64 clients", singleMemberModes, "put256", "8/64", pebbledashPeer, "CPU µs/op", 0.3, false, false, ""},
-	{"CPU of a put of 256 B, 512 clients", singleMemberModes, "put256", "32/512", pebbledashPeer, "CPU µs/op", 0.3, false, false, ""},
-	{"CPU of a put of 1 KiB, 64 clients", singleMemberModes, "put1k", "8/64", pebbledashPeer, "CPU µs/op", 0.3, false, false, ""},
-	{"CPU of a put of 1 KiB, 512 clients", singleMemberModes, "put1k", "32/512", pebbledashPeer, "CPU µs/op", 0.3, false, false, ""},
 	{"CPU of a Kubernetes txn, 64 clients", singleMemberModes, "txn1k", "8/64", pebbledashPeer, "CPU µs/op", 0.3, false, false, ""},
 	{"CPU of a Kubernetes txn, 512 clients", singleMemberModes, "txn1k", "32/512", pebbledashPeer, "CPU µs/op", 0.3, false, false, ""},
-	{"CPU of a put of 256 B, three members, 64 clients", []string{"cluster"}, "put256-groups", "9/64", pebbledashClusterPeer, "CPU µs/op", 0.3, false, false, ""},
-	{"CPU of a put of 256 B, three members, 512 clients", []string{"cluster"}, "put256-groups", "33/512", pebbledashClusterPeer, "CPU µs/op", 0.3, false, false, ""},
 	{"CPU of a put with four raft groups", []string{"growth"}, "growth-groups", "4", pebbledashPeer, "put CPU µs/op", 1.15, false, false, "1"},
-	{"bytes written for a put of 256 B, keys with many versions", singleMemberModes, "put256", "8/64", pebbledashPeer, "written B/op", 1, false, false, ""},
-	{"bytes written for a put of 1 KiB, keys with many versions", singleMemberModes, "put1k", "8/64", pebbledashPeer, "written B/op", 1, false, false, ""},
-	{"puts of 256 B a second, 512 clients", singleMemberModes, "put256", "32/512", pebbledashPeer, "ops/s", 1.8, true, false, ""},
-	{"the same, three members", []string{"cluster"}, "put256-groups", "33/512", pebbledashClusterPeer, "ops/s", 1.8, true, false, ""},
-	{"p50 of a put of 256 B, 64 clients", singleMemberModes, "put256", "8/64", pebbledashPeer, "p50 ms", 0.6, false, false, ""},
-	{"p99 of a put of 256 B, 64 clients", singleMemberModes, "put256", "8/64", pebbledashPeer, "p99 ms", 0.5, false, false, ""},
-	{"p50 of a put of 256 B, one client", singleMemberModes, "put256", "1/1", pebbledashPeer, "p50 ms", 0.7, false, false, ""},
-	{"CPU of a put of 256 B, one client", singleMemberModes, "put256", "1/1", pebbledashPeer, "CPU µs/op", 0.4, false, false, ""},
-	{"memory of a small store under load", singleMemberModes, "put256", "8/64", pebbledashPeer, "RSS MiB", 1.5, false, false, ""},
 	{"CPU of a put of 10 KiB", []string{"growth"}, "growth-bytes", "10240", pebbledashPeer, "put CPU µs/op", 0.8, false, false, ""},
 	{"CPU of a put of 100 KiB", []string{"growth"}, "growth-bytes", "102400", pebbledashPeer, "put CPU µs/op", 0.8, false, false, ""},
 	{"CPU of a put of 1 MiB", []string{"growth"}, "growth-bytes", "1048576", pebbledashPeer, "put CPU µs/op", 0.8, false, false, ""},
-	{"most nodes with a p99 of 100 ms", []string{"mix"}, "mix-most", "", pebbledashPeer, "nodes", 2.2, true, false, ""},
+	{"most nodes with a p99 of 100 ms", []string{"mix"}, "mix-most", "3", pebbledashPeer, "nodes", 2.2, true, false, ""},
 	{"CPU of a linearizable get, 64 clients", singleMemberModes, "get1k", "8/64", pebbledashPeer, "CPU µs/op", 0.35, false, false, ""},
 	{"CPU of a linearizable get, 512 clients", singleMemberModes, "get1k", "32/512", pebbledashPeer, "CPU µs/op", 0.35, false, false, ""},
 	{"list of 100k × 1 KiB as a stream, time", []string{"lists"}, "lists", "100k × 1 KiB, stream", pebbledashPeer, "list ms", 0.4, false, false, ""},
@@ -84,10 +71,6 @@ var Goals = []Goal{
 	{"worst put beside a compaction of 1M versions", []string{"compaction"}, "compaction", "1M versions", pebbledashPeer, "worst ms", 0.1, false, false, ""},
 	{"bytes written per byte put, compacting, random values", []string{"compaction"}, "steady", "random", pebbledashPeer, "written B/B", 0.5, false, false, ""},
 	{"the same, values like Kubernetes'", []string{"compaction"}, "steady", "like Kubernetes'", pebbledashPeer, "written B/B", 0.5, false, false, ""},
-	{"memory with 1M × 1 KiB", []string{"large"}, "large", "1M", pebbledashPeer, "idle RSS MiB", 0.3, false, false, ""},
-	{"restart to first answer, 1M × 1 KiB", []string{"large"}, "large", "1M", pebbledashPeer, "restart s", 0.1, false, false, ""},
-	{"memory with 10M × 1 KiB, MiB", []string{"large"}, "large", "10M", pebbledashPeer, "idle RSS MiB", 1024, false, true, ""},
-	{"restart to first answer, 10M × 1 KiB, s", []string{"large"}, "large", "10M", pebbledashPeer, "restart s", 2, false, true, ""},
 	{"next write after kill -9 of the leader, median", []string{"failover"}, "failover", "20", pebbledashPeer, "next write ms", 1, false, false, ""},
 	{"the same, worst of 20", []string{"failover"}, "failover", "20", pebbledashPeer, "worst ms", 1, false, false, ""},
 	{"finding a text that all 100,000 pods have, worst ms", []string{"console"}, "console", "find a text in all", pebbledashPeer, "worst ms", 1000, false, true, ""},

@@ -40,8 +40,8 @@ var sections = []section{
 	{"Whole turns, three members", "", []string{"whole-members"}, totalsMetrics},
 	{
 		"What kube-apiserver sends", "Open loop, from when each request was due.",
-		[]string{"mix"},
-		[]string{"p50 ms", "p99 ms", "worst ms", "server cores", "RSS MiB", "requests/s"},
+		[]string{"mix", "pods"},
+		[]string{"p50 ms", "p99 ms", "worst ms", "CPU µs/op", "RSS MiB", "writes/s"},
 	},
 	{"The same by kind of request", "", []string{"mix-kinds"}, []string{"p50 ms", "p99 ms"}},
 	{"The most nodes in time", "", []string{"mix-most"}, []string{"nodes"}},
@@ -63,11 +63,7 @@ var sections = []section{
 		[]string{"quiet p99 ms", "loaded p50 ms", "loaded p99 ms", "loaded max ms", "events/s", "lists/s"},
 	},
 	{"Leases", "", []string{"lease-grant", "lease-alive"}, []string{"CPU µs/op", "p50 ms", "p99 ms", "RSS MiB"}},
-	{
-		"A large store", "",
-		[]string{"large"},
-		[]string{"idle RSS MiB", "restart s", "restarted RSS MiB", "disk MiB", "load s", "written B/B"},
-	},
+	{"Single operations on a large store", "", []string{"chores"}, []string{"took s", "CPU s"}},
 	{"A writer beside a compaction", "", []string{"compaction"}, []string{"p50 ms", "p99 ms", "worst ms", "compaction s"}},
 	{"Bytes written in the long run", "", []string{"steady"}, []string{"written B/B", "CPU µs/op", "ops/s"}},
 	{"The leader's end", "", []string{"failover"}, []string{"next write ms", "worst ms", "member back ms"}},

@@ -23,21 +23,6 @@ func Delete(key []byte, modRevision int64) *pb.TxnRequest {
 	}
 }
 
-// compactKey is the key through which kube-apiservers agree on which of them compacts.
-const compactKey = "compact_rev_key"
-
-// Compactor returns the transaction with which a kube-apiserver claims the first compaction.
-func Compactor() *pb.TxnRequest {
-	key := []byte(compactKey)
-	return &pb.TxnRequest{
-		Compare: []*pb.Compare{{
-			Key: key, Result: pb.Compare_EQUAL, Target: pb.Compare_VERSION,
-			TargetUnion: &pb.Compare_Version{Version: 0},
-		}},
-		Success: put(key, []byte("1"), 0), Failure: read(key),
-	}
-}
-
 func ifMod(key []byte, mod int64) []*pb.Compare {
 	return []*pb.Compare{{
 		Key: key, Result: pb.Compare_EQUAL, Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: mod},

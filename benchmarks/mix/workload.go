@@ -1,0 +1,32 @@
+package mix
+
+// Workload describes a cluster's objects, and what happens to them in a second.
+type Workload struct {
+	// Each node also has a lease.
+	Nodes, Pods, Events int
+	PodBytes            int
+	APIServers          int
+
+	Renewals, NodeUpdates float64
+	// PodUpdates change pods that are chosen at random.
+	PodUpdates float64
+	// NewPods start, and as many old ones end. A pod is written six times in its life.
+	NewPods float64
+	// NewEvents are created, and as many expire.
+	NewEvents float64
+}
+
+// OfNodes returns the workload of a cluster with the given number of nodes, at a share of its full rate.
+// docs/sizing.md has the origin of the numbers.
+func OfNodes(nodes int, share float64) Workload {
+	scale := share * float64(nodes) / 100_000
+	return Workload{
+		Nodes: nodes, Pods: 9 * nodes, Events: 90 * nodes, PodBytes: 10_000, APIServers: 5,
+		Renewals: 10_000 * scale, NodeUpdates: 370 * scale, NewPods: 500 * scale, NewEvents: 2500 * scale,
+	}
+}
+
+// Writes returns the writes per second, without the expiry of events.
+func (w Workload) Writes() float64 {
+	return w.Renewals + w.NodeUpdates + w.PodUpdates + 6*w.NewPods + w.NewEvents
+}

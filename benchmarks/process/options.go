@@ -1,0 +1,60 @@
+//go:build linux
+
+package process
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
+)
+
+// Options holds the settings that all members of a cluster share.
+type Options struct {
+	Args []string
+	// TLS turns on mutual TLS, for clients and between members.
+	TLS bool
+	// MemoryBytes, if not 0, limits each member's memory, including the files that the kernel caches for it.
+	MemoryBytes int64
+
+	clientTLS *tls.Config
+}
+
+// issueCertificates writes certificates to dir, and adds their flags.
+func (o *Options) issueCertificates(dir string) error {
+	ca, err := certs.New(dir, "benchmarks")
+	if err != nil {
+		return err
+	}
+	for _, flag := range []string{"--", "--peer-"} {
+		o.Args = append(o.Args, flag+"cert-file="+ca.Path("member.crt"), flag+"key-file="+ca.Path("member.key"),
+			flag+"trusted-ca-file="+ca.Path("ca.crt"), flag+"client-cert-auth")
+	}
+	o.clientTLS, err = ca.Client("kube-apiserver")
+	return errors.Join(err, ca.Issue("member", "member", "127.0.0.1"))
+}
+
+func url(isTLS bool, address string) string {
+	if isTLS {
+		return "https://" + address
+	}
+	return "http://" + address
+}
+
+// limitMemory makes cmd run in a new cgroup. The caller must remove the cgroup's directory when the process has ended.
+func limitMemory(cmd *exec.Cmd, bytes int64) (cgroup string, err error) {
+	root, file := "/sys/fs/cgroup/memory", "memory.limit_in_bytes"
+	if _, err := os.Stat(filepath.Join(root, file)); err != nil {
+		root, file = "/sys/fs/cgroup", "memory.max"
+	}
+	if cgroup, err = os.MkdirTemp(root, "benchmarks-"); err != nil {
+		return "", fmt.Errorf("cannot make a cgroup; run as root, or without a memory limit: %w", err)
+	}
+	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, cgroup}, cmd.Args...)
+	return cgroup, os.WriteFile(filepath.Join(cgroup, file), strconv.AppendInt(nil, bytes, 10), 0o600)
+}
