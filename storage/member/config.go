@@ -41,6 +41,9 @@ type Config struct {
 	InitialName string
 	// Join makes a new member join an existing cluster.
 	Join bool
+	// AutoJoin lets a member without data add itself to its cluster. It needs Join and AutoRepair, and AutoJoin at the
+	// sequencer.
+	AutoJoin bool
 	// ForceNewCluster makes an existing member the only member of its cluster, after a permanent loss of quorum.
 	// Writes that reached only the other members are lost.
 	ForceNewCluster bool

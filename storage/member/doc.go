@@ -34,6 +34,7 @@
 //	urls.go                  parses, resolves and compares URLs
 //	bind.go                  finds the identity at startup; asks the peers whether a new or restored member may start
 //	join.go                  joining a running cluster, on both sides
+//	autojoin.go              joining without being added first, on both sides
 //	restore.go               creates a data directory from a backup or a snapshot file
 //	force.go                 --force-new-cluster
 //	dataloss.go              dataLossGuard: keeps a member out of raft if it has lost its data

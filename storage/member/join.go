@@ -93,6 +93,9 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	if len(others) == 0 {
 		return Identity{}, joinResponse{}, errors.New("--initial-cluster-state=existing requires other members in --initial-cluster")
 	}
+	if cfg.AutoJoin && cfg.AutoRepair {
+		return autoJoin(ctx, cfg, others)
+	}
 	answer, err := fetchMemberList(ctx, cfg, others, currentMembers, self.PeerURLs)
 	if err != nil {
 		return Identity{}, joinResponse{}, fmt.Errorf("cannot join the cluster: cannot reach its members: %w", err)

@@ -16,7 +16,8 @@ type Info struct {
 	PeerURLs   []string `json:"peer_urls"`
 	ClientURLs []string `json:"client_urls"`
 	IsLearner  bool     `json:"-"`
-	// Replaces is set in a learner that is being repaired. It is the ID under which that member was a voter.
+	// Replaces is set in a learner that is being repaired. It is the ID under which that member was a voter. A learner
+	// that has added itself has its own ID here.
 	Replaces uint64 `json:"replaces,omitempty"`
 }
 

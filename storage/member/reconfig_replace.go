@@ -29,6 +29,8 @@ type replaceRequest struct {
 	// Origin and Seen come from the caller's files ORIGIN and SEEN, if those are readable.
 	Origin origin                  `json:"origin,omitzero"`
 	Seen   map[uint64]raftlog.Mark `json:"seen,omitempty"`
+	// AutoJoin asks for a new place if no member is at PeerURLs.
+	AutoJoin bool `json:"auto_join,omitempty"`
 }
 
 // replaceAnswer has either a refusal, or the ID under which the caller joins the cluster.
@@ -105,6 +107,8 @@ func (rc *reconfig) serveReplace(ctx context.Context, payload []byte) ([]byte, e
 			return ErrMemberExists // The caller's directory was rolled back to the middle of an earlier repair.
 		case len(old) == 0 && isAdded:
 			return nil
+		case len(old) == 0 && q.AutoJoin && rc.cfg.AutoJoin:
+			return rc.addJoiner(ctx, q)
 		case len(old) == 0:
 			return fmt.Errorf("the cluster has no member with the peer URLs %v; add it with etcdctl member add", q.PeerURLs)
 		}

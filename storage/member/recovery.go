@@ -93,7 +93,9 @@ func (rv *recovery) finish(ctx context.Context) {
 		if err := rv.backend.dir.removeDamaged(); err != nil {
 			rv.cfg.Logger.Warn("cannot delete the damaged files; delete them to free their space", "error", err)
 		}
-		rv.cfg.Logger.Warn("this member is repaired; check its disk", "cause", record.Verdict.Cause)
+		if !record.Verdict.MayBeNew {
+			rv.cfg.Logger.Warn("this member is repaired; check its disk", "cause", record.Verdict.Cause)
+		}
 	}
 	if err := rv.store(nil); err != nil {
 		rv.fail(err)

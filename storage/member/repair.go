@@ -68,7 +68,11 @@ func Repair(ctx context.Context, cfg Config, damage *DamageError, onStatus func(
 	if err := r.checkPossible(); err != nil {
 		return err
 	}
-	cfg.Logger.Error("this member cannot use its data; repairing it from the other members", "error", damage.Cause)
+	if damage.MayBeNew {
+		cfg.Logger.Info("this member has no data; asking the other members for a place in their cluster")
+	} else {
+		cfg.Logger.Error("this member cannot use its data; repairing it from the other members", "error", damage.Cause)
+	}
 	r.setStatus(RepairWaiting, "is asking the other members to replace it")
 	defer r.listen()()
 	return r.run(ctx)
@@ -118,7 +122,7 @@ func (r *repairer) load() (err error) {
 	if stored, err := r.dir.peers(); v.Harm != harmDamaged || err != nil || len(stored) > 0 || !r.dir.exists(r.dir.path(peersName)) {
 		r.addPeers(slices.Concat(stored, r.cfg.initialPeerURLs(), otherPeerURLs(InitialCluster{Members: r.id.Voters}, InitialMember{ID: r.id.MemberID})))
 	}
-	if v.Harm == harmDamaged {
+	if v.Harm == harmDamaged || v.MayBeNew {
 		return nil // The next start would find the damage again.
 	}
 	return r.dir.writeRepair(r.record)
@@ -246,7 +250,7 @@ func (r *repairer) ask(ctx context.Context) (joinResponse, error) {
 	peers := slices.Clone(r.peers)
 	request := replaceRequest{
 		NewID: r.newID, OldID: r.record.Verdict.OldID, Name: r.cfg.Name, PeerURLs: r.cfg.ownPeerURLs(),
-		Routes: r.cfg.Routes.String(), Formats: r.cfg.Formats,
+		Routes: r.cfg.Routes.String(), Formats: r.cfg.Formats, AutoJoin: r.cfg.AutoJoin && r.damage.Harm == harmEmptied,
 	}
 	r.mu.Unlock()
 	if r.damage.Harm != harmEmptied {
@@ -311,6 +315,12 @@ func (r *repairer) rejoin(cluster joinResponse) error {
 	defer r.mu.Unlock()
 	self, _ := findMember(cluster.Members, r.newID)
 	r.record.Promote = self.Replaces != 0
+	if r.record.Promote && self.Replaces != self.ID {
+		r.record.Verdict.MayBeNew = false
+	}
+	if r.record.Verdict.MayBeNew {
+		r.record.Repairs = nil // No disk has failed.
+	}
 	// A person has added the new member, perhaps after --force-new-cluster on a member that lacked writes.
 	if self.Name == "" && r.damage.Harm != harmEmptied {
 		r.record.Verdict.HasStrayWrites = true

@@ -37,6 +37,8 @@ type verdict struct {
 	Peers []string `json:"peers,omitempty"`
 	// HasStrayWrites is set if the directory may hold writes that the cluster never had. A repair then keeps it.
 	HasStrayWrites bool `json:"stray_writes,omitempty"`
+	// MayBeNew is set with harmEmptied while nothing shows that the member has run before. See [autoJoin].
+	MayBeNew bool `json:"may_be_new,omitempty"`
 }
 
 // A DamageError means that a member cannot run on its data directory. Its text includes the remedy.

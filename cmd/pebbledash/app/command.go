@@ -200,7 +200,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 	sections = addSections(cmd.Flags(), o)
 	cliflag.SetUsageAndHelpFunc(cmd, sections, columnsOf(os.Stdout)) // A width of 0 disables wrapping.
 	cmd.CompletionOptions.DisableDefaultCmd = true
-	cmd.AddCommand(newSnapshotCommand(), newBackupCommand(environ), newMigrateCommand())
+	cmd.AddCommand(newSnapshotCommand(), newBackupCommand(environ), newMigrateCommand(), newMembersCommand(environ))
 	for _, parent := range []string{"snapshot", "backup"} {
 		restore, _, _ := cmd.Find([]string{parent, "restore"})
 		addSkipExisting(restore)

@@ -45,6 +45,8 @@
 //	backup_plane.go            finds a control plane in a restored backup
 //	backup_verify.go           "backup verify", and scratch directories
 //	migrate.go                 the "migrate" commands, with their flags and progress
+//	members.go                 "members wait" and "members shrink"
+//	members_recover.go         "members recover", and the start that follows it
 //	inspect.go                 the common part of the commands that read a stopped member's data directory
 //	inspect_dump.go            "dump"
 //	inspect_groups.go          "groups"

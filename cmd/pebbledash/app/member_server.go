@@ -200,6 +200,7 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 		ClusterToken:            c.InitialClusterToken,
 		Join:                    !c.NewCluster,
 		ForceNewCluster:         c.ForceNewCluster,
+		AutoJoin:                c.AutoJoin,
 		AutoRepair:              c.AutoRepair,
 		FileCheckInterval:       c.FileCheckInterval,
 		FoundingDelay:           foundingDelay(c),

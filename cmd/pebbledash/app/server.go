@@ -135,7 +135,7 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	for _, l := range env.PeerListeners {
 		logger.Info("listening for other members", "url", l.URL.String(), "address", l.Addr().String())
 	}
-	srv, err := r.open(ctx, env)
+	srv, err := r.openOrRecover(ctx, env)
 	if err != nil {
 		return ignoreIfCanceled(ctx, logger, fmt.Errorf("cannot start: %w", withRemedy(err, cfg.DataDir)))
 	}

@@ -27,6 +27,7 @@ type ClusterOptions struct {
 	ClusterState      string
 	ClusterToken      string
 
+	AutoJoin            bool
 	ForceNewCluster     bool
 	StrictReconfigCheck bool
 	MaxLearners         int
@@ -55,6 +56,9 @@ func (o *ClusterOptions) AddFlags(fs *pflag.FlagSet) {
 		"\"new\" for a new cluster, \"existing\" to join one. Ignored if the data directory already holds a member.")
 	fs.StringVar(&o.ClusterToken, "initial-cluster-token", o.ClusterToken,
 		"Name of the cluster; distinguishes clusters that were started with the same URLs.")
+	fs.BoolVar(&o.AutoJoin, "auto-join", o.AutoJoin,
+		"Let a member without data add itself to an existing cluster, and vote when it has caught up. Set it on all "+
+			"members, and only with peer certificates: every peer can then join. Needs --auto-repair.")
 	fs.BoolVar(&o.ForceNewCluster, "force-new-cluster", o.ForceNewCluster,
 		"Make this member the only member of its cluster, after the other members are permanently lost. Set this flag "+
 			"for one start only, and never start the other members with their old data.")
@@ -120,6 +124,7 @@ func (o *ClusterOptions) applyTo(c *CompletedConfig) {
 	}
 	c.InitialClusterToken = o.ClusterToken
 	c.NewCluster = o.ClusterState == clusterStateNew
+	c.AutoJoin = o.AutoJoin
 	c.ForceNewCluster = o.ForceNewCluster
 	c.StrictReconfigCheck = o.StrictReconfigCheck
 	c.MaxLearners = o.MaxLearners

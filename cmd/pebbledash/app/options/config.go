@@ -50,6 +50,8 @@ type CompletedConfig struct {
 	ElectionTimeout time.Duration
 	// ForceNewCluster removes all other members, to recover a cluster that has lost its quorum.
 	ForceNewCluster bool
+	// AutoJoin lets members without data add themselves to the cluster.
+	AutoJoin bool
 	// StrictReconfigCheck refuses membership changes that would cause a loss of quorum.
 	StrictReconfigCheck bool
 	// MaxLearners is the maximum number of non-voting members.

@@ -1,0 +1,70 @@
+package shrink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/gateway/dial"
+)
+
+// Step removes one member whose name is not in keep, and returns a description of it. It returns "" if there is none.
+func Step(ctx context.Context, cfg dial.Config, keep []string) (removed string, err error) {
+	var list *pb.MemberListResponse
+	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+		list, err = pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
+		return err
+	})
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	var leaving, staying []*pb.Member
+	for _, m := range list.Members {
+		if !slices.Contains(keep, m.Name) {
+			leaving = append(leaving, m)
+		} else if !m.IsLearner {
+			staying = append(staying, m)
+		}
+	}
+	if len(leaving) == 0 {
+		return "", nil
+	}
+	if len(staying) < len(keep) && slices.ContainsFunc(leaving, func(m *pb.Member) bool { return !m.IsLearner }) {
+		return "", fmt.Errorf("only %d of %v are voting members; check the names, or wait until all have joined", len(staying), keep)
+	}
+	for _, m := range staying {
+		if err := checkServes(ctx, cfg, m); err != nil {
+			return "", fmt.Errorf("member %s would stay, but does not serve; start or replace it first: %w", m.Name, err)
+		}
+	}
+	// The cluster may need a running member for its quorum until a stopped one is gone, so try each.
+	var refusals error
+	for _, m := range leaving {
+		name := fmt.Sprintf("member %x (%s)", m.ID, m.Name)
+		if _, err = pb.NewClusterClient(conn).MemberRemove(ctx, &pb.MemberRemoveRequest{ID: m.ID}); err == nil {
+			return name, nil
+		}
+		refusals = errors.Join(refusals, fmt.Errorf("cannot remove %s: %w", name, err))
+	}
+	return "", refusals
+}
+
+func checkServes(ctx context.Context, cfg dial.Config, m *pb.Member) error {
+	cfg.Endpoints = m.ClientURLs
+	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
+		list, err := pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
+		if err == nil && list.GetHeader().GetMemberId() != m.ID {
+			return errors.New("another member answers at its client URL")
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}

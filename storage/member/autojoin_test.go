@@ -1,0 +1,75 @@
+package member_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/pkg/ports"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+func withAutoJoin(cfg *member.Config) { cfg.AutoJoin = true }
+
+// addJoiners returns stopped machines that the cluster does not list.
+func (c *machines) addJoiners(count int) []*machine {
+	addrs, err := ports.Free(count)
+	require.NoError(c.t, err)
+	cfg, before := c.all[0].cfg, len(c.all)
+	cfg.Join, cfg.AutoJoin = true, true
+	for i, addr := range addrs {
+		cfg.InitialCluster += fmt.Sprintf(",m%d=http://%s", before+i, addr)
+	}
+	for i, addr := range addrs {
+		cfg.Name, cfg.PeerURLs = fmt.Sprint("m", before+i), []string{"http://" + addr}
+		c.all = append(c.all, newMachine(c.t, cfg, addr))
+	}
+	return c.all[before:]
+}
+
+// The joiners are a majority of their --initial-cluster, and must still wait for the member that has the data.
+func TestAutoJoin(t *testing.T) {
+	t.Parallel()
+	c := newMachines(t, 1, nil)
+	first := c.all[0]
+	c.write(first, 8)
+	first.stop()
+	joiners := c.addJoiners(2)
+	for _, m := range joiners {
+		m.start()
+		m.awaitWaiting("no other member answers")
+	}
+	c.start(first)
+	joiners[0].awaitWaiting("etcdctl member add") // The leader lacks the flag.
+	first.stop()
+	first.cfg.AutoJoin = true
+	c.start(first)
+	c.requireWhole()
+	for _, m := range joiners {
+		require.NotContains(t, readTree(m.disk.Load(), "data/REPAIR")["data/REPAIR"], "repairs", "a join must raise no alert")
+	}
+
+	removed := joiners[1]
+	_, err := first.ready().MemberRemove(t.Context(), removed.ready().Status().MemberID)
+	require.NoError(t, err)
+	require.ErrorIs(t, removed.awaitExit(), member.ErrRemoved)
+	removed.kill()
+	removed.start()
+	require.ErrorIs(t, removed.awaitExit(), member.ErrRemoved, "a removed member must not return with its data")
+}
+
+// An initial member may first start when its flags already forbid founding.
+func TestAutoJoinOfLateFounder(t *testing.T) {
+	t.Parallel()
+	c := newMachines(t, 1, withAutoJoin)
+	first := c.all[0]
+	first.kill()
+	first.wipe()
+	others := c.addJoiners(2)
+	first.cfg.InitialCluster, others[0].cfg.Join = others[0].cfg.InitialCluster, false
+	c.start(first, others[0])
+	c.write(first, 8)
+	c.start(others[1])
+	c.requireWhole()
+}
