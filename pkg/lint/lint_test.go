@@ -23,7 +23,7 @@ var allowedImporters = map[string][]string{
 	"github.com/minio/minio-go":           {"storage/backup/s3"},
 	"filippo.io/age":                      {"storage/backup"},
 	"go.etcd.io/bbolt":                    {"storage/snapshot"},
-	"go.etcd.io/etcd/api/v3/etcdserverpb": {"gateway", "benchmarks"},
+	"go.etcd.io/etcd/api/v3/etcdserverpb": {"gateway", "benchmarks", "storage/etcddir"},
 	"github.com/grpc-ecosystem":           {"gateway"},
 	"github.com/gorilla/websocket":        {"gateway"},
 	"go.opentelemetry.io":                 {"gateway", "cmd"},
@@ -37,6 +37,7 @@ var layer = map[string]int{"pkg": 0, "storage": 1, "gateway": 2, "cmd": 3, "benc
 // importOrder lists the storage packages from the highest layer to the lowest. A package must not import one that is
 // listed before it.
 var importOrder = []string{
+	"storage/convert", "storage/etcddir",
 	"storage/inspect", "storage/member", "storage/peer", "storage/evaluate/codec", "storage/sequencer", "storage/group",
 	"storage/evaluate", "storage/keyspace", "storage/revline", "storage/lease", "storage/history", "storage/auditlog", "storage/backup", "storage/route",
 	"storage/snapshot", "storage/bolt", "storage/raftlog", "storage/mvcc", "storage/engine", "storage/auth",

@@ -30,7 +30,8 @@ func bind(ctx context.Context, cfg Config) (*DataDir, Identity, error) {
 func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	initial, err := ParseInitialCluster(cfg.InitialCluster, cfg.ClusterToken)
 	if storedID, isOld := dir.Identity(); isOld {
-		if err == nil && !cfg.InitialClusterIsDefault && !cfg.AutoJoin && !storedID.Joined && initial.ID != storedID.ClusterID {
+		o, _, _ := dir.readOrigin() // The start reports an error.
+		if err == nil && o.conversion() == 0 && !cfg.InitialClusterIsDefault && !cfg.AutoJoin && !storedID.Joined && initial.ID != storedID.ClusterID {
 			cfg.Logger.Warn("--initial-cluster does not match the cluster in the data directory; ignoring the flag",
 				"data_dir", cfg.Dir, "cluster", FormatID(storedID.ClusterID),
 				"remedy", "to apply the flag, stop this member and delete its data directory; "+

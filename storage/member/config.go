@@ -23,7 +23,7 @@ import (
 
 // Config configures a Member. Zero values are usable unless noted.
 type Config struct {
-	// Dir is the data directory. Required.
+	// Dir is the directory of the member's files; see [FilesDir]. Required.
 	Dir string
 	// WALDir is the directory of the raft log. If it is empty, or if Dir holds a log, the log is in Dir.
 	WALDir string

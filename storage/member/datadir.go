@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// The layout of a data directory:
+// The layout of a data directory. <dir> is the folder member/ of --data-dir, or --data-dir itself (layout.go):
 //
 //	<dir>/VERSION       the member's identity and the format of its data (versionfile.go)
 //	<dir>/LOCK          empty; locked while a process has the directory open
@@ -39,8 +39,12 @@ import (
 //	<dir>/state/        the state, in Pebble
 //	<dir>/history/      the history, in Pebble, if enabled; renamed to history.damaged/ if unreadable
 //	<dir>/checkpoints/  hard links for backups in progress
-//	<dir>/fixtures/     certificates of --auto-tls and --peer-auto-tls
-//	<dir>/member/snap   an empty file that keeps etcd from starting here (see blockEtcd)
+//
+// These are always in --data-dir:
+//
+//	fixtures/           certificates of --auto-tls and --peer-auto-tls
+//	member/snap         an empty file that keeps etcd from starting here (see blockEtcd)
+//	member/wal          the same for older releases, unless the layout is flat
 //
 // Initialization ends by writing VERSION, and a member stores data only after that. So an interrupted initialization
 // can safely be repeated. A restore is the exception: it writes state/ first, so an interrupted restore leaves data
@@ -62,10 +66,11 @@ const (
 	checkpointsName = "checkpoints"
 	historyName     = "history"
 
-	// etcdName is the directory in which etcd keeps its data. etcd needs a directory at etcdSnapName, so we put a
+	// etcdName is the directory in which etcd keeps its data. etcd needs a directory at snapName in it, so we put a
 	// file there to keep etcd from starting by mistake.
-	etcdName     = "member"
-	etcdSnapName = "member/snap"
+	etcdName = "member"
+	snapName = "snap"
+	walName  = "wal"
 
 	// lostAndFound is the name of a subdirectory that exists at the root of a file system.
 	lostAndFound = "lost+found"
@@ -242,26 +247,27 @@ func (d *DataDir) Bind(want Identity, createdBy string) error {
 //
 // Errors are only logged, because a member must be able to start on a full disk.
 func (d *DataDir) blockEtcd() {
-	if d.blocksEtcd() {
-		return
+	names := []string{d.fs.PathJoin(etcdName, snapName)}
+	if d.isNested() {
+		names = []string{snapName, walName}
 	}
-	err := d.fs.MkdirAll(d.path(etcdName), dirMode)
-	if err == nil {
-		// An empty directory may be in the way of the file, so remove it. This is safe, because Remove fails if the
-		// directory has contents.
-		err = d.fs.Remove(d.path(etcdSnapName))
+	for _, name := range names {
+		if info, err := d.fs.Stat(d.path(name)); err == nil && (!info.IsDir() || name == walName) {
+			continue
+		}
+		err := d.fs.MkdirAll(d.fs.PathDir(d.path(name)), dirMode)
+		if err == nil {
+			// An empty directory may be in the way of the file, so remove it. This is safe, because Remove fails if the
+			// directory has contents.
+			err = d.fs.Remove(d.path(name))
+		}
+		if err == nil || errors.Is(err, fs.ErrNotExist) {
+			err = d.writeFile(name, nil, false)
+		}
+		if err != nil {
+			d.logger.Warn("cannot create the file that keeps etcd from using this data directory by mistake", "error", err)
+		}
 	}
-	if err == nil || errors.Is(err, fs.ErrNotExist) {
-		err = d.writeFile(etcdSnapName, nil, false)
-	}
-	if err != nil {
-		d.logger.Warn("cannot create the file that keeps etcd from using this data directory by mistake", "error", err)
-	}
-}
-
-func (d *DataDir) blocksEtcd() bool {
-	info, err := d.fs.Stat(d.path(etcdSnapName))
-	return err == nil && !info.IsDir()
 }
 
 // LogDir returns the directory of the Pebble database that holds the raft logs in their old format.

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -18,9 +19,14 @@ import (
 // wrong. A few are allowed because RKE2, OpenShift and Bitnami put their own files in the data directory.
 const maxForeignFiles = 10
 
-// HoldsMember reports whether dir belongs to a member, even a damaged one. If not, HoldsMember checks that a new
+// HoldsMember reports whether --data-dir belongs to a member, even a damaged one or one of etcd.
+// If not, HoldsMember checks that a new
 // member could use it, and returns any problem as an error. A missing directory is fine.
-func HoldsMember(dir string) (bool, error) {
+func HoldsMember(dataDir string) (bool, error) {
+	if HoldsEtcd(dataDir) {
+		return true, nil
+	}
+	dir := FilesDir(dataDir)
 	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
 		return err == nil, err
 	}
@@ -28,6 +34,10 @@ func HoldsMember(dir string) (bool, error) {
 	_, err := d.inspect()
 	if engine.IsDamage(err) || HasVerdict(dir) {
 		return true, nil
+	}
+	if err == nil && dir != dataDir {
+		d.dir = dataDir // Too many unrelated files suggest a wrong flag.
+		_, err = d.inspect()
 	}
 	return false, err
 }
@@ -102,28 +112,20 @@ func errBrokenLink(path string) error {
 
 // inspectNew checks that a directory without a VERSION file is fit for a new member.
 func (d *DataDir) inspectNew(names []string) error {
-	for _, sub := range []string{"snap", "wal"} {
-		if sub == "snap" && d.blocksEtcd() {
-			continue
-		}
-		data, err := d.list(d.fs.PathJoin(etcdName, sub))
-		if err != nil {
+	for _, sub := range []string{snapName, walName} {
+		if _, err := d.fs.List(d.fs.PathJoin(d.flagDir(), etcdName, sub)); errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EIO) {
 			return fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		for _, name := range data {
-			if name != lostAndFound && !strings.HasPrefix(name, ".") {
-				return fmt.Errorf("%s is the data directory of an etcd member (found member/%s/%s); "+
-					"Pebbledash cannot read etcd's format: set --data-dir to an empty directory, "+
-					"and restore the data from a snapshot of the etcd member "+
-					"(etcdctl snapshot save, pebbledash snapshot restore)", d.dir, sub, name)
-			}
-		}
+	}
+	if holdsEtcd(d.fs, d.flagDir()) {
+		return fmt.Errorf("%s is the data directory of an etcd member: to convert it, start Pebbledash in place of "+
+			"etcd on all members", d.flagDir())
 	}
 	d.foreignFiles = nil
 	for _, name := range names {
 		switch name {
 		case tempName, lockName, holderName, peersName, originName, startedName, lostAndFound, FixturesName,
-			markName, seenName, repairName, walDirName, damagedName, strayName, purgedName:
+			markName, seenName, repairName, walDirName, damagedName, strayName, purgedName, snapName, walName:
 		case logName, logFilesName, stateName, checkpointsName, historyName:
 			data, err := d.listContents(name)
 			if err != nil {

@@ -57,6 +57,8 @@
 // The data directory and its databases:
 //
 //	datadir.go               DataDir, its layout, creation, format level and file helpers
+//	layout.go                finds the files in --data-dir, and moves them into its folder member/
+//	conversion.go            what storage/convert needs to make a directory from etcd's, and to give it back
 //	datadir_checks.go        refuses a directory that is foreign, incomplete or another member's
 //	datadir_lock.go          the files LOCK and LOCK.pid
 //	versionfile.go           the file VERSION

@@ -59,8 +59,9 @@ func (id Identity) check() error {
 		ids = append(ids, v.ID)
 		found = found || v.ID == id.MemberID && v.Name == id.Name
 	}
-	if !found || ClusterID(ids) != id.ClusterID {
-		return errors.New("the list of initial members lacks this member, or belongs to another cluster")
+	// The cluster's ID need not follow from these IDs: a converted cluster keeps etcd's.
+	if !found {
+		return errors.New("the list of initial members lacks this member")
 	}
 	return nil
 }

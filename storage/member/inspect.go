@@ -33,6 +33,9 @@ func openReadOnly(cfg DataDirConfig, load func(*DataDir) error) (*DataDir, error
 	if _, err := d.fs.Stat(d.dir); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("there is no data directory %s", d.dir)
 	}
+	if files := filesDir(d.fs, d.dir); d.exists(files) {
+		d.dir = files
+	}
 	d.followLogDir()
 	// Check that this is a Pebbledash data directory before creating a LOCK file in it. Check again under the lock,
 	// because the directory may have changed.

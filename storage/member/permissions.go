@@ -57,8 +57,8 @@ const OthersMode = 0o077
 const dirMode = 0o700
 
 func (d *DataDir) warnOfMode() {
-	if info, err := d.fs.Stat(d.dir); err == nil && info.Mode().Perm()&^dirMode != 0 {
+	if info, err := d.fs.Stat(d.flagDir()); err == nil && info.Mode().Perm()&^dirMode != 0 {
 		d.logger.Warn("the data directory is accessible to other users; its mode should be 0700",
-			"dir", d.dir, "mode", fmt.Sprintf("%#o", info.Mode().Perm()))
+			"dir", d.flagDir(), "mode", fmt.Sprintf("%#o", info.Mode().Perm()))
 	}
 }

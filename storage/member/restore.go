@@ -25,6 +25,8 @@ type RestoreConfig struct {
 	Files *BackupFiles
 	// Dir is the data directory to create. It must be missing or empty.
 	Dir string
+	// IsNested puts the files into the folder member/ of Dir.
+	IsNested bool
 	// WALDir is as in Config. It must hold no raft log.
 	WALDir string
 	// FS is the file system. If it is nil, the operating system's file system is used.
@@ -101,6 +103,9 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ RestoreResult, err error
 	remove, err := prepareCleanup(cfg.FS, cfg.Dir)
 	if err != nil {
 		return RestoreResult{}, err
+	}
+	if cfg.IsNested {
+		cfg.Dir = cfg.FS.PathJoin(cfg.Dir, FolderName)
 	}
 	dir, err := OpenDataDir(DataDirConfig{Dir: cfg.Dir, WALDir: cfg.WALDir, FS: cfg.FS, Logger: cfg.Logger})
 	if err != nil {

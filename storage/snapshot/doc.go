@@ -9,6 +9,8 @@
 //	format.go       the names of buckets and rows, and the types and encodings of the rows
 //	write.go        Writer: plans and writes a file
 //	file.go         File: opens a file, verifies its SHA-256 or its pages, and reads its buckets
+//	amend.go        adds the writes of etcd's log to a File, in memory
+//	database.go     the file as the database in etcd's data directory
 //	hash.go         checksums of a file's data: HashKV and Fingerprint
 //	status.go       the result of "snapshot status"
 //	packed.go       unpacks a zip or gzip file

@@ -25,12 +25,20 @@ var ErrDamaged = errors.New("the file is damaged, or is not an etcd snapshot")
 // File is a snapshot that is open for reading. It is not safe for concurrent use.
 type File struct {
 	path string
+	size int64
 	db   *bbolt.DB
+	// amended holds rows that replace the file's (amend.go). A nil value hides a row.
+	amended Tables
+	// amendedCompaction is a compaction that the file lacks, or 0.
+	amendedCompaction int64
 }
 
 // hasHash reports whether a snapshot of n bytes ends with a checksum. The size of a bbolt database is a multiple of 512
 // bytes, so a checksum shows up as a remainder of sha256.Size bytes.
 func hasHash(n int64) bool { return n%512 == sha256.Size }
+
+// HasHash reports whether the file ends with a checksum. A database from etcd's data directory does not.
+func (f *File) HasHash() bool { return hasHash(f.size) }
 
 // Open opens a snapshot and verifies the checksum at its end. If skipHash is set, the file needs no checksum, and
 // Open checks the structure of the pages instead.
@@ -108,7 +116,7 @@ func openPages(path string, size int64) (f *File, err error) {
 		if err != nil {
 			return err
 		}
-		f = &File{path: path, db: db}
+		f = &File{path: path, size: size, db: db}
 		enableReadahead(db, size)
 		return db.View(func(tx *bbolt.Tx) error {
 			if tx.Bucket([]byte(bucketKey)) == nil {
@@ -168,7 +176,7 @@ func (f *File) Compacted() (compacted, scrubbed int64, err error) {
 			}
 			*row.to = rev.Main
 		}
-		compacted = max(compacted, scrubbed)
+		compacted = max(compacted, scrubbed, f.amendedCompaction)
 		return nil
 	})
 	return compacted, scrubbed, err
@@ -251,12 +259,8 @@ const rowsPerCheck = 1024
 func (f *File) each(ctx context.Context, bucket string, fn func(key, value []byte) error) error {
 	var stopped error
 	err := f.view(func(tx *bbolt.Tx) error {
-		b := tx.Bucket([]byte(bucket))
-		if b == nil {
-			return nil
-		}
 		n := 0
-		return b.ForEach(func(k, v []byte) error {
+		return f.eachAmended(tx, bucket, func(k, v []byte) error {
 			if n++; n%rowsPerCheck == 0 {
 				if stopped = ctx.Err(); stopped != nil {
 					return stopped

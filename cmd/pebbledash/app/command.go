@@ -205,7 +205,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 		restore, _, _ := cmd.Find([]string{parent, "restore"})
 		addSkipExisting(restore)
 	}
-	cmd.AddCommand(newVerify(), newSalvage(), newDump(), newHistory(environ), newGroups(), newFind(environ), newConsole(environ))
+	cmd.AddCommand(newVerify(), newSalvage(), newRevert(), newDump(), newHistory(environ), newGroups(), newFind(environ), newConsole(environ))
 	cmd.AddCommand(newProxyStubCommands()...)
 	cmd.AddCommand(newCompletionCommand(), newManualCommand(sections), newVersionCommand())
 	cmd.Long += commandList(cmd)

@@ -17,7 +17,9 @@
 //	tls.go                     the server's certificates
 //	member_server.go           the wiring of member, watch cache, gateway, operators' API and auto-compaction
 //	corruption.go              the comparison with the other members' data at startup
-//	repair.go                  the probes during a repair, and the restart of the process
+//	repair.go                  a repair, and the restart of the process
+//	convert.go                 the conversion of etcd's data directory, and "revert"
+//	probes.go                  the probes during a repair or a conversion
 //	audit.go                   the audit log and its webhook
 //	planes.go                  the control planes of a member, and their warnings
 //	checkup.go                 the checkup monitor

@@ -56,6 +56,8 @@ type memberServer struct {
 	ready chan struct{}
 	// failed receives the member's fatal error.
 	failed chan error
+	// reverting is closed when the cluster has begun to return to etcd.
+	reverting chan struct{}
 	// lifetime is canceled by Stop.
 	lifetime context.Context
 	cancel   context.CancelFunc
@@ -108,7 +110,11 @@ func open(ctx context.Context, env *Env) (server, error) {
 	s.hub = newHub(env, s.planes)
 	s.meter = controlplanes.NewMeter(s.planes, c.PlaneQuotas, s.hub)
 	ver, _ := Version()
-	s.member, err = member.Open(ctx, s.memberConfig(ver))
+	if folderOf(c).HasWork() {
+		err = runConversion(ctx, env, s.memberConfig(ver))
+	} else {
+		s.member, err = member.Open(ctx, s.memberConfig(ver))
+	}
 	if err != nil {
 		s.hub.Close()
 		s.cancel()
@@ -121,7 +127,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 		}
 		return nil, err
 	}
-	if err := member.MakePrivate(c.DataDir); err != nil {
+	if err := member.MakePrivate(member.FilesDir(c.DataDir)); err != nil {
 		env.Logger.Warn("other users may be able to read files in the data directory", "error", err)
 	}
 	s.hub.Start(s.member, s.member.Closed())
@@ -138,6 +144,8 @@ func open(ctx context.Context, env *Env) (server, error) {
 	env.Registry.MustRegister(s.meter)
 	s.background.Go(func() { s.meter.Run(s.lifetime, s.member, env.Clock, env.Logger) })
 	s.background.Go(s.logPlaneFindings)
+	s.reverting = make(chan struct{})
+	s.background.Go(s.watchForRevert)
 	s.startCheckup(ver)
 	if len(env.OperatorListeners) > 0 {
 		if err := s.openOperators(); err != nil {
@@ -189,7 +197,7 @@ func (s *memberServer) openOperators() (err error) {
 func (s *memberServer) memberConfig(ver string) member.Config {
 	env, c := s.env, s.env.Config
 	return member.Config{
-		Dir:                     c.DataDir,
+		Dir:                     member.FilesDir(c.DataDir),
 		WALDir:                  separateWALDir(c.DataDir, c.WALDir),
 		Name:                    c.Name,
 		PeerURLs:                options.Strings(c.AdvertisePeerURLs),
@@ -375,6 +383,8 @@ func (s *memberServer) Serve() error {
 				return err
 			}
 			numServing--
+		case <-s.reverting:
+			return errRestart
 		case err := <-s.failed:
 			return err
 		case <-s.lifetime.Done():

@@ -48,6 +48,6 @@ func (f *restoreFlags) config() (member.RestoreConfig, error) {
 	ver, _ := Version()
 	return member.RestoreConfig{
 		Dir: f.dataDir, WALDir: separateWALDir(f.dataDir, f.walDir), Name: f.name, PeerURLs: options.Strings(peerURLs),
-		InitialCluster: f.cluster, ClusterToken: f.token, BumpRevision: int64(f.bump), Version: ver,
+		InitialCluster: f.cluster, ClusterToken: f.token, BumpRevision: int64(f.bump), Version: ver, IsNested: true,
 	}, nil
 }

@@ -112,6 +112,9 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 		logger.Warn("configuration", "warning", warning)
 	}
 
+	if err := settleDataDir(cfg); err != nil {
+		return withRemedy(fmt.Errorf("--data-dir: %w", err), cfg.DataDir)
+	}
 	if err := r.discover(ctx, cfg, logger); err != nil {
 		return ignoreIfCanceled(ctx, logger, err)
 	}
@@ -120,6 +123,9 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	}
 	certs, err := newCertificates(cfg, logger, r.clock)
 	if err != nil {
+		return err
+	}
+	if err := checkNoEtcdPeer(ctx, cfg, certs); err != nil {
 		return err
 	}
 	env := &Env{Config: cfg, Logger: logger, Clock: r.clock, Registry: newRegistry()}
@@ -185,6 +191,8 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 			switch {
 			case errors.Is(failure, member.ErrRemoved):
 				failure = nil // a removed member exits normally
+			case errors.Is(failure, errRestart):
+				env.Logger.Warn("no longer serving clients, because the cluster returns to etcd")
 			case failure == nil:
 				failure = errors.New("the server stopped unexpectedly")
 				fallthrough
@@ -195,7 +203,8 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 			running = false
 		}
 	}
-	if !errors.As(failure, new(*member.DamageError)) { // The service manager would kill a process that goes on to repair.
+	// The service manager would kill a process that goes on to repair or to revert.
+	if !errors.As(failure, new(*member.DamageError)) && !errors.Is(failure, errRestart) {
 		r.notify(env.Logger, "STOPPING=1")
 	}
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)

@@ -2,15 +2,18 @@ package app
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pebbledash/pebbledash/gateway/migrate"
+	"github.com/pebbledash/pebbledash/storage/etcddir"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
@@ -108,10 +111,11 @@ func restore(cmd *cobra.Command, f *restoreFlags, skipHash bool, path string) er
 		return err
 	}
 	defer done()
-	if cfg.File, err = snapshot.Open(cmd.Context(), plain, skipHash); err != nil {
+	if cfg.File, err = openSnapshot(cmd, plain, skipHash); err != nil {
 		return err
 	}
-	if err := fitRoutes(cmd, f, &cfg); err != nil {
+	note := func(text string) { fmt.Fprintln(cmd.ErrOrStderr(), text) }
+	if err := fitRoutes(cmd.Context(), &cfg, f.resourceGroups, cmd.Flags().Changed("etcd-prefix"), note); err != nil {
 		return err
 	}
 	res, err := member.Restore(cmd.Context(), cfg)
@@ -125,13 +129,43 @@ func restore(cmd *cobra.Command, f *restoreFlags, skipHash bool, path string) er
 	return errors.Join(err, cfg.File.Close())
 }
 
+// openSnapshot opens a snapshot file. If it is the database in etcd's data directory, the result includes the writes that
+// are only in etcd's WAL.
+func openSnapshot(cmd *cobra.Command, path string, skipHash bool) (*snapshot.File, error) {
+	ctx := cmd.Context()
+	file, err := snapshot.Open(ctx, path, skipHash)
+	if err != nil || file.HasHash() {
+		return file, err
+	}
+	abs, _ := filepath.Abs(path) // Without it, the WAL counts as missing.
+	var dir *etcddir.Dir
+	err = etcddir.ErrNoLog
+	if folder, ok := strings.CutSuffix(abs, "/"+etcddir.DatabaseName); ok {
+		dir, err = etcddir.Open(ctx, folder, filepath.Join(folder, etcddir.WALName))
+	}
+	if errors.Is(err, etcddir.ErrNoLog) {
+		fmt.Fprintln(cmd.ErrOrStderr(), "warning: unless etcd was stopped cleanly, its last writes are only in its WAL; "+
+			"to include them, restore member/snap/db with member/wal in its place")
+		return file, nil
+	}
+	if err = errors.Join(err, file.Close()); err == nil {
+		var entries int
+		if entries, err = dir.Replay(ctx); err == nil {
+			fmt.Fprintf(cmd.ErrOrStderr(), "note: added %d entries from etcd's WAL; other members may have later writes\n", entries)
+			return dir.File, nil
+		}
+		err = errors.Join(err, dir.Close())
+	}
+	return nil, fmt.Errorf("%w; to restore without the writes in the WAL, copy the database to another directory", err)
+}
+
 // fitRoutes changes cfg.Routes if they miss all control planes in cfg.File. It fails instead if --etcd-prefix is set.
-func fitRoutes(cmd *cobra.Command, f *restoreFlags, cfg *member.RestoreConfig) error {
+func fitRoutes(ctx context.Context, cfg *member.RestoreConfig, resourceGroups string, hasPrefixFlag bool, note func(string)) error {
 	if cfg.Routes.EtcdPrefix() == "" {
 		return nil
 	}
 	configured := route.Prefix(cfg.Routes.EtcdPrefix())
-	all, err := migrate.ControlPlanes(cmd.Context(), cfg.File, configured)
+	all, err := migrate.ControlPlanes(ctx, cfg.File, configured)
 	missed := cfg.Routes.Misses(all)
 	if err != nil || len(missed) == 0 {
 		return err
@@ -140,12 +174,12 @@ func fitRoutes(cmd *cobra.Command, f *restoreFlags, cfg *member.RestoreConfig) e
 	problem := fmt.Sprintf("the snapshot has Kubernetes objects below %s, which %s does not match", route.Summarize(missed), configured.Flag())
 	switch {
 	case len(missed) < len(all):
-		fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s; they will all be in the raft group core\n", problem)
+		note("warning: " + problem + "; they will all be in the raft group core")
 		return nil
-	case !ok || cmd.Flags().Changed("etcd-prefix"):
+	case !ok || hasPrefixFlag:
 		return fmt.Errorf("%s; set %s here and on the members", problem, cmp.Or(pattern, missed[0]).Flag())
 	}
-	fmt.Fprintf(cmd.ErrOrStderr(), "note: chose %s from the snapshot's keys; add this flag to all members\n", pattern.Flag())
-	cfg.Routes, err = route.Parse(f.resourceGroups, string(pattern))
+	note("note: chose " + pattern.Flag() + " from the snapshot's keys; add this flag to all members")
+	cfg.Routes, err = route.Parse(resourceGroups, string(pattern))
 	return err
 }

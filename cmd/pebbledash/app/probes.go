@@ -1,0 +1,51 @@
+package app
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"slices"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/pebbledash/pebbledash/gateway/health"
+	"github.com/pebbledash/pebbledash/gateway/pages"
+	"github.com/pebbledash/pebbledash/pkg/entrance"
+)
+
+// serveProbes answers probes for a member that cannot serve clients, until stop is called. The readiness check of the given
+// name fails with the text that status returns.
+func serveProbes(env *Env, reg *prometheus.Registry, check string, status func() string) (stop func(), err error) {
+	if err := closeAll(env.OperatorListeners); err != nil {
+		return nil, err
+	}
+	mux := pages.NewEmptyMux()
+	mux.Handle("/metrics", promhttp.HandlerFor(reg, promhttp.HandlerOpts{}))
+	probes := health.New(waitingMember{check}, reg, slog.New(slog.DiscardHandler))
+	probes.Install(mux, health.Check{Name: check, Run: func(context.Context) error { return errors.New(status()) }})
+	probes.InstallHealthz(mux)
+	server := pages.NewServer(mux)
+	entrance.LimitHTTP(server)
+	// Refuse HTTP/2, so that gRPC's clients see a member that is down, and use another.
+	server.Protocols = new(http.Protocols)
+	server.Protocols.SetHTTP1(true)
+	for _, l := range slices.Concat(env.MetricsListeners, env.ClientListeners, env.GroupListeners) {
+		go func() { _ = server.Serve(l) }() // The member's work does not depend on it.
+	}
+	return func() { _ = server.Close() }, nil
+}
+
+// waitingMember is the [health.Member] of a member that is alive, and not ready.
+type waitingMember struct{ work string }
+
+func (waitingMember) Alive() error { return nil }
+
+func (m waitingMember) Read(context.Context, bool) error {
+	return errors.New("the member waits for its " + m.work)
+}
+
+func (waitingMember) Alarms() []string { return nil }
+func (waitingMember) HasLeader() bool  { return false }
+func (waitingMember) IsLearner() bool  { return false }

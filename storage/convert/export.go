@@ -1,0 +1,119 @@
+package convert
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"github.com/pebbledash/pebbledash/storage/etcddir"
+	"github.com/pebbledash/pebbledash/storage/inspect"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/snapshot"
+)
+
+// An export describes the files that a member has written for etcd. Its JSON is part of the file format.
+type export struct {
+	Revision  int64 `json:"revision"`
+	Compacted int64 `json:"compacted"`
+	Members   int   `json:"members"`
+	// Digest covers the members, leases, users and alarms, which change without a revision.
+	Digest string `json:"digest"`
+}
+
+// export writes etcd's files to revertingName, from the snapshot that save writes. etcd's cluster gets a new ID, so that
+// it refuses a member with a directory from before the conversion.
+func (f Folder) export(ctx context.Context, clusterID, memberID uint64, save func(io.Writer) error) (e export, err error) {
+	old, _ := os.ReadDir(f.walDir()) // It may be missing.
+	for _, file := range old {
+		if filepath.Ext(file.Name()) == ".wal" {
+			return e, fmt.Errorf("%s holds an old WAL of etcd: move its *.wal files away", f.walDir())
+		}
+	}
+	path := f.path(revertingName, etcddir.DatabaseName)
+	if err := makeDir(filepath.Dir(path)); err != nil {
+		return e, err
+	}
+	out, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return e, err
+	}
+	if err := cmp.Or(save(out), out.Sync(), out.Close(), f.checkSpare()); err != nil {
+		return e, errors.Join(err, os.Remove(path)) // The raft log needs room to note the failure.
+	}
+	file, err := snapshot.Open(ctx, path, false)
+	if err != nil {
+		return e, err
+	}
+	e, members, err := describe(ctx, file)
+	if err := errors.Join(err, file.Close()); err != nil {
+		return e, err
+	}
+	return e, f.steps(func() error { return etcddir.Create(f.path(revertingName), clusterID, memberID, members) })
+}
+
+func describe(ctx context.Context, file *snapshot.File) (export, []snapshot.Member, error) {
+	cluster, clusterErr := file.Cluster(ctx)
+	tables, tablesErr := file.Tables()
+	compacted, _, compactedErr := file.Compacted()
+	sum := sha256.New()
+	_, _ = fmt.Fprint(sum, cluster.Members, tables)
+	err := file.Leases(ctx, func(l snapshot.Lease) error {
+		_, err := fmt.Fprintln(sum, l.ID, l.TTL)
+		return err
+	})
+	e := export{max(cluster.Revision, mvcc.FirstRevision), compacted, len(cluster.Members), fmt.Sprintf("%x", sum.Sum(nil))}
+	return e, cluster.Members, errors.Join(clusterErr, tablesErr, compactedErr, err)
+}
+
+// revertStopped gives the directory of a cluster's only member to etcd. It returns [member.ErrLocked] if the member runs.
+func (f Folder) revertStopped(ctx context.Context) error {
+	dir, err := member.OpenForInspection(member.DataDirConfig{Dir: f.DataDir})
+	if err != nil {
+		return err
+	}
+	id, _ := dir.Identity()
+	f.WALDir = cmp.Or(f.WALDir, dir.SeparateLogDir())
+	if exists(f.path(revertingName, planName)) {
+		return errors.Join(errors.New("the member has begun to revert: start it, and it goes on"), dir.Close())
+	}
+	// From here on, a member that starts finds work, and then fails to lock the folder.
+	err = makeDir(f.path(revertingName))
+	unlock, lockErr := f.lock()
+	if lockErr == nil {
+		defer unlock()
+	}
+	if err := cmp.Or(err, lockErr, dir.Close()); err != nil {
+		return err
+	}
+	a := attempt{ID: randomID()}
+	e, err := f.export(ctx, a.ID, id.MemberID, func(out io.Writer) error { return f.saveStopped(ctx, out) })
+	if err == nil && e.Members != 1 {
+		err = fmt.Errorf("the cluster has %d members, and this one may lack writes: start all members, and run this command again", e.Members)
+	}
+	if err == nil {
+		err = writeJSON(f.path(revertingName, planName), a)
+	}
+	if err != nil {
+		return errors.Join(err, f.discard(revertingName))
+	}
+	return cmp.Or(f.move(f.path(revertingName), f.path(revertedName)), f.installEtcds())
+}
+
+// saveStopped writes a snapshot that includes the writes that are only in the raft log.
+func (f Folder) saveStopped(ctx context.Context, out io.Writer) error {
+	scratch := f.path(revertingName, "scratch")
+	if err := remove(scratch); err != nil {
+		return err
+	}
+	var doubt error
+	_, err := inspect.Salvage(ctx, inspect.SalvageConfig{Dir: f.DataDir, Scratch: scratch, Report: func(kind inspect.Finding, text string) {
+		doubt = cmp.Or(doubt, fmt.Errorf("%s: %s; start the member and run this command again, or use \"pebbledash salvage\"", kind, text))
+	}}, out)
+	return cmp.Or(doubt, err, remove(scratch))
+}

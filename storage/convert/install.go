@@ -1,0 +1,133 @@
+package convert
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"github.com/pebbledash/pebbledash/storage/etcddir"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// installOurs replaces etcd's files with those in convertedName, if there are any. etcd cannot start at any step: first
+// because of the seal, and then because snap is a file.
+func (f Folder) installOurs() error {
+	var b build
+	snap := f.path(etcddir.SnapName)
+	switch err := readJSON(f.path(convertedName, planName), &b); {
+	case errors.Is(err, os.ErrNotExist), isDir(snap) && !f.isSealed(): // The operator may have removed the seal.
+		return f.discard(convertedName)
+	case err != nil:
+		return err
+	}
+	aside := filepath.Join(member.StrayName, "etcd-"+member.FormatID(b.ID))
+	return f.steps(
+		func() error {
+			switch to := f.path(aside, etcddir.SnapName); {
+			case !isDir(snap):
+				return nil
+			case exists(to):
+				return remove(snap) // A failed start of etcd has made a new one.
+			default:
+				return f.move(snap, to)
+			}
+		},
+		func() error { return etcddir.WriteFile(snap, nil) },
+		func() error { return f.moveLogAside(aside) },
+		func() error {
+			return eachName(f.path(convertedName, member.FolderName), func(path, name string) error {
+				if name == etcddir.SnapName || name == etcddir.WALName && exists(f.path(name)) {
+					return nil
+				}
+				return f.move(path, f.path(name))
+			})
+		},
+		func() error { return errors.Join(remove(f.path(leftName)), remove(f.path(outcomeName))) },
+		func() error { return f.discard(convertedName) },
+	)
+}
+
+// moveLogAside moves etcd's log to the given path below member/, or below the log's directory if that is on another
+// file system.
+func (f Folder) moveLogAside(aside string) error {
+	dir := f.walDir()
+	if !isDir(dir) {
+		return nil
+	}
+	isDefault := dir == f.path(etcddir.WALName)
+	err := eachName(dir, func(path, name string) error {
+		switch {
+		case path == etcddir.SealPath(dir):
+			return remove(path)
+		case name == member.StrayName, name == "lost+found":
+			return nil
+		case !isDefault && !slices.Contains([]string{".wal", ".tmp", ".broken"}, filepath.Ext(name)):
+			return nil
+		}
+		if err := f.move(path, f.path(aside, etcddir.WALName, name)); !errors.Is(err, syscall.EXDEV) {
+			return err
+		}
+		return f.move(path, filepath.Join(dir, aside, name))
+	})
+	if isDefault {
+		_ = syscall.Rmdir(dir) // A link or a mount point stays.
+	}
+	return err
+}
+
+// installEtcds replaces the member's files with those in revertedName, if there are any. etcd cannot start before all
+// its files are in place.
+func (f Folder) installEtcds() error {
+	var a attempt
+	switch err := readJSON(f.path(revertedName, planName), &a); {
+	case errors.Is(err, os.ErrNotExist):
+		return f.discard(revertedName)
+	case err != nil:
+		return err
+	}
+	if snap := f.path(revertedName, etcddir.SnapName); exists(snap) {
+		err := f.steps(
+			func() error { return member.Retire(member.FilesDir(f.DataDir), a.ID) },
+			f.installEtcdLog,
+			func() error { return writeJSON(f.path(leftName), a) },
+			func() error { return remove(f.path(etcddir.SnapName)) },
+			func() error { return f.move(snap, f.path(etcddir.SnapName)) },
+		)
+		if err != nil {
+			return err
+		}
+	}
+	return f.steps(func() error { return remove(etcddir.SealPath(f.walDir())) }, func() error { return f.discard(revertedName) })
+}
+
+// installEtcdLog writes etcd's new log, with a seal.
+func (f Folder) installEtcdLog() error {
+	if blocker := f.path(etcddir.WALName); !isDir(blocker) {
+		if err := remove(blocker); err != nil {
+			return err
+		}
+	}
+	if err := errors.Join(makeDir(f.walDir()), etcddir.Seal(f.walDir())); err != nil {
+		return err
+	}
+	// Copy the log, because --wal-dir may be on another file system.
+	return eachName(f.path(revertedName, etcddir.WALName), func(path, name string) error {
+		content, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		return etcddir.WriteFile(filepath.Join(f.walDir(), name), content)
+	})
+}
+
+func eachName(dir string, fn func(path, name string) error) error {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if err := fn(filepath.Join(dir, e.Name()), e.Name()); err != nil {
+			return err
+		}
+	}
+	return err
+}

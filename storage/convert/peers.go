@@ -1,0 +1,160 @@
+package convert
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pebbledash/pebbledash/storage/etcddir"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/peer"
+	"github.com/pebbledash/pebbledash/storage/snapshot"
+)
+
+// The anonymous calls of this package. Their numbers and their JSON are part of the protocol between members.
+// storage/member uses lower numbers.
+const (
+	// methodStatus asks for a [status].
+	methodStatus byte = iota + 96
+	// methodRead carries a [chunk], and asks for its bytes.
+	methodRead
+)
+
+const (
+	statusTimeout = 5 * time.Second
+	// etcdTimeout is how long a new member waits to learn whether a peer is etcd.
+	etcdTimeout = time.Second
+)
+
+// status describes a member that has etcd's files.
+type status struct {
+	ClusterID uint64 `json:"cluster_id"`
+	MemberID  uint64 `json:"member_id"`
+	Name      string `json:"name"`
+	// Routes is what the member's flags ask for.
+	Routes string `json:"routes"`
+	// Last is the end of etcd's log.
+	Last etcddir.Position `json:"last"`
+	// Applied is the last index in etcd's database, and Members is the list at that index.
+	Applied uint64            `json:"applied"`
+	Members []snapshot.Member `json:"members"`
+	// Build is the converted data that the member has on disk, or zero.
+	Build    build `json:"build"`
+	IsSealed bool  `json:"sealed"`
+	// Left is the ID of the attempt that has given the directory to etcd, or 0. If it is set, no other field is.
+	Left uint64 `json:"left"`
+}
+
+var errNotServing = errors.New("this member is converting its data from or to etcd")
+
+// handler answers at the peer URLs. It admits and dials nobody, so the embedded Handler is never used.
+type handler struct {
+	peer.Handler
+	folder Folder
+	status func() status
+}
+
+// Admit implements peer.Handler.
+func (handler) Admit(uint64) error { return errNotServing }
+
+// Call implements peer.Handler.
+func (h handler) Call(_ context.Context, _ uint64, method byte, payload []byte) ([]byte, error) {
+	switch method {
+	case methodStatus:
+		return json.Marshal(h.status())
+	case methodRead:
+		return h.folder.readChunk(h.status().Build, payload)
+	}
+	return nil, errNotServing
+}
+
+// listen answers other members until stop is called.
+func (f Folder) listen(cfg *member.Config, current func() status) (stop func()) {
+	t := peer.New(peer.Config{
+		Handler: handler{folder: f, status: current}, Listeners: cfg.PeerListeners, Dial: cfg.Dial(), Clock: cfg.Clock,
+	})
+	var served sync.WaitGroup
+	served.Go(func() { _ = t.Serve() }) // The others report a member that does not answer.
+	return func() {
+		t.Close()
+		served.Wait()
+	}
+}
+
+// An answer is what was found at another member's peer URLs.
+type answer struct {
+	status
+	// label names the member in messages.
+	label string
+	asked snapshot.Member
+	// err says why there is no status. Its text continues the label.
+	err error
+	// conversion is the ID of the build from which a running Pebbledash member began, or 0.
+	conversion uint64
+}
+
+var (
+	errRunsEtcd = errors.New("still runs etcd")
+	errRunsUs   = errors.New("runs Pebbledash on other data (to take over that data, move this member's folder member/ away)")
+)
+
+// askOthers asks all members but self, at once.
+func askOthers(ctx context.Context, cfg *member.Config, members []snapshot.Member, self uint64) []answer {
+	ctx, cancel := context.WithTimeout(ctx, max(statusTimeout, 2*cfg.Dial().Timeout))
+	defer cancel()
+	others := slices.DeleteFunc(slices.Clone(members), func(m snapshot.Member) bool { return m.ID == self })
+	answers := make([]answer, len(others))
+	var asks sync.WaitGroup
+	for i, m := range others {
+		asks.Go(func() { answers[i] = ask(ctx, cfg, m) })
+	}
+	asks.Wait()
+	return answers
+}
+
+func ask(ctx context.Context, cfg *member.Config, m snapshot.Member) answer {
+	a := answer{asked: m, label: fmt.Sprintf("%s (%s)", cmp.Or(m.Name, member.FormatID(m.ID)), strings.Join(m.PeerURLs, ","))}
+	// Ask for etcd first, because etcd logs each call that it does not understand.
+	if slices.ContainsFunc(m.PeerURLs, func(u string) bool { return peer.IsEtcd(ctx, u, cfg.Dial()) }) {
+		a.err = errRunsEtcd
+		return a
+	}
+	switch reply, err := peer.Ask(ctx, m.PeerURLs, cfg.Dial(), methodStatus, nil); {
+	case err == nil:
+		a.err = json.Unmarshal(reply, &a.status)
+	case peer.IsNotListening(err):
+		a.err = errors.New("is not running")
+	case errors.As(err, new(*peer.RemoteError)):
+		a.conversion, _ = member.AskConversion(ctx, *cfg, m.PeerURLs) // The caller asks again.
+		a.err = errRunsUs
+	default:
+		a.err = fmt.Errorf("does not answer: %w", err)
+	}
+	return a
+}
+
+// CheckNoEtcdPeer returns an error if a member that has never run would start beside members of etcd.
+func CheckNoEtcdPeer(ctx context.Context, cfg *member.Config) error {
+	ctx, cancel := context.WithTimeout(ctx, etcdTimeout)
+	defer cancel()
+	asks, ctx := errgroup.WithContext(ctx)
+	for _, u := range cfg.FirstPeers() {
+		asks.Go(func() error {
+			if !peer.IsEtcd(ctx, u, cfg.Dial()) {
+				return nil
+			}
+			return fmt.Errorf("the member at %s in --initial-cluster runs etcd, and Pebbledash cannot be in one cluster with "+
+				"etcd: run etcd here too; then start Pebbledash on the data directories of all members, which converts "+
+				"them, or use \"pebbledash migrate\"", u)
+		})
+	}
+	return asks.Wait()
+}
