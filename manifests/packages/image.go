@@ -22,9 +22,8 @@ import (
 // nonrootID is the image's user and group ID. It is numeric, so that Kubernetes can verify runAsNonRoot.
 const nonrootID = 65532
 
-// writeImage creates an OCI archive for podman, docker and ctr. As in manifests/Containerfile, the image's only
-// program is pebbledash, and it does not run as root.
-func (r *release) writeImage(p *program) error {
+// writeImages creates the two images of manifests/Containerfile. They have the same files.
+func (r *release) writeImages(p *program) error {
 	base, err := r.layer(func(t *tarWriter) {
 		t.folder("etc", 0o755, 0)
 		t.file("etc/passwd", []byte("root:x:0:0:root:/root:/sbin/nologin\nnonroot:x:65532:65532:nonroot:/var/lib/pebbledash:/sbin/nologin\n"), 0o644)
@@ -45,6 +44,8 @@ func (r *release) writeImage(p *program) error {
 		t.folder("usr/local", 0o755, 0)
 		t.folder("usr/local/bin", 0o755, 0)
 		t.copy("usr/local/bin/pebbledash", p.binary, 0o755)
+		t.header(&tar.Header{Typeflag: tar.TypeSymlink, Name: "usr/local/bin/etcd", Linkname: "pebbledash", Mode: 0o777})
+		t.copy("usr/local/bin/etcdctl", p.etcdctl, 0o755)
 	})
 	if err != nil {
 		return err
@@ -75,18 +76,27 @@ func (r *release) writeImage(p *program) error {
 			"org.opencontainers.image.licenses": "Apache-2.0",
 		},
 	}
-	if img, err = mutate.ConfigFile(img, config); err != nil {
+	// The second image starts like etcd's. Only root can read the keys and the data that etcd's image leaves.
+	likeEtcd := config.DeepCopy()
+	likeEtcd.Config.User, likeEtcd.Config.WorkingDir = "0:0", "/"
+	likeEtcd.Config.Entrypoint, likeEtcd.Config.Cmd = nil, []string{"/usr/local/bin/etcd"}
+	return errors.Join(r.writeImage(img, config, "pebbledash", ".oci.tar"), r.writeImage(img, likeEtcd, "pebbledash/etcd", ".etcd.tar"))
+}
+
+// writeImage creates an OCI archive for podman, docker and ctr.
+func (r *release) writeImage(img v1.Image, config *v1.ConfigFile, repository, suffix string) error {
+	img, err := mutate.ConfigFile(img, config)
+	if err != nil {
 		return err
 	}
-
-	name := "localhost/pebbledash:" + r.version
-	folder := filepath.Join(r.work, "image-"+p.arch)
+	name, arch := "localhost/"+repository+":"+r.version, config.Architecture
+	folder := filepath.Join(r.work, "image-"+arch+suffix)
 	files, err := layout.Write(folder, empty.Index)
 	if err != nil {
 		return err
 	}
 	// The annotations give the image its name and tag when a container runtime loads it.
-	if err := files.AppendImage(img, layout.WithPlatform(v1.Platform{OS: "linux", Architecture: p.arch}), layout.WithAnnotations(map[string]string{
+	if err := files.AppendImage(img, layout.WithPlatform(v1.Platform{OS: "linux", Architecture: arch}), layout.WithAnnotations(map[string]string{
 		"io.containerd.image.name": name, "org.opencontainers.image.ref.name": r.version,
 	})); err != nil {
 		return err
@@ -94,7 +104,7 @@ func (r *release) writeImage(p *program) error {
 	if err := addDockerManifest(files, img, name); err != nil {
 		return err
 	}
-	return r.write("pebbledash-"+r.version+"-linux-"+p.arch+".oci.tar", func(f *os.File) error {
+	return r.write("pebbledash-"+r.version+"-linux-"+arch+suffix, func(f *os.File) error {
 		t := &tarWriter{Writer: tar.NewWriter(f), r: r}
 		t.tree(folder)
 		return errors.Join(t.err, t.Close())

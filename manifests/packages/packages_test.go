@@ -33,7 +33,8 @@ func buildTestRelease(t *testing.T, version string) *release {
 		completions: map[string][]byte{"bash": []byte("b"), "fish": []byte("f"), "zsh": []byte("z")},
 	}
 	require.NoError(t, os.WriteFile(p.binary, []byte("program"), 0o600))
-	for _, step := range []func(*program) error{r.writeArchive, r.writePackages, r.writeImage} {
+	p.etcdctl = p.binary
+	for _, step := range []func(*program) error{r.writeArchive, r.writePackages, r.writeImages} {
 		require.NoError(t, step(p))
 	}
 	var err error
@@ -55,6 +56,7 @@ func TestRelease(t *testing.T) {
 		"SHA256SUMS",
 		"pebbledash-1.2.3~rc.1-1.aarch64.rpm",
 		"pebbledash-v1.2.3-rc.1-linux-arm64.cdx.json",
+		"pebbledash-v1.2.3-rc.1-linux-arm64.etcd.tar",
 		"pebbledash-v1.2.3-rc.1-linux-arm64.oci.tar",
 		"pebbledash-v1.2.3-rc.1-linux-arm64.tar.gz",
 		"pebbledash_1.2.3~rc.1-1_arm64.deb",
@@ -62,15 +64,24 @@ func TestRelease(t *testing.T) {
 
 	t.Run("archive", func(t *testing.T) {
 		const folder = "pebbledash-v1.2.3-rc.1-linux-arm64/"
-		files := filesOf(t, unpack(t, open(t, r.out+"/"+names[4])))
+		files := filesOf(t, unpack(t, open(t, r.out+"/"+names[5])))
 		require.EqualValues(t, 0o755, files[folder+"pebbledash"].Mode)
 		for _, name := range []string{"LICENSE", "README.md", "pebbledash.1", "completions/pebbledash.bash", "systemd/pebbledash@.service", "systemd/pebbledash-backup.service"} {
 			require.Contains(t, files, folder+name)
 		}
 	})
-	t.Run("deb", func(t *testing.T) { checkDeb(t, r.out+"/"+names[5]) })
+	t.Run("deb", func(t *testing.T) { checkDeb(t, r.out+"/"+names[6]) })
 	t.Run("rpm", func(t *testing.T) { checkRPM(t, r.out+"/"+names[1]) })
-	t.Run("image", func(t *testing.T) { checkImage(t, r, r.out+"/"+names[3]) })
+	t.Run("image", func(t *testing.T) { checkImage(t, r, r.out+"/"+names[4]) })
+	t.Run("image like etcd's", func(t *testing.T) {
+		img, err := tarball.ImageFromPath(r.out+"/"+names[3], nil)
+		require.NoError(t, err)
+		config, err := img.ConfigFile()
+		require.NoError(t, err)
+		require.Equal(t, "0:0", config.Config.User)
+		require.Equal(t, []string{"/usr/local/bin/etcd"}, slices.Concat(config.Config.Entrypoint, config.Config.Cmd))
+		checkLayers(t, img, "/usr/local/bin/pebbledash")
+	})
 	t.Run("materials", func(t *testing.T) {
 		content, err := os.ReadFile(r.out + "/" + names[2])
 		require.NoError(t, err)
@@ -264,7 +275,8 @@ func checkLayers(t *testing.T, img v1.Image, program string) {
 		}
 	}
 	slices.Sort(executable)
-	require.Equal(t, []string{program}, executable, "the image must contain no other program")
+	require.Equal(t, []string{"/usr/local/bin/etcdctl", program}, executable, "the image must contain no other program")
+	require.Equal(t, "pebbledash", files["/usr/local/bin/etcd"].Linkname)
 	data := files["/var/lib/pebbledash/"]
 	require.EqualValues(t, 0o700, data.Mode)
 	require.Equal(t, nonrootID, data.Uid)

@@ -34,6 +34,8 @@ type program struct {
 	arch string
 	// binary is the path of the executable, and libc is the version of its C library.
 	binary, libc string
+	// etcdctl is the path of etcd's client, which the images include.
+	etcdctl string
 	// manual is the man page. The completions map holds a completion script for each shell.
 	manual      []byte
 	completions map[string][]byte
@@ -60,7 +62,7 @@ func (r *release) make() error {
 	p := &program{}
 	for _, arch := range append([]string{runtime.GOARCH}, others...) {
 		p.arch = arch
-		for _, step := range []func(*program) error{r.build, r.generateDocs, r.writeArchive, r.writePackages, r.writeImage, r.writeSBOM} {
+		for _, step := range []func(*program) error{r.build, r.buildEtcdctl, r.generateDocs, r.writeArchive, r.writePackages, r.writeImages, r.writeSBOM} {
 			if err := step(p); err != nil {
 				return fmt.Errorf("%s: %w", arch, err)
 			}
@@ -141,6 +143,18 @@ func (r *release) build(p *program) error {
 	// does not use (see cmd/pebbledash/static.go).
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build: %w\n%s", err, out)
+	}
+	return nil
+}
+
+// buildEtcdctl compiles etcd's client, at the version in etcdctl/go.mod.
+func (r *release) buildEtcdctl(p *program) error {
+	p.etcdctl = filepath.Join(r.work, "etcdctl-"+p.arch)
+	cmd := exec.Command("go", "build", "-trimpath", "-ldflags=-s -w", "-o", p.etcdctl, "go.etcd.io/etcd/etcdctl/v3")
+	cmd.Dir = filepath.Join(r.root, "manifests/packages/etcdctl")
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+p.arch)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("go build of etcdctl: %w\n%s", err, out)
 	}
 	return nil
 }

@@ -22,10 +22,13 @@ func checkContainerfile(t *testing.T, content string) error {
 	if err != nil {
 		return err
 	}
-	if len(stages) != 2 {
+	if len(stages) != 3 {
 		return fmt.Errorf("there are %d stages", len(stages))
 	}
-	build, last := stages[0], stages[1]
+	build, likeEtcd, last := stages[0], stages[1], stages[2]
+	if likeEtcd.BaseName != last.BaseName || fmt.Sprint(likeEtcd.Commands[0]) != fmt.Sprint(last.Commands[0]) {
+		return errors.New("the two images have different programs")
+	}
 
 	// The build stage must use the Go version of go.mod. Both stages must use the same Debian release, because the
 	// program links to the C library.
