@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -99,13 +100,13 @@ func newMembersShrink(environ []string) *cobra.Command {
 	cmd := newSubcommand("shrink", "Remove all members but the named ones, one at a time, while those serve")
 	cmd.Args = noArguments
 	var client clientFlags
-	var keep []string
+	var keep, hosts []string
 	fs := cmd.Flags()
 	client.add(fs)
 	options.ListVar(fs, &keep, "keep", nil, "Names of the members that stay, comma-separated.")
 	timeout := fs.Duration("timeout", time.Minute, "Time after which the command gives up.")
 	settle := fs.Duration("settle", 8*time.Second, "Time for which no other member may appear. Members with --auto-join may be waiting for their turn.")
-	host := fs.String("if-resolves", "", "Do nothing if DNS does not know this host, such as the first pod that would leave.")
+	options.ListVar(fs, &hosts, "if-resolves", nil, "Do nothing if DNS knows none of these hosts, such as the pods that would leave.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if len(keep) == 0 {
 			return usageError{errors.New("--keep must name the members that stay")}
@@ -116,12 +117,9 @@ func newMembersShrink(environ []string) *cobra.Command {
 		}
 		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
 		defer cancel()
-		if *host != "" {
-			_, err := net.DefaultResolver.LookupHost(ctx, *host)
-			if failure, ok := errors.AsType[*net.DNSError](err); ok && failure.IsNotFound {
-				_, err = fmt.Fprintf(cmd.OutOrStdout(), "nothing to do: there is no host %s\n", *host)
-				return err
-			}
+		if len(hosts) > 0 && !slices.ContainsFunc(hosts, func(host string) bool { return mayExist(ctx, host) }) {
+			_, err = fmt.Fprintln(cmd.OutOrStdout(), "nothing to do: none of the hosts of --if-resolves exists")
+			return err
 		}
 		unsettled := time.Now()
 		return retryAloud(ctx, cmd, func() error {
@@ -142,4 +140,11 @@ func newMembersShrink(environ []string) *cobra.Command {
 		})
 	}
 	return cmd
+}
+
+// mayExist returns false only if DNS denies that the host exists.
+func mayExist(ctx context.Context, host string) bool {
+	_, err := net.DefaultResolver.LookupHost(ctx, host)
+	failure, ok := errors.AsType[*net.DNSError](err)
+	return !ok || !failure.IsNotFound
 }

@@ -41,13 +41,20 @@ func helm(t *testing.T, stdin string, args ...string) (string, error) {
 	return stdout.String(), nil
 }
 
-// render returns the objects of a release in the namespace pebbledash.
+// render returns the objects of a release in the namespace pebbledash. The members get the variables of their
+// ConfigMap as flags.
 func render(t *testing.T, release, values string) *objects {
 	t.Helper()
 	out, err := helm(t, values, "template", release, chart, "--namespace=pebbledash", "--values=-")
 	require.NoError(t, err)
 	all, err := decode(strings.TrimPrefix(out, "---\n"))
 	require.NoError(t, err)
+	c := &all.pods[len(all.pods)-1].spec.Containers[0]
+	require.Equal(t, c.EnvFrom[0].ConfigMapRef.Name, all.configMaps[0].Name)
+	for name, value := range all.configMaps[0].Data {
+		c.Args = append(c.Args, strings.ToLower(strings.NewReplacer("ETCD_", "--", "_", "-").Replace(name))+"="+value)
+	}
+	c.EnvFrom, all.configMaps = nil, all.configMaps[1:]
 	return all
 }
 
@@ -74,8 +81,8 @@ func TestChartEqualsStatefulSet(t *testing.T) {
 	want, got := plain.pods[0], all.pods[0]
 	for _, spec := range []*corev1.PodSpec{want.spec, got.spec} {
 		c := &spec.Containers[0]
-		isToken := func(arg string) bool { return strings.HasPrefix(arg, "--initial-cluster-token=") }
-		c.Args, c.Env = slices.Sorted(slices.Values(slices.DeleteFunc(argsOf(*c, "pebbledash-0"), isToken))), nil
+		differs := regexp.MustCompile("^--(initial-cluster-token|auto-join)=").MatchString
+		c.Args, c.Env = slices.Sorted(slices.Values(slices.DeleteFunc(argsOf(*c, "pebbledash-0"), differs))), nil
 		// Ignore the label selectors, because the chart sets more labels than the plain manifests do.
 		apart := spec.Affinity.PodAntiAffinity
 		apart.RequiredDuringSchedulingIgnoredDuringExecution[0].LabelSelector = nil
@@ -177,6 +184,8 @@ func TestChartRefusesInvalidValues(t *testing.T) {
 		"{tls: {source: secrets}}":                             "needs tls.secrets.",
 		"{backup: {follow: {enabled: true}}}":                  "need backup.repository",
 		"{restore: {at: 5}}":                                   "need backup.repository",
+		"{restore: {snapshot: {path: a}}}":                     "needs restore.snapshot.volume",
+		"{restore: {at: 5, snapshot: {path: a}}}":              "set only one of them",
 		"{restore: {at: now}, backup: {repository: 's3://b'}}": "so that all members restore the same moment",
 		"{restore: {at: 5}, backup: {repository: 's3://b'}, clusterState: existing}": "set only one of them",
 	} {
@@ -204,29 +213,46 @@ func TestChartWithoutRestore(t *testing.T) {
 	require.Empty(t, all.pods[0].spec.InitContainers)
 }
 
-// TestChartScales checks that the chart accepts valid changes to the number of members, and refuses the others.
+// TestChartScales renders the chart for releases in various states. gateway/conformance/nodes runs the results.
 func TestChartScales(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.CopyFS(dir, os.DirFS(chart)))
 	require.NoError(t, os.RemoveAll(dir+"/files")) // The symlinks in files/ are relative, so they dangle in the copy.
-	file := dir + "/templates/statefulset.yaml"
-	// Helm has no cluster to query here, so replace its lookup with a fake StatefulSet of three members.
-	text := strings.Replace(read(t, file), `lookup "apps/v1" "StatefulSet" .Release.Namespace $name`,
-		`dict "metadata" (dict "annotations" (dict "pebbledash.github.io/members" "3"))`, 1)
+	file := dir + "/templates/members.yaml"
+	// Helm has no cluster to query here, so take the release's state from a value.
+	text := strings.Replace(read(t, file), `include "pebbledash.observed" . | fromYaml`, ".Values.global", 1)
 	require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
-	for values, want := range map[string]string{
-		"{members: 3}":                         "",
-		"{members: 2}":                         "set clusterState=existing",
-		"{members: 2, clusterState: existing}": "",
-		"{members: 4, clusterState: existing}": "",
-		"{members: 1, clusterState: existing}": "one member at a time",
-		"{members: 5, clusterState: existing}": "one member at a time",
+	const running = "members: 3, state: new, isMarked: true, serves: true"
+	var pod *corev1.PodSpec
+	for _, c := range []struct{ release, values, want, refusal string }{
+		{"members: 0", "members: 3", "new post-install,post-upgrade pre-rollback", ""},
+		{running, "members: 5", "existing pre-rollback", ""},
+		{running, "members: 1", "existing pre-upgrade pre-rollback", ""},
+		{"members: 3, state: existing", "members: 3", "existing pre-rollback", ""},
+		{"members: 1, state: existing, claims: [data-pebbledash-1]", "members: 3", "existing pre-rollback", ""},
+		{"members: 3, serves: true", "members: 4, clusterState: existing", "existing pre-rollback", ""},
+		{"members: 3, serves: true", "members: 5", "", "older chart"},
+		{"members: 1, state: new", "members: 3", "", "none is ready"},
+		{"claims: [data-pebbledash-0]", "members: 3", "", "set clusterState=existing"},
+		{running + ", claims: [data-pebbledash-4]", "members: 5", "", "left from a removed member"},
+		{running, "members: 5, restore: {at: 5}, backup: {repository: 's3://b'}", "", "unset restore.at"},
 	} {
-		if _, err := helm(t, values, "template", dir, "--values=-"); want == "" {
-			require.NoError(t, err, values)
-		} else {
-			require.ErrorContains(t, err, want, values)
+		values := fmt.Sprintf("{global: {isLive: true, %s}, %s}", c.release, c.values)
+		out, err := helm(t, values, "template", "pebbledash", dir, "--values=-")
+		if c.refusal != "" {
+			require.ErrorContains(t, err, c.refusal, values)
+			continue
 		}
+		require.NoError(t, err, values)
+		all, err := decode(strings.TrimPrefix(out, "---\n"))
+		require.NoError(t, err)
+		got := all.configMaps[0].Data["ETCD_INITIAL_CLUSTER_STATE"]
+		for _, job := range all.jobs {
+			got += " " + job.Annotations["helm.sh/hook"]
+		}
+		require.Equal(t, c.want, got, values)
+		pod = cmp.Or(pod, all.pods[0].spec)
+		require.Equal(t, pod, all.pods[0].spec, "the pods would restart")
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	monitoringv1 "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
 	"github.com/stretchr/testify/require"
 	appsv1 "k8s.io/api/apps/v1"
+	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	policyv1 "k8s.io/api/policy/v1"
@@ -29,6 +30,7 @@ type objects struct {
 	certificates []*certmanager.Certificate
 	budgets      []*policyv1.PodDisruptionBudget
 	configMaps   []*corev1.ConfigMap
+	jobs         []*batchv1.Job
 	monitors     []*monitoringv1.PodMonitor
 	rules        []*monitoringv1.PrometheusRule
 }
@@ -74,6 +76,8 @@ func decode(content string) (*objects, error) {
 			d := new(appsv1.Deployment)
 			into(d)
 			all.pods = append(all.pods, podInfo{spec: &d.Spec.Template.Spec, labels: d.Spec.Template.Labels})
+		case "batch/v1 Job":
+			into(appendNew(&all.jobs))
 		case "policy/v1 PodDisruptionBudget":
 			into(appendNew(&all.budgets))
 		case "v1 ConfigMap":
@@ -170,7 +174,7 @@ func checkPod(t *testing.T, pod podInfo) error {
 		}
 		env[e.Name] = map[string]string{"metadata.name": "pebbledash-0", "metadata.namespace": "pebbledash"}[e.ValueFrom.FieldRef.FieldPath]
 	}
-	if len(c.Command) == 0 || c.Command[0] != "pebbledash" {
+	if len(c.Command) == 0 || c.Command[0] != "pebbledash" && c.Command[0] != "etcd" {
 		return errors.New("the command is not pebbledash")
 	}
 	var args []string

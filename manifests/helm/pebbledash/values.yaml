@@ -1,8 +1,9 @@
 # Every value is documented here, and checked by values.schema.json.
 
-# Number of members: 1 to try things out, 3 to survive the loss of one. README.md says how to change it.
+# Number of members: 1 to try things out, 3 to survive the loss of one. An upgrade may change it.
 members: 3
-# "new" forms the cluster. "existing" makes a member with an empty volume join it.
+# "existing" forbids empty members to found a cluster. Helm switches to it by itself after the first start.
+# With "helm template", set it then.
 clusterState: new
 # Name of the objects. Default: the release's name, with "-pebbledash" unless it contains that.
 fullnameOverride: ""
@@ -60,6 +61,9 @@ tls:
     peer: ""
     # The client certificate of backup.follow. Its ca.crt verifies the members.
     backup: ""
+    # The client certificate that removes members; with users enabled, that of root. Default: backup, or
+    # else server, which must then be valid for clients too.
+    admin: ""
 
 podDisruptionBudget:
   # Evict one member at a time. Fewer than three members have no budget: it would block every drain.
@@ -131,6 +135,11 @@ restore:
   # Restore members with empty volumes from the repository, to this time (2026-12-01T14:05:00Z) or
   # revision. Volumes that hold a member are never changed. Unset it when the cluster runs.
   at: ""
+  snapshot:
+    # Instead of at: restore this file of "etcdctl snapshot save". Unset it when the cluster runs.
+    path: ""
+    # The source of the volume to which path is relative, such as {persistentVolumeClaim: {claimName: NAME}}.
+    volume: {}
   # The repository to restore from. Default: backup.repository.
   repository: ""
   # A Secret whose key "key" decrypts that repository. Default: backup.encryptionKeySecret.

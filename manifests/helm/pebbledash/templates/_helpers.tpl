@@ -44,12 +44,71 @@ labels:
 {{- end -}}
 {{- end }}
 
+{{- define "pebbledash.initialCluster" -}}
+{{- range $i, $host := splitList " " (include "pebbledash.hosts" .) -}}
+{{ if $i }},{{ end }}{{ splitList "." $host | first }}=https://{{ $host }}:2380
+{{- end -}}
+{{- end }}
+
+{{/*
+What the release looks like now, as YAML.
+
+  isLive        Helm can see the cluster, unlike in "helm template"
+  members       their number before this upgrade, or 0
+  serves        a member is ready
+  state         the --initial-cluster-state of the pods; empty for pods that have it as a flag
+  isMarked      the ConfigMap NAME-founded exists
+  claims        the members' PersistentVolumeClaims
+*/}}
+{{- define "pebbledash.observed" -}}
+{{- $name := include "pebbledash.name" . }}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+isLive: {{ lookup "apps/v1" "StatefulSet" .Release.Namespace "" | empty | not }}
+members: {{ dig "metadata" "annotations" "pebbledash.github.io/members" "0" $set }}
+serves: {{ dig "status" "readyReplicas" 0 $set | empty | not }}
+state: {{ lookup "v1" "ConfigMap" .Release.Namespace (print $name "-members") | dig "data" "ETCD_INITIAL_CLUSTER_STATE" "" | quote }}
+isMarked: {{ lookup "v1" "ConfigMap" .Release.Namespace (print $name "-founded") | empty | not }}
+claims: [{{ range until 7 }}{{ with lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .) }}{{ .metadata.name }}, {{ end }}{{ end }}]
+{{- end }}
+
+{{/* A hook's Job up to its container's arguments. Takes a list of the context, a suffix of the name, and the hooks. */}}
+{{- define "pebbledash.job" -}}
+{{- $root := first . -}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "pebbledash.metadata" (slice . 0 2) | nindent 2 }}
+  annotations:
+    helm.sh/hook: {{ last . }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 0
+  # The Job must not go on after Helm has given up. A first start may wait long for volumes.
+  activeDeadlineSeconds: {{ ternary 240 3600 (hasPrefix "pre-" (last .)) }}
+  ttlSecondsAfterFinished: 3600
+  template:
+    metadata:
+      labels: {{- include "pebbledash.selector" (list $root "hook") | nindent 8 }}
+      {{- with $root.Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      {{- include "pebbledash.pod" $root | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: members
+          {{- include "pebbledash.container" $root | nindent 10 }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+            limits: {memory: 256Mi}
+{{- end }}
+
 {{/* The flags that say who a member is. A restore needs the same ones. */}}
 {{- define "pebbledash.identity" -}}
 - --name=$(POD_NAME)
 - --data-dir=/var/lib/pebbledash/data
 - --initial-advertise-peer-urls=https://$(POD_NAME).{{ include "pebbledash.domain" . }}:2380
-- --initial-cluster={{ range $i, $host := splitList " " (include "pebbledash.hosts" .) }}{{ if $i }},{{ end }}{{ splitList "." $host | first }}=https://{{ $host }}:2380{{ end }}
 - --initial-cluster-token={{ include "pebbledash.domain" . }}
 {{- end }}
 

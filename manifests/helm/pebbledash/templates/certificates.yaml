@@ -1,6 +1,10 @@
 {{- if eq .Values.tls.source "certManager" }}
 {{- $name := include "pebbledash.name" . }}
-{{- $hosts := splitList " " (include "pebbledash.hosts" .) }}
+{{- /* Name all possible members, so that a new one need not wait for new certificates. */}}
+{{- $hosts := list }}
+{{- range until 7 }}
+{{- $hosts = append $hosts (printf "%s-%d.%s" $name . (include "pebbledash.domain" $)) }}
+{{- end }}
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
@@ -38,8 +42,9 @@ spec:
   "server" (dict "ca" "-ca" "usages" "server auth" "names" $served)
   "peer" (dict "ca" "-peer-ca" "usages" "server auth, client auth" "names" $hosts)
   "apiserver" (dict "ca" "-ca" "usages" "client auth" "commonName" "kube-apiserver-etcd-client") }}
+{{- /* With users enabled, only root may remove members and take backups. */}}
+{{- $_ := set $certificates "admin" (dict "ca" "-ca" "usages" "client auth" "commonName" "root") }}
 {{- if .Values.backup.follow.enabled }}
-{{- /* With users enabled, only root may take backups. */}}
 {{- $_ := set $certificates "backup" (dict "ca" "-ca" "usages" "client auth" "commonName" "root") }}
 {{- end }}
 {{- range $for, $c := $certificates }}

@@ -8,26 +8,15 @@
 {{- fail "restore.at must be a revision or a time such as 2026-12-01T14:05:00Z, so that all members restore the same moment; pebbledash backup list shows what is covered" }}
 {{- end }}
 {{- $source := merge (pick .Values.restore "repository" "encryptionKeySecret") .Values.backup }}
-{{- if and $at (ne .Values.clusterState "new") }}
-{{- fail "restore.at makes a new cluster, and clusterState=existing joins one: set only one of them" }}
+{{- $snapshot := .Values.restore.snapshot | default dict }}
+{{- if and $at $snapshot.path }}
+{{- fail "restore.at restores a backup, and restore.snapshot.path a file: set only one of them" }}
 {{- end }}
-
-{{- /* Stopping two of three members would lose the quorum. */}}
-{{- $before := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "metadata" "annotations" "pebbledash.github.io/members" "0" | int }}
-{{- if and $before (gt (max (sub $before .Values.members) (sub .Values.members $before)) 1) }}
-{{- fail (printf "members was %d: add or remove one member at a time; see the chart's README.md" $before) }}
+{{- if and $snapshot.path (not $snapshot.volume) }}
+{{- fail "restore.snapshot.path needs restore.snapshot.volume, the volume that holds the file" }}
 {{- end }}
-
-{{- /* Two new members would form a second, empty cluster behind the same Service. */}}
-{{- if eq .Values.clusterState "new" }}
-{{- if and $before (ne $before (int .Values.members)) }}
-{{- fail (printf "members was %d: add or remove one member with etcdctl first, and set clusterState=existing; see the chart's README.md" $before) }}
-{{- end }}
-{{- $first := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name) }}
-{{- $last := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-%d" $name (sub .Values.members 1)) }}
-{{- if and (not $before) $first (not $last) }}
-{{- fail (printf "the claim data-%s-0 exists, and that of the last member does not: if the cluster had fewer members, install with that number. If a member has lost its claim, set clusterState=existing and replace that member. Delete the claims only to give up their data" $name) }}
-{{- end }}
+{{- if and (or $at $snapshot.path) (ne .Values.clusterState "new") }}
+{{- fail "restore makes a new cluster, and clusterState=existing joins one: set only one of them" }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -75,44 +64,60 @@ spec:
                 labelSelector:
                   matchLabels: {{- $selector | nindent 20 }}
             {{- end }}
-      {{- if $at }}
-      {{- with .Values.backup.serviceAccountName }}
-      serviceAccountName: {{ quote . }}
+      {{- if and $at .Values.backup.serviceAccountName }}
+      serviceAccountName: {{ quote .Values.backup.serviceAccountName }}
       {{- end }}
+      {{- if or $at $snapshot.path }}
       initContainers:
         - name: restore
           {{- include "pebbledash.container" . | nindent 10 }}
           args:
+            {{- if $at }}
             - backup
             - restore
-            - --skip-existing
             - {{ printf "--at=%s" $at | quote }}
             {{- with .Values.restore.line }}
             - {{ printf "--line=%s" . | quote }}
             {{- end }}
+            {{- include "pebbledash.repository.args" $source | nindent 12 }}
+            {{- else }}
+            - snapshot
+            - restore
+            - {{ printf "/snapshot/%s" $snapshot.path | quote }}
+            {{- range .Values.extraArgs }}{{ if regexMatch "^--(etcd-prefix|resource-groups)=" . }}
+            - {{ quote . }}
+            {{- end }}{{ end }}
+            {{- end }}
+            - --skip-existing
             {{- with int64 .Values.restore.bumpRevision }}
             - --bump-revision={{ . }}
             - --mark-compacted
             {{- end }}
-            {{- include "pebbledash.repository.args" $source | nindent 12 }}
             {{- include "pebbledash.identity" . | nindent 12 }}
+            - --initial-cluster={{ include "pebbledash.initialCluster" . }}
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+          {{- if $at }}
           {{- include "pebbledash.repository.env" $source | indent 10 }}
+          {{- end }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - {name: data, mountPath: /var/lib/pebbledash}
+            {{- if $at }}
             {{- include "pebbledash.repository.mounts" $source | indent 12 }}
+            {{- else }}
+            - {name: snapshot, mountPath: /snapshot, readOnly: true}
+            - {name: unpacked, mountPath: /tmp}
+            {{- end }}
       {{- end }}
       containers:
         - name: pebbledash
           {{- include "pebbledash.container" . | nindent 10 }}
           args:
             {{- include "pebbledash.identity" . | nindent 12 }}
-            - --initial-cluster-state={{ .Values.clusterState }}
             - --listen-client-urls=https://0.0.0.0:2379
             - --advertise-client-urls=https://$(POD_NAME).{{ include "pebbledash.domain" . }}:2379
             - --listen-peer-urls=https://0.0.0.0:2380
@@ -138,6 +143,10 @@ spec:
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          # These are read at each start, and a change restarts no pod. The second overrides the first.
+          envFrom:
+            - configMapRef: {name: {{ $name }}-members}
+            - configMapRef: {name: {{ $name }}-founded, optional: true}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -174,6 +183,10 @@ spec:
           secret: {secretName: {{ include "pebbledash.secret" (list . "peer") }}, defaultMode: 0440}
         {{- if $at }}
         {{- include "pebbledash.repository.volumes" $source | indent 8 }}
+        {{- else if $snapshot.path }}
+        - name: snapshot
+          {{- toYaml $snapshot.volume | nindent 10 }}
+        - {name: unpacked, emptyDir: {}}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
