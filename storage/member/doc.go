@@ -34,6 +34,7 @@
 //	urls.go                  parses, resolves and compares URLs
 //	bind.go                  finds the identity at startup; asks the peers whether a new or restored member may start
 //	join.go                  joining a running cluster, on both sides
+//	autojoin.go              joining without being added first, on both sides
 //	restore.go               creates a data directory from a backup or a snapshot file
 //	force.go                 --force-new-cluster
 //	dataloss.go              dataLossGuard: keeps a member out of raft if it has lost its data
@@ -56,6 +57,8 @@
 // The data directory and its databases:
 //
 //	datadir.go               DataDir, its layout, creation, format level and file helpers
+//	layout.go                finds the files in --data-dir, and moves them into its folder member/
+//	conversion.go            what storage/convert needs to make a directory from etcd's, and to give it back
 //	datadir_checks.go        refuses a directory that is foreign, incomplete or another member's
 //	datadir_lock.go          the files LOCK and LOCK.pid
 //	versionfile.go           the file VERSION

@@ -200,12 +200,12 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 	sections = addSections(cmd.Flags(), o)
 	cliflag.SetUsageAndHelpFunc(cmd, sections, columnsOf(os.Stdout)) // A width of 0 disables wrapping.
 	cmd.CompletionOptions.DisableDefaultCmd = true
-	cmd.AddCommand(newSnapshotCommand(), newBackupCommand(environ), newMigrateCommand())
+	cmd.AddCommand(newSnapshotCommand(), newBackupCommand(environ), newMigrateCommand(), newMembersCommand(environ))
 	for _, parent := range []string{"snapshot", "backup"} {
 		restore, _, _ := cmd.Find([]string{parent, "restore"})
 		addSkipExisting(restore)
 	}
-	cmd.AddCommand(newVerify(), newSalvage(), newDump(), newHistory(environ), newGroups(), newFind(environ), newConsole(environ))
+	cmd.AddCommand(newVerify(), newSalvage(), newRevert(), newDump(), newHistory(environ), newGroups(), newFind(environ), newConsole(environ))
 	cmd.AddCommand(newProxyStubCommands()...)
 	cmd.AddCommand(newCompletionCommand(), newManualCommand(sections), newVersionCommand())
 	cmd.Long += commandList(cmd)

@@ -17,7 +17,9 @@
 //	tls.go                     the server's certificates
 //	member_server.go           the wiring of member, watch cache, gateway, operators' API and auto-compaction
 //	corruption.go              the comparison with the other members' data at startup
-//	repair.go                  the probes during a repair, and the restart of the process
+//	repair.go                  a repair, and the restart of the process
+//	convert.go                 the conversion of etcd's data directory, and "revert"
+//	probes.go                  the probes during a repair or a conversion
 //	audit.go                   the audit log and its webhook
 //	planes.go                  the control planes of a member, and their warnings
 //	checkup.go                 the checkup monitor
@@ -44,6 +46,8 @@
 //	backup_plane.go            finds a control plane in a restored backup
 //	backup_verify.go           "backup verify", and scratch directories
 //	migrate.go                 the "migrate" commands, with their flags and progress
+//	members.go                 "members wait" and "members shrink"
+//	members_recover.go         "members recover", and the start that follows it
 //	inspect.go                 the common part of the commands that read a stopped member's data directory
 //	inspect_dump.go            "dump"
 //	inspect_groups.go          "groups"
