@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/storage/etcddir"
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
@@ -66,7 +67,7 @@ func (c *converter) load() error {
 	}
 	c.self = status{
 		ClusterID: c.etcd.ClusterID, MemberID: c.etcd.MemberID, Name: c.cfg.Member.Name, Routes: c.cfg.Member.Routes.String(),
-		Last: c.etcd.Last(), Applied: cluster.Index, Members: cluster.Members, IsSealed: f.isSealed(),
+		Last: c.etcd.Last(), Applied: cluster.Index, Members: cluster.Members, IsSealed: f.isSealed(), Formats: group.NewestFormats,
 	}
 	if c.cfg.Member.ForceNewCluster {
 		c.self.Members = []snapshot.Member{{ID: c.self.MemberID, PeerURLs: c.cfg.Member.PeerURLs}}
@@ -161,6 +162,8 @@ func (c *converter) voters(others []answer) (voters []member.InitialMember, err 
 			missing = append(missing, a.label+" "+a.err.Error())
 		case a.ClusterID != c.self.ClusterID || a.MemberID != a.asked.ID:
 			missing = append(missing, a.label+" has the data of another member or cluster")
+		case a.Formats != c.self.Formats:
+			missing = append(missing, a.label+" runs another version of Pebbledash")
 		case a.Routes != c.self.Routes:
 			missing = append(missing, a.label+" has another --resource-groups or --etcd-prefix")
 		}

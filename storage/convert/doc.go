@@ -5,7 +5,7 @@
 //
 //	folder.go          Folder: the names in member/, and what a start must do there
 //	peers.go           the calls between members
-//	converter.go       Convert: waits for all members, and decides
+//	converter.go       waits for all members, and decides
 //	build.go           imports etcd's data, or copies the result from another member
 //	install.go         exchanges the files after a decision, in both directions
 //	revert.go          the members' agreement to return to etcd

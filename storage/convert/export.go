@@ -54,7 +54,7 @@ func (f Folder) export(ctx context.Context, clusterID, memberID uint64, save fun
 	if err := errors.Join(err, file.Close()); err != nil {
 		return e, err
 	}
-	return e, f.steps(func() error { return etcddir.Create(f.path(revertingName), clusterID, memberID, members) })
+	return e, etcddir.Create(f.path(revertingName), clusterID, memberID, members)
 }
 
 func describe(ctx context.Context, file *snapshot.File) (export, []snapshot.Member, error) {

@@ -47,7 +47,7 @@ type Folder struct {
 	// DataDir and WALDir are the flags. WALDir may be empty.
 	DataDir, WALDir string
 
-	// onStep, if set, is called after each durable step. Tests use it to copy the directory.
+	// onStep, if set, is called after each durable step. Tests use it to kill the member.
 	onStep func()
 }
 
@@ -227,7 +227,7 @@ type reminder struct {
 // isDue publishes the reason, and reports whether the caller should log it.
 func (r *reminder) isDue(reason string) bool {
 	r.cfg.OnStatus(reason)
-	if age := r.cfg.Member.Clock.Since(r.logged); age < time.Second || reason == r.reason && age < reminderInterval {
+	if age := r.cfg.Member.Clock.Since(r.logged); reason == r.reason && age < reminderInterval {
 		return false
 	}
 	r.reason, r.logged = reason, r.cfg.Member.Clock.Now()

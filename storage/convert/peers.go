@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pebbledash/pebbledash/storage/etcddir"
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/peer"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
@@ -39,8 +40,10 @@ type status struct {
 	ClusterID uint64 `json:"cluster_id"`
 	MemberID  uint64 `json:"member_id"`
 	Name      string `json:"name"`
-	// Routes is what the member's flags ask for.
+	// Routes holds the routes of the member's flags.
 	Routes string `json:"routes"`
+	// Formats is the level in which the member would write a build.
+	Formats group.Formats `json:"formats"`
 	// Last is the end of etcd's log.
 	Last etcddir.Position `json:"last"`
 	// Applied is the last index in etcd's database, and Members is the list at that index.
@@ -89,7 +92,7 @@ func (f Folder) listen(cfg *member.Config, current func() status) (stop func()) 
 	}
 }
 
-// An answer is what was found at another member's peer URLs.
+// An answer describes the process at another member's peer URLs.
 type answer struct {
 	status
 	// label names the member in messages.

@@ -61,6 +61,9 @@ func (f Folder) Revert(ctx context.Context, c clock.Clock, onStatus func(string)
 // begin reverts a stopped member, or reports that a running one will answer.
 func (f Folder) begin(ctx context.Context) (isBusy bool, err error) {
 	unlock, err := f.lock()
+	if errors.Is(err, os.ErrNotExist) {
+		return false, fmt.Errorf("%s has no folder member/: give the value of the member's --data-dir", f.DataDir)
+	}
 	if isBusy = errors.Is(err, member.ErrLocked); err == nil {
 		unlock()
 		if err := cmp.Or(f.Recover(), member.CheckOneStore(f.DataDir)); err != nil {

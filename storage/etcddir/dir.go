@@ -21,7 +21,7 @@ const (
 type Dir struct {
 	// File is the database. Replay amends it.
 	File *snapshot.File
-	// Cluster is what the database knows about the cluster.
+	// Cluster comes from the database, without the log.
 	Cluster             snapshot.Cluster
 	MemberID, ClusterID uint64
 

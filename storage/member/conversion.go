@@ -37,7 +37,7 @@ func AdoptState(dir string, id Identity, conversion uint64, state RestoreResult,
 		return err
 	}
 	o := origin{Revision: state.Revision, Compacted: state.Compacted, Source: convertedSource + FormatID(conversion)}
-	return d.initialize(id, joinResponse{Origin: o}, createdBy)
+	return d.initialize(id, joinResponse{Origin: o, Formats: d.maxFormats}, createdBy)
 }
 
 // conversion returns the ID of the conversion with which the cluster began, or 0.

@@ -35,7 +35,7 @@ func HoldsMember(dataDir string) (bool, error) {
 	if engine.IsDamage(err) || HasVerdict(dir) {
 		return true, nil
 	}
-	if err == nil && dir != dataDir {
+	if err == nil && dir != dataDir && !d.exists(dir) {
 		d.dir = dataDir // Too many unrelated files suggest a wrong flag.
 		_, err = d.inspect()
 	}

@@ -187,14 +187,11 @@ func TestDataDirRefuses(t *testing.T) {
 		files      map[string]string
 	}{
 		{
-			"etcd", "/var/lib/pebbledash is the data directory of an etcd member (found member/snap/db); " +
-				"Pebbledash cannot read etcd's format: set --data-dir to an empty directory, " +
-				"and restore the data from a snapshot of the etcd member " +
-				"(etcdctl snapshot save, pebbledash snapshot restore)",
+			"etcd", "/var/lib/pebbledash is the data directory of an etcd member: to convert it, start Pebbledash in place of etcd on all members",
 			map[string]string{"member/snap/db": "x"},
 		},
-		{"etcd's WAL", "found member/wal", map[string]string{"member/wal/0.tmp": ""}},
-		{"etcd's WAL beside others' files", "found member/wal/0-0.wal", map[string]string{"config": "x", "member/wal/0-0.wal": ""}},
+		{"etcd's WAL", "of an etcd member", map[string]string{"member/wal/0.tmp": ""}},
+		{"etcd's WAL beside others' files", "of an etcd member", map[string]string{"config": "x", "member/wal/0-0.wal": ""}},
 		{
 			"a log without VERSION", "cannot open data directory /var/lib/pebbledash: the VERSION file is missing, but log/ contains data (000002.log); if you no longer need the data, empty the data directory",
 			map[string]string{"log/000002.log": "", "VERSION.tmp": testVersion},
@@ -294,10 +291,9 @@ func TestVersionWithoutIdentity(t *testing.T) {
 		{"the table that assigns keys to raft groups is missing", func(j *versionJSON) { j.Routes = "" }},
 		{`cannot parse the key-to-group assignment "pods"`, func(j *versionJSON) { j.Routes = "pods" }},
 		{"both founded and joined", func(j *versionJSON) { j.Joined = true }},
-		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.Voters = nil }},
-		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.ClusterID = "1" }},
-		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.Voters[0].ID = "1" }},
-		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.Voters[0].Name = "other" }},
+		{"the list of initial members lacks this member", func(j *versionJSON) { j.Voters = nil }},
+		{"the list of initial members lacks this member", func(j *versionJSON) { j.Voters[0].ID = "1" }},
+		{"the list of initial members lacks this member", func(j *versionJSON) { j.Voters[0].Name = "other" }},
 		{"the list of initial members is invalid: IDs must be unique and non-zero, and names must be unique, non-empty and sorted", func(j *versionJSON) { j.Voters[0].ID = "0" }},
 		{"the list of initial members is invalid: IDs must be unique and non-zero, and names must be unique, non-empty and sorted", func(j *versionJSON) { j.Voters = append(j.Voters, j.Voters[0]) }},
 		{"the list of initial members is invalid: IDs must be unique and non-zero, and names must be unique, non-empty and sorted", func(j *versionJSON) {

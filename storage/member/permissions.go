@@ -14,8 +14,8 @@ import (
 // MakePrivate makes the member's files in dir accessible only to their owner. In earlier releases, the permissions
 // depended on the umask.
 //
-// MakePrivate does not change dir itself or the operator's files. It continues after an error, and returns the first
-// error.
+// MakePrivate does not change --data-dir itself or the operator's files there. It continues after an error, and
+// returns the first error.
 func MakePrivate(dir string) error {
 	var first error
 	note := func(err error) {
@@ -27,8 +27,11 @@ func MakePrivate(dir string) error {
 	for _, name := range []string{
 		historyName, historyName + history.DamagedSuffix, checkpointsName, stateName, logName, logFilesName,
 		tempLogFilesName, versionName, tempName, lockName, holderName, peersName, originName, startedName, etcdName,
-		markName, seenName, repairName, walDirName,
+		markName, seenName, repairName, walDirName, "",
 	} {
+		if name == "" && filepath.Base(dir) != FolderName {
+			continue
+		}
 		if name == logName && len(logManifests) == 0 {
 			continue // log/ holds no database, so it belongs to the operator.
 		}

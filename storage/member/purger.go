@@ -168,7 +168,7 @@ func (p *purger) checkNothingAside() error {
 	for _, sub := range append(dataSubdirs(), "") {
 		for _, name := range []string{damagedName, strayName} {
 			if path := p.cfg.FS.PathJoin(p.backend.dir.path(sub), name); p.backend.dir.exists(path) {
-				return fmt.Errorf("%s holds files from before a repair; delete it once the member is repaired, and purge again", path)
+				return fmt.Errorf("%s holds files from before a repair or a conversion; delete it once the member is healthy, and purge again", path)
 			}
 		}
 	}

@@ -29,6 +29,7 @@
 //	transport.go   the Transport, its Config and Handler; the set of peers; Send, Notify and Call
 //	peer.go        one other member: its URLs, and the loop that connects, runs the connection and reconnects
 //	dial.go        dialing one URL, and watching the connection with pings
+//	etcd.go        recognises etcd at a peer URL
 //	accept.go      the gRPC server: TLS handshakes, the connection limit, and admitting a member
 //	refusals.go    throttled logging of refused connections
 //	greet.go       the greeting's messages, and their checks of version, cluster and member

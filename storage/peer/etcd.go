@@ -1,8 +1,10 @@
 package peer
 
 import (
+	"bufio"
 	"cmp"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"io"
 	"net"
@@ -17,24 +19,30 @@ func IsEtcd(ctx context.Context, rawURL string, cfg DialConfig) bool {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(cfg.Timeout, defaultDialTimeout))
 	defer cancel()
 	u, err := url.Parse(rawURL)
-	if err != nil {
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" {
 		return false
 	}
 	var nd net.Dialer
 	if cfg.canReach(u.Hostname()) {
 		nd.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(cfg.Addr, 0))
 	}
-	transport := &http.Transport{DialContext: nd.DialContext, DisableKeepAlives: true}
-	defer transport.CloseIdleConnections()
-	if isSecure(u) && cfg.TLS != nil {
-		transport.TLSClientConfig = cfg.TLS()
-		transport.TLSClientConfig.NextProtos = nil
-	}
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, rawURL+"/version", http.NoBody)
+	// Do not use http.Transport. It prints a line when a member greets it with HTTP/2.
+	raw, err := nd.DialContext(ctx, "tcp", u.Host)
 	if err != nil {
 		return false
 	}
-	response, err := transport.RoundTrip(request)
+	context.AfterFunc(ctx, func() { _ = raw.Close() })
+	conn := raw
+	if isSecure(u) && cfg.TLS != nil {
+		config := cfg.TLS()
+		config.ServerName, config.NextProtos = cmp.Or(config.ServerName, u.Hostname()), nil
+		conn = tls.Client(raw, config)
+	}
+	request := &http.Request{URL: &url.URL{Host: u.Host, Path: "/version"}, Close: true}
+	if request.Write(conn) != nil {
+		return false
+	}
+	response, err := http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxHeaderBytes)), request)
 	if err != nil {
 		return false
 	}
@@ -42,5 +50,5 @@ func IsEtcd(ctx context.Context, rawURL string, cfg DialConfig) bool {
 	var version struct {
 		Server string `json:"etcdserver"`
 	}
-	return json.NewDecoder(io.LimitReader(response.Body, maxHeaderBytes)).Decode(&version) == nil && version.Server != ""
+	return json.NewDecoder(response.Body).Decode(&version) == nil && version.Server != ""
 }

@@ -11,7 +11,7 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// Cluster is what etcd's database knows about its cluster.
+// Cluster describes the cluster of etcd's database.
 type Cluster struct {
 	// Index and Term identify the last raft entry that the database includes.
 	Index, Term uint64

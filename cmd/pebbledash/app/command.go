@@ -129,7 +129,7 @@ func execute(ctx context.Context, run runFunc, args, environ []string, stdout, s
 
 // etcdctlCommands are the commands of etcdctl that this program does not have.
 const etcdctlCommands = `
-alarm auth check compaction defrag del elect endpoint get lease lock make-mirror member move-leader put role txn user watch
+alarm auth compaction defrag del elect endpoint get lease lock make-mirror member move-leader put role txn user watch
 `
 
 // runFunc runs the server until ctx is done. Production code uses Run, and tests substitute their own function.
@@ -205,7 +205,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 		restore, _, _ := cmd.Find([]string{parent, "restore"})
 		addSkipExisting(restore)
 	}
-	cmd.AddCommand(newVerify(), newSalvage(), newRevert(), newDump(), newHistory(environ), newGroups(), newFind(environ), newConsole(environ))
+	cmd.AddCommand(newVerify(), newSalvage(), newCheck(environ), newRevert(), newDump(), newHistory(environ), newGroups(), newFind(environ), newConsole(environ))
 	cmd.AddCommand(newProxyStubCommands()...)
 	cmd.AddCommand(newCompletionCommand(), newManualCommand(sections), newVersionCommand())
 	cmd.Long += commandList(cmd)

@@ -54,6 +54,7 @@
 //	inspect_groups.go          "groups"
 //	inspect_history.go         "history" itself, which prints a key's versions from a data directory
 //	inspect_verify.go          "verify"
+//	check.go                   "check"
 //	salvage.go                 "salvage"
 //	console.go                 "console"
 //	find.go                    "find", at a member or through kube-apiserver

@@ -34,6 +34,10 @@ type cluster struct {
 
 func newCluster(t *testing.T, n int, args ...string) *cluster {
 	t.Helper()
+	if testing.Short() {
+		t.Skip("may have to build etcd")
+	}
+	t.Parallel()
 	c := &cluster{t: t, ours: server.PebbledashOnly(t).Path, etcd: os.Getenv("PEBBLEDASH_ETCD"), members: make([]*server.Server, n)}
 	if c.etcd == "" {
 		c.etcd = server.Peer(t, "etcd").Path

@@ -115,7 +115,9 @@ func TestFullDisk(t *testing.T) {
 		t.Skip("cannot mount a small file system:", err)
 	}
 	t.Cleanup(func() { require.NoError(t, syscall.Unmount(dir, syscall.MNT_DETACH)) })
-	resize := func(size string) { require.NoError(t, syscall.Mount("tmpfs", dir, "tmpfs", syscall.MS_REMOUNT, "size="+size)) }
+	resize := func(size string) {
+		require.NoError(t, syscall.Mount("tmpfs", dir, "tmpfs", syscall.MS_REMOUNT, "size="+size))
+	}
 	c.swapAll(c.etcd)
 	c.put(0, "a", "1")
 	want := c.dump(0)
@@ -149,6 +151,16 @@ func TestNeverBesideEtcd(t *testing.T) {
 	}
 	c.run(0, "snapshot", "restore", db, "--skip-hash-check", "--data-dir", c.path(0, ""))
 	require.Contains(t, c.refusal(0, c.ours), "runs etcd")
+}
+
+func TestLastSurvivor(t *testing.T) {
+	c := newCluster(t, 2)
+	c.swapAll(c.etcd)
+	c.put(0, "a", "1")
+	require.NoError(t, c.members[1].Kill())
+	c.members, c.configs[0].Args = c.members[:1], []string{"--force-new-cluster"}
+	c.swapAll(c.ours)
+	require.Len(t, must(c.client(0).Get(c.ctx(), "a")).Kvs, 1)
 }
 
 // The first member's list of members is outdated when the others follow.

@@ -15,7 +15,9 @@ import (
 // writeRandomly sends n requests of all kinds. Many fail, and are in etcd's log nevertheless.
 func (c *cluster) writeRandomly(i int, seed uint64, n int) {
 	client, ctx, r := c.client(i), c.ctx(), rand.New(rand.NewPCG(seed, 0))
-	key := func() string { return fmt.Sprintf("/registry/%s/n/%d", []string{"pods", "secrets"}[r.IntN(2)], r.IntN(8)) }
+	key := func() string {
+		return fmt.Sprintf("/registry/%s/n/%d", []string{"pods", "secrets"}[r.IntN(2)], r.IntN(8))
+	}
 	first := must(client.Put(ctx, "first", "")).Header.Revision
 	var op func(depth int) clientv3.Op
 	op = func(depth int) clientv3.Op {

@@ -100,7 +100,7 @@ func (c *cluster) harmAndAwaitRepair(t *testing.T, m *storeMember, wipe bool) ti
 		require.NoError(t, os.RemoveAll(dir))
 		m.process = startProcess(c.t, c.dir, "store-"+m.name, c.bin.store, m.args...)
 	} else {
-		server.Damage(t, dir+"/state/*.blob", 100)
+		server.Damage(t, dir+"/member/state/*.blob", 100)
 		// Requests may find the blocks in a cache. A backup reads the files.
 		args := append([]string{"backup", "create", "--repository=" + t.TempDir()}, c.memberFlags(c.memberIndex(m))...)
 		out, err := exec.CommandContext(t.Context(), c.bin.store, args...).CombinedOutput()

@@ -50,7 +50,7 @@ func holders(t *testing.T, dir, secret string) (kinds []string) {
 		}
 		file, _ := os.ReadFile(filepath.Join(dir, path)) // A running member may have deleted it.
 		if bytes.Contains(file, []byte(secret)) || bytes.Contains(decompressed(t, file), []byte(secret)) {
-			kinds = append(kinds, filepath.Dir(path)+"/"+filepath.Ext(path))
+			kinds = append(kinds, strings.TrimPrefix(filepath.Dir(path), "member/")+"/"+filepath.Ext(path))
 		}
 		return nil
 	}))

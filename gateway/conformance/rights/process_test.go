@@ -69,7 +69,7 @@ func TestFilesArePrivate(t *testing.T) {
 	run(t, program, "backup", "create", "--repository="+made+"/backups", "--endpoints="+m.Endpoint())
 	run(t, program, "backup", "restore", "latest", "--repository="+made+"/backups", "--data-dir="+made+"/restored")
 	require.NoError(t, m.Kill())
-	require.DirExists(t, data+"/history")
+	require.DirExists(t, data+"/member/history")
 	assert.Empty(t, shared(data))
 	assert.Empty(t, shared(made))
 

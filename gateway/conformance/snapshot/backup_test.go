@@ -403,7 +403,7 @@ func TestBackupKilled(t *testing.T) {
 	}
 
 	tool, _ := create()
-	require.NotEmpty(t, names(filepath.Join(data, "checkpoints")))
+	require.NotEmpty(t, names(filepath.Join(data, "member/checkpoints")))
 	// A concurrent command gets an error that explains the conflict.
 	require.Contains(t, runExpectingFailure(t, binary, "backup", "create", "--endpoints="+urls[0].client, "--repository="+repository), "is in use")
 	require.Contains(t, runExpectingFailure(t, binary, "backup", "prune", "--keep=1", "--repository="+repository), "is in use")
@@ -418,13 +418,13 @@ func TestBackupKilled(t *testing.T) {
 	fillLarge(t, c, 20)
 	tool, out := create()
 	require.NoError(t, source.Kill())
-	require.NotEmpty(t, names(filepath.Join(data, "checkpoints")))
+	require.NotEmpty(t, names(filepath.Join(data, "member/checkpoints")))
 	sound()
 	require.NoError(t, tool.Process.Signal(os.Interrupt))
 	require.Error(t, tool.Wait(), out.String())
 	require.Empty(t, names(filepath.Join(repository, "tmp")), out.String())
 	source = start(t, binary, data, urls, 0)
-	require.Empty(t, names(filepath.Join(data, "checkpoints")))
+	require.Empty(t, names(filepath.Join(data, "member/checkpoints")))
 	r, err := client(t, urls[0].client, "").Get(t.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
 	require.NoError(t, err)
 	require.EqualValues(t, 80, r.Count)

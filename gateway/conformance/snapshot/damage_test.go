@@ -30,7 +30,7 @@ func TestDamagedSoleMember(t *testing.T) {
 	fillLarge(t, client(t, one[0].client, ""), 2)
 	stop(t, s)
 	require.NoError(t, s.Restart(t.Context()))
-	server.Damage(t, s.DataDir()+"/state/*.blob", 100)
+	server.Damage(t, s.DataDir()+"/member/state/*.blob", 100)
 	runExpectingFailure(t, today, "backup", "create", "--endpoints="+one[0].client, "--repository="+dir+"-repository")
 	waitForText(t, s.LogPath(), "has no peers to repair it from")
 	<-s.Exited()

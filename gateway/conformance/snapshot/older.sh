@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 #
-# older.sh [FLAG of go test...] runs the tests of migrations and snapshots against etcd 3.5 and 3.6.
+# older.sh [FLAG of go test...] runs the tests of migrations, snapshots and conversions against etcd 3.5 and 3.6.
 # It builds each version once, in about three minutes, and keeps it in the cache.
 
 set -euo pipefail
@@ -17,4 +17,5 @@ for version in v3.5.36 v3.6.17; do
 	fi
 	echo "etcd $version"
 	PEBBLEDASH_OLDER_ETCD=$dir go test -count=1 -timeout=15m -run 'TestMigrat|TestFinish|TestRoundTrip|TestEtcdRefuses' "$@"
+	PEBBLEDASH_ETCD=$dir/etcd go test -count=1 -timeout=15m ../convert ../../../storage/convert "$@"
 done

@@ -147,7 +147,7 @@ func TestEqualRestoresFormCluster(t *testing.T) {
 	require.NoError(t, odd.Kill())
 	// Restore the refused member from the right backup, and run it with an older release. That release does not tell
 	// its peers which backup it was restored from. The peers must accept the member anyway.
-	mended := startAsync(t, withReleasedBinary(t, right)[0], restoreEach(t, urls[:3], nil, nil, right), urls[:3], 2)
+	mended := startAsync(t, withReleasedBinary(t, right)[0], restoreEach(t, urls[:3], nil, nil, withReleasedBinary(t, right)), urls[:3], 2)
 	waitForText(t, mended.LogPath(), readyText)
 }
 

@@ -79,4 +79,4 @@ if [[ $file == *.deb ]]; then
 	dpkg --purge pebbledash
 	[[ ! -e /etc/pebbledash/pebbledash.env ]]
 fi
-[[ -e /var/lib/pebbledash/data/VERSION ]]
+[[ -e /var/lib/pebbledash/data/member/VERSION ]]

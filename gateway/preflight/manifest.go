@@ -1,0 +1,86 @@
+package preflight
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	"sigs.k8s.io/yaml"
+
+	"github.com/pebbledash/pebbledash/pkg/jsonyaml"
+)
+
+// A Manifest says how etcd is started.
+type Manifest struct {
+	Args, Environ []string
+	// mounts maps directories of the container to those of the host. The value is "" for other volumes.
+	mounts map[string]string
+}
+
+// ParseManifest reads a pod, or etcd's configuration file, from the content of the file at path.
+func ParseManifest(path string, content []byte) (Manifest, error) {
+	var pod corev1.Pod
+	switch err := yaml.Unmarshal(jsonyaml.Normalize(content), &pod); {
+	case err != nil:
+		return Manifest{}, fmt.Errorf("the file is neither a pod nor etcd's configuration file: %w", err)
+	case strings.TrimSpace(string(content)) == "":
+		return Manifest{}, errors.New("the file is empty")
+	case pod.Kind == "":
+		return Manifest{Args: []string{"--config-file=" + path}}, nil
+	case pod.Kind != "Pod":
+		return Manifest{}, fmt.Errorf("the file holds a %s, and not a pod", pod.Kind)
+	}
+	for _, c := range pod.Spec.Containers {
+		args := slices.Concat(c.Command, c.Args)
+		if len(args) > 0 && filepath.Base(args[0]) == "etcd" {
+			return fromContainer(c, args[1:], pod.Spec.Volumes)
+		}
+	}
+	return Manifest{}, errors.New("no container of the pod has the command etcd; note that Pebbledash's image has no shell")
+}
+
+func fromContainer(c corev1.Container, args []string, volumes []corev1.Volume) (Manifest, error) {
+	m := Manifest{mounts: map[string]string{}}
+	var variables []string
+	for _, e := range c.Env {
+		if e.ValueFrom != nil {
+			e.Value = "$(" + e.Name + ")"
+		}
+		value := strings.NewReplacer(variables...).Replace(e.Value)
+		if variables = append(variables, "$("+e.Name+")", value); strings.HasPrefix(e.Name, "ETCD_") {
+			m.Environ = append(m.Environ, e.Name+"="+value)
+		}
+	}
+	for _, arg := range args {
+		m.Args = append(m.Args, strings.NewReplacer(variables...).Replace(arg))
+	}
+	if len(c.EnvFrom) > 0 || strings.Contains(strings.Join(slices.Concat(m.Args, m.Environ), " "), "$(") {
+		return m, errors.New("the pod takes settings from variables that only the kubelet knows")
+	}
+	for _, mount := range c.VolumeMounts {
+		at := filepath.Clean(mount.MountPath)
+		m.mounts[at] = ""
+		for _, v := range volumes {
+			if v.Name == mount.Name && v.HostPath != nil {
+				m.mounts[at] = filepath.Join(v.HostPath.Path, mount.SubPath)
+			}
+		}
+	}
+	return m, nil
+}
+
+// HostPath returns where the host has a file that etcd's flags name, or "" if it is on another kind of volume.
+func (m Manifest) HostPath(path string) string {
+	clean := filepath.Clean(path)
+	for dir := clean; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if host, ok := m.mounts[dir]; ok && host == "" {
+			return ""
+		} else if ok {
+			return host + clean[len(dir):]
+		}
+	}
+	return path
+}

@@ -1,0 +1,63 @@
+package preflight
+
+import (
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+const pod = `kind: Pod
+spec:
+  containers:
+  - command: [sidecar]
+  - command: [/bin/etcd]
+    args: ["--name=$(N)"]
+    env: [{name: "N", value: a}, {name: ETCD_DATA_DIR, value: /data/$(N)}]
+    volumeMounts: [{name: d, mountPath: /data/}, {name: s, mountPath: /data/tls}]
+  volumes: [{name: d, hostPath: {path: /srv}}]
+`
+
+func TestManifest(t *testing.T) {
+	m, err := ParseManifest("", []byte("\ufeff"+strings.ReplaceAll(pod, "\n", "\r\n")))
+	require.NoError(t, err)
+	require.Equal(t, []string{"--name=a", "ETCD_DATA_DIR=/data/a"}, append(m.Args, m.Environ...))
+	for path, want := range map[string]string{"/data/a": "/srv/a", "/database": "/database", "/data/tls/key": "", "": ""} {
+		require.Equal(t, want, m.HostPath(path))
+	}
+	for content, want := range map[string]string{
+		"": "empty", "A=b": "neither", "kind: Service": "not a pod",
+		strings.Replace(pod, "/bin/etcd", "sh", 1): "no shell", strings.Replace(pod, "value: a", "valueFrom: {}", 1): "kubelet",
+	} {
+		_, err := ParseManifest("", []byte(content))
+		require.ErrorContains(t, err, want)
+	}
+}
+
+func FuzzManifest(f *testing.F) {
+	f.Add(pod, "/data/a")
+	f.Fuzz(func(_ *testing.T, content, path string) {
+		m, _ := ParseManifest("", []byte(content))
+		m.HostPath(path)
+	})
+}
+
+func TestProblems(t *testing.T) {
+	routes, err := route.Parse(route.DefaultResourceGroups, "/wrong")
+	require.NoError(t, err)
+	var r Report
+	r.Judge(Survey{
+		Members: []Member{{Version: "3.4.1"}, {Err: io.EOF}, {Version: "3.6.1", IsLearner: true}, {Version: "3.5.9", UsedBytes: 1 << 30}},
+		Alarms:  []string{"NOSPACE"}, Planes: []route.Prefix{"/registry"},
+	}, Settings{Routes: routes, HasPrefixFlag: true, QuotaBytes: 1 << 30, FreeBytes: 1 << 30})
+	var topics []string
+	for _, f := range r {
+		if f.Level == Problem {
+			topics = append(topics, f.Topic)
+		}
+	}
+	require.Equal(t, strings.Fields("member member member alarm prefix quota disk"), topics)
+}

@@ -1,0 +1,115 @@
+package preflight
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// surveyTimeout limits a whole survey.
+const surveyTimeout = 2 * time.Minute
+
+// A Survey describes a running etcd cluster.
+type Survey struct {
+	Members []Member
+	Alarms  []string
+	Keys    int64
+	Planes  []route.Prefix
+	// Encrypted lists the control planes whose first Secret is encrypted.
+	Encrypted []route.Prefix
+}
+
+// Member describes a member of etcd.
+type Member struct {
+	Name      string
+	IsLearner bool
+	// Err is set if the member has not told the fields below.
+	Err                  error
+	Version              string
+	FileBytes, UsedBytes int64
+}
+
+// Take reads the cluster at one of the endpoints, and asks each member for its status.
+func Take(ctx context.Context, cfg dial.Config) (s Survey, err error) {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	var list *pb.MemberListResponse
+	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+		list, err = pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{})
+		return err
+	})
+	if err != nil {
+		return s, err
+	}
+	defer func() { err = errors.Join(err, conn.Close()) }()
+	for _, m := range list.Members {
+		to := cfg
+		if m.ID != list.Header.GetMemberId() {
+			to.Endpoints = slices.Concat(m.ClientURLs, cfg.Endpoints)
+		}
+		s.Members = append(s.Members, s.askMember(ctx, to, m))
+	}
+	if err := s.readKeys(ctx, pb.NewKVClient(conn)); err != nil {
+		return s, fmt.Errorf("cannot read etcd's keys: %w", err)
+	}
+	return s, nil
+}
+
+func (s *Survey) askMember(ctx context.Context, cfg dial.Config, listed *pb.Member) Member {
+	m := Member{Name: cmp.Or(listed.Name, fmt.Sprintf("%x", listed.ID)), IsLearner: listed.IsLearner}
+	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
+		status, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
+		if err != nil || status.Header.GetMemberId() != listed.ID {
+			return cmp.Or(err, errors.New("another member answers there"))
+		}
+		m.Version, m.FileBytes, m.UsedBytes, s.Alarms = status.Version, status.DbSize, status.DbSizeInUse, status.Errors
+		return nil
+	})
+	if m.Err = err; err == nil {
+		_ = conn.Close() // Nothing was written.
+	}
+	return m
+}
+
+func (s *Survey) readKeys(ctx context.Context, kv pb.KVClient) error {
+	first := func(span mvcc.Span, keysOnly bool) (*mvccpb.KeyValue, error) {
+		r, err := kv.Range(ctx, &pb.RangeRequest{
+			Key: []byte(cmp.Or(string(span.Key), "\x00")), RangeEnd: []byte(cmp.Or(string(span.End), "\x00")), Limit: 1, KeysOnly: keysOnly,
+		})
+		if s.Keys = max(s.Keys, r.GetCount()); len(r.GetKvs()) == 0 {
+			return nil, err
+		}
+		return r.Kvs[0], nil
+	}
+	if _, err := first(mvcc.Span{}, true); err != nil { // This counts all keys.
+		return err
+	}
+	planes := route.NewPlanes(route.DefaultEtcdPrefix)
+	err := planes.Discover(func(span mvcc.Span) ([]byte, error) {
+		found, err := first(span, true)
+		return found.GetKey(), err
+	})
+	s.Planes = planes.Seen()
+	for _, p := range s.Planes {
+		secret, err := first(mvcc.Span{Key: []byte(p.Root() + "secrets/"), End: []byte(p.Root() + "secrets0")}, false)
+		if err != nil {
+			return err
+		}
+		if bytes.HasPrefix(secret.GetValue(), []byte("k8s:enc:")) {
+			s.Encrypted = append(s.Encrypted, p)
+		}
+	}
+	return err
+}
