@@ -191,6 +191,10 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	}
 	m.NewBytes, m.Files, m.Full, m.Increments = c.next.NewBytes, slices.Clone(c.next.Files), c.next.Full, c.next.Increments
 	m.Format, m.KeyID = headFormat, c.key.ID()
+	if m.Full != nil {
+		// Only a checkpoint can hold head rows.
+		m.Format = max(m.leastFormat(), c.Previous.Format)
+	}
 	if p := c.Previous; p != nil && p.Line != "" && p.Line == m.Line {
 		m.LineBegan = p.lineBegan()
 	}

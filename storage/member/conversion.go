@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
@@ -36,6 +37,7 @@ func AdoptState(dir string, id Identity, conversion uint64, state RestoreResult,
 	if err != nil {
 		return err
 	}
+	d.minFormats = group.HeadFormats
 	o := origin{Revision: state.Revision, Compacted: state.Compacted, Source: convertedSource + FormatID(conversion)}
 	return d.initialize(id, joinResponse{Origin: o, Formats: d.maxFormats}, createdBy)
 }

@@ -27,12 +27,14 @@ type restoreCommands struct {
 func takeCopies(t *testing.T, b binaries) (r restoreCommands) {
 	t.Helper()
 	one, dir := newMemberURLs(t, 1), t.TempDir()
-	s := start(t, b.pebbledash, filepath.Join(dir, "data"), one, 0)
+	// All versions can restore the backups of this release.
+	released := server.Peer(t, "pebbledash-released-3").Path
+	s := start(t, released, filepath.Join(dir, "data"), one, 0)
 	defer server.End(t, s)
 	c, repository := client(t, one[0].client, ""), filepath.Join(dir, "repository")
 	for i, command := range []*[]string{&r.backup, &r.laterBackup} {
 		do(t, c, clientv3.OpPut("key", fmt.Sprint(i)))
-		*command = []string{b.pebbledash, "backup", "restore", backup(t, b.pebbledash, one[0].client, repository, "--full").ID, "--repository=" + repository}
+		*command = []string{b.pebbledash, "backup", "restore", backup(t, released, one[0].client, repository, "--full").ID, "--repository=" + repository}
 	}
 	for i, command := range []*[]string{&r.snapshot, &r.laterSnapshot} {
 		_, err := c.Grant(t.Context(), 3600)

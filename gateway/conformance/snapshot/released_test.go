@@ -16,7 +16,7 @@ import (
 )
 
 // TestReleasedData opens a data directory, a backup repository and a snapshot of each released version. Each
-// released version must also restore a backup and a snapshot of the current version.
+// released version must also restore a snapshot of the current version, and refuse its full backup.
 func TestReleasedData(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts fourteen members")
@@ -33,9 +33,9 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 	folder, one := t.TempDir(), newMemberURLs(t, 1)
 	dir := func(name string) string { return filepath.Join(folder, name) }
 	// save takes a snapshot and a backup of the running member.
-	save := func(binary, name string) {
+	save := func(binary, name string, flags ...string) {
 		run(t, b.etcdctl, "--endpoints="+one[0].client, "--user=root:"+password, "snapshot", "save", dir(name+".db"))
-		backup(t, binary, one[0].client, dir("repository"), "--user=root:"+password)
+		backup(t, binary, one[0].client, dir("repository"), append(flags, "--user=root:"+password)...)
 	}
 	var want clientView
 	// checkData starts a member on the named data directory, compares its contents with want, and stops it.
@@ -55,16 +55,16 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 	save(old, "old")
 	stop(t, s)
 
-	for _, step := range []struct{ by, of, made string }{{b.pebbledash, "old", "new"}, {old, "new", ""}} {
-		run(t, step.by, "backup", "verify", "--repository="+dir("repository"))
-		restore(t, step.by, dir(step.of+".db"), dir("snapshot-of-"+step.of), one, 0)
-		checkData(step.by, "snapshot-of-"+step.of, func() {})
-		restoreBackup(t, step.by, dir("repository"), "latest", dir("backup-of-"+step.of), one, 0)
-		checkData(step.by, "backup-of-"+step.of, func() {})
-		if step.made != "" {
-			checkData(step.by, "data", func() { save(step.by, step.made) })
-		}
-	}
+	run(t, b.pebbledash, "backup", "verify", "--repository="+dir("repository"))
+	restore(t, b.pebbledash, dir("old.db"), dir("snapshot-of-old"), one, 0)
+	checkData(b.pebbledash, "snapshot-of-old", func() {})
+	restoreBackup(t, b.pebbledash, dir("repository"), "latest", dir("backup-of-old"), one, 0)
+	checkData(b.pebbledash, "backup-of-old", func() {})
+	checkData(b.pebbledash, "data", func() { save(b.pebbledash, "new", "--full") })
+
+	restore(t, old, dir("new.db"), dir("snapshot-of-new"), one, 0)
+	checkData(old, "snapshot-of-new", func() {})
+	require.Contains(t, runExpectingFailure(t, old, "backup", "verify", "--repository="+dir("repository")), "format 3")
 }
 
 // TestReleasedDataAfterKill checks that data written by a released version survives kills and an upgrade to the current

@@ -26,8 +26,7 @@ storage:
   # Writes are refused above this size of the data (--quota-backend-bytes). Keep it well below size.
   quotaBytes: 8589934592
 
-# Resources of each member. It needs the sum of --watch-cache-max-mib, --block-cache-mib, twice
-# --memtable-mib and twice the largest list. These flags have lower defaults below a limit of 2 GiB.
+# Resources of each member. See docs/sizing.md. The caches follow the memory limit.
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 4Gi}
