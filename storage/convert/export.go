@@ -78,7 +78,11 @@ func (f Folder) revertStopped(ctx context.Context) error {
 		return err
 	}
 	id, _ := dir.Identity()
-	f.WALDir = cmp.Or(f.WALDir, dir.SeparateLogDir())
+	// A copy of the directory names the log of the original, so only the flag may lead there.
+	if log := dir.SeparateLogDir(); log != "" && !isSameFile(log, f.WALDir) {
+		return errors.Join(fmt.Errorf("the raft log is in %s: give that as --wal-dir; "+
+			"if this directory is a copy, copy the log into its raft/ instead", log), dir.Close())
+	}
 	if exists(f.path(revertingName, planName)) {
 		return errors.Join(errors.New("the member has begun to revert: start it, and it goes on"), dir.Close())
 	}
@@ -91,7 +95,7 @@ func (f Folder) revertStopped(ctx context.Context) error {
 	if err := cmp.Or(err, lockErr, dir.Close()); err != nil {
 		return err
 	}
-	a := attempt{ID: randomID()}
+	a := attempt{ID: randomID(), HasWALDir: f.WALDir != ""}
 	e, err := f.export(ctx, a.ID, id.MemberID, func(out io.Writer) error { return f.saveStopped(ctx, out) })
 	if err == nil && e.Members != 1 {
 		err = fmt.Errorf("the cluster has %d members, and this one may lack writes: start all members, and run this command again", e.Members)
@@ -116,4 +120,10 @@ func (f Folder) saveStopped(ctx context.Context, out io.Writer) error {
 		doubt = cmp.Or(doubt, fmt.Errorf("%s: %s; start the member and run this command again, or use \"pebbledash salvage\"", kind, text))
 	}}, out)
 	return cmp.Or(doubt, err, remove(scratch))
+}
+
+func isSameFile(a, b string) bool {
+	first, err := os.Stat(a)
+	second, secondErr := os.Stat(b)
+	return err == nil && secondErr == nil && os.SameFile(first, second)
 }

@@ -86,6 +86,8 @@ func (f Folder) installEtcds() error {
 		return f.discard(revertedName)
 	case err != nil:
 		return err
+	case a.HasWALDir && f.WALDir == "":
+		return errors.New("the return to etcd was interrupted: give the member's --wal-dir")
 	}
 	if snap := f.path(revertedName, etcddir.SnapName); exists(snap) {
 		err := f.steps(

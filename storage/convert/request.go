@@ -148,7 +148,7 @@ func (f Folder) join(ctx context.Context, m *member.Member, cfg *member.Config) 
 	if cfg.ForceNewCluster && len(m.Members()) > 1 {
 		err = errors.New("restart it without --force-new-cluster")
 	} else if err = errors.Join(remove(f.path(outcomeName)), f.checkSpare()); err == nil {
-		err = writeJSON(f.path(revertingName, planName), attempt{ID: a.ID})
+		err = writeJSON(f.path(revertingName, planName), attempt{ID: a.ID, HasWALDir: f.WALDir != ""})
 	}
 	if err != nil {
 		a.Failure = fmt.Sprintf("%s cannot take part: %v", cfg.Name, err)

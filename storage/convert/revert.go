@@ -27,6 +27,8 @@ const absenceTimeout = time.Minute
 // Invariant: it does not change once Failure or IsDecided is set.
 type attempt struct {
 	ID uint64 `json:"id"`
+	// HasWALDir is set in the plan of a member that has --wal-dir.
+	HasWALDir bool `json:"wal_dir,omitempty"`
 	// Quiet lists the members that serve no clients until the attempt has failed.
 	Quiet []uint64 `json:"quiet,omitempty"`
 	// Exported lists the members that have written Export.

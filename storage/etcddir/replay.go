@@ -160,7 +160,15 @@ func (r *replay) apply(request *pb.InternalRaftRequest) (err error) {
 	switch {
 	case request.Alarm != nil:
 		r.setAlarm(request.Alarm)
-	case request.LeaseCheckpoint != nil: // A lease only lasts longer without it.
+	case request.LeaseCheckpoint != nil:
+		for _, c := range request.LeaseCheckpoint.Checkpoints {
+			// A renewal clears the checkpoint. Without the other checkpoints, a lease only lasts longer.
+			if l, ok := r.leases[c.ID]; ok && c.Remaining_TTL == 0 {
+				l.Remaining = 0
+				r.leases[c.ID] = l
+				r.file.SetLease(l)
+			}
+		}
 	case r.hasAlarm(alarm.Corrupt):
 	case request.Txn != nil:
 		err = r.transact(request.Txn)

@@ -116,6 +116,9 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	}
 	if _, isListed := findMember(answer.Members, self.ID); answer.ClusterID != initial.ID || !isListed {
 		// The peer is in another cluster. Perhaps the operator forgot --initial-cluster-state=existing.
+		if cfg.AutoJoin && slices.ContainsFunc(answer.Members, hasServed) {
+			return fmt.Errorf("a peer belongs to the running cluster %s: start with --initial-cluster-state=existing", FormatID(answer.ClusterID))
+		}
 		if err := checkNotMeantToJoin(answer, self, others); err != nil {
 			return err
 		}

@@ -80,6 +80,9 @@ func Retire(dir string, id uint64) (err error) {
 	}
 	defer func() { err = errors.Join(err, d.Close()) }()
 	d.followLogDir()
+	if err := d.lockLogDir(); err != nil {
+		return err
+	}
 	aside, err := d.setAside(repairRecord{NewID: id, Verdict: &verdict{HasStrayWrites: true}})
 	if err != nil {
 		return err

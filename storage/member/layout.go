@@ -109,7 +109,10 @@ func Nest(fsys engine.FS, dataDir string) (err error) {
 		return nil // The disk may be full. The member can run in the flat layout.
 	}
 	if err != nil || d.move(flatNames(), d.dir, nested) != nil {
-		if err := d.move(flatNames(), nested, d.dir); err != nil {
+		// Between file systems, even the rename of a missing file fails.
+		inner, err := d.list(FolderName)
+		moved := slices.DeleteFunc(flatNames(), func(name string) bool { return !slices.Contains(inner, name) })
+		if err := errors.Join(err, d.move(moved, nested, d.dir)); err != nil {
 			return fmt.Errorf("cannot move the member's files to %s: %w", nested, err)
 		}
 	}

@@ -43,6 +43,10 @@ func TestNest(t *testing.T) {
 		require.Subset(t, names, []string{versionName, peersName, stateName, logFilesName})
 	}
 
+	// member/ is on another file system.
+	require.NoError(t, Nest(renameHookFS{engine.OSFS(), func(string) error { return syscall.EXDEV }}, dir))
+	requireFilesIn(dir, "")
+
 	// A mount point makes the move turn back. A copy before each rename stands for a kill.
 	var killed []string
 	require.NoError(t, Nest(renameHookFS{engine.OSFS(), func(from string) error {

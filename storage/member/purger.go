@@ -165,7 +165,11 @@ func (p *purger) writeNumber(sub string, n int64) error {
 // checkNothingAside fails if a repair has set files aside. They may be the only copy of some writes, so a purge must not
 // delete them.
 func (p *purger) checkNothingAside() error {
-	for _, sub := range append(dataSubdirs(), "") {
+	subs := append(dataSubdirs(), "", walName)
+	if p.backend.dir.isNested() {
+		subs = append(subs, "..")
+	}
+	for _, sub := range subs {
 		for _, name := range []string{damagedName, strayName} {
 			if path := p.cfg.FS.PathJoin(p.backend.dir.path(sub), name); p.backend.dir.exists(path) {
 				return fmt.Errorf("%s holds files from before a repair or a conversion; delete it once the member is healthy, and purge again", path)

@@ -141,6 +141,10 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	for _, l := range env.PeerListeners {
 		logger.Info("listening for other members", "url", l.URL.String(), "address", l.Addr().String())
 	}
+	if folderOf(cfg).HasWork() {
+		// Ask systemd for a day. A restart would begin the conversion again.
+		r.notify(logger, fmt.Sprint("EXTEND_TIMEOUT_USEC=", (24*time.Hour).Microseconds()))
+	}
 	srv, err := r.openOrRecover(ctx, env)
 	if err != nil {
 		return ignoreIfCanceled(ctx, logger, fmt.Errorf("cannot start: %w", withRemedy(err, cfg.DataDir)))

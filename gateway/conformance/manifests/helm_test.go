@@ -232,6 +232,7 @@ func TestChartScales(t *testing.T) {
 		{"members: 1, state: existing, claims: [data-pebbledash-1]", "members: 3", "existing pre-rollback", ""},
 		{"members: 3, serves: true", "members: 4, clusterState: existing", "existing pre-rollback", ""},
 		{"members: 3, serves: true", "members: 5", "", "older chart"},
+		{"members: 3, serves: true", "members: 1, clusterState: existing", "", "older chart"},
 		{"members: 1, state: new", "members: 3", "", "none is ready"},
 		{"claims: [data-pebbledash-0]", "members: 3", "", "set clusterState=existing"},
 		{running + ", claims: [data-pebbledash-4]", "members: 5", "", "left from a removed member"},

@@ -12,7 +12,7 @@
     {{- fail (printf "members was %d: unset restore.at and restore.snapshot.path before you change it" $before) }}
   {{- else if not $isFounded }}
     {{- fail (printf "members was %d, and none is ready: wait for them. If the cluster has never run, uninstall it, delete its claims, and install it again" $before) }}
-  {{- else if and (not $now.state) (eq .Values.clusterState "new") }}
+  {{- else if and (not $now.state) (or (eq .Values.clusterState "new") (ne (int (sub $after $before)) 1)) }}
     {{- fail (printf "members was %d, and the pods are those of an older chart: upgrade with that number first" $before) }}
   {{- end }}
   {{- /* A cluster that does not serve may need these claims for its quorum. */}}
