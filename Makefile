@@ -23,6 +23,8 @@ GOLANGCI := $(CACHE)/tools/golangci-lint-$(GOLANGCI_VERSION)/golangci-lint
 
 # The platforms of make dist.
 ARCHS ?= amd64,arm64
+# The tests of make test-nodes.
+NODE_TESTS ?= TestKubeadm|TestChart
 # Flags of benchmarks/run.sh, and the available benchmarks.
 BENCH ?=
 BENCH_MODES := apiserver quick full cluster compare lists leases large bulk compaction failover mix growth fanout proxies overload snapshot backup console
@@ -76,6 +78,7 @@ help:
 	@echo 'make build-dev    bin/pebbledash without the profile, for run, cluster and test (3 to 6 minutes the first time)'
 	@echo 'make dist         packages and images for linux, in ./dist (ARCHS=$(ARCHS))'
 	@echo 'make test-dist    install the packages in ./dist on a copy of this machine, and use them (as root)'
+	@echo 'make test-nodes   the kubeadm page and the Helm chart on nodes with a real kubelet (as root; NODE_TESTS=TestShort for a short form)'
 	@echo 'make run          start a member on http://127.0.0.1:2379, data in ./data (ARGS=... for more flags)'
 	@echo 'make cluster      three members on 127.0.0.1, data in ./data/cluster (MEMBERS=5 ARGS=...)'
 	@echo 'make test         the tests of every package, with short histories; they need nothing else'
@@ -166,6 +169,13 @@ dist:
 .PHONY: test-dist
 test-dist:
 	PEBBLEDASH_INSTALL=1 go test -C manifests/packages -count=1 -v
+
+# "make -o dist test-nodes" uses the images that are in ./dist.
+.PHONY: test-nodes
+test-nodes: ARCHS = $(shell go env GOARCH)
+test-nodes: dist
+	programs=$$(gateway/conformance/nodes/install.sh); PEBBLEDASH_NODES=$$programs \
+		go test -vet=off ./gateway/conformance/nodes -count=1 -v -timeout 90m -run '$(NODE_TESTS)'
 
 .PHONY: run
 run: build-dev

@@ -1,4 +1,4 @@
-# kubeadm's /etc/kubernetes/manifests/etcd.yaml, with another image, command and user,
+# kubeadm's /etc/kubernetes/manifests/etcd.yaml, with another image and startup probe,
 # and nothing else. See README.md for what to change.
 apiVersion: v1
 kind: Pod
@@ -13,7 +13,7 @@ metadata:
 spec:
   containers:
     - command:
-        - pebbledash
+        - etcd
         - --advertise-client-urls=https://10.0.0.1:2379
         - --cert-file=/etc/kubernetes/pki/etcd/server.crt
         - --client-cert-auth=true
@@ -33,7 +33,7 @@ spec:
         - --snapshot-count=10000
         - --trusted-ca-file=/etc/kubernetes/pki/etcd/ca.crt
         - --watch-progress-notify-interval=5s
-      image: registry.example.com/pebbledash:v0.1.0
+      image: registry.example.com/pebbledash/etcd:v0.1.0
       imagePullPolicy: IfNotPresent
       livenessProbe:
         failureThreshold: 8
@@ -67,7 +67,8 @@ spec:
         failureThreshold: 24
         httpGet:
           host: 127.0.0.1
-          path: /readyz
+          # With /readyz, the kubelet would kill a repair or a conversion after four minutes.
+          path: /livez
           port: probe-port
           scheme: HTTP
         initialDelaySeconds: 10
@@ -82,8 +83,6 @@ spec:
   priority: 2000001000
   priorityClassName: system-node-critical
   securityContext:
-    # As in etcd's image: only root may read kubeadm's keys and /var/lib/etcd.
-    runAsUser: 0
     seccompProfile:
       type: RuntimeDefault
   volumes:
