@@ -50,7 +50,7 @@ type Settings struct {
 // The costs of a conversion, rounded up from the figures in docs/operations/convert.md.
 const (
 	startDuration  = 5 * time.Second
-	bytesPerSecond = 40 << 20
+	bytesPerSecond = 60 << 20
 )
 
 // Judge adds the findings about a cluster.
@@ -96,10 +96,15 @@ func (r *Report) judgeMember(m Member) {
 }
 
 func (r *Report) judgeKeys(s Survey, set Settings) {
+	if s.IsSearchCut {
+		r.Addf(Note, "prefix", "stopped the search for control planes early, to spare etcd; the conversion reads all keys")
+	}
+	if len(s.Planes) == 0 {
+		r.Addf(Note, "prefix", "found no control plane of Kubernetes")
+		return
+	}
 	missed := set.Routes.Misses(s.Planes)
 	switch pattern, ok := route.CommonPattern(s.Planes); {
-	case len(s.Planes) == 0:
-		r.Addf(Note, "prefix", "found no Kubernetes objects")
 	case len(missed) == 0:
 		r.Addf(OK, "prefix", "Kubernetes' objects are below %s", route.Summarize(s.Planes))
 	case len(missed) < len(s.Planes):

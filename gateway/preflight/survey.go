@@ -21,12 +21,20 @@ import (
 // surveyTimeout limits a whole survey.
 const surveyTimeout = 2 * time.Minute
 
+// maxCountedKeys limits the search for control planes. etcd counts all keys of a range, even if it returns only one.
+const maxCountedKeys = 20_000_000
+
+// rangeCostKeys is the cost of a request itself, in counted keys.
+const rangeCostKeys = 4000
+
 // A Survey describes a running etcd cluster.
 type Survey struct {
 	Members []Member
 	Alarms  []string
 	Keys    int64
 	Planes  []route.Prefix
+	// IsSearchCut is set if Planes may be incomplete.
+	IsSearchCut bool
 	// Encrypted lists the control planes whose first Secret is encrypted.
 	Encrypted []route.Prefix
 }
@@ -84,10 +92,12 @@ func (s *Survey) askMember(ctx context.Context, cfg dial.Config, listed *pb.Memb
 }
 
 func (s *Survey) readKeys(ctx context.Context, kv pb.KVClient) error {
+	var counted int64
 	first := func(span mvcc.Span, keysOnly bool) (*mvccpb.KeyValue, error) {
 		r, err := kv.Range(ctx, &pb.RangeRequest{
 			Key: []byte(cmp.Or(string(span.Key), "\x00")), RangeEnd: []byte(cmp.Or(string(span.End), "\x00")), Limit: 1, KeysOnly: keysOnly,
 		})
+		counted += r.GetCount() + rangeCostKeys
 		if s.Keys = max(s.Keys, r.GetCount()); len(r.GetKvs()) == 0 {
 			return nil, err
 		}
@@ -98,6 +108,10 @@ func (s *Survey) readKeys(ctx context.Context, kv pb.KVClient) error {
 	}
 	planes := route.NewPlanes(route.DefaultEtcdPrefix)
 	err := planes.Discover(func(span mvcc.Span) ([]byte, error) {
+		if counted > maxCountedKeys {
+			s.IsSearchCut = true
+			return nil, nil
+		}
 		found, err := first(span, true)
 		return found.GetKey(), err
 	})

@@ -197,6 +197,7 @@ func setMembers(t *testing.T, path string, members []snapshot.Member) {
 func TestKillAtEachStep(t *testing.T) {
 	for _, size := range []int{1, 3} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
+			t.Parallel()
 			if size > 1 && testing.Short() {
 				t.Skip("takes a minute")
 			}

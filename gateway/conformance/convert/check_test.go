@@ -11,6 +11,7 @@ import (
 func TestCheck(t *testing.T) {
 	c := newCluster(t, 3)
 	c.swapAll(c.etcd)
+	require.Contains(t, c.run(0, "check", "--endpoints", c.configs[0].ClientURL), "no control plane")
 	for _, key := range []string{"namespaces/kube-system", "namespaces/default", "ranges/serviceips", "secrets/default/a"} {
 		c.put(0, "/shop/"+key, "k8s:enc:aescbc:v1:key:private")
 	}

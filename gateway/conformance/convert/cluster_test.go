@@ -18,6 +18,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 const hangTimeout = 2 * time.Minute
@@ -111,7 +112,7 @@ func (c *cluster) refusal(i int, program string) string {
 func (c *cluster) awaitExit(i int) string {
 	select {
 	case <-c.members[i].Exited():
-	case <-time.After(hangTimeout):
+	case <-clock.Real{}.After(hangTimeout):
 		c.t.Fatal("the member keeps running")
 	}
 	return c.log(i)
