@@ -84,7 +84,8 @@ func TestMetadataIsReadWithoutValues(t *testing.T) {
 			h, _, err := s.Head(kv.Key)
 			require.NoError(t, err)
 			require.Equal(t, mvcc.Head{Mod: s.Revision(), Create: 2, Version: s.Revision() - 1, Lease: 7}, h)
-			require.Equal(t, h, mvcc.Head{Mod: kv.ModRevision, Create: kv.CreateRevision, Version: kv.Version, Lease: kv.Lease})
+			got := mvcc.Head{Mod: kv.ModRevision, Create: kv.CreateRevision, Version: kv.Version, Lease: kv.Lease}
+			require.Equal(t, h, got)
 		}
 		require.NoError(t, sc.Close())
 		n, err := s.CountSelection(t.Context(), mvcc.Selection{Lease: 7})

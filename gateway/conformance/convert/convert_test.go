@@ -177,3 +177,18 @@ func TestMemberRemovedMeanwhile(t *testing.T) {
 	require.Len(t, must(c.client(0).MemberList(c.ctx())).Members, 2)
 	require.Len(t, must(c.client(0).Get(c.ctx(), "a")).Kvs, 1)
 }
+
+func TestRevertOfCopyLeavesOriginalLog(t *testing.T) {
+	walDir := "--wal-dir=" + t.TempDir() + "/wal"
+	c := newCluster(t, 1, walDir)
+	c.swapAll(c.ours)
+	c.put(0, "a", "1")
+	want := c.dump(0)
+	c.stop(0)
+	copied := t.TempDir()
+	require.NoError(t, os.CopyFS(copied, os.DirFS(c.path(0, ""))))
+	require.Contains(t, c.run(1, "revert", copied), "if this directory is a copy")
+	c.run(0, "revert", c.path(0, ""), walDir)
+	c.swapAll(c.etcd)
+	c.requireAll(want)
+}
