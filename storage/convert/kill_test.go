@@ -54,7 +54,7 @@ type node struct {
 
 func (n *node) config() member.Config {
 	l, err := net.Listen("tcp", n.address)
-	assert.NoError(n.t, err)
+	assert.NoError(n.t, err) //nolint:testifylint // config also runs outside the test's goroutine.
 	return member.Config{
 		Dir: n.path(), Name: n.address, PeerURLs: []string{"http://" + n.address}, ClientURLs: []string{"http://client:1"},
 		InitialCluster: n.address + "=http://" + n.address, PeerListeners: []net.Listener{l},
