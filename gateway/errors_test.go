@@ -24,6 +24,7 @@ import (
 // each.
 var untranslatedErrors = map[string]string{
 	"snapshot.ErrDamaged":        "only a restore returns it, and no server runs then",
+	"etcddir.ErrNoLog":           "only a conversion or a restore reads etcd's files",
 	"engine.ErrBadNote":          "only a start reads notes",
 	"engine.ErrNotFound":         "mvcc turns it into an absent key",
 	"engine.ErrStillOpen":        "the member logs it at its start, and runs without the history",

@@ -129,7 +129,8 @@ func (f Folder) lock() (unlock func(), err error) {
 	if errors.Is(syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB), syscall.EWOULDBLOCK) {
 		return nil, errors.Join(fmt.Errorf("%w: another process is converting %s", member.ErrLocked, f.DataDir), dir.Close())
 	}
-	return func() { _ = dir.Close() }, nil
+	// Closing is not enough: a forked process shares the lock until its exec.
+	return func() { _, _ = syscall.Flock(int(dir.Fd()), syscall.LOCK_UN), dir.Close() }, nil
 }
 
 // steps runs the functions in order, until one fails.

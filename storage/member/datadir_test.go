@@ -211,7 +211,7 @@ func TestDataDirRefuses(t *testing.T) {
 		{"the log files are gone, and log/ is a mount point", "is missing the subdirectory raft/", map[string]string{"VERSION": version(`"format": 1`, `"format": 6`, "46bebc5b", "1e9db2f8"), "state/x": "", "log/lost+found/x": ""}},
 		{"the state is gone", "is missing the subdirectory state/", map[string]string{"VERSION": testVersion, "log/x": ""}},
 		{
-			"newer", `refusing to open data directory /var/lib/pebbledash: the data was written by a newer Pebbledash (got format level 99, want at most 6; the directory was created by version "9.9.9"); upgrade the binary`,
+			"newer", `refusing to open data directory /var/lib/pebbledash: the data was written by a newer Pebbledash (got format level 99, want at most 7; the directory was created by version "9.9.9"); upgrade the binary`,
 			map[string]string{"VERSION": `{"format": 99, "created_by": "9.9.9", "cluster_id": 17, "shape": "round"}`},
 		},
 		{"empty VERSION", "/var/lib/pebbledash/VERSION is damaged: unexpected end of JSON input", map[string]string{"VERSION": ""}},

@@ -1,10 +1,10 @@
 package member_test
 
 import (
+	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -12,27 +12,27 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// hookReader is a Reader that calls a function after its first Get.
+// hookReader is a Reader that calls a function once its first Scan has begun. Comparisons use Scan.
 type hookReader struct {
 	evaluate.Reader
-	afterGet *func()
+	afterScan *func()
 }
 
-func (r hookReader) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
-	kv, err := r.Reader.Get(key, rev)
-	if hook := *r.afterGet; hook != nil {
-		*r.afterGet = nil
+func (r hookReader) Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error) {
+	cursor, err := r.Reader.Scan(ctx, span, rev)
+	if hook := *r.afterScan; hook != nil {
+		*r.afterScan = nil
 		hook()
 	}
-	return kv, err
+	return cursor, err
 }
 
 // TestCompactionOvertakesTransaction checks that a transaction's comparison and branch see the same state, even if a
 // compaction runs between them.
 func TestCompactionOvertakesTransaction(t *testing.T) {
-	var afterGet func()
+	var afterScan func()
 	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) {
-		cfg.WrapReader = func(r evaluate.Reader) evaluate.Reader { return hookReader{r, &afterGet} }
+		cfg.WrapReader = func(r evaluate.Reader) evaluate.Reader { return hookReader{r, &afterScan} }
 	})
 	defer func() { require.NoError(t, m.Close()) }()
 	k := []byte("k")
@@ -46,7 +46,7 @@ func TestCompactionOvertakesTransaction(t *testing.T) {
 
 	// Run these writes after the transaction's comparison and before its branch. They change the compared key, and
 	// compact away the revision that the branch reads.
-	afterGet = func() {
+	afterScan = func() {
 		put()
 		do(t, m, &evaluate.Compact{Revision: 3})
 	}
@@ -59,7 +59,7 @@ func TestCompactionOvertakesTransaction(t *testing.T) {
 	// reads the compacted revision 2.
 	put()
 	once.Compare[0].Number = 5
-	afterGet = func() { do(t, m, &evaluate.Compact{Revision: 5}) }
+	afterScan = func() { do(t, m, &evaluate.Compact{Revision: 5}) }
 	_, err = m.Read(t.Context(), once, false, evaluate.TableVersion{})
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 }
