@@ -256,7 +256,7 @@ func (c *auditCluster) testNoBodies(t *testing.T) {
 	for _, m := range c.store {
 		all, err := os.ReadFile(m.process.log)
 		require.NoError(t, err)
-		require.NoError(t, filepath.WalkDir(filepath.Join(c.dir, m.name+".data", "history", "audit"), func(path string, d fs.DirEntry, err error) error {
+		require.NoError(t, filepath.WalkDir(filepath.Join(c.dir, m.name+".data", "member", "history", "audit"), func(path string, d fs.DirEntry, err error) error {
 			if err == nil && !d.IsDir() {
 				content, _ := os.ReadFile(path) // Ignore the error: the member may have deleted the file.
 				all = append(all, content...)
