@@ -194,3 +194,20 @@ func firingAlerts(t *testing.T, alerts map[string]string, series string) []strin
 	}
 	return fire
 }
+
+func TestEveryAlertHasRunbook(t *testing.T) {
+	sections := map[string]string{}
+	for section := range strings.SplitSeq(read(t, root+"/../docs/alerts.md"), "\n## ") {
+		title, text, _ := strings.Cut(section, "\n")
+		sections["docs/alerts.md#"+strings.ReplaceAll(strings.ToLower(title), " ", "-")] = text
+	}
+	groups, errs := rulefmt.Parse([]byte(read(t, root+"/monitoring/rules.yaml")), false, model.LegacyValidation, promQLParser, slog.New(slog.DiscardHandler))
+	require.Empty(t, errs)
+	for _, group := range groups.Groups {
+		for _, rule := range group.Rules {
+			if rule.Alert != "" {
+				require.Contains(t, sections[rule.Annotations["runbook"]], "`"+rule.Alert+"`")
+			}
+		}
+	}
+}
