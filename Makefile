@@ -11,7 +11,7 @@ export PEBBLEDASH_CACHE := $(CACHE)
 
 VERSION ?= $(shell git describe --tags --match 'v*' --always --dirty 2>/dev/null || echo unknown)
 COMMIT ?= $(shell git rev-parse --short HEAD 2>/dev/null || echo unknown)
-APP := github.com/pebbledash/pebbledash/cmd/pebbledash/app
+APP := github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli
 PROFILE := cmd/pebbledash/cpu.pgo
 LDFLAGS := -X $(APP).version=$(VERSION) -X $(APP).gitSHA=$(COMMIT)
 
@@ -174,8 +174,8 @@ test-dist:
 .PHONY: test-nodes
 test-nodes: ARCHS = $(shell go env GOARCH)
 test-nodes: dist
-	programs=$$(gateway/conformance/nodes/install.sh); PEBBLEDASH_NODES=$$programs \
-		go test -vet=off ./gateway/conformance/nodes -count=1 -v -timeout 90m -run '$(NODE_TESTS)'
+	programs=$$(cmd/pebbledash/e2e/nodes/install.sh); PEBBLEDASH_NODES=$$programs \
+		go test -vet=off ./cmd/pebbledash/e2e/nodes -count=1 -v -timeout 90m -run '$(NODE_TESTS)'
 
 .PHONY: run
 run: build-dev
@@ -212,7 +212,7 @@ test-long: $(LONG_PARTS:%=test-long-%)
 # Without storage/sim, which test-long-model runs.
 test-long-packages: build
 	benchmarks/peers/build.sh etcd-all released-all
-	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) go test -vet=off -timeout 20m ./storage/member $$(go list ./... | grep -v -e /gateway/conformance -e /storage/sim$$)
+	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) go test -vet=off -timeout 20m ./storage/member $$(go list ./... | grep -v -e /cmd/pebbledash/e2e -e /storage/sim$$)
 
 # The conformance packages that take longest.
 SLOWEST := snapshot faults calls operations backups outage cluster
@@ -220,7 +220,7 @@ SLOWEST := snapshot faults calls operations backups outage cluster
 # These tests often wait for servers, so more packages run at once than there are processors.
 test-long-conformance: build
 	benchmarks/peers/build.sh etcd-all released-all
-	go test -vet=off -p 3 -timeout 30m $(SLOWEST:%=./gateway/conformance/%) ./gateway/conformance/...
+	go test -vet=off -p 3 -timeout 30m $(SLOWEST:%=./cmd/pebbledash/e2e/%) ./cmd/pebbledash/e2e/...
 
 test-long-modules: build
 	$(call in-other-modules,go test -count=1 -timeout 20m ./...)
@@ -244,7 +244,7 @@ test-race: build
 	go test -race -timeout 20m ./...
 
 # The nested modules that are linted by themselves.
-LINTED := gateway/conformance/manifests manifests/packages
+LINTED := manifests/test manifests/packages
 
 .PHONY: lint
 lint: $(GOLANGCI)
@@ -265,69 +265,69 @@ fmt: $(GOLANGCI)
 $(GOLANGCI):
 	GOBIN=$(@D) CGO_ENABLED=0 nice go install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI_VERSION)
 
-# These targets search for bugs, so unlike CI they use new seeds. See pkg/seeds.
+# These targets search for bugs, so unlike CI they use new seeds. See pkg/testing/seeds.
 sequence kill outages faults: export PEBBLEDASH_SEED ?= new
 
 .PHONY: conformance
 conformance: build
 	benchmarks/peers/build.sh etcd-all released-all
-	go test -timeout 30m ./gateway/conformance/... -count=1
-	go test -C gateway/conformance/http2 -count=1
+	go test -timeout 30m ./cmd/pebbledash/e2e/... -count=1
+	go test -C gateway/internal/transport/http2 -count=1
 
 .PHONY: console
 console: build
-	gateway/conformance/console/install.sh
-	go test -C gateway/conformance/console -count=1
+	cmd/pebbledash/e2e/console/install.sh
+	go test -C cmd/pebbledash/e2e/console -count=1
 
 .PHONY: sequence
 sequence: build
 	benchmarks/peers/build.sh etcd
-	go test ./gateway/conformance/sequence -count=1 -v -timeout 60m -ops $(OPS) -seed $(SEED)
+	go test ./cmd/pebbledash/e2e/sequence -count=1 -v -timeout 60m -ops $(OPS) -seed $(SEED)
 
 .PHONY: manifests
 manifests: build
-	go test -C gateway/conformance/manifests -count=1
+	go test -C manifests/test -count=1
 
 .PHONY: operations
 operations: build
 	benchmarks/peers/build.sh etcd-all
-	go test ./gateway/conformance/operations -count=1 -v -timeout 20m
+	go test ./cmd/pebbledash/e2e/operations -count=1 -v -timeout 20m
 
 .PHONY: kube
 kube: build
 	benchmarks/peers/build.sh etcd-all kube-all
-	gateway/conformance/kube138.sh
-	PEBBLEDASH_KUBE=1 go test ./gateway/conformance/kube -count=1 -v -timeout 30m
+	cmd/pebbledash/e2e/kube138.sh
+	PEBBLEDASH_KUBE=1 go test ./cmd/pebbledash/e2e/kube -count=1 -v -timeout 30m
 
 .PHONY: kube-storm
 kube-storm: build
 	benchmarks/peers/build.sh etcd-all kube-all
-	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_STORM=1 go test ./gateway/conformance/kube -count=1 -v -timeout 90m -run TestStorm
+	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_STORM=1 go test ./cmd/pebbledash/e2e/kube -count=1 -v -timeout 90m -run TestStorm
 
 .PHONY: kube-move
 kube-move: build
 	benchmarks/peers/build.sh etcd-all kube-all
-	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_MOVE_MB=$(MOVE_MB) go test ./gateway/conformance/kube -count=1 -v -timeout 120m -run TestMove
+	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_MOVE_MB=$(MOVE_MB) go test ./cmd/pebbledash/e2e/kube -count=1 -v -timeout 120m -run TestMove
 
 .PHONY: older-etcd
 older-etcd: build
 	benchmarks/peers/build.sh etcd-all
-	gateway/conformance/snapshot/older.sh
+	cmd/pebbledash/e2e/snapshot/older.sh
 
 .PHONY: kube-undo
 kube-undo: build
-	helm=$$(gateway/conformance/kube/install.sh); PATH=$$PATH:$$helm PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_UNDO=1 \
-		go test ./gateway/conformance/kube -count=1 -v -timeout 60m -run 'TestAccidents|TestUndoInLargeCluster'
+	helm=$$(cmd/pebbledash/e2e/kube/install.sh); PATH=$$PATH:$$helm PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_UNDO=1 \
+		go test ./cmd/pebbledash/e2e/kube -count=1 -v -timeout 60m -run 'TestAccidents|TestUndoInLargeCluster'
 
 .PHONY: kube-tenants
 kube-tenants: build
 	benchmarks/peers/build.sh etcd-all kube-all
-	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_TENANTS=1 go test ./gateway/conformance/kube -count=1 -v -run TestTenants
+	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_TENANTS=1 go test ./cmd/pebbledash/e2e/kube -count=1 -v -run TestTenants
 
 .PHONY: kube-backup
 kube-backup: build
-	gateway/conformance/backups/install.sh
-	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_FOLLOW=$(FOLLOW) go test ./gateway/conformance/kube -count=1 -v -timeout 60m -run TestBackups
+	cmd/pebbledash/e2e/backups/install.sh
+	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_FOLLOW=$(FOLLOW) go test ./cmd/pebbledash/e2e/kube -count=1 -v -timeout 60m -run TestBackups
 
 .PHONY: kubemark
 kubemark:
@@ -335,20 +335,20 @@ kubemark:
 
 .PHONY: kill
 kill: build
-	PEBBLEDASH_KILLS=$(KILLS) go test ./gateway/conformance/crash -count=1 -v -timeout 60m
+	PEBBLEDASH_KILLS=$(KILLS) go test ./cmd/pebbledash/e2e/crash -count=1 -v -timeout 60m
 
 .PHONY: outages
 outages: build
-	go test ./gateway/conformance/outage -count=1 -v -timeout 12h -args -rounds=$(ROUNDS) -programs=$(PROGRAMS)
+	go test ./cmd/pebbledash/e2e/outage -count=1 -v -timeout 12h -args -rounds=$(ROUNDS) -programs=$(PROGRAMS)
 
 .PHONY: faults
 faults: build
 	benchmarks/peers/build.sh etcd
-	go test -C gateway/conformance/faults -count=$(COUNT) -v -timeout 12h -run 'TestFaults/$(FAULTS)' -peers -duration=$(DURATION) -short-logs=$(SHORT_LOGS) -clocks=$(CLOCKS)
+	go test -C cmd/pebbledash/e2e/faults -count=$(COUNT) -v -timeout 12h -run 'TestFaults/$(FAULTS)' -peers -duration=$(DURATION) -short-logs=$(SHORT_LOGS) -clocks=$(CLOCKS)
 
 .PHONY: calls
 calls:
-	go test ./gateway/conformance/calls -count=1 -v
+	go test ./cmd/pebbledash/e2e/calls -count=1 -v
 
 .PHONY: simulate
 simulate:
@@ -364,7 +364,7 @@ damage:
 .PHONY: kube-repair
 kube-repair: build
 	benchmarks/peers/build.sh etcd-all kube-all
-	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_REPAIR_MB=$(or $(REPAIR_MB),1000) go test ./gateway/conformance/kube -count=1 -v -timeout 60m -run TestRepair
+	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_REPAIR_MB=$(or $(REPAIR_MB),1000) go test ./cmd/pebbledash/e2e/kube -count=1 -v -timeout 60m -run TestRepair
 
 .PHONY: liveness
 liveness:
@@ -381,12 +381,12 @@ bench: build
 .PHONY: bench-weekly
 bench-weekly: build
 	benchmarks/peers/build.sh etcd
-	go test -C gateway/conformance/faults -count=1 -v -timeout 2h -run TestRoutineMaintenance -peers -weekly=$(WEEKLY) -chores='$(CHORES)'
+	go test -C cmd/pebbledash/e2e/faults -count=1 -v -timeout 2h -run TestRoutineMaintenance -peers -weekly=$(WEEKLY) -chores='$(CHORES)'
 
 .PHONY: bench-storms
 bench-storms: build
 	benchmarks/peers/build.sh etcd
-	go test -C gateway/conformance/faults -count=1 -v -timeout 1h -run TestStorms -peers -storm=12s
+	go test -C cmd/pebbledash/e2e/faults -count=1 -v -timeout 1h -run TestStorms -peers -storm=12s
 
 .PHONY: bench-goals
 bench-goals:

@@ -18,7 +18,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/pebbledash/pebbledash/benchmarks/process"
-	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
+	"github.com/pebbledash/pebbledash/pkg/testing/server/subprocess"
 )
 
 // backupEvery selects the keys that are rewritten between two backups: every 101st. The stride is prime, so that the

@@ -20,8 +20,8 @@ import (
 
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
-	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
-	"github.com/pebbledash/pebbledash/pkg/ports"
+	"github.com/pebbledash/pebbledash/pkg/testing/ports"
+	"github.com/pebbledash/pebbledash/pkg/testing/server/subprocess"
 )
 
 var (

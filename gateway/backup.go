@@ -33,7 +33,7 @@ type backupServer struct {
 	stalls *stallMonitor
 	// changeSets counts the Changes calls that have sent all their changes.
 	changeSets prometheus.Counter
-	// rehearsal holds the times that "backup follow" has last reported, for gateway/checkup.
+	// rehearsal holds the times that "backup follow" has last reported, for gateway/operators/checkup.
 	rehearsal *prometheus.GaugeVec
 }
 

@@ -135,7 +135,7 @@ type Config struct {
 // Transport names an implementation of gRPC for the client ports.
 type Transport string
 
-// TransportPebbledash selects our own gRPC server (gateway/transport). TransportGRPCGo selects grpc-go.
+// TransportPebbledash selects our own gRPC server (gateway/internal/transport). TransportGRPCGo selects grpc-go.
 const (
 	TransportPebbledash Transport = "pebbledash"
 	TransportGRPCGo     Transport = "grpc-go"

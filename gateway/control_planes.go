@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
-	"github.com/pebbledash/pebbledash/gateway/users"
+	"github.com/pebbledash/pebbledash/gateway/internal/users"
 )
 
 // controlPlanesServer serves the ControlPlanes service.

@@ -3,7 +3,7 @@ package gateway
 import (
 	"time"
 
-	"github.com/pebbledash/pebbledash/gateway/users"
+	"github.com/pebbledash/pebbledash/gateway/internal/users"
 )
 
 // The time limit of a backup or snapshot is copyGrace + size/minCopyBytesPerSecond. Without it, a slow client that

@@ -13,7 +13,7 @@
 //	 [8] gateway/watchcache  keeps recent events and listed objects in memory, and serves watchers
 //	 [9] gateway             sends events to clients (watch_stream.go, watch_send.go)
 //
-// Before [2], gateway/users identifies the caller and checks its permissions.
+// Before [2], gateway/internal/users identifies the caller and checks its permissions.
 //
 // Steps [4] to [7] run inside the process's *member.Member, which implements the Store.
 //
@@ -91,7 +91,7 @@
 //	slow_log.go            the log of slow calls
 //	refusal_log.go         the log of calls that were refused because of a limit
 //
-// This package encodes messages with the help of gateway/pbencode; gateway/transport frames and sends them.
+// This package encodes messages with the help of gateway/internal/pbencode; gateway/internal/transport frames and sends them.
 // In a migration from another cluster, gateway/migrate sends the data, and migration.go receives it.
 //
 // # Paths of requests
@@ -99,18 +99,18 @@
 // The [Server] accepts and intercepts calls. The services answer them, and have no reference to the Server.
 // services.go passes each service its dependencies.
 //
-// Each method of the API checks its request and its caller (gateway/users), translates the request, calls the
+// Each method of the API checks its request and its caller (gateway/internal/users), translates the request, calls the
 // [Store], and fills in the response header. Here are three examples; the numbers refer to the steps at the top:
 //
-//	a put    gateway/connmux -> gateway/transport -> call_batch.go, async_call.go -> write.go -> [2] -> [3]
-//	a watch  gateway/connmux -> gateway/transport -> server_stream.go -> watch.go, watch_stream.go -> [8]
-//	a login  gateway/connmux -> gateway/transport -> unary_call.go -> admit.go -> auth.go -> gateway/users
+//	a put    gateway/serving/connmux -> gateway/internal/transport -> call_batch.go, async_call.go -> write.go -> [2] -> [3]
+//	a watch  gateway/serving/connmux -> gateway/internal/transport -> server_stream.go -> watch.go, watch_stream.go -> [8]
+//	a login  gateway/serving/connmux -> gateway/internal/transport -> unary_call.go -> admit.go -> auth.go -> gateway/internal/users
 //
 // docs/architecture.md lists the functions that a put passes through.
 //
-// HTTP requests pass through http.go and gateway/httpaccess, and reach gateway/health, gateway/pages or
-// gateway/jsonapi. The JSON API and the Lock and Election services work as gRPC clients of this same server, through
-// gateway/loopback. None of these subpackages imports package gateway.
+// HTTP requests pass through http.go and gateway/serving/httpaccess, and reach gateway/serving/health, gateway/serving/pages or
+// gateway/serving/jsonapi. The JSON API and the Lock and Election services work as gRPC clients of this same server, through
+// gateway/internal/loopback. None of these subpackages imports package gateway.
 //
 // # Promises to clients
 //

@@ -5,7 +5,7 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/pebbledash/pebbledash/gateway/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )

@@ -5,12 +5,12 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/pebbledash/pebbledash/gateway/pbencode"
-	"github.com/pebbledash/pebbledash/gateway/transport"
+	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 )
 
 // Most responses have only a key or two. This file encodes such responses straight into the output buffer of
-// gateway/transport.
+// gateway/internal/transport.
 
 // These protobuf tags are fixed by etcd's protocol.
 const (

@@ -3,7 +3,7 @@ package gateway
 import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/pebbledash/pebbledash/gateway/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
 )
 
 // header returns a new response header with the given revision. 0 means the store's current revision.

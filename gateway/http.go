@@ -16,10 +16,10 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 
-	"github.com/pebbledash/pebbledash/gateway/health"
-	"github.com/pebbledash/pebbledash/gateway/httpaccess"
-	"github.com/pebbledash/pebbledash/gateway/jsonapi"
-	"github.com/pebbledash/pebbledash/gateway/pages"
+	"github.com/pebbledash/pebbledash/gateway/serving/health"
+	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
+	"github.com/pebbledash/pebbledash/gateway/serving/jsonapi"
+	"github.com/pebbledash/pebbledash/gateway/serving/pages"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
 

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/pebbledash/pebbledash/gateway/loopback"
+	"github.com/pebbledash/pebbledash/gateway/internal/loopback"
 )
 
 // loopbackClients creates etcd clients that call this server. The Lock and Election services use them.

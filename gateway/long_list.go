@@ -11,12 +11,12 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/pebbledash/pebbledash/gateway/pbencode"
-	"github.com/pebbledash/pebbledash/gateway/transport"
+	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// The answer to a Range is one message, and may be as large as the store. With gateway/transport, a long answer is sent
+// The answer to a Range is one message, and may be as large as the store. With gateway/internal/transport, a long answer is sent
 // while it is still being read, so it needs only a few buffers.
 //
 // A gRPC message begins with its length, so the store first measures the range. The measured size might be a few bytes

@@ -22,7 +22,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
-	"github.com/pebbledash/pebbledash/gateway/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )

@@ -7,11 +7,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/pebbledash/pebbledash/gateway/users"
+	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// The functions in this file call gateway/users, and translate its errors to gRPC errors.
+// The functions in this file call gateway/internal/users, and translate its errors to gRPC errors.
 
 func newAuthority(cfg *Config, store Store, stopping <-chan struct{}) *users.Authority {
 	newTokens := cfg.Tokens

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/pebbledash/pebbledash/gateway/health"
+	"github.com/pebbledash/pebbledash/gateway/serving/health"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
-	"github.com/pebbledash/pebbledash/gateway/transport"
+	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 )
 
 // maxReadDelay is how long a slow read may delay the other reads in its batch.

@@ -15,11 +15,11 @@ import (
 	"google.golang.org/grpc/health"
 	"google.golang.org/grpc/keepalive"
 
-	"github.com/pebbledash/pebbledash/gateway/connmux"
-	"github.com/pebbledash/pebbledash/gateway/httpaccess"
-	"github.com/pebbledash/pebbledash/gateway/loopback"
-	"github.com/pebbledash/pebbledash/gateway/pages"
-	"github.com/pebbledash/pebbledash/gateway/transport"
+	"github.com/pebbledash/pebbledash/gateway/internal/loopback"
+	"github.com/pebbledash/pebbledash/gateway/internal/transport"
+	"github.com/pebbledash/pebbledash/gateway/serving/connmux"
+	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
+	"github.com/pebbledash/pebbledash/gateway/serving/pages"
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
@@ -30,7 +30,7 @@ const (
 	// 16 MiB.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
-	// maxHeaderBytes limits the size of a call's headers when grpc-go serves clients. gateway/transport has the same
+	// maxHeaderBytes limits the size of a call's headers when grpc-go serves clients. gateway/internal/transport has the same
 	// limit.
 	maxHeaderBytes = 64 << 10
 )

@@ -10,7 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/pebbledash/pebbledash/pkg/seeds"
+	"github.com/pebbledash/pebbledash/pkg/testing/seeds"
 )
 
 func TestCheckOverlaps(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/mem"
 
-	"github.com/pebbledash/pebbledash/gateway/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pebbledash/pebbledash/gateway/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
 )
 
 func randomKV(rnd *rand.Rand) *mvccpb.KeyValue {

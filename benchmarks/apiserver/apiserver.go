@@ -18,9 +18,9 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/kubemark/exposition"
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
-	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
-	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
-	"github.com/pebbledash/pebbledash/pkg/ports"
+	"github.com/pebbledash/pebbledash/pkg/testing/certs"
+	"github.com/pebbledash/pebbledash/pkg/testing/ports"
+	"github.com/pebbledash/pebbledash/pkg/testing/server/subprocess"
 )
 
 // startTimeout is how long kube-apiserver may take to start. It allows for a busy machine.

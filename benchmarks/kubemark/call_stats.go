@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
+	"github.com/pebbledash/pebbledash/pkg/testing/kubeclient"
 )
 
 // callStats holds the latencies and failures of the benchmark's API calls. It is safe for concurrent use.

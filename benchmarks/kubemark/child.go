@@ -13,7 +13,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
-	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
+	"github.com/pebbledash/pebbledash/pkg/testing/server/subprocess"
 )
 
 // child is a process of the cluster. Its output is appended to dir/name.log.

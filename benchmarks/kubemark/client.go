@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/benchmarks/kubemark/exposition"
-	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
+	"github.com/pebbledash/pebbledash/pkg/testing/kubeclient"
 )
 
 // callTimeout equals kube-apiserver's timeout for requests other than watches.

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
+	"github.com/pebbledash/pebbledash/pkg/testing/certs"
 )
 
 const (

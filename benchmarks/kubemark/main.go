@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/benchmarks/about"
-	"github.com/pebbledash/pebbledash/gateway/conformance/netns"
+	"github.com/pebbledash/pebbledash/pkg/testing/netns"
 )
 
 // envInside is set for the process that runs inside the network namespace.

@@ -15,7 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
+	"github.com/pebbledash/pebbledash/pkg/testing/kubeclient"
 )
 
 // podWatcher measures the time from a pod's first watch event until the pod is Running.

@@ -1,7 +1,7 @@
 //go:build linux
 
 // Package process runs Pebbledash or etcd as a child process, and measures the resources that the child uses. It needs
-// Linux's /proc. Like gateway/conformance/server, it starts and stops the child with gateway/conformance/server/subprocess.
+// Linux's /proc. Like pkg/testing/server, it starts and stops the child with pkg/testing/server/subprocess.
 //
 //	process.go  one Server: flags, start, stop and kill; Launch and Dial
 //	cluster.go  several servers that form one store, their leader, and their total usage

@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"strconv"
 
-	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
+	"github.com/pebbledash/pebbledash/pkg/testing/certs"
 )
 
 // Options holds the settings that all members of a cluster share.

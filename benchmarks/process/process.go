@@ -22,7 +22,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
+	"github.com/pebbledash/pebbledash/pkg/testing/server/subprocess"
 )
 
 const (

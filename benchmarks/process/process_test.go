@@ -13,7 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/gateway/conformance/server/subprocess"
+	"github.com/pebbledash/pebbledash/pkg/testing/server/subprocess"
 )
 
 // TestUsage measures a process that computes and writes.

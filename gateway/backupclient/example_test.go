@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/gateway/backupclient"
-	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 

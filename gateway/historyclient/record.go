@@ -12,7 +12,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
-	"github.com/pebbledash/pebbledash/gateway/search"
+	"github.com/pebbledash/pebbledash/gateway/objects/search"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 

@@ -1,5 +1,5 @@
 // Package historypb is the Go code of Pebbledash's History service, pebbledash.history.v1.History.
-// gateway/protogen generates all other files from history.proto.
+// gateway/internal/protogen generates all other files from history.proto.
 package historypb
 
-//go:generate go run -C ../protogen .
+//go:generate go run -C ../internal/protogen .

@@ -8,8 +8,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 // This example lists the versions of a key. It uses the connection of etcd's client.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
-	"github.com/pebbledash/pebbledash/pkg/ports"
+	"github.com/pebbledash/pebbledash/pkg/testing/ports"
 )
 
 // hungMember accepts a request for a snapshot, and sends nothing.

@@ -7,9 +7,9 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/pebbledash/pebbledash/gateway/migrate"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 // This example copies a cluster until the destination has caught up, and then finishes the migration.

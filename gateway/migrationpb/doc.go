@@ -1,5 +1,5 @@
 // Package migrationpb is the Go code of Pebbledash's Migration service, which moves data into a running cluster.
-// gateway/protogen generates all other files from migration.proto. The service's client is gateway/migrate.
+// gateway/internal/protogen generates all other files from migration.proto. The service's client is gateway/migrate.
 package migrationpb
 
-//go:generate go run -C ../protogen .
+//go:generate go run -C ../internal/protogen .

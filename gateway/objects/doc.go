@@ -20,6 +20,6 @@
 //	lastmanager.go    fast lookup of an object's newest field manager
 //	manifest.go       manifests for kubectl apply, with special rules for Jobs and Pods; their order; objects that need none
 //
-// Two related tasks are done elsewhere: cmd/pebbledash/app/undo chooses the fields to restore, and storage/route maps
+// Two related tasks are done elsewhere: cmd/pebbledash/internal/undo chooses the fields to restore, and storage/route maps
 // resources to their keys.
 package objects

@@ -14,8 +14,8 @@ import (
 	"k8s.io/apiserver/pkg/endpoints/request"
 
 	"github.com/pebbledash/pebbledash/gateway"
-	"github.com/pebbledash/pebbledash/gateway/httpaccess"
-	"github.com/pebbledash/pebbledash/gateway/users"
+	"github.com/pebbledash/pebbledash/gateway/internal/users"
+	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 

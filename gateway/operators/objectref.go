@@ -1,7 +1,7 @@
 package operators
 
 import (
-	"github.com/pebbledash/pebbledash/gateway/search"
+	"github.com/pebbledash/pebbledash/gateway/objects/search"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 

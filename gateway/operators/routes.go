@@ -128,7 +128,7 @@ func (rt *router) addOpenAPI(version string) {
 }
 
 // addProbes adds /healthz, /livez and /readyz, which report only the health of this API. The member's health is
-// reported by gateway/health.
+// reported by gateway/serving/health.
 func (rt *router) addProbes(ctx context.Context) {
 	checks := []healthz.HealthChecker{healthz.PingHealthz, healthz.LogHealthz}
 	// These two checks always pass. They exist only to keep the URLs of earlier releases working.

@@ -15,8 +15,8 @@ import (
 	"k8s.io/apiserver/pkg/endpoints/request"
 	"k8s.io/apiserver/pkg/warning"
 
+	"github.com/pebbledash/pebbledash/gateway/objects/search"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
-	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 )
 

@@ -6,8 +6,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 // This example finds ConfigMaps by a label. It uses the connection of etcd's client.

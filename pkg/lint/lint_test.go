@@ -23,12 +23,12 @@ var allowedImporters = map[string][]string{
 	"github.com/minio/minio-go":           {"storage/backup/s3"},
 	"filippo.io/age":                      {"storage/backup"},
 	"go.etcd.io/bbolt":                    {"storage/snapshot"},
-	"go.etcd.io/etcd/api/v3/etcdserverpb": {"gateway", "benchmarks", "storage/etcddir"},
+	"go.etcd.io/etcd/api/v3/etcdserverpb": {"gateway", "cmd/pebbledash/e2e", "cmd/pebbledash/internal", "benchmarks", "pkg/testing", "storage/etcddir", "storage/sim/etcdop"},
 	"github.com/grpc-ecosystem":           {"gateway"},
 	"github.com/gorilla/websocket":        {"gateway"},
 	"go.opentelemetry.io":                 {"gateway", "cmd"},
-	"k8s.io/apiserver":                    {"gateway/admission", "gateway/serving", "gateway/operators", "gateway/conformance", "cmd/pebbledash/app/decrypt"},
-	"k8s.io/component-base":               {"cmd", "gateway/serving", "gateway/conformance"},
+	"k8s.io/apiserver":                    {"gateway/admission", "gateway/serving", "gateway/operators", "cmd/pebbledash/e2e", "cmd/pebbledash/internal/decrypt"},
+	"k8s.io/component-base":               {"cmd", "gateway/serving"},
 }
 
 // layer maps each top-level folder to its level. A package must not import from a higher level.
@@ -37,7 +37,7 @@ var layer = map[string]int{"pkg": 0, "storage": 1, "gateway": 2, "cmd": 3, "benc
 // importOrder lists the storage packages from the highest layer to the lowest. A package must not import one that is
 // listed before it.
 var importOrder = []string{
-	"storage/convert", "storage/etcddir",
+	"storage/autocompact", "storage/convert", "storage/etcddir",
 	"storage/inspect", "storage/member", "storage/peer", "storage/evaluate/codec", "storage/sequencer", "storage/group",
 	"storage/evaluate", "storage/keyspace", "storage/revline", "storage/lease", "storage/history", "storage/auditlog", "storage/backup", "storage/route",
 	"storage/snapshot", "storage/bolt", "storage/raftlog", "storage/mvcc", "storage/engine", "storage/auth",
@@ -181,7 +181,7 @@ func TestCheck(t *testing.T) {
 		{"gateway/router", "go.etcd.io/raft/v3", false},
 		{"storage/mvcc", "go.etcd.io/etcd/api/v3/mvccpb", true},
 		{"storage/mvcc", "go.etcd.io/etcd/api/v3/etcdserverpb", false},
-		{"gateway/conformance", "k8s.io/apiserver/pkg/storage/testing", true},
+		{"cmd/pebbledash/e2e", "k8s.io/apiserver/pkg/storage/testing", true},
 		{"storage/member", "k8s.io/component-base/metrics", false},
 		{"cmd/pebbledash/app/options", "k8s.io/component-base/cli/flag", true},
 	} {

@@ -18,8 +18,8 @@ func TestPackagesAreDescribed(t *testing.T) {
 	require.NoError(t, err)
 	for _, p := range list(t) {
 		dir := strings.TrimPrefix(p.ImportPath, module+"/")
-		// benchmarks/ and gateway/conformance/ list their packages in their own tables. storage/ itself has no code.
-		if within(dir, []string{"benchmarks", "gateway/conformance"}) || dir == "storage" {
+		// benchmarks/ and cmd/pebbledash/e2e/ list their packages in their own tables. storage/ itself has no code.
+		if within(dir, []string{"benchmarks", "cmd/pebbledash/e2e"}) || dir == "storage" {
 			continue
 		}
 		if !strings.Contains(string(page), "`"+dir+"`") {

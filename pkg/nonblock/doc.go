@@ -5,6 +5,6 @@
 // once, so it needs no monitoring. The package falls back to ordinary system calls for large transfers, and under the
 // race detector.
 //
-// gateway/transport calls [Read] and [Writev] directly. TLS and gRPC use the package through [Wrap]. All functions are
+// gateway/internal/transport calls [Read] and [Writev] directly. TLS and gRPC use the package through [Wrap]. All functions are
 // safe for concurrent use.
 package nonblock

@@ -1,5 +1,5 @@
 // Package auditlog stores the write requests that kube-apiserver reports through its audit webhook. Each request names
-// its user. Package gateway/authors adds the requests to the log, and later matches them with the versions of keys in
+// its user. Package gateway/objects/authors adds the requests to the log, and later matches them with the versions of keys in
 // the history (storage/history), to show which user made a change.
 //
 // The log is a separate Pebble database in the history's directory, and is not part of raft's state. kube-apiserver

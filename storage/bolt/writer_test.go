@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/bbolt"
 
-	"github.com/pebbledash/pebbledash/pkg/seeds"
+	"github.com/pebbledash/pebbledash/pkg/testing/seeds"
 	"github.com/pebbledash/pebbledash/storage/bolt"
 )
 

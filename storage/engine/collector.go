@@ -118,11 +118,11 @@ func (c *Collector) Describe(ch chan<- *prometheus.Desc) {
 // Collect sends the metrics of one database.
 func (c *Collector) Collect(ch chan<- prometheus.Metric, database string, m *Metrics, s *Stalls) {
 	for _, d := range c.all {
-		ch <- prometheus.MustNewConstMetric(d.desc, d.kind, d.value(m, s), database) //nolint:promlinter // It cannot parse this; gateway/conformance/metrics lints the served metrics.
+		ch <- prometheus.MustNewConstMetric(d.desc, d.kind, d.value(m, s), database) //nolint:promlinter // It cannot parse this; cmd/pebbledash/e2e/metrics lints the served metrics.
 	}
 	for i := range m.Levels {
 		for _, d := range c.levels {
-			ch <- prometheus.MustNewConstMetric(d.desc, d.kind, d.value(m, i), database, strconv.Itoa(i)) //nolint:promlinter // It cannot parse this; gateway/conformance/metrics lints the served metrics.
+			ch <- prometheus.MustNewConstMetric(d.desc, d.kind, d.value(m, i), database, strconv.Itoa(i)) //nolint:promlinter // It cannot parse this; cmd/pebbledash/e2e/metrics lints the served metrics.
 		}
 	}
 }

@@ -152,7 +152,7 @@ func (c *Collector) Collect(ch chan<- prometheus.Metric) {
 		s.first, s.entries, s.tailBytes = g.cfg.Log.size()
 		s.inflightEntries, s.inflightBytes = g.applier.inflight.size()
 		for _, d := range c.descs {
-			ch <- prometheus.MustNewConstMetric(d.desc, d.kind, d.value(&s), c.names[i]) //nolint:promlinter // It cannot parse this. The served metrics are linted (gateway/conformance/metrics).
+			ch <- prometheus.MustNewConstMetric(d.desc, d.kind, d.value(&s), c.names[i]) //nolint:promlinter // It cannot parse this. The served metrics are linted (cmd/pebbledash/e2e/metrics).
 		}
 	}
 }

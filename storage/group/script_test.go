@@ -14,7 +14,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/pkg/steps"
+	"github.com/pebbledash/pebbledash/pkg/testing/steps"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 

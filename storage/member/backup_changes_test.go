@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
-	"github.com/pebbledash/pebbledash/pkg/seeds"
+	"github.com/pebbledash/pebbledash/pkg/testing/seeds"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/engine"

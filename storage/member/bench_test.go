@@ -13,8 +13,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/pkg/ports"
 	"github.com/pebbledash/pebbledash/pkg/sysmon"
+	"github.com/pebbledash/pebbledash/pkg/testing/ports"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"

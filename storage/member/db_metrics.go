@@ -64,7 +64,7 @@ func (d *dbCollector) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (d *dbCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge := func(desc *prometheus.Desc, v float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, labels...) //nolint:promlinter // The linter cannot analyze this; gateway/conformance/metrics lints the served metrics.
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, labels...) //nolint:promlinter // The linter cannot analyze this; cmd/pebbledash/e2e/metrics lints the served metrics.
 	}
 	m := d.m
 	if !m.hold() {

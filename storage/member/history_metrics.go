@@ -35,7 +35,7 @@ func (m historyMetrics) collect(ch chan<- prometheus.Metric, kh *keyHistory, dis
 		return
 	}
 	send := func(desc *prometheus.Desc, kind prometheus.ValueType, v int64) {
-		ch <- prometheus.MustNewConstMetric(desc, kind, float64(v)) //nolint:promlinter // The linter cannot analyze this; gateway/conformance/metrics lints the served metrics.
+		ch <- prometheus.MustNewConstMetric(desc, kind, float64(v)) //nolint:promlinter // The linter cannot analyze this; cmd/pebbledash/e2e/metrics lints the served metrics.
 	}
 	var failed int64
 	if kh.usableStore() == nil {

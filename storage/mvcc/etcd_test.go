@@ -15,8 +15,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/pebbledash/pebbledash/gateway/conformance/server"
-	"github.com/pebbledash/pebbledash/pkg/seeds"
+	"github.com/pebbledash/pebbledash/pkg/testing/seeds"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 // etcdVariable is the environment variable with the path of the etcd binary to compare hashes with.

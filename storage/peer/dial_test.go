@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
-	"github.com/pebbledash/pebbledash/pkg/ports"
+	"github.com/pebbledash/pebbledash/pkg/testing/ports"
 )
 
 // The dialer must accept an IPv6 address with a zone, such as ::1%lo. The TLS server name must omit the zone.

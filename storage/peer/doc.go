@@ -1,5 +1,5 @@
 // Package peer is the network layer between the members of a cluster. storage/member sends through a [Transport], and
-// receives through a [Handler]. For client connections, see gateway/transport.
+// receives through a [Handler]. For client connections, see gateway/internal/transport.
 //
 // The package carries four kinds of traffic, all as opaque bytes: raft messages, snapshots, calls and notices. A call
 // is a request that gets a reply. A notice is a one-way status update, such as the sequencer's promise. Only the latest

@@ -14,7 +14,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/clock"
-	"github.com/pebbledash/pebbledash/pkg/ports"
+	"github.com/pebbledash/pebbledash/pkg/testing/ports"
 )
 
 // blockingHandler is a Handler whose calls block until they are canceled.

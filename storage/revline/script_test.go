@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/pebbledash/pebbledash/pkg/steps"
+	"github.com/pebbledash/pebbledash/pkg/testing/steps"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 

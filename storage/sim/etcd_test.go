@@ -18,12 +18,12 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/pebbledash/pebbledash/gateway/conformance/etcdop"
-	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/sim"
+	"github.com/pebbledash/pebbledash/storage/sim/etcdop"
 )
 
 // etcdVariable names the environment variable that holds the path of the etcd binary to compare the model with.

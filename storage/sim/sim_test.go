@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/pebbledash/pebbledash/pkg/invariants"
-	"github.com/pebbledash/pebbledash/pkg/seeds"
+	"github.com/pebbledash/pebbledash/pkg/testing/seeds"
 )
 
 var (

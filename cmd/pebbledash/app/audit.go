@@ -3,8 +3,8 @@ package app
 import (
 	"net/http"
 
-	"github.com/pebbledash/pebbledash/gateway/authors"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/objects/authors"
 	"github.com/pebbledash/pebbledash/storage/auditlog"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"

@@ -5,7 +5,7 @@ import (
 	"context"
 
 	"github.com/pebbledash/pebbledash/gateway"
-	"github.com/pebbledash/pebbledash/gateway/checkup"
+	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 

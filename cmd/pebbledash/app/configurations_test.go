@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
@@ -102,7 +103,7 @@ func (e *memberEnv) runMember(t *testing.T, args, environ []string) string {
 		return r.run(ctx, cfg)
 	}
 	done := make(chan error, 1)
-	go func() { done <- execute(ctx, run, args, environ, io.Discard, io.Discard) }()
+	go func() { done <- cli.Execute(ctx, run, args, environ, io.Discard, io.Discard) }()
 	for !strings.Contains(log.String(), "ready to serve client requests") {
 		select {
 		case err := <-done:

@@ -91,36 +91,15 @@ func foundingDelay(c *options.CompletedConfig) time.Duration {
 	return 6 * c.HeartbeatInterval
 }
 
-// separateWALDir returns the absolute path of --wal-dir. It returns "" if the flag names a place in the data directory,
-// as etcd's default does.
-func separateWALDir(dataDir, walDir string) string {
-	if walDir == "" || isBelow(dataDir, walDir) {
-		return ""
-	}
-	abs, _ := filepath.Abs(walDir)
-	return cmp.Or(abs, walDir)
-}
-
 // withRemedy adds advice for the operator if err comes from the data directory's file system.
 func withRemedy(err error, dir string) error {
 	var denied *fs.PathError
 	switch {
 	case errors.Is(err, syscall.ENOSPC):
 		return fmt.Errorf("the file system of --data-dir=%s is full; free some space and restart: %w", dir, err)
-	case errors.Is(err, fs.ErrPermission) && errors.As(err, &denied) && (isBelow(dir, denied.Path) || isBelow(denied.Path, dir)):
+	case errors.Is(err, fs.ErrPermission) && errors.As(err, &denied) && (options.IsBelow(dir, denied.Path) || options.IsBelow(denied.Path, dir)):
 		return fmt.Errorf("OS user %d has no permission to use --data-dir=%s; "+
 			"make that user the directory's owner, or choose another directory: %w", os.Geteuid(), dir, err)
 	}
 	return err
-}
-
-// isBelow reports whether path equals dir or is inside it.
-func isBelow(dir, path string) bool {
-	// Rel fails if one path is absolute and the other is relative.
-	if filepath.IsAbs(dir) != filepath.IsAbs(path) {
-		dir, _ = filepath.Abs(dir) // An error here makes the call of Rel below fail too.
-		path, _ = filepath.Abs(path)
-	}
-	rel, err := filepath.Rel(dir, path)
-	return err == nil && filepath.IsLocal(rel)
 }

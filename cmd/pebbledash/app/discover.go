@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"log/slog"
 
-	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/discovery"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/discovery"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 

@@ -12,7 +12,7 @@ import (
 	"syscall"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
-	"github.com/pebbledash/pebbledash/gateway/connmux"
+	"github.com/pebbledash/pebbledash/gateway/serving/connmux"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
 

@@ -14,18 +14,19 @@ import (
 	etcdversion "go.etcd.io/etcd/api/v3/version"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/admission"
-	"github.com/pebbledash/pebbledash/gateway/authors"
-	"github.com/pebbledash/pebbledash/gateway/autocompact"
-	"github.com/pebbledash/pebbledash/gateway/checkup"
-	"github.com/pebbledash/pebbledash/gateway/console"
 	"github.com/pebbledash/pebbledash/gateway/controlplanes"
+	"github.com/pebbledash/pebbledash/gateway/objects/authors"
+	"github.com/pebbledash/pebbledash/gateway/objects/search"
 	"github.com/pebbledash/pebbledash/gateway/operators"
-	"github.com/pebbledash/pebbledash/gateway/search"
+	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
+	"github.com/pebbledash/pebbledash/gateway/operators/console"
 	"github.com/pebbledash/pebbledash/gateway/serving"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/autocompact"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -122,7 +123,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 			return nil, repair(ctx, env, s.memberConfig(ver), damage)
 		}
 		if needsRestart(env, err) {
-			return nil, errors.Join(err, errRestart)
+			return nil, errors.Join(err, cli.ErrRestart)
 		}
 		return nil, err
 	}
@@ -197,7 +198,7 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 	env, c := s.env, s.env.Config
 	return member.Config{
 		Dir:                     member.FilesDir(c.DataDir),
-		WALDir:                  separateWALDir(c.DataDir, c.WALDir),
+		WALDir:                  options.SeparateWALDir(c.DataDir, c.WALDir),
 		Name:                    c.Name,
 		PeerURLs:                options.Strings(c.AdvertisePeerURLs),
 		ClientURLs:              options.Strings(c.AdvertiseClientURLs),
@@ -383,7 +384,7 @@ func (s *memberServer) Serve() error {
 			}
 			numServing--
 		case <-s.reverting:
-			return errRestart
+			return cli.ErrRestart
 		case err := <-s.failed:
 			return err
 		case <-s.lifetime.Done():

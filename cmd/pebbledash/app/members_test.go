@@ -25,8 +25,9 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
 	"github.com/pebbledash/pebbledash/pkg/clock"
-	"github.com/pebbledash/pebbledash/pkg/ports"
+	"github.com/pebbledash/pebbledash/pkg/testing/ports"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -69,7 +70,7 @@ func start(t *testing.T, resolver *net.Resolver, args ...string) *process {
 		r := runner{logClock: stoppedClock(), open: open, clock: clock.Real{}, stdout: io.Discard, stderr: &p.log, resolver: resolver}
 		return r.run(ctx, cfg)
 	}
-	go func() { p.done <- execute(ctx, run, args, nil, io.Discard, io.Discard) }()
+	go func() { p.done <- cli.Execute(ctx, run, args, nil, io.Discard, io.Discard) }()
 	t.Cleanup(func() {
 		cancel()
 		select {
@@ -177,7 +178,7 @@ func TestInitialCorruptCheck(t *testing.T) {
 			}}
 			return r.run(ctx, cfg)
 		}
-		require.ErrorIs(t, execute(t.Context(), run, args, nil, io.Discard, io.Discard), stopped)
+		require.ErrorIs(t, cli.Execute(t.Context(), run, args, nil, io.Discard, io.Discard), stopped)
 	})
 }
 

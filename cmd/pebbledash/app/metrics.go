@@ -2,34 +2,13 @@ package app
 
 import (
 	"math"
-	"os"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/pebbledash/pebbledash/gateway/operators"
 	"github.com/pebbledash/pebbledash/gateway/serving"
-	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
-
-// newRegistry returns a registry with the metrics of the process.
-func newRegistry() *prometheus.Registry {
-	reg := prometheus.NewRegistry()
-	reg.MustRegister(
-		collectors.NewGoCollector(),
-		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
-	)
-	// Export the same file descriptor metrics as etcd.
-	auto := promauto.With(reg)
-	auto.NewGaugeFunc(prometheus.GaugeOpts{
-		Namespace: "os", Subsystem: "fd", Name: "used", Help: "The number of used file descriptors.",
-	}, usedFiles)
-	auto.NewGaugeFunc(prometheus.GaugeOpts{
-		Namespace: "os", Subsystem: "fd", Name: "limit", Help: "The file descriptor limit.",
-	}, func() float64 { return float64(entrance.FileLimit()) })
-	return reg
-}
 
 // register adds metrics for the expiry times of the client-facing and peer certificates.
 func (cs *certificates) register(reg prometheus.Registerer) {
@@ -46,15 +25,6 @@ func (cs *certificates) register(reg prometheus.Registerer) {
 			return float64(first.Unix())
 		})
 	}
-}
-
-// usedFiles returns the number of open file descriptors, or 0 if the system does not report it.
-func usedFiles() float64 {
-	names, err := os.ReadDir("/proc/self/fd")
-	if err != nil {
-		return 0
-	}
-	return float64(len(names))
 }
 
 // operatorsConnections returns a gauge of the open connections to the operators' API. s is nil if the API is

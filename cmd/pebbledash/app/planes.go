@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
-	"github.com/pebbledash/pebbledash/gateway/checkup"
+	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -17,20 +17,12 @@ import (
 // adoptStoredPrefix takes --etcd-prefix from the data directory if the flag is not set. "snapshot restore" may have
 // chosen that prefix by itself.
 func adoptStoredPrefix(c *options.CompletedConfig, logger *slog.Logger) (err error) {
-	if stored := member.StoredPrefix(member.FilesDir(c.DataDir)); !isPrefixSet(c) && stored != "" && stored != c.EtcdPrefix {
+	if stored := member.StoredPrefix(member.FilesDir(c.DataDir)); !c.HasPrefixFlag() && stored != "" && stored != c.EtcdPrefix {
 		logger.Warn("using the data directory's prefix; set --etcd-prefix, which the member needs if it loses its data", "prefix", stored)
 		c.EtcdPrefix = stored
 		c.Routes, err = route.Parse(c.ResourceGroups, stored)
 	}
 	return err
-}
-
-func isPrefixSet(c *options.CompletedConfig) bool {
-	isSet := c.EtcdPrefix != route.DefaultEtcdPrefix
-	for _, fs := range c.Flags.FlagSets {
-		isSet = isSet || fs.Changed("etcd-prefix")
-	}
-	return isSet
 }
 
 // cachedResources implements watchcache.Resources. The cache needs a fixed mapping, so the function returns the control

@@ -10,8 +10,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/pebbledash/pebbledash/gateway/health"
-	"github.com/pebbledash/pebbledash/gateway/pages"
+	"github.com/pebbledash/pebbledash/gateway/serving/health"
+	"github.com/pebbledash/pebbledash/gateway/serving/pages"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
 

@@ -8,14 +8,10 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/telemetry"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
-
-// ExitRestart (EX_TEMPFAIL) is returned by [Main] if the member must start again to go on with a repair or a
-// conversion. A failed database cannot be closed, so that takes a new process. See [Restart].
-const ExitRestart = 75
-
-var errRestart = errors.New("the member must start again to go on with its repair or conversion")
 
 // Restart replaces the process with a new one that has the same ID, arguments and environment. It returns only on an
 // error.
@@ -24,7 +20,7 @@ func Restart() error {
 	if err == nil {
 		err = syscall.Exec(program, os.Args, os.Environ())
 	}
-	return fmt.Errorf("%w, but cannot restart itself: %w", errRestart, err)
+	return fmt.Errorf("%w, but cannot restart itself: %w", cli.ErrRestart, err)
 }
 
 // needsRestart reports whether err is damage that the next start will check and repair. A process must not repeat
@@ -34,11 +30,11 @@ func needsRestart(env *Env, err error) bool {
 		member.HasVerdict(member.FilesDir(env.Config.DataDir))
 }
 
-// repair runs [member.Repair], and answers probes meanwhile. It returns errRestart on success.
+// repair runs [member.Repair], and answers probes meanwhile. It returns cli.ErrRestart on success.
 func repair(ctx context.Context, env *Env, cfg member.Config, damage *member.DamageError) error {
 	var status atomic.Pointer[member.RepairStatus]
 	status.Store(&member.RepairStatus{Step: member.RepairChecking, Summary: "the member cannot use its data"})
-	reg := newRegistry()
+	reg := telemetry.NewRegistry()
 	member.RegisterRepairStep(reg, func() member.RepairStatus { return *status.Load() })
 	stop, err := serveProbes(env, reg, "repair", func() string { return status.Load().Summary })
 	if err != nil {
@@ -48,5 +44,5 @@ func repair(ctx context.Context, env *Env, cfg member.Config, damage *member.Dam
 	if err := member.Repair(ctx, cfg, damage, func(s member.RepairStatus) { status.Store(&s) }); err != nil {
 		return err
 	}
-	return errRestart
+	return cli.ErrRestart
 }

@@ -16,6 +16,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/telemetry"
 	"github.com/pebbledash/pebbledash/gateway/serving"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -85,7 +87,7 @@ type runner struct {
 	open           func(context.Context, *Env) (server, error)
 	clock          clock.Clock
 	stdout, stderr io.Writer
-	// logClock is the clock of the [logQueue]. It measures how long callers wait while a log output is blocked.
+	// logClock measures how long callers wait while a log output is blocked.
 	logClock clock.Clock
 	// routeKlog, if not nil, makes libraries write to the logger that is passed to it.
 	routeKlog    func(*slog.Logger)
@@ -95,12 +97,12 @@ type runner struct {
 }
 
 func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err error) {
-	queue := &logQueue{clock: r.logClock}
-	logger, files, err := newLogger(cfg.Log, queue, r.stdout, r.stderr)
+	log, err := telemetry.OpenLog(cfg.Log, r.logClock, r.stdout, r.stderr)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, queue.close(files.Close)) }()
+	defer func() { err = errors.Join(err, log.Close()) }()
+	logger := log.Logger
 
 	if r.routeKlog != nil {
 		r.routeKlog(logger)
@@ -128,14 +130,14 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	if err := checkNoEtcdPeer(ctx, cfg, certs); err != nil {
 		return err
 	}
-	env := &Env{Config: cfg, Logger: logger, Clock: r.clock, Registry: newRegistry()}
+	env := &Env{Config: cfg, Logger: logger, Clock: r.clock, Registry: telemetry.NewRegistry()}
 	certs.register(env.Registry)
-	queue.register(env.Registry)
+	log.Register(env.Registry)
 	defer func() { err = errors.Join(err, env.closeListeners()) }()
 	if err := env.listen(certs); err != nil {
 		return err
 	}
-	setPrivateUmask()
+	cli.SetPrivateUmask()
 	stopReload := startCertReload(certs.clients.Run, certs.members.Run)
 	defer stopReload()
 	for _, l := range env.PeerListeners {
@@ -150,7 +152,7 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 		return ignoreIfCanceled(ctx, logger, fmt.Errorf("cannot start: %w", withRemedy(err, cfg.DataDir)))
 	}
 	if err = r.serve(ctx, env, srv); needsRestart(env, err) {
-		return errors.Join(err, errRestart)
+		return errors.Join(err, cli.ErrRestart)
 	}
 	return withRemedy(err, cfg.DataDir)
 }
@@ -195,7 +197,7 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 			switch {
 			case errors.Is(failure, member.ErrRemoved):
 				failure = nil // a removed member exits normally
-			case errors.Is(failure, errRestart):
+			case errors.Is(failure, cli.ErrRestart):
 				env.Logger.Warn("no longer serving clients, because the cluster returns to etcd")
 			case failure == nil:
 				failure = errors.New("the server stopped unexpectedly")
@@ -208,14 +210,14 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 		}
 	}
 	// The service manager would kill a process that goes on to repair or to revert.
-	if !errors.As(failure, new(*member.DamageError)) && !errors.Is(failure, errRestart) {
+	if !errors.As(failure, new(*member.DamageError)) && !errors.Is(failure, cli.ErrRestart) {
 		r.notify(env.Logger, "STOPPING=1")
 	}
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
 	// Put a time limit on the shutdown, so that it cannot hang. [Main] has such a limit for shutdowns caused by a
 	// signal, but this shutdown may be caused by a failure.
-	err := withStopTimeout(stopCtx, r.clock, stopTimeout, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
+	err := cli.WithStopTimeout(stopCtx, r.clock, cli.StopTimeout, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {
 		failure = nil // err already wraps failure.

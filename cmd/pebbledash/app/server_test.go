@@ -23,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
@@ -120,7 +121,7 @@ func testConfig(t *testing.T, args ...string) *options.CompletedConfig {
 		"--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:0",
 		"--log-format=console", "--listen-metrics-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0",
 	}, args...)
-	require.NoError(t, execute(t.Context(), run, args, nil, t.Output(), t.Output()))
+	require.NoError(t, cli.Execute(t.Context(), run, args, nil, t.Output(), t.Output()))
 	return cfg
 }
 

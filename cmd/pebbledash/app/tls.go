@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
 	"github.com/pebbledash/pebbledash/gateway/serving"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -80,7 +81,7 @@ func startCertReload(loops ...func(context.Context)) (stop func()) {
 		cancel()
 		// Limit the wait, because a reload may be stuck on a hanging disk.
 		const limit = 2 * time.Second
-		_ = withStopTimeout(ctx, clock.Real{}, limit, func() error {
+		_ = cli.WithStopTimeout(ctx, clock.Real{}, limit, func() error {
 			all.Wait()
 			return nil
 		})

@@ -270,9 +270,9 @@ func TestTLSErrors(t *testing.T) {
 // Log lines from Kubernetes' libraries appear in the member's log, at a lower level.
 func TestLibraryLog(t *testing.T) {
 	var out bytes.Buffer
-	log := slog.New(libraryHandler{newTextLogHandler(&out, slog.LevelInfo)}).With("from", "library")
+	log := slog.New(libraryHandler{slog.NewTextHandler(&out, nil)}).With("from", "library")
 	log.Info("starting controller")
 	log.Error("Unhandled Error")
 	log.WithGroup("g").Error("failed", "why", "broken")
-	require.Regexp(t, `^\S+ WARN  failed  from=library g.why=broken\n$`, out.String())
+	require.Regexp(t, `^\S+ level=WARN msg=failed from=library g.why=broken\n$`, out.String())
 }

@@ -229,3 +229,12 @@ type LogRotation struct {
 func (c *CompletedConfig) ElectionTicks() int {
 	return int(c.ElectionTimeout / c.HeartbeatInterval)
 }
+
+// HasPrefixFlag reports whether the user has set --etcd-prefix.
+func (c *CompletedConfig) HasPrefixFlag() bool {
+	isSet := c.EtcdPrefix != route.DefaultEtcdPrefix
+	for _, fs := range c.Flags.FlagSets {
+		isSet = isSet || fs.Changed("etcd-prefix")
+	}
+	return isSet
+}

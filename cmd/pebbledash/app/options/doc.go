@@ -47,4 +47,5 @@
 //	noop.go        etcd's flags without effect here, each with the reason
 //	obsolete.go    flags of older etcd versions, and their successors
 //	global.go      the command's own flags: --config-file, --version and --help
+//	paths.go       where --wal-dir lies in relation to --data-dir
 package options

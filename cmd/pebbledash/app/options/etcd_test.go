@@ -86,7 +86,7 @@ URLs on which it listens.
 
 // TestDefaultsOfEtcd checks that flags have the defaults of etcd 3.7.
 func TestDefaultsOfEtcd(t *testing.T) {
-	// The tests in gateway/conformance/etcdctl verify this list against the real etcd.
+	// The tests in cmd/pebbledash/e2e/etcdctl verify this list against the real etcd.
 	list, err := os.ReadFile("etcdfiles/flags.txt")
 	require.NoError(t, err)
 	_, flags := allFlags()

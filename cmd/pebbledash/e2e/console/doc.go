@@ -1,0 +1,11 @@
+// Package console tests the pages of the console (gateway/operators/console) in a browser, on a store that a kube-apiserver has
+// filled.
+//
+//	make console
+//
+// TestUnhealthyCluster mounts a small file system, which requires root.
+//
+// The tests need Chromium, axe-core and a kube-apiserver, and are skipped without them. install.sh installs the first
+// two, and benchmarks/peers/build.sh builds kube-apiserver. With -pictures=FOLDER the tests take screenshots of all
+// pages: light and dark, wide and narrow.
+package console

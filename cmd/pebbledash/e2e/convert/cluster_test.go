@@ -1,0 +1,208 @@
+package convert
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
+)
+
+const hangTimeout = 2 * time.Minute
+
+// A cluster's members keep their flags, and change their program.
+type cluster struct {
+	t          *testing.T
+	etcd, ours string
+	configs    []server.Config
+	members    []*server.Server
+	// user is also the password.
+	user string
+}
+
+func newCluster(t *testing.T, n int, args ...string) *cluster {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("may have to build etcd")
+	}
+	t.Parallel()
+	c := &cluster{t: t, ours: server.PebbledashOnly(t).Path, etcd: os.Getenv("PEBBLEDASH_ETCD"), members: make([]*server.Server, n)}
+	if c.etcd == "" {
+		c.etcd = server.Peer(t, "etcd").Path
+	}
+	urls, err := server.FreeURLs(2 * n)
+	require.NoError(t, err)
+	for i := range n {
+		c.configs = append(c.configs, server.Config{
+			Name: server.MemberName(i), DataDir: filepath.Join(t.TempDir(), "data"), Args: args,
+			PeerURL: urls[i], ClientURL: urls[n+i], InitialCluster: server.InitialCluster(urls[:n]),
+		})
+	}
+	t.Cleanup(func() {
+		for _, m := range c.members {
+			server.End(t, m)
+		}
+	})
+	return c
+}
+
+func (c *cluster) stop(i int) {
+	if m := c.members[i]; m != nil {
+		_, _ = m.Stop() // It may have ended.
+		require.NoError(c.t, m.Kill())
+	}
+}
+
+func (c *cluster) swap(i int, program string) {
+	c.stop(i)
+	c.configs[i].Binary = program
+	m, err := server.New(c.configs[i])
+	require.NoError(c.t, err)
+	require.NoError(c.t, os.RemoveAll(m.LogPath()))
+	require.NoError(c.t, m.StartAsync())
+	c.members[i] = m
+}
+
+func (c *cluster) swapAll(program string) {
+	for i := range c.members {
+		c.swap(i, program)
+	}
+	c.awaitHealth()
+}
+
+func (c *cluster) awaitHealth() {
+	for i := range c.members {
+		c.awaitPage(i, "/health?exclude=NOSPACE", `"true"`)
+	}
+}
+
+func (c *cluster) awaitPage(i int, path, want string) {
+	var body string
+	require.Eventually(c.t, func() bool {
+		_, body, _ = server.Get(c.t.Context(), nil, c.configs[i].ClientURL+path)
+		select {
+		case <-c.members[i].Exited():
+			return true
+		default:
+			return strings.Contains(body, want)
+		}
+	}, hangTimeout, 50*time.Millisecond)
+	require.Contains(c.t, body, want)
+}
+
+// refusal starts a program that must fail, and returns its log.
+func (c *cluster) refusal(i int, program string) string {
+	c.swap(i, program)
+	return c.awaitExit(i)
+}
+
+func (c *cluster) awaitExit(i int) string {
+	select {
+	case <-c.members[i].Exited():
+	case <-clock.Real{}.After(hangTimeout):
+		c.t.Fatal("the member keeps running")
+	}
+	return c.log(i)
+}
+
+func (c *cluster) log(i int) string {
+	log, err := os.ReadFile(c.members[i].LogPath())
+	require.NoError(c.t, err)
+	return string(log)
+}
+
+func (c *cluster) ctx() context.Context {
+	ctx, cancel := context.WithTimeout(c.t.Context(), hangTimeout)
+	c.t.Cleanup(cancel)
+	return ctx
+}
+
+func (c *cluster) client(i int) *clientv3.Client {
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{c.configs[i].ClientURL}, Username: c.user, Password: c.user, Logger: zap.NewNop()})
+	require.NoError(c.t, err)
+	c.t.Cleanup(func() { _ = client.Close() })
+	return client
+}
+
+func (c *cluster) put(i int, key, value string) {
+	client := c.client(i)
+	require.Eventually(c.t, func() bool {
+		_, err := client.Put(c.ctx(), key, value)
+		return err == nil
+	}, hangTimeout, 10*time.Millisecond)
+}
+
+// run runs a subcommand, and checks its exit code.
+func (c *cluster) run(code int, args ...string) string {
+	cmd := exec.CommandContext(c.ctx(), c.ours, args...)
+	out, _ := cmd.CombinedOutput()
+	require.Equal(c.t, code, cmd.ProcessState.ExitCode(), "%s", out)
+	return string(out)
+}
+
+// dump returns all that a client can read at a member, with every event since the compaction.
+func (c *cluster) dump(i int) (lines []string) {
+	client, ctx := c.client(i), c.ctx()
+	defer func() { _ = client.Close() }()
+	add := func(args ...any) { lines = append(lines, fmt.Sprintln(args...)) }
+	all := must(client.Get(ctx, "", clientv3.WithPrefix()))
+	add(all.Header.Revision, all.Kvs, must(client.UserList(ctx)).Users, must(client.AlarmList(ctx)).Alarms)
+	for _, l := range must(client.Leases(ctx)).Leases {
+		ttl := must(client.TimeToLive(ctx, l.ID, clientv3.WithAttachedKeys()))
+		add("lease", l.ID, ttl.GrantedTTL, len(ttl.Keys))
+	}
+	for _, m := range must(client.MemberList(ctx)).Members {
+		add("member", m.ID, m.Name, m.PeerURLs)
+	}
+	slices.Sort(lines)
+	for next := int64(2); next <= all.Header.Revision; {
+		response := <-client.Watch(ctx, "", clientv3.WithPrefix(), clientv3.WithRev(next))
+		require.NoError(c.t, ctx.Err())
+		next = max(next, response.CompactRevision+1)
+		for _, e := range response.Events {
+			add(e.Type, e.Kv)
+			next = e.Kv.ModRevision + 1
+		}
+	}
+	return lines
+}
+
+func (c *cluster) requireAll(want []string) {
+	for i := range c.members {
+		require.Equal(c.t, want, c.dump(i), "member %d", i)
+	}
+}
+
+// files returns the checksums of a member's files.
+func (c *cluster) files(i int) map[string][sha256.Size]byte {
+	sums := map[string][sha256.Size]byte{}
+	require.NoError(c.t, filepath.WalkDir(c.configs[i].DataDir, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && !d.IsDir() {
+			sums[path] = sha256.Sum256(must(os.ReadFile(path)))
+		}
+		return err
+	}))
+	return sums
+}
+
+func (c *cluster) path(i int, name string) string { return filepath.Join(c.configs[i].DataDir, name) }
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}

@@ -1,0 +1,62 @@
+package convert
+
+import (
+	"io"
+	"os"
+	"os/exec"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
+)
+
+// "kubeadm upgrade" copies the data directory. To roll back, it deletes member/, and writes the copy over the rest.
+func TestKubeadmRollback(t *testing.T) {
+	c := newCluster(t, 1)
+	for _, old := range []string{c.etcd, c.ours} {
+		c.swapAll(old)
+		c.put(0, "before", old)
+		want, backup := c.dump(0), t.TempDir()
+		require.NoError(t, exec.Command("cp", "-r", c.path(0, "")+"/.", backup).Run())
+		c.swapAll(c.ours)
+		c.put(0, "after", old)
+		c.stop(0)
+		require.NoError(t, os.RemoveAll(c.path(0, "member")))
+		require.NoError(t, exec.Command("cp", "-r", backup+"/.", c.path(0, "")).Run())
+		c.swapAll(old)
+		c.requireAll(want)
+	}
+}
+
+func TestSwappedFolder(t *testing.T) {
+	c := newCluster(t, 1)
+	released := server.Peer(t, "pebbledash-released-3").Path
+	c.swapAll(released)
+	c.put(0, "key", "good")
+	want, file := c.dump(0), t.TempDir()+"/snapshot"
+	require.NoError(t, os.WriteFile(file, must(io.ReadAll(must(c.client(0).Snapshot(c.ctx())))), 0o600))
+	swapFolder := func(tool string) {
+		c.stop(0)
+		dir := t.TempDir()
+		out, err := exec.Command(tool, "snapshot", "restore", file, "--data-dir", dir, "--name=m1",
+			"--initial-cluster", c.configs[0].InitialCluster, "--initial-advertise-peer-urls", c.configs[0].PeerURL).CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		require.NoError(t, os.RemoveAll(c.path(0, "member")))
+		require.NoError(t, os.Rename(dir+"/member", c.path(0, "member")))
+	}
+	swapFolder(c.ours)
+	require.Contains(t, c.refusal(0, c.ours), "two stores")
+	require.NoError(t, os.RemoveAll(c.path(0, "member")))
+	c.swapAll(c.ours)
+	c.swapAll(c.ours)
+	require.FileExists(t, c.path(0, "member/VERSION"))
+	c.requireAll(want)
+	for _, tool := range []string{c.ours, server.Peer(t, "etcdutl").Path} {
+		c.put(0, "key", "bad")
+		require.Contains(t, c.refusal(0, released), "member/wal", "an older release must not begin an empty store")
+		swapFolder(tool)
+		c.swapAll(c.ours)
+		c.requireAll(want)
+	}
+}

@@ -1,0 +1,484 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
+)
+
+const (
+	clientPort, peerPort = "2379", "2380"
+
+	// retryPause is the wait before a membership change is retried.
+	retryPause = 200 * time.Millisecond
+
+	// notLearner is the suffix of the error that a promotion returns if the member is already a voter. Match it only
+	// as a suffix: the error for a learner that has not caught up contains the same words.
+	notLearner = "can only promote a learner member"
+
+	// singleMemberOnlyText is the error text of a program that does not support more than one member.
+	singleMemberOnlyText = "only clusters of one member are supported"
+)
+
+// memberArgs are the flags of every member. Watchers get frequent progress notifications. The election timeouts are
+// the defaults.
+var memberArgs = []string{
+	"--watch-progress-notify-interval=200ms",
+	"--heartbeat-interval=100", "--election-timeout=1000",
+	"--initial-cluster-token=faults",
+}
+
+// member holds a server and its network namespace, address and optional disk. A replacement server reuses the struct.
+type member struct {
+	node int // from 1
+	name string
+	disk *disk            // nil if the member has no disk of its own
+	lib  *clientv3.Client // connected only to this member
+
+	srv *server.Server
+	// up is set if the member should be running.
+	up atomic.Bool
+	// full is set if the disk was full at any time in this run of the process. A full disk may make the process exit.
+	full atomic.Bool
+	// leaving is set while the member is being removed or is outside the cluster. Such a member must not be started.
+	leaving    atomic.Bool
+	logScanner *logScanner
+	// generation counts the members that have held this position in the cluster, including the current one.
+	generation int
+}
+
+// cluster is a set of members on a private network.
+type cluster struct {
+	*network
+	clk     clock.Clock
+	program string
+	target  server.Target
+	args    []string
+	folder  string
+	logs    string
+	members []*member // members[i] is node i+1
+	// initialSize is the number of initial members. The others may join later.
+	initialSize int
+	disks       bool
+}
+
+// newCluster starts a cluster, and stops it when the test ends. size is the number of members, and spares is the number
+// of vacant places for later members.
+func newCluster(ctx context.Context, t *testing.T, program *server.Binary, size, spares int, disks, shortLogs bool, args ...string) *cluster {
+	t.Helper()
+	c := &cluster{
+		network: newNetwork(t, size+spares), initialSize: size, clk: clock.Real{}, program: program.Path, target: program.Target,
+		folder: t.TempDir(), logs: t.ArtifactDir(), disks: disks,
+		args: slices.Concat(memberArgs, server.LogArgs(program.Target, shortLogs), args),
+	}
+	t.Cleanup(func() {
+		if err := c.close(); err != nil {
+			t.Error(err)
+		}
+	})
+	for i := range size + spares {
+		m := &member{node: i + 1, logScanner: newLogScanner()}
+		m.leaving.Store(i >= size)
+		c.members = append(c.members, m)
+		if err := c.prepare(m); err != nil {
+			t.Fatal(err)
+		}
+	}
+	err := c.forEachConcurrently(c.members[:size], func(m *member) error { return c.launch(ctx, m, c.initialCluster(), "new") })
+	if err != nil {
+		if strings.Contains(err.Error(), singleMemberOnlyText) {
+			t.Skipf("%s cannot form a cluster: %s", filepath.Base(program.Path), singleMemberOnlyText)
+		}
+		t.Fatal(err)
+	}
+	return c
+}
+
+// wrapper returns the path of the script that runs the program in a member's namespace.
+func (c *cluster) wrapper(m *member) string {
+	return filepath.Join(c.folder, fmt.Sprintf("m%d.sh", m.node))
+}
+
+// prepare writes a member's files. It must be called before the test starts any process.
+func (c *cluster) prepare(m *member) error {
+	script := fmt.Sprintf("#!/bin/sh\nexec nsenter --net=/run/netns/%s -- %s \"$@\"\n", c.namespace(m.node), c.program)
+	// No process may be forked during this write. The child would briefly hold the script open for writing, and
+	// executing the script would then fail.
+	err := os.WriteFile(c.wrapper(m), []byte(script), 0o700)
+	if err != nil {
+		return err
+	}
+	if c.disks {
+		if m.disk, err = newDisk(c.scratch(), fmt.Sprint(m.node)); err != nil {
+			return err
+		}
+	}
+	m.lib, err = dial(c.clientURL(m))
+	return err
+}
+
+func (c *cluster) clientURL(m *member) string {
+	return "http://" + c.address(m.node) + ":" + clientPort
+}
+
+func (c *cluster) peerURL(m *member) string { return "http://" + c.address(m.node) + ":" + peerPort }
+
+// endpoints returns the client URLs of all members.
+func (c *cluster) endpoints() []string {
+	var all []string
+	for _, m := range c.members {
+		all = append(all, c.clientURL(m))
+	}
+	return all
+}
+
+// initialCluster returns the value of --initial-cluster for the cluster's initial members.
+func (c *cluster) initialCluster() string {
+	var all []string
+	for _, m := range c.members[:c.initialSize] {
+		all = append(all, fmt.Sprintf("m%d=%s", m.node, c.peerURL(m)))
+	}
+	return strings.Join(all, ",")
+}
+
+// launch starts a new member on an empty folder, and returns when it serves.
+func (c *cluster) launch(ctx context.Context, m *member, initial, state string) error {
+	if err := c.configure(m, initial, state); err != nil {
+		return err
+	}
+	return c.ensureRunning(ctx, m)
+}
+
+// configure sets up a new member without starting it. The new member reuses m's network namespace, address and
+// disk.
+func (c *cluster) configure(m *member, initial, state string) (err error) {
+	m.name = m.nextName()
+	m.generation++
+	folder := c.folder
+	if m.disk != nil {
+		folder = m.disk.folder
+	}
+	m.srv, err = server.New(server.Config{
+		Binary: c.wrapper(m), Name: m.name, DataDir: filepath.Join(folder, m.name),
+		LogPath:   filepath.Join(c.logs, m.name+".log"),
+		ClientURL: c.clientURL(m), PeerURL: c.peerURL(m), InitialCluster: initial,
+		Args:   append(c.argsOf(m), "--initial-cluster-state="+state),
+		Env:    []string{"PEBBLEDASH_WRONG_CLOCK=" + clocks[(m.node-1)%len(clocks)]},
+		OnLine: m.logScanner.onLogLine,
+	})
+	m.up.Store(false)
+	m.leaving.Store(false)
+	return err
+}
+
+// nextName returns the name for the next member that takes m's position in the cluster.
+func (m *member) nextName() string {
+	if m.generation == 0 {
+		return fmt.Sprintf("m%d", m.node)
+	}
+	return fmt.Sprintf("m%d.%d", m.node, m.generation+1)
+}
+
+// argsOf returns a member's flags. Every second member runs without a watch cache, and so reads everything from
+// its disk.
+func (c *cluster) argsOf(m *member) []string {
+	if c.target == server.Pebbledash && m.node%2 == 0 {
+		return append(slices.Clone(c.args), "--watch-cache=false")
+	}
+	return slices.Clone(c.args)
+}
+
+func (c *cluster) forEachConcurrently(members []*member, do func(*member) error) error {
+	errs := make([]error, len(members))
+	var all sync.WaitGroup
+	for i, m := range members {
+		all.Go(func() { errs[i] = do(m) })
+	}
+	all.Wait()
+	return errors.Join(errs...)
+}
+
+// kill sends SIGKILL to the members concurrently.
+func (c *cluster) kill(members ...*member) error {
+	return c.forEachConcurrently(members, func(m *member) error {
+		m.up.Store(false)
+		return m.srv.Kill()
+	})
+}
+
+// restart starts members that were killed or have exited, and returns when they serve.
+func (c *cluster) restart(ctx context.Context, members ...*member) error {
+	return c.forEachConcurrently(members, func(m *member) error {
+		m.up.Store(true)
+		m.full.Store(m.disk != nil && m.disk.isFull())
+		m.logScanner.recordStart()
+		err := m.srv.Restart(ctx)
+		if ctx.Err() != nil {
+			m.up.Store(false) // Restart has given up waiting, and killed the process.
+		}
+		return err
+	})
+}
+
+// ensureRunning starts a member unless it is running. If the member has exited by itself, ensureRunning returns an
+// error. The exception is a member whose disk was full: that exit is expected, so ensureRunning restarts the member.
+func (c *cluster) ensureRunning(ctx context.Context, m *member) error {
+	switch {
+	case m.leaving.Load():
+		return nil
+	case !m.up.Load(), m.hasExited() && m.full.Load():
+		return c.restart(ctx, m)
+	case m.hasExited():
+		return fmt.Errorf("%s exited unexpectedly; end of its log:\n%s", m.name, m.srv.LogTail())
+	default:
+		return nil
+	}
+}
+
+// pause sends SIGSTOP to a member. resume sends SIGCONT.
+func (c *cluster) pause(m *member) error  { return m.srv.Signal(syscall.SIGSTOP) }
+func (c *cluster) resume(m *member) error { return m.srv.Signal(syscall.SIGCONT) }
+
+// hasExited reports whether a member's process has exited.
+func (m *member) hasExited() bool {
+	select {
+	case <-m.srv.Exited():
+		return true
+	default:
+		return false
+	}
+}
+
+// whileUp returns a child of ctx that is cancelled when m's process exits.
+func (c *cluster) whileUp(ctx context.Context, m *member) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	exited := m.srv.Exited()
+	go func() {
+		select {
+		case <-exited:
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, cancel
+}
+
+// status returns a member's Status response.
+func (c *cluster) status(ctx context.Context, m *member) (*pb.StatusResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return pb.NewMaintenanceClient(m.lib.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+}
+
+// leader waits until there is a leader, and returns it. It trusts the members that report the highest term.
+func (c *cluster) leader(ctx context.Context) (*member, error) {
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+	defer cancel()
+	for {
+		var term, id uint64
+		byID := map[uint64]*member{}
+		for _, m := range c.members {
+			if r, err := c.status(ctx, m); err == nil {
+				byID[r.Header.MemberId] = m
+				if r.RaftTerm > term || r.RaftTerm == term && id == 0 {
+					term, id = r.RaftTerm, r.Leader
+				}
+			}
+		}
+		if m := byID[id]; id != 0 && m != nil {
+			return m, nil
+		}
+		select {
+		case <-c.clk.After(reopenPause):
+		case <-ctx.Done():
+			return nil, errors.New("there is no leader")
+		}
+	}
+}
+
+// others returns all members except the given ones.
+func (c *cluster) others(some ...*member) []*member {
+	var rest []*member
+	for _, m := range c.members {
+		mine := false
+		for _, s := range some {
+			mine = mine || s == m
+		}
+		if !mine {
+			rest = append(rest, m)
+		}
+	}
+	return rest
+}
+
+// replace removes old, adds a learner in its place, and promotes the learner. It calls onRemoved after the removal.
+func (c *cluster) replace(ctx context.Context, old *member, onRemoved func()) error {
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+	defer cancel()
+	r, err := readMember(ctx, c, old, c.status)
+	if err != nil {
+		return err
+	}
+	via := pb.NewClusterClient(c.others(old)[0].lib.ActiveConnection())
+	if err := c.retry(ctx, func(ctx context.Context) error {
+		_, err := via.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: r.Header.MemberId})
+		if err != nil && strings.Contains(err.Error(), "member not found") {
+			return nil // An earlier attempt succeeded, but its response was lost.
+		}
+		return err
+	}); err != nil {
+		return fmt.Errorf("remove %s: %w", old.name, err)
+	}
+	onRemoved()
+	if err := errors.Join(c.kill(old), os.RemoveAll(old.srv.DataDir())); err != nil {
+		return err
+	}
+	if err := c.retry(ctx, func(ctx context.Context) error {
+		_, err := via.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{c.peerURL(old)}, IsLearner: true})
+		if err != nil && strings.Contains(err.Error(), "already exists") {
+			return nil
+		}
+		return err
+	}); err != nil {
+		return fmt.Errorf("add %s: %w", old.name, err)
+	}
+	return c.join(ctx, old, via)
+}
+
+// joinConfig returns the --initial-cluster value and the ID of m, which has been added to the cluster.
+func (c *cluster) joinConfig(ctx context.Context, m *member, via pb.ClusterClient) (initial string, id uint64, err error) {
+	list, err := via.MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
+	if err != nil {
+		return "", 0, err
+	}
+	var all []string
+	for _, other := range list.Members {
+		name := other.Name
+		if other.PeerURLs[0] == c.peerURL(m) {
+			id, name = other.ID, m.nextName()
+		}
+		all = append(all, name+"="+other.PeerURLs[0])
+	}
+	return strings.Join(all, ","), id, nil
+}
+
+// awaitJoinConfig is like joinConfig, but retries, because the cluster may be electing a leader.
+func (c *cluster) awaitJoinConfig(ctx context.Context, m *member, via pb.ClusterClient) (string, uint64, error) {
+	var id uint64
+	initial, err := readMember(ctx, c, m, func(ctx context.Context, m *member) (initial string, err error) {
+		initial, id, err = c.joinConfig(ctx, m, via)
+		return initial, err
+	})
+	return initial, id, err
+}
+
+// readMember retries read until it succeeds or waitTimeout expires. On a busy machine even a running member might not
+// answer within requestTimeout.
+func readMember[R any](ctx context.Context, c *cluster, m *member, read func(context.Context, *member) (R, error)) (R, error) {
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+	defer cancel()
+	var result R
+	err := c.retry(ctx, func(ctx context.Context) (err error) {
+		result, err = read(ctx, m)
+		return err
+	})
+	return result, err
+}
+
+// join starts a member that has been added, and promotes it.
+func (c *cluster) join(ctx context.Context, m *member, via pb.ClusterClient) error {
+	initial, id, err := c.awaitJoinConfig(ctx, m, via)
+	if err != nil {
+		return err
+	}
+	if err := c.launch(ctx, m, initial, "existing"); err != nil {
+		return err
+	}
+	if err := c.retry(ctx, func(ctx context.Context) error {
+		_, err := via.MemberPromote(ctx, &pb.MemberPromoteRequest{ID: id})
+		if err != nil && strings.HasSuffix(err.Error(), notLearner) {
+			return nil
+		}
+		return err
+	}); err != nil {
+		return fmt.Errorf("promote %s: %w", m.name, err)
+	}
+	return nil
+}
+
+// retry calls fn until it succeeds, with a timeout for each attempt.
+func (c *cluster) retry(ctx context.Context, fn func(context.Context) error) error {
+	return c.retryWithoutTimeout(ctx, func(ctx context.Context) error {
+		// If the leader fails, a membership change may be lost and never answered.
+		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		return fn(ctx)
+	})
+}
+
+// retryWithoutTimeout is like retry, but does not limit the time of each attempt.
+func (c *cluster) retryWithoutTimeout(ctx context.Context, do func(context.Context) error) error {
+	var last error
+	for {
+		err := do(ctx)
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() == nil {
+			last = err
+		}
+		select {
+		case <-c.clk.After(retryPause):
+		case <-ctx.Done():
+			return errors.Join(ctx.Err(), last)
+		}
+	}
+}
+
+// close thaws and unthrottles the disks, kills the members, and closes their clients.
+func (c *cluster) close() error {
+	var errs []error
+	for _, m := range c.members {
+		if m.disk != nil {
+			_ = m.disk.thaw() // This fails if the disk is not frozen.
+			if canThrottle() {
+				errs = append(errs, m.disk.throttle(0))
+			}
+		}
+		if m.srv != nil {
+			errs = append(errs, m.srv.Kill())
+		}
+		if m.lib != nil {
+			errs = append(errs, m.lib.Close())
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// logTails returns the last lines of each member's log, to help explain a failure.
+func (c *cluster) logTails() string {
+	var b strings.Builder
+	for _, m := range c.members {
+		if m.srv != nil {
+			fmt.Fprintf(&b, "end of the log of %s:\n%s", m.name, m.srv.LogTail())
+		}
+	}
+	return b.String()
+}

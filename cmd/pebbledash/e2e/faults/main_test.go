@@ -1,0 +1,197 @@
+//go:build linux
+
+package faults
+
+import (
+	"flag"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/grpclog"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/seeds"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
+)
+
+// The settings of a run. Flags override environment variables.
+var (
+	durationFlag = flag.Duration("duration", 0, "how long to repeat each fault; 0 runs it once")
+	membersFlag  = flag.Int("members", 3, "number of members: 1, 3 or 5")
+	peersFlag    = flag.Bool("peers", false, "also run each fault against etcd")
+	shortFlag    = flag.Bool("short-logs", false, "keep logs so short that a member needs a snapshot after a brief absence")
+	clocksFlag   = flag.Bool("clocks", false, "give the members clocks with different offsets and speeds; builds Pebbledash from this checkout")
+	seedFlag     = flag.Uint64("seed", 0, "random seed of the load; 0 uses the default seed")
+)
+
+// flagVariables maps a flag to the environment variable that sets it.
+var flagVariables = map[string]string{
+	"duration":   "PEBBLEDASH_FAULTS_DURATION",
+	"members":    "PEBBLEDASH_FAULTS_MEMBERS",
+	"peers":      "PEBBLEDASH_FAULTS_PEERS",
+	"short-logs": "PEBBLEDASH_SHORT_LOGS",
+	"clocks":     "PEBBLEDASH_FAULTS_CLOCKS",
+}
+
+// setFlagsFromEnv sets each flag whose environment variable is not empty.
+func setFlagsFromEnv(flags *flag.FlagSet, getenv func(string) string) error {
+	for name, variable := range flagVariables {
+		if value := getenv(variable); value != "" {
+			if err := flags.Set(name, value); err != nil {
+				return fmt.Errorf("invalid value %q for %s: %w", value, variable, err)
+			}
+		}
+	}
+	return nil
+}
+
+func TestFlagsFromEnv(t *testing.T) {
+	flags := flag.NewFlagSet("", flag.ContinueOnError)
+	flags.Duration("duration", 0, "")
+	peers := flags.Bool("peers", false, "")
+	env := map[string]string{"PEBBLEDASH_FAULTS_PEERS": "true"}
+	getenv := func(name string) string { return env[name] }
+	require.NoError(t, setFlagsFromEnv(flags, getenv))
+	require.True(t, *peers)
+
+	env["PEBBLEDASH_FAULTS_DURATION"] = "120"
+	require.ErrorContains(t, setFlagsFromEnv(flags, getenv), `invalid value "120" for PEBBLEDASH_FAULTS_DURATION`)
+}
+
+// rows collects the results for the summary that TestMain prints. It needs no lock, because the tests do not run in
+// parallel.
+var rows []row
+
+func TestMain(m *testing.M) {
+	if err := setFlagsFromEnv(flag.CommandLine, os.Getenv); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(2)
+	}
+	flag.Parse()
+	// Silence gRPC, which would log each killed server.
+	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
+	code := m.Run()
+	report(os.Stdout, rows)
+	os.Exit(code)
+}
+
+// programs returns the programs under test.
+func programs(t *testing.T) []*server.Binary {
+	t.Helper()
+	under := server.Program(t)
+	if *clocksFlag && under.Target == server.Pebbledash {
+		under = withClocks(t)
+	}
+	all := []*server.Binary{under}
+	if *peersFlag && under.Target != server.Etcd {
+		all = append(all, server.Peer(t, "etcd"))
+	}
+	return all
+}
+
+// TestFaults runs each fault under load; see doc.go.
+func TestFaults(t *testing.T) {
+	if testing.Short() {
+		t.Skip("not in -short")
+	}
+	skipUnlessNamespaces(t)
+	seed := *seedFlag
+	if seed == 0 {
+		seed = seeds.First()
+	}
+	programs := programs(t)
+	for i := range suite {
+		f := &suite[i]
+		t.Run(strings.ReplaceAll(f.name, " ", "_"), func(t *testing.T) {
+			if *membersFlag < f.minMembers {
+				t.Skipf("needs %d members", f.minMembers)
+			}
+			if f.long && *durationFlag == 0 {
+				t.Skip("only with a -duration")
+			}
+			for _, p := range programs {
+				t.Run(string(p.Target), func(t *testing.T) { trial(t, p, f, seed) })
+			}
+		})
+	}
+}
+
+// trial runs the program p under the fault f, checks the recorded history, and adds the result to rows.
+func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
+	t.Helper()
+	s := newSession(t.Context(), t, p, f, *membersFlag, seed)
+	r := row{fault: f.name, program: string(p.Target), measuredFrom: f.measuredFrom, members: *membersFlag}
+	defer func() {
+		r.failed = t.Failed() && r.violations == 0
+		rows = append(rows, r)
+	}()
+	err := s.runWithFaults(t.Context(), *durationFlag, seed)
+	r.stages, r.interruptionCounts, r.truncated, r.restored = s.stages(), s.interruptionCounts, s.truncations(), s.restores()
+	r.duration, r.faults, r.recoveryTimes, r.ops, r.pause = s.recorder.now(), s.injectedFaults, s.recoveryTimes, len(s.recorder.ops), longestPause(s.recorder.ops)
+	if err != nil {
+		t.Errorf("%v\n%s%s", err, s.describeGroups(t.Context()), s.logTails())
+		s.keepLogs(t)
+	} else {
+		s.judge(t, &r)
+		for _, what := range s.untestedCases() {
+			t.Errorf("the session did not cover %s", what)
+		}
+	}
+	for _, m := range s.members {
+		// Tolerate a panic of etcd under a disk fault: etcd panics when its disk is full.
+		if panicLine := m.logScanner.panicked(); panicLine != "" && (p.Target == server.Pebbledash || !s.fault.disks) {
+			s.Violation("%s has panicked: %s", m.name, panicLine)
+		}
+	}
+	n, lines := s.Violations()
+	for _, line := range lines {
+		t.Error(line)
+	}
+	if r.violations = n; n > 0 || err != nil {
+		t.Errorf("%d violations. To repeat the load, though not its timing, run\n"+
+			"%s=%s go test ./cmd/pebbledash/e2e/faults -run '%s' -count=1 -v -timeout 1h -seed=%d -duration=%v -members=%d "+
+			"-short-logs=%t -clocks=%t",
+			n, server.TargetVariable, p.Target, t.Name(), seed, *durationFlag, *membersFlag, *shortFlag, *clocksFlag)
+	}
+	for _, text := range slices.Sorted(maps.Keys(s.recorder.failures)) {
+		t.Logf("%6d requests: %s", s.recorder.failures[text], text)
+	}
+}
+
+// judge checks the history of a finished session.
+func (s *session) judge(t *testing.T, r *row) {
+	t.Helper()
+	h, err := s.history(t.Context())
+	if err != nil {
+		t.Errorf("%v\n%s", err, s.logTails())
+		return
+	}
+	began := s.clk.Now()
+	j := checkHistory(s.verdict, h)
+	judged := s.clk.Since(began)
+	for _, l := range s.logs {
+		r.events += checkWatch(s.verdict, l, h.finalHistory, j.model, s.finalRev)
+	}
+	began = s.clk.Now()
+	windows := linearize(s.verdict, h, j.model, windowOps)
+	t.Logf("%d requests judged in %v, %d watches; by porcupine in %v, in %d windows",
+		len(h.ops), judged, len(s.logs), s.clk.Since(began), windows)
+	r.revisions, r.gaps, r.watches = len(h.finalHistory.revs), j.counts.gaps, len(s.logs)
+	for _, o := range h.ops {
+		if o.outcome == unknown {
+			r.unknown++
+		}
+		if o.outcome == refused && strings.Contains(o.failure, compactedText) && o.then[0].rev >= s.recorder.requestedCompactRev.Load() {
+			s.Violation("%v", o)
+		}
+		if isUnexpectedFailure(o) || s.fault.faultFree && o.outcome != answered && !strings.Contains(o.failure, leaseNotFound) {
+			s.Violation("%v", o)
+		}
+	}
+	t.Logf("%+v", j.counts)
+}

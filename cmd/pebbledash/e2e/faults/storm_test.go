@@ -1,0 +1,231 @@
+//go:build linux
+
+package faults
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"text/tabwriter"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
+)
+
+var (
+	stormFlag         = flag.Duration("storm", 0, "how long each storm of TestStorms lasts")
+	stormResourceFlag = flag.String("storm-resource", "events", "the resource that the storms write")
+)
+
+const (
+	leasePrefix, leaseBytes = "/registry/leases/kube-node-lease/", 500
+	// leaseInterval is the time between two writes of node leases. It is no divisor of the kernel's throttling periods.
+	leaseInterval = 11 * time.Millisecond
+)
+
+// storm is a load that exhausts one resource. Each writer sends its next put when the last one is answered.
+type storm struct {
+	limitedBy                    string
+	members, writers, valueBytes int
+	// diskBytesPerSecond and linkRate, if set, limit each member's disk and each follower's link.
+	diskBytesPerSecond int
+	linkRate           string
+}
+
+var storms = []storm{
+	{limitedBy: "processors", members: 3, writers: 512, valueBytes: 1 << 10},
+	{limitedBy: "disk", members: 1, writers: 128, valueBytes: 16 << 10, diskBytesPerSecond: 10e6},
+	{limitedBy: "link", members: 3, writers: 128, valueBytes: 16 << 10, linkRate: "50mbit"},
+}
+
+// layout is a way to distribute the resources over raft groups.
+type layout struct {
+	name   string
+	target server.Target
+	args   []string
+	// isSplit gives the storm a second cluster on the same machines, as --etcd-servers-overrides does.
+	isSplit bool
+}
+
+var layouts = []layout{
+	{name: "default groups", target: server.Pebbledash},
+	{name: "one group", target: server.Pebbledash, args: []string{"--resource-groups="}},
+	{name: "one etcd", target: server.Etcd},
+	{name: "split etcds", target: server.Etcd, isSplit: true},
+}
+
+// TestStorms is the benchmark behind "make bench-storms". It times the writes of node leases and their watch events,
+// without and with a storm. All clients use the leader.
+func TestStorms(t *testing.T) {
+	if *stormFlag == 0 {
+		t.Skip("only with -storm")
+	}
+	skipUnlessNamespaces(t)
+	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	defer table.Flush()
+	fmt.Fprintln(table, "limited by\tstore\tquiet, ms: write p50\tp99\tevent p99\tfailed\tstorm, ms: write p50\tp99\tevent p99\tfailed\tstorm's puts/s\tfailed")
+	programs := programs(t)
+	for _, s := range storms {
+		for _, program := range programs {
+			for _, l := range layouts {
+				if l.target == program.Target {
+					t.Run(s.limitedBy+"/"+l.name, func(t *testing.T) {
+						fmt.Fprintf(table, "%s\t%s\t%s\n", s.limitedBy, l.name, s.measure(t, program, l))
+					})
+				}
+			}
+		}
+	}
+}
+
+// measure runs the storm on a new cluster, and returns the figures.
+func (s storm) measure(t *testing.T, program *server.Binary, l layout) string {
+	t.Helper()
+	if s.diskBytesPerSecond > 0 && !canThrottle() {
+		t.Skip("needs " + throttleFile)
+	}
+	c := &cluster{network: newNetwork(t, s.members), clk: clock.Real{}, program: program.Path, folder: t.TempDir(), disks: s.diskBytesPerSecond > 0}
+	for i := range s.members {
+		m := &member{node: i + 1}
+		require.NoError(t, c.prepare(m))
+		defer m.lib.Close()
+		c.members = append(c.members, m)
+	}
+	url := c.startPlain(t, 2379, l.args)
+	if l.isSplit {
+		url = c.startPlain(t, 2479, l.args)
+	}
+	if d := c.members[0].disk; d != nil {
+		require.NoError(t, d.limitBandwidth(s.diskBytesPerSecond))
+		defer func() { require.NoError(t, d.limitBandwidth(0)) }()
+	}
+	for _, m := range c.members[1:] {
+		if s.linkRate != "" {
+			require.NoError(t, c.limit(m.node, s.linkRate))
+		}
+	}
+	c.timeLeases(t, time.Second) // Meanwhile the leaders of the other groups follow core's.
+	quiet := c.timeLeases(t, *stormFlag/4)
+
+	lib, err := dial(url) // kube-apiserver also has a connection for each resource.
+	require.NoError(t, err)
+	defer lib.Close()
+	ctx, stop := context.WithCancel(t.Context())
+	var writers sync.WaitGroup
+	defer writers.Wait()
+	defer stop()
+	var puts, failed atomic.Int64
+	for w := range s.writers {
+		writers.Go(func() {
+			for i := 0; ctx.Err() == nil; i++ {
+				if _, err := lib.Put(ctx, fmt.Sprintf("/registry/%s/storm/%d.%d", *stormResourceFlag, w, i), randomValue(s.valueBytes)); err != nil {
+					failed.Add(1)
+				} else {
+					puts.Add(1)
+				}
+			}
+		})
+	}
+	began := c.clk.Now()
+	stormy := c.timeLeases(t, *stormFlag)
+	return fmt.Sprintf("%s\t%s\t%.0f\t%d", quiet, stormy, float64(puts.Load())/c.clk.Since(began).Seconds(), failed.Load())
+}
+
+// startPlain starts a server with default flags in each member's namespace. It makes the first one the leader, and
+// returns its client URL.
+func (c *cluster) startPlain(t *testing.T, port int, args []string) string {
+	t.Helper()
+	url := func(m *member, port int) string { return fmt.Sprintf("http://%s:%d", c.address(m.node), port) }
+	name := func(m *member) string { return fmt.Sprintf("m%d-%d", m.node, port) }
+	var initial []string
+	for _, m := range c.members {
+		initial = append(initial, name(m)+"="+url(m, port+1))
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+	defer cancel()
+	plain := &cluster{clk: c.clk}
+	for _, m := range c.members {
+		folder := c.folder
+		if m.disk != nil {
+			folder = m.disk.folder
+		}
+		srv, err := server.New(server.Config{
+			Binary: c.wrapper(m), Name: name(m), DataDir: filepath.Join(folder, name(m)), LogPath: filepath.Join(c.folder, name(m)+".log"),
+			ClientURL: url(m, port), PeerURL: url(m, port+1), InitialCluster: strings.Join(initial, ","), Args: args,
+		})
+		require.NoError(t, err)
+		t.Cleanup(func() { assert.NoError(t, srv.Kill()) })
+		lib, err := dial(url(m, port))
+		require.NoError(t, err)
+		defer lib.Close()
+		plain.members = append(plain.members, &member{name: name(m), srv: srv, lib: lib})
+	}
+	require.NoError(t, c.forEachConcurrently(plain.members, func(m *member) error { return m.srv.Restart(ctx) }))
+	leader, err := plain.leader(ctx)
+	require.NoError(t, err)
+	if first := plain.members[0]; leader != first {
+		require.NoError(t, plain.transferLeadership(ctx, leader, first))
+	}
+	_, err = plain.members[0].lib.Get(ctx, leasePrefix)
+	require.NoError(t, err)
+	return url(c.members[0], port)
+}
+
+// timeLeases writes node leases at a fixed rate for the duration d. It returns the latencies of the writes and of their
+// events, from the time at which each write was due. A failure counts as callTimeout.
+func (c *cluster) timeLeases(t *testing.T, d time.Duration) string {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), d+callTimeout)
+	defer cancel()
+	lib, n := c.members[0].lib, int(d/leaseInterval)
+	writes, events := slices.Repeat([]time.Duration{callTimeout}, n), slices.Repeat([]time.Duration{callTimeout}, n)
+	watch := lib.Watch(ctx, leasePrefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+	require.True(t, (<-watch).Created)
+	began := c.clk.Now()
+	overdue := func(i int) time.Duration { return c.clk.Since(began) - time.Duration(i)*leaseInterval }
+	var clients sync.WaitGroup
+	clients.Go(func() {
+		for seen := 0; seen < n; {
+			r, ok := <-watch
+			if !ok {
+				return
+			}
+			for _, e := range r.Events {
+				if i, err := strconv.Atoi(string(e.Kv.Key[len(leasePrefix):])); err == nil {
+					events[i] = overdue(i)
+					seen++
+				}
+			}
+		}
+	})
+	var failed atomic.Int64
+	for i := range n {
+		<-c.clk.After(-overdue(i))
+		clients.Go(func() {
+			if _, err := lib.Put(ctx, leasePrefix+strconv.Itoa(i), randomValue(leaseBytes)); err != nil {
+				failed.Add(1)
+			} else {
+				writes[i] = overdue(i)
+			}
+		})
+	}
+	clients.Wait()
+	percentile := func(all []time.Duration, p int) float64 {
+		slices.Sort(all)
+		return all[n*p/100].Seconds() * 1000
+	}
+	return fmt.Sprintf("%.1f\t%.1f\t%.1f\t%d", percentile(writes, 50), percentile(writes, 99), percentile(events, 99), failed.Load())
+}

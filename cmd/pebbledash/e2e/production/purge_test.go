@@ -1,0 +1,142 @@
+package production
+
+import (
+	"bytes"
+	"crypto/rand"
+	"encoding/binary"
+	"hash/crc32"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/sstable/block"
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
+)
+
+// decompressed returns the blocks of a Pebble table or blob file, whether or not any row uses them. A block ends with
+// its type of compression and a checksum.
+func decompressed(t *testing.T, file []byte) (plain []byte) {
+	t.Helper()
+	table, sum, start := crc32.MakeTable(crc32.Castagnoli), uint32(0), 0
+	for i := 0; i+block.TrailerLen <= len(file); i++ {
+		sum = crc32.Update(sum, table, file[i:i+1])
+		if (sum>>15|sum<<17)+0xa282ead8 != binary.LittleEndian.Uint32(file[i+1:]) {
+			continue
+		}
+		if kind := block.CompressionIndicator(file[i]); kind == block.MinLZCompressionIndicator || kind == block.SnappyCompressionIndicator || kind == block.ZstdCompressionIndicator {
+			n, err := block.DecompressedLen(kind, file[start:i])
+			require.NoError(t, err)
+			out := make([]byte, n)
+			require.NoError(t, block.DecompressInto(kind, file[start:i], out))
+			plain = append(plain, out...)
+		}
+		i += block.TrailerLen - 1
+		sum, start = 0, i+1
+	}
+	return plain
+}
+
+// holders returns the kinds of the files below dir that hold the secret, such as state/.blob.
+func holders(t *testing.T, dir, secret string) (kinds []string) {
+	t.Helper()
+	require.NoError(t, fs.WalkDir(os.DirFS(dir), ".", func(path string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return err
+		}
+		file, _ := os.ReadFile(filepath.Join(dir, path)) // A running member may have deleted it.
+		if bytes.Contains(file, []byte(secret)) || bytes.Contains(decompressed(t, file), []byte(secret)) {
+			kinds = append(kinds, strings.TrimPrefix(filepath.Dir(path), "member/")+"/"+filepath.Ext(path))
+		}
+		return nil
+	}))
+	slices.Sort(kinds)
+	return slices.Compact(kinds)
+}
+
+// newSecret returns a text that compresses, so that a search of the raw files misses it.
+func newSecret() string { return strings.Repeat(rand.Text(), 4) }
+
+func (m *member) defragment() {
+	m.t.Helper()
+	_, err := m.Defragment(m.t.Context(), m.Endpoint())
+	require.NoError(m.t, err)
+}
+
+func TestPurgeErasesEveryFile(t *testing.T) {
+	t.Parallel()
+	var all []*member
+	for _, s := range server.RunCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path}, 3) {
+		all = append(all, connect(t, s))
+	}
+	m, absent := all[0], all[2]
+	await(t, "timestamps, which the history needs", func() bool {
+		m.addPlane("/k8s")
+		out, _ := m.try("history", "versions", "namespaces/kube-system", "-w", "json")
+		return strings.Contains(out, `"time"`)
+	})
+	secret, kept := newSecret(), newSecret()
+	write := func() {
+		m.put("/k8s/secrets/shop/small", object("Secret", "small", secret))
+		m.put("/k8s/secrets/shop/large", object("Secret", "large", strings.Repeat(secret, 8)))
+		m.put("/k8s/configmaps/shop/kept", object("ConfigMap", "kept", kept))
+	}
+	m.put("/k8s/pods/shop/neighbour", strings.Repeat("shares a blob file", 5000))
+	write()
+	write()
+	m.compact()
+	for _, each := range all {
+		each.defragment()
+		each.awaitLog("rewrote the state")
+		require.Subset(t, holders(t, each.DataDir(), secret), []string{"history/.sst", "raft/.log", "state/.blob", "state/.sst"})
+	}
+	before, after := t.TempDir(), t.TempDir()
+	m.run("backup", "create", "--repository="+before)
+	require.NotEmpty(t, holders(t, before, secret))
+	_, err := absent.Stop()
+	require.NoError(t, err)
+	m.put("/k8s/secrets/shop/small", "k8s:enc:aescbc:v1:k:ciphertext")
+	m.put("/k8s/configmaps/shop/kept", object("ConfigMap", "kept", "new"))
+	m.wantFailure("1 of these Secrets are not encrypted", "history", "purge", "secrets", "-A")
+	m.wantFailure("--all-namespaces", "history", "purge", "secrets", "--yes")
+	m.wantFailure("no such object", "history", "purge", "secrets/typo", "-n", "shop", "--yes")
+	m.delete("/k8s/secrets/shop/large")
+
+	out, err := m.try("history", "purge", "secrets", "-A", "--yes", "--repository="+before)
+	require.Error(t, err)
+	for _, want := range []string{"m1: erased", "m2: erased", "m3: NOT ERASED", "These 1 backups"} {
+		require.Contains(t, out, want)
+	}
+	require.Empty(t, holders(t, m.DataDir(), secret))
+	require.NoError(t, absent.Restart(t.Context()))
+	absent.awaitLog("erased purged values")
+	m.run("backup", "create", "--repository="+after)
+	m.run("backup", "verify", "--repository="+after)
+	require.Empty(t, holders(t, after, secret))
+	require.Contains(t, m.run("history", "versions", "secrets/small", "-n", "shop"), "erased by")
+	require.Contains(t, m.run("history", "versions", "configmaps/kept", "-n", "shop", "-w", "yaml"), kept)
+	for _, each := range all {
+		require.NoError(t, each.Kill())
+		require.Empty(t, holders(t, each.DataDir(), secret))
+		m.run("verify", each.DataDir())
+	}
+}
+
+func TestBackupAfterDefragmentLacksCompactedValues(t *testing.T) {
+	t.Parallel()
+	m, secret, repository := start(t), newSecret(), t.TempDir()
+	m.put("/registry/secrets/shop/db", strings.Repeat(secret, 8))
+	m.put("/registry/pods/shop/neighbour", strings.Repeat("shares a blob file", 5000))
+	m.defragment()
+	require.Contains(t, holders(t, m.DataDir(), secret), "state/.blob")
+	m.delete("/registry/secrets/shop/db")
+	m.compact()
+	m.defragment()
+	m.awaitLog("rewrote the state")
+	m.run("backup", "create", "--repository="+repository)
+	require.Empty(t, holders(t, repository, secret))
+}

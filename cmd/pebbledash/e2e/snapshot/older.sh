@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+#
+# older.sh [FLAG of go test...] runs the tests of migrations, snapshots and conversions against etcd 3.5 and 3.6.
+# It builds each version once, in about three minutes, and keeps it in the cache.
+
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")"
+
+for version in v3.5.36 v3.6.17; do
+	dir=${PEBBLEDASH_CACHE:-$HOME/.cache/pebbledash}/etcd-$version
+	if [[ ! -x $dir/etcdutl ]]; then
+		mkdir -p "$dir"
+		printf 'module older\n' >"$dir/go.mod"
+		go get -C "$dir" go.etcd.io/etcd/{server,etcdutl}/v3@$version
+		go build -C "$dir" -mod=mod -o etcd go.etcd.io/etcd/server/v3
+		go build -C "$dir" -mod=mod -o etcdutl go.etcd.io/etcd/etcdutl/v3
+	fi
+	echo "etcd $version"
+	PEBBLEDASH_OLDER_ETCD=$dir go test -count=1 -timeout=15m -run 'TestMigrat|TestFinish|TestRoundTrip|TestEtcdRefuses' "$@"
+	PEBBLEDASH_ETCD=$dir/etcd go test -count=1 -timeout=15m ../convert ../../../../storage/convert "$@"
+done

@@ -1,0 +1,83 @@
+package cli
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pebbledash/pebbledash/gateway/backupclient"
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+const maxReuseAgeHelp = "Age at which a stored file is uploaded again instead of reused. " +
+	"A bucket's lifecycle rules and locks count from the upload."
+
+func newBackupCreate(environ []string) *cobra.Command {
+	cmd := newSubcommand("create", "Add a backup of a running cluster to a repository")
+	cmd.Long = `Adds a backup to a repository, and creates the repository if needed. The backup contains the whole
+store at one revision, including all writes that were acknowledged before the backup began. It
+does not block writes.
+
+If the cluster still has all changes since the previous backup, the new backup is incremental: it
+stores only those changes. Once the incremental backups add up to the size of the last full
+backup, the next backup is a full backup.
+
+The command reads back the stored files on which the backup builds. It uploads new copies of
+those that are lost, damaged, archived, too old, or encrypted with an older key.`
+	cmd.Args = noArguments
+	repoFlags := addRepositoryFlags(cmd, environ)
+	full := cmd.Flags().Bool("full", false, "Take a full backup. Files that are already in the repository are not transferred again.")
+	quick := cmd.Flags().Bool("quick", false, "For an incremental backup, check only the sizes, times and storage classes of "+
+		"the stored files, instead of reading them.")
+	maxReuseAge := cmd.Flags().Duration("max-reuse-age", backup.DefaultMaxReuseAge, maxReuseAgeHelp)
+	var f clientFlags
+	f.add(cmd.Flags())
+	addWriteOutFlag(cmd, []string{formatSimple, formatJSON}, func(cmd *cobra.Command, _ []string, format string) (err error) {
+		if *maxReuseAge <= 0 {
+			return usageError{errors.New("--max-reuse-age must be positive")}
+		}
+		cfg, err := f.config(cmd, environ)
+		if err != nil {
+			return err
+		}
+		began := time.Now()
+		r, err := repoFlags.open(cmd.Context(), backup.OpenOrCreate)
+		if err != nil {
+			return err
+		}
+		to, err := r.Create(cmd.Context())
+		if err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, to.Close()) }()
+		to.Quick, to.MaxReuseAge = *quick, *maxReuseAge
+		bar := newProgress(cmd.ErrOrStderr(), "backup", 0)
+		m, err := backupclient.Run(cmd.Context(), cfg, to, backupclient.Options{Full: *full, Progress: func(p backupclient.Progress) {
+			bar.set(p.Bytes, p.Total, humanBytes(p.New)+" new")
+		}})
+		bar.end()
+		if err != nil {
+			return err
+		}
+		for _, err := range to.Damage {
+			fmt.Fprintf(cmd.ErrOrStderr(), "warning: older backups may be incomplete: %v\n", err)
+		}
+		if len(m.Alarms) > 0 {
+			fmt.Fprintf(cmd.ErrOrStderr(), "warning: the cluster had active alarms when the backup was taken: %s\n", strings.Join(m.Alarms, ", "))
+		}
+		if m.Unconfirmed {
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning: the backup may lack the newest writes: the member is a learner, has a CORRUPT alarm, or could not reach a quorum")
+		}
+		if format == formatJSON {
+			return json.NewEncoder(cmd.OutOrStdout()).Encode(reportOf(m))
+		}
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "backup %s of member %s at revision %d: %s, %s, of which %s are new, in %.1f s\n",
+			m.ID, m.Member, m.Revision, m.Kind(), humanBytes(m.Bytes()), humanBytes(m.NewBytes), time.Since(began).Seconds())
+		return err
+	})
+	return cmd
+}

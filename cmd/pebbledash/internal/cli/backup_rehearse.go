@@ -1,0 +1,37 @@
+package cli
+
+import (
+	"github.com/spf13/cobra"
+
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+func newBackupRehearse(environ []string) *cobra.Command {
+	cmd := newSubcommand("rehearse", "Restore the newest moment into a scratch directory, and record the success")
+	cmd.Long = `Restores the newest backup and the changes after it into a scratch directory, and checks them as
+"backup verify" does. It records a success in the repository, where "backup follow" finds it for
+its metrics and for the console.
+
+"backup follow" rehearses by itself, unless its key can only write. In that case run this command
+on a schedule, on a machine that has the private key.`
+	cmd.Args = noArguments
+	repoFlags, scratch := addRepositoryFlags(cmd, environ), scratchFlag(cmd)
+	line := cmd.Flags().String("line", "", "Backup line to rehearse, if several clusters have written to the repository.")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		return repoFlags.readData(cmd.Context(), func(_ *backup.Repository, c *backup.Catalog) error {
+			p, err := c.Newest(*line)
+			if err != nil {
+				return err
+			}
+			return withScratch(cmd, *scratch, p.Bytes(), func(s backup.Scratch, bar *progress) error {
+				v, err := c.Rehearse(cmd.Context(), p.Line, s)
+				if err == nil {
+					bar.line.erase()
+					writeVerifyResult(cmd.OutOrStdout(), v)
+				}
+				return err
+			})
+		})
+	}
+	return cmd
+}

@@ -1,0 +1,134 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/preflight"
+	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+func newCheck(environ []string) *cobra.Command {
+	cmd := newSubcommand("check [MANIFEST | -- FLAGS OF ETCD]", "Say what the conversion of a running etcd would meet")
+	cmd.Long = `Reads a running etcd and its settings, and says what a move to Pebbledash would meet. It changes
+nothing. The exit code is 1 if a problem must be solved first.
+
+MANIFEST is etcd's pod, such as /etc/kubernetes/manifests/etcd.yaml, or its configuration file. Without
+it, the flags after "--" and the ETCD_ variables count. These settings also give the defaults for the
+endpoint and the certificates. Run the command on each member's machine, to check its disk too.`
+	var client clientFlags
+	client.add(cmd.Flags())
+	addWriteOutFlag(cmd, []string{formatSimple, formatJSON}, func(cmd *cobra.Command, args []string, format string) error {
+		manifest, err := readManifest(cmd, args, environ)
+		if err != nil {
+			return err
+		}
+		var report preflight.Report
+		if cfg, err := configOf(cmd.Context(), manifest); err != nil {
+			report.Addf(preflight.Problem, "flags", "Pebbledash would not start: %v", err)
+		} else {
+			report.Addf(preflight.OK, "flags", "Pebbledash accepts the given settings")
+			if len(args) == 0 {
+				report[0].Level, report[0].Text = preflight.Note, "no manifest was given: assuming etcd's defaults and the ETCD_ variables"
+			}
+			for _, warning := range cfg.Warnings {
+				report.Addf(preflight.Note, "flags", "%s", warning)
+			}
+			client.defaultTo(cmd, cfg, manifest)
+			to, err := client.config(cmd, environ)
+			if err != nil {
+				return err
+			}
+			if survey, err := preflight.Take(cmd.Context(), to); err != nil {
+				report.Addf(preflight.Problem, "etcd", "%v", err)
+			} else {
+				report.Judge(survey, settingsOf(cfg, manifest))
+			}
+		}
+		return printFindings(cmd.OutOrStdout(), report, format)
+	})
+	return cmd
+}
+
+func readManifest(cmd *cobra.Command, args, environ []string) (m preflight.Manifest, err error) {
+	switch {
+	case len(args) == 0 || cmd.ArgsLenAtDash() == 0:
+		return preflight.Manifest{Args: args, Environ: environ}, nil
+	case len(args) > 1:
+		return m, usageError{errors.New("pebbledash check expects either one manifest, or etcd's flags after \"--\"")}
+	case args[0] == "perf" || args[0] == "datascale":
+		return m, usageError{fmt.Errorf("that is an etcdctl command: run etcdctl check %s", args[0])}
+	}
+	content, err := os.ReadFile(args[0])
+	if err != nil {
+		return m, err
+	}
+	if m, err = preflight.ParseManifest(args[0], content); err != nil {
+		return m, fmt.Errorf("%s: %w; you can give etcd's flags after \"--\" instead", args[0], err)
+	}
+	return m, nil
+}
+
+// configOf returns the configuration that the server would run with.
+func configOf(ctx context.Context, m preflight.Manifest) (cfg *options.CompletedConfig, err error) {
+	root := NewCommand(func(_ context.Context, c *options.CompletedConfig) error {
+		cfg = c
+		return nil
+	}, m.Environ)
+	root.ResetCommands() // The arguments must not run a subcommand.
+	root.SetOut(io.Discard)
+	root.SetErr(io.Discard)
+	root.SetArgs(options.DoubleDash(root.Flags(), m.Args))
+	if err := root.ExecuteContext(ctx); err != nil || cfg == nil {
+		return nil, cmp.Or(err, errors.New("the flags start no server"))
+	}
+	return cfg, nil
+}
+
+// defaultTo takes the endpoints and certificates from a member's configuration, unless flags have set them.
+func (f *clientFlags) defaultTo(cmd *cobra.Command, c *options.CompletedConfig, m preflight.Manifest) {
+	if !cmd.Flags().Changed("endpoints") {
+		f.endpoints = options.Strings(c.AdvertiseClientURLs)
+	}
+	f.caCert = cmp.Or(f.caCert, m.HostPath(c.TLS.TrustedCAFile))
+	if f.cert == "" && f.key == "" {
+		f.cert, f.key = m.HostPath(cmp.Or(c.TLS.DialCertFile, c.TLS.CertFile)), m.HostPath(cmp.Or(c.TLS.DialKeyFile, c.TLS.KeyFile))
+	}
+}
+
+func settingsOf(c *options.CompletedConfig, m preflight.Manifest) preflight.Settings {
+	s := preflight.Settings{Routes: c.Routes, HasPrefixFlag: c.HasPrefixFlag(), QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), FreeBytes: -1}
+	if s.QuotaBytes < 0 {
+		s.QuotaBytes = math.MaxInt64
+	}
+	if left, _, known, err := engine.SpaceLeft(engine.OSFS(), m.HostPath(c.DataDir)); err == nil && known {
+		s.FreeBytes = int64(left)
+	}
+	return s
+}
+
+func printFindings(out io.Writer, report preflight.Report, format string) (err error) {
+	if format == formatJSON {
+		err = json.NewEncoder(out).Encode(report)
+	} else {
+		for _, f := range report {
+			_, printErr := fmt.Fprintf(out, "%-8s %-11s %s\n", f.Level, f.Topic, f.Text)
+			err = cmp.Or(err, printErr)
+		}
+	}
+	if slices.ContainsFunc(report, func(f preflight.Finding) bool { return f.Level == preflight.Problem }) {
+		return errors.New("solve the problems above before you convert the cluster")
+	}
+	return err
+}

@@ -1,0 +1,114 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/gateway/operators/console"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
+)
+
+// operatorsPort is the port of --listen-operators-urls in the manifests.
+const operatorsPort = "2383"
+
+// newConsole returns the "console" command.
+func newConsole(environ []string) *cobra.Command {
+	cmd := newSubcommand("console [URL]", "Open a member's console in a browser that has no client certificate")
+	cmd.Long = `Connects to a member's console with your client certificate, and prints a link for a browser on
+this machine. The link works once. The command runs until you stop it.
+
+    pebbledash console https://10.0.0.1:2383 --cacert=ca.crt --cert=client.crt --key=client.key
+
+URL is one of the member's --listen-operators-urls. The default is port 2383 of the first endpoint.`
+	var f clientFlags
+	f.add(cmd.Flags())
+	port := cmd.Flags().Uint16("port", 0, "Port to listen on at 127.0.0.1. 0 picks a free port.")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		cfg, err := f.config(cmd, environ)
+		if err != nil {
+			return err
+		}
+		member, err := consoleURL(&cfg, args)
+		if err != nil {
+			return usageError{err}
+		}
+		transport := &http.Transport{
+			TLSClientConfig: cfg.TLS, TLSHandshakeTimeout: cfg.DialTimeout, DialContext: (&net.Dialer{Timeout: cfg.DialTimeout}).DialContext,
+		}
+		defer transport.CloseIdleConnections()
+		if err := checkConsole(cmd.Context(), &http.Client{Transport: transport, Timeout: 2 * cfg.DialTimeout}, member); err != nil {
+			return fmt.Errorf("cannot open the console at %s://%s: %w", member.Scheme, member.Host, err)
+		}
+		l, err := new(net.ListenConfig).Listen(cmd.Context(), "tcp", fmt.Sprintf("127.0.0.1:%d", *port))
+		if err != nil {
+			return fmt.Errorf("--port: %w", err)
+		}
+		proxy := console.NewProxy(l.Addr().String(), member, transport)
+		srv := &http.Server{Handler: proxy, ReadHeaderTimeout: time.Minute}
+		defer context.AfterFunc(cmd.Context(), func() { _ = srv.Close() })()
+		fmt.Fprintln(cmd.ErrOrStderr(), "Open this link in a browser. Press Ctrl-C when you are done.")
+		fmt.Fprintln(cmd.OutOrStdout(), proxy.Link())
+		if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+			return err
+		}
+		return nil
+	}
+	return cmd
+}
+
+// consoleURL returns the URL of the member's console, with the user's password if there is one.
+func consoleURL(cfg *dial.Config, args []string) (*url.URL, error) {
+	all := slices.Concat(args, cfg.Endpoints)
+	if len(args) > 1 || len(all) == 0 {
+		return nil, errors.New("expected one URL, such as https://10.0.0.1:2383")
+	}
+	text := strings.TrimSpace(all[0])
+	if !strings.Contains(text, "://") {
+		text = map[bool]string{false: "http://", true: "https://"}[cfg.TLS != nil] + text
+	}
+	u, err := url.Parse(text)
+	if err != nil || u.Hostname() == "" || u.Scheme != "http" && u.Scheme != "https" {
+		return nil, fmt.Errorf("%q is not a URL such as https://10.0.0.1:2383", all[0])
+	}
+	if len(args) == 0 {
+		u.Host = net.JoinHostPort(u.Hostname(), operatorsPort)
+	}
+	if u.Path, u.RawQuery = console.Path, ""; cfg.User != "" {
+		u.User = url.UserPassword(cfg.User, cfg.Password)
+	}
+	return u, nil
+}
+
+// checkConsole returns an error unless the member serves its console to this client.
+func checkConsole(ctx context.Context, client *http.Client, member *url.URL) error {
+	const hint = "the member needs --console, and the URL must be one of its --listen-operators-urls"
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, member.JoinPath("icon.svg").String(), http.NoBody)
+	if err != nil {
+		return err
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		return fmt.Errorf("%w; %s", errors.Unwrap(err), hint)
+	}
+	defer func() { _ = resp.Body.Close() }()
+	switch resp.StatusCode {
+	case http.StatusOK:
+		return nil
+	case http.StatusNotFound:
+		return errors.New(hint)
+	}
+	reason, _ := bufio.NewReader(io.LimitReader(resp.Body, 1<<10)).ReadString('\n')
+	return fmt.Errorf("%s; check --cert, --key and --user", terminal.EscapeLine(strings.TrimSpace(reason)))
+}

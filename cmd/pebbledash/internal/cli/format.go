@@ -1,0 +1,65 @@
+package cli
+
+import (
+	"encoding/json"
+	"io"
+	"strconv"
+	"time"
+	"unicode/utf8"
+
+	"github.com/dustin/go-humanize"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/pkg/terminal"
+)
+
+// printable returns a key or a value, escaped for display on one line of a terminal.
+func printable(b []byte) string { return terminal.EscapeLine(string(b)) }
+
+// shorten truncates a value so that it fits on one line.
+func shorten(b []byte) string {
+	const most = 60
+	s := printable(b[:min(len(b), 4*most)])
+	if n := utf8.RuneCountInString(s); n > most || len(b) > 4*most {
+		return string([]rune(s)[:min(n, most)]) + "…"
+	}
+	return s
+}
+
+// humanBytes formats a size as etcdutl does.
+func humanBytes(n int64) string { return humanize.Bytes(uint64(n)) }
+
+// formatTime formats milliseconds since 1970 as local time.
+func formatTime(ms int64) string {
+	if ms == 0 {
+		return "-"
+	}
+	return time.UnixMilli(ms).Format(time.DateTime)
+}
+
+// formatLease formats a lease ID as etcdctl does.
+func formatLease(id int64) string {
+	if id == 0 {
+		return "-"
+	}
+	return strconv.FormatUint(uint64(id), 16)
+}
+
+// keyJSON is a key in etcdctl's JSON format. Byte slices are encoded in base64.
+type keyJSON struct {
+	Key            []byte `json:"key"`
+	CreateRevision int64  `json:"create_revision,omitempty"`
+	ModRevision    int64  `json:"mod_revision"`
+	Version        int64  `json:"version,omitempty"`
+	Value          []byte `json:"value,omitempty"`
+	Lease          int64  `json:"lease,omitempty"`
+	// Deleted marks a tombstone. This field is an addition to etcdctl's JSON format.
+	Deleted bool `json:"deleted,omitempty"`
+}
+
+func writeJSON(out io.Writer, kv *mvccpb.KeyValue) error {
+	return json.NewEncoder(out).Encode(keyJSON{
+		Key: kv.Key, CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision, Version: kv.Version,
+		Value: kv.Value, Lease: kv.Lease, Deleted: kv.Version == 0,
+	})
+}

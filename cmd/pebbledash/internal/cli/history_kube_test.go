@@ -1,0 +1,61 @@
+package cli
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"k8s.io/client-go/rest"
+	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
+
+	"github.com/pebbledash/pebbledash/gateway/objects/search"
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+)
+
+// If kube-apiserver answers with status 503, the error advises the user to register Pebbledash's aggregated API. The
+// advice is left out if the cause is a corrupt member.
+func TestUnavailableThroughKube(t *testing.T) {
+	for details, wantAdvice := range map[string]bool{`{}`: true, `{"causes":[{"reason":"MemberCorrupt"}]}`: false} {
+		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(http.StatusServiceUnavailable)
+			fmt.Fprintf(w, `{"kind":"Status","apiVersion":"v1","status":"Failure","code":503,`+
+				`"reason":"ServiceUnavailable","message":"any text","details":%s}`, details)
+		}))
+		t.Cleanup(s.Close)
+		k, err := newKubeHistory(&rest.Config{Host: s.URL}, "/registry")
+		require.NoError(t, err)
+		_, err = k.find(t.Context(), search.Query{}, 1)
+		require.ErrorContains(t, err, "any text")
+		require.Equal(t, wantAdvice, strings.Contains(err.Error(), "register that API"), err)
+	}
+}
+
+// A kubeconfig may use OIDC. Only a blank import registers that provider.
+func TestKubeconfigWithOIDC(t *testing.T) {
+	const neverContacted = "https://127.0.0.1"
+	_, err := newKubeHistory(&rest.Config{Host: neverContacted, AuthProvider: &clientcmdapi.AuthProviderConfig{
+		Name: "oidc", Config: map[string]string{"idp-issuer-url": neverContacted, "client-id": "kubectl"},
+	}}, "/registry")
+	require.NoError(t, err)
+}
+
+// Other clients may store keys below kube-apiserver's prefix. Such a key must neither fail the read, nor be taken for
+// another key.
+func TestForeignKeysThroughKube(t *testing.T) {
+	k := kubeHistory{prefix: "/registry"}
+	for want, v := range map[string]*v1alpha1.ObjectVersion{
+		"/registry/My_App/a/b":             {Resource: "My_App", ObjectName: "b"},
+		"/registry/example.com/My_App/a/b": {Resource: "My_App.example.com", ObjectName: "b"},
+		"/registry/pods/a/../shop/web":     {Resource: "pods", ObjectName: "../shop/web"},
+		"/registry/pods/a/web/":            {Resource: "pods", ObjectName: "web/"},
+	} {
+		t.Run(want, func(t *testing.T) {
+			v.Namespace = "a"
+			require.Equal(t, want, string(k.version(v).Key))
+		})
+	}
+}

@@ -1,0 +1,150 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/shrink"
+)
+
+// newMembersCommand returns the commands that the Helm chart needs in an image without a shell.
+func newMembersCommand(environ []string) *cobra.Command {
+	cmd := newSubcommand("members", "Wait for a cluster, shrink it, or recover it from a lost quorum")
+	cmd.AddCommand(newMembersWait(), newMembersShrink(environ), newMembersRecover())
+	refuseUnknownSubcommands(cmd, "use etcdctl member to list, add or remove single members")
+	return cmd
+}
+
+func newMembersWait() *cobra.Command {
+	cmd := newSubcommand("wait <metrics URL>...", "Wait until one of the members is ready")
+	cmd.RunE = func(cmd *cobra.Command, urls []string) error {
+		if len(urls) == 0 {
+			return usageError{errors.New("expected the members' metrics URLs, such as http://10.0.0.1:2381")}
+		}
+		for _, text := range urls {
+			if u, err := url.Parse(text); err != nil || u.Scheme != "http" && u.Scheme != "https" {
+				return usageError{fmt.Errorf("%q is not a URL such as http://10.0.0.1:2381", text)}
+			}
+		}
+		return retryAloud(cmd.Context(), cmd, func() (all error) {
+			for _, u := range urls {
+				err := probe(cmd.Context(), u+"/readyz")
+				if err == nil {
+					return nil
+				}
+				all = errors.Join(all, err)
+			}
+			return all
+		})
+	}
+	return cmd
+}
+
+// probeTimeout exceeds the time after which a member without a quorum fails a read.
+const probeTimeout = 15 * time.Second
+
+var errProbeFails = errors.New("the check fails")
+
+// probe asks a health check. The error wraps errProbeFails if the member has answered that it is unavailable.
+func probe(ctx context.Context, target string) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
+	if err != nil {
+		return err
+	}
+	answer, err := (&http.Client{Timeout: probeTimeout}).Do(request)
+	if err != nil {
+		return err
+	}
+	defer answer.Body.Close()
+	switch answer.StatusCode {
+	case http.StatusOK:
+		return nil
+	case http.StatusServiceUnavailable:
+		return fmt.Errorf("%s: %w", target, errProbeFails)
+	}
+	return fmt.Errorf("%s: %s", target, answer.Status)
+}
+
+// retryAloud calls try once a second until it succeeds or ctx ends. It prints each new error.
+func retryAloud(ctx context.Context, cmd *cobra.Command, try func() error) error {
+	for printed := ""; ; {
+		err := try()
+		if err == nil {
+			return nil
+		}
+		if err.Error() != printed {
+			printed = err.Error()
+			fmt.Fprintln(cmd.ErrOrStderr(), "waiting:", printed)
+		}
+		select {
+		case <-ctx.Done():
+			return err
+		case <-time.After(time.Second):
+		}
+	}
+}
+
+// shrinkStepTimeout limits one attempt to remove a member.
+const shrinkStepTimeout = 30 * time.Second
+
+func newMembersShrink(environ []string) *cobra.Command {
+	cmd := newSubcommand("shrink", "Remove all members but the named ones, one at a time, while those serve")
+	cmd.Args = noArguments
+	var client clientFlags
+	var keep, hosts []string
+	fs := cmd.Flags()
+	client.add(fs)
+	options.ListVar(fs, &keep, "keep", nil, "Names of the members that stay, comma-separated.")
+	timeout := fs.Duration("timeout", time.Minute, "Time after which the command gives up.")
+	settle := fs.Duration("settle", 8*time.Second, "Time for which no other member may appear. Members with --auto-join may be waiting for their turn.")
+	options.ListVar(fs, &hosts, "if-resolves", nil, "Do nothing if DNS knows none of these hosts, such as the pods that would leave.")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if len(keep) == 0 {
+			return usageError{errors.New("--keep must name the members that stay")}
+		}
+		cfg, err := client.config(cmd, environ)
+		if err != nil {
+			return err
+		}
+		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
+		defer cancel()
+		if len(hosts) > 0 && !slices.ContainsFunc(hosts, func(host string) bool { return mayExist(ctx, host) }) {
+			_, err = fmt.Fprintln(cmd.OutOrStdout(), "nothing to do: none of the hosts of --if-resolves exists")
+			return err
+		}
+		unsettled := time.Now()
+		return retryAloud(ctx, cmd, func() error {
+			stepCtx, cancel := context.WithTimeout(cmd.Context(), shrinkStepTimeout)
+			defer cancel()
+			removed, err := shrink.Step(stepCtx, cfg, keep)
+			switch {
+			case err != nil:
+				unsettled = time.Now()
+				return err
+			case removed != "":
+				unsettled = time.Now()
+				fmt.Fprintln(cmd.OutOrStdout(), "removed", removed)
+			case time.Since(unsettled) >= *settle:
+				return nil
+			}
+			return errors.New("the members have not settled yet")
+		})
+	}
+	return cmd
+}
+
+// mayExist returns false only if DNS denies that the host exists.
+func mayExist(ctx context.Context, host string) bool {
+	_, err := net.DefaultResolver.LookupHost(ctx, host)
+	failure, ok := errors.AsType[*net.DNSError](err)
+	return !ok || !failure.IsNotFound
+}

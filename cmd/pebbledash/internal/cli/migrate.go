@@ -1,0 +1,289 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/gateway/migrate"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/pemfile"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// sideFlags holds the connection flags of one cluster: the source or the destination.
+type sideFlags struct {
+	side                      string
+	urls                      []string
+	caFile, certFile, keyFile string
+	user                      string
+	insecureSkipVerify        bool
+}
+
+func (f *sideFlags) add(fs *pflag.FlagSet, side, description string, defaultURLs ...string) {
+	f.side = side
+	options.ListVar(fs, &f.urls, side, defaultURLs, "Client URLs of "+description+", comma-separated. If one fails, the next is used.")
+	fs.StringVar(&f.caFile, side+"-cacert", "", "File with the CA certificates used to verify the server certificate of --"+side+". If "+
+		"empty, the system's certificate authorities are used.")
+	fs.StringVar(&f.certFile, side+"-cert", "", "Client certificate for --"+side+".")
+	fs.StringVar(&f.keyFile, side+"-key", "", "Key of --"+side+"-cert.")
+	fs.BoolVar(&f.insecureSkipVerify, side+"-insecure-skip-tls-verify", false, "Do not verify the server certificate of --"+side+".")
+	fs.StringVar(&f.user, side+"-user", "", "Administrator of the --"+side+" cluster, as name:password. Required if authentication is enabled.")
+}
+
+// endpoint returns the endpoint that the flags describe. It warns if certificates are given for a URL without TLS.
+func (f *sideFlags) endpoint(warnings io.Writer) (migrate.Endpoint, error) {
+	e := migrate.Endpoint{URLs: f.urls}
+	if len(f.urls) == 0 {
+		return e, usageError{fmt.Errorf("--%s is required", f.side)}
+	}
+	var colon bool
+	if e.User, e.Password, colon = strings.Cut(f.user, ":"); f.user != "" && !colon {
+		return e, usageError{fmt.Errorf("--%s-user must be name:password", f.side)}
+	}
+	if (f.certFile == "") != (f.keyFile == "") {
+		return e, usageError{fmt.Errorf("--%s-cert and --%s-key must be set together", f.side, f.side)}
+	}
+	var err error
+	if e.TLS, err = pemfile.LoadClientTLS(f.side+"-", f.caFile, f.certFile, f.keyFile); err != nil {
+		return e, err
+	}
+	e.TLS.InsecureSkipVerify = f.insecureSkipVerify
+	for _, url := range f.urls {
+		// Only warn, because earlier releases accepted certificates with an http:// URL.
+		if (f.caFile != "" || f.certFile != "") && strings.HasPrefix(strings.ToLower(url), "http://") {
+			_, _ = fmt.Fprintf(warnings, "warning: the connection to %s is not encrypted, and ignores the certificates given for --%s; use https://\n", url, f.side)
+		}
+	}
+	return e, nil
+}
+
+// snapshotFiles matches the files in --work-dir that hold snapshots of the old cluster.
+const snapshotFiles = "pebbledash-migrate-*.db*"
+
+// leftoverHint tells the user which files to delete after abandoning a migration.
+const leftoverHint = "delete any files " + snapshotFiles + " in --work-dir, because they hold the old cluster's data"
+
+// migrateFlags are the flags of "migrate" and its subcommands.
+type migrateFlags struct {
+	from, to sideFlags
+	workDir  string
+	force    bool
+}
+
+func (f *migrateFlags) add(fs *pflag.FlagSet) {
+	f.from.add(fs, "from", "the cluster to migrate")
+	f.to.add(fs, "to", "the Pebbledash to migrate to", "http://127.0.0.1:2379")
+	fs.StringVar(&f.workDir, "work-dir", ".", "Directory for temporary files: the old cluster's snapshot, and changes "+
+		"that arrive during the copy. An interrupted command can leave a snapshot there ("+snapshotFiles+"). "+
+		"The next run uses or deletes it.")
+}
+
+func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *migrateProgress, err error) {
+	show = &migrateProgress{line: newLiveLine(cmd.ErrOrStderr()), clock: clock.Real{}}
+	cfg = migrate.Config{WorkDir: f.workDir, Clock: clock.Real{}, Report: show.report, OnRetry: show.retrying}
+	if cfg.From, err = f.from.endpoint(cmd.ErrOrStderr()); err != nil {
+		return cfg, show, err
+	}
+	if cfg.To, err = f.to.endpoint(cmd.ErrOrStderr()); err != nil {
+		return cfg, show, err
+	}
+	return cfg, show, os.MkdirAll(f.workDir, 0o700)
+}
+
+// newMigrateCommand returns the command "migrate".
+func newMigrateCommand() *cobra.Command {
+	cmd := newSubcommand("migrate", "Move a running etcd or Pebbledash into an empty, running Pebbledash")
+	cmd.Long = `Copies a live cluster into an empty, running Pebbledash cluster and keeps the copy in
+sync. It copies all keys with their revisions, the history since the last compaction,
+and leases. It runs until you stop it. Run it again to continue.
+
+When it reports "in step", stop the clients that write to the old cluster, run
+"pebbledash migrate finish" with the same flags, and point the clients to the new cluster.`
+	cmd.Args = noArguments
+	var f migrateFlags
+	f.add(cmd.Flags())
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		cfg, show, err := f.config(cmd)
+		if err != nil {
+			return err
+		}
+		show.hint = "stop the clients that write to the old cluster, then run pebbledash migrate finish with the same flags"
+		err = migrate.Run(cmd.Context(), cfg)
+		show.end()
+		if cmd.Context().Err() != nil {
+			_, err = fmt.Fprintln(cmd.OutOrStdout(), "stopped; the migration is not finished: run the same command to continue\n"+
+				"if you give up instead, "+leftoverHint)
+		}
+		if errors.Is(err, migrate.ErrFinished) && show.wasInStep {
+			_, err = fmt.Fprintln(cmd.OutOrStdout(), err)
+		}
+		return err
+	}
+	cmd.AddCommand(newMigrateFinish(), newMigrateStatus(), newMigrateAbort())
+	return cmd
+}
+
+func newMigrateFinish() *cobra.Command {
+	cmd := newSubcommand("finish", "Compare the two clusters, and end the migration")
+	cmd.Long = `Waits until the new cluster has received every change from the old cluster. Then it compares all
+key versions and leases, copies the users, and ends the migration. After that, the new cluster
+accepts writes.
+
+The command fails if the old cluster still receives writes; expiring leases do not count as writes.
+It also fails if the data uses more than 90% of any quota in the new cluster.`
+	cmd.Args = noArguments
+	var f migrateFlags
+	f.add(cmd.Flags())
+	cmd.Flags().BoolVar(&f.force, "force", false, "Finish even if the old cluster is still receiving writes. Writes "+
+		"that have not been copied yet are lost.")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		cfg, show, err := f.config(cmd)
+		if err != nil {
+			return err
+		}
+		done, err := migrate.Finish(cmd.Context(), cfg, f.force)
+		show.end()
+		if err != nil {
+			return err
+		}
+		users := "there are no users"
+		if done.UsersCopied {
+			users = "users and roles were copied"
+		}
+		_, err = fmt.Fprintf(cmd.OutOrStdout(),
+			"finished: both clusters are at revision %d (compacted at %d), have hash %x at revision %d, and hold %d "+
+				"leases; %s\npoint the clients to %s now (kube-apiserver: --etcd-servers), and do not switch them "+
+				"back\n",
+			done.Revision, done.Compacted, done.Hash, done.HashRevision, done.Leases, users, strings.Join(f.to.urls, ","))
+		if done.LostRevisions > 0 {
+			err = errors.Join(err, fmt.Errorf("the old cluster received writes after the final comparison; "+
+				"these writes are missing from the new cluster (revisions lost: %d)", done.LostRevisions))
+		}
+		if done.UsersChanged {
+			err = errors.Join(err, errors.New("users or roles changed in the old cluster after they were copied; repeat that change in the new cluster"))
+		}
+		return err
+	}
+	return cmd
+}
+
+// askTimeout is the time that "migrate status" and "migrate abort" allow per endpoint of the new cluster.
+const askTimeout = 10 * time.Second
+
+// newMigrateRequestCommand returns a command that makes one request to the new cluster and prints the answer.
+func newMigrateRequestCommand(use, short string, request func(context.Context, migrate.Endpoint) (string, error)) *cobra.Command {
+	cmd := newSubcommand(use, short)
+	cmd.Args = noArguments
+	var to sideFlags
+	to.add(cmd.Flags(), "to", "the destination Pebbledash cluster", "http://127.0.0.1:2379")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		e, err := to.endpoint(cmd.ErrOrStderr())
+		if err != nil {
+			return err
+		}
+		ctx, cancel := context.WithTimeout(cmd.Context(), askTimeout*time.Duration(max(len(e.URLs), 1)))
+		defer cancel()
+		text, err := request(ctx, e)
+		if err != nil {
+			return err
+		}
+		_, err = fmt.Fprintln(cmd.OutOrStdout(), text)
+		return err
+	}
+	return cmd
+}
+
+func newMigrateStatus() *cobra.Command {
+	return newMigrateRequestCommand("status", "Show the progress of a migration", func(ctx context.Context, to migrate.Endpoint) (string, error) {
+		st, err := migrate.Status(ctx, to)
+		if err != nil {
+			return "", err
+		}
+		from := fmt.Sprintf("%s (cluster %s)", st.GetSource().GetName(), member.FormatID(st.GetSource().GetClusterId()))
+		switch {
+		case st.On:
+			text := fmt.Sprintf("a migration from %s is in progress; this cluster is at revision %d, compacted at %d", from, st.Header.Revision, st.CompactRevision)
+			if st.NoRoom != "" {
+				text += "\ncannot finish: " + st.NoRoom
+			}
+			return text, nil
+		case st.FinishedRevision > 0:
+			return fmt.Sprintf("the migration from %s was finished at revision %d", from, st.FinishedRevision), nil
+		}
+		return "no migration is running", nil
+	})
+}
+
+func newMigrateAbort() *cobra.Command {
+	return newMigrateRequestCommand("abort", "Abort a migration. The new cluster keeps the data copied so far", func(ctx context.Context, to migrate.Endpoint) (string, error) {
+		return "the migration was aborted; empty the new cluster before you start another migration\n" + leftoverHint, migrate.Abort(ctx, to)
+	})
+}
+
+// migrateProgress shows the progress of a migration.
+type migrateProgress struct {
+	line  *liveLine
+	clock clock.Clock
+	// hint tells the user what to do next. It is shown while the two clusters are in sync.
+	hint string
+	// wasInStep is set once the two clusters have been in sync.
+	wasInStep bool
+	// phase and revision are the values that were last shown.
+	phase    migrate.Phase
+	revision int64
+}
+
+func (p *migrateProgress) report(now migrate.Progress) {
+	p.wasInStep = p.wasInStep || now.Phase == migrate.InStep
+	at := p.clock.Now()
+	if now.Phase == p.phase && !p.line.due(at) {
+		return
+	}
+	var rate float64
+	if now.Phase == p.phase {
+		rate = float64(now.Revision-p.revision) / at.Sub(p.line.shownAt).Seconds()
+	}
+	p.phase, p.revision = now.Phase, now.Revision
+	text := string(now.Phase)
+	done, total := now.Revision, now.SourceRevision
+	switch now.Phase {
+	case migrate.Fetching:
+		done, total = now.Bytes, now.TotalBytes
+		text += fmt.Sprintf(": %s of %s", humanBytes(now.Bytes), humanBytes(now.TotalBytes))
+	case migrate.InStep:
+		total = 0
+		text += fmt.Sprintf(" at revision %d, lag 0 revisions / %d ms", now.Revision, now.Lag.Milliseconds())
+		if now.SpaceWarning != "" {
+			text = fmt.Sprintf("cannot finish the migration (now at revision %d): %s", now.Revision, now.SpaceWarning)
+		} else if p.hint != "" {
+			text += "; " + p.hint
+		}
+	case migrate.Replaying, migrate.CatchUp:
+		text += fmt.Sprintf(": revision %d of %d, %d behind, %.0f/s", now.Revision, now.SourceRevision, now.SourceRevision-now.Revision, rate)
+	}
+	share := -1.0
+	if total > 0 {
+		share = float64(done) / float64(total)
+	}
+	p.line.show(at, share, text)
+}
+
+func (p *migrateProgress) retrying(err error) {
+	p.end()
+	_, _ = fmt.Fprintf(p.line.out, "trying again: %v\n", err)
+}
+
+// end finishes the progress line.
+func (p *migrateProgress) end() {
+	p.line.end()
+	p.phase = ""
+}

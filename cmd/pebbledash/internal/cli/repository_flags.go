@@ -1,0 +1,166 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/pemfile"
+	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/backup/s3"
+)
+
+// repositoryFlags are the flags that locate a backup repository and give access to it.
+type repositoryFlags struct {
+	environ                         []string
+	location, keyFile               string
+	s3Endpoint, s3Region, s3CAFile  string
+	s3SSE, s3KMSKeyID               string
+	s3PathStyle, s3VirtualHostStyle bool
+}
+
+func addRepositoryFlags(cmd *cobra.Command, environ []string) *repositoryFlags {
+	f, fs := &repositoryFlags{environ: environ}, cmd.Flags()
+	fs.StringVar(&f.location, "repository", "", "Directory, or s3://bucket/prefix. Required. [$PEBBLEDASH_REPOSITORY]")
+	fs.StringVar(&f.keyFile, "encryption-key-file", "", "File with the repository's encryption key, in the format of "+
+		"the age tool; see \"backup keygen\". [$PEBBLEDASH_ENCRYPTION_KEY_FILE]")
+	fs.StringVar(&f.s3Endpoint, "s3-endpoint", "", "URL of the S3 service, if it is not Amazon's. [$AWS_ENDPOINT_URL]")
+	fs.StringVar(&f.s3Region, "s3-region", "", "Region of the bucket. If empty, the region is detected automatically. [$AWS_REGION]")
+	fs.StringVar(&f.s3CAFile, "s3-cacert", "", "File with the CA certificates used to verify the S3 service's "+
+		"certificate. [$AWS_CA_BUNDLE]")
+	fs.BoolVar(&f.s3PathStyle, "s3-path-style", false, "Always use path-style URLs, which have the bucket name in the "+
+		"path instead of the host name.")
+	fs.BoolVar(&f.s3VirtualHostStyle, "s3-virtual-host-style", false, "Always put the bucket name in the host name.")
+	fs.StringVar(&f.s3SSE, "s3-sse", "", "Server-side encryption that each upload asks for: AES256 (SSE-S3) or aws:kms "+
+		"(SSE-KMS). [$PEBBLEDASH_S3_SSE]")
+	fs.StringVar(&f.s3KMSKeyID, "s3-sse-kms-key-id", "", "KMS key for server-side encryption. It implies --s3-sse=aws:kms. "+
+		"[$PEBBLEDASH_S3_SSE_KMS_KEY_ID]")
+	return f
+}
+
+func (f *repositoryFlags) getenv(name string) string {
+	value, _ := lookupEnv(f.environ, name)
+	return value
+}
+
+// lookupEnv is like os.LookupEnv, but reads environ.
+func lookupEnv(environ []string, name string) (string, bool) {
+	for _, e := range slices.Backward(environ) {
+		if value, ok := strings.CutPrefix(e, name+"="); ok {
+			return value, true
+		}
+	}
+	return "", false
+}
+
+func (f *repositoryFlags) config() (cfg backup.Config, err error) {
+	if path := cmp.Or(f.keyFile, f.getenv("PEBBLEDASH_ENCRYPTION_KEY_FILE")); path != "" {
+		if cfg.Key, err = readBackupKey(path); err != nil {
+			return cfg, configError{fmt.Errorf("--encryption-key-file: %w", err)}
+		}
+	}
+	location := cmp.Or(f.location, f.getenv("PEBBLEDASH_REPOSITORY"))
+	switch {
+	case location == "":
+		return cfg, usageError{errors.New("no repository specified; set --repository")}
+	case strings.HasPrefix(location, s3.Scheme):
+		cfg.Store, err = f.bucket(location)
+		return cfg, err
+	case strings.Contains(location, "://"), strings.HasPrefix(location, "s3:"):
+		return cfg, usageError{errors.New("--repository must be a directory or s3://bucket/prefix")}
+	case f.s3Endpoint+f.s3Region+f.s3CAFile+f.s3SSE+f.s3KMSKeyID != "" || f.s3PathStyle || f.s3VirtualHostStyle:
+		return cfg, usageError{errors.New("the --s3 flags need --repository=s3://bucket/prefix")}
+	}
+	cfg.Dir = location
+	return cfg, nil
+}
+
+func (f *repositoryFlags) bucket(location string) (_ *s3.Bucket, err error) {
+	cfg := s3.Config{
+		Location: location, PathStyle: f.s3PathStyle, VirtualHostStyle: f.s3VirtualHostStyle, Getenv: f.getenv, Clock: clock.Real{},
+		Endpoint: cmp.Or(f.s3Endpoint, f.getenv("AWS_ENDPOINT_URL_S3"), f.getenv("AWS_ENDPOINT_URL")),
+		SSE:      cmp.Or(f.s3SSE, f.getenv("PEBBLEDASH_S3_SSE")),
+		KMSKeyID: cmp.Or(f.s3KMSKeyID, f.getenv("PEBBLEDASH_S3_SSE_KMS_KEY_ID")),
+		Region:   cmp.Or(f.s3Region, f.getenv("AWS_REGION"), f.getenv("AWS_DEFAULT_REGION")),
+	}
+	path := f.s3CAFile
+	if !strings.HasPrefix(cfg.Endpoint, "http://") {
+		path = cmp.Or(path, f.getenv("AWS_CA_BUNDLE"))
+	}
+	if path != "" {
+		if cfg.RootCAs, err = pemfile.LoadCertPool(path); err != nil {
+			return nil, configError{fmt.Errorf("--s3-cacert: %w", err)}
+		}
+	}
+	bucket, err := s3.New(cfg)
+	if err != nil {
+		return nil, usageError{err}
+	}
+	return bucket, nil
+}
+
+func readBackupKey(path string) (*backup.Key, error) {
+	if strings.Contains(path, "AGE-SECRET-KEY-") {
+		return nil, errors.New("the value must be the name of a file, not the key itself")
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = file.Close() }()
+	return backup.ParseKey(file)
+}
+
+// open opens the repository with the given function, which is backup.Open or backup.OpenOrCreate.
+func (f *repositoryFlags) open(ctx context.Context, open func(context.Context, backup.Config) (*backup.Repository, error)) (*backup.Repository, error) {
+	cfg, err := f.config()
+	if err != nil {
+		return nil, err
+	}
+	return open(ctx, cfg)
+}
+
+// A command that reads the repository waits up to readLockWait for a running "backup prune" to finish.
+const (
+	readLockWait  = time.Minute
+	readLockPause = 100 * time.Millisecond
+)
+
+// read calls fn with the repository and its [backup.Catalog].
+func (f *repositoryFlags) read(ctx context.Context, fn func(*backup.Repository, *backup.Catalog) error) error {
+	r, err := f.open(ctx, backup.Open)
+	if err != nil {
+		return err
+	}
+	lock, err := r.Lock(ctx, backup.ToRead)
+	for began := time.Now(); errors.Is(err, backup.ErrInUse) && time.Since(began) < readLockWait && ctx.Err() == nil; {
+		time.Sleep(readLockPause)
+		lock, err = r.Lock(ctx, backup.ToRead)
+	}
+	if err != nil {
+		return err
+	}
+	c, err := r.Catalog(ctx)
+	if err == nil {
+		err = fn(r, c)
+	}
+	return errors.Join(err, lock.Close())
+}
+
+// readData is like read, for a command that decrypts the data of backups.
+func (f *repositoryFlags) readData(ctx context.Context, fn func(*backup.Repository, *backup.Catalog) error) error {
+	return f.read(ctx, func(r *backup.Repository, c *backup.Catalog) error {
+		if err := r.CheckCanRestore(); err != nil {
+			return configError{err}
+		}
+		return fn(r, c)
+	})
+}

@@ -1,0 +1,276 @@
+package console
+
+import (
+	"bytes"
+	"context"
+	"embed"
+	"encoding/json"
+	"html/template"
+	"log/slog"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/users"
+	"github.com/pebbledash/pebbledash/gateway/objects/search"
+	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/gateway/searchpb"
+	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// Path is the URL path of the pages.
+const Path = "/console/"
+
+//go:embed pages
+var files embed.FS
+
+// Source is the part of *member.Member that the pages use.
+type Source interface {
+	IsCutOff() bool
+	Closed() int64
+	Compacted() int64
+	Bytes() int64
+	Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (revision int64, err error)
+	Read(ctx context.Context, op evaluate.Op, serializable bool, checked evaluate.TableVersion) (evaluate.Result, error)
+	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
+	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
+	RevisionTime(ctx context.Context, rev int64) (time.Time, error)
+	EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) error
+}
+
+// Config configures the console. All fields are required unless noted.
+type Config struct {
+	Source Source
+	// Name is the name of the member.
+	Name string
+	// API is the handler of the operators' API. The console calls it with the credentials of the browser's request.
+	API http.Handler
+	// Caller authenticates a request and returns its sender; see operators.Server.Caller.
+	Caller func(*http.Request) (gateway.Caller, error)
+	// Verify checks a request's client certificate, as Caller does first.
+	Verify func(*http.Request) error
+	Planes *route.Planes
+	// QuotaBytes limits the total size of all versions of all keys. Zero or less means no quota.
+	QuotaBytes int64
+	Gatherer   prometheus.Gatherer
+	// History reads old versions of keys; see gateway.Server.History.
+	History func(ctx context.Context, by gateway.Caller, r *member.VersionsRequest,
+		begin func(*historypb.Head) error, emit func(*historypb.Version) error) error
+	// Authors finds the Kubernetes users who may have made a change. It may be nil.
+	Authors historyclient.AuthorsFunc
+	// Find searches for objects; see gateway.Server.Find.
+	Find func(context.Context, gateway.Caller, *searchpb.FindRequest) (*searchpb.FindResponse, error)
+	// Searcher resolves the names of resources.
+	Searcher *search.Searcher
+	// Shares returns the largest namespaces and the busiest field managers; see operators.Server.Shares.
+	Shares func(resources []string) (namespaces, managers []v1alpha1.Share)
+	// Checkup returns the health of all members; see checkup.Monitor.Cluster.
+	Checkup func(context.Context) *checkup.Cluster
+	Logger  *slog.Logger
+	Clock   clock.Clock
+}
+
+// New returns the handler for all paths below Path.
+func New(cfg Config) (http.Handler, error) {
+	c := &console{Config: cfg, pages: map[string]*template.Template{}, countSem: make(chan struct{}, 1)}
+	mux := http.NewServeMux()
+	for _, r := range routes {
+		var handler http.Handler
+		switch {
+		case r.fill != nil:
+			t, err := c.parse(r.page)
+			if err != nil {
+				return nil, err
+			}
+			c.pages[r.page] = t
+			handler = c.page(r.page, r.fill)
+		case r.data != nil:
+			handler = c.jsonHandler(r.data)
+		default:
+			handler = http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) { http.ServeFileFS(w, req, files, "pages/"+r.path) })
+		}
+		path := Path + r.path
+		if r.path == "" {
+			path += "{$}"
+		}
+		mux.Handle("GET "+path, handler)
+	}
+	var err error
+	c.pages["error"], err = c.parse("error")
+	return c.guard(c.redirectToUTC(mux)), err
+}
+
+func (c *console) parse(page string) (*template.Template, error) {
+	funcs := template.FuncMap{"size": size, "count": count, "iso": iso, "utc": utc, "age": c.age, "parts": parts, "indented": indented}
+	return template.New("layout.html").Funcs(funcs).
+		ParseFS(files, "pages/layout.html", "pages/"+page+".html")
+}
+
+// routeSpec describes one route below Path. A route serves an HTML page, data for the browser script, or a static file.
+type routeSpec struct {
+	path, page string
+	fill       func(*console, *http.Request) (title string, data any, err error)
+	data       func(*console, *http.Request) (any, error)
+}
+
+var routes = []routeSpec{
+	{path: "", page: "overview", fill: (*console).overview},
+	{path: "store", page: "store", fill: (*console).storeUsage},
+	{path: "planes", page: "planes", fill: (*console).controlPlanes},
+	{path: "find", page: "find", fill: (*console).find},
+	{path: "keys", page: "keys", fill: (*console).keys},
+	{path: "object", page: "object", fill: (*console).object},
+	{path: "versions", page: "versions", fill: (*console).versions},
+	{path: "diff", page: "diff", fill: (*console).diff},
+	{path: "changed", page: "changed", fill: (*console).changesBetween},
+	{path: "live", page: "live", fill: (*console).live},
+	{path: "live/changes", data: (*console).changes},
+	{path: "state", data: (*console).state},
+	{path: "console.css"},
+	{path: "console.js"},
+	{path: "icon.svg"},
+}
+
+// Routes returns the console's relative URL paths. Tests use it to check the permissions of every route.
+func Routes() (all []string) {
+	for _, r := range routes {
+		all = append(all, r.path)
+	}
+	return all
+}
+
+type console struct {
+	Config
+	// prefix is the control plane that a request looks at; see [console.forRequest].
+	prefix route.Prefix
+	// isShared is set if the request's user may see several control planes.
+	isShared bool
+	pages    map[string]*template.Template
+	// countSem ensures that only one goroutine at a time counts the stored resources.
+	countSem chan struct{}
+}
+
+// callerKey is the key of the Caller in a request's context.
+type callerKey struct{}
+
+func callerOf(r *http.Request) gateway.Caller {
+	c, _ := r.Context().Value(callerKey{}).(gateway.Caller)
+	return c
+}
+
+// policy is the Content-Security-Policy. It lets a page load only the console's own files.
+const policy = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; " +
+	"form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+
+// guard authenticates and authorizes each request.
+func (c *console) guard(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		h := w.Header()
+		h.Set("Content-Security-Policy", policy)
+		h.Set("Cross-Origin-Resource-Policy", "same-origin")
+		h.Set("Cross-Origin-Opener-Policy", "same-origin")
+		h.Set("Referrer-Policy", "no-referrer")
+		h.Set("X-Content-Type-Options", "nosniff")
+		h.Set("Cache-Control", "no-store")
+		// Refuse cross-site requests. A user can still follow a link from another site; see isForeign.
+		if isForeign(r) {
+			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
+			return
+		}
+		by, err := c.Caller(r)
+		if users.IsLoginUnavailable(err) {
+			http.Error(w, "this member cannot check credentials now: "+failureOf(err).Text, http.StatusServiceUnavailable)
+			return
+		}
+		if err != nil && c.Verify(r) != nil { // A password would not help.
+			http.Error(w, "the console requires a client certificate: "+failureOf(err).Text+"\nTo use it in a browser, run "+
+				"\"pebbledash console\" with etcdctl's --endpoints, --cacert, --cert and --key.", http.StatusUnauthorized)
+			return
+		}
+		if err != nil {
+			h.Set("WWW-Authenticate", `Basic realm="Pebbledash", charset="UTF-8"`)
+			http.Error(w, "the console requires client credentials: "+failureOf(err).Text, http.StatusUnauthorized)
+			return
+		}
+		if !by.MaySeeValues(r) {
+			http.Error(w, "the console accepts only local requests because authentication is not enabled; for remote "+
+				"access, enable authentication or require client certificates", http.StatusForbidden)
+			return
+		}
+		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, by)))
+	})
+}
+
+// isForeign reports whether a request comes from a page of another site. Following a link does not count.
+func isForeign(r *http.Request) bool {
+	site := r.Header.Get("Sec-Fetch-Site")
+	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
+		return true
+	}
+	// An old browser might omit both Sec-Fetch-Site and Origin. Allowing such a request is safe, because the
+	// same-origin policy keeps other sites from reading the response.
+	return httpaccess.HasForeignOrigin(r)
+}
+
+// view is the data of a page's template.
+type view struct {
+	Title, Active, User, Member string
+	IsCutOff                    bool
+	Data                        any
+	// Plane is the chosen control plane, if there is a choice.
+	Plane route.Prefix
+}
+
+// page returns the handler for one page. The handler passes the data from the fill function to the named template.
+func (c *console) page(name string, fill func(*console, *http.Request) (title string, data any, err error)) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		c := c.forRequest(w, r)
+		templateName, code := name, http.StatusOK
+		title, data, err := fill(c, r)
+		if err != nil {
+			templateName, code, title, data = "error", codeOf(err), "This page cannot be shown", failureOf(err)
+		} else if form, ok := data.(interface{ status() int }); ok {
+			code = form.status()
+		}
+		var out bytes.Buffer
+		v := view{title, name, callerOf(r).User(), c.Name, c.Source.IsCutOff(), data, ""}
+		if c.isShared {
+			v.Plane = c.prefix
+		}
+		if err := c.pages[templateName].Execute(&out, v); err != nil {
+			c.Logger.Error("cannot render a page of the console", "page", name, "error", err)
+			http.Error(w, "cannot render the page", http.StatusInternalServerError)
+			return
+		}
+		w.Header().Set("Content-Type", "text/html; charset=utf-8")
+		w.WriteHeader(code)
+		_, _ = w.Write(out.Bytes()) // The client may have disconnected.
+	})
+}
+
+// jsonHandler returns a handler that sends the result of getData as JSON.
+func (c *console) jsonHandler(getData func(*console, *http.Request) (any, error)) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		data, err := getData(c.forRequest(w, r), r)
+		if err != nil {
+			http.Error(w, err.Error(), codeOf(err))
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		// The browser script uses this header to show or hide the warning that the page's data may be stale.
+		w.Header().Set("Pebbledash-Stale", strconv.FormatBool(c.Source.IsCutOff()))
+		_ = json.NewEncoder(w).Encode(data) // Ignore the error: the client may have disconnected.
+	})
+}

@@ -1,0 +1,113 @@
+package console
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/gateway/objects/search"
+)
+
+type objectPage struct {
+	Key, Folder               string
+	Create, Mod, Version      int64
+	Lease                     string
+	Bytes                     int64
+	Kind, Text, ManagedFields string
+	// Note explains why the value is unreadable or only partly readable.
+	Note string
+	// Redacted is set if the page hides the value. IsSecret is set if the value is a secret.
+	Redacted, IsSecret bool
+	Truncated          bool
+	// ModifiedMillis is the time of the last write. CreatedMillis is the creation time. Both are Unix milliseconds, or
+	// 0 if unknown.
+	ModifiedMillis, CreatedMillis int64
+	// RestoreCommand is the command that restores this version.
+	RestoreCommand string
+	Moment         pageMoment
+}
+
+func (c *console) object(r *http.Request) (string, any, error) {
+	key := r.URL.Query().Get("key")
+	p := objectPage{Key: key, Folder: folderOf(key)}
+	var err error
+	if p.Moment, err = c.parsePageMoment(r, "object", field{"key", key}); err != nil {
+		return "", nil, err
+	}
+	var value []byte
+	var lease int64
+	if p.Moment.isNow() {
+		kv, err := c.get(r.Context(), []byte(key))
+		if err != nil {
+			return "", nil, err
+		}
+		if kv == nil {
+			return "", nil, notFound{errNotFound, key}
+		}
+		value, lease, p.Create, p.Mod, p.Version = kv.Value, kv.Lease, kv.CreateRevision, kv.ModRevision, kv.Version
+	} else {
+		v, err := c.versionAt(r, []byte(key), &p.Moment)
+		if err != nil {
+			return "", nil, err
+		}
+		if v == nil {
+			return "", nil, notFoundAt(p.Moment.Head, key)
+		}
+		value, lease, p.Create, p.Mod, p.Version, p.ModifiedMillis = v.Value, v.Lease, v.CreateRevision, v.Revision, v.Version, v.Time
+	}
+	if p.ModifiedMillis == 0 {
+		if p.ModifiedMillis, err = c.revisionTime(r.Context(), p.Mod); err != nil {
+			return "", nil, err
+		}
+	}
+	if p.CreatedMillis, err = c.revisionTime(r.Context(), p.Create); err != nil {
+		return "", nil, err
+	}
+	p.Bytes = int64(len(value))
+	if lease != 0 {
+		p.Lease = fmt.Sprintf("%x", lease)
+	}
+	p.IsSecret = c.isSecretKey([]byte(key))
+	p.show(value, r.URL.Query().Get("reveal") == "yes")
+	if p.Kind != "" && !p.Moment.isNow() {
+		p.RestoreCommand = c.restoreCommand(key, p.Mod, value)
+	}
+	return c.shortKey(key), p, nil
+}
+
+func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1] }
+
+// show fills in the page to display the given value. It hides secrets unless the reveal argument is true.
+func (p *objectPage) show(value []byte, reveal bool) {
+	obj, err := objects.Decode(value)
+	p.IsSecret = p.IsSecret || objects.IsSecret(obj)
+	p.Redacted = p.IsSecret && !reveal
+	var enc *objects.EncryptedError
+	switch {
+	case errors.As(err, &enc):
+		p.Note, p.Redacted = err.Error(), false
+		return
+	case err != nil && !errors.Is(err, objects.ErrNotObject):
+		p.Note = err.Error()
+	}
+	switch {
+	case obj != nil && (!p.Redacted || objects.IsSecret(obj)):
+		p.Kind = obj.GetKind()
+		if fields, ok, _ := unstructured.NestedFieldNoCopy(obj.Object, "metadata", "managedFields"); ok {
+			p.ManagedFields = asYAML(fields)
+			unstructured.RemoveNestedField(obj.Object, "metadata", "managedFields")
+		}
+		if p.Redacted {
+			objects.RedactSecret(obj)
+		}
+		p.Text = asYAML(obj.Object)
+	case !p.Redacted:
+		p.Text, p.Truncated = textOrHexDump(value, maxShownBytes)
+	}
+}
+
+func (c *console) isSecretKey(key []byte) bool { return search.IsSecretKey(c.Planes, c.prefix, key) }

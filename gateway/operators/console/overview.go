@@ -1,0 +1,163 @@
+package console
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+
+	dto "github.com/prometheus/client_model/go"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/users"
+	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+)
+
+type overview struct {
+	Members []v1alpha1.ClusterMember
+	Groups  []v1alpha1.RaftGroup
+	Quota   int64
+	// Compacted is the revision of the last compaction.
+	Compacted int64
+	State     state
+}
+
+// Percent returns the percentage of the quota that is in use.
+func (o overview) Percent() share { return percent(o.State.Bytes, o.Quota) }
+
+// liveCell is a table cell that the page's JavaScript keeps up to date.
+type liveCell struct {
+	cell
+	// Path locates the cell's value in the JSON that the script polls.
+	Path string
+}
+
+// Cell returns one cell of the table of members, selected by member ID and column name.
+func (o overview) Cell(id, column string) liveCell {
+	return liveCell{o.State.Members[id][column], "members." + id + "." + column}
+}
+
+func (c *console) overview(r *http.Request) (string, any, error) {
+	o := overview{Quota: max(0, c.QuotaBytes), Compacted: c.Source.Compacted()}
+	err := c.loadOverview(r, &o)
+	return "Overview", o, err
+}
+
+func (c *console) state(r *http.Request) (any, error) {
+	var o overview
+	err := c.loadOverview(r, &o)
+	return o.State, err
+}
+
+// loadOverview fills o with the current state of the cluster.
+func (c *console) loadOverview(r *http.Request, o *overview) error {
+	var members v1alpha1.ClusterMemberList
+	var groups v1alpha1.RaftGroupList
+	if err := c.list(r, "clustermembers", &members); err != nil {
+		return err
+	}
+	if err := c.list(r, "raftgroups", &groups); err != nil {
+		return err
+	}
+	o.Members, o.Groups = members.Items, groups.Items
+	slices.SortStableFunc(o.Members, func(a, b v1alpha1.ClusterMember) int {
+		return strings.Compare(a.Status.MemberName, b.Status.MemberName)
+	})
+	o.State = state{Revision: c.Source.Closed(), Bytes: c.Source.Bytes(), Groups: map[string]groupState{}}
+	for _, g := range o.Groups {
+		leader := cell{Text: "none", Level: checkup.Bad}
+		if g.Status.Leader != "" {
+			leader = cell{Text: memberName(o.Members, g.Status.Leader)}
+		}
+		o.State.Groups[g.Name] = groupState{
+			Leader: leader, Entries: g.Status.CommitIndex, Behind: max(0, g.Status.CommitIndex-g.Status.AppliedIndex), Bytes: g.Status.Bytes,
+		}
+	}
+	cluster := c.Checkup(r.Context())
+	o.State.Rehearsal = lastRehearsal(cluster, c.Clock.Now())
+	o.State.Health, o.State.Members, o.State.Backup = findings(cluster, users.Admin(callerOf(r)) == nil), conditions(cluster), lastBackup(cluster, c.Clock.Now())
+	for _, m := range o.Members {
+		if cells := o.State.Members[m.Name]; cells != nil {
+			cells["role"] = cell{Text: string(m.Status.Role)}
+		}
+	}
+	return c.measure(&o.State)
+}
+
+// state holds the live data of the overview page. The browser fetches it periodically.
+type state struct {
+	Health   []finding             `json:"health"`
+	Revision int64                 `json:"revision"`
+	Groups   map[string]groupState `json:"groups"`
+	Bytes    int64                 `json:"bytes"`
+	// Syncs counts the syncs of the log, and SyncSeconds is their total duration.
+	Syncs       uint64  `json:"syncs"`
+	SyncSeconds float64 `json:"syncSeconds"`
+	Waiting     float64 `json:"waiting"` // number of waiting requests
+	Watches     float64 `json:"watches"`
+	// Members holds the cells of the HTML table of members, indexed by member ID and then by column.
+	Members   map[string]map[string]cell `json:"members"`
+	Backup    string                     `json:"backup"`
+	Rehearsal string                     `json:"rehearsal"`
+	// Levels holds the priority levels of requests, indexed by name.
+	Levels map[string]*level `json:"levels"`
+}
+
+// groupState is the state of a raft group.
+type groupState struct {
+	Leader  cell  `json:"leader"`
+	Entries int64 `json:"entries"` // number of committed entries
+	Behind  int64 `json:"behind"`  // entries that this member has not applied yet
+	Bytes   int64 `json:"bytes"`
+}
+
+// level describes the current load of one priority level in admission control.
+type level struct {
+	Seats   float64 `json:"seats"` // the level's concurrency limit; see package admission
+	Used    float64 `json:"used"`
+	Waiting float64 `json:"waiting"`
+	// TopResource is the name of the resource with the most waiting requests. It is empty if no request is waiting.
+	TopResource string `json:"who"`
+	topWaiting  float64
+}
+
+func (s *state) level(m *dto.Metric) *level {
+	name := checkup.Label(m, "priority_level")
+	if s.Levels[name] == nil {
+		s.Levels[name] = &level{}
+	}
+	return s.Levels[name]
+}
+
+// measure fills in the fields of s that come from this member's Prometheus metrics.
+func (c *console) measure(s *state) error {
+	families, err := c.Gatherer.Gather()
+	if err != nil && len(families) == 0 {
+		return err
+	}
+	s.Levels = map[string]*level{}
+	for _, f := range families {
+		for _, m := range f.GetMetric() {
+			switch name := f.GetName(); {
+			case name == "etcd_disk_wal_fsync_duration_seconds":
+				s.Syncs, s.SyncSeconds = m.GetHistogram().GetSampleCount(), m.GetHistogram().GetSampleSum()
+			case name == "etcd_debugging_mvcc_watcher_total":
+				s.Watches += value(m)
+			case strings.HasSuffix(name, "_flowcontrol_nominal_limit_seats"):
+				s.level(m).Seats = value(m)
+			case strings.HasSuffix(name, "_flowcontrol_current_executing_seats"):
+				s.level(m).Used += value(m)
+			case strings.HasSuffix(name, "_flowcontrol_current_inqueue_requests"):
+				l := s.level(m)
+				waiting := value(m)
+				s.Waiting += waiting
+				l.Waiting += waiting
+				if waiting > l.topWaiting {
+					l.topWaiting, l.TopResource = waiting, checkup.Label(m, "resource")
+				}
+			}
+		}
+	}
+	return nil
+}
+
+func value(m *dto.Metric) float64 { return m.GetGauge().GetValue() + m.GetUntyped().GetValue() }

@@ -1,0 +1,150 @@
+package console
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/gateway/objects/search"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// scope selects the keys whose changes are shown on the History and Live pages.
+type scope struct {
+	// Prefix is the common prefix of the scope's keys. Namespace and Name, if set, narrow the scope to matching
+	// objects.
+	Prefix, Namespace, Name string
+}
+
+// keys returns the range of the scope's keys.
+func (s scope) keys() (key, end []byte) {
+	if s.Prefix == "" {
+		return []byte{0}, []byte{0}
+	}
+	return []byte(s.Prefix), prefixEnd(s.Prefix)
+}
+
+// has reports whether the scope includes a key. The key must lie in the range that s.keys returns.
+func (s scope) has(prefix route.Prefix, key []byte) bool {
+	at := search.ObjectRefOf(prefix, key)
+	if s.Name != "" && string(at.Name) != s.Name {
+		return false
+	}
+	return s.Namespace == "" || at.InNamespace(s.Namespace)
+}
+
+// request returns a request for the versions in a scope.
+func (c *console) request(s scope) *member.VersionsRequest {
+	r := &member.VersionsRequest{Namespace: s.Namespace}
+	r.Key, r.End = s.keys()
+	if s.Name != "" {
+		r.Visible = func(key []byte) (bool, error) { return s.has(c.prefix, key), nil }
+	}
+	return r
+}
+
+// hasVersions reports whether the history has a version of any key in scope s, from the given moment on.
+func (c *console) hasVersions(r *http.Request, s scope, since member.Moment) (bool, error) {
+	req := c.request(s)
+	req.From, req.SmallBatches = since, true
+	err := c.History(r.Context(), callerOf(r), req, func(*historypb.Head) error { return nil }, func(*historypb.Version) error { return errStopScan })
+	if errors.Is(err, errStopScan) {
+		return true, nil
+	}
+	return false, err
+}
+
+// scopeOf parses a user's selection of keys for the History and Live pages. For example:
+//
+//	/registry/pods/sh      the keys with this prefix
+//	shop                   the namespace shop, or else a resource of that name
+//	deployments/           all deployments
+//	deployments/shop/      the deployments in the namespace shop
+//	deployments/web        the deployments named web, in any namespace
+//	deployments/shop/web   one deployment
+//
+// A deleted namespace or resource can still be selected while the history has any of its keys.
+func (c *console) scopeOf(r *http.Request, filter string) (scope, error) {
+	if filter == "" || strings.HasPrefix(filter, "/") {
+		return scope{Prefix: filter}, nil
+	}
+	resource, rest, hasSlash := strings.Cut(filter, "/")
+	// The input is ambiguous. First try it as a namespace or, if it contains a slash, as a key relative to
+	// kube-apiserver's prefix. If nothing matches, look up the part before the first slash as a resource name.
+	guess, at := scope{Prefix: c.prefix.Root(), Namespace: filter}, search.ObjectRefOf(c.prefix, []byte(c.prefix.Root()+filter))
+	if hasSlash {
+		guess = scope{Prefix: c.prefix.Root() + filter, Name: string(at.Name)}
+	}
+	var denied error
+	if !hasSlash || strings.Contains(string(at.Path), "/") {
+		ok, err := c.hasVersions(r, guess, member.Moment{})
+		if status.Code(err) == codes.PermissionDenied {
+			denied = err
+		} else if ok || err != nil {
+			return guess, err
+		}
+	}
+	path, err := c.resourcePath(r, resource)
+	if err == nil {
+		return c.scopeIn(r, path, rest)
+	}
+	if status.Code(err) != codes.NotFound {
+		return scope{}, err
+	}
+	// Finally, try the input as a plain key prefix, such as "myapp/". Clients other than Kubernetes may store keys
+	// without a leading slash.
+	if ok, _ := c.hasVersions(r, scope{Prefix: filter}, member.Moment{}); ok {
+		return scope{Prefix: filter}, nil
+	}
+	switch {
+	case denied != nil:
+		return scope{}, denied
+	case hasSlash:
+		return scope{}, err
+	}
+	return scope{}, status.Errorf(codes.NotFound, "no such namespace or resource: %q", filter)
+}
+
+// resourcePath returns the storage path of the resource with the given name. It fails if the name is ambiguous.
+func (c *console) resourcePath(r *http.Request, name string) (string, error) {
+	paths, err := c.Searcher.In(c.prefix).Resources(r.Context(), name, callerOf(r).Visible)
+	if len(paths) > 1 {
+		return "", badRequest{fmt.Errorf("several API groups have a resource named %q: add the group, as in widgets.example.com", name)}
+	}
+	if err == nil {
+		return paths[0], nil
+	}
+	// The history may still contain a custom resource whose definition has been deleted.
+	if path, pathErr := route.PathOf(objects.Resource(name)); pathErr == nil && status.Code(err) == codes.NotFound {
+		if ok, _ := c.hasVersions(r, scope{Prefix: c.prefix.Root() + path + "/"}, member.Moment{}); ok {
+			return path, nil
+		}
+	}
+	return "", err
+}
+
+// scopeIn selects objects of one resource. The last argument has the form "", "name", "namespace/" or "namespace/name".
+func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
+	s := scope{Prefix: c.prefix.Root() + path + "/", Name: rest}
+	namespace, name, ok := strings.Cut(rest, "/")
+	if !ok {
+		if objects.ScopeOf(path) == objects.ClusterWide {
+			s.Prefix += rest
+		}
+		return s, nil
+	}
+	s.Prefix, s.Name = s.Prefix+rest, name
+	// Check that the namespace exists. Ignore errors, because the check reads all resources, and the user might lack
+	// permission for some.
+	if ok, err := c.hasVersions(r, scope{Prefix: c.prefix.Root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
+		return s, status.Errorf(codes.NotFound, "no such namespace: %q", namespace)
+	}
+	return s, nil
+}

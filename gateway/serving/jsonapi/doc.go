@@ -1,0 +1,12 @@
+// Package jsonapi serves etcd's API as JSON below /v3/, over HTTP and WebSockets. As in etcd,
+// grpc-gateway turns each request into a gRPC call. Package gateway serves that call over a connection
+// in memory (gateway/internal/loopback).
+//
+// # Invariants
+//
+//  1. The user is identified only by a token. The client's certificate is never used for this.
+//  2. The size of each message is limited. The length of a stream of messages is not.
+//  3. A [Handler] is initialized lazily, on its first request.
+//
+// A [Handler] may serve requests concurrently.
+package jsonapi
