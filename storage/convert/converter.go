@@ -46,7 +46,7 @@ func (f Folder) convert(ctx context.Context, cfg Config, dir *etcddir.Dir) error
 	case err != nil:
 		return errors.Join(fmt.Errorf("cannot convert etcd's data, which is unchanged: %w", err), f.discard(convertingName))
 	}
-	if err := cmp.Or(f.move(f.path(convertingName), f.path(convertedName)), f.installOurs()); err != nil {
+	if err := f.commit(convertingName, convertedName, f.installOurs); err != nil {
 		return err
 	}
 	cfg.Member.Logger.Info("converted etcd's data", "revision", c.self.Build.Revision, "old_files", f.path(member.StrayName))

@@ -106,7 +106,7 @@ func (f Folder) revertStopped(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(err, f.discard(revertingName))
 	}
-	return cmp.Or(f.move(f.path(revertingName), f.path(revertedName)), f.installEtcds())
+	return f.commit(revertingName, revertedName, f.installEtcds)
 }
 
 // saveStopped writes a snapshot that includes the writes that are only in the raft log.

@@ -156,6 +156,14 @@ func (f Folder) move(from, to string) error {
 	})
 }
 
+// commit records a decision by renaming a directory in member/. It installs the new files only if that is durable.
+func (f Folder) commit(from, to string, install func() error) error {
+	if err := f.move(f.path(from), f.path(to)); err != nil {
+		return err
+	}
+	return install()
+}
+
 // discard durably deletes a directory in member/. It begins with the plan, so the rest never counts as complete.
 func (f Folder) discard(name string) error {
 	return f.steps(func() error { return remove(f.path(name, planName)) }, func() error { return remove(f.path(name)) })

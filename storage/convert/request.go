@@ -84,7 +84,10 @@ func (f Folder) begin(ctx context.Context) (isBusy bool, err error) {
 	if err := f.revertStopped(ctx); !errors.Is(err, member.ErrLocked) {
 		return false, err
 	}
-	return true, cmp.Or(remove(f.path(outcomeName)), os.WriteFile(f.path(requestName), nil, 0o600))
+	if err := remove(f.path(outcomeName)); err != nil {
+		return false, err
+	}
+	return true, os.WriteFile(f.path(requestName), nil, 0o600)
 }
 
 // Watch runs beside a member that serves clients. It returns true when the member must start again in order to revert,

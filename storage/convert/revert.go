@@ -98,7 +98,7 @@ func (f Folder) revert(ctx context.Context, cfg Config) error {
 		cfg.Member.Logger.Error("cannot return to etcd; serving clients again", "error", a.Failure)
 		return errors.Join(f.discard(revertingName), f.report(outcome{Failure: a.Failure}))
 	}
-	return cmp.Or(f.move(f.path(revertingName), f.path(revertedName)), f.installEtcds())
+	return f.commit(revertingName, revertedName, f.installEtcds)
 }
 
 // decide returns the attempt once it is decided, or has failed.

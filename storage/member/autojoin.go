@@ -10,9 +10,12 @@ import (
 // [Repair] waits for the cluster and asks it for a place.
 func autoJoin(ctx context.Context, cfg Config, others []string) (Identity, joinResponse, error) {
 	// A cluster that does not answer lists nobody.
-	answer, _ := fetchMemberList(ctx, cfg, others, currentMembers, cfg.ownPeerURLs())
+	answer, askErr := fetchMemberList(ctx, cfg, others, currentMembers, cfg.ownPeerURLs())
 	if err := ctx.Err(); err != nil {
 		return Identity{}, answer, err
+	}
+	if askErr != nil {
+		cfg.Logger.Warn("cannot get the list of members", "error", askErr)
 	}
 	if former, found := formerSelf(&cfg, answer); found {
 		return Identity{}, answer, errEmptied(former, answer)
