@@ -11,6 +11,8 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2/record"
+
+	"github.com/pebbledash/pebbledash/pkg/wire"
 )
 
 // A manifest is a log of edits, each of which adds and deletes files of a database.
@@ -142,14 +144,14 @@ func (m *manifestState) file() ([]byte, error) {
 
 // applyRecord decodes one record of the manifest, and applies it to the list of files.
 func (m *manifestState) applyRecord(row []byte) error {
-	r := fieldReader{rest: row}
+	r := fieldReader{wire.NewReader(row)}
 	var e edit
-	for len(r.rest) > 0 {
+	for r.Len() > 0 {
 		if err := m.decodeField(&r, &e); err != nil {
 			return err
 		}
 	}
-	if r.truncated {
+	if r.Err() != nil {
 		return fmt.Errorf("%w: the record is truncated", errUnknownManifest)
 	}
 	return m.apply(&e)
@@ -157,44 +159,44 @@ func (m *manifestState) applyRecord(row []byte) error {
 
 // decodeField decodes the next tagged field of a record in Pebble's manifest.
 func (m *manifestState) decodeField(r *fieldReader, e *edit) error {
-	start := r.rest
-	switch tag := r.number(); tag {
+	start := r.Rest()
+	switch tag := r.Uint(); tag {
 	case tagComparer:
-		name := r.string()
+		name := r.Bytes()
 		if m.comparer != nil && !bytes.Equal(m.comparer, name) {
 			return fmt.Errorf("%w: two records name different key comparers", errUnknownManifest)
 		}
 		m.comparer = bytes.Clone(name)
 	case tagLog, tagNextFile, tagLastSequence:
-		if n := r.number(); n != 0 {
+		if n := r.Uint(); n != 0 {
 			m.numbers[tag] = n
 		}
 	case tagDeletedTable:
-		e.deletedTables = append(e.deletedTables, tableField{level: r.number(), number: r.number()})
+		e.deletedTables = append(e.deletedTables, tableField{level: r.Uint(), number: r.Uint()})
 	case tagNewTable, tagNewTableFields:
-		t := tableField{level: r.number(), number: r.number(), size: r.number()}
+		t := tableField{level: r.Uint(), number: r.Uint(), size: r.Uint()}
 		t.keys = Range{r.key(), r.key()}
-		r.number()
-		r.number()
+		r.Uint()
+		r.Uint()
 		if tag == tagNewTableFields {
 			if err := r.tableFields(&t); err != nil {
 				return err
 			}
 		}
-		t.field = start[:len(start)-len(r.rest)]
+		t.field = start[:len(start)-r.Len()]
 		e.newTables = append(e.newTables, t)
 	case tagNewBacking:
-		e.newBackings = append(e.newBackings, backingField{r.number(), r.number()})
+		e.newBackings = append(e.newBackings, backingField{r.Uint(), r.Uint()})
 	case tagDeletedBacking:
-		e.deletedBackings = append(e.deletedBackings, backingField{number: r.number()})
+		e.deletedBackings = append(e.deletedBackings, backingField{number: r.Uint()})
 	case tagNewBlob:
-		b := blobField{id: r.number(), number: r.number(), size: r.number()}
-		r.number()
-		r.number()
-		b.field = start[:len(start)-len(r.rest)]
+		b := blobField{id: r.Uint(), number: r.Uint(), size: r.Uint()}
+		r.Uint()
+		r.Uint()
+		b.field = start[:len(start)-r.Len()]
 		e.newBlobs = append(e.newBlobs, b)
 	case tagDeletedBlob:
-		e.deletedBlobs = append(e.deletedBlobs, blobField{id: r.number(), number: r.number()})
+		e.deletedBlobs = append(e.deletedBlobs, blobField{id: r.Uint(), number: r.Uint()})
 	default:
 		return fmt.Errorf("%w: unknown field tag %d", errUnknownManifest, tag)
 	}
@@ -282,56 +284,31 @@ func (m *manifestState) encode() []byte {
 	return out
 }
 
-// fieldReader decodes the numbers and strings of a manifest record.
-type fieldReader struct {
-	rest []byte
-	// truncated is set once a read has run past the end of the manifest record.
-	truncated bool
-}
-
-func (r *fieldReader) number() uint64 {
-	n, size := binary.Uvarint(r.rest)
-	if size <= 0 {
-		r.rest, r.truncated = nil, true
-		return 0
-	}
-	r.rest = r.rest[size:]
-	return n
-}
-
-func (r *fieldReader) string() []byte {
-	n := r.number()
-	if n > uint64(len(r.rest)) {
-		r.rest, r.truncated = nil, true
-		return nil
-	}
-	s := r.rest[:n]
-	r.rest = r.rest[n:]
-	return s
-}
+// fieldReader decodes the fields of a manifest record.
+type fieldReader struct{ wire.Reader }
 
 // key reads a key, and strips its sequence number and kind.
 func (r *fieldReader) key() []byte {
 	const trailerBytes = 8
-	s := r.string()
+	s := r.Bytes()
 	return s[:max(0, len(s)-trailerBytes)]
 }
 
 // tableFields reads the tagged fields of a table, up to tableEnd.
 func (r *fieldReader) tableFields(t *tableField) error {
-	for !r.truncated {
-		switch tag := r.number(); tag {
+	for r.Err() == nil {
+		switch tag := r.Uint(); tag {
 		case tableEnd:
 			return nil
 		case tableMarked, tableTime:
-			r.string()
+			r.Bytes()
 		case tableBacking:
-			t.backing, t.isVirtual = r.number(), true
+			t.backing, t.isVirtual = r.Uint(), true
 		case tableBlobs:
-			r.number()
-			for n := r.number(); n > 0 && !r.truncated; n-- {
-				t.blobs = append(t.blobs, r.number())
-				r.number()
+			r.Uint()
+			for n := r.Uint(); n > 0 && r.Err() == nil; n-- {
+				t.blobs = append(t.blobs, r.Uint())
+				r.Uint()
 			}
 		default:
 			return fmt.Errorf("%w: unknown tag %d in the metadata of an sstable", errUnknownManifest, tag)

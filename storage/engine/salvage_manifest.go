@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
+
+	"github.com/pebbledash/pebbledash/pkg/wire"
 )
 
 // A manifest consists of blocks, and a block of chunks. A chunk's header holds a checksum (4 bytes), a length (2) and a
@@ -111,10 +113,10 @@ func mendChunk(b []byte) int {
 
 // applyLeniently is like applyRecord, but expects that earlier records are missing. It forgets no blob or backing file.
 func (m *manifestState) applyLeniently(record []byte) {
-	r := fieldReader{rest: record}
+	r := fieldReader{wire.NewReader(record)}
 	var e edit
-	for len(r.rest) > 0 {
-		if m.decodeField(&r, &e) != nil || r.truncated {
+	for r.Len() > 0 {
+		if m.decodeField(&r, &e) != nil || r.Err() != nil {
 			return
 		}
 	}

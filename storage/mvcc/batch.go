@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
@@ -156,18 +157,18 @@ func (b *Batch) Add(index, term uint64, effects []byte) error {
 		return fmt.Errorf("mvcc: entry %d is out of order: the previous entry is %d", index, b.next.Index)
 	}
 	b.next.Index, b.next.Term = index, term
-	r := effectReader{buf: effects}
+	r := wire.NewReader(effects)
 	b.main, b.time = 0, 0
 	if b.store.IsLong(len(effects)) {
 		b.beginLong()
 	}
-	for len(r.buf) > 0 {
-		kind, err := r.kind()
+	for r.Len() > 0 {
+		kind, err := readEffectKind(&r)
 		if err == nil {
 			err = b.add(kind, &r)
 		}
 		if err == nil {
-			err = r.err
+			err = r.Err()
 		}
 		if err == nil && b.long {
 			err = b.maybeWriteLong()
@@ -179,10 +180,10 @@ func (b *Batch) Add(index, term uint64, effects []byte) error {
 	return nil
 }
 
-func (b *Batch) add(kind effectKind, r *effectReader) error {
+func (b *Batch) add(kind effectKind, r *wire.Reader) error {
 	switch kind {
 	case effectRevision:
-		main := r.num()
+		main := r.Int()
 		if main <= b.next.Revision {
 			return fmt.Errorf("revision %d is out of order: the previous revision is %d", main, b.next.Revision)
 		}
@@ -196,15 +197,15 @@ func (b *Batch) add(kind effectKind, r *effectReader) error {
 	case effectDelete:
 		return b.addDelete(r)
 	case effectGrant:
-		id, ttl := r.num(), r.num()
+		id, ttl := r.Int(), r.Int()
 		return b.addLease(LeaseChange{ID: id, TTL: ttl, Kind: LeaseGranted}, ttl, 0)
 	case effectRevoke:
-		id := r.num()
+		id := r.Int()
 		b.out.Leases = append(b.out.Leases, LeaseChange{ID: id, Kind: LeaseRevoked})
 		b.keyBuf = b.store.group.leaseKey(b.keyBuf[:0], id)
 		return b.pb.Delete(b.keyBuf, nil)
 	case effectCheckpoint:
-		id, remaining := r.num(), r.num()
+		id, remaining := r.Int(), r.Int()
 		ttl, err := b.leaseTTL(id)
 		if errors.Is(err, engine.ErrNotFound) {
 			return nil // Ignore the checkpoint: an earlier log entry has revoked the lease.
@@ -214,26 +215,26 @@ func (b *Batch) add(kind effectKind, r *effectReader) error {
 		}
 		return b.addLease(LeaseChange{ID: id, Remaining: remaining, Kind: LeaseCheckpointed}, ttl, remaining)
 	case effectCompact:
-		main := r.num()
+		main := r.Int()
 		if before := max(b.store.decidedCompaction, b.out.Compacted); main <= before {
 			return fmt.Errorf("compaction at revision %d is out of order: the previous one was at %d", main, before)
 		}
 		b.out.Compactions, b.out.Compacted = append(b.out.Compactions, main), main
 		return b.setMetaRevision(metaCompacted, main)
 	case effectJoin:
-		id, g := r.num(), GroupID(r.num())
+		id, g := r.Int(), GroupID(r.Int())
 		b.out.Leases = append(b.out.Leases, LeaseChange{ID: id, Group: g, Kind: LeaseJoined})
 		b.keyBuf = b.store.group.joinKey(b.keyBuf[:0], id, g)
 		return b.pb.Set(b.keyBuf, nil, nil)
 	case effectLeave:
-		id, g := r.num(), GroupID(r.num())
+		id, g := r.Int(), GroupID(r.Int())
 		b.out.Leases = append(b.out.Leases, LeaseChange{ID: id, Group: g, Kind: LeaseLeft})
 		b.keyBuf = b.store.group.joinKey(b.keyBuf[:0], id, g)
 		return b.pb.Delete(b.keyBuf, nil)
 	case effectRecords:
 		return b.addRecords(r)
 	case effectTime:
-		b.time = r.num()
+		b.time = r.Int()
 		return nil
 	case effectImported:
 		b.isImported = true
@@ -244,14 +245,14 @@ func (b *Batch) add(kind effectKind, r *effectReader) error {
 	return fmt.Errorf("cannot apply a change of unsupported kind %d", kind)
 }
 
-func (b *Batch) addPut(r *effectReader) error {
-	rev := Revision{Main: b.main, Sub: r.num()}
-	key := r.bytes()
-	h := Head{Mod: b.main, Create: r.num(), Version: r.num(), Lease: r.num()}
-	leaseBefore := r.num()
-	value := r.bytes()
-	if r.err != nil {
-		return r.err
+func (b *Batch) addPut(r *wire.Reader) error {
+	rev := Revision{Main: b.main, Sub: r.Int()}
+	key := r.Bytes()
+	h := Head{Mod: b.main, Create: r.Int(), Version: r.Int(), Lease: r.Int()}
+	leaseBefore := r.Int()
+	value := r.Bytes()
+	if r.Err() != nil {
+		return r.Err()
 	}
 	if err := b.checkRevision(rev); err != nil {
 		return err
@@ -293,12 +294,12 @@ func (b *Batch) addPut(r *effectReader) error {
 	return nil
 }
 
-func (b *Batch) addDelete(r *effectReader) error {
-	rev := Revision{Main: b.main, Sub: r.num()}
-	key := r.bytes()
-	leaseBefore := r.num()
-	if r.err != nil {
-		return r.err
+func (b *Batch) addDelete(r *wire.Reader) error {
+	rev := Revision{Main: b.main, Sub: r.Int()}
+	key := r.Bytes()
+	leaseBefore := r.Int()
+	if r.Err() != nil {
+		return r.Err()
 	}
 	if err := b.checkRevision(rev); err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
@@ -222,13 +223,13 @@ func (s *Store) noteBulk(l ...*bulkDelete) {
 func (s *Store) MissingTombstones() int64 { return s.missingTombstones.Load() }
 
 // addBulk adds a BulkDelete to a batch.
-func (b *Batch) addBulk(r *effectReader) error {
+func (b *Batch) addBulk(r *wire.Reader) error {
 	d := &bulkDelete{BulkDelete: BulkDelete{
-		Rev: Revision{b.main, r.num()}, Keys: r.num(), KeyBytes: r.num(), Lease: r.num(),
-		First: bytes.Clone(r.bytes()), Last: bytes.Clone(r.bytes()),
+		Rev: Revision{b.main, r.Int()}, Keys: r.Int(), KeyBytes: r.Int(), Lease: r.Int(),
+		First: bytes.Clone(r.Bytes()), Last: bytes.Clone(r.Bytes()),
 	}}
-	if r.err != nil {
-		return r.err
+	if r.Err() != nil {
+		return r.Err()
 	}
 	if err := errors.Join(b.checkRevision(d.Rev), d.check()); err != nil {
 		return err
@@ -271,18 +272,15 @@ func decodeBulk(key, row []byte) (*bulkDelete, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := effectReader{buf: row}
+	r := wire.NewReader(row)
 	d := &bulkDelete{
 		BulkDelete: BulkDelete{
-			Rev: rev, Keys: r.num(), KeyBytes: r.num(), Lease: r.num(),
-			First: bytes.Clone(r.bytes()), Last: bytes.Clone(r.bytes()),
+			Rev: rev, Keys: r.Int(), KeyBytes: r.Int(), Lease: r.Int(),
+			First: bytes.Clone(r.Bytes()), Last: bytes.Clone(r.Bytes()),
 		},
-		written: r.num(), writtenBytes: r.num(), lastKey: bytes.Clone(r.bytes()),
+		written: r.Int(), writtenBytes: r.Int(), lastKey: bytes.Clone(r.Bytes()),
 	}
-	if r.err == nil && len(r.buf) > 0 {
-		r.err = errors.New("trailing bytes")
-	}
-	if err := errors.Join(r.err, d.check()); err != nil {
+	if err := errors.Join(r.Finish(), d.check()); err != nil {
 		return nil, fmt.Errorf("mvcc: a bulk delete record is malformed (key %x, value %x): %w", key, row, err)
 	}
 	return d, nil

@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
@@ -80,23 +81,23 @@ func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 		return w.err == nil && bytes.Equal(stored, record)
 	}
 	same := true
-	for r := (effectReader{buf: effects}); same && len(r.buf) > 0; {
-		switch kind, _ := r.kind(); kind { // RevisionsOf has checked the encoding.
+	for r := wire.NewReader(effects); same && r.Len() > 0; {
+		switch kind, _ := readEffectKind(&r); kind { // RevisionsOf has checked the encoding.
 		case effectImported:
 		case effectTime:
-			r.num()
+			r.Int()
 		case effectRevision:
-			main = r.num()
+			main = r.Int()
 		case effectPut:
-			_, key := r.num(), r.bytes()
-			h := Head{Create: r.num(), Version: r.num(), Lease: r.num()}
-			_, value := r.num(), r.bytes()
+			_, key := r.Int(), r.Bytes()
+			h := Head{Create: r.Int(), Version: r.Int(), Lease: r.Int()}
+			_, value := r.Int(), r.Bytes()
 			same = nextMatches(key, key, appendRecord(nil, h, value))
 		case effectDelete:
-			_, key, _ := r.num(), r.bytes(), r.num()
+			_, key, _ := r.Int(), r.Bytes(), r.Int()
 			same = nextMatches(key, key, nil)
 		case effectBulk:
-			_, keys, _, lease, first, last := r.num(), r.num(), r.num(), r.num(), r.bytes(), r.bytes()
+			_, keys, _, lease, first, last := r.Int(), r.Int(), r.Int(), r.Int(), r.Bytes(), r.Bytes()
 			for ; same && keys > 0; keys-- {
 				if same = nextMatches(first, last, nil); same && lease != 0 {
 					var deleted Head

@@ -2,9 +2,10 @@ package mvcc
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/pebbledash/pebbledash/pkg/wire"
 )
 
 // Effects is the payload of a raft entry: an encoded list of changes, in the order in which they are applied.
@@ -160,64 +161,34 @@ var effectFields = [...]string{
 
 // RevisionsOf returns the main revisions that the encoded effects create, in order.
 func RevisionsOf(effects []byte) (revisions []int64, _ error) {
-	r := effectReader{buf: effects}
-	for len(r.buf) > 0 {
-		kind, err := r.kind()
+	r := wire.NewReader(effects)
+	for r.Len() > 0 {
+		kind, err := readEffectKind(&r)
 		if err != nil {
 			return nil, err
 		}
 		var last int64
 		for _, field := range effectFields[kind] {
 			if field == 'n' {
-				last = r.num()
+				last = r.Int()
 			} else {
-				r.bytes()
+				r.Bytes()
 			}
 		}
 		if kind == effectRevision {
 			revisions = append(revisions, last)
 		}
-		for rows := last; kind == effectRecords && rows > 0 && r.err == nil; rows-- {
-			if r.bytes(); r.num() != 0 {
-				r.bytes()
+		for rows := last; kind == effectRecords && rows > 0 && r.Err() == nil; rows-- {
+			if r.Bytes(); r.Int() != 0 {
+				r.Bytes()
 			}
 		}
 	}
-	return revisions, r.err
+	return revisions, r.Err()
 }
 
-var errShortEffect = errors.New("mvcc: an encoded change is truncated")
-
-// effectReader decodes effects. The byte slices that it returns point into buf.
-type effectReader struct {
-	buf []byte
-	err error
-}
-
-func (r *effectReader) num() int64 {
-	v, n := binary.Uvarint(r.buf)
-	if n <= 0 {
-		r.err, r.buf = errShortEffect, nil
-		return 0
-	}
-	r.buf = r.buf[n:]
-	return int64(v)
-}
-
-func (r *effectReader) bytes() []byte {
-	n := r.num()
-	if n < 0 || n > int64(len(r.buf)) {
-		r.err, r.buf = errShortEffect, nil
-		return nil
-	}
-	b := r.buf[:n:n]
-	r.buf = r.buf[n:]
-	return b
-}
-
-func (r *effectReader) kind() (effectKind, error) {
-	k := effectKind(r.buf[0])
-	r.buf = r.buf[1:]
+func readEffectKind(r *wire.Reader) (effectKind, error) {
+	k := effectKind(r.Byte())
 	if k < effectRevision || k > effectImported {
 		return 0, fmt.Errorf("mvcc: a change has the unknown kind %d; a newer Pebbledash may have written the change",
 			k)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
@@ -36,9 +37,9 @@ func (h *headRow) append(dst []byte) []byte {
 }
 
 func (h *headRow) decode(row []byte) error {
-	r := effectReader{buf: row}
-	h.Mod, h.sub, h.Create, h.Version, h.Lease = r.num(), r.num(), r.num(), r.num(), r.num()
-	if r.err != nil || len(r.buf) > 0 {
+	r := wire.NewReader(row)
+	h.Mod, h.sub, h.Create, h.Version, h.Lease = r.Int(), r.Int(), r.Int(), r.Int(), r.Int()
+	if r.Finish() != nil {
 		return fmt.Errorf("mvcc: the copy of a key's metadata is malformed (%d bytes)", len(row))
 	}
 	return nil

@@ -11,6 +11,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
@@ -134,10 +135,10 @@ func (in *Ingest) add(chunk []byte) error {
 }
 
 func (in *Ingest) addRows(body []byte) error {
-	r := effectReader{buf: body}
-	for len(r.buf) > 0 {
-		key, value := r.bytes(), r.bytes()
-		if r.err != nil {
+	r := wire.NewReader(body)
+	for r.Len() > 0 {
+		key, value := r.Bytes(), r.Bytes()
+		if r.Err() != nil {
 			return errors.New("a row is truncated")
 		}
 		if err := in.addRow(key, value); err != nil {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
@@ -85,23 +86,23 @@ func (e *Effects) Records(table string, version int64, writes []RecordWrite) {
 	}
 }
 
-func (b *Batch) addRecords(r *effectReader) error {
-	table, version, n := string(r.bytes()), r.num(), r.num()
+func (b *Batch) addRecords(r *wire.Reader) error {
+	table, version, n := string(r.Bytes()), r.Int(), r.Int()
 	g := b.store.group
-	for ; n > 0 && r.err == nil; n-- {
-		b.keyBuf = g.recordKey(b.keyBuf[:0], table, string(r.bytes()))
+	for ; n > 0 && r.Err() == nil; n-- {
+		b.keyBuf = g.recordKey(b.keyBuf[:0], table, string(r.Bytes()))
 		var err error
-		if r.num() == 0 {
+		if r.Int() == 0 {
 			err = b.pb.Delete(b.keyBuf, nil)
 		} else {
-			err = b.pb.Set(b.keyBuf, r.bytes(), nil)
+			err = b.pb.Set(b.keyBuf, r.Bytes(), nil)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	if r.err != nil {
-		return r.err
+	if r.Err() != nil {
+		return r.Err()
 	}
 	b.out.Records = append(b.out.Records, table)
 	b.keyBuf = g.recordKey(b.keyBuf[:0], table, "")

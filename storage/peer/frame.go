@@ -2,12 +2,14 @@ package peer
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"math"
 
 	"google.golang.org/grpc/mem"
 
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
+	"github.com/pebbledash/pebbledash/pkg/wire"
 )
 
 // Size limits for the data that members send to each other.
@@ -79,6 +81,31 @@ func (r *record) appendHead(b []byte) []byte {
 	return binary.AppendUvarint(b, uint64(len(r.payload)))
 }
 
+// readHead reverses appendHead. It returns the length of the payload.
+func (r *record) readHead(in *wire.Reader) uint64 {
+	*r = record{kind: in.Byte()}
+	switch r.kind {
+	case recordNotice, recordPulse:
+	case recordRaft, recordReply:
+		r.id = in.Uint()
+	case recordCall, recordRelayed, recordRelayedCall:
+		r.id, r.method = in.Uint(), in.Byte()
+	case recordFailure:
+		r.id, r.method, r.code = in.Uint(), in.Byte(), in.Byte()
+	case recordCallBack:
+		return 0
+	case recordCancel:
+		r.id = in.Uint()
+		return 0
+	default:
+		in.Fail(fmt.Errorf("unknown record kind %d", r.kind))
+	}
+	if (r.kind == recordRaft || r.kind == recordRelayed) && r.id > math.MaxUint16 {
+		in.Fail(errors.New("the group ID exceeds 16 bits"))
+	}
+	return in.Uint()
+}
+
 // encode builds a frame from one or more records.
 func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 	small, large := 0, 0
@@ -139,7 +166,9 @@ type decoder struct {
 	remaining int
 	// block is spare memory from which small payloads are allocated.
 	block []byte
-	err   error
+	// head is scratch space for the header of a record.
+	head [maxRecordHead]byte
+	err  error
 }
 
 // Payloads of up to smallBytes are allocated from shared blocks of size blockBytes. One live payload keeps its whole
@@ -159,102 +188,46 @@ func (d *decoder) next(r *record) bool {
 	if d.remaining == 0 || d.err != nil {
 		return false
 	}
-	*r = record{kind: d.byte()}
-	switch r.kind {
-	case recordRaft, recordRelayed:
-		if r.id = d.uint(); r.id > math.MaxUint16 {
-			d.fail("the group ID exceeds 16 bits")
-		}
-		if r.kind == recordRelayed {
-			r.method = d.byte()
-		}
-	case recordNotice, recordPulse:
-	case recordCall, recordRelayedCall:
-		r.id, r.method = d.uint(), d.byte()
-	case recordReply:
-		r.id = d.uint()
-	case recordFailure:
-		r.id, r.method, r.code = d.uint(), d.byte(), d.byte()
-	case recordCancel:
-		r.id = d.uint()
-		return d.err == nil
-	case recordCallBack:
-		return true
-	default:
-		d.fail(fmt.Sprintf("unknown record kind %d", r.kind))
+	start := d.peek(d.head[:])
+	in := wire.NewReader(start)
+	n := r.readHead(&in)
+	headBytes := len(start) - in.Len()
+	if n > uint64(d.remaining-headBytes) {
+		in.Fail(errors.New("the payload extends past the end of the frame"))
 	}
-	r.payload = d.bytes()
-	return d.err == nil
+	if in.Err() != nil {
+		d.err = fmt.Errorf("%w: %w", ErrProtocol, in.Err())
+		return false
+	}
+	if d.read(d.head[:headBytes]); n > 0 {
+		r.payload = d.alloc(int(n))
+		d.read(r.payload)
+	}
+	return true
 }
 
-func (d *decoder) fail(reason string) {
-	if d.err == nil {
-		d.err = fmt.Errorf("%w: %s", ErrProtocol, reason)
+// peek returns at least the next len(scratch) bytes, or the rest of the frame. If they lie in several buffers, it
+// copies them to scratch.
+func (d *decoder) peek(scratch []byte) []byte {
+	n := min(len(scratch), d.remaining)
+	if len(d.cur) >= n {
+		return d.cur
 	}
-	d.rest, d.cur, d.remaining = nil, nil, 0
+	ahead := decoder{rest: d.rest, cur: d.cur}
+	ahead.read(scratch[:n])
+	return scratch[:n]
 }
 
-// fill advances to the next buffer if the current one is exhausted. REQUIRES: d.remaining > 0.
-func (d *decoder) fill() {
-	for len(d.cur) == 0 {
-		d.cur, d.rest = d.rest[0].ReadOnlyData(), d.rest[1:]
-	}
-}
-
-func (d *decoder) byte() byte {
-	if d.remaining == 0 {
-		d.fail("the record is truncated")
-		return 0
-	}
-	d.fill()
-	v := d.cur[0]
-	d.cur = d.cur[1:]
-	d.remaining--
-	return v
-}
-
-func (d *decoder) uint() uint64 {
-	if len(d.cur) >= binary.MaxVarintLen64 {
-		v, n := binary.Uvarint(d.cur)
-		if n <= 0 {
-			d.fail("a varint exceeds 64 bits")
-			return 0
-		}
-		d.cur = d.cur[n:]
-		d.remaining -= n
-		return v
-	}
-	var v uint64
-	for shift := 0; ; shift += 7 {
-		b := d.byte()
-		if shift == 63 && b > 1 {
-			d.fail("a varint exceeds 64 bits")
-			return 0
-		}
-		v |= uint64(b&0x7f) << shift
-		if b < 0x80 {
-			return v
-		}
-	}
-}
-
-// bytes reads a payload. It returns nil for an empty one.
-func (d *decoder) bytes() []byte {
-	n := d.uint()
-	if n > uint64(d.remaining) {
-		d.fail("the payload extends past the end of the frame")
-	}
-	if d.err != nil || n == 0 {
-		return nil
-	}
-	p := d.alloc(int(n))
+// read fills p. REQUIRES: the frame has len(p) unread bytes.
+func (d *decoder) read(p []byte) {
 	d.remaining -= len(p)
-	for to := p; len(to) > 0; {
-		d.fill()
-		n := copy(to, d.cur)
-		to, d.cur = to[n:], d.cur[n:]
+	for len(p) > 0 {
+		if len(d.cur) == 0 {
+			d.cur, d.rest = d.rest[0].ReadOnlyData(), d.rest[1:]
+		}
+		n := copy(p, d.cur)
+		p, d.cur = p[n:], d.cur[n:]
 	}
-	return p
 }
 
 // alloc returns n bytes for a payload. To save allocations, it cuts small payloads from one larger buffer.

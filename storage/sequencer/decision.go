@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -46,21 +47,15 @@ var errShortEffects = errors.New("cannot decode a change that spans several raft
 
 func decodeEffects(data []byte) ([]evaluate.GroupEffects, error) {
 	var effects []evaluate.GroupEffects
-	for len(data) > 0 {
-		g, n := binary.Uvarint(data)
-		if n <= 0 {
-			return nil, errShortEffects
-		}
-		size, m := binary.Uvarint(data[n:])
-		if m <= 0 || size > uint64(len(data)-n-m) {
+	for r := wire.NewReader(data); r.Len() > 0; {
+		g, encoded := r.Uint(), r.Bytes()
+		if r.Err() != nil {
 			return nil, errShortEffects
 		}
 		if g == 0 || g > 1<<16-1 {
 			return nil, fmt.Errorf("a change that spans several raft groups contains the invalid group ID %d", g)
 		}
-		data = data[n+m:]
-		effects = append(effects, evaluate.GroupEffects{Group: mvcc.GroupID(g), Effects: data[:size:size]})
-		data = data[size:]
+		effects = append(effects, evaluate.GroupEffects{Group: mvcc.GroupID(g), Effects: encoded})
 	}
 	return effects, nil
 }

@@ -42,31 +42,31 @@ func appendMirror(b []byte, op *evaluate.Mirror) []byte {
 }
 
 func (d *decoder) mirror() *evaluate.Mirror {
-	op := &evaluate.Mirror{After: d.int()}
+	op := &evaluate.Mirror{After: d.Int()}
 	n := d.count(minGrant)
 	for range n {
-		op.Grants = append(grow(op.Grants, n), evaluate.LeaseGrant{ID: d.int(), TTL: d.int()})
+		op.Grants = append(grow(op.Grants, n), evaluate.LeaseGrant{ID: d.Int(), TTL: d.Int()})
 	}
 	n = d.count(minMirrorRevision)
-	for i := 0; i < n && d.err == nil; i++ {
+	for i := 0; i < n && d.Err() == nil; i++ {
 		op.Revisions = append(grow(op.Revisions, n), d.mirrorRevision())
 	}
 	n = d.count(minLease)
 	for range n {
-		op.Revokes = append(grow(op.Revokes, n), d.int())
+		op.Revokes = append(grow(op.Revokes, n), d.Int())
 	}
-	op.Compact = d.int()
+	op.Compact = d.Int()
 	return op
 }
 
 func (d *decoder) mirrorRevision() evaluate.MirrorRevision {
-	rev := evaluate.MirrorRevision{Revision: d.int()}
+	rev := evaluate.MirrorRevision{Revision: d.Int()}
 	n := d.count(minMirrorChange)
-	for i := 0; i < n && d.err == nil; i++ {
+	for i := 0; i < n && d.Err() == nil; i++ {
 		deleted := d.flags(changeFlags)&changeDeleted != 0
-		c := evaluate.MirrorChange{Sub: d.int(), Key: d.bytes(), Deleted: deleted}
+		c := evaluate.MirrorChange{Sub: d.Int(), Key: d.bytes(), Deleted: deleted}
 		if !deleted {
-			c.Value, c.Create, c.Version, c.Lease = d.bytes(), d.int(), d.int(), d.int()
+			c.Value, c.Create, c.Version, c.Lease = d.bytes(), d.Int(), d.Int(), d.Int()
 		}
 		rev.Changes = append(grow(rev.Changes, n), c)
 	}

@@ -167,7 +167,7 @@ func appendTxn(b []byte, op *evaluate.Txn) []byte {
 
 // op decodes an operation. It rejects transactions that are nested deeper than the given limit.
 func (d *decoder) op(depth int) evaluate.Op {
-	switch kind := d.byte(); kind {
+	switch kind := d.Byte(); kind {
 	case kindRange:
 		return d.rangeOp()
 	case kindPut:
@@ -175,7 +175,7 @@ func (d *decoder) op(depth int) evaluate.Op {
 		return &evaluate.Put{
 			Key:         d.bytes(),
 			Value:       d.bytes(),
-			Lease:       d.int(),
+			Lease:       d.Int(),
 			PrevKV:      flags&putPrevKV != 0,
 			IgnoreValue: flags&putIgnoreValue != 0,
 			IgnoreLease: flags&putIgnoreLease != 0,
@@ -186,23 +186,23 @@ func (d *decoder) op(depth int) evaluate.Op {
 	case kindTxn:
 		return d.txn(depth)
 	case kindCompact:
-		return &evaluate.Compact{Revision: d.int()}
+		return &evaluate.Compact{Revision: d.Int()}
 	case kindLeaseGrant:
-		return &evaluate.LeaseGrant{ID: d.int(), TTL: d.int()}
+		return &evaluate.LeaseGrant{ID: d.Int(), TTL: d.Int()}
 	case kindLeaseRevoke:
-		return &evaluate.LeaseRevoke{ID: d.int()}
+		return &evaluate.LeaseRevoke{ID: d.Int()}
 	case kindLeaseCheckpoint:
 		op := new(evaluate.LeaseCheckpoint)
 		n := d.count(minRemaining)
-		for i := 0; i < n && d.err == nil; i++ {
+		for i := 0; i < n && d.Err() == nil; i++ {
 			op.Remaining = grow(op.Remaining, n)
-			op.Remaining = append(op.Remaining, lease.Remaining{ID: d.int(), Seconds: d.int()})
+			op.Remaining = append(op.Remaining, lease.Remaining{ID: d.Int(), Seconds: d.Int()})
 		}
 		return op
 	case kindRecords:
-		op := &evaluate.Records{Table: string(d.bytes()), Version: d.int()}
+		op := &evaluate.Records{Table: string(d.bytes()), Version: d.Int()}
 		n := d.count(minRecord)
-		for i := 0; i < n && d.err == nil; i++ {
+		for i := 0; i < n && d.Err() == nil; i++ {
 			set := d.flags(recordFlags)&recordSet != 0
 			w := mvcc.RecordWrite{Key: string(d.bytes()), Value: d.bytes()}
 			if !set {
@@ -230,17 +230,17 @@ func (d *decoder) rangeOp() *evaluate.Range {
 		CountOnly: flags&rangeCountOnly != 0,
 	}
 	if flags&rangeLimit != 0 {
-		op.Limit = d.int()
+		op.Limit = d.Int()
 	}
 	if flags&rangeRevision != 0 {
-		op.Revision = d.int()
+		op.Revision = d.Int()
 	}
 	if flags&rangeSort != 0 {
 		op.SortTarget = enum(d, evaluate.SortByValue, "sort target")
 		op.SortOrder = enum(d, evaluate.SortDescend, "sort order")
 	}
 	if flags&rangeBounds != 0 {
-		op.MinMod, op.MaxMod, op.MinCreate, op.MaxCreate = d.int(), d.int(), d.int(), d.int()
+		op.MinMod, op.MaxMod, op.MinCreate, op.MaxCreate = d.Int(), d.Int(), d.Int(), d.Int()
 	}
 	return op
 }
@@ -252,14 +252,14 @@ func (d *decoder) txn(depth int) *evaluate.Txn {
 	}
 	op := new(evaluate.Txn)
 	n := d.count(minCompare)
-	for i := 0; i < n && d.err == nil; i++ {
+	for i := 0; i < n && d.Err() == nil; i++ {
 		op.Compare = grow(op.Compare, n)
 		op.Compare = append(op.Compare, evaluate.Compare{
 			Target: enum(d, evaluate.CompareLease, "compare target"),
 			Result: enum(d, evaluate.CompareNotEqual, "compare result"),
 			Key:    d.bytes(),
 			End:    d.bytes(),
-			Number: d.int(),
+			Number: d.Int(),
 			Value:  d.bytes(),
 		})
 	}
@@ -273,7 +273,7 @@ func (d *decoder) txn(depth int) *evaluate.Txn {
 func (d *decoder) branch(depth int) []evaluate.Op {
 	var ops []evaluate.Op
 	n := d.count(minBranchOp)
-	for i := 0; i < n && d.err == nil; i++ {
+	for i := 0; i < n && d.Err() == nil; i++ {
 		if kind := d.peek(); kind > kindTxn {
 			d.fail("a transaction contains a type of request that is not allowed there")
 			break

@@ -88,53 +88,53 @@ func (d *decoder) result(r *evaluate.Result, depth int) {
 		d.fail("results nested too deep")
 		return
 	}
-	flags := d.byte()
+	flags := d.Byte()
 	r.More, r.Succeeded = flags&resultMore != 0, flags&resultSucceeded != 0
-	r.Revision = d.int()
+	r.Revision = d.Int()
 	if flags&resultKVs != 0 {
 		r.KVs = d.kvs()
 	}
 	if flags&resultCount != 0 {
-		r.Count = d.int()
+		r.Count = d.Int()
 	}
 	if flags&resultPrevKVs != 0 {
 		r.PrevKVs = d.kvs()
 	}
 	if flags&resultDeleted != 0 {
-		r.Deleted = d.int()
+		r.Deleted = d.Int()
 	}
 	if flags&resultResponses != 0 {
 		n := d.count(minResult)
-		for i := 0; i < n && d.err == nil; i++ {
+		for i := 0; i < n && d.Err() == nil; i++ {
 			r.Responses = append(grow(r.Responses, n), evaluate.Result{})
 			d.result(&r.Responses[len(r.Responses)-1], depth-1)
 		}
 	}
 	if flags&resultTTL != 0 {
-		r.TTL = d.int()
+		r.TTL = d.Int()
 	}
 }
 
 func (d *decoder) kvs() []*mvccpb.KeyValue {
 	n := d.count(minKV)
-	if d.err != nil || n == 0 {
+	if d.Err() != nil || n == 0 {
 		return nil
 	}
 	list := make([]*mvccpb.KeyValue, 0, min(n, maxPrealloc))
 	// Allocate the KeyValues in blocks. This saves allocations, and a corrupt n cannot cause a huge allocation.
 	var block []mvccpb.KeyValue
-	for remaining := n; remaining > 0 && d.err == nil; remaining-- {
+	for remaining := n; remaining > 0 && d.Err() == nil; remaining-- {
 		if len(block) == 0 {
 			block = make([]mvccpb.KeyValue, min(remaining, kvBlock))
 		}
 		kv := &block[0]
 		block = block[1:]
 		kv.Key = d.bytes()
-		kv.CreateRevision = d.int()
-		kv.ModRevision = d.int()
-		kv.Version = d.int()
+		kv.CreateRevision = d.Int()
+		kv.ModRevision = d.Int()
+		kv.Version = d.Int()
 		kv.Value = d.bytes()
-		kv.Lease = d.int()
+		kv.Lease = d.Int()
 		list = append(list, kv)
 	}
 	return list
