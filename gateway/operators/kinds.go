@@ -5,7 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -90,11 +90,6 @@ func nameColumn(description string) metav1.TableColumnDefinition {
 	return c
 }
 
-// size formats bytes as Kubernetes does: 1.5Gi.
-func size(bytes int64) string {
-	return strings.NewReplacer(" ", "", "B", "").Replace(humanize.IBytes(uint64(bytes)))
-}
-
 func clusterMembers() kind {
 	return kind{
 		singular: "clustermember", plural: "clustermembers",
@@ -160,7 +155,7 @@ func raftGroups() kind {
 		cells: func(o object) []any {
 			g, _ := o.(*v1alpha1.RaftGroup)
 			s := &g.Status
-			return []any{g.Name, s.Leader, size(s.Bytes), s.CommitIndex, max(0, s.CommitIndex-s.AppliedIndex), s.LogEntries, s.Term}
+			return []any{g.Name, s.Leader, bytesize.Kubernetes(s.Bytes), s.CommitIndex, max(0, s.CommitIndex-s.AppliedIndex), s.LogEntries, s.Term}
 		},
 	}
 }
@@ -213,7 +208,7 @@ func storedResources() kind {
 			r, _ := o.(*v1alpha1.StoredResource)
 			s := &r.Status
 			return []any{
-				r.Name, s.Group, s.Keys, size(s.Bytes), size(s.HistoryBytes), s.Writes, s.NoOpWrites,
+				r.Name, s.Group, s.Keys, bytesize.Kubernetes(s.Bytes), bytesize.Kubernetes(s.HistoryBytes), s.Writes, s.NoOpWrites,
 				topShareName(s.Namespaces), topShareName(s.FieldManagers),
 			}
 		},

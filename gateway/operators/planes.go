@@ -15,6 +15,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -38,9 +39,9 @@ func controlPlanes() kind {
 			p, _ := o.(*v1alpha1.ControlPlane)
 			s, quota := p.Status, "<none>"
 			if s.QuotaBytes > 0 {
-				quota = size(s.QuotaBytes)
+				quota = bytesize.Kubernetes(s.QuotaBytes)
 			}
-			return []any{p.Name, s.Prefix, size(s.Bytes), quota, s.Changes, s.RequestsPerMinute, s.Refused, s.Routed}
+			return []any{p.Name, s.Prefix, bytesize.Kubernetes(s.Bytes), quota, s.Changes, s.RequestsPerMinute, s.Refused, s.Routed}
 		},
 	}
 }

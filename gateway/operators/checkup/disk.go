@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/dustin/go-humanize"
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 )
 
 const (
@@ -42,7 +42,7 @@ func diskFindings(left, total uint64) []Finding {
 	}
 	return []Finding{{
 		Level: level, Topic: TopicDisk,
-		Summary: fmt.Sprintf("The disk is %s: %s of %s are left.", state, humanize.IBytes(left), humanize.IBytes(total)),
+		Summary: fmt.Sprintf("The disk is %s: %s of %s are left.", state, bytesize.Binary(left), bytesize.Binary(total)),
 		Advice: "The member stops when it cannot write. Enlarge the volume of --data-dir, delete other files on it, " +
 			"or lower --history-max-bytes. Do not delete files in the data directory.",
 	}}

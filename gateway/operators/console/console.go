@@ -23,6 +23,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -113,7 +114,7 @@ func New(cfg Config) (http.Handler, error) {
 }
 
 func (c *console) parse(page string) (*template.Template, error) {
-	funcs := template.FuncMap{"size": size, "count": count, "iso": iso, "utc": utc, "age": c.age, "parts": parts, "indented": indented}
+	funcs := template.FuncMap{"size": bytesize.Binary[int64], "count": count, "iso": iso, "utc": utc, "age": c.age, "parts": parts, "indented": indented}
 	return template.New("layout.html").Funcs(funcs).
 		ParseFS(files, "pages/layout.html", "pages/"+page+".html")
 }

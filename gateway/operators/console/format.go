@@ -48,9 +48,6 @@ func percent(part, total int64) share {
 	return share(min(100, float64(part)*100/float64(total)))
 }
 
-// size returns a byte count as text, in the same format as console.js.
-func size(bytes int64) string { return humanize.IBytes(uint64(bytes)) }
-
 // count formats a number with spaces between the thousands.
 func count(n int64) string { return strings.ReplaceAll(humanize.Comma(n), ",", "\u202f") }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -83,7 +84,7 @@ func condition(m *checkup.Member) map[string]cell {
 		cells["condition"] = cell{map[checkup.Level]string{checkup.Good: "healthy", checkup.Warn: "at risk", checkup.Bad: "critical"}[m.Level("")], m.Level("")}
 	}
 	put(checkup.TopicDisk, ok && r.DiskTotal > 0, func() string {
-		return fmt.Sprintf("%s (%s)", size(int64(r.DiskLeft)), percent(int64(r.DiskLeft), int64(r.DiskTotal)))
+		return fmt.Sprintf("%s (%s)", bytesize.Binary(int64(r.DiskLeft)), percent(int64(r.DiskLeft), int64(r.DiskTotal)))
 	})
 	put(checkup.TopicSync, ok && r.SyncP99 > 0, func() string { return fmt.Sprintf("≤ %d ms", r.SyncP99.Round(time.Millisecond).Milliseconds()) })
 	put(checkup.TopicCertificate, ok && !r.CertExpiry.IsZero(), func() string { return r.CertExpiry.UTC().Format(time.DateOnly) })

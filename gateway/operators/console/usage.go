@@ -12,6 +12,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -66,7 +67,7 @@ type column struct {
 // Show formats the column's cell for a resource.
 func (c column) Show(s v1alpha1.StoredResourceStatus) string {
 	if c.isBytes {
-		return size(c.number(&s))
+		return bytesize.Binary(c.number(&s))
 	}
 	return count(c.number(&s))
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pebbledash/pebbledash/gateway/backupclient"
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
@@ -57,7 +58,7 @@ those that are lost, damaged, archived, too old, or encrypted with an older key.
 		to.Quick, to.MaxReuseAge = *quick, *maxReuseAge
 		bar := newProgress(cmd.ErrOrStderr(), "backup", 0)
 		m, err := backupclient.Run(cmd.Context(), cfg, to, backupclient.Options{Full: *full, Progress: func(p backupclient.Progress) {
-			bar.set(p.Bytes, p.Total, humanBytes(p.New)+" new")
+			bar.set(p.Bytes, p.Total, bytesize.Etcd(p.New)+" new")
 		}})
 		bar.end()
 		if err != nil {
@@ -76,7 +77,7 @@ those that are lost, damaged, archived, too old, or encrypted with an older key.
 			return json.NewEncoder(cmd.OutOrStdout()).Encode(reportOf(m))
 		}
 		_, err = fmt.Fprintf(cmd.OutOrStdout(), "backup %s of member %s at revision %d: %s, %s, of which %s are new, in %.1f s\n",
-			m.ID, m.Member, m.Revision, m.Kind(), humanBytes(m.Bytes()), humanBytes(m.NewBytes), time.Since(began).Seconds())
+			m.ID, m.Member, m.Revision, m.Kind(), bytesize.Etcd(m.Bytes()), bytesize.Etcd(m.NewBytes), time.Since(began).Seconds())
 		return err
 	})
 	return cmd

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
@@ -134,7 +135,7 @@ func (r backupReport) row() []string {
 	}
 	return []string{
 		r.ID, r.ClusterID, r.Member, fmt.Sprint(r.Revision), fmt.Sprint(r.Compacted), fmt.Sprint(r.Files),
-		humanBytes(r.TotalBytes), humanBytes(r.NewBytes), r.Kind, r.Line,
+		bytesize.Etcd(r.TotalBytes), bytesize.Etcd(r.NewBytes), r.Kind, r.Line,
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
@@ -65,7 +66,7 @@ discarded copy, use --discard-line.`
 		for _, id := range p.Removed {
 			fmt.Fprintf(cmd.OutOrStdout(), "removed backup %s\n", id)
 		}
-		_, err = fmt.Fprintf(cmd.OutOrStdout(), "removed %d backups and %d unneeded files (%s)\n", len(p.Removed), p.Files, humanBytes(p.Bytes))
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "removed %d backups and %d unneeded files (%s)\n", len(p.Removed), p.Files, bytesize.Etcd(p.Bytes))
 		return err
 	}
 	return cmd

@@ -16,6 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects/search"
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -151,7 +152,7 @@ func printReadable(cmd *cobra.Command, c *backup.Catalog, p *backup.Plan) error 
 		return err
 	}
 	warnOfDetour(cmd.ErrOrStderr(), p)
-	fmt.Fprintf(cmd.ErrOrStderr(), "%v of cluster %s can be restored from %s\n", p.Point, p.Backup.ClusterID, humanBytes(p.Bytes()))
+	fmt.Fprintf(cmd.ErrOrStderr(), "%v of cluster %s can be restored from %s\n", p.Point, p.Backup.ClusterID, bytesize.Etcd(p.Bytes()))
 	_, err = fmt.Fprintf(cmd.OutOrStdout(), "--line=%s --at=%d\n", p.Line, p.Revision)
 	return err
 }
@@ -194,7 +195,7 @@ func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, cf
 		label = fmt.Sprintf("%v of backup line %s (from %s and %d segments of changes)", p.Point, p.Line, label, len(p.Segments))
 	}
 	_, err = fmt.Fprintf(cmd.OutOrStdout(), "restored %s to %s: member %s of cluster %s, revision %d, compacted at %d, %s\n",
-		label, cfg.Dir, member.FormatID(res.MemberID), member.FormatID(res.ClusterID), res.Revision, res.Compacted, humanBytes(p.Bytes()))
+		label, cfg.Dir, member.FormatID(res.MemberID), member.FormatID(res.ClusterID), res.Revision, res.Compacted, bytesize.Etcd(p.Bytes()))
 	return err
 }
 

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -22,6 +21,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects/search"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -151,7 +151,7 @@ func writeFound(out io.Writer, all []*searchpb.Object, format string) error {
 			name = string(o.Key)
 		}
 		if format == formatTable {
-			table.row(textCell(o.Namespace), textCell(name), humanize.IBytes(uint64(o.Bytes)), age, textCell(o.Match))
+			table.row(textCell(o.Namespace), textCell(name), bytesize.Binary(o.Bytes), age, textCell(o.Match))
 		} else if err := json.NewEncoder(out).Encode(foundJSON{string(o.Key), o.Resource, o.Namespace, o.Name, o.Bytes, created, o.Revision, o.Match}); err != nil {
 			return err
 		}

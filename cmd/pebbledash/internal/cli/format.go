@@ -7,7 +7,6 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/dustin/go-humanize"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/pkg/terminal"
@@ -25,9 +24,6 @@ func shorten(b []byte) string {
 	}
 	return s
 }
-
-// humanBytes formats a size as etcdutl does.
-func humanBytes(n int64) string { return humanize.Bytes(uint64(n)) }
 
 // formatTime formats milliseconds since 1970 as local time.
 func formatTime(ms int64) string {

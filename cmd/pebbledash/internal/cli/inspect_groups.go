@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/inspect"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -139,7 +140,7 @@ func (r *groupsReport) table(out io.Writer) error {
 	w.row("GROUP", "APPLIED", "TERM", "EPOCH", "LOG", "REVISION", "COMPACTED", "BYTES", "ON DISK", "VOTERS", "LEARNERS", "LAST TERM")
 	for _, g := range r.Groups {
 		w.row(g.Name, g.AppliedIndex, g.AppliedTerm, g.Epoch, fmt.Sprintf("%d-%d", g.FirstIndex, g.LastIndex), g.Revision,
-			g.Compacted, humanBytes(g.Bytes), humanBytes(int64(g.DiskBytes)), orNone(g.Voters), orNone(g.Learners), g.LastTerm)
+			g.Compacted, bytesize.Etcd(g.Bytes), bytesize.Etcd(int64(g.DiskBytes)), orNone(g.Voters), orNone(g.Learners), g.LastTerm)
 	}
 	first := true
 	for _, g := range r.Groups {

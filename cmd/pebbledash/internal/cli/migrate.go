@@ -14,6 +14,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/gateway/migrate"
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -258,7 +259,7 @@ func (p *migrateProgress) report(now migrate.Progress) {
 	switch now.Phase {
 	case migrate.Fetching:
 		done, total = now.Bytes, now.TotalBytes
-		text += fmt.Sprintf(": %s of %s", humanBytes(now.Bytes), humanBytes(now.TotalBytes))
+		text += fmt.Sprintf(": %s of %s", bytesize.Etcd(now.Bytes), bytesize.Etcd(now.TotalBytes))
 	case migrate.InStep:
 		total = 0
 		text += fmt.Sprintf(" at revision %d, lag 0 revisions / %d ms", now.Revision, now.Lag.Milliseconds())

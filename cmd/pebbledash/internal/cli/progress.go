@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
@@ -148,11 +149,11 @@ func (p *progress) add(n int64) { p.set(p.done+n, p.total, p.note) }
 
 func (p *progress) show(now time.Time) {
 	seconds := max(now.Sub(p.began).Seconds(), 0.001)
-	rate := humanBytes(int64(float64(p.done) / seconds))
+	rate := bytesize.Etcd(int64(float64(p.done) / seconds))
 	share, text := -1.0, fmt.Sprintf("%s: %s/s", p.label, rate)
 	if p.total > 0 {
 		share = min(1, float64(p.done)/float64(p.total))
-		text = fmt.Sprintf("%s: %3.0f%% %s of %s, %s/s", p.label, 100*share, humanBytes(p.done), humanBytes(p.total), rate)
+		text = fmt.Sprintf("%s: %3.0f%% %s of %s, %s/s", p.label, 100*share, bytesize.Etcd(p.done), bytesize.Etcd(p.total), rate)
 	}
 	if p.note != "" {
 		text += ", " + p.note

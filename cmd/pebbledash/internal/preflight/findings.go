@@ -6,8 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
-
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/convert"
 	"github.com/pebbledash/pebbledash/storage/etcddir"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -64,19 +63,19 @@ func (r *Report) Judge(s Survey, set Settings) {
 		r.Addf(Problem, "alarm", "%s; remove the cause, and run \"etcdctl alarm disarm\"", alarm)
 	}
 	r.judgeKeys(s, set)
-	r.Addf(OK, "size", "%d keys; %s are in use, in a file of %s", s.Keys, size(used), size(file))
+	r.Addf(OK, "size", "%d keys; %s are in use, in a file of %s", s.Keys, bytesize.Binary(used), bytesize.Binary(file))
 	if used > set.QuotaBytes/10*9 {
-		r.Addf(Problem, "quota", "the data takes over 90%% of %s: raise --quota-backend-bytes", size(set.QuotaBytes))
+		r.Addf(Problem, "quota", "the data takes over 90%% of %s: raise --quota-backend-bytes", bytesize.Binary(set.QuotaBytes))
 	} else {
-		r.Addf(OK, "quota", "the data takes at most %d%% of %s", used*100/max(set.QuotaBytes, 1)+1, size(set.QuotaBytes))
+		r.Addf(OK, "quota", "the data takes at most %d%% of %s", used*100/max(set.QuotaBytes, 1)+1, bytesize.Binary(set.QuotaBytes))
 	}
 	switch needed := used + used/2 + convert.SpareBytes; {
 	case set.FreeBytes < 0:
-		r.Addf(Note, "disk", "each member needs up to %s of free space; to check it, run this command on the member's machine, with its manifest", size(needed))
+		r.Addf(Note, "disk", "each member needs up to %s of free space; to check it, run this command on the member's machine, with its manifest", bytesize.Binary(needed))
 	case set.FreeBytes < needed:
-		r.Addf(Problem, "disk", "each member needs up to %s, but only %s are free here", size(needed), size(set.FreeBytes))
+		r.Addf(Problem, "disk", "each member needs up to %s, but only %s are free here", bytesize.Binary(needed), bytesize.Binary(set.FreeBytes))
 	default:
-		r.Addf(OK, "disk", "each member needs up to %s, and %s are free here", size(needed), size(set.FreeBytes))
+		r.Addf(OK, "disk", "each member needs up to %s, and %s are free here", bytesize.Binary(needed), bytesize.Binary(set.FreeBytes))
 	}
 	r.Addf(OK, "time", "clients wait from swap %d of %d until about %v after the last one",
 		(len(s.Members)+1)/2, len(s.Members), startDuration+time.Duration(used/bytesPerSecond)*time.Second)
@@ -120,5 +119,3 @@ func (r *Report) judgeKeys(s Survey, set Settings) {
 		r.Addf(Note, "encryption", "found no encrypted Secret; the history will keep old Secrets in plain text too")
 	}
 }
-
-func size(n int64) string { return humanize.IBytes(uint64(n)) }
