@@ -90,13 +90,19 @@ func TestEventsMessage(t *testing.T) {
 	}
 }
 
-// This test fails if a message gains a field, because our encoder would silently omit it.
-func TestEventsMessageKnowsAllFields(t *testing.T) {
-	for want, m := range map[string]proto.Message{
-		"header watch_id created canceled compact_revision cancel_reason fragment events": &pb.WatchResponse{},
-		"cluster_id member_id revision raft_term":                                         &pb.ResponseHeader{},
-		"type kv prev_kv": &mvccpb.Event{},
-		"key create_revision mod_revision version value lease": &mvccpb.KeyValue{},
+// This test fails if a message gains a field, because our encoders would silently omit it.
+func TestEncodersKnowAllFields(t *testing.T) {
+	for m, want := range map[proto.Message]string{
+		&pb.WatchResponse{}:       "header watch_id created canceled compact_revision cancel_reason fragment events",
+		&pb.ResponseHeader{}:      "cluster_id member_id revision raft_term",
+		&pb.RangeResponse{}:       "header kvs more count",
+		&pb.RangeStreamResponse{}: "range_response",
+		&pb.PutResponse{}:         "header prev_kv",
+		&pb.DeleteRangeResponse{}: "header deleted prev_kvs",
+		&pb.TxnResponse{}:         "header succeeded responses",
+		&pb.ResponseOp{}:          "response_range response_put response_delete_range response_txn",
+		&mvccpb.Event{}:           "type kv prev_kv",
+		&mvccpb.KeyValue{}:        "key create_revision mod_revision version value lease",
 	} {
 		var names string
 		for i, fields := 0, m.ProtoReflect().Descriptor().Fields(); i < fields.Len(); i++ {
