@@ -22,6 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/keyspace"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
 	"github.com/pebbledash/pebbledash/storage/revline"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -130,7 +131,7 @@ type rig struct {
 	fs       *engine.MemFS
 	gate     *gate
 	routes   *route.Table
-	logs     *engine.DB
+	logs     *raftlog.Files
 	state    *engine.DB
 	writer   *group.LogWriter
 	space    *keyspace.Space
@@ -216,15 +217,12 @@ func newRig(t *testing.T, fs *engine.MemFS) *rig {
 		leadsAll: make(chan struct{}), clock: clock.NewManual(time.Unix(0, 0)),
 	}
 	fatal := func(err error) { t.Errorf("fatal: %v", err) }
-	open := func(dir string) *engine.DB {
-		db, err := engine.Open(engine.Config{
-			Dir: dir, FS: engine.WrapFaulty(fs, r.gate), EnableWAL: dir == "log", CacheBytes: 1 << 20, MemTableBytes: 4 << 20,
-			Logger: slog.New(slog.DiscardHandler), Fatal: fatal,
-		})
-		require.NoError(t, err)
-		return db
-	}
-	r.logs, r.state = open("log"), open("state")
+	disk, logger := engine.WrapFaulty(fs, r.gate), slog.New(slog.DiscardHandler)
+	require.NoError(t, errors.Join(disk.MkdirAll("log", 0o700), engine.SyncDir(disk, "")))
+	r.state, err = engine.Open(engine.Config{Dir: "state", FS: disk, CacheBytes: 1 << 20, MemTableBytes: 4 << 20, Logger: logger, Fatal: fatal})
+	require.NoError(t, err)
+	r.logs, err = raftlog.Open(raftlog.Config{Dir: "log", MarkPath: "log/SYNCED", FS: disk, Logger: logger, Fatal: fatal})
+	require.NoError(t, err)
 	r.openGroups(fatal)
 	for _, g := range r.replicas {
 		g.Start()
@@ -241,7 +239,7 @@ func (r *rig) openGroups(fatal func(error)) {
 	for _, g := range r.routes.Groups() {
 		store, err := mvcc.Open(r.state, g.ID)
 		require.NoError(t, err)
-		log, err := group.OpenLog(group.NewRowLogs(r.logs), g.ID)
+		log, err := group.OpenLog(r.logs, g.ID)
 		require.NoError(t, err)
 		require.NoError(t, group.Bootstrap(log, store, []uint64{1}, nil, r.state.Flush))
 		closed, err := store.Closed()
@@ -254,7 +252,7 @@ func (r *rig) openGroups(fatal func(error)) {
 	r.space = keyspace.New(r.routes, byID)
 	r.line = revline.New(cfg)
 	r.leases.load(t, r.stores[0])
-	r.writer = group.NewLogWriter(group.NewRowLogs(r.logs), nil, nil)
+	r.writer = group.NewLogWriter(r.logs, nil, nil)
 	evaluation := evaluate.Config{Leases: r.leases, MinTTL: 1, CurrentRevision: r.line.Current}
 	multiGroup := evaluation
 	multiGroup.Next = r.line.NextMultiGroup
