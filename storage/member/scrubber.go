@@ -51,11 +51,6 @@ func (s *scrubber) loop(ctx context.Context) {
 
 // scrub deletes all compacted versions, up to the last compaction that has taken effect.
 func (s *scrubber) scrub(ctx context.Context) error {
-	if !s.pending() {
-		return nil
-	}
-	// Keep the scrub from filling the block cache with versions that are about to be deleted.
-	defer s.backend.cache.LimitGrowth()()
 	for s.pending() && ctx.Err() == nil {
 		to := s.compactions.lastEffective()
 		// Finish bulk deletes first, because the scrub finds deleted keys by their tombstones.
