@@ -105,6 +105,7 @@ func (c *converter) importEtcd(ctx context.Context, voters []member.InitialMembe
 	}
 	c.cfg.Member.Logger.Info("importing etcd's database", "entries_from_wal", replayed)
 	cfg := member.RestoreConfig{File: c.etcd.File, Dir: c.folder.staged(), Routes: c.cfg.Member.Routes, Logger: c.cfg.Member.Logger}
+	cfg.MemoryBytes = c.cfg.Member.CacheBytes
 	if c.cfg.FitRoutes != nil {
 		if err := c.cfg.FitRoutes(ctx, &cfg); err != nil {
 			return b, err

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,6 +43,8 @@ type RestoreConfig struct {
 	// BumpRevision is added to the backup's revision, and the store is compacted at the resulting revision. The
 	// compaction makes clients discard their caches, which may be newer than the backup.
 	BumpRevision int64
+	// MemoryBytes, if set, limits the memory that is spent on restoring a large File faster.
+	MemoryBytes int64
 	// Version is the program's version. The new data directory records it.
 	Version string
 	Logger  *slog.Logger
@@ -197,10 +200,18 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 	}, nil
 }
 
-const (
-	restoreCacheBytes    = 128 << 20
-	restoreMemTableBytes = 32 << 20
-)
+const restoreCacheBytes = 64 << 20
+
+// memTableBytes returns the size of a restore's memtables. Each flush makes a blob file, and Pebble writes all values once
+// more if they are spread over hundreds of these. So a larger snapshot gets larger memtables.
+func (c *RestoreConfig) memTableBytes() uint64 {
+	const minBytes, maxBytes, flushes = 32 << 20, 256 << 20, 128
+	if c.File == nil {
+		return minBytes
+	}
+	// Up to four memtables exist at once.
+	return uint64(max(min(c.File.Size()/flushes, maxBytes, cmp.Or(c.MemoryBytes/4, maxBytes)), minBytes))
+}
 
 // restoreState creates the Pebble database in dir, and fills it from the backup or snapshot file in cfg.
 func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (RestoreResult, error) {
@@ -221,8 +232,9 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 	breaker := engine.NewBreaker(func(err error) error { return fmt.Errorf("%w: %w", errUnwritable, err) })
 	err := breaker.Do(func() error {
 		db, err := engine.Open(engine.Config{
-			Dir: dir.StateDir(), FS: cfg.FS, CacheBytes: restoreCacheBytes, MemTableBytes: restoreMemTableBytes,
-			Logger: cfg.Logger, Fatal: breaker.Fatal,
+			Dir: dir.StateDir(), FS: cfg.FS, MemTableBytes: cfg.memTableBytes(),
+			CacheBytes: restoreCacheBytes + 2*int64(cfg.memTableBytes()), // Pebble counts the memtables too.
+			Logger:     cfg.Logger, Fatal: breaker.Fatal,
 		})
 		if err != nil {
 			return err

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// restoreBatchBytes is the approximate size of one batch of a Restore.
-const restoreBatchBytes = 1 << 20
+// restoreBatchBytes is the approximate size of one batch of a Restore. Pebble reuses only buffers of up to 1 MiB.
+const restoreBatchBytes = 256 << 10
 
 // Restore loads the contents of a snapshot file into empty groups, before their raft logs are created. It is not safe
 // for concurrent use.

@@ -37,6 +37,9 @@ type File struct {
 // bytes, so a checksum shows up as a remainder of sha256.Size bytes.
 func hasHash(n int64) bool { return n%512 == sha256.Size }
 
+// Size returns the file's length in bytes.
+func (f *File) Size() int64 { return f.size }
+
 // HasHash reports whether the file ends with a checksum. A database from etcd's data directory does not.
 func (f *File) HasHash() bool { return hasHash(f.size) }
 
@@ -216,8 +219,8 @@ func metaRow(tx *bbolt.Tx, row string) []byte {
 	return b.Get([]byte(row))
 }
 
-// Versions calls fn for every version, in revision order. The Version is valid only during the call. Versions returns
-// the greatest revision in the file, even if that revision changed no key.
+// Versions calls fn for every version, in revision order. The Version and its slices are valid only during the call.
+// Versions returns the greatest revision in the file, even if that revision changed no key.
 //
 // NB: an error from fn is wrapped in [ErrDamaged].
 func (f *File) Versions(ctx context.Context, fn func(*mvcc.Version) error) (maxRevision int64, err error) {

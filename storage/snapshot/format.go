@@ -2,11 +2,10 @@ package snapshot
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -118,18 +117,43 @@ func appendVersion(dst []byte, v *mvcc.Version) []byte {
 	return appendNum(dst, fieldLease, v.Head.Lease)
 }
 
-// decodeVersion decodes the row of a version.
+// decodeVersion decodes the row of a version, an mvccpb.KeyValue. Unlike proto.Unmarshal it copies nothing, so a caller
+// that needs only keys does not even read the pages of large values.
 func decodeVersion(row, value []byte, v *mvcc.Version) (err error) {
-	var kv mvccpb.KeyValue
+	*v = mvcc.Version{}
 	if v.Rev, v.Tombstone, err = splitRevision(row); err != nil {
 		return err
 	}
-	if err := proto.Unmarshal(value, &kv); err != nil {
+	numbers := []*int64{fieldCreate: &v.Head.Create, fieldMod: &v.Head.Mod, fieldVersion: &v.Head.Version, fieldLease: &v.Head.Lease}
+	if err := decodeFields(value, numbers, []*[]byte{fieldKey: &v.Key, fieldValue: &v.Value}); err != nil {
 		return fmt.Errorf("snapshot: cannot decode the key-value pair at revision %d.%d: %w", v.Rev.Main, v.Rev.Sub, err)
 	}
-	v.Key, v.Value, v.Head = kv.Key, kv.Value, mvcc.Head{}
-	if !v.Tombstone {
-		v.Head = mvcc.Head{Mod: kv.ModRevision, Create: kv.CreateRevision, Version: kv.Version, Lease: kv.Lease}
+	if v.Tombstone {
+		v.Head = mvcc.Head{}
+	}
+	return nil
+}
+
+// decodeFields decodes a protobuf message into variables, which are indexed by field number. It ignores other fields,
+// because newer versions of etcd may add some. The byte strings alias b.
+func decodeFields(b []byte, numbers []*int64, texts []*[]byte) error {
+	for len(b) > 0 {
+		field, kind, n := protowire.ConsumeTag(b)
+		if n < 0 || !field.IsValid() {
+			return errors.New("a field has an invalid tag")
+		}
+		b = b[n:]
+		if n = protowire.ConsumeFieldValue(field, kind, b); n < 0 {
+			return protowire.ParseError(n)
+		}
+		switch i := int(field); {
+		case kind == protowire.VarintType && i < len(numbers) && numbers[i] != nil:
+			v, _ := protowire.ConsumeVarint(b)
+			*numbers[i] = int64(v)
+		case kind == protowire.BytesType && i < len(texts) && texts[i] != nil:
+			*texts[i], _ = protowire.ConsumeBytes(b[:n:n])
+		}
+		b = b[n:]
 	}
 	return nil
 }
@@ -144,28 +168,8 @@ func (l Lease) encode() []byte {
 }
 
 func decodeLease(b []byte) (l Lease, err error) {
-	for len(b) > 0 {
-		field, kind, n := protowire.ConsumeTag(b)
-		if n < 0 {
-			return l, fmt.Errorf("snapshot: cannot decode a lease: %w", protowire.ParseError(n))
-		}
-		b = b[n:]
-		if n = protowire.ConsumeFieldValue(field, kind, b); n < 0 {
-			return l, fmt.Errorf("snapshot: cannot decode a lease: %w", protowire.ParseError(n))
-		}
-		v, _ := protowire.ConsumeVarint(b)
-		if b = b[n:]; kind != protowire.VarintType {
-			continue
-		}
-		switch field {
-		case fieldID:
-			l.ID = int64(v)
-		case fieldTTL:
-			l.TTL = int64(v)
-		case fieldRemaining:
-			l.Remaining = int64(v)
-		default: // Ignore fields that newer etcd versions add.
-		}
+	if err := decodeFields(b, []*int64{fieldID: &l.ID, fieldTTL: &l.TTL, fieldRemaining: &l.Remaining}, nil); err != nil {
+		return l, fmt.Errorf("snapshot: cannot decode a lease: %w", err)
 	}
 	return l, nil
 }

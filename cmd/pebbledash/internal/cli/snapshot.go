@@ -12,6 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/KimMachineGun/automemlimit/memlimit"
+
 	"github.com/pebbledash/pebbledash/gateway/migrate"
 	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/etcddir"
@@ -118,6 +120,9 @@ func restore(cmd *cobra.Command, f *restoreFlags, skipHash bool, path string) er
 	note := func(text string) { fmt.Fprintln(cmd.ErrOrStderr(), text) }
 	if err := FitRoutes(cmd.Context(), &cfg, f.resourceGroups, cmd.Flags().Changed("etcd-prefix"), note); err != nil {
 		return err
+	}
+	if limit, err := memlimit.ApplyFallback(memlimit.FromCgroup, memlimit.FromSystem)(); err == nil {
+		cfg.MemoryBytes = int64(limit / 4)
 	}
 	res, err := member.Restore(cmd.Context(), cfg)
 	if err != nil {
