@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
 const (
@@ -68,6 +69,10 @@ func (g *gate) tryEnter(seats int64) bool {
 
 // leave frees the seats of a finished request, and passes them on to waiting requests.
 func (g *gate) leave(seats int64, t queueCharge, h *Handoff) {
+	if invariants.Enabled {
+		used := seatsIn(g.state.Load())
+		invariants.Assertf(seats <= used && used <= g.limit, "admission: releasing %d seats, while %d of %d are in use", seats, used, g.limit)
+	}
 	waiting := waitingIn(g.state.Add(^uint64(seats-1))) != 0
 	if !waiting && t.queue == nil {
 		return

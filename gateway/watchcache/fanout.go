@@ -1,6 +1,10 @@
 package watchcache
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/pebbledash/pebbledash/pkg/invariants"
+)
 
 // eventsPerPass is a soft limit on the events that the hub distributes while it holds Hub.mu.
 const eventsPerPass = 512
@@ -103,6 +107,10 @@ func (h *Hub) wakeStreams() {
 	// NB: another goroutine might have advanced h.appendedRev meanwhile. That is safe, because other goroutines skip
 	// only events that have no live watchers.
 	fannedOutRev := h.appendedRev
+	if invariants.Enabled {
+		before, published := h.fannedOutRev.Load(), h.window.published.Load()
+		invariants.Assertf(before <= fannedOutRev && fannedOutRev <= published, "watchcache: fanned out %d, appended %d, published %d", before, fannedOutRev, published)
+	}
 	h.fannedOutRev.Store(fannedOutRev)
 	h.mu.Unlock()
 	if h.waitingCount.Load() > 0 {

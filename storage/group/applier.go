@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/pebbledash/pebbledash/pkg/invariants"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -193,6 +194,9 @@ func (a *applier) applyBatch(entries []*raftpb.Entry, response *raftpb.Message) 
 	out, err := batch.Commit()
 	if err != nil {
 		return 0, err
+	}
+	if invariants.Enabled {
+		batch.AssertCommitted()
 	}
 	if a.g.cfg.ApplySeconds != nil {
 		a.g.cfg.ApplySeconds.Observe(a.g.cfg.Clock.Since(began).Seconds())

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/invariants"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -548,6 +549,10 @@ func (g *Group) handleOneReady(rd raft.Ready) {
 
 // apply applies committed entries, or passes them to the applier.
 func (g *Group) apply(m *raftpb.Message) {
+	if entries := m.GetEntries(); invariants.Enabled && len(entries) > 0 {
+		stable, _ := g.cfg.Log.LastIndex()
+		invariants.Assertf(entries[len(entries)-1].GetIndex() <= stable, "group: applying entries above the last stable one, %d", stable)
+	}
 	if g.mayApplyInline() {
 		// Update the commit index in Group.Status first, because applying may take long.
 		g.publish()

@@ -3,6 +3,8 @@ package lease
 import (
 	"context"
 	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
 // Wait blocks until a lease has expired, a checkpoint is due, or ctx ends. It is meant for one caller, the expiry loop:
@@ -61,6 +63,9 @@ func (le *Lessor) Expired(limit int) []int64 {
 		if !l.revoking {
 			l.revoking = true
 			le.revoking++
+		}
+		if invariants.Enabled {
+			invariants.Assertf(le.primary, "lease: %x expires on a member that is not the primary", l.id)
 		}
 		ids = append(ids, l.id)
 	}

@@ -1,6 +1,10 @@
 package lease
 
-import "context"
+import (
+	"context"
+
+	"github.com/pebbledash/pebbledash/pkg/invariants"
+)
 
 // Renew gives a lease its full TTL again, and returns that TTL. The result "reset" reports whether the lease may have a
 // stored checkpoint, which is now outdated.
@@ -53,6 +57,9 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 
 // renewLocked gives a lease its full TTL. It schedules a checkpoint, unless one is scheduled or in flight.
 func (le *Lessor) renewLocked(l *lease) {
+	if invariants.Enabled {
+		invariants.Assertf(le.primary && !l.revoking, "lease: %x is renewed after it has expired, or not by the primary", l.id)
+	}
 	now := le.now()
 	le.expireAtLocked(l, saturatingAdd(now, seconds(l.ttl)))
 	if !l.checkpointing && l.pos[byCheckpoint] < 0 {

@@ -6,6 +6,7 @@ import (
 	"sort"
 	"time"
 
+	"github.com/pebbledash/pebbledash/pkg/invariants"
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
@@ -84,6 +85,9 @@ func (tr *truncator) truncate() error {
 		durable, err := r.store.DurableApplied()
 		if err == nil {
 			if index := tr.truncatableUpTo(r, durable.Index); index > 0 {
+				if invariants.Enabled {
+					invariants.Assertf(index <= durable.Index, "member: truncating entry %d, but the state is durable only up to %d", index, durable.Index)
+				}
 				err = r.log.Truncate(index)
 			}
 		}

@@ -54,6 +54,7 @@
 //	backup_adopter.go   restore of a full backup's checkpoint
 //	backup_replay.go    restore of incremental backups on top of a full backup
 //	rebuild.go          a consistent state from the readable rows of a damaged one
+//	invariants.go       assertions on the rows of each batch
 //	verifier.go         checks of all rows against the invariants
 //
 // # Layout

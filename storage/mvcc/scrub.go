@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"slices"
 
+	"github.com/pebbledash/pebbledash/pkg/invariants"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
@@ -378,6 +379,9 @@ func (r *scrubRound) delete(step *scrubStep, key []byte, rev Revision, size int)
 // commitScrub commits a batch that deletes compacted versions. It also stores the given revision as Scrub's progress.
 // REQUIRES: s.scrubMu is held.
 func (s *Store) commitScrub(step *scrubStep, to int64) error {
+	if invariants.Enabled {
+		invariants.Assertf(to <= s.Compacted(), "mvcc: scrubbing up to revision %d, where reads are still allowed", to)
+	}
 	s.scrubStartedRev.Store(to)
 	freed := s.freed + step.freed
 	err := step.batch.Set(s.group.metaKey(metaScrubbed), encodeRevision(to), nil)

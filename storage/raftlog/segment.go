@@ -9,6 +9,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/pebbledash/pebbledash/pkg/invariants"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
@@ -71,6 +72,9 @@ func parseName(name string) (*segment, bool) {
 // beginRecord starts a log record of about the given size, in a new segment if the current one is full. If any log
 // truncations are not yet on disk, it writes them to the record.
 func (f *Files) beginRecord(bytes int64) (*segment, error) {
+	if invariants.Enabled {
+		invariants.Assertf(!f.unsynced, "raftlog: a record follows one that is not synced")
+	}
 	if f.w.file == nil || f.w.offset >= f.cfg.SegmentBytes || f.newest().isSealed {
 		if err := f.beginSegment(); err != nil {
 			return nil, err

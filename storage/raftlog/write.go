@@ -5,6 +5,8 @@ import (
 	"math"
 	"runtime"
 	"slices"
+
+	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
 // Write appends changes to the logs. If sync is set, the changes are durable on return. Otherwise the write may be
@@ -167,5 +169,17 @@ func (f *Files) applyRecord(at *segment, changes []Change) error {
 			l.markWritten()
 		}
 	}
+	if invariants.Enabled {
+		f.assertLocked(at)
+	}
 	return nil
+}
+
+// assertLocked checks invariants 3 and 5 of doc.go, after a write to the given segment.
+func (f *Files) assertLocked(at *segment) {
+	end := Mark{Segment: at.number, Offset: at.end}
+	invariants.Assertf(!end.Before(f.mark) && (!f.unsynced || f.mark.Before(end)), "raftlog: the mark %+v is ahead of the synced records", f.mark)
+	for _, l := range f.groups {
+		invariants.Assertf(len(l.entries) == 0 || l.entries[0].segment >= f.segments[0].number, "raftlog: a segment with entries of group %d is gone", l.id)
+	}
 }

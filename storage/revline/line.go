@@ -7,6 +7,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/pebbledash/pebbledash/pkg/invariants"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -338,6 +339,9 @@ func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 		l.raiseCurrent(closed) // Raise the current revision first, so that it is never below the closed revision.
 		l.closed.Store(closed)
 	}
+	if invariants.Enabled {
+		l.assertLocked()
+	}
 	due := l.takeReadyLocked()
 	sequencer := l.epoch != 0
 	var dropped bool
@@ -348,6 +352,9 @@ func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 		l.mu.Unlock()
 		from := before
 		for _, p := range all {
+			if invariants.Enabled {
+				p.assertFollows(from)
+			}
 			l.publish(p)
 			if l.cfg.Hashes != nil && p.missingRev == 0 && len(p.bulk) == 0 {
 				l.cfg.Hashes.Add(from, p.revision, p.events, p.subs)

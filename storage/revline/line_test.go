@@ -90,11 +90,11 @@ func (r *rig) begin(t *testing.T, epoch uint64) {
 func (r *rig) apply(g int, revisions ...int64) {
 	a := &r.groups[g]
 	out := &mvcc.Outcome{}
-	for _, rev := range revisions {
+	for i, rev := range revisions {
 		a.Index++
 		a.Revision = rev
 		out.Events = append(out.Events, &mvccpb.Event{Kv: &mvccpb.KeyValue{Key: []byte{byte('a' + g)}, ModRevision: rev}})
-		out.Subs = append(out.Subs, uint32(g)) // Sub-revisions must differ between groups.
+		out.Subs = append(out.Subs, uint32(g<<20+i)) // Sub-revisions must differ between groups.
 	}
 	out.Revision = a.Revision
 	r.Applied(mvcc.GroupID(g+1), *a, out)

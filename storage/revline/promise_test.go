@@ -87,7 +87,7 @@ func TestPromisesAreBounded(t *testing.T) {
 	require.EqualValues(t, 10+maxPromises-2, r.Closed())
 	require.Len(t, r.promises, 1)
 	r.groups[0].Index = 208
-	r.apply(0, 3)
+	r.apply(0, 209)
 	require.EqualValues(t, 209, r.Closed())
 }
 
