@@ -25,6 +25,7 @@ func (r *release) writeArchive(p *program) error {
 		for _, name := range []string{"LICENSE", "README.md", "CHANGELOG.md"} {
 			t.copy(folder+"/"+name, filepath.Join(r.root, name), 0o644)
 		}
+		t.file(folder+"/LICENSES", p.licenses, 0o644)
 		t.folder(folder+"/completions", 0o755, 0)
 		for _, shell := range []string{"bash", "fish", "zsh"} {
 			t.file(folder+"/completions/pebbledash."+shell, p.completions[shell], 0o644)

@@ -2,6 +2,8 @@ package main
 
 import (
 	"archive/tar"
+	"bytes"
+	"debug/buildinfo"
 	"errors"
 	"fmt"
 	"io"
@@ -30,6 +32,15 @@ func TestInstalled(t *testing.T) {
 	// Repackage the binary with a higher version number, to test upgrades.
 	r := &release{root: "../..", out: t.TempDir(), work: t.TempDir(), version: "v99.0.0", time: time.Unix(1_900_000_000, 0)}
 	p := &program{arch: runtime.GOARCH, binary: programOf(t), manual: []byte(".TH"), completions: map[string][]byte{"bash": {'\n'}, "fish": {'\n'}, "zsh": {'\n'}}}
+	require.NoError(t, r.gatherLicenses(p))
+	info, err := buildinfo.ReadFile(p.binary)
+	require.NoError(t, err)
+	require.Greater(t, len(info.Deps), 100)
+	for _, m := range info.Deps {
+		if !bytes.Contains(p.licenses, []byte("= "+m.Path+"@"+m.Version+"/")) {
+			t.Errorf("the licence of %s is missing", m.Path)
+		}
+	}
 	require.NoError(t, r.writePackages(p))
 
 	for _, kind := range []string{"deb", "rpm"} {

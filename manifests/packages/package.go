@@ -21,6 +21,9 @@ const (
 	summary  = "Storage gateway that speaks the etcd v3 protocol"
 )
 
+// licensesPath is not below /usr/share/doc, because minimal systems do not install that folder.
+const licensesPath = "usr/share/licenses/pebbledash/LICENSES"
+
 // plugin is the program's name as a kubectl plugin.
 const plugin = "kubectl-pebbledash"
 
@@ -44,11 +47,14 @@ func (r *release) writePackages(p *program) error {
 	if err != nil {
 		return err
 	}
-	v := r.packageVersion()
+	number, prerelease, err := splitVersion(r.version)
+	if err != nil {
+		return err
+	}
 	for _, kind := range []string{"deb", "rpm"} {
 		info := nfpm.WithDefaults(&nfpm.Info{
 			Name: "pebbledash", Arch: p.arch, Platform: "linux",
-			Version: v.number, Prerelease: v.prerelease, VersionMetadata: v.metadata, Release: "1",
+			Version: number, Prerelease: prerelease, Release: "1",
 			Section: "database", Priority: "optional",
 			Maintainer:  "The Pebbledash authors <pebbledash@localhost>",
 			Description: summary + "\nkube-apiserver, etcdctl and etcd's client libraries take it for an etcd.",
@@ -120,6 +126,7 @@ func (r *release) contents(p *program) (files.Contents, error) {
 		{path: "/usr/share/zsh/site-functions/_pebbledash", mode: 0o644, content: p.completions["zsh"]},
 		{path: "/usr/share/pebbledash/backup.env", mode: 0o644, source: filepath.Join(r.root, "manifests/backup/backup.env")},
 		{path: "/usr/share/doc/pebbledash/copyright", mode: 0o644, source: filepath.Join(r.root, "LICENSE")},
+		{path: "/" + licensesPath, mode: 0o644, content: p.licenses},
 		{path: "/usr/share/doc/pebbledash/CHANGELOG.md", mode: 0o644, source: filepath.Join(r.root, "CHANGELOG.md")},
 	} {
 		if f.content != nil {

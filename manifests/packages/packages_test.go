@@ -29,7 +29,7 @@ func buildTestRelease(t *testing.T, version string) *release {
 	t.Helper()
 	r := &release{root: "../..", out: t.TempDir(), work: t.TempDir(), version: version, time: time.Unix(1_800_000_000, 0).UTC()}
 	p := &program{
-		arch: "arm64", binary: filepath.Join(r.work, "program"), libc: "2.36", manual: []byte(".TH"),
+		arch: "arm64", binary: filepath.Join(r.work, "program"), libc: "2.36", manual: []byte(".TH"), licenses: []byte("l"),
 		completions: map[string][]byte{"bash": []byte("b"), "fish": []byte("f"), "zsh": []byte("z")},
 	}
 	require.NoError(t, os.WriteFile(p.binary, []byte("program"), 0o600))
@@ -66,7 +66,7 @@ func TestRelease(t *testing.T) {
 		const folder = "pebbledash-v1.2.3-rc.1-linux-arm64/"
 		files := filesOf(t, unpack(t, open(t, r.out+"/"+names[5])))
 		require.EqualValues(t, 0o755, files[folder+"pebbledash"].Mode)
-		for _, name := range []string{"LICENSE", "README.md", "pebbledash.1", "completions/pebbledash.bash", "systemd/pebbledash@.service", "systemd/pebbledash-backup.service"} {
+		for _, name := range []string{"LICENSE", "LICENSES", "README.md", "pebbledash.1", "completions/pebbledash.bash", "systemd/pebbledash@.service", "systemd/pebbledash-backup.service"} {
 			require.Contains(t, files, folder+name)
 		}
 	})
@@ -163,7 +163,7 @@ func checkDeb(t *testing.T, path string) {
 	for name, mode := range map[string]int64{
 		"usr/bin/pebbledash": 0o755, "usr/lib/systemd/system/pebbledash.service": 0o644, "etc/pebbledash/pebbledash.env": 0o600,
 		"usr/lib/sysusers.d/pebbledash.conf": 0o644, "usr/share/man/man1/pebbledash.1.gz": 0o644,
-		"usr/share/bash-completion/completions/pebbledash": 0o644,
+		"usr/share/bash-completion/completions/pebbledash": 0o644, licensesPath: 0o644,
 		"usr/lib/systemd/system/pebbledash-backup.service": 0o644, "usr/share/pebbledash/backup.env": 0o644,
 	} {
 		require.Contains(t, files, name)
@@ -281,6 +281,7 @@ func checkLayers(t *testing.T, img v1.Image, program string) {
 	require.EqualValues(t, 0o700, data.Mode)
 	require.Equal(t, nonrootID, data.Uid)
 	require.Contains(t, files, "/tmp/")
+	require.Contains(t, files, "/"+licensesPath)
 	require.Positive(t, files["/etc/ssl/certs/ca-certificates.crt"].Size)
 }
 
@@ -290,18 +291,9 @@ func TestFollowerUnit(t *testing.T) {
 	require.Contains(t, string(unit), "\nExecStart=/usr/bin/pebbledash backup follow ")
 }
 
-func TestPackageVersion(t *testing.T) {
-	at := time.Date(2026, 12, 21, 4, 46, 0, 0, time.UTC)
-	for version, want := range map[string]packageVersion{
-		"v1.2.3":                       {"1.2.3", "", ""},
-		"v1.2.3-dirty":                 {"1.2.3", "", "dirty"},
-		"v1.2.3-rc.1":                  {"1.2.3", "rc.1", ""},
-		"v1.2.3-5-g3d5ef93":            {"1.2.3", "", "5.g3d5ef93"},
-		"v1.2.3-rc.1-5-g3d5ef93-dirty": {"1.2.3", "rc.1", "5.g3d5ef93.dirty"},
-		"3d5ef93":                      {"0.0.0", "20261221044600.3d5ef93", ""},
-		"3d5ef93-dirty":                {"0.0.0", "20261221044600.3d5ef93", "dirty"},
-	} {
-		require.Equal(t, want, (&release{version: version, time: at}).packageVersion(), version)
+func TestRefusedVersions(t *testing.T) {
+	for _, version := range []string{"", "3d5ef93", "v1.2", "v1.2.3+5", "v1.2.3-"} {
+		require.ErrorContains(t, (&release{version: version}).check(), "use a form like v1.2.3", version)
 	}
 }
 

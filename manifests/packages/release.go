@@ -20,7 +20,7 @@ type release struct {
 	root string // the checkout
 	out  string // the output directory
 	work string // a temporary directory
-	// version is the output of "git describe".
+	// version is a semantic version, such as v1.2.3.
 	version string
 	// ldflags are the linker flags that set the program's version.
 	ldflags string
@@ -36,6 +36,8 @@ type program struct {
 	binary, libc string
 	// etcdctl is the path of etcd's client, which the images include.
 	etcdctl string
+	// licenses holds the licences and notices of both programs and their libraries.
+	licenses []byte
 	// manual is the man page. The completions map holds a completion script for each shell.
 	manual      []byte
 	completions map[string][]byte
@@ -62,7 +64,7 @@ func (r *release) make() error {
 	p := &program{}
 	for _, arch := range append([]string{runtime.GOARCH}, others...) {
 		p.arch = arch
-		for _, step := range []func(*program) error{r.build, r.buildEtcdctl, r.generateDocs, r.writeArchive, r.writePackages, r.writeImages, r.writeSBOM} {
+		for _, step := range []func(*program) error{r.build, r.buildEtcdctl, r.gatherLicenses, r.generateDocs, r.writeArchive, r.writePackages, r.writeImages, r.writeSBOM} {
 			if err := step(p); err != nil {
 				return fmt.Errorf("%s: %w", arch, err)
 			}
@@ -73,6 +75,9 @@ func (r *release) make() error {
 
 // check validates the configuration before anything is built.
 func (r *release) check() error {
+	if _, _, err := splitVersion(r.version); err != nil {
+		return err
+	}
 	if !slices.Contains(r.archs, runtime.GOARCH) {
 		return fmt.Errorf("-archs must include this machine's architecture (%s): "+
 			"generating the man page needs a binary that runs here", runtime.GOARCH)
@@ -155,6 +160,15 @@ func (r *release) buildEtcdctl(p *program) error {
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+p.arch)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build of etcdctl: %w\n%s", err, out)
+	}
+	return nil
+}
+
+func (r *release) gatherLicenses(p *program) (err error) {
+	cmd := exec.Command(filepath.Join(r.root, "manifests/packages/licenses.sh"))
+	cmd.Env, cmd.Stderr = append(os.Environ(), "GOOS=linux", "GOARCH="+p.arch), os.Stderr
+	if p.licenses, err = cmd.Output(); err != nil {
+		return fmt.Errorf("cannot gather the licences: %w", err)
 	}
 	return nil
 }

@@ -1,35 +1,18 @@
 package main
 
 import (
+	"fmt"
 	"regexp"
-	"strings"
 )
 
-var (
-	// afterTagPattern matches the output of "git describe" for a commit after a tag, such as v1.2.3-5-gabc123.
-	afterTagPattern = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?-(\d+)-(g[0-9a-f]+)$`)
-	// tagPattern matches the output of "git describe" for a tagged commit, such as v1.2.3.
-	tagPattern = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?$`)
-)
+// versionPattern matches the semantic versions that are also valid for images, deb and rpm.
+var versionPattern = regexp.MustCompile(`^v(\d+\.\d+\.\d+)(?:-([0-9A-Za-z]+(?:\.[0-9A-Za-z]+)*))?$`)
 
-// packageVersion is a version in the form that deb and rpm packages use. Versions sort in this order: 1.0.0~rc.1,
-// 1.0.0, 1.0.0+5.gabc, 1.0.1. A commit before the first git tag has the version 0.0.0~TIME.COMMIT.
-type packageVersion struct{ number, prerelease, metadata string }
-
-func (r *release) packageVersion() packageVersion {
-	version, dirty := strings.CutSuffix(r.version, "-dirty")
-	var v packageVersion
-	var after []string
-	if m := afterTagPattern.FindStringSubmatch(version); m != nil {
-		v, after = packageVersion{number: m[1], prerelease: m[2]}, m[3:]
-	} else if m := tagPattern.FindStringSubmatch(version); m != nil {
-		v = packageVersion{number: m[1], prerelease: m[2]}
-	} else {
-		v = packageVersion{number: "0.0.0", prerelease: r.time.Format("20060102150405") + "." + version}
+// splitVersion returns the parts of a version for deb and rpm, where 1.0.0~rc.1 sorts before 1.0.0.
+func splitVersion(version string) (number, prerelease string, err error) {
+	m := versionPattern.FindStringSubmatch(version)
+	if m == nil {
+		return "", "", fmt.Errorf("version %q does not suit kubeadm and the package managers: use a form like v1.2.3 or v1.2.3-rc.1", version)
 	}
-	if dirty {
-		after = append(after, "dirty")
-	}
-	v.prerelease, v.metadata = strings.ReplaceAll(v.prerelease, "-", "."), strings.Join(after, ".")
-	return v
+	return m[1], m[2], nil
 }

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"runtime/debug"
 	"strings"
@@ -50,12 +52,12 @@ func TestVersionFromBuildInfo(t *testing.T) {
 	for _, c := range []struct {
 		module, revision, version, commit string
 	}{
-		{"", "", "unknown", "Not provided"},
-		{"(devel)", "", "unknown", "Not provided"},
-		{"(devel)", sha, "unknown", sha},
+		{"", "", release, "Not provided"},
+		{"(devel)", "", release, "Not provided"},
+		{"(devel)", sha, release, sha},
 		{"v1.2.3", "", "v1.2.3", "Not provided"},
-		{"v0.0.0-20261221044600-3d5ef93abcde", "", "v0.0.0-20261221044600-3d5ef93abcde", "3d5ef93abcde"},
-		{"v1.2.4-0.20261221044600-3d5ef93abcde+dirty", sha, "v1.2.4-0.20261221044600-3d5ef93abcde+dirty", sha},
+		{"v0.0.0-20261221044600-3d5ef93abcde", "", release, "3d5ef93abcde"},
+		{"v1.2.4-0.20261221044600-3d5ef93abcde+dirty", sha, release, sha},
 	} {
 		info := &debug.BuildInfo{Main: debug.Module{Version: c.module}}
 		if c.revision != "" {
@@ -65,6 +67,28 @@ func TestVersionFromBuildInfo(t *testing.T) {
 		require.Equal(t, c.version, ver)
 		require.Equal(t, c.commit, commit)
 	}
+}
+
+// The chart, the images in all manifests and the changelog name the version of the source.
+func TestOneVersion(t *testing.T) {
+	checkout := os.DirFS("../../../..")
+	named := regexp.MustCompile(`(?m)(?:pebbledash(?:/etcd)?:|imageTag: |^appVersion: |^version: )v?(\d+\.\d+\.\d+[\w.-]*)`)
+	found := 0
+	require.NoError(t, fs.WalkDir(checkout, "manifests", func(path string, _ fs.DirEntry, err error) error {
+		if ext := filepath.Ext(path); err != nil || ext != ".yaml" && ext != ".md" {
+			return err
+		}
+		content, err := fs.ReadFile(checkout, path)
+		for _, match := range named.FindAllSubmatch(content, -1) {
+			require.Equal(t, release, "v"+string(match[1]), path)
+			found++
+		}
+		return err
+	}))
+	require.Greater(t, found, 5)
+	changelog, err := fs.ReadFile(checkout, "CHANGELOG.md")
+	require.NoError(t, err)
+	require.Contains(t, string(changelog), "\n## "+release+"\n")
 }
 
 func TestHelp(t *testing.T) {

@@ -12,6 +12,9 @@ import (
 	etcdversion "go.etcd.io/etcd/api/v3/version"
 )
 
+// release is the version of this source. The Makefile reads it, and a test compares the chart and the manifests with it.
+const release = "v0.1.0"
+
 // The linker sets these variables (see the Makefile). They are never written at run time.
 var (
 	version = ""
@@ -19,7 +22,7 @@ var (
 )
 
 // Version returns Pebbledash's version and Git commit. If the linker did not set them, they come from Go's build
-// information.
+// information, or the version is that of the source.
 func Version() (ver, commit string) {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
@@ -33,12 +36,11 @@ func Version() (ver, commit string) {
 var pseudoVersion = regexp.MustCompile(`\d{14}-([0-9a-f]{12})(\+dirty)?$`)
 
 func versionFromBuildInfo(info *debug.BuildInfo) (ver, commit string) {
-	ver, commit = "unknown", "Not provided"
-	if v := info.Main.Version; v != "" && v != "(devel)" {
-		ver = v
-	}
-	if match := pseudoVersion.FindStringSubmatch(ver); match != nil {
+	ver, commit = release, "Not provided"
+	if match := pseudoVersion.FindStringSubmatch(info.Main.Version); match != nil {
 		commit = match[1]
+	} else if v := info.Main.Version; v != "" && v != "(devel)" {
+		ver = v
 	}
 	for _, s := range info.Settings {
 		if s.Key == "vcs.revision" {
