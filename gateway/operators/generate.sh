@@ -8,17 +8,13 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 version_of() { go list -m -f '{{.Version}}' "$1"; }
 
-tools=$(mktemp -d)
-trap 'rm -rf "$tools"' EXIT
-export GOBIN=$tools
-go install "k8s.io/code-generator/cmd/deepcopy-gen@$(version_of k8s.io/apimachinery)"
-go install "k8s.io/kube-openapi/cmd/openapi-gen@$(version_of k8s.io/kube-openapi)"
+deepcopy=$(.ci/tool "k8s.io/code-generator/cmd/deepcopy-gen@$(version_of k8s.io/apimachinery)")
+openapi=$(.ci/tool "k8s.io/kube-openapi/cmd/openapi-gen@$(version_of k8s.io/kube-openapi)")
 
 package=github.com/pebbledash/pebbledash/gateway/operators/v1alpha1
 folder=gateway/operators/v1alpha1
-: >"$tools/header"
-"$tools/deepcopy-gen" --go-header-file="$tools/header" --output-file=zz_generated.deepcopy.go "$package"
-"$tools/openapi-gen" --go-header-file="$tools/header" --report-filename=/dev/null \
+"$deepcopy" --go-header-file=/dev/null --output-file=zz_generated.deepcopy.go "$package"
+"$openapi" --go-header-file=/dev/null --report-filename=/dev/null \
 	--output-dir="$folder" --output-pkg="$package" --output-file=zz_generated.openapi.go \
 	--output-model-name-file=zz_generated.model_name.go \
 	--readonly-pkg=k8s.io/apimachinery/pkg/apis/meta/v1,k8s.io/apimachinery/pkg/runtime,k8s.io/apimachinery/pkg/version \

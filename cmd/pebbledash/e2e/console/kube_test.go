@@ -56,7 +56,10 @@ func findCached(t *testing.T, pattern, what string) string {
 // findKube returns the path of a kube-apiserver binary.
 func findKube(t *testing.T) string {
 	t.Helper()
-	return findCached(t, "bin/kube-apiserver-v*", "benchmarks/peers/build.sh kube-all")
+	if dir := os.Getenv("KUBE_BIN"); dir != "" {
+		return filepath.Join(dir, "kube-apiserver")
+	}
+	return findCached(t, "tools/kubernetes-*/bin/kube-apiserver", "cmd/pebbledash/e2e/kube/programs.sh")
 }
 
 // startKube runs a kube-apiserver on a store until the test ends.

@@ -73,7 +73,7 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 	controllers := c.creds.addUser(t, "system:kube-controller-manager")
 	scheduler := c.creds.addUser(t, "system:kube-scheduler")
 	var kubelets []string
-	for _, node := range nodeNames {
+	for _, node := range c.bin.nodes() {
 		kubelets = append(kubelets, c.creds.addUser(t, "system:node:"+node, "system:nodes"))
 	}
 	store := c.creds.addUser(t, storeUser)
@@ -110,17 +110,17 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 	))
 	// Cleanups run in reverse order, so this one runs after the nodes are killed.
 	t.Cleanup(func() { c.tidyNodes(t) })
-	for i, node := range nodeNames {
+	for i, node := range c.bin.nodes() {
 		c.otherProcesses = append(c.otherProcesses, startProcess(t, dir, "node-"+node, b.hollowNode,
 			"--morph=kubelet", "--name="+node,
 			"--kubeconfig="+c.creds.kubeconfig(t, "node-"+node, apiURL, kubelets[i]),
 			"--use-host-image-service=false",
 			"--kubelet-read-only-port=0", fmt.Sprintf("--kubelet-port=%d", 10300+i)))
 	}
-	for _, node := range nodeNames {
+	for _, node := range c.bin.nodes() {
 		c.kubectl(t, "wait", "--for=create", "node/"+node, "--timeout=90s")
+		c.kubectl(t, "wait", "--for=condition=Ready", "node/"+node, "--timeout=90s")
 	}
-	c.kubectl(t, "wait", "--for=condition=Ready", "node", "--all", "--timeout=90s")
 	r.addDuration("nodes: kube-apiserver's start to ready", now().Sub(began))
 	return c
 }

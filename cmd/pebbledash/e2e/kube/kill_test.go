@@ -34,7 +34,7 @@ func (c *cluster) testKill(t *testing.T) {
 	c.beginSubtest(t)
 	before := c.takeCensus(t)
 	renewals := map[string]string{}
-	for _, node := range nodeNames {
+	for _, node := range c.bin.nodes() {
 		renewals[node] = c.nodeRenewal(t, node)
 	}
 	list, err := c.api.get(t.Context(), configMaps(nsCrash))
@@ -90,7 +90,7 @@ func (c *cluster) testKill(t *testing.T) {
 	began := now()
 	c.verifyWritten(t, acked, seen)
 	c.verifyCensus(t, before)
-	for _, node := range nodeNames {
+	for _, node := range c.bin.nodes() {
 		waitFor(t, "node "+node+" to renew its lease", func() bool { return c.nodeRenewal(t, node) > renewals[node] })
 	}
 	c.check(t)

@@ -21,6 +21,7 @@ func TestKube(t *testing.T) {
 	dir := workFolder(t)
 	if !targetIsEtcd() {
 		t.Run("history", func(t *testing.T) {
+			b.skipWithoutNodes(t)
 			dir := filepath.Join(dir, "history")
 			if err := os.Mkdir(dir, 0o700); err != nil {
 				t.Fatal(err)

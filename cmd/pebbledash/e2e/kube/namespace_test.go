@@ -3,6 +3,7 @@
 package kube
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -11,15 +12,16 @@ import (
 	"testing"
 
 	"github.com/pebbledash/pebbledash/pkg/testing/netns"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 // The environment variables of these tests. README.md explains them.
 const (
-	envRun     = "PEBBLEDASH_KUBE"
-	envBinary  = "PEBBLEDASH_BINARY"
-	envTarget  = "PEBBLEDASH_CONFORMANCE_TARGET"
-	envRewrite = "PEBBLEDASH_KUBE_REWRITE"
-	envKeep    = "PEBBLEDASH_KUBE_KEEP"
+	envRun      = "PEBBLEDASH_KUBE"
+	envPrograms = "KUBE_BIN"
+	envTarget   = "PEBBLEDASH_CONFORMANCE_TARGET"
+	envRewrite  = "PEBBLEDASH_KUBE_REWRITE"
+	envKeep     = "PEBBLEDASH_KUBE_KEEP"
 
 	envStorm       = "PEBBLEDASH_KUBE_STORM"
 	envStormEvents = "PEBBLEDASH_KUBE_EVENTS"
@@ -65,64 +67,52 @@ func runInNetns() (int, error) {
 	return netns.Rerun(envChildBinaries + "=" + b.encode())
 }
 
-// moduleRoot returns the absolute path of the module's root. It assumes that the test runs in this package's folder.
-func moduleRoot() (string, error) {
-	root, err := filepath.Abs("../../../..")
-	if err != nil {
-		return "", err
-	}
-	if _, err := os.Stat(filepath.Join(root, "go.mod")); err != nil {
-		return "", fmt.Errorf("the test must run in its package's folder: %w", err)
-	}
-	return root, nil
-}
-
 // targetIsEtcd reports whether the tests run against etcd instead of Pebbledash.
 func targetIsEtcd() bool { return os.Getenv(envTarget) == "etcd" }
 
 // findBinaries locates the programs, and builds those that are missing. Building takes a long time.
-func findBinaries() (binaries, error) {
-	root, err := moduleRoot()
+func findBinaries() (b binaries, err error) {
+	ctx := context.Background()
+	store, err := server.Resolve(ctx)
 	if err != nil {
-		return binaries{}, err
+		return b, err
 	}
-	names := []string{"kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubemark"}
-	switch target := os.Getenv(envTarget); target {
-	case "", "pebbledash":
-	case "etcd":
-		names = append(names, "etcd")
-	default:
-		return binaries{}, fmt.Errorf("%s=%q: want pebbledash or etcd", envTarget, target)
-	}
-	build := exec.Command(filepath.Join(root, "benchmarks", "peers", "build.sh"), names...)
-	build.Stderr = os.Stderr
-	out, err := build.Output()
-	if err != nil {
-		return binaries{}, fmt.Errorf("%s: %w", build, err)
-	}
-	paths := strings.Fields(string(out))
-	if len(paths) != len(names) {
-		return binaries{}, fmt.Errorf("%s printed %d paths, want %d: %q", build, len(paths), len(names), out)
-	}
-	b := binaries{apiserver: paths[0], controllers: paths[1], scheduler: paths[2], hollowNode: paths[3]}
-	switch {
-	case targetIsEtcd():
-		b.store = paths[4]
-	case os.Getenv(envBinary) != "":
-		b.store = os.Getenv(envBinary)
-	default:
-		b.store = filepath.Join(root, "bin", "pebbledash")
-	}
-	if b.store, err = filepath.Abs(b.store); err != nil {
-		return binaries{}, err
-	}
-	if _, err := os.Stat(b.store); err != nil {
-		return binaries{}, fmt.Errorf("cannot find the store's binary (run `make build`, or set %s): %w", envBinary, err)
+	b.store = store.Path
+	for name, path := range map[string]*string{
+		"kube-apiserver": &b.apiserver, "kube-controller-manager": &b.controllers, "kube-scheduler": &b.scheduler, "kubemark": &b.hollowNode,
+	} {
+		if dir := os.Getenv(envPrograms); dir != "" {
+			// Kubernetes' releases have no kubemark. The cluster then has no nodes.
+			if *path, err = exec.LookPath(filepath.Join(dir, name)); err != nil && name != "kubemark" {
+				return b, fmt.Errorf("%s: %w", envPrograms, err)
+			}
+			continue
+		}
+		peer, err := server.ResolvePeer(ctx, name)
+		if err != nil {
+			return b, err
+		}
+		*path = peer.Path
 	}
 	if b.kubectl, err = exec.LookPath("kubectl"); err != nil {
 		return binaries{}, fmt.Errorf("kubectl is not in PATH: %w", err)
 	}
 	return b, nil
+}
+
+// nodes returns the names of the cluster's nodes.
+func (b binaries) nodes() []string {
+	if b.hollowNode == "" {
+		return nil
+	}
+	return nodeNames
+}
+
+func (b binaries) skipWithoutNodes(t *testing.T) {
+	t.Helper()
+	if b.hollowNode == "" {
+		t.Skip("needs kubemark's nodes: use `make kube`")
+	}
 }
 
 // encode joins the paths into the value of an environment variable. decodeBinaries splits them again.

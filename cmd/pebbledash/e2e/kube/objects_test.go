@@ -245,7 +245,7 @@ func (c *cluster) testLeases(t *testing.T) {
 		t.Fatalf("the lease is held by %q", holder)
 	}
 	c.kubectl(t, "delete", "lease", "quarry", "-n", nsSession)
-	for _, node := range nodeNames {
+	for _, node := range c.bin.nodes() {
 		waitFor(t, "node "+node+" to have a lease", func() bool { return c.nodeRenewal(t, node) != "" })
 		c.report.verified.Add(1)
 	}

@@ -15,6 +15,7 @@ import (
 const image = "example.invalid/web"
 
 func (c *cluster) testDeployments(t *testing.T) {
+	c.bin.skipWithoutNodes(t)
 	c.beginSubtest(t)
 	c.kubectl(t, "create", "deployment", "web", "-n", nsSession, "--image="+image+":1", "--replicas=3")
 	c.wantRollout(t, 3, image+":1")
@@ -30,6 +31,7 @@ func (c *cluster) testDeployments(t *testing.T) {
 
 // testDeploymentsAfterKill checks that controllers, scheduler and nodes still see each other's changes.
 func (c *cluster) testDeploymentsAfterKill(t *testing.T) {
+	c.bin.skipWithoutNodes(t)
 	c.beginSubtest(t)
 	c.wantRollout(t, 2, image+":1")
 	c.scale(t, "6")
@@ -110,6 +112,7 @@ spec:
 `
 
 func (c *cluster) testJobs(t *testing.T) {
+	c.bin.skipWithoutNodes(t)
 	c.beginSubtest(t)
 	c.kubectlIn(t, selfCompletingJob, "create", "-f", "-")
 	c.kubectl(t, "wait", "--for=condition=Complete", "job/quarry", "-n", nsSession, "--timeout=90s")

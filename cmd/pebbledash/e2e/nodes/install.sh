@@ -17,9 +17,4 @@ if ! type containerd runc iptables ip dnsmasq jq openssl pgrep curl /usr/lib/cni
 	DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends \
 		containerd runc containernetworking-plugins iptables iproute2 dnsmasq-base jq openssl procps curl
 fi >&2
-dir=${PEBBLEDASH_CACHE:-$HOME/.cache/pebbledash}/tools/kubernetes-1.34.3
-if [[ -z ${KUBE_BIN:-} && ! -x $dir/bin/kubeadm ]]; then
-	type micromamba >/dev/null 2>&1 || die "install micromamba, or set KUBE_BIN"
-	micromamba create -q -y -p "$dir" -c conda-forge kubernetes-{server,client}=1.34.3 kubernetes-helm=4 >&2
-fi
-echo "${KUBE_BIN:-$dir/bin}"
+"$(dirname "${BASH_SOURCE[0]}")/../kube/programs.sh"

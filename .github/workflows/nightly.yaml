@@ -1,0 +1,33 @@
+name: nightly
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  # The tests with a real kubelet need cgroup v1, which hosted runners lack.
+  nightly:
+    runs-on: [self-hosted, linux]
+    timeout-minutes: 600
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # The tests build the released commits.
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: go.mod
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo --preserve-env "PATH=$PATH" make nightly
+  vulncheck:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: go.mod
+      - run: make vulncheck
