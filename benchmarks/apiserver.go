@@ -42,7 +42,7 @@ var (
 
 // runAPIServer measures a store through a real kube-apiserver.
 func runAPIServer(ctx context.Context, t *turn) (err error) {
-	store, stop, err := t.start(ctx)
+	store, stop, err := t.startWith(ctx, process.Options{TLS: true})
 	if err != nil {
 		return err
 	}

@@ -10,7 +10,7 @@
 //	resultset.go   tables: medians, spreads, ratios, abbreviated numbers
 //	machine.go     the description of the machine, and a probe of the disk's latency
 //	profile.go     optional CPU profiles
-//	report.go      checks saved results against the goals, and plots them
+//	report.go      plots the saved results
 //
 //	apiserver.go   a real kube-apiserver that uses the store
 //	loads.go       puts, transactions and gets

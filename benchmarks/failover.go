@@ -42,7 +42,7 @@ var (
 
 // runFailover repeatedly kills and restarts the leader. The number of rounds is t.kills.
 func runFailover(ctx context.Context, t *turn) (err error) {
-	cluster, stop, err := t.start(ctx)
+	cluster, stop, err := t.startWith(ctx, process.Options{TLS: true})
 	if err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func killLeader(ctx context.Context, cluster process.Cluster, leader *process.Se
 		if s == leader {
 			continue
 		}
-		conn, err := process.Dial(s.Address)
+		conn, err := s.Dial()
 		if err != nil {
 			return 0, err
 		}

@@ -26,8 +26,6 @@ func main() {
 		switch os.Args[1] {
 		case overloadClient:
 			do = func() error { return overload.Main(ctx, os.Args[2:], os.Stdout) }
-		case goalsCommand:
-			do = func() error { return goals(os.Args[2:], os.Stdout) }
 		case pageCommand:
 			do = func() error { return drawPage(os.Args[2:], os.Stderr) }
 		}

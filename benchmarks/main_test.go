@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -163,7 +162,7 @@ func TestMeetsMixSLO(t *testing.T) {
 	require.False(t, meetsMixSLO(report(1, 1)))
 }
 
-// The report's charts and performance goals may refer only to columns that exist in the result tables.
+// The report's charts may refer only to columns that exist in the result tables.
 func TestReportUsesExistingColumns(t *testing.T) {
 	one, three := &plan{members: 1}, &plan{members: 3}
 	sheets := []sheet{
@@ -192,12 +191,12 @@ func TestReportUsesExistingColumns(t *testing.T) {
 			}
 		}
 	}
-	for _, g := range report.Goals {
+	for _, g := range report.Headlines {
 		require.Contains(t, columns[g.Sheet], g.Metric, g.Title)
 	}
 }
 
-// Each command line that "run.sh all" uses must parse. Together they must measure everything that the goals need.
+// Each command line that "run.sh all" uses must parse. The page of figures must name it.
 func TestRunScriptCommandLines(t *testing.T) {
 	script, err := os.ReadFile("run.sh")
 	require.NoError(t, err)
@@ -205,17 +204,12 @@ func TestRunScriptCommandLines(t *testing.T) {
 	require.True(t, ok)
 	list, _, ok = strings.Cut(list, "; do")
 	require.True(t, ok)
-	var ran []string
+	page, err := os.ReadFile("../docs/performance.md")
+	require.NoError(t, err)
 	for _, run := range regexp.MustCompile(`'[^']*'|[a-z]+`).FindAllString(list, -1) {
-		words := append(strings.Fields(strings.Trim(run, "'")), "-server=a=b")
-		_, mode, err := parse(words)
+		run = strings.Trim(run, "'")
+		_, _, err := parse(append(strings.Fields(run), "-server=a=b"))
 		require.NoError(t, err, run)
-		ran = append(ran, mode)
-	}
-	for name := range modes {
-		require.True(t, name == quickMode || name == compareMode || slices.Contains(ran, name), name)
-	}
-	for _, g := range report.Goals {
-		require.Contains(t, ran, g.Modes[0], g.Title)
+		require.Contains(t, string(page), "`"+run+"`")
 	}
 }

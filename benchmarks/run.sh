@@ -7,8 +7,7 @@
 #   benchmarks/run.sh                       quick: under five minutes
 #   benchmarks/run.sh full -save            keep the results in benchmarks/results
 #   benchmarks/run.sh quick -loads put1k -shapes 8/64 -turns 5
-#   benchmarks/run.sh all                   all modes but quick and compare; keeps the results, and checks the goals
-#   benchmarks/run.sh goals                 the goals, compared with the latest saved results
+#   benchmarks/run.sh all                   the runs of docs/performance.md; keeps the results
 #   benchmarks/run.sh page                  plots of all saved results, benchmarks/results/index.html
 #   benchmarks/run.sh -help                 all modes and flags
 #
@@ -41,7 +40,7 @@ main() {
 		return
 		;;
 	apiserver) args=("-kube-apiserver=$("$here/peers/build.sh" kube-apiserver)" "${args[@]}") ;;
-	goals | page) exec "$root/bin/benchmarks" "$mode" "-results=$here/results" "${args[@]}" ;;
+	page) exec "$root/bin/benchmarks" "$mode" "-results=$here/results" "${args[@]}" ;;
 	esac
 	if ((!own)); then
 		make -s -C "$root" build >&2
@@ -71,18 +70,17 @@ main() {
 	exec "$root/bin/benchmarks" "$mode" "-commit=$commit" "${args[@]}"
 }
 
-# all runs its modes with sizes that together take some 90 minutes, keeps what they
-# say, and tells at the end which goals were met. One that fails does not keep the
-# others from running.
+# all runs the benchmarks of docs/performance.md, and keeps their results. A failure does not stop the others.
 all() {
 	local run failed=()
-	for run in apiserver 'apiserver -members=3' 'full -turns=3' 'cluster -turns=3' 'overload -turns=2' fanout 'lists -turns=2' leases \
-		pods 'pods -members=3' 'bulk -keys=100000' 'bulk -keys=100000 -members=3' compaction failover mix \
-		'mix -members=3 -overrides -nodes=1000,2000,3000,4500,7000,10000' growth 'snapshot -fill=1073741824' backup console 'proxies -turns=1'; do
+	for run in 'pods -members=3 -measure=40s' 'pods -measure=40s' 'apiserver -members=3 -measure=6s' failover \
+		'mix -members=3 -overrides -measure=20s -nodes=1000,2000,3000,4500,7000,10000' \
+		'quick -loads=txn1k,get1k -shapes=1/1,8/64' 'fanout -watchers=1000 -turns=1' \
+		'bulk -least-keys=1000000 -ways=one-range' 'backup -fill=10737418240 -value=8192'; do
 		# shellcheck disable=SC2086 # Words.
 		"$here/run.sh" $run -save "$@" || failed+=("$run")
 	done
-	"$here/run.sh" goals
+	"$here/run.sh" page
 	if ((${#failed[@]})); then
 		printf 'failed: %s\n' "${failed[@]}" >&2
 		return 1

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/pebbledash/pebbledash/benchmarks/kubemark/exposition"
@@ -97,7 +96,6 @@ func (l *timeline) between(i, j int) sample {
 func (l *timeline) draw(path string) error {
 	const columns, width, height = 3, 300.0, 190.0
 	canvas := svg.Canvas{Width: columns * width, Height: height * float64(len(plotted)/columns)}
-	canvas.Rect(0, 0, canvas.Width, canvas.Height, "paper")
 	for n, m := range plotted {
 		var minutes, values []float64
 		for i := 1; i < len(l.points); i++ {
@@ -115,6 +113,5 @@ func (l *timeline) draw(path string) error {
 		}
 		canvas.Path(points, svg.ColorOf("pebbledash"))
 	}
-	const standalone = ` xmlns="http://www.w3.org/2000/svg"><style>text{font:12px sans-serif}.paper{fill:#fff}.grid{stroke:#ddd}</style>`
-	return os.WriteFile(path, []byte(strings.Replace(canvas.Done("A store during a run"), ">", standalone, 1)+"\n"), 0o644)
+	return os.WriteFile(path, canvas.File("A store during a run"), 0o644)
 }

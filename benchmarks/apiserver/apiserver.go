@@ -51,16 +51,13 @@ func Start(ctx context.Context, binary, dir string, store process.Cluster) (*Ser
 	if err != nil {
 		return nil, err
 	}
-	var endpoints []string
-	for _, member := range store {
-		endpoints = append(endpoints, "http://"+member.Address)
-	}
-	cmd := exec.Command(binary, "--etcd-servers="+strings.Join(endpoints, ","),
+	cmd := exec.Command(binary,
 		"--bind-address="+host, "--secure-port="+port, "--advertise-address="+host, "--endpoint-reconciler-type=none",
 		"--tls-cert-file="+ca.Path("server.crt"), "--tls-private-key-file="+ca.Path("server.key"),
 		"--token-auth-file="+ca.Path("tokens"), "--authorization-mode=Node,RBAC", "--disable-admission-plugins=ServiceAccount",
 		"--service-account-issuer=https://kubernetes.default.svc", "--service-cluster-ip-range=10.96.0.0/16",
 		"--service-account-key-file="+ca.Path("server.crt"), "--service-account-signing-key-file="+ca.Path("server.key"))
+	cmd.Args = append(cmd.Args, store.APIServerArgs()...)
 	log := ca.Path("kube-apiserver.log")
 	if s.child, err = subprocess.Start("kube-apiserver", cmd, log); err != nil {
 		return nil, err

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
+	"strings"
 
 	"github.com/pebbledash/pebbledash/pkg/testing/certs"
 )
@@ -23,6 +24,8 @@ type Options struct {
 	MemoryBytes int64
 
 	clientTLS *tls.Config
+	// apiServerArgs give kube-apiserver its certificates.
+	apiServerArgs []string
 }
 
 // issueCertificates writes certificates to dir, and adds their flags.
@@ -35,8 +38,18 @@ func (o *Options) issueCertificates(dir string) error {
 		o.Args = append(o.Args, flag+"cert-file="+ca.Path("member.crt"), flag+"key-file="+ca.Path("member.key"),
 			flag+"trusted-ca-file="+ca.Path("ca.crt"), flag+"client-cert-auth")
 	}
+	o.apiServerArgs = []string{"--etcd-cafile=" + ca.Path("ca.crt"), "--etcd-certfile=" + ca.Path("member.crt"), "--etcd-keyfile=" + ca.Path("member.key")}
 	o.clientTLS, err = ca.Client("kube-apiserver")
 	return errors.Join(err, ca.Issue("member", "member", "127.0.0.1"))
+}
+
+// APIServerArgs returns the flags with which kube-apiserver uses all members.
+func (c Cluster) APIServerArgs() []string {
+	var urls []string
+	for _, s := range c {
+		urls = append(urls, url(s.options.TLS, s.Address))
+	}
+	return append([]string{"--etcd-servers=" + strings.Join(urls, ",")}, c[0].options.apiServerArgs...)
 }
 
 func url(isTLS bool, address string) string {

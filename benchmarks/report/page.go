@@ -97,8 +97,7 @@ var growthMetrics = []string{"put CPU µs/op", "put p50 ms", "get CPU µs/op", "
 func Page(w io.Writer, dir string, files []*record.File) error {
 	out := &strings.Builder{}
 	out.WriteString(head)
-	verdicts := Judge(Goals, files)
-	fmt.Fprintf(out, "<h2>Figures to reach</h2><p>By the latest result that has each.</p><figure>%s</figure>\n", goalDots(verdicts))
+	fmt.Fprintf(out, "<h2>%s</h2><figure>%s</figure>\n", OverviewLabel, Overview(files).Done(OverviewLabel))
 	for _, s := range allSections(files) {
 		writeSection(out, s, files)
 	}
@@ -247,7 +246,7 @@ details{margin:4px 0}pre{font-size:12px;overflow-x:auto;background:#f6f6f6;paddi
 svg{display:block}svg text{font-family:system-ui,"DejaVu Sans",sans-serif;fill:#333}
 .tick{font-size:11px}.name{font-size:11.5px}.value{font-size:10px}svg .tick,svg .value{fill:#666}
 .grid{stroke:#e3e3e3;stroke-width:1}.axis{stroke:#888;stroke-width:1}.spread{stroke-width:2;stroke-opacity:.45}
-.curve{stroke-width:2}.band{fill:#f7f8fa}.good{fill:#eef6ee}
+.curve{stroke-width:2}.band{fill:#f7f8fa}
 </style></head><body><main>
 <h1>Pebbledash beside etcd</h1>
 <p>Made by <code>make bench-report</code> from the results that <code>benchmarks/run.sh -save</code> has kept. benchmarks/README.md explains the columns.</p>

@@ -4,7 +4,6 @@ import (
 	"encoding/xml"
 	"errors"
 	"io"
-	"math"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -24,71 +23,15 @@ func file(name, mode, sheet, row, metric string, mine, theirs []float64) *record
 	return &record.File{Name: name, Mode: mode, Last: "etcd", Rows: []record.Row{one("pebbledash", mine), one("etcd", theirs)}}
 }
 
-var (
-	cpuGoal    = Goal{"CPU", singleMemberModes, "put256", "8/64", pebbledashPeer, "CPU µs/op", 0.5, false, false, ""}
-	rateGoal   = Goal{"rate", singleMemberModes, "put256", "8/64", pebbledashPeer, "ops/s", 1.7, true, false, ""}
-	memoryGoal = Goal{"memory", []string{"large"}, "large", "10M", pebbledashPeer, "idle RSS MiB", 1024, false, true, ""}
-)
-
-func TestJudge(t *testing.T) {
-	for _, c := range []struct {
-		name string
-		goal Goal
-		file *record.File
-		want string
-	}{
-		{"the median of ratios counts", cpuGoal, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{40, 60, 500}, []float64{100, 150, 100}), "met"},
-		{"turn by turn", cpuGoal, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{60, 120}, []float64{100, 200}), "NOT MET"},
-		{"at the bound", cpuGoal, file("a", "quick", "put256", "8/64", "CPU µs/op", []float64{50}, []float64{100}), "met"},
-		{"more is better", rateGoal, file("a", "full", "put256", "8/64", "ops/s", []float64{180}, []float64{100}), "met"},
-		{"and less is worse", rateGoal, file("a", "full", "put256", "8/64", "ops/s", []float64{160}, []float64{100}), "NOT MET"},
-		{"absolute", memoryGoal, file("a", "large", "large", "10M", "idle RSS MiB", []float64{1000}, nil), "met"},
-		{"too much", memoryGoal, file("a", "large", "large", "10M", "idle RSS MiB", []float64{1025}, nil), "NOT MET"},
-		{"another row", cpuGoal, file("a", "full", "put256", "1/1", "CPU µs/op", []float64{1}, []float64{100}), "not measured"},
-		{"another mode", cpuGoal, file("a", "cluster", "put256", "8/64", "CPU µs/op", []float64{1}, []float64{100}), "not measured"},
-		{"what is missing", cpuGoal, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{math.NaN()}, []float64{100}), "not measured"},
-		{"alone", cpuGoal, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{1}, nil), "not measured"},
-	} {
-		require.Equal(t, c.want, Judge([]Goal{c.goal}, []*record.File{c.file})[0].Status(), c.name)
-	}
-	groups := file("a", "full", "put256", "8/64", "CPU µs/op", []float64{60}, []float64{1000})
-	groups.Rows = append(groups.Rows, file("a", "full", "put256", "1/1", "CPU µs/op", []float64{100}, []float64{1000}).Rows...)
-	withBaseline := cpuGoal
-	withBaseline.BaselineRow = "1/1"
-	require.InDelta(t, 0.6, Judge([]Goal{withBaseline}, []*record.File{groups})[0].Measured.Median, 1e-9, "against another row")
-	// Judge uses the latest result that measures the goal, here file 2. File 3 is later, but measures another load.
-	files := []*record.File{
-		file("1", "full", "put256", "8/64", "CPU µs/op", []float64{10}, []float64{100}),
-		file("2", "quick", "put256", "8/64", "CPU µs/op", []float64{90}, []float64{100}),
-		file("3", "full", "put1k", "8/64", "CPU µs/op", []float64{10}, []float64{100}),
-	}
-	v := Judge([]Goal{cpuGoal}, files)[0]
-	require.Equal(t, "2", v.File)
-	require.Equal(t, "NOT MET", v.Status())
-	require.InDelta(t, 1.8, v.share(), 1e-9)
-
-	var text strings.Builder
-	require.NoError(t, WriteGoals(&text, Judge([]Goal{cpuGoal, memoryGoal}, files)))
-	require.Regexp(t, `CPU +≤ 0.5 × etcd's +0.90 +NOT MET +2`, text.String())
-	require.Regexp(t, `memory +≤ 1024 +- +not measured`, text.String())
-	require.Contains(t, text.String(), "0 of 2 met, 1 not measured")
-}
-
-// Each performance goal must refer to a metric that the report plots. A goal with a misspelled metric would always show
-// as "not measured".
-func TestGoalsAreDrawn(t *testing.T) {
-	for _, g := range Goals {
-		found := false
-		for _, s := range sections {
-			for _, sheet := range s.sheets {
-				for _, m := range s.metrics {
-					found = found || sheet == g.Sheet && m == g.Metric
-				}
-			}
-		}
-		require.True(t, found, g.Title)
-		require.Positive(t, g.Bound, g.Title)
-	}
+func TestOverview(t *testing.T) {
+	drawing := Overview([]*record.File{
+		file("older", "pods", "pods", "3", "p99 ms", []float64{9}, []float64{1}),
+		file("latest", "pods", "pods", "3", "p99 ms", []float64{1, 5, 9}, []float64{10, 20, 10}),
+		file("without etcd", "pods", "pods", "3", "p99 ms", []float64{7}, nil),
+		file("another row", "pods", "pods", "1", "p99 ms", []float64{3}, []float64{1}),
+	}).File(OverviewLabel)
+	checkDrawing(t, string(drawing))
+	require.Equal(t, []string{"0.25 ×"}, regexp.MustCompile(`[\d.]+ ×`).FindAllString(string(drawing), -1))
 }
 
 func TestCharts(t *testing.T) {
@@ -162,14 +105,4 @@ func TestLegendNamesEachServerOnce(t *testing.T) {
 	var out strings.Builder
 	writeSection(&out, section{sheets: []string{"put"}, metrics: []string{"a", "b"}}, []*record.File{f})
 	require.Equal(t, []string{"</i>etcd", "</i>old", "</i>new"}, regexp.MustCompile(`</i>\w+`).FindAllString(out.String(), -1))
-}
-
-// A goal is relative to etcd, whichever server was the last of a run.
-func TestGoalsCompareWithEtcd(t *testing.T) {
-	withEtcd := file("1", "quick", "put256", "8/64", "CPU µs/op", []float64{10}, []float64{100})
-	twoBuilds := file("2", "quick", "put256", "8/64", "CPU µs/op", []float64{10}, []float64{11})
-	twoBuilds.Last, twoBuilds.Rows[1].Peer = "before", "before"
-	require.Equal(t, "1", Judge([]Goal{cpuGoal}, []*record.File{withEtcd, twoBuilds})[0].File)
-	withEtcd.Last = pebbledashPeer
-	require.True(t, Judge([]Goal{cpuGoal}, []*record.File{withEtcd})[0].Met())
 }

@@ -65,6 +65,13 @@ func (c *Canvas) Done(label string) string {
 		c.Width, c.Height, c.Width, c.Height, html.EscapeString(label), c.drawn.String())
 }
 
+// File is like Done, but returns a document with its own styles and a white background.
+func (c *Canvas) File(label string) []byte {
+	const head = ` xmlns="http://www.w3.org/2000/svg"><style>text{font:12px sans-serif}.grid{stroke:#ddd}.axis{stroke:#888}</style>` +
+		`<rect width="100%" height="100%" fill="#fff"/>`
+	return []byte(strings.Replace(c.Done(label), ">", head, 1) + "\n")
+}
+
 func stroke(color string) string {
 	if color == "" {
 		return ""

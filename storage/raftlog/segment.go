@@ -125,7 +125,7 @@ func (f *Files) preallocate(s *segment, bytes int64) error {
 		return nil
 	}
 	// Write the zeros one page at a time, to keep later syncs small. Linux caches a large write as one block of memory,
-	// and writes the whole block to disk whenever any part of it changes.
+	// and can treat the whole block as dirty whenever any part of it changes.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
 		if _, err := f.w.file.WriteAt(page, s.size); err != nil {
