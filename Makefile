@@ -31,7 +31,7 @@ DEV := GOFLAGS="$$DEV_GOFLAGS"
 # The linter runs go vet. The compiler and the linker are faster with fewer garbage collections.
 # TESTFLAGS has further flags of go test.
 TEST = $(DEV) go test -vet=off -toolexec='env GOGC=400' $(TESTFLAGS)
-SUITE = $(TEST) -count=1 -v -timeout 12h
+SUITE = $(TEST) -count=1 -v -timeout $(or $(TIMEOUT),12h)
 
 # tool returns the path of a Go program, given as package@version. It builds the program once.
 tool = $$(.ci/tool $(1))
@@ -83,10 +83,13 @@ check: ## all that must pass before a merge (as root)
 nightly: ## long histories, fuzzing, mutants, grpc-go, real nodes (as root; hours)
 	.ci/run nightly
 
-RACE ?= ./storage/{member,group,mvcc,peer,engine,revline,sequencer,raftlog,keyspace,evaluate,lease} \
-	./gateway{,/watchcache,/admission,/internal/transport}
+# Pebble is ten times slower under the race detector. So of the packages that use it most, only the tests of concurrent
+# requests run, unless RACE names packages.
+CONCURRENT := Cluster(Writes|Leases|Restarts)|(MoveLeader|Snapshot|Reads)During|WriteBatch|Lagging|Stop[WT]|^Test(Compaction|Concurrent|Expiry|History$$)
+CORE := ./storage/{group,peer,revline,sequencer,keyspace,lease} ./gateway{,/watchcache,/admission,/internal/transport}
 test-race:
-	$(TEST) -race -short -p 3 -timeout 30m $(RACE)
+	$(TEST) -race -short -p 3 -timeout 2h $(or $(RACE),$(CORE))
+	$(if $(RACE),,$(TEST) -race -short -run '$(CONCURRENT)' ./storage/{member,mvcc})
 peers:
 	benchmarks/peers/build.sh etcd-all released-all
 conformance: build peers
@@ -97,7 +100,8 @@ test-modules: manifests console
 test-dist:
 	cd manifests/packages && PEBBLEDASH_INSTALL=1 go test -vet=off $(TESTFLAGS) -count=1 -v -run TestInstalled
 test-kube: build
-	bin=$$($(E2E)/kube/programs.sh); KUBE_BIN=$$bin PATH=$$bin:$$PATH $(KUBE) -short -run 'TestKube/overrides|TestAudit|TestTenants'
+	bin=$$($(E2E)/kube/programs.sh); KUBE_BIN=$$bin PATH=$$bin:$$PATH $(KUBE) -short -timeout 20m \
+		-run 'TestKube/(one_member|overrides)|TestAudit|TestTenants'
 test-long: build peers
 	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) $(TEST) -count=1 -timeout 60m $(PACKAGES)
 # "make -o dist test-nodes" uses the images that are in ./dist.
@@ -132,7 +136,7 @@ KUBE = PEBBLEDASH_KUBE=1 $(SUITE) $(E2E)/kube
 sequence kill outages faults: export PEBBLEDASH_SEED ?= new
 
 manifests: build
-	cd manifests/test && $(TEST) -count=1
+	bin=$$($(E2E)/kube/programs.sh); cd manifests/test && PATH=$$PATH:$$bin $(TEST) -count=1
 console: build
 	$(E2E)/console/install.sh
 	$(E2E)/kube/programs.sh

@@ -17,7 +17,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version-file: manifests/packages/go.mod
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo --preserve-env "PATH=$PATH" make nightly
   vulncheck:
@@ -29,5 +29,5 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version-file: manifests/packages/go.mod
       - run: make vulncheck

@@ -9,11 +9,12 @@
 package searchpb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -25,7 +26,7 @@ const (
 
 type FindRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// query has the conditions, as gateway/search describes them. Empty finds everything.
+	// query has the conditions, as gateway/objects/search describes them. Empty finds everything.
 	Query string `protobuf:"bytes,1,opt,name=query,proto3" json:"query,omitempty"`
 	// limit bounds the objects in the response; 0 is 500.
 	Limit int64 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`

@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -80,40 +78,17 @@ func checkEnv(_ *testing.T, content string) error {
 // checkServerFlags lets kube-apiserver parse the flags. It adds --version, so that kube-apiserver exits after parsing.
 func checkServerFlags(t *testing.T, content string) error {
 	t.Helper()
-	script := read(t, "../../benchmarks/peers/build.sh")
-	version := regexp.MustCompile(`(?m)^readonly kube_version=(\S+)$`).FindStringSubmatch(script)
-	require.NotNil(t, version)
-	cache := os.Getenv("PEBBLEDASH_CACHE")
-	if cache == "" {
-		home, err := os.UserHomeDir()
-		require.NoError(t, err)
-		cache = filepath.Join(home, ".cache", "pebbledash")
+	server, err := exec.LookPath("kube-apiserver")
+	if err != nil {
+		t.Skip("there is no kube-apiserver in PATH; make manifests installs one")
 	}
-	server := filepath.Join(cache, "bin", "kube-apiserver-"+version[1])
 	args := append(lines(content), "--version")
-	if _, err := os.Stat(server); err != nil {
-		return checkServerFlagNames(t, args)
-	}
 	out, err := exec.CommandContext(t.Context(), server, args...).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%w: %s", err, bytes.SplitN(out, []byte("\n"), 2)[0])
 	}
-	if !bytes.HasPrefix(out, []byte("Kubernetes "+version[1])) {
+	if !bytes.HasPrefix(out, []byte("Kubernetes v")) {
 		return fmt.Errorf("kube-apiserver says %q", out)
-	}
-	return checkOverrides(args)
-}
-
-// checkServerFlagNames checks only the names of the flags. It is the fallback if kube-apiserver is not built.
-func checkServerFlagNames(t *testing.T, args []string) error {
-	t.Helper()
-	t.Log("there is no kube-apiserver; make kube builds it")
-	known := regexp.MustCompile(`^--(etcd-(servers|servers-overrides|cafile|certfile|keyfile)=.+|storage-backend=etcd3|version|` +
-		`audit-(policy-file|webhook-(config-file|mode|batch-max-wait|initial-backoff|truncate-enabled))=.+)$`)
-	for _, arg := range args {
-		if !known.MatchString(arg) {
-			return fmt.Errorf("%s is not known", arg)
-		}
 	}
 	return checkOverrides(args)
 }

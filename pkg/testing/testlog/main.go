@@ -51,14 +51,14 @@ func run(args []string, in io.Reader, out io.Writer) error {
 	return err
 }
 
-// position matches the file and line that precede a test's message.
-var position = regexp.MustCompile(`^\s+\S+\.go:\d+: `)
+// message matches the first line of a test's message, after the file and the line number.
+var message = regexp.MustCompile(`(?m)^ +\S+\.go:\d+: (.*)`)
 
 // read prints the results of packages, the output of failed tests, and the lines that are not JSON. It returns the tests
-// that were only ever skipped, with their last messages.
+// that were only ever skipped, with their messages.
 func read(in io.Reader, out io.Writer) (skips []string, _ error) {
 	// The keys are "package test". A test's output is kept until it ends.
-	output, messages, skipped, ran := map[string][]byte{}, map[string]string{}, map[string]string{}, map[string]bool{}
+	output, skipped, ran := map[string][]byte{}, map[string]string{}, map[string]bool{}
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, 1<<30)
 	for lines.Scan() {
@@ -82,11 +82,12 @@ func read(in io.Reader, out io.Writer) (skips []string, _ error) {
 			fmt.Fprint(out, e.Output)
 		case e.Action == "output":
 			output[name] = append(output[name], e.Output...)
-			if at := position.FindString(e.Output); at != "" {
-				messages[name] = strings.TrimSpace(e.Output[len(at):])
-			}
 		case e.Action == "skip":
-			skipped[name] = messages[name]
+			var messages []string // The reason need not be the last one, because cleanups run later.
+			for _, m := range message.FindAllSubmatch(output[name], -1) {
+				messages = append(messages, string(m[1]))
+			}
+			skipped[name] = strings.Join(messages, "; ")
 			delete(output, name)
 		case e.Action == "fail":
 			fmt.Fprintf(out, "%s", output[name])
