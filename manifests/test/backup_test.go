@@ -8,11 +8,10 @@ import (
 	"testing"
 
 	certmanager "github.com/cert-manager/cert-manager/pkg/apis/certmanager/v1"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 	"github.com/stretchr/testify/require"
 	appsv1 "k8s.io/api/apps/v1"
 	"sigs.k8s.io/yaml"
-
-	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 // followHelp runs "backup follow --help" with flags, and returns the help. The command fails if the flags do not

@@ -9,11 +9,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 	utilerrors "k8s.io/apimachinery/pkg/util/errors"
-
-	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 )
 
 // complete calls Complete and Validate on the options, as the server does after it has parsed its flags.

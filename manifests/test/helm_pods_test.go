@@ -15,12 +15,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pebbledash/pebbledash/pkg/testing/certs"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	corev1 "k8s.io/api/core/v1"
-
-	"github.com/pebbledash/pebbledash/pkg/testing/certs"
-	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 // testTimeout bounds every wait.

@@ -8,10 +8,9 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
-
-	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 // TestRareMetrics checks the metrics that a member exports only if it has a peer, or after an alarm was

@@ -215,13 +215,17 @@ func (c *auditCluster) testDeletionAuthors(t *testing.T) {
 	must(bob.delete(ctx, pods+"p", nil))
 	must(alice.delete(ctx, pods+"p", `{"gracePeriodSeconds":0}`))
 	must(alice.create(ctx, pods, `{"metadata":{"name":"evicted"},"spec":{"containers":[{"name":"c","image":"i"}]}}`))
-	must(bob.create(ctx, pods+"evicted/eviction", `{"apiVersion":"policy/v1","kind":"Eviction","metadata":{"name":"evicted"}}`))
+	eviction := must(bob.create(ctx, pods+"evicted/eviction", `{"apiVersion":"policy/v1","kind":"Eviction","metadata":{"name":"evicted"}}`))
 
 	const creator = "alice with Go-http-client"
 	c.wantAuthors(t, 1, "configmaps/"+generated, creator, "bob")
 	c.wantAuthors(t, 1, "configmaps/held", creator, "bob", "alice")
 	c.wantAuthors(t, 1, "pods/p", creator, "bob", "probably alice", "alice")
-	c.wantAuthors(t, 1, "pods/evicted", creator, "probably bob", "probably bob", "bob")
+	remover := "bob"
+	if eviction.Metadata.ResourceVersion == "" {
+		remover = "probably bob" // Older versions of Kubernetes do not tell the revision of an eviction.
+	}
+	c.wantAuthors(t, 1, "pods/evicted", creator, "probably bob", "probably bob", remover)
 }
 
 // testWebhookOutage changes objects while the member that receives the audit events is down. The outage lasts a minute,
