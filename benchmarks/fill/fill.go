@@ -2,6 +2,7 @@ package fill
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
@@ -67,7 +69,12 @@ func Run(ctx context.Context, cfg Config) error {
 			random := rand.NewChaCha8([32]byte{byte(i), cfg.Seed})
 			for at := int(next.Add(1)) - 1; at < len(batches); at = int(next.Add(1)) - 1 {
 				b := batches[at]
-				if err := send(groupCtx, kv, cfg, b, random); err != nil {
+				err := send(groupCtx, kv, cfg, b, random)
+				// A large etcd can stall for longer than its request timeout. Filling is not what is measured.
+				for retries := 5; retries > 0 && errors.Is(err, rpctypes.ErrGRPCTimeout); retries-- {
+					err = send(groupCtx, kv, cfg, b, random)
+				}
+				if err != nil {
 					return fmt.Errorf("cannot write the batch that starts at key %d: %w", b.first, err)
 				}
 				done.Add(int64(b.n))
