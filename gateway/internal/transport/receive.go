@@ -26,6 +26,11 @@ func (c *conn) read(onReady func()) error {
 		}
 		c.lastReadAt.Store(c.server.ticks.Load())
 		err := c.handleFrames()
+		// Report the end of the handshake before a call runs. Until then, a graceful stop just closes the connection.
+		if c.gotSettings && onReady != nil {
+			onReady()
+			onReady = nil
+		}
 		c.startOpened()
 		if err != nil {
 			return err
@@ -37,10 +42,6 @@ func (c *conn) read(onReady func()) error {
 			c.mu.Lock()
 			c.closing.refuseLocked(c)
 			c.mu.Unlock()
-		}
-		if c.gotSettings && onReady != nil {
-			onReady()
-			onReady = nil
 		}
 		c.flushBatch()
 		if err := c.waitForRoom(); err != nil {
