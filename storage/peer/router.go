@@ -83,6 +83,8 @@ func (r *router) tick() {
 func (r *router) controlOpened(to uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	// The member's pulse may have come first. The link then works from now on, and a detour would be a needless risk.
+	r.updateLocked()
 	r.sendPulseLocked(to)
 }
 
