@@ -17,7 +17,8 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: manifests/packages/go.mod
+          go-version: "1.26"
+          check-latest: true
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo --preserve-env "PATH=$PATH" make nightly
   vulncheck:
@@ -29,5 +30,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: manifests/packages/go.mod
+          go-version: "1.26"
+          check-latest: true
       - run: make vulncheck
