@@ -20,7 +20,7 @@ var (
 
 // checkRemembered returns ErrForgot or ErrLeaderForgot if a leader's message contradicts the log.
 func (l *Log) checkRemembered(m *raftpb.Message) error {
-	if m.GetType() != raftpb.MsgHeartbeat && m.GetType() != raftpb.MsgApp {
+	if m.GetType() != raftpb.MsgHeartbeat && m.GetType() != raftpb.MsgApp && m.GetType() != raftpb.MsgSnap {
 		return nil
 	}
 	l.mu.Lock()
@@ -43,6 +43,9 @@ func (l *Log) checkRemembered(m *raftpb.Message) error {
 		return index <= committed && (term > ours || term < ours && index >= l.truncated)
 	}
 	index, term := m.GetIndex(), m.GetLogTerm()
+	if meta := m.GetSnapshot().GetMetadata(); m.GetType() == raftpb.MsgSnap {
+		index, term = meta.GetIndex(), meta.GetTerm()
+	}
 	for _, e := range m.GetEntries() {
 		if e.GetIndex() > committed {
 			break

@@ -53,6 +53,11 @@ func (g *Group) handleReadError(index uint64, err error) error {
 
 // StepSnapshot passes a snapshot from another member to the group. The group takes ownership of in.Rows.
 func (g *Group) StepSnapshot(in *Incoming) {
+	if err := g.cfg.Log.checkRemembered(in.Message); err != nil {
+		in.Rows.Drop()
+		g.cfg.Fatal(err)
+		return
+	}
 	err := g.inbox.call(func() {
 		g.incoming = append(g.incoming, in)
 		g.step(in.Message)
