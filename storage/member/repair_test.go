@@ -236,6 +236,9 @@ func TestDivergedMemberKeepsItsData(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	complete, forgetful, lagging := c.all[0], c.all[1], c.all[2]
 	lagging.kill()
+	// Let any election end before the copy. If the majority forgot a term too, it would use that term again, and entries
+	// are told apart only by their terms.
+	c.write(complete, len(groupKeys))
 	older := forgetful.copyDisk()
 	c.write(complete, 16)
 	complete.kill()
