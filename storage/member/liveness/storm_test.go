@@ -22,7 +22,8 @@ func TestBurstOnThinLinks(t *testing.T) {
 		atFollowers, spread                bool
 	}{
 		{writes: 40, valueBytes: 250_000, bytesPerSecond: thinLink},
-		{writes: 40, valueBytes: 250_000, bytesPerSecond: thinLink, spread: true},
+		// An entry travels to its group's leader and back. These fit into the timeout even if no two of them overlap.
+		{writes: 30, valueBytes: 250_000, bytesPerSecond: thinLink, spread: true},
 		{writes: 1, valueBytes: 1_400_000, bytesPerSecond: thinLink / 8},
 		{writes: 1, valueBytes: 1_400_000, bytesPerSecond: thinLink / 4, spread: true},
 		{writes: 30, valueBytes: 250_000, bytesPerSecond: thinLink, atFollowers: true},
