@@ -1,9 +1,12 @@
 package group
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 
+	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -57,6 +60,58 @@ func (l *Log) checkRemembered(m *raftpb.Message) error {
 			ErrLeaderForgot, index, l.group, m.GetFrom())
 	}
 	return nil
+}
+
+// Fingerprint identifies an entry by its content. A majority that has forgotten a term can use it again, and raft then
+// mistakes different entries for the same. The JSON is part of the protocol between members.
+type Fingerprint struct {
+	Index uint64 `json:"index"`
+	Term  uint64 `json:"term"`
+	CRC   uint32 `json:"crc"`
+}
+
+// fingerprint returns the zero value if the entry is not in the log.
+func (l *Log) fingerprint(index uint64) (f Fingerprint) {
+	take := func(e *raftpb.Entry) bool {
+		f = Fingerprint{e.GetIndex(), e.GetTerm(), crc32.ChecksumIEEE(e.GetData())}
+		return true
+	}
+	if from, err := l.tailEntries(index, index+1, take); err == nil && from > index {
+		_, _ = l.readEntries(index, index+1, take) // The log may be truncated meanwhile.
+	}
+	return f
+}
+
+// LastEntry returns the fingerprint of the log's last entry, or the zero value.
+func (g *Group) LastEntry() Fingerprint {
+	last, _ := g.cfg.Log.LastIndex()
+	return g.cfg.Log.fingerprint(last)
+}
+
+// Disowns reports whether this replica leads, and can prove that another replica's entry is from an earlier use of its
+// term.
+func (g *Group) Disowns(ctx context.Context, theirs Fingerprint) bool {
+	if theirs.Term == 0 || g.Status().Leader != g.cfg.Replica {
+		return false
+	}
+	if last, _ := g.cfg.Log.LastIndex(); theirs.Index <= last {
+		ours := g.cfg.Log.fingerprint(theirs.Index)
+		return ours.Term == theirs.Term && ours != theirs
+	}
+	// A leader has all entries of its term. But it sends them before they are in its own log.
+	isMissing := make(chan bool, 1)
+	g.post(func() {
+		s := g.rn.BasicStatus()
+		last, _ := g.cfg.Log.LastIndex()
+		isMissing <- s.RaftState == raft.StateLeader && s.GetTerm() == theirs.Term && g.appending == 0 && theirs.Index > last
+	})
+	select {
+	case answer := <-isMissing:
+		return answer
+	case <-ctx.Done():
+	case <-g.stopped:
+	}
+	return false
 }
 
 // CheckState returns an error if a replica cannot start from this log and state, because one has lost data. It changes

@@ -71,7 +71,7 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 	var err error
 	switch {
 	case method == methodWitness:
-		reply, err = m.witness.serve(from, payload)
+		reply, err = m.witness.serve(ctx, from, payload)
 	case method == methodIsSound:
 		err = h.serveIsSound(ctx)
 	case method == methodHash:

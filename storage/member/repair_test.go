@@ -236,8 +236,7 @@ func TestDivergedMemberKeepsItsData(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	complete, forgetful, lagging := c.all[0], c.all[1], c.all[2]
 	lagging.kill()
-	// Let any election end before the copy. If the majority forgot a term too, it would use that term again, and entries
-	// are told apart only by their terms.
+	// Let any election end before the copy. TestReusedTermIsNoticed has a majority that forgets a term too.
 	c.write(complete, len(groupKeys))
 	older := forgetful.copyDisk()
 	c.write(complete, 16)
@@ -258,6 +257,48 @@ func TestDivergedMemberKeepsItsData(t *testing.T) {
 	complete.stop()
 	complete.cfg.ForceNewCluster = false
 	c.start(complete)
+}
+
+// A majority that was rolled back across an election uses the same term again. The member with the lost writes must stop,
+// whether the new log is shorter than its own or longer. The majority is a sole voter, whose terms are predictable.
+func TestReusedTermIsNoticed(t *testing.T) {
+	t.Parallel()
+	const lostWrites = 32
+	for _, newWrites := range []int{len(groupKeys), 3 * lostWrites} {
+		c := newMachines(t, 1, nil)
+		voter := c.all[0]
+		addrs, err := ports.Free(1)
+		require.NoError(t, err)
+		cfg := voter.cfg
+		cfg.Name, cfg.PeerURLs, cfg.Join = "learner", []string{"http://" + addrs[0]}, true
+		cfg.InitialCluster += ",learner=" + cfg.PeerURLs[0]
+		_, _, err = voter.ready().MemberAdd(t.Context(), cfg.PeerURLs, true)
+		require.NoError(t, err)
+		learner := newMachine(t, cfg, addrs[0])
+		c.start(learner)
+		voter.stop()
+		older := voter.copyDisk()
+		live := func(writes int) (terms []uint64) {
+			c.start(voter)
+			c.write(voter, writes)
+			for _, g := range voter.ready().Groups() {
+				terms = append(terms, g.Term)
+			}
+			return terms
+		}
+		lost := live(lostWrites)
+		learner.await("does not catch up", func() bool {
+			got, err := readAll(t.Context(), learner.ready())
+			return err == nil && len(got) == lostWrites
+		})
+		learner.kill()
+		voter.kill()
+		voter.disk.Store(older)
+		require.Equal(t, lost, live(newWrites))
+		learner.start()
+		require.ErrorContains(t, learner.awaitExit(), "used its term again")
+		c.write(voter, 1)
+	}
 }
 
 // A second process with a member's flags must not get that member replaced, whether the member runs or not.

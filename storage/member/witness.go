@@ -15,6 +15,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/peer"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
@@ -55,13 +56,22 @@ type witness struct {
 	firstVouched time.Time
 }
 
-// testimony is the answer to a peer's mark. Its JSON is part of the protocol between members.
+// statement describes a member's log to a peer. Its JSON is part of the protocol between members.
+type statement struct {
+	raftlog.Mark
+	// Last holds the last entry of each group. It is sent once on each connection.
+	Last map[mvcc.GroupID]group.Fingerprint `json:"last,omitempty"`
+}
+
+// testimony is the answer to a statement. Its JSON is part of the protocol between members.
 type testimony struct {
 	// Seen is the caller's newest mark that the witness remembers, or nil.
 	Seen *raftlog.Mark `json:"seen,omitempty"`
 	// Own is the witness's own mark.
 	Own       raftlog.Mark `json:"own"`
 	HasLeader bool         `json:"has_leader"`
+	// Disowned names a group in which the caller's last entry belongs to another past, or is 0.
+	Disowned mvcc.GroupID `json:"disowned,omitempty"`
 }
 
 // isReborn reports whether a mark belongs to other files than the one seen earlier.
@@ -105,18 +115,24 @@ func (w *witness) markOf(id uint64) *raftlog.Mark {
 }
 
 // serve remembers a peer's mark, unless it contradicts an earlier one.
-func (w *witness) serve(from uint64, payload []byte) ([]byte, error) {
-	var mark raftlog.Mark
-	if err := json.Unmarshal(payload, &mark); err != nil {
+func (w *witness) serve(ctx context.Context, from uint64, payload []byte) ([]byte, error) {
+	var s statement
+	if err := json.Unmarshal(payload, &s); err != nil {
 		return nil, err
 	}
 	// A member that has never served may still be emptied, to correct its flags.
 	if info, _ := findMember(w.membership.list(), from); hasServed(info) {
-		if err := w.remember(from, mark); err != nil {
+		if err := w.remember(from, s.Mark); err != nil {
 			w.cfg.Logger.Warn("cannot store how far another member's log is", "error", err)
 		}
 	}
-	return mustJSON(testimony{Seen: w.markOf(from), Own: w.backend.mark(), HasLeader: w.backend.core.Status().Leader != 0}), nil
+	t := testimony{Seen: w.markOf(from), Own: w.backend.mark(), HasLeader: w.backend.core.Status().Leader != 0}
+	for _, r := range w.backend.replicas {
+		if r.Disowns(ctx, s.Last[r.ID()]) {
+			t.Disowned = r.ID()
+		}
+	}
+	return mustJSON(t), nil
 }
 
 func (w *witness) remember(id uint64, mark raftlog.Mark) (err error) {
@@ -199,7 +215,7 @@ func (w *witness) attend(ctx context.Context, id uint64) {
 		isDue := c.told != w.backend.mark() && (isUrgent || w.cfg.Clock.Since(c.exchanged) >= w.cfg.electionTimeout())
 		if isConnected && (isDue || !since.Equal(c.connected) || w.unvouched.Load()) {
 			wasFirst := !c.hasCompared
-			if w.exchange(ctx, c) == nil {
+			if w.exchange(ctx, c, !since.Equal(c.connected)) == nil {
 				c.connected, c.exchanged = since, w.cfg.Clock.Now()
 				if isUrgent = wasFirst; isUrgent {
 					continue
@@ -217,16 +233,22 @@ func (w *witness) attend(ctx context.Context, id uint64) {
 }
 
 // exchange tells a peer this member's mark, and judges its answer.
-func (w *witness) exchange(ctx context.Context, c *contact) error {
+func (w *witness) exchange(ctx context.Context, c *contact, isNewConnection bool) error {
 	// Begin with the mark of the start. This process may have written enough to hide that the log was set back.
 	mark := w.opened
 	if c.hasCompared {
 		mark = w.backend.mark()
 	}
+	s := statement{Mark: mark, Last: map[mvcc.GroupID]group.Fingerprint{}}
+	if isNewConnection {
+		for _, r := range w.backend.replicas {
+			s.Last[r.ID()] = r.LastEntry()
+		}
+	}
 	ctx, cancel := w.withRequestTimeout(ctx)
 	defer cancel()
 	var t testimony
-	switch reply, err := w.network.peers.Call(ctx, c.id, methodWitness, mustJSON(mark)); {
+	switch reply, err := w.network.peers.Call(ctx, c.id, methodWitness, mustJSON(s)); {
 	case errors.As(err, new(*peer.RemoteError)):
 		t = testimony{Seen: &mark, HasLeader: true} // An older release remembers nothing.
 	case err != nil:
@@ -247,6 +269,9 @@ func (w *witness) exchange(ctx context.Context, c *contact) error {
 	}
 	w.strangers.Delete(c.id)
 	switch {
+	case t.Disowned != 0:
+		w.fail(fmt.Errorf("%w: member %s leads group %d, and has forgotten entry %d and used its term again",
+			group.ErrLeaderForgot, FormatID(c.id), t.Disowned, s.Last[t.Disowned].Index))
 	case t.Seen == nil || !mark.Before(*t.Seen):
 		c.agreed = true
 		w.vouch(c.id, t.HasLeader)
