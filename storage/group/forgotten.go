@@ -82,10 +82,10 @@ func (l *Log) fingerprint(index uint64) (f Fingerprint) {
 	return f
 }
 
-// LastEntry returns the fingerprint of the log's last entry, or the zero value.
-func (g *Group) LastEntry() Fingerprint {
-	last, _ := g.cfg.Log.LastIndex()
-	return g.cfg.Log.fingerprint(last)
+// LastEntry returns the fingerprint of the last entry, or the zero value.
+func (l *Log) LastEntry() Fingerprint {
+	last, _ := l.LastIndex()
+	return l.fingerprint(last)
 }
 
 // Disowns reports whether this replica leads, and can prove that another replica's entry is from an earlier use of its
@@ -103,7 +103,7 @@ func (g *Group) Disowns(ctx context.Context, theirs Fingerprint) bool {
 	g.post(func() {
 		s := g.rn.BasicStatus()
 		last, _ := g.cfg.Log.LastIndex()
-		isMissing <- s.RaftState == raft.StateLeader && s.GetTerm() == theirs.Term && g.appending == 0 && theirs.Index > last
+		isMissing <- s.RaftState == raft.StateLeader && s.GetTerm() == theirs.Term && theirs.Index > max(last, g.lastAppended)
 	})
 	select {
 	case answer := <-isMissing:

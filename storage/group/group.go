@@ -160,6 +160,8 @@ type Group struct {
 
 	// appending counts the unfinished log appends that carry entries.
 	appending int
+	// lastAppended is the index of the last entry that raft has asked to append.
+	lastAppended uint64
 	// writing counts all unfinished log appends, with or without entries.
 	writing int
 	// deferredHardState is a hard state that will be written with the next append of entries (see Group.log).
@@ -507,6 +509,9 @@ func (g *Group) handleOneReady(rd raft.Ready) {
 		switch m.GetTo() {
 		case raft.LocalAppendThread:
 			m.Responses, voteRequests = append(m.Responses, voteRequests...), nil
+			if n := len(m.GetEntries()); n > 0 {
+				g.lastAppended = m.GetEntries()[n-1].GetIndex()
+			}
 			switch {
 			case m.Snapshot != nil:
 				g.restore(m)

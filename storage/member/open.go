@@ -51,7 +51,7 @@ func (m *Member) examine(ctx context.Context) (err error) {
 	if files != nil {
 		m.backend.logs = logFiles{files}
 	}
-	m.witness.opened = m.backend.mark()
+	m.witness.opened.Mark = m.backend.mark()
 	return err
 }
 

@@ -33,8 +33,8 @@ type witness struct {
 	membership *membership
 	readiness  *readiness
 
-	// opened is the log's mark at the start of this process.
-	opened raftlog.Mark
+	// opened describes the log at the start of this process.
+	opened statement
 	// unvouched is set while this member ignores raft.
 	unvouched atomic.Bool
 	// strangers holds the IDs of the peers that are known to have another past than this member remembers, or that
@@ -86,8 +86,17 @@ func (w *witness) load() {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		w.cfg.Logger.Warn("cannot read what this member knew about the other members' logs; starting anew", "error", err)
 	}
+	w.opened.Last = w.lastEntries()
 	// An unused log is the business of dataLossGuard.
 	w.unvouched.Store(!w.cfg.ForceNewCluster && !w.backend.core.log.IsUnused())
+}
+
+func (w *witness) lastEntries() map[mvcc.GroupID]group.Fingerprint {
+	last := map[mvcc.GroupID]group.Fingerprint{}
+	for _, r := range w.backend.replicas {
+		last[r.id] = r.log.LastEntry()
+	}
+	return last
 }
 
 // readSeen reads the file SEEN. It returns a map even on an error.
@@ -235,16 +244,13 @@ func (w *witness) attend(ctx context.Context, id uint64) {
 // exchange tells a peer this member's mark, and judges its answer.
 func (w *witness) exchange(ctx context.Context, c *contact, isNewConnection bool) error {
 	// Begin with the mark of the start. This process may have written enough to hide that the log was set back.
-	mark := w.opened
+	s := w.opened
 	if c.hasCompared {
-		mark = w.backend.mark()
-	}
-	s := statement{Mark: mark, Last: map[mvcc.GroupID]group.Fingerprint{}}
-	if isNewConnection {
-		for _, r := range w.backend.replicas {
-			s.Last[r.ID()] = r.LastEntry()
+		if s = (statement{Mark: w.backend.mark()}); isNewConnection {
+			s.Last = w.lastEntries()
 		}
 	}
+	mark := s.Mark
 	ctx, cancel := w.withRequestTimeout(ctx)
 	defer cancel()
 	var t testimony
