@@ -45,6 +45,8 @@ type Cache struct {
 	misses int64
 	// lowMissDuration is the length of the current period of few cache misses (at most lowMissRate per second).
 	lowMissDuration time.Duration
+	// skipsGrowth is set from SkipGrowth until the next Fit.
+	skipsGrowth bool
 }
 
 // NewCache returns a cache with the given maximum size. The caller must call Unref.
@@ -102,6 +104,14 @@ func (c *Cache) shrinkLocked(size int64) {
 	c.limitLocked(c.budget)
 }
 
+// SkipGrowth makes the next Fit keep the cache near its current size, or at its minimum. Use it if a larger cache would not
+// have avoided the recent misses.
+func (c *Cache) SkipGrowth() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.skipsGrowth = true
+}
+
 // Fit grows the cache if misses are frequent, and shrinks it if they have been rare for a while. It reports whether the
 // cache may have evicted blocks since the previous call.
 //
@@ -120,6 +130,8 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 		c.budget = minBytes
 	case c.holders > 0:
 		// A full scan is running (see LimitGrowth). It reads each block only once, so ignore the cache misses.
+	case c.skipsGrowth:
+		c.budget = min(c.budget, m.Size+c.memTables+maxHoldGrowth)
 	case float64(misses) > highMissRate*elapsed.Seconds():
 		// Misses are frequent, but a larger cache helps only if the current space is being used. Misses in a mostly
 		// empty cache can come from LSM compactions, which do not cache the blocks that they read.
@@ -129,6 +141,7 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 	case c.lowMissDuration >= shrinkDelay:
 		c.budget, c.lowMissDuration = c.budget/4*3, 0
 	}
+	c.skipsGrowth = false
 	c.budget = min(max(c.budget, minBytes), c.blocks.MaxSize())
 	if c.budget != before && c.holders == 0 {
 		c.limitLocked(c.budget)

@@ -50,6 +50,11 @@ func TestCacheFollowsMisses(t *testing.T) {
 	release := cache.LimitGrowth()
 	require.LessOrEqual(t, scanAndFit(time.Millisecond), int64(least), "frequent misses of a scan under LimitGrowth")
 	release()
+	for range 5 {
+		require.LessOrEqual(t, walk(), int64(least), "frequent misses with SkipGrowth")
+		cache.SkipGrowth()
+		cache.Fit(time.Millisecond, least)
+	}
 	require.GreaterOrEqual(t, scanAndFit(time.Millisecond), int64(rows*rowBytes), "frequent misses")
 
 	for range 20 {

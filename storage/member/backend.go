@@ -26,6 +26,7 @@ type backend struct {
 	state  *engine.DB
 	// cache is the block cache of the state database.
 	cache *engine.Cache
+	lists listMeter
 	// flushed is signalled after each flush of the state database.
 	flushed chan struct{}
 	// replicas is sorted by group ID, so core comes first.

@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -19,10 +20,37 @@ const (
 	fitInterval = 250 * time.Millisecond
 	// Freed blocks are returned to the operating system at most once per returnInterval.
 	returnInterval = 5 * time.Second
+
+	// A series of lists goes on while they read minListedBytes in a fitInterval, with pauses of less than maxListPause.
+	minListedBytes = 1 << 20
+	maxListPause   = 30 * time.Second
 )
 
+// listMeter tells whether long lists gain from a larger block cache. A starting kube-apiserver reads each object once, and
+// growing the cache for that only costs time and memory. Lists that have read more than the whole store must be repeats.
+type listMeter struct {
+	// bytes counts the values that lists have read since the last call of isFirstPass.
+	bytes atomic.Int64
+	// seriesBytes counts those of the current series, which was last active at seriesAt. Only fitCache uses them.
+	seriesBytes int64
+	seriesAt    time.Time
+}
+
+// isFirstPass reports whether lists are busy, and may be reading their values for the first time.
+func (l *listMeter) isFirstPass(now time.Time, storeBytes int64) bool {
+	bytes := l.bytes.Swap(0)
+	if bytes < minListedBytes {
+		return false
+	}
+	if now.Sub(l.seriesAt) >= maxListPause {
+		l.seriesBytes = 0
+	}
+	l.seriesBytes, l.seriesAt = l.seriesBytes+bytes, now
+	return l.seriesBytes <= storeBytes
+}
+
 // fitCache adapts the size of the state's block cache until ctx ends.
-func fitCache(ctx context.Context, cache *engine.Cache, memTableBytes uint64, storeSize func() int64) {
+func fitCache(ctx context.Context, cache *engine.Cache, lists *listMeter, memTableBytes uint64, storeSize func() int64) {
 	minCapacity := func() int64 { return baseCacheBytes + 2*int64(memTableBytes) + storeSize()/storeSizeDivisor }
 	cache.Fit(0, minCapacity())
 	// Cache sizing depends on real elapsed time, so use the real clock. That also keeps this ticker from disturbing
@@ -38,6 +66,9 @@ func fitCache(ctx context.Context, cache *engine.Cache, memTableBytes uint64, st
 		case <-ticker.C():
 		}
 		now := c.Now()
+		if lists.isFirstPass(now, storeSize()) {
+			cache.SkipGrowth()
+		}
 		freed = cache.Fit(max(now.Sub(lastFit), fitInterval), minCapacity()) || freed
 		lastFit = now
 		if freed && now.Sub(lastReturn) >= returnInterval {

@@ -275,7 +275,7 @@ func (m *Member) startWorkers() {
 	m.run(m.patrol.loop)
 	m.run(m.scrubber.loop)
 	m.run(m.purger.loop)
-	m.workers.Go(func() { fitCache(m.stopCtx, m.backend.cache, m.cfg.MemTableBytes, m.Bytes) })
+	m.workers.Go(func() { fitCache(m.stopCtx, m.backend.cache, &m.backend.lists, m.cfg.MemTableBytes, m.Bytes) })
 	if m.history.store != nil {
 		m.run(m.history.store.Run)
 	}

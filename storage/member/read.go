@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -100,6 +102,10 @@ func (m *Member) RangeStream(
 			started = true
 			return w.Begin(e)
 		}
+	}
+	walk.Take = func(kv *mvccpb.KeyValue) error {
+		m.backend.lists.bytes.Add(int64(len(kv.Value)))
+		return w.Take(kv)
 	}
 	res, err := m.reads.atHead(ctx, m.leases.groupsOf(r), serializable, func(head int64) (evaluate.Result, error) {
 		// atHead calls this function again after ErrCompacted. No key is sent twice, because Stream can return that
