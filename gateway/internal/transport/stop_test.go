@@ -1,9 +1,11 @@
 package transport
 
 import (
+	"bytes"
 	"crypto/tls"
 	"net"
 	"net/http/httptest"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -36,4 +38,21 @@ func TestStopClosesConnectionsConcurrently(t *testing.T) {
 		srv.Stop()
 		require.Less(t, clock.Real{}.Since(began), 10*time.Second)
 	})
+}
+
+// A graceful stop just closes the connections that are in their handshake. So no call may run on such a connection, even if
+// it arrives in one packet with the client's settings.
+func TestHandshakeEndsBeforeFirstCall(t *testing.T) {
+	srv := New(Config{})
+	defer srv.Stop()
+	srv.RegisterService(&echoDesc, &echo{})
+	var steps []string
+	srv.HandleBatch(func(calls []*Call) {
+		steps = append(steps, "call")
+		calls[0].Serve()
+	}, pathUnary)
+	frames, _ := newEncoder().call("x")
+	packet := slices.Concat([]byte(preface), appendFrame(nil, 0, frameSettings, 0, 0), frames)
+	srv.newConn(&scriptedConn{in: bytes.NewReader(packet)}, nil).serve(func() { steps = append(steps, "handshake") })
+	require.Equal(t, []string{"handshake", "call"}, steps)
 }
