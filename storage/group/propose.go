@@ -7,6 +7,7 @@ import (
 
 	"go.etcd.io/raft/v3"
 
+	"github.com/pebbledash/pebbledash/pkg/invariants"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
@@ -184,6 +185,9 @@ const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests, collects their effects in one entry, and proposes that entry.
 func (g *Group) evaluateEntry(budgetBytes int, now time.Time) {
+	if invariants.Enabled {
+		invariants.Assertf(g.seq.fenced && !g.seq.held, "group: evaluating before the fence of epoch %d, or during a hold", g.seq.epoch)
+	}
 	number := g.seq.number + 1
 	// Leave room for a second entry, so that logging, sending and applying overlap.
 	limit := min(maxEntryBytes, max(budgetBytes/2, minBudgetBytes), budgetBytes-g.flights.bytes)

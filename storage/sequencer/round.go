@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pebbledash/pebbledash/pkg/invariants"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -201,6 +202,10 @@ func (s *Sequencer) evaluateLocked(rd *round) {
 		rd.calls = nil
 		return
 	}
+	if invariants.Enabled {
+		invariants.Assertf(s.begun && rd.epoch == s.epoch, "sequencer: assigning revisions outside epoch %d", rd.epoch)
+		invariants.Assertf(!s.evaluating, "sequencer: two rounds are evaluated at once")
+	}
 	s.cfg.Line.SetMultiGroupScope(rd.groups)
 	s.evaluating = true
 	calls := slices.Clone(rd.calls)
@@ -362,6 +367,9 @@ func (s *Sequencer) finishLocked(rd *round) {
 }
 
 func (s *Sequencer) releaseLocked(rd *round) {
+	if invariants.Enabled {
+		invariants.Assertf(len(rd.effects) == 0 || rd.pendingCallbacks == 0, "sequencer: a round ends before its decision is complete")
+	}
 	rd.stop()
 	for _, g := range s.groups {
 		if rd.groups.Has(g.ID()) {
