@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
@@ -32,15 +33,14 @@ func (f fitness) encode() (b []byte) {
 }
 
 func decodeFitness(b []byte, groups int) (f fitness, ok bool) {
+	r := wire.NewReader(b)
 	for range groups {
-		index, n := binary.Uvarint(b)
-		if n <= 0 {
-			return fitness{}, false
-		}
-		f.applied, b = append(f.applied, index), b[n:]
+		f.applied = append(f.applied, r.Uint())
 	}
-	nanos, _ := binary.Uvarint(b)
-	f.logLatency = time.Duration(nanos)
+	if r.Err() != nil {
+		return fitness{}, false
+	}
+	f.logLatency = time.Duration(r.Int()) // Older releases omit it.
 	return f, f.logLatency >= 0
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"sync"
 
+	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
@@ -100,26 +101,18 @@ func (rp *readPath) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
 var errBadPoint = errors.New("member: another member sent a malformed request or response for a linearizable read")
 
 func decodePoint(data []byte, groups int) (revline.Point, error) {
-	p := revline.Point{Indexes: make([]uint64, groups)}
-	rev, n := binary.Uvarint(data)
-	data = data[max(n, 0):]
-	compacted, n := binary.Uvarint(data)
+	r := wire.NewReader(data)
+	p := revline.Point{Revision: r.Int(), Compacted: r.Int(), Indexes: make([]uint64, groups)}
 	for i := range p.Indexes {
-		if n <= 0 {
-			return p, errBadPoint
-		}
-		data = data[n:]
-		p.Indexes[i], n = binary.Uvarint(data)
+		p.Indexes[i] = r.Uint()
 	}
 	p.MinCoreIndex = p.Indexes[0] // This default is for older releases, which omit the field.
-	if n > 0 && len(data) > n {
-		data = data[n:]
-		p.MinCoreIndex, n = binary.Uvarint(data)
+	if r.Len() > 0 {
+		p.MinCoreIndex = r.Uint()
 	}
-	if n <= 0 || len(data) != n || rev == 0 {
-		return p, errBadPoint
+	if r.Finish() != nil || p.Revision == 0 {
+		return revline.Point{}, errBadPoint
 	}
-	p.Revision, p.Compacted = int64(rev), int64(compacted)
 	return p, nil
 }
 

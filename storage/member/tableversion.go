@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 
+	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
@@ -27,12 +28,10 @@ func appendTableVersion(dst []byte, v evaluate.TableVersion) []byte {
 
 // decodeTableVersion decodes a table version that appendTableVersion encoded. It also returns the remaining bytes.
 func decodeTableVersion(data []byte) (v evaluate.TableVersion, rest []byte, err error) {
-	version, n := binary.Uvarint(data)
-	data = data[max(n, 0):]
-	size, k := binary.Uvarint(data)
-	data = data[max(k, 0):]
-	if n <= 0 || k <= 0 || size > uint64(len(data)) {
+	r := wire.NewReader(data)
+	version, table := r.Int(), r.Bytes()
+	if r.Err() != nil {
 		return v, nil, errors.New("member: malformed request: cannot decode a table version")
 	}
-	return evaluate.TableVersion{Table: string(data[:size]), Version: int64(version)}, data[size:], nil
+	return evaluate.TableVersion{Table: string(table), Version: version}, r.Rest(), nil
 }

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"slices"
+
+	"github.com/pebbledash/pebbledash/pkg/wire"
 )
 
 // Promise is a guarantee from the sequencer: once a member has applied the logs up to Indexes, it has every change up
@@ -91,21 +93,12 @@ var errBadPromise = errors.New("revline: cannot decode the sequencer's promise m
 
 // DecodePromise decodes the result of [Promise.Append]. The promise must have the given number of groups.
 func DecodePromise(data []byte, groups int) (Promise, error) {
-	p := Promise{Indexes: make([]uint64, groups)}
-	var closed uint64
-	fields := append(make([]*uint64, 0, groups+2), &p.Epoch, &closed)
+	r := wire.NewReader(data)
+	p := Promise{Epoch: r.Uint(), Closed: r.Int(), Indexes: make([]uint64, groups)}
 	for i := range p.Indexes {
-		fields = append(fields, &p.Indexes[i])
+		p.Indexes[i] = r.Uint()
 	}
-	for _, f := range fields {
-		v, n := binary.Uvarint(data)
-		if n <= 0 {
-			return Promise{}, errBadPromise
-		}
-		*f, data = v, data[n:]
-	}
-	p.Closed = int64(closed)
-	if len(data) > 0 || p.Closed <= 0 {
+	if r.Finish() != nil || p.Closed <= 0 {
 		return Promise{}, errBadPromise
 	}
 	return p, nil
