@@ -24,6 +24,8 @@ const (
 	// A series of lists goes on while they read minListedBytes in a fitInterval, with pauses of less than maxListPause.
 	minListedBytes = 1 << 20
 	maxListPause   = 30 * time.Second
+	// A list reports to the listMeter in steps of this size, because all lists share its counter.
+	listReportBytes = 64 << 10
 )
 
 // listMeter tells whether long lists gain from a larger block cache. A starting kube-apiserver reads each object once, and

@@ -103,8 +103,13 @@ func (m *Member) RangeStream(
 			return w.Begin(e)
 		}
 	}
+	var unreportedBytes int64
+	defer func() { m.backend.lists.bytes.Add(unreportedBytes) }()
 	walk.Take = func(kv *mvccpb.KeyValue) error {
-		m.backend.lists.bytes.Add(int64(len(kv.Value)))
+		if unreportedBytes += int64(len(kv.Value)); unreportedBytes >= listReportBytes {
+			m.backend.lists.bytes.Add(unreportedBytes)
+			unreportedBytes = 0
+		}
 		return w.Take(kv)
 	}
 	res, err := m.reads.atHead(ctx, m.leases.groupsOf(r), serializable, func(head int64) (evaluate.Result, error) {
