@@ -8,7 +8,7 @@
 #           kube-apiserver kube-controller-manager kube-scheduler kubemark
 #           hollow-nodes, many of kubemark's nodes in one process (kube/hollow-nodes)
 #           pebbledash-released, this project as it was released first, out of git;
-#           pebbledash-released-2 and -3, its second and third release
+#           pebbledash-released-2, -3 and -4, its later releases
 #   groups  etcd-all kube-all released-all
 #
 # It prints the absolute path of every binary asked for on stdout, one a line,
@@ -32,10 +32,10 @@ readonly kube_toolchain=go1.27.3
 # kubemark has left Kubernetes in 1.38, so hollow nodes are of the last version that has it.
 readonly hollow_version=v1.37.1
 # What members of today's version must be able to run beside, and whose data they must read.
-readonly released_commit=58fbc72 released_2_commit=c6eac26 released_3_commit=5972a1f
+readonly released_commit=58fbc72 released_2_commit=c6eac26 released_3_commit=5972a1f released_4_commit=a36191b
 
 readonly etcd_names=(etcd etcdctl etcdutl)
-readonly released_names=(pebbledash-released pebbledash-released-2 pebbledash-released-3)
+readonly released_names=(pebbledash-released pebbledash-released-2 pebbledash-released-3 pebbledash-released-4)
 readonly kube_names=(kube-apiserver kube-controller-manager kube-scheduler kubemark hollow-nodes)
 
 say() { printf 'peers: %s\n' "$*" >&2; }
@@ -72,6 +72,7 @@ version_of() {
 		case $1 in
 		*-2) echo "$released_2_commit" ;;
 		*-3) echo "$released_3_commit" ;;
+		*-4) echo "$released_4_commit" ;;
 		*) echo "$released_commit" ;;
 		esac
 		;;
@@ -109,6 +110,7 @@ build_released() {
 	rm -rf "$source" && mkdir "$source" || return
 	git -C "$here/../.." archive "$commit" | tar -x -C "$source" ||
 		die "there is no commit $commit: it needs the whole history (git fetch --unshallow)"
+	[[ ! -f $source/cmd/pebbledash/internal/cli/version.go ]] || app=${app%/app}/internal/cli
 	CGO_ENABLED=1 nice -n 10 go build -C "$source" -trimpath \
 		-ldflags "-X $app.version=$commit -X $app.gitSHA=$commit" -o "$2" ./cmd/pebbledash || return
 	rm -rf "$source"
