@@ -110,6 +110,8 @@ type Config struct {
 	MaxListedKeys int
 	// Formats is the newest format level that this member can read. It defaults to group.NewestFormats.
 	Formats group.Formats
+	// HoldFormat keeps the cluster from raising the format level above that of this member's data directory.
+	HoldFormat bool
 	// Events receives the watch events of all groups, in revision order. May be nil.
 	Events revline.Sink
 	// WrapReader, if set, wraps the Reader that serves client reads, so that the caller can add a cache. The wrapper

@@ -45,6 +45,7 @@ import (
 //	fixtures/           certificates of --auto-tls and --peer-auto-tls
 //	member/snap         an empty file that keeps etcd from starting here (see blockEtcd)
 //	member/wal          the same for older releases, unless the layout is flat
+//	checkpoints         a link to member/newer/, if the layout was flat (see leaveSignpost)
 //
 // Initialization ends by writing VERSION, and a member stores data only after that. So an interrupted initialization
 // can safely be repeated. A restore is the exception: it writes state/ first, so an interrupted restore leaves data
@@ -265,7 +266,7 @@ func (d *DataDir) blockEtcd() {
 			err = d.fs.Remove(d.path(name))
 		}
 		if err == nil || errors.Is(err, fs.ErrNotExist) {
-			err = d.writeFile(name, nil, false)
+			err = d.writeFile(name, blockerText(name), false)
 		}
 		if err != nil {
 			d.logger.Warn("cannot create the file that keeps etcd from using this data directory by mistake", "error", err)

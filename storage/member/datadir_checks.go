@@ -125,7 +125,7 @@ func (d *DataDir) inspectNew(names []string) error {
 	for _, name := range names {
 		switch name {
 		case tempName, lockName, holderName, peersName, originName, startedName, lostAndFound, FixturesName,
-			markName, seenName, repairName, walDirName, damagedName, strayName, purgedName, snapName, walName:
+			markName, seenName, repairName, walDirName, damagedName, strayName, purgedName, signpostName, snapName, walName:
 		case logName, logFilesName, stateName, checkpointsName, historyName:
 			data, err := d.listContents(name)
 			if err != nil {

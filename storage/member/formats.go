@@ -16,7 +16,7 @@ import (
 
 // The sequencer raises the format level in three steps, so that an older binary never encounters a newer format:
 //
-//  1. Every member, including learners, must report the newest level that it can read.
+//  1. Every member, including learners, must report the newest level that it can read, or the level that it holds.
 //  2. Every member writes the new level to its VERSION file. From then on the member cannot be downgraded.
 //  3. The sequencer updates formatsTable. A member that has applied the update writes the new formats.
 //
@@ -102,9 +102,23 @@ func (fm *formats) persistLevel(level group.Formats) error {
 	return nil
 }
 
+// ceiling returns the highest format level to which this member agrees.
+func (fm *formats) ceiling() group.Formats {
+	if !fm.cfg.HoldFormat {
+		return fm.cfg.Formats
+	}
+	fm.persistMu.Lock()
+	defer fm.persistMu.Unlock()
+	return fm.backend.dir.Formats()
+}
+
 // raise keeps trying to raise the cluster's format level to Config.Formats. It acts only while this member is the
 // sequencer.
 func (fm *formats) raise(ctx context.Context) {
+	if fm.cfg.HoldFormat {
+		fm.cfg.Logger.Info("holding the format and the layout; to finish an upgrade, restart without --hold-format",
+			"formats", fm.ceiling(), "newest_formats", fm.cfg.Formats)
+	}
 	for fm.level() < fm.cfg.Formats {
 		seqChanged, membersChanged := fm.seq.changed.wait(), fm.membership.changed.wait()
 		if fm.seq.isLocal.Load() {
@@ -152,13 +166,13 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 	return err
 }
 
-// ask returns the newest format level that a member can read. If newLevel is not 0, that member also records newLevel
+// ask returns the newest format level to which a member agrees. If newLevel is not 0, that member also records newLevel
 // in its data directory.
 func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (group.Formats, error) {
 	payload := binary.AppendUvarint(nil, uint64(newLevel))
 	if id == fm.id.MemberID {
 		_, err := fm.serve(payload)
-		return fm.cfg.Formats, err
+		return fm.ceiling(), err
 	}
 	if fm.network.peers == nil {
 		return 0, group.ErrNoLeader
@@ -176,17 +190,32 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 	return group.Formats(peerLevel), nil
 }
 
+// FormatsOf asks another member for the newest format level that it can read, even if it holds an older one.
+func (m *Member) FormatsOf(ctx context.Context, id uint64) (group.Formats, error) {
+	ctx, cancel := m.withRequestTimeout(ctx)
+	defer cancel()
+	reply, err := m.network.callMember(ctx, id, methodFormats, []byte{0})
+	level, n := binary.Uvarint(reply)
+	if n > 0 && n < len(reply) {
+		level, _ = binary.Uvarint(reply[n:])
+	}
+	return group.Formats(level), err
+}
+
 // serve handles the sequencer's request about formats. If the payload announces a new format level, serve records it in
-// the data directory. The reply is the newest level that this member can read.
+// the data directory. The reply is this member's ceiling, and then the newest level that it can read.
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	newLevel, n := binary.Uvarint(payload)
 	if n <= 0 {
 		return nil, errors.New("member: cannot decode the format level in the request")
 	}
+	if fm.cfg.HoldFormat && group.Formats(newLevel) > fm.ceiling() {
+		return nil, errors.New("member: this member runs with --hold-format")
+	}
 	if err := fm.persistLevel(group.Formats(newLevel)); err != nil {
 		return nil, err
 	}
-	return binary.AppendUvarint(nil, uint64(fm.cfg.Formats)), nil
+	return binary.AppendUvarint(binary.AppendUvarint(nil, uint64(fm.ceiling())), uint64(fm.cfg.Formats)), nil
 }
 
 // checkJoiner refuses a joining member that cannot read the cluster's formats.

@@ -92,6 +92,7 @@ func Nest(fsys engine.FS, dataDir string) (err error) {
 	if err != nil {
 		return err
 	}
+	defer d.leaveSignpost()
 	nested, marker := d.path(FolderName), d.fs.PathJoin(FolderName, movingName)
 	if !d.exists(d.path(marker)) && !d.shouldNest() {
 		return nil
@@ -101,7 +102,7 @@ func Nest(fsys engine.FS, dataDir string) (err error) {
 	}
 	defer func() { err = errors.Join(err, d.Close()) }()
 	// Block the older releases first. They would take the directory for an empty one.
-	err = errors.Join(d.makeDir(nested), d.writeFile(d.fs.PathJoin(FolderName, walName), nil, true))
+	err = errors.Join(d.makeDir(nested), d.writeFile(d.fs.PathJoin(FolderName, walName), blockerText(walName), true))
 	if err == nil {
 		err = errors.Join(d.writeFile(marker, nil, true), engine.SyncDir(d.fs, nested))
 	}
@@ -117,6 +118,42 @@ func Nest(fsys engine.FS, dataDir string) (err error) {
 		}
 	}
 	return errors.Join(d.fs.Remove(d.path(marker)), engine.SyncDir(d.fs, nested))
+}
+
+// signpostName is a folder in member/ with one empty file, whose name is newerNotice.
+const (
+	signpostName = "newer"
+	newerNotice  = "the data is in the folder member, and was written by a newer Pebbledash - delete nothing, and upgrade the binary"
+)
+
+// blockerText returns the content of a file that keeps other programs out. The error of an older release names
+// member/wal, so that file explains itself.
+func blockerText(name string) []byte {
+	if name != walName {
+		return nil
+	}
+	return []byte("This file keeps older releases from serving an empty store: " + newerNotice + ".\n")
+}
+
+// leaveSignpost stops a release that has run here in the flat layout, even if the operator deletes member/wal. Such a
+// release refuses files in checkpoints/, and prints their names. A link ends with the member/ that it speaks of. A file
+// VERSION would give a better message, but a36191b would take it for a second store.
+func (d *DataDir) leaveSignpost() {
+	inner := func(name string) string { return d.fs.PathJoin(FolderName, name) }
+	if !d.exists(d.path(lockName)) || !d.exists(d.path(inner(versionName))) || d.exists(d.path(inner(movingName))) ||
+		d.exists(d.path(versionName)) || d.exists(d.path(checkpointsName)) {
+		return
+	}
+	// Ignore errors: the disk may be full, and the next start tries again.
+	if d.makeDir(d.path(inner(signpostName))) == nil && d.writeFile(d.fs.PathJoin(inner(signpostName), newerNotice), nil, true) == nil {
+		_ = os.Symlink(inner(signpostName), d.path(checkpointsName))
+	}
+}
+
+// IsNesting reports whether a move by [Nest] was interrupted.
+func IsNesting(dataDir string) bool {
+	_, err := os.Lstat(filepath.Join(dataDir, FolderName, movingName))
+	return err == nil
 }
 
 func (d *DataDir) shouldNest() bool {

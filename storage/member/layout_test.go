@@ -63,5 +63,12 @@ func TestNest(t *testing.T) {
 		require.NoError(t, Nest(engine.OSFS(), dir))
 		requireFilesIn(dir, FolderName)
 		require.NoError(t, CheckOneStore(dir))
+		require.FileExists(t, filepath.Join(dir, checkpointsName, newerNotice))
+
+		// Deleting member/ still empties the directory.
+		require.NoError(t, os.RemoveAll(filepath.Join(dir, FolderName)))
+		isOld, err := HoldsMember(dir)
+		require.NoError(t, err)
+		require.False(t, isOld)
 	}
 }

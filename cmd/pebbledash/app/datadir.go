@@ -28,6 +28,9 @@ func settleDataDir(cfg *options.CompletedConfig) error {
 	if err := folderOf(cfg).Recover(); err != nil {
 		return err
 	}
+	if cfg.HoldFormat && !member.IsNesting(cfg.DataDir) {
+		return member.CheckOneStore(cfg.DataDir)
+	}
 	return cmp.Or(member.Nest(engine.OSFS(), cfg.DataDir), member.CheckOneStore(cfg.DataDir))
 }
 

@@ -210,6 +210,7 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 		ForceNewCluster:         c.ForceNewCluster,
 		AutoJoin:                c.AutoJoin,
 		AutoRepair:              c.AutoRepair,
+		HoldFormat:              c.HoldFormat,
 		FileCheckInterval:       c.FileCheckInterval,
 		FoundingDelay:           foundingDelay(c),
 		HoldLeases:              c.InitialCorruptCheck, // Clients cannot renew leases during the check, so pause expiry.

@@ -145,6 +145,8 @@ type CompletedConfig struct {
 	InitialCorruptCheck bool
 	// AutoRepair lets a member with damaged or lost data copy it from the others.
 	AutoRepair bool
+	// HoldFormat keeps the format and the layout of the data directory, so that an upgrade can be taken back.
+	HoldFormat bool
 	// FileCheckInterval is how often a member reads all its files. 0 means never.
 	FileCheckInterval time.Duration
 	// CorruptCheckTime is how often the leader compares the data of all members. 0 means never.

@@ -29,6 +29,7 @@ type StorageOptions struct {
 	CompactionRetention string
 	BlockCacheMiB       int
 	MemTableMiB         int
+	HoldFormat          bool
 }
 
 // Bounds of the memory flags.
@@ -74,6 +75,9 @@ func (o *StorageOptions) AddFlags(fs *pflag.FlagSet) {
 		"Size of a memtable, in MiB. A memtable buffers changes before they are written to tables on disk. Usually two "+
 			"memtables are in memory, and a restart replays their contents from the log. Without the flag, it "+
 			"is 4 to 32, depending on the memory.")
+	fs.BoolVar(&o.HoldFormat, "hold-format", o.HoldFormat,
+		"Keep the format and the layout of the data directory, so that the previous version can run on it again. To "+
+			"finish an upgrade, restart all members without it.")
 }
 
 // Validate returns an error for each problem with the options.
@@ -111,6 +115,7 @@ func (o *StorageOptions) retention() (period time.Duration, revisions int64, err
 func (o *StorageOptions) applyTo(c *CompletedConfig) {
 	c.SnapshotCount = cmp.Or(o.SnapshotCount, defaultSnapshotCount)
 	c.CatchUpEntries = cmp.Or(o.CatchUpEntries, defaultCatchUpCount)
+	c.HoldFormat = o.HoldFormat
 	c.QuotaBytes = o.QuotaBytes
 	c.CacheBytes = int64(o.BlockCacheMiB) << 20
 	c.MemTableBytes = uint64(o.MemTableMiB) << 20
