@@ -42,6 +42,9 @@ func (f *File) SetAlarm(row []byte, isRaised bool) {
 // SetCompacted schedules a compaction.
 func (f *File) SetCompacted(revision int64) { f.amendedCompaction = revision }
 
+// DropAmendments makes the File return only what is stored.
+func (f *File) DropAmendments() { f.amended, f.amendedCompaction = nil, 0 }
+
 func (f *File) amend(bucket string, key, value []byte) {
 	if f.amended == nil {
 		f.amended = Tables{}

@@ -72,6 +72,7 @@ func MakeDatabase(path string, index, term uint64) error {
 	err = db.Update(func(tx *bbolt.Tx) error {
 		meta := tx.Bucket([]byte(bucketMeta))
 		return errors.Join(
+			clearRemaining(tx.Bucket([]byte(bucketLease))),
 			meta.Put([]byte(rowConsistentIndex), binary.BigEndian.AppendUint64(nil, index)),
 			meta.Put([]byte(rowTerm), binary.BigEndian.AppendUint64(nil, term)),
 			meta.Delete([]byte(rowStorageVersion)),
@@ -79,4 +80,23 @@ func MakeDatabase(path string, index, term uint64) error {
 		)
 	})
 	return errors.Join(err, db.Close())
+}
+
+// clearRemaining gives each lease its full TTL. With default flags etcd never clears a stored remainder, so every renewal
+// would give only that.
+func clearRemaining(leases *bbolt.Bucket) error {
+	rows := map[string][]byte{}
+	err := leases.ForEach(func(key, value []byte) error {
+		l, err := decodeLease(value)
+		if l.Remaining != 0 {
+			rows[string(key)] = Lease{ID: l.ID, TTL: l.TTL}.encode()
+		}
+		return err
+	})
+	for key, value := range rows {
+		if err == nil {
+			err = leases.Put([]byte(key), value)
+		}
+	}
+	return err
 }

@@ -12,6 +12,7 @@
 //	amend.go        adds the writes of etcd's log to a File, in memory
 //	database.go     the file as the database in etcd's data directory
 //	hash.go         checksums of a file's data: HashKV and Fingerprint
+//	content.go      the checksums that members compare in a conversion
 //	status.go       the result of "snapshot status"
 //	packed.go       unpacks a zip or gzip file
 //	readahead_*.go  asks the kernel to read ahead
@@ -45,7 +46,7 @@
 //     revision on.
 //  2. Restoring a file and writing it again preserves the rows of the buckets "key" and "lease".
 //  3. Keys and values are streamed. Memory holds only a few pages, the leases, the small buckets and, when writing, two
-//     batches of versions. The exceptions are ReadStatus and File.HashKV, which hold all live keys in memory.
+//     batches of versions. The exceptions are ReadStatus and the checksums, which need memory for each live key.
 //
 // A restore ignores the list of cluster members in a file.
 //
