@@ -21,6 +21,7 @@ var ErrTooManyBackups = fmt.Errorf("pebbledash: too many concurrent backups of t
 type backups struct {
 	*env
 	backend    *backend
+	network    *network
 	membership *membership
 	reads      *readPath
 	leases     *leases
@@ -97,7 +98,7 @@ const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.
 func (bk *backups) revision(ctx context.Context) (rev int64, unconfirmed bool, err error) {
-	rev, err = bk.reads.readIndex(ctx)
+	rev, err = bk.confirmedRevision(ctx)
 	if unconfirmed = errors.Is(err, group.ErrTimeout) || errors.Is(err, group.ErrNoLeader); unconfirmed {
 		bk.cfg.Logger.Warn("cannot reach a quorum to confirm the newest revision; the backup may lack the latest writes", "error", err)
 		rev, err = bk.reads.closedRevision(ctx)

@@ -126,7 +126,7 @@ func newMember(cfg Config) *Member {
 	m.comparer = &comparer{
 		env: e, backend: m.backend, network: m.network, membership: m.membership, reads: m.reads, hasher: m.hasher,
 	}
-	m.backups = &backups{env: e, backend: m.backend, membership: m.membership, reads: m.reads, leases: m.leases}
+	m.backups = &backups{env: e, backend: m.backend, network: m.network, membership: m.membership, reads: m.reads, leases: m.leases}
 	m.clocks = &clocks{env: e, network: m.network, offsets: map[uint64]time.Duration{}}
 	m.tokenKeys = &tokenKeys{env: e, network: m.network, membership: m.membership, clocks: m.clocks}
 	return m

@@ -3,8 +3,10 @@ package member
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
+	"time"
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -29,6 +31,47 @@ func (m *Member) Snapshot(ctx context.Context, begin func(size int64) io.Writer)
 		return group.ErrStopped
 	}
 	return err
+}
+
+// SumKeys returns the checksum that the keys of a snapshot must have. See [snapshot.SumKeys].
+func (m *Member) SumKeys(ctx context.Context) (uint64, error) {
+	if !m.hold() {
+		return 0, group.ErrStopped
+	}
+	defer m.release()
+	view, err := m.backups.newView(m.untilStop(ctx))
+	if err != nil {
+		return 0, err
+	}
+	defer view.Close()
+	return snapshot.SumKeys(m.untilStop(ctx), view)
+}
+
+// quorumGrace is how long a backup waits for the newest revision even if most voters are disconnected.
+const quorumGrace = 100 * time.Millisecond
+
+// confirmedRevision is like [Member.ReadIndex], but does not wait for voters that are gone.
+func (bk *backups) confirmedRevision(ctx context.Context) (int64, error) {
+	readCtx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		for readCtx.Err() == nil {
+			grace, stop := context.WithTimeout(readCtx, quorumGrace)
+			<-grace.Done()
+			stop()
+			voters, leader := bk.backend.core.Replicas().Voters, bk.backend.core.Status().Leader
+			gone := slices.DeleteFunc(slices.Clone(voters), bk.network.isConnected)
+			// Another member that leads may reach the voters.
+			if 2*len(gone) >= len(voters) && (leader == bk.id.MemberID || !bk.network.isConnected(leader)) {
+				cancel()
+			}
+		}
+	}()
+	rev, err := bk.reads.readIndex(readCtx)
+	if err != nil && ctx.Err() == nil && readCtx.Err() != nil {
+		err = fmt.Errorf("most voters are disconnected: %w", group.ErrNoLeader)
+	}
+	return rev, err
 }
 
 func (bk *backups) snapshot(ctx context.Context, begin func(size int64) io.Writer) error {
