@@ -48,7 +48,7 @@ func Create(memberDir string, clusterID, memberID uint64, members []snapshot.Mem
 	metadata := appendNumber(appendNumber(appendData(nil, 1, conf), 2, firstIndex), 3, firstTerm)
 	snap := appendData(appendData(nil, 1, store), 2, metadata) // raftpb.Snapshot
 	return errors.Join(
-		WriteFile(filepath.Join(memberDir, SnapName, fmt.Sprintf("%016x-%016x.snap", firstTerm, firstIndex)),
+		WriteFile(filepath.Join(memberDir, SnapName, fmt.Sprintf(snapFileFormat, firstTerm, firstIndex)),
 			appendData(numbers(uint64(checksum(0, snap))), 2, snap)),
 		os.MkdirAll(filepath.Join(memberDir, WALName), 0o700),
 		WriteFile(filepath.Join(memberDir, WALName, fmt.Sprintf(logFileFormat, 0, 0)), log),

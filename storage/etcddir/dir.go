@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"path/filepath"
 	"regexp"
+	"strings"
 
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
@@ -25,7 +27,8 @@ type Dir struct {
 	Cluster             snapshot.Cluster
 	MemberID, ClusterID uint64
 
-	tail logTail
+	memberDir, walDir string
+	tail              logTail
 }
 
 // ErrNoLog means that the database has no raft log.
@@ -42,9 +45,14 @@ func CheckVersion(version string) error {
 }
 
 // Open opens etcd's folder member/, whose log is in walDir.
-func Open(ctx context.Context, memberDir, walDir string) (_ *Dir, err error) {
-	d := new(Dir)
-	if d.File, err = snapshot.Open(ctx, filepath.Join(memberDir, DatabaseName), true); err != nil {
+func Open(ctx context.Context, memberDir, walDir string) (*Dir, error) {
+	return OpenCopy(ctx, filepath.Join(memberDir, DatabaseName), memberDir, walDir)
+}
+
+// OpenCopy is like Open, but takes a copy of the database. etcd may be running.
+func OpenCopy(ctx context.Context, database, memberDir, walDir string) (_ *Dir, err error) {
+	d := &Dir{memberDir: memberDir, walDir: walDir}
+	if d.File, err = snapshot.Open(ctx, database, true); err != nil {
 		return nil, err
 	}
 	if d.Cluster, err = d.File.Cluster(ctx); err == nil {
@@ -56,6 +64,21 @@ func Open(ctx context.Context, memberDir, walDir string) (_ *Dir, err error) {
 	}
 	d.MemberID, d.ClusterID = d.tail.memberID, d.tail.clusterID
 	return d, nil
+}
+
+// MemberOf returns the ID of the member that writes a log.
+func MemberOf(ctx context.Context, walDir string) (uint64, error) {
+	t := logTail{applied: Position{Index: math.MaxUint64}}
+	err := t.read(ctx, walDir)
+	return t.memberID, err
+}
+
+// LoadMembers corrects d.Cluster.Members, if etcd's version keeps the true list outside the database.
+func (d *Dir) LoadMembers(ctx context.Context) error {
+	if !strings.HasPrefix(d.Cluster.Version, "3.5.") {
+		return nil
+	}
+	return d.loadV2Members(ctx)
 }
 
 // Last returns the end of the log.

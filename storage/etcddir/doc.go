@@ -10,6 +10,8 @@
 //	record.go        the records of the log's files
 //	log.go           reads the entries that the database lacks
 //	replay.go        applies these entries, in memory
+//	catchup.go       applies the entries of another member
+//	members.go       the members of etcd 3.5
 //	replay_txn.go    puts, deletes and transactions
 //	replay_auth.go   their permissions
 //	create.go        writes a directory

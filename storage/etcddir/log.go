@@ -27,6 +27,9 @@ type entry struct {
 	data           []byte
 }
 
+// entryOverheadBytes is about the size of an entry without data.
+const entryOverheadBytes = 48
+
 // logTail is the part of the log that the database lacks.
 type logTail struct {
 	// applied is the last entry in the database.
@@ -36,6 +39,10 @@ type logTail struct {
 	commit uint64
 	// entries has ascending indexes above applied.Index. It has a gap if etcd was killed while it installed a snapshot.
 	entries []entry
+	// bytes counts the entries that were read. If maxBytes is set, entries ends soon after that many.
+	bytes, maxBytes int
+	// skipsRequests keeps the data only of entries that change members.
+	skipsRequests bool
 }
 
 // logFileFormat is the name of a file of the log: its number, and the index of its first entry.
@@ -90,7 +97,11 @@ func (t *logTail) add(kind uint64, m message) error {
 		for len(t.entries) > 0 && t.last().Index >= at.Index {
 			t.entries = t.entries[:len(t.entries)-1]
 		}
-		if at.Index > t.applied.Index {
+		if t.skipsRequests && m[1].num == 0 {
+			m[4].data = nil
+		}
+		if isFull := t.maxBytes > 0 && t.bytes > t.maxBytes && len(t.entries) > 0; at.Index > t.applied.Index && !isFull {
+			t.bytes += entryOverheadBytes + len(m[4].data)
 			t.entries = append(t.entries, entry{at, m[1].num != 0, bytes.Clone(m[4].data)})
 		} else if at.Index == t.applied.Index {
 			t.applied.Term = max(t.applied.Term, at.Term) // Some versions store an older term in the database.
@@ -109,4 +120,8 @@ func (t *logTail) last() Position {
 		return t.applied
 	}
 	return t.entries[len(t.entries)-1].Position
+}
+
+func (t *logTail) hasGap() bool {
+	return max(t.commit, t.last().Index) != t.applied.Index+uint64(len(t.entries))
 }

@@ -21,33 +21,36 @@ import (
 const minTTL, maxTTL = 2, 9_000_000_000
 
 // Replay amends d.File with the entries that are only in the log, and returns their number. It includes those that this
-// member did not know to be committed, as a new leader does. A second call does nothing. After an error, d.File must
-// not be used.
+// member did not know to be committed, as a new leader does. After an error, d.File must not be used.
 func (d *Dir) Replay(ctx context.Context) (entries int, err error) {
-	t := &d.tail
-	if max(t.commit, t.last().Index) != t.applied.Index+uint64(len(t.entries)) {
-		return 0, errNeedsEtcd(t.applied.Index+1, errors.New("the log has a gap"))
+	return len(d.tail.entries), d.replay(ctx, &d.tail, 0)
+}
+
+func (d *Dir) replay(ctx context.Context, t *logTail, membersIndex uint64) (err error) {
+	if t.hasGap() {
+		return errNeedsEtcd(t.applied.Index+1, errors.New("the log has a gap"))
 	}
-	if len(t.entries) == 0 {
-		return 0, nil
+	if d.File.DropAmendments(); len(t.entries) == 0 {
+		return nil
 	}
 	requests := make([]*pb.InternalRaftRequest, len(t.entries))
 	for i, e := range t.entries {
-		if requests[i], err = e.decode(); err != nil {
-			return 0, errNeedsEtcd(e.Index, err)
+		if e.changesMembers && e.Index <= membersIndex {
+			requests[i] = new(pb.InternalRaftRequest)
+		} else if requests[i], err = e.decode(); err != nil {
+			return errNeedsEtcd(e.Index, err)
 		}
 	}
 	r := &replay{file: d.File, keys: map[string]*mvcc.Version{}, leases: map[int64]snapshot.Lease{}, alarms: map[alarm.Alarm]bool{}}
 	if err := errors.Join(r.loadTables(ctx), r.loadKeys(ctx, requests)); err != nil {
-		return 0, err
+		return err
 	}
 	for i, request := range requests {
 		if err := r.apply(request); err != nil {
-			return 0, errNeedsEtcd(t.entries[i].Index, err)
+			return errNeedsEtcd(t.entries[i].Index, err)
 		}
 	}
-	t.applied, t.entries = t.last(), nil
-	return len(requests), nil
+	return nil
 }
 
 func errNeedsEtcd(index uint64, cause error) error {
