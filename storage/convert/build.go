@@ -13,10 +13,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pebbledash/pebbledash/storage/alarm"
+	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/etcddir"
 	"github.com/pebbledash/pebbledash/storage/member"
-	"github.com/pebbledash/pebbledash/storage/peer"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
@@ -94,16 +94,13 @@ func (c *converter) stage(fill func() (build, error)) error {
 	return err
 }
 
-func (c *converter) importEtcd(ctx context.Context, voters []member.InitialMember) (b build, err error) {
-	c.cfg.OnStatus("this member has the newest data, and is converting it")
-	replayed, err := c.etcd.Replay(ctx)
-	if err == nil {
-		err = checkNotCorrupt(c.etcd.File)
+// importEtcd converts the content for which this member has voted.
+func (c *converter) importEtcd(ctx context.Context, id uint64, voters []member.InitialMember) (b build, err error) {
+	if aside := c.folder.path(asideOf(id)); exists(aside) {
+		return b, fmt.Errorf("%s is left from an earlier conversion of the same data: move it out of the directory", aside)
 	}
-	if err != nil {
-		return b, err
-	}
-	c.cfg.Member.Logger.Info("importing etcd's database", "entries_from_wal", replayed)
+	c.cfg.OnStatus("this member is converting the data")
+	c.cfg.Member.Logger.Info("importing etcd's database", "entries_from_wal", c.self.Vote.At.Index-c.self.Applied)
 	cfg := member.RestoreConfig{File: c.etcd.File, Dir: c.folder.staged(), Routes: c.cfg.Member.Routes, Logger: c.cfg.Member.Logger}
 	cfg.MemoryBytes = c.cfg.Member.CacheBytes
 	if c.cfg.FitRoutes != nil {
@@ -116,7 +113,7 @@ func (c *converter) importEtcd(ctx context.Context, voters []member.InitialMembe
 		return b, err
 	}
 	b = build{
-		ID: randomID(), Last: c.self.Last, Voters: voters, Routes: cfg.Routes.String(),
+		ID: id, Last: *c.self.Vote.At, Voters: voters, Routes: cfg.Routes.String(),
 		Revision: res.Revision, Compacted: res.Compacted, Files: map[string]int64{},
 	}
 	files, err := os.ReadDir(c.folder.staged(member.StateName))
@@ -132,10 +129,13 @@ func (c *converter) importEtcd(ctx context.Context, voters []member.InitialMembe
 	return b, err
 }
 
-// checkNotCorrupt refuses a cluster whose members differ, because the data of one would replace that of all.
-func checkNotCorrupt(file *snapshot.File) error {
+// checkTables refuses users that cannot be imported, and a cluster that etcd has found corrupt.
+func checkTables(file *snapshot.File) error {
 	tables, err := file.Tables()
 	if err != nil {
+		return err
+	}
+	if _, err := auth.FromBuckets(tables); err != nil {
 		return err
 	}
 	rows, err := alarm.FromBuckets(tables)
@@ -171,13 +171,7 @@ func (c *converter) copyFile(ctx context.Context, source answer, name string) (e
 	}
 	defer func() { err = errors.Join(err, out.Close()) }()
 	for at := int64(0); at < source.Build.Files[name]; at += chunkBytes {
-		request, err := json.Marshal(chunk{source.Build.ID, name, at})
-		if err != nil {
-			return err
-		}
-		askCtx, cancel := context.WithTimeout(ctx, chunkTimeout)
-		data, err := peer.Ask(askCtx, source.asked.PeerURLs, c.cfg.Member.Dial(), methodRead, request)
-		cancel()
+		data, err := c.fetch(ctx, source, methodRead, chunk{source.Build.ID, name, at})
 		if err != nil {
 			return waitFor("cannot copy the converted data from %s: %w", source.label, err)
 		}

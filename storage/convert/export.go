@@ -24,16 +24,23 @@ type export struct {
 	Members   int   `json:"members"`
 	// Digest covers the members, leases, users and alarms, which change without a revision.
 	Digest string `json:"digest"`
+	// Keys is as in [snapshot.Content]. It is nil if an older release has written the export or the attempt.
+	Keys *uint64 `json:"keys,omitempty"`
 }
+
+func (e export) matches(other export) bool {
+	hasSameKeys := e.Keys == nil || other.Keys == nil || *e.Keys == *other.Keys
+	e.Keys, other.Keys = nil, nil
+	return hasSameKeys && e == other
+}
+
+var errMiswritten = errors.New("the written keys and values differ from the member's: check the disk, and try again")
 
 // export writes etcd's files to revertingName, from the snapshot that save writes. etcd's cluster gets a new ID, so that
 // it refuses a member with a directory from before the conversion.
 func (f Folder) export(ctx context.Context, clusterID, memberID uint64, save func(io.Writer) error) (e export, err error) {
-	old, _ := os.ReadDir(f.walDir()) // It may be missing.
-	for _, file := range old {
-		if filepath.Ext(file.Name()) == ".wal" {
-			return e, fmt.Errorf("%s holds an old WAL of etcd: move its *.wal files away", f.walDir())
-		}
+	if err := f.rehearseEtcds(); err != nil {
+		return e, err
 	}
 	path := f.path(revertingName, etcddir.DatabaseName)
 	if err := makeDir(filepath.Dir(path)); err != nil {
@@ -51,10 +58,28 @@ func (f Folder) export(ctx context.Context, clusterID, memberID uint64, save fun
 		return e, err
 	}
 	e, members, err := describe(ctx, file)
-	if err := errors.Join(err, file.Close()); err != nil {
+	content, contentErr := file.Content(ctx)
+	if err := errors.Join(err, contentErr, file.Close()); err != nil {
 		return e, err
 	}
-	return e, etcddir.Create(f.path(revertingName), clusterID, memberID, members)
+	if err := etcddir.Create(f.path(revertingName), clusterID, memberID, members); err != nil {
+		return e, err
+	}
+	e.Keys = &content.Keys
+	return e, f.checkExport(ctx, content)
+}
+
+// checkExport reads the finished files.
+func (f Folder) checkExport(ctx context.Context, want snapshot.Content) error {
+	dir, err := etcddir.Open(ctx, f.path(revertingName), f.path(revertingName, etcddir.WALName))
+	if err != nil {
+		return err
+	}
+	content, err := dir.File.Content(ctx)
+	if err == nil && content != want {
+		err = errMiswritten
+	}
+	return errors.Join(err, dir.Close())
 }
 
 func describe(ctx context.Context, file *snapshot.File) (export, []snapshot.Member, error) {
@@ -67,12 +92,12 @@ func describe(ctx context.Context, file *snapshot.File) (export, []snapshot.Memb
 		_, err := fmt.Fprintln(sum, l.ID, l.TTL)
 		return err
 	})
-	e := export{max(cluster.Revision, mvcc.FirstRevision), compacted, len(cluster.Members), fmt.Sprintf("%x", sum.Sum(nil))}
+	e := export{max(cluster.Revision, mvcc.FirstRevision), compacted, len(cluster.Members), fmt.Sprintf("%x", sum.Sum(nil)), nil}
 	return e, cluster.Members, errors.Join(clusterErr, tablesErr, compactedErr, err)
 }
 
 // revertStopped gives the directory of a cluster's only member to etcd. It returns [member.ErrLocked] if the member runs.
-func (f Folder) revertStopped(ctx context.Context) error {
+func (f Folder) revertStopped(ctx context.Context, isTrial bool) error {
 	dir, err := member.OpenForInspection(member.DataDirConfig{Dir: f.DataDir})
 	if err != nil {
 		return err
@@ -100,10 +125,10 @@ func (f Folder) revertStopped(ctx context.Context) error {
 	if err == nil && e.Members != 1 {
 		err = fmt.Errorf("the cluster has %d members, and this one may lack writes: start all members, and run this command again", e.Members)
 	}
-	if err == nil {
+	if err == nil && !isTrial {
 		err = writeJSON(f.path(revertingName, planName), a)
 	}
-	if err != nil {
+	if err != nil || isTrial {
 		return errors.Join(err, f.discard(revertingName))
 	}
 	return f.commit(revertingName, revertedName, f.installEtcds)

@@ -37,6 +37,10 @@ const (
 	// requestName asks the running member to revert. It answers in outcomeName.
 	requestName = "REVERT"
 	outcomeName = "OUTCOME"
+	// trialName asks the running member whether it would revert. It answers in outcomeName.
+	trialName = "REVERT.dry"
+	// aliveName exists for a moment, see showLife.
+	aliveName = ".alive"
 )
 
 // pollInterval is how often a member looks again at what it waits for.
@@ -76,7 +80,10 @@ func (f Folder) Recover() error {
 		return err
 	}
 	defer unlock()
-	return errors.Join(f.installOurs(), f.installEtcds())
+	if err := f.installOurs(); err != nil {
+		return err
+	}
+	return f.installEtcds()
 }
 
 // Run converts or reverts the directory, together with the other members. It closes cfg.Member.PeerListeners. After

@@ -22,7 +22,7 @@ func (f Folder) installOurs() error {
 	case err != nil:
 		return err
 	}
-	aside := filepath.Join(member.StrayName, "etcd-"+member.FormatID(b.ID))
+	aside := asideOf(b.ID)
 	return f.steps(
 		func() error {
 			switch to := f.path(aside, etcddir.SnapName); {
@@ -49,6 +49,17 @@ func (f Folder) installOurs() error {
 	)
 }
 
+// asideOf returns the folder for etcd's files, given the ID of a build.
+func asideOf(id uint64) string { return filepath.Join(member.StrayName, "etcd-"+member.FormatID(id)) }
+
+func (f Folder) hasDefaultWALDir() bool { return isSameFile(f.walDir(), f.path(etcddir.WALName)) }
+
+// isEtcdLog reports whether a name in the log's directory belongs to etcd. A --wal-dir may have the operator's files too.
+func (f Folder) isEtcdLog(name string) bool {
+	return slices.Contains([]string{".wal", ".tmp", ".broken"}, filepath.Ext(name)) ||
+		f.hasDefaultWALDir() && !slices.Contains([]string{member.StrayName, probeName, "lost+found"}, name)
+}
+
 // moveLogAside moves etcd's log to the given path below member/, or below the log's directory if that is on another
 // file system.
 func (f Folder) moveLogAside(aside string) error {
@@ -56,14 +67,11 @@ func (f Folder) moveLogAside(aside string) error {
 	if !isDir(dir) {
 		return nil
 	}
-	isDefault := dir == f.path(etcddir.WALName)
 	err := eachName(dir, func(path, name string) error {
 		switch {
 		case path == etcddir.SealPath(dir):
 			return remove(path)
-		case name == member.StrayName, name == "lost+found":
-			return nil
-		case !isDefault && !slices.Contains([]string{".wal", ".tmp", ".broken"}, filepath.Ext(name)):
+		case !f.isEtcdLog(name):
 			return nil
 		}
 		if err := f.move(path, f.path(aside, etcddir.WALName, name)); !errors.Is(err, syscall.EXDEV) {
@@ -71,8 +79,8 @@ func (f Folder) moveLogAside(aside string) error {
 		}
 		return f.move(path, filepath.Join(dir, aside, name))
 	})
-	if isDefault {
-		_ = syscall.Rmdir(dir) // A link or a mount point stays.
+	if f.hasDefaultWALDir() {
+		_ = syscall.Rmdir(f.path(etcddir.WALName)) // A link or a mount point stays.
 	}
 	return err
 }
@@ -101,7 +109,7 @@ func (f Folder) installEtcds() error {
 			return err
 		}
 	}
-	return f.steps(func() error { return remove(etcddir.SealPath(f.walDir())) }, func() error { return f.discard(revertedName) })
+	return f.steps(f.giveToOwner, func() error { return remove(etcddir.SealPath(f.walDir())) }, func() error { return f.discard(revertedName) })
 }
 
 // installEtcdLog writes etcd's new log, with a seal.

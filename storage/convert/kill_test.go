@@ -172,6 +172,7 @@ func newEtcdCluster(t *testing.T, size int) (nodes []*node, revision int64) {
 		require.NoError(t, os.WriteFile(n.path(etcddir.DatabaseName), []byte(file.String()), 0o600))
 		setMembers(t, n.path(etcddir.DatabaseName), members)
 		require.NoError(t, etcddir.Create(n.path(), 99, members[i].ID, members))
+		require.NoError(t, snapshot.MakeDatabase(n.path(etcddir.DatabaseName), 1, 2)) // etcd has had a leader.
 		nodes = append(nodes, n)
 	}
 	return nodes, seed.serving.Load().Revision()

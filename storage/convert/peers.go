@@ -27,6 +27,8 @@ const (
 	methodStatus byte = iota + 96
 	// methodRead carries a [chunk], and asks for its bytes.
 	methodRead
+	// methodLog carries an index, and asks for the next entries of etcd's log.
+	methodLog
 )
 
 const (
@@ -49,6 +51,9 @@ type status struct {
 	// Applied is the last index in etcd's database, and Members is the list at that index.
 	Applied uint64            `json:"applied"`
 	Members []snapshot.Member `json:"members"`
+	// CanVote is false for a release that does not compare the members' data.
+	CanVote bool `json:"can_vote"`
+	Vote    vote `json:"vote"`
 	// Build is the converted data that the member has on disk, or zero.
 	Build    build `json:"build"`
 	IsSealed bool  `json:"sealed"`
@@ -69,12 +74,18 @@ type handler struct {
 func (handler) Admit(uint64) error { return errNotServing }
 
 // Call implements peer.Handler.
-func (h handler) Call(_ context.Context, _ uint64, method byte, payload []byte) ([]byte, error) {
+func (h handler) Call(ctx context.Context, _ uint64, method byte, payload []byte) ([]byte, error) {
 	switch method {
 	case methodStatus:
 		return json.Marshal(h.status())
 	case methodRead:
 		return h.folder.readChunk(h.status().Build, payload)
+	case methodLog:
+		var after uint64
+		if err := json.Unmarshal(payload, &after); err != nil {
+			return nil, err
+		}
+		return etcddir.ReadLog(ctx, h.folder.walDir(), after)
 	}
 	return nil, errNotServing
 }
@@ -102,11 +113,14 @@ type answer struct {
 	err error
 	// conversion is the ID of the build from which a running Pebbledash member began, or 0.
 	conversion uint64
+	// etcdCluster is the cluster ID of a running etcd, or 0.
+	etcdCluster uint64
 }
 
 var (
 	errRunsEtcd = errors.New("still runs etcd")
-	errRunsUs   = errors.New("runs Pebbledash on other data (to take over that data, move this member's folder member/ away)")
+	errRunsUs   = errors.New("runs Pebbledash on other data (to take over that data, move this member's folder member/ away, " +
+		"and set --initial-cluster-state=existing)")
 )
 
 // askOthers asks all members but self, at once.
@@ -126,7 +140,8 @@ func askOthers(ctx context.Context, cfg *member.Config, members []snapshot.Membe
 func ask(ctx context.Context, cfg *member.Config, m snapshot.Member) answer {
 	a := answer{asked: m, label: fmt.Sprintf("%s (%s)", cmp.Or(m.Name, member.FormatID(m.ID)), strings.Join(m.PeerURLs, ","))}
 	// Ask for etcd first, because etcd logs each call that it does not understand.
-	if slices.ContainsFunc(m.PeerURLs, func(u string) bool { return peer.IsEtcd(ctx, u, cfg.Dial()) }) {
+	if i := slices.IndexFunc(m.PeerURLs, func(u string) bool { return peer.IsEtcd(ctx, u, cfg.Dial()) }); i >= 0 {
+		a.etcdCluster, _ = peer.AskEtcd(ctx, m.PeerURLs[i], cfg.Dial(), "/members", "", new(any)) // The caller asks again.
 		a.err = errRunsEtcd
 		return a
 	}
@@ -142,6 +157,14 @@ func ask(ctx context.Context, cfg *member.Config, m snapshot.Member) answer {
 		a.err = fmt.Errorf("does not answer: %w", err)
 	}
 	return a
+}
+
+// IsServedByUs reports whether a member of a Pebbledash cluster answers at the peer URLs.
+func IsServedByUs(ctx context.Context, urls []string, cfg peer.DialConfig) bool {
+	ctx, cancel := context.WithTimeout(ctx, max(statusTimeout, 2*cfg.Timeout))
+	defer cancel()
+	_, err := peer.Ask(ctx, urls, cfg, methodStatus, nil)
+	return errors.As(err, new(*peer.RemoteError))
 }
 
 // CheckNoEtcdPeer returns an error if a member that has never run would start beside members of etcd.

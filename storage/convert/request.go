@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/etcddir"
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -27,6 +29,8 @@ const (
 type outcome struct {
 	Waiting string `json:"waiting,omitempty"`
 	Failure string `json:"failure,omitempty"`
+	// Unfinished ends the command's wait, and says what the operator must do. The member keeps waiting.
+	Unfinished string `json:"unfinished,omitempty"`
 }
 
 func (f Folder) report(o outcome) error { return writeJSON(f.path(outcomeName), o) }
@@ -37,17 +41,40 @@ func (f Folder) Revert(ctx context.Context, c clock.Clock, onStatus func(string)
 	if !isBusy || err != nil {
 		return err
 	}
-	defer func() { _ = os.Remove(f.path(requestName)) }() // Usually the member has taken it.
-	for began, said := c.Now(), ""; pause(ctx, c) == nil; {
+	return f.awaitOutcome(ctx, c, requestName, onStatus)
+}
+
+// TryRevert returns the error with which Revert would refuse to begin. It changes no data, and stops no member.
+func (f Folder) TryRevert(ctx context.Context, c clock.Clock) error {
+	if f.HasWork() || exists(f.path(convertedName)) || exists(f.path(revertedName)) {
+		return fmt.Errorf("%s holds etcd's files, or a conversion or a return has begun there", f.DataDir)
+	}
+	if isBusy, err := f.request(ctx, trialName); !isBusy || err != nil {
+		return err
+	}
+	return f.awaitOutcome(ctx, c, trialName, func(string) {})
+}
+
+func (f Folder) awaitOutcome(ctx context.Context, c clock.Clock, request string, onStatus func(string)) error {
+	defer func() { _ = os.Remove(f.path(request)) }() // Usually the member has taken it.
+	var changed time.Time
+	for began, alive, said := c.Now(), c.Now(), ""; pause(ctx, c) == nil; {
+		if info, err := os.Stat(f.path()); err == nil && !info.ModTime().Equal(changed) {
+			changed, alive = info.ModTime(), c.Now()
+		}
 		var o outcome
 		switch err := readJSON(f.path(outcomeName), &o); {
-		case c.Since(began) > pickUpTimeout && exists(f.path(requestName)):
+		case c.Since(began) > pickUpTimeout && exists(f.path(request)):
 			return errors.New("the process that uses the data directory does not react: it must be a ready member of this version")
+		case c.Since(alive) > 2*absenceTimeout:
+			return errors.New("this machine's member does not react: see its log, start it if it has stopped, and run this command again")
 		case errors.Is(err, os.ErrNotExist):
 		case err != nil:
 			return err
 		case o.Failure != "":
 			return fmt.Errorf("cannot return to etcd: %s", o.Failure)
+		case o.Unfinished != "":
+			return fmt.Errorf("the return to etcd is not finished: %s", o.Unfinished)
 		case o.Waiting == "":
 			return nil
 		case o.Waiting != said:
@@ -56,6 +83,20 @@ func (f Folder) Revert(ctx context.Context, c clock.Clock, onStatus func(string)
 		}
 	}
 	return errors.New("interrupted; the members go on if they have begun: see their logs")
+}
+
+// showLife touches member/ until ctx ends, so that the command can tell a long export from a member that has died.
+func (f Folder) showLife(ctx context.Context, c clock.Clock) {
+	ticker := c.NewTicker(reminderInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C():
+		}
+		_ = errors.Join(os.Mkdir(f.path(aliveName), 0o700), os.Remove(f.path(aliveName))) // Only the owner could set the time.
+	}
 }
 
 // begin reverts a stopped member, or reports that a running one will answer.
@@ -81,13 +122,18 @@ func (f Folder) begin(ctx context.Context) (isBusy bool, err error) {
 	case hasEtcd:
 		return false, fmt.Errorf("%s has not been converted: just start etcd on it", f.DataDir)
 	}
-	if err := f.revertStopped(ctx); !errors.Is(err, member.ErrLocked) {
+	return f.request(ctx, requestName)
+}
+
+// request carries out a request for a stopped member, or leaves it for a running one.
+func (f Folder) request(ctx context.Context, name string) (isBusy bool, err error) {
+	if err := f.revertStopped(ctx, name == trialName); !errors.Is(err, member.ErrLocked) {
 		return false, err
 	}
 	if err := remove(f.path(outcomeName)); err != nil {
 		return false, err
 	}
-	return true, os.WriteFile(f.path(requestName), nil, 0o600)
+	return true, os.WriteFile(f.path(name), nil, 0o600)
 }
 
 // Watch runs beside a member that serves clients. It returns true when the member must start again in order to revert,
@@ -102,11 +148,18 @@ func (f Folder) Watch(ctx context.Context, m *member.Member, cfg *member.Config)
 			return false
 		case <-ticker.C():
 		}
+		if exists(f.path(trialName)) && remove(f.path(trialName)) == nil {
+			var o outcome
+			if err := errors.Join(checkMembers(ctx, m, cfg), f.checkCanJoin(m, cfg)); err != nil {
+				o.Failure = err.Error()
+			}
+			_ = f.report(o) // The command gives up by itself.
+		}
 		// Ignore an old request. A killed command has left it, or it has come back with a copy of the directory.
 		if info, err := os.Stat(f.path(requestName)); err == nil && remove(f.path(requestName)) == nil {
 			err := errors.New("the request is too old: try again")
 			if cfg.Clock.Since(info.ModTime()) < pickUpTimeout {
-				proposed, err = propose(ctx, m)
+				proposed, err = propose(ctx, m, cfg)
 			}
 			if err != nil {
 				cfg.Logger.Error("cannot return to etcd", "error", errors.Join(err, f.report(outcome{Failure: err.Error()})))
@@ -121,12 +174,42 @@ func (f Folder) Watch(ctx context.Context, m *member.Member, cfg *member.Config)
 	}
 }
 
-// propose begins an attempt, unless one is active, and returns its ID.
-func propose(ctx context.Context, m *member.Member) (uint64, error) {
+func checkMembers(ctx context.Context, m *member.Member, cfg *member.Config) error {
 	for _, other := range m.Members() {
-		if other.ID != m.Status().MemberID && !m.IsConnected(other.ID) {
-			return 0, fmt.Errorf("%s is not running: start or remove that member", cmp.Or(other.Name, member.FormatID(other.ID)))
+		if err := checkCanRevert(ctx, m, cfg, other); err != nil {
+			return fmt.Errorf("%s %w", cmp.Or(other.Name, member.FormatID(other.ID)), err)
 		}
+	}
+	return nil
+}
+
+// checkCanRevert returns an error if a member could not take part. The text continues the member's name.
+func checkCanRevert(ctx context.Context, m *member.Member, cfg *member.Config, other member.Info) error {
+	if other.ID != m.Status().MemberID {
+		if !m.IsConnected(other.ID) {
+			return errors.New("is not running: start or remove that member")
+		}
+		if level, err := m.FormatsOf(ctx, other.ID); err != nil {
+			return fmt.Errorf("does not tell its version (%w): start or upgrade that member", err)
+		} else if level < group.HeadFormats {
+			return errors.New("runs a release that cannot revert: upgrade that member")
+		}
+	} else if len(m.Members()) == 1 || slices.Equal(other.PeerURLs, cfg.PeerURLs) {
+		return nil
+	}
+	if !IsServedByUs(ctx, other.PeerURLs, cfg.Dial()) {
+		return fmt.Errorf("cannot be reached at its peer URLs %v: if it has moved, run \"etcdctl member update\"", other.PeerURLs)
+	}
+	return nil
+}
+
+// propose begins an attempt, unless one is active, and returns its ID.
+func propose(ctx context.Context, m *member.Member, cfg *member.Config) (uint64, error) {
+	if a, err := decodeAttempt(m.Records(revertTable)); err == nil && a.isActive() {
+		return a.ID, nil // The other members may be restarting for it.
+	}
+	if err := checkMembers(ctx, m, cfg); err != nil {
+		return 0, err
 	}
 	a, err := decodeAttempt(m.LinearizableRecords(ctx, revertTable))
 	if err != nil || a.isActive() {
@@ -139,6 +222,13 @@ func propose(ctx context.Context, m *member.Member) (uint64, error) {
 	return a.ID, nil
 }
 
+func (f Folder) checkCanJoin(m *member.Member, cfg *member.Config) error {
+	if cfg.ForceNewCluster && len(m.Members()) > 1 {
+		return errors.New("restart the member without --force-new-cluster")
+	}
+	return errors.Join(f.checkSpare(), f.rehearseEtcds())
+}
+
 // join durably notes an active attempt, and reports whether it has.
 func (f Folder) join(ctx context.Context, m *member.Member, cfg *member.Config) bool {
 	a, err := decodeAttempt(m.Records(revertTable))
@@ -148,9 +238,7 @@ func (f Folder) join(ctx context.Context, m *member.Member, cfg *member.Config) 
 	if err != nil || !a.isActive() || a.IsDecided {
 		return false
 	}
-	if cfg.ForceNewCluster && len(m.Members()) > 1 {
-		err = errors.New("restart it without --force-new-cluster")
-	} else if err = errors.Join(remove(f.path(outcomeName)), f.checkSpare()); err == nil {
+	if err = errors.Join(remove(f.path(outcomeName)), f.checkCanJoin(m, cfg)); err == nil {
 		err = writeJSON(f.path(revertingName, planName), attempt{ID: a.ID, HasWALDir: f.WALDir != ""})
 	}
 	if err != nil {

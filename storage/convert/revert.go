@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -84,6 +85,7 @@ func (f Folder) revert(ctx context.Context, cfg Config) error {
 	}
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
+	go f.showLife(ctx, cfg.Member.Clock)
 	cfg.Member.HoldLeases, cfg.Member.Fatal = true, fail
 	m, err := member.Open(ctx, cfg.Member)
 	if err != nil {
@@ -125,7 +127,11 @@ func (r *reverter) decide(ctx context.Context) (attempt, error) {
 		}
 		if err != nil && waits.isDue(err.Error()) {
 			r.cfg.Member.Logger.Info("waiting to return to etcd", "reason", err)
-			_ = r.folder.report(outcome{Waiting: err.Error()}) // The disk may be full.
+			o := outcome{Waiting: err.Error()}
+			if r.cfg.Member.Clock.Since(r.allSeen) > 2*absenceTimeout {
+				o.Unfinished = o.Waiting + "; start Pebbledash on the other members: then all finish, or serve clients again"
+			}
+			_ = r.folder.report(o) // The disk may be full.
 		}
 	}
 	return attempt{}, context.Cause(ctx)
@@ -142,18 +148,19 @@ func (r *reverter) isDecided(ctx context.Context) bool {
 			absent = append(absent, snapshot.Member{ID: m.ID, PeerURLs: m.PeerURLs})
 		}
 	}
-	return slices.ContainsFunc(askOthers(ctx, &r.cfg.Member, absent, r.self), func(a answer) bool { return a.Left == r.id })
+	return slices.ContainsFunc(askOthers(ctx, &r.cfg.Member, absent, r.self), func(a answer) bool { return a.Left == r.id || a.etcdCluster == r.id })
 }
 
 // advance changes the attempt by one step, or returns why it cannot.
 func (r *reverter) advance(ctx context.Context, a *attempt) error {
 	var absent, busy string
 	for _, m := range r.member.Members() {
+		name := cmp.Or(m.Name, member.FormatID(m.ID))
 		if !slices.Contains(a.Exported, m.ID) {
-			busy = cmp.Or(m.Name, member.FormatID(m.ID))
-			if !slices.Contains(a.Quiet, m.ID) || m.ID != r.self && !r.member.IsConnected(m.ID) {
-				absent = busy
-			}
+			busy = name
+		}
+		if !slices.Contains(a.Quiet, m.ID) || !r.member.IsConnected(m.ID) {
+			absent = name
 		}
 	}
 	if absent == "" {
@@ -165,7 +172,7 @@ func (r *reverter) advance(ctx context.Context, a *attempt) error {
 	case r.cfg.Member.Clock.Since(r.allSeen) > absenceTimeout:
 		a.Failure = absent + " takes no part: start, upgrade or remove that member"
 	case absent != "":
-		return waitFor("%s has not joined in yet", absent)
+		return waitFor("%s takes no part yet", absent)
 	case !slices.Contains(a.Exported, r.self):
 		return r.addExport(ctx, a)
 	case busy != "":
@@ -193,14 +200,21 @@ func (r *reverter) addExport(ctx context.Context, a *attempt) error {
 			return waitFor("this member lacks revision %d", revision)
 		}
 		if r.exportErr == nil {
+			if sum, err := r.member.SumKeys(ctx); err != nil || sum != *r.export.Keys {
+				r.exportErr = cmp.Or(err, errMiswritten)
+			}
+		}
+		if r.exportErr == nil {
+			r.allSeen = r.cfg.Member.Clock.Now() // Nobody has looked during the export.
 			r.exportErr = writeJSON(note, r.export)
 		}
 	}
 	switch {
 	case r.exportErr != nil:
 		a.Failure = fmt.Sprintf("%s cannot write etcd's files: %v", r.cfg.Member.Name, r.exportErr)
-	case len(a.Exported) > 0 && a.Export != r.export:
-		a.Failure = "the data changed while the members wrote it: try again"
+	case len(a.Exported) > 0 && !a.Export.matches(r.export):
+		a.Failure = r.cfg.Member.Name + " has written other data than the members before it: try again; if that " +
+			"fails too, compare the members with \"etcdctl endpoint hashkv --cluster\", and replace the odd one"
 	default:
 		a.Export, a.Exported = r.export, append(a.Exported, r.self)
 	}
@@ -210,17 +224,23 @@ func (r *reverter) addExport(ctx context.Context, a *attempt) error {
 // awaitEtcd tells the other members about the decision, and the operator when all have carried it out.
 func (f Folder) awaitEtcd(ctx context.Context, cfg Config, id uint64, members []snapshot.Member, self uint64) error {
 	defer f.listen(&cfg.Member, func() status { return status{Left: id} })()
-	waits := reminder{cfg: cfg}
+	waits, began := reminder{cfg: cfg}, cfg.Member.Clock.Now()
 	for {
 		var o outcome
 		answers := askOthers(ctx, &cfg.Member, members, self)
 		members = nil
+		var late []string
 		for _, a := range answers {
 			if a.Left != id && !errors.Is(a.err, errRunsEtcd) {
-				members, o.Waiting = append(members, a.asked), a.label+" has not finished; it must run Pebbledash until then"
+				members, late = append(members, a.asked), append(late, a.label)
+				o.Waiting = "not finished: " + strings.Join(late, ", ")
 			}
 		}
-		if reason := cmp.Or(o.Waiting, "all members are ready for etcd: start etcd in their place"); waits.isDue(reason) {
+		if len(late) > 0 && cfg.Member.Clock.Since(began) > absenceTimeout {
+			o.Unfinished = "the return is decided, so start etcd on the members that have finished; on " + strings.Join(late, ", ") +
+				" run Pebbledash until it logs \"the data directory belongs to etcd again\", and then start etcd"
+		}
+		if reason := cmp.Or(o.Unfinished, o.Waiting, "all members are ready for etcd: start etcd in their place"); waits.isDue(reason) {
 			cfg.Member.Logger.Warn("the data directory belongs to etcd again", "status", reason)
 			_ = f.report(o) // The next reminder tries again.
 		}

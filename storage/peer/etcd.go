@@ -6,30 +6,56 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/json"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
+	"strconv"
+	"strings"
 )
+
+// maxEtcdReplyBytes limits the answer to AskEtcd.
+const maxEtcdReplyBytes = 1 << 20
 
 // IsEtcd reports whether etcd answers at a peer URL. etcd tells its version there over HTTP/1, which a Transport does not
 // speak.
 func IsEtcd(ctx context.Context, rawURL string, cfg DialConfig) bool {
+	version, _ := EtcdVersion(ctx, rawURL, cfg)
+	return version != ""
+}
+
+// EtcdVersion returns the version of the etcd at a peer URL.
+func EtcdVersion(ctx context.Context, rawURL string, cfg DialConfig) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(cfg.Timeout, defaultDialTimeout))
 	defer cancel()
+	var version struct {
+		Server string `json:"etcdserver"`
+	}
+	_, err := AskEtcd(ctx, rawURL, cfg, "/version", "", &version)
+	return version.Server, err
+}
+
+// AskEtcd gets a page from etcd's peer URL, and decodes its JSON. It returns the cluster's ID, if the page tells it.
+func AskEtcd(ctx context.Context, rawURL string, cfg DialConfig, path, body string, reply any) (clusterID uint64, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	u, err := url.Parse(rawURL)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" {
-		return false
+	if err != nil {
+		return 0, err
 	}
 	var nd net.Dialer
-	if cfg.canReach(u.Hostname()) {
+	network, address := "tcp", u.Host
+	if u.Scheme == "unix" || u.Scheme == "unixs" {
+		network, address = "unix", u.Host+u.Path
+	} else if cfg.canReach(u.Hostname()) {
 		nd.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(cfg.Addr, 0))
 	}
 	// Do not use http.Transport. It prints a line when a member greets it with HTTP/2.
-	raw, err := nd.DialContext(ctx, "tcp", u.Host)
+	raw, err := nd.DialContext(ctx, network, address)
 	if err != nil {
-		return false
+		return 0, err
 	}
 	context.AfterFunc(ctx, func() { _ = raw.Close() })
 	conn := raw
@@ -38,17 +64,21 @@ func IsEtcd(ctx context.Context, rawURL string, cfg DialConfig) bool {
 		config.ServerName, config.NextProtos = cmp.Or(config.ServerName, u.Hostname()), nil
 		conn = tls.Client(raw, config)
 	}
-	request := &http.Request{URL: &url.URL{Host: u.Host, Path: "/version"}, Close: true}
-	if request.Write(conn) != nil {
-		return false
+	request := &http.Request{URL: &url.URL{Host: cmp.Or(u.Host, "localhost"), Path: path}, Close: true}
+	if body != "" {
+		request.Body, request.ContentLength = io.NopCloser(strings.NewReader(body)), int64(len(body))
 	}
-	response, err := http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxHeaderBytes)), request)
+	if err := request.Write(conn); err != nil {
+		return 0, cmp.Or(ctx.Err(), err)
+	}
+	response, err := http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxEtcdReplyBytes)), request)
 	if err != nil {
-		return false
+		return 0, cmp.Or(ctx.Err(), err)
 	}
 	defer func() { _ = response.Body.Close() }()
-	var version struct {
-		Server string `json:"etcdserver"`
+	if response.StatusCode != http.StatusOK {
+		return 0, fmt.Errorf("%s%s answers with status %d", rawURL, path, response.StatusCode)
 	}
-	return json.NewDecoder(response.Body).Decode(&version) == nil && version.Server != ""
+	clusterID, _ = strconv.ParseUint(response.Header.Get("X-Etcd-Cluster-Id"), 16, 64)
+	return clusterID, json.NewDecoder(response.Body).Decode(reply)
 }

@@ -1,9 +1,11 @@
 package convert
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -16,6 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
@@ -131,7 +135,12 @@ func (c *cluster) ctx() context.Context {
 }
 
 func (c *cluster) client(i int) *clientv3.Client {
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{c.configs[i].ClientURL}, Username: c.user, Password: c.user, Logger: zap.NewNop()})
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints: []string{c.configs[i].ClientURL}, Username: c.user, Password: c.user, Logger: zap.NewNop(),
+		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, MaxDelay: 100 * time.Millisecond, Multiplier: 1}, MinConnectTimeout: hangTimeout,
+		})},
+	})
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { _ = client.Close() })
 	return client
@@ -147,10 +156,64 @@ func (c *cluster) put(i int, key, value string) {
 
 // run runs a subcommand, and checks its exit code.
 func (c *cluster) run(code int, args ...string) string {
+	got, out := c.try(args...)
+	require.Equal(c.t, code, got, out)
+	return out
+}
+
+func (c *cluster) try(args ...string) (code int, output string) {
 	cmd := exec.CommandContext(c.ctx(), c.ours, args...)
 	out, _ := cmd.CombinedOutput()
-	require.Equal(c.t, code, cmd.ProcessState.ExitCode(), "%s", out)
-	return string(out)
+	return cmd.ProcessState.ExitCode(), string(out)
+}
+
+func (c *cluster) flags(i int) []string {
+	m := c.configs[i]
+	return append([]string{
+		"--name=" + m.Name, "--data-dir=" + m.DataDir, "--initial-cluster=" + m.InitialCluster, "--initial-advertise-peer-urls=" + m.PeerURL,
+		"--listen-peer-urls=" + m.PeerURL, "--listen-client-urls=" + m.ClientURL, "--advertise-client-urls=" + m.ClientURL,
+	}, m.Args...)
+}
+
+func (c *cluster) checkArgs(i int) []string { return append([]string{"check", "--"}, c.flags(i)...) }
+
+func (c *cluster) id(i int) uint64 { return must(c.client(i).MemberList(c.ctx())).Header.MemberId }
+
+func (c *cluster) killAll() {
+	for _, m := range c.members {
+		require.NoError(c.t, m.Kill())
+	}
+}
+
+// save returns the path of a new snapshot, which has all acknowledged writes.
+func (c *cluster) save(i int) string {
+	file, client := c.t.TempDir()+"/snapshot", c.client(i)
+	must(client.Get(c.ctx(), "any"))
+	require.NoError(c.t, os.WriteFile(file, must(io.ReadAll(must(client.Snapshot(c.ctx())))), 0o600))
+	return file
+}
+
+// restore replaces the directory of a stopped member with one from etcdutl.
+func (c *cluster) restore(i int, file string) {
+	tool := filepath.Join(filepath.Dir(c.etcd), "etcdutl")
+	if _, err := os.Stat(tool); err != nil {
+		tool = server.Peer(c.t, "etcdutl").Path
+	}
+	require.NoError(c.t, os.RemoveAll(c.path(i, "")))
+	out, err := exec.Command(tool, append([]string{"snapshot", "restore", file}, c.flags(i)[:4]...)...).CombinedOutput()
+	require.NoError(c.t, err, "%s", out)
+}
+
+// damage changes a text in the database of a stopped etcd member.
+func (c *cluster) damage(i int, text string) {
+	path := c.path(i, "member/snap/db")
+	content := must(os.ReadFile(path))
+	require.True(c.t, bytes.Contains(content, []byte(text)))
+	require.NoError(c.t, os.WriteFile(path, bytes.ReplaceAll(content, []byte(text), fmt.Append(nil, text[1:], i)), 0o600))
+}
+
+func (c *cluster) value(i int, key string) string {
+	return string(must(c.client(i).Get(c.ctx(), key)).Kvs[0].Value)
 }
 
 // dump returns all that a client can read at a member, with every event since the compaction.

@@ -52,6 +52,10 @@ func TestSwappedFolder(t *testing.T) {
 	c.swapAll(c.ours)
 	require.FileExists(t, c.path(0, "member/VERSION"))
 	c.requireAll(want)
+	require.Contains(t, string(must(os.ReadFile(c.path(0, "member/wal")))), "newer Pebbledash")
+	require.NoError(t, os.Remove(c.path(0, "member/wal")))
+	require.Contains(t, c.refusal(0, released), "newer Pebbledash")
+	c.swapAll(c.ours)
 	for _, tool := range []string{c.ours, server.Peer(t, "etcdutl").Path} {
 		c.put(0, "key", "bad")
 		require.Contains(t, c.refusal(0, released), "member/wal", "an older release must not begin an empty store")

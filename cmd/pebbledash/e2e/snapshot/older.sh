@@ -6,7 +6,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
-for version in v3.5.36 v3.6.17; do
+# etcd 3.5.16 notes some changes of members only in its v2 store, which matters only to conversions.
+for version in v3.5.16 v3.5.36 v3.6.17; do
 	dir=${PEBBLEDASH_CACHE:-$HOME/.cache/pebbledash}/etcd-$version
 	if [[ ! -x $dir/etcdutl ]]; then
 		mkdir -p "$dir"
@@ -16,6 +17,7 @@ for version in v3.5.36 v3.6.17; do
 		go build -C "$dir" -mod=mod -o etcdutl go.etcd.io/etcd/etcdutl/v3
 	fi
 	echo "etcd $version"
-	PEBBLEDASH_OLDER_ETCD=$dir go test -count=1 -timeout=15m -run 'TestMigrat|TestFinish|TestRoundTrip|TestEtcdRefuses' "$@"
+	[[ $version == v3.5.16 ]] ||
+		PEBBLEDASH_OLDER_ETCD=$dir go test -count=1 -timeout=15m -run 'TestMigrat|TestFinish|TestRoundTrip|TestEtcdRefuses' "$@"
 	PEBBLEDASH_ETCD=$dir/etcd go test -count=1 -timeout=15m ../convert ../../../../storage/convert "$@"
 done

@@ -7,26 +7,36 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/preflight"
 	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/gateway/serving"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/convert"
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/etcddir"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
 func newCheck(environ []string) *cobra.Command {
-	cmd := newSubcommand("check [MANIFEST | -- FLAGS OF ETCD]", "Say what the conversion of a running etcd would meet")
-	cmd.Long = `Reads a running etcd and its settings, and says what a move to Pebbledash would meet. It changes
-nothing. The exit code is 1 if a problem must be solved first.
+	cmd := newSubcommand("check [MANIFEST | -- FLAGS OF ETCD]", "Check that a running etcd can be converted")
+	cmd.Long = `Makes a dry run of the conversion: reads etcd's settings and files, reaches the members at their peer
+URLs, and compares their data. It changes nothing, but needs room for a copy of etcd's database while it
+runs. The exit code is 1 if a problem must be solved first.
 
 MANIFEST is etcd's pod, such as /etc/kubernetes/manifests/etcd.yaml, or its configuration file. Without
 it, the flags after "--" and the ETCD_ variables count. These settings also give the defaults for the
-endpoint and the certificates. Run the command on each member's machine, to check its disk too.`
+endpoint and the certificates. Run the command on each member's machine, as root or etcd's user.`
 	var client clientFlags
 	client.add(cmd.Flags())
 	addWriteOutFlag(cmd, []string{formatSimple, formatJSON}, func(cmd *cobra.Command, args []string, format string) error {
@@ -53,7 +63,14 @@ endpoint and the certificates. Run the command on each member's machine, to chec
 			if survey, err := preflight.Take(cmd.Context(), to); err != nil {
 				report.Addf(preflight.Problem, "etcd", "%v", err)
 			} else {
-				report.Judge(survey, settingsOf(cfg, manifest))
+				if peers, err := peerDialOf(cfg, manifest); err != nil {
+					report.Addf(preflight.Problem, "peers", "cannot read the peer certificates: %v", err)
+				} else {
+					report.AskPeers(cmd.Context(), &survey, peers)
+				}
+				settings := settingsOf(cfg, manifest)
+				report.DryRun(cmd.Context(), survey, settings, to)
+				report.Judge(survey, settings)
 			}
 		}
 		return printFindings(cmd.OutOrStdout(), report, format)
@@ -107,8 +124,28 @@ func (f *clientFlags) defaultTo(cmd *cobra.Command, c *options.CompletedConfig, 
 	}
 }
 
+// peerDialOf returns how the member would connect to the others. TLS is nil if this machine has no certificates for that.
+func peerDialOf(c *options.CompletedConfig, m preflight.Manifest) (peer.DialConfig, error) {
+	cfg, files := peer.DialConfig{Timeout: time.Second + max(c.ElectionTimeout, time.Second)}, c.PeerTLS
+	for _, path := range []*string{&files.CertFile, &files.KeyFile, &files.DialCertFile, &files.DialKeyFile, &files.TrustedCAFile, &files.CRLFile} {
+		*path = m.HostPath(*path)
+	}
+	if files.CertFile == "" && !c.PeerAutoTLS {
+		return cfg, nil
+	}
+	certs, err := serving.NewTLS(files, slog.New(slog.DiscardHandler), clock.Real{})
+	if err == nil {
+		cfg.TLS = certs.ClientConfig
+	}
+	return cfg, err
+}
+
 func settingsOf(c *options.CompletedConfig, m preflight.Manifest) preflight.Settings {
 	s := preflight.Settings{Routes: c.Routes, HasPrefixFlag: c.HasPrefixFlag(), QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), FreeBytes: -1}
+	s.PeerURLs = options.Strings(c.AdvertisePeerURLs)
+	if wal := m.HostPath(cmp.Or(c.WALDir, filepath.Join(c.DataDir, member.FolderName, etcddir.WALName))); wal != "" {
+		s.Folder = convert.Folder{DataDir: m.HostPath(c.DataDir), WALDir: wal}
+	}
 	if s.QuotaBytes < 0 {
 		s.QuotaBytes = math.MaxInt64
 	}

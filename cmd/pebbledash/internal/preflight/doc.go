@@ -2,7 +2,9 @@
 //
 //	manifest.go  etcd's command line, from a manifest
 //	survey.go    reads the cluster
+//	peers.go     reaches the peer URLs, and compares the members
+//	dryrun.go    runs the converter on this machine's directory
 //	findings.go  judges the result
 //
-// It writes nothing, and reports no stored value. Its functions may be called concurrently.
+// It changes nothing, and reports no stored value. Its functions may be called concurrently.
 package preflight

@@ -39,6 +39,10 @@ func (r *Report) Addf(level Level, topic, format string, args ...any) {
 
 // Settings holds what the flags and the machine of one member say.
 type Settings struct {
+	// Folder has the paths on this machine. Its DataDir is empty if that is on a volume of another kind.
+	Folder convert.Folder
+	// PeerURLs are the advertised ones.
+	PeerURLs      []string
 	Routes        *route.Table
 	HasPrefixFlag bool
 	QuotaBytes    int64

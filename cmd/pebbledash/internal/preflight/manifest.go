@@ -1,6 +1,7 @@
 package preflight
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -69,7 +70,24 @@ func fromContainer(c corev1.Container, args []string, volumes []corev1.Volume) (
 			}
 		}
 	}
+	m.locateConfigFile()
 	return m, nil
+}
+
+// locateConfigFile replaces the path of the configuration file with the host's.
+func (m Manifest) locateConfigFile() {
+	onHost := func(path string) string { return cmp.Or(m.HostPath(path), path) }
+	for _, list := range [][]string{m.Args, m.Environ} {
+		for i, setting := range list {
+			switch name, path, hasValue := strings.Cut(setting, "="); {
+			case name != "--config-file" && name != "-config-file" && name != "ETCD_CONFIG_FILE":
+			case hasValue:
+				list[i] = name + "=" + onHost(path)
+			case i+1 < len(list):
+				list[i+1] = onHost(list[i+1])
+			}
+		}
+	}
 }
 
 // HostPath returns where the host has a file that etcd's flags name, or "" if it is on another kind of volume.

@@ -37,6 +37,14 @@ func TestManifest(t *testing.T) {
 	}
 }
 
+func TestMountedConfigFile(t *testing.T) {
+	for _, args := range []string{`"--config-file=/data/c"`, `"--config-file", "/data/c"`} {
+		m, err := ParseManifest("", []byte(strings.Replace(pod, `"--name=$(N)"`, args, 1)))
+		require.NoError(t, err)
+		require.Equal(t, "--config-file=/srv/c", strings.Join(m.Args, "="))
+	}
+}
+
 func FuzzManifest(f *testing.F) {
 	f.Add(pod, "/data/a")
 	f.Fuzz(func(_ *testing.T, content, path string) {

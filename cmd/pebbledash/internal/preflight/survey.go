@@ -12,6 +12,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	grpcstatus "google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -27,12 +29,19 @@ const maxCountedKeys = 20_000_000
 // rangeCostKeys is the cost of a request itself, in counted keys.
 const rangeCostKeys = 4000
 
+// errOtherMember makes [dial.First] try the next endpoint.
+var errOtherMember = grpcstatus.Error(codes.Unavailable, "another member answers there")
+
 // A Survey describes a running etcd cluster.
 type Survey struct {
-	Members []Member
-	Alarms  []string
-	Keys    int64
-	Planes  []route.Prefix
+	ClusterID uint64
+	Revision  int64
+	// IsConverted is set if the members run Pebbledash.
+	IsConverted bool
+	Members     []Member
+	Alarms      []string
+	Keys        int64
+	Planes      []route.Prefix
 	// IsSearchCut is set if Planes may be incomplete.
 	IsSearchCut bool
 	// Encrypted lists the control planes whose first Secret is encrypted.
@@ -41,8 +50,10 @@ type Survey struct {
 
 // Member describes a member of etcd.
 type Member struct {
-	Name      string
-	IsLearner bool
+	ID                   uint64
+	PeerURLs, ClientURLs []string
+	Name                 string
+	IsLearner            bool
 	// Err is set if the member has not told the fields below.
 	Err                  error
 	Version              string
@@ -62,6 +73,7 @@ func Take(ctx context.Context, cfg dial.Config) (s Survey, err error) {
 		return s, err
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
+	s.ClusterID = list.Header.GetClusterId()
 	for _, m := range list.Members {
 		to := cfg
 		if m.ID != list.Header.GetMemberId() {
@@ -76,11 +88,11 @@ func Take(ctx context.Context, cfg dial.Config) (s Survey, err error) {
 }
 
 func (s *Survey) askMember(ctx context.Context, cfg dial.Config, listed *pb.Member) Member {
-	m := Member{Name: cmp.Or(listed.Name, fmt.Sprintf("%x", listed.ID)), IsLearner: listed.IsLearner}
+	m := Member{ID: listed.ID, PeerURLs: listed.PeerURLs, ClientURLs: listed.ClientURLs, Name: cmp.Or(listed.Name, fmt.Sprintf("%x", listed.ID)), IsLearner: listed.IsLearner}
 	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
 		status, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
 		if err != nil || status.Header.GetMemberId() != listed.ID {
-			return cmp.Or(err, errors.New("another member answers there"))
+			return cmp.Or(err, errOtherMember)
 		}
 		m.Version, m.FileBytes, m.UsedBytes, s.Alarms = status.Version, status.DbSize, status.DbSizeInUse, status.Errors
 		return nil
@@ -97,6 +109,7 @@ func (s *Survey) readKeys(ctx context.Context, kv pb.KVClient) error {
 		r, err := kv.Range(ctx, &pb.RangeRequest{
 			Key: []byte(cmp.Or(string(span.Key), "\x00")), RangeEnd: []byte(cmp.Or(string(span.End), "\x00")), Limit: 1, KeysOnly: keysOnly,
 		})
+		s.Revision = r.GetHeader().GetRevision()
 		counted += r.GetCount() + rangeCostKeys
 		if s.Keys = max(s.Keys, r.GetCount()); len(r.GetKvs()) == 0 {
 			return nil, err
