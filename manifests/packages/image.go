@@ -46,6 +46,7 @@ func (r *release) writeImages(p *program) error {
 		t.copy("usr/local/bin/pebbledash", p.binary, 0o755)
 		t.header(&tar.Header{Typeflag: tar.TypeSymlink, Name: "usr/local/bin/etcd", Linkname: "pebbledash", Mode: 0o777})
 		t.copy("usr/local/bin/etcdctl", p.etcdctl, 0o755)
+		t.copy("usr/local/bin/etcdutl", p.etcdutl, 0o755)
 		for _, folder := range []string{"usr/share", "usr/share/licenses", "usr/share/licenses/pebbledash"} {
 			t.folder(folder, 0o755, 0)
 		}

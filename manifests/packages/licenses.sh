@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 #
-# licenses.sh prints the licences and notices of everything that is linked into pebbledash and into the images' etcdctl.
+# licenses.sh prints the licences and notices of everything that is linked into pebbledash and into etcd's tools.
 # It fails if a module has no licence.
 
 set -euo pipefail
@@ -13,9 +13,9 @@ show() { printf '\n======== %s\n\n' "$1" && cat "$2"; }
 
 format='{{with .Module}}{{.Path}}{{with .Version}}@{{.}}{{end}}|{{.Dir}}|{{$.Dir}}{{end}}'
 packages=$(CGO_ENABLED=1 go list -C ../.. -tags=static -deps -f "$format" ./cmd/pebbledash &&
-	CGO_ENABLED=0 go list -C etcdctl -deps -f "$format" go.etcd.io/etcd/etcdctl/v3)
+	CGO_ENABLED=0 go list -C etcdctl -deps -f "$format" go.etcd.io/etcd/{etcdctl,etcdutl}/v3)
 
-echo "The licences and notices of Pebbledash, of etcdctl, and of their libraries. A Go module's source is at its path and version."
+echo "The licences and notices of Pebbledash, of etcdctl and etcdutl, and of their libraries. A Go module's source is at its path and version."
 declare -A visited licensed
 while IFS='|' read -r module root dir; do
 	# A module may hold code of others, with a licence in that code's folder.

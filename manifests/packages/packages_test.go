@@ -33,7 +33,7 @@ func buildTestRelease(t *testing.T, version string) *release {
 		completions: map[string][]byte{"bash": []byte("b"), "fish": []byte("f"), "zsh": []byte("z")},
 	}
 	require.NoError(t, os.WriteFile(p.binary, []byte("program"), 0o600))
-	p.etcdctl = p.binary
+	p.etcdctl, p.etcdutl = p.binary, p.binary
 	for _, step := range []func(*program) error{r.writeArchive, r.writePackages, r.writeImages} {
 		require.NoError(t, step(p))
 	}
@@ -275,7 +275,7 @@ func checkLayers(t *testing.T, img v1.Image, program string) {
 		}
 	}
 	slices.Sort(executable)
-	require.Equal(t, []string{"/usr/local/bin/etcdctl", program}, executable, "the image must contain no other program")
+	require.Equal(t, []string{"/usr/local/bin/etcdctl", "/usr/local/bin/etcdutl", program}, executable, "the image must contain no other program")
 	require.Equal(t, "pebbledash", files["/usr/local/bin/etcd"].Linkname)
 	data := files["/var/lib/pebbledash/"]
 	require.EqualValues(t, 0o700, data.Mode)

@@ -34,9 +34,9 @@ type program struct {
 	arch string
 	// binary is the path of the executable, and libc is the version of its C library.
 	binary, libc string
-	// etcdctl is the path of etcd's client, which the images include.
-	etcdctl string
-	// licenses holds the licences and notices of both programs and their libraries.
+	// etcdctl and etcdutl are the paths of etcd's tools. The images include both, and the packages etcdutl.
+	etcdctl, etcdutl string
+	// licenses holds the licences and notices of all programs and their libraries.
 	licenses []byte
 	// manual is the man page. The completions map holds a completion script for each shell.
 	manual      []byte
@@ -64,7 +64,7 @@ func (r *release) make() error {
 	p := &program{}
 	for _, arch := range append([]string{runtime.GOARCH}, others...) {
 		p.arch = arch
-		for _, step := range []func(*program) error{r.build, r.buildEtcdctl, r.gatherLicenses, r.generateDocs, r.writeArchive, r.writePackages, r.writeImages, r.writeSBOM} {
+		for _, step := range []func(*program) error{r.build, r.buildEtcdTools, r.gatherLicenses, r.generateDocs, r.writeArchive, r.writePackages, r.writeImages, r.writeSBOM} {
 			if err := step(p); err != nil {
 				return fmt.Errorf("%s: %w", arch, err)
 			}
@@ -152,14 +152,16 @@ func (r *release) build(p *program) error {
 	return nil
 }
 
-// buildEtcdctl compiles etcd's client, at the version in etcdctl/go.mod.
-func (r *release) buildEtcdctl(p *program) error {
-	p.etcdctl = filepath.Join(r.work, "etcdctl-"+p.arch)
-	cmd := exec.Command("go", "build", "-trimpath", "-ldflags=-s -w", "-o", p.etcdctl, "go.etcd.io/etcd/etcdctl/v3")
-	cmd.Dir = filepath.Join(r.root, "manifests/packages/etcdctl")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+p.arch)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("go build of etcdctl: %w\n%s", err, out)
+// buildEtcdTools compiles etcd's tools, at the version in etcdctl/go.mod.
+func (r *release) buildEtcdTools(p *program) error {
+	for name, path := range map[string]*string{"etcdctl": &p.etcdctl, "etcdutl": &p.etcdutl} {
+		*path = filepath.Join(r.work, name+"-"+p.arch)
+		cmd := exec.Command("go", "build", "-trimpath", "-ldflags=-s -w", "-o", *path, "go.etcd.io/etcd/"+name+"/v3")
+		cmd.Dir = filepath.Join(r.root, "manifests/packages/etcdctl")
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=linux", "GOARCH="+p.arch)
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("go build of %s: %w\n%s", name, err, out)
+		}
 	}
 	return nil
 }

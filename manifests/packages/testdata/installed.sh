@@ -66,6 +66,14 @@ pebbledash snapshot restore /tmp/snapshot.db --data-dir=/var/lib/pebbledash/data
 systemctl start pebbledash
 [[ $(value) == v2 ]]
 
+# It also opens one from the package's etcdutl.
+/usr/lib/pebbledash/etcd --version
+systemctl stop pebbledash
+rm -r /var/lib/pebbledash/data
+/usr/lib/pebbledash/etcdutl snapshot restore /tmp/snapshot.db --data-dir=/var/lib/pebbledash/data
+systemctl start pebbledash
+[[ $(value) == v2 ]]
+
 # Removing the package stops the member, and keeps the data.
 remove
 [[ $(systemctl is-active pebbledash-backup) != active ]]

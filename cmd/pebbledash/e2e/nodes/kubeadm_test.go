@@ -118,6 +118,7 @@ func (l *lab) upgrade() {
 func (l *lab) revert() {
 	l.setImageTag("")
 	l.on(1, until("kubectl -n kube-system exec etcd-n1 -- etcdctl version"))
+	l.on(1, "kubectl -n kube-system exec etcd-n1 -- etcdutl version")
 	back := l.blocks(kubeadmPage, "Back to etcd")
 	l.on(1, back[0])
 	l.onAll(back[1])
