@@ -133,7 +133,7 @@ vulncheck: ## look for known vulnerabilities in the libraries
 COUNT ?= 1
 SHORT_LOGS ?= 0
 KUBE = PEBBLEDASH_KUBE=1 $(SUITE) $(E2E)/kube
-sequence kill outages faults: export PEBBLEDASH_SEED ?= new
+sequence kill outages faults conversions: export PEBBLEDASH_SEED ?= new
 
 manifests: build
 	bin=$$($(E2E)/kube/programs.sh); cd manifests/test && PATH=$$PATH:$$bin $(TEST) -count=1
@@ -147,6 +147,10 @@ sequence: build peers
 	$(SUITE) $(E2E)/sequence -ops $(or $(OPS),10000) -seed $(or $(SEED),0)
 older-etcd: build peers
 	$(E2E)/snapshot/older.sh $(TESTFLAGS)
+conversions: build peers
+	$(SUITE) $(E2E)/convert -run 'TestPasts|TestPowerCut' -pasts $(or $(PASTS),40) -cuts 0
+envtest: build
+	bin=$$($(E2E)/kube/programs.sh); cd $(E2E)/envtest && KUBEBUILDER_ASSETS=$$bin TEST_ASSET_ETCD=$(CURDIR)/bin/pebbledash $(SUITE)
 kill: build
 	PEBBLEDASH_KILLS=$(or $(KILLS),50) $(SUITE) $(E2E)/crash
 outages: build
