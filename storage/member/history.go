@@ -31,6 +31,8 @@ type keyHistory struct {
 
 	// store is nil if the member keeps no history.
 	store *history.Store
+	// erasedPurge is the number up to which the purger has carried out all purges in the history store.
+	erasedPurge atomic.Int64
 	// auditLog is set by OpenAuditLog.
 	auditLog atomic.Pointer[auditlog.Log]
 }

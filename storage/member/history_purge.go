@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"math"
 	"slices"
 	"strconv"
@@ -15,12 +16,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// purgesTable has a row for each purge, so that a member that is down learns of it later. A row's key is the purge's
-// number in decimal, and its value is a [purge] as JSON. The number is the version of the table that added the row.
+// purgesTable has a row for each purge, for members that are down, or that return with an old copy of their history.
+// A row's key is the purge's number in decimal, and its value is a [purge] as JSON. The number is the version of the
+// table that added the row.
 // This is part of the file format, and should not be changed.
 const purgesTable = "purges"
 
-// maxPurges limits the purges that some member has yet to finish.
+// maxPurges limits the rows of purgesTable. The oldest row makes room, if all members have finished its purge.
 const maxPurges = 256
 
 // ErrTooManyPurges means that a purge was refused, because too many earlier ones are unfinished.
@@ -28,12 +30,78 @@ var ErrTooManyPurges = errors.New("pebbledash: too many purges are unfinished; s
 
 // A purge erases the values of some keys' old versions, up to a revision.
 type purge struct {
+	number   int64
 	Revision int64       `json:"revision"`
 	Spans    []mvcc.Span `json:"spans"`
 }
 
 func (p *purge) covers(key []byte, rev int64) bool {
 	return rev <= p.Revision && slices.ContainsFunc(p.Spans, func(s mvcc.Span) bool { return s.Contains(key) })
+}
+
+// purgeList holds purges, the oldest first.
+type purgeList []purge
+
+func decodePurges(rows map[string][]byte) (all purgeList, err error) {
+	for key, row := range rows {
+		var one purge
+		one.number, err = strconv.ParseInt(key, 10, 64)
+		if err := errors.Join(err, json.Unmarshal(row, &one)); err != nil {
+			return nil, fmt.Errorf("the record of purge %q is malformed: %w", key, err)
+		}
+		all = append(all, one)
+	}
+	slices.SortFunc(all, func(a, b purge) int { return cmp.Compare(a.number, b.number) })
+	return all, nil
+}
+
+// after returns the purges that follow the given number. If the row of one is gone, it may have named any key, so the
+// next purge covers all keys.
+func (all purgeList) after(number int64) (later purgeList) {
+	for _, one := range all {
+		if one.number > number+1 {
+			one.Spans = []mvcc.Span{mvcc.SpanOf([]byte{0}, []byte{0})}
+		}
+		if one.number > number {
+			later, number = append(later, one), one.number
+		}
+	}
+	return later
+}
+
+func (all purgeList) covers(key []byte, rev int64) bool {
+	return slices.ContainsFunc(all, func(one purge) bool { return one.covers(key, rev) })
+}
+
+// pendingPurges returns the purges whose values may still be in the history store.
+func (kh *keyHistory) pendingPurges() (purgeList, error) {
+	erased := kh.erasedPurge.Load()
+	version, rows, err := kh.records.get(purgesTable)
+	if err != nil || version <= erased {
+		return nil, err
+	}
+	all, err := decodePurges(rows)
+	return all.after(erased), err
+}
+
+// PurgedAt returns, for each span, the revision of the last recorded purge that named exactly this span, or 0.
+func (m *Member) PurgedAt(ctx context.Context, spans []mvcc.Span) ([]int64, error) {
+	_, rows, err := m.LinearizableRecords(ctx, purgesTable)
+	if err != nil {
+		return nil, err
+	}
+	all, err := decodePurges(rows)
+	bySpan := map[[2]string]int64{}
+	for _, one := range all {
+		for _, s := range one.Spans {
+			bySpan[[2]string{string(s.Key), string(s.End)}] = one.Revision
+		}
+	}
+	revisions := make([]int64, len(spans))
+	for i, s := range spans {
+		revisions[i] = bySpan[[2]string{string(s.Key), string(s.End)}]
+	}
+	return revisions, err
 }
 
 // PurgeProgress tells how far a member has come with the purges. Its JSON is part of the protocol between members.
@@ -59,7 +127,7 @@ func (m *Member) Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.
 	if _, err := m.Do(ctx, &evaluate.Compact{Revision: revision}, checked); err != nil && !errors.Is(err, mvcc.ErrCompacted) {
 		return 0, 0, err
 	}
-	row, err := json.Marshal(purge{revision, spans})
+	row, err := json.Marshal(purge{Revision: revision, Spans: spans})
 	if err != nil {
 		return 0, 0, err
 	}
@@ -70,7 +138,7 @@ func (m *Member) Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.
 		}
 		var writes []mvcc.RecordWrite
 		for key := range rows {
-			if n, err := strconv.ParseInt(key, 10, 64); err == nil && n <= finished {
+			if n, err := strconv.ParseInt(key, 10, 64); err == nil && n <= min(finished, version+1-maxPurges) {
 				writes = append(writes, mvcc.RecordWrite{Key: key})
 			}
 		}

@@ -103,6 +103,10 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	if err != nil {
 		return err
 	}
+	purges, err := kh.pendingPurges()
+	if err != nil {
+		return err
+	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
 	// The header tells the client how far back the history reaches. Once the header is sent, the request fails if a
@@ -187,7 +191,11 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 				if !w.shows(i) {
 					continue
 				}
-				if err := emit(&w.versions[i]); err != nil {
+				v := &w.versions[i]
+				if v.replaced && !v.Tombstone && purges.covers(v.Key, v.Rev.Main) {
+					v.Value = []byte(history.PurgedValue)
+				}
+				if err := emit(v); err != nil {
 					return err
 				}
 			}

@@ -71,7 +71,8 @@ func (p *purger) serveProgress() ([]byte, error) { return json.Marshal(p.progres
 // loop carries out the purges in purgesTable that this member has not finished.
 func (p *purger) loop(ctx context.Context) {
 	p.finished.Store(p.readNumber(""))
-	p.historyErased = p.readNumber(historyName)
+	p.historyErased = max(p.readNumber(historyName), p.finished.Load())
+	p.history.erasedPurge.Store(p.historyErased)
 	for delay := minPurgeRetryDelay; ctx.Err() == nil; {
 		changed := p.records.changed.wait()
 		p.failure.Store(nil)
@@ -96,19 +97,12 @@ func (p *purger) loop(ctx context.Context) {
 
 // finish carries out all unfinished purges in the given version of purgesTable.
 func (p *purger) finish(ctx context.Context, version int64, rows map[string][]byte) error {
-	var pending []purge
-	for key, row := range rows {
-		var one purge
-		number, err := strconv.ParseInt(key, 10, 64)
-		if err := errors.Join(err, json.Unmarshal(row, &one)); err != nil {
-			return fmt.Errorf("the record of purge %q is malformed: %w", key, err)
-		}
-		if number <= p.finished.Load() {
-			continue
-		}
-		if number > p.historyErased {
-			pending = append(pending, one)
-		}
+	all, err := decodePurges(rows)
+	if err != nil {
+		return err
+	}
+	pending := all.after(p.historyErased)
+	for _, one := range all.after(p.finished.Load()) {
 		// The compaction takes effect only when all groups have caught up. Until then no scrub is pending.
 		for slices.ContainsFunc(p.backend.replicas, func(r *replica) bool { return r.store.Compacted() < one.Revision }) {
 			if p.sleep(ctx, p.cfg.TickInterval); ctx.Err() != nil {
@@ -134,7 +128,7 @@ func (p *purger) finish(ctx context.Context, version int64, rows map[string][]by
 		}
 		return err
 	}
-	err := errors.Join(
+	err = errors.Join(
 		step(&p.historyErased, func(ctx context.Context) error { return p.eraseInHistory(ctx, version, pending) }),
 		step(&p.stateErased, p.eraseInState), step(&p.logsErased, p.eraseInLogs), p.checkNothingAside())
 	if err != nil {
@@ -179,7 +173,7 @@ func (p *purger) checkNothingAside() error {
 	return nil
 }
 
-func (p *purger) eraseInHistory(ctx context.Context, version int64, pending []purge) error {
+func (p *purger) eraseInHistory(ctx context.Context, version int64, pending purgeList) error {
 	if err := p.cfg.FS.RemoveAll(p.backend.dir.HistoryDir() + history.DamagedSuffix); err != nil || p.cfg.History == nil {
 		return err
 	}
@@ -187,12 +181,10 @@ func (p *purger) eraseInHistory(ctx context.Context, version int64, pending []pu
 	if store == nil {
 		return errors.New("the member's history has failed; see its log, and restart it")
 	}
-	err := store.Purge(ctx, func(key []byte, rev int64) bool {
-		return slices.ContainsFunc(pending, func(one purge) bool { return one.covers(key, rev) })
-	})
-	if err != nil {
+	if err := store.Purge(ctx, pending.covers); err != nil {
 		return err
 	}
+	p.history.erasedPurge.Store(version)
 	return p.writeNumber(historyName, version)
 }
 
