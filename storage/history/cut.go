@@ -2,6 +2,7 @@ package history
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // The history is divided into ten-minute periods, called slots. It normally frees space by deleting a whole slot, which
@@ -28,12 +30,20 @@ func cutTarget(maxBytes int64) int64 { return maxBytes - maxBytes/4 }
 // cut is a plan to free space by deleting the oldest versions from one ten-minute period of the history.
 type cut struct {
 	slot slot
-	// class is the index of the [class] to which the cut is restricted, or -1 if the cut applies to all keys. A class
+	// class is the index of the [class] to which the cut is restricted, or allClasses. A class
 	// is a set of keys that share age and size limits.
 	class int
 	// targetBytes is the approximate size on disk to which the cut shrinks the selected data.
 	targetBytes int64
+	// isFair is set if the cut applies to the largest control planes in all slots (see [Store.cutLargest]).
+	isFair bool
+	// root, if set, restricts the cut to one control plane.
+	root string
+	// fraction, if set, is the part of the selected data to delete. It takes the place of targetBytes.
+	fraction float64
 }
+
+const allClasses = -1
 
 // bounds returns the ranges of Pebble keys from which c will delete old versions. Each lies within one section
 // (see keyRange.section).
@@ -43,6 +53,13 @@ func (c *cut) bounds(st *Store) (all []engine.Range) {
 			continue
 		}
 		lower, upper := st.rangeBounds(c.slot, at)
+		if c.root != "" {
+			lower = slices.MaxFunc([][]byte{lower, c.slot.versionsKey(nil, []byte(c.root))}, engine.Compare)
+			upper = slices.MinFunc([][]byte{upper, c.slot.versionsKey(nil, []byte(route.PathEnd(c.root)))}, engine.Compare)
+			if engine.Compare(lower, upper) >= 0 {
+				continue
+			}
+		}
 		if n := len(all); n > 0 && bytes.Equal(all[n-1].Upper, lower) && p.section == st.trimRanges[at-1].section {
 			all[n-1].Upper = upper
 		} else {
@@ -57,17 +74,11 @@ func (c *cut) bounds(st *Store) (all []engine.Range) {
 //
 // REQUIRES: st.trimMu is held.
 func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
-	histogram, disk, all := sizeHistogram{buckets: map[int64]int64{}}, int64(0), c.bounds(st)
-	err = st.do(func() error {
-		for _, r := range all {
-			n, err := st.db.EstimateDiskUsage(r.Lower, r.Upper)
-			if err != nil {
-				return err
-			}
-			disk += int64(n)
-		}
-		return nil
-	})
+	if c.isFair {
+		return st.cutLargest(ctx, c.class, c.targetBytes)
+	}
+	histogram, all := sizeHistogram{buckets: map[int64]int64{}}, c.bounds(st)
+	disk, err := st.estimate(all)
 	if err != nil {
 		return false, err
 	}
@@ -94,7 +105,7 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 		err := st.finishCut(ctx, all)
 		return err == nil, err
 	}
-	rev := histogram.cutRevision(1 - float64(c.targetBytes)/float64(max(disk, 1)))
+	rev := histogram.cutRevision(cmp.Or(c.fraction, 1-float64(c.targetBytes)/float64(max(disk, 1))))
 	if rev > st.cfg.Closed() {
 		st.awaitedRev = rev
 		return false, errBehind
@@ -142,6 +153,9 @@ func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return st.do(func() error {
 		st.writeMu.Lock()
 		defer st.writeMu.Unlock()
+		if c.root != "" {
+			return st.noteMissingInPlanes(c.slot, revTime, c.class, c.root)
+		}
 		return st.noteMissing(c.slot, revTime, func(class int) bool { return c.class < 0 || class == c.class }, rev)
 	})
 }

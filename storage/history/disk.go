@@ -24,6 +24,25 @@ func (st *Store) diskUsage() (uint64, error) {
 	return st.db.EstimateDiskUsage(engine.AppendPrefix([]byte{tableVersions}), engine.AppendPrefix([]byte{tableVersions + 1}))
 }
 
+// estimate returns the approximate size of some ranges on disk.
+func (st *Store) estimate(ranges []engine.Range) (int64, error) {
+	var sum int64
+	err := st.do(func() error {
+		for _, r := range ranges {
+			n, err := st.db.EstimateDiskUsage(r.Lower, r.Upper)
+			if err != nil {
+				return err
+			}
+			sum += int64(n)
+		}
+		return nil
+	})
+	if err != nil {
+		return 0, err
+	}
+	return sum, nil
+}
+
 // rangeBytes estimates the size of [lower, upper) on disk. It returns 0 if the range has no rows, even if the range
 // lies within a block of other rows. A nonzero size would make Trim try forever to shrink the range.
 func (st *Store) rangeBytes(lower, upper []byte) (uint64, error) {

@@ -25,6 +25,7 @@
 //	read.go        reads of versions
 //	trim.go        deletion of whole slots by age or size, and its background loop (Store.Run)
 //	cut.go         partial deletion of a large slot
+//	fair.go        deletion from the control planes that hold the most
 //	purge.go       erasure of chosen values from all files
 //	usage.go       the size of each resource's history
 //	disk.go        the total size on disk, and checks of the free space
@@ -43,6 +44,7 @@
 //	key                                     value
 //	'c' group (2)  from (8)                 an interval of revisions with a complete history (coverage.go)
 //	'd' class                               the time up to which the class was trimmed, in Unix milliseconds (8)
+//	'd' prefix of keys                      the same, for the keys of one control plane
 //	'j' group (2)  from (8)                 obsolete
 //	's' slot (4)  resource @revision.group  size statistics, as varints (see Usage)
 //	'v' slot (4)  user key @main.sub        one version of the key, encoded as in storage/mvcc

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // PurgedValue replaces the value of a purged version. It looks like an encrypted value, so that the commands of older
@@ -20,6 +21,12 @@ const PurgedValue = "k8s:enc:purged:v1:none:"
 //
 // Purge rewrites all versions, because an expired value can stay in the file of any of its former neighbours.
 func (st *Store) Purge(ctx context.Context, isPurged func(key []byte, rev int64) bool) error {
+	erase := func(v *mvcc.Version, row []byte) ([]byte, bool) {
+		if !v.Tombstone && isPurged(v.Key, v.Rev.Main) {
+			row = slices.Concat(row[:len(row)-len(v.Value)], []byte(PurgedValue)) // The value is the row's last field.
+		}
+		return row, true
+	}
 	end := engine.AppendPrefix([]byte{tableVersions + 1})
 	for lower := engine.AppendPrefix([]byte{tableVersions}); !bytes.Equal(lower, end); {
 		// Rewrite one slot at a time, to need little disk space and to let scrubs run in between.
@@ -33,7 +40,12 @@ func (st *Store) Purge(ctx context.Context, isPurged func(key []byte, rev int64)
 		}
 		st.mu.Unlock()
 		st.trimMu.Lock()
-		err := st.do(func() error { return st.rewrite(ctx, in, isPurged) })
+		err := st.do(func() error {
+			st.writeMu.Lock()
+			defer st.writeMu.Unlock()
+			clear(st.slotSizes)
+			return st.rewriteLocked(ctx, in, erase)
+		})
 		st.trimMu.Unlock()
 		if err != nil {
 			return fmt.Errorf("history: cannot rewrite the old versions: %w", err)
@@ -43,10 +55,10 @@ func (st *Store) Purge(ctx context.Context, isPurged func(key []byte, rev int64)
 	return st.do(func() error { return st.db.AwaitDeletions(ctx) })
 }
 
-// rewrite atomically replaces the versions in a range with copies in new files.
-func (st *Store) rewrite(ctx context.Context, in engine.Range, isPurged func(key []byte, rev int64) bool) error {
-	st.writeMu.Lock()
-	defer st.writeMu.Unlock()
+// rewriteLocked atomically replaces the versions in a range with edited copies in new files.
+//
+// REQUIRES: st.writeMu is held.
+func (st *Store) rewriteLocked(ctx context.Context, in engine.Range, edit func(v *mvcc.Version, row []byte) (edited []byte, keep bool)) error {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: in.Lower, UpperBound: in.Upper})
 	if err != nil {
 		return err
@@ -62,10 +74,10 @@ func (st *Store) rewrite(ctx context.Context, in engine.Range, isPurged func(key
 		if err != nil {
 			return err
 		}
-		if !v.Tombstone && isPurged(v.Key, v.Rev.Main) {
-			row = slices.Concat(row[:len(row)-len(v.Value)], []byte(PurgedValue)) // The value is the row's last field.
+		if row, keep := edit(&v, row); keep {
+			return w.add(at, v.Key, v.Rev, row)
 		}
-		return w.add(at, v.Key, v.Rev, row)
+		return nil
 	}
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		err = cmp.Or(ctx.Err(), copyRow())

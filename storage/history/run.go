@@ -115,6 +115,9 @@ func (st *Store) ingestRun(g mvcc.GroupID, done Interval, r *run) error {
 	if len(r.paths) > 0 {
 		st.addSlots(r.slots)
 		maps.DeleteFunc(st.emptied, func(at slotClass, _ bool) bool { return slices.Contains(r.slots, at.slot) })
+		for _, s := range r.slots {
+			delete(st.slotSizes, s)
+		}
 		if err := st.db.Ingest(context.Background(), r.paths); err != nil {
 			return fmt.Errorf("history: cannot add old versions of keys to the database: %w", err)
 		}

@@ -5,10 +5,13 @@ import (
 	"encoding/binary"
 	"fmt"
 	"maps"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // tableStartTimes records how far back the history reaches. It has one row for each resource with its own retention
@@ -16,6 +19,8 @@ import (
 // missing. If the history is disabled, all versions are missing, so the row holds a time in the far future.
 //
 // A resource keeps its row when it returns to the default limits, because its deleted versions remain missing.
+//
+// A row whose name begins with a slash belongs to Store.planeStartTimes.
 
 // readStartTimes loads st.startTimes from tableStartTimes.
 func (st *Store) readStartTimes() error {
@@ -27,7 +32,11 @@ func (st *Store) readStartTimes() error {
 		if ms := binary.BigEndian.Uint64(row); ms > 0 {
 			t = time.UnixMilli(int64(ms))
 		}
-		st.startTimes[string(key[1:len(key)-1])] = t
+		if name := string(key[1 : len(key)-1]); strings.HasPrefix(name, "/") {
+			st.planeStartTimes[name] = t
+		} else {
+			st.startTimes[name] = t
+		}
 		return nil
 	})
 }
@@ -77,6 +86,14 @@ func (st *Store) updateStartTimes() error {
 		}
 	}
 	st.startTimes = after
+	for prefix, t := range st.planeStartTimes {
+		if t.After(now) && now.Year() >= minYear {
+			st.planeStartTimes[prefix] = now
+			if err := setStartTime(batch, prefix, now); err != nil {
+				return err
+			}
+		}
+	}
 	return batch.Commit(engine.Sync)
 }
 
@@ -87,6 +104,7 @@ func (st *Store) updateStartTimes() error {
 //
 // REQUIRES: st.writeMu is held.
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
+	delete(st.slotSizes, s)
 	batch := st.db.NewBatch()
 	defer func() { _ = batch.Close() }()
 	updated := map[string]time.Time{}
@@ -115,9 +133,44 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	st.mu.Unlock()
 	st.SlotTrims.Add(1)
 	for name := range updated {
-		st.maybeWarnOfShortHistory(st.classes.all[st.classes.byName[name]], until)
+		st.maybeWarnOfShortHistory(st.classes.all[st.classes.byName[name]], cmp.Or(name, "*"), until)
 	}
 	return nil
+}
+
+// noteMissingInPlanes is like noteMissing, for one class or allClasses in the control planes with the given roots. It
+// keeps the size statistics, which all control planes share.
+//
+// REQUIRES: st.writeMu is held.
+func (st *Store) noteMissingInPlanes(s slot, until time.Time, class int, roots ...string) error {
+	delete(st.slotSizes, s)
+	batch := st.db.NewBatch()
+	defer func() { _ = batch.Close() }()
+	c := st.classes.all[max(class, 0)]
+	for _, prefix := range roots {
+		if c.name != "" && prefix != noPlane {
+			prefix += c.name + "/"
+		}
+		st.mu.Lock()
+		start := slices.MaxFunc([]time.Time{st.planeStartTimes[prefix], until}, time.Time.Compare)
+		st.planeStartTimes[prefix] = start
+		st.mu.Unlock()
+		if err := setStartTime(batch, prefix, start); err != nil {
+			return err
+		}
+		st.maybeWarnOfShortHistory(c, strings.Replace(prefix, noPlane, Other, 1), start)
+	}
+	st.SlotTrims.Add(1)
+	return batch.Commit(engine.Sync)
+}
+
+// overlaps reports whether span may have keys of an entry in st.planeStartTimes.
+func (st *Store) overlaps(prefix string, span mvcc.Span) bool {
+	if prefix != noPlane {
+		return string(span.Key) < route.PathEnd(prefix) && (span.End == nil || string(span.End) > prefix)
+	}
+	root := newPlaneRoots(st.classes.planes).of(span.Key)
+	return root == noPlane || span.End == nil || string(span.End) > route.PathEnd(root)
 }
 
 // shortWarningInterval is the least time between two warnings that the history is short.
@@ -126,12 +179,12 @@ const shortWarningInterval = time.Hour
 // maybeWarnOfShortHistory warns if a class has been trimmed to less than half of its retention.
 //
 // REQUIRES: st.writeMu is held.
-func (st *Store) maybeWarnOfShortHistory(c class, start time.Time) {
+func (st *Store) maybeWarnOfShortHistory(c class, name string, start time.Time) {
 	now := st.cfg.Clock.Now()
 	if holds := max(now.Sub(start), 0); c.keeps() && holds < c.Retention/2 && now.Sub(st.lastShortWarning) >= shortWarningInterval {
 		st.lastShortWarning = now
 		st.cfg.Logger.Warn("the history holds much less time than its retention; raise its size limit, or free disk space",
-			"resource", cmp.Or(c.name, "*"), "holds", holds.Round(time.Second), "retention", c.Retention, "max_bytes", min(c.MaxBytes, st.MaxBytes()))
+			"resource", name, "holds", holds.Round(time.Second), "retention", c.Retention, "max_bytes", min(c.MaxBytes, st.MaxBytes()))
 	}
 }
 
@@ -166,6 +219,11 @@ func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	for name, t := range st.startTimes {
 		if _, hasOwnLimits := st.classes.byName[name]; !hasOwnLimits && name != "" && st.cfg.Limits.keeps() && st.classes.touches(name, span) {
 			advanceSince(t, st.cfg.Limits)
+		}
+	}
+	for prefix, t := range st.planeStartTimes {
+		if t.After(since) && st.overlaps(prefix, span) {
+			since = t
 		}
 	}
 	return since, ok

@@ -84,6 +84,8 @@ type Store struct {
 	// emptied holds the classes that are known to have no versions in a slot. With many control planes, looking again
 	// at every Trim would be costly. It is guarded by writeMu.
 	emptied map[slotClass]bool
+	// slotSizes caches the results of measureSlot. It is guarded by writeMu.
+	slotSizes map[slot]*slotSizes
 
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
@@ -96,6 +98,9 @@ type Store struct {
 	// startTimes maps a resource name to the time at which its history starts. Older versions may have been deleted.
 	// The entry for "" stands for the resources with default limits.
 	startTimes map[string]time.Time
+	// planeStartTimes is like startTimes, for the trims of single control planes. It is keyed by a prefix of keys that
+	// ends with a slash, or by noPlane.
+	planeStartTimes map[string]time.Time
 	// cachedSlots is the list of the ten-minute time slots that may hold versions, oldest first. It is copied on write.
 	cachedSlots []slot
 
@@ -136,7 +141,7 @@ func Open(cfg Config) (*Store, error) {
 func newStore(cfg Config) *Store {
 	return &Store{
 		cfg: cfg, classes: newClasses(cmp.Or(cfg.Planes, route.NewPlanes(cfg.Prefix)), cfg.Limits, cfg.Resources),
-		startTimes: map[string]time.Time{},
+		startTimes: map[string]time.Time{}, planeStartTimes: map[string]time.Time{}, slotSizes: map[slot]*slotSizes{},
 		breaker: engine.NewBreaker(func(err error) error {
 			cfg.Logger.Error("the history has failed; the member runs without a history until the next restart", "error", err)
 			return fmt.Errorf("%w: %w", ErrFailed, err)

@@ -112,9 +112,12 @@ func (st *Store) planClassTrim(slots []slot, firstKept []slot, class int, maxByt
 			n += int64(size)
 		}
 		if n > bytesLeft {
+			if st.isShared() {
+				return &cut{slot: slots[i], class: class, targetBytes: cutTarget(maxBytes), isFair: true}, nil
+			}
 			if targetBytes := bytesLeft - (maxBytes - cutTarget(maxBytes)); isLarge(n, maxBytes) && targetBytes > 0 {
 				firstKept[class] = slots[i]
-				return &cut{slots[i], class, targetBytes}, nil
+				return &cut{slot: slots[i], class: class, targetBytes: targetBytes}, nil
 			}
 			firstKept[class] = slots[i] + 1
 			return nil, nil
@@ -196,12 +199,15 @@ func (st *Store) trimToTotalLimit(ctx context.Context, slots, firstKept []slot, 
 			return nil, nil
 		}
 		if hasSpace && !skipCut {
+			if st.isShared() {
+				return &cut{slot: s, class: allClasses, targetBytes: cutTarget(maxBytes), isFair: true}, nil
+			}
 			n, err := st.db.EstimateDiskUsage(s.bounds())
 			if err != nil {
 				return nil, err
 			}
 			if targetBytes := int64(n) - (int64(used) - cutTarget(maxBytes)); isLarge(int64(n), maxBytes) && targetBytes > 0 {
-				return &cut{s, -1, targetBytes}, nil
+				return &cut{slot: s, class: allClasses, targetBytes: targetBytes}, nil
 			}
 		}
 		// Delete the whole period. Reset skipCut, because it applies only to the first period.
