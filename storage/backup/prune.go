@@ -25,7 +25,7 @@ const DefaultOtherLines = 7 * 24 * time.Hour
 
 // PruneOptions configures [Repository.PruneWith].
 type PruneOptions struct {
-	// Retention is applied to each cluster's backups separately. It may be zero if Discard is set.
+	// Retention is applied to each cluster's backups separately. It may be zero if something is discarded.
 	Retention Retention
 	// OtherLines is how long a line must go without a backup before a later line counts as its replacement. Lines that
 	// overlap in time never replace each other.
@@ -34,6 +34,11 @@ type PruneOptions struct {
 	Line string
 	// Discard names a line to remove completely.
 	Discard string
+	// DiscardUnreadable removes the backups whose manifests are damaged or need another key. Without it, such a backup
+	// prevents all pruning.
+	DiscardUnreadable bool
+	// DryRun only reports what would be removed.
+	DryRun bool
 }
 
 // Prune removes the backups that the rule does not keep. It then removes the files and segments that are no longer
@@ -47,7 +52,7 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (PruneResult, er
 // PruneWith is like Prune, but has options for a repository with several lines.
 func (r *Repository) PruneWith(ctx context.Context, opts PruneOptions) (p PruneResult, err error) {
 	rule := opts.Retention
-	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || min(rule.Within, opts.OtherLines) < 0 || rule == (Retention{}) && opts.Discard == "" {
+	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || min(rule.Within, opts.OtherLines) < 0 || rule == (Retention{}) && opts.Discard == "" && !opts.DiscardUnreadable {
 		return p, errors.New("the --keep flags must not be negative, and at least one must be positive")
 	}
 	// If this process stalls, its lock on a bucket can expire, and another process can start a backup while Prune is
@@ -57,11 +62,17 @@ func (r *Repository) PruneWith(ctx context.Context, opts PruneOptions) (p PruneR
 	//  2. Keep each cluster's last finished backup, because the concurrent backup may reuse its files.
 	//  3. Keep the files that interrupted backups have left behind since the last finished backup, because the
 	//     concurrent backup may reuse them.
-	c, unneeded, lock, err := r.listAndLock(ctx)
+	c, unneeded, lock, err := r.listAndLock(ctx, opts.DryRun)
 	if err != nil {
 		return p, err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
+	remove := func(names []string) error {
+		if opts.DryRun {
+			return nil
+		}
+		return r.remove(ctx, lock, names)
+	}
 	kept, err := c.selectKept(opts, unneeded)
 	if err != nil {
 		return p, fmt.Errorf("nothing was removed: %w", err)
@@ -89,7 +100,7 @@ func (r *Repository) PruneWith(ctx context.Context, opts PruneOptions) (p PruneR
 	for _, s := range slices.Backward(expired) {
 		segments, segmentBytes = append(segments, s.object()), segmentBytes+s.Size
 	}
-	if err := r.remove(ctx, lock, segments); err != nil {
+	if err := remove(segments); err != nil {
 		return p, err
 	}
 	p.Files, p.Bytes = len(segments), segmentBytes
@@ -99,19 +110,22 @@ func (r *Repository) PruneWith(ctx context.Context, opts PruneOptions) (p PruneR
 		unneeded[s.object()] = Object{Size: s.Size}
 	}
 	// Durably remove the manifests first. Otherwise a power failure could leave a manifest whose files are gone.
-	if err := r.remove(ctx, lock, manifests); err != nil {
+	if err := remove(manifests); err != nil {
 		return p, err
 	}
 	p.Removed = removed
 	// Begin with the oldest files, because a write-once bucket may still protect the recent ones.
 	files := slices.Sorted(maps.Keys(unneeded))
 	slices.SortStableFunc(files, func(a, b string) int { return unneeded[a].Modified.Compare(unneeded[b].Modified) })
-	if err := r.remove(ctx, lock, files); err != nil {
+	if err := remove(files); err != nil {
 		return p, err
 	}
 	for _, o := range unneeded {
 		p.Files++
 		p.Bytes += o.Size
+	}
+	if opts.DryRun {
+		return p, nil
 	}
 	records, err := c.expiredRehearsals(ctx)
 	return p, errors.Join(err, r.remove(ctx, lock, records), r.writeError(r.store.Clean(ctx)))
@@ -119,7 +133,7 @@ func (r *Repository) PruneWith(ctx context.Context, opts PruneOptions) (p PruneR
 
 // selectKept is like [Retention.keeps], but treats each cluster separately.
 func (c *Catalog) selectKept(opts PruneOptions, stored map[string]Object) (map[string]bool, error) {
-	if err := c.checkPrunable(opts.Retention); err != nil {
+	if err := c.checkPrunable(opts.DiscardUnreadable); err != nil {
 		return nil, err
 	}
 	if opts.Discard != "" {
@@ -152,7 +166,7 @@ func (c *Catalog) selectKept(opts PruneOptions, stored map[string]Object) (map[s
 
 // listAndLock lists the stored files, reads the catalog, and then locks the repository for a Prune. It returns ErrInUse
 // if a backup was added or removed in the meantime.
-func (r *Repository) listAndLock(ctx context.Context) (c *Catalog, stored map[string]Object, lock Lock, err error) {
+func (r *Repository) listAndLock(ctx context.Context, isDryRun bool) (c *Catalog, stored map[string]Object, lock Lock, err error) {
 	before, err := r.IDs(ctx)
 	if err == nil {
 		stored, err = r.storedFiles(ctx)
@@ -160,7 +174,9 @@ func (r *Repository) listAndLock(ctx context.Context) (c *Catalog, stored map[st
 	if err == nil {
 		c, err = r.Catalog(ctx)
 	}
-	if err == nil {
+	if err == nil && isDryRun {
+		lock, err = r.Lock(ctx, ToRead)
+	} else if err == nil {
 		lock, err = r.Lock(ctx, ToPrune)
 	}
 	if err != nil {
@@ -184,21 +200,24 @@ func (c *Catalog) isAfterNewestBackup(name string) bool {
 }
 
 // checkPrunable returns an error if a Prune might remove something that is needed.
-func (c *Catalog) checkPrunable(rule Retention) error {
+func (c *Catalog) checkPrunable(discardUnreadable bool) error {
 	if c.vanishedErr != nil {
 		// A manifest appeared in the listing, but reading it returned "not found". The failure may be temporary, so
 		// stop rather than delete that backup's files as unused.
 		return c.vanishedErr
 	}
+	ownNames := ownNamesPattern()
 	for _, id := range c.IDs {
-		err, n := c.Damaged[id], len(c.Backups)
-		if errors.Is(err, ErrNeedsUpgrade) { // A newer release may still be adding segments to this backup.
+		switch err := c.Damaged[id]; {
+		case errors.Is(err, ErrNeedsUpgrade): // A newer release may still be adding segments to this backup.
 			return fmt.Errorf("%w; prune with the newer binary, or stop the backup jobs that use it and remove this backup's manifest", err)
-		}
-		// An unreadable backup might be intact, but encrypted with a different key. Refuse to prune if the retention
-		// rule might keep this backup. Its age is unknown, so any age-based rule might keep it.
-		if err != nil && (rule != Retention{Last: rule.Last} || rule.Last == 0 || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
-			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
+		case err == nil, len(c.Backups) > 0 && (discardUnreadable || !ownNames.MatchString(manifestName(id))):
+		case len(c.Backups) == 0:
+			return fmt.Errorf("%w; no backup can be read, so check the key file, or take a new backup first", err)
+		default:
+			// The backup might be another cluster's only one, with a different key. Any file might belong to it.
+			return fmt.Errorf("%w; add its key to the key file, or delete all %d unreadable backups with "+
+				"\"pebbledash backup prune --discard-unreadable\"", err, len(c.Damaged))
 		}
 	}
 	return nil

@@ -37,13 +37,17 @@ func TestPruneWithoutOneKey(t *testing.T) {
 	require.NoError(t, err)
 	check(t, with(first), other.ID, content{"x": "1"})
 
-	for _, rule := range []backup.Retention{{Last: 2}, {Within: time.Hour}, {Last: 1, Weekly: 4}} {
+	for _, rule := range []backup.Retention{{Last: 1}, {Last: 2}, {Within: time.Hour}, {Last: 1, Weekly: 4}} {
 		_, err = open(t, with(first)).Prune(t.Context(), rule)
 		require.ErrorContains(t, err, "nothing was removed", rule)
 	}
-	check(t, with(added), m.ID, content{"x": "1"})
-	p, err := prune(t.Context(), with(first), 1)
+	planned, err := open(t, with(first)).PruneWith(t.Context(), backup.PruneOptions{DiscardUnreadable: true, DryRun: true})
 	require.NoError(t, err)
+	check(t, with(added), m.ID, content{"x": "1"})
+	p, err := open(t, with(first)).PruneWith(t.Context(), backup.PruneOptions{DiscardUnreadable: true})
+	require.NoError(t, err)
+	require.Equal(t, planned, p)
+	check(t, with(first), other.ID, content{"x": "1"})
 	require.Equal(t, []string{m.ID}, p.Removed)
 }
 
