@@ -26,7 +26,7 @@ func ControlPlanes(ctx context.Context, file *snapshot.File, configured route.Pr
 		planes.Observe(v.Key)
 		return nil
 	})
-	return planes.Seen(), err
+	return planes.Actual(planes.Seen()...), err
 }
 
 var errRoutesMiss = errors.New("the destination's raft groups would stay empty")

@@ -20,9 +20,11 @@ const (
 	MarkerPath = "namespaces/kube-system"
 	// MaxPlanes limits the control planes that a [Planes] lists.
 	MaxPlanes = 4096
-	// maxPrefixBytes and maxPrefixSegments limit the prefix of a control plane that no flag names.
-	maxPrefixBytes    = 256
+	// MaxPrefixBytes and maxPrefixSegments limit the prefix of a control plane that no flag names.
+	MaxPrefixBytes    = 256
 	maxPrefixSegments = 4
+	// maxDeeperPrefixes limits what [Planes.Actual] returns for one control plane.
+	maxDeeperPrefixes = 16
 )
 
 // Planes is the set of the control planes in a store. A prefix belongs to a control plane if it matches the member's
@@ -42,6 +44,9 @@ type Planes struct {
 type planeSet struct {
 	// byRoot is keyed by Prefix.Root.
 	byRoot map[string]Prefix
+	// marked maps a control plane that matches a pattern to the prefixes at or below it that have a marker. Its
+	// own marker displaces all others.
+	marked map[Prefix][]Prefix
 	// hasUnconfigured is set if a control plane does not match --etcd-prefix.
 	hasUnconfigured bool
 	version         int64
@@ -50,7 +55,7 @@ type planeSet struct {
 // NewPlanes returns the control planes of an empty store. Its argument is a result of [ParsePattern].
 func NewPlanes(configured Prefix) *Planes {
 	ps := &Planes{configured: configured, isPattern: configured.IsPattern()}
-	ps.set.Store(&planeSet{byRoot: map[string]Prefix{}})
+	ps.set.Store(&planeSet{byRoot: map[string]Prefix{}, marked: map[Prefix][]Prefix{}})
 	return ps
 }
 
@@ -82,9 +87,24 @@ func (ps *Planes) All() []Prefix {
 	return all
 }
 
+// Actual returns the --etcd-prefix of the kube-apiservers that write to the given control planes. That is a control
+// plane's own prefix, unless the members' pattern is too short, as /* is for /team-a/registry.
+//
+// Such a deeper prefix is no control plane of its own, because a tenant could then multiply its quota.
+func (ps *Planes) Actual(planes ...Prefix) (all []Prefix) {
+	s := ps.set.Load()
+	for _, p := range planes {
+		if all = append(all, s.marked[p]...); len(s.marked[p]) == 0 {
+			all = append(all, p)
+		}
+	}
+	slices.Sort(all)
+	return all
+}
+
 // rootLen returns the length of the root of the listed control plane that contains key, or 0.
 func (s *planeSet) rootLen(key []byte) int {
-	for i, c := range key[:min(len(key), maxPrefixBytes)] {
+	for i, c := range key[:min(len(key), MaxPrefixBytes)] {
 		if c == '/' && s.byRoot[string(key[:i+1])] != "" {
 			return i + 1
 		}
@@ -136,6 +156,44 @@ func (ps *Planes) ResourcePath(key []byte) []byte {
 
 // Observe learns from a key that exists in the store. It is cheap unless the key reveals a new control plane.
 func (ps *Planes) Observe(key []byte) {
+	ps.maybeAddPlane(key)
+	if ps.isPattern && bytes.HasSuffix(key, []byte("/"+MarkerPath)) {
+		ps.maybeAddMarker(key[:len(key)-len(MarkerPath)])
+	}
+}
+
+// maybeAddMarker notes that the given root has a marker.
+func (ps *Planes) maybeAddMarker(root []byte) {
+	plane, p := prefixOfRoot(root[:ps.configured.rootLen(root)]), prefixOfRoot(root)
+	isNew := func(s *planeSet) bool {
+		known := s.marked[plane]
+		return plane != "" && s.byRoot[plane.Root()] != "" && (p == plane || len(known) < maxDeeperPrefixes) && !slices.ContainsFunc(known, p.isWithin)
+	}
+	if !ps.mayBeRoot(root) || !isNew(ps.set.Load()) {
+		return
+	}
+	ps.update(func(s *planeSet) {
+		if isNew(s) {
+			others := slices.DeleteFunc(slices.Clone(s.marked[plane]), func(inner Prefix) bool { return inner.isWithin(p) })
+			s.marked[plane] = append(others, p)
+		}
+	})
+}
+
+func (p Prefix) isWithin(outer Prefix) bool { return strings.HasPrefix(p.Root(), outer.Root()) }
+
+// mayBeRoot reports whether the beginning of a key can be the root of a control plane.
+func (ps *Planes) mayBeRoot(root []byte) bool {
+	p := prefixOfRoot(root)
+	if len(root) > MaxPrefixBytes || !isPlain(string(p)) || path.Join("/", string(p)) != string(p) || len(p.Root()) != len(root) {
+		return false
+	}
+	// The key may be an object in a store for single resources, which has no marker of its own.
+	name := path.Base(string(p))
+	return ps.configured.Matches(p) || name != "secrets" && !slices.Contains(EphemeralResources(), name)
+}
+
+func (ps *Planes) maybeAddPlane(key []byte) {
 	n := 0
 	if ps.isPattern {
 		n = ps.configured.rootLen(key)
@@ -146,16 +204,10 @@ func (ps *Planes) Observe(key []byte) {
 			return
 		}
 	}
-	if s := ps.set.Load(); n == 0 || n > maxPrefixBytes || len(s.byRoot) >= MaxPlanes || s.rootLen(key[:n]) > 0 {
+	if s := ps.set.Load(); n == 0 || len(s.byRoot) >= MaxPlanes || s.rootLen(key[:n]) > 0 || !ps.mayBeRoot(key[:n]) {
 		return
 	}
 	p := prefixOfRoot(key[:n])
-	if !isPlain(string(p)) || path.Join("/", string(p)) != string(p) || len(p.Root()) != n {
-		return
-	}
-	if name := path.Base(string(p)); !ps.configured.Matches(p) && (name == "secrets" || slices.Contains(EphemeralResources(), name)) {
-		return // The key is an object in a store for single resources, which has no marker of its own.
-	}
 	ps.update(func(s *planeSet) {
 		if root := p.Root(); s.rootLen(key[:n]) == 0 {
 			maps.DeleteFunc(s.byRoot, func(inner string, _ Prefix) bool { return strings.HasPrefix(inner, root) })
@@ -166,14 +218,17 @@ func (ps *Planes) Observe(key []byte) {
 
 // Forget removes a control plane that has no keys left.
 func (ps *Planes) Forget(p Prefix) {
-	ps.update(func(s *planeSet) { delete(s.byRoot, p.Root()) })
+	ps.update(func(s *planeSet) {
+		delete(s.byRoot, p.Root())
+		delete(s.marked, p)
+	})
 }
 
 func (ps *Planes) update(change func(*planeSet)) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	old := ps.set.Load()
-	s := &planeSet{byRoot: maps.Clone(old.byRoot), version: old.version + 1}
+	s := &planeSet{byRoot: maps.Clone(old.byRoot), marked: maps.Clone(old.marked), version: old.version + 1}
 	change(s)
 	for root := range s.byRoot {
 		s.hasUnconfigured = s.hasUnconfigured || ps.configured.rootLen([]byte(root)) != len(root)
@@ -201,7 +256,8 @@ func (ps *Planes) Discover(firstKey func(mvcc.Span) ([]byte, error)) error {
 			return err
 		}
 		ps.Observe(marker)
-		if ps.set.Load().rootLen([]byte(folder)) > 0 || strings.Count(folder, "/") > maxPrefixSegments {
+		// A pattern may be too short, so go on below a control plane that has no marker.
+		if marker != nil && ps.set.Load().rootLen([]byte(folder)) > 0 || strings.Count(folder, "/") > maxPrefixSegments {
 			continue
 		}
 		rest := mvcc.Span{Key: []byte(folder), End: []byte(PathEnd(folder))}

@@ -2,6 +2,7 @@ package route_test
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"regexp"
@@ -20,7 +21,7 @@ import (
 func TestRecognition(t *testing.T) {
 	for _, c := range []struct {
 		configured route.Prefix
-		keys, want string // M stands for the marker.
+		keys, want string // M stands for the marker. The actual prefixes follow a colon, if they differ.
 	}{
 		{"/registry", "/registry/pods/a/b x", ""},
 		{"/registry", "/kubernetes.io/M /a/b/c/d/M /a/b/c/e/f/M", "/a/b/c/d, /kubernetes.io"},
@@ -29,7 +30,8 @@ func TestRecognition(t *testing.T) {
 		{"/registry", "/registry/secrets/M /registry/events/M", ""},
 		{"/registry", "/M /configmaps/M", "/"},
 		{"/registry", "//M /../M /<b>/M a/M /*/M", ""},
-		{"/*", "/a/pods/x /a/configmaps/M /b/x /c", "/a, /b"},
+		{"/*", "/a/pods/x /a/configmaps/M /a/M /b/x /c", "/a, /b"},
+		{"/*", "/a/r/M /a/r/configmaps/M /a/s/t/M /b/events/M", "/a, /b: /a/r, /a/s/t, /b"},
 		{"/c/*/r", "/c/a/r/x /c/a/other /c/b/x /k/M", "/c/a/r, /k"},
 	} {
 		keys := slices.Sorted(strings.FieldsSeq(strings.ReplaceAll(c.keys, "M", route.MarkerPath)))
@@ -45,7 +47,9 @@ func TestRecognition(t *testing.T) {
 			return nil, nil
 		}))
 		for _, planes := range []*route.Planes{forward, backward, discovered} {
-			require.Equal(t, c.want, route.Summarize(planes.Seen()), c.keys)
+			seen, actual, _ := strings.Cut(c.want, ": ")
+			require.Equal(t, seen, route.Summarize(planes.Seen()), c.keys)
+			require.Equal(t, cmp.Or(actual, seen), route.Summarize(planes.Actual(planes.Seen()...)), c.keys)
 			for _, p := range planes.Seen() {
 				require.Equal(t, p.Root()+"pods/", string(planes.ResourcePath([]byte(p.Join("pods/a/b")))))
 			}
