@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net/http"
 	"regexp"
 	"slices"
@@ -27,7 +28,13 @@ type Keys struct {
 // Load reads the file of kube-apiserver's --encryption-provider-config. Connections to KMS plugins stay open until ctx
 // is done.
 func Load(ctx context.Context, path string) (*Keys, error) {
+	if strings.Contains(path, "providers") && strings.ContainsAny(path, "\n{") {
+		return nil, errors.New("the value must be the name of a file, not its content")
+	}
 	config, err := encryptionconfig.LoadEncryptionConfig(ctx, path, false, "pebbledash")
+	if unreadable, ok := errors.AsType[*fs.PathError](err); ok {
+		return nil, unreadable
+	}
 	if err != nil {
 		return nil, withoutContent(err)
 	}
@@ -39,17 +46,18 @@ func Load(ctx context.Context, path string) (*Keys, error) {
 	return k, nil
 }
 
-var (
-	// quotedFile matches the place at which the decoder quotes the whole file.
-	quotedFile = regexp.MustCompile(`(?s) in '.*`)
-	// secretField matches a key in a dump of the parsed configuration.
-	secretField = regexp.MustCompile(`(?i)(secret"?: ?"?)[A-Za-z0-9+/=]{16,}`)
-)
+// harmless matches the parts of k8s.io/apiserver's errors that cannot come from a key: positions, and fixed phrases.
+var harmless = regexp.MustCompile(strings.Join([]string{
+	`line \d+`,
+	`resources\[\d+\](\.(resources|providers|aescbc|aesgcm|secretbox|identity|kms|keys|name|secret|endpoint|timeout|apiVersion|cachesize)\b(\[\d+\])?)*`,
+	`(unknown|duplicate) field`, `(Required|Invalid|Unsupported|Duplicate) value`, `'(Kind|apiVersion)' is missing`,
+	`secrets must be base64 encoded`, `secret is not of the expected length`, `more than one provider`, `KMSv1 is deprecated`,
+}, "|"))
 
-// withoutContent removes the keys that k8s.io/apiserver quotes in some of its errors.
+// withoutContent rebuilds an error from its harmless parts. The rest may quote any piece of the file, in any encoding.
 func withoutContent(err error) error {
-	text := quotedFile.ReplaceAllString(err.Error(), "; the file must be an EncryptionConfiguration")
-	return errors.New(secretField.ReplaceAllString(text, "${1}..."))
+	parts := append([]string{"the file is not a valid EncryptionConfiguration"}, harmless.FindAllString(err.Error(), 8)...)
+	return errors.New(strings.Join(parts, ": ") + "; compare it with kube-apiserver's file (details are hidden, because they may quote keys)")
 }
 
 // Decrypt returns the plain form of an encrypted value. The key must be the one in the store, because most providers

@@ -102,3 +102,29 @@ func TestErrorsHideKeys(t *testing.T) {
 		require.NotContains(t, err.Error(), rightKey[:20])
 	}
 }
+
+func TestNoTypoRevealsKey(t *testing.T) {
+	refused := 0
+	for _, valid := range []string{
+		head + resources(`aescbc: {keys: [{name: k, secret: "`+rightKey+`"}]}`),
+		head + "resources:\n- resources: [secrets]\n  providers:\n  - aesgcm:\n      keys:\n      - name: k\n        secret: " + rightKey + "\n",
+	} {
+		for i := range valid {
+			for _, typo := range []string{"", " ", "\n", ":", " *", `"`, "{"} {
+				if _, err := load(t, valid[:i]+typo+valid[i+1:]); err != nil {
+					refused++
+					for j := range len(rightKey) - 4 {
+						require.NotContains(t, err.Error(), rightKey[j:j+4])
+					}
+				}
+			}
+		}
+		_, err := Load(t.Context(), valid)
+		require.ErrorContains(t, err, "not its content")
+	}
+	require.Greater(t, refused, 1000)
+	_, err := load(t, head+resources("aescbc: {keys: [{name: k, secret:"+rightKey+"}]}"))
+	require.ErrorContains(t, err, "unknown field: resources[0].providers[0].aescbc.keys[0].secret")
+	_, err = Load(t.Context(), filepath.Join(t.TempDir(), "missing"))
+	require.ErrorIs(t, err, os.ErrNotExist)
+}
