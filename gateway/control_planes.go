@@ -20,8 +20,17 @@ func (s *controlPlanesServer) List(ctx context.Context, _ *historypb.ListControl
 		return nil, toGRPC(err)
 	}
 	resp := &historypb.ListControlPlanesResponse{Configured: string(s.cfg.Planes.Configured()), Routed: s.cfg.Routes.EtcdPrefix() != ""}
-	for _, p := range by.ControlPlanes(s.cfg.Planes.Seen()) {
+	for _, p := range by.ControlPlanes(s.cfg.Planes.Actual(s.cfg.Planes.Seen()...)) {
 		resp.Prefixes = append(resp.Prefixes, string(p))
 	}
 	return resp, nil
+}
+
+// TenantOf implements admission.Config.TenantOf. All callers without valid credentials count as one tenant.
+func (s *Server) TenantOf(ctx context.Context) (name string, isTenant bool) {
+	by, err := s.users.TryIdentify(ctx)
+	if err != nil {
+		return "", true
+	}
+	return by.User(), users.Admin(by) != nil
 }

@@ -83,6 +83,7 @@
 //	migration_records.go   the stored state of migrations, and the errors for writes during a migration
 //
 //	quota.go               space quotas, which raise the NOSPACE alarm
+//	quota_service.go       the Quotas service
 //	corruption_check.go    periodic comparison of the members, which raises the CORRUPT alarm
 //	stall_guard.go         the time limit for a client that has stopped reading or sending
 //	copy_limit.go          the time limit for a whole backup or snapshot

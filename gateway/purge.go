@@ -23,6 +23,7 @@ const maxPurgeBytes = 32 << 10
 type Purger interface {
 	Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.TableVersion) (number, revision int64, err error)
 	PurgeProgress(ctx context.Context) []member.PurgeProgress
+	PurgedAt(ctx context.Context, spans []mvcc.Span) ([]int64, error)
 }
 
 // purgeServer serves the Purge service.
@@ -47,12 +48,9 @@ func (s *purgeServer) Start(ctx context.Context, r *historypb.StartPurgeRequest)
 	case len(r.Ranges) == 0 || proto.Size(r) > maxPurgeBytes:
 		return nil, status.Errorf(codes.InvalidArgument, "pebbledash: a purge needs at least one key, and at most %d KiB of keys", maxPurgeBytes>>10)
 	}
-	var spans []mvcc.Span
-	for _, keys := range r.Ranges {
-		if len(keys.GetKey()) == 0 {
-			return nil, rpctypes.ErrGRPCEmptyKey
-		}
-		spans = append(spans, mvcc.SpanOf(keys.Key, keys.RangeEnd))
+	spans, err := toPurgeSpans(r.Ranges)
+	if err != nil {
+		return nil, err
 	}
 	resp := &historypb.StartPurgeResponse{}
 	err = s.users.Write(ctx, by, users.Admin, func(checked evaluate.TableVersion) (err error) {
@@ -71,15 +69,34 @@ func (s *purgeServer) Start(ctx context.Context, r *historypb.StartPurgeRequest)
 	return resp, nil
 }
 
+func toPurgeSpans(ranges []*historypb.KeyRange) (spans []mvcc.Span, err error) {
+	for _, keys := range ranges {
+		if len(keys.GetKey()) == 0 {
+			return nil, rpctypes.ErrGRPCEmptyKey
+		}
+		spans = append(spans, mvcc.SpanOf(keys.Key, keys.RangeEnd))
+	}
+	return spans, nil
+}
+
 // Progress tells how far each member has come with the purges.
-func (s *purgeServer) Progress(ctx context.Context, _ *historypb.PurgeProgressRequest) (*historypb.PurgeProgressResponse, error) {
+func (s *purgeServer) Progress(ctx context.Context, r *historypb.PurgeProgressRequest) (*historypb.PurgeProgressResponse, error) {
 	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
 	if s.cfg.Purger == nil {
 		return nil, unimplemented("purging is not enabled on this server")
 	}
+	spans, err := toPurgeSpans(r.Ranges)
+	if err != nil {
+		return nil, err
+	}
 	resp := &historypb.PurgeProgressResponse{}
+	if len(spans) > 0 {
+		if resp.PurgedAt, err = s.cfg.Purger.PurgedAt(ctx, spans); err != nil {
+			return nil, toGRPC(err)
+		}
+	}
 	for _, p := range s.cfg.Purger.PurgeProgress(ctx) {
 		resp.Members = append(resp.Members, &historypb.MemberPurgeProgress{Name: p.Name, Finished: p.Finished, Problem: p.Problem})
 	}

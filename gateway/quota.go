@@ -1,10 +1,14 @@
 package gateway
 
 import (
+	"context"
+	"errors"
 	"fmt"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/pebbledash/pebbledash/gateway/controlplanes"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -19,10 +23,13 @@ const (
 	keyOverhead   = 256
 )
 
-// PlaneQuotas is the part of *controlplanes.Meter that writes use.
+// PlaneQuotas is the part of *controlplanes.Meter that the gateway uses.
 type PlaneQuotas interface {
 	Admits(op evaluate.Op, bytes int64) bool
 	CountRefusal(op evaluate.Op, bytes int64)
+	Reserve(op evaluate.Op, valueOf controlplanes.ValueFunc) (controlplanes.Reservation, error)
+	Reload(records controlplanes.RecordsFunc) error
+	Quotas() []*historypb.Quota
 }
 
 // allGroups is the set of all groups.
@@ -52,19 +59,68 @@ func (w *writer) cost(op evaluate.Op, groups mvcc.GroupSet) int64 {
 	return 0
 }
 
-// refusal returns an error if an alarm or a quota forbids a write. It also returns the alarm to raise, if any. It does
-// not block.
+// refusal returns an error if an alarm or a quota might forbid a write, so that [writer.reserve] must decide. It also
+// returns the alarm to raise, if any. It does not block.
 func (w *writer) refusal(op evaluate.Op) (raise *alarm.Alarm, err error) {
-	n, now := w.cost(op, allGroups), w.alarms.current.Load()
+	n := w.cost(op, allGroups)
+	if w.needsReservation(op, n) {
+		return nil, rpctypes.ErrGRPCNoSpace
+	}
+	return w.storeRefusal(op, n)
+}
+
+func (w *writer) needsReservation(op evaluate.Op, bytes int64) bool {
+	return w.cfg.PlaneQuotas != nil && !w.cfg.PlaneQuotas.Admits(op, bytes)
+}
+
+// reserve checks the alarms and all quotas, and raises an alarm if needed. After a success, the caller must release the
+// reservation when the write has ended.
+func (w *writer) reserve(ctx context.Context, op evaluate.Op) (r controlplanes.Reservation, err error) {
+	n := w.cost(op, allGroups)
+	raise, refused := w.storeRefusal(op, n)
+	if refused != nil && raise == nil {
+		return r, refused
+	}
+	if w.needsReservation(op, n) {
+		r, err = w.cfg.PlaneQuotas.Reserve(op, func(key []byte) ([]byte, error) { return w.currentValue(ctx, key) })
+	}
+	// The last twentieth of the store is for the control planes that keep to their quotas.
+	if quota := w.cfg.QuotaBytes; r.UsesHeadroom && (raise != nil || quota > 0 && w.store.Bytes()+n > quota-quota/20) {
+		err = controlplanes.ErrFull
+	}
+	switch {
+	case errors.Is(err, controlplanes.ErrFull):
+		// Raise no alarm: it would fail the health checks that all control planes share.
+		w.cfg.PlaneQuotas.CountRefusal(op, n)
+		err = rpctypes.ErrGRPCNoSpace
+	case err == nil && raise != nil:
+		w.alarms.raise(ctx, *raise)
+		err = refused
+	}
+	if err != nil {
+		r.Release()
+	}
+	return r, err
+}
+
+func (w *writer) currentValue(ctx context.Context, key []byte) ([]byte, error) {
+	res, err := w.store.Read(ctx, &evaluate.Range{Key: key}, false, evaluate.TableVersion{})
+	if err != nil || len(res.KVs) == 0 {
+		return nil, err
+	}
+	return res.KVs[0].Value, nil
+}
+
+// storeRefusal returns an error if an alarm, or the quota of the store or a group, forbids a write of n bytes. It also
+// returns the alarm to raise, if any.
+func (w *writer) storeRefusal(op evaluate.Op, n int64) (raise *alarm.Alarm, err error) {
+	now := w.alarms.current.Load()
 	switch {
 	case now.corrupt: // The alarm may have been raised while the write waited for a seat.
 		return nil, rpctypes.ErrGRPCCorrupt
 	case n == 0:
 		return nil, nil
 	case now.noSpace, now.groups != 0 && w.cost(op, now.groups) > 0:
-		return nil, rpctypes.ErrGRPCNoSpace
-	case w.cfg.PlaneQuotas != nil && !w.cfg.PlaneQuotas.Admits(op, n):
-		// Raise no alarm: it would fail the health checks that all control planes share.
 		return nil, rpctypes.ErrGRPCNoSpace
 	}
 	for g, quota := range w.groupQuotas {

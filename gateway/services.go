@@ -62,6 +62,7 @@ func (s *Server) registerServices() {
 		backuppb.RegisterBackupServer(g, &backupServer{serviceBase: base, stalls: s.stalls, changeSets: s.metrics.changeSets, rehearsal: s.metrics.rehearsal})
 		historypb.RegisterHistoryServer(g, s.history)
 		historypb.RegisterControlPlanesServer(g, &controlPlanesServer{serviceBase: base})
+		historypb.RegisterQuotasServer(g, &quotasServer{serviceBase: base})
 		historypb.RegisterPurgeServer(g, &purgeServer{serviceBase: base})
 		searchpb.RegisterSearchServer(g, s.search)
 		// As in etcd, the health service knows only the empty service name, which stands for the whole

@@ -141,15 +141,11 @@ func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may writeR
 // do checks the CORRUPT alarm and the quotas, and passes a write to the store. The caller must convert the error for
 // the client, with toGRPC.
 func (w *writer) do(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (res evaluate.Result, err error) {
-	if raise, err := w.refusal(op); err != nil {
-		if raise != nil {
-			w.alarms.raise(ctx, *raise)
-		}
-		if w.cfg.PlaneQuotas != nil {
-			w.cfg.PlaneQuotas.CountRefusal(op, w.cost(op, allGroups))
-		}
+	reservation, err := w.reserve(ctx, op)
+	if err != nil {
 		return res, err
 	}
+	defer reservation.Release()
 	res, err = w.store.Do(ctx, op, checked)
 	if errors.Is(err, evaluate.ErrMirroring) {
 		return res, migratingError(w.store)

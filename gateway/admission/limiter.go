@@ -47,6 +47,8 @@ type Config struct {
 	Planes *route.Planes
 	// OnRequest, if set, is called with the first key of each request that has one.
 	OnRequest func(key []byte)
+	// TenantOf, if set, names the caller of a request that must wait, unless the caller may use all keys. It must not block.
+	TenantOf func(context.Context) (name string, isTenant bool)
 	// MaxWait limits how long a request may wait for a seat. 0 means defaultMaxWait.
 	MaxWait time.Duration
 	// QuotaReached, if not nil, reports whether the store is out of quota. In that state, deletes and compactions are
@@ -86,6 +88,7 @@ type Limiter struct {
 	seed           maphash.Seed
 	planes         *route.Planes
 	onRequest      func(key []byte)
+	tenantOf       func(context.Context) (string, bool)
 	// gates holds the concurrency limit of each request [Class], or nil for a class without a limit.
 	gates    [numClasses]*gate
 	maxWidth int
@@ -109,7 +112,7 @@ func New(cfg Config) (*Limiter, error) {
 	l := &Limiter{
 		maxWait: cfg.MaxWait, clock: cfg.Clock, quotaReachedFn: cfg.QuotaReached, seed: maphash.MakeSeed(),
 		planes: cmp.Or(cfg.Planes, route.NewPlanes(cmp.Or(cfg.Prefix, route.DefaultEtcdPrefix))), onRequest: cfg.OnRequest,
-		other: &resource{name: otherName},
+		other: &resource{name: otherName}, tenantOf: cfg.TenantOf,
 	}
 	if l.maxWait <= 0 {
 		l.maxWait = defaultMaxWait
@@ -162,6 +165,12 @@ func (l *Limiter) arrivalOf(ctx context.Context, r *resource, req any) arrival {
 		// Give a control plane one flow. Otherwise it could fill all queues, by using many resources or addresses.
 		if root := l.planes.RootOf(l.classify("", req).key); len(root) > 0 {
 			a.flow = maphash.Bytes(l.seed, root)
+		}
+		// Permissions are checked later, so a tenant's key may be another tenant's.
+		if l.tenantOf != nil {
+			if name, ok := l.tenantOf(ctx); ok {
+				a.flow = maphash.String(l.seed, name)
+			}
 		}
 	}
 	if m, ok := req.(proto.Message); ok {

@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -20,4 +21,19 @@ func TestControlPlaneIsOneFlow(t *testing.T) {
 	require.Equal(t, flow("/a/pods/x", "192.0.2.1"), flow("/a/events/x", "192.0.2.2"))
 	require.Equal(t, Leases, l.classify("", put("/later/leases/n/x")).class)
 	require.Equal(t, Exempt, l.classify("", get("/later/health")).class)
+}
+
+func TestTenantIsOneFlowWithAnyKey(t *testing.T) {
+	planes := route.NewPlanes("/*")
+	planes.Observe([]byte("/a/x"))
+	planes.Observe([]byte("/b/x"))
+	var caller string
+	l := newLimiter(t, Config{Planes: planes, TenantOf: func(context.Context) (string, bool) { return caller, caller != "root" }})
+	flow := func(user, key string) uint64 {
+		caller = user
+		return l.arrivalOf(t.Context(), l.resourceOf([]byte(key)), put(key)).flow
+	}
+	require.Equal(t, flow("a", "/a/pods/x"), flow("a", "/b/pods/x"))
+	require.NotEqual(t, flow("b", "/b/pods/x"), flow("a", "/b/pods/x"))
+	require.NotEqual(t, flow("root", "/a/pods/x"), flow("root", "/b/pods/x"))
 }

@@ -1,7 +1,7 @@
 // Package controlplanes keeps the size, the load and the quota of each control plane in a store. route.Planes decides
 // which keys form a control plane.
 //
-// Each member counts for itself, and stores nothing. A [Meter] adds up the published changes. After each compaction it
+// Each member counts for itself, and stores no size. A [Meter] adds up the published changes. After each compaction it
 // measures the stored versions again, without reading their values.
 //
 // # Invariants
@@ -9,6 +9,8 @@
 //  1. A control plane is recognised before watchers see the change that reveals it, unless a raft snapshot brings it.
 //  2. A size counts all stored versions, as the store's quota does. It lacks the writes in flight, and it is too high
 //     between a compaction and the next measurement.
+//  3. Other writes cannot use up the headroom that a full control plane needs to delete objects, and deletions cannot
+//     use up the headroom for leases (headroom.go).
 //
 // All methods may be called concurrently.
 package controlplanes

@@ -83,7 +83,7 @@ func (m *Meter) measure(ctx context.Context, source Source) error {
 	for _, a := range accounts {
 		written[a] = a.writtenBytes.Load()
 	}
-	if configured := m.planes.Configured(); len(accounts) == 1 && len(m.quotas) == 0 && !configured.IsPattern() {
+	if configured := m.planes.Configured(); len(accounts) == 1 && !m.hasQuotas() && !configured.IsPattern() {
 		stored[accounts[configured.Root()]] = source.Bytes() // Spare an unshared store the scan.
 	} else if err := source.EachSize(ctx, func(key []byte, bytes int64) {
 		m.planes.Observe(key)
@@ -93,6 +93,10 @@ func (m *Meter) measure(ctx context.Context, source Source) error {
 	}
 	for a := range written {
 		a.offsetBytes.Store(stored[a] - written[a])
+		if !a.isMeasured || a.bytes() < a.overrunBytes.Load() {
+			a.isMeasured = true
+			a.overrunBytes.Store(a.bytes())
+		}
 		// Remember a deleted control plane while there is room, because the history may still have its keys.
 		if a.bytes() == 0 && m.planes.Count() > route.MaxPlanes/2 && a.prefix != m.planes.Configured() {
 			m.planes.Forget(a.prefix)

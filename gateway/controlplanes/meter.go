@@ -8,7 +8,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -34,7 +33,12 @@ type Usage struct {
 // account holds the counters of one control plane.
 type account struct {
 	prefix     route.Prefix
-	quotaBytes int64
+	quotaBytes atomic.Int64
+	// overrunBytes is a size that the control plane has reached without its headroom: through writes in flight, or before
+	// the quota applied. If it exceeds the quota, the headroom begins there.
+	overrunBytes atomic.Int64
+	// reservedBytes is the size of the writes in flight that hold a Reservation.
+	reservedBytes atomic.Int64
 	// writtenBytes is the size of all published changes.
 	writtenBytes atomic.Int64
 	// offsetBytes is the stored size minus writtenBytes, as of the last measurement.
@@ -43,6 +47,8 @@ type account struct {
 	requestsPerMinute          atomic.Int64
 	// sampledRequests is the count of requests when the rate was last updated. Only Meter.Run uses it.
 	sampledRequests int64
+	// isMeasured is set after the first measurement. Only Meter.Run uses it.
+	isMeasured bool
 }
 
 func (a *account) bytes() int64 { return max(0, a.offsetBytes.Load()+a.writtenBytes.Load()) }
@@ -58,20 +64,30 @@ type accountSet struct {
 type Meter struct {
 	next   revline.Sink
 	planes *route.Planes
-	quotas Quotas
+	// flagQuotas is the value of --control-plane-quota-bytes.
+	flagQuotas Quotas
+	// quotas holds flagQuotas, overridden by storedQuotas.
+	quotas atomic.Pointer[Quotas]
 	// missedEvents is set if changes have bypassed Publish since the last measurement.
 	missedEvents atomic.Bool
 
-	mu  sync.Mutex // serializes the writers of set. No other lock is taken while it is held
-	set atomic.Pointer[accountSet]
+	reserveMu sync.Mutex // makes the check and the growth of reservedBytes atomic. No other lock is taken while it is held
+
+	// mu guards storedQuotas, and serializes the writers of set and quotas. Its holder may read a table of records.
+	mu           sync.Mutex
+	storedQuotas Quotas
+	set          atomic.Pointer[accountSet]
 }
 
 // NewMeter returns a Meter. Its sizes are complete only once [Meter.Run] has measured the store.
 func NewMeter(planes *route.Planes, quotas Quotas, next revline.Sink) *Meter {
-	m := &Meter{next: next, planes: planes, quotas: quotas}
+	m := &Meter{next: next, planes: planes, flagQuotas: quotas}
+	m.quotas.Store(&quotas)
 	m.set.Store(&accountSet{planesVersion: -1})
 	return m
 }
+
+func (m *Meter) hasQuotas() bool { return len(*m.quotas.Load()) > 0 }
 
 // accounts returns an account for each known control plane, by root.
 func (m *Meter) accounts() map[string]*account {
@@ -85,7 +101,9 @@ func (m *Meter) accounts() map[string]*account {
 		return old.byRoot
 	}
 	for _, p := range m.planes.All() {
-		s.byRoot[p.Root()] = cmp.Or(old.byRoot[p.Root()], &account{prefix: p, quotaBytes: m.quotas.of(p)})
+		a := cmp.Or(old.byRoot[p.Root()], &account{prefix: p})
+		a.quotaBytes.Store(m.quotas.Load().of(p))
+		s.byRoot[p.Root()] = a
 	}
 	m.set.Store(s)
 	return s.byRoot
@@ -118,6 +136,9 @@ func (m *Meter) count(events []*mvccpb.Event) {
 		if a := m.accountOf(e.Kv.Key); a != nil {
 			a.changes.Add(1)
 			a.writtenBytes.Add(mvcc.ApproximateBytes(e.Kv.Key, e.Kv.Value))
+			if quota := a.quotaBytes.Load(); quota > 0 && a.bytes() > quota && e.Type == mvccpb.PUT && m.headroomOf(e.Kv.Key, e.Kv.Value, e.Kv.Version > 1) == noHeadroom {
+				a.overrunBytes.Store(a.bytes())
+			}
 		}
 	}
 }
@@ -129,44 +150,13 @@ func (m *Meter) CountRequest(key []byte) {
 	}
 }
 
-// Admits reports whether a write of the given size fits the quota of each control plane in which it may put a key.
-func (m *Meter) Admits(op evaluate.Op, bytes int64) bool {
-	return len(m.quotas) == 0 || m.fullAccount(op, bytes) == nil
-}
-
-// CountRefusal counts a refused write, if a control plane's quota is a reason.
-func (m *Meter) CountRefusal(op evaluate.Op, bytes int64) {
-	if a := m.fullAccount(op, bytes); a != nil {
-		a.refused.Add(1)
-	}
-}
-
-// fullAccount returns an account that has no room for a write, or nil.
-func (m *Meter) fullAccount(op evaluate.Op, bytes int64) *account {
-	switch op := op.(type) {
-	case *evaluate.Put:
-		if a := m.accountOf(op.Key); a != nil && a.quotaBytes > 0 && a.bytes()+bytes > a.quotaBytes {
-			return a
-		}
-	case *evaluate.Txn:
-		for _, branch := range [...][]evaluate.Op{op.Success, op.Failure} {
-			for _, inner := range branch {
-				if a := m.fullAccount(inner, bytes); a != nil {
-					return a
-				}
-			}
-		}
-	}
-	return nil
-}
-
 // Usage returns the usage of the control planes, the largest first.
 func (m *Meter) Usage() (all []Usage) {
 	accounts := m.accounts()
 	for _, a := range accounts {
 		// Leave out an unused --etcd-prefix, and control planes that were deleted.
 		if n := a.bytes(); n > 0 || len(accounts) == 1 {
-			all = append(all, Usage{a.prefix, n, a.quotaBytes, a.changes.Load(), a.requests.Load(), a.refused.Load(), a.requestsPerMinute.Load()})
+			all = append(all, Usage{a.prefix, n, a.quotaBytes.Load(), a.changes.Load(), a.requests.Load(), a.refused.Load(), a.requestsPerMinute.Load()})
 		}
 	}
 	slices.SortFunc(all, func(a, b Usage) int { return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Prefix, b.Prefix)) })

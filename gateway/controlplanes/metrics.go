@@ -1,8 +1,14 @@
 package controlplanes
 
-import "github.com/prometheus/client_golang/prometheus"
+import (
+	"cmp"
+	"slices"
 
-// maxReported limits the control planes that have time series. The largest ones are reported.
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// maxReported limits the control planes that have time series. Those near their quota come first, for the alerts, and
+// then the largest.
 const maxReported = 200
 
 func planeDesc(name, help string) *prometheus.Desc {
@@ -32,6 +38,13 @@ func (m *Meter) Collect(metrics chan<- prometheus.Metric) {
 	}
 	emit(descKnown, prometheus.GaugeValue, int64(m.planes.Count()))
 	all := m.Usage()
+	urgency := func(u Usage) float64 {
+		if u.QuotaBytes == 0 || u.Bytes < u.QuotaBytes/2 {
+			return 0
+		}
+		return float64(u.Bytes) / float64(u.QuotaBytes)
+	}
+	slices.SortStableFunc(all, func(a, b Usage) int { return cmp.Compare(urgency(b), urgency(a)) })
 	for _, u := range all[:min(len(all), maxReported)] {
 		prefix := string(u.Prefix)
 		emit(descBytes, prometheus.GaugeValue, u.Bytes, prefix)

@@ -3,9 +3,9 @@ package controlplanes
 import (
 	"errors"
 	"fmt"
-	"strconv"
 	"strings"
 
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -13,7 +13,7 @@ import (
 // entry. 0 means no quota.
 type Quotas map[route.Prefix]int64
 
-// ParseQuotas parses a list such as "1073741824,/large#4294967296".
+// ParseQuotas parses a list such as "1Gi,/large#4Gi".
 func ParseQuotas(text string) (Quotas, error) {
 	if strings.TrimSpace(text) == "" {
 		return nil, nil
@@ -25,9 +25,9 @@ func ParseQuotas(text string) (Quotas, error) {
 		if !isNamed {
 			number = item
 		}
-		n, err := strconv.ParseInt(strings.TrimSpace(number), 10, 64)
-		if name = strings.TrimSpace(name); err != nil || n < 0 || name == "" {
-			return nil, fmt.Errorf("%q is not a number of bytes or prefix#bytes, as in 1073741824,/large#4294967296", item)
+		n, err := bytesize.Parse(number)
+		if name = strings.TrimSpace(name); err != nil || name == "" {
+			return nil, fmt.Errorf("%q is not a size or prefix#size, as in 1Gi,/large#4Gi", item)
 		}
 		if isNamed {
 			if prefix, err = route.ParsePrefix(name); err != nil {

@@ -7,10 +7,10 @@ import (
 )
 
 func TestParseQuotas(t *testing.T) {
-	q, err := ParseQuotas(" 10, large/ # 20 ,/free#0")
+	q, err := ParseQuotas(" 10, large/ # 2Ki ,/free#0")
 	require.NoError(t, err)
-	require.Equal(t, []int64{10, 20, 0}, []int64{q.of("/any"), q.of("/large"), q.of("/free")})
-	for text, want := range map[string]string{"1Gi": "number of bytes", "-1": "number of bytes", "#1": "prefix#bytes", "1,2": "repeats", "/*#1": "pattern"} {
+	require.Equal(t, []int64{10, 2048, 0}, []int64{q.of("/any"), q.of("/large"), q.of("/free")})
+	for text, want := range map[string]string{"1Gx": "not a size", "-1": "not a size", "#1": "prefix#size", "1,2": "repeats", "/*#1": "pattern"} {
 		_, err := ParseQuotas(text)
 		require.ErrorContains(t, err, want)
 	}

@@ -844,7 +844,9 @@ func (x *StartPurgeResponse) GetRevision() int64 {
 }
 
 type PurgeProgressRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ranges asks whether these keys were purged before. Older members ignore it.
+	Ranges        []*KeyRange `protobuf:"bytes,1,rep,name=ranges,proto3" json:"ranges,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -879,9 +881,18 @@ func (*PurgeProgressRequest) Descriptor() ([]byte, []int) {
 	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{11}
 }
 
+func (x *PurgeProgressRequest) GetRanges() []*KeyRange {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
 type PurgeProgressResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Members       []*MemberPurgeProgress `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Members []*MemberPurgeProgress `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	// purged_at has, for each range of the request, the revision of the last purge of exactly that range, or 0.
+	PurgedAt      []int64 `protobuf:"varint,2,rep,packed,name=purged_at,json=purgedAt,proto3" json:"purged_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -919,6 +930,13 @@ func (*PurgeProgressResponse) Descriptor() ([]byte, []int) {
 func (x *PurgeProgressResponse) GetMembers() []*MemberPurgeProgress {
 	if x != nil {
 		return x.Members
+	}
+	return nil
+}
+
+func (x *PurgeProgressResponse) GetPurgedAt() []int64 {
+	if x != nil {
+		return x.PurgedAt
 	}
 	return nil
 }
@@ -983,6 +1001,257 @@ func (x *MemberPurgeProgress) GetProblem() string {
 		return x.Problem
 	}
 	return ""
+}
+
+type ListQuotasRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListQuotasRequest) Reset() {
+	*x = ListQuotasRequest{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListQuotasRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListQuotasRequest) ProtoMessage() {}
+
+func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListQuotasRequest.ProtoReflect.Descriptor instead.
+func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{14}
+}
+
+type ListQuotasResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// quotas has the default, and each control plane that has keys or a quota of its own, sorted by prefix.
+	Quotas        []*Quota `protobuf:"bytes,1,rep,name=quotas,proto3" json:"quotas,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListQuotasResponse) Reset() {
+	*x = ListQuotasResponse{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListQuotasResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListQuotasResponse) ProtoMessage() {}
+
+func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListQuotasResponse.ProtoReflect.Descriptor instead.
+func (*ListQuotasResponse) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *ListQuotasResponse) GetQuotas() []*Quota {
+	if x != nil {
+		return x.Quotas
+	}
+	return nil
+}
+
+type Quota struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// prefix is empty for the default.
+	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// quota_bytes is 0 if there is no quota.
+	QuotaBytes int64 `protobuf:"varint,2,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	UsedBytes  int64 `protobuf:"varint,3,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	// origin is "command", "flag" or "default".
+	Origin        string `protobuf:"bytes,4,opt,name=origin,proto3" json:"origin,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Quota) Reset() {
+	*x = Quota{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Quota) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Quota) ProtoMessage() {}
+
+func (x *Quota) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Quota.ProtoReflect.Descriptor instead.
+func (*Quota) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *Quota) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *Quota) GetQuotaBytes() int64 {
+	if x != nil {
+		return x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *Quota) GetUsedBytes() int64 {
+	if x != nil {
+		return x.UsedBytes
+	}
+	return 0
+}
+
+func (x *Quota) GetOrigin() string {
+	if x != nil {
+		return x.Origin
+	}
+	return ""
+}
+
+type SetQuotaRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// prefix is empty for the default.
+	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// quota_bytes is 0 for no quota.
+	QuotaBytes int64 `protobuf:"varint,2,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	// unset removes the stored quota instead.
+	Unset         bool `protobuf:"varint,3,opt,name=unset,proto3" json:"unset,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetQuotaRequest) Reset() {
+	*x = SetQuotaRequest{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetQuotaRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetQuotaRequest) ProtoMessage() {}
+
+func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetQuotaRequest.ProtoReflect.Descriptor instead.
+func (*SetQuotaRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *SetQuotaRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *SetQuotaRequest) GetQuotaBytes() int64 {
+	if x != nil {
+		return x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *SetQuotaRequest) GetUnset() bool {
+	if x != nil {
+		return x.Unset
+	}
+	return false
+}
+
+type SetQuotaResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetQuotaResponse) Reset() {
+	*x = SetQuotaResponse{}
+	mi := &file_gateway_historypb_history_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetQuotaResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetQuotaResponse) ProtoMessage() {}
+
+func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_historypb_history_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetQuotaResponse.ProtoReflect.Descriptor instead.
+func (*SetQuotaResponse) Descriptor() ([]byte, []int) {
+	return file_gateway_historypb_history_proto_rawDescGZIP(), []int{18}
 }
 
 var File_gateway_historypb_history_proto protoreflect.FileDescriptor
@@ -1051,21 +1320,42 @@ const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\trange_end\x18\x02 \x01(\fR\brangeEnd\"H\n" +
 	"\x12StartPurgeResponse\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x03R\x06number\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\x16\n" +
-	"\x14PurgeProgressRequest\"]\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"O\n" +
+	"\x14PurgeProgressRequest\x127\n" +
+	"\x06ranges\x18\x01 \x03(\v2\x1f.pebbledash.history.v1.KeyRangeR\x06ranges\"z\n" +
 	"\x15PurgeProgressResponse\x12D\n" +
-	"\amembers\x18\x01 \x03(\v2*.pebbledash.history.v1.MemberPurgeProgressR\amembers\"_\n" +
+	"\amembers\x18\x01 \x03(\v2*.pebbledash.history.v1.MemberPurgeProgressR\amembers\x12\x1b\n" +
+	"\tpurged_at\x18\x02 \x03(\x03R\bpurgedAt\"_\n" +
 	"\x13MemberPurgeProgress\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bfinished\x18\x02 \x01(\x03R\bfinished\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem2j\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\"\x13\n" +
+	"\x11ListQuotasRequest\"J\n" +
+	"\x12ListQuotasResponse\x124\n" +
+	"\x06quotas\x18\x01 \x03(\v2\x1c.pebbledash.history.v1.QuotaR\x06quotas\"w\n" +
+	"\x05Quota\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1f\n" +
+	"\vquota_bytes\x18\x02 \x01(\x03R\n" +
+	"quotaBytes\x12\x1d\n" +
+	"\n" +
+	"used_bytes\x18\x03 \x01(\x03R\tusedBytes\x12\x16\n" +
+	"\x06origin\x18\x04 \x01(\tR\x06origin\"`\n" +
+	"\x0fSetQuotaRequest\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1f\n" +
+	"\vquota_bytes\x18\x02 \x01(\x03R\n" +
+	"quotaBytes\x12\x14\n" +
+	"\x05unset\x18\x03 \x01(\bR\x05unset\"\x12\n" +
+	"\x10SetQuotaResponse2j\n" +
 	"\aHistory\x12_\n" +
 	"\bVersions\x12&.pebbledash.history.v1.VersionsRequest\x1a'.pebbledash.history.v1.VersionsResponse\"\x000\x012|\n" +
 	"\rControlPlanes\x12k\n" +
 	"\x04List\x12/.pebbledash.history.v1.ListControlPlanesRequest\x1a0.pebbledash.history.v1.ListControlPlanesResponse\"\x002\xd0\x01\n" +
 	"\x05Purge\x12^\n" +
 	"\x05Start\x12(.pebbledash.history.v1.StartPurgeRequest\x1a).pebbledash.history.v1.StartPurgeResponse\"\x00\x12g\n" +
-	"\bProgress\x12+.pebbledash.history.v1.PurgeProgressRequest\x1a,.pebbledash.history.v1.PurgeProgressResponse\"\x00B4Z2github.com/pebbledash/pebbledash/gateway/historypbb\x06proto3"
+	"\bProgress\x12+.pebbledash.history.v1.PurgeProgressRequest\x1a,.pebbledash.history.v1.PurgeProgressResponse\"\x002\xc1\x01\n" +
+	"\x06Quotas\x12]\n" +
+	"\x04List\x12(.pebbledash.history.v1.ListQuotasRequest\x1a).pebbledash.history.v1.ListQuotasResponse\"\x00\x12X\n" +
+	"\x03Set\x12&.pebbledash.history.v1.SetQuotaRequest\x1a'.pebbledash.history.v1.SetQuotaResponse\"\x00B4Z2github.com/pebbledash/pebbledash/gateway/historypbb\x06proto3"
 
 var (
 	file_gateway_historypb_history_proto_rawDescOnce sync.Once
@@ -1079,7 +1369,7 @@ func file_gateway_historypb_history_proto_rawDescGZIP() []byte {
 	return file_gateway_historypb_history_proto_rawDescData
 }
 
-var file_gateway_historypb_history_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_gateway_historypb_history_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_gateway_historypb_history_proto_goTypes = []any{
 	(*VersionsRequest)(nil),           // 0: pebbledash.history.v1.VersionsRequest
 	(*Moment)(nil),                    // 1: pebbledash.history.v1.Moment
@@ -1095,6 +1385,11 @@ var file_gateway_historypb_history_proto_goTypes = []any{
 	(*PurgeProgressRequest)(nil),      // 11: pebbledash.history.v1.PurgeProgressRequest
 	(*PurgeProgressResponse)(nil),     // 12: pebbledash.history.v1.PurgeProgressResponse
 	(*MemberPurgeProgress)(nil),       // 13: pebbledash.history.v1.MemberPurgeProgress
+	(*ListQuotasRequest)(nil),         // 14: pebbledash.history.v1.ListQuotasRequest
+	(*ListQuotasResponse)(nil),        // 15: pebbledash.history.v1.ListQuotasResponse
+	(*Quota)(nil),                     // 16: pebbledash.history.v1.Quota
+	(*SetQuotaRequest)(nil),           // 17: pebbledash.history.v1.SetQuotaRequest
+	(*SetQuotaResponse)(nil),          // 18: pebbledash.history.v1.SetQuotaResponse
 }
 var file_gateway_historypb_history_proto_depIdxs = []int32{
 	1,  // 0: pebbledash.history.v1.VersionsRequest.from:type_name -> pebbledash.history.v1.Moment
@@ -1103,20 +1398,26 @@ var file_gateway_historypb_history_proto_depIdxs = []int32{
 	4,  // 3: pebbledash.history.v1.VersionsResponse.versions:type_name -> pebbledash.history.v1.Version
 	5,  // 4: pebbledash.history.v1.Version.authors:type_name -> pebbledash.history.v1.Author
 	9,  // 5: pebbledash.history.v1.StartPurgeRequest.ranges:type_name -> pebbledash.history.v1.KeyRange
-	13, // 6: pebbledash.history.v1.PurgeProgressResponse.members:type_name -> pebbledash.history.v1.MemberPurgeProgress
-	0,  // 7: pebbledash.history.v1.History.Versions:input_type -> pebbledash.history.v1.VersionsRequest
-	6,  // 8: pebbledash.history.v1.ControlPlanes.List:input_type -> pebbledash.history.v1.ListControlPlanesRequest
-	8,  // 9: pebbledash.history.v1.Purge.Start:input_type -> pebbledash.history.v1.StartPurgeRequest
-	11, // 10: pebbledash.history.v1.Purge.Progress:input_type -> pebbledash.history.v1.PurgeProgressRequest
-	2,  // 11: pebbledash.history.v1.History.Versions:output_type -> pebbledash.history.v1.VersionsResponse
-	7,  // 12: pebbledash.history.v1.ControlPlanes.List:output_type -> pebbledash.history.v1.ListControlPlanesResponse
-	10, // 13: pebbledash.history.v1.Purge.Start:output_type -> pebbledash.history.v1.StartPurgeResponse
-	12, // 14: pebbledash.history.v1.Purge.Progress:output_type -> pebbledash.history.v1.PurgeProgressResponse
-	11, // [11:15] is the sub-list for method output_type
-	7,  // [7:11] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	9,  // 6: pebbledash.history.v1.PurgeProgressRequest.ranges:type_name -> pebbledash.history.v1.KeyRange
+	13, // 7: pebbledash.history.v1.PurgeProgressResponse.members:type_name -> pebbledash.history.v1.MemberPurgeProgress
+	16, // 8: pebbledash.history.v1.ListQuotasResponse.quotas:type_name -> pebbledash.history.v1.Quota
+	0,  // 9: pebbledash.history.v1.History.Versions:input_type -> pebbledash.history.v1.VersionsRequest
+	6,  // 10: pebbledash.history.v1.ControlPlanes.List:input_type -> pebbledash.history.v1.ListControlPlanesRequest
+	8,  // 11: pebbledash.history.v1.Purge.Start:input_type -> pebbledash.history.v1.StartPurgeRequest
+	11, // 12: pebbledash.history.v1.Purge.Progress:input_type -> pebbledash.history.v1.PurgeProgressRequest
+	14, // 13: pebbledash.history.v1.Quotas.List:input_type -> pebbledash.history.v1.ListQuotasRequest
+	17, // 14: pebbledash.history.v1.Quotas.Set:input_type -> pebbledash.history.v1.SetQuotaRequest
+	2,  // 15: pebbledash.history.v1.History.Versions:output_type -> pebbledash.history.v1.VersionsResponse
+	7,  // 16: pebbledash.history.v1.ControlPlanes.List:output_type -> pebbledash.history.v1.ListControlPlanesResponse
+	10, // 17: pebbledash.history.v1.Purge.Start:output_type -> pebbledash.history.v1.StartPurgeResponse
+	12, // 18: pebbledash.history.v1.Purge.Progress:output_type -> pebbledash.history.v1.PurgeProgressResponse
+	15, // 19: pebbledash.history.v1.Quotas.List:output_type -> pebbledash.history.v1.ListQuotasResponse
+	18, // 20: pebbledash.history.v1.Quotas.Set:output_type -> pebbledash.history.v1.SetQuotaResponse
+	15, // [15:21] is the sub-list for method output_type
+	9,  // [9:15] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_gateway_historypb_history_proto_init() }
@@ -1134,9 +1435,9 @@ func file_gateway_historypb_history_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_historypb_history_proto_rawDesc), len(file_gateway_historypb_history_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   19,
 			NumExtensions: 0,
-			NumServices:   3,
+			NumServices:   4,
 		},
 		GoTypes:           file_gateway_historypb_history_proto_goTypes,
 		DependencyIndexes: file_gateway_historypb_history_proto_depIdxs,

@@ -71,3 +71,22 @@ func (n *newestManager) add(name string, seconds int64) {
 		n.name, n.seconds = name, seconds
 	}
 }
+
+// HasDeletionTimestamp reports whether a value looks like an object that is being deleted. To be quick, it does not
+// parse JSON or CBOR, so a nested field of that name counts too.
+func HasDeletionTimestamp(value []byte) bool {
+	const metaDeletionTimestamp = 9
+	value, err := unframe(value)
+	switch {
+	case err != nil:
+		return false
+	case bytes.HasPrefix(value, protobufMagic):
+		_, field := find(value[len(protobufMagic):], unknownRaw)
+		_, field = find(field, objectMetadata)
+		_, field = find(field, metaDeletionTimestamp)
+		return len(field) > 0
+	case bytes.HasPrefix(value, cborMagic):
+		return bytes.Contains(value, []byte("deletionTimestamp"))
+	}
+	return bytes.Contains(value, []byte(`"deletionTimestamp":"`))
+}

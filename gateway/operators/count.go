@@ -40,6 +40,8 @@ type counter struct {
 	paths sync.Map
 	// tallies holds the result of the last successful count, by resource name. It must not be modified.
 	tallies atomic.Pointer[map[string]tally]
+	// planeTallies holds the same count for each control plane.
+	planeTallies atomic.Pointer[map[route.Prefix]map[string]tally]
 
 	// mu guards the fields below, and is held during a count.
 	mu          sync.Mutex
@@ -68,7 +70,7 @@ func (c *counter) load(context.Context) ([]object, error) {
 	if began.Before(c.nextCountAt) {
 		return copies(c.last), c.err
 	}
-	tallies, err := c.count(c.lifetime)
+	tallies, byPlane, err := c.count(c.lifetime)
 	now := c.clock.Now()
 	c.last, c.err = nil, err
 	if err != nil {
@@ -76,19 +78,45 @@ func (c *counter) load(context.Context) ([]object, error) {
 		c.nextCountAt = now.Add(countIntervalFactor * now.Sub(began))
 		return nil, err
 	}
-	all := map[string]tally{}
-	for path, t := range tallies {
-		r := &v1alpha1.StoredResource{Status: t.status}
-		r.Name = cmp.Or(search.ResourceName("/", path), route.OtherName)
-		c.paths.Store(r.Name, t.keyPrefix)
-		r.Status.CountedAt = metav1.NewTime(now.Truncate(time.Second))
-		r.Status.Namespaces, r.Status.FieldManagers = t.rankings()
-		c.last = append(c.last, r)
-		all[r.Name] = *t
+	all, planes := finish(tallies, now), map[route.Prefix]map[string]tally{}
+	for name, t := range all {
+		c.paths.Store(name, t.keyPrefix)
+		c.last = append(c.last, &v1alpha1.StoredResource{ObjectMeta: metav1.ObjectMeta{Name: name}, Status: t.status})
 	}
+	for prefix, own := range byPlane {
+		planes[prefix] = finish(own, now)
+	}
+	c.planeTallies.Store(&planes)
 	c.tallies.Store(&all)
 	c.nextCountAt = now.Add(max(minCountInterval, countIntervalFactor*now.Sub(began)))
 	return copies(c.last), nil
+}
+
+// finish completes the tallies of a count, and returns them by resource name.
+func finish(byPath map[string]*tally, now time.Time) map[string]tally {
+	byName := map[string]tally{}
+	for path, t := range byPath {
+		t.status.CountedAt = metav1.NewTime(now.Truncate(time.Second))
+		t.status.Namespaces, t.status.FieldManagers = t.rankings()
+		byName[cmp.Or(search.ResourceName("/", path), route.OtherName)] = *t
+	}
+	return byName
+}
+
+// add adds the figures of one version.
+func (t *tally) add(more *v1alpha1.StoredResourceStatus, namespace, manager string) {
+	t.status.Keys += more.Keys
+	t.status.Bytes += more.Bytes
+	t.status.Writes += more.Writes
+	t.status.HistoryBytes += more.HistoryBytes
+	t.status.NoOpWrites += more.NoOpWrites
+	for _, s := range [...]*v1alpha1.Share{share(t.namespaces, namespace), share(t.managers, manager)} {
+		if s != nil {
+			s.Keys += more.Keys
+			s.Bytes += more.Bytes
+			s.Writes += more.Writes
+		}
+	}
 }
 
 // copies returns deep copies of the given objects, so that the caller can set their resource versions.
@@ -103,47 +131,46 @@ func copies(all []object) []object {
 }
 
 // count reads every stored version once, and returns a tally for each resource, by its path. It counts the control plane
-// that [route.Choose] selects. If that is ambiguous, it adds up all control planes.
-func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
+// that [route.Choose] selects. If that is ambiguous, it adds up all control planes. The second result has each
+// control plane by itself.
+func (c *counter) count(ctx context.Context) (tallies map[string]*tally, byPlane map[route.Prefix]map[string]*tally, err error) {
 	since := c.source.Compacted() + 1
-	tallies := map[string]*tally{}
+	tallies, byPlane = map[string]*tally{}, map[route.Prefix]map[string]*tally{}
+	for _, p := range c.planes.All() {
+		byPlane[p] = map[string]*tally{}
+	}
 	chosen, _ := route.Choose(c.planes.Configured(), c.planes.Seen())
 	// prevVer is a copy of the version that the scan visited last. The scan visits each key's versions from the newest
 	// to the oldest.
 	var prevVer mvcc.Version
-	err := c.source.EachVersion(ctx, func(v *mvcc.Version) error {
+	err = c.source.EachVersion(ctx, func(v *mvcc.Version) error {
 		isNewest := !bytes.Equal(v.Key, prevVer.Key)
 		isLive, isOld := isNewest && !v.Tombstone, !isNewest && !v.Tombstone && prevVer.Rev.Main >= since
 		isWrite := v.Rev.Main >= since
 		if isLive || isOld || isWrite {
-			t, namespace := c.tally(tallies, chosen, v.Key, since)
 			size := int64(len(v.Key) + len(v.Value))
 			manager := ""
 			if !v.Tombstone && (isLive || isWrite) {
 				manager = objects.LastManager(v.Value)
 			}
-			shares := [...]*v1alpha1.Share{share(t.namespaces, namespace), share(t.managers, manager)}
+			var one v1alpha1.StoredResourceStatus
 			if isLive {
-				t.status.Keys++
-				t.status.Bytes += size
+				one.Keys, one.Bytes = 1, size
 			}
 			if isWrite {
-				t.status.Writes++
-			}
-			for _, s := range shares {
-				if s != nil && isLive {
-					s.Keys++
-					s.Bytes += size
-				}
-				if s != nil && isWrite {
-					s.Writes++
-				}
+				one.Writes = 1
 			}
 			if isOld {
-				t.status.HistoryBytes += size
+				one.HistoryBytes = size
 				if !prevVer.Tombstone && prevVer.Head.Lease == v.Head.Lease && bytes.Equal(prevVer.Value, v.Value) {
-					t.status.NoOpWrites++
+					one.NoOpWrites = 1
 				}
+			}
+			t, namespace := c.tally(tallies, chosen, v.Key, since)
+			t.add(&one, namespace, manager)
+			if plane := c.planes.Of(v.Key); byPlane[plane] != nil {
+				t, namespace = c.tally(byPlane[plane], plane, v.Key, since)
+				t.add(&one, namespace, manager)
 			}
 		}
 		prevVer = mvcc.Version{
@@ -152,7 +179,7 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 		}
 		return ctx.Err()
 	})
-	return tallies, err
+	return tallies, byPlane, err
 }
 
 // tally returns the map entry for the key's resource, and creates the entry if needed. It also returns the key's

@@ -51,7 +51,7 @@ func planeLoader(cfg *Config) func(context.Context) ([]object, error) {
 	return func(context.Context) (all []object, err error) {
 		for _, u := range cfg.PlaneUsage() {
 			p := &v1alpha1.ControlPlane{Status: v1alpha1.ControlPlaneStatus{
-				Prefix: string(u.Prefix), Routed: len(cfg.Routes.Misses([]route.Prefix{u.Prefix})) == 0,
+				Prefix: string(u.Prefix), Routed: len(cfg.Routes.Misses(cfg.Planes.Actual(u.Prefix))) == 0,
 				Bytes: u.Bytes, QuotaBytes: u.QuotaBytes, Changes: u.Changes, Requests: u.Requests, Refused: u.Refused,
 				RequestsPerMinute: u.RequestsPerMinute,
 			}}

@@ -5,7 +5,11 @@ import (
 	"slices"
 	"strings"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // Shares returns two rankings for the given resources: the namespaces that store the most bytes, and the field managers
@@ -17,6 +21,31 @@ func (s *Server) Shares(resources []string) (namespaces, managers []v1alpha1.Sha
 	if counted == nil {
 		return nil, nil
 	}
+	return sharesOf(*counted, resources)
+}
+
+// SharesFunc is like [Server.Shares].
+type SharesFunc = func(resources []string) (namespaces, managers []v1alpha1.Share)
+
+// PlaneResources returns the resources of one control plane that the caller may read, and a function for their rankings.
+// The figures come from the scan for the latest list of storedresources. The list is nil if that scan lacks the control
+// plane.
+func (s *Server) PlaneResources(by gateway.Caller, prefix route.Prefix) (*v1alpha1.StoredResourceList, SharesFunc) {
+	counted := s.counter.planeTallies.Load()
+	if counted == nil || (*counted)[prefix] == nil {
+		return nil, nil
+	}
+	list, own := new(v1alpha1.StoredResourceList), (*counted)[prefix]
+	for name, t := range own {
+		key := []byte(cmp.Or(t.keyPrefix, prefix.Root()))
+		if end := route.PathEnd(key); by.MayRead(key, end) && by.RecheckRange(key, end) == nil {
+			list.Items = append(list.Items, v1alpha1.StoredResource{ObjectMeta: metav1.ObjectMeta{Name: name}, Status: t.status})
+		}
+	}
+	return list, func(resources []string) (_, _ []v1alpha1.Share) { return sharesOf(own, resources) }
+}
+
+func sharesOf(counted map[string]tally, resources []string) (namespaces, managers []v1alpha1.Share) {
 	add := func(to, all map[string]*v1alpha1.Share) {
 		for _, part := range all {
 			sum := share(to, part.Name)
@@ -27,8 +56,8 @@ func (s *Server) Shares(resources []string) (namespaces, managers []v1alpha1.Sha
 	}
 	total := tally{namespaces: map[string]*v1alpha1.Share{}, managers: map[string]*v1alpha1.Share{}}
 	for _, name := range resources {
-		add(total.namespaces, (*counted)[name].namespaces)
-		add(total.managers, (*counted)[name].managers)
+		add(total.namespaces, counted[name].namespaces)
+		add(total.managers, counted[name].managers)
 	}
 	return total.rankings()
 }

@@ -85,6 +85,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 		Resources:           c.ResourceMaxInflight,
 		Planes:              s.planes,
 		OnRequest:           func(key []byte) { s.meter.CountRequest(key) },
+		TenantOf:            func(ctx context.Context) (string, bool) { return s.gateway.TenantOf(ctx) },
 		QuotaReached: func() bool {
 			g := s.atomicGateway.Load()
 			return g != nil && g.QuotaReached()
@@ -138,6 +139,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	// Reload the alarms and users, in case they have changed. While s.atomicGateway was nil, recordsChanged dropped all
 	// notifications.
 	s.gateway.ReloadRecords()
+	s.reloadQuotas()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		s.startAutoCompaction()
 	}
@@ -180,7 +182,8 @@ func (s *memberServer) openOperators() (err error) {
 		Source: s.member, API: s.operators.API(), Caller: s.operators.Caller, Planes: s.planes, Verify: env.VerifyClient, Name: c.Name,
 		QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), Gatherer: env.Registry,
 		Find: s.gateway.Find, Searcher: s.search, Shares: s.operators.Shares, Checkup: s.checkup.Load().Cluster,
-		History: s.gateway.History, Authors: s.audit.authors, Logger: env.Logger, Clock: env.Clock,
+		PlaneResources: s.operators.PlaneResources,
+		History:        s.gateway.History, Authors: s.audit.authors, Logger: env.Logger, Clock: env.Clock,
 	})
 	if err != nil {
 		return err
@@ -295,6 +298,9 @@ func (s *memberServer) gatewayConfig(ver string, limits *admission.Limiter, toke
 func (s *memberServer) recordsChanged(table string) {
 	if g := s.atomicGateway.Load(); g != nil {
 		g.RecordsChanged(table)
+		if table == controlplanes.Table {
+			s.reloadQuotas()
+		}
 	}
 }
 

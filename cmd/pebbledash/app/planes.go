@@ -44,6 +44,12 @@ func (s *memberServer) ownedPlanes(r *http.Request) []route.Prefix {
 	return slices.DeleteFunc(s.planes.Seen(), func(p route.Prefix) bool { return !by.Owns(p) })
 }
 
+func (s *memberServer) reloadQuotas() {
+	if err := s.meter.Reload(s.member.Records); err != nil && s.lifetime.Err() == nil {
+		s.env.Logger.Error("cannot read the stored quotas of control planes; the earlier quotas stay", "error", err)
+	}
+}
+
 // planeFindings reports the control planes that the raft groups miss, or whose quota is nearly used up.
 func (s *memberServer) planeFindings() (all []checkup.Finding) {
 	c := s.env.Config
@@ -54,8 +60,8 @@ func (s *memberServer) planeFindings() (all []checkup.Finding) {
 		}
 	}
 	seen := s.planes.Seen()
-	for p := range c.PlaneQuotas {
-		if p != "" && len(seen) > 0 && !slices.Contains(stored, p) {
+	for _, q := range s.meter.Quotas() {
+		if p := route.Prefix(q.Prefix); p != "" && len(seen) > 0 && !slices.Contains(stored, p) {
 			unknown = append(unknown, p)
 		}
 	}
@@ -70,9 +76,16 @@ func (s *memberServer) planeFindings() (all []checkup.Finding) {
 			"All these keys are in the group core, so a storm of events can delay node leases. Restore a snapshot or "+
 				"migrate into a new cluster with "+cmp.Or(pattern, missed[0]).Flag()+" on all members.")
 	}
+	actual := s.planes.Actual(stored...)
+	if deeper := slices.DeleteFunc(slices.Clone(actual), func(p route.Prefix) bool { return s.planes.Of([]byte(p.Root())) == p }); len(deeper) > 0 {
+		pattern, _ := route.CommonPattern(actual)
+		add(deeper, "Kubernetes keeps its objects below %s, which is deeper than the members' "+s.planes.Configured().Flag()+".",
+			"Nothing that goes by resource applies to them: raft groups, limits of the history such as secrets#0, and the room for leases. "+
+				"Restore a snapshot or migrate into a new cluster with "+cmp.Or(pattern, deeper[0]).Flag()+" on all members.")
+	}
 	add(full, "The quota of the control plane is over 80%% used for %s.",
-		"At 100% that control plane cannot put keys. Delete objects and compact the store, or raise --control-plane-quota-bytes.")
-	add(unknown, "A quota is set for %s, but the store has no such control plane.", "Check the prefixes in --control-plane-quota-bytes.")
+		"At 100% that control plane can only delete objects and renew leases. Delete objects, or raise the quota with \"pebbledash quota set\".")
+	add(unknown, "A quota is set for %s, but the store has no such control plane.", "Check the prefixes in \"pebbledash quota list\".")
 	if len(seen) >= route.MaxPlanes {
 		add(seen, "The store has too many control planes: %s.", "Further ones have no quota, and are not listed. Move some to another store.")
 	}

@@ -77,6 +77,8 @@ type Config struct {
 	Searcher *search.Searcher
 	// Shares returns the largest namespaces and the busiest field managers; see operators.Server.Shares.
 	Shares func(resources []string) (namespaces, managers []v1alpha1.Share)
+	// PlaneResources returns the figures of one control plane; see operators.Server.PlaneResources.
+	PlaneResources func(gateway.Caller, route.Prefix) (*v1alpha1.StoredResourceList, func([]string) (namespaces, managers []v1alpha1.Share))
 	// Checkup returns the health of all members; see checkup.Monitor.Cluster.
 	Checkup func(context.Context) *checkup.Cluster
 	Logger  *slog.Logger
@@ -156,7 +158,8 @@ type console struct {
 	Config
 	// prefix is the control plane that a request looks at; see [console.forRequest].
 	prefix route.Prefix
-	// isShared is set if the request's user may see several control planes.
+	// isShared is set if the store has several control planes, and the request's user may see one. The pages then show
+	// only the chosen one.
 	isShared bool
 	pages    map[string]*template.Template
 	// countSem ensures that only one goroutine at a time counts the stored resources.
@@ -230,7 +233,7 @@ type view struct {
 	Title, Active, User, Member string
 	IsCutOff                    bool
 	Data                        any
-	// Plane is the chosen control plane, if there is a choice.
+	// Plane is the chosen control plane, if the store has several.
 	Plane route.Prefix
 }
 

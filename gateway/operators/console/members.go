@@ -44,7 +44,7 @@ func (f finding) Parts() (all []part) {
 func findings(c *checkup.Cluster, isAdmin bool) (all []finding) {
 	for _, f := range c.Findings {
 		if f.AdminOnly && !isAdmin {
-			f.Summary, f.Advice = "A control plane or a client needs attention.", "Only administrators see the details."
+			f.Summary, f.Advice = "A control plane or a client needs attention.", adminOnlyAdvice
 		}
 		if len(f.Members) > 0 {
 			f.Summary = strings.Join(f.Members, ", ") + ": " + f.Summary
@@ -56,6 +56,8 @@ func findings(c *checkup.Cluster, isAdmin bool) (all []finding) {
 	}
 	return all
 }
+
+const adminOnlyAdvice = "Only administrators see the details."
 
 // cell is a table cell that the overview's script updates. Level is its CSS class.
 type cell struct {

@@ -1,6 +1,8 @@
 package console
 
 import (
+	"cmp"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -10,6 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 )
 
 type overview struct {
@@ -19,6 +22,8 @@ type overview struct {
 	// Compacted is the revision of the last compaction.
 	Compacted int64
 	State     state
+	// Plane is the chosen control plane, if it has a quota or shares the store.
+	Plane *planeRow
 }
 
 // Percent returns the percentage of the quota that is in use.
@@ -80,7 +85,32 @@ func (c *console) loadOverview(r *http.Request, o *overview) error {
 			cells["role"] = cell{Text: string(m.Status.Role)}
 		}
 	}
-	return c.measure(&o.State)
+	return cmp.Or(c.loadPlane(r, o), c.measure(&o.State))
+}
+
+// loadPlane adds the size of the chosen control plane to o, and warns a tenant of its quota.
+func (c *console) loadPlane(r *http.Request, o *overview) error {
+	var list v1alpha1.ControlPlaneList
+	err := c.list(r, "controlplanes", &list)
+	for i := range list.Items {
+		p := planeRow{list.Items[i].Status}
+		if p.Prefix != string(c.prefix) || !c.isShared && p.QuotaBytes == 0 {
+			continue
+		}
+		o.Plane, o.State.PlaneBytes, o.State.PlaneQuota = &p, p.Bytes, "no quota"
+		if p.QuotaBytes == 0 {
+			break
+		}
+		o.State.PlaneQuota = fmt.Sprintf("%v of %s", p.Percent(), bytesize.Binary(p.QuotaBytes))
+		if p.Percent() >= 80 && users.Admin(callerOf(r)) != nil {
+			others := slices.DeleteFunc(o.State.Health, func(f finding) bool { return f.Level == "good" || f.Advice == adminOnlyAdvice })
+			o.State.Health = append([]finding{{
+				string(checkup.Warn), fmt.Sprintf("%s has used %v of its quota.", p.Prefix, p.Percent()),
+				"At 100% it can only delete objects and renew leases. Delete objects, or ask for a higher quota. Room returns with the next compaction.",
+			}}, others...)
+		}
+	}
+	return err
 }
 
 // state holds the live data of the overview page. The browser fetches it periodically.
@@ -89,6 +119,9 @@ type state struct {
 	Revision int64                 `json:"revision"`
 	Groups   map[string]groupState `json:"groups"`
 	Bytes    int64                 `json:"bytes"`
+	// PlaneBytes and PlaneQuota describe overview.Plane.
+	PlaneBytes int64  `json:"planeBytes,omitempty"`
+	PlaneQuota string `json:"planeQuota,omitempty"`
 	// Syncs counts the syncs of the log, and SyncSeconds is their total duration.
 	Syncs       uint64  `json:"syncs"`
 	SyncSeconds float64 `json:"syncSeconds"`

@@ -24,7 +24,7 @@ func (c *console) forRequest(w http.ResponseWriter, r *http.Request) *console {
 	}
 	ofKeys := c.Planes.Of([]byte(cmp.Or(q.Get("key"), q.Get("prefix"), q.Get("of"))))
 	own := *c
-	own.prefix, own.isShared = c.Planes.Configured(), len(visible) > 1
+	own.prefix, own.isShared = c.Planes.Configured(), len(visible) > 0 && c.Planes.Count() > 1
 	for _, p := range append([]route.Prefix{ofKeys, chosen, own.prefix}, visible...) {
 		if slices.Contains(visible, p) {
 			own.prefix = p

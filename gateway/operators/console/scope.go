@@ -72,6 +72,9 @@ func (c *console) hasVersions(r *http.Request, s scope, since member.Moment) (bo
 //
 // A deleted namespace or resource can still be selected while the history has any of its keys.
 func (c *console) scopeOf(r *http.Request, filter string) (scope, error) {
+	if filter == "" && c.isShared {
+		filter = c.prefix.Root()
+	}
 	if filter == "" || strings.HasPrefix(filter, "/") {
 		return scope{Prefix: filter}, nil
 	}

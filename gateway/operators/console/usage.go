@@ -35,6 +35,8 @@ type resourceRow struct {
 type storePage struct {
 	// Counting is set while the keys in the store are still being counted.
 	Counting bool
+	// Whole names what the page adds up: the store, or a control plane.
+	Whole string
 	// Resource is the name of the resource that the page shows, or "" if the page shows all resources.
 	Resource  string
 	Columns   []column
@@ -140,11 +142,18 @@ func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList
 // storeUsage builds the page that shows which resources use the most space in the store.
 func (c *console) storeUsage(r *http.Request) (title string, data any, err error) {
 	q := r.URL.Query()
-	p := storePage{Resource: q.Get("of")}
-	if title = "What fills the store"; p.Resource != "" {
+	p := storePage{Resource: q.Get("of"), Whole: "the store"}
+	if c.isShared {
+		p.Whole = string(c.prefix)
+	}
+	if title = "What fills " + p.Whole; p.Resource != "" {
 		title = "Who writes " + p.Resource
 	}
 	list, err := c.storedResources(r)
+	shares := c.Shares
+	if list != nil && c.isShared {
+		list, shares = c.PlaneResources(callerOf(r), c.prefix)
+	}
 	if err != nil || list == nil {
 		p.Counting = true
 		return title, p, err
@@ -159,7 +168,7 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 	err = c.Source.EachReplacedSize(r.Context(), func(begin time.Time, resource string, bytes int64) {
 		const steps = int(plotPeriod / history.UsageResolution)
 		i := steps - 1 - int(now.Sub(begin)/history.UsageResolution)
-		if i < 0 || i >= steps {
+		if i < 0 || i >= steps || c.isShared { // The history's figures add up all control planes.
 			return
 		}
 		if replaced[resource] == nil {
@@ -187,12 +196,12 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 	if p.Resource != "" && len(p.Rows) == 0 {
 		return "", nil, errNoResource
 	}
-	// c.Shares does not check permissions, so pass it only the resources in p.Rows. The user may read all of those.
+	// The rankings do not check permissions, so pass only the resources in p.Rows. The user may read all of those.
 	var names []string
 	for i := range p.Rows {
 		names = append(names, p.Rows[i].Name)
 	}
-	p.Namespaces, p.Managers = c.Shares(names)
+	p.Namespaces, p.Managers = shares(names)
 	return title, p, nil
 }
 

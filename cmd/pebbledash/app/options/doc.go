@@ -23,6 +23,7 @@
 //	env.go         ETCD_ variables
 //	file.go        the configuration file
 //	explain.go     error messages for flags that cannot be parsed
+//	sizes.go       units for the flags that take sizes
 //	suggest.go     the nearest match for a mistyped name
 //	list.go        the flag type for lists of strings
 //	urls.go        the flag type for URLs, and their socket addresses

@@ -41,8 +41,9 @@ func (o *GroupOptions) AddFlags(fs *pflag.FlagSet) {
 		"Key prefix under which the resources in --resource-groups are stored. Must match kube-apiserver's --etcd-prefix. "+
 			"A pattern such as /* or /clusters/* matches many control planes. If the flag is not set, an existing data directory keeps its prefix.")
 	fs.StringVar(&o.PlaneQuotas, "control-plane-quota-bytes", "",
-		"Quota of each Kubernetes control plane in the store, with exceptions by prefix, as in 1073741824,/large#4294967296. "+
-			"A control plane that reaches its quota cannot put keys; the others are not affected. 0 means no quota.")
+		"Quota of each Kubernetes control plane in the store, with exceptions by prefix, as in 1Gi,/large#4Gi. "+
+			"A control plane that reaches its quota can only delete objects and renew leases; the others are not affected. "+
+			"0 means no quota. \"pebbledash quota set\" overrides it without a restart.")
 	fs.Var(&o.ListenURLs, "group-listen-client-urls",
 		"Additional client URLs for each raft group, as group=url,group=url. Use them in kube-apiserver's "+
 			"--etcd-servers-overrides. Every URL serves all keys, not only its group's keys. May be repeated.")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -43,8 +44,8 @@ func (o *HistoryOptions) AddFlags(fs *pflag.FlagSet) {
 		"How long to keep a version after it is replaced. Accepts per-resource overrides, as in "+
 			"24h,secrets#0,example.com/widgets#72h. A value of 0 keeps no old versions, and is the default for "+strings.Join(route.EphemeralResources(), ", ")+".")
 	fs.StringVar(&o.MaxBytes, "history-max-bytes", o.MaxBytes,
-		"Maximum size of the history on disk, in bytes. Add resource#bytes to give a resource its own limit. Example: "+
-			"1073741824,pods#268435456. The oldest versions are deleted first.")
+		"Maximum size of the history on disk. Add resource#size to give a resource its own limit. Example: "+
+			"1Gi,pods#256Mi. The oldest versions are deleted first.")
 }
 
 // Validate returns an error for each problem with the history flags.
@@ -107,8 +108,11 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 		errs = append(errs, fmt.Errorf("--history-retention: %w", err))
 	}
 	err = perResource(o.MaxBytes, func(path, value string) error {
-		n, err := strconv.ParseInt(value, 10, 64)
-		if err != nil || n != 0 && n < minHistoryBytes {
+		n, err := bytesize.Parse(value)
+		if err != nil {
+			return err
+		}
+		if n != 0 && n < minHistoryBytes {
 			return fmt.Errorf("the history's size limit must be 0 or at least %d bytes", minHistoryBytes)
 		}
 		if path == "" {

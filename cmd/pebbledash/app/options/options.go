@@ -90,6 +90,9 @@ func (o *Options) Flags() cliflag.NamedFlagSets {
 	o.Noop.AddFlags(fss.FlagSet("ignored etcd"))
 	o.Global.AddFlags(fss.FlagSet("global"))
 	markSecretFlags(&fss)
+	for _, fs := range fss.FlagSets {
+		fs.VisitAll(acceptUnits)
+	}
 	return fss
 }
 

@@ -34,7 +34,23 @@ func TestControlPlanes(t *testing.T) {
 		require.NoError(t, resp.Body.Close())
 	}
 
-	proxy := exec.CommandContext(t.Context(), binary.Path, "console", urls[0])
+	b := openProxy(t, chromium, "80% used for /team-a", urls[0])
+	b.checkPage("planes-overview")
+	b.click("Control plane /team-a", "Quota used")
+	b.checkPage("planes")
+	b.click("/team-b", "There are no keys")
+	b.do(chromedp.Navigate(b.base + "/console/changed?from=1"))
+	b.waitForText("deleted, with 1 object")
+	b.waitForText("pebbledash history apply -n shop --at=4 --etcd-prefix=/team-b")
+	b.do(chromedp.Click(chromedp.CSS("summary")))
+	b.waitForText(scriptPayload)
+	b.checkPage("action")
+}
+
+// openProxy opens the overview through "pebbledash console", and waits for a text.
+func openProxy(t *testing.T, chromium, seen string, args ...string) *browser {
+	t.Helper()
+	proxy := exec.CommandContext(t.Context(), server.PebbledashOnly(t).Path, append([]string{"console"}, args...)...)
 	out, err := proxy.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, proxy.Start())
@@ -45,17 +61,58 @@ func TestControlPlanes(t *testing.T) {
 	base, _, _ := strings.Cut(link, "/console/")
 	b := open(t, chromium, base)
 	b.do(chromedp.Navigate(link))
-	b.waitForText("80% used for /team-a")
+	b.waitForText(seen)
 	b.discardErrors("403")
 	b.discardErrors("favicon")
-	b.checkPage("planes-overview")
-	b.click("Control plane /team-a", "Quota used")
-	b.checkPage("planes")
-	b.click("/team-b", "There are no keys")
-	b.do(chromedp.Navigate(base + "/console/changed?from=1"))
-	b.waitForText("deleted, with 1 object")
-	b.waitForText("pebbledash history apply -n shop --at=4 --etcd-prefix=/team-b")
-	b.do(chromedp.Click(chromedp.CSS("summary")))
-	b.waitForText(scriptPayload)
-	b.checkPage("action")
+	return b
+}
+
+// TestTenant opens the pages of a tenant whose quota is nearly full, and root's page of the other tenant.
+func TestTenant(t *testing.T) {
+	chromium := findChromium(t)
+	urls, err := server.FreeURLs(1)
+	require.NoError(t, err)
+	store := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path, Args: []string{
+		"--listen-operators-urls=" + urls[0], "--console", "--etcd-prefix=/*", "--control-plane-quota-bytes=1Mi", "--bcrypt-cost=4",
+	}}).Endpoint()
+	for key, size := range map[string]int{"/team-a/configmaps/shop/catalog": 900_000, "/team-a/secrets/billing/db": 140_000, "/team-b/pods/neighbour/p": 5000} {
+		put(t, store, key, `{"kind":"Thing","metadata":{"name":"x"}}`+strings.Repeat(" ", size))
+	}
+	encode := func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
+	for _, call := range [][2]string{
+		{"user/add", `{"name":"root","password":"p"}`},
+		{"user/grant", `{"user":"root","role":"root"}`},
+		{"user/add", `{"name":"team-a","password":"p"}`},
+		{"role/add", `{"name":"team-a"}`},
+		{"role/grant", `{"name":"team-a","perm":{"permType":"READWRITE","key":"` + encode("/team-a/") + `","range_end":"` + encode("/team-a0") + `"}}`},
+		{"user/grant", `{"user":"team-a","role":"team-a"}`},
+		{"enable", `{}`},
+	} {
+		resp, err := http.Post(store+"/v3/auth/"+call[0], "application/json", strings.NewReader(call[1]))
+		require.NoError(t, err)
+		require.NoError(t, resp.Body.Close())
+		require.Equal(t, http.StatusOK, resp.StatusCode, call[0])
+	}
+
+	b := openProxy(t, chromium, "/team-a has used 99% of its quota", urls[0], "--user=team-a:p")
+	for i, page := range [][2]string{
+		{"Overview", "99% of 1.0 MiB"},
+		{"What fills it", "billing"},
+		{"configmaps", "of /team-a"},
+		{"Keys", "secrets"},
+		{"History", "catalog"},
+		{"Control plane /team-a", "Quota used"},
+	} {
+		b.click(page[0], page[1])
+		b.requireAbsent("team-b", "neighbour")
+		b.checkPage(fmt.Sprint("tenant-", i))
+	}
+
+	b = openProxy(t, chromium, "80% used for /team-a", urls[0], "--user=root:p")
+	for _, page := range []string{"store", "changed"} {
+		b.do(chromedp.Navigate(b.base + "/console/" + page + "?plane=/team-b"))
+		b.waitForText("neighbour")
+		b.requireAbsent("billing")
+		b.checkPage("root-" + page)
+	}
 }

@@ -1,0 +1,91 @@
+package controlplanes
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// Table is the table of records with the quotas that were set at run time. A row's key is a prefix or defaultRow, and
+// its value is the number of bytes in decimal. This is part of the file format, and should not be changed.
+const Table = "quotas"
+
+const defaultRow = "*"
+
+// The values of historypb.Quota.Origin.
+const (
+	OriginCommand = "command"
+	OriginFlag    = "flag"
+	OriginDefault = "default"
+)
+
+// Row returns the row of [Table] for a quota. The prefix "" stands for the default.
+func Row(prefix route.Prefix, bytes int64) mvcc.RecordWrite {
+	return mvcc.RecordWrite{Key: cmp.Or(string(prefix), defaultRow), Value: strconv.AppendInt(nil, bytes, 10)}
+}
+
+// RecordsFunc reads a table of records; see member.Member.Records.
+type RecordsFunc = func(table string) (version int64, rows map[string][]byte, err error)
+
+// Reload applies the quotas in [Table]. After an error, the earlier quotas stay.
+func (m *Meter) Reload(records RecordsFunc) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	_, rows, err := records(Table)
+	if err != nil {
+		return err
+	}
+	stored, merged := Quotas{}, Quotas{}
+	for key, row := range rows {
+		if stored[route.Prefix(strings.TrimPrefix(key, defaultRow))], err = strconv.ParseInt(string(row), 10, 64); err != nil {
+			return fmt.Errorf("the stored quota of %q is malformed; set it again: %w", key, err)
+		}
+	}
+	if maps.Equal(stored, m.storedQuotas) {
+		return nil
+	}
+	maps.Copy(merged, m.flagQuotas)
+	maps.Copy(merged, stored)
+	if !m.hasQuotas() {
+		m.missedEvents.Store(true) // Without quotas, the size may be that of the whole store.
+	}
+	m.storedQuotas = stored
+	m.quotas.Store(&merged)
+	for _, a := range m.set.Load().byRoot {
+		if n := merged.of(a.prefix); a.quotaBytes.Swap(n) != n {
+			a.overrunBytes.Store(a.bytes())
+		}
+	}
+	return nil
+}
+
+// Quotas returns the default quota, and those of the control planes that have keys or a quota of their own.
+func (m *Meter) Quotas() (all []*historypb.Quota) {
+	used := map[route.Prefix]int64{"": 0}
+	quotas := *m.quotas.Load()
+	for prefix := range quotas {
+		used[prefix] = 0
+	}
+	for _, u := range m.Usage() {
+		used[u.Prefix] = u.Bytes
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, prefix := range slices.Sorted(maps.Keys(used)) {
+		origin := OriginDefault
+		if _, ok := m.storedQuotas[prefix]; ok {
+			origin = OriginCommand
+		} else if _, ok := m.flagQuotas[prefix]; ok {
+			origin = OriginFlag
+		}
+		all = append(all, &historypb.Quota{Prefix: string(prefix), QuotaBytes: quotas.of(prefix), UsedBytes: used[prefix], Origin: origin})
+	}
+	return all
+}

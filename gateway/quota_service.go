@@ -1,0 +1,73 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/controlplanes"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/users"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// quotasServer serves the Quotas service.
+type quotasServer struct {
+	*serviceBase
+	historypb.UnsafeQuotasServer
+}
+
+// latest checks the caller's permission, and returns the current table of quotas.
+func (s *quotasServer) latest(ctx context.Context) (by Caller, version int64, rows map[string][]byte, err error) {
+	if by, err = s.users.CheckLatest(ctx, users.Admin); err != nil {
+		return by, 0, nil, toGRPC(err)
+	}
+	if s.cfg.PlaneQuotas == nil {
+		return by, 0, nil, unimplemented("quotas of control planes are not enabled on this server")
+	}
+	version, rows, err = s.store.LinearizableRecords(ctx, controlplanes.Table)
+	return by, version, rows, toGRPC(err)
+}
+
+// List returns the quotas that apply at this member. They include every change that was acknowledged before the call.
+func (s *quotasServer) List(ctx context.Context, _ *historypb.ListQuotasRequest) (*historypb.ListQuotasResponse, error) {
+	if _, _, _, err := s.latest(ctx); err != nil {
+		return nil, err
+	}
+	if err := s.cfg.PlaneQuotas.Reload(s.store.Records); err != nil {
+		return nil, toGRPC(err)
+	}
+	return &historypb.ListQuotasResponse{Quotas: s.cfg.PlaneQuotas.Quotas()}, nil
+}
+
+// Set stores or removes a quota.
+func (s *quotasServer) Set(ctx context.Context, r *historypb.SetQuotaRequest) (*historypb.SetQuotaResponse, error) {
+	prefix, _ := route.ParsePrefix(r.Prefix)
+	if r.Prefix != "" && string(prefix) != r.Prefix || len(prefix) >= route.MaxPrefixBytes || r.QuotaBytes < 0 {
+		return nil, status.Error(codes.InvalidArgument, "pebbledash: a quota needs a prefix such as /team-a, and a size that is not negative")
+	}
+	row := controlplanes.Row(route.Prefix(r.Prefix), r.QuotaBytes)
+	if r.Unset {
+		row.Value = nil
+	}
+	for {
+		by, version, rows, err := s.latest(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if !r.Unset && rows[row.Key] == nil && len(rows) > route.MaxPlanes {
+			return nil, status.Error(codes.FailedPrecondition, "pebbledash: too many quotas are stored; unset those of deleted control planes")
+		}
+		switch _, err = s.store.WriteRecords(ctx, controlplanes.Table, version, []mvcc.RecordWrite{row}); {
+		case err == nil:
+			s.log.Info("changed the quota of a control plane", "prefix", row.Key, "bytes", r.QuotaBytes, "unset", r.Unset, "user", by.User())
+			return &historypb.SetQuotaResponse{}, nil
+		case !errors.Is(err, evaluate.ErrRecordsChanged):
+			return nil, toGRPC(err)
+		}
+	}
+}
