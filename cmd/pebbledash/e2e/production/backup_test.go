@@ -6,6 +6,7 @@ import (
 	"encoding/base64"
 	"os"
 	"path/filepath"
+	"regexp"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -75,4 +76,24 @@ func TestOneControlPlaneFromBackup(t *testing.T) {
 	leases, err := restored.Leases(t.Context())
 	require.NoError(t, err)
 	require.Len(t, leases.Leases, 1)
+}
+
+func TestRestoreSelection(t *testing.T) {
+	t.Parallel()
+	m, dir := start(t, "--etcd-prefix=/*"), t.TempDir()
+	repository, moments := "--repository="+filepath.Join(dir, "backups"), map[string]string{}
+	for _, age := range []string{"early", "late"} {
+		for _, folder := range []string{"/a/configmaps/shop/", "/a/configmaps/bank/", "/b/configmaps/shop/"} {
+			m.put(folder+"c", object("ConfigMap", "c", folder+age))
+		}
+		moments[age] = regexp.MustCompile(`revision (\d+)`).FindStringSubmatch(m.run("backup", "create", repository))[1]
+	}
+	require.Contains(t, m.run("backup", "prune", repository, "--keep=1", "--dry-run"), "would remove 1 backups")
+	for age, at := range moments {
+		out := m.run("backup", "restore", repository, "--scratch-dir="+dir, "--at="+at, "-n", "shop", "--etcd-prefix=/a")
+		require.Equal(t, []string{"text: /a/configmaps/shop/" + age}, regexp.MustCompile(`text: .*`).FindAllString(out, -1))
+	}
+	data := filepath.Join(dir, "data")
+	m.wantFailure("works only with --to-snapshot or --namespace", "backup", "restore", "latest", repository, "--data-dir="+data, "--etcd-prefix=/a")
+	require.NoDirExists(t, data)
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/rand"
 	"encoding/binary"
+	"errors"
 	"hash/crc32"
 	"io/fs"
 	"os"
@@ -139,4 +140,92 @@ func TestBackupAfterDefragmentLacksCompactedValues(t *testing.T) {
 	m.awaitLog("rewrote the state")
 	m.run("backup", "create", "--repository="+repository)
 	require.Empty(t, holders(t, repository, secret))
+}
+
+func TestPurgeSelection(t *testing.T) {
+	t.Parallel()
+	m := start(t, "--etcd-prefix=/*", "--history-retention=24h,configmaps#0")
+	m.awaitLog("all members support a newer format level")
+	keys := []string{"/a/secrets/shop/db", "/a/secrets/shop/db2", "/a/secrets/shop2/db", "/b/secrets/shop/db", "/c/registry/secrets/shop/db"}
+	m.addPlane("/c/registry")
+	for _, key := range append(keys, "/a/configmaps/gone/c") {
+		m.put(key, object("Secret", "db", "leaked"))
+		m.delete(key)
+	}
+	purge := func(args string) []string { return strings.Fields("history purge --yes " + args) }
+	wantLeft := func(n int) {
+		t.Helper()
+		for i, key := range keys {
+			require.Equal(t, i >= len(keys)-n, strings.Contains(m.run("history", "versions", key, "-w", "yaml"), "leaked"), key)
+		}
+	}
+	for args, want := range map[string]string{
+		"/a/secrets/ -n shop":                      "not within the namespace",
+		"/a/secrets/shop2/db -n shop":              "not within the namespace",
+		"secrets,nodes -n shop --etcd-prefix=/a":   "not within the namespace",
+		"/a/secrets/ --namespace=":                 "must not be empty",
+		"/a/secrets/shop/ -A":                      "--all-namespaces",
+		"/b/secrets/ --etcd-prefix=/a":             "not below",
+		"secrets -A":                               "several control planes (/a, /b, /c/registry)",
+		"secrets -A --etcd-prefix=/c":              "nothing was purged",
+		"/a/secrets":                               "add a slash",
+		"/*/secrets/":                              "no wildcard",
+		"secrets db typo -n shop --etcd-prefix=/a": "nothing was purged",
+	} {
+		m.wantFailure(want, purge(args)...)
+	}
+	require.Contains(t, m.run(purge("/a/secrets/ /a/secrets/shop/db --dry-run")...), "would erase 3 old values")
+	wantLeft(len(keys))
+	for i, args := range []string{
+		"secrets/db -n shop --etcd-prefix=/a", "secrets -n shop --etcd-prefix=/a", "secrets -A --etcd-prefix=/a", "/b/secrets/shop/ -n shop",
+	} {
+		require.Contains(t, m.run(purge(args)...), "erased 1 old values\nRestart every kube-apiserver", args)
+		wantLeft(len(keys) - 1 - i)
+	}
+	require.Contains(t, m.run(purge("/a/secrets/shop2/db")...), "already erased")
+	// The history has no trace of the ConfigMap, so only the record of its purge tells it from a typo.
+	m.compact()
+	m.wantFailure("--allow-unmatched", purge("/a/configmaps/gone/c")...)
+	m.run(purge("/a/configmaps/gone/c --allow-unmatched")...)
+	require.Contains(t, m.run(purge("/a/configmaps/gone/c")...), "already erased")
+
+	require.Contains(t, m.page("planes"), "all keys are in the group core")
+	m.awaitLog("Kubernetes keeps its objects below /c/registry")
+}
+
+func TestPurgesReachRolledBackMember(t *testing.T) {
+	t.Parallel()
+	servers := server.RunCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path}, 3)
+	m, volume, secret := connect(t, servers[2]), t.TempDir(), newSecret()
+	await(t, "timestamps, which the history needs", func() bool {
+		m.addPlane("/registry")
+		out, _ := m.try("history", "versions", "namespaces/kube-system", "-w", "json")
+		return strings.Contains(out, `"time"`)
+	})
+	for name, text := range map[string]string{"first": secret, "second": secret, "other": "stays"} {
+		m.put("/registry/secrets/default/"+name, object("Secret", name, text))
+		m.delete("/registry/secrets/default/" + name)
+	}
+	m.compact()
+	whileStopped := func(change func() error) {
+		_, err := m.Stop()
+		require.NoError(t, err)
+		require.NoError(t, change())
+		require.NoError(t, m.Restart(t.Context()))
+	}
+	whileStopped(func() error { return os.CopyFS(volume, os.DirFS(m.DataDir())) })
+	require.Contains(t, holders(t, volume, secret), "history/.sst")
+	await(t, "the connections to all members", func() bool {
+		_, err := m.try("history", "purge", "secrets/first", "--yes")
+		return err == nil
+	})
+	m.run("history", "purge", "secrets/second", "--yes")
+	whileStopped(func() error { return errors.Join(os.RemoveAll(m.DataDir()), os.CopyFS(m.DataDir(), os.DirFS(volume))) })
+	history := filepath.Join(m.DataDir(), "member", "history")
+	await(t, "the purge of the old history", func() bool {
+		_, err := os.Stat(filepath.Join(history, "PURGED"))
+		return err == nil
+	})
+	require.Empty(t, holders(t, history, secret))
+	require.NotEmpty(t, holders(t, history, "stays"))
 }

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
@@ -92,4 +93,54 @@ func TestRangesAcrossControlPlanes(t *testing.T) {
 	_, err = m.Stop()
 	require.NoError(t, err)
 	m.run("verify", m.DataDir())
+}
+
+func TestFullControlPlaneRaisesNoAlarm(t *testing.T) {
+	t.Parallel()
+	m := start(t, "--etcd-prefix=/*", "--control-plane-quota-bytes=1M", "--quota-backend-bytes=3M")
+	m.put("/a/configmaps/n/c", strings.Repeat("v", 600_000))
+	await(t, "the size", func() bool { return strings.Contains(m.run("quota", "list"), "586 KiB") })
+	_, err := m.Put(t.Context(), "/a/configmaps/n/c", "", clientv3.WithIgnoreValue())
+	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
+	// The headroom for deletions is larger than this store.
+	puts := 0
+	for err = nil; err == nil; puts++ {
+		_, err = m.Put(t.Context(), "/a/pods/n/p", `{"metadata":{"deletionTimestamp":"x"}}`+strings.Repeat(" ", 50_000))
+	}
+	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
+	require.Greater(t, puts, 20)
+	m.put("/b/configmaps/n/c", strings.Repeat("v", 60_000))
+}
+
+func TestQuotaChangesWithoutRestart(t *testing.T) {
+	t.Parallel()
+	servers := server.RunCluster(t, server.Config{
+		Binary: server.PebbledashOnly(t).Path, Args: []string{"--etcd-prefix=/*", "--control-plane-quota-bytes=100k"},
+	}, 3)
+	m, other := connect(t, servers[0]), connect(t, servers[1])
+	isFull := func() bool {
+		_, err := other.Txn(t.Context()).Else(clientv3.OpPut("/a/pods/n/p", strings.Repeat("v", 150_000))).Commit()
+		return errors.Is(err, rpctypes.ErrNoSpace)
+	}
+	m.put("/a/pods/n/p", strings.Repeat("v", 50_000))
+	await(t, "the quota", isFull)
+	m.wantFailure("no control plane /typo", "quota", "set", "/typo", "1Gi")
+	m.wantFailure("/a already holds", "quota", "set", "default", "2")
+	m.wantFailure("no quota is stored", "quota", "unset", "/a")
+	require.Regexp(t, `/a .* 1.0 MiB +command`, m.run("quota", "set", "/a", "1Mi"))
+	require.False(t, isFull())
+	require.Contains(t, m.run("members", "shrink", "--keep=m1", "--dry-run"), "would remove 2 members")
+	_, err := other.Stop()
+	require.NoError(t, err)
+	require.NoError(t, other.Restart(t.Context()))
+	other.put("/a/pods/n/p", "")
+	other.put("/a/pods/n/p", strings.Repeat("v", 150_000))
+	// Unlike the command, this call does not ask the other member.
+	_, err = historypb.NewQuotasClient(m.ActiveConnection()).Set(t.Context(), &historypb.SetQuotaRequest{Prefix: "/a", Unset: true})
+	require.NoError(t, err)
+	await(t, "the flag's quota", isFull)
+	m.run("quota", "set", "default", "0")
+	require.False(t, isFull())
+	m.run("quota", "unset", "default")
+	require.True(t, isFull())
 }

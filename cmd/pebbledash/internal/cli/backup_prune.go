@@ -34,14 +34,17 @@ use. --keep-hourly, --keep-daily and --keep-weekly count only the hours, days an
 backup.
 
 The backups of clusters that ran at the same time are counted separately. To delete those of a
-discarded copy, use --discard-line.`
+discarded copy, use --discard-line. While a backup cannot be read, nothing is deleted.`
 	cmd.Args = noArguments
 	repoFlags := addRepositoryFlags(cmd, environ)
 	var opts backup.PruneOptions
 	addRetentionFlags(cmd.Flags(), &opts.Retention, &opts.OtherLines)
 	cmd.Flags().StringVar(&opts.Discard, "discard-line", "", "Delete all backups and changes of this backup line. Stop its follower first.")
+	cmd.Flags().BoolVar(&opts.DiscardUnreadable, "discard-unreadable", false, "Delete all backups whose manifests are damaged or need "+
+		"another key. They may be another cluster's.")
+	cmd.Flags().BoolVar(&opts.DryRun, "dry-run", false, "Only show what would be deleted.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		if opts.Retention == (backup.Retention{}) && opts.Discard == "" && !cmd.Flags().Changed("keep") {
+		if opts.Retention == (backup.Retention{}) && opts.Discard == "" && !opts.DiscardUnreadable && !cmd.Flags().Changed("keep") {
 			return usageError{errors.New("at least one of --keep, --keep-within, --keep-hourly, --keep-daily and --keep-weekly is required")}
 		}
 		r, err := repoFlags.open(cmd.Context(), backup.Open)
@@ -52,7 +55,7 @@ discarded copy, use --discard-line.`
 		if err != nil {
 			return err
 		}
-		if len(ids) == 0 {
+		if len(ids) == 0 && opts.Discard == "" {
 			// Do not prune if no backup was found, because all files would count as unused and be deleted. The files
 			// might still be needed: the backups' manifests could be on an unmounted volume, or not copied yet.
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the repository has no backup, so nothing was removed; "+
@@ -60,13 +63,17 @@ discarded copy, use --discard-line.`
 			return err
 		}
 		p, err := r.PruneWith(cmd.Context(), opts)
+		verb := "removed"
+		if opts.DryRun {
+			verb = "would remove"
+		}
+		for _, id := range p.Removed { // A prune that fails may have removed some.
+			fmt.Fprintf(cmd.OutOrStdout(), "%s backup %s\n", verb, id)
+		}
 		if err != nil {
 			return err
 		}
-		for _, id := range p.Removed {
-			fmt.Fprintf(cmd.OutOrStdout(), "removed backup %s\n", id)
-		}
-		_, err = fmt.Fprintf(cmd.OutOrStdout(), "removed %d backups and %d unneeded files (%s)\n", len(p.Removed), p.Files, bytesize.Etcd(p.Bytes))
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s %d backups and %d unneeded files (%s)\n", verb, len(p.Removed), p.Files, bytesize.Etcd(p.Bytes))
 		return err
 	}
 	return cmd

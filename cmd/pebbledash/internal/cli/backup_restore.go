@@ -75,14 +75,6 @@ the same moment. If there are none, it names the nearest moments that can be res
 			return usageError{fmt.Errorf("specify what to restore: give a backup ID or the word %q, or set --at", backup.Latest)}
 		case f.line != "" && f.at == "" && args[0] != backup.Latest:
 			return usageError{errors.New("--line needs --at")}
-		case f.namespace != "" && f.dataDir != "":
-			return usageError{errors.New("--namespace cannot be combined with --data-dir: --namespace prints manifests and creates no data directory")}
-		case f.snapshot != "" && (f.namespace+f.dataDir != "" || f.bump > 0):
-			return usageError{errors.New("--to-snapshot cannot be combined with --namespace, --data-dir or --bump-revision")}
-		case f.snapshot != "" && f.etcdPrefix == "" && fs.Changed("etcd-prefix"):
-			return usageError{errors.New("--etcd-prefix must not be empty; leave it out for a snapshot of all control planes")}
-		case f.dryRun && f.namespace+f.dataDir+f.snapshot != "":
-			return usageError{errors.New("--dry-run cannot be combined with --namespace, --data-dir or --to-snapshot")}
 		}
 		at, err := historyclient.ParseMoment(f.at, time.Now())
 		if err != nil {

@@ -76,6 +76,9 @@ func (f *clientFlags) config(cmd *cobra.Command, environ []string) (dial.Config,
 	if f.dialTimeout <= 0 {
 		return dial.Config{}, usageError{errors.New("--dial-timeout must be positive")}
 	}
+	if inEnv, _ := lookupEnv(environ, clientEnv+"PASSWORD"); f.user == "" && f.password != "" && f.password != inEnv {
+		return dial.Config{}, usageError{errors.New("--password needs --user")}
+	}
 	cfg := dial.Config{Endpoints: f.endpoints, DialTimeout: f.dialTimeout}
 	var err error
 	if cfg.TLS, err = f.tls(); err != nil {

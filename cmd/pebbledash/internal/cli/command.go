@@ -153,10 +153,11 @@ kube-apiserver's --etcd-servers at it.
 
 It takes etcd's flags. Each flag can also be set as an environment variable,
 such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
-		PersistentPreRun: func(cmd *cobra.Command, _ []string) {
+		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
 			if cmd.HasParent() {
 				SetPrivateUmask()
 			}
+			return checkMode(cmd)
 		},
 		SilenceErrors: true,
 		SilenceUsage:  true,
@@ -206,7 +207,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 	sections = addSections(cmd.Flags(), o)
 	cliflag.SetUsageAndHelpFunc(cmd, sections, columnsOf(os.Stdout)) // A width of 0 disables wrapping.
 	cmd.CompletionOptions.DisableDefaultCmd = true
-	cmd.AddCommand(newSnapshotCommand(), newBackupCommand(environ), newMigrateCommand(), newMembersCommand(environ))
+	cmd.AddCommand(newSnapshotCommand(), newBackupCommand(environ), newMigrateCommand(), newMembersCommand(environ), newQuotaCommand(environ))
 	for _, parent := range []string{"snapshot", "backup"} {
 		restore, _, _ := cmd.Find([]string{parent, "restore"})
 		addSkipExisting(restore)

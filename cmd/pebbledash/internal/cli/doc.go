@@ -20,6 +20,7 @@
 //	migrate.go                 the "migrate" commands, with their flags and progress
 //	members.go                 "members wait" and "members shrink"
 //	members_recover.go         "members recover"
+//	quota.go                   the "quota" commands
 //	revert.go                  "revert"
 //	inspect.go                 the common part of the commands that read a stopped member's data directory
 //	inspect_dump.go            "dump"
@@ -41,16 +42,19 @@
 //	history_decrypt.go         --encryption-provider-config
 //	history_actions.go         deletions of namespaces and definitions, in "history changes" and "history apply"
 //	history_purge.go           "history purge"
+//	history_purge_matches.go   finds and counts the versions that a purge selects
 //	history_apply.go           "history apply": its flags, and the order of its steps
 //	history_undorun.go         shows the plan of an undo, asks for confirmation, and carries it out
 //	history_plan.go            the plan of "history apply", made from the changes in the history
 //	history_flags.go           historyFlags: turns flags and arguments into targets, a selector and a reader
+//	history_conflicts.go       errors for flags that contradict the arguments or the kind of connection
 //	history_target.go          target: a range of keys to read
 //	history_reader.go          historyReader: reads versions, and looks up custom resources
 //	history_kube.go            the kubeconfig flags, and history reads through kube-apiserver
 //	history_exists.go          errors for resources, namespaces and objects that are not in the history
 //
 //	subcommand.go              the common part of all subcommands: help, checks of arguments, and --write-out
+//	modes.go                   the flags that each command obeys or refuses
 //	client_flags.go            etcdctl's flags for endpoints and credentials
 //	repository_flags.go        the flags that locate and open a backup repository
 //	restore_flags.go           the flags of both restore commands that describe the new member

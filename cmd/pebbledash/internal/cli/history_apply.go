@@ -27,7 +27,7 @@ It restores the fields that people set with kubectl, Helm, Argo CD, Flux and sim
 skips the following objects unless you name them: those that belong to a controller or a node,
 those that grant permissions, those that run only once, and those that refer to something outside
 the cluster. A PersistentVolumeClaim is restored only together with its volume.`
-	u := &undoRun{cmd: cmd}
+	u := &undoRun{cmd: cmd, flags: historyFlags{isWriting: true}}
 	u.flags.add(cmd, environ)
 	cmd.Flags().BoolVarP(&u.flags.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
 	at := cmd.Flags().String("at", "", "Moment: "+historyclient.MomentHelp+".")
@@ -36,6 +36,8 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 		"rather than controllers, such as your deployment script. Use * as a wildcard.")
 	dryRun := cmd.Flags().Bool("dry-run", false, "Only show the plan.")
 	skipEncrypted := cmd.Flags().Bool("skip-encrypted", false, "Restore the other objects even if some cannot be decrypted.")
+	cmd.Flags().BoolVar(&u.skipClusterCheck, "skip-cluster-check", false, "Go on if the namespace kube-system is missing or "+
+		"unreadable in the store, so that nothing shows that the kubeconfig points to the same cluster.")
 	yes := cmd.Flags().BoolP("yes", "y", false, "Do not ask for confirmation.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if u.targets, u.config.Selector, err = u.flags.selection(args, *selectorText); err != nil {

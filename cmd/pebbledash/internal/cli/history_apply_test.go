@@ -7,7 +7,10 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -69,7 +72,7 @@ func TestApplyNamesRevision(t *testing.T) {
 
 			cmd := newHistoryApply(nil)
 			cmd.SilenceErrors, cmd.SilenceUsage = true, true
-			cmd.SetArgs(append(words(tc.args), "-n", "shop", "--at=2", "--endpoints=http://"+addr, kubeconfigFlag(t, api.URL)))
+			cmd.SetArgs(append(words(tc.args), "-n", "shop", "--at=2", "--skip-cluster-check", "--endpoints=http://"+addr, kubeconfigFlag(t, api.URL)))
 			cmd.SetIn(strings.NewReader("n\n"))
 			cmd.SetOut(io.Discard)
 			cmd.SetErr(stderr)
@@ -167,11 +170,92 @@ func TestApplyWaits(t *testing.T) {
 	var stdout strings.Builder
 	cmd := newHistoryApply(nil)
 	cmd.SilenceErrors, cmd.SilenceUsage = true, true
-	cmd.SetArgs(append(words("pvc/data -n shop --at=2 --user=operator:secret"), "--endpoints=http://"+addr, kubeconfigFlag(t, api.URL)))
+	cmd.SetArgs(append(words("pvc/data -n shop --at=2 --skip-cluster-check --user=operator:secret"), "--endpoints=http://"+addr, kubeconfigFlag(t, api.URL)))
 	cmd.SetIn(lateYes(expireToken))
 	cmd.SetOut(&stdout)
 	cmd.SetErr(stderr)
 	require.NoError(t, cmd.ExecuteContext(ctx))
 	require.Contains(t, stdout.String(), "persistentvolumeclaims/data -n shop created\n")
 	require.EqualValues(t, 2, expiries.Load())
+}
+
+// TestApplySelection checks which objects "history apply" writes. Each control plane has the same deleted ConfigMaps.
+func TestApplySelection(t *testing.T) {
+	const namespace = `{"apiVersion":"v1","kind":"Namespace","metadata":{"name":"kube-system","uid":%q}}`
+	addr := startSingle(t, "--etcd-prefix=/*")
+	client := etcdclient.New(t, clientv3.Config{}, "http://"+addr)
+	put := func(key, value string) int64 {
+		r, err := client.Put(t.Context(), key, value)
+		require.NoError(t, err)
+		return r.Header.Revision
+	}
+	put("/a/namespaces/kube-system", fmt.Sprintf(namespace, "ours"))
+	put("/other/namespaces/kube-system", fmt.Sprintf(namespace, "theirs"))
+	put("/encrypted/namespaces/kube-system", "k8s:enc:aescbc:v1:k:ciphertext")
+	planes, moments := words("a other encrypted missing"), map[string]int64{}
+	for _, age := range words("early late") {
+		for _, plane := range planes {
+			for _, in := range words("shop bank") {
+				moments[age] = put("/"+plane+"/configmaps/"+in+"/c", fmt.Sprintf(`{"apiVersion":"v1","kind":"ConfigMap",
+"metadata":{"name":"c","namespace":%q,"labels":{"app":%[1]q}},"data":{"k":"%s-%[1]s-%[3]s"}}`, in, plane, age))
+			}
+		}
+	}
+	for _, plane := range planes {
+		_, err := client.Delete(t.Context(), "/"+plane+"/configmaps/", clientv3.WithPrefix())
+		require.NoError(t, err)
+	}
+	for _, tc := range []struct{ args, written, failure string }{
+		{args: "-n shop", written: "a-shop-late"},
+		{args: "-A", written: "a-bank-late a-shop-late"},
+		{args: "-A --dry-run"},
+		{args: "-A -l app=bank", written: "a-bank-late"},
+		{args: fmt.Sprint("cm -n shop --at=", moments["early"]), written: "a-shop-early"},
+		{args: "/a/configmaps/ -n shop", failure: "not within the namespace"},
+		{args: "cm/bank/c -n shop", failure: "not within the namespace"},
+		{args: "/other/configmaps/", failure: "not below --etcd-prefix=/a"},
+		{args: "-A --selector=", failure: "must not be empty"},
+		{args: "-A --etcd-prefix=/other --skip-cluster-check", failure: "different clusters"},
+		{args: "-A --etcd-prefix=/encrypted", failure: "cannot be read"},
+		{args: "-A --etcd-prefix=/missing", failure: "is missing"},
+		{args: "-n shop --etcd-prefix=/missing --skip-cluster-check", written: "missing-shop-late"},
+	} {
+		var mu sync.Mutex
+		var written []string
+		api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			mu.Lock()
+			defer mu.Unlock()
+			w.Header().Set("Content-Type", "application/json")
+			switch body, _ := io.ReadAll(r.Body); {
+			case r.Method != http.MethodGet:
+				if !r.URL.Query().Has("dryRun") {
+					written = append(written, string(regexp.MustCompile(`\w+-\w+-(early|late)`).Find(body)))
+				}
+				_, _ = w.Write(body)
+			case strings.Contains(r.URL.Path, "configmaps"):
+				w.WriteHeader(http.StatusNotFound)
+			default:
+				fmt.Fprintf(w, namespace, "ours")
+			}
+		}))
+		line := fmt.Sprintf("history apply --yes --etcd-prefix=/a --at=%d --endpoints=%s %s", moments["late"], addr, tc.args)
+		err := Execute(t.Context(), nil, append(words(line), kubeconfigFlag(t, api.URL)), nil, io.Discard, io.Discard)
+		api.Close()
+		require.ElementsMatch(t, words(tc.written), slices.Compact(slices.Sorted(slices.Values(written))), "%s: %v", tc.args, err)
+		if tc.failure == "" {
+			require.NoError(t, err, tc.args)
+		} else {
+			require.ErrorContains(t, err, tc.failure, tc.args)
+		}
+	}
+}
+
+func TestKubeconfigErrorsHideTokens(t *testing.T) {
+	f := kubeFlags{kubeconfig: filepath.Join(t.TempDir(), "kubeconfig")}
+	for _, text := range []string{"users: [{name: u, user: {{token: hunter2}}}]", "users: [{name: u, user: {token: *hunter2}}]"} {
+		require.NoError(t, os.WriteFile(f.kubeconfig, []byte(text), 0o600))
+		_, err := f.config(io.Discard)
+		require.ErrorContains(t, err, f.kubeconfig)
+		require.NotContains(t, err.Error(), "hunter2")
+	}
 }

@@ -33,6 +33,10 @@ type historyFlags struct {
 	allNamespaces bool
 	consistency   string
 	decrypter     decrypter
+	// isWriting is set for a command that changes what it selects.
+	isWriting bool
+	// acceptsUnknown is set if the command itself deals with resources and namespaces that the history lacks.
+	acceptsUnknown bool
 	// args are the arguments of [historyFlags.targets].
 	args []string
 	// prefix is the control plane's prefix. It is provisional until [historyFlags.open] has asked the store.
@@ -268,12 +272,18 @@ func (f *historyFlags) resolve(hr *historyReader, notes io.Writer, targets []tar
 			}
 		}
 	}
+	if err := f.checkScope(targets); err != nil || f.acceptsUnknown {
+		return err
+	}
 	return hr.checkNames(f.prefix, targets)
 }
 
 func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyReader, error) {
 	if f.consistency != "l" && f.consistency != "s" {
 		return nil, usageError{fmt.Errorf("--consistency must be \"l\" (linearizable) or \"s\" (serializable), not %q", f.consistency)}
+	}
+	if err := f.checkConnection(cmd.ErrOrStderr()); err != nil {
+		return nil, err
 	}
 	hr := &historyReader{ctx: cmd.Context(), serializable: f.consistency == "s"}
 	now := time.Now()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -40,11 +41,21 @@ func (f *kubeFlags) load() clientcmd.ClientConfig {
 	return clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, &clientcmd.ConfigOverrides{CurrentContext: f.context})
 }
 
+// badKubeconfig matches client-go's error for a file that it cannot decode, up to where it may quote tokens and keys.
+var badKubeconfig = regexp.MustCompile(`error loading config file "[^"]*"(: yaml: line \d+|: (open|read) .*: (permission denied|is a directory))?`)
+
+func kubeconfigError(err error) error {
+	if text := badKubeconfig.FindString(err.Error()); text != "" {
+		return fmt.Errorf("kubeconfig: %s; check it with \"kubectl config view\"", text)
+	}
+	return fmt.Errorf("kubeconfig: %w", err)
+}
+
 // namespace returns the namespace of the kubeconfig's context.
 func (f *kubeFlags) namespace() (string, error) {
 	name, _, err := f.load().Namespace()
 	if err != nil {
-		return "", fmt.Errorf("kubeconfig: %w", err)
+		return "", kubeconfigError(err)
 	}
 	return name, nil
 }
@@ -58,7 +69,7 @@ func (f *kubeFlags) config(warnings io.Writer) (*rest.Config, error) {
 			"with --endpoints")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("kubeconfig: %w", err)
+		return nil, kubeconfigError(err)
 	}
 	config.QPS = -1 // Disable the client's rate limit, because kube-apiserver does its own fair queuing.
 	config.WarningHandler = rest.NewWarningWriter(warnings, rest.WarningWriterOptions{Deduplicate: true})

@@ -114,16 +114,23 @@ func (u *undoRun) checkSelection() error {
 	return reader.noMatchError(u.targets)
 }
 
-// checkCluster returns an error if the kubeconfig and the members belong to different clusters.
+// checkCluster returns an error unless the kubeconfig and the members belong to the same cluster. A user who may
+// read only some namespaces gets a warning instead.
 func (u *undoRun) checkCluster(prefix route.Prefix) error {
 	// The UID of the kube-system namespace identifies a cluster.
 	namespaces := corev1.SchemeGroupVersion.WithResource("namespaces")
 	live, err := u.config.Client.Resource(namespaces).Get(u.cmd.Context(), metav1.NamespaceSystem, metav1.GetOptions{})
+	isSame, doubt := false, "is missing; check --endpoints and --etcd-prefix"
 	if err == nil {
 		reader := *u.history
 		err = reader.versions(keyTarget(prefix.Join("namespaces/"+metav1.NamespaceSystem)), func(v *historypb.Version) error {
-			if stored, err := objects.Decode(v.Value); err == nil && stored.GetUID() != live.GetUID() {
+			switch stored, _ := objects.Decode(v.Value); {
+			case stored == nil || stored.GetUID() == "":
+				doubt = "cannot be read; if it is encrypted, set --encryption-provider-config"
+			case stored.GetUID() != live.GetUID():
 				return errors.New(`the kubeconfig and --endpoints point to different clusters; check --context and --etcd-prefix (to copy objects between clusters, use "history manifests")`)
+			default:
+				isSame = true
 			}
 			return nil
 		})
@@ -131,6 +138,10 @@ func (u *undoRun) checkCluster(prefix route.Prefix) error {
 	if isForbidden(err) {
 		fmt.Fprintln(u.cmd.ErrOrStderr(), "warning: cannot check that the kubeconfig and --endpoints point to the same cluster: no permission to read the namespace kube-system")
 		return nil
+	}
+	if err == nil && !isSame && !u.skipClusterCheck {
+		return fmt.Errorf("cannot check that the kubeconfig and --endpoints point to the same cluster: the namespace kube-system "+
+			"below %s %s, or add --skip-cluster-check", prefix, doubt)
 	}
 	return err
 }

@@ -1,9 +1,9 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -13,8 +13,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
-	"github.com/pebbledash/pebbledash/gateway/objects"
-	"github.com/pebbledash/pebbledash/gateway/objects/search"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/backup"
@@ -25,10 +23,10 @@ const purgePollInterval = 500 * time.Millisecond
 
 // purgeRun holds the state of one run of "history purge".
 type purgeRun struct {
-	cmd        *cobra.Command
-	flags      historyFlags
-	repository *repositoryFlags
-	yes        bool
+	cmd                         *cobra.Command
+	flags                       historyFlags
+	repository                  *repositoryFlags
+	yes, dryRun, allowUnmatched bool
 }
 
 // newHistoryPurge returns the "history purge" command.
@@ -40,16 +38,22 @@ members. Current values stay, so change or delete a leaked Secret first. Only ro
     pebbledash history purge secrets -A                # after turning on encryption at rest
     pebbledash history purge secrets/db -n shop        # after a leak
 
+It shows what each argument matches, and fails if one matches nothing. Repeating a purge succeeds.
 The store is compacted at its current revision, and every member rewrites its files while it serves.
 A member that is down does so when it returns. Backups are not changed: with --repository the command
 lists those that may still have the values.`
-	p := &purgeRun{cmd: cmd, repository: addRepositoryFlags(cmd, environ)}
+	p := &purgeRun{cmd: cmd, flags: historyFlags{isWriting: true, acceptsUnknown: true}, repository: addRepositoryFlags(cmd, environ)}
 	fs := cmd.Flags()
 	p.flags.addForMembers(cmd, environ)
 	fs.Lookup("repository").Usage = "Repository of backups to check: a directory, or s3://bucket/prefix. [$PEBBLEDASH_REPOSITORY]"
 	fs.Lookup("namespace").Usage = "Namespace of the objects."
 	fs.BoolVarP(&p.flags.allNamespaces, "all-namespaces", "A", false, "Purge the resource in all namespaces.")
 	fs.BoolVarP(&p.yes, "yes", "y", false, "Do not ask for confirmation.")
+	fs.BoolVar(&p.dryRun, "dry-run", false, "Only show what would be erased.")
+	fs.BoolVar(&p.allowUnmatched, "allow-unmatched", false, "Also purge what this member's history does not know. "+
+		"Other members and unused parts of files may still have its values.")
+	p.flags.decrypter.addFlag(fs)
+	fs.Lookup("encryption-provider-config").Usage = "kube-apiserver's file of the same flag, to look up custom resources whose definitions are encrypted."
 	cmd.RunE = func(_ *cobra.Command, args []string) error { return p.run(args) }
 	return cmd
 }
@@ -58,6 +62,9 @@ func (p *purgeRun) run(args []string) error {
 	f := &p.flags
 	if len(args) == 0 {
 		return usageError{errors.New("specify a resource or an object, such as secrets or secrets/db")}
+	}
+	if name := firstSet(f.set, accessFlagNames); name != "" && !p.hasRepository() {
+		return usageError{fmt.Errorf("--%s needs --repository", name)}
 	}
 	targets, err := f.targets(args)
 	if err != nil {
@@ -77,65 +84,42 @@ func (p *purgeRun) run(args []string) error {
 	case err != nil:
 		return memberError{err}
 	}
-	request, err := p.prepare(hr, targets)
+	matches, err := p.match(hr, targets)
 	if err != nil {
 		return err
 	}
-	started, err := client.Start(hr.ctx, request)
+	if err := p.show(matches); err != nil {
+		return err
+	}
+	if p.dryRun {
+		fmt.Fprintf(p.cmd.OutOrStdout(), "would erase %d old values; nothing was changed\n", matches.numOld())
+		return p.listBackups()
+	}
+	return p.purge(client, matches)
+}
+
+// purge asks for confirmation, erases the values, and reports the outcome.
+func (p *purgeRun) purge(client historypb.PurgeClient, matches purgeMatches) error {
+	if !p.yes {
+		if ok, err := askYes(p.cmd, fmt.Sprintf("Erase %d old values? No undo can bring them back.", matches.numOld())); !ok {
+			return cmp.Or(err, errors.New("nothing was purged; confirm, or add --yes"))
+		}
+	}
+	started, err := client.Start(p.cmd.Context(), &historypb.StartPurgeRequest{Ranges: matches.ranges()})
 	if err != nil {
 		return memberError{err}
 	}
-	fmt.Fprintf(p.cmd.OutOrStdout(), "purging the versions that were replaced up to revision %d; the members continue if you stop this command\n", started.Revision)
-	err = p.await(client, started.Number)
+	out := p.cmd.OutOrStdout()
+	fmt.Fprintf(out, "purging the versions that were replaced up to revision %d; the members continue if you stop this command\n", started.Revision)
+	if err = p.await(client, started.Number); err == nil {
+		fmt.Fprintln(out, matches.outcome())
+	}
+	fmt.Fprintln(out, "Restart every kube-apiserver: its watch cache may still serve the old values.")
 	return errors.Join(err, p.listBackups())
 }
 
-// prepare checks the selection, and asks for confirmation.
-func (p *purgeRun) prepare(hr *historyReader, targets []target) (*historypb.StartPurgeRequest, error) {
-	request := &historypb.StartPurgeRequest{}
-	var names []string
-	for _, t := range targets {
-		if t.end != "" && t.kubeNamespace != "" && p.flags.namespace == "" {
-			return nil, usageError{fmt.Errorf("set --namespace or --all-namespaces to say which %s to purge", t.resource)}
-		}
-		// A key is taken as it is, because the files can have its bytes when the history has long forgotten it.
-		if !slices.Contains(p.flags.args, t.key) && t.end == "" {
-			if err := hr.checkExists(t, fmt.Errorf("no such object: %s; to purge it anyway, give its key, %s", &t, printable([]byte(t.key)))); err != nil {
-				return nil, err
-			}
-		}
-		request.Ranges = append(request.Ranges, &historypb.KeyRange{Key: []byte(t.key), RangeEnd: []byte(t.end)})
-		if t.fallback != nil && t.end == "" {
-			request.Ranges = append(request.Ranges, &historypb.KeyRange{Key: []byte(t.fallback.key)})
-		}
-		names = append(names, printable([]byte(t.key)))
-	}
-	if err := p.warnOfPlainSecrets(hr, targets); err != nil || p.yes {
-		return request, err
-	}
-	ok, err := askYes(p.cmd, fmt.Sprintf("Erase the old values of %s? No undo can bring them back.", strings.Join(names, ", ")))
-	if err == nil && !ok {
-		err = errors.New("nothing was purged; confirm, or add --yes")
-	}
-	return request, err
-}
-
-// warnOfPlainSecrets warns of selected Secrets whose current value is not encrypted.
-func (p *purgeRun) warnOfPlainSecrets(hr *historyReader, targets []target) error {
-	reader, plain := *hr, map[string]bool{}
-	reader.decrypter = nil
-	targets = slices.DeleteFunc(slices.Clone(targets), func(t target) bool { return !search.ObjectRefOf(p.flags.prefix, []byte(t.key)).IsSecret() })
-	_, err := reader.distinctVersions(targets, func(_ target, v *historypb.Version) error {
-		if plain[string(v.Key)] = true; v.Deleted || objects.IsEncrypted(v.Value) {
-			delete(plain, string(v.Key))
-		}
-		return nil
-	})
-	if err == nil && len(plain) > 0 {
-		fmt.Fprintf(p.cmd.ErrOrStderr(), "warning: current values stay, and %d of these Secrets are not encrypted, such as %s\n",
-			len(plain), p.flags.shortKey(slices.Min(slices.Collect(maps.Keys(plain)))))
-	}
-	return err
+func (p *purgeRun) hasRepository() bool {
+	return p.repository.location != "" || p.repository.getenv("PEBBLEDASH_REPOSITORY") != ""
 }
 
 // await waits until each member has finished the purge or has a problem.
@@ -172,7 +156,7 @@ func (p *purgeRun) await(client historypb.PurgeClient, number int64) error {
 func (p *purgeRun) listBackups() error {
 	out := p.cmd.OutOrStdout()
 	const remedy = "Back up into a new repository from now on, and delete the old one when you can do without it."
-	if p.repository.location == "" && p.repository.getenv("PEBBLEDASH_REPOSITORY") == "" {
+	if !p.hasRepository() {
 		_, err := fmt.Fprintln(out, "All earlier snapshots and backups may still have the values; \"backup list\" names the backups.\n"+remedy)
 		return err
 	}

@@ -23,6 +23,8 @@ type undoRun struct {
 	targets []target
 	history *historyReader
 	config  undo.Config
+	// skipClusterCheck is the value of --skip-cluster-check.
+	skipClusterCheck bool
 }
 
 // noteRevision prints the revision that --at has selected, for use in a later run. A relative time such as "10 minutes

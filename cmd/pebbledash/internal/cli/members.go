@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -107,6 +108,7 @@ func newMembersShrink(environ []string) *cobra.Command {
 	timeout := fs.Duration("timeout", time.Minute, "Time after which the command gives up.")
 	settle := fs.Duration("settle", 8*time.Second, "Time for which no other member may appear. Members with --auto-join may be waiting for their turn.")
 	options.ListVar(fs, &hosts, "if-resolves", nil, "Do nothing if DNS knows none of these hosts, such as the pods that would leave.")
+	dryRun := fs.Bool("dry-run", false, "Only show the members that would be removed.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if len(keep) == 0 {
 			return usageError{errors.New("--keep must name the members that stay")}
@@ -121,7 +123,14 @@ func newMembersShrink(environ []string) *cobra.Command {
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), "nothing to do: none of the hosts of --if-resolves exists")
 			return err
 		}
-		unsettled := time.Now()
+		if *dryRun {
+			names, err := shrink.Plan(ctx, cfg, keep)
+			if err == nil {
+				_, err = fmt.Fprintln(cmd.OutOrStdout(), strings.Join(append([]string{fmt.Sprintf("would remove %d members", len(names))}, names...), "\n    "))
+			}
+			return err
+		}
+		unsettled, numRemoved := time.Now(), 0
 		return retryAloud(ctx, cmd, func() error {
 			stepCtx, cancel := context.WithTimeout(cmd.Context(), shrinkStepTimeout)
 			defer cancel()
@@ -131,9 +140,10 @@ func newMembersShrink(environ []string) *cobra.Command {
 				unsettled = time.Now()
 				return err
 			case removed != "":
-				unsettled = time.Now()
+				unsettled, numRemoved = time.Now(), numRemoved+1
 				fmt.Fprintln(cmd.OutOrStdout(), "removed", removed)
 			case time.Since(unsettled) >= *settle:
+				fmt.Fprintf(cmd.ErrOrStderr(), "done: %d members have left\n", numRemoved)
 				return nil
 			}
 			return errors.New("the members have not settled yet")

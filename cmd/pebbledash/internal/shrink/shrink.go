@@ -12,15 +12,45 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/dial"
 )
 
+// Plan returns descriptions of the members that repeated calls of [Step] would remove.
+func Plan(ctx context.Context, cfg dial.Config, keep []string) (names []string, err error) {
+	err = withLeaving(ctx, cfg, keep, func(_ pb.ClusterClient, leaving []*pb.Member) error {
+		for _, m := range leaving {
+			names = append(names, describe(m))
+		}
+		return nil
+	})
+	return names, err
+}
+
 // Step removes one member whose name is not in keep, and returns a description of it. It returns "" if there is none.
 func Step(ctx context.Context, cfg dial.Config, keep []string) (removed string, err error) {
+	err = withLeaving(ctx, cfg, keep, func(cluster pb.ClusterClient, leaving []*pb.Member) (refusals error) {
+		// The cluster may need a running member for its quorum until a stopped one is gone, so try each.
+		for _, m := range leaving {
+			_, err := cluster.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: m.ID})
+			if err == nil {
+				removed = describe(m)
+				return nil
+			}
+			refusals = errors.Join(refusals, fmt.Errorf("cannot remove %s: %w", describe(m), err))
+		}
+		return refusals
+	})
+	return removed, err
+}
+
+func describe(m *pb.Member) string { return fmt.Sprintf("member %x (%s)", m.ID, m.Name) }
+
+// withLeaving calls fn with the members that are not in keep, if there are any, and if the others serve.
+func withLeaving(ctx context.Context, cfg dial.Config, keep []string, fn func(pb.ClusterClient, []*pb.Member) error) error {
 	var list *pb.MemberListResponse
 	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
 		list, err = pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
 		return err
 	})
 	if err != nil {
-		return "", err
+		return err
 	}
 	defer conn.Close()
 	var leaving, staying []*pb.Member
@@ -32,26 +62,17 @@ func Step(ctx context.Context, cfg dial.Config, keep []string) (removed string, 
 		}
 	}
 	if len(leaving) == 0 {
-		return "", nil
+		return nil
 	}
 	if len(staying) < len(keep) && slices.ContainsFunc(leaving, func(m *pb.Member) bool { return !m.IsLearner }) {
-		return "", fmt.Errorf("only %d of %v are voting members; check the names, or wait until all have joined", len(staying), keep)
+		return fmt.Errorf("only %d of %v are voting members; check the names, or wait until all have joined", len(staying), keep)
 	}
 	for _, m := range staying {
 		if err := checkServes(ctx, cfg, m); err != nil {
-			return "", fmt.Errorf("member %s would stay, but does not serve; start or replace it first: %w", m.Name, err)
+			return fmt.Errorf("member %s would stay, but does not serve; start or replace it first: %w", m.Name, err)
 		}
 	}
-	// The cluster may need a running member for its quorum until a stopped one is gone, so try each.
-	var refusals error
-	for _, m := range leaving {
-		name := fmt.Sprintf("member %x (%s)", m.ID, m.Name)
-		if _, err = pb.NewClusterClient(conn).MemberRemove(ctx, &pb.MemberRemoveRequest{ID: m.ID}); err == nil {
-			return name, nil
-		}
-		refusals = errors.Join(refusals, fmt.Errorf("cannot remove %s: %w", name, err))
-	}
-	return "", refusals
+	return fn(pb.NewClusterClient(conn), leaving)
 }
 
 func checkServes(ctx context.Context, cfg dial.Config, m *pb.Member) error {

@@ -1,0 +1,127 @@
+package cli
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// A mode is one way in which a command works. Each of the command's flags must be in exactly one of its lists, whose
+// names are separated by blanks.
+type mode struct {
+	// when lists the flags of which any selects the mode. It is empty for the command's last mode.
+	when string
+	// uses lists the flags that the mode obeys.
+	uses string
+	// refuses lists the flags that the mode cannot obey.
+	refuses string
+}
+
+// Lists of flags that several commands share.
+const (
+	clientFlagNames     = " endpoints cacert cert key tls-server-name insecure-skip-tls-verify user password dial-timeout "
+	accessFlagNames     = " encryption-key-file s3-endpoint s3-region s3-cacert s3-path-style s3-virtual-host-style s3-sse s3-sse-kms-key-id "
+	repositoryFlagNames = " repository" + accessFlagNames
+	keepFlagNames       = " keep keep-within keep-hourly keep-daily keep-weekly "
+	newMemberFlagNames  = " data-dir wal-dir name initial-cluster initial-cluster-token initial-advertise-peer-urls bump-revision mark-compacted skip-existing "
+	selectionFlagNames  = " namespace all-namespaces etcd-prefix encryption-provider-config "
+	fromFlagNames       = " from from-cacert from-cert from-key from-insecure-skip-tls-verify from-user work-dir "
+	toFlagNames         = " to to-cacert to-cert to-key to-insecure-skip-tls-verify to-user "
+
+	// narrowingFlagNames must not be empty. An unset variable of the shell would otherwise widen or change the command's work.
+	narrowingFlagNames = "namespace etcd-prefix selector to-snapshot discard-line writer"
+)
+
+// commandModes returns the modes of all commands that write or delete, by the command's path. The first mode that fits
+// applies.
+func commandModes() map[string][]mode {
+	const (
+		restore = repositoryFlagNames + "at line scratch-dir "
+		prune   = repositoryFlagNames + keepFlagNames + "discard-line discard-unreadable dry-run "
+		verify  = repositoryFlagNames + "scratch-dir against-cluster "
+	)
+	return map[string][]mode{
+		"backup create": {{uses: repositoryFlagNames + clientFlagNames + "full quick max-reuse-age write-out"}},
+		"backup follow": {{uses: repositoryFlagNames + clientFlagNames + keepFlagNames +
+			"keep-other-lines interval incremental-every full-every max-reuse-age rehearse-every scratch-dir listen-metrics"}},
+		"backup keygen": {{uses: "writer"}},
+		"backup prune": {
+			{when: keepFlagNames, uses: prune + "keep-other-lines"},
+			{uses: prune, refuses: "keep-other-lines"},
+		},
+		"backup rehearse": {{uses: repositoryFlagNames + "scratch-dir line"}},
+		"backup restore": {
+			{when: "dry-run", uses: restore + "dry-run", refuses: newMemberFlagNames + "namespace to-snapshot etcd-prefix encryption-provider-config"},
+			{when: "to-snapshot", uses: restore + "to-snapshot etcd-prefix", refuses: newMemberFlagNames + "dry-run namespace encryption-provider-config"},
+			{when: "namespace", uses: restore + "namespace etcd-prefix encryption-provider-config", refuses: newMemberFlagNames + "dry-run to-snapshot"},
+			{uses: restore + newMemberFlagNames, refuses: "dry-run namespace to-snapshot etcd-prefix encryption-provider-config"},
+		},
+		"backup verify": {
+			{when: "against-cluster", uses: verify + clientFlagNames},
+			{uses: verify, refuses: clientFlagNames},
+		},
+		// Variables also decide how these two commands connect. See historyFlags.checkConnection and purgeRun.run.
+		"history apply": {{uses: clientFlagNames + selectionFlagNames +
+			"kubeconfig context consistency at selector managers dry-run skip-encrypted skip-cluster-check yes"}},
+		"history purge": {{uses: clientFlagNames + selectionFlagNames + repositoryFlagNames + "dry-run allow-unmatched yes"}},
+
+		"members recover": {{}},
+		"members shrink":  {{uses: clientFlagNames + "keep timeout settle if-resolves dry-run"}},
+		"migrate":         {{uses: fromFlagNames + toFlagNames}},
+		"migrate abort":   {{uses: toFlagNames}},
+		"migrate finish":  {{uses: fromFlagNames + toFlagNames + "force"}},
+		"quota set":       {{uses: clientFlagNames + "force"}},
+		"quota unset":     {{uses: clientFlagNames}},
+		"revert":          {{uses: "wal-dir"}},
+		"salvage":         {{}},
+		// --initial-memory-map-size tunes etcdutl, and changes no result there either.
+		"snapshot restore": {{uses: newMemberFlagNames + "skip-hash-check resource-groups etcd-prefix initial-memory-map-size"}},
+	}
+}
+
+// pathOf returns a command's name with its parents, such as "backup restore".
+func pathOf(cmd *cobra.Command) string {
+	return strings.TrimPrefix(cmd.CommandPath(), cmd.Root().Name()+" ")
+}
+
+// firstSet returns the first of the named flags that the user has set, or "". A switch that is off does not count.
+func firstSet(flags *pflag.FlagSet, names string) string {
+	for name := range strings.FieldsSeq(names) {
+		if f := flags.Lookup(name); f != nil && f.Changed && (f.Value.Type() != "bool" || f.Value.String() == "true") {
+			return name
+		}
+	}
+	return ""
+}
+
+// checkMode refuses the flags that a command would not obey.
+func checkMode(cmd *cobra.Command) error {
+	flags, modes := cmd.Flags(), commandModes()[pathOf(cmd)]
+	if modes == nil {
+		return nil
+	}
+	for name := range strings.FieldsSeq(narrowingFlagNames) {
+		// "snapshot restore" takes the members' --etcd-prefix, which selects nothing.
+		if flags.Changed(name) && strings.TrimSpace(flags.Lookup(name).Value.String()) == "" && pathOf(cmd) != "snapshot restore" {
+			return usageError{fmt.Errorf("--%s must not be empty; give it a value, or leave it out", name)}
+		}
+	}
+	chosen := modes[slices.IndexFunc(modes, func(m mode) bool { return m.when == "" || firstSet(flags, m.when) != "" })]
+	refused := firstSet(flags, chosen.refuses)
+	if refused == "" {
+		return nil
+	}
+	if chosen.when != "" {
+		return usageError{fmt.Errorf("--%s cannot be combined with --%s", firstSet(flags, chosen.when), refused)}
+	}
+	var needed []string
+	for _, m := range modes {
+		if slices.Contains(strings.Fields(m.uses), refused) {
+			needed = append(needed, strings.Fields(m.when)...)
+		}
+	}
+	return usageError{fmt.Errorf("--%s works only with --%s", refused, strings.Join(needed, " or --"))}
+}
