@@ -75,10 +75,16 @@ func MemberOf(ctx context.Context, walDir string) (uint64, error) {
 
 // LoadMembers corrects d.Cluster.Members, if etcd's version keeps the true list outside the database.
 func (d *Dir) LoadMembers(ctx context.Context) error {
-	if !strings.HasPrefix(d.Cluster.Version, "3.5.") {
+	is35 := strings.HasPrefix(d.Cluster.Version, "3.5.")
+	if !is35 && knownVersion.MatchString(d.Cluster.Version) {
 		return nil
 	}
-	return d.loadV2Members(ctx)
+	// A new or restored cluster has no version until all its members have met. It might be newer, and have no v2 store.
+	err := d.loadV2Members(ctx)
+	if !is35 && errors.Is(err, errNoV2Store) {
+		return nil
+	}
+	return err
 }
 
 // Last returns the end of the log.

@@ -29,6 +29,8 @@ const (
 // snapFileFormat is the name of a raft snapshot: the term and the index of its last entry.
 const snapFileFormat = "%016x-%016x.snap"
 
+var errNoV2Store = errors.New("cannot read etcd's members, because no file in snap/ fits the WAL: replace this member")
+
 // v2Members is the list of members in the v2 store.
 type v2Members struct {
 	current map[uint64]snapshot.Member
@@ -48,7 +50,7 @@ func (d *Dir) loadV2Members(ctx context.Context) error {
 		return err
 	}
 	if len(log.entries) > 0 && log.entries[0].Index != index+1 {
-		return errNeedsEtcd(index+1, errors.New("no snapshot in snap/ fits the log"))
+		return errNoV2Store
 	}
 	stored := map[uint64]snapshot.Member{}
 	for _, m := range d.Cluster.Members {
@@ -60,6 +62,9 @@ func (d *Dir) loadV2Members(ctx context.Context) error {
 				return fmt.Errorf("cannot decode entry %d of etcd's WAL: %w", e.Index, err)
 			}
 		}
+	}
+	if len(list.current) == 0 {
+		return errNoV2Store
 	}
 	d.Cluster.Members = nil
 	for _, id := range slices.Sorted(maps.Keys(list.current)) {
@@ -106,6 +111,9 @@ func decodeV2Snapshot(content []byte) (v2Members, error) {
 		list.removed[id] = true
 	}
 	members := store.Root.descend("0/members")
+	if len(members.Children) == 0 {
+		return list, errNoV2Store
+	}
 	for _, name := range slices.Collect(maps.Keys(members.Children)) {
 		var m snapshot.Member
 		m.ID, err = strconv.ParseUint(name, 16, 64)

@@ -47,9 +47,11 @@ func TestV2Members(t *testing.T) {
 	} {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), content, 0o600))
 	}
-	d := &Dir{memberDir: dir, walDir: dir, Cluster: snapshot.Cluster{Index: 8, Version: "3.5.0", Members: stale}}
-	require.NoError(t, d.LoadMembers(t.Context()))
-	require.Equal(t, []snapshot.Member{{ID: 1, Name: "one", PeerURLs: []string{"moved"}}, {ID: 3, PeerURLs: []string{"b"}}}, d.Cluster.Members)
+	for _, version := range []string{"3.5.0", "3.0.0", ""} {
+		d := &Dir{memberDir: dir, walDir: dir, Cluster: snapshot.Cluster{Index: 8, Version: version, Members: stale}}
+		require.NoError(t, d.LoadMembers(t.Context()))
+		require.Equal(t, []snapshot.Member{{ID: 1, Name: "one", PeerURLs: []string{"moved"}}, {ID: 3, PeerURLs: []string{"b"}}}, d.Cluster.Members)
+	}
 }
 
 func FuzzV2Members(f *testing.F) {

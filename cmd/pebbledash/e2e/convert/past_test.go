@@ -31,6 +31,8 @@ type past struct {
 	// isOdd is set once that is so. obstacle is a text of the expected refusal, if any.
 	isOdd    bool
 	obstacle string
+	// strayed is the member that has left its listed peer URL, if obstacle is that URL.
+	strayed *server.Config
 }
 
 // Whenever check passes, the conversion succeeds. Whenever it succeeds, it has the majority's data. Whenever it refuses, etcd
@@ -134,7 +136,7 @@ func (p *past) obstruct(i int) {
 		p.obstacle = "must be a folder"
 		require.NoError(p.t, os.WriteFile(p.path(i, "member/stray"), nil, 0o600))
 	default:
-		p.obstacle = p.configs[i].PeerURL
+		p.obstacle, p.strayed = p.configs[i].PeerURL, &p.configs[i]
 		p.configs[i].PeerURL = must(server.FreeURLs(1))[0]
 		p.swap(i, p.etcd)
 	}
@@ -181,6 +183,9 @@ func (p *past) convert() {
 		return
 	}
 	require.Eventually(p.t, func() bool { return strings.Contains(p.log(0)+p.log(1)+p.log(2), p.obstacle) }, hangTimeout, 50*time.Millisecond)
+	if p.strayed != nil {
+		p.strayed.PeerURL = p.obstacle // It may lag, and etcd sends snapshots only there.
+	}
 	p.swapAll(p.etcd)
 	require.Equal(p.t, want, p.dump(sound))
 }
