@@ -40,6 +40,7 @@
 //	mark.go      the Mark, which tells a damaged end of the log from a torn write
 //	check.go     verification of the files while they are in use
 //	remains.go   reading what is left of damaged files
+//	mend.go      writing a new log from those remains, if they lack nothing that is needed
 //	grouplog.go  the in-memory index of one group's entries
 //	segment.go   naming, starting, preallocating, reusing and removing segments; copying an idle group's entries
 //	erase.go     removing the bytes of dropped entries from the disk

@@ -1,8 +1,10 @@
 package raftlog
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"runtime"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -90,7 +92,7 @@ func (f *Files) moveToNewFile(changes []Change) (bool, error) {
 
 func (f *Files) removeSpares() error {
 	for s := f.takeObsolete(0); s != nil; s = f.takeObsolete(0) {
-		if err := errors.Join(s.close(), f.cfg.FS.Remove(f.path(s))); err != nil {
+		if err := cmp.Or(s.close(), f.cfg.FS.Remove(f.path(s))); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 		f.size.Add(-s.size)

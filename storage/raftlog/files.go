@@ -22,6 +22,11 @@ const DefaultSegmentBytes = 16 << 20
 // Position is an entry's place in a group's log.
 type Position struct{ Index, Term uint64 }
 
+// Before reports whether a log that ends at p would lose an election against one that ends at other.
+func (p Position) Before(other Position) bool {
+	return p.Term < other.Term || p.Term == other.Term && p.Index < other.Index
+}
+
 // Change is a write to the log of one group. Its fields take effect in order.
 type Change struct {
 	Group mvcc.GroupID

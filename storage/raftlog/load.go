@@ -207,7 +207,7 @@ func (f *Files) eachRecord(s *segment, fn func([]item) error) (last, end int64, 
 	}
 	// The file is damaged if a complete record follows the incomplete one. Include the incomplete record's own offset
 	// in the search, in case that record is intact on disk and the first read returned bad data.
-	_, more, err := findRecord(file, s, end)
+	_, more, err := findRecord(file, s, end, false)
 	if err == nil && more {
 		err = f.damagedAt(s, end)
 	}
@@ -215,7 +215,7 @@ func (f *Files) eachRecord(s *segment, fn func([]item) error) (last, end int64, 
 }
 
 // findRecord returns the start of the first complete record at or after offset.
-func findRecord(file io.ReaderAt, s *segment, offset int64) (start int64, found bool, err error) {
+func findRecord(file io.ReaderAt, s *segment, offset int64, ignoresData bool) (start int64, found bool, err error) {
 	id := binary.BigEndian.AppendUint64(nil, s.id)
 	buf := make([]byte, readBytes)
 	for {
@@ -230,7 +230,7 @@ func findRecord(file io.ReaderAt, s *segment, offset int64) (start int64, found 
 			}
 			at += i
 			rest := io.NewSectionReader(file, offset+int64(at), math.MaxInt64-offset-int64(at))
-			r := recordReader{in: bufio.NewReaderSize(rest, readBytes), id: s.id}
+			r := recordReader{in: bufio.NewReaderSize(rest, readBytes), id: s.id, ignoresData: ignoresData}
 			if _, err := r.read(); !errors.Is(err, errBadRecord) {
 				return offset + int64(at), err == nil, err
 			}

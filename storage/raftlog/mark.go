@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -25,6 +26,11 @@ func (m Mark) Before(other Mark) bool {
 	return m.Segment < other.Segment || m.Segment == other.Segment && m.Offset < other.Offset
 }
 
+// IsReborn reports whether m belongs to other files than an earlier mark, which may be nil.
+func (m Mark) IsReborn(earlier *Mark) bool {
+	return earlier != nil && m.Born != 0 && m.Born != earlier.Born
+}
+
 // markBytes is the size of a stored Mark: its three numbers, big-endian.
 const markBytes = 3 * 8
 
@@ -40,15 +46,21 @@ func (f *Files) readMark() (Mark, error) {
 	if f.cfg.MarkPath == "" {
 		return Mark{}, nil
 	}
-	b, err := engine.ReadNote(f.cfg.FS, f.cfg.MarkPath)
+	mark, err := ReadMark(f.cfg.FS, f.cfg.MarkPath)
 	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return Mark{}, nil
-	case err != nil && !errors.Is(err, engine.ErrBadNote):
-		return Mark{}, fmt.Errorf("cannot read %s (you can delete it): %w", f.cfg.MarkPath, err)
-	case len(b) < markBytes:
+	case errors.Is(err, engine.ErrBadNote):
 		f.cfg.Logger.Warn("cannot read how far the raft log was synced; damage at its end would pass for a torn write", "error", err)
-		return Mark{}, nil
+	case err != nil && !errors.Is(err, fs.ErrNotExist):
+		return Mark{}, fmt.Errorf("cannot read %s (you can delete it): %w", f.cfg.MarkPath, err)
+	}
+	return mark, nil
+}
+
+// ReadMark reads the file of Config.MarkPath.
+func ReadMark(fsys engine.FS, path string) (Mark, error) {
+	b, err := engine.ReadNote(fsys, path)
+	if len(b) < markBytes {
+		return Mark{}, cmp.Or(err, engine.ErrBadNote)
 	}
 	be := binary.BigEndian
 	return Mark{Born: int64(be.Uint64(b)), Segment: be.Uint64(b[8:]), Offset: int64(be.Uint64(b[16:]))}, nil

@@ -143,6 +143,8 @@ type recordReader struct {
 	sum    uint32
 	items  []item
 	data   []byte
+	// ignoresData makes a record count as complete even if the data of an entry is damaged.
+	ignoresData bool
 	// err is the first error. Once it is set, all reads return zeros.
 	err error
 }
@@ -201,7 +203,7 @@ func (r *recordReader) entry(it *item) {
 	for left := int64(length); left > 0 && r.err == nil; left -= bufferBytes {
 		sum = crc32.Update(sum, castagnoli, r.bytes(int(min(left, bufferBytes))))
 	}
-	r.require(sum == want)
+	r.require(sum == want || r.ignoresData)
 }
 
 func (r *recordReader) position() Position { return Position{r.uint64(), r.uint64()} }

@@ -23,6 +23,12 @@ type Remains struct {
 	entries map[mvcc.GroupID][]remain
 	// last holds the index that each group's log is known to have reached.
 	last map[mvcc.GroupID]uint64
+	// hard holds each group's last readable hard state.
+	hard map[mvcc.GroupID][]byte
+	// isExact makes it keep only the entries that no lost record can have replaced.
+	isExact bool
+	// isEndKnown is set if no record is lost since the last summary of the logs.
+	isEndKnown bool
 }
 
 type remain struct {
@@ -32,10 +38,14 @@ type remain struct {
 }
 
 // OpenRemains reads every intact record in cfg.Dir, and reports all else to onDamage. It changes no file.
-func OpenRemains(cfg Config, onDamage func(error)) *Remains {
+func OpenRemains(cfg Config, onDamage func(error)) *Remains { return openRemains(cfg, false, onDamage) }
+
+func openRemains(cfg Config, isExact bool, onDamage func(error)) *Remains {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	f := &Files{cfg: cfg}
-	r := &Remains{files: f, entries: map[mvcc.GroupID][]remain{}, last: map[mvcc.GroupID]uint64{}}
+	r := &Remains{
+		files: f, entries: map[mvcc.GroupID][]remain{}, last: map[mvcc.GroupID]uint64{}, hard: map[mvcc.GroupID][]byte{}, isExact: isExact,
+	}
 	report := func(path string, err error) {
 		if err != nil {
 			onDamage(engine.Damaged(path, err))
@@ -43,7 +53,9 @@ func OpenRemains(cfg Config, onDamage func(error)) *Remains {
 	}
 	report(cfg.Dir, f.list())
 	for _, s := range f.segments {
-		report(f.path(s), r.scan(s))
+		err := r.scan(s)
+		report(f.path(s), err)
+		r.isEndKnown = err == nil && (s.end > 0 || r.isEndKnown)
 	}
 	report(cfg.Dir, f.loadMark())
 	return r
@@ -57,15 +69,18 @@ func (r *Remains) scan(s *segment) (damage error) {
 	}
 	file := &forgivingReader{File: opened, size: s.size}
 	for {
-		start, found, err := findRecord(file, s, s.end)
+		start, found, err := findRecord(file, s, s.end, r.isExact)
 		if !found {
 			return cmp.Or(file.err, damage, err)
 		}
 		if start > s.end {
 			damage = cmp.Or(damage, r.files.damagedAt(s, s.end))
+			if r.isExact {
+				clear(r.entries)
+			}
 		}
 		s.end = start + 1 // Go on even if the record cannot be read again.
-		records := recordReader{in: bufio.NewReaderSize(io.NewSectionReader(file, start, s.size), readBytes), id: s.id, offset: start}
+		records := recordReader{in: bufio.NewReaderSize(io.NewSectionReader(file, start, s.size), readBytes), id: s.id, offset: start, ignoresData: r.isExact}
 		for items, err := records.read(); err == nil; items, err = records.read() {
 			s.end = records.offset
 			for i := range items {
@@ -79,7 +94,12 @@ func (r *Remains) add(s *segment, it *item) {
 	entries, index := r.entries[it.group], it.position.Index
 	switch it.kind {
 	case itemState:
-		r.last[it.group] = it.last.Index
+		if n := len(entries); r.isExact && n > 0 && it.last != (Position{entries[n-1].index, entries[n-1].at.term}) {
+			delete(r.entries, it.group)
+		}
+		r.last[it.group], r.hard[it.group] = it.last.Index, it.hardState
+	case itemHardState:
+		r.hard[it.group] = it.hardState
 	case itemRestart:
 		r.entries[it.group], r.last[it.group] = nil, index
 	case itemEntry:

@@ -43,6 +43,12 @@ type segment struct {
 	readers int
 }
 
+func newSegment(number uint64) *segment {
+	var id [idBytes]byte
+	_, _ = rand.Read(id[:]) // rand.Read never fails.
+	return &segment{number: number, id: binary.BigEndian.Uint64(id[:])}
+}
+
 func (s *segment) close() error {
 	if s.reader == nil {
 		return nil
@@ -144,13 +150,10 @@ func (f *Files) beginSegment() error {
 			return err
 		}
 	}
-	s := &segment{number: 1}
+	s := newSegment(1)
 	if n := len(f.segments); n > 0 {
 		s.number = f.segments[n-1].number + 1
 	}
-	var id [idBytes]byte
-	_, _ = rand.Read(id[:]) // rand.Read never fails.
-	s.id = binary.BigEndian.Uint64(id[:])
 	if old := f.takeObsolete(0); old != nil {
 		s.size = old.size
 		if err := errors.Join(old.close(), f.cfg.FS.Rename(f.path(old), f.path(s))); err != nil {
