@@ -111,7 +111,9 @@ func (sc *serverCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.
 	info := acceptedConn{raw: inner}
 	info.SecurityLevel = credentials.NoSecurity
 	if t, ok := inner.(*tls.Conn); ok {
-		if err := t.Handshake(); err != nil {
+		if err := t.Handshake(); isHangUp(err) {
+			return nil, nil, err // The caller has got its answer elsewhere, or only probes the port.
+		} else if err != nil {
 			// Limit how often this warning is logged. The limiter recognizes repeats by their text, so give it a
 			// constant error. The text of err varies, because it contains times and ports.
 			if skipped, ok := sc.t.refusals.allow(sc.t.clock.Now(), c.RemoteAddr(), errHandshake); ok {

@@ -5,6 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -38,6 +44,24 @@ func Ask(ctx context.Context, urls []string, cfg DialConfig, method byte, payloa
 // IsNotListening reports whether an error of Ask means that the host has answered, and nothing listens at the URL.
 func IsNotListening(err error) bool { return errors.As(err, new(*unreachableError)) }
 
+// ErrCertificate means that a process has answered, but that one side has refused the other's TLS handshake.
+var ErrCertificate = errors.New("check the peer certificates")
+
+// isTLSRefused reports whether err, which has kept the link from connecting, is a refused handshake.
+func (l *link) isTLSRefused(err error) bool {
+	if own := l.handshakeErr.Load(); own != nil {
+		return !isHangUp(*own) && !errors.Is(*own, context.Canceled) && !os.IsTimeout(*own)
+	}
+	// With TLS 1.3 the server's alert comes after the handshake. gRPC passes on only its text.
+	return strings.Contains(err.Error(), "remote error: tls")
+}
+
+// isHangUp reports whether err means that a connection was closed without a reason.
+func isHangUp(err error) bool {
+	return slices.ContainsFunc([]error{io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, syscall.ECONNRESET, syscall.EPIPE},
+		func(target error) bool { return errors.Is(err, target) })
+}
+
 func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byte) ([]byte, error) {
 	l, err := d.open(url)
 	if err != nil {
@@ -48,6 +72,8 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 	if err := d.waitConnected(ctx, l); err != nil {
 		if l.refused.Load() {
 			err = &unreachableError{err}
+		} else if l.isTLSRefused(err) {
+			err = fmt.Errorf("%w: %w", ErrCertificate, err)
 		}
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}

@@ -7,8 +7,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
+	"log/slog"
 	"math/rand/v2"
 	"net"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -33,6 +37,26 @@ func withTLS(tb testing.TB) func(*peer.Config) {
 }
 
 func (n *node) secureURL() string { return strings.Replace(n.url, "http:", "https:", 1) }
+
+// A caller that hangs up says nothing about certificates.
+func TestOnlyRefusedHandshakesAreLogged(t *testing.T) {
+	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
+	require.NoError(t, err)
+	defer log.Close()
+	n := start(t, 1, &handler{}, withTLS(t), func(c *peer.Config) { c.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+	for _, sent := range []string{"", "hello"} {
+		c, err := net.Dial("tcp", strings.TrimPrefix(n.url, "http://"))
+		require.NoError(t, err)
+		_, err = io.WriteString(c, sent)
+		require.NoError(t, err)
+		_ = c.(*net.TCPConn).CloseWrite()
+		_, _ = io.ReadAll(c) // The member logs before it closes the connection.
+		require.NoError(t, c.Close())
+		lines, err := os.ReadFile(log.Name())
+		require.NoError(t, err)
+		require.Equal(t, sent != "", strings.Contains(string(lines), "handshake failed"))
+	}
+}
 
 // TestEverythingOverTLS sends messages, notices, calls and a snapshot between two members over TLS.
 func TestEverythingOverTLS(t *testing.T) {
@@ -68,6 +92,7 @@ func TestEverythingOverTLS(t *testing.T) {
 	_, client := certificate(t)
 	_, err = peer.Ask(t.Context(), []string{a.secureURL()}, peer.DialConfig{TLS: client.Clone}, 1, nil)
 	require.ErrorIs(t, err, peer.ErrNotSent, "the certificate is not trusted")
+	require.ErrorIs(t, err, peer.ErrCertificate)
 
 	require.True(t, a.Connected(2))
 	require.InDelta(t, 1, a.metricSum(t, "etcd_network_active_peers"), 0)
