@@ -38,7 +38,9 @@ var layer = map[string]int{"pkg": 0, "storage": 1, "gateway": 2, "cmd": 3, "benc
 // listed before it.
 var importOrder = []string{
 	"storage/autocompact", "storage/convert", "storage/etcddir",
-	"storage/inspect", "storage/member", "storage/peer", "storage/evaluate/codec", "storage/sequencer", "storage/group",
+	"storage/inspect", "storage/member", "storage/internal/guard", "storage/internal/bootstrap", "storage/internal/startup",
+	"storage/internal/peerapi", "storage/internal/datadir", "storage/internal/identity",
+	"storage/peer", "storage/evaluate/codec", "storage/sequencer", "storage/group",
 	"storage/evaluate", "storage/keyspace", "storage/revline", "storage/lease", "storage/history", "storage/auditlog", "storage/backup", "storage/route",
 	"storage/snapshot", "storage/bolt", "storage/raftlog", "storage/mvcc", "storage/engine", "storage/auth",
 	"storage/alarm",

@@ -16,6 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/etcddir"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -23,11 +24,11 @@ import (
 const (
 	// convertingName holds the new files in its own folder member/. The decision renames it to convertedName.
 	convertingName = "converting"
-	convertedName  = "converted"
+	convertedName  = datadir.ConvertedName
 	// revertingName holds etcd's new files. The member serves no clients while it exists. The decision renames it to
 	// revertedName.
-	revertingName = "reverting"
-	revertedName  = "reverted"
+	revertingName = datadir.RevertingName
+	revertedName  = datadir.RevertedName
 	// planName is the file in these directories that holds a [build] or an [attempt].
 	planName = "PLAN"
 	// exportName is the file in revertingName that holds an [export], once that is complete.
@@ -65,10 +66,10 @@ type Config struct {
 	OnStatus func(string)
 }
 
-// HasWork reports whether a starting member must call [Folder.Run] instead of opening its data.
-//
-// REQUIRES: Recover has been called.
-func (f Folder) HasWork() bool { return member.HoldsEtcd(f.DataDir) || exists(f.path(revertingName)) }
+// HasWork reports whether a start will call [Folder.Run] instead of opening the data.
+func (f Folder) HasWork() bool {
+	return datadir.Survey(datadir.Config{DataDir: f.DataDir}).IsConverting
+}
 
 // Recover finishes an exchange of files that was interrupted.
 func (f Folder) Recover() error {

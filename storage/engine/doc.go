@@ -28,6 +28,7 @@
 //	stalls.go       counters of write stalls and slow disk operations
 //	collector.go    the Collector of metrics for Prometheus
 //
+//	gatedfs.go  GatedFS, which asks before each change of a directory
 //	fs.go           the file system interface, free space, directory syncs, and file systems for tests
 //	tablefs.go      buffered writes to tables and blob files
 //	writeback.go    the pace at which those files reach the disk

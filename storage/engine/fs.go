@@ -52,3 +52,11 @@ func SyncDir(fs FS, dir string) error {
 	}
 	return cmp.Or(f.Sync(), f.Close())
 }
+
+// CopyFile copies and syncs a file. Tables and blob files never change, so it links them if it can.
+func CopyFile(fs FS, from, to string) error {
+	if IsDataFile(fs.PathBase(from)) {
+		return vfs.LinkOrCopy(fs, from, to)
+	}
+	return vfs.Copy(fs, from, to)
+}

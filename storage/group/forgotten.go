@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
 // Raft assumes that no replica forgets what it has synced. These errors go to Config.Fatal if a message proves the
@@ -40,7 +41,7 @@ func (l *Log) checkRemembered(m *raftpb.Message) error {
 	if m.GetTerm() < l.hard.GetTerm() {
 		return nil
 	}
-	committed := min(max(l.hard.GetCommit(), l.raftApplied, l.truncated), l.last)
+	committed := l.committedLocked()
 	conflicts := func(index, term uint64) bool {
 		ours, _ := l.termLocked(max(index, l.truncated))
 		return index <= committed && (term > ours || term < ours && index >= l.truncated)
@@ -86,6 +87,36 @@ func (l *Log) fingerprint(index uint64) (f Fingerprint) {
 func (l *Log) LastEntry() Fingerprint {
 	last, _ := l.LastIndex()
 	return l.fingerprint(last)
+}
+
+// An End says how far a replica's log is. Its JSON is part of the file format, and of the protocol between members.
+type End struct {
+	Last      raftlog.Position `json:"last"`
+	Committed raftlog.Position `json:"committed"`
+	// Term is the replica's current term.
+	Term uint64 `json:"term"`
+}
+
+// Ends holds the End of each of a member's logs.
+type Ends map[mvcc.GroupID]End
+
+// End returns how far the log is.
+func (l *Log) End() End {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.terms) == 0 {
+		return End{}
+	}
+	at := func(index uint64) raftlog.Position {
+		term, _ := l.termLocked(index) // The index is in the log.
+		return raftlog.Position{Index: index, Term: term}
+	}
+	return End{Last: at(l.last), Committed: at(l.committedLocked()), Term: l.hard.GetTerm()}
+}
+
+// committedLocked returns the last index in the log that is known to be committed.
+func (l *Log) committedLocked() uint64 {
+	return min(max(l.hard.GetCommit(), l.raftApplied, l.truncated), l.last)
 }
 
 // Disowns reports whether this replica leads, and can prove that another replica's entry is from an earlier use of its

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
@@ -24,6 +25,8 @@ import (
 type SalvageConfig struct {
 	// Dir is the damaged data directory.
 	Dir string
+	// WALDir is the member's --wal-dir. It defaults to the one that the directory has recorded.
+	WALDir string
 	// Scratch is an empty directory with room for a copy of the data. The caller removes it.
 	Scratch string
 	// FS defaults to the operating system's file system.
@@ -43,16 +46,22 @@ const (
 	FoundLoss Finding = "lost"
 	// FoundDoubt names something that may be missing from the snapshot, or be outdated there.
 	FoundDoubt Finding = "uncertain"
+	// FoundCopy names older files in the directory, which can be salvaged on their own.
+	FoundCopy Finding = "not read"
 )
 
 // Salvaged describes the snapshot that Salvage has written.
-type Salvaged struct{ Revision, Keys int64 }
+type Salvaged struct {
+	Revision, Keys int64
+	// members is the member list in the state, if it is readable.
+	members []member.Info
+}
 
 // Salvage writes all that can be read from a data directory to out, in etcd's snapshot format. It includes the writes
 // that are only in the raft log.
 func Salvage(ctx context.Context, cfg SalvageConfig, out io.Writer) (Salvaged, error) {
 	cfg.FS = cmp.Or(cfg.FS, engine.OSFS())
-	dir, err := member.OpenForSalvage(member.DataDirConfig{Dir: cfg.Dir, FS: cfg.FS})
+	dir, err := member.OpenForSalvage(member.DataDirConfig{Dir: cfg.Dir, WALDir: cfg.WALDir, FS: cfg.FS})
 	if err != nil {
 		return Salvaged{}, err
 	}
@@ -90,6 +99,7 @@ func (s *salvager) reportf(kind Finding, format string, args ...any) {
 }
 
 func (s *salvager) run(ctx context.Context, out io.Writer) error {
+	s.reportRepairs()
 	var holes []engine.Range
 	rebuild := mvcc.NewRebuild(s.db)
 	state := engine.Salvage{
@@ -138,6 +148,29 @@ func (s *salvager) run(ctx context.Context, out io.Writer) error {
 	return s.write(ctx, out)
 }
 
+// reportRepairs reports what the files' past says about their worth.
+func (s *salvager) reportRepairs() {
+	id, _ := s.dir.Identity()
+	switch record, err := s.dir.ReadRecord(); {
+	case err != nil:
+		s.reportf(FoundDoubt, "whether a repair was under way: %v", err)
+	case record.Verdict == nil:
+	case record.NewID != 0 && record.NewID == id.MemberID:
+		s.reportf(FoundDoubt, "all that an unfinished repair had yet to copy; the files from before it may hold more")
+	case record.NewID != 0, record.Verdict.Harm == datadir.Salvaging:
+		s.reportf(FoundDoubt, "all in the files that an unfinished repair has moved aside")
+	case record.Verdict.Harm == datadir.RolledBack, record.Verdict.Harm == datadir.Emptied:
+		s.reportf(FoundDoubt, "the writes that this member had before its directory was %s", record.Verdict.Harm)
+	}
+	copies, err := s.dir.Copies()
+	if err != nil {
+		s.reportf(FoundDamage, "%v", err)
+	}
+	for _, c := range copies {
+		s.reportf(FoundCopy, "the older files in %s", c.Path)
+	}
+}
+
 func (s *salvager) reportLost(v mvcc.LostVersion) {
 	switch {
 	case v.Newest > v.Revision:
@@ -183,6 +216,14 @@ func (s *salvager) replay(ctx context.Context, groups []mvcc.GroupID) error {
 	if restored := s.dir.RestoredRevision(); s.stores[0].Revision() < restored {
 		s.reportf(FoundDoubt, "the data up to revision %d, from which this cluster was restored", restored)
 	}
+	id, _ := s.dir.Identity()
+	for _, store := range s.stores {
+		if id.Joined && store.Applied().Index == 0 {
+			s.reportf(FoundLoss, "group %s: all its keys, which this member has not received", s.name(store.Group()))
+		}
+	}
+	members, _, _ := member.StoredMembers(s.stores[0]) // The snapshot does not need them.
+	s.result.members = members
 	err := sequencer.Replay(ctx, replicas, func(g mvcc.GroupID, err error) { s.reportf(FoundLoss, "group %s: %v", s.name(g), err) })
 	for i, log := range logs {
 		for _, gap := range log.Gaps {

@@ -47,12 +47,14 @@ func TestAutoJoin(t *testing.T) {
 	c.start(first)
 	c.requireWhole()
 	for _, m := range joiners {
-		require.NotContains(t, readTree(m.disk.Load(), "data/REPAIR")["data/REPAIR"], "repairs", "a join must raise no alert")
+		require.NotContains(t, readTree(m.disk.Load(), "data/member/REPAIR")["data/member/REPAIR"], "repairs", "a join must raise no alert")
 	}
 
 	removed := joiners[1]
-	_, err := first.ready().MemberRemove(t.Context(), removed.ready().Status().MemberID)
-	require.NoError(t, err)
+	first.onceHealthy(func(m *member.Member) error {
+		_, err := m.MemberRemove(t.Context(), removed.awaitReady().Status().MemberID)
+		return err
+	})
 	require.ErrorIs(t, removed.awaitExit(), member.ErrRemoved)
 	removed.kill()
 	removed.start()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/keyspace"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
@@ -19,7 +20,7 @@ type backend struct {
 	*env
 
 	dir    *DataDir
-	origin origin
+	origin identity.Origin
 	routes *route.Table
 	logs   logStore
 	writer *group.LogWriter
@@ -69,7 +70,7 @@ func (be *backend) initialVoters() ([]uint64, map[uint64][]byte) {
 	rows := map[uint64][]byte{}
 	for _, v := range be.id.Voters {
 		ids = append(ids, v.ID)
-		rows[v.ID] = Info{ID: v.ID, Name: v.Name, PeerURLs: v.PeerURLs}.row()
+		rows[v.ID] = mustJSON(Info{ID: v.ID, Name: v.Name, PeerURLs: v.PeerURLs})
 	}
 	return ids, rows
 }
@@ -136,4 +137,21 @@ func (be *backend) hasAllReplicas() bool {
 // isRestoring reports whether a snapshot is being received or applied.
 func (be *backend) isRestoring() bool {
 	return slices.ContainsFunc(be.replicas, func(r *replica) bool { return r.incomingSnapshots.Load() > 0 || r.Restoring() > 0 })
+}
+
+// loadOrigin sets be.origin.
+//
+// REQUIRES: this process has not yet bootstrapped core.
+func (be *backend) loadOrigin(core *replica) (err error) {
+	var found bool
+	if be.origin, found, err = be.dir.ReadOrigin(); err != nil || !found && (core.log.Bootstrapped() || be.id.Joined) {
+		return err
+	}
+	if found {
+		return be.dir.SealOrigin(be.origin)
+	}
+	// An older release restored this member without writing the ORIGIN file, which identifies the restored data. This
+	// is the first start after the restore, so the file can be derived from core's state.
+	be.origin = identity.Origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.DecidedCompaction()}
+	return be.dir.WriteOrigin(be.origin)
 }

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -84,13 +85,13 @@ func (be *backend) linkState() (dir string, err error) {
 	if err := be.err(); err != nil {
 		return "", err
 	}
-	dir = be.cfg.FS.PathJoin(be.dir.checkpointsDir(), fmt.Sprintf("%016x", rand.Uint64()))
+	dir = be.cfg.FS.PathJoin(be.dir.CheckpointsDir(), fmt.Sprintf("%016x", rand.Uint64()))
 	return dir, be.failIfDamaged(engine.Checkpoint(be.state, dir))
 }
 
 // removeCheckpoints removes the checkpoints that an earlier process has left.
 func (be *backend) removeCheckpoints() error {
-	if err := be.dir.checkRemoved(checkpointsName, be.cfg.FS.RemoveAll(be.dir.checkpointsDir())); err != nil {
+	if err := be.dir.CheckRemoved(datadir.CheckpointsName, be.cfg.FS.RemoveAll(be.dir.CheckpointsDir())); err != nil {
 		return fmt.Errorf("member: cannot remove old checkpoints: %w", err)
 	}
 	return nil

@@ -13,6 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/internal/bootstrap"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -46,7 +47,7 @@ type lineage struct {
 func (bk *backups) mark(ctx context.Context, rev int64, journalPos leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{
-		Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(),
+		Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.Encode(),
 		Voters: bk.backend.core.Replicas().Voters, Leases: journalPos,
 	}
 	for _, s := range bk.backend.stores() {
@@ -91,7 +92,7 @@ func (bk *backups) checkMark(ctx context.Context, backupMark backup.Mark, curren
 	var a, b lineage
 	if json.Unmarshal([]byte(localMark.Lineage), &a) != nil || json.Unmarshal([]byte(backupMark.Lineage), &b) != nil ||
 		localMark.Sum != backupMark.Sum || a.Cluster != b.Cluster || a.Routes != b.Routes || a.Moment != b.Moment ||
-		bk.backend.origin.admit(string(b.Origin)) != nil {
+		bk.backend.origin.Admit(string(b.Origin)) != nil {
 		return ErrDiverged
 	}
 	// Detect a restart with --force-new-cluster, which can lose writes that are already in the backup. The flag removes
@@ -238,7 +239,7 @@ func (bk *backups) backupState(head *backup.ChangesHead) (*backup.State, error) 
 		}
 		t := mvcc.Table{Name: name, Version: version}
 		for _, key := range slices.Sorted(maps.Keys(rows)) {
-			if shouldRestoreRecord(name, key) {
+			if bootstrap.KeepsRecord(name, key) {
 				t.Rows = append(t.Rows, mvcc.RecordWrite{Key: key, Value: rows[key]})
 			}
 		}

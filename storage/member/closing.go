@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 )
 
 const (
@@ -28,13 +30,22 @@ func (m *Member) abortOpen(ctx context.Context, opened *task) error {
 	}
 	switch err := m.Err(); {
 	case err != nil:
-		return err
+		return m.withRestart(err)
 	case !opened.finished() || opened.err == nil: // The caller stopped waiting before the member was open.
 		return fmt.Errorf("member: startup was interrupted while opening the data directory: %w", context.Cause(ctx))
 	case released.finished():
 		return errors.Join(opened.err, released.err)
 	}
 	return opened.err
+}
+
+// withRestart adds ErrRestart to a failure that the next start deals with by itself. A process must not repeat
+// --force-new-cluster, because the cluster may have grown since.
+func (m *Member) withRestart(failure error) error {
+	if m.mayRestart.Load() && (m.recovery.IsCondemned() || errors.Is(failure, datadir.ErrReplaced)) {
+		return errors.Join(failure, ErrRestart)
+	}
+	return failure
 }
 
 // Close stops the member. It hands over the leadership of its groups if possible, and flushes the state. Requests in
@@ -75,7 +86,7 @@ func (m *Member) awaitClosed(closed *task) error {
 	case errors.Is(err, ErrRemoved):
 		return nil
 	case err != nil:
-		return err
+		return m.withRestart(err)
 	case !closed.finished():
 		return fmt.Errorf("member: the databases in %s were not closed within %v: the disk is slow or unresponsive; "+
 			"acknowledged writes are safe, and will be recovered from the raft log at the next start", m.cfg.Dir, closeTimeout)
@@ -99,11 +110,12 @@ func (m *Member) closeFiles() error {
 	if m.backend.writer != nil {
 		m.backend.writer.Close()
 	}
+	m.recovery.Condemn(true)
 	if err := m.backend.flushState(); err != nil {
 		// Closing a failed database may hang. Leave its files as a crash would; a restart recovers from that.
 		return err
 	}
-	errs := []error{m.witness.close()}
+	errs := []error{m.gate.Close()}
 	if m.history.store != nil {
 		errs = append(errs, m.history.store.Close())
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/notify"
 	"github.com/pebbledash/pebbledash/storage/keyspace"
 )
 
@@ -25,7 +26,7 @@ type compactions struct {
 	// next is a copy of pending.First() that can be read without mu.
 	next atomic.Int64
 	// effective is a notifier that fires each time a compaction takes effect.
-	effective notifier
+	effective notify.Notifier
 	// scrubDue wakes the [scrubber], which deletes compacted versions.
 	scrubDue chan struct{}
 
@@ -74,7 +75,7 @@ func (c *compactions) advance() {
 		// value without compacting the stores.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
-		c.effective.notify()
+		c.effective.Notify()
 	}
 }
 
@@ -94,7 +95,7 @@ func compactionRevision(op evaluate.Op) int64 {
 // REQUIRES: core has accepted a compaction at rev or later.
 func (c *compactions) wait(ctx context.Context, rev int64) error {
 	for {
-		effective := c.effective.wait()
+		effective := c.effective.Wait()
 		if c.backend.space.Compacted() >= rev {
 			return nil
 		}

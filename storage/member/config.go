@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -16,6 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/peer"
 	"github.com/pebbledash/pebbledash/storage/revline"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -23,8 +24,12 @@ import (
 
 // Config configures a Member. Zero values are usable unless noted.
 type Config struct {
-	// Dir is the directory of the member's files; see [FilesDir]. Required.
+	// Dir is the directory of the member's files; see [FilesDir].
 	Dir string
+	// DataDir is --data-dir. If it is set, Open chooses Dir, and looks after the layout. One of the two is required.
+	DataDir string
+	// Exchange finishes an exchange of files with etcd. Convert converts DataDir from or to etcd's. Both may be nil.
+	Exchange, Convert func(context.Context) error
 	// WALDir is the directory of the raft log. If it is empty, or if Dir holds a log, the log is in Dir.
 	WALDir string
 	// FS is the file system. If it is nil, the operating system's file system is used.
@@ -39,6 +44,8 @@ type Config struct {
 	InitialClusterIsDefault bool
 	// InitialName is this member's name in InitialCluster. It defaults to Name.
 	InitialName string
+	// UsesDiscovery is set if InitialCluster and ClusterToken are known only at the first start.
+	UsesDiscovery bool
 	// Join makes a new member join an existing cluster.
 	Join bool
 	// AutoJoin lets a member without data add itself to its cluster. It needs Join and AutoRepair, and AutoJoin at the
@@ -47,8 +54,10 @@ type Config struct {
 	// ForceNewCluster makes an existing member the only member of its cluster, after a permanent loss of quorum.
 	// Writes that reached only the other members are lost.
 	ForceNewCluster bool
-	// AutoRepair allows [Repair] to replace the member's data with that of its peers.
+	// AutoRepair allows the member's data to be replaced with that of its peers.
 	AutoRepair bool
+	// OnRepair receives the progress of a repair, which Open carries out only if this is set.
+	OnRepair func(RepairStatus)
 	// FileCheckInterval is how often all files are read in the background. 0 means never.
 	FileCheckInterval time.Duration
 	// FoundingDelay is how long the only member of a new cluster waits before it serves. If it was emptied, the members
@@ -59,6 +68,9 @@ type Config struct {
 	HoldLeases bool
 	// Routes assigns keys to groups, and must be the same on all members. If it is nil, core owns all keys.
 	Routes *route.Table
+	// RoutesWith returns Routes with another prefix, as text. If it is set, a member that joins takes its cluster's
+	// prefix. Open then returns ErrRestart until Routes has that prefix.
+	RoutesWith func(prefix string) string
 	// Planes is the set to which Open adds the control planes in the store. It may be nil.
 	Planes *route.Planes
 	// PeerListeners accept connections from other members. If there are no listeners, this member runs alone.
@@ -190,25 +202,18 @@ func (c *Config) dialTimeout() time.Duration {
 	return time.Second + max(c.electionTimeout(), time.Second)
 }
 
+func (c *Config) client() peerapi.Client {
+	return peerapi.Client{Dial: c.dialConfig(), Formats: c.Formats}
+}
+
 func (c *Config) dataDirConfig() DataDirConfig {
-	return DataDirConfig{Dir: c.Dir, WALDir: c.WALDir, FS: c.FS, Logger: c.Logger, Formats: c.Formats}
+	return DataDirConfig{Dir: c.Dir, DataDir: c.DataDir, WALDir: c.WALDir, FS: c.FS, Logger: c.Logger, Formats: c.Formats}
 }
 
-// initialMembers returns InitialCluster, and this member's entry in it. It returns zero values if the flag is invalid.
-func (c *Config) initialMembers() (InitialCluster, InitialMember) {
-	initial, _ := ParseInitialCluster(c.InitialCluster, c.ClusterToken)
-	self, err := initial.Member(cmp.Or(c.InitialName, c.Name))
-	if err != nil {
-		return InitialCluster{}, InitialMember{}
+func (c *Config) claim() *identity.Claim {
+	claim := identity.NewClaim(cmp.Or(c.InitialName, c.Name), c.PeerURLs, c.InitialCluster, c.ClusterToken)
+	if claim.Name, claim.Join = c.Name, c.Join; c.UsesDiscovery {
+		claim.Token = ""
 	}
-	return initial, self
-}
-
-// initialPeerURLs returns the peer URLs of the other members in InitialCluster.
-func (c *Config) initialPeerURLs() []string { return otherPeerURLs(c.initialMembers()) }
-
-// ownPeerURLs returns the URLs under which a cluster may list this member.
-func (c *Config) ownPeerURLs() []string {
-	_, self := c.initialMembers()
-	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(self.PeerURLs, c.PeerURLs))))
+	return &claim
 }

@@ -105,7 +105,7 @@ func (c cell) run(t *testing.T, rng *rand.Rand) (outcome string) {
 		m.start()
 		c.settle(t, cluster, m)
 	}
-	if c.role == "alone" && (m.hasExited() || m.ready().CheckFiles(t.Context())) {
+	if c.role == "alone" && (m.hasExited() || m.awaitReady().CheckFiles(t.Context())) {
 		outcome = "reported, and no request fails"
 		if m.hasExited() {
 			outcome = "refused"
@@ -154,17 +154,17 @@ func (c cell) prepare(t *testing.T) (*machines, *machine, *engine.MemFS) {
 			older = m.copyDisk()
 		}
 	}
-	overwrite(t, m.disk.Load(), "data/REPAIR", `{"repairs":["2020-01-01T00:00:00Z"]}`)
+	overwrite(t, m.disk.Load(), "data/member/REPAIR", `{"repairs":["2020-01-01T00:00:00Z"]}`)
 	leader := cluster.all[map[bool]int{true: 1}[c.role == "follower"]].awaitReady().Status().MemberID
 	m.await("the wrong member leads", func() bool {
 		for _, other := range cluster.all {
-			_ = other.ready().MoveLeader(t.Context(), leader)
+			_ = other.awaitReady().MoveLeader(t.Context(), leader)
 		}
 		return running.Leader() == leader
 	})
 	cluster.write(m, 12)
 	for _, other := range cluster.all[1:] {
-		m.await("the marks are not exchanged", func() bool { return other.ready().HasSeen(running) && running.HasSeen(other.ready()) })
+		m.await("the marks are not exchanged", func() bool { return other.awaitReady().HasSeen(running) && running.HasSeen(other.ready()) })
 	}
 	return cluster, m, older
 }
@@ -199,10 +199,10 @@ func (c cell) settle(t *testing.T, cluster *machines, m *machine) bool {
 // harm applies the cell's fault to the largest file of its kind.
 func (c cell) harm(t *testing.T, m *machine, older *engine.MemFS, rng *rand.Rand) {
 	t.Helper()
-	disk, target := m.disk.Load(), path.Join("data", c.file)
+	disk, target := m.disk.Load(), path.Join("data/member", c.file)
 	files := readTree(disk, "data")
 	for _, name := range slices.Sorted(maps.Keys(files)) {
-		if matches, _ := path.Match("data/"+c.file, name); matches && len(files[name]) >= len(files[target]) {
+		if matches, _ := path.Match("data/member/"+c.file, name); matches && len(files[name]) >= len(files[target]) {
 			target = name
 		}
 	}
@@ -234,7 +234,7 @@ func (c cell) harm(t *testing.T, m *machine, older *engine.MemFS, rng *rand.Rand
 	case "EIO":
 		failReads(m, target)
 	}
-	for _, dir := range []string{"", "data", path.Dir(target)} {
+	for _, dir := range []string{"", "data", "data/member", path.Dir(target)} {
 		_ = engine.SyncDir(disk, dir) // Otherwise a copy of the disk has the deleted files again.
 	}
 }
@@ -244,7 +244,7 @@ func failReads(m *machine, target string) {
 	var isGone atomic.Bool
 	m.inject.Store(new(func(op errorfs.Op) error {
 		switch {
-		case op.Kind == errorfs.OpRename && (strings.HasPrefix(target, op.Path) || path.Dir(target) == "data"), op.Kind == errorfs.OpRemove && op.Path == target:
+		case op.Kind == errorfs.OpRename && (strings.HasPrefix(target, op.Path) || path.Dir(target) == "data/member"), op.Kind == errorfs.OpRemove && op.Path == target:
 			isGone.Store(true)
 		case op.Path == target && !isGone.Load() && (op.Kind == errorfs.OpFileRead || op.Kind == errorfs.OpFileReadAt):
 			return syscall.EIO
@@ -313,15 +313,15 @@ func TestSalvageLosesLittle(t *testing.T) {
 		least, most int
 		report      string
 	}{
-		{"raft/*.log", 30, 0, 0, "damaged: data/raft"},
+		{"raft/*.log", 30, 0, 0, "damaged: data/member/raft"},
 		{"raft/*.log", 97, 1, 1, "the writes of log entries"},
-		{"state/MANIFEST-*", 90, 0, 0, "damaged: data/state/MANIFEST"},
+		{"state/MANIFEST-*", 90, 0, 0, "damaged: data/member/state/MANIFEST"},
 		{"state/*.blob", 50, 1, 12, "the key is missing"},
 		{"state/*.sst", 40, 1, 250, "uncertain: group"},
 	} {
 		target := ""
 		for name := range files {
-			if matches, _ := path.Match("data/"+tc.file, name); matches && len(files[name]) > len(files[target]) {
+			if matches, _ := path.Match("data/member/"+tc.file, name); matches && len(files[name]) > len(files[target]) {
 				target = name
 			}
 		}

@@ -25,50 +25,20 @@
 //	observer.go              passes the events of the groups, the revision line and the sequencer to the parts
 //	status.go                getters for leader, term, revisions and sizes
 //	task.go                  a goroutine that protects its caller from a failed disk
-//	notifier.go              a broadcast to waiting goroutines
 //
-// How a member gets its identity and starts:
+// The start, damage and repair. The packages below storage/internal decide, and do most of the work:
 //
-//	identity.go              Identity, and how the IDs of member and cluster are computed and printed
-//	initialcluster.go        parses and checks --initial-cluster
-//	urls.go                  parses, resolves and compares URLs
-//	bind.go                  finds the identity at startup; asks the peers whether a new or restored member may start
-//	join.go                  joining a running cluster, on both sides
-//	autojoin.go              joining without being added first, on both sides
-//	restore.go               creates a data directory from a backup or a snapshot file
+//	exported.go              the names of those packages that others use
+//	guarded.go               connects the running member to storage/internal/guard
+//	join.go                  describes the cluster to a starting member; connects a member that has joined
 //	force.go                 --force-new-cluster
-//	dataloss.go              dataLossGuard: keeps a member out of raft if it has lost its data
 //	readiness.go             readiness: when a starting member can serve
-//	publisher.go             publisher: stores a starting member's name and client URLs in the member list
-//
-// Damage and repair:
-//
-//	examine.go               the checks of a directory before anything in it is changed
-//	patrol.go                patrol: reads all files in the background
-//	witness.go               witness: remembers how far the others' logs are, and so finds a directory that was rolled back
-//	summons.go               tells a member that does not connect about its cluster
-//	verdict.go               DamageError, and the file REPAIR
-//	repair.go                Repair, which gets a member without usable data a new place in its cluster
-//	repair_listen.go         what such a member answers to its peers
-//	reconfig_replace.go      the cluster's side of that
-//	aside.go                 moves the old files away
-//	recovery.go              recovery: stores a running member's verdict, and finishes a repair
-//
-// The data directory and its databases:
-//
-//	datadir.go               DataDir, its layout, creation, format level and file helpers
-//	layout.go                finds the files in --data-dir, and moves them into its folder member/
+//	publisher.go             publisher: stores a starting member's name, client URLs and path in the member list
+//	reconfig_replace.go      gives a member without usable data a new place in the cluster
 //	conversion.go            what storage/convert needs to make a directory from etcd's, and to give it back
-//	datadir_checks.go        refuses a directory that is foreign, incomplete or another member's
-//	datadir_lock.go          the files LOCK and LOCK.pid
-//	versionfile.go           the file VERSION
-//	origin.go                the file ORIGIN, which identifies the data that the cluster began with
-//	peersfile.go             the file PEERS, with which a joining or damaged member finds its cluster again
-//	started.go               the file STARTED, and the check for an emptied directory
-//	waldir.go                --wal-dir, and the file WALDIR
-//	checkedjson.go           the checksum of the files ORIGIN and REPAIR
-//	permissions.go           file modes
-//	inspect.go               opens a stopped member's directory read-only
+//
+// The databases:
+//
 //	backend.go               backend: opens and flushes the state; queries over all replicas
 //	backend_copy.go          hard-linked copies of the state, for long scans and checkpoints
 //	replica.go               one group's replica, with its log and its store
@@ -157,7 +127,7 @@
 //
 // # Invariants
 //
-//  1. A data directory belongs to one member of one cluster, until Repair empties it. Only the process that holds
+//  1. A data directory belongs to one member of one cluster, until a repair empties it. Only the process that holds
 //     its lock may use it.
 //  2. A log is truncated only up to the last entry that the state has on disk. A periodic check flushes the state
 //     when Config.SnapshotCount entries are waiting to be truncated. For slow followers, the log keeps
@@ -174,8 +144,8 @@
 //  7. The databases are closed only when no goroutine uses them any more. A goroutine must call env.hold to
 //     keep them open, unless it is one of the member's background workers (env.workers). Close does not wait
 //     for calls that hang on a failed disk. The directory then stays locked until the process ends (closing.go).
-//  8. A member that may have forgotten an entry or a vote never takes part in raft under its old ID again. Open changes
-//     no data before it has examined the directory, and a repair deletes none before the member has caught up.
+//  8. Open changes no data before it has examined the directory. No raft message reaches a group unless guard.Gate
+//     allows it.
 //
 // All methods of a Member may be called concurrently. A WriteBatch, a Checkpoint and a DataDir are not safe
 // for concurrent use.

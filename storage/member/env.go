@@ -10,6 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 )
 
 // env holds the configuration, identity and lifetime that all parts of a member share.
@@ -47,7 +48,7 @@ func (e *env) run(work func(context.Context)) {
 
 // fail stops the member after an unrecoverable failure.
 func (e *env) fail(err error) {
-	damage := asDamage(err, e.cfg.Dir)
+	damage := datadir.AsDamage(err, e.cfg.Dir)
 	if damage != nil {
 		err = damage
 	}

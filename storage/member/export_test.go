@@ -70,9 +70,7 @@ func (m *Member) CachedBytes() int64 { return m.backend.state.Metrics().BlockCac
 
 // Bind creates a data directory as Open does, and closes it.
 func Bind(ctx context.Context, cfg Config) error {
-	cfg.complete()
-	dir, _, err := bind(ctx, cfg)
-	return errors.Join(err, dir.Close())
+	return Repair(ctx, cfg, nil, nil)
 }
 
 // CanWait reports, for each of the given raft messages, whether it may be delayed.
@@ -256,14 +254,13 @@ func (m *Member) Flush() error { return errors.Join(m.backend.flushState(), m.tr
 // member then stops once the others can repair it.
 func (m *Member) CheckFiles(ctx context.Context) (isDamaged bool) {
 	_ = m.withDatabases(ctx, func(ctx context.Context) error {
-		_ = m.patrol.round(ctx, func(int) error { return nil })
-		damage := m.patrol.stateDamage.Load()
+		_ = m.patrol.Round(ctx, func(int) error { return nil })
+		isDamaged = m.patrol.IsDamaged()
 		m.run(func(ctx context.Context) {
-			for damage != nil && m.patrol.wait(ctx, m.cfg.TickInterval) == nil {
+			for m.patrol.IsDamaged() && m.patrol.Pause(ctx, m.cfg.TickInterval) == nil {
 				continue
 			}
 		})
-		isDamaged = damage != nil
 		return nil
 	})
 	return isDamaged
@@ -271,12 +268,12 @@ func (m *Member) CheckFiles(ctx context.Context) (isDamaged bool) {
 
 // HasSeen reports whether m remembers how far the other member's log is now.
 func (m *Member) HasSeen(other *Member) bool {
-	seen := m.witness.markOf(other.id.MemberID)
-	return seen != nil && *seen == other.backend.mark()
+	seen := m.gate.MarkOf(other.id.MemberID)
+	return seen != nil && *seen == other.guards.Mark()
 }
 
 // CheckDispensable returns the reason why damage in cold data does not stop the member.
-func (m *Member) CheckDispensable(ctx context.Context) error { return m.patrol.checkDispensable(ctx) }
+func (m *Member) CheckDispensable(ctx context.Context) error { return m.patrol.CheckDispensable(ctx) }
 
 // Discard frees the databases of a member that has failed and was closed. They would run until the process ends.
 func (m *Member) Discard() {
@@ -299,3 +296,6 @@ func (m *Member) StopLastGroup() { m.backend.replicas[len(m.backend.replicas)-1]
 func (m *Member) RemoveFromCore(id uint64) {
 	m.backend.core.ProposeConfChange(m.backend.core.Replicas(), group.RemoveReplica, id, nil)
 }
+
+// EraseCopies exports purger.eraseCopies.
+func (m *Member) EraseCopies(purge int64) error { return m.purger.eraseCopies(purge) }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
@@ -90,7 +91,7 @@ func (h handler) mightBeInOldCluster(id uint64) bool {
 	}
 	// An unknown peer may have joined the old cluster while this member was down, so suspect it too. ID 0 is exempt,
 	// because it marks an anonymous call, such as a request to join.
-	_, isMember := findMember(m.Members(), id)
+	_, isMember := identity.Find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }
 

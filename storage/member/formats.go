@@ -11,6 +11,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/notify"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -44,7 +45,7 @@ type formats struct {
 	// applied is the format level recorded in this member's replica of core.
 	applied atomic.Int64
 	// loaded is notified whenever the level has been read, or a snapshot has replaced a group's rows.
-	loaded notifier
+	loaded notify.Notifier
 	// persistMu serializes changes to the data directory's format level.
 	persistMu sync.Mutex
 }
@@ -72,7 +73,7 @@ func (fm *formats) load() error {
 		}
 	}
 	fm.applied.Store(int64(level))
-	fm.loaded.notify()
+	fm.loaded.Notify()
 	return nil
 }
 
@@ -120,7 +121,7 @@ func (fm *formats) raise(ctx context.Context) {
 			"formats", fm.ceiling(), "newest_formats", fm.cfg.Formats)
 	}
 	for fm.level() < fm.cfg.Formats {
-		seqChanged, membersChanged := fm.seq.changed.wait(), fm.membership.changed.wait()
+		seqChanged, membersChanged := fm.seq.changed.Wait(), fm.membership.changed.Wait()
 		if fm.seq.isLocal.Load() {
 			if err := fm.maybeRaise(ctx); err != nil {
 				fm.cfg.Logger.Debug("cannot switch to a newer data format yet", "formats", fm.level(), "error", err)

@@ -8,7 +8,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
@@ -23,25 +25,39 @@ func (h handler) Raft(from uint64, g uint16, payload []byte) {
 		return
 	}
 	i := int(g) - int(mvcc.CoreGroup)
-	if i < 0 || i >= len(h.m.backend.replicas) || h.ignoresRaft(from) {
+	if i < 0 || i >= len(h.m.backend.replicas) || h.m.gate.IgnoresRaft(from) {
 		return
 	}
 	msg := &raftpb.Message{}
 	if err := proto.Unmarshal(payload, msg); err != nil || msg.GetTo() != h.m.id.MemberID {
 		return
 	}
-	h.m.backend.replicas[i].Step(msg)
+	if r := h.m.backend.replicas[i]; h.allowsVote(r, msg) {
+		r.Step(msg)
+	}
 }
 
-// ignoresRaft reports whether this member or the sender may have forgotten what it once told the other.
-func (h handler) ignoresRaft(from uint64) bool {
-	return h.m.dataLossGuard.unconfirmed.Load() || h.m.witness.unvouched.Load() || h.m.witness.isStranger(from)
+// allowsVote returns false if msg would help to elect a leader that lacks committed entries.
+func (h handler) allowsVote(r *replica, msg *raftpb.Message) bool {
+	candidate := raftlog.Position{Index: msg.GetIndex(), Term: msg.GetLogTerm()}
+	switch gate := h.m.gate; msg.GetType() {
+	case raftpb.MsgPreVote:
+		return gate.AllowsVote(r.id, candidate, 0)
+	case raftpb.MsgVote:
+		return gate.AllowsVote(r.id, candidate, msg.GetTerm())
+	case raftpb.MsgPreVoteResp:
+		return msg.GetReject() || gate.AllowsVote(r.id, r.log.End().Last, 0)
+	case raftpb.MsgVoteResp:
+		return msg.GetReject() || gate.AllowsVote(r.id, r.log.End().Last, msg.GetTerm())
+	default:
+		return true
+	}
 }
 
 // Notice implements peer.Handler.
 func (h handler) Notice(from uint64, payload []byte) {
 	p, err := revline.DecodePromise(payload, len(h.m.backend.replicas))
-	if err != nil || h.m.witness.isStranger(from) {
+	if err != nil || h.m.gate.IsStranger(from) {
 		return
 	}
 	h.m.promises.note(&p)
@@ -58,11 +74,11 @@ func (h handler) Notice(from uint64, payload []byte) {
 func (h handler) Call(ctx context.Context, from uint64, method byte, payload []byte) ([]byte, error) {
 	m := h.m
 	switch {
-	case method == methodJoin:
+	case method == peerapi.MethodJoin:
 		return h.serveJoin(ctx, payload)
-	case method == methodSummon:
-		return h.serveSummons(payload)
-	case method == methodReplace && from == 0:
+	case method == peerapi.MethodSummon:
+		return m.gate.ServeSummons(payload)
+	case method == peerapi.MethodReplace && from == 0:
 		return h.serveReplace(ctx, payload)
 	case from == 0:
 		return nil, toRemote(errors.New("member: the caller is not a cluster member"))
@@ -70,10 +86,12 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 	var reply []byte
 	var err error
 	switch {
-	case method == methodWitness:
-		reply, err = m.witness.serve(ctx, from, payload)
-	case method == methodIsSound:
-		err = h.serveIsSound(ctx)
+	case method == peerapi.MethodWitness:
+		reply, err = m.gate.ServeWitness(ctx, from, payload)
+	case method == peerapi.MethodIsSound:
+		if err = m.patrol.CheckSound(); err == nil {
+			_, err = m.ReadIndex(ctx)
+		}
 	case method == methodHash:
 		reply, err = m.comparer.serveHash(ctx, payload)
 	case method == methodAppliedIndexes:
@@ -121,7 +139,7 @@ func (h handler) serveAsSequencer(ctx context.Context, method byte, payload []by
 		return m.leaseKeeper.serveTimeToLive(ctx, payload)
 	case methodMembers:
 		return m.reconfig.serveChange(ctx, payload)
-	case methodReplace:
+	case peerapi.MethodReplace:
 		return m.reconfig.serveReplace(ctx, payload)
 	case methodRecords:
 		return m.records.serveVersion(ctx, payload)
@@ -133,7 +151,7 @@ func (h handler) serveAsSequencer(ctx context.Context, method byte, payload []by
 
 // Snapshot implements peer.Handler.
 func (h handler) Snapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
-	if h.ignoresRaft(from) {
+	if h.m.gate.IgnoresRaft(from) {
 		// Refuse the snapshot, because this member may have lost its data. After installing a snapshot, the member
 		// would no longer have an empty raft log, so the next start could not detect the loss.
 		return errors.New("member: snapshot refused: the receiving member is still checking for data loss")
@@ -149,18 +167,18 @@ func (h handler) Admit(from uint64) error {
 	if h.m.cfg.ForceNewCluster && h.mightBeInOldCluster(from) {
 		return toRemote(errors.New("member: the two members are no longer in the same cluster: one was started with --force-new-cluster"))
 	}
-	return h.m.dataLossGuard.admit(from)
+	return h.m.gate.Admit(from)
 }
 
 // Connected implements peer.Handler.
 func (h handler) Connected(id uint64) {
 	h.m.network.noteConnected(id)
-	h.m.witness.wake.notify()
-	h.m.run(func(ctx context.Context) { h.m.network.retryWhileConnected(ctx, id, h.m.dataLossGuard.confirm) })
+	h.m.gate.OnConnected()
+	h.m.run(func(ctx context.Context) { h.m.network.retryWhileConnected(ctx, id, h.m.gate.Confirm) })
 	h.m.run(func(ctx context.Context) { h.m.network.retryWhileConnected(ctx, id, h.m.clocks.fetchOffset) })
 	h.m.run(func(ctx context.Context) { h.m.network.retryWhileConnected(ctx, id, h.m.tokenKeys.fetch) })
 	h.m.promises.send()
-	h.m.seq.changed.notify()
+	h.m.seq.changed.Notify()
 }
 
 // Lost implements peer.Handler.
@@ -172,6 +190,6 @@ func (h handler) Lost(id uint64) {
 // Refused implements peer.Handler. It stops this member if a peer rejects our connection because we have been removed.
 func (h handler) Refused(_ uint64, err error) {
 	if errors.Is(fromRemote(err), ErrRemoved) {
-		h.m.dataLossGuard.onRemoved()
+		h.m.gate.OnRemoved(ErrRemoved)
 	}
 }

@@ -105,7 +105,7 @@ func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 // the voter cannot take over, and group.ErrTimeout if a different member becomes the leader.
 func (ho *handover) transferCoreLeadership(ctx context.Context, to uint64) error {
 	for {
-		seqChanged := ho.seq.changed.wait()
+		seqChanged := ho.seq.changed.Wait()
 		leader := ho.backend.core.Status().Leader
 		switch {
 		case leader == to:
@@ -129,7 +129,7 @@ func (ho *handover) transferGroupLeadership(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
 	for {
-		seqChanged := ho.seq.changed.wait()
+		seqChanged := ho.seq.changed.Wait()
 		to := ho.backend.core.Status().Leader
 		if to == ho.id.MemberID || !ho.network.isConnected(to) || ho.network.isLeaving(to) || !ho.network.canElect() {
 			return
@@ -167,7 +167,7 @@ func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {
-		seqChanged := ho.seq.changed.wait()
+		seqChanged := ho.seq.changed.Wait()
 		if ho.backend.core.Status().Leader != id && !ho.network.peers.HasPendingCall(id, isForSequencer) {
 			return nil
 		}

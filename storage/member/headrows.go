@@ -13,7 +13,7 @@ const headRowPauseFactor = 4
 // addHeadRows converts the keys that older releases have stored (storage/mvcc/head_row.go). Nothing waits for it.
 func (fm *formats) addHeadRows(ctx context.Context) {
 	for ctx.Err() == nil {
-		loaded := fm.loaded.wait()
+		loaded := fm.loaded.Wait()
 		for _, r := range fm.backend.replicas {
 			for more := fm.level() >= group.HeadFormats; more && ctx.Err() == nil; {
 				began := fm.cfg.Clock.Now()
@@ -38,7 +38,7 @@ func (fm *formats) addHeadRows(ctx context.Context) {
 // changes of a migration. It then lets the stores keep running counts.
 func (m *Member) enableRunningCounts(ctx context.Context) {
 	for ctx.Err() == nil {
-		loaded := m.formats.loaded.wait()
+		loaded := m.formats.loaded.Wait()
 		if m.Formats() < group.HeadFormats {
 			select {
 			case <-ctx.Done():

@@ -55,7 +55,7 @@ func (m *Member) Alive(key []byte) error {
 // Checks returns the health checks: one per group, one for the closed revision, one for the disk, and one for
 // repairs. The list never changes.
 func (m *Member) Checks() []Check {
-	return append(m.health.checks(), Check{"repair", m.recovery.check})
+	return append(m.health.checks(), Check{"repair", m.recovery.Check})
 }
 
 func (hl *health) checks() []Check {
@@ -120,7 +120,7 @@ func (hl *health) diskProblem() error {
 		return fmt.Errorf("a write to the raft log has been stalled for %v", stalled)
 	}
 	err := hl.spaceProblem(hl.cfg.Dir)
-	if wal := hl.backend.dir.walDir; err == nil && wal != "" {
+	if wal := hl.backend.dir.SeparateLogDir(); err == nil && wal != "" {
 		if err = hl.spaceProblem(wal); err != nil {
 			err = fmt.Errorf("--wal-dir: %w", err)
 		}

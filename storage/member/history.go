@@ -8,6 +8,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/auditlog"
 	"github.com/pebbledash/pebbledash/storage/history"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -42,8 +43,8 @@ func (kh *keyHistory) removeIfOff() error {
 	if kh.cfg.History != nil {
 		return nil
 	}
-	for _, name := range []string{historyName, historyName + history.DamagedSuffix} {
-		if err := kh.backend.dir.checkRemoved(name, kh.cfg.FS.RemoveAll(kh.backend.dir.path(name))); err != nil {
+	for _, name := range []string{datadir.HistoryName, datadir.HistoryName + history.DamagedSuffix} {
+		if err := kh.backend.dir.CheckRemoved(name, kh.cfg.FS.RemoveAll(kh.backend.dir.Path(name))); err != nil {
 			return fmt.Errorf("member: cannot remove the history directory: %w", err)
 		}
 	}

@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -10,15 +11,7 @@ import (
 // StoredPrefix returns the --etcd-prefix of a data directory's routes. It returns "" if there are no routes, or if they
 // cannot be read. [Open] reports the reason.
 func StoredPrefix(dir string) string {
-	d, err := newDataDir(DataDirConfig{Dir: dir})
-	if err != nil {
-		return ""
-	}
-	v, err := d.readVersion()
-	if err != nil {
-		return ""
-	}
-	routes, err := route.Decode(v.identity.Routes)
+	routes, err := route.Decode(datadir.Survey(DataDirConfig{Dir: dir}).Identity.Routes)
 	if err != nil {
 		return ""
 	}

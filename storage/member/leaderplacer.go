@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -45,7 +46,7 @@ func (p *leaderPlacer) loop(ctx context.Context) {
 	defer ticker.Stop()
 	p.ticksSinceMove, p.leader = make([]int, len(p.backend.replicas)), make([]uint64, len(p.backend.replicas))
 	for {
-		seqChanged := p.seq.changed.wait()
+		seqChanged := p.seq.changed.Wait()
 		select {
 		case <-ctx.Done():
 			return
@@ -149,7 +150,7 @@ func (p *leaderPlacer) reportSlow(took time.Duration) {
 		p.warnedSlow = slow
 		if slow {
 			p.metrics.logStalls.SlowDisk()
-			p.cfg.Logger.Warn("disk is slow", "path", p.backend.dir.path(logFilesName), "operation", "write", "took", took)
+			p.cfg.Logger.Warn("disk is slow", "path", p.backend.dir.Path(datadir.LogFilesName), "operation", "write", "took", took)
 		}
 	}
 }

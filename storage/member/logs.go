@@ -10,6 +10,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
@@ -46,11 +47,11 @@ var (
 // openLogs opens the raft logs for writing. If they are in the old format, a Pebble database, it tries to convert them to
 // log files.
 //
-// REQUIRES: be.logs holds the result of [DataDir.examine].
+// REQUIRES: be.logs holds the result of [datadir.Dir.Examine].
 func (be *backend) openLogs() error {
 	if files, ok := be.logs.(logFiles); ok {
 		// Remove the old log database. It may be left over from moving the logs to files.
-		if err := errors.Join(be.removeLogRows(), be.dir.recordLogDir()); err != nil {
+		if err := errors.Join(be.removeLogRows(), be.dir.RecordLogDir()); err != nil {
 			return err
 		}
 		return files.Resume()
@@ -82,17 +83,9 @@ func (be *backend) openLogs() error {
 	return be.removeLogRows()
 }
 
-// mark returns how far the raft logs are synced, or the zero value if they are in the old format.
-func (be *backend) mark() raftlog.Mark {
-	if files, ok := be.logs.(logFiles); ok {
-		return files.Mark()
-	}
-	return raftlog.Mark{}
-}
-
 // removeLogRows removes the old log database. It deletes only the files in log/ that are named like Pebble's.
 func (be *backend) removeLogRows() error {
-	names, err := be.dir.listLogDatabase()
+	names, err := be.dir.ListLogDatabase()
 	if len(names) == 0 {
 		return err
 	}
@@ -100,7 +93,7 @@ func (be *backend) removeLogRows() error {
 		return nil // The directory was a symbolic link. Leave the link's target alone.
 	}
 	// Sort the names, so that numbered files such as 000123.log are removed first. Otherwise an interrupted removal
-	// could leave only .log files, which listLogDatabase ignores, so they would stay forever.
+	// could leave only .log files, which ListLogDatabase ignores, so they would stay forever.
 	slices.Sort(names)
 	for _, name := range names {
 		err = errors.Join(err, be.cfg.FS.Remove(be.cfg.FS.PathJoin(be.dir.LogDir(), name)))
@@ -134,11 +127,11 @@ const moveBatchBytes = 4 << 20
 // place at the end.
 func (be *backend) moveLogs(from group.Logs) error {
 	began := be.cfg.Clock.Now()
-	temp := be.dir.path(tempLogFilesName)
+	temp := be.dir.Path(datadir.TempLogFilesName)
 	if err := be.cfg.FS.RemoveAll(temp); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := be.cfg.FS.Remove(be.dir.path(logFilesName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := be.cfg.FS.Remove(be.dir.Path(datadir.LogFilesName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: %w", errMountPoint, err)
 	}
 	// Remove the temporary directory after a failure, because the next start may need the disk space.
@@ -148,7 +141,7 @@ func (be *backend) moveLogs(from group.Logs) error {
 			_ = be.cfg.FS.RemoveAll(temp)
 		}
 	}()
-	if err := be.cfg.FS.MkdirAll(temp, dirMode); err != nil {
+	if err := be.cfg.FS.MkdirAll(temp, datadir.DirMode); err != nil {
 		return err
 	}
 	to, err := raftlog.Open(raftlog.Config{Dir: temp, FS: be.cfg.FS, Fatal: be.fail})
@@ -168,7 +161,7 @@ func (be *backend) moveLogs(from group.Logs) error {
 	if err := errors.Join(err, to.Close()); err != nil {
 		return err
 	}
-	if err := be.cfg.FS.Rename(temp, be.dir.path(logFilesName)); err != nil {
+	if err := be.cfg.FS.Rename(temp, be.dir.Path(datadir.LogFilesName)); err != nil {
 		return err
 	}
 	moved = true

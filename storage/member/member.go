@@ -3,9 +3,11 @@ package member
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/throttle"
+	"github.com/pebbledash/pebbledash/storage/internal/guard"
 )
 
 // Member is one running member. All methods may be called concurrently.
@@ -27,19 +29,16 @@ type Member struct {
 	restrictions *restrictions
 
 	// The parts that manage the cluster.
-	membership    *membership
-	dataLossGuard *dataLossGuard
-	witness       *witness
-	recovery      *recovery
-	reconfig      *reconfig
-	formats       *formats
-	publisher     *publisher
-	placer        *leaderPlacer
-	handover      *handover
-	transport     *raftTransport
-	promises      *promises
-	clocks        *clocks
-	tokenKeys     *tokenKeys
+	membership *membership
+	reconfig   *reconfig
+	formats    *formats
+	publisher  *publisher
+	placer     *leaderPlacer
+	handover   *handover
+	transport  *raftTransport
+	promises   *promises
+	clocks     *clocks
+	tokenKeys  *tokenKeys
 
 	// The following parts handle old versions and backups.
 	compactions *compactions
@@ -56,15 +55,22 @@ type Member struct {
 	pauses    *pauseDetector
 	hasher    *hasher
 	comparer  *comparer
-	patrol    *patrol
+
+	// The parts that deal with damaged and lost data, and their configuration.
+	guards   *guard.Config
+	gate     *guard.Gate
+	patrol   *guard.Patrol
+	recovery *guard.Recovery
 
 	// dropWarnings throttles the warning that watch events were dropped from memory.
 	dropWarnings throttle.Throttle
-	closeOnce    sync.Once
+	// mayRestart is set if a new process may follow a failure at once.
+	mayRestart atomic.Bool
+	closeOnce  sync.Once
 }
 
 // newMember creates and connects the parts of a member, without I/O. Each part depends only on earlier ones, except
-// that [sequencerLink] calls back into Member.
+// that [sequencerLink] and the guards call back into Member.
 func newMember(cfg Config) *Member {
 	cfg.complete()
 	e := &env{cfg: cfg, metrics: newMetrics(cfg.Registerer), began: cfg.Clock.Now(), failed: make(chan struct{})}
@@ -75,11 +81,7 @@ func newMember(cfg Config) *Member {
 	m.seq = &sequencerLink{env: e, backend: m.backend, network: m.network, serve: handler{m}.serveAsSequencer}
 	m.membership = &membership{env: e, backend: m.backend, network: m.network}
 	m.readiness = &readiness{env: e, backend: m.backend, ready: make(chan struct{})}
-	m.dataLossGuard = &dataLossGuard{
-		env: e, backend: m.backend, network: m.network, membership: m.membership, readiness: m.readiness, confirmedBy: map[uint64]bool{},
-	}
-	m.witness = &witness{env: e, backend: m.backend, network: m.network, membership: m.membership, readiness: m.readiness}
-	m.patrol = &patrol{env: e, backend: m.backend, network: m.network, membership: m.membership}
+	m.newGuards()
 	m.promises = &promises{env: e, backend: m.backend, network: m.network}
 	m.health = &health{env: e, backend: m.backend, promises: m.promises}
 	m.pauses = &pauseDetector{env: e, backend: m.backend, seq: m.seq}
@@ -105,13 +107,12 @@ func newMember(cfg Config) *Member {
 		env: e, backend: m.backend, network: m.network, seq: m.seq, membership: m.membership, handover: m.handover,
 		changeSem: make(chan struct{}, 1),
 	}
-	m.recovery = &recovery{env: e, backend: m.backend, membership: m.membership, reconfig: m.reconfig}
 	m.formats = &formats{
 		env: e, backend: m.backend, network: m.network, seq: m.seq, membership: m.membership, records: m.records,
 		writes: m.writes, reconfig: m.reconfig,
 	}
 	m.publisher = &publisher{
-		env: e, backend: m.backend, seq: m.seq, membership: m.membership, dataLossGuard: m.dataLossGuard,
+		env: e, backend: m.backend, seq: m.seq, membership: m.membership, gate: m.gate,
 		readiness: m.readiness, reads: m.reads, reconfig: m.reconfig, formats: m.formats, recovery: m.recovery,
 	}
 	m.transport = &raftTransport{env: e, backend: m.backend, network: m.network, seq: m.seq, records: m.records}

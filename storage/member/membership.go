@@ -6,41 +6,13 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+
+	"github.com/pebbledash/pebbledash/storage/internal/notify"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 )
 
-// Info describes a member of the cluster. The core group stores it as JSON. This encoding is part of the file format,
-// and should not be changed.
-type Info struct {
-	ID         uint64   `json:"id"`
-	Name       string   `json:"name"`
-	PeerURLs   []string `json:"peer_urls"`
-	ClientURLs []string `json:"client_urls"`
-	IsLearner  bool     `json:"-"`
-	// Replaces is set in a learner that is being repaired. It is the ID under which that member was a voter. A learner
-	// that has added itself has its own ID here.
-	Replaces uint64 `json:"replaces,omitempty"`
-}
-
-// isAt reports whether the member has one of the given peer URLs.
-func (i Info) isAt(urls []string) bool {
-	return slices.ContainsFunc(i.PeerURLs, func(u string) bool { return slices.Contains(urls, u) })
-}
-
-// membersAt returns the members that have one of the given peer URLs. There are two in the middle of a replacement.
-func membersAt(members []Info, urls []string) []Info {
-	return slices.DeleteFunc(slices.Clone(members), func(i Info) bool { return !i.isAt(urls) })
-}
-
-func (i Info) row() []byte { return mustJSON(i) }
-
 // mustJSON encodes a value that consists of strings, integers and bools.
-func mustJSON(v any) []byte {
-	b, err := json.Marshal(v)
-	if err != nil {
-		panic(err)
-	}
-	return b
-}
+func mustJSON(v any) []byte { return peerapi.Encode(v) }
 
 // membership holds the cluster's members, according to this member's replica of core.
 type membership struct {
@@ -49,7 +21,7 @@ type membership struct {
 	network *network
 
 	// changed is notified when the members, or a group's replicas, have changed.
-	changed notifier
+	changed notify.Notifier
 	// loadMu is held while the members are read from core's state. Lock order: loadMu before mu.
 	loadMu sync.Mutex
 
@@ -85,14 +57,6 @@ func (ms *membership) hasAlwaysBeenAlone() bool {
 	return len(ms.members) == 1 && len(ms.removed) == 0
 }
 
-func findMember(members []Info, id uint64) (Info, bool) {
-	i := slices.IndexFunc(members, func(i Info) bool { return i.ID == id })
-	if i < 0 {
-		return Info{}, false
-	}
-	return members[i], true
-}
-
 type membersAnswer struct {
 	Members  []Info `json:"members"`
 	Learners []bool `json:"learners"`
@@ -120,15 +84,11 @@ func (ms *membership) encode() ([]byte, error) {
 	return json.Marshal(answer)
 }
 
-func voters(members []Info) []Info {
-	return slices.DeleteFunc(slices.Clone(members), func(i Info) bool { return i.IsLearner })
-}
-
 // countStarted counts the members that have published their client URLs.
 func countStarted(members []Info) int {
 	n := 0
 	for _, i := range members {
-		if hasServed(i) {
+		if i.HasServed() {
 			n++
 		}
 	}

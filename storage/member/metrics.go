@@ -169,8 +169,8 @@ func (m *Member) register(reg prometheus.Registerer) {
 	if reg == nil {
 		return
 	}
-	m.recovery.register(reg)
-	m.patrol.register(reg)
+	m.recovery.Register(reg)
+	m.patrol.Register(reg)
 	auto := promauto.With(reg)
 	gauge := func(namespace, subsystem, name, help string, value func() float64) {
 		auto.NewGaugeFunc(prometheus.GaugeOpts{Namespace: namespace, Subsystem: subsystem, Name: name, Help: help}, value)

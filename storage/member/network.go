@@ -150,15 +150,15 @@ func (nw *network) connectedMembers() []uint64 {
 }
 
 // countHealthy returns how many of the given members are healthy. A peer is healthy if it is responsive and has been
-// connected for healthInterval or longer. This member always counts as healthy.
-func (nw *network) countHealthy(members []Info) int {
+// connected for the interval or longer. This member always counts as healthy.
+func (nw *network) countHealthy(members []Info, interval time.Duration) int {
 	now := nw.cfg.Clock.Now()
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
 	n := 0
 	for _, i := range members {
 		since, ok := nw.connectedAt[i.ID]
-		if i.ID == nw.id.MemberID || ok && now.Sub(since) >= healthInterval && !nw.isSilent(i.ID) {
+		if i.ID == nw.id.MemberID || ok && now.Sub(since) >= interval && !nw.isSilent(i.ID) {
 			n++
 		}
 	}

@@ -45,7 +45,7 @@ func (o observer) Compacted(rev int64) {
 // Restoring implements group.Observer.
 func (o observer) Restoring(floor int64) {
 	o.m.backend.space.RaiseFloor(floor)
-	o.m.compactions.effective.notify()
+	o.m.compactions.effective.Notify()
 }
 
 // Restored implements group.Observer.
@@ -54,13 +54,13 @@ func (o observer) Restored(at mvcc.Applied) {
 	// Scrub again, because the snapshot may contain compacted versions that this member had already deleted.
 	o.m.compactions.wakeScrubber()
 	o.m.tombstones.wake()
-	o.m.formats.loaded.notify()
+	o.m.formats.loaded.Notify()
 	o.loadMembers()
 	if !o.isCore() {
 		return
 	}
 	store := o.m.backend.core.store
-	if err := errors.Join(o.m.backend.dir.markStarted(), o.m.leases.load(store)); err != nil {
+	if err := errors.Join(o.m.backend.dir.MarkStarted(), o.m.leases.load(store)); err != nil {
 		o.m.fail(err)
 		return
 	}
@@ -74,7 +74,7 @@ func (o observer) LeadershipChanged(term uint64) {
 	if o.isCore() {
 		o.m.seq.local.SetLeaderTerm(term)
 	}
-	o.m.seq.changed.notify()
+	o.m.seq.changed.Notify()
 }
 
 // Fenced implements group.Observer.
@@ -84,10 +84,10 @@ func (o observer) Fenced(epoch, completed uint64) {
 }
 
 // Changed implements group.Observer.
-func (o observer) Changed() { o.m.seq.changed.notify() }
+func (o observer) Changed() { o.m.seq.changed.Notify() }
 
 // Configured implements group.Observer.
-func (o observer) Configured() { o.m.membership.changed.notify() }
+func (o observer) Configured() { o.m.membership.changed.Notify() }
 
 // loadMembers reloads the member list after a raft configuration change.
 //
@@ -122,7 +122,7 @@ func (m *Member) recordsChanged(tables []string) {
 		}
 	}
 	// Notify last, so that waiters see the effects of the callbacks above.
-	m.records.changed.notify()
+	m.records.changed.Notify()
 }
 
 // onEpochBegin is called when this member has become the sequencer.
@@ -145,14 +145,14 @@ func (m *Member) onEpochBegin(uint64) {
 	m.leases.Promote(extend)
 	m.readiness.wasSequencer.Store(true)
 	m.readiness.update()
-	m.seq.changed.notify()
+	m.seq.changed.Notify()
 }
 
 // onEpochEnd is called when this member is no longer the sequencer.
 func (m *Member) onEpochEnd() {
 	m.seq.isLocal.Store(false)
 	m.leases.Demote()
-	m.seq.changed.notify()
+	m.seq.changed.Notify()
 }
 
 // onAdvance is called when the closed revision has grown.

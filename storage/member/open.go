@@ -6,19 +6,22 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/bootstrap"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/startup"
 	"github.com/pebbledash/pebbledash/storage/keyspace"
 	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/peer"
 	"github.com/pebbledash/pebbledash/storage/revline"
-	"github.com/pebbledash/pebbledash/storage/route"
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
 // Open opens or creates the member's data, and starts the member's groups. Cancelling ctx aborts Open. The member
 // serves clients once the channel from [Member.Ready] is closed.
 //
-// If the data is damaged or lost, the error is a *DamageError.
+// If the error of Open or of [Member.Close] wraps ErrRestart, the caller must start a new process.
 func Open(ctx context.Context, cfg Config) (*Member, error) {
 	m := newMember(cfg)
 	m.tokenKeys.renew(m.now())
@@ -36,67 +39,97 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 	return nil, m.abortOpen(ctx, opened)
 }
 
-// examine finds the member's identity, and checks its data without changing it.
-func (m *Member) examine(ctx context.Context) (err error) {
-	if m.backend.dir, m.id, err = bind(ctx, m.cfg); err != nil {
-		return err
+// Repair is like Open with Config.OnRepair, but does not open the member. It returns nil if Open should be called again.
+func Repair(ctx context.Context, cfg Config, _ *DamageError, onStatus func(RepairStatus)) error {
+	cfg.OnRepair, cfg.Registerer = onStatus, nil
+	m := newMember(cfg)
+	defer m.stop()
+	if _, err := m.bootstrap(ctx); !errors.Is(err, ErrRestart) {
+		return errors.Join(err, m.closeFiles())
 	}
-	if m.backend.routes, err = route.Decode(m.id.Routes); err != nil {
-		return err
+	return nil
+}
+
+// bootstrap gets a directory on which the member can run, and finds the member's identity.
+func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
+	c, claim := &m.cfg, m.cfg.claim()
+	opened, err := bootstrap.Run(ctx, bootstrap.Config{
+		Dir: c.dataDirConfig(),
+		Intent: startup.Intent{
+			Claim: *claim, Routes: c.Routes.String(), RoutesWith: c.RoutesWith, Force: c.ForceNewCluster,
+			AutoRepair: c.AutoRepair, AutoJoin: c.AutoJoin, HoldsLayout: c.HoldFormat,
+		},
+		Version: c.Version, Client: c.client(), Listeners: c.PeerListeners, Exchange: c.Exchange, Convert: c.Convert, OnRepair: c.OnRepair,
+		Fatal: m.fail, ElectionTimeout: c.electionTimeout(), RequestTimeout: m.requestTimeout(), Clock: c.Clock, Logger: c.Logger,
+	})
+	if damage, ok := errors.AsType[*DamageError](err); ok {
+		damage.AtStart = true
 	}
-	if m.recovery.record, err = m.backend.dir.readRepair(); err != nil {
-		return err
+	if err != nil {
+		return nil, err
 	}
-	files, err := m.backend.dir.examine(m.backend.logConfig())
-	if files != nil {
-		m.backend.logs = logFiles{files}
+	facts := &opened.Facts
+	m.mayRestart.Store(c.AutoRepair && !c.ForceNewCluster)
+	m.id, m.backend.dir, m.backend.routes = facts.Identity, opened.Dir, c.Routes
+	c.Dir, c.FS, c.ForceNewCluster = facts.Path, opened.Dir.FS(), opened.IsForced
+	if opened.Log != nil {
+		m.backend.logs = logFiles{opened.Log}
 	}
-	m.witness.opened.Mark = m.backend.mark()
-	return err
+	m.guards.Dir, m.guards.Identity, m.guards.Files = opened.Dir, m.id, opened.Log
+	m.recovery.Load(facts.Record)
+	m.publisher.home = facts.Home
+	m.publisher.home.Token = claim.Token
+	if claim.Err == nil && claim.Initial.ID != m.id.ClusterID && conversionOf(facts.Origin.Value) == 0 && !c.InitialClusterIsDefault && !c.AutoJoin && !m.id.Joined {
+		c.Logger.Warn("--initial-cluster does not match the cluster in the data directory; ignoring the flag",
+			"data_dir", c.Dir, "cluster", FormatID(m.id.ClusterID),
+			"remedy", "to apply the flag, stop this member and delete its data directory; "+
+				"do so only if the member has never served clients")
+	}
+	return facts, nil
 }
 
 func (m *Member) open(ctx context.Context) error {
-	err := m.examine(ctx)
-	if damage := asDamage(err, m.cfg.Dir); damage != nil {
-		damage.AtStart = true
-		return damage
-	}
+	facts, err := m.bootstrap(ctx)
 	if err != nil {
 		return err
 	}
 	// Do not leave the verdict to Close, which may hang on the failed database.
 	m.workers.Go(func() {
 		<-m.stopCtx.Done()
-		m.recovery.condemn()
+		m.recovery.Condemn(false)
 	})
-	return m.failIfDamaged(m.start(ctx))
+	err = m.failIfDamaged(m.start(ctx, facts))
+	// Drop the request before a client is served: a second forced start would remove the members that have joined since.
+	if facts.Request.IsPresent && (err == nil || ctx.Err() == nil) {
+		err = errors.Join(err, m.backend.dir.DropRequest())
+	}
+	return err
 }
 
-func (m *Member) start(ctx context.Context) error {
+func (m *Member) start(ctx context.Context, facts *datadir.Facts) error {
+	mark := m.guards.Mark()
 	// The disk may be full, so delete leftover files before opening the databases. Deleting a partial snapshot is safe,
 	// because the leader resends it.
 	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
 		return err
 	}
-	if err := errors.Join(m.backend.removeCheckpoints(), m.history.removeIfOff(), m.backend.dir.recordLogOwner()); err != nil {
+	if err := errors.Join(m.backend.removeCheckpoints(), m.history.removeIfOff(), m.backend.dir.RecordLogOwner()); err != nil {
 		return err
 	}
 	if err := m.backend.openDatabases(); err != nil {
 		return err
 	}
-	if err := m.openReplicas(ctx); err != nil {
+	if err := m.openReplicas(); err != nil {
 		return err
 	}
 	m.history.open()
-	if m.cfg.ForceNewCluster && m.dataLossGuard.looksNew() && m.backend.origin == emptyOrigin() {
+	if m.cfg.ForceNewCluster && len(m.id.Voters) > 1 && m.backend.core.log.IsUnused() && m.backend.origin == identity.EmptyOrigin() {
 		// The disk may have been wiped. --force-new-cluster would then replace the cluster's data with an empty store.
 		return errNeverReplicated
 	}
 	if err := m.backend.forceNewCluster(ctx); err != nil {
 		return err
 	}
-	m.dataLossGuard.arm()
-	m.witness.load()
 	m.leases.Lessor = lease.New(lease.Config{Clock: m.cfg.Clock, Registerer: m.cfg.Registerer})
 	if err := m.leases.load(m.backend.core.store); err != nil {
 		return err
@@ -112,6 +145,10 @@ func (m *Member) start(ctx context.Context) error {
 	}
 	m.openPeers()
 	m.backend.writer = group.NewLogWriter(m.backend.logs, m.cfg.Clock, m.metrics.fsync)
+	if err := m.openGroups(); err != nil {
+		return err
+	}
+	m.armGuards(facts, mark)
 	if err := m.startGroups(); err != nil {
 		return err
 	}
@@ -121,7 +158,7 @@ func (m *Member) start(ctx context.Context) error {
 }
 
 // openReplicas opens every group's state and log, and bootstraps the groups that are new.
-func (m *Member) openReplicas(ctx context.Context) (err error) {
+func (m *Member) openReplicas() (err error) {
 	stores := map[mvcc.GroupID]*mvcc.Store{}
 	voters, rows := m.backend.initialVoters()
 	for _, g := range m.backend.routes.Groups() {
@@ -137,8 +174,6 @@ func (m *Member) openReplicas(ctx context.Context) (err error) {
 		} else if err := m.backend.dir.CheckNotLost(r.store.Applied(), r.log.Bootstrapped()); err != nil {
 			return err
 		} else if err := m.backend.loadOrigin(r); err != nil {
-			return err
-		} else if err := m.backend.checkRestored(ctx, r); err != nil {
 			return err
 		}
 		switch {
@@ -159,7 +194,7 @@ func (m *Member) openReplicas(ctx context.Context) (err error) {
 	// Once core has data, record this fact in a file outside the database. If the database is later wiped, the file
 	// shows that this member has lost its data and is not new.
 	if m.backend.core.store.Applied().Index > 0 {
-		if err := m.backend.dir.markStarted(); err != nil {
+		if err := m.backend.dir.MarkStarted(); err != nil {
 			return err
 		}
 	}
@@ -215,8 +250,7 @@ func (m *Member) evaluateConfig() evaluate.Config {
 	}
 }
 
-func (m *Member) startGroups() error {
-	var groups []*group.Group
+func (m *Member) openGroups() error {
 	pacer := group.NewPacer(m.cfg.Clock)
 	for i, r := range m.backend.replicas {
 		cfg := group.Config{
@@ -236,6 +270,13 @@ func (m *Member) startGroups() error {
 		if r.Group, err = group.Open(cfg); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+func (m *Member) startGroups() error {
+	var groups []*group.Group
+	for _, r := range m.backend.replicas {
 		groups = append(groups, r.Group)
 	}
 	if err := m.membership.load(); err != nil {
@@ -263,16 +304,15 @@ func (m *Member) startWorkers() {
 	if m.network.peers != nil {
 		m.run(m.network.serve)
 		m.run(m.network.closeAfterDamage)
-		m.run(m.witness.loop)
-		m.run(m.dataLossGuard.loop)
+		m.run(m.gate.Run)
 		m.run(m.membership.keepPeersFile)
 		if m.id.Joined {
 			m.run(m.membership.connectAfterJoin)
 		}
 	}
 	m.run(m.publisher.run)
-	m.run(m.recovery.logProgress)
-	m.run(m.patrol.loop)
+	m.run(m.recovery.Run)
+	m.run(m.patrol.Run)
 	m.run(m.scrubber.loop)
 	m.run(m.purger.loop)
 	m.workers.Go(func() { fitCache(m.stopCtx, m.backend.cache, &m.backend.lists, m.cfg.MemTableBytes, m.Bytes) })
@@ -298,7 +338,7 @@ func (m *Member) openPeers() {
 	m.network.peers = peer.New(peer.Config{
 		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, HandleBatch: m.writes.serveBatch, OnCallsDone: m.writes.onAnswers,
 		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Dial: m.cfg.dialConfig(),
-		FirstState: string(m.backend.origin.encode()), AdmitFirstState: m.backend.origin.admit,
+		FirstState: string(m.backend.origin.Encode()), AdmitFirstState: m.backend.origin.Admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
 		// Use the same limit as raft, whose followers wait at most two election timeouts to hear from their leader.
 		MaxSilence: 2 * m.cfg.electionTimeout(),

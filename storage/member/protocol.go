@@ -6,12 +6,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// The methods that members call on each other. The numbers are part of the protocol between members.
+// The methods that members call on each other. The numbers are part of the protocol between members. See also
+// package peerapi.
 const (
 	// methodDo asks the sequencer to run a write request, and to return the result.
 	methodDo byte = iota + 1
@@ -23,9 +25,7 @@ const (
 	methodTimeToLive
 	// methodMembers asks the sequencer to change the membership (see [memberChange]), and to return the member list.
 	methodMembers
-	// methodJoin asks for the cluster's ID, routes and members. Any member serves it, even to a caller that has not
-	// joined yet.
-	methodJoin
+	_ // peerapi.MethodJoin
 	// methodRecords asks the sequencer for the current version of a table of records, such as the auth table.
 	methodRecords
 	// methodLinearizableMembers asks the sequencer for a member list that includes every acknowledged change.
@@ -59,26 +59,12 @@ const (
 	methodPurgeProgress
 )
 
-// The methods that find and repair lost data. Their numbers are part of the protocol too.
-const (
-	// methodWitness tells any member how far the caller's log is synced, and asks what that member remembers.
-	methodWitness byte = iota + 32
-	// methodSummon is an anonymous call that carries a [summons].
-	methodSummon
-	// methodReplace carries a [replaceRequest]: anonymously to any member, and from there to the sequencer.
-	methodReplace
-	// methodConfirmReplace is an anonymous call that asks whether the receiver wants to join under a given ID.
-	methodConfirmReplace
-	// methodIsSound fails unless the receiver has caught up, and has found its files intact.
-	methodIsSound
-)
-
 // isForSequencer reports whether the given peer RPC must be sent to the sequencer. Keep the cases in sync with those in
 // [handler.serveAsSequencer].
 func isForSequencer(method byte) bool {
 	switch method {
 	case methodDo, methodDoChecked, methodWorkCounter, methodPoint, methodRenew, methodTimeToLive,
-		methodMembers, methodRecords, methodLinearizableMembers, methodReplace:
+		methodMembers, methodRecords, methodLinearizableMembers, peerapi.MethodReplace:
 		return true
 	}
 	return false
@@ -94,10 +80,10 @@ var remoteErrors = map[byte]error{
 	20: evaluate.ErrKeyNotFound, 21: evaluate.ErrInternal, 22: evaluate.ErrRecordsChanged,
 	23: evaluate.ErrMirroring, 24: evaluate.ErrNotMirroring, 25: evaluate.ErrMirrorGap,
 	30: lease.ErrNotFound, 31: lease.ErrExists, 32: lease.ErrTTLTooLarge, 33: lease.ErrNotPrimary,
-	40: ErrMemberNotFound, 41: ErrMemberExists, 42: ErrPeerURLExists, 43: ErrNotLearner,
+	40: ErrMemberNotFound, peerapi.CodeMemberExists: ErrMemberExists, 42: ErrPeerURLExists, 43: ErrNotLearner,
 	44: ErrLearnerNotReady, 45: ErrTooManyLearners, 46: ErrNotEnoughStarted, 47: ErrUnhealthy,
 	48: ErrRemoved, 49: ErrCorruptAlarm,
-	60: errUnderRepair,
+	peerapi.CodeUnderRepair: peerapi.ErrUnderRepair,
 }
 
 // toRemote encodes an error for another member.

@@ -5,28 +5,32 @@ import (
 	"slices"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/guard"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // publisher announces a starting member to the cluster.
 type publisher struct {
 	*env
-	backend       *backend
-	seq           *sequencerLink
-	membership    *membership
-	dataLossGuard *dataLossGuard
-	readiness     *readiness
-	reads         *readPath
-	reconfig      *reconfig
-	formats       *formats
-	recovery      *recovery
+	backend    *backend
+	seq        *sequencerLink
+	membership *membership
+	gate       *guard.Gate
+	readiness  *readiness
+	reads      *readPath
+	reconfig   *reconfig
+	formats    *formats
+	recovery   *guard.Recovery
+	// home is where the member keeps its data.
+	home identity.Home
 }
 
 // run stores this member's name and client URLs in the member list. The member becomes ready only afterwards, so
 // that clients find every ready member's URLs in the list.
 func (p *publisher) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		sequencerChanged, membersChanged := p.seq.changed.wait(), p.membership.changed.wait()
+		sequencerChanged, membersChanged := p.seq.changed.Wait(), p.membership.changed.Wait()
 		if p.tryPublish(ctx) == nil && p.awaitRecords(ctx) == nil {
 			break
 		}
@@ -35,8 +39,8 @@ func (p *publisher) run(ctx context.Context) {
 		}
 	}
 	p.reconfig.waitInSync(ctx)
-	p.recovery.finish(ctx)
-	p.dataLossGuard.awaitSummons(ctx)
+	p.recovery.Finish(ctx, p.gate)
+	p.gate.AwaitSummons(ctx)
 	// A sole member raises the format level before becoming ready, so that the first clients can use all features.
 	if r := p.backend.core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && p.formats.level() < p.cfg.Formats {
 		if err := p.formats.maybeRaise(ctx); err != nil {
@@ -70,13 +74,14 @@ func (p *publisher) tryPublish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if self, found := findMember(members, p.id.MemberID); found && self.Name == p.cfg.Name && slices.Equal(self.ClientURLs, p.cfg.ClientURLs) {
+	if self, found := identity.Find(members, p.id.MemberID); found && self.Name == p.cfg.Name && self.Home == p.home &&
+		slices.Equal(self.ClientURLs, p.cfg.ClientURLs) {
 		return nil
 	}
-	if err := p.dataLossGuard.awaitUsedLog(ctx); err != nil {
+	if err := p.gate.AwaitUsedLog(ctx); err != nil {
 		return err
 	}
-	self := Info{ID: p.id.MemberID, Name: p.cfg.Name, ClientURLs: p.cfg.ClientURLs}
+	self := Info{ID: p.id.MemberID, Name: p.cfg.Name, ClientURLs: p.cfg.ClientURLs, Home: p.home}
 	_, err = p.reconfig.request(ctx, memberChange{Kind: group.UpdateMember, Info: self, Publish: true})
 	return err
 }

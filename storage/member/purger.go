@@ -15,14 +15,11 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/history"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
 const (
-	// purgedName is the file that holds PurgeProgress.Finished, in decimal. If it is missing or incomplete, the member
-	// repeats some purges. The history has such a file too, because a late repetition would erase versions that were
-	// current at the purge.
-	purgedName = "PURGED"
 	// A failed purge is tried again after minPurgeRetryDelay. The delay doubles up to maxPurgeRetryDelay.
 	minPurgeRetryDelay = time.Minute
 	maxPurgeRetryDelay = time.Hour
@@ -70,11 +67,11 @@ func (p *purger) serveProgress() ([]byte, error) { return json.Marshal(p.progres
 
 // loop carries out the purges in purgesTable that this member has not finished.
 func (p *purger) loop(ctx context.Context) {
-	p.finished.Store(p.readNumber(""))
-	p.historyErased = max(p.readNumber(historyName), p.finished.Load())
+	p.finished.Store(p.backend.dir.Purged(""))
+	p.historyErased = max(p.backend.dir.Purged(datadir.HistoryName), p.finished.Load())
 	p.history.erasedPurge.Store(p.historyErased)
 	for delay := minPurgeRetryDelay; ctx.Err() == nil; {
-		changed := p.records.changed.wait()
+		changed := p.records.changed.Wait()
 		p.failure.Store(nil)
 		version, rows, err := p.records.get(purgesTable)
 		if err == nil && version > p.finished.Load() {
@@ -130,9 +127,13 @@ func (p *purger) finish(ctx context.Context, version int64, rows map[string][]by
 	}
 	err = errors.Join(
 		step(&p.historyErased, func(ctx context.Context) error { return p.eraseInHistory(ctx, version, pending) }),
-		step(&p.stateErased, p.eraseInState), step(&p.logsErased, p.eraseInLogs), p.checkNothingAside())
+		step(&p.stateErased, p.eraseInState), step(&p.logsErased, p.eraseInLogs))
 	if err != nil {
 		return err
+	}
+	if err := p.eraseCopies(version); err != nil {
+		p.cfg.Logger.Warn("erased purged values from this member's own files, but not from those that are set aside", "purge", version)
+		return fmt.Errorf("%w, and purge again", err)
 	}
 	if err := p.writeNumber("", version); err != nil {
 		return err
@@ -142,35 +143,23 @@ func (p *purger) finish(ctx context.Context, version int64, rows map[string][]by
 	return nil
 }
 
-// readNumber returns the number in the file PURGED of a subdirectory, or 0 if it cannot be read.
-func (p *purger) readNumber(sub string) int64 {
-	text, _ := p.backend.dir.readFile(p.cfg.FS.PathJoin(sub, purgedName))
-	if n, err := strconv.ParseInt(string(text), 10, 64); err == nil {
-		return n
-	}
-	return 0
-}
-
-func (p *purger) writeNumber(sub string, n int64) error {
-	err := p.backend.dir.writeFile(p.cfg.FS.PathJoin(sub, purgedName), strconv.AppendInt(nil, n, 10), true)
-	return errors.Join(err, engine.SyncDir(p.cfg.FS, p.backend.dir.path(sub)))
-}
-
-// checkNothingAside fails if a repair has set files aside. They may be the only copy of some writes, so a purge must not
-// delete them.
-func (p *purger) checkNothingAside() error {
-	subs := append(dataSubdirs(), "", walName)
-	if p.backend.dir.isNested() {
-		subs = append(subs, "..")
-	}
-	for _, sub := range subs {
-		for _, name := range []string{damagedName, strayName} {
-			if path := p.cfg.FS.PathJoin(p.backend.dir.path(sub), name); p.backend.dir.exists(path) {
-				return fmt.Errorf("%s holds files from before a repair or a conversion; delete it once the member is healthy, and purge again", path)
-			}
+// eraseCopies deletes the old files that may hold purged values. It fails for those that only a person may delete.
+func (p *purger) eraseCopies(version int64) error {
+	copies, err := p.backend.dir.Copies()
+	for _, c := range copies {
+		if err == nil && (c.Expires.IsZero() || c.Purged < version) {
+			err = p.backend.dir.Delete(c)
 		}
 	}
-	return nil
+	return err
+}
+
+// writeNumber writes the file PURGED, which holds PurgeProgress.Finished in decimal. If it is missing or incomplete, the
+// member repeats some purges. The history has such a file too, because a late repetition would erase versions that were
+// current at the purge.
+func (p *purger) writeNumber(sub string, n int64) error {
+	err := p.backend.dir.WriteFile(p.cfg.FS.PathJoin(sub, datadir.PurgedName), strconv.AppendInt(nil, n, 10), true)
+	return errors.Join(err, engine.SyncDir(p.cfg.FS, p.backend.dir.Path(sub)))
 }
 
 func (p *purger) eraseInHistory(ctx context.Context, version int64, pending purgeList) error {
@@ -185,7 +174,7 @@ func (p *purger) eraseInHistory(ctx context.Context, version int64, pending purg
 		return err
 	}
 	p.history.erasedPurge.Store(version)
-	return p.writeNumber(historyName, version)
+	return p.writeNumber(datadir.HistoryName, version)
 }
 
 func (p *purger) eraseInState(ctx context.Context) error {
@@ -199,13 +188,13 @@ func (p *purger) eraseInState(ctx context.Context) error {
 		return err
 	}
 	// A running backup has hard links to the old files.
-	dir := p.backend.dir.checkpointsDir()
+	dir := p.backend.dir.CheckpointsDir()
 	names, err := p.cfg.FS.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	for _, name := range names {
-		for ctx.Err() == nil && p.backend.dir.exists(p.cfg.FS.PathJoin(dir, name)) {
+		for ctx.Err() == nil && p.backend.dir.Exists(p.cfg.FS.PathJoin(dir, name)) {
 			p.sleep(ctx, p.cfg.electionTimeout())
 		}
 	}

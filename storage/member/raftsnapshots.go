@@ -126,7 +126,7 @@ func (rt *raftTransport) waitBackoff(ctx context.Context, r *replica, l *laggard
 	timer := rt.cfg.Clock.NewTimer(d)
 	defer timer.Stop()
 	for {
-		seqChanged := rt.seq.changed.wait()
+		seqChanged := rt.seq.changed.Wait()
 		if since := rt.network.connectedSince(l.to); !since.IsZero() && !since.Equal(prevSince) || r.Status().Term != l.term {
 			return
 		}

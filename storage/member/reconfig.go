@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -73,7 +74,7 @@ func (m *Member) MemberAdd(ctx context.Context, peerURLs []string, learner bool)
 		kind = group.AddLearner
 	}
 	for now := m.cfg.Clock.Now(); ; now = now.Add(time.Second) {
-		info := Info{ID: addedMemberID(peerURLs, now), PeerURLs: peerURLs}
+		info := Info{ID: identity.AddedMemberID(peerURLs, now), PeerURLs: peerURLs}
 		members, err := m.reconfig.request(ctx, memberChange{Kind: kind, Info: info})
 		// The ID is a hash of the URLs and the time in seconds, so it can collide with the ID of a member that was just
 		// removed. In that case, retry with a later time to get a different ID.
@@ -214,7 +215,7 @@ func (rc *reconfig) settle(ctx context.Context) error {
 	err := rc.proposeUntil(ctx, applied.Load, func() {
 		rc.backend.core.SpreadCommitIndex(func() {
 			applied.Store(true)
-			rc.membership.changed.notify()
+			rc.membership.changed.Notify()
 		})
 	})
 	rc.outcomeUnknown.Store(err != nil)
@@ -241,7 +242,7 @@ func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
 			if !noted[i].Load() {
 				r.SpreadCommitIndex(func() {
 					noted[i].Store(true)
-					rc.membership.changed.notify()
+					rc.membership.changed.Notify()
 				})
 			}
 		}
@@ -316,8 +317,8 @@ func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 	id := change.Info.ID
 	done := func() bool {
 		r := rc.backend.core.Replicas()
-		existing, found := findMember(rc.membership.list(), id)
-		infoMatches := found && string(existing.row()) == string(change.Info.row())
+		existing, found := identity.Find(rc.membership.list(), id)
+		infoMatches := found && string(mustJSON(existing)) == string(mustJSON(change.Info))
 		switch change.Kind {
 		case group.AddVoter:
 			return slices.Contains(r.Voters, id) && infoMatches
@@ -331,7 +332,7 @@ func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 	}
 	err := rc.proposeUntil(ctx, done, func() {
 		rc.outcomeUnknown.Store(true)
-		rc.backend.core.ProposeConfChange(rc.backend.core.Replicas(), change.Kind, id, change.Info.row())
+		rc.backend.core.ProposeConfChange(rc.backend.core.Replicas(), change.Kind, id, mustJSON(change.Info))
 	})
 	if err == nil {
 		rc.outcomeUnknown.Store(false)
@@ -384,7 +385,7 @@ func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 	ctx, cancel := rc.withRequestTimeout(ctx)
 	defer cancel()
 	for {
-		membersChanged := rc.membership.changed.wait()
+		membersChanged := rc.membership.changed.Wait()
 		if isDone() {
 			return nil
 		}
@@ -407,7 +408,7 @@ func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 // can differ if a crash interrupts a membership change.
 func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 	for {
-		seqChanged, membersChanged := rc.seq.changed.wait(), rc.membership.changed.wait()
+		seqChanged, membersChanged := rc.seq.changed.Wait(), rc.membership.changed.Wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
 			// Wait for any pending membership change before copying core's members to the other groups. A removal
 			// changes the other groups before it changes core, so copying midway would add the removed member back.

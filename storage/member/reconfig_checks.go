@@ -6,13 +6,14 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
 )
 
 // checkChange validates a membership change as etcd does. If the change updates or promotes a member,
 // checkChange also copies the member's unchanged fields into change.Info.
 func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error {
 	members := rc.membership.list()
-	existing, found := findMember(members, change.Info.ID)
+	existing, found := identity.Find(members, change.Info.ID)
 	removed := rc.membership.isRemoved(change.Info.ID)
 	isAdd := change.Kind == group.AddLearner || change.Kind == group.AddVoter && !change.Promote
 	if !isAdd && !found {
@@ -42,7 +43,7 @@ func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error
 		}
 		return rc.checkPromote(ctx, existing)
 	case change.Publish:
-		existing.Name, existing.ClientURLs = change.Info.Name, change.Info.ClientURLs
+		existing.Name, existing.ClientURLs, existing.Home = change.Info.Name, change.Info.ClientURLs, change.Info.Home
 	default:
 		existing.PeerURLs = change.Info.PeerURLs
 	}
@@ -54,13 +55,13 @@ func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error
 const healthInterval = 5 * time.Second
 
 func (rc *reconfig) checkAdd(members []Info, learner bool) error {
-	if learner && len(members)-len(voters(members)) >= rc.cfg.MaxLearners {
+	if learner && len(members)-len(identity.Voters(members)) >= rc.cfg.MaxLearners {
 		return ErrTooManyLearners
 	}
 	if rc.cfg.LaxReconfig {
 		return nil
 	}
-	v := voters(members)
+	v := identity.Voters(members)
 	if !learner {
 		// As in etcd, a cluster with one started voter may always add a second voter.
 		n, newSize := countStarted(v), len(v)+1
@@ -70,14 +71,14 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 	}
 	// As in etcd, the healthy voters must form a quorum of the enlarged cluster. For this check, a new learner counts
 	// as a voter. A one-voter cluster is exempt, because it could otherwise never grow.
-	if len(v) > 1 && rc.network.countHealthy(v) < (len(v)+1)/2+1 {
+	if len(v) > 1 && rc.network.countHealthy(v, healthInterval) < (len(v)+1)/2+1 {
 		return ErrUnhealthy
 	}
 	return nil
 }
 
 func (rc *reconfig) checkRemove(members []Info, target Info) error {
-	v := voters(members)
+	v := identity.Voters(members)
 	if !target.IsLearner && len(v) == 1 {
 		return ErrNotEnoughStarted // Raft needs at least one voter.
 	}
@@ -91,7 +92,7 @@ func (rc *reconfig) checkRemove(members []Info, target Info) error {
 	if target.ID != rc.id.MemberID && rc.network.isUnreachable(target.ID) {
 		return nil // Removing an unreachable member cannot break the quorum.
 	}
-	if rc.network.countHealthy(v)-1 < 1+(len(v)-1)/2 {
+	if rc.network.countHealthy(v, healthInterval)-1 < 1+(len(v)-1)/2 {
 		return ErrUnhealthy
 	}
 	return nil

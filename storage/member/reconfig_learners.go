@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
 )
 
 // A learner can be promoted if it satisfies at least one of these two thresholds.
@@ -29,7 +30,7 @@ func (rc *reconfig) checkPromote(ctx context.Context, learner Info) error {
 	if err != nil || rc.cfg.LaxReconfig {
 		return err
 	}
-	v := voters(rc.membership.list())
+	v := identity.Voters(rc.membership.list())
 	if n := countStarted(v) + 1; n < (len(v)+1)/2+1 {
 		return ErrNotEnoughStarted
 	}
@@ -51,7 +52,7 @@ func (rc *reconfig) checkInSync(ctx context.Context, learner uint64) error {
 // it reports ready, because cluster tools then try to promote it at once.
 func (rc *reconfig) waitInSync(ctx context.Context) {
 	for {
-		self, found := findMember(rc.membership.list(), rc.id.MemberID)
+		self, found := identity.Find(rc.membership.list(), rc.id.MemberID)
 		if found && (!self.IsLearner || rc.checkInSync(ctx, self.ID) == nil) || rc.seq.awaitChange(ctx) != nil {
 			return
 		}

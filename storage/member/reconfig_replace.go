@@ -10,41 +10,17 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/internal/startup"
 	"github.com/pebbledash/pebbledash/storage/peer"
-	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
-
-// replaceRequest asks the cluster to put a new, empty member in the place of the one at PeerURLs. It may be repeated.
-// Its JSON is part of the protocol between members.
-type replaceRequest struct {
-	// NewID is random, so it also identifies the process that asks.
-	NewID uint64 `json:"new_id"`
-	// OldID and ClusterID are 0 if the caller does not know them.
-	OldID     uint64        `json:"old_id"`
-	ClusterID uint64        `json:"cluster_id"`
-	Name      string        `json:"name"`
-	PeerURLs  []string      `json:"peer_urls"`
-	Routes    string        `json:"routes"`
-	Formats   group.Formats `json:"formats"`
-	// Origin and Seen come from the caller's files ORIGIN and SEEN, if those are readable.
-	Origin origin                  `json:"origin,omitzero"`
-	Seen   map[uint64]raftlog.Mark `json:"seen,omitempty"`
-	// AutoJoin asks for a new place if no member is at PeerURLs.
-	AutoJoin bool `json:"auto_join,omitempty"`
-}
-
-// replaceAnswer has either a refusal, or the ID under which the caller joins the cluster.
-type replaceAnswer struct {
-	Refusal string       `json:"refusal,omitempty"`
-	ID      uint64       `json:"id,omitempty"`
-	Cluster joinResponse `json:"cluster,omitzero"`
-}
 
 var errNoHealthyQuorum = errors.New("the other members are not a healthy quorum")
 
 // serveReplace answers a member under repair. Any member can, with the sequencer's help.
 func (h handler) serveReplace(ctx context.Context, payload []byte) ([]byte, error) {
-	var q replaceRequest
+	var q peerapi.ReplaceRequest
 	if err := json.Unmarshal(payload, &q); err != nil || q.NewID == 0 {
 		return nil, errors.New("member: received a malformed request for a replacement")
 	}
@@ -53,57 +29,56 @@ func (h handler) serveReplace(ctx context.Context, payload []byte) ([]byte, erro
 		return nil, toRemote(err)
 	}
 	if err != nil {
-		answer = replaceAnswer{Refusal: err.Error()}
+		answer = peerapi.ReplaceAnswer{Refusal: err.Error()}
 	}
 	return mustJSON(answer), nil
 }
 
-func (h handler) replace(ctx context.Context, q replaceRequest) (replaceAnswer, error) {
+func (h handler) replace(ctx context.Context, q peerapi.ReplaceRequest) (peerapi.ReplaceAnswer, error) {
 	m := h.m
 	if err := m.membership.awaitReplay(ctx); err != nil {
-		return replaceAnswer{}, err
+		return peerapi.ReplaceAnswer{}, err
 	}
 	cluster := m.membership.describe()
 	cluster.Formats = m.Formats()
 	if q.ClusterID != 0 && q.ClusterID != cluster.ClusterID {
-		return replaceAnswer{}, fmt.Errorf("the other members belong to cluster %s, not to %s; to join theirs, empty the data directory",
+		return peerapi.ReplaceAnswer{}, fmt.Errorf("the other members belong to cluster %s, not to %s; to join theirs, move the data directory away",
 			FormatID(cluster.ClusterID), FormatID(q.ClusterID))
 	}
 	// The IDs follow from the flags, so they are the same after a restore, or after all other members have lost their data.
-	if seen, ok := q.Seen[m.id.MemberID]; ok && isReborn(m.backend.mark(), &seen) || cluster.Origin.admit(string(q.Origin.encode())) != nil {
-		return replaceAnswer{}, errors.New("the other members have begun a new store, so this directory may have the last " +
-			"copy of the old one; to join them, move it away")
+	if seen, ok := q.Seen[m.id.MemberID]; ok && m.guards.Mark().IsReborn(&seen) || cluster.Origin.Admit(string(q.Origin.Encode())) != nil {
+		return peerapi.ReplaceAnswer{}, startup.ErrLastCopy
 	}
-	if err := cmp.Or(checkRoutesMatch(q.Routes, cluster), checkCanRead(q.Formats, cluster.Formats)); err != nil {
-		return replaceAnswer{}, err
+	if err := cmp.Or(cluster.CheckRoutes(q.Routes), checkCanRead(q.Formats, cluster.Formats)); err != nil {
+		return peerapi.ReplaceAnswer{}, err
 	}
 	// A person may have made the replacement. The cluster might have no quorum until that new member joins.
-	if listed := membersAt(cluster.Members, q.PeerURLs); len(listed) == 1 && listed[0].Name == "" && listed[0].ID != q.OldID {
-		return replaceAnswer{ID: listed[0].ID, Cluster: cluster}, m.reconfig.confirmReplace(ctx, listed[0], q)
+	if listed := identity.At(cluster.Members, q.PeerURLs); len(listed) == 1 && listed[0].Name == "" && listed[0].ID != q.OldID {
+		return peerapi.ReplaceAnswer{ID: listed[0].ID, Cluster: cluster}, m.reconfig.confirmReplace(ctx, listed[0], q)
 	}
 	if m.Leader() == 0 {
-		return replaceAnswer{}, errNoHealthyQuorum
+		return peerapi.ReplaceAnswer{}, errNoHealthyQuorum
 	}
-	reply, err := m.seq.callIdempotent(ctx, methodReplace, mustJSON(q))
+	reply, err := m.seq.callIdempotent(ctx, peerapi.MethodReplace, mustJSON(q))
 	if err == nil {
 		cluster.Members, err = decodeMembers(reply)
 	}
-	return replaceAnswer{ID: q.NewID, Cluster: cluster}, err
+	return peerapi.ReplaceAnswer{ID: q.NewID, Cluster: cluster}, err
 }
 
 // serveReplace runs at the sequencer. It adds the new member as a learner, and then removes the old one. In this order
 // the peer URLs are listed after any crash, so a caller that is not listed was removed on purpose.
 func (rc *reconfig) serveReplace(ctx context.Context, payload []byte) ([]byte, error) {
-	var q replaceRequest
+	var q peerapi.ReplaceRequest
 	if err := json.Unmarshal(payload, &q); err != nil {
 		return nil, err
 	}
 	return rc.exclusively(ctx, func() error {
 		members := rc.membership.list()
-		added, isAdded := findMember(members, q.NewID)
-		old := slices.DeleteFunc(membersAt(members, q.PeerURLs), func(i Info) bool { return i.ID == q.NewID })
+		added, isAdded := identity.Find(members, q.NewID)
+		old := slices.DeleteFunc(identity.At(members, q.PeerURLs), func(i Info) bool { return i.ID == q.NewID })
 		switch {
-		case rc.membership.isRemoved(q.NewID), isAdded && (!added.IsLearner || hasServed(added)):
+		case rc.membership.isRemoved(q.NewID), isAdded && (!added.IsLearner || added.HasServed()):
 			return ErrMemberExists // The caller's directory was rolled back to the middle of an earlier repair.
 		case len(old) == 0 && isAdded:
 			return nil
@@ -115,7 +90,7 @@ func (rc *reconfig) serveReplace(ctx context.Context, payload []byte) ([]byte, e
 		if err := rc.checkReplace(members, old, q.NewID); err != nil {
 			return err
 		}
-		added = Info{ID: q.NewID, Name: q.Name, PeerURLs: old[0].PeerURLs}
+		added = Info{ID: q.NewID, Name: q.Name, PeerURLs: old[0].PeerURLs, Home: old[0].Home}
 		for _, i := range old {
 			if err := rc.confirmReplace(ctx, i, q); err != nil {
 				return err
@@ -146,7 +121,7 @@ const rejoinTimeout = 30 * time.Second
 func (rc *reconfig) checkReplace(members, old []Info, newID uint64) error {
 	var others []Info
 	for _, i := range members {
-		_, isOld := findMember(old, i.ID)
+		_, isOld := identity.Find(old, i.ID)
 		switch {
 		case isOld && (i.ID == rc.id.MemberID || rc.network.peers.HasConnection(i.ID)):
 			return fmt.Errorf("another process still runs as member %s; stop one of the two", FormatID(i.ID))
@@ -157,7 +132,7 @@ func (rc *reconfig) checkReplace(members, old []Info, newID uint64) error {
 			return fmt.Errorf("member %s is being repaired, and only one is repaired at a time", i.Name)
 		}
 	}
-	if !rc.cfg.LaxReconfig && rc.network.countHealthy(others) <= len(voters(members))/2 {
+	if !rc.cfg.LaxReconfig && rc.network.countHealthy(others, min(healthInterval, 5*rc.cfg.electionTimeout())) <= len(identity.Voters(members))/2 {
 		return errNoHealthyQuorum
 	}
 	return nil
@@ -165,11 +140,30 @@ func (rc *reconfig) checkReplace(members, old []Info, newID uint64) error {
 
 // confirmReplace checks that the request comes from the process that answers at the member's peer URLs. Before it
 // answers, that process durably gives up its old ID.
-func (rc *reconfig) confirmReplace(ctx context.Context, old Info, q replaceRequest) error {
+func (rc *reconfig) confirmReplace(ctx context.Context, old Info, q peerapi.ReplaceRequest) error {
 	ctx, cancel := rc.withRequestTimeout(ctx)
 	defer cancel()
-	if _, err := peer.Ask(ctx, old.PeerURLs, rc.cfg.dialConfig(), methodConfirmReplace, mustJSON(q.NewID)); err != nil {
+	if _, err := peer.Ask(ctx, old.PeerURLs, rc.cfg.dialConfig(), peerapi.MethodConfirmReplace, mustJSON(q.NewID)); err != nil {
 		return fmt.Errorf("the request was not confirmed at %v, where another process may be listening: %w", old.PeerURLs, err)
 	}
 	return nil
+}
+
+// addJoiner adds the caller as a learner that promotes itself when it has caught up.
+//
+// REQUIRES: the caller runs inside [reconfig.exclusively], and no member has one of q's peer URLs.
+func (rc *reconfig) addJoiner(ctx context.Context, q peerapi.ReplaceRequest) error {
+	urls, err := ParseURLs(q.PeerURLs)
+	if err != nil {
+		return err
+	}
+	change := memberChange{Kind: group.AddLearner, Info: Info{ID: q.NewID, Name: q.Name, PeerURLs: urls, Replaces: q.NewID}}
+	if err := rc.checkChange(ctx, &change); err != nil {
+		return err
+	}
+	if err := rc.confirmReplace(ctx, change.Info, q); err != nil {
+		return err
+	}
+	rc.cfg.Logger.Info("adding a member that asks to join", "name", q.Name, "member", FormatID(q.NewID))
+	return rc.carryOut(ctx, change)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/notify"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -25,7 +26,7 @@ type records struct {
 	// so lookups take no lock.
 	tables atomic.Pointer[map[string]*table]
 	// changed is notified after any of the tables has changed.
-	changed notifier
+	changed notify.Notifier
 }
 
 type table struct {
@@ -161,7 +162,7 @@ func (rs *records) wait(ctx context.Context, name string, minVersion int64) erro
 	ctx, cancel := rs.withRequestTimeout(ctx)
 	defer cancel()
 	for {
-		changed := rs.changed.wait()
+		changed := rs.changed.Wait()
 		version, _, err := rs.get(name)
 		if err != nil || version >= minVersion {
 			return err

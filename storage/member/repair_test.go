@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -26,7 +27,7 @@ import (
 // flipInLog flips a bit in the last record of a stopped member's raft log that holds the given text.
 func (m *machine) flipInLog(text string) {
 	m.t.Helper()
-	for name, content := range readTree(m.disk.Load(), "data/raft") {
+	for name, content := range readTree(m.disk.Load(), "data/member/raft") {
 		at := strings.LastIndex(content, text)
 		require.Positive(m.t, at)
 		overwrite(m.t, m.disk.Load(), name, content[:at]+string(content[at]^1))
@@ -38,7 +39,7 @@ func (c *machines) awaitSeen() {
 	c.t.Helper()
 	for _, a := range c.all {
 		for _, b := range c.all {
-			a.await("the marks are not exchanged", func() bool { return a == b || a.ready().HasSeen(b.ready()) })
+			a.await("the marks are not exchanged", func() bool { return a == b || a.awaitReady().HasSeen(b.ready()) })
 		}
 	}
 }
@@ -107,7 +108,12 @@ func TestWipedMajorityRemembers(t *testing.T) {
 	}
 	for _, m := range wiped {
 		m.start()
+		m.awaitWaiting("waits for the other members")
+	}
+	for _, m := range wiped {
 		m.awaitWaiting("--force-new-cluster")
+	}
+	for _, m := range wiped {
 		m.kill()
 	}
 	survivor.kill()
@@ -121,8 +127,10 @@ func TestWipedMajorityRemembers(t *testing.T) {
 	c.start(survivor)
 	for _, m := range wiped {
 		m.awaitWaiting("etcdctl member add")
-		_, _, err := survivor.ready().MemberAdd(t.Context(), m.cfg.PeerURLs, false)
-		require.NoError(t, err)
+		survivor.onceHealthy(func(via *member.Member) error {
+			_, _, err := via.MemberAdd(t.Context(), m.cfg.PeerURLs, false)
+			return err
+		})
 		m.awaitReady()
 	}
 	c.requireWhole()
@@ -169,8 +177,14 @@ func TestLastCopyIsNotRepaired(t *testing.T) {
 	}
 	c.start(wiped...)
 	last.flipInLog(groupKeys[0])
-	last.start()
-	last.awaitWaiting("the last copy")
+	for _, unreadable := range []string{"notes", "SEEN", "ORIGIN"} {
+		overwrite(t, last.disk.Load(), "data/member/"+unreadable, "garbage")
+		before := readTree(last.disk.Load(), "data")
+		last.start()
+		last.awaitWaiting("the last copy")
+		last.stop()
+		require.True(t, maps.Equal(before, readTree(last.disk.Load(), "data")), unreadable)
+	}
 }
 
 // A member with damage in cold data must keep serving while the others could not repair it. Its history survives a repair.
@@ -178,22 +192,22 @@ func TestColdDamageWaitsForSoundQuorum(t *testing.T) {
 	t.Parallel()
 	harm := cell{file: "state/*.blob", fault: "truncated", role: "follower"}
 	c, m, _ := harm.prepare(t)
-	m.await("not dispensable", func() bool { return m.ready().CheckDispensable(t.Context()) == nil })
+	m.await("not dispensable", func() bool { return m.awaitReady().CheckDispensable(t.Context()) == nil })
 	other := c.all[2]
 	other.stop()
 	other.cfg.FileCheckInterval = time.Hour
 	c.start(other)
-	require.ErrorContains(t, m.ready().CheckDispensable(t.Context()), "have found their own files intact")
+	require.ErrorContains(t, m.awaitReady().CheckDispensable(t.Context()), "have found their own files intact")
 
 	damaged := m.ready()
-	overwrite(t, m.disk.Load(), "data/history/witness", "x")
+	overwrite(t, m.disk.Load(), "data/member/history/witness", "x")
 	harm.harm(t, m, nil, c.rng)
 	damaged.CheckFiles(t.Context())
-	other.ready().CheckFiles(t.Context())
+	other.awaitReady().CheckFiles(t.Context())
 	m.await("not stopped", func() bool { return damaged.Err() != nil })
 	c.requireWhole()
-	require.NotEqual(t, damaged.Status().MemberID, m.ready().Status().MemberID)
-	require.Contains(t, readTree(m.disk.Load(), "data/history"), "data/history/witness")
+	require.NotEqual(t, damaged.Status().MemberID, m.awaitReady().Status().MemberID)
+	require.Contains(t, readTree(m.disk.Load(), "data/member/history"), "data/member/history/witness")
 }
 
 // A host that does not answer may have the data. A majority without data must wait for it.
@@ -222,7 +236,7 @@ func TestFoundersWaitForSilentHost(t *testing.T) {
 	}
 	for m, log := range logs {
 		m.await("not waiting", func() bool {
-			return log.count("waiting for an initial member that does not answer, in case it has the cluster's data") >= 2 || m.ready() != nil
+			return log.count("waiting for an initial member, in case it knows of the cluster's data") >= 2 || m.ready() != nil
 		})
 		require.Nil(t, m.ready())
 		m.stop()
@@ -272,7 +286,7 @@ func TestReusedTermIsNoticed(t *testing.T) {
 		cfg := voter.cfg
 		cfg.Name, cfg.PeerURLs, cfg.Join = "learner", []string{"http://" + addrs[0]}, true
 		cfg.InitialCluster += ",learner=" + cfg.PeerURLs[0]
-		_, _, err = voter.ready().MemberAdd(t.Context(), cfg.PeerURLs, true)
+		_, _, err = voter.awaitReady().MemberAdd(t.Context(), cfg.PeerURLs, true)
 		require.NoError(t, err)
 		learner := newMachine(t, cfg, addrs[0])
 		c.start(learner)
@@ -281,7 +295,7 @@ func TestReusedTermIsNoticed(t *testing.T) {
 		live := func(writes int) (terms []uint64) {
 			c.start(voter)
 			c.write(voter, writes)
-			for _, g := range voter.ready().Groups() {
+			for _, g := range voter.awaitReady().Groups() {
 				terms = append(terms, g.Term)
 			}
 			return terms
@@ -307,7 +321,7 @@ func TestTwoProcessesUnderOneName(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	c.awaitSeen()
 	first := c.all[2]
-	id := first.ready().Status().MemberID
+	id := first.awaitReady().Status().MemberID
 	addrs, err := ports.Free(1)
 	require.NoError(t, err)
 	second := newMachine(t, first.cfg, addrs[0])
@@ -316,7 +330,7 @@ func TestTwoProcessesUnderOneName(t *testing.T) {
 	first.stop()
 	second.awaitWaiting("was not confirmed")
 	c.start(first)
-	require.Equal(t, id, first.ready().Status().MemberID)
+	require.Equal(t, id, first.awaitReady().Status().MemberID)
 	c.requireWhole()
 }
 
@@ -355,7 +369,7 @@ func TestPassingReadErrorOnAllMembers(t *testing.T) {
 	t.Parallel()
 	c := newMachines(t, 3, nil)
 	c.write(c.all[0], 8)
-	before := c.all[0].ready().Members()
+	before := c.all[0].awaitReady().Members()
 	for _, m := range c.all {
 		var hasFailed atomic.Bool
 		m.inject.Store(new(func(op errorfs.Op) error {
@@ -366,10 +380,13 @@ func TestPassingReadErrorOnAllMembers(t *testing.T) {
 		}))
 		running := m.ready()
 		running.CheckFiles(t.Context())
-		require.ErrorIs(t, running.Err(), syscall.EIO)
+		require.True(t, hasFailed.Load())
+		require.NoError(t, running.Err())
+		// A request that meets such an error stops the member.
+		running.Fail(engine.Damaged("data/member/state", syscall.EIO))
 	}
 	c.requireWhole()
-	require.Equal(t, before, c.all[0].ready().Members())
+	require.Equal(t, before, c.all[0].awaitReady().Members())
 }
 
 // cutPowerAt cuts a machine's power at the nth operation that isStep selects. It returns a function that reports whether
@@ -415,8 +432,8 @@ func TestPowerCutAtEachStepOfRepair(t *testing.T) {
 				c.write(m, 1)
 				m.kill()
 				m.flipInLog(groupKeys[0])
-				_ = m.disk.Load().Remove("data/REPAIR") // Forget the earlier repairs.
-				require.NoError(t, engine.SyncDir(m.disk.Load(), "data"))
+				_ = m.disk.Load().Remove("data/member/REPAIR") // Forget the earlier repairs.
+				require.NoError(t, engine.SyncDir(m.disk.Load(), "data/member"))
 				c.write(c.all[1], 1)
 				target := c.all[victim]
 				if other := c.all[2].ready(); victim > 0 && other.Leader() == other.Status().MemberID {
@@ -493,7 +510,7 @@ func TestWALDir(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	m := c.all[0]
 	c.write(m, 4)
-	id := m.ready().Status().MemberID
+	id := m.awaitReady().Status().MemberID
 	restart := func(walDir string) {
 		m.stop()
 		m.cfg.WALDir = walDir
@@ -505,11 +522,11 @@ func TestWALDir(t *testing.T) {
 	c.write(m, 4)
 	m.stop()
 	require.Empty(t, readTree(m.disk.Load(), "wal"))
-	require.NoError(t, m.disk.Load().Rename("data/raft", "wal"))
+	require.NoError(t, m.disk.Load().Rename("data/member/raft", "wal"))
 	restart("wal")
 	c.write(m, 4)
-	require.Equal(t, id, m.ready().Status().MemberID)
-	require.Empty(t, readTree(m.disk.Load(), "data/raft"))
+	require.Equal(t, id, m.awaitReady().Status().MemberID)
+	require.Empty(t, readTree(m.disk.Load(), "data/member/raft"))
 
 	restart("")
 	require.ErrorContains(t, m.awaitExit(), `is in "wal": set --wal-dir`)
@@ -522,17 +539,26 @@ func TestWALDir(t *testing.T) {
 		require.NoError(t, errors.Join(m.disk.Load().RemoveAll(lost), engine.SyncDir(m.disk.Load(), "")))
 		restart("wal")
 		c.requireWhole()
-		require.NotEqual(t, id, m.ready().Status().MemberID)
-		id = m.ready().Status().MemberID
+		require.NotEqual(t, id, m.awaitReady().Status().MemberID)
+		id = m.awaitReady().Status().MemberID
 		require.Len(t, readTree(m.disk.Load(), "wal"), 2, "want a segment and OWNER")
-		require.Empty(t, readTree(m.disk.Load(), "data/raft"))
+		require.Empty(t, readTree(m.disk.Load(), "data/member/raft"))
 	}
 
+	restart("typo")
+	require.ErrorContains(t, m.awaitExit(), `is in "wal", not in --wal-dir=typo`)
+
 	// The volume is missing at one start, and back at the next.
-	restart("mount-point")
-	c.requireWhole()
-	m.stop()
-	m.cfg.AutoRepair = false
+	rename := func(from, to string) {
+		m.stop()
+		require.NoError(t, errors.Join(m.disk.Load().Rename(from, to), engine.SyncDir(m.disk.Load(), "")))
+	}
+	rename("wal", "unmounted")
 	restart("wal")
-	require.ErrorContains(t, m.awaitExit(), "holds the raft log of member")
+	c.requireWhole()
+	rename("wal", "hidden")
+	rename("unmounted", "wal")
+	restart("wal")
+	c.requireWhole()
+	require.Len(t, m.aside("*", "raft/*.log"), 2, "the logs from before the loss of the data, and from before the missing mount")
 }

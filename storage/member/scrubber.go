@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/notify"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -29,7 +30,7 @@ type scrubber struct {
 	// journal holds checksums of the changes since the last compaction.
 	journal mvcc.HashJournal
 	// progressed is notified whenever the scrubber may have deleted more compacted versions.
-	progressed notifier
+	progressed notify.Notifier
 }
 
 func milliseconds(d time.Duration) float64 { return float64(d / time.Millisecond) }
@@ -45,7 +46,7 @@ func (s *scrubber) loop(ctx context.Context) {
 			s.fail(err)
 			return
 		}
-		s.progressed.notify()
+		s.progressed.Notify()
 	}
 }
 
@@ -69,7 +70,7 @@ func (s *scrubber) scrub(ctx context.Context) error {
 		if err := s.scrubTo(ctx, to); err != nil {
 			return err
 		}
-		s.progressed.notify() // Notify waiters now, because frequent compactions may keep this loop running.
+		s.progressed.Notify() // Notify waiters now, because frequent compactions may keep this loop running.
 	}
 	return nil
 }
@@ -172,7 +173,7 @@ func (m *Member) catchUp(ctx context.Context) error {
 
 func (s *scrubber) wait(ctx context.Context, rev int64) error {
 	for {
-		progressed := s.progressed.wait()
+		progressed := s.progressed.Wait()
 		if s.scrubbed(rev) {
 			return nil
 		}

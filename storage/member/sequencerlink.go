@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/notify"
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
@@ -24,7 +25,7 @@ type sequencerLink struct {
 	// recordsIndex is the index in core's log that a member must reach to have the latest records, such as users.
 	recordsIndex atomic.Uint64
 	// changed is notified when the sequencer, or a group's leader, may have changed.
-	changed notifier
+	changed notify.Notifier
 	// serve answers a call if this member is the sequencer.
 	serve func(ctx context.Context, method byte, payload []byte) ([]byte, error)
 }
@@ -42,7 +43,7 @@ func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) err
 	ctx, cancel := sl.withRequestTimeout(ctx)
 	defer cancel()
 	for {
-		changed := sl.changed.wait()
+		changed := sl.changed.Wait()
 		if err := fn(ctx); !errors.Is(err, group.ErrNotSequencer) {
 			if ctx.Err() != nil && errors.Is(err, context.DeadlineExceeded) {
 				err = sl.cause(ctx)
@@ -123,5 +124,5 @@ func (sl *sequencerLink) callRemote(ctx context.Context, method byte, payload []
 // awaitChange waits up to one raft tick for a change of the sequencer or of a group's leader. It may return early
 // even if nothing has changed.
 func (sl *sequencerLink) awaitChange(ctx context.Context) error {
-	return sl.await(ctx, sl.changed.wait(), sl.cfg.TickInterval)
+	return sl.await(ctx, sl.changed.Wait(), sl.cfg.TickInterval)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 )
 
 func TestStallCounter(t *testing.T) {
@@ -28,7 +29,9 @@ func TestStallCounter(t *testing.T) {
 func TestSlowWriteIsReportedOnce(t *testing.T) {
 	var out strings.Builder
 	m := newMember(Config{Logger: slog.New(slog.NewTextHandler(&out, nil))})
-	m.backend.dir, m.backend.logs = &DataDir{fs: engine.NewMem(), dir: "data"}, logFiles{}
+	dir, err := datadir.New(DataDirConfig{FS: engine.NewMem(), Dir: "data"})
+	require.NoError(t, err)
+	m.backend.dir, m.backend.logs = dir, logFiles{}
 	for _, took := range []time.Duration{0, slowLogWriteThreshold - 1, slowLogWriteThreshold, slowLogWriteThreshold + 1, time.Hour, 0, slowLogWriteThreshold + 2, slowLogWriteThreshold + 3} {
 		m.placer.reportSlow(took)
 	}

@@ -25,7 +25,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// A machine runs a member as the program does: after damage it calls Repair, and starts a new process.
+// A machine runs a member with the program's settings, and starts a new process whenever it asks for one.
 type machine struct {
 	t   *testing.T
 	cfg member.Config
@@ -72,8 +72,8 @@ func newMachines(t *testing.T, size int, configure func(*member.Config)) *machin
 	c := &machines{t: t, acked: map[string]string{}, rng: rand.New(rand.NewPCG(1, 1))}
 	for i, addr := range addrs {
 		cfg := member.Config{
-			Dir: "data", Name: fmt.Sprint("m", i), PeerURLs: []string{"http://" + addr}, ClientURLs: []string{"http://client:1"},
-			InitialCluster: strings.Join(initial, ","), Routes: routes, LaxReconfig: true, MaxLearners: 1, AutoRepair: true,
+			DataDir: "data", Name: fmt.Sprint("m", i), PeerURLs: []string{"http://" + addr}, ClientURLs: []string{"http://client:1"},
+			InitialCluster: strings.Join(initial, ","), Routes: routes, MaxLearners: 1, AutoRepair: true,
 			TickInterval: 30 * time.Millisecond, CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
 		}
 		if configure != nil {
@@ -167,11 +167,8 @@ func (m *machine) runProcess(ctx context.Context) (again bool, err error) {
 		}
 		return err
 	}))
+	cfg.OnRepair = func(s member.RepairStatus) { m.status.Store(&s) }
 	running, err := member.Open(ctx, cfg)
-	if damage, ok := errors.AsType[*member.DamageError](err); ok && damage.AtStart {
-		err = member.Repair(ctx, cfg, damage, func(s member.RepairStatus) { m.status.Store(&s) })
-		return err == nil, err
-	}
 	if err == nil {
 		m.running.Store(running)
 		select {
@@ -187,7 +184,7 @@ func (m *machine) runProcess(ctx context.Context) (again bool, err error) {
 			m.failed = append(m.failed, running)
 		}
 	}
-	return errors.As(err, new(*member.DamageError)), err
+	return errors.Is(err, member.ErrRestart), err
 }
 
 func (m *machine) stop() {
@@ -242,6 +239,17 @@ func (m *machine) awaitReady() (ready *member.Member) {
 		m.t.Fatalf("%s has exited: %v", m.cfg.Name, m.exit)
 	}
 	return ready
+}
+
+// onceHealthy changes the members as soon as they have been connected for long enough.
+func (m *machine) onceHealthy(change func(*member.Member) error) {
+	m.t.Helper()
+	ready, err := m.awaitReady(), error(nil)
+	m.await("the cluster stays unhealthy", func() bool {
+		err = change(ready)
+		return !errors.Is(err, member.ErrUnhealthy)
+	})
+	require.NoError(m.t, err)
 }
 
 // awaitWaiting waits until the member's repair waits for the given reason. The member must not become ready.
@@ -319,7 +327,6 @@ func (c *machines) requireWhole() {
 		for _, i := range members {
 			require.False(c.t, i.IsLearner || i.Replaces != 0, "%+v", i)
 		}
-		require.Empty(c.t, readTree(m.disk.Load(), "data/damaged"))
 	}
 }
 

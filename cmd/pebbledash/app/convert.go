@@ -20,13 +20,10 @@ func folderOf(c *options.CompletedConfig) convert.Folder {
 func runConversion(ctx context.Context, env *Env, cfg member.Config) error {
 	var status atomic.Pointer[string]
 	status.Store(new("this member is reading its files"))
-	stop, err := serveProbes(env, telemetry.NewRegistry(), "conversion", func() string { return *status.Load() })
-	if err != nil {
-		return err
-	}
+	stop := serveProbes(env, telemetry.NewRegistry(), "conversion", func() member.RepairStatus { return member.RepairStatus{Summary: *status.Load()} })
 	defer stop()
 	cfg.Events, cfg.WrapReader = nil, nil // The watch cache does not run.
-	err = folderOf(env.Config).Run(ctx, convert.Config{
+	err := folderOf(env.Config).Run(ctx, convert.Config{
 		Member:   cfg,
 		OnStatus: func(text string) { status.Store(&text) },
 		FitRoutes: func(ctx context.Context, restore *member.RestoreConfig) error {
@@ -48,7 +45,7 @@ func checkNoEtcdPeer(ctx context.Context, c *options.CompletedConfig, certs *cer
 		return nil
 	}
 	return convert.CheckNoEtcdPeer(ctx, &member.Config{
-		Dir: member.FilesDir(c.DataDir), Name: c.Name, InitialName: c.InitialName, InitialCluster: c.InitialCluster,
+		DataDir: c.DataDir, Name: c.Name, InitialName: c.InitialName, InitialCluster: c.InitialCluster,
 		PeerTLS: certs.members.ClientConfig, PeerLocalAddr: c.PeerLocalAddr,
 	})
 }

@@ -16,23 +16,11 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
-	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // resolveTimeout limits how long a member of a new cluster may take to resolve its own peer URLs, as in etcd.
 const resolveTimeout = 30 * time.Second
-
-// settleDataDir finishes the moves of files that must precede any look at the data directory.
-func settleDataDir(cfg *options.CompletedConfig) error {
-	if err := folderOf(cfg).Recover(); err != nil {
-		return err
-	}
-	if cfg.HoldFormat && !member.IsNesting(cfg.DataDir) {
-		return member.CheckOneStore(cfg.DataDir)
-	}
-	return cmp.Or(member.Nest(engine.OSFS(), cfg.DataDir), member.CheckOneStore(cfg.DataDir))
-}
 
 // prepareDataDir creates the data directory, accessible only to its owner.
 // For a new member, it first checks the bootstrap flags.

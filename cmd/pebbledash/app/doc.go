@@ -17,7 +17,7 @@
 //	corruption.go              the comparison with the other members' data at startup
 //	repair.go                  a repair, and the restart of the process
 //	convert.go                 the conversion of etcd's data directory
-//	recover.go                 the start that follows "members recover"
+//	recover.go                 the page that "members recover" asks
 //	probes.go                  the probes during a repair or a conversion
 //	audit.go                   the audit log and its webhook
 //	planes.go                  the control planes of a member, and their warnings

@@ -111,21 +111,10 @@ func open(ctx context.Context, env *Env) (server, error) {
 	s.hub = newHub(env, s.planes)
 	s.meter = controlplanes.NewMeter(s.planes, c.PlaneQuotas, s.hub)
 	ver, _ := Version()
-	if folderOf(c).HasWork() {
-		err = runConversion(ctx, env, s.memberConfig(ver))
-	} else {
-		s.member, err = member.Open(ctx, s.memberConfig(ver))
-	}
-	if err != nil {
+	if s.member, err = openMember(ctx, env, s.memberConfig(ver)); err != nil {
 		s.hub.Close()
 		s.cancel()
 		s.traces.stop(context.Background())
-		if damage, ok := errors.AsType[*member.DamageError](err); ok && damage.AtStart {
-			return nil, repair(ctx, env, s.memberConfig(ver), damage)
-		}
-		if needsRestart(env, err) {
-			return nil, errors.Join(err, cli.ErrRestart)
-		}
 		return nil, err
 	}
 	if err := member.MakePrivate(member.FilesDir(c.DataDir)); err != nil {
@@ -159,6 +148,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	s.startSysmonKeepAwake()
 	s.background.Go(func() { sweep(s.lifetime, env.Clock, s.hub.Sweep, limits.Sweep) })
 	serving.InstallPages(s.gateway.Ops(), c.Flags, ver, etcdversion.Version)
+	s.gateway.Ops().Handle(cli.QuorumLostPath, quorumLostPage(s.member.CheckQuorumLost))
 	return s, nil
 }
 
@@ -209,6 +199,7 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 		InitialClusterIsDefault: c.InitialClusterIsDefault,
 		InitialName:             c.InitialName,
 		ClusterToken:            c.InitialClusterToken,
+		UsesDiscovery:           c.Discovery.Used(),
 		Join:                    !c.NewCluster,
 		ForceNewCluster:         c.ForceNewCluster,
 		AutoJoin:                c.AutoJoin,

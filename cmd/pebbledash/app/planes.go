@@ -18,7 +18,7 @@ import (
 // chosen that prefix by itself.
 func adoptStoredPrefix(c *options.CompletedConfig, logger *slog.Logger) (err error) {
 	if stored := member.StoredPrefix(member.FilesDir(c.DataDir)); !c.HasPrefixFlag() && stored != "" && stored != c.EtcdPrefix {
-		logger.Warn("using the data directory's prefix; set --etcd-prefix, which the member needs if it loses its data", "prefix", stored)
+		logger.Info("using the data directory's prefix", "prefix", stored)
 		c.EtcdPrefix = stored
 		c.Routes, err = route.Parse(c.ResourceGroups, stored)
 	}

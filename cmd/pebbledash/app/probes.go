@@ -10,21 +10,27 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
 	"github.com/pebbledash/pebbledash/gateway/serving/health"
 	"github.com/pebbledash/pebbledash/gateway/serving/pages"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // serveProbes answers probes for a member that cannot serve clients, until stop is called. The readiness check of the given
 // name fails with the text that status returns.
-func serveProbes(env *Env, reg *prometheus.Registry, check string, status func() string) (stop func(), err error) {
-	if err := closeAll(env.OperatorListeners); err != nil {
-		return nil, err
-	}
+func serveProbes(env *Env, reg *prometheus.Registry, check string, status func() member.RepairStatus) (stop func()) {
+	_ = closeAll(env.OperatorListeners) // Nothing has been served there.
 	mux := pages.NewEmptyMux()
+	mux.Handle(cli.QuorumLostPath, quorumLostPage(func(context.Context) error {
+		if s := status(); !s.CanRecover {
+			return errors.New("its data is of no use, or the others can do without it: " + s.Summary)
+		}
+		return nil
+	}))
 	mux.Handle("/metrics", promhttp.HandlerFor(reg, promhttp.HandlerOpts{}))
 	probes := health.New(waitingMember{check}, reg, slog.New(slog.DiscardHandler))
-	probes.Install(mux, health.Check{Name: check, Run: func(context.Context) error { return errors.New(status()) }})
+	probes.Install(mux, health.Check{Name: check, Run: func(context.Context) error { return errors.New(status().Summary) }})
 	probes.InstallHealthz(mux)
 	server := pages.NewServer(mux)
 	entrance.LimitHTTP(server)
@@ -34,7 +40,7 @@ func serveProbes(env *Env, reg *prometheus.Registry, check string, status func()
 	for _, l := range slices.Concat(env.MetricsListeners, env.ClientListeners, env.GroupListeners) {
 		go func() { _ = server.Serve(l) }() // The member's work does not depend on it.
 	}
-	return func() { _ = server.Close() }, nil
+	return func() { _ = server.Close() }
 }
 
 // waitingMember is the [health.Member] of a member that is alive, and not ready.

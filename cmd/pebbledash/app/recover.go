@@ -2,41 +2,23 @@ package app
 
 import (
 	"context"
-	"errors"
-	"io/fs"
-	"os"
-	"path/filepath"
-	"time"
+	"net/http"
+	"sync"
 
-	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
-	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/gateway/serving/pages"
 )
 
-// recoverLifetime keeps a forgotten request from splitting a cluster that has since got its quorum back.
-const recoverLifetime = 10 * time.Minute
-
-// openOrRecover opens the server, and carries out a request of "members recover". It deletes the request before any
-// client is served, because a second forced start would remove the members that have joined since.
-func (r *runner) openOrRecover(ctx context.Context, env *Env) (server, error) {
-	path := filepath.Join(env.Config.DataDir, cli.RecoverName)
-	request, err := os.Stat(path)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return r.open(ctx, env)
-	case err != nil:
-		return nil, err
-	case r.clock.Since(request.ModTime()).Abs() < recoverLifetime:
-		env.Config.ForceNewCluster = true
-	default:
-		env.Logger.Warn("ignoring an expired request of pebbledash members recover", "requested", request.ModTime())
-	}
-	srv, err := r.open(ctx, env)
-	if err != nil && ctx.Err() != nil {
-		return nil, err // The next start finishes the recovery.
-	}
-	err = errors.Join(err, os.Remove(path), engine.SyncDir(engine.OSFS(), env.Config.DataDir))
-	if err != nil && srv != nil {
-		return nil, errors.Join(err, srv.Stop(ctx))
-	}
-	return srv, err
+// quorumLostPage answers "members recover". A check may call the other members, so only one runs at a time.
+func quorumLostPage(check func(context.Context) error) http.Handler {
+	var mu sync.Mutex
+	return pages.GetOnly(func(w http.ResponseWriter, r *http.Request) {
+		if !mu.TryLock() {
+			http.Error(w, "another check is under way; try again", http.StatusConflict)
+			return
+		}
+		defer mu.Unlock()
+		if err := check(r.Context()); err != nil {
+			http.Error(w, err.Error(), http.StatusConflict)
+		}
+	})
 }

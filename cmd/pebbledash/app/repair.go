@@ -2,7 +2,6 @@ package app
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"sync/atomic"
@@ -11,6 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/telemetry"
 	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // Restart replaces the process with a new one that has the same ID, arguments and environment. It returns only on an
@@ -23,26 +23,36 @@ func Restart() error {
 	return fmt.Errorf("%w, but cannot restart itself: %w", cli.ErrRestart, err)
 }
 
-// needsRestart reports whether err is damage that the next start will check and repair. A process must not repeat
-// --force-new-cluster, because the cluster may have grown since.
-func needsRestart(env *Env, err error) bool {
-	return errors.As(err, new(*member.DamageError)) && env.Config.AutoRepair && !env.Config.ForceNewCluster &&
-		member.HasVerdict(member.FilesDir(env.Config.DataDir))
-}
+// ErrRestart is wrapped by an error of [Run] if a new process must go on with a repair or a conversion. See [Restart].
+var ErrRestart = cli.ErrRestart
 
-// repair runs [member.Repair], and answers probes meanwhile. It returns cli.ErrRestart on success.
-func repair(ctx context.Context, env *Env, cfg member.Config, damage *member.DamageError) error {
+// openMember opens the member. During a repair or a conversion it answers probes, and returns ErrRestart on success.
+func openMember(ctx context.Context, env *Env, cfg member.Config) (*member.Member, error) {
+	plain, c := cfg, env.Config
+	cfg.DataDir = c.DataDir
+	cfg.Exchange = func(context.Context) error { return folderOf(c).Recover() }
+	cfg.Convert = func(ctx context.Context) error {
+		plain.Dir = member.FilesDir(c.DataDir)
+		return runConversion(ctx, env, plain)
+	}
+	if !c.HasPrefixFlag() {
+		cfg.RoutesWith = func(prefix string) string {
+			if routes, err := route.Parse(c.ResourceGroups, prefix); err == nil && prefix != "" {
+				return routes.String()
+			}
+			return ""
+		}
+	}
+	opening, done := context.WithCancel(ctx)
+	defer done()
 	var status atomic.Pointer[member.RepairStatus]
-	status.Store(&member.RepairStatus{Step: member.RepairChecking, Summary: "the member cannot use its data"})
-	reg := telemetry.NewRegistry()
-	member.RegisterRepairStep(reg, func() member.RepairStatus { return *status.Load() })
-	stop, err := serveProbes(env, reg, "repair", func() string { return status.Load().Summary })
-	if err != nil {
-		return err
+	cfg.OnRepair = func(s member.RepairStatus) {
+		if status.Swap(&s) != nil {
+			return
+		}
+		reg := telemetry.NewRegistry()
+		member.RegisterRepairStep(reg, func() member.RepairStatus { return *status.Load() })
+		context.AfterFunc(opening, serveProbes(env, reg, "repair", func() member.RepairStatus { return *status.Load() }))
 	}
-	defer stop()
-	if err := member.Repair(ctx, cfg, damage, func(s member.RepairStatus) { status.Store(&s) }); err != nil {
-		return err
-	}
-	return cli.ErrRestart
+	return member.Open(ctx, cfg)
 }

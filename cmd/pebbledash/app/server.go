@@ -67,7 +67,7 @@ type server interface {
 	Stop(ctx context.Context) error
 }
 
-// Run runs the server until ctx is done, and then shuts it down gracefully.
+// Run runs the server until ctx is done, and then shuts it down gracefully. See [ErrRestart].
 func Run(ctx context.Context, cfg *options.CompletedConfig) error {
 	r := runner{
 		open:         open,
@@ -114,9 +114,6 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 		logger.Warn("configuration", "warning", warning)
 	}
 
-	if err := settleDataDir(cfg); err != nil {
-		return withRemedy(fmt.Errorf("--data-dir: %w", err), cfg.DataDir)
-	}
 	if err := r.discover(ctx, cfg, logger); err != nil {
 		return ignoreIfCanceled(ctx, logger, err)
 	}
@@ -147,14 +144,11 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 		// Ask systemd for a day. A restart would begin the conversion again.
 		r.notify(logger, fmt.Sprint("EXTEND_TIMEOUT_USEC=", (24*time.Hour).Microseconds()))
 	}
-	srv, err := r.openOrRecover(ctx, env)
+	srv, err := r.open(ctx, env)
 	if err != nil {
 		return ignoreIfCanceled(ctx, logger, fmt.Errorf("cannot start: %w", withRemedy(err, cfg.DataDir)))
 	}
-	if err = r.serve(ctx, env, srv); needsRestart(env, err) {
-		return errors.Join(err, cli.ErrRestart)
-	}
-	return withRemedy(err, cfg.DataDir)
+	return withRemedy(r.serve(ctx, env, srv), cfg.DataDir)
 }
 
 // ignoreIfCanceled returns err, or nil if ctx was canceled during startup.
@@ -210,7 +204,7 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 		}
 	}
 	// The service manager would kill a process that goes on to repair or to revert.
-	if !errors.As(failure, new(*member.DamageError)) && !errors.Is(failure, cli.ErrRestart) {
+	if !errors.As(failure, new(*member.DamageError)) && !errors.Is(failure, cli.ErrRestart) && !errors.Is(failure, member.ErrReplaced) {
 		r.notify(env.Logger, "STOPPING=1")
 	}
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)

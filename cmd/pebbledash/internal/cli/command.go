@@ -33,7 +33,7 @@ const (
 )
 
 // ErrRestart asks for a new process, because a failed database cannot be closed.
-var ErrRestart = errors.New("the member must start again to go on with its repair or conversion")
+var ErrRestart = member.ErrRestart
 
 // usageError is an error in the command line.
 type usageError struct{ error }

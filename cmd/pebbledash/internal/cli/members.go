@@ -53,9 +53,7 @@ func newMembersWait() *cobra.Command {
 // probeTimeout exceeds the time after which a member without a quorum fails a read.
 const probeTimeout = 15 * time.Second
 
-var errProbeFails = errors.New("the check fails")
-
-// probe asks a health check. The error wraps errProbeFails if the member has answered that it is unavailable.
+// probe asks a health check.
 func probe(ctx context.Context, target string) error {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, target, nil)
 	if err != nil {
@@ -70,7 +68,7 @@ func probe(ctx context.Context, target string) error {
 	case http.StatusOK:
 		return nil
 	case http.StatusServiceUnavailable:
-		return fmt.Errorf("%s: %w", target, errProbeFails)
+		return fmt.Errorf("%s: the check fails", target)
 	}
 	return fmt.Errorf("%s: %s", target, answer.Status)
 }

@@ -1,26 +1,34 @@
 package cli
 
 import (
+	"bytes"
+	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// RecoverName is an empty file in the data directory. It stands for --force-new-cluster at the next start.
-const RecoverName = "RECOVER"
+// QuorumLostPath is the page that answers 200 if a member may be made the only one, and otherwise 409 with the reason.
+const QuorumLostPath = "/quorum/lost"
 
 func newMembersRecover() *cobra.Command {
 	cmd := newSubcommand("recover <data-dir> <metrics URL>", "Make a running member without a quorum the only member, at its next start")
 	cmd.Long = `Makes the member's next start, and only that one, act as with --force-new-cluster.
-Restart the member within ten minutes. It must be running, and have no quorum.
+Restart the member within ten minutes. It must be running, and have no quorum. It asks
+the other members now and at that start, and refuses if they can do without it.
 
 Writes that only the other members had are lost. Never start those members with
 their old data again.`
+	dryRun := cmd.Flags().Bool("dry-run", false, "Only check that the quorum is lost.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) != 2 {
 			return usageError{errors.New("expected the member's data directory and its metrics URL, such as http://127.0.0.1:2381")}
@@ -32,17 +40,41 @@ their old data again.`
 		case !hasData:
 			return fmt.Errorf("%s contains no member data: choose a member that has kept its data", dir)
 		}
-		switch err := probe(cmd.Context(), args[1]+"/readyz/linearizable_read"); {
-		case err == nil:
-			return errors.New("this member has a quorum, so there is nothing to recover: lost members repair themselves")
-		case !errors.Is(err, errProbeFails):
-			return fmt.Errorf("cannot tell whether this member has a quorum; check that it runs: %w", err)
+		if err := checkQuorumLost(cmd.Context(), strings.TrimSuffix(args[1], "/")+QuorumLostPath); err != nil {
+			return err
 		}
-		if err := os.WriteFile(filepath.Join(dir, RecoverName), nil, 0o600); err != nil {
+		if *dryRun {
+			_, err := fmt.Fprintln(cmd.OutOrStdout(), "the quorum is lost; without --dry-run this member would remove all other members at its next start")
+			return err
+		}
+		if err := os.WriteFile(filepath.Join(dir, member.RequestName), nil, 0o600); err != nil {
+			return err
+		}
+		if err := engine.SyncDir(engine.OSFS(), dir); err != nil {
 			return err
 		}
 		_, err := fmt.Fprintln(cmd.OutOrStdout(), "restart this member within ten minutes; it will then remove all other members")
 		return err
 	}
 	return cmd
+}
+
+func checkQuorumLost(ctx context.Context, url string) error {
+	const unknown, maxReasonBytes = "cannot tell whether this member has a quorum", 4 << 10
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return err
+	}
+	answer, err := (&http.Client{Timeout: probeTimeout}).Do(request)
+	if err != nil {
+		return fmt.Errorf("%s; check that it runs: %w", unknown, err)
+	}
+	defer answer.Body.Close()
+	switch reason, err := io.ReadAll(io.LimitReader(answer.Body, maxReasonBytes)); {
+	case answer.StatusCode == http.StatusOK:
+		return err
+	case answer.StatusCode == http.StatusConflict && err == nil:
+		return fmt.Errorf("the member refuses: %q", bytes.TrimSpace(reason))
+	}
+	return fmt.Errorf("%s: %s answers %s; check the URL, and that the member runs this version", unknown, url, answer.Status)
 }

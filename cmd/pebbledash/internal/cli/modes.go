@@ -68,7 +68,7 @@ func commandModes() map[string][]mode {
 			"kubeconfig context consistency at selector managers dry-run skip-encrypted skip-cluster-check yes"}},
 		"history purge": {{uses: clientFlagNames + selectionFlagNames + repositoryFlagNames + "dry-run allow-unmatched yes"}},
 
-		"members recover": {{}},
+		"members recover": {{uses: "dry-run"}},
 		"members shrink":  {{uses: clientFlagNames + "keep timeout settle if-resolves dry-run"}},
 		"migrate":         {{uses: fromFlagNames + toFlagNames}},
 		"migrate abort":   {{uses: toFlagNames}},
@@ -76,7 +76,10 @@ func commandModes() map[string][]mode {
 		"quota set":       {{uses: clientFlagNames + "force"}},
 		"quota unset":     {{uses: clientFlagNames}},
 		"revert":          {{uses: "wal-dir"}},
-		"salvage":         {{}},
+		"salvage": {
+			{when: "in-place", uses: "in-place wal-dir force-new-cluster"},
+			{uses: "in-place", refuses: "wal-dir force-new-cluster"},
+		},
 		// --initial-memory-map-size tunes etcdutl, and changes no result there either.
 		"snapshot restore": {{uses: newMemberFlagNames + "skip-hash-check resource-groups etcd-prefix initial-memory-map-size"}},
 	}

@@ -24,20 +24,63 @@ copies of the data beside SNAPSHOT.
 
 Use it for a member that has no healthy peers, if no backup is new enough. Each line of the output
 names a damaged file, something that is lost, or something that is uncertain: it may be missing or
-outdated. The exit code is 0 if a snapshot was written, even if something is lost.`
+outdated. The exit code is 0 if a snapshot was written, even if something is lost.
+
+With --in-place there is no SNAPSHOT. The result replaces the store in DATA_DIR, and the member can
+start again. The old files go to member/stray/. The revision jumps, so that clients drop their caches.`
+	var cfg inspect.InPlaceConfig
+	inPlace := cmd.Flags().Bool("in-place", false, "Accept the losses, and replace the store in DATA_DIR with the result.")
+	cmd.Flags().StringVar(&cfg.WALDir, "wal-dir", "", "With --in-place: the member's --wal-dir, if it has one.")
+	cmd.Flags().BoolVar(&cfg.ForceNewCluster, "force-new-cluster", false, "With --in-place: make a member that has peers the only member.")
 	cmd.Args = func(_ *cobra.Command, args []string) error {
-		if len(args) != 2 {
+		switch {
+		case *inPlace && len(args) != 1:
+			return usageError{fmt.Errorf("pebbledash salvage --in-place expects DATA_DIR, but got %d argument(s)", len(args))}
+		case *inPlace:
+		case len(args) != 2:
 			return usageError{fmt.Errorf("pebbledash salvage expects DATA_DIR and SNAPSHOT, but got %d argument(s)", len(args))}
 		}
 		return nil
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return salvage(cmd.Context(), args[0], args[1], cmd.OutOrStdout())
+		report := &salvageReport{out: cmd.OutOrStdout(), outcome: "nothing is lost"}
+		if !*inPlace {
+			return salvage(cmd.Context(), args[0], args[1], report)
+		}
+		SetPrivateUmask()
+		cfg.DataDir, cfg.WALDir, cfg.Report = args[0], options.SeparateWALDir(args[0], cfg.WALDir), report.add
+		cfg.Version, _ = Version()
+		revision, aside, err := inspect.SalvageInPlace(cmd.Context(), cfg)
+		if err != nil {
+			return err
+		}
+		return report.printf("the member can start, as the only one, at revision %d; the old files are in %s\n",
+			revision, cmp.Or(aside, "the folder stray/"))
 	}
 	return cmd
 }
 
-func salvage(ctx context.Context, dir, path string, out io.Writer) (err error) {
+// salvageReport prints the findings of a salvage.
+type salvageReport struct {
+	out     io.Writer
+	outcome string
+	err     error
+}
+
+func (r *salvageReport) add(kind inspect.Finding, text string) {
+	if kind == inspect.FoundLoss || kind == inspect.FoundDoubt {
+		r.outcome = "see the losses and doubts above"
+	}
+	r.err = r.printf("%s: %s\n", kind, text)
+}
+
+// printf returns the first error of the report.
+func (r *salvageReport) printf(format string, args ...any) error {
+	_, err := fmt.Fprintf(r.out, format, args...)
+	return cmp.Or(r.err, err)
+}
+
+func salvage(ctx context.Context, dir, path string, report *salvageReport) (err error) {
 	if options.IsBelow(dir, path) {
 		return fmt.Errorf("%s is inside the damaged directory: choose a file elsewhere, best on another disk", path)
 	}
@@ -53,26 +96,14 @@ func salvage(ctx context.Context, dir, path string, out io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
-	var printErr error
-	outcome := "nothing is lost"
-	res, err := inspect.Salvage(ctx, inspect.SalvageConfig{
-		Dir: dir, Scratch: filepath.Join(scratch, "state"),
-		Report: func(kind inspect.Finding, text string) {
-			if kind != inspect.FoundDamage {
-				outcome = "see the losses and doubts above"
-			}
-			_, err := fmt.Fprintf(out, "%s: %s\n", kind, text)
-			printErr = cmp.Or(printErr, err)
-		},
-	}, file)
+	res, err := inspect.Salvage(ctx, inspect.SalvageConfig{Dir: dir, Scratch: filepath.Join(scratch, "state"), Report: report.add}, file)
 	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
 		return err
 	}
 	if err := errors.Join(os.Rename(file.Name(), path), engine.SyncDir(engine.OSFS(), filepath.Dir(path))); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(out, "saved %d keys at revision %d to %s; %s\n"+
+	return report.printf("saved %d keys at revision %d to %s; %s\n"+
 		"restore it with \"pebbledash snapshot restore\", and with --bump-revision and --mark-compacted, so that clients drop their caches\n",
-		res.Keys, res.Revision, path, outcome)
-	return cmp.Or(printErr, err)
+		res.Keys, res.Revision, path, report.outcome)
 }

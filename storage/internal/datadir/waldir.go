@@ -1,0 +1,168 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
+)
+
+// The file WALDIR holds the path of the raft log, if that is outside the data directory. Commands
+// that read a stopped member's data follow it. A member follows only its flag: a copy of the directory must not write to
+// the log of the original.
+
+// chooseLogDir sets d.walDir to the given value of --wal-dir, unless the raft log is in the data directory.
+func (d *Dir) chooseLogDir(flag string) error {
+	note := fileOf(d.ReadFile(walDirName))
+	recorded := string(note.Value)
+	if flag == "" && recorded == "" && note.Err == nil {
+		return nil
+	}
+	inside, err := d.listContents(LogFilesName)
+	rows, rowsErr := d.ListLogDatabase()
+	if err := errors.Join(err, rowsErr); err != nil {
+		return fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
+	}
+	v, _ := d.readVersion() // The caller reports an error.
+	isInside := len(inside)+len(rows) > 0 || v != nil && v.format < group.LogFileFormats
+	if flag == "" {
+		if isInside || !d.Exists(d.Path(versionName)) {
+			return nil
+		}
+		if note.Err != nil {
+			return fmt.Errorf("cannot read where the raft log of data directory %s is: %w; set --wal-dir", d.dir, note.Err)
+		}
+		return fmt.Errorf("the raft log of data directory %s is in %q: set --wal-dir, or move the log's files to %s",
+			d.dir, recorded, d.Path(LogFilesName))
+	}
+	outside, err := d.fs.List(flag)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("cannot read --wal-dir: %w", err)
+	}
+	isUnstarted := v != nil && recorded == "" && !d.Exists(d.Path(startedName))
+	switch {
+	case isInside && len(inside) > 0 && slices.Contains(outside, inside[0]):
+		// The two paths lead to the same files, or the log was only copied.
+	case slices.ContainsFunc(outside, raftlog.IsFileName) && (isInside || isUnstarted):
+		return fmt.Errorf("--wal-dir=%s holds a raft log that data directory %s does not use: if you are moving the log, "+
+			"move the rest of %s there; otherwise empty --wal-dir", flag, d.dir, d.Path(LogFilesName))
+	case !isInside:
+		d.walDir = flag
+		return d.checkLogMoved(recorded, outside)
+	}
+	d.logger.Warn("ignoring --wal-dir, because the raft log is in the data directory",
+		"remedy", "stop the member, and move the files in "+d.Path(LogFilesName)+" to "+flag)
+	return nil
+}
+
+// checkLogMoved returns an error if --wal-dir, which holds the given names, has changed, and the log has stayed behind.
+func (d *Dir) checkLogMoved(recorded string, names []string) error {
+	if recorded == "" || recorded == d.walDir || !d.Exists(d.Path(startedName)) {
+		return nil
+	}
+	left := fileOf(d.fs.List(recorded))
+	if files := slices.DeleteFunc(left.Value, func(name string) bool { return !raftlog.IsFileName(name) }); left.Err == nil && len(files) == 0 ||
+		slices.ContainsFunc(files, func(name string) bool { return slices.Contains(names, name) }) {
+		return nil
+	}
+	return fmt.Errorf("the raft log of data directory %s is in %q, not in --wal-dir=%s: correct the flag, or move the log's files; "+
+		"if the flag is right, delete %s", d.dir, recorded, d.walDir, d.Path(walDirName))
+}
+
+// SeparateLogDir returns the member's --wal-dir, or "".
+func (d *Dir) SeparateLogDir() string { return d.walDir }
+
+// followLogDir is like chooseLogDir, for a reader that has no flag.
+func (d *Dir) followLogDir() {
+	if inside, err := d.listContents(LogFilesName); err == nil && len(inside) == 0 {
+		recorded, _ := d.ReadFile(walDirName) // Without the file, the log counts as missing.
+		d.walDir = string(recorded)
+	}
+}
+
+// RecordLogDir brings the file WALDIR up to date.
+func (d *Dir) RecordLogDir() error {
+	if recorded, _ := d.ReadFile(walDirName); string(recorded) == d.walDir {
+		return nil
+	}
+	return d.replaceFile(walDirName, []byte(d.walDir))
+}
+
+// lockLogDir creates and locks d.walDir, if it is set.
+func (d *Dir) lockLogDir() (err error) {
+	if d.walDir == "" {
+		return nil
+	}
+	if err = d.makeDir(d.walDir); err == nil {
+		d.walLock, err = d.fs.Lock(d.fs.PathJoin(d.walDir, lockName))
+	}
+	if err != nil {
+		return fmt.Errorf("cannot lock --wal-dir=%s, which must be writable and used by only one member: %w", d.walDir, err)
+	}
+	return nil
+}
+
+// ownerName is the name of the [engine.Note] in --wal-dir that holds the ID of the log's member. If the volume is
+// missing at one start, a repair gives the member a new ID, and the volume may later return with the old log.
+const ownerName = "OWNER"
+
+// separateLog describes --wal-dir.
+func (d *Dir) separateLog() (SeparateLog, error) {
+	if d.walDir == "" {
+		return SeparateLog{}, nil
+	}
+	files, err := d.listContents(LogFilesName)
+	if err != nil || len(files) == 0 {
+		return SeparateLog{Dir: d.walDir}, err
+	}
+	owner := fileOf(d.readLogOwner())
+	if owner.Err != nil {
+		return SeparateLog{}, fmt.Errorf("cannot read whose raft log --wal-dir=%s holds: %w; if it is this member's, delete the file %s there",
+			d.walDir, owner.Err, ownerName)
+	}
+	return SeparateLog{Dir: d.walDir, Exists: true, Owner: owner.Value}, nil
+}
+
+func (d *Dir) readLogOwner() (uint64, error) {
+	text, err := engine.ReadNote(d.fs, d.fs.PathJoin(d.walDir, ownerName))
+	if err != nil {
+		return 0, err
+	}
+	return identity.ParseID(string(text))
+}
+
+// checkLogOwner returns an error if --wal-dir holds the log of another ID. If mustKnow is set, the file OWNER must exist.
+func (d *Dir) checkLogOwner(mustKnow bool) error {
+	log, err := d.separateLog()
+	if id := d.version.identity.MemberID; log.Exists && log.Owner != id && (log.Owner != 0 || mustKnow) {
+		return fmt.Errorf("--wal-dir=%s holds the raft log of member %s, not of %s", d.walDir, identity.FormatID(log.Owner), identity.FormatID(id))
+	}
+	return err
+}
+
+// RecordLogOwner atomically brings the file OWNER up to date. REQUIRES: Examine has found no damage.
+func (d *Dir) RecordLogOwner() error {
+	id, path := d.version.identity.MemberID, d.fs.PathJoin(d.walDir, ownerName)
+	if d.walDir == "" || fileOf(d.readLogOwner()).Value == id {
+		return nil
+	}
+	note, err := engine.OpenNote(d.fs, path+".tmp")
+	if err != nil {
+		return err
+	}
+	if err = note.Write([]byte(identity.FormatID(id))); err == nil {
+		err = note.Sync()
+	}
+	if err := errors.Join(err, note.Close()); err != nil {
+		return err
+	}
+	if err := d.fs.Rename(path+".tmp", path); err != nil {
+		return err
+	}
+	return engine.SyncDir(d.fs, d.walDir)
+}

@@ -1,0 +1,202 @@
+package guard
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/notify"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/internal/startup"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
+)
+
+// The states of a Gate.
+const (
+	gateOpen int32 = iota
+	// An initial member with an empty log cannot tell whether it is new or its disk was wiped (founding.go).
+	gateUnconfirmed
+	// A log cannot show that it was rolled back (witness.go).
+	gateUnvouched
+)
+
+// A Gate stands between a member and raft. It opens once the peers have no objection to the member's log.
+type Gate struct {
+	*Config
+	state atomic.Int32
+	began time.Time
+	// isSoleFounder is set if this member has begun an empty store by itself, in this process.
+	isSoleFounder bool
+	// opened describes the log at the start of this process.
+	opened statement
+	// floor is Record.Floor: the member votes for no log that is behind it.
+	floor group.Ends
+	// strangers holds the IDs of the peers that are known to have another past than this member remembers, or that
+	// remember another past of this member.
+	strangers sync.Map
+	// repairs maps the ID of each peer that waits for its repair to its RepairStatus.
+	repairs sync.Map
+	// warnedOf holds the subjects of the warnings that have been logged.
+	warnedOf sync.Map
+	// wake is notified when a peer has connected, or when the mark is worth telling at once.
+	wake notify.Notifier
+
+	seenMu sync.Mutex // guards seen and note; Member.IsFormer may be called while it is held
+	// seen holds the newest mark that each peer has reported.
+	seen map[uint64]raftlog.Mark
+	// note is the open file SEEN, or nil before its first change.
+	note *engine.Note
+
+	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
+	// vouchers holds the peers that have had no objection while the gate was closed, with their logs if they are known.
+	vouchers map[uint64]group.Ends
+	// firstVouched is the time at which the first of them answered.
+	firstVouched time.Time
+}
+
+// Arm closes the gate if the log needs the peers' word. mark is that of the log before this process wrote to it.
+//
+// REQUIRES: Config is complete, the groups have not started, and no peer is connected.
+func (g *Gate) Arm(facts *datadir.Facts, mark raftlog.Mark, isForced bool) {
+	g.began, g.vouchers, g.seen = g.Clock.Now(), map[uint64]group.Ends{}, map[uint64]raftlog.Mark{}
+	if maps.Copy(g.seen, facts.Seen.Value); facts.Seen.Err != nil {
+		g.Logger.Warn("cannot read what this member knew about the other members' logs; starting anew", "error", facts.Seen.Err)
+	}
+	// A mended log has a new mark, which would hide that it was also rolled back.
+	g.opened = statement{Mark: *cmp.Or(facts.Record.Mended, &mark), Last: g.lastEntries()}
+	switch isUnused := g.Replicas[0].Log.IsUnused(); {
+	case g.looksNew():
+		g.state.Store(gateUnconfirmed)
+	case isUnused:
+		g.isSoleFounder = len(g.Identity.Voters) == 1 && facts.Origin.Value == identity.EmptyOrigin()
+	case !isForced:
+		g.state.Store(gateUnvouched)
+		g.floor, g.opened.IsReset = facts.Record.Floor, facts.Record.Floor != nil
+	}
+}
+
+// IgnoresRaft reports whether this member or the sender may have forgotten what it once told the other.
+func (g *Gate) IgnoresRaft(from uint64) bool { return g.state.Load() != gateOpen || g.IsStranger(from) }
+
+// IsStranger reports whether a peer belongs to another store that has the same IDs.
+func (g *Gate) IsStranger(id uint64) bool {
+	_, ok := g.strangers.Load(id)
+	return ok
+}
+
+// AllowsVote reports whether this member may help to elect a candidate, which may be itself, whose log ends at last. term is
+// 0 for a pre-vote.
+//
+// A candidate that lacks a committed entry can win only if a majority was rolled back. So refusing it costs nothing.
+func (g *Gate) AllowsVote(id mvcc.GroupID, last raftlog.Position, term uint64) bool {
+	if floor := g.floor[id]; last.Before(floor.Last) || term != 0 && term <= floor.Term {
+		return false
+	}
+	if g.Member.IsReady() {
+		return true
+	}
+	connected := g.Member.Connected()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for peer := range connected {
+		if last.Before(g.vouchers[peer][id].Committed) {
+			return false
+		}
+	}
+	return true
+}
+
+// resumeTimeouts is the number of election timeouts for which a member that has resumed from a rolled-back log says so.
+// The others that were rolled back can then resume too, and need no repair.
+const resumeTimeouts = 20
+
+// Standing returns what this member can contribute to its cluster.
+func (g *Gate) Standing() *peerapi.Standing {
+	s := &peerapi.Standing{ID: g.Identity.MemberID, HasLeader: g.hasLeader(), Voters: g.Replicas[0].Replicas().Voters, Mark: g.Mark()}
+	if !g.Replicas[0].Log.IsUnused() {
+		s.Ends = g.ends()
+	}
+	s.IsRolledBack = g.floor != nil && (!s.HasLeader || g.Clock.Since(g.began) < resumeTimeouts*g.ElectionTimeout)
+	return s
+}
+
+// CheckQuorumLost returns an error unless the other members' answers show that the cluster cannot elect a leader.
+func (g *Gate) CheckQuorumLost(ctx context.Context) error {
+	urls := g.peerURLs()
+	switch {
+	case g.hasLeader(), len(urls) == 0:
+		return errors.New("this member has a quorum, so there is nothing to recover: lost members repair themselves")
+	case g.Replicas[0].Log.IsUnused() && !g.Member.HasWrites():
+		return errors.New("this member has never received data: choose one that has kept its data")
+	}
+	answers := g.Client.Ask(ctx, urls, false, nil)
+	return cmp.Or(ctx.Err(), startup.CheckQuorumLost(g.Identity, answers, true))
+}
+
+func (g *Gate) peerURLs() []string {
+	stored, _ := g.Dir.Peers() // A member that is still joining has no other list.
+	return slices.Compact(slices.Sorted(slices.Values(append(g.Member.Cluster().URLsExcept(g.Identity.MemberID), stored...))))
+}
+
+// explainTimeouts is the number of election timeouts between two looks whether the member has a leader.
+const explainTimeouts = 10
+
+// explain logs why the member has no leader, for as long as that lasts.
+func (g *Gate) explain(ctx context.Context) {
+	for hadLeader := false; g.await(ctx, nil, explainTimeouts*g.ElectionTimeout) == nil; hadLeader = g.hasLeader() {
+		if hadLeader || g.hasLeader() {
+			continue
+		}
+		answers := g.Client.Ask(ctx, g.peerURLs(), false, peerapi.Answer.HasLeader)
+		g.seenMu.Lock()
+		seen := maps.Clone(g.seen)
+		g.seenMu.Unlock()
+		if ctx.Err() == nil && !g.hasLeader() {
+			g.Logger.Warn("this member has no leader", "why", startup.Explain(g.store(), g.Member.Cluster().Members, seen, answers))
+		}
+	}
+}
+
+// OnConnected must be called when a peer has connected.
+func (g *Gate) OnConnected() { g.wake.Notify() }
+
+// OnRemoved stops a member whose ID the cluster has removed, with the given error. But if a later member has served at the
+// same peer URLs, the directory is from before a replacement.
+func (g *Gate) OnRemoved(removed error) {
+	if g.Member.IsReady() || !g.AutoRepair {
+		g.Member.Fail(removed)
+		return
+	}
+	g.Member.Run(func(ctx context.Context) {
+		peers := g.Member.Cluster().URLsExcept(g.Identity.MemberID)
+		cluster, err := g.Client.Describe(ctx, peers, g.Claim.URLs)
+		for retries := 2; err != nil && retries > 0; retries-- { // Nothing restarts a removed member.
+			cluster, err = g.Client.Describe(ctx, peers, g.Claim.URLs)
+		}
+		for _, later := range identity.At(cluster.Members, g.Claim.URLs) {
+			if later.ID != g.Identity.MemberID && later.HasRun() {
+				g.Member.Fail(fmt.Errorf("%w: it has since run as member %s", group.ErrForgot, identity.FormatID(later.ID)))
+			}
+		}
+		g.Member.Fail(removed)
+	})
+}
+
+// Close syncs and closes the file SEEN. REQUIRES: the connections are closed.
+func (g *Gate) Close() error {
+	if g.note == nil {
+		return nil
+	}
+	return errors.Join(g.note.Sync(), g.note.Close())
+}

@@ -1,0 +1,215 @@
+package guard
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+)
+
+const (
+	// patrolDelay is how long after the start the first round begins.
+	patrolDelay = time.Minute
+	// minPatrolRate is the least rate of a round, in bytes per second.
+	minPatrolRate = 1 << 20
+	// minPatrolPause is the shortest pause between reads. Shorter ones are added up.
+	minPatrolPause = 100 * time.Millisecond
+)
+
+// A Patrol reads all of the member's files in the background, to find damage in data that nobody asks for.
+type Patrol struct {
+	*Config
+	Recovery *Recovery
+	// HistoryDirs holds the databases that the member can do without.
+	HistoryDirs []string
+
+	// damage is the last round's finding in the files that only a repair can replace, or nil.
+	damage atomic.Pointer[datadir.DamageError]
+	// damaged is the number of databases in which the last round found damage.
+	damaged atomic.Int64
+	// bytesRead counts the bytes of all rounds.
+	bytesRead atomic.Int64
+	// finished is the Unix time at which the last round ended.
+	finished atomic.Int64
+}
+
+// Run makes a round in each Config.FileCheckInterval.
+func (p *Patrol) Run(ctx context.Context) {
+	interval := p.FileCheckInterval
+	for pause := min(interval, patrolDelay); interval > 0 && p.Pause(ctx, pause) == nil; {
+		began := p.Clock.Now()
+		err := p.Round(ctx, p.pace(ctx))
+		pause = max(interval-p.Clock.Since(began), minPatrolPause)
+		if err != nil && ctx.Err() == nil {
+			p.Logger.Warn("cannot check this member's files", "error", err)
+			pause = min(pause, patrolDelay)
+		}
+	}
+}
+
+// Pause waits between rounds. If a file is damaged, it stops the member as soon as the others can repair it. Until
+// then the member is of more use running: it stops anyway if a request needs the damaged block.
+func (p *Patrol) Pause(ctx context.Context, pause time.Duration) error {
+	damage := p.damage.Load()
+	if damage == nil || !p.AutoRepair {
+		return p.await(ctx, nil, pause)
+	}
+	for began, logged := p.Clock.Now(), ""; ctx.Err() == nil && p.Clock.Since(began) < pause; {
+		if err := p.CheckDispensable(ctx); err == nil {
+			p.stop(ctx, damage)
+		} else if err.Error() != logged {
+			logged = err.Error()
+			p.Logger.Warn("the repair of a damaged file must wait", "error", err)
+		}
+		_ = p.await(ctx, nil, min(pause, reminderInterval))
+	}
+	return ctx.Err()
+}
+
+// CheckDispensable returns an error unless the other voters can serve without this member, and repair it.
+func (p *Patrol) CheckDispensable(ctx context.Context) error {
+	dir, members, sound := p.Dir, p.Member.Cluster().Members, 0
+	for _, i := range members {
+		if i.ID == p.Identity.MemberID || p.Peers == nil || !p.Peers.HasConnection(i.ID) {
+			continue
+		}
+		if i.Replaces != 0 {
+			return fmt.Errorf("member %s is being repaired", i.Name)
+		}
+		ctx, cancel := context.WithTimeout(ctx, p.RequestTimeout)
+		if _, err := p.Peers.Call(ctx, i.ID, peerapi.MethodIsSound, nil); err == nil && !i.IsLearner {
+			sound++
+		}
+		cancel()
+	}
+	if sound <= len(identity.Voters(members))/2 {
+		return errors.New("too few other members are up to date, and have found their own files intact")
+	}
+	left, _, known, err := engine.SpaceLeft(p.Dir.FS(), dir.StateDir())
+	if err == nil && known && int64(left) < engine.DataBytes(p.Dir.FS(), dir.StateDir()) {
+		return errors.New("the disk has no room for a second copy of the data: enlarge it, or stop the member and empty its data directory")
+	}
+	return nil
+}
+
+// IsDamaged reports whether the last round has found damage that needs a repair.
+func (p *Patrol) IsDamaged() bool { return p.damage.Load() != nil }
+
+// CheckSound returns an error unless the files are known to be intact, or are never checked.
+func (p *Patrol) CheckSound() error {
+	if p.IsDamaged() || p.finished.Load() == 0 && p.FileCheckInterval > 0 {
+		return errors.New("member: the files are not known to be intact")
+	}
+	return nil
+}
+
+// flushTimeout bounds the last flush of a damaged member.
+const flushTimeout = 3 * time.Second
+
+// stop fails the member. It flushes the state, so that "salvage" needs nothing from a damaged log.
+func (p *Patrol) stop(ctx context.Context, damage error) {
+	if p.Member.Fail(damage); p.State.CheckManifest() == nil {
+		if flushed, err := p.State.AsyncFlush(); err == nil {
+			_ = p.await(context.WithoutCancel(ctx), flushed, flushTimeout)
+		}
+	}
+}
+
+// Round reads every file once. It returns an error if it cannot tell whether they are damaged.
+func (p *Patrol) Round(ctx context.Context, pace engine.Pace) error {
+	err := p.checkRestartable(ctx, pace)
+	if engine.IsDamage(err) && ctx.Err() == nil && len(identity.Voters(p.Member.Cluster().Members)) == 1 {
+		p.stop(ctx, err) // Further writes would survive a restart nowhere.
+		return err
+	}
+	if err == nil {
+		err = engine.CheckFiles(p.Dir.FS(), p.Dir.StateDir(), "", pace)
+	}
+	damage, damaged := datadir.AsDamage(err, p.Dir.Path("")), int64(0)
+	if ctx.Err() != nil || err != nil && damage == nil {
+		return cmp.Or(ctx.Err(), err)
+	}
+	if p.damage.Store(damage); damage != nil {
+		damaged++
+		p.Logger.Error("a file is damaged; this member stops when a request needs the file, or when the other members can repair it", "error", damage)
+	}
+	for _, db := range p.HistoryDirs {
+		if !p.Dir.Exists(db) {
+			continue
+		}
+		switch err := engine.CheckFiles(p.Dir.FS(), db, "", pace); {
+		case ctx.Err() != nil, err != nil && !engine.IsDamage(err):
+			return cmp.Or(ctx.Err(), err)
+		case err != nil:
+			damaged++
+			p.Logger.Error("a file of the history is damaged; the next start begins a new history",
+				"error", errors.Join(err, engine.MarkSuspect(p.Dir.FS(), db)))
+		}
+	}
+	p.damaged.Store(damaged)
+	p.finished.Store(p.Clock.Now().Unix())
+	return nil
+}
+
+// rewriteTimeout bounds the attempt to get rid of a damaged part of the raft log.
+const rewriteTimeout = time.Minute
+
+// checkRestartable reads the files that only a start needs. The running member knows all that its raft log says, so it
+// writes a damaged one anew.
+func (p *Patrol) checkRestartable(ctx context.Context, pace engine.Pace) error {
+	if err := cmp.Or(p.Dir.CheckIdentity(), p.State.CheckManifest()); err != nil {
+		return err
+	}
+	found := p.Dir.CheckLog(p.Files, pace)
+	if !engine.IsDamage(found) || !p.AutoRepair || p.IsDamaged() { // With a damaged state, "salvage" may need the log.
+		return found
+	}
+	ctx, cancel := context.WithTimeout(ctx, rewriteTimeout)
+	defer cancel()
+	if err := p.Member.RewriteLog(ctx); err != nil {
+		return errors.Join(found, err)
+	}
+	p.Logger.Warn("wrote the raft log anew, and no write is lost; check the disk", "cause", found)
+	return cmp.Or(p.Recovery.countIncident(), p.Dir.CheckLog(p.Files, pace))
+}
+
+// pace returns the pace at which a round takes at most about half of the interval.
+func (p *Patrol) pace(ctx context.Context) engine.Pace {
+	bytes := float64(p.State.Metrics().DiskSpaceUsage()) + float64(p.Dir.Bytes(p.Dir.Path(datadir.LogFilesName), 1))
+	bytes += float64(engine.DataBytes(p.Dir.FS(), p.Dir.HistoryDir()))
+	rate := max(2*bytes/p.FileCheckInterval.Seconds(), minPatrolRate)
+	var owed time.Duration
+	return func(n int) error {
+		p.bytesRead.Add(int64(n))
+		if owed += time.Duration(float64(n) / rate * float64(time.Second)); owed >= minPatrolPause {
+			_ = p.await(ctx, nil, owed)
+			owed = 0
+		}
+		return ctx.Err()
+	}
+}
+
+// Register registers the metrics of the rounds.
+func (p *Patrol) Register(reg prometheus.Registerer) {
+	auto := promauto.With(reg)
+	value := func(n *atomic.Int64) func() float64 { return func() float64 { return float64(n.Load()) } }
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_member_damaged_databases", Help: "Databases of this member in which the last check of all files found damage.",
+	}, value(&p.damaged))
+	auto.NewCounterFunc(prometheus.CounterOpts{
+		Name: "pebbledash_member_checked_bytes_total", Help: "Bytes that the checks of all files have read.",
+	}, value(&p.bytesRead))
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_member_file_check_timestamp_seconds", Help: "Time at which the last check of all files ended; 0 before the first.",
+	}, value(&p.finished))
+}

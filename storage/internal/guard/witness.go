@@ -1,0 +1,263 @@
+package guard
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/peer"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
+)
+
+// This file finds out whether a data directory was rolled back or emptied, which the directory itself cannot show. Each
+// member tells the others how far its log is synced, and they remember it. A starting member ignores raft until it has
+// compared its log with their memory.
+
+// statement describes a member's log to a peer. Its JSON is part of the protocol between members.
+type statement struct {
+	raftlog.Mark
+	// Last holds the last entry of each group. It is sent once on each connection.
+	Last map[mvcc.GroupID]group.Fingerprint `json:"last,omitempty"`
+	// IsReset is set if the member knows that its log was rolled back. The peer then forgets the later marks.
+	IsReset bool `json:"reset,omitempty"`
+}
+
+// testimony is the answer to a statement. Its JSON is part of the protocol between members.
+type testimony struct {
+	// Seen is the caller's newest mark that the witness remembers, or nil.
+	Seen *raftlog.Mark `json:"seen,omitempty"`
+	// Own is the witness's own mark.
+	Own       raftlog.Mark `json:"own"`
+	HasLeader bool         `json:"has_leader"`
+	// Disowned names a group in which the caller's last entry belongs to another past, or is 0.
+	Disowned mvcc.GroupID `json:"disowned,omitempty"`
+	// Ends describes the witness's logs, unless it has a leader.
+	Ends group.Ends `json:"ends,omitempty"`
+}
+
+func (g *Gate) lastEntries() map[mvcc.GroupID]group.Fingerprint {
+	last := map[mvcc.GroupID]group.Fingerprint{}
+	for _, r := range g.Replicas {
+		last[r.ID()] = r.Log.LastEntry()
+	}
+	return last
+}
+
+// MarkOf returns the newest mark that a peer has reported, or nil.
+func (g *Gate) MarkOf(id uint64) *raftlog.Mark {
+	g.seenMu.Lock()
+	defer g.seenMu.Unlock()
+	if mark, ok := g.seen[id]; ok {
+		return &mark
+	}
+	return nil
+}
+
+// ServeWitness remembers a peer's mark, unless it contradicts an earlier one.
+func (g *Gate) ServeWitness(ctx context.Context, from uint64, payload []byte) ([]byte, error) {
+	var s statement
+	if err := json.Unmarshal(payload, &s); err != nil {
+		return nil, err
+	}
+	// A member that has never served may still be emptied, to correct its flags.
+	if info, _ := identity.Find(g.Member.Cluster().Members, from); info.HasServed() || s.IsReset {
+		if err := g.remember(from, s.Mark, s.IsReset); err != nil {
+			g.Logger.Warn("cannot store how far another member's log is", "error", err)
+		}
+	}
+	t := testimony{Seen: g.MarkOf(from), Own: g.Mark(), HasLeader: g.hasLeader()}
+	if !t.HasLeader {
+		t.Ends = g.ends()
+	}
+	for _, r := range g.Replicas {
+		if r.Disowns(ctx, s.Last[r.ID()]) {
+			t.Disowned = r.ID()
+		}
+	}
+	return peerapi.Encode(t), nil
+}
+
+func (g *Gate) remember(id uint64, mark raftlog.Mark, isReset bool) (err error) {
+	g.seenMu.Lock()
+	defer g.seenMu.Unlock()
+	seen, isKnown := g.seen[id]
+	if isKnown && (mark.IsReborn(&seen) || !seen.Before(mark) && !isReset) {
+		return nil
+	}
+	mark.Born = cmp.Or(mark.Born, seen.Born)
+	g.seen[id] = mark
+	maps.DeleteFunc(g.seen, func(id uint64, _ raftlog.Mark) bool { return g.Member.IsFormer(id) })
+	if g.note == nil {
+		if g.note, err = g.Dir.OpenSeen(); err != nil {
+			return err
+		}
+	}
+	if err := g.note.Write(peerapi.Encode(g.seen)); err != nil || isKnown && !isReset {
+		return err
+	}
+	// A peer's first mark tells its store from a later one, so it must survive a power cut.
+	if err := g.note.Sync(); err != nil {
+		return err
+	}
+	return engine.SyncDir(g.Dir.FS(), g.Dir.Path(""))
+}
+
+// Run keeps in touch with each peer.
+func (g *Gate) Run(ctx context.Context) {
+	g.Member.Run(g.keepAsking)
+	g.Member.Run(g.explain)
+	attended := map[uint64]bool{g.Identity.MemberID: true}
+	for {
+		changed, woken := g.Member.MembersChanged(), g.wake.Wait()
+		// The list lacks a leader that joined while this member was down.
+		ids := slices.Collect(maps.Keys(g.Member.Connected()))
+		for _, i := range g.Member.Cluster().Members {
+			ids = append(ids, i.ID)
+		}
+		for _, id := range ids {
+			if !attended[id] {
+				attended[id] = true
+				g.Member.Run(func(ctx context.Context) { g.attend(ctx, id) })
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		case <-woken:
+		}
+	}
+}
+
+// contact holds the state of the exchanges with one peer.
+type contact struct {
+	id uint64
+	// connected is the start of the connection of the last exchange, and exchanged is the time of that exchange.
+	connected, exchanged time.Time
+	// hasCompared is set once the peer has been told Gate.opened.
+	hasCompared bool
+	// agreed is set if the peer had no objection in the last exchange.
+	agreed bool
+	// isReborn is set if the peer has other files than it had before.
+	isReborn bool
+	// told is the newest mark that the peer is known to have.
+	told raftlog.Mark
+	// reminded is the time of the last log line about the peer.
+	reminded time.Time
+}
+
+// summonTicks is the number of ticks between two attempts to summon a peer.
+const summonTicks = 3
+
+// attend exchanges marks with a peer while it is connected, and summons it while it is not.
+func (g *Gate) attend(ctx context.Context, id uint64) {
+	c := &contact{id: id}
+	for isUrgent := true; ctx.Err() == nil && !g.Member.IsFormer(id); {
+		woken := g.wake.Wait()
+		isConnected, since := g.Peers.HasConnection(id), g.Member.Connected()[id]
+		isDue := c.told != g.Mark() && (isUrgent || g.Clock.Since(c.exchanged) >= g.ElectionTimeout)
+		if isConnected && (isDue || !since.Equal(c.connected) || g.state.Load() == gateUnvouched) {
+			wasFirst := !c.hasCompared
+			if g.exchange(ctx, c, !since.Equal(c.connected)) == nil {
+				c.connected, c.exchanged = since, g.Clock.Now()
+				if isUrgent = wasFirst; isUrgent {
+					continue
+				}
+			}
+		}
+		if isConnected && !g.IsStranger(id) {
+			g.repairs.Delete(id)
+		} else {
+			g.summon(ctx, c)
+		}
+		_ = g.await(ctx, woken, summonTicks*g.Tick)
+		isUrgent = g.wake.Wait() != woken
+	}
+}
+
+// exchange tells a peer this member's mark, and judges its answer.
+func (g *Gate) exchange(ctx context.Context, c *contact, isNewConnection bool) error {
+	// Begin with the mark of the start. This process may have written enough to hide that the log was set back.
+	s := g.opened
+	if c.hasCompared {
+		if s = (statement{Mark: g.Mark()}); isNewConnection {
+			s.Last = g.lastEntries()
+		}
+	}
+	mark := s.Mark
+	ctx, cancel := context.WithTimeout(ctx, g.RequestTimeout)
+	defer cancel()
+	var t testimony
+	switch reply, err := g.Peers.Call(ctx, c.id, peerapi.MethodWitness, peerapi.Encode(s)); {
+	case errors.As(err, new(*peer.RemoteError)):
+		t = testimony{Seen: &mark, HasLeader: true} // An older release remembers nothing.
+	case err != nil:
+		return err
+	default:
+		if err := json.Unmarshal(reply, &t); err != nil {
+			return err
+		}
+	}
+	wasFirst, hadAgreed := !c.hasCompared, c.agreed
+	c.hasCompared, c.agreed = true, false
+	if t.Seen != nil {
+		c.told = mark
+	}
+	if c.isReborn = t.Own.IsReborn(g.MarkOf(c.id)); c.isReborn || mark.IsReborn(t.Seen) {
+		g.strangers.Store(c.id, true)
+		return nil
+	}
+	g.strangers.Delete(c.id)
+	switch {
+	case t.Disowned != 0:
+		g.Member.Fail(fmt.Errorf("%w: member %s leads group %d, and has forgotten entry %d and used its term again",
+			group.ErrLeaderForgot, identity.FormatID(c.id), t.Disowned, s.Last[t.Disowned].Index))
+	case t.Seen == nil || !mark.Before(*t.Seen):
+		c.agreed = true
+		g.vouch(c.id, t)
+	case hadAgreed || !g.Member.IsReady():
+		g.Member.Fail(fmt.Errorf("%w: member %s has seen a newer raft log of this member", group.ErrForgot, identity.FormatID(c.id)))
+	case wasFirst:
+		// Stopping would not undo this member's votes, and it has caught up since.
+		g.Logger.Error("this member's data directory was rolled back while another member was away; that member stops if writes were lost",
+			"member", identity.FormatID(c.id))
+	}
+	return nil
+}
+
+// vouch notes that a peer has no objection. One such peer is enough if the cluster has a leader without this member.
+// Otherwise the other peers get an election timeout to answer.
+func (g *Gate) vouch(id uint64, t testimony) {
+	if g.state.Load() != gateUnvouched {
+		return
+	}
+	voters := identity.Voters(g.Member.Cluster().Members)
+	g.mu.Lock()
+	g.vouchers[id] = t.Ends
+	isUnanimous := !slices.ContainsFunc(voters, func(i identity.Info) bool {
+		_, hasVouched := g.vouchers[i.ID]
+		return i.ID != g.Identity.MemberID && !hasVouched
+	})
+	if g.firstVouched.IsZero() {
+		g.firstVouched = g.Clock.Now()
+	}
+	isLate := g.Clock.Since(g.firstVouched) >= g.ElectionTimeout
+	g.mu.Unlock()
+	if (t.HasLeader || isUnanimous || isLate) && g.state.CompareAndSwap(gateUnvouched, gateOpen) {
+		// Advance the mark, so that the peers can tell this start from the last one.
+		if err := g.Logs.Write(nil, true); err != nil {
+			g.Member.Fail(err)
+		}
+		g.wake.Notify()
+	}
+}

@@ -1,0 +1,74 @@
+package peerapi
+
+import (
+	"context"
+	"encoding/json"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/ports"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/peer"
+)
+
+// joinHandler answers join requests once gate is closed.
+type joinHandler struct {
+	peer.Handler // Only Call is used.
+	members      []identity.Info
+	gate         <-chan struct{}
+}
+
+func (a joinHandler) Call(ctx context.Context, _ uint64, _ byte, _ []byte) ([]byte, error) {
+	select {
+	case <-a.gate:
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	return json.Marshal(identity.Cluster{Members: a.members})
+}
+
+// TestJoinPrefersCurrentMemberList checks that Describe prefers an answer that lists the joining member. A
+// member that has just started may answer sooner, with an outdated list.
+func TestJoinPrefersCurrentMemberList(t *testing.T) {
+	serve := func(id uint64, gate <-chan struct{}, members ...identity.Info) string {
+		l, err := ports.Listen()
+		require.NoError(t, err)
+		p := peer.New(peer.Config{
+			ClusterID: 1, MemberID: id, Handler: joinHandler{members: members, gate: gate}, Listeners: []net.Listener{l},
+		})
+		served := make(chan error, 1)
+		go func() { served <- p.Serve() }()
+		t.Cleanup(func() {
+			p.Close()
+			require.NoError(t, <-served)
+		})
+		return "http://" + l.Addr().String()
+	}
+	now, later := make(chan struct{}), make(chan struct{})
+	close(now)
+	old, added := identity.Info{ID: 1, PeerURLs: []string{"http://old"}}, identity.Info{ID: 3, PeerURLs: []string{"http://added"}}
+	urls := []string{serve(1, now, old), serve(2, later, old, added)}
+	time.AfterFunc(100*time.Millisecond, func() { close(later) })
+
+	answer, err := Client{}.Describe(t.Context(), urls, added.PeerURLs)
+	require.NoError(t, err)
+	require.Equal(t, []identity.Info{old, added}, answer.Members)
+
+	answer, err = Client{}.Describe(t.Context(), urls[:1], added.PeerURLs)
+	require.NoError(t, err)
+	require.Equal(t, []identity.Info{old}, answer.Members, "if no member knows the caller, any answer is accepted")
+}
+
+func FuzzQuestion(f *testing.F) {
+	f.Add([]byte{})
+	f.Add([]byte{1, 7})
+	f.Add(Question{IsJoining: true, Formats: 300, ReadsStanding: true}.Encode())
+	f.Fuzz(func(t *testing.T, b []byte) {
+		q := DecodeQuestion(b)
+		require.Equal(t, q, DecodeQuestion(q.Encode()))
+		require.False(t, q.ReadsStanding && len(b) < 3, "an older release would take a waiting member for an empty cluster")
+	})
+}

@@ -1,0 +1,10 @@
+// Package peerapi has the calls with which members find their cluster, compare their data, and have themselves replaced.
+// Both a running member and one that is still starting make and answer them.
+//
+// # Invariants
+//
+//  1. The methods' numbers and the messages' JSON are part of the protocol between members. Fields are only added, and
+//     an older release ignores them.
+//
+// A Client may be used concurrently.
+package peerapi

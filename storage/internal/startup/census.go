@@ -1,0 +1,70 @@
+package startup
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+)
+
+// A census sums up the answers of the other members of one cluster.
+type census struct {
+	standings map[uint64]standing
+	// voters holds each member that a running one takes for a voter.
+	voters map[uint64]bool
+	// sound is the number of voters that run on their newest data.
+	sound int
+	// isUnclear is set if a process has answered without saying how it stands.
+	isUnclear bool
+}
+
+type standing struct {
+	peerapi.Standing
+	origin identity.Origin
+}
+
+func takeCensus(self identity.Identity, answers peerapi.Answers) census {
+	c := census{standings: map[uint64]standing{}, voters: map[uint64]bool{}}
+	for _, a := range answers {
+		switch {
+		case a.Err == nil && a.ClusterID != self.ClusterID:
+		case a.Standing == nil:
+			c.isUnclear = c.isUnclear || !a.IsSilent() && !a.IsWaiting()
+		case a.Standing.ID != self.MemberID:
+			c.standings[a.Standing.ID] = standing{*a.Standing, a.Origin}
+			for _, id := range a.Standing.Voters {
+				c.voters[id] = true
+			}
+		}
+	}
+	for id, s := range c.standings {
+		if c.voters[id] && s.Ends != nil && !s.IsWaiting && !s.IsRolledBack {
+			c.sound++
+		}
+	}
+	return c
+}
+
+func (c census) hasMajority(n int) bool { return n > len(c.voters)/2 }
+
+// CheckQuorumLost returns an error unless the answers show that a member's cluster cannot elect a leader. isSound is set
+// if the member itself can vote. A member that does not answer at all counts as lost.
+func CheckQuorumLost(self identity.Identity, answers peerapi.Answers, isSound bool) error {
+	c := takeCensus(self, answers)
+	for id, s := range c.standings {
+		if s.HasLeader {
+			return fmt.Errorf("member %s has a leader, so there is nothing to recover: lost members repair themselves", identity.FormatID(id))
+		}
+	}
+	if isSound && c.voters[self.MemberID] {
+		c.sound++
+	}
+	switch {
+	case c.hasMajority(c.sound):
+		return errors.New("a majority of the members runs on its data, and can elect a leader: check the network between them")
+	case c.isUnclear:
+		return errors.New("another member runs, but does not say whether it has a leader: check the peer certificates, or stop that member")
+	}
+	return nil
+}

@@ -1,0 +1,122 @@
+package startup
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+)
+
+// RequestLifetime keeps a forgotten request of "members recover" from splitting a cluster later.
+const RequestLifetime = 10 * time.Minute
+
+// Next returns the step that a starting member must take.
+func Next(s Situation) Step {
+	d := &s.Dir
+	switch {
+	case d.IsExchanging:
+		return Step{Action: Exchange}
+	case d.IsMoving, d.CanNest && !s.HoldsLayout:
+		return Step{Action: Nest}
+	case d.Obstacle != nil:
+		return refuse(d.Obstacle)
+	case d.IsConverting:
+		return Step{Action: Convert}
+	case d.Log.Exists && d.Log.Owner != 0 && d.HasIdentity() && !d.IsOwnID(d.Log.Owner):
+		return refuse(s.errForeignLog())
+	case !s.IsLocked:
+		return Step{Action: Lock}
+	}
+	if d.Request.IsPresent {
+		if s.Now.Sub(d.Request.Value).Abs() >= RequestLifetime {
+			return Step{Action: DropRequest, Reason: errors.New("it has expired")}
+		}
+		if s.Peers == nil {
+			return Step{Action: Ask, URLs: s.peerURLs()}
+		}
+		if err := CheckQuorumLost(d.Identity, s.Peers, d.Verdict() == nil); err != nil {
+			return Step{Action: DropRequest, Reason: err}
+		}
+		s.Force = true
+	}
+	v := d.Verdict()
+	if v != nil && v.Harm == datadir.Emptied && !v.HasStrayWrites && !d.IsReplacing() {
+		switch isOtherCluster := v.Token != "" && s.Token != "" && v.Token != s.Token; {
+		case isOtherCluster && !s.Join:
+			return Step{Action: Clear, Verdict: v}
+		case s.Join && !s.AutoRepair && !d.HasIdentity():
+			v = nil // The operator is replacing the member by hand. A join refuses an ID that has served.
+		}
+	}
+	if v == nil && !d.HasIdentity() && d.Damage == nil {
+		return s.withoutData()
+	}
+	return s.withData(v)
+}
+
+// withData decides for a directory that a member has used. v is the stored verdict, or nil.
+func (s *Situation) withData(v *datadir.Verdict) Step {
+	d := &s.Dir
+	if v != nil {
+		switch {
+		case s.Force && d.CanContinueAlone() && (v.Harm != datadir.Damaged || d.IsReplacing()):
+			v = nil // The operator has chosen this member's data over that of the others.
+		case d.Record.Floor != nil:
+			v = nil
+		case d.IsReplacing(), v.Harm != datadir.Damaged && v.Harm != datadir.RolledBack:
+			return s.unfit(*v)
+		}
+	}
+	switch exam := s.Exam; {
+	case exam == nil:
+		return Step{Action: Examine, Verdict: v}
+	case v != nil && v.Harm == datadir.RolledBack:
+		return s.unfit(*v)
+	case exam.Damage != nil && s.AutoRepair && exam.Mend != nil && (s.Force || s.isAlone() || d.Record.Floor != nil):
+		return Step{Action: Mend, Verdict: exam.Damage}
+	case exam.Damage != nil:
+		return s.unfit(*exam.Damage)
+	case v != nil || exam.FalseAlarm != nil:
+		return Step{Action: Acquit, Verdict: cmp.Or(v, exam.FalseAlarm)}
+	}
+	return s.whole()
+}
+
+// whole decides for a member whose files are fit.
+func (s *Situation) whole() Step {
+	id, origin := s.Dir.Identity, s.Dir.Origin.Value
+	if id.Routes != s.Routes && id.Routes == s.RoutesFor(id.Routes) {
+		return Step{Action: Restart}
+	}
+	if !s.Exam.HasLog && !id.Joined && origin.IsRestored() {
+		if s.Peers == nil {
+			return Step{Action: Ask, URLs: id.FounderURLs()}
+		}
+		for _, a := range s.Peers {
+			if self, _ := identity.Find(a.Members, id.MemberID); a.ClusterID == id.ClusterID && a.Origin == origin && self.HasServed() {
+				return refuse(errRestoredTwice(id, s.Dir.Path))
+			}
+		}
+	}
+	return Step{Action: Open, IsForced: s.Force}
+}
+
+// errRestoredTwice refuses a member that was reset to a backup while its cluster kept running. An init container may
+// repeat the restore at every start.
+func errRestoredTwice(id identity.Identity, dir string) error {
+	return fmt.Errorf("member %s was restored, so it cannot rejoin the running cluster: "+
+		"empty the directory %s, and start the member without a restore to have it repaired; "+
+		"to restore the whole cluster instead, stop all other members first", identity.FormatID(id.MemberID), dir)
+}
+
+func (s *Situation) errForeignLog() error {
+	owner := "an unknown member"
+	if s.Dir.Log.Owner != 0 {
+		owner = "member " + identity.FormatID(s.Dir.Log.Owner)
+	}
+	return fmt.Errorf("--wal-dir=%s holds the raft log of %s, and nothing shows that it belongs with %s: check both flags "+
+		"and the mounts; if no member needs that log, move its files away", s.Dir.Log.Dir, owner, s.Dir.Path)
+}

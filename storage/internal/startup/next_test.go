@@ -1,0 +1,342 @@
+package startup
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/peer"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
+)
+
+const (
+	initial = "a=http://a:1,b=http://b:1,c=http://c:1"
+	routes  = "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/"
+	tenants = "etcd-prefix=/team core=1 pods=2:/team/pods,/team/pods/"
+)
+
+var (
+	claim   = identity.NewClaim("a", nil, initial, "token")
+	home    = identity.Home{Dir: "/var/lib/etcd/data", Mount: "/var/lib/etcd", Token: claim.Token}
+	now     = time.Unix(1_800_000_000, 0)
+	mark    = raftlog.Mark{Born: 1, Segment: 1, Offset: 100}
+	errRead = errors.New("input/output error")
+)
+
+func present[T any](v T) datadir.File[T] { return datadir.File[T]{Value: v, IsPresent: true} }
+
+func endsAt(index uint64) group.Ends {
+	return group.Ends{mvcc.CoreGroup: {Last: raftlog.Position{Index: index, Term: 2}, Term: 2}}
+}
+
+// healthy returns the situation of member a, which is whole, and has asked b and c, which have a leader.
+func healthy() Situation {
+	s := Situation{Intent: Intent{Claim: claim, Routes: routes, AutoRepair: true}, Now: now, IsLocked: true, Exam: &datadir.Exam{HasLog: true, Ends: endsAt(10)}}
+	s.Dir = datadir.Facts{
+		Path: home.Dir + "/member", Home: home, HasStarted: true, Mark: present(mark), Origin: present(identity.EmptyOrigin()),
+		Identity: identity.Identity{Name: "a", ClusterID: claim.Initial.ID, MemberID: claim.Self.ID, Routes: routes, Voters: claim.Initial.Members},
+		Peers:    present(claim.OtherURLs()), Seen: present(map[uint64]raftlog.Mark{}),
+	}
+	cluster, voters := identity.Cluster{ClusterID: claim.Initial.ID, Routes: routes, Origin: identity.EmptyOrigin()}, []uint64{}
+	for _, m := range claim.Initial.Members {
+		cluster.Members = append(cluster.Members, identity.Info{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs, ClientURLs: m.PeerURLs, Home: home})
+		voters = append(voters, m.ID)
+	}
+	for i, m := range cluster.Members[1:] {
+		standing := &peerapi.Standing{ID: m.ID, HasLeader: true, Voters: voters, Mark: mark, Ends: endsAt(uint64(20 + i))}
+		s.Peers = append(s.Peers, peerapi.Answer{URL: m.PeerURLs[0], Description: peerapi.Description{Cluster: cluster, Standing: standing}})
+		s.Dir.Seen.Value[m.ID] = mark
+	}
+	return s
+}
+
+func condemned(harm datadir.Harm) func(*Situation) {
+	return func(s *Situation) {
+		s.Dir.Record.Verdict = &datadir.Verdict{Harm: harm, OldID: claim.Self.ID, Files: s.Dir.Stamp(), Token: claim.Token}
+	}
+}
+
+func eachPeer(change func(*peerapi.Answer)) func(*Situation) {
+	return func(s *Situation) {
+		for i := range s.Peers {
+			change(&s.Peers[i])
+		}
+	}
+}
+
+// onlyB changes the answer of b, which leaves c without a leader.
+func onlyB(change func(*peerapi.Answer)) func(*Situation) {
+	return func(s *Situation) {
+		s.Peers[0].Standing.HasLeader, s.Peers[1].Standing.HasLeader = false, false
+		change(&s.Peers[0])
+	}
+}
+
+func fails(err error) func(*peerapi.Answer) {
+	return func(a *peerapi.Answer) { *a = peerapi.Answer{URL: a.URL, Err: err} }
+}
+
+func waits(isRolledBack bool) func(*peerapi.Answer) {
+	return func(a *peerapi.Answer) {
+		a.Members, a.Standing.Voters, a.Standing.HasLeader, a.Standing.IsWaiting = nil, nil, false, true
+		if a.Standing.IsRolledBack = isRolledBack; !isRolledBack {
+			a.Standing.Ends = nil
+		}
+	}
+}
+
+func logOf(owner uint64) func(*Situation) {
+	return func(s *Situation) { s.Dir.Log = datadir.SeparateLog{Dir: "/wal", Exists: true, Owner: owner} }
+}
+
+// changes holds the words of the table. They are applied to the healthy situation from left to right.
+var changes = map[string]func(*Situation){
+	"unlocked":   func(s *Situation) { s.IsLocked = false },
+	"unexamined": func(s *Situation) { s.Exam = nil },
+	"unasked":    func(s *Situation) { s.Peers = nil },
+	"refused":    func(s *Situation) { s.Refusal = errors.New("not now") },
+
+	"--force":     func(s *Situation) { s.Force = true },
+	"--join":      func(s *Situation) { s.Join = true },
+	"--auto-join": func(s *Situation) { s.Join, s.AutoJoin = true, true },
+	"--no-repair": func(s *Situation) { s.AutoRepair = false },
+	"--hold":      func(s *Situation) { s.HoldsLayout = true },
+	"--new-token": func(s *Situation) { s.Claim = identity.NewClaim("a", nil, initial, "new") },
+	"--no-prefix": func(s *Situation) {
+		s.RoutesWith = func(p string) string { return strings.ReplaceAll(routes, "/registry", p) }
+	},
+	"--other-dir": func(s *Situation) { s.Dir.Home.Dir = "/typo" },
+
+	"exchanging":   func(s *Situation) { s.Dir.IsExchanging = true },
+	"etcd":         func(s *Situation) { s.Dir.IsConverting = true },
+	"moving":       func(s *Situation) { s.Dir.IsMoving = true },
+	"flat":         func(s *Situation) { s.Dir.CanNest = true },
+	"unreadable":   func(s *Situation) { s.Dir.Obstacle = errRead },
+	"empty":        func(s *Situation) { s.Dir = datadir.Facts{Home: home, Record: s.Dir.Record} },
+	"unmounted":    func(s *Situation) { s.Dir.Home.Mount = "/" },
+	"tmpfs":        func(s *Situation) { s.Dir.Home.IsVolatile = true },
+	"alone":        func(s *Situation) { s.Dir.Peers.Value = nil },
+	"files-of-b":   func(s *Situation) { s.Dir.Identity.MemberID = claim.Initial.Members[1].ID },
+	"own-log":      logOf(claim.Self.ID),
+	"foreign-log":  logOf(7),
+	"unowned-log":  logOf(0),
+	"once-was-7":   func(s *Situation) { s.Dir.Record.FormerIDs = []uint64{7} },
+	"bad-SEEN":     func(s *Situation) { s.Dir.Seen = datadir.File[map[uint64]raftlog.Mark]{Err: errRead} },
+	"bad-ORIGIN":   func(s *Situation) { s.Dir.Origin = datadir.File[identity.Origin]{Err: errRead} },
+	"bad-SYNCED":   func(s *Situation) { s.Dir.Mark = datadir.File[raftlog.Mark]{Err: errRead} },
+	"RECOVER":      func(s *Situation) { s.Dir.Request = present(now) },
+	"later":        func(s *Situation) { s.Now = now.Add(RequestLifetime) },
+	"other-prefix": func(s *Situation) { s.Dir.Identity.Routes = tenants },
+	"restored":     func(s *Situation) { s.Dir.Origin.Value, s.Exam.HasLog = identity.Origin{Revision: 9}, false },
+	"damaged": func(s *Situation) {
+		s.Dir.Damage, s.Exam = errRead, &datadir.Exam{Damage: &datadir.Verdict{Harm: datadir.Damaged}}
+	},
+	"mendable":  func(s *Situation) { s.Exam.Mend, s.Exam.Ends = &raftlog.Mend{}, endsAt(10) },
+	"live-copy": func(s *Situation) { s.Exam.Mend.IsBehind = true },
+	"copied-back": func(s *Situation) {
+		record := s.Dir.Record
+		s.Dir = healthy().Dir
+		s.Dir.Record, s.Dir.Mark.Value.Offset = record, 200
+	},
+
+	"said-damaged":     condemned(datadir.Damaged),
+	"said-emptied":     condemned(datadir.Emptied),
+	"said-rolled-back": condemned(datadir.RolledBack),
+	"said-diverged":    condemned(datadir.Diverged),
+	"said-salvaging":   condemned(datadir.Salvaging),
+	"unstamped":        func(s *Situation) { s.Dir.Record.Verdict.Files, s.Dir.Record.Verdict.Token = nil, "" },
+	"with-writes":      func(s *Situation) { s.Dir.Record.Verdict.HasStrayWrites = true },
+	"replacing":        func(s *Situation) { s.Dir.Record.NewID = 9 },
+	"rejoined":         func(s *Situation) { s.Dir.Identity.MemberID = 9 },
+	"resumed":          func(s *Situation) { s.Dir.Record.Floor = endsAt(21) },
+	"thrice":           func(s *Situation) { s.Dir.Record.Repairs = []time.Time{now, now, now} },
+
+	"electing":          onlyB(func(*peerapi.Answer) {}),
+	"b-down":            onlyB(fails(peer.ErrNotSent)),
+	"b-bad-certificate": onlyB(fails(errors.Join(peer.ErrNotSent, peer.ErrCertificate))),
+	"b-emptied":         onlyB(waits(false)),
+	"b-rolled-back":     onlyB(waits(true)),
+	"c-reborn":          func(s *Situation) { s.Peers[1].Standing.Mark.Born++ },
+	"all-down":          eachPeer(fails(peer.ErrNotSent)),
+	"all-rolled-back":   eachPeer(waits(true)),
+	"all-older-release": eachPeer(func(a *peerapi.Answer) { a.Standing, a.Members[0].Home = nil, identity.Home{} }),
+	"all-behind":        eachPeer(func(a *peerapi.Answer) { a.Standing.Mark.Offset-- }),
+	"all-restored":      eachPeer(func(a *peerapi.Answer) { a.Origin = identity.Origin{Revision: 9} }),
+	"all-other-IDs":     eachPeer(func(a *peerapi.Answer) { a.ClusterID, a.Members[0].ID = 5, 6 }),
+	"all-other-prefix":  eachPeer(func(a *peerapi.Answer) { a.Routes = tenants }),
+	"never-served":      eachPeer(func(a *peerapi.Answer) { a.Members[0].ClientURLs = nil }),
+	"unlisted":          eachPeer(func(a *peerapi.Answer) { a.Members = a.Members[1:] }),
+}
+
+func situationOf(words string) Situation {
+	s := healthy()
+	for word := range strings.FieldsSeq(words) {
+		changes[word](&s)
+	}
+	return s
+}
+
+func TestNext(t *testing.T) {
+	for _, row := range []struct {
+		situation string
+		want      Action
+		// detail is a part of the reason, or "forced", or "stray" for files that are kept for good.
+		detail string
+	}{
+		{"", Open, ""},
+		{"unlocked", Lock, ""},
+		{"unexamined", Examine, ""},
+		{"exchanging unreadable etcd", Exchange, ""},
+		{"moving --hold unreadable", Nest, ""},
+		{"flat", Nest, ""},
+		{"flat --hold", Open, ""},
+		{"etcd unlocked", Convert, ""},
+		{"etcd unreadable unlocked", Refuse, "input/output"},
+		{"other-prefix --no-prefix", Restart, ""},
+		{"restored unasked", Ask, ""},
+		{"restored", Open, ""},
+		{"restored all-restored", Refuse, "was restored, so it cannot rejoin"},
+
+		{"own-log", Open, ""},
+		{"foreign-log unlocked", Refuse, "holds the raft log of member 7"},
+		{"foreign-log once-was-7 damaged", Replace, ""},
+		{"unowned-log", Open, ""},
+		{"unowned-log damaged", Refuse, "an unknown member"},
+		{"empty damaged foreign-log", Refuse, "holds the raft log of member 7"},
+		{"empty damaged own-log", Replace, "stray"},
+		{"empty damaged own-log --other-dir", Refuse, "check --data-dir"},
+		{"damaged files-of-b", Refuse, "belongs to member b"},
+
+		{"empty unasked", Ask, ""},
+		{"empty all-down", Initialize, ""},
+		{"empty never-served", Initialize, ""},
+		{"empty never-served all-restored", Initialize, ""},
+		{"empty --new-token", Initialize, ""},
+		{"empty --new-token all-restored all-other-prefix", Initialize, ""},
+		{"empty all-restored all-other-IDs", Condemn, ""},
+		{"empty --force", Refuse, "--force-new-cluster"},
+		{"empty unlisted", Refuse, "etcdctl member add a"},
+		{"empty --join never-served", Initialize, ""},
+		{"empty --join never-served all-other-prefix", Refuse, "--etcd-prefix"},
+		{"empty --join never-served all-other-prefix --no-prefix", Initialize, ""},
+		{"empty --join all-down", Refuse, "cannot reach"},
+		{"empty --auto-join all-down", Wait, "start the other members"},
+		{"empty --auto-join unlisted", Replace, ""},
+
+		{"empty", Condemn, ""},
+		{"empty --other-dir", Refuse, "check --data-dir"},
+		{"empty --other-dir all-older-release", Condemn, ""},
+		{"empty unmounted", Refuse, "mount it"},
+		{"empty tmpfs", Refuse, "mount it"},
+		{"empty said-emptied", Replace, ""},
+		{"empty said-emptied refused", Wait, "not now"},
+		{"empty said-emptied refused electing", Wait, "not now"},
+		{"empty said-emptied refused b-down", Wait, "start the other members"},
+		{"empty said-emptied refused b-emptied", Wait, "--force-new-cluster"},
+		{"empty said-emptied all-down", Wait, "no other member answers"},
+		{"empty said-emptied --no-repair", Refuse, "--auto-repair"},
+		{"empty said-emptied --no-repair --join never-served", Initialize, ""},
+		{"empty said-emptied --new-token", Clear, ""},
+		{"empty said-emptied copied-back", Open, ""},
+		{"said-emptied with-writes --new-token all-down", Wait, "no other member answers"},
+		{"said-emptied with-writes --force", Open, "forced"},
+
+		{"said-damaged unexamined", Examine, ""},
+		{"said-damaged", Acquit, ""},
+		{"said-damaged replacing", Replace, ""},
+		{"said-damaged replacing rejoined", Open, ""},
+		{"damaged unasked", Ask, ""},
+		{"damaged", Replace, ""},
+		{"damaged --other-dir", Replace, ""},
+		{"damaged bad-SEEN", Replace, "stray"},
+		{"damaged bad-ORIGIN", Replace, "stray"},
+		{"damaged bad-SEEN never-served", Wait, "the last copy"},
+		{"damaged all-behind", Condemn, ""},
+		{"damaged thrice", Refuse, "the disk is probably failing"},
+		{"damaged alone", Refuse, "salvage --in-place /var/lib/etcd/data"},
+		{"damaged --force", Refuse, "salvage"},
+		{"damaged mendable", Replace, ""},
+		{"damaged mendable b-down", Mend, ""},
+		{"damaged mendable alone", Mend, ""},
+		{"damaged mendable alone --no-repair", Refuse, "salvage"},
+		{"damaged mendable live-copy alone", Mend, ""},
+		{"damaged mendable live-copy b-down refused", Wait, "start the other members"},
+		{"damaged mendable live-copy all-rolled-back", Resume, ""},
+
+		{"said-rolled-back", Replace, ""},
+		{"said-rolled-back electing", Replace, ""},
+		{"said-rolled-back unstamped", Condemn, ""},
+		{"said-rolled-back bad-SYNCED", Replace, ""},
+		{"said-rolled-back copied-back", Open, ""},
+		{"said-rolled-back --force", Open, "forced"},
+		{"said-rolled-back b-rolled-back", Resume, ""},
+		{"said-rolled-back all-rolled-back", Resume, ""},
+		{"said-rolled-back resumed", Open, ""},
+		{"said-rolled-back refused b-down", Wait, "start the other members"},
+		{"said-rolled-back refused b-emptied", Wait, "--force-new-cluster"},
+		{"said-rolled-back refused b-rolled-back c-reborn", Wait, "--force-new-cluster"},
+		{"said-rolled-back refused b-rolled-back bad-SEEN", Wait, "--force-new-cluster"},
+		{"said-rolled-back refused b-rolled-back all-restored", Wait, "--force-new-cluster"},
+
+		{"said-diverged", Refuse, "--force-new-cluster"},
+		{"said-diverged copied-back", Open, ""},
+		{"said-diverged empty", Condemn, ""},
+		{"said-salvaging --force", Refuse, "run it again"},
+		{"said-salvaging unstamped empty all-down", Refuse, "run it again"},
+
+		{"RECOVER unasked", Ask, ""},
+		{"RECOVER", DropRequest, "has a leader"},
+		{"RECOVER b-down", DropRequest, "can elect a leader"},
+		{"RECOVER all-older-release", DropRequest, "does not say"},
+		{"RECOVER said-rolled-back b-bad-certificate", DropRequest, "does not say"},
+		{"RECOVER all-down", Open, "forced"},
+		{"RECOVER all-down later", DropRequest, "expired"},
+	} {
+		t.Run(row.situation, func(t *testing.T) {
+			s := situationOf(row.situation)
+			step := Next(s)
+			require.Equal(t, row.want, step.Action, "%v", step.Reason)
+			require.Equal(t, row.detail == "forced", step.IsForced)
+			require.Equal(t, row.detail == "stray", step.Action == Replace && step.Verdict.HasStrayWrites)
+			if step.Reason != nil {
+				require.ErrorContains(t, step.Reason, row.detail)
+				require.Equal(t, row.detail == "--force-new-cluster", strings.Contains(step.Reason.Error(), "--force-new-cluster"))
+			}
+			if step.Action == Initialize {
+				require.Equal(t, s.Join || row.situation == "empty never-served all-restored", step.Identity.Joined)
+			}
+			if step.Action == Resume {
+				require.Equal(t, endsAt(21), step.Floor)
+			}
+			require.Equal(t, situationOf(row.situation).Dir, s.Dir, "Next has changed its argument")
+		})
+	}
+}
+
+// A member of a restored cluster stops a young store only if both have the same token.
+func TestJudgeLeftover(t *testing.T) {
+	for situation, stops := range map[string]bool{
+		"all-restored all-other-IDs": true, "all-restored all-other-IDs --new-token": false, "all-restored all-other-IDs all-older-release": false,
+	} {
+		s := situationOf(situation)
+		own := Store{Claim: s.Claim, Identity: s.Dir.Identity, Origin: identity.EmptyOrigin(), HasWrites: true}
+		require.Equal(t, stops, Judge(own, peerapi.Summons{Cluster: s.Peers[0].Cluster}) != nil, situation)
+	}
+}
+
+func TestCheckAbsent(t *testing.T) {
+	for situation, waits := range map[string]bool{
+		"b-down": true, "b-emptied": true, "b-emptied --new-token": false, "b-emptied restored": false, "b-bad-certificate": false,
+	} {
+		s := situationOf(situation)
+		require.Equal(t, waits, CheckAbsent(Store{Claim: s.Claim, Origin: s.Dir.Origin.Value}, s.Peers[0], false) != nil, situation)
+	}
+}

@@ -1,0 +1,163 @@
+package member
+
+import (
+	"context"
+	"net"
+	"net/url"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/internal/bootstrap"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
+	"github.com/pebbledash/pebbledash/storage/internal/guard"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+)
+
+// The program and other importers reach the packages below storage/internal through these names.
+
+// Identity is [identity.Identity].
+type Identity = identity.Identity
+
+// Info is [identity.Info].
+type Info = identity.Info
+
+// InitialMember is [identity.InitialMember].
+type InitialMember = identity.InitialMember
+
+// InitialCluster is [identity.InitialCluster].
+type InitialCluster = identity.InitialCluster
+
+// Resolver is [identity.Resolver].
+type Resolver = identity.Resolver
+
+// DataDir is [datadir.Dir].
+type DataDir = datadir.Dir
+
+// DataDirConfig is [datadir.Config].
+type DataDirConfig = datadir.Config
+
+// DamageError is [datadir.DamageError].
+type DamageError = datadir.DamageError
+
+// RepairStep is [peerapi.RepairStep].
+type RepairStep = peerapi.RepairStep
+
+// RepairStatus is [peerapi.RepairStatus].
+type RepairStatus = peerapi.RepairStatus
+
+// RestoreConfig is [bootstrap.RestoreConfig].
+type RestoreConfig = bootstrap.RestoreConfig
+
+// RestoreResult is [bootstrap.RestoreResult].
+type RestoreResult = bootstrap.RestoreResult
+
+// BackupFiles is [bootstrap.BackupFiles].
+type BackupFiles = bootstrap.BackupFiles
+
+// The names and modes in --data-dir.
+const (
+	FolderName   = datadir.FolderName
+	FixturesName = datadir.FixturesName
+	RequestName  = datadir.RequestName
+	OthersMode   = datadir.OthersMode
+)
+
+// The steps of a repair.
+const (
+	NoRepair       = peerapi.NoRepair
+	RepairChecking = peerapi.RepairChecking
+	RepairWaiting  = peerapi.RepairWaiting
+	RepairCopying  = peerapi.RepairCopying
+)
+
+var (
+	// ErrLocked means that another process has the data directory open.
+	ErrLocked = datadir.ErrLocked
+	// ErrReplaced means that another directory has taken the place of the open one.
+	ErrReplaced = datadir.ErrReplaced
+	// ErrRestart asks for a new process, which goes on with a repair or a conversion.
+	ErrRestart = bootstrap.ErrRestart
+)
+
+// ClusterID calls [identity.ClusterID].
+func ClusterID(members []uint64) uint64 { return identity.ClusterID(members) }
+
+// FormatID calls [identity.FormatID].
+func FormatID(id uint64) string { return identity.FormatID(id) }
+
+// FormatPeerURLs calls [identity.FormatPeerURLs].
+func FormatPeerURLs(name string, urls []string) string { return identity.FormatPeerURLs(name, urls) }
+
+// ParseInitialCluster calls [identity.ParseInitialCluster].
+func ParseInitialCluster(value, token string) (InitialCluster, error) {
+	return identity.ParseInitialCluster(value, token)
+}
+
+// ParseURL calls [identity.ParseURL].
+func ParseURL(s string) (*url.URL, error) { return identity.ParseURL(s) }
+
+// ParseURLs calls [identity.ParseURLs].
+func ParseURLs(urls []string) ([]string, error) { return identity.ParseURLs(urls) }
+
+// ResolveTCP calls [identity.ResolveTCP].
+func ResolveTCP(ctx context.Context, hostPort string) (string, error) {
+	return identity.ResolveTCP(ctx, hostPort)
+}
+
+// ResolveTCPWith calls [identity.ResolveTCPWith].
+func ResolveTCPWith(ctx context.Context, resolver *net.Resolver, hostPort string) (string, error) {
+	return identity.ResolveTCPWith(ctx, resolver, hostPort)
+}
+
+// OpenDataDir calls [datadir.Open].
+func OpenDataDir(cfg DataDirConfig) (*DataDir, error) { return datadir.Open(cfg) }
+
+// OpenForInspection calls [datadir.OpenForInspection].
+func OpenForInspection(cfg DataDirConfig) (*DataDir, error) { return datadir.OpenForInspection(cfg) }
+
+// OpenForSalvage calls [datadir.OpenForSalvage].
+func OpenForSalvage(cfg DataDirConfig) (*DataDir, error) { return datadir.OpenForSalvage(cfg) }
+
+// FilesDir calls [datadir.FilesDir].
+func FilesDir(dataDir string) string { return datadir.FilesDir(engine.OSFS(), dataDir) }
+
+// HoldsEtcd calls [datadir.HoldsEtcd].
+func HoldsEtcd(dataDir string) bool { return datadir.HoldsEtcd(engine.OSFS(), dataDir) }
+
+// CheckOneStore calls [datadir.CheckOneStore].
+func CheckOneStore(dataDir string) error { return datadir.CheckOneStore(engine.OSFS(), dataDir) }
+
+// Nest calls [datadir.Nest].
+func Nest(fsys engine.FS, dataDir string) error {
+	return datadir.Nest(DataDirConfig{DataDir: dataDir, FS: fsys})
+}
+
+// MakePrivate calls [datadir.MakePrivate].
+func MakePrivate(dir string) error { return datadir.MakePrivate(dir) }
+
+// Restore calls [bootstrap.Restore].
+func Restore(ctx context.Context, cfg RestoreConfig) (RestoreResult, error) {
+	return bootstrap.Restore(ctx, cfg)
+}
+
+// RegisterRepairStep calls [guard.RegisterRepairStep].
+func RegisterRepairStep(reg prometheus.Registerer, status func() RepairStatus) {
+	guard.RegisterRepairStep(reg, status)
+}
+
+// HoldsMember reports whether --data-dir belongs to a member, even a damaged one or one of etcd. If not, it returns an
+// error unless a new member could use the directory. A missing directory is fine.
+func HoldsMember(dataDir string) (bool, error) {
+	facts := datadir.Survey(DataDirConfig{DataDir: dataDir})
+	if facts.IsUsed() || facts.HasStarted && facts.Obstacle != nil {
+		return true, nil
+	}
+	return false, facts.Obstacle
+}
+
+// HasVerdict reports whether the directory of a member's files records that the member cannot run on them.
+func HasVerdict(dir string) bool {
+	return new(datadir.Survey(DataDirConfig{Dir: dir})).Verdict() != nil
+}
