@@ -93,7 +93,7 @@ test-race:
 peers:
 	benchmarks/peers/build.sh etcd-all released-all
 conformance: build peers
-	$(TEST) -count=1 -p 3 -timeout 30m $(E2E)/{snapshot,faults,operations,backups,outage,cluster,...} ./benchmarks/...
+	$(TEST) -count=1 -p 3 -timeout 30m $(E2E)/{mishaps,snapshot,faults,operations,backups,outage,cluster,...} ./benchmarks/...
 test-modules: manifests console
 	cd manifests/packages && go test -vet=off $(TESTFLAGS) -count=1
 	cd gateway/internal/transport/http2 && $(TEST) -count=1
@@ -170,6 +170,8 @@ damage:
 	for part in TestDamageMatrix/,{bit,zeros,truncated,missing,older,EIO},{stopped,killed,running}, TestPowerCutAtEachStepOfRepair; do \
 		$(SUITE) ./storage/member -parallel 4 -run $$part -all-cells; \
 	done
+mishaps: build peers
+	$(SUITE) $(E2E)/mishaps -parallel 6 -run TestSequences -sequences $(or $(SEQUENCES),200)
 mutants:
 	storage/group/mutants.sh
 fuzz:

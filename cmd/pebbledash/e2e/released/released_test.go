@@ -148,13 +148,16 @@ var operatorPages = []string{
 var releases = map[string]release{
 	"released":   {methods: []map[string]string{firstMethods}},
 	"released-2": {methods: []map[string]string{firstMethods, laterMethods}, operatorPages: operatorPages},
-	"released-3": {
-		methods: []map[string]string{
-			firstMethods, laterMethods, {"pebbledash.backup.v1.Backup": "Changes", "pebbledash.search.v1.Search": "Find"},
-		},
-		operatorPages: append([]string{"/console/find"}, operatorPages...),
-	},
+	"released-3": {methods: []map[string]string{firstMethods, laterMethods, thirdMethods}, operatorPages: thirdPages},
+	"released-4": {methods: []map[string]string{firstMethods, laterMethods, thirdMethods, fourthMethods}, operatorPages: thirdPages},
 }
+
+// The additions of the third and the fourth release, commits 5972a1f and a36191b.
+var (
+	thirdMethods  = map[string]string{"pebbledash.backup.v1.Backup": "Changes", "pebbledash.search.v1.Search": "Find"}
+	thirdPages    = append([]string{"/console/find"}, operatorPages...)
+	fourthMethods = map[string]string{"pebbledash.history.v1.ControlPlanes": "List", "pebbledash.history.v1.Purge": "Start Progress"}
+)
 
 // newDefaults holds the flag defaults that differ from those of earlier releases. These changes affect only memory use.
 var newDefaults = map[string]string{"memtable-mib": "8"}

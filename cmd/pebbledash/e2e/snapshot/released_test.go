@@ -22,13 +22,13 @@ func TestReleasedData(t *testing.T) {
 		t.Skip("starts fourteen members")
 	}
 	b := findBinaries(t)
-	server.EachRelease(t, func(t *testing.T, _ string, old *server.Binary) {
+	server.EachRelease(t, func(t *testing.T, name string, old *server.Binary) {
 		t.Helper()
-		testReleasedData(t, b, old.Path)
+		testReleasedData(t, b, old.Path, name == "released-4")
 	})
 }
 
-func testReleasedData(t *testing.T, b binaries, old string) {
+func testReleasedData(t *testing.T, b binaries, old string, readsOurBackups bool) {
 	t.Helper()
 	folder, one := t.TempDir(), newMemberURLs(t, 1)
 	dir := func(name string) string { return filepath.Join(folder, name) }
@@ -64,6 +64,10 @@ func testReleasedData(t *testing.T, b binaries, old string) {
 
 	restore(t, old, dir("new.db"), dir("snapshot-of-new"), one, 0)
 	checkData(old, "snapshot-of-new", func() {})
+	if readsOurBackups {
+		run(t, old, "backup", "verify", "--repository="+dir("repository"))
+		return
+	}
 	require.Contains(t, runExpectingFailure(t, old, "backup", "verify", "--repository="+dir("repository")), "format 3")
 }
 
