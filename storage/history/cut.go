@@ -2,7 +2,6 @@ package history
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // The history is divided into ten-minute periods, called slots. It normally frees space by deleting a whole slot, which
@@ -37,10 +35,6 @@ type cut struct {
 	targetBytes int64
 	// isFair is set if the cut applies to the largest control planes in all slots (see [Store.cutLargest]).
 	isFair bool
-	// root, if set, restricts the cut to one control plane.
-	root string
-	// fraction, if set, is the part of the selected data to delete. It takes the place of targetBytes.
-	fraction float64
 }
 
 const allClasses = -1
@@ -53,13 +47,6 @@ func (c *cut) bounds(st *Store) (all []engine.Range) {
 			continue
 		}
 		lower, upper := st.rangeBounds(c.slot, at)
-		if c.root != "" {
-			lower = slices.MaxFunc([][]byte{lower, c.slot.versionsKey(nil, []byte(c.root))}, engine.Compare)
-			upper = slices.MinFunc([][]byte{upper, c.slot.versionsKey(nil, []byte(route.PathEnd(c.root)))}, engine.Compare)
-			if engine.Compare(lower, upper) >= 0 {
-				continue
-			}
-		}
 		if n := len(all); n > 0 && bytes.Equal(all[n-1].Upper, lower) && p.section == st.trimRanges[at-1].section {
 			all[n-1].Upper = upper
 		} else {
@@ -105,18 +92,10 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 		err := st.finishCut(ctx, all)
 		return err == nil, err
 	}
-	rev := histogram.cutRevision(cmp.Or(c.fraction, 1-float64(c.targetBytes)/float64(max(disk, 1))))
-	if rev > st.cfg.Closed() {
-		st.awaitedRev = rev
-		return false, errBehind
-	}
-	since, err := st.latestTimeUpTo(rev)
-	if err != nil || rev == 0 || since.IsZero() {
+	rev := histogram.cutRevision(1 - float64(c.targetBytes)/float64(max(disk, 1)))
+	since, err := st.startAfterCut(c.slot, rev)
+	if err != nil || since.IsZero() {
 		return false, err
-	}
-	// The cut deletes only from this slot, so the history after the slot stays complete.
-	if end := (c.slot + 1).begin(); since.After(end) {
-		since = end
 	}
 	if err := st.noteCut(c, rev, since); err != nil {
 		return false, err
@@ -127,12 +106,30 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	}()
 	st.lastCutFinished = false
 	for _, r := range all {
-		if err := st.deleteReplaced(ctx, r, rev); err != nil {
+		if err := st.deleteReplaced(ctx, r, func(*replacedRow) int64 { return rev }); err != nil {
 			return false, err
 		}
 	}
 	err = st.finishCut(ctx, all)
 	return err == nil, err
+}
+
+// startAfterCut returns the time from which the history is complete once a slot is cut at rev. It returns the zero time
+// if such a cut is not possible.
+func (st *Store) startAfterCut(s slot, rev int64) (time.Time, error) {
+	if rev > st.cfg.Closed() {
+		st.awaitedRev = rev
+		return time.Time{}, errBehind
+	}
+	since, err := st.latestTimeUpTo(rev)
+	if err != nil || rev == 0 {
+		return time.Time{}, err
+	}
+	// The cut deletes only from this slot, so the history after the slot stays complete.
+	if end := (s + 1).begin(); since.After(end) {
+		return end, nil
+	}
+	return since, nil
 }
 
 // finishCut frees the disk space of the deleted rows in the given ranges, by an LSM compaction.
@@ -153,15 +150,13 @@ func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return st.do(func() error {
 		st.writeMu.Lock()
 		defer st.writeMu.Unlock()
-		if c.root != "" {
-			return st.noteMissingInPlanes(c.slot, revTime, c.class, c.root)
-		}
 		return st.noteMissing(c.slot, revTime, func(class int) bool { return c.class < 0 || class == c.class }, rev)
 	})
 }
 
-// deleteReplaced deletes the versions in the given row range that were overwritten or deleted at or before rev.
-func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) error {
+// deleteReplaced deletes the versions in the given row range that were overwritten or deleted at or before a
+// cutoff revision. All versions of a key must have the same cutoff.
+func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, cutoffOf func(*replacedRow) int64) error {
 	var keys [][]byte
 	var newest replacedRow
 	deleteAll := func(keys [][]byte) error {
@@ -190,7 +185,7 @@ func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64)
 		})
 	}
 	err := st.forEachRow(ctx, in, func(row *replacedRow) error {
-		if row.replacedBy > rev {
+		if row.replacedBy > cutoffOf(row) {
 			return nil
 		}
 		// Delete each key's newest row last, because it may be a tombstone. If we removed the tombstone first and then

@@ -51,6 +51,9 @@ func (st *Store) isShared() bool { return st.classes.planes.Count() > 1 }
 //
 // REQUIRES: st.trimMu is held.
 func (st *Store) cutLargest(ctx context.Context, class int, targetBytes int64) (ok bool, err error) {
+	if st.awaitedRev > st.cfg.Closed() {
+		return false, errBehind
+	}
 	st.mu.Lock()
 	slots := st.cachedSlots
 	st.mu.Unlock()
@@ -72,22 +75,22 @@ func (st *Store) cutLargest(ctx context.Context, class int, targetBytes int64) (
 	}
 	share := fairShare(slices.Sorted(maps.Values(held)), float64(targetBytes)/float64(max(disk, 1)))
 	for _, s := range slots {
-		dropped := map[string]bool{}
+		dropped, fractions := map[string]time.Time{}, map[string]float64{}
 		for root, bytes := range sizes[s] {
-			excess, isCut := held[root]-share, false
+			excess := held[root] - share
 			if excess <= 0 {
 				continue
 			}
-			if excess < bytes && isLarge(bytes, share) && root != noPlane {
-				if isCut, err = st.cut(ctx, &cut{slot: s, class: class, root: root, fraction: float64(excess) / float64(bytes)}); err != nil {
-					return false, err
-				}
+			if excess < bytes && isLarge(bytes, share) {
+				fractions[root] = float64(excess) / float64(bytes)
 			}
-			if !isCut {
-				dropped[root] = true
-			}
-			ok, held[root] = true, held[root]-bytes
+			ok, held[root], dropped[root] = true, held[root]-bytes, (s + 1).begin()
 		}
+		cutoffs, err := st.cutPlanes(ctx, &cut{slot: s, class: class}, roots, fractions)
+		if err != nil {
+			return false, err
+		}
+		maps.DeleteFunc(dropped, func(root string, _ time.Time) bool { return cutoffs[root] > 0 })
 		if err := st.dropPlanes(ctx, s, class, roots, dropped); err != nil {
 			return false, err
 		}
@@ -149,20 +152,74 @@ func (st *Store) measureSlot(ctx context.Context, s slot, roots planeRoots) (*sl
 	return sizes, nil
 }
 
-// dropPlanes deletes all versions of a class and of some control planes from a slot.
-func (st *Store) dropPlanes(ctx context.Context, s slot, class int, roots planeRoots, dropped map[string]bool) error {
+// cutPlanes deletes the oldest fraction of some control planes' versions in c's slot and class. It treats them all in one
+// pass, because each pass ends with an LSM compaction. It returns the cutoff revisions of those that it could cut.
+func (st *Store) cutPlanes(ctx context.Context, c *cut, roots planeRoots, fractions map[string]float64) (map[string]int64, error) {
+	if len(fractions) == 0 {
+		return nil, nil
+	}
+	ranges := c.bounds(st)
+	if disk, err := st.estimate(ranges); err != nil || !st.hasSpace(uint64(disk)) {
+		return nil, err
+	}
+	histograms := map[string]*sizeHistogram{}
+	for root := range fractions {
+		histograms[root] = &sizeHistogram{buckets: map[int64]int64{}}
+	}
+	rootOf := func(row *replacedRow) string {
+		key, _ := row.userKey() // forEachRow has checked it.
+		return roots.of(key)
+	}
+	for _, r := range ranges {
+		err := st.forEachRow(ctx, r, func(row *replacedRow) error {
+			if h := histograms[rootOf(row)]; h != nil {
+				h.add(row.replacedBy, row.size)
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	cutoffs, starts := map[string]int64{}, map[string]time.Time{}
+	for root, h := range histograms {
+		rev := h.cutRevision(fractions[root])
+		if since, err := st.startAfterCut(c.slot, rev); err != nil {
+			return nil, err
+		} else if !since.IsZero() {
+			cutoffs[root], starts[root] = rev, since
+		}
+	}
+	err := st.do(func() error {
+		st.writeMu.Lock()
+		defer st.writeMu.Unlock()
+		return st.noteMissingInPlanes(c.slot, c.class, starts)
+	})
+	if err != nil || len(cutoffs) == 0 {
+		return nil, err
+	}
+	for _, r := range ranges {
+		if err := st.deleteReplaced(ctx, r, func(row *replacedRow) int64 { return cutoffs[rootOf(row)] }); err != nil {
+			return nil, err
+		}
+	}
+	return cutoffs, st.finishCut(ctx, ranges)
+}
+
+// dropPlanes deletes all versions of a class and of some control planes from a slot. The map has their new start times.
+func (st *Store) dropPlanes(ctx context.Context, s slot, class int, roots planeRoots, dropped map[string]time.Time) error {
 	if len(dropped) == 0 {
 		return nil
 	}
 	return st.do(func() error {
 		st.writeMu.Lock()
 		defer st.writeMu.Unlock()
-		if err := st.noteMissingInPlanes(s, (s + 1).begin(), class, slices.Collect(maps.Keys(dropped))...); err != nil {
+		if err := st.noteMissingInPlanes(s, class, dropped); err != nil {
 			return err
 		}
 		lower, upper := s.bounds()
 		err := st.rewriteLocked(ctx, engine.Range{Lower: lower, Upper: upper}, func(v *mvcc.Version, row []byte) ([]byte, bool) {
-			return row, !dropped[roots.of(v.Key)] || class != allClasses && st.classes.of(v.Key) != class
+			return row, dropped[roots.of(v.Key)].IsZero() || class != allClasses && st.classes.of(v.Key) != class
 		})
 		if err != nil {
 			return err

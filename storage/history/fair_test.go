@@ -17,7 +17,7 @@ import (
 func TestTrimsTakeFromLargestPlanes(t *testing.T) {
 	const maxBytes = 400 << 10
 	first := seeds.First()
-	for seed := first; seed < first+4; seed++ {
+	for seed := first; seed < first+2; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Logf("PEBBLEDASH_SEED=%d go test ./storage/history -run TestTrimsTakeFromLargestPlanes/^%[1]d$", seed)
 			h, folders := newTimeline(seed), []string{"/a/pods/", "/z/pods/", "/quiet/pods/"}

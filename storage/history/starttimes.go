@@ -142,12 +142,12 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 // keeps the size statistics, which all control planes share.
 //
 // REQUIRES: st.writeMu is held.
-func (st *Store) noteMissingInPlanes(s slot, until time.Time, class int, roots ...string) error {
+func (st *Store) noteMissingInPlanes(s slot, class int, untilByRoot map[string]time.Time) error {
 	delete(st.slotSizes, s)
 	batch := st.db.NewBatch()
 	defer func() { _ = batch.Close() }()
 	c := st.classes.all[max(class, 0)]
-	for _, prefix := range roots {
+	for prefix, until := range untilByRoot {
 		if c.name != "" && prefix != noPlane {
 			prefix += c.name + "/"
 		}
