@@ -14,7 +14,11 @@ func atFlag(revision int64) string { return "--at=" + strconv.FormatInt(revision
 
 // command returns a "pebbledash history" command line, quoted for a shell.
 func (c *console) command(name string, args ...string) string {
-	return terminal.ShellCommand("pebbledash history "+name, c.withPrefix(args...)...)
+	// The command refuses a key outside of its --etcd-prefix.
+	if !slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "/") && !strings.HasPrefix(arg, c.prefix.Root()) }) {
+		args = c.withPrefix(args...)
+	}
+	return terminal.ShellCommand("pebbledash history "+name, args...)
 }
 
 // withPrefix adds --etcd-prefix to a command's arguments, unless the prefix is the default.

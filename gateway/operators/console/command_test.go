@@ -24,3 +24,9 @@ func TestCommand(t *testing.T) {
 		require.Equal(t, "history|apply|"+key+"|--at=7|", string(out))
 	}
 }
+
+func TestCommandOmitsPrefixOfOtherKeys(t *testing.T) {
+	c := &console{prefix: "/a"}
+	require.Equal(t, "pebbledash history versions /a/k --etcd-prefix=/a", c.commandFor("/a/k", "versions"))
+	require.Equal(t, "pebbledash history versions /b/k", c.commandFor("/b/k", "versions"))
+}

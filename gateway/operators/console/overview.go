@@ -24,6 +24,8 @@ type overview struct {
 	State     state
 	// Plane is the chosen control plane, if it has a quota or shares the store.
 	Plane *planeRow
+	// IsTenant is set if the user is no administrator, and Plane has a quota. The store's quota would then mislead.
+	IsTenant bool
 }
 
 // Percent returns the percentage of the quota that is in use.
@@ -102,7 +104,7 @@ func (c *console) loadPlane(r *http.Request, o *overview) error {
 			break
 		}
 		o.State.PlaneQuota = fmt.Sprintf("%v of %s", p.Percent(), bytesize.Binary(p.QuotaBytes))
-		if p.Percent() >= 80 && users.Admin(callerOf(r)) != nil {
+		if o.IsTenant = users.Admin(callerOf(r)) != nil; o.IsTenant && p.Percent() >= 80 {
 			others := slices.DeleteFunc(o.State.Health, func(f finding) bool { return f.Level == "good" || f.Advice == adminOnlyAdvice })
 			o.State.Health = append([]finding{{
 				string(checkup.Warn), fmt.Sprintf("%s has used %v of its quota.", p.Prefix, p.Percent()),

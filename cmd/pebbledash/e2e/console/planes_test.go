@@ -104,7 +104,7 @@ func TestTenant(t *testing.T) {
 		{"Control plane /team-a", "Quota used"},
 	} {
 		b.click(page[0], page[1])
-		b.requireAbsent("team-b", "neighbour")
+		b.requireAbsent("team-b", "neighbour", "of 2.0 GiB")
 		b.checkPage(fmt.Sprint("tenant-", i))
 	}
 
