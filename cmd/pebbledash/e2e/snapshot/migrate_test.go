@@ -356,7 +356,10 @@ func TestMigrationIsRefused(t *testing.T) {
 	waitForRevision(t, dst, 2)
 	refused("a migration from "+one[0].client, "--from="+other[0].client, "--to="+to[0].client, "--work-dir="+t.TempDir())
 
-	out, err := m.try("abort", "--to="+to[0].client)
+	out, err := m.try("abort", "--dry-run", "--to="+to[0].client)
+	require.NoError(t, err, out)
+	require.Contains(t, out, "would abort the migration from "+one[0].client)
+	out, err = m.try("abort", "--to="+to[0].client)
 	require.NoError(t, err, out)
 	select {
 	case err := <-ended:

@@ -225,9 +225,19 @@ func newMigrateStatus() *cobra.Command {
 }
 
 func newMigrateAbort() *cobra.Command {
-	return newMigrateRequestCommand("abort", "Abort a migration. The new cluster keeps the data copied so far", func(ctx context.Context, to migrate.Endpoint) (string, error) {
-		return "the migration was aborted; empty the new cluster before you start another migration\n" + leftoverHint, migrate.Abort(ctx, to)
+	var dryRun bool
+	cmd := newMigrateRequestCommand("abort", "Abort a migration. The new cluster keeps the data copied so far", func(ctx context.Context, to migrate.Endpoint) (string, error) {
+		if !dryRun {
+			return "the migration was aborted; empty the new cluster before you start another migration\n" + leftoverHint, migrate.Abort(ctx, to)
+		}
+		st, err := migrate.Status(ctx, to)
+		if err == nil && !st.On {
+			err = errors.New("no migration is running")
+		}
+		return fmt.Sprintf("would abort the migration from %s at revision %d", st.GetSource().GetName(), st.GetHeader().GetRevision()), err
 	})
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "Only show the migration that would be aborted.")
+	return cmd
 }
 
 // migrateProgress shows the progress of a migration.

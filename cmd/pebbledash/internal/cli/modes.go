@@ -71,7 +71,7 @@ func commandModes() map[string][]mode {
 		"members recover": {{uses: "dry-run"}},
 		"members shrink":  {{uses: clientFlagNames + "keep timeout settle if-resolves dry-run"}},
 		"migrate":         {{uses: fromFlagNames + toFlagNames}},
-		"migrate abort":   {{uses: toFlagNames}},
+		"migrate abort":   {{uses: toFlagNames + "dry-run"}},
 		"migrate finish":  {{uses: fromFlagNames + toFlagNames + "force"}},
 		"quota set":       {{uses: clientFlagNames + "force"}},
 		"quota unset":     {{uses: clientFlagNames}},
