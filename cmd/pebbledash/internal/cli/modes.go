@@ -75,7 +75,7 @@ func commandModes() map[string][]mode {
 		"migrate finish":  {{uses: fromFlagNames + toFlagNames + "force"}},
 		"quota set":       {{uses: clientFlagNames + "force"}},
 		"quota unset":     {{uses: clientFlagNames}},
-		"revert":          {{uses: "wal-dir"}},
+		"revert":          {{uses: "wal-dir dry-run"}},
 		"salvage": {
 			{when: "in-place", uses: "in-place wal-dir force-new-cluster"},
 			{uses: "in-place", refuses: "wal-dir force-new-cluster"},
