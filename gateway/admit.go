@@ -18,15 +18,26 @@ import (
 // admitter applies admission control to calls that have their own goroutine.
 type admitter struct {
 	*serviceBase
-	tracer   *tracer
-	refusals *refusalLog
-	codec    *codec
-	stalls   *stallMonitor
+	tracer *tracer
+	codec  *codec
+	stalls *stallMonitor
 }
 
-// admit acquires seats for a unary call, and then runs the handler. The seats are released when the handler returns,
+// admit runs a unary call when it has its seats and its memory. The call keeps the memory until the answer is sent.
+func (a *admitter) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (resp any, err error) {
+	c := a.newClaim(ctx, copiesOf(ctx, req))
+	err = errInternal // A panic must close the claim too.
+	defer func() { resp, err = c.closeWhenSent(a.codec, resp, err) }()
+	err = c.run(func() (err error) {
+		resp, err = a.runSeated(c, method, req, handler)
+		return err
+	})
+	return resp, err
+}
+
+// runSeated acquires seats for a unary call, and then runs the handler. The seats are released when the handler returns,
 // except that a wide list keeps its seats until the answer is sent.
-func (a *admitter) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
+func (a *admitter) runSeated(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
 	if a.cfg.Admission == nil {
 		return handler(ctx, req)
 	}
@@ -78,17 +89,17 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	list, ok := req.(*pb.RangeRequest)
 	mayBeLong := ok && mayBeLong(list) && transport.CanSendLong(ctx)
 	if mayBeLong {
-		ctx = evaluate.WithMaxAnswer(ctx, maxInMemoryBytes)
+		ctx = evaluate.WithMaxAnswer(ctx, inMemoryLimit(list))
 	}
 	// Try to build the answer in memory, unless earlier lists suggest that it will not fit.
 	var resp any
 	err := errAnswerTooLong
-	if !mayBeLong || v.EstimatedBytes(list) <= maxInMemoryBytes {
+	if !mayBeLong || !isPlain(list) || v.EstimatedBytes(list) <= maxInMemoryBytes {
 		if resp, err = handler(ctx, req); err != nil {
 			ctx = evaluate.WithRepeat(ctx)
 		}
 	}
-	if mayBeLong && err == errAnswerTooLong { //nolint:errorlint // The sentinel is never wrapped.
+	if mayBeLong && (err == errAnswerTooLong || claimOf(ctx).isShort(err)) { //nolint:errorlint // The sentinel is never wrapped.
 		seatsHeld = true
 		return a.serveLongList(ctx, v, list, &cpu, handler)
 	}
@@ -115,8 +126,14 @@ func (a *admitter) serveLongList(
 	h.timer = time.AfterFunc(maxSeatHoldTime, h.leave)
 	defer h.leave()
 	defer h.timer.Stop()
+	c := claimOf(ctx)
+	c.Rewind()
+	if err := c.Expect(listStreamBytes); err != nil {
+		return nil, toGRPC(err)
+	}
 	l, err := a.sendLongList(ctx, r, cpu)
 	if err == errPaddingExceedsLimit { //nolint:errorlint // The sentinel is never wrapped.
+		c.Force(2 * grpcDefaultLimit) // The list must not wait behind large requests because of its exact size.
 		return handler(evaluate.WithMaxAnswer(evaluate.WithRepeat(ctx), 0), r)
 	}
 	if err != nil {
@@ -164,17 +181,27 @@ func (a *admitter) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, sen
 	if a.cfg.Admission == nil {
 		return send(r, stream)
 	}
+	c := a.newClaim(stream.Context(), copiesOf(stream.Context(), r))
+	defer c.Close()
+	return c.run(func() error { return a.streamSeated(c, r, stream, send) })
+}
+
+// streamSeated makes one attempt at a RangeStream call. If memory is short, it fails before the first message.
+func (a *admitter) streamSeated(c *claim, r *pb.RangeRequest, stream grpc.ServerStream, send func(*pb.RangeRequest, grpc.ServerStream) error) error {
 	v := a.cfg.Admission.Arrive(pb.KV_RangeStream_FullMethodName, r)
 	if err := a.waitForSeat(stream.Context(), &v, r); err != nil {
 		return err
 	}
-	held := &heldStream{ServerStream: stream, heldVisit: heldVisit{visit: v}, cpu: cpuSlot{visit: &v}}
+	held := &heldStream{ServerStream: stream, claim: c, heldVisit: heldVisit{visit: v}, cpu: cpuSlot{visit: &v}}
 	held.timer = time.AfterFunc(maxSeatHoldTime, held.leave)
 	defer held.leave()
 	defer held.timer.Stop()
 	defer held.cpu.release()
 	if err := a.waitForProcessor(stream.Context(), &held.cpu, r); err != nil {
 		return err
+	}
+	if err := c.Expect(listStreamBytes); err != nil {
+		return toGRPC(err)
 	}
 	err := send(r, held)
 	if err == nil {

@@ -30,6 +30,8 @@ type asyncCall struct {
 	call     *transport.Call
 	// visit holds the call's seat, once the call has been admitted.
 	visit admission.Visit
+	// claim holds the memory of the answer. The call runs in this context.
+	claim claim
 	// ticket holds the call's place in the queue.
 	ticket *admission.Ticket
 	// deadline is when a proposed write times out. If the write is retried, the same deadline applies.
@@ -42,10 +44,12 @@ type asyncCall struct {
 }
 
 func (s *Server) newAsyncCall(call *transport.Call, now time.Time) *asyncCall {
-	return &asyncCall{
+	c := &asyncCall{
 		unaryCall: unaryCall{server: s, ctx: call.Context(), metrics: s.metrics.methods[call.Method()], began: now},
 		call:      call,
 	}
+	c.claim.init(c.ctx, s.serviceBase, encodedCopies)
+	return c
 }
 
 // prepare decodes and checks the request, and asks for a seat without blocking. It returns false if the call cannot be
@@ -132,12 +136,12 @@ func (c *asyncCall) response(reuse *reusedAnswers) (resp any, err error) {
 func (c *asyncCall) handle() (resp any, err error) {
 	defer c.recoverPanic(&err)
 	if r, ok := c.req.(*pb.RangeRequest); ok {
-		return c.server.kv.Range(c.ctx, r)
+		return c.server.kv.Range(&c.claim, r)
 	}
 	if c.deadline.IsZero() {
-		return c.server.writer.write(c.ctx, c.req)
+		return c.server.writer.write(&c.claim, c.req)
 	}
-	ctx, cancel := context.WithDeadline(c.ctx, c.deadline)
+	ctx, cancel := context.WithDeadline(&c.claim, c.deadline)
 	defer cancel()
 	resp, err = c.server.writer.write(ctx, c.req)
 	return resp, translateTimeout(c.ctx, err)
@@ -158,9 +162,25 @@ func (c *asyncCall) answerNow(resp any, err error) {
 // answer ends the call, adds its response to outbox, and frees its seat. Call handoff.Notify afterwards, to wake any
 // request that was waiting for the seat.
 func (c *asyncCall) answer(outbox *transport.Answers, handoff *admission.Handoff, took time.Duration, resp any, err error) {
+	if c.claim.isShort(err) {
+		c.visit.LeaveTo(handoff)
+		go c.retryWithMemory()
+		return
+	}
+	resp, err = c.claim.closeWhenSent(c.server.codec, resp, err)
 	c.end(took, err)
 	c.visit.LeaveTo(handoff)
 	outbox.Add(c.call, resp, err)
+}
+
+// retryWithMemory waits for the memory that the call has lacked, and then for a new seat.
+func (c *asyncCall) retryWithMemory() {
+	if err := c.claim.AwaitMissing(c.ctx); err != nil {
+		c.answerNow(nil, err)
+		return
+	}
+	c.deadline = time.Time{}
+	c.answerNow(c.server.admitter.runSeated(&c.claim, c.call.Method(), c.req, func(context.Context, any) (any, error) { return c.handle() }))
 }
 
 // deadlineIn returns the current time plus d. It reads the real clock, because contexts use the real clock.

@@ -28,6 +28,11 @@ func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream)
 	if r.CheckOnly {
 		return toGRPC(s.store.CheckMark(ctx, after))
 	}
+	release, err := s.reserve(ctx, changesBytes)
+	if err != nil {
+		return err
+	}
+	defer release()
 	if err := stream.Send(&backuppb.ChangesResponse{Source: s.source()}); err != nil {
 		return err
 	}

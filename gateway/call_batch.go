@@ -53,6 +53,7 @@ func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 		async++
 		s.codec.received.Add(int64(call.Len()))
 		c.begin()
+		c.claim.Context = c.ctx // begin may have added a trace.
 		if s.cfg.Admission == nil || c.visit.Admitted() {
 			b.add(c)
 		} else {
@@ -98,7 +99,7 @@ func (b *callBatch) addWrite(c *asyncCall) (ok bool) {
 	// On a panic, return false. The write is then retried outside the batch, where panics are logged.
 	defer func() { _ = recover() }()
 	p := &c.proposal
-	p.Set(c.ctx, p.Op, b.server.writer)
+	p.Set(&c.claim, p.Op, b.server.writer)
 	_, err := b.server.writer.refusal(p.Op)
 	return err == nil && b.writes.Add(p)
 }

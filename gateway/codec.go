@@ -32,24 +32,27 @@ func (*codec) Name() string { return "proto" }
 
 // Marshal encodes v into pooled buffers.
 func (c *codec) Marshal(v any) (mem.BufferSlice, error) {
+	buffers, err := c.encode(v)
+	c.sent.Add(int64(buffers.Len()))
+	return buffers, err
+}
+
+// encode is like Marshal, but does not count the bytes as sent.
+func (c *codec) encode(v any) (mem.BufferSlice, error) {
 	if w, ok := v.(wireMessage); ok {
-		buffers := w.WireBuffers()
-		c.sent.Add(int64(buffers.Len()))
-		return buffers, nil
+		return w.WireBuffers(), nil
 	}
 	m, ok := v.(proto.Message)
 	if !ok {
 		return nil, fmt.Errorf("gateway: %T is not a protobuf message", v)
 	}
 	if r, ok := m.(*pb.RangeResponse); ok {
-		buffers, size := encodeRange(r, &c.buffers)
-		c.sent.Add(int64(size))
+		buffers, _ := encodeRange(r, &c.buffers)
 		return buffers, nil
 	}
 	// proto.Size caches sizes inside m, and MarshalAppend reuses them. This is safe because m does not change between
 	// the two calls.
 	size := proto.Size(m)
-	c.sent.Add(int64(size))
 	b := c.buffers.Get(size)
 	encoded, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend((*b)[:0], m)
 	if err != nil {

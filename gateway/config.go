@@ -27,6 +27,8 @@ type Config struct {
 	MaxTxnOps int
 	// StreamChunkBytes is the approximate size of a RangeStream's messages.
 	StreamChunkBytes int
+	// RequestMemoryBytes is the memory that all requests may claim together. The default is 16 GiB.
+	RequestMemoryBytes int64
 
 	// MaxConcurrentStreams bounds the concurrent calls on one connection.
 	MaxConcurrentStreams uint32
@@ -161,6 +163,7 @@ const (
 func (c Config) withDefaults() Config {
 	c.Transport = cmp.Or(c.Transport, TransportPebbledash)
 	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, defaultMaxRequestBytes)
+	c.RequestMemoryBytes = min(cmp.Or(c.RequestMemoryBytes, 16<<30), math.MaxInt/8)
 	c.MaxTxnOps = cmp.Or(c.MaxTxnOps, 128)
 	c.StreamChunkBytes = cmp.Or(c.StreamChunkBytes, streamChunkBytes)
 	c.MaxConcurrentStreams = cmp.Or(c.MaxConcurrentStreams, math.MaxUint32)

@@ -39,6 +39,8 @@
 //	read_batch.go          the goroutines that answer the reads of a batch
 //	admit.go               admission of calls that have their own goroutine, including lists
 //	list_seats.go          the seats and the CPU slot that a list request holds until its answer is sent
+//	claim.go               a call's share of the memory for requests (gateway/internal/memory)
+//	claim_json.go          the same for the text of the JSON API
 //	permission.go          permission checks, and the login of HTTP clients
 //	validate.go            checks of a request's form and size
 //	txn_overlap.go         the check that a transaction does not change a key twice
@@ -63,6 +65,7 @@
 //	watch_stream.go        the loop of one stream: it receives requests, and creates and ends watches
 //	watch_send.go          grouping of events into responses; sending of these responses
 //	watch_large.go         sending of very large revisions with bounded memory
+//	watch_memory.go        the memory for the events that a stream does not share with others
 //	watch_encode.go        encoding of events and watch responses; splitting of responses into fragments
 //	watch_progress.go      progress notifications: periodic ones, and those for kube-apiserver's reads
 //

@@ -28,8 +28,8 @@ var errDamaged = status.Error(codes.Unavailable, "pebbledash: this member's data
 
 // errAnswerTooLong is returned for a request whose answer exceeds a size limit.
 var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the response is too large, so nothing was "+
-	"changed: the limit is 2 GiB, or 64 MiB for a write sent to a follower; request fewer keys, or send the write "+
-	"directly to the leader")
+	"changed: request fewer keys at a time, or leave out the values; a response must fit into the member's memory for "+
+	"requests and into 2 GiB, or into 64 MiB for a write that is not sent directly to the leader")
 
 // errMirroring is returned for a write during a migration. Prefer migratingError, which also names the cluster
 // being migrated.
@@ -66,6 +66,7 @@ var translations = [...]translation{
 	{group.ErrTooLargeUntilUpgrade, status.Error(codes.InvalidArgument, "pebbledash: request is too large: "+
 		"until all members are upgraded, one request can change at most 48 MiB of keys and values; "+
 		"delete a smaller range")},
+	{evaluate.ErrNoMemory, rpctypes.ErrGRPCRequestTooManyRequests},
 	{evaluate.ErrAnswerTooLong, errAnswerTooLong},
 	{group.ErrNotSequencer, rpctypes.ErrGRPCLeaderChanged}, // This is rare, because the member usually retries.
 	{revline.ErrEpochEnded, rpctypes.ErrGRPCLeaderChanged},

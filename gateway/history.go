@@ -144,11 +144,19 @@ func (s *historyServer) acquireSlot(ctx context.Context) (done func(), err error
 	defer timer.Stop()
 	select {
 	case s.running <- struct{}{}:
-		if s.isSelfCorrupt() { // The alarm may have been raised during the wait.
+		release, err := s.reserve(ctx, historyBytes)
+		done = func() {
+			release()
 			<-s.running
-			return nil, rpctypes.ErrGRPCCorrupt
 		}
-		return func() { <-s.running }, nil
+		if err == nil && s.isSelfCorrupt() { // The alarm may have been raised during the wait.
+			err = rpctypes.ErrGRPCCorrupt
+		}
+		if err != nil {
+			done()
+			return nil, err
+		}
+		return done, nil
 	case <-ctx.Done():
 		return nil, toGRPC(ctx.Err())
 	case <-s.stopping:

@@ -39,9 +39,9 @@ func (s *Server) initHTTP() {
 	s.clientPages = pages.NewMux(etcd)
 	checker.Install(s.clientPages)
 	if !cfg.DisableJSON {
-		s.clientPages.Handle(jsonapi.Path, jsonapi.New(s.lifetime, jsonapi.Config{
+		s.clientPages.Handle(jsonapi.Path, s.claimJSON(jsonapi.New(s.lifetime, jsonapi.Config{
 			Dial: s.loopback.Untrusted, MaxMessageBytes: cfg.MaxRequestBytes + recvOverhead, AllowsOrigin: s.access.AllowsOrigin, Logger: s.log,
-		}))
+		})))
 	}
 	s.http = pages.NewServer(http.HandlerFunc(s.serveHTTP))
 	s.http.ConnState = s.mux.ConnState

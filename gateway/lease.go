@@ -124,6 +124,10 @@ func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 	}
 	ids, err := s.store.Leases(ctx)
 	if err == nil {
+		const leaseBytes = 48
+		err = evaluate.MemoryOf(ctx).Need(len(ids) * leaseBytes)
+	}
+	if err == nil {
 		err = s.checkPermission(ctx, func(by Caller) error { return s.users.CheckLeaseList(by, ids) })
 	}
 	if err != nil {

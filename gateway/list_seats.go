@@ -47,11 +47,10 @@ var _ wireMessage = (*heldAnswer)(nil)
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, pool)
-	// To learn when the answer has been sent, append an empty buffer. gRPC returns this buffer to its pool after
-	// sending, and that pool (sentNotifyPool) then releases the seats.
-	sentinel := pool.Get(bufferpool.MinBytes) // Ask for MinBytes, because gRPC does not recycle tiny buffers.
-	*sentinel = (*sentinel)[:0]
-	h.buffers = append(h.buffers, mem.NewBuffer(sentinel, &sentNotifyPool{h, pool}))
+	h.buffers = append(h.buffers, newSentinel(pool, func() {
+		h.timer.Stop()
+		h.leave()
+	}))
 	// Release the seats after maxSeatHoldTime at the latest. This timer is essential if the connection breaks, because
 	// gRPC then never returns the buffer.
 	h.timer = time.AfterFunc(maxSeatHoldTime, h.leave)
@@ -61,21 +60,6 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 // WireBuffers implements wireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
-// sentNotifyPool is a buffer pool that detects when a list's answer has been sent. Only the answer's last buffer
-// belongs to this pool. gRPC returns that buffer with Put after sending it, and Put then releases the list's seats.
-type sentNotifyPool struct {
-	answer *heldAnswer
-	pool   *bufferpool.Pool
-}
-
-func (p *sentNotifyPool) Get(length int) *[]byte { return p.pool.Get(length) }
-
-func (p *sentNotifyPool) Put(b *[]byte) {
-	p.pool.Put(b)
-	p.answer.timer.Stop()
-	p.answer.leave()
-}
-
 // heldStream wraps the stream of a RangeStream call, and counts the keys and bytes sent.
 //
 // Wide lists share a limited number of CPU slots. heldStream gives up the call's slot during each send, because a send
@@ -83,13 +67,18 @@ func (p *sentNotifyPool) Put(b *[]byte) {
 type heldStream struct {
 	grpc.ServerStream
 	heldVisit
+	claim              *claim
 	cpu                cpuSlot
 	count, keys, bytes int64
 }
 
+// Context implements grpc.ServerStream.
+func (s *heldStream) Context() context.Context { return s.claim }
+
 // SendMsg implements grpc.ServerStream.
 func (s *heldStream) SendMsg(m any) error {
 	if c, ok := m.(*rangeChunk); ok {
+		s.claim.Force(partsInMemory * int(c.bytes))
 		s.keys += c.keys
 		s.bytes += c.bytes
 		s.count = max(s.count, c.count) // Only the last chunk has the count.

@@ -34,10 +34,22 @@ const grpcDefaultLimit = 4 << 20
 var errPaddingExceedsLimit = errors.New("gateway: the padded range response would exceed " +
 	"gRPC's default message size limit")
 
-// mayBeLong reports whether the answer to r can be sent as a longList. It returns false if r asks for a custom sort
-// order or a revision filter, because such a request must read all keys first.
+// mayBeLong reports whether the answer to r can be sent as a longList.
 func mayBeLong(r *pb.RangeRequest) bool {
-	return len(r.RangeEnd) > 0 && !r.CountOnly && !r.KeysOnly && checkRangeStream(r) == nil && r.SortTarget == pb.RangeRequest_KEY
+	return len(r.RangeEnd) > 0 && !r.CountOnly && checkRange(r) == nil && r.SortTarget != pb.RangeRequest_VALUE
+}
+
+// isPlain reports whether r asks for all keys with their values, in the order of the keys.
+func isPlain(r *pb.RangeRequest) bool {
+	return !r.KeysOnly && checkRangeStream(r) == nil && r.SortTarget == pb.RangeRequest_KEY
+}
+
+// inMemoryLimit returns the size up to which the answer to r is built in memory. Only a plain list is cheap to measure.
+func inMemoryLimit(r *pb.RangeRequest) int {
+	if isPlain(r) {
+		return maxInMemoryBytes
+	}
+	return 2 * grpcDefaultLimit
 }
 
 // longList is a Range response that is sent while it is still being read from the store.
@@ -65,6 +77,7 @@ func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, cpu *cp
 		admitter: a, ctx: ctx, cpu: cpu, guard: a.stalls.newGuard(pb.KV_Range_FullMethodName),
 		part: listPart{pool: &a.codec.buffers, maxBytes: streamChunkBytes},
 	}
+	l.guard.isMemoryWanted = a.memory.HasSmallWaiters
 	defer l.part.drop()
 	op := toRange(r)
 	err := a.guardRead(ctx, r.Serializable, rangeReadRule(r), func(checked evaluate.TableVersion) error {
@@ -84,7 +97,7 @@ func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, cpu *cp
 
 // begin starts the answer by sending its total length to the client.
 func (l *longList) begin(e evaluate.Extent) (err error) {
-	l.end = listEnd{l.admitter.header(e.Revision), e.Count > e.Keys, e.Count}
+	l.end = listEnd{l.admitter.header(e.Revision), e.HasMore(), e.Count}
 	l.part.grow(firstPartBytes)
 	l.part.b = appendAnswerHeader(l.part.b, l.end.header)
 	l.bytesLeft, l.keysLeft = e.Bytes+minPadding, e.Keys
@@ -92,6 +105,7 @@ func (l *longList) begin(e evaluate.Extent) (err error) {
 	if size > grpcDefaultLimit && int64(size)-minPadding-e.Keys*evaluate.MaxOverestimatePerKey <= grpcDefaultLimit {
 		return streamError{errPaddingExceedsLimit}
 	}
+	claimOf(l.ctx).Trim()
 	l.admitter.codec.sent.Add(int64(size))
 	l.out, err = transport.SendLong(l.ctx, size)
 	return err
@@ -110,6 +124,7 @@ func (l *longList) send() error {
 	if b == nil {
 		return nil
 	}
+	claimOf(l.ctx).Force(partsInMemory * b.Len())
 	if !l.out.Ready() {
 		l.cpu.release()
 		began := l.admitter.clock.Now()

@@ -79,11 +79,12 @@ func TestLongLists(t *testing.T) {
 	for range 3 {
 		list(all, true)
 	}
-	// Compressed, sorted, keys-only and filtered lists are built in memory.
+	// Compressed lists, and those that are sorted by value, are built in memory.
 	list(all, false, grpc.UseCompressor(gzip.Name))
-	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, SortOrder: pb.RangeRequest_DESCEND}, false)
-	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, KeysOnly: true}, false)
-	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, MinModRevision: 1}, false)
+	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, SortTarget: pb.RangeRequest_VALUE}, false)
+	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, SortOrder: pb.RangeRequest_DESCEND}, true)
+	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, KeysOnly: true}, true)
+	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, MinModRevision: 1}, true)
 
 	// The client never mistakes a truncated list for a complete list.
 	stream, res := store.stream, evaluate.Result{Revision: fakeRevision, Count: want.Count, More: true}

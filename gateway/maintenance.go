@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"slices"
 	"strconv"
 	"strings"
@@ -73,6 +74,9 @@ func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.Ha
 	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
+	if err := s.claimHash(ctx); err != nil {
+		return nil, err
+	}
 	hash, revision, err := s.store.Hash(ctx)
 	if err != nil {
 		return nil, toGRPC(err)
@@ -85,6 +89,9 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
+	if err := s.claimHash(ctx); err != nil {
+		return nil, err
+	}
 	h, err := s.store.HashKV(ctx, r.Revision)
 	if err != nil {
 		return nil, toGRPC(err)
@@ -95,6 +102,11 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 		CompactRevision: h.CompactRevision,
 		HashRevision:    h.HashRevision,
 	}, nil
+}
+
+// claimHash claims the memory for reading a copy of the store.
+func (s *maintenanceServer) claimHash(ctx context.Context) error {
+	return toGRPC(evaluate.MemoryOf(ctx).Expect(int(min(hashBytes, s.store.Bytes()))))
 }
 
 // MoveLeader transfers the leadership to another member. A transfer to the current leader does nothing.

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"slices"
 	"strings"
 	"sync"
@@ -359,3 +360,16 @@ func onlyRanges(req any) bool {
 
 // streamFailures counts the receive failures and the send failures on the streams of one API.
 type streamFailures struct{ receive, send prometheus.Counter }
+
+func registerMemoryMetrics(reg prometheus.Registerer, b *memory.Budget) {
+	auto := promauto.With(reg)
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_gateway_request_memory_limit_bytes", Help: "Memory that all requests may claim together.",
+	}, func() float64 { return float64(b.TotalBytes()) })
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_gateway_request_memory_bytes", Help: "Memory that requests have claimed.",
+	}, func() float64 { return float64(b.UsedBytes()) })
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_gateway_request_memory_waiters", Help: "Requests that wait for memory.",
+	}, func() float64 { return float64(b.NumWaiting()) })
+}

@@ -75,5 +75,10 @@ func (s *searchServer) run(ctx context.Context, r *searchpb.FindRequest, visible
 	if s.isSelfCorrupt() {
 		return nil, rpctypes.ErrGRPCCorrupt
 	}
+	release, err := s.reserve(ctx, searchBytes)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	return s.cfg.Search(ctx, r, visible)
 }

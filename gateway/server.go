@@ -4,6 +4,9 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"math"
 	"net"
 	"net/http"
@@ -89,9 +92,14 @@ func New(cfg Config, store Store) *Server {
 	s.serviceBase = &serviceBase{
 		cfg: cfg, store: store, clusterID: self.ClusterID, memberID: self.MemberID,
 		log: cfg.Logger, clock: cfg.Clock, stopping: s.lifetime.Done(),
+		memory: memory.NewBudget(int(cfg.RequestMemoryBytes)), refusals: &refusalLog{log: cfg.Logger, clock: cfg.Clock},
+	}
+	if m, ok := store.(*member.Member); ok {
+		m.LimitMemory(func(ctx context.Context) member.MemoryClaim { return s.newClaim(ctx, forwardedCopies) })
 	}
 	s.loopback = loopback.New(
 		func(l net.Listener) { s.background.Go(func() { _ = s.inner.Serve(l) }) },
+		grpc.WithUnaryInterceptor(interceptJSONCall), grpc.WithStreamInterceptor(interceptJSONStream),
 		grpc.WithStaticStreamWindowSize(streamWindow), grpc.WithStaticConnWindowSize(connWindow))
 	s.users = newAuthority(&cfg, store, s.stopping)
 	s.mux = connmux.New(connmux.Config{
@@ -99,9 +107,10 @@ func New(cfg Config, store Store) *Server {
 		Logger: cfg.Logger, Clock: cfg.Clock,
 	})
 	s.metrics = newServerMetrics(&cfg, s.codec, s.mux.Connections(), s.users)
+	registerMemoryMetrics(cfg.Registerer, s.memory)
 	s.tracer = newTracer(&cfg)
 	s.alarms = newAlarms(store, cfg.Routes, cfg.Logger, s.metrics.alarms)
-	s.stalls = &stallMonitor{log: s.log, clock: s.clock, stalled: s.metrics.stalledStreams}
+	s.stalls = &stallMonitor{log: s.log, clock: s.clock, stalled: s.metrics.stalledStreams, memory: s.memory, evictAfter: evictAfter}
 	s.grpc = s.newGRPCServer()
 	s.inner = grpc.NewServer(s.options(loopback.Credentials())...)
 	s.registerServices()
@@ -144,6 +153,8 @@ func (s *Server) newGRPCServer() grpcServer {
 		Unary:             s.unary,
 		Stream:            s.stream,
 		Repeatable:        isReadOnlyAnswer,
+		Memory:            s.memory,
+		ErrNoMemory:       rpctypes.ErrGRPCRequestTooManyRequests,
 		Stalled:           s.stalls.count,
 		HTTP:              http.HandlerFunc(s.serveHTTP),
 		MaxMessageBytes:   s.cfg.MaxRequestBytes + recvOverhead,

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"log/slog"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -16,6 +17,8 @@ type serviceBase struct {
 	store     Store
 	users     *users.Authority
 	alarms    *alarms
+	memory    *memory.Budget
+	refusals  *refusalLog
 	clusterID uint64
 	memberID  uint64
 	log       *slog.Logger

@@ -17,11 +17,10 @@ import (
 // registerServices builds the services, and registers them with the gRPC servers s.grpc and s.inner.
 func (s *Server) registerServices() {
 	base := s.serviceBase
-	refusals := &refusalLog{log: s.log, clock: s.clock}
 	resourceWatches := &resourceWatches{planes: s.cfg.Planes}
 	clients := loopbackClients{loopback: s.loopback, lifetime: s.lifetime}
 	s.writer = newWriter(base, resourceWatches)
-	s.admitter = &admitter{serviceBase: base, tracer: s.tracer, refusals: refusals, codec: s.codec, stalls: s.stalls}
+	s.admitter = &admitter{serviceBase: base, tracer: s.tracer, codec: s.codec, stalls: s.stalls}
 
 	s.kv = &kvServer{
 		serviceBase: base, writer: s.writer, admitter: s.admitter, resourceWatches: resourceWatches, buffers: &s.codec.buffers,
@@ -41,12 +40,10 @@ func (s *Server) registerServices() {
 			case <-s.cfg.Hub.Done():
 			}
 		})
-		ws := &watchServer{
-			serviceBase: base, resourceWatches: resourceWatches, refusals: refusals, stalls: s.stalls, codec: s.codec, metrics: s.metrics,
-			stopped: stopped,
+		watch = &watchServer{
+			serviceBase: base, resourceWatches: resourceWatches, stalls: s.stalls, codec: s.codec, metrics: s.metrics,
+			stopped: stopped, unmeasuredSlot: make(chan struct{}, 1),
 		}
-		ws.init()
-		watch = ws
 	}
 
 	for _, g := range [...]grpcServer{s.grpc, s.inner} {

@@ -18,6 +18,11 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerSt
 	if err != nil {
 		return err
 	}
+	release, err := s.reserve(stream.Context(), int(min(snapshotBytes, changesBytes+2*s.store.Bytes())))
+	if err != nil {
+		return err
+	}
+	defer release()
 	start := s.clock.Now()
 	out := &snapshotSender{stream: stream, version: storageVersion, buf: make([]byte, 0, snapshotChunkBytes)}
 	err = s.store.Snapshot(stream.Context(), func(size int64) io.Writer {

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"log/slog"
 	"time"
 
@@ -28,6 +29,8 @@ const (
 	maxBackupStall = 5 * time.Minute
 	// stallCredit is added to the budget for each message, so that a slow but steady client can finish.
 	stallCredit = 10 * time.Second
+	// evictAfter is how long a client may leave a message unread while other requests wait for the memory of its call.
+	evictAfter = 5 * time.Second
 )
 
 // stallBudgets maps methods to their time budgets. These methods pin an old state of the store while they send an
@@ -42,11 +45,16 @@ var stallBudgets = map[string]time.Duration{
 
 var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client has stopped reading or sending")
 
+// errEvicted has the code with which etcd's clients repeat their reads and resume their watches.
+var errEvicted = status.Error(codes.Unavailable, "pebbledash: the client has stopped reading, and other requests need the memory; try again")
+
 // stallMonitor counts and logs the calls that are ended because their client has stalled.
 type stallMonitor struct {
 	log         *slog.Logger
 	clock       clock.Clock
 	stalled     prometheus.Counter
+	memory      *memory.Budget
+	evictAfter  time.Duration
 	logThrottle throttle.Throttle
 }
 
@@ -65,11 +73,13 @@ type stallGuard struct {
 	method  string
 	// budget is the initial and the largest value of stallGuard.left.
 	budget time.Duration
-	// left holds the remaining time that the call may spend waiting for its client.
+	// left holds the remaining time that the call may spend waiting for its client. It is unlimited if budget is 0.
 	left time.Duration
 	// stopping is closed when the server begins to shut down. The guard then aborts the call. The channel is nil if the
 	// call may keep running during a graceful shutdown.
 	stopping <-chan struct{}
+	// isMemoryWanted, if set, reports whether the call must end after evictAfter instead of using up its budget.
+	isMemoryWanted func() bool
 }
 
 func (m *stallMonitor) newGuard(method string) stallGuard {
@@ -87,7 +97,11 @@ func (m *stallMonitor) guardStream(method string, stream grpc.ServerStream) grpc
 	if !ok {
 		return stream
 	}
-	return &guardedStream{stream, stallGuard{monitor: m, method: method, budget: budget, left: budget}}
+	guard := stallGuard{monitor: m, method: method, budget: budget, left: budget}
+	if method == pb.KV_RangeStream_FullMethodName && m.memory != nil {
+		guard.isMemoryWanted = m.memory.HasSmallWaiters
+	}
+	return &guardedStream{stream, guard}
 }
 
 // SendMsg implements grpc.ServerStream. NB: after an error, another goroutine might still be reading m.
@@ -108,19 +122,35 @@ func (s *guardedStream) RecvMsg(m any) error {
 func (g *stallGuard) wait(fn func() error) error {
 	done := make(chan error, 1)
 	start := g.monitor.clock.Now()
-	timer := g.monitor.clock.NewTimer(g.left)
-	defer timer.Stop()
+	var timeout, checks <-chan time.Time
+	if g.budget > 0 {
+		timer := g.monitor.clock.NewTimer(g.left)
+		defer timer.Stop()
+		timeout = timer.C()
+	}
+	if g.isMemoryWanted != nil {
+		ticker := clock.Real{}.NewTicker(g.monitor.evictAfter) // The waits for memory use the real clock too.
+		defer ticker.Stop()
+		checks = ticker.C()
+	}
 	// This goroutine does not leak after a timeout: the handler then returns, gRPC closes the stream, and fn fails.
 	go func() { done <- fn() }()
-	select {
-	case err := <-done:
-		g.charge(g.monitor.clock.Since(start))
-		return err
-	case <-timer.C():
-		g.monitor.count(g.method)
-		return errStalled
-	case <-g.stopping:
-		return rpctypes.ErrGRPCStopped
+	for {
+		select {
+		case err := <-done:
+			g.charge(g.monitor.clock.Since(start))
+			return err
+		case <-g.stopping:
+			return rpctypes.ErrGRPCStopped
+		case <-timeout:
+			g.monitor.count(g.method)
+			return errStalled
+		case <-checks:
+			if g.isMemoryWanted() {
+				g.monitor.count(g.method)
+				return errEvicted
+			}
+		}
 	}
 }
 

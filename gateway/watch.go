@@ -6,7 +6,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
@@ -36,7 +35,6 @@ type watchServer struct {
 	*serviceBase
 	pb.UnsafeWatchServer
 	resourceWatches *resourceWatches
-	refusals        *refusalLog
 	stalls          *stallMonitor
 	codec           *codec
 	metrics         *serverMetrics
@@ -48,19 +46,6 @@ type watchServer struct {
 	// computing its size. Meanwhile, other streams use a slower method that limits their memory use (see
 	// watch_large.go).
 	unmeasuredSlot chan struct{}
-	// measuredBudget is a memory budget for large responses. A stream computes the size of its response, and acquires
-	// that many bytes before building the response.
-	measuredBudget *semaphore.Weighted
-	// prevKVBudget is a second memory budget, for responses that are large because they include previous values
-	// (PrevKv). The budgets are separate so that these responses cannot delay other large responses.
-	prevKVBudget *semaphore.Weighted
-}
-
-// init initializes the semaphores. s.cfg must already be set.
-func (s *watchServer) init() {
-	s.unmeasuredSlot = make(chan struct{}, 1)
-	s.measuredBudget = semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes))
-	s.prevKVBudget = semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes / prevKVBudgetDivisor))
 }
 
 // watchRPC is the server's end of a Watch call.
@@ -78,6 +63,8 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 		progressWatches: map[*watch]struct{}{},
 	}
 	defer ws.events.Close()
+	defer ws.release()
+	ws.events.OnStoreRead(ws.reserveStep)
 	// Make ws.serve check right away whether the server has already stopped.
 	ws.woken.Store(true)
 	defer func() {

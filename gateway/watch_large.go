@@ -20,13 +20,13 @@ import (
 // etcd's protocol requires them in a single response unless the client accepts fragments. The server handles such a
 // response in one of these ways:
 //
-//   - One stream at a time may simply build its response in memory.
+//   - One stream at a time may simply build its response in memory, if the memory for requests has room.
 //   - Meanwhile, other streams read their events twice. The first pass computes the length, which gRPC sends first.
 //     The second pass sends the message in parts.
 //   - If the stream cannot send in parts (with grpc-go, JSON or compression), the second pass builds the response in
-//     memory instead. Such responses share a budget of Config.MaxWatchResponseBytes.
-//   - If a response is too large for gRPC clients, the server cancels the watch with a "compacted" error. This error
-//     makes the client list the keys again, instead of retrying the same watch forever.
+//     memory instead. It first waits for that memory.
+//   - If a response is too large for gRPC clients or for the memory, the server cancels the watch with a "compacted" error.
+//     This error makes the client list the keys again, instead of retrying the same watch forever.
 //
 // The server ends the call if the client stops reading (stall_guard.go).
 
@@ -34,16 +34,13 @@ const (
 	// Large responses are assembled in buffers of at least responseBufferBytes each.
 	responseBufferBytes = 1 << 20
 
-	// prevKVBudgetDivisor sets the memory budget for responses with large previous values (PrevKv). The budget is
-	// Config.MaxWatchResponseBytes divided by this number.
-	prevKVBudgetDivisor = 4
-
 	reasonLargeRevision = "pebbledash: the events of one revision do not fit in a watch response: list the keys again, " +
 		"or enable the watch's fragment option"
 )
 
 var (
 	errLargeResponse = errors.New("gateway: a watch response is too long")
+	errNoRoom        = errors.New("gateway: a watch response cannot be built in memory now")
 	// errResponseChanged means that a response changed size between being measured and being sent. A compaction can
 	// cause this by removing the events' previous values. The code Unavailable makes the client retry.
 	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response changed while it was being sent")
@@ -55,6 +52,9 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 		// The connection may be holding back the messages of all its streams, to send them in one write. Release them
 		// now, because sending a large revision takes a long time.
 		ws.corker.Uncork()
+	}
+	if err := ws.reserveStep(ctx); err != nil {
+		return err
 	}
 	send := ws.sendWhole
 	if w.fragment {
@@ -110,7 +110,7 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 
 func (ws *watchStream) stallGuard() stallGuard {
 	p := ws.server.stalls.newGuard(pb.Watch_Watch_FullMethodName)
-	p.stopping = ws.server.stopping
+	p.stopping, p.isMemoryWanted = ws.server.stopping, ws.server.memory.HasWaiters
 	return p
 }
 
@@ -137,15 +137,17 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	s := ws.server
 	head := &eventsMessage{id: w.id}
 	s.fillHeader(&head.header, d.Revision)
-	select {
-	case s.unmeasuredSlot <- struct{}{}:
-		defer func() { <-s.unmeasuredSlot }()
-		return ws.sendAssembled(ctx, w, d, head)
-	default:
+	if compacted, err = ws.sendUnmeasured(ctx, w, d, head); !errors.Is(err, errNoRoom) {
+		return compacted, err
+	}
+	ws.claim.Resize(min(s.cfg.Hub.MaxRevisionBytes(), ws.claim.MaxBytes()))
+	maxBytes := s.cfg.MaxWatchResponseBytes
+	if !transport.CanSendLong(ctx) {
+		maxBytes = min(maxBytes, ws.claim.MaxBytes())
 	}
 	size := head.sizeWithoutEvents()
 	compacted, err = ws.events.PeekLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
-		if size += pbencode.SizeField(len(ev)); size > s.cfg.MaxWatchResponseBytes {
+		if size += pbencode.SizeField(len(ev)); size > maxBytes {
 			return errLargeResponse
 		}
 		return nil
@@ -154,19 +156,30 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 		return compacted, err
 	}
 	switch {
-	case len(d.Events) > 0 && s.prevKVBudget.TryAcquire(int64(size)):
+	case len(d.Events) > 0 && ws.claim.Need(size) == nil:
 		// Build this response in memory, because its size can change: a compaction may remove its previous values
 		// (PrevKv) at any time. Sending in parts would then fail, because the size is sent first.
-		defer s.prevKVBudget.Release(int64(size))
 	case transport.CanSendLong(ctx):
 		return ws.sendInParts(ctx, w, d, head, size)
 	default:
-		if err := s.measuredBudget.Acquire(ctx, int64(size)); err != nil {
+		if err := ws.reserve(ctx, size); err != nil {
 			return 0, err
 		}
-		defer s.measuredBudget.Release(int64(size))
 	}
 	return ws.sendAssembled(ctx, w, d, head)
+}
+
+// sendUnmeasured builds a response of unknown size in memory. If it returns errNoRoom, it has sent nothing.
+func (ws *watchStream) sendUnmeasured(
+	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage,
+) (compacted int64, err error) {
+	select {
+	case ws.server.unmeasuredSlot <- struct{}{}:
+		defer func() { <-ws.server.unmeasuredSlot }()
+		return ws.sendAssembled(ctx, w, d, head)
+	default:
+		return 0, errNoRoom
+	}
 }
 
 // sendInParts streams one response to the client, without holding the whole response in memory. size is the response's
@@ -228,6 +241,9 @@ func (ws *watchStream) sendAssembled(
 		if r.size+n > ws.server.cfg.MaxWatchResponseBytes {
 			return errLargeResponse
 		}
+		if ws.claim.Need(r.size+n) != nil {
+			return errNoRoom
+		}
 		r.add(n, func(b []byte) []byte { return appendEvent(b, ev) })
 		heldGauge.Add(float64(n))
 		return nil
@@ -244,7 +260,7 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 	left := len(r.parts)
 	r.freed = make(chan struct{}, left)
 	sent := make(chan error, 1)
-	go func() { sent <- ws.send(r) }()
+	go func() { sent <- ws.sendNow(r) }()
 	began, guard := ws.server.clock.Now(), ws.server.stalls.newGuard(pb.Watch_Watch_FullMethodName)
 	timer := ws.server.clock.NewTimer(guard.left)
 	defer timer.Stop()

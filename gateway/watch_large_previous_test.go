@@ -179,10 +179,11 @@ func TestWatchLargePreviousValuesLive(t *testing.T) {
 
 // serveLargePreviousNearLimit starts a server whose revision 4 deletes large values. With PrevKv, the events barely fit
 // in a response.
-func serveLargePreviousNearLimit(t *testing.T) *watchRig {
+func serveLargePreviousNearLimit(t *testing.T, memoryBytes int64) *watchRig {
 	t.Helper()
 	return serveLargePrevious(t, Config{
 		Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0)),
+		RequestMemoryBytes:    memoryBytes,
 		MaxWatchResponseBytes: (largePreviousKeys + 1) * largePreviousBytes,
 	})
 }
@@ -201,14 +202,13 @@ func (w *watchRig) stallOnPrevious(n int) {
 	require.Eventually(w, func() bool { return held() >= want }, 20*time.Second, time.Millisecond)
 }
 
-// Two stalled clients exhaust the server's memory budget for previous values. A third client must still get its
-// response.
+// Two stalled clients hold their responses in memory. A third client must still get its response.
 func TestSlowReaderOfPreviousValuesDelaysNoOtherWatch(t *testing.T) {
 	for name, options := range map[string][]grpc.CallOption{"plain": nil, "compressed": {grpc.UseCompressor(gzip.Name)}} {
 		t.Run(name, func(t *testing.T) {
-			w := serveLargePreviousNearLimit(t)
+			w := serveLargePreviousNearLimit(t, 0)
 			w.stallOnPrevious(largePreviousKeys)
-			w.stallOnPrevious(largePreviousKeys / prevKVBudgetDivisor)
+			w.stallOnPrevious(largePreviousKeys / 4)
 			var err error
 			w.stream, err = pb.NewWatchClient(dial(t, w.addr)).Watch(testContext(t), options...)
 			require.NoError(t, err)
@@ -222,7 +222,7 @@ func TestSlowReaderOfPreviousValuesDelaysNoOtherWatch(t *testing.T) {
 // When the server streams a large response, it sends the total length first. If a compaction then removes previous
 // values, that length is wrong. The stream must fail without delivering any event of the response.
 func TestCompactionAbortsStreamedPrevKvResponse(t *testing.T) {
-	w := serveLargePreviousNearLimit(t)
+	w := serveLargePreviousNearLimit(t, 2*largePreviousKeys*largePreviousBytes)
 	w.stallOnPrevious(largePreviousKeys)
 	w.compactAtPrevious(largePreviousKeys - 1)
 	w.watchPrevious(false)

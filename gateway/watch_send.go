@@ -112,6 +112,13 @@ func (ws *watchStream) trim(m *eventsMessage) {
 }
 
 func (ws *watchStream) send(m any) error {
+	if ws.claim != nil {
+		return ws.sendClaimed(m)
+	}
+	return ws.sendNow(m)
+}
+
+func (ws *watchStream) sendNow(m any) error {
 	err := ws.rpc.SendMsg(m)
 	if err != nil {
 		ws.server.streamFailed(ws.rpc.Context(), err, ws.server.metrics.watchFailures.send)

@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"errors"
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"io"
 	"log/slog"
 	"sync/atomic"
@@ -50,6 +51,9 @@ type watchStream struct {
 	// ticker drives the periodic notifications. It is nil until a watch asks for them.
 	ticker clock.Ticker
 	ticks  <-chan time.Time
+
+	// claim is the memory of the current delivery. It is nil if the events are shared with other streams.
+	claim *memory.Claim
 
 	// These two fields are scratch space for sending events.
 	delivery watchcache.Delivery
@@ -144,7 +148,7 @@ func (ws *watchStream) serve(ctx context.Context) error {
 		}
 		status, err := ws.events.Next(ctx, d)
 		switch {
-		case errors.Is(err, watchcache.ErrClosed):
+		case errors.Is(err, watchcache.ErrClosed), err != nil && ws.server.isStopping():
 			return rpctypes.ErrGRPCStopped
 		case err != nil && ctx.Err() != nil:
 			return ctx.Err()
@@ -157,6 +161,7 @@ func (ws *watchStream) serve(ctx context.Context) error {
 			}
 			err = ws.deliver(ctx, d)
 		}
+		ws.release()
 		if ws.corker != nil && !ws.events.InCycle() {
 			ws.corker.Uncork()
 		}

@@ -33,6 +33,11 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 		}
 	}
 	if !inWindow {
+		if s.onStoreRead != nil {
+			if err := s.onStoreRead(ctx); err != nil {
+				return 0, 0, err
+			}
+		}
 		h.caughtUpStore.Add(1)
 		if err := s.readStore(ctx, w); err != nil {
 			return s.handleReadError(ctx, w, err)

@@ -48,6 +48,8 @@ type Stream struct {
 	wake chan struct{}
 	// onFanOut is the callback that was registered with OnFanOut, or nil.
 	onFanOut func()
+	// onStoreRead is the callback that was registered with OnStoreRead, or nil.
+	onStoreRead func(context.Context) error
 
 	watchers []*Watcher
 	// behind is the number of watchers that are catching up. Such watchers are not attached to a span.
@@ -108,6 +110,10 @@ func (h *Hub) NewStream() *Stream {
 //
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(fn func()) { s.onFanOut = fn }
+
+// OnStoreRead registers a callback that [Stream.Next] runs before it reads events from the store. No other stream shares
+// these events, so the callback may wait for their memory. Its error ends the stream.
+func (s *Stream) OnStoreRead(fn func(context.Context) error) { s.onStoreRead = fn }
 
 // InCycle reports whether [Stream.Next] is partway through serving a list of watchers that have new events. If so,
 // calling Next again will probably return a delivery right away.

@@ -18,8 +18,7 @@ const defaultMaxAnswer = math.MaxInt32
 type maxAnswerKey struct{}
 
 // WithMaxAnswer returns a context that limits the total bytes of keys and values in an answer. A request that exceeds
-// the limit fails with ErrAnswerTooLong. If the request is a read, the caller should then stream it instead. Sorted or
-// filtered reads cannot be streamed, so they keep the default limit.
+// the limit fails with ErrAnswerTooLong. If the request is a read, the caller should then stream it instead.
 func WithMaxAnswer(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, maxAnswerKey{}, bytes)
 }

@@ -44,6 +44,8 @@
 //	single_ops.go     single operations: puts, deletes, reads within writes, compactions, leases, records
 //	txn.go            Txn: transactions and their comparisons
 //	range.go          Range: range reads, whole or streamed
+//	range_sorted.go   streaming of sorted and filtered ranges
+//	memory.go         the memory that an answer claims while it grows
 //	answer_limit.go   the size of answers, and its limit
 //	bulk.go           deletes of too many keys to list in an entry
 //	mirror.go         replay of another cluster's changes during a migration

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"google.golang.org/protobuf/proto"
 	"runtime"
 	"slices"
 
@@ -98,17 +99,20 @@ func viewAt(state Reader, rev, head int64) (revisionView, error) {
 //
 // REQUIRES: currentRev is visible to clients, and every group that r touches has applied all changes up to currentRev.
 func Read(ctx context.Context, state Reader, currentRev int64, r *Range) (Result, error) {
+	return read(ctx, state, currentRev, r, new(footprint))
+}
+
+func read(ctx context.Context, state Reader, currentRev int64, r *Range, used *footprint) (Result, error) {
 	src, err := viewAt(state, r.Revision, currentRev)
 	if err != nil {
 		return Result{Revision: currentRev}, err
 	}
-	res, err := runRange(ctx, src, r)
+	res, err := runRange(ctx, src, r, used)
 	res.Revision = currentRev
 	return res, err
 }
 
-// MaxOverestimatePerKey is the maximum number of bytes per key by which Extent.Bytes overestimates a result's size. The
-// bound does not hold for keys-only ranges, because Extent.Bytes may still count the values.
+// MaxOverestimatePerKey is the maximum number of bytes per key by which Extent.Bytes overestimates a result's size.
 const MaxOverestimatePerKey = 5
 
 // Extent is the size of a range's result.
@@ -121,7 +125,12 @@ type Extent struct {
 	Bytes int64
 	// Count is the number of keys in the whole range, including those beyond the request's limit.
 	Count int64
+	// Filtered is the number of keys in the range that the request's filters leave out.
+	Filtered int64
 }
+
+// HasMore reports whether the request's limit has left keys out.
+func (e Extent) HasMore() bool { return e.Count-e.Filtered > e.Keys }
 
 // Walk holds the callbacks that receive the keys of a range.
 type Walk struct {
@@ -131,10 +140,10 @@ type Walk struct {
 	Take func(kv *mvccpb.KeyValue) error
 }
 
-// Stream is like Read, but passes the keys to w in ascending order instead of returning them. An error from w stops the
+// Stream is like Read, but passes the keys to w one by one instead of returning them. An error from w stops the
 // stream.
 //
-// REQUIRES: r has no sort and no revision filters.
+// REQUIRES: r does not sort by value.
 func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (Result, error) {
 	res := Result{Revision: head}
 	src, err := viewAt(state, r.Revision, head)
@@ -145,6 +154,9 @@ func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (R
 	if r.CountOnly {
 		res.Count, err = countAll(ctx, src, span)
 		return res, err
+	}
+	if r.isSorted() || r.isFiltered() {
+		return streamSelected(ctx, src, head, r, w)
 	}
 	// Open the cursor first, because an open cursor is safe from compactions. Otherwise a compaction could make the
 	// read fail after w.Begin has started the answer.
@@ -197,9 +209,15 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	}
 	defer func() { _ = cur.Close() }()
 	var last []byte
+	var kv mvccpb.KeyValue
 	for (r.Limit <= 0 || e.Keys < r.Limit) && cur.Next() {
 		Yield(int(e.Keys))
-		e.Bytes += 1 + int64(protowire.SizeBytes(cur.MaxSize()))
+		if r.KeysOnly {
+			if err := cur.BorrowKV(&kv, true); err != nil {
+				return e, err
+			}
+		}
+		e.Bytes += maxFieldBytes(cur, &kv, r.KeysOnly)
 		if e.Keys++; e.Keys == r.Limit {
 			last = bytes.Clone(cur.Key())
 		}
@@ -209,6 +227,14 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	}
 	e.Count, err = countFrom(src, cur, span, e.Keys, last)
 	return e, err
+}
+
+// maxFieldBytes returns the share of the cursor's key in Extent.Bytes. If keysOnly is set, kv must hold that key.
+func maxFieldBytes(cur mvcc.Cursor, kv *mvccpb.KeyValue, keysOnly bool) int64 {
+	if keysOnly {
+		return 1 + int64(protowire.SizeBytes(proto.Size(kv)))
+	}
+	return 1 + int64(protowire.SizeBytes(cur.MaxSize()))
 }
 
 // yieldEvery is the number of keys that a range read visits between calls of runtime.Gosched. Yielding keeps a long
@@ -223,9 +249,9 @@ func Yield(n int) {
 }
 
 // runRange answers r from src, ignoring r.Revision.
-func runRange(ctx context.Context, src source, r *Range) (Result, error) {
+func runRange(ctx context.Context, src source, r *Range, used *footprint) (Result, error) {
 	if len(r.End) == 0 {
-		return runGet(ctx, src, r)
+		return runGet(ctx, src, r, used)
 	}
 	span := mvcc.SpanOf(r.Key, r.End)
 	if r.CountOnly {
@@ -236,7 +262,7 @@ func runRange(ctx context.Context, src source, r *Range) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	res, err := collect(ctx, src, cur, span, r)
+	res, err := collect(ctx, src, cur, span, r, used)
 	return res, cmp.Or(err, cur.Close())
 }
 
@@ -256,7 +282,7 @@ func getKey(ctx context.Context, src source, key []byte, keysOnly bool) (*mvccpb
 	return cur.KV(true)
 }
 
-func runGet(ctx context.Context, src source, r *Range) (Result, error) {
+func runGet(ctx context.Context, src source, r *Range, used *footprint) (Result, error) {
 	kv, err := getKey(ctx, src, r.Key, r.KeysOnly || r.CountOnly)
 	if err != nil || kv == nil {
 		return Result{}, err
@@ -269,7 +295,7 @@ func runGet(ctx context.Context, src source, r *Range) (Result, error) {
 		return res, nil
 	}
 	res.KVs = []*mvccpb.KeyValue{kv}
-	return res, nil
+	return res, used.grow(ctx, kvFootprint(kv))
 }
 
 // dropValue returns a copy of kv without its value. It also copies the key, because the key may share an allocation
@@ -302,14 +328,12 @@ func readKV(ctx context.Context, cur mvcc.Cursor, keysOnly bool) (*mvccpb.KeyVal
 }
 
 // collect reads the keys of a range.
-func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r *Range) (Result, error) {
-	// If the sort target is not the key, etcd sorts even if no order is given.
-	sorted := r.SortTarget != SortByKey || r.SortOrder == SortDescend
-	filtered := r.MinMod != 0 || r.MaxMod != 0 || r.MinCreate != 0 || r.MaxCreate != 0
+func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r *Range, used *footprint) (Result, error) {
+	sorted, filtered := r.isSorted(), r.isFiltered()
 	limit, maxBytes := r.Limit, MaxAnswer(ctx)
 	if sorted || filtered {
 		// Read all keys. As in etcd, r.Limit applies after the filters and the sort.
-		limit, maxBytes = 0, defaultMaxAnswer
+		limit = 0
 	}
 	keysOnly := r.KeysOnly && r.SortTarget != SortByValue
 
@@ -322,6 +346,7 @@ func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r
 		if r.Limit > 0 && int64(len(res.KVs)) > r.Limit {
 			for _, kv := range res.KVs[r.Limit:] {
 				size -= len(kv.Key) + len(kv.Value)
+				*used -= footprint(kvFootprint(kv))
 			}
 			clear(res.KVs[r.Limit:]) // Let the garbage collector free the values.
 			res.KVs, res.More = res.KVs[:r.Limit], true
@@ -342,6 +367,9 @@ func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r
 		res.KVs = append(res.KVs, kv)
 		if size += len(kv.Key) + len(kv.Value); size > maxBytes {
 			return Result{}, ErrAnswerTooLong
+		}
+		if err := used.grow(ctx, kvFootprint(kv)); err != nil {
+			return Result{}, err
 		}
 		if r.Limit > 0 && int64(len(res.KVs))/2 > r.Limit {
 			sortAndLimit() // Drop the surplus early, so that memory depends on r.Limit and not on the range.

@@ -34,6 +34,8 @@ type request struct {
 	size int
 	// answer tracks the size of a transaction's response. It grows as each op finishes.
 	answer answerSize
+	// used is the memory of the keys and values that the request has read and kept.
+	used footprint
 	// multiOp is set if the request has several ops, which see each other's changes.
 	multiOp bool
 	// deferredFilters holds the range reads whose results have yet to be filtered by revision (MinMod and so on). They

@@ -101,6 +101,9 @@ func (r *request) put(p *Put, res *Result) error {
 // previous returns the key's version before a put or a delete, or nil if the key does not exist.
 func (r *request) previous(key []byte) (*mvccpb.KeyValue, error) {
 	kv, err := r.s.w.get(key)
+	if err == nil && kv != nil {
+		err = r.used.grow(r.ctx, kvFootprint(kv))
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -162,6 +165,9 @@ func (r *request) listWithLimit(ctx context.Context, d *DeleteRange, span mvcc.S
 			return nil, err
 		}
 		kvs = append(kvs, kv)
+		if err := r.used.grow(r.ctx, kvFootprint(kv)); err != nil {
+			return nil, err
+		}
 		// Stop as soon as the change is too large.
 		if size += changeBytes(kv.Key, nil); size > r.s.limits.Bytes {
 			return nil, r.s.limits.TooLarge
@@ -241,7 +247,7 @@ func (r *request) readRange(g *Range, res *Result) error {
 		r.deferredFilters = append(r.deferredFilters, deferredFilter{g, res})
 		g = r.relaxFilters(g)
 	}
-	out, err := runRange(r.scanContext(), src, g)
+	out, err := runRange(r.scanContext(), src, g, &r.used)
 	if err != nil {
 		return err
 	}

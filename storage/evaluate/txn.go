@@ -274,13 +274,13 @@ func ReadTxn(ctx context.Context, state Reader, head int64, t *Txn) (Result, err
 		return Result{}, err
 	}
 	var res Result
-	if err := readTxn(ctx, state, head, t, &b, &res, new(answerSize)); err != nil {
+	if err := readTxn(ctx, state, head, t, &b, &res, new(answerSize), new(footprint)); err != nil {
 		return Result{}, err
 	}
 	return res, nil
 }
 
-func readTxn(ctx context.Context, state Reader, head int64, t *Txn, b *branches, res *Result, size *answerSize) error {
+func readTxn(ctx context.Context, state Reader, head int64, t *Txn, b *branches, res *Result, size *answerSize, used *footprint) error {
 	ops, nested := b.ops(t), b.nested
 	*res = Result{Revision: head, Succeeded: b.succeeded, Responses: make([]Result, len(ops))}
 	for i, op := range ops {
@@ -290,9 +290,9 @@ func readTxn(ctx context.Context, state Reader, head int64, t *Txn, b *branches,
 			if err := checkRange(op, head, state.Compacted()); err != nil {
 				return err
 			}
-			res.Responses[i], err = Read(ctx, state, head, op)
+			res.Responses[i], err = read(ctx, state, head, op, used)
 		case *Txn:
-			err = readTxn(ctx, state, head, op, &nested[0], &res.Responses[i], size)
+			err = readTxn(ctx, state, head, op, &nested[0], &res.Responses[i], size, used)
 			nested = nested[1:]
 		}
 		if err != nil {

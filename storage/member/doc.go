@@ -51,6 +51,7 @@
 //	write.go                 writePath: Do, which runs one write and waits for it
 //	writebatch.go            WriteBatch, which submits writes without blocking
 //	forward.go               sends writes to the sequencer, and holds the answers until the writes are applied here
+//	forward_memory.go        the memory for the answers to forwarded writes, on both sides
 //	forward_serve.go         the sequencer's side of forwarded writes
 //	progress_timeout.go      extends the timeout of a large delete while the sequencer works
 //	read.go                  readPath: Read, RangeStream, ReadIndex, and the revision of a linearizable read

@@ -74,6 +74,9 @@ func (wp *writePath) forward(fs []*forwarded) {
 		// execute the write.
 		err := f.proposal.Context().Err()
 		if err == nil {
+			err = wp.reserveAnswer(f.proposal)
+		}
+		if err == nil {
 			start := len(buf)
 			f.Method, buf = appendWrite(buf, f.proposal.Op, f.proposal.TableVersion)
 			f.Payload = buf[start:len(buf):len(buf)]
@@ -117,6 +120,7 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 		switch {
 		case err == nil:
 			res, err = codec.DecodeResult(reply)
+			evaluate.MemoryOf(f.proposal.Context()).Resize(res.Bytes())
 		case wp.stopCtx.Err() != nil:
 			err = group.ErrStopped
 		default:

@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/evaluate/codec"
@@ -35,13 +36,16 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 		return false
 	}
 	ctx := c.Context()
-	if _, ok := op.(*evaluate.Put); !ok { // A put needs no limit: its answer has at most one key and value.
-		ctx = evaluate.WithMaxAnswer(ctx, wp.cfg.MaxAnswerBytes)
+	if put, ok := op.(*evaluate.Put); !ok || put.PrevKV || put.IgnoreValue {
+		ctx = wp.claimFor(ctx)
 	}
 	p := &group.Proposal{UserData: c, TableVersion: tableVersion}
 	p.Set(ctx, op, peerReplier{})
 	return b.addLocal(p)
 }
+
+// maxMemoryWait is how long a forwarded write waits for memory. The refusal must arrive before the write times out.
+const maxMemoryWait = 3 * time.Second
 
 // serveWrite is the blocking path for forwarded writes that serveBatch cannot complete.
 func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
@@ -49,7 +53,19 @@ func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte
 	if err != nil {
 		return nil, err
 	}
-	res, err := wp.doLocal(evaluate.WithMaxAnswer(ctx, wp.cfg.MaxAnswerBytes), op, tableVersion)
+	claim := wp.claimFor(ctx)
+	defer claim.Close()
+	res, err := wp.doLocal(claim, op, tableVersion)
+	if errors.Is(err, evaluate.ErrNoMemory) {
+		bounded, cancel := context.WithTimeout(ctx, maxMemoryWait)
+		defer cancel()
+		for errors.Is(err, evaluate.ErrNoMemory) {
+			if claim.AwaitMissing(bounded) != nil {
+				return nil, group.ErrTooManyRequests
+			}
+			res, err = wp.doLocal(claim, op, tableVersion)
+		}
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -66,6 +82,10 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 	for _, p := range ps {
 		call := p.UserData.(*peer.Incoming)
 		res, err := p.Outcome()
+		isLong := err == nil && res.Bytes() > maxInlineBytes
+		if !isLong {
+			closeClaim(p)
+		}
 		if err != nil && needsGoroutine(err) {
 			call.Serve()
 			continue
@@ -76,8 +96,9 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 		switch {
 		case err != nil:
 			answers.Add(call, nil, toRemote(err))
-		case res.Bytes() > maxInlineBytes:
+		case isLong:
 			go func() {
+				defer closeClaim(p)
 				var answers peer.Answers
 				answers.Add(call, codec.AppendResult(nil, res), nil)
 				answers.Send()
@@ -91,8 +112,14 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 	answers.Send()
 }
 
+func closeClaim(p *group.Proposal) {
+	if claim, ok := p.Context().(MemoryClaim); ok {
+		claim.Close()
+	}
+}
+
 // needsGoroutine reports whether a write that failed with err must be retried with doLocal, on its own goroutine.
 func needsGoroutine(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.UncountedError](err)
-	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
+	return uncounted || errors.Is(err, evaluate.ErrMultiGroup) || errors.Is(err, evaluate.ErrNoMemory)
 }

@@ -154,9 +154,31 @@ func (m *Member) LeaseTimeToLive(ctx context.Context, id int64, keys bool) (Leas
 		if _, err := m.ReadIndex(ctx); err != nil {
 			return LeaseInfo{}, err
 		}
-		info.Keys, err = m.LeaseKeys(id)
+		info.Keys, err = m.claimLeaseKeys(ctx, id)
 	}
 	return info, err
+}
+
+// claimLeaseKeys is like LeaseKeys, but first claims the memory for the keys.
+func (m *Member) claimLeaseKeys(ctx context.Context, id int64) ([][]byte, error) {
+	if !m.hold() {
+		return nil, group.ErrStopped
+	}
+	defer m.release()
+	const keyOverhead = 48
+	for limit := 512; ; limit *= 2 {
+		keys, err := m.backend.space.AttachedKeys(m.untilStop(ctx), id, limit)
+		if err != nil || len(keys) < limit {
+			return keys, err
+		}
+		bytes := 0
+		for _, key := range keys {
+			bytes += keyOverhead + len(key)
+		}
+		if err := evaluate.MemoryOf(ctx).Need(2 * bytes); err != nil {
+			return nil, err
+		}
+	}
 }
 
 // serveTimeToLive implements LeaseTimeToLive on the sequencer. It does not list the keys.

@@ -85,7 +85,7 @@ func (rp *readPath) readAt(ctx context.Context, op evaluate.Op, head int64) (eva
 	panic("member: Read called with a request that is not a read")
 }
 
-// RangeStream is like Read for a range, but passes the keys to w one by one, in ascending order. It stops at the first
+// RangeStream is like Read for a range, but passes the keys to w one by one. It stops at the first
 // error from w. The Result has Revision, More and Count, but no KVs.
 func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, tableVersion evaluate.TableVersion, w *evaluate.Walk,

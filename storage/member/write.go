@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -27,6 +28,8 @@ type writePath struct {
 	reads        *readPath
 
 	pending pendingAnswers
+	// newClaim is set by Member.LimitMemory.
+	newClaim atomic.Pointer[func(context.Context) MemoryClaim]
 }
 
 // Do runs a write request, and returns once this member has applied it. If Do returns [ErrCorruptAlarm] or an error

@@ -44,6 +44,8 @@ type memberServer struct {
 	meter   *controlplanes.Meter
 	member  *member.Member
 	gateway *gateway.Server
+	// memoryBytes is the memory limit, or else the machine's memory.
+	memoryBytes int64
 	// operators is nil if the operators' API has no listeners.
 	operators *operators.Server
 	audit     audit
@@ -107,8 +109,8 @@ func open(ctx context.Context, env *Env) (server, error) {
 	}
 	s.startGCPacer()
 	tuneGOMAXPROCS(env.Logger) // Call this after admission.New, or it would double the CPU slots for wide lists.
-	applyMemoryLimit(c, env.Logger)
-	s.hub = newHub(env, s.planes)
+	s.memoryBytes = applyMemoryLimit(c, env.Logger)
+	s.hub = newHub(env, s.planes, s.memoryBytes)
 	s.meter = controlplanes.NewMeter(s.planes, c.PlaneQuotas, s.hub)
 	ver, _ := Version()
 	if s.member, err = openMember(ctx, env, s.memberConfig(ver)); err != nil {
@@ -244,6 +246,7 @@ func (s *memberServer) gatewayConfig(ver string, limits *admission.Limiter, toke
 	env, c := s.env, s.env.Config
 	return gateway.Config{
 		MaxRequestBytes:       c.MaxRequestBytes,
+		RequestMemoryBytes:    requestMemory(s.memoryBytes),
 		MaxTxnOps:             c.MaxTxnOps,
 		QuotaBytes:            c.QuotaBytes,
 		CorruptCheckTime:      c.CorruptCheckTime,
@@ -322,9 +325,10 @@ func (s *memberServer) progressWanted(key []byte, revision int64) {
 }
 
 // newHub creates the watch cache.
-func newHub(env *Env, planes *route.Planes) *watchcache.Hub {
+func newHub(env *Env, planes *route.Planes, memoryBytes int64) *watchcache.Hub {
 	c := env.Config
 	cfg := watchcache.Config{Registerer: env.Registry, PreviousBytes: int(c.WatchCacheBytes / 2)}
+	fitWatches(&cfg, memoryBytes)
 	if c.WatchCache {
 		cfg.Resources, cfg.MaxBytes = cachedResources(sync.OnceValue(planes.Clone)), c.WatchCacheBytes
 		cfg.BufferEvents = cmp.Or(c.WatchCacheSize, -1) // To disable the buffer, the flag uses 0 but watchcache expects -1.

@@ -1,7 +1,9 @@
 package app
 
 import (
+	"cmp"
 	"errors"
+	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"log/slog"
 	"math"
 	"os"
@@ -72,6 +74,9 @@ const (
 	minMachineBytes = 2 << 30
 	// By default, each cache gets 1/cacheShare of the memory limit.
 	cacheShare = 8
+	// Requests may claim 1/requestShare of the memory limit together, and at least minRequestBytes.
+	requestShare    = 4
+	minRequestBytes = 32 << 20
 	// By default, a memtable gets 1/memTableShare of the memory limit.
 	memTableShare                  = 128
 	minCacheMiB, maxCacheMiB       = 8, 4096
@@ -82,21 +87,27 @@ const (
 	numMemTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10
+	// Go's limit is soft: a burst of requests takes the heap beyond it. 1/overshootShare of the memory limit is reserved
+	// for that, but at most maxOvershootBytes.
+	overshootShare    = 8
+	maxOvershootBytes = 96 << 20
 	// The heap always gets at least 1/minHeapShare of the memory limit, or the collector would run all the time.
 	minHeapShare = 4
 )
 
 // applyMemoryLimit fits the caches and the heap into the cgroup's memory limit. Flags and GOMEMLIMIT take precedence.
-func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) {
+// It returns the limit, or else the machine's memory.
+func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) int64 {
 	limit, err := memlimit.FromCgroup()
 	switch {
 	case errors.Is(err, memlimit.ErrNoLimit), errors.Is(err, memlimit.ErrNoCgroup), errors.Is(err, memlimit.ErrCgroupsNotSupported):
 		total, _ := memlimit.FromSystem() // After an error, minMachineBytes applies.
 		fitMemory(c, max(total/machineShare, minMachineBytes))
-		return
+		return int64(cmp.Or(total, minMachineBytes))
 	case err != nil:
 		logger.Warn("cannot read the cgroup memory limit; assuming that there is no limit", "error", err)
-		return
+		total, _ := memlimit.FromSystem()
+		return int64(cmp.Or(total, minMachineBytes))
 	}
 	heap := fitMemory(c, limit)
 	reason := "the heap gets the remainder of the cgroup memory limit"
@@ -107,6 +118,18 @@ func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) {
 	}
 	logger.Info("memory", "limit_mib", limit>>20, "heap_mib", heap>>20, "reason", reason,
 		"block_cache_mib", c.CacheBytes>>20, "memtable_mib", c.MemTableBytes>>20, "watch_cache_mib", c.WatchCacheBytes>>20)
+	return int64(min(limit, math.MaxInt64))
+}
+
+// requestMemory returns the memory that all requests may claim under the given limit.
+func requestMemory(limit int64) int64 { return max(limit/requestShare, minRequestBytes) }
+
+// fitWatches lowers the bounds of watches for a small memory limit.
+func fitWatches(cfg *watchcache.Config, limit int64) {
+	cfg.WindowBytes = min(limit/16, 64<<20)
+	cfg.MaxRevisionBytes = int(min(max(limit/256, 4<<20), 16<<20))
+	cfg.MaxWatchKeyBytes = min(limit/16, 512<<20)
+	cfg.MaxWatchers = min(limit/(4<<10), 1_000_000)
 }
 
 // fitMemory derives the defaults of the memory flags from the given memory limit, in bytes. It returns the number of
@@ -131,7 +154,7 @@ func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 	c.WatchCacheBytes = fit("watch-cache-max-mib", c.WatchCacheBytes, cacheShare, minCacheMiB, maxCacheMiB)
 	heap = limitMiB << 20
 	floor := heap / minHeapShare
-	heap -= heap / spareShare
+	heap -= heap/spareShare + min(heap/overshootShare, maxOvershootBytes)
 	if engine.OutsideHeap {
 		heap -= c.CacheBytes + numMemTables*int64(c.MemTableBytes)
 	}

@@ -95,3 +95,13 @@ func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.
 	}
 	return ctx
 }
+
+// IsUntrusted reports whether a call has arrived over the [Loopback.Untrusted] connection.
+func IsUntrusted(ctx context.Context) bool {
+	p, ok := peer.FromContext(ctx)
+	if !ok {
+		return false
+	}
+	info, ok := p.AuthInfo.(authInfo)
+	return ok && !info.trusted
+}

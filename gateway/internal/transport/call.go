@@ -5,6 +5,7 @@ import (
 	"container/list"
 	"context"
 	"encoding/binary"
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"io"
 	"net/http"
 	"slices"
@@ -74,6 +75,8 @@ type Call struct {
 	answerDropped bool
 	// budget is the memory allowance that the call's answer counts against. It is nil until one is chosen.
 	budget *budget
+	// requestClaim and answerClaim hold the memory of a large request and of a large answer. They may be nil.
+	requestClaim, answerClaim *memory.Claim
 	// budgetElem is the call's element in the list budget.waiting. It is nil unless the call is waiting for memory.
 	budgetElem *list.Element
 	// charge is the number of bytes that the call's answer takes from the memory budget.
@@ -214,6 +217,7 @@ func (s *Call) sendAnswer(answer any, err error) (rerun bool) {
 	case wait:
 		s.answerDropped, s.charge = true, chargeOf(size)
 		s.header, s.trailer, s.onEnd, s.timeLimit = nil, nil, nil, time.Time{}
+		closeClaim(&s.answerClaim)
 		rerun = c.postponeLocked(s, b)
 	case large && b.bytes >= hardMaxUnreadBytes:
 		s.endLocked(statusOf(errUnread))

@@ -78,11 +78,13 @@ type conn struct {
 	// incompleteBytes is the memory, in bytes, of the requests that are partly received or are waiting to run.
 	// maxIncompleteBytes limits it.
 	incompleteBytes int
-	uploads         uploads
-	budgets         [answerKinds]budget
-	endedEarly      recentStreams
-	deadlines       deadlines
-	closing         closing
+	// unreadBytes is the size of the messages without a claim that the client had stopped reading at the last tick.
+	unreadBytes int
+	uploads     uploads
+	budgets     [answerKinds]budget
+	endedEarly  recentStreams
+	deadlines   deadlines
+	closing     closing
 	// pingedAt is when the unanswered keepalive ping was sent, in Server.ticks. It is 0 if there is no such ping.
 	pingedAt uint32
 	// lastAnswers is the batch of answers that most recently scheduled a flush of this connection, or nil.
@@ -133,6 +135,10 @@ func (c *conn) serve(onReady func()) {
 	}
 	c.close(err)
 	c.mu.Lock()
+	c.setUnreadLocked(0)
+	for _, s := range c.newCalls {
+		closeClaim(&s.requestClaim)
+	}
 	openCalls := slices.Collect(maps.Values(c.calls))
 	c.mu.Unlock()
 	for _, s := range openCalls {
@@ -215,6 +221,10 @@ func (c *conn) removeLocked(s *Call) {
 func (c *conn) releaseRequestLocked(s *Call) {
 	c.incompleteBytes -= int(s.heldBytes)
 	s.heldBytes = 0
+	if s.closed {
+		closeClaim(&s.requestClaim)
+		closeClaim(&s.answerClaim)
+	}
 	c.uploads.leaveLocked(s)
 	c.uploads.releaseSlotLocked(c, s)
 }

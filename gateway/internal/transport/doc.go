@@ -50,6 +50,7 @@
 //
 //	bounds.go         the constants that limit a connection
 //	budget.go         memory budgets for unread answers
+//	memory.go         the memory that all connections share
 //	stall.go          resets of stalled calls
 //
 // # Protocol

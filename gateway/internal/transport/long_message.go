@@ -6,7 +6,6 @@ import (
 	"math"
 	"sync"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
@@ -31,11 +30,10 @@ func CanSendLong(ctx context.Context) bool { return longCall(ctx) != nil }
 // longCall returns the call that ctx belongs to. It returns nil if the call is compressed, or is not served by this
 // package.
 func longCall(ctx context.Context) *Call {
-	t, ok := grpc.ServerTransportStreamFromContext(ctx).(transportStream)
-	if !ok || t.call.compressor != nil {
-		return nil
+	if s := callOf(ctx); s != nil && s.compressor == nil {
+		return s
 	}
-	return t.call
+	return nil
 }
 
 // SendLong starts a message that will be sent in parts. size is the message's total length in bytes.

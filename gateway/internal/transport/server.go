@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"io"
 	"maps"
 	"math"
@@ -54,6 +55,10 @@ type Config struct {
 	// Repeatable, if set, reports whether an answer comes from a read-only unary call. If too many answers are queued
 	// for a slow client, the server may drop such an answer and run the call again later.
 	Repeatable func(answer any) bool
+	// Memory, if set, limits the large requests and the unread messages of all connections together.
+	Memory *memory.Budget
+	// ErrNoMemory is the status for a request that does not fit into Memory.
+	ErrNoMemory error
 	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending. The
 	// callback must not block.
 	Stalled func(method string)
@@ -100,6 +105,9 @@ func (c Config) withDefaults() Config {
 
 // Server is a gRPC server. It has only those methods of grpc.Server that are needed to register and run services.
 type Server struct {
+	// unreadBytes is the sum of conn.unreadBytes.
+	unreadBytes atomic.Int64
+
 	// maxCorkDelay lets tests override the constant of that name.
 	maxCorkDelay time.Duration
 

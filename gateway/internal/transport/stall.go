@@ -11,11 +11,16 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	longTimeout := c.server.inTicks(c.server.cfg.WriteTimeout)
 	shortTimeout := max(longTimeout/shortTimeoutDivisor, uploadStallTicks)
 	streamed := 0 // total bytes queued for streamed answers that the client has stopped reading
+	unclaimed := 0
 	for _, s := range c.calls {
 		if len(s.queue) > 0 && c.unreadForLocked(s, deliveredOffset, now) >= shortTimeout {
 			streamed += s.unbudgetedBytesLocked()
+			if s.answerClaim == nil {
+				unclaimed += min(s.queued, maxCharge)
+			}
 		}
 	}
+	isTooMuchUnread := c.setUnreadLocked(unclaimed)
 	for _, s := range c.calls {
 		var idle uint32
 		var underPressure, mayStay bool
@@ -32,6 +37,11 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 			if idle >= uploadStallTicks {
 				c.uploads.releaseSlotLocked(c, s)
 			}
+		}
+		if s.answerClaim != nil || s.requestClaim != nil {
+			underPressure = underPressure || idle >= shortTimeout && c.server.cfg.Memory.HasWaiters()
+		} else if len(s.queue) > 0 {
+			underPressure = underPressure || isTooMuchUnread
 		}
 		if isLate || underPressure && idle >= shortTimeout || !mayStay && idle >= longTimeout {
 			streamed -= s.unbudgetedBytesLocked()

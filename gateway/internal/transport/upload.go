@@ -168,6 +168,14 @@ func (c *conn) growBody(s *Call, n, totalSize int) bool {
 		c.mu.Unlock()
 		return false
 	}
+	if !s.claimRequestLocked(room) {
+		s.refusal, s.body = statusOf(c.server.cfg.ErrNoMemory), nil
+		if c.calls[s.id] == s {
+			s.refuseLocked()
+		}
+		c.mu.Unlock()
+		return false
+	}
 	c.incompleteBytes += grown
 	s.heldBytes, s.progressAt = int32(room), c.server.ticks.Load()
 	c.mu.Unlock()

@@ -109,13 +109,13 @@ func (h *Handler) build() (http.Handler, error) {
 	limit := jsonGrowth * int64(h.cfg.MaxMessageBytes)
 	return h.webSockets(limit, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		limitedRequest := *r // Change a copy of r, because net/http still needs the original r.Body.
-		limitedRequest.Body = &boundedBody{ReadCloser: r.Body, max: limit, remaining: limit, isStream: streamsRequests(r)}
+		limitedRequest.Body = &boundedBody{ReadCloser: r.Body, max: limit, remaining: limit, isStream: StreamsRequests(r)}
 		mux.ServeHTTP(w, &limitedRequest)
 	})), nil
 }
 
-// streamsRequests reports whether r calls a method that takes a stream of requests.
-func streamsRequests(r *http.Request) bool {
+// StreamsRequests reports whether r calls a method that takes a stream of requests.
+func StreamsRequests(r *http.Request) bool {
 	return r.URL.Path == Path+"watch" || r.URL.Path == Path+"lease/keepalive"
 }
 

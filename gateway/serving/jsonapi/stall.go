@@ -11,7 +11,9 @@ import (
 
 // A long JSON response is written in chunks, each with a deadline, so that a stalled client cannot tie up memory.
 const (
-	pieceBytes          = 1 << 20
+	pieceBytes = 1 << 20
+	// maxShortBytes is the size up to which a write has no deadline. Longer ones count against the memory for requests.
+	maxShortBytes       = 64 << 10
 	defaultStallTimeout = time.Minute
 )
 
@@ -38,7 +40,7 @@ type stallWriter struct {
 func (w stallWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 func (w stallWriter) Write(b []byte) (int, error) {
-	if len(b) <= pieceBytes {
+	if len(b) <= maxShortBytes {
 		return w.ResponseWriter.Write(b)
 	}
 	return writeLong(w.ResponseWriter, b, w.timeout, http.NewResponseController(w.ResponseWriter).SetWriteDeadline)

@@ -83,7 +83,7 @@ func (h *Handler) serveWebSocket(conn *websocket.Conn, r *http.Request, next htt
 				return
 			}
 			_, _ = in.Write(append(message, '\n'))
-			if !streamsRequests(r) {
+			if !StreamsRequests(r) {
 				// This RPC takes a single request. End the body now, because the handler reads to EOF before it starts
 				// the RPC.
 				_ = in.Close()
@@ -150,7 +150,7 @@ func (w *webSocketWriter) send() error {
 		return nil
 	}
 	line := w.line
-	if len(line) <= pieceBytes {
+	if len(line) <= maxShortBytes {
 		w.line = line[:0]
 		return w.conn.WriteMessage(websocket.TextMessage, line)
 	}

@@ -1,0 +1,4 @@
+// Package overload sends every kind of large request to a member whose data exceeds its memory limit.
+//
+// It needs root, for a control group. "make overload" runs it with 5 GB of data in 1 GiB.
+package overload

@@ -1,0 +1,213 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/mem"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/loopback"
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/gateway/internal/transport"
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// These are the numbers of copies that an answer has in memory at its peak.
+const (
+	// rangeCopies is for Range, whose encoding refers to the values.
+	rangeCopies = 1
+	// encodedCopies is for all other methods.
+	encodedCopies = 2
+	// compressedCopies includes the compressor's growing buffer.
+	compressedCopies = 4
+	// forwardedCopies includes the message to the other member.
+	forwardedCopies = 4
+	// jsonCopies includes both ends of the loopback connection, and the growing text.
+	jsonCopies = 8
+)
+
+// partsInMemory is the memory of a streamed list, in parts: one is read, one waits, one is sent, and one is for the cursor.
+const partsInMemory = 4
+
+// These are the claims of the calls that work in bounded steps.
+const (
+	listStreamBytes = partsInMemory * streamChunkBytes
+	changesBytes    = 2 << 20
+	hashBytes       = 8 << 20
+	searchBytes     = 16 << 20
+	historyBytes    = 32 << 20
+	snapshotBytes   = 96 << 20
+)
+
+// maxMemoryWait is how long a call waits for memory. It equals the wait for a seat.
+const maxMemoryWait = 15 * time.Second
+
+// A claim is the context of a call, together with the call's share of the memory for requests.
+type claim struct {
+	context.Context //nolint:containedctx // A claim is itself a context.
+	memory.Claim
+	base *serviceBase
+}
+
+var (
+	_ evaluate.Memory    = (*claim)(nil)
+	_ member.MemoryClaim = (*claim)(nil)
+)
+
+func (s *serviceBase) newClaim(ctx context.Context, copies int) *claim {
+	c := new(claim)
+	c.init(ctx, s, copies)
+	return c
+}
+
+func (c *claim) init(ctx context.Context, s *serviceBase, copies int) {
+	c.Context, c.base = ctx, s
+	maxSmallBytes := max(s.cfg.MaxRequestBytes, defaultMaxRequestBytes) + recvOverhead
+	if copies == jsonCopies {
+		maxSmallBytes /= jsonCopies
+	}
+	c.Open(s.memory, copies, maxSmallBytes)
+}
+
+// claimOf returns the claim of a call. REQUIRES: ctx is derived from a claim.
+func claimOf(ctx context.Context) *claim { return evaluate.MemoryOf(ctx).(*claim) }
+
+// copiesOf returns the number of copies of the answer to req.
+func copiesOf(ctx context.Context, req any) int {
+	if !transport.CanSendLong(ctx) {
+		switch {
+		case loopback.IsUntrusted(ctx):
+			return jsonCopies
+		case transport.Serves(ctx):
+			return compressedCopies
+		}
+	}
+	switch req.(type) {
+	case *pb.RangeRequest, *pb.WatchRequest:
+		return rangeCopies
+	}
+	return encodedCopies
+}
+
+// Value implements context.Context.
+func (c *claim) Value(key any) any {
+	if _, ok := key.(evaluate.MemoryKey); ok {
+		return c
+	}
+	return c.Context.Value(key)
+}
+
+// AfterFunc saves a goroutine for each context that is derived from c.
+func (c *claim) AfterFunc(f func()) (stop func() bool) {
+	if parent, ok := c.Context.(interface{ AfterFunc(func()) func() bool }); ok {
+		return parent.AfterFunc(f)
+	}
+	return context.AfterFunc(c.Context, f)
+}
+
+// Need implements evaluate.Memory.
+func (c *claim) Need(bytes int) error { return toStoreError(c.Claim.Need(bytes)) }
+
+// Expect implements evaluate.Memory.
+func (c *claim) Expect(bytes int) error { return toStoreError(c.Claim.Expect(bytes)) }
+
+func toStoreError(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, memory.ErrTooLarge):
+		return evaluate.ErrAnswerTooLong
+	}
+	return evaluate.ErrNoMemory
+}
+
+// isShort reports whether the call has failed for lack of memory. It then had no effect, and may run again.
+func (c *claim) isShort(err error) bool {
+	return err != nil && c.MissingBytes() > 0 && errors.Is(toGRPC(err), rpctypes.ErrGRPCRequestTooManyRequests)
+}
+
+// AwaitMissing implements member.MemoryClaim. Its error is a gRPC status.
+//
+// REQUIRES: the call holds no seat, and nothing else that a holder of memory might wait for.
+func (c *claim) AwaitMissing(ctx context.Context) error {
+	bounded, cancel := context.WithTimeout(ctx, maxMemoryWait)
+	defer cancel()
+	if c.Wait(bounded, c.MissingBytes()) == nil {
+		return nil
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	c.base.refusals.add("the memory for requests is in use", slog.Int("limit_bytes", c.base.memory.TotalBytes()))
+	return rpctypes.ErrGRPCRequestTooManyRequests
+}
+
+// run repeats an attempt until it has the memory that it needs.
+func (c *claim) run(attempt func() error) error {
+	for {
+		if err := attempt(); !c.isShort(err) {
+			return err
+		}
+		if err := c.AwaitMissing(c.Context); err != nil {
+			return err
+		}
+	}
+}
+
+// reserve waits for a fixed amount of memory. The caller must call release afterwards.
+func (s *serviceBase) reserve(ctx context.Context, bytes int) (release func(), err error) {
+	c := s.newClaim(ctx, 1)
+	return c.Close, c.run(func() error { return c.Expect(bytes) })
+}
+
+// closeWhenSent closes the claim once the client has the outcome of a unary call. It returns the response to send.
+func (c *claim) closeWhenSent(codec *codec, resp any, err error) (any, error) {
+	if err != nil || !c.Trim() {
+		c.Close()
+		return resp, err
+	}
+	if transport.Serves(c) {
+		transport.HoldUntilSent(c, &c.Claim)
+		return resp, nil
+	}
+	buffers, err := codec.encode(resp)
+	if err != nil {
+		c.Close()
+		return nil, err
+	}
+	// grpc-go frees no buffer if the connection breaks, so a timer must close the claim at the latest.
+	timer := time.AfterFunc(maxStall, c.Close)
+	return encodedAnswer(append(buffers, newSentinel(&codec.buffers, func() {
+		timer.Stop()
+		c.Close()
+	}))), nil
+}
+
+// encodedAnswer is a response that can be sent once.
+type encodedAnswer mem.BufferSlice
+
+// WireBuffers implements wireMessage.
+func (a encodedAnswer) WireBuffers() mem.BufferSlice { return mem.BufferSlice(a) }
+
+// newSentinel returns an empty buffer for the end of a message. gRPC frees it after sending, which calls onSent.
+func newSentinel(pool *bufferpool.Pool, onSent func()) mem.Buffer {
+	b := pool.Get(bufferpool.MinBytes) // gRPC does not recycle tiny buffers.
+	*b = (*b)[:0]
+	return mem.NewBuffer(b, &sentinelPool{pool, onSent})
+}
+
+type sentinelPool struct {
+	*bufferpool.Pool
+	onSent func()
+}
+
+func (p *sentinelPool) Put(b *[]byte) {
+	p.Pool.Put(b)
+	p.onSent()
+}

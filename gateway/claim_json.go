@@ -1,0 +1,94 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/gateway/serving/jsonapi"
+)
+
+// The JSON API is a gRPC client of this server. A call's claim ends when that client has the answer, but the answer stays
+// in memory until the HTTP client has read it. So the HTTP request has a claim of its own.
+
+// textCopies is the memory of a decoded message together with its JSON text, in multiples of its size.
+const textCopies = 4
+
+type jsonClaimKey struct{}
+
+// claimJSON counts the memory of the requests that next serves.
+func (s *serviceBase) claimJSON(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var answer memory.Claim
+		answer.Open(s.memory, textCopies, 0)
+		defer answer.Close()
+		r = r.WithContext(context.WithValue(r.Context(), jsonClaimKey{}, &answer))
+		if !jsonapi.StreamsRequests(r) {
+			body := &claimedBody{ReadCloser: r.Body}
+			body.claim.Open(s.memory, textCopies, 0)
+			defer body.claim.Close()
+			r.Body = body
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// claimedBody is a request body that fails if there is no memory for it.
+type claimedBody struct {
+	io.ReadCloser
+	claim memory.Claim
+	bytes int
+}
+
+func (b *claimedBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if b.bytes += n; !b.claim.Receive(b.bytes) {
+		return 0, errors.New(rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests))
+	}
+	return n, err
+}
+
+// countJSONAnswer records that the HTTP request of ctx, if there is one, now holds the message m. m may be nil.
+func countJSONAnswer(ctx context.Context, m any) {
+	if c, ok := ctx.Value(jsonClaimKey{}).(*memory.Claim); ok {
+		message, _ := m.(proto.Message)
+		c.Resize(proto.Size(message))
+	}
+}
+
+// interceptJSONCall is the loopback client's interceptor of unary calls.
+func interceptJSONCall(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	defer countJSONAnswer(ctx, reply)
+	return invoke(ctx, method, req, reply, cc, opts...)
+}
+
+// interceptJSONStream is the loopback client's interceptor of streams.
+func interceptJSONStream(
+	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	stream, err := open(ctx, desc, cc, method, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return jsonStream{stream, func(m any) { countJSONAnswer(ctx, m) }}, nil
+}
+
+type jsonStream struct {
+	grpc.ClientStream
+	onHeld func(m any)
+}
+
+// RecvMsg implements grpc.ClientStream. The previous message has been written by now.
+func (s jsonStream) RecvMsg(m any) error {
+	s.onHeld(nil)
+	defer s.onHeld(m)
+	return s.ClientStream.RecvMsg(m)
+}

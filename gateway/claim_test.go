@@ -1,0 +1,175 @@
+package gateway
+
+import (
+	"github.com/stretchr/testify/assert"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+)
+
+const claimBudget, claimKeys = 16 << 20, 60
+
+var anySize = grpc.MaxCallRecvMsgSize(1 << 30)
+
+func claimKey(i int) []byte { return fmt.Appendf(nil, "k%02d", i) }
+
+// newClaimRig starts a server with one seat for each class, and 15 MiB of values.
+func newClaimRig(t *testing.T) *asyncRig {
+	t.Helper()
+	l, err := admission.New(admission.Config{MaxInflight: 2, MaxMutatingInflight: 2})
+	require.NoError(t, err)
+	r := newAsyncRig(t, Config{RequestMemoryBytes: claimBudget, Admission: l})
+	for i := range claimKeys + 10 {
+		_, err := r.Put(testContext(t), &pb.PutRequest{Key: claimKey(i * 7 % claimKeys), Value: make([]byte, 256<<10+i)})
+		require.NoError(t, err)
+	}
+	t.Cleanup(func() { awaitNoClaims(t, r.server) })
+	return r
+}
+
+func awaitNoClaims(t *testing.T, s *Server) {
+	t.Helper()
+	require.Eventually(t, func() bool { return s.memory.UsedBytes() == 0 }, time.Minute, time.Millisecond)
+}
+
+// hog takes memory as a large claim, or as a small one.
+func hog(s *Server, bytes, maxSmallBytes int) (release func()) {
+	c := new(memory.Claim)
+	c.Open(s.memory, 1, maxSmallBytes)
+	c.Force(bytes)
+	return c.Close
+}
+
+func claimTxn(keys int, isWrite bool) *pb.TxnRequest {
+	ops := []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: claimKey(0), RangeEnd: claimKey(keys)}}}}
+	if isWrite {
+		ops = append([]*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("written")}}}}, ops...)
+	}
+	return &pb.TxnRequest{Success: ops}
+}
+
+func TestAnswerThatNeverFitsIsRefused(t *testing.T) {
+	r, ctx := newClaimRig(t), testContext(t)
+	before := r.member.Revision()
+	for _, isWrite := range []bool{false, true} {
+		_, err := r.Txn(ctx, claimTxn(claimKeys, isWrite))
+		require.ErrorIs(t, err, errAnswerTooLong)
+	}
+	_, err := r.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: claimKey(0), RangeEnd: claimKey(claimKeys), PrevKv: true})
+	require.ErrorIs(t, err, errAnswerTooLong)
+	defer hog(r.server, claimBudget, 0)()
+	_, err = r.Put(ctx, &pb.PutRequest{Key: claimKey(0), Value: make([]byte, 1<<20)})
+	require.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
+	require.Equal(t, before, r.member.Revision())
+}
+
+// Large requests wait without their seats, so kube-apiserver's requests pass them. A write that has waited runs once.
+func TestOrdinaryRequestsPassThoseThatWaitForMemory(t *testing.T) {
+	r, ctx := newClaimRig(t), testContext(t)
+	before, release := r.member.Revision(), hog(r.server, claimBudget/4*3, 0)
+	done := make(chan error)
+	for _, isWrite := range []bool{false, true} {
+		go func() {
+			_, err := r.Txn(ctx, claimTxn(20, isWrite), anySize)
+			done <- err
+		}()
+	}
+	require.Eventually(t, func() bool { return r.server.memory.NumWaiting() == 2 }, time.Minute, time.Millisecond)
+	list, err := r.Range(ctx, &pb.RangeRequest{Key: claimKey(0), RangeEnd: claimKey(claimKeys)}, anySize)
+	require.NoError(t, err)
+	require.Len(t, list.Kvs, claimKeys)
+	_, err = r.Put(ctx, &pb.PutRequest{Key: claimKey(0), Value: make([]byte, 1<<20), PrevKv: true})
+	require.NoError(t, err)
+	_, err = r.Range(ctx, &pb.RangeRequest{Key: claimKey(0)})
+	require.NoError(t, err)
+	release()
+	require.NoError(t, <-done)
+	require.NoError(t, <-done)
+	require.Equal(t, before+2, r.member.Revision())
+}
+
+func TestUnreadAnswerKeepsItsMemory(t *testing.T) {
+	r := newClaimRig(t)
+	conn := dialStaticWindow(t, r.addr)
+	stream, err := conn.NewStream(testContext(t), &grpc.StreamDesc{}, pb.KV_Txn_FullMethodName)
+	require.NoError(t, err)
+	require.NoError(t, stream.SendMsg(claimTxn(20, false)))
+	_, err = stream.Header()
+	require.NoError(t, err)
+	require.Greater(t, r.server.memory.UsedBytes(), 10<<20)
+	if !testing.Short() {
+		_, err = r.Txn(testContext(t), claimTxn(20, false), anySize)
+		require.NoError(t, err, "the stalled call must give way")
+	}
+	require.NoError(t, conn.Close())
+}
+
+// A streamed range equals the range that is built in memory.
+func TestStreamedRangesEqualBuiltOnes(t *testing.T) {
+	r, ctx := newClaimRig(t), testContext(t)
+	for i := range 4 * 3 * 2 * 3 * 2 {
+		req := &pb.RangeRequest{
+			Key: claimKey(0), RangeEnd: claimKey(claimKeys), SortTarget: pb.RangeRequest_SortTarget(i % 4), SortOrder: pb.RangeRequest_SortOrder(i / 4 % 3),
+			MinModRevision: int64(i / 12 % 2 * 20), Limit: [...]int64{0, 7, 52}[i/24%3], KeysOnly: i/72 == 1,
+		}
+		op := toRange(req)
+		want, err := r.member.Read(ctx, &op, true, evaluate.TableVersion{})
+		require.NoError(t, err)
+		rest := want.KVs
+		take := func(kv *mvccpb.KeyValue) error {
+			require.True(t, proto.Equal(rest[0], kv), req)
+			rest = rest[1:]
+			return nil
+		}
+		_, err = r.member.RangeStream(ctx, &op, true, evaluate.TableVersion{}, &evaluate.Walk{Take: take, Begin: func(e evaluate.Extent) error {
+			require.Equal(t, []any{want.More, want.Count, len(want.KVs)}, []any{e.HasMore(), e.Count, int(e.Keys)}, req)
+			slack := e.Bytes - int64(proto.Size(&pb.RangeResponse{Kvs: want.KVs}))
+			require.True(t, slack >= 0 && slack <= e.Keys*evaluate.MaxOverestimatePerKey, req)
+			return nil
+		}})
+		require.NoError(t, err)
+		require.Empty(t, rest)
+		if i%11 == 0 {
+			got, err := r.Range(ctx, req, anySize)
+			require.NoError(t, err)
+			require.True(t, proto.Equal(&pb.RangeResponse{Header: got.Header, Kvs: want.KVs, More: want.More, Count: want.Count}, got), req)
+		}
+	}
+}
+
+func TestWatchWaitsForMemory(t *testing.T) {
+	w := serveLargePrevious(t, Config{RequestMemoryBytes: 1 << 30})
+	release := hog(w.server, 1<<30, 1<<30)
+	var err error
+	w.stream, err = pb.NewWatchClient(dial(t, w.addr)).Watch(testContext(t), grpc.UseCompressor("gzip"))
+	require.NoError(t, err)
+	go func() {
+		defer release()
+		assert.Eventually(t, w.server.memory.HasWaiters, time.Minute, time.Millisecond)
+	}()
+	w.watchPrevious(false)
+	require.Less(t, w.server.memory.UsedBytes(), 1<<30, "the watch has not waited")
+	require.Equal(t, largePreviousKeys, w.expectDeletes())
+	w.expectPut("0b", 5)
+	awaitNoClaims(t, w.server)
+}
+
+func TestStalledStreamGivesWay(t *testing.T) {
+	s, _ := serve(t, Config{}, newFakeStore())
+	s.stalls.evictAfter = time.Millisecond
+	checks := 0
+	guard := stallGuard{monitor: s.stalls, isMemoryWanted: func() bool { checks++; return checks == 3 }}
+	require.ErrorIs(t, guard.wait(func() error { <-t.Context().Done(); return nil }), errEvicted)
+	require.Equal(t, 3, checks)
+}

@@ -1,0 +1,71 @@
+package transport
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+)
+
+// The bounds in bounds.go apply to each connection. This file ties all connections to Config.Memory.
+
+// The messages that clients have stopped reading, and that no claim covers, may take 1/unreadShare of Config.Memory.
+const unreadShare = 4
+
+func callOf(ctx context.Context) *Call {
+	t, _ := grpc.ServerTransportStreamFromContext(ctx).(transportStream)
+	return t.call
+}
+
+// Serves reports whether this package serves the call that ctx belongs to.
+func Serves(ctx context.Context) bool { return callOf(ctx) != nil }
+
+// HoldUntilSent closes the claim when the answer of a unary call is sent or dropped. REQUIRES: Serves(ctx).
+func HoldUntilSent(ctx context.Context, claim *memory.Claim) {
+	s := callOf(ctx)
+	s.conn.mu.Lock()
+	defer s.conn.mu.Unlock()
+	if s.answerClaim = claim; s.closed {
+		closeClaim(&s.answerClaim)
+	}
+}
+
+// WaitSent blocks until a stream has sent nearly all its messages, or has ended. It does nothing unless Serves(ctx).
+func WaitSent(ctx context.Context) {
+	if s := callOf(ctx); s != nil {
+		s.waitReady()
+	}
+}
+
+func closeClaim(claim **memory.Claim) {
+	if *claim != nil {
+		(*claim).Close()
+		*claim = nil
+	}
+}
+
+// claimRequestLocked reports whether there is memory for a request of the given size. The call keeps it until it ends.
+func (s *Call) claimRequestLocked(bytes int) bool {
+	budget := s.conn.server.cfg.Memory
+	if budget == nil || bytes <= memory.FreeBytes {
+		return true
+	}
+	if s.requestClaim == nil {
+		s.requestClaim = new(memory.Claim)
+		s.requestClaim.Open(budget, 1, 0)
+	}
+	return s.requestClaim.Receive(bytes)
+}
+
+// setUnreadLocked records the bytes that the client has stopped reading. It reports whether all clients together have
+// left too much unread.
+func (c *conn) setUnreadLocked(bytes int) (isTooMuch bool) {
+	if c.err != nil {
+		bytes = 0
+	}
+	total := c.server.unreadBytes.Add(int64(bytes - c.unreadBytes))
+	c.unreadBytes = bytes
+	budget := c.server.cfg.Memory
+	return budget != nil && total > int64(budget.TotalBytes()/unreadShare)
+}
