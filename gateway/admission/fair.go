@@ -40,6 +40,7 @@ type waiter struct {
 	next, prev *waiter
 	queue      *queue // nil after the request has left its queue
 	seats      int64
+	bytes      int64
 	ticket     *Ticket
 	charge     queueCharge
 	// seq numbers the requests in order of arrival. It breaks ties between queues.
@@ -52,6 +53,8 @@ type queue struct {
 	length      int
 	// waitingSeats is the number of seats that the waiting requests need.
 	waitingSeats int64
+	// waitingBytes is the size of the waiting requests.
+	waitingBytes int64
 	// number is the queue's index in fairQueues.all.
 	number int
 	// start is the queue's virtual start time. It grows by seats * duration for each request served from this queue.
@@ -91,16 +94,18 @@ type queueCharge struct {
 	began   time.Time
 }
 
-// push appends w to the least loaded of the queues that its flow may use. It skips the queues that already hold
-// maxLength requests, and returns false if none is left.
-func (f *fairQueues) push(w *waiter, flow uint64, maxLength int) bool {
+// push appends w to the least loaded of the queues that its flow may use. It skips the queues that are full, or that
+// are not empty and would exceed maxBytes. It returns false if none is left.
+func (f *fairQueues) push(w *waiter, a *arrival, maxBytes int64) bool {
 	var q *queue
 	var least int64
 	// Shuffle sharding assigns a few queues to each flow.
-	dealer.Deal(flow, func(i int) {
+	variant := a.variant
+	dealer.Deal(a.flow, func(i int) {
+		i, variant = i^int(variant&1), variant>>1
 		other := &f.all[i]
 		other.number = i
-		if other.length >= maxLength {
+		if other.length >= queueLength || other.length > 0 && other.waitingBytes+a.bytes > maxBytes {
 			return
 		}
 		if load := f.load(other); q == nil || load < least || load == least && other.start < q.start {
@@ -123,6 +128,8 @@ func (f *fairQueues) push(w *waiter, flow uint64, maxLength int) bool {
 	}
 	q.last = w
 	q.length++
+	w.bytes = a.bytes
+	q.waitingBytes += w.bytes
 	q.waitingSeats += w.seats
 	return true
 }
@@ -182,6 +189,7 @@ func (f *fairQueues) remove(w *waiter) {
 		q.last = w.prev
 	}
 	w.queue, w.next, w.prev = nil, nil, nil
+	q.waitingBytes -= w.bytes
 	q.waitingSeats -= w.seats
 	if q.length--; q.length == 0 {
 		f.busy &^= 1 << q.number

@@ -12,7 +12,8 @@ import (
 
 // A flow consists of all requests from one client for one resource. Each flow gets a fair share of the seats.
 // For example, a client that floods the server with events delays neither other clients nor its own requests
-// for pods. If several control planes share the store, each of them is one flow instead.
+// for pods. If several control planes share the store, each of them is one flow instead. Such a flow has twice
+// the queues, and each of its resources uses half of them.
 //
 // A client is identified by its certificate's common name, or else by its address without the port.
 

@@ -14,9 +14,10 @@ import (
 const (
 	// maxWaitingBytes bounds the total size of the requests that wait at one gate.
 	maxWaitingBytes = 64 << 20
-	// reservedBytes is the part of maxWaitingBytes that a request may use only if it joins an empty queue. With this
-	// reserve, a few flooded queues cannot lock out the others.
-	reservedBytes = 16 << 20
+	// reservedBytes is the part of maxWaitingBytes that a request may use only if it joins a queue that is empty, or
+	// that stays within shortQueueBytes. With this reserve, a few flooded queues cannot lock out the others.
+	reservedBytes   = 16 << 20
+	shortQueueBytes = 512 << 10
 )
 
 // A gate limits how many requests run at once. It has a fixed number of seats. A request takes one or more seats, or
@@ -116,6 +117,8 @@ type arrival struct {
 	flow     uint64
 	resource string
 	client   *peer.Peer
+	// variant tells the resources of a control plane apart. Each bit replaces one of the flow's queues by its neighbour.
+	variant uint8
 }
 
 // enqueue adds a request to a queue, where it waits for seats. It returns the reason if the request is refused. On
@@ -138,11 +141,11 @@ func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 // pushLocked adds w to a queue. If that would exceed a limit, it returns queueFull or bytesFull instead.
 func (g *gate) pushLocked(w *waiter, a *arrival) reason {
 	freeBytes := maxWaitingBytes - g.waitingBytes.Load()
-	maxLength, refusal := queueLength, queueFull
+	maxBytes, refusal := int64(maxWaitingBytes), queueFull
 	if a.bytes > max(freeBytes-reservedBytes, 0) {
-		maxLength, refusal = 1, bytesFull // Only a request that joins an empty queue may use reservedBytes.
+		maxBytes, refusal = shortQueueBytes, bytesFull
 	}
-	if a.bytes > max(freeBytes, 0) || !g.fair.push(w, a.flow, maxLength) {
+	if a.bytes > max(freeBytes, 0) || !g.fair.push(w, a, maxBytes) {
 		return refusal
 	}
 	return admitted

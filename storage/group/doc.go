@@ -39,6 +39,7 @@
 //	prefetch.go       lookups of keys outside the loop, while they wait for the disk
 //	propose.go        evaluating requests into entries, proposing entries, answering requests that changed nothing
 //	inflight.go       the queue of entries that are built but not yet applied
+//	fair.go           the order of waiting requests, which is fair between control planes and resources
 //	pacer.go          the budget of bytes in flight, which keeps a storm in its group
 //	applier.go        applying committed entries to the state
 //

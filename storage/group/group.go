@@ -173,6 +173,7 @@ type Group struct {
 	election     electionTimer
 	probes       probes
 	flights      flights
+	fair         fairOrder
 	// leaderlessTicks counts the ticks for which no leader has been known.
 	leaderlessTicks int
 	// ticks is the ticker's channel. It is nil until the loop runs.

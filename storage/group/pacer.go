@@ -26,11 +26,12 @@ const (
 	maxOutliers = 2
 	// minRateWindow is the least time over which the throughput is averaged. It exceeds the periods of common throttles.
 	minRateWindow = 200 * time.Millisecond
-	// activeTimeout is how long a group is protected after its last write. A kubelet renews its lease every 10 s.
+	// activeTimeout is how long a resource is protected after its last write. A kubelet renews its lease every 10 s.
 	activeTimeout = 15 * time.Second
 )
 
 // Pacer makes the group that overloads the disks, the links or the processors wait, so that the other groups do not.
+// Within that group, [fairOrder] passes the waiting on to the resource that causes it.
 //
 // A write that has its revision delays the watches of all groups, so the waiting must happen before evaluation. The
 // Pacer gives each group the same budget of bytes in flight. It shrinks the budget while entries take much longer than
@@ -56,7 +57,8 @@ type Pacer struct {
 	lastApplied time.Time
 	// numLoading counts the loading entries in flight.
 	numLoading int
-	// lastGroup is the group that has written last, at lastWrite. lastOtherWrite is the last write of any other group.
+	// lastFlow has written last, in lastGroup at lastWrite. lastOtherWrite is the last write of any other flow or group.
+	lastFlow                  Flow
 	lastGroup                 mvcc.GroupID
 	lastWrite, lastOtherWrite time.Time
 }
@@ -66,6 +68,9 @@ type flight struct {
 	began time.Time
 	// bytes is the size of the entry's requests.
 	bytes int
+	// flow is the flow of the last request. isMixed is set if the entry has other flows too.
+	flow    Flow
+	isMixed bool
 	// isLoading is set if the entry would not have fit into the least budget.
 	isLoading bool
 	// isLimited is set if the group had used at least half of its budget.
@@ -111,8 +116,11 @@ func (p *Pacer) begin(g mvcc.GroupID, f *flight) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if g != p.lastGroup {
-		p.lastGroup, p.lastOtherWrite = g, p.lastWrite
+	if g != p.lastGroup || f.flow != p.lastFlow {
+		p.lastGroup, p.lastFlow, p.lastOtherWrite = g, f.flow, p.lastWrite
+	}
+	if f.isMixed {
+		p.lastOtherWrite = f.began
 	}
 	p.lastWrite = f.began
 	if f.isLoading {

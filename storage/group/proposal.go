@@ -20,9 +20,14 @@ type Proposal struct {
 	// TableVersion identifies the table version that was used to authorize the request. The table holds users and
 	// roles.
 	TableVersion evaluate.TableVersion
+	// Flow is the resource that the request writes. Assign it after Set.
+	Flow Flow
 
 	ctx  context.Context
 	size int
+	// plane and times are the place of the request in the [fairOrder]. plane is nil if it has none yet.
+	plane *planeOrder
+	times fairTimes
 	// isPrefetched is set once Group.prefetch has looked up the request's key.
 	isPrefetched bool
 	// res and err are set before done is closed or the listener is called.

@@ -191,10 +191,10 @@ func (g *Group) evaluateEntry(budgetBytes int, now time.Time) {
 	number := g.seq.number + 1
 	// Leave room for a second entry, so that logging, sending and applying overlap.
 	limit := min(maxEntryBytes, max(budgetBytes/2, minBudgetBytes), budgetBytes-g.flights.bytes)
-	size := 0
-	n := 0
-	for ; n < len(g.queue) && n < maxEntryRequests && (n == 0 || size < limit); n++ {
-		size += g.queue[n].size
+	n, size := g.countFitting(limit)
+	if n < len(g.queue) {
+		g.fair.sort(g.queue)
+		n, size = g.countFitting(limit)
 	}
 	room := size + 64*n + 64
 	if n == 1 && size >= largeRequest {
@@ -218,6 +218,7 @@ func (g *Group) evaluateEntry(budgetBytes int, now time.Time) {
 			numTaken++
 			continue
 		}
+		g.fair.advance(p)
 		p.trace.Mark(tracing.Evaluating)
 		res, err := g.eval.DoIfCurrent(p.ctx, p.Op, p.TableVersion)
 		p.trace.Mark(tracing.Evaluated)
@@ -260,12 +261,21 @@ func (g *Group) evaluateEntry(budgetBytes int, now time.Time) {
 	g.handleReady()
 }
 
+// countFitting returns the number and the size of the first queued requests that fill an entry of the given size.
+func (g *Group) countFitting(limit int) (n, size int) {
+	for ; n < len(g.queue) && n < maxEntryRequests && (n == 0 || size < limit); n++ {
+		size += g.queue[n].size
+	}
+	return n, size
+}
+
 // beginFlight tells the Pacer about an entry with the given requests.
 func (g *Group) beginFlight(ps []*Proposal, budgetBytes int, began time.Time) {
 	f := flight{began: began}
 	for _, p := range ps {
 		f.isLoading = g.flights.bytes+f.bytes >= minBudgetBytes
 		f.bytes += p.size
+		f.flow, f.isMixed = p.Flow, f.isMixed || p.Flow != ps[0].Flow
 	}
 	f.isLimited = g.flights.bytes+f.bytes >= budgetBytes/2
 	g.cfg.Pacer.begin(g.cfg.ID, &f)

@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"hash/crc32"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -71,9 +72,37 @@ func (b *WriteBatch) addLocal(p *group.Proposal) bool {
 		b.local = make([][]*group.Proposal, len(wp.backend.replicas))
 	}
 	i := g - mvcc.CoreGroup
-	p.Executor = wp.backend.replicas[i].Group
+	p.Executor, p.Flow = wp.backend.replicas[i].Group, wp.flowOf(p.Op)
 	b.local[i] = append(b.local[i], p)
 	return true
+}
+
+// flowOf returns the control plane and the resource of the first key that op changes.
+func (wp *writePath) flowOf(op evaluate.Op) group.Flow {
+	key, planes := firstChangedKey(op), wp.cfg.Planes
+	if planes == nil {
+		return group.Flow{}
+	}
+	resource, _ := planes.ResourceOf(key)
+	return group.Flow{Plane: crc32.ChecksumIEEE(planes.RootOf(key)), Resource: crc32.ChecksumIEEE(resource)}
+}
+
+func firstChangedKey(op evaluate.Op) []byte {
+	switch op := op.(type) {
+	case *evaluate.Put:
+		return op.Key
+	case *evaluate.DeleteRange:
+		return op.Key
+	case *evaluate.Txn:
+		for _, branch := range [...][]evaluate.Op{op.Success, op.Failure} {
+			for _, o := range branch {
+				if key := firstChangedKey(o); key != nil {
+					return key
+				}
+			}
+		}
+	}
+	return nil
 }
 
 // addRemote queues a request for the sequencer. It returns false if this member has no peer transport.

@@ -100,7 +100,8 @@ func (c *cluster) start(i int) {
 		initial = append(initial, fmt.Sprintf("m%d=%s", j, peerURL(j)))
 	}
 	cfg := member.Config{
-		Dir: "data", FS: c.disks[i], Name: fmt.Sprintf("m%d", i), PeerURLs: []string{peerURL(i)}, ClientURLs: []string{peerURL(i)},
+		Planes: route.NewPlanes("/*"),
+		Dir:    "data", FS: c.disks[i], Name: fmt.Sprintf("m%d", i), PeerURLs: []string{peerURL(i)}, ClientURLs: []string{peerURL(i)},
 		InitialCluster: strings.Join(initial, ","), Routes: routes, SpreadLeaders: c.spread, CacheBytes: 1 << 20,
 		PeerListeners: []net.Listener{c.net.listen(i)},
 		PeerConnect: func(ctx context.Context, _, address string) (net.Conn, error) {

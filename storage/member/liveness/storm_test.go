@@ -52,6 +52,13 @@ func TestBurstOnThinLinks(t *testing.T) {
 // answers when its watches have the event. storm returns the sorted latencies of the leases, and the bytes that the
 // other clients wrote in a second.
 func (c *cluster) storm(at int, d time.Duration, writers, valueBytes int, prefixes ...string) (latencies []time.Duration, bytesPerSecond int) {
+	return c.stormBeside(leases, at, d, writers, valueBytes, prefixes...)
+}
+
+// stormBeside is like storm, but times the writes below quietPrefix.
+func (c *cluster) stormBeside(
+	quietPrefix string, at int, d time.Duration, writers, valueBytes int, prefixes ...string,
+) (latencies []time.Duration, bytesPerSecond int) {
 	follower := c.members[c.all(c.leader())[0]]
 	began := now()
 	var written atomic.Int64
@@ -69,14 +76,14 @@ func (c *cluster) storm(at int, d time.Duration, writers, valueBytes int, prefix
 	for now().Sub(began) < d {
 		pass(time.Duration(c.rng.Int64N(int64(20 * time.Millisecond))))
 		sent := now()
-		_, err := c.put(follower, leases, 500)
+		_, err := c.put(follower, quietPrefix, 500)
 		assert.NoError(c.t, err) //nolint:testifylint // The writers must end before the test does.
 		latencies = append(latencies, now().Sub(sent))
 	}
 	wg.Wait()
 	slices.Sort(latencies)
 	bytesPerSecond = int(float64(written.Load()) / now().Sub(began).Seconds())
-	c.t.Logf("leases: median %v, longest %v; storm: %d bytes a second", latencies[len(latencies)/2], slices.Max(latencies), bytesPerSecond)
+	c.t.Logf("quiet writes: median %v, longest %v; storm: %d bytes a second", latencies[len(latencies)/2], slices.Max(latencies), bytesPerSecond)
 	return latencies, bytesPerSecond
 }
 
@@ -93,6 +100,27 @@ func TestStormStaysInItsGroup(t *testing.T) {
 			}
 			latencies, bytesPerSecond := c.storm(at, 4*time.Second, writers, valueBytes, prefixes...)
 			require.Less(c.t, slices.Max(latencies), backlog/5*time.Duration(len(prefixes)))
+			require.Greater(c.t, bytesPerSecond, thinLink*7/10)
+		})
+	}
+}
+
+// A custom resource has no group, so it shares core with the nodes of all control planes.
+func TestStormStaysWithItsResource(t *testing.T) {
+	const writers, valueBytes = 128, 16 << 10
+	const backlog = writers * valueBytes * time.Second / thinLink
+	var tenant []string
+	for i := range writers {
+		tenant = append(tenant, fmt.Sprintf("/tenant/example.com/r%d/", i))
+	}
+	for name, prefixes := range map[string][]string{"resource": {"/registry/example.com/widgets/"}, "tenant": tenant} {
+		simulate(t, name, setup{size: 3}, func(c *cluster) {
+			c.net.shape(time.Millisecond, thinLink)
+			const nodes = "/registry/minions/"
+			_, err := c.put(c.members[c.leader()], nodes, 500)
+			require.NoError(c.t, err)
+			latencies, bytesPerSecond := c.stormBeside(nodes, c.leader(), time.Second, writers, valueBytes, prefixes...)
+			require.Less(c.t, slices.Max(latencies), backlog/5)
 			require.Greater(c.t, bytesPerSecond, thinLink*7/10)
 		})
 	}

@@ -32,6 +32,7 @@ var (
 
 const (
 	leasePrefix, leaseBytes = "/registry/leases/kube-node-lease/", 500
+	nodePrefix, nodeBytes   = "/registry/minions/", 4 << 10
 	// leaseInterval is the time between two writes of node leases. It is no divisor of the kernel's throttling periods.
 	leaseInterval = 11 * time.Millisecond
 )
@@ -43,12 +44,16 @@ type storm struct {
 	// diskBytesPerSecond and linkRate, if set, limit each member's disk and each follower's link.
 	diskBytesPerSecond int
 	linkRate           string
+	// isRunaway makes the storm write a custom resource. It has no group, so the writes of nodes are timed, which have none either.
+	isRunaway bool
 }
 
 var storms = []storm{
 	{limitedBy: "processors", members: 3, writers: 512, valueBytes: 1 << 10},
 	{limitedBy: "disk", members: 1, writers: 128, valueBytes: 16 << 10, diskBytesPerSecond: 10e6},
 	{limitedBy: "link", members: 3, writers: 128, valueBytes: 16 << 10, linkRate: "50mbit"},
+	{limitedBy: "disk, custom resource", members: 1, writers: 128, valueBytes: 16 << 10, diskBytesPerSecond: 10e6, isRunaway: true},
+	{limitedBy: "disks, custom resource", members: 3, writers: 128, valueBytes: 16 << 10, diskBytesPerSecond: 10e6, isRunaway: true},
 }
 
 // layout is a way to distribute the resources over raft groups.
@@ -81,7 +86,8 @@ func TestStorms(t *testing.T) {
 	for _, s := range storms {
 		for _, program := range programs {
 			for _, l := range layouts {
-				if l.target == program.Target {
+				// --etcd-servers-overrides cannot name a custom resource.
+				if l.target == program.Target && (!l.isSplit || !s.isRunaway) {
 					t.Run(s.limitedBy+"/"+l.name, func(t *testing.T) {
 						fmt.Fprintf(table, "%s\t%s\t%s\n", s.limitedBy, l.name, s.measure(t, program, l))
 					})
@@ -108,17 +114,23 @@ func (s storm) measure(t *testing.T, program *server.Binary, l layout) string {
 	if l.isSplit {
 		url = c.startPlain(t, 2479, l.args)
 	}
-	if d := c.members[0].disk; d != nil {
-		require.NoError(t, d.limitBandwidth(s.diskBytesPerSecond))
-		defer func() { require.NoError(t, d.limitBandwidth(0)) }()
+	for _, m := range c.members {
+		if d := m.disk; d != nil {
+			require.NoError(t, d.limitBandwidth(s.diskBytesPerSecond))
+			defer func() { require.NoError(t, d.limitBandwidth(0)) }()
+		}
 	}
 	for _, m := range c.members[1:] {
 		if s.linkRate != "" {
 			require.NoError(t, c.limit(m.node, s.linkRate))
 		}
 	}
-	c.timeLeases(t, time.Second) // Meanwhile the leaders of the other groups follow core's.
-	quiet := c.timeLeases(t, *stormFlag/4)
+	resource, prefix, valueBytes := *stormResourceFlag, leasePrefix, leaseBytes
+	if s.isRunaway {
+		resource, prefix, valueBytes = "example.com/widgets", nodePrefix, nodeBytes
+	}
+	c.timeWrites(t, prefix, valueBytes, time.Second) // Meanwhile the leaders of the other groups follow core's.
+	quiet := c.timeWrites(t, prefix, valueBytes, *stormFlag/4)
 
 	lib, err := dial(url) // kube-apiserver also has a connection for each resource.
 	require.NoError(t, err)
@@ -131,7 +143,7 @@ func (s storm) measure(t *testing.T, program *server.Binary, l layout) string {
 	for w := range s.writers {
 		writers.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
-				if _, err := lib.Put(ctx, fmt.Sprintf("/registry/%s/storm/%d.%d", *stormResourceFlag, w, i), randomValue(s.valueBytes)); err != nil {
+				if _, err := lib.Put(ctx, fmt.Sprintf("/registry/%s/storm/%d.%d", resource, w, i), randomValue(s.valueBytes)); err != nil {
 					failed.Add(1)
 				} else {
 					puts.Add(1)
@@ -140,7 +152,7 @@ func (s storm) measure(t *testing.T, program *server.Binary, l layout) string {
 		})
 	}
 	began := c.clk.Now()
-	stormy := c.timeLeases(t, *stormFlag)
+	stormy := c.timeWrites(t, prefix, valueBytes, *stormFlag)
 	return fmt.Sprintf("%s\t%s\t%.0f\t%d", quiet, stormy, float64(puts.Load())/c.clk.Since(began).Seconds(), failed.Load())
 }
 
@@ -184,15 +196,15 @@ func (c *cluster) startPlain(t *testing.T, port int, args []string) string {
 	return url(c.members[0], port)
 }
 
-// timeLeases writes node leases at a fixed rate for the duration d. It returns the latencies of the writes and of their
+// timeWrites writes below a prefix at a fixed rate for the duration d. It returns the latencies of the writes and of their
 // events, from the time at which each write was due. A failure counts as callTimeout.
-func (c *cluster) timeLeases(t *testing.T, d time.Duration) string {
+func (c *cluster) timeWrites(t *testing.T, prefix string, valueBytes int, d time.Duration) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d+callTimeout)
 	defer cancel()
 	lib, n := c.members[0].lib, int(d/leaseInterval)
 	writes, events := slices.Repeat([]time.Duration{callTimeout}, n), slices.Repeat([]time.Duration{callTimeout}, n)
-	watch := lib.Watch(ctx, leasePrefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+	watch := lib.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
 	require.True(t, (<-watch).Created)
 	began := c.clk.Now()
 	overdue := func(i int) time.Duration { return c.clk.Since(began) - time.Duration(i)*leaseInterval }
@@ -204,7 +216,7 @@ func (c *cluster) timeLeases(t *testing.T, d time.Duration) string {
 				return
 			}
 			for _, e := range r.Events {
-				if i, err := strconv.Atoi(string(e.Kv.Key[len(leasePrefix):])); err == nil {
+				if i, err := strconv.Atoi(string(e.Kv.Key[len(prefix):])); err == nil {
 					events[i] = overdue(i)
 					seen++
 				}
@@ -215,7 +227,7 @@ func (c *cluster) timeLeases(t *testing.T, d time.Duration) string {
 	for i := range n {
 		<-c.clk.After(-overdue(i))
 		clients.Go(func() {
-			if _, err := lib.Put(ctx, leasePrefix+strconv.Itoa(i), randomValue(leaseBytes)); err != nil {
+			if _, err := lib.Put(ctx, prefix+strconv.Itoa(i), randomValue(valueBytes)); err != nil {
 				failed.Add(1)
 			} else {
 				writes[i] = overdue(i)
