@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"context"
-	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 

@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"slices"
 	"strings"
 	"sync"
@@ -14,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 	"github.com/pebbledash/pebbledash/storage/route"

@@ -4,14 +4,12 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"github.com/pebbledash/pebbledash/gateway/internal/memory"
-	"github.com/pebbledash/pebbledash/storage/member"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"math"
 	"net"
 	"net/http"
 	"sync"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/experimental"
@@ -19,6 +17,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/loopback"
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/gateway/serving/connmux"
 	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
@@ -26,6 +25,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 const (

@@ -2,11 +2,11 @@ package gateway
 
 import (
 	"context"
-	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"log/slog"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )

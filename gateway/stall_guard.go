@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"log/slog"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/throttle"

@@ -3,7 +3,6 @@ package app
 import (
 	"cmp"
 	"errors"
-	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"log/slog"
 	"math"
 	"os"
@@ -14,6 +13,7 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/sysmon"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )

@@ -5,7 +5,6 @@ import (
 	"container/list"
 	"context"
 	"encoding/binary"
-	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"io"
 	"net/http"
 	"slices"
@@ -18,6 +17,8 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 )
 
 // messagePrefix is the size of gRPC's message prefix: a compression flag and a length.

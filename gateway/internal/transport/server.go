@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"io"
 	"maps"
 	"math"
@@ -24,6 +23,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
