@@ -41,7 +41,7 @@ const (
 	// A namespace has one MiB of pods.
 	podsPerNamespace, podBytes = 100, 10_480
 	crowdSize                  = 50
-	hangTimeout                = 10 * time.Minute
+	hangTimeout                = 25 * time.Minute
 	largeKey                   = "/registry/configmaps/default/large"
 )
 
