@@ -144,6 +144,7 @@ func (p *past) obstruct(i int) {
 }
 
 func (p *past) check() {
+	require.Equal(p.t, p.dump((p.odd+1)%3), p.dump((p.odd+2)%3), "etcd's sound members differ")
 	var problems []string
 	for i := range p.members {
 		if code, out := p.try(p.checkArgs(i)...); code != 0 {

@@ -19,6 +19,11 @@ func (c *cluster) writeRandomly(i int, seed uint64, n int) {
 		return fmt.Sprintf("/registry/%s/n/%d", []string{"pods", "secrets"}[r.IntN(2)], r.IntN(8))
 	}
 	first := must(client.Put(ctx, "first", "")).Header.Revision
+	// Older etcds skip a transaction's reads on all members but one. If such a read fails, their members diverge.
+	var maxReadRevision int64
+	if len(c.members) == 1 {
+		maxReadRevision = int64(n)
+	}
 	var op func(depth int) clientv3.Op
 	op = func(depth int) clientv3.Op {
 		value := strconv.Itoa(r.IntN(3))
@@ -35,7 +40,7 @@ func (c *cluster) writeRandomly(i int, seed uint64, n int) {
 		}
 		return []clientv3.Op{
 			clientv3.OpDelete(key()), clientv3.OpDelete(key(), clientv3.WithRange(key())),
-			clientv3.OpGet(key(), clientv3.WithRev(r.Int64N(int64(n)))),
+			clientv3.OpGet(key(), clientv3.WithRev(min(r.Int64N(int64(n)), maxReadRevision))),
 			clientv3.OpPut(key(), "", clientv3.WithIgnoreValue()), clientv3.OpPut(key(), value, clientv3.WithIgnoreLease()),
 			clientv3.OpPut(key(), value, clientv3.WithLease(clientv3.LeaseID(r.IntN(4)))),
 		}[min(r.IntN(10), 5)]
