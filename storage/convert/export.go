@@ -142,6 +142,9 @@ func (f Folder) saveStopped(ctx context.Context, out io.Writer) error {
 	}
 	var doubt error
 	_, err := inspect.Salvage(ctx, inspect.SalvageConfig{Dir: f.DataDir, Scratch: scratch, Report: func(kind inspect.Finding, text string) {
+		if kind == inspect.FoundCopy {
+			return // Files that were set aside are no part of the store.
+		}
 		doubt = cmp.Or(doubt, fmt.Errorf("%s: %s; start the member and run this command again, or use \"pebbledash salvage\"", kind, text))
 	}}, out)
 	return cmp.Or(doubt, err, remove(scratch))

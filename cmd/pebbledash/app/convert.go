@@ -23,6 +23,7 @@ func runConversion(ctx context.Context, env *Env, cfg member.Config) error {
 	stop := serveProbes(env, telemetry.NewRegistry(), "conversion", func() member.RepairStatus { return member.RepairStatus{Summary: *status.Load()} })
 	defer stop()
 	cfg.Events, cfg.WrapReader = nil, nil // The watch cache does not run.
+	cfg.Registerer = nil                  // The member that called this has registered the same metrics.
 	err := folderOf(env.Config).Run(ctx, convert.Config{
 		Member:   cfg,
 		OnStatus: func(text string) { status.Store(&text) },
