@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/pebbledash/pebbledash/storage/etcddir"
@@ -57,7 +58,7 @@ func (f Folder) hasDefaultWALDir() bool { return isSameFile(f.walDir(), f.path(e
 // isEtcdLog reports whether a name in the log's directory belongs to etcd. A --wal-dir may have the operator's files too.
 func (f Folder) isEtcdLog(name string) bool {
 	return slices.Contains([]string{".wal", ".tmp", ".broken"}, filepath.Ext(name)) ||
-		f.hasDefaultWALDir() && !slices.Contains([]string{member.StrayName, probeName, "lost+found"}, name)
+		f.hasDefaultWALDir() && name != member.StrayName && name != "lost+found" && !strings.HasPrefix(name, probeName)
 }
 
 // moveLogAside moves etcd's log to the given path below member/, or below the log's directory if that is on another

@@ -18,7 +18,7 @@ import (
 // leftoverNames lists the names in member/ that the converted member would take for its own.
 const leftoverNames = "state raft log history VERSION ORIGIN PEERS STARTED SYNCED SEEN REPAIR RECOVER PURGED WALDIR MOVING"
 
-// probeName is a folder that exists during tryMove.
+// probeName begins the name of a folder that exists during tryMove.
 const probeName = ".probe"
 
 // rehearseOurs returns an error if installOurs, or the start after it, would fail. It changes none of etcd's files, and etcd
@@ -73,9 +73,14 @@ func tryMove(path, parent string) error {
 	if stray := filepath.Join(parent, member.StrayName); exists(stray) {
 		parent = stray
 	}
-	probe := filepath.Join(parent, probeName)
-	defer func() { _ = os.RemoveAll(probe) }() // A leftover does no harm.
-	if err := os.MkdirAll(filepath.Join(probe, probeName), 0o700); err != nil {
+	// Each call needs its own folder. If another process emptied it, the rename would succeed.
+	probe, err := os.MkdirTemp(parent, probeName)
+	if err == nil {
+		filler := filepath.Join(probe, probeName)
+		defer func() { _, _ = syscall.Rmdir(filler), syscall.Rmdir(probe) }() // A leftover does no harm.
+		err = os.Mkdir(filler, 0o700)
+	}
+	if err != nil {
 		return fmt.Errorf("%s must be a folder that this user can write to: %w", parent, err)
 	}
 	switch err := syscall.Rename(path, probe); {
