@@ -75,6 +75,7 @@ func (f Folder) awaitOutcome(ctx context.Context, c clock.Clock, request string,
 			return fmt.Errorf("cannot return to etcd: %s", o.Failure)
 		case o.Unfinished != "":
 			return fmt.Errorf("the return to etcd is not finished: %s", o.Unfinished)
+		case o.Waiting == "" && request == requestName && !exists(f.path(leftName)): // This answers a dry run.
 		case o.Waiting == "":
 			return nil
 		case o.Waiting != said:

@@ -42,3 +42,12 @@ func TestExportsMatch(t *testing.T) {
 	require.False(t, e.matches(export{Revision: 2, Keys: new(uint64(2))}))
 	require.False(t, e.matches(export{Revision: 3}))
 }
+
+func TestAnswerToDryRunIsNoSuccessOfRevert(t *testing.T) {
+	f := Folder{DataDir: t.TempDir()}
+	require.NoError(t, f.report(outcome{}))
+	require.NoError(t, f.awaitOutcome(t.Context(), hastyClock{}, trialName, nil))
+	ctx, cancel := context.WithTimeout(t.Context(), pollInterval)
+	defer cancel()
+	require.Error(t, f.awaitOutcome(ctx, hastyClock{}, requestName, nil))
+}
