@@ -38,6 +38,9 @@ const InPlaceBump = 1_000_000_000
 func SalvageInPlace(ctx context.Context, cfg InPlaceConfig) (revision int64, aside string, err error) {
 	place := datadir.Config{DataDir: cfg.DataDir, WALDir: cfg.WALDir}
 	facts, before := datadir.Survey(place), datadir.Fingerprint(place)
+	if facts.Verdict() == nil { // Other files have taken the place of an interrupted call's.
+		facts.Record.Salvaged = nil
+	}
 	if err := checkInPlace(&facts, cfg); err != nil {
 		return 0, "", err
 	}
@@ -50,6 +53,7 @@ func SalvageInPlace(ctx context.Context, cfg InPlaceConfig) (revision int64, asi
 			return 0, "", errors.Join(err, os.RemoveAll(scratch))
 		}
 		record = datadir.Record{Salvaged: &id, Verdict: &datadir.Verdict{Harm: datadir.Salvaging, Cause: "pebbledash salvage --in-place was interrupted"}}
+		record.Verdict.Files = facts.Stamp()
 	}
 	dir, err := datadir.Lock(place)
 	if err != nil {
@@ -61,20 +65,20 @@ func SalvageInPlace(ctx context.Context, cfg InPlaceConfig) (revision int64, asi
 	}
 	file, err := snapshot.Open(ctx, path, false)
 	if err != nil {
-		return 0, "", err
+		return 0, "", dir.WithCopies(err)
 	}
 	if err := dir.WriteRecord(record); err != nil {
 		return 0, "", errors.Join(err, file.Close())
 	}
 	restore := bootstrap.RestoreConfig{File: file, BumpRevision: InPlaceBump, Version: cfg.Version, Logger: slog.New(slog.DiscardHandler)}
-	res, aside, err := bootstrap.RestoreInPlace(ctx, restore, dir, *record.Salvaged)
+	res, err := bootstrap.RestoreInPlace(ctx, restore, dir, *record.Salvaged)
 	if err != nil {
 		return 0, "", fmt.Errorf("%w; run this command again", err) // The file may still be in use.
 	}
 	if err := errors.Join(dir.WriteRecord(datadir.Record{}), file.Close()); err != nil {
 		return 0, "", err
 	}
-	return res.Revision, aside, os.RemoveAll(scratch)
+	return res.Revision, filepath.Dir(scratch), os.RemoveAll(scratch)
 }
 
 func checkInPlace(f *datadir.Facts, cfg InPlaceConfig) error {

@@ -22,7 +22,8 @@ func (m *Member) newGuards() {
 		FileCheckInterval: c.FileCheckInterval, Tick: c.TickInterval, ElectionTimeout: c.electionTimeout(),
 		RequestTimeout: m.requestTimeout(), Clock: c.Clock, Logger: c.Logger,
 	}
-	m.gate, m.recovery = &guard.Gate{Config: m.guards}, &guard.Recovery{Config: m.guards}
+	m.recovery = &guard.Recovery{Config: m.guards}
+	m.gate = &guard.Gate{Config: m.guards, Recovery: m.recovery}
 	m.patrol = &guard.Patrol{Config: m.guards, Recovery: m.recovery}
 }
 

@@ -113,7 +113,7 @@ func (m *Member) start(ctx context.Context, facts *datadir.Facts) error {
 	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
 		return err
 	}
-	if err := errors.Join(m.backend.removeCheckpoints(), m.history.removeIfOff(), m.backend.dir.RecordLogOwner()); err != nil {
+	if err := errors.Join(m.backend.removeCheckpoints(), m.history.removeIfOff(), m.backend.dir.RecordLogOwner(mark.Born)); err != nil {
 		return err
 	}
 	if err := m.backend.openDatabases(); err != nil {

@@ -5,6 +5,9 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
@@ -82,6 +85,57 @@ func TestForeignLogIsUntouched(t *testing.T) {
 	m.cfg.WALDir = ""
 	failReads(m, "data/member/WALDIR")
 	m.requireRefusal("cannot read where the raft log")
+}
+
+func TestLogOfEarlierStoreIsRefused(t *testing.T) {
+	t.Parallel()
+	c := newMachines(t, 1, func(cfg *member.Config) { cfg.WALDir = "wal" })
+	m := c.all[0]
+	c.write(m, 8)
+	m.kill()
+	earlier := m.copyDisk()
+	m.wipe()
+	c.start(m)
+	m.kill()
+	m.replaceWith(earlier, "wal")
+	m.requireRefusal("does not name the store")
+}
+
+// An unreadable verdict is no acquittal. And a damaged copy that is older than the member may be a backup.
+func TestDoubtfulFilesStay(t *testing.T) {
+	t.Parallel()
+	c := newMachines(t, 3, nil)
+	m := c.all[0]
+	c.awaitSeen()
+	m.stop()
+	overwrite(t, m.disk.Load(), "data/member/REPAIR", "garbage")
+	c.start(m)
+	require.Len(t, m.aside("stray", "VERSION"), 1)
+
+	c.write(m, 1)
+	c.awaitSeen()
+	backup := m.copyDisk()
+	c.write(m, 1)
+	c.awaitSeen()
+	m.kill()
+	m.disk.Store(backup)
+	m.flipInLog(groupKeys[0])
+	c.start(m)
+	require.Len(t, m.aside("stray", "VERSION"), 2)
+}
+
+func TestDamagedLogStaysBesideDamagedState(t *testing.T) {
+	t.Parallel()
+	c := newMachines(t, 1, nil)
+	m := c.all[0]
+	c.write(m, 8)
+	require.NoError(t, m.awaitReady().Flush())
+	m.flipInLog(groupKeys[0])
+	cell{file: "state/*.blob", fault: "zeros"}.harm(t, m, nil, c.rng)
+	logs := slices.Collect(maps.Keys(readTree(m.disk.Load(), "data/member/raft")))
+	m.awaitReady().CheckFiles(t.Context())
+	require.NotEmpty(t, readTree(m.disk.Load(), logs[0]))
+	require.ErrorContains(t, m.awaitExit(), "pebbledash salvage")
 }
 
 func TestWrongDataDirIsRefused(t *testing.T) {
@@ -299,6 +353,14 @@ func TestCopyOfRunningMember(t *testing.T) {
 		c.requireWhole()
 		require.Len(t, m.aside("damaged", "VERSION"), 1, parts)
 	}
+	mix("data/member/state")
+	m.inject.Store(new(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpCreate && strings.Contains(op.Path, "/damaged/") {
+			return syscall.ENOSPC
+		}
+		return nil
+	}))
+	m.requireRefusal("needs room for two copies")
 	mix("data/member/raft")
 	m.requireRefusal("pebbledash salvage --in-place")
 }

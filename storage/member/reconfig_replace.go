@@ -59,11 +59,12 @@ func (h handler) replace(ctx context.Context, q peerapi.ReplaceRequest) (peerapi
 	if m.Leader() == 0 {
 		return peerapi.ReplaceAnswer{}, errNoHealthyQuorum
 	}
+	seen := m.gate.MarkOf(q.OldID)
 	reply, err := m.seq.callIdempotent(ctx, peerapi.MethodReplace, mustJSON(q))
 	if err == nil {
 		cluster.Members, err = decodeMembers(reply)
 	}
-	return peerapi.ReplaceAnswer{ID: q.NewID, Cluster: cluster}, err
+	return peerapi.ReplaceAnswer{ID: q.NewID, Cluster: cluster, Seen: seen}, err
 }
 
 // serveReplace runs at the sequencer. It adds the new member as a learner, and then removes the old one. In this order

@@ -541,7 +541,7 @@ func TestWALDir(t *testing.T) {
 		c.requireWhole()
 		require.NotEqual(t, id, m.awaitReady().Status().MemberID)
 		id = m.awaitReady().Status().MemberID
-		require.Len(t, readTree(m.disk.Load(), "wal"), 2, "want a segment and OWNER")
+		require.Len(t, readTree(m.disk.Load(), "wal"), 3, "want a segment, OWNER and STORE")
 		require.Empty(t, readTree(m.disk.Load(), "data/member/raft"))
 	}
 

@@ -39,6 +39,10 @@ func (f *Files) Erase() error {
 	if f.failed = false; !isErased {
 		return ErrBusy
 	}
+	// An interrupted Mend may have left entries behind.
+	if err := f.cfg.FS.Remove(f.cfg.FS.PathJoin(f.cfg.Dir, mendName)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
 	return nil
 }
 

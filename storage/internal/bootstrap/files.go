@@ -3,7 +3,9 @@ package bootstrap
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"syscall"
 
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
@@ -72,11 +74,10 @@ func (b *bootstrap) clear(v *datadir.Verdict) error {
 
 // mend replaces the raft log. If it fails, the files are as damaged as they were, and the start goes on from there.
 func (b *bootstrap) mend(ctx context.Context, v *datadir.Verdict) error {
-	b.hasMended = true
 	plan, record := b.s.Exam.Mend, b.s.Dir.Record
 	kept, err := "", b.dir.CheckState(ctx, v.File)
 	if err == nil && record.Floor == nil { // The step Resume has made a copy.
-		if record = record.WithVerdict(nil); !plan.IsBehind {
+		if record = record.WithVerdict(nil); !plan.IsBehind && record.Mended == nil {
 			record.Repairs = append(datadir.Recent(record.Repairs, b.s.Now), b.s.Now)
 		}
 		record.Mended = cmp.Or(record.Mended, new(plan.Mark()))
@@ -88,6 +89,8 @@ func (b *bootstrap) mend(ctx context.Context, v *datadir.Verdict) error {
 		err = plan.Apply()
 	}
 	switch log := b.cfg.Logger.With("cause", v.Cause); {
+	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+		return fmt.Errorf("%s; the member can write its raft log anew, but needs room for two copies of it: %w", v.Cause, err)
 	case err != nil:
 		log.Warn("cannot write the raft log anew", "error", err)
 		b.s.Exam.RuleOutMend()
@@ -98,6 +101,7 @@ func (b *bootstrap) mend(ctx context.Context, v *datadir.Verdict) error {
 	default:
 		log.Warn("wrote the raft log anew, and no write is lost; unless this directory is a copy, check the disk", "old_files", kept)
 	}
+	b.hasMended = true
 	b.forget()
 	return nil
 }

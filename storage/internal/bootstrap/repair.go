@@ -95,6 +95,9 @@ func (b *bootstrap) replace(ctx context.Context, step startup.Step) error {
 	}
 	switch s.Refusal = refusal; {
 	case refusal == nil:
+		if v.Harm == datadir.Damaged && answer.Seen != nil && s.Dir.Mark.IsPresent && s.Dir.Mark.Value.Before(*answer.Seen) {
+			record.Verdict.Harm = datadir.RolledBack // It may be a backup that was copied while its member ran.
+		}
 		record.NewID = answer.ID
 		return b.rejoin(record, answer.Cluster)
 	case peerapi.HasCode(refusal, peerapi.CodeMemberExists): // The directory is from the middle of an earlier repair.

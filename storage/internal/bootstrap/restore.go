@@ -351,17 +351,17 @@ func restoreRecords(file *snapshot.File, to *mvcc.Restore) error {
 
 // RestoreInPlace sets aside the store in a locked directory, and makes a new one for the given member. It uses cfg.File,
 // BumpRevision, Version and Logger.
-func RestoreInPlace(ctx context.Context, cfg RestoreConfig, dir *datadir.Dir, id identity.Identity) (res RestoreResult, aside string, err error) {
+func RestoreInPlace(ctx context.Context, cfg RestoreConfig, dir *datadir.Dir, id identity.Identity) (res RestoreResult, err error) {
 	if cfg.Routes, err = route.Decode(id.Routes); err != nil {
-		return res, "", err
+		return res, err
 	}
-	if aside, err = dir.SetAside("before-salvage", &datadir.Verdict{HasStrayWrites: true}); err != nil {
-		return res, "", err
+	if _, err = dir.SetAside("before-salvage", &datadir.Verdict{HasStrayWrites: true}); err != nil {
+		return res, err
 	}
 	cfg.FS = dir.FS()
 	if res, err = restoreState(ctx, cfg, dir); err != nil {
-		return res, aside, err
+		return res, err
 	}
 	origin := identity.Origin{Revision: res.Revision, Compacted: res.Compacted, Source: res.source}
-	return res, aside, dir.Initialize(id, identity.Cluster{Origin: origin}, cfg.Version)
+	return res, dir.Initialize(id, identity.Cluster{Origin: origin}, cfg.Version)
 }

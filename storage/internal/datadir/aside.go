@@ -139,6 +139,12 @@ func (d *Dir) KeepCopy(now time.Time) (path string, err error) {
 			err = errors.Join(fmt.Errorf("cannot keep a copy of the files: %w", err), d.fs.RemoveAll(folder))
 		}
 	}()
+	if err := d.makeDir(folder); err != nil {
+		return "", err
+	}
+	if err := d.at(folder).setExpiry(now); err != nil { // An interrupted copy must expire too.
+		return "", err
+	}
 	for _, sub := range []string{"", StateName, LogFilesName, logName} {
 		to := d.fs.PathJoin(folder, sub)
 		if err := d.makeDir(to); err != nil {
@@ -157,7 +163,7 @@ func (d *Dir) KeepCopy(now time.Time) (path string, err error) {
 			return "", err
 		}
 	}
-	return folder, d.at(folder).setExpiry(now)
+	return folder, nil
 }
 
 func (d *Dir) setExpiry(now time.Time) error {

@@ -175,7 +175,9 @@ func (f *Facts) Verdict() *Verdict {
 	switch {
 	case v == nil, f.Record.NewID != 0:
 		isReplaced = !f.IsReplacing()
-	case v.Harm == Damaged, v.Harm == Salvaging, f.Record.Floor != nil:
+	case v.Harm == Salvaging:
+		isReplaced = f.HasStarted && f.Mark.IsPresent && v.Files != nil && *v.Files != *f.Stamp()
+	case v.Harm == Damaged, f.Record.Floor != nil:
 	case !f.HasIdentity():
 		isReplaced = v.Harm == Diverged && f.Damage == nil
 	case v.Files == nil: // An older release has stored it.

@@ -137,7 +137,7 @@ type Record struct {
 	FormerIDs []uint64 `json:"former_ids,omitempty"`
 	// Floor is set while a rolled-back member catches up under its old ID. It holds the best log of each group.
 	Floor group.Ends `json:"floor,omitempty"`
-	// Mended is the mark of the raft log before it was written anew, until the member has caught up.
+	// Mended is the mark of the raft log before it was written anew, until the peers have accepted it.
 	Mended *raftlog.Mark `json:"mended,omitempty"`
 	// Salvaged is the identity that the member gets if Verdict.Harm is Salvaging.
 	Salvaged *identity.Identity `json:"salvaged,omitempty"`
@@ -170,6 +170,9 @@ func Recent(times []time.Time, now time.Time) []time.Time {
 // ReadRecord reads the file REPAIR. If that file is itself damaged, the record has a verdict that says so.
 func (d *Dir) ReadRecord() (r Record, err error) {
 	content, err := d.ReadFile(repairName)
+	if err != nil || decodeChecked(content, &Record{}) != nil {
+		content, err = d.ReadFile(repairName) // A read may fail only once.
+	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return r, nil
 	}
@@ -177,6 +180,10 @@ func (d *Dir) ReadRecord() (r Record, err error) {
 		err = decodeChecked(content, &r)
 	}
 	if damage := AsDamage(engine.Damaged(d.Path(repairName), err), d.dir); damage != nil {
+		// The lost verdict may be one that no check of the files can disprove.
+		if peers := fileOf(d.Peers()); len(peers.Value) > 0 {
+			damage.Harm = RolledBack
+		}
 		return Record{Verdict: &damage.Verdict}, nil
 	}
 	return r, err

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"strings"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -125,7 +126,24 @@ func (d *Dir) separateLog() (SeparateLog, error) {
 		return SeparateLog{}, fmt.Errorf("cannot read whose raft log --wal-dir=%s holds: %w; if it is this member's, delete the file %s there",
 			d.walDir, owner.Err, ownerName)
 	}
-	return SeparateLog{Dir: d.walDir, Exists: true, Owner: owner.Value}, nil
+	return SeparateLog{Dir: d.walDir, Exists: true, Owner: owner.Value}, d.checkLogStore(owner.Value)
+}
+
+// storeName is the name of the file in --wal-dir that holds a member's ID and its Mark.Born. Two stores that were made
+// with the same flags have the same ID. Older releases ignore the file.
+const storeName = "STORE"
+
+func storeText(id uint64, born int64) string { return fmt.Sprintln(identity.FormatID(id), born) }
+
+// checkLogStore returns an error if the log in --wal-dir has this member's ID, but belongs to another store.
+func (d *Dir) checkLogStore(owner uint64) error {
+	text, born := fileOf(d.at(d.walDir).ReadFile(storeName)), fileOf(raftlog.ReadMark(d.fs, d.Path(markName))).Value.Born
+	if d.version == nil || d.version.identity.MemberID != owner || born == 0 || string(text.Value) == storeText(owner, born) ||
+		text.Err == nil && !strings.HasPrefix(string(text.Value), identity.FormatID(owner)+" ") {
+		return nil
+	}
+	return errors.Join(text.Err, fmt.Errorf("the file %s in --wal-dir=%s does not name the store in %s: check both flags and the mounts; "+
+		"if no member needs that log, move its files away; if it is the right log, delete that file", storeName, d.walDir, d.dir))
 }
 
 func (d *Dir) readLogOwner() (uint64, error) {
@@ -145,10 +163,18 @@ func (d *Dir) checkLogOwner(mustKnow bool) error {
 	return err
 }
 
-// RecordLogOwner atomically brings the file OWNER up to date. REQUIRES: Examine has found no damage.
-func (d *Dir) RecordLogOwner() error {
+// RecordLogOwner atomically brings the files OWNER and STORE up to date. REQUIRES: Examine has found no damage.
+func (d *Dir) RecordLogOwner(born int64) error {
 	id, path := d.version.identity.MemberID, d.fs.PathJoin(d.walDir, ownerName)
-	if d.walDir == "" || fileOf(d.readLogOwner()).Value == id {
+	if d.walDir == "" {
+		return nil
+	}
+	if wal := d.at(d.walDir); string(fileOf(wal.ReadFile(storeName)).Value) != storeText(id, born) {
+		if err := wal.replaceFile(storeName, []byte(storeText(id, born))); err != nil {
+			return err
+		}
+	}
+	if fileOf(d.readLogOwner()).Value == id {
 		return nil
 	}
 	note, err := engine.OpenNote(d.fs, path+".tmp")

@@ -8,7 +8,7 @@
 //
 //  1. A member that may have forgotten an entry or a vote does not help to elect a leader that lacks a committed entry.
 //  2. Damage that no request reads stops a member with peers only once they can repair it.
-//  3. Old files begin to expire only after the member has caught up.
+//  3. Old files are deleted for their age only after the member has caught up.
 //
 // All methods may be called concurrently, except for [Gate.Arm] and the methods named Close.
 package guard

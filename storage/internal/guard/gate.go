@@ -34,8 +34,9 @@ const (
 // A Gate stands between a member and raft. It opens once the peers have no objection to the member's log.
 type Gate struct {
 	*Config
-	state atomic.Int32
-	began time.Time
+	Recovery *Recovery
+	state    atomic.Int32
+	began    time.Time
 	// isSoleFounder is set if this member has begun an empty store by itself, in this process.
 	isSoleFounder bool
 	// opened describes the log at the start of this process.
@@ -127,7 +128,7 @@ func (g *Gate) Standing() *peerapi.Standing {
 	if !g.Replicas[0].Log.IsUnused() {
 		s.Ends = g.ends()
 	}
-	s.IsRolledBack = g.floor != nil && (!s.HasLeader || g.Clock.Since(g.began) < resumeTimeouts*g.ElectionTimeout)
+	s.IsRolledBack = g.floor != nil && (!g.Member.IsReady() || g.Clock.Since(g.began) < resumeTimeouts*g.ElectionTimeout)
 	return s
 }
 

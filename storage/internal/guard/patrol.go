@@ -171,8 +171,12 @@ func (p *Patrol) checkRestartable(ctx context.Context, pace engine.Pace) error {
 		return err
 	}
 	found := p.Dir.CheckLog(p.Files, pace)
-	if !engine.IsDamage(found) || !p.AutoRepair || p.IsDamaged() { // With a damaged state, "salvage" may need the log.
+	if !engine.IsDamage(found) || !p.AutoRepair {
 		return found
+	}
+	// With a damaged state, the log may have the last copy of some writes.
+	if err := p.Dir.CheckState(ctx, ""); err != nil {
+		return errors.Join(found, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, rewriteTimeout)
 	defer cancel()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -189,7 +190,7 @@ func (g *Gate) attend(ctx context.Context, id uint64) {
 func (g *Gate) exchange(ctx context.Context, c *contact, isNewConnection bool) error {
 	// Begin with the mark of the start. This process may have written enough to hide that the log was set back.
 	s := g.opened
-	if c.hasCompared {
+	if c.hasCompared && (g.state.Load() != gateUnvouched || g.Recovery.record.Load().Mended == nil) {
 		if s = (statement{Mark: g.Mark()}); isNewConnection {
 			s.Last = g.lastEntries()
 		}
@@ -253,7 +254,17 @@ func (g *Gate) vouch(id uint64, t testimony) {
 	}
 	isLate := g.Clock.Since(g.firstVouched) >= g.ElectionTimeout
 	g.mu.Unlock()
-	if (t.HasLeader || isUnanimous || isLate) && g.state.CompareAndSwap(gateUnvouched, gateOpen) {
+	if !t.HasLeader && !isUnanimous && !isLate {
+		return
+	}
+	// The peers are about to learn the mark of a mended log. A later start must not report the old one again.
+	if g.Recovery.record.Load().Mended != nil {
+		if err := g.Recovery.update(false, func(r *datadir.Record) { r.Mended = nil }); err != nil {
+			g.Member.Fail(err)
+			return
+		}
+	}
+	if g.state.CompareAndSwap(gateUnvouched, gateOpen) {
 		// Advance the mark, so that the peers can tell this start from the last one.
 		if err := g.Logs.Write(nil, true); err != nil {
 			g.Member.Fail(err)

@@ -157,4 +157,6 @@ type ReplaceAnswer struct {
 	Refusal string           `json:"refusal,omitempty"`
 	ID      uint64           `json:"id,omitempty"`
 	Cluster identity.Cluster `json:"cluster,omitzero"`
+	// Seen is the old member's newest mark that the answering one remembers, or nil.
+	Seen *raftlog.Mark `json:"seen,omitempty"`
 }

@@ -289,6 +289,7 @@ func TestNext(t *testing.T) {
 		{"said-diverged", Refuse, "--force-new-cluster"},
 		{"said-diverged copied-back", Open, ""},
 		{"said-diverged empty", Condemn, ""},
+		{"said-salvaging copied-back", Open, ""},
 		{"said-salvaging --force", Refuse, "run it again"},
 		{"said-salvaging unstamped empty all-down", Refuse, "run it again"},
 

@@ -36,7 +36,7 @@ func (s *Situation) repair(v *datadir.Verdict) Step {
 	}
 	switch {
 	case v.Harm == datadir.Damaged && len(v.Peers) == 0 && s.isAlone():
-		return refusef("%s; this member has no peers to repair it from: check that all volumes are mounted; then restore a "+
+		return refusef("%s; this member has no peers to repair it from: check that all volumes are mounted, and --data-dir; then restore a "+
 			"backup, or accept the loss of what cannot be read: %s", v.Cause, s.salvageCommand())
 	case !s.AutoRepair, s.Force, v.Harm == datadir.Diverged, v.Harm == datadir.Salvaging:
 		return refuse(v.AsError(d.Path))

@@ -44,7 +44,7 @@ func TestMembersRecover(t *testing.T) {
 	s.requireAllWrites(h)
 	awaitAnswer := func(want string) {
 		require.True(t, within(hangTimeout, func() bool {
-			out, _ := exec.CommandContext(t.Context(), h.program, "members", "recover", h.volume+"/data", h.metrics).CombinedOutput()
+			out, _ := exec.CommandContext(t.Context(), h.program, "members", "recover", h.volume+"/data/member", h.metrics).CombinedOutput()
 			return strings.Contains(string(out), want)
 		}), want)
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
-var sequences = flag.Int("sequences", 6, "the number of sequences of TestSequences")
+var sequences = flag.Int("sequences", 4, "the number of sequences of TestSequences")
 
 // previousRelease is the first release that repairs members.
 const previousRelease = "pebbledash-released-4"

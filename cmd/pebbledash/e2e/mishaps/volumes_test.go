@@ -113,6 +113,7 @@ func (s *site) age(h *host) {
 		require.NoError(s.t, err)
 		require.NoError(s.t, errors.Join(note.Write(change(old)), note.Close()))
 	}
+	require.NoError(s.t, os.RemoveAll(filepath.Join(h.volume, "wal/STORE")))
 	edit("SYNCED", func(b []byte) []byte {
 		binary.BigEndian.PutUint64(b, binary.BigEndian.Uint64(b)-uint64(day))
 		return b

@@ -33,7 +33,10 @@ their old data again.`
 		if len(args) != 2 {
 			return usageError{errors.New("expected the member's data directory and its metrics URL, such as http://127.0.0.1:2381")}
 		}
-		dir := args[0]
+		dir := filepath.Clean(args[0])
+		if member.FilesDir(dir) == dir && filepath.Base(dir) == member.FolderName {
+			dir = filepath.Dir(dir)
+		}
 		switch hasData, err := member.HoldsMember(dir); {
 		case err != nil:
 			return err
@@ -42,6 +45,9 @@ their old data again.`
 		}
 		if err := checkQuorumLost(cmd.Context(), strings.TrimSuffix(args[1], "/")+QuorumLostPath); err != nil {
 			return err
+		}
+		if idle, err := member.OpenForSalvage(member.DataDirConfig{Dir: dir}); err == nil {
+			return errors.Join(fmt.Errorf("no member runs on %s: give the directory of the member at %s", dir, args[1]), idle.Close())
 		}
 		if *dryRun {
 			_, err := fmt.Fprintln(cmd.OutOrStdout(), "the quorum is lost; without --dry-run this member would remove all other members at its next start")

@@ -54,8 +54,8 @@ start again. The old files go to member/stray/. The revision jumps, so that clie
 		if err != nil {
 			return err
 		}
-		return report.printf("the member can start, as the only one, at revision %d; the old files are in %s\n",
-			revision, cmp.Or(aside, "the folder stray/"))
+		return report.printf("the member can start, as the only one, at revision %d; the old files and the history are below %s\n",
+			revision, aside)
 	}
 	return cmd
 }
