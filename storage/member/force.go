@@ -22,7 +22,7 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		return err
 	}
 	if slices.Contains(removed, be.id.MemberID) {
-		return errCannotForceNewCluster
+		return be.dir.WithCopies(errCannotForceNewCluster)
 	}
 	others := make([][]uint64, len(be.replicas))
 	stored := make([]sequencer.StoredReplica, len(be.replicas))
@@ -31,7 +31,7 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		stored[i] = sequencer.StoredReplica{Log: r.log, Store: r.store}
 		others[i], err = r.log.OtherReplicas(be.id.MemberID, r.store)
 		if errors.Is(err, group.ErrNoReplica) {
-			return errCannotForceNewCluster
+			return be.dir.WithCopies(errCannotForceNewCluster)
 		}
 		if err != nil {
 			return err

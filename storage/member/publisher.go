@@ -74,14 +74,19 @@ func (p *publisher) tryPublish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if self, found := identity.Find(members, p.id.MemberID); found && self.Name == p.cfg.Name && self.Home == p.home &&
+	self, found := identity.Find(members, p.id.MemberID)
+	home := p.home
+	if own := p.gate.Claim.URLs; !self.IsAt(own) && len(identity.At(members, own)) > 0 {
+		home = self.Home // The volume is mounted at another member, whose path says nothing about this one.
+	}
+	if found && self.Name == p.cfg.Name && self.Home == home &&
 		slices.Equal(self.ClientURLs, p.cfg.ClientURLs) {
 		return nil
 	}
 	if err := p.gate.AwaitUsedLog(ctx); err != nil {
 		return err
 	}
-	self := Info{ID: p.id.MemberID, Name: p.cfg.Name, ClientURLs: p.cfg.ClientURLs, Home: p.home}
+	self = Info{ID: p.id.MemberID, Name: p.cfg.Name, ClientURLs: p.cfg.ClientURLs, Home: home}
 	_, err = p.reconfig.request(ctx, memberChange{Kind: group.UpdateMember, Info: self, Publish: true})
 	return err
 }

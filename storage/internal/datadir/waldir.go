@@ -66,6 +66,9 @@ func (d *Dir) checkLogMoved(recorded string, names []string) error {
 	if recorded == "" || recorded == d.walDir || !d.Exists(d.Path(startedName)) {
 		return nil
 	}
+	if v, err := d.readVersion(); err == nil && fileOf(d.readLogOwner()).Value == v.identity.MemberID && slices.ContainsFunc(names, raftlog.IsFileName) {
+		return nil // The old path may serve another member by now.
+	}
 	left := fileOf(d.fs.List(recorded))
 	if files := slices.DeleteFunc(left.Value, func(name string) bool { return !raftlog.IsFileName(name) }); left.Err == nil && len(files) == 0 ||
 		slices.ContainsFunc(files, func(name string) bool { return slices.Contains(names, name) }) {

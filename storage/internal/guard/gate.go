@@ -122,9 +122,14 @@ func (g *Gate) AllowsVote(id mvcc.GroupID, last raftlog.Position, term uint64) b
 // The others that were rolled back can then resume too, and need no repair.
 const resumeTimeouts = 20
 
+// followsLeader is like hasLeader, but false for a member without a vote. That one never campaigns, and so keeps a lost leader.
+func (g *Gate) followsLeader() bool {
+	return g.hasLeader() && slices.Contains(g.Replicas[0].Replicas().Voters, g.Identity.MemberID)
+}
+
 // Standing returns what this member can contribute to its cluster.
 func (g *Gate) Standing() *peerapi.Standing {
-	s := &peerapi.Standing{ID: g.Identity.MemberID, HasLeader: g.hasLeader(), Voters: g.Replicas[0].Replicas().Voters, Mark: g.Mark()}
+	s := &peerapi.Standing{ID: g.Identity.MemberID, HasLeader: g.followsLeader(), Voters: g.Replicas[0].Replicas().Voters, Mark: g.Mark()}
 	if !g.Replicas[0].Log.IsUnused() {
 		s.Ends = g.ends()
 	}
@@ -136,7 +141,7 @@ func (g *Gate) Standing() *peerapi.Standing {
 func (g *Gate) CheckQuorumLost(ctx context.Context) error {
 	urls := g.peerURLs()
 	switch {
-	case g.hasLeader(), len(urls) == 0:
+	case g.followsLeader(), len(urls) == 0:
 		return errors.New("this member has a quorum, so there is nothing to recover: lost members repair themselves")
 	case g.Replicas[0].Log.IsUnused() && !g.Member.HasWrites():
 		return errors.New("this member has never received data: choose one that has kept its data")

@@ -207,7 +207,7 @@ func (s *Situation) advice() string {
 		return "; " + startOthers
 	}
 	if members < 2 || members-len(lost)-1 > members/2 {
-		return ""
+		return "; if the others stay without a leader, see their logs and docs/operations/lost-quorum.md"
 	}
 	return "; too few members have usable data for a quorum: check that the right volumes are mounted; if they are, start the " +
 		"member with the newest data once with --force-new-cluster (if it is damaged: pebbledash salvage --in-place " +

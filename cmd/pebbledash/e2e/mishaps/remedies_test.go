@@ -2,6 +2,8 @@ package mishaps
 
 import (
 	"bytes"
+	"fmt"
+	"os"
 	"os/exec"
 	"regexp"
 	"slices"
@@ -23,6 +25,7 @@ var remedies = []remedy{
 	{`check --data-dir|check both flags|correct the flag|used by only one member|check that all volumes`, (*site).correctFlags},
 	{`start the other members|a majority of the members must be running|cannot reach its members|cannot reach the other members`, (*site).startOthers},
 	{`pebbledash salvage --in-place (--wal-dir=\S+ )?/\S+`, (*site).salvage},
+	{`another process still runs`, (*site).stopDouble},
 	{`must list exactly|etcdctl member add|--initial-cluster-state=existing`, (*site).rejoin},
 	{`move [^;"]* away|empty the directory|empty that one's data directory|data directory can be deleted|belongs to member`, (*site).rejoin},
 	{`--force-new-cluster|lost-quorum\.md|restore (a backup|all members|the whole cluster)|new --initial-cluster-token`, (*site).recoverQuorum},
@@ -77,6 +80,19 @@ func (s *site) startOthers(_, via *host, _ string) (applies bool) {
 		}
 	}
 	return applies
+}
+
+// stopDouble takes the volume away from another host that runs as this host's member.
+func (s *site) stopDouble(h, _ *host, _ string) bool {
+	for other := range s.serving() {
+		version, _ := os.ReadFile(other.volume + "/data/member/VERSION")
+		if bytes.Contains(version, fmt.Appendf(nil, `"member_id": "%x"`, s.members(other)[h])) {
+			s.stop(other)
+			s.moveAway(other)
+			return true
+		}
+	}
+	return false
 }
 
 func (s *site) salvage(h, _ *host, command string) bool {

@@ -67,6 +67,8 @@ type site struct {
 	saved   []string
 	era     int
 	counter int
+	// refusal holds the words with which the last forced start has ended.
+	refusal string
 }
 
 func newSite(t *testing.T, program *server.Binary, size int, hasWALDir bool) *site {

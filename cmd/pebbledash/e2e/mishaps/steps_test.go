@@ -188,6 +188,9 @@ func (s *site) force(h *host) (hasServed bool) {
 	})
 	require.True(s.t, hasEnded || s.isEtcd, "a forced start hangs")
 	s.stop(h)
+	if s.refusal = ""; !hasServed {
+		s.refusal = h.complaints()
+	}
 	return hasServed
 }
 
