@@ -180,7 +180,7 @@ func (c *cluster) trace(cmd *exec.Cmd, onSync func(file string)) (kill func()) {
 		for {
 			select {
 			case <-killed:
-				assert.NoError(c.t, unix.Close(int(listener)))
+				assert.NoError(c.t, unix.Close(int(listener))) //nolint:testifylint // This is not the goroutine of the test.
 				return
 			default:
 				answerSync(listener, onSync)

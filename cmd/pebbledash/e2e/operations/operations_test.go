@@ -37,8 +37,8 @@ func TestPages(t *testing.T) {
 		if name == "README" && filepath.Dir(file) == pages {
 			continue // runPage prepends README.md to each page in its directory.
 		}
-		if name == "waits" {
-			continue // This page has no commands.
+		if name == "waits" || name == "start" {
+			continue // These pages have no commands.
 		}
 		if name == "README" {
 			name = "systemd"

@@ -226,7 +226,7 @@ func (c *cluster) renewLeases(ctx context.Context, t *testing.T) {
 		if err == nil {
 			_, err = c.client.Get(ctx, "/registry/leases/kube-node-lease/node")
 		}
-		if ctx.Err() != nil || !assert.NoError(t, err, "a node's lease") {
+		if ctx.Err() != nil || !assert.NoError(t, err, "a node's lease") { //nolint:testifylint // This is not the goroutine of the test.
 			return
 		}
 		<-clock.Real{}.After(20 * time.Millisecond)
