@@ -270,7 +270,7 @@ func TestRunDoesNotStart(t *testing.T) {
 		want string
 	}{
 		{"port in use", []string{"--listen-metrics-urls=http://" + taken.Addr().String()}, "stop the process that uses this address, or choose another address"},
-		{"no directory", []string{"--data-dir=" + file}, "--data-dir: stat "},
+		{"no directory", []string{"--data-dir=" + file}, "--data-dir: cannot read data directory "},
 		{"a directory of others", []string{"--data-dir=" + crowded, "--auto-tls"}, "--data-dir: " + crowded + " contains many unrelated files ("},
 		{"no cluster to join", []string{"--initial-cluster-state=existing"}, "--initial-cluster names only this member"},
 		{
