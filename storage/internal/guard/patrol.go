@@ -171,7 +171,7 @@ func (p *Patrol) checkRestartable(ctx context.Context, pace engine.Pace) error {
 		return err
 	}
 	found := p.Dir.CheckLog(p.Files, pace)
-	if !engine.IsDamage(found) || !p.AutoRepair {
+	if !engine.IsDamage(found) || !p.AutoRepair || !p.Dir.Exists(p.Dir.Path(datadir.LogFilesName)) {
 		return found
 	}
 	// With a damaged state, the log may have the last copy of some writes.
