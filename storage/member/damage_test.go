@@ -190,7 +190,7 @@ func (c cell) settle(t *testing.T, cluster *machines, m *machine) bool {
 		return failure != nil || err == nil && (!ready.CheckFiles(t.Context()) || c.role == "alone") && ready.Err() == nil
 	})
 	require.NoError(t, failure)
-	if m.hasExited() && c.when == "running" && !errors.As(m.exit, new(*member.DamageError)) && !strings.Contains(m.exit.Error(), "salvage") {
+	if m.hasExited() && c.when == "running" && (c.file == "." || !errors.As(m.exit, new(*member.DamageError)) && !strings.Contains(m.exit.Error(), "salvage")) {
 		return true // A write has failed, in a directory that is gone. The service manager starts the member again.
 	}
 	return !m.hasExited()

@@ -44,6 +44,17 @@ func (q sequence) String() string {
 	return fmt.Sprintf("members=%d old=%t upgraded=%t wal-dir=%t %v", q.size, q.isOld, q.isUpgraded, q.hasWALDir, q.steps)
 }
 
+// isHarmless reports whether the first n steps leave every member a consistent volume of one cluster. No exception applies then.
+func (q sequence) isHarmless(n int) bool {
+	for i, st := range q.steps[:n] {
+		isRestore := st.kind == "put back" && i == 1 && len(st.hosts) == q.size
+		if !isRestore && !slices.Contains([]string{"copy cold", "copy live", "kill", "start", "late mount"}, st.kind) {
+			return false
+		}
+	}
+	return !q.isUpgraded
+}
+
 // A play is a sequence in progress at one site.
 type play struct {
 	*site
@@ -77,6 +88,10 @@ func (p *play) advance() {
 	p.write()
 	st := p.sequence.steps[p.done]
 	p.do(st)
+	if st.kind == "wrong path" && !p.isEtcd && p.sequence.size > 1 && p.sequence.isHarmless(p.done) {
+		p.settle(3 * patience)
+		require.Nil(p.t, p.serving()[p.hosts[st.hosts[0]]], "a rollout with a wrong --data-dir goes on")
+	}
 	if p.done++; p.sequence.isUpgraded && p.done == 2 {
 		p.settle(time.Duration(st.seed % uint64(patience)))
 		p.upgrade(p.program, p.hosts...)
@@ -124,7 +139,7 @@ func (q sequence) run(t *testing.T, program *server.Binary) {
 			continue
 		}
 		ours.keepingWrites(func() { ours.settle(patience) })
-		require.True(t, within(hangTimeout, func() bool { return ours.servesRightData() || ours.exception() != "" }),
+		require.True(t, within(hangTimeout, func() bool { return ours.servesRightData() || !q.isHarmless(ours.done) && ours.exception() != "" }),
 			"after step %d only etcd serves the right data", ours.done)
 		if !ours.servesRightData() {
 			t.Logf("step %d: exception: %s", ours.done, ours.exception())
