@@ -130,14 +130,14 @@ groups:
           summary: "Group {{ $labels.group }} has used {{ $value | humanizePercentage }} of its --group-quota-backend-bytes on {{ $labels.instance }}."
           runbook: docs/alerts.md#quota
       - alert: PebbledashControlPlaneQuotaNearlyReached
-        expr: max without (instance, pod) (max_over_time(pebbledash_controlplanes_size_bytes{job="pebbledash"}[10m]) / (pebbledash_controlplanes_quota_bytes{job="pebbledash"} > 0)) > 0.8
+        expr: max by (job, prefix) (max_over_time(pebbledash_controlplanes_size_bytes{job="pebbledash"}[10m]) / (pebbledash_controlplanes_quota_bytes{job="pebbledash"} > 0)) > 0.8
         labels: {severity: warning}
         annotations:
           summary: "The control plane {{ $labels.prefix }} has used {{ $value | humanizePercentage }} of its quota."
           runbook: docs/alerts.md#quota
           description: At 100% it can only delete objects and renew leases.
       - alert: PebbledashControlPlaneQuotaReached
-        expr: sum without (instance, pod) (increase(pebbledash_controlplanes_refused_total{job="pebbledash"}[5m])) > 0
+        expr: sum by (job, prefix) (increase(pebbledash_controlplanes_refused_total{job="pebbledash"}[5m])) > 0
         labels: {severity: critical}
         annotations:
           summary: "The quota of the control plane {{ $labels.prefix }} refuses writes."
