@@ -32,6 +32,7 @@ func TestInstalled(t *testing.T) {
 	// Repackage the binary with a higher version number, to test upgrades.
 	r := &release{root: "../..", out: t.TempDir(), work: t.TempDir(), version: "v99.0.0", time: time.Unix(1_900_000_000, 0)}
 	p := &program{arch: runtime.GOARCH, binary: programOf(t), manual: []byte(".TH"), completions: map[string][]byte{"bash": {'\n'}, "fish": {'\n'}, "zsh": {'\n'}}}
+	require.NoError(t, r.buildEtcdTools(p))
 	require.NoError(t, r.gatherLicenses(p))
 	info, err := buildinfo.ReadFile(p.binary)
 	require.NoError(t, err)
