@@ -1,3 +1,3 @@
-// Command pebbledash is a storage gateway that speaks the etcd v3 protocol. kube-apiserver uses it in place of
+// Command pebbledash is a database that speaks the etcd v3 protocol. kube-apiserver uses it in place of
 // etcd.
 package main

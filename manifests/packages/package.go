@@ -18,7 +18,7 @@ import (
 
 const (
 	homepage = "https://github.com/pebbledash/pebbledash"
-	summary  = "Storage gateway that speaks the etcd v3 protocol"
+	summary  = "Database that replaces etcd"
 )
 
 // licensesPath is not below /usr/share/doc, because minimal systems do not install that folder.

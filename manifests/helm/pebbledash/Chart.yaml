@@ -1,6 +1,6 @@
 apiVersion: v2
 name: pebbledash
-description: A storage gateway that kube-apiserver uses in place of etcd
+description: A database that kube-apiserver uses in place of etcd
 type: application
 version: 0.1.0
 appVersion: v0.1.0

@@ -3,6 +3,7 @@ package options
 import (
 	"flag"
 	"fmt"
+	"maps"
 	"math"
 	"os"
 	"slices"
@@ -19,19 +20,30 @@ var otherDefaults = map[string]string{
 	"initial-cluster": "it follows from --name and --initial-advertise-peer-urls",
 }
 
+// versionRange shortens a list of consecutive versions to its ends.
+func versionRange(list string) string {
+	if v := strings.Split(list, ","); len(v) > 1 && strings.Contains("3.4,3.5,3.6,3.7", list) {
+		return v[0] + "–" + v[len(v)-1]
+	}
+	return list
+}
+
 // TestAllEtcdFlagsAndKeys checks every flag and configuration key of etcd 3.4 and later. Each must exist here, accept
 // etcd's default, and appear in docs/flags.md. Run with -rewrite to regenerate docs/flags.md.
 func TestAllEtcdFlagsAndKeys(t *testing.T) {
 	// etcdfiles/names.sh generates this list.
 	list, err := os.ReadFile("etcdfiles/names.txt")
 	require.NoError(t, err)
-	var flagRows, keyRows strings.Builder
+	var flagRows, ignoredRows, keyRows strings.Builder
+	var renamed []string
+	ignored := map[string][]string{}
 	o, flags := allFlags()
 	for line := range strings.Lines(string(list)) {
 		fields := strings.SplitN(strings.TrimSpace(line), " ", 4)
-		kind, name, versions := fields[0], fields[1], strings.ReplaceAll(fields[2], ",", ", ")
+		kind, name, versions := fields[0], fields[1], versionRange(fields[2])
 		if kind == "key" {
-			if meaning := meaningOf(t, flags, name); meaning != "`--"+name+"`" {
+			usual := strings.NewReplacer("client-transport-security.", "", "peer-transport-security.", "peer-").Replace(name)
+			if meaning := meaningOf(t, flags, name); meaning != "`--"+usual+"`" {
 				fmt.Fprintf(&keyRows, "| `%s` | %s | %s |\n", name, versions, meaning)
 			}
 			continue
@@ -51,7 +63,17 @@ func TestAllEtcdFlagsAndKeys(t *testing.T) {
 		if why := otherDefaults[name]; why != "" {
 			usage += " etcd has another default; here " + why + "."
 		}
-		fmt.Fprintf(&flagRows, "| `--%s` | %s | %s | %s |\n", name, versions, value, strings.ReplaceAll(usage, "|", "\\|"))
+		switch effect, reason, _ := strings.Cut(usage, ": "); {
+		case effect == "No effect", effect == "Has no effect":
+			ignored[reason] = append(ignored[reason], "`--"+name+"`")
+		case usage == "Is now called --"+strings.TrimPrefix(name, "experimental-")+".":
+			renamed = append(renamed, "`--"+name+"`")
+		default:
+			fmt.Fprintf(&flagRows, "| `--%s` | %s | %s | %s |\n", name, versions, value, strings.ReplaceAll(usage, "|", "\\|"))
+		}
+	}
+	for _, reason := range slices.Sorted(maps.Keys(ignored)) {
+		fmt.Fprintf(&ignoredRows, "| %s | %s |\n", strings.Join(ignored[reason], ", "), strings.TrimSuffix(reason, "."))
 	}
 	require.Empty(t, o.Complete(flags.Changed).Validate(), "all defaults at once")
 
@@ -59,14 +81,22 @@ func TestAllEtcdFlagsAndKeys(t *testing.T) {
 
 This page lists every flag of etcd 3.4 to 3.7, and what it does in Pebbledash. Each flag is also a
 variable (` + "`--data-dir`" + ` is ` + "`ETCD_DATA_DIR`" + `) and a key of ` + "`--config-file`" + `. ` + "`pebbledash --help`" + ` also
-lists the flags that etcd does not have. A test in cmd/pebbledash/app/options writes this page.
+lists the flags that etcd does not have.
 
 | flag | etcd | default | effect |
 | --- | --- | --- | --- |
 ` + flagRows.String() + `
+These flags work like those without "experimental-": ` + strings.Join(renamed, ", ") + `.
+
+## Flags without effect
+
+| flags | reason |
+| --- | --- |
+` + ignoredRows.String() + `
 ## Keys of the configuration file
 
-These keys have another name than their flag:
+A key has the name of its flag. TLS keys are below ` + "`client-transport-security`" + `, or without "peer-" below
+` + "`peer-transport-security`" + `. These keys differ:
 
 | key | etcd | flag |
 | --- | --- | --- |

@@ -68,27 +68,27 @@ func New() *Options {
 }
 
 // Flags returns the flags in named sections, in the order in which --help
-// shows them.
+// shows them: first what every cluster needs.
 func (o *Options) Flags() cliflag.NamedFlagSets {
 	var fss cliflag.NamedFlagSets
 	o.Member.AddFlags(fss.FlagSet("member"))
-	o.Cluster.AddFlags(fss.FlagSet("cluster"))
-	o.Discovery.AddFlags(fss.FlagSet("discovery"))
-	o.Groups.AddFlags(fss.FlagSet("raft group"))
 	o.Client.AddFlags(fss.FlagSet("client traffic"))
-	o.HTTP.AddFlags(fss.FlagSet("HTTP"))
+	o.Cluster.AddFlags(fss.FlagSet("cluster"))
+	o.Security.AddFlags(fss.FlagSet("security"))
+	o.Storage.AddFlags(fss.FlagSet("storage"))
+	o.Monitoring.AddFlags(fss.FlagSet("monitoring"))
+	o.Logging.AddFlags(fss.FlagSet("logging"))
+	o.Global.AddFlags(fss.FlagSet("global"))
+	o.History.AddFlags(fss.FlagSet("history"))
+	o.Groups.AddFlags(fss.FlagSet("raft group"))
+	o.Checks.AddFlags(fss.FlagSet("corruption check"))
 	o.Limits.AddFlags(fss.FlagSet("in-flight limit"))
 	o.WatchCache.AddFlags(fss.FlagSet("watch cache"))
-	o.Storage.AddFlags(fss.FlagSet("storage"))
-	o.History.AddFlags(fss.FlagSet("history"))
-	o.Checks.AddFlags(fss.FlagSet("corruption check"))
-	o.Security.AddFlags(fss.FlagSet("security"))
+	o.HTTP.AddFlags(fss.FlagSet("HTTP"))
 	o.Auth.AddFlags(fss.FlagSet("authentication"))
-	o.Monitoring.AddFlags(fss.FlagSet("monitoring"))
 	o.Tracing.AddFlags(fss.FlagSet("tracing"))
-	o.Logging.AddFlags(fss.FlagSet("logging"))
+	o.Discovery.AddFlags(fss.FlagSet("discovery"))
 	o.Noop.AddFlags(fss.FlagSet("ignored etcd"))
-	o.Global.AddFlags(fss.FlagSet("global"))
 	markSecretFlags(&fss)
 	for _, fs := range fss.FlagSets {
 		fs.VisitAll(acceptUnits)

@@ -18,6 +18,8 @@ const (
 
 	defaultSnapshotCount = 10_000
 	defaultCatchUpCount  = 5_000
+	// defaultMemTableMiB is for 2 GiB of memory, as the defaults of the caches are.
+	defaultMemTableMiB = 16
 )
 
 // StorageOptions configure raft logs, quotas, compaction and caches.
@@ -48,7 +50,7 @@ func newStorageOptions() *StorageOptions {
 		CompactionMode:      compactionPeriodic,
 		CompactionRetention: "0",
 		BlockCacheMiB:       member.DefaultCacheBytes >> 20,
-		MemTableMiB:         member.DefaultMemTableBytes >> 20,
+		MemTableMiB:         defaultMemTableMiB,
 	}
 }
 

@@ -160,7 +160,7 @@ var (
 )
 
 // newDefaults holds the flag defaults that differ from those of earlier releases. These changes affect only memory use.
-var newDefaults = map[string]string{"memtable-mib": "8"}
+var newDefaults = map[string]string{"memtable-mib": "16"}
 
 // TestCommands checks that the current version still has all commands and flags of each release.
 func TestCommands(t *testing.T) { eachRelease(t, testCommands) }

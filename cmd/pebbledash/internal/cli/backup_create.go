@@ -23,8 +23,8 @@ func newBackupCreate(environ []string) *cobra.Command {
 store at one revision, including all writes that were acknowledged before the backup began. It
 does not block writes.
 
-If the cluster still has all changes since the previous backup, the new backup is incremental: it
-stores only those changes. Once the incremental backups add up to the size of the last full
+If the cluster continues an earlier backup, even after a compaction, the new one is incremental: it
+stores only the changed keys. Once the incremental backups add up to the size of the last full
 backup, the next backup is a full backup.
 
 The command reads back the stored files on which the backup builds. It uploads new copies of

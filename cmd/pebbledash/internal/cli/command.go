@@ -148,8 +148,10 @@ func NewCommand(run runFunc, environ []string) *cobra.Command {
 	var sections cliflag.NamedFlagSets
 	cmd := &cobra.Command{
 		Use: "pebbledash",
-		Long: `Pebbledash is a storage gateway that speaks the etcd v3 protocol. Point
-kube-apiserver's --etcd-servers at it.
+		Long: `Pebbledash is a database that replaces etcd. Point kube-apiserver's
+--etcd-servers at it. This starts a member on http://localhost:2379:
+
+  pebbledash --data-dir=data
 
 It takes etcd's flags. Each flag can also be set as an environment variable,
 such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
@@ -220,13 +222,23 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 }
 
 // commandsTitle is the heading above the list of commands in the help text.
-const commandsTitle = "\n\nOther commands, each with its own --help:\n"
+const commandsTitle = "\n\nOther commands, each with its own --help:"
 
-func commandList(cmd *cobra.Command) string {
+// commandList returns the visible commands of root, grouped by task.
+func commandList(root *cobra.Command) string {
 	list := commandsTitle
-	for _, c := range cmd.Commands() {
-		if !c.Hidden {
-			list += fmt.Sprintf("\n  %-*s  %s", cmd.Commands()[0].NamePadding(), c.Name(), c.Short)
+	for _, group := range []struct{ title, names string }{
+		{"Move from etcd, and back", "check migrate revert"},
+		{"Run a cluster", "backup members quota snapshot"},
+		{"Look at objects, and undo changes", "console find history"},
+		{"Read a stopped member", "dump groups salvage verify"},
+		{"About this program", "completion man version"},
+	} {
+		list += "\n\n" + group.title + ":"
+		for _, c := range root.Commands() {
+			if slices.Contains(strings.Fields(group.names), c.Name()) {
+				list += fmt.Sprintf("\n  %-*s  %s", c.NamePadding(), c.Name(), c.Short)
+			}
 		}
 	}
 	return list

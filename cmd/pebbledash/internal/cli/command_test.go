@@ -95,7 +95,12 @@ func TestHelp(t *testing.T) {
 	code, stdout, stderr := runMain(t, nil, "--help")
 	require.Zero(t, code)
 	require.Empty(t, stderr)
-	require.Contains(t, stdout, "Pebbledash is a storage gateway")
+	require.Contains(t, stdout, "Pebbledash is a database")
+	for _, c := range NewCommand(nil, nil).Commands() {
+		if !c.Hidden {
+			require.Contains(t, stdout, c.Short, "commandList lacks a command")
+		}
+	}
 	require.Contains(t, stdout, "\nClient traffic flags:\n")
 	require.Contains(t, stdout, "--listen-client-urls")
 	require.Regexp(t, `(?m)^  snapshot  +Restore snapshots`, stdout)

@@ -83,7 +83,7 @@ func (m *manual) write(root *cobra.Command, sections cliflag.NamedFlagSets) {
 	ver, _ := Version()
 	m.macro("TH", "PEBBLEDASH", "1", "", "Pebbledash "+ver)
 	m.macro("SH", "NAME")
-	m.text("pebbledash - storage gateway that speaks the etcd v3 protocol")
+	m.text("pebbledash - database that replaces etcd")
 	m.macro("SH", "SYNOPSIS")
 	m.macro("B", root.UseLine())
 	m.macro("SH", "DESCRIPTION")
