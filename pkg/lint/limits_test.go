@@ -33,28 +33,33 @@ func sources(t *testing.T) (string, string) {
 	return tests.String(), program.String()
 }
 
-// TestLimitsPage checks that the tests, metrics and flags named in docs/limits.md exist.
-func TestLimitsPage(t *testing.T) {
-	read := func(path string) string {
-		content, err := os.ReadFile("../../" + path)
-		require.NoError(t, err)
-		return string(content)
-	}
-	tests, program := sources(t)
-	metrics := read("docs/metrics.md")
-	rows := 0
-	for _, row := range regexp.MustCompile(`(?m)^\| .* \|$`).FindAllString(read("docs/limits.md"), -1) {
-		if strings.HasPrefix(row, "| what |") || strings.HasPrefix(row, "| --- |") {
-			continue
+func readFile(t *testing.T, path string) string {
+	t.Helper()
+	content, err := os.ReadFile(filepath.Join(root, path))
+	require.NoError(t, err)
+	return string(content)
+}
+
+// rowsOf returns the rows of a page's tables whose first column has the given title.
+func rowsOf(t *testing.T, page, title string) (rows []string) {
+	t.Helper()
+	for paragraph := range strings.SplitSeq(readFile(t, page), "\n\n") {
+		if strings.HasPrefix(paragraph, "| "+title+" |") {
+			rows = append(rows, strings.Split(strings.TrimSpace(paragraph), "\n")[2:]...)
 		}
-		rows++
-		cells := strings.Split(strings.Trim(row, "|"), "|")
-		require.Len(t, cells, 6, row)
-		require.Contains(t, cells[5], "`Test", "the row names no test: %s", row)
+	}
+	require.NotEmpty(t, rows, page)
+	return rows
+}
+
+// TestLimitsPage checks that the metrics and flags named in docs/limits.md exist.
+func TestLimitsPage(t *testing.T) {
+	_, program := sources(t)
+	metrics := readFile(t, "docs/metrics.md")
+	for _, row := range rowsOf(t, "docs/limits.md", "what") {
+		require.Len(t, strings.Split(strings.Trim(row, "|"), "|"), 5, row)
 		for _, name := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(row, -1) {
 			switch name := name[1]; {
-			case strings.HasPrefix(name, "Test"):
-				require.Contains(t, tests, "func "+name+"(t *testing.T)", "there is no test %s", name)
 			case strings.HasPrefix(name, "--"):
 				require.Contains(t, program, `"`+name[2:]+`",`, "there is no flag %s", name)
 			case !strings.HasPrefix(name, "etcd_") && !strings.HasPrefix(name, "grpc_"):
@@ -62,24 +67,29 @@ func TestLimitsPage(t *testing.T) {
 			}
 		}
 	}
-	require.Greater(t, rows, 30)
 }
 
-// TestWaitsPage checks that the tests named in each row of docs/operations/waits.md exist.
-func TestWaitsPage(t *testing.T) {
-	page, err := os.ReadFile("../../docs/operations/waits.md")
-	require.NoError(t, err)
+// TestEvidence checks that testdata/evidence.txt names an existing test for each bound, wait and probe of the manual.
+func TestEvidence(t *testing.T) {
+	var claimed, shown []string
+	for page, title := range map[string]string{"docs/limits.md": "what", "docs/operations/waits.md": "what", "docs/http.md": "the member"} {
+		for _, row := range rowsOf(t, page, title) {
+			claimed = append(claimed, page+": "+strings.TrimSpace(strings.Split(row, "|")[1]))
+		}
+	}
 	tests, _ := sources(t)
-	for row := range strings.Lines(string(page)) {
-		if !strings.HasPrefix(row, "| ") || strings.HasPrefix(row, "| what |") || strings.HasPrefix(row, "| --- |") {
+	for line := range strings.Lines(readFile(t, "pkg/lint/testdata/evidence.txt")) {
+		if strings.HasPrefix(line, "#") {
 			continue
 		}
-		names := regexp.MustCompile(`Test\w+`).FindAllString(row, -1)
-		require.NotEmpty(t, names, "a row without a test: %s", row)
-		for _, name := range names {
+		cells := strings.Split(strings.TrimSpace(line), " | ")
+		require.Len(t, cells, 3, line)
+		shown = append(shown, cells[0]+": "+cells[1])
+		for name := range strings.FieldsSeq(cells[2]) {
 			if !strings.Contains(tests, "func "+name+"(t *testing.T)") {
 				t.Errorf("there is no test %s", name)
 			}
 		}
 	}
+	require.ElementsMatch(t, claimed, shown)
 }

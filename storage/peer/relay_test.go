@@ -135,4 +135,10 @@ func TestControlOvertakes(t *testing.T) {
 		a.SendControl(b.id, control, nil, false) // It waits like the others until the control connection is open.
 		return arrived.Load()
 	})
+
+	// The control connection has a small queue of its own.
+	for a.dropped() == 0 {
+		a.SendControl(b.id, blocking, make([]byte, 16<<10), false)
+	}
+	require.Less(t, a.metricSum(t, "pebbledash_peer_queued_bytes"), float64(2<<20))
 }
