@@ -101,7 +101,7 @@ build_kine() {
 
 # build_released NAME OUT
 #
-# With cgo, as make build does, whose packages it finds in Go's cache.
+# With cgo and today's profile, as make build does, whose packages it finds in Go's cache.
 #
 # REQUIRES: the released lock, for the folder of the sources.
 build_released() {
@@ -111,7 +111,7 @@ build_released() {
 	git -C "$here/../.." archive "$commit" | tar -x -C "$source" ||
 		die "there is no commit $commit: it needs the whole history (git fetch --unshallow)"
 	[[ ! -f $source/cmd/pebbledash/internal/cli/version.go ]] || app=${app%/app}/internal/cli
-	CGO_ENABLED=1 nice -n 10 go build -C "$source" -trimpath \
+	CGO_ENABLED=1 nice -n 10 go build -C "$source" -trimpath -pgo="$here/../../cmd/pebbledash/cpu.pgo" \
 		-ldflags "-X $app.version=$commit -X $app.gitSHA=$commit" -o "$2" ./cmd/pebbledash || return
 	rm -rf "$source"
 }
