@@ -23,47 +23,45 @@ import (
 // untranslatedErrors lists the sentinel errors of the storage packages that need no translation, with the reason for
 // each.
 var untranslatedErrors = map[string]string{
-	"snapshot.ErrDamaged":        "only a restore returns it, and no server runs then",
-	"etcddir.ErrNoLog":           "only a conversion or a restore reads etcd's files",
-	"engine.ErrBadNote":          "only a start reads notes",
-	"engine.ErrNotFound":         "mvcc turns it into an absent key",
-	"engine.ErrStillOpen":        "the member logs it at its start, and runs without the history",
-	"evaluate.ErrMultiGroup":     "the member then runs the request over several groups",
-	"evaluate.ErrDrain":          "the group then waits",
-	"evaluate.ErrRecordsChanged": "the caller checks or writes again",
-	"group.ErrNoReplica":         "--force-new-cluster fails with it",
-	"member.ErrNoReports":        "only the console asks for reports",
-	"member.ErrLocked":           "only opening the member returns it",
-	"member.ErrReplaced":         "it stops the member",
-	"member.ErrRestart":          "only opening or closing the member returns it",
-	"datadir.ErrLocked":          "it is member.ErrLocked",
-	"datadir.ErrReplaced":        "it is member.ErrReplaced",
-	"bootstrap.ErrRestart":       "it is member.ErrRestart",
-	"startup.ErrLastCopy":        "only a member under repair gets it",
-	"peerapi.ErrUnderRepair":     "it ends a connection before any call",
-	"peer.ErrCertificate":        "only anonymous calls between members return it",
-	"member.ErrTooManyPurges":    "the Purge service gives it a code",
-	"raftlog.ErrBusy":            "the member tries to erase again",
-	"mvcc.ErrCountBusy":          "the member counts again",
-	"mvcc.ErrPartlyApplied":      "only commands verify a store, without a server",
-	"mvcc.ErrBulkDiffers":        "the member logs it",
-	"mvcc.ErrTombstonesPending":  "the member writes them and reads again",
-	"peer.ErrBusy":               "the member looks for the sequencer again",
-	"peer.ErrNotSent":            "the member looks for the sequencer again",
-	"peer.ErrUnknown":            "the member converts it to group.ErrLeaderChanged",
-	"peer.ErrClusterMismatch":    "it ends a connection before any call",
-	"peer.ErrMemberMismatch":     "it ends a connection before any call",
-	"peer.ErrVersionMismatch":    "it ends a connection before any call",
-	"peer.ErrProtocol":           "it is another member's fault, and needs no code",
-	"backup.ErrArchived":         "only commands use repositories, without a server",
-	"backup.ErrNotRestorable":    "only commands use repositories, without a server",
-	"backup.ErrPruned":           "only commands use repositories, without a server",
-	"backup.ErrInUse":            "only commands use repositories, without a server",
-	"backup.ErrNeedsUpgrade":     "only commands use repositories, without a server",
-	"auditlog.ErrTooManyEvents":  "Config.Authors returns no error",
-	"codec.ErrMalformed":         "it is another member's fault, and needs no code",
-	"history.ErrFailed":          "its text needs no code",
-	"history.ErrNextSlot":        "only readers of the history see it",
+	"snapshot.ErrDamaged":           "only a restore returns it, and no server runs then",
+	"etcddir.ErrNoLog":              "only a conversion or a restore reads etcd's files",
+	"engine.ErrBadNote":             "only a start reads notes",
+	"engine.ErrNotFound":            "mvcc turns it into an absent key",
+	"engine.ErrStillOpen":           "the member logs it at its start, and runs without the history",
+	"evaluate.ErrMultiGroup":        "the member then runs the request over several groups",
+	"evaluate.ErrDrain":             "the group then waits",
+	"evaluate.ErrRecordsChanged":    "the caller checks or writes again",
+	"group.ErrNoReplica":            "--force-new-cluster fails with it",
+	"member.ErrNoReports":           "only the console asks for reports",
+	"member.ErrLocked":              "only opening the member returns it",
+	"member.ErrReplaced":            "it stops the member",
+	"member.ErrRestart":             "only opening or closing the member returns it",
+	"startup.ErrLastCopy":           "only a member under repair gets it",
+	"membership.ErrNoHealthyQuorum": "only a member under repair gets it",
+	"peerapi.ErrUnderRepair":        "it ends a connection before any call",
+	"peer.ErrCertificate":           "only anonymous calls between members return it",
+	"member.ErrTooManyPurges":       "the Purge service gives it a code",
+	"raftlog.ErrBusy":               "the member tries to erase again",
+	"mvcc.ErrCountBusy":             "the member counts again",
+	"mvcc.ErrPartlyApplied":         "only commands verify a store, without a server",
+	"mvcc.ErrBulkDiffers":           "the member logs it",
+	"mvcc.ErrTombstonesPending":     "the member writes them and reads again",
+	"peer.ErrBusy":                  "the member looks for the sequencer again",
+	"peer.ErrNotSent":               "the member looks for the sequencer again",
+	"peer.ErrUnknown":               "the member converts it to group.ErrLeaderChanged",
+	"peer.ErrClusterMismatch":       "it ends a connection before any call",
+	"peer.ErrMemberMismatch":        "it ends a connection before any call",
+	"peer.ErrVersionMismatch":       "it ends a connection before any call",
+	"peer.ErrProtocol":              "it is another member's fault, and needs no code",
+	"backup.ErrArchived":            "only commands use repositories, without a server",
+	"backup.ErrNotRestorable":       "only commands use repositories, without a server",
+	"backup.ErrPruned":              "only commands use repositories, without a server",
+	"backup.ErrInUse":               "only commands use repositories, without a server",
+	"backup.ErrNeedsUpgrade":        "only commands use repositories, without a server",
+	"auditlog.ErrTooManyEvents":     "Config.Authors returns no error",
+	"codec.ErrMalformed":            "it is another member's fault, and needs no code",
+	"history.ErrFailed":             "its text needs no code",
+	"history.ErrNextSlot":           "only readers of the history see it",
 }
 
 // TestEverySentinelIsTranslated scans the sources of the storage packages for exported errors, and checks that
@@ -72,6 +70,7 @@ func TestEverySentinelIsTranslated(t *testing.T) {
 	inTable := selectors(t, "errors.go")
 	found := map[string]bool{}
 	root := filepath.Join("..", "storage")
+	aliased := selectors(t, filepath.Join(root, "member", "exported.go"))
 	require.NoError(t, filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
@@ -82,6 +81,9 @@ func TestEverySentinelIsTranslated(t *testing.T) {
 			return nil
 		}
 		for _, name := range sentinels(t, path) {
+			if aliased[name] {
+				continue // It is checked under its name in package member.
+			}
 			found[name] = true
 			_, hidden := untranslatedErrors[name]
 			if !inTable[name] && !hidden {

@@ -18,7 +18,7 @@ const module = "github.com/pebbledash/pebbledash"
 // matching prefix applies. Test files are exempt.
 var allowedImporters = map[string][]string{
 	"go.etcd.io/raft/v3":                  {"storage/group"},
-	"go.etcd.io/raft/v3/raftpb":           {"storage/group", "storage/member", "storage/raftlog"},
+	"go.etcd.io/raft/v3/raftpb":           {"storage/group", "storage/member", "storage/raftlog", "storage/internal/logstore", "storage/internal/replica", "storage/internal/replication"},
 	"github.com/cockroachdb/pebble":       {"storage/engine"},
 	"github.com/minio/minio-go":           {"storage/backup/s3"},
 	"filippo.io/age":                      {"storage/backup"},
@@ -38,7 +38,13 @@ var layer = map[string]int{"pkg": 0, "storage": 1, "gateway": 2, "cmd": 3, "benc
 // listed before it.
 var importOrder = []string{
 	"storage/autocompact", "storage/convert", "storage/etcddir",
-	"storage/inspect", "storage/member", "storage/internal/guard", "storage/internal/bootstrap", "storage/internal/startup",
+	"storage/inspect", "storage/member",
+	"storage/internal/export", "storage/internal/checksum", "storage/internal/retention", "storage/internal/compaction",
+	"storage/internal/leasing", "storage/internal/tokenkeys", "storage/internal/formats", "storage/internal/membership",
+	"storage/internal/leadership", "storage/internal/health", "storage/internal/replication",
+	"storage/internal/records", "storage/internal/link", "storage/internal/logstore", "storage/internal/statedb",
+	"storage/internal/replica", "storage/internal/node",
+	"storage/internal/guard", "storage/internal/bootstrap", "storage/internal/startup",
 	"storage/internal/peerapi", "storage/internal/datadir", "storage/internal/identity",
 	"storage/peer", "storage/evaluate/codec", "storage/sequencer", "storage/group",
 	"storage/evaluate", "storage/keyspace", "storage/revline", "storage/lease", "storage/history", "storage/auditlog", "storage/backup", "storage/route",

@@ -21,7 +21,7 @@ import (
 )
 
 // The anonymous calls of this package. Their numbers and their JSON are part of the protocol between members.
-// storage/member uses lower numbers.
+// storage/internal/peerapi uses lower numbers.
 const (
 	// methodStatus asks for a [status].
 	methodStatus byte = iota + 96

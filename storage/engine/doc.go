@@ -4,7 +4,7 @@
 // need.
 //
 // The package does not interpret keys: see storage/mvcc, storage/history and storage/auditlog. The raft logs are plain
-// files (storage/raftlog). Older releases kept them in Pebble, and storage/member moves such logs to files.
+// files (storage/raftlog). Older releases kept them in Pebble, and storage/internal/logstore moves them.
 //
 // A DB, a Cache and a Collector may be used concurrently. A Batch, an Iterator and a TableWriter are for one goroutine
 // at a time. The callbacks in Config may run on Pebble's background goroutines, or on a goroutine that called the

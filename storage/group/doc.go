@@ -1,6 +1,6 @@
 // Package group runs one raft group (see [4] in gateway/doc.go). It orders and evaluates requests,
 // logs their effects, and applies committed entries. Only this package runs raft.
-// storage/raftlog owns the files of the logs, and storage/member carries the messages.
+// storage/raftlog owns the files of the logs, and storage/internal/replication carries the messages.
 //
 // # The life of a write
 //
@@ -115,5 +115,5 @@
 //	Raft-internal messages from peers are dropped         TestStep
 //	Unanswered messages and entries are bounded           TestInFlightIsBounded, TestInFlightEntryBytesAreBounded
 //
-// Raft also requires that member IDs are never reused. storage/member ensures this (checkNew, checkChange).
+// Raft also requires that member IDs are never reused. storage/internal/membership ensures this (checkChange).
 package group

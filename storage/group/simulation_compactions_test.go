@@ -2,11 +2,11 @@ package group_test
 
 import "github.com/pebbledash/pebbledash/storage/evaluate"
 
-// maxPending limits the compactions that wait to take effect. It is lower than the limit in storage/member, so
+// maxPending limits the compactions that wait to take effect. It is lower than compaction.MaxPending, so
 // that the simulation reaches it.
 const maxPending = 3
 
-// compact is the simulation's counterpart of compactions.advance in storage/member.
+// compact is the simulation's counterpart of compaction.Queue.Advance.
 func (m *member) compact() {
 	if m.line == nil {
 		return // The member is still being opened.

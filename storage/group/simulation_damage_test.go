@@ -156,7 +156,7 @@ func (m *member) mayVote(seen raftlog.Mark) bool {
 	})
 }
 
-// repair replaces a member as reconfig.serveReplace and recovery.finish in storage/member do. During one of the three
+// repair replaces a member as membership.Reconfig.ServeReplace and guard.Recovery.Finish do. During one of the three
 // changes, members lose their power at a random step.
 func (c *cluster) repair(old *member) {
 	c.faults = faults{tick: 150, request: 60, colocateLeaders: true}

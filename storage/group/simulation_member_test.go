@@ -325,7 +325,7 @@ func (m *member) onEpochEnd() {
 func (m *member) needs(op evaluate.Op) mvcc.GroupSet { return evaluate.Needs(op, m.space, &m.leases) }
 
 // loadMembers updates m.removed, the set of members whose messages m refuses. A removed member enters the set only
-// after it has left every group. This imitates membership.load in storage/member.
+// after it has left every group. This imitates membership.Roster.Load.
 func (m *member) loadMembers() {
 	removed := m.removed
 	must(m.stores[0].Members(func(id uint64, row []byte) { removed[id] = len(row) == 0 }))

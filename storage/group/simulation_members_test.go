@@ -123,7 +123,7 @@ func (change memberChange) after(r group.Replicas) group.Replicas {
 	return without
 }
 
-// reconcileReplicas is the simulation's counterpart of reconfig.reconcileReplicas in package member.
+// reconcileReplicas is the simulation's counterpart of the method in storage/internal/membership.
 func (m *member) reconcileReplicas(t *task, to group.Replicas, done func(error)) {
 	var next func(i int)
 	next = func(i int) {
@@ -183,7 +183,7 @@ func (m *member) commitExtraEntry(t *task, done func(error)) {
 	next(0)
 }
 
-// nextConfChange mirrors the function of the same name in storage/member.
+// nextConfChange mirrors the function of the same name in storage/internal/membership.
 func nextConfChange(from, to group.Replicas) (memberChange, bool) {
 	for _, id := range to.Voters {
 		if !slices.Contains(from.Voters, id) {
@@ -207,7 +207,7 @@ func nextConfChange(from, to group.Replicas) (memberChange, bool) {
 const forever = math.MaxInt
 
 // proposeUntil calls propose repeatedly, and stops when the given condition holds. It times out when m.ticks reaches
-// tick. This imitates proposeUntil in storage/member.
+// tick. This imitates proposeUntil in storage/internal/membership.
 func (m *member) proposeUntil(t *task, tick int, is func() bool, propose func(), done func(error)) {
 	switch {
 	case is():

@@ -9,7 +9,7 @@
 // many versions at once in key order, which is also the history's order. So the versions are streamed into sstables
 // without being buffered.
 //
-// storage/member joins the history with the state, which has the newer versions. storage/auditlog keeps the requests
+// storage/internal/retention joins the history with the state, which has the newer versions. storage/auditlog keeps the requests
 // that show which user made each change.
 //
 // # Files

@@ -4,7 +4,7 @@
 // primary. It periodically writes a checkpoint to the log. The checkpoint says how much time a lease has left. The next
 // primary continues from there.
 //
-// storage/member makes two kinds of calls:
+// storage/internal/leasing and storage/member make two kinds of calls:
 //
 //   - Effects from the log, on every member and in log order: [Lessor.Granted], [Lessor.Revoked],
 //     [Lessor.Checkpointed]. They are idempotent, so a replay does no harm.

@@ -2,122 +2,32 @@ package member
 
 import (
 	"context"
-	"crypto/sha256"
-	"errors"
-	"fmt"
-	"sync"
+	"io"
 
-	"github.com/pebbledash/pebbledash/storage/group"
-	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// maxCheckpoints bounds the number of open checkpoints, because they pin old sstables and so use up disk space.
-const maxCheckpoints = 2
-
-// ErrTooManyBackups means that too many backups of this member are in progress.
-var ErrTooManyBackups = fmt.Errorf("pebbledash: too many concurrent backups of this member (limit %d)", maxCheckpoints)
-
-// backups creates checkpoints, change sets and snapshot files of the running member.
-type backups struct {
-	*env
-	backend    *backend
-	network    *network
-	membership *membership
-	reads      *readPath
-	leases     *leases
-
-	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// open is the number of checkpoints that have not been closed yet.
-	open int
-	// sums caches checksums by file name. Pebble does not reuse a name while the database is open.
-	sums map[string][sha256.Size]byte
-}
-
-// Checkpoint flushes the state and hard-links its sstables, for a backup. If this member can reach a quorum, the
-// checkpoint includes every write acknowledged before the call.
+// Checkpoint calls [export.Backups.Checkpoint].
 func (m *Member) Checkpoint(ctx context.Context) (*Checkpoint, error) {
-	return m.backups.checkpoint(ctx)
+	return m.backups.Checkpoint(ctx)
 }
 
-func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
-	if !bk.hold() {
-		return nil, group.ErrStopped
-	}
-	defer bk.release()
-	if !bk.tryReserveCheckpoint() {
-		return nil, ErrTooManyBackups
-	}
-	c := &Checkpoint{backups: bk, ClusterID: bk.id.ClusterID, MemberID: bk.id.MemberID, Name: bk.id.Name, Routes: bk.id.Routes}
-	defer func() {
-		if err != nil {
-			_ = c.Close()
-			if bk.stopCtx.Err() != nil {
-				err = group.ErrStopped
-			}
-		}
-	}()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(bk.stopCtx, cancel)()
-	for tries := 1; ; tries++ {
-		leases := bk.leases.journal.cursor()
-		// Choose the backup's revision. Later writes may also end up in the checkpoint, but a restore drops them.
-		if c.Revision, c.Unconfirmed, err = bk.revision(ctx); err != nil {
-			return nil, err
-		}
-		c.Time = bk.cfg.Clock.Now()
-		if c.Mark, err = bk.mark(ctx, c.Revision, leases); errors.Is(err, mvcc.ErrCompacted) {
-			continue
-		} else if err != nil {
-			return nil, err
-		}
-		replaced := mvcc.IngestCount(bk.backend.stores())
-		if err := bk.backend.finishDeletes(ctx, c.Revision); err != nil {
-			return nil, err
-		}
-		if c.dir, err = bk.backend.linkState(); err != nil {
-			return nil, err
-		}
-		// Read the compacted revision after linking the files, because a compaction may have run in the meantime.
-		c.Compacted = bk.backend.maxCompacted()
-		noBulkDeletes := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.IngestCount(bk.backend.stores()) == replaced
-		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
-			return c, c.loadFiles()
-		}
-		// Try again: c.Revision has been compacted, or the checkpoint may hold an unfinished bulk delete.
-		if err := c.remove(); err != nil {
-			return nil, err
-		}
-	}
+// WriteChanges calls [export.Backups.WriteChanges].
+func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
+	return m.backups.WriteChanges(ctx, after, allowGap, out)
 }
 
-// maxBulkTries limits the attempts to take a checkpoint that holds no unfinished bulk delete. We prefer such a
-// checkpoint because older releases might delete too many keys when they restore an unfinished bulk delete. Once the
-// limit is reached, the checkpoint is used anyway.
-const maxBulkTries = 5
-
-// revision chooses the revision of a backup, and waits until this member has applied it.
-func (bk *backups) revision(ctx context.Context) (rev int64, unconfirmed bool, err error) {
-	rev, err = bk.confirmedRevision(ctx)
-	if unconfirmed = errors.Is(err, group.ErrTimeout) || errors.Is(err, group.ErrNoLeader); unconfirmed {
-		bk.cfg.Logger.Warn("cannot reach a quorum to confirm the newest revision; the backup may lack the latest writes", "error", err)
-		rev, err = bk.reads.closedRevision(ctx)
-	}
-	return rev, unconfirmed, err
+// CheckMark calls [export.Backups.CheckMark].
+func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
+	return m.backups.CheckMark(ctx, mark)
 }
 
-func (bk *backups) tryReserveCheckpoint() bool {
-	bk.mu.Lock()
-	defer bk.mu.Unlock()
-	if bk.open >= maxCheckpoints {
-		return false
-	}
-	bk.open++
-	return true
+// Snapshot calls [export.Backups.Snapshot].
+func (m *Member) Snapshot(ctx context.Context, begin func(size int64) io.Writer) error {
+	return m.backups.Snapshot(ctx, begin)
 }
 
-func (bk *backups) count() int {
-	bk.mu.Lock()
-	defer bk.mu.Unlock()
-	return bk.open
+// SumKeys calls [export.Backups.SumKeys].
+func (m *Member) SumKeys(ctx context.Context) (uint64, error) {
+	return m.backups.SumKeys(ctx)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
 )
 
 const (
@@ -17,26 +18,26 @@ const (
 )
 
 // abortOpen releases the resources of a member that could not be opened, and returns why opening failed.
-func (m *Member) abortOpen(ctx context.Context, opened *task) error {
-	m.stop()
-	released := startTask(func() error {
+func (m *Member) abortOpen(ctx context.Context, opened *node.Task) error {
+	m.env.Stop()
+	released := node.StartTask(func() error {
 		// The goroutine that opens the member may still be writing to the data directory. Wait for it before m.close
 		// unlocks the directory.
-		<-opened.done
+		<-opened.Done
 		return m.close()
 	})
-	if opened.finished() {
+	if opened.Finished() {
 		m.waitForTask(released)
 	}
 	switch err := m.Err(); {
 	case err != nil:
 		return m.withRestart(err)
-	case !opened.finished() || opened.err == nil: // The caller stopped waiting before the member was open.
+	case !opened.Finished() || opened.Err == nil: // The caller stopped waiting before the member was open.
 		return fmt.Errorf("member: startup was interrupted while opening the data directory: %w", context.Cause(ctx))
-	case released.finished():
-		return errors.Join(opened.err, released.err)
+	case released.Finished():
+		return errors.Join(opened.Err, released.Err)
 	}
-	return opened.err
+	return opened.Err
 }
 
 // withRestart adds ErrRestart to a failure that the next start deals with by itself. A process must not repeat
@@ -56,28 +57,28 @@ func (m *Member) withRestart(failure error) error {
 func (m *Member) Close() error {
 	var err error
 	m.closeOnce.Do(func() {
-		err = m.awaitClosed(startTask(func() error {
-			m.handover.beforeStop()
-			m.stop()
+		err = m.awaitClosed(node.StartTask(func() error {
+			m.handover.BeforeStop()
+			m.env.Stop()
 			return m.close()
 		}))
-		// If the leadership handover hangs, the task above never reaches m.stop. So call m.stop here too.
-		m.stop()
+		// If the leadership handover hangs, the task above never reaches m.env.Stop. So call m.env.Stop here too.
+		m.env.Stop()
 	})
 	return err
 }
 
-func (m *Member) awaitClosed(closed *task) error {
+func (m *Member) awaitClosed(closed *node.Task) error {
 	timer := m.cfg.Clock.NewTimer(closeTimeout)
 	defer timer.Stop()
-	failed := m.failed
+	failed := m.env.Failed
 	if errors.Is(m.Err(), ErrRemoved) {
 		// A failed member normally gets less time to close, because its disk may hang. Removal from the cluster counts
 		// as a failure, but says nothing about the disk. So give a removed member the full time.
 		failed = nil
 	}
 	select {
-	case <-closed.done:
+	case <-closed.Done:
 	case <-timer.C():
 	case <-failed:
 		m.waitForTask(closed)
@@ -87,46 +88,49 @@ func (m *Member) awaitClosed(closed *task) error {
 		return nil
 	case err != nil:
 		return m.withRestart(err)
-	case !closed.finished():
+	case !closed.Finished():
 		return fmt.Errorf("member: the databases in %s were not closed within %v: the disk is slow or unresponsive; "+
 			"acknowledged writes are safe, and will be recovered from the raft log at the next start", m.cfg.Dir, closeTimeout)
 	}
-	return closed.err
+	return closed.Err
 }
 
 // close waits until no goroutine uses the databases, and then closes them.
 // REQUIRES: stop was called.
 func (m *Member) close() error {
-	if m.network.peers != nil {
-		m.network.peers.Close()
+	if m.network.Peers != nil {
+		m.network.Peers.Close()
 	}
-	m.startMu.Lock()
-	m.startMu.Unlock() //nolint:staticcheck // The lock only waits for workers that are being started.
-	m.workers.Wait()
+	m.env.WaitForWorkers()
 	return m.closeFiles()
 }
 
 func (m *Member) closeFiles() error {
-	if m.backend.writer != nil {
-		m.backend.writer.Close()
+	if m.logs.Writer != nil {
+		m.logs.Writer.Close()
 	}
 	m.recovery.Condemn(true)
-	if err := m.backend.flushState(); err != nil {
+	if err := m.state.Flush(); err != nil {
 		// Closing a failed database may hang. Leave its files as a crash would; a restart recovers from that.
 		return err
 	}
 	errs := []error{m.gate.Close()}
-	if m.history.store != nil {
-		errs = append(errs, m.history.store.Close())
+	if m.history.Store != nil {
+		errs = append(errs, m.history.Store.Close())
 	}
-	if m.backend.state != nil {
-		errs = append(errs, m.backend.state.Close())
+	if m.state.DB != nil {
+		errs = append(errs, m.state.DB.Close())
 	}
-	if m.backend.logs != nil {
-		errs = append(errs, m.backend.logs.Close())
+	if m.logs.Store != nil {
+		errs = append(errs, m.logs.Store.Close())
 	}
-	if m.backend.dir != nil {
-		errs = append(errs, m.backend.dir.Close())
+	if m.dir != nil {
+		errs = append(errs, m.dir.Close())
 	}
 	return errors.Join(errs...)
+}
+
+// waitForTask waits until t has finished, or until abortTimeout has passed.
+func (m *Member) waitForTask(t *node.Task) {
+	_ = m.env.Await(context.Background(), t.Done, abortTimeout) // The context never ends, so await cannot fail.
 }

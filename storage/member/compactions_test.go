@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/storage/internal/compaction"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -20,8 +21,8 @@ func TestPublishedBeforeCompacted(t *testing.T) {
 		}
 		published++
 		require.EqualValues(t, 11, m.Closed())
-		m.compactions.advance() // Core calls this when it applies a compaction.
-		view, err := m.backend.space.OpenChanges(revision)
+		m.compactions.Advance() // Core calls this when it applies a compaction.
+		view, err := m.replicas.Space.OpenChanges(revision)
 		require.NoError(t, err)
 		view.Close()
 	}
@@ -43,12 +44,12 @@ func TestCompactionDoesNotWaitForLaterOne(t *testing.T) {
 	require.Zero(t, m.Compacted())
 	m.promise(10)
 	require.EqualValues(t, 9, m.Compacted())
-	require.NoError(t, m.compactions.wait(t.Context(), 5))
+	require.NoError(t, m.compactions.Wait(t.Context(), 5))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	require.ErrorIs(t, m.compactions.wait(ctx, 15), context.Canceled)
+	require.ErrorIs(t, m.compactions.Wait(ctx, 15), context.Canceled)
 	done := make(chan error, 1)
-	go func() { done <- m.compactions.wait(t.Context(), 15) }()
+	go func() { done <- m.compactions.Wait(t.Context(), 15) }()
 	m.promise(20)
 	require.NoError(t, <-done)
 	require.EqualValues(t, 15, m.Compacted())
@@ -82,12 +83,12 @@ func TestCompactionsAreBounded(t *testing.T) {
 	for rev := range int64(500) {
 		m.applyCompactions(rev + 2)
 	}
-	require.Equal(t, maxPending, m.compactions.pending.Len())
+	require.Equal(t, compaction.MaxPending, m.compactions.Len())
 	m.promise(3)
 	require.EqualValues(t, 3, m.Compacted())
 	m.promise(500)
-	require.EqualValues(t, maxPending, m.Compacted())
+	require.EqualValues(t, compaction.MaxPending, m.Compacted())
 	m.promise(501)
 	require.EqualValues(t, 501, m.Compacted())
-	require.Zero(t, m.compactions.pending.Len())
+	require.Zero(t, m.compactions.Len())
 }

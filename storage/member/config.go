@@ -155,13 +155,8 @@ const (
 	defaultElectionTicks = 10
 	defaultSnapshotCount = 10_000
 	defaultCatchUp       = 5000
-	// logCacheBytes sizes the block cache of the Pebble database that holds raft logs in the old format. The cache is
-	// small, because the logs are rarely read.
-	logCacheBytes = 8 << 20
-	// logMemTableFactor sizes the memtable of the old raft log format, as a multiple of Config.MemTableBytes. Log
-	// entries can be deleted only after the state has been flushed. If the log's memtable is larger than the state's,
-	// most entries are still in memory when they are deleted, so Pebble never writes them to an sstable.
-	logMemTableFactor = 2
+	// defaultHeldLogBytes is enough for about ten minutes of a busy cluster's writes.
+	defaultHeldLogBytes = 1 << 30
 )
 
 func (c *Config) complete() {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/retention"
 )
 
 // sampleWait is how long a scrape waits for database statistics. Prometheus gives up after 10 seconds.
@@ -22,7 +23,7 @@ type dbCollector struct {
 	knownPeers            *prometheus.Desc
 	groupBytes, versions  *prometheus.Desc
 	heldLog               *prometheus.Desc
-	history               historyMetrics
+	history               retention.Metrics
 
 	sampling singleflight.Group
 	last     atomic.Pointer[dbSample]
@@ -33,7 +34,7 @@ func newDBCollector(m *Member) *dbCollector {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
 	d := &dbCollector{
-		m: m, engine: engine.NewCollector(), history: newHistoryMetrics(),
+		m: m, engine: engine.NewCollector(), history: retention.NewMetrics(),
 		size: desc("etcd_mvcc_db_total_size_in_bytes",
 			"Total size of the underlying database physically allocated in bytes."),
 		inUse: desc("etcd_mvcc_db_total_size_in_use_in_bytes",
@@ -55,7 +56,7 @@ func newDBCollector(m *Member) *dbCollector {
 // Describe implements prometheus.Collector.
 func (d *dbCollector) Describe(ch chan<- *prometheus.Desc) {
 	d.engine.Describe(ch)
-	d.history.describe(ch)
+	d.history.Describe(ch)
 	for _, desc := range []*prometheus.Desc{d.size, d.inUse, d.walBytes, d.knownPeers, d.groupBytes, d.versions, d.heldLog} {
 		ch <- desc
 	}
@@ -67,26 +68,26 @@ func (d *dbCollector) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, labels...) //nolint:promlinter // The linter cannot analyze this; cmd/pebbledash/e2e/metrics lints the served metrics.
 	}
 	m := d.m
-	if !m.hold() {
+	if !m.env.Hold() {
 		return // The databases are closed.
 	}
-	defer m.release()
+	defer m.env.Release()
 	s := d.sample()
-	d.engine.Collect(ch, "state", s.state, &m.metrics.stateStalls)
-	d.engine.Collect(ch, "log", s.logs, &m.metrics.logStalls)
-	d.history.collect(ch, m.history, s.historyBytes)
+	d.engine.Collect(ch, "state", s.state, &m.state.Stalls)
+	d.engine.Collect(ch, "log", s.logs, &m.logs.Stalls)
+	d.history.Collect(ch, m.history, s.historyBytes)
 	size := float64(m.Status().DBSize)
 	gauge(d.size, size)
 	gauge(d.inUse, size)
 	gauge(d.walBytes, float64(s.logs.WAL.BytesWritten))
-	for _, r := range m.backend.replicas {
-		if n, ok := s.groupBytes[r.name]; ok {
-			gauge(d.groupBytes, float64(n), r.name)
+	for _, r := range m.replicas.All {
+		if n, ok := s.groupBytes[r.Name]; ok {
+			gauge(d.groupBytes, float64(n), r.Name)
 		}
-		gauge(d.versions, float64(r.store.Bytes()), r.name)
-		gauge(d.heldLog, float64(r.heldBytes()), r.name)
+		gauge(d.versions, float64(r.Store.Bytes()), r.Name)
+		gauge(d.heldLog, float64(r.HeldBytes()), r.Name)
 	}
-	local := FormatID(m.id.MemberID)
+	local := FormatID(m.env.ID.MemberID)
 	for _, info := range m.Members() {
 		gauge(d.knownPeers, 1, local, FormatID(info.ID))
 	}
@@ -114,17 +115,17 @@ func (d *dbCollector) sample() *dbSample {
 
 func (d *dbCollector) refresh() (any, error) {
 	m := d.m
-	if !m.hold() {
+	if !m.env.Hold() {
 		return nil, group.ErrStopped
 	}
-	defer m.release()
-	s := &dbSample{state: m.backend.state.Metrics(), logs: m.backend.logs.Metrics(), groupBytes: map[string]uint64{}}
-	for _, r := range m.backend.replicas {
-		if n, err := r.store.DiskUsage(); err == nil {
-			s.groupBytes[r.name] = n
+	defer m.env.Release()
+	s := &dbSample{state: m.state.DB.Metrics(), logs: m.logs.Store.Metrics(), groupBytes: map[string]uint64{}}
+	for _, r := range m.replicas.All {
+		if n, err := r.Store.DiskUsage(); err == nil {
+			s.groupBytes[r.Name] = n
 		}
 	}
-	if h := m.history.store; h != nil {
+	if h := m.history.Store; h != nil {
 		s.historyBytes, _ = h.DiskUsage() // A broken store is already reported by pebbledash_archive_has_failed.
 	}
 	d.last.Store(s)

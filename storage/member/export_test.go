@@ -9,48 +9,33 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// MaxCatchUpBytes exports maxCatchUpBytes.
-const MaxCatchUpBytes = maxCatchUpBytes
-
-// CatchUpTruncateIndex returns the index up to which the log may be truncated, given the applied index.
-func (c *Config) CatchUpTruncateIndex(log *group.Log, index uint64) uint64 {
-	return c.catchUpTruncateIndex(log, index)
-}
-
-// HeldBytes returns how many bytes of the log are kept for a replica that was sent a snapshot at the given
-// index.
-func HeldBytes(log *group.Log, behind uint64) int64 {
-	r := replica{log: log}
-	r.laggards.all = map[uint64]*laggard{1: {to: 1, keepAfter: behind}}
-	return r.heldBytes()
-}
-
 // GroupLeaders returns each group's leader, as far as this member knows.
 func (m *Member) GroupLeaders() (ids []uint64) {
-	for _, r := range m.backend.replicas {
+	for _, r := range m.replicas.All {
 		ids = append(ids, r.Status().Leader)
 	}
 	return ids
 }
 
 // IsSilent reports whether another member has sent nothing for an election timeout.
-func (m *Member) IsSilent(id uint64) bool { return m.network.isSilent(id) }
+func (m *Member) IsSilent(id uint64) bool { return m.network.IsSilent(id) }
 
 // CompactWithoutScrub compacts core but does not start a scrub. This imitates a compaction that arrives in a raft
 // snapshot.
-func (m *Member) CompactWithoutScrub(rev int64) { m.backend.core.store.Compact(rev) }
+func (m *Member) CompactWithoutScrub(rev int64) { m.replicas.Core.Store.Compact(rev) }
 
 // Scrubbed returns the revision up to which core has deleted its compacted versions.
-func (m *Member) Scrubbed() int64 { return m.backend.core.store.Scrubbed() }
+func (m *Member) Scrubbed() int64 { return m.replicas.Core.Store.Scrubbed() }
 
-// SaveHashTail exports scrubber.saveHashTail.
+// SaveHashTail exports compaction.Scrubber.SaveHashTail.
 func (m *Member) SaveHashTail(ctx context.Context, rev int64) error {
-	return m.scrubber.saveHashTail(ctx, rev)
+	return m.scrubber.SaveHashTail(ctx, rev)
 }
 
 // SetLeaseExpiry starts or stops the expiry of leases, as the start or the end of an epoch does.
@@ -63,24 +48,14 @@ func (m *Member) SetLeaseExpiry(on bool) {
 }
 
 // NotifyRestored notifies the member as if core had just applied a snapshot.
-func (m *Member) NotifyRestored() { observer{m, 0}.Restored(m.backend.core.store.Applied()) }
+func (m *Member) NotifyRestored() { observer{m, 0}.Restored(m.replicas.Core.Store.Applied()) }
 
 // CachedBytes returns the size of the state's block cache.
-func (m *Member) CachedBytes() int64 { return m.backend.state.Metrics().BlockCache.Size }
+func (m *Member) CachedBytes() int64 { return m.state.DB.Metrics().BlockCache.Size }
 
 // Bind creates a data directory as Open does, and closes it.
 func Bind(ctx context.Context, cfg Config) error {
 	return Repair(ctx, cfg, nil, nil)
-}
-
-// CanWait reports, for each of the given raft messages, whether it may be delayed.
-func CanWait(atSequencer bool, ms ...*raftpb.Message) (can []bool) {
-	m, r := newMember(Config{}), &replica{}
-	m.seq.isLocal.Store(atSequencer)
-	for _, msg := range ms {
-		can = append(can, m.transport.canWait(r, msg))
-	}
-	return can
 }
 
 // UnappliedWrites returns the number of writes that the sequencer has answered but this member has not applied yet.
@@ -92,15 +67,15 @@ func (m *Member) UnappliedWrites() int {
 
 // WithoutTimeout returns a context for requests without a time limit.
 func WithoutTimeout(ctx context.Context) context.Context {
-	return context.WithValue(ctx, progressTimeoutKey{}, true)
+	return node.MarkProgressTimeout(ctx)
 }
 
 // LeadersArePlaced reports whether each group has the leader that it should have.
 func (m *Member) LeadersArePlaced() bool {
-	for _, r := range m.backend.replicas[1:] {
+	for _, r := range m.replicas.All[1:] {
 		want := m.Leader()
 		if m.cfg.SpreadLeaders {
-			want = m.placer.preferredLeader(r)
+			want = m.placer.PreferredLeader(r)
 		}
 		if r.Status().Leader != want {
 			return false
@@ -111,11 +86,11 @@ func (m *Member) LeadersArePlaced() bool {
 
 // NoteLeaving tells m that the given peer is stopping.
 func (m *Member) NoteLeaving(ctx context.Context, id uint64) error {
-	return m.handover.serveLeaving(ctx, id)
+	return m.handover.ServeLeaving(ctx, id)
 }
 
 // HasUnsettledChange reports whether core's log may hold a membership change that has not been applied.
-func (m *Member) HasUnsettledChange() bool { return m.reconfig.outcomeUnknown.Load() }
+func (m *Member) HasUnsettledChange() bool { return m.reconfig.OutcomeUnknown.Load() }
 
 // ReceivePromise delivers a [revline.Promise] as if another member had sent it.
 func (m *Member) ReceivePromise(from uint64, p revline.Promise) {
@@ -126,38 +101,38 @@ func (m *Member) ReceivePromise(from uint64, p revline.Promise) {
 func (m *Member) ReadyRevision() int64 { return m.readiness.firstPromise.Load() }
 
 // IsBehind reports whether the member knows that it lags too far behind to become the sequencer.
-func (m *Member) IsBehind() bool { return m.promises.isBehind() }
+func (m *Member) IsBehind() bool { return m.promises.IsBehind() }
 
 // AbortAfterOpen simulates a race: Open is cancelled just as the member finishes starting. It runs Open's cleanup, and
 // returns the error that Open would return.
 func AbortAfterOpen(ctx context.Context, cfg Config) error {
-	opened := startTask(func() error { return nil })
-	<-opened.done
+	opened := node.StartTask(func() error { return nil })
+	<-opened.Done
 	return newMember(cfg).abortOpen(ctx, opened)
 }
 
 // ForgetMessagesFrom makes it appear that another member has never sent a raft message.
-func (m *Member) ForgetMessagesFrom(id uint64) { m.network.lastHeard.Delete(id) }
+func (m *Member) ForgetMessagesFrom(id uint64) { m.network.LastHeard.Delete(id) }
 
 // InFlightInCore returns the number of entries that this member has proposed to core and not yet applied.
-func (m *Member) InFlightInCore() int64 { return m.backend.core.InFlight() }
+func (m *Member) InFlightInCore() int64 { return m.replicas.Core.InFlight() }
 
-// RevokeExpired exports leaseKeeper.revokeExpired.
+// RevokeExpired exports leasing.Keeper.RevokeExpired.
 func (m *Member) RevokeExpired(ctx context.Context, choose func(context.Context) []int64) {
-	m.leaseKeeper.revokeExpired(ctx, choose)
+	m.leaseKeeper.RevokeExpired(ctx, choose)
 }
 
-// CheckpointLeases exports leaseKeeper.checkpoint. It returns the leases that are stored afterwards.
+// CheckpointLeases exports leasing.Keeper.Checkpoint. It returns the leases that are stored afterwards.
 func (m *Member) CheckpointLeases(ctx context.Context, due ...lease.Remaining) ([]mvcc.Lease, error) {
-	if err := m.leaseKeeper.checkpoint(ctx, due); err != nil {
+	if err := m.leaseKeeper.Checkpoint(ctx, due); err != nil {
 		return nil, err
 	}
-	return m.backend.core.store.AllLeases()
+	return m.replicas.Core.Store.AllLeases()
 }
 
 // ReceiveLongAppend delivers an append from core's leader in the way that snapshots and long messages arrive.
 func (m *Member) ReceiveLongAppend(ctx context.Context, from, term uint64) error {
-	payload, err := proto.Marshal(&raftpb.Message{Type: raftpb.MsgApp.Enum(), From: &from, To: &m.id.MemberID, Term: &term})
+	payload, err := proto.Marshal(&raftpb.Message{Type: raftpb.MsgApp.Enum(), From: &from, To: &m.env.ID.MemberID, Term: &term})
 	if err != nil {
 		return err
 	}
@@ -174,13 +149,13 @@ func (m *Member) ReceiveLongAppend(ctx context.Context, from, term uint64) error
 // TermAfterHeartbeat delivers a heartbeat from core's leader, waits until core has handled it, and returns
 // core's term.
 func (m *Member) TermAfterHeartbeat(from, term uint64) (uint64, error) {
-	payload, err := proto.Marshal(&raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), From: &from, To: &m.id.MemberID, Term: &term})
+	payload, err := proto.Marshal(&raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), From: &from, To: &m.env.ID.MemberID, Term: &term})
 	handler{m}.Raft(from, uint16(mvcc.CoreGroup), payload)
 	for range 2 {
 		// Core's loop publishes its term at the end of an iteration. So call into the loop twice: the second reply
 		// proves that the first iteration has ended.
 		handled := make(chan struct{})
-		if err := m.backend.core.Progress(func(map[uint64]group.Progress) { close(handled) }); err != nil {
+		if err := m.replicas.Core.Progress(func(map[uint64]group.Progress) { close(handled) }); err != nil {
 			return 0, err
 		}
 		<-handled
@@ -192,16 +167,16 @@ func (m *Member) TermAfterHeartbeat(from, term uint64) (uint64, error) {
 func (m *Member) Admit(from uint64) error { return handler{m}.Admit(from) }
 
 // SuccessorCandidates returns the voters in the order in which a handover asks them.
-func (m *Member) SuccessorCandidates(ctx context.Context) []uint64 { return m.handover.candidates(ctx) }
+func (m *Member) SuccessorCandidates(ctx context.Context) []uint64 { return m.handover.Candidates(ctx) }
 
 // FenceLastGroup proposes a fence in the last group only.
 func (m *Member) FenceLastGroup(epoch uint64) {
-	m.backend.replicas[len(m.backend.replicas)-1].Fence(epoch)
+	m.replicas.All[len(m.replicas.All)-1].Fence(epoch)
 }
 
 // EpochOfLastGroup returns the epoch of the newest fence that the last group has applied.
 func (m *Member) EpochOfLastGroup() uint64 {
-	export, err := m.backend.replicas[len(m.backend.replicas)-1].store.Export(1)
+	export, err := m.replicas.All[len(m.replicas.All)-1].Store.Export(1)
 	if err != nil {
 		panic(err)
 	}
@@ -211,18 +186,18 @@ func (m *Member) EpochOfLastGroup() uint64 {
 
 // LastIndexOfCore returns the last index in core's log.
 func (m *Member) LastIndexOfCore() uint64 {
-	last, _ := m.backend.core.log.LastIndex()
+	last, _ := m.replicas.Core.Log.LastIndex()
 	return last
 }
 
 // DurableStateOfCore returns how much of core's log the state has on disk.
 func (m *Member) DurableStateOfCore() (mvcc.Applied, error) {
-	return m.backend.core.store.DurableApplied()
+	return m.replicas.Core.Store.DurableApplied()
 }
 
 // LastDecision returns the ID of the last decision that core has applied, or 0 if it cannot be read.
 func (m *Member) LastDecision() uint64 {
-	id, _, _ := m.backend.core.store.Decision()
+	id, _, _ := m.replicas.Core.Store.Decision()
 	return id
 }
 
@@ -237,7 +212,7 @@ func (m *Member) PublishAgain(ctx context.Context) bool {
 func (m *Member) CompactAhead(rev int64) {
 	effects, applied := mvcc.NewEffects(nil), make(chan struct{})
 	effects.Compact(rev)
-	m.backend.core.Submit(m.backend.line.Epoch(), group.KindEffects, 0, effects.Bytes(), nil, func(uint64) { close(applied) })
+	m.replicas.Core.Submit(m.replicas.Line.Epoch(), group.KindEffects, 0, effects.Bytes(), nil, func(uint64) { close(applied) })
 	<-applied
 }
 
@@ -245,18 +220,18 @@ func (m *Member) CompactAhead(rev int64) {
 func (m *Member) NotifyRestoring(floor int64) { observer{m, 0}.Restoring(floor) }
 
 // Fail stops the member as a fatal error does, without a handover or a flush.
-func (m *Member) Fail(err error) { m.fail(err) }
+func (m *Member) Fail(err error) { m.env.Fail(err) }
 
 // Flush makes the state durable, and truncates the logs.
-func (m *Member) Flush() error { return errors.Join(m.backend.flushState(), m.truncator.truncate()) }
+func (m *Member) Flush() error { return errors.Join(m.state.Flush(), m.truncator.Truncate()) }
 
 // CheckFiles runs one round of the check of all files without pauses, and reports whether the state is damaged. The
 // member then stops once the others can repair it.
 func (m *Member) CheckFiles(ctx context.Context) (isDamaged bool) {
-	_ = m.withDatabases(ctx, func(ctx context.Context) error {
+	_ = m.env.WithDatabases(ctx, func(ctx context.Context) error {
 		_ = m.patrol.Round(ctx, func(int) error { return nil })
 		isDamaged = m.patrol.IsDamaged()
-		m.run(func(ctx context.Context) {
+		m.env.Run(func(ctx context.Context) {
 			for m.patrol.IsDamaged() && m.patrol.Pause(ctx, m.cfg.TickInterval) == nil {
 				continue
 			}
@@ -268,7 +243,7 @@ func (m *Member) CheckFiles(ctx context.Context) (isDamaged bool) {
 
 // HasSeen reports whether m remembers how far the other member's log is now.
 func (m *Member) HasSeen(other *Member) bool {
-	seen := m.gate.MarkOf(other.id.MemberID)
+	seen := m.gate.MarkOf(other.env.ID.MemberID)
 	return seen != nil && *seen == other.guards.Mark()
 }
 
@@ -277,9 +252,9 @@ func (m *Member) CheckDispensable(ctx context.Context) error { return m.patrol.C
 
 // Discard frees the databases of a member that has failed and was closed. They would run until the process ends.
 func (m *Member) Discard() {
-	closers := []io.Closer{m.backend.state, m.backend.logs}
-	if m.history.store != nil {
-		closers = append(closers, m.history.store)
+	closers := []io.Closer{m.state.DB, m.logs.Store}
+	if m.history.Store != nil {
+		closers = append(closers, m.history.Store)
 	}
 	for _, c := range closers {
 		go func() {
@@ -290,12 +265,12 @@ func (m *Member) Discard() {
 }
 
 // StopLastGroup stops this member's replica of the last group.
-func (m *Member) StopLastGroup() { m.backend.replicas[len(m.backend.replicas)-1].Stop() }
+func (m *Member) StopLastGroup() { m.replicas.All[len(m.replicas.All)-1].Stop() }
 
 // RemoveFromCore proposes the removal of a member in core only.
 func (m *Member) RemoveFromCore(id uint64) {
-	m.backend.core.ProposeConfChange(m.backend.core.Replicas(), group.RemoveReplica, id, nil)
+	m.replicas.Core.ProposeConfChange(m.replicas.Core.Replicas(), group.RemoveReplica, id, nil)
 }
 
-// EraseCopies exports purger.eraseCopies.
-func (m *Member) EraseCopies(purge int64) error { return m.purger.eraseCopies(purge) }
+// EraseCopies exports retention.Purger.EraseCopies.
+func (m *Member) EraseCopies(purge int64) error { return m.purger.EraseCopies(purge) }

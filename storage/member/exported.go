@@ -2,17 +2,27 @@ package member
 
 import (
 	"context"
+	"io"
 	"net"
 	"net/url"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/internal/bootstrap"
+	"github.com/pebbledash/pebbledash/storage/internal/checksum"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
+	"github.com/pebbledash/pebbledash/storage/internal/export"
 	"github.com/pebbledash/pebbledash/storage/internal/guard"
+	"github.com/pebbledash/pebbledash/storage/internal/health"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/leasing"
+	"github.com/pebbledash/pebbledash/storage/internal/membership"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/internal/records"
+	"github.com/pebbledash/pebbledash/storage/internal/retention"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // The program and other importers reach the packages below storage/internal through these names.
@@ -56,6 +66,55 @@ type RestoreResult = bootstrap.RestoreResult
 // BackupFiles is [bootstrap.BackupFiles].
 type BackupFiles = bootstrap.BackupFiles
 
+// Comparison is [checksum.Comparison].
+type Comparison = checksum.Comparison
+
+// HashResult is [checksum.HashResult].
+type HashResult = checksum.HashResult
+
+// Checkpoint is [export.Checkpoint].
+type Checkpoint = export.Checkpoint
+
+// CheckpointFile is [export.CheckpointFile].
+type CheckpointFile = export.CheckpointFile
+
+// Check is [health.Check].
+type Check = health.Check
+
+// LeaseInfo is [leasing.LeaseInfo].
+type LeaseInfo = leasing.LeaseInfo
+
+// InfoRows is [membership.InfoRows].
+type InfoRows = membership.InfoRows
+
+// HistoryConfig is [retention.HistoryConfig].
+type HistoryConfig = retention.HistoryConfig
+
+// PastVersion is [retention.PastVersion].
+type PastVersion = retention.PastVersion
+
+// PurgeProgress is [retention.PurgeProgress].
+type PurgeProgress = retention.PurgeProgress
+
+// VersionsHead is [retention.VersionsHead].
+type VersionsHead = retention.VersionsHead
+
+// VersionsRequest is [retention.VersionsRequest].
+type VersionsRequest = retention.VersionsRequest
+
+// Moment is a point in the history, given as either a revision or a time. If a bound of an interval is the zero Moment,
+// the interval is unbounded on that side.
+type Moment struct {
+	Revision int64
+	Time     time.Time
+}
+
+// The table that describes a migration, and its row. See [records.MirrorTable].
+const (
+	MirrorTable = records.MirrorTable
+	MirrorOn    = records.MirrorOn
+)
+
 // The names and modes in --data-dir.
 const (
 	FolderName   = datadir.FolderName
@@ -80,6 +139,36 @@ var (
 	// ErrRestart asks for a new process, which goes on with a repair or a conversion.
 	ErrRestart = bootstrap.ErrRestart
 )
+
+// The errors of backups, membership changes, writes and the history.
+var (
+	ErrDiverged         = export.ErrDiverged
+	ErrTooManyBackups   = export.ErrTooManyBackups
+	ErrCorruptAlarm     = peerapi.ErrCorruptAlarm
+	ErrLearnerNotReady  = peerapi.ErrLearnerNotReady
+	ErrMemberExists     = peerapi.ErrMemberExists
+	ErrMemberNotFound   = peerapi.ErrMemberNotFound
+	ErrNotEnoughStarted = peerapi.ErrNotEnoughStarted
+	ErrNotLearner       = peerapi.ErrNotLearner
+	ErrPeerURLExists    = peerapi.ErrPeerURLExists
+	ErrRemoved          = peerapi.ErrRemoved
+	ErrTooManyLearners  = peerapi.ErrTooManyLearners
+	ErrUnhealthy        = peerapi.ErrUnhealthy
+	ErrFromAfterTo      = retention.ErrFromAfterTo
+	ErrNoTimestamps     = retention.ErrNoTimestamps
+	ErrTooManyPurges    = retention.ErrTooManyPurges
+	ErrVersionsDropped  = retention.ErrVersionsDropped
+)
+
+// WriteSnapshot calls [export.WriteSnapshot].
+func WriteSnapshot(ctx context.Context, view *mvcc.View, begin func(size int64) io.Writer) error {
+	return export.WriteSnapshot(ctx, view, begin)
+}
+
+// StoredMembers calls [membership.StoredMembers].
+func StoredMembers(core InfoRows) (members []Info, removed []uint64, err error) {
+	return membership.StoredMembers(core)
+}
 
 // ClusterID calls [identity.ClusterID].
 func ClusterID(members []uint64) uint64 { return identity.ClusterID(members) }

@@ -13,25 +13,25 @@ import (
 // forceNewCluster implements --force-new-cluster. It removes all other members by appending configuration changes to
 // every group's log. Entries past the local commit index are kept if the old cluster may have acknowledged them to a
 // client.
-func (be *backend) forceNewCluster(ctx context.Context) error {
-	if !be.cfg.ForceNewCluster {
+func (m *Member) forceNewCluster(ctx context.Context) error {
+	if !m.cfg.ForceNewCluster {
 		return nil
 	}
-	_, removed, err := StoredMembers(be.core.store)
+	_, removed, err := StoredMembers(m.replicas.Core.Store)
 	if err != nil {
 		return err
 	}
-	if slices.Contains(removed, be.id.MemberID) {
-		return be.dir.WithCopies(errCannotForceNewCluster)
+	if slices.Contains(removed, m.env.ID.MemberID) {
+		return m.dir.WithCopies(errCannotForceNewCluster)
 	}
-	others := make([][]uint64, len(be.replicas))
-	stored := make([]sequencer.StoredReplica, len(be.replicas))
+	others := make([][]uint64, len(m.replicas.All))
+	stored := make([]sequencer.StoredReplica, len(m.replicas.All))
 	isOnlyMember := true
-	for i, r := range be.replicas {
-		stored[i] = sequencer.StoredReplica{Log: r.log, Store: r.store}
-		others[i], err = r.log.OtherReplicas(be.id.MemberID, r.store)
+	for i, r := range m.replicas.All {
+		stored[i] = sequencer.StoredReplica{Log: r.Log, Store: r.Store}
+		others[i], err = r.Log.OtherReplicas(m.env.ID.MemberID, r.Store)
 		if errors.Is(err, group.ErrNoReplica) {
-			return be.dir.WithCopies(errCannotForceNewCluster)
+			return m.dir.WithCopies(errCannotForceNewCluster)
 		}
 		if err != nil {
 			return err
@@ -49,33 +49,33 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	}
 	abandoned, newestEpoch := found.FirstAbandoned, found.NewestEpoch
 	if found.Unverified {
-		be.cfg.Logger.Warn("cannot verify that this member has all parts of the last multi-group transaction: " +
+		m.cfg.Logger.Warn("cannot verify that this member has all parts of the last multi-group transaction: " +
 			"the transaction's revision has been compacted")
 	}
 	// Epoch numbers must increase, and they are taken from core's raft term. If this member missed an election in core,
 	// core's term here may be lower than the newest epoch in another group. Raise the term in that case.
-	hard, _, _ := be.core.log.InitialState()
+	hard, _, _ := m.replicas.Core.Log.InitialState()
 	mustRaiseTerm := hard.GetTerm() < newestEpoch
 	if isOnlyMember && !mustRaiseTerm {
-		be.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
+		m.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
 		return nil
 	}
 	// Change the core group last. Otherwise this member could make itself the sequencer before all groups are changed.
-	for i, r := range slices.Backward(be.replicas) {
+	for i, r := range slices.Backward(m.replicas.All) {
 		if len(others[i]) == 0 && abandoned[i] == 0 && !mustRaiseTerm {
 			continue
 		}
-		lastToKeep, _ := r.log.LastIndex()
+		lastToKeep, _ := r.Log.LastIndex()
 		if abandoned[i] > 0 {
 			lastToKeep = abandoned[i] - 1
-			be.cfg.Logger.Warn("discarding unacknowledged writes that a later leader did not keep",
-				"group", r.name, "first_index", abandoned[i])
+			m.cfg.Logger.Warn("discarding unacknowledged writes that a later leader did not keep",
+				"group", r.Name, "first_index", abandoned[i])
 		}
-		if err := r.log.MakeSole(be.id.MemberID, others[i], lastToKeep, newestEpoch); err != nil {
+		if err := r.Log.MakeSole(m.env.ID.MemberID, others[i], lastToKeep, newestEpoch); err != nil {
 			return err
 		}
 	}
-	be.cfg.Logger.Warn("this member is now the only member of its cluster; " +
+	m.cfg.Logger.Warn("this member is now the only member of its cluster; " +
 		"remove --force-new-cluster before the next start; " +
 		"before you start a former member, delete its data directory and add it to the cluster again")
 	return nil
@@ -92,30 +92,30 @@ func (h handler) mightBeInOldCluster(id uint64) bool {
 	// An unknown peer may have joined the old cluster while this member was down, so suspect it too. ID 0 is exempt,
 	// because it marks an anonymous call, such as a request to join.
 	_, isMember := identity.Find(m.Members(), id)
-	return id != 0 && !isMember && !m.membership.isRemoved(id)
+	return id != 0 && !isMember && !m.membership.IsRemoved(id)
 }
 
 // checkNotHalfRestored returns errHalfRestored if the groups of a single-voter cluster are inconsistent with each
 // other. For example, --force-new-cluster can leave a transaction applied in only some groups.
 //
 // REQUIRES: all raft logs are fully applied, as they are at the start of an epoch.
-func (be *backend) checkNotHalfRestored() error {
-	if len(be.core.Replicas().Voters) > 1 {
+func (m *Member) checkNotHalfRestored() error {
+	if len(m.replicas.Core.Replicas().Voters) > 1 {
 		return nil
 	}
-	decided, _, err := be.core.store.Decision()
+	decided, _, err := m.replicas.Core.Store.Decision()
 	if err != nil {
 		return err
 	}
-	for _, r := range be.replicas {
-		switch partlyApplied, err := r.store.IsPartlyApplied(); {
+	for _, r := range m.replicas.All {
+		switch partlyApplied, err := r.Store.IsPartlyApplied(); {
 		case err != nil:
 			return err
-		case partlyApplied || r.completed.Load() > decided:
+		case partlyApplied || r.Completed.Load() > decided:
 			return errHalfRestored
 		}
 	}
-	if be.maxCompacted() > be.line.Current() {
+	if m.replicas.MaxCompacted() > m.replicas.Line.Current() {
 		return errHalfRestored
 	}
 	return nil
@@ -129,7 +129,7 @@ func (m *Member) warnIfGroupLagged() error {
 	if !m.cfg.ForceNewCluster {
 		return nil
 	}
-	if m.seq.local.HasRecovered() {
+	if m.seq.Local.HasRecovered() {
 		// This member's replica of a group lacked the last multi-group change, so the sequencer had to complete the
 		// change there. The replica may also lack the earlier changes on which that change was based.
 		m.cfg.Logger.Warn("a raft group on this member lacked the last multi-group change, and might lack earlier " +
@@ -137,13 +137,13 @@ func (m *Member) warnIfGroupLagged() error {
 	}
 	// Look for two signs that a group has missed changes. First, core has compacted at a revision that no group has
 	// reached. Second, a group has keys that should have been deleted with their lease.
-	lagged := m.compactions.decided.Load() > m.backend.line.Current()
-	for _, r := range m.backend.replicas[1:] {
-		err := r.store.AttachedLeases(func(id int64) error {
-			if lagged || m.leases.Joined(id, r.id) {
+	lagged := m.compactions.Decided.Load() > m.replicas.Line.Current()
+	for _, r := range m.replicas.All[1:] {
+		err := r.Store.AttachedLeases(func(id int64) error {
+			if lagged || m.leases.Joined(id, r.GroupID) {
 				return nil
 			}
-			keys, err := r.store.AttachedKeys(m.stopCtx, id, 1)
+			keys, err := r.Store.AttachedKeys(m.env.StopCtx, id, 1)
 			lagged = len(keys) > 0
 			return err
 		})

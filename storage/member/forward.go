@@ -2,15 +2,18 @@ package member
 
 import (
 	"cmp"
+	"encoding/binary"
 	"errors"
 	"math"
 	"slices"
 	"sync"
 
 	"github.com/pebbledash/pebbledash/pkg/tracing"
+	"github.com/pebbledash/pebbledash/pkg/wire"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/evaluate/codec"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
@@ -44,14 +47,14 @@ func (f *forwarded) Abandoned() {
 // appendWrite encodes a write for the sequencer. The encoding is part of the protocol between members.
 func appendWrite(dst []byte, op evaluate.Op, tableVersion evaluate.TableVersion) (method byte, _ []byte) {
 	if tableVersion.Table == "" {
-		return methodDo, codec.AppendOp(dst, op)
+		return peerapi.MethodDo, codec.AppendOp(dst, op)
 	}
-	return methodDoChecked, codec.AppendOp(appendTableVersion(dst, tableVersion), op)
+	return peerapi.MethodDoChecked, codec.AppendOp(appendTableVersion(dst, tableVersion), op)
 }
 
 // decodeWrite reverses appendWrite.
 func decodeWrite(method byte, payload []byte) (op evaluate.Op, tableVersion evaluate.TableVersion, err error) {
-	if method == methodDoChecked {
+	if method == peerapi.MethodDoChecked {
 		if tableVersion, payload, err = decodeTableVersion(payload); err != nil {
 			return nil, tableVersion, err
 		}
@@ -89,10 +92,10 @@ func (wp *writePath) forward(fs []*forwarded) {
 			group.Finish(f.proposal)
 			continue
 		}
-		wp.trace(f.proposal.Context()).Mark(tracing.Forwarded)
+		wp.Trace(f.proposal.Context()).Mark(tracing.Forwarded)
 		calls = append(calls, &f.AsyncCall)
 	}
-	wp.network.peers.CallAsync(wp.seq.remote(), calls) // If no sequencer is known, the calls fail with peer.ErrNotSent.
+	wp.network.Peers.CallAsync(wp.seq.Remote(), calls) // If no sequencer is known, the calls fail with peer.ErrNotSent.
 }
 
 // onAnswers receives the sequencer's answers. It must not block, so it decodes each long answer on a new goroutine.
@@ -114,17 +117,17 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 	var newest int64
 	for _, c := range calls {
 		f := c.UserData.(*forwarded)
-		wp.trace(f.proposal.Context()).Mark(tracing.Returned)
+		wp.Trace(f.proposal.Context()).Mark(tracing.Returned)
 		reply, err := c.Outcome()
 		var res evaluate.Result
 		switch {
 		case err == nil:
 			res, err = codec.DecodeResult(reply)
 			evaluate.MemoryOf(f.proposal.Context()).Resize(res.Bytes())
-		case wp.stopCtx.Err() != nil:
+		case wp.StopCtx.Err() != nil:
 			err = group.ErrStopped
 		default:
-			err = fromRemote(err)
+			err = peerapi.FromRemote(err)
 		}
 		f.proposal.Answer(res, err)
 		if err != nil {
@@ -137,10 +140,10 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 	}
 	group.Finish(failed...)
 	if len(done) > 0 {
-		wp.backend.line.ObserveRevision(newest)
+		wp.replicas.Line.ObserveRevision(newest)
 		wp.pending.add(done)
 		wp.releaseAnswers() // Answer the forwarded writes whose revisions this member has already applied.
-		if wp.stopCtx.Err() != nil {
+		if wp.StopCtx.Err() != nil {
 			// The member is stopping, and may already have called failAnswers. Call it again for the new writes.
 			wp.failAnswers()
 		}
@@ -149,9 +152,9 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 
 // releaseAnswers completes each forwarded write once this member has applied everything up to the write's revision.
 func (wp *writePath) releaseAnswers() {
-	ready := wp.pending.takeUpTo(wp.backend.line.Closed())
+	ready := wp.pending.takeUpTo(wp.replicas.Line.Closed())
 	for _, p := range ready {
-		wp.trace(p.Context()).Mark(tracing.Ready)
+		wp.Trace(p.Context()).Mark(tracing.Ready)
 	}
 	group.Finish(ready...)
 }
@@ -215,4 +218,20 @@ func (pa *pendingAnswers) takeUpTo(revision int64) []*group.Proposal {
 	}
 	pa.list = slices.Delete(pa.list, 0, len(ready))
 	return ready
+}
+
+// appendTableVersion encodes v for another member.
+func appendTableVersion(dst []byte, v evaluate.TableVersion) []byte {
+	dst = binary.AppendUvarint(dst, uint64(v.Version))
+	return append(binary.AppendUvarint(dst, uint64(len(v.Table))), v.Table...)
+}
+
+// decodeTableVersion decodes a table version that appendTableVersion encoded. It also returns the remaining bytes.
+func decodeTableVersion(data []byte) (v evaluate.TableVersion, rest []byte, err error) {
+	r := wire.NewReader(data)
+	version, table := r.Int(), r.Bytes()
+	if r.Err() != nil {
+		return v, nil, errors.New("member: malformed request: cannot decode a table version")
+	}
+	return evaluate.TableVersion{Table: string(table), Version: version}, r.Rest(), nil
 }

@@ -28,7 +28,7 @@ func (unlimitedClaim) Close()                             {}
 
 // claimFor returns the context in which a forwarded write runs.
 func (wp *writePath) claimFor(ctx context.Context) MemoryClaim {
-	ctx = evaluate.WithMaxAnswer(ctx, wp.cfg.MaxAnswerBytes)
+	ctx = evaluate.WithMaxAnswer(ctx, wp.maxAnswerBytes)
 	if newClaim := wp.newClaim.Load(); newClaim != nil {
 		return (*newClaim)(ctx)
 	}
@@ -49,5 +49,5 @@ func (wp *writePath) reserveAnswer(p *group.Proposal) error {
 	if keys <= maxUnreservedKeys {
 		return nil
 	}
-	return evaluate.MemoryOf(p.Context()).Expect(int(min(keys*reservedKeyBytes, int64(wp.cfg.MaxAnswerBytes))))
+	return evaluate.MemoryOf(p.Context()).Expect(int(min(keys*reservedKeyBytes, int64(wp.maxAnswerBytes))))
 }

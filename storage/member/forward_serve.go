@@ -8,6 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/evaluate/codec"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
@@ -27,8 +28,8 @@ func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
 // single group and delete no range.
 func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	wp := b.writes
-	isWrite := c.Method() == methodDo || c.Method() == methodDoChecked
-	if !isWrite || !wp.seq.isLocal.Load() || len(c.Payload()) > maxInlineBytes {
+	isWrite := c.Method() == peerapi.MethodDo || c.Method() == peerapi.MethodDoChecked
+	if !isWrite || !wp.seq.IsLocal.Load() || len(c.Payload()) > maxInlineBytes {
 		return false
 	}
 	op, tableVersion, err := decodeWrite(c.Method(), c.Payload())
@@ -95,7 +96,7 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 		}
 		switch {
 		case err != nil:
-			answers.Add(call, nil, toRemote(err))
+			answers.Add(call, nil, peerapi.ToRemote(err))
 		case isLong:
 			go func() {
 				defer closeClaim(p)

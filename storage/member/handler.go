@@ -9,6 +9,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 	"github.com/pebbledash/pebbledash/storage/revline"
@@ -19,36 +20,36 @@ type handler struct{ m *Member }
 
 // Raft implements peer.Handler.
 func (h handler) Raft(from uint64, g uint16, payload []byte) {
-	h.m.network.heardFrom(from)
+	h.m.network.HeardFrom(from)
 	if g == progressGroup {
 		h.serveProgress(payload)
 		return
 	}
 	i := int(g) - int(mvcc.CoreGroup)
-	if i < 0 || i >= len(h.m.backend.replicas) || h.m.gate.IgnoresRaft(from) {
+	if i < 0 || i >= len(h.m.replicas.All) || h.m.gate.IgnoresRaft(from) {
 		return
 	}
 	msg := &raftpb.Message{}
-	if err := proto.Unmarshal(payload, msg); err != nil || msg.GetTo() != h.m.id.MemberID {
+	if err := proto.Unmarshal(payload, msg); err != nil || msg.GetTo() != h.m.env.ID.MemberID {
 		return
 	}
-	if r := h.m.backend.replicas[i]; h.allowsVote(r, msg) {
+	if r := h.m.replicas.All[i]; h.allowsVote(r, msg) {
 		r.Step(msg)
 	}
 }
 
 // allowsVote returns false if msg would help to elect a leader that lacks committed entries.
-func (h handler) allowsVote(r *replica, msg *raftpb.Message) bool {
+func (h handler) allowsVote(r *replica.Replica, msg *raftpb.Message) bool {
 	candidate := raftlog.Position{Index: msg.GetIndex(), Term: msg.GetLogTerm()}
 	switch gate := h.m.gate; msg.GetType() {
 	case raftpb.MsgPreVote:
-		return gate.AllowsVote(r.id, candidate, 0)
+		return gate.AllowsVote(r.GroupID, candidate, 0)
 	case raftpb.MsgVote:
-		return gate.AllowsVote(r.id, candidate, msg.GetTerm())
+		return gate.AllowsVote(r.GroupID, candidate, msg.GetTerm())
 	case raftpb.MsgPreVoteResp:
-		return msg.GetReject() || gate.AllowsVote(r.id, r.log.End().Last, 0)
+		return msg.GetReject() || gate.AllowsVote(r.GroupID, r.Log.End().Last, 0)
 	case raftpb.MsgVoteResp:
-		return msg.GetReject() || gate.AllowsVote(r.id, r.log.End().Last, msg.GetTerm())
+		return msg.GetReject() || gate.AllowsVote(r.GroupID, r.Log.End().Last, msg.GetTerm())
 	default:
 		return true
 	}
@@ -56,12 +57,12 @@ func (h handler) allowsVote(r *replica, msg *raftpb.Message) bool {
 
 // Notice implements peer.Handler.
 func (h handler) Notice(from uint64, payload []byte) {
-	p, err := revline.DecodePromise(payload, len(h.m.backend.replicas))
+	p, err := revline.DecodePromise(payload, len(h.m.replicas.All))
 	if err != nil || h.m.gate.IsStranger(from) {
 		return
 	}
-	h.m.promises.note(&p)
-	h.m.backend.line.AddPromise(p)
+	h.m.promises.Note(&p)
+	h.m.replicas.Line.AddPromise(p)
 	// Remember the first closed revision that the current sequencer announces. This member must reach that revision
 	// before it reports itself ready.
 	if h.m.readiness.firstPromise.Load() == 0 && from == h.m.Leader() {
@@ -81,7 +82,7 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 	case method == peerapi.MethodReplace && from == 0:
 		return h.serveReplace(ctx, payload)
 	case from == 0:
-		return nil, toRemote(errors.New("member: the caller is not a cluster member"))
+		return nil, peerapi.ToRemote(errors.New("member: the caller is not a cluster member"))
 	}
 	var reply []byte
 	var err error
@@ -92,33 +93,33 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 		if err = m.patrol.CheckSound(); err == nil {
 			_, err = m.ReadIndex(ctx)
 		}
-	case method == methodHash:
-		reply, err = m.comparer.serveHash(ctx, payload)
-	case method == methodAppliedIndexes:
-		reply = m.handover.serveAppliedIndexes()
-	case method == methodCaughtUp:
-		reply, err = m.reconfig.serveCaughtUp(ctx, payload)
-	case method == methodFormats:
-		reply, err = m.formats.serve(payload)
-	case method == methodTime:
-		reply = m.clocks.serve()
-	case method == methodTokenKeys:
-		reply = m.tokenKeys.serve()
-	case method == methodReport:
+	case method == peerapi.MethodHash:
+		reply, err = m.comparer.ServeHash(ctx, payload)
+	case method == peerapi.MethodAppliedIndexes:
+		reply = m.handover.ServeAppliedIndexes()
+	case method == peerapi.MethodCaughtUp:
+		reply, err = m.reconfig.ServeCaughtUp(ctx, payload)
+	case method == peerapi.MethodFormats:
+		reply, err = m.formats.Serve(payload)
+	case method == peerapi.MethodTime:
+		reply = m.clocks.Serve()
+	case method == peerapi.MethodTokenKeys:
+		reply = m.tokenKeys.Serve()
+	case method == peerapi.MethodReport:
 		reply = h.serveReport(ctx)
-	case method == methodAudit:
-		reply, err = m.history.serveAudit(payload)
-	case method == methodPurgeProgress:
-		reply, err = m.purger.serveProgress()
-	case method == methodLeaving:
-		err = m.handover.serveLeaving(ctx, from)
-	case !m.seq.isLocal.Load():
+	case method == peerapi.MethodAudit:
+		reply, err = m.history.ServeAudit(payload)
+	case method == peerapi.MethodPurgeProgress:
+		reply, err = m.purger.ServeProgress()
+	case method == peerapi.MethodLeaving:
+		err = m.handover.ServeLeaving(ctx, from)
+	case !m.seq.IsLocal.Load():
 		err = group.ErrNotSequencer
 	default:
 		reply, err = h.serveAsSequencer(ctx, method, payload)
 	}
 	if err != nil {
-		return nil, toRemote(err)
+		return nil, peerapi.ToRemote(err)
 	}
 	return reply, nil
 }
@@ -127,24 +128,24 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 func (h handler) serveAsSequencer(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	m := h.m
 	switch method {
-	case methodDo, methodDoChecked:
+	case peerapi.MethodDo, peerapi.MethodDoChecked:
 		return m.writes.serveWrite(ctx, method, payload)
-	case methodWorkCounter:
-		return m.backend.serveWorkCounter(), nil
-	case methodPoint:
-		return m.seq.servePoint(ctx, payload)
-	case methodRenew:
-		return m.leaseKeeper.serveRenew(ctx, payload)
-	case methodTimeToLive:
-		return m.leaseKeeper.serveTimeToLive(ctx, payload)
-	case methodMembers:
-		return m.reconfig.serveChange(ctx, payload)
+	case peerapi.MethodWorkCounter:
+		return m.replicas.ServeWorkCounter(), nil
+	case peerapi.MethodPoint:
+		return m.seq.ServePoint(ctx, payload)
+	case peerapi.MethodRenew:
+		return m.leaseKeeper.ServeRenew(ctx, payload)
+	case peerapi.MethodTimeToLive:
+		return m.leaseKeeper.ServeTimeToLive(ctx, payload)
+	case peerapi.MethodMembers:
+		return m.reconfig.ServeChange(ctx, payload)
 	case peerapi.MethodReplace:
-		return m.reconfig.serveReplace(ctx, payload)
-	case methodRecords:
-		return m.records.serveVersion(ctx, payload)
-	case methodLinearizableMembers:
-		return m.reconfig.serveLinearizableMembers(ctx)
+		return m.reconfig.ServeReplace(ctx, payload)
+	case peerapi.MethodRecords:
+		return m.records.ServeVersion(ctx, payload)
+	case peerapi.MethodLinearizableMembers:
+		return m.reconfig.ServeLinearizableMembers(ctx)
 	}
 	return nil, errors.New("member: unknown request type; the member that sent the request might run a newer version")
 }
@@ -156,40 +157,40 @@ func (h handler) Snapshot(ctx context.Context, from uint64, header []byte, next 
 		// would no longer have an empty raft log, so the next start could not detect the loss.
 		return errors.New("member: snapshot refused: the receiving member is still checking for data loss")
 	}
-	return h.m.transport.receiveSnapshot(ctx, from, header, next)
+	return h.m.transport.ReceiveSnapshot(ctx, from, header, next)
 }
 
 // Admit implements peer.Handler.
 func (h handler) Admit(from uint64) error {
-	if h.m.membership.isRefused(from) {
-		return toRemote(ErrRemoved)
+	if h.m.membership.IsRefused(from) {
+		return peerapi.ToRemote(ErrRemoved)
 	}
 	if h.m.cfg.ForceNewCluster && h.mightBeInOldCluster(from) {
-		return toRemote(errors.New("member: the two members are no longer in the same cluster: one was started with --force-new-cluster"))
+		return peerapi.ToRemote(errors.New("member: the two members are no longer in the same cluster: one was started with --force-new-cluster"))
 	}
 	return h.m.gate.Admit(from)
 }
 
 // Connected implements peer.Handler.
 func (h handler) Connected(id uint64) {
-	h.m.network.noteConnected(id)
+	h.m.network.NoteConnected(id)
 	h.m.gate.OnConnected()
-	h.m.run(func(ctx context.Context) { h.m.network.retryWhileConnected(ctx, id, h.m.gate.Confirm) })
-	h.m.run(func(ctx context.Context) { h.m.network.retryWhileConnected(ctx, id, h.m.clocks.fetchOffset) })
-	h.m.run(func(ctx context.Context) { h.m.network.retryWhileConnected(ctx, id, h.m.tokenKeys.fetch) })
-	h.m.promises.send()
-	h.m.seq.changed.Notify()
+	h.m.env.Run(func(ctx context.Context) { h.m.network.RetryWhileConnected(ctx, id, h.m.gate.Confirm) })
+	h.m.env.Run(func(ctx context.Context) { h.m.network.RetryWhileConnected(ctx, id, h.m.clocks.FetchOffset) })
+	h.m.env.Run(func(ctx context.Context) { h.m.network.RetryWhileConnected(ctx, id, h.m.tokenKeys.Fetch) })
+	h.m.promises.Send()
+	h.m.seq.Changed.Notify()
 }
 
 // Lost implements peer.Handler.
 func (h handler) Lost(id uint64) {
-	h.m.network.noteLost(id)
-	h.m.placer.onLost(id)
+	h.m.network.NoteLost(id)
+	h.m.placer.OnLost(id)
 }
 
 // Refused implements peer.Handler. It stops this member if a peer rejects our connection because we have been removed.
 func (h handler) Refused(_ uint64, err error) {
-	if errors.Is(fromRemote(err), ErrRemoved) {
+	if errors.Is(peerapi.FromRemote(err), ErrRemoved) {
 		h.m.gate.OnRemoved(ErrRemoved)
 	}
 }

@@ -1,23 +1,28 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"slices"
 	"time"
 
+	"github.com/pebbledash/pebbledash/storage/internal/formats"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/membership"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/internal/startup"
 )
 
 func (h handler) serveJoin(ctx context.Context, payload []byte) ([]byte, error) {
 	m := h.m
-	if err := m.membership.awaitReplay(ctx); err != nil {
-		return nil, toRemote(err)
+	if err := m.membership.AwaitReplay(ctx); err != nil {
+		return nil, peerapi.ToRemote(err)
 	}
-	answer := m.membership.describe()
+	answer := m.membership.Describe()
 	if q := peerapi.DecodeQuestion(payload); q.IsJoining {
 		// Do not wait long for the sequencer. The cluster may have no quorum without the joining member, and then no
 		// sequencer can be elected until this request is answered.
@@ -26,70 +31,52 @@ func (h handler) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 		if members, err := m.LinearizableMembers(ctx); err == nil {
 			answer.Members = members
 		}
-		if err := m.formats.checkJoiner(ctx, q.Formats); err != nil {
-			return nil, toRemote(err)
+		if err := m.formats.CheckJoiner(ctx, q.Formats); err != nil {
+			return nil, peerapi.ToRemote(err)
 		}
 	}
 	answer.Formats = m.Formats()
 	return json.Marshal(peerapi.Description{Cluster: answer, Standing: m.gate.Standing()})
 }
 
-// describe returns what this member knows about its cluster, except for the format level.
-func (ms *membership) describe() identity.Cluster {
-	return identity.Cluster{ClusterID: ms.id.ClusterID, Routes: ms.id.Routes, Members: ms.list(), Origin: ms.backend.origin}
-}
-
-// awaitReplay waits until core's log is replayed, and reloads the member list. Call it before sending the list to a
-// starting peer. A peer with an empty data directory looks itself up in the list. If it finds client URLs in its entry,
-// it knows that it has run before and lost its data. An outdated list may lack these URLs, and so hide the loss.
-func (ms *membership) awaitReplay(ctx context.Context) error {
-	stored, _, _ := ms.backend.core.log.InitialState()
-	for ms.backend.core.AppliedIndex() < stored.GetCommit() {
-		if err := ms.await(ctx, ms.changed.Wait(), ms.cfg.TickInterval); err != nil {
-			return err
-		}
-	}
-	return ms.withDatabases(ctx, func(context.Context) error { return ms.load() })
-}
-
 // connectAfterJoin connects a newly joined member to the others. It returns once core's state has the member list.
-func (ms *membership) connectAfterJoin(ctx context.Context) {
-	if len(ms.list()) > 0 {
+func (m *Member) connectAfterJoin(ctx context.Context) {
+	if len(m.membership.List()) > 0 {
 		return
 	}
-	urls, err := ms.backend.dir.Peers()
+	urls, err := m.dir.Peers()
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		ms.cfg.Logger.Warn("cannot read the other members' peer URLs from the data directory; set --initial-cluster",
+		m.cfg.Logger.Warn("cannot read the other members' peer URLs from the data directory; set --initial-cluster",
 			"error", err)
 	}
-	urls = append(urls, ms.cfg.claim().OtherURLs()...)
+	urls = append(urls, m.cfg.claim().OtherURLs()...)
 	slices.Sort(urls)
 	urls = slices.Compact(urls)
-	for len(ms.list()) == 0 {
-		changed := ms.changed.Wait()
-		answer, err := ms.cfg.client().Describe(ctx, urls, nil)
+	for len(m.membership.List()) == 0 {
+		changed := m.membership.Changed.Wait()
+		answer, err := m.cfg.client().Describe(ctx, urls, nil)
 		if err != nil {
-			ms.cfg.Logger.Warn("cannot reach the other members while joining the cluster; retrying", "error", err)
+			m.cfg.Logger.Warn("cannot reach the other members while joining the cluster; retrying", "error", err)
 		}
 		for _, i := range answer.Members {
-			if i.ID != ms.id.MemberID {
-				ms.network.peers.SetPeer(i.ID, i.PeerURLs)
+			if i.ID != m.env.ID.MemberID {
+				m.network.Peers.SetPeer(i.ID, i.PeerURLs)
 			}
 		}
-		if ms.await(ctx, changed, time.Second) != nil {
+		if m.env.Await(ctx, changed, time.Second) != nil {
 			return
 		}
 	}
 }
 
 // keepPeersFile writes the file PEERS whenever the members change.
-func (ms *membership) keepPeersFile(ctx context.Context) {
+func (m *Member) keepPeersFile(ctx context.Context) {
 	// After a crash, the state may have an older list than the file.
-	for err := ms.awaitReplay(ctx); err == nil; err = ctx.Err() {
-		changed := ms.changed.Wait()
-		if cluster := ms.describe(); len(cluster.Members) > 0 {
-			if err := ms.backend.dir.RememberPeers(cluster.URLsExcept(ms.id.MemberID)); err != nil {
-				ms.cfg.Logger.Warn("cannot store the other members' peer URLs, which a repair may need", "error", err)
+	for err := m.membership.AwaitReplay(ctx); err == nil; err = ctx.Err() {
+		changed := m.membership.Changed.Wait()
+		if cluster := m.membership.Describe(); len(cluster.Members) > 0 {
+			if err := m.dir.RememberPeers(cluster.URLsExcept(m.env.ID.MemberID)); err != nil {
+				m.cfg.Logger.Warn("cannot store the other members' peer URLs, which a repair may need", "error", err)
 			}
 		}
 		select {
@@ -97,4 +84,53 @@ func (ms *membership) keepPeersFile(ctx context.Context) {
 		case <-changed:
 		}
 	}
+}
+
+// serveReplace answers a member under repair. Any member can, with the sequencer's help.
+func (h handler) serveReplace(ctx context.Context, payload []byte) ([]byte, error) {
+	var q peerapi.ReplaceRequest
+	if err := json.Unmarshal(payload, &q); err != nil || q.NewID == 0 {
+		return nil, errors.New("member: received a malformed request for a replacement")
+	}
+	answer, err := h.replace(ctx, q)
+	if errors.Is(err, ErrMemberExists) {
+		return nil, peerapi.ToRemote(err)
+	}
+	if err != nil {
+		answer = peerapi.ReplaceAnswer{Refusal: err.Error()}
+	}
+	return peerapi.Encode(answer), nil
+}
+
+func (h handler) replace(ctx context.Context, q peerapi.ReplaceRequest) (peerapi.ReplaceAnswer, error) {
+	m := h.m
+	if err := m.membership.AwaitReplay(ctx); err != nil {
+		return peerapi.ReplaceAnswer{}, err
+	}
+	cluster := m.membership.Describe()
+	cluster.Formats = m.Formats()
+	if q.ClusterID != 0 && q.ClusterID != cluster.ClusterID {
+		return peerapi.ReplaceAnswer{}, fmt.Errorf("the other members belong to cluster %s, not to %s; to join theirs, move the data directory away",
+			identity.FormatID(cluster.ClusterID), identity.FormatID(q.ClusterID))
+	}
+	// The IDs follow from the flags, so they are the same after a restore, or after all other members have lost their data.
+	if seen, ok := q.Seen[m.env.ID.MemberID]; ok && m.guards.Mark().IsReborn(&seen) || cluster.Origin.Admit(string(q.Origin.Encode())) != nil {
+		return peerapi.ReplaceAnswer{}, startup.ErrLastCopy
+	}
+	if err := cmp.Or(cluster.CheckRoutes(q.Routes), formats.CheckCanRead(q.Formats, cluster.Formats)); err != nil {
+		return peerapi.ReplaceAnswer{}, err
+	}
+	// A person may have made the replacement. The cluster might have no quorum until that new member joins.
+	if listed := identity.At(cluster.Members, q.PeerURLs); len(listed) == 1 && listed[0].Name == "" && listed[0].ID != q.OldID {
+		return peerapi.ReplaceAnswer{ID: listed[0].ID, Cluster: cluster}, m.reconfig.ConfirmReplace(ctx, listed[0], q)
+	}
+	if m.Leader() == 0 {
+		return peerapi.ReplaceAnswer{}, membership.ErrNoHealthyQuorum
+	}
+	seen := m.gate.MarkOf(q.OldID)
+	reply, err := m.seq.CallIdempotent(ctx, peerapi.MethodReplace, peerapi.Encode(q))
+	if err == nil {
+		cluster.Members, err = membership.DecodeMembers(reply)
+	}
+	return peerapi.ReplaceAnswer{ID: q.NewID, Cluster: cluster, Seen: seen}, err
 }

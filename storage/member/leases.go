@@ -1,96 +1,57 @@
 package member
 
 import (
-	"slices"
-	"sync"
+	"context"
+	"errors"
 
-	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// leases is this member's in-memory view of all leases. It also tracks which groups hold keys of each lease
-// (docs/protocol.md, section 7). It implements evaluate.Leases.
-type leases struct {
-	*env
-	backend *backend
-
-	*lease.Lessor
-	journal leaseJournal
-
-	mu            sync.RWMutex // guards the map below; no other lock is taken while it is held
-	groupsByLease map[int64][]mvcc.GroupID
-}
-
-// load reloads all leases from core's state.
-func (l *leases) load(core *mvcc.Store) error {
-	l.journal.reset()
-	exists := map[int64]bool{}
-	err := core.Leases(func(id, ttl, remaining int64) {
-		exists[id] = true
-		l.Load(id, ttl, remaining)
-	})
+// LeaseRenew resets a lease's TTL, and returns the new TTL in seconds. It may return lease.ErrNotFound.
+func (m *Member) LeaseRenew(ctx context.Context, id int64) (int64, error) {
+	ttls, err := m.LeaseRenewBatch(ctx, []int64{id})
 	if err != nil {
-		return err
+		return 0, err
 	}
-	for _, id := range l.Leases() {
-		if !exists[id] {
-			l.Revoked(id)
+	if ttls[0] == 0 {
+		return 0, lease.ErrNotFound
+	}
+	return ttls[0], nil
+}
+
+// LeaseKeys returns the sorted keys of a lease. It reads only this member's state.
+func (m *Member) LeaseKeys(id int64) ([][]byte, error) {
+	if !m.env.Hold() {
+		return nil, group.ErrStopped
+	}
+	defer m.env.Release()
+	return m.replicas.Space.LeaseKeys(id)
+}
+
+// Leases returns the IDs of all leases. The sequencer sorts the leases by expiry. Other members sort them by ID.
+//
+// The read is normally linearizable. If no leader appears within two election timeouts, Leases falls back to the local
+// list, which may be stale.
+func (m *Member) Leases(ctx context.Context) ([]int64, error) {
+	election, cancel := context.WithTimeout(ctx, 2*m.cfg.electionTimeout())
+	defer cancel()
+	_, err := m.reads.revision(election, mvcc.OnlyCore, false)
+	if err != nil && (m.Leader() != 0 || errors.Is(err, group.ErrStopped)) {
+		if _, err := m.reads.revision(ctx, mvcc.OnlyCore, false); err != nil {
+			return nil, err
 		}
 	}
-	groupsByLease := map[int64][]mvcc.GroupID{}
-	if err := core.Joins(func(id int64, g mvcc.GroupID) { groupsByLease[id] = append(groupsByLease[id], g) }); err != nil {
-		return err
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.groupsByLease = groupsByLease
-	return nil
+	return m.leases.Leases(), nil
 }
 
-// applied is called after the core group has applied lease changes. It updates the in-memory view.
-func (l *leases) applied(changes []mvcc.LeaseChange) {
-	for _, c := range changes {
-		switch c.Kind {
-		case mvcc.LeaseGranted:
-			l.Granted(c.ID, c.TTL)
-		case mvcc.LeaseRevoked:
-			l.Revoked(c.ID)
-		case mvcc.LeaseCheckpointed:
-			l.Checkpointed(c.ID, c.Remaining)
-		case mvcc.LeaseJoined, mvcc.LeaseLeft:
-			l.updateGroups(c)
-		}
-		l.journalChange(c)
-	}
+// LeaseRenewBatch calls [leasing.Keeper.RenewBatch].
+func (m *Member) LeaseRenewBatch(ctx context.Context, ids []int64) ([]int64, error) {
+	return m.leaseKeeper.RenewBatch(ctx, ids)
 }
 
-func (l *leases) updateGroups(c mvcc.LeaseChange) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	groups := slices.DeleteFunc(slices.Clone(l.groupsByLease[c.ID]), func(g mvcc.GroupID) bool { return g == c.Group })
-	if c.Kind == mvcc.LeaseJoined {
-		groups = append(groups, c.Group)
-	}
-	if len(groups) == 0 {
-		delete(l.groupsByLease, c.ID)
-		return
-	}
-	l.groupsByLease[c.ID] = groups
-}
-
-// Joined implements evaluate.Leases.
-func (l *leases) Joined(id int64, g mvcc.GroupID) bool { return slices.Contains(l.Groups(id), g) }
-
-// Groups returns the groups, other than core, that are allowed to attach keys to the lease. It implements
-// evaluate.Leases. The caller must not modify the result.
-func (l *leases) Groups(id int64) []mvcc.GroupID {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	return l.groupsByLease[id]
-}
-
-// groupsOf returns the groups that a request touches.
-func (l *leases) groupsOf(op evaluate.Op) mvcc.GroupSet {
-	return evaluate.Needs(op, l.backend.space, l)
+// LeaseTimeToLive calls [leasing.Keeper.TimeToLive].
+func (m *Member) LeaseTimeToLive(ctx context.Context, id int64, keys bool) (LeaseInfo, error) {
+	return m.leaseKeeper.TimeToLive(ctx, id, keys)
 }

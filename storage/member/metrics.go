@@ -10,9 +10,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/export"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -30,10 +31,6 @@ type metrics struct {
 	// pendingWrites and failedWrites count the writes that start on this member, including those that it forwards to
 	// the sequencer.
 	pendingWrites, failedWrites atomic.Int64
-	// lastCompactionTime is the Unix time at which this member last finished deleting compacted versions.
-	lastCompactionTime atomic.Int64
-
-	logStalls, stateStalls engine.Stalls
 }
 
 // diskBuckets returns etcd's buckets, from 1 to 8,192 milliseconds.
@@ -184,38 +181,40 @@ func (m *Member) register(reg prometheus.Registerer) {
 			Namespace: "etcd", Subsystem: "server", Name: name, Help: help, ConstLabels: prometheus.Labels{label: value},
 		}).Set(1)
 	}
-	is("id", "server_id", FormatID(m.id.MemberID), "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.")
+	is("id", "server_id", FormatID(m.env.ID.MemberID), "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.")
 	is("go_version", "server_go_version", runtime.Version(),
 		"Which Go version server is running with. 1 for 'server_go_version' label with current version.")
 
 	gauge("pebbledash", "member", "backups", "Backups of this member that are in progress.",
-		func() float64 { return float64(m.backups.count()) })
-	gauge("pebbledash", "member", "backups_limit", "Maximum number of concurrent backups of this member.", func() float64 { return maxCheckpoints })
+		func() float64 { return float64(m.backups.Count()) })
+	gauge("pebbledash", "member", "backups_limit", "Maximum number of concurrent backups of this member.", func() float64 { return export.MaxCheckpoints })
 	gauge("pebbledash", "member", "missing_tombstones",
 		"Deleted keys whose tombstones have yet to be written in the background.",
-		m.backend.sum(func(r *replica) int64 { return r.store.MissingTombstones() }))
+		m.replicas.Sum(func(r *replica.Replica) int64 { return r.Store.MissingTombstones() }))
 	gauge("pebbledash", "member", "log_write_running_seconds", "Time spent so far on the current raft log write, or 0 "+
 		"if no write is in progress.",
-		func() float64 { return m.backend.writer.CurrentWriteDuration().Seconds() })
+		func() float64 { return m.logs.Writer.CurrentWriteDuration().Seconds() })
 	gauge("pebbledash", "member", "voters", "Members of the cluster that are not learners.",
-		func() float64 { return float64(len(m.backend.core.Replicas().Voters)) })
+		func() float64 { return float64(len(m.replicas.Core.Replicas().Voters)) })
 	gauge("etcd", "server", "has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.",
 		func() float64 { return oneIf(m.Leader() != 0) })
 	gauge("etcd", "server", "is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.",
-		func() float64 { return oneIf(m.Leader() == m.id.MemberID) })
+		func() float64 { return oneIf(m.Leader() == m.env.ID.MemberID) })
 	gauge("etcd", "server", "is_learner", "Whether or not this member is a learner. 1 if is, 0 otherwise.",
 		func() float64 { return oneIf(m.IsLearner()) })
 	counter("etcd", "server", "leader_changes_seen_total", "The number of leader changes seen.",
-		func() int64 { return m.backend.core.LeaderChanges() })
+		func() int64 { return m.replicas.Core.LeaderChanges() })
 	gauge("etcd", "server", "proposals_committed_total", "The total number of consensus proposals committed.",
-		m.backend.sum(func(r *replica) int64 { return int64(r.Status().Commit) }))
+		m.replicas.Sum(func(r *replica.Replica) int64 { return int64(r.Status().Commit) }))
 	gauge("etcd", "server", "proposals_applied_total", "The total number of consensus proposals applied.",
-		m.backend.sum(func(r *replica) int64 { return int64(r.AppliedIndex()) }))
+		m.replicas.Sum(func(r *replica.Replica) int64 { return int64(r.AppliedIndex()) }))
 	gauge("etcd", "server", "proposals_pending", "The current number of pending proposals to commit.",
 		func() float64 { return float64(m.metrics.pendingWrites.Load()) })
 	counter("etcd", "server", "proposals_failed_total", "The total number of failed proposals seen.", m.metrics.failedWrites.Load)
 	gauge("etcd", "server", "snapshot_apply_in_progress_total", "1 if the server is applying the incoming snapshot. 0 if none.",
-		func() float64 { return min(1, m.backend.sum(func(r *replica) int64 { return r.Restoring() })()) })
+		func() float64 {
+			return min(1, m.replicas.Sum(func(r *replica.Replica) int64 { return r.Restoring() })())
+		})
 	counter("etcd", "server", "slow_apply_total",
 		"The total number of slow apply requests (likely overloaded from slow disk).", m.metrics.slowApplies.Load)
 	counter("etcd", "server", "slow_read_indexes_total",
@@ -224,7 +223,9 @@ func (m *Member) register(reg prometheus.Registerer) {
 		"The total number of failed read indexes seen.", m.metrics.failedReadIndexes.Load)
 
 	stat := func(value func(mvcc.Stats) int64) func() int64 {
-		return func() int64 { return int64(m.backend.sum(func(r *replica) int64 { return value(r.store.Stats()) })()) }
+		return func() int64 {
+			return int64(m.replicas.Sum(func(r *replica.Replica) int64 { return value(r.Store.Stats()) })())
+		}
 	}
 	counter("etcd", "mvcc", "range_total", "Total number of ranges seen by this member.", m.metrics.ranges.Load)
 	counter("etcd", "mvcc", "txn_total", "Total number of txns seen by this member.", m.metrics.txns.Load)
@@ -235,35 +236,24 @@ func (m *Member) register(reg prometheus.Registerer) {
 	gauge("etcd", "mvcc", "db_open_read_transactions", "The number of currently open read transactions",
 		func() float64 { return float64(m.metrics.inflightReads.Load()) })
 	gauge("etcd_debugging", "mvcc", "total_put_size_in_bytes", "The total size of put kv pairs seen by this member.",
-		m.backend.sum(func(r *replica) int64 { return r.store.Stats().PutBytes }))
+		m.replicas.Sum(func(r *replica.Replica) int64 { return r.Store.Stats().PutBytes }))
 	gauge("etcd_debugging", "mvcc", "current_revision", "The current revision of store.",
-		func() float64 { return float64(m.backend.line.Current()) })
+		func() float64 { return float64(m.replicas.Line.Current()) })
 	gauge("etcd_debugging", "mvcc", "compact_revision", "The revision of the last compaction in store.",
 		func() float64 { return float64(m.Compacted()) })
 	counter("etcd_debugging", "mvcc", "db_compaction_keys_total", "Total number of db keys compacted.",
 		stat(func(t mvcc.Stats) int64 { return t.Scrubbed }))
 	gauge("etcd_debugging", "mvcc", "db_compaction_last", "The unix time of the last db compaction. Resets to 0 on start.",
-		func() float64 { return float64(m.metrics.lastCompactionTime.Load()) })
+		func() float64 { return float64(m.scrubber.LastTime.Load()) })
 
-	names := make([]string, len(m.backend.replicas))
-	groups := make([]*group.Group, len(m.backend.replicas))
-	for i, r := range m.backend.replicas {
-		names[i], groups[i] = r.name, r.Group
+	names := make([]string, len(m.replicas.All))
+	groups := make([]*group.Group, len(m.replicas.All))
+	for i, r := range m.replicas.All {
+		names[i], groups[i] = r.Name, r.Group
 	}
-	m.backend.line.Register(reg)
-	m.seq.local.Register(reg)
+	m.replicas.Line.Register(reg)
+	m.seq.Local.Register(reg)
 	reg.MustRegister(group.NewCollector(names, groups), newDBCollector(m))
-}
-
-// sum returns a function that adds up value(r) for all replicas r.
-func (be *backend) sum(value func(*replica) int64) func() float64 {
-	return func() float64 {
-		var n int64
-		for _, r := range be.replicas {
-			n += value(r)
-		}
-		return float64(n)
-	}
 }
 
 func oneIf(b bool) float64 {

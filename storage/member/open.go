@@ -9,6 +9,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/bootstrap"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/logstore"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/internal/startup"
 	"github.com/pebbledash/pebbledash/storage/keyspace"
 	"github.com/pebbledash/pebbledash/storage/lease"
@@ -24,16 +28,16 @@ import (
 // If the error of Open or of [Member.Close] wraps ErrRestart, the caller must start a new process.
 func Open(ctx context.Context, cfg Config) (*Member, error) {
 	m := newMember(cfg)
-	m.tokenKeys.renew(m.now())
-	opened := startTask(func() error { return m.open(ctx) })
+	m.tokenKeys.Renew(m.env.Now())
+	opened := node.StartTask(func() error { return m.open(ctx) })
 	select {
-	case <-opened.done:
-	case <-m.failed:
+	case <-opened.Done:
+	case <-m.env.Failed:
 		m.waitForTask(opened)
 	case <-ctx.Done():
 		m.waitForTask(opened)
 	}
-	if opened.finished() && opened.err == nil {
+	if opened.Finished() && opened.Err == nil {
 		return m, nil
 	}
 	return nil, m.abortOpen(ctx, opened)
@@ -43,7 +47,7 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 func Repair(ctx context.Context, cfg Config, _ *DamageError, onStatus func(RepairStatus)) error {
 	cfg.OnRepair, cfg.Registerer = onStatus, nil
 	m := newMember(cfg)
-	defer m.stop()
+	defer m.env.Stop()
 	if _, err := m.bootstrap(ctx); !errors.Is(err, ErrRestart) {
 		return errors.Join(err, m.closeFiles())
 	}
@@ -60,7 +64,7 @@ func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
 			AutoRepair: c.AutoRepair, AutoJoin: c.AutoJoin, HoldsLayout: c.HoldFormat,
 		},
 		Version: c.Version, Client: c.client(), Listeners: c.PeerListeners, Exchange: c.Exchange, Convert: c.Convert, OnRepair: c.OnRepair,
-		Fatal: m.fail, ElectionTimeout: c.electionTimeout(), RequestTimeout: m.requestTimeout(), Clock: c.Clock, Logger: c.Logger,
+		Fatal: m.env.Fail, ElectionTimeout: c.electionTimeout(), RequestTimeout: m.env.RequestTimeout(), Clock: c.Clock, Logger: c.Logger,
 	})
 	if damage, ok := errors.AsType[*DamageError](err); ok {
 		damage.AtStart = true
@@ -70,18 +74,19 @@ func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
 	}
 	facts := &opened.Facts
 	m.mayRestart.Store(c.AutoRepair && !c.ForceNewCluster)
-	m.id, m.backend.dir, m.backend.routes = facts.Identity, opened.Dir, c.Routes
+	m.env.ID, m.env.DirPath = facts.Identity, facts.Path
+	m.useDir(opened.Dir)
 	c.Dir, c.FS, c.ForceNewCluster = facts.Path, opened.Dir.FS(), opened.IsForced
 	if opened.Log != nil {
-		m.backend.logs = logFiles{opened.Log}
+		m.logs.Store = logstore.Files{Files: opened.Log}
 	}
-	m.guards.Dir, m.guards.Identity, m.guards.Files = opened.Dir, m.id, opened.Log
+	m.guards.Dir, m.guards.Identity, m.guards.Files = opened.Dir, m.env.ID, opened.Log
 	m.recovery.Load(facts.Record)
 	m.publisher.home = facts.Home
 	m.publisher.home.Token = claim.Token
-	if claim.Err == nil && claim.Initial.ID != m.id.ClusterID && conversionOf(facts.Origin.Value) == 0 && !c.InitialClusterIsDefault && !c.AutoJoin && !m.id.Joined {
+	if claim.Err == nil && claim.Initial.ID != m.env.ID.ClusterID && conversionOf(facts.Origin.Value) == 0 && !c.InitialClusterIsDefault && !c.AutoJoin && !m.env.ID.Joined {
 		c.Logger.Warn("--initial-cluster does not match the cluster in the data directory; ignoring the flag",
-			"data_dir", c.Dir, "cluster", FormatID(m.id.ClusterID),
+			"data_dir", c.Dir, "cluster", FormatID(m.env.ID.ClusterID),
 			"remedy", "to apply the flag, stop this member and delete its data directory; "+
 				"do so only if the member has never served clients")
 	}
@@ -94,14 +99,14 @@ func (m *Member) open(ctx context.Context) error {
 		return err
 	}
 	// Do not leave the verdict to Close, which may hang on the failed database.
-	m.workers.Go(func() {
-		<-m.stopCtx.Done()
+	m.env.Workers.Go(func() {
+		<-m.env.StopCtx.Done()
 		m.recovery.Condemn(false)
 	})
-	err = m.failIfDamaged(m.start(ctx, facts))
+	err = m.env.FailIfDamaged(m.start(ctx, facts))
 	// Drop the request before a client is served: a second forced start would remove the members that have joined since.
 	if facts.Request.IsPresent && (err == nil || ctx.Err() == nil) {
-		err = errors.Join(err, m.backend.dir.DropRequest())
+		err = errors.Join(err, m.dir.DropRequest())
 	}
 	return err
 }
@@ -110,41 +115,44 @@ func (m *Member) start(ctx context.Context, facts *datadir.Facts) error {
 	mark := m.guards.Mark()
 	// The disk may be full, so delete leftover files before opening the databases. Deleting a partial snapshot is safe,
 	// because the leader resends it.
-	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
+	if err := mvcc.RemoveIngests(m.cfg.FS, m.dir.StateDir()); err != nil {
 		return err
 	}
-	if err := errors.Join(m.backend.removeCheckpoints(), m.history.removeIfOff(), m.backend.dir.RecordLogOwner(mark.Born)); err != nil {
+	if err := errors.Join(m.state.RemoveCheckpoints(), m.history.RemoveIfOff(), m.dir.RecordLogOwner(mark.Born)); err != nil {
 		return err
 	}
-	if err := m.backend.openDatabases(); err != nil {
+	if err := m.logs.Open(); err != nil {
+		return err
+	}
+	if err := m.state.Open(); err != nil {
 		return err
 	}
 	if err := m.openReplicas(); err != nil {
 		return err
 	}
-	m.history.open()
-	if m.cfg.ForceNewCluster && len(m.id.Voters) > 1 && m.backend.core.log.IsUnused() && m.backend.origin == identity.EmptyOrigin() {
+	m.history.Open()
+	if m.cfg.ForceNewCluster && len(m.env.ID.Voters) > 1 && m.replicas.Core.Log.IsUnused() && m.env.Origin == identity.EmptyOrigin() {
 		// The disk may have been wiped. --force-new-cluster would then replace the cluster's data with an empty store.
 		return errNeverReplicated
 	}
-	if err := m.backend.forceNewCluster(ctx); err != nil {
+	if err := m.forceNewCluster(ctx); err != nil {
 		return err
 	}
 	m.leases.Lessor = lease.New(lease.Config{Clock: m.cfg.Clock, Registerer: m.cfg.Registerer})
-	if err := m.leases.load(m.backend.core.store); err != nil {
+	if err := m.leases.Reload(m.replicas.Core.Store); err != nil {
 		return err
 	}
 	if err := m.restrictions.load(); err != nil {
 		return err
 	}
-	if err := m.formats.load(); err != nil {
+	if err := m.formats.Load(); err != nil {
 		return err
 	}
 	if err := m.openLine(); err != nil {
 		return err
 	}
 	m.openPeers()
-	m.backend.writer = group.NewLogWriter(m.backend.logs, m.cfg.Clock, m.metrics.fsync)
+	m.logs.Writer = group.NewLogWriter(m.logs.Store, m.cfg.Clock, m.metrics.fsync)
 	if err := m.openGroups(); err != nil {
 		return err
 	}
@@ -160,47 +168,47 @@ func (m *Member) start(ctx context.Context, facts *datadir.Facts) error {
 // openReplicas opens every group's state and log, and bootstraps the groups that are new.
 func (m *Member) openReplicas() (err error) {
 	stores := map[mvcc.GroupID]*mvcc.Store{}
-	voters, rows := m.backend.initialVoters()
-	for _, g := range m.backend.routes.Groups() {
-		r := &replica{id: g.ID, name: g.Name}
-		if r.store, err = mvcc.Open(m.backend.state, g.ID); err != nil {
+	voters, rows := m.initialVoters()
+	for _, g := range m.cfg.Routes.Groups() {
+		r := &replica.Replica{GroupID: g.ID, Name: g.Name}
+		if r.Store, err = mvcc.Open(m.state.DB, g.ID); err != nil {
 			return err
 		}
-		if r.log, err = group.OpenLog(m.backend.logs, g.ID); err != nil {
+		if r.Log, err = group.OpenLog(m.logs.Store, g.ID); err != nil {
 			return err
 		}
 		if g.ID != mvcc.CoreGroup {
 			rows = nil
-		} else if err := m.backend.dir.CheckNotLost(r.store.Applied(), r.log.Bootstrapped()); err != nil {
+		} else if err := m.dir.CheckNotLost(r.Store.Applied(), r.Log.Bootstrapped()); err != nil {
 			return err
-		} else if err := m.backend.loadOrigin(r); err != nil {
+		} else if err := m.loadOrigin(r); err != nil {
 			return err
 		}
 		switch {
-		case r.log.Bootstrapped():
-		case m.id.Joined:
-			err = r.log.BeginEmpty()
+		case r.Log.Bootstrapped():
+		case m.env.ID.Joined:
+			err = r.Log.BeginEmpty()
 		default:
-			err = group.Bootstrap(r.log, r.store, voters, rows, m.backend.flushState)
+			err = group.Bootstrap(r.Log, r.Store, voters, rows, m.state.Flush)
 		}
 		if err != nil {
 			return err
 		}
-		m.compactions.decide(r.store.DeferCompactions())
-		stores[g.ID] = r.store
-		m.backend.replicas, m.backend.groups = append(m.backend.replicas, r), m.backend.groups.With(g.ID)
+		m.compactions.Decide(r.Store.DeferCompactions())
+		stores[g.ID] = r.Store
+		m.replicas.All, m.replicas.Groups = append(m.replicas.All, r), m.replicas.Groups.With(g.ID)
 	}
-	m.backend.core = m.backend.replicas[0]
+	m.replicas.Core = m.replicas.All[0]
 	// Once core has data, record this fact in a file outside the database. If the database is later wiped, the file
 	// shows that this member has lost its data and is not new.
-	if m.backend.core.store.Applied().Index > 0 {
-		if err := m.backend.dir.MarkStarted(); err != nil {
+	if m.replicas.Core.Store.Applied().Index > 0 {
+		if err := m.dir.MarkStarted(); err != nil {
 			return err
 		}
 	}
-	m.health.applyStalls, m.health.commitStalls = make([]stallCounter, len(m.backend.replicas)), make([]stallCounter, len(m.backend.replicas))
-	m.backend.space = keyspace.New(m.backend.routes, stores)
-	m.reads.reader = heldReader{m.backend.space, m.env}
+	m.health.Init()
+	m.replicas.Space = keyspace.New(m.cfg.Routes, stores)
+	m.reads.reader = heldReader{m.replicas.Space, m.env}
 	if m.cfg.WrapReader != nil {
 		m.reads.reader = m.cfg.WrapReader(m.reads.reader)
 	}
@@ -211,31 +219,31 @@ func (m *Member) openReplicas() (err error) {
 func (m *Member) openLine() error {
 	line := revline.Config{
 		Sink:            m.cfg.Events,
-		Hashes:          &m.scrubber.journal,
+		Hashes:          &m.scrubber.Journal,
 		OnAdvance:       m.onAdvance,
-		OnPromise:       m.promises.send,
+		OnPromise:       m.promises.Send,
 		OnEventsDropped: m.onEventsDropped,
 	}
-	for _, r := range m.backend.replicas {
-		closed, err := r.store.Closed()
+	for _, r := range m.replicas.All {
+		closed, err := r.Store.Closed()
 		if err != nil {
 			return err
 		}
-		line.Groups = append(line.Groups, r.id)
-		line.Applied = append(line.Applied, r.store.Applied())
+		line.Groups = append(line.Groups, r.GroupID)
+		line.Applied = append(line.Applied, r.Store.Applied())
 		line.Closed = max(line.Closed, closed)
 	}
-	m.seq.recordsIndex.Store(m.backend.core.store.Applied().Index)
-	m.compactions.wakeScrubber()
-	m.backend.line = revline.New(line)
-	m.compactions.advance()
+	m.seq.RecordsIndex.Store(m.replicas.Core.Store.Applied().Index)
+	m.compactions.WakeScrubber()
+	m.replicas.Line = revline.New(line)
+	m.compactions.Advance()
 	cfg := m.evaluateConfig()
-	cfg.Next, cfg.NextAt = m.backend.line.NextMultiGroup, m.backend.line.NextMultiGroupAt
-	m.seq.local = sequencer.New(sequencer.Config{
-		Line: m.backend.line, Core: m.backend.core.store, MultiGroup: evaluate.NewMultiGroup(m.backend.space, cfg), Logger: m.cfg.Logger,
-		OnEpochBegin: m.onEpochBegin, OnEpochEnd: m.onEpochEnd, Fatal: m.fail, Traced: m.cfg.Traced, Clock: m.cfg.Clock,
+	cfg.Next, cfg.NextAt = m.replicas.Line.NextMultiGroup, m.replicas.Line.NextMultiGroupAt
+	m.seq.Local = sequencer.New(sequencer.Config{
+		Line: m.replicas.Line, Core: m.replicas.Core.Store, MultiGroup: evaluate.NewMultiGroup(m.replicas.Space, cfg), Logger: m.cfg.Logger,
+		OnEpochBegin: m.onEpochBegin, OnEpochEnd: m.onEpochEnd, Fatal: m.env.Fail, Traced: m.cfg.Traced, Clock: m.cfg.Clock,
 		// Run evaluations on worker goroutines, so that Member.Close waits for them before it closes the database.
-		GoEvaluate: m.workers.Go,
+		GoEvaluate: m.env.Workers.Go,
 	})
 	return nil
 }
@@ -244,27 +252,27 @@ func (m *Member) openLine() error {
 func (m *Member) evaluateConfig() evaluate.Config {
 	return evaluate.Config{
 		Leases: m.leases, MinTTL: lease.MinTTL(m.cfg.TickInterval, m.cfg.ElectionTicks),
-		CurrentRevision: m.backend.line.Current, Compacted: m.compactions.decided.Load,
-		Mirroring: m.restrictions.mirroring.Load, CheckVersion: m.records.checkVersion, Limits: m.formats.limits, Panicked: m.panicked,
+		CurrentRevision: m.replicas.Line.Current, Compacted: m.compactions.Decided.Load,
+		Mirroring: m.restrictions.mirroring.Load, CheckVersion: m.records.CheckVersion, Limits: m.formats.Limits, Panicked: m.panicked,
 		Time: func() int64 { return group.Time(m.Formats(), m.cfg.Clock) },
 	}
 }
 
 func (m *Member) openGroups() error {
 	pacer := group.NewPacer(m.cfg.Clock)
-	for i, r := range m.backend.replicas {
+	for i, r := range m.replicas.All {
 		cfg := group.Config{
-			ID: r.id, Replica: m.id.MemberID, Log: r.log, Writer: m.backend.writer, Store: r.store,
-			Line: m.backend.line, Evaluation: m.evaluateConfig(),
+			ID: r.GroupID, Replica: m.env.ID.MemberID, Log: r.Log, Writer: m.logs.Writer, Store: r.Store,
+			Line: m.replicas.Line, Evaluation: m.evaluateConfig(),
 			Observer: observer{m, i}, Transport: m.transport,
 			Clock: m.cfg.Clock, Tick: m.cfg.TickInterval, ElectionTicks: m.cfg.ElectionTicks,
-			Logger: m.cfg.Logger.With("group", r.name), Fatal: m.fail, ApplySeconds: m.metrics,
-			Traced: m.cfg.Traced, Formats: m.Formats, Pacer: pacer, HasSlowLookups: r.store.HasSlowLookups,
+			Logger: m.cfg.Logger.With("group", r.Name), Fatal: m.env.Fail, ApplySeconds: m.metrics,
+			Traced: m.cfg.Traced, Formats: m.Formats, Pacer: pacer, HasSlowLookups: r.Store.HasSlowLookups,
 		}
-		if r.id == mvcc.CoreGroup {
-			cfg.Behind = m.promises.isBehind
+		if r.GroupID == mvcc.CoreGroup {
+			cfg.Behind = m.promises.IsBehind
 		} else {
-			cfg.Core = m.backend.core
+			cfg.Core = m.replicas.Core
 		}
 		var err error
 		if r.Group, err = group.Open(cfg); err != nil {
@@ -276,58 +284,58 @@ func (m *Member) openGroups() error {
 
 func (m *Member) startGroups() error {
 	var groups []*group.Group
-	for _, r := range m.backend.replicas {
+	for _, r := range m.replicas.All {
 		groups = append(groups, r.Group)
 	}
-	if err := m.membership.load(); err != nil {
+	if err := m.membership.Load(); err != nil {
 		return err
 	}
-	m.seq.local.Start(groups)
-	for _, r := range m.backend.replicas {
+	m.seq.Local.Start(groups)
+	for _, r := range m.replicas.All {
 		r.Start()
 	}
 	return nil
 }
 
 func (m *Member) startWorkers() {
-	// Do not use m.run, which does nothing once the member has failed. The groups must be stopped even then.
-	m.workers.Go(func() {
-		<-m.stopCtx.Done()
-		m.seq.local.End()
-		for _, r := range m.backend.replicas {
+	// Do not use m.env.Run, which does nothing once the member has failed. The groups must be stopped even then.
+	m.env.Workers.Go(func() {
+		<-m.env.StopCtx.Done()
+		m.seq.Local.End()
+		for _, r := range m.replicas.All {
 			r.Stop()
 		}
 		// This member may have become the sequencer while the groups were stopping. End that new epoch too.
-		m.seq.local.End()
+		m.seq.Local.End()
 		m.writes.failAnswers()
 	})
-	if m.network.peers != nil {
-		m.run(m.network.serve)
-		m.run(m.network.closeAfterDamage)
-		m.run(m.gate.Run)
-		m.run(m.membership.keepPeersFile)
-		if m.id.Joined {
-			m.run(m.membership.connectAfterJoin)
+	if m.network.Peers != nil {
+		m.env.Run(m.network.Serve)
+		m.env.Run(m.network.CloseAfterDamage)
+		m.env.Run(m.gate.Run)
+		m.env.Run(m.keepPeersFile)
+		if m.env.ID.Joined {
+			m.env.Run(m.connectAfterJoin)
 		}
 	}
-	m.run(m.publisher.run)
-	m.run(m.recovery.Run)
-	m.run(m.patrol.Run)
-	m.run(m.scrubber.loop)
-	m.run(m.purger.loop)
-	m.workers.Go(func() { fitCache(m.stopCtx, m.backend.cache, &m.backend.lists, m.cfg.MemTableBytes, m.Bytes) })
-	if m.history.store != nil {
-		m.run(m.history.store.Run)
+	m.env.Run(m.publisher.run)
+	m.env.Run(m.recovery.Run)
+	m.env.Run(m.patrol.Run)
+	m.env.Run(m.scrubber.Loop)
+	m.env.Run(m.purger.Loop)
+	m.env.Workers.Go(func() { m.state.FitCache(m.env.StopCtx) })
+	if m.history.Store != nil {
+		m.env.Run(m.history.Store.Run)
 	}
-	m.run(m.tombstones.loop)
-	m.run(m.truncator.loop)
-	m.run(m.leaseKeeper.expire)
-	m.run(m.placer.loop)
-	m.run(m.reconfig.reconcileWithCore)
-	m.run(m.formats.raise)
-	m.run(m.formats.addHeadRows)
-	m.run(m.enableRunningCounts)
-	m.run(m.tokenKeys.loop)
+	m.env.Run(m.tombstones.Loop)
+	m.env.Run(m.truncator.Loop)
+	m.env.Run(m.leaseKeeper.Expire)
+	m.env.Run(m.placer.Loop)
+	m.env.Run(m.reconfig.ReconcileWithCore)
+	m.env.Run(m.formats.Raise)
+	m.env.Run(m.formats.AddHeadRows)
+	m.env.Run(m.formats.EnableRunningCounts)
+	m.env.Run(m.tokenKeys.Loop)
 }
 
 // openPeers creates the transport to the other members, unless the member has no peer listeners.
@@ -335,14 +343,42 @@ func (m *Member) openPeers() {
 	if len(m.cfg.PeerListeners) == 0 {
 		return
 	}
-	m.network.peers = peer.New(peer.Config{
-		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, HandleBatch: m.writes.serveBatch, OnCallsDone: m.writes.onAnswers,
+	m.network.Peers = peer.New(peer.Config{
+		ClusterID: m.env.ID.ClusterID, MemberID: m.env.ID.MemberID, Handler: handler{m}, HandleBatch: m.writes.serveBatch, OnCallsDone: m.writes.onAnswers,
 		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Dial: m.cfg.dialConfig(),
-		FirstState: string(m.backend.origin.Encode()), AdmitFirstState: m.backend.origin.Admit,
+		FirstState: string(m.env.Origin.Encode()), AdmitFirstState: m.env.Origin.Admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
 		// Use the same limit as raft, whose followers wait at most two election timeouts to hear from their leader.
 		MaxSilence: 2 * m.cfg.electionTimeout(),
 		// Find a detour before a cut link causes an election.
 		PulseInterval: m.cfg.electionTimeout() / 5,
 	})
+}
+
+// initialVoters returns the IDs of a new cluster's initial voters, and the encoded Info of each.
+func (m *Member) initialVoters() ([]uint64, map[uint64][]byte) {
+	var ids []uint64
+	rows := map[uint64][]byte{}
+	for _, v := range m.env.ID.Voters {
+		ids = append(ids, v.ID)
+		rows[v.ID] = peerapi.Encode(identity.Info{ID: v.ID, Name: v.Name, PeerURLs: v.PeerURLs})
+	}
+	return ids, rows
+}
+
+// loadOrigin sets m.env.Origin.
+//
+// REQUIRES: this process has not yet bootstrapped core.
+func (m *Member) loadOrigin(core *replica.Replica) (err error) {
+	var found bool
+	if m.env.Origin, found, err = m.dir.ReadOrigin(); err != nil || !found && (core.Log.Bootstrapped() || m.env.ID.Joined) {
+		return err
+	}
+	if found {
+		return m.dir.SealOrigin(m.env.Origin)
+	}
+	// An older release restored this member without writing the ORIGIN file, which identifies the restored data. This
+	// is the first start after the restore, so the file can be derived from core's state.
+	m.env.Origin = identity.Origin{Revision: max(core.Store.Applied().Revision, mvcc.FirstRevision), Compacted: core.Store.DecidedCompaction()}
+	return m.dir.WriteOrigin(m.env.Origin)
 }

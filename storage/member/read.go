@@ -3,28 +3,34 @@ package member
 import (
 	"context"
 	"errors"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/internal/compaction"
+	"github.com/pebbledash/pebbledash/storage/internal/link"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
 // readPath chooses the revision of a read, waits until this member has applied it, and reads at that revision.
 type readPath struct {
-	*env
-	backend     *backend
-	network     *network
-	seq         *sequencerLink
+	*node.Env
+	replicas    *replica.Set
+	network     *link.Network
+	seq         *link.Sequencer
 	readiness   *readiness
-	health      *health
-	compactions *compactions
+	compactions *compaction.Queue
+	metrics     *metrics
+	// closedStall returns how long the closed revision has been stuck.
+	closedStall func() time.Duration
 
 	// reader reads keys for clients, and keeps Pebble open during each read.
 	reader evaluate.Reader
-	points pointQueue
 }
 
 // Read runs op, which must be an *evaluate.Range or a read-only *evaluate.Txn. The read is linearizable unless
@@ -36,11 +42,11 @@ type readPath struct {
 func (m *Member) Read(
 	ctx context.Context, op evaluate.Op, serializable bool, checkedVersion evaluate.TableVersion,
 ) (evaluate.Result, error) {
-	res, err := m.reads.atHead(ctx, m.leases.groupsOf(op), serializable, func(head int64) (evaluate.Result, error) {
+	res, err := m.reads.atHead(ctx, m.leases.GroupsOf(op), serializable, func(head int64) (evaluate.Result, error) {
 		return m.reads.readAt(ctx, op, head)
 	})
 	if err == nil {
-		err = m.records.checkVersion(checkedVersion)
+		err = m.records.CheckVersion(checkedVersion)
 	}
 	if err == nil {
 		m.metrics.countRequest(op, &res)
@@ -54,9 +60,9 @@ func (rp *readPath) atHead(
 ) (evaluate.Result, error) {
 	rp.metrics.inflightReads.Add(1)
 	defer rp.metrics.inflightReads.Add(-1)
-	trace := rp.trace(ctx)
+	trace := rp.Trace(ctx)
 	for {
-		compacted := rp.backend.space.Compacted()
+		compacted := rp.replicas.Space.Compacted()
 		trace.Mark(tracing.ReadPointRequested)
 		head, err := rp.revision(ctx, groups, serializable)
 		if err != nil {
@@ -69,7 +75,7 @@ func (rp *readPath) atHead(
 		trace.Mark(tracing.Read)
 		// On ErrCompacted, retry the read if the chosen revision might have been compacted. That is possible if the
 		// compacted revision was already above the chosen one, or changed during this attempt.
-		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.backend.space.Compacted() == compacted {
+		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.replicas.Space.Compacted() == compacted {
 			return res, err
 		}
 	}
@@ -85,6 +91,9 @@ func (rp *readPath) readAt(ctx context.Context, op evaluate.Op, head int64) (eva
 	panic("member: Read called with a request that is not a read")
 }
 
+// A list reports to the block cache in steps of listReportBytes, because all lists share one counter.
+const listReportBytes = 64 << 10
+
 // RangeStream is like Read for a range, but passes the keys to w one by one. It stops at the first
 // error from w. The Result has Revision, More and Count, but no KVs.
 func (m *Member) RangeStream(
@@ -96,7 +105,7 @@ func (m *Member) RangeStream(
 	walk, started := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
-			if err := m.records.checkVersion(tableVersion); err != nil {
+			if err := m.records.CheckVersion(tableVersion); err != nil {
 				return err
 			}
 			started = true
@@ -104,21 +113,21 @@ func (m *Member) RangeStream(
 		}
 	}
 	var unreportedBytes int64
-	defer func() { m.backend.lists.bytes.Add(unreportedBytes) }()
+	defer func() { m.state.NoteListed(unreportedBytes) }()
 	walk.Take = func(kv *mvccpb.KeyValue) error {
 		if unreportedBytes += int64(len(kv.Value)); unreportedBytes >= listReportBytes {
-			m.backend.lists.bytes.Add(unreportedBytes)
+			m.state.NoteListed(unreportedBytes)
 			unreportedBytes = 0
 		}
 		return w.Take(kv)
 	}
-	res, err := m.reads.atHead(ctx, m.leases.groupsOf(r), serializable, func(head int64) (evaluate.Result, error) {
+	res, err := m.reads.atHead(ctx, m.leases.GroupsOf(r), serializable, func(head int64) (evaluate.Result, error) {
 		// atHead calls this function again after ErrCompacted. No key is sent twice, because Stream can return that
 		// error only before it sends the first key.
 		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)
 	})
 	if err == nil && !started {
-		err = m.records.checkVersion(tableVersion)
+		err = m.records.CheckVersion(tableVersion)
 	}
 	if err == nil {
 		m.metrics.countRequest(r, &res)
@@ -130,8 +139,8 @@ func (m *Member) RangeStream(
 func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error) {
 	// Fast path on the sequencer: skip raft's leadership check if the read is serializable or the cluster has only one
 	// voter.
-	if rp.seq.isLocal.Load() && (serializable || rp.backend.core.IsSoleVoter()) {
-		if rev := rp.backend.line.Current(); rp.backend.line.IsSettled(groups, rev) {
+	if rp.seq.IsLocal.Load() && (serializable || rp.replicas.Core.IsSoleVoter()) {
+		if rev := rp.replicas.Line.Current(); rp.replicas.Line.IsSettled(groups, rev) {
 			return rev, nil
 		}
 	}
@@ -144,25 +153,25 @@ func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializ
 // linearizableRevision returns a revision that includes every write acknowledged before the call. It waits until the
 // given groups have applied that revision on this member.
 func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
-	ctx, cancel := rp.withRequestTimeout(ctx)
+	ctx, cancel := rp.WithRequestTimeout(ctx)
 	defer cancel()
 	p, err := rp.awaitPoint(ctx, groups)
-	rp.trace(ctx).Mark(tracing.ReadPointReceived)
+	rp.Trace(ctx).Mark(tracing.ReadPointReceived)
 	if err == nil {
-		rp.backend.line.ObserveRevision(p.Revision)
-		isNew := p.Compacted > rp.backend.space.Compacted()
+		rp.replicas.Line.ObserveRevision(p.Revision)
+		isNew := p.Compacted > rp.replicas.Space.Compacted()
 		if isNew {
 			// This member lacks the sequencer's latest compaction. Compactions are logged in core, so add core to the
 			// groups to wait for.
 			groups = groups.With(mvcc.CoreGroup)
 		}
-		err = rp.backend.line.WaitPoint(ctx, groups, p)
+		err = rp.replicas.Line.WaitPoint(ctx, groups, p)
 		if isNew && err == nil {
-			err = rp.compactions.wait(ctx, p.Compacted)
+			err = rp.compactions.Wait(ctx, p.Compacted)
 		}
 	}
 	if err != nil && ctx.Err() != nil {
-		err = rp.cause(ctx)
+		err = rp.Cause(ctx)
 	}
 	rp.metrics.observeReadIndex(err)
 	return p.Revision, err
@@ -171,8 +180,8 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 // awaitPoint asks the sequencer which revision and log indexes this member must reach before it serves a linearizable
 // read. It retries if the sequencer changes.
 func (rp *readPath) awaitPoint(ctx context.Context, groups mvcc.GroupSet) (p revline.Point, err error) {
-	err = rp.seq.retry(ctx, func(ctx context.Context) (err error) {
-		p, err = rp.point(ctx, groups)
+	err = rp.seq.Retry(ctx, func(ctx context.Context) (err error) {
+		p, err = rp.seq.Point(ctx, groups)
 		return err
 	})
 	return p, err
@@ -183,8 +192,8 @@ func (rp *readPath) awaitPoint(ctx context.Context, groups mvcc.GroupSet) (p rev
 func (m *Member) ReadIndex(ctx context.Context) (int64, error) { return m.reads.readIndex(ctx) }
 
 func (rp *readPath) readIndex(ctx context.Context) (int64, error) {
-	return rp.revision(ctx, rp.backend.groups, false)
+	return rp.revision(ctx, rp.replicas.Groups, false)
 }
 
 // CanReadLocally reports whether this member can currently serve linearizable reads without contacting other members.
-func (m *Member) CanReadLocally() bool { return m.seq.isLocal.Load() && m.backend.core.IsSoleVoter() }
+func (m *Member) CanReadLocally() bool { return m.seq.IsLocal.Load() && m.replicas.Core.IsSoleVoter() }

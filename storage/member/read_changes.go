@@ -17,11 +17,11 @@ import (
 func (m *Member) Changes(
 	ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error,
 ) error {
-	if !m.hold() {
+	if !m.env.Hold() {
 		return group.ErrStopped
 	}
-	defer m.release()
-	return m.backend.space.Changes(m.untilStop(ctx), mvcc.SpanOf(key, end), from, to, fn)
+	defer m.env.Release()
+	return m.replicas.Space.Changes(m.env.UntilStop(ctx), mvcc.SpanOf(key, end), from, to, fn)
 }
 
 // ChangesAt gives access to the changes made at revision rev, or returns mvcc.ErrCompacted. It returns two functions.
@@ -30,25 +30,25 @@ func (m *Member) Changes(
 //
 // REQUIRES: rev is at or below the closed revision.
 func (m *Member) ChangesAt(rev int64) (forEach func(context.Context, func(*mvccpb.Event) error) error, release func(), err error) {
-	if !m.hold() {
+	if !m.env.Hold() {
 		return nil, nil, group.ErrStopped
 	}
-	view, err := m.backend.space.OpenChanges(rev)
+	view, err := m.replicas.Space.OpenChanges(rev)
 	if err != nil {
-		m.release()
+		m.env.Release()
 		return nil, nil, err
 	}
 	forEach = func(ctx context.Context, fn func(*mvccpb.Event) error) error {
-		return view.Each(m.untilStop(ctx), mvcc.Span{}, fn)
+		return view.Each(m.env.UntilStop(ctx), mvcc.Span{}, fn)
 	}
 	return forEach, func() {
 		view.Close()
-		m.release()
+		m.env.Release()
 	}, nil
 }
 
 // Previous returns the version of the key that was current just before main revision rev, or nil if the key did not
 // exist then. Previous can fail with mvcc.ErrCompacted.
 func (m *Member) Previous(key []byte, rev int64) (*mvccpb.KeyValue, error) {
-	return heldReader{m.backend.space, m.env}.Get(key, rev-1)
+	return heldReader{m.replicas.Space, m.env}.Get(key, rev-1)
 }

@@ -16,31 +16,31 @@ var errStuck = errors.New("member: this member cannot catch up to a revision tha
 // serializableRevision returns the revision for a serializable read of the given groups. It does not contact any other
 // member.
 func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
-	if rp.seq.isLocal.Load() {
-		wait, cancel := rp.withRequestTimeout(ctx)
+	if rp.seq.IsLocal.Load() {
+		wait, cancel := rp.WithRequestTimeout(ctx)
 		defer cancel()
-		rev := rp.backend.line.Current()
-		err := rp.waitUnlessStuck(wait, func(ctx context.Context) error { return rp.backend.line.WaitSettled(ctx, groups, rev) })
+		rev := rp.replicas.Line.Current()
+		err := rp.waitUnlessStuck(wait, func(ctx context.Context) error { return rp.replicas.Line.WaitSettled(ctx, groups, rev) })
 		if err == nil {
 			return rev, nil
 		}
 		if !errors.Is(err, revline.ErrEpochEnded) && !errors.Is(err, errStuck) {
-			return 0, rp.cause(wait)
+			return 0, rp.Cause(wait)
 		}
 	}
 	// Clients should not see the revision decrease, so try to read at the highest revision that they may have seen.
-	currentRev := rp.backend.line.Current()
-	if currentRev > rp.backend.line.Closed() && currentRev >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, currentRev) {
+	currentRev := rp.replicas.Line.Current()
+	if currentRev > rp.replicas.Line.Closed() && currentRev >= rp.replicas.Space.Compacted() && rp.replicas.Line.HasAppliedOwnChanges(groups, currentRev) {
 		return currentRev, nil
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < currentRev {
 		// This member did not catch up in time. Fall back to the newest revision that the requested groups have fully
 		// applied, although clients may have seen a higher one.
-		rev = rp.backend.line.CompleteRevision(groups)
+		rev = rp.replicas.Line.CompleteRevision(groups)
 		// If one of the groups lags, that revision can lack keys of another group that clients have read here. The
 		// client is better served by another member, unless the cluster has lost its quorum.
-		if rev < min(currentRev, rp.shownRevision(groups)) && !rp.network.isCutOff() {
+		if rev < min(currentRev, rp.shownRevision(groups)) && !rp.network.IsCutOff() {
 			return 0, group.ErrTimeout
 		}
 	}
@@ -49,12 +49,12 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 
 // noteShown is called before the groups are read at the given revision.
 func (rp *readPath) noteShown(groups mvcc.GroupSet, rev int64) {
-	if rev <= rp.backend.line.Closed() {
+	if rev <= rp.replicas.Line.Closed() {
 		return // No later read goes below the closed revision.
 	}
-	for _, r := range rp.backend.replicas {
-		for shown := min(rev, r.store.Revision()); groups.Has(r.id); {
-			if old := r.shownRevision.Load(); old >= shown || r.shownRevision.CompareAndSwap(old, shown) {
+	for _, r := range rp.replicas.All {
+		for shown := min(rev, r.Store.Revision()); groups.Has(r.GroupID); {
+			if old := r.ShownRevision.Load(); old >= shown || r.ShownRevision.CompareAndSwap(old, shown) {
 				break
 			}
 		}
@@ -63,9 +63,9 @@ func (rp *readPath) noteShown(groups mvcc.GroupSet, rev int64) {
 
 // shownRevision returns a revision at which the groups have every change that earlier reads of them have seen.
 func (rp *readPath) shownRevision(groups mvcc.GroupSet) (rev int64) {
-	for _, r := range rp.backend.replicas {
-		if groups.Has(r.id) {
-			rev = max(rev, r.shownRevision.Load())
+	for _, r := range rp.replicas.All {
+		if groups.Has(r.GroupID) {
+			rev = max(rev, r.ShownRevision.Load())
 		}
 	}
 	return rev
@@ -77,27 +77,27 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
 	}
-	if currentRev := rp.backend.line.Current(); rp.backend.line.Closed() < currentRev {
-		wait, cancel := context.WithTimeout(ctx, rp.cfg.electionTimeout())
+	if currentRev := rp.replicas.Line.Current(); rp.replicas.Line.Closed() < currentRev {
+		wait, cancel := context.WithTimeout(ctx, rp.ElectionTimeout())
 		defer cancel()
-		err := rp.waitUnlessStuck(wait, func(ctx context.Context) error { return rp.backend.line.WaitClosed(ctx, currentRev) })
+		err := rp.waitUnlessStuck(wait, func(ctx context.Context) error { return rp.replicas.Line.WaitClosed(ctx, currentRev) })
 		if err != nil && ctx.Err() != nil {
 			return 0, ctx.Err()
 		}
 	}
 	// A read below the compacted revision would fail. So wait for the closed revision to reach the compacted revision,
 	// however long that takes.
-	if err := rp.backend.line.WaitClosed(ctx, rp.backend.space.Compacted()); err != nil {
+	if err := rp.replicas.Line.WaitClosed(ctx, rp.replicas.Space.Compacted()); err != nil {
 		return 0, err
 	}
-	return rp.backend.line.Closed(), nil
+	return rp.replicas.Line.Closed(), nil
 }
 
 // waitUnlessStuck runs waitFn, but gives up with errStuck if this member stops catching up. Once per tick, waitFn is
 // canceled, and is restarted unless isStuck returns true.
 func (rp *readPath) waitUnlessStuck(ctx context.Context, waitFn func(context.Context) error) error {
 	for !rp.isStuck() {
-		tick, cancel := context.WithTimeout(ctx, rp.cfg.TickInterval)
+		tick, cancel := context.WithTimeout(ctx, rp.TickInterval)
 		err := waitFn(tick)
 		cancel()
 		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
@@ -109,14 +109,14 @@ func (rp *readPath) waitUnlessStuck(ctx context.Context, waitFn func(context.Con
 
 // isStuck reports whether a read should stop waiting for the closed revision to advance.
 func (rp *readPath) isStuck() bool {
-	stalled := rp.health.stalledFor(&rp.health.closedRevStall)
+	stalled := rp.closedStall()
 	if stalled == 0 {
 		return false
 	}
 	// Stop waiting after one election timeout without progress, unless this member is the sequencer. Always stop if no
 	// quorum is reachable.
-	if stalled >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
+	if stalled >= rp.ElectionTimeout() && !rp.seq.IsLocal.Load() {
 		return true
 	}
-	return !rp.network.canElect()
+	return !rp.network.CanElect()
 }

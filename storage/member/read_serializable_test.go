@@ -36,7 +36,7 @@ func newStubMember(t *testing.T) *stubMember {
 	require.NoError(t, err)
 	m := &stubMember{Member: newMember(Config{})}
 	stores := map[mvcc.GroupID]*mvcc.Store{}
-	cfg := revline.Config{Sink: m, OnAdvance: m.compactions.advance}
+	cfg := revline.Config{Sink: m, OnAdvance: m.compactions.Advance}
 	for i, g := range routes.Groups() {
 		stores[g.ID], err = mvcc.Open(db, g.ID)
 		require.NoError(t, err)
@@ -45,7 +45,7 @@ func newStubMember(t *testing.T) *stubMember {
 		cfg.Groups, cfg.Applied = append(cfg.Groups, g.ID), append(cfg.Applied, m.applied[i])
 	}
 	m.core = stores[mvcc.CoreGroup]
-	m.backend.space, m.backend.line = keyspace.New(routes, stores), revline.New(cfg)
+	m.replicas.Space, m.replicas.Line = keyspace.New(routes, stores), revline.New(cfg)
 	return m
 }
 
@@ -70,7 +70,7 @@ func (m *stubMember) apply(groupIndex int, revision int64, out *mvcc.Outcome) {
 	a.Index++
 	a.Revision = max(a.Revision, revision)
 	observer{m.Member, groupIndex}.Applied(a.Index, out)
-	m.backend.line.Applied(mvcc.CoreGroup+mvcc.GroupID(groupIndex), *a, out)
+	m.replicas.Line.Applied(mvcc.CoreGroup+mvcc.GroupID(groupIndex), *a, out)
 	for _, rev := range out.Compactions {
 		observer{m.Member, groupIndex}.Compacted(rev)
 	}
@@ -85,7 +85,7 @@ func (m *stubMember) applyCompactions(revisions ...int64) {
 
 // promise imitates a promise from the sequencer. It closes the given revision at the groups' current applied indexes.
 func (m *stubMember) promise(closed int64) {
-	m.backend.line.AddPromise(revline.Promise{
+	m.replicas.Line.AddPromise(revline.Promise{
 		Closed: closed, Indexes: []uint64{m.applied[0].Index, m.applied[1].Index},
 	})
 }
@@ -99,17 +99,17 @@ func TestAcknowledgedWritesVisibleAfterEpoch(t *testing.T) {
 		m.applied[groupIndex].Epoch = 1
 		m.apply(groupIndex, 1, &mvcc.Outcome{})
 	}
-	require.True(t, m.backend.line.Begin(1))
-	m.seq.isLocal.Store(true)
+	require.True(t, m.replicas.Line.Begin(1))
+	m.seq.IsLocal.Store(true)
 	pods := mvcc.GroupSet(0).With(mvcc.CoreGroup + 1)
 	shown := func(groups mvcc.GroupSet) int64 {
 		rev, err := m.reads.revision(t.Context(), groups, true)
 		require.NoError(t, err)
 		return rev
 	}
-	m.backend.line.Next(mvcc.CoreGroup)     // revision 2
-	m.backend.line.Next(mvcc.CoreGroup + 1) // 3
-	m.backend.line.Next(mvcc.CoreGroup)     // 4
+	m.replicas.Line.Next(mvcc.CoreGroup)     // revision 2
+	m.replicas.Line.Next(mvcc.CoreGroup + 1) // 3
+	m.replicas.Line.Next(mvcc.CoreGroup)     // 4
 	m.apply(0, 2, &mvcc.Outcome{})
 	require.EqualValues(t, 2, shown(mvcc.OnlyCore))
 	type answer struct {
@@ -117,18 +117,18 @@ func TestAcknowledgedWritesVisibleAfterEpoch(t *testing.T) {
 		err      error
 	}
 	waits := make(chan answer, 1)
-	m.backend.line.Next(mvcc.CoreGroup) // revision 5
+	m.replicas.Line.Next(mvcc.CoreGroup) // revision 5
 	m.apply(0, 4, &mvcc.Outcome{})
 	go func() {
 		rev, err := m.reads.revision(t.Context(), pods, true)
 		waits <- answer{rev, err}
 	}()
-	m.backend.line.End()
+	m.replicas.Line.End()
 	// Revision 5 was in the log before the epoch ended, so it is still applied and acknowledged.
 	m.apply(0, 5, &mvcc.Outcome{})
 	require.EqualValues(t, 5, m.Revision())
 	require.Equal(t, answer{2, nil}, <-waits, "revision 3 may still be applied, so the read must stay below it")
-	m.seq.isLocal.Store(false)
+	m.seq.IsLocal.Store(false)
 	require.EqualValues(t, 5, shown(mvcc.OnlyCore))
 	m.apply(1, 3, &mvcc.Outcome{})
 	require.EqualValues(t, 5, shown(pods))
@@ -140,11 +140,11 @@ func TestAcknowledgedWritesVisibleAfterEpoch(t *testing.T) {
 func TestSerializableReadWithoutPromise(t *testing.T) {
 	m := newStubMember(t)
 	close(m.readiness.ready)
-	m.cfg.TickInterval, m.cfg.ElectionTicks = time.Hour, 10
-	m.health.closedRevStall.ticks.Store(10)
+	m.env.TickInterval, m.env.ElectionTicks = time.Hour, 10
+	m.reads.closedStall = m.env.ElectionTimeout
 	m.apply(0, 2, &mvcc.Outcome{})
 	m.apply(1, 4, &mvcc.Outcome{})
-	m.backend.line.ObserveRevision(5)
+	m.replicas.Line.ObserveRevision(5)
 	pods := mvcc.GroupSet(0).With(mvcc.CoreGroup + 1)
 	for groups, want := range map[mvcc.GroupSet]int64{pods: 4, mvcc.OnlyCore: 2, pods | mvcc.OnlyCore: 2} {
 		rev, err := m.reads.revision(t.Context(), groups, true)
@@ -157,7 +157,7 @@ func TestSerializableReadWithoutPromise(t *testing.T) {
 // that time, because a restart would not help.
 func TestLivenessDuringSnapshotCatchUp(t *testing.T) {
 	m := newStubMember(t)
-	m.backend.space.SetCompacted(10)
+	m.replicas.Space.SetCompacted(10)
 	require.Less(t, m.Closed(), m.Compacted())
 	require.NoError(t, m.Alive([]byte("health")))
 }

@@ -6,12 +6,14 @@ import (
 	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
 )
 
 // readiness decides when a starting member is ready to serve.
 type readiness struct {
-	*env
-	backend *backend
+	*node.Env
+	replicas *replica.Set
 
 	// firstPromise is the revision of the first promise from core's leader, or 0. The member has caught up once it
 	// reaches this revision.
@@ -31,8 +33,8 @@ func (m *Member) Ready() <-chan struct{} { return m.readiness.ready }
 // update marks the member as ready once the member has both caught up and published its name and client URLs.
 func (rd *readiness) update() {
 	first := rd.firstPromise.Load()
-	current := rd.wasSequencer.Load() || first > 0 && rd.backend.line.Closed() >= first
-	if current && rd.published.Load() && rd.stopCtx.Err() == nil {
+	current := rd.wasSequencer.Load() || first > 0 && rd.replicas.Line.Closed() >= first
+	if current && rd.published.Load() && rd.StopCtx.Err() == nil {
 		rd.closeReady.Do(func() { close(rd.ready) })
 	}
 }
@@ -54,7 +56,7 @@ func (rd *readiness) wait(ctx context.Context) error {
 	select {
 	case <-rd.ready:
 		return nil
-	case <-rd.stopCtx.Done():
+	case <-rd.StopCtx.Done():
 		return group.ErrStopped
 	case <-ctx.Done():
 		return ctx.Err()

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -33,9 +34,9 @@ type removalFixture struct {
 func newRemoval(t *testing.T, beforeFlush func()) *removalFixture {
 	t.Helper()
 	r := &removalFixture{Member: newMember(Config{}), t: t}
-	r.id.MemberID = localID
+	r.env.ID.MemberID = localID
 	var err error
-	r.backend.state, err = engine.Open(engine.Config{
+	r.state.DB, err = engine.Open(engine.Config{
 		Dir: "state", CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
 		FS: engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") {
@@ -46,14 +47,14 @@ func newRemoval(t *testing.T, beforeFlush func()) *removalFixture {
 		Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
 	})
 	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, r.backend.state.Close()) })
+	t.Cleanup(func() { require.NoError(t, r.state.DB.Close()) })
 	for i := range r.indexes {
 		g := mvcc.CoreGroup + mvcc.GroupID(i)
-		store, err := mvcc.Open(r.backend.state, g)
+		store, err := mvcc.Open(r.state.DB, g)
 		require.NoError(t, err)
-		r.backend.replicas = append(r.backend.replicas, &replica{id: g, store: store})
+		r.replicas.All = append(r.replicas.All, &replica.Replica{GroupID: g, Store: store})
 	}
-	r.backend.core = r.backend.replicas[0]
+	r.replicas.Core = r.replicas.All[0]
 	return r
 }
 
@@ -62,7 +63,7 @@ func (r *removalFixture) apply(groupIndex int, voters []uint64, removed ...uint6
 	r.t.Helper()
 	row, err := proto.Marshal(&raftpb.ConfState{Voters: voters})
 	require.NoError(r.t, err)
-	b := r.backend.replicas[groupIndex].store.NewBatch()
+	b := r.replicas.All[groupIndex].Store.NewBatch()
 	r.indexes[groupIndex]++
 	require.NoError(r.t, b.Add(r.indexes[groupIndex], 1, nil))
 	require.NoError(r.t, b.SetConfState(row))
@@ -133,7 +134,7 @@ func TestRemovalIsFlushedBeforeRefusal(t *testing.T) {
 	r.apply(1, []uint64{localID, otherRemovedID})
 	r.report(1)
 	require.Error(t, handler{r.Member}.Admit(removedID))
-	durable, err := r.backend.replicas[1].store.DurableApplied()
+	durable, err := r.replicas.All[1].Store.DurableApplied()
 	require.NoError(t, err)
 	require.Equal(t, r.indexes[1], durable.Index)
 }

@@ -2,26 +2,22 @@ package member
 
 import (
 	"context"
-	"encoding/json"
-	"fmt"
 	"sync"
 	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/storage/alarm"
-)
-
-// MirrorTable names the table that describes a migration from another cluster. The row MirrorOn exists while the
-// migration runs. During that time, client writes are refused and no lease expires.
-const (
-	MirrorTable = "mirror"
-	MirrorOn    = "on"
+	"github.com/pebbledash/pebbledash/storage/internal/leasing"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/records"
 )
 
 // restrictions tracks the conditions that stop writes or lease expiry, according to this member's replica of core.
 type restrictions struct {
-	*env
-	records *records
-	leases  *leases
+	*node.Env
+	records *records.Cache
+	leases  *leasing.Leases
+	// holdLeases is Config.HoldLeases.
+	holdLeases bool
 
 	// mu serializes the calls of load. Lock order: mu before the locks of records and of the Lessor.
 	mu sync.Mutex
@@ -40,11 +36,11 @@ type restrictions struct {
 func (rs *restrictions) load() error {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	_, migrations, err := rs.records.read(MirrorTable)
+	_, migrations, err := rs.records.Read(MirrorTable)
 	if err != nil {
 		return err
 	}
-	_, alarms, err := rs.records.read(alarm.Table)
+	_, alarms, err := rs.records.Read(alarm.Table)
 	if err != nil {
 		return err
 	}
@@ -57,26 +53,12 @@ func (rs *restrictions) load() error {
 	rs.mirroring.Store(mirroring)
 	rs.corrupt.Store(corrupt)
 	// During a migration, clients send their lease renewals to the old cluster.
-	rs.leases.Pause(corrupt || mirroring || rs.cfg.HoldLeases && !rs.released.Load(), rs.cfg.electionTimeout())
+	rs.leases.Pause(corrupt || mirroring || rs.holdLeases && !rs.released.Load(), rs.ElectionTimeout())
 	return nil
 }
 
 // ReleaseLeases ends the pause in lease expiry that Config.HoldLeases requested.
 func (m *Member) ReleaseLeases(ctx context.Context) error {
 	m.restrictions.released.Store(true)
-	return m.withDatabases(ctx, func(context.Context) error { return m.restrictions.load() })
-}
-
-// mirrorBase returns the revision at which the history of a migrated cluster starts, or 0 if there was no migration.
-// Versions of keys before that revision may be missing, because the source cluster had compacted them.
-func (rs *records) mirrorBase() (base int64, err error) {
-	_, rows, err := rs.read(MirrorTable)
-	for _, row := range rows {
-		var migration struct{ Base, GapEnd int64 }
-		if err := json.Unmarshal(row, &migration); err != nil {
-			return 0, fmt.Errorf("member: cannot decode the record of a migration: %w", err)
-		}
-		base = max(base, migration.Base, migration.GapEnd)
-	}
-	return base, err
+	return m.env.WithDatabases(ctx, func(context.Context) error { return m.restrictions.load() })
 }

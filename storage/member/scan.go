@@ -17,17 +17,17 @@ const cachedScanKeys = 1000
 //
 // Scan reads directly from Pebble, and limits its use of Pebble's block cache.
 func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (int64, error) {
-	res, err := m.reads.atHead(ctx, m.backend.groups, serializable, func(head int64) (evaluate.Result, error) {
+	res, err := m.reads.atHead(ctx, m.replicas.Groups, serializable, func(head int64) (evaluate.Result, error) {
 		res := evaluate.Result{Revision: head}
 		// atHead retries on ErrCompacted. That error occurs only before the first key, so fn never sees a key twice.
-		cursor, err := heldReader{m.backend.space, m.env}.Scan(ctx, mvcc.SpanOf(key, end), head)
+		cursor, err := heldReader{m.replicas.Space, m.env}.Scan(ctx, mvcc.SpanOf(key, end), head)
 		if err != nil {
 			return res, err
 		}
 		defer func() { _ = cursor.Close() }() // cursor.Err below reports any failure.
 		for n := 0; cursor.Next(); n++ {
 			if n == cachedScanKeys {
-				defer m.backend.cache.LimitGrowth()()
+				defer m.state.Cache.LimitGrowth()()
 			}
 			evaluate.Yield(n)
 			if err := fn(cursor); err != nil {
@@ -42,25 +42,40 @@ func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, f
 // EachVersion calls fn for every version in the state, including compacted versions that are not deleted yet. A key's
 // versions are passed together, newest first. fn must not retain its argument.
 func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) error {
-	return m.withDatabases(ctx, func(ctx context.Context) error {
-		upTo, rest := m.Closed(), m.backend.replicas
+	return m.env.WithDatabases(ctx, func(ctx context.Context) error {
+		upTo, rest := m.Closed(), m.replicas.All
 		for {
-			if err := m.backend.finishDeletes(ctx, upTo); err != nil {
+			if err := m.replicas.FinishDeletes(ctx, upTo); err != nil {
 				return err
 			}
-			err := m.backend.withCopy(func(db *engine.DB) error {
+			err := m.state.WithCopy(func(db *engine.DB) error {
 				for ; len(rest) > 0; rest = rest[1:] {
-					if err := rest[0].store.VersionsIn(ctx, db, mvcc.SpanOf([]byte{0}, []byte{0}), upTo, fn); err != nil {
+					if err := rest[0].Store.VersionsIn(ctx, db, mvcc.SpanOf([]byte{0}, []byte{0}), upTo, fn); err != nil {
 						return err
 					}
 				}
 				return nil
 			})
 			// Retry only after ErrTombstonesPending. It means that a raft snapshot with an unfinished bulk delete
-			// arrived after the call to finishDeletes.
+			// arrived after the call to FinishDeletes.
 			if !errors.Is(err, mvcc.ErrTombstonesPending) {
 				return err
 			}
 		}
+	})
+}
+
+// EachSize calls fn for each version up to the closed revision, with its share of [Member.Bytes]. fn must not retain
+// the key.
+func (m *Member) EachSize(ctx context.Context, fn func(key []byte, bytes int64)) error {
+	upTo := m.Closed()
+	return m.env.WithDatabases(ctx, func(ctx context.Context) error {
+		defer m.state.Cache.LimitGrowth()()
+		for _, s := range m.replicas.Stores() {
+			if err := s.EachSize(ctx, upTo, fn); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 }

@@ -8,24 +8,35 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/compaction"
+	"github.com/pebbledash/pebbledash/storage/internal/leadership"
+	"github.com/pebbledash/pebbledash/storage/internal/leasing"
+	"github.com/pebbledash/pebbledash/storage/internal/link"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/records"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
-
-// ErrCorruptAlarm means that the sequencer refused a write because of a CORRUPT alarm. The write had no effect.
-var ErrCorruptAlarm = errors.New("member: writes are refused during a CORRUPT alarm")
 
 // writePath submits writes to their groups, or forwards them to the sequencer. It has two entry points: [WriteBatch]
 // for ordinary writes, and [writePath.do] for writes that may block, such as range deletes.
 type writePath struct {
-	*env
-	backend      *backend
-	network      *network
-	seq          *sequencerLink
-	pauses       *pauseDetector
-	compactions  *compactions
-	records      *records
-	leases       *leases
+	*node.Env
+	replicas     *replica.Set
+	network      *link.Network
+	seq          *link.Sequencer
+	pauses       *leadership.PauseDetector
+	compactions  *compaction.Queue
+	records      *records.Cache
+	leases       *leasing.Leases
 	restrictions *restrictions
 	reads        *readPath
+	metrics      *metrics
+	// planes is Config.Planes.
+	planes *route.Planes
+	// maxAnswerBytes is Config.MaxAnswerBytes.
+	maxAnswerBytes int
 
 	pending pendingAnswers
 	// newClaim is set by Member.LimitMemory.
@@ -46,33 +57,33 @@ func (wp *writePath) do(ctx context.Context, op evaluate.Op, tableVersion evalua
 	defer func() { wp.metrics.endWrite(op, &res, err) }()
 	// Another member may have become the sequencer while this process was suspended. Find out with a linearizable read,
 	// so that the write goes to the right member instead of failing here.
-	if wp.pauses.mayBeDeposed() {
+	if wp.pauses.MayBeDeposed() {
 		if _, err := wp.reads.linearizableRevision(ctx, 0); err != nil {
 			return evaluate.Result{}, err
 		}
 	}
 	try := func(ctx context.Context) (err error) {
-		if wp.seq.isLocal.Load() {
+		if wp.seq.IsLocal.Load() {
 			res, err = wp.doLocal(ctx, op, tableVersion)
 		} else {
 			res, err = wp.doRemote(ctx, op, tableVersion)
 		}
 		return err
 	}
-	if evaluate.DeletesRanges(op) && !hasProgressTimeout(ctx) {
-		err = wp.withProgressTimeout(ctx, func(ctx context.Context) error { return wp.seq.retry(ctx, try) })
+	if evaluate.DeletesRanges(op) && !node.HasProgressTimeout(ctx) {
+		err = wp.withProgressTimeout(ctx, func(ctx context.Context) error { return wp.seq.Retry(ctx, try) })
 	} else {
-		err = wp.seq.retry(ctx, try)
+		err = wp.seq.Retry(ctx, try)
 	}
 	return res, err
 }
 
 // doRemote forwards a request to the sequencer, and waits until this member has applied it.
 func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, tableVersion evaluate.TableVersion) (evaluate.Result, error) {
-	ctx, cancel := wp.withRequestTimeout(ctx)
+	ctx, cancel := wp.WithRequestTimeout(ctx)
 	defer cancel()
 	if ctx.Err() != nil {
-		return evaluate.Result{}, wp.cause(ctx) // Do not send a request whose caller has given up.
+		return evaluate.Result{}, wp.Cause(ctx) // Do not send a request whose caller has given up.
 	}
 	b, p := wp.newBatch(), &group.Proposal{TableVersion: tableVersion}
 	p.Set(ctx, op, nil)
@@ -83,7 +94,7 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, tableVersion 
 	res, err := p.Wait()
 	switch {
 	case err != nil && ctx.Err() != nil:
-		err = wp.cause(ctx)
+		err = wp.Cause(ctx)
 	case err == nil && compactionRevision(op) > 0:
 		_, err = wp.reads.linearizableRevision(ctx, 0) // Wait until the compaction has taken effect on this member.
 	}
@@ -133,10 +144,10 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, tableVersion 
 		res, err = p.Wait()
 	}
 	if errors.Is(err, evaluate.ErrMultiGroup) {
-		res, err = wp.seq.local.Do(ctx, op, tableVersion)
+		res, err = wp.seq.Local.Do(ctx, op, tableVersion)
 	}
 	if rev := compactionRevision(op); rev > 0 && err == nil {
-		err = wp.compactions.wait(ctx, rev)
+		err = wp.compactions.Wait(ctx, rev)
 	}
 	return res, err
 }
@@ -147,13 +158,46 @@ const countRetryDelay = 10 * time.Millisecond
 // count counts the keys that a large delete would remove. Evaluation refuses such a delete until its keys are counted,
 // so the caller must retry the request with the returned counts.
 func (wp *writePath) count(ctx context.Context, u *evaluate.UncountedError) (evaluate.Counts, error) {
-	if !wp.hold() {
+	if !wp.Hold() {
 		return nil, group.ErrStopped
 	}
-	defer wp.release()
-	counts, err := u.Count(wp.untilStop(ctx))
+	defer wp.Release()
+	counts, err := u.Count(wp.UntilStop(ctx))
 	if err == nil && u.WasBusy(ctx, counts) {
-		_ = wp.await(ctx, wp.stopCtx.Done(), countRetryDelay) // The next attempt notices if ctx has ended.
+		_ = wp.Await(ctx, wp.StopCtx.Done(), countRetryDelay) // The next attempt notices if ctx has ended.
 	}
 	return counts, err
+}
+
+// compactionRevision returns the revision at which a request compacts, or 0 if it is not a compaction.
+func compactionRevision(op evaluate.Op) int64 {
+	switch op := op.(type) {
+	case *evaluate.Compact:
+		return op.Revision
+	case *evaluate.Mirror:
+		return op.Compact
+	}
+	return 0
+}
+
+// WriteRecords applies writes to the named table of records, provided that the table is at the given version. Otherwise
+// it returns evaluate.ErrRecordsChanged. On success it waits until this member has applied the writes, and returns the
+// table's new version.
+//
+// An error from package evaluate means that nothing was written. After any other error, the outcome is unknown.
+func (m *Member) WriteRecords(
+	ctx context.Context, name string, version int64, writes []mvcc.RecordWrite,
+) (now int64, err error) {
+	return m.writes.writeRecords(ctx, name, version, writes)
+}
+
+func (wp *writePath) writeRecords(
+	ctx context.Context, name string, version int64, writes []mvcc.RecordWrite,
+) (now int64, err error) {
+	if _, err := wp.do(ctx, &evaluate.Records{Table: name, Version: version, Writes: writes}, evaluate.TableVersion{}); err != nil {
+		return 0, err
+	}
+	// Wait until this member has applied the write. wp.do might have returned earlier: after forwarding a write, it
+	// waits only for a revision, and a change to records creates no revision.
+	return version + 1, wp.records.Wait(ctx, name, version+1)
 }

@@ -14,7 +14,7 @@ import (
 // WriteBatch never blocks, and is not safe for concurrent use. On the zero value, Add always returns false.
 type WriteBatch struct {
 	writes *writePath
-	// local holds the proposals for each group, in the order of backend.replicas.
+	// local holds the proposals for each group, in the order of replicas.All.
 	local  [][]*group.Proposal
 	remote []*forwarded
 }
@@ -33,10 +33,10 @@ func (b *WriteBatch) Add(p *group.Proposal) (ok bool) {
 	wp := b.writes
 	switch {
 	case wp == nil, !wp.canBatch(p.Op):
-	case !wp.seq.isLocal.Load():
+	case !wp.seq.IsLocal.Load():
 		ok = b.addRemote(p)
 	default:
-		ok = !wp.pauses.mayBeDeposed() && b.addLocal(p)
+		ok = !wp.pauses.MayBeDeposed() && b.addLocal(p)
 	}
 	if ok {
 		wp.metrics.pendingWrites.Add(1)
@@ -64,22 +64,22 @@ func (wp *writePath) canBatch(op evaluate.Op) bool {
 // addLocal queues a request for its group. It returns false if the request touches several groups.
 func (b *WriteBatch) addLocal(p *group.Proposal) bool {
 	wp := b.writes
-	g, ok := wp.leases.groupsOf(p.Op).Only()
+	g, ok := wp.leases.GroupsOf(p.Op).Only()
 	if !ok {
 		return false
 	}
 	if b.local == nil {
-		b.local = make([][]*group.Proposal, len(wp.backend.replicas))
+		b.local = make([][]*group.Proposal, len(wp.replicas.All))
 	}
 	i := g - mvcc.CoreGroup
-	p.Executor, p.Flow = wp.backend.replicas[i].Group, wp.flowOf(p.Op)
+	p.Executor, p.Flow = wp.replicas.All[i].Group, wp.flowOf(p.Op)
 	b.local[i] = append(b.local[i], p)
 	return true
 }
 
 // flowOf returns the control plane and the resource of the first key that op changes.
 func (wp *writePath) flowOf(op evaluate.Op) group.Flow {
-	key, planes := firstChangedKey(op), wp.cfg.Planes
+	key, planes := firstChangedKey(op), wp.planes
 	if planes == nil {
 		return group.Flow{}
 	}
@@ -108,11 +108,11 @@ func firstChangedKey(op evaluate.Op) []byte {
 // addRemote queues a request for the sequencer. It returns false if this member has no peer transport.
 func (b *WriteBatch) addRemote(p *group.Proposal) bool {
 	wp := b.writes
-	if wp.network.peers == nil {
+	if wp.network.Peers == nil {
 		return false
 	}
 	f := &forwarded{pending: &wp.pending, proposal: p}
-	if g, ok := wp.leases.groupsOf(p.Op).Only(); ok {
+	if g, ok := wp.leases.GroupsOf(p.Op).Only(); ok {
 		f.Flow = uint16(g)
 	}
 	f.UserData, p.Executor = f, f
@@ -125,7 +125,7 @@ func (b *WriteBatch) Submit() {
 	wp := b.writes
 	for i, ps := range b.local {
 		if len(ps) > 0 {
-			wp.backend.replicas[i].DoAsync(ps)
+			wp.replicas.All[i].DoAsync(ps)
 			b.local[i] = nil
 		}
 	}

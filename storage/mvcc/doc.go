@@ -69,7 +69,7 @@
 //	'l' lease    lease id (8)              granted TTL, remaining TTL
 //	'j' join     lease id (8), group (2)   empty; the group is allowed to attach keys to the lease
 //	'a' attach   lease id (8), user key    empty; the key is attached to the lease
-//	'c' member   member id (8)             see storage/member; empty if it was removed
+//	'c' member   member id (8)             see identity.Info; empty if it was removed
 //	'm' meta     name                      see meta.go
 //	'n' record   table, 0x00, name         see records.go
 //	's' staged   number (8)                a piece of an incomplete entry

@@ -146,3 +146,6 @@ func (d *Dir) ReadFile(name string) ([]byte, error) {
 	content, err := io.ReadAll(io.LimitReader(f, maxVersionBytes+1))
 	return content, errors.Join(err, f.Close())
 }
+
+// MinFreeBytes is the free disk space needed to write the log and flush the state.
+const MinFreeBytes = 64 << 20

@@ -1,5 +1,5 @@
-// Package peerapi has the calls with which members find their cluster, compare their data, and have themselves replaced.
-// Both a running member and one that is still starting make and answer them.
+// Package peerapi has the methods and errors of the calls between members, and the messages with which members find their
+// cluster, compare their data, and have themselves replaced. Both a running and a starting member use them.
 //
 // # Invariants
 //

@@ -1,0 +1,177 @@
+package compaction
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/notify"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// scrubRows is how many rows a scrub deletes in one step.
+const scrubRows = 1000
+
+// A Scrubber runs in the background and deletes compacted versions.
+type Scrubber struct {
+	*node.Env
+	Replicas    *replica.Set
+	Compactions *Queue
+	// OnStep is called after each step of a scrub.
+	OnStep func(context.Context)
+	// TimesHorizon returns the time before which the timestamps of revisions are deleted.
+	TimesHorizon func() time.Time
+	// StepMillis and TotalMillis receive the durations of the steps and of whole scrubs.
+	StepMillis, TotalMillis prometheus.Observer
+
+	// LastTime is the Unix time at which this member last finished deleting compacted versions.
+	LastTime atomic.Int64
+
+	// Tail is a checksum of the changes between the last two compactions. It is saved for HashKV, because the scrub
+	// deletes some of these changes. It is nil until the first compaction after startup.
+	Tail atomic.Pointer[mvcc.HashTail]
+	// Journal holds checksums of the changes since the last compaction.
+	Journal mvcc.HashJournal
+	// progressed is notified whenever the scrubber may have deleted more compacted versions.
+	progressed notify.Notifier
+}
+
+func milliseconds(d time.Duration) float64 { return float64(d / time.Millisecond) }
+
+// Loop scrubs after each compaction, until ctx ends.
+func (s *Scrubber) Loop(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.Compactions.ScrubDue:
+		}
+		if err := s.scrub(ctx); err != nil {
+			s.Fail(err)
+			return
+		}
+		s.progressed.Notify()
+	}
+}
+
+// scrub deletes all compacted versions, up to the last compaction that has taken effect.
+func (s *Scrubber) scrub(ctx context.Context) error {
+	for s.pending() && ctx.Err() == nil {
+		to := s.Compactions.LastEffective()
+		// Finish bulk deletes first, because the scrub finds deleted keys by their tombstones.
+		if err := s.Replicas.FinishDeletes(ctx, to); err != nil {
+			if ctx.Err() != nil {
+				return nil
+			}
+			return err
+		}
+		switch err := s.SaveHashTail(ctx, to); {
+		case errors.Is(err, mvcc.ErrCompacted):
+			continue // A newer compaction has taken effect. Start over with it.
+		case err != nil:
+			return err
+		}
+		if err := s.scrubTo(ctx, to); err != nil {
+			return err
+		}
+		s.progressed.Notify() // Notify waiters now, because frequent compactions may keep this loop running.
+	}
+	return nil
+}
+
+func (s *Scrubber) pending() bool {
+	return slices.ContainsFunc(s.Replicas.All, func(r *replica.Replica) bool { return r.Store.ScrubPending() })
+}
+
+// SaveHashTail saves a checksum of the changes between the previous compaction and rev. HashKV needs this checksum
+// later, when the scrub has deleted some of these changes.
+func (s *Scrubber) SaveHashTail(ctx context.Context, rev int64) error {
+	if t := s.Tail.Load(); t != nil && t.To >= rev {
+		return nil
+	}
+	// The checksum must start at a compacted revision. After a restart or a raft snapshot, the last scrub might have
+	// stopped between two compactions. Skip the checksum in that case.
+	from := s.Replicas.Core.Store.Scrubbed()
+	if from != 0 && !s.Compactions.isRecent(from) {
+		return nil
+	}
+	tail, err := mvcc.NewHashTail(ctx, s.Replicas.Stores(), &s.Journal, from, rev)
+	if err != nil && ctx.Err() == nil {
+		return fmt.Errorf("member: cannot hash the compacted versions before deleting them: %w", err)
+	}
+	if tail != nil && err == nil {
+		s.Tail.Store(tail)
+	}
+	return nil
+}
+
+// scrubTo deletes compacted versions, up to revision rev.
+func (s *Scrubber) scrubTo(ctx context.Context, rev int64) error {
+	began, worked := s.Clock.Now(), false
+	s.Logger.Debug("deleting compacted versions", "up_to_revision", rev)
+	for _, r := range s.Replicas.All {
+		step := s.Clock.Now()
+		// Yield to other goroutines between the steps.
+		err := r.Store.ScrubTo(rev, scrubRows, func() bool {
+			worked = true
+			s.StepMillis.Observe(milliseconds(s.Clock.Since(step)))
+			s.OnStep(ctx)
+			runtime.Gosched()
+			step = s.Clock.Now()
+			return ctx.Err() == nil
+		})
+		if err != nil {
+			return fmt.Errorf("member: cannot delete the compacted versions of raft group %q: %w", r.Name, err)
+		}
+	}
+	if ctx.Err() == nil {
+		s.Logger.Debug("deleted compacted versions", "up_to_revision", rev)
+	}
+	if worked && ctx.Err() == nil {
+		s.TotalMillis.Observe(milliseconds(s.Clock.Since(began)))
+		s.LastTime.Store(s.Clock.Now().Unix())
+	}
+	return s.pruneTimestamps()
+}
+
+// scrubbed returns true if all groups have deleted the versions that a compaction at rev has freed.
+func (s *Scrubber) scrubbed(rev int64) bool {
+	return !slices.ContainsFunc(s.Replicas.All, func(r *replica.Replica) bool { return !r.Store.HasScrubbed(rev) })
+}
+
+// Wait waits until this member has deleted the versions that a compaction at rev has freed.
+func (s *Scrubber) Wait(ctx context.Context, rev int64) error {
+	for {
+		progressed := s.progressed.Wait()
+		if s.scrubbed(rev) {
+			return nil
+		}
+		s.Compactions.WakeScrubber()
+		select {
+		case <-progressed:
+		case <-s.StopCtx.Done():
+			return group.ErrStopped
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// pruneTimestamps deletes revision timestamps once they are older than the history's longest retention period.
+func (s *Scrubber) pruneTimestamps() error {
+	for _, r := range s.Replicas.All {
+		if err := r.Store.PruneTimestamps(s.TimesHorizon(), s.Clock.Now()); err != nil {
+			return fmt.Errorf("member: cannot delete old revision timestamps of raft group %q: %w", r.Name, err)
+		}
+	}
+	return nil
+}

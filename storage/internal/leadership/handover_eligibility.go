@@ -1,0 +1,133 @@
+package leadership
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/wire"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/peer"
+)
+
+// This file finds out how well another member would lead. A lagging member must not become the sequencer, because all
+// requests would have to wait until that member has caught up (docs/protocol.md, section 3). And an election is only
+// worth its cost if the new leader does better than the old one.
+
+// fitness is a member's answer to peerapi.MethodAppliedIndexes.
+type fitness struct {
+	// applied holds each group's applied index, ordered by group ID. It is nil if the member's release does not tell.
+	applied []uint64
+	// logLatency is the duration of the member's recent log writes. It is 0 if the member's release does not tell.
+	logLatency time.Duration
+}
+
+// encode returns varints: the indexes, and then the latency in nanoseconds. The encoding is part of the peer protocol.
+func (f fitness) encode() (b []byte) {
+	for _, index := range f.applied {
+		b = binary.AppendUvarint(b, index)
+	}
+	return binary.AppendUvarint(b, uint64(f.logLatency))
+}
+
+func decodeFitness(b []byte, groups int) (f fitness, ok bool) {
+	r := wire.NewReader(b)
+	for range groups {
+		f.applied = append(f.applied, r.Uint())
+	}
+	if r.Err() != nil {
+		return fitness{}, false
+	}
+	f.logLatency = time.Duration(r.Int()) // Older releases omit it.
+	return f, f.logLatency >= 0
+}
+
+// ServeAppliedIndexes returns this member's encoded [fitness], or nil if it is unfit to become the sequencer.
+func (ho *Handover) ServeAppliedIndexes() []byte {
+	if !ho.Replicas.HasAllReplicas() || ho.Replicas.IsRestoring() {
+		return nil
+	}
+	f := fitness{logLatency: ho.Logs.Writer.Latency()}
+	for _, r := range ho.Replicas.All {
+		f.applied = append(f.applied, r.AppliedIndex())
+	}
+	return f.encode()
+}
+
+// canBeSequencer reports whether another member is nearly caught up and is not stopping.
+func (ho *Handover) canBeSequencer(ctx context.Context, id uint64) bool {
+	_, ok := ho.askFitness(ctx, id)
+	return ok
+}
+
+// askFitness is like canBeSequencer, and also returns the member's answer.
+func (ho *Handover) askFitness(ctx context.Context, id uint64) (_ fitness, canBeSequencer bool) {
+	if ho.Network.IsLeaving(id) {
+		return fitness{}, false
+	}
+	for _, r := range ho.Replicas.All {
+		if r.Laggards.NeedsSnapshot(id, r.Status().Term) {
+			return fitness{}, false
+		}
+	}
+	// Limit the wait, because a member that is slow to reply would be a slow sequencer.
+	ctx, cancel := context.WithTimeout(ctx, ho.ElectionTimeout())
+	defer cancel()
+	reply, err := ho.Network.Peers.Call(ctx, id, peerapi.MethodAppliedIndexes, nil)
+	if err != nil {
+		// A member that runs an older release rejects this call. Assume that such a member can be the sequencer.
+		_, refused := errors.AsType[*peer.RemoteError](err)
+		return fitness{}, refused
+	}
+	f, ok := decodeFitness(reply, len(ho.Replicas.All))
+	for i, index := range f.applied {
+		ok = ok && index+group.MaxLeadLag >= ho.Replicas.All[i].AppliedIndex()
+	}
+	return f, ok
+}
+
+// betterVoter asks all other voters for their fitness. If at least n of them can be the sequencer and satisfy isBetter,
+// it returns one of these. Otherwise it returns 0.
+func (ho *Handover) betterVoter(ctx context.Context, n int, isBetter func(fitness) bool) uint64 {
+	if !ho.Network.CanElect() {
+		return 0
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	others := ho.Replicas.Core.Replicas().Without(ho.ID.MemberID).Voters
+	answers := make(chan uint64, len(others))
+	for _, id := range others {
+		go func() {
+			if f, ok := ho.askFitness(ctx, id); !ok || !isBetter(f) {
+				id = 0
+			}
+			answers <- id
+		}()
+	}
+	var better []uint64
+	for range others {
+		if id := <-answers; id != 0 {
+			better = append(better, id)
+		}
+		if len(better) >= n {
+			cancel()
+		}
+	}
+	if len(better) < n {
+		return 0
+	}
+	return slices.Min(better)
+}
+
+// isAhead reports whether the other member has applied more than this one in some group.
+func (ho *Handover) isAhead(f fitness) bool {
+	for i, index := range f.applied {
+		if index > ho.Replicas.All[i].AppliedIndex() {
+			return true
+		}
+	}
+	return f.applied == nil
+}

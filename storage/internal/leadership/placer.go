@@ -1,0 +1,264 @@
+package leadership
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/link"
+	"github.com/pebbledash/pebbledash/storage/internal/logstore"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// Placer moves the leadership of each group to the member that should lead it. The mutable fields belong to the
+// goroutine that runs [Placer.Loop].
+type Placer struct {
+	*node.Env
+	Replicas *replica.Set
+	Network  *link.Network
+	Seq      *link.Sequencer
+	Promises *link.Promises
+	Pauses   *PauseDetector
+	Handover *Handover
+	Logs     *logstore.Logs
+	// OnTick is called once per tick.
+	OnTick func()
+	// SpreadLeaders distributes the leadership of the groups over the members.
+	SpreadLeaders bool
+
+	// ticksSinceMove counts, for each group, the ticks since the last attempt to move its leadership.
+	ticksSinceMove []int
+	// leader holds each group's last known leader, or 0 once that leader is lost.
+	leader []uint64
+	// electedAt is the tick at which core's leader last changed.
+	electedAt uint64
+	// ledCore reports whether this member was the leader of the core group at the last call of placeLeaders.
+	ledCore bool
+	// waitTicks is how long this member has led core without being able to act as the sequencer.
+	waitTicks int
+	// givingWay is set while a goroutine looks for a better leader. That goroutine clears it.
+	givingWay atomic.Bool
+}
+
+// Loop moves the leadership of every group to core's leader, unless SpreadLeaders is set. It also runs the member's
+// periodic checks.
+func (p *Placer) Loop(ctx context.Context) {
+	ticker := p.Clock.NewTicker(p.TickInterval)
+	defer ticker.Stop()
+	p.ticksSinceMove, p.leader = make([]int, len(p.Replicas.All)), make([]uint64, len(p.Replicas.All))
+	for {
+		seqChanged := p.Seq.Changed.Wait()
+		select {
+		case <-ctx.Done():
+			return
+		case <-seqChanged:
+			p.placeLeaders()
+		case <-ticker.C():
+			p.Network.Ticks.Add(1)
+			for i := range p.ticksSinceMove {
+				p.ticksSinceMove[i]++
+			}
+			p.placeLeaders()
+			// Resend the sequencer's [revline.Promise], in case it was lost. Without the promise, the other members
+			// cannot advance their closed revision.
+			p.Promises.Send()
+			p.Pauses.tick()
+			p.OnTick()
+			p.checkDisk()
+			p.checkSequencer()
+		}
+	}
+}
+
+func (p *Placer) placeLeaders() {
+	leads := p.Replicas.Leads(p.Replicas.Core)
+	if leads && !p.ledCore {
+		// This member has just become the leader of the core group. Skip the usual delay between leadership transfers.
+		for i := range p.ticksSinceMove {
+			p.ticksSinceMove[i] = p.ElectionTicks
+		}
+	}
+	p.ledCore = leads
+	for i, r := range p.Replicas.All[1:] {
+		p.placeLeader(i+1, r, leads)
+	}
+	p.abortCallsToOldSequencer()
+}
+
+// placeLeader moves the leadership of one group if necessary.
+func (p *Placer) placeLeader(i int, r *replica.Replica, leadsCore bool) {
+	s := r.Status()
+	isLost := func(id uint64) bool { return p.Network.IsUnreachable(id) || !r.Replicas().Has(id) }
+	leaderless := s.Leader == 0 || isLost(s.Leader)
+	if !leaderless {
+		// The group has a leader, so end any backoff from an earlier campaign. During a backoff, ticksSinceMove is
+		// negative.
+		p.leader[i], p.ticksSinceMove[i] = s.Leader, max(p.ticksSinceMove[i], 0)
+	} else if last := p.leader[i]; last != 0 && isLost(last) {
+		// The leader is gone. Stop waiting for any leadership transfer that this member has requested.
+		p.leader[i], p.ticksSinceMove[i] = 0, p.ElectionTicks
+	}
+	if p.ticksSinceMove[i] < p.ElectionTicks/2 {
+		return
+	}
+	switch {
+	case s.Leader == p.ID.MemberID && p.SpreadLeaders:
+		to := p.PreferredLeader(r)
+		if to != p.ID.MemberID && !p.Network.IsUnreachable(to) && !p.Network.IsLeaving(to) {
+			p.ticksSinceMove[i] = 0
+			p.Run(func(ctx context.Context) { p.spread(ctx, r, to) })
+		}
+	case !leadsCore || s.Leader == p.ID.MemberID:
+	case leaderless:
+		// Start an election. Our log may be too old for us to win, so delay our next attempt. The delay lets other
+		// members campaign.
+		p.ticksSinceMove[i] = -2 * p.ElectionTicks
+		if !p.Promises.LagsIn(i) {
+			r.RequestLeadership(true)
+		}
+	case !p.SpreadLeaders:
+		p.ticksSinceMove[i] = 0
+		r.RequestLeadership(false)
+	}
+}
+
+// spread transfers a group to its preferred leader, unless that member lags, or a slow disk would prolong the election.
+func (p *Placer) spread(ctx context.Context, r *replica.Replica, to uint64) {
+	f, ok := p.Handover.askFitness(ctx, to)
+	if ok && max(f.logLatency, p.Logs.Writer.Latency()) < p.ElectionTimeout()/slowDiskFactor && to == p.PreferredLeader(r) {
+		r.TransferLeadership(to)
+	}
+}
+
+// PreferredLeader returns the member that should lead r's group. It is used only with SpreadLeaders, and never for
+// core.
+func (p *Placer) PreferredLeader(r *replica.Replica) uint64 {
+	voters := p.Replicas.Core.Replicas().Voters
+	if len(voters) == 0 {
+		return p.ID.MemberID
+	}
+	core := max(slices.Index(voters, p.Replicas.Core.Status().Leader), 0)
+	return voters[(core+int(r.GroupID-mvcc.CoreGroup))%len(voters)]
+}
+
+// slowDiskFactor is how many times as long as the other members' a log write must take to justify an election.
+const slowDiskFactor = 4
+
+// checkDisk transfers the leadership of this member's groups if a log write has been stalled for an election timeout,
+// and a quorum has much faster disks. The other members would not notice the stall, because raft's heartbeats do not
+// wait for the disk.
+func (p *Placer) checkDisk() {
+	stalled := p.Logs.Writer.CurrentWriteDuration()
+	p.Logs.ReportSlow(stalled)
+	if stalled >= p.ElectionTimeout() && slices.ContainsFunc(p.Replicas.All, p.Replicas.Leads) {
+		p.giveWay("a write to the raft log has stalled; transferring leadership", p.Replicas.All,
+			len(p.Replicas.Core.Replicas().Voters)/2+1, func(f fitness) bool { return f.logLatency <= stalled/slowDiskFactor })
+	}
+}
+
+// takeoverWrites is a generous count of the consecutive log writes with which a new sequencer takes over the groups.
+const takeoverWrites = 16
+
+// checkSequencer hands core's leadership to a member that is further ahead, if this member has led core for three
+// election timeouts without becoming a working sequencer. That can happen if one of its replicas is missing or far
+// behind. The time for the log writes does not count.
+func (p *Placer) checkSequencer() {
+	if !p.Replicas.Leads(p.Replicas.Core) || p.Seq.IsLocal.Load() && p.Replicas.HasAllReplicas() {
+		p.waitTicks = 0
+		return
+	}
+	if p.waitTicks++; p.waitTicks < 3*p.ElectionTicks+int(takeoverWrites*p.Logs.Writer.Latency()/p.TickInterval) {
+		return
+	}
+	p.waitTicks = 0
+	p.giveWay("this member leads the core group but is still not ready for writes; transferring leadership",
+		p.Replicas.All[:1], 1, func(f fitness) bool { return !p.Replicas.HasAllReplicas() || p.Handover.isAhead(f) })
+}
+
+// giveWay transfers the leadership of the groups if at least n other voters would do better. It does not block.
+func (p *Placer) giveWay(warning string, groups []*replica.Replica, n int, isBetter func(fitness) bool) {
+	if p.Network.Peers == nil || p.givingWay.Swap(true) {
+		return
+	}
+	p.Run(func(ctx context.Context) {
+		defer p.givingWay.Store(false)
+		to := p.Handover.betterVoter(ctx, n, isBetter)
+		if to == 0 {
+			return
+		}
+		for _, r := range groups {
+			if p.Replicas.Leads(r) {
+				p.Logger.Warn(warning, "group", r.Name, "to", identity.FormatID(to)) //nolint:sloglint // The callers pass constants.
+				r.TransferLeadership(to)
+			}
+		}
+		p.Sleep(ctx, p.ElectionTimeout()/2) // Another transfer would abort this one.
+	})
+}
+
+// OnLost is called when another member's process has terminated. If that member led the core group, the remaining
+// members campaign one after another, without waiting for the election timeout.
+func (p *Placer) OnLost(id uint64) {
+	wasLeader := p.Replicas.Core.Status().Leader == id
+	for _, rep := range p.Replicas.All {
+		rep.ReportMemberDown(id, false)
+	}
+	r := p.Replicas.Core.Replicas()
+	if !wasLeader || !slices.Contains(r.Voters, p.ID.MemberID) {
+		return
+	}
+	rank := 0
+	for _, v := range r.Voters {
+		if v < p.ID.MemberID && v != id && p.Network.IsConnected(v) {
+			rank++
+		}
+	}
+	p.Run(func(ctx context.Context) { p.campaign(ctx, id, rank) })
+}
+
+// campaign starts elections in core until core has a leader other than lostLeader.
+func (p *Placer) campaign(ctx context.Context, lostLeader uint64, rank int) {
+	// Give the other voters a moment to notice that the leader is lost. The voters then campaign one tick apart, in
+	// order of member ID. rank is this member's position in that order.
+	wait := p.TickInterval / 10
+	wait += time.Duration(rank) * p.TickInterval
+	term := p.Replicas.Core.Status().Term
+	for range p.ElectionTicks / 2 {
+		if p.Await(ctx, nil, wait) != nil {
+			return
+		}
+		switch s := p.Replicas.Core.Status(); {
+		case s.Leader != 0 && s.Leader != lostLeader:
+			return
+		case s.Term != term:
+			// An election is under way, so wait rather than disrupt it. An election takes about two ticks, because the
+			// candidate syncs its disk, and then the voters sync theirs.
+			term, wait = s.Term, time.Duration(2+rank)*p.TickInterval
+		default:
+			p.Replicas.Core.ReportMemberDown(lostLeader, true)
+			wait = p.TickInterval
+		}
+	}
+}
+
+// abortCallsToOldSequencer aborts the pending calls to a former sequencer that has gone silent. Idempotent calls are
+// retried at the new sequencer. Writes that were already sent fail.
+func (p *Placer) abortCallsToOldSequencer() {
+	leader, now := p.Replicas.Core.Status().Leader, p.Network.Ticks.Load()
+	if leader != p.leader[0] {
+		p.leader[0], p.electedAt = leader, now
+	}
+	for _, id := range p.Replicas.Core.Replicas().Voters {
+		// A former leader is probably dead if it went silent well before core elected the current leader. Later silence
+		// proves nothing: the former leader is now a follower, and followers send each other no raft messages.
+		wasOverdue := p.Network.SilentTicks(id)-int(now-p.electedAt) > p.ElectionTicks/2
+		if leader != 0 && leader != id && wasOverdue && p.Network.IsSilent(id) {
+			p.Network.Peers.Abandon(id, peerapi.IsForSequencer)
+		}
+	}
+}

@@ -1,0 +1,9 @@
+// Package leasing connects storage/lease to the cluster. storage/member passes core's changes to [Leases], whose
+// [Journal] keeps them for backups. A [Keeper] renews and expires leases.
+//
+// # Invariants
+//
+//  1. Only the sequencer renews and expires leases. Other members ask it.
+//
+// One goroutine at a time passes changes. The other methods may be called concurrently, but each loop runs only once.
+package leasing

@@ -1,0 +1,248 @@
+package leasing
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"slices"
+	"sync"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/link"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
+	"github.com/pebbledash/pebbledash/storage/lease"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+const (
+	// maxExpiryBatchLeases bounds the number of lease revocations in one batch. Other requests run between two batches.
+	maxExpiryBatchLeases = 512
+	// maxExpiryBatchKeys roughly bounds the number of keys that one batch deletes. For scale: kube-apiserver attaches
+	// up to 1,000 Event objects to one lease.
+	maxExpiryBatchKeys = 1000
+	// checkpointBatch is the maximum number of leases whose remaining TTLs are saved in one write.
+	checkpointBatch = 1000
+	// maxRenewBatch is the maximum number of leases that one call renews. It is part of the protocol between members.
+	maxRenewBatch = 4096
+)
+
+// Keeper renews and expires leases while this member is the sequencer.
+type Keeper struct {
+	*node.Env
+	Replicas *replica.Set
+	Seq      *link.Sequencer
+	Leases   *Leases
+	// ReadIndex waits until this member has applied all acknowledged writes.
+	ReadIndex func(context.Context) (int64, error)
+	// DoLocal runs a write on this member, which must be the sequencer.
+	DoLocal func(context.Context, evaluate.Op, evaluate.TableVersion) (evaluate.Result, error)
+}
+
+// LeaseInfo describes a lease.
+type LeaseInfo struct {
+	ID int64
+	// GrantedTTL is the full time to live, in seconds. TTL is the number of seconds that remain.
+	GrantedTTL, TTL int64
+	// Keys holds the attached keys in sorted order. It is set only if the keys were requested.
+	Keys [][]byte
+}
+
+// RenewBatch renews the first leases of ids, at least one, in one round trip. It returns their new TTLs in
+// seconds, with 0 for a lease that does not exist.
+func (lk *Keeper) RenewBatch(ctx context.Context, ids []int64) ([]int64, error) {
+	reply, err := lk.Seq.CallIdempotent(ctx, peerapi.MethodRenew, encodeVarints(ids[:min(len(ids), maxRenewBatch)]))
+	if errors.Is(err, lease.ErrNotFound) {
+		return []int64{0}, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return decodeVarints(reply, len(ids))
+}
+
+var errBadLease = errors.New("member: malformed lease message from another member")
+
+func encodeVarints(values []int64) (b []byte) {
+	for _, v := range values {
+		b = binary.AppendVarint(b, v)
+	}
+	return b
+}
+
+// decodeVarints decodes at least one value, and at most limit.
+func decodeVarints(b []byte, limit int) (values []int64, _ error) {
+	for len(b) > 0 || len(values) == 0 {
+		v, n := binary.Varint(b)
+		if n <= 0 || len(values) == limit {
+			return nil, errBadLease
+		}
+		values, b = append(values, v), b[n:]
+	}
+	return values, nil
+}
+
+// ServeRenew implements LeaseRenewBatch on the sequencer.
+func (lk *Keeper) ServeRenew(ctx context.Context, payload []byte) ([]byte, error) {
+	ids, err := decodeVarints(payload, maxRenewBatch)
+	if err != nil {
+		return nil, err
+	}
+	epoch := lk.Replicas.Line.Epoch()
+	ttls := make([]int64, len(ids))
+	var resets []lease.Remaining
+	for i, id := range ids {
+		ttl, reset, err := lk.Leases.Renew(ctx, id)
+		if err != nil && !errors.Is(err, lease.ErrNotFound) {
+			return nil, peerapi.ToNotSequencerError(err)
+		}
+		if ttls[i] = ttl; reset {
+			resets = append(resets, lease.Remaining{ID: id})
+		}
+	}
+	if len(resets) > 0 {
+		if _, err := lk.DoLocal(ctx, &evaluate.LeaseCheckpoint{Remaining: resets}, evaluate.TableVersion{}); err != nil {
+			return nil, err
+		}
+	}
+	// Confirm that we are still the sequencer. A newer one would not know of the renewals, and may have granted a lease
+	// that we have not found.
+	if len(resets) < len(ids) && (slices.Contains(ttls, 0) || !lk.Replicas.Core.IsSoleVoter()) {
+		if _, err := lk.Seq.LocalPoint(ctx, mvcc.OnlyCore); err != nil {
+			return nil, err
+		}
+	}
+	switch {
+	case lk.Replicas.Line.Epoch() != epoch:
+		return nil, group.ErrNotSequencer
+	case len(ids) == 1 && ttls[0] == 0:
+		return nil, lease.ErrNotFound // Older releases expect this error.
+	}
+	return encodeVarints(ttls), nil
+}
+
+// TimeToLive describes a lease, or returns lease.ErrNotFound.
+func (lk *Keeper) TimeToLive(ctx context.Context, id int64, keys bool) (LeaseInfo, error) {
+	reply, err := lk.Seq.CallIdempotent(ctx, peerapi.MethodTimeToLive, binary.AppendVarint(nil, id))
+	if err != nil {
+		return LeaseInfo{}, err
+	}
+	info := LeaseInfo{ID: id}
+	var n, k int
+	info.GrantedTTL, n = binary.Varint(reply)
+	info.TTL, k = binary.Varint(reply[max(n, 0):])
+	if n <= 0 || k <= 0 {
+		return LeaseInfo{}, errBadLease
+	}
+	if keys {
+		if _, err := lk.ReadIndex(ctx); err != nil {
+			return LeaseInfo{}, err
+		}
+		info.Keys, err = lk.claimLeaseKeys(ctx, id)
+	}
+	return info, err
+}
+
+// claimLeaseKeys is like LeaseKeys, but first claims the memory for the keys.
+func (lk *Keeper) claimLeaseKeys(ctx context.Context, id int64) ([][]byte, error) {
+	if !lk.Hold() {
+		return nil, group.ErrStopped
+	}
+	defer lk.Release()
+	const keyOverhead = 48
+	for limit := 512; ; limit *= 2 {
+		keys, err := lk.Replicas.Space.AttachedKeys(lk.UntilStop(ctx), id, limit)
+		if err != nil || len(keys) < limit {
+			return keys, err
+		}
+		bytes := 0
+		for _, key := range keys {
+			bytes += keyOverhead + len(key)
+		}
+		if err := evaluate.MemoryOf(ctx).Need(2 * bytes); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// ServeTimeToLive implements LeaseTimeToLive on the sequencer. It does not list the keys.
+func (lk *Keeper) ServeTimeToLive(ctx context.Context, payload []byte) ([]byte, error) {
+	id, n := binary.Varint(payload)
+	if n <= 0 {
+		return nil, errBadLease
+	}
+	if _, err := lk.Seq.LocalPoint(ctx, mvcc.OnlyCore); err != nil {
+		return nil, err
+	}
+	granted, remaining, err := lk.Leases.TimeToLive(id)
+	if err != nil {
+		return nil, peerapi.ToNotSequencerError(err)
+	}
+	return binary.AppendVarint(binary.AppendVarint(nil, granted), remaining), nil
+}
+
+// Expire revokes expired leases, and checkpoints the remaining time of long-lived leases.
+func (lk *Keeper) Expire(ctx context.Context) {
+	for lk.Leases.Wait(ctx) == nil {
+		lk.RevokeExpired(ctx, lk.expired)
+		if due := lk.Leases.DueCheckpoints(checkpointBatch); len(due) > 0 {
+			lk.Leases.CheckpointDone(due, lk.Checkpoint(ctx, due))
+		}
+	}
+}
+
+// Checkpoint saves each given lease's remaining time in the log.
+func (lk *Keeper) Checkpoint(ctx context.Context, due []lease.Remaining) error {
+	op := &evaluate.LeaseCheckpoint{Remaining: due}
+	// Check each lease again at evaluation. By then a client may have reused the ID, or renewed the lease in a new
+	// epoch.
+	_, err := lk.DoLocal(evaluate.OnlyIfDue(ctx, lk.Leases.IsCheckpointing), op, evaluate.TableVersion{})
+	return err
+}
+
+// expired returns the leases that are to be revoked next, the oldest first.
+func (lk *Keeper) expired(ctx context.Context) []int64 {
+	return revocationBatch(lk.Leases.Expired, func(id int64) int {
+		// An inexact count is acceptable: it only determines the size of the batch. The revocation itself finds all
+		// keys.
+		attached, _ := lk.Replicas.Space.AttachedKeys(ctx, id, maxExpiryBatchKeys)
+		return len(attached)
+	})
+}
+
+// revocationBatch collects expired leases until it has maxExpiryBatchLeases leases or maxExpiryBatchKeys keys.
+func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (ids []int64) {
+	for keys := 0; len(ids) < maxExpiryBatchLeases && keys < maxExpiryBatchKeys; {
+		next := expired(1)
+		if len(next) == 0 {
+			break
+		}
+		ids = append(ids, next...)
+		keys += keysOf(next[0])
+	}
+	return ids
+}
+
+// RevokeExpired revokes a batch of expired leases concurrently, so that the revocations share a log entry. Each
+// revocation gets its own revision.
+func (lk *Keeper) RevokeExpired(ctx context.Context, expired func(context.Context) []int64) {
+	// Check each lease again at evaluation. By then a client may have reused the ID, or a new epoch may have extended
+	// the lease.
+	ctx = evaluate.OnlyIfDue(ctx, lk.Leases.IsRevoking)
+	var wg sync.WaitGroup
+	for _, id := range expired(ctx) {
+		wg.Go(func() {
+			_, err := lk.DoLocal(ctx, &evaluate.LeaseRevoke{ID: id}, evaluate.TableVersion{})
+			if err == nil {
+				return
+			}
+			if !errors.Is(err, lease.ErrNotFound) {
+				lk.Logger.Warn("could not revoke an expired lease; retrying", "lease", id, "error", err)
+			}
+			lk.Leases.RevokeFailed(id)
+		})
+	}
+	wg.Wait()
+}

@@ -1,0 +1,77 @@
+package link
+
+import (
+	"sync/atomic"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
+	"github.com/pebbledash/pebbledash/storage/revline"
+)
+
+// Promises is the component that sends and receives the sequencer's announcements that a revision is closed
+// (docs/protocol.md, section 4). Each announcement contains log indexes, so the receiver also learns how far it lags
+// behind the sequencer.
+type Promises struct {
+	*node.Env
+	Replicas *replica.Set
+	Network  *Network
+
+	// newest is the most recent [revline.Promise] received from the sequencer, or nil if none has arrived.
+	newest atomic.Pointer[revline.Promise]
+}
+
+// Send sends the current promise to the other members.
+func (ps *Promises) Send() {
+	r := ps.Replicas.Core.Replicas()
+	if ps.Network.Peers == nil || r.Alone() {
+		return
+	}
+	p, ok := ps.Replicas.Line.Promise()
+	if !ok {
+		return
+	}
+	payload := p.Append(nil)
+	for _, ids := range [...][]uint64{r.Voters, r.Learners} {
+		for _, id := range ids {
+			if id != ps.ID.MemberID {
+				ps.Network.Peers.Notify(id, payload)
+			}
+		}
+	}
+}
+
+// Note makes p the newest promise, unless a promise from a later epoch has already arrived.
+func (ps *Promises) Note(p *revline.Promise) {
+	for {
+		old := ps.newest.Load()
+		if old != nil && old.Epoch > p.Epoch || ps.newest.CompareAndSwap(old, p) {
+			return
+		}
+	}
+}
+
+// Closed returns the closed revision that a sequencer has last announced, or 0.
+func (ps *Promises) Closed() int64 {
+	if p := ps.newest.Load(); p != nil {
+		return p.Closed
+	}
+	return 0
+}
+
+// IsBehind reports whether this member has a lot to catch up on, which makes it a poor choice for the next sequencer.
+func (ps *Promises) IsBehind() bool {
+	for i := range ps.Replicas.All {
+		if ps.LagsIn(i) {
+			return true
+		}
+	}
+	return ps.Replicas.IsRestoring()
+}
+
+// LagsIn reports whether the i-th replica is more than group.MaxLeadLag entries behind the index last announced by the
+// sequencer.
+func (ps *Promises) LagsIn(i int) bool {
+	p := ps.newest.Load()
+	return p != nil && ps.Replicas.All[i].AppliedIndex()+group.MaxLeadLag < p.Indexes[i]
+}

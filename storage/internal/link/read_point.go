@@ -1,0 +1,161 @@
+package link
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"sync"
+
+	"github.com/pebbledash/pebbledash/pkg/wire"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/revline"
+)
+
+// pointQueue batches linearizable reads. Reads that arrive during one call to the sequencer share the next call.
+type pointQueue struct {
+	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
+	waiting []*pointWait
+	asking  bool
+}
+
+type pointWait struct {
+	groups mvcc.GroupSet
+	done   chan pointAnswer
+}
+
+type pointAnswer struct {
+	point revline.Point
+	err   error
+}
+
+// Point asks the sequencer which revision and log indexes a linearizable read of the given groups must wait for.
+func (sl *Sequencer) Point(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
+	if sl.IsLocal.Load() {
+		return sl.LocalPoint(ctx, groups)
+	}
+	if sl.Network.Peers == nil {
+		return revline.Point{}, group.ErrNotSequencer
+	}
+	w := &pointWait{groups, make(chan pointAnswer, 1)}
+	p := &sl.points
+	p.mu.Lock()
+	p.waiting = append(p.waiting, w)
+	if !p.asking {
+		p.asking = true
+		go sl.askPoints()
+	}
+	p.mu.Unlock()
+	select {
+	case a := <-w.done:
+		return a.point, a.err
+	case <-ctx.Done():
+		return revline.Point{}, ctx.Err()
+	}
+}
+
+// askPoints asks the sequencer which revision the waiting reads must use. It sends one request per batch of reads,
+// until no read is waiting.
+func (sl *Sequencer) askPoints() {
+	p := &sl.points
+	for {
+		p.mu.Lock()
+		waiting := p.waiting
+		p.waiting = nil
+		p.asking = len(waiting) > 0
+		p.mu.Unlock()
+		if len(waiting) == 0 {
+			return
+		}
+		var groups mvcc.GroupSet
+		for _, w := range waiting {
+			groups |= w.groups
+		}
+		all, err := sl.remotePoint(groups)
+		for _, w := range waiting {
+			w.done <- pointAnswer{all, err}
+		}
+	}
+}
+
+// askMinCoreIndex is a flag in the request that a member sends to the sequencer before a linearizable read. It asks the
+// sequencer to add MinCoreIndex to the reply. The member must apply core's log up to that index before it reads.
+//
+// The encoding below is part of the protocol between members. All fields are uvarints. Older releases omit the fields
+// in brackets.
+//
+//	request:  groups (a bit set, with core at bit 0) [askMinCoreIndex]
+//	reply:    Revision Compacted Indexes... [MinCoreIndex]
+const askMinCoreIndex = 1
+
+// remotePoint asks a remote sequencer for the revision and log indexes that a linearizable read must wait for.
+func (sl *Sequencer) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
+	request := append(binary.AppendUvarint(nil, uint64(groups>>mvcc.CoreGroup)), askMinCoreIndex)
+	reply, err := sl.CallRemote(sl.StopCtx, peerapi.MethodPoint, request)
+	if err != nil {
+		return revline.Point{}, asRetryable(err)
+	}
+	return decodePoint(reply, len(sl.Replicas.All))
+}
+
+var errBadPoint = errors.New("member: another member sent a malformed request or response for a linearizable read")
+
+func decodePoint(data []byte, groups int) (revline.Point, error) {
+	r := wire.NewReader(data)
+	p := revline.Point{Revision: r.Int(), Compacted: r.Int(), Indexes: make([]uint64, groups)}
+	for i := range p.Indexes {
+		p.Indexes[i] = r.Uint()
+	}
+	p.MinCoreIndex = p.Indexes[0] // This default is for older releases, which omit the field.
+	if r.Len() > 0 {
+		p.MinCoreIndex = r.Uint()
+	}
+	if r.Finish() != nil || p.Revision == 0 {
+		return revline.Point{}, errBadPoint
+	}
+	return p, nil
+}
+
+// ServePoint answers another member's [Sequencer.Point].
+func (sl *Sequencer) ServePoint(ctx context.Context, payload []byte) ([]byte, error) {
+	groups, n := binary.Uvarint(payload)
+	if n <= 0 || groups>>len(sl.Replicas.All) != 0 {
+		return nil, errBadPoint
+	}
+	p, err := sl.LocalPoint(ctx, mvcc.GroupSet(groups)<<mvcc.CoreGroup)
+	if err != nil {
+		return nil, err
+	}
+	reply := binary.AppendUvarint(nil, uint64(p.Revision))
+	reply = binary.AppendUvarint(reply, uint64(p.Compacted))
+	for _, index := range p.Indexes {
+		reply = binary.AppendUvarint(reply, index)
+	}
+	if len(payload) > n && payload[n] == askMinCoreIndex {
+		// Make the read wait for the latest change to users and roles, so that the read is checked against current
+		// permissions.
+		reply = binary.AppendUvarint(reply, sl.RecordsIndex.Load())
+	}
+	return reply, nil
+}
+
+// LocalPoint returns the revision and log indexes that a linearizable read must wait for. It runs on the sequencer, and
+// confirms with a quorum that this member still has that role.
+func (sl *Sequencer) LocalPoint(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
+	done := make(chan pointAnswer, 1)
+	// Read the compacted revision now, so that it includes every compaction that was acknowledged before the call.
+	compacted := sl.Replicas.Space.Compacted()
+	sl.Local.ReadPoint(groups, func(p revline.Point, err error) {
+		p.Compacted = compacted
+		done <- pointAnswer{p, err}
+	})
+	select {
+	case a := <-done:
+		return a.point, a.err
+	case <-ctx.Done():
+		return revline.Point{}, ctx.Err()
+	case <-sl.StopCtx.Done():
+		return revline.Point{}, group.ErrStopped
+	}
+}

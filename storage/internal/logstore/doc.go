@@ -1,0 +1,8 @@
+// Package logstore opens the raft logs for storage/member, and moves those of older releases from Pebble to files.
+//
+// # Invariants
+//
+//  1. The old database is removed only after the files are durable.
+//
+// The methods of Logs must not be called concurrently.
+package logstore

@@ -1,0 +1,235 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/tracing"
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+)
+
+// Config has the settings that all parts of a member share.
+type Config struct {
+	Clock  clock.Clock
+	Logger *slog.Logger
+	// TickInterval is the duration of a raft tick.
+	TickInterval time.Duration
+	// ElectionTicks is the election timeout in ticks.
+	ElectionTicks int
+	// DirPath is the directory of the member's files.
+	DirPath string
+	// Traced is set if the contexts of requests may carry a tracing.Request.
+	Traced bool
+	// Fatal is called once, after a failure that stops the member. May be nil.
+	Fatal func(error)
+}
+
+// Env holds the identity and the lifetime of a member.
+type Env struct {
+	Config
+	// ID and origin are set once the data directory has been opened.
+	ID     identity.Identity
+	Origin identity.Origin
+	// Began is the time at which this process started the member.
+	Began time.Time
+
+	// StopCtx ends when the member stops or fails.
+	StopCtx context.Context
+	Stop    context.CancelFunc
+	// Workers counts the goroutines that must finish before the databases can be closed (see Env.Run and Env.Hold).
+	Workers sync.WaitGroup
+	// startMu keeps new workers from starting once WaitForWorkers has begun. Hold its read lock
+	// while checking StopCtx and adding a worker.
+	startMu sync.RWMutex
+	failure atomic.Pointer[error]
+	// Failed is a channel that is closed once an error is stored in Env.failure.
+	Failed chan struct{}
+}
+
+// New begins the lifetime of a member. By default it uses the real clock, and logs nothing.
+func New(cfg Config) *Env {
+	cfg.Clock = cmp.Or[clock.Clock](cfg.Clock, clock.Real{})
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	e := &Env{Config: cfg, Began: cfg.Clock.Now(), Failed: make(chan struct{})}
+	e.StopCtx, e.Stop = context.WithCancel(context.Background())
+	return e
+}
+
+// WaitForWorkers waits until no goroutine uses the databases.
+//
+// REQUIRES: Stop was called.
+func (e *Env) WaitForWorkers() {
+	e.startMu.Lock()
+	e.startMu.Unlock() //nolint:staticcheck // The lock only waits for workers that are being started.
+	e.Workers.Wait()
+}
+
+// Run starts a worker goroutine whose context is cancelled when the member stops.
+func (e *Env) Run(work func(context.Context)) {
+	if !e.Hold() {
+		return
+	}
+	go func() {
+		defer e.Release()
+		work(e.StopCtx)
+	}()
+}
+
+// Fail stops the member after an unrecoverable failure.
+func (e *Env) Fail(err error) {
+	damage := datadir.AsDamage(err, e.DirPath)
+	if damage != nil {
+		err = damage
+	}
+	if !e.failure.CompareAndSwap(nil, &err) {
+		return
+	}
+	close(e.Failed)
+	switch {
+	case damage != nil:
+		e.Logger.Error("stopping the member, because it cannot use its data", "error", damage.Cause)
+	case errors.Is(err, peerapi.ErrRemoved):
+		e.Logger.Warn("stopping because this member was removed from the cluster; its data directory can be deleted", "data_dir", e.DirPath)
+	default:
+		e.Logger.Error("stopping the member after a fatal error; acknowledged writes are safe", "error", err)
+	}
+	e.Stop()
+	if e.Fatal != nil {
+		e.Fatal(err)
+	}
+}
+
+// FailIfDamaged stops the member if err means that one of its files is damaged. It returns err.
+func (e *Env) FailIfDamaged(err error) error {
+	if engine.IsDamage(err) {
+		e.Fail(err)
+	}
+	return err
+}
+
+// Err returns the failure that has stopped the member, or nil.
+func (e *Env) Err() error {
+	if err := e.failure.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// Hold keeps the databases open until Release is called. It returns false if the member has stopped. Pebble panics
+// after Close, so a goroutine must call Hold before it reads, unless Env.Run started that goroutine.
+func (e *Env) Hold() bool {
+	e.startMu.RLock()
+	defer e.startMu.RUnlock()
+	if e.StopCtx.Err() != nil {
+		return false
+	}
+	e.Workers.Add(1)
+	return true
+}
+
+// Release undoes [Env.Hold], so that the databases can be closed. Call it once after each successful call of Hold.
+func (e *Env) Release() { e.Workers.Done() }
+
+// WithDatabases calls fn and keeps the databases open until fn returns. fn's context ends when the member stops.
+func (e *Env) WithDatabases(ctx context.Context, fn func(context.Context) error) error {
+	if !e.Hold() {
+		return group.ErrStopped
+	}
+	defer e.Release()
+	return fn(e.UntilStop(ctx))
+}
+
+// untilStop is a context for long reads that check ctx.Err periodically. Its Err method returns group.ErrStopped once
+// the member has stopped.
+type untilStop struct {
+	context.Context //nolint:containedctx // The type is itself a context.
+	stop            context.Context
+}
+
+// Err implements context.Context.
+func (c untilStop) Err() error {
+	if c.stop.Err() != nil {
+		return group.ErrStopped
+	}
+	return c.Context.Err()
+}
+
+// UntilStop returns a context whose Err method also reports that the member has stopped.
+func (e *Env) UntilStop(ctx context.Context) context.Context { return untilStop{ctx, e.StopCtx} }
+
+// WithRequestTimeout applies the request timeout to ctx, unless the request is exempt from it (see HasProgressTimeout).
+func (e *Env) WithRequestTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	if HasProgressTimeout(ctx) {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeoutCause(ctx, e.RequestTimeout(), group.ErrTimeout)
+}
+
+// ElectionTimeout returns how long a follower waits for its leader.
+func (e *Env) ElectionTimeout() time.Duration { return time.Duration(e.ElectionTicks) * e.TickInterval }
+
+// RequestTimeout returns etcd's request timeout: five seconds, plus two election timeouts to survive a leader change.
+func (e *Env) RequestTimeout() time.Duration { return 5*time.Second + 2*e.ElectionTimeout() }
+
+// Cause returns group.ErrStopped if the member has stopped, and otherwise the reason why ctx has ended.
+func (e *Env) Cause(ctx context.Context) error {
+	if e.StopCtx.Err() != nil {
+		return group.ErrStopped
+	}
+	return context.Cause(ctx)
+}
+
+// Await waits until the channel is closed or the timeout has passed. It returns an error if ctx ends first.
+func (e *Env) Await(ctx context.Context, changed <-chan struct{}, timeout time.Duration) error {
+	return e.AwaitEither(ctx, changed, nil, timeout)
+}
+
+// AwaitEither is like Await, but returns when either channel is closed.
+func (e *Env) AwaitEither(ctx context.Context, a, b <-chan struct{}, timeout time.Duration) error {
+	timer := e.Clock.NewTimer(timeout)
+	defer timer.Stop()
+	select {
+	case <-a:
+	case <-b:
+	case <-timer.C():
+	case <-ctx.Done():
+		return e.Cause(ctx)
+	}
+	return nil
+}
+
+// Sleep returns after d, or when ctx ends.
+func (e *Env) Sleep(ctx context.Context, d time.Duration) { _ = e.Await(ctx, nil, d) }
+
+// Now returns the current time. It follows the monotonic clock, so it does not jump when the system time is set.
+func (e *Env) Now() time.Time { return e.Began.Add(e.Clock.Since(e.Began)) }
+
+// Trace returns the request trace that ctx carries, or nil if the request is not traced.
+func (e *Env) Trace(ctx context.Context) *tracing.Request {
+	if !e.Traced {
+		return nil
+	}
+	return tracing.From(ctx)
+}
+
+// progressTimeoutKey marks the context of a request that may delete many keys. Such a request times out only if the
+// sequencer stops making progress. A fixed timeout could report a failure for a delete that later succeeds.
+type progressTimeoutKey struct{}
+
+// HasProgressTimeout reports whether the request's timeout is extended while the sequencer makes progress.
+func HasProgressTimeout(ctx context.Context) bool { return ctx.Value(progressTimeoutKey{}) != nil }
+
+// MarkProgressTimeout exempts a request from the fixed timeout. The caller must end the context if there is no progress.
+func MarkProgressTimeout(ctx context.Context) context.Context {
+	return context.WithValue(ctx, progressTimeoutKey{}, true)
+}

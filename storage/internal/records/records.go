@@ -1,0 +1,184 @@
+package records
+
+import (
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/link"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/notify"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
+)
+
+// Cache holds tables of records (see storage/mvcc/records.go). It reads them from this member's replica of core.
+type Cache struct {
+	*node.Env
+	Replicas *replica.Set
+	Seq      *link.Sequencer
+
+	mu sync.Mutex // held while reading a table from core's store or replacing rs.tables
+	// tables has an entry for each table that was ever read. An invalidated entry is nil. The map is copied on write,
+	// so lookups take no lock.
+	tables atomic.Pointer[map[string]*table]
+	// Changed is notified after any of the tables has changed.
+	Changed notify.Notifier
+}
+
+type table struct {
+	version int64
+	rows    map[string][]byte
+}
+
+func (rs *Cache) all() map[string]*table {
+	if all := rs.tables.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
+// Invalidate drops the given tables from the cache, and returns their names. A nil argument means all tables.
+func (rs *Cache) Invalidate(tables []string) []string {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	now := map[string]*table{}
+	maps.Copy(now, rs.all())
+	if tables == nil {
+		tables = slices.Collect(maps.Keys(now))
+	}
+	for _, t := range tables {
+		if now[t] != nil {
+			now[t] = nil
+		}
+	}
+	rs.tables.Store(&now)
+	return tables
+}
+
+// Get returns the version and the rows of this member's copy of a table. The version is the number of changes to
+// the table. The caller must not modify the rows. Get fails only if the disk has failed or the member has stopped.
+func (rs *Cache) Get(name string) (version int64, rows map[string][]byte, err error) {
+	if t := rs.all()[name]; t != nil {
+		return t.version, t.rows, nil
+	}
+	if !rs.Hold() {
+		return 0, nil, group.ErrStopped
+	}
+	defer rs.Release()
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	if t := rs.all()[name]; t != nil {
+		return t.version, t.rows, nil // Another caller has just read the table.
+	}
+	return rs.readLocked(name)
+}
+
+// Read loads a table from the core group's store into the cache.
+//
+// REQUIRES: the databases stay open during the call (see node.Env.Hold).
+func (rs *Cache) Read(name string) (version int64, rows map[string][]byte, err error) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	return rs.readLocked(name)
+}
+
+func (rs *Cache) readLocked(name string) (version int64, rows map[string][]byte, err error) {
+	// A concurrent write cannot leave stale rows in the cache. Every write is followed by a call to Invalidate,
+	// which waits for us to release rs.mu and then drops the rows that we cached.
+	t := new(table)
+	if t.version, t.rows, err = rs.Replicas.Core.Store.Records(name); err != nil {
+		return 0, nil, err
+	}
+	now := map[string]*table{}
+	maps.Copy(now, rs.all())
+	now[name] = t
+	rs.tables.Store(&now)
+	return t.version, t.rows, nil
+}
+
+// GetLatest is like Records, but includes every change acknowledged before the call.
+func (rs *Cache) GetLatest(ctx context.Context, name string) (version int64, rows map[string][]byte, err error) {
+	reply, err := rs.Seq.CallIdempotent(ctx, peerapi.MethodRecords, []byte(name))
+	if err != nil {
+		return 0, nil, err
+	}
+	minVersion, n := binary.Uvarint(reply)
+	if n <= 0 {
+		return 0, nil, errors.New("member: malformed reply from the leader: cannot decode a table version")
+	}
+	if err := rs.Wait(ctx, name, int64(minVersion)); err != nil {
+		return 0, nil, err
+	}
+	return rs.Get(name)
+}
+
+// ServeVersion runs on the sequencer, and returns a table's current version.
+func (rs *Cache) ServeVersion(ctx context.Context, payload []byte) ([]byte, error) {
+	if _, err := rs.Seq.LocalPoint(ctx, 0); err != nil {
+		return nil, err
+	}
+	version, _, err := rs.Get(string(payload))
+	return binary.AppendUvarint(nil, uint64(version)), err
+}
+
+// Wait blocks until this member has applied the given version of a table, or a later version.
+func (rs *Cache) Wait(ctx context.Context, name string, minVersion int64) error {
+	ctx, cancel := rs.WithRequestTimeout(ctx)
+	defer cancel()
+	for {
+		changed := rs.Changed.Wait()
+		version, _, err := rs.Get(name)
+		if err != nil || version >= minVersion {
+			return err
+		}
+		select {
+		case <-changed:
+		case <-rs.StopCtx.Done():
+			return rs.Cause(ctx)
+		case <-ctx.Done():
+			return rs.Cause(ctx)
+		}
+	}
+}
+
+// MirrorTable names the table that describes a migration from another cluster. The row MirrorOn exists while the
+// migration runs. During that time, client writes are refused and no lease expires.
+const (
+	MirrorTable = "mirror"
+	MirrorOn    = "on"
+)
+
+// MirrorBase returns the revision at which the history of a migrated cluster starts, or 0 if there was no migration.
+// Versions of keys before that revision may be missing, because the source cluster had compacted them.
+func (rs *Cache) MirrorBase() (base int64, err error) {
+	_, rows, err := rs.Read(MirrorTable)
+	for _, row := range rows {
+		var migration struct{ Base, GapEnd int64 }
+		if err := json.Unmarshal(row, &migration); err != nil {
+			return 0, fmt.Errorf("member: cannot decode the record of a migration: %w", err)
+		}
+		base = max(base, migration.Base, migration.GapEnd)
+	}
+	return base, err
+}
+
+// CheckVersion returns evaluate.ErrRecordsChanged if this member's copy of v.Table is newer than v.Version.
+func (rs *Cache) CheckVersion(v evaluate.TableVersion) error {
+	if v.Table == "" {
+		return nil
+	}
+	version, _, err := rs.Get(v.Table)
+	if err == nil && version > v.Version {
+		err = evaluate.ErrRecordsChanged
+	}
+	return err
+}

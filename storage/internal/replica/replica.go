@@ -1,0 +1,56 @@
+package replica
+
+import (
+	"context"
+	"encoding/binary"
+	"sync/atomic"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// Replica is this member's replica of one group, with its log and its state.
+type Replica struct {
+	*group.Group
+	GroupID mvcc.GroupID
+	Name    string
+	Log     *group.Log
+	Store   *mvcc.Store
+	// Laggards tracks the followers that are catching up from a snapshot, so that the leader keeps the log entries that
+	// they will need next.
+	Laggards Laggards
+	// IncomingSnapshots is the number of snapshots being received.
+	IncomingSnapshots atomic.Int64
+	// ReceivedBytes counts the bytes of all incoming snapshots.
+	ReceivedBytes atomic.Int64
+	// LastAckedIndex is the log index in this replica's last response to a raft append.
+	LastAckedIndex atomic.Uint64
+	// ShownRevision is at least the revision of the group's newest change that a read has seen above the closed revision.
+	ShownRevision atomic.Int64
+	// Completed is the ID of the last multi-group change that this group applied before the current epoch.
+	Completed atomic.Uint64
+}
+
+// AskProgress returns the replication progress of the other replicas. It is empty unless this replica is the leader.
+func (r *Replica) AskProgress(ctx context.Context) (map[uint64]group.Progress, error) {
+	got := make(chan map[uint64]group.Progress, 1)
+	if err := r.Progress(func(all map[uint64]group.Progress) { got <- all }); err != nil {
+		return nil, err
+	}
+	select {
+	case all := <-got:
+		return all, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// EncodedSnapshotSize encodes a low estimate of the size of r's snapshot, so that the receiver can check its free disk
+// space. The estimate is sent in the snapshot's Data field, which raft ignores.
+func (r *Replica) EncodedSnapshotSize() []byte {
+	onDisk, err := r.Store.DiskUsage()
+	if err != nil {
+		return nil // If the size is missing, the receiver skips its disk space check.
+	}
+	return binary.BigEndian.AppendUint64(nil, min(onDisk, uint64(max(r.Store.Bytes(), 0))))
+}

@@ -1,0 +1,123 @@
+package replica
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/keyspace"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/revline"
+)
+
+// Set holds this member's replicas. Its fields do not change once the member is open.
+type Set struct {
+	*node.Env
+	// All is sorted by group ID, so core comes first.
+	All  []*Replica
+	Core *Replica
+	// Groups is the set of the replicas' group IDs.
+	Groups mvcc.GroupSet
+	Space  *keyspace.Space
+	Line   *revline.Line
+}
+
+// Stores returns the groups' states, starting with core's.
+func (rs *Set) Stores() []*mvcc.Store {
+	stores := make([]*mvcc.Store, len(rs.All))
+	for i, r := range rs.All {
+		stores[i] = r.Store
+	}
+	return stores
+}
+
+// MaxCompacted returns the revision below which versions may be missing on this member.
+func (rs *Set) MaxCompacted() int64 {
+	// Check both the key space and its stores, because they can disagree while a raft snapshot is being installed.
+	compacted := rs.Space.Compacted()
+	for _, s := range rs.Stores() {
+		compacted = max(compacted, s.Compacted())
+	}
+	return compacted
+}
+
+// NoBulkDeleteAfter returns true if no group has applied a bulk delete after revision rev.
+func (rs *Set) NoBulkDeleteAfter(rev int64) bool {
+	return !slices.ContainsFunc(rs.Stores(), func(s *mvcc.Store) bool { return s.LastBulk() > rev })
+}
+
+// Bytes returns the uncompressed size of all versions that no compaction has freed.
+func (rs *Set) Bytes() (n int64) {
+	for _, r := range rs.All {
+		n += r.Store.Bytes()
+	}
+	return n
+}
+
+// Leads reports whether this member leads r's group.
+func (rs *Set) Leads(r *Replica) bool { return r.Status().Leader == rs.ID.MemberID }
+
+// HasAllReplicas reports whether this member is a voter or a learner in every group.
+func (rs *Set) HasAllReplicas() bool {
+	return !slices.ContainsFunc(rs.All, func(r *Replica) bool { return !r.Replicas().Has(rs.ID.MemberID) })
+}
+
+// IsRestoring reports whether a snapshot is being received or applied.
+func (rs *Set) IsRestoring() bool {
+	return slices.ContainsFunc(rs.All, func(r *Replica) bool { return r.IncomingSnapshots.Load() > 0 || r.Restoring() > 0 })
+}
+
+// Sum returns a function that adds up value(r) for all replicas r.
+func (rs *Set) Sum(value func(*Replica) int64) func() float64 {
+	return func() float64 {
+		var n int64
+		for _, r := range rs.All {
+			n += value(r)
+		}
+		return float64(n)
+	}
+}
+
+// WorkCounter returns a counter that grows while this member works on large requests.
+func (rs *Set) WorkCounter() (n int64) {
+	for _, r := range rs.All {
+		n += r.Store.WorkDone() + r.WorkDone()
+	}
+	return n
+}
+
+// ServeWorkCounter tells a peer how much work this member has done, so that the peer can detect a stall.
+func (rs *Set) ServeWorkCounter() []byte {
+	return binary.BigEndian.AppendUint64(nil, uint64(rs.WorkCounter()))
+}
+
+// LogMismatch logs and swallows mvcc.ErrBulkDiffers, which means that this member's keys differ from the sequencer's.
+// It returns any other error unchanged.
+func (rs *Set) LogMismatch(r *Replica, err error) error {
+	if !errors.Is(err, mvcc.ErrBulkDiffers) {
+		return err
+	}
+	rs.Logger.Error("a bulk delete removed an unexpected set of keys, so this member's data might differ from "+
+		"that of other members; compare their hashes (etcdctl endpoint hashkv --cluster)",
+		"group", r.Name, "error", err)
+	return nil
+}
+
+// FinishDeletes writes the outstanding tombstones of every bulk delete at or below revision rev, in all groups.
+func (rs *Set) FinishDeletes(ctx context.Context, rev int64) error {
+	for _, r := range rs.All {
+		for {
+			err := r.Store.FinishDeletes(ctx, rev)
+			if err == nil {
+				break
+			}
+			if err = rs.LogMismatch(r, err); err != nil {
+				return fmt.Errorf("member: cannot write the tombstones of a bulk delete in group %q: %w", r.Name, err)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,75 @@
+package retention
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/auditlog"
+	"github.com/pebbledash/pebbledash/storage/history"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+const (
+	// auditName is the name of the audit log's directory. It is inside the history's directory, so the two are
+	// deleted together.
+	auditName = "audit"
+	// auditOutboxRetention is how long a member can be down and still fetch the audit events that it has missed.
+	auditOutboxRetention = time.Hour
+	// auditShare limits the audit log to a quarter of the history's size limit.
+	auditShare = 4
+)
+
+var errNoAuditLog = errors.New("member: this member keeps no audit log")
+
+// OpenAuditLog opens the audit log, and shares it with the other members. Call OpenAuditLog at most once. The caller
+// must close the log before closing the member.
+func (kh *History) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) {
+	h := kh.usableStore()
+	if h == nil {
+		return nil, errors.New("member: cannot open this member's audit log, because the history is disabled or has failed")
+	}
+	log, err := auditlog.Open(auditlog.Config{
+		Dir: kh.AuditDir(), FS: kh.Dir.FS(), Planes: cmp.Or(kh.Planes, route.NewPlanes(kh.Retention.Prefix)),
+		Horizon: h.Horizon, OutboxRetention: min(auditOutboxRetention, h.ShortestRetention()), MaxBytes: h.MaxBytes() / auditShare,
+		Peers: func() (ids []uint64) {
+			for _, other := range kh.Members() {
+				if other.ID != kh.ID.MemberID && kh.Network.IsConnected(other.ID) {
+					ids = append(ids, other.ID)
+				}
+			}
+			return ids
+		},
+		Fetch: func(ctx context.Context, id uint64, cursor []byte) ([]byte, error) {
+			return kh.Network.Peers.Call(ctx, id, peerapi.MethodAudit, cursor)
+		},
+		Metrics: metrics, Clock: kh.Clock, Logger: kh.Logger,
+	})
+	if err == nil {
+		kh.auditLog.Store(log)
+	}
+	return log, err
+}
+
+// RemoveAuditLog deletes any audit log left by an earlier run. The log's events would otherwise stay forever, because
+// they expire only while the log is open.
+//
+// REQUIRES: OpenAuditLog has not been called.
+func (kh *History) RemoveAuditLog() error {
+	damaged := kh.Dir.FS().PathJoin(kh.Dir.HistoryDir()+history.DamagedSuffix, auditName)
+	return errors.Join(kh.Dir.FS().RemoveAll(kh.AuditDir()), kh.Dir.FS().RemoveAll(damaged))
+}
+
+// AuditDir returns the audit log's directory.
+func (kh *History) AuditDir() string { return kh.Dir.FS().PathJoin(kh.Dir.HistoryDir(), auditName) }
+
+// ServeAudit returns this member's audit events after cursor, for another member to copy.
+func (kh *History) ServeAudit(cursor []byte) ([]byte, error) {
+	log := kh.auditLog.Load()
+	if log == nil {
+		return nil, errNoAuditLog
+	}
+	return log.Outbox(cursor)
+}

@@ -1,0 +1,22 @@
+package retention
+
+import (
+	"context"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// DiscoverPlanes adds the control planes in the state to Planes. The caller must keep the databases open.
+func (kh *History) DiscoverPlanes(ctx context.Context) error {
+	if kh.Planes == nil {
+		return nil
+	}
+	// Search core, which has keys of every real control plane. Other groups may hold millions of keys.
+	return kh.Planes.Discover(func(span mvcc.Span) ([]byte, error) {
+		store := kh.Replicas.Core.Store
+		if span.Single() {
+			store = kh.Replicas.Space.Store(kh.Replicas.Space.Of(span.Key))
+		}
+		return store.FirstKey(ctx, span)
+	})
+}

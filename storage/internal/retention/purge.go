@@ -1,0 +1,190 @@
+package retention
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/peer"
+)
+
+// purgesTable has a row for each purge, for members that are down, or that return with an old copy of their history.
+// A row's key is the purge's number in decimal, and its value is a [purge] as JSON. The number is the version of the
+// table that added the row.
+// This is part of the file format, and should not be changed.
+const purgesTable = "purges"
+
+// maxPurges limits the rows of purgesTable. The oldest row makes room, if all members have finished its purge.
+const maxPurges = 256
+
+// ErrTooManyPurges means that a purge was refused, because too many earlier ones are unfinished.
+var ErrTooManyPurges = errors.New("pebbledash: too many purges are unfinished; start, upgrade or remove the members that have not finished them")
+
+// A purge erases the values of some keys' old versions, up to a revision.
+type purge struct {
+	number   int64
+	Revision int64       `json:"revision"`
+	Spans    []mvcc.Span `json:"spans"`
+}
+
+func (p *purge) covers(key []byte, rev int64) bool {
+	return rev <= p.Revision && slices.ContainsFunc(p.Spans, func(s mvcc.Span) bool { return s.Contains(key) })
+}
+
+// purgeList holds purges, the oldest first.
+type purgeList []purge
+
+func decodePurges(rows map[string][]byte) (all purgeList, err error) {
+	for key, row := range rows {
+		var one purge
+		one.number, err = strconv.ParseInt(key, 10, 64)
+		if err := errors.Join(err, json.Unmarshal(row, &one)); err != nil {
+			return nil, fmt.Errorf("the record of purge %q is malformed: %w", key, err)
+		}
+		all = append(all, one)
+	}
+	slices.SortFunc(all, func(a, b purge) int { return cmp.Compare(a.number, b.number) })
+	return all, nil
+}
+
+// after returns the purges that follow the given number. If the row of one is gone, it may have named any key, so the
+// next purge covers all keys.
+func (all purgeList) after(number int64) (later purgeList) {
+	for _, one := range all {
+		if one.number > number+1 {
+			one.Spans = []mvcc.Span{mvcc.SpanOf([]byte{0}, []byte{0})}
+		}
+		if one.number > number {
+			later, number = append(later, one), one.number
+		}
+	}
+	return later
+}
+
+func (all purgeList) covers(key []byte, rev int64) bool {
+	return slices.ContainsFunc(all, func(one purge) bool { return one.covers(key, rev) })
+}
+
+// pendingPurges returns the purges whose values may still be in the history store.
+func (kh *History) pendingPurges() (purgeList, error) {
+	erased := kh.erasedPurge.Load()
+	version, rows, err := kh.Records.Get(purgesTable)
+	if err != nil || version <= erased {
+		return nil, err
+	}
+	all, err := decodePurges(rows)
+	return all.after(erased), err
+}
+
+// PurgedAt returns, for each span, the revision of the last recorded purge that named exactly this span, or 0.
+func (p *Purger) PurgedAt(ctx context.Context, spans []mvcc.Span) ([]int64, error) {
+	_, rows, err := p.Records.GetLatest(ctx, purgesTable)
+	if err != nil {
+		return nil, err
+	}
+	all, err := decodePurges(rows)
+	bySpan := map[[2]string]int64{}
+	for _, one := range all {
+		for _, s := range one.Spans {
+			bySpan[[2]string{string(s.Key), string(s.End)}] = one.Revision
+		}
+	}
+	revisions := make([]int64, len(spans))
+	for i, s := range spans {
+		revisions[i] = bySpan[[2]string{string(s.Key), string(s.End)}]
+	}
+	return revisions, err
+}
+
+// PurgeProgress tells how far a member has come with the purges. Its JSON is part of the protocol between members.
+type PurgeProgress struct {
+	// Name is the member's name, or else its ID.
+	Name string `json:"-"`
+	// Finished is the number up to which the member has finished all purges.
+	Finished int64 `json:"finished"`
+	// Problem is the reason why the member does not advance, or "".
+	Problem string `json:"problem,omitempty"`
+}
+
+// Purge compacts the store at its current revision, and tells every member to erase the old values of the given keys
+// from its files. It does not wait for them; see [Purger.PurgeProgress]. For the last argument, see [member.Member.Do].
+func (p *Purger) Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.TableVersion) (number, revision int64, err error) {
+	finished := int64(math.MaxInt64)
+	for _, one := range p.PurgeProgress(ctx) {
+		finished = min(finished, one.Finished)
+	}
+	if revision, err = p.ReadIndex(ctx); err != nil {
+		return 0, 0, err
+	}
+	if _, err := p.Do(ctx, &evaluate.Compact{Revision: revision}, checked); err != nil && !errors.Is(err, mvcc.ErrCompacted) {
+		return 0, 0, err
+	}
+	row, err := json.Marshal(purge{Revision: revision, Spans: spans})
+	if err != nil {
+		return 0, 0, err
+	}
+	for {
+		version, rows, err := p.Records.GetLatest(ctx, purgesTable)
+		if err != nil {
+			return 0, 0, err
+		}
+		var writes []mvcc.RecordWrite
+		for key := range rows {
+			if n, err := strconv.ParseInt(key, 10, 64); err == nil && n <= min(finished, version+1-maxPurges) {
+				writes = append(writes, mvcc.RecordWrite{Key: key})
+			}
+		}
+		if len(rows)-len(writes) >= maxPurges {
+			return 0, 0, ErrTooManyPurges
+		}
+		writes = append(writes, mvcc.RecordWrite{Key: strconv.FormatInt(version+1, 10), Value: row})
+		if number, err = p.WriteRecords(ctx, purgesTable, version, writes); !errors.Is(err, evaluate.ErrRecordsChanged) {
+			return number, revision, err
+		}
+	}
+}
+
+// PurgeProgress asks all members how far they have come with the purges.
+func (p *Purger) PurgeProgress(ctx context.Context) []PurgeProgress {
+	ctx, cancel := p.WithRequestTimeout(ctx)
+	defer cancel()
+	members := p.Members()
+	all := make([]PurgeProgress, len(members))
+	var wg sync.WaitGroup
+	for i, info := range members {
+		wg.Go(func() {
+			all[i] = p.askPurgeProgress(ctx, info.ID)
+			all[i].Name = cmp.Or(info.Name, identity.FormatID(info.ID))
+		})
+	}
+	wg.Wait()
+	return all
+}
+
+func (p *Purger) askPurgeProgress(ctx context.Context, id uint64) (progress PurgeProgress) {
+	if id == p.ID.MemberID {
+		return p.progress()
+	}
+	absent := PurgeProgress{Problem: "it cannot be reached; it erases the values when it returns"}
+	if p.Network.Peers == nil || !p.Network.IsConnected(id) {
+		return absent
+	}
+	reply, err := p.Network.Peers.Call(ctx, id, peerapi.MethodPurgeProgress, nil)
+	if _, refused := errors.AsType[*peer.RemoteError](err); refused {
+		return PurgeProgress{Problem: "it runs an older release; it erases the values when it is upgraded"}
+	}
+	if err != nil || json.Unmarshal(reply, &progress) != nil {
+		return absent
+	}
+	return progress
+}

@@ -1,0 +1,297 @@
+package retention
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/history"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/link"
+	"github.com/pebbledash/pebbledash/storage/internal/logstore"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/records"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
+	"github.com/pebbledash/pebbledash/storage/internal/statedb"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
+)
+
+const (
+	// A failed purge is tried again after minPurgeRetryDelay. The delay doubles up to maxPurgeRetryDelay.
+	minPurgeRetryDelay = time.Minute
+	maxPurgeRetryDelay = time.Hour
+	// maxDefragmentWait is how long Defragment waits for the rewrite of the state. etcdctl gives up after 5 seconds.
+	maxDefragmentWait = 2 * time.Second
+)
+
+// A Purger erases old values from this member's files. Each of its steps can be repeated after a crash.
+type Purger struct {
+	*node.Env
+	Replicas *replica.Set
+	Records  *records.Cache
+	History  *History
+	State    *statedb.State
+	Logs     *logstore.Logs
+	Network  *link.Network
+	// Dir is set before the first use.
+	Dir *datadir.Dir
+	// Members returns the cluster's members.
+	Members func() []identity.Info
+	// ReadIndex waits until this member has applied all acknowledged writes.
+	ReadIndex func(context.Context) (int64, error)
+	// WriteRecords changes a table, provided that it has the given version.
+	WriteRecords func(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (int64, error)
+	// Do runs a write.
+	Do func(context.Context, evaluate.Op, evaluate.TableVersion) (evaluate.Result, error)
+	// AwaitScrub waits until the state lacks the versions that a compaction at rev has freed.
+	AwaitScrub func(ctx context.Context, rev int64) error
+
+	finished atomic.Int64
+	// historyErased, stateErased and logsErased are the purges up to which each step has succeeded. A retry skips such a
+	// step, because it is costly. Only the loop uses them.
+	historyErased, stateErased, logsErased int64
+	// failure is the last attempt's failure, or nil while an attempt runs.
+	failure atomic.Pointer[purgeFailure]
+
+	// rewriteMu is held while the state is rewritten, and guards rewrittenRev. It is taken before any other lock.
+	rewriteMu sync.Mutex
+	// rewrittenRev is the compacted revision at the last rewrite for Defragment.
+	rewrittenRev int64
+}
+
+type purgeFailure struct {
+	number int64
+	err    error
+}
+
+func (p *Purger) progress() PurgeProgress {
+	progress := PurgeProgress{Finished: p.finished.Load()}
+	// A newer purge gets an attempt of its own.
+	version, _, _ := p.Records.Get(purgesTable)
+	if f := p.failure.Load(); f != nil && f.number >= version {
+		progress.Problem = f.err.Error()
+	}
+	return progress
+}
+
+// ServeProgress returns this member's encoded [PurgeProgress].
+func (p *Purger) ServeProgress() ([]byte, error) { return json.Marshal(p.progress()) }
+
+// Loop carries out the purges in purgesTable that this member has not finished.
+func (p *Purger) Loop(ctx context.Context) {
+	p.finished.Store(p.Dir.Purged(""))
+	p.historyErased = max(p.Dir.Purged(datadir.HistoryName), p.finished.Load())
+	p.History.erasedPurge.Store(p.historyErased)
+	for delay := minPurgeRetryDelay; ctx.Err() == nil; {
+		changed := p.Records.Changed.Wait()
+		p.failure.Store(nil)
+		version, rows, err := p.Records.Get(purgesTable)
+		if err == nil && version > p.finished.Load() {
+			err = p.finish(ctx, version, rows)
+		}
+		if err != nil && ctx.Err() == nil {
+			p.failure.Store(&purgeFailure{version, err})
+			p.Logger.Error("cannot erase purged values from this member's files", "retry_in", delay, "error", err)
+			_ = p.Await(ctx, changed, delay)
+			delay = min(2*delay, maxPurgeRetryDelay)
+			continue
+		}
+		delay = minPurgeRetryDelay
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// finish carries out all unfinished purges in the given version of purgesTable.
+func (p *Purger) finish(ctx context.Context, version int64, rows map[string][]byte) error {
+	all, err := decodePurges(rows)
+	if err != nil {
+		return err
+	}
+	pending := all.after(p.historyErased)
+	for _, one := range all.after(p.finished.Load()) {
+		// The compaction takes effect only when all groups have caught up. Until then no scrub is pending.
+		for slices.ContainsFunc(p.Replicas.All, func(r *replica.Replica) bool { return r.Store.Compacted() < one.Revision }) {
+			if p.Sleep(ctx, p.TickInterval); ctx.Err() != nil {
+				return ctx.Err()
+			}
+		}
+		// After the scrub, the old versions are rows only in the history.
+		if err := p.AwaitScrub(ctx, one.Revision); err != nil {
+			return err
+		}
+	}
+	p.Logger.Info("erasing purged values from this member's files", "purge", version)
+	// Make the scrub durable, so that a crash cannot bring the versions back.
+	if err := p.State.Flush(); err != nil {
+		return err
+	}
+	step := func(erased *int64, erase func(context.Context) error) (err error) {
+		if *erased < version {
+			err = erase(ctx)
+		}
+		if err == nil {
+			*erased = version
+		}
+		return err
+	}
+	err = errors.Join(
+		step(&p.historyErased, func(ctx context.Context) error { return p.eraseInHistory(ctx, version, pending) }),
+		step(&p.stateErased, p.eraseInState), step(&p.logsErased, p.EraseInLogs))
+	if err != nil {
+		return err
+	}
+	if err := p.EraseCopies(version); err != nil {
+		p.Logger.Warn("erased purged values from this member's own files, but not from those that are set aside", "purge", version)
+		return fmt.Errorf("%w, and purge again", err)
+	}
+	if err := p.writeNumber("", version); err != nil {
+		return err
+	}
+	p.finished.Store(version)
+	p.Logger.Info("erased purged values from this member's files", "purge", version)
+	return nil
+}
+
+// EraseCopies deletes the old files that may hold purged values. It fails for those that only a person may delete.
+func (p *Purger) EraseCopies(version int64) error {
+	copies, err := p.Dir.Copies()
+	for _, c := range copies {
+		if err == nil && (c.Expires.IsZero() || c.Purged < version) {
+			err = p.Dir.Delete(c)
+		}
+	}
+	return err
+}
+
+// writeNumber writes the file PURGED, which holds PurgeProgress.Finished in decimal. If it is missing or incomplete, the
+// member repeats some purges. The history has such a file too, because a late repetition would erase versions that were
+// current at the purge.
+func (p *Purger) writeNumber(sub string, n int64) error {
+	err := p.Dir.WriteFile(p.Dir.FS().PathJoin(sub, datadir.PurgedName), strconv.AppendInt(nil, n, 10), true)
+	return errors.Join(err, engine.SyncDir(p.Dir.FS(), p.Dir.Path(sub)))
+}
+
+func (p *Purger) eraseInHistory(ctx context.Context, version int64, pending purgeList) error {
+	if err := p.Dir.FS().RemoveAll(p.Dir.HistoryDir() + history.DamagedSuffix); err != nil || p.History.Retention == nil {
+		return err
+	}
+	store := p.History.usableStore()
+	if store == nil {
+		return errors.New("the member's history has failed; see its log, and restart it")
+	}
+	if err := store.Purge(ctx, pending.covers); err != nil {
+		return err
+	}
+	p.History.erasedPurge.Store(version)
+	return p.writeNumber(datadir.HistoryName, version)
+}
+
+func (p *Purger) eraseInState(ctx context.Context) error {
+	p.rewriteMu.Lock()
+	err := p.rewriteStateLocked(ctx)
+	p.rewriteMu.Unlock()
+	if err != nil {
+		return err
+	}
+	if err := p.State.DB.AwaitDeletions(ctx); err != nil {
+		return err
+	}
+	// A running backup has hard links to the old files.
+	dir := p.Dir.CheckpointsDir()
+	names, err := p.Dir.FS().List(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	for _, name := range names {
+		for ctx.Err() == nil && p.Dir.Exists(p.Dir.FS().PathJoin(dir, name)) {
+			p.Sleep(ctx, p.ElectionTimeout())
+		}
+	}
+	return cmp.Or(err, ctx.Err())
+}
+
+func (p *Purger) rewriteStateLocked(ctx context.Context) error {
+	needed := p.State.DB.Metrics().DiskSpaceUsage()
+	needed += needed/2 + datadir.MinFreeBytes // Writes go on meanwhile.
+	if left, _, known, err := engine.SpaceLeft(p.Dir.FS(), p.Dir.StateDir()); err == nil && known && left < needed {
+		return fmt.Errorf("rewriting the member's data needs %d MiB of free disk space, but only %d MiB are free", needed>>20, left>>20)
+	}
+	return p.State.DB.Rewrite(ctx)
+}
+
+// EraseInLogs drops all applied entries, including those that are normally kept for members that are down.
+func (p *Purger) EraseInLogs(ctx context.Context) error {
+	files, ok := p.Logs.Store.(logstore.Files)
+	if !ok {
+		return errors.New("the member's raft logs have the format of an older release; upgrade all members, and then restart this one")
+	}
+	mustDrop := map[*replica.Replica]uint64{}
+	for pause := p.ElectionTimeout(); ctx.Err() == nil; pause = p.TickInterval {
+		if err := p.State.Flush(); err != nil {
+			return err
+		}
+		durable := map[*replica.Replica]uint64{}
+		for _, r := range p.Replicas.All {
+			applied, err := r.Store.DurableApplied()
+			if err != nil {
+				return err
+			}
+			durable[r], mustDrop[r] = applied.Index, cmp.Or(mustDrop[r], applied.Index)
+		}
+		p.Sleep(ctx, pause) // Let the running members fetch these entries, so that they need no snapshot.
+		isDropped := true
+		for r, index := range durable {
+			if err := r.Log.Truncate(min(index, r.Laggards.MaxTruncateIndex())); err != nil {
+				return err
+			}
+			// Ask the files, which a concurrent truncation or a snapshot reaches last.
+			stored, _, err := files.Load(r.GroupID, func(raftlog.Position, int) error { return nil })
+			isDropped = isDropped && err == nil && stored.Truncated.Index >= mustDrop[r]
+		}
+		if isDropped {
+			if err := files.Erase(); !errors.Is(err, raftlog.ErrBusy) {
+				return err
+			}
+		}
+		p.Sleep(ctx, p.ElectionTimeout())
+	}
+	return ctx.Err()
+}
+
+// Defragment rewrites the state, so that its files and later full backups lack the versions that the compaction at
+// revision rev has freed. A long rewrite continues in the background.
+//
+// REQUIRES: these versions are scrubbed.
+func (p *Purger) Defragment(ctx context.Context, rev int64) {
+	done := make(chan struct{})
+	p.Run(func(ctx context.Context) {
+		defer close(done)
+		p.rewriteMu.Lock()
+		defer p.rewriteMu.Unlock()
+		if rev <= p.rewrittenRev || ctx.Err() != nil {
+			return
+		}
+		if err := p.rewriteStateLocked(ctx); err == nil {
+			p.rewrittenRev = rev
+			p.Logger.Info("rewrote the state without the compacted versions", "compacted_revision", rev)
+		} else if ctx.Err() == nil {
+			p.Logger.Warn("cannot rewrite the state; its files may still hold compacted versions", "error", err)
+		}
+	})
+	_ = p.Await(ctx, done, maxDefragmentWait)
+}

@@ -1,0 +1,106 @@
+package retention
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// TimesHorizon returns the cutoff for the timestamps of revisions: older timestamps are deleted.
+func (kh *History) TimesHorizon() time.Time {
+	longest := 24 * time.Hour
+	if c := kh.Retention; c != nil {
+		longest = max(longest, c.Retention)
+		for _, l := range c.Resources {
+			longest = max(longest, l.Retention)
+		}
+	}
+	return kh.Clock.Now().Add(-longest - 2*time.Hour)
+}
+
+// revisionAt converts a [Moment] to a revision. For the zero Moment it returns the fallback argument. The head argument
+// is the current revision.
+func (kh *History) revisionAt(at Moment, fallback, head int64) (int64, error) {
+	switch {
+	case at.Revision > head:
+		return 0, mvcc.ErrFutureRevision
+	case at.Revision > 0:
+		return at.Revision, nil
+	case at.Time.IsZero():
+		return fallback, nil
+	}
+	rev, known := head, head <= 1 // A store without writes needs no timestamps: the answer is head.
+	for _, r := range kh.Replicas.All {
+		// Find this group's first write after at.Time. The revision that we want must be older than that write.
+		next, hasNext, err := r.Store.MomentAfter(at.Time)
+		if err != nil {
+			return 0, err
+		}
+		if hasNext {
+			rev = min(rev, next.Revision-1)
+		}
+		if !known && !hasNext {
+			_, known, err = r.Store.MomentOf(head)
+		}
+		if err != nil {
+			return 0, err
+		}
+		known = known || hasNext
+	}
+	if !known {
+		return 0, ErrNoTimestamps
+	}
+	return rev, nil
+}
+
+// noteUnknownTime handles a requested start time t that is older than the stored timestamps. To tell the client that
+// versions may be missing, it raises h.Since to the oldest revision that has a timestamp.
+func (kh *History) noteUnknownTime(t time.Time, h *VersionsHead) error {
+	if t.IsZero() || h.From <= mvcc.FirstRevision {
+		return nil
+	}
+	horizon := kh.TimesHorizon()
+	before, err := kh.timeOf(h.From)
+	for _, r := range kh.Replicas.All {
+		first, failed := r.Store.Moments(0, 1)
+		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
+			continue
+		}
+		// This group's oldest timestamp is later than t. If older timestamps are missing, t may have been translated
+		// into too high a revision (h.From), so report the history as incomplete.
+		//
+		// Timestamps may be missing in two cases:
+		//   - Revision h.From has no timestamp, and the group's timestamps begin at the next revision.
+		//   - The oldest timestamp has expired, so older timestamps may have been deleted.
+		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(horizon)) {
+			h.Since, h.SinceTime = m.Revision, m.Time
+		}
+	}
+	return err
+}
+
+// RevisionTime returns the approximate time of a revision, or the zero time if it is unknown.
+func (kh *History) RevisionTime(ctx context.Context, rev int64) (t time.Time, err error) {
+	err = kh.WithDatabases(ctx, func(context.Context) (err error) {
+		t, err = kh.timeOf(rev)
+		return err
+	})
+	return t, err
+}
+
+// timeOf returns the approximate time of a revision, or the zero time if it is unknown.
+// REQUIRES: the caller keeps the databases open with [node.Env.Hold].
+func (kh *History) timeOf(rev int64) (t time.Time, err error) {
+	for _, r := range kh.Replicas.All {
+		at, ok, err := r.Store.MomentOf(rev)
+		if err != nil {
+			return t, err
+		}
+		if ok && at.Time.After(t) {
+			t = at.Time
+		}
+	}
+	return t, nil
+}

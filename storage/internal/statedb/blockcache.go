@@ -1,0 +1,82 @@
+package statedb
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+const (
+	// The block cache's minimum capacity is the sum of:
+	//   - baseCacheBytes
+	//   - the size of two memtables
+	//   - the store's size divided by storeSizeDivisor, for indexes and filters
+	baseCacheBytes   = 16 << 20
+	storeSizeDivisor = 16
+
+	fitInterval = 250 * time.Millisecond
+	// Freed blocks are returned to the operating system at most once per returnInterval.
+	returnInterval = 5 * time.Second
+
+	// A series of lists goes on while they read minListedBytes in a fitInterval, with pauses of less than maxListPause.
+	minListedBytes = 1 << 20
+	maxListPause   = 30 * time.Second
+)
+
+// listMeter tells whether long lists gain from a larger block cache. A starting kube-apiserver reads each object once, and
+// growing the cache for that only costs time and memory. Lists that have read more than the whole store must be repeats.
+type listMeter struct {
+	// bytes counts the values that lists have read since the last call of isFirstPass.
+	bytes atomic.Int64
+	// seriesBytes counts those of the current series, which was last active at seriesAt. Only FitCache uses them.
+	seriesBytes int64
+	seriesAt    time.Time
+}
+
+// isFirstPass reports whether lists are busy, and may be reading their values for the first time.
+func (l *listMeter) isFirstPass(now time.Time, storeBytes int64) bool {
+	bytes := l.bytes.Swap(0)
+	if bytes < minListedBytes {
+		return false
+	}
+	if now.Sub(l.seriesAt) >= maxListPause {
+		l.seriesBytes = 0
+	}
+	l.seriesBytes, l.seriesAt = l.seriesBytes+bytes, now
+	return l.seriesBytes <= storeBytes
+}
+
+// FitCache adapts the size of the state's block cache until ctx ends.
+func (st *State) FitCache(ctx context.Context) {
+	minCapacity := func() int64 { return baseCacheBytes + 2*int64(st.MemTableBytes) + st.Replicas.Bytes()/storeSizeDivisor }
+	st.Cache.Fit(0, minCapacity())
+	// Cache sizing depends on real elapsed time, so use the real clock. That also keeps this ticker from disturbing
+	// tests that use a fake clock.
+	c := clock.Real{}
+	ticker := c.NewTicker(fitInterval)
+	defer ticker.Stop()
+	lastFit, lastReturn, freed := c.Now(), c.Now(), false
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C():
+		}
+		now := c.Now()
+		if st.lists.isFirstPass(now, st.Replicas.Bytes()) {
+			st.Cache.SkipGrowth()
+		}
+		freed = st.Cache.Fit(max(now.Sub(lastFit), fitInterval), minCapacity()) || freed
+		lastFit = now
+		if freed && now.Sub(lastReturn) >= returnInterval {
+			engine.ReturnMemory()
+			lastReturn, freed = now, false
+		}
+	}
+}
+
+// NoteListed records that a list has read this many bytes of values.
+func (st *State) NoteListed(bytes int64) { st.lists.bytes.Add(bytes) }

@@ -1,0 +1,9 @@
+// Package statedb opens and flushes a member's state, sizes its block cache, and makes hard-linked copies for the parts
+// that scan it.
+//
+// # Invariants
+//
+//  1. The state is durable only up to its last flush. The raft logs have the rest.
+//
+// After Open, all methods may be called concurrently, but each loop runs only once.
+package statedb

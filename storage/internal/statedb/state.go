@@ -1,0 +1,71 @@
+package statedb
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
+)
+
+// State is the database to which the raft logs are applied.
+type State struct {
+	*node.Env
+	Replicas *replica.Set
+	// Dir is set before the first use.
+	Dir *datadir.Dir
+	// CacheBytes bounds the block cache. MemTableBytes bounds the memtable.
+	CacheBytes    int64
+	MemTableBytes uint64
+	// Flushed is signalled after each flush. It must have a buffer of one.
+	Flushed chan struct{}
+
+	// DB and cache are set by Open.
+	DB     *engine.DB
+	Cache  *engine.Cache
+	lists  listMeter
+	Stalls engine.Stalls
+}
+
+// Open opens or creates the database.
+func (st *State) Open() (err error) {
+	// Pebble counts its memtables against the cache's capacity. So make room for two memtables, plus at least
+	// CacheBytes/2 for cached blocks.
+	st.Cache = engine.NewCache(max(st.CacheBytes, st.CacheBytes/2+2*int64(st.MemTableBytes)))
+	defer st.Cache.Unref()
+	st.DB, err = engine.Open(engine.Config{
+		Dir: st.Dir.StateDir(), FS: st.Dir.FS(),
+		Cache: st.Cache, MemTableBytes: st.MemTableBytes,
+		Logger: st.Logger, Fatal: st.Fail, Stalls: &st.Stalls, Clock: st.Clock,
+		OnFlush: func() {
+			select {
+			case st.Flushed <- struct{}{}:
+			default:
+			}
+		},
+	})
+	return err
+}
+
+// Flush makes the state durable, so that the next start has little to replay. It gives up if the member fails.
+func (st *State) Flush() error {
+	switch err := st.Err(); {
+	case errors.Is(err, peerapi.ErrRemoved):
+		return nil // A removed member never restarts, so it needs no flush.
+	case st.DB == nil || err != nil:
+		return err
+	}
+	flushed, err := st.DB.AsyncFlush()
+	if err != nil {
+		return fmt.Errorf("member: cannot flush the database to disk: %w", err)
+	}
+	select {
+	case <-flushed:
+		return nil
+	case <-st.Failed:
+	}
+	return st.Err()
+}
