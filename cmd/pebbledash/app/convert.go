@@ -6,6 +6,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/backupcmd"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/telemetry"
 	"github.com/pebbledash/pebbledash/storage/convert"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -28,7 +29,7 @@ func runConversion(ctx context.Context, env *Env, cfg member.Config) error {
 		Member:   cfg,
 		OnStatus: func(text string) { status.Store(&text) },
 		FitRoutes: func(ctx context.Context, restore *member.RestoreConfig) error {
-			return cli.FitRoutes(ctx, restore, env.Config.ResourceGroups, env.Config.HasPrefixFlag(), func(text string) {
+			return backupcmd.FitRoutes(ctx, restore, env.Config.ResourceGroups, env.Config.HasPrefixFlag(), func(text string) {
 				env.Logger.Warn("configuration", "warning", text)
 			})
 		},

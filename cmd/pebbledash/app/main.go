@@ -9,6 +9,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/historycmd"
 )
 
 const (
@@ -16,7 +17,7 @@ const (
 	// [Restart].
 	ExitRestart = cli.ExitRestart
 	// PluginEnv in the environment of [Main] makes the commands behave as a plugin of kubectl.
-	PluginEnv = cli.PluginEnv
+	PluginEnv = historycmd.PluginEnv
 )
 
 // Main runs the server or a subcommand, and returns the process's exit code. Once ctx is done, it returns within 30

@@ -1,16 +1,11 @@
 package cli
 
 import (
-	"math"
 	"os"
 	"path/filepath"
 	"testing"
 
-	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
-
-	"github.com/pebbledash/pebbledash/storage/backup"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // If all manifests are missing, "backup prune" keeps the data files. Someone may have moved the manifests by mistake.
@@ -28,22 +23,4 @@ func TestPruneWithoutManifests(t *testing.T) {
 	run("prune", "--keep=1")
 	require.NoError(t, os.Rename(aside, manifests))
 	run("verify")
-}
-
-// A restore must leave revisions for later writes, even if an earlier restore has used up half of them.
-func TestBackupBumpTooHigh(t *testing.T) {
-	addr := startSingle(t)
-	dir := t.TempDir()
-	code, _, stderr := runMain(t, nil, "backup", "create", "--endpoints="+addr, "--repository="+dir)
-	require.Zero(t, code, stderr)
-	r, err := backup.Open(t.Context(), backup.Config{Dir: dir})
-	require.NoError(t, err)
-	m, err := r.Newest(t.Context())
-	require.NoError(t, err)
-	cmd := &cobra.Command{}
-	cmd.SetContext(t.Context())
-	require.ErrorContains(t, restoreDataDir(cmd, r, m.Plan(), member.RestoreConfig{
-		Dir: t.TempDir(), Name: "a", InitialCluster: "a=http://127.0.0.1:2380", PeerURLs: []string{"http://127.0.0.1:2380"},
-		BumpRevision: math.MaxInt64 - m.Revision,
-	}), "--bump-revision is too large")
 }

@@ -17,6 +17,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/preflight"
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/serving"
@@ -29,7 +31,7 @@ import (
 )
 
 func newCheck(environ []string) *cobra.Command {
-	cmd := newSubcommand("check [MANIFEST | -- FLAGS OF ETCD]", "Check that a running etcd can be converted")
+	cmd := subcommand.New("check [MANIFEST | -- FLAGS OF ETCD]", "Check that a running etcd can be converted")
 	cmd.Long = `Makes a dry run of the conversion: reads etcd's settings and files, reaches the members at their peer
 URLs, and compares their data. It changes nothing, but needs room for a copy of etcd's database while it
 runs. The exit code is 1 if a problem must be solved first.
@@ -37,9 +39,9 @@ runs. The exit code is 1 if a problem must be solved first.
 MANIFEST is etcd's pod, such as /etc/kubernetes/manifests/etcd.yaml, or its configuration file. Without
 it, the flags after "--" and the ETCD_ variables count. These settings also give the defaults for the
 endpoint and the certificates. Run the command on each member's machine, as root or etcd's user.`
-	var client clientFlags
-	client.add(cmd.Flags())
-	addWriteOutFlag(cmd, []string{formatSimple, formatJSON}, func(cmd *cobra.Command, args []string, format string) error {
+	var client connect.ClientFlags
+	client.Add(cmd.Flags())
+	subcommand.AddWriteOutFlag(cmd, []string{subcommand.FormatSimple, subcommand.FormatJSON}, func(cmd *cobra.Command, args []string, format string) error {
 		manifest, err := readManifest(cmd, args, environ)
 		if err != nil {
 			return err
@@ -55,8 +57,8 @@ endpoint and the certificates. Run the command on each member's machine, as root
 			for _, warning := range cfg.Warnings {
 				report.Addf(preflight.Note, "flags", "%s", warning)
 			}
-			client.defaultTo(cmd, cfg, manifest)
-			to, err := client.config(cmd, environ)
+			client.DefaultTo(cmd, cfg, manifest)
+			to, err := client.Config(cmd, environ)
 			if err != nil {
 				return err
 			}
@@ -83,9 +85,9 @@ func readManifest(cmd *cobra.Command, args, environ []string) (m preflight.Manif
 	case len(args) == 0 || cmd.ArgsLenAtDash() == 0:
 		return preflight.Manifest{Args: args, Environ: environ}, nil
 	case len(args) > 1:
-		return m, usageError{errors.New("pebbledash check expects either one manifest, or etcd's flags after \"--\"")}
+		return m, subcommand.UsageError{Err: errors.New("pebbledash check expects either one manifest, or etcd's flags after \"--\"")}
 	case args[0] == "perf" || args[0] == "datascale":
-		return m, usageError{fmt.Errorf("that is an etcdctl command: run etcdctl check %s", args[0])}
+		return m, subcommand.UsageError{Err: fmt.Errorf("that is an etcdctl command: run etcdctl check %s", args[0])}
 	}
 	content, err := os.ReadFile(args[0])
 	if err != nil {
@@ -111,17 +113,6 @@ func configOf(ctx context.Context, m preflight.Manifest) (cfg *options.Completed
 		return nil, cmp.Or(err, errors.New("the flags start no server"))
 	}
 	return cfg, nil
-}
-
-// defaultTo takes the endpoints and certificates from a member's configuration, unless flags have set them.
-func (f *clientFlags) defaultTo(cmd *cobra.Command, c *options.CompletedConfig, m preflight.Manifest) {
-	if !cmd.Flags().Changed("endpoints") {
-		f.endpoints = options.Strings(c.AdvertiseClientURLs)
-	}
-	f.caCert = cmp.Or(f.caCert, m.HostPath(c.TLS.TrustedCAFile))
-	if f.cert == "" && f.key == "" {
-		f.cert, f.key = m.HostPath(cmp.Or(c.TLS.DialCertFile, c.TLS.CertFile)), m.HostPath(cmp.Or(c.TLS.DialKeyFile, c.TLS.KeyFile))
-	}
 }
 
 // peerDialOf returns how the member would connect to the others. TLS is nil if this machine has no certificates for that.
@@ -156,7 +147,7 @@ func settingsOf(c *options.CompletedConfig, m preflight.Manifest) preflight.Sett
 }
 
 func printFindings(out io.Writer, report preflight.Report, format string) (err error) {
-	if format == formatJSON {
+	if format == subcommand.FormatJSON {
 		err = json.NewEncoder(out).Encode(report)
 	} else {
 		for _, f := range report {

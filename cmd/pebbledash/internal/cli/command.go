@@ -17,6 +17,11 @@ import (
 	cliflag "k8s.io/component-base/cli/flag"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/backupcmd"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/historycmd"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/inspectcmd"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -34,15 +39,6 @@ const (
 
 // ErrRestart asks for a new process, because a failed database cannot be closed.
 var ErrRestart = member.ErrRestart
-
-// usageError is an error in the command line.
-type usageError struct{ error }
-
-// configError reports that the flags and environment variables describe an invalid configuration.
-type configError struct{ error }
-
-// Unwrap returns the underlying error.
-func (e configError) Unwrap() error { return e.error }
 
 // daemonError is an error from a long-running command: the server or "backup follow".
 type daemonError struct{ error }
@@ -82,7 +78,7 @@ func Main(ctx context.Context, run runFunc, args, environ []string, stdout, stde
 		printError(stderr, err)
 		return nil
 	})
-	if errors.As(err, &usageError{}) || errors.As(err, &configError{}) {
+	if errors.As(err, &subcommand.UsageError{}) || errors.As(err, &subcommand.ConfigError{}) {
 		return exitUsage
 	}
 	return exitFailed
@@ -96,7 +92,7 @@ func printError(stderr io.Writer, err error) {
 	} else {
 		fmt.Fprintf(stderr, "error: %s\n", err)
 	}
-	if errors.As(err, &usageError{}) {
+	if errors.As(err, &subcommand.UsageError{}) {
 		fmt.Fprintln(stderr, "see pebbledash --help")
 	}
 }
@@ -165,10 +161,10 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 		SilenceUsage:  true,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 0 && slices.Contains(strings.Fields(etcdctlCommands), args[0]) {
-				return usageError{fmt.Errorf("%q is an etcdctl command: run etcdctl %s", args[0], args[0])}
+				return subcommand.UsageError{Err: fmt.Errorf("%q is an etcdctl command: run etcdctl %s", args[0], args[0])}
 			}
 			if len(args) > 0 {
-				return usageError{fmt.Errorf("%q is not a known command or flag", args[0])}
+				return subcommand.UsageError{Err: fmt.Errorf("%q is not a known command or flag", args[0])}
 			}
 			return nil
 		},
@@ -179,7 +175,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 			flags := cmd.Flags()
 			warnings, err := options.ApplyEnv(flags, environ)
 			if err != nil {
-				return configError{err}
+				return subcommand.ConfigError{Err: err}
 			}
 			if path := o.Global.ConfigFile; path != "" {
 				o, flags = options.New(), pflag.NewFlagSet("", pflag.ContinueOnError)
@@ -195,7 +191,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 			}
 			completed := o.Complete(flags.Changed)
 			if errs := completed.Validate(); len(errs) > 0 {
-				return configError{utilerrors.NewAggregate(errs)}
+				return subcommand.ConfigError{Err: utilerrors.NewAggregate(errs)}
 			}
 			cfg := completed.Config()
 			cfg.Warnings = append(warnings, cfg.Warnings...)
@@ -204,17 +200,18 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 		},
 	}
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return usageError{options.Explain(cmd.Flags(), err)}
+		return subcommand.UsageError{Err: options.Explain(cmd.Flags(), err)}
 	})
 	sections = addSections(cmd.Flags(), o)
-	cliflag.SetUsageAndHelpFunc(cmd, sections, columnsOf(os.Stdout)) // A width of 0 disables wrapping.
+	cliflag.SetUsageAndHelpFunc(cmd, sections, display.ColumnsOf(os.Stdout)) // A width of 0 disables wrapping.
 	cmd.CompletionOptions.DisableDefaultCmd = true
-	cmd.AddCommand(newSnapshotCommand(), newBackupCommand(environ), newMigrateCommand(), newMembersCommand(environ), newQuotaCommand(environ))
+	ver, _ := Version()
+	cmd.AddCommand(backupcmd.NewSnapshot(ver), backupcmd.NewBackup(environ, ver), newMigrateCommand(), newMembersCommand(environ), newQuotaCommand(environ))
 	for _, parent := range []string{"snapshot", "backup"} {
 		restore, _, _ := cmd.Find([]string{parent, "restore"})
-		addSkipExisting(restore)
+		backupcmd.AddSkipExisting(restore)
 	}
-	cmd.AddCommand(newVerify(), newSalvage(), newCheck(environ), newRevert(), newDump(), newHistory(environ), newGroups(), newFind(environ), newConsole(environ))
+	cmd.AddCommand(inspectcmd.NewVerify(), inspectcmd.NewSalvage(ver), newCheck(environ), newRevert(), inspectcmd.NewDump(), historycmd.NewHistory(environ), inspectcmd.NewGroups(), historycmd.NewFind(environ), newConsole(environ))
 	cmd.AddCommand(newProxyStubCommands()...)
 	cmd.AddCommand(newCompletionCommand(), newManualCommand(sections), newVersionCommand())
 	cmd.Long += commandList(cmd)
@@ -262,7 +259,7 @@ func readConfig(o *options.Options, flags *pflag.FlagSet, path string) (warnings
 		return nil, fmt.Errorf("--%s: %w", options.ConfigFileFlag, err)
 	}
 	if warnings, err = o.ApplyFile(flags, data); err != nil {
-		return nil, configError{err}
+		return nil, subcommand.ConfigError{Err: err}
 	}
 	return append([]string{"using the configuration file " + path + ": other flags and the environment are ignored"}, warnings...), nil
 }

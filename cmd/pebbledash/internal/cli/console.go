@@ -15,6 +15,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/operators/console"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
@@ -25,24 +27,24 @@ const operatorsPort = "2383"
 
 // newConsole returns the "console" command.
 func newConsole(environ []string) *cobra.Command {
-	cmd := newSubcommand("console [URL]", "Open a member's console in a browser that has no client certificate")
+	cmd := subcommand.New("console [URL]", "Open a member's console in a browser that has no client certificate")
 	cmd.Long = `Connects to a member's console with your client certificate, and prints a link for a browser on
 this machine. The link works once. The command runs until you stop it.
 
     pebbledash console https://10.0.0.1:2383 --cacert=ca.crt --cert=client.crt --key=client.key
 
 URL is one of the member's --listen-operators-urls. The default is port 2383 of the first endpoint.`
-	var f clientFlags
-	f.add(cmd.Flags())
+	var f connect.ClientFlags
+	f.Add(cmd.Flags())
 	port := cmd.Flags().Uint16("port", 0, "Port to listen on at 127.0.0.1. 0 picks a free port.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		cfg, err := f.config(cmd, environ)
+		cfg, err := f.Config(cmd, environ)
 		if err != nil {
 			return err
 		}
 		member, err := consoleURL(&cfg, args)
 		if err != nil {
-			return usageError{err}
+			return subcommand.UsageError{Err: err}
 		}
 		transport := &http.Transport{
 			TLSClientConfig: cfg.TLS, TLSHandshakeTimeout: cfg.DialTimeout, DialContext: (&net.Dialer{Timeout: cfg.DialTimeout}).DialContext,

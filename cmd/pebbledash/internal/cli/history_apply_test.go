@@ -19,6 +19,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/historycmd"
 	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 )
 
@@ -70,7 +71,7 @@ func TestApplyNamesRevision(t *testing.T) {
 			}))
 			defer api.Close()
 
-			cmd := newHistoryApply(nil)
+			cmd := historycmd.NewApply(nil)
 			cmd.SilenceErrors, cmd.SilenceUsage = true, true
 			cmd.SetArgs(append(words(tc.args), "-n", "shop", "--at=2", "--skip-cluster-check", "--endpoints=http://"+addr, kubeconfigFlag(t, api.URL)))
 			cmd.SetIn(strings.NewReader("n\n"))
@@ -168,7 +169,7 @@ func TestApplyWaits(t *testing.T) {
 	defer api.Close()
 
 	var stdout strings.Builder
-	cmd := newHistoryApply(nil)
+	cmd := historycmd.NewApply(nil)
 	cmd.SilenceErrors, cmd.SilenceUsage = true, true
 	cmd.SetArgs(append(words("pvc/data -n shop --at=2 --skip-cluster-check --user=operator:secret"), "--endpoints=http://"+addr, kubeconfigFlag(t, api.URL)))
 	cmd.SetIn(lateYes(expireToken))
@@ -247,15 +248,5 @@ func TestApplySelection(t *testing.T) {
 		} else {
 			require.ErrorContains(t, err, tc.failure, tc.args)
 		}
-	}
-}
-
-func TestKubeconfigErrorsHideTokens(t *testing.T) {
-	f := kubeFlags{kubeconfig: filepath.Join(t.TempDir(), "kubeconfig")}
-	for _, text := range []string{"users: [{name: u, user: {{token: hunter2}}}]", "users: [{name: u, user: {token: *hunter2}}]"} {
-		require.NoError(t, os.WriteFile(f.kubeconfig, []byte(text), 0o600))
-		_, err := f.config(io.Discard)
-		require.ErrorContains(t, err, f.kubeconfig)
-		require.NotContains(t, err.Error(), "hunter2")
 	}
 }

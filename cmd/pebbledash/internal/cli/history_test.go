@@ -2,13 +2,9 @@ package cli
 
 import (
 	"bytes"
-	"encoding/json"
 	"fmt"
-	"net/http"
-	"net/http/httptest"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -16,15 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/client-go/rest"
 	"sigs.k8s.io/yaml"
 
-	"github.com/pebbledash/pebbledash/gateway/historypb"
-	"github.com/pebbledash/pebbledash/gateway/objects"
-	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
-	"github.com/pebbledash/pebbledash/storage/route"
+	"github.com/pebbledash/pebbledash/pkg/testing/stored"
 )
 
 // timestampPattern matches a timestamp in a table or in JSON.
@@ -59,7 +50,7 @@ func TestHistoryCommands(t *testing.T) {
 			object, err := yaml.YAMLToJSON([]byte(d.Input))
 			require.NoError(t, err)
 			if !strings.Contains(d.Input, "example.com") {
-				object = encodeStored(t, string(object))
+				object = stored.Encode(t, string(object))
 			}
 			r, err := client.Put(t.Context(), d.CmdArgs[0].Key, string(object))
 			require.NoError(t, err)
@@ -194,83 +185,6 @@ func TestEmptyMoment(t *testing.T) {
 			}
 		})
 	}
-}
-
-// The client derives a resource name from a key, and sends the name in a field selector. The server must map the name
-// back to the same key path, such as example.com/widgets.
-func TestResourceOfSelector(t *testing.T) {
-	k := kubeHistory{prefix: "/registry"}
-	for _, path := range []string{"deployments", "example.com/widgets", "v2.example.com/gadgets"} {
-		target := objectKeyTarget(k.prefix, k.prefix.Join(path+"/shop/a"))
-		got, err := route.PathOf(objects.Resource(k.resourceOf(&target)))
-		require.NoError(t, err)
-		require.Equal(t, path, got)
-	}
-}
-
-// TestKeyOf checks that keyOf accepts both kubectl's resource names and the names that the "history changes"
-// command prints.
-func TestKeyOf(t *testing.T) {
-	prefix, err := route.ParsePrefix("/registry")
-	require.NoError(t, err)
-	for object, want := range map[string]string{
-		"deployments/shop/web": "deployments/shop/web", "deploy/shop/web": "deployments/shop/web", "deployments.apps/shop/web": "deployments/shop/web",
-		"services/specs/shop/s": "services/specs/shop/s", "svc/shop/s": "services/specs/shop/s", "services/shop/s": "services/specs/shop/s",
-		"services/endpoints/shop/s": "services/endpoints/shop/s", "endpoints/shop/s": "services/endpoints/shop/s", "ingress/shop/i": "ingress/shop/i",
-		"example.com/widgets/shop/w": "example.com/widgets/shop/w", "apps.example.com/widgets/shop/w": "apps.example.com/widgets/shop/w",
-	} {
-		require.Equal(t, "/registry/"+want, keyOf(prefix, object), object)
-	}
-}
-
-// A read through kube-apiserver comes in pages. If the history loses its oldest versions between two pages, the
-// reader must report the history's new start.
-func TestHistoryShrinksBetweenPages(t *testing.T) {
-	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		page := v1alpha1.ObjectVersionList{History: v1alpha1.HistoryRange{From: 5, To: 5, Since: 9}}
-		if !r.URL.Query().Has("continue") {
-			page.History.Since, page.Continue = 2, "more"
-		}
-		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(page)
-	}))
-	defer api.Close()
-	k, err := newKubeHistory(&rest.Config{Host: api.URL}, "/registry")
-	require.NoError(t, err)
-	var reader historyReader
-	require.NoError(t, k.versions(t.Context(), &target{resource: "pods"}, nil, nil, false, reader.pinRevisions, nil))
-	require.Contains(t, reader.coverageNote(), "begins at revision 9")
-}
-
-// If a diff cannot compare the objects in full, its output warns that they may differ.
-func TestDiffOfUnknownKind(t *testing.T) {
-	diff := func(store func(value []byte) []byte) string {
-		version := func(data string) *historypb.Version {
-			value := encodeStored(t, `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"c"},"data":{"k":"`+data+`"}}`)
-			return &historypb.Version{Key: []byte("c"), Revision: 2, Value: store(value)}
-		}
-		var out strings.Builder
-		d := differ{reader: &historyReader{head: &historypb.Head{From: 2, To: 3}}, out: &out}
-		require.NoError(t, d.show(version("old"), version("new"), func(...*unstructured.Unstructured) bool { return true }))
-		return out.String()
-	}
-	require.NotContains(t, diff(slices.Clone), "may differ")
-	require.Contains(t, diff(func(value []byte) []byte { return withUnknownKind(t, value) }), "may differ")
-}
-
-// A diff gives one reason for each version that cannot be decoded.
-func TestDiffOfUndecodableVersions(t *testing.T) {
-	diff := func(before, after string) string {
-		var out strings.Builder
-		d := differ{reader: &historyReader{head: &historypb.Head{}}, out: &out}
-		require.NoError(t, d.show(&historypb.Version{Value: []byte(before)}, &historypb.Version{Key: []byte("c"), Value: []byte(after)}, nil))
-		return out.String()
-	}
-	const good = `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"c"}}`
-	_, reason := decodeVersion(&historypb.Version{Value: []byte("junk")})
-	require.Equal(t, "c differs: "+reason+"\n", diff(good, "junk"))
-	require.Equal(t, "c differs: "+reason+", "+reason+"\n", diff("junk", "junk2"))
-	require.Equal(t, "c differs: "+reason+"\n", diff("junk", good))
 }
 
 // A label selector cannot match encrypted objects, because their labels are unreadable. "history changes" must warn

@@ -16,40 +16,15 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
-	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/apimachinery/pkg/runtime/serializer/protobuf"
-	"k8s.io/client-go/kubernetes/scheme"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/inspectcmd"
+	"github.com/pebbledash/pebbledash/pkg/testing/stored"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
-
-var protobufMagic = []byte("k8s\x00")
-
-// encodeStored returns an object as kube-apiserver stores it.
-func encodeStored(t *testing.T, text string) []byte {
-	t.Helper()
-	obj, _, err := scheme.Codecs.UniversalDeserializer().Decode([]byte(text), nil, nil)
-	require.NoError(t, err)
-	var b bytes.Buffer
-	require.NoError(t, protobuf.NewSerializer(scheme.Scheme, scheme.Scheme).Encode(obj, &b))
-	require.True(t, bytes.HasPrefix(b.Bytes(), protobufMagic))
-	return b.Bytes()
-}
-
-// withUnknownKind returns the stored object, relabelled as a kind that this binary does not know.
-func withUnknownKind(t *testing.T, object []byte) []byte {
-	t.Helper()
-	var u runtime.Unknown
-	require.NoError(t, u.Unmarshal(bytes.TrimPrefix(object, protobufMagic)))
-	u.APIVersion, u.Kind = "new.k8s.io/v9", "Novelty"
-	b, err := u.Marshal()
-	require.NoError(t, err)
-	return append(append([]byte{}, protobufMagic...), b...)
-}
 
 // sampleDataDir returns the data directory of a stopped member with sample data.
 func sampleDataDir(t *testing.T) string {
@@ -63,13 +38,13 @@ func sampleDataDir(t *testing.T) string {
 	})
 	require.NoError(t, err)
 	<-m.Ready()
-	pod := encodeStored(t, `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p","namespace":"ns","labels":{"app":"x"}},
+	pod := stored.Encode(t, `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p","namespace":"ns","labels":{"app":"x"}},
 		"spec":{"containers":[{"name":"c","image":"i:1"}],"nodeName":"n"}}`)
 	for _, op := range []evaluate.Op{
 		&evaluate.LeaseGrant{ID: 0x4d, TTL: 1000},
 		&evaluate.Put{Key: []byte("/registry/pods/ns/p"), Value: []byte("no object")},
 		&evaluate.Put{Key: []byte("/registry/pods/ns/p"), Value: pod},
-		&evaluate.Put{Key: []byte("/registry/new.k8s.io/n"), Value: withUnknownKind(t, pod)},
+		&evaluate.Put{Key: []byte("/registry/new.k8s.io/n"), Value: stored.WithUnknownKind(t, pod)},
 		&evaluate.Put{Key: []byte("/registry/x.io/widgets/w"), Value: []byte(`{"apiVersion":"x.io/v1","kind":"Widget","spec":{"size":9007199254740993}}`)},
 		&evaluate.Put{Key: []byte("/registry/leases/l"), Value: []byte("held"), Lease: 0x4d},
 		&evaluate.Put{Key: []byte("bin\x01"), Value: []byte("\xff\x00")},
@@ -113,13 +88,13 @@ func TestInspectGroups(t *testing.T) {
 	dir := sampleDataDir(t)
 	code, stdout, stderr := runMain(t, nil, "groups", dir, "-w", "json")
 	require.Zero(t, code, stderr)
-	var r groupsReport
+	var r inspectcmd.GroupsReport
 	require.NoError(t, json.Unmarshal([]byte(stdout), &r))
 	require.Equal(t, "a", r.Name)
 	require.Equal(t, "1.2.3", r.CreatedBy)
-	require.Equal(t, []memberReport{{r.MemberID, "a", []string{"http://127.0.0.1:2380"}, []string{"http://127.0.0.1:2379"}}}, r.Members)
+	require.Equal(t, []inspectcmd.MemberReport{{ID: r.MemberID, Name: "a", PeerURLs: []string{"http://127.0.0.1:2380"}, ClientURLs: []string{"http://127.0.0.1:2379"}}}, r.Members)
 	require.Len(t, r.Groups, 4)
-	require.Equal(t, []recordReport{{"formats", 1, 1}, {"users", 1, 1}}, r.Groups[0].Records)
+	require.Equal(t, []inspectcmd.RecordReport{{Table: "formats", Version: 1, Records: 1}, {Table: "users", Version: 1, Records: 1}}, r.Groups[0].Records)
 	for _, g := range r.Groups {
 		require.Equal(t, g.LastIndex, g.AppliedIndex)
 		require.Equal(t, []string{r.MemberID}, g.Voters)
@@ -155,14 +130,14 @@ func TestVerifyCountsUnprintedProblems(t *testing.T) {
 				Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
 			})
 			require.NoError(t, err)
-			for i := range byte(maxDamage + 3) {
+			for i := range byte(inspectcmd.MaxDamage + 3) {
 				require.NoError(t, db.Set(engine.AppendPrefix([]byte{0x80 + i, 0, 'm', 'x'}), nil, engine.NoSync))
 			}
 			require.NoError(t, errors.Join(db.Flush(), db.Close()))
 			code, stdout, stderr := runMain(t, nil, "verify", dir)
 			require.Equal(t, exitFailed, code, stderr)
 			require.Contains(t, stdout, "\n"+label+"3 more problems are not shown\n")
-			require.Equal(t, maxDamage+1, strings.Count(stdout, label), stdout)
+			require.Equal(t, inspectcmd.MaxDamage+1, strings.Count(stdout, label), stdout)
 		})
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	cliflag "k8s.io/component-base/cli/flag"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 )
 
 // newCompletionCommand returns the command "completion".
@@ -19,14 +21,14 @@ func newCompletionCommand() *cobra.Command {
 		"fish": func(root *cobra.Command, w io.Writer) error { return root.GenFishCompletion(w, true) },
 		"zsh":  (*cobra.Command).GenZshCompletion,
 	}
-	cmd := newSubcommand("completion bash|fish|zsh", "Print a script that lets a shell complete commands and flags")
+	cmd := subcommand.New("completion bash|fish|zsh", "Print a script that lets a shell complete commands and flags")
 	cmd.Long = cmd.Short + `:
 
     source <(pebbledash completion bash)`
 	cmd.ValidArgs = []string{"bash", "fish", "zsh"}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) != 1 || shells[args[0]] == nil {
-			return usageError{fmt.Errorf("%s requires one argument: bash, fish or zsh", cmd.CommandPath())}
+			return subcommand.UsageError{Err: fmt.Errorf("%s requires one argument: bash, fish or zsh", cmd.CommandPath())}
 		}
 		return shells[args[0]](cmd.Root(), cmd.OutOrStdout())
 	}
@@ -35,8 +37,8 @@ func newCompletionCommand() *cobra.Command {
 
 // newManualCommand returns the "man" command. The manual page lists the server's flags, which are given in flagSets.
 func newManualCommand(flagSets cliflag.NamedFlagSets) *cobra.Command {
-	cmd := newSubcommand("man", "Print the manual page: pebbledash man | man -l -")
-	cmd.Args = noArguments
+	cmd := subcommand.New("man", "Print the manual page: pebbledash man | man -l -")
+	cmd.Args = subcommand.NoArguments
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var m manual
 		m.write(cmd.Root(), flagSets)

@@ -14,26 +14,28 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/shrink"
 )
 
 // newMembersCommand returns the commands that the Helm chart needs in an image without a shell.
 func newMembersCommand(environ []string) *cobra.Command {
-	cmd := newSubcommand("members", "Wait for a cluster, shrink it, or recover it from a lost quorum")
+	cmd := subcommand.New("members", "Wait for a cluster, shrink it, or recover it from a lost quorum")
 	cmd.AddCommand(newMembersWait(), newMembersShrink(environ), newMembersRecover())
-	refuseUnknownSubcommands(cmd, "use etcdctl member to list, add or remove single members")
+	subcommand.RefuseUnknownSubcommands(cmd, "use etcdctl member to list, add or remove single members")
 	return cmd
 }
 
 func newMembersWait() *cobra.Command {
-	cmd := newSubcommand("wait <metrics URL>...", "Wait until one of the members is ready")
+	cmd := subcommand.New("wait <metrics URL>...", "Wait until one of the members is ready")
 	cmd.RunE = func(cmd *cobra.Command, urls []string) error {
 		if len(urls) == 0 {
-			return usageError{errors.New("expected the members' metrics URLs, such as http://10.0.0.1:2381")}
+			return subcommand.UsageError{Err: errors.New("expected the members' metrics URLs, such as http://10.0.0.1:2381")}
 		}
 		for _, text := range urls {
 			if u, err := url.Parse(text); err != nil || u.Scheme != "http" && u.Scheme != "https" {
-				return usageError{fmt.Errorf("%q is not a URL such as http://10.0.0.1:2381", text)}
+				return subcommand.UsageError{Err: fmt.Errorf("%q is not a URL such as http://10.0.0.1:2381", text)}
 			}
 		}
 		return retryAloud(cmd.Context(), cmd, func() (all error) {
@@ -96,12 +98,12 @@ func retryAloud(ctx context.Context, cmd *cobra.Command, try func() error) error
 const shrinkStepTimeout = 30 * time.Second
 
 func newMembersShrink(environ []string) *cobra.Command {
-	cmd := newSubcommand("shrink", "Remove all members but the named ones, one at a time, while those serve")
-	cmd.Args = noArguments
-	var client clientFlags
+	cmd := subcommand.New("shrink", "Remove all members but the named ones, one at a time, while those serve")
+	cmd.Args = subcommand.NoArguments
+	var client connect.ClientFlags
 	var keep, hosts []string
 	fs := cmd.Flags()
-	client.add(fs)
+	client.Add(fs)
 	options.ListVar(fs, &keep, "keep", nil, "Names of the members that stay, comma-separated.")
 	timeout := fs.Duration("timeout", time.Minute, "Time after which the command gives up.")
 	settle := fs.Duration("settle", 8*time.Second, "Time for which no other member may appear. Members with --auto-join may be waiting for their turn.")
@@ -109,9 +111,9 @@ func newMembersShrink(environ []string) *cobra.Command {
 	dryRun := fs.Bool("dry-run", false, "Only show the members that would be removed.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if len(keep) == 0 {
-			return usageError{errors.New("--keep must name the members that stay")}
+			return subcommand.UsageError{Err: errors.New("--keep must name the members that stay")}
 		}
-		cfg, err := client.config(cmd, environ)
+		cfg, err := client.Config(cmd, environ)
 		if err != nil {
 			return err
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -21,7 +22,7 @@ import (
 const QuorumLostPath = "/quorum/lost"
 
 func newMembersRecover() *cobra.Command {
-	cmd := newSubcommand("recover <data-dir> <metrics URL>", "Make a running member without a quorum the only member, at its next start")
+	cmd := subcommand.New("recover <data-dir> <metrics URL>", "Make a running member without a quorum the only member, at its next start")
 	cmd.Long = `Makes the member's next start, and only that one, act as with --force-new-cluster.
 Restart the member within ten minutes. It must be running, and have no quorum. It asks
 the other members now and at that start, and refuses if they can do without it.
@@ -31,7 +32,7 @@ their old data again.`
 	dryRun := cmd.Flags().Bool("dry-run", false, "Only check that the quorum is lost.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) != 2 {
-			return usageError{errors.New("expected the member's data directory and its metrics URL, such as http://127.0.0.1:2381")}
+			return subcommand.UsageError{Err: errors.New("expected the member's data directory and its metrics URL, such as http://127.0.0.1:2381")}
 		}
 		dir := filepath.Clean(args[0])
 		if member.FilesDir(dir) == dir && filepath.Base(dir) == member.FolderName {

@@ -13,6 +13,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/gateway/migrate"
 	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -44,14 +46,14 @@ func (f *sideFlags) add(fs *pflag.FlagSet, side, description string, defaultURLs
 func (f *sideFlags) endpoint(warnings io.Writer) (migrate.Endpoint, error) {
 	e := migrate.Endpoint{URLs: f.urls}
 	if len(f.urls) == 0 {
-		return e, usageError{fmt.Errorf("--%s is required", f.side)}
+		return e, subcommand.UsageError{Err: fmt.Errorf("--%s is required", f.side)}
 	}
 	var colon bool
 	if e.User, e.Password, colon = strings.Cut(f.user, ":"); f.user != "" && !colon {
-		return e, usageError{fmt.Errorf("--%s-user must be name:password", f.side)}
+		return e, subcommand.UsageError{Err: fmt.Errorf("--%s-user must be name:password", f.side)}
 	}
 	if (f.certFile == "") != (f.keyFile == "") {
-		return e, usageError{fmt.Errorf("--%s-cert and --%s-key must be set together", f.side, f.side)}
+		return e, subcommand.UsageError{Err: fmt.Errorf("--%s-cert and --%s-key must be set together", f.side, f.side)}
 	}
 	var err error
 	if e.TLS, err = pemfile.LoadClientTLS(f.side+"-", f.caFile, f.certFile, f.keyFile); err != nil {
@@ -89,7 +91,7 @@ func (f *migrateFlags) add(fs *pflag.FlagSet) {
 }
 
 func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *migrateProgress, err error) {
-	show = &migrateProgress{line: newLiveLine(cmd.ErrOrStderr()), clock: clock.Real{}}
+	show = &migrateProgress{line: display.NewLiveLine(cmd.ErrOrStderr()), clock: clock.Real{}}
 	cfg = migrate.Config{WorkDir: f.workDir, Clock: clock.Real{}, Report: show.report, OnRetry: show.retrying}
 	if cfg.From, err = f.from.endpoint(cmd.ErrOrStderr()); err != nil {
 		return cfg, show, err
@@ -102,14 +104,14 @@ func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *mig
 
 // newMigrateCommand returns the command "migrate".
 func newMigrateCommand() *cobra.Command {
-	cmd := newSubcommand("migrate", "Move a running etcd or Pebbledash into an empty, running Pebbledash")
+	cmd := subcommand.New("migrate", "Move a running etcd or Pebbledash into an empty, running Pebbledash")
 	cmd.Long = `Copies a live cluster into an empty, running Pebbledash cluster and keeps the copy in
 sync. It copies all keys with their revisions, the history since the last compaction,
 and leases. It runs until you stop it. Run it again to continue.
 
 When it reports "in step", stop the clients that write to the old cluster, run
 "pebbledash migrate finish" with the same flags, and point the clients to the new cluster.`
-	cmd.Args = noArguments
+	cmd.Args = subcommand.NoArguments
 	var f migrateFlags
 	f.add(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -134,14 +136,14 @@ When it reports "in step", stop the clients that write to the old cluster, run
 }
 
 func newMigrateFinish() *cobra.Command {
-	cmd := newSubcommand("finish", "Compare the two clusters, and end the migration")
+	cmd := subcommand.New("finish", "Compare the two clusters, and end the migration")
 	cmd.Long = `Waits until the new cluster has received every change from the old cluster. Then it compares all
 key versions and leases, copies the users, and ends the migration. After that, the new cluster
 accepts writes.
 
 The command fails if the old cluster still receives writes; expiring leases do not count as writes.
 It also fails if the data uses more than 90% of any quota in the new cluster.`
-	cmd.Args = noArguments
+	cmd.Args = subcommand.NoArguments
 	var f migrateFlags
 	f.add(cmd.Flags())
 	cmd.Flags().BoolVar(&f.force, "force", false, "Finish even if the old cluster is still receiving writes. Writes "+
@@ -182,8 +184,8 @@ const askTimeout = 10 * time.Second
 
 // newMigrateRequestCommand returns a command that makes one request to the new cluster and prints the answer.
 func newMigrateRequestCommand(use, short string, request func(context.Context, migrate.Endpoint) (string, error)) *cobra.Command {
-	cmd := newSubcommand(use, short)
-	cmd.Args = noArguments
+	cmd := subcommand.New(use, short)
+	cmd.Args = subcommand.NoArguments
 	var to sideFlags
 	to.add(cmd.Flags(), "to", "the destination Pebbledash cluster", "http://127.0.0.1:2379")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -242,7 +244,7 @@ func newMigrateAbort() *cobra.Command {
 
 // migrateProgress shows the progress of a migration.
 type migrateProgress struct {
-	line  *liveLine
+	line  *display.LiveLine
 	clock clock.Clock
 	// hint tells the user what to do next. It is shown while the two clusters are in sync.
 	hint string
@@ -256,12 +258,12 @@ type migrateProgress struct {
 func (p *migrateProgress) report(now migrate.Progress) {
 	p.wasInStep = p.wasInStep || now.Phase == migrate.InStep
 	at := p.clock.Now()
-	if now.Phase == p.phase && !p.line.due(at) {
+	if now.Phase == p.phase && !p.line.Due(at) {
 		return
 	}
 	var rate float64
 	if now.Phase == p.phase {
-		rate = float64(now.Revision-p.revision) / at.Sub(p.line.shownAt).Seconds()
+		rate = float64(now.Revision-p.revision) / at.Sub(p.line.ShownAt).Seconds()
 	}
 	p.phase, p.revision = now.Phase, now.Revision
 	text := string(now.Phase)
@@ -285,16 +287,16 @@ func (p *migrateProgress) report(now migrate.Progress) {
 	if total > 0 {
 		share = float64(done) / float64(total)
 	}
-	p.line.show(at, share, text)
+	p.line.Show(at, share, text)
 }
 
 func (p *migrateProgress) retrying(err error) {
 	p.end()
-	_, _ = fmt.Fprintf(p.line.out, "trying again: %v\n", err)
+	_, _ = fmt.Fprintf(p.line.Out, "trying again: %v\n", err)
 }
 
 // end finishes the progress line.
 func (p *migrateProgress) end() {
-	p.line.end()
+	p.line.End()
 	p.phase = ""
 }

@@ -6,7 +6,9 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 )
 
 // A mode is one way in which a command works. Each of the command's flags must be in exactly one of its lists, whose
@@ -22,9 +24,7 @@ type mode struct {
 
 // Lists of flags that several commands share.
 const (
-	clientFlagNames     = " endpoints cacert cert key tls-server-name insecure-skip-tls-verify user password dial-timeout "
-	accessFlagNames     = " encryption-key-file s3-endpoint s3-region s3-cacert s3-path-style s3-virtual-host-style s3-sse s3-sse-kms-key-id "
-	repositoryFlagNames = " repository" + accessFlagNames
+	repositoryFlagNames = " repository" + connect.AccessFlagNames
 	keepFlagNames       = " keep keep-within keep-hourly keep-daily keep-weekly "
 	newMemberFlagNames  = " data-dir wal-dir name initial-cluster initial-cluster-token initial-advertise-peer-urls bump-revision mark-compacted skip-existing "
 	selectionFlagNames  = " namespace all-namespaces etcd-prefix encryption-provider-config "
@@ -44,8 +44,8 @@ func commandModes() map[string][]mode {
 		verify  = repositoryFlagNames + "scratch-dir against-cluster "
 	)
 	return map[string][]mode{
-		"backup create": {{uses: repositoryFlagNames + clientFlagNames + "full quick max-reuse-age write-out"}},
-		"backup follow": {{uses: repositoryFlagNames + clientFlagNames + keepFlagNames +
+		"backup create": {{uses: repositoryFlagNames + connect.ClientFlagNames + "full quick max-reuse-age write-out"}},
+		"backup follow": {{uses: repositoryFlagNames + connect.ClientFlagNames + keepFlagNames +
 			"keep-other-lines interval incremental-every full-every max-reuse-age rehearse-every scratch-dir listen-metrics"}},
 		"backup keygen": {{uses: "writer"}},
 		"backup prune": {
@@ -60,21 +60,21 @@ func commandModes() map[string][]mode {
 			{uses: restore + newMemberFlagNames, refuses: "dry-run namespace to-snapshot etcd-prefix encryption-provider-config"},
 		},
 		"backup verify": {
-			{when: "against-cluster", uses: verify + clientFlagNames},
-			{uses: verify, refuses: clientFlagNames},
+			{when: "against-cluster", uses: verify + connect.ClientFlagNames},
+			{uses: verify, refuses: connect.ClientFlagNames},
 		},
-		// Variables also decide how these two commands connect. See historyFlags.checkConnection and purgeRun.run.
-		"history apply": {{uses: clientFlagNames + selectionFlagNames +
+		// Variables also decide how these two commands connect. See historycmd.historyFlags.checkConnection and historycmd.purgeRun.run.
+		"history apply": {{uses: connect.ClientFlagNames + selectionFlagNames +
 			"kubeconfig context consistency at selector managers dry-run skip-encrypted skip-cluster-check yes"}},
-		"history purge": {{uses: clientFlagNames + selectionFlagNames + repositoryFlagNames + "dry-run allow-unmatched yes"}},
+		"history purge": {{uses: connect.ClientFlagNames + selectionFlagNames + repositoryFlagNames + "dry-run allow-unmatched yes"}},
 
 		"members recover": {{uses: "dry-run"}},
-		"members shrink":  {{uses: clientFlagNames + "keep timeout settle if-resolves dry-run"}},
+		"members shrink":  {{uses: connect.ClientFlagNames + "keep timeout settle if-resolves dry-run"}},
 		"migrate":         {{uses: fromFlagNames + toFlagNames}},
 		"migrate abort":   {{uses: toFlagNames + "dry-run"}},
 		"migrate finish":  {{uses: fromFlagNames + toFlagNames + "force"}},
-		"quota set":       {{uses: clientFlagNames + "force"}},
-		"quota unset":     {{uses: clientFlagNames}},
+		"quota set":       {{uses: connect.ClientFlagNames + "force"}},
+		"quota unset":     {{uses: connect.ClientFlagNames}},
 		"revert":          {{uses: "wal-dir dry-run"}},
 		"salvage": {
 			{when: "in-place", uses: "in-place wal-dir force-new-cluster"},
@@ -90,16 +90,6 @@ func pathOf(cmd *cobra.Command) string {
 	return strings.TrimPrefix(cmd.CommandPath(), cmd.Root().Name()+" ")
 }
 
-// firstSet returns the first of the named flags that the user has set, or "". A switch that is off does not count.
-func firstSet(flags *pflag.FlagSet, names string) string {
-	for name := range strings.FieldsSeq(names) {
-		if f := flags.Lookup(name); f != nil && f.Changed && (f.Value.Type() != "bool" || f.Value.String() == "true") {
-			return name
-		}
-	}
-	return ""
-}
-
 // checkMode refuses the flags that a command would not obey.
 func checkMode(cmd *cobra.Command) error {
 	flags, modes := cmd.Flags(), commandModes()[pathOf(cmd)]
@@ -109,16 +99,16 @@ func checkMode(cmd *cobra.Command) error {
 	for name := range strings.FieldsSeq(narrowingFlagNames) {
 		// "snapshot restore" takes the members' --etcd-prefix, which selects nothing.
 		if flags.Changed(name) && strings.TrimSpace(flags.Lookup(name).Value.String()) == "" && pathOf(cmd) != "snapshot restore" {
-			return usageError{fmt.Errorf("--%s must not be empty; give it a value, or leave it out", name)}
+			return subcommand.UsageError{Err: fmt.Errorf("--%s must not be empty; give it a value, or leave it out", name)}
 		}
 	}
-	chosen := modes[slices.IndexFunc(modes, func(m mode) bool { return m.when == "" || firstSet(flags, m.when) != "" })]
-	refused := firstSet(flags, chosen.refuses)
+	chosen := modes[slices.IndexFunc(modes, func(m mode) bool { return m.when == "" || subcommand.FirstSet(flags, m.when) != "" })]
+	refused := subcommand.FirstSet(flags, chosen.refuses)
 	if refused == "" {
 		return nil
 	}
 	if chosen.when != "" {
-		return usageError{fmt.Errorf("--%s cannot be combined with --%s", firstSet(flags, chosen.when), refused)}
+		return subcommand.UsageError{Err: fmt.Errorf("--%s cannot be combined with --%s", subcommand.FirstSet(flags, chosen.when), refused)}
 	}
 	var needed []string
 	for _, m := range modes {
@@ -126,5 +116,5 @@ func checkMode(cmd *cobra.Command) error {
 			needed = append(needed, strings.Fields(m.when)...)
 		}
 	}
-	return usageError{fmt.Errorf("--%s works only with --%s", refused, strings.Join(needed, " or --"))}
+	return subcommand.UsageError{Err: fmt.Errorf("--%s works only with --%s", refused, strings.Join(needed, " or --"))}
 }

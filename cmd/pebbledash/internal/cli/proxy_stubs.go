@@ -4,6 +4,8 @@ import (
 	"errors"
 
 	"github.com/spf13/cobra"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 )
 
 // newProxyStubCommands returns stubs for the "gateway" and "grpc-proxy" commands. The stubs tell the user to run etcd's
@@ -14,11 +16,11 @@ func newProxyStubCommands() []*cobra.Command {
 		{"gateway", "etcd gateway start --endpoints=HOST:2379,... --listen-addr=127.0.0.1:23790"},
 		{"grpc-proxy", "etcd grpc-proxy start --endpoints=http://HOST:2379,... --listen-addr=127.0.0.1:23790"},
 	} {
-		cmd := newSubcommand(c.use, "Use etcd's command instead: "+c.instead)
+		cmd := subcommand.New(c.use, "Use etcd's command instead: "+c.instead)
 		cmd.Hidden = true
 		cmd.DisableFlagParsing = true
 		cmd.RunE = func(*cobra.Command, []string) error {
-			return configError{errors.New("pebbledash has no " + c.use + " command; run etcd's proxy " +
+			return subcommand.ConfigError{Err: errors.New("pebbledash has no " + c.use + " command; run etcd's proxy " +
 				"in front of Pebbledash: " + c.instead)}
 		}
 		cmds = append(cmds, cmd)

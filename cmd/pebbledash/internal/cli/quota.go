@@ -15,6 +15,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/gateway/controlplanes"
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
@@ -29,7 +32,7 @@ const defaultQuotaName = "default"
 const quotaTimeout = time.Minute
 
 func newQuotaCommand(environ []string) *cobra.Command {
-	cmd := newSubcommand("quota", "Show and change the quotas of control planes, without restarts")
+	cmd := subcommand.New("quota", "Show and change the quotas of control planes, without restarts")
 	cmd.Long = `The cluster stores the quotas that you set here. Each overrides the same entry of the members'
 --control-plane-quota-bytes. Only root may run these commands.
 
@@ -43,7 +46,7 @@ func newQuotaCommand(environ []string) *cobra.Command {
 		newQuotaSubcommand(environ, "list", "List the size and the quota of each control plane", func(q *quotaRun, _ context.Context, _ []string) error {
 			return q.print(q.quotas...)
 		}))
-	refuseUnknownSubcommands(cmd, "use list, set or unset")
+	subcommand.RefuseUnknownSubcommands(cmd, "use list, set or unset")
 	return cmd
 }
 
@@ -56,15 +59,15 @@ type quotaRun struct {
 }
 
 func newQuotaSubcommand(environ []string, use, short string, run func(*quotaRun, context.Context, []string) error) *cobra.Command {
-	cmd := newSubcommand(use, short)
-	var client clientFlags
-	client.add(cmd.Flags())
+	cmd := subcommand.New(use, short)
+	var client connect.ClientFlags
+	client.Add(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if len(args) != strings.Count(use, " ") {
-			return usageError{fmt.Errorf("expected \"quota %s\", but got %d arguments", use, len(args))}
+			return subcommand.UsageError{Err: fmt.Errorf("expected \"quota %s\", but got %d arguments", use, len(args))}
 		}
 		q := &quotaRun{cmd: cmd}
-		if q.cfg, err = client.config(cmd, environ); err != nil {
+		if q.cfg, err = client.Config(cmd, environ); err != nil {
 			return err
 		}
 		ctx, cancel := context.WithTimeout(cmd.Context(), quotaTimeout)
@@ -85,7 +88,7 @@ func (q *quotaRun) load(ctx context.Context, conn *grpc.ClientConn) error {
 	case status.Code(err) == codes.Unimplemented:
 		return errNoQuotaService
 	case err != nil:
-		return memberError{err}
+		return connect.MemberError{Err: err}
 	default:
 		q.quotas = resp.Quotas
 		return nil
@@ -115,9 +118,9 @@ func (q *quotaRun) set(ctx context.Context, args []string) error {
 	prefix, err := parseQuotaPrefix(args[0])
 	bytes, sizeErr := bytesize.Parse(args[1])
 	if err := cmp.Or(err, sizeErr); err != nil {
-		return usageError{err}
+		return subcommand.UsageError{Err: err}
 	}
-	if firstSet(q.cmd.Flags(), "force") == "" {
+	if subcommand.FirstSet(q.cmd.Flags(), "force") == "" {
 		if q.find(prefix) == nil {
 			return fmt.Errorf("the store has no control plane %s; see \"pebbledash quota list\", or add --force for one that is yet to start", prefix)
 		}
@@ -134,7 +137,7 @@ func (q *quotaRun) set(ctx context.Context, args []string) error {
 func (q *quotaRun) unset(ctx context.Context, args []string) error {
 	prefix, err := parseQuotaPrefix(args[0])
 	if err != nil {
-		return usageError{err}
+		return subcommand.UsageError{Err: err}
 	}
 	if q.find(prefix).GetOrigin() != controlplanes.OriginCommand {
 		return fmt.Errorf("no quota is stored for %s; see \"pebbledash quota list\"", args[0])
@@ -149,7 +152,7 @@ func (q *quotaRun) change(ctx context.Context, r *historypb.SetQuotaRequest) err
 		_, err = historypb.NewQuotasClient(q.conn).Set(ctx, r)
 	}
 	if err != nil {
-		return memberError{err}
+		return connect.MemberError{Err: err}
 	}
 	if err := q.load(ctx, q.conn); err != nil {
 		return fmt.Errorf("the change is stored, but cannot be read back: %w", err)
@@ -174,8 +177,8 @@ func (q *quotaRun) change(ctx context.Context, r *historypb.SetQuotaRequest) err
 }
 
 func (q *quotaRun) print(quotas ...*historypb.Quota) error {
-	table := newTableWriter(q.cmd.OutOrStdout())
-	table.row("PREFIX", "SIZE", "QUOTA", "FROM")
+	table := display.NewTableWriter(q.cmd.OutOrStdout())
+	table.Row("PREFIX", "SIZE", "QUOTA", "FROM")
 	for _, e := range quotas {
 		size, quota := "-", "none"
 		if e.Prefix != "" {
@@ -184,7 +187,7 @@ func (q *quotaRun) print(quotas ...*historypb.Quota) error {
 		if e.QuotaBytes > 0 {
 			quota = bytesize.Binary(e.QuotaBytes)
 		}
-		table.row(cmp.Or(e.Prefix, defaultQuotaName), size, quota, e.Origin)
+		table.Row(cmp.Or(e.Prefix, defaultQuotaName), size, quota, e.Origin)
 	}
-	return table.flush()
+	return table.Flush()
 }

@@ -5,12 +5,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/convert"
 )
 
 func newRevert() *cobra.Command {
-	cmd := newSubcommand("revert DATA_DIR", "Give the data directories of all members back to etcd")
+	cmd := subcommand.New("revert DATA_DIR", "Give the data directories of all members back to etcd")
 	cmd.Long = `Turns the data directory of every member into one for etcd 3.5 to 3.7, with all writes, revisions,
 leases and users. Run it once, on the machine of any member, while all members are running. A cluster's
 only member may also be stopped.
@@ -19,7 +20,7 @@ All members stop serving clients. When the command has succeeded, start etcd in 
 with the same flags. If it fails, the members serve clients again, or it says what is left to do.`
 	cmd.Args = func(_ *cobra.Command, args []string) error {
 		if len(args) != 1 || args[0] == "" {
-			return usageError{fmt.Errorf("pebbledash revert expects DATA_DIR, but got %q", args)}
+			return subcommand.UsageError{Err: fmt.Errorf("pebbledash revert expects DATA_DIR, but got %q", args)}
 		}
 		return nil
 	}

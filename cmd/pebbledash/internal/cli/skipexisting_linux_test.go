@@ -6,6 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/backupcmd"
 )
 
 // The target of a link is never missing. A restore that was killed then would leave a broken link.
@@ -28,7 +30,7 @@ func TestRestoreNeverRemovesLinkTarget(t *testing.T) {
 func TestRestoreRefusesStagingLink(t *testing.T) {
 	dir, other := t.TempDir()+"/data", t.TempDir()
 	require.NoError(t, os.WriteFile(other+"/notes", nil, 0o600))
-	require.NoError(t, os.Symlink(other, dir+restoringSuffix))
+	require.NoError(t, os.Symlink(other, dir+backupcmd.RestoringSuffix))
 	code, _, stderr := runMain(t, nil, "snapshot", "restore", snapshotOf36(t), "--data-dir="+dir, "--skip-existing")
 	require.FileExists(t, other+"/notes")
 	require.Equal(t, exitFailed, code, stderr)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/backupcmd"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -33,7 +34,7 @@ func snapshotOf36(t *testing.T) string {
 func TestSnapshotStatus(t *testing.T) {
 	path := snapshotOf36(t)
 	outputs := map[string]string{}
-	for format := range statusFormats {
+	for format := range backupcmd.StatusFormats {
 		code, stdout, stderr := runMain(t, nil, "snapshot", "status", path, "-w", format)
 		require.Equal(t, 0, code, stderr)
 		outputs[format] = stdout
@@ -129,17 +130,17 @@ func TestRestoreSkipsExisting(t *testing.T) {
 
 	// While one restore is running, a second restore must fail and delete nothing. After the first is killed, a new
 	// restore cleans up the leftover files.
-	kill, err := emptyAndLock(dir + restoringSuffix)
+	kill, err := backupcmd.EmptyAndLock(dir + backupcmd.RestoringSuffix)
 	require.NoError(t, err)
-	require.NoError(t, os.Mkdir(dir+restoringSuffix+"/state", 0o700))
+	require.NoError(t, os.Mkdir(dir+backupcmd.RestoringSuffix+"/state", 0o700))
 	_, _, stderr := restore(path)
 	require.Contains(t, stderr, "another restore is writing")
-	require.DirExists(t, dir+restoringSuffix+"/state")
+	require.DirExists(t, dir+backupcmd.RestoringSuffix+"/state")
 	kill()
 	code, stdout, stderr := restore(path)
 	require.Zero(t, code, stderr)
 	require.Contains(t, stdout, "revision 69,")
-	require.NoDirExists(t, dir+restoringSuffix)
+	require.NoDirExists(t, dir+backupcmd.RestoringSuffix)
 
 	code, stdout, stderr = restore(path + "-is-gone")
 	require.Zero(t, code, stderr)

@@ -10,6 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 	etcdversion "go.etcd.io/etcd/api/v3/version"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 )
 
 // release is the version of this source. The Makefile reads it, and a test compares the chart and the manifests with it.
@@ -51,8 +53,8 @@ func versionFromBuildInfo(info *debug.BuildInfo) (ver, commit string) {
 }
 
 func newVersionCommand() *cobra.Command {
-	cmd := newSubcommand("version", "Print the version, as --version does")
-	cmd.Args = noArguments
+	cmd := subcommand.New("version", "Print the version, as --version does")
+	cmd.Args = subcommand.NoArguments
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return printVersion(cmd.OutOrStdout()) }
 	return cmd
 }

@@ -1,0 +1,55 @@
+package backupcmd
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/spf13/pflag"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// restoreFlags are the flags of "snapshot restore" and "backup restore" that describe the new
+// member.
+type restoreFlags struct {
+	dataDir, walDir, cluster, token, peerURLs, name string
+	resourceGroups, etcdPrefix                      string
+	markCompacted                                   bool
+	bump                                            uint64
+	// version is the program's version, which the new directory records.
+	version string
+}
+
+func (f *restoreFlags) add(fs *pflag.FlagSet) {
+	fs.StringVar(&f.dataDir, "data-dir", "", "Data directory to create. It must be missing or empty. (default ${name}.etcd)")
+	fs.StringVar(&f.walDir, "wal-dir", "", "Directory of the raft log, if it is outside --data-dir. Give the member the same flag.")
+	fs.StringVar(&f.cluster, "initial-cluster", "default=http://localhost:2380", "Members of the new cluster, as name=url,name=url.")
+	fs.StringVar(&f.token, "initial-cluster-token", "etcd-cluster", "Name of the cluster; distinguishes clusters that were started with the same URLs.")
+	fs.StringVar(&f.peerURLs, "initial-advertise-peer-urls", "http://localhost:2380", "URLs at which other members reach this one.")
+	fs.StringVar(&f.name, "name", "default", "Name of this member.")
+	fs.Uint64Var(&f.bump, "bump-revision", 0, "Amount to add to the restored revision, so that clients never see the revision decrease.")
+	fs.BoolVar(&f.markCompacted, "mark-compacted", false, "Compact the history at the new revision. Must be set together with --bump-revision.")
+}
+
+// config returns the configuration that the flags describe. The caller must still set its File or Files.
+func (f *restoreFlags) config() (member.RestoreConfig, error) {
+	if (f.bump > 0) != f.markCompacted {
+		return member.RestoreConfig{}, subcommand.UsageError{Err: errors.New("--bump-revision and --mark-compacted must be set together")}
+	}
+	if f.bump > math.MaxInt64/2 {
+		return member.RestoreConfig{}, subcommand.UsageError{Err: errors.New("--bump-revision is too large")}
+	}
+	f.dataDir = cmp.Or(f.dataDir, f.name+".etcd")
+	var peerURLs options.URLs
+	if err := peerURLs.Set(f.peerURLs); err != nil {
+		return member.RestoreConfig{}, fmt.Errorf("--initial-advertise-peer-urls: %w", err)
+	}
+	return member.RestoreConfig{
+		Dir: f.dataDir, WALDir: options.SeparateWALDir(f.dataDir, f.walDir), Name: f.name, PeerURLs: options.Strings(peerURLs),
+		InitialCluster: f.cluster, ClusterToken: f.token, BumpRevision: int64(f.bump), Version: f.version, IsNested: true,
+	}, nil
+}

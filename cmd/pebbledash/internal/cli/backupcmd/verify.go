@@ -1,0 +1,188 @@
+package backupcmd
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
+	"github.com/pebbledash/pebbledash/gateway/backupclient"
+	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/storage/backup"
+)
+
+func scratchFlag(cmd *cobra.Command) *string {
+	return cmd.Flags().String("scratch-dir", "", "Directory with room for a temporary, unencrypted copy of the store. "+
+		"If the command is killed, the copy stays there in pebbledash-* until the next run. (default $TMPDIR)")
+}
+
+// WithScratch calls fn with a private temporary directory in parent, and a progress bar for totalBytes.
+func WithScratch(cmd *cobra.Command, parent string, totalBytes int64, fn func(backup.Scratch, *display.Progress) error) error {
+	// Catch SIGPIPE. Otherwise a write to a closed stdout or stderr would kill the process before it cleans up.
+	brokenPipe := make(chan os.Signal, 1)
+	signal.Notify(brokenPipe, syscall.SIGPIPE)
+	defer signal.Stop(brokenPipe)
+	return backup.WithScratch(parent, func(s backup.Scratch) error {
+		bar := display.NewProgress(cmd.ErrOrStderr(), cmd.Name(), totalBytes)
+		defer bar.End()
+		s.Progress = bar.Add
+		return fn(s, bar)
+	})
+}
+
+func newBackupVerify(environ []string) *cobra.Command {
+	cmd := subcommand.New("verify [ID...]", "Check backups by restoring them into a scratch directory")
+	cmd.Long = `Restores each backup into a scratch directory, and applies the changes that were stored after it.
+If IDs are given, only those backups are verified. The repository is not modified. The exit code
+is 1 if anything is damaged, missing, or could not be checked.
+
+It checks all checksums, and checks the restored data as "pebbledash verify" does. A full backup
+must have the hash that the member reported. After the changes are applied, the data must have the
+same hash as the next backup.
+
+With --against-cluster, it restores only the newest revision in the repository, and compares its
+hash with the running cluster's hash. The cluster must not have compacted that revision yet.`
+	repoFlags, scratch := connect.AddRepositoryFlags(cmd, environ), scratchFlag(cmd)
+	live := cmd.Flags().Bool("against-cluster", false, "Compare the newest revision in the repository with the running "+
+		"cluster at --endpoints.")
+	var client connect.ClientFlags
+	client.Add(cmd.Flags())
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if *live && len(args) > 0 {
+			return subcommand.UsageError{Err: errors.New("--against-cluster cannot be combined with backup IDs")}
+		}
+		return repoFlags.ReadData(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
+			if !*live {
+				return verifyBackups(cmd, r, c, args, *scratch)
+			}
+			cfg, err := client.Config(cmd, environ)
+			if err != nil {
+				return err
+			}
+			return verifyAgainstCluster(cmd, r, c, cfg, *scratch)
+		})
+	}
+	return cmd
+}
+
+func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, ids []string, scratch string) error {
+	if len(ids) == 0 {
+		ids = c.IDs
+	}
+	if len(ids) == 0 {
+		return fmt.Errorf("repository %s has no backups", r)
+	}
+	out := cmd.OutOrStdout()
+	var bad []string
+	unchecked := 0
+	for i, id := range ids {
+		if err := c.Damaged[id]; errors.Is(err, backup.ErrNeedsUpgrade) {
+			return err
+		} else if err != nil {
+			bad = append(bad, id)
+			writeVerifyResult(out, backup.VerifyResult{ID: id, Damage: []string{err.Error()}})
+			continue
+		}
+		p, err := c.Find(id)
+		if err != nil {
+			return err
+		}
+		ids[i] = p.Backup.ID
+	}
+	checks, total := c.Checks(ids), int64(0)
+	for _, check := range checks {
+		total += check.Plan.Bytes()
+	}
+	err := WithScratch(cmd, scratch, total, func(s backup.Scratch, bar *display.Progress) error {
+		return r.Verify(cmd.Context(), checks, s, func(v backup.VerifyResult) {
+			bar.Line.Erase()
+			if writeVerifyResult(out, v); len(v.Damage) > 0 {
+				bad = append(bad, v.ID)
+			} else if v.Err != nil {
+				unchecked++
+			}
+		})
+	})
+	if err == nil && len(bad) == 0 && unchecked > 0 {
+		err = fmt.Errorf("%d of %d backups could not be checked (see above)", unchecked, len(ids))
+	}
+	if err != nil || len(bad) == 0 {
+		return err
+	}
+	slices.Sort(bad)
+	advice := `if the cluster still runs, run "pebbledash backup create --full"; "backup restore" avoids damaged files where it can`
+	if r.IsEncrypted() {
+		// Tell the user to check the encryption keys first, because a missing key makes an intact file look damaged.
+		advice = "first check that the key file contains every key that was used to write backups; if it does, " + advice
+	}
+	return fmt.Errorf("%d of %d backups failed the check (IDs: %s; details above); %s",
+		len(bad), len(ids), strings.Join(bad, ", "), advice)
+}
+
+func writeVerifyResult(out io.Writer, v backup.VerifyResult) {
+	for _, d := range v.Damage {
+		fmt.Fprintf(out, "damaged: backup %s: %s\n", v.ID, d)
+	}
+	if v.Err != nil {
+		fmt.Fprintf(out, "not checked: backup %s: %v\n", v.ID, v.Err)
+	}
+	if len(v.Damage) > 0 || v.Err != nil {
+		return
+	}
+	text := fmt.Sprintf("backup %s at revision %d: %d keys, %d versions, %d leases, hash %d", v.ID, v.Revision, v.Rows.Keys, v.Rows.Versions, v.Rows.Leases, v.Hash)
+	if v.MatchesMemberHash {
+		text += ", matches the member's hash"
+	}
+	if v.MatchesSegments {
+		text += ", matches the previous backup plus the changes since then"
+	}
+	if v.Segments > 0 {
+		text += fmt.Sprintf("; %d segments up to revision %d", v.Segments, v.ReachedRevision)
+	}
+	fmt.Fprintln(out, text+": ok")
+}
+
+func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, cfg dial.Config, scratch string) error {
+	last, err := backupclient.LastBackup(cmd.Context(), cfg, r, c)
+	if err != nil {
+		return err
+	}
+	p, err := c.Newest(last.Line)
+	if err != nil {
+		return err
+	}
+	// Request the hash first. By the time the restore ends, the cluster may have compacted p.Revision.
+	want, err := backupclient.Hash(cmd.Context(), cfg, p.Revision)
+	if err != nil {
+		return fmt.Errorf("cannot get the cluster's hash at revision %d: %w", p.Revision, err)
+	}
+	var got uint32
+	err = WithScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, _ *display.Progress) error {
+		return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
+			if want.Compacted < restored.Compacted() {
+				// The cluster's hash includes compacted versions that the backup lacks, so the hashes cannot match.
+				return fmt.Errorf("cannot compare hashes at revision %d, because the cluster was compacted at exactly "+
+					"that revision; write any key to the cluster, take a new backup, and try again", p.Revision)
+			}
+			got, err = restored.Hash(cmd.Context(), want.Compacted)
+			return err
+		})
+	})
+	if err != nil {
+		return err
+	}
+	if got != want.Sum {
+		return fmt.Errorf("hash mismatch: %v has hash %d in the repository, but %d in the cluster", p.Point, got, want.Sum)
+	}
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "%v has hash %d in the repository and in the cluster: ok\n", p.Point, got)
+	return err
+}

@@ -1,0 +1,89 @@
+package historycmd
+
+import (
+	"errors"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"k8s.io/client-go/dynamic"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/undo"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
+)
+
+// NewApply returns the "history apply" command.
+func NewApply(environ []string) *cobra.Command {
+	cmd := subcommand.New("apply [RESOURCE|OBJECT]...", "Restore Kubernetes objects to an earlier state, through "+
+		"kube-apiserver")
+	cmd.Long = `Restores objects to their state at an earlier time, through kube-apiserver. It first shows a plan
+with a reason for each object, and asks for confirmation. It deletes nothing.
+
+    pebbledash history apply -n shop --at="10 minutes ago"
+    pebbledash history apply deployments/web -n shop --at=14:05 --yes
+
+It restores the fields that people set with kubectl, Helm, Argo CD, Flux and similar tools. It
+skips the following objects unless you name them: those that belong to a controller or a node,
+those that grant permissions, those that run only once, and those that refer to something outside
+the cluster. A PersistentVolumeClaim is restored only together with its volume.`
+	u := &undoRun{cmd: cmd, flags: historyFlags{isWriting: true}}
+	u.flags.add(cmd, environ)
+	cmd.Flags().BoolVarP(&u.flags.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
+	at := cmd.Flags().String("at", "", "Moment: "+historyclient.MomentHelp+".")
+	selectorText := selectorFlag(cmd)
+	cmd.Flags().StringSliceVar(&u.config.Managers, "managers", nil, "Additional field managers to treat as people "+
+		"rather than controllers, such as your deployment script. Use * as a wildcard.")
+	dryRun := cmd.Flags().Bool("dry-run", false, "Only show the plan.")
+	skipEncrypted := cmd.Flags().Bool("skip-encrypted", false, "Restore the other objects even if some cannot be decrypted.")
+	cmd.Flags().BoolVar(&u.skipClusterCheck, "skip-cluster-check", false, "Go on if the namespace kube-system is missing or "+
+		"unreadable in the store, so that nothing shows that the kubeconfig points to the same cluster.")
+	yes := cmd.Flags().BoolP("yes", "y", false, "Do not ask for confirmation.")
+	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
+		if u.targets, u.config.Selector, err = u.flags.selection(args, *selectorText); err != nil {
+			return err
+		}
+		if strings.TrimSpace(*at) == "" {
+			return subcommand.UsageError{Err: errors.New("--at is required; use a value such as " + historyclient.MomentHelp)}
+		}
+		kube, err := u.flags.kube.config(cmd.ErrOrStderr())
+		if err != nil {
+			return err
+		}
+		if u.config.Client, err = dynamic.NewForConfig(kube); err != nil {
+			return err
+		}
+		if u.history, err = u.flags.open(cmd, *at, "", u.targets); err != nil {
+			return err
+		}
+		defer u.history.close()
+		plan, err := u.plan()
+		if err != nil {
+			return err
+		}
+		if err := display.Output(cmd, environ, func(out io.Writer) error { return u.show(out, plan) }); err != nil {
+			return err
+		}
+		u.history.warnNotKept(cmd.ErrOrStderr())
+		if plan.Count(undo.Create, undo.Update, undo.Refuse) > 0 {
+			u.noteRevision()
+		}
+		if !*skipEncrypted && slices.ContainsFunc(plan.Steps, func(s *undo.Step) bool { return s.Encrypted }) {
+			// Workloads that start without their Secrets can do harm, for example by making new passwords.
+			return errors.New("nothing was changed, because some objects cannot be decrypted or were purged; set --encryption-provider-config " +
+				"to a file with the keys that kube-apiserver had then, or add --skip-encrypted to restore only the other objects")
+		}
+		if *dryRun || plan.Count(undo.Create, undo.Update) == 0 {
+			return notRestoredError(plan.Count(undo.Refuse))
+		}
+		if !*yes {
+			if err := u.confirm(plan, kube.Host); err != nil {
+				return err
+			}
+		}
+		return u.do(plan)
+	}
+	return cmd
+}

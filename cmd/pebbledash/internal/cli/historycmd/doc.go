@@ -1,0 +1,28 @@
+// Package historycmd has the "history" and "find" commands. Package cli adds them to the root command.
+//
+// # Files
+//
+//	history.go         "history" itself, which prints a key's versions from a data directory
+//	find.go            "find", at a member or through kube-apiserver
+//	versions.go        "history versions"
+//	changes.go         "history changes", and the table rows that "history versions" also prints
+//	diff_manifests.go  "history diff" and "history manifests"
+//	prefix.go          asks the store for the prefix of the control plane
+//	decrypt.go         --encryption-provider-config
+//	actions.go         deletions of namespaces and definitions, in "history changes" and "history apply"
+//	purge.go           "history purge"
+//	purge_matches.go   finds and counts the versions that a purge selects
+//	apply.go           "history apply": its flags, and the order of its steps
+//	undorun.go         shows the plan of an undo, asks for confirmation, and carries it out
+//	plan.go            the plan of "history apply", made from the changes in the history
+//	flags.go           historyFlags: turns flags and arguments into targets, a selector and a reader
+//	conflicts.go       errors for flags that contradict the arguments or the kind of connection
+//	target.go          target: a range of keys to read
+//	reader.go          historyReader: reads versions, and looks up custom resources
+//	kube.go            the kubeconfig flags, and history reads through kube-apiserver
+//	exists.go          errors for resources, namespaces and objects that are not in the history
+//	restored.go        prints a namespace of a restored backup
+//
+// gateway/objects makes the diffs and manifests that the commands print. Package undo plans and carries out the changes
+// of "history apply". gateway/historyclient parses moments.
+package historycmd

@@ -1,0 +1,235 @@
+package historycmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/connect"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
+)
+
+// historyReader reads the history of a member, either directly or through kube-apiserver.
+type historyReader struct {
+	conn *grpc.ClientConn
+	kube *kubeHistory // nil if conn is set
+	// local, if not nil, reads versions from a restored backup instead of a member.
+	local func(target, func(*historypb.Version) error) error
+	// ctx is the context for all calls to the member.
+	ctx          context.Context //nolint:containedctx // A reader lives for one command.
+	serializable bool
+	// decrypter is nil if the values are not needed.
+	decrypter *Decrypter
+	// onlyChanged lets the server leave out keys that have not changed since the start of the time range.
+	onlyChanged bool
+	// withAuthors asks the server for the users who wrote each version.
+	withAuthors bool
+	// These two moments are the start and end of the time range to read. After the first response they are replaced by
+	// exact revisions, so that later requests read the same range.
+	from, to *historypb.Moment
+	head     *historypb.Head
+}
+
+// resolveCustomResource updates t from the CustomResourceDefinition of t's resource. The lookup includes deleted
+// definitions.
+func (hr *historyReader) resolveCustomResource(f *historyFlags, t *target) error {
+	all, err := hr.definitions(f, t.resource)
+	isNamed := strings.Contains(t.resource, ".")
+	switch {
+	case isForbidden(err) && isNamed:
+		// The user lacks permission to read CRDs, but gave a full name such as widgets.example.com. Trust that its CRD
+		// exists.
+		t.hasCRD = true
+		return nil
+	case (isForbidden(err) || err == nil && len(all) == 0) && objects.IsBuiltin(objects.Resource(t.resource)):
+		return f.checkNamed(objects.ScopeOf(objects.Resource(t.resource)), t.object)
+	case isForbidden(err):
+		return fmt.Errorf("cannot look up resource %q, because you have no permission to read custom resource definitions; "+
+			"use the resource's full name (plural.group), such as widgets.example.com: %w", t.resource, err)
+	case err != nil || len(all) == 0:
+		return err
+	case len(all) > 1:
+		var names []string
+		for _, c := range all {
+			names = append(names, c.String())
+		}
+		return subcommand.UsageError{Err: fmt.Errorf("the resource name %q is ambiguous: it may mean %s", t.resource, strings.Join(names, " or "))}
+	}
+	c := all[0]
+	*t = f.target(f.prefix.Join(c.Group+"/"+c.Plural), c.Scope, t.object)
+	t.setResource(c.String())
+	t.hasCRD = true
+	return f.checkNamed(c.Scope, t.object)
+}
+
+func isForbidden(err error) bool {
+	return status.Code(err) == codes.PermissionDenied || apierrors.IsForbidden(err)
+}
+
+// definitions searches the history of CRDs for the custom resources that match name. It includes every CRD that existed
+// at some time between hr.from and now.
+func (hr *historyReader) definitions(f *historyFlags, name string) (found []objects.CustomResource, err error) {
+	reader := *hr // The search needs a different time range, so use a copy of the reader.
+	reader.to, reader.onlyChanged = nil, false
+	readDefinition := func(definition string) error {
+		crdTargets, err := f.objects("customresourcedefinitions", []string{definition})
+		if err != nil {
+			return err
+		}
+		return reader.versions(crdTargets[0], func(v *historypb.Version) error {
+			if obj, err := objects.Decode(v.Value); err == nil {
+				if c, ok := objects.CustomResourceOf(obj, name); ok && !slices.Contains(found, c) {
+					found = append(found, c)
+				}
+			}
+			return nil
+		})
+	}
+	// Reading all CRDs can be slow, so first look for one with exactly this name. CRDs are named plural.group.
+	if strings.Contains(name, ".") {
+		err = readDefinition(strings.ToLower(name))
+	}
+	if err == nil && len(found) == 0 {
+		err = readDefinition("")
+	}
+	return found, err
+}
+
+func (hr *historyReader) close() {
+	if hr.conn != nil {
+		_ = hr.conn.Close()
+	}
+}
+
+// distinctVersions calls fn for the versions of all targets, and returns the targets that have no versions. If several
+// targets contain a key, its versions count only for the first of them.
+func (hr *historyReader) distinctVersions(targets []target, fn func(target, *historypb.Version) error) (empty []target, err error) {
+	owners := map[string]int{}
+	for i, t := range targets {
+		found := false
+		err := hr.versions(t, func(v *historypb.Version) error {
+			found = true
+			if owner, ok := owners[string(v.Key)]; ok && owner != i {
+				return nil
+			}
+			if i < len(targets)-1 { // The map is needed only for later targets.
+				owners[string(v.Key)] = i
+			}
+			return fn(t, v)
+		})
+		if err != nil {
+			return nil, err
+		}
+		if !found {
+			empty = append(empty, t)
+		}
+	}
+	return empty, nil
+}
+
+// versions calls fn for each version of each key in t's range, in key order.
+func (hr *historyReader) versions(t target, fn func(*historypb.Version) error) error {
+	found, err := hr.versionsOf(t, fn)
+	if err == nil && !found && t.fallback != nil {
+		_, err = hr.versionsOf(*t.fallback, fn)
+	}
+	return err
+}
+
+func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error) (found bool, err error) {
+	emit := func(v *historypb.Version) error {
+		if rest, ok := strings.CutPrefix(string(v.Key), t.key); t.shallow && (!ok || strings.Contains(rest, "/")) {
+			return nil
+		}
+		found = true
+		v.Value = hr.decrypter.maybeDecrypt(hr.ctx, v.Key, v.Value)
+		return fn(v)
+	}
+	if hr.local != nil {
+		err = hr.local(t, emit)
+		return found, err
+	}
+	if hr.kube != nil {
+		err = hr.kube.versions(hr.ctx, &t, hr.from, hr.to, hr.onlyChanged, hr.pinRevisions, emit)
+		return found, err
+	}
+	ctx, cancel := context.WithCancel(hr.ctx)
+	defer cancel()
+	r := &historypb.VersionsRequest{
+		Key: []byte(t.key), RangeEnd: []byte(t.end), Namespace: t.namespace, From: hr.from, To: hr.to, Serializable: hr.serializable,
+		Changed: hr.onlyChanged, Authors: hr.withAuthors,
+	}
+	stream, err := historypb.NewHistoryClient(hr.conn).Versions(ctx, r)
+	if err != nil {
+		return false, err
+	}
+	for {
+		msg, err := stream.Recv()
+		switch {
+		case errors.Is(err, io.EOF):
+			return found, nil
+		case status.Code(err) == codes.Unimplemented:
+			return found, fmt.Errorf("the server has no History service: it is etcd, or an older Pebbledash: %w", err)
+		case err != nil:
+			return found, connect.MemberError{Err: err}
+		}
+		if msg.Head != nil {
+			hr.pinRevisions(msg.Head)
+		}
+		for _, v := range msg.Versions {
+			if err := emit(v); err != nil {
+				return found, err
+			}
+		}
+	}
+}
+
+// pinRevisions sets the reader's time range to the exact revisions h.From and h.To, so that later requests cover the
+// same period.
+func (hr *historyReader) pinRevisions(h *historypb.Head) {
+	if hr.head != nil {
+		h.Since, h.SinceTime = max(h.Since, hr.head.Since), max(h.SinceTime, hr.head.SinceTime)
+		h.NotKept = slices.Compact(slices.Sorted(slices.Values(append(h.NotKept, hr.head.NotKept...))))
+	}
+	hr.head = h
+	if h.From > 0 {
+		hr.from = &historypb.Moment{At: &historypb.Moment_Revision{Revision: h.From}}
+	}
+	hr.to = &historypb.Moment{At: &historypb.Moment_Revision{Revision: max(h.To, 1)}}
+}
+
+// coverageNote returns a note for the user if the history begins too late for the requested range, or else "".
+func (hr *historyReader) coverageNote() string {
+	h := hr.head
+	if h == nil || h.From >= h.Since {
+		return ""
+	}
+	text := fmt.Sprintf("this member's history begins at revision %d", h.Since)
+	if h.SinceTime > 0 {
+		text += ", " + display.FormatTime(h.SinceTime)
+	}
+	return text + "; other members may have older history (select one with --endpoints)"
+}
+
+// warnNotKept warns about each resource for which the member keeps no history.
+func (hr *historyReader) warnNotKept(w io.Writer) {
+	for _, name := range hr.head.GetNotKept() {
+		if name == "*" {
+			name = "most resources"
+		}
+		fmt.Fprintf(w, "warning: this member keeps no history of %s; their versions from before the last compaction are missing\n",
+			terminal.EscapeLine(name))
+	}
+}

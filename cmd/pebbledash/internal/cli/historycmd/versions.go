@@ -1,0 +1,88 @@
+package historycmd
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+)
+
+// newHistoryVersions returns the "history versions" command.
+func newHistoryVersions(environ []string) *cobra.Command {
+	cmd := subcommand.New("versions OBJECT", "List the versions of an object: when, by whom, and what changed")
+	cmd.Long = `Lists the versions of an object, including compacted versions.
+
+    pebbledash history versions deployments/web -n shop
+    pebbledash history versions widgets.example.com/w -w yaml`
+	var f historyFlags
+	f.add(cmd, environ)
+	from := cmd.Flags().String("from", "", "Start of the time range: "+historyclient.MomentHelp+". Defaults to the beginning of the history.")
+	to := cmd.Flags().String("to", "", "End of the time range, in the same format as --from. Defaults to the current time.")
+	wide := wideFlag(cmd)
+	subcommand.AddWriteOutFlag(cmd, []string{subcommand.FormatTable, subcommand.FormatJSON, subcommand.FormatYAML}, func(cmd *cobra.Command, args []string, format string) error {
+		targets, err := f.targets(args)
+		if err != nil {
+			return err
+		}
+		if len(targets) != 1 || targets[0].end != "" {
+			return subcommand.UsageError{Err: errors.New("\"history versions\" takes one object, such as deployments/web, or one key; " +
+				"use \"history changes\" for several objects")}
+		}
+		hr, err := f.open(cmd, *from, *to, targets)
+		if err != nil {
+			return err
+		}
+		defer hr.close()
+		hr.withAuthors = true
+		found := false
+		err = display.Output(cmd, environ, func(out io.Writer) error {
+			coloured := display.IsColoured(cmd.OutOrStdout(), environ)
+			tabs := display.NewTableWriter(out)
+			before := historyclient.Describer{Prefix: f.prefix, Excerpt: display.Shorten}
+			err := hr.versions(targets[0], func(v *historypb.Version) error {
+				if !found && format == subcommand.FormatTable {
+					tabs.Row(wide.header("TIME", "REVISION")...)
+				}
+				found = true
+				if format == subcommand.FormatYAML {
+					return display.WriteYAML(out, keyValue(v), false)
+				}
+				r := before.Describe(v)
+				if format == subcommand.FormatJSON {
+					return json.NewEncoder(out).Encode(r)
+				}
+				tabs.Row(wide.row(r, coloured, display.FormatTime(r.Millis), r.Revision)...)
+				return tabs.Err
+			})
+			if err != nil {
+				return err
+			}
+			return tabs.Flush()
+		})
+		if err != nil {
+			return err
+		}
+		if note := hr.coverageNote(); note != "" {
+			fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)
+		}
+		if !found {
+			return fmt.Errorf("no versions found for %s", &targets[0])
+		}
+		return nil
+	})
+	return cmd
+}
+
+func keyValue(v *historypb.Version) *mvccpb.KeyValue {
+	return &mvccpb.KeyValue{
+		Key: v.Key, Value: v.Value, ModRevision: v.Revision, CreateRevision: v.CreateRevision, Version: v.Version, Lease: v.Lease,
+	}
+}

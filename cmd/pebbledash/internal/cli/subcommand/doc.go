@@ -1,0 +1,3 @@
+// Package subcommand has what all subcommands share: their help, checks of arguments, --write-out, and the errors that
+// select an exit code.
+package subcommand

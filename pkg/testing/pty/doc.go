@@ -1,0 +1,2 @@
+// Package pty gives tests a pseudo-terminal.
+package pty

@@ -1,0 +1,2 @@
+// Package stored gives tests objects in kube-apiserver's storage format.
+package stored
