@@ -10,6 +10,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -19,14 +21,14 @@ import (
 type admitter struct {
 	*serviceBase
 	tracer *tracer
-	codec  *codec
+	codec  *grpccodec.Codec
 	stalls *stallMonitor
 }
 
 // admit runs a unary call when it has its seats and its memory. The call keeps the memory until the answer is sent.
 func (a *admitter) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (resp any, err error) {
 	c := a.newClaim(ctx, copiesOf(ctx, req))
-	err = errInternal // A panic must close the claim too.
+	err = rpcerr.ErrInternal // A panic must close the claim too.
 	defer func() { resp, err = c.closeWhenSent(a.codec, resp, err) }()
 	err = c.run(func() (err error) {
 		resp, err = a.runSeated(c, method, req, handler)
@@ -93,13 +95,13 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	}
 	// Try to build the answer in memory, unless earlier lists suggest that it will not fit.
 	var resp any
-	err := errAnswerTooLong
+	err := rpcerr.ErrAnswerTooLong
 	if !mayBeLong || !isPlain(list) || v.EstimatedBytes(list) <= maxInMemoryBytes {
 		if resp, err = handler(ctx, req); err != nil {
 			ctx = evaluate.WithRepeat(ctx)
 		}
 	}
-	if mayBeLong && (err == errAnswerTooLong || claimOf(ctx).isShort(err)) { //nolint:errorlint // The sentinel is never wrapped.
+	if mayBeLong && (err == rpcerr.ErrAnswerTooLong || claimOf(ctx).isShort(err)) { //nolint:errorlint // The sentinel is never wrapped.
 		seatsHeld = true
 		return a.serveLongList(ctx, v, list, &cpu, handler)
 	}
@@ -113,7 +115,7 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	}
 	// Encode the answer here, so that this work counts against the CPU limit for list requests. gRPC would encode it
 	// later, outside that limit.
-	resp, seatsHeld = holdUntilSent(r, &a.codec.buffers, v), true
+	resp, seatsHeld = holdUntilSent(r, &a.codec.Buffers, v), true
 	return resp, nil
 }
 
@@ -129,7 +131,7 @@ func (a *admitter) serveLongList(
 	c := claimOf(ctx)
 	c.Rewind()
 	if err := c.Expect(listStreamBytes); err != nil {
-		return nil, toGRPC(err)
+		return nil, rpcerr.ToGRPC(err)
 	}
 	l, err := a.sendLongList(ctx, r, cpu)
 	if err == errPaddingExceedsLimit { //nolint:errorlint // The sentinel is never wrapped.
@@ -139,7 +141,7 @@ func (a *admitter) serveLongList(
 	if err != nil {
 		return nil, err
 	}
-	v.RecordListSize(l.end.count, l.keys, l.bytes)
+	v.RecordListSize(l.end.Count, l.keys, l.bytes)
 	return l, nil
 }
 
@@ -155,7 +157,7 @@ func (a *admitter) waitForProcessor(ctx context.Context, cpu *cpuSlot, req any) 
 	}
 	for isFirst := true; ; isFirst = false {
 		if _, err := a.store.ReadIndex(ctx); err != nil {
-			return toGRPC(err)
+			return rpcerr.ToGRPC(err)
 		}
 		if err := cpu.acquire(ctx); err != nil || !isFirst || a.store.Leader() != 0 {
 			return err
@@ -201,7 +203,7 @@ func (a *admitter) streamSeated(c *claim, r *pb.RangeRequest, stream grpc.Server
 		return err
 	}
 	if err := c.Expect(listStreamBytes); err != nil {
-		return toGRPC(err)
+		return rpcerr.ToGRPC(err)
 	}
 	err := send(r, held)
 	if err == nil {

@@ -13,7 +13,11 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/internal/alarms"
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/backupsvc"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/testing/kvreq"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -29,7 +33,7 @@ func requireRefusal(t *testing.T, want, err error) {
 
 // setCorruptAlarm makes s see a CORRUPT alarm that names its member.
 func setCorruptAlarm(s *Server) {
-	s.alarms.current.Store(&alarmSet{corrupt: true, list: []alarm.Alarm{{Kind: alarm.Corrupt, Member: s.memberID}}})
+	s.Alarms.Current.Store(&alarms.Set{Corrupt: true, List: []alarm.Alarm{{Kind: alarm.Corrupt, Member: s.MemberID}}})
 }
 
 // The members' hashes are compared after each compaction. If the comparison returns an error, the server retries it
@@ -93,11 +97,11 @@ func TestIncompleteCorruptionCheck(t *testing.T) {
 	require.False(t, corruptionMonitor{s.serviceBase}.compareMembers(t.Context()))
 
 	store.missingMembers, store.mismatchedMembers = nil, []uint64{fakeVoter}
-	s.alarms.raiseSem <- struct{}{} // Another alarm is being raised.
+	s.Alarms.RaiseSem <- struct{}{} // Another alarm is being raised.
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
 	require.False(t, corruptionMonitor{s.serviceBase}.compareMembers(expired))
-	<-s.alarms.raiseSem
+	<-s.Alarms.RaiseSem
 	require.True(t, corruptionMonitor{s.serviceBase}.compareMembers(t.Context()))
 	require.True(t, s.IsCorrupt())
 }
@@ -145,7 +149,7 @@ func TestCorrupt(t *testing.T) {
 			changes, err := backuppb.NewBackupClient(cc).Changes(t.Context(), &backuppb.ChangesRequest{})
 			require.NoError(t, err)
 			_, err = changes.Recv()
-			requireRefusal(t, errCorruptSource, err)
+			requireRefusal(t, backupsvc.ErrCorruptSource, err)
 		}
 	}
 	requireReads(nil)
@@ -160,7 +164,7 @@ func TestCorrupt(t *testing.T) {
 	}
 	_, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
 	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
-	_, err = kv.Txn(t.Context(), kubeTxn("a", 0))
+	_, err = kv.Txn(t.Context(), kvreq.KubeTxn("a", 0))
 	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
 	_, err = pb.NewLeaseClient(cc).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 5})
 	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
@@ -282,18 +286,18 @@ func TestAlarmsLoadInOrder(t *testing.T) {
 	}))
 	s.RecordsChanged(alarm.Table)
 	<-loaded
-	require.True(t, s.alarms.quotaReached())
+	require.True(t, s.Alarms.QuotaReached())
 }
 
 // Without a quorum, a request that raises an alarm blocks, and later requests wait behind it. Each waiting
 // request must still return when its context ends.
 func TestRaiseAlarmHonorsContext(t *testing.T) {
 	s, _ := serve(t, Config{}, newFakeStore())
-	s.alarms.raiseSem <- struct{}{}
+	s.Alarms.RaiseSem <- struct{}{}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	s.alarms.raise(ctx, alarm.Alarm{Kind: alarm.NoSpace, Member: fakeMember})
-	require.False(t, s.alarms.quotaReached())
+	s.Alarms.Raise(ctx, alarm.Alarm{Kind: alarm.NoSpace, Member: fakeMember})
+	require.False(t, s.Alarms.QuotaReached())
 }
 
 // A group's quota counts only the bytes that a transaction adds to that group.
@@ -302,7 +306,7 @@ func TestGroupQuotaCountsItsOwnBytes(t *testing.T) {
 	routes, err := route.Parse("events#events", "/registry")
 	require.NoError(t, err)
 	put := func(key string, size int) *pb.RequestOp {
-		op := opPut(key)
+		op := kvreq.Put(key)
 		op.GetRequestPut().Value = make([]byte, size)
 		return op
 	}
@@ -312,21 +316,21 @@ func TestGroupQuotaCountsItsOwnBytes(t *testing.T) {
 	groupFull := []alarm.Alarm{{Kind: alarm.NoSpace, Member: fakeMember, Group: "events"}}
 	storeFull := []alarm.Alarm{{Kind: alarm.NoSpace, Member: fakeMember}}
 	for name, c := range map[string]struct {
-		success, failure ops
+		success, failure kvreq.Ops
 		want             []alarm.Alarm
 	}{
-		"much for another group": {success: ops{put(other, 20_000), put(event, 1)}},
-		"only one branch runs":   {success: ops{put(other, 20_000), put(event, 6000)}, failure: ops{put(event, 6000)}},
-		"the smaller branch":     {success: ops{put(other, 20_000)}, failure: ops{put(event, 10_000)}, want: groupFull},
-		"nested puts add up":     {success: ops{put(event, 6000), nested(put(event+"2", 6000))}, want: groupFull},
-		"the store counts all":   {success: ops{put(other, 45_000), put(event, 6000)}, want: storeFull},
+		"much for another group": {success: kvreq.Ops{put(other, 20_000), put(event, 1)}},
+		"only one branch runs":   {success: kvreq.Ops{put(other, 20_000), put(event, 6000)}, failure: kvreq.Ops{put(event, 6000)}},
+		"the smaller branch":     {success: kvreq.Ops{put(other, 20_000)}, failure: kvreq.Ops{put(event, 10_000)}, want: groupFull},
+		"nested puts add up":     {success: kvreq.Ops{put(event, 6000), nested(put(event+"2", 6000))}, want: groupFull},
+		"the store counts all":   {success: kvreq.Ops{put(other, 45_000), put(event, 6000)}, want: storeFull},
 	} {
 		t.Run(name, func(t *testing.T) {
 			store := newFakeStore()
 			s, _ := serve(t, Config{Routes: routes, QuotaBytes: 50_000, GroupQuotaBytes: map[string]int64{"events": 10_000}}, store)
 			store.onRecordsChanged = s.RecordsChanged
-			_, err := s.writer.do(testContext(t), &toTxn(&pb.TxnRequest{Success: c.success, Failure: c.failure}).txn, evaluate.TableVersion{})
-			require.Equal(t, c.want, s.alarms.current.Load().list)
+			_, err := s.writer.do(testContext(t), &request.ToTxn(&pb.TxnRequest{Success: c.success, Failure: c.failure}).Txn, evaluate.TableVersion{})
+			require.Equal(t, c.want, s.Alarms.Current.Load().List)
 			require.Equal(t, c.want == nil, err == nil, "%v", err)
 		})
 	}
@@ -343,11 +347,11 @@ func TestFullGroupLeavesOthersWritable(t *testing.T) {
 	s.writer.groupQuotas[events] = store.GroupBytes(events.ID)
 	conn := dial(t, addr)
 	for range 2 {
-		_, err = pb.NewKVClient(conn).Put(testContext(t), putOf("other"))
+		_, err = pb.NewKVClient(conn).Put(testContext(t), kvreq.PutOf("other"))
 		require.NoError(t, err)
 		_, err = pb.NewLeaseClient(conn).LeaseGrant(testContext(t), &pb.LeaseGrantRequest{TTL: 5})
 		require.NoError(t, err)
-		_, err = pb.NewKVClient(conn).Put(testContext(t), putOf("/registry/events/a/b"))
+		_, err = pb.NewKVClient(conn).Put(testContext(t), kvreq.PutOf("/registry/events/a/b"))
 		requireRefusal(t, rpctypes.ErrGRPCNoSpace, err)
 		require.True(t, s.QuotaReached())
 	}

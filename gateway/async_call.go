@@ -10,6 +10,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -58,19 +61,19 @@ func (c *asyncCall) prepare() (ok bool) {
 	// On a panic, return false. The ordinary gRPC handler then serves the call, and logs any further panic.
 	defer func() { _ = recover() }()
 	s := c.server
-	req, err := decodeShort(c.call.Method(), c.call.Message(), &c.put)
+	req, err := grpccodec.DecodeShort(c.call.Method(), c.call.Message(), &c.put)
 	if err != nil || s.checkAvailable(req) != nil {
 		return false
 	}
 	c.req = req
 	read, isRead := req.(*pb.RangeRequest)
 	txn, isTxn := req.(*pb.TxnRequest)
-	if isRead && len(read.RangeEnd) > 0 || isTxn && isReadOnly(txn) {
+	if isRead && len(read.RangeEnd) > 0 || isTxn && request.IsReadOnly(txn) {
 		return false // The request is neither a write nor a single-key read.
 	}
 	if !isRead {
-		op, by, err := s.writer.prepareWrite(c.ctx, c.req, s.users.TryIdentify)
-		if err != nil || s.users.CheckRequest(c.ctx, by, c.req) != nil {
+		op, by, err := s.writer.prepareWrite(c.ctx, c.req, s.Users.TryIdentify)
+		if err != nil || s.Users.CheckRequest(c.ctx, by, c.req) != nil {
 			return false
 		}
 		c.proposal.UserData, c.proposal.Op, c.proposal.TableVersion = c, op, by.TableVersion()
@@ -123,11 +126,11 @@ func (c *asyncCall) abandon(err error) {
 }
 
 // response builds the response from the outcome of a write.
-func (c *asyncCall) response(reuse *reusedAnswers) (resp any, err error) {
+func (c *asyncCall) response(reuse *request.ReusedAnswers) (resp any, err error) {
 	defer c.recoverPanic(&err)
 	res, err := c.proposal.Outcome()
 	if err != nil {
-		return nil, toGRPC(err)
+		return nil, rpcerr.ToGRPC(err)
 	}
 	return c.server.writer.writeResponse(c.proposal.Op, res, reuse), nil
 }
@@ -144,7 +147,7 @@ func (c *asyncCall) handle() (resp any, err error) {
 	ctx, cancel := context.WithDeadline(&c.claim, c.deadline)
 	defer cancel()
 	resp, err = c.server.writer.write(ctx, c.req)
-	return resp, translateTimeout(c.ctx, err)
+	return resp, rpcerr.TranslateTimeout(c.ctx, err)
 }
 
 // finishBlocking executes the request and sends the response. It may block, so it needs a goroutine of its own.
@@ -154,7 +157,7 @@ func (c *asyncCall) finishBlocking() { c.answerNow(c.handle()) }
 func (c *asyncCall) answerNow(resp any, err error) {
 	var answers transport.Answers
 	var handoff admission.Handoff
-	c.answer(&answers, &handoff, c.server.clock.Since(c.began), resp, err)
+	c.answer(&answers, &handoff, c.server.Clock.Since(c.began), resp, err)
 	answers.Send()
 	handoff.Notify()
 }

@@ -26,7 +26,11 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/internal/alarms"
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
+	"github.com/pebbledash/pebbledash/pkg/testing/kvreq"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -140,21 +144,10 @@ func (r *asyncRig) requireAsyncCalls(t *testing.T, n int) {
 	require.EqualValues(t, n, r.resetAsyncCalls())
 }
 
-func putOf(key string) *pb.PutRequest { return &pb.PutRequest{Key: []byte(key), Value: []byte("v")} }
-
-// kubeTxn returns an update as kube-apiserver sends it.
-func kubeTxn(key string, mod int64) *pb.TxnRequest {
-	return &pb.TxnRequest{
-		Compare: []*pb.Compare{{Key: []byte(key), Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: mod}}},
-		Success: ops{opPut(key)},
-		Failure: ops{opRange(key, "")},
-	}
-}
-
 // sendSampleRequests sends good and bad requests of each kind, and returns the codes of the answers.
 func sendSampleRequests(ctx context.Context, kv pb.KVClient) (answers []string) {
 	note := func(what string, err error) { answers = append(answers, what+" "+status.Code(err).String()) }
-	_, err := kv.Put(ctx, putOf("a"))
+	_, err := kv.Put(ctx, kvreq.PutOf("a"))
 	note("put", err)
 	_, err = kv.Put(ctx, &pb.PutRequest{})
 	note("put without a key", err)
@@ -166,13 +159,13 @@ func sendSampleRequests(ctx context.Context, kv pb.KVClient) (answers []string) 
 	note("too large put", err)
 	_, err = kv.Put(ctx, &pb.PutRequest{Key: []byte("large"), PrevKv: true})
 	note("put that shows much", err)
-	_, err = kv.Txn(ctx, kubeTxn("b", 0))
+	_, err = kv.Txn(ctx, kvreq.KubeTxn("b", 0))
 	note("txn", err)
-	_, err = kv.Txn(ctx, kubeTxn("b", 0))
+	_, err = kv.Txn(ctx, kvreq.KubeTxn("b", 0))
 	note("txn that reads", err)
-	_, err = kv.Txn(ctx, &pb.TxnRequest{Success: ops{opPut("a"), opPut("/registry/pods/a/b")}})
+	_, err = kv.Txn(ctx, &pb.TxnRequest{Success: kvreq.Ops{kvreq.Put("a"), kvreq.Put("/registry/pods/a/b")}})
 	note("txn of two groups", err)
-	_, err = kv.Txn(ctx, &pb.TxnRequest{Success: ops{opPut("a"), opPut("a")}})
+	_, err = kv.Txn(ctx, &pb.TxnRequest{Success: kvreq.Ops{kvreq.Put("a"), kvreq.Put("a")}})
 	note("txn with a key twice", err)
 	_, err = kv.Range(ctx, &pb.RangeRequest{Key: []byte("a")})
 	note("get", err)
@@ -231,7 +224,7 @@ func TestAsyncCallsObeyAlarmsQuotasAndAuth(t *testing.T) {
 	r := newAsyncRig(t, Config{QuotaBytes: 4 << 10, BcryptCost: bcrypt.MinCost})
 	s, ctx := r.server, testContext(t)
 	put := func(ctx context.Context, key string) error {
-		_, err := r.Put(ctx, putOf(key))
+		_, err := r.Put(ctx, kvreq.PutOf(key))
 		return err
 	}
 	require.NoError(t, put(ctx, "k")) // The first put loads the users into memory.
@@ -240,23 +233,23 @@ func TestAsyncCallsObeyAlarmsQuotasAndAuth(t *testing.T) {
 	r.requireAsyncCalls(t, 1)
 
 	// Check that writes obey the CORRUPT and NOSPACE alarms.
-	alarms := s.alarms.current.Load()
-	s.alarms.current.Store(&alarmSet{corrupt: true})
+	raised := s.Alarms.Current.Load()
+	s.Alarms.Current.Store(&alarms.Set{Corrupt: true})
 	requireRPC(t, rpctypes.ErrGRPCCorrupt, put(ctx, "k"))
-	s.alarms.current.Store(alarms)
+	s.Alarms.Current.Store(raised)
 	var err error
 	for n := 0; err == nil; n++ {
 		require.Less(t, n, 1000)
 		err = put(ctx, fmt.Sprint(n))
 	}
 	requireRPC(t, rpctypes.ErrGRPCNoSpace, err)
-	_, err = r.Txn(ctx, kubeTxn("new", 0))
+	_, err = r.Txn(ctx, kvreq.KubeTxn("new", 0))
 	requireRPC(t, rpctypes.ErrGRPCNoSpace, err)
 	r.resetAsyncCalls()
 	_, err = r.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("0")})
 	require.NoError(t, err)
 	r.requireAsyncCalls(t, 1)
-	_, err = s.alarms.change(ctx, false, s.alarms.current.Load().list[0])
+	_, err = s.Alarms.Change(ctx, false, s.Alarms.Current.Load().List[0])
 	require.NoError(t, err)
 	s.cfg.QuotaBytes = -1
 
@@ -269,7 +262,7 @@ func TestAsyncCallsObeyAlarmsQuotasAndAuth(t *testing.T) {
 	for range 2 { // The first round may have to load the users into memory.
 		r.resetAsyncCalls()
 		require.NoError(t, put(alice, "a"))
-		_, err = r.Txn(alice, kubeTxn("a", 0))
+		_, err = r.Txn(alice, kvreq.KubeTxn("a", 0))
 		require.NoError(t, err)
 		_, err = r.DeleteRange(alice, &pb.DeleteRangeRequest{Key: []byte("a"), PrevKv: true})
 		require.NoError(t, err)
@@ -291,7 +284,7 @@ func TestAsyncCallsObeyAlarmsQuotasAndAuth(t *testing.T) {
 	refused := func(ctx context.Context, key string, want error) {
 		t.Helper()
 		requireRPC(t, want, put(ctx, key))
-		_, err := r.Txn(ctx, kubeTxn(key, 0))
+		_, err := r.Txn(ctx, kvreq.KubeTxn(key, 0))
 		requireRPC(t, want, err)
 		_, err = r.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte(key)})
 		requireRPC(t, want, err)
@@ -301,7 +294,7 @@ func TestAsyncCallsObeyAlarmsQuotasAndAuth(t *testing.T) {
 	refused(alice, "b", rpctypes.ErrGRPCPermissionDenied)
 	refused(ctx, "a", rpctypes.ErrGRPCUserEmpty)
 	refused(metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, "x"), "a", rpctypes.ErrGRPCInvalidAuthToken)
-	require.NoError(t, (&authServer{serviceBase: s.serviceBase}).changeAuth(root, func(st *auth.State) ([]auth.Write, error) {
+	require.NoError(t, s.newAuthService().ChangeAuth(root, func(st *auth.State) ([]auth.Write, error) {
 		return st.RevokeRole("alice", "a")
 	}))
 	refused(alice, "a", rpctypes.ErrGRPCPermissionDenied)
@@ -315,14 +308,14 @@ func TestAsyncCallsPanic(t *testing.T) {
 	limiter, err := admission.New(admission.Config{QuotaReached: func() bool { panic("in prepare") }})
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) {
-		s.users.Current() // Load the users, because asynchronous writes need them in memory.
+		s.Users.Current() // Load the users, because asynchronous writes need them in memory.
 		breakQuotas(s)
 	})
 	_, err = r.DeleteRange(testContext(t), &pb.DeleteRangeRequest{Key: []byte("k")})
-	requireRPC(t, errInternal, err)
+	requireRPC(t, rpcerr.ErrInternal, err)
 	r.requireAsyncCalls(t, 0)
-	_, err = r.Put(testContext(t), putOf("k"))
-	requireRPC(t, errInternal, err)
+	_, err = r.Put(testContext(t), kvreq.PutOf("k"))
+	requireRPC(t, rpcerr.ErrInternal, err)
 	_, err = r.Range(testContext(t), &pb.RangeRequest{Key: []byte("k")})
 	require.NoError(t, err)
 	r.requireAsyncCalls(t, 2)
@@ -332,19 +325,19 @@ func TestAsyncCallsPanic(t *testing.T) {
 func TestAsyncCallsPanicAfterQueuing(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2}) // Writes get one seat; the other is reserved for leases.
 	require.NoError(t, err)
-	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.users.Current() })
-	v := limiter.Arrive("", putOf("k"))
+	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.Users.Current() })
+	v := limiter.Arrive("", kvreq.PutOf("k"))
 	require.True(t, v.Admitted())
 	ended := make(chan error, 1)
 	go func() {
-		_, err := r.Put(testContext(t), putOf("k"))
+		_, err := r.Put(testContext(t), kvreq.PutOf("k"))
 		ended <- err
 	}()
 	require.Eventually(t, func() bool { return r.asyncCalls.Load() == 1 }, 20*time.Second, time.Millisecond)
 	breakQuotas(r.server)
 	v.Leave() // This starts the waiting call.
-	requireRPC(t, errInternal, <-ended)
-	v = limiter.Arrive("", putOf("k"))
+	requireRPC(t, rpcerr.ErrInternal, <-ended)
+	v = limiter.Arrive("", kvreq.PutOf("k"))
 	require.True(t, v.Admitted(), "the seat was not released")
 	v.Leave()
 }
@@ -354,12 +347,12 @@ func TestAsyncCallsPanicAfterQueuing(t *testing.T) {
 func TestLateAdmissionGetsFullTimeout(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 2})
 	require.NoError(t, err)
-	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.users.Current() })
-	v := limiter.Arrive("", putOf("k"))
+	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) { s.Users.Current() })
+	v := limiter.Arrive("", kvreq.PutOf("k"))
 	require.True(t, v.Admitted())
 	waits := make(chan *asyncCall, 1)
 	take := func(calls []*transport.Call) {
-		c := r.server.newAsyncCall(calls[0], r.server.clock.Now())
+		c := r.server.newAsyncCall(calls[0], r.server.Clock.Now())
 		assert.True(t, c.prepare())
 		assert.False(t, c.visit.Admitted())
 		c.enqueue()
@@ -368,7 +361,7 @@ func TestLateAdmissionGetsFullTimeout(t *testing.T) {
 	r.serveHook.Store(&take)
 	ended := make(chan error, 1)
 	go func() {
-		_, err := r.Put(testContext(t), putOf("k"))
+		_, err := r.Put(testContext(t), kvreq.PutOf("k"))
 		ended <- err
 	}()
 	c := <-waits
@@ -399,7 +392,7 @@ func TestAsyncCallsTimeOut(t *testing.T) {
 	r := newAsyncRig(t, Config{RequestTimeout: 4 * time.Second, Admission: limiter})
 	free := func() bool {
 		for range 3 {
-			v := limiter.Arrive("", putOf("k"))
+			v := limiter.Arrive("", kvreq.PutOf("k"))
 			defer v.Leave()
 			if !v.Admitted() {
 				return false
@@ -410,12 +403,12 @@ func TestAsyncCallsTimeOut(t *testing.T) {
 	begin := func(ctx context.Context, key string) <-chan error {
 		ended := make(chan error, 1)
 		go func() {
-			_, err := r.Put(ctx, putOf(key))
+			_, err := r.Put(ctx, kvreq.PutOf(key))
 			ended <- err
 		}()
 		return ended
 	}
-	_, err = r.Put(testContext(t), putOf("before"))
+	_, err = r.Put(testContext(t), kvreq.PutOf("before"))
 	require.NoError(t, err)
 	require.True(t, free())
 	r.resetAsyncCalls()
@@ -449,7 +442,7 @@ func TestAsyncCallsTimeOut(t *testing.T) {
 	conn := dial(t, r.addr)
 	gone := make(chan error, 1)
 	go func() {
-		_, err := pb.NewKVClient(conn).Put(t.Context(), putOf("gone"))
+		_, err := pb.NewKVClient(conn).Put(t.Context(), kvreq.PutOf("gone"))
 		gone <- err
 	}()
 	require.Eventually(t, func() bool { return !free() || r.asyncCalls.Load() == 6 }, 20*time.Second, time.Millisecond)
@@ -463,7 +456,7 @@ func TestAsyncCallsTimeOut(t *testing.T) {
 		resp, err := r.Range(testContext(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z"), KeysOnly: true})
 		return err == nil && resp.Count == 2
 	}, 20*time.Second, time.Millisecond)
-	_, err = r.Put(testContext(t), putOf("z"))
+	_, err = r.Put(testContext(t), kvreq.PutOf("z"))
 	require.NoError(t, err)
 	resp, err := r.Range(testContext(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("zz"), KeysOnly: true})
 	require.NoError(t, err)
@@ -473,10 +466,10 @@ func TestAsyncCallsTimeOut(t *testing.T) {
 // A write that runs a second time keeps its first deadline.
 func TestRetriedWriteKeepsDeadline(t *testing.T) {
 	r := newAsyncRig(t, Config{RequestTimeout: time.Hour})
-	_, err := r.Put(testContext(t), putOf("k")) // The first call loads the users, so it is not asynchronous.
+	_, err := r.Put(testContext(t), kvreq.PutOf("k")) // The first call loads the users, so it is not asynchronous.
 	require.NoError(t, err)
 	r.serveHook.Store(new(func(calls []*transport.Call) {
-		b, c := r.server.newBatch(), r.server.newAsyncCall(calls[0], r.server.clock.Now())
+		b, c := r.server.newBatch(), r.server.newAsyncCall(calls[0], r.server.Clock.Now())
 		assert.True(t, c.prepare())
 		c.settled.Store(true) // as if the store had answered group.ErrNotSequencer
 		b.deadline = deadlineIn(time.Millisecond)
@@ -484,7 +477,7 @@ func TestRetriedWriteKeepsDeadline(t *testing.T) {
 		go c.finishBlocking()
 	}))
 	r.stuck.Store(true)
-	_, err = r.Put(testContext(t), putOf("k"))
+	_, err = r.Put(testContext(t), kvreq.PutOf("k"))
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 }
 
@@ -511,9 +504,9 @@ func TestAsyncCallsUnderOverload(t *testing.T) {
 				if givesUp {
 					time.AfterFunc(time.Duration(rand.IntN(3000))*time.Microsecond, cancel)
 				}
-				resp, err := kv.Txn(ctx, kubeTxn(key, mod))
+				resp, err := kv.Txn(ctx, kvreq.KubeTxn(key, mod))
 				if err == nil && !resp.Succeeded { // An earlier write took effect although it was cancelled.
-					resp, err = kv.Txn(ctx, kubeTxn(key, resp.Responses[0].GetResponseRange().Kvs[0].ModRevision))
+					resp, err = kv.Txn(ctx, kvreq.KubeTxn(key, resp.Responses[0].GetResponseRange().Kvs[0].ModRevision))
 				}
 				if err == nil {
 					assert.True(t, resp.Succeeded)
@@ -535,7 +528,7 @@ func TestAsyncCallsUnderOverload(t *testing.T) {
 	stopping.Store(true)
 	r.server.Stop(testContext(t))
 	clients.Wait()
-	for _, req := range []any{putOf("k"), &pb.RangeRequest{Key: []byte("k")}} {
+	for _, req := range []any{kvreq.PutOf("k"), &pb.RangeRequest{Key: []byte("k")}} {
 		for range 2 {
 			v := limiter.Arrive("", req)
 			defer v.Leave()
@@ -546,10 +539,10 @@ func TestAsyncCallsUnderOverload(t *testing.T) {
 
 // A reused answer retains nothing from its previous use.
 func TestReusedAnswers(t *testing.T) {
-	var reuse reusedAnswers
-	first := resetOrNew(&reuse.put).fill(&evaluate.Result{PrevKVs: []*mvccpb.KeyValue{{Key: []byte("a")}}})
+	var reuse request.ReusedAnswers
+	first := request.ResetOrNew(&reuse.Put).Fill(&evaluate.Result{PrevKVs: []*mvccpb.KeyValue{{Key: []byte("a")}}})
 	require.NotNil(t, first.PrevKv)
-	second := resetOrNew(&reuse.put).fill(&evaluate.Result{})
+	second := request.ResetOrNew(&reuse.Put).Fill(&evaluate.Result{})
 	require.Same(t, first, second)
 	require.Nil(t, second.PrevKv)
 }
@@ -563,15 +556,15 @@ func TestCorruptAlarmWhileQueued(t *testing.T) {
 		isSuspect bool
 		want      error
 	}{
-		"put":              {pb.KV_Put_FullMethodName, putOf("k"), new(pb.PutResponse), false, rpctypes.ErrGRPCCorrupt},
-		"txn":              {pb.KV_Txn_FullMethodName, kubeTxn("k", 0), new(pb.TxnResponse), false, rpctypes.ErrGRPCCorrupt},
+		"put":              {pb.KV_Put_FullMethodName, kvreq.PutOf("k"), new(pb.PutResponse), false, rpctypes.ErrGRPCCorrupt},
+		"txn":              {pb.KV_Txn_FullMethodName, kvreq.KubeTxn("k", 0), new(pb.TxnResponse), false, rpctypes.ErrGRPCCorrupt},
 		"delete":           {pb.KV_DeleteRange_FullMethodName, &pb.DeleteRangeRequest{Key: get.Key}, new(pb.DeleteRangeResponse), false, rpctypes.ErrGRPCCorrupt},
 		"get":              {pb.KV_Range_FullMethodName, get, new(pb.RangeResponse), false, nil},
 		"get on a suspect": {pb.KV_Range_FullMethodName, get, new(pb.RangeResponse), true, rpctypes.ErrGRPCCorrupt},
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := limiter(t, time.Minute)
-			r := newAsyncRig(t, Config{Admission: l}, func(s *Server) { s.users.Current() })
+			r := newAsyncRig(t, Config{Admission: l}, func(s *Server) { s.Users.Current() })
 			ctx, conn, before := testContext(t), dial(t, r.addr), r.member.Revision()
 			var seats []admission.Visit
 			for v := l.Arrive(c.method, c.req); v.Admitted(); v = l.Arrive(c.method, c.req) {
@@ -584,10 +577,10 @@ func TestCorruptAlarmWhileQueued(t *testing.T) {
 
 			raised := alarm.Alarm{Kind: alarm.Corrupt, Member: 99}
 			if c.isSuspect {
-				raised.Member = r.server.memberID
+				raised.Member = r.server.MemberID
 			}
-			require.True(t, r.server.alarms.raise(ctx, raised))
-			r.server.alarms.load()
+			require.True(t, r.server.Alarms.Raise(ctx, raised))
+			r.server.Alarms.Load()
 			for i := range seats {
 				seats[i].Leave()
 			}

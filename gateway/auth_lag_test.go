@@ -58,9 +58,9 @@ func TestAnonymousWriteOnLaggingMember(t *testing.T) {
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
 	s, addr := serve(t, Config{}, store)
-	require.False(t, s.users.Current().Enabled())
+	require.False(t, s.Users.Current().Enabled())
 	enableAuthInStore(t, store)
-	require.False(t, s.users.Current().Enabled(), "the server must not have noticed the change yet")
+	require.False(t, s.Users.Current().Enabled(), "the server must not have noticed the change yet")
 	conn, ctx, key := dial(t, addr), testContext(t), []byte("a")
 	kv, leases := pb.NewKVClient(conn), pb.NewLeaseClient(conn)
 	for name, call := range map[string]func() error{
@@ -116,7 +116,7 @@ func TestAnonymousReadOnLaggingMember(t *testing.T) {
 				learn()
 				return evaluate.Result{Revision: fakeRevision}, emit(kvs...)
 			}
-			require.False(t, s.users.Current().Enabled())
+			require.False(t, s.Users.Current().Enabled())
 			requireRPC(t, rpctypes.ErrGRPCUserEmpty, call(testContext(t), pb.NewKVClient(dial(t, addr))))
 		})
 	}
@@ -194,7 +194,7 @@ func TestBackupAuthOnLaggingMember(t *testing.T) {
 func TestAnonymousMigrationOnLaggingMember(t *testing.T) {
 	store := newFakeStore()
 	s, addr := serve(t, Config{}, store)
-	require.False(t, s.users.Current().Enabled())
+	require.False(t, s.Users.Current().Enabled())
 	enableAuthInStore(t, store)
 	client := migrationpb.NewMigrationClient(dial(t, addr))
 	_, err := client.Begin(testContext(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/authsvc"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -38,10 +39,10 @@ func populate(t *testing.T, s *Server, client pb.AuthClient) {
 	must(client.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: auth.Root, Role: auth.Root}))
 	must(client.RoleAdd(ctx, &pb.AuthRoleAddRequest{Name: "a"}))
 	p := &auth.Permission{Type: auth.ReadWrite, Key: []byte("a")}
-	must(nil, (&authServer{serviceBase: s.serviceBase}).changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.GrantPermission("a", p) }))
+	must(nil, s.newAuthService().ChangeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.GrantPermission("a", p) }))
 	must(client.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: "alice", Role: "a"}))
 	must(client.AuthEnable(ctx, &pb.AuthEnableRequest{}))
-	s.users.Invalidate()
+	s.Users.Invalidate()
 }
 
 // revoke revokes alice's role without notifying the server, as happens on a lagging member.
@@ -108,7 +109,7 @@ func TestRevokedRoleOnLaggingMember(t *testing.T) {
 			require.NoError(t, call(ctx, pb.NewKVClient(conn)))
 			before := done
 			store.revoke(t)
-			require.True(t, s.users.Current().Enabled(), "the server must still use the table from before the change")
+			require.True(t, s.Users.Current().Enabled(), "the server must still use the table from before the change")
 			requireRPC(t, rpctypes.ErrGRPCPermissionDenied, call(ctx, pb.NewKVClient(conn)))
 			require.Equal(t, before, done)
 		})
@@ -211,7 +212,7 @@ func TestFirstLoginTimesOut(t *testing.T) {
 	store := newFakeStore()
 	s, addr := serve(t, Config{BcryptCost: bcrypt.MinCost}, store)
 	populate(t, s, pb.NewAuthClient(dial(t, addr)))
-	st := s.users.Current()
+	st := s.Users.Current()
 	_, err := store.WriteRecords(t.Context(), auth.Table, st.Version(), toRecords(st.SetSecret(nil)))
 	require.NoError(t, err)
 
@@ -253,10 +254,10 @@ func TestLeaseCheckSharesTheWriteTimeout(t *testing.T) {
 // The server refuses a user or role name that is too long for a snapshot file. It also refuses a permission
 // that exceeds the request size limit.
 func TestAuthSizeLimits(t *testing.T) {
-	const limit = 2 * maxNameBytes
+	const limit = 2 * authsvc.MaxNameBytes
 	_, addr := serve(t, Config{MaxRequestBytes: limit}, newFakeStore())
 	client, ctx := pb.NewAuthClient(dial(t, addr)), testContext(t)
-	for length, want := range map[int]error{maxNameBytes: nil, maxNameBytes + 1: errNameTooLong} {
+	for length, want := range map[int]error{authsvc.MaxNameBytes: nil, authsvc.MaxNameBytes + 1: authsvc.ErrNameTooLong} {
 		name := strings.Repeat("n", length)
 		_, err := client.RoleAdd(ctx, &pb.AuthRoleAddRequest{Name: name})
 		requireRefusal(t, want, err)

@@ -6,14 +6,12 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
-
-// maxAsyncBytes limits the size of the requests that a [callBatch] copies, and of the responses that it encodes. The
-// calls of a batch share one goroutine, so a larger message would delay them all.
-const maxAsyncBytes = 32 << 10
 
 // A callBatch starts asyncCalls that arrived together, or were admitted together.
 type callBatch struct {
@@ -26,7 +24,7 @@ type callBatch struct {
 
 // enableAsync registers serveBatch as the transport's handler for Range, Put, DeleteRange and Txn.
 func (s *Server) enableAsync(t *transport.Server) {
-	s.reader = &batchReader{work: make(chan *readBatch), stopping: s.stopping}
+	s.reader = &batchReader{work: make(chan *readBatch), stopping: s.Stopping}
 	t.HandleBatch(func(calls []*transport.Call) { s.serveBatch(calls) },
 		pb.KV_Range_FullMethodName, pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName)
 }
@@ -38,7 +36,7 @@ func (s *Server) newBatch() callBatch {
 // serveBatch starts the calls that arrived together on a connection. It does not block. Calls that cannot join the
 // batch each get their own goroutine. serveBatch returns the number of calls that became asyncCalls.
 func (s *Server) serveBatch(calls []*transport.Call) (async int) {
-	b, now := s.newBatch(), s.clock.Now()
+	b, now := s.newBatch(), s.Clock.Now()
 	for _, call := range calls {
 		if call.Method() == pb.KV_Range_FullMethodName && !s.store.CanReadLocally() {
 			// This read must wait for other members, so it cannot join the batch.
@@ -51,7 +49,7 @@ func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 			continue
 		}
 		async++
-		s.codec.received.Add(int64(call.Len()))
+		s.codec.Received.Add(int64(call.Len()))
 		c.begin()
 		c.claim.Context = c.ctx // begin may have added a trace.
 		if s.cfg.Admission == nil || c.visit.Admitted() {
@@ -116,8 +114,8 @@ func (b *callBatch) start() {
 func (w *writer) Finished(proposals []*group.Proposal) {
 	var answers transport.Answers
 	var handoff admission.Handoff
-	var reuse reusedAnswers
-	now := w.clock.Now()
+	var reuse request.ReusedAnswers
+	now := w.Clock.Now()
 	for _, p := range proposals {
 		c := p.UserData.(*asyncCall)
 		if c.settled.Swap(true) {
@@ -129,10 +127,10 @@ func (w *writer) Finished(proposals []*group.Proposal) {
 		switch {
 		case member.NeedsRetry(err):
 			go c.finishBlocking()
-		case c.traced != nil, took >= w.cfg.SlowRequest, res.Bytes() > maxAsyncBytes:
+		case c.traced != nil, took >= w.cfg.SlowRequest, res.Bytes() > grpccodec.MaxAsyncBytes:
 			// This call needs extra work: a trace, a log line or a large response. Use a new goroutine, so that the
 			// other writes are not delayed.
-			go func() { c.answerNow(c.response(new(reusedAnswers))) }()
+			go func() { c.answerNow(c.response(new(request.ReusedAnswers))) }()
 		default:
 			resp, err := c.response(&reuse)
 			c.answer(&answers, &handoff, took, resp, err)

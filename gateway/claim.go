@@ -10,8 +10,10 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/mem"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/loopback"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -35,15 +37,8 @@ const (
 // partsInMemory is the memory of a streamed list, in parts: one is read, one waits, one is sent, and one is for the cursor.
 const partsInMemory = 4
 
-// These are the claims of the calls that work in bounded steps.
-const (
-	listStreamBytes = partsInMemory * streamChunkBytes
-	changesBytes    = 2 << 20
-	hashBytes       = 8 << 20
-	searchBytes     = 16 << 20
-	historyBytes    = 32 << 20
-	snapshotBytes   = 96 << 20
-)
+// listStreamBytes is the claim of a streamed list.
+const listStreamBytes = partsInMemory * streamChunkBytes
 
 // maxMemoryWait is how long a call waits for memory. It equals the wait for a seat.
 const maxMemoryWait = 15 * time.Second
@@ -129,7 +124,7 @@ func toStoreError(err error) error {
 
 // isShort reports whether the call has failed for lack of memory. It then had no effect, and may run again.
 func (c *claim) isShort(err error) bool {
-	return err != nil && c.MissingBytes() > 0 && errors.Is(toGRPC(err), rpctypes.ErrGRPCRequestTooManyRequests)
+	return err != nil && c.MissingBytes() > 0 && errors.Is(rpcerr.ToGRPC(err), rpctypes.ErrGRPCRequestTooManyRequests)
 }
 
 // AwaitMissing implements member.MemoryClaim. Its error is a gRPC status.
@@ -167,7 +162,7 @@ func (s *serviceBase) reserve(ctx context.Context, bytes int) (release func(), e
 }
 
 // closeWhenSent closes the claim once the client has the outcome of a unary call. It returns the response to send.
-func (c *claim) closeWhenSent(codec *codec, resp any, err error) (any, error) {
+func (c *claim) closeWhenSent(codec *grpccodec.Codec, resp any, err error) (any, error) {
 	if err != nil || !c.Trim() {
 		c.Close()
 		return resp, err
@@ -176,14 +171,14 @@ func (c *claim) closeWhenSent(codec *codec, resp any, err error) (any, error) {
 		transport.HoldUntilSent(c, &c.Claim)
 		return resp, nil
 	}
-	buffers, err := codec.encode(resp)
+	buffers, err := codec.Encode(resp)
 	if err != nil {
 		c.Close()
 		return nil, err
 	}
 	// grpc-go frees no buffer if the connection breaks, so a timer must close the claim at the latest.
 	timer := time.AfterFunc(maxStall, c.Close)
-	return encodedAnswer(append(buffers, newSentinel(&codec.buffers, func() {
+	return encodedAnswer(append(buffers, newSentinel(&codec.Buffers, func() {
 		timer.Stop()
 		c.Close()
 	}))), nil
@@ -192,7 +187,7 @@ func (c *claim) closeWhenSent(codec *codec, resp any, err error) (any, error) {
 // encodedAnswer is a response that can be sent once.
 type encodedAnswer mem.BufferSlice
 
-// WireBuffers implements wireMessage.
+// WireBuffers implements grpccodec.WireMessage.
 func (a encodedAnswer) WireBuffers() mem.BufferSlice { return mem.BufferSlice(a) }
 
 // newSentinel returns an empty buffer for the end of a message. gRPC frees it after sending, which calls onSent.

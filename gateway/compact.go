@@ -7,6 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
@@ -14,9 +15,9 @@ import (
 // Compact compacts the store at r.Revision. If r.Physical is set, it also waits until the old versions are deleted. The
 // server sets no timeout on this wait.
 func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.CompactionResponse, error) {
-	by, err := s.users.Identify(ctx)
+	by, err := s.Users.Identify(ctx)
 	if err != nil {
-		return nil, toGRPC(err)
+		return nil, rpcerr.ToGRPC(err)
 	}
 	res, err := s.writer.doAs(ctx, by, &evaluate.Compact{Revision: r.Revision}, func(_ context.Context, by Caller) error {
 		return users.Admin(by)
@@ -25,11 +26,11 @@ func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Co
 	// "already compacted", because the client may be retrying a compaction that has not finished.
 	if r.Physical && (err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted)) {
 		if err := s.store.CompactWait(ctx, r.Revision); err != nil {
-			return nil, toGRPC(err)
+			return nil, rpcerr.ToGRPC(err)
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
-	return &pb.CompactionResponse{Header: s.header(res.Revision)}, nil
+	return &pb.CompactionResponse{Header: s.Header(res.Revision)}, nil
 }

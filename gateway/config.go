@@ -146,14 +146,6 @@ const (
 // DefaultQuotaBytes is the default of Config.QuotaBytes. It equals etcd's default.
 const DefaultQuotaBytes = 2 << 30
 
-// These versions of etcd are reported to clients. kube-apiserver enables some features depending on serverVersion.
-const (
-	minorVersion   = "3.7"
-	serverVersion  = minorVersion + ".4"
-	clusterVersion = minorVersion + ".0"
-	storageVersion = minorVersion + ".0"
-)
-
 const (
 	defaultMaxRequestBytes = 1536 << 10
 	// gRPC accepts messages of up to MaxRequestBytes + recvOverhead bytes.

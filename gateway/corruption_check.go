@@ -36,7 +36,7 @@ func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 				continue // There is no new compaction to check.
 			}
 		}
-		if m.store.Leader() != m.memberID {
+		if m.store.Leader() != m.MemberID {
 			continue
 		}
 		if now := m.store.Compacted(); now != lastSeen {
@@ -53,31 +53,31 @@ func (m corruptionMonitor) tickEvery(d time.Duration) (ticks <-chan time.Time, s
 	if d == 0 {
 		return nil, func() {}
 	}
-	ticker := m.clock.NewTicker(d)
+	ticker := m.Clock.NewTicker(d)
 	return ticker.C(), ticker.Stop
 }
 
 // compareMembers compares the members' data once. It returns false if it could not check every member or could not
 // raise an alarm.
 func (m corruptionMonitor) compareMembers(ctx context.Context) bool {
-	began := m.clock.Now()
+	began := m.Clock.Now()
 	c, err := m.store.Compare(ctx)
 	if err != nil {
 		if ctx.Err() == nil {
-			m.log.Warn("cannot compare the data of the members", slog.Any("error", err))
+			m.Log.Warn("cannot compare the data of the members", slog.Any("error", err))
 		}
 		return false
 	}
-	m.log.Info("compared the data of the members", slog.Int64("revision", c.Revision),
+	m.Log.Info("compared the data of the members", slog.Int64("revision", c.Revision),
 		slog.Int("members", len(c.Compared)), slog.Int("missing", len(c.Missing)),
-		slog.Int("different", len(c.Different)), slog.Duration("took", m.clock.Since(began)))
+		slog.Int("different", len(c.Different)), slog.Duration("took", m.Clock.Since(began)))
 	corruptIDs := c.Different
 	if c.IsTie() {
 		corruptIDs = []uint64{0} // As in etcd, ID 0 means that the corrupt member is unknown.
 	}
 	complete := len(c.Missing) == 0
 	for _, id := range corruptIDs {
-		if !m.alarms.raise(ctx, alarm.Alarm{Kind: alarm.Corrupt, Member: id}) {
+		if !m.Alarms.Raise(ctx, alarm.Alarm{Kind: alarm.Corrupt, Member: id}) {
 			complete = false
 		}
 	}

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/testing/kvreq"
 )
 
 // socket is a connection whose reads the test can block.
@@ -147,7 +148,7 @@ func (w *worker) value(scope keyScope) []byte {
 	case 0:
 		size = 200 << 10
 	case 1, 2, 3:
-		size = 40 << 10 // This size exceeds maxAsyncBytes.
+		size = 40 << 10 // This size exceeds grpccodec.MaxAsyncBytes.
 	}
 	return fmt.Appendf(make([]byte, 0, 100+size), "%v %d %s", scope, w.puts, slices.Repeat([]byte{byte('a' + w.puts%26)}, size))
 }
@@ -198,10 +199,10 @@ func (w *worker) put(ctx context.Context) error {
 func (w *worker) update(ctx context.Context) error {
 	scope, before := w.key(), w.maxSeenRevision.Load()
 	key, mod, value := scope.String(), w.modRevisions[scope], w.value(scope)
-	r := kubeTxn(key, mod)
+	r := kvreq.KubeTxn(key, mod)
 	change := r.Success[0]
 	if mod > 0 && w.rng.IntN(4) == 0 {
-		change, value = opDel(key, ""), nil
+		change, value = kvreq.Del(key, ""), nil
 		r.Success[0] = change
 	} else {
 		change.GetRequestPut().Value = value
@@ -232,7 +233,7 @@ func (w *worker) putTwoResources(ctx context.Context) error {
 	other := scope
 	other.resource = crowdResources[(slices.Index(crowdResources, scope.resource)+1)%len(crowdResources)]
 	values := [][]byte{w.value(scope), w.value(other)}
-	r := &pb.TxnRequest{Success: ops{opPut(scope.String()), opPut(other.String())}}
+	r := &pb.TxnRequest{Success: kvreq.Ops{kvreq.Put(scope.String()), kvreq.Put(other.String())}}
 	for i, op := range r.Success {
 		op.GetRequestPut().Value = values[i]
 	}

@@ -33,6 +33,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/certs"
+	"github.com/pebbledash/pebbledash/pkg/testing/kvreq"
 	"github.com/pebbledash/pebbledash/pkg/testing/seeds"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -179,7 +180,7 @@ func (c *crowd) populate() {
 	may := func(role string, kind auth.PermissionType, at keyScope) {
 		p := &auth.Permission{Type: kind}
 		p.Key, p.End = at.keys()
-		must(nil, (&authServer{serviceBase: c.server.serviceBase}).changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.GrantPermission(role, p) }))
+		must(nil, c.server.newAuthService().ChangeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.GrantPermission(role, p) }))
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.identities)) {
 		must(users.UserAdd(ctx, &pb.AuthUserAddRequest{Name: name, Options: &authpb.UserAddOptions{NoPassword: true}}))
@@ -198,7 +199,7 @@ func (c *crowd) populate() {
 	for i := range 10 {
 		r := &pb.TxnRequest{}
 		for j := range 100 {
-			op := opPut(keyScope{"configmaps", "fill", fmt.Sprintf("%d-%d", i, j)}.String())
+			op := kvreq.Put(keyScope{"configmaps", "fill", fmt.Sprintf("%d-%d", i, j)}.String())
 			op.GetRequestPut().Value = make([]byte, 4<<10)
 			r.Success = append(r.Success, op)
 		}
@@ -240,7 +241,7 @@ func (c *crowd) follow(from int64) (finish func()) {
 	}()
 	compacting := c.compact(ctx, root, &seen)
 	return func() {
-		resp, err := pb.NewKVClient(root).Put(testContext(t), putOf(keyScope{"configmaps", "fill", "last"}.String()))
+		resp, err := pb.NewKVClient(root).Put(testContext(t), kvreq.PutOf(keyScope{"configmaps", "fill", "last"}.String()))
 		require.NoError(t, err)
 		require.Eventually(t, func() bool { return seen.Load() >= resp.Header.Revision }, crowdTimeout, time.Millisecond, "the watch of all keys did not receive the last put")
 		c.observeRevision(resp.Header.Revision)

@@ -26,7 +26,7 @@
 //	server.go              the Server: construction, gRPC options, listeners and shutdown
 //	config.go, store.go    the configuration with its defaults, and the Store interface
 //	services.go            construction and registration of the services
-//	service_base.go        the dependencies and helpers that the services share
+//	service_base.go        the dependencies that this package's services share
 //	http.go                HTTP on the client and metrics ports
 //	probe_target.go        the member's answers to health probes
 //
@@ -41,25 +41,13 @@
 //	list_seats.go          the seats and the CPU slot that a list request holds until its answer is sent
 //	claim.go               a call's share of the memory for requests (gateway/internal/memory)
 //	claim_json.go          the same for the text of the JSON API
-//	permission.go          permission checks, and the login of HTTP clients
-//	validate.go            checks of a request's form and size
-//	txn_overlap.go         the check that a transaction does not change a key twice
-//
-//	translate.go           translation of requests into the store's operations
-//	answer.go              translation of the store's results into responses
-//	header.go              the response header and its encoding
-//	errors.go              translation of errors and panics into gRPC errors and codes
-//	codec.go               the gRPC codec, which also counts the bytes sent and received
-//	decode_short.go        decoding of the most common requests without a copy
-//	encode_short.go        encoding of short responses straight into the transport's buffer
-//	encode.go              encoding of a list that is complete in memory
+//	permission.go          the identity of callers, and the login of HTTP clients
 //
 //	kv.go                  the KV service: Put and DeleteRange
 //	range.go               Range and RangeStream
 //	txn.go, compact.go     Txn and Compact
 //	write.go               the steps that all writes share
 //	long_list.go           a long answer to Range, streamed as it is read from the store
-//	list_part.go           encoding of one part of a long list or of a RangeStream
 //
 //	watch.go               the Watch service
 //	watch_stream.go        the loop of one stream: it receives requests, and creates and ends watches
@@ -71,22 +59,9 @@
 //
 //	lease.go               the Lease service
 //	lease_keepalive.go     its stream of renewals
-//	lock.go, election.go   the Lock and Election services
-//	lock_client.go         the etcd client through which Lock and Election call this server, and its retries
-//	auth.go, cluster.go    the Auth and Cluster services
-//	maintenance.go         the Maintenance service, except for Snapshot and Alarm
-//	snapshot.go            Maintenance's Snapshot
-//	alarms.go              Maintenance's Alarm, and the cache of raised alarms
-//	backup.go              the Backup service: the files of a checkpoint
-//	backup_changes.go      the Backup service: the changes since an earlier backup
-//	control_planes.go      the ControlPlanes service
-//	purge.go               the Purge service
-//	history.go, search.go  the History and Search services, and their entry points for HTTP handlers
-//	migration.go           the Migration service
-//	migration_records.go   the stored state of migrations, and the errors for writes during a migration
+//	history.go, search.go  the history and the search for HTTP handlers
 //
 //	quota.go               space quotas, which raise the NOSPACE alarm
-//	quota_service.go       the Quotas service
 //	corruption_check.go    periodic comparison of the members, which raises the CORRUPT alarm
 //	stall_guard.go         the time limit for a client that has stopped reading or sending
 //	copy_limit.go          the time limit for a whole backup or snapshot
@@ -95,8 +70,9 @@
 //	slow_log.go            the log of slow calls
 //	refusal_log.go         the log of calls that were refused because of a limit
 //
-// This package encodes messages with the help of gateway/internal/pbencode; gateway/internal/transport frames and sends them.
-// In a migration from another cluster, gateway/migrate sends the data, and migration.go receives it.
+// This package serves KV, Watch and Lease. The other services are below gateway/internal/service.
+// gateway/internal/request checks and translates requests, and gateway/internal/rpcerr translates errors.
+// gateway/internal/grpccodec encodes messages, and gateway/internal/transport frames and sends them.
 //
 // # Paths of requests
 //
@@ -108,7 +84,7 @@
 //
 //	a put    gateway/serving/connmux -> gateway/internal/transport -> call_batch.go, async_call.go -> write.go -> [2] -> [3]
 //	a watch  gateway/serving/connmux -> gateway/internal/transport -> server_stream.go -> watch.go, watch_stream.go -> [8]
-//	a login  gateway/serving/connmux -> gateway/internal/transport -> unary_call.go -> admit.go -> auth.go -> gateway/internal/users
+//	a login  gateway/serving/connmux -> gateway/internal/transport -> unary_call.go -> admit.go -> authsvc -> gateway/internal/users
 //
 // docs/architecture.md lists the functions that a put passes through.
 //
@@ -121,7 +97,7 @@
 //  1. The answers are those of etcd 3.7.4: messages, error codes and texts, header revisions and
 //     names of metrics. Where etcd would crash or contradict itself, the request is refused. Each
 //     such place has a comment.
-//  2. Malformed requests are refused (validate.go) before they reach the store. If a request causes a panic,
+//  2. Malformed requests are refused (gateway/internal/request) before they reach the store. If a request causes a panic,
 //     only that call fails, with code Internal.
 //  3. Everything that clients send has a bound: the bytes of a request, the operations and the
 //     depth of a transaction, streams, connections, and the time that a write may wait.

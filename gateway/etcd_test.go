@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pebbledash/pebbledash/pkg/testing/kvreq"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
@@ -158,31 +159,31 @@ func (tr *transcriber) askKeys() {
 
 func (tr *transcriber) askTxns() {
 	tr.txn("of nothing", &pb.TxnRequest{})
-	tr.txn("put", &pb.TxnRequest{Success: ops{opPut("a")}})
+	tr.txn("put", &pb.TxnRequest{Success: kvreq.Ops{kvreq.Put("a")}})
 	tr.txn("range, put, range, delete, range", &pb.TxnRequest{
-		Success: ops{opRange("a", ""), opPut("b"), opRange("a", "z"), opDel("a", ""), opRange("a", "z")},
+		Success: kvreq.Ops{kvreq.Range("a", ""), kvreq.Put("b"), kvreq.Range("a", "z"), kvreq.Del("a", ""), kvreq.Range("a", "z")},
 	})
-	tr.txn("delete of nothing, range", &pb.TxnRequest{Success: ops{opDel("q", ""), opRange("a", "z")}})
-	tr.txn("delete of nothing, put, delete of nothing", &pb.TxnRequest{Success: ops{opDel("q", ""), opPut("d"), opDel("q", "")}})
-	tr.txn("nested", &pb.TxnRequest{Success: ops{
-		opTxn(ops{opPut("c"), opRange("c", "")}, nil), opRange("c", ""), opTxn(nil, nil),
+	tr.txn("delete of nothing, range", &pb.TxnRequest{Success: kvreq.Ops{kvreq.Del("q", ""), kvreq.Range("a", "z")}})
+	tr.txn("delete of nothing, put, delete of nothing", &pb.TxnRequest{Success: kvreq.Ops{kvreq.Del("q", ""), kvreq.Put("d"), kvreq.Del("q", "")}})
+	tr.txn("nested", &pb.TxnRequest{Success: kvreq.Ops{
+		kvreq.Txn(kvreq.Ops{kvreq.Put("c"), kvreq.Range("c", "")}, nil), kvreq.Range("c", ""), kvreq.Txn(nil, nil),
 	}})
 	tr.txn("failed", &pb.TxnRequest{
 		Compare: []*pb.Compare{{Key: []byte("a"), Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: 77}}},
-		Success: ops{opPut("a")}, Failure: ops{opRange("b", "")},
+		Success: kvreq.Ops{kvreq.Put("a")}, Failure: kvreq.Ops{kvreq.Range("b", "")},
 	})
-	tr.txn("of an operation that is none", &pb.TxnRequest{Success: ops{{}}})
-	tr.txn("in the future", &pb.TxnRequest{Success: ops{
-		opPut("a"), {Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("a"), Revision: 999}}},
+	tr.txn("of an operation that is none", &pb.TxnRequest{Success: kvreq.Ops{{}}})
+	tr.txn("in the future", &pb.TxnRequest{Success: kvreq.Ops{
+		kvreq.Put("a"), {Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("a"), Revision: 999}}},
 	}})
-	tr.txn("put, put", &pb.TxnRequest{Success: ops{opPut("k"), opPut("k")}})
-	tr.txn("put, delete", &pb.TxnRequest{Success: ops{opPut("k"), opDel("k", "")}})
-	tr.txn("delete, delete", &pb.TxnRequest{Success: ops{opDel("k", ""), opDel("a", "z")}})
-	tr.txn("nested delete, nested put", &pb.TxnRequest{Success: ops{opTxn(ops{opDel("k", "")}, nil), opTxn(ops{opPut("k")}, nil)}})
-	tr.txn("put or delete", &pb.TxnRequest{Success: ops{opTxn(ops{opPut("k")}, ops{opDel("k", "")})}})
-	tr.txn("delete or put", &pb.TxnRequest{Success: ops{opTxn(ops{opDel("k", "")}, ops{opPut("k")})}})
-	tr.txn("put or put", &pb.TxnRequest{Success: ops{opTxn(ops{opPut("k")}, ops{opPut("k")})}})
-	tr.txn("put, nested delete", &pb.TxnRequest{Success: ops{opPut("k"), opTxn(ops{opDel("a", "z")}, nil)}})
+	tr.txn("put, put", &pb.TxnRequest{Success: kvreq.Ops{kvreq.Put("k"), kvreq.Put("k")}})
+	tr.txn("put, delete", &pb.TxnRequest{Success: kvreq.Ops{kvreq.Put("k"), kvreq.Del("k", "")}})
+	tr.txn("delete, delete", &pb.TxnRequest{Success: kvreq.Ops{kvreq.Del("k", ""), kvreq.Del("a", "z")}})
+	tr.txn("nested delete, nested put", &pb.TxnRequest{Success: kvreq.Ops{kvreq.Txn(kvreq.Ops{kvreq.Del("k", "")}, nil), kvreq.Txn(kvreq.Ops{kvreq.Put("k")}, nil)}})
+	tr.txn("put or delete", &pb.TxnRequest{Success: kvreq.Ops{kvreq.Txn(kvreq.Ops{kvreq.Put("k")}, kvreq.Ops{kvreq.Del("k", "")})}})
+	tr.txn("delete or put", &pb.TxnRequest{Success: kvreq.Ops{kvreq.Txn(kvreq.Ops{kvreq.Del("k", "")}, kvreq.Ops{kvreq.Put("k")})}})
+	tr.txn("put or put", &pb.TxnRequest{Success: kvreq.Ops{kvreq.Txn(kvreq.Ops{kvreq.Put("k")}, kvreq.Ops{kvreq.Put("k")})}})
+	tr.txn("put, nested delete", &pb.TxnRequest{Success: kvreq.Ops{kvreq.Put("k"), kvreq.Txn(kvreq.Ops{kvreq.Del("a", "z")}, nil)}})
 
 	compare := func(question string, c *pb.Compare) {
 		tr.txn("if "+question, &pb.TxnRequest{Compare: []*pb.Compare{c}})
@@ -200,12 +201,12 @@ func (tr *transcriber) askTxns() {
 	compare("value, in an empty range", &pb.Compare{Key: gone, RangeEnd: end, Target: pb.Compare_VALUE})
 	compare("version > 0, of all", &pb.Compare{Key: []byte{0}, RangeEnd: []byte{0}, Target: pb.Compare_VERSION, Result: pb.Compare_GREATER})
 
-	var many ops
+	var many kvreq.Ops
 	for n := range 129 {
-		many = append(many, opRange(fmt.Sprint(n), ""))
+		many = append(many, kvreq.Range(fmt.Sprint(n), ""))
 	}
 	tr.txn("of 129", &pb.TxnRequest{Success: many})
-	tr.txn("of 128, nested", &pb.TxnRequest{Success: ops{opTxn(many[:128], nil)}})
+	tr.txn("of 128, nested", &pb.TxnRequest{Success: kvreq.Ops{kvreq.Txn(many[:128], nil)}})
 }
 
 func (tr *transcriber) askLeases(t *testing.T, client pb.LeaseClient) {
@@ -304,7 +305,7 @@ func (tr *transcriber) askCompactions() {
 		ask("below the compaction", &pb.RangeRequest{Key: []byte("a"), Revision: 3})
 		ask("at the compaction", &pb.RangeRequest{Key: []byte("a"), Revision: 4})
 	}
-	tr.txn("below the compaction", &pb.TxnRequest{Success: ops{
+	tr.txn("below the compaction", &pb.TxnRequest{Success: kvreq.Ops{
 		{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("a"), Revision: 3}}},
 	}})
 }

@@ -22,6 +22,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/tap"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/serving/connmux"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/backup"
@@ -410,3 +412,6 @@ func tapWith(s *Server, version string) error {
 	})
 	return err
 }
+
+// Short names for the tests of claims.
+var errAnswerTooLong, toRange = rpcerr.ErrAnswerTooLong, request.ToRange

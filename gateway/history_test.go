@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/historysvc"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
@@ -78,14 +79,14 @@ type signalingClock struct {
 
 func (p signalingClock) NewTimer(d time.Duration) clock.Timer {
 	timer := p.Manual.NewTimer(d)
-	if d == maxHistoryWait {
+	if d == historysvc.MaxHistoryWait {
 		p.timerStarted <- struct{}{}
 	}
 	return timer
 }
 
 // TestHistoryConcurrencyLimit starts more reads of the history than may run at once. An extra read waits for its turn,
-// and is refused after maxHistoryWait.
+// and is refused after historysvc.MaxHistoryWait.
 func TestHistoryConcurrencyLimit(t *testing.T) {
 	store, manual := newFakeStore(), signalingClock{clock.NewManual(time.Unix(1, 0)), make(chan struct{}, 1)}
 	running, goOn := make(chan struct{}), make(chan struct{})
@@ -101,20 +102,20 @@ func TestHistoryConcurrencyLimit(t *testing.T) {
 		_, err := versionKeys(ctx, client, &historypb.VersionsRequest{Key: []byte("a")})
 		ended <- err
 	}
-	for range maxHistoryReads {
+	for range historysvc.MaxHistoryReads {
 		go ask()
 		<-manual.timerStarted
 		<-running
 	}
 	go ask()
 	<-manual.timerStarted
-	manual.Advance(maxHistoryWait)
+	manual.Advance(historysvc.MaxHistoryWait)
 	requireRPC(t, rpctypes.ErrGRPCRequestTooManyRequests, <-ended)
 	go ask()
 	<-manual.timerStarted
 	close(goOn)
 	<-running
-	for range maxHistoryReads + 1 {
+	for range historysvc.MaxHistoryReads + 1 {
 		require.NoError(t, <-ended)
 	}
 }
@@ -124,8 +125,8 @@ func TestCorruptAlarmWhileHistoryWaits(t *testing.T) {
 	manual := signalingClock{clock.NewManual(time.Unix(1, 0)), make(chan struct{}, 1)}
 	s, addr := serve(t, Config{Clock: manual}, newFakeStore())
 	client, ctx := historypb.NewHistoryClient(dial(t, addr)), testContext(t)
-	for range maxHistoryReads {
-		s.history.running <- struct{}{}
+	for range historysvc.MaxHistoryReads {
+		s.history.Running <- struct{}{}
 	}
 	ended := make(chan error)
 	go func() {
@@ -134,9 +135,9 @@ func TestCorruptAlarmWhileHistoryWaits(t *testing.T) {
 	}()
 	<-manual.timerStarted
 	setCorruptAlarm(s)
-	<-s.history.running
+	<-s.history.Running
 	requireRPC(t, rpctypes.ErrGRPCCorrupt, <-ended)
-	require.Len(t, s.history.running, maxHistoryReads-1, "the slot was not released")
+	require.Len(t, s.history.Running, historysvc.MaxHistoryReads-1, "the slot was not released")
 }
 
 func TestVersionsRequestValidation(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/gateway/serving/health"
 	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
 	"github.com/pebbledash/pebbledash/gateway/serving/jsonapi"
@@ -26,10 +27,10 @@ import (
 // initHTTP builds two HTTP servers: one for the client ports, and one for the metrics listeners.
 func (s *Server) initHTTP() {
 	cfg := &s.cfg
-	s.access = httpaccess.New(httpaccess.Config{Origins: cfg.CORSOrigins, Hosts: cfg.HostWhitelist, Logger: s.log, Clock: s.clock})
-	checker := health.New(probeTarget{s.serviceBase}, cfg.Registerer, s.log)
+	s.access = httpaccess.New(httpaccess.Config{Origins: cfg.CORSOrigins, Hosts: cfg.HostWhitelist, Logger: s.Log, Clock: s.Clock})
+	checker := health.New(probeTarget{s.serviceBase}, cfg.Registerer, s.Log)
 	etcd := pages.Etcd{
-		ServerVersion: serverVersion, ClusterVersion: clusterVersion, StorageVersion: storageVersion,
+		ServerVersion: service.ServerVersion, ClusterVersion: service.ClusterVersion, StorageVersion: service.StorageVersion,
 		Metrics:   promhttp.InstrumentMetricHandler(cfg.Registerer, promhttp.HandlerFor(cfg.Gatherer, promhttp.HandlerOpts{})),
 		Status:    s.store.Status,
 		Profiling: cfg.Profiling,
@@ -40,7 +41,7 @@ func (s *Server) initHTTP() {
 	checker.Install(s.clientPages)
 	if !cfg.DisableJSON {
 		s.clientPages.Handle(jsonapi.Path, s.claimJSON(jsonapi.New(s.lifetime, jsonapi.Config{
-			Dial: s.loopback.Untrusted, MaxMessageBytes: cfg.MaxRequestBytes + recvOverhead, AllowsOrigin: s.access.AllowsOrigin, Logger: s.log,
+			Dial: s.loopback.Untrusted, MaxMessageBytes: cfg.MaxRequestBytes + recvOverhead, AllowsOrigin: s.access.AllowsOrigin, Logger: s.Log,
 		})))
 	}
 	s.http = pages.NewServer(http.HandlerFunc(s.serveHTTP))
@@ -78,7 +79,7 @@ func (s *Server) CheckHost(w http.ResponseWriter, r *http.Request) bool {
 func (s *Server) logHTTPPanic(r *http.Request) {
 	if p := recover(); p != nil {
 		if err, _ := p.(error); !errors.Is(err, http.ErrAbortHandler) {
-			_ = s.panicError(r.URL.Path, p)
+			_ = s.PanicError(r.URL.Path, p)
 		}
 		panic(http.ErrAbortHandler)
 	}
@@ -127,7 +128,7 @@ func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
 // ignoresCommonName reports whether r is a JSON request whose client certificate has a common name. Over gRPC that name
 // would identify the user, but the JSON API ignores it.
 func (s *Server) ignoresCommonName(r *http.Request) bool {
-	if r.TLS == nil || !s.cfg.ClientCertAuth || s.cfg.DisableJSON || !strings.HasPrefix(r.URL.Path, jsonapi.Path) || !s.users.Current().Enabled() {
+	if r.TLS == nil || !s.cfg.ClientCertAuth || s.cfg.DisableJSON || !strings.HasPrefix(r.URL.Path, jsonapi.Path) || !s.Users.Current().Enabled() {
 		return false
 	}
 	return slices.ContainsFunc(r.TLS.VerifiedChains, func(chain []*x509.Certificate) bool {

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/service/locksvc"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
@@ -64,7 +65,7 @@ func TestJSONAfterClose(t *testing.T) {
 	s.Close()
 	code, _ := requestPage(s, http.MethodPost, "/v3/kv/put")
 	require.Equal(t, http.StatusServiceUnavailable, code)
-	_, err := (&lockServer{clients: loopbackClients{s.loopback, s.lifetime}}).Unlock(t.Context(), nil)
+	_, err := (&locksvc.LockServer{Clients: locksvc.Clients{Loopback: s.loopback, Lifetime: s.lifetime}}).Unlock(t.Context(), nil)
 	require.Error(t, err)
 }
 

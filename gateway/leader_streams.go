@@ -45,12 +45,12 @@ func (l *leaderStreams) end() {
 // monitorLeader checks periodically that the member follows a leader. After too long without one, it ends the streams
 // that clients opened with etcd's "require leader" option.
 func (s *Server) monitorLeader() {
-	ticker := s.clock.NewTicker(s.cfg.ElectionTimeout)
+	ticker := s.Clock.NewTicker(s.cfg.ElectionTimeout)
 	defer ticker.Stop()
 	missed := 0
 	for {
 		select {
-		case <-s.stopping:
+		case <-s.Stopping:
 			return
 		case <-ticker.C():
 		}

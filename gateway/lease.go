@@ -8,6 +8,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/lease"
@@ -26,18 +28,18 @@ type leaseServer struct {
 
 // LeaseGrant creates a lease. If the request specifies no lease ID, the ID is chosen at random.
 func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
-	by, err := s.users.Check(ctx, users.Authenticated)
+	by, err := s.Users.Check(ctx, users.Authenticated)
 	if err != nil {
-		return nil, toGRPC(err)
+		return nil, rpcerr.ToGRPC(err)
 	}
-	if err := checkLeaseGrant(r); err != nil {
+	if err := request.CheckLeaseGrant(r); err != nil {
 		return nil, err
 	}
 	// s.grant may retry, so limit its total time.
 	bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 	resp, err := s.grant(bounded, by, r)
-	return resp, translateTimeout(ctx, err)
+	return resp, rpcerr.TranslateTimeout(ctx, err)
 }
 
 // grant creates a lease. If the client specified no ID, grant picks a random ID, and retries if that ID is taken or
@@ -53,16 +55,16 @@ func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequ
 		})
 		switch {
 		case err == nil:
-			return &pb.LeaseGrantResponse{Header: s.header(res.Revision), ID: id, TTL: res.TTL}, nil
+			return &pb.LeaseGrantResponse{Header: s.Header(res.Revision), ID: id, TTL: res.TTL}, nil
 		case r.ID != 0:
 			return nil, err
 		case err == rpctypes.ErrGRPCLeaseExist && maybeGranted: //nolint:errorlint // doAs returns the sentinel.
 			// An earlier attempt did create the lease. The ID is random, so the lease is not another client's.
 			info, err := s.store.LeaseTimeToLive(ctx, id, false)
 			if err != nil {
-				return nil, toGRPC(err)
+				return nil, rpcerr.ToGRPC(err)
 			}
-			return &pb.LeaseGrantResponse{Header: s.header(0), ID: id, TTL: info.GrantedTTL}, nil
+			return &pb.LeaseGrantResponse{Header: s.Header(0), ID: id, TTL: info.GrantedTTL}, nil
 		case err == rpctypes.ErrGRPCLeaseExist && try < maxLeaseIDTries: //nolint:errorlint // As above.
 		case err == rpctypes.ErrGRPCLeaderChanged: //nolint:errorlint // As above.
 			if err := ctx.Err(); err != nil {
@@ -77,39 +79,39 @@ func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequ
 
 // LeaseRevoke ends a lease and deletes its keys, all at one revision.
 func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
-	by, err := s.users.Identify(ctx)
+	by, err := s.Users.Identify(ctx)
 	if err != nil {
-		return nil, toGRPC(err)
+		return nil, rpcerr.ToGRPC(err)
 	}
 	res, err := s.writer.doAs(ctx, by, &evaluate.LeaseRevoke{ID: r.ID}, func(ctx context.Context, by Caller) error {
 		if err := users.Authenticated(by); err != nil {
 			return err
 		}
-		return s.users.CheckLease(ctx, by, r.ID)
+		return s.Users.CheckLease(ctx, by, r.ID)
 	})
 	if err != nil {
 		return nil, err
 	}
-	return &pb.LeaseRevokeResponse{Header: s.header(res.Revision)}, nil
+	return &pb.LeaseRevokeResponse{Header: s.Header(res.Revision)}, nil
 }
 
 // LeaseTimeToLive returns the remaining time of a lease, or -1 if the lease does not exist.
 func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
-	if err := s.checkPermission(ctx, users.Authenticated); err != nil {
+	if err := s.CheckPermission(ctx, users.Authenticated); err != nil {
 		return nil, err
 	}
 	info, err := s.store.LeaseTimeToLive(ctx, r.ID, r.Keys)
 	if err == nil && r.Keys {
-		err = s.checkPermission(ctx, func(by Caller) error { return by.CheckLeaseKeys(info.Keys) })
+		err = s.CheckPermission(ctx, func(by Caller) error { return by.CheckLeaseKeys(info.Keys) })
 	}
 	if errors.Is(err, lease.ErrNotFound) {
-		return &pb.LeaseTimeToLiveResponse{Header: s.header(0), ID: r.ID, TTL: -1}, nil
+		return &pb.LeaseTimeToLiveResponse{Header: s.Header(0), ID: r.ID, TTL: -1}, nil
 	}
 	if err != nil {
-		return nil, toGRPC(err)
+		return nil, rpcerr.ToGRPC(err)
 	}
 	return &pb.LeaseTimeToLiveResponse{
-		Header:     s.header(0),
+		Header:     s.Header(0),
 		ID:         r.ID,
 		TTL:        info.TTL,
 		GrantedTTL: info.GrantedTTL,
@@ -119,7 +121,7 @@ func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLive
 
 // LeaseLeases lists the leases.
 func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
-	if err := s.checkPermission(ctx, users.Authenticated); err != nil {
+	if err := s.CheckPermission(ctx, users.Authenticated); err != nil {
 		return nil, err
 	}
 	ids, err := s.store.Leases(ctx)
@@ -128,14 +130,14 @@ func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 		err = evaluate.MemoryOf(ctx).Need(len(ids) * leaseBytes)
 	}
 	if err == nil {
-		err = s.checkPermission(ctx, func(by Caller) error { return s.users.CheckLeaseList(by, ids) })
+		err = s.CheckPermission(ctx, func(by Caller) error { return s.Users.CheckLeaseList(by, ids) })
 	}
 	if err != nil {
-		return nil, toGRPC(err)
+		return nil, rpcerr.ToGRPC(err)
 	}
 	leases := make([]*pb.LeaseStatus, len(ids))
 	for i, id := range ids {
 		leases[i] = &pb.LeaseStatus{ID: id}
 	}
-	return &pb.LeaseLeasesResponse{Header: s.header(0), Leases: leases}, nil
+	return &pb.LeaseLeasesResponse{Header: s.Header(0), Leases: leases}, nil
 }

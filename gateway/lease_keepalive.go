@@ -7,6 +7,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 )
 
 // maxBatchRenewals limits the renewals that share a round trip. A stream reads one such batch ahead.
@@ -17,7 +19,7 @@ type keepAliveStream = grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.Lea
 // LeaseKeepAlive renews leases in the order of the requests, until the stream ends. A quorum must confirm each renewal,
 // so the requests that arrive during one round trip share the next one.
 func (s *leaseServer) LeaseKeepAlive(stream keepAliveStream) error {
-	return s.serveUntilStop(stream.Context(), pb.Lease_LeaseKeepAlive_FullMethodName, func() error { return s.keepAlive(stream) })
+	return s.ServeUntilStop(stream.Context(), pb.Lease_LeaseKeepAlive_FullMethodName, func() error { return s.keepAlive(stream) })
 }
 
 func (s *leaseServer) keepAlive(stream keepAliveStream) error {
@@ -29,7 +31,7 @@ func (s *leaseServer) keepAlive(stream keepAliveStream) error {
 		defer close(queue)
 		defer func() {
 			if p := recover(); p != nil {
-				receiveErr = s.panicError(pb.Lease_LeaseKeepAlive_FullMethodName, p)
+				receiveErr = s.PanicError(pb.Lease_LeaseKeepAlive_FullMethodName, p)
 			}
 		}()
 		receiveErr = s.receiveRenewals(ctx, stream, queue)
@@ -50,7 +52,7 @@ func (s *leaseServer) receiveRenewals(ctx context.Context, stream keepAliveStrea
 			return nil
 		}
 		if err != nil {
-			s.streamFailed(ctx, err, s.failures.receive)
+			s.StreamFailed(ctx, err, s.failures.receive)
 			return err
 		}
 		// Take back the batch that is still waiting, to extend it.
@@ -74,7 +76,7 @@ func (s *leaseServer) receiveRenewals(ctx context.Context, stream keepAliveStrea
 // renew renews the leases, and sends the answers. It stops at the first lease that the caller must not renew.
 func (s *leaseServer) renew(stream keepAliveStream, ids []int64) (refusal error) {
 	for i, id := range ids {
-		if refusal = s.checkPermission(stream.Context(), func(by Caller) error { return s.users.CheckRenewal(by, id) }); refusal != nil {
+		if refusal = s.CheckPermission(stream.Context(), func(by Caller) error { return s.Users.CheckRenewal(by, id) }); refusal != nil {
 			ids = ids[:i]
 			break
 		}
@@ -82,14 +84,14 @@ func (s *leaseServer) renew(stream keepAliveStream, ids []int64) (refusal error)
 	for len(ids) > 0 {
 		// Build the header before renewing, because the client assumes that the lease was alive at the header's
 		// revision. A header built later could carry a revision at which the lease was already revoked.
-		header := s.header(0)
+		header := s.Header(0)
 		ttls, err := s.store.LeaseRenewBatch(stream.Context(), ids)
 		if err != nil {
-			return toGRPC(err)
+			return rpcerr.ToGRPC(err)
 		}
 		for i, ttl := range ttls {
 			if err := stream.Send(&pb.LeaseKeepAliveResponse{Header: header, ID: ids[i], TTL: ttl}); err != nil {
-				s.streamFailed(stream.Context(), err, s.failures.send)
+				s.StreamFailed(stream.Context(), err, s.failures.send)
 				return err
 			}
 		}

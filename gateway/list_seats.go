@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/mem"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
@@ -41,12 +42,12 @@ type heldAnswer struct {
 	buffers mem.BufferSlice
 }
 
-var _ wireMessage = (*heldAnswer)(nil)
+var _ grpccodec.WireMessage = (*heldAnswer)(nil)
 
 // holdUntilSent encodes r, and keeps v's seats until r is sent or maxSeatHoldTime has passed.
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
-	h.buffers, _ = encodeRange(r, pool)
+	h.buffers, _ = grpccodec.EncodeRange(r, pool)
 	h.buffers = append(h.buffers, newSentinel(pool, func() {
 		h.timer.Stop()
 		h.leave()
@@ -57,7 +58,7 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 	return h
 }
 
-// WireBuffers implements wireMessage. gRPC calls it once.
+// WireBuffers implements grpccodec.WireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
 // heldStream wraps the stream of a RangeStream call, and counts the keys and bytes sent.
@@ -77,11 +78,11 @@ func (s *heldStream) Context() context.Context { return s.claim }
 
 // SendMsg implements grpc.ServerStream.
 func (s *heldStream) SendMsg(m any) error {
-	if c, ok := m.(*rangeChunk); ok {
-		s.claim.Force(partsInMemory * int(c.bytes))
-		s.keys += c.keys
-		s.bytes += c.bytes
-		s.count = max(s.count, c.count) // Only the last chunk has the count.
+	if c, ok := m.(*grpccodec.RangeChunk); ok {
+		s.claim.Force(partsInMemory * int(c.Bytes))
+		s.keys += c.Keys
+		s.bytes += c.Bytes
+		s.count = max(s.count, c.Count) // Only the last chunk has the count.
 	}
 	s.cpu.release()
 	err := s.ServerStream.SendMsg(m)

@@ -11,7 +11,10 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
@@ -36,12 +39,12 @@ var errPaddingExceedsLimit = errors.New("gateway: the padded range response woul
 
 // mayBeLong reports whether the answer to r can be sent as a longList.
 func mayBeLong(r *pb.RangeRequest) bool {
-	return len(r.RangeEnd) > 0 && !r.CountOnly && checkRange(r) == nil && r.SortTarget != pb.RangeRequest_VALUE
+	return len(r.RangeEnd) > 0 && !r.CountOnly && request.CheckRange(r) == nil && r.SortTarget != pb.RangeRequest_VALUE
 }
 
 // isPlain reports whether r asks for all keys with their values, in the order of the keys.
 func isPlain(r *pb.RangeRequest) bool {
-	return !r.KeysOnly && checkRangeStream(r) == nil && r.SortTarget == pb.RangeRequest_KEY
+	return !r.KeysOnly && request.CheckRangeStream(r) == nil && r.SortTarget == pb.RangeRequest_KEY
 }
 
 // inMemoryLimit returns the size up to which the answer to r is built in memory. Only a plain list is cheap to measure.
@@ -58,13 +61,13 @@ type longList struct {
 	ctx      context.Context //nolint:containedctx // It is the call's context.
 	cpu      *cpuSlot
 	guard    stallGuard
-	part     listPart
+	part     grpccodec.ListPart
 	out      *transport.LongMessage
 	// bytesLeft is exactly how many bytes of key-value pairs and padding must still be sent.
 	bytesLeft int64
 	// keysLeft counts the keys that have not been read yet.
 	keysLeft int64
-	end      listEnd
+	end      grpccodec.ListEnd
 	// waitTime is the time spent waiting for the client.
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
@@ -75,11 +78,11 @@ type longList struct {
 func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, cpu *cpuSlot) (*longList, error) {
 	l := &longList{
 		admitter: a, ctx: ctx, cpu: cpu, guard: a.stalls.newGuard(pb.KV_Range_FullMethodName),
-		part: listPart{pool: &a.codec.buffers, maxBytes: streamChunkBytes},
+		part: grpccodec.ListPart{Pool: &a.codec.Buffers, MaxBytes: streamChunkBytes},
 	}
 	l.guard.isMemoryWanted = a.memory.HasSmallWaiters
-	defer l.part.drop()
-	op := toRange(r)
+	defer l.part.Drop()
+	op := request.ToRange(r)
 	err := a.guardRead(ctx, r.Serializable, rangeReadRule(r), func(checked evaluate.TableVersion) error {
 		_, err := a.store.RangeStream(ctx, &op, r.Serializable, checked, &evaluate.Walk{Begin: l.begin, Take: l.add})
 		return err
@@ -97,16 +100,16 @@ func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, cpu *cp
 
 // begin starts the answer by sending its total length to the client.
 func (l *longList) begin(e evaluate.Extent) (err error) {
-	l.end = listEnd{l.admitter.header(e.Revision), e.HasMore(), e.Count}
-	l.part.grow(firstPartBytes)
-	l.part.b = appendAnswerHeader(l.part.b, l.end.header)
+	l.end = grpccodec.ListEnd{Header: l.admitter.Header(e.Revision), More: e.HasMore(), Count: e.Count}
+	l.part.Grow(grpccodec.FirstPartBytes)
+	l.part.B = grpccodec.AppendAnswerHeader(l.part.B, l.end.Header)
 	l.bytesLeft, l.keysLeft = e.Bytes+minPadding, e.Keys
-	size := len(l.part.b) + int(l.bytesLeft) + len(l.appendSuffix(nil))
+	size := len(l.part.B) + int(l.bytesLeft) + len(l.appendSuffix(nil))
 	if size > grpcDefaultLimit && int64(size)-minPadding-e.Keys*evaluate.MaxOverestimatePerKey <= grpcDefaultLimit {
-		return streamError{errPaddingExceedsLimit}
+		return rpcerr.StreamError{Err: errPaddingExceedsLimit}
 	}
 	claimOf(l.ctx).Trim()
-	l.admitter.codec.sent.Add(int64(size))
+	l.admitter.codec.Sent.Add(int64(size))
 	l.out, err = transport.SendLong(l.ctx, size)
 	return err
 }
@@ -114,22 +117,22 @@ func (l *longList) begin(e evaluate.Extent) (err error) {
 func (l *longList) add(kv *mvccpb.KeyValue) error {
 	l.bytesLeft -= int64(pbencode.SizeField(pbencode.SizeKV(kv)))
 	l.keysLeft--
-	return l.part.add(kv, l.send)
+	return l.part.Add(kv, l.send)
 }
 
 // send sends the buffered part of the list. It first waits until nearly all earlier parts have been sent.
 func (l *longList) send() error {
-	l.keys, l.bytes = l.keys+l.part.keys, l.bytes+l.part.bytes
-	b := l.part.take()
+	l.keys, l.bytes = l.keys+l.part.Keys, l.bytes+l.part.Bytes
+	b := l.part.Take()
 	if b == nil {
 		return nil
 	}
 	claimOf(l.ctx).Force(partsInMemory * b.Len())
 	if !l.out.Ready() {
 		l.cpu.release()
-		began := l.admitter.clock.Now()
+		began := l.admitter.Clock.Now()
 		err := l.guard.waitReady(l.out)
-		l.waitTime += l.admitter.clock.Since(began)
+		l.waitTime += l.admitter.Clock.Since(began)
 		if err == nil {
 			err = l.cpu.acquire(l.ctx)
 		}
@@ -155,28 +158,28 @@ func (l *longList) finish() error {
 		if l.bytesLeft-n == 1 {
 			n--
 		}
-		if len(l.part.b)+int(n) > l.part.maxBytes {
+		if len(l.part.B)+int(n) > l.part.MaxBytes {
 			if err := l.send(); err != nil {
 				return err
 			}
 		}
-		l.part.grow(int(n))
-		l.part.b = appendPadding(l.part.b, int(n))
+		l.part.Grow(int(n))
+		l.part.B = appendPadding(l.part.B, int(n))
 		l.bytesLeft -= n
 	}
-	l.part.grow(2 * maxVarintFieldBytes)
-	l.part.b = l.appendSuffix(l.part.b)
+	l.part.Grow(2 * grpccodec.MaxVarintFieldBytes)
+	l.part.B = l.appendSuffix(l.part.B)
 	return l.send()
 }
 
 // appendSuffix appends the last fields of the RangeResponse: More and Count.
 func (l *longList) appendSuffix(b []byte) []byte {
-	if l.end.count == 0 {
+	if l.end.Count == 0 {
 		// Protobuf normally omits a zero field, but this Count must be written. The padding before it consists of dummy
 		// Count fields, and the real Count has to come last to override them.
-		return append(b, rangeCount, 0)
+		return append(b, grpccodec.RangeCount, 0)
 	}
-	return l.end.appendSuffix(b)
+	return l.end.AppendSuffix(b)
 }
 
 const (
@@ -191,12 +194,12 @@ const (
 // REQUIRES: the caller appends the real Count field afterwards, and n is at least minPadding.
 func appendPadding(b []byte, n int) []byte {
 	for n > 0 {
-		fieldBytes := min(n, maxVarintFieldBytes)
+		fieldBytes := min(n, grpccodec.MaxVarintFieldBytes)
 		if n-fieldBytes == 1 {
 			fieldBytes--
 		}
 		// Append one Count field of length fieldBytes. The tag takes one byte, and the varint takes the rest.
-		b = protowire.AppendVarint(append(b, rangeCount), 1<<(7*(fieldBytes-2)))
+		b = protowire.AppendVarint(append(b, grpccodec.RangeCount), 1<<(7*(fieldBytes-2)))
 		n -= fieldBytes
 	}
 	return b

@@ -22,6 +22,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -67,7 +68,7 @@ func TestLongLists(t *testing.T) {
 	require.NoError(t, err)
 	s, addr := serve(t, Config{Admission: l, Transport: TransportPebbledash}, store)
 	kv, all := pb.NewKVClient(dial(t, addr)), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")}
-	want := &pb.RangeResponse{Header: s.header(fakeRevision), Kvs: kvs, More: true, Count: int64(len(kvs)) + 5}
+	want := &pb.RangeResponse{Header: s.Header(fakeRevision), Kvs: kvs, More: true, Count: int64(len(kvs)) + 5}
 	list := func(r *pb.RangeRequest, streamed bool, options ...grpc.CallOption) {
 		t.Helper()
 		before := store.streams.Load()
@@ -124,7 +125,7 @@ func TestLongListIsEmpty(t *testing.T) {
 	got, err := pb.NewKVClient(dial(t, addr)).Range(testContext(t), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")})
 	require.NoError(t, err)
 	require.EqualValues(t, 1, store.streams.Load())
-	require.True(t, proto.Equal(&pb.RangeResponse{Header: s.header(fakeRevision)}, got), got)
+	require.True(t, proto.Equal(&pb.RangeResponse{Header: s.Header(fakeRevision)}, got), got)
 }
 
 // Padding never pushes a list over the default limit of gRPC clients.
@@ -134,7 +135,7 @@ func TestPaddingFits(t *testing.T) {
 	l, err := admission.New(admission.Config{MaxInflight: 16})
 	require.NoError(t, err)
 	s, addr := serve(t, Config{Admission: l, Transport: TransportPebbledash}, store)
-	want := &pb.RangeResponse{Header: s.header(fakeRevision), Kvs: kvs, More: true, Count: int64(len(kvs)) + 5}
+	want := &pb.RangeResponse{Header: s.Header(fakeRevision), Kvs: kvs, More: true, Count: int64(len(kvs)) + 5}
 	kvs[0].Value = kvs[0].Value[proto.Size(want)-grpcDefaultLimit:]
 	require.Equal(t, grpcDefaultLimit, proto.Size(want))
 	kv := pb.NewKVClient(dial(t, addr))
@@ -215,7 +216,7 @@ func TestPadding(t *testing.T) {
 		b := appendPadding(nil, n)
 		require.Len(t, b, n)
 		got := new(pb.RangeResponse)
-		require.NoError(t, proto.Unmarshal((&listEnd{count: 7}).appendSuffix(b), got))
+		require.NoError(t, proto.Unmarshal((&grpccodec.ListEnd{Count: 7}).AppendSuffix(b), got))
 		require.True(t, proto.Equal(&pb.RangeResponse{Count: 7}, got))
 	}
 }

@@ -13,7 +13,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
+	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -72,18 +75,18 @@ var requestTypes = map[string]string{
 // keyedMethods lists the methods that have a request counter for each Kubernetes resource.
 var keyedMethods = []string{"Range", "RangeStream", "Put", "DeleteRange", "Txn"}
 
-func newServerMetrics(cfg *Config, c *codec, conns *entrance.Limiter, authority *users.Authority) *serverMetrics {
+func newServerMetrics(cfg *Config, c *grpccodec.Codec, conns *entrance.Limiter, authority *users.Authority) *serverMetrics {
 	reg := cfg.Registerer
 	auto := promauto.With(reg)
 	auto.NewGauge(prometheus.GaugeOpts{
 		Namespace: "etcd", Subsystem: "server", Name: "version",
 		Help:        "Which version is running. 1 for 'server_version' label with current version.",
-		ConstLabels: prometheus.Labels{"server_version": serverVersion},
+		ConstLabels: prometheus.Labels{"server_version": service.ServerVersion},
 	}).Set(1)
 	auto.NewGauge(prometheus.GaugeOpts{
 		Namespace: "etcd", Subsystem: "cluster", Name: "version",
 		Help:        "Which version is running. 1 for 'cluster_version' label with current cluster version",
-		ConstLabels: prometheus.Labels{"cluster_version": minorVersion},
+		ConstLabels: prometheus.Labels{"cluster_version": service.MinorVersion},
 	}).Set(1)
 	auto.NewGauge(prometheus.GaugeOpts{
 		Namespace: "etcd", Subsystem: "server", Name: "quota_backend_bytes",
@@ -143,8 +146,8 @@ func newServerMetrics(cfg *Config, c *codec, conns *entrance.Limiter, authority 
 			Namespace: "etcd", Subsystem: "network", Name: name, Help: help,
 		}, func() float64 { return float64(n.Load()) })
 	}
-	bytes("client_grpc_sent_bytes_total", "The total number of bytes sent to grpc clients.", &c.sent)
-	bytes("client_grpc_received_bytes_total", "The total number of bytes received from grpc clients.", &c.received)
+	bytes("client_grpc_sent_bytes_total", "The total number of bytes sent to grpc clients.", &c.Sent)
+	bytes("client_grpc_received_bytes_total", "The total number of bytes received from grpc clients.", &c.Received)
 
 	gauge := func(name, help string, value func() int) {
 		auto.NewGaugeFunc(prometheus.GaugeOpts{
@@ -320,7 +323,7 @@ func firstKeyOf(op *pb.RequestOp) []byte {
 
 // finish counts a call that has ended, and observes its duration. req is nil for a stream.
 func (m *methodMetrics) finish(req any, took time.Duration, err error) {
-	code := codeOf(err)
+	code := rpcerr.CodeOf(err)
 	if int(code) >= len(m.handled) {
 		code = codes.Unknown
 	}

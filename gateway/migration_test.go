@@ -6,10 +6,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/storage/alarm"
@@ -19,31 +15,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
-
-// endlessStream is a Mirror stream that keeps sending more changes for the same revision.
-type endlessStream struct {
-	grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]
-	messages int
-}
-
-func (s *endlessStream) RecvMsg(m any) error {
-	s.messages++
-	proto.Merge(m.(*migrationpb.MirrorRequest), &migrationpb.MirrorRequest{
-		After: 1, More: true,
-		Revisions: []*migrationpb.Revision{{Revision: 2, Changes: []*migrationpb.Change{{
-			Sub: int64(s.messages), Key: []byte("k"), Value: make([]byte, 1<<20), CreateRevision: 2, Version: 1,
-		}}}},
-	})
-	return nil
-}
-
-// A revision that is too large is refused before all of it is in memory.
-func TestMirrorRefusesOversizedRevision(t *testing.T) {
-	s := &endlessStream{}
-	_, _, err := receiveMirror(s)
-	require.Equal(t, codes.ResourceExhausted, status.Code(err), "%v", err)
-	require.Equal(t, maxMirrorBytes>>20, s.messages)
-}
 
 // Begin must refuse to migrate into a cluster that is in use. It must not block that cluster's writes even briefly,
 // because a crash at that point would leave them blocked.
@@ -57,7 +28,7 @@ func TestBeginRefusesClusterInUse(t *testing.T) {
 	require.Zero(t, changes)
 }
 
-// importUsers must fail if the destination has users that the source lacks. An interrupted attempt to finish the
+// ImportUsers must fail if the destination has users that the source lacks. An interrupted attempt to finish the
 // migration can leave such users behind.
 func TestImportFindsSurplusUsers(t *testing.T) {
 	store := newFakeStore()
@@ -65,11 +36,11 @@ func TestImportFindsSurplusUsers(t *testing.T) {
 	_, err := store.WriteRecords(t.Context(), auth.Table, 0, []mvcc.RecordWrite{{Key: "secret", Value: []byte("{}")}})
 	require.NoError(t, err)
 	require.True(t, auth.IsSecret("secret"))
-	require.NoError(t, (&migrationServer{serviceBase: s.serviceBase}).importUsers(t.Context(), nil), "a login has added this row")
+	require.NoError(t, s.newMigrationService().ImportUsers(t.Context(), nil), "a login has added this row")
 
 	_, err = store.WriteRecords(t.Context(), auth.Table, 1, []mvcc.RecordWrite{{Key: "surplus", Value: []byte("{}")}})
 	require.NoError(t, err)
-	require.ErrorContains(t, (&migrationServer{serviceBase: s.serviceBase}).importUsers(t.Context(), nil), "differ from the source's")
+	require.ErrorContains(t, s.newMigrationService().ImportUsers(t.Context(), nil), "differ from the source's")
 }
 
 func TestMigrationFromItself(t *testing.T) {
@@ -113,7 +84,7 @@ func TestMigrationDuringCorruptAlarm(t *testing.T) {
 	client := migrationpb.NewMigrationClient(dial(t, addr))
 	_, err := client.Begin(testContext(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
 	require.NoError(t, err)
-	s.alarms.raise(testContext(t), alarm.Alarm{Kind: alarm.Corrupt, Member: 99})
+	s.Alarms.Raise(testContext(t), alarm.Alarm{Kind: alarm.Corrupt, Member: 99})
 	s.RecordsChanged(alarm.Table)
 
 	stream, err := client.Mirror(testContext(t))

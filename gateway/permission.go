@@ -7,6 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
@@ -25,27 +26,15 @@ func newAuthority(cfg *Config, store Store, stopping <-chan struct{}) *users.Aut
 	})
 }
 
-// checkPermission checks the caller against a rule, using this member's local copy of the users and roles.
-func (s *serviceBase) checkPermission(ctx context.Context, may users.Rule) error {
-	_, err := s.users.Check(ctx, may)
-	return toGRPC(err)
-}
-
-// identifyAdmin returns the caller, or an error if the caller is not an administrator. It needs no quorum.
-func (s *serviceBase) identifyAdmin(ctx context.Context) (Caller, error) {
-	by, err := s.users.Check(ctx, users.Admin)
-	return by, toGRPC(err)
-}
-
 // Caller is the sender of a request.
 type Caller = users.Caller
 
 // Caller identifies the sender of an HTTP request. The error is a gRPC status.
 func (s *Server) Caller(r *http.Request) (Caller, error) {
-	by, err := s.users.IdentifyHTTP(r, func(ctx context.Context, name, password string) (string, error) {
+	by, err := s.Users.IdentifyHTTP(r, func(ctx context.Context, name, password string) (string, error) {
 		return s.logIn(ctx, r.RemoteAddr, name, password)
 	})
-	return by, toGRPC(err)
+	return by, rpcerr.ToGRPC(err)
 }
 
 // logIn calls Authenticate over the loopback connection, so that the login passes admission control and is
@@ -61,4 +50,13 @@ func (s *Server) logIn(ctx context.Context, remoteAddr, name, password string) (
 	defer release()
 	resp, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: name, Password: password})
 	return resp.GetToken(), err
+}
+
+// TenantOf implements admission.Config.TenantOf. All callers without valid credentials count as one tenant.
+func (s *Server) TenantOf(ctx context.Context) (name string, isTenant bool) {
+	by, err := s.Users.TryIdentify(ctx)
+	if err != nil {
+		return "", true
+	}
+	return by.User(), users.Admin(by) != nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/serving/health"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
@@ -22,21 +23,21 @@ var healthKey = []byte("health")
 // probeTarget implements health.Member.
 type probeTarget struct{ *serviceBase }
 
-func (p probeTarget) Alive() error { return toGRPC(p.store.Alive(healthKey)) }
+func (p probeTarget) Alive() error { return rpcerr.ToGRPC(p.store.Alive(healthKey)) }
 
 func (p probeTarget) HasLeader() bool { return p.store.Leader() != 0 }
 
 func (p probeTarget) IsLearner() bool { return p.store.Status().IsLearner }
 
 func (p probeTarget) Alarms() (names []string) {
-	for _, a := range p.alarms.current.Load().members() {
+	for _, a := range p.Base.Alarms.Current.Load().Members() {
 		names = append(names, a.Alarm.String())
 	}
 	return names
 }
 
 func (p probeTarget) Read(ctx context.Context, serializable bool) error {
-	if p.isStopping() {
+	if p.IsStopping() {
 		return errors.New("the member is stopping")
 	}
 	if p.cfg.Serving != nil {
@@ -49,5 +50,5 @@ func (p probeTarget) Read(ctx context.Context, serializable bool) error {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.RequestTimeout)
 	defer cancel()
 	_, err := p.store.Read(ctx, &evaluate.Range{Key: healthKey, Limit: 1, KeysOnly: true}, serializable, evaluate.TableVersion{})
-	return toGRPC(err)
+	return rpcerr.ToGRPC(err)
 }

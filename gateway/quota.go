@@ -94,7 +94,7 @@ func (w *writer) reserve(ctx context.Context, op evaluate.Op) (r controlplanes.R
 		w.cfg.PlaneQuotas.CountRefusal(op, n)
 		err = rpctypes.ErrGRPCNoSpace
 	case err == nil && raise != nil:
-		w.alarms.raise(ctx, *raise)
+		w.Alarms.Raise(ctx, *raise)
 		err = refused
 	}
 	if err != nil {
@@ -114,13 +114,13 @@ func (w *writer) currentValue(ctx context.Context, key []byte) ([]byte, error) {
 // storeRefusal returns an error if an alarm, or the quota of the store or a group, forbids a write of n bytes. It also
 // returns the alarm to raise, if any.
 func (w *writer) storeRefusal(op evaluate.Op, n int64) (raise *alarm.Alarm, err error) {
-	now := w.alarms.current.Load()
+	now := w.Alarms.Current.Load()
 	switch {
-	case now.corrupt: // The alarm may have been raised while the write waited for a seat.
+	case now.Corrupt: // The alarm may have been raised while the write waited for a seat.
 		return nil, rpctypes.ErrGRPCCorrupt
 	case n == 0:
 		return nil, nil
-	case now.noSpace, now.groups != 0 && w.cost(op, now.groups) > 0:
+	case now.NoSpace, now.Groups != 0 && w.cost(op, now.Groups) > 0:
 		return nil, rpctypes.ErrGRPCNoSpace
 	}
 	for g, quota := range w.groupQuotas {
@@ -129,11 +129,11 @@ func (w *writer) storeRefusal(op evaluate.Op, n int64) (raise *alarm.Alarm, err 
 			continue
 		}
 		if share := w.cost(op, mvcc.GroupSet(0).With(g.ID)); share > 0 && share >= room {
-			return &alarm.Alarm{Kind: alarm.NoSpace, Member: w.memberID, Group: g.Name}, rpctypes.ErrGRPCNoSpace
+			return &alarm.Alarm{Kind: alarm.NoSpace, Member: w.MemberID, Group: g.Name}, rpctypes.ErrGRPCNoSpace
 		}
 	}
 	if w.cfg.QuotaBytes > 0 && w.store.Bytes()+n >= w.cfg.QuotaBytes {
-		return &alarm.Alarm{Kind: alarm.NoSpace, Member: w.memberID}, rpctypes.ErrGRPCNoSpace
+		return &alarm.Alarm{Kind: alarm.NoSpace, Member: w.MemberID}, rpctypes.ErrGRPCNoSpace
 	}
 	return nil, nil
 }
@@ -150,7 +150,7 @@ func (w *writer) lowSpaceWarning() string {
 			return fmt.Sprintf(text, "group "+g.Name, used, quota, "--group-quota-backend-bytes")
 		}
 	}
-	if w.alarms.quotaReached() {
+	if w.Alarms.QuotaReached() {
 		return "the NOSPACE alarm is active; to clear it, run \"etcdctl alarm disarm\""
 	}
 	return ""

@@ -8,6 +8,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
@@ -18,18 +21,18 @@ const streamChunkBytes = 256 << 10
 
 // Range reads keys at one revision. The response header always carries the current revision.
 func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
-	if err := checkRange(r); err != nil {
+	if err := request.CheckRange(r); err != nil {
 		return nil, err
 	}
-	res, err := s.read(ctx, new(toRange(r)), r.Serializable, rangeReadRule(r))
+	res, err := s.read(ctx, new(request.ToRange(r)), r.Serializable, rangeReadRule(r))
 	if err != nil {
 		return nil, err
 	}
 	s.maybeWantProgress(r, res.Revision)
-	a := new(rangeAnswer)
-	a.fill(&res)
-	s.fillHeader(&a.header, res.Revision)
-	return &a.resp, nil
+	a := new(request.RangeAnswer)
+	a.Fill(&res)
+	s.FillHeader(&a.Header, res.Revision)
+	return &a.Resp, nil
 }
 
 // read runs a range or a read-only transaction, if the given rule permits it.
@@ -45,14 +48,14 @@ func (s *kvServer) read(ctx context.Context, op evaluate.Op, serializable bool, 
 // status errors.
 func (s *serviceBase) guardRead(ctx context.Context, serializable bool, may users.Rule, read func(evaluate.TableVersion) error) error {
 	// The alarm may have been raised while the read waited for a seat or a CPU slot.
-	if s.isSelfCorrupt() {
+	if s.IsSelfCorrupt() {
 		return rpctypes.ErrGRPCCorrupt
 	}
-	by, err := s.users.Identify(ctx)
+	by, err := s.Users.Identify(ctx)
 	if err == nil {
-		err = s.users.Read(ctx, by, serializable, may, read)
+		err = s.Users.Read(ctx, by, serializable, may, read)
 	}
-	return toGRPC(err)
+	return rpcerr.ToGRPC(err)
 }
 
 // rangeReadRule returns the permission rule for reading the range r.
@@ -66,40 +69,40 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 }
 
 func (s *kvServer) sendChunks(r *pb.RangeRequest, stream grpc.ServerStream) error {
-	if s.isSelfCorrupt() {
+	if s.IsSelfCorrupt() {
 		return rpctypes.ErrGRPCCorrupt
 	}
-	if err := checkRangeStream(r); err != nil {
+	if err := request.CheckRangeStream(r); err != nil {
 		return err
 	}
-	by, err := s.users.CheckStream(stream.Context(), r)
+	by, err := s.Users.CheckStream(stream.Context(), r)
 	if err != nil {
-		return toGRPC(err)
+		return rpcerr.ToGRPC(err)
 	}
-	op := toRange(r)
+	op := request.ToRange(r)
 
-	part := listPart{pool: s.buffers, maxBytes: s.cfg.StreamChunkBytes}
-	defer part.drop()
-	send := func(end listEnd) error {
-		if err := s.users.RecheckStream(stream.Context(), by, r); err != nil {
-			return streamError{toGRPC(err)}
+	part := grpccodec.ListPart{Pool: s.buffers, MaxBytes: s.cfg.StreamChunkBytes}
+	defer part.Drop()
+	send := func(end grpccodec.ListEnd) error {
+		if err := s.Users.RecheckStream(stream.Context(), by, r); err != nil {
+			return rpcerr.StreamError{Err: rpcerr.ToGRPC(err)}
 		}
-		if err := stream.SendMsg(part.chunk(end)); err != nil {
-			return streamError{err}
+		if err := stream.SendMsg(part.Chunk(end)); err != nil {
+			return rpcerr.StreamError{Err: err}
 		}
 		return nil
 	}
-	sendFull := func() error { return send(listEnd{}) }
+	sendFull := func() error { return send(grpccodec.ListEnd{}) }
 	res, err := s.walk(stream.Context(), &op, r.Serializable, &evaluate.Walk{
-		Take: func(kv *mvccpb.KeyValue) error { return part.add(kv, sendFull) },
+		Take: func(kv *mvccpb.KeyValue) error { return part.Add(kv, sendFull) },
 	})
 	if err == nil {
-		err = send(listEnd{s.header(res.Revision), res.More, res.Count})
+		err = send(grpccodec.ListEnd{Header: s.Header(res.Revision), More: res.More, Count: res.Count})
 	}
-	if err == nil && by.Identity.Revision != 0 && by.Identity.Revision != s.users.Current().Revision() {
+	if err == nil && by.Identity.Revision != 0 && by.Identity.Revision != s.Users.Current().Revision() {
 		err = rpctypes.ErrGRPCAuthOldRevision // As in etcd, fail if users or roles changed during the stream.
 	}
-	return toGRPC(err)
+	return rpcerr.ToGRPC(err)
 }
 
 // walk passes the keys of a range to w. If the request sorts by anything but the key, the whole range is first loaded

@@ -74,7 +74,7 @@ func (b *readBatch) answer() {
 		}
 		c := b.reads[i]
 		resp, err := c.handle()
-		took := c.server.clock.Since(c.began)
+		took := c.server.Clock.Since(c.began)
 		b.mu.Lock()
 		c.answer(&answers, &b.handoff, took, resp, err)
 		b.mu.Unlock()

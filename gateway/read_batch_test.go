@@ -93,7 +93,7 @@ func TestSlowReadOnWorkerGoroutine(t *testing.T) {
 	require.NoError(t, get("first"))
 	held := make(chan struct{})
 	hold := func(calls []*transport.Call) {
-		c := r.server.newAsyncCall(calls[0], r.server.clock.Now())
+		c := r.server.newAsyncCall(calls[0], r.server.Clock.Now())
 		assert.True(t, c.prepare())
 		c.begin()
 		r.server.reader.work <- &readBatch{reads: []*asyncCall{c}} // Once this send returns, the worker has the batch.

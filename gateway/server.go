@@ -16,8 +16,13 @@ import (
 	"google.golang.org/grpc/health"
 	"google.golang.org/grpc/keepalive"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/alarms"
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/loopback"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/gateway/internal/service"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/historysvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/searchsvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/gateway/serving/connmux"
 	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
@@ -43,7 +48,7 @@ type Server struct {
 	*serviceBase
 	metrics *serverMetrics
 	tracer  *tracer
-	codec   *codec
+	codec   *grpccodec.Codec
 
 	mux *connmux.Mux
 	// grpc serves clients.
@@ -63,8 +68,8 @@ type Server struct {
 	access                *httpaccess.Policy
 
 	kv      *kvServer
-	history *historyServer
-	search  *searchServer
+	history *historysvc.Server
+	search  *searchsvc.Server
 
 	admitter *admitter
 	writer   *writer
@@ -86,14 +91,18 @@ type Server struct {
 // New returns a server for an open store. Call Stop or Close, even if Serve was never called.
 func New(cfg Config, store Store) *Server {
 	cfg = cfg.withDefaults()
-	s := &Server{codec: new(codec), health: health.NewServer()}
+	s := &Server{codec: new(grpccodec.Codec), health: health.NewServer()}
 	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
 	self := store.Status()
 	s.serviceBase = &serviceBase{
-		cfg: cfg, store: store, clusterID: self.ClusterID, memberID: self.MemberID,
-		log: cfg.Logger, clock: cfg.Clock, stopping: s.lifetime.Done(),
+		Base: service.Base{
+			Position: store, ClusterID: self.ClusterID, MemberID: self.MemberID,
+			Log: cfg.Logger, Clock: cfg.Clock, Stopping: s.lifetime.Done(),
+		},
+		cfg: cfg, store: store,
 		memory: memory.NewBudget(int(cfg.RequestMemoryBytes)), refusals: &refusalLog{log: cfg.Logger, clock: cfg.Clock},
 	}
+	s.Reserve = s.reserve
 	if m, ok := store.(*member.Member); ok {
 		m.LimitMemory(func(ctx context.Context) member.MemoryClaim { return s.newClaim(ctx, forwardedCopies) })
 	}
@@ -101,16 +110,16 @@ func New(cfg Config, store Store) *Server {
 		func(l net.Listener) { s.background.Go(func() { _ = s.inner.Serve(l) }) },
 		grpc.WithUnaryInterceptor(interceptJSONCall), grpc.WithStreamInterceptor(interceptJSONStream),
 		grpc.WithStaticStreamWindowSize(streamWindow), grpc.WithStaticConnWindowSize(connWindow))
-	s.users = newAuthority(&cfg, store, s.stopping)
+	s.Users = newAuthority(&cfg, store, s.Stopping)
 	s.mux = connmux.New(connmux.Config{
 		OnlyGRPC: cfg.Transport == TransportGRPCGo, MaxConnections: cfg.MaxConnections, MaxPending: cfg.MaxPendingConnections,
 		Logger: cfg.Logger, Clock: cfg.Clock,
 	})
-	s.metrics = newServerMetrics(&cfg, s.codec, s.mux.Connections(), s.users)
+	s.metrics = newServerMetrics(&cfg, s.codec, s.mux.Connections(), s.Users)
 	registerMemoryMetrics(cfg.Registerer, s.memory)
 	s.tracer = newTracer(&cfg)
-	s.alarms = newAlarms(store, cfg.Routes, cfg.Logger, s.metrics.alarms)
-	s.stalls = &stallMonitor{log: s.log, clock: s.clock, stalled: s.metrics.stalledStreams, memory: s.memory, evictAfter: evictAfter}
+	s.Alarms = alarms.New(store, cfg.Routes, cfg.Logger, s.metrics.alarms)
+	s.stalls = &stallMonitor{log: s.Log, clock: s.Clock, stalled: s.metrics.stalledStreams, memory: s.memory, evictAfter: evictAfter}
 	s.grpc = s.newGRPCServer()
 	s.inner = grpc.NewServer(s.options(loopback.Credentials())...)
 	s.registerServices()
@@ -147,8 +156,8 @@ func (s *Server) newGRPCServer() grpcServer {
 		Credentials:       s.mux,
 		HandshakeTimeout:  s.cfg.HandshakeTimeout,
 		Codec:             s.codec,
-		DecodeNoCopy:      s.codec.unmarshalNoCopy,
-		EncodeShort:       s.codec.appendShort,
+		DecodeNoCopy:      s.codec.UnmarshalNoCopy,
+		EncodeShort:       s.codec.AppendShort,
 		Tap:               s.tap,
 		Unary:             s.unary,
 		Stream:            s.stream,
@@ -171,7 +180,7 @@ func (s *Server) options(creds credentials.TransportCredentials) []grpc.ServerOp
 	return []grpc.ServerOption{
 		grpc.Creds(creds),
 		grpc.ForceServerCodecV2(s.codec),
-		experimental.BufferPool(&s.codec.buffers),
+		experimental.BufferPool(&s.codec.Buffers),
 		grpc.InTapHandle(s.tap),
 		grpc.UnaryInterceptor(s.unary),
 		grpc.StreamInterceptor(s.stream),
@@ -264,15 +273,19 @@ func (s *Server) beginStop() {
 func (s *Server) RecordsChanged(table string) {
 	switch table {
 	case alarm.Table:
-		s.alarms.load()
+		s.Alarms.Load()
 	case auth.Table:
-		s.users.Invalidate()
+		s.Users.Invalidate()
 	}
 }
 
 // ReloadRecords refreshes the cached alarms and users. At startup, first register [Server.RecordsChanged] with the
 // store. Then call ReloadRecords to pick up any earlier changes.
 func (s *Server) ReloadRecords() {
-	s.alarms.load()
-	s.users.Invalidate()
+	s.Alarms.Load()
+	s.Users.Invalidate()
 }
+
+// QuotaReached reports whether a NOSPACE alarm is raised. During this alarm, admission control favours deletes and
+// compactions, because they free space.
+func (s *Server) QuotaReached() bool { return s.Alarms.QuotaReached() }

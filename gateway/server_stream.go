@@ -38,7 +38,7 @@ type serverStream struct {
 
 func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream {
 	wrapped := &serverStream{
-		ServerStream: s.stalls.guardStream(method, ss), server: s, metrics: s.metrics.methods[method], ctx: ss.Context(), began: s.clock.Now(),
+		ServerStream: s.stalls.guardStream(method, ss), server: s, metrics: s.metrics.methods[method], ctx: ss.Context(), began: s.Clock.Now(),
 	}
 	wrapped.metrics.started.Inc()
 	if s.tracer != nil && method == pb.KV_RangeStream_FullMethodName {
@@ -55,14 +55,14 @@ func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream 
 func (ss *serverStream) end(err *error) {
 	s := ss.server
 	if p := recover(); p != nil {
-		*err = s.panicError(ss.metrics.method, p)
+		*err = s.PanicError(ss.metrics.method, p)
 	}
 	// If the stream was canceled for lack of a leader, the handler returns only a context error. Return the real cause
 	// instead.
 	if *err != nil && context.Cause(ss.ctx) == rpctypes.ErrGRPCNoLeader { //nolint:errorlint // The cause is never wrapped.
 		*err = rpctypes.ErrGRPCNoLeader
 	}
-	ss.metrics.finish(nil, s.clock.Since(ss.began), *err)
+	ss.metrics.finish(nil, s.Clock.Since(ss.began), *err)
 	if ss.cancel != nil {
 		s.leaderStreams.remove(ss)
 		ss.cancel(nil)

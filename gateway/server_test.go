@@ -25,7 +25,10 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/testing/kvreq"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -70,7 +73,7 @@ func TestKVMethods(t *testing.T) {
 	require.EqualValues(t, 1, del.Deleted)
 	require.Equal(t, &evaluate.DeleteRange{Key: key, End: []byte("z"), PrevKV: true}, asked)
 
-	txn, err := kv.Txn(ctx, &pb.TxnRequest{Success: ops{opPut("k")}})
+	txn, err := kv.Txn(ctx, &pb.TxnRequest{Success: kvreq.Ops{kvreq.Put("k")}})
 	require.NoError(t, err)
 	requireHeader(t, txn.Header)
 	require.True(t, txn.Succeeded)
@@ -106,7 +109,7 @@ func TestKVMethods(t *testing.T) {
 	}
 	_, err = kv.Compact(ctx, &pb.CompactionRequest{Revision: 5})
 	requireRPC(t, rpctypes.ErrGRPCCompacted, err)
-	_, err = kv.Txn(ctx, &pb.TxnRequest{Success: ops{opPut("k"), opPut("k")}})
+	_, err = kv.Txn(ctx, &pb.TxnRequest{Success: kvreq.Ops{kvreq.Put("k"), kvreq.Put("k")}})
 	requireRPC(t, rpctypes.ErrGRPCDuplicateKey, err)
 }
 
@@ -127,7 +130,7 @@ func TestRequestTooLarge(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCRequestTooLarge, err)
 	_, err = kv.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: make([]byte, 1000)})
 	requireRPC(t, rpctypes.ErrGRPCRequestTooLarge, err)
-	_, err = kv.Txn(ctx, &pb.TxnRequest{Success: ops{opDel(string(make([]byte, 1000)), "")}})
+	_, err = kv.Txn(ctx, &pb.TxnRequest{Success: kvreq.Ops{kvreq.Del(string(make([]byte, 1000)), "")}})
 	requireRPC(t, rpctypes.ErrGRPCRequestTooLarge, err)
 	_, err = kv.Range(ctx, &pb.RangeRequest{Key: make([]byte, 1000)})
 	require.NoError(t, err, "the limit must apply only to writes")
@@ -194,7 +197,7 @@ func TestRangeStream(t *testing.T) {
 	require.Len(t, chunks, 1)
 
 	_, err = receive(&pb.RangeRequest{Key: []byte("a"), SortOrder: pb.RangeRequest_DESCEND})
-	requireRPC(t, errStreamSorted, err)
+	requireRPC(t, request.ErrStreamSorted, err)
 
 	store.read = func(_ context.Context, op evaluate.Op, _ bool) (evaluate.Result, error) {
 		require.Equal(t, evaluate.SortByValue, op.(*evaluate.Range).SortTarget)
@@ -236,11 +239,11 @@ func TestPanicBarrier(t *testing.T) {
 	kv, ctx := pb.NewKVClient(dial(t, addr)), testContext(t)
 	for range 2 {
 		_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("k"), Value: []byte("secret")})
-		requireRPC(t, errInternal, err)
+		requireRPC(t, rpcerr.ErrInternal, err)
 		stream, err := kv.RangeStream(ctx, &pb.RangeRequest{Key: []byte("k")})
 		require.NoError(t, err)
 		_, err = stream.Recv()
-		requireRPC(t, errInternal, err)
+		requireRPC(t, rpcerr.ErrInternal, err)
 	}
 	_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("k")})
 	require.NoError(t, err)

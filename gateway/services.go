@@ -9,6 +9,15 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/electionpb"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/authsvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/backupsvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/clustersvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/historysvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/locksvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/maintenancesvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/migrationsvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/planesvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/searchsvc"
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
@@ -18,25 +27,28 @@ import (
 func (s *Server) registerServices() {
 	base := s.serviceBase
 	resourceWatches := &resourceWatches{planes: s.cfg.Planes}
-	clients := loopbackClients{loopback: s.loopback, lifetime: s.lifetime}
+	clients := locksvc.Clients{Loopback: s.loopback, Lifetime: s.lifetime}
 	s.writer = newWriter(base, resourceWatches)
 	s.admitter = &admitter{serviceBase: base, tracer: s.tracer, codec: s.codec, stalls: s.stalls}
 
 	s.kv = &kvServer{
-		serviceBase: base, writer: s.writer, admitter: s.admitter, resourceWatches: resourceWatches, buffers: &s.codec.buffers,
+		serviceBase: base, writer: s.writer, admitter: s.admitter, resourceWatches: resourceWatches, buffers: &s.codec.Buffers,
 	}
-	s.history = &historyServer{serviceBase: base, running: make(chan struct{}, maxHistoryReads)}
-	s.search = &searchServer{serviceBase: base}
+	s.history = &historysvc.Server{
+		Base: &s.Base, Store: s.store, Authors: s.cfg.Authors, StreamChunkBytes: s.cfg.StreamChunkBytes,
+		Running: make(chan struct{}, historysvc.MaxHistoryReads),
+	}
+	s.search = &searchsvc.Server{Base: &s.Base, Planes: s.cfg.Planes, Search: s.cfg.Search}
 	lease := &leaseServer{serviceBase: base, writer: s.writer, failures: s.metrics.keepAliveFailures}
-	maintenance := &maintenanceServer{serviceBase: base, stalls: s.stalls}
-	migration := &migrationServer{serviceBase: base, writer: s.writer, mirrors: make(chan struct{}, maxMirrors)}
+	maintenance := s.newMaintenanceService()
+	migration := s.newMigrationService()
 	var watch pb.WatchServer = pb.UnimplementedWatchServer{}
 	if s.cfg.Hub != nil {
 		stopped, cancel := context.WithCancel(s.lifetime)
 		s.background.Go(func() {
 			defer cancel()
 			select {
-			case <-s.stopping:
+			case <-s.Stopping:
 			case <-s.cfg.Hub.Done():
 			}
 		})
@@ -50,20 +62,47 @@ func (s *Server) registerServices() {
 		pb.RegisterKVServer(g, s.kv)
 		pb.RegisterWatchServer(g, watch)
 		pb.RegisterLeaseServer(g, lease)
-		pb.RegisterClusterServer(g, &clusterServer{serviceBase: base})
+		pb.RegisterClusterServer(g, &clustersvc.Server{Base: &s.Base, Store: s.store})
 		pb.RegisterMaintenanceServer(g, maintenance)
-		pb.RegisterAuthServer(g, &authServer{serviceBase: base})
-		lockpb.RegisterLockServer(g, &lockServer{clients: clients})
-		electionpb.RegisterElectionServer(g, &electionServer{clients: clients})
+		pb.RegisterAuthServer(g, s.newAuthService())
+		lockpb.RegisterLockServer(g, &locksvc.LockServer{Clients: clients})
+		electionpb.RegisterElectionServer(g, &locksvc.ElectionServer{Clients: clients})
 		migrationpb.RegisterMigrationServer(g, migration)
-		backuppb.RegisterBackupServer(g, &backupServer{serviceBase: base, stalls: s.stalls, changeSets: s.metrics.changeSets, rehearsal: s.metrics.rehearsal})
+		backuppb.RegisterBackupServer(g, s.newBackupService())
 		historypb.RegisterHistoryServer(g, s.history)
-		historypb.RegisterControlPlanesServer(g, &controlPlanesServer{serviceBase: base})
-		historypb.RegisterQuotasServer(g, &quotasServer{serviceBase: base})
-		historypb.RegisterPurgeServer(g, &purgeServer{serviceBase: base})
+		historypb.RegisterControlPlanesServer(g, &planesvc.ControlPlanesServer{Base: &s.Base, Planes: s.cfg.Planes, Routes: s.cfg.Routes})
+		historypb.RegisterQuotasServer(g, &planesvc.QuotasServer{Base: &s.Base, Store: s.store, PlaneQuotas: s.cfg.PlaneQuotas})
+		historypb.RegisterPurgeServer(g, &historysvc.PurgeServer{Base: &s.Base, Store: s.store, Purger: s.cfg.Purger})
 		searchpb.RegisterSearchServer(g, s.search)
 		// As in etcd, the health service knows only the empty service name, which stands for the whole
 		// server.
 		healthpb.RegisterHealthServer(g, s.health)
+	}
+}
+
+func (s *Server) newAuthService() *authsvc.Server {
+	return &authsvc.Server{
+		Base: &s.Base, Store: s.store, MaxRequestBytes: s.cfg.MaxRequestBytes, RequestTimeout: s.cfg.RequestTimeout,
+	}
+}
+
+func (s *Server) newMaintenanceService() *maintenancesvc.Server {
+	return &maintenancesvc.Server{
+		Base: &s.Base, Store: s.store, QuotaBytes: s.cfg.QuotaBytes, RequestTimeout: s.cfg.RequestTimeout,
+		NewCopyGuard: s.stalls.newCopyGuard,
+	}
+}
+
+func (s *Server) newMigrationService() *migrationsvc.Server {
+	return &migrationsvc.Server{
+		Base: &s.Base, Store: s.store, RequestTimeout: s.cfg.RequestTimeout,
+		LowSpaceWarning: s.writer.lowSpaceWarning, Mirrors: make(chan struct{}, migrationsvc.MaxMirrors),
+	}
+}
+
+func (s *Server) newBackupService() *backupsvc.Server {
+	return &backupsvc.Server{
+		Base: &s.Base, Store: s.store, ProductVersion: s.cfg.ProductVersion,
+		NewCopyGuard: s.stalls.newCopyGuard, ChangeSets: s.metrics.changeSets, Rehearsal: s.metrics.rehearsal,
 	}
 }

@@ -8,6 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/pebbledash/pebbledash/gateway/electionpb"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 )
 
@@ -20,17 +21,17 @@ func (s *Server) logSlow(method string, req any, took time.Duration, err error) 
 		return // These calls are slow by design: they wait for other clients.
 	}
 	// Logging every call would make an overloaded server even slower.
-	suppressed, ok := s.slowLogThrottle.Allow(s.clock.Now())
+	suppressed, ok := s.slowLogThrottle.Allow(s.Clock.Now())
 	if !ok {
 		return
 	}
 	attrs := []slog.Attr{
 		slog.String("method", method),
 		slog.Duration("took", took),
-		slog.String("code", codeOf(err).String()),
+		slog.String("code", rpcerr.CodeOf(err).String()),
 		slog.Int("suppressed", suppressed),
 	}
-	s.log.LogAttrs(context.Background(), slog.LevelWarn, "slow request", append(attrs, requestLogAttrs(req)...)...)
+	s.Log.LogAttrs(context.Background(), slog.LevelWarn, "slow request", append(attrs, requestLogAttrs(req)...)...)
 }
 
 // requestLogAttrs returns the log attributes of a request. They include its keys, but never its values.

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/maintenancesvc"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
@@ -46,13 +47,13 @@ func TestStalledClientReleasesStore(t *testing.T) {
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
 	store.snapshot = func(begin func(int64) io.Writer) error {
-		w := begin(int64(chunks*len(chunk)) + snapshotChecksumBytes)
+		w := begin(int64(chunks*len(chunk)) + maintenancesvc.SnapshotChecksumBytes)
 		for range chunks {
 			if err := next(func() error { _, err := w.Write(chunk); return err }); err != nil {
 				return err
 			}
 		}
-		_, err := w.Write(make([]byte, snapshotChecksumBytes))
+		_, err := w.Write(make([]byte, maintenancesvc.SnapshotChecksumBytes))
 		return err
 	}
 	s, addr := serve(t, Config{Clock: manual, StreamChunkBytes: len(chunk)}, store)

@@ -13,6 +13,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 )
@@ -146,7 +147,7 @@ func (c *tracedCall) end(err error) {
 		}
 		span.End(trace.WithTimestamp(to))
 	}
-	code := canonicalCodeName(codeOf(err).String())
+	code := canonicalCodeName(rpcerr.CodeOf(err).String())
 	c.span.SetAttributes(attribute.String("rpc.response.status_code", code))
 	if err != nil {
 		c.span.SetStatus(codes.Error, code)

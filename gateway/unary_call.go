@@ -7,6 +7,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
 )
 
 // unaryCall does the bookkeeping of a unary call: metrics, tracing, logging and panic recovery.
@@ -21,10 +23,10 @@ type unaryCall struct {
 
 // unary is the interceptor of the unary calls that run on their own goroutine.
 func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (resp any, err error) {
-	c := unaryCall{server: s, ctx: ctx, metrics: s.metrics.methods[info.FullMethod], req: req, began: s.clock.Now()}
+	c := unaryCall{server: s, ctx: ctx, metrics: s.metrics.methods[info.FullMethod], req: req, began: s.Clock.Now()}
 	c.begin()
 	defer func() {
-		took := s.clock.Since(c.began)
+		took := s.Clock.Since(c.began)
 		if l, ok := resp.(*longList); ok {
 			took -= l.waitTime
 		}
@@ -60,7 +62,7 @@ func (c *unaryCall) end(took time.Duration, err error) {
 // recoverPanic turns a panic into the call's error. Call it with defer.
 func (c *unaryCall) recoverPanic(err *error) {
 	if p := recover(); p != nil {
-		*err = c.server.panicError(c.metrics.method, p)
+		*err = c.server.PanicError(c.metrics.method, p)
 	}
 }
 
@@ -91,10 +93,26 @@ func servedByLearner(req any) bool {
 func (s *Server) refusedWhenCorrupt(req any) bool {
 	switch r := req.(type) {
 	case *pb.RangeRequest:
-		return s.isSelfCorrupt()
+		return s.IsSelfCorrupt()
 	case *pb.TxnRequest:
-		return s.isSelfCorrupt() || !isReadOnly(r)
+		return s.IsSelfCorrupt() || !request.IsReadOnly(r)
 	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.CompactionRequest, *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest:
+		return true
+	}
+	return false
+}
+
+// isReadOnlyAnswer reports whether answer belongs to a read-only call, which the transport may run again.
+func isReadOnlyAnswer(answer any) bool {
+	switch a := answer.(type) {
+	case *pb.RangeResponse, *heldAnswer:
+		return true
+	case *pb.TxnResponse:
+		for _, op := range a.Responses {
+			if nested := op.GetResponseTxn(); op.GetResponseRange() == nil && (nested == nil || !isReadOnlyAnswer(nested)) {
+				return false
+			}
+		}
 		return true
 	}
 	return false

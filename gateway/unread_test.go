@@ -36,7 +36,7 @@ func TestUnreadRangesDoNotBlockPut(t *testing.T) {
 		require.NoError(t, s.SendMsg(&pb.RangeRequest{Key: []byte("k")}))
 		streams[i] = s
 	}
-	require.Eventually(t, func() bool { return r.server.codec.sent.Load() > calls*size }, 2*time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return r.server.codec.Sent.Load() > calls*size }, 2*time.Minute, time.Millisecond)
 	put()
 	var readers errgroup.Group
 	for _, s := range streams {
@@ -46,7 +46,7 @@ func TestUnreadRangesDoNotBlockPut(t *testing.T) {
 		// On a slow machine, the server may have reset the oldest streams because they were unread for too long.
 		require.ErrorContains(t, err, "INTERNAL_ERROR")
 	}
-	require.Greater(t, r.server.codec.sent.Load(), int64((calls+1)*size), "no read was repeated")
+	require.Greater(t, r.server.codec.Sent.Load(), int64((calls+1)*size), "no read was repeated")
 }
 
 func TestIsReadOnlyAnswer(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
@@ -36,7 +37,7 @@ type watchServer struct {
 	pb.UnsafeWatchServer
 	resourceWatches *resourceWatches
 	stalls          *stallMonitor
-	codec           *codec
+	codec           *grpccodec.Codec
 	metrics         *serverMetrics
 	// stopped is cancelled when the server or the hub stops. It wakes every stream, so that streams need not select on
 	// the stop channels.

@@ -6,7 +6,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/mem"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
@@ -23,24 +25,21 @@ type eventsMessage struct {
 	events [][]byte
 }
 
-var _ wireMessage = (*eventsMessage)(nil)
+var _ grpccodec.WireMessage = (*eventsMessage)(nil)
 
-// These are the protobuf tags of etcd's WatchResponse and ResponseHeader.
-const (
-	respHeader, respID, respFragment, respEvents    = 1<<3 | 2, 2 << 3, 7 << 3, 11<<3 | 2
-	headCluster, headMember, headRevision, headTerm = 1 << 3, 2 << 3, 3 << 3, 4 << 3
-)
+// These are the protobuf tags of etcd's WatchResponse.
+const respID, respFragment, respEvents = 2 << 3, 7 << 3, 11<<3 | 2
 
 // sizeWithoutEvents returns the encoded size of the message without its events.
 func (m *eventsMessage) sizeWithoutEvents() int {
-	n := pbencode.SizeField(sizeHeader(&m.header)) + pbencode.SizeNum(uint64(m.id))
+	n := pbencode.SizeField(grpccodec.SizeHeader(&m.header)) + pbencode.SizeNum(uint64(m.id))
 	if m.fragment {
 		n += 2
 	}
 	return n
 }
 
-// WireBuffers implements wireMessage.
+// WireBuffers implements grpccodec.WireMessage.
 func (m *eventsMessage) WireBuffers() mem.BufferSlice {
 	size, aliased := m.sizeWithoutEvents(), 0
 	for _, ev := range m.events {
@@ -91,7 +90,7 @@ func (m *eventsMessage) appendTo(b []byte) []byte {
 }
 
 func (m *eventsMessage) appendWithoutEvents(b []byte) []byte {
-	b = appendAnswerHeader(b, &m.header)
+	b = grpccodec.AppendAnswerHeader(b, &m.header)
 	b = pbencode.AppendNum(b, respID, uint64(m.id))
 	if m.fragment {
 		b = pbencode.AppendNum(b, respFragment, 1)
@@ -137,8 +136,8 @@ func (ws *watchStream) encodeEvent(w *watch, e *watchcache.Event) ([]byte, error
 	}
 	ev, err := ws.server.cfg.Hub.WithPrevious(e)
 	if err != nil {
-		ws.server.log.Warn("ended a watch stream: cannot read the previous value of a key", slog.Any("error", err))
-		return nil, toGRPC(err)
+		ws.server.Log.Warn("ended a watch stream: cannot read the previous value of a key", slog.Any("error", err))
+		return nil, rpcerr.ToGRPC(err)
 	}
 	return ev, nil
 }

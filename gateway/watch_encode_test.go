@@ -11,7 +11,9 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 )
 
 func randomKV(rnd *rand.Rand) *mvccpb.KeyValue {
@@ -133,7 +135,7 @@ func TestSendFragments(t *testing.T) {
 		}
 	}
 	m, _ := randomMessage(rnd, 3)
-	require.ErrorIs(t, m.sendFragments(1, func(any) error { return errInternal }), errInternal)
+	require.ErrorIs(t, m.sendFragments(1, func(any) error { return rpcerr.ErrInternal }), rpcerr.ErrInternal)
 }
 
 // cutLikeEtcd returns the fragments that etcd would send, using protobuf's own computation of sizes.
@@ -168,7 +170,7 @@ func BenchmarkEventsMessage(b *testing.B) {
 		m.header.ClusterId, m.header.MemberId, m.header.Revision, m.header.RaftTerm = 1<<62, 1<<61, 1<<20, 2
 		b.Run(fmt.Sprintf("hand/%d", size), func(b *testing.B) {
 			b.ReportAllocs()
-			c := new(codec)
+			c := new(grpccodec.Codec)
 			for b.Loop() {
 				buffers, err := c.Marshal(m)
 				require.NoError(b, err)
@@ -177,7 +179,7 @@ func BenchmarkEventsMessage(b *testing.B) {
 		})
 		b.Run(fmt.Sprintf("protobuf/%d", size), func(b *testing.B) {
 			b.ReportAllocs()
-			c := new(codec)
+			c := new(grpccodec.Codec)
 			for b.Loop() {
 				a := &struct {
 					resp   pb.WatchResponse

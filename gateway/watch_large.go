@@ -11,7 +11,9 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
@@ -71,21 +73,21 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 		ws.end(w)
 		// Set CompactRevision, because without it etcd's client does not report the cancellation to its caller.
 		return ws.send(&pb.WatchResponse{
-			Header: ws.server.header(0), WatchId: w.id, Canceled: true, CancelReason: reasonLargeRevision,
+			Header: ws.server.Header(0), WatchId: w.id, Canceled: true, CancelReason: reasonLargeRevision,
 			CompactRevision: d.Revision + 1,
 		})
 	case err == nil || ctx.Err() != nil:
 		return err
 	}
 	if _, ok := status.FromError(err); !ok {
-		ws.server.log.Warn("ended a watch stream: cannot read the events of a large revision", slog.Any("error", err))
+		ws.server.Log.Warn("ended a watch stream: cannot read the events of a large revision", slog.Any("error", err))
 	}
-	return toGRPC(err)
+	return rpcerr.ToGRPC(err)
 }
 
 func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchcache.Delivery) (compacted int64, err error) {
 	m := eventsMessage{id: w.id, fragment: true}
-	ws.server.fillHeader(&m.header, d.Revision)
+	ws.server.FillHeader(&m.header, d.Revision)
 	limit, baseSize := ws.server.cfg.MaxRequestBytes+recvOverhead, m.sizeWithoutEvents()
 	size := baseSize
 	client := guardedStream{ws.rpc, ws.stallGuard()}
@@ -110,14 +112,14 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 
 func (ws *watchStream) stallGuard() stallGuard {
 	p := ws.server.stalls.newGuard(pb.Watch_Watch_FullMethodName)
-	p.stopping, p.isMemoryWanted = ws.server.stopping, ws.server.memory.HasWaiters
+	p.stopping, p.isMemoryWanted = ws.server.Stopping, ws.server.memory.HasWaiters
 	return p
 }
 
 // eventEncoder returns a callback that encodes a watch's events and calls emit() with each result.
 func (ws *watchStream) eventEncoder(w *watch, emit func(ev []byte) error) func([]*watchcache.Event) error {
 	return func(events []*watchcache.Event) error {
-		if ws.server.isStopping() {
+		if ws.server.IsStopping() {
 			return rpctypes.ErrGRPCStopped
 		}
 		for _, e := range events {
@@ -136,7 +138,7 @@ func (ws *watchStream) eventEncoder(w *watch, emit func(ev []byte) error) func([
 func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.Delivery) (compacted int64, err error) {
 	s := ws.server
 	head := &eventsMessage{id: w.id}
-	s.fillHeader(&head.header, d.Revision)
+	s.FillHeader(&head.header, d.Revision)
 	if compacted, err = ws.sendUnmeasured(ctx, w, d, head); !errors.Is(err, errNoRoom) {
 		return compacted, err
 	}
@@ -201,7 +203,7 @@ func (ws *watchStream) sendInParts(
 			return err
 		}
 		left -= len(part)
-		ws.server.codec.sent.Add(int64(len(part)))
+		ws.server.codec.Sent.Add(int64(len(part)))
 		return out.Send(mem.SliceBuffer(part))
 	}
 	compacted, err = ws.events.ReadLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
@@ -261,8 +263,8 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 	r.freed = make(chan struct{}, left)
 	sent := make(chan error, 1)
 	go func() { sent <- ws.sendNow(r) }()
-	began, guard := ws.server.clock.Now(), ws.server.stalls.newGuard(pb.Watch_Watch_FullMethodName)
-	timer := ws.server.clock.NewTimer(guard.left)
+	began, guard := ws.server.Clock.Now(), ws.server.stalls.newGuard(pb.Watch_Watch_FullMethodName)
+	timer := ws.server.Clock.NewTimer(guard.left)
 	defer timer.Stop()
 	for left > 0 || sent != nil {
 		select {
@@ -273,14 +275,14 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 			sent = nil
 		case <-r.freed:
 			left--
-			now := ws.server.clock.Now()
+			now := ws.server.Clock.Now()
 			guard.charge(now.Sub(began))
 			began = now
 			timer.Reset(guard.left)
 		case <-timer.C():
 			ws.server.stalls.count(guard.method)
 			return errStalled
-		case <-ws.server.stopping:
+		case <-ws.server.Stopping:
 			return rpctypes.ErrGRPCStopped
 		case <-ctx.Done():
 			return ctx.Err()
@@ -298,7 +300,7 @@ type wholeResponse struct {
 	freed chan struct{}
 }
 
-var _ wireMessage = (*wholeResponse)(nil)
+var _ grpccodec.WireMessage = (*wholeResponse)(nil)
 
 // add appends data to the response by calling the function encode. That function must append exactly n bytes to the
 // buffer that it is given.
@@ -312,7 +314,7 @@ func (r *wholeResponse) add(n int, encode func([]byte) []byte) {
 	r.parts[last] = encode(r.parts[last])
 }
 
-// WireBuffers implements wireMessage.
+// WireBuffers implements grpccodec.WireMessage.
 func (r *wholeResponse) WireBuffers() mem.BufferSlice {
 	buffers := make(mem.BufferSlice, len(r.parts))
 	for i := range r.parts {

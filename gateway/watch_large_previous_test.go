@@ -99,7 +99,7 @@ func TestWatchLargePreviousValues(t *testing.T) {
 		var sentBeforeLast atomic.Int64
 		hook := func(key string) {
 			if key == fmt.Sprintf("%04d", largePreviousKeys-1) {
-				sentBeforeLast.Store(w.server.codec.sent.Load())
+				sentBeforeLast.Store(w.server.codec.Sent.Load())
 			}
 		}
 		w.store.onPrevious.Store(&hook)

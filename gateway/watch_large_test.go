@@ -191,11 +191,11 @@ func TestSlowReaderDelaysNoOtherWatch(t *testing.T) {
 func TestAbortedResponseDeliversNoEvents(t *testing.T) {
 	w := serveLargeRevisions(t, Config{Transport: TransportPebbledash}, 200)
 	sent := func(n int64) {
-		require.Eventually(t, func() bool { return w.server.codec.sent.Load() > n }, 20*time.Second, time.Millisecond)
+		require.Eventually(t, func() bool { return w.server.codec.Sent.Load() > n }, 20*time.Second, time.Millisecond)
 	}
 	w.watchLarge()
 	sent(1 << 20)
-	before := w.server.codec.sent.Load()
+	before := w.server.codec.Sent.Load()
 	stream := w.watchLarge()
 	sent(before + streamChunkBytes/2)
 	w.server.beginStop()

@@ -192,7 +192,7 @@ func (ws *watchStream) pushProgressOf(w *watch) error {
 // notify sends a progress notification to one watch.
 func (ws *watchStream) notify(w *watch, revision int64) error {
 	w.progress.reportedRev.Store(revision)
-	return ws.send(&pb.WatchResponse{Header: ws.server.header(revision), WatchId: w.id})
+	return ws.send(&pb.WatchResponse{Header: ws.server.Header(revision), WatchId: w.id})
 }
 
 // startTicker starts the periodic progress notifications. As in etcd, it adds jitter so that streams do not all send at
@@ -203,7 +203,7 @@ func (ws *watchStream) startTicker() {
 	}
 	interval := ws.server.cfg.WatchProgressInterval
 	interval += time.Duration(rand.Int64N(int64(interval) / 10)) //nolint:gosec // Jitter.
-	ws.ticker = ws.server.clock.NewTicker(interval)
+	ws.ticker = ws.server.Clock.NewTicker(interval)
 	ws.ticks = ws.ticker.C()
 }
 

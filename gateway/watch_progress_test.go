@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -96,9 +97,9 @@ func TestReadPushesProgress(t *testing.T) {
 	w.store.write("/r/leases/a=6")
 	update := &evaluate.Txn{Compare: []evaluate.Compare{{Target: evaluate.CompareMod, Key: []byte("/r/pods/web/a")}}}
 	w.server.writer.wantProgressAfterConflict(&evaluate.Txn{Compare: update.Compare, Failure: []evaluate.Op{&evaluate.Range{}}}, 9)
-	w.server.writer.writeResponse(update, &evaluate.Result{Revision: 9, Succeeded: true}, new(reusedAnswers))
+	w.server.writer.writeResponse(update, &evaluate.Result{Revision: 9, Succeeded: true}, new(request.ReusedAnswers))
 	expectNothing("9")
-	w.server.writer.writeResponse(update, &evaluate.Result{Revision: 9}, new(reusedAnswers))
+	w.server.writer.writeResponse(update, &evaluate.Result{Revision: 9}, new(request.ReusedAnswers))
 	w.expect("#0@9")
 
 	// Ended watches are removed from resourceWatches.

@@ -16,7 +16,7 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 		for w := range ws.progressWatches {
 			w.progress.reportedRev.Store(d.Revision)
 		}
-		return ws.send(&pb.WatchResponse{Header: ws.server.header(d.Revision), WatchId: noWatchID})
+		return ws.send(&pb.WatchResponse{Header: ws.server.Header(d.Revision), WatchId: noWatchID})
 	}
 	w := d.Watcher.Owner().(*watch)
 	if d.Compacted != 0 {
@@ -91,7 +91,7 @@ func (ws *watchStream) flushAndDeliverLarge(ctx context.Context, w *watch, d *wa
 func (ws *watchStream) flushEvents(w *watch, revision int64) (err error) {
 	m := &ws.message
 	m.id, m.fragment = w.id, false
-	ws.server.fillHeader(&m.header, revision)
+	ws.server.FillHeader(&m.header, revision)
 	if w.fragment {
 		err = m.sendFragments(ws.server.cfg.MaxRequestBytes+recvOverhead, ws.send)
 	} else {
@@ -121,7 +121,7 @@ func (ws *watchStream) send(m any) error {
 func (ws *watchStream) sendNow(m any) error {
 	err := ws.rpc.SendMsg(m)
 	if err != nil {
-		ws.server.streamFailed(ws.rpc.Context(), err, ws.server.metrics.watchFailures.send)
+		ws.server.StreamFailed(ws.rpc.Context(), err, ws.server.metrics.watchFailures.send)
 	}
 	return err
 }

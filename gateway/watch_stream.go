@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -106,7 +107,7 @@ func (ws *watchStream) next(ctx context.Context) (*pb.WatchRequest, error) {
 		ws.underlying = nil // The client has no more requests, but still receives events.
 		return nil, nil
 	case err != nil:
-		ws.server.streamFailed(ctx, err, ws.server.metrics.watchFailures.receive)
+		ws.server.StreamFailed(ctx, err, ws.server.metrics.watchFailures.receive)
 	}
 	return nil, err
 }
@@ -116,7 +117,7 @@ func (ws *watchStream) receive() {
 	defer ws.wake()
 	defer func() {
 		if p := recover(); p != nil {
-			ws.recvErr <- ws.server.panicError(pb.Watch_Watch_FullMethodName, p)
+			ws.recvErr <- ws.server.PanicError(pb.Watch_Watch_FullMethodName, p)
 		}
 	}()
 	ctx := ws.rpc.Context()
@@ -126,7 +127,7 @@ func (ws *watchStream) receive() {
 			return // The client has no more requests, but still receives events.
 		}
 		if err != nil {
-			ws.server.streamFailed(ctx, err, ws.server.metrics.watchFailures.receive)
+			ws.server.StreamFailed(ctx, err, ws.server.metrics.watchFailures.receive)
 			ws.recvErr <- err
 			return
 		}
@@ -148,13 +149,13 @@ func (ws *watchStream) serve(ctx context.Context) error {
 		}
 		status, err := ws.events.Next(ctx, d)
 		switch {
-		case errors.Is(err, watchcache.ErrClosed), err != nil && ws.server.isStopping():
+		case errors.Is(err, watchcache.ErrClosed), err != nil && ws.server.IsStopping():
 			return rpctypes.ErrGRPCStopped
 		case err != nil && ctx.Err() != nil:
 			return ctx.Err()
 		case err != nil:
-			ws.server.log.Warn("ended a watch stream: cannot read its events", slog.Any("error", err))
-			return toGRPC(err)
+			ws.server.Log.Warn("ended a watch stream: cannot read its events", slog.Any("error", err))
+			return rpcerr.ToGRPC(err)
 		case status == watchcache.Ready:
 			if ws.corker != nil && ws.events.InCycle() {
 				ws.corker.Cork()
@@ -240,7 +241,7 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-ws.server.stopping:
+	case <-ws.server.Stopping:
 		return rpctypes.ErrGRPCStopped
 	default:
 		return nil
@@ -261,7 +262,7 @@ func (ws *watchStream) handle(r *pb.WatchRequest) error {
 		ws.events.RequestProgress()
 	default:
 		// As in etcd, an unknown request does not end the stream.
-		ws.server.log.Info("ignored a watch request of an unknown kind")
+		ws.server.Log.Info("ignored a watch request of an unknown kind")
 	}
 	return nil
 }
@@ -278,7 +279,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 		return ws.refuse(rpctypes.ErrorDesc(rpctypes.ErrGRPCCompacted))
 	}
 	// The stream's credentials are checked for each new watch. As in etcd, a running watch is not checked again.
-	if err := ws.server.checkPermission(ws.rpc.Context(), func(by Caller) error { return by.CheckRange(key, end) }); err != nil {
+	if err := ws.server.CheckPermission(ws.rpc.Context(), func(by Caller) error { return by.CheckRange(key, end) }); err != nil {
 		return ws.refuse(err.Error())
 	}
 	switch {
@@ -316,7 +317,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 		ws.startTicker()
 		ws.maybeAddResourceWatch(w, r)
 	}
-	return ws.send(&pb.WatchResponse{Header: ws.server.header(revision), WatchId: w.id, Created: true})
+	return ws.send(&pb.WatchResponse{Header: ws.server.Header(revision), WatchId: w.id, Created: true})
 }
 
 func (ws *watchStream) inUse(id int64) bool {
@@ -327,7 +328,7 @@ func (ws *watchStream) inUse(id int64) bool {
 // refuse tells the client that the requested watch cannot be created.
 func (ws *watchStream) refuse(reason string) error {
 	return ws.send(&pb.WatchResponse{
-		Header: ws.server.header(0), WatchId: noWatchID, Created: true, Canceled: true, CancelReason: reason,
+		Header: ws.server.Header(0), WatchId: noWatchID, Created: true, Canceled: true, CancelReason: reason,
 	})
 }
 
@@ -341,7 +342,7 @@ func (ws *watchStream) cancel(id int64) error {
 		ws.events.Remove(w.watcher)
 		ws.forget(w)
 	}
-	return ws.send(&pb.WatchResponse{Header: ws.server.header(0), WatchId: id, Canceled: true})
+	return ws.send(&pb.WatchResponse{Header: ws.server.Header(0), WatchId: id, Canceled: true})
 }
 
 func (ws *watchStream) forget(w *watch) {
@@ -355,7 +356,7 @@ func (ws *watchStream) cancelCompacted(w *watch, revision int64) error {
 	ws.end(w)
 	// As in etcd, the response has no CancelReason. The header has a revision, which etcd omits.
 	return ws.send(&pb.WatchResponse{
-		Header: ws.server.header(0), WatchId: w.id, Canceled: true, CompactRevision: revision,
+		Header: ws.server.Header(0), WatchId: w.id, Canceled: true, CompactRevision: revision,
 	})
 }
 

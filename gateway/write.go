@@ -7,6 +7,9 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/request"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/migrationsvc"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -42,15 +45,15 @@ func newWriter(base *serviceBase, watches *resourceWatches) *writer {
 
 // write runs a write and waits for its response.
 func (w *writer) write(ctx context.Context, req any) (any, error) {
-	op, by, err := w.prepareWrite(ctx, req, w.users.Identify)
+	op, by, err := w.prepareWrite(ctx, req, w.Users.Identify)
 	if err != nil {
 		return nil, err
 	}
-	res, err := w.doAs(ctx, by, op, func(ctx context.Context, by Caller) error { return w.users.CheckRequest(ctx, by, req) })
+	res, err := w.doAs(ctx, by, op, func(ctx context.Context, by Caller) error { return w.Users.CheckRequest(ctx, by, req) })
 	if err != nil {
 		return nil, err
 	}
-	return w.writeResponse(op, &res, new(reusedAnswers)), nil
+	return w.writeResponse(op, &res, new(request.ReusedAnswers)), nil
 }
 
 // prepareWrite checks and translates a write. It does not block, except inside the identify callback.
@@ -61,16 +64,16 @@ func (w *writer) prepareWrite(
 	var tooLarge error
 	switch r := req.(type) {
 	case *pb.PutRequest:
-		if err = checkPut(r); err == nil {
-			op, tooLarge = new(toPut(r)), checkPutSize(r, w.cfg.MaxRequestBytes)
+		if err = request.CheckPut(r); err == nil {
+			op, tooLarge = new(request.ToPut(r)), request.CheckPutSize(r, w.cfg.MaxRequestBytes)
 		}
 	case *pb.DeleteRangeRequest:
-		if err = checkDelete(r); err == nil {
-			op, tooLarge = new(toDelete(r)), checkSize(r, w.cfg.MaxRequestBytes)
+		if err = request.CheckDelete(r); err == nil {
+			op, tooLarge = new(request.ToDelete(r)), request.CheckSize(r, w.cfg.MaxRequestBytes)
 		}
 	case *pb.TxnRequest:
-		if err = checkTxn(r, w.cfg.MaxTxnOps); err == nil {
-			op, tooLarge = &toTxn(r).txn, checkTxnSize(r, w.cfg.MaxRequestBytes)
+		if err = request.CheckTxn(r, w.cfg.MaxTxnOps); err == nil {
+			op, tooLarge = &request.ToTxn(r).Txn, request.CheckTxnSize(r, w.cfg.MaxRequestBytes)
 		}
 	default:
 		panic("gateway: the request is not a write")
@@ -79,30 +82,30 @@ func (w *writer) prepareWrite(
 		return nil, by, err
 	}
 	if by, err = identify(ctx); err != nil {
-		return nil, by, toGRPC(err)
+		return nil, by, rpcerr.ToGRPC(err)
 	}
 	return op, by, tooLarge
 }
 
 // writeResponse builds the response to a write. The response is valid only until the next call with the same
-// reusedAnswers.
-func (w *writer) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reusedAnswers) any {
+// request.ReusedAnswers.
+func (w *writer) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *request.ReusedAnswers) any {
 	switch op := op.(type) {
 	case *evaluate.Txn:
 		if !res.Succeeded {
 			w.wantProgressAfterConflict(op, res.Revision)
 		}
-		a := resetOrNew(&reuse.txn)
-		w.fillHeader(&a.header, res.Revision)
-		return a.fill(op, res)
+		a := request.ResetOrNew(&reuse.Txn)
+		w.FillHeader(&a.Header, res.Revision)
+		return a.Fill(op, res)
 	case *evaluate.DeleteRange:
-		a := new(deleteAnswer)
-		w.fillHeader(&a.header, res.Revision)
-		return a.fill(res)
+		a := new(request.DeleteAnswer)
+		w.FillHeader(&a.Header, res.Revision)
+		return a.Fill(res)
 	default:
-		a := resetOrNew(&reuse.put)
-		w.fillHeader(&a.header, res.Revision)
-		return a.fill(res)
+		a := request.ResetOrNew(&reuse.Put)
+		w.FillHeader(&a.Header, res.Revision)
+		return a.Fill(res)
 	}
 }
 
@@ -116,7 +119,7 @@ func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may writeR
 	deadline, ok := ctx.Deadline()
 	// Range deletes and lease revocations get no timeout here. storage/member lets them run as long as they make
 	// progress.
-	if !evaluate.DeletesRanges(op) && (!ok || deadline.Sub(w.clock.Now()) > w.cfg.RequestTimeout) {
+	if !evaluate.DeletesRanges(op) && (!ok || deadline.Sub(w.Clock.Now()) > w.cfg.RequestTimeout) {
 		var cancel context.CancelFunc
 		bounded, cancel = context.WithTimeout(ctx, w.cfg.RequestTimeout)
 		defer cancel()
@@ -124,22 +127,22 @@ func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may writeR
 	// retryUntil limits the retries of the writes that have no timeout.
 	var retryUntil time.Time
 	rule := func(by Caller) error { return may(bounded, by) }
-	err = w.users.Write(bounded, by, rule, func(checked evaluate.TableVersion) (err error) {
+	err = w.Users.Write(bounded, by, rule, func(checked evaluate.TableVersion) (err error) {
 		if res, err = w.do(bounded, op, checked); !errors.Is(err, evaluate.ErrRecordsChanged) {
 			return err
 		}
-		if now := w.clock.Now(); retryUntil.IsZero() {
+		if now := w.Clock.Now(); retryUntil.IsZero() {
 			retryUntil = now.Add(w.cfg.RequestTimeout)
 		} else if now.After(retryUntil) {
 			return context.DeadlineExceeded
 		}
 		return err
 	})
-	return res, toGRPC(translateTimeout(ctx, err))
+	return res, rpcerr.ToGRPC(rpcerr.TranslateTimeout(ctx, err))
 }
 
 // do checks the CORRUPT alarm and the quotas, and passes a write to the store. The caller must convert the error for
-// the client, with toGRPC.
+// the client, with rpcerr.ToGRPC.
 func (w *writer) do(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (res evaluate.Result, err error) {
 	reservation, err := w.reserve(ctx, op)
 	if err != nil {
@@ -148,7 +151,7 @@ func (w *writer) do(ctx context.Context, op evaluate.Op, checked evaluate.TableV
 	defer reservation.Release()
 	res, err = w.store.Do(ctx, op, checked)
 	if errors.Is(err, evaluate.ErrMirroring) {
-		return res, migratingError(w.store)
+		return res, migrationsvc.MigratingError(w.store)
 	}
 	return res, err
 }

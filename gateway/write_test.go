@@ -9,13 +9,14 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/pkg/testing/kvreq"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
 // BenchmarkWrite sends writes to a member on an in-memory file system. The figures include the client. With
 // 4 seats nearly every write waits in a queue.
 func BenchmarkWrite(b *testing.B) {
-	put, txn := putOf("k"), kubeTxn("k", 0)
+	put, txn := kvreq.PutOf("k"), kvreq.KubeTxn("k", 0)
 	txn.Compare[0].Result = pb.Compare_NOT_EQUAL
 	for _, transport := range []Transport{TransportPebbledash, TransportGRPCGo} {
 		for _, seats := range []int{200, 4} {

@@ -1,7 +1,7 @@
 // Package backupclient copies a cluster's data into a backup repository (storage/backup). [Run] implements "pebbledash
 // backup create", which takes one backup. [Follower] implements "pebbledash backup follow", which takes backups on a
-// schedule and also stores the changes between them. The server's side is in gateway/backup.go and
-// gateway/backup_changes.go.
+// schedule and also stores the changes between them. The server's side is in
+// gateway/internal/service/backupsvc.
 //
 // # Files
 //

@@ -40,6 +40,6 @@
 //	routes.go       the check that the destination's raft groups fit the source's keys
 //	space.go        the check for free space at the destination
 //
-// In the destination, gateway/migration.go accepts or refuses each batch, and storage/evaluate evaluates it as a
+// In the destination, package migrationsvc accepts or refuses each batch, and storage/evaluate evaluates it as a
 // Mirror request.
 package migrate

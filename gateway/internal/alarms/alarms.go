@@ -1,0 +1,190 @@
+package alarms
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/storage/alarm"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// Set is an immutable set of raised alarms.
+type Set struct {
+	List []alarm.Alarm
+	// NoSpace is set if the whole store is out of quota.
+	NoSpace bool
+	// Groups holds the groups that are out of quota.
+	Groups  mvcc.GroupSet
+	Corrupt bool
+}
+
+// Store is the part of gateway.Store that this package uses.
+type Store interface {
+	Records(table string) (version int64, rows map[string][]byte, err error)
+	LinearizableRecords(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
+	WriteRecords(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error)
+}
+
+// Cache caches the cluster's alarms. It reads them from this member's state.
+type Cache struct {
+	store   Store
+	routes  *route.Table
+	log     *slog.Logger
+	gauge   *prometheus.GaugeVec
+	Current atomic.Pointer[Set]
+	// loadMu serializes calls to Cache.Load, so that older alarms cannot replace newer ones. It is taken before the
+	// store's locks.
+	loadMu sync.Mutex
+	// RaiseSem serializes calls to Cache.Raise, so that concurrent requests raise an alarm only once.
+	RaiseSem chan struct{}
+}
+
+// New returns a cache that holds the store's current alarms.
+func New(store Store, routes *route.Table, log *slog.Logger, gauge *prometheus.GaugeVec) *Cache {
+	a := &Cache{store: store, routes: routes, log: log, gauge: gauge, RaiseSem: make(chan struct{}, 1)}
+	a.Current.Store(new(Set))
+	a.Load()
+	return a
+}
+
+// Load refreshes the cache from the store. It is called after each change of the alarm table.
+func (a *Cache) Load() {
+	a.loadMu.Lock()
+	defer a.loadMu.Unlock()
+	_, rows, err := a.store.Records(alarm.Table)
+	if err != nil {
+		a.log.Error("cannot read the alarms", slog.Any("error", err))
+		return
+	}
+	next := new(Set)
+	for row := range rows {
+		al, ok := alarm.Parse(row)
+		if !ok {
+			continue
+		}
+		next.List = append(next.List, al)
+		g, found := a.routes.Lookup(al.Group)
+		switch {
+		case al.Kind == alarm.Corrupt:
+			next.Corrupt = true
+		case al.Kind == alarm.NoSpace && al.Group == "":
+			next.NoSpace = true
+		case al.Kind == alarm.NoSpace && found:
+			next.Groups = next.Groups.With(g.ID)
+		}
+	}
+	slices.SortFunc(next.List, func(x, y alarm.Alarm) int { return strings.Compare(x.Row(), y.Row()) })
+	if slices.Equal(a.Current.Load().List, next.List) {
+		// Nothing has changed. Do not rebuild the gauge, because a concurrent scrape could see it empty.
+		return
+	}
+	before := a.Current.Swap(next)
+	a.gauge.Reset()
+	for _, m := range next.Members() {
+		a.gauge.WithLabelValues(member.FormatID(m.MemberID), m.Alarm.String()).Set(1)
+	}
+	for _, al := range next.List {
+		if !slices.Contains(before.List, al) {
+			a.log.Warn("raised an alarm", slog.String("alarm", al.Row()))
+		}
+	}
+	for _, al := range before.List {
+		if !slices.Contains(next.List, al) {
+			a.log.Info("disarmed an alarm", slog.String("alarm", al.Row()))
+		}
+	}
+}
+
+// HasCorruptAlarm reports whether there is a CORRUPT alarm for the given member. An alarm for member 0 applies to all
+// members.
+func (s *Set) HasCorruptAlarm(id uint64) bool {
+	return s.Corrupt && slices.ContainsFunc(s.List, func(a alarm.Alarm) bool {
+		return a.Kind == alarm.Corrupt && (a.Member == id || a.Member == 0)
+	})
+}
+
+// QuotaReached reports whether a NOSPACE alarm is raised, for the store or for a group.
+func (a *Cache) QuotaReached() bool {
+	now := a.Current.Load()
+	return now.NoSpace || now.Groups != 0
+}
+
+// Members returns the alarms as etcd's AlarmMember messages. Alarms that differ only in their raft group are merged.
+func (s *Set) Members() []*pb.AlarmMember {
+	var out []*pb.AlarmMember
+	for _, a := range s.List {
+		isSameAlarm := func(m *pb.AlarmMember) bool { return m.MemberID == a.Member && m.Alarm == pb.AlarmType(a.Kind) }
+		if !slices.ContainsFunc(out, isSameAlarm) {
+			out = append(out, &pb.AlarmMember{MemberID: a.Member, Alarm: pb.AlarmType(a.Kind)})
+		}
+	}
+	return out
+}
+
+// Change raises or disarms an alarm, and returns the affected alarms. A member can have the same alarm for several
+// groups, and disarming clears them all.
+func (a *Cache) Change(ctx context.Context, raise bool, al alarm.Alarm) ([]alarm.Alarm, error) {
+	for {
+		version, rows, err := a.store.LinearizableRecords(ctx, alarm.Table)
+		if err != nil {
+			return nil, err
+		}
+		var changed []alarm.Alarm
+		var writes []mvcc.RecordWrite
+		if _, exists := rows[al.Row()]; raise && !exists {
+			changed = append(changed, al)
+			writes = append(writes, mvcc.RecordWrite{Key: al.Row(), Value: []byte{}})
+		}
+		for row := range rows {
+			if other, ok := alarm.Parse(row); ok && !raise && other.Kind == al.Kind && other.Member == al.Member {
+				changed = append(changed, other)
+				writes = append(writes, mvcc.RecordWrite{Key: row})
+			}
+		}
+		if len(writes) == 0 && raise {
+			return []alarm.Alarm{al}, nil // The alarm is already raised.
+		}
+		if len(writes) == 0 {
+			return nil, nil
+		}
+		_, err = a.store.WriteRecords(ctx, alarm.Table, version, writes)
+		if !errors.Is(err, evaluate.ErrRecordsChanged) {
+			return changed, err
+		}
+	}
+}
+
+// raiseTimeout bounds a call of raise, including its wait for earlier calls.
+const raiseTimeout = 10 * time.Second
+
+// Raise activates an alarm, unless the alarm is already active. It returns false on failure.
+func (a *Cache) Raise(ctx context.Context, al alarm.Alarm) bool {
+	ctx, cancel := context.WithTimeout(ctx, raiseTimeout)
+	defer cancel()
+	select {
+	case a.RaiseSem <- struct{}{}:
+		defer func() { <-a.RaiseSem }()
+	case <-ctx.Done():
+		return false
+	}
+	if slices.Contains(a.Current.Load().List, al) {
+		return true
+	}
+	_, err := a.Change(ctx, true, al)
+	if err != nil {
+		a.log.Warn("cannot raise an alarm", slog.String("alarm", al.Row()), slog.Any("error", err))
+	}
+	return err == nil
+}

@@ -1,0 +1,9 @@
+// Package grpccodec is the gateway's gRPC codec. It decodes the most common requests without a copy, and encodes short
+// responses and lists by hand.
+//
+// # Invariants
+//
+//  1. A message has the same content as with the generic protobuf code.
+//
+// A Codec may be used concurrently. A ListPart belongs to one goroutine.
+package grpccodec

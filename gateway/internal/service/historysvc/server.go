@@ -1,0 +1,198 @@
+package historysvc
+
+import (
+	"cmp"
+	"context"
+	"strings"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
+	"github.com/pebbledash/pebbledash/gateway/internal/service"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+const (
+	// MaxHistoryReads limits the concurrent reads of the history, to bound their memory use.
+	MaxHistoryReads = 4
+	// MaxHistoryWait is how long a read may wait while MaxHistoryReads other reads are running.
+	MaxHistoryWait = 15 * time.Second
+)
+
+// historyBytes is the memory that a read of the history claims.
+const historyBytes = 32 << 20
+
+// Store is the part of gateway.Store that this package uses.
+type Store interface {
+	Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error
+}
+
+// Server serves the History service. Permission to read a key includes permission to read its past versions.
+type Server struct {
+	*service.Base
+	historypb.UnsafeHistoryServer
+	Store Store
+	// See gateway.Config for these settings.
+	Authors          func(prev, v *historypb.Version) []*historypb.Author
+	StreamChunkBytes int
+
+	// Running is a semaphore for the reads of the history. Each read holds one token. Its capacity must be MaxHistoryReads.
+	Running chan struct{}
+}
+
+type versionsStream = grpc.ServerStreamingServer[historypb.VersionsResponse]
+
+// Versions streams the past and current versions of the requested keys.
+func (s *Server) Versions(r *historypb.VersionsRequest, stream versionsStream) error {
+	req, err := toVersions(r)
+	if err != nil {
+		return err
+	}
+	ctx := stream.Context()
+	read := &pb.RangeRequest{Key: r.Key, RangeEnd: r.RangeEnd, Serializable: r.Serializable}
+	by, err := s.Users.CheckStream(ctx, read)
+	if err != nil {
+		return rpcerr.ToGRPC(err)
+	}
+	req.Visible = by.Visible
+	send := func(msg *historypb.VersionsResponse) error {
+		if err := s.Users.RecheckStream(ctx, by, read); err != nil {
+			return rpcerr.ToGRPC(err)
+		}
+		return stream.Send(msg)
+	}
+	chunk, bytes := new(historypb.VersionsResponse), 0
+	var last *historypb.Version
+	err = s.ReadVersions(ctx, req,
+		func(h *historypb.Head) error { return send(&historypb.VersionsResponse{Head: h}) },
+		func(v *historypb.Version) error {
+			if r.Authors && s.Authors != nil {
+				v.Authors, last = s.Authors(last, v), v
+			}
+			chunk.Versions = append(chunk.Versions, v)
+			if bytes += proto.Size(v); bytes < s.StreamChunkBytes {
+				return nil
+			}
+			fullChunk := chunk
+			chunk, bytes = new(historypb.VersionsResponse), 0
+			return send(fullChunk)
+		})
+	if err == nil && len(chunk.Versions) > 0 {
+		err = send(chunk)
+	}
+	return err
+}
+
+// ReadVersions reads the versions of keys. It translates errors to gRPC errors, but returns the callbacks' errors
+// unchanged.
+func (s *Server) ReadVersions(ctx context.Context, req *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
+	done, err := s.AcquireSlot(ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
+	wrapSendError := func(err error) error {
+		if err != nil {
+			return rpcerr.StreamError{Err: err}
+		}
+		return nil
+	}
+	err = s.Store.Versions(ctx, req,
+		func(h *member.VersionsHead) error {
+			return wrapSendError(begin(&historypb.Head{
+				ClusterId: s.ClusterID, MemberId: s.MemberID,
+				Revision: h.Revision, From: h.From, To: h.To, Since: h.Since, SinceTime: toMillis(h.SinceTime),
+				Partly: h.PartlyDisabled, NotKept: h.NotKept,
+			}))
+		},
+		func(v *member.PastVersion) error { return wrapSendError(emit(VersionOf(v))) })
+	return rpcerr.ToGRPC(err)
+}
+
+// AcquireSlot waits for a slot and the memory to read the history. The caller must call done after the read.
+func (s *Server) AcquireSlot(ctx context.Context) (done func(), err error) {
+	if s.IsSelfCorrupt() {
+		return nil, rpctypes.ErrGRPCCorrupt
+	}
+	timer := s.Clock.NewTimer(MaxHistoryWait)
+	defer timer.Stop()
+	select {
+	case s.Running <- struct{}{}:
+		release, err := s.Reserve(ctx, historyBytes)
+		done = func() {
+			release()
+			<-s.Running
+		}
+		if err == nil && s.IsSelfCorrupt() { // The alarm may have been raised during the wait.
+			err = rpctypes.ErrGRPCCorrupt
+		}
+		if err != nil {
+			done()
+			return nil, err
+		}
+		return done, nil
+	case <-ctx.Done():
+		return nil, rpcerr.ToGRPC(ctx.Err())
+	case <-s.Stopping:
+		return nil, rpctypes.ErrGRPCStopped
+	case <-timer.C():
+		return nil, rpctypes.ErrGRPCRequestTooManyRequests
+	}
+}
+
+func toVersions(r *historypb.VersionsRequest) (*member.VersionsRequest, error) {
+	if len(r.Key) == 0 {
+		return nil, rpctypes.ErrGRPCEmptyKey
+	}
+	if r.Namespace != "" {
+		_, err := route.ParsePrefix(string(r.Key))
+		if err != nil || r.Key[len(r.Key)-1] != '/' || strings.Contains(r.Namespace, "/") {
+			return nil, status.Error(codes.InvalidArgument, "pebbledash: invalid namespace filter: "+
+				"the namespace must not contain a slash, and the key must be "+
+				"kube-apiserver's --etcd-prefix plus a slash, such as /registry/")
+		}
+	}
+	to := &member.VersionsRequest{Key: r.Key, End: r.RangeEnd, Namespace: r.Namespace, Serializable: r.Serializable, ChangedOnly: r.Changed}
+	var errs [2]error
+	to.From, errs[0] = toMoment(r.From)
+	to.To, errs[1] = toMoment(r.To)
+	return to, cmp.Or(errs[0], errs[1])
+}
+
+func toMoment(m *historypb.Moment) (member.Moment, error) {
+	if m == nil {
+		return member.Moment{}, nil
+	}
+	if m.GetRevision() < 0 || m.GetTime() < 0 || m.At == nil {
+		return member.Moment{}, status.Error(codes.InvalidArgument, "pebbledash: the history request has an invalid "+
+			"From or To field: want a non-negative revision or Unix time")
+	}
+	at := member.Moment{Revision: m.GetRevision()}
+	if _, ok := m.At.(*historypb.Moment_Time); ok {
+		at.Time = time.UnixMilli(m.GetTime())
+	}
+	return at, nil
+}
+
+// VersionOf converts v to its protobuf message. The result shares the key and the value with v.
+func VersionOf(v *member.PastVersion) *historypb.Version {
+	return &historypb.Version{
+		Key: v.Key, Revision: v.Rev.Main, CreateRevision: v.Head.Create, Version: v.Head.Version, Lease: v.Head.Lease,
+		Value: v.Value, Deleted: v.Tombstone, Time: toMillis(v.Time),
+	}
+}
+
+func toMillis(t time.Time) int64 {
+	if t.IsZero() {
+		return 0
+	}
+	return t.UnixMilli()
+}

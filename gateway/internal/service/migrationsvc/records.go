@@ -1,0 +1,117 @@
+package migrationsvc
+
+import (
+	"context"
+	"encoding/json"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// RecordReader is the part of gateway.Store that reads tables of records.
+type RecordReader interface {
+	Records(table string) (version int64, rows map[string][]byte, err error)
+	LinearizableRecords(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
+}
+
+// migrationRecord describes a running, finished or aborted migration. It is stored as JSON in member.MirrorTable.
+type migrationRecord struct {
+	ClusterID uint64 `json:"clusterID"`
+	Name      string `json:"name"`
+	// Base is the source cluster's compacted revision at the time of the migration's first snapshot. Never update it
+	// while the migration runs, because older releases of "pebbledash migrate" rely on the original value.
+	Base int64 `json:"base"`
+	// GapEnd is 0 unless the source cluster compacted some revisions before the migration could copy them. It is then
+	// the revision of the latest such compaction. This cluster may lack versions below that revision.
+	GapEnd int64 `json:"gapEnd,omitempty"`
+	// Empty is set once Begin has verified that this cluster holds no data. Copying must not start before that.
+	Empty bool `json:"empty,omitempty"`
+	// Revision is the revision at which the migration finished.
+	Revision int64 `json:"revision,omitempty"`
+}
+
+// migrations holds the decoded contents of [member.MirrorTable], the table in which the cluster records its migrations.
+type migrations struct {
+	version int64
+	// running is the migration in progress, or nil.
+	running *migrationRecord
+	// finished is the last migration that has finished, or nil.
+	finished *migrationRecord
+}
+
+// localMigrations reads this member's copy of the migration records, which may be stale.
+func localMigrations(store RecordReader) (migrations, error) {
+	return decodeMigrations(store.Records(member.MirrorTable))
+}
+
+// currentMigrations reads the migration records linearizably.
+func currentMigrations(ctx context.Context, store RecordReader) (migrations, error) {
+	return decodeMigrations(store.LinearizableRecords(ctx, member.MirrorTable))
+}
+
+func decodeMigrations(version int64, rows map[string][]byte, err error) (migrations, error) {
+	m := migrations{version: version}
+	for name, to := range map[string]**migrationRecord{member.MirrorOn: &m.running, finishedRow: &m.finished} {
+		if row, ok := rows[name]; ok && err == nil {
+			*to = new(migrationRecord)
+			err = json.Unmarshal(row, *to)
+		}
+	}
+	return m, err
+}
+
+// MigratingError returns the error for a write during a migration.
+func MigratingError(store RecordReader) error {
+	m, err := localMigrations(store)
+	if err != nil || m.running == nil {
+		return rpcerr.ToGRPC(evaluate.ErrMirroring)
+	}
+	return status.Errorf(codes.FailedPrecondition,
+		"pebbledash: a migration from %s (cluster %s) is running; client writes are refused until you run "+
+			`"pebbledash migrate finish" or "pebbledash migrate abort"`,
+		m.running.Name, member.FormatID(m.running.ClusterID))
+}
+
+// CheckNotMigrating returns an error while a migration is running. Users and roles must not change during that time.
+func CheckNotMigrating(ctx context.Context, store RecordReader) error {
+	m, err := currentMigrations(ctx, store)
+	if err == nil && m.running != nil {
+		err = MigratingError(store)
+	}
+	return err
+}
+
+// writeRow writes a row of member.MirrorTable. It fails if the table has changed since m was read. If name is not
+// member.MirrorOn, writeRow also ends the running migration.
+func (s *Server) writeRow(ctx context.Context, m migrations, name string, row *migrationRecord) error {
+	w := mvcc.RecordWrite{Key: name}
+	var err error
+	if row != nil {
+		if w.Value, err = json.Marshal(row); err != nil {
+			return err
+		}
+	}
+	writes := []mvcc.RecordWrite{w}
+	if name != member.MirrorOn {
+		writes = append(writes, mvcc.RecordWrite{Key: member.MirrorOn})
+	}
+	_, err = s.Store.WriteRecords(ctx, member.MirrorTable, m.version, writes)
+	return err
+}
+
+// checkSource checks that a migration is running and that its source is the given cluster.
+func (m *migrations) checkSource(clusterID uint64) error {
+	switch {
+	case m.running == nil || !m.running.Empty:
+		return evaluate.ErrNotMirroring
+	case m.running.ClusterID != clusterID:
+		return status.Errorf(codes.FailedPrecondition, "pebbledash: the running migration is from cluster %s, not from %s",
+			member.FormatID(m.running.ClusterID), member.FormatID(clusterID))
+	}
+	return nil
+}

@@ -1,0 +1,2 @@
+// Package kvreq builds requests of etcd's KV service for tests.
+package kvreq
