@@ -128,7 +128,13 @@ func (r *Repository) PruneWith(ctx context.Context, opts PruneOptions) (p PruneR
 		return p, nil
 	}
 	records, err := c.expiredRehearsals(ctx)
-	return p, errors.Join(err, r.remove(ctx, lock, records), r.writeError(r.store.Clean(ctx)))
+	if err != nil {
+		return p, err
+	}
+	if err := r.remove(ctx, lock, records); err != nil {
+		return p, err
+	}
+	return p, r.writeError(r.store.Clean(ctx))
 }
 
 // selectKept is like [Retention.keeps], but treats each cluster separately.

@@ -194,7 +194,13 @@ func makeDir(dir string) error {
 	if exists(dir) {
 		return nil
 	}
-	return cmp.Or(makeDir(filepath.Dir(dir)), os.Mkdir(dir, 0o700), syncDir(filepath.Dir(dir)))
+	if err := makeDir(filepath.Dir(dir)); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return err
+	}
+	return syncDir(filepath.Dir(dir))
 }
 
 func remove(path string) error {
@@ -206,7 +212,10 @@ func remove(path string) error {
 
 func writeJSON(path string, v any) error {
 	content, err := json.Marshal(v)
-	if err := cmp.Or(err, makeDir(filepath.Dir(path))); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := makeDir(filepath.Dir(path)); err != nil {
 		return err
 	}
 	return etcddir.WriteFile(path, content)

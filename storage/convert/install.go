@@ -120,7 +120,10 @@ func (f Folder) installEtcdLog() error {
 			return err
 		}
 	}
-	if err := errors.Join(makeDir(f.walDir()), etcddir.Seal(f.walDir())); err != nil {
+	if err := makeDir(f.walDir()); err != nil {
+		return err
+	}
+	if err := etcddir.Seal(f.walDir()); err != nil {
 		return err
 	}
 	// Copy the log, because --wal-dir may be on another file system.

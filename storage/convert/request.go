@@ -227,7 +227,10 @@ func (f Folder) checkCanJoin(m *member.Member, cfg *member.Config) error {
 	if cfg.ForceNewCluster && len(m.Members()) > 1 {
 		return errors.New("restart the member without --force-new-cluster")
 	}
-	return errors.Join(f.checkSpare(), f.rehearseEtcds())
+	if err := f.checkSpare(); err != nil {
+		return err
+	}
+	return f.rehearseEtcds()
 }
 
 // join durably notes an active attempt, and reports whether it has.

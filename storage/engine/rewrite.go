@@ -79,7 +79,10 @@ func (d *DB) compactAll(ctx context.Context) (err error) {
 	view := d.pebble.NewSnapshot()
 	defer func() { err = errors.Join(err, view.Close()) }()
 	first, last := AppendPrefix([]byte{0}), AppendPrefix([]byte{0xff})
-	if err := errors.Join(d.Delete(first, NoSync), d.Delete(last, NoSync)); err != nil {
+	if err := d.Delete(first, NoSync); err != nil {
+		return err
+	}
+	if err := d.Delete(last, NoSync); err != nil {
 		return err
 	}
 	return d.Compact(ctx, first, last)

@@ -2,7 +2,6 @@ package etcddir
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path"
@@ -47,13 +46,17 @@ func Create(memberDir string, clusterID, memberID uint64, members []snapshot.Mem
 	}
 	metadata := appendNumber(appendNumber(appendData(nil, 1, conf), 2, firstIndex), 3, firstTerm)
 	snap := appendData(appendData(nil, 1, store), 2, metadata) // raftpb.Snapshot
-	return errors.Join(
-		WriteFile(filepath.Join(memberDir, SnapName, fmt.Sprintf(snapFileFormat, firstTerm, firstIndex)),
-			appendData(numbers(uint64(checksum(0, snap))), 2, snap)),
-		os.MkdirAll(filepath.Join(memberDir, WALName), 0o700),
-		WriteFile(filepath.Join(memberDir, WALName, fmt.Sprintf(logFileFormat, 0, 0)), log),
-		engine.SyncDir(engine.OSFS(), memberDir),
-	)
+	if err := WriteFile(filepath.Join(memberDir, SnapName, fmt.Sprintf(snapFileFormat, firstTerm, firstIndex)),
+		appendData(numbers(uint64(checksum(0, snap))), 2, snap)); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Join(memberDir, WALName), 0o700); err != nil {
+		return err
+	}
+	if err := WriteFile(filepath.Join(memberDir, WALName, fmt.Sprintf(logFileFormat, 0, 0)), log); err != nil {
+		return err
+	}
+	return engine.SyncDir(engine.OSFS(), memberDir)
 }
 
 // v2Node is a folder of etcd's v2 store, or a key if Children is nil.

@@ -204,10 +204,13 @@ func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, cutoffOf f
 		keys = nil
 		return err
 	})
-	if err == nil && newest.key != nil {
+	if err != nil {
+		return err
+	}
+	if newest.key != nil {
 		keys = append(keys, newest.key)
 	}
-	return errors.Join(err, deleteAll(keys))
+	return deleteAll(keys)
 }
 
 // replacedRow describes an old version of a key in the history.

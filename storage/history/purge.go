@@ -2,7 +2,6 @@ package history
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -80,7 +79,9 @@ func (st *Store) rewriteLocked(ctx context.Context, in engine.Range, edit func(v
 		return nil
 	}
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
-		err = cmp.Or(ctx.Err(), copyRow())
+		if err = ctx.Err(); err == nil {
+			err = copyRow()
+		}
 	}
 	if err := errors.Join(err, it.Error(), it.Close(), w.close()); err != nil {
 		return err

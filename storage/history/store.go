@@ -129,7 +129,10 @@ func Open(cfg Config) (*Store, error) {
 	}
 	damagedDir := cfg.Dir + DamagedSuffix
 	cfg.Logger.Error("the history is damaged; moving it aside and starting a new one", "dir", cfg.Dir, "aside", damagedDir, "error", err)
-	if err := errors.Join(cfg.FS.RemoveAll(damagedDir), cfg.FS.Rename(cfg.Dir, damagedDir)); err != nil {
+	if err := cfg.FS.RemoveAll(damagedDir); err != nil {
+		return nil, fmt.Errorf("history: cannot move the damaged directory aside: %w", err)
+	}
+	if err := cfg.FS.Rename(cfg.Dir, damagedDir); err != nil {
 		return nil, fmt.Errorf("history: cannot move the damaged directory aside: %w", err)
 	}
 	if errors.Is(err, engine.ErrStillOpen) {
@@ -174,7 +177,10 @@ func open(cfg Config) (*Store, error) {
 		if err := st.load(); err != nil {
 			return err
 		}
-		return errors.Join(st.updateStartTimes(), cfg.FS.MkdirAll(st.incomingDir(), 0o700))
+		if err := st.updateStartTimes(); err != nil {
+			return err
+		}
+		return cfg.FS.MkdirAll(st.incomingDir(), 0o700)
 	})
 	if err != nil {
 		return nil, err

@@ -118,7 +118,13 @@ func (m *Member) start(ctx context.Context, facts *datadir.Facts) error {
 	if err := mvcc.RemoveIngests(m.cfg.FS, m.dir.StateDir()); err != nil {
 		return err
 	}
-	if err := errors.Join(m.state.RemoveCheckpoints(), m.history.RemoveIfOff(), m.dir.RecordLogOwner(mark.Born)); err != nil {
+	if err := m.state.RemoveCheckpoints(); err != nil {
+		return err
+	}
+	if err := m.history.RemoveIfOff(); err != nil {
+		return err
+	}
+	if err := m.dir.RecordLogOwner(mark.Born); err != nil {
 		return err
 	}
 	if err := m.logs.Open(); err != nil {

@@ -131,7 +131,10 @@ func (ad *adopter) rollBackGroup(s *Store) error {
 			// was counted.
 			applied.Written -= freed
 		}
-		return errors.Join(err, ad.maybeCommit())
+		if err != nil {
+			return err
+		}
+		return ad.maybeCommit()
 	})
 	if err != nil {
 		return err
@@ -177,7 +180,10 @@ func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 		if err != nil || live && h.Lease == d.Lease {
 			return err
 		}
-		return errors.Join(ad.batch.Delete(row, nil), ad.maybeCommit())
+		if err := ad.batch.Delete(row, nil); err != nil {
+			return err
+		}
+		return ad.maybeCommit()
 	})
 }
 
@@ -237,7 +243,10 @@ func (ad *adopter) adoptCore() error {
 		if ad.Keep != nil && ad.Keep(string(table), string(row)) {
 			return nil
 		}
-		return errors.Join(ad.batch.Delete(key, nil), ad.maybeCommit())
+		if err := ad.batch.Delete(key, nil); err != nil {
+			return err
+		}
+		return ad.maybeCommit()
 	})
 }
 
@@ -267,6 +276,9 @@ func (ad *adopter) repairLeases(g GroupID) error {
 		}
 		// Record in core that group g uses this lease. This row can be missing if the lease was revoked while the
 		// backup was being taken.
-		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
+		if err := ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil); err != nil {
+			return err
+		}
+		return ad.maybeCommit()
 	})
 }

@@ -80,8 +80,13 @@ func (r *Replay) remove(w *walk) error {
 	}
 	g := w.cur.store.group
 	r.rows.written[g] -= versionBytes(w.key, len(rec))
-	return errors.Join(r.rows.delete(g.dataKey(nil, w.key, w.rev)), r.rows.delete(g.revsKey(nil, w.rev)),
-		r.rows.delete(g.headKey(nil, w.key))) // If the key has a newer version, AddHeadRows brings its head row back.
+	if err := r.rows.delete(g.dataKey(nil, w.key, w.rev)); err != nil {
+		return err
+	}
+	if err := r.rows.delete(g.revsKey(nil, w.rev)); err != nil {
+		return err
+	}
+	return r.rows.delete(g.headKey(nil, w.key)) // If the key has a newer version, AddHeadRows brings its head row back.
 }
 
 // replayScrubRows is how many rows Compact deletes in one batch.

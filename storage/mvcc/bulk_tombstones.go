@@ -246,7 +246,10 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	} else {
 		err = b.Set(row, next.encode(), nil)
 	}
-	if err = errors.Join(err, b.Commit(engine.NoSync)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := b.Commit(engine.NoSync); err != nil {
 		return err
 	}
 	d.written, d.writtenBytes, d.lastKey = next.written, next.writtenBytes, next.lastKey

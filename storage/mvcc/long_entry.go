@@ -1,7 +1,5 @@
 package mvcc
 
-import "errors"
-
 // A "long" entry is a log entry that is too large for one Pebble batch, so it is written in several batches. The last
 // one marks the entry as applied, and writes the data that has no revision, such as records. While the entry is partly
 // written:
@@ -45,7 +43,10 @@ func (b *Batch) maybeWriteLong() error {
 		return nil
 	}
 	// Add the index rows first, so that each version is in the same batch as its index row.
-	return errors.Join(b.addIndex(), b.writeLong())
+	if err := b.addIndex(); err != nil {
+		return err
+	}
+	return b.writeLong()
 }
 
 func (b *Batch) writeLong() error {
@@ -66,7 +67,10 @@ func (b *Batch) writeLong() error {
 // row once that row is no longer needed.
 func (b *Batch) endLong() error {
 	if b.long {
-		if err := errors.Join(b.writeLong(), b.rows.Close()); err != nil {
+		if err := b.writeLong(); err != nil {
+			return err
+		}
+		if err := b.rows.Close(); err != nil {
 			return err
 		}
 	}

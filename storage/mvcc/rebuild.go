@@ -2,7 +2,6 @@ package mvcc
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -52,7 +51,10 @@ func (r *Rebuild) Add(row, value []byte, isLost bool) (isAccounted bool, err err
 			r.noteLost(g, key, rev)
 			return true, err
 		}
-		return true, errors.Join(r.to.set(row, value), r.to.set(g.revsKey(nil, rev), key))
+		if err := r.to.set(row, value); err != nil {
+			return true, err
+		}
+		return true, r.to.set(g.revsKey(nil, rev), key)
 	case tableRevs:
 		if isLost {
 			return true, nil

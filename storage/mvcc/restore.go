@@ -72,8 +72,11 @@ func (r *Restore) Version(v *Version) error {
 		r.headBuf = (&headRow{v.Head, rev.Sub}).append(r.headBuf[:0])
 		err = r.set(r.keyBuf, r.headBuf)
 	}
+	if err != nil {
+		return err
+	}
 	r.keyBuf = g.dataKey(r.keyBuf[:0], v.Key, rev)
-	if err := errors.Join(err, r.set(r.keyBuf, r.valueBuf)); err != nil {
+	if err := r.set(r.keyBuf, r.valueBuf); err != nil {
 		return err
 	}
 	if !v.Tombstone && v.Head.Lease != 0 {
@@ -141,14 +144,17 @@ func (r *Restore) Finish(revision, compactedRev, scrubbedRev int64) error {
 			return err
 		}
 		applied := Applied{Revision: revision, Written: r.written[g]}
-		err := errors.Join(r.set(g.metaKey(metaApplied), applied.encode()), r.set(g.metaKey(metaHeadRows), nil))
-		if scrubbedRev > 0 {
-			err = errors.Join(err, r.set(g.metaKey(metaScrubbed), encodeRevision(scrubbedRev)))
+		err := r.set(g.metaKey(metaApplied), applied.encode())
+		if err == nil {
+			err = r.set(g.metaKey(metaHeadRows), nil)
 		}
-		if g == CoreGroup {
-			err = errors.Join(err, r.set(g.metaKey(metaClosed), encodeRevision(revision)))
-			if compactedRev > 0 {
-				err = errors.Join(err, r.set(g.metaKey(metaCompacted), encodeRevision(compactedRev)))
+		if err == nil && scrubbedRev > 0 {
+			err = r.set(g.metaKey(metaScrubbed), encodeRevision(scrubbedRev))
+		}
+		if err == nil && g == CoreGroup {
+			err = r.set(g.metaKey(metaClosed), encodeRevision(revision))
+			if err == nil && compactedRev > 0 {
+				err = r.set(g.metaKey(metaCompacted), encodeRevision(compactedRev))
 			}
 		}
 		if err != nil {

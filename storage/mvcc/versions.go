@@ -167,7 +167,10 @@ func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions
 		if err != nil || len(pending.overlapping(span, upTo)) == 0 {
 			return it, err
 		}
-		if err := errors.Join(it.Close(), s.FinishDeletes(ctx, upTo)); err != nil {
+		if err := it.Close(); err != nil {
+			return nil, err
+		}
+		if err := s.FinishDeletes(ctx, upTo); err != nil {
 			return nil, err
 		}
 	}

@@ -156,7 +156,10 @@ func (f *Files) beginSegment() error {
 	}
 	if old := f.takeObsolete(0); old != nil {
 		s.size = old.size
-		if err := errors.Join(old.close(), f.cfg.FS.Rename(f.path(old), f.path(s))); err != nil {
+		if err := old.close(); err != nil {
+			return err
+		}
+		if err := f.cfg.FS.Rename(f.path(old), f.path(s)); err != nil {
 			return err
 		}
 	}

@@ -87,7 +87,10 @@ type bootstrap struct {
 
 func (b *bootstrap) run(ctx context.Context) (step startup.Step, err error) {
 	for err == nil && step.Action != startup.Open {
-		if err := cmp.Or(ctx.Err(), b.noticeExchange(ctx)); err != nil {
+		if err := ctx.Err(); err != nil {
+			return step, err
+		}
+		if err := b.noticeExchange(ctx); err != nil {
 			return step, err
 		}
 		b.s.Dir, b.s.Now, b.s.Summoners = datadir.Survey(b.cfg.Dir), b.cfg.Clock.Now(), b.desk.summoners()

@@ -100,7 +100,9 @@ func Nest(cfg Config) (err error) {
 	}
 	defer func() { err = errors.Join(err, d.Close()) }()
 	// Block the older releases first. They would take the directory for an empty one.
-	err = errors.Join(d.makeDir(nested), d.WriteFile(d.fs.PathJoin(FolderName, walName), blockerText(walName), true))
+	if err = d.makeDir(nested); err == nil {
+		err = d.WriteFile(d.fs.PathJoin(FolderName, walName), blockerText(walName), true)
+	}
 	if err == nil {
 		err = errors.Join(d.WriteFile(marker, nil, true), engine.SyncDir(d.fs, nested))
 	}
@@ -115,7 +117,10 @@ func Nest(cfg Config) (err error) {
 		// Between file systems, even the rename of a missing file fails.
 		inner, err := d.list(FolderName)
 		moved := slices.DeleteFunc(flatNames(), func(name string) bool { return !slices.Contains(inner, name) })
-		if err := errors.Join(err, d.move(moved, nested, d.dir)); err != nil {
+		if err != nil {
+			return fmt.Errorf("cannot move the member's files to %s: %w", nested, err)
+		}
+		if err := d.move(moved, nested, d.dir); err != nil {
 			return fmt.Errorf("cannot move the member's files to %s: %w", nested, err)
 		}
 	}

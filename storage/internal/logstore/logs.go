@@ -80,7 +80,10 @@ var (
 func (ls *Logs) Open() error {
 	if files, ok := ls.Store.(Files); ok {
 		// Remove the old log database. It may be left over from moving the logs to files.
-		if err := errors.Join(ls.removeLogRows(), ls.Dir.RecordLogDir()); err != nil {
+		if err := ls.removeLogRows(); err != nil {
+			return err
+		}
+		if err := ls.Dir.RecordLogDir(); err != nil {
 			return err
 		}
 		return files.Resume()
