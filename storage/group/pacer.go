@@ -48,6 +48,8 @@ type Pacer struct {
 	baseDelay time.Duration
 	// numOutliers counts the latest samples of baseDelay that were above the target delay.
 	numOutliers int
+	// isSettling is set while baseDelay catches up with a cluster that has become slower.
+	isSettling bool
 	// lastDelay is the delay of the last entry.
 	lastDelay time.Duration
 	// loadedSince is the start of the first loading entry since baseDelay was measured, or zero.
@@ -57,6 +59,8 @@ type Pacer struct {
 	lastApplied time.Time
 	// numLoading counts the loading entries in flight.
 	numLoading int
+	// numEverLoading counts all loading entries.
+	numEverLoading uint64
 	// lastFlow has written last, in lastGroup at lastWrite. lastOtherWrite is the last write of any other flow or group.
 	lastFlow                  Flow
 	lastGroup                 mvcc.GroupID
@@ -75,8 +79,8 @@ type flight struct {
 	isLoading bool
 	// isLimited is set if the group had used at least half of its budget.
 	isLimited bool
-	// isUnloaded is set if no loading entry was in flight, in any group.
-	isUnloaded bool
+	// numEndedBefore counts the loading entries of all groups that had ended when this entry began.
+	numEndedBefore uint64
 }
 
 // NewPacer returns a Pacer for the groups of one member.
@@ -99,7 +103,7 @@ func (p *Pacer) budget(g mvcc.GroupID) (bytes int, now time.Time) {
 		return math.MaxInt, now
 	case p.lastDelay >= slowDelay:
 		return max(p.budgetBytes, bytesAtMinRate(p.lastDelay)), now
-	case !p.loadedSince.IsZero() && now.Sub(p.loadedSince) > remeasureDelays*p.targetDelayLocked():
+	case p.isSettling, !p.loadedSince.IsZero() && now.Sub(p.loadedSince) > remeasureDelays*p.targetDelayLocked():
 		return minBudgetBytes, now
 	}
 	return max(p.budgetBytes, bytesAtMinRate(p.baseDelay)), now
@@ -124,11 +128,12 @@ func (p *Pacer) begin(g mvcc.GroupID, f *flight) {
 	}
 	p.lastWrite = f.began
 	if f.isLoading {
+		p.numEverLoading++
 		if p.numLoading++; p.loadedSince.IsZero() {
 			p.loadedSince = f.began
 		}
 	}
-	f.isUnloaded = p.numLoading == 0
+	f.numEndedBefore = p.numEverLoading - uint64(p.numLoading)
 }
 
 // end is called when an entry is applied, or when its epoch has ended.
@@ -146,11 +151,16 @@ func (p *Pacer) end(f flight, isApplied bool) {
 		return
 	}
 	p.lastDelay = delay
-	if f.isUnloaded || f.isLoading && delay < p.baseDelay {
+	// A loading entry that began later counts too, because the two may have shared a sync.
+	isUnloaded := f.numEndedBefore == p.numEverLoading
+	if isUnloaded || f.isLoading && delay < p.baseDelay {
 		p.measureLocked(delay)
 	}
-	if f.isUnloaded && p.numOutliers == 0 {
-		p.loadedSince = time.Time{}
+	if isUnloaded {
+		// Go on measuring until baseDelay has come near, or the budget would stay small in a cluster that has become slow.
+		if p.isSettling = (p.isSettling || p.numOutliers > maxOutliers) && delay > p.baseDelay*3/2; p.numOutliers == 0 {
+			p.loadedSince = time.Time{}
+		}
 	}
 	sustainedBytes := p.noteAppliedLocked(f.bytes, f.began.Add(delay))
 	// Each entry changes the budget by a share of its own size. So one budget's worth of entries at most doubles or
