@@ -85,7 +85,9 @@ type Files struct {
 	w recordWriter
 	// unsynced is set if the last write to the log file was not synced.
 	unsynced bool
-	failed   bool
+	// meanRecordBytes is a moving average of the sizes of records.
+	meanRecordBytes int64
+	failed          bool
 	// lastRecord is the offset of the last record that Open has replayed.
 	lastRecord int64
 	// locations holds the file position of each raft entry in the record that is being written. The slice is reused.

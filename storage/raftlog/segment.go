@@ -125,9 +125,10 @@ func (f *Files) writeStates() {
 // zeros and leave the file's size unchanged, so syncing these records is twice as fast.
 func (f *Files) preallocate(s *segment, bytes int64) error {
 	zeros := min(preallocateBytes, f.cfg.SegmentBytes/4)
-	// Skip preallocation if the record fits, or if the file has reached SegmentBytes. Also skip it for a large record:
-	// the new space would hold only a few such records, so writing the zeros would cost more than it saves.
-	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
+	// Skip preallocation if the record fits, or if the file has reached SegmentBytes. Also skip it while records are large:
+	// the zeros would then take more of the disk's bandwidth than the file system's journal does.
+	f.meanRecordBytes += (bytes - f.meanRecordBytes) / 4
+	if f.w.offset+bytes < s.size || f.meanRecordBytes > zeros/24 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
 	// Write the zeros one page at a time, to keep later syncs small. Linux caches a large write as one block of memory,
