@@ -79,7 +79,7 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 	options.DisableValueBlocks = db.packed
 	if db.packed {
 		// Sync the table while writing it. One large sync at the end would delay the syncs of other files.
-		f = vfs.NewSyncingFile(f, vfs.SyncingFileOptions{BytesPerSync: 1 << 20})
+		f = vfs.NewSyncingFile(inPortions(f, new(writeback)), vfs.SyncingFileOptions{BytesPerSync: 1 << 20})
 	}
 	w := sstable.NewWriter(objstorageprovider.NewFileWritable(newBufferedFile(f)), options)
 	return &TableWriter{w}, nil

@@ -30,10 +30,7 @@ func (fs *bufferedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.F
 	if err != nil || !strings.HasSuffix(name, tableSuffix) && !strings.HasSuffix(name, blobSuffix) {
 		return f, err
 	}
-	if f.Fd() != vfs.InvalidFd {
-		f = &portionedFile{File: f, pace: fs.pace}
-	}
-	return newBufferedFile(f), nil
+	return newBufferedFile(inPortions(f, fs.pace)), nil
 }
 
 // newBufferedFile buffers the writes to f. The caller must write sequentially, and must not read the file.

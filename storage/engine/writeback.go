@@ -48,6 +48,14 @@ type portionedFile struct {
 	syncsFully bool
 }
 
+// inPortions wraps f in a portionedFile, if it is on a disk.
+func inPortions(f vfs.File, pace *writeback) vfs.File {
+	if f.Fd() == vfs.InvalidFd {
+		return f
+	}
+	return &portionedFile{File: f, pace: pace}
+}
+
 // Write implements File.
 func (f *portionedFile) Write(p []byte) (int, error) {
 	n, err := f.File.Write(p)
