@@ -38,7 +38,7 @@
 //	statefulset_test.go  a cluster as manifests/statefulset describes it
 //	kubelet_test.go      starts, probes and stops a pod
 //
-// So does the benchmark of storms (make bench-storms), in storm_test.go.
+// So does the benchmark of storms (make bench-storms), in storm_test.go and storm_process_test.go.
 //
 // # The checker
 //

@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sys/unix"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
@@ -44,30 +45,32 @@ type storm struct {
 	// diskBytesPerSecond and linkRate, if set, limit each member's disk and each follower's link.
 	diskBytesPerSecond int
 	linkRate           string
+	// hasOneProcessor gives all servers together one processor, and the clients the others.
+	hasOneProcessor bool
 	// isRunaway makes the storm write a custom resource. It has no group, so the writes of nodes are timed, which have none either.
 	isRunaway bool
 }
 
 var storms = []storm{
-	{limitedBy: "processors", members: 3, writers: 512, valueBytes: 1 << 10},
+	{limitedBy: "processor", members: 1, writers: 512, valueBytes: 1 << 10, hasOneProcessor: true},
+	{limitedBy: "processor", members: 3, writers: 512, valueBytes: 1 << 10, hasOneProcessor: true},
 	{limitedBy: "disk", members: 1, writers: 128, valueBytes: 16 << 10, diskBytesPerSecond: 10e6},
-	{limitedBy: "link", members: 3, writers: 128, valueBytes: 16 << 10, linkRate: "50mbit"},
+	{limitedBy: "disk", members: 3, writers: 128, valueBytes: 16 << 10, diskBytesPerSecond: 10e6},
 	{limitedBy: "disk, custom resource", members: 1, writers: 128, valueBytes: 16 << 10, diskBytesPerSecond: 10e6, isRunaway: true},
-	{limitedBy: "disks, custom resource", members: 3, writers: 128, valueBytes: 16 << 10, diskBytesPerSecond: 10e6, isRunaway: true},
+	{limitedBy: "disk, custom resource", members: 3, writers: 128, valueBytes: 16 << 10, diskBytesPerSecond: 10e6, isRunaway: true},
+	{limitedBy: "link", members: 3, writers: 128, valueBytes: 16 << 10, linkRate: "50mbit"},
 }
 
 // layout is a way to distribute the resources over raft groups.
 type layout struct {
 	name   string
 	target server.Target
-	args   []string
 	// isSplit gives the storm a second cluster on the same machines, as --etcd-servers-overrides does.
 	isSplit bool
 }
 
 var layouts = []layout{
-	{name: "default groups", target: server.Pebbledash},
-	{name: "one group", target: server.Pebbledash, args: []string{"--resource-groups="}},
+	{name: "pebbledash", target: server.Pebbledash},
 	{name: "one etcd", target: server.Etcd},
 	{name: "split etcds", target: server.Etcd, isSplit: true},
 }
@@ -81,15 +84,18 @@ func TestStorms(t *testing.T) {
 	skipUnlessNamespaces(t)
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	defer table.Flush()
-	fmt.Fprintln(table, "limited by\tstore\tquiet, ms: write p50\tp99\tevent p99\tfailed\tstorm, ms: write p50\tp99\tevent p99\tfailed\tstorm's puts/s\tfailed")
+	fmt.Fprintln(table, "limited by\tmembers\tstore\tquiet, ms: write p50\tp99\tevent p99\tfailed\tstorm, ms: write p50\tp99\tevent p99\tfailed\tstorm's puts/s\tfailed")
 	programs := programs(t)
+	for _, program := range programs {
+		keepInMemory(t, program.Path)
+	}
 	for _, s := range storms {
 		for _, program := range programs {
 			for _, l := range layouts {
 				// --etcd-servers-overrides cannot name a custom resource.
 				if l.target == program.Target && (!l.isSplit || !s.isRunaway) {
-					t.Run(s.limitedBy+"/"+l.name, func(t *testing.T) {
-						fmt.Fprintf(table, "%s\t%s\t%s\n", s.limitedBy, l.name, s.measure(t, program, l))
+					t.Run(fmt.Sprintf("%s/%d/%s", s.limitedBy, s.members, l.name), func(t *testing.T) {
+						fmt.Fprintf(table, "%s\t%d\t%s\t%s\n", s.limitedBy, s.members, l.name, s.measure(t, program, l))
 					})
 				}
 			}
@@ -104,15 +110,18 @@ func (s storm) measure(t *testing.T, program *server.Binary, l layout) string {
 		t.Skip("needs " + throttleFile)
 	}
 	c := &cluster{network: newNetwork(t, s.members), clk: clock.Real{}, program: program.Path, folder: t.TempDir(), disks: s.diskBytesPerSecond > 0}
+	if s.hasOneProcessor {
+		c.program = "taskset --cpu-list " + reserveProcessor(t) + " " + c.program
+	}
 	for i := range s.members {
 		m := &member{node: i + 1}
 		require.NoError(t, c.prepare(m))
 		defer m.lib.Close()
 		c.members = append(c.members, m)
 	}
-	url := c.startPlain(t, 2379, l.args)
+	url := c.startPlain(t, 2379)
 	if l.isSplit {
-		url = c.startPlain(t, 2479, l.args)
+		url = c.startPlain(t, 2479)
 	}
 	for _, m := range c.members {
 		if d := m.disk; d != nil {
@@ -129,36 +138,19 @@ func (s storm) measure(t *testing.T, program *server.Binary, l layout) string {
 	if s.isRunaway {
 		resource, prefix, valueBytes = "example.com/widgets", nodePrefix, nodeBytes
 	}
+	// The disk must be done with the build, and with deleting the last run's files.
+	unix.Sync()
 	c.timeWrites(t, prefix, valueBytes, time.Second) // Meanwhile the leaders of the other groups follow core's.
 	quiet := c.timeWrites(t, prefix, valueBytes, *stormFlag/4)
 
-	lib, err := dial(url) // kube-apiserver also has a connection for each resource.
-	require.NoError(t, err)
-	defer lib.Close()
-	ctx, stop := context.WithCancel(t.Context())
-	var writers sync.WaitGroup
-	defer writers.Wait()
-	defer stop()
-	var puts, failed atomic.Int64
-	for w := range s.writers {
-		writers.Go(func() {
-			for i := 0; ctx.Err() == nil; i++ {
-				if _, err := lib.Put(ctx, fmt.Sprintf("/registry/%s/storm/%d.%d", resource, w, i), randomValue(s.valueBytes)); err != nil {
-					failed.Add(1)
-				} else {
-					puts.Add(1)
-				}
-			}
-		})
-	}
-	began := c.clk.Now()
+	stop := s.start(t, url, resource)
 	stormy := c.timeWrites(t, prefix, valueBytes, *stormFlag)
-	return fmt.Sprintf("%s\t%s\t%.0f\t%d", quiet, stormy, float64(puts.Load())/c.clk.Since(began).Seconds(), failed.Load())
+	return fmt.Sprintf("%s\t%s\t%s", quiet, stormy, stop())
 }
 
 // startPlain starts a server with default flags in each member's namespace. It makes the first one the leader, and
 // returns its client URL.
-func (c *cluster) startPlain(t *testing.T, port int, args []string) string {
+func (c *cluster) startPlain(t *testing.T, port int) string {
 	t.Helper()
 	url := func(m *member, port int) string { return fmt.Sprintf("http://%s:%d", c.address(m.node), port) }
 	name := func(m *member) string { return fmt.Sprintf("m%d-%d", m.node, port) }
@@ -176,7 +168,7 @@ func (c *cluster) startPlain(t *testing.T, port int, args []string) string {
 		}
 		srv, err := server.New(server.Config{
 			Binary: c.wrapper(m), Name: name(m), DataDir: filepath.Join(folder, name(m)), LogPath: filepath.Join(c.folder, name(m)+".log"),
-			ClientURL: url(m, port), PeerURL: url(m, port+1), InitialCluster: strings.Join(initial, ","), Args: args,
+			ClientURL: url(m, port), PeerURL: url(m, port+1), InitialCluster: strings.Join(initial, ","),
 		})
 		require.NoError(t, err)
 		t.Cleanup(func() { assert.NoError(t, srv.Kill()) })
