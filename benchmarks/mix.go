@@ -87,26 +87,33 @@ func (s *mixStore) dial(apiServer int, resource string) (*grpc.ClientConn, error
 	return cluster[apiServer%len(cluster)].Dial()
 }
 
-// runMix grows one store through the sizes in t.nodes, and measures each. It stops at the first that is not served in
-// time.
+// runMix grows one store through the sizes in t.nodes, and measures each at the rates in t.shares. It stops at the first
+// load that is not served in time.
 func runMix(ctx context.Context, t *turn) error {
 	return withMixStore(ctx, t, func(s *mixStore) error {
 		most, name := 0, ""
+	search:
 		for _, nodes := range t.nodes {
-			name = fmt.Sprintf("%d, %d, %g", t.members, nodes, t.share)
-			report, err := s.measureLoad(ctx, mixSheet, name, mix.OfNodes(nodes, t.share), t.measure*3/4)
-			if err != nil {
-				return fmt.Errorf("the run with %d nodes failed: %w", nodes, err)
-			}
-			if !meetsMixSLO(report) {
-				break
+			for _, share := range t.shares {
+				name = fmt.Sprintf("%d, %d, %g", t.members, nodes, share)
+				w := mix.OfNodes(nodes, share)
+				if w.IsEncrypted = t.isEncrypted; w.IsEncrypted {
+					name += ", encrypted"
+				}
+				report, err := s.measureLoad(ctx, mixSheet, name, w, t.measure*3/4)
+				if err != nil {
+					return fmt.Errorf("the run with %d nodes failed: %w", nodes, err)
+				}
+				if !meetsMixSLO(report) {
+					break search
+				}
 			}
 			most = nodes
 		}
 		if len(t.nodes) > 1 {
 			t.add(mixMostSheet, fmt.Sprint(t.members), sample{mostNodes: float64(most)})
 		}
-		if t.members > 1 || t.peer().overrides {
+		if t.members > 1 || t.peer().overrides || len(t.shares) > 1 {
 			return nil
 		}
 		return s.measureRecovery(ctx, name)

@@ -71,8 +71,10 @@ type plan struct {
 	kills int
 	// nodes lists the numbers of Kubernetes nodes that the "mix" benchmark simulates.
 	nodes []int
-	// share is the part of the nodes' full request rate that the "mix" benchmark sends.
-	share float64
+	// shares lists the parts of the nodes' full request rate that the "mix" benchmark sends.
+	shares []float64
+	// isEncrypted makes the values of that benchmark random.
+	isEncrypted bool
 	// memoryMiB, if not 0, limits the memory of each member in the modes "mix" and "pods".
 	memoryMiB int64
 	// plot is the file for a chart of the first server's last run in those modes, or "".
@@ -130,12 +132,13 @@ var modes = map[string]mode{
 	"lists":      {inTurn(runLists), plan{turns: 3, measure: 3 * time.Second, members: 1, keys: 100_000}},
 	"leases":     {inTurn(runLeases), plan{turns: 3, warmup: time.Second, measure: 10 * time.Second, members: 1, leases: 10_000}},
 	"pods":       {inTurn(runPods), plan{turns: 1, warmup: 2 * time.Second, measure: time.Minute, members: 1, keys: 150_000}},
+	"capacity":   {inTurn(runCapacity), plan{turns: 1, warmup: 3 * time.Second, measure: 20 * time.Second, members: 3, keys: 20_000}},
 	"console":    {inTurn(runConsole), plan{turns: 1, measure: 20 * time.Second, members: 1, keys: 100_000}},
 	"bulk":       {inTurn(runBulk), plan{turns: 1, measure: 5 * time.Second, members: 1, keys: 1_000_000, minKeys: 10_000, deleteMethods: allDeleteMethods}},
 	"compaction": {inTurn(runCompaction), plan{turns: 1, measure: 10 * time.Second, members: 1, revisions: 1_000_000, puts: 200_000}},
 	"failover":   {inTurn(runFailover), plan{turns: 1, measure: 1, members: 3, kills: 20}},
 	"mix": {inTurn(runMix), plan{
-		turns: 1, warmup: 4 * time.Second, measure: time.Minute, members: 1, nodes: []int{5000}, share: 1,
+		turns: 1, warmup: 4 * time.Second, measure: time.Minute, members: 1, nodes: []int{5000}, shares: []float64{1},
 	}},
 	"growth": {inTurn(runGrowth), plan{turns: 1, warmup: 500 * time.Millisecond, measure: 2 * time.Second, members: 1, keys: 1_000_000, growthDimensions: allGrowthDimensions()}},
 }
@@ -205,7 +208,8 @@ func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 		{"least-keys", defaults.minKeys > 0, p.minKeys > 0},
 		{"ways", defaults.deleteMethods != nil, p.deleteMethods != nil},
 		{"growing", defaults.growthDimensions != nil, p.growthDimensions != nil},
-		{"share", defaults.share > 0, p.share > 0},
+		{"share", defaults.shares != nil, p.shares != nil},
+		{"encrypted", defaults.shares != nil, defaults.shares != nil || p.isEncrypted},
 		{"kills", defaults.kills > 0, p.kills > 0},
 		{"leases", defaults.leases > 0, p.leases > 0},
 		{"revisions", defaults.revisions > 0, p.revisions > 0},
@@ -255,7 +259,18 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 		}
 		return nil
 	})
-	flags.Float64Var(&p.share, "share", p.share, "the part of the nodes' full request rate that mix sends")
+	flags.Func("share", "the `parts` of the nodes' full request rate that mix sends, ascending and separated by commas (default 1)", func(s string) error {
+		p.shares = nil
+		for word := range strings.SplitSeq(s, ",") {
+			share, err := strconv.ParseFloat(word, 64)
+			if err != nil || share <= 0 {
+				return fmt.Errorf("%q is not a positive number", word)
+			}
+			p.shares = append(p.shares, share)
+		}
+		return nil
+	})
+	flags.BoolVar(&p.isEncrypted, "encrypted", false, "in mix, write values that do not compress")
 	flags.Int64Var(&p.memoryMiB, "memory-mib", 0, "in mix and pods, run each member in a cgroup with this much memory (as root)")
 	flags.StringVar(&p.plot, "plot", "", "in mix and pods, the SVG `file` for a chart of the first server's last run")
 	flags.BoolVar(&p.overrides, "overrides", p.overrides, "in mix, also measure etcd with separate clusters for events, leases and pods")
@@ -263,7 +278,7 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 	flags.Int64Var(&p.fill, "fill", p.fill, "the total bytes of values for snapshot and backup")
 	flags.Int64Var(&p.value, "value", p.value, "the bytes of each value for snapshot and backup")
 	flags.BoolVar(&p.scatter, "scatter", p.scatter, "put the keys for snapshot and backup in random order")
-	flags.IntVar(&p.keys, "keys", p.keys, "the greatest number of keys in pods, lists, growth and bulk, and of pods in console")
+	flags.IntVar(&p.keys, "keys", p.keys, "the greatest number of keys in pods, capacity, lists, growth and bulk, and of pods in console")
 	flags.IntVar(&p.minKeys, "least-keys", p.minKeys, "the number of keys in the first step of bulk; each further step has ten times as many")
 	flags.Func("growing", "the dimensions of growth: keys, watchers, groups, values", func(s string) (err error) {
 		p.growthDimensions, err = workload.Pick("dimension", allGrowthDimensions(), func(g growthDimension) string { return g.name }, s)

@@ -2,6 +2,7 @@ package mix
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -81,6 +82,14 @@ func (r *resource) key(i int) []byte {
 }
 
 func (r *resource) value(w *Workload, i, version int) []byte {
+	value := r.plainValue(w, i, version)
+	if w.IsEncrypted {
+		_, _ = rand.Read(value) // It never fails.
+	}
+	return value
+}
+
+func (r *resource) plainValue(w *Workload, i, version int) []byte {
 	switch r.name {
 	case Leases:
 		return documents.Lease(i, version)

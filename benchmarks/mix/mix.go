@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -106,6 +107,13 @@ func (r *run) startSenders(ctx context.Context, senders *sync.WaitGroup, from, e
 	for seed, s := range r.schedules() {
 		senders.Go(func() {
 			openloop.Run(ctx, s.perSecond, uint64(seed), r.begin, end, func(i int, due time.Time) { s.send(ctx, i, due) })
+		})
+	}
+	for range r.cfg.PodWriters {
+		senders.Go(func() {
+			for now := time.Now(); now.Before(end) && ctx.Err() == nil; now = time.Now() {
+				r.update(ctx, r.pods, rand.N(r.cfg.Pods), now)
+			}
 		})
 	}
 	for _, resource := range r.cfg.Stores {

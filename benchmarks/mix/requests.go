@@ -115,7 +115,7 @@ func (r *run) createEvent(ctx context.Context, _ int, due time.Time) {
 		return
 	}
 	r.write(ctx, r.events, i, due, func(key []byte, _ int64) *pb.TxnRequest {
-		return requests.Create(key, r.events.value(nil, i, 0), lease)
+		return requests.Create(key, r.events.value(&r.cfg.Workload, i, 0), lease)
 	})
 }
 

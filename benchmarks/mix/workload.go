@@ -6,6 +6,10 @@ type Workload struct {
 	Nodes, Pods, Events int
 	PodBytes            int
 	APIServers          int
+	// IsEncrypted makes all values random, like those that kube-apiserver has encrypted.
+	IsEncrypted bool
+	// PodWriters change random pods without a schedule, each as soon as it has its last answer.
+	PodWriters int
 
 	Renewals, NodeUpdates float64
 	// PodUpdates change pods that are chosen at random.
