@@ -81,7 +81,7 @@ test: build-dev ## the short tests of the program, and of its etcd API
 check: ## all that must pass before a merge (as root)
 	.ci/run
 nightly: ## long histories, fuzzing, mutants, grpc-go, real nodes (as root; hours)
-	.ci/run nightly
+	.ci/run nightly $(STEPS)
 
 # Pebble is ten times slower under the race detector. So of the packages that use it most, only the tests of concurrent
 # requests run, unless RACE names packages.
@@ -194,6 +194,12 @@ kube-undo: build
 kube-backup: build
 	$(E2E)/backups/install.sh
 	PEBBLEDASH_KUBE_FOLLOW=$(or $(FOLLOW),10m) $(KUBE) -run TestBackups
+soak: build
+	$(E2E)/backups/install.sh
+	type nft || { apt-get update -q && apt-get install -q -y --no-install-recommends nftables; }
+	bin=$$($(E2E)/kube/programs.sh); KUBE_BIN=$$bin PATH=$$bin:$$PATH $(KUBE) -run TestSoak \
+		-soak=$(or $(DURATION),2h) -soak-calm=$(or $(CALM),3m) -soak-samples=$(CURDIR)/bin/soak.csv
+	$(DEV) go run ./benchmarks/soak <bin/soak.csv >bin/soak.svg
 
 # Benchmarks
 

@@ -94,24 +94,17 @@ func (l *timeline) between(i, j int) sample {
 
 // draw writes an SVG file with a chart for each curve.
 func (l *timeline) draw(path string) error {
-	const columns, width, height = 3, 300.0, 190.0
-	canvas := svg.Canvas{Width: columns * width, Height: height * float64(len(plotted)/columns)}
-	for n, m := range plotted {
-		var minutes, values []float64
-		for i := 1; i < len(l.points); i++ {
-			minutes, values = append(minutes, l.points[i].at.Sub(l.points[0].at).Minutes()), append(values, l.between(i-1, i)[m])
-		}
-		left, top := width*float64(n%columns)+50, height*float64(n/columns)+30
-		right, bottom := left+width-65, top+height-60
-		x, y := svg.NewScale(minutes, left, right, svg.Linear), svg.NewScale(values, bottom, top, svg.Linear)
-		canvas.Text(left, top-10, "start", "", m.title+", by minute")
-		canvas.XAxis(x, 7, top, bottom)
-		canvas.YAxis(y, 6, left, right)
-		var points [][2]float64
-		for i := range values {
-			points = append(points, [2]float64{x.At(minutes[i]), y.At(values[i])})
-		}
-		canvas.Path(points, svg.ColorOf("pebbledash"))
+	var titles []string
+	for _, m := range plotted {
+		titles = append(titles, m.title)
 	}
-	return os.WriteFile(path, canvas.File("A store during a run"), 0o644)
+	curve := svg.Curve{Color: svg.ColorOf("pebbledash")}
+	for i := 1; i < len(l.points); i++ {
+		var row []float64
+		for _, m := range plotted {
+			row = append(row, l.between(i-1, i)[m])
+		}
+		curve.Minutes, curve.Rows = append(curve.Minutes, l.points[i].at.Sub(l.points[0].at).Minutes()), append(curve.Rows, row)
+	}
+	return os.WriteFile(path, svg.Timelines("A store during a run", titles, curve), 0o644)
 }

@@ -20,6 +20,7 @@
 //	temporary.go  a temporary member for Example functions
 //	logfile.go    the lines of the log, and detection of the ready line
 //	logs.go       flags that control how soon raft logs are truncated
+//	limit.go      WithMemoryLimit, which runs a program in a control group
 //	damage.go     Damage, which flips bits in files
 //	http.go       Get and Fetch, which read an HTTP page
 //	watchers.go   AwaitWatchers, which waits until a member has n watches

@@ -106,7 +106,7 @@ func (c *cluster) harmAndAwaitRepair(t *testing.T, m *storeMember, wipe bool) ti
 		out, err := exec.CommandContext(t.Context(), c.bin.store, args...).CombinedOutput()
 		require.Error(t, err, "%s", out)
 	}
-	m.process.waitLog(t, from, "this member is repaired", 10*stepTimeout)
+	m.process.waitLog(t, from, repairedLine, 10*stepTimeout)
 	m.process.waitLog(t, from, "ready to serve client requests", stepTimeout)
 	return now().Sub(began)
 }

@@ -9,7 +9,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
@@ -108,7 +107,8 @@ func TestLargeRequestsFitTheMemory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("not in -short")
 	}
-	members := server.RunCluster(t, server.Config{Binary: limitedProgram(t), Args: []string{"--quota-backend-bytes=34359738368"}}, *membersFlag)
+	program := server.WithMemoryLimit(t, *limitFlag, server.PebbledashOnly(t).Path)
+	members := server.RunCluster(t, server.Config{Binary: program, Args: []string{"--quota-backend-bytes=34359738368"}}, *membersFlag)
 	c := &cluster{members: members}
 	for _, m := range members {
 		c.url, c.client = m.Endpoint(), etcdclient.New(t, clientv3.Config{}, m.Endpoint())
@@ -130,31 +130,6 @@ func TestLargeRequestsFitTheMemory(t *testing.T) {
 		r := request{path: pb.Watch_Watch_FullMethodName, message: watchFrom(deleted.Header.Revision, fragment), enoughBytes: int64(n-1) << 20}
 		require.True(t, t.Run(fmt.Sprint("watch of a deletion, fragment ", fragment), func(t *testing.T) { c.try(t, &r) }))
 	}
-}
-
-// limitedProgram returns a script that starts the program in a control group of its own.
-func limitedProgram(t *testing.T) string {
-	t.Helper()
-	root, limitFile := "/sys/fs/cgroup/memory", "memory.limit_in_bytes"
-	if _, err := os.Stat(root); err != nil {
-		root, limitFile = "/sys/fs/cgroup", "memory.max"
-	}
-	prefix := fmt.Sprintf("%s/pebbledash-overload-%d-", root, os.Getpid())
-	t.Cleanup(func() {
-		groups, _ := filepath.Glob(prefix + "*")
-		for _, g := range groups {
-			assert.NoError(t, os.Remove(g))
-		}
-	})
-	_ = os.Mkdir(prefix, 0o700) // The next line notices a failure.
-	if _, err := os.Stat(filepath.Join(prefix, limitFile)); err != nil {
-		t.Skipf("needs a control group: %v", err)
-	}
-	script := filepath.Join(t.TempDir(), "pebbledash")
-	require.NoError(t, os.WriteFile(script, fmt.Appendf(nil,
-		"#!/bin/sh -e\ng=%s$$\nmkdir $g\necho %dM >$g/%s\necho $$ >$g/cgroup.procs\nexec %q \"$@\"\n",
-		prefix, *limitFlag, limitFile, server.PebbledashOnly(t).Path), 0o700))
-	return script
 }
 
 type cluster struct {
