@@ -19,6 +19,8 @@ const (
 	maxCuts   = 3
 	// shapingPeriod is the time after which the disk must show its limit again. So a wrong estimate does not last.
 	shapingPeriod = 15 * time.Second
+	// trialPeriod replaces it unless the pauses have returned right after the last period. They may be a hiccup.
+	trialPeriod = 1500 * time.Millisecond
 	// shapingBurst is the unused time that writers may make up for. Timers fire late.
 	shapingBurst = 10 * time.Millisecond
 	// maxShapingDelay bounds the wait for a turn. A sync that has waited so long takes no further turn.
@@ -97,7 +99,11 @@ func (s *shaper) adjustLocked(now time.Time, length time.Duration) {
 		if limit < minShapedBytesPerSecond {
 			return
 		}
-		s.bytesPerSecond, s.numCuts, s.periodEnd = limit, 0, now.Add(shapingPeriod)
+		period := trialPeriod
+		if now.Sub(s.periodEnd) < trialPeriod {
+			period = shapingPeriod
+		}
+		s.bytesPerSecond, s.numCuts, s.periodEnd = limit, 0, now.Add(period)
 	}
 	s.bytesPerSecond *= cutFactor
 	if s.numCuts++; s.numCuts > maxCuts {

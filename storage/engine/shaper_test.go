@@ -62,8 +62,8 @@ func TestShapedDiskDoesNotPause(t *testing.T) {
 		w, disk := new(shapedWriter), throttledDisk(limit)
 		_, p99 := w.run(disk, shapingWindow)
 		require.Greater(t, p99, 3*minPause, "the disk is not throttled")
-		w.run(disk, shapingWindow)
-		_, p99 = w.run(disk, shapingPeriod-time.Second)
+		w.run(disk, 2*trialPeriod)
+		_, p99 = w.run(disk, shapingPeriod-2*trialPeriod)
 		require.Less(t, p99, minPause)
 		// Each period begins with a window of pauses.
 		rate, p99 := w.run(disk, 2*time.Minute)
@@ -74,6 +74,15 @@ func TestShapedDiskDoesNotPause(t *testing.T) {
 		rate, _ = w.run(fastDisk, time.Second)
 		require.Greater(t, rate, 160e6, "the shaping outlasts the throttle")
 	}
+}
+
+func TestHiccupIsSoonForgotten(t *testing.T) {
+	w := new(shapedWriter)
+	w.run(throttledDisk(3e6), 2*shapingWindow)
+	require.Positive(t, w.bytesPerSecond)
+	w.run(fastDisk, trialPeriod)
+	rate, _ := w.run(fastDisk, time.Second)
+	require.Greater(t, rate, 160e6)
 }
 
 func TestOtherPausesCostLittle(t *testing.T) {
