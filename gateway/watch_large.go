@@ -16,6 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // This file sends very large watch responses with bounded memory. One revision may have any number of events, and
@@ -263,7 +264,9 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 	r.freed = make(chan struct{}, left)
 	sent := make(chan error, 1)
 	go func() { sent <- ws.sendNow(r) }()
-	began, guard := ws.server.Clock.Now(), ws.server.stalls.newGuard(pb.Watch_Watch_FullMethodName)
+	began, guard := ws.server.Clock.Now(), ws.stallGuard()
+	checks := clock.Real{}.NewTicker(guard.monitor.evictAfter)
+	defer checks.Stop()
 	timer := ws.server.Clock.NewTimer(guard.left)
 	defer timer.Stop()
 	for left > 0 || sent != nil {
@@ -279,6 +282,12 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 			guard.charge(now.Sub(began))
 			began = now
 			timer.Reset(guard.left)
+			checks.Reset(guard.monitor.evictAfter)
+		case <-checks.C():
+			if guard.isMemoryWanted() {
+				ws.server.stalls.count(guard.method)
+				return errEvicted
+			}
 		case <-timer.C():
 			ws.server.stalls.count(guard.method)
 			return errStalled

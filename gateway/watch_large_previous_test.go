@@ -122,6 +122,18 @@ func TestWatchLargePreviousValues(t *testing.T) {
 	}
 }
 
+// The clock stands still, so only the waiting claim can end the watch.
+func TestUnreadLargeRevisionGivesWay(t *testing.T) {
+	w := serveLargePrevious(t, Config{Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0))})
+	w.watchLarge()
+	require.Eventually(t, func() bool { return testutil.ToFloat64(w.server.metrics.largeWatchBytes) > 0 }, time.Minute, time.Millisecond)
+	c := w.server.newClaim(t.Context(), 1)
+	defer c.Close()
+	defer hog(w.server, w.server.memory.TotalBytes()/4, w.server.memory.TotalBytes())()
+	require.Error(t, c.Expect(c.MaxBytes()))
+	require.NoError(t, c.Wait(testContext(t), c.MaxBytes()))
+}
+
 // compactAtPrevious compacts the store when the server reads the previous value of key number i.
 func (w *watchRig) compactAtPrevious(i int) {
 	hook := func(key string) {

@@ -12,6 +12,8 @@ type Budget struct {
 	// mu guards the fields below, and the state of all claims. No other lock is taken while it is held.
 	mu           sync.Mutex
 	small, large share
+	// receivedBytes is the part of large.usedBytes that comes from [Claim.Receive].
+	receivedBytes int
 }
 
 // share holds the claims of one kind.
@@ -65,11 +67,14 @@ func (b *Budget) fitsLocked(c *Claim, bytes int) bool {
 	if s != c.share {
 		inShare = s.usedBytes + bytes*c.copies
 	}
-	fits := b.small.usedBytes+b.large.usedBytes+growth <= b.totalBytes
+	inBudget, quarter := b.small.usedBytes+b.large.usedBytes+growth, b.totalBytes-b.maxLargeBytes()
 	if s == &b.small {
-		return fits || inShare <= b.totalBytes-b.maxLargeBytes()
+		return inBudget <= b.totalBytes || inShare <= quarter
 	}
-	return fits && inShare <= b.maxLargeBytes()
+	// Requests may overdraw the budget whether they arrive before this claim or after it. Otherwise an answer would wait
+	// for the memory of its own request.
+	overdraft := min(b.receivedBytes, quarter)
+	return inBudget-overdraft <= b.totalBytes && inShare-overdraft <= b.maxLargeBytes()
 }
 
 // grantLocked serves the waiting claims that fit.

@@ -83,3 +83,18 @@ func TestGrowingClaimsFinish(t *testing.T) {
 		require.Zero(t, b.UsedBytes())
 	})
 }
+
+func TestAnswerDoesNotWaitForItsRequest(t *testing.T) {
+	const total = 64 << 20
+	b := NewBudget(total)
+	var request, answer, other Claim
+	for _, c := range []*Claim{&request, &answer, &other} {
+		c.Open(b, 1, 0)
+	}
+	require.True(t, request.Receive(total/4+1))
+	require.ErrorIs(t, answer.Expect(total), ErrShort, "the overdraft is bounded")
+	require.True(t, request.Receive(1<<20))
+	require.NoError(t, answer.Expect(total))
+	request.Close()
+	require.ErrorIs(t, other.Need(1<<20), ErrShort, "the overdraft ends with the request")
+}

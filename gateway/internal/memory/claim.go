@@ -35,6 +35,8 @@ type Claim struct {
 	// share is nil while the claim holds nothing.
 	share     *share
 	heldBytes int
+	// isReceived is set if heldBytes counts in Budget.receivedBytes.
+	isReceived bool
 	// neededBytes is the part of heldBytes that the request has asked for.
 	neededBytes int
 	// reservedBytes is the size that the last wait has obtained.
@@ -72,7 +74,10 @@ func (c *Claim) holdLocked(bytes int) {
 	if c.share != nil {
 		c.share.usedBytes -= c.heldBytes * c.copies
 	}
-	c.share, c.heldBytes = nil, 0
+	if c.isReceived {
+		c.budget.receivedBytes -= c.heldBytes * c.copies
+	}
+	c.share, c.heldBytes, c.isReceived = nil, 0, false
 	if bytes > 0 && !c.isClosed.Load() {
 		c.share, c.heldBytes = c.shareOf(bytes), bytes
 		c.share.usedBytes += bytes * c.copies
@@ -141,6 +146,8 @@ func (c *Claim) Receive(bytes int) bool {
 		return false
 	}
 	c.holdLocked(bytes)
+	c.isReceived = true
+	c.budget.receivedBytes += c.heldBytes * c.copies
 	return true
 }
 
