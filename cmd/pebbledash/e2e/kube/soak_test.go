@@ -60,7 +60,8 @@ func TestSoak(t *testing.T) {
 	l := layout{members: 3, longLogs: true, eventTTL: 5 * time.Minute, flags: []string{"--history-max-bytes=256Mi"}}
 	s := &soak{cluster: startCluster(t, l, workFolder(t), b, &report{})}
 	s.addBallast(t, 200)
-	follower := repository.Follow(t, append(s.memberFlags(0)[1:], "--endpoints="+strings.Join(s.endpoints(clientPort), ","), "--full-every=30m")...)
+	follower := repository.Follow(t, append(s.memberFlags(0)[1:], "--endpoints="+strings.Join(s.endpoints(clientPort), ","),
+		"--incremental-every=5m", "--full-every=30m")...)
 	load := s.startLoad(t)
 	defer s.startSampling(t, *soakSamplesFlag)()
 
