@@ -203,9 +203,9 @@ soak: build
 
 # Benchmarks
 
-kubemark: ## Kubernetes on it and on etcd (NODES=100 PODS=1000 MEMBERS=1; as root)
-	benchmarks/kubemark/run.sh -nodes=$(or $(NODES),100) -pods=$(or $(PODS),1000) -members=$(or $(MEMBERS),1) \
-		-store=$(or $(STORE),both) -name=$(or $(NAME),kubemark) $(ARGS)
+kubemark: ## Kubernetes on it and on etcd (SCENARIOS=all STORE=all NODES= PODS= MEMBERS=; as root)
+	exec benchmarks/kubemark/run.sh $(NODES:%=-nodes=%) $(PODS:%=-pods=%) $(MEMBERS:%=-members=%) $(STORE:%=-store=%) \
+		$(SCENARIOS:%=-scenarios=%) $(NAME:%=-name=%) $(ARGS)
 bench: ## the figures of docs/performance.md, beside etcd (an hour)
 	benchmarks/run.sh all $(BENCH)
 bench-%: ## one mode of benchmarks/README.md, such as bench-pods (BENCH=...)

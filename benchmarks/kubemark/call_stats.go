@@ -42,6 +42,17 @@ func (s *callStats) add(kind string, took time.Duration, err error) {
 	s.failed++
 }
 
+// take returns the calls so far, and forgets them.
+func (s *callStats) take() *callStats {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	taken := newCallStats()
+	taken.calls, s.calls = s.calls, taken.calls
+	taken.failures, s.failures = s.failures, taken.failures
+	taken.failed, s.failed = s.failed, 0
+	return taken
+}
+
 func (s *callStats) counts() (answered, failed int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -61,22 +61,14 @@ func (c *client) exchange(ctx context.Context, method, path string, body, answer
 
 // readyNodes returns the number of nodes that are ready.
 func (c *client) readyNodes(ctx context.Context) (int, error) {
-	var list struct {
-		Items []struct {
-			Status struct {
-				Conditions []struct{ Type, Status string }
-			}
-		}
-	}
+	var list struct{ Items []node }
 	if err := c.exchange(ctx, http.MethodGet, "/api/v1/nodes", nil, &list); err != nil {
 		return 0, err
 	}
 	ready := 0
-	for _, node := range list.Items {
-		for _, condition := range node.Status.Conditions {
-			if condition.Type == "Ready" && condition.Status == "True" {
-				ready++
-			}
+	for _, n := range list.Items {
+		if n.isReady() {
+			ready++
 		}
 	}
 	return ready, nil

@@ -41,7 +41,7 @@ type cluster struct {
 
 // startCluster starts a cluster, and waits until all nodes are ready. The caller must stop a non-nil cluster even after
 // an error.
-func startCluster(ctx context.Context, dir string, b binaries, storeName string, members, nodes int, showStatus func(string)) (*cluster, error) {
+func startCluster(ctx context.Context, dir string, p *plan, storeName string, showStatus func(string)) (*cluster, error) {
 	creds, err := certs.NewKubernetes(dir)
 	if err != nil {
 		return nil, err
@@ -55,7 +55,7 @@ func startCluster(ctx context.Context, dir string, b binaries, storeName string,
 	if err != nil {
 		return nil, err
 	}
-	list, err := c.writeNodes(nodes)
+	list, err := c.writeNodes(p.nodes)
 	if err != nil {
 		return nil, err
 	}
@@ -64,38 +64,37 @@ func startCluster(ctx context.Context, dir string, b binaries, storeName string,
 	}
 
 	showStatus("store")
-	c.store = newStore(dir, storeName, b, members)
-	if err := c.store.start(ctx); err != nil {
+	storeArgs, err := c.startStore(ctx, p, storeName)
+	if err != nil {
 		return c, err
 	}
 	showStatus("kube-apiserver")
-	c.apiserver = &child{name: "kube-apiserver", binary: b["kube-apiserver"], dir: dir, args: c.apiserverArgs()}
-	if err := c.apiserver.start(); err != nil {
+	if err := c.startAPI(ctx, p.binaries["kube-apiserver"], storeArgs); err != nil {
 		return c, err
 	}
-	if err := c.waitAPI(ctx); err != nil {
-		return c, err
+	// Only the scenarios count lost elections and dead nodes. Other runs must survive a busy machine or a restore.
+	elect, grace := "--leader-elect=false", "--node-monitor-grace-period=2m"
+	if len(p.scenarios) > 0 {
+		elect, grace = "--leader-elect=true", "--node-monitor-grace-period=50s" // Kubernetes' defaults
 	}
 	showStatus("controllers, scheduler, nodes")
-	for _, p := range []*child{
+	for _, program := range []*child{
 		{name: "kube-controller-manager", args: []string{
 			"--kubeconfig=" + controllers, "--bind-address=127.0.0.1", "--use-service-account-credentials",
 			"--service-account-private-key-file=" + creds.Path("service-account.key"),
-			"--root-ca-file=" + creds.Path("ca.crt"), "--kube-api-qps=200", "--kube-api-burst=400",
-			// Keep the controllers from losing their leadership or declaring a node dead when the machine is busy.
-			"--leader-elect=false", "--node-monitor-grace-period=2m",
+			"--root-ca-file=" + creds.Path("ca.crt"), "--kube-api-qps=200", "--kube-api-burst=400", elect, grace,
 		}},
-		{name: "kube-scheduler", args: []string{"--kubeconfig=" + scheduler, "--bind-address=127.0.0.1", "--leader-elect=false"}},
+		{name: "kube-scheduler", args: []string{"--kubeconfig=" + scheduler, "--bind-address=127.0.0.1", elect}},
 		// Raise kubemark's default rate limits, which are 10 calls per second and a burst of 20 for each node.
 		{name: hollowNodes, args: []string{"-nodes=" + list, "--", "--kube-api-qps=50", "--kube-api-burst=100"}},
 	} {
-		p.binary, p.dir = b[p.name], dir
-		if err := p.start(); err != nil {
+		program.binary, program.dir = p.binaries[program.name], dir
+		if err := program.start(); err != nil {
 			return c, err
 		}
-		c.others = append(c.others, p)
+		c.others = append(c.others, program)
 	}
-	return c, c.waitNodes(ctx, nodes, func(ready int) { showStatus(fmt.Sprintf("%d of %d nodes are ready", ready, nodes)) })
+	return c, c.waitNodes(ctx, p.nodes, func(ready int) { showStatus(fmt.Sprintf("%d of %d nodes are ready", ready, p.nodes)) })
 }
 
 // writeNodes creates a user and a kubeconfig for each node. It returns the path of a file that lists the nodes.
@@ -114,8 +113,37 @@ func (c *cluster) writeNodes(n int) (string, error) {
 	return file, os.WriteFile(file, []byte(list.String()), 0o600)
 }
 
-func (c *cluster) apiserverArgs() []string {
-	return append(c.creds.APIServerFlags(), "--etcd-servers="+strings.Join(c.store.urls[:len(c.store.members)], ","))
+// startStore returns the flags with which kube-apiserver uses the store.
+func (c *cluster) startStore(ctx context.Context, p *plan, name string) ([]string, error) {
+	c.store = &store{name: name, binaries: p.binaries, dir: c.dir, ca: c.creds.Authority, machines: p.members}
+	if name == storeExternal {
+		return p.external.apiserverArgs(filepath.Base(c.dir)), nil
+	}
+	if err := c.store.prepare(p.limitsDisks()); err != nil {
+		return nil, err
+	}
+	return c.store.apiserverArgs(), c.store.start(ctx)
+}
+
+const encryptionConfig = `apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources:
+- resources: [secrets]
+  providers:
+  - aesgcm: {keys: [{name: kubemark, secret: %q}]}
+`
+
+func (c *cluster) startAPI(ctx context.Context, binary string, storeArgs []string) error {
+	encryption := filepath.Join(c.dir, "encryption.yaml")
+	if err := os.WriteFile(encryption, fmt.Appendf(nil, encryptionConfig, randomText(32)), 0o600); err != nil {
+		return err
+	}
+	args := append(c.creds.APIServerFlags(), "--encryption-provider-config="+encryption)
+	c.apiserver = &child{name: "kube-apiserver", binary: binary, dir: c.dir, args: append(args, storeArgs...)}
+	if err := c.apiserver.start(); err != nil {
+		return err
+	}
+	return c.waitAPI(ctx)
 }
 
 // alive returns an error if any process has exited unexpectedly.
@@ -141,8 +169,10 @@ func (c *cluster) stop() error {
 	}
 	if c.store != nil {
 		for _, m := range c.store.members {
-			errs = append(errs, m.Stop(stopGrace))
+			// Kill the member, because etcd's last leader would wait for a successor.
+			errs = append(errs, m.Kill())
 		}
+		errs = append(errs, c.store.disks.remove())
 	}
 	return errors.Join(append(errs, c.tidyNodes())...)
 }

@@ -15,6 +15,10 @@
 //	cluster.go       start and stop of the control plane and the hollow nodes; waits until they are ready
 //	node_cleanup.go  removal of the files that hollow nodes leave in /tmp
 //	store.go         the store's members and their resource usage
+//	layout.go        their addresses and flags, also for split etcds
+//	disks.go         their disks, which scenarios limit
+//	external.go      a store that the user has started: the run's prefix, and its removal
+//	tunnel.go        kube-apiserver's way out of the network namespace to that store
 //	child.go         child processes and their logs
 //
 //	load.go          the clients' requests and their rates
@@ -26,6 +30,12 @@
 //	watchers.go      measurement of pod startup time and watch lag
 //	series.go        measurements for each second of a run
 //
+//	scenario.go         trouble under load, and the recovery from it
+//	storm.go            storms of events and of a custom resource
+//	health.go           nodes that turn NotReady, and lost leader elections
+//	scenario_report.go  the scenarios' tables and chart
+//
+//	saturation.go    idle processors, and when a run measures the machine
 //	slo.go           Kubernetes' SLOs, the kinds of request that they cover, and their verdicts
 //	report.go        the text report: tables and sparklines
 //	figures.go       the rows of its summary table

@@ -20,22 +20,32 @@ var figures = []struct {
 	{"pod start p50 s", func(r *result) float64 { return seconds(r.startup, 0.5) }},
 	{"pod start p99 s", func(r *result) float64 { return seconds(r.startup, 0.99) }},
 	{"the same before the steady load", func(r *result) float64 { return seconds(r.fillStartup, 0.99) }},
-	{"idle processors before the steady load", func(r *result) float64 { return r.fillIdle }},
-	{"idle processors during it", func(r *result) float64 { return r.steadyIdle }},
+	{"processors idle % before the steady load", func(r *result) float64 { return 100 * r.fillIdle }},
+	{"processors idle % during it", func(r *result) float64 { return 100 * r.steadyIdle }},
 	{"watch lag p50 ms", func(r *result) float64 { return 1000 * seconds(r.lag, 0.5) }},
 	{"watch lag p99 ms", func(r *result) float64 { return 1000 * seconds(r.lag, 0.99) }},
 	{"store requests/s", func(r *result) float64 { return sumHistograms(r.storage).Count() / r.took.Seconds() }},
 	{"store request p50 ms", func(r *result) float64 { return 1000 * sumHistograms(r.storage).Quantile(0.5) }},
 	{"store request p99 ms", func(r *result) float64 { return 1000 * sumHistograms(r.storage).Quantile(0.99) }},
-	{"store CPU s/s", func(r *result) float64 { return r.storeUsed.CPU.Seconds() / r.took.Seconds() }},
-	{"store CPU µs/request", func(r *result) float64 { return perCall(r.storeUsed.CPU, sumHistograms(r.storage).Count()) }},
-	{"store peak RSS MiB", func(r *result) float64 { return mib(r.peakBytes) }},
-	{"store written MiB", func(r *result) float64 { return mib(r.storeUsed.WrittenBytes) }},
-	{"store disk MiB", func(r *result) float64 { return mib(r.diskBytes) }},
+	{"store CPU s/s", ofMembers(func(r *result) float64 { return r.storeUsed.CPU.Seconds() / r.took.Seconds() })},
+	{"store CPU µs/request", ofMembers(func(r *result) float64 { return perCall(r.storeUsed.CPU, sumHistograms(r.storage).Count()) })},
+	{"store peak RSS MiB", ofMembers(func(r *result) float64 { return mib(r.peakBytes) })},
+	{"store written MiB", ofMembers(func(r *result) float64 { return mib(r.storeUsed.WrittenBytes) })},
+	{"store disk MiB", ofMembers(func(r *result) float64 { return mib(r.diskBytes) })},
 	{"kube-apiserver CPU s/s", func(r *result) float64 { return r.apiUsed.CPU.Seconds() / r.took.Seconds() }},
 	{"cluster start s", func(r *result) float64 { return r.start.Seconds() }},
 	{"all pods run s", func(r *result) float64 { return r.fill.Seconds() }},
 	{"namespaces removed s", func(r *result) float64 { return r.removal.Seconds() }},
+}
+
+// ofMembers wraps a figure of the members' processes. It is unknown for an external store.
+func ofMembers(figure func(*result) float64) func(*result) float64 {
+	return func(r *result) float64 {
+		if r.storeUsed.CPU == 0 {
+			return math.NaN()
+		}
+		return figure(r)
+	}
 }
 
 // seconds returns the quantile q in seconds, or NaN if sorted is empty.

@@ -29,8 +29,13 @@ const (
 // load generates the clients' requests at fixed rates. It slows down only if maxInflight calls of one kind are
 // unanswered.
 type load struct {
-	pods    int
-	rate    float64 // pods created per second
+	pods   int
+	rate   float64 // pods created per second
+	factor float64 // multiplies the rates of the other calls
+	// onlyRollouts turns scaling off. Scaling down deletes the pods that are slow to start, and so hides them.
+	onlyRollouts bool
+	// calls counts each activity's calls, so that a later run continues with new objects.
+	calls   []int
 	clients []*client
 	watch   *podWatcher
 	lag     *lagWatchers
@@ -77,6 +82,13 @@ func configMap(name, sent string) object {
 	}
 }
 
+func secret(name, text string) object {
+	return object{
+		"apiVersion": "v1", "kind": "Secret", "metadata": object{"name": name},
+		"stringData": object{"text": text, "key": randomText(1500)},
+	}
+}
+
 // prepare makes the namespaces.
 func (l *load) prepare(ctx context.Context) error {
 	names := []string{lagNamespace}
@@ -98,9 +110,9 @@ func (l *load) prepare(ctx context.Context) error {
 	return nil
 }
 
-// fill creates the deployments, and waits until all their pods run. It paces itself to add l.rate pods per second.
-func (l *load) fill(ctx context.Context, progress func(done, total int)) error {
-	interval := time.Duration(podsPerDeployment / l.rate * float64(time.Second))
+// fill creates the deployments, and waits until all their pods run. It paces itself to add rate pods per second.
+func (l *load) fill(ctx context.Context, rate float64, progress func(done, total int)) error {
+	interval := time.Duration(podsPerDeployment / rate * float64(time.Second))
 	for n := range l.deployments() {
 		replicas := min(podsPerDeployment, l.pods-n*podsPerDeployment)
 		path, _, _ := strings.Cut(deploymentPath(n), "/d"+strconv.Itoa(n))
@@ -133,26 +145,35 @@ type activity struct {
 // scaling deployments, and half by rollouts.
 func (l *load) activities() []activity {
 	pods := func(n int) time.Duration { return time.Duration(float64(n) / (l.rate / 2) * float64(time.Second)) }
-	const addedPods = 5
-	return []activity{
-		{pods(addedPods) / 2, l.scale}, // l.scale adds pods only half of the time, so run it twice as often.
-		{pods(podsPerDeployment), l.roll},
-		{50 * time.Millisecond, l.event},
-		{100 * time.Millisecond, l.configMaps},
-		{100 * time.Millisecond, l.stamp},
-		{50 * time.Millisecond, l.get},
-		{500 * time.Millisecond, l.listNamespace},
-		{5 * time.Second, l.listCluster},
-		{5 * time.Second, l.listPages},
-		{2 * time.Second, l.listNodes},
+	perSecond := func(n float64) time.Duration { return time.Duration(float64(time.Second) / (n * l.factor)) }
+	all := []activity{
+		{perSecond(20), l.event},
+		{perSecond(10), l.configMaps},
+		{perSecond(2), l.secrets},
+		{perSecond(10), l.stamp},
+		{perSecond(20), l.get},
+		{perSecond(2), l.listNamespace},
+		{perSecond(0.2), l.listCluster},
+		{perSecond(0.2), l.listPages},
+		{perSecond(0.5), l.listNodes},
 	}
+	if l.onlyRollouts {
+		return append(all, activity{pods(podsPerDeployment) / 2, l.roll})
+	}
+	// l.scale adds pods only half of the time, so run it twice as often.
+	const addedPods = 5
+	return append(all, activity{pods(addedPods) / 2, l.scale}, activity{pods(podsPerDeployment), l.roll})
 }
 
 // run runs all activities until scheduleCtx is done, and then waits for the calls in flight.
 func (l *load) run(ctx, scheduleCtx context.Context) {
 	var wg sync.WaitGroup
-	for _, a := range l.activities() {
-		wg.Go(func() { runEvery(ctx, scheduleCtx, a.interval, a.do) })
+	activities := l.activities()
+	if l.calls == nil {
+		l.calls = make([]int, len(activities))
+	}
+	for i, a := range activities {
+		wg.Go(func() { l.calls[i] = runEvery(ctx, scheduleCtx, a.interval, l.calls[i], a.do) })
 	}
 	wg.Wait()
 }
@@ -184,15 +205,19 @@ func (l *load) event(ctx context.Context, n int) {
 	}, nil)
 }
 
-// configMaps creates, reads, replaces and deletes a config map.
-func (l *load) configMaps(ctx context.Context, n int) {
-	c, collection, name := l.client(n), "/api/v1/namespaces/"+namespace(n)+"/configmaps", fmt.Sprintf("c%d", n)
-	if c.do(ctx, "create configmaps", http.MethodPost, collection, configMap(name, ""), nil) != nil {
+func (l *load) configMaps(ctx context.Context, n int) { l.cycle(ctx, n, "configmaps", configMap) }
+
+func (l *load) secrets(ctx context.Context, n int) { l.cycle(ctx, n, "secrets", secret) }
+
+// cycle creates, reads, replaces and deletes an object.
+func (l *load) cycle(ctx context.Context, n int, resource string, newObject func(name, text string) object) {
+	c, collection, name := l.client(n), "/api/v1/namespaces/"+namespace(n)+"/"+resource, fmt.Sprintf("c%d", n)
+	if c.do(ctx, "create "+resource, http.MethodPost, collection, newObject(name, ""), nil) != nil {
 		return
 	}
-	_ = c.do(ctx, "get configmaps", http.MethodGet, collection+"/"+name, nil, nil)
-	_ = c.do(ctx, "update configmaps", http.MethodPut, collection+"/"+name, configMap(name, "2"), nil)
-	_ = c.do(ctx, "delete configmaps", http.MethodDelete, collection+"/"+name, nil, nil)
+	_ = c.do(ctx, "get "+resource, http.MethodGet, collection+"/"+name, nil, nil)
+	_ = c.do(ctx, "update "+resource, http.MethodPut, collection+"/"+name, newObject(name, "2"), nil)
+	_ = c.do(ctx, "delete "+resource, http.MethodDelete, collection+"/"+name, nil, nil)
 }
 
 // stampedObjects is the number of objects that load.stamp cycles through. It is large enough that updates of one object

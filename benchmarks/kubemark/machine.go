@@ -13,17 +13,34 @@ import (
 func describe(ctx context.Context, p *plan, args []string) (*about.About, error) {
 	a := about.New(p.commit, command(args))
 	for _, store := range p.stores {
-		versions, err := about.Versions(ctx, p.binaries[store])
+		if store == storeExternal {
+			a.Add(store, "%s; Pebbledash needs --etcd-prefix='/*' to give this run's keys their raft groups", p.external.endpoints)
+			continue
+		}
+		versions, err := about.Versions(ctx, p.binaries[programOf[store]])
 		if err != nil {
 			return nil, err
 		}
 		a.Add(store, "%s", versions)
 	}
-	a.Add("Kubernetes", "%s", kubeVersion(p.binaries["kube-apiserver"]))
+	for _, name := range []string{"kube-apiserver", hollowNodes} {
+		version, err := tool(ctx, p.binaries[name], "--version")
+		if err != nil {
+			return nil, err
+		}
+		a.Add(name, "%s", strings.TrimSpace(string(version)))
+	}
 	a.Machine()
 	a.Load("before")
-	a.Add("cluster", "%d hollow nodes, %d members of the store", p.nodes, p.members)
-	a.Add("load", "%d pods at %.3g a second, then a steady load for %v, %d watchers", p.pods, p.rate, p.steady, p.watchers)
+	a.Add("cluster", "%d hollow nodes, %d pods, encrypted Secrets", p.nodes, p.pods)
+	if !p.isOnlyExternal() {
+		a.Add("members", "%d, with mutual TLS", p.members)
+	}
+	a.Add("load", "%.3g of the full load for %v, %.3g new pods a second, %d watchers", p.load, p.steady, p.rate, p.watchers)
+	if p.limitsDisks() {
+		a.Add("limited disks", "%d MB/s; in slow-disk also %d writes a second", p.diskMB, p.diskWrites)
+		a.Add("storms", "%d writers of %d KiB", stormWriters, stormObjectBytes>>10)
+	}
 	if p.operationName != "" {
 		a.Add("meanwhile", "%s, as docs/operations/%s.md says", p.operationName, p.operationName)
 	}
@@ -35,6 +52,3 @@ func describe(ctx context.Context, p *plan, args []string) (*about.About, error)
 func command(args []string) string {
 	return about.Command("benchmarks/kubemark/run.sh", args, map[string]string{"bin": "", "commit": "", "dir": "", "save": "-save"})
 }
-
-// kubeVersion returns the version that peers/build.sh appends to a binary's name.
-func kubeVersion(binary string) string { return binary[strings.LastIndex(binary, "-v")+1:] }

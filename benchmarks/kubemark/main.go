@@ -11,6 +11,8 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime"
+	"strings"
 	"syscall"
 	"time"
 
@@ -22,7 +24,7 @@ import (
 const envInside = "PEBBLEDASH_KUBEMARK_INSIDE"
 
 func main() {
-	p, err := parse(os.Args[1:])
+	p, err := parse(os.Args[1:], runtime.GOMAXPROCS(0))
 	if errors.Is(err, flag.ErrHelp) {
 		return
 	}
@@ -33,6 +35,17 @@ func main() {
 		err = run(p)
 	case os.Geteuid() != 0:
 		err = errors.New("only root can create a network namespace; try sudo -E")
+	case p.listsMissing:
+		fmt.Println(strings.Join(p.missingPrograms(), " "))
+	case len(p.missingPrograms()) > 0:
+		err = fmt.Errorf("missing -bin %s=PATH; run.sh sets it for you", p.missingPrograms()[0])
+	case p.external.endpoints != "":
+		err = p.external.lend(func() (err error) {
+			// From here on, survive signals, to clean up. Rerun passes Ctrl-C on.
+			signal.Notify(make(chan os.Signal, 1), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE)
+			code, err = netns.Rerun(envInside + "=1")
+			return err
+		})
 	default:
 		code, err = netns.Rerun(envInside + "=1")
 	}
@@ -81,6 +94,10 @@ func run(p *plan) (err error) {
 			})
 			progress.done()
 			if err != nil {
+				if len(results) > 0 { // Print the finished turns, but do not save an incomplete run.
+					p.stores = p.stores[:len(results)]
+					_ = (&report{plan: p, about: a, results: results}).write(os.Stdout)
+				}
 				return fmt.Errorf("the benchmark of %s failed (turn %d): %w", store, n+1, err)
 			}
 			results[store] = append(results[store], r)
@@ -95,7 +112,7 @@ func run(p *plan) (err error) {
 	return publish(p, a, results)
 }
 
-// publish prints the report. With -save it also writes the report as text and as HTML.
+// publish prints the report. With -save it also writes the report as text, and its charts.
 func publish(p *plan, a *about.About, results map[string][]*result) error {
 	r := &report{plan: p, about: a, results: results}
 	var text bytes.Buffer
@@ -106,11 +123,17 @@ func publish(p *plan, a *about.About, results map[string][]*result) error {
 		return err
 	}
 	base := filepath.Join(p.save, a.Began.Format(time.DateOnly)+"-"+p.name)
-	var page bytes.Buffer
-	if err := r.page(&page, text.String()); err != nil {
-		return err
+	files := map[string][]byte{".txt": text.Bytes()}
+	if len(p.scenarios) > 0 {
+		files[".svg"] = r.scenarioChart()
+	} else {
+		var page bytes.Buffer
+		if err := r.page(&page, text.String()); err != nil {
+			return err
+		}
+		files[".html"] = page.Bytes()
 	}
-	for extension, content := range map[string][]byte{".txt": text.Bytes(), ".html": page.Bytes()} {
+	for extension, content := range files {
 		if err := os.WriteFile(base+extension, content, 0o600); err != nil {
 			return err
 		}

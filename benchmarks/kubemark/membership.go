@@ -28,7 +28,8 @@ func tool(ctx context.Context, binary string, args ...string) ([]byte, error) {
 }
 
 func (s *store) etcdctl(ctx context.Context, endpoints []string, args ...string) ([]byte, error) {
-	return tool(ctx, s.binaries["etcdctl"], append([]string{"--endpoints=" + strings.Join(endpoints, ",")}, args...)...)
+	connection := append(s.tlsArgs("--cacert", "--cert", "--key"), "--endpoints="+strings.Join(endpoints, ","))
+	return tool(ctx, s.binaries["etcdctl"], append(connection, args...)...)
 }
 
 // etcdctlWithRetry runs an etcdctl command, and retries it until it succeeds or memberChangeTimeout expires.
@@ -105,11 +106,11 @@ func (s *store) restoreSnapshot(ctx context.Context, file string) error {
 			return err
 		}
 		binary := s.binaries["etcdutl"]
-		if s.name == "pebbledash" {
+		if s.name == storePebbledash {
 			binary = m.binary
 		}
 		if _, err := tool(ctx, binary, "snapshot", "restore", file,
-			"--name="+memberName(i), "--data-dir="+dataDir(m.data), "--initial-cluster="+initialCluster(len(s.members)),
+			"--name="+memberName(i), "--data-dir="+dataDir(m.data), "--initial-cluster="+initialCluster(0, len(s.members)),
 			"--initial-advertise-peer-urls="+memberURL(peerPort, i),
 			"--bump-revision=1000000000", "--mark-compacted"); err != nil {
 			return err

@@ -12,23 +12,24 @@ import (
 // not overwhelmed.
 const maxInflight = 64
 
-// runEvery calls f in a new goroutine at each interval, until scheduleCtx is done. n counts the calls from 0.
-func runEvery(ctx, scheduleCtx context.Context, interval time.Duration, f func(ctx context.Context, n int)) {
+// runEvery calls f in a new goroutine at each interval, until scheduleCtx is done. n counts the calls from
+// first. It returns the next n.
+func runEvery(ctx, scheduleCtx context.Context, interval time.Duration, first int, f func(ctx context.Context, n int)) int {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	seats := make(chan struct{}, maxInflight)
 	var wg sync.WaitGroup
 	// Wait for the unanswered calls, so that slow calls at the end are measured too.
 	defer wg.Wait()
-	for n := 0; ; n++ {
+	for n := first; ; n++ {
 		select {
 		case <-scheduleCtx.Done():
-			return
+			return n
 		case <-ticker.C:
 		}
 		select {
 		case <-scheduleCtx.Done():
-			return
+			return n
 		case seats <- struct{}{}:
 		}
 		wg.Go(func() {

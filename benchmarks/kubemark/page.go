@@ -47,6 +47,9 @@ func (r *report) page(w io.Writer, report string) error {
 	fmt.Fprint(w, `<p>`)
 	for _, store := range r.plan.stores {
 		fmt.Fprintf(w, `<span class="key" style="background:%s"></span>%s`, svg.ColorOf(store), store)
+		if r.isSaturated(store) {
+			fmt.Fprintf(w, " (%s)", saturatedAdvice)
+		}
 	}
 	fmt.Fprint(w, `</p><h2>p99 beside what Kubernetes promises</h2><div class="plots">`)
 	for _, slo := range slos {

@@ -33,6 +33,9 @@ func (r *report) write(w io.Writer) error {
 		r.about.Write, r.writeFigures, r.writeSLOs, r.writeRequests, r.writeCallLatencies, r.writeStorage, r.writeGroups,
 		r.writeSteps, r.writeFailures, r.writeSparks,
 	}
+	if len(r.plan.scenarios) > 0 {
+		parts = []func(io.Writer) error{r.about.Write, r.writeScenarios}
+	}
 	for _, part := range parts {
 		if err := part(w); err != nil {
 			return err
@@ -126,11 +129,26 @@ func (r *report) writeSLOs(w io.Writer) error {
 		row := []string{slo.name, fmt.Sprintf("%g s", slo.bound)}
 		for _, store := range r.plan.stores {
 			p99, of := r.decidingP99(store, slo.name)
-			row = append(row, secondsText(p99), verdict(p99, slo.bound), of)
+			judgement := verdict(p99, slo.bound)
+			if r.isSaturated(store) {
+				judgement = "not judged"
+			}
+			row = append(row, secondsText(p99), judgement, of)
 		}
 		rows = append(rows, row)
 	}
-	return table(w, "what Kubernetes promises, of the worst kind of request, by "+sliHistogram, head, rows)
+	err := table(w, "what Kubernetes promises, of the worst kind of request, by "+sliHistogram, head, rows)
+	for _, store := range r.plan.stores {
+		if r.isSaturated(store) {
+			fmt.Fprintf(w, "  %s: %s; lower -load, -nodes or -pods\n", store, saturatedAdvice)
+		}
+	}
+	return err
+}
+
+// isSaturated reports whether the machine was the limit in any of a store's turns.
+func (r *report) isSaturated(store string) bool {
+	return slices.ContainsFunc(r.results[store], func(t *result) bool { return isSaturated(min(t.fillIdle, t.steadyIdle)) })
 }
 
 // decidingP99 returns the p99 latency that decides whether an SLO is met. It also returns a description of what was
@@ -295,7 +313,7 @@ func (r *report) writeSparks(w io.Writer) error {
 	for _, plot := range plots {
 		for _, store := range r.plan.stores {
 			values := plot.values(r.results[store][0].series)
-			if len(values) == 0 {
+			if len(values) == 0 || slices.Max(values) == 0 {
 				continue
 			}
 			rows = append(rows, []string{plot.title, store, spark(values, sparkWidth), number(slices.Max(values)) + " at most"})

@@ -24,6 +24,7 @@ func aResult(scale float64) *result {
 	requests := map[string]exposition.Histogram{"POST\tpods\tresource": h}
 	return &result{
 		took: time.Second, storeUsed: process.Usage{CPU: time.Duration(10 * scale * float64(time.Second))},
+		fillIdle: 0.5, steadyIdle: 0.5,
 		requests: requests, sli: requests,
 		storage:       map[string]exposition.Histogram{"create pods": h},
 		callLatencies: map[string][]time.Duration{"create pods": {time.Second, 2 * time.Second}},
@@ -184,21 +185,6 @@ func TestPodWatcherRelists(t *testing.T) {
 func TestCommand(t *testing.T) {
 	require.Equal(t, "benchmarks/kubemark/run.sh -nodes=5 -save",
 		command([]string{"-commit=abc", "-bin=etcd=/x", "-dir=/y", "-nodes=5", "-save=/z"}))
-}
-
-func TestPlan(t *testing.T) {
-	bins := []string{"-bin=kube-apiserver=a", "-bin=kube-controller-manager=a", "-bin=kube-scheduler=a", "-bin=hollow-nodes=a", "-bin=etcd=a"}
-	p, err := parse(append(bins, "-store=etcd", "-nodes=2", "-pods=20"))
-	require.NoError(t, err)
-	require.InDelta(t, 2, p.rate, 0)
-	require.Equal(t, 15*time.Second, p.steady)
-	for arg, want := range map[string]string{
-		"-pods=201": "too many for -nodes", "-members=2": "1 or 3", "-during=grow": "missing -bin etcdctl", "-during=no": "missing -bin etcdctl", "-store=both": "missing -bin pebbledash",
-		"-rate=-1": "positive", "more": "unexpected argument",
-	} {
-		_, err := parse(append(bins, "-store=etcd", "-nodes=2", "-pods=20", arg))
-		require.ErrorContains(t, err, want)
-	}
 }
 
 func TestDeploymentsHoldAllPods(t *testing.T) {

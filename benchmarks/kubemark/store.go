@@ -8,30 +8,26 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"path/filepath"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/pebbledash/pebbledash/benchmarks/kubemark/exposition"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
+	"github.com/pebbledash/pebbledash/pkg/testing/certs"
 )
 
-// Member i listens on clientPort+i*portStep and peerPort+i*portStep. Fixed ports are safe, because the benchmark runs
-// in its own network namespace.
-const (
-	clientPort = 2379
-	peerPort   = 2380
-	portStep   = 100
+const readyTimeout = 3 * time.Minute
 
-	readyTimeout = 3 * time.Minute
-)
-
-// store is the server or cluster being measured, such as etcd or Pebbledash.
+// store is the server or cluster being measured, such as etcd or Pebbledash. It has no members if it is external.
 type store struct {
 	name     string
 	binaries binaries
 	dir      string
+	ca       *certs.Authority
+	client   http.Client
+	disks    disks
+	machines int // the initial number of members in each cluster
 	members  []*child
 	urls     []string // client URLs of all maxMembers possible members
 
@@ -43,56 +39,39 @@ type store struct {
 	stoppedPeak [maxMembers]int64
 }
 
-// maxMembers is the maximum number of members in the store under test.
-const maxMembers = 3
-
-func memberName(i int) string { return fmt.Sprintf("m%d", i+1) }
-
-func memberURL(port, i int) string { return fmt.Sprintf("http://127.0.0.1:%d", port+i*portStep) }
-
-// initialCluster returns the value of --initial-cluster for the first n members.
-func initialCluster(n int) string {
-	var initial []string
-	for i := range n {
-		initial = append(initial, memberName(i)+"="+memberURL(peerPort, i))
+// prepare creates the certificate, the disks if they are wanted, and the unstarted members.
+func (s *store) prepare(wantsDisks bool) error {
+	if err := s.ca.Issue("store", "store", "127.0.0.1"); err != nil {
+		return err
 	}
-	return strings.Join(initial, ",")
-}
-
-// dataDir returns the data directory in a member's folder.
-func dataDir(folder string) string { return filepath.Join(folder, "data") }
-
-func newStore(dir, name string, b binaries, members int) *store {
-	s := &store{name: name, binaries: b, dir: dir}
+	config, err := s.ca.Client("kubemark")
+	if err != nil {
+		return err
+	}
+	s.client.Transport = &http.Transport{TLSClientConfig: config}
+	if wantsDisks {
+		if err := s.disks.mount(s.dir, s.machines); err != nil {
+			return err
+		}
+	}
 	for i := range maxMembers {
 		s.urls = append(s.urls, memberURL(clientPort, i))
 	}
+	members := s.machines
+	if s.name == storeSplit {
+		members *= 1 + len(splitResources)
+	}
 	for i := range members {
-		s.members = append(s.members, s.member(i, "--initial-cluster="+initialCluster(members)))
+		s.members = append(s.members, s.member(i, "--initial-cluster="+initialCluster(i-i%s.machines, s.machines)))
 	}
-	return s
-}
-
-// member returns an unstarted process for the i-th server. The given flags are appended to its command line.
-func (s *store) member(i int, extraArgs ...string) *child {
-	name, folder, peer := memberName(i), filepath.Join(s.dir, memberName(i)), memberURL(peerPort, i)
-	return &child{
-		name: "store-" + name, binary: s.binaries[s.name], dir: s.dir, data: folder,
-		args: append([]string{
-			"--name=" + name, "--data-dir=" + dataDir(folder),
-			"--listen-client-urls=" + s.urls[i], "--advertise-client-urls=" + s.urls[i],
-			"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer,
-			// kube-apiserver needs progress notifications. 5s is the interval that kubeadm uses.
-			"--watch-progress-notify-interval=5s",
-		}, extraArgs...),
-	}
+	return nil
 }
 
 // launchJoining starts a new member i, which joins the existing cluster of members 0 to i-1.
 func (s *store) launchJoining(i int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m := s.member(i, "--initial-cluster="+initialCluster(i+1), "--initial-cluster-state=existing")
+	m := s.member(i, "--initial-cluster="+initialCluster(0, i+1), "--initial-cluster-state=existing")
 	if err := m.start(); err != nil {
 		return err
 	}
@@ -119,7 +98,7 @@ func (s *store) waitMember(ctx context.Context, i int) error {
 }
 
 func (s *store) healthy(ctx context.Context, i int) bool {
-	body, err := fetch(ctx, s.urls[i]+"/health")
+	body, err := s.fetch(ctx, s.urls[i]+"/health")
 	if err != nil {
 		return false
 	}
@@ -129,12 +108,12 @@ func (s *store) healthy(ctx context.Context, i int) bool {
 }
 
 // fetch returns the body of a successful response.
-func fetch(ctx context.Context, url string) (io.ReadCloser, error) {
+func (s *store) fetch(ctx context.Context, url string) (io.ReadCloser, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, http.NoBody)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := s.client.Do(req)
 	if err != nil {
 		return nil, err
 	}
@@ -155,7 +134,40 @@ func (s *store) startMember(ctx context.Context, i int) error {
 func (s *store) launch(i int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.members[i].start()
+	if err := s.members[i].start(); err != nil {
+		return err
+	}
+	return s.disks.attach(s.members[i].Cmd.Process.Pid)
+}
+
+// alive returns an error if a member has exited.
+func (s *store) alive() error {
+	var errs []error
+	for _, m := range s.members {
+		errs = append(errs, m.CheckRunning())
+	}
+	return errors.Join(errs...)
+}
+
+// killLeader kills the members on the machine of the main cluster's leader, and returns their numbers.
+func (s *store) killLeader(ctx context.Context) (killed []int, err error) {
+	for machine := range s.machines {
+		samples, err := s.metric(ctx, machine, "etcd_server_is_leader")
+		if err != nil {
+			return nil, err
+		}
+		if len(samples) == 0 || samples[0].Value == 0 {
+			continue
+		}
+		for i := machine; i < len(s.members); i += s.machines {
+			if err := s.members[i].Kill(); err != nil {
+				return nil, err
+			}
+			killed = append(killed, i)
+		}
+		return killed, nil
+	}
+	return nil, errors.New("the store has no leader; the machine may be too busy")
 }
 
 // stopMember shuts down member i, and records its resource usage. The usage during the shutdown is not counted.
@@ -230,15 +242,10 @@ func (s *store) sum(of func(i int) (int64, error)) (int64, error) {
 
 // requests returns how many requests each raft group has evaluated since the members started. It is empty for etcd.
 func (s *store) requests(ctx context.Context) (map[string]float64, error) {
-	const evaluated = "pebbledash_group_evaluated_requests_total"
 	sum := map[string]float64{}
-	for _, url := range s.urls[:len(s.members)] {
-		body, err := fetch(ctx, url+"/metrics")
+	for i := range s.members {
+		samples, err := s.metric(ctx, i, "pebbledash_group_evaluated_requests_total")
 		if err != nil {
-			return nil, err
-		}
-		samples, err := exposition.Parse(body, func(name string) bool { return name == evaluated })
-		if err := errors.Join(err, body.Close()); err != nil {
 			return nil, err
 		}
 		for _, sample := range samples {
@@ -246,4 +253,14 @@ func (s *store) requests(ctx context.Context) (map[string]float64, error) {
 		}
 	}
 	return sum, nil
+}
+
+// metric returns the series of one of member i's metrics.
+func (s *store) metric(ctx context.Context, i int, name string) ([]exposition.Sample, error) {
+	body, err := s.fetch(ctx, s.urls[i]+"/metrics")
+	if err != nil {
+		return nil, err
+	}
+	defer body.Close()
+	return exposition.Parse(body, func(n string) bool { return n == name })
 }

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"sync"
 	"time"
 
@@ -43,16 +42,17 @@ type result struct {
 	startup, lag         []time.Duration            // pod startup times and watch lags, sorted
 	groups               map[string]float64         // evaluated requests per second, by raft group
 	fillStartup          []time.Duration            // sorted startup times of the initial pods
-	fillIdle, steadyIdle float64                    // average number of idle CPUs before and during the steady load
+	fillIdle, steadyIdle float64                    // the processors' idle share before and during the steady load
 	series               []seriesPoint
 	failures             map[string]int
-	steps                []step // the steps of the maintenance operation, such as a rolling restart
+	steps                []step     // the steps of the maintenance operation, such as a rolling restart
+	outcomes             []*outcome // one for each of the plan's scenarios; if there are any, nothing else is measured
 }
 
 // runTurn starts a cluster in dir, runs the load, and stops the cluster.
 func runTurn(ctx context.Context, p *plan, storeName, dir string, showStatus func(string)) (r *result, err error) {
 	began := time.Now()
-	c, err := startCluster(ctx, dir, p.binaries, storeName, p.members, p.nodes, showStatus)
+	c, err := startCluster(ctx, dir, p, storeName, showStatus)
 	if c != nil {
 		defer func() { err = errors.Join(err, c.stop()) }()
 	}
@@ -61,7 +61,7 @@ func runTurn(ctx context.Context, p *plan, storeName, dir string, showStatus fun
 	}
 	t := &turn{plan: p, cluster: c, callStats: newCallStats(), showStatus: showStatus, result: &result{}}
 	t.result.start = time.Since(began)
-	t.load = &load{pods: p.pods, rate: p.rate, watch: newPodWatcher(), lag: &lagWatchers{}}
+	t.load = &load{pods: p.pods, rate: p.rate, factor: p.load, onlyRollouts: len(p.scenarios) > 0, watch: newPodWatcher(), lag: &lagWatchers{}}
 	for range clients {
 		t.load.clients = append(t.load.clients, newClient(c, t.callStats))
 	}
@@ -92,6 +92,9 @@ func (t *turn) measure(ctx context.Context) error {
 		c := t.load.client(n)
 		watchers.Go(func() { t.load.lag.run(ctx, c, "/api/v1/namespaces/"+lagNamespace+"/configmaps") })
 	}
+	if len(t.plan.scenarios) > 0 {
+		return t.playScenarios(ctx)
+	}
 	var err error
 	if t.before, err = t.read(ctx); err != nil {
 		return err
@@ -115,11 +118,8 @@ func (t *turn) measure(ctx context.Context) error {
 // phases runs the load: it creates the pods, runs the steady load, and deletes the namespaces.
 func (t *turn) phases(ctx context.Context) error {
 	began := time.Now()
-	progress := func(label string) func(done, total int) {
-		return func(done, total int) { t.showStatus(fmt.Sprintf("%s %s", bar(done, total), label)) }
-	}
 	idle := idleMeter()
-	if err := t.load.fill(ctx, progress("pods run")); err != nil {
+	if err := t.load.fill(ctx, t.plan.rate, t.progress("pods run")); err != nil {
 		return err
 	}
 	t.result.fill, t.result.fillStartup, t.result.fillIdle = time.Since(began), t.load.watch.startups(), idle()
@@ -154,25 +154,16 @@ func (t *turn) phases(ctx context.Context) error {
 	t.settleFailures()
 
 	removal := time.Now()
-	if err := t.load.remove(ctx, progress("pods removed")); err != nil {
+	if err := t.load.remove(ctx, t.progress("pods removed")); err != nil {
 		return err
 	}
 	t.result.removal = time.Since(removal)
 	return nil
 }
 
-// idleMeter starts measuring idle CPU time. The returned function reports the average number of idle CPUs so far, or
-// NaN if that number is unknown.
-func idleMeter() func() float64 {
-	began := time.Now()
-	before, beforeErr := process.IdleCPU()
-	return func() float64 {
-		after, err := process.IdleCPU()
-		if beforeErr != nil || err != nil {
-			return math.NaN()
-		}
-		return (after - before).Seconds() / time.Since(began).Seconds()
-	}
+// progress returns a function that shows a progress bar.
+func (t *turn) progress(label string) func(done, total int) {
+	return func(done, total int) { t.showStatus(bar(done, total) + " " + label) }
 }
 
 // reading holds the resource usage and the request counters of the store and kube-apiserver at one time.

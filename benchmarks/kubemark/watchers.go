@@ -23,6 +23,7 @@ type podWatcher struct {
 	mu      sync.Mutex // guards the slice below
 	startup []time.Duration
 	running atomic.Int64
+	pending atomic.Int64 // the length of podWatcher.seen
 
 	// Only the watcher's goroutine accesses the following maps.
 	seen    map[string]time.Time // when each pending pod was first seen, by UID
@@ -38,6 +39,12 @@ func (w *podWatcher) startups() []time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Sorted(slices.Values(w.startup))
+}
+
+func (w *podWatcher) forgetStartups() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.startup = nil
 }
 
 // pod has the fields of a pod that the watcher needs.
@@ -130,10 +137,12 @@ func (w *podWatcher) replace(pods []pod, now time.Time) {
 	}
 	maps.DeleteFunc(w.seen, func(uid string, _ time.Time) bool { return !listedUIDs[uid] })
 	maps.DeleteFunc(w.counted, func(uid string, _ bool) bool { return !listedUIDs[uid] })
+	w.pending.Store(int64(len(w.seen)))
 	w.running.Store(int64(len(w.counted)))
 }
 
 func (w *podWatcher) handleEvent(kind string, p pod, now time.Time) {
+	defer func() { w.pending.Store(int64(len(w.seen))) }()
 	uid := p.Metadata.UID
 	switch kind {
 	case "ADDED":

@@ -19,6 +19,8 @@
 # outside the checkout. One that is there already costs nothing; kube-apiserver
 # takes some 15 CPU minutes the first time. To build one again, delete its file.
 #
+# PEBBLEDASH_KUBE_VERSION=v1.X.Y builds Kubernetes' programs at that version.
+#
 # Concurrent callers are safe: a family (etcd, kine, kube) is built under one lock,
 # and a binary appears under its name only whole, and only after it has told
 # its version.
@@ -67,7 +69,7 @@ version_of() {
 	case $(family_of "$1") in
 	etcd) echo "$etcd_version" ;;
 	kine) echo "$kine_version" ;;
-	kube) if [[ $1 == kube-* ]]; then echo "$kube_version"; else echo "$hollow_version"; fi ;;
+	kube) if [[ $1 == kube-* ]]; then echo "${PEBBLEDASH_KUBE_VERSION:-$kube_version}"; else echo "${PEBBLEDASH_KUBE_VERSION:-$hollow_version}"; fi ;;
 	released)
 		case $1 in
 		*-2) echo "$released_2_commit" ;;
@@ -134,7 +136,8 @@ build_kube() {
 		flags+=" -X $pkg.gitVersion=$version -X $pkg.gitTreeState=archive"
 		flags+=" -X $pkg.gitMajor=$major -X $pkg.gitMinor=$minor"
 	done
-	nice -n 10 go build -C "$wrapper" -mod=mod -trimpath -ldflags "$flags" \
+	# The compiler is faster with fewer garbage collections, and without the debugging information that -w drops.
+	GOGC=400 nice -n 10 go build -C "$wrapper" -mod=mod -trimpath -gcflags=all=-dwarf=false -ldflags "$flags" \
 		-o "$2" "$main"
 }
 

@@ -1,3 +1,2 @@
-// Package exposition parses a subset of Prometheus' text format. The subset is enough to compute counts and durations
-// between two scrapes. The package has no state.
+// Package exposition computes counts and durations between two scrapes of Prometheus metrics. It has no state.
 package exposition

@@ -1,11 +1,12 @@
 package exposition
 
 import (
-	"bufio"
-	"fmt"
 	"io"
-	"strconv"
-	"strings"
+	"maps"
+	"slices"
+
+	"github.com/prometheus/common/expfmt"
+	"github.com/prometheus/common/model"
 )
 
 // Sample is one line of metrics in the Prometheus text format.
@@ -15,55 +16,26 @@ type Sample struct {
 	Value  float64
 }
 
-// maxLineBytes limits the length of a line. kube-apiserver's lines are much shorter.
-const maxLineBytes = 1 << 20
-
-// Parse reads samples from r. It returns only those for which keep(name) is true.
+// Parse reads samples from r, in no particular order. It returns only those for which keep(name) is true.
 func Parse(r io.Reader, keep func(name string) bool) ([]Sample, error) {
+	parser := expfmt.NewTextParser(model.UTF8Validation)
+	families, err := parser.TextToMetricFamilies(r)
+	if err != nil {
+		return nil, err
+	}
+	all, err := expfmt.ExtractSamples(&expfmt.DecodeOptions{}, slices.Collect(maps.Values(families))...)
 	var samples []Sample
-	lines := bufio.NewScanner(r)
-	lines.Buffer(nil, maxLineBytes)
-	for lines.Scan() {
-		line := lines.Text()
-		end := strings.IndexAny(line, "{ ")
-		if end <= 0 || line[0] == '#' || !keep(line[:end]) {
+	for _, s := range all {
+		name := string(s.Metric[model.MetricNameLabel])
+		if !keep(name) {
 			continue
 		}
-		s := Sample{Name: line[:end], Labels: map[string]string{}}
-		rest, err := s.readLabels(line[end:])
-		if err != nil {
-			return nil, fmt.Errorf("%q: %w", line, err)
+		delete(s.Metric, model.MetricNameLabel)
+		labels := map[string]string{}
+		for label, value := range s.Metric {
+			labels[string(label)] = string(value)
 		}
-		value, _, _ := strings.Cut(strings.TrimSpace(rest), " ") // A timestamp may follow.
-		if s.Value, err = strconv.ParseFloat(value, 64); err != nil {
-			return nil, fmt.Errorf("%q: %w", line, err)
-		}
-		samples = append(samples, s)
+		samples = append(samples, Sample{name, labels, float64(s.Value)})
 	}
-	return samples, lines.Err()
-}
-
-// readLabels parses an optional label set, {name="value",...}, at the start of text. It returns the remaining text.
-func (s *Sample) readLabels(text string) (rest string, err error) {
-	text, ok := strings.CutPrefix(text, "{")
-	for ok {
-		if rest, ok := strings.CutPrefix(text, "}"); ok {
-			return rest, nil
-		}
-		name, quoted, found := strings.Cut(text, "=")
-		if !found {
-			return "", fmt.Errorf("missing \"=\" after the label name in %q", text)
-		}
-		literal, err := strconv.QuotedPrefix(quoted)
-		if err != nil {
-			return "", err
-		}
-		value, err := strconv.Unquote(literal)
-		if err != nil {
-			return "", err
-		}
-		s.Labels[name] = value
-		text = strings.TrimPrefix(quoted[len(literal):], ",")
-	}
-	return text, nil
+	return samples, err
 }

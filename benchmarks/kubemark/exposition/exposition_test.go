@@ -47,10 +47,10 @@ func TestParse(t *testing.T) {
 	samples, err := Parse(strings.NewReader(before), func(string) bool { return true })
 	require.NoError(t, err)
 	require.Len(t, samples, 6)
-	require.Equal(t, `a"b,}`, samples[0].Labels["path"])
-	require.Equal(t, Sample{Name: "other", Labels: map[string]string{}, Value: 7}, samples[5])
+	require.Contains(t, samples, Sample{"took_seconds_sum", map[string]string{"verb": "GET", "path": `a"b,}`}, 0.5})
+	require.Contains(t, samples, Sample{"other", map[string]string{}, 7})
 	for _, bad := range []string{"a x", `a{b="c} 1`, "a{b} 1"} {
-		_, err := Parse(strings.NewReader(bad), func(string) bool { return true })
+		_, err := Parse(strings.NewReader(bad+"\n"), func(string) bool { return true })
 		require.Error(t, err, bad)
 	}
 }

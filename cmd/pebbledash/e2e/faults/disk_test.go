@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/loopdisk"
 )
 
 const (
@@ -39,29 +41,12 @@ func newDisk(scratch, name string) (*disk, error) {
 	if err := os.MkdirAll(scratch, 0o700); err != nil {
 		return nil, err
 	}
-	d := &disk{folder: filepath.Join(scratch, name+diskSuffix)}
-	image := d.folder + ".img"
-	f, err := os.Create(image)
+	folder := filepath.Join(scratch, name+diskSuffix)
+	device, err := loopdisk.Mount(folder, diskBytes)
 	if err != nil {
 		return nil, err
 	}
-	if err := errors.Join(f.Truncate(diskBytes), f.Close()); err != nil {
-		return nil, err
-	}
-	if err := run("mkfs.ext4", "-q", "-m", "0", "-N", "4096", "-E", "nodiscard,lazy_itable_init=0", image); err != nil {
-		return nil, err
-	}
-	if err := os.Mkdir(d.folder, 0o700); err != nil {
-		return nil, err
-	}
-	if err := run("mount", "-o", "loop", image, d.folder); err != nil {
-		return nil, err
-	}
-	var st unix.Stat_t
-	if err := unix.Stat(d.folder, &st); err != nil {
-		return nil, err
-	}
-	d.device = fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev))
+	d := &disk{folder: folder, device: device}
 	// Reset the write limit, because a loop device keeps the limit that its previous user set.
 	if canThrottle() {
 		return d, errors.Join(d.throttle(0), d.limitBandwidth(0))

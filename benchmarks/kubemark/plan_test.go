@@ -1,0 +1,52 @@
+//go:build linux
+
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestLoadFitsMachine(t *testing.T) {
+	for processors, want := range map[int][]int{2: {20, 200, 2}, 64: {100, 1000, 10}} {
+		p, err := parse(nil, processors)
+		require.NoError(t, err)
+		require.Equal(t, want, []int{p.nodes, p.pods, int(p.rate)})
+	}
+}
+
+func TestMissingPrograms(t *testing.T) {
+	p, err := parse([]string{"-store=all", "-bin=pebbledash=true", "-bin=kube-scheduler=true"}, 2)
+	require.NoError(t, err)
+	require.Equal(t, []string{"etcd", hollowNodes, "kube-apiserver", "kube-controller-manager"}, p.missingPrograms())
+}
+
+func TestRefusedFlags(t *testing.T) {
+	const endpoint = "-endpoints=http://127.0.0.1:1"
+	for _, c := range [][2]string{
+		{"-nodes=2 -pods=201", "too many for -nodes"},
+		{"-nodes=0", "positive"},
+		{"-rate=-1", "positive"},
+		{"-load=0", "between"},
+		{"-members=2", "1 or 3"},
+		{"more", "unexpected argument"},
+		{"-during=no", "unknown operation"},
+		{"-during=grow -store=all", "neither"},
+		{"-store=both,etcd", "repeated"},
+		{"-store=external", "needs -endpoints"},
+		{"-scenarios=no", "unknown scenario"},
+		{"-scenarios=all -members=1", "requires -members=3"},
+		{"-disk-mb=1", "requires slow-disk"},
+		{"-disk-iops=9 -scenarios=runaway", "requires slow-disk"},
+		{"-endpoints=127.0.0.1:1", "want http://HOST:PORT"},
+		{endpoint + " -cacert=ca.crt", "https"},
+		{endpoint + " -store=both", "needs external"},
+		{endpoint + " -scenarios=runaway", "flood"},
+		{endpoint + " -members=3", "does not apply"},
+	} {
+		_, err := parse(strings.Fields(c[0]), 2)
+		require.ErrorContains(t, err, c[1], c[0])
+	}
+}
