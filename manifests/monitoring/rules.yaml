@@ -103,7 +103,7 @@ groups:
         annotations:
           summary: "Member {{ $labels.server_id }} differs from the others."
           runbook: docs/alerts.md#members-differ
-          description: Writes are refused. Follow "Comparing the members" in docs/configuration.md. Member 0 means that no majority agrees; in that case delete nothing.
+          description: Writes are refused. Follow "Members differ" in docs/operations/emergency.md. Member 0 means that no majority agrees; in that case delete nothing.
       - alert: PebbledashCertificateExpires
         expr: pebbledash_serving_certificate_expiration_timestamp_seconds{job="pebbledash"} - time() < 7 * 24 * 3600
         for: 10m
@@ -202,7 +202,7 @@ groups:
         annotations:
           summary: "A file of {{ $labels.instance }} is damaged."
           runbook: docs/alerts.md#damage
-          description: The member's log names the file. See docs/operations/damage.md.
+          description: The member's log names the file. See docs/operations/emergency.md.
       - alert: PebbledashRepairUnfinished
         expr: pebbledash_member_repair_step{job="pebbledash"} > 0
         for: 5m
@@ -210,7 +210,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use its data, and its repair has not finished."
           runbook: docs/alerts.md#damage
-          description: The member's log says how far it is, or what it waits for. See docs/operations/damage.md.
+          description: The member's log says how far it is, or what it waits for. See docs/operations/emergency.md.
       - alert: PebbledashMemberRepaired
         expr: pebbledash_member_recent_repairs{job="pebbledash"} > 0
         labels: {severity: warning}

@@ -48,7 +48,7 @@ func TestInstalled(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			machine := packageArch(kind)
 			file, newer := globOne(t, "../../dist/*"+machine+"."+kind), globOne(t, r.out+"/*."+kind)
-			boot(t, etcdctl, file, newer)
+			boot(t, etcdctl, file, newer, "../../docs/configuration.md")
 		})
 	}
 }

@@ -228,7 +228,7 @@ func (m *Monitor) alarmFindings(c *Cluster) (all []Finding) {
 		switch {
 		case a.Kind == alarm.Corrupt && a.Member == 0:
 			f.Summary = "The members' data differs, and no majority agrees."
-			f.Advice = "Delete nothing, and save a snapshot of each running member. Then see \"Comparing the members\" in docs/configuration.md."
+			f.Advice = "Delete nothing, and save a snapshot of each running member. Then see \"Members differ\" in docs/operations/emergency.md."
 		case a.Kind == alarm.Corrupt:
 			name := member.FormatID(a.Member)
 			if i := slices.IndexFunc(c.Members, func(m Member) bool { return m.ID == a.Member }); i >= 0 {

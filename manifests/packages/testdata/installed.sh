@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 #
-# installed.sh ETCDCTL FILE NEWER installs a package, and later a newer one, on a machine with
+# installed.sh ETCDCTL FILE NEWER PAGE installs a package, and later a newer one, on a machine with
 # systemd, and checks that the member serves and keeps its data. TestInstalled runs it.
 
 set -euxo pipefail
 
-etcdctl=$1 file=$2 newer=$3
+etcdctl=$1 file=$2 newer=$3 page=$4
 case $file in
 *.deb)
 	install() { dpkg --install "$1"; }
@@ -37,7 +37,12 @@ gzip -dc "$(man --where pebbledash)" | grep -c data.*dir
 sed -e 's/2379/3379/; s/=default/=m1/; s|pebbledash/data|pebbledash/m1|' /etc/pebbledash/pebbledash.env >/etc/pebbledash/m1.env
 echo 'ETCD_LISTEN_PEER_URLS=http://127.0.0.1:3380' >>/etc/pebbledash/m1.env
 systemctl start pebbledash@m1
-ETCDCTL_ENDPOINTS=http://127.0.0.1:3379 "$etcdctl" endpoint health
+ETCDCTL_ENDPOINTS=http://127.0.0.1:3379 "$etcdctl" put k m1
+
+# Its raft log moves to another disk, with the commands of docs/configuration.md.
+mount --mkdir -t tmpfs wal /mnt/wal
+timeout 2m bash -exc "$(sed -n '/^```sh$/,/^```$/{//!p}' "$page")"
+[[ -e /mnt/wal/m1/OWNER && $(ETCDCTL_ENDPOINTS=http://127.0.0.1:3379 value) == m1 ]]
 
 # The follower runs only after the operator has configured and enabled it.
 [[ $(systemctl is-enabled pebbledash-backup) == disabled ]]

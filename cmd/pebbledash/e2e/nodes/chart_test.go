@@ -96,7 +96,7 @@ func (r *release) resize(members int) {
 // lose deletes the volumes of pods, all at once.
 func (r *release) lose(ordinals string) {
 	r.step("lose the volumes %s", ordinals)
-	r.on(1, "for i in "+ordinals+"; do pod=pebbledash-$i; {\n"+r.blocks(chartPage, "Replace a member")[0]+"} & done; wait")
+	r.on(1, "for i in "+ordinals+"; do pod=pebbledash-$i; {\n"+r.blocks(replacePage, "Chart")[0]+"} & done; wait")
 }
 
 func (r *release) awaitLog(ordinal int, text string) {
@@ -113,13 +113,13 @@ func (r *release) loseOne() {
 }
 
 func (r *release) loseTwo() {
-	force := "pod=pebbledash-2\n" + r.blocks(chartPage, "Recover from a lost quorum")[0]
+	force := "pod=pebbledash-2\n" + r.blocks(quorumPage, "Chart")[0]
 	// A recovery may lose the last writes. The refused command also proves that the survivor has all earlier ones.
 	r.load.stop()
 	_, err := r.try(1, force)
 	require.ErrorContains(r.t, err, "this member has a quorum")
 	r.lose("0 1")
-	r.awaitLog(0, "waits for a healthy quorum")
+	r.awaitLog(0, "too few members have usable data")
 	r.on(1, force)
 	r.awaitVoters(3)
 	r.load.requireStored(r.load.acked)
@@ -144,18 +144,20 @@ func (r *release) loseAll() {
 		r.awaitLog(i, "no other member answers")
 	}
 	r.step("restore")
-	for _, commands := range r.blocks(chartPage, "Restore a snapshot file") {
+	for _, commands := range r.blocks(restorePage, "Chart") {
 		r.on(1, commands)
 		r.awaitVoters(3)
 		r.load.requireStored(r.load.acked)
 	}
+	shell := "secret=server\n" + strings.Join(r.blocks(emergencyPage, "Chart"), "")
+	r.on(1, shell+r.blocks(restorePage, "Finish")[0]+r.blocks(emergencyPage, "The store is full")[0])
 	r.load = r.loadStore(r.client)
 }
 
-// newPebbledashLab returns one node whose own store has been Pebbledash from the start.
-func newPebbledashLab(t *testing.T) *lab {
+// newPebbledashLab returns nodes whose own store has been Pebbledash from the start.
+func newPebbledashLab(t *testing.T, size int) *lab {
 	t.Helper()
-	l := newLab(t, 1)
+	l := newLab(t, size)
 	l.onAll(l.blocks(kubeadmPage, "The startup probe")[0])
 	l.initCluster(l.blocks(kubeadmPage, "Instead of kubeadm's etcd")[0])
 	l.requirePatched(1, "v0.1.0")
@@ -163,7 +165,7 @@ func newPebbledashLab(t *testing.T) *lab {
 }
 
 func TestChart(t *testing.T) {
-	r := newPebbledashLab(t).prepareChart()
+	r := newPebbledashLab(t, 1).prepareChart()
 	r.install(chart, 1)
 	r.resize(3)
 	r.resize(5)
@@ -177,7 +179,7 @@ func TestChart(t *testing.T) {
 
 // TestChartGuards upgrades the released chart, and then tries the steps that could lose the quorum or the data.
 func TestChartGuards(t *testing.T) {
-	r := newPebbledashLab(t).prepareChart()
+	r := newPebbledashLab(t, 1).prepareChart()
 	archive := exec.CommandContext(t.Context(), "git", "-C", checkout, "archive", "-o", r.path(1, "/root/released.tar"), "5972a1f", "manifests")
 	require.NoError(t, archive.Run())
 	r.on(1, "tar -C /root -xf /root/released.tar")

@@ -1,4 +1,4 @@
-// Package nodes runs the commands of the kubeadm page and the chart's page on Kubernetes nodes with a real kubelet and
+// Package nodes runs the commands that the manual has for kubeadm and the chart on Kubernetes nodes with a real kubelet and
 // containerd, and with the images of "make dist". It has only tests. Run them with "make test-nodes".
 //
 // testdata/nodes.sh makes the nodes from namespaces. They have no route out, and vanish with the test's process, even if

@@ -16,8 +16,9 @@ const (
 	// lenientKubeadm skips the checks for CoreDNS and for the kernel's configuration, which the nodes lack.
 	lenientKubeadm = `kubeadm() { command kubeadm "$@" --ignore-preflight-errors=SystemVerification,CoreDNSUnsupportedPlugins,CoreDNSMigration,CreateJob; }
 `
-	apiServerPID = "pgrep -x kube-apiserver"
-	storePID     = "pgrep -of '^etcd '"
+	apiServerReady = "curl -skfm 5 https://127.0.0.1:6443/readyz"
+	apiServerPID   = "pgrep -x kube-apiserver"
+	storePID       = "pgrep -of '^etcd '"
 )
 
 // initCluster makes all nodes control-plane nodes. The argument is appended to the ClusterConfiguration.
@@ -31,11 +32,15 @@ func (l *lab) initCluster(more string) {
 	l.on(1, "cd /root\n"+l.blocks(kubeadmPage, "A new cluster")[0])
 	l.on(1, "tar -cf /share/pki.tar /etc/kubernetes/pki/{ca,sa,front-proxy-ca,etcd/ca}.*")
 	for n := 2; n <= l.size; n++ {
-		l.step("kubeadm join")
-		l.on(n, lenientKubeadm+"tar -C / -xf /share/pki.tar\n"+l.on(1, "kubeadm token create --print-join-command")+
-			" --control-plane --patches=/etc/kubernetes/patches")
+		l.join(n)
 	}
-	l.onAll(until("curl -skf https://127.0.0.1:6443/readyz"))
+	l.onAll(until(apiServerReady))
+}
+
+func (l *lab) join(n int) {
+	l.step("kubeadm join")
+	l.on(n, lenientKubeadm+"tar -C / -xf /share/pki.tar\n"+l.on(1, "kubeadm token create --print-join-command")+
+		" --control-plane --patches=/etc/kubernetes/patches")
 }
 
 // connectKubeadm connects to the store below kube-apiserver.

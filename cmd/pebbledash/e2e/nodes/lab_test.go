@@ -191,7 +191,7 @@ func (l *lab) blocks(page, heading string) (blocks []string) {
 	text, err := os.ReadFile(filepath.Join(checkout, page))
 	require.NoError(l.t, err)
 	_, section, _ := strings.Cut(string(text), "# "+heading+"\n")
-	section, _, _ = strings.Cut(section, "\n## ")
+	section, _, _ = strings.Cut(section, "\n##")
 	for _, match := range regexp.MustCompile("(?ms)^```\\w+\n(.*?)^```$").FindAllStringSubmatch(section, -1) {
 		blocks = append(blocks, match[1])
 	}

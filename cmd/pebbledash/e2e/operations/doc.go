@@ -2,7 +2,8 @@
 // in docs/operations and manifests/systemd, and has only tests.
 //
 // The bash blocks of a page are joined into one script, which stops at the first failure. A page can add checks that
-// are hidden from its readers, in HTML comments that begin with "run".
+// are hidden from its readers, in HTML comments that begin with "run". Blocks marked sh are for kubeadm and the chart:
+// package nodes runs those.
 //
 // The pages describe three machines: m1, m2 and m3. The tests simulate all three on the local machine, by rewriting
 // addresses and folders (see [machines]). A fake ssh runs its command locally. A fake systemctl starts the server from

@@ -17,7 +17,7 @@ import (
 const (
 	pages = "../../../../docs/operations"
 	// pageTimeout is the timeout for running one page.
-	pageTimeout = 2 * time.Minute
+	pageTimeout = 5 * time.Minute
 )
 
 // TestPages runs the shell commands shown in docs/operations and in the systemd README.
@@ -39,6 +39,9 @@ func TestPages(t *testing.T) {
 		}
 		if name == "waits" || name == "start" {
 			continue // These pages have no commands.
+		}
+		if name == "backup" {
+			continue // restore.md begins with it.
 		}
 		if name == "README" {
 			name = "systemd"
@@ -65,10 +68,11 @@ func runPage(t *testing.T, program, file string, requireOutcome bool) {
 	// The systemd page creates its own certificates.
 	m := newMachines(t, program, filepath.Dir(file) != systemd)
 	m.requireOutcome = requireOutcome
-	if filepath.Base(file) == "backup.md" {
-		m.addBucket(t)
-	}
 	blocks := readPage(t, file)
+	if filepath.Base(file) == "restore.md" {
+		m.addBucket(t)
+		blocks = append(readPage(t, filepath.Join(pages, "backup.md")), blocks...)
+	}
 	if filepath.Dir(file) != systemd {
 		blocks = append(readPage(t, filepath.Join(pages, "README.md")), blocks...)
 	}

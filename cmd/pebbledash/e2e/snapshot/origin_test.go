@@ -155,7 +155,7 @@ func TestEqualRestoresFormCluster(t *testing.T) {
 
 // TestCorruptCheckSeesDifferentRestores restores one of three members from a different backup. The corruption check
 // must raise an alarm for that member, even though its compacted revision differs from that of the others. The
-// recovery steps in docs/configuration.md must then repair the cluster.
+// recovery steps in docs/operations/emergency.md must then repair the cluster.
 func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 	t.Parallel()
 	b := findBinaries(t)

@@ -157,6 +157,7 @@ boot() {
 	cd "$root"
 	mount --bind -o ro /usr usr
 	mount --bind local usr/local
+	mount -t tmpfs -o mode=755 libexec usr/libexec # NB: the kubelet makes a folder there for kube-controller-manager.
 	mount --bind -o ro "$KUBE_BIN" kube
 	mount --bind -o ro "$SRC" src
 	mount --bind "$LAB/share" share
