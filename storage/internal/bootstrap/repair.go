@@ -59,11 +59,18 @@ func (b *bootstrap) beginWaiting(v *datadir.Verdict) {
 }
 
 func (b *bootstrap) wait(ctx context.Context, step startup.Step) {
-	b.beginWaiting(step.Verdict)
-	b.report(peerapi.RepairWaiting, step.Verdict, "waits for the other members to replace it: "+step.Reason.Error())
+	v := step.Verdict
+	if v != nil {
+		b.beginWaiting(v)
+		b.report(peerapi.RepairWaiting, v, "waits for the other members to replace it: "+step.Reason.Error())
+	}
 	if b.s.Now.Sub(b.reminded) >= reminderInterval {
 		b.reminded = b.s.Now
-		b.cfg.Logger.Warn("the repair waits for the other members", "error", step.Reason, "cause", step.Verdict.Cause)
+		if v != nil {
+			b.cfg.Logger.Warn("the repair waits for the other members", "error", step.Reason, "cause", v.Cause)
+		} else {
+			b.cfg.Logger.Warn("the request of pebbledash members recover waits for the other members", "error", step.Reason)
+		}
 	}
 	if b.s.Exam != nil && b.s.Exam.Damage != nil && b.s.Now.Sub(b.examined) >= recheckInterval {
 		b.s.Exam = nil

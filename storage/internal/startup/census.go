@@ -6,6 +6,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
 // A census sums up the answers of the other members of one cluster.
@@ -48,6 +49,10 @@ func takeCensus(self identity.Identity, answers peerapi.Answers) census {
 
 func (c census) hasMajority(n int) bool { return n > len(c.voters)/2 }
 
+var errUnclear = errors.New("another member runs, but does not say whether it has a leader: check the peer certificates, or stop that member")
+
+func isCertificateRefused(a peerapi.Answer) bool { return errors.Is(a.Err, peer.ErrCertificate) }
+
 // CheckQuorumLost returns an error unless the answers show that a member's cluster cannot elect a leader. isSound is set
 // if the member itself can vote. A member that does not answer at all counts as lost.
 func CheckQuorumLost(self identity.Identity, answers peerapi.Answers, isSound bool) error {
@@ -64,7 +69,7 @@ func CheckQuorumLost(self identity.Identity, answers peerapi.Answers, isSound bo
 	case c.hasMajority(c.sound):
 		return errors.New("a majority of the members runs on its data, and can elect a leader: check the network between them")
 	case c.isUnclear:
-		return errors.New("another member runs, but does not say whether it has a leader: check the peer certificates, or stop that member")
+		return errUnclear
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
@@ -37,7 +38,11 @@ func Next(s Situation) Step {
 		if s.Peers == nil {
 			return Step{Action: Ask, URLs: s.peerURLs()}
 		}
-		if err := CheckQuorumLost(d.Identity, s.Peers, d.Verdict() == nil); err != nil {
+		switch err := CheckQuorumLost(d.Identity, s.Peers, d.Verdict() == nil); {
+		case errors.Is(err, errUnclear) && slices.ContainsFunc(s.Peers, isCertificateRefused):
+			// A new pod has a new address. The others refuse its certificate until DNS knows that address.
+			return Step{Action: Wait, Reason: err}
+		case err != nil:
 			return Step{Action: DropRequest, Reason: err}
 		}
 		s.Force = true

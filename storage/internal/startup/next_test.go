@@ -297,7 +297,8 @@ func TestNext(t *testing.T) {
 		{"RECOVER", DropRequest, "has a leader"},
 		{"RECOVER b-down", DropRequest, "can elect a leader"},
 		{"RECOVER all-older-release", DropRequest, "does not say"},
-		{"RECOVER said-rolled-back b-bad-certificate", DropRequest, "does not say"},
+		{"RECOVER said-rolled-back b-bad-certificate", Wait, "does not say"},
+		{"RECOVER said-rolled-back b-bad-certificate later", DropRequest, "expired"},
 		{"RECOVER all-down", Open, "forced"},
 		{"RECOVER all-down later", DropRequest, "expired"},
 	} {
