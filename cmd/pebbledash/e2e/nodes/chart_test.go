@@ -149,9 +149,16 @@ func (r *release) loseAll() {
 		r.awaitVoters(3)
 		r.load.requireStored(r.load.acked)
 	}
-	shell := "secret=server\n" + strings.Join(r.blocks(emergencyPage, "Chart"), "")
-	r.on(1, shell+r.blocks(restorePage, "Finish")[0]+r.blocks(emergencyPage, "The store is full")[0])
+	r.useEtcdctl()
 	r.load = r.loadStore(r.client)
+}
+
+// useEtcdctl runs the procedures that need etcdctl.
+func (r *release) useEtcdctl() {
+	ask := r.blocks(emergencyPage, "Chart")
+	shell := "secret=server\n" + ask[0]
+	require.Contains(r.t, r.on(1, shell+ask[1]+r.blocks(restorePage, "Finish")[0]), "IS LEADER")
+	r.on(1, shell+"etcdctl put /registry/events/a b\n"+r.blocks(emergencyPage, "The store is full")[0])
 }
 
 // newPebbledashLab returns nodes whose own store has been Pebbledash from the start.
