@@ -77,7 +77,7 @@ clean: ## remove ./bin and ./dist; the data stays
 
 PACKAGES := ./storage/member ./gateway ./storage/... ./gateway/... ./pkg/... ./cmd/pebbledash/app/... ./cmd/pebbledash/internal/...
 test: build-dev ## the short tests of the program, and of its etcd API
-	$(TEST) -short -p 4 -parallel 4 -timeout 10m $(E2E) $(PACKAGES)
+	$(TEST) -short -p 4 -parallel 4 -timeout 30m $(E2E) $(PACKAGES)
 check: ## all that must pass before a merge (as root)
 	.ci/run
 nightly: ## long histories, fuzzing, mutants, grpc-go, real nodes (as root; hours)
