@@ -87,8 +87,9 @@ type LeaseInfo = leasing.LeaseInfo
 // InfoRows is [membership.InfoRows].
 type InfoRows = membership.InfoRows
 
-// HistoryConfig is [retention.HistoryConfig].
-type HistoryConfig = retention.HistoryConfig
+// HistoryConfig specifies which versions are kept after a compaction frees them. Its fields are those of
+// [retention.HistoryConfig].
+type HistoryConfig retention.HistoryConfig
 
 // PastVersion is [retention.PastVersion].
 type PastVersion = retention.PastVersion

@@ -196,7 +196,7 @@ func (m *Member) newMaintenanceParts() {
 	m.tombstones = &compaction.TombstoneWriter{Env: m.env, Replicas: m.replicas, Due: make(chan struct{}, 1)}
 	m.history = &retention.History{
 		Env: m.env, Replicas: m.replicas, State: m.state, Network: m.network, Records: m.records,
-		Members: m.membership.List, ReadRevision: m.reads.revision, Retention: m.cfg.History, Planes: m.cfg.Planes,
+		Members: m.membership.List, ReadRevision: m.reads.revision, Retention: (*retention.HistoryConfig)(m.cfg.History), Planes: m.cfg.Planes,
 	}
 	m.scrubber = &compaction.Scrubber{
 		Env: m.env, Replicas: m.replicas, Compactions: m.compactions, OnStep: m.history.EnforceSizeLimit,
