@@ -24,8 +24,9 @@ const (
 
 // These protobuf tags are fixed by etcd's protocol.
 const (
-	rangeHeader, rangeKVs, rangeMore, RangeCount = 1<<3 | 2, 2<<3 | 2, 3 << 3, 4 << 3
-	streamRange                                  = 1<<3 | 2
+	rangeHeader, rangeKVs, rangeMore = 1<<3 | 2, 2<<3 | 2, 3 << 3
+	RangeCount                       = 4 << 3
+	streamRange                      = 1<<3 | 2
 )
 
 // sizeRange returns the encoded size of r.

@@ -46,7 +46,10 @@ func IsColoured(out io.Writer, environ []string) bool {
 
 // ANSI colours.
 const (
-	Red, Green, cyan, uncoloured = "31", "32", "36", "0"
+	Red        = "31"
+	Green      = "32"
+	cyan       = "36"
+	uncoloured = "0"
 )
 
 func style(code string) string { return "\x1b[" + code + "m" }
