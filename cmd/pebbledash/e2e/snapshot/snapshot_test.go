@@ -205,7 +205,8 @@ type clientView struct {
 
 func readClientView(t *testing.T, url string) clientView {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	// The view takes a full list at each of hundreds of revisions.
+	ctx, cancel := context.WithTimeout(t.Context(), 10*testTimeout)
 	defer cancel()
 	c := client(t, url, "root")
 	hash, err := c.HashKV(ctx, url, 0)
