@@ -2,5 +2,5 @@
 // pkg/testing/server, so that the module cmd/pebbledash/e2e/console can import that package without depending
 // on etcd's client.
 //
-// New may be called concurrently.
+// An [Admin] finds the leader and changes the membership. Everything may be called concurrently.
 package etcdclient

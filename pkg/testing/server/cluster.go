@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 
@@ -32,33 +33,101 @@ func InitialCluster(peerURLs []string) string {
 // MemberName returns the name of the member with index i: m1 for 0, m2 for 1, and so on.
 func MemberName(i int) string { return fmt.Sprintf("m%d", i+1) }
 
-// StartCluster starts a new cluster of n members, and waits until every member serves clients. If one fails to start,
-// all are killed. Each member's name (m1, m2, ...) is appended to cfg.DataDir and cfg.LogPath.
-func StartCluster(ctx context.Context, cfg Config, n int) ([]*Server, error) {
-	urls, err := FreeURLs(2 * n)
+// A Cluster is all or some members of a cluster. Its methods act on all of them at once.
+type Cluster []*Server
+
+// NewCluster returns n members that form a new cluster once they are started. Each member's name (m1, m2, ...) is appended
+// to cfg.DataDir and cfg.LogPath.
+func NewCluster(cfg Config, n int) (Cluster, error) {
+	c := make(Cluster, n)
+	for i := range c {
+		own := cfg
+		own.Name, own.DataDir, own.Args = MemberName(i), filepath.Join(cfg.DataDir, MemberName(i)), slices.Clone(cfg.Args)
+		own.ClientURL, own.PeerURL = "", ""
+		if cfg.LogPath != "" {
+			own.LogPath += "-" + own.Name
+		}
+		var err error
+		if c[i], err = New(own); err != nil {
+			return nil, err
+		}
+	}
+	c.SetInitialCluster()
+	return c, nil
+}
+
+// StartCluster starts a [NewCluster], and waits until every member serves clients. If one fails to start, all are killed.
+func StartCluster(ctx context.Context, cfg Config, n int) (Cluster, error) {
+	c, err := NewCluster(cfg, n)
 	if err != nil {
 		return nil, err
 	}
-	members, errs := make([]*Server, n), make([]error, n)
+	if err := c.Start(ctx); err != nil {
+		return nil, errors.Join(err, c.Kill())
+	}
+	return c, nil
+}
+
+// SetInitialCluster makes these members the --initial-cluster of each.
+func (c Cluster) SetInitialCluster() {
+	pairs := c.texts(func(s *Server) string { return s.Name() + "=" + s.PeerURL() })
+	for _, s := range c {
+		s.cfg.InitialCluster = strings.Join(pairs, ",")
+	}
+}
+
+// Start starts the members, and waits until they serve clients.
+func (c Cluster) Start(ctx context.Context) error {
+	return Each(c, func(s *Server) error { return s.Restart(ctx) })
+}
+
+// StartAsync starts the members, and does not wait.
+func (c Cluster) StartAsync() error { return Each(c, (*Server).StartAsync) }
+
+// AwaitServing waits until the started members serve clients.
+func (c Cluster) AwaitServing(ctx context.Context) error {
+	return Each(c, func(s *Server) error { return s.AwaitServing(ctx) })
+}
+
+// Kill kills the members.
+func (c Cluster) Kill() error { return Each(c, (*Server).Kill) }
+
+// Running returns the members that have a process.
+func (c Cluster) Running() Cluster {
+	return slices.DeleteFunc(slices.Clone(c), func(s *Server) bool { return !s.IsRunning() })
+}
+
+// Without returns the other members.
+func (c Cluster) Without(some ...*Server) Cluster {
+	return slices.DeleteFunc(slices.Clone(c), func(s *Server) bool { return slices.Contains(some, s) })
+}
+
+// Endpoints returns the members' client URLs.
+func (c Cluster) Endpoints() []string { return c.texts((*Server).Endpoint) }
+
+// String returns the members' names.
+func (c Cluster) String() string { return strings.Join(c.texts((*Server).Name), ", ") }
+
+func (c Cluster) texts(text func(*Server) string) (all []string) {
+	for _, s := range c {
+		all = append(all, text(s))
+	}
+	return all
+}
+
+// Each calls fn for all members concurrently, and waits for the results.
+func Each[M any](members []M, fn func(M) error) error {
+	errs := make([]error, len(members))
 	var all sync.WaitGroup
-	for i := range n {
-		c := cfg
-		c.Name, c.InitialCluster = MemberName(i), InitialCluster(urls[:n])
-		c.PeerURL, c.ClientURL = urls[i], urls[n+i]
-		c.DataDir = filepath.Join(cfg.DataDir, c.Name)
-		if cfg.LogPath != "" {
-			c.LogPath += "-" + c.Name
-		}
-		all.Go(func() { members[i], errs[i] = Start(ctx, c) })
+	for i, m := range members {
+		all.Go(func() { errs[i] = fn(m) })
 	}
 	all.Wait()
-	if err := errors.Join(errs...); err != nil {
-		for _, m := range members {
-			if m != nil {
-				err = errors.Join(err, m.Kill())
-			}
-		}
-		return nil, err
-	}
-	return members, nil
+	return errors.Join(errs...)
+}
+
+// IsMajority reports whether the given members include most of the voters.
+func IsMajority[M comparable](some, voters []M) bool {
+	absent := slices.DeleteFunc(slices.Clone(voters), func(m M) bool { return slices.Contains(some, m) })
+	return 2*len(absent) < len(voters)
 }

@@ -15,7 +15,7 @@
 //
 //	binary.go     selection and build of the program under test
 //	server.go     one member: configuration, start, restart and stop
-//	cluster.go    clusters of several members, with free ports
+//	cluster.go    the Cluster of all end-to-end tests; pkg/testing/etcdclient changes its membership
 //	testing.go    the body of TestMain, programs and members for one test, and etcdctl scripts
 //	temporary.go  a temporary member for Example functions
 //	logfile.go    the lines of the log, and detection of the ready line

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -147,62 +148,94 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 
 // Restart starts the process, which must not be running, and returns when it serves clients.
 func (s *Server) Restart(ctx context.Context) error {
+	begin := s.clk.Now()
+	if err := s.StartAsync(); err != nil {
+		return err
+	}
+	if err := s.AwaitServing(ctx); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.startup = s.clk.Since(begin)
+	return nil
+}
+
+// AwaitServing waits up to a minute until the current process serves clients. Otherwise it kills the process.
+func (s *Server) AwaitServing(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	begin := s.clk.Now()
-	p, err := s.launch()
-	if err != nil {
-		return fmt.Errorf("server: cannot start %s: %w", s.cfg.Binary, err)
-	}
+	p := s.current()
 	select {
 	case <-p.ready:
-		s.mu.Lock()
-		s.startup = s.clk.Since(begin)
-		s.mu.Unlock()
 		return nil
 	case <-p.Exited:
 		err = errors.New(p.Cmd.ProcessState.String())
 	case <-ctx.Done():
 		err = errors.Join(ctx.Err(), p.Kill())
 	}
-	return fmt.Errorf("server: %s did not become ready: %w; end of its log:\n%s",
-		s.cfg.Binary, err, subprocess.LogTail(s.cfg.LogPath))
+	return fmt.Errorf("server: %s did not become ready: %w; end of its log:\n%s", s.cfg.Binary, err, s.LogTail())
 }
 
 // StartAsync starts the process like Restart, but does not wait. Use it if the member cannot serve until others have
 // started.
 func (s *Server) StartAsync() error {
-	if _, err := s.launch(); err != nil {
+	if err := s.launch(); err != nil {
 		return fmt.Errorf("server: cannot start %s: %w", s.cfg.Binary, err)
 	}
 	return nil
 }
 
-// Serving returns a channel that is closed once the current process serves clients.
-func (s *Server) Serving() <-chan struct{} { return s.current().ready }
+// HasServed reports whether the current process has begun to serve clients.
+func (s *Server) HasServed() bool { return isClosed(s.current().ready) }
 
-func (s *Server) launch() (*process, error) {
+// HasStarted reports whether the member has ever had a process.
+func (s *Server) HasStarted() bool { return s.current() != nil }
+
+// IsRunning reports whether the member has a process. It is false for nil.
+func (s *Server) IsRunning() bool { return s != nil && s.HasStarted() && !isClosed(s.Exited()) }
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// WhileRunning returns a child of ctx that ends with the current process.
+func (s *Server) WhileRunning(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	exited := s.Exited()
+	go func() {
+		select {
+		case <-exited:
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, cancel
+}
+
+func (s *Server) launch() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.proc != nil {
-		select {
-		case <-s.proc.Exited:
-		default:
-			return nil, fmt.Errorf("process %d is still running", s.proc.Cmd.Process.Pid)
-		}
+	if s.proc != nil && !isClosed(s.proc.Exited) {
+		return fmt.Errorf("process %d is still running", s.proc.Cmd.Process.Pid)
 	}
 	if err := os.MkdirAll(s.cfg.DataDir, 0o700); err != nil {
-		return nil, err
+		return err
 	}
 	log := &logWatcher{ready: make(chan struct{}), onLine: s.cfg.OnLine}
 	cmd := exec.Command(s.cfg.Binary, s.cfg.args()...)
 	cmd.Env, cmd.Stdout = s.cfg.environ(), log
 	p, err := subprocess.Start("member "+s.cfg.Name, cmd, s.cfg.LogPath)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	s.proc = &process{Process: p, ready: log.ready}
-	return s.proc, nil
+	return nil
 }
 
 func (s *Server) current() *process {
@@ -210,6 +243,15 @@ func (s *Server) current() *process {
 	defer s.mu.Unlock()
 	return s.proc
 }
+
+// Config returns the settings of the next start. The caller may change those that no other goroutine uses.
+func (s *Server) Config() *Config { return &s.cfg }
+
+// AddArgs adds flags for all later starts.
+func (s *Server) AddArgs(args ...string) { s.cfg.Args = slices.Concat(s.cfg.Args, args) }
+
+// Name is the member's name.
+func (s *Server) Name() string { return s.cfg.Name }
 
 // Endpoint is the URL that clients use.
 func (s *Server) Endpoint() string { return s.cfg.ClientURL }

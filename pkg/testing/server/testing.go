@@ -101,17 +101,27 @@ func Run(tb testing.TB, cfg Config) *Server {
 }
 
 // RunCluster is like Run, but starts a cluster of n members.
-func RunCluster(tb testing.TB, cfg Config, n int) []*Server {
+func RunCluster(tb testing.TB, cfg Config, n int) Cluster {
+	tb.Helper()
+	c := PrepareCluster(tb, cfg, n)
+	if err := c.Start(tb.Context()); err != nil {
+		tb.Fatal(err)
+	}
+	return c
+}
+
+// PrepareCluster is like RunCluster, but starts no member.
+func PrepareCluster(tb testing.TB, cfg Config, n int) Cluster {
 	tb.Helper()
 	setTempPaths(tb, &cfg)
-	members, err := StartCluster(tb.Context(), cfg, n)
+	c, err := NewCluster(cfg, n)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	for _, s := range members {
+	for _, s := range c {
 		killOnCleanup(tb, s)
 	}
-	return members
+	return c
 }
 
 // RunProgram starts a program other than a cluster member. It appends the program's output to logPath, and kills the
@@ -160,7 +170,7 @@ func killOnCleanup(tb testing.TB, s *Server) {
 // End kills s, if it is not nil, and shows the end of its log if the test has failed.
 func End(tb testing.TB, s *Server) {
 	tb.Helper()
-	if s == nil {
+	if s == nil || !s.HasStarted() {
 		return
 	}
 	if err := s.Kill(); err != nil {

@@ -130,7 +130,7 @@ func testFollow(t *testing.T, b *Bucket) {
 	}
 	hashes := map[uint32]bool{}
 	for _, m := range members {
-		<-m.Serving()
+		require.NoError(t, m.AwaitServing(t.Context()))
 		c := etcdclient.New(t, clientv3.Config{}, m.Endpoint())
 		got, err := c.Get(t.Context(), "last")
 		require.NoError(t, err)

@@ -1,12 +1,10 @@
 package backups
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -19,20 +17,7 @@ import (
 // After the other members are lost, "backup create" saves the data of the remaining member.
 func TestBackupWithoutQuorum(t *testing.T) {
 	t.Parallel()
-	urls, err := server.FreeURLs(2)
-	require.NoError(t, err)
-	members, errs := make([]*server.Server, 2), make([]error, 2)
-	var starting sync.WaitGroup
-	for i := range members {
-		cfg := server.Config{
-			Binary: server.PebbledashOnly(t).Path, Name: server.MemberName(i), PeerURL: urls[i], InitialCluster: server.InitialCluster(urls),
-			DataDir: filepath.Join(t.TempDir(), "data"),
-		}
-		starting.Go(func() { members[i], errs[i] = server.Start(t.Context(), cfg) })
-	}
-	starting.Wait()
-	require.NoError(t, errors.Join(errs...))
-	t.Cleanup(func() { _ = members[0].Kill() })
+	members := server.RunCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path}, 2)
 	revision := mustPut(t, etcdclient.New(t, clientv3.Config{}, members[0].Endpoint()), "k", "v")
 	require.NoError(t, members[1].Kill())
 

@@ -10,7 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/ports"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
@@ -34,13 +33,7 @@ func TestOneWayPeerConnectivity(t *testing.T) {
 	const steady = "--election-timeout=3000"
 	work := func(t *testing.T, members ...*server.Server) {
 		t.Helper()
-		for _, m := range members {
-			select {
-			case <-m.Serving():
-			case <-clock.Real{}.After(testTimeout):
-				t.Fatal("the members have no quorum")
-			}
-		}
+		require.NoError(t, server.Cluster(members).AwaitServing(t.Context()))
 		writesDuring(t, members, func() {})
 		leader, _, others := roles(t, members)
 		c := clientOf(t, leader)

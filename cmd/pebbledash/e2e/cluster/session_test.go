@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -90,17 +91,7 @@ func (s *session) memberByName(name string) *member {
 	return s.members[i]
 }
 
-func (m *member) running() bool {
-	if m.srv == nil {
-		return false
-	}
-	select {
-	case <-m.srv.Exited():
-		return false
-	default:
-		return true
-	}
-}
+func (m *member) running() bool { return m.srv.IsRunning() }
 
 func (s *session) running() []*member {
 	return slices.DeleteFunc(slices.Clone(s.members), func(m *member) bool { return !m.running() })
@@ -119,15 +110,12 @@ func joinNames(members []*member) string {
 func (s *session) each(names []string, result string, fn func(*member) error) string {
 	s.t.Helper()
 	var out strings.Builder
-	errs := make([]error, len(names))
-	var all sync.WaitGroup
-	for i, name := range names {
-		m := s.memberByName(name)
+	var members []*member
+	for _, name := range names {
+		members = append(members, s.memberByName(name))
 		fmt.Fprintf(&out, "%s %s\n", name, result)
-		all.Go(func() { errs[i] = fn(m) })
 	}
-	all.Wait()
-	require.NoError(s.t, errors.Join(errs...))
+	require.NoError(s.t, server.Each(members, fn))
 	return out.String()
 }
 
@@ -165,15 +153,8 @@ func (s *session) newCluster(n int, tls bool, without string) string {
 	for _, m := range s.members[:n] {
 		peers = append(peers, m.peer)
 	}
-	errs := make([]error, n)
-	var all sync.WaitGroup
-	for i, m := range s.members[:n] {
-		if m.name != without {
-			all.Go(func() { errs[i] = s.launch(s.t.Context(), m, server.InitialCluster(peers), "new") })
-		}
-	}
-	all.Wait()
-	require.NoError(s.t, errors.Join(errs...))
+	present := slices.DeleteFunc(slices.Clone(s.members[:n]), func(m *member) bool { return m.name == without })
+	require.NoError(s.t, server.Each(present, func(m *member) error { return s.launch(s.t.Context(), m, server.InitialCluster(peers), "new") }))
 	return joinNames(s.running()) + " serve\n"
 }
 
@@ -345,7 +326,7 @@ func (s *session) awaitLeader() string {
 			if m := voters[id]; m != nil && len(leaders) == 1 {
 				s.lastLeader, s.lastFollower = m, nil
 				for _, v := range s.members {
-					if v != m && slices.Contains(slices.Collect(values(voters)), v) {
+					if v != m && slices.Contains(slices.Collect(maps.Values(voters)), v) {
 						s.lastFollower = v
 						break
 					}
@@ -357,16 +338,6 @@ func (s *session) awaitLeader() string {
 		case <-s.clk.After(pollInterval):
 		case <-ctx.Done():
 			s.t.Fatalf("the members do not agree on a leader: they report %v", leaders)
-		}
-	}
-}
-
-func values(m map[uint64]*member) func(func(*member) bool) {
-	return func(yield func(*member) bool) {
-		for _, v := range m {
-			if !yield(v) {
-				return
-			}
 		}
 	}
 }

@@ -3,7 +3,6 @@ package cluster
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -35,18 +34,13 @@ func clientOf(t *testing.T, s *server.Server) *clientv3.Client {
 }
 
 // roles returns the leader, its id, and the other members.
-func roles(t *testing.T, members []*server.Server) (leader *server.Server, id uint64, others []*server.Server) {
+func roles(t *testing.T, members server.Cluster) (leader *server.Server, id uint64, others server.Cluster) {
 	t.Helper()
-	c := clientOf(t, members[0])
-	require.Eventually(t, func() bool {
-		for i, m := range members {
-			if s, err := c.Status(t.Context(), m.Endpoint()); err == nil && s.Leader == s.Header.MemberId {
-				leader, id, others = m, s.Leader, slices.Delete(slices.Clone(members), i, i+1)
-			}
-		}
-		return leader != nil
-	}, testTimeout, pollInterval, "no member leads")
-	return leader, id, others
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	i, id, err := etcdclient.Connect(t, nil, members.Endpoints()...).Leader(ctx)
+	require.NoError(t, err)
+	return members[i], id, members.Without(members[i])
 }
 
 // writesDuring calls event while clients keep writing to all groups, and returns the write errors. It checks that each

@@ -15,7 +15,7 @@ import (
 func TestCheck(t *testing.T) {
 	c := newCluster(t, 3)
 	c.swapAll(c.etcd)
-	require.Contains(t, c.run(0, "check", "--endpoints", c.configs[0].ClientURL), "no control plane")
+	require.Contains(t, c.run(0, "check", "--endpoints", c.members[0].Endpoint()), "no control plane")
 	for _, key := range []string{"namespaces/kube-system", "namespaces/default", "ranges/serviceips", "secrets/default/a"} {
 		c.put(0, "/shop/"+key, "k8s:enc:aescbc:v1:key:private")
 	}
@@ -26,11 +26,11 @@ spec:
   containers:
   - command: [etcd, --data-dir=/data, --max-wals=9, "--advertise-client-urls=%s"]
     volumeMounts: [{name: data, mountPath: /data}]
-  volumes: [{name: data, hostPath: {path: %q}}]`, c.configs[0].ClientURL, c.path(0, "")), 0o600))
+  volumes: [{name: data, hostPath: {path: %q}}]`, c.members[0].Endpoint(), c.path(0, "")), 0o600))
 	out := c.run(0, "check", manifest)
 	require.Regexp(t, `(?s)--max-wals has no effect.*m3 has version.*--etcd-prefix=/shop.*stay encrypted.*4 keys.*of 2.0 GiB.*free here.*swap 2 of 3`, out)
 	require.NotContains(t, out, "private")
-	require.Contains(t, c.run(1, "check", "--endpoints", c.configs[0].ClientURL, "--", "--no-such-flag"), "would not start")
+	require.Contains(t, c.run(1, "check", "--endpoints", c.members[0].Endpoint(), "--", "--no-such-flag"), "would not start")
 	require.Contains(t, c.run(1, append(c.checkArgs(0), "--data-dir="+c.path(0, "missing"))...), "found no data of etcd")
 	require.Contains(t, c.run(1, append(c.checkArgs(0), "--wal-dir="+t.TempDir())...), "check --wal-dir")
 	c.stop(2)
@@ -47,18 +47,18 @@ func TestCheckThroughPeerURLs(t *testing.T) {
 	ca := must(certs.New(t.TempDir(), "ca"))
 	require.NoError(t, ca.Issue("peer", "peer", "127.0.0.1"))
 	c := newCluster(t, 2)
-	for i := range c.configs {
-		m := &c.configs[i]
+	for i := range c.members {
+		m := c.members[i].Config()
 		m.PeerURL, m.InitialCluster = strings.Replace(m.PeerURL, "http", "https", 1), strings.ReplaceAll(m.InitialCluster, "http", "https")
 		m.Args = []string{
-			"--advertise-client-urls=" + c.configs[0].ClientURL, "--peer-client-cert-auth", "--peer-trusted-ca-file=" + ca.Path("ca.crt"),
+			"--advertise-client-urls=" + c.members[0].Endpoint(), "--peer-client-cert-auth", "--peer-trusted-ca-file=" + ca.Path("ca.crt"),
 			"--peer-cert-file=" + ca.Path("peer.crt"), "--peer-key-file=" + ca.Path("peer.key"),
 		}
 	}
 	c.swapAll(c.etcd)
 	require.Regexp(t, "(?s)same keys.*read the database.*m2 has version", c.run(0, c.checkArgs(0)...))
-	require.Contains(t, c.run(0, "check", "--endpoints", c.configs[0].ClientURL+","+c.configs[1].ClientURL), "need certificates")
-	c.configs[1].PeerURL = strings.Replace(must(server.FreeURLs(1))[0], "http", "https", 1)
+	require.Contains(t, c.run(0, "check", "--endpoints", c.members[0].Endpoint()+","+c.members[1].Endpoint()), "need certificates")
+	c.members[1].Config().PeerURL = strings.Replace(must(server.FreeURLs(1))[0], "http", "https", 1)
 	c.swap(1, c.etcd)
 	c.awaitHealth()
 	c.run(1, c.checkArgs(0)...)

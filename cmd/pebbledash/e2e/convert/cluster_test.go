@@ -17,11 +17,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
@@ -31,8 +30,7 @@ const hangTimeout = 2 * time.Minute
 type cluster struct {
 	t          *testing.T
 	etcd, ours string
-	configs    []server.Config
-	members    []*server.Server
+	members    server.Cluster
 	// user is also the password.
 	user string
 }
@@ -43,28 +41,16 @@ func newCluster(t *testing.T, n int, args ...string) *cluster {
 		t.Skip("may have to build etcd")
 	}
 	t.Parallel()
-	c := &cluster{t: t, ours: server.PebbledashOnly(t).Path, etcd: os.Getenv("PEBBLEDASH_ETCD"), members: make([]*server.Server, n)}
+	c := &cluster{t: t, ours: server.PebbledashOnly(t).Path, etcd: os.Getenv("PEBBLEDASH_ETCD")}
 	if c.etcd == "" {
 		c.etcd = server.Peer(t, "etcd").Path
 	}
-	urls, err := server.FreeURLs(2 * n)
-	require.NoError(t, err)
-	for i := range n {
-		c.configs = append(c.configs, server.Config{
-			Name: server.MemberName(i), DataDir: filepath.Join(t.TempDir(), "data"), Args: args,
-			PeerURL: urls[i], ClientURL: urls[n+i], InitialCluster: server.InitialCluster(urls[:n]),
-		})
-	}
-	t.Cleanup(func() {
-		for _, m := range c.members {
-			server.End(t, m)
-		}
-	})
+	c.members = server.PrepareCluster(t, server.Config{Binary: c.etcd, Args: args}, n)
 	return c
 }
 
 func (c *cluster) stop(i int) {
-	if m := c.members[i]; m != nil {
+	if m := c.members[i]; m.IsRunning() {
 		_, _ = m.Stop() // It may have ended.
 		require.NoError(c.t, m.Kill())
 	}
@@ -72,12 +58,10 @@ func (c *cluster) stop(i int) {
 
 func (c *cluster) swap(i int, program string) {
 	c.stop(i)
-	c.configs[i].Binary = program
-	m, err := server.New(c.configs[i])
-	require.NoError(c.t, err)
+	m := c.members[i]
+	m.Config().Binary = program
 	require.NoError(c.t, os.RemoveAll(m.LogPath()))
 	require.NoError(c.t, m.StartAsync())
-	c.members[i] = m
 }
 
 func (c *cluster) swapAll(program string) {
@@ -96,13 +80,8 @@ func (c *cluster) awaitHealth() {
 func (c *cluster) awaitPage(i int, path, want string) {
 	var body string
 	require.Eventually(c.t, func() bool {
-		_, body, _ = server.Get(c.t.Context(), nil, c.configs[i].ClientURL+path)
-		select {
-		case <-c.members[i].Exited():
-			return true
-		default:
-			return strings.Contains(body, want)
-		}
+		_, body, _ = server.Get(c.t.Context(), nil, c.members[i].Endpoint()+path)
+		return !c.members[i].IsRunning() || strings.Contains(body, want)
 	}, hangTimeout, 50*time.Millisecond)
 	require.Contains(c.t, body, want)
 }
@@ -135,15 +114,8 @@ func (c *cluster) ctx() context.Context {
 }
 
 func (c *cluster) client(i int) *clientv3.Client {
-	client, err := clientv3.New(clientv3.Config{
-		Endpoints: []string{c.configs[i].ClientURL}, Username: c.user, Password: c.user, Logger: zap.NewNop(),
-		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, MaxDelay: 100 * time.Millisecond, Multiplier: 1}, MinConnectTimeout: hangTimeout,
-		})},
-	})
-	require.NoError(c.t, err)
-	c.t.Cleanup(func() { _ = client.Close() })
-	return client
+	config := clientv3.Config{Username: c.user, Password: c.user, DialOptions: []grpc.DialOption{etcdclient.QuickReconnect()}}
+	return etcdclient.New(c.t, config, c.members[i].Endpoint())
 }
 
 func (c *cluster) put(i int, key, value string) {
@@ -168,7 +140,7 @@ func (c *cluster) try(args ...string) (code int, output string) {
 }
 
 func (c *cluster) flags(i int) []string {
-	m := c.configs[i]
+	m := c.members[i].Config()
 	return append([]string{
 		"--name=" + m.Name, "--data-dir=" + m.DataDir, "--initial-cluster=" + m.InitialCluster, "--initial-advertise-peer-urls=" + m.PeerURL,
 		"--listen-peer-urls=" + m.PeerURL, "--listen-client-urls=" + m.ClientURL, "--advertise-client-urls=" + m.ClientURL,
@@ -179,11 +151,7 @@ func (c *cluster) checkArgs(i int) []string { return append([]string{"check", "-
 
 func (c *cluster) id(i int) uint64 { return must(c.client(i).MemberList(c.ctx())).Header.MemberId }
 
-func (c *cluster) killAll() {
-	for _, m := range c.members {
-		require.NoError(c.t, m.Kill())
-	}
-}
+func (c *cluster) killAll() { require.NoError(c.t, c.members.Kill()) }
 
 // save returns the path of a new snapshot, which has all acknowledged writes.
 func (c *cluster) save(i int) string {
@@ -252,7 +220,7 @@ func (c *cluster) requireAll(want []string) {
 // files returns the checksums of a member's files.
 func (c *cluster) files(i int) map[string][sha256.Size]byte {
 	sums := map[string][sha256.Size]byte{}
-	require.NoError(c.t, filepath.WalkDir(c.configs[i].DataDir, func(path string, d fs.DirEntry, err error) error {
+	require.NoError(c.t, filepath.WalkDir(c.members[i].Config().DataDir, func(path string, d fs.DirEntry, err error) error {
 		if err == nil && !d.IsDir() {
 			sums[path] = sha256.Sum256(must(os.ReadFile(path)))
 		}
@@ -261,7 +229,9 @@ func (c *cluster) files(i int) map[string][sha256.Size]byte {
 	return sums
 }
 
-func (c *cluster) path(i int, name string) string { return filepath.Join(c.configs[i].DataDir, name) }
+func (c *cluster) path(i int, name string) string {
+	return filepath.Join(c.members[i].Config().DataDir, name)
+}
 
 func must[T any](v T, err error) T {
 	if err != nil {

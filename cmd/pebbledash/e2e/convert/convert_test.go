@@ -14,7 +14,7 @@ import (
 
 func TestThereAndBack(t *testing.T) {
 	c := newCluster(t, 3)
-	c.configs[1].Args = []string{"--wal-dir=" + t.TempDir() + "/wal"}
+	c.members[1].Config().Args = []string{"--wal-dir=" + t.TempDir() + "/wal"}
 	c.swapAll(c.etcd)
 	c.writeRandomly(0, 1, 50)
 	clusterID := must(c.client(0).MemberList(c.ctx())).Header.ClusterId
@@ -23,7 +23,7 @@ func TestThereAndBack(t *testing.T) {
 	c.stop(0)
 	before := c.files(0)
 	c.swap(0, c.ours)
-	c.awaitPage(0, "/readyz?verbose", "m3 ("+c.configs[2].PeerURL+") still runs etcd")
+	c.awaitPage(0, "/readyz?verbose", "m3 ("+c.members[2].Config().PeerURL+") still runs etcd")
 	c.awaitPage(0, "/livez", "ok")
 	require.Contains(t, c.run(1, "revert", c.path(0, "")), "just start etcd")
 	require.Equal(t, before, c.files(0))
@@ -148,7 +148,7 @@ func TestNeverBesideEtcd(t *testing.T) {
 	c.stop(0)
 	db := c.path(0, "member/snap/db")
 	for _, state := range []string{"new", "existing"} {
-		c.configs[0].DataDir, c.configs[0].Args = t.TempDir(), []string{"--initial-cluster-state=" + state}
+		c.members[0].Config().DataDir, c.members[0].Config().Args = t.TempDir(), []string{"--initial-cluster-state=" + state}
 		require.Contains(t, c.refusal(0, c.ours), "runs etcd")
 	}
 	c.run(0, "snapshot", "restore", db, "--skip-hash-check", "--data-dir", c.path(0, ""))
@@ -160,7 +160,7 @@ func TestLastSurvivor(t *testing.T) {
 	c.swapAll(c.etcd)
 	c.put(0, "a", "1")
 	require.NoError(t, c.members[1].Kill())
-	c.members, c.configs[0].Args = c.members[:1], []string{"--force-new-cluster"}
+	c.members, c.members[0].Config().Args = c.members[:1], []string{"--force-new-cluster"}
 	c.swapAll(c.ours)
 	require.Len(t, must(c.client(0).Get(c.ctx(), "a")).Kvs, 1)
 }

@@ -67,7 +67,7 @@ func (c *cluster) record(fn func(*disk)) *disk {
 			d.mu.Lock()
 			defer d.mu.Unlock()
 			if path, _ := os.Readlink(file); strings.HasPrefix(path, c.path(i, "")) && d.sync(file) {
-				d.cuts = append(d.cuts, powerCut{c.configs[i].Name + strings.TrimPrefix(path, c.path(i, "")), maps.Clone(d.synced)})
+				d.cuts = append(d.cuts, powerCut{c.members[i].Config().Name + strings.TrimPrefix(path, c.path(i, "")), maps.Clone(d.synced)})
 			}
 		})()
 	}

@@ -40,7 +40,7 @@ func TestSwappedFolder(t *testing.T) {
 		c.stop(0)
 		dir := t.TempDir()
 		out, err := exec.Command(tool, "snapshot", "restore", file, "--data-dir", dir, "--name=m1",
-			"--initial-cluster", c.configs[0].InitialCluster, "--initial-advertise-peer-urls", c.configs[0].PeerURL).CombinedOutput()
+			"--initial-cluster", c.members[0].Config().InitialCluster, "--initial-advertise-peer-urls", c.members[0].Config().PeerURL).CombinedOutput()
 		require.NoError(t, err, "%s", out)
 		require.NoError(t, os.RemoveAll(c.path(0, "member")))
 		require.NoError(t, os.Rename(dir+"/member", c.path(0, "member")))

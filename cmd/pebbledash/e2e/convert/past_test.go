@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 	"github.com/pebbledash/pebbledash/pkg/testing/seeds"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
@@ -85,22 +86,18 @@ func (p *past) replace(i int) {
 	p.stop(i)
 	p.put(other, "without", "")
 	must(p.client(other).MemberRemove(p.ctx(), id))
-	id = must(p.client(other).MemberAddAsLearner(p.ctx(), []string{p.configs[i].PeerURL})).Member.ID
+	id = must(p.client(other).MemberAddAsLearner(p.ctx(), []string{p.members[i].Config().PeerURL})).Member.ID
 	p.put((i+2)%3, "with", "")
 	require.NoError(p.t, os.RemoveAll(p.path(i, "")))
-	p.configs[i].Args = append(slices.Clone(p.configs[i].Args), "--initial-cluster-state=existing")
+	p.members[i].AddArgs("--initial-cluster-state=existing")
 	p.swap(i, p.etcd)
-	client := p.client(other)
-	require.Eventually(p.t, func() bool {
-		_, err := client.MemberPromote(p.ctx(), id)
-		return err == nil
-	}, hangTimeout, 100*time.Millisecond)
+	require.NoError(p.t, etcdclient.Admin{p.client(other).ActiveConnection()}.Promote(p.ctx(), id))
 }
 
 func (p *past) move(i int) {
 	p.t.Log("moved", i)
-	p.configs[i].PeerURL = must(server.FreeURLs(1))[0]
-	must(p.client(i).MemberUpdate(p.ctx(), p.id(i), []string{p.configs[i].PeerURL}))
+	p.members[i].Config().PeerURL = must(server.FreeURLs(1))[0]
+	must(p.client(i).MemberUpdate(p.ctx(), p.id(i), []string{p.members[i].Config().PeerURL}))
 	p.swap(i, p.etcd)
 }
 
@@ -111,7 +108,7 @@ func (p *past) changeLayout(i int) {
 	p.stop(i)
 	require.NoError(p.t, os.Rename(from, to))
 	if kind == 0 {
-		p.configs[i].Args = append(slices.Clone(p.configs[i].Args), "--wal-dir="+to)
+		p.members[i].AddArgs("--wal-dir=" + to)
 	} else {
 		require.NoError(p.t, os.Symlink(to, from))
 	}
@@ -136,8 +133,8 @@ func (p *past) obstruct(i int) {
 		p.obstacle = "must be a folder"
 		require.NoError(p.t, os.WriteFile(p.path(i, "member/stray"), nil, 0o600))
 	default:
-		p.obstacle, p.strayed = p.configs[i].PeerURL, &p.configs[i]
-		p.configs[i].PeerURL = must(server.FreeURLs(1))[0]
+		p.obstacle, p.strayed = p.members[i].Config().PeerURL, p.members[i].Config()
+		p.members[i].Config().PeerURL = must(server.FreeURLs(1))[0]
 		p.swap(i, p.etcd)
 	}
 	p.t.Log("obstacle:", p.obstacle)
@@ -203,7 +200,7 @@ func TestMajorityOutvotesNewestLog(t *testing.T) {
 		c.put(1, "more than one piece", strings.Repeat("x", 1<<20))
 	}
 	leader := 1
-	if status := must(c.client(2).Status(c.ctx(), c.configs[2].ClientURL)); status.Leader == status.Header.MemberId {
+	if status := must(c.client(2).Status(c.ctx(), c.members[2].Endpoint())); status.Leader == status.Header.MemberId {
 		leader = 2
 	}
 	follower := 3 - leader

@@ -59,9 +59,9 @@ func (c *cluster) admitEtcd() (members int) {
 
 // awaitReadiness is like awaitPage, for all members and for processes that the cluster has not started.
 func (c *cluster) awaitReadiness(pattern string) {
-	for _, m := range c.configs {
+	for _, m := range c.members {
 		require.Eventually(c.t, func() bool {
-			_, body, _ := server.Get(c.t.Context(), nil, m.ClientURL+"/readyz?verbose")
+			_, body, _ := server.Get(c.t.Context(), nil, m.Endpoint()+"/readyz?verbose")
 			return regexp.MustCompile(pattern).MatchString(body)
 		}, hangTimeout, 50*time.Millisecond)
 	}

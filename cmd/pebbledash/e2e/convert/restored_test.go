@@ -57,7 +57,7 @@ func TestRestoredFromDifferentSnapshots(t *testing.T) {
 	c.stop(2)
 	c.put(0, "after", "the restore")
 	require.NoError(t, os.RemoveAll(c.path(2, "member")))
-	c.configs[2].Args = []string{"--initial-cluster-state=existing"}
+	c.members[2].Config().Args = []string{"--initial-cluster-state=existing"}
 	c.swap(2, c.ours)
 	c.awaitHealth()
 	require.Equal(t, "new", c.value(2, "key"))

@@ -16,18 +16,18 @@ func TestRevertRefusesAtOnce(t *testing.T) {
 	c := newCluster(t, 3)
 	c.swapAll(server.Peer(t, "pebbledash-released-3").Path)
 	for i := range 2 {
-		c.configs[i].Env = []string{"ETCD_HOLD_FORMAT=true"}
+		c.members[i].Config().Env = []string{"ETCD_HOLD_FORMAT=true"}
 		c.swap(i, c.ours)
 		c.awaitHealth()
 	}
 	c.awaitRevertOutput("m3 runs a release that cannot revert")
-	c.configs[2].PeerURL = must(server.FreeURLs(1))[0]
+	c.members[2].Config().PeerURL = must(server.FreeURLs(1))[0]
 	c.swap(2, server.Peer(t, "pebbledash-released-4").Path)
 	c.awaitHealth()
 	c.awaitRevertOutput("m3 cannot be reached")
 	require.NotContains(t, c.log(0), "no longer serving")
 
-	must(c.client(0).MemberUpdate(c.ctx(), c.id(2), []string{c.configs[2].PeerURL}))
+	must(c.client(0).MemberUpdate(c.ctx(), c.id(2), []string{c.members[2].Config().PeerURL}))
 	c.put(0, "a", "1")
 	want := c.dump(0)
 	c.revertEventually()

@@ -23,7 +23,7 @@ func TestUpgradeCanBeTakenBack(t *testing.T) {
 				finish := c.load()
 				roll := func(program string, env ...string) {
 					for i := range size {
-						c.configs[i].Env = env
+						c.members[i].Config().Env = env
 						c.swap(i, program)
 						c.awaitHealth()
 						c.awaitWrite(i)

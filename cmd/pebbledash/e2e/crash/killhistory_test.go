@@ -9,7 +9,6 @@ import (
 	"io"
 	"math/rand/v2"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
@@ -105,30 +104,10 @@ type change struct {
 func newHistoryRun(t *testing.T, p phase, seed uint64) *historyRun {
 	t.Helper()
 	h := &historyRun{phase: p, t: t, random: rand.New(rand.NewPCG(seed, 0)), signal: make(chan struct{}, 1)}
-	urls, err := server.FreeURLs(2 * p.members)
-	require.NoError(t, err)
-	all := make([]*server.Server, p.members)
-	errs := make([]error, p.members)
-	var starts sync.WaitGroup
-	dir := t.TempDir()
-	for i := range all {
-		cfg := server.Config{
-			Binary: target.Path, Name: server.MemberName(i), PeerURL: urls[i], ClientURL: urls[p.members+i],
-			InitialCluster: server.InitialCluster(urls[:p.members]), DataDir: filepath.Join(dir, server.MemberName(i)),
-			Args: append(server.LogArgs(target.Target, p.shortLogs), "--log-level=debug"),
-		}
-		if i == 0 {
-			cfg.OnLine = h.onLogLine
-			h.cfg = cfg
-		}
-		all[i], err = server.New(cfg)
-		require.NoError(t, err)
-		t.Cleanup(func() { require.NoError(t, all[i].Kill()) })
-		starts.Go(func() { errs[i] = all[i].Restart(t.Context()) })
-	}
-	starts.Wait()
-	require.NoError(t, errors.Join(errs...))
-	h.victim = all[0]
+	all := server.PrepareCluster(t, server.Config{Binary: target.Path, Args: append(server.LogArgs(target.Target, p.shortLogs), "--log-level=debug")}, p.members)
+	all[0].Config().OnLine = h.onLogLine
+	require.NoError(t, all.Start(t.Context()))
+	h.victim, h.cfg = all[0], *all[0].Config()
 	// Write through the last member. In a cluster of three, that member is never killed.
 	h.client = h.dial(all[p.members-1].Endpoint())
 	require.Eventually(t, func() bool {

@@ -8,10 +8,8 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
+	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
@@ -31,23 +29,13 @@ func (v *voterSet) change(voters []*member) { v.oldVoters, v.voters = v.voters, 
 // isQuorumInBoth reports whether the given members are a majority of the voters, both before and after the last
 // membership change. If so, they can elect a leader even if they have not learned of the change.
 func (v *voterSet) isQuorumInBoth(some []*member) bool {
-	return isMajority(some, v.voters) && isMajority(some, v.oldVoters)
+	return server.IsMajority(some, v.voters) && server.IsMajority(some, v.oldVoters)
 }
 
 // isQuorumInEither reports whether the given members are a majority of the voters, either before or after the last
 // membership change.
 func (v *voterSet) isQuorumInEither(some []*member) bool {
-	return isMajority(some, v.voters) || isMajority(some, v.oldVoters)
-}
-
-func isMajority(some, voters []*member) bool {
-	n := 0
-	for _, m := range voters {
-		if slices.Contains(some, m) {
-			n++
-		}
-	}
-	return n > len(voters)/2
+	return server.IsMajority(some, v.voters) || server.IsMajority(some, v.oldVoters)
 }
 
 func without(members []*member, m *member) []*member {
@@ -78,7 +66,9 @@ func (s *session) perform(ctx context.Context, steps []membershipStep) error {
 			}
 			s.indexBeforeChange = uint64(metrics[metricApplied][core])
 		}
-		if err := st.do(ctx); err != nil {
+		limited, cancel := context.WithTimeout(ctx, waitTimeout)
+		err := st.do(limited)
+		if cancel(); err != nil {
 			return err
 		}
 	}
@@ -95,36 +85,22 @@ func (s *session) nonMembers() []*member {
 func (s *session) addMemberSteps(m *member, learner bool) []membershipStep {
 	var id uint64
 	steps := []membershipStep{{memberAdded, func(ctx context.Context) error {
-		err := s.reconfigure(ctx, "already exists", func(ctx context.Context, c pb.ClusterClient) error {
-			_, err := c.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{s.peerURL(m)}, IsLearner: learner})
-			return err
-		})
-		if err != nil {
+		if err := s.admin().Add(ctx, s.peerURL(m), learner); err != nil {
 			return fmt.Errorf("add a member at place %d: %w", m.node, err)
 		}
 		if !learner {
 			s.change(append(slices.Clone(s.voters), m))
 		}
 		return nil
-	}}, {"", func(ctx context.Context) error {
-		var initial string
-		if err := s.reconfigure(ctx, "", func(ctx context.Context, c pb.ClusterClient) (err error) {
-			initial, id, err = s.joinConfig(ctx, m, c)
-			return err
-		}); err != nil {
-			return err
-		}
-		return s.launch(ctx, m, initial, "existing")
+	}}, {"", func(ctx context.Context) (err error) {
+		id, err = s.join(ctx, m, s.admin())
+		return err
 	}}}
 	if !learner {
 		return steps
 	}
 	return append(steps, membershipStep{memberPromoted, func(ctx context.Context) error {
-		err := s.reconfigure(ctx, notLearner, func(ctx context.Context, c pb.ClusterClient) error {
-			_, err := c.MemberPromote(ctx, &pb.MemberPromoteRequest{ID: id})
-			return err
-		})
-		if err != nil {
+		if err := s.admin().Promote(ctx, id); err != nil {
 			return fmt.Errorf("promote %s: %w", m.name, err)
 		}
 		s.change(append(slices.Clone(s.voters), m))
@@ -136,15 +112,7 @@ func (s *session) addMemberSteps(m *member, learner bool) []membershipStep {
 func (s *session) removeMemberSteps(m *member) []membershipStep {
 	return []membershipStep{{memberRemoved, func(ctx context.Context) error {
 		m.leaving.Store(true)
-		err := s.reconfigure(ctx, "", func(ctx context.Context, c pb.ClusterClient) error {
-			_, id, err := s.joinConfig(ctx, m, c)
-			if err != nil || id == 0 {
-				return err // Without an error, id 0 means that an earlier attempt has already removed the member.
-			}
-			_, err = c.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: id})
-			return err
-		})
-		if err != nil {
+		if err := s.admin().Remove(ctx, s.peerURL(m)); err != nil {
 			return fmt.Errorf("remove %s: %w", m.name, err)
 		}
 		s.change(without(s.voters, m))
@@ -157,24 +125,9 @@ func (s *session) destroy(m *member) error {
 	return errors.Join(s.kill(m), os.RemoveAll(m.srv.DataDir()))
 }
 
-// reconfigure tries the given call on each running voter in turn, until it succeeds. An error that ends with doneSuffix
-// counts as success, because it shows that an earlier attempt took effect.
-func (s *session) reconfigure(ctx context.Context, doneSuffix string, call func(context.Context, pb.ClusterClient) error) error {
-	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
-	defer cancel()
-	attempt := 0
-	return s.retry(ctx, func(ctx context.Context) error {
-		up := slices.DeleteFunc(slices.Clone(s.voters), func(m *member) bool { return !m.up.Load() || m.leaving.Load() })
-		if len(up) == 0 {
-			return errors.New("no member is up")
-		}
-		attempt++
-		err := call(ctx, pb.NewClusterClient(up[attempt%len(up)].lib.ActiveConnection()))
-		if err != nil && doneSuffix != "" && strings.HasSuffix(err.Error(), doneSuffix) {
-			return nil
-		}
-		return err
-	})
+// admin returns the connections to the running voters.
+func (s *session) admin() etcdclient.Admin {
+	return adminOf(slices.DeleteFunc(slices.Clone(s.voters), func(m *member) bool { return !m.up.Load() || m.leaving.Load() })...)
 }
 
 // awaitMembership waits until all members know of the last membership change, and checks that the cluster lists the
@@ -195,20 +148,16 @@ func (s *session) awaitMembership(ctx context.Context) error {
 	for _, m := range s.voters {
 		want = append(want, s.peerURL(m))
 	}
-	if err := s.reconfigure(ctx, "", func(ctx context.Context, c pb.ClusterClient) error {
-		r, err := c.MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
-		if err != nil {
-			return err
-		}
-		got = nil
-		for _, m := range r.Members {
-			if !m.IsLearner {
-				got = append(got, m.PeerURLs...)
-			}
-		}
-		return nil
-	}); err != nil {
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+	defer cancel()
+	members, err := s.admin().Members(ctx)
+	if err != nil {
 		return err
+	}
+	for _, m := range members {
+		if !m.IsLearner {
+			got = append(got, m.PeerURLs...)
+		}
 	}
 	slices.Sort(want)
 	slices.Sort(got)

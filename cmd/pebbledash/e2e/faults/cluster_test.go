@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -20,21 +19,19 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 const (
 	clientPort, peerPort = "2379", "2380"
 
-	// retryPause is the wait before a membership change is retried.
+	// retryPause is the wait before a step is tried again.
 	retryPause = 200 * time.Millisecond
 
 	// notLearner is the suffix of the error that a promotion returns if the member is already a voter. Match it only
 	// as a suffix: the error for a learner that has not caught up contains the same words.
 	notLearner = "can only promote a learner member"
-
-	// singleMemberOnlyText is the error text of a program that does not support more than one member.
-	singleMemberOnlyText = "only clusters of one member are supported"
 )
 
 // memberArgs are the flags of every member. Watchers get frequent progress notifications. The election timeouts are
@@ -101,11 +98,8 @@ func newCluster(ctx context.Context, t *testing.T, program *server.Binary, size,
 			t.Fatal(err)
 		}
 	}
-	err := c.forEachConcurrently(c.members[:size], func(m *member) error { return c.launch(ctx, m, c.initialCluster(), "new") })
+	err := server.Each(c.members[:size], func(m *member) error { return c.launch(ctx, m, c.initialCluster(), "new") })
 	if err != nil {
-		if strings.Contains(err.Error(), singleMemberOnlyText) {
-			t.Skipf("%s cannot form a cluster: %s", filepath.Base(program.Path), singleMemberOnlyText)
-		}
 		t.Fatal(err)
 	}
 	return c
@@ -205,19 +199,9 @@ func (c *cluster) argsOf(m *member) []string {
 	return slices.Clone(c.args)
 }
 
-func (c *cluster) forEachConcurrently(members []*member, do func(*member) error) error {
-	errs := make([]error, len(members))
-	var all sync.WaitGroup
-	for i, m := range members {
-		all.Go(func() { errs[i] = do(m) })
-	}
-	all.Wait()
-	return errors.Join(errs...)
-}
-
 // kill sends SIGKILL to the members concurrently.
 func (c *cluster) kill(members ...*member) error {
-	return c.forEachConcurrently(members, func(m *member) error {
+	return server.Each(members, func(m *member) error {
 		m.up.Store(false)
 		return m.srv.Kill()
 	})
@@ -225,7 +209,7 @@ func (c *cluster) kill(members ...*member) error {
 
 // restart starts members that were killed or have exited, and returns when they serve.
 func (c *cluster) restart(ctx context.Context, members ...*member) error {
-	return c.forEachConcurrently(members, func(m *member) error {
+	return server.Each(members, func(m *member) error {
 		m.up.Store(true)
 		m.full.Store(m.disk != nil && m.disk.isFull())
 		m.logScanner.recordStart()
@@ -243,9 +227,9 @@ func (c *cluster) ensureRunning(ctx context.Context, m *member) error {
 	switch {
 	case m.leaving.Load():
 		return nil
-	case !m.up.Load(), m.hasExited() && m.full.Load():
+	case !m.up.Load(), !m.srv.IsRunning() && m.full.Load():
 		return c.restart(ctx, m)
-	case m.hasExited():
+	case !m.srv.IsRunning():
 		return fmt.Errorf("%s exited unexpectedly; end of its log:\n%s", m.name, m.srv.LogTail())
 	default:
 		return nil
@@ -256,137 +240,63 @@ func (c *cluster) ensureRunning(ctx context.Context, m *member) error {
 func (c *cluster) pause(m *member) error  { return m.srv.Signal(syscall.SIGSTOP) }
 func (c *cluster) resume(m *member) error { return m.srv.Signal(syscall.SIGCONT) }
 
-// hasExited reports whether a member's process has exited.
-func (m *member) hasExited() bool {
-	select {
-	case <-m.srv.Exited():
-		return true
-	default:
-		return false
-	}
-}
-
-// whileUp returns a child of ctx that is cancelled when m's process exits.
-func (c *cluster) whileUp(ctx context.Context, m *member) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(ctx)
-	exited := m.srv.Exited()
-	go func() {
-		select {
-		case <-exited:
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
-	return ctx, cancel
-}
-
 // status returns a member's Status response.
 func (c *cluster) status(ctx context.Context, m *member) (*pb.StatusResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	return pb.NewMaintenanceClient(m.lib.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+	return adminOf(m).Status(ctx, 0)
 }
 
-// leader waits until there is a leader, and returns it. It trusts the members that report the highest term.
+func adminOf(members ...*member) (admin etcdclient.Admin) {
+	for _, m := range members {
+		admin = append(admin, m.lib.ActiveConnection())
+	}
+	return admin
+}
+
+// leader waits until there is a leader, and returns it.
 func (c *cluster) leader(ctx context.Context) (*member, error) {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	for {
-		var term, id uint64
-		byID := map[uint64]*member{}
-		for _, m := range c.members {
-			if r, err := c.status(ctx, m); err == nil {
-				byID[r.Header.MemberId] = m
-				if r.RaftTerm > term || r.RaftTerm == term && id == 0 {
-					term, id = r.RaftTerm, r.Leader
-				}
-			}
-		}
-		if m := byID[id]; id != 0 && m != nil {
-			return m, nil
-		}
-		select {
-		case <-c.clk.After(reopenPause):
-		case <-ctx.Done():
-			return nil, errors.New("there is no leader")
-		}
+	i, _, err := adminOf(c.members...).Leader(ctx)
+	if err != nil {
+		return nil, err
 	}
+	return c.members[i], nil
 }
 
 // others returns all members except the given ones.
 func (c *cluster) others(some ...*member) []*member {
-	var rest []*member
-	for _, m := range c.members {
-		mine := false
-		for _, s := range some {
-			mine = mine || s == m
-		}
-		if !mine {
-			rest = append(rest, m)
-		}
-	}
-	return rest
+	return slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return slices.Contains(some, m) })
 }
 
 // replace removes old, adds a learner in its place, and promotes the learner. It calls onRemoved after the removal.
 func (c *cluster) replace(ctx context.Context, old *member, onRemoved func()) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	r, err := readMember(ctx, c, old, c.status)
-	if err != nil {
-		return err
-	}
-	via := pb.NewClusterClient(c.others(old)[0].lib.ActiveConnection())
-	if err := c.retry(ctx, func(ctx context.Context) error {
-		_, err := via.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: r.Header.MemberId})
-		if err != nil && strings.Contains(err.Error(), "member not found") {
-			return nil // An earlier attempt succeeded, but its response was lost.
-		}
-		return err
-	}); err != nil {
+	admin := adminOf(c.others(old)[0])
+	if err := admin.Remove(ctx, c.peerURL(old)); err != nil {
 		return fmt.Errorf("remove %s: %w", old.name, err)
 	}
 	onRemoved()
 	if err := errors.Join(c.kill(old), os.RemoveAll(old.srv.DataDir())); err != nil {
 		return err
 	}
-	if err := c.retry(ctx, func(ctx context.Context) error {
-		_, err := via.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: []string{c.peerURL(old)}, IsLearner: true})
-		if err != nil && strings.Contains(err.Error(), "already exists") {
-			return nil
-		}
-		return err
-	}); err != nil {
+	if err := admin.Add(ctx, c.peerURL(old), true); err != nil {
 		return fmt.Errorf("add %s: %w", old.name, err)
 	}
-	return c.join(ctx, old, via)
-}
-
-// joinConfig returns the --initial-cluster value and the ID of m, which has been added to the cluster.
-func (c *cluster) joinConfig(ctx context.Context, m *member, via pb.ClusterClient) (initial string, id uint64, err error) {
-	list, err := via.MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
+	id, err := c.join(ctx, old, admin)
 	if err != nil {
-		return "", 0, err
+		return err
 	}
-	var all []string
-	for _, other := range list.Members {
-		name := other.Name
-		if other.PeerURLs[0] == c.peerURL(m) {
-			id, name = other.ID, m.nextName()
-		}
-		all = append(all, name+"="+other.PeerURLs[0])
-	}
-	return strings.Join(all, ","), id, nil
+	return admin.Promote(ctx, id)
 }
 
-// awaitJoinConfig is like joinConfig, but retries, because the cluster may be electing a leader.
-func (c *cluster) awaitJoinConfig(ctx context.Context, m *member, via pb.ClusterClient) (string, uint64, error) {
-	var id uint64
-	initial, err := readMember(ctx, c, m, func(ctx context.Context, m *member) (initial string, err error) {
-		initial, id, err = c.joinConfig(ctx, m, via)
-		return initial, err
-	})
-	return initial, id, err
+// join starts a member that has been added, and returns its ID.
+func (c *cluster) join(ctx context.Context, m *member, admin etcdclient.Admin) (uint64, error) {
+	id, initial, err := admin.Find(ctx, m.nextName(), c.peerURL(m))
+	if err != nil {
+		return 0, err
+	}
+	return id, c.launch(ctx, m, initial, "existing")
 }
 
 // readMember retries read until it succeeds or waitTimeout expires. On a busy machine even a running member might not
@@ -402,54 +312,14 @@ func readMember[R any](ctx context.Context, c *cluster, m *member, read func(con
 	return result, err
 }
 
-// join starts a member that has been added, and promotes it.
-func (c *cluster) join(ctx context.Context, m *member, via pb.ClusterClient) error {
-	initial, id, err := c.awaitJoinConfig(ctx, m, via)
-	if err != nil {
-		return err
-	}
-	if err := c.launch(ctx, m, initial, "existing"); err != nil {
-		return err
-	}
-	if err := c.retry(ctx, func(ctx context.Context) error {
-		_, err := via.MemberPromote(ctx, &pb.MemberPromoteRequest{ID: id})
-		if err != nil && strings.HasSuffix(err.Error(), notLearner) {
-			return nil
-		}
-		return err
-	}); err != nil {
-		return fmt.Errorf("promote %s: %w", m.name, err)
-	}
-	return nil
-}
-
 // retry calls fn until it succeeds, with a timeout for each attempt.
 func (c *cluster) retry(ctx context.Context, fn func(context.Context) error) error {
-	return c.retryWithoutTimeout(ctx, func(ctx context.Context) error {
+	return etcdclient.Retry(ctx, func(ctx context.Context) error {
 		// If the leader fails, a membership change may be lost and never answered.
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
 		return fn(ctx)
 	})
-}
-
-// retryWithoutTimeout is like retry, but does not limit the time of each attempt.
-func (c *cluster) retryWithoutTimeout(ctx context.Context, do func(context.Context) error) error {
-	var last error
-	for {
-		err := do(ctx)
-		if err == nil {
-			return nil
-		}
-		if ctx.Err() == nil {
-			last = err
-		}
-		select {
-		case <-c.clk.After(retryPause):
-		case <-ctx.Done():
-			return errors.Join(ctx.Err(), last)
-		}
-	}
 }
 
 // close thaws and unthrottles the disks, kills the members, and closes their clients.

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 // During these faults a single raft group serves. So the fault lasts until every group has taken a write.
@@ -58,7 +60,7 @@ func thinLinks(ctx context.Context, s *session, _ int) error {
 		return err
 	}
 	rest := s.others(leader)
-	if err := s.forEachConcurrently(rest, func(m *member) error { return s.limit(m.node, "20mbit") }); err != nil {
+	if err := server.Each(rest, func(m *member) error { return s.limit(m.node, "20mbit") }); err != nil {
 		return err
 	}
 	c := &client{name: "burst", recorder: s.recorder, library: leader.lib}
@@ -74,7 +76,7 @@ func thinLinks(ctx context.Context, s *session, _ int) error {
 	})
 	burst.Wait()
 	c.do(ctx, request{then: []step{{verb: put, key: key}}}) // Keep the large value out of later reads.
-	return errors.Join(err, s.writeAllGroups(ctx, leader), s.forEachConcurrently(rest, func(m *member) error { return s.unlimit(m.node) }))
+	return errors.Join(err, s.writeAllGroups(ctx, leader), server.Each(rest, func(m *member) error { return s.unlimit(m.node) }))
 }
 
 // distantMembers puts a round trip of 20, 50 or 80 ms between the members, and kills the leader.
@@ -89,7 +91,7 @@ func distantMembers(ctx context.Context, s *session, n int) (err error) {
 		return err
 	}
 	began := s.clk.Now()
-	err = s.forEachConcurrently(s.members, func(m *member) error { return s.writeAllGroups(ctx, m) })
+	err = server.Each(s.members, func(m *member) error { return s.writeAllGroups(ctx, m) })
 	if err == nil && s.clk.Since(began) < roundTrip {
 		return errors.New("the packets were not delayed")
 	}

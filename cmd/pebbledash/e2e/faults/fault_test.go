@@ -366,7 +366,7 @@ func fullDisk(ctx context.Context, s *session, n int) error {
 func (s *session) flood(ctx context.Context, m *member) {
 	c := &client{name: "flood", recorder: s.recorder, library: s.clusterClient}
 	stone := strings.Repeat("stone ", floodBytes/6)
-	for n := 0; n < valuesPerFlood && s.flooded < maxFloodValues && !m.hasExited(); n++ {
+	for n := 0; n < valuesPerFlood && s.flooded < maxFloodValues && m.srv.IsRunning(); n++ {
 		s.flooded++
 		if o := c.do(ctx, request{then: []step{{verb: put, key: numberedKey(prefixes[n%len(prefixes)], 0), value: stone}}}); o.outcome != answered {
 			_ = s.wait(ctx, failurePause) // The next step notices if ctx is done.

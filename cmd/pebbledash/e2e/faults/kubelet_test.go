@@ -68,7 +68,7 @@ func (p *pod) runProbes(ctx context.Context) {
 	defer p.readySince.Store(nil)
 	var readiness sync.WaitGroup
 	defer readiness.Wait()
-	ctx, cancel := p.set.whileUp(ctx, p.member)
+	ctx, cancel := p.srv.WhileRunning(ctx)
 	defer cancel()
 	c := p.set.container()
 	for probe, failures := c.StartupProbe, int32(0); failures < probe.FailureThreshold && p.awaitPeriod(ctx, probe); {

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
@@ -195,7 +196,7 @@ func (s *session) tryMakeLeader(ctx context.Context, to *member) error {
 	}
 	waiting, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	_ = s.retryWithoutTimeout(waiting, func(ctx context.Context) error { // Ignore the error: the leader may have changed again.
+	_ = etcdclient.Retry(waiting, func(ctx context.Context) error { // Ignore the error: the leader may have changed again.
 		metrics, err := s.groupMetrics(ctx, to)
 		for group, leads := range metrics[metricLeads] {
 			if leads == 0 {
@@ -256,7 +257,7 @@ func (s *session) outage(ctx context.Context, leader *member, killAtOnce bool) (
 		}
 	}
 	for i, m := range order {
-		if m.up.Load() != (i < few) || m.hasExited() != (i >= few) {
+		if m.up.Load() != (i < few) || m.srv.IsRunning() != (i < few) {
 			return fmt.Errorf("%s exited unexpectedly, or restarted too early; end of its log:\n%s", m.name, m.srv.LogTail())
 		}
 	}
@@ -294,7 +295,7 @@ func (s *session) killMembers(ctx context.Context, leader *member, killAtOnce bo
 		// have not applied the change need a quorum of the old voters.
 		left := without(rest, m)
 		if !killAtOnce && m != leader && len(left) < len(rest) &&
-			(s.isQuorumInBoth(left) || slices.Contains(left, leader) && isMajority(left, s.voters)) {
+			(s.isQuorumInBoth(left) || slices.Contains(left, leader) && server.IsMajority(left, s.voters)) {
 			first, rest = append(first, m), left
 		}
 	}

@@ -305,11 +305,11 @@ func (s *session) ensureAllRunning(ctx context.Context) error {
 
 // awaitServing waits until m answers a read, or until its process exits.
 func (s *session) awaitServing(ctx context.Context, m *member) (ended bool, err error) {
-	ctx, cancel := s.whileUp(ctx, m)
+	ctx, cancel := m.srv.WhileRunning(ctx)
 	defer cancel()
 	c := &client{name: fmt.Sprintf("member %d's", m.node), recorder: s.recorder, library: m.lib}
 	_, err = c.doUntilAnswered(ctx, request{then: []step{{verb: get, key: numberedKey(prefixes[0], 0)}}})
-	return err != nil && m.hasExited(), err
+	return err != nil && !m.srv.IsRunning(), err
 }
 
 // finish makes a last change, which all watchers must receive, and reads the whole store through every

@@ -18,6 +18,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
@@ -80,7 +81,7 @@ func (s *session) runInterrupted(ctx context.Context, st *stage) error {
 			}
 			return st.do(ctx)
 		}
-		if err := s.retryWithoutTimeout(ctx, again); err != nil {
+		if err := etcdclient.Retry(ctx, again); err != nil {
 			return fmt.Errorf("%s of %s, with %s: %w", st.name, st.member.name, i.name, err)
 		}
 	}
@@ -96,7 +97,7 @@ func (s *session) runInterrupted(ctx context.Context, st *stage) error {
 // m may exit long after its disk was full, and the cluster may need m for a quorum.
 func (s *session) restartAfterFullDisk(ctx context.Context, m *member) {
 	for ctx.Err() == nil {
-		if m.up.Load() && m.full.Load() && m.hasExited() {
+		if m.up.Load() && m.full.Load() && !m.srv.IsRunning() {
 			_ = s.ensureRunning(ctx, m) // s.ensureAllRunning reports a persistent error later.
 		}
 		_ = s.wait(ctx, retryPause) // The loop checks ctx.
@@ -206,7 +207,7 @@ func (s *session) forceSnapshot(ctx context.Context, m *member, n int) (back fun
 	waiting, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer s.startWriteBurst(waiting, s.others(m)).Wait()
 	defer cancel()
-	if err := s.retryWithoutTimeout(waiting, lacks); err != nil {
+	if err := etcdclient.Retry(waiting, lacks); err != nil {
 		return nil, errors.Join(err, back(ctx))
 	}
 	// Discard the messages that are buffered for the member. They would let it catch up without a snapshot.
@@ -306,13 +307,13 @@ func (s *session) restoreStage(name string, m *member, back func(context.Context
 			if err := errors.Join(back(ctx), s.ensureRunning(ctx, m)); err != nil {
 				return err
 			}
-			ctx, cancel := s.whileUp(ctx, m)
+			ctx, cancel := m.srv.WhileRunning(ctx)
 			defer s.startReadBurst(ctx, m).Wait()
 			defer cancel()
 			if err := scanner.await(ctx, func() bool { return scanner.restored > restored }); err != nil {
 				return err
 			}
-			return s.retryWithoutTimeout(ctx, func(ctx context.Context) error { return s.checkCaughtUp(ctx, m) })
+			return etcdclient.Retry(ctx, func(ctx context.Context) error { return s.checkCaughtUp(ctx, m) })
 		},
 		awaitBegin: func(ctx context.Context) error {
 			return scanner.await(ctx, func() bool { return scanner.restoresBegun > begun })
@@ -465,7 +466,9 @@ func interruptMemberChange(ctx context.Context, s *session, n int) error {
 	}); err != nil {
 		return err
 	}
-	initial, id, err := s.awaitJoinConfig(ctx, old, pb.NewClusterClient(others[0].lib.ActiveConnection()))
+	finding, cancel := context.WithTimeout(ctx, waitTimeout)
+	defer cancel()
+	id, initial, err := adminOf(others...).Find(finding, old.nextName(), s.peerURL(old))
 	if err != nil {
 		return err
 	}
@@ -518,7 +521,7 @@ func (s *session) compact(ctx context.Context, m *member, at int64) error {
 
 // snapshot saves a snapshot of a member, and checks that it can be read.
 func (s *session) snapshot(ctx context.Context, m *member) error {
-	ctx, cancel := s.whileUp(ctx, m)
+	ctx, cancel := m.srv.WhileRunning(ctx)
 	defer cancel()
 	r, err := m.lib.Snapshot(ctx)
 	if err != nil {
@@ -547,7 +550,7 @@ func (s *session) repository() string { return filepath.Join(s.folder, "reposito
 
 // backup adds a backup of a member to the session's repository.
 func (s *session) backup(ctx context.Context, m *member) error {
-	ctx, cancel := s.whileUp(ctx, m)
+	ctx, cancel := m.srv.WhileRunning(ctx)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, s.program, "backup", "create", "--full",
 		"--repository="+s.repository(), "--endpoints="+s.clientURL(m)).CombinedOutput()

@@ -177,7 +177,7 @@ func (c *cluster) startPlain(t *testing.T, port int) string {
 		defer lib.Close()
 		plain.members = append(plain.members, &member{name: name(m), srv: srv, lib: lib})
 	}
-	require.NoError(t, c.forEachConcurrently(plain.members, func(m *member) error { return m.srv.Restart(ctx) }))
+	require.NoError(t, server.Each(plain.members, func(m *member) error { return m.srv.Restart(ctx) }))
 	leader, err := plain.leader(ctx)
 	require.NoError(t, err)
 	if first := plain.members[0]; leader != first {

@@ -20,6 +20,8 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 )
 
 var (
@@ -94,7 +96,7 @@ func (s *statefulSet) fill(megabytes int) {
 	puts.SetLimit(32)
 	for i := range megabytes * 1e6 / fillBytes {
 		puts.Go(func() error {
-			return s.retryWithoutTimeout(ctx, func(ctx context.Context) error {
+			return etcdclient.Retry(ctx, func(ctx context.Context) error {
 				_, err := leader.lib.Put(ctx, resourceKey("fill", i), randomValue(fillBytes))
 				return err
 			})

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
@@ -226,17 +227,9 @@ func (c *cluster) leader(t *testing.T) *storeMember {
 	if len(c.store) == 1 {
 		return c.store[0]
 	}
-	client := c.storeClient(t)
-	var led *storeMember
-	poll(t, stepTimeout, "the store's leader", func(ctx context.Context) bool {
-		ctx, cancel := context.WithTimeout(ctx, time.Second)
-		defer cancel()
-		for i, url := range c.endpoints(clientPort) {
-			if r, err := client.Status(ctx, url); err == nil && r.Leader == r.Header.MemberId {
-				led = c.store[i]
-			}
-		}
-		return led != nil
-	})
-	return led
+	ctx, cancel := context.WithTimeout(t.Context(), stepTimeout)
+	defer cancel()
+	i, _, err := etcdclient.Connect(t, c.storeTLS(t), c.endpoints(clientPort)...).Leader(ctx)
+	require.NoError(t, err)
+	return c.store[i]
 }

@@ -25,32 +25,16 @@ import (
 // startThree starts three members, of which the first serves the console at consoleURL. The returned function waits
 // until the overview page contains a text, and returns the page.
 func startThree(t *testing.T, configureLast func(*server.Config)) (
-	members []*server.Server, consoleURL string, awaitOverview func(text string) string,
+	members server.Cluster, consoleURL string, awaitOverview func(text string) string,
 ) {
 	t.Helper()
-	urls, err := server.FreeURLs(4)
+	urls, err := server.FreeURLs(1)
 	require.NoError(t, err)
-	members, errs := make([]*server.Server, 3), make([]error, 3)
-	var starting sync.WaitGroup
-	for i := range members {
-		cfg := server.Config{
-			Binary: target.Path, Name: server.MemberName(i), PeerURL: urls[i], InitialCluster: server.InitialCluster(urls[:3]),
-			DataDir: filepath.Join(t.TempDir(), "data"),
-		}
-		switch i {
-		case 0:
-			cfg.Args = []string{"--console", "--listen-operators-urls=" + urls[3]}
-		case 2:
-			configureLast(&cfg)
-		}
-		starting.Go(func() { members[i], errs[i] = server.Start(t.Context(), cfg) })
-	}
-	starting.Wait()
-	for _, m := range members {
-		t.Cleanup(func() { server.End(t, m) })
-	}
-	require.Equal(t, make([]error, 3), errs)
-	consoleURL = urls[3] + console.Path
+	members = server.PrepareCluster(t, server.Config{Binary: target.Path}, 3)
+	members[0].AddArgs("--console", "--listen-operators-urls="+urls[0])
+	configureLast(members[2].Config())
+	require.NoError(t, members.Start(t.Context()))
+	consoleURL = urls[0] + console.Path
 	return members, consoleURL, func(text string) (page string) {
 		require.Eventually(t, func() bool {
 			_, page = httpGet(t, http.DefaultClient, consoleURL, nil)

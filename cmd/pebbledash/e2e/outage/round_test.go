@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -13,6 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 // round is one run of the scenario in doc.go.
@@ -22,7 +24,7 @@ type round struct {
 	rng    *rand.Rand
 	ledger *ledger
 	// killedEarly lists the members that were killed while the others kept running.
-	killedEarly []*member
+	killedEarly server.Cluster
 	// isUpgrade is set if an older version has written the data directories.
 	isUpgrade bool
 	// lostKeys are the keys of acknowledged writes that are missing on at least one member.
@@ -40,20 +42,22 @@ func runRound(t *testing.T, oldProgram, newProgram string, seed uint64) *roundSt
 		cluster: newCluster(t, oldProgram), rng: rand.New(rand.NewPCG(seed, secondSeed)),
 		ledger: &ledger{written: map[string]int64{}}, lostKeys: map[string]bool{},
 	}
-	r.startInitialMembers()
 	// Vary the load, to vary how often the members save the commit index. A member saves that index when it writes
 	// log entries, so a busy member saves it often, and an idle member seldom.
 	loads := []load{{1, 300 * time.Millisecond}, {1, 150 * time.Millisecond}, {4, 150 * time.Millisecond}, {4, 0}}
 	load := loads[r.rng.IntN(len(loads))]
-	r.logf("%s form a cluster; clients: %d, pauses between writes: up to %v", names(r.running()), load.clients, load.pause)
-	stop := r.ledger.startWriters(t.Context(), r.clk, r.members, seed, load)
+	r.logf("%s form a cluster; clients: %d, pauses between writes: up to %v", r.members.Running(), load.clients, load.pause)
+	stop := r.ledger.startWriters(t.Context(), r.clk, r.conns, seed, load)
 	defer stop()
 	r.awaitWrites(50)
 	r.grow()
 	r.killAll()
 	stop()
 	r.acknowledged = len(r.ledger.written)
-	r.program, r.isUpgrade = newProgram, oldProgram != newProgram
+	r.isUpgrade = oldProgram != newProgram
+	for _, m := range r.members {
+		m.Config().Binary = newProgram
+	}
 	r.restartAndVerify()
 	r.lost = len(r.lostKeys)
 	return &r.roundStats
@@ -72,17 +76,6 @@ func (r *round) failAndCount(count *int, format string, args ...any) {
 	r.t.Errorf(format, args...)
 }
 
-func names(members []*member) string {
-	var all []string
-	for _, m := range members {
-		all = append(all, m.name)
-	}
-	if len(all) == 0 {
-		return "nobody"
-	}
-	return strings.Join(all, ", ")
-}
-
 // awaitWrites picks a random number below n, and waits until that many more writes are acknowledged.
 func (r *round) awaitWrites(n int) {
 	n = r.rng.IntN(n)
@@ -90,7 +83,7 @@ func (r *round) awaitWrites(n int) {
 	case <-r.ledger.afterWrites(n):
 	case <-r.clk.After(testTimeout):
 		r.majorityTimeouts++
-		r.t.Fatalf("with %s running, no writes are acknowledged", names(r.running()))
+		r.t.Fatalf("with %s running, no writes are acknowledged", r.members.Running())
 	}
 }
 
@@ -106,32 +99,35 @@ func (r *round) grow() {
 		with := append(slices.Clone(now), m)
 		isLast := initialSize+i+1 == finalSize
 		amid := isLast && r.rng.IntN(4) == 0
+		with.SetInitialCluster()
+		admin, id := r.conns[:len(now)], uint64(0)
 		if learner {
-			require.NoError(r.t, r.add(ctx, now, m, true))
-			r.startAsync(m, with, "existing")
-			r.awaitServing(m)
+			require.NoError(r.t, admin.Add(ctx, m.PeerURL(), true))
+			var err error
+			id, _, err = admin.Find(ctx, m.Name(), m.PeerURL())
+			require.NoError(r.t, err)
+			require.NoError(r.t, m.Restart(ctx))
 			r.awaitWrites(20)
 		}
 		change := func(ctx context.Context) error {
 			if learner {
-				return r.promote(ctx, now, m)
+				return admin.Promote(ctx, id)
 			}
-			return r.add(ctx, now, m, false)
+			return admin.Add(ctx, m.PeerURL(), false)
 		}
 		if amid {
 			r.killDuringChange(ctx, change, now, with)
 			return
 		}
 		require.NoError(r.t, change(ctx))
-		r.voters = [][]*member{with}
+		r.voters = []server.Cluster{with}
 		how := "is added"
 		if learner {
 			how = "is added as a learner and promoted"
 		}
-		r.logf("%s %s, after %d writes", m.name, how, r.ackedWrites())
+		r.logf("%s %s, after %d writes", m.Name(), how, r.ackedWrites())
 		if !learner {
-			r.startAsync(m, with, "existing")
-			r.awaitServing(m)
+			require.NoError(r.t, m.Restart(ctx))
 		}
 		if !isLast || r.rng.IntN(2) == 0 {
 			r.awaitWrites(50)
@@ -140,19 +136,19 @@ func (r *round) grow() {
 }
 
 // killDuringChange starts a membership change, and kills all members while it is in progress.
-func (r *round) killDuringChange(ctx context.Context, change func(context.Context) error, oldVoters, newVoters []*member) {
+func (r *round) killDuringChange(ctx context.Context, change func(context.Context) error, oldVoters, newVoters server.Cluster) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	changed := make(chan error, 1)
 	go func() { changed <- change(ctx) }()
 	r.awaitWrites(5)
-	r.killNow(r.running())
+	r.killNow(r.members.Running())
 	cancel()
-	r.voters = [][]*member{oldVoters, newVoters}
+	r.voters = []server.Cluster{oldVoters, newVoters}
 	if <-changed == nil {
 		r.voters = r.voters[1:]
 	}
-	r.logf("%s was becoming a voter; change acknowledged: %t", newVoters[len(newVoters)-1].name, len(r.voters) == 1)
+	r.logf("%s was becoming a voter; change acknowledged: %t", newVoters[len(newVoters)-1].Name(), len(r.voters) == 1)
 }
 
 func (r *round) ackedWrites() int {
@@ -161,22 +157,22 @@ func (r *round) ackedWrites() int {
 	return len(r.ledger.written)
 }
 
-func (r *round) killNow(members []*member) {
-	r.logf("%s: kill -9, after %d writes", names(members), r.ackedWrites())
-	r.kill(members)
+func (r *round) killNow(members server.Cluster) {
+	r.logf("%s: kill -9, after %d writes", members, r.ackedWrites())
+	require.NoError(r.t, members.Kill())
 	r.kills += len(members)
 }
 
 // killAll kills all running members. Sometimes it first kills only a minority, and lets the remaining members
 // accept more writes.
 func (r *round) killAll() {
-	running := r.running()
+	running := r.members.Running()
 	if len(running) == 0 {
 		return
 	}
 	switch r.rng.IntN(4) {
 	case 1:
-		r.killedEarly = []*member{running[r.rng.IntN(len(running))]}
+		r.killedEarly = server.Cluster{running[r.rng.IntN(len(running))]}
 	case 2, 3:
 		// Kill some of the original members early, but spare the leader. The aim is to restart members whose state on
 		// disk predates all membership changes.
@@ -186,25 +182,24 @@ func (r *round) killAll() {
 			}
 		}
 	}
-	if !r.isMajority(slices.DeleteFunc(slices.Clone(running), func(m *member) bool { return slices.Contains(r.killedEarly, m) })) {
+	if !r.isMajority(running.Without(r.killedEarly...)) {
 		r.killedEarly = nil
 	}
 	if len(r.killedEarly) > 0 {
 		r.killNow(r.killedEarly)
 		r.awaitWrites(100)
 	}
-	r.killNow(r.running())
+	r.killNow(r.members.Running())
 }
 
 // restartAndVerify restarts members, and checks their answers.
 func (r *round) restartAndVerify() {
 	// Leave out members that were never started: they cannot join without a running cluster.
-	order := slices.DeleteFunc(slices.Clone(r.members), func(m *member) bool { return m.srv == nil })
+	order := slices.DeleteFunc(slices.Clone(r.members), func(m *server.Server) bool { return !m.HasStarted() })
 	r.rng.Shuffle(len(order), func(i, j int) { order[i], order[j] = order[j], order[i] })
 	if r.rng.IntN(4) > 0 {
-		slices.SortStableFunc(order, func(a, b *member) int {
-			return countVoters(r.killedEarly, []*member{b}) - countVoters(r.killedEarly, []*member{a})
-		})
+		late := order.Without(r.killedEarly...)
+		order = append(order.Without(late...), late...)
 	}
 	few, enough := 0, 1
 	for few+1 < len(order) && r.isMinority(order[:few+1]) {
@@ -237,30 +232,28 @@ func (r *round) restartAndVerify() {
 		return
 	}
 	r.start(rest, "further members")
-	r.verifyMajority(r.running())
+	r.verifyMajority(r.members.Running())
 }
 
 // start starts members that were killed.
-func (r *round) start(members []*member, what string) {
-	for _, m := range members {
-		r.startAsync(m, r.members, "existing")
-	}
-	r.logf("restarted %s (%s)", names(members), what)
+func (r *round) start(members server.Cluster, what string) {
+	require.NoError(r.t, members.StartAsync())
+	r.logf("restarted %s (%s)", members, what)
 }
 
 // requireNoLeader requires that a minority has no leader and answers no request.
-func (r *round) requireNoLeader(some []*member) {
+func (r *round) requireNoLeader(some server.Cluster) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), testTimeout)
 	defer cancel()
 	for _, m := range some {
 		for ok := false; !ok; _, ok = r.metricIsOne(ctx, m, hasLeaderMetric) {
 			select {
 			case <-r.clk.After(pollInterval):
-			case <-m.srv.Exited():
-				r.failAndCount(&r.unexpectedExits, "%s exited unexpectedly", m.name)
+			case <-m.Exited():
+				r.failAndCount(&r.unexpectedExits, "%s exited unexpectedly", m.Name())
 				return
 			case <-ctx.Done():
-				r.t.Fatalf("%s does not start", m.name)
+				r.t.Fatalf("%s does not start", m.Name())
 			}
 		}
 	}
@@ -272,8 +265,8 @@ func (r *round) requireNoLeader(some []*member) {
 	var readers sync.WaitGroup
 	for _, m := range some {
 		readers.Go(func() {
-			if _, err := m.read(ctx); err == nil {
-				answered.Store(m.name, true)
+			if _, err := r.read(ctx, m); err == nil {
+				answered.Store(m.Name(), true)
 			}
 		})
 	}
@@ -281,7 +274,7 @@ func (r *round) requireNoLeader(some []*member) {
 	for ctx.Err() == nil && led == "" {
 		for _, m := range some {
 			if leads, _ := r.metricIsOne(ctx, m, hasLeaderMetric); leads {
-				led = m.name
+				led = m.Name()
 			}
 		}
 		<-r.clk.After(pollInterval)
@@ -292,33 +285,33 @@ func (r *round) requireNoLeader(some []*member) {
 		return false
 	})
 	if led != "" {
-		r.failAndCount(&r.minorityLeaders, "%s has a leader, although only a minority is running: %s", led, names(some))
+		r.failAndCount(&r.minorityLeaders, "%s has a leader, although only a minority is running: %s", led, some)
 	}
 }
 
 // verifyMajority requires that each member of a running majority answers a read, and has all acknowledged writes. It
 // returns false if the round should stop.
-func (r *round) verifyMajority(majority []*member) bool {
+func (r *round) verifyMajority(majority server.Cluster) bool {
 	ctx, cancel := context.WithTimeout(r.t.Context(), testTimeout)
 	defer cancel()
 	for _, m := range majority {
 		there, err := r.readWithRetry(ctx, m)
-		if isLearner(err) && slices.ContainsFunc(r.voters, func(v []*member) bool { return !slices.Contains(v, m) }) {
+		if isLearner(err) && slices.ContainsFunc(r.voters, func(v server.Cluster) bool { return !slices.Contains(v, m) }) {
 			continue // The member was not promoted.
 		}
 		if err != nil {
 			select {
-			case <-m.srv.Exited():
-				r.failAndCount(&r.unexpectedExits, "%s exited unexpectedly", m.name)
+			case <-m.Exited():
+				r.failAndCount(&r.unexpectedExits, "%s exited unexpectedly", m.Name())
 			default:
-				r.failAndCount(&r.majorityTimeouts, "%s did not answer within %v, although a majority (%s) is running: %v", m.name, testTimeout, names(majority), err)
+				r.failAndCount(&r.majorityTimeouts, "%s did not answer within %v, although a majority (%s) is running: %v", m.Name(), testTimeout, majority, err)
 			}
 			return false
 		}
 		missing := r.ledger.missing(there)
 		if len(missing) > 0 {
 			slices.Sort(missing)
-			r.t.Errorf("%s has lost %d of %d acknowledged writes, such as %s", m.name, len(missing), r.acknowledged, missing[0])
+			r.t.Errorf("%s has lost %d of %d acknowledged writes, such as %s", m.Name(), len(missing), r.acknowledged, missing[0])
 		}
 		for _, key := range missing {
 			r.lostKeys[key] = true
@@ -328,26 +321,16 @@ func (r *round) verifyMajority(majority []*member) bool {
 }
 
 // readWithRetry reads all keys from m. It retries until m answers or exits.
-func (r *round) readWithRetry(ctx context.Context, m *member) (there map[string]int64, err error) {
-	ctx, cancel := context.WithCancel(ctx)
+func (r *round) readWithRetry(ctx context.Context, m *server.Server) (there map[string]int64, err error) {
+	ctx, cancel := m.WhileRunning(ctx)
 	defer cancel()
-	go func() {
-		select {
-		case <-m.srv.Exited():
-			cancel()
-		case <-ctx.Done():
+	_ = etcdclient.Retry(ctx, func(ctx context.Context) error {
+		if there, err = r.read(ctx, m); isLearner(err) {
+			return nil
 		}
-	}()
-	for {
-		if there, err = m.read(ctx); err == nil || isLearner(err) {
-			return there, err
-		}
-		select {
-		case <-r.clk.After(pollInterval):
-		case <-ctx.Done():
-			return nil, err
-		}
-	}
+		return err
+	})
+	return there, err
 }
 
 // isLearner reports whether a member has refused a read because it is a learner.

@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 )
 
 // writeTimeout is the timeout of one write.
@@ -72,7 +73,7 @@ func (l *ledger) missing(stored map[string]int64) (keys []string) {
 }
 
 // startWriters starts clients that write until stop is called. stop waits for them.
-func (l *ledger) startWriters(ctx context.Context, clk clock.Clock, members []*member, seed uint64, load load) (stop func()) {
+func (l *ledger) startWriters(ctx context.Context, clk clock.Clock, members etcdclient.Admin, seed uint64, load load) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
 	for c := range load.clients {
@@ -81,7 +82,7 @@ func (l *ledger) startWriters(ctx context.Context, clk clock.Clock, members []*m
 			for i := 0; ctx.Err() == nil; i++ {
 				key := fmt.Sprintf("%s%d-%06d", keyPrefixes[rng.IntN(len(keyPrefixes))], c, i)
 				bounded, cancel := context.WithTimeout(ctx, writeTimeout)
-				r, err := members[rng.IntN(len(members))].kv.Put(bounded, &pb.PutRequest{Key: []byte(key), Value: []byte(key)})
+				r, err := pb.NewKVClient(members[rng.IntN(len(members))]).Put(bounded, &pb.PutRequest{Key: []byte(key), Value: []byte(key)})
 				cancel()
 				wait := time.Duration(rng.Int64N(int64(load.pause) + 1))
 				if err == nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"math"
-	"path/filepath"
 	"sync"
 	"testing"
 	"time"
@@ -40,8 +39,8 @@ type cluster struct {
 	ctx     context.Context
 	program *server.Binary
 	members []*member
-	// peers are the advertised peer URLs of members.
-	peers []string
+	// servers has the servers of the members, and one more that may join.
+	servers server.Cluster
 }
 
 // newCluster starts a cluster with InitialCorruptCheck enabled, as in our Kubernetes manifests.
@@ -55,24 +54,20 @@ func newCluster(t *testing.T, size int, args ...string) *cluster {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	c := &cluster{t: t, ctx: ctx, program: program}
-	var err error
-	c.peers, err = server.FreeURLs(size)
-	require.NoError(t, err)
+	c.servers = server.PrepareCluster(t, server.Config{Binary: program.Path, Args: []string{"--feature-gates=InitialCorruptCheck=true"}}, size+1)
+	c.servers[:size].SetInitialCluster()
 	for range size {
 		c.startMember(args...)
 	}
-	for _, m := range c.members {
-		c.waitUntil(m, m.isServing)
-	}
+	require.NoError(t, c.servers[:size].AwaitServing(ctx))
 	return c
 }
 
-// startMember starts a member for the first unused URL in c.peers.
+// startMember starts the next of c.servers.
 func (c *cluster) startMember(args ...string) *member {
-	t, i := c.t, len(c.members)
+	t, s := c.t, c.servers[len(c.members)]
 	urls, err := server.FreeURLs(2)
 	require.NoError(t, err)
-	dir := t.TempDir()
 	maxReplyBytes := int64(math.MaxInt64)
 	if c.program.Target == server.Pebbledash {
 		// The test makes a member lag by throttling the connections that it accepts. But the member could also catch up
@@ -80,30 +75,14 @@ func (c *cluster) startMember(args ...string) *member {
 		// replies.
 		maxReplyBytes = 2 * chunkBytes
 	}
-	m := &member{probeURL: urls[0], ownLog: filepath.Join(dir, "log"), link: newLink(t, c.peers[i], urls[1], maxReplyBytes)}
-	m.Server, err = server.New(server.Config{
-		Binary: c.program.Path, DataDir: filepath.Join(dir, "data"), Name: server.MemberName(i),
-		PeerURL: urls[1], InitialCluster: server.InitialCluster(c.peers),
-		Args: append([]string{
-			"--initial-advertise-peer-urls=" + c.peers[i], "--listen-metrics-urls=" + m.probeURL,
-			"--log-outputs=stderr," + m.ownLog, "--feature-gates=InitialCorruptCheck=true",
-		}, args...),
-	})
-	require.NoError(t, err)
+	m := &member{Server: s, probeURL: urls[0], ownLog: s.DataDir() + ".log", link: newLink(t, s.PeerURL(), urls[1], maxReplyBytes)}
+	m.AddArgs("--listen-peer-urls="+urls[1], "--listen-metrics-urls="+m.probeURL, "--log-outputs=stderr,"+m.ownLog)
+	m.AddArgs(args...)
 	require.NoError(t, m.StartAsync())
-	t.Cleanup(func() { server.End(t, m.Server) })
+	t.Cleanup(func() { assert.NoError(t, m.Kill()) }) // Before its link closes.
 	m.client = etcdclient.New(t, clientv3.Config{}, m.Endpoint())
 	c.members = append(c.members, m)
 	return m
-}
-
-func (m *member) isServing() bool {
-	select {
-	case <-m.Serving():
-		return true
-	default:
-		return false
-	}
 }
 
 // waitUntil calls done repeatedly until it returns true. The test fails if m exits first.
@@ -121,15 +100,9 @@ func (c *cluster) waitUntil(m *member, done func() bool) {
 }
 
 func (c *cluster) leaderAndFollower() (leader, follower *member) {
-	c.waitUntil(c.members[0], func() bool {
-		for i, m := range c.members {
-			if s := c.status(m); s.Leader == s.Header.MemberId {
-				leader, follower = m, c.members[(i+1)%len(c.members)]
-			}
-		}
-		return leader != nil
-	})
-	return leader, follower
+	i, _, err := etcdclient.Connect(c.t, nil, c.servers[:len(c.members)].Endpoints()...).Leader(c.ctx)
+	require.NoError(c.t, err)
+	return c.members[i], c.members[(i+1)%len(c.members)]
 }
 
 func (c *cluster) status(m *member) *clientv3.StatusResponse {

@@ -48,7 +48,7 @@ func TestStartWhileLagging(t *testing.T) {
 		if m.link.passChunk() {
 			c.put(leader, 1)
 		}
-		return m.isServing()
+		return m.HasServed()
 	})
 	require.Less(t, c.localRevision(m), c.localRevision(leader))
 	c.expect(m, statusOK, unavailable, unavailable)
@@ -143,18 +143,15 @@ func TestStartWhileCatchingUp(t *testing.T) {
 	c.waitUntil(m, m.link.passChunk)
 	c.expect(m, statusOK, unavailable, unavailable)
 	m.link.throttled.Store(false)
-	c.waitUntil(m, func() bool { return !m.link.passChunk() && m.isServing() && m.probe(c.ctx, "/readyz") == statusOK })
+	c.waitUntil(m, func() bool { return !m.link.passChunk() && m.HasServed() && m.probe(c.ctx, "/readyz") == statusOK })
 }
 
 func TestLearnerIsNotReady(t *testing.T) {
 	c := newCluster(t, 1)
-	urls, err := server.FreeURLs(1)
+	_, err := c.members[0].client.MemberAddAsLearner(c.ctx, []string{c.servers[1].PeerURL()})
 	require.NoError(t, err)
-	_, err = c.members[0].client.MemberAddAsLearner(c.ctx, urls)
-	require.NoError(t, err)
-	c.peers = append(c.peers, urls...)
 	m := c.startMember("--initial-cluster-state=existing")
-	c.waitUntil(m, m.isServing)
+	c.waitUntil(m, m.HasServed)
 	c.expect(m, statusOK, unavailable, statusOK)
 	c.localRevision(m)
 }

@@ -295,38 +295,15 @@ func TestRotationBetweenMembers(t *testing.T) {
 
 func startSecureCluster(t *testing.T, f folder) []*server.Server {
 	t.Helper()
-	const n = 3
-	urls, err := server.FreeURLs(n)
-	require.NoError(t, err)
-	for i, u := range urls {
-		urls[i] = strings.Replace(u, "http:", "https:", 1)
+	members := server.PrepareCluster(t, server.Config{Binary: target.Path, Args: []string{
+		"--peer-client-cert-auth", "--peer-trusted-ca-file=" + f.path("ca.crt"), "--peer-cert-allowed-cn=one,two",
+		"--peer-cert-file=" + f.path("member.crt"), "--peer-key-file=" + f.path("member.key"),
+	}}, 3)
+	for _, m := range members {
+		m.Config().PeerURL = strings.Replace(m.PeerURL(), "http:", "https:", 1)
 	}
-	members, errs := make([]*server.Server, n), make([]error, n)
-	dir := t.TempDir()
-	var wg sync.WaitGroup
-	for i := range n {
-		wg.Go(func() {
-			members[i], errs[i] = server.Start(t.Context(), server.Config{
-				Binary: target.Path, Name: server.MemberName(i), DataDir: fmt.Sprintf("%s/m%d", dir, i),
-				PeerURL: urls[i], InitialCluster: server.InitialCluster(urls),
-				Args: []string{
-					"--peer-client-cert-auth", "--peer-trusted-ca-file=" + f.path("ca.crt"), "--peer-cert-allowed-cn=one,two",
-					"--peer-cert-file=" + f.path("member.crt"), "--peer-key-file=" + f.path("member.key"),
-				},
-			})
-		})
-	}
-	wg.Wait()
-	for i, m := range members {
-		if m != nil {
-			t.Cleanup(func() {
-				if err := m.Kill(); err != nil || t.Failed() {
-					t.Logf("%v\n%s", err, m.LogTail())
-				}
-			})
-		}
-		require.NoError(t, errs[i])
-	}
+	members.SetInitialCluster()
+	require.NoError(t, members.Start(t.Context()))
 	return members
 }
 
