@@ -18,4 +18,5 @@ mkdir "$dir/profiles"
 measure() { "$here/run.sh" "$@" -turns=1 -server="pebbledash=$dir/pebbledash" -profiles="$dir/profiles"; }
 measure mix -nodes=10000 -share=2 -measure=40s
 measure mix -members=3 -nodes=2000 -share=3 -measure=20s
+measure capacity -measure=15s
 go tool pprof -proto -output="$root/cmd/pebbledash/cpu.pgo" "$dir"/profiles/*.pprof

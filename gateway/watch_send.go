@@ -41,7 +41,10 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 	// m.events[revStart:] holds the events of the current revision. sizeBefore is the size of the earlier events, in
 	// bytes.
 	revStart, sizeBefore := 0, 0
-	for i := 0; i < len(d.Events); i++ {
+	for i, loaded := 0, 0; i < len(d.Events); i++ {
+		if w.prevKV && i >= loaded {
+			loaded = i + ws.server.cfg.Hub.LoadPrevious(d.Events[i:])
+		}
 		e := d.Events[i]
 		if i > 0 && e.Revision() != d.Events[i-1].Revision() {
 			revStart, sizeBefore = len(m.events), size

@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"runtime/pprof"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -556,4 +557,37 @@ func TestWatchSlowReader(t *testing.T) {
 	}
 	w.requestProgress()
 	w.expect(fmt.Sprintf("#-1@%d", writes+1))
+}
+
+// The first read of a previous value ends only when another has begun. The events stay in order.
+func TestWatchReadsPreviousValuesConcurrently(t *testing.T) {
+	const keys = 40
+	w := serveWatch(t, Config{}, watchcache.Config{})
+	for i := range 2 * keys {
+		w.store.write(fmt.Sprintf("k%d=%d", i%keys, i))
+	}
+	var reads atomic.Int64
+	overlapped := make(chan struct{})
+	hook := func(string) {
+		if reads.Add(1) == 2 {
+			close(overlapped)
+		}
+		select {
+		case <-overlapped:
+		case <-t.Context().Done():
+		}
+	}
+	w.store.onPrevious.Store(&hook)
+	r := watchRequest("k", "l")
+	r.StartRevision, r.PrevKv = keys+2, true
+	w.create(r)
+	for i := 0; i < keys; {
+		response, err := w.stream.Recv()
+		require.NoError(t, err)
+		for _, e := range response.Events {
+			require.Equal(t, strconv.Itoa(i), string(e.PrevKv.GetValue()))
+			i++
+		}
+	}
+	require.EqualValues(t, keys, reads.Load())
 }

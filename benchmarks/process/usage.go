@@ -77,19 +77,6 @@ func cpuTime(pid int) (time.Duration, error) {
 	return time.Duration(ts.Nano()), nil
 }
 
-// IdleCPU returns the idle time since the machine booted, summed over all processors.
-func IdleCPU() (time.Duration, error) {
-	text, err := os.ReadFile("/proc/uptime")
-	if err != nil {
-		return 0, err
-	}
-	var up, idle float64
-	if _, err := fmt.Sscan(string(text), &up, &idle); err != nil {
-		return 0, fmt.Errorf("cannot parse /proc/uptime: %w", err)
-	}
-	return time.Duration(idle * float64(time.Second)), nil
-}
-
 // ResetPeak resets PeakBytes.
 func (s *Server) ResetPeak() error {
 	return os.WriteFile(s.proc("clear_refs"), []byte("5"), 0o200)

@@ -42,6 +42,7 @@
 //	catchup.go         reads for watchers that are behind
 //	progress.go        progress notifications, and the waking of streams that wait for a revision
 //	previous.go        previous values for PrevKv: their memory limit, and reads from the store
+//	previous_ahead.go  concurrent reads of previous values for a watcher that has many events to send
 //	previous_values.go the cache of the values that will be previous values next
 //	bulk.go            bulk deletes, whose events are loaded on demand
 //	large_revision.go  chunked delivery of revisions too large for memory, with or without PrevKv

@@ -136,8 +136,10 @@ type Hub struct {
 	// attachments tracks the previous values (PrevKv) that are attached to events, and limits their total size.
 	attachments attachments
 	// prevKVMu ensures that only one watcher reads an event's PrevKv from the store, while the others wait for the
-	// result. The event's revision selects which of the mutexes to use.
+	// result. A checksum of the event's key selects which of the mutexes to use.
 	prevKVMu [numPrevKVLocks]sync.Mutex
+	// previousHelpers is a semaphore of size maxPreviousHelpers.
+	previousHelpers chan struct{}
 
 	counts
 
@@ -198,6 +200,7 @@ func NewHub(cfg Config) *Hub {
 		reads:   make(chan struct{}, cfg.MaxStoreReads),
 		waiting: map[*Stream]int64{},
 	}
+	h.previousHelpers = make(chan struct{}, maxPreviousHelpers)
 	h.recent.update(0)
 	h.prevKVCache.maxBytes, h.prevKVCache.recent = int64(cfg.PreviousBytes), &h.recent
 	h.window.maxBytes, h.window.maxEvents = cfg.WindowBytes, cfg.WindowEvents
