@@ -204,7 +204,7 @@ func NewHub(cfg Config) *Hub {
 	h.recent.update(0)
 	h.prevKVCache.maxBytes, h.prevKVCache.recent = int64(cfg.PreviousBytes), &h.recent
 	h.window.maxBytes, h.window.maxEvents = cfg.WindowBytes, cfg.WindowEvents
-	h.window.recent, h.window.fannedOutRev = &h.recent, &h.fannedOutRev
+	h.window.recent, h.window.fannedOutRev, h.window.behind = &h.recent, &h.fannedOutRev, &h.behind
 	h.resources.init(&cfg, &h.window.published)
 	h.window.onEvents, h.window.onBulk = h.resources.addEvents, h.resources.invalidate
 	h.attachments.maxBytes, h.attachments.total, h.attachments.recent = cfg.MaxBytes/4, &h.resources.bytes, &h.recent

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"runtime"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -73,4 +74,27 @@ func TestMemoryWithPrevious(t *testing.T) {
 	require.Positive(t, hub.attachments.dropped.Load())
 	require.Less(t, heapBytes()-before, int64(window+limit+4<<20))
 	runtime.KeepAlive(hub)
+}
+
+func TestWindowGrowsWhileWatcherCatchesUp(t *testing.T) {
+	r := newRig(t, Config{WindowBytes: 4 * minRecentBytes})
+	write := func(windows int) {
+		for range 16 * windows {
+			r.put("a=" + strings.Repeat("v", minRecentBytes/16))
+			r.pass()
+		}
+	}
+	r.put("b=1")
+	r.pass()
+	s := r.hub.NewStream()
+	r.add(s, "b", "", 2)
+	write(3)
+	require.Len(t, r.drain(s), 1)
+	require.Zero(t, r.store.changes.Load())
+	write(1)
+	require.Less(t, r.hub.window.bytes.Load(), int64(2*minRecentBytes))
+
+	r.add(s, "b", "", 2)
+	write(6)
+	require.Less(t, r.hub.window.bytes.Load(), int64(5*minRecentBytes))
 }

@@ -59,7 +59,7 @@ func TestIndex(t *testing.T) {
 }
 
 func TestWindow(t *testing.T) {
-	w := &window{maxBytes: 10 * eventOverhead, maxEvents: 1000, recent: &recentLimit{}, fannedOutRev: &atomic.Int64{}}
+	w := &window{maxBytes: 10 * eventOverhead, maxEvents: 1000, recent: &recentLimit{}, fannedOutRev: &atomic.Int64{}, behind: &atomic.Int64{}}
 	w.recent.update(0)
 	event := func(rev int64) *mvccpb.Event {
 		return &mvccpb.Event{Kv: &mvccpb.KeyValue{ModRevision: rev}}
@@ -111,7 +111,7 @@ func TestWindow(t *testing.T) {
 	require.Empty(t, from(2001))
 
 	// The limit on the number of events applies too. The window drops only whole segments.
-	w = &window{maxBytes: 1 << 40, maxEvents: 1000, recent: w.recent, fannedOutRev: w.fannedOutRev}
+	w = &window{maxBytes: 1 << 40, maxEvents: 1000, recent: w.recent, fannedOutRev: w.fannedOutRev, behind: w.behind}
 	w.reset(1)
 	for rev := int64(2); rev < 5000; rev++ {
 		w.publish([]*mvccpb.Event{event(rev)}, rev, nil)

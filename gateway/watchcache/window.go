@@ -107,6 +107,8 @@ type window struct {
 	recent *recentLimit
 	// fannedOutRev points to [Hub.fannedOutRev], the revision up to which events have been fanned out to watchers.
 	fannedOutRev *atomic.Int64
+	// behind points to the hub's number of watchers that are catching up.
+	behind *atomic.Int64
 	// These two fields count the window's bytes and events.
 	bytes, events atomic.Int64
 	// published is the revision of the last batch. It is updated before that batch becomes visible to readers.
@@ -182,10 +184,11 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
 	// w.limit() is a soft limit. It applies only once the hub has distributed the oldest segment's events to watchers.
-	// w.fannedOutRev is the last distributed revision.
+	// w.fannedOutRev is the last distributed revision. Nor does it apply while a watcher is catching up: events from the store
+	// cost so much more that it might never succeed.
 	//
 	// NB: use <, not <=. The hub's read position can stay in a segment until the hub distributes a later revision.
-	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fannedOutRev.Load()
+	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fannedOutRev.Load() && w.behind.Load() == 0
 }
 
 // extend appends an empty segment to the window and returns that segment. It drops the oldest segments if the window is
