@@ -66,6 +66,9 @@ build: ## bin/pebbledash as it is released, optimised with a CPU profile
 build-dev:
 	$(call compile,$(DEV) GOGC=off GOMEMLIMIT=1GiB,,-s)
 ARCHS ?= amd64,arm64
+# TOOLCHAIN is the release of Go that packages are built with. The go command downloads it; "local" means the installed one.
+TOOLCHAIN ?= go1.27.3
+dist vulncheck: export GOTOOLCHAIN = $(TOOLCHAIN)
 dist: ## packages and images in ./dist (ARCHS=amd64,arm64)
 	rm -rf dist
 	go run -C manifests/packages . -version='$(VERSION)' -ldflags='$(LDFLAGS)' -archs=$(ARCHS)
