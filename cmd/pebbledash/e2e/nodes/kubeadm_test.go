@@ -100,7 +100,7 @@ func (l *lab) convert() {
 	}
 	for n := 2; n <= l.size; n++ {
 		l.on(n, swap)
-		l.requirePatched(n, "v0.1.0")
+		l.requirePatched(n, "v0.2.0")
 	}
 	l.awaitStore("pebbledash")
 }
@@ -111,11 +111,11 @@ func (l *lab) requirePatched(node int, tag string) {
 
 func (l *lab) upgrade() {
 	l.onAll(l.blocks(kubeadmPage, "The startup probe")[0])
-	l.setImageTag("v0.1.1")
+	l.setImageTag("v0.2.1")
 	l.on(1, "kubectl wait --for=condition=Ready nodes --all --timeout=5m")
 	for n := 1; n <= l.size; n++ {
 		l.on(n, lenientKubeadm+"version="+l.version+"\n"+l.blocks(kubeadmPage, "Upgrade")[min(n-1, 1)])
-		l.requirePatched(n, "v0.1.1")
+		l.requirePatched(n, "v0.2.1")
 	}
 	l.awaitStore("pebbledash")
 }

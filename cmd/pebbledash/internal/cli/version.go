@@ -15,7 +15,7 @@ import (
 )
 
 // release is the version of this source. The Makefile reads it, and a test compares the chart and the manifests with it.
-const release = "v0.1.0"
+const release = "v0.2.0"
 
 // The linker sets these variables (see the Makefile). They are never written at run time.
 var (

@@ -206,7 +206,7 @@ up() {
 	retry 120 on "$n" ctr version
 	on "$n" sh -ec "for f in /share/images/*.tar; do ctr images import \$f; done
 		for name in pebbledash pebbledash/etcd; do
-			ctr images tag \$(ctr images ls -q | grep ^localhost/\$name:) $registry/\$name:v0.1.0 $registry/\$name:v0.1.1
+			ctr images tag \$(ctr images ls -q | grep ^localhost/\$name:) $registry/\$name:v0.2.0 $registry/\$name:v0.2.1
 		done" >/dev/null
 }
 
