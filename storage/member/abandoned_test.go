@@ -32,7 +32,9 @@ func stallFollowers(t *testing.T, c *cluster, disks map[string]*hangingDisk) (re
 // A membership change stays in the log after its caller has given up. The next change must be checked against
 // the member list that the abandoned change produces. Otherwise a client that retries would add the same member
 // twice.
-func TestChangeAfterAbandonedChange(t *testing.T) {
+func TestChangeAfterAbandonedChange(t *testing.T) { simulate(t, testChangeAfterAbandonedChange) }
+
+func testChangeAfterAbandonedChange(t *testing.T) {
 	c, disks := newHangingLogCluster(t, withStableLeader)
 	leader := c.leader()
 	resume := stallFollowers(t, c, disks)
@@ -58,7 +60,9 @@ func TestChangeAfterAbandonedChange(t *testing.T) {
 }
 
 // If the caller of MoveLeader gives up while writes are in flight, the leader stays, and the writes succeed.
-func TestAbandonedMoveLeader(t *testing.T) {
+func TestAbandonedMoveLeader(t *testing.T) { simulate(t, testAbandonedMoveLeader) }
+
+func testAbandonedMoveLeader(t *testing.T) {
 	c, disks := newHangingLogCluster(t, withStableLeader)
 	leader := c.leader()
 	to := c.except(leader)[0]
@@ -82,7 +86,9 @@ func TestAbandonedMoveLeader(t *testing.T) {
 // TestAbandonedRemoval cancels MemberRemove after the member has left all groups except core. Groups normally copy
 // core's membership, but they must not add this member back. The member is about to stop, so in a cluster of two they
 // would lose their quorum.
-func TestAbandonedRemoval(t *testing.T) {
+func TestAbandonedRemoval(t *testing.T) { simulate(t, testAbandonedRemoval) }
+
+func testAbandonedRemoval(t *testing.T) {
 	stalled, release := make(chan struct{}), make(chan struct{})
 	resume := sync.OnceFunc(func() { close(release) })
 	c := newCluster(t, 1, func(cfg *member.Config) {

@@ -29,8 +29,9 @@ func (c *machines) addJoiners(count int) []*machine {
 }
 
 // The joiners are a majority of their --initial-cluster, and must still wait for the member that has the data.
-func TestAutoJoin(t *testing.T) {
-	t.Parallel()
+func TestAutoJoin(t *testing.T) { simulate(t, testAutoJoin) }
+
+func testAutoJoin(t *testing.T) {
 	c := newMachines(t, 1, nil)
 	first := c.all[0]
 	c.write(first, 8)
@@ -62,8 +63,9 @@ func TestAutoJoin(t *testing.T) {
 }
 
 // An initial member may first start when its flags already forbid founding.
-func TestAutoJoinOfLateFounder(t *testing.T) {
-	t.Parallel()
+func TestAutoJoinOfLateFounder(t *testing.T) { simulate(t, testAutoJoinOfLateFounder) }
+
+func testAutoJoinOfLateFounder(t *testing.T) {
 	c := newMachines(t, 1, withAutoJoin)
 	first := c.all[0]
 	first.kill()
@@ -74,4 +76,18 @@ func TestAutoJoinOfLateFounder(t *testing.T) {
 	c.write(first, 8)
 	c.start(others[1])
 	c.requireWhole()
+}
+
+// With the state "new", two added pods would be a majority of a second cluster.
+func TestAutoJoinFoundsNothingBesideRunningCluster(t *testing.T) {
+	simulate(t, testAutoJoinFoundsNothingBesideRunningCluster)
+}
+
+func testAutoJoinFoundsNothingBesideRunningCluster(t *testing.T) {
+	c := newMachines(t, 1, withAutoJoin)
+	c.write(c.all[0], 1)
+	added := c.addJoiners(2)[0]
+	added.cfg.Join = false
+	added.start()
+	require.ErrorContains(t, added.awaitExit(), "a peer belongs to the running cluster")
 }

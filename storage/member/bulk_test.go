@@ -15,7 +15,9 @@ import (
 
 // TestBulkDeletes checks that large deletions are carried out as bulk deletes, and that the members stay identical. It
 // deletes keys across groups in three ways: by range, in a transaction, and by revoking a lease.
-func TestBulkDeletes(t *testing.T) {
+func TestBulkDeletes(t *testing.T) { simulate(t, testBulkDeletes) }
+
+func testBulkDeletes(t *testing.T) {
 	const keys = 400
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
@@ -84,7 +86,9 @@ func TestBulkDeletes(t *testing.T) {
 
 // TestBulkDeletesNeedFormatLevel checks that the bulk format is used only once all members can read it. Until then, the
 // log entry of a delete lists each deleted key.
-func TestBulkDeletesNeedFormatLevel(t *testing.T) {
+func TestBulkDeletesNeedFormatLevel(t *testing.T) { simulate(t, testBulkDeletesNeedFormatLevel) }
+
+func testBulkDeletesNeedFormatLevel(t *testing.T) {
 	reads := map[string]group.Formats{"b": group.TimeFormats}
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
@@ -126,7 +130,9 @@ func leaseKeys(t *testing.T, n *node, id int64) [][]byte {
 
 // TestForwardedResponseSizeLimit checks that a forwarded request fails, and has no effect, if its answer is too long to
 // send back. The same request succeeds if it is sent directly to the leader.
-func TestForwardedResponseSizeLimit(t *testing.T) {
+func TestForwardedResponseSizeLimit(t *testing.T) { simulate(t, testForwardedResponseSizeLimit) }
+
+func testForwardedResponseSizeLimit(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
 		cfg.MaxAnswerBytes = 1000

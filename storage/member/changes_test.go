@@ -141,7 +141,7 @@ var lossPercentByCrash = map[string]int{"killed": 0, "power lost": 100}
 // two promoted members are a majority, and must be able to continue without the member that founded the cluster.
 func TestPromotedMajoritySurvivesCrash(t *testing.T) {
 	for name, lossPercent := range lossPercentByCrash {
-		t.Run(name, func(t *testing.T) {
+		t.Run(name, simulated(func(t *testing.T) {
 			// A promotion waits at most one election timeout for the members to save their commit indexes. The test
 			// needs those indexes on disk, so it uses a long timeout.
 			c := newCrashCluster(t, lossPercent, 1, withStableLeader)
@@ -157,7 +157,7 @@ func TestPromotedMajoritySurvivesCrash(t *testing.T) {
 			b.put("l", "")
 			require.NoError(t, a.open())
 			a.requireKeys("kl")
-		})
+		}))
 	}
 }
 
@@ -165,7 +165,7 @@ func TestPromotedMajoritySurvivesCrash(t *testing.T) {
 // member. After a restart, that member must remember the other voters, and so must not elect itself.
 func TestFounderDoesNotElectItself(t *testing.T) {
 	for name, lossPercent := range lossPercentByCrash {
-		t.Run(name, func(t *testing.T) {
+		t.Run(name, simulated(func(t *testing.T) {
 			c := newCrashCluster(t, lossPercent, 1)
 			a := c.nodes[0]
 			b := c.addAndStart(a, true)
@@ -181,7 +181,7 @@ func TestFounderDoesNotElectItself(t *testing.T) {
 			require.NoError(t, b.open())
 			a.requireKeys("kl")
 			b.requireKeys("kl")
-		})
+		}))
 	}
 }
 
@@ -190,7 +190,7 @@ func TestFounderDoesNotElectItself(t *testing.T) {
 // acknowledged writes.
 func TestStaleMinorityElectsNoLeader(t *testing.T) {
 	for name, lossPercent := range lossPercentByCrash {
-		t.Run(name, func(t *testing.T) {
+		t.Run(name, simulated(func(t *testing.T) {
 			c := newCrashCluster(t, lossPercent, 3)
 			leader := c.leader()
 			d, e := c.addAndStart(leader, false), c.addAndStart(leader, false)
@@ -217,6 +217,6 @@ func TestStaleMinorityElectsNoLeader(t *testing.T) {
 			for _, n := range c.nodes {
 				n.requireKeys("kl")
 			}
-		})
+		}))
 	}
 }

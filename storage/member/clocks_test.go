@@ -22,7 +22,9 @@ func (c skewedClock) Since(t time.Time) time.Duration { return c.Now().Sub(t) }
 
 // TestTokensWithClockSkew checks that members accept each other's tokens although their clocks differ by
 // hours.
-func TestTokensWithClockSkew(t *testing.T) {
+func TestTokensWithClockSkew(t *testing.T) { simulate(t, testTokensWithClockSkew) }
+
+func testTokensWithClockSkew(t *testing.T) {
 	clocks := map[string]skewedClock{"a": {}, "b": {offset: -time.Hour}, "c": {offset: time.Hour}}
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Clock = clocks[cfg.Name] })
 	c.eventually(func() bool {

@@ -15,7 +15,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/pebbledash/pebbledash/pkg/testing/ports"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -209,7 +208,7 @@ func withStableLeader(cfg *member.Config) { cfg.ElectionTicks = 100 }
 // add prepares another member without starting it.
 func (c *cluster) add(join bool) *node {
 	c.t.Helper()
-	l, err := ports.Listen()
+	l, err := listenAnywhere()
 	require.NoError(c.t, err)
 	n := &node{
 		c: c, name: string(rune('a' + len(c.nodes))), listener: l, addr: l.Addr().String(),
@@ -244,7 +243,7 @@ func (n *node) config() member.Config {
 	cfg := member.Config{
 		Dir: "data", FS: n.fs, Name: n.name, PeerURLs: []string{n.url}, ClientURLs: []string{"http://client-of-" + n.name + ":1"},
 		InitialCluster: strings.Join(initial, ","), Join: n.join, Routes: n.c.routes,
-		PeerListeners: []net.Listener{n.listener}, LaxReconfig: true, MaxLearners: 1,
+		PeerListeners: []net.Listener{n.listener}, PeerConnect: connect, LaxReconfig: true, MaxLearners: 1,
 		TickInterval: 30 * time.Millisecond, ElectionTicks: 10,
 		CacheBytes: 1 << 20, Logger: slog.New(n.log), Events: n.sink,
 		Fatal: func(err error) { failed <- err },
@@ -259,7 +258,7 @@ func (n *node) config() member.Config {
 
 func (n *node) open() (err error) {
 	if n.listener == nil {
-		if n.listener, err = net.Listen("tcp", n.addr); err != nil {
+		if n.listener, err = listen(n.addr); err != nil {
 			return err
 		}
 	}
@@ -400,7 +399,9 @@ func (c *cluster) requireSameData() uint32 {
 }
 
 // TestClusterWrites writes through every member to every group, and reads each write on another member.
-func TestClusterWrites(t *testing.T) {
+func TestClusterWrites(t *testing.T) { simulate(t, testClusterWrites) }
+
+func testClusterWrites(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	last := int64(1)
 	for round := range 3 {
@@ -447,7 +448,9 @@ func TestClusterWrites(t *testing.T) {
 }
 
 // TestClusterMembers: every member knows the others, with their names and URLs.
-func TestClusterMembers(t *testing.T) {
+func TestClusterMembers(t *testing.T) { simulate(t, testClusterMembers) }
+
+func testClusterMembers(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	for _, n := range c.nodes {
 		n.awaitPublished()
@@ -468,7 +471,9 @@ func TestClusterMembers(t *testing.T) {
 
 // TestLinearizableMembers checks that LinearizableMembers includes all acknowledged changes, even on a member that has
 // not applied them yet.
-func TestLinearizableMembers(t *testing.T) {
+func TestLinearizableMembers(t *testing.T) { simulate(t, testLinearizableMembers) }
+
+func testLinearizableMembers(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	leader := c.leader()
 	for i := range 20 {
@@ -492,7 +497,9 @@ func TestLinearizableMembers(t *testing.T) {
 }
 
 // TestClusterLeases grants a lease, attaches keys to it, renews it and revokes it, using different members.
-func TestClusterLeases(t *testing.T) {
+func TestClusterLeases(t *testing.T) { simulate(t, testClusterLeases) }
+
+func testClusterLeases(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	a, b, d := c.nodes[0], c.nodes[1], c.nodes[2]
 	a.do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
@@ -580,7 +587,9 @@ func TestMoveLeaderDuringWrites(t *testing.T) {
 
 // TestMemberJoins adds a learner, and promotes it once it has caught up. The test then removes one founder, and
 // after that the leader. Each removed member must stop by itself.
-func TestMemberJoins(t *testing.T) {
+func TestMemberJoins(t *testing.T) { simulate(t, testMemberJoins) }
+
+func testMemberJoins(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	for i := range 20 {
 		c.nodes[i%3].put(fmt.Sprintf("%s/%d", groupKeys[i%4], i), "before")
@@ -649,7 +658,9 @@ func TestMemberJoins(t *testing.T) {
 }
 
 // TestMemberRemovesItself checks that a member reports success for its own removal, even though the removal stops it.
-func TestMemberRemovesItself(t *testing.T) {
+func TestMemberRemovesItself(t *testing.T) { simulate(t, testMemberRemovesItself) }
+
+func testMemberRemovesItself(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	for size := 2; size > 0; size-- {
 		leader := c.leader()
@@ -680,11 +691,13 @@ func (c *cluster) awaitRemoved(n *node) {
 }
 
 // TestMemberUpdate changes a member's peer URLs.
-func TestMemberUpdate(t *testing.T) {
+func TestMemberUpdate(t *testing.T) { simulate(t, testMemberUpdate) }
+
+func testMemberUpdate(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	n := c.nodes[2]
 	n.close()
-	l, err := ports.Listen()
+	l, err := listenAnywhere()
 	require.NoError(t, err)
 	url := "http://" + l.Addr().String()
 	_, err = c.nodes[0].MemberUpdate(t.Context(), 4711, []string{c.nodes[0].url})
@@ -705,7 +718,9 @@ func TestMemberUpdate(t *testing.T) {
 }
 
 // TestClusterRestarts stops all members and starts them again, more than once.
-func TestClusterRestarts(t *testing.T) {
+func TestClusterRestarts(t *testing.T) { simulate(t, testClusterRestarts) }
+
+func testClusterRestarts(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	for i := range 40 {
 		c.nodes[i%3].put(fmt.Sprintf("%s/%d", groupKeys[i%4], i%7), fmt.Sprint(i))
@@ -736,7 +751,9 @@ func TestClusterRestarts(t *testing.T) {
 }
 
 // TestMinority: without a quorum no write is acknowledged, and serializable reads still succeed.
-func TestMinority(t *testing.T) {
+func TestMinority(t *testing.T) { simulate(t, testMinority) }
+
+func testMinority(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	c.nodes[0].put("k", "1")
 	require.Equal(t, "1", c.nodes[2].get("k"))
@@ -761,7 +778,9 @@ func TestMinority(t *testing.T) {
 
 // TestLaggingMember truncates the logs while a member is down. The member then receives snapshots, and its
 // watchers are notified that they have missed events.
-func TestLaggingMember(t *testing.T) {
+func TestLaggingMember(t *testing.T) { simulate(t, testLaggingMember) }
+
+func testLaggingMember(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
 		cfg.CatchUpEntries = 5
@@ -806,7 +825,9 @@ func TestLaggingMember(t *testing.T) {
 }
 
 // TestRoutesAreChecked: a member refuses a data directory or a cluster whose routes differ from its own.
-func TestRoutesAreChecked(t *testing.T) {
+func TestRoutesAreChecked(t *testing.T) { simulate(t, testRoutesAreChecked) }
+
+func testRoutesAreChecked(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	c.nodes[0].put("/registry/pods/p", "x")
 	added := c.add(true)
@@ -837,7 +858,9 @@ func TestRoutesAreChecked(t *testing.T) {
 }
 
 // TestJoinIsRefused: a joining member must have been added, and must list exactly the cluster's members.
-func TestJoinIsRefused(t *testing.T) {
+func TestJoinIsRefused(t *testing.T) { simulate(t, testJoinIsRefused) }
+
+func testJoinIsRefused(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	added := c.add(true)
 	added.requireOpenFails("the cluster has no member with the peer URLs [" + added.url +
@@ -864,7 +887,9 @@ func TestJoinIsRefused(t *testing.T) {
 }
 
 // The last voter cannot be removed, even if there are learners and LaxReconfig is set.
-func TestLastVoterCannotBeRemoved(t *testing.T) {
+func TestLastVoterCannotBeRemoved(t *testing.T) { simulate(t, testLastVoterCannotBeRemoved) }
+
+func testLastVoterCannotBeRemoved(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.LaxReconfig = true })
 	added := c.add(true)
 	_, _, err := c.nodes[0].MemberAdd(t.Context(), []string{added.url}, true)
@@ -881,7 +906,9 @@ func TestLastVoterCannotBeRemoved(t *testing.T) {
 }
 
 // TestPromoteWithSpreadLeaders: each group's leader is asked whether a learner is in sync.
-func TestPromoteWithSpreadLeaders(t *testing.T) {
+func TestPromoteWithSpreadLeaders(t *testing.T) { simulate(t, testPromoteWithSpreadLeaders) }
+
+func testPromoteWithSpreadLeaders(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.SpreadLeaders = true })
 	for i := range 20 {
 		c.nodes[i%3].put(fmt.Sprintf("%s/%d", groupKeys[i%4], i), "x")

@@ -50,7 +50,9 @@ func (n *node) damage(key string) {
 }
 
 // TestCompare checks that Compare identifies the member with damaged data.
-func TestCompare(t *testing.T) {
+func TestCompare(t *testing.T) { simulate(t, testCompare) }
+
+func testCompare(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	for i := range 40 {
 		c.nodes[i%3].put(fmt.Sprintf("%s/%d", groupKeys[i%4], i), "value")
@@ -160,7 +162,9 @@ func newDamagedCluster(t *testing.T) *cluster {
 }
 
 // A member that is starting can compare its data with other members, even if their compacted revisions differ.
-func TestCompareSelfAcrossCompactions(t *testing.T) {
+func TestCompareSelfAcrossCompactions(t *testing.T) { simulate(t, testCompareSelfAcrossCompactions) }
+
+func testCompareSelfAcrossCompactions(t *testing.T) {
 	c := newDamagedCluster(t)
 	bad := c.nodes[0]
 	for i, n := range c.nodes[1:] {
@@ -177,7 +181,9 @@ func TestCompareSelfAcrossCompactions(t *testing.T) {
 
 // Two members have different hashes. The third member must break the tie, although it has compacted at a different
 // revision.
-func TestCompareBreaksATie(t *testing.T) {
+func TestCompareBreaksATie(t *testing.T) { simulate(t, testCompareBreaksATie) }
+
+func testCompareBreaksATie(t *testing.T) {
 	c := newDamagedCluster(t)
 	bad, healthy, third := c.nodes[0], c.nodes[1], c.nodes[2]
 	third.CompactWithoutScrub(third.Revision() - 1)

@@ -74,14 +74,13 @@ func TestDamageMatrix(t *testing.T) {
 	outcomes := map[string]int{}
 	t.Cleanup(func() { t.Logf("PEBBLEDASH_SEED=%d: %v", seed, outcomes) })
 	for i, c := range cells {
-		t.Run(strings.NewReplacer("/", "-", "*", "").Replace(strings.Join([]string{c.file, c.fault, c.when, c.role}, ",")), func(t *testing.T) {
-			t.Parallel()
+		t.Run(strings.NewReplacer("/", "-", "*", "").Replace(strings.Join([]string{c.file, c.fault, c.when, c.role}, ",")), simulated(func(t *testing.T) {
 			outcome := c.run(t, rand.New(rand.NewPCG(seed, uint64(i))))
 			t.Log(outcome)
 			mu.Lock()
 			defer mu.Unlock()
 			outcomes[outcome]++
-		})
+		}))
 	}
 }
 
@@ -154,7 +153,7 @@ func (c cell) prepare(t *testing.T) (*machines, *machine, *engine.MemFS) {
 			older = m.copyDisk()
 		}
 	}
-	overwrite(t, m.disk.Load(), "data/member/REPAIR", `{"repairs":["2020-01-01T00:00:00Z"]}`)
+	overwrite(t, m.disk.Load(), "data/member/REPAIR", `{"repairs":["1999-01-01T00:00:00Z"]}`)
 	leader := cluster.all[map[bool]int{true: 1}[c.role == "follower"]].awaitReady().Status().MemberID
 	m.await("the wrong member leads", func() bool {
 		for _, other := range cluster.all {
@@ -297,8 +296,9 @@ func requireSalvage(t *testing.T, m *machine, acked map[string]string) (report s
 }
 
 // One wrong bit must cost no more than the block or the record that it is in.
-func TestSalvageLosesLittle(t *testing.T) {
-	t.Parallel()
+func TestSalvageLosesLittle(t *testing.T) { simulate(t, testSalvageLosesLittle) }
+
+func testSalvageLosesLittle(t *testing.T) {
 	c := newMachines(t, 1, nil)
 	m := c.all[0]
 	c.write(m, 800)

@@ -16,6 +16,10 @@ import (
 // already running. The member must be refused. Its data directory must stay uninitialized, so that the operator
 // only has to correct the flags.
 func TestBootstrapIntoRunningClusterIsRefused(t *testing.T) {
+	simulate(t, testBootstrapIntoRunningClusterIsRefused)
+}
+
+func testBootstrapIntoRunningClusterIsRefused(t *testing.T) {
 	c := newCluster(t, 1, withStableLeader)
 	first, second := c.nodes[0], c.add(false)
 	second.requireOpenFails("etcdctl member add b --peer-urls=" + second.url)
@@ -32,6 +36,10 @@ func TestBootstrapIntoRunningClusterIsRefused(t *testing.T) {
 // If one of three members was started as a cluster of its own by mistake, the other two still form their
 // cluster.
 func TestBootstrapWithPeerInOtherCluster(t *testing.T) {
+	simulate(t, testBootstrapWithPeerInOtherCluster)
+}
+
+func testBootstrapWithPeerInOtherCluster(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	second, third := c.add(false), c.add(false)
 	c.open(second, third)
@@ -40,7 +48,9 @@ func TestBootstrapWithPeerInOtherCluster(t *testing.T) {
 
 // TestRestoredTwice restores a cluster from a snapshot, and later restores one member again. That member must refuse to
 // start, because the second restore has erased its votes and writes.
-func TestRestoredTwice(t *testing.T) {
+func TestRestoredTwice(t *testing.T) { simulate(t, testRestoredTwice) }
+
+func testRestoredTwice(t *testing.T) {
 	source := newCluster(t, 1, nil)
 	file := save(t, source.nodes[0].Member)
 	c := newCluster(t, 0, nil)
@@ -82,7 +92,9 @@ func TestRestoredTwice(t *testing.T) {
 	late.requireOpenFails("was restored, so it cannot rejoin")
 }
 
-func TestLeasesWithoutQuorum(t *testing.T) {
+func TestLeasesWithoutQuorum(t *testing.T) { simulate(t, testLeasesWithoutQuorum) }
+
+func testLeasesWithoutQuorum(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	last := c.nodes[0]
 	last.do(&evaluate.LeaseGrant{ID: 5, TTL: 600})

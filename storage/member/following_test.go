@@ -12,7 +12,9 @@ import (
 )
 
 // A member that misses the changes of one group says so, and does not lose a key that it has shown.
-func TestMemberThatMissesOneGroup(t *testing.T) {
+func TestMemberThatMissesOneGroup(t *testing.T) { simulate(t, testMemberThatMissesOneGroup) }
+
+func testMemberThatMissesOneGroup(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	leader := c.leader()
 	n := c.nodes[(slices.Index(c.nodes, leader)+1)%3]

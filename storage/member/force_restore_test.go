@@ -362,7 +362,9 @@ func newHalfRestoredNode(t *testing.T, held, ahead string, steps restoreSteps) *
 }
 
 // --force-new-cluster must not append to a log that ends before the applied index, because that would hide the damage.
-func TestForceNewClusterWithShortLog(t *testing.T) {
+func TestForceNewClusterWithShortLog(t *testing.T) { simulate(t, testForceNewClusterWithShortLog) }
+
+func testForceNewClusterWithShortLog(t *testing.T) {
 	force := false
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.ForceNewCluster = force })
 	n, oldLog := c.nodes[2], engine.NewMem()
@@ -389,7 +391,7 @@ func TestForceNewClusterWithGroupInNewerEpoch(t *testing.T) {
 		members int
 		inLog   bool
 	}{"in the state": {3, false}, "in the log": {3, true}, "of a sole member": {1, false}} {
-		t.Run(name, func(t *testing.T) {
+		t.Run(name, simulated(func(t *testing.T) {
 			force := false
 			c := newCluster(t, tc.members, func(cfg *member.Config) { cfg.ForceNewCluster = force })
 			n, oldState := c.nodes[tc.members-1], engine.NewMem()
@@ -416,6 +418,6 @@ func TestForceNewClusterWithGroupInNewerEpoch(t *testing.T) {
 			n.put("/registry/pods/p", "v")
 			require.Greater(t, n.Term(), uint64(epoch))
 			require.Greater(t, n.EpochOfLastGroup(), uint64(epoch))
-		})
+		}))
 	}
 }

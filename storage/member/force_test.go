@@ -22,7 +22,7 @@ import (
 // alone, and new members can then join it.
 func TestForceNewCluster(t *testing.T) {
 	for _, learner := range []bool{false, true} {
-		t.Run(fmt.Sprintf("learner=%v", learner), func(t *testing.T) {
+		t.Run(fmt.Sprintf("learner=%v", learner), simulated(func(t *testing.T) {
 			force := ""
 			c := newCluster(t, 2, func(cfg *member.Config) { cfg.ForceNewCluster = cfg.Name == force })
 			left := c.add(true)
@@ -88,12 +88,14 @@ func TestForceNewCluster(t *testing.T) {
 			require.Equal(t, "of one", added.get(groupKeys[2]))
 			added.put("last", "of two")
 			c.requireSameData()
-		})
+		}))
 	}
 }
 
 // A member that was removed from its cluster must refuse --force-new-cluster.
-func TestForceNewClusterIsRefused(t *testing.T) {
+func TestForceNewClusterIsRefused(t *testing.T) { simulate(t, testForceNewClusterIsRefused) }
+
+func testForceNewClusterIsRefused(t *testing.T) {
 	force := ""
 	c := newCluster(t, 2, func(cfg *member.Config) { cfg.ForceNewCluster = cfg.Name == force })
 	gone := c.nodes[1]

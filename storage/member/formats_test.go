@@ -16,7 +16,9 @@ const (
 
 // TestFormats upgrades a cluster member by member. Newer formats are written only once the last member can read
 // them. Until then each member can be downgraded.
-func TestFormats(t *testing.T) {
+func TestFormats(t *testing.T) { simulate(t, testFormats) }
+
+func testFormats(t *testing.T) {
 	reads := map[string]group.Formats{"a": newerFormats, "b": olderFormats, "c": newerFormats}
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.Formats = reads[cfg.Name] })
 	restart := func(n *node, level group.Formats) {
@@ -85,7 +87,9 @@ func TestFormats(t *testing.T) {
 }
 
 // TestJoinerCanDowngrade adds a member during an upgrade. That member can still be downgraded to the others' version.
-func TestJoinerCanDowngrade(t *testing.T) {
+func TestJoinerCanDowngrade(t *testing.T) { simulate(t, testJoinerCanDowngrade) }
+
+func testJoinerCanDowngrade(t *testing.T) {
 	const before = group.LogFileFormats - 1
 	reads := map[string]group.Formats{"a": before, "b": group.NewestFormats}
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Formats = reads[cfg.Name] })
@@ -100,7 +104,9 @@ func TestJoinerCanDowngrade(t *testing.T) {
 }
 
 // A single member raises the format level at once.
-func TestSingleMemberRaisesFormatLevel(t *testing.T) {
+func TestSingleMemberRaisesFormatLevel(t *testing.T) { simulate(t, testSingleMemberRaisesFormatLevel) }
+
+func testSingleMemberRaisesFormatLevel(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Formats = newerFormats })
 	require.Equal(t, newerFormats, c.nodes[0].Formats())
 }

@@ -40,7 +40,9 @@ func (c *lateClaim) Resize(int)                         {}
 func (c *lateClaim) AwaitMissing(context.Context) error { c.hasWaited = true; return nil }
 func (c *lateClaim) Close()                             { c.onClose() }
 
-func TestForwardedWriteClaimsMemory(t *testing.T) {
+func TestForwardedWriteClaimsMemory(t *testing.T) { simulate(t, testForwardedWriteClaimsMemory) }
+
+func testForwardedWriteClaimsMemory(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	leader := c.leader()
 	follower := c.nodes[slices.IndexFunc(c.nodes, func(n *node) bool { return n != leader })]

@@ -57,7 +57,9 @@ func (n *node) submitBatch(ctx context.Context, listener *batchListener, ops ...
 }
 
 // TestWriteBatchOnAnyMember checks that a write is readable on any member as soon as that member has answered it.
-func TestWriteBatchOnAnyMember(t *testing.T) {
+func TestWriteBatchOnAnyMember(t *testing.T) { simulate(t, testWriteBatchOnAnyMember) }
+
+func testWriteBatchOnAnyMember(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
 		cfg.Traced = true
@@ -254,7 +256,9 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 // TestDoForwards calls Do on a member that is not the sequencer, and checks two things:
 //   - Once Do has returned, the change is readable on that member. This case uses a large answer.
 //   - If the context has already ended, neither Do nor a WriteBatch sends the request.
-func TestDoForwards(t *testing.T) {
+func TestDoForwards(t *testing.T) { simulate(t, testDoForwards) }
+
+func testDoForwards(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
 		cfg.Traced = true

@@ -26,7 +26,9 @@ func (b hookContext) Value(key any) any {
 
 // TestNoRevisionIsMissing checks that a failed transaction leaves no gap in the revisions. The transaction puts
 // a key, and then fails because its answer is too long. While it runs, another group accepts a write.
-func TestNoRevisionIsMissing(t *testing.T) {
+func TestNoRevisionIsMissing(t *testing.T) { simulate(t, testNoRevisionIsMissing) }
+
+func testNoRevisionIsMissing(t *testing.T) {
 	leader := newCluster(t, 1, nil).leader()
 	first := leader.put("/registry/pods/p", strings.Repeat("v", 2000))
 	var others []int64

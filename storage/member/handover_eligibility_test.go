@@ -11,6 +11,10 @@ import (
 // TestNoLeaderTransferToRestoringMember checks that a member that is receiving a snapshot does not become the leader.
 // Neither MoveLeader nor a stopping leader may transfer the leadership to it.
 func TestNoLeaderTransferToRestoringMember(t *testing.T) {
+	simulate(t, testNoLeaderTransferToRestoringMember)
+}
+
+func testNoLeaderTransferToRestoringMember(t *testing.T) {
 	fs, open := blockIncomingSnapshots()
 	defer open()
 	l := newLaggingCluster(t, fs, nil)

@@ -17,6 +17,10 @@ import (
 
 // TestLargeHashDoesNotFillBlockCache checks that hashing a large state does not fill the block cache.
 func TestLargeHashDoesNotFillBlockCache(t *testing.T) {
+	simulate(t, testLargeHashDoesNotFillBlockCache)
+}
+
+func testLargeHashDoesNotFillBlockCache(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.CacheBytes = 8 << 20 })
 	n := c.nodes[0]
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -142,7 +146,9 @@ func TestHashAfterInterruptedScrub(t *testing.T) {
 }
 
 // A compaction that waits for a lagging group must not affect the hash, even if a copy of the state is hashed.
-func TestHashBeforePendingCompaction(t *testing.T) {
+func TestHashBeforePendingCompaction(t *testing.T) { simulate(t, testHashBeforePendingCompaction) }
+
+func testHashBeforePendingCompaction(t *testing.T) {
 	n := newCluster(t, 1, withStableLeader).nodes[0]
 	rev := n.do(&evaluate.Put{Key: []byte("k"), Value: make([]byte, 100_000)}).Revision
 	want, err := n.HashKV(t.Context(), 0)
@@ -154,7 +160,9 @@ func TestHashBeforePendingCompaction(t *testing.T) {
 }
 
 // One group's snapshot can be compacted past the other groups. A hash of the newest revision must wait for them.
-func TestHashBetweenSnapshots(t *testing.T) {
+func TestHashBetweenSnapshots(t *testing.T) { simulate(t, testHashBetweenSnapshots) }
+
+func testHashBetweenSnapshots(t *testing.T) {
 	n := newCluster(t, 1, withStableLeader).nodes[0]
 	n.NotifyRestoring(n.put("k", "1") + 1)
 	ctx, cancel := context.WithCancel(t.Context())

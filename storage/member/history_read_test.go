@@ -42,7 +42,9 @@ func (n *node) versions(r *member.VersionsRequest) (h member.VersionsHead, all [
 }
 
 // TestVersions compares the members' history with what was written, after compactions and restarts.
-func TestVersions(t *testing.T) {
+func TestVersions(t *testing.T) { simulate(t, testVersions) }
+
+func testVersions(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
 		withHistory(cfg)
@@ -159,7 +161,9 @@ func TestVersions(t *testing.T) {
 }
 
 // TestEachVersion: a full scan sees the latest writes, does not fill the block cache, and leaves no files.
-func TestEachVersion(t *testing.T) {
+func TestEachVersion(t *testing.T) { simulate(t, testEachVersion) }
+
+func testEachVersion(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.CacheBytes = 8 << 20 })
 	n := c.nodes[0]
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -204,7 +208,9 @@ func TestEachVersion(t *testing.T) {
 
 // TestVersionsDropped runs a compaction during a read of versions. If the member keeps a history, the reader
 // still gets every version. Otherwise the read fails with ErrVersionsDropped.
-func TestVersionsDropped(t *testing.T) {
+func TestVersionsDropped(t *testing.T) { simulate(t, testVersionsDropped) }
+
+func testVersionsDropped(t *testing.T) {
 	for _, with := range []bool{true, false} {
 		c := newCluster(t, 1, func(cfg *member.Config) {
 			if with {
@@ -297,7 +303,9 @@ func (n *node) compact(rev int64) {
 
 // TestDeletedDuringAGap turns the history off, deletes some keys, and turns it on again. The history has missed the
 // deletions, but must not show the keys as still existing.
-func TestDeletedDuringAGap(t *testing.T) {
+func TestDeletedDuringAGap(t *testing.T) { simulate(t, testDeletedDuringAGap) }
+
+func testDeletedDuringAGap(t *testing.T) {
 	c := newCluster(t, 1, withHistory)
 	n := c.nodes[0]
 	c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
@@ -330,7 +338,9 @@ func TestDeletedDuringAGap(t *testing.T) {
 
 // TestDeletedAfterClockStep sets the clock back, so that a tombstone is stored in an earlier period than the versions
 // before it. A read that skips that period must not show the key.
-func TestDeletedAfterClockStep(t *testing.T) {
+func TestDeletedAfterClockStep(t *testing.T) { simulate(t, testDeletedAfterClockStep) }
+
+func testDeletedAfterClockStep(t *testing.T) {
 	now := new(jumpingClock)
 	c := newCluster(t, 1, func(cfg *member.Config) {
 		withHistory(cfg)
@@ -370,7 +380,9 @@ func TestDeletedAfterClockStep(t *testing.T) {
 }
 
 // The history of a resource with a retention of 0 begins at the last compaction.
-func TestSinceWithoutRetention(t *testing.T) {
+func TestSinceWithoutRetention(t *testing.T) { simulate(t, testSinceWithoutRetention) }
+
+func testSinceWithoutRetention(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) {
 		withHistory(cfg)
 		cfg.History.Resources = map[string]history.Limits{"secrets": {}}
@@ -402,7 +414,9 @@ func TestSinceWithoutRetention(t *testing.T) {
 }
 
 // A read at a time before the oldest timestamp must be reported as incomplete.
-func TestTimeBeforeTheTimestamps(t *testing.T) {
+func TestTimeBeforeTheTimestamps(t *testing.T) { simulate(t, testTimeBeforeTheTimestamps) }
+
+func testTimeBeforeTheTimestamps(t *testing.T) {
 	now := new(jumpingClock)
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = now })
 	n := c.nodes[0]

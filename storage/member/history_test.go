@@ -27,7 +27,9 @@ func withHistory(cfg *member.Config) {
 }
 
 // TestHistory reads compacted versions from the data directories, including the directory of a killed member.
-func TestHistory(t *testing.T) {
+func TestHistory(t *testing.T) { simulate(t, testHistory) }
+
+func testHistory(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
 		withHistory(cfg)
@@ -92,7 +94,9 @@ func (n *node) history(key string) (all []string) {
 }
 
 // A member whose disk is full starts again once its history is turned off.
-func TestStartFreesSpaceFirst(t *testing.T) {
+func TestStartFreesSpaceFirst(t *testing.T) { simulate(t, testStartFreesSpaceFirst) }
+
+func testStartFreesSpaceFirst(t *testing.T) {
 	c := newCluster(t, 1, withHistory)
 	n := c.nodes[0]
 	n.close()
@@ -123,7 +127,7 @@ func failHistoryWrites(cfg *member.Config, broken *atomic.Bool) {
 // If the history cannot write to its disk, a metric must report the failure, and the member must stay ready.
 func TestHistoryFailureMetric(t *testing.T) {
 	for _, when := range []string{"off", "never", "at the start", "later"} {
-		t.Run(when, func(t *testing.T) {
+		t.Run(when, simulated(func(t *testing.T) {
 			var broken atomic.Bool
 			broken.Store(when == "at the start")
 			reg := prometheus.NewRegistry()
@@ -148,7 +152,7 @@ func TestHistoryFailureMetric(t *testing.T) {
 			for _, check := range n.Checks() {
 				require.NoError(t, check.Run(t.Context()), check.Name)
 			}
-		})
+		}))
 	}
 }
 
@@ -160,7 +164,7 @@ func TestHistoryFailsBetweenPages(t *testing.T) {
 		"range":     {Key: []byte("/registry/pods/"), End: []byte("/registry/pods0"), SmallBatches: true},
 		"namespace": {Key: []byte("/registry/"), End: []byte("/registry0"), Namespace: "a", SmallBatches: true},
 	} {
-		t.Run(name, func(t *testing.T) {
+		t.Run(name, simulated(func(t *testing.T) {
 			var broken atomic.Bool
 			c := newCluster(t, 1, func(cfg *member.Config) {
 				withHistory(cfg)
@@ -190,12 +194,14 @@ func TestHistoryFailsBetweenPages(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, rev, h.Since)
 			require.Equal(t, []string{fmt.Sprintf("%s@%d last", key, rev)}, got)
-		})
+		}))
 	}
 }
 
 // A key that contains ".." or "//" must not add other keys to a namespace.
-func TestNamespaceWithOddKeys(t *testing.T) {
+func TestNamespaceWithOddKeys(t *testing.T) { simulate(t, testNamespaceWithOddKeys) }
+
+func testNamespaceWithOddKeys(t *testing.T) {
 	c := newCluster(t, 1, withHistory)
 	n := c.nodes[0]
 	c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")

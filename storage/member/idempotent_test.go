@@ -75,6 +75,10 @@ func pendingCalls(t *testing.T, reg *prometheus.Registry) (n int) {
 // TestIdempotentRequestsRetryAfterLeaderStops checks that an idempotent request is retried if the leader stops before
 // it answers. Without the retry, a lease renewal would fail, and the client would think that it had lost its lock.
 func TestIdempotentRequestsRetryAfterLeaderStops(t *testing.T) {
+	simulate(t, testIdempotentRequestsRetryAfterLeaderStops)
+}
+
+func testIdempotentRequestsRetryAfterLeaderStops(t *testing.T) {
 	listeners, registries := map[string]*stallingListener{}, map[string]*prometheus.Registry{}
 	var mu sync.Mutex // guards the maps
 	c := newCluster(t, 3, func(cfg *member.Config) {

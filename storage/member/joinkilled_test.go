@@ -8,14 +8,15 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/pkg/testing/ports"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // TestJoinIsKilled kills a joining member before each sync of its first start. The next start succeeds.
-func TestJoinIsKilled(t *testing.T) {
+func TestJoinIsKilled(t *testing.T) { simulate(t, testJoinIsKilled) }
+
+func testJoinIsKilled(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	c.eventually(func() bool { return c.nodes[0].Formats() == group.NewestFormats }, "the level does not rise")
 	n := c.add(true)
@@ -25,7 +26,7 @@ func TestJoinIsKilled(t *testing.T) {
 
 	// The member listens at another address. Otherwise it would acknowledge entries that the next disk lacks.
 	startUnreachable := func(fs engine.FS) {
-		n.listener, err = ports.Listen()
+		n.listener, err = listenAnywhere()
 		require.NoError(t, err)
 		cfg := n.config()
 		cfg.FS = fs

@@ -8,7 +8,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-func TestLeaseRenewBatch(t *testing.T) {
+func TestLeaseRenewBatch(t *testing.T) { simulate(t, testLeaseRenewBatch) }
+
+func testLeaseRenewBatch(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	c.leader().do(&evaluate.LeaseGrant{ID: 1, TTL: 1000})
 	c.leader().do(&evaluate.LeaseGrant{ID: -2, TTL: 2000})

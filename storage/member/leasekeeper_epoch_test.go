@@ -14,7 +14,9 @@ import (
 
 // A sequencer is about to revoke an expired lease, but loses the leadership first. The lease is then renewed. When the
 // member leads again, it must not carry out the stale revocation.
-func TestExpiryEndsWithItsEpoch(t *testing.T) {
+func TestExpiryEndsWithItsEpoch(t *testing.T) { simulate(t, testExpiryEndsWithItsEpoch) }
+
+func testExpiryEndsWithItsEpoch(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	leader := c.leader()
 	other := c.except(leader)[0]
@@ -32,7 +34,9 @@ func TestExpiryEndsWithItsEpoch(t *testing.T) {
 }
 
 // A deposed sequencer does not know the leases that its successor has granted. It must not report them as gone.
-func TestRenewAtDeposedSequencer(t *testing.T) {
+func TestRenewAtDeposedSequencer(t *testing.T) { simulate(t, testRenewAtDeposedSequencer) }
+
+func testRenewAtDeposedSequencer(t *testing.T) {
 	c, hosts := newPausableCluster(t, withStableLeader)
 	deposed := c.leader()
 	other, id := c.except(deposed)[0], deposed.id()
@@ -51,7 +55,9 @@ func TestRenewAtDeposedSequencer(t *testing.T) {
 }
 
 // A client revokes an expired lease before the sequencer does, and grants its ID again. The new lease must survive.
-func TestExpirySparesReusedID(t *testing.T) {
+func TestExpirySparesReusedID(t *testing.T) { simulate(t, testExpirySparesReusedID) }
+
+func testExpirySparesReusedID(t *testing.T) {
 	n := newCluster(t, 1, withStableLeader).nodes[0]
 	for i, key := range groupKeys {
 		id := int64(i + 1)
@@ -67,7 +73,9 @@ func TestExpirySparesReusedID(t *testing.T) {
 }
 
 // The late checkpoint of a revoked lease must not shorten a new lease with the same ID.
-func TestCheckpointSparesReusedID(t *testing.T) {
+func TestCheckpointSparesReusedID(t *testing.T) { simulate(t, testCheckpointSparesReusedID) }
+
+func testCheckpointSparesReusedID(t *testing.T) {
 	n := newCluster(t, 1, withStableLeader).nodes[0]
 	n.do(&evaluate.LeaseGrant{ID: 7, TTL: 305})
 	n.do(&evaluate.LeaseRevoke{ID: 7})

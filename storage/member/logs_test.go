@@ -188,7 +188,7 @@ func TestForeignFileNamedLikeWAL(t *testing.T) {
 // A new member keeps the symbolic links that an operator has prepared.
 func TestExistingSymlinksAreKept(t *testing.T) {
 	for _, join := range []bool{false, true} {
-		t.Run(fmt.Sprint("join=", join), func(t *testing.T) {
+		t.Run(fmt.Sprint("join=", join), simulated(func(t *testing.T) {
 			dir, raft := t.TempDir(), t.TempDir()
 			require.NoError(t, os.Symlink(raft, dir+"/raft"))
 			require.NoError(t, os.Symlink(t.TempDir(), dir+"/log"))
@@ -207,6 +207,6 @@ func TestExistingSymlinksAreKept(t *testing.T) {
 			require.NotEmpty(t, files)
 			_, err = os.Readlink(dir + "/log")
 			require.NoError(t, err)
-		})
+		}))
 	}
 }

@@ -12,7 +12,9 @@ import (
 
 // TestLongMessages: an entry that exceeds the transport's size limit reaches all members, and does not delay other
 // entries.
-func TestLongMessages(t *testing.T) {
+func TestLongMessages(t *testing.T) { simulate(t, testLongMessages) }
+
+func testLongMessages(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
 		cfg.MaxMessageBytes = 10_000

@@ -13,7 +13,9 @@ import (
 
 // TestMirror sends Mirror requests through every member. While the cluster mirrors another, every member refuses
 // writes, even after a restart.
-func TestMirror(t *testing.T) {
+func TestMirror(t *testing.T) { simulate(t, testMirror) }
+
+func testMirror(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	mirror := func(i int, op *evaluate.Mirror) (evaluate.Result, error) {
 		return c.nodes[i].Do(t.Context(), op, evaluate.TableVersion{})

@@ -62,8 +62,9 @@ func (c *machines) ids() (ids []uint64) {
 	return ids
 }
 
-func TestForeignLogIsUntouched(t *testing.T) {
-	t.Parallel()
+func TestForeignLogIsUntouched(t *testing.T) { simulate(t, testForeignLogIsUntouched) }
+
+func testForeignLogIsUntouched(t *testing.T) {
 	withWAL := func(cfg *member.Config) { cfg.WALDir = "wal" }
 	c, other := newMachines(t, 3, withWAL), newMachines(t, 1, withWAL).all[0]
 	m := c.all[0]
@@ -87,8 +88,9 @@ func TestForeignLogIsUntouched(t *testing.T) {
 	m.requireRefusal("cannot read where the raft log")
 }
 
-func TestLogOfEarlierStoreIsRefused(t *testing.T) {
-	t.Parallel()
+func TestLogOfEarlierStoreIsRefused(t *testing.T) { simulate(t, testLogOfEarlierStoreIsRefused) }
+
+func testLogOfEarlierStoreIsRefused(t *testing.T) {
 	c := newMachines(t, 1, func(cfg *member.Config) { cfg.WALDir = "wal" })
 	m := c.all[0]
 	c.write(m, 8)
@@ -102,8 +104,9 @@ func TestLogOfEarlierStoreIsRefused(t *testing.T) {
 }
 
 // An unreadable verdict is no acquittal. And a damaged copy that is older than the member may be a backup.
-func TestDoubtfulFilesStay(t *testing.T) {
-	t.Parallel()
+func TestDoubtfulFilesStay(t *testing.T) { simulate(t, testDoubtfulFilesStay) }
+
+func testDoubtfulFilesStay(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	m := c.all[0]
 	c.awaitSeen()
@@ -125,7 +128,10 @@ func TestDoubtfulFilesStay(t *testing.T) {
 }
 
 func TestDamagedLogStaysBesideDamagedState(t *testing.T) {
-	t.Parallel()
+	simulate(t, testDamagedLogStaysBesideDamagedState)
+}
+
+func testDamagedLogStaysBesideDamagedState(t *testing.T) {
 	c := newMachines(t, 1, nil)
 	m := c.all[0]
 	c.write(m, 8)
@@ -138,8 +144,9 @@ func TestDamagedLogStaysBesideDamagedState(t *testing.T) {
 	require.ErrorContains(t, m.awaitExit(), "pebbledash salvage")
 }
 
-func TestWrongDataDirIsRefused(t *testing.T) {
-	t.Parallel()
+func TestWrongDataDirIsRefused(t *testing.T) { simulate(t, testWrongDataDirIsRefused) }
+
+func testWrongDataDirIsRefused(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	c.awaitSeen()
 	m := c.all[0]
@@ -157,8 +164,9 @@ func TestWrongDataDirIsRefused(t *testing.T) {
 }
 
 // Damaged files stay for a week, or until a purge. Intact ones stay until a person deletes them.
-func TestOldFilesAreKept(t *testing.T) {
-	t.Parallel()
+func TestOldFilesAreKept(t *testing.T) { simulate(t, testOldFilesAreKept) }
+
+func testOldFilesAreKept(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	m := c.all[0]
 	for range 2 {
@@ -181,7 +189,7 @@ func TestOldFilesAreKept(t *testing.T) {
 	require.Len(t, m.aside("stray", "raft/*.log"), 1)
 
 	m.stop()
-	overwrite(t, m.disk.Load(), dates[0], "2001")
+	overwrite(t, m.disk.Load(), dates[0], "1999")
 	c.start(m)
 	m.await("nothing expires", func() bool { return len(m.aside("*", "EXPIRES")) < 2 })
 	require.Len(t, m.aside("damaged", "raft/*.log"), 1)
@@ -194,7 +202,10 @@ func TestOldFilesAreKept(t *testing.T) {
 }
 
 func TestNewestCopyIsNotRepairedFromOlderOnes(t *testing.T) {
-	t.Parallel()
+	simulate(t, testNewestCopyIsNotRepairedFromOlderOnes)
+}
+
+func testNewestCopyIsNotRepairedFromOlderOnes(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	newest, others := c.all[0], c.all[1:]
 	var older []*engine.MemFS
@@ -220,8 +231,9 @@ func TestNewestCopyIsNotRepairedFromOlderOnes(t *testing.T) {
 }
 
 // Members that wait for a repair must notice that their data is back, even if the file REPAIR stays.
-func TestVerdictEndsWithItsFiles(t *testing.T) {
-	t.Parallel()
+func TestVerdictEndsWithItsFiles(t *testing.T) { simulate(t, testVerdictEndsWithItsFiles) }
+
+func testVerdictEndsWithItsFiles(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	c.write(c.all[0], 4)
 	c.awaitSeen()
@@ -245,8 +257,9 @@ func TestVerdictEndsWithItsFiles(t *testing.T) {
 	require.Equal(t, ids, c.ids())
 }
 
-func TestVerdictEndsWithItsCluster(t *testing.T) {
-	t.Parallel()
+func TestVerdictEndsWithItsCluster(t *testing.T) { simulate(t, testVerdictEndsWithItsCluster) }
+
+func testVerdictEndsWithItsCluster(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	c.awaitSeen()
 	old := c.all[0].awaitReady().Status().ClusterID
@@ -270,7 +283,10 @@ func TestVerdictEndsWithItsCluster(t *testing.T) {
 
 // Copies of three moments: the newest must win, although the other two are a majority.
 func TestVolumeSnapshotsOfDifferentMoments(t *testing.T) {
-	t.Parallel()
+	simulate(t, testVolumeSnapshotsOfDifferentMoments)
+}
+
+func testVolumeSnapshotsOfDifferentMoments(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	ids, copies := c.ids(), []*engine.MemFS{}
 	for _, m := range c.all {
@@ -299,8 +315,9 @@ func TestVolumeSnapshotsOfDifferentMoments(t *testing.T) {
 }
 
 // A bad byte in an applied entry must not break the quorum, whether the member runs or starts.
-func TestDamageInAppliedEntry(t *testing.T) {
-	t.Parallel()
+func TestDamageInAppliedEntry(t *testing.T) { simulate(t, testDamageInAppliedEntry) }
+
+func testDamageInAppliedEntry(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	m, ids := c.all[0], c.ids()
 	c.all[2].stop()
@@ -327,8 +344,9 @@ func TestDamageInAppliedEntry(t *testing.T) {
 }
 
 // A copy of a running member has parts of different moments.
-func TestCopyOfRunningMember(t *testing.T) {
-	t.Parallel()
+func TestCopyOfRunningMember(t *testing.T) { simulate(t, testCopyOfRunningMember) }
+
+func testCopyOfRunningMember(t *testing.T) {
 	c := newMachines(t, 1, nil)
 	m := c.all[0]
 	c.write(m, 8)
@@ -365,8 +383,9 @@ func TestCopyOfRunningMember(t *testing.T) {
 	m.requireRefusal("pebbledash salvage --in-place")
 }
 
-func TestSalvageOfHalfRepairedMember(t *testing.T) {
-	t.Parallel()
+func TestSalvageOfHalfRepairedMember(t *testing.T) { simulate(t, testSalvageOfHalfRepairedMember) }
+
+func testSalvageOfHalfRepairedMember(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	m := c.all[0]
 	c.write(m, 8)
@@ -383,8 +402,9 @@ func TestSalvageOfHalfRepairedMember(t *testing.T) {
 }
 
 // The request of "members recover" forces one start, and only if the quorum is lost at that start.
-func TestRecoverRequest(t *testing.T) {
-	t.Parallel()
+func TestRecoverRequest(t *testing.T) { simulate(t, testRecoverRequest) }
+
+func testRecoverRequest(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	m := c.all[0]
 	request := func() int {

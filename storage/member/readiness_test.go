@@ -20,7 +20,9 @@ import (
 
 // A former sequencer may deliver an old [revline.Promise] to a restarted member. That promise must not make the member
 // believe that it has caught up.
-func TestOldPromiseIsIgnored(t *testing.T) {
+func TestOldPromiseIsIgnored(t *testing.T) { simulate(t, testOldPromiseIsIgnored) }
+
+func testOldPromiseIsIgnored(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	restarted, others := c.nodes[0], c.nodes[1:]
 	restarted.close()
@@ -108,7 +110,9 @@ func TestReadyMemberHasTheRecords(t *testing.T) {
 }
 
 // A member that stops during its start must not report that it is ready.
-func TestStoppingMemberIsNotReady(t *testing.T) {
+func TestStoppingMemberIsNotReady(t *testing.T) { simulate(t, testStoppingMemberIsNotReady) }
+
+func testStoppingMemberIsNotReady(t *testing.T) {
 	n := newCluster(t, 1, nil).nodes[0]
 	stopping, stop := context.WithCancel(t.Context())
 	require.True(t, n.PublishAgain(stopping))

@@ -24,7 +24,9 @@ func (c steppedClock) Since(t time.Time) time.Duration { return c.Now().Sub(t) }
 
 // TestAddWhileOneIsDown checks etcd 3.7's rule for adding a member: the healthy voters must form a quorum of the
 // enlarged cluster. A voter is healthy once it has been connected for five seconds. A cluster of one is exempt.
-func TestAddWhileOneIsDown(t *testing.T) {
+func TestAddWhileOneIsDown(t *testing.T) { simulate(t, testAddWhileOneIsDown) }
+
+func testAddWhileOneIsDown(t *testing.T) {
 	for _, size := range []int{1, 3, 4} {
 		clk := steppedClock{elapsedNanos: new(atomic.Int64)}
 		c := newCluster(t, size, func(cfg *member.Config) {
@@ -63,7 +65,9 @@ func TestAddWhileOneIsDown(t *testing.T) {
 // TestAddThatLosesTheQuorum adds a member without the strict checks, and so loses the quorum. As in etcd, the leader
 // must answer at once, so that the operator can start the new member. A leader that waited for a quorum would step down
 // and never answer.
-func TestAddThatLosesTheQuorum(t *testing.T) {
+func TestAddThatLosesTheQuorum(t *testing.T) { simulate(t, testAddThatLosesTheQuorum) }
+
+func testAddThatLosesTheQuorum(t *testing.T) {
 	// The election timeout is 12 s. A longer timeout could make the test give up before the first election
 	// finishes. A shorter one could make a leader without a quorum step down before it answers.
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.ElectionTicks = 400 })
@@ -92,7 +96,9 @@ type fixedClock struct {
 func (c fixedClock) Now() time.Time { return c.at }
 
 // TestReaddRemovedMember adds a member, removes it, and adds it again while the clocks stand still.
-func TestReaddRemovedMember(t *testing.T) {
+func TestReaddRemovedMember(t *testing.T) { simulate(t, testReaddRemovedMember) }
+
+func testReaddRemovedMember(t *testing.T) {
 	at := clock.Real{}.Now()
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = fixedClock{at: at} })
 	url := []string{c.add(true).url}
@@ -109,7 +115,9 @@ func TestReaddRemovedMember(t *testing.T) {
 
 // A member was down while another joined and became the leader. It must catch up, although it has no address for that
 // leader.
-func TestUnknownLeader(t *testing.T) {
+func TestUnknownLeader(t *testing.T) { simulate(t, testUnknownLeader) }
+
+func testUnknownLeader(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	away := c.except(c.leader())[0]
 	away.close()

@@ -17,7 +17,9 @@ import (
 )
 
 // TestRecords writes records through every member, and reads them at every member.
-func TestRecords(t *testing.T) {
+func TestRecords(t *testing.T) { simulate(t, testRecords) }
+
+func testRecords(t *testing.T) {
 	var mu sync.Mutex
 	told := 0
 	c := newCluster(t, 3, func(cfg *member.Config) {
@@ -85,6 +87,10 @@ func TestRecords(t *testing.T) {
 // TestConcurrentRecordWritesConflict checks that if concurrent writers have read the same version of a table, only one
 // of them succeeds.
 func TestConcurrentRecordWritesConflict(t *testing.T) {
+	simulate(t, testConcurrentRecordWritesConflict)
+}
+
+func testConcurrentRecordWritesConflict(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	const each = 20
 	var all sync.WaitGroup
@@ -170,6 +176,10 @@ func TestLeasesOutlastCorruptAlarm(t *testing.T) {
 
 // The sequencer refuses writes during a CORRUPT alarm, even from a member that has not applied the alarm yet.
 func TestCorruptAlarmRefusesForwardedWrites(t *testing.T) {
+	simulate(t, testCorruptAlarmRefusesForwardedWrites)
+}
+
+func testCorruptAlarmRefusesForwardedWrites(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	leader := c.leader()
 	follower := c.except(leader)[0]

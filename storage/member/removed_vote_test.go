@@ -9,6 +9,10 @@ import (
 
 // After a restart, core has forgotten a removed member's address, but another group still needs that member's vote.
 func TestRemovedMemberVotesAfterRestart(t *testing.T) {
+	simulate(t, testRemovedMemberVotesAfterRestart)
+}
+
+func testRemovedMemberVotesAfterRestart(t *testing.T) {
 	c := newCluster(t, 2, withStableLeader)
 	last := c.leader()
 	removed := c.nodes[1-slices.Index(c.nodes, last)].id()

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -52,8 +51,7 @@ func TestForgetfulMemberDoesNotVote(t *testing.T) {
 		"rolled back": func(m *machine, older *engine.MemFS) { m.disk.Store(older) },
 		"wiped":       func(m *machine, _ *engine.MemFS) { m.wipe() },
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		t.Run(name, simulated(func(t *testing.T) {
 			c := newMachines(t, 3, nil)
 			complete, forgetful, lagging := c.all[0], c.all[1], c.all[2]
 			forgetful.stop()
@@ -75,13 +73,14 @@ func TestForgetfulMemberDoesNotVote(t *testing.T) {
 			})
 			complete.start()
 			c.requireWhole()
-		})
+		}))
 	}
 }
 
 // A restarted member must ignore raft until a peer has compared its log with what the peer remembers.
-func TestUnvouchedMemberIgnoresRaft(t *testing.T) {
-	t.Parallel()
+func TestUnvouchedMemberIgnoresRaft(t *testing.T) { simulate(t, testUnvouchedMemberIgnoresRaft) }
+
+func testUnvouchedMemberIgnoresRaft(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	for _, m := range c.all {
 		m.kill()
@@ -96,8 +95,9 @@ func TestUnvouchedMemberIgnoresRaft(t *testing.T) {
 
 // Two wiped members that were told of their loss must not found a cluster when the third is gone. They join it once a
 // person has made it the only member, and has added them.
-func TestWipedMajorityRemembers(t *testing.T) {
-	t.Parallel()
+func TestWipedMajorityRemembers(t *testing.T) { simulate(t, testWipedMajorityRemembers) }
+
+func testWipedMajorityRemembers(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	survivor, wiped := c.all[0], c.all[1:]
 	c.write(survivor, 4)
@@ -138,8 +138,9 @@ func TestWipedMajorityRemembers(t *testing.T) {
 
 // If nothing listens at the third member's address, two wiped members cannot know better than to found a cluster. When
 // that member returns, they stop, and it keeps its data.
-func TestYoungStoreGivesWay(t *testing.T) {
-	t.Parallel()
+func TestYoungStoreGivesWay(t *testing.T) { simulate(t, testYoungStoreGivesWay) }
+
+func testYoungStoreGivesWay(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	survivor, wiped := c.all[0], c.all[1:]
 	c.write(survivor, 4)
@@ -163,8 +164,9 @@ func TestYoungStoreGivesWay(t *testing.T) {
 }
 
 // A damaged member may have the last copy of the data. It must not exchange that for an empty store.
-func TestLastCopyIsNotRepaired(t *testing.T) {
-	t.Parallel()
+func TestLastCopyIsNotRepaired(t *testing.T) { simulate(t, testLastCopyIsNotRepaired) }
+
+func testLastCopyIsNotRepaired(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	last, wiped := c.all[0], c.all[1:]
 	c.write(last, 1)
@@ -211,13 +213,14 @@ func TestColdDamageWaitsForSoundQuorum(t *testing.T) {
 }
 
 // A host that does not answer may have the data. A majority without data must wait for it.
-func TestFoundersWaitForSilentHost(t *testing.T) {
-	t.Parallel()
+func TestFoundersWaitForSilentHost(t *testing.T) { simulate(t, testFoundersWaitForSilentHost) }
+
+func testFoundersWaitForSilentHost(t *testing.T) {
 	c := newMachines(t, 3, withStableLeader)
 	for _, m := range c.all {
 		m.kill()
 	}
-	silent, err := net.Listen("tcp", c.all[0].addr)
+	silent, err := listen(c.all[0].addr)
 	require.NoError(t, err)
 	defer silent.Close()
 	var dropped atomic.Int64
@@ -245,8 +248,9 @@ func TestFoundersWaitForSilentHost(t *testing.T) {
 }
 
 // If a majority has lost writes unnoticed, the member that has them must stop and say so, and keep them.
-func TestDivergedMemberKeepsItsData(t *testing.T) {
-	t.Parallel()
+func TestDivergedMemberKeepsItsData(t *testing.T) { simulate(t, testDivergedMemberKeepsItsData) }
+
+func testDivergedMemberKeepsItsData(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	complete, forgetful, lagging := c.all[0], c.all[1], c.all[2]
 	lagging.kill()
@@ -275,8 +279,9 @@ func TestDivergedMemberKeepsItsData(t *testing.T) {
 
 // A majority that was rolled back across an election uses the same term again. The member with the lost writes must stop,
 // whether the new log is shorter than its own or longer. The majority is a sole voter, whose terms are predictable.
-func TestReusedTermIsNoticed(t *testing.T) {
-	t.Parallel()
+func TestReusedTermIsNoticed(t *testing.T) { simulate(t, testReusedTermIsNoticed) }
+
+func testReusedTermIsNoticed(t *testing.T) {
 	const lostWrites = 32
 	for _, newWrites := range []int{len(groupKeys), 3 * lostWrites} {
 		c := newMachines(t, 1, nil)
@@ -316,8 +321,9 @@ func TestReusedTermIsNoticed(t *testing.T) {
 }
 
 // A second process with a member's flags must not get that member replaced, whether the member runs or not.
-func TestTwoProcessesUnderOneName(t *testing.T) {
-	t.Parallel()
+func TestTwoProcessesUnderOneName(t *testing.T) { simulate(t, testTwoProcessesUnderOneName) }
+
+func testTwoProcessesUnderOneName(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	c.awaitSeen()
 	first := c.all[2]
@@ -335,8 +341,9 @@ func TestTwoProcessesUnderOneName(t *testing.T) {
 }
 
 // A directory from before a repair has an ID that the cluster has removed. It is repaired again.
-func TestRollbackToBeforeRepair(t *testing.T) {
-	t.Parallel()
+func TestRollbackToBeforeRepair(t *testing.T) { simulate(t, testRollbackToBeforeRepair) }
+
+func testRollbackToBeforeRepair(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	c.awaitSeen()
 	m := c.all[0]
@@ -351,8 +358,9 @@ func TestRollbackToBeforeRepair(t *testing.T) {
 	c.requireWhole()
 }
 
-func TestRecurringRepairsBlameTheDisk(t *testing.T) {
-	t.Parallel()
+func TestRecurringRepairsBlameTheDisk(t *testing.T) { simulate(t, testRecurringRepairsBlameTheDisk) }
+
+func testRecurringRepairsBlameTheDisk(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	m := c.all[0]
 	for range 4 {
@@ -365,8 +373,9 @@ func TestRecurringRepairsBlameTheDisk(t *testing.T) {
 }
 
 // A read that fails once on all members must need no person and no replacement.
-func TestPassingReadErrorOnAllMembers(t *testing.T) {
-	t.Parallel()
+func TestPassingReadErrorOnAllMembers(t *testing.T) { simulate(t, testPassingReadErrorOnAllMembers) }
+
+func testPassingReadErrorOnAllMembers(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	c.write(c.all[0], 8)
 	before := c.all[0].awaitReady().Members()
@@ -424,8 +433,7 @@ func TestPowerCutAtEachStepOfRepair(t *testing.T) {
 		stride = 200 / scaleForShort(20)
 	}
 	for victim, name := range []string{"damaged", "leader"} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+		t.Run(name, simulated(func(t *testing.T) {
 			c := newMachines(t, 3, nil)
 			m, cuts := c.all[0], 0
 			for step, wasCut := 1+int(seeds.First()%uint64(stride)), true; wasCut; step += stride {
@@ -453,7 +461,7 @@ func TestPowerCutAtEachStepOfRepair(t *testing.T) {
 			}
 			require.Positive(t, cuts)
 			t.Logf("%d power cuts", cuts)
-		})
+		}))
 	}
 }
 
@@ -461,8 +469,7 @@ func TestPowerCutAtEachStepOfRepair(t *testing.T) {
 func TestTornWritesAreNoDamage(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct{ members, cut int }{{1, 1}, {3, 1}, {3, 3}} {
-		t.Run(fmt.Sprint(tc.cut, " of ", tc.members), func(t *testing.T) {
-			t.Parallel()
+		t.Run(fmt.Sprint(tc.cut, " of ", tc.members), simulated(func(t *testing.T) {
 			log := &logRecorder{slog.DiscardHandler, new(sync.Mutex), new([]string)}
 			c := newMachines(t, tc.members, func(cfg *member.Config) { cfg.AutoRepair = false })
 			const torn = "ignoring an incomplete record at the end of the raft log; this is normal after a crash during a write"
@@ -501,12 +508,13 @@ func TestTornWritesAreNoDamage(t *testing.T) {
 				c.start(c.all[:tc.cut]...)
 				c.requireWhole()
 			}
-		})
+		}))
 	}
 }
 
-func TestWALDir(t *testing.T) {
-	t.Parallel()
+func TestWALDir(t *testing.T) { simulate(t, testWALDir) }
+
+func testWALDir(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	m := c.all[0]
 	c.write(m, 4)

@@ -14,6 +14,10 @@ import (
 // Another process fills the data directory after Restore has found it empty. Then the disk fails, so Restore cannot
 // tell whether the directory is in use. It must leave the files alone.
 func TestRestoreKeepsFilesAfterFailedStat(t *testing.T) {
+	simulate(t, testRestoreKeepsFilesAfterFailedStat)
+}
+
+func testRestoreKeepsFilesAfterFailedStat(t *testing.T) {
 	source := newCluster(t, 1, nil)
 	mem, filled := engine.NewMem(), false
 	fsys := engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {

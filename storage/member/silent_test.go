@@ -56,8 +56,8 @@ func (s *silentHost) Close() error {
 // it as connected.
 func TestVanishedHostIsNotConnected(t *testing.T) {
 	t.Parallel()
-	t.Run("same leader", func(t *testing.T) { testVanishedHost(t, false) })
-	t.Run("new leader that has never heard from it", func(t *testing.T) { testVanishedHost(t, true) })
+	t.Run("same leader", simulated(func(t *testing.T) { testVanishedHost(t, false) }))
+	t.Run("new leader that has never heard from it", simulated(func(t *testing.T) { testVanishedHost(t, true) }))
 }
 
 func testVanishedHost(t *testing.T, moveLeader bool) {
@@ -95,7 +95,9 @@ func testVanishedHost(t *testing.T, moveLeader bool) {
 }
 
 // A learner whose host has vanished must not be promoted, because the cluster would lose its quorum.
-func TestVanishedLearner(t *testing.T) {
+func TestVanishedLearner(t *testing.T) { simulate(t, testVanishedLearner) }
+
+func testVanishedLearner(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) {
 		l := cfg.PeerListeners[0]
 		t.Cleanup(func() { _ = l.Close() })
@@ -113,7 +115,9 @@ func TestVanishedLearner(t *testing.T) {
 }
 
 // A leader without a majority steps down, and does not tell its learners. They must notice its silence.
-func TestLearnerIsCutOff(t *testing.T) {
+func TestLearnerIsCutOff(t *testing.T) { simulate(t, testLearnerIsCutOff) }
+
+func testLearnerIsCutOff(t *testing.T) {
 	c := newCluster(t, 2, func(cfg *member.Config) {
 		withStableLeader(cfg)
 		cfg.LaxReconfig = true
@@ -133,6 +137,10 @@ func TestLearnerIsCutOff(t *testing.T) {
 // TestJoinResumesWithoutInitialCluster: a member joins, and stops before it has received any state. After a restart it
 // must find the other members although its flags no longer name them.
 func TestJoinResumesWithoutInitialCluster(t *testing.T) {
+	simulate(t, testJoinResumesWithoutInitialCluster)
+}
+
+func testJoinResumesWithoutInitialCluster(t *testing.T) {
 	joined := false
 	c := newCluster(t, 1, func(cfg *member.Config) {
 		if joined {
@@ -149,6 +157,10 @@ func TestJoinResumesWithoutInitialCluster(t *testing.T) {
 
 // With --discovery-srv, the initial cluster lists a member under its host name, which may differ from its --name.
 func TestJoinWithDifferentDiscoveryName(t *testing.T) {
+	simulate(t, testJoinWithDifferentDiscoveryName)
+}
+
+func testJoinWithDifferentDiscoveryName(t *testing.T) {
 	joins := false
 	c := newCluster(t, 1, func(cfg *member.Config) {
 		if joins && cfg.Name == "b" {

@@ -34,7 +34,9 @@ func (c *slowConn) Read(b []byte) (int, error) {
 }
 
 // A longer election timeout also gives the members more time to connect and to join.
-func TestSlowHandshake(t *testing.T) {
+func TestSlowHandshake(t *testing.T) { simulate(t, testSlowHandshake) }
+
+func testSlowHandshake(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) {
 		cfg.ElectionTicks = 300
 		cfg.PeerListeners[0] = slowListener{cfg.PeerListeners[0]}

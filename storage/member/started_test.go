@@ -15,7 +15,9 @@ import (
 
 // A member whose log and state are gone must not start under its old ID. It could help to elect a leader that lacks
 // acknowledged writes.
-func TestEmptiedMemberIsRefused(t *testing.T) {
+func TestEmptiedMemberIsRefused(t *testing.T) { simulate(t, testEmptiedMemberIsRefused) }
+
+func testEmptiedMemberIsRefused(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	founder, joined := c.nodes[0], c.add(true)
 	_, _, err := founder.MemberAdd(t.Context(), []string{joined.url}, true)
@@ -41,7 +43,9 @@ func TestEmptiedMemberIsRefused(t *testing.T) {
 
 // A young member has its writes only in the raft log, because its state has not been flushed yet. If it loses that log,
 // it must not start with a new one.
-func TestMemberWithoutLogIsRefused(t *testing.T) {
+func TestMemberWithoutLogIsRefused(t *testing.T) { simulate(t, testMemberWithoutLogIsRefused) }
+
+func testMemberWithoutLogIsRefused(t *testing.T) {
 	c := newCluster(t, 0, nil)
 	founder := c.add(false)
 	founder.fs = engine.NewCrashableMem()
@@ -67,7 +71,9 @@ func TestMemberWithoutLogIsRefused(t *testing.T) {
 }
 
 // A restored member must not start as an empty store if its state is gone.
-func TestRestoredStateIsGone(t *testing.T) {
+func TestRestoredStateIsGone(t *testing.T) { simulate(t, testRestoredStateIsGone) }
+
+func testRestoredStateIsGone(t *testing.T) {
 	source := newCluster(t, 1, nil).nodes[0]
 	source.do(&evaluate.Put{Key: []byte("k")})
 	n := newCluster(t, 0, nil).add(false)
@@ -81,7 +87,9 @@ func TestRestoredStateIsGone(t *testing.T) {
 
 // All members stop, and a minority lose their data. The emptied members restart first, so no peer can tell them of the
 // loss. They must not vote for a member that lacks an acknowledged write.
-func TestLostDataWhileOthersAreDown(t *testing.T) {
+func TestLostDataWhileOthersAreDown(t *testing.T) { simulate(t, testLostDataWhileOthersAreDown) }
+
+func testLostDataWhileOthersAreDown(t *testing.T) {
 	for _, size := range []int{3, 5} {
 		c := newCluster(t, size, nil)
 		complete, lagging, emptied := c.nodes[:size/2], c.nodes[size/2], c.nodes[size/2+1:]
@@ -117,7 +125,9 @@ func TestLostDataWhileOthersAreDown(t *testing.T) {
 
 // An initial member with an empty data directory may be new, or may have lost its data. It must ignore raft messages
 // until its peers confirm that it is new.
-func TestUnconfirmedFounderIgnoresRaft(t *testing.T) {
+func TestUnconfirmedFounderIgnoresRaft(t *testing.T) { simulate(t, testUnconfirmedFounderIgnoresRaft) }
+
+func testUnconfirmedFounderIgnoresRaft(t *testing.T) {
 	c := newCluster(t, 0, nil)
 	founder, _ := c.add(false), c.add(false)
 	require.NoError(t, founder.open())
@@ -131,6 +141,10 @@ func TestUnconfirmedFounderIgnoresRaft(t *testing.T) {
 // A member with a wiped disk initializes its directory if it starts while its peers are down. ForceNewCluster must
 // refuse that directory, which has no data.
 func TestForceNewClusterRefusesWipedMember(t *testing.T) {
+	simulate(t, testForceNewClusterRefusesWipedMember)
+}
+
+func testForceNewClusterRefusesWipedMember(t *testing.T) {
 	force := false
 	c := newCluster(t, 0, func(cfg *member.Config) { cfg.ForceNewCluster = force })
 	founder, absent := c.add(false), c.add(false)
@@ -145,6 +159,10 @@ func TestForceNewClusterRefusesWipedMember(t *testing.T) {
 // A restored member normally waits for its peers to confirm that it has never run before. ForceNewCluster must end this
 // wait, because those peers may never start.
 func TestForceNewClusterSkipsPeerConfirmation(t *testing.T) {
+	simulate(t, testForceNewClusterSkipsPeerConfirmation)
+}
+
+func testForceNewClusterSkipsPeerConfirmation(t *testing.T) {
 	source := newCluster(t, 1, nil).nodes[0]
 	source.put("k", "restored")
 	c := newCluster(t, 0, func(cfg *member.Config) { cfg.ForceNewCluster = !cfg.Join })
@@ -166,7 +184,9 @@ func TestForceNewClusterSkipsPeerConfirmation(t *testing.T) {
 
 // A member loses its data and is removed from the cluster, but restarts with its original flags. These flags yield its
 // old ID. The member must not store that ID, so that it can later rejoin under a new ID.
-func TestRemovedMemberWithoutData(t *testing.T) {
+func TestRemovedMemberWithoutData(t *testing.T) { simulate(t, testRemovedMemberWithoutData) }
+
+func testRemovedMemberWithoutData(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	first, lost := c.nodes[0], c.nodes[2]
 	id := lost.Status().MemberID
@@ -185,7 +205,9 @@ func TestRemovedMemberWithoutData(t *testing.T) {
 
 // At its first start, a member asks its peers whether the cluster is new. If that start is cancelled, the next start
 // must ask again.
-func TestCancelledFirstStartIsRepeated(t *testing.T) {
+func TestCancelledFirstStartIsRepeated(t *testing.T) { simulate(t, testCancelledFirstStartIsRepeated) }
+
+func testCancelledFirstStartIsRepeated(t *testing.T) {
 	n := newCluster(t, 3, nil).nodes[2]
 	n.close()
 	n.fs = engine.NewMem()

@@ -88,7 +88,7 @@ func newMachines(t *testing.T, size int, configure func(*member.Config)) *machin
 func newMachine(t *testing.T, cfg member.Config, addr string) *machine {
 	t.Helper()
 	log := &failureLog{}
-	cfg.Logger = slog.New(slog.NewTextHandler(log, nil))
+	cfg.Logger, cfg.PeerConnect = slog.New(slog.NewTextHandler(log, nil)), connect
 	m := &machine{t: t, cfg: cfg, addr: addr}
 	m.wipe()
 	t.Cleanup(func() {
@@ -150,7 +150,7 @@ func (m *machine) start() {
 var errDead = errors.New("the process is dead")
 
 func (m *machine) runProcess(ctx context.Context) (again bool, err error) {
-	listener, err := net.Listen("tcp", m.addr)
+	listener, err := listen(m.addr)
 	if err != nil {
 		return false, err
 	}

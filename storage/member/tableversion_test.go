@@ -18,7 +18,9 @@ import (
 
 // TestTableVersion sends writes and reads with an outdated table version. Every member must refuse them, even a member
 // that has not applied the newer version yet.
-func TestTableVersion(t *testing.T) {
+func TestTableVersion(t *testing.T) { simulate(t, testTableVersion) }
+
+func testTableVersion(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	b := evaluate.TableVersion{Table: "of-test"}
 	var err error
@@ -55,7 +57,9 @@ func TestTableVersion(t *testing.T) {
 // TestReadWaitsForFirstRecords creates a table of records while one member's replica of core is stalled. A linearizable
 // read of a pod on that member must wait until the table arrives. Otherwise the read could miss that authentication was
 // enabled, because that setting is stored in such a table.
-func TestReadWaitsForFirstRecords(t *testing.T) {
+func TestReadWaitsForFirstRecords(t *testing.T) { simulate(t, testReadWaitsForFirstRecords) }
+
+func testReadWaitsForFirstRecords(t *testing.T) {
 	var stalled atomic.Value // the name of the member whose replica of core stalls
 	release := make(chan struct{})
 	resume := sync.OnceFunc(func() { close(release) })
@@ -90,6 +94,10 @@ func TestReadWaitsForFirstRecords(t *testing.T) {
 // TestQueuedWriteSeesNewTableVersion changes a table while writes wait for a busy group. The writes were checked
 // against the old version, so they must fail.
 func TestQueuedWriteSeesNewTableVersion(t *testing.T) {
+	simulate(t, testQueuedWriteSeesNewTableVersion)
+}
+
+func testQueuedWriteSeesNewTableVersion(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Registerer = reg })
 	leader := c.leader()

@@ -45,7 +45,9 @@ func metricOf(t *testing.T, reg *prometheus.Registry, name, group string) (sum f
 
 // TestSnapshotCount checks that the raft log is truncated after SnapshotCount entries, however small they are. A member
 // that has missed these entries must then receive a snapshot.
-func TestSnapshotCount(t *testing.T) {
+func TestSnapshotCount(t *testing.T) { simulate(t, testSnapshotCount) }
+
+func testSnapshotCount(t *testing.T) {
 	registries := map[string]*prometheus.Registry{}
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		cfg.SnapshotCount, cfg.CatchUpEntries = 50, 5

@@ -24,8 +24,8 @@ type pausableHost struct {
 	net.Listener
 	tick     time.Duration
 	accepted atomic.Int64
-	// pauseMu is locked during a pause.
-	pauseMu sync.RWMutex
+	// resumed is closed at the end of the last pause.
+	resumed atomic.Pointer[chan struct{}]
 	tickers sync.Map
 }
 
@@ -52,14 +52,21 @@ func (h *pausableHost) pause(t *testing.T) (resume func()) {
 			ticker.(clock.Ticker).Reset(d)
 		}
 	}
-	h.pauseMu.Lock()
+	resumed := make(chan struct{})
+	h.resumed.Store(&resumed)
 	tickEvery(time.Hour)
 	resume = sync.OnceFunc(func() {
 		tickEvery(h.tick)
-		h.pauseMu.Unlock()
+		close(resumed)
 	})
 	t.Cleanup(resume)
 	return resume
+}
+
+func (h *pausableHost) awaitResume() {
+	if resumed := h.resumed.Load(); resumed != nil {
+		<-*resumed
+	}
 }
 
 type hostConn struct {
@@ -69,16 +76,14 @@ type hostConn struct {
 
 func (c hostConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	c.host.pauseMu.RLock()
-	defer c.host.pauseMu.RUnlock()
+	c.host.awaitResume()
 	return n, err
 }
 
-// Close blocks while the host is paused. Otherwise gRPC's keepalive, which runs on real time, could close the
+// Close blocks while the host is paused. Otherwise gRPC's keepalive, which ignores the member's clock, could close the
 // connection of a paused member.
 func (c hostConn) Close() error {
-	c.host.pauseMu.RLock()
-	defer c.host.pauseMu.RUnlock()
+	c.host.awaitResume()
 	return c.Conn.Close()
 }
 
@@ -105,7 +110,9 @@ func (c *cluster) except(n *node) []*node {
 }
 
 // A stopping leader hands over to the healthy follower, even if it asks a frozen follower first.
-func TestHandOverWithFrozenFollower(t *testing.T) {
+func TestHandOverWithFrozenFollower(t *testing.T) { simulate(t, testHandOverWithFrozenFollower) }
+
+func testHandOverWithFrozenFollower(t *testing.T) {
 	// Use a long election timeout, so that the handover cannot succeed by waiting for the frozen follower to time out.
 	c, hosts := newPausableCluster(t, func(cfg *member.Config) { cfg.ElectionTicks = 200 })
 	leader := c.leader()
@@ -131,7 +138,9 @@ func TestHandOverWithFrozenFollower(t *testing.T) {
 
 // TestVanishedLeader: requests wait for the next leader. They do not wait until the connection to the old leader
 // times out.
-func TestVanishedLeader(t *testing.T) {
+func TestVanishedLeader(t *testing.T) { simulate(t, testVanishedLeader) }
+
+func testVanishedLeader(t *testing.T) {
 	c, hosts := newPausableCluster(t, withStableLeader)
 	leader := c.leader()
 	asker, id := c.except(leader)[0], leader.id()
@@ -167,7 +176,7 @@ func TestVanishedLeader(t *testing.T) {
 func TestStopTransfersAllLeaderships(t *testing.T) {
 	t.Parallel()
 	for name, spread := range map[string]bool{"together": false, "spread": true} {
-		t.Run(name, func(t *testing.T) {
+		t.Run(name, simulated(func(t *testing.T) {
 			c := newCluster(t, 3, func(cfg *member.Config) {
 				withStableLeader(cfg)
 				cfg.SpreadLeaders = spread
@@ -186,12 +195,16 @@ func TestStopTransfersAllLeaderships(t *testing.T) {
 			default:
 			}
 			require.NotContains(t, stopped.GroupLeaders(), id)
-		})
+		}))
 	}
 }
 
 // A membership change whose caller has given up does not happen later.
 func TestAbandonedMembershipChangeIsNotApplied(t *testing.T) {
+	simulate(t, testAbandonedMembershipChangeIsNotApplied)
+}
+
+func testAbandonedMembershipChangeIsNotApplied(t *testing.T) {
 	c, hosts := newPausableCluster(t, withStableLeader)
 	leader := c.leader()
 	add := func(within time.Duration) {
@@ -220,6 +233,10 @@ func TestAbandonedMembershipChangeIsNotApplied(t *testing.T) {
 // TestUncommittedMembershipChangeTimesOut checks that a membership change times out if the followers answer heartbeats
 // but cannot write their logs.
 func TestUncommittedMembershipChangeTimesOut(t *testing.T) {
+	simulate(t, testUncommittedMembershipChangeTimesOut)
+}
+
+func testUncommittedMembershipChangeTimesOut(t *testing.T) {
 	c, disks := newHangingLogCluster(t, func(*member.Config) {})
 	leader := c.leader()
 	for _, n := range c.except(leader) {
@@ -233,6 +250,10 @@ func TestUncommittedMembershipChangeTimesOut(t *testing.T) {
 // TestLeaderTransferToSilentMemberFails checks that a leadership transfer to a silent member is refused. The silent
 // member must not keep the leader from stopping.
 func TestLeaderTransferToSilentMemberFails(t *testing.T) {
+	simulate(t, testLeaderTransferToSilentMemberFails)
+}
+
+func testLeaderTransferToSilentMemberFails(t *testing.T) {
 	c, hosts := newPausableCluster(t, withStableLeader)
 	leader := c.leader()
 	others := c.except(leader)
@@ -243,6 +264,10 @@ func TestLeaderTransferToSilentMemberFails(t *testing.T) {
 }
 
 func TestMoveLeaderRefusesLeavingMember(t *testing.T) {
+	simulate(t, testMoveLeaderRefusesLeavingMember)
+}
+
+func testMoveLeaderRefusesLeavingMember(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	leader := c.leader()
 	leaving := c.except(leader)[0]
@@ -253,7 +278,9 @@ func TestMoveLeaderRefusesLeavingMember(t *testing.T) {
 
 // TestClusterMismatchIsLoggedOnce runs a member of another cluster at a member's address. Both sides keep reconnecting,
 // but each logs the refusal only once.
-func TestClusterMismatchIsLoggedOnce(t *testing.T) {
+func TestClusterMismatchIsLoggedOnce(t *testing.T) { simulate(t, testClusterMismatchIsLoggedOnce) }
+
+func testClusterMismatchIsLoggedOnce(t *testing.T) {
 	c, hosts := newPausableCluster(t, withStableLeader)
 	leader := c.leader()
 	stranger := c.except(leader)[0]
@@ -280,7 +307,9 @@ func TestClusterMismatchIsLoggedOnce(t *testing.T) {
 }
 
 // TestStalledLeaderIsReplaced checks that a leader is replaced if its disk hangs while it still sends heartbeats.
-func TestStalledLeaderIsReplaced(t *testing.T) {
+func TestStalledLeaderIsReplaced(t *testing.T) { simulate(t, testStalledLeaderIsReplaced) }
+
+func testStalledLeaderIsReplaced(t *testing.T) {
 	c, disks := newHangingLogCluster(t, withStableLeader)
 	leader := c.leader()
 	other, disk := c.except(leader)[0], disks[leader.name]
@@ -296,7 +325,9 @@ func TestStalledLeaderIsReplaced(t *testing.T) {
 }
 
 // TestJoinUnresponsiveClusterFails checks that a joining member gives up if no member of the cluster responds.
-func TestJoinUnresponsiveClusterFails(t *testing.T) {
+func TestJoinUnresponsiveClusterFails(t *testing.T) { simulate(t, testJoinUnresponsiveClusterFails) }
+
+func testJoinUnresponsiveClusterFails(t *testing.T) {
 	c, hosts := newPausableCluster(t, withStableLeader)
 	for _, h := range hosts {
 		h.pause(t)
@@ -305,7 +336,9 @@ func TestJoinUnresponsiveClusterFails(t *testing.T) {
 }
 
 // TestSnapshotToUndialableMember sends snapshots to a member that the leader can't dial.
-func TestSnapshotToUndialableMember(t *testing.T) {
+func TestSnapshotToUndialableMember(t *testing.T) { simulate(t, testSnapshotToUndialableMember) }
+
+func testSnapshotToUndialableMember(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	for _, key := range groupKeys {
 		c.nodes[0].put(key, "v")

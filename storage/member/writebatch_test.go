@@ -16,7 +16,9 @@ import (
 )
 
 // TestWriteBatchDeletesNoRanges: a request that may delete many keys must use Member.Do.
-func TestWriteBatchDeletesNoRanges(t *testing.T) {
+func TestWriteBatchDeletesNoRanges(t *testing.T) { simulate(t, testWriteBatchDeletesNoRanges) }
+
+func testWriteBatchDeletesNoRanges(t *testing.T) {
 	leader := newCluster(t, 1, nil).leader()
 	add := func(op evaluate.Op) bool {
 		l, all := &group.Proposal{}, leader.NewWriteBatch()
