@@ -240,6 +240,23 @@ func TestNoPruneAfterFailedRehearsal(t *testing.T) {
 	}
 }
 
+// A restarted Follower does not know that its last rehearsal has failed.
+func TestNoPruneBeforeFirstRehearsal(t *testing.T) {
+	f := followerOf(t, "")
+	f.cfg.Retention, f.cfg.RehearseEvery, f.restorable = backup.Retention{Last: 1}, time.Hour, true
+	r, err := backup.OpenOrCreate(t.Context(), f.cfg.Repository)
+	require.NoError(t, err)
+	addBackup(t, r, 1, f.startedAt)
+	addBackup(t, r, 2, f.startedAt)
+	for _, want := range []int{2, 1} {
+		f.prune(t.Context(), r, 0)
+		ids, err := r.IDs(t.Context())
+		require.NoError(t, err)
+		require.Len(t, ids, want)
+		f.hasVerdict = true
+	}
+}
+
 // addBackup adds a full backup of one empty file.
 func addBackup(t *testing.T, r *backup.Repository, revision int64, at time.Time) *backup.Manifest {
 	t.Helper()

@@ -94,3 +94,24 @@ func FuzzParseKey(f *testing.F) {
 		require.Equal(t, key.ID(), parseKey(t, "\ufeff "+strings.ReplaceAll(file, "\n", "\r\n")).ID())
 	})
 }
+
+// The manifests of older releases name no key, so a writer that cannot decrypt has nothing to compare their files with.
+func TestWriteOnlyKeyExtendsOnlyCheckedBackups(t *testing.T) {
+	_, writer, err := backup.NewKeyFiles()
+	require.NoError(t, err)
+	for _, isOld := range []bool{false, true} {
+		cfg := backup.Config{Store: &memBucket{objects: map[string][]byte{}}, Key: parseKey(t, writer)}
+		previous, err := add(t.Context(), cfg, content{"x": "1"}, manifestAt(5), baseTime, 0)
+		require.NoError(t, err)
+		_, err = add(t.Context(), cfg, content{"y": "2"}, &backup.Manifest{Revision: 6}, atSecond(1), 0)
+		require.NoError(t, err)
+		if isOld {
+			previous.KeyID = ""
+		}
+		next := begin(t, cfg, nil)
+		require.NoError(t, next.SetPrevious(t.Context(), previous))
+		require.True(t, next.CanExtend())
+		require.NoError(t, next.CheckPrevious(t.Context()))
+		require.Equal(t, !isOld, next.CanExtend())
+	}
+}

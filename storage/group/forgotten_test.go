@@ -1,6 +1,7 @@
 package group
 
 import (
+	"runtime"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -22,4 +23,26 @@ func TestSnapshotContradictsCommittedEntry(t *testing.T) {
 	require.NoError(t, check(at.Index, at.Term))
 	require.NoError(t, check(at.Index+1, at.Term+1))
 	require.ErrorIs(t, check(at.Index, at.Term+1), ErrLeaderForgot)
+}
+
+// A leader sends an entry before its own disk has it. Only the entries beyond that one belong to another use of its term.
+func TestDisownsWhileAppending(t *testing.T) {
+	c := newCluster(t, 1, 3, false)
+	defer c.closeAll()
+	n := c.elect(1)
+	stored := n.group.cfg.Log.LastEntry()
+	n.group.post(n.group.proposeFence)
+	n.runOnce()
+	require.Positive(t, n.group.appending)
+	require.Equal(t, stored, n.group.cfg.Log.LastEntry())
+	for ahead, want := range []bool{false, false, true} {
+		theirs, answer := stored, make(chan bool, 1)
+		theirs.Index += uint64(ahead)
+		go func() { answer <- n.group.Disowns(t.Context(), theirs) }()
+		for len(answer) == 0 {
+			n.runOnce()
+			runtime.Gosched()
+		}
+		require.Equal(t, want, <-answer, "%d entries ahead", ahead)
+	}
 }

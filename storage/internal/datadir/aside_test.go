@@ -38,3 +38,16 @@ func TestLateMountIsNotWritten(t *testing.T) {
 	require.NoError(t, d.Close())
 	require.FileExists(t, d.Path(holderName))
 }
+
+// A purge must know of all old files, also of those that a conversion has left beside member/ or in etcd's log.
+func TestCopiesAreFoundEverywhere(t *testing.T) {
+	d := &Dir{fs: engine.NewMem(), dir: "data/member", walDir: "log"}
+	var want []Copy
+	for _, parent := range []string{"data", "data/member", "data/member/wal", "data/member/state", "log"} {
+		want = append(want, Copy{Path: parent + "/stray/old"})
+		require.NoError(t, d.fs.MkdirAll(parent+"/stray/old", 0o700))
+	}
+	got, err := d.Copies()
+	require.NoError(t, err)
+	require.ElementsMatch(t, want, got)
+}

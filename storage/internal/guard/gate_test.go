@@ -8,6 +8,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/peer"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
@@ -30,4 +31,13 @@ func TestAllowsVote(t *testing.T) {
 	require.False(t, g.AllowsVote(core, at(30), 5), "the member may have voted in that term")
 	require.True(t, g.AllowsVote(core, at(30), 0))
 	require.True(t, g.AllowsVote(core, at(30), 6))
+}
+
+// By the next call the log may end with the leader's own entries, which prove nothing.
+func TestFailedCallRepeatsLogOfStart(t *testing.T) {
+	g, c := &Gate{Config: &Config{Peers: peer.New(peer.Config{MemberID: 1})}}, &contact{id: 2}
+	defer g.Peers.Close()
+	g.opened.Last = map[mvcc.GroupID]group.Fingerprint{mvcc.CoreGroup: {Index: 7, Term: 2}}
+	require.ErrorIs(t, g.exchange(t.Context(), c, true), peer.ErrNotSent)
+	require.Equal(t, g.opened, g.statementFor(c, true))
 }

@@ -186,8 +186,7 @@ func (g *Gate) attend(ctx context.Context, id uint64) {
 	}
 }
 
-// exchange tells a peer this member's mark, and judges its answer.
-func (g *Gate) exchange(ctx context.Context, c *contact, isNewConnection bool) error {
+func (g *Gate) statementFor(c *contact, isNewConnection bool) statement {
 	// Begin with the mark of the start. This process may have written enough to hide that the log was set back.
 	s := g.opened
 	if c.hasCompared && (g.state.Load() != gateUnvouched || g.Recovery.record.Load().Mended == nil) {
@@ -195,6 +194,12 @@ func (g *Gate) exchange(ctx context.Context, c *contact, isNewConnection bool) e
 			s.Last = g.lastEntries()
 		}
 	}
+	return s
+}
+
+// exchange tells a peer this member's mark, and judges its answer.
+func (g *Gate) exchange(ctx context.Context, c *contact, isNewConnection bool) error {
+	s := g.statementFor(c, isNewConnection)
 	mark := s.Mark
 	ctx, cancel := context.WithTimeout(ctx, g.RequestTimeout)
 	defer cancel()

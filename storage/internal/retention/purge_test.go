@@ -1,10 +1,15 @@
 package retention
 
 import (
+	"context"
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -17,4 +22,16 @@ func TestLostPurgeRowCoversAllKeys(t *testing.T) {
 	require.True(t, all.after(2).covers([]byte("a"), 30))
 	require.False(t, all.after(3).covers([]byte("a"), 30))
 	require.Empty(t, all.after(4))
+}
+
+// A lagging member has no scrub to wait for, and would report success with the values still in its state.
+func TestPurgeWaitsForItsCompaction(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	p := &Purger{
+		Env:        &node.Env{Config: node.Config{Clock: clock.Real{}}, StopCtx: ctx},
+		Replicas:   &replica.Set{All: []*replica.Replica{{Store: new(mvcc.Store)}}},
+		AwaitScrub: func(context.Context, int64) error { return errors.New("the purge has gone on") },
+	}
+	require.ErrorIs(t, p.finish(ctx, 1, map[string][]byte{"1": []byte(`{"revision":30}`)}), context.Canceled)
 }

@@ -1,6 +1,8 @@
 package convert
 
 import (
+	"fmt"
+	"net"
 	"os"
 	"strconv"
 	"sync"
@@ -195,4 +197,18 @@ func TestRevertOfCopyLeavesOriginalLog(t *testing.T) {
 	c.run(0, "revert", c.path(0, ""), walDir)
 	c.swapAll(c.etcd)
 	c.requireAll(want)
+}
+
+// etcd's units allow a start 90 seconds, and a conversion may need more.
+func TestConversionExtendsStartTimeout(t *testing.T) {
+	c, socket := newCluster(t, 1), fmt.Sprint("@pebbledash-notify-", os.Getpid())
+	systemd := must(net.ListenPacket("unixgram", socket))
+	defer systemd.Close()
+	c.swapAll(c.etcd)
+	c.members[0].Config().Env = []string{"NOTIFY_SOCKET=" + socket}
+	c.swapAll(c.ours)
+	message := make([]byte, 100)
+	n, _, err := systemd.ReadFrom(message)
+	require.NoError(t, err)
+	require.Equal(t, "EXTEND_TIMEOUT_USEC=86400000000", string(message[:n]))
 }

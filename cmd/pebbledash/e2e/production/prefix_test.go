@@ -71,3 +71,10 @@ func TestRestoreAndMigrateFitTheRoutes(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "/kubernetes.io", planes.Configured)
 }
+
+func TestMigrateRefusesPatternOfParentFolders(t *testing.T) {
+	t.Parallel()
+	m := start(t)
+	m.addPlane("/clusters/a")
+	m.wantFailure("raft groups would stay empty", "migrate", "--from="+m.Endpoint(), "--to="+start(t, "--etcd-prefix=/*").Endpoint(), "--work-dir="+t.TempDir())
+}
