@@ -559,17 +559,20 @@ func TestWatchSlowReader(t *testing.T) {
 	w.expect(fmt.Sprintf("#-1@%d", writes+1))
 }
 
-// The first read of a previous value ends only when another has begun. The events stay in order.
+// The second read of a previous value ends only when another has begun. The events stay in order.
 func TestWatchReadsPreviousValuesConcurrently(t *testing.T) {
-	const keys = 40
+	const changes = 40
 	w := serveWatch(t, Config{}, watchcache.Config{})
-	for i := range 2 * keys {
-		w.store.write(fmt.Sprintf("k%d=%d", i%keys, i))
+	for i := range changes + 1 {
+		w.store.write(fmt.Sprint("k=", i))
 	}
 	var reads atomic.Int64
 	overlapped := make(chan struct{})
 	hook := func(string) {
-		if reads.Add(1) == 2 {
+		switch reads.Add(1) {
+		case 1:
+			return
+		case 3:
 			close(overlapped)
 		}
 		select {
@@ -579,9 +582,9 @@ func TestWatchReadsPreviousValuesConcurrently(t *testing.T) {
 	}
 	w.store.onPrevious.Store(&hook)
 	r := watchRequest("k", "l")
-	r.StartRevision, r.PrevKv = keys+2, true
+	r.StartRevision, r.PrevKv = 3, true
 	w.create(r)
-	for i := 0; i < keys; {
+	for i := 0; i < changes; {
 		response, err := w.stream.Recv()
 		require.NoError(t, err)
 		for _, e := range response.Events {
@@ -589,5 +592,5 @@ func TestWatchReadsPreviousValuesConcurrently(t *testing.T) {
 			i++
 		}
 	}
-	require.EqualValues(t, keys, reads.Load())
+	require.EqualValues(t, changes, reads.Load())
 }

@@ -136,7 +136,7 @@ type Hub struct {
 	// attachments tracks the previous values (PrevKv) that are attached to events, and limits their total size.
 	attachments attachments
 	// prevKVMu ensures that only one watcher reads an event's PrevKv from the store, while the others wait for the
-	// result. A checksum of the event's key selects which of the mutexes to use.
+	// result. The event's key and revision select which of the mutexes to use.
 	prevKVMu [numPrevKVLocks]sync.Mutex
 	// previousHelpers is a semaphore of size maxPreviousHelpers.
 	previousHelpers chan struct{}

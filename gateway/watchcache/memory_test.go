@@ -89,6 +89,7 @@ func TestWindowGrowsWhileWatcherCatchesUp(t *testing.T) {
 	s := r.hub.NewStream()
 	r.add(s, "b", "", 2)
 	write(3)
+	require.Less(t, r.hub.window.bytes.Load(), r.hub.window.limit())
 	require.Len(t, r.drain(s), 1)
 	require.Zero(t, r.store.changes.Load())
 	write(1)

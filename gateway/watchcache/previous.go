@@ -99,7 +99,7 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 	prev := e.prev.Load()
 	if prev == nil {
 		// Only the first watcher of e reads the store. The others reuse its result.
-		mu := &h.prevKVMu[crc32.ChecksumIEEE(e.kv.Key)%numPrevKVLocks]
+		mu := &h.prevKVMu[(uint32(e.revision)+crc32.ChecksumIEEE(e.kv.Key))%numPrevKVLocks]
 		mu.Lock()
 		defer mu.Unlock()
 		if wireWithPrev := e.wireWithPrev.Load(); wireWithPrev != nil {

@@ -1,6 +1,7 @@
 package watchcache
 
 import (
+	"cmp"
 	"sync"
 	"sync/atomic"
 )
@@ -20,22 +21,26 @@ const (
 // Writes share their disk operations. A watch that waited for one read after the other would fall ever further behind them.
 func (h *Hub) LoadPrevious(events []*Event) int {
 	events = events[:min(len(events), maxEventsAhead)]
-	missing := 0
+	missing, first := 0, (*Event)(nil)
 	for _, e := range events {
 		if !e.creates() && !e.unshared && e.prev.Load() == nil && e.wireWithPrev.Load() == nil {
-			missing++
+			missing, first = missing+1, cmp.Or(first, e)
 		}
 	}
 	if missing < 2*readsPerHelper {
 		return len(events)
 	}
-	return h.loadConcurrently(events, missing/readsPerHelper-1)
+	// Load about a chunk, because the hub might drop further values before they are sent. One value tells how many fit.
+	maxBytes := min(h.cfg.ChunkBytes, h.cfg.MaxRevisionBytes, int(h.attachments.limit()/4))
+	sample, err := h.WithPrevious(first)
+	if err != nil || maxBytes/len(sample) < 2*readsPerHelper {
+		return len(events)
+	}
+	return h.loadConcurrently(events, min(missing, maxBytes/len(sample))/readsPerHelper-1, int64(maxBytes))
 }
 
-// loadConcurrently stops after about a chunk, because the hub might drop further values before they are sent.
-func (h *Hub) loadConcurrently(events []*Event, maxHelpers int) int {
+func (h *Hub) loadConcurrently(events []*Event, maxHelpers int, maxBytes int64) int {
 	var taken, bytes atomic.Int64
-	maxBytes := max(min(int64(h.cfg.ChunkBytes), int64(h.cfg.MaxRevisionBytes), h.attachments.limit()/4), 1)
 	load := func() {
 		for bytes.Load() < maxBytes {
 			i := int(taken.Add(1)) - 1
@@ -54,7 +59,10 @@ func (h *Hub) loadConcurrently(events []*Event, maxHelpers int) int {
 		select {
 		case h.previousHelpers <- struct{}{}:
 			helpers.Go(func() {
-				defer func() { <-h.previousHelpers }()
+				defer func() {
+					<-h.previousHelpers
+					_ = recover() // The stream repeats the read, and a panic there ends only that stream.
+				}()
 				load()
 			})
 		default:

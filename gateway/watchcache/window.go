@@ -178,17 +178,22 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bul
 
 // limit returns the window's target size in bytes. Above this size, the window drops old events once they have been
 // distributed to watchers.
-func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
+func (w *window) limit() int64 {
+	// Events from the store cost so much more that a watcher might never catch up with them.
+	if w.behind.Load() > 0 {
+		return w.maxBytes
+	}
+	return w.recent.limit(w.maxBytes)
+}
 
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
 	// w.limit() is a soft limit. It applies only once the hub has distributed the oldest segment's events to watchers.
-	// w.fannedOutRev is the last distributed revision. Nor does it apply while a watcher is catching up: events from the store
-	// cost so much more that it might never succeed.
+	// w.fannedOutRev is the last distributed revision.
 	//
 	// NB: use <, not <=. The hub's read position can stay in a segment until the hub distributes a later revision.
-	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fannedOutRev.Load() && w.behind.Load() == 0
+	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fannedOutRev.Load()
 }
 
 // extend appends an empty segment to the window and returns that segment. It drops the oldest segments if the window is
