@@ -32,9 +32,7 @@ func stallFollowers(t *testing.T, c *cluster, disks map[string]*hangingDisk) (re
 // A membership change stays in the log after its caller has given up. The next change must be checked against
 // the member list that the abandoned change produces. Otherwise a client that retries would add the same member
 // twice.
-func TestChangeAfterAbandonedChange(t *testing.T) { simulate(t, testChangeAfterAbandonedChange) }
-
-func testChangeAfterAbandonedChange(t *testing.T) {
+func TestChangeAfterAbandonedChange(t *testing.T) {
 	c, disks := newHangingLogCluster(t, withStableLeader)
 	leader := c.leader()
 	resume := stallFollowers(t, c, disks)
@@ -60,9 +58,7 @@ func testChangeAfterAbandonedChange(t *testing.T) {
 }
 
 // If the caller of MoveLeader gives up while writes are in flight, the leader stays, and the writes succeed.
-func TestAbandonedMoveLeader(t *testing.T) { simulate(t, testAbandonedMoveLeader) }
-
-func testAbandonedMoveLeader(t *testing.T) {
+func TestAbandonedMoveLeader(t *testing.T) {
 	c, disks := newHangingLogCluster(t, withStableLeader)
 	leader := c.leader()
 	to := c.except(leader)[0]

@@ -74,13 +74,23 @@ func TestDamageMatrix(t *testing.T) {
 	outcomes := map[string]int{}
 	t.Cleanup(func() { t.Logf("PEBBLEDASH_SEED=%d: %v", seed, outcomes) })
 	for i, c := range cells {
-		t.Run(strings.NewReplacer("/", "-", "*", "").Replace(strings.Join([]string{c.file, c.fault, c.when, c.role}, ",")), simulated(func(t *testing.T) {
+		test := func(t *testing.T) {
+			t.Helper()
 			outcome := c.run(t, rand.New(rand.NewPCG(seed, uint64(i))))
 			t.Log(outcome)
 			mu.Lock()
 			defer mu.Unlock()
 			outcomes[outcome]++
-		}))
+		}
+		t.Run(strings.NewReplacer("/", "-", "*", "").Replace(strings.Join([]string{c.file, c.fault, c.when, c.role}, ",")), func(t *testing.T) {
+			// Pebble can retry an unreadable table without a pause, which would stop the simulated time.
+			if path.Ext(c.file) == ".sst" {
+				t.Parallel()
+				test(t)
+			} else {
+				simulate(t, test)
+			}
+		})
 	}
 }
 

@@ -99,7 +99,7 @@ func newPausableCluster(t *testing.T, setTimeouts func(*member.Config)) (*cluste
 	})
 	for _, n := range c.nodes {
 		if n.log.count("cannot connect to a member") > 0 {
-			t.Skip("the machine is so busy that a dial has timed out, and a pause does not stop a callback")
+			t.Fatal("a dial has timed out, and a pause does not stop a callback")
 		}
 	}
 	return c, hosts
@@ -161,7 +161,7 @@ func testVanishedLeader(t *testing.T) {
 	require.NoError(t, <-read)
 	err := <-sent
 	if err == nil {
-		t.Skip("the machine is so busy that the leader was overdue before the first write")
+		t.Fatal("the leader was overdue before the first write")
 	}
 	require.ErrorIs(t, err, group.ErrLeaderChanged)
 	require.Zero(t, asker.log.count("the connection to a member broke"))
@@ -191,7 +191,7 @@ func TestStopTransfersAllLeaderships(t *testing.T) {
 			n.close()
 			select {
 			case <-timeout:
-				t.Skip("the machine is so busy that the member may have given up")
+				t.Fatal("the member may have given up")
 			default:
 			}
 			require.NotContains(t, stopped.GroupLeaders(), id)
@@ -233,10 +233,6 @@ func testAbandonedMembershipChangeIsNotApplied(t *testing.T) {
 // TestUncommittedMembershipChangeTimesOut checks that a membership change times out if the followers answer heartbeats
 // but cannot write their logs.
 func TestUncommittedMembershipChangeTimesOut(t *testing.T) {
-	simulate(t, testUncommittedMembershipChangeTimesOut)
-}
-
-func testUncommittedMembershipChangeTimesOut(t *testing.T) {
 	c, disks := newHangingLogCluster(t, func(*member.Config) {})
 	leader := c.leader()
 	for _, n := range c.except(leader) {
@@ -307,9 +303,7 @@ func testClusterMismatchIsLoggedOnce(t *testing.T) {
 }
 
 // TestStalledLeaderIsReplaced checks that a leader is replaced if its disk hangs while it still sends heartbeats.
-func TestStalledLeaderIsReplaced(t *testing.T) { simulate(t, testStalledLeaderIsReplaced) }
-
-func testStalledLeaderIsReplaced(t *testing.T) {
+func TestStalledLeaderIsReplaced(t *testing.T) {
 	c, disks := newHangingLogCluster(t, withStableLeader)
 	leader := c.leader()
 	other, disk := c.except(leader)[0], disks[leader.name]

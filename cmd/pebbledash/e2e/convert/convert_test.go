@@ -114,7 +114,7 @@ func TestNoAcknowledgedWriteIsLost(t *testing.T) {
 func TestFullDisk(t *testing.T) {
 	c := newCluster(t, 3)
 	dir := c.path(0, "")
-	require.NoError(t, os.Mkdir(dir, 0o700))
+	require.NoError(t, os.MkdirAll(dir, 0o700))
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=200m"); err != nil {
 		t.Skip("cannot mount a small file system:", err)
 	}
