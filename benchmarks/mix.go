@@ -91,7 +91,10 @@ func (s *mixStore) dial(apiServer int, resource string) (*grpc.ClientConn, error
 // load that is not served in time.
 func runMix(ctx context.Context, t *turn) error {
 	return withMixStore(ctx, t, func(s *mixStore) error {
-		most, name := 0, ""
+		most, name, restartAt := 0, "", t.measure*3/4
+		if len(t.shares) > 1 {
+			restartAt = 0 // The first lists of a large store outlast a step of the search.
+		}
 	search:
 		for _, nodes := range t.nodes {
 			for _, share := range t.shares {
@@ -100,7 +103,7 @@ func runMix(ctx context.Context, t *turn) error {
 				if w.IsEncrypted = t.isEncrypted; w.IsEncrypted {
 					name += ", encrypted"
 				}
-				report, err := s.measureLoad(ctx, mixSheet, name, w, t.measure*3/4)
+				report, err := s.measureLoad(ctx, mixSheet, name, w, restartAt)
 				if err != nil {
 					return fmt.Errorf("the run with %d nodes failed: %w", nodes, err)
 				}
