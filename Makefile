@@ -60,7 +60,7 @@ run: build-dev ## a member on http://127.0.0.1:2379, with its data in ./data (AR
 		--listen-operators-urls=http://127.0.0.1:2383 --console $(ARGS)
 cluster: build-dev ## three members on 127.0.0.1 (MEMBERS=5 ARGS=...)
 	exec manifests/cluster.sh $(ARGS)
-build: ## bin/pebbledash as it is released, optimised with a CPU profile
+build: ## bin/pebbledash for production, optimised with a CPU profile
 	$(call compile,GOGC=400,-trimpath -pgo=cmd/pebbledash/cpu.pgo)
 # The compiler is faster if it collects garbage only when it needs to.
 build-dev:
@@ -68,7 +68,8 @@ build-dev:
 ARCHS ?= amd64,arm64
 # TOOLCHAIN is the release of Go that packages are built with. The go command downloads it; "local" means the installed one.
 TOOLCHAIN ?= go1.27.3
-dist vulncheck: export GOTOOLCHAIN = $(TOOLCHAIN)
+dist vulncheck build-packaged: export GOTOOLCHAIN = $(TOOLCHAIN)
+build-packaged: build
 dist: ## packages and images in ./dist (ARCHS=amd64,arm64)
 	rm -rf dist
 	go run -C manifests/packages . -version='$(VERSION)' -ldflags='$(LDFLAGS)' -archs=$(ARCHS)

@@ -23,6 +23,11 @@ func TestPrivateBehaviour(t *testing.T) {
 	if !strings.Contains(string(mod), "/pebble/v2 "+versions[1]+"\n") || !strings.Contains(string(mod), "\ngo "+versions[2]+".") {
 		t.Errorf("docs/architecture.md lists private behaviour of %s: check each row with the versions in go.mod", versions[0])
 	}
+	makefile, err := os.ReadFile(filepath.Join(root, "Makefile"))
+	require.NoError(t, err)
+	toolchain := regexp.MustCompile(`TOOLCHAIN \?= go(\d+\.\d+)`).FindSubmatch(makefile)
+	require.NotNil(t, toolchain)
+	require.Contains(t, list, "Go "+string(toolchain[1]), "check each row with the toolchain of the packages")
 	tests, _ := sources(t)
 	for _, name := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(list, -1) {
 		if _, err := os.Stat(filepath.Join(root, name[1])); err != nil && !strings.Contains(tests, "func "+name[1]+"(") {
