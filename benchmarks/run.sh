@@ -73,7 +73,7 @@ main() {
 # all runs the benchmarks of docs/performance.md, and keeps their results. A failure does not stop the others.
 all() {
 	local run failed=()
-	for run in 'pods -members=3 -measure=40s' 'pods -measure=40s' 'apiserver -members=3 -measure=6s' failover \
+	for run in 'pods -members=3 -measure=40s' 'pods -measure=40s' 'apiserver -members=3 -measure=6s' 'capacity -turns=3' failover \
 		'mix -members=3 -overrides -measure=20s -nodes=250,500' \
 		'mix -members=3 -overrides -measure=20s -nodes=1000,2000,3000,4500,7000,10000' \
 		'quick -loads=txn1k,get1k -shapes=1/1,8/64' 'fanout -watchers=1000 -turns=1' \
