@@ -129,8 +129,9 @@ check-generated:
 	.ci/generated
 check-api:
 	$(DEV) .ci/api
+# govulncheck takes the version of the standard library from the first go in PATH.
 vulncheck: ## look for known vulnerabilities in the libraries
-	$(call tool,golang.org/x/vuln/cmd/govulncheck@v1.10.0) $(VULNDB:%=-db=%) ./cmd/pebbledash
+	PATH=$$(go env GOROOT)/bin:$$PATH $(call tool,golang.org/x/vuln/cmd/govulncheck@v1.10.0) $(VULNDB:%=-db=%) ./cmd/pebbledash
 
 # Single suites. Those that search for bugs use new seeds: see pkg/testing/seeds.
 
