@@ -151,7 +151,7 @@ operations calls: build peers
 sequence: build peers
 	$(SUITE) $(E2E)/sequence -ops $(or $(OPS),10000) -seed $(or $(SEED),0)
 older-etcd: build peers
-	$(E2E)/snapshot/older.sh $(TESTFLAGS)
+	$(DEV) $(E2E)/snapshot/older.sh $(TESTFLAGS)
 conversions: build peers
 	$(SUITE) $(E2E)/convert -run 'TestPasts|TestPowerCut' -pasts $(or $(PASTS),40) -cuts 0
 envtest: build
@@ -178,13 +178,13 @@ damage:
 mishaps: build peers
 	$(SUITE) $(E2E)/mishaps -parallel 6 -run TestSequences -sequences $(or $(SEQUENCES),200)
 mutants:
-	storage/group/mutants.sh
+	$(DEV) storage/group/mutants.sh
 fuzz:
 	grep -ro --include='*_test.go' '^func Fuzz\w*' benchmarks cmd gateway pkg storage | while IFS=': ' read -r file _ name; do \
 		$(TEST) "./$${file%/*}" -run '^$$' -fuzz "^$$name\$$" -fuzztime $(or $(FUZZTIME),30s) -fuzzminimizetime 1x; \
 	done
 kube: build peers
-	$(E2E)/kube138.sh $(TESTFLAGS)
+	$(DEV) $(E2E)/kube138.sh $(TESTFLAGS)
 	$(KUBE)
 kube-storm: build
 	PEBBLEDASH_KUBE_STORM=1 $(KUBE) -run TestStorm

@@ -33,8 +33,8 @@ main() {
 	return "$failed"
 }
 
-# run_in_tree runs a test of the mutant. With -trimpath the copy can use the build cache.
-run_in_tree() { (cd "$work/tree" && go test -trimpath -timeout 30m "$@" 2>&1); }
+# run_in_tree runs a test of the mutant.
+run_in_tree() { (cd "$work/tree" && go test -vet=off -timeout 30m "$@" 2>&1); }
 
 simulate() {
 	local name=$1 clusters=$2 out

@@ -18,4 +18,4 @@ cp ../../../go.mod ../../../go.sum "$dir"
 printf '{"Replace": {"version_test.go": "testdata/version138_test.go"}}\n' >"$dir/overlay.json"
 export GOFLAGS="${GOFLAGS-} -modfile=$dir/go.mod -mod=mod"
 go get k8s.io/{api,apimachinery,apiserver,client-go,component-base}@$version
-go test -overlay="$dir/overlay.json" -vet=off -gcflags=all=-dwarf=false -count=1 -timeout=20m -run 'TestEtcd3|TestCacher|TestEverySuite|TestReadme' "$@"
+go test -overlay="$dir/overlay.json" -vet=off -count=1 -timeout=20m -run 'TestEtcd3|TestCacher|TestEverySuite|TestReadme' "$@"

@@ -18,6 +18,6 @@ for version in v3.5.16 v3.5.36 v3.6.17; do
 	fi
 	echo "etcd $version"
 	[[ $version == v3.5.16 ]] ||
-		PEBBLEDASH_OLDER_ETCD=$dir go test -count=1 -timeout=15m -run 'TestMigrat|TestFinish|TestRoundTrip|TestEtcdRefuses' "$@"
-	PEBBLEDASH_ETCD=$dir/etcd go test -count=1 -timeout=15m ../convert ../../../../storage/convert "$@"
+		PEBBLEDASH_OLDER_ETCD=$dir go test -vet=off -count=1 -timeout=15m -run 'TestMigrat|TestFinish|TestRoundTrip|TestEtcdRefuses' "$@"
+	PEBBLEDASH_ETCD=$dir/etcd go test -vet=off -count=1 -timeout=15m ../convert ../../../../storage/convert "$@"
 done
