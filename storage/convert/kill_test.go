@@ -13,12 +13,14 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/bbolt"
+	"golang.org/x/sys/unix"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/ports"
@@ -52,8 +54,15 @@ type node struct {
 	serving atomic.Pointer[member.Member]
 }
 
+// reusePort lets a node listen while its closed socket lingers. A child that another test has forked holds it until it runs etcd.
+func reusePort(_, _ string, conn syscall.RawConn) error {
+	var optionErr error
+	err := conn.Control(func(fd uintptr) { optionErr = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_REUSEPORT, 1) })
+	return errors.Join(err, optionErr)
+}
+
 func (n *node) config() member.Config {
-	l, err := net.Listen("tcp", n.address)
+	l, err := (&net.ListenConfig{Control: reusePort}).Listen(context.Background(), "tcp", n.address)
 	assert.NoError(n.t, err) //nolint:testifylint // config also runs outside the test's goroutine.
 	return member.Config{
 		Dir: n.path(), Name: n.address, PeerURLs: []string{"http://" + n.address}, ClientURLs: []string{"http://client:1"},
