@@ -387,6 +387,11 @@ func newHangingLogCluster(t *testing.T, configure func(*member.Config)) (*cluste
 			return nil
 		}))
 	})
+	// A new cluster raises its format level. If that write were blocked, it would hold up all membership changes.
+	for _, n := range c.nodes {
+		c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
+	}
+	c.eventually(func() bool { return !slices.ContainsFunc(c.nodes, (*node).HasUnsettledChange) }, "a change does not settle")
 	return c, disks
 }
 
