@@ -7,6 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -53,7 +54,7 @@ func TestMetrics(t *testing.T) {
 	require.Zero(t, tenths["pebbledash_engine_flushes_total"])
 }
 
-// TestFlushIsNoCompaction: flushed bytes are not also counted as compacted.
+// TestFlushIsNoCompaction: flushed bytes are not also counted as compacted, or as logged.
 func TestFlushIsNoCompaction(t *testing.T) {
 	db := open(t, engine.NewMem(), false)
 	value := make([]byte, 100<<10)
@@ -71,6 +72,7 @@ func TestFlushIsNoCompaction(t *testing.T) {
 	}
 	require.Greater(t, written["pebbledash_engine_flushed_bytes_total"], float64(len(value)))
 	require.Zero(t, written["pebbledash_engine_compacted_bytes_total"])
+	require.Zero(t, written["pebbledash_engine_wal_written_bytes_total"])
 }
 
 // collector is a prometheus.Collector for one database.
@@ -82,4 +84,25 @@ type collector struct {
 
 func (c collector) Collect(ch chan<- prometheus.Metric) {
 	c.Collector.Collect(ch, "state", c.db.Metrics(), c.stalls)
+}
+
+// A purge decides by this size whether the disk has room for it.
+func TestDiskUsageAfterRestart(t *testing.T) {
+	const size = 1 << 20
+	fs, key, value := engine.NewMem(), engine.AppendVersion([]byte("k"), 1, 0), make([]byte, size)
+	_, _ = rand.Read(value)
+	db, err := engine.Open(config(fs, false))
+	require.NoError(t, err)
+	require.NoError(t, db.Set(key, value, engine.NoSync))
+	require.NoError(t, db.Flush())
+	require.NoError(t, db.Close())
+
+	db = open(t, fs, false)
+	require.EqualValues(t, 1, db.Metrics().BlobFiles.LiveCount)
+	assert.InDelta(t, size, db.Metrics().DiskSpaceUsage(), size/8)
+
+	require.NoError(t, db.Set(key, nil, engine.NoSync))
+	require.NoError(t, db.Rewrite(t.Context()))
+	require.Zero(t, db.Metrics().BlobFiles.LiveCount)
+	assert.Less(t, db.Metrics().DiskSpaceUsage(), uint64(2*size), "the old file may still await its deletion")
 }

@@ -20,10 +20,13 @@ type DB struct {
 	dir string
 	// packed is set if the database is tuned for rarely read data, with stronger compression (see Config.Packed).
 	packed bool
+	// hasWAL is set if the database writes a write-ahead log.
+	hasWAL bool
 	// excises is a pointer to failStop.excises, if the database is writable.
 	excises *atomic.Int32
-	// rewrites is nil unless the database is writable.
-	rewrites *rewriteCount
+	// rewrites and failedDeletions are nil unless the database is writable.
+	rewrites        *rewriteCount
+	failedDeletions *failedDeletions
 
 	// replaceMu keeps Replace from running during NewFileIters or Checkpoint. No other lock is taken under it.
 	replaceMu sync.RWMutex
@@ -145,7 +148,16 @@ func (d *DB) Compact(ctx context.Context, lower, upper []byte) error {
 }
 
 // Metrics returns Pebble's counters.
-func (d *DB) Metrics() *Metrics { return d.pebble.Metrics() }
+func (d *DB) Metrics() *Metrics {
+	m := d.pebble.Metrics()
+	// Pebble counts the local blob files from zero after each start, so DiskSpaceUsage would be too low, or wrap around.
+	// All our files are local.
+	m.BlobFiles.Local.LiveCount, m.BlobFiles.Local.LiveSize = m.BlobFiles.LiveCount, m.BlobFiles.LiveSize
+	if !d.hasWAL {
+		m.WAL.BytesWritten = 0 // Pebble reports the flushed bytes instead.
+	}
+	return m
+}
 
 // EstimateDiskUsage estimates the size of [lower, upper] on disk.
 func (d *DB) EstimateDiskUsage(lower, upper []byte) (uint64, error) {

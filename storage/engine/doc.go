@@ -20,6 +20,7 @@
 //	table.go        the format of tables, and the TableWriter
 //	replace.go      atomic replacement of a key range with new tables
 //	rewrite.go      removal of the bytes of deleted rows from the disk
+//	deletions.go    waiting until obsolete files are deleted
 //	readonly.go     read-only databases and file systems, and the check of all LSM levels
 //	cache.go        the adaptive block cache
 //	memory_*.go     release of freed memory to the operating system

@@ -165,7 +165,7 @@ func Open(cfg Config) (*DB, error) {
 		cfg.Cache.addDatabase(cfg.MemTableBytes)
 	}
 	setTableOptions(opts)
-	rewrites := new(rewriteCount)
+	rewrites, failedDeletions := new(rewriteCount), watchDeletions(&cfg, opts.EventListener)
 	if cfg.Packed {
 		setPackedOptions(opts)
 	} else if !cfg.noBlobFiles {
@@ -181,7 +181,7 @@ func Open(cfg Config) (*DB, error) {
 	}
 	manifests.opened.Store(true)
 	d := newDB(db, cfg.FS, cfg.Dir)
-	d.rewrites = rewrites
-	d.packed, d.excises = cfg.Packed, &stop.excises
+	d.rewrites, d.failedDeletions = rewrites, failedDeletions
+	d.packed, d.hasWAL, d.excises = cfg.Packed, cfg.EnableWAL, &stop.excises
 	return d, nil
 }

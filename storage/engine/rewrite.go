@@ -5,17 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
-	"path"
 	"slices"
-	"strconv"
-	"strings"
 	"sync/atomic"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2"
-
-	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // rewriteCount counts the running calls of [DB.Rewrite].
@@ -99,43 +92,4 @@ func (d *DB) liveFiles() (map[uint64]bool, error) {
 		}
 	}
 	return live, err
-}
-
-// deletionPollInterval is how often AwaitDeletions looks at the files.
-const deletionPollInterval = 20 * time.Millisecond
-
-// AwaitDeletions waits until the files that are obsolete now are durably deleted. An open iterator delays this.
-func (d *DB) AwaitDeletions(ctx context.Context) error {
-	ticker := clock.Real{}.NewTicker(deletionPollInterval) // Pebble deletes files by the real time.
-	defer ticker.Stop()
-	names, err := d.fs.List(d.dir)
-	if err != nil {
-		return err
-	}
-	for {
-		live, err := d.liveFiles()
-		if err != nil {
-			return err
-		}
-		// If Pebble has replaced a blob file by a smaller one, the ID in use is not the file's number. Then only the
-		// counters tell that the file is not obsolete.
-		blobs := d.Metrics().BlobFiles
-		names = slices.DeleteFunc(names, func(name string) bool {
-			ext := path.Ext(name)
-			number, err := strconv.ParseUint(strings.TrimSuffix(name, ext), 10, 64)
-			if err != nil || live[number] || ext != ".sst" && (ext != ".blob" || blobs.ZombieCount+blobs.ObsoleteCount == 0) {
-				return true
-			}
-			_, err = d.fs.Stat(d.fs.PathJoin(d.dir, name))
-			return errors.Is(err, os.ErrNotExist)
-		})
-		if len(names) == 0 {
-			return SyncDir(d.fs, d.dir)
-		}
-		select {
-		case <-ticker.C():
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
 }
