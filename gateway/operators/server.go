@@ -94,6 +94,7 @@ func New(cfg Config) (*Server, error) {
 		BaseContext: func(net.Listener) context.Context { return s.ctx },
 		ErrorLog:    slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug),
 	}
+	allowManyHeaders(s.http)
 	s.connections = entrance.LimitHTTP(s.http)
 	return s, nil
 }

@@ -118,7 +118,7 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	}
 	if c.offersBoth && m.onlyGRPC {
 		m.http2Conns.Store(t, c)
-		// Pass t unwrapped, because net/http serves HTTP/2 only on a *tls.Conn.
+		// Pass t unwrapped, because Go 1.26 serves HTTP/2 only on a *tls.Conn.
 		return nil, nil, m.passToHTTP(c, t)
 	}
 

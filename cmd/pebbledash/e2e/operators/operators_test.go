@@ -263,3 +263,17 @@ func TestCertificates(t *testing.T) {
 		require.Equal(t, c.code, code, body)
 	}
 }
+
+// kube-apiserver sends a header for each of a user's groups.
+func TestUserWithManyGroups(t *testing.T) {
+	_, api := start(t)
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, api+apiPath+"clustermembers", nil)
+	require.NoError(t, err)
+	for i := range 1000 {
+		req.Header.Add("X-Remote-Group", fmt.Sprint("team-", i))
+	}
+	resp, err := (&http.Client{Timeout: testTimeout}).Do(req)
+	require.NoError(t, err)
+	require.NoError(t, resp.Body.Close())
+	require.Equal(t, http.StatusOK, resp.StatusCode)
+}
