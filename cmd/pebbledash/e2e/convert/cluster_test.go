@@ -191,9 +191,17 @@ func (c *cluster) dump(i int) (lines []string) {
 	add := func(args ...any) { lines = append(lines, fmt.Sprintln(args...)) }
 	all := must(client.Get(ctx, "", clientv3.WithPrefix()))
 	add(all.Header.Revision, all.Kvs, must(client.UserList(ctx)).Users, must(client.AlarmList(ctx)).Alarms)
+	leased := map[int64][][]byte{}
+	for _, kv := range all.Kvs {
+		leased[kv.Lease] = append(leased[kv.Lease], kv.Key)
+	}
 	for _, l := range must(client.Leases(ctx)).Leases {
 		ttl := must(client.TimeToLive(ctx, l.ID, clientv3.WithAttachedKeys()))
-		add("lease", l.ID, ttl.GrantedTTL, len(ttl.Keys))
+		add("lease", l.ID, ttl.GrantedTTL)
+		// etcd asks its leader for the keys, and that may be a member with wrong data.
+		if c.members[i].Config().Binary != c.etcd {
+			require.ElementsMatch(c.t, leased[int64(l.ID)], ttl.Keys, "the keys of lease %d", l.ID)
+		}
 	}
 	for _, m := range must(client.MemberList(ctx)).Members {
 		add("member", m.ID, m.Name, m.PeerURLs)
