@@ -22,6 +22,8 @@ type DB struct {
 	packed bool
 	// hasWAL is set if the database writes a write-ahead log.
 	hasWAL bool
+	// memTableBytes is Config.MemTableBytes.
+	memTableBytes uint64
 	// excises is a pointer to failStop.excises, if the database is writable.
 	excises *atomic.Int32
 	// rewrites and failedDeletions are nil unless the database is writable.

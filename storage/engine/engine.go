@@ -170,6 +170,7 @@ func Open(cfg Config) (*DB, error) {
 		setPackedOptions(opts)
 	} else if !cfg.noBlobFiles {
 		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return rewrites.adjust(valueSeparation) }
+		rewrites.watchCompactions(opts.EventListener)
 	}
 	// Pebble may defer an ingestion until a later flush. Forbid this if there is no write-ahead log, because the
 	// ingestion would not be durable. Also forbid it during an excise, which must finish before guardExcise returns.
@@ -182,6 +183,7 @@ func Open(cfg Config) (*DB, error) {
 	manifests.opened.Store(true)
 	d := newDB(db, cfg.FS, cfg.Dir)
 	d.rewrites, d.failedDeletions = rewrites, failedDeletions
+	d.memTableBytes = cfg.MemTableBytes
 	d.packed, d.hasWAL, d.excises = cfg.Packed, cfg.EnableWAL, &stop.excises
 	return d, nil
 }

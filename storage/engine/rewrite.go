@@ -11,7 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// rewriteCount counts the running calls of [DB.Rewrite].
+// rewriteCount counts the running calls of [DB.Rewrite], and the running LSM compactions of ingested tables.
 type rewriteCount struct{ atomic.Int32 }
 
 // adjust makes LSM compactions copy values to new blob files during a rewrite. Normally they keep the old files, with
@@ -21,6 +21,25 @@ func (c *rewriteCount) adjust(policy pebble.ValueSeparationPolicy) pebble.ValueS
 		policy.MaxBlobReferenceDepth = 0
 	}
 	return policy
+}
+
+// minIngestedBytes exceeds the size of a flushed table with one row, which also has only one sequence number.
+const minIngestedBytes = 16 << 10
+
+// watchCompactions makes the first LSM compaction of an ingested table move its values to blob files. Otherwise they would
+// stay in the tables for good, and each compaction would hold them in memory (see [TableWriter.IsFull]).
+func (c *rewriteCount) watchCompactions(events *pebble.EventListener) {
+	isIngested := func(t pebble.TableInfo) bool {
+		return t.SmallestSeqNum > 0 && t.SmallestSeqNum == t.LargestSeqNum && t.Size >= minIngestedBytes
+	}
+	count := func(delta int32) func(pebble.CompactionInfo) {
+		return func(info pebble.CompactionInfo) {
+			if slices.ContainsFunc(info.Input, func(l pebble.LevelInfo) bool { return slices.ContainsFunc(l.Tables, isIngested) }) {
+				c.Add(delta)
+			}
+		}
+	}
+	events.CompactionBegin, events.CompactionEnd = count(1), count(-1)
 }
 
 // maxRewritePasses limits the attempts of a rewrite. An automatic LSM compaction can spoil an attempt.

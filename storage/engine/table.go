@@ -59,7 +59,11 @@ func setPackedOptions(opts *pebble.Options) {
 const bottomLevel = 6
 
 // TableWriter writes one SSTable, which [Replace] or [DB.Ingest] can add to a database.
-type TableWriter struct{ w *sstable.Writer }
+type TableWriter struct {
+	w *sstable.Writer
+	// valueBytes is the uncompressed size of the values so far.
+	valueBytes, maxValueBytes uint64
+}
 
 // NewTableWriter creates a table at path, in db's format. The fs argument is db's file system.
 func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
@@ -82,7 +86,7 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 		f = vfs.NewSyncingFile(inPortions(f, new(writeback)), vfs.SyncingFileOptions{BytesPerSync: 1 << 20})
 	}
 	w := sstable.NewWriter(objstorageprovider.NewFileWritable(newBufferedFile(f)), options)
-	return &TableWriter{w}, nil
+	return &TableWriter{w: w, maxValueBytes: min(max(db.memTableBytes, 4<<20), 32<<20)}, nil
 }
 
 // Set adds a row.
@@ -91,8 +95,14 @@ func (t *TableWriter) Set(key, value []byte) error {
 	if err := t.w.Set(key, value); err != nil {
 		return fmt.Errorf("engine: cannot write to an SSTable: %w", err)
 	}
+	t.valueBytes += uint64(len(value))
 	return nil
 }
+
+// IsFull reports whether the table should be closed to free memory. Unless the database is packed, Pebble holds the values
+// until then. They take about four times their uncompressed size, because each block gets a buffer of 32 KiB.
+// The limit is the size of a memtable, which follows the member's memory.
+func (t *TableWriter) IsFull() bool { return t.valueBytes >= t.maxValueBytes }
 
 // Size estimates the size that the table would have if it were closed now.
 func (t *TableWriter) Size() uint64 { return t.w.Raw().EstimatedSize() }

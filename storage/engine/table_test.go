@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -285,4 +286,21 @@ func TestFileIter(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, it.First())
 	require.NoError(t, it.Close())
+}
+
+// An LSM compaction moves the values of an ingested table to a blob file. Later ones leave that file alone.
+func TestCompactionSeparatesIngestedValues(t *testing.T) {
+	const rows, valueBytes = 4000, 1000
+	fs, value := engine.NewMem(), strings.Repeat("v", valueBytes)
+	db := open(t, fs, false)
+	lower, upper := spanBounds('b')
+	require.NoError(t, engine.Replace(t.Context(), db, lower, upper, []string{writeTable(t, db, fs, "table", 'b', 0, rows, value)}))
+	for i := range 2 {
+		set(t, db, 'b', i, 1, value)
+		require.NoError(t, db.Compact(t.Context(), lower, upper))
+		blobs := db.Metrics().BlobFiles
+		require.EqualValues(t, rows*valueBytes, blobs.ReferencedValueSize)
+		require.EqualValues(t, (rows+i)*valueBytes, blobs.ValueSize)
+	}
+	require.Equal(t, map[string]int{value: rows}, spanValues(t, db, 'b'))
 }

@@ -211,7 +211,7 @@ func (in *Ingest) writeRestored() error {
 }
 
 func (in *Ingest) write(key, value []byte) error {
-	if in.table != nil && in.table.Size()+uint64(len(key)+len(value)) > in.tableBytes {
+	if in.table != nil && (in.table.IsFull() || in.table.Size()+uint64(len(key)+len(value)) > in.tableBytes) {
 		if err := in.closeTable(); err != nil {
 			return err
 		}

@@ -854,7 +854,7 @@ func TestBigIngest(t *testing.T) {
 	in.Drop()
 	t.Logf("sent %d MB in %d tables; resident before %d MB, at most %d MB", sent>>20, len(tables), before>>20, most>>20)
 	require.Greater(t, sent, total)
-	require.Len(t, tables, 4)
+	require.InDelta(t, total/(4<<20), len(tables), 1)
 	require.Less(t, most-before, 64<<20)
 
 	want, _, _, err := source.HashKV(t.Context(), 0)
@@ -881,4 +881,16 @@ func residentBytes(t *testing.T) int {
 	kb, err := strconv.Atoi(string(m[1]))
 	require.NoError(t, err)
 	return kb << 10
+}
+
+// Pebble holds a table's values in memory, and needs no less if they compress well.
+func TestIngestLimitsUncompressedValues(t *testing.T) {
+	from, to := newScript(t), newScript(t)
+	for range 10 {
+		from.apply([]string{"put a " + strings.Repeat("v", 1<<20)})
+	}
+	ingest(t, to.db, to.fs, to.store, 1, 64<<20, chunks(t, from.store, 1<<20))
+	total := to.db.Metrics().Total()
+	require.EqualValues(t, 3, total.TablesIngested, "tables of 4 MiB")
+	sameRows(t, dump(t, from.db, 1), dump(t, to.db, 1))
 }
