@@ -847,7 +847,7 @@ func TestBigIngest(t *testing.T) {
 	for _, table := range tables {
 		info, err := os.Stat(dir + "/ingest/" + files[0] + "/" + table)
 		require.NoError(t, err)
-		require.LessOrEqual(t, info.Size(), int64(64<<20))
+		require.LessOrEqual(t, info.Size(), int64(5<<20))
 	}
 	require.NoError(t, in.Commit(t.Context(), s))
 	measure()
