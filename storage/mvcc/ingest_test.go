@@ -854,7 +854,7 @@ func TestBigIngest(t *testing.T) {
 	in.Drop()
 	t.Logf("sent %d MB in %d tables; resident before %d MB, at most %d MB", sent>>20, len(tables), before>>20, most>>20)
 	require.Greater(t, sent, total)
-	require.InDelta(t, total/(4<<20), len(tables), 1)
+	require.Len(t, tables, 51, "50 of 4 MiB for the values, and one for the rest")
 	require.Less(t, most-before, 64<<20)
 
 	want, _, _, err := source.HashKV(t.Context(), 0)
