@@ -229,3 +229,27 @@ func TestPurgesReachRolledBackMember(t *testing.T) {
 	require.Empty(t, holders(t, history, secret))
 	require.NotEmpty(t, holders(t, history, "stays"))
 }
+
+// A version that is current at a purge is not erased. It must also outlast a repetition of that purge.
+func TestResumedPurgeKeepsVersionThatWasCurrent(t *testing.T) {
+	t.Parallel()
+	const key = "/registry/secrets/default/db"
+	m := start(t)
+	m.awaitLog("all members support a newer format level")
+	m.put(key, object("Secret", "db", "leaked"))
+	m.put(key, object("Secret", "db", "rotated"))
+	obstacle := filepath.Join(m.DataDir(), "member", "damaged", "copy")
+	require.NoError(t, os.MkdirAll(obstacle, 0o700))
+	m.wantFailure(obstacle, "history", "purge", key, "--yes")
+	m.put(key, object("Secret", "db", "latest"))
+	m.compact()
+
+	_, err := m.Stop()
+	require.NoError(t, err)
+	require.NoError(t, os.Remove(obstacle))
+	require.NoError(t, m.Restart(t.Context()))
+	m.awaitLog("erased purged values from this member's files")
+	versions := m.run("history", "versions", key, "-w", "yaml")
+	require.Contains(t, versions, "rotated")
+	require.NotContains(t, versions, "leaked")
+}
