@@ -251,6 +251,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add("core=1")
 	f.Add("etcd-prefix=/registry core=1 events=2:/registry/events,/registry/events/ pods=4:/registry/pods,/registry/pods/")
 	f.Add("etcd-prefix=/ core=1 a=2:/x,/x/ b=3:/x0,/x00/")
+	f.Add("etcd-prefix=/*/r core=1 a=2:/*/r/x,/*/r/x/")
 	f.Fuzz(func(t *testing.T, text string) {
 		table, err := Decode(text)
 		if err != nil {
@@ -266,6 +267,7 @@ func FuzzDecode(f *testing.F) {
 func FuzzParse(f *testing.F) {
 	f.Add(DefaultResourceGroups, DefaultEtcdPrefix)
 	f.Add("/nodes#a;example.com/widgets#b;apps/services#core", "x//y")
+	f.Add(DefaultResourceGroups, "x/*/")
 	f.Fuzz(func(t *testing.T, flags, prefix string) {
 		table, err := Parse(flags, prefix)
 		if err != nil {
@@ -283,8 +285,14 @@ func checkTable(t *testing.T, table *Table) {
 	t.Helper()
 	require.Len(t, table.owners, len(table.borders))
 	require.Empty(t, table.borders[0])
-	for i := range table.borders {
-		require.Equal(t, referenceOwner(table, table.borders[i]), table.owners[i])
+	root := ""
+	if table.patternSpan != nil {
+		root = Prefix(table.prefix).Root()
+	}
+	for i, border := range table.borders {
+		key := append([]byte(root), border...)
+		require.Equal(t, referenceOwner(table, key), table.owners[i])
+		require.Equal(t, table.owners[i], table.Of(key))
 		if i > 0 {
 			require.Less(t, string(table.borders[i-1]), string(table.borders[i]))
 			require.NotEqual(t, table.owners[i-1], table.owners[i])
