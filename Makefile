@@ -180,9 +180,10 @@ mishaps: build peers
 mutants:
 	$(DEV) storage/group/mutants.sh
 fuzz:
-	grep -ro --include='*_test.go' '^func Fuzz\w*' benchmarks cmd gateway pkg storage | while IFS=': ' read -r file _ name; do \
-		$(TEST) "./$${file%/*}" -run '^$$' -fuzz "^$$name\$$" -fuzztime $(or $(FUZZTIME),30s) -fuzzminimizetime 1x; \
-	done
+	fuzzers=$$(grep -Hro --include='*_test.go' '^func Fuzz\w*' $(or $(FUZZED),benchmarks cmd gateway pkg storage)); status=0; \
+	while IFS=': ' read -r file _ name; do \
+		$(TEST) "./$${file%/*}" -run '^$$' -fuzz "^$$name\$$" -fuzztime $(or $(FUZZTIME),30s) -fuzzminimizetime 1x || status=1; \
+	done <<<"$$fuzzers"; exit $$status
 kube: build peers
 	$(DEV) $(E2E)/kube138.sh $(TESTFLAGS)
 	$(KUBE)
