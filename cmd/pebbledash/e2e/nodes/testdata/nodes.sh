@@ -204,9 +204,10 @@ up() {
 	on "$n" sh -ec "ip link set lo up; ip addr add 10.41.0.$n/24 dev eth0; ip link set eth0 up
 		ip route add default via 10.41.0.254; echo 1 >/proc/sys/net/ipv4/ip_forward"
 	retry 120 on "$n" ctr version
-	on "$n" sh -ec "for f in /share/images/*.tar; do ctr images import \$f; done
+	# The tags are those of the released chart, of the manual, and of an upgrade.
+	on "$n" bash -ec "for f in /share/images/*.tar; do ctr images import \$f; done
 		for name in pebbledash pebbledash/etcd; do
-			ctr images tag \$(ctr images ls -q | grep ^localhost/\$name:) $registry/\$name:v0.2.0 $registry/\$name:v0.2.1
+			ctr images tag \$(ctr images ls -q | grep ^localhost/\$name:) $registry/\$name:{v0.1.0,v0.2.0,v0.2.1}
 		done" >/dev/null
 }
 
