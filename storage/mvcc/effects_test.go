@@ -217,6 +217,10 @@ func FuzzAdd(f *testing.F) {
 	f.Add([]byte{1, 2, 2, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f})             // a length beyond the input
 	f.Add([]byte{1, 2, 2, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01, 1, 1}) // a negative length
 
+	compaction := mvcc.NewEffects(nil)
+	compaction.Compact(30)
+	f.Add(compaction.Bytes())
+
 	var s *script
 	n := 0
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -274,12 +278,14 @@ func readAll(t *testing.T, store *mvcc.Store, out mvcc.Outcome) {
 		}
 		require.Equal(t, want, events)
 	}
-	sc, err := store.Scan(ctx, all, store.Revision())
+	// A compaction may be at a later revision, which another group has made.
+	latest := max(store.Revision(), store.Compacted())
+	sc, err := store.Scan(ctx, all, latest)
 	require.NoError(t, err)
 	for sc.Next() {
 		kv, err := sc.KV(false)
 		require.NoError(t, err)
-		one, err := store.Get(kv.Key, store.Revision())
+		one, err := store.Get(kv.Key, latest)
 		require.NoError(t, err)
 		require.Equal(t, kv.String(), one.String())
 	}
@@ -289,6 +295,6 @@ func readAll(t *testing.T, store *mvcc.Store, out mvcc.Outcome) {
 		_, err := store.LeaseKeys(id)
 		require.NoError(t, err)
 	}))
-	_, _, _, err = store.HashKV(ctx, 0)
+	_, _, err = mvcc.HashKV(ctx, []*mvcc.Store{store}, latest, 0)
 	require.NoError(t, err)
 }
