@@ -14,6 +14,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // baselinePath holds the baseline: kube-apiserver's warnings and errors about storage in runs against etcd.
@@ -51,6 +53,8 @@ var (
 	connectionLost = regexp.MustCompile(`(?i)connection refused|connection reset|connection error|error reading from server|` +
 		`transport is closing|\bEOF\b|code = Unavailable|context deadline exceeded|context canceled|DeadlineExceeded|timed out|` +
 		`broken pipe|use of closed network connection|no leader|leader changed|timeout|` +
+		// Each override has its own compactor. The first that reconnects may compact past the others' watches.
+		`^E compact\.go\] etcd: endpoint \([^)]*\): etcdserver: mvcc: required revision has been compacted|` +
 		// A client has missed the response to its lease renewal, so its retry finds the lease modified.
 		`Failed to update lease.*the object has been modified`)
 )
@@ -220,6 +224,14 @@ func TestLinesMissingFromBaseline(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
+}
+
+func TestCompactorLosesItsWatchOnlyInOutage(t *testing.T) {
+	lines := storageWarnings{}
+	lines.addFrom([]byte("E0102 06:32:53.937935   19898 compact.go:273] etcd: endpoint ([https://127.0.0.1:2379]): " +
+		"etcdserver: mvcc: required revision has been compacted"))
+	require.Len(t, baseline{}.unknown(lines, nil), 1)
+	require.Empty(t, baseline{}.unknown(nil, lines))
 }
 
 // readStorageLog reads kube-apiserver's log up to the given offset. It returns the warnings about storage, split by
