@@ -203,7 +203,8 @@ func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
 func TestForceNewClusterWithReplacedDecision(t *testing.T) {
 	t.Parallel()
 	// Transactions A and B must end at the same log index. But the new sequencer uses up a few indexes to begin its
-	// epoch, before it can log B. So make A span many entries.
+	// epoch, before it can log B. So make A span many entries. Further elections would use up more,
+	// so the time is simulated.
 	const pieces = 12
 	txn := func(inCore []byte, inPods string) evaluate.Op {
 		return &evaluate.Txn{Success: []evaluate.Op{
@@ -219,21 +220,23 @@ func TestForceNewClusterWithReplacedDecision(t *testing.T) {
 			leader.put("filler", "v")
 		}
 		leader.do(txn(nil, "committed"))
-		require.Equal(t, index, leader.LastDecision())
+		require.Equal(c.t, index, leader.LastDecision())
 	}
 	t.Run("refused", func(t *testing.T) {
-		t.Parallel()
-		newHalfRestoredNode(t, "core", "pods", restoreSteps{stop: replace}).requireOpenFails("raft groups are inconsistent")
+		simulate(t, func(t *testing.T) {
+			newHalfRestoredNode(t, "core", "pods", restoreSteps{stop: replace}).requireOpenFails("raft groups are inconsistent")
+		})
 	})
 	t.Run("compacted", func(t *testing.T) {
-		t.Parallel()
-		n := newHalfRestoredNode(t, "core", "pods", restoreSteps{stop: replace, whileDown: func(c *cluster) {
-			compact(c, c.nodes[0].put("/registry/pods/p", "later"))
-		}})
-		n.c.open(n)
-		defer n.close()
-		require.Equal(t, 1, n.log.count("cannot verify that this member has all parts of the last multi-group "+
-			"transaction: the transaction's revision has been compacted"))
+		simulate(t, func(t *testing.T) {
+			n := newHalfRestoredNode(t, "core", "pods", restoreSteps{stop: replace, whileDown: func(c *cluster) {
+				compact(c, c.nodes[0].put("/registry/pods/p", "later"))
+			}})
+			n.c.open(n)
+			defer n.close()
+			require.Equal(t, 1, n.log.count("cannot verify that this member has all parts of the last multi-group "+
+				"transaction: the transaction's revision has been compacted"))
+		})
 	})
 }
 
