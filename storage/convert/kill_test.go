@@ -38,12 +38,10 @@ func (c hastyClock) After(d time.Duration) <-chan time.Time {
 	return c.Real.After(min(d, 10*time.Millisecond))
 }
 
-func (c hastyClock) NewTicker(d time.Duration) clock.Ticker {
-	if d == watchInterval {
-		d /= 50
-	}
-	return c.Real.NewTicker(d)
-}
+// watchClock shortens watchInterval. The member must not use it: its peers would have only 60 ms to answer a ping.
+type watchClock struct{ hastyClock }
+
+func (c watchClock) NewTicker(d time.Duration) clock.Ticker { return c.Real.NewTicker(d / 50) }
 
 // A node runs a member as the server does.
 type node struct {
@@ -90,6 +88,7 @@ func (n *node) process(ctx context.Context) error {
 		n.serving.Store(m)
 	case <-ctx.Done():
 	}
+	cfg.Clock = watchClock{}
 	n.Watch(ctx, m, &cfg)
 	n.serving.Store(nil)
 	return m.Close()
