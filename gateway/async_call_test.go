@@ -524,7 +524,10 @@ func TestAsyncCallsUnderOverload(t *testing.T) {
 			}
 		})
 	}
-	require.Eventually(t, func() bool { return answered.Load() > 5000 }, 60*time.Second, time.Millisecond)
+	// The time limit is for a standstill, so that a slow machine passes.
+	for want := int64(100); want <= 5000; want += 100 {
+		require.Eventually(t, func() bool { return answered.Load() > want }, time.Minute, time.Millisecond)
+	}
 	stopping.Store(true)
 	r.server.Stop(testContext(t))
 	clients.Wait()

@@ -148,7 +148,7 @@ func TestPasswordChecksAreLimited(t *testing.T) {
 	store := &passwordStore{fakeStore: newFakeStore(), unblock: make(chan struct{})}
 	close(store.unblock)
 	reg := prometheus.NewRegistry()
-	limits, err := admission.New(admission.Config{Registerer: reg})
+	limits, err := admission.New(admission.Config{Registerer: reg, MaxWait: time.Hour})
 	require.NoError(t, err)
 	s, addr := serve(t, Config{BcryptCost: bcrypt.MinCost, Admission: limits}, store)
 	populate(t, s, pb.NewAuthClient(dial(t, addr)))

@@ -117,8 +117,9 @@ func TestUnreadAnswerKeepsItsMemory(t *testing.T) {
 
 // A streamed range equals the range that is built in memory.
 func TestStreamedRangesEqualBuiltOnes(t *testing.T) {
-	r, ctx := newClaimRig(t), testContext(t)
+	r := newClaimRig(t)
 	for i := range 4 * 3 * 2 * 3 * 2 {
+		ctx := testContext(t)
 		req := &pb.RangeRequest{
 			Key: claimKey(0), RangeEnd: claimKey(claimKeys), SortTarget: pb.RangeRequest_SortTarget(i % 4), SortOrder: pb.RangeRequest_SortOrder(i / 4 % 3),
 			MinModRevision: int64(i / 12 % 2 * 20), Limit: [...]int64{0, 7, 52}[i/24%3], KeysOnly: i/72 == 1,

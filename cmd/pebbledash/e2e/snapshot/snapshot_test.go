@@ -299,7 +299,8 @@ func TestRoundTrip(t *testing.T) {
 	dir := func(name string) string { return filepath.Join(folder, name) }
 	save := func(url, name string) string {
 		file := dir(name)
-		run(t, b.etcdctl, "--endpoints="+url, "--user=root:"+password, "snapshot", "save", file)
+		// The dial timeout also limits the check of the password.
+		run(t, b.etcdctl, "--endpoints="+url, "--user=root:"+password, "--dial-timeout=1m", "snapshot", "save", file)
 		for _, format := range []string{"simple", "json", "fields"} {
 			require.Equal(t, run(t, b.newestEtcdutl, "snapshot", "status", file, "-w", format),
 				run(t, b.pebbledash, "snapshot", "status", file, "-w", format))
