@@ -116,13 +116,17 @@ func TestPaddedUploads(t *testing.T) {
 func TestLongStreamMessage(t *testing.T) {
 	in := &incoming{err: io.EOF}
 	part := make([]byte, minMaxFrame)
-	began := now()
+	moved := 0
 	for range 64 << 20 / len(part) {
+		before := in.current
 		in.arrived = append(in.arrived, part...)
 		require.NoError(t, in.fill(true))
+		if len(before) > 0 && &before[0] != &in.current[0] {
+			moved += len(before)
+		}
+		require.Less(t, moved, 8*len(in.current))
 	}
 	require.Len(t, in.current, 64<<20)
-	require.Less(t, now().Sub(began), 10*time.Second)
 }
 
 // TestLargeUploadsWaitForMemory sends more large requests at once than fit into a connection's memory for incomplete
