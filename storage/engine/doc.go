@@ -32,9 +32,7 @@
 //	gatedfs.go  GatedFS, which asks before each change of a directory
 //	fs.go           the file system interface, free space, directory syncs, and file systems for tests
 //	tablefs.go      buffered writes to tables and blob files
-//	writeback.go    the pace at which those files reach the disk
-//	shaper.go       the rate that keeps a throttled disk from pausing
-//	shapedfs.go     ShapedFS, which syncs all files at that rate
+//	writeback.go    the portions in which those files reach the disk
 //	logfs.go        preallocation of write-ahead logs
 //	fallocate_*.go  the system call for preallocation
 //	markerfs.go     directory syncs around changes of Pebble's marker files

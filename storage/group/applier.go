@@ -198,8 +198,9 @@ func (a *applier) applyBatch(entries []*raftpb.Entry, response *raftpb.Message) 
 	if invariants.Enabled {
 		batch.AssertCommitted()
 	}
+	note.at = a.g.cfg.Clock.Now()
 	if a.g.cfg.ApplySeconds != nil {
-		a.g.cfg.ApplySeconds.Observe(a.g.cfg.Clock.Since(began).Seconds())
+		a.g.cfg.ApplySeconds.Observe(note.at.Sub(began).Seconds())
 	}
 	a.index.Store(last.GetIndex())
 	a.g.cfg.Log.setApplied(last.GetIndex())

@@ -1,5 +1,7 @@
 package group
 
+import "time"
+
 // seqState holds the state that a group needs while this member is the sequencer (docs/protocol.md, section 3).
 type seqState struct {
 	// epoch is 0 while this member is not the sequencer.
@@ -65,7 +67,7 @@ func (g *Group) endEpoch() {
 	}
 	g.seq = seqState{}
 	for len(g.flights.all) > 0 {
-		g.cfg.Pacer.end(g.flights.pop(), false)
+		g.cfg.Pacer.end(g.flights.pop(), time.Time{})
 	}
 	g.setSole()
 	g.counts.lost.Add(int64(g.applier.inflight.fail(ErrLeaderChanged)))

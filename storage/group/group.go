@@ -640,7 +640,7 @@ func (g *Group) noteApplied(a appliedNote) {
 	if a.epoch == g.seq.epoch {
 		for range a.evaluated {
 			g.eval.Applied()
-			g.cfg.Pacer.end(g.flights.pop(), true)
+			g.cfg.Pacer.end(g.flights.pop(), a.at)
 		}
 		for _, c := range a.calls {
 			c.fn(c.index)

@@ -356,7 +356,7 @@ func TestTickDuringEvaluation(t *testing.T) {
 		r.ticks, r.queue = alwaysDue, slices.Clone(ps)
 		r.inbox.queued.Add(int64(len(ps)))
 		r.eval.SetYieldInterval(1)
-		r.evaluateEntry(r.cfg.Pacer.budget(r.ID()))
+		r.evaluateEntry(r.cfg.Pacer.budget())
 		r.ticks, yields = ticks, r.WorkDone()-before
 	})
 	require.Positive(t, yields)
@@ -564,7 +564,7 @@ func TestFailedLogDuringYield(t *testing.T) {
 				r.eval.SetYieldInterval(1)
 			}
 			r.queue = []*Proposal{left, waits}
-			r.evaluateEntry(r.cfg.Pacer.budget(r.ID()))
+			r.evaluateEntry(r.cfg.Pacer.budget())
 			returned.Store(true)
 		})
 		require.ErrorContains(t, <-r.fatal, "the disk is gone")

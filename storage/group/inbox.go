@@ -3,6 +3,7 @@ package group
 import (
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -50,6 +51,8 @@ type appliedNote struct {
 	completed uint64
 	// term is the raft term of the last entry in the applied batch.
 	term uint64
+	// at is when the batch was applied. The loop may get the note much later.
+	at time.Time
 }
 
 type appliedCall struct {

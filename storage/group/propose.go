@@ -165,7 +165,7 @@ func (g *Group) evaluate() {
 	// On a leader with other voters, this loop usually runs once: the new entry starts a log write, and canEvaluate
 	// returns false until that write is done.
 	for g.seq.begun && (g.seq.hold == nil || g.seq.queueFirst) && !g.seq.drain && len(g.queue) > 0 && g.canEvaluate() {
-		budgetBytes, now := g.cfg.Pacer.budget(g.cfg.ID)
+		budgetBytes, now := g.cfg.Pacer.budget()
 		if g.flights.bytes >= budgetBytes {
 			break
 		}
@@ -190,7 +190,7 @@ func (g *Group) evaluateEntry(budgetBytes int, now time.Time) {
 	}
 	number := g.seq.number + 1
 	// Leave room for a second entry, so that logging, sending and applying overlap.
-	limit := min(maxEntryBytes, max(budgetBytes/2, minBudgetBytes), budgetBytes-g.flights.bytes)
+	limit := min(maxEntryBytes, max(budgetBytes/2, lightBytes), budgetBytes-g.flights.bytes)
 	n, size := g.countFitting(limit)
 	if n < len(g.queue) {
 		g.fair.sort(g.queue)
@@ -271,14 +271,13 @@ func (g *Group) countFitting(limit int) (n, size int) {
 
 // beginFlight tells the Pacer about an entry with the given requests.
 func (g *Group) beginFlight(ps []*Proposal, budgetBytes int, began time.Time) {
-	f := flight{began: began}
+	f := flight{began: began, numRequests: len(ps)}
 	for _, p := range ps {
-		f.isLoading = g.flights.bytes+f.bytes >= minBudgetBytes
+		f.isHeavy = g.flights.bytes+f.bytes >= lightBytes
 		f.bytes += p.size
-		f.flow, f.isMixed = p.Flow, f.isMixed || p.Flow != ps[0].Flow
 	}
 	f.isLimited = g.flights.bytes+f.bytes >= budgetBytes/2
-	g.cfg.Pacer.begin(g.cfg.ID, &f)
+	g.cfg.Pacer.begin(&f)
 	g.flights.push(f)
 }
 

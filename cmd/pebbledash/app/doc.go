@@ -15,7 +15,6 @@
 //	tls.go                     the server's certificates
 //	member_server.go           the wiring of member, watch cache, gateway, operators' API and auto-compaction
 //	corruption.go              the comparison with the other members' data at startup
-//	disk.go                    the file system of the data, and its metric
 //	repair.go                  a repair, and the restart of the process
 //	convert.go                 the conversion of etcd's data directory
 //	recover.go                 the page that "members recover" asks

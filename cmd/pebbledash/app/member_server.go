@@ -113,9 +113,8 @@ func open(ctx context.Context, env *Env) (server, error) {
 	s.hub = newHub(env, s.planes, s.memoryBytes)
 	s.meter = controlplanes.NewMeter(s.planes, c.PlaneQuotas, s.hub)
 	ver, _ := Version()
-	cfg := s.memberConfig(ver)
-	cfg.FS = newDiskFS(env.Registry)
-	if s.member, err = openMember(ctx, env, cfg); err != nil {
+	registerObsoleteMetrics(env.Registry)
+	if s.member, err = openMember(ctx, env, s.memberConfig(ver)); err != nil {
 		s.hub.Close()
 		s.cancel()
 		s.traces.stop(context.Background())
