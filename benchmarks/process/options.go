@@ -4,6 +4,7 @@ package process
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"os"
@@ -41,6 +42,22 @@ func (o *Options) issueCertificates(dir string) error {
 	o.apiServerArgs = []string{"--etcd-cafile=" + ca.Path("ca.crt"), "--etcd-certfile=" + ca.Path("member.crt"), "--etcd-keyfile=" + ca.Path("member.key")}
 	o.clientTLS, err = ca.Client("kube-apiserver")
 	return errors.Join(err, ca.Issue("member", "member", "127.0.0.1"))
+}
+
+// LoadClientTLS returns a client's configuration for the cluster that [Start] has started in dir. It serves clients in
+// other processes, and has the certificate of [Cluster.APIServerArgs].
+func LoadClientTLS(dir string) (*tls.Config, error) {
+	pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "member.crt"), filepath.Join(dir, "member.key"))
+	if err != nil {
+		return nil, err
+	}
+	authority, err := os.ReadFile(filepath.Join(dir, "ca.crt"))
+	if err != nil {
+		return nil, err
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(authority)
+	return &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: roots, Certificates: []tls.Certificate{pair}}, nil
 }
 
 // APIServerArgs returns the flags with which kube-apiserver uses all members.

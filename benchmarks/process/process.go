@@ -4,6 +4,7 @@ package process
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -85,6 +86,12 @@ func (s *Server) Start(ctx context.Context) error {
 
 func (s *Server) log() string { return filepath.Join(s.dir, "log") }
 
+// Pid returns the ID of the server's process.
+func (s *Server) Pid() int { return s.cmd.Process.Pid }
+
+// CheckRunning returns an error, with the end of the log, if the server has exited.
+func (s *Server) CheckRunning() error { return s.child.CheckRunning() }
+
 // IsKine reports whether the program's name begins with "kine". kine has different flags than etcd, and supports only
 // some requests.
 func IsKine(binary string) bool { return strings.HasPrefix(filepath.Base(binary), "kine") }
@@ -143,7 +150,12 @@ func (s *Server) Dial() (*grpc.ClientConn, error) {
 	if !s.options.TLS {
 		return Dial(s.Address)
 	}
-	return dial(s.Address, credentials.NewTLS(s.options.clientTLS))
+	return DialTLS(s.Address, s.options.clientTLS)
+}
+
+// DialTLS is like the function Dial, but uses TLS.
+func DialTLS(address string, config *tls.Config) (*grpc.ClientConn, error) {
+	return dial(address, credentials.NewTLS(config))
 }
 
 // Get returns one of the server's HTTP pages.
