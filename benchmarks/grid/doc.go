@@ -1,0 +1,21 @@
+//go:build linux
+
+// Command grid measures Pebbledash beside etcd on a grid of disks, values and loads, and judges each cell. It needs root.
+// ../README.md explains the cells, the columns and the verdict.
+//
+// The main process runs the load. The clients of the quiet resources, and the server of a disk with slow syncs, are
+// child processes with a higher priority.
+//
+//	main.go      the order of cells and of their repetitions; saves the results
+//	plan.go      flags
+//	cell.go      the disks, values and loads, and their names
+//	run.go       one store in one cell: start, prefill, calm, load
+//	disks.go     mounts and limits the members' disks, and reads their counters
+//	probe.go     checks the time of a slow sync
+//	resource.go  the objects of one resource, and the requests that write them
+//	load.go      the writers whose rate is measured
+//	quiet.go     the writers whose latency is measured
+//	child.go     starts child processes, and raises their priority
+//	verdict.go   the limits that a cell must meet, and the median of its runs
+//	report.go    the table and its summary
+package main

@@ -1,0 +1,189 @@
+//go:build linux
+
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"github.com/pebbledash/pebbledash/benchmarks/about"
+)
+
+func main() {
+	var err error
+	switch args := os.Args[1:]; {
+	case len(args) == 4 && args[0] == quietCommand:
+		err = runQuietClients(load(args[1]), endpoints{args[2], strings.Split(args[3], ",")}, os.Stdin, os.Stdout)
+	case len(args) == 3 && args[0] == slowSyncCommand:
+		err = serveSlowSyncs(args[1], args[2])
+	default:
+		// SIGPIPE arrives when the reader of the output exits. It must not skip the cleanup either.
+		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+		err = runGrid(ctx, args, os.Stdout)
+		stop()
+	}
+	if err != nil && !errors.Is(err, flag.ErrHelp) {
+		fmt.Fprintln(os.Stderr, "grid:", err)
+		os.Exit(1)
+	}
+}
+
+func runGrid(ctx context.Context, args []string, stdout io.Writer) error {
+	p, err := parsePlan(args, os.Stderr)
+	if err != nil {
+		return err
+	}
+	if os.Geteuid() != 0 {
+		return errors.New("only root can mount and limit the disks")
+	}
+	a, err := describe(ctx, p, args)
+	if err != nil {
+		return err
+	}
+	if err := a.Write(stdout); err != nil {
+		return err
+	}
+	var results bytes.Buffer
+	out := io.MultiWriter(&results, stdout)
+	comparisons, err := measureCells(ctx, p, newTable(out, p))
+	misses := 0
+	for i, s := range p.stores {
+		if p.isJudged() && i > 0 && len(comparisons[i]) > 0 {
+			misses += writeSummary(out, s.name, comparisons[i])
+		}
+	}
+	if err != nil {
+		return err
+	}
+	a.Finish()
+	fmt.Fprintf(stdout, "\nThe grid took %s.\n", a.Rows[len(a.Rows)-1][1])
+	if err := save(p, a, results.Bytes(), stdout); err != nil {
+		return err
+	}
+	if misses > 0 {
+		return fmt.Errorf("cells that miss a limit: %d", misses)
+	}
+	return nil
+}
+
+// measureCells returns each store's comparisons with the first store. After an error it returns the finished cells.
+func measureCells(ctx context.Context, p *plan, t *table) ([][]comparison, error) {
+	comparisons := make([][]comparison, len(p.stores))
+	for _, c := range p.cells {
+		source, err := loadSource(c)
+		if err != nil {
+			return comparisons, err
+		}
+		medians, err := measureCell(p, c, t, func(s store) (figures, error) {
+			return (&run{plan: p, cell: c, store: s, source: source}).execute(ctx)
+		})
+		if ctx.Err() != nil {
+			return comparisons, context.Cause(ctx)
+		} else if err != nil {
+			return comparisons, err
+		}
+		for i, f := range medians {
+			comparisons[i] = append(comparisons[i], comparison{c, f, medians[0]})
+		}
+	}
+	return comparisons, nil
+}
+
+// measureCell measures the stores in turn, and returns the figures that count for each. If a store misses a limit, all
+// stores run twice more.
+func measureCell(p *plan, c cell, t *table, measure func(store) (figures, error)) ([]figures, error) {
+	runs := make([][]figures, len(p.stores))
+	rounds := 1
+	for round := 0; round < rounds; round++ {
+		for i, s := range p.stores {
+			f, err := measure(s)
+			if err != nil {
+				return nil, fmt.Errorf("%s in %s: %w", s.name, c, err)
+			}
+			runs[i] = append(runs[i], f)
+			result := comparison{c, f, runs[0][round]}
+			isJudged := p.isJudged() && i > 0
+			t.row(result, s.name, fmt.Sprint(round+1), i > 0, isJudged)
+			if isJudged && p.repeat && len(result.misses()) > 0 {
+				rounds = runsAfterMiss
+			}
+		}
+	}
+	medians := make([]figures, len(p.stores))
+	for i, s := range p.stores {
+		medians[i] = median(runs[i])
+		if rounds > 1 {
+			t.row(comparison{c, medians[i], medians[0]}, s.name, "median", i > 0, i > 0)
+		}
+	}
+	return medians, nil
+}
+
+// describe describes the programs, the machine and the disks. It probes each disk that has slow syncs.
+func describe(ctx context.Context, p *plan, args []string) (*about.About, error) {
+	hidden := map[string]string{"bin": "", "commit": "", "save": "", "keep": "", "dir": "-dir DIR"}
+	a := about.New(p.commit, about.Command("benchmarks/run.sh grid", args, hidden))
+	for _, s := range p.stores {
+		versions, err := about.Versions(ctx, s.binary)
+		if err != nil {
+			return nil, err
+		}
+		a.Add(s.name, "%s", strings.Join(append([]string{versions}, s.args...), " "))
+	}
+	a.Machine()
+	described := map[disk]bool{}
+	for _, c := range p.cells {
+		if described[c.disk] {
+			continue
+		}
+		described[c.disk] = true
+		var limits []string
+		if c.disk.iops > 0 {
+			limits = append(limits, fmt.Sprintf("%d IOPS", c.disk.iops))
+		}
+		if c.disk.bytesPerSecond > 0 {
+			limits = append(limits, fmt.Sprintf("%d MB/s", c.disk.bytesPerSecond/1e6))
+		}
+		if c.disk.syncDelay > 0 {
+			text, err := probeSyncs(p.dir, c.disk.syncDelay)
+			if err != nil {
+				return nil, err
+			}
+			limits = append(limits, text)
+		}
+		if len(limits) > 0 {
+			a.Add("disk "+c.disk.name, "%s", strings.Join(limits, ", "))
+		}
+	}
+	a.Add("measured", "%v of load after a prefill of %d MiB", p.measure, p.prefillMiB)
+	a.Load("before")
+	return a, nil
+}
+
+// save writes the description and the results to a file, if the plan asks for that.
+func save(p *plan, a *about.About, results []byte, out io.Writer) error {
+	if p.save == "" {
+		return nil
+	}
+	var text bytes.Buffer
+	if err := a.Write(&text); err != nil {
+		return err
+	}
+	text.Write(results)
+	if err := os.MkdirAll(p.save, 0o755); err != nil {
+		return err
+	}
+	path := filepath.Join(p.save, fmt.Sprintf("%s-%s-grid.txt", a.Began.Format("2006-01-02-1504"), p.commit))
+	fmt.Fprintln(out, "kept in", path)
+	return os.WriteFile(path, text.Bytes(), 0o644)
+}

@@ -1,0 +1,195 @@
+//go:build linux
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pebbledash/pebbledash/benchmarks/openloop"
+	"github.com/pebbledash/pebbledash/benchmarks/process"
+)
+
+const (
+	quotaFlag = "--quota-backend-bytes=8589934592"
+	// settleDuration is the time for which only the quiet resources are written to the limited disk. A burst waits for
+	// calmDuration instead.
+	settleDuration = 300 * time.Millisecond
+	calmDuration   = 2 * time.Second
+	// burstTimeoutFactor limits the duration of a burst, as a multiple of plan.measure.
+	burstTimeoutFactor = 2
+)
+
+// run is the measurement of one store in one cell. It has new disks and a new cluster.
+type run struct {
+	plan   *plan
+	cell   cell
+	store  store
+	source objectSource
+
+	dir     string
+	disks   disks
+	cluster process.Cluster
+}
+
+// execute sets everything up, measures, and removes everything again.
+func (r *run) execute(ctx context.Context) (result figures, err error) {
+	if r.dir, err = os.MkdirTemp(r.plan.dir, "grid-"); err != nil {
+		return figures{}, err
+	}
+	defer func() { err = errors.Join(err, r.cleanUp()) }()
+	if err := r.disks.mount(r.dir, r.cell.members, r.cell.disk.syncDelay); err != nil {
+		return figures{}, err
+	}
+	options := process.Options{TLS: true, Args: append([]string{quotaFlag}, r.store.args...)}
+	if r.cluster, err = process.Start(ctx, r.store.binary, r.dir, r.cell.members, options); err != nil {
+		return figures{}, err
+	}
+	to := endpoints{Dir: r.dir}
+	for _, server := range r.cluster {
+		to.Addresses = append(to.Addresses, server.Address)
+		if err := r.disks.throttle.Attach(server.Pid()); err != nil {
+			return figures{}, err
+		}
+	}
+	quiet, err := startQuietClients(to, r.cell.load)
+	if err != nil {
+		return figures{}, err
+	}
+	defer quiet.kill()
+	loaded, err := dialResource(to, r.source, loadPopulation, 0)
+	if err != nil {
+		return figures{}, err
+	}
+	defer loaded.close()
+	if err := r.prepare(ctx, loaded, quiet); err != nil {
+		return figures{}, err
+	}
+	if result, err = r.measure(ctx, loaded, quiet); err != nil {
+		return figures{}, err
+	}
+	return result, r.keepFiles(ctx)
+}
+
+// prepare nearly fills Pebbledash's memtable, so that the load has to pay for a flush. Then it limits the disks.
+func (r *run) prepare(ctx context.Context, loaded *resource, quiet *quietClients) error {
+	if err := loaded.prefill(ctx, r.plan.prefillMiB<<20); err != nil {
+		return err
+	}
+	if err := quiet.waitUntilWriting(); err != nil {
+		return err
+	}
+	if err := r.disks.sync(); err != nil {
+		return err
+	}
+	if err := r.disks.limit(r.cell.disk); err != nil {
+		return err
+	}
+	if r.cell.load == burst {
+		return openloop.Sleep(ctx, calmDuration)
+	}
+	return openloop.Sleep(ctx, settleDuration)
+}
+
+// measure runs the load. The time ends with the last response, because a slow disk answers in a few large batches.
+func (r *run) measure(ctx context.Context, loaded *resource, quiet *quietClients) (figures, error) {
+	duration := r.plan.measure
+	maxWrites := int64(math.MaxInt64)
+	if r.cell.load == burst {
+		maxWrites = int64(r.cell.burstWrites(duration))
+		duration *= burstTimeoutFactor
+	}
+	flushesBefore := r.memTableFlushes(ctx)
+	before, err := r.disks.counters()
+	if err != nil {
+		return figures{}, err
+	}
+	begin := time.Now()
+	writers := cmp.Or(r.plan.writers, defaultWriters[r.cell.load])
+	result := runWriters(ctx, loaded.write, writers, maxWrites, begin.Add(duration))
+	end := time.Now()
+	after, err := r.disks.counters()
+	if err := errors.Join(err, ctx.Err()); err != nil {
+		return figures{}, err
+	}
+	flushesAfter := r.memTableFlushes(ctx)
+	calls, err := quiet.finish()
+	if err != nil {
+		return figures{}, err
+	}
+	summary := summarizeQuiet(calls, begin, end)
+	writes := float64(max(result.written, 1))
+	return figures{
+		rate:            float64(result.written) / end.Sub(begin).Seconds(),
+		quietP99:        milliseconds(summary.p99),
+		slowestResource: summary.slowest,
+		failed:          float64(result.failed),
+		quietFailed:     float64(summary.failed),
+		firstFailure:    result.firstFailure,
+		operations:      (after.operations - before.operations) / writes,
+		bytes:           (after.bytes - before.bytes) / writes,
+		diskFlushes:     (after.flushes - before.flushes) / writes,
+		memTableFlushes: flushesAfter - flushesBefore,
+	}, nil
+}
+
+// memTableFlushes returns the number of flushes that the first member has finished. It returns NaN if that is unknown,
+// as for etcd.
+func (r *run) memTableFlushes(ctx context.Context) float64 {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	metrics, err := r.cluster[0].Get(ctx, "/metrics")
+	if err != nil {
+		return math.NaN()
+	}
+	_, rest, _ := strings.Cut(string(metrics), "\npebbledash_engine_flushes_total{database=\"state\"} ")
+	text, _, _ := strings.Cut(rest, "\n")
+	flushes, err := strconv.ParseFloat(text, 64)
+	if err != nil {
+		return math.NaN()
+	}
+	return flushes
+}
+
+// keepFiles copies the members' logs and metrics, if the plan asks for that. A later run of the cell overwrites them.
+func (r *run) keepFiles(ctx context.Context) error {
+	if r.plan.keep == "" {
+		return nil
+	}
+	if err := os.MkdirAll(r.plan.keep, 0o755); err != nil {
+		return err
+	}
+	for i, server := range r.cluster {
+		name := strings.ReplaceAll(fmt.Sprintf("%s-%s-m%d", r.cell, r.store.name, i+1), "/", "-")
+		log, logErr := os.ReadFile(filepath.Join(memberDir(r.dir, i), "log"))
+		metrics, err := server.Get(ctx, "/metrics")
+		if err := errors.Join(logErr, err); err != nil {
+			return err
+		}
+		for suffix, data := range map[string][]byte{".log": log, ".metrics": metrics} {
+			if err := os.WriteFile(filepath.Join(r.plan.keep, name+suffix), data, 0o644); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// cleanUp removes all that execute has made. It also reports a server that has exited by itself.
+func (r *run) cleanUp() error {
+	// Lift the limits first, because a killed server still waits for its writes.
+	errs := []error{r.disks.limit(disk{})}
+	for _, server := range r.cluster {
+		errs = append(errs, server.CheckRunning(), server.Kill())
+	}
+	errs = append(errs, r.disks.remove(), os.RemoveAll(r.dir))
+	return errors.Join(errs...)
+}
