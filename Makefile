@@ -214,6 +214,8 @@ kubemark: ## Kubernetes on it and on etcd (SCENARIOS=all STORE=all NODES= PODS= 
 		$(SCENARIOS:%=-scenarios=%) $(NAME:%=-name=%) $(ARGS)
 bench: ## the figures of docs/performance.md, beside etcd (an hour)
 	benchmarks/run.sh all $(BENCH)
+bench-grid: ## disks x values x loads beside etcd; fails if a cell is behind (BENCH=...; as root)
+	exec benchmarks/run.sh grid $(BENCH)
 bench-%: ## one mode of benchmarks/README.md, such as bench-pods (BENCH=...)
 	benchmarks/run.sh $(*:report=page) $(BENCH)
 bench-weekly: build peers

@@ -8,6 +8,7 @@
 #   benchmarks/run.sh full -save            keep the results in benchmarks/results
 #   benchmarks/run.sh quick -loads put1k -shapes 8/64 -turns 5
 #   benchmarks/run.sh all                   the runs of docs/performance.md; keeps the results
+#   benchmarks/run.sh grid                  disks x values x loads, with a verdict; as root
 #   benchmarks/run.sh page                  plots of all saved results, benchmarks/results/index.html
 #   benchmarks/run.sh -help                 all modes and flags
 #
@@ -28,11 +29,15 @@ main() {
 	for arg; do
 		case $arg in
 		-save | --save) args+=("-save=$here/results") ;;
-		-server | --server | -server=* | --server=*) own=1 && args+=("$arg") ;;
+		-server | --server | -server=* | --server=* | -bin | --bin | -bin=* | --bin=*) own=1 && args+=("$arg") ;;
 		*) args+=("$arg") ;;
 		esac
 	done
 
+	commit=$(git -C "$root" describe --always --dirty 2>/dev/null || echo unknown)
+	if [[ $mode == grid ]]; then
+		grid
+	fi
 	CGO_ENABLED=0 go build -C "$here" -trimpath -o "$root/bin/benchmarks" .
 	case $mode in
 	all)
@@ -66,8 +71,18 @@ main() {
 			args+=("-server=etcd=$etcd")
 		fi
 	fi
-	commit=$(git -C "$root" describe --always --dirty 2>/dev/null || echo unknown)
 	exec "$root/bin/benchmarks" "$mode" "-commit=$commit" "${args[@]}"
+}
+
+# grid starts the program of that name, and does not return. With -bin, only those stores are measured.
+grid() {
+	CGO_ENABLED=0 go build -C "$here" -trimpath -o "$root/bin/grid" ./grid
+	if ((!own)); then
+		make -s -C "$root" build >&2
+		etcd=$("$here/peers/build.sh" etcd)
+		args=("-bin=etcd=$etcd" "-bin=pebbledash=$root/bin/pebbledash" "${args[@]}")
+	fi
+	exec "$root/bin/grid" "-commit=$commit" "${args[@]}"
 }
 
 # all runs the benchmarks of docs/performance.md, and keeps their results. A failure does not stop the others.

@@ -82,25 +82,6 @@ func splitUnit(text string) (n int, unit string) {
 	return n, unit
 }
 
-// load is the way in which the writers send their requests.
-type load string
-
-const (
-	saturated load = "saturated"
-	burst     load = "burst"
-	storm     load = "storm"
-)
-
-// defaultWriters holds the number of requests that each load keeps in flight.
-var defaultWriters = map[load]int{saturated: 64, burst: 500, storm: 200}
-
-func parseLoad(name string) (load, error) {
-	if defaultWriters[load(name)] == 0 {
-		return "", fmt.Errorf("unknown load %q; give saturated, burst or storm", name)
-	}
-	return load(name), nil
-}
-
 // cell is one combination of the grid.
 type cell struct {
 	disk    disk
@@ -131,10 +112,11 @@ func (c cell) burstWrites(measure time.Duration) int {
 		maxWritesPerSecond = 8000
 		meanPodBytes       = 8250
 	)
-	bandwidth, valueBytes := maxBytesPerSecond, float64(meanPodBytes)
+	bandwidth := maxBytesPerSecond
 	if c.disk.bytesPerSecond > 0 {
 		bandwidth = min(bandwidth, float64(c.disk.bytesPerSecond))
 	}
+	valueBytes := float64(meanPodBytes)
 	if c.values.randomBytes > 0 {
 		valueBytes = float64(c.values.randomBytes)
 	}

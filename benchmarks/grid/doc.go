@@ -8,12 +8,12 @@
 //
 //	main.go      the order of cells and of their repetitions; saves the results
 //	plan.go      flags
-//	cell.go      the disks, values and loads, and their names
+//	cell.go      the disks and values, their names, and the size of a burst
 //	run.go       one store in one cell: start, prefill, calm, load
 //	disks.go     mounts and limits the members' disks, and reads their counters
 //	probe.go     checks the time of a slow sync
 //	resource.go  the objects of one resource, and the requests that write them
-//	load.go      the writers whose rate is measured
+//	load.go      the loads, and the writers whose rate is measured
 //	quiet.go     the writers whose latency is measured
 //	child.go     starts child processes, and raises their priority
 //	verdict.go   the limits that a cell must meet, and the median of its runs

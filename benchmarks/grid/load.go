@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,6 +19,25 @@ const (
 	// retryDelay is a writer's pause after a failure.
 	retryDelay = 100 * time.Millisecond
 )
+
+// load is the way in which the writers send their requests.
+type load string
+
+const (
+	saturated load = "saturated"
+	burst     load = "burst"
+	storm     load = "storm"
+)
+
+// defaultWriters holds the number of requests that each load keeps in flight.
+var defaultWriters = map[load]int{saturated: 64, burst: 500, storm: 200}
+
+func parseLoad(name string) (load, error) {
+	if defaultWriters[load(name)] == 0 {
+		return "", fmt.Errorf("unknown load %q; give saturated, burst or storm", name)
+	}
+	return load(name), nil
+}
 
 // loadSource returns the objects that a cell's load writes. Pods have their own raft group. Secrets and the custom
 // resource are in core.

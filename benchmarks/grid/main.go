@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/pebbledash/pebbledash/benchmarks/about"
 )
@@ -26,8 +27,8 @@ func main() {
 	case len(args) == 3 && args[0] == slowSyncCommand:
 		err = serveSlowSyncs(args[1], args[2])
 	default:
-		// SIGPIPE arrives when the reader of the output exits. It must not skip the cleanup either.
 		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+		// If the reader of the output exits, SIGPIPE would skip the cleanup. Let the write fail instead.
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 		err = runGrid(ctx, args, os.Stdout)
 		stop()
@@ -66,7 +67,7 @@ func runGrid(ctx context.Context, args []string, stdout io.Writer) error {
 		return err
 	}
 	a.Finish()
-	fmt.Fprintf(stdout, "\nThe grid took %s.\n", a.Rows[len(a.Rows)-1][1])
+	fmt.Fprintf(stdout, "\nThe grid took %v.\n", time.Since(a.Began).Round(time.Second))
 	if err := save(p, a, results.Bytes(), stdout); err != nil {
 		return err
 	}
@@ -114,6 +115,9 @@ func measureCell(p *plan, c cell, t *table, measure func(store) (figures, error)
 			result := comparison{c, f, runs[0][round]}
 			isJudged := p.isJudged() && i > 0
 			t.row(result, s.name, fmt.Sprint(round+1), i > 0, isJudged)
+			if t.err != nil {
+				return nil, t.err
+			}
 			if isJudged && p.repeat && len(result.misses()) > 0 {
 				rounds = runsAfterMiss
 			}

@@ -38,7 +38,13 @@ func probeSyncs(parent string, delay time.Duration) (text string, err error) {
 	if err != nil {
 		return "", err
 	}
-	text = fmt.Sprintf("4 KiB and fdatasync take %.1f ms to append, %.1f ms to overwrite", milliseconds(appending), milliseconds(overwriting))
+	const largeBytes = 32e6
+	large, err := timeSync(file, largeBytes, 0)
+	if err != nil {
+		return "", err
+	}
+	text = fmt.Sprintf("4 KiB and fdatasync take %.1f ms to append, %.1f ms to overwrite; large writes reach %.0f MB/s",
+		milliseconds(appending), milliseconds(overwriting), largeBytes/1e6/large.Seconds())
 	const maxOverhead = 8 * time.Millisecond
 	if min(appending, overwriting) < delay || max(appending, overwriting) > delay+maxOverhead {
 		return "", fmt.Errorf("a sync should take %v, but %s; the machine might be too busy", delay, text)
@@ -48,20 +54,31 @@ func probeSyncs(parent string, delay time.Duration) (text string, err error) {
 
 // medianSync writes and syncs the first blocks of a file, one at a time.
 func medianSync(file *os.File) (time.Duration, error) {
-	const blockBytes, blocks = 4 << 10, 21
+	const (
+		blockBytes = 4 << 10
+		blocks     = 21
+	)
 	var took []time.Duration
 	for i := range int64(blocks) {
-		begin := time.Now()
-		if _, err := file.WriteAt(make([]byte, blockBytes), i*blockBytes); err != nil {
+		d, err := timeSync(file, blockBytes, i*blockBytes)
+		if err != nil {
 			return 0, err
 		}
-		if err := unix.Fdatasync(int(file.Fd())); err != nil {
-			return 0, err
-		}
-		took = append(took, time.Since(begin))
+		took = append(took, d)
 	}
 	slices.Sort(took)
 	return took[blocks/2], nil
+}
+
+// timeSync returns the duration of one write and its sync.
+func timeSync(file *os.File, bytes int, offset int64) (time.Duration, error) {
+	data := make([]byte, bytes)
+	begin := time.Now()
+	if _, err := file.WriteAt(data, offset); err != nil {
+		return 0, err
+	}
+	err := unix.Fdatasync(int(file.Fd()))
+	return time.Since(begin), err
 }
 
 func milliseconds(d time.Duration) float64 { return d.Seconds() * 1000 }

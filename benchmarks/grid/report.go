@@ -27,6 +27,8 @@ type table struct {
 	out        io.Writer
 	cellWidth  int
 	storeWidth int
+	// err is the result of the last write.
+	err error
 }
 
 func newTable(out io.Writer, p *plan) *table {
@@ -45,7 +47,7 @@ func newTable(out io.Writer, p *plan) *table {
 func (t *table) print(cell, store string, columns ...any) {
 	line := fmt.Sprintf("%-*s  %-*s  ", t.cellWidth, cell, t.storeWidth, store)
 	line += fmt.Sprintf("%-6s %8s %6s %7s %-6s %7s %7s %7s %7s %9s  %s", columns...)
-	fmt.Fprintln(t.out, strings.TrimRight(line, " "))
+	_, t.err = fmt.Fprintln(t.out, strings.TrimRight(line, " "))
 }
 
 // row prints a store's figures. The first store of a plan has no ratio.

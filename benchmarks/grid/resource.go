@@ -116,7 +116,8 @@ func (r *resource) take() *object {
 	if len(r.idle) < r.population {
 		return r.source(r.random)
 	}
-	chosen, last := r.random.IntN(len(r.idle)), len(r.idle)-1
+	chosen := r.random.IntN(len(r.idle))
+	last := len(r.idle) - 1
 	o := r.idle[chosen]
 	r.idle[chosen] = r.idle[last]
 	r.idle = r.idle[:last]

@@ -1,0 +1,150 @@
+//go:build linux
+
+package main
+
+import (
+	"bytes"
+	"compress/flate"
+	"context"
+	"errors"
+	"io"
+	"math/rand/v2"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func mustPlan(t *testing.T, args ...string) *plan {
+	t.Helper()
+	p, err := parsePlan(append([]string{"-bin=new=/new --a", "-bin=etcd=/etcd"}, args...), io.Discard)
+	require.NoError(t, err)
+	return p
+}
+
+func TestPlan(t *testing.T) {
+	p := mustPlan(t, "-args=--b")
+	require.Equal(t, []store{{"etcd", "/etcd", []string{}}, {"new", "/new", []string{"--a", "--b"}}}, p.stores)
+	require.True(t, p.isJudged())
+	require.Len(t, p.cells, 60+len(threeMemberSample))
+	require.Len(t, mustPlan(t, "-cells=/x3").cells, len(threeMemberSample))
+	require.False(t, mustPlan(t, "-stores=new").isJudged())
+
+	p = mustPlan(t, "-disks=600iops+60MBps+2ms", "-values=12KB", "-loads=burst", "-members=3")
+	limits := disk{"600iops+60MBps+2ms", 600, 60e6, 2 * time.Millisecond}
+	require.Equal(t, []cell{{limits, values{"12KB", 12000}, burst, 3}}, p.cells)
+	require.Equal(t, 6250, p.cells[0].burstWrites(p.measure))
+
+	for _, bad := range []string{
+		"-disks=ssd", "-disks=0iops", "-disks=5", "-values=1MB", "-values=", "-loads=calm", "-cells=nothing", "-cells=(",
+		"-stores=old", "-bin=etcd=/other", "-bin=/path", "-measure=0s", "-members=-1", "sd",
+	} {
+		_, err := parsePlan([]string{"-bin=etcd=/etcd", bad}, io.Discard)
+		require.Error(t, err, bad)
+	}
+}
+
+func FuzzNames(f *testing.F) {
+	f.Add("600iops+60MBps+2ms")
+	f.Add("12KB")
+	f.Fuzz(func(t *testing.T, name string) {
+		if d, err := parseDisk(name); err == nil {
+			require.GreaterOrEqual(t, min(d.iops, d.bytesPerSecond, int(d.syncDelay)), 0)
+		}
+		if v, err := parseValues(name); err == nil && name != realValues {
+			require.Positive(t, v.randomBytes)
+		}
+	})
+}
+
+func TestVerdict(t *testing.T) {
+	for _, c := range []struct {
+		load               load
+		rate, p99, etcdP99 float64
+		want               string
+	}{
+		{saturated, 80, 150, 100, ""},
+		{saturated, 79, 150, 100, "rate"},
+		{saturated, 80, 151, 100, "p99"},
+		{burst, 100, 50, 10, ""},
+		{burst, 0, 51, 10, "rate p99"},
+		{storm, 100, 99, 100, ""},
+		{storm, 100, 100, 100, "p99"},
+		{storm, 100, 11, 10, "p99"},
+	} {
+		result := comparison{cell{load: c.load}, figures{rate: c.rate, quietP99: c.p99}, figures{rate: 100, quietP99: c.etcdP99}}
+		require.Equal(t, c.want, strings.Join(result.misses(), " "), "%+v", c)
+	}
+}
+
+func TestMissCountsByMedian(t *testing.T) {
+	for _, c := range []struct {
+		rates  []float64
+		want   float64
+		misses int
+	}{
+		{[]float64{90}, 90, 0},
+		{[]float64{10, 95, 85}, 85, 0},
+		{[]float64{70, 500, 10}, 70, 1},
+	} {
+		p := mustPlan(t)
+		calls := map[string]int{}
+		medians, err := measureCell(p, p.cells[0], newTable(io.Discard, p), func(s store) (figures, error) {
+			calls[s.name]++
+			if s.name == referenceStore {
+				return figures{rate: 100}, nil
+			}
+			return figures{rate: c.rates[calls[s.name]-1]}, nil
+		})
+		require.NoError(t, err)
+		require.Equal(t, map[string]int{"etcd": len(c.rates), "new": len(c.rates)}, calls)
+		require.InDelta(t, c.want, medians[1].rate, 0)
+		require.Equal(t, c.misses, writeSummary(io.Discard, "new", []comparison{{p.cells[0], medians[1], medians[0]}}))
+	}
+}
+
+func TestFailedQuietCallIsSlow(t *testing.T) {
+	from := time.Unix(100, 0)
+	to := from.Add(time.Second)
+	calls := []quietCall{
+		{"leases", from.Add(-1), time.Hour, true},
+		{"leases", from, time.Second, false},
+		{"pods", to, time.Millisecond, true},
+		{"nodes", to.Add(1), time.Hour, false},
+	}
+	require.Equal(t, quietResult{"pods", requestTimeout, 1}, summarizeQuiet(calls, from, to))
+}
+
+func TestBurstRepeatsFailedWrites(t *testing.T) {
+	refusal := errors.New("refused")
+	var calls atomic.Int64
+	write := func(context.Context) error {
+		if calls.Add(1) <= 3 {
+			return refusal
+		}
+		return nil
+	}
+	require.Equal(t, loadResult{100, 3, refusal}, runWriters(t.Context(), write, 8, 100, time.Now().Add(time.Hour)))
+}
+
+func TestRandomValues(t *testing.T) {
+	for _, size := range []int{1001, 10000} {
+		source := randomObjects("/registry/secrets/", size)
+		random := rand.New(rand.NewPCG(1, 0))
+		var compressed bytes.Buffer
+		writer, err := flate.NewWriter(&compressed, flate.DefaultCompression)
+		require.NoError(t, err)
+		for _, o := range []*object{source(random), source(random)} {
+			for version := range o.versions {
+				value := o.value(version)
+				require.Len(t, value, size)
+				_, err := writer.Write(value)
+				require.NoError(t, err)
+			}
+		}
+		require.NoError(t, writer.Close())
+		require.GreaterOrEqual(t, compressed.Len(), 2*randomVersions*size)
+	}
+}
