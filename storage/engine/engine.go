@@ -150,7 +150,7 @@ func Open(cfg Config) (*DB, error) {
 		BytesPerSync:                1 << 20,
 		MaxManifestFileSize:         cmp.Or(cfg.manifestBytes, manifestBytes),
 		Logger:                      logger{cfg.Logger, stop.abort},
-		EventListener:               listener(cfg, pace),
+		EventListener:               listener(cfg),
 	}
 	// Turn on Pebble's detection of slow disk operations. It is off by default for a custom file system.
 	opts.WithFSDefaults()
@@ -185,5 +185,6 @@ func Open(cfg Config) (*DB, error) {
 	d.rewrites, d.failedDeletions = rewrites, failedDeletions
 	d.memTableBytes = cfg.MemTableBytes
 	d.packed, d.hasWAL, d.excises = cfg.Packed, cfg.EnableWAL, &stop.excises
+	pace.db.Store(d)
 	return d, nil
 }

@@ -15,7 +15,7 @@ import (
 // limit, Pebble would retry forever in a tight loop.
 const maxBackgroundErrors = 10
 
-func listener(cfg Config, pace *writeback) *pebble.EventListener {
+func listener(cfg Config) *pebble.EventListener {
 	var failures atomic.Int64
 	var loggingSlowDisk atomic.Bool
 	if cfg.Clock == nil {
@@ -49,7 +49,6 @@ func listener(cfg Config, pace *writeback) *pebble.EventListener {
 			cfg.Logger.Warn("writes are stalled until the database has flushed", "dir", cfg.Dir, "reason", info.Reason)
 		},
 		WriteStallEnd: cfg.Stalls.end,
-		FlushBegin:    func(info pebble.FlushInfo) { pace.backlog.Store(int64(info.InputBytes/max(cfg.MemTableBytes, 1)) + 1) },
 		FlushEnd: func(info pebble.FlushInfo) {
 			if info.Err != nil {
 				return

@@ -16,7 +16,7 @@ func TestSlowDiskWithBlockedLog(t *testing.T) {
 		unread, out := io.Pipe()
 		defer func() { _ = unread.Close() }()
 		stalls := &Stalls{}
-		l := listener(Config{Stalls: stalls, Logger: slog.New(slog.NewTextHandler(out, nil))}, new(writeback))
+		l := listener(Config{Stalls: stalls, Logger: slog.New(slog.NewTextHandler(out, nil))})
 		go func() {
 			for range 3 {
 				l.DiskSlow(pebble.DiskSlowInfo{})

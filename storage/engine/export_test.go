@@ -9,7 +9,7 @@ type (
 )
 
 // ListenerOf returns the listener for a database's events.
-func ListenerOf(cfg Config) *pebble.EventListener { return listener(cfg, new(writeback)) }
+func ListenerOf(cfg Config) *pebble.EventListener { return listener(cfg) }
 
 // WithManifests returns cfg with overrides for the constants manifestBytes and longManifestBytes.
 func WithManifests(cfg Config, manifestBytes, longManifest int64) Config {

@@ -2,19 +2,47 @@ package engine
 
 import (
 	"sync/atomic"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// portionBytes is the size of a portion. Cloud disks count a write of up to this size as one operation.
-const portionBytes = 256 << 10
+const (
+	// portionBytes is the size of a portion. Cloud disks count a write of up to this size as one operation.
+	portionBytes = 256 << 10
+	// A disk is busy if a portion takes minBusyWait.
+	minBusyWait = 5 * time.Millisecond
+	// maxRest bounds the pause after a portion.
+	maxRest = 50 * time.Millisecond
+)
 
 // writeback hands new tables and blob files to the disk in portions, one at a time. A sync of the raft log waits for
 // everything that the disk has been given, which would otherwise be a whole flush.
 type writeback struct {
-	// backlog is the number of memtables in the last flush. Portions grow with it: the flushes then get a larger share
-	// of the disk, which slows down a storm before Pebble stalls the writes of all groups.
-	backlog atomic.Int64
+	// db is nil while the database opens, and for files outside a database.
+	db atomic.Pointer[DB]
+}
+
+// backlog returns the number of full memtables that wait behind the one that is being flushed.
+func (w *writeback) backlog() int64 {
+	db := w.db.Load()
+	if db == nil || db.memTableBytes == 0 {
+		return 0
+	}
+	return max(int64(db.pebble.Metrics().MemTable.Size/db.memTableBytes)-2, 0)
+}
+
+// nextPortion returns the pause before the next portion, and its size. The disk is busy, and has made the last one wait.
+//
+// A busy disk is left to the raft log for a third of the time. But if the flushes fall behind, they take more of the
+// disk instead. That slows down a storm before Pebble stalls the writes of all groups.
+func nextPortion(waited time.Duration, backlog int64) (rest time.Duration, bytes int64) {
+	if backlog > 0 {
+		return 0, min(1+backlog, 4) * portionBytes
+	}
+	return min(waited/2, maxRest), portionBytes
 }
 
 // portionedFile is a file that is written sequentially, at the pace of a [writeback].
@@ -23,6 +51,8 @@ type portionedFile struct {
 	pace *writeback
 	// written counts the bytes of the file. The disk has been given the first handedOver of them.
 	written, handedOver int64
+	// portion is the size of the next portion.
+	portion int64
 	// syncsFully is set if each portion would cost a whole sync, as on file systems other than ext4. Pebble's own sync
 	// after each MiB must then do.
 	syncsFully bool
@@ -33,18 +63,24 @@ func inPortions(f vfs.File, pace *writeback) vfs.File {
 	if f.Fd() == vfs.InvalidFd {
 		return f
 	}
-	return &portionedFile{File: f, pace: pace}
+	return &portionedFile{File: f, pace: pace, portion: portionBytes}
 }
 
 // Write implements File.
 func (f *portionedFile) Write(p []byte) (int, error) {
 	n, err := f.File.Write(p)
 	f.written += int64(n)
-	if err != nil || f.syncsFully || f.written-f.handedOver < max(f.pace.backlog.Load(), 1)*portionBytes {
+	if err != nil || f.syncsFully || f.written-f.handedOver < f.portion {
 		return n, err
 	}
+	began := clock.Real{}.Now()
 	// SyncTo waits for the previous portion, but not for this one.
 	f.syncsFully, err = f.SyncTo(f.written)
 	f.handedOver = f.written
+	if waited := (clock.Real{}).Since(began); waited >= minBusyWait && err == nil {
+		var rest time.Duration
+		rest, f.portion = nextPortion(waited, f.pace.backlog())
+		<-clock.Real{}.After(rest)
+	}
 	return n, err
 }
