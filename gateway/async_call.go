@@ -114,6 +114,10 @@ func (c *asyncCall) refuse(err error) {
 
 // abandon fails a write call that was cancelled or has timed out. The write itself may still take effect.
 func (c *asyncCall) abandon(err error) {
+	if errors.Is(err, transport.ErrTimeLimit) && c.mayWaitLonger() {
+		c.call.OnEnd(c.abandon, deadlineIn(c.server.cfg.ElectionTimeout))
+		return
+	}
 	if c.settled.Swap(true) {
 		return
 	}
@@ -123,6 +127,18 @@ func (c *asyncCall) abandon(err error) {
 		err = rpctypes.ErrGRPCTimeout
 	}
 	c.answerNow(nil, err)
+}
+
+// maxQueueTime is how long a write may wait for its turn in its raft group, beyond the request timeout.
+const maxQueueTime = 15 * time.Second
+
+// mayWaitLonger reports whether a write that has reached its timeout is only behind others. A timeout would reach
+// kube-apiserver's client as a server error, although the store works.
+func (c *asyncCall) mayWaitLonger() bool {
+	s := c.server
+	last := s.writer.lastSuccess.Load()
+	now := s.Clock.Now()
+	return now.Sub(time.Unix(0, last)) < s.cfg.ElectionTimeout && now.Sub(c.began) < s.cfg.RequestTimeout+maxQueueTime
 }
 
 // response builds the response from the outcome of a write.

@@ -373,6 +373,44 @@ func TestLateAdmissionGetsFullTimeout(t *testing.T) {
 	require.NoError(t, <-ended)
 }
 
+// A write that reaches its timeout keeps waiting only while the store answers other writes, and not forever.
+func TestWriteWaitsBehindOthers(t *testing.T) {
+	for name, c := range map[string]struct {
+		// waited is the age of the write, and idle the time since the last success.
+		waited, idle time.Duration
+		want         error
+	}{
+		"the store works":   {waited: time.Hour},
+		"the store stalls":  {waited: time.Hour, idle: 2 * time.Hour, want: rpctypes.ErrGRPCTimeout},
+		"the wait is spent": {waited: time.Hour + maxQueueTime, want: rpctypes.ErrGRPCTimeout},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newAsyncRig(t, Config{RequestTimeout: time.Hour, ElectionTimeout: time.Hour}, func(s *Server) { s.Users.Current() })
+			defer r.release()
+			_, err := r.Put(testContext(t), kvreq.PutOf("other"))
+			require.NoError(t, err)
+			r.server.writer.lastSuccess.Add(-int64(c.idle))
+			r.stuck.Store(true)
+			expire := func(calls []*transport.Call) {
+				call := r.server.newAsyncCall(calls[0], r.server.Clock.Now().Add(-c.waited))
+				assert.True(t, call.prepare())
+				b := r.server.newBatch()
+				b.add(call)
+				b.start()
+				call.abandon(transport.ErrTimeLimit)
+				r.release()
+			}
+			r.serveHook.Store(&expire)
+			_, err = r.Put(testContext(t), kvreq.PutOf("k"))
+			if c.want == nil {
+				require.NoError(t, err)
+			} else {
+				requireRPC(t, c.want, err)
+			}
+		})
+	}
+}
+
 // asRoot returns a context that carries root's token as both outgoing and incoming metadata. So the context
 // works for a client, and for a direct call inside the server.
 func asRoot(ctx context.Context, t *testing.T, client pb.AuthClient) context.Context {

@@ -116,6 +116,9 @@ func (w *writer) Finished(proposals []*group.Proposal) {
 	var handoff admission.Handoff
 	var reuse request.ReusedAnswers
 	now := w.Clock.Now()
+	if _, err := proposals[0].Outcome(); err == nil {
+		w.lastSuccess.Store(now.UnixNano())
+	}
 	for _, p := range proposals {
 		c := p.UserData.(*asyncCall)
 		if c.settled.Swap(true) {

@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -31,6 +32,8 @@ type writer struct {
 	resourceWatches *resourceWatches
 	// groupQuotas holds the quotas of individual groups, in bytes.
 	groupQuotas map[route.Group]int64
+	// lastSuccess is when the store last answered an asyncCall's write, in Unix nanoseconds.
+	lastSuccess atomic.Int64
 }
 
 func newWriter(base *serviceBase, watches *resourceWatches) *writer {

@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"bytes"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -38,6 +39,8 @@ type call struct {
 	list *pb.RangeRequest
 	// txn is set if the request is a transaction that reads key ranges.
 	txn *pb.TxnRequest
+	// singleWriteBytes is the size of a write that names only one key, and 0 for other requests.
+	singleWriteBytes int
 }
 
 // classify determines a request's class and key. It does not allocate.
@@ -52,7 +55,7 @@ func (l *Limiter) classify(method string, req any) call {
 		}
 		return call{class: l.pointClass(ReadOnly, r.Key), key: r.Key}
 	case *pb.PutRequest:
-		return call{class: l.pointClass(Mutating, r.Key), key: r.Key}
+		return call{class: l.pointClass(Mutating, r.Key), key: r.Key, singleWriteBytes: len(r.Key) + len(r.Value)}
 	case *pb.DeleteRangeRequest:
 		if l.quotaReached() {
 			return call{class: Exempt, key: r.Key}
@@ -60,7 +63,7 @@ func (l *Limiter) classify(method string, req any) call {
 		if len(r.RangeEnd) > 0 {
 			return call{class: Mutating, key: r.Key}
 		}
-		return call{class: l.pointClass(Mutating, r.Key), key: r.Key}
+		return call{class: l.pointClass(Mutating, r.Key), key: r.Key, singleWriteBytes: len(r.Key)}
 	case *pb.TxnRequest:
 		return l.classifyTxn(r)
 	case *pb.CompactionRequest:
@@ -93,6 +96,10 @@ const masterLeaseTTL = 15
 type txnSummary struct {
 	// key is the first key that the transaction names.
 	key []byte
+	// bytes is the size of all keys and values.
+	bytes int
+	// hasOtherKeys is set if the transaction names a second key, or a range.
+	hasOtherKeys bool
 	// hasList is set if an operation reads a key range.
 	hasList bool
 	// hasDelete is set if an operation deletes keys.
@@ -102,36 +109,41 @@ type txnSummary struct {
 	hasPut bool
 }
 
+func (s *txnSummary) addKey(key, rangeEnd, value []byte) {
+	if s.key == nil {
+		s.key = key
+	}
+	s.bytes += len(key) + len(value)
+	s.hasOtherKeys = s.hasOtherKeys || len(rangeEnd) > 0 || !bytes.Equal(key, s.key)
+}
+
 // add updates the summary with both branches of r, because either may run. maxDepth limits the recursion into nested
 // transactions.
 func (s *txnSummary) add(r *pb.TxnRequest, maxDepth int) {
 	if maxDepth == 0 {
 		s.hasPut = true
+		s.hasOtherKeys = true
 		return
 	}
-	if compares := r.GetCompare(); s.key == nil && len(compares) > 0 {
-		s.key = compares[0].GetKey()
+	for _, c := range r.GetCompare() {
+		s.addKey(c.GetKey(), c.GetRangeEnd(), c.GetValue())
 	}
 	for _, branch := range [2][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
 		for _, op := range branch {
-			var key []byte
 			switch op := op.GetRequest().(type) {
 			case *pb.RequestOp_RequestRange:
-				key = op.RequestRange.GetKey()
+				s.addKey(op.RequestRange.GetKey(), op.RequestRange.GetRangeEnd(), nil)
 				s.hasList = s.hasList || len(op.RequestRange.GetRangeEnd()) > 0
 			case *pb.RequestOp_RequestPut:
-				key = op.RequestPut.GetKey()
+				s.addKey(op.RequestPut.GetKey(), nil, op.RequestPut.GetValue())
 				s.hasPut = true
 			case *pb.RequestOp_RequestDeleteRange:
-				key = op.RequestDeleteRange.GetKey()
+				s.addKey(op.RequestDeleteRange.GetKey(), op.RequestDeleteRange.GetRangeEnd(), nil)
 				s.hasDelete = true
 			case *pb.RequestOp_RequestTxn:
 				s.add(op.RequestTxn, maxDepth-1)
 			default: // An empty operation counts as a put.
 				s.hasPut = true
-			}
-			if s.key == nil {
-				s.key = key
 			}
 		}
 	}
@@ -155,6 +167,9 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 		c.class = Mutating
 	case writes:
 		c.class = l.pointClass(Mutating, s.key)
+		if !s.hasOtherKeys {
+			c.singleWriteBytes = s.bytes
+		}
 	default:
 		c.class = l.pointClass(ReadOnly, s.key)
 	}

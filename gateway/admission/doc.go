@@ -14,6 +14,7 @@
 //	class.go              the classes, and the classification of requests
 //	resource.go           the state and counters of each resource
 //	width.go              size estimates and seat counts for lists
+//	unseated.go           the writes that need no seat
 //	gate.go               a set of seats with its queues
 //	flow.go               identification of clients and their flows
 //	fair.go               fair queueing with shuffle sharding
@@ -26,6 +27,9 @@
 // Most requests occupy one seat. A list occupies one seat for each 256 KiB that it is expected to return, judging by
 // earlier lists of the same kind. A transaction occupies the seats of all its lists, including those in nested
 // transactions. The seats of one request are capped at a quarter of the limit for lists.
+//
+// A write of one key, which is all that kube-apiserver writes, normally takes no seat of its class. It waits in the fair
+// queue of its raft group instead. It needs a seat only if its resource has a large backlog there (unseated.go).
 //
 // A request that finds no free seat waits in a fair queue, as in kube-apiserver. A flow consists of the requests of one
 // client for one resource. Shuffle sharding gives each flow a few of the many queues, so that a flood fills only its

@@ -38,6 +38,9 @@ const defaultMaxWait = 15 * time.Second
 type Config struct {
 	// MaxInflight and MaxMutatingInflight are the numbers of seats for reads and for writes. 0 means no limit.
 	MaxInflight, MaxMutatingInflight int
+	// MaxUnseatedBytes bounds the writes of single keys that take no seat of their class. The store must then queue them
+	// fairly, and limit how many run. 0 means that all writes take seats.
+	MaxUnseatedBytes int32
 	// Resources holds the seat limits of individual resources, such as pods. MaxInflight and MaxMutatingInflight still
 	// apply.
 	Resources route.ResourceSettings
@@ -92,6 +95,7 @@ type Limiter struct {
 	// gates holds the concurrency limit of each request [Class], or nil for a class without a limit.
 	gates    [numClasses]*gate
 	maxWidth int
+	unseated unseated
 
 	// cpuSem limits how many wide lists use a CPU at once.
 	cpuSem chan struct{}
@@ -114,6 +118,7 @@ func New(cfg Config) (*Limiter, error) {
 		planes: cmp.Or(cfg.Planes, route.NewPlanes(cmp.Or(cfg.Prefix, route.DefaultEtcdPrefix))), onRequest: cfg.OnRequest,
 		other: &resource{name: otherName}, tenantOf: cfg.TenantOf,
 	}
+	l.unseated.maxBytes = int64(cfg.MaxUnseatedBytes)
 	if l.maxWait <= 0 {
 		l.maxWait = defaultMaxWait
 	}

@@ -33,6 +33,7 @@ func newLimiter(t *testing.T, cfg Config) *Limiter {
 	require.NoError(t, err)
 	// After every test all seats and queues must be empty.
 	t.Cleanup(func() {
+		require.Zero(t, l.unseated.bytes.Load())
 		for _, g := range l.allGates() {
 			require.Zero(t, g.state.Load(), g.name)
 			require.Zero(t, g.waitingBytes.Load(), g.name)

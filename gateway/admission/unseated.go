@@ -40,7 +40,7 @@ func (l *Limiter) tryUnseated(key []byte, size int) (unseatedWrite, bool) {
 	}
 	w := unseatedWrite{
 		bytes: int32(max(size, minUnseatedBytes)),
-		share: uint16(maphash.Bytes(l.seed, l.planes.ResourcePath(key)) % numShares),
+		share: l.shareOf(key),
 	}
 	own := u.shares[w.share].Add(int64(w.bytes))
 	all := u.bytes.Add(int64(w.bytes))
@@ -49,6 +49,10 @@ func (l *Limiter) tryUnseated(key []byte, size int) (unseatedWrite, bool) {
 		return unseatedWrite{}, false
 	}
 	return w, true
+}
+
+func (l *Limiter) shareOf(key []byte) uint16 {
+	return uint16(maphash.Bytes(l.seed, l.planes.ResourcePath(key)) % numShares)
 }
 
 func (u *unseated) leave(w unseatedWrite) {

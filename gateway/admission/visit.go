@@ -27,6 +27,8 @@ type Visit struct {
 	keysOnly bool
 	// width is the number of seats that the request takes. It is 1 if the request's class has no limit.
 	width int32
+	// unseated is set for a write that needs no seat of its class.
+	unseated unseatedWrite
 }
 
 // Arrive classifies a request, and tries to admit it without waiting. If it is admitted, the caller must later call
@@ -48,7 +50,15 @@ func (l *Limiter) Arrive(method string, req any) Visit {
 	case c.txn != nil:
 		width = l.txnWidth(c.txn, evaluate.MaxTxnDepth)
 	}
-	for _, g := range [...]*gate{v.resource.gate, l.gates[c.class]} {
+	classGate := l.gates[c.class]
+	if c.singleWriteBytes > 0 && classGate != nil {
+		var ok bool
+		if v.unseated, ok = l.tryUnseated(c.key, c.singleWriteBytes); ok {
+			classGate = nil
+			v.width = 0
+		}
+	}
+	for _, g := range [...]*gate{v.resource.gate, classGate} {
 		if g != nil && c.class != Exempt {
 			v.width = int32(max(1, min(width, l.maxWidth, int(g.limit))))
 			v.gates[v.numGates], v.seats[v.numGates] = g, int64(v.width)
@@ -97,6 +107,10 @@ func (v *Visit) LeaveTo(h *Handoff) {
 		n := &v.resource.counts[v.class]
 		n.executing.Add(-1)
 		n.seats.Add(-int64(v.width))
+	}
+	if v.unseated.bytes > 0 {
+		v.limiter.unseated.leave(v.unseated)
+		v.unseated = unseatedWrite{}
 	}
 	for v.numEntered > 0 {
 		v.numEntered--

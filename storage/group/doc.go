@@ -20,6 +20,7 @@
 //
 // If the sequencer leads the group, it waits for each entry to be synced before it builds the next. Requests that
 // arrive meanwhile share the next entry. So batches grow with the load, and an idle member answers after one sync.
+// Before a slow sync, the log writer asks all groups for further entries.
 //
 // If another member leads the group, the sequencer forwards its entries to that member. Up to four entries may be in
 // flight.
@@ -51,6 +52,7 @@
 //	log.go            a group's raft log (raft.Storage): opening, caching, reading and truncating
 //	log_restart.go    the log's reset after a snapshot, and the snapshot metadata that it offers raft
 //	logwriter.go      the writer that syncs the logs of all groups together
+//	gather.go         its pause and last call before a slow sync
 //	rowlogs.go        raft logs in Pebble, for older data directories
 //	bootstrap.go      the initial state and log of a new replica
 //	snapshot.go       offering, receiving and restoring snapshots; the fallback for an unreadable log

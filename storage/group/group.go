@@ -111,6 +111,11 @@ type Config struct {
 	Store   *mvcc.Store
 	// Pacer, if set, limits the bytes in flight. All groups of a member share it.
 	Pacer *Pacer
+	// MaxRunning, if not 0, limits the requests that are evaluated but not yet applied.
+	MaxRunning int
+	// OnHeld, if set, is called a few times a second while the Pacer leaves requests waiting. It gets a request of the
+	// flow with the longest backlog, the length of the queue, and the time since the last call. It must not block.
+	OnHeld func(op evaluate.Op, numWaiting int, d time.Duration)
 	// HasSlowLookups, if set, reports whether lookups of keys wait for the disk. They then run outside the loop.
 	HasSlowLookups func() bool
 	// Line hands out revisions, and tracks the closed revision.
@@ -174,6 +179,10 @@ type Group struct {
 	probes       probes
 	flights      flights
 	fair         fairOrder
+	// heldSince is when requests began to be left waiting, or when Config.OnHeld was last called. It is zero if none wait.
+	heldSince time.Time
+	// lastCall is set while the log writer waits for this group's entries (see gather.go).
+	lastCall chan<- struct{}
 	// leaderlessTicks counts the ticks for which no leader has been known.
 	leaderlessTicks int
 	// ticks is the ticker's channel. It is nil until the loop runs.
@@ -296,6 +305,7 @@ func Open(cfg Config) (*Group, error) {
 
 // Start runs the replica.
 func (g *Group) Start() {
+	g.cfg.Writer.addGroup(g)
 	go g.applier.run()
 	go g.run()
 }
@@ -598,7 +608,7 @@ func (g *Group) log(m *raftpb.Message) {
 		// Increment g.writing first, because writeNow calls g.written, which decrements it. A failed log writer does
 		// not call g.written. In that case g.writing must stay above 0, so that m is never reported as durable.
 		g.writing++
-		if g.cfg.Writer.writeNow(appendRequest{log: g.cfg.Log, msg: m, done: g.written}) {
+		if g.cfg.Writer.writeNow(appendRequest{log: g.cfg.Log, msg: m, numRequests: g.numRequestsOf(len(m.GetEntries())), done: g.written}) {
 			return
 		}
 		g.writing--
@@ -623,7 +633,7 @@ func (g *Group) addCommit(m *raftpb.Message) {
 func (g *Group) write(m *raftpb.Message) {
 	g.addCommit(m)
 	g.writing++
-	g.cfg.Writer.submit(appendRequest{log: g.cfg.Log, msg: m, done: g.inbox.step})
+	g.cfg.Writer.submit(appendRequest{log: g.cfg.Log, msg: m, numRequests: g.numRequestsOf(len(m.GetEntries())), done: g.inbox.step})
 }
 
 // maxInlineRequests limits the number of requests in a batch that the loop applies inline. For such a small batch, a

@@ -24,13 +24,15 @@ type LogWriter struct {
 	began atomic.Pointer[time.Time]
 	// last describes the last finished write, or is nil.
 	last atomic.Pointer[finishedWrite]
-	// writeMu is held during a write. It guards LogWriter.failed and LogWriter.changes. Acquire it before mu.
+	// writeMu is held during a write. It guards the three fields after it. Acquire it before mu.
 	writeMu sync.Mutex
 	// failed is set once a write has failed. Nothing may be written after that.
 	failed  bool
 	changes []raftlog.Change // reusable buffer for the log changes of one write
+	syncs   syncHistory
 
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
+	groups  []*Group
 	queue   []appendRequest
 	closed  bool
 	wake    chan struct{}
@@ -41,6 +43,8 @@ type LogWriter struct {
 type appendRequest struct {
 	log *Log
 	msg *raftpb.Message
+	// numRequests estimates how many requests wait for msg.
+	numRequests int
 	// done is called once the entries and the hard state in msg are durable.
 	done func(*raftpb.Message)
 }
@@ -86,6 +90,13 @@ func (w *LogWriter) Latency() time.Duration {
 	return latency
 }
 
+// addGroup includes g in the last calls (see gather.go).
+func (w *LogWriter) addGroup(g *Group) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.groups = append(w.groups, g)
+}
+
 func (w *LogWriter) signal() {
 	select {
 	case w.wake <- struct{}{}:
@@ -113,7 +124,7 @@ func (w *LogWriter) writeNow(r appendRequest) bool {
 	w.mu.Lock()
 	waiting := len(w.queue) > 0
 	w.mu.Unlock()
-	if waiting {
+	if waiting || w.shouldGatherLocked() {
 		return false
 	}
 	w.write([]appendRequest{r})
@@ -139,6 +150,9 @@ func (w *LogWriter) run() {
 func (w *LogWriter) writeQueued(spare []appendRequest) (work []appendRequest, closed bool) {
 	w.writeMu.Lock()
 	defer w.writeMu.Unlock()
+	if w.shouldGatherLocked() {
+		w.gatherLocked()
+	}
 	w.mu.Lock()
 	work, w.queue = w.queue, spare[:0]
 	closed = w.closed
@@ -156,13 +170,16 @@ func (w *LogWriter) write(work []appendRequest) {
 		return
 	}
 	w.changes = w.changes[:0]
+	numRequests := 0
 	for _, r := range work {
+		numRequests += r.numRequests
 		if c, ok := r.log.change(r.msg); ok {
 			w.changes = append(w.changes, c)
 		}
 	}
 	if len(w.changes) > 0 {
 		w.commit()
+		w.syncs.wasShared = numRequests > 1
 	}
 	clear(w.changes)
 	for _, r := range work {
@@ -178,6 +195,7 @@ func (w *LogWriter) commit() {
 		defer func() {
 			took := w.clock.Since(began)
 			w.last.Store(&finishedWrite{began, took})
+			w.syncs.add(took, began.Add(took))
 			w.began.Store(nil)
 			if w.syncSeconds != nil {
 				w.syncSeconds.Observe(took.Seconds())

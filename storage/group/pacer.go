@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// An entry may take delayFactor times as long as it would without load, and at least minTargetDelay. Kubernetes
-	// needs no quicker writes, and shorter delays would need smaller batches, which waste a disk's operations.
+	// An entry may take delayFactor times as long as it would without load, and at least minTargetDelay. A quiet
+	// write waits for about two entries. Kubernetes needs it no sooner, and smaller batches waste a disk's operations.
 	delayFactor    = 4
-	minTargetDelay = 100 * time.Millisecond
+	minTargetDelay = 50 * time.Millisecond
 	// initialBudgetBytes is the budget until a load has shown what the cluster can take.
 	initialBudgetBytes = 256 << 10
 	// minBudgetBytes is the least budget. A group may always have one request in flight, whatever its size.
@@ -20,8 +20,9 @@ const (
 	// minBytesPerSecond is the rate that the budget allows in a slow cluster. Requests would otherwise time out while
 	// the budget grows.
 	minBytesPerSecond = 1 << 20
-	// lightBytes is the load that counts as none.
-	lightBytes = 16 << 10
+	// A light load counts as none. It is minLightBytes, or what lightBytesPerSecond brings during the last entry's delay.
+	minLightBytes       = 16 << 10
+	lightBytesPerSecond = 256 << 10
 	// remeasureDelays is the age, in target delays, at which the delay without load is measured again.
 	remeasureDelays = 8
 )
@@ -44,8 +45,8 @@ type Pacer struct {
 	budgetBytes int
 	// baseDelay estimates the time from evaluating an entry to applying it, without load.
 	baseDelay time.Duration
-	// lastUnloadedDelay is the delay of the last entry that met no load.
-	lastUnloadedDelay time.Duration
+	// lastDelay is the delay of the last entry, and lastUnloadedDelay that of the last one that met no load.
+	lastDelay, lastUnloadedDelay time.Duration
 	// measured is when baseDelay was last confirmed.
 	measured time.Time
 	// isMeasuring is set while the groups may send only light entries.
@@ -59,7 +60,9 @@ type flight struct {
 	began time.Time
 	// numRequests and bytes are the number and the size of the entry's requests.
 	numRequests, bytes int
-	// isHeavy is set if the entry's last request began above lightBytes in flight.
+	// bytesAhead is what the group had in flight before the entry's last request.
+	bytesAhead int
+	// isHeavy is set if that is more than a light load.
 	isHeavy bool
 	// isLimited is set if the group had used at least half of its budget.
 	isLimited bool
@@ -74,6 +77,10 @@ func (p *Pacer) targetDelayLocked() time.Duration {
 	return max(delayFactor*p.baseDelay, minTargetDelay)
 }
 
+func (p *Pacer) lightBytesLocked() int {
+	return max(int(p.lastDelay.Seconds()*lightBytesPerSecond), minLightBytes)
+}
+
 // budget returns the bytes that a group may have in flight, and the current time.
 func (p *Pacer) budget() (bytes int, now time.Time) {
 	if p == nil {
@@ -83,7 +90,7 @@ func (p *Pacer) budget() (bytes int, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.isMeasuring {
-		return lightBytes, now
+		return p.lightBytesLocked(), now
 	}
 	atMinRate := min(p.baseDelay.Seconds()*minBytesPerSecond, maxInflightBytes)
 	return max(p.budgetBytes, int(atMinRate)), now
@@ -96,6 +103,7 @@ func (p *Pacer) begin(f *flight) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	f.isHeavy = f.bytesAhead >= p.lightBytesLocked()
 	if f.isHeavy {
 		p.numHeavyBegun++
 	}
@@ -116,11 +124,12 @@ func (p *Pacer) end(f flight, applied time.Time) {
 		return
 	}
 	delay := applied.Sub(f.began)
+	p.lastDelay = delay
 	p.baseDelay = min(p.baseDelay, delay)
 	// A heavy entry that began later counts too, because the two may have shared a sync.
 	if f.numEndedBefore == p.numHeavyBegun {
 		p.measureLocked(delay, applied)
-	} else if target := p.targetDelayLocked(); delay > target && applied.Sub(p.measured) > remeasureDelays*target {
+	} else if target := p.targetDelayLocked(); delay > target*3/4 && applied.Sub(p.measured) > remeasureDelays*target {
 		p.isMeasuring = true
 	}
 	// Each entry changes the budget by a share of its own size. So a budget's worth of entries at most doubles it.

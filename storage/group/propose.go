@@ -131,8 +131,12 @@ func (g *Group) canEvaluate() bool {
 	if n >= maxUnappliedEntries || bytes >= maxUnappliedBytes || g.applier.inflight.hasUnproposed() {
 		return false
 	}
+	if g.cfg.MaxRunning > 0 && g.flights.numRequests >= g.cfg.MaxRunning {
+		return false
+	}
 	if g.role == raft.StateLeader {
-		return g.appending == 0
+		// Without a Pacer, nothing else would bound the entries of one sync.
+		return g.appending == 0 || (g.lastCall != nil && g.cfg.Pacer != nil)
 	}
 	return n < maxForwarded
 }
@@ -174,9 +178,28 @@ func (g *Group) evaluate() {
 		}
 		g.evaluateEntry(budgetBytes, now)
 	}
-	if len(g.queue) == 0 && g.seq.queueFirst {
+	g.endLastCall()
+	if len(g.queue) > 0 {
+		return
+	}
+	g.heldSince = time.Time{}
+	if g.seq.queueFirst {
 		g.seq.queueFirst = false
 		g.resumeIfDrained()
+	}
+}
+
+// heldInterval is how long requests must be left waiting until Config.OnHeld is called.
+const heldInterval = 500 * time.Millisecond
+
+// noteHeld is called when an entry cannot take all waiting requests. REQUIRES: the queue is sorted.
+func (g *Group) noteHeld(now time.Time) {
+	if g.heldSince.IsZero() {
+		g.heldSince = now
+	}
+	if d := now.Sub(g.heldSince); d >= heldInterval && g.cfg.OnHeld != nil {
+		g.cfg.OnHeld(g.queue[len(g.queue)-1].Op, len(g.queue), d)
+		g.heldSince = now
 	}
 }
 
@@ -190,10 +213,11 @@ func (g *Group) evaluateEntry(budgetBytes int, now time.Time) {
 	}
 	number := g.seq.number + 1
 	// Leave room for a second entry, so that logging, sending and applying overlap.
-	limit := min(maxEntryBytes, max(budgetBytes/2, lightBytes), budgetBytes-g.flights.bytes)
+	limit := min(maxEntryBytes, max(budgetBytes/2, minLightBytes), budgetBytes-g.flights.bytes)
 	n, size := g.countFitting(limit)
 	if n < len(g.queue) {
 		g.fair.sort(g.queue)
+		g.noteHeld(now)
 		n, size = g.countFitting(limit)
 	}
 	room := size + 64*n + 64
@@ -263,7 +287,11 @@ func (g *Group) evaluateEntry(budgetBytes int, now time.Time) {
 
 // countFitting returns the number and the size of the first queued requests that fill an entry of the given size.
 func (g *Group) countFitting(limit int) (n, size int) {
-	for ; n < len(g.queue) && n < maxEntryRequests && (n == 0 || size < limit); n++ {
+	maxRequests := min(len(g.queue), maxEntryRequests)
+	if g.cfg.MaxRunning > 0 {
+		maxRequests = min(maxRequests, g.cfg.MaxRunning-g.flights.numRequests)
+	}
+	for ; n < maxRequests && (n == 0 || size < limit); n++ {
 		size += g.queue[n].size
 	}
 	return n, size
@@ -273,7 +301,7 @@ func (g *Group) countFitting(limit int) (n, size int) {
 func (g *Group) beginFlight(ps []*Proposal, budgetBytes int, began time.Time) {
 	f := flight{began: began, numRequests: len(ps)}
 	for _, p := range ps {
-		f.isHeavy = g.flights.bytes+f.bytes >= lightBytes
+		f.bytesAhead = g.flights.bytes + f.bytes
 		f.bytes += p.size
 	}
 	f.isLimited = g.flights.bytes+f.bytes >= budgetBytes/2

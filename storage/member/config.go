@@ -85,6 +85,10 @@ type Config struct {
 	PeerConnect func(ctx context.Context, network, address string) (net.Conn, error)
 	// SpreadLeaders distributes the leadership of the groups over the members.
 	SpreadLeaders bool
+	// NoPacing lets each group evaluate requests as fast as it can log them, whatever that costs the other groups.
+	NoPacing bool
+	// MaxRunningWrites, if not 0, limits the writes of each group that are evaluated but not yet applied.
+	MaxRunningWrites int
 	// LaxReconfig allows a membership change without checking that the cluster will still have a quorum.
 	LaxReconfig bool
 	// MaxLearners bounds the number of learners.

@@ -43,6 +43,7 @@
 //
 //	write.go              writePath: Do, which runs one write and waits for it
 //	writebatch.go         WriteBatch, which submits writes without blocking
+//	held.go               the log line and the metric for writes that a group holds back
 //	forward.go            sends writes to the sequencer, and holds the answers until the writes are applied here
 //	forward_memory.go     the memory for the answers to forwarded writes, on both sides
 //	forward_serve.go      the sequencer's side of forwarded writes

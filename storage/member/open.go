@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -265,7 +266,11 @@ func (m *Member) evaluateConfig() evaluate.Config {
 }
 
 func (m *Member) openGroups() error {
-	pacer := group.NewPacer(m.cfg.Clock)
+	var pacer *group.Pacer
+	if !m.cfg.NoPacing {
+		pacer = group.NewPacer(m.cfg.Clock)
+	}
+	held := newHeldWrites(&m.cfg)
 	for i, r := range m.replicas.All {
 		cfg := group.Config{
 			ID: r.GroupID, Replica: m.env.ID.MemberID, Log: r.Log, Writer: m.logs.Writer, Store: r.Store,
@@ -274,6 +279,8 @@ func (m *Member) openGroups() error {
 			Clock: m.cfg.Clock, Tick: m.cfg.TickInterval, ElectionTicks: m.cfg.ElectionTicks,
 			Logger: m.cfg.Logger.With("group", r.Name), Fatal: m.env.Fail, ApplySeconds: m.metrics,
 			Traced: m.cfg.Traced, Formats: m.Formats, Pacer: pacer, HasSlowLookups: r.Store.HasSlowLookups,
+			MaxRunning: m.cfg.MaxRunningWrites,
+			OnHeld:     func(op evaluate.Op, numWaiting int, d time.Duration) { held.add(r.Name, op, numWaiting, d) },
 		}
 		if r.GroupID == mvcc.CoreGroup {
 			cfg.Behind = m.promises.IsBehind

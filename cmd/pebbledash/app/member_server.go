@@ -84,6 +84,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	limits, err := admission.New(admission.Config{
 		MaxInflight:         c.MaxRequestsInflight,
 		MaxMutatingInflight: c.MaxMutatingRequestsInflight,
+		MaxUnseatedBytes:    admission.DefaultMaxUnseatedBytes,
 		Resources:           c.ResourceMaxInflight,
 		Planes:              s.planes,
 		OnRequest:           func(key []byte) { s.meter.CountRequest(key) },
@@ -217,6 +218,8 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 		PeerTLSOnly:             !slices.ContainsFunc(env.PeerListeners, func(l Listener) bool { return !options.Secure(l.URL) }),
 		PeerLocalAddr:           c.PeerLocalAddr,
 		SpreadLeaders:           c.SpreadLeaders,
+		NoPacing:                c.NoWritePacing,
+		MaxRunningWrites:        c.MaxMutatingRequestsInflight,
 		LaxReconfig:             !c.StrictReconfigCheck,
 		MaxLearners:             c.MaxLearners,
 		SnapshotCount:           c.SnapshotCount,

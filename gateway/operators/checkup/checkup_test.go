@@ -206,6 +206,17 @@ func TestRules(t *testing.T) {
 	}
 }
 
+func TestHeldWrites(t *testing.T) {
+	c := newCluster()
+	held := c[1].metrics.NewCounterVec(prometheus.CounterOpts{Name: heldMetric}, []string{"resource"})
+	held.WithLabelValues("pods").Add(1)
+	require.Empty(t, c.findings(t))
+	held.WithLabelValues("example.com/widgets").Add(30)
+	require.Equal(t, `warn [m2] Writes of the resource "example.com/widgets" were held back for 30 seconds in the last 5 minutes.`, c.findings(t))
+	c.advance(2 * longWindow)
+	require.Empty(t, c.findings(t))
+}
+
 func TestLateBackups(t *testing.T) {
 	c := newCluster()
 	c.advance(24 * time.Hour)

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	dto "github.com/prometheus/client_model/go"
@@ -15,6 +16,7 @@ const (
 	syncMetric        = "etcd_disk_wal_fsync_duration_seconds"
 	waitMetric        = "pebbledash_flowcontrol_request_wait_duration_seconds"
 	certificateMetric = "pebbledash_serving_certificate_expiration_timestamp_seconds"
+	heldMetric        = "pebbledash_member_held_writes_seconds_total"
 	handledMetric     = "grpc_server_handled_total"
 	changeSetsMetric  = "pebbledash_gateway_sent_change_sets_total"
 	rehearsalMetric   = "pebbledash_gateway_backup_rehearsal_timestamp_seconds"
@@ -28,6 +30,8 @@ const (
 	// Both are in seconds, and apply to the 99th percentile.
 	slowSync = 0.512
 	slowWait = 1.0
+	// minHeldSeconds is the time for which writes must have been held back to be worth a finding.
+	minHeldSeconds = 2
 	// toleratedOutliers is how many slow observations are always tolerated. Otherwise a single slow sync could
 	// determine the 99th percentile of an idle member.
 	toleratedOutliers = 2
@@ -121,6 +125,7 @@ func newSample(at time.Time, families []*dto.MetricFamily) *sample {
 	s := &sample{
 		at: at, series: map[string]map[string]float64{}, syncs: map[float64]float64{}, waits: map[float64]float64{}, certExpiry: map[string]time.Time{},
 	}
+	s.series[heldMetric] = map[string]float64{}
 	for _, r := range rules {
 		s.series[r.metric] = map[string]float64{}
 	}
@@ -214,6 +219,7 @@ func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
 		r.Findings = append(r.Findings, Finding{Level: Warn, Summary: "Requests are queued for more than a second before " +
 			"they run.", Advice: overloadAdvice})
 	}
+	s.addHeldFindings(r, ago(shortWindow))
 	for _, rule := range rules {
 		for labels, value := range s.series[rule.metric] {
 			if rule.window > 0 {
@@ -251,6 +257,27 @@ func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
 		}
 		r.Findings = append(r.Findings, f)
 	}
+}
+
+// addHeldFindings reports the resource whose writes were held back longest since the older sample.
+func (s *sample) addHeldFindings(r *Report, older *sample) {
+	var resource string
+	var longest float64
+	for labels, seconds := range s.series[heldMetric] {
+		if seconds -= older.series[heldMetric][labels]; seconds > longest {
+			resource = strings.TrimSuffix(labels, ",")
+			longest = seconds
+		}
+	}
+	if longest < minHeldSeconds {
+		return
+	}
+	r.Findings = append(r.Findings, Finding{
+		Level: Warn, AdminOnly: true,
+		Summary: fmt.Sprintf("Writes of the resource %q were held back for %.0f seconds in the last 5 minutes.", resource, longest),
+		Advice: "They came faster than the cluster can store them, so other resources went first. Slow down their client, " +
+			"or give the members faster disks, links or processors. The member's log names the control plane.",
+	})
 }
 
 // ClientCertFinding returns the finding for a client's certificate with the given time left, if it expires soon.

@@ -41,6 +41,9 @@ const (
 	core   = "/registry/configmaps/"
 )
 
+// nodes belongs to the group core too.
+const nodes = "/registry/minions/"
+
 var prefixes = []string{events, leases, pods, core}
 
 // setup describes a cluster.
@@ -49,6 +52,8 @@ type setup struct {
 	spread bool
 	// shortLogs makes a member that lags need a raft snapshot.
 	shortLogs bool
+	// prepare, if set, changes the configuration of each member.
+	prepare func(*member.Config)
 }
 
 type cluster struct {
@@ -112,6 +117,9 @@ func (c *cluster) start(i int) {
 	if c.shortLogs {
 		cfg.SnapshotCount, cfg.CatchUpEntries = 2, 1
 	}
+	if c.prepare != nil {
+		c.prepare(&cfg)
+	}
 	if *showLogs {
 		cfg.Logger = slog.New(slog.NewTextHandler(c.t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug})).With("member", i)
 	}
@@ -130,6 +138,7 @@ func (c *cluster) heal() {
 	c.net.setCuts(cuts{})
 	for _, d := range c.disks {
 		d.setSync(0)
+		d.tariff.Store(nil)
 	}
 	pass(electionTimeout)
 }
@@ -173,9 +182,9 @@ func (c *cluster) put(m *member.Member, prefix string, valueBytes int) (revision
 	ctx, cancel := context.WithTimeout(c.t.Context(), 7*time.Second)
 	defer cancel()
 	key, value := fmt.Sprint(prefix, rand.Uint64()), make([]byte, valueBytes)
-	for i := range value {
-		value[i] = byte(rand.Uint32())
-	}
+	var seed [32]byte
+	copy(seed[:], key[len(prefix):])
+	_, _ = rand.NewChaCha8(seed).Read(value) // It never fails.
 	res, err := m.Do(ctx, &evaluate.Put{Key: []byte(key), Value: value}, evaluate.TableVersion{})
 	if err == nil {
 		c.acknowledged.Store(key, true)

@@ -18,6 +18,9 @@ type disk struct {
 	engine.FS
 	// syncNanos is the duration of each sync.
 	syncNanos atomic.Int64
+	// meter charges each sync besides.
+	meter
+	unsyncedBytes atomic.Int64
 }
 
 func (d *disk) setSync(t time.Duration) { d.syncNanos.Store(int64(t)) }
@@ -44,7 +47,13 @@ type logFile struct {
 	disk *disk
 }
 
+func (f logFile) WriteAt(p []byte, offset int64) (int, error) {
+	f.disk.unsyncedBytes.Add(int64(len(p)))
+	return f.File.WriteAt(p, offset)
+}
+
 func (f logFile) SyncData() error {
+	f.disk.charge(int(f.disk.unsyncedBytes.Swap(0)))
 	// Wait in steps, so that the sync ends when the disk recovers.
 	for began := now(); ; {
 		left := time.Duration(f.disk.syncNanos.Load()) - now().Sub(began)

@@ -116,7 +116,6 @@ func TestStormStaysWithItsResource(t *testing.T) {
 	for name, prefixes := range map[string][]string{"resource": {"/registry/example.com/widgets/"}, "tenant": tenant} {
 		simulate(t, name, setup{size: 3}, func(c *cluster) {
 			c.net.shape(time.Millisecond, thinLink)
-			const nodes = "/registry/minions/"
 			_, err := c.put(c.members[c.leader()], nodes, 500)
 			require.NoError(c.t, err)
 			latencies, bytesPerSecond := c.stormBeside(nodes, c.leader(), time.Second, writers, valueBytes, prefixes...)

@@ -111,6 +111,8 @@ type CompletedConfig struct {
 	// limit.
 	MaxRequestsInflight         int
 	MaxMutatingRequestsInflight int
+	// NoWritePacing is set by --write-pacing=false.
+	NoWritePacing bool
 	// ResourceMaxInflight limits the concurrent requests for individual resources, in addition to the overall limits.
 	ResourceMaxInflight route.ResourceSettings
 

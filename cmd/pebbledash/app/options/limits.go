@@ -12,17 +12,23 @@ import (
 // maxInflight is the largest allowed value of a limit on concurrent requests.
 const maxInflight = 1 << 20
 
+// defaultMaxMutatingInflight is what one kube-apiserver admits in all. Each sync serves at most this many writes of a
+// group, so fewer would waste a slow disk.
+const defaultMaxMutatingInflight = 600
+
 // LimitOptions limit the number of concurrent requests.
 type LimitOptions struct {
 	MaxRequestsInflight         int
 	MaxMutatingRequestsInflight int
 	ResourceMaxInflight         string
+	WritePacing                 bool
 }
 
 func newLimitOptions() *LimitOptions {
 	return &LimitOptions{
 		MaxRequestsInflight:         admission.DefaultMaxInflight,
-		MaxMutatingRequestsInflight: admission.DefaultMaxMutatingInflight,
+		MaxMutatingRequestsInflight: defaultMaxMutatingInflight,
+		WritePacing:                 true,
 	}
 }
 
@@ -32,8 +38,9 @@ func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 		"Maximum number of concurrent reads (0 for no limit). Half of this limit is for list requests, and a large "+
 			"list counts as several reads. Requests over the limit wait in fair queues.")
 	fs.IntVar(&o.MaxMutatingRequestsInflight, "max-mutating-requests-inflight", o.MaxMutatingRequestsInflight,
-		"Maximum number of writes that run at a time. A quarter is reserved for node leases. "+
-			"Further requests wait in fair queues. 0 for no limit.")
+		"Maximum number of writes that run at a time in each raft group. Further writes wait in a fair queue. 0 for no limit.")
+	fs.BoolVar(&o.WritePacing, "write-pacing", o.WritePacing,
+		"Hold back the writes of a resource that overloads the disks, the links or the processors, so that other resources stay quick.")
 	fs.StringVar(&o.ResourceMaxInflight, "resource-max-inflight", o.ResourceMaxInflight,
 		"Additional limits on concurrent requests per resource, as a comma-separated list of resource#n or "+
 			"group/resource#n. Example: events#50,leases#100.")
@@ -57,5 +64,6 @@ func (o *LimitOptions) applyTo(c *CompletedConfig) {
 	c.warnOfAliases("resource-max-inflight", o.ResourceMaxInflight)
 	c.MaxRequestsInflight = o.MaxRequestsInflight
 	c.MaxMutatingRequestsInflight = o.MaxMutatingRequestsInflight
+	c.NoWritePacing = !o.WritePacing
 	c.ResourceMaxInflight, _ = o.resources() // Validate has rejected invalid values.
 }
