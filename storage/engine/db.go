@@ -29,6 +29,8 @@ type DB struct {
 	// rewrites and failedDeletions are nil unless the database is writable.
 	rewrites        *rewriteCount
 	failedDeletions *failedDeletions
+	// held is nil unless Config.HoldFiles is set.
+	held *heldFS
 
 	// replaceMu keeps Replace from running during NewFileIters or Checkpoint. No other lock is taken under it.
 	replaceMu sync.RWMutex
@@ -167,4 +169,7 @@ func (d *DB) EstimateDiskUsage(lower, upper []byte) (uint64, error) {
 }
 
 // Close closes the database. REQUIRES: no other call is in progress, and every iterator is closed.
-func (d *DB) Close() error { return d.pebble.Close() }
+func (d *DB) Close() error {
+	defer d.held.releaseAll()
+	return d.pebble.Close()
+}

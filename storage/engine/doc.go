@@ -16,6 +16,8 @@
 //	db.go           the methods of an open database
 //	key.go          layout and order of keys with version suffixes
 //	view.go         long-lived iterators that pin no memtables
+//	writable.go     the check that precedes a flush for a reader
+//	heldfs.go       the file system that keeps deleted files readable
 //	checkpoint.go   copies of a database, made with hard links
 //	table.go        the format of tables, and the TableWriter
 //	replace.go      atomic replacement of a key range with new tables

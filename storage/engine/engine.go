@@ -87,6 +87,8 @@ type Config struct {
 	// Packed tunes the database for data that is added with Ingest, rarely read, and deleted with Excise.
 	// Tables are compressed more strongly, and are not compacted automatically.
 	Packed bool
+	// HoldFiles keeps the tables and blob files open, so that the database stays readable if they are deleted.
+	HoldFiles bool
 	// Logger receives Pebble's own messages.
 	Logger *slog.Logger
 	// OnFlush is called after each flush that made data durable. It must not
@@ -152,6 +154,11 @@ func Open(cfg Config) (*DB, error) {
 		Logger:                      logger{cfg.Logger, stop.abort},
 		EventListener:               listener(cfg),
 	}
+	var held *heldFS
+	if cfg.HoldFiles {
+		held = newHeldFS(cfg.FS, cfg.Dir)
+		opts.FS = held
+	}
 	// Turn on Pebble's detection of slow disk operations. It is off by default for a custom file system.
 	opts.WithFSDefaults()
 	stop.FS = &preallocFS{opts.FS}
@@ -178,12 +185,13 @@ func Open(cfg Config) (*DB, error) {
 	// NB: leave IngestSplit and EnableDeleteOnlyCompactionExcises off. failStop does not guard their excises.
 	db, err := stop.open(cfg.Dir, opts)
 	if err != nil {
+		held.releaseAll()
 		return nil, fmt.Errorf("engine: cannot open the database in %s: %w", cfg.Dir, err)
 	}
 	manifests.opened.Store(true)
 	d := newDB(db, cfg.FS, cfg.Dir)
 	d.rewrites, d.failedDeletions = rewrites, failedDeletions
-	d.memTableBytes = cfg.MemTableBytes
+	d.memTableBytes, d.held = cfg.MemTableBytes, held
 	d.packed, d.hasWAL, d.excises = cfg.Packed, cfg.EnableWAL, &stop.excises
 	pace.db.Store(d)
 	return d, nil

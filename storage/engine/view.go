@@ -17,6 +17,8 @@ const forceFlushDelay = time.Millisecond
 
 // NewFileIter waits until the rows in [lower, upper) are flushed, and returns an iterator over them. The iterator pins
 // no memtables, so it may be kept for hours.
+//
+// If the disk cannot take a flush (see [DB.CheckWritable]), the iterator reads the memtables instead, and pins them.
 func NewFileIter(ctx context.Context, db *DB, lower, upper []byte) (*Iterator, error) {
 	its, err := NewFileIters(ctx, db, []Range{{lower, upper}})
 	if err != nil {
@@ -31,6 +33,8 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 	for i, r := range ranges {
 		keys[i] = pebble.KeyRange{Start: r.Lower, End: r.Upper}
 	}
+	isReadOnly := db.rewrites == nil
+	mayWait := isReadOnly || db.CheckWritable() == nil
 	// Hold the lock to keep [Replace] from running meanwhile. Pebble panics if a key range is replaced while the read
 	// view below depends on unflushed rows in that range.
 	db.replaceMu.RLock()
@@ -48,8 +52,10 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 			its, err = nil, fmt.Errorf("engine: cannot open a read view: %w", err)
 		}
 	}()
-	if err := view.WaitForFileOnlySnapshot(ctx, forceFlushDelay); err != nil {
-		return nil, err
+	if mayWait {
+		if err := view.WaitForFileOnlySnapshot(ctx, forceFlushDelay); err != nil {
+			return nil, err
+		}
 	}
 	for _, r := range ranges {
 		it, err := view.NewIter(&IterOptions{LowerBound: r.Lower, UpperBound: r.Upper})

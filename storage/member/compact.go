@@ -22,9 +22,12 @@ func (m *Member) Defragment(ctx context.Context) error {
 	if err := m.scrubber.Wait(ctx, compacted); err != nil {
 		return err
 	}
-	m.purger.Defragment(ctx, compacted)
 	// Without the flush, a crash would bring the versions back, and they could raise the NOSPACE alarm again.
-	return m.env.WithDatabases(ctx, func(context.Context) error { return m.state.Flush() })
+	if err := m.env.WithDatabases(ctx, func(context.Context) error { return m.state.TryFlush() }); err != nil {
+		return err
+	}
+	m.purger.Defragment(ctx, compacted)
+	return nil
 }
 
 // catchUp is like [Member.ReadIndex], but retries after timeouts, and returns nil if the member has no leader.

@@ -22,6 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/internal/records"
 	"github.com/pebbledash/pebbledash/storage/internal/retention"
+	"github.com/pebbledash/pebbledash/storage/internal/statedb"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -145,6 +146,7 @@ var (
 var (
 	ErrDiverged         = export.ErrDiverged
 	ErrTooManyBackups   = export.ErrTooManyBackups
+	ErrUnwritable       = statedb.ErrUnwritable
 	ErrCorruptAlarm     = peerapi.ErrCorruptAlarm
 	ErrLearnerNotReady  = peerapi.ErrLearnerNotReady
 	ErrMemberExists     = peerapi.ErrMemberExists

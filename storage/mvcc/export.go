@@ -48,7 +48,7 @@ type Export struct {
 	ended       bool // the last chunk has been returned
 }
 
-// Export waits for the memtables to be flushed, and pins a view of the applied state. It may be called concurrently
+// Export pins a view of the applied state (see [engine.NewFileIter]). It may be called concurrently
 // with any method. maxBytes is the approximate size of a chunk, and must be positive.
 func (s *Store) Export(maxBytes int) (*Export, error) {
 	lower, upper := s.group.span()

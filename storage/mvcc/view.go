@@ -11,7 +11,7 @@ import (
 // View reads several stores at one revision, in order to write a snapshot file. The stores must share one database.
 //
 // A View can be read many times, by one goroutine at a time. While a View is open, Pebble cannot delete the files that
-// the View reads. The View does not keep memtables in memory.
+// the View reads. For memtables, see [engine.NewFileIter].
 type View struct {
 	walk walk
 	// core is an iterator over the core group's store, which is walk.stores[0].
@@ -25,7 +25,7 @@ type View struct {
 	applied  Applied
 }
 
-// NewView pins a view of the stores at rev, or returns ErrCompacted. It waits for Pebble to flush the memtables.
+// NewView pins a view of the stores at rev, or returns ErrCompacted. It may wait for Pebble to flush the memtables.
 // compactedRev must return the current compacted revision.
 //
 // REQUIRES: stores[0] is core's store, and every change up to rev is applied.

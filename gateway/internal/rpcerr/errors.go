@@ -100,6 +100,7 @@ var translations = [...]translation{
 	{member.ErrUnhealthy, rpctypes.ErrGRPCUnhealthy},
 	{member.ErrDiverged, status.Error(codes.Aborted, member.ErrDiverged.Error())},
 	{member.ErrTooManyBackups, status.Error(codes.ResourceExhausted, member.ErrTooManyBackups.Error())},
+	{member.ErrUnwritable, status.Error(codes.Unavailable, member.ErrUnwritable.Error())},
 	{member.ErrNoTimestamps, status.Error(codes.FailedPrecondition, member.ErrNoTimestamps.Error())},
 	{member.ErrVersionsDropped, status.Error(codes.Aborted, member.ErrVersionsDropped.Error())},
 	{member.ErrFromAfterTo, status.Error(codes.InvalidArgument, member.ErrFromAfterTo.Error())},

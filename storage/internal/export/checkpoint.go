@@ -96,7 +96,7 @@ func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Siz
 		if errors.Is(err, io.EOF) {
 			break
 		}
-		if err = errors.Join(s.FailIfDamaged(engine.Damaged(f.Name, err)), ctx.Err()); err != nil {
+		if err = errors.Join(s.State.FailIfCorrupt(engine.Damaged(f.Name, err)), ctx.Err()); err != nil {
 			return sum, read, fmt.Errorf("member: cannot compute the checksum of %s in the backup checkpoint: %w", f.Name, err)
 		}
 	}
@@ -108,7 +108,7 @@ func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Siz
 	if engine.IsDataFile(f.Name) {
 		// Check after summing. Later damage shows when the backup compares the bytes with this sum.
 		if err := engine.CheckFile(s.Dir.FS(), s.Dir.FS().PathJoin(c.dir, f.Name), func(int) error { return ctx.Err() }); err != nil {
-			return sum, read, s.FailIfDamaged(err)
+			return sum, read, s.State.FailIfCorrupt(err)
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()

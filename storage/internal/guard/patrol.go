@@ -129,6 +129,11 @@ func (p *Patrol) stop(ctx context.Context, damage error) {
 func (p *Patrol) Round(ctx context.Context, pace engine.Pace) error {
 	err := p.checkRestartable(ctx, pace)
 	if engine.IsDamage(err) && ctx.Err() == nil && len(identity.Voters(p.Member.Cluster().Members)) == 1 {
+		if gone := p.State.CheckInPlace(); gone != nil && !errors.Is(p.Dir.CheckInPlace(), datadir.ErrReplaced) {
+			p.damaged.Store(1)
+			p.Logger.Error("this process may have the last copy of the data; do not stop it, and run \"etcdctl snapshot save\" now", "error", gone)
+			return gone
+		}
 		p.stop(ctx, err) // Further writes would survive a restart nowhere.
 		return err
 	}

@@ -137,7 +137,7 @@ func (p *Purger) finish(ctx context.Context, version int64, rows map[string][]by
 	}
 	p.Logger.Info("erasing purged values from this member's files", "purge", version)
 	// Make the scrub durable, so that a crash cannot bring the versions back.
-	if err := p.State.Flush(); err != nil {
+	if err := p.State.TryFlush(); err != nil {
 		return err
 	}
 	step := func(erased *int64, erase func(context.Context) error) (err error) {

@@ -29,7 +29,9 @@ func (st *State) WithCopy(fn func(*engine.DB) error) (err error) {
 	db, remove, err := st.copyState()
 	if err != nil {
 		// Scan anyway. Copying can fail on a full disk, and that is when an operator needs the scan most.
-		st.Logger.Warn("cannot make a temporary copy of the database; scanning the live database instead", "error", err)
+		if !errors.Is(err, ErrUnwritable) { // TryFlush has logged the cause.
+			st.Logger.Warn("cannot make a temporary copy of the database; scanning the live database instead", "error", err)
+		}
 		defer st.Cache.LimitGrowth()()
 		return fn(st.DB)
 	}
@@ -66,8 +68,14 @@ func (st *State) copyState() (db *engine.DB, remove func() error, err error) {
 	}
 	// If RemoveAll fails, the member deletes the files when it restarts.
 	remove = func() error { return st.Dir.FS().RemoveAll(dir) }
+	fatal := func(err error) {
+		// The copy's files vanish if somebody deletes the data directory. That fails only the scan.
+		if st.DB.CheckInPlace() == nil && st.Dir.Exists(dir) {
+			st.Fail(err)
+		}
+	}
 	if err == nil {
-		db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: dir, FS: st.Dir.FS(), CacheBytes: copyCacheBytes, Fatal: st.Fail})
+		db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: dir, FS: st.Dir.FS(), CacheBytes: copyCacheBytes, Fatal: fatal})
 	}
 	if err != nil {
 		return nil, nil, errors.Join(err, remove())
@@ -78,7 +86,7 @@ func (st *State) copyState() (db *engine.DB, remove func() error, err error) {
 // Link flushes the state, and creates a directory of hard links to its sstables. The directory may exist even if
 // Link returns an error.
 func (st *State) Link() (dir string, err error) {
-	if err := st.Flush(); err != nil {
+	if err := st.TryFlush(); err != nil {
 		return "", err
 	}
 	// Check whether the member was removed. In that case flushState has done nothing, although it returned nil.
@@ -86,7 +94,7 @@ func (st *State) Link() (dir string, err error) {
 		return "", err
 	}
 	dir = st.Dir.FS().PathJoin(st.Dir.CheckpointsDir(), fmt.Sprintf("%016x", rand.Uint64()))
-	return dir, st.FailIfDamaged(engine.Checkpoint(st.DB, dir))
+	return dir, st.FailIfCorrupt(engine.Checkpoint(st.DB, dir))
 }
 
 // RemoveCheckpoints removes the checkpoints that an earlier process has left.

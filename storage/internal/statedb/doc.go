@@ -4,6 +4,7 @@
 // # Invariants
 //
 //  1. The state is durable only up to its last flush. The raft logs have the rest.
+//  2. A reader starts a flush only after the disk has passed [engine.DB.CheckWritable].
 //
 // After Open, all methods may be called concurrently, but each loop runs only once.
 package statedb

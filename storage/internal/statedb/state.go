@@ -3,6 +3,7 @@ package statedb
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
@@ -38,7 +39,7 @@ func (st *State) Open() (err error) {
 	defer st.Cache.Unref()
 	st.DB, err = engine.Open(engine.Config{
 		Dir: st.Dir.StateDir(), FS: st.Dir.FS(),
-		Cache: st.Cache, MemTableBytes: st.MemTableBytes,
+		Cache: st.Cache, MemTableBytes: st.MemTableBytes, HoldFiles: true,
 		Logger: st.Logger, Fatal: st.Fail, Stalls: &st.Stalls, Clock: st.Clock,
 		OnFlush: func() {
 			select {
@@ -48,6 +49,32 @@ func (st *State) Open() (err error) {
 		},
 	})
 	return err
+}
+
+// ErrUnwritable means that a request needs to write to the member's disk, and the disk cannot take that.
+var ErrUnwritable = errors.New("pebbledash: the member's disk is full, read-only, or has lost the data directory " +
+	"(see the member's log); \"etcdctl snapshot save\" still works")
+
+// TryFlush is like [State.Flush], but returns ErrUnwritable if the flush would fail, and so stop the member. Use it for
+// every flush that a client asks for.
+func (st *State) TryFlush() error {
+	if st.Err() != nil {
+		return st.Flush() // It writes nothing.
+	}
+	if err := st.DB.CheckWritable(); err != nil {
+		st.Logger.Warn("cannot flush the database for a request; the member keeps serving", "error", err)
+		return ErrUnwritable
+	}
+	return st.Flush()
+}
+
+// FailIfCorrupt stops the member if a reader has found damage, and returns err. Deleted files do not count, because the
+// running member may then have the last copy of the data.
+func (st *State) FailIfCorrupt(err error) error {
+	if !engine.IsDamage(err) || errors.Is(err, fs.ErrNotExist) || st.DB.CheckInPlace() != nil {
+		return err
+	}
+	return st.FailIfDamaged(err)
 }
 
 // Flush makes the state durable, so that the next start has little to replay. It gives up if the member fails.

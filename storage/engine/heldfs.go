@@ -1,0 +1,146 @@
+package engine
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"math"
+	"sync"
+	"syscall"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// A heldFS takes at most one in heldFilesDivisor of the process's descriptors, and at most maxHeldFiles.
+const (
+	heldFilesDivisor = 8
+	maxHeldFiles     = 8192
+)
+
+// heldFS is a file system that keeps the tables and blob files of one database open, so that they stay readable if
+// somebody deletes them. Pebble opens a file only at its first read.
+//
+// Pass heldFS as a pointer. Pebble compares file systems with ==, which can panic for struct values.
+type heldFS struct {
+	vfs.FS
+	dir string
+	// maxFiles bounds heldFS.files. Further files are readable only while they have their names.
+	maxFiles int
+
+	mu sync.Mutex // guards files; no other lock is taken under it
+	// files is keyed by path.
+	files map[string]File
+}
+
+// newHeldFS opens the data files that dir has now. The caller must call releaseAll.
+func newHeldFS(inner FS, dir string) *heldFS {
+	h := &heldFS{FS: inner, dir: dir, maxFiles: maxHeldFiles, files: map[string]File{}}
+	var limit syscall.Rlimit
+	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) == nil {
+		h.maxFiles = int(min(limit.Cur/heldFilesDivisor, maxHeldFiles))
+	}
+	names, _ := inner.List(dir) // Pebble reports an error.
+	for _, name := range names {
+		h.maybeHold(inner.PathJoin(dir, name))
+	}
+	return h
+}
+
+// maybeHold keeps path open if it is a data file of the database. The database works without, so a failure is ignored.
+func (h *heldFS) maybeHold(path string) {
+	if !IsDataFile(path) || path != h.PathJoin(h.dir, h.PathBase(path)) {
+		return
+	}
+	h.release(path)
+	f, err := h.FS.Open(path)
+	if err != nil {
+		return
+	}
+	h.mu.Lock()
+	hasRoom := len(h.files) < h.maxFiles
+	if hasRoom {
+		h.files[path] = f
+	}
+	h.mu.Unlock()
+	if !hasRoom {
+		_ = f.Close() // Nothing was written.
+	}
+}
+
+func (h *heldFS) release(path string) {
+	h.mu.Lock()
+	f := h.files[path]
+	delete(h.files, path)
+	h.mu.Unlock()
+	if f != nil {
+		_ = f.Close() // Nothing was written.
+	}
+}
+
+// releaseAll closes all files, and holds no further ones. h may be nil.
+func (h *heldFS) releaseAll() {
+	if h == nil {
+		return
+	}
+	h.mu.Lock()
+	files := h.files
+	h.files, h.maxFiles = nil, 0
+	h.mu.Unlock()
+	for _, f := range files {
+		_ = f.Close() // Nothing was written.
+	}
+}
+
+// Create implements FS.
+func (h *heldFS) Create(name string, category vfs.DiskWriteCategory) (File, error) {
+	f, err := h.FS.Create(name, category)
+	if err == nil {
+		h.maybeHold(name)
+	}
+	return f, err
+}
+
+// Link implements FS. Pebble links the tables that it ingests.
+func (h *heldFS) Link(from, to string) error {
+	err := h.FS.Link(from, to)
+	if err == nil {
+		h.maybeHold(to)
+	}
+	return err
+}
+
+// Remove implements FS.
+func (h *heldFS) Remove(name string) error {
+	h.release(name)
+	return h.FS.Remove(name)
+}
+
+// Open implements FS.
+func (h *heldFS) Open(name string, opts ...vfs.OpenOption) (File, error) {
+	f, err := h.FS.Open(name, opts...)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return f, err
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if held := h.files[name]; held != nil {
+		return &heldFile{held, io.NewSectionReader(held, 0, math.MaxInt64)}, nil
+	}
+	return nil, err
+}
+
+// Unwrap implements FS.
+func (h *heldFS) Unwrap() vfs.FS { return h.FS }
+
+// heldFile reads a file that a heldFS owns. Pebble closes a file before it removes it.
+type heldFile struct {
+	File
+	// reader has a position of its own.
+	reader io.Reader
+}
+
+// Read implements File.
+func (f *heldFile) Read(p []byte) (int, error) { return f.reader.Read(p) }
+
+// Close implements File.
+func (f *heldFile) Close() error { return nil }

@@ -1,0 +1,49 @@
+package engine
+
+import (
+	"io"
+	"io/fs"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// A held file stays readable after somebody else has deleted it, but not after the database has.
+func TestHeldFiles(t *testing.T) {
+	mem := NewMem()
+	write := func(to FS, path string) {
+		f, err := to.Create(path, "")
+		require.NoError(t, err)
+		_, err = f.Write([]byte("content"))
+		require.NoError(t, err)
+		require.NoError(t, f.Close())
+	}
+	require.NoError(t, mem.MkdirAll("db", 0o700))
+	write(mem, "db/1.sst")
+	held := newHeldFS(mem, "db")
+	held.maxFiles = 3
+	write(held, "other.sst")
+	write(held, "db/MANIFEST")
+	write(held, "db/2.blob")
+	require.NoError(t, held.Link("other.sst", "db/3.sst"))
+	write(held, "db/4.sst")
+	require.NoError(t, mem.RemoveAll("db"))
+	require.NoError(t, mem.Remove("other.sst"))
+
+	for _, path := range []string{"db/1.sst", "db/2.blob", "db/3.sst", "db/1.sst"} {
+		f, err := held.Open(path)
+		require.NoError(t, err)
+		content, err := io.ReadAll(f)
+		require.NoError(t, err)
+		require.Equal(t, "content", string(content))
+		require.NoError(t, f.Close())
+	}
+	require.Error(t, held.Remove("db/1.sst"))
+	for _, path := range []string{"db/1.sst", "db/4.sst", "db/MANIFEST", "other.sst"} {
+		_, err := held.Open(path)
+		require.ErrorIs(t, err, fs.ErrNotExist, path)
+	}
+	held.releaseAll()
+	_, err := held.Open("db/2.blob")
+	require.ErrorIs(t, err, fs.ErrNotExist)
+}

@@ -1,0 +1,186 @@
+package member_test
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// brokenDisk is a file system on which the writes below a path fail from some moment on.
+type brokenDisk struct {
+	engine.FS
+	// failure is the error of these writes, or nil.
+	failure atomic.Pointer[error]
+	// isFull makes the disk report no free space.
+	isFull atomic.Bool
+}
+
+func newBrokenDisk(inner engine.FS, isAffected func(path string) bool) *brokenDisk {
+	d := &brokenDisk{}
+	d.FS = engine.WrapFaulty(inner, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if failure := d.failure.Load(); failure != nil && isWrite(op) && isAffected(op.Path) {
+			return *failure
+		}
+		return nil
+	}))
+	return d
+}
+
+func (d *brokenDisk) fail(err error) { d.failure.Store(&err) }
+
+func (d *brokenDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	if d.isFull.Load() {
+		return vfs.DiskUsage{AvailBytes: 8 << 10, TotalBytes: 1 << 40}, nil
+	}
+	return vfs.DiskUsage{AvailBytes: 1 << 39, TotalBytes: 1 << 40}, nil
+}
+
+// isInState spares the raft log, whose own writes are not the subject.
+func isInState(path string) bool {
+	return strings.Contains(path, "data/state") || strings.Contains(path, "data/checkpoints")
+}
+
+// TestReadingNeverHarms reads the only member in every way, after its disk has stopped taking writes. The keys are in
+// the memtable, and in files that nothing has read yet.
+func TestReadingNeverHarms(t *testing.T) {
+	empty := func(fs engine.FS, dir string) error {
+		names, err := fs.List(dir)
+		for _, name := range names {
+			err = errors.Join(err, fs.RemoveAll(fs.PathJoin(dir, name)))
+		}
+		return err
+	}
+	for name, harm := range map[string]func(d *brokenDisk, dir string) error{
+		"deleted":       func(d *brokenDisk, dir string) error { return d.RemoveAll(dir) },
+		"emptied":       func(d *brokenDisk, dir string) error { return empty(d, dir) },
+		"state emptied": func(d *brokenDisk, dir string) error { return empty(d, filepath.Join(dir, "state")) },
+		"read-only": func(d *brokenDisk, _ string) error {
+			d.fail(syscall.EROFS)
+			return nil
+		},
+		"nearly full": func(d *brokenDisk, _ string) error {
+			d.isFull.Store(true)
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ctx, dir, disk := t.Context(), filepath.Join(t.TempDir(), "data"), newBrokenDisk(engine.OSFS(), isInState)
+			routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
+			require.NoError(t, err)
+			configure := func(cfg *member.Config) {
+				withHistory(cfg)
+				cfg.Dir, cfg.Fatal = dir, func(error) {}
+			}
+			write := func(m *member.Member, round int) {
+				for i := range 40 {
+					key := fmt.Appendf(nil, "%s/%d-%d", groupKeys[i%4], round, i)
+					do(t, m, &evaluate.Put{Key: key, Value: []byte(strings.Repeat(string(key), 100))})
+				}
+			}
+			m := start(t, disk, routes, configure)
+			write(m, 0)
+			require.NoError(t, m.Close())
+			m = start(t, disk, routes, configure)
+			defer m.Discard()
+			defer m.Close() // Its last flush may fail.
+			write(m, 1)
+			earlier, err := m.Checkpoint(ctx)
+			require.NoError(t, err)
+			require.NoError(t, earlier.Close())
+			write(m, 2)
+			require.NoError(t, harm(disk, dir))
+
+			path := save(t, m)
+			_, err = m.HashKV(ctx, 0)
+			require.NoError(t, err)
+			_, _, err = m.Hash(ctx)
+			require.NoError(t, err)
+			_, err = m.SumKeys(ctx)
+			require.NoError(t, err)
+			require.NoError(t, m.WriteChanges(ctx, earlier.Mark, false, io.Discard))
+			require.NoError(t, m.EachVersion(ctx, func(*mvcc.Version) error { return nil }))
+			_, err = m.Scan(ctx, []byte{0}, []byte{0}, false, func(mvcc.Cursor) error { return nil })
+			require.NoError(t, err)
+			require.NoError(t, m.Versions(ctx, &member.VersionsRequest{Key: []byte{0}, End: []byte{0}},
+				func(*member.VersionsHead) error { return nil }, func(*member.PastVersion) error { return nil }))
+			_, err = m.Checkpoint(ctx)
+			require.ErrorIs(t, err, member.ErrUnwritable)
+			require.ErrorIs(t, m.Defragment(ctx), member.ErrUnwritable)
+			m.CheckFiles(ctx)
+			require.NoError(t, m.Err())
+
+			restored := startFromSnapshot(t, path, routes)
+			defer restored.Close()
+			require.EqualValues(t, 1+3*40, restored.Revision())
+			sameStore(t, m, restored)
+		})
+	}
+}
+
+// A backup whose files vanish while it checks them has found no damage.
+func TestDeletionDuringBackup(t *testing.T) {
+	mem := engine.NewMem()
+	var isArmed atomic.Bool
+	m := start(t, engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileRead && strings.Contains(op.Path, "checkpoints") && isArmed.Swap(false) {
+			return mem.RemoveAll("data")
+		}
+		return nil
+	})), nil, func(cfg *member.Config) { cfg.Fatal = func(error) {} })
+	defer m.Discard()
+	defer m.Close() // Its last flush fails.
+	do(t, m, &evaluate.Put{Key: []byte("k"), Value: make([]byte, 1000)})
+	cp, err := m.Checkpoint(t.Context())
+	require.NoError(t, err)
+	defer cp.Close()
+	table := slices.IndexFunc(cp.Files, func(f member.CheckpointFile) bool { return engine.IsDataFile(f.Name) })
+	isArmed.Store(true)
+	_, _, err = cp.Sum(t.Context(), cp.Files[table])
+	require.Error(t, err)
+	require.NoError(t, m.Err())
+}
+
+// Members whose states cannot be flushed still send raft snapshots.
+func TestRaftSnapshotNeedsNoFlush(t *testing.T) { simulate(t, testRaftSnapshotNeedsNoFlush) }
+
+func testRaftSnapshotNeedsNoFlush(t *testing.T) {
+	disks := map[string]*brokenDisk{}
+	c := newCluster(t, 3, func(cfg *member.Config) {
+		withStableLeader(cfg)
+		disks[cfg.Name] = newBrokenDisk(cfg.FS, isInState)
+		cfg.FS, cfg.CatchUpEntries = disks[cfg.Name], 5
+	})
+	lags := c.nodes[2]
+	lags.close()
+	for i := range 40 {
+		c.nodes[0].put(fmt.Sprint("k", i), "v")
+	}
+	for _, n := range c.nodes[:2] {
+		c.eventually(func() bool { return n.Closed() == c.nodes[0].Revision() }, "the member does not catch up")
+		require.NoError(t, n.Flush())
+		disks[n.name].fail(syscall.EROFS)
+		defer disks[n.name].failure.Store(nil)
+	}
+	last := c.nodes[0].put("unflushed", "v")
+	c.open(lags)
+	c.eventually(func() bool { return lags.Closed() >= last }, "the member does not catch up")
+	require.Positive(t, lags.log.count("receiving a snapshot"))
+	c.requireSameData()
+}
