@@ -13,44 +13,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// shortNames maps kubectl's short names to resources.
-var shortNames = map[string]string{
-	"cj": "cronjobs", "cm": "configmaps", "crd": "customresourcedefinitions", "crds": "customresourcedefinitions",
-	"csr": "certificatesigningrequests", "deploy": "deployments", "ds": "daemonsets", "ep": "endpoints", "ev": "events",
-	"hpa": "horizontalpodautoscalers", "ing": "ingresses", "limits": "limitranges", "netpol": "networkpolicies",
-	"no": "nodes", "ns": "namespaces", "pc": "priorityclasses", "pdb": "poddisruptionbudgets", "po": "pods",
-	"pv": "persistentvolumes", "pvc": "persistentvolumeclaims", "quota": "resourcequotas", "rc": "replicationcontrollers",
-	"rs": "replicasets", "sa": "serviceaccounts", "sc": "storageclasses", "sts": "statefulsets", "svc": "services",
-	"customresourcedefinition": "customresourcedefinitions", "apiservice": "apiservices",
-}
-
-// plurals maps the singular names of Kubernetes' built-in resources to their plurals.
-var plurals = sync.OnceValue(func() map[string]string {
-	all := map[string]string{}
-	for kind := range scheme.Scheme.AllKnownTypes() {
-		plural, singular := meta.UnsafeGuessKindToResource(kind)
-		all[singular.Resource] = plural.Resource
-	}
-	return all
-})
-
 // version matches the API version in a name of the form resource.version.group, which kubectl also accepts.
 var version = regexp.MustCompile(`^v[0-9]+((alpha|beta)[0-9]+)?\.`)
 
-// Resource converts kubectl's name of a resource to the form that route.PathOf accepts. The name may be plural,
-// singular or short, and may end with a dot and the API group.
+// Resource converts a resource's name to the form that route.PathOf accepts. It takes the spellings of [route.Resolve],
+// and also kubectl's resource.version.group for a custom resource.
 func Resource(name string) string {
-	name, group, grouped := strings.Cut(strings.ToLower(name), ".")
-	group = version.ReplaceAllString(group, "")
-	if long, ok := shortNames[name]; ok {
-		name = long
-	} else if plural, ok := plurals()[name]; ok && (!grouped || scheme.Scheme.IsGroupRegistered(group)) {
-		name = plural
+	if resource, group, ok := strings.Cut(strings.ToLower(name), "."); ok && !strings.Contains(name, "/") {
+		name = resource + "." + version.ReplaceAllString(group, "")
 	}
-	if grouped {
-		return group + "/" + name
-	}
-	return name
+	return route.Normalize(name)
 }
 
 // PathOfStored converts the name of a StoredResource to its path below --etcd-prefix. For example,

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/serializer/cbor/direct"
@@ -430,4 +431,18 @@ func TestResources(t *testing.T) {
 	}
 	_, ok := objects.BuiltinResource("services")
 	require.False(t, ok)
+}
+
+// TestFlagsKnowAllResources compares the list in storage/route with client-go. Only stored kinds have lists.
+func TestFlagsKnowAllResources(t *testing.T) {
+	for kind := range scheme.Scheme.AllKnownTypes() {
+		object, err := scheme.Scheme.New(kind)
+		require.NoError(t, err)
+		_, err = meta.Accessor(object)
+		if err != nil || !scheme.Scheme.Recognizes(kind.GroupVersion().WithKind(kind.Kind+"List")) || kind.Kind == "ComponentStatus" {
+			continue
+		}
+		plural, _ := meta.UnsafeGuessKindToResource(kind)
+		assert.Equal(t, plural.Resource, objects.Resource(kind.Kind))
+	}
 }

@@ -13,7 +13,8 @@ type eventBuffer struct {
 	maxEvents int
 	// total points to a shared counter: the size of the whole cache, including this buffer.
 	total *atomic.Int64
-	// bufferTotal points to a shared counter: the size of all buffers.
+	// bufferTotal points to a shared counter: the size of all buffers that obey [recentLimit]. It is nil for an exempt
+	// buffer, whose size the operator has set.
 	bufferTotal *atomic.Int64
 
 	// mu guards the fields below. Those with an atomic type may be read without the lock. No other lock is taken while
@@ -51,10 +52,23 @@ func (b *eventBuffer) shrink() bool {
 	return n > 0
 }
 
+// trim drops the fewest old events that free the given number of bytes, or else all events.
+func (b *eventBuffer) trim(bytes int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	n := 0
+	for ; bytes > 0 && b.head+n < len(b.events); n++ {
+		bytes -= int64(b.events[b.head+n].bytes)
+	}
+	b.dropLocked(n)
+}
+
 func (b *eventBuffer) growLocked(delta int64) {
 	b.bytes.Add(delta)
 	b.total.Add(delta)
-	b.bufferTotal.Add(delta)
+	if b.bufferTotal != nil {
+		b.bufferTotal.Add(delta)
+	}
 }
 
 func bytesOf(events []*Event) (n int64) {

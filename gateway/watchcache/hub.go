@@ -52,8 +52,10 @@ type Config struct {
 	// BufferEvents limits the events in each resource's [eventBuffer]. The default is 10,000. A negative value disables
 	// the buffers and the caching of objects.
 	BufferEvents int
+	// KeepsBufferEvents exempts all buffers from [recentLimit], so that only MaxBytes can shrink them.
+	KeepsBufferEvents bool
 	// BufferSizes overrides BufferEvents for individual resources, identified by name. A resource with size 0 is
-	// not cached at all.
+	// not cached at all. These buffers are always exempt from recentLimit.
 	BufferSizes map[string]int
 	// MaxBytes limits the combined memory of the resources' event buffers, their cached objects, and the events' PrevKv
 	// values. The PrevKv values may use up to a quarter of it. The default is 256 MiB.

@@ -137,3 +137,39 @@ func TestObjectsOutliveOldVersions(t *testing.T) {
 		require.LessOrEqual(t, size, r.objects.maxBytes)
 	}
 }
+
+// TestSetSizesAreKept: in a small store, only MaxBytes lowers a number of events that the operator has set.
+func TestSetSizesAreKept(t *testing.T) {
+	const size, valueBytes = 5000, 10 << 10
+	fill := func(cfg Config) (p, r *eventBuffer) {
+		cfg.Resources, cfg.PreloadRevisions = threeResources{}, -1
+		store, hub := newFakeStore(), NewHub(cfg)
+		hub.bind(store, 1)
+		value := make([]byte, valueBytes)
+		for rev := int64(2); rev < 2*size; rev++ {
+			key := "p/1"
+			if rev%1000 == 0 {
+				key = "r/1"
+			}
+			store.revision.Store(rev)
+			hub.Publish([]*mvccpb.Event{{Kv: &mvccpb.KeyValue{Key: []byte(key), Value: value, ModRevision: rev, CreateRevision: 1}}}, rev)
+			for hub.pass() {
+			}
+			require.LessOrEqual(t, hub.resources.bytes.Load(), hub.resources.maxBytes)
+		}
+		return &hub.resources.get([]byte("p/")).buffer, &hub.resources.get([]byte("r/")).buffer
+	}
+	count := func(b *eventBuffer) int { return len(b.events) - b.head }
+
+	p, _ := fill(Config{BufferSizes: map[string]int{"p/": size}})
+	require.Equal(t, size, count(p))
+	p, _ = fill(Config{BufferEvents: size, KeepsBufferEvents: true})
+	require.Equal(t, size, count(p))
+	p, _ = fill(Config{BufferEvents: size})
+	require.Less(t, count(p), minRecentBytes/valueBytes)
+
+	const maxBytes = 16 << 20
+	p, r := fill(Config{BufferSizes: map[string]int{"p/": size}, MaxBytes: maxBytes})
+	require.Greater(t, p.bytes.Load(), int64(maxBytes/100*95))
+	require.Equal(t, 9, count(r), "the quiet resource has lost events")
+}

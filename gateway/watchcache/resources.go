@@ -34,6 +34,8 @@ const (
 	// objectsShare keeps large resources out of the cache. A resource's objects are loaded only if their total size is
 	// at most Config.MaxBytes/objectsShare. Once loaded, they may grow to twice that limit.
 	objectsShare = 8
+	// A cache that is full of events frees MaxBytes/trimShare more than it must, so that it rarely searches its buffers.
+	trimShare = 64
 	// hitsBeforeUnused defines when a resource counts as unused: after this many consecutive cache hits on other
 	// resources. An unused resource's objects may be evicted to make room for another resource.
 	hitsBeforeUnused = 100
@@ -71,13 +73,15 @@ type resources struct {
 	// resource.
 	defaultBufferSize int
 	sizes             map[string]int
+	// keepsDefaultSize is Config.KeepsBufferEvents.
+	keepsDefaultSize bool
 
 	// store serves the reads that miss the cache. Hub.CachingReader sets it.
 	store evaluate.Reader
 	// published points to window.published, the revision of the hub's newest batch of events.
 	published *atomic.Int64
 	bytes     atomic.Int64
-	// eventBytes is the total size of all event buffers.
+	// eventBytes is the total size of the event buffers that obey resources.recent.
 	eventBytes atomic.Int64
 	clock      atomic.Int64
 	evicted    atomic.Int64 // how often a resource has had all its objects evicted
@@ -108,7 +112,7 @@ type resources struct {
 
 func (rs *resources) init(cfg *Config, published *atomic.Int64) {
 	rs.mapper, rs.maxBytes, rs.defaultBufferSize, rs.sizes = cfg.Resources, cfg.MaxBytes, cfg.BufferEvents, cfg.BufferSizes
-	rs.published = published
+	rs.published, rs.keepsDefaultSize = published, cfg.KeepsBufferEvents
 	rs.ctx, rs.cancel = context.WithCancel(context.Background())
 	rs.byPath.Store(&map[string]*resource{})
 }
@@ -137,8 +141,8 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 		return r
 	}
 	name := rs.mapper.ResourceName(string(path))
-	size, ok := rs.sizes[name]
-	if !ok {
+	size, isNamed := rs.sizes[name]
+	if !isNamed {
 		size = rs.defaultBufferSize
 	}
 	if size <= 0 || len(all) >= maxResources {
@@ -153,7 +157,10 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	rs.lastSerial++
 	r := &resource{path: string(path), name: name, serial: rs.lastSerial, sweptActivity: -1}
 	r.buffer.maxEvents, r.buffer.startRev = size, rs.bufferStartRev
-	r.buffer.total, r.buffer.bufferTotal, r.objects.total = &rs.bytes, &rs.eventBytes, &rs.bytes
+	r.buffer.total, r.objects.total = &rs.bytes, &rs.bytes
+	if !isNamed && !rs.keepsDefaultSize {
+		r.buffer.bufferTotal = &rs.eventBytes
+	}
 	r.objects.buffer = &r.buffer
 	r.objects.maxBytes = 2 * rs.maxBytes / objectsShare
 	updated := maps.Clone(all)
@@ -206,7 +213,7 @@ func (rs *resources) addEvents(events []*Event) {
 		if r := rs.getOrCreate(path); r != nil {
 			r.buffer.add(events[:n])
 			rs.shrinkBuffers()
-			rs.enforceSizeLimit(r)
+			rs.enforceSizeLimit()
 		}
 		events = events[n:]
 	}
@@ -239,7 +246,7 @@ func (rs *resources) shrinkBuffers() {
 		// Shrink all large buffers in one pass. This frees plenty of room, so that shrinking is rarely needed.
 		all := *rs.byPath.Load()
 		for _, r := range all {
-			if r.buffer.bytes.Load() > limit/2/int64(len(all)) {
+			if r.buffer.bufferTotal != nil && r.buffer.bytes.Load() > limit/2/int64(len(all)) {
 				r.objects.applyEvents()
 				r.buffer.shrink()
 			}
@@ -248,17 +255,30 @@ func (rs *resources) shrinkBuffers() {
 }
 
 // enforceSizeLimit shrinks the cache to rs.maxBytes. It evicts the objects of the least recently read resources. If
-// that is not enough, it drops r's oldest events.
-func (rs *resources) enforceSizeLimit(r *resource) {
+// that is not enough, it drops the oldest events of the largest buffer.
+func (rs *resources) enforceSizeLimit() {
 	for rs.bytes.Load() > rs.maxBytes {
 		if oldest := rs.leastRecentlyRead(nil); oldest != nil {
 			rs.evict(oldest)
 			continue
 		}
-		if !r.buffer.shrink() {
+		largest := rs.largestBuffer()
+		if largest == nil {
 			return
 		}
+		largest.trim(rs.bytes.Load() - rs.maxBytes + rs.maxBytes/trimShare)
 	}
+}
+
+// largestBuffer returns the event buffer that takes the most memory, or nil if all are empty.
+func (rs *resources) largestBuffer() (largest *eventBuffer) {
+	most := int64(0)
+	for _, r := range *rs.byPath.Load() {
+		if size := r.buffer.bytes.Load(); size > most {
+			largest, most = &r.buffer, size
+		}
+	}
+	return largest
 }
 
 func (rs *resources) evict(r *resource) {
@@ -317,6 +337,7 @@ func (rs *resources) prepend(base, to int64, revisions []batch) {
 		r.buffer.prepend(base, to, before[r])
 	}
 	rs.shrinkBuffers()
+	rs.enforceSizeLimit()
 }
 
 // hit counts a cache hit for r, and marks r as recently read.

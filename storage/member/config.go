@@ -71,6 +71,9 @@ type Config struct {
 	// RoutesWith returns Routes with another prefix, as text. If it is set, a member that joins takes its cluster's
 	// prefix. Open then returns ErrRestart until Routes has that prefix.
 	RoutesWith func(prefix string) string
+	// AcceptsRoutes reports whether the flags also describe the given routes. If so, a member that joins takes them from
+	// its cluster, and Open returns ErrRestart until Routes equals them. It may be nil.
+	AcceptsRoutes func(*route.Table) bool
 	// Planes is the set to which Open adds the control planes in the store. It may be nil.
 	Planes *route.Planes
 	// PeerListeners accept connections from other members. If there are no listeners, this member runs alone.

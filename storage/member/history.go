@@ -28,12 +28,15 @@ func (m *Member) EachReplacedSize(ctx context.Context, fn func(begin time.Time, 
 
 // StoredPrefix returns the --etcd-prefix of a data directory's routes. It returns "" if there are no routes, or if they
 // cannot be read. [Open] reports the reason.
-func StoredPrefix(dir string) string {
+func StoredPrefix(dir string) string { return StoredRoutes(dir).EtcdPrefix() }
+
+// StoredRoutes returns a data directory's routes. The table is empty if there are none, or if they cannot be read.
+func StoredRoutes(dir string) *route.Table {
 	routes, err := route.Decode(datadir.Survey(DataDirConfig{Dir: dir}).Identity.Routes)
 	if err != nil {
-		return ""
+		return route.CoreOnly()
 	}
-	return routes.EtcdPrefix()
+	return routes
 }
 
 // DiscoverPlanes adds the control planes in this member's state to Config.Planes.

@@ -62,7 +62,7 @@ func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
 		Dir: c.dataDirConfig(),
 		Intent: startup.Intent{
 			Claim: *claim, Routes: c.Routes.String(), RoutesWith: c.RoutesWith, Force: c.ForceNewCluster,
-			AutoRepair: c.AutoRepair, AutoJoin: c.AutoJoin, HoldsLayout: c.HoldFormat,
+			AutoRepair: c.AutoRepair, AutoJoin: c.AutoJoin, HoldsLayout: c.HoldFormat, AcceptsRoutes: c.AcceptsRoutes,
 		},
 		Version: c.Version, Client: c.client(), Listeners: c.PeerListeners, Exchange: c.Exchange, Convert: c.Convert, OnRepair: c.OnRepair,
 		Fatal: m.env.Fail, ElectionTimeout: c.electionTimeout(), RequestTimeout: m.env.RequestTimeout(), Clock: c.Clock, Logger: c.Logger,

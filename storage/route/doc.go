@@ -21,9 +21,9 @@
 //
 // # Resources
 //
-// The flags name resources in the style of kube-apiserver's --etcd-servers-overrides. This package translates each name
-// to the key prefix under which kube-apiserver stores the resource: <etcd-prefix>/<path>/. A name has one of three
-// forms. In this list, "group" means a Kubernetes API group, not a raft group.
+// [PathOf] translates a name in the style of kube-apiserver's --etcd-servers-overrides to the key prefix under which
+// kube-apiserver stores the resource: <etcd-prefix>/<path>/. A name has one of three forms. In this list, "group" means
+// a Kubernetes API group, not a raft group.
 //
 //  1. <group>/<resource>, for a group that is built into Kubernetes (builtinGroups). The group may be
 //     empty, as in "/nodes". The path is <resource>, with a few historical exceptions (builtinPaths).
@@ -37,6 +37,9 @@
 //     example, "ingresses" has the path "ingress". This form also works for groups that are newer than
 //     builtinGroups.
 //
+// [Resolve] also takes the other spellings that users bring, in any case: <resource>.<group>, and for a built-in resource
+// its singular, kubectl's short name, and its path.
+//
 // # Files
 //
 //	table.go      the Table: building it, and finding the owners of a key or a span
@@ -46,6 +49,7 @@
 //	pattern.go    prefixes with wildcards, which stand for many control planes
 //	planes.go     the set of control planes in a store, and how they are recognised
 //	resource.go   the path for a resource's name (PathOf); lists of built-in and ephemeral resources
+//	spelling.go   the other spellings of a name (Resolve), and conflicts between them
 //	resources.go  IDs for a Table's resources, used in metrics
 //	settings.go   per-resource settings, such as --watch-cache-sizes=pods#5000
 //

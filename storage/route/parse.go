@@ -1,6 +1,7 @@
 package route
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -25,23 +26,68 @@ const (
 //
 // Core has group ID 1. The other groups follow in the order of their names.
 func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
+	t, _, err := ParseWithWarnings(resourceGroups, etcdPrefix)
+	return t, err
+}
+
+// ParseWithWarnings is like [Parse], and also returns the warnings of [ResolveAll].
+func ParseWithWarnings(resourceGroups, etcdPrefix string) (_ *Table, warnings []string, _ error) {
 	pattern, err := ParsePattern(etcdPrefix)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	prefix := string(pattern)
-	owners, err := parseEntries(resourceGroups, prefix)
+	entries, err := parseEntries(resourceGroups)
+	if err == nil {
+		entries, warnings, err = ResolveAll(entries)
+	}
+	var t *Table
+	if err == nil {
+		t, err = tableOf(entries, pattern)
+	}
+	if err == nil {
+		return t, warnings, nil
+	}
+	// A cluster that was created with this flag must still start.
+	if literal, ok := parseLiteral(resourceGroups, pattern); ok {
+		return literal, []string{fmt.Sprintf("singular and short names match no keys of Kubernetes, because %v", err)}, nil
+	}
+	return nil, nil, fmt.Errorf("--resource-groups: %w", err)
+}
+
+// IsLiteralFor reports whether t differs from the table of resourceGroups only because it takes each name literally, as
+// [PathOf] does. Some clusters have stored such a table: for them pod#pods routes the keys below /registry/pod/.
+func (t *Table) IsLiteralFor(resourceGroups string) bool {
+	literal, ok := parseLiteral(resourceGroups, Prefix(t.prefix))
+	intended, err := Parse(resourceGroups, t.prefix)
+	return ok && literal.Equal(t) && err == nil && !intended.Equal(t)
+}
+
+func parseLiteral(resourceGroups string, pattern Prefix) (_ *Table, ok bool) {
+	entries, err := parseEntries(resourceGroups)
+	groupOf := map[string]string{}
+	for i := range entries {
+		e := &entries[i]
+		if e.Path, err = PathOf(e.Resource); err != nil || cmp.Or(groupOf[e.Path], e.Value) != e.Value {
+			return nil, false
+		}
+		groupOf[e.Path] = e.Value
+	}
 	if err != nil {
-		return nil, fmt.Errorf("--resource-groups: %w", err)
+		return nil, false
 	}
+	t, err := tableOf(entries, pattern)
+	return t, err == nil
+}
+
+func tableOf(entries []entry, pattern Prefix) (*Table, error) {
 	byName := map[string][]string{}
-	for at, e := range owners {
-		if e.group != CoreName {
-			byName[e.group] = append(byName[e.group], at, at+"/")
+	for _, e := range entries {
+		if at := pattern.Root() + e.Path; e.Value != CoreName {
+			byName[e.Value] = append(byName[e.Value], at, at+"/")
 		}
 	}
 	if len(byName) > MaxGroups-1 {
-		return nil, fmt.Errorf("--resource-groups names %d groups, but at most %d are allowed besides core; put several resources into one group", len(byName), MaxGroups-1)
+		return nil, fmt.Errorf("%d groups are named, but at most %d are allowed besides core; put several resources into one group", len(byName), MaxGroups-1)
 	}
 	if len(byName) == 0 {
 		return CoreOnly(), nil
@@ -50,42 +96,27 @@ func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
 	for i, name := range slices.Sorted(maps.Keys(byName)) {
 		id := mvcc.CoreGroup + 1 + mvcc.GroupID(i)
 		slices.Sort(byName[name])
-		groups = append(groups, groupRoutes{Group{id, name}, byName[name]})
+		groups = append(groups, groupRoutes{Group{id, name}, slices.Compact(byName[name])})
 	}
-	t, err := build(prefix, groups)
-	if err != nil {
-		return nil, fmt.Errorf("--resource-groups: %w", err)
-	}
-	return t, nil
+	return build(string(pattern), groups)
 }
 
 // entry is one resource#group pair of --resource-groups.
-type entry struct{ resource, group string }
+type entry = Assignment[string]
 
-// parseEntries parses --resource-groups. The result is keyed by each resource's full path, without a trailing
-// slash.
-func parseEntries(value, prefix string) (map[string]entry, error) {
-	owners := map[string]entry{}
+// parseEntries splits --resource-groups into its entries.
+func parseEntries(value string) (entries []entry, _ error) {
 	if strings.TrimSpace(value) == "" {
-		return owners, nil
+		return nil, nil
 	}
 	for s := range strings.SplitSeq(value, ";") {
 		e, err := parseEntry(strings.TrimSpace(s))
 		if err != nil {
 			return nil, err
 		}
-		relPath, err := PathOf(e.resource)
-		if err != nil {
-			return nil, err
-		}
-		at := Prefix(prefix).Root() + relPath
-		if other, ok := owners[at]; ok && other.group != e.group {
-			return nil, fmt.Errorf("%s#%s and %s#%s assign the same key prefix %s/ to different groups; remove one of the two entries",
-				other.resource, other.group, e.resource, e.group, at)
-		}
-		owners[at] = e
+		entries = append(entries, e)
 	}
-	return owners, nil
+	return entries, nil
 }
 
 func parseEntry(s string) (entry, error) {
@@ -97,7 +128,7 @@ func parseEntry(s string) (entry, error) {
 	if err := checkLabel(group); err != nil {
 		return entry{}, fmt.Errorf("invalid group name in %q: %w", s, err)
 	}
-	return entry{resource, group}, nil
+	return entry{Text: s, Resource: resource, Value: group}, nil
 }
 
 // isPlain reports whether s has only characters that are safe in the text form of a Table (see Table.String).

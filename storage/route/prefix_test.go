@@ -70,7 +70,7 @@ func TestParseResourceSettings(t *testing.T) {
 		"pods#-1":              `"pods#-1": the value after # must be a number between 0 and 10`,
 		"pods#11":              `must be a number between 0 and 10`,
 		"pods#many":            `must be a number between 0 and 10`,
-		"Pods#5":               `resource "Pods"`,
+		"pods_#5":              `resource "pods_"`,
 		"apps.k8s/pods x#5":    `resource "apps.k8s/pods x"`,
 		"nodes#5,minions#6":    "both nodes#5 and minions#6 refer to the keys under minions/",
 		"deploy/deployments#5": `unknown API group "deploy"`,

@@ -48,7 +48,7 @@ var builtinPaths = []struct {
 }
 
 // PathOf returns a resource's path, relative to kube-apiserver's --etcd-prefix and without surrounding slashes. The
-// package documentation describes the rules.
+// package documentation describes the rules. It takes the name literally; see [Resolve] for other spellings.
 func PathOf(resource string) (string, error) {
 	group, name, grouped := strings.Cut(resource, "/")
 	if !grouped {

@@ -72,7 +72,7 @@ type memberServer struct {
 // and gateway. Canceling ctx aborts the call.
 func open(ctx context.Context, env *Env) (server, error) {
 	c := env.Config
-	if err := adoptStoredPrefix(c, env.Logger); err != nil {
+	if err := adoptStoredRoutes(c, env.Logger); err != nil {
 		return nil, err
 	}
 	prefix, err := route.ParsePattern(c.EtcdPrefix)
@@ -336,6 +336,7 @@ func newHub(env *Env, planes *route.Planes, memoryBytes int64) *watchcache.Hub {
 	if c.WatchCache {
 		cfg.Resources, cfg.MaxBytes = cachedResources(sync.OnceValue(planes.Clone)), c.WatchCacheBytes
 		cfg.BufferEvents = cmp.Or(c.WatchCacheSize, -1) // To disable the buffer, the flag uses 0 but watchcache expects -1.
+		cfg.KeepsBufferEvents = c.HasWatchCacheSizeFlag()
 		cfg.BufferSizes = map[string]int{}
 		for _, n := range c.WatchCacheSizes {
 			cfg.BufferSizes[route.Prefix("/").ResourceName(n.Path)] = n.Value

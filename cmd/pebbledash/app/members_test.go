@@ -33,8 +33,9 @@ import (
 
 // process is a member that runs within the test.
 type process struct {
-	log  lockedBuffer
-	done chan error
+	log    lockedBuffer
+	done   chan error
+	cancel context.CancelFunc
 }
 
 // startSingle starts a cluster of one member with these additional flags, and waits until it is ready. It returns the
@@ -64,9 +65,16 @@ func (p *process) result(t *testing.T) error {
 // start starts a member with these flags, and stops it at the end of the test.
 func start(t *testing.T, resolver *net.Resolver, args ...string) *process {
 	t.Helper()
-	p := &process{done: make(chan error, 1)}
+	return startWith(t, resolver, func(*options.CompletedConfig) {}, args...)
+}
+
+// startWith is like start, but lets change modify the configuration.
+func startWith(t *testing.T, resolver *net.Resolver, change func(*options.CompletedConfig), args ...string) *process {
+	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
+	p := &process{done: make(chan error, 1), cancel: cancel}
 	run := func(ctx context.Context, cfg *options.CompletedConfig) error {
+		change(cfg)
 		r := runner{logClock: stoppedClock(), open: open, clock: clock.Real{}, stdout: io.Discard, stderr: &p.log, resolver: resolver}
 		return r.run(ctx, cfg)
 	}

@@ -14,15 +14,28 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// adoptStoredPrefix takes --etcd-prefix from the data directory if the flag is not set. "snapshot restore" may have
-// chosen that prefix by itself.
-func adoptStoredPrefix(c *options.CompletedConfig, logger *slog.Logger) (err error) {
-	if stored := member.StoredPrefix(member.FilesDir(c.DataDir)); !c.HasPrefixFlag() && stored != "" && stored != c.EtcdPrefix {
-		logger.Info("using the data directory's prefix", "prefix", stored)
-		c.EtcdPrefix = stored
-		c.Routes, err = route.Parse(c.ResourceGroups, stored)
+// adoptStoredRoutes takes --etcd-prefix from the data directory if the flag is not set. "snapshot restore" may have
+// chosen that prefix by itself. It also keeps stored routes that take the names in --resource-groups literally.
+func adoptStoredRoutes(c *options.CompletedConfig, logger *slog.Logger) (err error) {
+	stored := member.StoredRoutes(member.FilesDir(c.DataDir))
+	if prefix := stored.EtcdPrefix(); !c.HasPrefixFlag() && prefix != "" && prefix != c.EtcdPrefix {
+		logger.Info("using the data directory's prefix", "prefix", prefix)
+		c.EtcdPrefix = prefix
+		c.Routes, err = route.Parse(c.ResourceGroups, prefix)
+	}
+	if err == nil && hasLiteralRoutes(c, stored) {
+		logger.Warn("this cluster has stored the singular or short names in --resource-groups as key prefixes, so "+
+			"these resources are in the group core", "stored", stored.String(), "intended", c.Routes.String(),
+			"remedy", "keep the flag as it is; to get the intended groups, restore a snapshot or migrate into a new cluster")
+		c.Routes = stored
 	}
 	return err
+}
+
+// hasLiteralRoutes reports whether the flags describe a cluster's routes if their names are taken literally.
+func hasLiteralRoutes(c *options.CompletedConfig, routes *route.Table) bool {
+	hasSamePrefix := !c.HasPrefixFlag() || routes.EtcdPrefix() == c.Routes.EtcdPrefix()
+	return hasSamePrefix && routes.IsLiteralFor(c.ResourceGroups)
 }
 
 // cachedResources implements watchcache.Resources. The cache needs a fixed mapping, so the function returns the control

@@ -122,7 +122,7 @@ func (s *Searcher) storedPaths(ctx context.Context, name string, visible Visible
 				return nil
 			}
 			full := s.nameOf(path)
-			if plural, _, _ := strings.Cut(full, "."); strings.EqualFold(name, full) || strings.EqualFold(name, plural) {
+			if plural, _, _ := strings.Cut(full, "."); strings.EqualFold(name, full) || strings.EqualFold(name, plural) || strings.EqualFold(name, path) {
 				paths = append(paths, path)
 			}
 			from = route.PathEnd([]byte(s.keyPrefix(path)))

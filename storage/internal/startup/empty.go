@@ -63,20 +63,24 @@ func emptied(self identity.Info, running identity.Cluster) datadir.Verdict {
 // found decides for flags that describe a new cluster. running is zero if no member has answered. The member stays out
 // of raft until its peers confirm that it is new.
 func (s *Situation) found(running identity.Cluster) Step {
+	routes := s.Routes
+	if running.ClusterID == s.Initial.ID && s.accepts(running.Routes) {
+		routes = running.Routes
+	}
 	if running.ClusterID != 0 {
-		if err := cmp.Or(s.checkNotMeantToJoin(running), s.checkRoutesOfPeer(running)); err != nil {
+		if err := cmp.Or(s.checkNotMeantToJoin(running), s.checkRoutesOfPeer(running, routes)); err != nil {
 			return refuse(err)
 		}
 	}
-	id := identity.Identity{Name: s.Self.Name, ClusterID: s.Initial.ID, MemberID: s.Self.ID, Routes: s.Routes, Voters: s.Initial.Members}
+	id := identity.Identity{Name: s.Self.Name, ClusterID: s.Initial.ID, MemberID: s.Self.ID, Routes: routes, Voters: s.Initial.Members}
 	return Step{Action: Initialize, Identity: id, Cluster: identity.Cluster{Origin: identity.EmptyOrigin()}}
 }
 
-func (s *Situation) checkRoutesOfPeer(running identity.Cluster) error {
+func (s *Situation) checkRoutesOfPeer(running identity.Cluster, routes string) error {
 	if running.ClusterID != s.Initial.ID {
 		return nil // The peer is left over from another cluster.
 	}
-	return running.CheckRoutes(s.Routes)
+	return running.CheckRoutes(routes)
 }
 
 // checkNotMeantToJoin returns an error if the operator has apparently forgotten --initial-cluster-state=existing.

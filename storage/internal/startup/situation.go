@@ -20,6 +20,8 @@ type Intent struct {
 	Routes string
 	// RoutesWith returns Routes with another prefix. It is nil if --etcd-prefix is set.
 	RoutesWith func(prefix string) string
+	// AcceptsRoutes reports whether the flags describe the given routes too. It may be nil.
+	AcceptsRoutes func(*route.Table) bool
 	// Force is --force-new-cluster.
 	Force bool
 	// AutoRepair and AutoJoin are the flags of these names.
@@ -30,10 +32,18 @@ type Intent struct {
 
 // RoutesFor returns the routes that the flags describe for a store with the given ones.
 func (in *Intent) RoutesFor(stored string) string {
+	if in.accepts(stored) {
+		return stored
+	}
 	if table, err := route.Decode(stored); err == nil && in.RoutesWith != nil && stored != in.Routes {
 		return cmp.Or(in.RoutesWith(table.EtcdPrefix()), in.Routes)
 	}
 	return in.Routes
+}
+
+func (in *Intent) accepts(routes string) bool {
+	table, err := route.Decode(routes)
+	return err == nil && routes != "" && in.AcceptsRoutes != nil && in.AcceptsRoutes(table)
 }
 
 // A Situation is all that a decision depends on.
@@ -62,7 +72,7 @@ const (
 	Refuse Action = "refuse"
 	// Wait pauses, because of Step.Reason. Afterwards the peers must be asked again.
 	Wait Action = "wait"
-	// Restart ends the process, which has set itself up for another prefix.
+	// Restart ends the process, which has set itself up for other routes.
 	Restart Action = "restart"
 	// Open starts the member on its files.
 	Open Action = "open"

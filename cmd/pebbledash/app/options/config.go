@@ -236,9 +236,19 @@ func (c *CompletedConfig) ElectionTicks() int {
 
 // HasPrefixFlag reports whether the user has set --etcd-prefix.
 func (c *CompletedConfig) HasPrefixFlag() bool {
-	isSet := c.EtcdPrefix != route.DefaultEtcdPrefix
+	return c.EtcdPrefix != route.DefaultEtcdPrefix || c.isSet("etcd-prefix")
+}
+
+// HasWatchCacheSizeFlag reports whether the user has set --default-watch-cache-size.
+func (c *CompletedConfig) HasWatchCacheSizeFlag() bool {
+	return c.WatchCacheSize != defaultWatchCacheSize || c.isSet("default-watch-cache-size")
+}
+
+func (c *CompletedConfig) isSet(flag string) bool {
 	for _, fs := range c.Flags.FlagSets {
-		isSet = isSet || fs.Changed("etcd-prefix")
+		if fs.Changed(flag) {
+			return true
+		}
 	}
-	return isSet
+	return false
 }

@@ -35,7 +35,7 @@ func newGroupOptions() *GroupOptions {
 func (o *GroupOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.ResourceGroups, "resource-groups", o.ResourceGroups,
 		"Kubernetes resources that get their own raft group, separated by semicolons. Each has the form "+
-			"resource#raft-group or api-group/resource#raft-group. If empty, all keys are in one raft group. Cannot "+
+			"resource#raft-group, as in widgets.example.com#widgets. If empty, all keys are in one raft group. Cannot "+
 			"be changed after the cluster is created.")
 	fs.StringVar(&o.EtcdPrefix, "etcd-prefix", o.EtcdPrefix,
 		"Key prefix under which the resources in --resource-groups are stored. Must match kube-apiserver's --etcd-prefix. "+
@@ -60,7 +60,7 @@ func (o *GroupOptions) Validate() []error {
 	if _, err := controlplanes.ParseQuotas(o.PlaneQuotas); err != nil {
 		errs = append(errs, fmt.Errorf("--control-plane-quota-bytes: %w", err))
 	}
-	routes, err := o.routes()
+	routes, err := route.Parse(o.ResourceGroups, o.EtcdPrefix)
 	if err != nil {
 		return append(errs, err)
 	}
@@ -86,17 +86,12 @@ func (o *GroupOptions) Validate() []error {
 	return errs
 }
 
-func (o *GroupOptions) routes() (*route.Table, error) {
-	return route.Parse(o.ResourceGroups, o.EtcdPrefix)
-}
-
 func (o *GroupOptions) applyTo(c *CompletedConfig) {
-	if o.ResourceGroups != route.DefaultResourceGroups {
-		c.warnOfAliases("resource-groups", o.ResourceGroups)
-	}
 	c.EtcdPrefix, c.ResourceGroups = o.EtcdPrefix, o.ResourceGroups
 	c.PlaneQuotas, _ = controlplanes.ParseQuotas(o.PlaneQuotas)
-	c.Routes, _ = o.routes() // Validate has rejected invalid values.
+	routes, warnings, _ := route.ParseWithWarnings(o.ResourceGroups, o.EtcdPrefix) // Validate has rejected invalid values.
+	c.Routes = routes
+	c.warnOf("resource-groups", warnings)
 	c.GroupListenClientURLs = o.ListenURLs.list()
 	c.SpreadLeaders = o.SpreadLeaders
 	c.GroupQuotaBytes = o.QuotaBytes

@@ -50,99 +50,96 @@ func (o *HistoryOptions) AddFlags(fs *pflag.FlagSet) {
 
 // Validate returns an error for each problem with the history flags.
 func (o *HistoryOptions) Validate() []error {
-	_, errs := o.config()
+	_, _, errs := o.config()
 	return errs
 }
 
-// perResource calls fn for each item of a list such as "24h,secrets#0". In this example, the calls are fn("", "24h")
-// and fn("secrets", "0").
-func perResource(text string, fn func(path, value string) error) error {
-	seen := map[string]string{}
+// perResource parses a list such as "24h,secrets#0", and returns its values by path. The value without a resource has
+// the empty path.
+func perResource[V comparable](text string, parse func(string) (V, error)) (_ map[string]V, warnings []string, _ error) {
+	values, generalText := map[string]V{}, ""
+	var named []route.Assignment[V]
 	for s := range strings.SplitSeq(text, ",") {
 		s = strings.TrimSpace(s)
-		resource, value, named := strings.Cut(s, "#")
-		path := ""
-		if !named {
-			value = s
-		} else {
-			var err error
-			if path, err = route.PathOf(resource); err != nil {
-				return err
-			}
+		resource, valueText, isNamed := strings.Cut(s, "#")
+		if !isNamed {
+			valueText = s
 		}
-		if before, ok := seen[path]; ok {
-			return fmt.Errorf("both %s and %s apply to the same resources; remove one of them", before, s)
-		}
-		seen[path] = s
-		if err := fn(path, value); err != nil {
-			return fmt.Errorf("%q: %w", s, err)
+		value, err := parse(valueText)
+		switch {
+		case err != nil:
+			return nil, nil, fmt.Errorf("%q: %w", s, err)
+		case isNamed:
+			named = append(named, route.Assignment[V]{Text: s, Resource: resource, Value: value})
+		case generalText != "":
+			return nil, nil, fmt.Errorf("both %s and %s apply to the same resources; remove one of them", generalText, s)
+		default:
+			values[""], generalText = value, s
 		}
 	}
-	return nil
+	named, warnings, err := route.ResolveAll(named)
+	for _, a := range named {
+		values[a.Path] = a.Value
+	}
+	return values, warnings, err
 }
 
-func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
-	c := &member.HistoryConfig{
-		Limits:    history.Limits{Retention: 24 * time.Hour, MaxBytes: defaultHistoryBytes},
-		Resources: map[string]history.Limits{},
+func parseRetention(text string) (time.Duration, error) {
+	d, err := time.ParseDuration(text)
+	if err != nil || d != 0 && (d < minHistoryRetention || d > maxHistoryRetention) {
+		return 0, fmt.Errorf("the retention must be 0 or a duration between %v and %v, such as 24h or 90m", minHistoryRetention, maxHistoryRetention)
 	}
-	// Ephemeral resources, such as events and leases, have no history unless --history-retention names them.
-	retentions, sizes := map[string]time.Duration{}, map[string]int64{}
-	for _, name := range route.EphemeralResources() {
-		retentions[name] = 0
+	return d, nil
+}
+
+func parseHistoryBytes(text string) (int64, error) {
+	n, err := bytesize.Parse(text)
+	if err == nil && n != 0 && n < minHistoryBytes {
+		return 0, fmt.Errorf("the history's size limit must be 0 or at least %d bytes", minHistoryBytes)
 	}
-	var errs []error
-	err := perResource(o.Retention, func(path, value string) error {
-		d, err := time.ParseDuration(value)
-		if err != nil || d != 0 && (d < minHistoryRetention || d > maxHistoryRetention) {
-			return fmt.Errorf("the retention must be 0 or a duration between %v and %v, such as 24h or 90m", minHistoryRetention, maxHistoryRetention)
-		}
-		if path == "" {
-			c.Retention = d
-		} else {
-			retentions[path] = d
-		}
-		return nil
-	})
+	return n, err
+}
+
+// config also returns the warnings of each flag, by the flag's name.
+func (o *HistoryOptions) config() (_ *member.HistoryConfig, warnings map[string][]string, errs []error) {
+	retentions, retentionWarnings, err := perResource(o.Retention, parseRetention)
 	if err != nil {
 		errs = append(errs, fmt.Errorf("--history-retention: %w", err))
 	}
-	err = perResource(o.MaxBytes, func(path, value string) error {
-		n, err := bytesize.Parse(value)
-		if err != nil {
-			return err
-		}
-		if n != 0 && n < minHistoryBytes {
-			return fmt.Errorf("the history's size limit must be 0 or at least %d bytes", minHistoryBytes)
-		}
-		if path == "" {
-			c.MaxBytes = n
-		} else {
-			sizes[path] = n
-		}
-		return nil
-	})
+	sizes, sizeWarnings, err := perResource(o.MaxBytes, parseHistoryBytes)
 	if err != nil {
 		errs = append(errs, fmt.Errorf("--history-max-bytes: %w", err))
 	}
-	for path, d := range retentions {
-		c.Resources[path] = history.Limits{Retention: d, MaxBytes: c.MaxBytes}
-	}
-	for path, n := range sizes {
-		d, ok := retentions[path]
-		if !ok {
-			d = c.Retention
+	limitsOf := func(path string, limits history.Limits) history.Limits {
+		if d, ok := retentions[path]; ok {
+			limits.Retention = d
+		} else if slices.Contains(route.EphemeralResources(), path) {
+			limits.Retention = 0 // Events and leases have no history unless --history-retention names them.
 		}
-		c.Resources[path] = history.Limits{Retention: d, MaxBytes: n}
+		if n, ok := sizes[path]; ok {
+			limits.MaxBytes = n
+		}
+		return limits
 	}
-	return c, errs
+	c := &member.HistoryConfig{
+		Limits:    limitsOf("", history.Limits{Retention: 24 * time.Hour, MaxBytes: defaultHistoryBytes}),
+		Resources: map[string]history.Limits{},
+	}
+	for _, path := range slices.Concat(route.EphemeralResources(), slices.Collect(maps.Keys(retentions)), slices.Collect(maps.Keys(sizes))) {
+		if path != "" {
+			c.Resources[path] = limitsOf(path, c.Limits)
+		}
+	}
+	return c, map[string][]string{"history-retention": retentionWarnings, "history-max-bytes": sizeWarnings}, errs
 }
 
 func (o *HistoryOptions) applyTo(c *CompletedConfig) {
 	if o.Enabled {
-		c.History, _ = o.config() // Validate has rejected invalid values.
-		c.warnOfAliases("history-retention", o.Retention)
-		c.warnOfAliases("history-max-bytes", o.MaxBytes)
+		config, warnings, _ := o.config() // Validate has rejected invalid values.
+		c.History = config
+		for _, flag := range slices.Sorted(maps.Keys(warnings)) {
+			c.warnOf(flag, warnings[flag])
+		}
 		for _, path := range slices.Sorted(maps.Keys(c.History.Resources)) {
 			if total := c.History.MaxBytes; total > 0 && c.History.Resources[path].MaxBytes > total {
 				c.Warnings = append(c.Warnings, fmt.Sprintf("--history-max-bytes: the limit for %s exceeds the total "+

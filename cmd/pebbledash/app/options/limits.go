@@ -2,6 +2,7 @@ package options
 
 import (
 	"fmt"
+	"math"
 
 	"github.com/spf13/pflag"
 
@@ -42,8 +43,8 @@ func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.WritePacing, "write-pacing", o.WritePacing,
 		"Hold back the writes of a resource that overloads the disks, the links or the processors, so that other resources stay quick.")
 	fs.StringVar(&o.ResourceMaxInflight, "resource-max-inflight", o.ResourceMaxInflight,
-		"Additional limits on concurrent requests per resource, as a comma-separated list of resource#n or "+
-			"group/resource#n. Example: events#50,leases#100.")
+		"Additional limits on concurrent requests per resource, as a comma-separated list of resource#n. "+
+			"Example: events#50,widgets.example.com#10.")
 }
 
 // Validate returns an error for each problem with the options.
@@ -61,7 +62,8 @@ func (o *LimitOptions) resources() (route.ResourceSettings, error) {
 }
 
 func (o *LimitOptions) applyTo(c *CompletedConfig) {
-	c.warnOfAliases("resource-max-inflight", o.ResourceMaxInflight)
+	_, warnings, _ := route.ParseResourceSettingsWithWarnings(o.ResourceMaxInflight, 1, math.MaxInt)
+	c.warnOf("resource-max-inflight", warnings)
 	c.MaxRequestsInflight = o.MaxRequestsInflight
 	c.MaxMutatingRequestsInflight = o.MaxMutatingRequestsInflight
 	c.NoWritePacing = !o.WritePacing

@@ -107,8 +107,12 @@ func restore(cmd *cobra.Command, f *restoreFlags, skipHash bool, path string) er
 	if err != nil {
 		return err
 	}
-	if cfg.Routes, err = route.Parse(f.resourceGroups, f.etcdPrefix); err != nil {
+	var warnings []string
+	if cfg.Routes, warnings, err = route.ParseWithWarnings(f.resourceGroups, f.etcdPrefix); err != nil {
 		return err
+	}
+	for _, w := range warnings {
+		fmt.Fprintln(cmd.ErrOrStderr(), "warning: --resource-groups: "+w)
 	}
 	plain, done, err := snapshot.Unpack(cmd.Context(), path)
 	if err != nil {
