@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// An entry may take delayFactor times as long as it would without load, and at least minTargetDelay. A quiet
-	// write waits for about two entries. Kubernetes needs it no sooner, and smaller batches waste a disk's operations.
+	// An entry may take delayFactor times as long as it would without load, and at least minTargetDelay. Kubernetes
+	// needs no quicker writes. And a throttled disk pauses for up to 100 ms, however small an entry is.
 	delayFactor    = 4
-	minTargetDelay = 50 * time.Millisecond
+	minTargetDelay = 100 * time.Millisecond
 	// initialBudgetBytes is the budget until a load has shown what the cluster can take.
 	initialBudgetBytes = 256 << 10
 	// minBudgetBytes is the least budget. A group may always have one request in flight, whatever its size.

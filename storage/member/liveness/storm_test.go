@@ -99,7 +99,7 @@ func TestStormStaysInItsGroup(t *testing.T) {
 				at = c.all(at)[0]
 			}
 			latencies, bytesPerSecond := c.storm(at, 4*time.Second, writers, valueBytes, prefixes...)
-			require.Less(c.t, slices.Max(latencies), backlog/5*time.Duration(len(prefixes)))
+			require.Less(c.t, slices.Max(latencies), backlog*2/5)
 			require.Greater(c.t, bytesPerSecond, thinLink*7/10)
 		})
 	}
@@ -119,7 +119,7 @@ func TestStormStaysWithItsResource(t *testing.T) {
 			_, err := c.put(c.members[c.leader()], nodes, 500)
 			require.NoError(c.t, err)
 			latencies, bytesPerSecond := c.stormBeside(nodes, c.leader(), time.Second, writers, valueBytes, prefixes...)
-			require.Less(c.t, slices.Max(latencies), backlog/5)
+			require.Less(c.t, slices.Max(latencies), backlog*2/5)
 			require.Greater(c.t, bytesPerSecond, thinLink*7/10)
 		})
 	}
