@@ -160,7 +160,11 @@ func (c *asyncCall) handle() (resp any, err error) {
 	if c.deadline.IsZero() {
 		return c.server.writer.write(&c.claim, c.req)
 	}
-	ctx, cancel := context.WithDeadline(&c.claim, c.deadline)
+	deadline := c.deadline
+	if deadline.Before(deadlineIn(0)) {
+		deadline = deadline.Add(maxQueueTime) // The write has waited behind others (see mayWaitLonger).
+	}
+	ctx, cancel := context.WithDeadline(&c.claim, deadline)
 	defer cancel()
 	resp, err = c.server.writer.write(ctx, c.req)
 	return resp, rpcerr.TranslateTimeout(c.ctx, err)

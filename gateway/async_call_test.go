@@ -411,6 +411,21 @@ func TestWriteWaitsBehindOthers(t *testing.T) {
 	}
 }
 
+// A write that has outlived its timeout in a queue may come back without an effect, for example after a change of the
+// leader. It must then be tried again.
+func TestWriteIsRetriedAfterLongWait(t *testing.T) {
+	r := newAsyncRig(t, Config{}, func(s *Server) { s.Users.Current() })
+	retry := func(calls []*transport.Call) {
+		c := r.server.newAsyncCall(calls[0], r.server.Clock.Now())
+		assert.True(t, c.prepare())
+		c.deadline = deadlineIn(-time.Millisecond)
+		go c.finishBlocking()
+	}
+	r.serveHook.Store(&retry)
+	_, err := r.Put(testContext(t), kvreq.PutOf("k"))
+	require.NoError(t, err)
+}
+
 // asRoot returns a context that carries root's token as both outgoing and incoming metadata. So the context
 // works for a client, and for a direct call inside the server.
 func asRoot(ctx context.Context, t *testing.T, client pb.AuthClient) context.Context {

@@ -80,8 +80,8 @@
 //  1. A gate never has more seats in use than its limit.
 //  2. Only the fair queues can let a request overtake an earlier request that waits at the same gate.
 //  3. Every admitted request releases its seats, even after a panic, a cancellation or a timeout.
-//  4. A request that does not have to wait is admitted without a lock or an allocation. The exception is the first
-//     request for each resource.
+//  4. A request that does not have to wait is admitted without an allocation, and takes its seats without a lock. The
+//     exception is the first request for each resource.
 //
 // All methods of a Limiter may be called concurrently. A Visit belongs to one goroutine at a time.
 package admission

@@ -40,7 +40,7 @@ type Config struct {
 	MaxInflight, MaxMutatingInflight int
 	// MaxUnseatedBytes bounds the writes of single keys that take no seat of their class. The store must then queue them
 	// fairly, and limit how many run. 0 means that all writes take seats.
-	MaxUnseatedBytes int32
+	MaxUnseatedBytes int64
 	// Resources holds the seat limits of individual resources, such as pods. MaxInflight and MaxMutatingInflight still
 	// apply.
 	Resources route.ResourceSettings
@@ -117,8 +117,8 @@ func New(cfg Config) (*Limiter, error) {
 		maxWait: cfg.MaxWait, clock: cfg.Clock, quotaReachedFn: cfg.QuotaReached, seed: maphash.MakeSeed(),
 		planes: cmp.Or(cfg.Planes, route.NewPlanes(cmp.Or(cfg.Prefix, route.DefaultEtcdPrefix))), onRequest: cfg.OnRequest,
 		other: &resource{name: otherName}, tenantOf: cfg.TenantOf,
+		unseated: unseated{maxBytes: cfg.MaxUnseatedBytes, shares: map[uint64]int64{}},
 	}
-	l.unseated.maxBytes = int64(cfg.MaxUnseatedBytes)
 	if l.maxWait <= 0 {
 		l.maxWait = defaultMaxWait
 	}

@@ -33,7 +33,8 @@ func newLimiter(t *testing.T, cfg Config) *Limiter {
 	require.NoError(t, err)
 	// After every test all seats and queues must be empty.
 	t.Cleanup(func() {
-		require.Zero(t, l.unseated.bytes.Load())
+		require.Zero(t, l.unseated.bytes)
+		require.Empty(t, l.unseated.shares)
 		for _, g := range l.allGates() {
 			require.Zero(t, g.state.Load(), g.name)
 			require.Zero(t, g.waitingBytes.Load(), g.name)

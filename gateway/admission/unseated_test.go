@@ -2,7 +2,6 @@ package admission
 
 import (
 	"fmt"
-	"hash/maphash"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -34,7 +33,7 @@ func offerUntilQueued(t *testing.T, l *Limiter, keys []string, valueBytes int) (
 // A storm that has filled its share and all seats leaves room for other resources, and for other control planes.
 func TestStormLeavesRoomForOthers(t *testing.T) {
 	var manyResources []string
-	for i := range 100 {
+	for i := range 300 {
 		manyResources = append(manyResources, fmt.Sprintf("/a/example.com/r%d/x", i))
 	}
 	for name, c := range map[string]struct {
@@ -52,10 +51,6 @@ func TestStormLeavesRoomForOthers(t *testing.T) {
 			planes.Observe([]byte("/a/pods/x"))
 			planes.Observe([]byte("/b/pods/x"))
 			l := newLimiter(t, Config{Planes: planes, MaxMutatingInflight: 8, MaxUnseatedBytes: DefaultMaxUnseatedBytes})
-			// The hashes have a random seed. Take one with which the quiet resource has a share of its own.
-			for sharesWithAny(l, c.quietKey, c.keys) {
-				l.seed = maphash.MakeSeed()
-			}
 			require.Less(t, offerUntilQueued(t, l, c.keys, c.valueBytes), DefaultMaxUnseatedBytes)
 			require.EqualValues(t, 6, seatsIn(l.gates[Mutating].state.Load()), "the storm does not hold all seats")
 			for range 5 {
@@ -65,15 +60,6 @@ func TestStormLeavesRoomForOthers(t *testing.T) {
 			}
 		})
 	}
-}
-
-func sharesWithAny(l *Limiter, key string, others []string) bool {
-	for _, other := range others {
-		if l.shareOf([]byte(key)) == l.shareOf([]byte(other)) {
-			return true
-		}
-	}
-	return false
 }
 
 func TestOnlyWritesOfOneKeyNeedNoSeat(t *testing.T) {

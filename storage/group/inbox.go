@@ -112,7 +112,7 @@ func (in *inbox) setAwaitsAppend(awaitsAppend bool) {
 
 func (in *inbox) putRead(r *read) error {
 	return in.put(func(l *inputs) error {
-		if in.pendingReads.Load() >= maxQueued {
+		if in.pendingReads.Load() >= maxPendingReads {
 			return ErrTooManyRequests
 		}
 		in.pendingReads.Add(1)
