@@ -99,6 +99,7 @@ const (
 // It returns the limit, or else the machine's memory.
 func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) int64 {
 	limit, err := memlimit.FromCgroup()
+	limit, err = withMemoryHigh(os.DirFS("/"), limit, err)
 	switch {
 	case errors.Is(err, memlimit.ErrNoLimit), errors.Is(err, memlimit.ErrNoCgroup), errors.Is(err, memlimit.ErrCgroupsNotSupported):
 		total, _ := memlimit.FromSystem() // After an error, minMachineBytes applies.
