@@ -3,6 +3,7 @@ package backupclient
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,10 +11,14 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -55,6 +60,30 @@ type failingHasher struct {
 
 func (h failingHasher) HashKV(context.Context, *pb.HashKVRequest) (*pb.HashKVResponse, error) {
 	return nil, h.err
+}
+
+func TestOnlyFailedReadsAreDamage(t *testing.T) {
+	for _, c := range []struct {
+		answer          error
+		fails, isDamage bool
+	}{
+		{rpctypes.ErrGRPCRequestTooManyRequests, false, false},
+		{rpctypes.ErrGRPCTimeout, false, false},
+		{rpctypes.ErrGRPCStopped, true, false},
+		{rpctypes.ErrGRPCPermissionDenied, true, false},
+		{context.Canceled, true, false},
+		{status.Error(codes.Internal, "stream terminated by RST_STREAM"), true, false},
+		{rpctypes.ErrGRPCCorrupt, true, true},
+		{rpcerr.ToGRPC(engine.Damaged("000001.sst", errors.New("checksum mismatch"))), true, true},
+	} {
+		endpoint := serve(t, &pb.Maintenance_ServiceDesc, failingHasher{err: c.answer})
+		conn, err := grpc.NewClient(endpoint, grpc.WithTransportCredentials(insecure.NewCredentials()))
+		require.NoError(t, err)
+		_, err = askHash(t.Context(), conn, &backuppb.Head{Revision: 1})
+		require.NoError(t, conn.Close())
+		require.Equal(t, c.fails, err != nil, c.answer)
+		require.Equal(t, c.isDamage, err != nil && strings.Contains(err.Error(), "may be damaged"), c.answer)
+	}
 }
 
 // A backup fails if the member cannot read its data. The follower's next attempt uses another member, whose reason to

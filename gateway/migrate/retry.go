@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
 
@@ -60,7 +61,7 @@ func (e transientError) Error() string { return string(e) }
 
 // isTransient reports whether a retry may succeed after err. A retry goes to the next member.
 func isTransient(err error) bool {
-	if errors.Is(err, io.EOF) || errors.As(err, new(transientError)) || dial.IsLearner(err) {
+	if errors.Is(err, io.EOF) || errors.As(err, new(transientError)) || dial.IsLearner(err) || rpcerr.IsRefusal(err) {
 		return true
 	}
 	s, ok := status.FromError(err)

@@ -31,6 +31,8 @@ func (r *Repository) get(ctx context.Context, name string, fn func(io.Reader) er
 		return nil
 	case stored.err != nil:
 		return unreadableError{fmt.Errorf("cannot read %s: %w", r.nameOf(name), stored.err)}
+	case ctx.Err() != nil:
+		return ctx.Err() // fn may have taken the cancellation for invalid content.
 	case plain == nil:
 		return damagedError{fmt.Errorf("%s is damaged, or encrypted with another key: %w", r.nameOf(name), err)}
 	}
@@ -58,6 +60,12 @@ type damagedError struct{ error }
 func (e damagedError) Unwrap() error { return e.error }
 
 func isDamage(err error) bool { return errors.As(err, new(damagedError)) }
+
+// isInterruption reports whether err is a refusal, a timeout or a cancellation. These are never a sign of damage.
+func isInterruption(err error) bool {
+	var timeout interface{ Timeout() bool }
+	return errors.Is(err, ErrBusy) || errors.Is(err, context.Canceled) || (errors.As(err, &timeout) && timeout.Timeout())
+}
 
 // unreadableError means that the store failed to deliver an object. The object may be intact.
 type unreadableError struct{ error }

@@ -2,6 +2,7 @@ package backup_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -225,6 +226,18 @@ func TestVerifyIOErrorIsNotDamage(t *testing.T) {
 		require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), scratch, func(v backup.VerifyResult) { got = v }))
 		require.Empty(t, got.Damage)
 		require.ErrorIs(t, got.Err, tc.want)
+	}
+}
+
+// A store that is too busy for one object has not lost it.
+func TestRefusalIsNotDamage(t *testing.T) {
+	mem := engine.NewMem()
+	addToLine(t, backup.Config{Dir: "r", FS: mem}, "a", 10, atSecond(10))
+	for _, cause := range []error{backup.ErrBusy, syscall.ETIMEDOUT, context.DeadlineExceeded, context.Canceled, syscall.EIO} {
+		cfg := backup.Config{Dir: "r", FS: failingFS(mem, errorfs.OpFileRead, "r/files/", cause)}
+		_, err := catalog(t, cfg).Rehearse(t.Context(), "", memScratch(engine.NewMem()))
+		require.ErrorIs(t, err, cause)
+		require.Equal(t, errors.Is(cause, syscall.EIO), errors.Is(err, backup.ErrNotRestorable), cause)
 	}
 }
 

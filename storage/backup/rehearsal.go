@@ -30,7 +30,7 @@ func (c *Catalog) Rehearse(ctx context.Context, line string, s Scratch) (v Verif
 		return v, err
 	case len(v.Damage) > 0:
 		return v, fmt.Errorf("%w: %s", ErrNotRestorable, strings.Join(v.Damage, "; "))
-	case errors.As(v.Err, new(unreadableError)) && !isDiskFull(v.Err) && r.isObjectFault(ctx, v.Err):
+	case errors.As(v.Err, new(unreadableError)) && !isDiskFull(v.Err) && !isInterruption(v.Err) && r.isObjectFault(ctx, v.Err):
 		return v, fmt.Errorf("%w: %w", ErrNotRestorable, v.Err)
 	case v.Err != nil:
 		return v, v.Err

@@ -96,7 +96,7 @@ func (c *Creation) isReusable(ctx context.Context, f File) (bool, error) {
 	if err != nil && !c.isObjectFault(ctx, err) {
 		return false, err
 	}
-	if err != nil && !isWrongKey(err) {
+	if err != nil && !isWrongKey(err) && !isInterruption(err) {
 		c.Damage = append(c.Damage, fmt.Errorf("cannot reuse %s: %w", c.nameOf(name), err))
 	}
 	c.checked[name] = err == nil

@@ -80,5 +80,8 @@ type Lock interface {
 // ErrInUse means that another process holds a conflicting lock on the repository.
 var ErrInUse = errors.New("the repository is in use")
 
+// ErrBusy means that a store has refused a read, or has not finished it in time. It says nothing about the object.
+var ErrBusy = errors.New("the store is busy or does not respond")
+
 // ErrArchived means that an object cannot be read until it is retrieved from an archive.
 var ErrArchived = errors.New("the object is archived: retrieve it with the provider's tools, and exempt the repository from the lifecycle rule")

@@ -102,7 +102,7 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 		switch {
 		case pruned:
 			v.Err = ErrPruned
-		case errors.As(err, new(unreadableError)):
+		case errors.As(err, new(unreadableError)), isInterruption(err):
 			v.Err = err
 		case isDiskFull(err):
 			v.Err = fmt.Errorf("the scratch directory is full (see --scratch-dir): %w", err)

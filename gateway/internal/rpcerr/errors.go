@@ -161,6 +161,17 @@ func CodeOf(err error) codes.Code {
 	}
 }
 
+// IsRefusal reports whether a member has answered that it is too busy. The call had no effect, and may be repeated.
+func IsRefusal(err error) bool { return errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) }
+
+// ReportsDamage reports whether a member has answered that it cannot read its data. No other failure of a call is a sign
+// of damage: not a refusal, a timeout, a cancellation or a lost connection.
+func ReportsDamage(err error) bool {
+	// etcd and older members send the error of a failed read with the code Unknown.
+	code := CodeOf(err)
+	return errors.Is(err, errDamaged) || code == codes.DataLoss || code == codes.Unknown
+}
+
 // StreamError wraps the error of a callback that sends to the client. ToGRPC unwraps it, and does not translate it.
 type StreamError struct{ Err error }
 

@@ -54,6 +54,7 @@ var untranslatedErrors = map[string]string{
 	"peer.ErrVersionMismatch":       "it ends a connection before any call",
 	"peer.ErrProtocol":              "it is another member's fault, and needs no code",
 	"backup.ErrArchived":            "only commands use repositories, without a server",
+	"backup.ErrBusy":                "only commands use repositories, without a server",
 	"backup.ErrNotRestorable":       "only commands use repositories, without a server",
 	"backup.ErrPruned":              "only commands use repositories, without a server",
 	"backup.ErrInUse":               "only commands use repositories, without a server",

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net/http"
 	"path"
 	"strings"
 
@@ -62,7 +63,7 @@ func (d *download) request() error {
 			// A credentials file is missing, not the object. Hide fs.ErrNotExist from the caller.
 			return errors.New(err.Error())
 		}
-		return err
+		return markBusy(err)
 	}
 	idleTimer.Stop()
 	d.body, d.idleTimer, d.cancel = body, idleTimer, cancel
@@ -77,6 +78,18 @@ func (d *download) request() error {
 		return errors.Join(errors.New("cannot resume the download: the bucket did not send the requested range"), d.Close())
 	}
 	return nil
+}
+
+// markBusy adds [backup.ErrBusy] to the error of a bucket that throttles its clients, or has stopped responding.
+func markBusy(err error) error {
+	switch minio.ToErrorResponse(err).StatusCode {
+	case http.StatusTooManyRequests, http.StatusServiceUnavailable, http.StatusRequestTimeout, http.StatusGatewayTimeout:
+	default:
+		if !errors.Is(err, errIdleTimeout) {
+			return err
+		}
+	}
+	return fmt.Errorf("%w: %w", backup.ErrBusy, err)
 }
 
 // isUnlisted reports whether a listing shows that the object does not exist. If a policy allows listing only one prefix,
@@ -114,7 +127,7 @@ func (d *download) Read(p []byte) (int, error) {
 			return n, nil
 		}
 		if attempt == maxAttempts || d.ctx.Err() != nil {
-			return 0, fmt.Errorf("the download was interrupted: %w", err)
+			return 0, fmt.Errorf("the download was interrupted: %w", markBusy(err))
 		}
 	}
 }
