@@ -185,6 +185,9 @@ func (a *admitter) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, sen
 	}
 	c := a.newClaim(stream.Context(), copiesOf(stream.Context(), r))
 	defer c.Close()
+	if guard, ok := c.Value(guardKey{}).(*stallGuard); ok {
+		guard.claim = &c.Claim
+	}
 	return c.run(func() error { return a.streamSeated(c, r, stream, send) })
 }
 

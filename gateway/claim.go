@@ -68,6 +68,7 @@ func (c *claim) init(ctx context.Context, s *serviceBase, copies int) {
 		maxSmallBytes /= jsonCopies
 	}
 	c.Open(s.memory, copies, maxSmallBytes)
+	c.SetClient(transport.ClientOf(ctx))
 }
 
 // claimOf returns the claim of a call. REQUIRES: ctx is derived from a claim.
@@ -159,6 +160,12 @@ func (c *claim) run(attempt func() error) error {
 func (s *serviceBase) reserve(ctx context.Context, bytes int) (release func(), err error) {
 	c := s.newClaim(ctx, 1)
 	return c.Close, c.run(func() error { return c.Expect(bytes) })
+}
+
+// lend returns a context with an empty claim, from which a long copy may borrow. The caller must call release afterwards.
+func (s *serviceBase) lend(ctx context.Context) (_ context.Context, release func()) {
+	c := s.newClaim(ctx, 1)
+	return c, c.Close
 }
 
 // closeWhenSent closes the claim once the client has the outcome of a unary call. It returns the response to send.

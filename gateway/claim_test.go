@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -9,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
@@ -68,10 +69,68 @@ func TestAnswerThatNeverFitsIsRefused(t *testing.T) {
 	}
 	_, err := r.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: claimKey(0), RangeEnd: claimKey(claimKeys), PrevKv: true})
 	require.ErrorIs(t, err, errAnswerTooLong)
-	defer hog(r.server, claimBudget, 0)()
-	_, err = r.Put(ctx, &pb.PutRequest{Key: claimKey(0), Value: make([]byte, 1<<20)})
-	require.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
 	require.Equal(t, before, r.member.Revision())
+}
+
+// A storm of large writes waits for memory. Small requests on the same connection pass it.
+func TestLargeWritesWaitForMemory(t *testing.T) {
+	r := newAsyncRig(t, Config{RequestMemoryBytes: claimBudget})
+	ctx := testContext(t)
+	release := hog(r.server, claimBudget, 0)
+	var storm errgroup.Group
+	value := make([]byte, 300_000)
+	for i := range 200 {
+		storm.Go(func() error {
+			_, err := r.Put(ctx, &pb.PutRequest{Key: claimKey(i), Value: value})
+			return err
+		})
+	}
+	require.Eventually(t, r.server.memory.HasWaiters, time.Minute, time.Millisecond)
+	_, err := r.Put(ctx, &pb.PutRequest{Key: []byte("lease")})
+	require.NoError(t, err)
+	release()
+	require.NoError(t, storm.Wait())
+	awaitNoClaims(t, r.server)
+}
+
+// Snapshots whose clients do not read hold little, so a hash finds its memory.
+func TestStalledSnapshotsLeaveRoom(t *testing.T) {
+	r := newAsyncRig(t, Config{RequestMemoryBytes: 40 << 20})
+	ctx, leave := context.WithCancel(testContext(t))
+	defer leave()
+	for i := range 40 {
+		_, err := r.Put(ctx, &pb.PutRequest{Key: claimKey(i), Value: make([]byte, 256<<10)})
+		require.NoError(t, err)
+	}
+	maintenance := pb.NewMaintenanceClient(dialStaticWindow(t, r.addr))
+	for range 2 {
+		snapshot, err := maintenance.Snapshot(ctx, &pb.SnapshotRequest{})
+		require.NoError(t, err)
+		_, err = snapshot.Recv()
+		require.NoError(t, err)
+	}
+	_, err := maintenance.HashKV(ctx, &pb.HashKVRequest{})
+	require.NoError(t, err)
+	leave()
+	awaitNoClaims(t, r.server)
+}
+
+// A list whose client reads steadily, but too slowly, gives up its small claim.
+func TestSlowListsGiveWay(t *testing.T) {
+	r := newClaimRig(t)
+	r.server.stalls.evictAfter = time.Hour
+	defer hog(r.server, claimBudget/4*3, 0)()
+	ctx, leave := context.WithCancel(testContext(t))
+	defer leave()
+	all := &pb.RangeRequest{Key: claimKey(0), RangeEnd: claimKey(claimKeys)}
+	list, err := pb.NewKVClient(dialStaticWindow(t, r.addr)).RangeStream(ctx, all)
+	require.NoError(t, err)
+	_, err = list.Recv()
+	require.NoError(t, err)
+	const freeBytes = 400 << 10 // This is too little for the read.
+	defer hog(r.server, claimBudget/4-listStreamBytes-freeBytes, claimBudget)()
+	_, err = r.Range(ctx, &pb.RangeRequest{Key: claimKey(0)})
+	require.NoError(t, err)
 }
 
 // Large requests wait without their seats, so kube-apiserver's requests pass them. A write that has waited runs once.
@@ -160,8 +219,8 @@ func TestWatchWaitsForMemory(t *testing.T) {
 		assert.Eventually(t, w.server.memory.HasWaiters, time.Minute, time.Millisecond)
 	}()
 	w.watchPrevious(false)
-	require.Less(t, w.server.memory.UsedBytes(), 1<<30, "the watch has not waited")
 	require.Equal(t, largePreviousKeys, w.expectDeletes())
+	require.Less(t, w.server.memory.UsedBytes(), 1<<30, "the watch has not waited")
 	w.expectPut("0b", 5)
 	awaitNoClaims(t, w.server)
 }

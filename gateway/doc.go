@@ -53,7 +53,7 @@
 //	watch_stream.go        the loop of one stream: it receives requests, and creates and ends watches
 //	watch_send.go          grouping of events into responses; sending of these responses
 //	watch_large.go         sending of very large revisions with bounded memory
-//	watch_memory.go        the memory for the events that a stream does not share with others
+//	watch_memory.go        the memory of the events that wait for a client
 //	watch_encode.go        encoding of events and watch responses; splitting of responses into fragments
 //	watch_progress.go      progress notifications: periodic ones, and those for kube-apiserver's reads
 //

@@ -80,6 +80,7 @@ func (s *heldStream) Context() context.Context { return s.claim }
 func (s *heldStream) SendMsg(m any) error {
 	if c, ok := m.(*grpccodec.RangeChunk); ok {
 		s.claim.Force(partsInMemory * int(c.Bytes))
+		s.claim.Sent(int(c.Bytes))
 		s.keys += c.Keys
 		s.bytes += c.Bytes
 		s.count = max(s.count, c.Count) // Only the last chunk has the count.

@@ -81,6 +81,7 @@ func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, cpu *cp
 		part: grpccodec.ListPart{Pool: &a.codec.Buffers, MaxBytes: streamChunkBytes},
 	}
 	l.guard.isMemoryWanted = a.memory.HasSmallWaiters
+	l.guard.claim = &claimOf(ctx).Claim
 	defer l.part.Drop()
 	op := request.ToRange(r)
 	err := a.guardRead(ctx, r.Serializable, rangeReadRule(r), func(checked evaluate.TableVersion) error {
@@ -127,7 +128,8 @@ func (l *longList) send() error {
 	if b == nil {
 		return nil
 	}
-	claimOf(l.ctx).Force(partsInMemory * b.Len())
+	l.guard.claim.Force(partsInMemory * b.Len())
+	l.guard.claim.Sent(b.Len())
 	if !l.out.Ready() {
 		l.cpu.release()
 		began := l.admitter.Clock.Now()

@@ -38,6 +38,8 @@ const (
 	// 16 MiB.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
+	// loopbackWindow is small, because no claim covers what waits in it for a slow client of the JSON API.
+	loopbackWindow = 64 << 10
 	// maxHeaderBytes limits the size of a call's headers when grpc-go serves clients. gateway/internal/transport has the same
 	// limit.
 	maxHeaderBytes = 64 << 10
@@ -103,13 +105,14 @@ func New(cfg Config, store Store) *Server {
 		memory: memory.NewBudget(int(cfg.RequestMemoryBytes)), refusals: &refusalLog{log: cfg.Logger, clock: cfg.Clock},
 	}
 	s.Reserve = s.reserve
+	s.Lend = s.lend
 	if m, ok := store.(*member.Member); ok {
 		m.LimitMemory(func(ctx context.Context) member.MemoryClaim { return s.newClaim(ctx, forwardedCopies) })
 	}
 	s.loopback = loopback.New(
 		func(l net.Listener) { s.background.Go(func() { _ = s.inner.Serve(l) }) },
 		grpc.WithUnaryInterceptor(interceptJSONCall), grpc.WithStreamInterceptor(interceptJSONStream),
-		grpc.WithStaticStreamWindowSize(streamWindow), grpc.WithStaticConnWindowSize(connWindow))
+		grpc.WithStaticStreamWindowSize(loopbackWindow), grpc.WithStaticConnWindowSize(connWindow))
 	s.Users = newAuthority(&cfg, store, s.Stopping)
 	s.mux = connmux.New(connmux.Config{
 		OnlyGRPC: cfg.Transport == TransportGRPCGo, MaxConnections: cfg.MaxConnections, MaxPending: cfg.MaxPendingConnections,
@@ -161,7 +164,6 @@ func (s *Server) newGRPCServer() grpcServer {
 		Tap:               s.tap,
 		Unary:             s.unary,
 		Stream:            s.stream,
-		Repeatable:        isReadOnlyAnswer,
 		Memory:            s.memory,
 		ErrNoMemory:       rpctypes.ErrGRPCRequestTooManyRequests,
 		Stalled:           s.stalls.count,

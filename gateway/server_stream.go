@@ -41,6 +41,9 @@ func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream 
 		ServerStream: s.stalls.guardStream(method, ss), server: s, metrics: s.metrics.methods[method], ctx: ss.Context(), began: s.Clock.Now(),
 	}
 	wrapped.metrics.started.Inc()
+	if guarded, ok := wrapped.ServerStream.(*guardedStream); ok && method == pb.KV_RangeStream_FullMethodName {
+		wrapped.ctx = context.WithValue(wrapped.ctx, guardKey{}, &guarded.stallGuard)
+	}
 	if s.tracer != nil && method == pb.KV_RangeStream_FullMethodName {
 		wrapped.ctx, wrapped.traced = s.tracer.begin(wrapped.ctx, method)
 	}

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"context"
 	"log/slog"
 	"time"
 
@@ -31,6 +32,8 @@ const (
 	stallCredit = 10 * time.Second
 	// evictAfter is how long a client may leave a message unread while other requests wait for the memory of its call.
 	evictAfter = 5 * time.Second
+	// lagInterval is how often a waiting call tells its claim that the client lags.
+	lagInterval = 500 * time.Millisecond
 )
 
 // stallBudgets maps methods to their time budgets. These methods pin an old state of the store while they send an
@@ -46,7 +49,7 @@ var stallBudgets = map[string]time.Duration{
 var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client has stopped reading or sending")
 
 // errEvicted has the code with which etcd's clients repeat their reads and resume their watches.
-var errEvicted = status.Error(codes.Unavailable, "pebbledash: the client has stopped reading, and other requests need the memory; try again")
+var errEvicted = status.Error(codes.Unavailable, "pebbledash: the client has stopped reading or is slow, and other requests need the memory; try again")
 
 // stallMonitor counts and logs the calls that are ended because their client has stalled.
 type stallMonitor struct {
@@ -80,6 +83,14 @@ type stallGuard struct {
 	stopping <-chan struct{}
 	// isMemoryWanted, if set, reports whether the call must end after evictAfter instead of using up its budget.
 	isMemoryWanted func() bool
+	// messageParts is the size of a long message, in parts of a list. The client has evictAfter for each.
+	messageParts int
+	// claim, if set, is the call's memory. A slow client can lose it; see [memory.Claim.Lag].
+	claim *memory.Claim
+	// holdsNothing is set if the claim is empty, so that it need not hear of a lag before the wait ends.
+	holdsNothing bool
+	// ctx, if set, ends the waits.
+	ctx context.Context //nolint:containedctx // It is the call's context.
 }
 
 func (m *stallMonitor) newGuard(method string) stallGuard {
@@ -104,6 +115,9 @@ func (m *stallMonitor) guardStream(method string, stream grpc.ServerStream) grpc
 	return &guardedStream{stream, guard}
 }
 
+// guardKey is the key under which the context of a RangeStream call carries its *stallGuard.
+type guardKey struct{}
+
 // SendMsg implements grpc.ServerStream. NB: after an error, another goroutine might still be reading m.
 func (s *guardedStream) SendMsg(m any) error {
 	if r, ok := s.ServerStream.(transport.Readier); ok && r.Ready() {
@@ -121,25 +135,54 @@ func (s *guardedStream) RecvMsg(m any) error {
 // wait runs fn, which blocks until the client reads or sends. It returns errStalled if the client takes too long.
 func (g *stallGuard) wait(fn func() error) error {
 	done := make(chan error, 1)
+	// This goroutine does not leak after a timeout: the handler then returns, gRPC closes the stream, and fn fails.
+	go func() { done <- fn() }()
+	return g.await(done)
+}
+
+// await is like wait, for an outcome that arrives on a channel.
+func (g *stallGuard) await(done <-chan error) error {
 	start := g.monitor.clock.Now()
-	var timeout, checks <-chan time.Time
+	var timeout, checks, lags <-chan time.Time
 	if g.budget > 0 {
 		timer := g.monitor.clock.NewTimer(g.left)
 		defer timer.Stop()
 		timeout = timer.C()
 	}
 	if g.isMemoryWanted != nil {
-		ticker := clock.Real{}.NewTicker(g.monitor.evictAfter) // The waits for memory use the real clock too.
+		ticker := clock.Real{}.NewTicker(g.monitor.evictAfter * time.Duration(max(g.messageParts, 1))) // The waits for memory use the real clock too.
 		defer ticker.Stop()
 		checks = ticker.C()
 	}
-	// This goroutine does not leak after a timeout: the handler then returns, gRPC closes the stream, and fn fails.
-	go func() { done <- fn() }()
+	if g.claim != nil && !g.holdsNothing {
+		ticker := clock.Real{}.NewTicker(lagInterval)
+		defer ticker.Stop()
+		lags = ticker.C()
+	}
+	var canceled <-chan struct{}
+	if g.ctx != nil {
+		canceled = g.ctx.Done()
+	}
+	lagSince := clock.Real{}.Now()
+	mustEnd := func() bool {
+		waited := clock.Real{}.Since(lagSince)
+		lagSince = lagSince.Add(waited)
+		return g.claim != nil && g.claim.Lag(waited)
+	}
 	for {
 		select {
 		case err := <-done:
 			g.charge(g.monitor.clock.Since(start))
+			if err == nil && mustEnd() && g.budget > 0 {
+				return g.evict() // A call without a time budget gives its memory back after this message.
+			}
 			return err
+		case <-lags:
+			if mustEnd() {
+				return g.evict()
+			}
+		case <-canceled:
+			return g.ctx.Err()
 		case <-g.stopping:
 			return rpctypes.ErrGRPCStopped
 		case <-timeout:
@@ -147,11 +190,16 @@ func (g *stallGuard) wait(fn func() error) error {
 			return errStalled
 		case <-checks:
 			if g.isMemoryWanted() {
-				g.monitor.count(g.method)
-				return errEvicted
+				return g.evict()
 			}
 		}
 	}
+}
+
+// evict counts a call that ends because others need its memory, and returns its error.
+func (g *stallGuard) evict() error {
+	g.monitor.count(g.method)
+	return errEvicted
 }
 
 // waitReady waits until m can take its next part. It returns an error if the client takes too long.

@@ -101,19 +101,3 @@ func (s *Server) refusedWhenCorrupt(req any) bool {
 	}
 	return false
 }
-
-// isReadOnlyAnswer reports whether answer belongs to a read-only call, which the transport may run again.
-func isReadOnlyAnswer(answer any) bool {
-	switch a := answer.(type) {
-	case *pb.RangeResponse, *heldAnswer:
-		return true
-	case *pb.TxnResponse:
-		for _, op := range a.Responses {
-			if nested := op.GetResponseTxn(); op.GetResponseRange() == nil && (nested == nil || !isReadOnlyAnswer(nested)) {
-				return false
-			}
-		}
-		return true
-	}
-	return false
-}

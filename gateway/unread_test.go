@@ -9,7 +9,6 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/protobuf/proto"
 )
 
 // dialStaticWindow connects with stream windows that do not grow by themselves.
@@ -18,11 +17,11 @@ func dialStaticWindow(t *testing.T, addr string) *grpc.ClientConn {
 	return dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(1<<16))
 }
 
-// A client sends many Range requests and leaves the answers unread. This must not block a later put. The server may
-// drop unsent answers to save memory, but must compute them again later.
+// A client sends many Range requests and leaves the answers unread. This must not block a later put. The reads beyond
+// the connection's part of the memory wait.
 func TestUnreadRangesDoNotBlockPut(t *testing.T) {
 	const calls, size = 100, 1 << 20
-	r := newAsyncRig(t, Config{})
+	r := newAsyncRig(t, Config{RequestMemoryBytes: 256 << 20})
 	cc := dialStaticWindow(t, r.addr)
 	put := func() {
 		_, err := pb.NewKVClient(cc).Put(testContext(t), &pb.PutRequest{Key: []byte("k"), Value: make([]byte, size)})
@@ -36,7 +35,7 @@ func TestUnreadRangesDoNotBlockPut(t *testing.T) {
 		require.NoError(t, s.SendMsg(&pb.RangeRequest{Key: []byte("k")}))
 		streams[i] = s
 	}
-	require.Eventually(t, func() bool { return r.server.codec.Sent.Load() > calls*size }, 2*time.Minute, time.Millisecond)
+	require.Eventually(t, r.server.memory.HasWaiters, 2*time.Minute, time.Millisecond)
 	put()
 	var readers errgroup.Group
 	for _, s := range streams {
@@ -46,20 +45,5 @@ func TestUnreadRangesDoNotBlockPut(t *testing.T) {
 		// On a slow machine, the server may have reset the oldest streams because they were unread for too long.
 		require.ErrorContains(t, err, "INTERNAL_ERROR")
 	}
-	require.Greater(t, r.server.codec.Sent.Load(), int64((calls+1)*size), "no read was repeated")
-}
-
-func TestIsReadOnlyAnswer(t *testing.T) {
-	txn := func(ops ...*pb.ResponseOp) *pb.TxnResponse { return &pb.TxnResponse{Responses: ops} }
-	nest := func(op *pb.ResponseOp) *pb.ResponseOp {
-		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: txn(op)}}
-	}
-	read := &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: &pb.RangeResponse{}}}
-	write := &pb.ResponseOp{Response: &pb.ResponseOp_ResponsePut{ResponsePut: &pb.PutResponse{}}}
-	for answer, want := range map[proto.Message]bool{
-		&pb.RangeResponse{}: true, txn(read, nest(read)): true,
-		&pb.PutResponse{}: false, &pb.DeleteRangeResponse{}: false, txn(read, write): false, txn(read, nest(write)): false,
-	} {
-		require.Equal(t, want, isReadOnlyAnswer(answer), "%T %[1]v", answer)
-	}
+	awaitNoClaims(t, r.server)
 }

@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -47,6 +48,8 @@ type watchServer struct {
 	// computing its size. Meanwhile, other streams use a slower method that limits their memory use (see
 	// watch_large.go).
 	unmeasuredSlot chan struct{}
+	// streamCopies is the sum of watchStream.copies over all streams.
+	streamCopies atomic.Int64
 }
 
 // watchRPC is the server's end of a Watch call.
@@ -64,8 +67,10 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 		progressWatches: map[*watch]struct{}{},
 	}
 	defer ws.events.Close()
-	defer ws.release()
-	ws.events.OnStoreRead(ws.reserveStep)
+	if err := ws.openClaim(rpc.Context()); err != nil {
+		return err
+	}
+	defer ws.closeClaim()
 	// Make ws.serve check right away whether the server has already stopped.
 	ws.woken.Store(true)
 	defer func() {

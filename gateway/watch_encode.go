@@ -15,6 +15,9 @@ import (
 // minAliasEventBytes is the minimum size of an event that is passed to gRPC without a copy.
 const minAliasEventBytes = 4 << 10
 
+// maxPooledMessageBytes is the size up to which a message uses gRPC's pool. Its next larger buffers have a whole MiB.
+const maxPooledMessageBytes = 32 << 10
+
 // eventsMessage is a WatchResponse made of already encoded events, which all watchers share. The message may be reused
 // after it is sent.
 type eventsMessage struct {
@@ -49,7 +52,7 @@ func (m *eventsMessage) WireBuffers() mem.BufferSlice {
 		}
 	}
 	size -= aliased
-	if aliased == 0 && !mem.IsBelowBufferPoolingThreshold(size) {
+	if aliased == 0 && size <= maxPooledMessageBytes && !mem.IsBelowBufferPoolingThreshold(size) {
 		pool := mem.DefaultBufferPool()
 		b := pool.Get(size)
 		*b = m.appendTo((*b)[:0])

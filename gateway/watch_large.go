@@ -56,9 +56,10 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 		// now, because sending a large revision takes a long time.
 		ws.corker.Uncork()
 	}
-	if err := ws.reserveStep(ctx); err != nil {
+	if err := ws.reserve(ctx, ws.server.cfg.Hub.MaxRevisionBytes()); err != nil {
 		return err
 	}
+	ws.claimedBytes = max(ws.claimedBytes, 1) // The claim may grow below, and must be released.
 	send := ws.sendWhole
 	if w.fragment {
 		send = ws.sendInFragments
@@ -98,6 +99,7 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 			if err := client.SendMsg(&m); err != nil {
 				return err
 			}
+			ws.claim.Sent(size)
 			m.events, size = m.events[:0], baseSize
 		}
 		m.events = append(m.events, ev)
@@ -108,12 +110,13 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 		return compacted, err
 	}
 	m.fragment = false
-	return 0, client.SendMsg(&m)
+	return 0, ws.send(&m)
 }
 
 func (ws *watchStream) stallGuard() stallGuard {
 	p := ws.server.stalls.newGuard(pb.Watch_Watch_FullMethodName)
 	p.stopping, p.isMemoryWanted = ws.server.Stopping, ws.server.memory.HasWaiters
+	p.claim = &ws.claim
 	return p
 }
 
@@ -143,7 +146,8 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	if compacted, err = ws.sendUnmeasured(ctx, w, d, head); !errors.Is(err, errNoRoom) {
 		return compacted, err
 	}
-	ws.claim.Resize(min(s.cfg.Hub.MaxRevisionBytes(), ws.claim.MaxBytes()))
+	ws.claimedBytes = min(s.cfg.Hub.MaxRevisionBytes(), ws.claim.MaxBytes())
+	ws.claim.Resize(ws.claimedBytes)
 	maxBytes := s.cfg.MaxWatchResponseBytes
 	if !transport.CanSendLong(ctx) {
 		maxBytes = min(maxBytes, ws.claim.MaxBytes())
@@ -204,6 +208,7 @@ func (ws *watchStream) sendInParts(
 			return err
 		}
 		left -= len(part)
+		ws.claim.Sent(len(part))
 		ws.server.codec.Sent.Add(int64(len(part)))
 		return out.Send(mem.SliceBuffer(part))
 	}
@@ -228,7 +233,10 @@ func (ws *watchStream) sendInParts(
 		return 0, errResponseChanged
 	}
 	ws.server.metrics.methods[pb.Watch_Watch_FullMethodName].sent.Inc()
-	return 0, send()
+	if err := send(); err != nil {
+		return 0, err
+	}
+	return 0, client.waitReady(out) // The claim covers the last part too.
 }
 
 // sendAssembled assembles a response in memory and sends it. It returns when the client has read the response.
@@ -280,13 +288,16 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 			left--
 			now := ws.server.Clock.Now()
 			guard.charge(now.Sub(began))
+			ws.claim.Sent(responseBufferBytes)
+			if ws.claim.Lag(now.Sub(began)) {
+				return guard.evict()
+			}
 			began = now
 			timer.Reset(guard.left)
 			checks.Reset(guard.monitor.evictAfter)
 		case <-checks.C():
 			if guard.isMemoryWanted() {
-				ws.server.stalls.count(guard.method)
-				return errEvicted
+				return guard.evict()
 			}
 		case <-timer.C():
 			ws.server.stalls.count(guard.method)

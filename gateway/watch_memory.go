@@ -2,33 +2,113 @@ package gateway
 
 import (
 	"context"
+	"log/slog"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 )
 
-// Watches share the events that the hub has in memory. A stream needs memory of its own only for the events that it reads
-// from the store, and for large revisions. It keeps that memory until the client has read them.
+// A stream claims the memory of its events until they are written to the socket, wherever they come from. Even an event
+// that the hub shares counts, because a slow client pins it after the hub has dropped it.
+//
+//   - A short delivery is free, so a stream of ordinary events never waits.
+//   - A longer delivery borrows spare memory. Without that, the deliveries stay short.
+//   - A revision that is not free needs a claim. Without one, the stream puts the events back, and waits.
+//
+// The number of streams bounds what is free. Beyond half of that bound, each stream gets less for free.
 
-// reserveStep waits for the memory of one read from the store.
-func (ws *watchStream) reserveStep(ctx context.Context) error {
-	return ws.reserve(ctx, ws.server.cfg.Hub.MaxRevisionBytes())
+const (
+	// minChunkBytes is the size beyond which a delivery asks for memory.
+	minChunkBytes = 2 << 10
+	// maxUnconfirmedBytes is how much a stream sends before it checks that its messages have left.
+	maxUnconfirmedBytes = 16 << 10
+	// crowdedUnconfirmedBytes replaces maxUnconfirmedBytes in a crowd.
+	crowdedUnconfirmedBytes = 4 << 10
+	// overheadBytes is the memory of an event or a message, beside its encoding.
+	overheadBytes = 200
+	// watchStreamBytes is the memory for requests that allows one stream.
+	watchStreamBytes = 32 << 10
+)
+
+// errTooManyStreams has the code with which etcd's clients try again.
+var errTooManyStreams = status.Error(codes.Unavailable, "pebbledash: too many watch streams for this member's memory; try again")
+
+func (s *watchServer) maxStreams() int64 { return int64(s.memory.TotalBytes() / watchStreamBytes) }
+
+func (s *watchServer) isCrowded() bool { return s.streamCopies.Load() > s.maxStreams()/2 }
+
+// openClaim counts the stream, and prepares its claim. After a success, the caller must call closeClaim.
+func (ws *watchStream) openClaim(ctx context.Context) error {
+	s := ws.server
+	ws.copies = copiesOf(ctx, (*pb.WatchRequest)(nil))
+	limit := s.maxStreams()
+	if ws.copies > rangeCopies {
+		limit /= 2 // kube-apiserver uses neither JSON nor compression.
+	}
+	if s.streamCopies.Add(int64(ws.copies)) > limit {
+		s.streamCopies.Add(-int64(ws.copies))
+		s.refusals.add("too many watch streams", slog.Int64("limit", limit))
+		return errTooManyStreams
+	}
+	maxSmallBytes := 2 * s.cfg.Hub.MaxRevisionBytes()
+	if ws.copies == jsonCopies {
+		maxSmallBytes = 0
+	}
+	ws.claim.OpenWatch(s.memory, transport.ClientOf(ctx), ws.copies, maxSmallBytes)
+	ws.mayBorrow = ws.copies == rangeCopies && !isCompressedByGRPCGo(ctx)
+	ws.events.LimitChunks(minChunkBytes, ws.borrow)
+	return nil
 }
 
-// reserve makes sure that ws.claim has the given size. A watch has no time limit, so neither has this wait.
-func (ws *watchStream) reserve(ctx context.Context, bytes int) error {
-	if ws.claim == nil {
-		ws.claim = new(memory.Claim)
-		copies, maxSmallBytes := copiesOf(ctx, (*pb.WatchRequest)(nil)), ws.server.cfg.Hub.MaxRevisionBytes()
-		if copies == jsonCopies {
-			maxSmallBytes = 0
+func isCompressedByGRPCGo(ctx context.Context) bool {
+	stream, ok := grpc.ServerTransportStreamFromContext(ctx).(interface{ SendCompress() string })
+	return ok && stream.SendCompress() != "" && stream.SendCompress() != encoding.Identity
+}
+
+func (ws *watchStream) closeClaim() {
+	ws.claim.Close()
+	ws.server.streamCopies.Add(-int64(ws.copies))
+}
+
+// borrow asks for the memory of a longer delivery, and of its copy in a message. A message that is compressed or turned
+// into JSON leaves our sight before the client has it, so those deliveries stay short.
+func (ws *watchStream) borrow(bytes int) bool {
+	bytes *= 2
+	if ws.claim.IsFree(bytes) {
+		if !ws.server.isCrowded() {
+			return true
 		}
-		ws.claim.Open(ws.server.memory, copies, maxSmallBytes)
+		bytes = memory.FreeBytes // A watch pays for this size.
 	}
-	if ws.claim.Expect(bytes) == nil {
+	if !ws.mayBorrow || !ws.claim.Borrow(bytes) {
+		return false
+	}
+	ws.claimedBytes = max(ws.claimedBytes, bytes)
+	return true
+}
+
+// hold makes sure that ws.claim has the given size, without waiting, and reports whether it could.
+func (ws *watchStream) hold(bytes int) bool {
+	if bytes <= ws.claimedBytes || ws.claim.IsFree(bytes) {
+		return true
+	}
+	if ws.claim.Expect(bytes) != nil {
+		return false
+	}
+	ws.claimedBytes = bytes
+	return true
+}
+
+// reserve is like hold, but waits. A watch has no time limit, so neither has this wait.
+func (ws *watchStream) reserve(ctx context.Context, bytes int) error {
+	if ws.hold(bytes) {
 		return nil
 	}
 	if ws.corker != nil {
@@ -37,6 +117,7 @@ func (ws *watchStream) reserve(ctx context.Context, bytes int) error {
 	untilStop, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(ws.server.stopped, cancel)()
+	ws.claimedBytes = bytes
 	err := ws.claim.Wait(untilStop, bytes)
 	if err != nil && ctx.Err() == nil {
 		return rpctypes.ErrGRPCStopped
@@ -46,27 +127,64 @@ func (ws *watchStream) reserve(ctx context.Context, bytes int) error {
 
 // release gives back the stream's memory.
 func (ws *watchStream) release() {
-	if ws.claim != nil {
-		ws.claim.Close()
-		ws.claim = nil
+	if ws.claimedBytes > 0 {
+		ws.claim.Resize(0)
+		ws.claimedBytes = 0
 	}
 }
 
-// sendClaimed sends a message while the stream holds memory. The client may pause for as long as no request waits for
-// memory.
-func (ws *watchStream) sendClaimed(m any) error {
+// send sends a message. It returns when the stream has at most maxUnconfirmedBytes on their way to the socket.
+func (ws *watchStream) send(m any) error {
+	bytes := overheadBytes
 	if events, ok := m.(*eventsMessage); ok {
-		buffers := events.WireBuffers() // The stream reuses m, and an abandoned send might still read it.
-		ws.claim.Force(buffers.Len())
-		m = encodedAnswer(buffers)
+		for _, ev := range events.events {
+			bytes += len(ev)
+		}
 	}
+	ws.unconfirmedBytes += bytes
+	if ws.unconfirmedBytes <= crowdedUnconfirmedBytes || (ws.unconfirmedBytes <= maxUnconfirmedBytes && !ws.server.isCrowded()) {
+		return ws.sendNow(m)
+	}
+	return ws.sendConfirmed(m)
+}
+
+// sendConfirmed sends a message, and waits until it is written to the socket. The client may pause for as long as nobody
+// needs the stream's memory.
+func (ws *watchStream) sendConfirmed(m any) error {
+	ctx := ws.rpc.Context()
+	buffers, err := ws.server.codec.Encode(m) // The stream reuses m, and an abandoned send might still read it.
+	if err != nil {
+		return err
+	}
+	guard := stallGuard{monitor: ws.server.stalls, stopping: ws.server.Stopping, claim: &ws.claim, holdsNothing: true}
+	if ws.claimedBytes > 0 {
+		guard = ws.stallGuard()
+		guard.budget = 0
+		guard.messageParts = buffers.Len() / streamChunkBytes
+	}
+	guard.ctx = ctx
 	if ws.corker != nil {
 		ws.corker.Uncork()
 	}
-	guard := ws.stallGuard()
-	guard.budget = 0
-	return guard.wait(func() error {
-		defer transport.WaitSent(ws.rpc.Context())
-		return ws.sendNow(m)
+	written := make(chan error, 1)
+	message := encodedAnswer(append(buffers, newSentinel(&ws.server.codec.Buffers, func() { written <- nil })))
+	defer func() {
+		ws.claim.Sent(ws.unconfirmedBytes)
+		ws.unconfirmedBytes = 0
+	}()
+	if ws.readier != nil && ws.readier.Ready() {
+		// The send does not block, and often writes the whole message.
+		if err := ws.sendNow(message); err != nil || len(written) > 0 {
+			return err
+		}
+		return guard.await(written)
+	}
+	err = guard.wait(func() error {
+		defer transport.WaitSent(ctx) // A compressor frees the sentinel early.
+		return ws.sendNow(message)
 	})
+	if err != nil {
+		return err
+	}
+	return guard.await(written)
 }

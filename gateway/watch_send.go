@@ -41,6 +41,8 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 	// m.events[revStart:] holds the events of the current revision. sizeBefore is the size of the earlier events, in
 	// bytes.
 	revStart, sizeBefore := 0, 0
+	// heldBytes is the memory of the events so far. bytesBefore is that of the revisions before the current one.
+	heldBytes, bytesBefore := 0, 0
 	for i, loaded := 0, 0; i < len(d.Events); i++ {
 		if w.prevKV && i >= loaded {
 			loaded = i + ws.server.cfg.Hub.LoadPrevious(d.Events[i:])
@@ -48,10 +50,15 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 		e := d.Events[i]
 		if i > 0 && e.Revision() != d.Events[i-1].Revision() {
 			revStart, sizeBefore = len(m.events), size
+			bytesBefore = heldBytes
 		}
 		ev, err := ws.encodeEvent(w, e)
 		if err != nil {
 			return err
+		}
+		heldBytes += memoryOf(e, ev)
+		if !ws.hold(heldBytes) {
+			return ws.putBack(ctx, w, d, i, revStart, heldBytes-bytesBefore)
 		}
 		m.events = append(m.events, ev)
 		if size += len(ev); size > maxMergedBytes && revStart > 0 {
@@ -62,6 +69,8 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 			}
 			m.events, size, revStart = append(m.events, current...), size-sizeBefore, 0
 			sizeBefore = 0
+			heldBytes -= bytesBefore
+			bytesBefore = 0
 		}
 		if w.prevKV && size-sizeBefore > ws.server.cfg.Hub.MaxRevisionBytes() {
 			first := i + 1 - len(m.events[revStart:])
@@ -71,12 +80,44 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 				return err
 			}
 			i, size = first+len(large.Events)-1, 0
+			heldBytes = 0
 			if ended := ws.watches[w.id] != w; ended || i == len(d.Events)-1 {
 				return nil
 			}
 		}
 	}
 	return ws.flushEvents(w, d.Revision)
+}
+
+// memoryOf returns the memory that an event takes on its way to a client. encoded is what the client gets.
+func memoryOf(e *watchcache.Event, encoded []byte) int {
+	bytes := overheadBytes + len(encoded)
+	if len(encoded) < minAliasEventBytes {
+		bytes += len(encoded) // The message has a copy.
+	}
+	if len(encoded) != len(e.Wire()) {
+		bytes += len(e.Wire()) // The event also exists without its previous value.
+	}
+	return bytes
+}
+
+// putBack ends a delivery because there is no memory for d.Events[i]. It sends the earlier revisions, or else waits for
+// the memory. The hub then delivers the rest again.
+//
+// ws.message.events[revStart:] holds the earlier events of the same revision. They need revisionBytes with d.Events[i].
+func (ws *watchStream) putBack(ctx context.Context, w *watch, d *watchcache.Delivery, i, revStart, revisionBytes int) error {
+	m := &ws.message
+	if i+1 < len(d.Events) && d.Events[i+1].Revision() == d.Events[i].Revision() {
+		revisionBytes *= 2 // The size of the whole revision is unknown.
+	}
+	w.watcher = ws.events.PutBack(d, i-len(m.events[revStart:]))
+	w.progress.reportedRev.Store(d.Revision)
+	m.events = slices.Delete(m.events, revStart, len(m.events))
+	if len(m.events) > 0 {
+		return ws.flushEvents(w, d.Revision)
+	}
+	ws.isClaimKept = true
+	return ws.reserve(ctx, revisionBytes)
 }
 
 // flushAndDeliverLarge sends any earlier revisions that ws.message holds, and then the large revision d.
@@ -112,13 +153,6 @@ func (ws *watchStream) trim(m *eventsMessage) {
 	if cap(m.events) > 2*keep {
 		m.events = nil
 	}
-}
-
-func (ws *watchStream) send(m any) error {
-	if ws.claim != nil {
-		return ws.sendClaimed(m)
-	}
-	return ws.sendNow(m)
 }
 
 func (ws *watchStream) sendNow(m any) error {

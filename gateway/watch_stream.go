@@ -34,6 +34,8 @@ type watchStream struct {
 	recvErr  chan error
 	// corker lets the streams of one connection share a socket write. It is nil with grpc-go.
 	corker transport.Corker
+	// readier is nil with grpc-go, and if the messages are compressed.
+	readier transport.Readier
 
 	// woken is set by ws.wake to tell ws.handlePending that there may be work.
 	woken atomic.Bool
@@ -53,8 +55,18 @@ type watchStream struct {
 	ticker clock.Ticker
 	ticks  <-chan time.Time
 
-	// claim is the memory of the current delivery. It is nil if the events are shared with other streams.
-	claim *memory.Claim
+	// claim is the memory of the current delivery.
+	claim memory.Claim
+	// claimedBytes is the size that claim is known to have. It is 0 only if claim holds nothing.
+	claimedBytes int
+	// isClaimKept is set from a wait for memory until the delivery that needs it.
+	isClaimKept bool
+	// copies is how often a message is in memory on its way to the client.
+	copies int
+	// mayBorrow is set if the stream takes spare memory for longer deliveries.
+	mayBorrow bool
+	// unconfirmedBytes is the size of the messages that might not have reached the socket.
+	unconfirmedBytes int
 
 	// These two fields are scratch space for sending events.
 	delivery watchcache.Delivery
@@ -75,6 +87,9 @@ func (ws *watchStream) initTransport() {
 			if ws.corker, _ = inner.ServerStream.(transport.Corker); ws.corker != nil {
 				ws.corker.UseCorks()
 				ws.events.OnFanOut(ws.corker.Cork)
+			}
+			if transport.CanSendLong(inner.Context()) {
+				ws.readier, _ = inner.ServerStream.(transport.Readier)
 			}
 			if receiver, ok := inner.ServerStream.(transport.AsyncReceiver); ok {
 				ws.underlying, ws.asyncReceiver = inner, receiver
@@ -160,9 +175,12 @@ func (ws *watchStream) serve(ctx context.Context) error {
 			if ws.corker != nil && ws.events.InCycle() {
 				ws.corker.Cork()
 			}
+			ws.isClaimKept = false
 			err = ws.deliver(ctx, d)
 		}
-		ws.release()
+		if !ws.isClaimKept || status == watchcache.Idle {
+			ws.release()
+		}
 		if ws.corker != nil && !ws.events.InCycle() {
 			ws.corker.Uncork()
 		}

@@ -116,7 +116,7 @@ func (s *Stream) readWindow(w *Watcher, p position) {
 			}
 			last = b.revision
 			visited++
-		} else if nextSeg != nil && sorted {
+		} else if nextSeg != nil && sorted && !p.seg.byKey().isDense(w.key, w.end) {
 			clear(s.hits)
 			s.hits = p.seg.byKey().find(w.key, w.end, s.hits[:0])
 			for _, hit := range s.hits {
@@ -170,7 +170,12 @@ func (s *Stream) readBuffer(w *Watcher) bool {
 	}
 	next := h.window.published.Load() + 1
 	maxEvents := 4 * h.cfg.ChunkEvents
-	events, ok := r.buffer.read(w.next, maxEvents, s.recent[:0])
+	scratch, _ := h.bufferReads.Get().(*[]*Event)
+	if scratch == nil {
+		scratch = new([]*Event)
+	}
+	defer h.bufferReads.Put(scratch)
+	events, ok := r.buffer.read(w.next, maxEvents, *scratch)
 	if ok && len(events) == maxEvents {
 		// The read stopped at its limit, so the events of the last revision may be incomplete. Leave that revision for
 		// the next read.
@@ -192,7 +197,7 @@ func (s *Stream) readBuffer(w *Watcher) bool {
 		}
 	}
 	clear(events)
-	s.recent = events[:0]
+	*scratch = events[:0]
 	if ok {
 		w.next = max(w.next, next)
 	}

@@ -18,7 +18,8 @@
 //	                       the window, a buffer or the store, tried in this order
 //
 // A span is a watched key or range. A watcher that is up to date joins its span: it becomes a cursor into the span's
-// log. All watchers share each [Event], so a slow client pins no memory except the last result of Next.
+// log. All watchers share each [Event], so a slow client pins no memory except the last result of Next. The caller
+// bounds that with [Stream.LimitChunks] and [Stream.PutBack].
 //
 // A watcher is in one of three states:
 //

@@ -122,6 +122,9 @@ type Hub struct {
 	// resources holds each resource's cached events and objects. This cache can retain events that Hub.window has
 	// already dropped.
 	resources resources
+	// bufferReads recycles the slices (*[]*Event) that streams read an [eventBuffer] into. One for each stream would
+	// outweigh the rest of the stream.
+	bufferReads sync.Pool
 
 	// fannedOutRev is the revision up to which the fan-out is complete: watchers have been notified of all events up to
 	// this revision (invariant 4 in doc.go). It is written only under mu.

@@ -50,6 +50,12 @@ type Stream struct {
 	onFanOut func()
 	// onStoreRead is the callback that was registered with OnStoreRead, or nil.
 	onStoreRead func(context.Context) error
+	// mayGrow is the callback that was registered with LimitChunks, or nil.
+	mayGrow func(bytes int) bool
+	// minChunkBytes is the size up to which a chunk grows without asking mayGrow.
+	minChunkBytes int
+	// allowedBytes is the size that mayGrow has allowed for the current chunk.
+	allowedBytes int
 
 	watchers []*Watcher
 	// behind is the number of watchers that are catching up. Such watchers are not attached to a span.
@@ -86,8 +92,6 @@ type Stream struct {
 	pendingEvents int64
 	// hits is a reusable buffer for the events found in a watcher's key range.
 	hits []keyedEvent
-	// recent is a reusable buffer for a resource's cached events.
-	recent []*Event
 
 	// mu guards the fields below, and also Watcher.queued and Watcher.queuedFrom. No other lock is taken while it is
 	// held.
@@ -112,8 +116,16 @@ func (h *Hub) NewStream() *Stream {
 func (s *Stream) OnFanOut(fn func()) { s.onFanOut = fn }
 
 // OnStoreRead registers a callback that [Stream.Next] runs before it reads events from the store. No other stream shares
-// these events, so the callback may wait for their memory. Its error ends the stream.
+// these events, so the callback may wait for their memory. Its error ends the stream. [Stream.LimitChunks]
+// bounds the events of all sources instead.
 func (s *Stream) OnStoreRead(fn func(context.Context) error) { s.onStoreRead = fn }
+
+// LimitChunks makes [Stream.Next] ask before a delivery grows beyond minBytes. If mayGrow refuses a size, the delivery ends
+// with the current revision. mayGrow must not block or call the hub.
+func (s *Stream) LimitChunks(minBytes int, mayGrow func(bytes int) bool) {
+	s.minChunkBytes = minBytes
+	s.mayGrow = mayGrow
+}
 
 // InCycle reports whether [Stream.Next] is partway through serving a list of watchers that have new events. If so,
 // calling Next again will probably return a delivery right away.
@@ -196,6 +208,39 @@ func (s *Stream) Remove(w *Watcher) {
 	s.watchers[w.streamIndex], moved.streamIndex = moved, w.streamIndex
 	s.watchers[last] = nil
 	s.watchers = s.watchers[:last]
+}
+
+// PutBack takes back the events of the last delivery from d.Events[first] on, so that the stream pins them no longer. It
+// returns a watcher that replaces d.Watcher. [Stream.Next] serves that one first, and begins with these events.
+//
+// REQUIRES: first is the index of a revision's first event.
+func (s *Stream) PutBack(d *Delivery, first int) *Watcher {
+	old := d.Watcher
+	w := &Watcher{
+		stream: s, key: old.key, end: old.end, start: old.start, next: d.Events[first].revision, started: true,
+		noPut: old.noPut, noDelete: old.noDelete, previous: old.previous,
+		owner: old.owner, streamIndex: len(s.watchers),
+	}
+	// Count the new watcher before the old one goes, so that the hub never sees none.
+	s.hub.watchers.Add(1)
+	s.hub.keyBytes.Add(int64(len(w.key) + len(w.end)))
+	if w.previous {
+		s.hub.addPrevKVWatchers(1)
+	}
+	s.watchers = append(s.watchers, w)
+	s.Remove(old)
+	s.fallBehind(w)
+	s.nextWork = s.nextWork[:len(s.nextWork)-1]
+	s.work = slices.Insert(s.work, s.workAt, w)
+
+	unsent := int64(len(d.Events) - first)
+	s.pendingEvents -= unsent
+	s.hub.pending.Add(-unsent)
+	clear(d.Events[first:])
+	d.Watcher = w
+	d.Events = d.Events[:first]
+	d.Revision = w.next - 1
+	return w
 }
 
 // forget marks w as removed, and updates the hub's counts. If w is still queued, Next will skip it.
@@ -310,6 +355,7 @@ func (s *Stream) finishDelivery() {
 func (s *Stream) dropEvents() {
 	clear(s.events)
 	s.events, s.bytes = s.events[:0], 0
+	s.allowedBytes = 0
 }
 
 // collectLocked moves the watchers in s.inbox to s.nextWork, so that the next cycle serves them.
@@ -411,7 +457,23 @@ func (s *Stream) fallBehind(w *Watcher) {
 // prevRevision is the revision of the previous event.
 func (s *Stream) fullAt(revision, prevRevision int64) bool {
 	// Never split a revision, even if the chunk exceeds its limits.
-	return revision != prevRevision && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
+	return revision != prevRevision && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes || !s.hasRoom())
+}
+
+// chunkGrowth is the factor by which the memory of a chunk grows at a time.
+const chunkGrowth = 4
+
+// hasRoom reports whether the stream's owner has the memory for a longer chunk.
+func (s *Stream) hasRoom() bool {
+	if s.mayGrow == nil || s.bytes < max(s.minChunkBytes, s.allowedBytes) {
+		return true
+	}
+	bytes := min(chunkGrowth*s.bytes, s.hub.cfg.ChunkBytes)
+	if !s.mayGrow(bytes) {
+		return false
+	}
+	s.allowedBytes = bytes
+	return true
 }
 
 // addToChunk appends e to the events that Next will return, if w wants e. It reports whether e was added.

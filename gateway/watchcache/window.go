@@ -78,9 +78,24 @@ func sortEvents(events []*Event) keyedEvents {
 	return sorted
 }
 
+// A key range is dense if it has more than minDenseEvents, and more than 1/denseShare of a segment's events.
+const minDenseEvents, denseShare = 64, 16
+
+// isDense reports whether a scan of the segment is the better way to read [start, end). A scan can stop after a short
+// chunk, but find collects and sorts all events of the range.
+func (k keyedEvents) isDense(start, end []byte) bool {
+	i := k.search(start) + max(minDenseEvents, len(k)/denseShare)
+	return i < len(k) && contains(start, end, k[i].event.kv.Key)
+}
+
+// search returns the index of the first event whose key is not below the given one.
+func (k keyedEvents) search(key []byte) int {
+	return sort.Search(len(k), func(i int) bool { return bytes.Compare(k[i].event.kv.Key, key) >= 0 })
+}
+
 // find appends the events in the key range [start, end) to dst, in their original order.
 func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
-	from := sort.Search(len(k), func(i int) bool { return bytes.Compare(k[i].event.kv.Key, start) >= 0 })
+	from := k.search(start)
 	keys := 0
 	for i := from; i < len(k); i++ {
 		key := k[i].event.kv.Key

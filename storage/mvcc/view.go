@@ -22,7 +22,9 @@ type View struct {
 	Compacted int64
 	// Scrubbed is the revision up to which Scrub has deleted the compacted versions, or 0.
 	Scrubbed int64
-	applied  Applied
+	// Lender, if set, decides how far Versions reads ahead beyond 3 MiB. Otherwise it uses up to 96 MiB.
+	Lender  Lender
+	applied Applied
 }
 
 // NewView pins a view of the stores at rev, or returns ErrCompacted. It may wait for Pebble to flush the memtables.
@@ -113,7 +115,7 @@ func (v *View) ConfState() ([]byte, error) {
 // Versions calls fn for every version, in revision order. It reads ahead in batches.
 func (v *View) Versions(ctx context.Context, fn func(*Version) error) error {
 	v.walk.rewind()
-	return eachVersion(ctx, &v.walk, fn)
+	return eachVersion(ctx, &v.walk, v.Lender, fn)
 }
 
 // VersionsByKey calls fn for every version. It visits each store's keys in order, and each key's versions newest first.

@@ -15,9 +15,21 @@ const (
 	// time.
 	maxBatchBytes = 32 << 20
 	maxBatchRows  = 64 << 10
+	// minBatchBytes replaces maxBatchBytes for a view that has borrowed no memory.
+	minBatchBytes = 1 << 20
+	// batchCopies is the memory of a batcher, in batches. The third is for the lists of rows.
+	batchCopies = 3
 	// firstBatchRows is the target number of rows in the first batch. Later batches adapt to the size of the rows.
 	firstBatchRows = 1 << 10
 )
+
+// A Lender has memory that a [View] may use to read ahead. Its methods take the whole size, and do not block.
+type Lender interface {
+	// Borrow reports whether the view may use, or go on using, the given bytes.
+	Borrow(bytes int) bool
+	// Resize reports that the view uses only the given bytes.
+	Resize(bytes int)
+}
 
 // rowBatch holds versions in revision order. For each version it holds the key, and the encoded metadata and value.
 type rowBatch struct {
@@ -45,9 +57,11 @@ type batcher struct {
 	keys  []byte
 	ended bool
 	// rows is the target number of rows for the next batch. It adapts to the size of the rows.
-	rows  int
-	order []int
-	seek  []byte
+	rows int
+	// maxBytes limits the size of the next batch.
+	maxBytes int
+	order    []int
+	seek     []byte
 }
 
 // read fills b with the next batch of versions. It leaves b empty when none remain.
@@ -68,10 +82,27 @@ func (bt *batcher) read(b *rowBatch) error {
 		}
 		bt.rows = n / 2
 	}
-	if len(b.data) < maxBatchBytes/2 {
-		bt.rows = min(2*bt.rows, maxBatchRows)
+	if len(b.data) < bt.maxBytes/2 {
+		bt.rows *= 2
 	}
+	bt.rows = min(bt.rows, bt.maxBytes/(maxBatchBytes/maxBatchRows))
 	return nil
+}
+
+// resize chooses the size of the next batch. Larger batches are cheaper to read, which helps only if the reader of the
+// versions has had to wait. So a slow client pins little memory.
+func (bt *batcher) resize(m Lender, hasWaited bool, other *rowBatch) {
+	larger := min(2*bt.maxBytes, maxBatchBytes)
+	switch {
+	case hasWaited && m.Borrow(batchCopies*larger):
+		bt.maxBytes = larger
+	case bt.maxBytes > minBatchBytes && !m.Borrow(batchCopies*bt.maxBytes):
+		bt.maxBytes = minBatchBytes
+	}
+	// The other batch is in use, and counts until it is replaced.
+	if bt.maxBytes == minBatchBytes && cap(other.data) <= minBatchBytes {
+		m.Resize(0)
+	}
 }
 
 // refill lists the next versions to read, and stores their keys and revisions in bt.backlog.
@@ -121,7 +152,7 @@ func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 		if err != nil {
 			return false, err
 		}
-		if len(b.data)+len(key(i))+len(rec) > maxBatchBytes && len(rows) > 1 {
+		if len(b.data)+len(key(i))+len(rec) > bt.maxBytes && len(rows) > 1 {
 			return false, nil
 		}
 		row := &b.rows[i]
@@ -149,29 +180,42 @@ func (b *rowBatch) each(fn func(*Version) error) error {
 	return nil
 }
 
-// eachVersion calls fn for each version that w visits, while another goroutine reads ahead.
-func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
+// eachVersion calls fn for each version that w visits, while another goroutine reads ahead. m may be nil.
+func eachVersion(ctx context.Context, w *walk, m Lender, fn func(*Version) error) error {
 	// Keep the caller's context, because its cancellation may take a moment to reach the child context below.
 	caller := ctx
 	ctx, cancel := context.WithCancel(ctx)
 	w.ctx = ctx
 	free, full := make(chan *rowBatch, 2), make(chan *rowBatch)
 	for range cap(free) {
-		// Allocate the maximum size now, so that appends need not copy the buffer. This is cheap, because the OS
-		// provides memory only for the pages that get written.
-		free <- &rowBatch{data: make([]byte, 0, maxBatchBytes)}
+		free <- new(rowBatch)
 	}
 	var failed error // The goroutine below sets this error before it closes its output channel.
 	go func() {
 		defer close(full)
-		r := batcher{w: w, rows: firstBatchRows}
+		r := batcher{w: w, rows: firstBatchRows, maxBytes: maxBatchBytes}
+		if m != nil {
+			r.maxBytes = minBatchBytes
+		}
+		hasWaited := false
+		var other *rowBatch
 		for b := range free {
+			if m != nil && other != nil {
+				r.resize(m, hasWaited, other)
+			}
+			other = b
+			if cap(b.data) != r.maxBytes {
+				// Allocate the maximum size now, so that appends need not copy the buffer. This is cheap, because the OS
+				// provides memory only for the pages that get written.
+				*b = rowBatch{data: make([]byte, 0, r.maxBytes)}
+			}
 			if failed = caller.Err(); failed == nil {
 				failed = r.read(b)
 			}
 			if failed != nil || len(b.rows) == 0 {
 				return
 			}
+			hasWaited = len(free) > 0
 			select {
 			case full <- b:
 			case <-ctx.Done():

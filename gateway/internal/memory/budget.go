@@ -2,30 +2,39 @@ package memory
 
 import (
 	"container/list"
+	"math"
 	"sync"
+)
+
+// A kind selects the ceiling of a claim. See doc.go. Waiting claims are tried in the order of their kinds.
+type kind uint8
+
+const (
+	kindSmall kind = iota
+	kindLarge
+	kindSpare
+	kindRequest
+	numKinds
 )
 
 // A Budget is the memory that all requests share.
 type Budget struct {
 	totalBytes int
 
-	// mu guards the fields below, and the state of all claims. No other lock is taken while it is held.
-	mu           sync.Mutex
-	small, large share
-	// receivedBytes is the part of large.usedBytes that comes from [Claim.Receive].
-	receivedBytes int
-}
-
-// share holds the claims of one kind.
-type share struct {
-	usedBytes int
-	waiting   list.List // of *waiter
+	// mu guards the fields below, and the state of all claims and clients. No other lock is taken while it is held.
+	mu        sync.Mutex
+	usedBytes [numKinds]int
+	waiting   [numKinds]list.List // of *waiter
+	// mayGrant is set if a waiting claim might fit now.
+	mayGrant bool
 }
 
 type waiter struct {
-	claim   *Claim
-	bytes   int
-	granted chan struct{}
+	claim *Claim
+	kind  kind
+	bytes int
+	// onGranted runs with Budget.mu held.
+	onGranted func()
 }
 
 // NewBudget returns a budget of the given size.
@@ -36,18 +45,30 @@ func (b *Budget) TotalBytes() int { return b.totalBytes }
 
 func (b *Budget) maxLargeBytes() int { return b.totalBytes / 4 * 3 }
 
+func (b *Budget) maxSpareBytes() int { return b.totalBytes / 2 }
+
 // UsedBytes returns the sum of all claims.
-func (b *Budget) UsedBytes() int {
+func (b *Budget) UsedBytes() (sum int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.small.usedBytes + b.large.usedBytes
+	for _, bytes := range b.usedBytes {
+		sum += bytes
+	}
+	return sum
 }
 
 // NumWaiting returns the number of waiting claims.
 func (b *Budget) NumWaiting() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.small.waiting.Len() + b.large.waiting.Len()
+	return b.numWaitingLocked()
+}
+
+func (b *Budget) numWaitingLocked() (n int) {
+	for k := range b.waiting {
+		n += b.waiting[k].Len()
+	}
+	return n
 }
 
 // HasWaiters reports whether any claim waits.
@@ -57,38 +78,69 @@ func (b *Budget) HasWaiters() bool { return b.NumWaiting() > 0 }
 func (b *Budget) HasSmallWaiters() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.small.waiting.Len() > 0
+	return b.waiting[kindSmall].Len() > 0
 }
 
-// fitsLocked reports whether c can hold the given bytes instead of those that it holds.
-func (b *Budget) fitsLocked(c *Claim, bytes int) bool {
-	s, growth := c.shareOf(bytes), (bytes-c.heldBytes)*c.copies
-	inShare := s.usedBytes + growth
-	if s != c.share {
-		inShare = s.usedBytes + bytes*c.copies
-	}
-	inBudget, quarter := b.small.usedBytes+b.large.usedBytes+growth, b.totalBytes-b.maxLargeBytes()
-	if s == &b.small {
-		return inBudget <= b.totalBytes || inShare <= quarter
+// fitsLocked reports whether c can hold the given bytes of kind k, instead of what it holds.
+func (b *Budget) fitsLocked(c *Claim, k kind, bytes int) bool {
+	return b.isBelowCeilingLocked(c, k, bytes) && (k != kindSmall || c.fitsClientLocked(bytes))
+}
+
+func (b *Budget) isBelowCeilingLocked(c *Claim, k kind, bytes int) bool {
+	used := b.usedBytes
+	used[c.kind] -= c.heldBytes * c.copies
+	used[k] += bytes * c.copies
+	notSmall := used[kindLarge] + used[kindSpare] + used[kindRequest]
+	all := used[kindSmall] + notSmall
+	quarter := b.totalBytes - b.maxLargeBytes()
+	switch {
+	case k == kindSmall:
+		headroom := 0
+		if c.isWatch {
+			headroom = quarter / 2
+		}
+		return all+headroom <= b.totalBytes || used[kindSmall]+headroom <= quarter
+	case k == kindRequest:
+		return notSmall <= b.totalBytes
+	case k == kindSpare && used[kindSpare] > b.maxSpareBytes():
+		return false
 	}
 	// Requests may overdraw the budget whether they arrive before this claim or after it. Otherwise an answer would wait
 	// for the memory of its own request.
-	overdraft := min(b.receivedBytes, quarter)
-	return inBudget-overdraft <= b.totalBytes && inShare-overdraft <= b.maxLargeBytes()
+	overdraft := min(used[kindRequest], quarter)
+	return all-overdraft <= b.totalBytes && notSmall-overdraft <= b.maxLargeBytes()
 }
 
 // grantLocked serves the waiting claims that fit.
 func (b *Budget) grantLocked() {
-	for _, s := range [...]*share{&b.small, &b.large} {
-		for e := s.waiting.Front(); e != nil; e = s.waiting.Front() {
-			w := e.Value.(*waiter)
-			if !b.fitsLocked(w.claim, w.bytes) {
-				break
-			}
-			s.waiting.Remove(e)
-			w.claim.holdLocked(w.bytes)
-			w.claim.reservedBytes = w.bytes
-			close(w.granted)
+	if !b.mayGrant {
+		return
+	}
+	for k := range b.waiting {
+		b.grantKindLocked(kind(k))
+	}
+	b.mayGrant = false
+}
+
+func (b *Budget) grantKindLocked(k kind) {
+	// These are the least sizes that have been too much. They make a crowd of similar claims cheap to skip.
+	failedWatchBytes, failedOtherBytes := math.MaxInt, math.MaxInt
+	for e := b.waiting[k].Front(); e != nil; {
+		w := e.Value.(*waiter)
+		e = e.Next()
+		c, failedBytes := w.claim, &failedOtherBytes
+		if c.isWatch {
+			failedBytes = &failedWatchBytes
+		}
+		switch {
+		case w.bytes*c.copies >= *failedBytes:
+		case !b.isBelowCeilingLocked(c, k, w.bytes):
+			*failedBytes = w.bytes * c.copies
+		case k != kindSmall || c.fitsClientLocked(w.bytes):
+			c.stopWaitingLocked()
+			c.holdLocked(k, w.bytes)
+			c.reservedBytes = w.bytes
+			w.onGranted()
 		}
 	}
 }

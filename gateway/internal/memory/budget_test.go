@@ -8,6 +8,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -31,13 +32,17 @@ func TestLargeClaimsLeaveRoom(t *testing.T) {
 		ctx, giveUp := context.WithCancel(t.Context())
 		go func() { assert.ErrorIs(t, first.Wait(ctx, first.MissingBytes()), context.Canceled) }()
 		synctest.Wait()
-		require.ErrorIs(t, second.Expect(2*mib), ErrShort, "it fits, but must not overtake")
-		go func() { assert.NoError(t, second.Wait(t.Context(), second.MissingBytes())) }()
+		require.NoError(t, second.Expect(2*mib), "a claim that fits passes one that waits")
+		third := open(b)
+		require.ErrorIs(t, third.Expect(3*mib), ErrShort)
+		go func() { assert.NoError(t, third.Wait(t.Context(), third.MissingBytes())) }()
 		synctest.Wait()
 		require.Equal(t, 2, b.NumWaiting())
+		second.Close()
+		require.Equal(t, 1, b.NumWaiting(), "so does a claim that has waited")
 		giveUp()
 		synctest.Wait()
-		require.Equal(t, 20*mib, b.UsedBytes())
+		require.Equal(t, 22*mib, b.UsedBytes())
 
 		holder.Force(100 * mib)
 		require.False(t, open(b).Receive(2*mib))
@@ -47,6 +52,51 @@ func TestLargeClaimsLeaveRoom(t *testing.T) {
 		require.ErrorIs(t, open(b).Need(mib), ErrShort)
 		require.NoError(t, open(b).Need(FreeBytes))
 	})
+}
+
+func TestSlowReadersLeaveRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(32 * mib)
+		clients := make([]Client, 28)
+		watch := func(client *Client) *Claim {
+			c := new(Claim)
+			c.OpenWatch(b, client, 1, 2*mib)
+			return c
+		}
+		var crowd []*Claim
+		for i := range clients {
+			crowd = append(crowd, watch(&clients[i]))
+			require.NoError(t, crowd[i].Need(mib))
+		}
+		newcomer := watch(nil)
+		require.ErrorIs(t, newcomer.Need(mib), ErrShort)
+		require.NoError(t, open(b).Need(mib), "watches leave an eighth")
+		go func() { assert.NoError(t, newcomer.Wait(t.Context(), mib)) }()
+		synctest.Wait()
+		for _, c := range crowd[:16] {
+			require.False(t, c.Lag(time.Minute), "half of the budget is for slow readers")
+		}
+		last := crowd[16]
+		require.False(t, last.Lag(slowLag))
+		last.Sent(mib)
+		require.False(t, last.Lag(slowLag), "it has caught up in between")
+		require.True(t, last.Lag(slowLag))
+		for _, c := range crowd[16:] {
+			c.Close()
+		}
+		require.False(t, b.HasWaiters())
+		require.ErrorIs(t, watch(&clients[16]).Need(mib), ErrShort, "a slow client resumes as a slow one")
+		require.NoError(t, watch(&clients[17]).Need(mib))
+	})
+}
+
+func TestLoansShrink(t *testing.T) {
+	b := NewBudget(32 * mib)
+	require.False(t, open(b).Borrow(3*mib))
+	for open(b).Borrow(mib) {
+		require.Less(t, b.UsedBytes(), 16*mib)
+	}
+	require.True(t, open(b).Borrow(mib/4))
 }
 
 func TestClosedClaimTakesNothing(t *testing.T) {

@@ -1,6 +1,7 @@
 package memory
 
 import (
+	"container/list"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -8,6 +9,12 @@ import (
 
 // FreeBytes is the size up to which a claim is not counted. The limits on requests in flight bound such claims.
 const FreeBytes = 64 << 10
+
+// freeWatchBytes replaces FreeBytes for watches, of which there are many more.
+const freeWatchBytes = 32 << 10
+
+// borrowShare limits a loan to 1/borrowShare of the spare memory that is free. So loans shrink as a crowd grows.
+const borrowShare = 4
 
 // retryFactor is how much more a large claim reserves than it has failed to get. It limits the wasted attempts.
 const retryFactor = 4
@@ -22,21 +29,25 @@ var (
 // A Claim is the memory of one request. Its methods take the size of the request's data as a whole, not an increment.
 type Claim struct {
 	budget *Budget
+	// client is nil if the connection is unknown.
+	client *Client
 	// copies is how often the data is in memory at the peak. The budget is charged for each copy.
 	copies int
 	// maxSmallBytes is the size up to which the claim is small.
 	maxSmallBytes int
+	isWatch       bool
+	// lag is how far the client is behind a prompt reader, in nanoseconds.
+	lag atomic.Int64
 	// isUsed is set once the claim has exceeded FreeBytes.
 	isUsed   atomic.Bool
 	isClosed atomic.Bool
 
 	// Budget.mu guards the fields below.
 
-	// share is nil while the claim holds nothing.
-	share     *share
+	kind      kind
 	heldBytes int
-	// isReceived is set if heldBytes counts in Budget.receivedBytes.
-	isReceived bool
+	// waiting is the claim's element in Budget.waiting, or nil.
+	waiting *list.Element
 	// neededBytes is the part of heldBytes that the request has asked for.
 	neededBytes int
 	// reservedBytes is the size that the last wait has obtained.
@@ -50,14 +61,35 @@ func (c *Claim) Open(b *Budget, copies, maxSmallBytes int) {
 	c.budget, c.copies, c.maxSmallBytes = b, copies, maxSmallBytes
 }
 
+// SetClient names the connection that the claim belongs to. REQUIRES: the claim has not been used.
+func (c *Claim) SetClient(client *Client) { c.client = client }
+
+// OpenWatch is like Open, for a stream of watches. client may be nil.
+func (c *Claim) OpenWatch(b *Budget, client *Client, copies, maxSmallBytes int) {
+	c.Open(b, copies, maxSmallBytes)
+	c.client = client
+	c.isWatch = true
+	if client != nil {
+		c.lag.Store(client.watchLag.Load())
+	}
+}
+
+// IsFree reports whether the given size is too small to be counted.
+func (c *Claim) IsFree(bytes int) bool {
+	return bytes <= freeWatchBytes || (bytes <= FreeBytes && !c.isWatch)
+}
+
 // MaxBytes returns the largest size that the claim can get.
 func (c *Claim) MaxBytes() int { return c.budget.maxLargeBytes() / c.copies }
 
-func (c *Claim) shareOf(bytes int) *share {
-	if bytes <= c.maxSmallBytes {
-		return &c.budget.small
+func (c *Claim) kindOf(bytes int) kind {
+	switch {
+	case c.isSlow() && bytes*c.copies <= c.budget.maxSpareBytes() && (c.isWatch || c.kind == kindSpare):
+		return kindSpare
+	case bytes <= c.maxSmallBytes:
+		return kindSmall
 	}
-	return &c.budget.large
+	return kindLarge
 }
 
 func (c *Claim) lock() {
@@ -70,24 +102,30 @@ func (c *Claim) unlock() {
 	c.budget.mu.Unlock()
 }
 
-func (c *Claim) holdLocked(bytes int) {
-	if c.share != nil {
-		c.share.usedBytes -= c.heldBytes * c.copies
+func (c *Claim) holdLocked(k kind, bytes int) {
+	if c.isClosed.Load() {
+		bytes = 0
 	}
-	if c.isReceived {
-		c.budget.receivedBytes -= c.heldBytes * c.copies
+	if bytes < c.heldBytes || (k != c.kind && c.heldBytes > 0) {
+		c.budget.mayGrant = true
 	}
-	c.share, c.heldBytes, c.isReceived = nil, 0, false
-	if bytes > 0 && !c.isClosed.Load() {
-		c.share, c.heldBytes = c.shareOf(bytes), bytes
-		c.share.usedBytes += bytes * c.copies
+	c.countLocked(-c.heldBytes)
+	c.kind = k
+	c.heldBytes = bytes
+	c.countLocked(bytes)
+}
+
+func (c *Claim) countLocked(bytes int) {
+	c.budget.usedBytes[c.kind] += bytes * c.copies
+	if c.kind == kindSmall && c.client != nil {
+		c.client.smallBytes += bytes * c.copies
 	}
 }
 
 // Need grows the claim to the given size, without waiting. It returns [ErrShort] or [ErrTooLarge] if it cannot.
 func (c *Claim) Need(bytes int) error {
 	switch {
-	case bytes <= FreeBytes:
+	case c.IsFree(bytes):
 		return nil
 	case bytes > c.MaxBytes():
 		return ErrTooLarge
@@ -99,7 +137,7 @@ func (c *Claim) Need(bytes int) error {
 
 // Expect is like Need, for an upper bound that is known in advance. It takes at most MaxBytes.
 func (c *Claim) Expect(bytes int) error {
-	if bytes <= FreeBytes {
+	if c.IsFree(bytes) {
 		return nil
 	}
 	return c.grow(min(bytes, c.MaxBytes()), bytes)
@@ -109,46 +147,91 @@ func (c *Claim) grow(bytes, retryBytes int) error {
 	c.lock()
 	defer c.unlock()
 	if bytes > c.heldBytes {
-		// A claim that has begun to grow may pass the waiting ones, because its work would be lost otherwise.
-		s := c.shareOf(bytes)
-		if c.isClosed.Load() || s != c.share && s.waiting.Len() > 0 || !c.budget.fitsLocked(c, bytes) {
+		k := c.kindOf(bytes)
+		if c.kind == kindSpare && c.budget.fitsLocked(c, kindSpare, bytes) {
+			k = kindSpare // A loan that was a little too short must not move into the room of small claims.
+		}
+		if c.isClosed.Load() || !c.budget.fitsLocked(c, k, bytes) {
 			c.missingBytes = retryBytes
 			return ErrShort
 		}
-		c.holdLocked(bytes)
+		c.holdLocked(k, bytes)
 	}
 	c.neededBytes = max(c.neededBytes, bytes)
 	return nil
 }
 
+// Borrow makes sure that the claim has the given size, for work that can do with less, and reports whether it could. It
+// takes only spare memory that nobody waits for, and gives nothing to a slow reader.
+func (c *Claim) Borrow(bytes int) bool {
+	if c.IsFree(bytes) {
+		return true
+	}
+	if c.isSlow() {
+		return false
+	}
+	c.lock()
+	defer c.unlock()
+	b := c.budget
+	if b.numWaitingLocked() > 0 || c.isClosed.Load() {
+		return false
+	}
+	if bytes <= c.heldBytes {
+		return true
+	}
+	freeBytes := b.maxSpareBytes() - b.usedBytes[kindSpare]
+	if bytes*c.copies > freeBytes/borrowShare || !b.fitsLocked(c, kindSpare, bytes) {
+		return false
+	}
+	c.holdLocked(kindSpare, bytes)
+	return true
+}
+
 // Force grows the claim to the size of data that exists already, even if that overdraws the budget.
 func (c *Claim) Force(bytes int) {
-	if bytes <= FreeBytes {
+	if c.IsFree(bytes) {
 		return
 	}
 	c.lock()
 	defer c.unlock()
 	c.neededBytes = max(c.neededBytes, bytes)
-	c.holdLocked(max(c.heldBytes, bytes))
+	if bytes > c.heldBytes {
+		c.holdLocked(c.kindOf(bytes), bytes)
+	}
 }
 
-// Receive grows the claim for a request that is arriving, and reports whether it could. Such a request cannot wait. So
-// it may exceed the share of large claims, by a quarter of the budget.
+// Receive grows the claim for a request that is arriving, and reports whether it could.
+func (c *Claim) Receive(bytes int) bool { return c.ReceiveOrWait(bytes, nil) }
+
+// ReceiveOrWait is like Receive. If it returns false, it later calls onGranted on a new goroutine, unless the claim is
+// closed first.
 //
-// REQUIRES: the claim is never small.
-func (c *Claim) Receive(bytes int) bool {
-	if bytes <= FreeBytes {
+// REQUIRES: the request fits into the empty budget.
+func (c *Claim) ReceiveOrWait(bytes int, onGranted func()) bool {
+	if c.IsFree(bytes) {
 		return true
 	}
 	c.lock()
 	defer c.unlock()
-	if c.budget.large.usedBytes+(bytes-c.heldBytes)*c.copies > c.budget.totalBytes {
-		return false
+	if c.budget.fitsLocked(c, kindRequest, bytes) {
+		c.holdLocked(kindRequest, bytes)
+		return true
 	}
-	c.holdLocked(bytes)
-	c.isReceived = true
-	c.budget.receivedBytes += c.heldBytes * c.copies
-	return true
+	if onGranted != nil {
+		c.enqueueLocked(kindRequest, bytes, func() { go onGranted() })
+	}
+	return false
+}
+
+func (c *Claim) enqueueLocked(k kind, bytes int, onGranted func()) {
+	c.waiting = c.budget.waiting[k].PushBack(&waiter{claim: c, kind: k, bytes: bytes, onGranted: onGranted})
+}
+
+func (c *Claim) stopWaitingLocked() {
+	if c.waiting != nil {
+		c.budget.waiting[c.waiting.Value.(*waiter).kind].Remove(c.waiting)
+		c.waiting = nil
+	}
 }
 
 // MissingBytes returns the size to pass to Wait after [ErrShort], and otherwise 0.
@@ -163,19 +246,25 @@ func (c *Claim) MissingBytes() int {
 
 // Wait gives back what the claim holds, and waits for the given size, or for MaxBytes if that is less.
 func (c *Claim) Wait(ctx context.Context, bytes int) error {
-	w := &waiter{claim: c, bytes: min(bytes, c.MaxBytes()), granted: make(chan struct{})}
-	s := c.shareOf(w.bytes)
+	bytes = min(bytes, c.MaxBytes())
+	granted := make(chan struct{})
 	c.lock()
 	c.releaseLocked()
-	e := s.waiting.PushBack(w)
+	c.budget.grantLocked() // What this claim has held goes to the older ones first.
+	if k := c.kindOf(bytes); c.budget.fitsLocked(c, k, bytes) {
+		c.holdLocked(k, bytes)
+		c.reservedBytes = bytes
+		close(granted)
+	} else {
+		c.enqueueLocked(k, bytes, func() { close(granted) })
+	}
 	c.unlock()
 	select {
-	case <-w.granted:
+	case <-granted:
 		return nil
 	case <-ctx.Done():
 		c.lock()
 		defer c.unlock()
-		s.waiting.Remove(e)
 		c.releaseLocked()
 		return ctx.Err()
 	}
@@ -187,7 +276,7 @@ func (c *Claim) Rewind() {
 		c.lock()
 		defer c.unlock()
 		c.neededBytes, c.missingBytes = 0, 0
-		c.holdLocked(c.reservedBytes)
+		c.holdLocked(c.kindOf(c.reservedBytes), c.reservedBytes)
 	}
 }
 
@@ -199,13 +288,13 @@ func (c *Claim) Trim() bool {
 	c.lock()
 	defer c.unlock()
 	c.reservedBytes = 0
-	c.holdLocked(c.neededBytes)
+	c.holdLocked(c.kindOf(c.neededBytes), c.neededBytes)
 	return c.heldBytes > 0
 }
 
 // Resize sets the claim to the true size of its data, even if that overdraws the budget.
 func (c *Claim) Resize(bytes int) {
-	if bytes <= FreeBytes {
+	if c.IsFree(bytes) {
 		if !c.isUsed.Load() {
 			return
 		}
@@ -215,12 +304,13 @@ func (c *Claim) Resize(bytes int) {
 	defer c.unlock()
 	c.releaseLocked()
 	c.neededBytes = bytes
-	c.holdLocked(bytes)
+	c.holdLocked(c.kindOf(bytes), bytes)
 }
 
 func (c *Claim) releaseLocked() {
 	c.neededBytes, c.reservedBytes, c.missingBytes = 0, 0, 0
-	c.holdLocked(0)
+	c.stopWaitingLocked()
+	c.holdLocked(kindSmall, 0)
 }
 
 // Close gives everything back for good. An abandoned request that still runs gets no more memory.

@@ -3,16 +3,25 @@
 // A request has a [Claim] on the [Budget]. The size of an answer is rarely known in advance, so the claim grows while the
 // answer is built. If it cannot grow, the request drops its work, waits for a larger claim, and runs again.
 //
-// A claim is small if it has the size of one object, or of the buffers of one stream. kube-apiserver's claims are small.
+// Each claim has one of four kinds, and each kind has a ceiling:
+//
+//	kind     for                                                 ceiling
+//	small    one object, or the buffers of one stream            the whole budget, and a quarter whatever the others hold
+//	large    other answers                                       three quarters, together with the next two kinds
+//	spare    reading ahead, and small claims of slow readers     a half
+//	request  a request that arrives or runs                      the whole budget, together with large and spare
+//
+// kube-apiserver's answers and events are small claims.
 //
 // # Invariants
 //
 //  1. A claim that waits holds nothing. So claims cannot deadlock, provided that a waiting request holds no seat.
-//  2. Large claims get at most three quarters of the budget. Small claims can always get a quarter, and never wait behind
-//     large ones.
-//  3. Waiting claims of one kind are served in order. A new claim does not overtake them.
-//  4. Up to [FreeBytes], a claim costs nothing, never fails, and takes no lock.
-//  5. Only [Claim.Force] and [Claim.Receive] overdraw the budget. They account for memory that cannot wait.
+//  2. A claim that fits never waits, even if older ones do. Those that wait are tried in order, the small ones first.
+//  3. A slow reader holds no small claim for long while another waits. Its claim becomes spare, or its call ends
+//     ([Claim.Lag]).
+//  4. The small claims of one [Client] take at most a quarter of the budget, and those of watches leave an eighth free.
+//  5. Up to [FreeBytes], a claim costs nothing, never fails, and takes no lock.
+//  6. Only [Claim.Force] and [Claim.Resize] pass a ceiling. They account for memory that exists already.
 //
-// All methods may be called concurrently, except that one goroutine at a time may wait for a claim.
+// All methods may be called concurrently, except that a claim has only one wait at a time.
 package memory

@@ -33,6 +33,8 @@ type Base struct {
 	Stopping <-chan struct{}
 	// Reserve waits for a fixed amount of the memory for requests. The caller must call release afterwards.
 	Reserve func(ctx context.Context, bytes int) (release func(), err error)
+	// Lend returns a context from whose evaluate.Memory a long copy may borrow. The caller must call release afterwards.
+	Lend func(ctx context.Context) (_ context.Context, release func())
 }
 
 // A CopyGuard returns the check to run before each chunk of a backup or snapshot is sent.

@@ -1,6 +1,10 @@
 package transport
 
-import "time"
+import (
+	"time"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+)
 
 // MaxShort is the size limit for answers that use the fast encoder, [Config.EncodeShort].
 const MaxShort = 4 << 10
@@ -8,7 +12,9 @@ const MaxShort = 4 << 10
 // These limits apply to each connection. doc.go describes what happens when a limit is reached.
 const (
 	// streamWindow is the receive window of each stream. connWindow is that of the whole connection.
-	streamWindow = 256 << 10
+	//
+	// A client sends streamWindow of each request unasked, so a larger one would defeat the wait for memory.
+	streamWindow = memory.FreeBytes
 	connWindow   = 4 << 20
 	// maxHeaderBlock limits the size of an encoded header block. maxHeaderList limits its size after decoding.
 	maxHeaderBlock = 64 << 10
@@ -34,16 +40,14 @@ const (
 	maxOrphans = 1000
 	// maxUnsent limits the buffered output. Above this limit, the server stops reading from the connection.
 	maxUnsent = 1 << 20
-	// maxUnreadBytes limits the total size of the answers that the client has not read yet. It applies separately to
-	// each kind of answer (see budget.go).
+	// maxUnreadBytes limits the total size of the answers that the client has not read yet (see budget.go).
 	maxUnreadBytes = 64 << 20
 	// maxCharge caps how much one answer counts toward maxUnreadBytes, so that one large list cannot delay other calls.
 	maxCharge = maxUnreadBytes / 8
-	// hardMaxUnreadBytes is the hard limit of one [budget]. Beyond it, the client gets an error instead of a large
+	// hardMaxUnreadBytes is the hard limit of the [budget]. Beyond it, the client gets an error instead of a large
 	// answer.
 	//
-	// Unread answers can exceed maxUnreadBytes because the server keeps the answer to every write: a write must not run
-	// twice. For a read-only request, the server can drop the answer and run the request again later.
+	// Unread answers can exceed maxUnreadBytes because the server keeps the answers of the calls that have begun.
 	hardMaxUnreadBytes = 4 * maxUnreadBytes
 	// maxStreamQueueBytes limits a stream's send queue. The stream's handler blocks once this many bytes are queued.
 	maxStreamQueueBytes = 16 << 10

@@ -7,36 +7,17 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// This file limits the memory used by answers that the client has not read yet. An answer's size is known only after
-// its handler has run. So if there is no room for the answer to a read-only call, the server discards the answer, waits
-// for room, and runs the handler again.
-
-// A budget limits the memory used by unary answers that the client has not read yet. Each connection has several
-// budgets, for different kinds of answers. conn.mu guards all budgets.
+// A budget limits the memory of a connection's unary answers that the client has not read yet, and that are too short to
+// have a claim on Config.Memory. While it is full, new calls wait. conn.mu guards it.
 //
 // Invariant: while the connection is open, calls wait only if the budget is full.
 type budget struct {
-	// bytes is how much of the budget is in use. It counts queued answers, and room reserved for upcoming answers.
+	// bytes is how much of the budget is in use. It counts the queued answers.
 	bytes   int
 	waiting list.List // of *Call
 }
 
 func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
-
-// These are the kinds of answers. Each kind has a separate memory [budget]. So writes and small reads can continue even
-// if a client stops reading its large list responses. This matters when several clients share one connection through a
-// proxy.
-const (
-	// smallOrWriteAnswers covers small answers and the answers to writes. When their budget is full, new calls must
-	// wait.
-	smallOrWriteAnswers = iota
-	// readsWithinWindow covers large read results that fit into the stream's flow-control window.
-	readsWithinWindow
-	// readsOverWindow covers large read results that exceed the stream's flow-control window. The server cannot finish
-	// sending such a result until the client starts to read it.
-	readsOverWindow
-	answerKinds
-)
 
 // errUnread is sent instead of a large answer when the client has left too many answers unread (see
 // hardMaxUnreadBytes).
@@ -44,22 +25,6 @@ const (
 // NB: the request may be a write that has taken effect. So the status code must not be one that makes clients retry.
 var errUnread = status.Error(codes.Unknown,
 	"transport: the request was executed, but its response was dropped because the client has too many unread responses on this connection")
-
-// budgetLocked returns the budget for an answer, and reports whether the call must wait for room in it.
-func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
-	switch {
-	case s.budget != nil:
-		// The call has already waited once, and room for its answer was reserved when it resumed.
-		return s.budget, false
-	case !repeatable || s.headerSent:
-		return &s.conn.budgets[smallOrWriteAnswers], false
-	case int64(size) <= s.sendWindow:
-		b = &s.conn.budgets[readsWithinWindow]
-	default:
-		b = &s.conn.budgets[readsOverWindow]
-	}
-	return b, b.full()
-}
 
 // chargeOf returns how much of the memory budget an answer of the given size takes up.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
@@ -104,11 +69,7 @@ func (c *conn) resumeLocked(b *budget) {
 	for b.waiting.Len() > 0 && !b.full() && c.err == nil {
 		s := b.waiting.Remove(b.waiting.Front()).(*Call)
 		s.budgetElem = nil
-		if s.answerDropped {
-			b.bytes += int(s.charge)
-		} else {
-			s.budget = nil
-		}
+		s.budget = nil
 		c.markRunningLocked(s)
 		ready = append(ready, s)
 	}

@@ -72,9 +72,9 @@ type Call struct {
 	queueArray [2]piece
 	// prefix holds the gRPC prefix of a unary answer. It saves an allocation.
 	prefix [messagePrefix]byte
-	// answerDropped is set if the answer was discarded for lack of memory. The handler then runs again later.
-	answerDropped bool
-	// budget is the memory allowance that the call's answer counts against. It is nil until one is chosen.
+	// awaitsMemory is set while a large request waits for its claim.
+	awaitsMemory bool
+	// budget is conn.budget while the call waits for it or its answer is queued, and otherwise nil.
 	budget *budget
 	// requestClaim and answerClaim hold the memory of a large request and of a large answer. They may be nil.
 	requestClaim, answerClaim *memory.Claim
@@ -177,16 +177,12 @@ func (s *Call) decode(v any) error {
 }
 
 // answer sends the result of a unary call, which is either a message or an error.
-//
-// If too many answers are already queued for the client, a large answer to a read-only call is discarded to save
-// memory. The call then stays open, and its handler runs again later.
 func (s *Call) answer(answer any, err error) {
-	if rerun := s.sendAnswer(answer, err); !rerun {
-		s.end(context.Canceled)
-	}
+	s.sendAnswer(answer, err)
+	s.end(context.Canceled)
 }
 
-func (s *Call) sendAnswer(answer any, err error) (rerun bool) {
+func (s *Call) sendAnswer(answer any, err error) {
 	var data mem.BufferSlice
 	var prefix [messagePrefix]byte
 	c := s.conn
@@ -197,43 +193,35 @@ func (s *Call) sendAnswer(answer any, err error) (rerun bool) {
 		if !s.closed {
 			s.endLongLocked(err)
 		}
-		return false
+		return
 	}
 	if err == nil {
 		if c.server.cfg.EncodeShort != nil && s.compressor == nil && s.answerShort(answer) {
-			return false
+			return
 		}
 		data, prefix, err = c.server.encode(answer, s.compressor)
 	}
 	size := messagePrefix + data.Len()
-	large := size > maxStreamQueueBytes
-	repeatable := large && c.server.cfg.Repeatable != nil && c.server.cfg.Repeatable(answer)
 	c.mu.Lock()
 	c.handlerReturnedLocked(s)
-	switch b, wait := s.budgetLocked(size, repeatable); {
+	if s.answerClaim != nil {
+		size = 0 // The claim accounts for the answer.
+	}
+	switch {
 	case s.closed || err != nil:
 		s.endLocked(statusOf(err))
-	case wait && s.expired:
-		s.endLocked(statusOf(context.DeadlineExceeded))
-	case wait:
-		s.answerDropped, s.charge = true, chargeOf(size)
-		s.header, s.trailer, s.onEnd, s.timeLimit = nil, nil, nil, time.Time{}
-		closeClaim(&s.answerClaim)
-		rerun = c.postponeLocked(s, b)
-	case large && b.bytes >= hardMaxUnreadBytes:
+	case size > maxStreamQueueBytes && c.budget.bytes >= hardMaxUnreadBytes:
 		s.endLocked(statusOf(errUnread))
 	default:
 		s.prefix = prefix
 		s.sendLocked(s.prefix[:], data)
 		data = nil
 		if s.endLocked(nil); !s.closed {
-			s.chargeLocked(b, chargeOf(size))
-			c.resumeLocked(b) // The answer may need less room than was reserved for it, so waiting calls may fit now.
+			s.chargeLocked(&c.budget, chargeOf(size))
 		}
 	}
 	c.mu.Unlock()
 	data.Free() // Do this after unlocking, because the buffer pool may lock c.mu.
-	return rerun
 }
 
 // answerShort tries to encode an answer directly into the output buffer, and reports whether it succeeded. A failed

@@ -155,9 +155,9 @@ func (c *conn) beginLocked(s *Call) bool {
 	case s.refusal != nil || s.request.httpStatus != 0:
 		s.refuseLocked()
 		return false
-	case c.budgets[smallOrWriteAnswers].full():
+	case c.budget.full():
 		// The client has too many unread answers.
-		c.postponeLocked(s, &c.budgets[smallOrWriteAnswers])
+		c.postponeLocked(s, &c.budget)
 		return false
 	}
 	c.markRunningLocked(s)
@@ -180,7 +180,7 @@ func (c *conn) start(ready []*Call) {
 			go s.serveHTTP()
 		case s.incoming != nil:
 			go s.serveStream()
-		case s.request.method.batched && s.body[0] == 0 && s.compressor == nil && !s.answerDropped:
+		case s.request.method.batched && s.body[0] == 0 && s.compressor == nil:
 			batch = append(batch, s)
 		default:
 			c.server.assign(s)

@@ -14,6 +14,8 @@ import (
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 )
 
 // After sending GOAWAY, the server reads and discards input, up to lingerBytes and for at most lingerTime. Closing a
@@ -34,6 +36,8 @@ type conn struct {
 	copyOutput bool
 	// lastReadAt is when the client's input last arrived, as a reading of the coarse clock Server.ticks.
 	lastReadAt atomic.Uint32
+	// client owns the claims of the calls.
+	client memory.Client
 
 	// The reader goroutine (receive.go) owns the fields between here and mu.
 	in           input
@@ -81,7 +85,7 @@ type conn struct {
 	// unreadBytes is the size of the messages without a claim that the client had stopped reading at the last tick.
 	unreadBytes int
 	uploads     uploads
-	budgets     [answerKinds]budget
+	budget      budget
 	endedEarly  recentStreams
 	deadlines   deadlines
 	closing     closing

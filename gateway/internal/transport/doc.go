@@ -49,7 +49,7 @@
 //	cork.go           combined writes for many streams
 //
 //	bounds.go         the constants that limit a connection
-//	budget.go         memory budgets for unread answers
+//	budget.go         the budget for unread answers that have no claim
 //	memory.go         the memory that all connections share
 //	stall.go          resets of stalled calls
 //
@@ -84,7 +84,7 @@
 //  3. Partly received messages: 128 MiB. A call that would exceed this limit is reset. Small messages (up to 16 KiB)
 //     may use a reserve of another 8 MiB. Messages that exceed a stream's flow-control window take turns: at most 64
 //     are received at a time, with at most 96 MiB in total. A message above 96 MiB is received alone.
-//  4. Answers that the client has not read: three budgets of 64 MiB. See the next section.
+//  4. Answers that the client has not read: 64 MiB, and those with a claim. See the next section.
 //  5. Unwritten output: 1 MiB. Above this limit, the server stops reading from the connection. If the client
 //     reads nothing for Config.WriteTimeout, the connection is closed. A client that reads slowly stays
 //     connected, because the server sees the client's progress in the socket's send queue (keepalive.go).
@@ -96,17 +96,13 @@
 //
 // # Unread answers
 //
-// An answer stays in memory until the client reads it. Each connection has three budgets of 64 MiB for this memory
-// (budget.go):
+// An answer stays in memory until the client reads it. An answer above memory.FreeBytes has a claim on Config.Memory,
+// which its handler passes to [HoldUntilSent]. That account has a cap for each connection, and delays only the calls that
+// need a claim. So writes and short reads continue behind a proxy whose other clients have stopped reading.
 //
-//   - The general budget covers small answers and answers to writes. When it is full, new calls wait.
-//   - The second budget covers large answers to read-only calls. When it is full, the server discards the answer, and
-//     runs the call again when there is room.
-//   - The third budget works like the second, but for answers that exceed their stream's flow-control window. These
-//     answers can stay queued for a long time.
-//
-// Calls that are already running can overdraw the general budget, up to 256 MiB. Beyond that, the client gets an error
-// in place of a large answer.
+// The other answers count in the connection's budget of 64 MiB (budget.go). When it is full, new calls wait. Calls that
+// are already running can overdraw it, up to 256 MiB. Beyond that, the client gets an error in place of an answer above
+// 16 KiB.
 //
 // Streaming calls have no budget, because each of them buffers only about one message. A stream is stalled if the
 // client has stopped reading it. If the stalled streams hold more than 64 MiB together, the server resets some of them.
@@ -122,13 +118,13 @@
 // timeout is a twelfth of that. A tick is a step of the server's coarse clock, and lasts at most a second. The reader
 // and the writer are the goroutines that read and write the connection.
 //
-//  1. A new call waits while the general budget is full. releaseBudgetLocked starts the call when
+//  1. A new call waits while the budget is full. releaseBudgetLocked starts the call when
 //     there is room. If the client never reads, see wait 3. TestPostponedCallsResume.
-//  2. A read-only call whose answer was discarded waits for room in its budget. releaseBudgetLocked starts the call
-//     again. If the client never reads, see wait 3. TestBurstOfReads.
+//  2. An upload that has a slot waits for its claim on Config.Memory. resumeUpload then opens its window. The memory
+//     comes back when other calls end; see also wait 7. TestUploadsWaitForClaims.
 //  3. A queued answer waits for the flow-control windows and for its turn to send. It resumes on WINDOW_UPDATE,
 //     on SETTINGS, or when a write ends. If the client never reads, the call is reset after the long timeout.
-//     If another call waits for the same budget and the stream's window is closed, the short timeout applies
+//     If another call waits for the budget and the stream's window is closed, the short timeout applies
 //     instead. TestStalledAnswers.
 //  4. SendMsg and the Write of a plain HTTP response wait until the stream's queue is short. afterSendLocked wakes
 //     them. If the client never reads, the stream normally stays open and blocks nothing else. But if the stalled

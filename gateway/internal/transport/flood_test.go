@@ -266,7 +266,7 @@ func TestUnreadAnswersFillBudget(t *testing.T) {
 	require.Eventually(t, func() bool {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		return len(c.calls) == 0 && c.queued == 0 && c.budgets[smallOrWriteAnswers].bytes == 0
+		return len(c.calls) == 0 && c.queued == 0 && c.budget.bytes == 0
 	}, testTimeout, pollInterval)
 }
 

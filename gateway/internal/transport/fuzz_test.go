@@ -43,7 +43,7 @@ func FuzzConnection(f *testing.F) {
 		c.mu.Lock()
 		require.Empty(t, c.calls)
 		require.Zero(t, c.queued)
-		require.Zero(t, c.budgets[smallOrWriteAnswers].bytes)
+		require.Zero(t, c.budget.bytes)
 		require.Zero(t, c.incompleteBytes)
 		require.Zero(t, c.orphans)
 		require.Zero(t, c.uploads.active)

@@ -21,6 +21,14 @@ func callOf(ctx context.Context) *Call {
 // Serves reports whether this package serves the call that ctx belongs to.
 func Serves(ctx context.Context) bool { return callOf(ctx) != nil }
 
+// ClientOf returns the owner of the claims of a call's connection. It returns nil unless Serves(ctx).
+func ClientOf(ctx context.Context) *memory.Client {
+	if s := callOf(ctx); s != nil {
+		return &s.conn.client
+	}
+	return nil
+}
+
 // HoldUntilSent closes the claim when the answer of a unary call is sent or dropped. REQUIRES: Serves(ctx).
 func HoldUntilSent(ctx context.Context, claim *memory.Claim) {
 	s := callOf(ctx)
@@ -45,17 +53,28 @@ func closeClaim(claim **memory.Claim) {
 	}
 }
 
-// claimRequestLocked reports whether there is memory for a request of the given size. The call keeps it until it ends.
-func (s *Call) claimRequestLocked(bytes int) bool {
+// claimRequestLocked reports whether an upload has the memory for its whole request. The call keeps it until it ends. If
+// not, the upload gets its flow-control window when it has the memory.
+func (s *Call) claimRequestLocked() bool {
 	budget := s.conn.server.cfg.Memory
-	if budget == nil || bytes <= memory.FreeBytes {
-		return true
-	}
-	if s.requestClaim == nil {
+	if budget != nil && s.requestClaim == nil && s.uploadBytes > memory.FreeBytes {
 		s.requestClaim = new(memory.Claim)
 		s.requestClaim.Open(budget, 1, 0)
+		s.awaitsMemory = !s.requestClaim.ReceiveOrWait(int(s.uploadBytes), s.resumeUpload)
 	}
-	return s.requestClaim.Receive(bytes)
+	return !s.awaitsMemory
+}
+
+func (s *Call) resumeUpload() {
+	c := s.conn
+	c.mu.Lock()
+	s.awaitsMemory = false
+	if !s.closed {
+		s.progressAt = c.server.ticks.Load()
+		c.uploads.grantLocked(c, s)
+	}
+	c.mu.Unlock()
+	c.flush()
 }
 
 // setUnreadLocked records the bytes that the client has stopped reading. It reports whether all clients together have

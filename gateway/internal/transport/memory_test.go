@@ -180,7 +180,7 @@ func TestPostponedCallsAreBounded(t *testing.T) {
 		require.NoError(t, err)
 	}
 	c := connsOf(srv)[0]
-	require.Eventually(t, func() bool { return holdsUnderLock(c, c.budgets[smallOrWriteAnswers].full) }, 10*time.Second, pollInterval)
+	require.Eventually(t, func() bool { return holdsUnderLock(c, c.budget.full) }, 10*time.Second, pollInterval)
 	value := string(make([]byte, 16<<10-20))
 	for _, resets := range []bool{true, false} {
 		for range 3 * maxIncompleteBytes / 2 / len(value) {
@@ -198,7 +198,7 @@ func TestPostponedCallsAreBounded(t *testing.T) {
 				held += len(s.body)
 			}
 		}
-		n := c.budgets[smallOrWriteAnswers].waiting.Len()
+		n := c.budget.waiting.Len()
 		c.mu.Unlock()
 		t.Logf("resets %v: %d calls hold %d MiB", resets, n, held>>20)
 		if held > maxIncompleteBytes+1<<20 {

@@ -17,7 +17,7 @@ import (
 func TestNoMissedWakeups(t *testing.T) {
 	waited := map[string]bool{}
 	first := seeds.First()
-	waits := []string{"to start", "to repeat", "to upload", "to send"}
+	waits := []string{"to start", "to upload", "to send"}
 	unseen := func(wait string) bool { return !waited[wait] } // Run extra seeds until every kind of wait has occurred.
 	for seed := first; seed < first+8 || seed < first+100 && slices.ContainsFunc(waits, unseen); seed++ {
 		t.Run(fmt.Sprint("PEBBLEDASH_SEED=", seed), func(t *testing.T) { actAtRandom(t, seed, waited) })
@@ -109,7 +109,7 @@ func requireInvariants(t *testing.T, c *conn, waitKinds map[string]bool) {
 		switch {
 		case s.budgetElem != nil:
 			waiting[s.budget]++
-			waitKinds[map[bool]string{false: "to start", true: "to repeat"}[s.answerDropped]] = true
+			waitKinds["to start"] = true
 		case s.uploadElem != nil:
 			waitKinds["to upload"] = true
 		case s.activeElem != nil:
@@ -124,12 +124,7 @@ func requireInvariants(t *testing.T, c *conn, waitKinds map[string]bool) {
 	require.Equal(t, []int{queued, held, coming, lined}, []int{c.queued, c.incompleteBytes, c.uploads.active, c.activeCalls.Len()})
 	require.True(t, c.uploads.waiting.Len() == 0 || coming == maxUploads, "an upload waits while a turn is free")
 	require.True(t, lined == 0 || c.sendWindow <= 0 || c.writing || c.out != nil, "calls are in line, but nothing is being sent")
-	for i := range c.budgets {
-		b := &c.budgets[i]
-		require.Equal(t, []int{charged[b], waiting[b]}, []int{b.bytes, b.waiting.Len()})
-		require.True(t, waiting[b] == 0 || b.full(), "a call waits while there is room")
-		if i != smallOrWriteAnswers {
-			require.Less(t, b.bytes, maxUnreadBytes+maxCharge)
-		}
-	}
+	b := &c.budget
+	require.Equal(t, []int{charged[b], waiting[b]}, []int{b.bytes, b.waiting.Len()})
+	require.True(t, waiting[b] == 0 || b.full(), "a call waits while there is room")
 }

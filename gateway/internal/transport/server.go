@@ -52,12 +52,9 @@ type Config struct {
 	// Unary and Stream are the interceptors that wrap the handlers.
 	Unary  grpc.UnaryServerInterceptor
 	Stream grpc.StreamServerInterceptor
-	// Repeatable, if set, reports whether an answer comes from a read-only unary call. If too many answers are queued
-	// for a slow client, the server may drop such an answer and run the call again later.
-	Repeatable func(answer any) bool
 	// Memory, if set, limits the large requests and the unread messages of all connections together.
 	Memory *memory.Budget
-	// ErrNoMemory is the status for a request that does not fit into Memory.
+	// ErrNoMemory is the status for a request that would not fit into Memory even if it were alone.
 	ErrNoMemory error
 	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending. The
 	// callback must not block.

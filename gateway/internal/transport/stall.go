@@ -23,16 +23,17 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	isTooMuchUnread := c.setUnreadLocked(unclaimed)
 	for _, s := range c.calls {
 		var idle uint32
-		var underPressure, mayStay bool
+		var underPressure, mayStay, mustYield bool
 		isLate := len(s.queue) > 0 && s.writeDeadline != 0 && now >= s.writeDeadline
 		code := codeInternal // If a reset has this error code, etcd's clients resume their watches.
 		switch {
 		case len(s.queue) > 0 && s.budget != nil:
 			idle, underPressure = c.unreadForLocked(s, deliveredOffset, now), s.activeElem == nil && s.budget.waiting.Len() > 0
+			mustYield = s.answerClaim != nil && s.answerClaim.Lag(c.server.tickLength)
 		case len(s.queue) > 0:
 			idle, underPressure = c.unreadForLocked(s, deliveredOffset, now), streamed > maxUnreadBytes
 			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch indefinitely.
-		case s.incoming == nil && !s.requestComplete && !s.ending && s.budgetElem == nil && s.uploadElem == nil:
+		case s.incoming == nil && !s.requestComplete && !s.ending && s.budgetElem == nil && s.uploadElem == nil && !s.awaitsMemory:
 			idle, underPressure, code = now-s.progressAt, c.incompleteBytes > maxIncompleteBytes/2, codeRefused
 			if idle >= uploadStallTicks {
 				c.uploads.releaseSlotLocked(c, s)
@@ -43,7 +44,7 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 		} else if len(s.queue) > 0 {
 			underPressure = underPressure || isTooMuchUnread
 		}
-		if isLate || underPressure && idle >= shortTimeout || !mayStay && idle >= longTimeout {
+		if isLate || mustYield || underPressure && idle >= shortTimeout || !mayStay && idle >= longTimeout {
 			streamed -= s.unbudgetedBytesLocked()
 			c.sendResetLocked(s.id, code)
 			c.removeLocked(s)

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/sysmon"
 )
@@ -61,17 +62,91 @@ func burst(t *testing.T, n int, kind byte) (w *windowClient, ids []uint32, runCo
 	return w, ids, runCount
 }
 
-// TestBurstOfReads checks that the unread answers of many concurrent reads stay within their memory budget. Later calls
-// must not be delayed, and every read must eventually be answered.
+// claimingConfig returns the configuration of a server whose unary calls claim their answers, as the gateway's do.
+func claimingConfig(budget *memory.Budget) Config {
+	cfg := zeroAnswerConfig(func() {})
+	cfg.Memory = budget
+	cfg.ErrNoMemory = status.Error(codes.ResourceExhausted, "no memory")
+	unary := cfg.Unary
+	cfg.Unary = func(ctx context.Context, r any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+		answer, err := unary(ctx, r, info, handler)
+		claim := new(memory.Claim)
+		claim.Open(budget, 1, 2*mib)
+		claim.SetClient(ClientOf(ctx))
+		if err == nil && claim.Need(answer.(zeroAnswer).size) != nil {
+			err = claim.Wait(ctx, answer.(zeroAnswer).size)
+		}
+		if !claim.IsFree(answer.(zeroAnswer).size) {
+			HoldUntilSent(ctx, claim)
+		}
+		return answer, err
+	}
+	return cfg
+}
+
+// TestBurstOfReads checks that the unread answers of many concurrent reads stay within their connection's part of the
+// memory. Later calls must not be delayed, and every read must eventually be answered.
 func TestBurstOfReads(t *testing.T) {
-	const n = 200
-	w, ids, runs := burst(t, n, askRead)
-	require.LessOrEqual(t, w.conn.queuedNow(), maxUnreadBytes)
+	const n, capMiB = 200, 128
+	budget := memory.NewBudget(4 * capMiB * mib)
+	w := newWindowClient(t, claimingConfig(budget))
+	ids := w.startCalls(n, askRead, mib)
+	w.waitFor("the reads did not reach the cap", func() bool { return budget.NumWaiting() == n-capMiB+1 })
+	require.LessOrEqual(t, w.conn.queuedNow(), capMiB*mib)
 	w.requireOK(w.startCalls(1, askWrite, 10)...)
 	w.requireOK(w.startCalls(1, askRead, 50_000)...)
-	w.setWindows(maxWindow)
+	longer := w.startCalls(1, askRead, 200_000)
+	w.send(appendWindowUpdate(nil, longer[0], mib))
+	w.requireOK(longer...)
+	w.setWindows(maxWindow / 2)
 	w.requireOK(ids...)
-	require.EqualValues(t, 2+n+n-maxUnreadBytes/mib, runs.Load())
+	require.Zero(t, budget.UsedBytes())
+}
+
+// Unread answers leave the small claims within two ticks. Those that find no spare memory give way to waiting calls.
+func TestSlowAnswersGiveWay(t *testing.T) {
+	budget := memory.NewBudget(16 * mib)
+	w := newWindowClient(t, claimingConfig(budget))
+	var slow memory.Claim
+	slow.OpenWatch(budget, nil, 1, 0)
+	slow.Lag(time.Minute)
+	require.NoError(t, slow.Need(8*mib))
+	unread := w.startCalls(3, askRead, mib)
+	w.settle()
+	waiting := w.startCalls(1, askRead, mib)
+	w.send(appendWindowUpdate(nil, waiting[0], mib))
+	w.waitFor("the read did not wait", budget.HasSmallWaiters)
+	for range 2 {
+		w.conn.tick(w.conn.server.ticks.Add(1))
+	}
+	w.requireOK(waiting...)
+	w.setWindows(maxWindow / 2)
+	require.Equal(t, map[string]int{endOK: 2, "INTERNAL_ERROR": 1}, w.awaitEnds(unread...))
+}
+
+// Large requests wait for memory by flow control, for any time. Small ones pass them, and a canceled one leaves nothing.
+func TestUploadsWaitForClaims(t *testing.T) {
+	budget := memory.NewBudget(mib)
+	w := newWindowClient(t, claimingConfig(budget))
+	var hog memory.Claim
+	hog.Open(budget, 1, 0)
+	require.True(t, hog.Receive(mib))
+	m := zeroAnswerRequest(askWrite, 1, 300_000)
+	canceled := w.upload(m[:streamWindow])
+	id := w.upload(m[:streamWindow])
+	w.advanceSeconds(100)
+	require.Equal(t, 2, budget.NumWaiting())
+	require.Equal(t, streamState{}, w.stateOf(id))
+	w.requireOK(w.startCalls(1, askWrite, 10)...)
+	w.cancel(canceled)
+	require.Equal(t, 1, budget.NumWaiting())
+	hog.Close()
+	w.waitFor("the upload did not get its window", func() bool { return w.stateOf(id).granted >= len(m)-streamWindow })
+	w.send(dataFrames(id, flagEndStream, m[streamWindow:]))
+	w.requireOK(id)
+	require.Zero(t, budget.UsedBytes())
+	tooLarge := w.upload(zeroAnswerRequest(askWrite, 1, 2*mib)[:100])
+	require.Equal(t, map[string]int{"8": 1}, w.awaitEnds(tooLarge))
 }
 
 // TestBurstOfWrites sends so many writes that the server drops some answers to save memory. Those calls must fail,
@@ -135,7 +210,7 @@ func TestSendersAreWoken(t *testing.T) {
 // TestStalledUploads checks that stalled uploads do not block other uploads, and are eventually reset.
 func TestStalledUploads(t *testing.T) {
 	w := newWindowClient(t, zeroAnswerConfig(func() {}))
-	m := zeroAnswerRequest(askWrite, 1, 2*streamWindow)
+	m := zeroAnswerRequest(askWrite, 1, 8*streamWindow)
 	// The server has maxUploads slots for large uploads. Fill them all with uploads that stall.
 	var stalled []uint32
 	for range 10 * maxUploads {

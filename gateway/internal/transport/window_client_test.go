@@ -21,10 +21,7 @@ import (
 )
 
 // zeroAnswer is a test answer that is filled with zeros. All such answers share the same memory.
-type zeroAnswer struct {
-	size       int
-	repeatable bool
-}
+type zeroAnswer struct{ size int }
 
 type zeroAnswerCodec struct {
 	encoding.CodecV2
@@ -57,12 +54,11 @@ func zeroAnswerConfig(onCall func()) Config {
 	}
 	return Config{
 		Clock: clock.NewManual(now()), Codec: zeroAnswerCodec{defaultCodec(), zeros},
-		Repeatable: func(answer any) bool { return answer.(zeroAnswer).repeatable },
 		Unary: func(ctx context.Context, r any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
 			onCall()
 			kind, size := parse(r)
 			if kind != askLong {
-				return zeroAnswer{size, kind == askRead}, ctx.Err()
+				return zeroAnswer{size}, ctx.Err()
 			}
 			long, err := SendLong(ctx, 2*size)
 			for i := 0; i < 2 && err == nil; i++ {

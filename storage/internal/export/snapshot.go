@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/membership"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -81,6 +82,7 @@ func (bk *Backups) snapshot(ctx context.Context, begin func(size int64) io.Write
 		return err
 	}
 	defer view.Close()
+	view.Lender, _ = evaluate.MemoryOf(ctx).(mvcc.Lender)
 	return WriteSnapshot(ctx, view, begin)
 }
 

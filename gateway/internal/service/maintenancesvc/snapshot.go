@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
 )
 
-// snapshotBytes bounds the memory that a snapshot claims.
-const snapshotBytes = 96 << 20
+// snapshotBytes is the memory that a snapshot needs. It borrows more while that makes it faster.
+const snapshotBytes = 5 << 20
 
 // SnapshotChunkBytes is the maximum number of snapshot bytes in one message. etcd's messages are half this size.
 const SnapshotChunkBytes = 64 << 10
@@ -29,9 +29,11 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerStreamingServ
 		return err
 	}
 	defer release()
+	ctx, giveBack := s.Lend(stream.Context())
+	defer giveBack()
 	start := s.Clock.Now()
 	out := &snapshotSender{stream: stream, version: service.StorageVersion, buf: make([]byte, 0, SnapshotChunkBytes)}
-	err = s.Store.Snapshot(stream.Context(), func(size int64) io.Writer {
+	err = s.Store.Snapshot(ctx, func(size int64) io.Writer {
 		s.Log.Info("sending a snapshot to a client", "bytes", size)
 		out.left, out.mayContinue = size, s.NewCopyGuard(by, pb.Maintenance_Snapshot_FullMethodName, size)
 		return out

@@ -1,0 +1,141 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/gateway/watchcache"
+)
+
+// watchFrom starts a watch on a connection of its own, whose window does not grow. It reads only the confirmation.
+func (w *watchRig) watchFrom(ctx context.Context, key string, revision int64, prevKV bool) pb.Watch_WatchClient {
+	w.Helper()
+	stream, err := pb.NewWatchClient(dialStaticWindow(w.T, w.addr)).Watch(ctx, anySize)
+	require.NoError(w, err)
+	r := &pb.WatchCreateRequest{Key: []byte(key), StartRevision: revision, PrevKv: prevKV}
+	require.NoError(w, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
+	_, err = stream.Recv()
+	require.NoError(w, err)
+	return stream
+}
+
+// expectRevisions reads one event for each revision in [from, to].
+func (w *watchRig) expectRevisions(stream pb.Watch_WatchClient, from, to int64) {
+	w.Helper()
+	for from <= to {
+		r, err := stream.Recv()
+		require.NoError(w, err)
+		for _, e := range r.Events {
+			require.Equal(w, from, e.Kv.ModRevision)
+			from++
+		}
+	}
+}
+
+// A crowd that does not read gets no more than the budget, wherever its events come from. A bystander is served meanwhile.
+func TestWatchersStayWithinTheMemory(t *testing.T) {
+	const crowd, budget, historyBytes = 40, 8 << 20, 2 << 20
+	// freeBytes is what a client's window takes, and what a stream sends without a claim.
+	const freeBytes = 128 << 10
+	for _, source := range []string{"window", "store", "live"} {
+		for _, valueBytes := range []int{2000, 400_000} {
+			for _, transport := range []Transport{TransportPebbledash, TransportGRPCGo} {
+				t.Run(fmt.Sprint(source, "/", valueBytes, "/", transport), func(t *testing.T) {
+					w := serveWatch(t, Config{RequestMemoryBytes: budget, Transport: transport}, watchcache.Config{})
+					writes := int64(historyBytes / valueBytes)
+					write := func() {
+						for range writes {
+							w.store.write("crowd=" + strings.Repeat("v", valueBytes))
+						}
+						for range 100 {
+							w.store.write("bystander=" + strings.Repeat("v", 2000))
+						}
+					}
+					if source != "live" {
+						write()
+					}
+					if source == "store" {
+						w.store.hub.Restored(w.store.revision)
+					}
+					ctx, leave := context.WithCancel(testContext(t))
+					defer leave()
+					for i := range crowd {
+						w.watchFrom(ctx, "crowd", 2, i%2 == 0)
+					}
+					if source == "live" {
+						write()
+					}
+					w.expectRevisions(w.watchFrom(ctx, "bystander", 2, true), writes+2, writes+101)
+					require.LessOrEqual(t, w.server.memory.UsedBytes(), budget/8*7)
+					// An ended watch may have had its turn, and left its message behind.
+					evictedBytes := int(testutil.ToFloat64(w.server.metrics.stalledStreams)) * 2 * valueBytes
+					require.Less(t, int(w.server.codec.Sent.Load()), budget+crowd*freeBytes+2*evictedBytes)
+					leave()
+					awaitNoClaims(t, w.server)
+				})
+			}
+		}
+	}
+}
+
+// A watch that waits for memory in the middle of a delivery loses and repeats nothing.
+func TestWatchResumesAfterWaitForMemory(t *testing.T) {
+	const budget = 16 << 20
+	for _, isLive := range []bool{false, true} {
+		w := serveWatch(t, Config{RequestMemoryBytes: budget}, watchcache.Config{})
+		release := hog(w.server, budget, budget)
+		var stream pb.Watch_WatchClient
+		if isLive {
+			stream = w.watchFrom(testContext(t), "k", 0, true)
+		}
+		for _, size := range []int{1, 1, 100_000, 1, 1, 100_000} {
+			w.store.write("k=" + strings.Repeat("v", size))
+		}
+		if !isLive {
+			stream = w.watchFrom(testContext(t), "k", 2, true)
+		}
+		w.expectRevisions(stream, 2, 3)
+		require.Eventually(t, w.server.memory.HasWaiters, time.Minute, time.Millisecond)
+		release()
+		w.expectRevisions(stream, 4, 7)
+		w.store.write("k=v")
+		w.expectRevisions(stream, 8, 8)
+		awaitNoClaims(t, w.server)
+	}
+}
+
+func TestWatchStreamsAreBounded(t *testing.T) {
+	w := serveWatch(t, Config{RequestMemoryBytes: 2 * watchStreamBytes}, watchcache.Config{})
+	w.create(watchRequest("a", "b"))
+	w.expect("#0@1 created")
+	ctx, leave := context.WithCancel(testContext(t))
+	defer leave()
+	w.watchFrom(ctx, "k", 0, false)
+	refused, err := pb.NewWatchClient(dial(t, w.addr)).Watch(testContext(t))
+	require.NoError(t, err)
+	_, err = refused.Recv()
+	require.ErrorIs(t, err, errTooManyStreams)
+	leave()
+	w.watchWhenAdmitted()
+}
+
+func (w *watchRig) watchWhenAdmitted() {
+	w.Helper()
+	client := pb.NewWatchClient(dial(w, w.addr))
+	require.Eventually(w, func() bool {
+		stream, err := client.Watch(testContext(w))
+		if err == nil {
+			// If Send fails, Recv returns the error.
+			_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: watchRequest("a", "b")}})
+			_, err = stream.Recv()
+		}
+		return err == nil
+	}, time.Minute, time.Millisecond)
+}
