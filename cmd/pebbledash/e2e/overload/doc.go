@@ -1,4 +1,5 @@
-// Package overload sends every kind of large request to a member whose data exceeds its memory limit.
+// Package overload sends every kind of large request to a member whose data exceeds its memory limit. It also lets
+// crowds of slow watchers resume.
 //
 // It needs root, for a control group. "make overload" runs it with 5 GB of data in 1 GiB.
 package overload
