@@ -42,7 +42,7 @@ func (w *watchRig) expectRevisions(stream pb.Watch_WatchClient, from, to int64) 
 // A crowd that does not read gets no more than the budget, wherever its events come from. A bystander is served meanwhile.
 func TestWatchersStayWithinTheMemory(t *testing.T) {
 	const crowd, budget, historyBytes = 40, 8 << 20, 2 << 20
-	// freeBytes is what a client's window takes, and what a stream sends without a claim.
+	// freeBytes covers a client's window, and the messages that a stream sends without a claim.
 	const freeBytes = 128 << 10
 	for _, source := range []string{"window", "store", "live"} {
 		for _, valueBytes := range []int{2000, 400_000} {

@@ -89,7 +89,7 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 	return ws.flushEvents(w, d.Revision)
 }
 
-// memoryOf returns the memory that an event takes on its way to a client. encoded is what the client gets.
+// memoryOf returns the memory that an event takes on its way to a client, in the given encoding.
 func memoryOf(e *watchcache.Event, encoded []byte) int {
 	bytes := overheadBytes + len(encoded)
 	if len(encoded) < minAliasEventBytes {

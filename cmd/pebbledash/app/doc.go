@@ -28,6 +28,7 @@
 //	metrics.go                 metrics of certificates and of operators' connections
 //	tracing.go                 the trace exporter and its configuration file
 //	runtime_limits.go          GOMAXPROCS, the runtime's monitor thread, and the cgroup's memory limit
+//	memory_high.go             memory.high of cgroup v2, as a memory limit
 //	gcpace.go                  the heap's headroom, which sets the pace of garbage collections
 //	heap.go                    the return of unused heap when the process is idle
 package app

@@ -250,7 +250,7 @@ func (c *Claim) Wait(ctx context.Context, bytes int) error {
 	granted := make(chan struct{})
 	c.lock()
 	c.releaseLocked()
-	c.budget.grantLocked() // What this claim has held goes to the older ones first.
+	c.budget.grantLocked() // Older claims get the released memory first.
 	if k := c.kindOf(bytes); c.budget.fitsLocked(c, k, bytes) {
 		c.holdLocked(k, bytes)
 		c.reservedBytes = bytes
