@@ -82,13 +82,21 @@ func Normalize(spelling string) string {
 	if group == "core" {
 		group = ""
 	}
-	if plural, ok := plurals()[name]; ok && isBuiltinGroup(group) {
+	if plural, ok := plurals()[name]; ok && isBuiltinGroup(group) && (!isGrouped || !losesKeys(group, name, plural)) {
 		name = plural
 	}
 	if isGrouped {
 		return group + "/" + name
 	}
 	return name
+}
+
+// losesKeys reports whether a name is a built-in resource's path, and its plural is not. An example is /ingress.
+func losesKeys(group, name, plural string) bool {
+	literal, _ := PathOf(group + "/" + name)
+	intended, _ := PathOf(group + "/" + plural)
+	builtin, _ := PathOf(plural)
+	return literal == builtin && intended != builtin
 }
 
 // Resolve is like [PathOf], but takes any spelling. Every name that a user types goes through it.

@@ -1,6 +1,8 @@
 package route
 
 import (
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 
@@ -13,7 +15,7 @@ func TestSpellings(t *testing.T) {
 		"pods":                "pod Pod PODS po",
 		"services/specs":      "service services svc /services services/specs",
 		"services/endpoints":  "endpoints endpoint Endpoints ep services/endpoints",
-		"ingress":             "ingress ingresses ingresses.networking.k8s.io ingress.extensions networking.k8s.io/ingress",
+		"ingress":             "ingress /ingress apps/ingress ingresses ingresses.networking.k8s.io ingress.extensions networking.k8s.io/ingress",
 		"controllers":         "replicationcontroller replicationControllers rc controllers",
 		"networkpolicies":     "networkpolicy NetworkPolicy networkpolicies.networking.k8s.io",
 		"storageclasses":      "storageclass storageclasses.storage.k8s.io",
@@ -109,4 +111,29 @@ func FuzzSpellings(f *testing.F) {
 			seen[s.Path] = true
 		}
 	})
+}
+
+// A name that matches real keys if it is taken literally keeps these keys.
+func TestLiteralBuiltinPaths(t *testing.T) {
+	isBuiltin := map[string]bool{}
+	names := slices.Collect(maps.Keys(plurals()))
+	for _, plural := range plurals() {
+		path, err := PathOf(plural)
+		require.NoError(t, err)
+		isBuiltin[path] = true
+		names = append(names, path)
+	}
+	for _, name := range names {
+		spellings := []string{name}
+		for _, group := range builtinGroups {
+			spellings = append(spellings, group+"/"+name)
+		}
+		for _, spelling := range spellings {
+			if literal, _ := PathOf(spelling); isBuiltin[literal] {
+				path, err := Resolve(spelling)
+				require.NoError(t, err)
+				require.Equal(t, literal, path, spelling)
+			}
+		}
+	}
 }

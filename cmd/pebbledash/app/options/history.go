@@ -80,6 +80,12 @@ func perResource[V comparable](text string, parse func(string) (V, error)) (_ ma
 	named, warnings, err := route.ResolveAll(named)
 	for _, a := range named {
 		values[a.Path] = a.Value
+		// A limit erases stored versions, so name the resource unless that is obvious.
+		if literal, _ := route.PathOf(a.Resource); literal != a.Path {
+			resource := route.Prefix("/").ResourceName(a.Path)
+			warnings = append(warnings, fmt.Sprintf("%s applies to the history of %s, and erases the versions beyond "+
+				"that limit; write %s to avoid this warning", a.Text, resource, resource))
+		}
 	}
 	return values, warnings, err
 }
