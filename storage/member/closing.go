@@ -88,6 +88,8 @@ func (m *Member) awaitClosed(closed *node.Task) error {
 		return nil
 	case err != nil:
 		return m.withRestart(err)
+	case !closed.Finished() && m.env.IsDeleted.Load():
+		return fmt.Errorf("member: the databases in %s were deleted, and were not closed within %v", m.cfg.Dir, closeTimeout)
 	case !closed.Finished():
 		return fmt.Errorf("member: the databases in %s were not closed within %v: the disk is slow or unresponsive; "+
 			"acknowledged writes are safe, and will be recovered from the raft log at the next start", m.cfg.Dir, closeTimeout)

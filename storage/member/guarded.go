@@ -21,7 +21,7 @@ func (m *Member) newGuards() {
 	m.guards = &guard.Config{
 		Member: guarded{m}, Claim: *c.claim(), Client: c.client(), AutoRepair: c.AutoRepair, FoundingDelay: c.FoundingDelay,
 		FileCheckInterval: c.FileCheckInterval, Tick: c.TickInterval, ElectionTimeout: c.electionTimeout(),
-		RequestTimeout: m.env.RequestTimeout(), Clock: c.Clock, Logger: c.Logger,
+		RequestTimeout: m.env.RequestTimeout(), Clock: c.Clock, Logger: c.Logger, IsDeleted: &m.env.IsDeleted,
 	}
 	m.recovery = &guard.Recovery{Config: m.guards}
 	m.gate = &guard.Gate{Config: m.guards, Recovery: m.recovery}

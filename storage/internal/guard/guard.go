@@ -3,6 +3,7 @@ package guard
 import (
 	"context"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -65,6 +66,8 @@ type Config struct {
 	Replicas []Replica
 	// Peers is nil if the member has no peer listeners.
 	Peers *peer.Transport
+	// IsDeleted is set while the state's files are known to be deleted. Recovery.Run maintains it.
+	IsDeleted *atomic.Bool
 }
 
 // A Replica is the member's part of one group.

@@ -131,8 +131,7 @@ func (p *Patrol) Round(ctx context.Context, pace engine.Pace) error {
 	if engine.IsDamage(err) && ctx.Err() == nil && len(identity.Voters(p.Member.Cluster().Members)) == 1 {
 		if gone := p.State.CheckInPlace(); gone != nil && !errors.Is(p.Dir.CheckInPlace(), datadir.ErrReplaced) {
 			p.damaged.Store(1)
-			p.Logger.Error("this process may have the last copy of the data; do not stop it, and run \"etcdctl snapshot save\" now", "error", gone)
-			return gone
+			return gone // Recovery.Run logs the advice.
 		}
 		p.stop(ctx, err) // Further writes would survive a restart nowhere.
 		return err
@@ -214,7 +213,12 @@ func (p *Patrol) Register(reg prometheus.Registerer) {
 	value := func(n *atomic.Int64) func() float64 { return func() float64 { return float64(n.Load()) } }
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_member_damaged_databases", Help: "Databases of this member in which the last check of all files found damage.",
-	}, value(&p.damaged))
+	}, func() float64 {
+		if p.IsDeleted.Load() {
+			return float64(max(p.damaged.Load(), 1))
+		}
+		return float64(p.damaged.Load())
+	})
 	auto.NewCounterFunc(prometheus.CounterOpts{
 		Name: "pebbledash_member_checked_bytes_total", Help: "Bytes that the checks of all files have read.",
 	}, value(&p.bytesRead))

@@ -177,6 +177,7 @@ const placeInterval = time.Second
 // Run logs the progress of a repair. It stops the member if another directory takes the place of its own. A directory that
 // is only gone does not stop it, because the open files may be the last copy.
 func (rv *Recovery) Run(ctx context.Context) {
+	var advised time.Time
 	for logged := (time.Time{}); ctx.Err() == nil; _ = rv.await(ctx, nil, placeInterval) {
 		if s := rv.Status(); s.Step != peerapi.NoRepair && rv.Clock.Since(logged) >= reminderInterval {
 			logged = rv.Clock.Now()
@@ -184,6 +185,14 @@ func (rv *Recovery) Run(ctx context.Context) {
 		}
 		if err := rv.Dir.CheckInPlace(); errors.Is(err, datadir.ErrReplaced) {
 			rv.Member.Fail(err)
+			return
+		}
+		// The health checks ignore this state, because a supervisor's restart would destroy the last copy.
+		gone := rv.State.CheckInPlace()
+		rv.IsDeleted.Store(gone != nil)
+		if gone != nil && rv.Clock.Since(advised) >= reminderInterval && len(identity.Voters(rv.Member.Cluster().Members)) == 1 {
+			advised = rv.Clock.Now()
+			rv.Logger.Error("this process may have the last copy of the data; do not stop it, and run \"etcdctl snapshot save\" now", "error", gone)
 		}
 	}
 }

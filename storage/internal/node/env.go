@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io/fs"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -54,6 +55,8 @@ type Env struct {
 	failure atomic.Pointer[error]
 	// Failed is a channel that is closed once an error is stored in Env.failure.
 	Failed chan struct{}
+	// IsDeleted is set while the state's files are known to be deleted.
+	IsDeleted atomic.Bool
 }
 
 // New begins the lifetime of a member. By default it uses the real clock, and logs nothing.
@@ -100,6 +103,8 @@ func (e *Env) Fail(err error) {
 		e.Logger.Error("stopping the member, because it cannot use its data", "error", damage.Cause)
 	case errors.Is(err, peerapi.ErrRemoved):
 		e.Logger.Warn("stopping because this member was removed from the cluster; its data directory can be deleted", "data_dir", e.DirPath)
+	case e.IsDeleted.Load(), errors.Is(err, fs.ErrNotExist):
+		e.Logger.Error("stopping the member after a fatal error; files of its data directory were deleted", "error", err)
 	default:
 		e.Logger.Error("stopping the member after a fatal error; acknowledged writes are safe", "error", err)
 	}
