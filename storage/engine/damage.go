@@ -37,10 +37,11 @@ func Damaged(path string, err error) error {
 }
 
 // isEnvironmental reports whether err comes from a lack of rights or resources, or from another process's lock.
+// The deletion of a whole open database counts too.
 func isEnvironmental(err error) bool {
 	return slices.ContainsFunc([]error{
 		fs.ErrPermission, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EAGAIN,
-		syscall.ENOTDIR,
+		syscall.ENOTDIR, errDeleted,
 	}, func(target error) bool { return errors.Is(err, target) })
 }
 

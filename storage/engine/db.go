@@ -31,6 +31,12 @@ type DB struct {
 	failedDeletions *failedDeletions
 	// held is nil unless Config.HoldFiles is set.
 	held *heldFS
+	// unflushed counts the bytes of DB.Commit that are only in memory.
+	unflushed *unflushedCount
+	// manifestPath is the last result of findManifest, or nil.
+	manifestPath atomic.Pointer[string]
+	// probeMu serializes test writes, which share their files. No other lock is taken under it.
+	probeMu sync.Mutex
 
 	// replaceMu keeps Replace from running during NewFileIters or Checkpoint. No other lock is taken under it.
 	replaceMu sync.RWMutex
@@ -40,7 +46,7 @@ type DB struct {
 }
 
 func newDB(db *pebble.DB, fs FS, dir string) *DB {
-	d := &DB{pebble: db, fs: fs, dir: dir, excises: new(atomic.Int32)}
+	d := &DB{pebble: db, fs: fs, dir: dir, excises: new(atomic.Int32), unflushed: new(unflushedCount)}
 	d.replaceState.Store(&replacement{})
 	return d
 }
@@ -106,6 +112,12 @@ func (d *DB) GetCopy(key []byte) ([]byte, error) {
 
 // NewBatch returns an empty, write-only batch.
 func (d *DB) NewBatch() *Batch { return d.pebble.NewBatch() }
+
+// Commit commits a batch without a sync, and counts its bytes for [DB.CheckWritable].
+func (d *DB) Commit(b *Batch) error {
+	defer d.unflushed.bytes.Add(int64(b.Len()))
+	return b.Commit(NoSync)
+}
 
 // Set writes a row.
 func (d *DB) Set(key, value []byte, opts *WriteOptions) error { return d.pebble.Set(key, value, opts) }

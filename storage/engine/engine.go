@@ -172,6 +172,8 @@ func Open(cfg Config) (*DB, error) {
 		cfg.Cache.addDatabase(cfg.MemTableBytes)
 	}
 	setTableOptions(opts)
+	unflushed := new(unflushedCount)
+	unflushed.watchFlushes(opts.EventListener)
 	rewrites, failedDeletions := new(rewriteCount), watchDeletions(&cfg, opts.EventListener)
 	if cfg.Packed {
 		setPackedOptions(opts)
@@ -192,6 +194,7 @@ func Open(cfg Config) (*DB, error) {
 	d := newDB(db, cfg.FS, cfg.Dir)
 	d.rewrites, d.failedDeletions = rewrites, failedDeletions
 	d.memTableBytes, d.held = cfg.MemTableBytes, held
+	d.unflushed = unflushed
 	d.packed, d.hasWAL, d.excises = cfg.Packed, cfg.EnableWAL, &stop.excises
 	pace.db.Store(d)
 	return d, nil

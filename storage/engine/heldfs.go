@@ -2,6 +2,7 @@ package engine
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"math"
@@ -122,9 +123,16 @@ func (h *heldFS) Open(name string, opts ...vfs.OpenOption) (File, error) {
 		return f, err
 	}
 	h.mu.Lock()
-	defer h.mu.Unlock()
-	if held := h.files[name]; held != nil {
+	held := h.files[name]
+	h.mu.Unlock()
+	if held != nil {
 		return &heldFile{held, io.NewSectionReader(held, 0, math.MaxInt64)}, nil
+	}
+	if IsDataFile(name) {
+		// A missing file would count as damage, and stop the database. Fail only this read, to keep the other data readable.
+		if _, gone := findManifest(h.FS, h.dir); errors.Is(gone, errDeleted) {
+			return nil, fmt.Errorf("cannot read %s, which was not held open: %w", h.PathBase(name), gone)
+		}
 	}
 	return nil, err
 }

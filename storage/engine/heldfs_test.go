@@ -3,6 +3,9 @@ package engine
 import (
 	"io"
 	"io/fs"
+	"log/slog"
+	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -39,11 +42,44 @@ func TestHeldFiles(t *testing.T) {
 		require.NoError(t, f.Close())
 	}
 	require.Error(t, held.Remove("db/1.sst"))
-	for _, path := range []string{"db/1.sst", "db/4.sst", "db/MANIFEST", "other.sst"} {
+	for _, path := range []string{"db/1.sst", "db/4.sst", "other.sst"} {
 		_, err := held.Open(path)
-		require.ErrorIs(t, err, fs.ErrNotExist, path)
+		require.ErrorIs(t, err, errDeleted, path)
 	}
-	held.releaseAll()
-	_, err := held.Open("db/2.blob")
+	_, err := held.Open("db/MANIFEST")
 	require.ErrorIs(t, err, fs.ErrNotExist)
+	held.releaseAll()
+	_, err = held.Open("db/2.blob")
+	require.ErrorIs(t, err, errDeleted)
+}
+
+// Once the directory is gone, a file that is not held fails only its reader. Before that, its loss is damage.
+func TestReadOfUnheldFile(t *testing.T) {
+	for _, isDirGone := range []bool{true, false} {
+		mem := NewMem()
+		var hasFailed atomic.Bool
+		db, err := Open(Config{
+			Dir: "db", FS: mem, CacheBytes: 1 << 20, MemTableBytes: 1 << 20, HoldFiles: true,
+			Logger: slog.New(slog.DiscardHandler), Fatal: func(error) { hasFailed.Store(true) },
+		})
+		require.NoError(t, err)
+		key := AppendPrefix([]byte("k"))
+		require.NoError(t, db.Set(key, make([]byte, 100<<10), NoSync))
+		require.NoError(t, db.Flush())
+		names, err := mem.List("db")
+		require.NoError(t, err)
+		for _, name := range names {
+			if strings.HasSuffix(name, blobSuffix) {
+				require.NoError(t, db.held.Remove("db/"+name))
+			}
+		}
+		if isDirGone {
+			require.NoError(t, mem.RemoveAll("db"))
+		}
+		_, err = db.GetCopy(key)
+		require.Error(t, err)
+		require.Equal(t, !isDirGone, IsDamage(err))
+		require.Equal(t, !isDirGone, hasFailed.Load())
+		require.NoError(t, db.Close())
+	}
 }

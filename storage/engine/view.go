@@ -18,7 +18,7 @@ const forceFlushDelay = time.Millisecond
 // NewFileIter waits until the rows in [lower, upper) are flushed, and returns an iterator over them. The iterator pins
 // no memtables, so it may be kept for hours.
 //
-// If the disk cannot take a flush (see [DB.CheckWritable]), the iterator reads the memtables instead, and pins them.
+// If the disk might not take a flush (see [DB.HasAmpleRoom]), the iterator reads the memtables instead, and pins them.
 func NewFileIter(ctx context.Context, db *DB, lower, upper []byte) (*Iterator, error) {
 	its, err := NewFileIters(ctx, db, []Range{{lower, upper}})
 	if err != nil {
@@ -34,7 +34,7 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 		keys[i] = pebble.KeyRange{Start: r.Lower, End: r.Upper}
 	}
 	isReadOnly := db.rewrites == nil
-	mayWait := isReadOnly || db.CheckWritable() == nil
+	mayWait := isReadOnly || db.HasAmpleRoom()
 	// Hold the lock to keep [Replace] from running meanwhile. Pebble panics if a key range is replaced while the read
 	// view below depends on unflushed rows in that range.
 	db.replaceMu.RLock()

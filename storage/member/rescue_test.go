@@ -1,15 +1,19 @@
 package member_test
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
+	"math/rand/v2"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
@@ -29,6 +33,10 @@ type brokenDisk struct {
 	failure atomic.Pointer[error]
 	// isFull makes the disk report no free space.
 	isFull atomic.Bool
+	// freeBytes, if not 0, is the free space that the disk reports.
+	freeBytes atomic.Uint64
+	// maxFiles, if not 0, bounds the files in each affected directory.
+	maxFiles atomic.Int64
 }
 
 func newBrokenDisk(inner engine.FS, isAffected func(path string) bool) *brokenDisk {
@@ -36,6 +44,11 @@ func newBrokenDisk(inner engine.FS, isAffected func(path string) bool) *brokenDi
 	d.FS = engine.WrapFaulty(inner, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if failure := d.failure.Load(); failure != nil && isWrite(op) && isAffected(op.Path) {
 			return *failure
+		}
+		if limit := d.maxFiles.Load(); limit > 0 && op.Kind == errorfs.OpCreate && isAffected(op.Path) {
+			if names, _ := inner.List(inner.PathDir(op.Path)); int64(len(names)) >= limit {
+				return syscall.ENOSPC
+			}
 		}
 		return nil
 	}))
@@ -48,7 +61,7 @@ func (d *brokenDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	if d.isFull.Load() {
 		return vfs.DiskUsage{AvailBytes: 8 << 10, TotalBytes: 1 << 40}, nil
 	}
-	return vfs.DiskUsage{AvailBytes: 1 << 39, TotalBytes: 1 << 40}, nil
+	return vfs.DiskUsage{AvailBytes: cmp.Or(d.freeBytes.Load(), 1<<39), TotalBytes: 1 << 40}, nil
 }
 
 // isInState spares the raft log, whose own writes are not the subject.
@@ -73,6 +86,11 @@ func TestReadingNeverHarms(t *testing.T) {
 		"read-only": func(d *brokenDisk, _ string) error {
 			d.fail(syscall.EROFS)
 			return nil
+		},
+		"one free inode": func(d *brokenDisk, dir string) error {
+			names, err := d.List(filepath.Join(dir, "state"))
+			d.maxFiles.Store(int64(len(names) + 1))
+			return err
 		},
 		"nearly full": func(d *brokenDisk, _ string) error {
 			d.isFull.Store(true)
@@ -183,4 +201,71 @@ func testRaftSnapshotNeedsNoFlush(t *testing.T) {
 	c.eventually(func() bool { return lags.Closed() >= last }, "the member does not catch up")
 	require.Positive(t, lags.log.count("receiving a snapshot"))
 	c.requireSameData()
+}
+
+// A tight disk refuses only a flush that does not fit.
+func TestTightDisk(t *testing.T) { simulate(t, testTightDisk) }
+
+func testTightDisk(t *testing.T) {
+	ctx, disk := t.Context(), newBrokenDisk(engine.NewMem(), isInState)
+	m := start(t, disk, nil, withHistory, func(cfg *member.Config) { cfg.MemTableBytes = 16 << 20 })
+	defer m.Close()
+	key := []byte("/registry/secrets/a/b")
+	do(t, m, &evaluate.Put{Key: key, Value: []byte("leaked")})
+	do(t, m, &evaluate.Put{Key: key, Value: []byte("new")})
+	random := rand.NewChaCha8([32]byte{})
+	for i := range 6 {
+		value := make([]byte, 1<<20)
+		_, _ = random.Read(value)
+		do(t, m, &evaluate.Put{Key: fmt.Append(nil, "large", i), Value: value})
+	}
+	disk.freeBytes.Store(3 << 20)
+	_, err := m.Checkpoint(ctx)
+	require.ErrorIs(t, err, member.ErrUnwritable)
+
+	require.NoError(t, m.Flush())
+	do(t, m, &evaluate.Put{Key: []byte("small")})
+	cp, err := m.Checkpoint(ctx)
+	require.NoError(t, err)
+	require.NoError(t, cp.Close())
+	require.NoError(t, m.Defragment(ctx))
+
+	// Only the rewrite of the state lacks room.
+	_, _, err = m.Purge(ctx, []mvcc.Span{mvcc.SpanOf(key, nil)}, evaluate.TableVersion{})
+	require.NoError(t, err)
+	require.Eventually(t, func() bool { return m.PurgeProgress(ctx)[0].Problem != "" }, time.Minute, time.Second)
+	require.Regexp(t, "^rewriting the member's data needs .* are free$", m.PurgeProgress(ctx)[0].Problem)
+	_, err = disk.Stat("data/history/PURGED")
+	require.NoError(t, err)
+}
+
+func TestDeletedLockIsHarmless(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "data")
+	m := start(t, engine.OSFS(), nil, func(cfg *member.Config) { cfg.Dir = dir })
+	defer m.Close()
+	do(t, m, &evaluate.Put{Key: []byte("k")})
+	require.NoError(t, engine.OSFS().Remove(filepath.Join(dir, "state", "LOCK")))
+	require.NoError(t, m.Defragment(t.Context()))
+	cp, err := m.Checkpoint(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, cp.Close())
+}
+
+func TestDeletionIsNoticed(t *testing.T) { simulate(t, testDeletionIsNoticed) }
+
+func testDeletionIsNoticed(t *testing.T) {
+	mem, log := engine.NewMem(), newLog(t)
+	m := start(t, mem, nil, func(cfg *member.Config) {
+		cfg.Logger = slog.New(log)
+		cfg.Fatal = func(error) {}
+	})
+	defer m.Discard()
+	do(t, m, &evaluate.Put{Key: []byte("k")})
+	require.NoError(t, mem.RemoveAll("data"))
+	require.Eventually(t, func() bool {
+		return log.count(`this process may have the last copy of the data; do not stop it, and run "etcdctl snapshot save" now`) > 0
+	}, 3*time.Second, time.Second)
+	require.NoError(t, m.Err())
+	require.Error(t, m.Close())
+	require.Equal(t, 1, log.count("stopping the member after a fatal error; files of its data directory were deleted"))
 }

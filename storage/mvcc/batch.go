@@ -482,7 +482,7 @@ func (b *Batch) commitBulk() error {
 			return err
 		}
 	}
-	if err := commitAndClose(b.pb); err != nil {
+	if err := s.commitAndClose(b.pb); err != nil {
 		return err
 	}
 	if len(b.bulk) > 0 {
@@ -495,11 +495,11 @@ func (b *Batch) commitBulk() error {
 func (s *Store) commitRows(rows *engine.Batch) error {
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
-	return commitAndClose(rows)
+	return s.commitAndClose(rows)
 }
 
-func commitAndClose(rows *engine.Batch) error {
-	if err := rows.Commit(engine.NoSync); err != nil {
+func (s *Store) commitAndClose(rows *engine.Batch) error {
+	if err := s.db.Commit(rows); err != nil {
 		return err
 	}
 	return rows.Close()

@@ -249,7 +249,7 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	if err != nil {
 		return err
 	}
-	if err := b.Commit(engine.NoSync); err != nil {
+	if err := s.db.Commit(b); err != nil {
 		return err
 	}
 	d.written, d.writtenBytes, d.lastKey = next.written, next.writtenBytes, next.lastKey

@@ -130,7 +130,7 @@ func (s *Store) AddHeadRows() (more bool, err error) {
 	if err := errors.Join(err, it.Close(), b.Set(s.group.metaKey(metaHeadRows), next, nil)); err != nil {
 		return false, errors.Join(err, b.Close())
 	}
-	return next != nil, commitAndClose(b)
+	return next != nil, s.commitAndClose(b)
 }
 
 // missingHeadRows visits the keys from the given one on, and returns the newest versions that lack a head row, without

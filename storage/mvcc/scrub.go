@@ -389,7 +389,7 @@ func (s *Store) commitScrub(step *scrubStep, to int64) error {
 		err = step.batch.Set(s.group.metaKey(metaFreed), encodeRevision(freed), nil)
 	}
 	if err == nil {
-		err = step.batch.Commit(engine.NoSync)
+		err = s.db.Commit(step.batch)
 	}
 	if err != nil {
 		return err

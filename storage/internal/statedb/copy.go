@@ -29,7 +29,7 @@ func (st *State) WithCopy(fn func(*engine.DB) error) (err error) {
 	db, remove, err := st.copyState()
 	if err != nil {
 		// Scan anyway. Copying can fail on a full disk, and that is when an operator needs the scan most.
-		if !errors.Is(err, ErrUnwritable) { // TryFlush has logged the cause.
+		if !errors.Is(err, ErrUnwritable) { // A tight disk has its own health check.
 			st.Logger.Warn("cannot make a temporary copy of the database; scanning the live database instead", "error", err)
 		}
 		defer st.Cache.LimitGrowth()()
@@ -62,6 +62,9 @@ func (st *State) WithCopiedStores(fn func([]*mvcc.Store) error) error {
 // copyState copies the state's files by hard-linking them, and opens the copy. The caller must close db and
 // then call remove.
 func (st *State) copyState() (db *engine.DB, remove func() error, err error) {
+	if !st.DB.HasAmpleRoom() {
+		return nil, nil, ErrUnwritable
+	}
 	dir, err := st.Link()
 	if dir == "" {
 		return nil, nil, err

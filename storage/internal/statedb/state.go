@@ -53,7 +53,7 @@ func (st *State) Open() (err error) {
 
 // ErrUnwritable means that a request needs to write to the member's disk, and the disk cannot take that.
 var ErrUnwritable = errors.New("pebbledash: the member's disk is full, read-only, or has lost the data directory " +
-	"(see the member's log); \"etcdctl snapshot save\" still works")
+	"(see the member's log); \"etcdctl snapshot save\" needs no writes, but fails if a deleted file was not held open")
 
 // TryFlush is like [State.Flush], but returns ErrUnwritable if the flush would fail, and so stop the member. Use it for
 // every flush that a client asks for.
