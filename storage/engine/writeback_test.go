@@ -30,7 +30,7 @@ func TestFlushStopsRestingWhenItFallsBehind(t *testing.T) {
 	var pace writeback
 	pace.db.Store(db)
 	rotate := func() (rest time.Duration, bytes int64) {
-		require.NoError(t, db.Set(AppendPrefix(nil, []byte("k")), nil, NoSync))
+		require.NoError(t, db.Set(AppendPrefix([]byte("k")), nil, NoSync))
 		_, err := db.AsyncFlush()
 		require.NoError(t, err)
 		return nextPortion(40*time.Millisecond, pace.backlog())

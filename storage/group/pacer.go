@@ -60,7 +60,7 @@ type flight struct {
 	began time.Time
 	// numRequests and bytes are the number and the size of the entry's requests.
 	numRequests, bytes int
-	// bytesAhead is what the group had in flight before the entry's last request.
+	// bytesAhead is the size of the group's requests in flight before the entry's last request.
 	bytesAhead int
 	// isHeavy is set if that is more than a light load.
 	isHeavy bool

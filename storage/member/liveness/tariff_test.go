@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A tariff is what a disk charges for a sync.
+// A tariff holds a disk's prices for a sync.
 type tariff struct {
 	perSync        time.Duration
 	bytesPerSecond int
@@ -115,7 +115,7 @@ type load struct {
 	duration            time.Duration
 }
 
-// outcome is what a load has achieved.
+// outcome holds the figures of a load.
 type outcome struct {
 	writesPerSecond float64
 	// quietDelay is the 95th percentile of the quiet writes. They are too few for the 99th.
@@ -204,7 +204,7 @@ func TestProtectionIsCheap(t *testing.T) {
 	}
 }
 
-// What the disk did before must not matter for long.
+// A disk's earlier speed must not matter for long.
 func TestProtectionFollowsTheDisk(t *testing.T) {
 	simulate(t, "changing", setup{size: 3}, func(c *cluster) {
 		for _, prices := range []tariff{fewBytes, slowSyncs, fewBytes, quickDisk, slowSyncs} {

@@ -13,7 +13,7 @@ import (
 // maxInflight is the largest allowed value of a limit on concurrent requests.
 const maxInflight = 1 << 20
 
-// defaultMaxMutatingInflight is what one kube-apiserver admits in all. Each sync serves at most this many writes of a
+// One kube-apiserver admits defaultMaxMutatingInflight requests in all. Each sync serves at most this many writes of a
 // group, so fewer would waste a slow disk.
 const defaultMaxMutatingInflight = 600
 
