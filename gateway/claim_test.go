@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"golang.org/x/sync/errgroup"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
@@ -69,28 +69,10 @@ func TestAnswerThatNeverFitsIsRefused(t *testing.T) {
 	}
 	_, err := r.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: claimKey(0), RangeEnd: claimKey(claimKeys), PrevKv: true})
 	require.ErrorIs(t, err, errAnswerTooLong)
+	defer hog(r.server, claimBudget, 0)()
+	_, err = r.Put(ctx, &pb.PutRequest{Key: claimKey(0), Value: make([]byte, 1<<20)})
+	require.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
 	require.Equal(t, before, r.member.Revision())
-}
-
-// A storm of large writes waits for memory. Small requests on the same connection pass it.
-func TestLargeWritesWaitForMemory(t *testing.T) {
-	r := newAsyncRig(t, Config{RequestMemoryBytes: claimBudget})
-	ctx := testContext(t)
-	release := hog(r.server, claimBudget, 0)
-	var storm errgroup.Group
-	value := make([]byte, 300_000)
-	for i := range 200 {
-		storm.Go(func() error {
-			_, err := r.Put(ctx, &pb.PutRequest{Key: claimKey(i), Value: value})
-			return err
-		})
-	}
-	require.Eventually(t, r.server.memory.HasWaiters, time.Minute, time.Millisecond)
-	_, err := r.Put(ctx, &pb.PutRequest{Key: []byte("lease")})
-	require.NoError(t, err)
-	release()
-	require.NoError(t, storm.Wait())
-	awaitNoClaims(t, r.server)
 }
 
 // Snapshots whose clients do not read hold little, so a hash finds its memory.

@@ -198,6 +198,10 @@ func (ws *watchStream) serve(ctx context.Context) error {
 
 // wait blocks until the stream may have work. Keep the select small: each channel adds to the cost of every event.
 func (ws *watchStream) wait() error {
+	if ws.claim.HasLag() {
+		began := ws.server.Clock.Now()
+		defer func() { ws.claim.Rest(ws.server.Clock.Since(began)) }()
+	}
 	if ws.ticks == nil {
 		<-ws.events.Wake()
 		return nil

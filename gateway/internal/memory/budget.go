@@ -33,8 +33,8 @@ type waiter struct {
 	claim *Claim
 	kind  kind
 	bytes int
-	// onGranted runs with Budget.mu held.
-	onGranted func()
+	// granted is closed when the claim has the bytes.
+	granted chan<- struct{}
 }
 
 // NewBudget returns a budget of the given size.
@@ -140,7 +140,7 @@ func (b *Budget) grantKindLocked(k kind) {
 			c.stopWaitingLocked()
 			c.holdLocked(k, w.bytes)
 			c.reservedBytes = w.bytes
-			w.onGranted()
+			close(w.granted)
 		}
 	}
 }

@@ -86,6 +86,10 @@ func TestSlowReadersLeaveRoom(t *testing.T) {
 		}
 		require.False(t, b.HasWaiters())
 		require.ErrorIs(t, watch(&clients[16]).Need(mib), ErrShort, "a slow client resumes as a slow one")
+		rested := watch(&clients[16])
+		rested.Rest(maxLag)
+		require.NoError(t, rested.Need(mib), "a stream that had nothing to send has caught up")
+		rested.Close()
 		require.NoError(t, watch(&clients[17]).Need(mib))
 	})
 }

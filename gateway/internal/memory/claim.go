@@ -201,13 +201,7 @@ func (c *Claim) Force(bytes int) {
 }
 
 // Receive grows the claim for a request that is arriving, and reports whether it could.
-func (c *Claim) Receive(bytes int) bool { return c.ReceiveOrWait(bytes, nil) }
-
-// ReceiveOrWait is like Receive. If it returns false, it later calls onGranted on a new goroutine, unless the claim is
-// closed first.
-//
-// REQUIRES: the request fits into the empty budget.
-func (c *Claim) ReceiveOrWait(bytes int, onGranted func()) bool {
+func (c *Claim) Receive(bytes int) bool {
 	if c.IsFree(bytes) {
 		return true
 	}
@@ -217,14 +211,7 @@ func (c *Claim) ReceiveOrWait(bytes int, onGranted func()) bool {
 		c.holdLocked(kindRequest, bytes)
 		return true
 	}
-	if onGranted != nil {
-		c.enqueueLocked(kindRequest, bytes, func() { go onGranted() })
-	}
 	return false
-}
-
-func (c *Claim) enqueueLocked(k kind, bytes int, onGranted func()) {
-	c.waiting = c.budget.waiting[k].PushBack(&waiter{claim: c, kind: k, bytes: bytes, onGranted: onGranted})
 }
 
 func (c *Claim) stopWaitingLocked() {
@@ -256,7 +243,7 @@ func (c *Claim) Wait(ctx context.Context, bytes int) error {
 		c.reservedBytes = bytes
 		close(granted)
 	} else {
-		c.enqueueLocked(k, bytes, func() { close(granted) })
+		c.waiting = c.budget.waiting[k].PushBack(&waiter{claim: c, kind: k, bytes: bytes, granted: granted})
 	}
 	c.unlock()
 	select {

@@ -52,6 +52,12 @@ func (c *Claim) addLag(d time.Duration) {
 // Sent records that the client has read the given bytes.
 func (c *Claim) Sent(bytes int) { c.addLag(-time.Duration(bytes) * time.Second / promptBytesPerSecond) }
 
+// HasLag reports whether the client has lately been behind a prompt reader.
+func (c *Claim) HasLag() bool { return c.lag.Load() > 0 }
+
+// Rest records that there was nothing to send for the given time. So one pause does not make a quiet stream slow for good.
+func (c *Claim) Rest(d time.Duration) { c.addLag(-d) }
+
 // Lag records that the claim's data has waited for the client. If the client is slow, a small claim becomes spare. Lag
 // reports whether the call must end, because that is not possible and other small claims wait.
 func (c *Claim) Lag(waited time.Duration) (mustEnd bool) {

@@ -1,10 +1,6 @@
 package transport
 
-import (
-	"time"
-
-	"github.com/pebbledash/pebbledash/gateway/internal/memory"
-)
+import "time"
 
 // MaxShort is the size limit for answers that use the fast encoder, [Config.EncodeShort].
 const MaxShort = 4 << 10
@@ -12,9 +8,7 @@ const MaxShort = 4 << 10
 // These limits apply to each connection. doc.go describes what happens when a limit is reached.
 const (
 	// streamWindow is the receive window of each stream. connWindow is that of the whole connection.
-	//
-	// A client sends streamWindow of each request unasked, so a larger one would defeat the wait for memory.
-	streamWindow = memory.FreeBytes
+	streamWindow = 256 << 10
 	connWindow   = 4 << 20
 	// maxHeaderBlock limits the size of an encoded header block. maxHeaderList limits its size after decoding.
 	maxHeaderBlock = 64 << 10

@@ -72,8 +72,6 @@ type Call struct {
 	queueArray [2]piece
 	// prefix holds the gRPC prefix of a unary answer. It saves an allocation.
 	prefix [messagePrefix]byte
-	// awaitsMemory is set while a large request waits for its claim.
-	awaitsMemory bool
 	// budget is conn.budget while the call waits for it or its answer is queued, and otherwise nil.
 	budget *budget
 	// requestClaim and answerClaim hold the memory of a large request and of a large answer. They may be nil.

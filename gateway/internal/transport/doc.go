@@ -120,8 +120,8 @@
 //
 //  1. A new call waits while the budget is full. releaseBudgetLocked starts the call when
 //     there is room. If the client never reads, see wait 3. TestPostponedCallsResume.
-//  2. An upload that has a slot waits for its claim on Config.Memory. resumeUpload then opens its window. The memory
-//     comes back when other calls end; see also wait 7. TestUploadsWaitForClaims.
+//  2. A call whose answer needs a claim waits in its handler. The memory comes back when other calls end. If their
+//     client never reads, see wait 3. TestBurstOfReads.
 //  3. A queued answer waits for the flow-control windows and for its turn to send. It resumes on WINDOW_UPDATE,
 //     on SETTINGS, or when a write ends. If the client never reads, the call is reset after the long timeout.
 //     If another call waits for the budget and the stream's window is closed, the short timeout applies

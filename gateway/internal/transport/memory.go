@@ -53,28 +53,17 @@ func closeClaim(claim **memory.Claim) {
 	}
 }
 
-// claimRequestLocked reports whether an upload has the memory for its whole request. The call keeps it until it ends. If
-// not, the upload gets its flow-control window when it has the memory.
-func (s *Call) claimRequestLocked() bool {
+// claimRequestLocked reports whether there is memory for a request of the given size. The call keeps it until it ends.
+func (s *Call) claimRequestLocked(bytes int) bool {
 	budget := s.conn.server.cfg.Memory
-	if budget != nil && s.requestClaim == nil && s.uploadBytes > memory.FreeBytes {
+	if budget == nil || bytes <= memory.FreeBytes {
+		return true
+	}
+	if s.requestClaim == nil {
 		s.requestClaim = new(memory.Claim)
 		s.requestClaim.Open(budget, 1, 0)
-		s.awaitsMemory = !s.requestClaim.ReceiveOrWait(int(s.uploadBytes), s.resumeUpload)
 	}
-	return !s.awaitsMemory
-}
-
-func (s *Call) resumeUpload() {
-	c := s.conn
-	c.mu.Lock()
-	s.awaitsMemory = false
-	if !s.closed {
-		s.progressAt = c.server.ticks.Load()
-		c.uploads.grantLocked(c, s)
-	}
-	c.mu.Unlock()
-	c.flush()
+	return s.requestClaim.Receive(bytes)
 }
 
 // setUnreadLocked records the bytes that the client has stopped reading. It reports whether all clients together have

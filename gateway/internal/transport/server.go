@@ -54,7 +54,7 @@ type Config struct {
 	Stream grpc.StreamServerInterceptor
 	// Memory, if set, limits the large requests and the unread messages of all connections together.
 	Memory *memory.Budget
-	// ErrNoMemory is the status for a request that would not fit into Memory even if it were alone.
+	// ErrNoMemory is the status for a request that does not fit into Memory.
 	ErrNoMemory error
 	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending. The
 	// callback must not block.

@@ -29,11 +29,11 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 		switch {
 		case len(s.queue) > 0 && s.budget != nil:
 			idle, underPressure = c.unreadForLocked(s, deliveredOffset, now), s.activeElem == nil && s.budget.waiting.Len() > 0
-			mustYield = s.answerClaim != nil && s.answerClaim.Lag(c.server.tickLength)
+			mustYield = s.answerClaim != nil && s.answerClaim.Lag(c.server.tickLength) && idle > 0
 		case len(s.queue) > 0:
 			idle, underPressure = c.unreadForLocked(s, deliveredOffset, now), streamed > maxUnreadBytes
 			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch indefinitely.
-		case s.incoming == nil && !s.requestComplete && !s.ending && s.budgetElem == nil && s.uploadElem == nil && !s.awaitsMemory:
+		case s.incoming == nil && !s.requestComplete && !s.ending && s.budgetElem == nil && s.uploadElem == nil:
 			idle, underPressure, code = now-s.progressAt, c.incompleteBytes > maxIncompleteBytes/2, codeRefused
 			if idle >= uploadStallTicks {
 				c.uploads.releaseSlotLocked(c, s)

@@ -77,8 +77,6 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	n := len(s.body) + len(p)
 	if length > limit {
 		s.refusal = tooLarge(uint64(length), limit)
-	} else if budget := c.server.cfg.Memory; budget != nil && length > budget.TotalBytes() {
-		s.refusal = statusOf(c.server.cfg.ErrNoMemory)
 	} else if n > length+messagePrefix {
 		s.refusal = cardinalityViolation(multipleMessagesText)
 	}
@@ -170,6 +168,14 @@ func (c *conn) growBody(s *Call, n, totalSize int) bool {
 		c.mu.Unlock()
 		return false
 	}
+	if !s.claimRequestLocked(room) {
+		s.refusal, s.body = statusOf(c.server.cfg.ErrNoMemory), nil
+		if c.calls[s.id] == s {
+			s.refuseLocked()
+		}
+		c.mu.Unlock()
+		return false
+	}
 	c.incompleteBytes += grown
 	s.heldBytes, s.progressAt = int32(room), c.server.ticks.Load()
 	c.mu.Unlock()
@@ -192,17 +198,15 @@ func (u *uploads) hasRoom(s *Call) bool {
 }
 
 // grantLocked marks call s as an active upload, and grants the client enough flow-control window to send the rest of
-// the request. The window waits until there is memory for the request.
+// the request.
 func (u *uploads) grantLocked(c *conn, s *Call) {
 	if !s.hasUploadSlot {
 		s.hasUploadSlot, s.progressAt = true, c.server.ticks.Load()
 		u.active++
 		u.bytes += int(s.uploadBytes)
 	}
-	if s.neededWindow > 0 && s.claimRequestLocked() {
-		c.grantLocked(s.id, s.neededWindow)
-		s.neededWindow = 0
-	}
+	c.grantLocked(s.id, s.neededWindow)
+	s.neededWindow = 0
 }
 
 // leaveLocked removes s from u.waiting.

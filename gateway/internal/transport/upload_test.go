@@ -91,7 +91,7 @@ func TestPaddedUploads(t *testing.T) {
 	_, err := r.write(b, data(id, 0, prefix))
 	require.NoError(t, err)
 	sent, padding := len(prefix), 0
-	for range streamWindow * 2 / 3 / 1201 { // Use over half of the window, so that the call starts to wait for a larger window.
+	for range 150 { // Use over half of the window, so that the call starts to wait for a larger window.
 		p := make([]byte, 1+1000+200)
 		p[0] = 200
 		_, err = r.write(append(appendFrame(nil, len(p), frameData, flagPadded, id), p...))

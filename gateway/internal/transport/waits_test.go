@@ -124,29 +124,24 @@ func TestSlowAnswersGiveWay(t *testing.T) {
 	require.Equal(t, map[string]int{endOK: 2, "INTERNAL_ERROR": 1}, w.awaitEnds(unread...))
 }
 
-// Large requests wait for memory by flow control, for any time. Small ones pass them, and a canceled one leaves nothing.
-func TestUploadsWaitForClaims(t *testing.T) {
-	budget := memory.NewBudget(mib)
+// Only the bytes of a request that have arrived count. A request that finds no memory is refused, because it could not
+// wait without holding its first window.
+func TestUploadsClaimWhatHasArrived(t *testing.T) {
+	budget := memory.NewBudget(4 * mib)
 	w := newWindowClient(t, claimingConfig(budget))
+	m := zeroAnswerRequest(askWrite, 1, mib)
+	for range 10 {
+		w.upload(m[:1000])
+	}
+	w.settle()
+	require.Less(t, budget.UsedBytes(), mib)
+
 	var hog memory.Claim
 	hog.Open(budget, 1, 0)
-	require.True(t, hog.Receive(mib))
-	m := zeroAnswerRequest(askWrite, 1, 300_000)
-	canceled := w.upload(m[:streamWindow])
-	id := w.upload(m[:streamWindow])
-	w.advanceSeconds(100)
-	require.Equal(t, 2, budget.NumWaiting())
-	require.Equal(t, streamState{}, w.stateOf(id))
+	require.True(t, hog.Receive(4*mib-budget.UsedBytes()))
+	refused := w.upload(m[:streamWindow])
+	require.Equal(t, map[string]int{"8": 1}, w.awaitEnds(refused))
 	w.requireOK(w.startCalls(1, askWrite, 10)...)
-	w.cancel(canceled)
-	require.Equal(t, 1, budget.NumWaiting())
-	hog.Close()
-	w.waitFor("the upload did not get its window", func() bool { return w.stateOf(id).granted >= len(m)-streamWindow })
-	w.send(dataFrames(id, flagEndStream, m[streamWindow:]))
-	w.requireOK(id)
-	require.Zero(t, budget.UsedBytes())
-	tooLarge := w.upload(zeroAnswerRequest(askWrite, 1, 2*mib)[:100])
-	require.Equal(t, map[string]int{"8": 1}, w.awaitEnds(tooLarge))
 }
 
 // TestBurstOfWrites sends so many writes that the server drops some answers to save memory. Those calls must fail,
@@ -210,7 +205,7 @@ func TestSendersAreWoken(t *testing.T) {
 // TestStalledUploads checks that stalled uploads do not block other uploads, and are eventually reset.
 func TestStalledUploads(t *testing.T) {
 	w := newWindowClient(t, zeroAnswerConfig(func() {}))
-	m := zeroAnswerRequest(askWrite, 1, 8*streamWindow)
+	m := zeroAnswerRequest(askWrite, 1, 2*streamWindow)
 	// The server has maxUploads slots for large uploads. Fill them all with uploads that stall.
 	var stalled []uint32
 	for range 10 * maxUploads {

@@ -73,6 +73,9 @@ those that are lost, damaged, archived, too old, or encrypted with an older key.
 		if len(m.Alarms) > 0 {
 			fmt.Fprintf(cmd.ErrOrStderr(), "warning: the cluster had active alarms when the backup was taken: %s\n", strings.Join(m.Alarms, ", "))
 		}
+		if m.Kind() == backup.KindFull && m.Hash == nil {
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning: the member gave no hash of its data, so verify cannot compare this backup with it")
+		}
 		if m.Unconfirmed {
 			fmt.Fprintln(cmd.ErrOrStderr(), "warning: the backup may lack the newest writes: the member is a learner, has a CORRUPT alarm, or could not reach a quorum")
 		}
