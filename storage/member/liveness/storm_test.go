@@ -99,7 +99,7 @@ func TestStormStaysInItsGroup(t *testing.T) {
 				at = c.all(at)[0]
 			}
 			latencies, bytesPerSecond := c.storm(at, 4*time.Second, writers, valueBytes, prefixes...)
-			require.Less(c.t, slices.Max(latencies), backlog*2/5)
+			require.Less(c.t, slices.Max(latencies), backlog*2/5*time.Duration(len(prefixes)))
 			require.Greater(c.t, bytesPerSecond, thinLink*7/10)
 		})
 	}
