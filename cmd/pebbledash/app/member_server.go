@@ -219,7 +219,7 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 		PeerLocalAddr:           c.PeerLocalAddr,
 		SpreadLeaders:           c.SpreadLeaders,
 		NoPacing:                c.NoWritePacing,
-		MaxRunningWrites:        c.MaxMutatingRequestsInflight,
+		MaxRunningWrites:        c.MaxRunningWrites(),
 		LaxReconfig:             !c.StrictReconfigCheck,
 		MaxLearners:             c.MaxLearners,
 		SnapshotCount:           c.SnapshotCount,

@@ -8,6 +8,7 @@ import (
 
 	cliflag "k8s.io/component-base/cli/flag"
 
+	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/controlplanes"
 	"github.com/pebbledash/pebbledash/gateway/serving"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -242,6 +243,15 @@ func (c *CompletedConfig) HasPrefixFlag() bool {
 // HasWatchCacheSizeFlag reports whether the user has set --default-watch-cache-size.
 func (c *CompletedConfig) HasWatchCacheSizeFlag() bool {
 	return c.WatchCacheSize != defaultWatchCacheSize || c.isSet("default-watch-cache-size")
+}
+
+// MaxRunningWrites returns the limit on the writes that run in each raft group, or 0. There is none by default, because
+// it also limits the writes that share a slow disk's sync.
+func (c *CompletedConfig) MaxRunningWrites() int {
+	if c.MaxMutatingRequestsInflight == admission.DefaultMaxMutatingInflight && !c.isSet("max-mutating-requests-inflight") {
+		return 0
+	}
+	return c.MaxMutatingRequestsInflight
 }
 
 func (c *CompletedConfig) isSet(flag string) bool {

@@ -13,10 +13,6 @@ import (
 // maxInflight is the largest allowed value of a limit on concurrent requests.
 const maxInflight = 1 << 20
 
-// One kube-apiserver admits defaultMaxMutatingInflight requests in all. Each sync serves at most this many writes of a
-// group, so fewer would waste a slow disk.
-const defaultMaxMutatingInflight = 600
-
 // LimitOptions limit the number of concurrent requests.
 type LimitOptions struct {
 	MaxRequestsInflight         int
@@ -28,7 +24,7 @@ type LimitOptions struct {
 func newLimitOptions() *LimitOptions {
 	return &LimitOptions{
 		MaxRequestsInflight:         admission.DefaultMaxInflight,
-		MaxMutatingRequestsInflight: defaultMaxMutatingInflight,
+		MaxMutatingRequestsInflight: admission.DefaultMaxMutatingInflight,
 		WritePacing:                 true,
 	}
 }
@@ -39,7 +35,8 @@ func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 		"Maximum number of concurrent reads (0 for no limit). Half of this limit is for list requests, and a large "+
 			"list counts as several reads. Requests over the limit wait in fair queues.")
 	fs.IntVar(&o.MaxMutatingRequestsInflight, "max-mutating-requests-inflight", o.MaxMutatingRequestsInflight,
-		"Maximum number of writes that run at a time in each raft group. Further writes wait in a fair queue. 0 for no limit.")
+		"Maximum number of writes that run at a time in each raft group. Further writes wait in fair queues. 0 for no limit. "+
+			"Without the flag, the limit applies only to writes of several keys and to a resource's long backlog.")
 	fs.BoolVar(&o.WritePacing, "write-pacing", o.WritePacing,
 		"Hold back the writes of a resource that overloads the disks, the links or the processors, so that other resources stay quick.")
 	fs.StringVar(&o.ResourceMaxInflight, "resource-max-inflight", o.ResourceMaxInflight,
