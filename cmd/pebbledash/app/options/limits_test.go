@@ -3,22 +3,25 @@ package options
 import (
 	"testing"
 
+	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 )
 
 func TestRunningWritesAreLimitedOnRequest(t *testing.T) {
-	for _, c := range []struct {
-		args, environ []string
-		want          int
-	}{
-		{want: 0},
-		{args: []string{"--max-mutating-requests-inflight=200"}, want: 200},
-		{args: []string{"--max-mutating-requests-inflight=10"}, want: 10},
-		{environ: []string{"ETCD_MAX_MUTATING_REQUESTS_INFLIGHT=200"}, want: 200},
+	for arg, want := range map[string]int{
+		"--name=default":                       0,
+		"--max-mutating-requests-inflight=200": 200,
+		"--max-mutating-requests-inflight=10":  10,
 	} {
-		cfg, errs := parse(c.args, c.environ)
-		require.Empty(t, errs)
-		require.Equal(t, c.want, cfg.MaxRunningWrites(), "%v %v", c.args, c.environ)
+		o := New()
+		sections := o.Flags()
+		fs := pflag.NewFlagSet("", pflag.ContinueOnError)
+		for _, section := range sections.FlagSets {
+			fs.AddFlagSet(section)
+		}
+		require.NoError(t, fs.Parse([]string{arg}))
+		cfg := o.Complete(fs.Changed).Config()
+		cfg.Flags = sections
+		require.Equal(t, want, cfg.MaxRunningWrites(), arg)
 	}
-	require.Equal(t, 200, config(t, "max-mutating-requests-inflight: 200").MaxRunningWrites())
 }
