@@ -207,6 +207,11 @@ func TestPurgesReachRolledBackMember(t *testing.T) {
 		m.delete("/registry/secrets/default/" + name)
 	}
 	m.compact()
+	// A repair keeps the history only if the old files show that they belong to this cluster.
+	await(t, "the member's note of its peers", func() bool {
+		seen, _ := os.ReadFile(filepath.Join(m.DataDir(), "member", "SEEN")) // It may not exist yet.
+		return bytes.Contains(seen, []byte(`"born"`))
+	})
 	whileStopped := func(change func() error) {
 		_, err := m.Stop()
 		require.NoError(t, err)
