@@ -10,7 +10,6 @@ import (
 	"os"
 	"regexp"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -134,7 +133,7 @@ func (c *cluster) tryWatchers(t *testing.T, crowd watcherCrowd) {
 		if !crowd.isOld { // Old events are followed by large ones, for which the crowd may wait.
 			metrics, err := server.Fetch(ctx, nil, c.url+"/metrics")
 			require.NoError(t, err)
-			require.True(t, strings.Contains(metrics, "\npebbledash_gateway_request_memory_waiters 0\n"), "somebody waits for memory")
+			require.Contains(t, metrics, "\npebbledash_gateway_request_memory_waiters 0\n", "somebody waits for memory")
 		}
 		<-clock.Real{}.After(100 * time.Millisecond)
 	}
