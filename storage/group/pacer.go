@@ -17,9 +17,9 @@ const (
 	initialBudgetBytes = 256 << 10
 	// minBudgetBytes is the least budget. A group may always have one request in flight, whatever its size.
 	minBudgetBytes = 64 << 10
-	// minBytesPerSecond is the rate that the budget allows in a slow cluster. Requests would otherwise time out while
-	// the budget grows.
-	minBytesPerSecond = 1 << 20
+	// minBytesPerSecond is the rate that the budget allows at once where even unloaded entries are slow. It would
+	// otherwise grow for seconds.
+	minBytesPerSecond = 2 << 20
 	// A light load counts as none. It is minLightBytes, or what lightBytesPerSecond brings during the last entry's delay.
 	minLightBytes       = 16 << 10
 	lightBytesPerSecond = 256 << 10
@@ -92,8 +92,7 @@ func (p *Pacer) budget() (bytes int, now time.Time) {
 	if p.isMeasuring {
 		return p.lightBytesLocked(), now
 	}
-	atMinRate := min(p.baseDelay.Seconds()*minBytesPerSecond, maxInflightBytes)
-	return max(p.budgetBytes, int(atMinRate)), now
+	return p.budgetBytes, now
 }
 
 // begin is called when a group proposes an entry.
@@ -136,8 +135,9 @@ func (p *Pacer) end(f flight, applied time.Time) {
 	change := max(1-delay.Seconds()/p.targetDelayLocked().Seconds(), -0.5)
 	if (change > 0 && f.isLimited) || (change < 0 && f.isHeavy) {
 		p.budgetBytes += int(change * float64(f.bytes))
-		p.budgetBytes = max(min(p.budgetBytes, maxInflightBytes), minBudgetBytes)
 	}
+	atMinRate := int(delayFactor * p.baseDelay.Seconds() * minBytesPerSecond)
+	p.budgetBytes = min(max(p.budgetBytes, atMinRate, minBudgetBytes), maxInflightBytes)
 }
 
 // measureLocked takes the delay of an entry that met no load. Even such an entry can wait for a flush, or for a
