@@ -209,7 +209,7 @@ func TestPurgesReachRolledBackMember(t *testing.T) {
 	m.compact()
 	// A repair keeps the history only if the old files show that they belong to this cluster.
 	await(t, "the member's note of its peers", func() bool {
-		seen, _ := os.ReadFile(filepath.Join(m.DataDir(), "member", "SEEN")) // It may not exist yet.
+		seen, _ := os.ReadFile(filepath.Join(m.DataDir(), "member", "SEEN")) // It might not exist yet.
 		return bytes.Contains(seen, []byte(`"born"`))
 	})
 	whileStopped := func(change func() error) {
