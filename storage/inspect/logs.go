@@ -1,14 +1,20 @@
 package inspect
 
 import (
+	"errors"
+
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
 // openLogs opens the logs, and returns an error if a file is damaged.
 func (d *Dir) openLogs(fs engine.FS) error {
+	if err := d.dir.CheckOwnLog(); err != nil && !errors.Is(err, datadir.ErrUnknownLog) {
+		return err
+	}
 	_, exists, err := d.dir.LogFiles()
 	if err != nil {
 		return err

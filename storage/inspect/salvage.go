@@ -66,6 +66,9 @@ func Salvage(ctx context.Context, cfg SalvageConfig, out io.Writer) (Salvaged, e
 		return Salvaged{}, err
 	}
 	s := &salvager{cfg: cfg, dir: dir}
+	if err := s.checkLog(); err != nil {
+		return Salvaged{}, errors.Join(err, dir.Close())
+	}
 	breaker := engine.NewBreaker(func(err error) error { return fmt.Errorf("cannot copy the data to %s: %w", cfg.Scratch, err) })
 	err = breaker.Do(func() (err error) {
 		s.db, err = engine.Open(engine.Config{
@@ -96,6 +99,17 @@ type salvager struct {
 
 func (s *salvager) reportf(kind Finding, format string, args ...any) {
 	s.cfg.Report(kind, fmt.Sprintf(format, args...))
+}
+
+// checkLog keeps the writes of another store out of the snapshot.
+func (s *salvager) checkLog() error {
+	switch err := s.dir.CheckOwnLog(); {
+	case errors.Is(err, datadir.ErrUnknownLog):
+		s.reportf(FoundDoubt, "%v", err)
+	case err != nil:
+		return fmt.Errorf("%w: set --wal-dir to this member's own log; if that is lost, set it to an empty directory", err)
+	}
+	return nil
 }
 
 func (s *salvager) run(ctx context.Context, out io.Writer) error {

@@ -37,9 +37,7 @@ func openReadOnly(cfg Config, load func(*Dir) error) (*Dir, error) {
 	if files := FilesDir(d.fs, d.dir); d.Exists(files) {
 		d.dir = files
 	}
-	if d.followLogDir(); d.walDir != "" && cfg.WALDir != "" {
-		d.walDir = cfg.WALDir
-	}
+	d.followLogDir(cfg.WALDir)
 	// Check that this is a Pebbledash data directory before creating a LOCK file in it. Check again under the lock,
 	// because the directory may have changed.
 	if err := load(d); err != nil {
@@ -118,7 +116,7 @@ func LockStopped(cfg Config) (*Dir, error) {
 	if err := d.takeLock(); err != nil {
 		return nil, err
 	}
-	d.followLogDir()
+	d.followLogDir("")
 	if err := d.lockLogDir(); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}

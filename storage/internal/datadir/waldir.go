@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -51,7 +52,7 @@ func (d *Dir) chooseLogDir(flag string) error {
 		// The two paths lead to the same files, or the log was only copied.
 	case slices.ContainsFunc(outside, raftlog.IsFileName) && (isInside || isUnstarted):
 		return fmt.Errorf("--wal-dir=%s holds a raft log that data directory %s does not use: if you are moving the log, "+
-			"move the rest of %s there; otherwise empty --wal-dir", flag, d.dir, d.Path(LogFilesName))
+			"move the rest of %s there; otherwise move the files in --wal-dir away", flag, d.dir, d.Path(LogFilesName))
 	case !isInside:
 		d.walDir = flag
 		return d.checkLogMoved(recorded, outside)
@@ -81,11 +82,11 @@ func (d *Dir) checkLogMoved(recorded string, names []string) error {
 // SeparateLogDir returns the member's --wal-dir, or "".
 func (d *Dir) SeparateLogDir() string { return d.walDir }
 
-// followLogDir is like chooseLogDir, for a reader that has no flag.
-func (d *Dir) followLogDir() {
+// followLogDir is like chooseLogDir, for a reader that needs no flag.
+func (d *Dir) followLogDir(flag string) {
 	if inside, err := d.listContents(LogFilesName); err == nil && len(inside) == 0 {
 		recorded, _ := d.ReadFile(walDirName) // Without the file, the log counts as missing.
-		d.walDir = string(recorded)
+		d.walDir = cmp.Or(flag, string(recorded))
 	}
 }
 
@@ -164,6 +165,30 @@ func (d *Dir) checkLogOwner(mustKnow bool) error {
 		return fmt.Errorf("--wal-dir=%s holds the raft log of member %s, not of %s", d.walDir, identity.FormatID(log.Owner), identity.FormatID(id))
 	}
 	return err
+}
+
+// ErrUnknownLog means that nothing shows whether a raft log outside the directory belongs to it.
+var ErrUnknownLog = errors.New("one of the files VERSION, SYNCED and OWNER cannot be read")
+
+// CheckOwnLog returns an error if the raft log outside the directory is, or might be, another store's. That happens when
+// the directory was moved away, and a new store uses its --wal-dir. The error wraps ErrUnknownLog if that is only possible.
+func (d *Dir) CheckOwnLog() error {
+	if d.walDir == "" {
+		return nil
+	}
+	owner := fileOf(d.readLogOwner())
+	files, _ := d.listContents(LogFilesName) // The log's reader reports an error.
+	if len(files) == 0 || (!owner.IsPresent && owner.Err == nil) {
+		return nil // Every member that uses a log writes OWNER.
+	}
+	mark := fileOf(raftlog.ReadMark(d.fs, d.Path(markName)))
+	switch {
+	case d.version != nil && owner.IsPresent && (owner.Value != d.version.identity.MemberID || d.checkLogStore(owner.Value) != nil):
+		return fmt.Errorf("the raft log in %s belongs to another store than %s", d.walDir, d.dir)
+	case d.version == nil || !mark.IsPresent || owner.Err != nil:
+		return fmt.Errorf("whether the raft log in %s belongs to %s: %w", d.walDir, d.dir, ErrUnknownLog)
+	}
+	return nil
 }
 
 // RecordLogOwner atomically brings the files OWNER and STORE up to date. REQUIRES: Examine has found no damage.

@@ -78,7 +78,7 @@ func commandModes() map[string][]mode {
 		"revert":          {{uses: "wal-dir dry-run"}},
 		"salvage": {
 			{when: "in-place", uses: "in-place wal-dir force-new-cluster"},
-			{uses: "in-place", refuses: "wal-dir force-new-cluster"},
+			{uses: "in-place wal-dir", refuses: "force-new-cluster"},
 		},
 		// --initial-memory-map-size tunes etcdutl, and changes no result there either.
 		"snapshot restore": {{uses: newMemberFlagNames + "skip-hash-check resource-groups etcd-prefix initial-memory-map-size"}},

@@ -32,7 +32,7 @@ With --in-place there is no SNAPSHOT. The result replaces the store in DATA_DIR,
 start again. The old files go to member/stray/. The revision jumps, so that clients drop their caches.`
 	var cfg inspect.InPlaceConfig
 	inPlace := cmd.Flags().Bool("in-place", false, "Accept the losses, and replace the store in DATA_DIR with the result.")
-	cmd.Flags().StringVar(&cfg.WALDir, "wal-dir", "", "With --in-place: the member's --wal-dir, if it has one.")
+	cmd.Flags().StringVar(&cfg.WALDir, "wal-dir", "", "The directory of the member's raft log, if it has a --wal-dir. Without --in-place the default is the one that DATA_DIR has recorded.")
 	cmd.Flags().BoolVar(&cfg.ForceNewCluster, "force-new-cluster", false, "With --in-place: make a member that has peers the only member.")
 	cmd.Args = func(_ *cobra.Command, args []string) error {
 		switch {
@@ -47,7 +47,7 @@ start again. The old files go to member/stray/. The revision jumps, so that clie
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		report := &salvageReport{out: cmd.OutOrStdout(), outcome: "nothing is lost"}
 		if !*inPlace {
-			return salvage(cmd.Context(), args[0], args[1], report)
+			return salvage(cmd.Context(), args[0], options.SeparateWALDir(args[0], cfg.WALDir), args[1], report)
 		}
 		cfg.DataDir, cfg.WALDir, cfg.Report = args[0], options.SeparateWALDir(args[0], cfg.WALDir), report.add
 		cfg.Version = version
@@ -81,7 +81,7 @@ func (r *salvageReport) printf(format string, args ...any) error {
 	return cmp.Or(r.err, err)
 }
 
-func salvage(ctx context.Context, dir, path string, report *salvageReport) (err error) {
+func salvage(ctx context.Context, dir, walDir, path string, report *salvageReport) (err error) {
 	if options.IsBelow(dir, path) {
 		return fmt.Errorf("%s is inside the damaged directory: choose a file elsewhere, best on another disk", path)
 	}
@@ -97,7 +97,8 @@ func salvage(ctx context.Context, dir, path string, report *salvageReport) (err 
 	if err != nil {
 		return err
 	}
-	res, err := inspect.Salvage(ctx, inspect.SalvageConfig{Dir: dir, Scratch: filepath.Join(scratch, "state"), Report: report.add}, file)
+	cfg := inspect.SalvageConfig{Dir: dir, WALDir: walDir, Scratch: filepath.Join(scratch, "state"), Report: report.add}
+	res, err := inspect.Salvage(ctx, cfg, file)
 	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
 		return err
 	}
