@@ -3,12 +3,14 @@ package member
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/bootstrap"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
@@ -54,6 +56,13 @@ func AskConversion(ctx context.Context, cfg Config, urls []string) (uint64, erro
 	cfg.complete()
 	answer, err := cfg.client().Describe(ctx, urls, nil)
 	return conversionOf(answer.Origin), err
+}
+
+// IsOutOfService reports whether the member at the URLs cannot serve any data: it waits for its repair, or it has begun an
+// empty cluster that has yet to form.
+func IsOutOfService(ctx context.Context, cfg Config, urls []string) bool {
+	cfg.complete()
+	return slices.ContainsFunc(cfg.client().Ask(ctx, urls, false, nil), func(a peerapi.Answer) bool { return a.IsWaiting() || !a.MayHaveData() })
 }
 
 // Dial returns the configuration for connections to other members.

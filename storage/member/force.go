@@ -60,6 +60,7 @@ func (m *Member) forceNewCluster(ctx context.Context) error {
 		m.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
 		return nil
 	}
+	m.membership.Abandoned = slices.Concat(others...)
 	// Change the core group last. Otherwise this member could make itself the sequencer before all groups are changed.
 	for i, r := range slices.Backward(m.replicas.All) {
 		if len(others[i]) == 0 && abandoned[i] == 0 && !mustRaiseTerm {
@@ -77,7 +78,7 @@ func (m *Member) forceNewCluster(ctx context.Context) error {
 	}
 	m.cfg.Logger.Warn("this member is now the only member of its cluster; " +
 		"remove --force-new-cluster before the next start; " +
-		"before you start a former member, delete its data directory and add it to the cluster again")
+		"before you start a former member, move its data directory away and add it to the cluster again")
 	return nil
 }
 

@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -51,13 +52,16 @@ type guarded struct{ m *Member }
 
 func (g guarded) Cluster() identity.Cluster       { return g.m.membership.Describe() }
 func (g guarded) MembersChanged() <-chan struct{} { return g.m.membership.Changed.Wait() }
-func (g guarded) IsFormer(id uint64) bool         { return g.m.membership.IsRefused(id) }
 func (g guarded) HasAlwaysBeenAlone() bool        { return g.m.membership.HasAlwaysBeenAlone() }
 func (g guarded) IsReady() bool                   { return g.m.readiness.isReady() }
 func (g guarded) HasWrites() bool                 { return g.m.replicas.Line.Current() > mvcc.FirstRevision }
 func (g guarded) Run(work func(context.Context))  { g.m.env.Run(work) }
 func (g guarded) Fail(err error)                  { g.m.env.Fail(err) }
 func (g guarded) Err() error                      { return g.m.env.Err() }
+
+func (g guarded) IsFormer(id uint64) bool {
+	return g.m.membership.IsRefused(id) || slices.Contains(g.m.membership.Abandoned, id)
+}
 
 func (g guarded) RewriteLog(ctx context.Context) error { return g.m.purger.EraseInLogs(ctx) }
 

@@ -63,6 +63,7 @@ func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
 		Intent: startup.Intent{
 			Claim: *claim, Routes: c.Routes.String(), RoutesWith: c.RoutesWith, Force: c.ForceNewCluster,
 			AutoRepair: c.AutoRepair, AutoJoin: c.AutoJoin, HoldsLayout: c.HoldFormat, AcceptsRoutes: c.AcceptsRoutes,
+			NamesCluster: !c.InitialClusterIsDefault && !c.UsesDiscovery,
 		},
 		Version: c.Version, Client: c.client(), Listeners: c.PeerListeners, Exchange: c.Exchange, Convert: c.Convert, OnRepair: c.OnRepair,
 		Fatal: m.env.Fail, ElectionTimeout: c.electionTimeout(), RequestTimeout: m.env.RequestTimeout(), Clock: c.Clock, Logger: c.Logger,
@@ -85,11 +86,11 @@ func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
 	m.recovery.Load(facts.Record)
 	m.publisher.home = facts.Home
 	m.publisher.home.Token = claim.Token
-	if claim.Err == nil && claim.Initial.ID != m.env.ID.ClusterID && conversionOf(facts.Origin.Value) == 0 && !c.InitialClusterIsDefault && !c.AutoJoin && !m.env.ID.Joined {
+	// A restore or a conversion gives the cluster an ID that the flags do not.
+	isFromFlags := !facts.Origin.Value.IsRestored() && !m.env.ID.Joined
+	if isFromFlags && claim.Err == nil && claim.Initial.ID != m.env.ID.ClusterID && !c.InitialClusterIsDefault && !c.AutoJoin {
 		c.Logger.Warn("--initial-cluster does not match the cluster in the data directory; ignoring the flag",
-			"data_dir", c.Dir, "cluster", FormatID(m.env.ID.ClusterID),
-			"remedy", "to apply the flag, stop this member and delete its data directory; "+
-				"do so only if the member has never served clients")
+			"data_dir", c.Dir, "cluster", FormatID(m.env.ID.ClusterID))
 	}
 	return facts, nil
 }
@@ -333,6 +334,7 @@ func (m *Member) startWorkers() {
 	}
 	m.env.Run(m.publisher.run)
 	m.env.Run(m.recovery.Run)
+	m.env.Run(m.recovery.KeepCopies)
 	m.env.Run(m.patrol.Run)
 	m.env.Run(m.scrubber.Loop)
 	m.env.Run(m.purger.Loop)

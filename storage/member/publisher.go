@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/formats"
@@ -59,7 +60,25 @@ func (p *publisher) run(ctx context.Context) {
 		p.readiness.published.Store(true)
 		p.readiness.update()
 	}
+	p.keepHome(ctx)
 }
+
+// keepHome publishes the member's home again below each new sequencer, until the cluster has all of it. A sequencer of an
+// older release drops the fields that it does not know.
+func (p *publisher) keepHome(ctx context.Context) {
+	for tried := uint64(0); ctx.Err() == nil; {
+		changed := p.seq.Changed.Wait()
+		self, found := identity.Find(p.membership.List(), p.ID.MemberID)
+		term := p.replicas.Core.Status().Term
+		if found && self.Home != p.home && term != tried && p.tryPublish(ctx) == nil {
+			tried = term
+		}
+		_ = p.Await(ctx, changed, homeInterval)
+	}
+}
+
+// homeInterval is the longest time between two rounds of keepHome.
+const homeInterval = time.Minute
 
 // awaitRecords waits until this member has the latest records, such as users and alarms. It waits for an index in
 // core's log, because a change to a record creates no revision.

@@ -17,9 +17,8 @@ const (
 
 // wrongClusterRemedy tells the operator how to fix a cluster ID mismatch. Both members log it, because either may be
 // misconfigured.
-const wrongClusterRemedy = "if either member is new and has never served clients, stop that member and correct its " +
-	"--initial-cluster, --initial-cluster-token and --initial-cluster-state; then delete its data directory, because " +
-	"the directory still holds the values from the first start"
+const wrongClusterRemedy = "check the volumes of both members, and their --initial-cluster, --initial-cluster-token and " +
+	"--initial-cluster-state; a member follows these flags only until it has data"
 
 // hello is the dialing side's first message.
 type hello struct {

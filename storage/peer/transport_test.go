@@ -355,7 +355,7 @@ func TestClusterMismatch(t *testing.T) {
 	b := start(t, 2, &handler{}, func(c *peer.Config) { c.ClusterID = 0xbad })
 	c := start(t, 3, &handler{})
 	a.SetPeer(2, []string{b.url})
-	require.Regexp(t, "^refused by 2: "+peer.ErrClusterMismatch.Error()+": expected cluster c1, but member 2 belongs to bad; .*delete its data directory", receive(t, a.h.events))
+	require.Regexp(t, "^refused by 2: "+peer.ErrClusterMismatch.Error()+": expected cluster c1, but member 2 belongs to bad; .*--initial-cluster-token", receive(t, a.h.events))
 	_, err := a.Call(t.Context(), 2, 1, nil)
 	require.ErrorIs(t, err, peer.ErrNotSent)
 	err = a.SendSnapshot(t.Context(), 2, nil, chunks(1, 1))

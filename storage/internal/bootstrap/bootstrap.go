@@ -83,6 +83,8 @@ type bootstrap struct {
 	fingerprint string
 	// examined and reminded are the times of the last Examine, and of the last line in the log about a Wait.
 	examined, reminded time.Time
+	// firstWait is the time of the first Wait, or zero.
+	firstWait time.Time
 }
 
 func (b *bootstrap) run(ctx context.Context) (step startup.Step, err error) {

@@ -68,7 +68,7 @@ func (b *bootstrap) clear(v *datadir.Verdict) error {
 	if err := b.dir.Release(name, v, b.s.Now); err != nil {
 		return err
 	}
-	b.cfg.Logger.Warn("--initial-cluster-token has changed, so this member no longer waits for its former cluster")
+	b.cfg.Logger.Warn("this member has no data, and the flags describe another cluster now; it no longer waits for its former one")
 	return b.dir.WriteRecord(b.s.Dir.Record.WithVerdict(nil))
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
@@ -31,7 +32,10 @@ func (b *bootstrap) report(step peerapi.RepairStep, v *datadir.Verdict, doing st
 	status := peerapi.RepairStatus{Step: step, Summary: fmt.Sprintf("the member's data directory is %s; the member %s", v.Harm, doing)}
 	status.CanRecover = s.Peers != nil && v.Harm != datadir.Damaged && s.Dir.CanContinueAlone() &&
 		startup.CheckQuorumLost(s.Dir.Identity, s.Peers, false) == nil
-	standing := peerapi.Standing{ID: cmp.Or(v.OldID, s.Self.ID), IsWaiting: true, Token: cmp.Or(v.Token, s.Token), Mark: s.Dir.Mark.Value}
+	status.OthersServe = slices.ContainsFunc(s.Peers, peerapi.Answer.HasLeader)
+	standing := peerapi.Standing{
+		ID: cmp.Or(v.OldID, s.Self.ID), IsWaiting: true, IsEmpty: v.IsEmpty(), Token: cmp.Or(v.Token, s.Token), Mark: s.Dir.Mark.Value,
+	}
 	if e := s.Exam; e != nil && !s.Dir.IsReplacing() && (v.Harm == datadir.RolledBack || e.Mend != nil && e.Mend.IsBehind) {
 		standing.Ends, standing.IsRolledBack = e.Ends, true
 	}
@@ -75,6 +79,10 @@ func (b *bootstrap) wait(ctx context.Context, step startup.Step) {
 	if b.s.Exam != nil && b.s.Exam.Damage != nil && b.s.Now.Sub(b.examined) >= recheckInterval {
 		b.s.Exam = nil
 	}
+	if b.firstWait.IsZero() {
+		b.firstWait = b.s.Now
+	}
+	b.s.HasWaitedLong = b.s.Now.Sub(b.firstWait) >= startup.MountTimeouts*b.cfg.ElectionTimeout
 	b.s.Peers = nil
 	b.sleep(ctx, b.cfg.ElectionTimeout/2)
 }

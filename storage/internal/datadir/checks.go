@@ -113,7 +113,7 @@ func (d *Dir) inspectNew(names []string) error {
 			}
 			if len(data) > 0 {
 				return fmt.Errorf("cannot open data directory %s: the %s file is missing, but %s/ contains data (%s); "+
-					"if you no longer need the data, empty the data directory", d.dir, versionName, name, SummarizeNames(data))
+					"to begin without that data, move the directory away", d.dir, versionName, name, SummarizeNames(data))
 			}
 		default:
 			d.foreignFiles = append(d.foreignFiles, name)

@@ -194,7 +194,7 @@ func TestDataDirRefuses(t *testing.T) {
 		{"etcd's WAL", "of an etcd member", map[string]string{"member/wal/0.tmp": ""}},
 		{"etcd's WAL beside others' files", "of an etcd member", map[string]string{"config": "x", "member/wal/0-0.wal": ""}},
 		{
-			"a log without VERSION", "cannot open data directory /var/lib/pebbledash: the VERSION file is missing, but log/ contains data (000002.log); if you no longer need the data, empty the data directory",
+			"a log without VERSION", "cannot open data directory /var/lib/pebbledash: the VERSION file is missing, but log/ contains data (000002.log); to begin without that data, move the directory away",
 			map[string]string{"log/000002.log": "", "VERSION.tmp": testVersion},
 		},
 		{

@@ -5,7 +5,7 @@
 //
 //	names.go        the table of all names
 //	survey.go       Survey, and the Facts that it finds
-//	home.go         the path and the volume of the directory
+//	home.go         the paths and the volumes of the directory and of --wal-dir
 //	dir.go          Dir: opening, creation and format level
 //	files.go        lists, reads and writes its files
 //	layout.go       finds the files in --data-dir, and moves them into its folder member/

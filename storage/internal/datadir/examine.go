@@ -29,6 +29,8 @@ type Exam struct {
 	Ends group.Ends
 	// HasLog is set if core's raft log was ever written.
 	HasLog bool
+	// HasTakenPart is set if that log holds more than a new member's: a later entry, or a later term.
+	HasTakenPart bool
 	// Log is the raft log, open for reading, or nil. The caller must close it.
 	Log *raftlog.Files
 	// applied holds the last entry that each group's state has.
@@ -103,6 +105,7 @@ func (d *Dir) examine(e *Exam, config raftlog.Config, guard *engine.Guard) (err 
 		if has, err := engine.HasDataFiles(d.fs, d.LogDir()); !has {
 			// The log's database may be half created, and has no table to lose.
 			e.HasLog = stores[mvcc.CoreGroup].Applied().Index > 0
+			e.HasTakenPart = e.HasLog
 			return err
 		}
 	}
@@ -120,6 +123,7 @@ func (d *Dir) checkFit(e *Exam, routes *route.Table, stores map[mvcc.GroupID]*mv
 		log, err := group.OpenLog(logs, g.ID)
 		if err == nil && g.ID == mvcc.CoreGroup {
 			e.HasLog = log.Bootstrapped()
+			e.HasTakenPart = !log.IsUnused()
 			err = d.CheckNotLost(stores[g.ID].Applied(), e.HasLog)
 		}
 		if err != nil {

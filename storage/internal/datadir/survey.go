@@ -36,8 +36,11 @@ func fileOf[T any](value T, err error) File[T] {
 type Facts struct {
 	// Path is the directory of the member's files.
 	Path string
-	// Home describes --data-dir. It has no token.
+	// Home describes --data-dir and --wal-dir. It has no token.
 	Home identity.Home
+	// HidesMounts is set if --data-dir is in a folder that is bound into a container. This process then cannot see a volume
+	// that the host mounts there later.
+	HidesMounts bool
 
 	// IsExchanging is set if a conversion or a revert has been decided, and its files are not in place yet.
 	IsExchanging bool
@@ -72,6 +75,8 @@ type SeparateLog struct {
 	Exists bool
 	// Owner is the ID of their member, or 0 if they were moved there without the file OWNER.
 	Owner uint64
+	// HidesMounts is as in Facts.
+	HidesMounts bool
 }
 
 // Survey reads the small files of a directory. It takes no lock, and changes nothing.
@@ -81,7 +86,8 @@ func Survey(cfg Config) (f Facts) {
 	if err != nil {
 		return Facts{Obstacle: err}
 	}
-	f.Path, f.Home = d.dir, d.home()
+	f.Path = d.dir
+	defer d.surveyHome(&f)
 	if cfg.DataDir != "" {
 		if f.Obstacle = d.outer().surveyLayout(&f); f.Obstacle != nil || f.IsConverting {
 			return f

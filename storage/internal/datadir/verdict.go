@@ -59,6 +59,9 @@ type Stamp struct {
 // isWorthKeeping reports whether the files must stay until a person deletes them. Intact files may be a backup.
 func (v Verdict) isWorthKeeping() bool { return v.HasStrayWrites || v.Harm == RolledBack }
 
+// IsEmpty reports whether the directory is known to hold no writes at all.
+func (v Verdict) IsEmpty() bool { return v.Harm == Emptied && !v.HasStrayWrites }
+
 // AsError returns the verdict on a directory as an error.
 func (v Verdict) AsError(dir string) *DamageError { return &DamageError{Verdict: v, dir: dir} }
 
@@ -77,8 +80,8 @@ func (e *DamageError) Error() string { return e.Cause + "; " + e.remedy() }
 func (e *DamageError) Unwrap() error { return e.cause }
 
 func (e *DamageError) remedy() string {
-	const replace = "start this member with --auto-repair, or replace it (etcdctl member remove, empty its data " +
-		"directory, etcdctl member add)"
+	const replace = "start this member with --auto-repair, or replace it (etcdctl member remove, move its data " +
+		"directory away, etcdctl member add)"
 	switch e.Harm {
 	case Diverged:
 		return "this member keeps its data; to continue with that data, stop the other members and start this one once " +

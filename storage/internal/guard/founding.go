@@ -90,7 +90,7 @@ func (g *Gate) askAbsent(ctx context.Context) bool {
 			answers := g.Client.Ask(ctx, v.PeerURLs, false, func(a peerapi.Answer) bool { return !a.IsSilent() || peer.IsNotListening(a.Err) })
 			a := answers[len(answers)-1]
 			g.judge(peerapi.Summons{Cluster: a.Cluster})
-			if err := startup.CheckAbsent(g.store(), a, g.Clock.Since(g.began) >= startup.AbsentTimeouts*g.ElectionTimeout); err != nil {
+			if err := g.checkAbsent(v.ID, a); err != nil {
 				mustWait.Store(true)
 				g.Logger.Info("waiting for an initial member, in case it knows of the cluster's data", "name", v.Name, "error", err)
 			} else if errors.Is(a.Err, peer.ErrCertificate) {
@@ -102,6 +102,34 @@ func (g *Gate) askAbsent(ctx context.Context) bool {
 	}
 	asks.Wait()
 	return !mustWait.Load() && g.Member.Err() == nil
+}
+
+// checkAbsent returns an error if a new cluster must wait for the initial member that gives this answer.
+//
+// In a container, this member's data may be on a volume that it cannot see. If the other knows of an earlier store, this
+// member ends after a while. The other may end for the same reason, so its silence changes nothing.
+func (g *Gate) checkAbsent(id uint64, a peerapi.Answer) error {
+	err := startup.CheckAbsent(g.store(), a, g.Clock.Since(g.began) >= startup.AbsentTimeouts*g.ElectionTimeout)
+	if !g.hidesMounts {
+		return err
+	}
+	g.mu.Lock()
+	since, hadData := g.hadData[id]
+	switch {
+	case errors.Is(err, startup.ErrHadData) && !hadData:
+		g.hadData[id] = g.Clock.Now()
+	case !errors.Is(err, startup.ErrHadData) && !a.IsSilent():
+		delete(g.hadData, id)
+		hadData = false
+	}
+	g.mu.Unlock()
+	if !hadData {
+		return err
+	}
+	if g.Clock.Since(since) >= startup.MountTimeouts*g.ElectionTimeout && g.state.Load() == gateUnconfirmed {
+		g.Member.Fail(fmt.Errorf("this member has no data, but its cluster has had some; %w", startup.ErrHiddenMount))
+	}
+	return startup.ErrHadData
 }
 
 // keepAsking asks the absent members until this member is confirmed. Older releases send no summons.

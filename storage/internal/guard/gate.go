@@ -39,6 +39,8 @@ type Gate struct {
 	began    time.Time
 	// isSoleFounder is set if this member has begun an empty store by itself, in this process.
 	isSoleFounder bool
+	// hidesMounts is Facts.HidesMounts.
+	hidesMounts bool
 	// opened describes the log at the start of this process.
 	opened statement
 	// floor is Record.Floor: the member votes for no log that is behind it.
@@ -64,6 +66,8 @@ type Gate struct {
 	vouchers map[uint64]group.Ends
 	// firstVouched is the time at which the first of them answered.
 	firstVouched time.Time
+	// hadData holds the initial members that know of an earlier store, with the time at which each first said so.
+	hadData map[uint64]time.Time
 }
 
 // Arm closes the gate if the log needs the peers' word. mark is that of the log before this process wrote to it.
@@ -71,6 +75,8 @@ type Gate struct {
 // REQUIRES: Config is complete, the groups have not started, and no peer is connected.
 func (g *Gate) Arm(facts *datadir.Facts, mark raftlog.Mark, isForced bool) {
 	g.began, g.vouchers, g.seen = g.Clock.Now(), map[uint64]group.Ends{}, map[uint64]raftlog.Mark{}
+	g.hidesMounts = facts.HidesMounts
+	g.hadData = map[uint64]time.Time{}
 	if maps.Copy(g.seen, facts.Seen.Value); facts.Seen.Err != nil {
 		g.Logger.Warn("cannot read what this member knew about the other members' logs; starting anew", "error", facts.Seen.Err)
 	}

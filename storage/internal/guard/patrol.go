@@ -97,7 +97,7 @@ func (p *Patrol) CheckDispensable(ctx context.Context) error {
 	}
 	left, _, known, err := engine.SpaceLeft(p.Dir.FS(), dir.StateDir())
 	if err == nil && known && int64(left) < engine.DataBytes(p.Dir.FS(), dir.StateDir()) {
-		return errors.New("the disk has no room for a second copy of the data: enlarge it, or stop the member and empty its data directory")
+		return errors.New("the disk has no room for a second copy of the data: enlarge it, or stop the member and move its data directory away")
 	}
 	return nil
 }

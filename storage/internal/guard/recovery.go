@@ -14,6 +14,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/notify"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 )
 
@@ -25,6 +26,9 @@ type Recovery struct {
 	record atomic.Pointer[datadir.Record]
 	// isCondemned is set once this process has stored a verdict, which is final.
 	isCondemned atomic.Bool
+	// isFinished is set once the member has caught up, and finished is notified then.
+	isFinished atomic.Bool
+	finished   notify.Notifier
 	// asideBytes is the size of the files that are set aside.
 	asideBytes atomic.Int64
 	// writeMu serializes changes of the file REPAIR. No other lock of this package is taken while it is held.
@@ -120,7 +124,8 @@ func (rv *Recovery) Finish(ctx context.Context, gate *Gate) {
 			rv.Member.Fail(err)
 		}
 	}
-	rv.Member.Run(rv.keepCopies)
+	rv.isFinished.Store(ctx.Err() == nil)
+	rv.finished.Notify()
 }
 
 const (
@@ -130,26 +135,35 @@ const (
 	copyDepth = 4
 )
 
-// keepCopies says where the old files are, and deletes those that have expired.
-func (rv *Recovery) keepCopies(ctx context.Context) {
-	for isFirst := true; isFirst || rv.await(ctx, nil, copiesInterval) == nil; isFirst = false {
+// KeepCopies measures the old files. Once the member has caught up, it says where they are, and deletes the expired ones.
+func (rv *Recovery) KeepCopies(ctx context.Context) {
+	for hasListed := false; ctx.Err() == nil; {
+		finished := rv.finished.Wait()
+		isFinished := rv.isFinished.Load()
 		copies, err := rv.Dir.Copies()
 		total := int64(0)
 		for _, c := range copies {
-			bytes, until := rv.Dir.Bytes(c.Path, copyDepth), "you delete them"
-			if total += bytes; !c.Expires.IsZero() {
+			bytes := rv.Dir.Bytes(c.Path, copyDepth)
+			total += bytes
+			until := "you delete them"
+			if !c.Expires.IsZero() {
 				until = c.Expires.Format(time.RFC3339)
 			}
-			if !c.Expires.IsZero() && rv.Clock.Now().After(c.Expires) && err == nil {
+			switch {
+			case !isFinished:
+			case !c.Expires.IsZero() && rv.Clock.Now().After(c.Expires) && err == nil:
 				rv.Logger.Info("deleting old files that have expired", "path", c.Path)
 				err = rv.Dir.Delete(c)
-			} else if isFirst {
+			case !hasListed:
 				rv.Logger.Warn("keeping old files, which may hold Secrets", "path", c.Path, "bytes", bytes, "until", until)
 			}
 		}
-		if rv.asideBytes.Store(total); err != nil {
+		rv.asideBytes.Store(total)
+		if err != nil {
 			rv.Logger.Warn("cannot look after the old files", "error", err)
 		}
+		hasListed = isFinished
+		_ = rv.await(ctx, finished, copiesInterval)
 	}
 }
 

@@ -8,11 +8,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 )
 
-// summon sends a summons to a peer that has served before. It logs what is wrong with that peer.
+// summon sends a summons to a peer that should have data. It logs what is wrong with that peer.
 func (g *Gate) summon(ctx context.Context, c *contact) {
-	s := peerapi.Summons{Cluster: g.Member.Cluster(), To: c.id, Seen: g.MarkOf(c.id), HasLeader: g.hasLeader()}
+	s := peerapi.Summons{Cluster: g.Member.Cluster(), To: c.id, Seen: g.MarkOf(c.id), HasLeader: g.hasLeader(), Token: g.Claim.Token}
 	info, _ := identity.Find(s.Cluster.Members, c.id)
-	if !info.HasRun() {
+	if !s.Cluster.ExpectsDataAt(info) {
 		return
 	}
 	// Give up when the peer connects: a starting member waits for the exchange of marks.

@@ -22,18 +22,6 @@ type Info struct {
 	Home Home `json:"home,omitzero"`
 }
 
-// Home says where a member has last served. With it the cluster tells a lost disk from a mistake in a rollout.
-type Home struct {
-	// Dir is the absolute path of --data-dir.
-	Dir string `json:"dir,omitempty"`
-	// Mount is the mount point of the file system that holds Dir.
-	Mount string `json:"mount,omitempty"`
-	// IsVolatile is set if that file system ends with its container, or with a reboot.
-	IsVolatile bool `json:"volatile,omitempty"`
-	// Token is Claim.Token.
-	Token string `json:"token,omitempty"`
-}
-
 // IsAt reports whether the member has one of the given peer URLs.
 func (i Info) IsAt(urls []string) bool {
 	return slices.ContainsFunc(i.PeerURLs, func(u string) bool { return slices.Contains(urls, u) })
@@ -80,6 +68,12 @@ func (c Cluster) Has(urls []string) bool { return len(At(c.Members, urls)) > 0 }
 
 // HasServed reports whether any member has served clients.
 func (c Cluster) HasServed() bool { return slices.ContainsFunc(c.Members, Info.HasServed) }
+
+// ExpectsDataAt reports whether a member must not begin an empty store: it has run, or its cluster began with data and with
+// this member. A member that was added later has no name until it runs.
+func (c Cluster) ExpectsDataAt(m Info) bool {
+	return m.HasRun() || (c.Origin.IsRestored() && m.Name != "")
+}
 
 // URLsExcept returns the peer URLs of all members but one.
 func (c Cluster) URLsExcept(id uint64) (urls []string) {

@@ -52,6 +52,6 @@ func (o Origin) Admit(encoded string) error {
 		return nil
 	}
 	return fmt.Errorf("the members were created from different data: the connecting member was created from %s, but the "+
-		"receiving member was created from %s; if the cluster works without one of the two, empty that one's data directory; "+
+		"receiving member was created from %s; if the cluster works without one of the two, move that one's data directory away; "+
 		"otherwise restore all members from the same backup or snapshot, with the same --bump-revision", other, o)
 }

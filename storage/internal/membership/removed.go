@@ -48,12 +48,13 @@ func (ms *Roster) Load() error {
 		}
 		// The removal has deleted the member's address. If a group still needs its vote, it must call back.
 		for id := range needed {
-			if slices.ContainsFunc(ms.Replicas.All, func(r *replica.Replica) bool { return r.Replicas().Has(id) }) {
+			isReplica := slices.ContainsFunc(ms.Replicas.All, func(r *replica.Replica) bool { return r.Replicas().Has(id) })
+			if isReplica && !slices.Contains(ms.Abandoned, id) {
 				ms.Network.Peers.KeepPeer(id)
 			}
 		}
 		for _, info := range members {
-			if info.ID != ms.ID.MemberID {
+			if info.ID != ms.ID.MemberID && !slices.Contains(ms.Abandoned, info.ID) {
 				ms.Network.Peers.SetPeer(info.ID, info.PeerURLs)
 			}
 		}

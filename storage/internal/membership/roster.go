@@ -22,6 +22,9 @@ type Roster struct {
 	Network  *link.Network
 	// FlushState makes the state durable.
 	FlushState func() error
+	// Abandoned holds the members that --force-new-cluster is removing. They are never called, because this directory may
+	// be a copy, and their cluster alive. It is set before the first Load.
+	Abandoned []uint64
 
 	// Changed is notified when the members, or a group's replicas, have changed.
 	Changed notify.Notifier

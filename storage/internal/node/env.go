@@ -102,7 +102,8 @@ func (e *Env) Fail(err error) {
 	case damage != nil:
 		e.Logger.Error("stopping the member, because it cannot use its data", "error", damage.Cause)
 	case errors.Is(err, peerapi.ErrRemoved):
-		e.Logger.Warn("stopping because this member was removed from the cluster; its data directory can be deleted", "data_dir", e.DirPath)
+		e.Logger.Warn("stopping because this member was removed from the cluster; move its data directory away, and keep it until "+
+			"you have checked the cluster's data", "data_dir", e.DirPath)
 	case e.IsDeleted.Load(), errors.Is(err, fs.ErrNotExist):
 		e.Logger.Error("stopping the member after a fatal error; files of its data directory were deleted", "error", err)
 	default:

@@ -48,6 +48,17 @@ func (a Answer) IsRunning() bool { return a.Err == nil && len(a.Members) > 0 }
 // HasLeader reports whether the member is known to have a leader.
 func (a Answer) HasLeader() bool { return a.Standing != nil && a.Standing.HasLeader }
 
+// MayHaveData reports whether the member has, or for all that it says might have, some of a cluster's data.
+func (a Answer) MayHaveData() bool {
+	switch {
+	case a.Standing == nil:
+		return true
+	case a.Standing.IsWaiting:
+		return !a.Standing.IsEmpty
+	}
+	return a.Standing.Ends != nil || a.Origin != identity.EmptyOrigin()
+}
+
 // IsSilent reports whether no process has answered.
 func (a Answer) IsSilent() bool {
 	return errors.Is(a.Err, peer.ErrNotSent) && !errors.Is(a.Err, peer.ErrCertificate)

@@ -92,6 +92,8 @@ type Standing struct {
 	ID uint64 `json:"id"`
 	// IsWaiting is set if the member cannot use its data. It then lists no members and no voters.
 	IsWaiting bool `json:"waiting,omitempty"`
+	// IsEmpty is set if a waiting member has no writes at all.
+	IsEmpty bool `json:"empty,omitempty"`
 	// Token is the digest of the token with which a waiting member has lost its data, if that is known.
 	Token     string       `json:"token,omitempty"`
 	HasLeader bool         `json:"has_leader,omitempty"`
@@ -112,6 +114,8 @@ type Summons struct {
 	// Seen is the receiver's newest mark that the sender remembers, or nil.
 	Seen      *raftlog.Mark `json:"seen,omitempty"`
 	HasLeader bool          `json:"has_leader"`
+	// Token is the sender's Claim.Token. Older releases omit it.
+	Token string `json:"token,omitempty"`
 }
 
 // A RepairStep says how far a repair is. The numbers are the values of a metric.
@@ -132,6 +136,8 @@ type RepairStatus struct {
 	Summary string `json:"summary"`
 	// CanRecover is set if the cluster has lost its quorum, and could continue with this member's data.
 	CanRecover bool `json:"-"`
+	// OthersServe is set if another member has a leader. A member that waits then needs no person.
+	OthersServe bool `json:"-"`
 }
 
 // ReplaceRequest asks the cluster to put a new, empty member in the place of the one at PeerURLs. It may be repeated.

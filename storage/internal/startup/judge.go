@@ -40,6 +40,9 @@ func Judge(own Store, s peerapi.Summons) error {
 	if !found && !id.Joined {
 		former, _ = own.Claim.Former(s.Cluster, own.IsUnconfirmed || s.HasLeader)
 	}
+	if left, isLeftOut := own.leftOutOf(s); isLeftOut {
+		return own.Emptied(left, s.Cluster)
+	}
 	if !former.HasRun() || s.To != 0 && s.To != former.ID {
 		return nil
 	}
@@ -62,6 +65,19 @@ func Judge(own Store, s peerapi.Summons) error {
 	return nil
 }
 
+// leftOutOf returns the member's entry in a cluster that was restored or converted, if the member has begun an empty store
+// instead. That cluster has data although this member has never served it.
+func (own Store) leftOutOf(s peerapi.Summons) (identity.Info, bool) {
+	isNew := own.Origin == identity.EmptyOrigin() && (own.IsUnconfirmed || (own.HasAlwaysBeenAlone && own.Age < YieldAge))
+	isOwnCluster := s.Cluster.ClusterID == own.Identity.ClusterID || (s.Token != "" && s.Token == own.Claim.Token)
+	for _, m := range identity.At(s.Cluster.Members, own.Claim.URLs) {
+		if isNew && isOwnCluster && m.ID == s.To && s.Cluster.ExpectsDataAt(m) && !m.HasRun() {
+			return m, true
+		}
+	}
+	return identity.Info{}, false
+}
+
 // Emptied returns the error of a member that has begun a store beside its cluster.
 func (own Store) Emptied(former identity.Info, running identity.Cluster) error {
 	v := emptied(former, running)
@@ -73,6 +89,10 @@ func (own Store) Emptied(former identity.Info, running identity.Cluster) error {
 // not answer. DNS may need 30 seconds to learn a pod's new address.
 const AbsentTimeouts = 45
 
+// ErrHadData is the reason to wait for an initial member that knows of an earlier store.
+var ErrHadData = errors.New("it waits for its repair, so this cluster has had data: check that the right volumes are mounted; " +
+	"to begin an empty cluster, start all members with a new --initial-cluster-token")
+
 // CheckAbsent returns an error if a new cluster must wait for an initial member that gives this answer, because it may
 // know of the cluster's data. isLate is set after AbsentTimeouts.
 func CheckAbsent(own Store, a peerapi.Answer, isLate bool) error {
@@ -80,8 +100,7 @@ func CheckAbsent(own Store, a peerapi.Answer, isLate bool) error {
 	case own.Origin.IsRestored():
 	case a.IsWaiting():
 		if a.Standing == nil || a.ClusterID == 0 || own.Claim.Initial.MayHaveGrownFrom(a.ClusterID) || a.Standing.Token != "" && a.Standing.Token == own.Claim.Token {
-			return errors.New("it waits for its repair, so this cluster has had data: check that the right volumes are mounted; " +
-				"to begin an empty cluster, stop all members, move their directories away, and set a new --initial-cluster-token")
+			return ErrHadData
 		}
 	case errors.Is(a.Err, peer.ErrCertificate), peer.IsNotListening(a.Err): // Waiting would change neither.
 	case !isLate:
@@ -110,6 +129,3 @@ func Explain(own Store, members []identity.Info, seen map[uint64]raftlog.Mark, a
 	}
 	return "too few members run on this cluster's data: " + startOthers
 }
-
-// startOthers is the advice while it is unknown whether the quorum is lost.
-const startOthers = "start the other members on their volumes; if those are lost for good, see docs/operations/lost-quorum.md"

@@ -48,7 +48,7 @@ func Next(s Situation) Step {
 		s.Force = true
 	}
 	v := d.Verdict()
-	if v != nil && v.Harm == datadir.Emptied && !v.HasStrayWrites && !d.IsReplacing() {
+	if v != nil && v.IsEmpty() && !d.IsReplacing() {
 		switch isOtherCluster := v.Token != "" && s.Token != "" && v.Token != s.Token; {
 		case isOtherCluster && !s.Join:
 			return Step{Action: Clear, Verdict: v}
@@ -96,6 +96,9 @@ func (s *Situation) whole() Step {
 	if id.Routes != s.Routes && id.Routes == s.RoutesFor(id.Routes) {
 		return Step{Action: Restart}
 	}
+	if step, ok := s.followFlags(); ok {
+		return step
+	}
 	if !s.Exam.HasLog && !id.Joined && origin.IsRestored() {
 		if s.Peers == nil {
 			return Step{Action: Ask, URLs: id.FounderURLs()}
@@ -109,11 +112,30 @@ func (s *Situation) whole() Step {
 	return Step{Action: Open, IsForced: s.Force}
 }
 
+// followFlags returns a step, and true, if the store may have to give way to changed flags. That applies to a member that
+// has waited for the other founders of an empty cluster, and has never taken part in raft: its store holds only the old flags.
+func (s *Situation) followFlags() (Step, bool) {
+	id := s.Dir.Identity
+	isBlank := !s.Exam.HasTakenPart && len(id.Voters) > 1 && s.Dir.Origin.Value == identity.EmptyOrigin() && s.Dir.Verdict() == nil
+	if !isBlank || !s.NamesCluster || s.Err != nil || s.Force {
+		return Step{}, false
+	}
+	isOutdated := s.Initial.ID != id.ClusterID
+	if s.Join {
+		if s.Peers == nil {
+			return Step{Action: Ask, URLs: s.OtherURLs()}, true
+		}
+		running, _ := s.Peers.Best(s.URLs)
+		isOutdated = running.Has(s.URLs) && running.ClusterID != id.ClusterID
+	}
+	return Step{Action: Clear, Verdict: &datadir.Verdict{Harm: datadir.Emptied}}, isOutdated
+}
+
 // errRestoredTwice refuses a member that was reset to a backup while its cluster kept running. An init container may
 // repeat the restore at every start.
 func errRestoredTwice(id identity.Identity, dir string) error {
 	return fmt.Errorf("member %s was restored, so it cannot rejoin the running cluster: "+
-		"empty the directory %s, and start the member without a restore to have it repaired; "+
+		"move %s away, and start the member without a restore to have it repaired; "+
 		"to restore the whole cluster instead, stop all other members first", identity.FormatID(id.MemberID), dir)
 }
 

@@ -24,11 +24,12 @@ const (
 )
 
 var (
-	claim   = identity.NewClaim("a", nil, initial, "token")
-	home    = identity.Home{Dir: "/var/lib/etcd/data", Mount: "/var/lib/etcd", Token: claim.Token}
-	now     = time.Unix(1_800_000_000, 0)
-	mark    = raftlog.Mark{Born: 1, Segment: 1, Offset: 100}
-	errRead = errors.New("input/output error")
+	claim    = identity.NewClaim("a", nil, initial, "token")
+	home     = identity.Home{Dir: "/var/lib/etcd/data", Mount: "/var/lib/etcd", Inside: "/data", Log: walPlace, Token: claim.Token}
+	walPlace = identity.Place{Dir: "/wal", Mount: "/wal", Inside: "/"}
+	now      = time.Unix(1_800_000_000, 0)
+	mark     = raftlog.Mark{Born: 1, Segment: 1, Offset: 100}
+	errRead  = errors.New("input/output error")
 )
 
 func present[T any](v T) datadir.File[T] { return datadir.File[T]{Value: v, IsPresent: true} }
@@ -39,7 +40,7 @@ func endsAt(index uint64) group.Ends {
 
 // healthy returns the situation of member a, which is whole, and has asked b and c, which have a leader.
 func healthy() Situation {
-	s := Situation{Intent: Intent{Claim: claim, Routes: routes, AutoRepair: true}, Now: now, IsLocked: true, Exam: &datadir.Exam{HasLog: true, Ends: endsAt(10)}}
+	s := Situation{Intent: Intent{Claim: claim, Routes: routes, AutoRepair: true, NamesCluster: true}, Now: now, IsLocked: true, Exam: &datadir.Exam{HasLog: true, HasTakenPart: true, Ends: endsAt(10)}}
 	s.Dir = datadir.Facts{
 		Path: home.Dir + "/member", Home: home, HasStarted: true, Mark: present(mark), Origin: present(identity.EmptyOrigin()),
 		Identity: identity.Identity{Name: "a", ClusterID: claim.Initial.ID, MemberID: claim.Self.ID, Routes: routes, Voters: claim.Initial.Members},
@@ -113,29 +114,38 @@ var changes = map[string]func(*Situation){
 	"--no-prefix": func(s *Situation) {
 		s.RoutesWith = func(p string) string { return strings.ReplaceAll(routes, "/registry", p) }
 	},
-	"--other-dir": func(s *Situation) { s.Dir.Home.Dir = "/typo" },
+	"--no-cluster": func(s *Situation) { s.NamesCluster = false },
+	"--other-log":  func(s *Situation) { s.Dir.Home.Log.Dir = "/typo" },
+	"--other-dir":  func(s *Situation) { s.Dir.Home.Dir = "/typo" },
 
-	"exchanging":   func(s *Situation) { s.Dir.IsExchanging = true },
-	"etcd":         func(s *Situation) { s.Dir.IsConverting = true },
-	"moving":       func(s *Situation) { s.Dir.IsMoving = true },
-	"flat":         func(s *Situation) { s.Dir.CanNest = true },
-	"unreadable":   func(s *Situation) { s.Dir.Obstacle = errRead },
-	"empty":        func(s *Situation) { s.Dir = datadir.Facts{Home: home, Record: s.Dir.Record} },
-	"unmounted":    func(s *Situation) { s.Dir.Home.Mount = "/" },
-	"tmpfs":        func(s *Situation) { s.Dir.Home.IsVolatile = true },
-	"alone":        func(s *Situation) { s.Dir.Peers.Value = nil },
-	"files-of-b":   func(s *Situation) { s.Dir.Identity.MemberID = claim.Initial.Members[1].ID },
-	"own-log":      logOf(claim.Self.ID),
-	"foreign-log":  logOf(7),
-	"unowned-log":  logOf(0),
-	"once-was-7":   func(s *Situation) { s.Dir.Record.FormerIDs = []uint64{7} },
-	"bad-SEEN":     func(s *Situation) { s.Dir.Seen = datadir.File[map[uint64]raftlog.Mark]{Err: errRead} },
-	"bad-ORIGIN":   func(s *Situation) { s.Dir.Origin = datadir.File[identity.Origin]{Err: errRead} },
-	"bad-SYNCED":   func(s *Situation) { s.Dir.Mark = datadir.File[raftlog.Mark]{Err: errRead} },
-	"RECOVER":      func(s *Situation) { s.Dir.Request = present(now) },
-	"later":        func(s *Situation) { s.Now = now.Add(RequestLifetime) },
-	"other-prefix": func(s *Situation) { s.Dir.Identity.Routes = tenants },
-	"restored":     func(s *Situation) { s.Dir.Origin.Value, s.Exam.HasLog = identity.Origin{Revision: 9}, false },
+	"exchanging":         func(s *Situation) { s.Dir.IsExchanging = true },
+	"etcd":               func(s *Situation) { s.Dir.IsConverting = true },
+	"moving":             func(s *Situation) { s.Dir.IsMoving = true },
+	"flat":               func(s *Situation) { s.Dir.CanNest = true },
+	"unreadable":         func(s *Situation) { s.Dir.Obstacle = errRead },
+	"empty":              func(s *Situation) { s.Dir = datadir.Facts{Home: home, Record: s.Dir.Record} },
+	"unmounted":          func(s *Situation) { s.Dir.Home.Mount = "/" },
+	"host-folder":        func(s *Situation) { s.Dir.Home.Inside = "/mnt/disk/data" },
+	"container":          func(s *Situation) { s.Dir.HidesMounts = true },
+	"overdue":            func(s *Situation) { s.HasWaitedLong = true },
+	"blank":              func(s *Situation) { s.Exam.HasTakenPart = false },
+	"lost-log":           func(s *Situation) { s.Dir.Log = datadir.SeparateLog{Dir: "/wal"} },
+	"log-in-container":   func(s *Situation) { s.Dir.Log.HidesMounts = true },
+	"log-in-host-folder": func(s *Situation) { s.Dir.Home.Log.Inside = "/mnt/wal" },
+	"tmpfs":              func(s *Situation) { s.Dir.Home.IsVolatile = true },
+	"alone":              func(s *Situation) { s.Dir.Peers.Value = nil },
+	"files-of-b":         func(s *Situation) { s.Dir.Identity.MemberID = claim.Initial.Members[1].ID },
+	"own-log":            logOf(claim.Self.ID),
+	"foreign-log":        logOf(7),
+	"unowned-log":        logOf(0),
+	"once-was-7":         func(s *Situation) { s.Dir.Record.FormerIDs = []uint64{7} },
+	"bad-SEEN":           func(s *Situation) { s.Dir.Seen = datadir.File[map[uint64]raftlog.Mark]{Err: errRead} },
+	"bad-ORIGIN":         func(s *Situation) { s.Dir.Origin = datadir.File[identity.Origin]{Err: errRead} },
+	"bad-SYNCED":         func(s *Situation) { s.Dir.Mark = datadir.File[raftlog.Mark]{Err: errRead} },
+	"RECOVER":            func(s *Situation) { s.Dir.Request = present(now) },
+	"later":              func(s *Situation) { s.Now = now.Add(RequestLifetime) },
+	"other-prefix":       func(s *Situation) { s.Dir.Identity.Routes = tenants },
+	"restored":           func(s *Situation) { s.Dir.Origin.Value, s.Exam.HasLog = identity.Origin{Revision: 9}, false },
 	"damaged": func(s *Situation) {
 		s.Dir.Damage, s.Exam = errRead, &datadir.Exam{Damage: &datadir.Verdict{Harm: datadir.Damaged}}
 	},
@@ -166,6 +176,8 @@ var changes = map[string]func(*Situation){
 	"b-rolled-back":     onlyB(waits(true)),
 	"c-reborn":          func(s *Situation) { s.Peers[1].Standing.Mark.Born++ },
 	"all-down":          eachPeer(fails(peer.ErrNotSent)),
+	"all-emptied":       eachPeer(emptiedPeer),
+	"all-forget-log":    eachPeer(func(a *peerapi.Answer) { a.Members[0].Home.Log = identity.Place{} }),
 	"all-rolled-back":   eachPeer(waits(true)),
 	"all-older-release": eachPeer(func(a *peerapi.Answer) { a.Standing, a.Members[0].Home = nil, identity.Home{} }),
 	"all-behind":        eachPeer(func(a *peerapi.Answer) { a.Standing.Mark.Offset-- }),
@@ -236,6 +248,21 @@ func TestNext(t *testing.T) {
 		{"empty --other-dir all-older-release", Condemn, ""},
 		{"empty unmounted", Refuse, "mount it"},
 		{"empty tmpfs", Refuse, "mount it"},
+		{"empty host-folder", Refuse, "mount it"},
+		{"empty host-folder b-down", Refuse, "start the other members"},
+		{"empty said-emptied all-down overdue", Wait, "no other member answers"},
+		{"empty said-emptied all-down container", Wait, "no other member answers"},
+		{"empty said-emptied all-down container overdue", Refuse, "mounted late"},
+		{"empty said-emptied refused container overdue", Wait, "not now"},
+		{"empty said-emptied refused b-emptied container", Wait, "the right volumes"},
+		{"empty said-emptied all-emptied", Wait, "no member has data"},
+		{"blank", Open, ""},
+		{"blank --new-token", Clear, ""},
+		{"blank --new-token --no-cluster", Open, ""},
+		{"blank --new-token restored", Open, ""},
+		{"blank --join", Open, ""},
+		{"blank --join all-other-IDs", Clear, ""},
+		{"--new-token", Open, ""},
 		{"empty said-emptied", Replace, ""},
 		{"empty said-emptied refused", Wait, "not now"},
 		{"empty said-emptied refused electing", Wait, "not now"},
@@ -256,6 +283,14 @@ func TestNext(t *testing.T) {
 		{"damaged unasked", Ask, ""},
 		{"damaged", Replace, ""},
 		{"damaged --other-dir", Replace, ""},
+		{"damaged host-folder", Refuse, "mount it"},
+		{"damaged lost-log", Replace, ""},
+		{"damaged lost-log log-in-host-folder", Refuse, "mount it"},
+		{"damaged own-log log-in-host-folder", Refuse, "mount it"},
+		{"damaged lost-log --other-log", Refuse, "check --wal-dir"},
+		{"damaged own-log --other-log", Replace, ""},
+		{"damaged lost-log all-forget-log", Refuse, "check --wal-dir"},
+		{"damaged lost-log log-in-container all-down overdue", Refuse, "mounted late"},
 		{"damaged bad-SEEN", Replace, "stray"},
 		{"damaged bad-ORIGIN", Replace, "stray"},
 		{"damaged bad-SEEN never-served", Wait, "the last copy"},
@@ -272,6 +307,9 @@ func TestNext(t *testing.T) {
 		{"damaged mendable live-copy all-rolled-back", Resume, ""},
 
 		{"said-rolled-back", Replace, ""},
+		{"said-rolled-back --other-dir", Replace, ""},
+		{"said-rolled-back --other-dir b-rolled-back", Resume, ""},
+		{"said-rolled-back host-folder b-rolled-back", Refuse, "mount it"},
 		{"said-rolled-back electing", Replace, ""},
 		{"said-rolled-back unstamped", Condemn, ""},
 		{"said-rolled-back bad-SYNCED", Replace, ""},
@@ -331,6 +369,27 @@ func TestJudgeLeftover(t *testing.T) {
 		s := situationOf(situation)
 		own := Store{Claim: s.Claim, Identity: s.Dir.Identity, Origin: identity.EmptyOrigin(), HasWrites: true}
 		require.Equal(t, stops, Judge(own, peerapi.Summons{Cluster: s.Peers[0].Cluster}) != nil, situation)
+	}
+}
+
+// A restored cluster stops an empty store at the address of a member that it has not seen yet, and no other store.
+func TestJudgeLeftOut(t *testing.T) {
+	for name, row := range map[string]struct {
+		change func(*Store, *peerapi.Summons)
+		stops  bool
+	}{
+		"a new sole member":      {func(*Store, *peerapi.Summons) {}, true},
+		"another token":          {func(_ *Store, s *peerapi.Summons) { s.Token = "other" }, false},
+		"a member that is added": {func(_ *Store, s *peerapi.Summons) { s.Cluster.Members[0].Name = "" }, false},
+		"an old store":           {func(own *Store, _ *peerapi.Summons) { own.Age = YieldAge }, false},
+		"a cluster":              {func(own *Store, _ *peerapi.Summons) { own.HasAlwaysBeenAlone = false }, false},
+		"a restored store":       {func(own *Store, _ *peerapi.Summons) { own.Origin.Revision = 5 }, false},
+	} {
+		s := situationOf("all-restored all-other-IDs never-served")
+		own := Store{Claim: s.Claim, Identity: s.Dir.Identity, Origin: identity.EmptyOrigin(), HasAlwaysBeenAlone: true}
+		summons := peerapi.Summons{Cluster: s.Peers[0].Cluster, To: 6, Token: s.Token}
+		row.change(&own, &summons)
+		require.Equal(t, row.stops, Judge(own, summons) != nil, name)
 	}
 }
 

@@ -22,6 +22,8 @@ type Intent struct {
 	RoutesWith func(prefix string) string
 	// AcceptsRoutes reports whether the flags describe the given routes too. It may be nil.
 	AcceptsRoutes func(*route.Table) bool
+	// NamesCluster is set if --initial-cluster was given, and does not come from discovery.
+	NamesCluster bool
 	// Force is --force-new-cluster.
 	Force bool
 	// AutoRepair and AutoJoin are the flags of these names.
@@ -61,6 +63,8 @@ type Situation struct {
 	Summoners []string
 	// Refusal is the cluster's answer to the step Replace, since the last Ask.
 	Refusal error
+	// HasWaitedLong is set MountTimeouts after the first Wait.
+	HasWaitedLong bool
 }
 
 // An Action is a kind of step.

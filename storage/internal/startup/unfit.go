@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
-	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 )
 
 // unfit decides for a member that cannot run on its files.
@@ -51,7 +49,10 @@ func (s *Situation) repair(v *datadir.Verdict) Step {
 	}
 	running, err := s.Peers.Best(s.URLs)
 	if err = cmp.Or(err, s.Refusal); err != nil {
-		return Step{Action: Wait, Reason: fmt.Errorf("%w%s", err, s.advice())}
+		if s.HasWaitedLong && s.mightMissMount(v) {
+			return refusef("%s; the other members cannot repair it; %w", v.Cause, ErrHiddenMount)
+		}
+		return Step{Action: Wait, Reason: fmt.Errorf("%w%s", err, s.advice(v))}
 	}
 	if !d.IsReplacing() {
 		v.OldID, v.Peers = cmp.Or(v.OldID, d.Log.Owner), s.peerURLs(v.Peers...)
@@ -64,17 +65,6 @@ func (s *Situation) repair(v *datadir.Verdict) Step {
 	return Step{Action: Replace, Cluster: running}
 }
 
-func (s *Situation) salvageCommand() string {
-	switch d := &s.Dir; {
-	case !d.HasIdentity(): // Only a restore can give it one.
-		return "pebbledash salvage " + d.Home.Dir + " salvaged.db"
-	case d.Log.Dir != "":
-		return "pebbledash salvage --in-place --wal-dir=" + d.Log.Dir + " " + d.Home.Dir
-	default:
-		return "pebbledash salvage --in-place " + d.Home.Dir
-	}
-}
-
 // ErrLastCopy refuses the repair of a member whose peers have another store than it had.
 var ErrLastCopy = errors.New("the other members have begun a new store, so this directory may have the last copy of " +
 	"the old one; to join them, move it away")
@@ -85,46 +75,6 @@ func (s *Situation) knows(running identity.Cluster) bool {
 		_, ok := s.Dir.Seen.Value[m.ID]
 		return ok
 	})
-}
-
-// checkRightFiles returns an error if the flags or the mounts lead to other files than the member's. That is a mistake,
-// and a repair would hide it.
-func (s *Situation) checkRightFiles(v *datadir.Verdict) error {
-	d := &s.Dir
-	running, silence := s.Peers.Best(s.URLs)
-	listed := identity.At(running.Members, s.URLs)
-	if _, isOurs := identity.Find(listed, d.Log.Owner); silence == nil && d.Log.Exists && !isOurs && !d.IsOwnID(d.Log.Owner) {
-		return s.errForeignLog()
-	}
-	if d.IsReplacing() {
-		return nil
-	}
-	if owner, found := identity.Find(running.Members, d.Identity.MemberID); found && len(listed) > 0 && !owner.IsAt(s.URLs) {
-		return fmt.Errorf("%s; %s belongs to member %s at %v, not to this one: check --data-dir and the mounts",
-			v.Cause, d.Path, owner.Name, owner.PeerURLs)
-	}
-	if v.Harm == datadir.Damaged && d.HasIdentity() {
-		return nil // The operator may have moved these files.
-	}
-	for _, m := range listed {
-		if err := checkSameHome(m.Home, d.Home); err != nil {
-			return fmt.Errorf("%s; %w; to give it a new, empty directory on purpose, replace it (etcdctl member remove %s, etcdctl member add)",
-				v.Cause, err, identity.FormatID(m.ID))
-		}
-	}
-	return nil
-}
-
-func checkSameHome(before, now identity.Home) error {
-	switch {
-	case before.Dir == "":
-	case before.Dir != now.Dir:
-		return fmt.Errorf("it kept its data in %q, not in %q: check --data-dir", before.Dir, now.Dir)
-	case now.Mount != "" && now.Mount != before.Mount && strings.HasPrefix(before.Mount, strings.TrimSuffix(now.Mount, "/")+"/"),
-		now.IsVolatile && !before.IsVolatile:
-		return fmt.Errorf("it kept its data on a volume at %q, which is not there now: mount it", before.Mount)
-	}
-	return nil
 }
 
 // keepIdentity returns a step, and true, if the member's files are of more use than a copy of the others' would be.
@@ -188,28 +138,4 @@ func (s *Situation) floor(c census) group.Ends {
 		}
 	}
 	return floor
-}
-
-// advice returns what a person can do for a member that waits. It is empty, or begins with a separator.
-func (s *Situation) advice() string {
-	if slices.ContainsFunc(s.Peers, peerapi.Answer.HasLeader) {
-		return ""
-	}
-	members, lost := len(s.Peers)+1, map[uint64]bool{}
-	for _, a := range s.Peers {
-		if a.Standing != nil && a.IsWaiting() {
-			lost[a.Standing.ID] = true
-		} else if a.Standing != nil && a.IsRunning() {
-			members = len(a.Standing.Voters)
-		}
-	}
-	if slices.ContainsFunc(s.Peers, peerapi.Answer.IsSilent) {
-		return "; " + startOthers
-	}
-	if members < 2 || members-len(lost)-1 > members/2 {
-		return "; if the others stay without a leader, see their logs and docs/operations/lost-quorum.md"
-	}
-	return "; too few members have usable data for a quorum: check that the right volumes are mounted; if they are, start the " +
-		"member with the newest data once with --force-new-cluster (if it is damaged: pebbledash salvage --in-place " +
-		"--force-new-cluster), and add the others to it; or restore a backup; an empty cluster needs a new --initial-cluster-token"
 }

@@ -39,6 +39,29 @@ func TestRestoredMajorityServes(t *testing.T) {
 	require.Equal(t, "new", c.value(2, "key"))
 }
 
+func TestWaitingMemberDoesNotBlockRestore(t *testing.T) {
+	c := newCluster(t, 3)
+	c.swapAll(c.ours)
+	c.put(0, "key", "saved")
+	file := c.save(0)
+	c.stop(1)
+	c.stop(2)
+	require.NoError(t, os.RemoveAll(c.path(2, "")))
+	c.swap(2, c.ours)
+	c.awaitPage(2, "/readyz?verbose", "waits for the other members")
+	c.awaitPage(2, "/metrics", "\netcd_server_has_leader 0\n")
+	c.stop(0)
+	for i := range 2 {
+		c.restore(i, file)
+	}
+	c.swap(0, c.ours)
+	c.awaitPage(0, "/readyz?verbose", "needs 2 members")
+	c.awaitPage(0, "/metrics", "\netcd_server_has_leader 0\n")
+	c.swap(1, c.ours)
+	c.awaitHealth()
+	require.Equal(t, "saved", c.value(2, "key"))
+}
+
 func TestRestoredFromDifferentSnapshots(t *testing.T) {
 	c := newCluster(t, 3)
 	older, newer := c.snapshots()
