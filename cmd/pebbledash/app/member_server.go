@@ -124,6 +124,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	if err := member.MakePrivate(member.FilesDir(c.DataDir)); err != nil {
 		env.Logger.Warn("other users may be able to read files in the data directory", "error", err)
 	}
+	env.describeStart(s.startStatus)
 	s.hub.Start(s.member, s.member.Closed())
 	s.search = search.New(s.member, s.planes, env.Clock)
 	s.audit = openAudit(env, s.member, s.planes, s.ownedPlanes)

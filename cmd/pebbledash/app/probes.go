@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
@@ -21,6 +22,11 @@ import (
 // name fails with the text that status returns.
 func serveProbes(env *Env, reg *prometheus.Registry, check string, status func() member.RepairStatus) (stop func()) {
 	_ = closeAll(env.OperatorListeners) // Nothing has been served there.
+	env.describeStart(func() startStatus {
+		s := status()
+		return startStatus{text: s.Summary, isWorking: s.Step != member.RepairWaiting || s.OthersServe}
+	})
+	registerNoLeader(reg)
 	mux := pages.NewEmptyMux()
 	mux.Handle(cli.QuorumLostPath, quorumLostPage(func(context.Context) error {
 		if s := status(); !s.CanRecover {
@@ -41,6 +47,16 @@ func serveProbes(env *Env, reg *prometheus.Registry, check string, status func()
 		go func() { _ = server.Serve(l) }() // The member's work does not depend on it.
 	}
 	return func() { _ = server.Close() }
+}
+
+// registerNoLeader adds the metrics by which etcd's alerts, and ours, notice a member that serves nobody.
+func registerNoLeader(reg prometheus.Registerer) {
+	auto := promauto.With(reg)
+	auto.NewGauge(prometheus.GaugeOpts{Name: "etcd_server_has_leader", Help: "Whether or not a leader exists. 1 is existence, 0 is not."})
+	auto.NewGauge(prometheus.GaugeOpts{Name: "etcd_server_is_leader", Help: "Whether or not this member is a leader. 1 if is, 0 otherwise."})
+	auto.NewGauge(prometheus.GaugeOpts{
+		Name: "pebbledash_group_has_leader", Help: "Whether a leader of the group is known here.", ConstLabels: prometheus.Labels{"group": "core"},
+	})
 }
 
 // waitingMember is the [health.Member] of a member that is alive, and not ready.

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -49,6 +50,9 @@ type Env struct {
 	ClientCerts func() []serving.ClientCert
 	// PeerDialTLS returns the configuration for one TLS connection to another member.
 	PeerDialTLS func() *tls.Config
+
+	// starting describes the member until it serves. It may be nil.
+	starting atomic.Pointer[func() startStatus]
 }
 
 func (e *Env) closeListeners() error {
@@ -144,11 +148,13 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 		// Ask systemd for a day. A restart would begin the conversion again.
 		r.notify(logger, fmt.Sprint("EXTEND_TIMEOUT_USEC=", (24*time.Hour).Microseconds()))
 	}
+	stopReports := r.reportStart(ctx, env)
+	defer stopReports()
 	srv, err := r.open(ctx, env)
 	if err != nil {
 		return ignoreIfCanceled(ctx, logger, fmt.Errorf("cannot start: %w", withRemedy(err, cfg.DataDir)))
 	}
-	return withRemedy(r.serve(ctx, env, srv), cfg.DataDir)
+	return withRemedy(r.serve(ctx, env, srv, stopReports), cfg.DataDir)
 }
 
 // ignoreIfCanceled returns err, or nil if ctx was canceled during startup.
@@ -160,8 +166,8 @@ func ignoreIfCanceled(ctx context.Context, logger *slog.Logger, err error) error
 	return nil
 }
 
-// serve runs the server until ctx is done or the server fails, and then stops the server.
-func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
+// serve runs the server until ctx is done or the server fails, and then stops the server. It calls onReady once.
+func (r *runner) serve(ctx context.Context, env *Env, srv server, onReady func()) error {
 	served := make(chan error, 1)
 	go func() { served <- srv.Serve() }()
 	ready := srv.Ready()
@@ -184,6 +190,7 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 			}
 			env.Logger.Info("ready to serve client requests")
 			r.notify(env.Logger, "READY=1")
+			onReady()
 		case <-ctx.Done():
 			env.Logger.Info("stopping")
 			running = false
