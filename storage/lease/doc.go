@@ -17,6 +17,7 @@
 //	primary.go     promotion, demotion and pausing; waiting for due work, and expiring leases
 //	renew.go       renewals, and their waits for a revocation or a checkpoint
 //	checkpoint.go  scheduling checkpoints, handing out the due ones, and retrying them
+//	countdown.go   the time by which leases age
 //	queue.go       the heap that orders leases by due time
 //	metrics.go     metrics
 //
@@ -35,6 +36,9 @@
 //
 // Time comes from pkg/clock, as the duration since the Lessor was made, so changes of the system's
 // clock have no effect. TTLs are whole seconds, as in etcd.
+//
+// Time in which nobody can renew does not count. The owner keeps calling [Lessor.Serving], and leases age by at most
+// [Config.MaxSilence] between two calls. Expiries, checkpoints and [Lessor.TimeToLive] all follow this one countdown.
 //
 // All methods may be called concurrently.
 package lease

@@ -56,6 +56,8 @@ type Config struct {
 	RetryInterval time.Duration
 	// MaxExpiriesPerSecond limits the rate at which leases are scheduled to expire after a leader change.
 	MaxExpiriesPerSecond int
+	// MaxSilence is how long leases age after a call of [Lessor.Serving]. With 0 they always age.
+	MaxSilence time.Duration
 	// Registerer, if set, registers the metrics.
 	Registerer prometheus.Registerer
 }
@@ -75,7 +77,7 @@ func GrantTTL(ttl, minTTL int64) (int64, error) {
 
 // Lessor is one member's view of all leases.
 type Lessor struct {
-	base    time.Time // all times are durations since base
+	base    time.Time // the clock is read as the duration since base
 	cfg     Config
 	metrics metrics
 	// wake is signaled to interrupt Wait if new work is due earlier than Wait's timer. The channel has a buffer of one.
@@ -86,14 +88,16 @@ type Lessor struct {
 	primary bool
 	// paused is set while the expiry of leases is suspended (see [Lessor.Pause]).
 	paused bool
-	leases map[int64]*lease
+	// countdown is the time by which leases age.
+	countdown countdown
+	leases    map[int64]*lease
 	// queues holds the scheduled expiries and checkpoints. The queues are empty unless this member is the primary.
 	queues [numQueues]queue
 	// revoking is the number of leases that [Lessor.Expired] has returned and that are not revoked yet.
 	revoking int
 	// waiting holds, by lease ID, the channels on which Renew waits for a revocation or checkpoint.
 	waiting map[int64]chan struct{}
-	// timerDeadline is when the timer in [Lessor.Wait] fires, measured from the Lessor's creation.
+	// timerDeadline is when the timer in [Lessor.Wait] fires, as a time of the countdown.
 	timerDeadline time.Duration
 }
 
@@ -143,6 +147,7 @@ func New(cfg Config) *Lessor {
 		wake:          make(chan struct{}, 1),
 		leases:        map[int64]*lease{},
 		waiting:       map[int64]chan struct{}{},
+		countdown:     countdown{stopsAt: cmp.Or(cfg.MaxSilence, forever)},
 		timerDeadline: forever,
 	}
 	for q := range le.queues {
@@ -283,8 +288,6 @@ func sortEntries(all []entry) {
 		return cmp.Compare(a.id, b.id)
 	})
 }
-
-func (le *Lessor) now() time.Duration { return le.cfg.Clock.Since(le.base) }
 
 // dropLocked cancels l's scheduled expiry and checkpoint, and wakes the Renew calls that wait on l. It does not delete
 // l from le.leases.

@@ -22,7 +22,13 @@ func (le *Lessor) Wait(ctx context.Context) error {
 		le.mu.Lock()
 		next := le.nextLocked()
 		le.timerDeadline = next
-		sleep := next - le.now()
+		elapsed := le.elapsed()
+		sleep := next - le.countdown.at(elapsed)
+		if sleep > 0 && elapsed >= le.countdown.stopsAt {
+			// The countdown stands still. Lessor.Serving ends the sleep.
+			le.timerDeadline = forever
+			sleep = forever
+		}
 		le.mu.Unlock()
 		if sleep <= 0 {
 			return ctx.Err()

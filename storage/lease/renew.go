@@ -67,6 +67,13 @@ func (le *Lessor) renewLocked(l *lease) {
 	}
 }
 
+// HasWaitingRenewals reports whether a renewal has begun to wait for a revocation or a checkpoint that is unfinished.
+func (le *Lessor) HasWaitingRenewals() bool {
+	le.mu.RLock()
+	defer le.mu.RUnlock()
+	return len(le.waiting) > 0
+}
+
 // retryChanLocked returns a channel that is closed when a renewal of the lease should try again.
 func (le *Lessor) retryChanLocked(id int64) <-chan struct{} {
 	c := le.waiting[id]

@@ -10,6 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/bootstrap"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/leasing"
 	"github.com/pebbledash/pebbledash/storage/internal/logstore"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
@@ -146,7 +147,7 @@ func (m *Member) start(ctx context.Context, facts *datadir.Facts) error {
 	if err := m.forceNewCluster(ctx); err != nil {
 		return err
 	}
-	m.leases.Lessor = lease.New(lease.Config{Clock: m.cfg.Clock, Registerer: m.cfg.Registerer})
+	m.leases.Lessor = lease.New(lease.Config{Clock: m.cfg.Clock, MaxSilence: leasing.MaxSilence(m.env), Registerer: m.cfg.Registerer})
 	if err := m.leases.Reload(m.replicas.Core.Store); err != nil {
 		return err
 	}
@@ -345,6 +346,7 @@ func (m *Member) startWorkers() {
 	m.env.Run(m.tombstones.Loop)
 	m.env.Run(m.truncator.Loop)
 	m.env.Run(m.leaseKeeper.Expire)
+	m.env.Run(m.leaseKeeper.ReportServing)
 	m.env.Run(m.placer.Loop)
 	m.env.Run(m.reconfig.ReconcileWithCore)
 	m.env.Run(m.formats.Raise)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -155,23 +156,24 @@ func TestRecordsAreReadOnce(t *testing.T) {
 }
 
 // A CORRUPT alarm forbids all writes, so no lease may expire until it is disarmed. A restart must not change that.
-func TestLeasesOutlastCorruptAlarm(t *testing.T) {
-	fs, now := engine.NewMem(), new(jumpingClock)
-	withClock := func(cfg *member.Config) { cfg.Clock = now }
-	m := start(t, fs, nil, withClock)
-	do(t, m, &evaluate.LeaseGrant{ID: 7, TTL: 600})
+func TestLeasesOutlastCorruptAlarm(t *testing.T) { simulate(t, testLeasesOutlastCorruptAlarm) }
+
+func testLeasesOutlastCorruptAlarm(t *testing.T) {
+	fs := engine.NewMem()
+	m := start(t, fs, nil)
+	do(t, m, &evaluate.LeaseGrant{ID: 7, TTL: 5})
 	row := alarm.Alarm{Kind: alarm.Corrupt, Member: 1}.Row()
 	version, err := m.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{{Key: row, Value: []byte{}}})
 	require.NoError(t, err)
-	require.True(t, leaseAliveAfterHour(t, m, now))
+	require.True(t, isLeaseAliveLater(t, m))
 	require.NoError(t, m.Close())
-	m = start(t, fs, nil, withClock)
+	m = start(t, fs, nil)
 	defer m.Close()
-	require.True(t, leaseAliveAfterHour(t, m, now))
+	require.True(t, isLeaseAliveLater(t, m))
 
 	_, err = m.WriteRecords(t.Context(), alarm.Table, version, []mvcc.RecordWrite{{Key: row}})
 	require.NoError(t, err)
-	require.False(t, leaseAliveAfterHour(t, m, now))
+	require.False(t, isLeaseAliveLater(t, m))
 }
 
 // The sequencer refuses writes during a CORRUPT alarm, even from a member that has not applied the alarm yet.
@@ -212,20 +214,21 @@ func testCorruptAlarmRefusesForwardedWrites(t *testing.T) {
 	}
 }
 
-func TestHoldLeases(t *testing.T) {
-	now := new(jumpingClock)
-	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) { cfg.Clock, cfg.HoldLeases = now, true })
+func TestHoldLeases(t *testing.T) { simulate(t, testHoldLeases) }
+
+func testHoldLeases(t *testing.T) {
+	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) { cfg.HoldLeases = true })
 	defer m.Close()
-	do(t, m, &evaluate.LeaseGrant{ID: 7, TTL: 600})
-	require.True(t, leaseAliveAfterHour(t, m, now))
+	do(t, m, &evaluate.LeaseGrant{ID: 7, TTL: 5})
+	require.True(t, isLeaseAliveLater(t, m))
 	require.NoError(t, m.ReleaseLeases(t.Context()))
-	require.False(t, leaseAliveAfterHour(t, m, now))
+	require.False(t, isLeaseAliveLater(t, m))
 }
 
-// leaseAliveAfterHour advances the clock by an hour, and reports whether lease 7 still has time left.
-func leaseAliveAfterHour(t *testing.T, m *member.Member, now *jumpingClock) bool {
+// isLeaseAliveLater lets ten simulated seconds pass, and reports whether lease 7 still has time left.
+func isLeaseAliveLater(t *testing.T, m *member.Member) bool {
 	t.Helper()
-	now.ahead.Add(int64(time.Hour))
+	<-clock.Real{}.After(10 * time.Second)
 	info, err := m.LeaseTimeToLive(t.Context(), 7, false)
 	return err == nil && info.TTL > 0
 }

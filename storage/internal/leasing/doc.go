@@ -4,6 +4,7 @@
 // # Invariants
 //
 //  1. Only the sequencer renews and expires leases. Other members ask it.
+//  2. Leases age only while the sequencer can serve renewals ([Keeper.ReportServing]).
 //
 // One goroutine at a time passes changes. The other methods may be called concurrently, but each loop runs only once.
 package leasing

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -39,6 +40,9 @@ type Keeper struct {
 	ReadIndex func(context.Context) (int64, error)
 	// DoLocal runs a write on this member, which must be the sequencer.
 	DoLocal func(context.Context, evaluate.Op, evaluate.TableVersion) (evaluate.Result, error)
+
+	// clearingRenewals counts the calls of ServeRenew that wait for the log, to clear checkpoints.
+	clearingRenewals atomic.Int64
 }
 
 // LeaseInfo describes a lease.
@@ -103,7 +107,10 @@ func (lk *Keeper) ServeRenew(ctx context.Context, payload []byte) ([]byte, error
 		}
 	}
 	if len(resets) > 0 {
-		if _, err := lk.DoLocal(ctx, &evaluate.LeaseCheckpoint{Remaining: resets}, evaluate.TableVersion{}); err != nil {
+		lk.clearingRenewals.Add(1)
+		_, err := lk.DoLocal(ctx, &evaluate.LeaseCheckpoint{Remaining: resets}, evaluate.TableVersion{})
+		lk.clearingRenewals.Add(-1)
+		if err != nil {
 			return nil, err
 		}
 	}
