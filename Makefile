@@ -105,7 +105,7 @@ test-dist:
 	cd manifests/packages && PEBBLEDASH_INSTALL=1 go test -vet=off $(TESTFLAGS) -count=1 -v -run TestInstalled
 test-kube: build
 	bin=$$($(E2E)/kube/programs.sh); KUBE_BIN=$$bin PATH=$$bin:$$PATH $(KUBE) -short -timeout 20m \
-		-run 'TestKube/(one_member|overrides)|TestAudit|TestTenants'
+		-run 'TestKube/(one_member|overrides)|TestAudit|TestTenants|TestQuietCaches'
 test-long: build peers
 	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) $(TEST) -count=1 -timeout 60m $(PACKAGES)
 # "make -o dist test-nodes" uses the images that are in ./dist.

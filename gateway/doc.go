@@ -56,6 +56,7 @@
 //	watch_memory.go        the memory of the events that wait for a client
 //	watch_encode.go        encoding of events and watch responses; splitting of responses into fragments
 //	watch_progress.go      progress notifications: periodic ones, and those for kube-apiserver's reads
+//	watch_compaction.go    progress notifications that keep quiet watches ahead of compactions
 //
 //	lease.go               the Lease service
 //	lease_keepalive.go     its stream of renewals

@@ -52,10 +52,15 @@ func (s *Server) registerServices() {
 			case <-s.cfg.Hub.Done():
 			}
 		})
-		watch = &watchServer{
+		watches := &watchServer{
 			serviceBase: base, resourceWatches: resourceWatches, stalls: s.stalls, codec: s.codec, metrics: s.metrics,
 			stopped: stopped, unmeasuredSlot: make(chan struct{}, 1),
 		}
+		if source, ok := s.store.(compactionSource); ok {
+			compacted := s.store.Compacted()
+			s.background.Go(func() { watches.followCompactions(stopped, source, compacted) })
+		}
+		watch = watches
 	}
 
 	for _, g := range [...]grpcServer{s.grpc, s.inner} {

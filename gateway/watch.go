@@ -37,6 +37,7 @@ type watchServer struct {
 	*serviceBase
 	pb.UnsafeWatchServer
 	resourceWatches *resourceWatches
+	progressStreams progressStreams
 	stalls          *stallMonitor
 	codec           *grpccodec.Codec
 	metrics         *serverMetrics
@@ -77,6 +78,7 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 		for w := range ws.progressWatches {
 			s.resourceWatches.remove(w)
 		}
+		s.progressStreams.remove(ws)
 	}()
 	defer context.AfterFunc(s.stopped, ws.wake)()
 	defer context.AfterFunc(rpc.Context(), ws.wake)()

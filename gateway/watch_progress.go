@@ -33,12 +33,11 @@ type resourceWatches struct {
 	byRoot map[string]map[*watch]*watchStream
 }
 
-// watchProgress tracks whether a watch owes kube-apiserver a progress notification. It is used for watches of a whole
-// resource, such as all pods.
+// watchProgress tracks whether a watch owes its client a progress notification.
 type watchProgress struct {
 	// root is the resource's root key, such as /registry/pods, or "" if the watch is not in resourceWatches.
 	root string
-	// wantedRev is the highest revision that kube-apiserver is waiting for.
+	// wantedRev is the highest revision that the watch was asked to report.
 	wantedRev atomic.Int64
 	// reportedRev is the highest revision that this watch has reported to the client.
 	reportedRev atomic.Int64
@@ -128,7 +127,6 @@ func (ws *watchStream) maybeAddResourceWatch(w *watch, r *pb.WatchCreateRequest)
 		return
 	}
 	w.progress.root = string(root)
-	w.progress.reportedRev.Store(max(r.StartRevision-1, 0))
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if all.byRoot == nil {
@@ -151,7 +149,7 @@ func (rw *resourceWatches) remove(w *watch) {
 	}
 }
 
-// pushProgress sends the progress notifications that ProgressWanted has requested.
+// pushProgress sends the progress notifications that ProgressWanted or a compaction has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
 	// The loop below visits every watch, which is costly. So a busy stream usually skips the loop: with N watches, it
 	// runs the loop about once in N calls of pushProgress.
@@ -172,7 +170,7 @@ func (ws *watchStream) pushProgress(idle bool) error {
 	return nil
 }
 
-// pushProgressOf sends a progress notification if w has reached the revision that kube-apiserver is waiting for.
+// pushProgressOf sends a progress notification if w has reached the revision that it was asked to report.
 func (ws *watchStream) pushProgressOf(w *watch) error {
 	p := &w.progress
 	reported := p.reportedRev.Load()

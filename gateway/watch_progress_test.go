@@ -112,6 +112,10 @@ func TestReadPushesProgress(t *testing.T) {
 	w.expect("#0@9 canceled")
 	require.Equal(t, 2, enlisted())
 	w.store.hub.Close()
+	for range 2 { // Each remaining watch gets a last notification.
+		_, err := w.stream.Recv()
+		require.NoError(t, err)
+	}
 	_, err := w.stream.Recv()
 	require.Error(t, err)
 	require.Zero(t, enlisted())

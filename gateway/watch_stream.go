@@ -39,8 +39,10 @@ type watchStream struct {
 
 	// woken is set by ws.wake to tell ws.handlePending that there may be work.
 	woken atomic.Bool
-	// progressWanted is set while kube-apiserver may be waiting for a progress notification; see pushProgress.
+	// progressWanted is set while a watch might owe its client a progress notification; see pushProgress.
 	progressWanted atomic.Bool
+	// allWantedRev is a revision that all progressWatches are to report, or 0; see takeAllWantedRev.
+	allWantedRev atomic.Int64
 	// passes counts the calls of handlePending.
 	passes  uint
 	events  *watchcache.Stream
@@ -165,6 +167,7 @@ func (ws *watchStream) serve(ctx context.Context) error {
 		status, err := ws.events.Next(ctx, d)
 		switch {
 		case errors.Is(err, watchcache.ErrClosed), err != nil && ws.server.IsStopping():
+			ws.notifyBeforeStop()
 			return rpctypes.ErrGRPCStopped
 		case err != nil && ctx.Err() != nil:
 			return ctx.Err()
@@ -229,12 +232,13 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 		default:
 		}
 	}
-	// Skip the checks below if nothing has happened. ws.woken is set whenever a request arrives, the RPC ends or the
-	// server stops.
+	// Skip the checks below if nothing has happened. ws.woken is set whenever a request arrives, the store compacts, the
+	// RPC ends or the server stops.
 	if !ws.woken.Load() {
 		return nil
 	}
 	ws.woken.Store(false) // NB: clear ws.woken before the loop, so that a request that arrives during the loop is not missed.
+	ws.takeAllWantedRev()
 	for handled := 0; ; handled++ {
 		if handled == maxWatchRequests {
 			ws.wake() // Give events a chance to be sent before handling the remaining requests.
@@ -264,6 +268,7 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-ws.server.Stopping:
+		ws.notifyBeforeStop()
 		return rpctypes.ErrGRPCStopped
 	default:
 		return nil
@@ -335,7 +340,9 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	}
 	ws.watches[w.id] = w
 	if r.ProgressNotify {
+		w.progress.reportedRev.Store(max(r.StartRevision-1, 0))
 		ws.progressWatches[w] = struct{}{}
+		ws.server.progressStreams.add(ws)
 		ws.startTicker()
 		ws.maybeAddResourceWatch(w, r)
 	}

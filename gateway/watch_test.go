@@ -40,6 +40,8 @@ type watchStore struct {
 	latest    map[string]*mvccpb.KeyValue
 	revision  int64
 	compacted int64
+	// compactions has an element after each compaction.
+	compactions chan struct{}
 }
 
 // write applies the changes at one revision. "key=value" puts a key, and "-key" deletes a key.
@@ -72,6 +74,21 @@ func (s *watchStore) compact(rev int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.compacted = rev
+	select {
+	case s.compactions <- struct{}{}:
+	default:
+	}
+}
+
+func (s *watchStore) AwaitCompacted(ctx context.Context, rev int64) error {
+	for s.Compacted() < rev {
+		select {
+		case <-s.compactions:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
 }
 
 func (s *watchStore) Revision() int64 {
@@ -147,6 +164,7 @@ func serveWatch(t *testing.T, cfg Config, hub watchcache.Config) *watchRig {
 	t.Helper()
 	h := watchcache.NewHub(hub)
 	store := &watchStore{fakeStore: newFakeStore(), hub: h, latest: map[string]*mvccpb.KeyValue{}, revision: 1}
+	store.compactions = make(chan struct{}, 1)
 	h.Start(store, 1)
 	t.Cleanup(h.Close)
 	cfg.Hub = h

@@ -7,6 +7,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
+// AwaitCompacted waits until [Member.Compacted] returns at least rev, whichever member has served the compaction.
+func (m *Member) AwaitCompacted(ctx context.Context, rev int64) error {
+	return m.compactions.Wait(ctx, rev)
+}
+
 // CompactWait waits until this member has deleted the versions that a compaction at rev has freed.
 func (m *Member) CompactWait(ctx context.Context, rev int64) error {
 	return m.scrubber.Wait(ctx, rev)

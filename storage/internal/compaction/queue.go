@@ -81,8 +81,6 @@ func (c *Queue) Advance() {
 }
 
 // Wait blocks until this member refuses reads below rev.
-//
-// REQUIRES: core has accepted a compaction at rev or later.
 func (c *Queue) Wait(ctx context.Context, rev int64) error {
 	for {
 		effective := c.Effective.Wait()

@@ -36,6 +36,8 @@ type layout struct {
 	flags []string
 	// longLogs keeps the raft logs of a cluster as long as they are by default.
 	longLogs bool
+	// defaultProgress keeps the members' default interval of progress notifications.
+	defaultProgress bool
 	// eventTTL overrides kube-apiserver's --event-ttl, unless it is zero.
 	eventTTL time.Duration
 	// runsInShort is set if this configuration is also tested under -short, with fewer subtests.
@@ -159,8 +161,10 @@ func (c *cluster) makeStore() {
 			"--advertise-client-urls="+client,
 			"--listen-peer-urls="+peer,
 			"--initial-advertise-peer-urls="+peer,
-			"--initial-cluster="+strings.Join(initial, ","),
-			"--watch-progress-notify-interval=5s")
+			"--initial-cluster="+strings.Join(initial, ","))
+		if !c.layout.defaultProgress {
+			m.args = append(m.args, "--watch-progress-notify-interval=5s")
+		}
 		if !c.layout.plain {
 			for _, of := range []string{"", "peer-"} {
 				m.args = append(m.args,
