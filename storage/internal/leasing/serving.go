@@ -16,10 +16,10 @@ func MaxSilence(env *node.Env) time.Duration {
 	return max(env.ElectionTimeout()/2, 2*env.TickInterval)
 }
 
-// ReportServing lets leases age for as long as their holders can renew them. At each tick it takes the steps of a
+// ReportServing lets leases age for as long as their holders can renew them. Twice in MaxSilence it takes the steps of a
 // renewal. So whatever delays renewals also delays its report: a suspended process, a silent quorum or a stalled disk.
 func (lk *Keeper) ReportServing(ctx context.Context) {
-	ticker := lk.Clock.NewTicker(lk.TickInterval)
+	ticker := lk.Clock.NewTicker(MaxSilence(lk.Env) / 2)
 	defer ticker.Stop()
 	for {
 		select {
