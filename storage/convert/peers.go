@@ -153,8 +153,8 @@ func ask(ctx context.Context, cfg *member.Config, m snapshot.Member) answer {
 	case errors.As(err, new(*peer.RemoteError)):
 		a.conversion, _ = member.AskConversion(ctx, *cfg, m.PeerURLs) // The caller asks again.
 		a.err = errRunsUs
-		if a.conversion == 0 && member.IsOutOfService(ctx, *cfg, m.PeerURLs) {
-			a.err = errors.New("runs Pebbledash, but has no usable data")
+		if member.IsOutOfService(ctx, *cfg, m.PeerURLs) {
+			a.err = errors.New("runs Pebbledash, and has no leader")
 		}
 	default:
 		a.err = fmt.Errorf("does not answer: %w", err)

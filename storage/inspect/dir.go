@@ -21,6 +21,8 @@ const cacheBytes = 32 << 20
 type Config struct {
 	// Dir is the data directory of a member. Required.
 	Dir string
+	// WALDir is as in SalvageConfig.
+	WALDir string
 	// FS defaults to the operating system's file system.
 	FS engine.FS
 	// HistoryBytes limits the memory that the History method uses for values. It defaults to 128 MiB.
@@ -51,7 +53,7 @@ func Open(cfg Config) (*Dir, error) {
 	if cfg.FS == nil {
 		cfg.FS = engine.OSFS()
 	}
-	dir, err := member.OpenForInspection(member.DataDirConfig{Dir: cfg.Dir, FS: cfg.FS})
+	dir, err := member.OpenForInspection(member.DataDirConfig{Dir: cfg.Dir, WALDir: cfg.WALDir, FS: cfg.FS})
 	if engine.IsDamage(err) {
 		return nil, &Damage{"", err.Error()}
 	}

@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -12,7 +13,7 @@ import (
 
 // openLogs opens the logs, and returns an error if a file is damaged.
 func (d *Dir) openLogs(fs engine.FS) error {
-	if err := d.dir.CheckOwnLog(); err != nil && !errors.Is(err, datadir.ErrUnknownLog) {
+	if err := d.checkOwnLog(); err != nil {
 		return err
 	}
 	_, exists, err := d.dir.LogFiles()
@@ -27,6 +28,14 @@ func (d *Dir) openLogs(fs engine.FS) error {
 		d.logDB, err = d.open(engine.ReadConfig{Dir: d.dir.LogDir(), FS: fs, HasWAL: true})
 	}
 	return err
+}
+
+// checkOwnLog returns an error if the log is another store's. That is no damage.
+func (d *Dir) checkOwnLog() error {
+	if err := d.dir.CheckOwnLog(); err != nil && !errors.Is(err, datadir.ErrUnknownLog) {
+		return fmt.Errorf("%w: set --wal-dir to this directory's own log", err)
+	}
+	return nil
 }
 
 // openLog returns the log of one group.

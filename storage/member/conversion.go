@@ -58,11 +58,12 @@ func AskConversion(ctx context.Context, cfg Config, urls []string) (uint64, erro
 	return conversionOf(answer.Origin), err
 }
 
-// IsOutOfService reports whether the member at the URLs cannot serve any data: it waits for its repair, or it has begun an
-// empty cluster that has yet to form.
+// IsOutOfService reports whether the member at the URLs is known to have no leader. It may wait for its repair.
 func IsOutOfService(ctx context.Context, cfg Config, urls []string) bool {
 	cfg.complete()
-	return slices.ContainsFunc(cfg.client().Ask(ctx, urls, false, nil), func(a peerapi.Answer) bool { return a.IsWaiting() || !a.MayHaveData() })
+	return slices.ContainsFunc(cfg.client().Ask(ctx, urls, false, nil), func(a peerapi.Answer) bool {
+		return a.IsWaiting() || (a.Standing != nil && !a.HasLeader())
+	})
 }
 
 // Dial returns the configuration for connections to other members.

@@ -113,6 +113,7 @@ func (p *publisher) tryPublish(ctx context.Context) error {
 	if err := p.gate.AwaitUsedLog(ctx); err != nil {
 		return err
 	}
+	p.gate.NoteFormerHome(self.Home)
 	self = Info{ID: p.ID.MemberID, Name: p.name, ClientURLs: p.clientURLs, Home: home}
 	_, err = p.reconfig.Request(ctx, membership.Change{Kind: group.UpdateMember, Info: self, Publish: true})
 	return err

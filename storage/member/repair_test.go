@@ -549,7 +549,7 @@ func testWALDir(t *testing.T) {
 		c.requireWhole()
 		require.NotEqual(t, id, m.awaitReady().Status().MemberID)
 		id = m.awaitReady().Status().MemberID
-		require.Len(t, readTree(m.disk.Load(), "wal"), 3, "want a segment, OWNER and STORE")
+		require.Len(t, readTree(m.disk.Load(), "wal"), 4, "want a segment, OWNER, STORE and DATADIR")
 		require.Empty(t, readTree(m.disk.Load(), "data/member/raft"))
 	}
 

@@ -121,6 +121,32 @@ func testSalvageReadsNoForeignLog(t *testing.T) {
 	require.Contains(t, report, "uncertain: whether the raft log in wal belongs to")
 }
 
+// A copy has the same IDs as its original, and names the original's log.
+func TestCopyDoesNotReadLogOfOriginal(t *testing.T) { simulate(t, testCopyDoesNotReadLogOfOriginal) }
+
+func testCopyDoesNotReadLogOfOriginal(t *testing.T) {
+	c := newMachines(t, 1, func(cfg *member.Config) {
+		cfg.DataDir = "/data"
+		cfg.WALDir = "/wal"
+	})
+	m := c.all[0]
+	c.write(m, 8)
+	m.stop()
+	disk := m.copyDisk()
+	for name, content := range readTree(disk, "/data") {
+		require.NoError(t, disk.MkdirAll(filepath.Dir("/copy"+name), 0o700))
+		overwrite(t, disk, "/copy"+name, content)
+	}
+	verify := func(walDir string) error {
+		dir, err := inspect.Open(inspect.Config{Dir: "/copy/data", WALDir: walDir, FS: disk})
+		require.NoError(t, err)
+		defer dir.Close()
+		return dir.Verify(t.Context(), func(d inspect.Damage) { t.Error(d.Description) }, func(inspect.VerifyResult) {})
+	}
+	require.ErrorContains(t, verify(""), "was last used by /data/member")
+	require.NoError(t, verify("/wal"))
+}
+
 // One member has learnt that the cluster had data. The other two begin stores, and wait for it.
 func TestWipedMembersFollowNewToken(t *testing.T) { simulate(t, testWipedMembersFollowNewToken) }
 

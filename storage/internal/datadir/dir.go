@@ -39,6 +39,8 @@ type Dir struct {
 	// walDir stands for the subdirectory raft/, unless it is empty. walLock is its lock.
 	walDir  string
 	walLock io.Closer
+	// isLogNamed is set if a reader has got walDir from its flag, and not from the file WALDIR.
+	isLogNamed bool
 	// pinned holds the directories as they were when they were locked.
 	pinned map[string]inode
 	// replaceMu lets several goroutines call replaceFile, which has one temporary file.

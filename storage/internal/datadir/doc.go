@@ -20,7 +20,7 @@
 //	origin.go       the file ORIGIN
 //	peers.go        the files PEERS and SEEN
 //	started.go      the file STARTED, and the check for an emptied directory
-//	waldir.go       --wal-dir, and the files WALDIR and OWNER
+//	waldir.go       --wal-dir, and the files WALDIR, OWNER, STORE and DATADIR
 //	checkedjson.go  the checksum of the files ORIGIN and REPAIR
 //	permissions.go  file modes
 //

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -87,6 +88,7 @@ func (d *Dir) followLogDir(flag string) {
 	if inside, err := d.listContents(LogFilesName); err == nil && len(inside) == 0 {
 		recorded, _ := d.ReadFile(walDirName) // Without the file, the log counts as missing.
 		d.walDir = cmp.Or(flag, string(recorded))
+		d.isLogNamed = flag != ""
 	}
 }
 
@@ -182,7 +184,9 @@ func (d *Dir) CheckOwnLog() error {
 		return nil // Every member that uses a log writes OWNER.
 	}
 	mark := fileOf(raftlog.ReadMark(d.fs, d.Path(markName)))
-	switch {
+	switch user := string(fileOf(d.at(d.walDir).ReadFile(userName)).Value); {
+	case !d.isLogNamed && d.isOtherStore(user):
+		return fmt.Errorf("the raft log in %s was last used by %s, not by %s", d.walDir, user, d.dir)
 	case d.version != nil && owner.IsPresent && (owner.Value != d.version.identity.MemberID || d.checkLogStore(owner.Value) != nil):
 		return fmt.Errorf("the raft log in %s belongs to another store than %s", d.walDir, d.dir)
 	case d.version == nil || !mark.IsPresent || owner.Err != nil:
@@ -191,14 +195,33 @@ func (d *Dir) CheckOwnLog() error {
 	return nil
 }
 
-// RecordLogOwner atomically brings the files OWNER and STORE up to date. REQUIRES: Examine has found no damage.
+// userName is the name of the file in --wal-dir that holds the path of the directory that has last used the log. Copies of a
+// directory have the same IDs, and only this tells them apart. Older releases ignore the file.
+const userName = "DATADIR"
+
+// isOtherStore reports whether there is a store at the path, and is not this one.
+func (d *Dir) isOtherStore(path string) bool {
+	own, _ := filepath.Abs(d.dir)
+	if path == "" || path == own || !d.Exists(d.fs.PathJoin(path, versionName)) {
+		return false
+	}
+	here, there := fileOf(d.inodeOf(d.dir)).Value, fileOf(d.inodeOf(path)).Value
+	return here != there || here == (inode{})
+}
+
+// RecordLogOwner atomically brings the files OWNER, STORE and DATADIR up to date. REQUIRES: Examine has found no damage.
 func (d *Dir) RecordLogOwner(born int64) error {
 	id, path := d.version.identity.MemberID, d.fs.PathJoin(d.walDir, ownerName)
 	if d.walDir == "" {
 		return nil
 	}
-	if wal := d.at(d.walDir); string(fileOf(wal.ReadFile(storeName)).Value) != storeText(id, born) {
-		if err := wal.replaceFile(storeName, []byte(storeText(id, born))); err != nil {
+	wal := d.at(d.walDir)
+	user, _ := filepath.Abs(d.dir) // Without it the file is empty, and shows nothing.
+	for _, file := range []struct{ name, text string }{{storeName, storeText(id, born)}, {userName, user}} {
+		if string(fileOf(wal.ReadFile(file.name)).Value) == file.text {
+			continue
+		}
+		if err := wal.replaceFile(file.name, []byte(file.text)); err != nil {
 			return err
 		}
 	}

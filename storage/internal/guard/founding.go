@@ -107,7 +107,8 @@ func (g *Gate) askAbsent(ctx context.Context) bool {
 // checkAbsent returns an error if a new cluster must wait for the initial member that gives this answer.
 //
 // In a container, this member's data may be on a volume that it cannot see. If the other knows of an earlier store, this
-// member ends after a while. The other may end for the same reason, so its silence changes nothing.
+// member takes that for its own verdict after a while, and ends as an emptied member does. The other may end for the same
+// reason, so its silence changes nothing.
 func (g *Gate) checkAbsent(id uint64, a peerapi.Answer) error {
 	err := startup.CheckAbsent(g.store(), a, g.Clock.Since(g.began) >= startup.AbsentTimeouts*g.ElectionTimeout)
 	if !g.hidesMounts {
@@ -127,7 +128,7 @@ func (g *Gate) checkAbsent(id uint64, a peerapi.Answer) error {
 		return err
 	}
 	if g.Clock.Since(since) >= startup.MountTimeouts*g.ElectionTimeout && g.state.Load() == gateUnconfirmed {
-		g.Member.Fail(fmt.Errorf("this member has no data, but its cluster has had some; %w", startup.ErrHiddenMount))
+		g.Member.Fail(g.store().Emptied(identity.Info{ID: g.Identity.MemberID}, identity.Cluster{ClusterID: g.Identity.ClusterID}))
 	}
 	return startup.ErrHadData
 }

@@ -39,8 +39,11 @@ type Gate struct {
 	began    time.Time
 	// isSoleFounder is set if this member has begun an empty store by itself, in this process.
 	isSoleFounder bool
-	// hidesMounts is Facts.HidesMounts.
+	// home and hidesMounts are as in datadir.Facts.
+	home        identity.Home
 	hidesMounts bool
+	// hasMoved is set if the cluster has known this member with a volume that home lacks.
+	hasMoved atomic.Bool
 	// opened describes the log at the start of this process.
 	opened statement
 	// floor is Record.Floor: the member votes for no log that is behind it.
@@ -75,6 +78,7 @@ type Gate struct {
 // REQUIRES: Config is complete, the groups have not started, and no peer is connected.
 func (g *Gate) Arm(facts *datadir.Facts, mark raftlog.Mark, isForced bool) {
 	g.began, g.vouchers, g.seen = g.Clock.Now(), map[uint64]group.Ends{}, map[uint64]raftlog.Mark{}
+	g.home = facts.Home
 	g.hidesMounts = facts.HidesMounts
 	g.hadData = map[uint64]time.Time{}
 	if maps.Copy(g.seen, facts.Seen.Value); facts.Seen.Err != nil {
@@ -140,7 +144,17 @@ func (g *Gate) Standing() *peerapi.Standing {
 		s.Ends = g.ends()
 	}
 	s.IsRolledBack = g.floor != nil && (!g.Member.IsReady() || g.Clock.Since(g.began) < resumeTimeouts*g.ElectionTimeout)
+	self, _ := identity.Find(g.Member.Cluster().Members, g.Identity.MemberID)
+	g.NoteFormerHome(self.Home)
+	s.HasMoved = g.hasMoved.Load() && (!g.Member.IsReady() || g.Clock.Since(g.began) < startup.YieldAge)
 	return s
+}
+
+// NoteFormerHome must be called with the home that the cluster knows, before the member publishes its present one.
+func (g *Gate) NoteFormerHome(before identity.Home) {
+	if g.home.LacksVolume(before) {
+		g.hasMoved.Store(true)
+	}
 }
 
 // CheckQuorumLost returns an error unless the other members' answers show that the cluster cannot elect a leader.

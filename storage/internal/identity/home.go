@@ -20,6 +20,11 @@ func (h Home) Data() Place {
 	return Place{Dir: h.Dir, Mount: h.Mount, Inside: h.Inside, IsVolatile: h.IsVolatile}
 }
 
+// LacksVolume reports whether a volume of an earlier home is missing.
+func (h Home) LacksVolume(before Home) bool {
+	return (before.Dir != "" && h.Data().LacksVolume(before.Data())) || (before.Log.Dir != "" && h.Log.LacksVolume(before.Log))
+}
+
 // A Place describes a directory and its volume. A field is empty if it is unknown.
 type Place struct {
 	// Dir is the absolute path that the flag names.
@@ -32,17 +37,22 @@ type Place struct {
 	IsVolatile bool `json:"volatile,omitempty"`
 }
 
+// emptyDirFolder is in the path of each of Kubernetes' volumes that end with their pod.
+const emptyDirFolder = "/kubernetes.io~empty-dir/"
+
 // LacksVolume reports whether the volume of an earlier place is missing. A new volume of the same kind is not: it has
 // the same mount point, and is either a whole file system again, or one more folder from a provisioner.
 func (p Place) LacksVolume(before Place) bool {
 	switch {
 	case p.IsVolatile && !before.IsVolatile:
 		return true
-	case p.Dir != before.Dir:
-		return false
 	case p.Mount != "" && p.Mount != before.Mount && strings.HasPrefix(before.Mount, strings.TrimSuffix(p.Mount, "/")+"/"):
 		return true
 	case p.Inside == "" || before.Inside == "" || p.Inside == before.Inside:
+		return false
+	case strings.Contains(p.Inside, emptyDirFolder) && !strings.Contains(before.Inside, emptyDirFolder):
+		return true
+	case p.Dir != before.Dir:
 		return false
 	}
 	// A missing volume uncovers the folder of its mount point. So the path gains the mount point in front, or is no

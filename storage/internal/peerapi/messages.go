@@ -103,6 +103,8 @@ type Standing struct {
 	Ends group.Ends `json:"ends,omitempty"`
 	// IsRolledBack is set if that copy is older than the member once was, or if the member has just resumed from one.
 	IsRolledBack bool `json:"rolled_back,omitempty"`
+	// HasMoved is set for a while if the member has started without a volume on which it had served.
+	HasMoved bool `json:"moved,omitempty"`
 }
 
 // A Summons tells whatever process listens at a member's peer URLs that it belongs to a cluster. An emptied member may

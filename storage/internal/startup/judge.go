@@ -40,13 +40,13 @@ func Judge(own Store, s peerapi.Summons) error {
 	if !found && !id.Joined {
 		former, _ = own.Claim.Former(s.Cluster, own.IsUnconfirmed || s.HasLeader)
 	}
-	if left, isLeftOut := own.leftOutOf(s); isLeftOut {
-		return own.Emptied(left, s.Cluster)
-	}
-	if !former.HasRun() || s.To != 0 && s.To != former.ID {
+	left, isLeftOut := own.leftOutOf(s)
+	if isLeftOut {
+		former = left
+	} else if !former.HasRun() || (s.To != 0 && s.To != former.ID) {
 		return nil
 	}
-	isOtherPast := former.ID != id.MemberID || s.Cluster.ClusterID != id.ClusterID || own.Mark.IsReborn(s.Seen)
+	isOtherPast := isLeftOut || former.ID != id.MemberID || s.Cluster.ClusterID != id.ClusterID || own.Mark.IsReborn(s.Seen)
 	switch isYoung := own.Age < YieldAge; {
 	case own.Origin.IsRestored() && !id.Joined:
 		// A restore is meant to replace the old cluster, which may still be running.
@@ -68,7 +68,9 @@ func Judge(own Store, s peerapi.Summons) error {
 // leftOutOf returns the member's entry in a cluster that was restored or converted, if the member has begun an empty store
 // instead. That cluster has data although this member has never served it.
 func (own Store) leftOutOf(s peerapi.Summons) (identity.Info, bool) {
-	isNew := own.Origin == identity.EmptyOrigin() && (own.IsUnconfirmed || (own.HasAlwaysBeenAlone && own.Age < YieldAge))
+	// A restored member without a quorum may be a leftover, which must not stop a store in use.
+	canYield := own.IsUnconfirmed || (own.HasAlwaysBeenAlone && (s.HasLeader || !own.HasWrites))
+	isNew := own.Origin == identity.EmptyOrigin() && canYield
 	isOwnCluster := s.Cluster.ClusterID == own.Identity.ClusterID || (s.Token != "" && s.Token == own.Claim.Token)
 	for _, m := range identity.At(s.Cluster.Members, own.Claim.URLs) {
 		if isNew && isOwnCluster && m.ID == s.To && s.Cluster.ExpectsDataAt(m) && !m.HasRun() {

@@ -174,6 +174,7 @@ var changes = map[string]func(*Situation){
 	"b-bad-certificate": onlyB(fails(errors.Join(peer.ErrNotSent, peer.ErrCertificate))),
 	"b-emptied":         onlyB(waits(false)),
 	"b-rolled-back":     onlyB(waits(true)),
+	"c-moved":           func(s *Situation) { s.Peers[1].Standing.HasMoved = true },
 	"c-reborn":          func(s *Situation) { s.Peers[1].Standing.Mark.Born++ },
 	"all-down":          eachPeer(fails(peer.ErrNotSent)),
 	"all-emptied":       eachPeer(emptiedPeer),
@@ -310,6 +311,10 @@ func TestNext(t *testing.T) {
 		{"said-rolled-back --other-dir", Replace, ""},
 		{"said-rolled-back --other-dir b-rolled-back", Resume, ""},
 		{"said-rolled-back host-folder b-rolled-back", Refuse, "mount it"},
+		{"said-rolled-back host-folder b-rolled-back c-moved", Resume, ""},
+		{"said-rolled-back --other-dir unmounted", Refuse, "mount it"},
+		{"said-rolled-back --other-dir unmounted c-moved", Replace, ""},
+		{"empty host-folder c-moved", Refuse, "mount it"},
 		{"said-rolled-back electing", Replace, ""},
 		{"said-rolled-back unstamped", Condemn, ""},
 		{"said-rolled-back bad-SYNCED", Replace, ""},
@@ -381,13 +386,14 @@ func TestJudgeLeftOut(t *testing.T) {
 		"a new sole member":      {func(*Store, *peerapi.Summons) {}, true},
 		"another token":          {func(_ *Store, s *peerapi.Summons) { s.Token = "other" }, false},
 		"a member that is added": {func(_ *Store, s *peerapi.Summons) { s.Cluster.Members[0].Name = "" }, false},
-		"an old store":           {func(own *Store, _ *peerapi.Summons) { own.Age = YieldAge }, false},
+		"an old store":           {func(own *Store, _ *peerapi.Summons) { own.Age = YieldAge }, true},
+		"a leftover":             {func(_ *Store, s *peerapi.Summons) { s.HasLeader = false }, false},
 		"a cluster":              {func(own *Store, _ *peerapi.Summons) { own.HasAlwaysBeenAlone = false }, false},
 		"a restored store":       {func(own *Store, _ *peerapi.Summons) { own.Origin.Revision = 5 }, false},
 	} {
 		s := situationOf("all-restored all-other-IDs never-served")
-		own := Store{Claim: s.Claim, Identity: s.Dir.Identity, Origin: identity.EmptyOrigin(), HasAlwaysBeenAlone: true}
-		summons := peerapi.Summons{Cluster: s.Peers[0].Cluster, To: 6, Token: s.Token}
+		own := Store{Claim: s.Claim, Identity: s.Dir.Identity, Origin: identity.EmptyOrigin(), HasAlwaysBeenAlone: true, HasWrites: true}
+		summons := peerapi.Summons{Cluster: s.Peers[0].Cluster, To: 6, Token: s.Token, HasLeader: true}
 		row.change(&own, &summons)
 		require.Equal(t, row.stops, Judge(own, summons) != nil, name)
 	}

@@ -50,7 +50,7 @@ func (s *Situation) repair(v *datadir.Verdict) Step {
 	running, err := s.Peers.Best(s.URLs)
 	if err = cmp.Or(err, s.Refusal); err != nil {
 		if s.HasWaitedLong && s.mightMissMount(v) {
-			return refusef("%s; the other members cannot repair it; %w", v.Cause, ErrHiddenMount)
+			return refusef("%s; the other members cannot repair it; %w", v.Cause, errHiddenMount)
 		}
 		return Step{Action: Wait, Reason: fmt.Errorf("%w%s", err, s.advice(v))}
 	}

@@ -38,6 +38,10 @@ func (s *Situation) checkRightFiles(v *datadir.Verdict) error {
 func (s *Situation) checkSameHome(before identity.Home, v *datadir.Verdict) error {
 	d := &s.Dir
 	hasOwnState := d.HasIdentity() && v.Harm != datadir.Emptied
+	// If another member has started with its files on other volumes, the whole cluster is being restored there.
+	if hasOwnState && (d.Log.Dir == "" || d.Log.Exists) && slices.ContainsFunc(s.Peers, peerapi.Answer.HasMoved) {
+		return nil
+	}
 	if err := checkSamePlace("its data", "--data-dir", before.Data(), d.Home.Data(), hasOwnState); err != nil {
 		return err
 	}
@@ -68,8 +72,8 @@ func checkSamePlace(content, flag string, before, now identity.Place, hasOwnFile
 // cannot see a volume that is mounted late.
 const MountTimeouts = 30
 
-// ErrHiddenMount ends such a member.
-var ErrHiddenMount = errors.New("stopping, because a container sees a disk that is mounted late only after a restart: " +
+// errHiddenMount ends such a member.
+var errHiddenMount = errors.New("stopping, because a container sees a disk that is mounted late only after a restart: " +
 	"check that all volumes are mounted; if the data is lost for good, see docs/operations/lost-quorum.md")
 
 // mightMissMount reports whether the member's files could be on a volume that only a new container would see, while the

@@ -62,6 +62,22 @@ func TestWaitingMemberDoesNotBlockRestore(t *testing.T) {
 	require.Equal(t, "saved", c.value(2, "key"))
 }
 
+func TestSurvivorWithoutQuorumDoesNotBlockRestore(t *testing.T) {
+	c := newCluster(t, 3)
+	c.swapAll(c.ours)
+	c.put(0, "key", "saved")
+	file := c.save(0)
+	for i := range 2 {
+		c.stop(i)
+		c.restore(i, file)
+	}
+	c.swap(0, c.ours)
+	c.swap(1, c.ours)
+	c.awaitPage(0, "/health", `"true"`)
+	require.Equal(t, "saved", c.value(0, "key"))
+	require.True(t, c.members[2].IsRunning())
+}
+
 func TestRestoredFromDifferentSnapshots(t *testing.T) {
 	c := newCluster(t, 3)
 	older, newer := c.snapshots()

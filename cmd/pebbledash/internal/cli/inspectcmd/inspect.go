@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/display"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
@@ -30,8 +31,9 @@ func NewDataDirCommand(
 		}
 		return nil
 	}
+	walDir := cmd.Flags().String("wal-dir", "", "The directory of the member's raft log, if it is not where DATA_DIR has recorded it.")
 	run := func(cmd *cobra.Command, args []string, format string) error {
-		dir, err := inspect.Open(inspect.Config{Dir: args[0]})
+		dir, err := inspect.Open(inspect.Config{Dir: args[0], WALDir: options.SeparateWALDir(args[0], *walDir)})
 		if err != nil {
 			return err
 		}
