@@ -70,12 +70,12 @@ type ChangesHead struct {
 // RevokedTTL is stored in place of a lease's TTL to record that the lease no longer exists.
 const RevokedTTL = -1
 
-// State holds a store's unversioned data: leases, users, roles and alarms.
+// State holds a store's unversioned data: leases, users, roles, alarms and stored quotas.
 type State struct {
 	// Leases lists the changes to leases, in order. A revocation appears as a lease whose TTL is RevokedTTL. If
 	// ChangesHead.AllLeases is set, the slice lists all existing leases instead.
 	Leases []mvcc.Lease
-	// Tables holds all users, roles and alarms.
+	// Tables holds all users, roles, alarms and stored quotas.
 	Tables []mvcc.Table
 }
 

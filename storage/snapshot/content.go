@@ -20,7 +20,7 @@ type Content struct {
 	Compacted int64 `json:"compacted"`
 	// Keys covers the versions of all keys.
 	Keys uint64 `json:"keys"`
-	// Tables covers leases, alarms, roles, and the names of users.
+	// Tables covers leases, alarms, roles, current quotas, and the names of users.
 	Tables uint64 `json:"tables"`
 	// Logins covers the rest of the users' data. It can differ between sound members of etcd: before 3.5, each member
 	// salted a password itself.
@@ -36,13 +36,19 @@ func (f *File) Content(ctx context.Context) (c Content, err error) {
 		return c, err
 	}
 	keys := newKeySum(c.Compacted)
+	var newest int64
 	last, err := f.Versions(ctx, func(v *mvcc.Version) error {
 		if h := v.Head; !v.Tombstone && (h.Mod != v.Rev.Main || h.Create <= 0 || h.Create > h.Mod || h.Version <= 0) {
 			return fmt.Errorf("revision %d of key %q has inconsistent metadata", v.Rev.Main, v.Key)
 		}
 		keys.add(v)
+		newest = max(newest, v.Rev.Main)
 		return nil
 	})
+	if err != nil {
+		return c, err
+	}
+	quotas, err := f.Quotas()
 	if err != nil {
 		return c, err
 	}
@@ -53,6 +59,9 @@ func (f *File) Content(ctx context.Context) (c Content, err error) {
 	sum := xxhash.New()
 	_, _ = fmt.Fprintln(sum, tables[bucketAlarm], tables[bucketAuthRoles], slices.Sorted(maps.Keys(tables[bucketAuthUsers])),
 		bytes.Equal(tables[bucketAuth]["authEnabled"], []byte{1}))
+	if len(quotas.Rows) > 0 && quotas.AreCurrent(newest) {
+		_, _ = fmt.Fprintln(sum, quotas.Rows)
+	}
 	err = f.Leases(ctx, func(l Lease) error {
 		_, err := fmt.Fprintln(sum, l.ID, max(l.TTL, greatestMinTTL))
 		return err

@@ -13,6 +13,7 @@
 //	database.go     the file as the database in etcd's data directory
 //	hash.go         checksums of a file's data: HashKV and Fingerprint
 //	content.go      the checksums that members compare in a conversion
+//	quotas.go       the stored quotas of control planes, which etcd does not have
 //	status.go       the result of "snapshot status"
 //	packed.go       unpacks a zip or gzip file
 //	readahead_*.go  asks the kernel to read ahead
@@ -29,6 +30,7 @@
 //	                  scheduledCompactRev                  revision (17): reads below it are refused
 //	                  finishedCompactRev                   revision (17): rows below it are gone
 //	                  storageVersion                       such as 3.6.0
+//	                  pebbledashQuotas                     Quotas, as JSON; only if there are any
 //	members           id in hexadecimal                    a member, as JSON
 //	members_removed   id in hexadecimal                    "removed"
 //	cluster           clusterVersion                       such as 3.6.0

@@ -26,7 +26,7 @@ const fileVersion = "3.6.0"
 
 // Source is the content of a snapshot.
 type Source struct {
-	// View provides the keys, the leases, and the position up to which the core raft group has applied its log.
+	// View provides the keys, the leases, the quotas, and the position up to which the core raft group has applied its log.
 	View *mvcc.View
 	// Voters, Learners, Members and Removed describe the current and the former members.
 	Voters, Learners []uint64
@@ -34,7 +34,7 @@ type Source struct {
 	Removed          []uint64
 	// Tables holds the rows of the bbolt buckets "alarm", "auth", "authRoles" and "authUsers".
 	Tables Tables
-	// KeyPrefix, if set, limits the snapshot to the keys that begin with it, and to their leases.
+	// KeyPrefix, if set, limits the snapshot to the keys that begin with it, and to their leases. It then has no quotas.
 	KeyPrefix []byte
 }
 
@@ -230,6 +230,11 @@ func (wr *Writer) fillCluster(w *bolt.Writer) error {
 	}
 	if view.Scrubbed > 0 {
 		meta[rowFinishedCompact] = appendRevision(nil, mvcc.Revision{Main: view.Scrubbed})
+	}
+	if len(wr.src.KeyPrefix) == 0 {
+		if err := addQuotas(meta, view); err != nil {
+			return err
+		}
 	}
 	if err := fillRows(w, bucketMembers, members); err != nil {
 		return err

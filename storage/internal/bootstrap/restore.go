@@ -251,7 +251,10 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *datadir.Dir) (Res
 		if err != nil {
 			return err
 		}
-		return errors.Join(restoreRows(ctx, cfg, db, &res), db.Close())
+		if err = restoreRows(ctx, cfg, db, &res); err == nil {
+			err = noteQuotas(db, &res)
+		}
+		return errors.Join(err, db.Close())
 	})
 	if err != nil {
 		return RestoreResult{}, err // Do not read res, because the function above may still change it.
@@ -284,11 +287,13 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	if err != nil {
 		return err
 	}
+	var newest int64
 	// File.Versions and File.Leases wrap their callbacks' errors in snapshot.ErrDamaged. Even so, a failed write is
 	// never reported as a damaged file: Pebble writes in the background, and reports failed writes through Fatal (see
 	// restoreState).
 	last, err := cfg.File.Versions(ctx, func(v *mvcc.Version) error {
 		res.Versions++
+		newest = max(newest, v.Rev.Main)
 		return to.Version(v)
 	})
 	if err != nil {
@@ -304,6 +309,9 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	if err := restoreRecords(cfg.File, to); err != nil {
 		return err
 	}
+	if err := restoreQuotas(cfg, to, newest); err != nil {
+		return err
+	}
 	revision := max(last, compacted, mvcc.FirstRevision)
 	if cfg.BumpRevision > 0 {
 		revision += cfg.BumpRevision
@@ -316,7 +324,7 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 // KeepsRecord reports whether a restore keeps the given record. The secret that signs tokens is left out,
 // because anyone with the backup could use it to forge tokens.
 func KeepsRecord(table, row string) bool {
-	return table == auth.Table && !auth.IsSecret(row) || table == alarm.Table
+	return (table == auth.Table && !auth.IsSecret(row)) || table == alarm.Table || table == snapshot.QuotasTable
 }
 
 // restoreRecords restores users, roles and alarms, as etcd does. An alarm stays raised until it is

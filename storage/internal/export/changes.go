@@ -17,6 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/leasing"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
 // ErrDiverged means that a backup cannot be continued, because it does not match this cluster's past revisions. For
@@ -219,7 +220,7 @@ func (bk *Backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 	return all, nil
 }
 
-// backupState returns the leases, alarms and auth data for a change set. It sets head.AllLeases if the result lists all
+// backupState returns the leases, alarms, users and quotas for a change set. It sets head.AllLeases if the result lists all
 // leases rather than just the changed ones.
 func (bk *Backups) backupState(head *backup.ChangesHead) (*backup.State, error) {
 	core, state := bk.Replicas.Core.Store, new(backup.State)
@@ -231,7 +232,7 @@ func (bk *Backups) backupState(head *backup.ChangesHead) (*backup.State, error) 
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range []string{alarm.Table, auth.Table} {
+	for _, name := range []string{alarm.Table, auth.Table, snapshot.QuotasTable} {
 		version, rows, err := core.Records(name)
 		if err != nil {
 			return nil, err

@@ -34,8 +34,8 @@ type backupRestoreFlags struct {
 func newBackupRestore(environ []string, version string) *cobra.Command {
 	cmd := subcommand.New("restore --at=MOMENT | <ID> | latest", "Restore a backup or a point in time into a data directory for a new cluster")
 	cmd.Long = `Creates a data directory for a member of a new cluster. The new cluster has the backup's keys
-(with their revisions and history), leases, users, roles and raft groups. "latest" restores the
-newest moment; it works only if all backups in the repository are from the same cluster.
+(with their revisions and history), leases, users, roles, quotas and raft groups. "latest" restores
+the newest moment; it works only if all backups in the repository are from the same cluster.
 
 If the cluster has several members, restore each one to the same revision, absolute time or backup
 ID, with the same --initial-cluster and --initial-cluster-token. Do not use a relative time such
