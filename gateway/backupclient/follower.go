@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
@@ -24,6 +25,9 @@ const (
 	// unscheduled one, in units of FollowConfig.Interval. An unscheduled backup is needed when a compaction discards
 	// changes that were not copied yet. Scheduled backups are not delayed.
 	minIntervalsBetweenBackups = 5
+	// maxMissedIntervals is the lag, in units of FollowConfig.Interval, beyond which a Follower is not ready. It gets
+	// another headTimeout, to replace a member that hangs.
+	maxMissedIntervals = 3
 )
 
 // FollowConfig configures a Follower.
@@ -120,6 +124,22 @@ func (f *Follower) HasCaughtUp() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.caughtUp
+}
+
+// CheckReady returns an error unless a recent moment of the cluster can be restored from the repository. It judges only by
+// successes, so it covers every cause, including calls that hang.
+func (f *Follower) CheckReady() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	switch lag := f.cfg.Clock.Since(f.coveredAt); {
+	case !f.caughtUp:
+		return errors.New("the repository has not caught up with the cluster yet")
+	case !f.restorable:
+		return errors.New("the newest changes cannot be restored until a new backup is complete; the log has the reason")
+	case lag > maxMissedIntervals*f.cfg.Interval+headTimeout:
+		return fmt.Errorf("the repository was last up to date %v ago; check the log, the members and the repository", lag.Round(time.Second))
+	}
+	return nil
 }
 
 // Run copies the cluster's changes to the repository until ctx ends. It retries all failures, and returns an error

@@ -24,6 +24,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // If the last segment before a shutdown cannot be stored, the log must say so.
@@ -145,4 +146,42 @@ func TestExpiredToken(t *testing.T) {
 	m.validToken.Store(0)
 	require.ErrorIs(t, s.step(t.Context()), rpctypes.ErrGRPCInvalidAuthToken)
 	require.EqualValues(t, 3, m.logins.Load())
+}
+
+// A Follower is ready only while it stores changes that can be restored, whatever keeps it from that.
+func TestReadiness(t *testing.T) {
+	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
+	require.NoError(t, err)
+	f := followerOf(t, serve(t, &backuppb.Backup_ServiceDesc, fakeMember{head: &backuppb.Head{
+		Revision: 1, Mark: &backuppb.Mark{Revision: 1}, Routes: routes.String(), Files: 1,
+	}}))
+	manual := clock.NewManual(f.startedAt)
+	f.cfg.Clock, f.cfg.Interval = manual, 2*time.Second
+	require.ErrorContains(t, f.CheckReady(), "not caught up")
+	require.NoError(t, f.backUp(t.Context(), manual.Now()))
+	r, err := backup.OpenOrCreate(t.Context(), f.cfg.Repository)
+	require.NoError(t, err)
+	s := &segmenter{Follower: f, repository: r}
+	defer s.disconnect()
+
+	manual.Advance(16 * time.Second)
+	require.NoError(t, f.CheckReady())
+	manual.Advance(time.Second)
+	require.ErrorContains(t, f.CheckReady(), "17s ago", "a step hangs")
+	healthy := f.cfg.Dial
+	f.cfg.Dial = func() (dial.Config, error) { return dial.Config{}, errors.New("no certificate") }
+	require.Error(t, s.step(t.Context()))
+	require.Error(t, f.CheckReady(), "a step fails")
+	f.cfg.Dial = healthy
+	require.NoError(t, s.step(t.Context()))
+	require.NoError(t, f.CheckReady())
+
+	require.NoError(t, f.cfg.Repository.FS.RemoveAll(f.cfg.Repository.Dir))
+	s.repository, err = backup.OpenOrCreate(t.Context(), f.cfg.Repository)
+	require.NoError(t, err)
+	require.NoError(t, s.checkLine(t.Context()))
+	require.NoError(t, s.step(t.Context()), "a step has nothing to build on")
+	require.ErrorContains(t, f.CheckReady(), "until a new backup")
+	require.NoError(t, f.backUp(t.Context(), manual.Now()))
+	require.NoError(t, f.CheckReady())
 }

@@ -108,8 +108,8 @@ func followerServer(follower *backupclient.Follower, metrics prometheus.Gatherer
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok\n") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if !follower.HasCaughtUp() {
-			http.Error(w, "the repository has not caught up with the cluster yet", http.StatusServiceUnavailable)
+		if err := follower.CheckReady(); err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 			return
 		}
 		_, _ = io.WriteString(w, "ok\n")
