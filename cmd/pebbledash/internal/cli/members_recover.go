@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -49,6 +50,9 @@ their old data again.`
 		}
 		if idle, err := member.OpenForSalvage(member.DataDirConfig{Dir: dir}); err == nil {
 			return errors.Join(fmt.Errorf("no member runs on %s: give the directory of the member at %s", dir, args[1]), idle.Close())
+		}
+		if err := unix.Access(dir, unix.W_OK); err != nil {
+			return fmt.Errorf("cannot write to %s: %w; run this command as the member's user, on a writable mount", dir, err)
 		}
 		if *dryRun {
 			_, err := fmt.Fprintln(cmd.OutOrStdout(), "the quorum is lost; without --dry-run this member would remove all other members at its next start")

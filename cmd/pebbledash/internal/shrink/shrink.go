@@ -14,7 +14,11 @@ import (
 
 // Plan returns descriptions of the members that repeated calls of [Step] would remove.
 func Plan(ctx context.Context, cfg dial.Config, keep []string) (names []string, err error) {
-	err = withLeaving(ctx, cfg, keep, func(_ pb.ClusterClient, leaving []*pb.Member) error {
+	err = withLeaving(ctx, cfg, keep, func(conn *grpc.ClientConn, leaving []*pb.Member) error {
+		// Listing the users needs the same role as removing a member.
+		if _, err := pb.NewAuthClient(conn).UserList(ctx, &pb.AuthUserListRequest{}); err != nil {
+			return fmt.Errorf("cannot confirm the role root, which the removal of members needs: %w", err)
+		}
 		for _, m := range leaving {
 			names = append(names, describe(m))
 		}
@@ -25,10 +29,10 @@ func Plan(ctx context.Context, cfg dial.Config, keep []string) (names []string, 
 
 // Step removes one member whose name is not in keep, and returns a description of it. It returns "" if there is none.
 func Step(ctx context.Context, cfg dial.Config, keep []string) (removed string, err error) {
-	err = withLeaving(ctx, cfg, keep, func(cluster pb.ClusterClient, leaving []*pb.Member) (refusals error) {
+	err = withLeaving(ctx, cfg, keep, func(conn *grpc.ClientConn, leaving []*pb.Member) (refusals error) {
 		// The cluster may need a running member for its quorum until a stopped one is gone, so try each.
 		for _, m := range leaving {
-			_, err := cluster.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: m.ID})
+			_, err := pb.NewClusterClient(conn).MemberRemove(ctx, &pb.MemberRemoveRequest{ID: m.ID})
 			if err == nil {
 				removed = describe(m)
 				return nil
@@ -43,7 +47,7 @@ func Step(ctx context.Context, cfg dial.Config, keep []string) (removed string, 
 func describe(m *pb.Member) string { return fmt.Sprintf("member %x (%s)", m.ID, m.Name) }
 
 // withLeaving calls fn with the members that are not in keep, if there are any, and if the others serve.
-func withLeaving(ctx context.Context, cfg dial.Config, keep []string, fn func(pb.ClusterClient, []*pb.Member) error) error {
+func withLeaving(ctx context.Context, cfg dial.Config, keep []string, fn func(*grpc.ClientConn, []*pb.Member) error) error {
 	var list *pb.MemberListResponse
 	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
 		list, err = pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
@@ -72,7 +76,7 @@ func withLeaving(ctx context.Context, cfg dial.Config, keep []string, fn func(pb
 			return fmt.Errorf("member %s would stay, but does not serve; start or replace it first: %w", m.Name, err)
 		}
 	}
-	return fn(pb.NewClusterClient(conn), leaving)
+	return fn(conn, leaving)
 }
 
 func checkServes(ctx context.Context, cfg dial.Config, m *pb.Member) error {
