@@ -87,6 +87,8 @@ type Config struct {
 	Planes *route.Planes
 	// PlaneQuotas enforces the quotas of control planes. It may be nil.
 	PlaneQuotas PlaneQuotas
+	// HoldsFormat tells the clients of the Quotas service that the member runs with --hold-format.
+	HoldsFormat bool
 	// Purger serves the Purge service. It may be nil.
 	Purger Purger
 	// Authors, if set, returns the users who may have written the version v. The parameter prev is the version that the

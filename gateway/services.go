@@ -76,7 +76,9 @@ func (s *Server) registerServices() {
 		backuppb.RegisterBackupServer(g, s.newBackupService())
 		historypb.RegisterHistoryServer(g, s.history)
 		historypb.RegisterControlPlanesServer(g, &planesvc.ControlPlanesServer{Base: &s.Base, Planes: s.cfg.Planes, Routes: s.cfg.Routes})
-		historypb.RegisterQuotasServer(g, &planesvc.QuotasServer{Base: &s.Base, Store: s.store, PlaneQuotas: s.cfg.PlaneQuotas})
+		historypb.RegisterQuotasServer(g, &planesvc.QuotasServer{
+			Base: &s.Base, Store: s.store, PlaneQuotas: s.cfg.PlaneQuotas, HoldsFormat: s.cfg.HoldsFormat,
+		})
 		historypb.RegisterPurgeServer(g, &historysvc.PurgeServer{Base: &s.Base, Store: s.store, Purger: s.cfg.Purger})
 		searchpb.RegisterSearchServer(g, s.search)
 		// As in etcd, the health service knows only the empty service name, which stands for the whole

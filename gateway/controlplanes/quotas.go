@@ -1,8 +1,11 @@
 package controlplanes
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/pebbledash/pebbledash/pkg/bytesize"
@@ -40,6 +43,20 @@ func ParseQuotas(text string) (Quotas, error) {
 		quotas[prefix] = n
 	}
 	return quotas, nil
+}
+
+// minPlausibleBytes is less than a new control plane writes at its start.
+const minPlausibleBytes = 8 << 10
+
+// Warnings describes the quotas that no control plane fits. Such a size has most likely lost its unit.
+func (q Quotas) Warnings() (all []string) {
+	for _, prefix := range slices.Sorted(maps.Keys(q)) {
+		if n := q[prefix]; n > 0 && n < minPlausibleBytes {
+			all = append(all, fmt.Sprintf("a quota of %d bytes refuses nearly all writes of %s; add a unit, as in %dMi",
+				n, cmp.Or(prefix, "the control planes"), n))
+		}
+	}
+	return all
 }
 
 func (q Quotas) of(prefix route.Prefix) int64 {

@@ -11,11 +11,12 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
+	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
 // Table is the table of records with the quotas that were set at run time. A row's key is a prefix or defaultRow, and
 // its value is the number of bytes in decimal. This is part of the file format, and should not be changed.
-const Table = "quotas"
+const Table = snapshot.QuotasTable
 
 const defaultRow = "*"
 
@@ -31,6 +32,9 @@ func Row(prefix route.Prefix, bytes int64) mvcc.RecordWrite {
 	return mvcc.RecordWrite{Key: cmp.Or(string(prefix), defaultRow), Value: strconv.AppendInt(nil, bytes, 10)}
 }
 
+// PrefixOfRow returns the prefix for a key of [Table], or "" for the default.
+func PrefixOfRow(key string) route.Prefix { return route.Prefix(strings.TrimPrefix(key, defaultRow)) }
+
 // RecordsFunc reads a table of records; see member.Member.Records.
 type RecordsFunc = func(table string) (version int64, rows map[string][]byte, err error)
 
@@ -44,7 +48,7 @@ func (m *Meter) Reload(records RecordsFunc) error {
 	}
 	stored, merged := Quotas{}, Quotas{}
 	for key, row := range rows {
-		if stored[route.Prefix(strings.TrimPrefix(key, defaultRow))], err = strconv.ParseInt(string(row), 10, 64); err != nil {
+		if stored[PrefixOfRow(key)], err = strconv.ParseInt(string(row), 10, 64); err != nil {
 			return fmt.Errorf("the stored quota of %q is malformed; set it again: %w", key, err)
 		}
 	}
@@ -85,7 +89,13 @@ func (m *Meter) Quotas() (all []*historypb.Quota) {
 		} else if _, ok := m.flagQuotas[prefix]; ok {
 			origin = OriginFlag
 		}
-		all = append(all, &historypb.Quota{Prefix: string(prefix), QuotaBytes: quotas.of(prefix), UsedBytes: used[prefix], Origin: origin})
+		unset, hasFlag := m.flagQuotas[prefix]
+		if !hasFlag && prefix != "" {
+			unset = quotas[""]
+		}
+		all = append(all, &historypb.Quota{
+			Prefix: string(prefix), QuotaBytes: quotas.of(prefix), UsedBytes: used[prefix], Origin: origin, UnsetQuotaBytes: unset,
+		})
 	}
 	return all
 }

@@ -846,7 +846,10 @@ func (x *StartPurgeResponse) GetRevision() int64 {
 type PurgeProgressRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ranges asks whether these keys were purged before. Older members ignore it.
-	Ranges        []*KeyRange `protobuf:"bytes,1,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	Ranges []*KeyRange `protobuf:"bytes,1,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	// check asks what a purge of the ranges would meet. The call fails if Start would, and the members report their
+	// obstacles. It is no field of Start, because an older member would ignore it there, and purge.
+	Check         bool `protobuf:"varint,2,opt,name=check,proto3" json:"check,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -886,6 +889,13 @@ func (x *PurgeProgressRequest) GetRanges() []*KeyRange {
 		return x.Ranges
 	}
 	return nil
+}
+
+func (x *PurgeProgressRequest) GetCheck() bool {
+	if x != nil {
+		return x.Check
+	}
+	return false
 }
 
 type PurgeProgressResponse struct {
@@ -947,7 +957,9 @@ type MemberPurgeProgress struct {
 	// finished is the number up to which the member has finished all purges.
 	Finished int64 `protobuf:"varint,2,opt,name=finished,proto3" json:"finished,omitempty"`
 	// problem is the reason why the member does not advance, if there is one.
-	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
+	Problem string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
+	// checked is set if problem describes a new purge, as the request's check asks. An older member does not set it.
+	Checked       bool `protobuf:"varint,4,opt,name=checked,proto3" json:"checked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1003,6 +1015,13 @@ func (x *MemberPurgeProgress) GetProblem() string {
 	return ""
 }
 
+func (x *MemberPurgeProgress) GetChecked() bool {
+	if x != nil {
+		return x.Checked
+	}
+	return false
+}
+
 type ListQuotasRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1042,7 +1061,9 @@ func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
 type ListQuotasResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// quotas has the default, and each control plane that has keys or a quota of its own, sorted by prefix.
-	Quotas        []*Quota `protobuf:"bytes,1,rep,name=quotas,proto3" json:"quotas,omitempty"`
+	Quotas []*Quota `protobuf:"bytes,1,rep,name=quotas,proto3" json:"quotas,omitempty"`
+	// holds_format is set if this member runs with --hold-format, so that an older release may follow it.
+	HoldsFormat   bool `protobuf:"varint,2,opt,name=holds_format,json=holdsFormat,proto3" json:"holds_format,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1084,6 +1105,13 @@ func (x *ListQuotasResponse) GetQuotas() []*Quota {
 	return nil
 }
 
+func (x *ListQuotasResponse) GetHoldsFormat() bool {
+	if x != nil {
+		return x.HoldsFormat
+	}
+	return false
+}
+
 type Quota struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// prefix is empty for the default.
@@ -1092,9 +1120,11 @@ type Quota struct {
 	QuotaBytes int64 `protobuf:"varint,2,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
 	UsedBytes  int64 `protobuf:"varint,3,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
 	// origin is "command", "flag" or "default".
-	Origin        string `protobuf:"bytes,4,opt,name=origin,proto3" json:"origin,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Origin string `protobuf:"bytes,4,opt,name=origin,proto3" json:"origin,omitempty"`
+	// unset_quota_bytes is the quota that would apply without the stored one. An older member does not set it.
+	UnsetQuotaBytes int64 `protobuf:"varint,5,opt,name=unset_quota_bytes,json=unsetQuotaBytes,proto3" json:"unset_quota_bytes,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Quota) Reset() {
@@ -1153,6 +1183,13 @@ func (x *Quota) GetOrigin() string {
 		return x.Origin
 	}
 	return ""
+}
+
+func (x *Quota) GetUnsetQuotaBytes() int64 {
+	if x != nil {
+		return x.UnsetQuotaBytes
+	}
+	return 0
 }
 
 type SetQuotaRequest struct {
@@ -1320,26 +1357,30 @@ const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\trange_end\x18\x02 \x01(\fR\brangeEnd\"H\n" +
 	"\x12StartPurgeResponse\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x03R\x06number\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"O\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\"e\n" +
 	"\x14PurgeProgressRequest\x127\n" +
-	"\x06ranges\x18\x01 \x03(\v2\x1f.pebbledash.history.v1.KeyRangeR\x06ranges\"z\n" +
+	"\x06ranges\x18\x01 \x03(\v2\x1f.pebbledash.history.v1.KeyRangeR\x06ranges\x12\x14\n" +
+	"\x05check\x18\x02 \x01(\bR\x05check\"z\n" +
 	"\x15PurgeProgressResponse\x12D\n" +
 	"\amembers\x18\x01 \x03(\v2*.pebbledash.history.v1.MemberPurgeProgressR\amembers\x12\x1b\n" +
-	"\tpurged_at\x18\x02 \x03(\x03R\bpurgedAt\"_\n" +
+	"\tpurged_at\x18\x02 \x03(\x03R\bpurgedAt\"y\n" +
 	"\x13MemberPurgeProgress\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bfinished\x18\x02 \x01(\x03R\bfinished\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"\x13\n" +
-	"\x11ListQuotasRequest\"J\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\x12\x18\n" +
+	"\achecked\x18\x04 \x01(\bR\achecked\"\x13\n" +
+	"\x11ListQuotasRequest\"m\n" +
 	"\x12ListQuotasResponse\x124\n" +
-	"\x06quotas\x18\x01 \x03(\v2\x1c.pebbledash.history.v1.QuotaR\x06quotas\"w\n" +
+	"\x06quotas\x18\x01 \x03(\v2\x1c.pebbledash.history.v1.QuotaR\x06quotas\x12!\n" +
+	"\fholds_format\x18\x02 \x01(\bR\vholdsFormat\"\xa3\x01\n" +
 	"\x05Quota\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1f\n" +
 	"\vquota_bytes\x18\x02 \x01(\x03R\n" +
 	"quotaBytes\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x03 \x01(\x03R\tusedBytes\x12\x16\n" +
-	"\x06origin\x18\x04 \x01(\tR\x06origin\"`\n" +
+	"\x06origin\x18\x04 \x01(\tR\x06origin\x12*\n" +
+	"\x11unset_quota_bytes\x18\x05 \x01(\x03R\x0funsetQuotaBytes\"`\n" +
 	"\x0fSetQuotaRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1f\n" +
 	"\vquota_bytes\x18\x02 \x01(\x03R\n" +

@@ -271,6 +271,7 @@ func (s *memberServer) gatewayConfig(ver string, limits *admission.Limiter, toke
 		Hub:                   s.hub,
 		Planes:                s.planes,
 		PlaneQuotas:           s.meter,
+		HoldsFormat:           c.HoldFormat,
 		Purger:                s.member,
 		Search:                s.search.Find,
 		Authors:               s.audit.authors,

@@ -66,10 +66,13 @@ func (s *memberServer) reloadQuotas() {
 // planeFindings reports the control planes that the raft groups miss, or whose quota is nearly used up.
 func (s *memberServer) planeFindings() (all []checkup.Finding) {
 	c := s.env.Config
-	var stored, full, unknown []route.Prefix
+	var stored, full, exceeded, unknown []route.Prefix
 	for _, u := range s.meter.Usage() {
 		if stored = append(stored, u.Prefix); u.QuotaBytes > 0 && u.Bytes >= u.QuotaBytes/5*4 {
 			full = append(full, u.Prefix)
+		}
+		if u.QuotaBytes > 0 && u.Bytes > u.QuotaBytes {
+			exceeded = append(exceeded, u.Prefix)
 		}
 	}
 	seen := s.planes.Seen()
@@ -96,9 +99,13 @@ func (s *memberServer) planeFindings() (all []checkup.Finding) {
 			"Nothing that goes by resource applies to them: raft groups, limits of the history such as secrets#0, and the room for leases. "+
 				"Restore a snapshot or migrate into a new cluster with "+cmp.Or(pattern, deeper[0]).Flag()+" on all members.")
 	}
+	add(exceeded, "The quota is below the size of %s, so only deletions and leases are accepted there.",
+		"\"pebbledash quota list\" shows each quota and its origin. Check this member's --control-plane-quota-bytes, raise the quota "+
+			"with \"pebbledash quota set\", or delete objects.")
 	add(full, "The quota of the control plane is over 80%% used for %s.",
 		"At 100% that control plane can only delete objects and renew leases. Delete objects, or raise the quota with \"pebbledash quota set\".")
-	add(unknown, "A quota is set for %s, but the store has no such control plane.", "Check the prefixes in \"pebbledash quota list\".")
+	add(unknown, "A quota is set for %s, but the store has no such control plane.",
+		"Check the prefixes in \"pebbledash quota list\". If one is mistyped, its control plane has the default quota.")
 	if len(seen) >= route.MaxPlanes {
 		add(seen, "The store has too many control planes: %s.", "Further ones have no quota, and are not listed. Move some to another store.")
 	}

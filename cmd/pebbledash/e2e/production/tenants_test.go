@@ -141,6 +141,25 @@ func TestQuotaChangesWithoutRestart(t *testing.T) {
 	await(t, "the flag's quota", isFull)
 	m.run("quota", "set", "default", "0")
 	require.False(t, isFull())
-	m.run("quota", "unset", "default")
+	m.run("quota", "unset", "default", "--force")
 	require.True(t, isFull())
+}
+
+func TestDryRunOfShrinkNeedsRoot(t *testing.T) {
+	t.Parallel()
+	m, ctx := start(t, "--bcrypt-cost=4"), t.Context()
+	urls, err := server.FreeURLs(1)
+	require.NoError(t, err)
+	_, err = m.MemberAddAsLearner(ctx, urls)
+	require.NoError(t, err)
+	for _, name := range []string{"root", "tenant"} {
+		_, err := m.UserAdd(ctx, name, "p")
+		require.NoError(t, err)
+	}
+	_, err = m.UserGrantRole(ctx, "root", "root")
+	require.NoError(t, err)
+	_, err = m.AuthEnable(ctx)
+	require.NoError(t, err)
+	m.wantFailure("the role root", "members", "shrink", "--keep=default", "--dry-run", "--user=tenant:p")
+	require.Contains(t, m.run("members", "shrink", "--keep=default", "--dry-run", "--user=root:p"), "would remove 1 members")
 }

@@ -11,6 +11,7 @@
 //	members.go          "members wait" and "members shrink"
 //	members_recover.go  "members recover"
 //	quota.go            the "quota" commands
+//	quota_list.go       finds quotas that are too small or lost, for these and other commands
 //	revert.go           "revert"
 //	check.go            "check"
 //	console.go          "console"

@@ -62,7 +62,7 @@ func (f *sideFlags) endpoint(warnings io.Writer) (migrate.Endpoint, error) {
 	e.TLS.InsecureSkipVerify = f.insecureSkipVerify
 	for _, url := range f.urls {
 		// Only warn, because earlier releases accepted certificates with an http:// URL.
-		if (f.caFile != "" || f.certFile != "") && strings.HasPrefix(strings.ToLower(url), "http://") {
+		if (f.caFile != "" || f.certFile != "") && isPlainURL(url) {
 			_, _ = fmt.Fprintf(warnings, "warning: the connection to %s is not encrypted, and ignores the certificates given for --%s; use https://\n", url, f.side)
 		}
 	}
@@ -167,6 +167,7 @@ It also fails if the data uses more than 90% of any quota in the new cluster.`
 				"leases; %s\npoint the clients to %s now (kube-apiserver: --etcd-servers), and do not switch them "+
 				"back\n",
 			done.Revision, done.Compacted, done.Hash, done.HashRevision, done.Leases, users, strings.Join(f.to.urls, ","))
+		warnOfMigratedQuotas(cmd.Context(), cmd.ErrOrStderr(), cfg.From, cfg.To)
 		if done.LostRevisions > 0 {
 			err = errors.Join(err, fmt.Errorf("the old cluster received writes after the final comparison; "+
 				"these writes are missing from the new cluster (revisions lost: %d)", done.LostRevisions))

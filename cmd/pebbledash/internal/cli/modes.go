@@ -74,7 +74,7 @@ func commandModes() map[string][]mode {
 		"migrate abort":   {{uses: toFlagNames + "dry-run"}},
 		"migrate finish":  {{uses: fromFlagNames + toFlagNames + "force"}},
 		"quota set":       {{uses: connect.ClientFlagNames + "force"}},
-		"quota unset":     {{uses: connect.ClientFlagNames}},
+		"quota unset":     {{uses: connect.ClientFlagNames + "force"}},
 		"revert":          {{uses: "wal-dir dry-run"}},
 		"salvage": {
 			{when: "in-place", uses: "in-place wal-dir force-new-cluster"},

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -41,9 +42,11 @@ func newQuotaCommand(environ []string) *cobra.Command {
     pebbledash quota unset /team-a`
 	set := newQuotaSubcommand(environ, "set PREFIX|default SIZE", "Set a quota; 0 means no limit", (*quotaRun).set)
 	set.Flags().Bool("force", false, "Set the quota even if a control plane is already larger, or if the prefix has no keys yet.")
-	cmd.AddCommand(set,
-		newQuotaSubcommand(environ, "unset PREFIX|default", "Return to the quota of the members' flag, or to the default", (*quotaRun).unset),
+	unset := newQuotaSubcommand(environ, "unset PREFIX|default", "Return to the quota of the members' flag, or to the default", (*quotaRun).unset)
+	unset.Flags().Bool("force", false, "Remove the quota even if a control plane is larger than the quota that then applies.")
+	cmd.AddCommand(set, unset,
 		newQuotaSubcommand(environ, "list", "List the size and the quota of each control plane", func(q *quotaRun, _ context.Context, _ []string) error {
+			warnOfExceededQuotas(q.cmd.ErrOrStderr(), q.quotas)
 			return q.print(q.quotas...)
 		}))
 	subcommand.RefuseUnknownSubcommands(cmd, "use list, set or unset")
@@ -55,7 +58,7 @@ type quotaRun struct {
 	cmd    *cobra.Command
 	cfg    dial.Config
 	conn   *grpc.ClientConn
-	quotas []*historypb.Quota
+	quotas quotaList
 }
 
 func newQuotaSubcommand(environ []string, use, short string, run func(*quotaRun, context.Context, []string) error) *cobra.Command {
@@ -83,24 +86,66 @@ func newQuotaSubcommand(environ []string, use, short string, run func(*quotaRun,
 
 var errNoQuotaService = errors.New("the server cannot change quotas, because it is etcd or an older Pebbledash; upgrade it")
 
-func (q *quotaRun) load(ctx context.Context, conn *grpc.ClientConn) error {
+func listQuotas(ctx context.Context, conn *grpc.ClientConn) (*historypb.ListQuotasResponse, error) {
 	switch resp, err := historypb.NewQuotasClient(conn).List(ctx, &historypb.ListQuotasRequest{}); {
 	case status.Code(err) == codes.Unimplemented:
-		return errNoQuotaService
+		return nil, errNoQuotaService
 	case err != nil:
-		return connect.MemberError{Err: err}
+		return nil, connect.MemberError{Err: err}
 	default:
-		q.quotas = resp.Quotas
-		return nil
+		return resp, nil
 	}
 }
 
-// find returns the entry for a prefix, or nil.
-func (q *quotaRun) find(prefix string) *historypb.Quota {
-	if i := slices.IndexFunc(q.quotas, func(e *historypb.Quota) bool { return e.Prefix == prefix }); i >= 0 {
-		return q.quotas[i]
+func (q *quotaRun) load(ctx context.Context, conn *grpc.ClientConn) error {
+	resp, err := listQuotas(ctx, conn)
+	q.quotas = resp.GetQuotas()
+	return err
+}
+
+// askQuotas lists the quotas at the first endpoint that answers.
+func askQuotas(ctx context.Context, cfg dial.Config) (resp *historypb.ListQuotasResponse, err error) {
+	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+		resp, err = listQuotas(ctx, conn)
+		return err
+	})
+	if err != nil {
+		return nil, err
 	}
-	return nil
+	return resp, conn.Close()
+}
+
+// memberQuotas is one member's answer. Members can differ in their flags.
+type memberQuotas struct {
+	*historypb.ListQuotasResponse
+	name string
+	err  error
+}
+
+// askMembers lists the quotas at all voters, at once.
+func (q *quotaRun) askMembers(ctx context.Context) ([]memberQuotas, error) {
+	ctx, cancel := context.WithTimeout(ctx, quotaTimeout/3)
+	defer cancel()
+	list, err := pb.NewClusterClient(q.conn).MemberList(ctx, &pb.MemberListRequest{})
+	if err != nil {
+		return nil, connect.MemberError{Err: err}
+	}
+	voters := slices.DeleteFunc(list.Members, (*pb.Member).GetIsLearner)
+	all := make([]memberQuotas, len(voters))
+	var asks sync.WaitGroup
+	for i, m := range voters {
+		asks.Go(func() {
+			a, cfg := &all[i], q.cfg
+			a.name = m.Name
+			if cfg.Endpoints = m.ClientURLs; m.ID == list.GetHeader().GetMemberId() {
+				a.ListQuotasResponse, a.err = listQuotas(ctx, q.conn)
+			} else {
+				a.ListQuotasResponse, a.err = askQuotas(ctx, cfg)
+			}
+		})
+	}
+	asks.Wait()
+	return all, nil
 }
 
 func parseQuotaPrefix(text string) (string, error) {
@@ -114,22 +159,16 @@ func parseQuotaPrefix(text string) (string, error) {
 	return string(prefix), nil
 }
 
+func (q *quotaRun) isForced() bool { return subcommand.FirstSet(q.cmd.Flags(), "force") != "" }
+
 func (q *quotaRun) set(ctx context.Context, args []string) error {
 	prefix, err := parseQuotaPrefix(args[0])
 	bytes, sizeErr := bytesize.Parse(args[1])
 	if err := cmp.Or(err, sizeErr); err != nil {
 		return subcommand.UsageError{Err: err}
 	}
-	if subcommand.FirstSet(q.cmd.Flags(), "force") == "" {
-		if q.find(prefix) == nil {
-			return fmt.Errorf("the store has no control plane %s; see \"pebbledash quota list\", or add --force for one that is yet to start", prefix)
-		}
-		for _, e := range q.quotas {
-			if (e.Prefix == prefix || prefix == "" && e.Origin == controlplanes.OriginDefault) && bytes > 0 && bytes < e.UsedBytes && bytes != e.QuotaBytes {
-				return fmt.Errorf("%s already holds %s, so a quota of %s would stop its writes; to do that, add --force",
-					e.Prefix, bytesize.Binary(e.UsedBytes), bytesize.Binary(bytes))
-			}
-		}
+	if !q.isForced() && q.quotas.find(prefix) == nil {
+		return fmt.Errorf("the store has no control plane %s; see \"pebbledash quota list\", or add --force for one that is yet to start", prefix)
 	}
 	return q.change(ctx, &historypb.SetQuotaRequest{Prefix: prefix, QuotaBytes: bytes})
 }
@@ -139,39 +178,51 @@ func (q *quotaRun) unset(ctx context.Context, args []string) error {
 	if err != nil {
 		return subcommand.UsageError{Err: err}
 	}
-	if q.find(prefix).GetOrigin() != controlplanes.OriginCommand {
+	if q.quotas.find(prefix).GetOrigin() != controlplanes.OriginCommand {
 		return fmt.Errorf("no quota is stored for %s; see \"pebbledash quota list\"", args[0])
 	}
 	return q.change(ctx, &historypb.SetQuotaRequest{Prefix: prefix, Unset: true})
 }
 
-// change stores a change, prints the result, and waits until the members apply it.
-func (q *quotaRun) change(ctx context.Context, r *historypb.SetQuotaRequest) error {
-	members, err := pb.NewClusterClient(q.conn).MemberList(ctx, &pb.MemberListRequest{})
-	if err == nil {
-		_, err = historypb.NewQuotasClient(q.conn).Set(ctx, r)
+// check returns an error if a change would stop the writes of a control plane at any member that answers.
+func (q *quotaRun) check(ctx context.Context, r *historypb.SetQuotaRequest) error {
+	members, err := q.askMembers(ctx)
+	for _, m := range members {
+		if e, bytes := quotaList(m.GetQuotas()).stoppedBy(r); e != nil {
+			return fmt.Errorf("%s already holds %s, so a quota of %s would stop its writes at member %s; to do that, add --force",
+				e.Prefix, bytesize.Binary(e.UsedBytes), bytesize.Binary(bytes), m.name)
+		}
 	}
-	if err != nil {
+	return err
+}
+
+// change checks and stores a change, prints the result, and waits until the members apply it.
+func (q *quotaRun) change(ctx context.Context, r *historypb.SetQuotaRequest) error {
+	if !q.isForced() {
+		if err := q.check(ctx, r); err != nil {
+			return err
+		}
+	}
+	if _, err := historypb.NewQuotasClient(q.conn).Set(ctx, r); err != nil {
 		return connect.MemberError{Err: err}
 	}
-	if err := q.load(ctx, q.conn); err != nil {
+	members, err := q.askMembers(ctx)
+	if err := cmp.Or(err, q.load(ctx, q.conn)); err != nil {
 		return fmt.Errorf("the change is stored, but cannot be read back: %w", err)
 	}
-	failures := q.print(cmp.Or(q.find(r.Prefix), q.find("")))
-	for _, m := range members.Members {
-		if m.ID == members.GetHeader().GetMemberId() || m.IsLearner {
-			continue
+	failures := q.print(cmp.Or(q.quotas.find(r.Prefix), q.quotas.find("")))
+	warnings := q.cmd.ErrOrStderr()
+	warnOfExceededQuotas(warnings, q.quotas)
+	for _, m := range members {
+		if errors.Is(m.err, errNoQuotaService) {
+			failures = errors.Join(failures, fmt.Errorf("the change is stored, but member %s keeps the quota of its flag until it is upgraded", m.name))
+		} else if m.err != nil {
+			fmt.Fprintf(warnings, "warning: the change is stored, but member %s has not confirmed it: %v\n", m.name, m.err)
 		}
-		cfg := q.cfg
-		cfg.Endpoints = m.ClientURLs
-		switch conn, err := dial.First(ctx, cfg, q.load); {
-		case err == nil:
-			_ = conn.Close()
-		case errors.Is(err, errNoQuotaService):
-			failures = errors.Join(failures, fmt.Errorf("the change is stored, but member %s keeps the quota of its flag until it is upgraded", m.Name))
-		default:
-			fmt.Fprintf(q.cmd.ErrOrStderr(), "warning: the change is stored, but member %s has not confirmed it: %v\n", m.Name, err)
-		}
+	}
+	if i := slices.IndexFunc(members, memberQuotas.GetHoldsFormat); i >= 0 && len(q.quotas.stored()) > 0 {
+		fmt.Fprintf(warnings, "warning: member %s holds the format for a way back, and releases older than v0.2.0 ignore stored quotas; "+
+			"before you go back to one, give all members --control-plane-quota-bytes=%s\n", members[i].name, q.quotas.asFlag())
 	}
 	return failures
 }

@@ -37,6 +37,7 @@ type QuotasServer struct {
 	Store Store
 	// See gateway.Config for these settings.
 	PlaneQuotas QuotaMeter
+	HoldsFormat bool
 }
 
 // latest checks the caller's permission, and returns the current table of quotas.
@@ -59,7 +60,7 @@ func (s *QuotasServer) List(ctx context.Context, _ *historypb.ListQuotasRequest)
 	if err := s.PlaneQuotas.Reload(s.Store.Records); err != nil {
 		return nil, rpcerr.ToGRPC(err)
 	}
-	return &historypb.ListQuotasResponse{Quotas: s.PlaneQuotas.Quotas()}, nil
+	return &historypb.ListQuotasResponse{Quotas: s.PlaneQuotas.Quotas(), HoldsFormat: s.HoldsFormat}, nil
 }
 
 // Set stores or removes a quota.
