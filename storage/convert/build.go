@@ -14,7 +14,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
-	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/etcddir"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
@@ -55,7 +54,7 @@ func (f Folder) staged(names ...string) string {
 }
 
 func (f Folder) checkSpare() error {
-	if left, _, known, err := engine.SpaceLeft(engine.OSFS(), f.path()); err == nil && known && left < SpareBytes {
+	if f.freeBytes() < SpareBytes {
 		return fmt.Errorf("%w: less than %d MiB would be left beside the old and the new data", syscall.ENOSPC, SpareBytes>>20)
 	}
 	return nil

@@ -14,6 +14,7 @@
 //	rehearse.go        tries that exchange before the decision
 //	owner.go           root and etcd's user
 //	revert.go          the members' agreement to return to etcd
+//	revert_check.go    what the members check before they stop serving, and in a dry run
 //	export.go          writes etcd's files
 //	request.go         how "pebbledash revert" reaches the member
 //

@@ -59,7 +59,12 @@ func (f Folder) export(ctx context.Context, clusterID, memberID uint64, save fun
 	}
 	e, members, err := describe(ctx, file)
 	content, contentErr := file.Content(ctx)
-	if err := errors.Join(err, contentErr, file.Close()); err != nil {
+	quotas, quotasErr := file.Quotas()
+	if err := errors.Join(err, contentErr, quotasErr, file.Close()); err != nil {
+		return e, err
+	}
+	res := RevertResult{DatabaseBytes: file.Size(), QuotaBytes: f.QuotaBytes, PlaneQuotas: quotas.Rows}
+	if err := writeJSON(f.path(revertingName, resultName), res); err != nil {
 		return e, err
 	}
 	if err := etcddir.Create(f.path(revertingName), clusterID, memberID, members); err != nil {
@@ -97,19 +102,19 @@ func describe(ctx context.Context, file *snapshot.File) (export, []snapshot.Memb
 }
 
 // revertStopped gives the directory of a cluster's only member to etcd. It returns [member.ErrLocked] if the member runs.
-func (f Folder) revertStopped(ctx context.Context, isTrial bool) error {
+func (f Folder) revertStopped(ctx context.Context, isTrial bool) (res RevertResult, err error) {
 	dir, err := member.OpenForInspection(member.DataDirConfig{Dir: f.DataDir})
 	if err != nil {
-		return err
+		return res, err
 	}
 	id, _ := dir.Identity()
 	// A copy of the directory names the log of the original, so only the flag may lead there.
 	if log := dir.SeparateLogDir(); log != "" && !isSameFile(log, f.WALDir) {
-		return errors.Join(fmt.Errorf("the raft log is in %s: give that as --wal-dir; "+
+		return res, errors.Join(fmt.Errorf("the raft log is in %s: give that as --wal-dir; "+
 			"if this directory is a copy, copy the log into its raft/ instead", log), dir.Close())
 	}
 	if exists(f.path(revertingName, planName)) {
-		return errors.Join(errors.New("the member has begun to revert: start it, and it goes on"), dir.Close())
+		return res, errors.Join(errors.New("the member has begun to revert: start it, and it goes on"), dir.Close())
 	}
 	// From here on, a member that starts finds work, and then fails to lock the folder.
 	err = makeDir(f.path(revertingName))
@@ -118,20 +123,23 @@ func (f Folder) revertStopped(ctx context.Context, isTrial bool) error {
 		defer unlock()
 	}
 	if err := cmp.Or(err, lockErr, dir.Close()); err != nil {
-		return err
+		return res, err
 	}
 	a := attempt{ID: randomID(), HasWALDir: f.WALDir != ""}
 	e, err := f.export(ctx, a.ID, id.MemberID, func(out io.Writer) error { return f.saveStopped(ctx, out) })
 	if err == nil && e.Members != 1 {
 		err = fmt.Errorf("the cluster has %d members, and this one may lack writes: start all members, and run this command again", e.Members)
 	}
+	if err == nil {
+		err = readJSON(f.path(revertingName, resultName), &res)
+	}
 	if err == nil && !isTrial {
 		err = writeJSON(f.path(revertingName, planName), a)
 	}
 	if err != nil || isTrial {
-		return errors.Join(err, f.discard(revertingName))
+		return res, errors.Join(err, f.discard(revertingName))
 	}
-	return f.commit(revertingName, revertedName, f.installEtcds)
+	return res, f.commit(revertingName, revertedName, f.installEtcds)
 }
 
 // saveStopped writes a snapshot that includes the writes that are only in the raft log.

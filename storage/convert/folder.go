@@ -33,6 +33,8 @@ const (
 	planName = "PLAN"
 	// exportName is the file in revertingName that holds an [export], once that is complete.
 	exportName = "EXPORT"
+	// resultName is the file in revertingName that holds a [RevertResult].
+	resultName = "RESULT"
 	// leftName holds the attempt that has given the directory to etcd.
 	leftName = "LEFT"
 	// requestName asks the running member to revert. It answers in outcomeName.
@@ -51,9 +53,14 @@ const pollInterval = 200 * time.Millisecond
 type Folder struct {
 	// DataDir and WALDir are the flags. WALDir may be empty.
 	DataDir, WALDir string
+	// QuotaBytes is the member's --quota-backend-bytes, which etcd is likely to get too. It is 0 if it is unknown, and
+	// negative if there is no quota.
+	QuotaBytes int64
 
 	// onStep, if set, is called after each durable step. Tests use it to kill the member.
 	onStep func()
+	// disk, if set, reports the free space. Tests use it to fill the disk.
+	disk engine.FS
 }
 
 // Config configures the work of a starting member.
@@ -124,6 +131,14 @@ func (f Folder) path(names ...string) string {
 }
 
 func (f Folder) walDir() string { return cmp.Or(f.WALDir, f.path(etcddir.WALName)) }
+
+// freeBytes returns the free space in member/, or the greatest number if that is unknown.
+func (f Folder) freeBytes() uint64 {
+	if left, _, known, err := engine.SpaceLeft(cmp.Or(f.disk, engine.OSFS()), f.path()); err == nil && known {
+		return left
+	}
+	return math.MaxUint64
+}
 
 func (f Folder) isSealed() bool { return exists(etcddir.SealPath(f.walDir())) }
 

@@ -99,6 +99,7 @@ func (f Folder) installEtcds() error {
 		return errors.New("the return to etcd was interrupted: give the member's --wal-dir")
 	}
 	if snap := f.path(revertedName, etcddir.SnapName); exists(snap) {
+		_ = readJSON(f.path(revertedName, resultName), &a.Result) // It only informs the operator.
 		err := f.steps(
 			func() error { return member.Retire(member.FilesDir(f.DataDir), a.ID) },
 			f.installEtcdLog,

@@ -6,12 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/etcddir"
-	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -31,28 +29,52 @@ type outcome struct {
 	Failure string `json:"failure,omitempty"`
 	// Unfinished ends the command's wait, and says what the operator must do. The member keeps waiting.
 	Unfinished string `json:"unfinished,omitempty"`
+	// Result answers a dry run.
+	Result RevertResult `json:"result,omitzero"`
 }
 
 func (f Folder) report(o outcome) error { return writeJSON(f.path(outcomeName), o) }
 
 // Revert gives the data directories of all members to etcd. All members must be running, unless there is only one.
 func (f Folder) Revert(ctx context.Context, c clock.Clock, onStatus func(string)) error {
-	isBusy, err := f.begin(ctx)
+	_, isBusy, err := f.begin(ctx, requestName)
 	if !isBusy || err != nil {
 		return err
 	}
 	return f.awaitOutcome(ctx, c, requestName, onStatus)
 }
 
-// TryRevert returns the error with which Revert would refuse to begin. It changes no data, and stops no member.
+// RevertResult describes the files of a successful [Folder.Revert].
+func (f Folder) RevertResult() (RevertResult, error) {
+	var a attempt
+	err := readJSON(f.path(leftName), &a)
+	return a.Result, err
+}
+
+// TryRevert is like [Folder.PlanRevert], but returns only the error.
 func (f Folder) TryRevert(ctx context.Context, c clock.Clock) error {
+	_, err := f.PlanRevert(ctx, c)
+	return err
+}
+
+// PlanRevert returns the result or the error that Revert would have. It changes no data, and stops no member.
+func (f Folder) PlanRevert(ctx context.Context, c clock.Clock) (RevertResult, error) {
 	if f.HasWork() || exists(f.path(convertedName)) || exists(f.path(revertedName)) {
-		return fmt.Errorf("%s holds etcd's files, or a conversion or a return has begun there", f.DataDir)
+		return RevertResult{}, fmt.Errorf("%s holds etcd's files, or a conversion or a return has begun there", f.DataDir)
 	}
-	if isBusy, err := f.request(ctx, trialName); !isBusy || err != nil {
-		return err
+	// A trial has nothing to recover, so it takes the same first step.
+	res, isBusy, err := f.begin(ctx, trialName)
+	if !isBusy || err != nil {
+		return res, err
 	}
-	return f.awaitOutcome(ctx, c, trialName, func(string) {})
+	if err := f.awaitOutcome(ctx, c, trialName, func(string) {}); err != nil {
+		return res, err
+	}
+	var o outcome
+	if err = readJSON(f.path(outcomeName), &o); o.Result.DatabaseBytes == 0 {
+		o.Result.Unchecked = []string{"the members' disks and data, because this member runs an older release"}
+	}
+	return o.Result, err
 }
 
 func (f Folder) awaitOutcome(ctx context.Context, c clock.Clock, request string, onStatus func(string)) error {
@@ -100,46 +122,45 @@ func (f Folder) showLife(ctx context.Context, c clock.Clock) {
 	}
 }
 
-// begin reverts a stopped member, or reports that a running one will answer.
-func (f Folder) begin(ctx context.Context) (isBusy bool, err error) {
+// begin carries out a request for a stopped member, or reports that a running one will answer.
+func (f Folder) begin(ctx context.Context, request string) (res RevertResult, isBusy bool, err error) {
 	unlock, err := f.lock()
 	if errors.Is(err, os.ErrNotExist) {
-		return false, fmt.Errorf("%s has no folder member/: give the value of the member's --data-dir", f.DataDir)
+		return res, false, fmt.Errorf("%s has no folder member/: give the value of the member's --data-dir", f.DataDir)
 	}
 	if isBusy = errors.Is(err, member.ErrLocked); err == nil {
 		unlock()
 		if err := cmp.Or(f.Recover(), member.CheckOneStore(f.DataDir)); err != nil {
-			return false, err
+			return res, false, err
 		}
 	}
 	switch hasEtcd := member.HoldsEtcd(f.DataDir); {
 	case exists(f.path(revertedName)), exists(f.path(revertingName)) && isBusy:
-		return true, nil
+		return res, true, nil
 	case hasEtcd && f.isSealed():
-		return false, fmt.Errorf("the conversion is not finished: start Pebbledash on all members, and run this command again; "+
+		return res, false, fmt.Errorf("the conversion is not finished: start Pebbledash on all members, and run this command again; "+
 			"or, if no member has finished, stop them all and delete %s on each", etcddir.SealPath(f.walDir()))
 	case hasEtcd && exists(f.path(leftName)):
-		return isBusy, nil
+		return res, isBusy, nil
 	case hasEtcd:
-		return false, fmt.Errorf("%s has not been converted: just start etcd on it", f.DataDir)
+		return res, false, fmt.Errorf("%s has not been converted: just start etcd on it", f.DataDir)
 	}
-	return f.request(ctx, requestName)
-}
-
-// request carries out a request for a stopped member, or leaves it for a running one.
-func (f Folder) request(ctx context.Context, name string) (isBusy bool, err error) {
-	if err := f.revertStopped(ctx, name == trialName); !errors.Is(err, member.ErrLocked) {
-		return false, err
+	if res, err = f.revertStopped(ctx, request == trialName); !errors.Is(err, member.ErrLocked) {
+		return res, false, err
 	}
 	if err := remove(f.path(outcomeName)); err != nil {
-		return false, err
+		return res, false, err
 	}
-	return true, os.WriteFile(f.path(name), nil, 0o600)
+	return res, true, os.WriteFile(f.path(request), nil, 0o600)
 }
 
 // Watch runs beside a member that serves clients. It returns true when the member must start again in order to revert,
 // and false when ctx ends.
 func (f Folder) Watch(ctx context.Context, m *member.Member, cfg *member.Config) bool {
+	m.SetRevertCheck(func(ctx context.Context) error {
+		_, err := f.checkMember(ctx, m, cfg)
+		return err
+	})
 	ticker := cfg.Clock.NewTicker(watchInterval)
 	defer ticker.Stop()
 	var proposed uint64
@@ -150,8 +171,9 @@ func (f Folder) Watch(ctx context.Context, m *member.Member, cfg *member.Config)
 		case <-ticker.C():
 		}
 		if exists(f.path(trialName)) && remove(f.path(trialName)) == nil {
-			var o outcome
-			if err := errors.Join(checkMembers(ctx, m, cfg), f.checkCanJoin(m, cfg)); err != nil {
+			res, err := f.checkCluster(ctx, m, cfg)
+			o := outcome{Result: res}
+			if err != nil {
 				o.Failure = err.Error()
 			}
 			_ = f.report(o) // The command gives up by itself.
@@ -160,7 +182,7 @@ func (f Folder) Watch(ctx context.Context, m *member.Member, cfg *member.Config)
 		if info, err := os.Stat(f.path(requestName)); err == nil && remove(f.path(requestName)) == nil {
 			err := errors.New("the request is too old: try again")
 			if cfg.Clock.Since(info.ModTime()) < pickUpTimeout {
-				proposed, err = propose(ctx, m, cfg)
+				proposed, err = f.propose(ctx, m, cfg)
 			}
 			if err != nil {
 				cfg.Logger.Error("cannot return to etcd", "error", errors.Join(err, f.report(outcome{Failure: err.Error()})))
@@ -175,41 +197,12 @@ func (f Folder) Watch(ctx context.Context, m *member.Member, cfg *member.Config)
 	}
 }
 
-func checkMembers(ctx context.Context, m *member.Member, cfg *member.Config) error {
-	for _, other := range m.Members() {
-		if err := checkCanRevert(ctx, m, cfg, other); err != nil {
-			return fmt.Errorf("%s %w", cmp.Or(other.Name, member.FormatID(other.ID)), err)
-		}
-	}
-	return nil
-}
-
-// checkCanRevert returns an error if a member could not take part. The text continues the member's name.
-func checkCanRevert(ctx context.Context, m *member.Member, cfg *member.Config, other member.Info) error {
-	if other.ID != m.Status().MemberID {
-		if !m.IsConnected(other.ID) {
-			return errors.New("is not running: start or remove that member")
-		}
-		if level, err := m.FormatsOf(ctx, other.ID); err != nil {
-			return fmt.Errorf("does not tell its version (%w): start or upgrade that member", err)
-		} else if level < group.HeadFormats {
-			return errors.New("runs a release that cannot revert: upgrade that member")
-		}
-	} else if len(m.Members()) == 1 || slices.Equal(other.PeerURLs, cfg.PeerURLs) {
-		return nil
-	}
-	if !IsServedByUs(ctx, other.PeerURLs, cfg.Dial()) {
-		return fmt.Errorf("cannot be reached at its peer URLs %v: if it has moved, run \"etcdctl member update\"", other.PeerURLs)
-	}
-	return nil
-}
-
 // propose begins an attempt, unless one is active, and returns its ID.
-func propose(ctx context.Context, m *member.Member, cfg *member.Config) (uint64, error) {
+func (f Folder) propose(ctx context.Context, m *member.Member, cfg *member.Config) (uint64, error) {
 	if a, err := decodeAttempt(m.Records(revertTable)); err == nil && a.isActive() {
 		return a.ID, nil // The other members may be restarting for it.
 	}
-	if err := checkMembers(ctx, m, cfg); err != nil {
+	if _, err := f.checkCluster(ctx, m, cfg); err != nil {
 		return 0, err
 	}
 	a, err := decodeAttempt(m.LinearizableRecords(ctx, revertTable))
@@ -221,16 +214,6 @@ func propose(ctx context.Context, m *member.Member, cfg *member.Config) (uint64,
 		return 0, fmt.Errorf("%w; the members may still begin: run this command again", err)
 	}
 	return a.ID, nil
-}
-
-func (f Folder) checkCanJoin(m *member.Member, cfg *member.Config) error {
-	if cfg.ForceNewCluster && len(m.Members()) > 1 {
-		return errors.New("restart the member without --force-new-cluster")
-	}
-	if err := f.checkSpare(); err != nil {
-		return err
-	}
-	return f.rehearseEtcds()
 }
 
 // join durably notes an active attempt, and reports whether it has.

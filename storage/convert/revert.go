@@ -23,6 +23,9 @@ const revertTable, attemptRow = "revert", "attempt"
 // absenceTimeout is how long the members wait for one that takes no part, before they serve clients again.
 const absenceTimeout = time.Minute
 
+// differenceRemedy is the advice for members whose data differs.
+const differenceRemedy = `compare the members with "etcdctl endpoint hashkv --cluster", and replace the odd one`
+
 // An attempt is the members' agreement to return to etcd. Its JSON is part of the file format.
 //
 // Invariant: it does not change once Failure or IsDecided is set.
@@ -30,6 +33,8 @@ type attempt struct {
 	ID uint64 `json:"id"`
 	// HasWALDir is set in the plan of a member that has --wal-dir.
 	HasWALDir bool `json:"wal_dir,omitempty"`
+	// Result is set in the file leftName.
+	Result RevertResult `json:"result,omitzero"`
 	// Quiet lists the members that serve no clients until the attempt has failed.
 	Quiet []uint64 `json:"quiet,omitempty"`
 	// Exported lists the members that have written Export.
@@ -155,7 +160,7 @@ func (r *reverter) isDecided(ctx context.Context) bool {
 func (r *reverter) advance(ctx context.Context, a *attempt) error {
 	var absent, busy string
 	for _, m := range r.member.Members() {
-		name := cmp.Or(m.Name, member.FormatID(m.ID))
+		name := nameOf(m)
 		if !slices.Contains(a.Exported, m.ID) {
 			busy = name
 		}
@@ -214,7 +219,7 @@ func (r *reverter) addExport(ctx context.Context, a *attempt) error {
 		a.Failure = fmt.Sprintf("%s cannot write etcd's files: %v", r.cfg.Member.Name, r.exportErr)
 	case len(a.Exported) > 0 && !a.Export.matches(r.export):
 		a.Failure = r.cfg.Member.Name + " has written other data than the members before it: try again; if that " +
-			"fails too, compare the members with \"etcdctl endpoint hashkv --cluster\", and replace the odd one"
+			"fails too, " + differenceRemedy
 	default:
 		a.Export, a.Exported = r.export, append(a.Exported, r.self)
 	}

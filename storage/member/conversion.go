@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -84,4 +85,37 @@ func Retire(dir string, id uint64) error {
 		return err
 	}
 	return errors.Join(d.Retire(FormatID(id)), d.Close())
+}
+
+// SetRevertCheck sets the function that answers the other members' calls of [Member.AskCanRevert].
+func (m *Member) SetRevertCheck(check func(context.Context) error) { m.revertCheck.Store(&check) }
+
+// AskCanRevert returns the reason why another member could not return to etcd now. It returns errors.ErrUnsupported if
+// that member runs an older release.
+func (m *Member) AskCanRevert(ctx context.Context, id uint64) error {
+	if m.network.Peers == nil {
+		return peer.ErrNotSent
+	}
+	reason, err := m.network.Peers.Call(ctx, id, peerapi.MethodCanRevert, nil)
+	if _, isRefused := errors.AsType[*peer.RemoteError](err); isRefused {
+		return errors.ErrUnsupported // serveCanRevert never fails.
+	}
+	if err != nil {
+		return fmt.Errorf("it does not answer: %w", err)
+	}
+	if len(reason) > 0 {
+		return errors.New(string(reason))
+	}
+	return nil
+}
+
+func (h handler) serveCanRevert(ctx context.Context) (reason []byte) {
+	check := h.m.revertCheck.Load()
+	if check == nil {
+		return []byte("it is starting: try again when it is ready")
+	}
+	if err := (*check)(ctx); err != nil {
+		return []byte(err.Error())
+	}
+	return nil
 }

@@ -110,7 +110,9 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 	case method == peerapi.MethodAudit:
 		reply, err = m.history.ServeAudit(payload)
 	case method == peerapi.MethodPurgeProgress:
-		reply, err = m.purger.ServeProgress()
+		reply, err = m.purger.ServeProgress(ctx, payload)
+	case method == peerapi.MethodCanRevert:
+		reply = h.serveCanRevert(ctx)
 	case method == peerapi.MethodLeaving:
 		err = m.handover.ServeLeaving(ctx, from)
 	case !m.seq.IsLocal.Load():

@@ -54,6 +54,11 @@ func (m *Member) Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.
 	return m.purger.Purge(ctx, spans, checked)
 }
 
+// CheckPurge calls [retention.Purger.CheckPurge].
+func (m *Member) CheckPurge(ctx context.Context) ([]PurgeProgress, error) {
+	return m.purger.CheckPurge(ctx)
+}
+
 // PurgeProgress calls [retention.Purger.PurgeProgress].
 func (m *Member) PurgeProgress(ctx context.Context) []PurgeProgress {
 	return m.purger.PurgeProgress(ctx)

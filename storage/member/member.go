@@ -1,6 +1,7 @@
 package member
 
 import (
+	"context"
 	"sync"
 	"sync/atomic"
 
@@ -33,6 +34,8 @@ type Member struct {
 	cfg     Config
 	env     *node.Env
 	metrics *metrics
+	// revertCheck is nil until SetRevertCheck is called.
+	revertCheck atomic.Pointer[func(context.Context) error]
 
 	// The data, and the connections to the other members.
 	dir      *DataDir

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"sync/atomic"
 
@@ -8,12 +9,13 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/backupcmd"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/telemetry"
+	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/storage/convert"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 func folderOf(c *options.CompletedConfig) convert.Folder {
-	return convert.Folder{DataDir: c.DataDir, WALDir: c.WALDir}
+	return convert.Folder{DataDir: c.DataDir, WALDir: c.WALDir, QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes)}
 }
 
 // runConversion converts the data directory from or to etcd's, and answers probes meanwhile. It returns cli.ErrRestart on

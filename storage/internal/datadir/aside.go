@@ -229,11 +229,19 @@ func (d *Dir) Release(name string, v *Verdict, now time.Time) error {
 	return err
 }
 
-// Delete durably deletes a copy that has a date of expiry. The date goes last, so that a later call can finish the work.
-func (d *Dir) Delete(c Copy) error {
+// CheckDeletable returns an error if only a person may delete the copy.
+func (c Copy) CheckDeletable() error {
 	if c.Expires.IsZero() {
 		return fmt.Errorf("%s holds files from before a repair or a conversion, which may be the only copy of some writes; "+
 			"delete it once the member is healthy", c.Path)
+	}
+	return nil
+}
+
+// Delete durably deletes a copy that has a date of expiry. The date goes last, so that a later call can finish the work.
+func (d *Dir) Delete(c Copy) error {
+	if err := c.CheckDeletable(); err != nil {
+		return err
 	}
 	names, err := d.fs.List(c.Path)
 	for _, name := range names {

@@ -43,8 +43,10 @@ const (
 	MethodReport
 	// MethodAudit asks any member for the audit events that follow a cursor.
 	MethodAudit
-	// MethodPurgeProgress asks any member for its PurgeProgress.
+	// MethodPurgeProgress asks any member for its PurgeProgress. With a payload, it asks what a new purge would meet.
 	MethodPurgeProgress
+	// MethodCanRevert asks any member why it could not return to etcd now. The answer is a text, or empty.
+	MethodCanRevert
 )
 
 // IsForSequencer reports whether the given peer RPC must be sent to the sequencer. Keep the cases in sync with those in

@@ -114,15 +114,14 @@ type PurgeProgress struct {
 	Finished int64 `json:"finished"`
 	// Problem is the reason why the member does not advance, or "".
 	Problem string `json:"problem,omitempty"`
+	// IsChecked is set if Problem describes a new purge; see [Purger.CheckPurge].
+	IsChecked bool `json:"checked,omitempty"`
 }
 
 // Purge compacts the store at its current revision, and tells every member to erase the old values of the given keys
 // from its files. It does not wait for them; see [Purger.PurgeProgress]. For the last argument, see [member.Member.Do].
 func (p *Purger) Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.TableVersion) (number, revision int64, err error) {
-	finished := int64(math.MaxInt64)
-	for _, one := range p.PurgeProgress(ctx) {
-		finished = min(finished, one.Finished)
-	}
+	progress := p.PurgeProgress(ctx)
 	if revision, err = p.ReadIndex(ctx); err != nil {
 		return 0, 0, err
 	}
@@ -138,14 +137,9 @@ func (p *Purger) Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.
 		if err != nil {
 			return 0, 0, err
 		}
-		var writes []mvcc.RecordWrite
-		for key := range rows {
-			if n, err := strconv.ParseInt(key, 10, 64); err == nil && n <= min(finished, version+1-maxPurges) {
-				writes = append(writes, mvcc.RecordWrite{Key: key})
-			}
-		}
-		if len(rows)-len(writes) >= maxPurges {
-			return 0, 0, ErrTooManyPurges
+		writes, err := makeRoom(version, rows, progress)
+		if err != nil {
+			return 0, 0, err
 		}
 		writes = append(writes, mvcc.RecordWrite{Key: strconv.FormatInt(version+1, 10), Value: row})
 		if number, err = p.WriteRecords(ctx, purgesTable, version, writes); !errors.Is(err, evaluate.ErrRecordsChanged) {
@@ -154,8 +148,38 @@ func (p *Purger) Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.
 	}
 }
 
+// makeRoom returns the deletions that make room for another row in purgesTable.
+func makeRoom(version int64, rows map[string][]byte, progress []PurgeProgress) (writes []mvcc.RecordWrite, err error) {
+	finished := int64(math.MaxInt64)
+	for _, one := range progress {
+		finished = min(finished, one.Finished)
+	}
+	for key := range rows {
+		if n, err := strconv.ParseInt(key, 10, 64); err == nil && n <= min(finished, version+1-maxPurges) {
+			writes = append(writes, mvcc.RecordWrite{Key: key})
+		}
+	}
+	if len(rows)-len(writes) >= maxPurges {
+		return nil, ErrTooManyPurges
+	}
+	return writes, nil
+}
+
+// CheckPurge returns the error with which [Purger.Purge] would refuse, or else what each member would meet.
+func (p *Purger) CheckPurge(ctx context.Context) ([]PurgeProgress, error) {
+	version, rows, err := p.Records.GetLatest(ctx, purgesTable)
+	if err != nil {
+		return nil, err
+	}
+	progress := p.askMembers(ctx, true)
+	_, err = makeRoom(version, rows, progress)
+	return progress, err
+}
+
 // PurgeProgress asks all members how far they have come with the purges.
-func (p *Purger) PurgeProgress(ctx context.Context) []PurgeProgress {
+func (p *Purger) PurgeProgress(ctx context.Context) []PurgeProgress { return p.askMembers(ctx, false) }
+
+func (p *Purger) askMembers(ctx context.Context, isCheck bool) []PurgeProgress {
 	ctx, cancel := p.WithRequestTimeout(ctx)
 	defer cancel()
 	members := p.Members()
@@ -163,7 +187,7 @@ func (p *Purger) PurgeProgress(ctx context.Context) []PurgeProgress {
 	var wg sync.WaitGroup
 	for i, info := range members {
 		wg.Go(func() {
-			all[i] = p.askPurgeProgress(ctx, info.ID)
+			all[i] = p.askPurgeProgress(ctx, info.ID, isCheck)
 			all[i].Name = cmp.Or(info.Name, identity.FormatID(info.ID))
 		})
 	}
@@ -171,17 +195,21 @@ func (p *Purger) PurgeProgress(ctx context.Context) []PurgeProgress {
 	return all
 }
 
-func (p *Purger) askPurgeProgress(ctx context.Context, id uint64) (progress PurgeProgress) {
+func (p *Purger) askPurgeProgress(ctx context.Context, id uint64, isCheck bool) (progress PurgeProgress) {
 	if id == p.ID.MemberID {
-		return p.progress()
+		return p.ownProgress(ctx, isCheck)
 	}
-	absent := PurgeProgress{Problem: "it cannot be reached; it erases the values when it returns"}
+	absent := PurgeProgress{Problem: "it cannot be reached; it erases the values when it returns", IsChecked: isCheck}
 	if p.Network.Peers == nil || !p.Network.IsConnected(id) {
 		return absent
 	}
-	reply, err := p.Network.Peers.Call(ctx, id, peerapi.MethodPurgeProgress, nil)
+	var payload []byte
+	if isCheck {
+		payload = []byte{1}
+	}
+	reply, err := p.Network.Peers.Call(ctx, id, peerapi.MethodPurgeProgress, payload)
 	if _, refused := errors.AsType[*peer.RemoteError](err); refused {
-		return PurgeProgress{Problem: "it runs an older release; it erases the values when it is upgraded"}
+		return PurgeProgress{Problem: "it runs an older release; it erases the values when it is upgraded", IsChecked: isCheck}
 	}
 	if err != nil || json.Unmarshal(reply, &progress) != nil {
 		return absent

@@ -86,8 +86,40 @@ func (p *Purger) progress() PurgeProgress {
 	return progress
 }
 
-// ServeProgress returns this member's encoded [PurgeProgress].
-func (p *Purger) ServeProgress() ([]byte, error) { return json.Marshal(p.progress()) }
+// check is like progress, but reports the obstacles to a new purge.
+func (p *Purger) check(ctx context.Context) PurgeProgress {
+	progress := PurgeProgress{Finished: p.finished.Load(), IsChecked: true}
+	if err := p.WithDatabases(ctx, func(context.Context) error { return p.checkSteps() }); err != nil {
+		progress.Problem = err.Error()
+	}
+	return progress
+}
+
+// checkSteps runs the check with which each step of finish begins. It erases nothing.
+func (p *Purger) checkSteps() error {
+	if err := p.State.TryFlush(); err != nil {
+		return err
+	}
+	_, historyErr := p.historyToErase()
+	_, logsErr := p.logsToErase()
+	copies, copiesErr := p.Dir.Copies()
+	for _, c := range copies {
+		copiesErr = cmp.Or(copiesErr, c.CheckDeletable())
+	}
+	return errors.Join(historyErr, p.checkRoomForRewrite(), logsErr, copiesErr)
+}
+
+// ServeProgress returns this member's encoded [PurgeProgress]. Any payload asks for a check.
+func (p *Purger) ServeProgress(ctx context.Context, payload []byte) ([]byte, error) {
+	return json.Marshal(p.ownProgress(ctx, len(payload) > 0))
+}
+
+func (p *Purger) ownProgress(ctx context.Context, isCheck bool) PurgeProgress {
+	if isCheck {
+		return p.check(ctx)
+	}
+	return p.progress()
+}
 
 // Loop carries out the purges in purgesTable that this member has not finished.
 func (p *Purger) Loop(ctx context.Context) {
@@ -186,13 +218,22 @@ func (p *Purger) writeNumber(sub string, n int64) error {
 	return errors.Join(err, engine.SyncDir(p.Dir.FS(), p.Dir.Path(sub)))
 }
 
+// historyToErase returns nil, and no error, if the history is turned off.
+func (p *Purger) historyToErase() (*history.Store, error) {
+	store := p.History.usableStore()
+	if store == nil && p.History.Retention != nil {
+		return nil, errors.New("the member's history has failed; see its log, and restart it")
+	}
+	return store, nil
+}
+
 func (p *Purger) eraseInHistory(ctx context.Context, version int64, pending purgeList) error {
-	if err := p.Dir.FS().RemoveAll(p.Dir.HistoryDir() + history.DamagedSuffix); err != nil || p.History.Retention == nil {
+	if err := p.Dir.FS().RemoveAll(p.Dir.HistoryDir() + history.DamagedSuffix); err != nil {
 		return err
 	}
-	store := p.History.usableStore()
+	store, err := p.historyToErase()
 	if store == nil {
-		return errors.New("the member's history has failed; see its log, and restart it")
+		return err
 	}
 	if err := store.Purge(ctx, pending.covers); err != nil {
 		return err
@@ -226,19 +267,34 @@ func (p *Purger) eraseInState(ctx context.Context) error {
 }
 
 func (p *Purger) rewriteStateLocked(ctx context.Context) error {
+	if err := p.checkRoomForRewrite(); err != nil {
+		return err
+	}
+	return p.State.DB.Rewrite(ctx)
+}
+
+func (p *Purger) checkRoomForRewrite() error {
 	needed := p.State.DB.Metrics().DiskSpaceUsage()
 	needed += needed/2 + datadir.MinFreeBytes // Writes go on meanwhile.
 	if left, _, known, err := engine.SpaceLeft(p.Dir.FS(), p.Dir.StateDir()); err == nil && known && left < needed {
 		return fmt.Errorf("rewriting the member's data needs %d MiB of free disk space, but only %d MiB are free", needed>>20, left>>20)
 	}
-	return p.State.DB.Rewrite(ctx)
+	return nil
+}
+
+func (p *Purger) logsToErase() (logstore.Files, error) {
+	files, ok := p.Logs.Store.(logstore.Files)
+	if !ok {
+		return files, errors.New("the member's raft logs have the format of an older release; upgrade all members, and then restart this one")
+	}
+	return files, nil
 }
 
 // EraseInLogs drops all applied entries, including those that are normally kept for members that are down.
 func (p *Purger) EraseInLogs(ctx context.Context) error {
-	files, ok := p.Logs.Store.(logstore.Files)
-	if !ok {
-		return errors.New("the member's raft logs have the format of an older release; upgrade all members, and then restart this one")
+	files, err := p.logsToErase()
+	if err != nil {
+		return err
 	}
 	mustDrop := map[*replica.Replica]uint64{}
 	for pause := p.ElectionTimeout(); ctx.Err() == nil; pause = p.TickInterval {

@@ -3,6 +3,7 @@ package convert
 import (
 	"os"
 	"os/exec"
+	"strings"
 	"testing"
 	"time"
 
@@ -57,4 +58,33 @@ func TestRevertAsRoot(t *testing.T) {
 	require.NoError(t, exec.Command("chown", "-R", "1234:1234", c.path(0, ""), wal).Run())
 	c.run(0, "revert", c.path(0, ""), "--wal-dir="+wal)
 	require.Empty(t, string(must(exec.Command("find", c.path(0, ""), wal, "-uid", "0").Output())))
+}
+
+func TestRevertNamesQuotas(t *testing.T) {
+	c := newCluster(t, 1, "--quota-backend-bytes=500000")
+	c.swapAll(c.ours)
+	quota := func(args ...string) string {
+		return c.run(0, append([]string{"quota", "--endpoints=" + c.members[0].Endpoint()}, args...)...)
+	}
+	c.put(0, "/registry/pods/n/p", strings.Repeat("v", 390_000))
+	quota("set", "default", "1Mi")
+	for _, args := range [][]string{{"revert", "--dry-run"}, {"revert"}} {
+		out := c.run(0, append(args, c.path(0, ""))...)
+		require.Contains(t, out, "pebbledash quota set default 1048576\n")
+		require.Contains(t, out, "give etcd a higher --quota-backend-bytes")
+	}
+
+	t.Log("The quotas outlast an etcd that writes nothing.")
+	c.members[0].Config().Args = nil
+	c.swapAll(c.etcd)
+	c.swapAll(c.ours)
+	require.Contains(t, quota("list"), "command")
+	c.stop(0)
+	require.Contains(t, c.run(0, "revert", c.path(0, "")), "pebbledash quota set default 1048576\n")
+
+	c.swapAll(c.etcd)
+	c.put(0, "/registry/pods/n/q", strings.Repeat("v", 900_000))
+	c.swapAll(c.ours)
+	require.NotContains(t, quota("list"), "command")
+	require.Contains(t, c.log(0), "dropping the stored quotas")
 }

@@ -107,6 +107,7 @@ func TestPurgeErasesEveryFile(t *testing.T) {
 	m.wantFailure("no such object", "history", "purge", "secrets/typo", "-n", "shop", "--yes")
 	m.delete("/k8s/secrets/shop/large")
 
+	m.wantFailure("member m3 cannot erase the values now", "history", "purge", "secrets", "-A", "--dry-run")
 	out, err := m.try("history", "purge", "secrets", "-A", "--yes", "--repository="+before)
 	require.Error(t, err)
 	for _, want := range []string{"m1: erased", "m2: erased", "m3: NOT ERASED", "These 1 backups"} {
@@ -257,4 +258,24 @@ func TestResumedPurgeKeepsVersionThatWasCurrent(t *testing.T) {
 	versions := m.run("history", "versions", key, "-w", "yaml")
 	require.Contains(t, versions, "rotated")
 	require.NotContains(t, versions, "leaked")
+}
+
+func TestDryRunOfPurgeFailsLikeRealRun(t *testing.T) {
+	t.Parallel()
+	const key = "/registry/secrets/default/db"
+	servers := server.RunCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path}, 2)
+	m := connect(t, servers[0])
+	m.put(key, object("Secret", "db", "leaked"))
+	m.put(key, object("Secret", "db", "rotated"))
+	require.Contains(t, m.run("history", "purge", key, "--dry-run"), "would erase 1 old values")
+	wantFailure := func(want string, args ...string) {
+		t.Helper()
+		for _, flag := range []string{"--dry-run", "--yes"} {
+			m.wantFailure(want, append([]string{"history", "purge", flag}, args...)...)
+		}
+	}
+	wantFailure("at most 32 KiB", key, "/"+strings.Repeat("k", 33<<10), "--allow-unmatched")
+	obstacle := filepath.Join(servers[1].DataDir(), "member", "stray", "copy")
+	require.NoError(t, os.MkdirAll(obstacle, 0o700))
+	wantFailure("member m2 cannot erase the values now: "+obstacle, key)
 }

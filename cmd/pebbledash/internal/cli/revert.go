@@ -2,10 +2,12 @@ package cli
 
 import (
 	"fmt"
+	"io"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
+	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/convert"
 )
@@ -25,12 +27,13 @@ with the same flags. If it fails, the members serve clients again, or it says wh
 		return nil
 	}
 	walDir := cmd.Flags().String("wal-dir", "", "The member's --wal-dir, if it has that flag and is stopped.")
-	isDryRun := cmd.Flags().Bool("dry-run", false, "Only check that all members can take part, and that this one can move its files.")
+	isDryRun := cmd.Flags().Bool("dry-run", false, "Only run the checks with which the real run begins, on all members.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		folder := convert.Folder{DataDir: args[0], WALDir: *walDir}
 		if *isDryRun {
-			err := folder.TryRevert(cmd.Context(), clock.Real{})
+			res, err := folder.PlanRevert(cmd.Context(), clock.Real{})
 			if err == nil {
+				warnOfRevertResult(cmd.ErrOrStderr(), res)
 				_, err = fmt.Fprintln(cmd.OutOrStdout(), "dry run: the members would begin to return to etcd")
 			}
 			return err
@@ -38,10 +41,33 @@ with the same flags. If it fails, the members serve clients again, or it says wh
 		err := folder.Revert(cmd.Context(), clock.Real{}, func(text string) {
 			fmt.Fprintln(cmd.ErrOrStderr(), "waiting:", text)
 		})
-		if err == nil {
-			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the data belongs to etcd again: start etcd in place of every member")
+		if err != nil {
+			return err
 		}
+		if res, err := folder.RevertResult(); err == nil {
+			warnOfRevertResult(cmd.ErrOrStderr(), res)
+		} else {
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning: cannot check the quotas:", err)
+		}
+		_, err = fmt.Fprintln(cmd.OutOrStdout(), "the data belongs to etcd again: start etcd in place of every member")
 		return err
 	}
 	return cmd
+}
+
+// warnOfRevertResult names the quotas that are lost or too small under etcd, and the gaps of a dry run.
+func warnOfRevertResult(out io.Writer, res convert.RevertResult) {
+	for _, text := range res.Unchecked {
+		fmt.Fprintln(out, "warning: NOT CHECKED:", text)
+	}
+	// etcd's quota counts the pages of its file, which are more than the bytes that Pebbledash counts.
+	switch size := bytesize.Binary(res.DatabaseBytes); {
+	case res.DatabaseBytes > 0 && res.QuotaBytes == 0:
+		fmt.Fprintf(out, "note: etcd's database has %s; etcd needs a --quota-backend-bytes above that\n", size)
+	case res.QuotaBytes > 0 && res.DatabaseBytes > res.QuotaBytes/5*4:
+		fmt.Fprintf(out, "warning: etcd's database has %s, and the quota is %s; give etcd a higher --quota-backend-bytes, "+
+			"or it will refuse writes\n", size, bytesize.Binary(res.QuotaBytes))
+	}
+	warnOfLostQuotas(out, "etcd has no quotas of control planes, and its first write voids the stored ones; "+
+		"after another conversion, run:", res.PlaneQuotas)
 }

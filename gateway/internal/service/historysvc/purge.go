@@ -29,6 +29,13 @@ type Purger interface {
 	PurgedAt(ctx context.Context, spans []mvcc.Span) ([]int64, error)
 }
 
+// purgeChecker is a [Purger] that has a dry run.
+type purgeChecker interface {
+	CheckPurge(ctx context.Context) ([]member.PurgeProgress, error)
+}
+
+var _ purgeChecker = (*member.Member)(nil)
+
 // PurgeServer serves the Purge service.
 type PurgeServer struct {
 	*service.Base
@@ -44,17 +51,10 @@ func (s *PurgeServer) Start(ctx context.Context, r *historypb.StartPurgeRequest)
 	if err == nil {
 		err = users.Admin(by)
 	}
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, rpcerr.ToGRPC(err)
-	case s.Purger == nil:
-		return nil, rpcerr.Unimplemented("purging is not enabled on this server")
-	case s.IsCorrupt():
-		return nil, rpctypes.ErrGRPCCorrupt
-	case len(r.Ranges) == 0 || proto.Size(r) > maxPurgeBytes:
-		return nil, status.Errorf(codes.InvalidArgument, "pebbledash: a purge needs at least one key, and at most %d KiB of keys", maxPurgeBytes>>10)
 	}
-	spans, err := toPurgeSpans(r.Ranges)
+	spans, err := s.admit(ctx, r)
 	if err != nil {
 		return nil, err
 	}
@@ -63,16 +63,37 @@ func (s *PurgeServer) Start(ctx context.Context, r *historypb.StartPurgeRequest)
 		resp.Number, resp.Revision, err = s.Purger.Purge(ctx, spans, checked)
 		return err
 	})
-	switch {
-	case errors.Is(err, evaluate.ErrMirroring):
-		return nil, migrationsvc.MigratingError(s.Store)
-	case errors.Is(err, member.ErrTooManyPurges):
-		return nil, status.Error(codes.FailedPrecondition, err.Error())
-	case err != nil:
-		return nil, rpcerr.ToGRPC(err)
+	if err != nil {
+		return nil, s.toGRPC(err)
 	}
 	s.Log.Info("started a purge", "purge", resp.Number, "revision", resp.Revision, "user", by.User(), "first_key", string(spans[0].Key), "ranges", len(spans))
 	return resp, nil
+}
+
+// admit returns the spans of a purge, unless the request or the cluster's state forbids it. The dry run shares it.
+func (s *PurgeServer) admit(ctx context.Context, r *historypb.StartPurgeRequest) ([]mvcc.Span, error) {
+	switch {
+	case s.Purger == nil:
+		return nil, rpcerr.Unimplemented("purging is not enabled on this server")
+	case s.IsCorrupt():
+		return nil, rpctypes.ErrGRPCCorrupt
+	case len(r.Ranges) == 0 || proto.Size(r) > maxPurgeBytes:
+		return nil, status.Errorf(codes.InvalidArgument, "pebbledash: a purge needs at least one key, and at most %d KiB of keys", maxPurgeBytes>>10)
+	}
+	if err := migrationsvc.CheckNotMigrating(ctx, s.Store); err != nil {
+		return nil, rpcerr.ToGRPC(err)
+	}
+	return toPurgeSpans(r.Ranges)
+}
+
+func (s *PurgeServer) toGRPC(err error) error {
+	switch {
+	case errors.Is(err, evaluate.ErrMirroring):
+		return migrationsvc.MigratingError(s.Store)
+	case errors.Is(err, member.ErrTooManyPurges):
+		return status.Error(codes.FailedPrecondition, err.Error())
+	}
+	return rpcerr.ToGRPC(err)
 }
 
 func toPurgeSpans(ranges []*historypb.KeyRange) (spans []mvcc.Span, err error) {
@@ -85,7 +106,7 @@ func toPurgeSpans(ranges []*historypb.KeyRange) (spans []mvcc.Span, err error) {
 	return spans, nil
 }
 
-// Progress tells how far each member has come with the purges.
+// Progress tells how far each member has come with the purges, or what a new purge would meet.
 func (s *PurgeServer) Progress(ctx context.Context, r *historypb.PurgeProgressRequest) (*historypb.PurgeProgressResponse, error) {
 	if err := s.CheckPermission(ctx, users.Admin); err != nil {
 		return nil, err
@@ -103,8 +124,29 @@ func (s *PurgeServer) Progress(ctx context.Context, r *historypb.PurgeProgressRe
 			return nil, rpcerr.ToGRPC(err)
 		}
 	}
-	for _, p := range s.Purger.PurgeProgress(ctx) {
-		resp.Members = append(resp.Members, &historypb.MemberPurgeProgress{Name: p.Name, Finished: p.Finished, Problem: p.Problem})
+	members, err := s.askMembers(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	for _, p := range members {
+		resp.Members = append(resp.Members, &historypb.MemberPurgeProgress{
+			Name: p.Name, Finished: p.Finished, Problem: p.Problem, Checked: p.IsChecked,
+		})
 	}
 	return resp, nil
+}
+
+func (s *PurgeServer) askMembers(ctx context.Context, r *historypb.PurgeProgressRequest) ([]member.PurgeProgress, error) {
+	checker, canCheck := s.Purger.(purgeChecker)
+	if !r.Check || !canCheck {
+		return s.Purger.PurgeProgress(ctx), nil
+	}
+	if _, err := s.admit(ctx, &historypb.StartPurgeRequest{Ranges: r.Ranges}); err != nil {
+		return nil, err
+	}
+	members, err := checker.CheckPurge(ctx)
+	if err != nil {
+		return nil, s.toGRPC(err)
+	}
+	return members, nil
 }

@@ -52,7 +52,7 @@ lists those that may still have the values.`
 	fs.Lookup("namespace").Usage = "Namespace of the objects."
 	fs.BoolVarP(&p.flags.allNamespaces, "all-namespaces", "A", false, "Purge the resource in all namespaces.")
 	fs.BoolVarP(&p.yes, "yes", "y", false, "Do not ask for confirmation.")
-	fs.BoolVar(&p.dryRun, "dry-run", false, "Only show what would be erased.")
+	fs.BoolVar(&p.dryRun, "dry-run", false, "Only show what would be erased, and check that every member could erase it.")
 	fs.BoolVar(&p.allowUnmatched, "allow-unmatched", false, "Also purge what this member's history does not know. "+
 		"Other members and unused parts of files may still have its values.")
 	p.flags.decrypter.AddFlag(fs)
@@ -94,11 +94,37 @@ func (p *purgeRun) run(args []string) error {
 	if err := p.show(matches); err != nil {
 		return err
 	}
-	if p.dryRun {
-		fmt.Fprintf(p.cmd.OutOrStdout(), "would erase %d old values; nothing was changed\n", matches.numOld())
-		return p.listBackups()
+	canAllErase, err := p.check(client, matches)
+	if err != nil {
+		return err
 	}
-	return p.purge(client, matches)
+	if !p.dryRun {
+		return p.purge(client, matches) // The others can erase their values meanwhile.
+	}
+	if canAllErase {
+		fmt.Fprintf(p.cmd.OutOrStdout(), "would erase %d old values; nothing was changed\n", matches.numOld())
+	} else {
+		err = errors.New("some members would keep the values; see above; nothing was changed")
+	}
+	return errors.Join(err, p.listBackups())
+}
+
+// check fails if the cluster would refuse the purge. It warns of each member that could not carry it out now.
+func (p *purgeRun) check(client historypb.PurgeClient, matches purgeMatches) (canAllErase bool, err error) {
+	progress, err := client.Progress(p.cmd.Context(), &historypb.PurgeProgressRequest{Ranges: matches.ranges(), Check: true})
+	if err != nil {
+		return false, connect.MemberError{Err: err}
+	}
+	canAllErase = true
+	for _, m := range progress.Members {
+		if m.Problem != "" {
+			canAllErase = false
+			fmt.Fprintln(p.cmd.ErrOrStderr(), terminal.EscapeLine("warning: member "+m.Name+" cannot erase the values now: "+m.Problem))
+		} else if !m.Checked && p.dryRun {
+			fmt.Fprintln(p.cmd.ErrOrStderr(), terminal.EscapeLine("warning: NOT CHECKED: member "+m.Name+"; it or the endpoint runs an older release"))
+		}
+	}
+	return canAllErase, nil
 }
 
 // purge asks for confirmation, erases the values, and reports the outcome.
