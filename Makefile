@@ -176,7 +176,7 @@ damage:
 		$(SUITE) ./storage/member -parallel 4 -run $$part -all-cells; \
 	done
 mishaps: build peers
-	$(SUITE) $(E2E)/mishaps -parallel 6 -run TestSequences -sequences $(or $(SEQUENCES),200)
+	$(SUITE) $(E2E)/mishaps -parallel 8 -run '$(or $(MISHAPS),TestSequences|TestContainers)' -sequences $(or $(SEQUENCES),200)
 mutants:
 	$(DEV) storage/group/mutants.sh
 fuzz:

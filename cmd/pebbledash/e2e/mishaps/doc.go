@@ -1,10 +1,36 @@
-// Package mishaps does to real processes what operators do, on purpose or by mistake: it stops, wipes, copies, exchanges,
-// restores and upgrades members, in short seeded sequences. It checks three things:
+// Package mishaps does to real processes what operators do, on purpose or by mistake, in short seeded sequences. It has
+// only tests. "make mishaps" runs many sequences.
+//
+// TestSequences stops, wipes, copies, exchanges, restores and upgrades members. It checks three things:
 //
 //  1. No start makes a write unrecoverable that was recoverable before it.
 //  2. Where etcd serves the right data after the same steps, Pebbledash does too, or docs/operations/start.md names the
 //     exception.
 //  3. A member that does not serve says why, and its remedy works.
 //
-// "make mishaps" runs many sequences.
+// TestContainers runs members in mount namespaces, below a supervisor. Their volumes get lost, come late, fill up, and are
+// replaced or copied, while a client saves snapshots. It checks:
+//
+//  4. A member that serves has every acknowledged write. After each step all members serve, without a person.
+//  5. A member whose volume is missing does not serve, and exits with an error. So a rollout stops at the first member.
+//  6. An intact copy at another path serves with the same ID.
+//  7. A snapshot stops no member. One of a member that serves has every acknowledged write.
+//  8. A member advises a destructive step only if it cannot know that the step is needless.
+//  9. "salvage" reads no log of another store.
+//
+// As root, its disks are ext4 on loop devices. Otherwise they are tmpfs in a user namespace, so no disk turns into memory.
+// Without namespaces it is skipped.
+//
+// # Files
+//
+//	mishaps_test.go           TestSequences: what a seed draws, and the comparison with etcd
+//	site_test.go              hosts, their processes, and the client
+//	steps_test.go             the steps of TestSequences
+//	volumes_test.go           copies and damage of files, and what salvage finds in them
+//	remedies_test.go          the operator who follows the members' advice
+//	commands_test.go          fixed sequences for single commands
+//	containers_linux_test.go  TestContainers: what a seed draws
+//	mounts_linux_test.go      disks, volumes and mount namespaces
+//	fleet_linux_test.go       the supervisor, and the checks that always apply
+//	incidents_linux_test.go   the steps of TestContainers
 package mishaps

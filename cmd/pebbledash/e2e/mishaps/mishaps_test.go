@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
-var sequences = flag.Int("sequences", 4, "the number of sequences of TestSequences")
+var sequences = flag.Int("sequences", 4, "the number of sequences of TestSequences, and of TestContainers")
 
 // previousRelease is the first release that repairs members.
 const previousRelease = "pebbledash-released-4"
@@ -158,7 +158,7 @@ func TestSequences(t *testing.T) {
 	for seed := first; seed < first+uint64(*sequences); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			t.Logf("PEBBLEDASH_SEED=%d make mishaps SEQUENCES=1", seed)
+			t.Logf("PEBBLEDASH_SEED=%d make mishaps SEQUENCES=1 MISHAPS=TestSequences", seed)
 			draw(seed).run(t, program)
 		})
 	}

@@ -39,6 +39,10 @@ type content struct {
 // A host has one volume, with the folders data/ and perhaps wal/, and runs at most one member.
 type host struct {
 	name, volume, client, peer, metrics string
+	// dataDir and walDir are the member's flags. walDir may be empty.
+	dataDir, walDir string
+	// launcher holds the words that precede the program in each command.
+	launcher []string
 	content
 	program, cluster, state, token string
 	// mistake holds a wrong flag.
@@ -73,12 +77,25 @@ type site struct {
 
 func newSite(t *testing.T, program *server.Binary, size int, hasWALDir bool) *site {
 	t.Helper()
+	s := prepareSite(t, program, size, hasWALDir)
+	s.startWanted()
+	s.awaitAll()
+	return s
+}
+
+// prepareSite is like newSite, but starts no member.
+func prepareSite(t *testing.T, program *server.Binary, size int, hasWALDir bool) *site {
+	t.Helper()
 	s := &site{t: t, dir: t.TempDir(), isEtcd: program.Target == server.Etcd, hasWALDir: hasWALDir, era: 1}
 	for i := range size + 1 {
 		urls, err := server.FreeURLs(3)
 		require.NoError(t, err)
 		h := &host{name: fmt.Sprint("m", i), client: urls[0], peer: urls[1], metrics: urls[2], program: program.Path, token: "first"}
 		h.volume = filepath.Join(s.dir, "volumes", h.name)
+		h.dataDir = h.volume + "/data"
+		if hasWALDir {
+			h.walDir = h.volume + "/wal"
+		}
 		require.NoError(t, os.MkdirAll(h.volume, 0o700))
 		s.hosts = append(s.hosts, h)
 	}
@@ -92,8 +109,6 @@ func newSite(t *testing.T, program *server.Binary, size int, hasWALDir bool) *si
 		}
 	})
 	s.configure("new", s.founders, s.founders...)
-	s.startWanted()
-	s.awaitAll()
 	return s
 }
 
@@ -116,11 +131,11 @@ func (s *site) unique(prefix string) string {
 // identityFlags returns the flags that a member and a restore share.
 func (s *site) identityFlags(h *host) []string {
 	flags := []string{
-		"--name=" + h.name, "--data-dir=" + h.volume + "/data", "--initial-advertise-peer-urls=" + h.peer,
+		"--name=" + h.name, "--data-dir=" + h.dataDir, "--initial-advertise-peer-urls=" + h.peer,
 		"--initial-cluster=" + h.cluster, "--initial-cluster-token=" + h.token,
 	}
-	if s.hasWALDir {
-		flags = append(flags, "--wal-dir="+h.volume+"/wal")
+	if h.walDir != "" {
+		flags = append(flags, "--wal-dir="+h.walDir)
 	}
 	return flags
 }
@@ -132,8 +147,13 @@ func (s *site) start(h *host, more ...string) {
 	}, h.mistake, more)
 	h.logPath = filepath.Join(s.dir, s.unique(h.name+".log."))
 	var err error
-	h.process, err = subprocess.Start(h.name, exec.Command(h.program, flags...), h.logPath)
+	h.process, err = subprocess.Start(h.name, h.command(flags...), h.logPath)
 	require.NoError(s.t, err)
+}
+
+func (h *host) command(args ...string) *exec.Cmd {
+	words := slices.Concat(h.launcher, []string{h.program}, args)
+	return exec.Command(words[0], words[1:]...)
 }
 
 func (h *host) isRunning() bool { return h.process != nil && h.process.CheckRunning() == nil }
@@ -189,18 +209,26 @@ func (s *site) serving() map[*host][]string {
 		if cancel(); err != nil {
 			continue
 		}
-		_ = s.call(h, func(ctx context.Context, c *clientv3.Client) error {
-			got, err := c.Get(ctx, "/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
-			if err == nil {
-				all[h] = []string{}
-				for _, kv := range got.Kvs {
-					all[h] = append(all[h], string(kv.Key))
-				}
-			}
-			return err
-		})
+		if keys := s.read(h); keys != nil {
+			all[h] = keys
+		}
 	}
 	return all
+}
+
+// read returns the keys that a linearizable read of a member finds, or nil if that fails.
+func (s *site) read(h *host) (keys []string) {
+	_ = s.call(h, func(ctx context.Context, c *clientv3.Client) error {
+		got, err := c.Get(ctx, "/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
+		if err == nil {
+			keys = []string{}
+			for _, kv := range got.Kvs {
+				keys = append(keys, string(kv.Key))
+			}
+		}
+		return err
+	})
+	return keys
 }
 
 // fullest returns the member that serves the most keys, or nil.
@@ -296,10 +324,16 @@ func (h *host) complaints() string {
 		switch {
 		case strings.Contains(line, `"msg":"starting"`), strings.Contains(line, "ready to serve client requests"):
 			lines = nil
-		case strings.Contains(line, "found no member data"), strings.Contains(line, `"msg":"configuration"`), strings.Contains(line, "a health check failed"):
-		case !strings.Contains(line, `"level":"info"`), strings.Contains(line, `"msg":"waiting for`):
+		case isComplaint(line):
 			lines = append(lines, line)
 		}
 	}
 	return strings.Join(lines[max(0, len(lines)-12):], "")
+}
+
+func isComplaint(line string) bool {
+	if strings.Contains(line, "found no member data") || strings.Contains(line, `"msg":"configuration"`) || strings.Contains(line, "a health check failed") {
+		return false
+	}
+	return !strings.Contains(line, `"level":"info"`) || strings.Contains(line, `"msg":"waiting for`)
 }
