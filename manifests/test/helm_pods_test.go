@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -40,6 +41,25 @@ type node struct {
 	t                    *testing.T
 	binary, dir, network string
 	authorities          map[string]*certs.Authority
+	// claims holds the folder that is bound at each pod's claim, in a mount namespace. If it is nil, nothing is mounted.
+	claims map[string]string
+}
+
+func newNode(t *testing.T) *node {
+	t.Helper()
+	return &node{
+		t: t, binary: program(t), dir: t.TempDir(), authorities: map[string]*certs.Authority{},
+		network: fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(256)),
+	}
+}
+
+func (n *node) connect(member int) *clientv3.Client {
+	config, err := n.authorities["pebbledash-ca"].Client("kube-apiserver-etcd-client")
+	require.NoError(n.t, err)
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{fmt.Sprintf("https://%s1%d:2379", n.network, member)}, TLS: config})
+	require.NoError(n.t, err)
+	n.t.Cleanup(func() { require.NoError(n.t, client.Close()) })
+	return client
 }
 
 var memberHost = regexp.MustCompile(`pebbledash-(\d)\.pebbledash\.pebbledash\.svc`)
@@ -92,6 +112,10 @@ func (n *node) command(spec *corev1.PodSpec, c corev1.Container, pod, address st
 		args[i] = n.resolve(strings.NewReplacer(pairs...).Replace(arg))
 	}
 	cmd := exec.CommandContext(n.t.Context(), n.binary, args...)
+	if folder := n.claims[pod]; folder != "" {
+		cmd = inMountNamespace(n.t, `mount -n --bind "$1" "$2" && shift 2 && exec "$@"`,
+			slices.Concat([]string{folder, filepath.Join(n.dir, "claims", pod)}, cmd.Args)...)
+	}
 	// Simulate a read-only root file system.
 	cmd.Env = []string{"TMPDIR=" + tmp, "HOME=/nonexistent"}
 	cmd.Stdout, cmd.Stderr = n.t.Output(), n.t.Output()
@@ -142,29 +166,18 @@ func (n *node) start(all *objects) (stop func()) {
 func TestChartRuns(t *testing.T) {
 	const values = "backup: {repository: 's3://bucket', follow: {enabled: true, extraArgs: [--interval=100ms]}}\n"
 	first := render(t, "pebbledash", values)
-	n := &node{
-		t: t, binary: program(t), dir: t.TempDir(), authorities: map[string]*certs.Authority{},
-		network: fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(256)),
-	}
+	n := newNode(t)
 	n.issue(first)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*testTimeout)
 	defer cancel()
-	connect := func(member int) *clientv3.Client {
-		config, err := n.authorities["pebbledash-ca"].Client("kube-apiserver-etcd-client")
-		require.NoError(t, err)
-		client, err := clientv3.New(clientv3.Config{Endpoints: []string{fmt.Sprintf("https://%s1%d:2379", n.network, member)}, TLS: config})
-		require.NoError(t, err)
-		t.Cleanup(func() { require.NoError(t, client.Close()) })
-		return client
-	}
 	put := func(value string) int64 {
-		answer, err := connect(0).Put(ctx, "/registry/pods/default/web", value)
+		answer, err := n.connect(0).Put(ctx, "/registry/pods/default/web", value)
 		require.NoError(t, err)
 		return answer.Header.Revision
 	}
 	expect := func(value string) {
 		for member := range 3 {
-			answer, err := connect(member).Get(ctx, "/registry/pods/default/web")
+			answer, err := n.connect(member).Get(ctx, "/registry/pods/default/web")
 			require.NoError(t, err)
 			require.Equal(t, value, string(answer.Kvs[0].Value))
 			require.Greater(t, answer.Header.Revision, int64(1e9))

@@ -184,6 +184,18 @@ func TestChart(t *testing.T) {
 	r.loseAll()
 }
 
+// Each new volume is another folder of the node's disk, at the same mount point.
+func TestChartReplacesAllVolumes(t *testing.T) {
+	r := newPebbledashLab(t, 1).prepareChart()
+	r.install(chart, 3)
+	for ordinal := range 3 {
+		r.lose(fmt.Sprint(ordinal))
+		r.awaitLog(ordinal, "this member is repaired")
+		r.awaitVoters(3)
+		r.load.check()
+	}
+}
+
 // TestChartGuards upgrades the released chart, and then tries the steps that could lose the quorum or the data.
 func TestChartGuards(t *testing.T) {
 	r := newPebbledashLab(t, 1).prepareChart()
