@@ -99,7 +99,7 @@ func newMachines(t *testing.T, program string, certificates bool) *machines {
 		require.NoError(t, served.Close())
 		m.stopAll(t)
 	})
-	for _, name := range []string{"systemctl", "writer"} {
+	for _, name := range []string{"systemctl", "writer", "falsify"} {
 		m.command(t, name, `exec curl -s --fail-with-body --unix-socket `+socket+` --data-binary "$*" http://here/`+name)
 	}
 	// The fake ssh runs the command locally. It unsets the caller's variables, because a real ssh does not forward
@@ -139,8 +139,8 @@ func (m *machines) createCertificates(t *testing.T) {
 	}
 }
 
-// ServeHTTP does the work of the fake commands "systemctl" and "writer". These are shell scripts that post their
-// arguments to this handler.
+// ServeHTTP does the work of the fake commands "systemctl", "writer" and "falsify". These are shell scripts that post
+// their arguments to this handler.
 func (m *machines) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	words := strings.Fields(string(body))
@@ -149,6 +149,8 @@ func (m *machines) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case err != nil:
 	case r.URL.Path == "/writer":
 		said, err = m.writer(words)
+	case r.URL.Path == "/falsify":
+		err = m.falsify(words)
 	default:
 		err = m.systemctl(r.Context(), words)
 	}
