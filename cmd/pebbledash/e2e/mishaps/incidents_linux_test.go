@@ -206,8 +206,20 @@ func (f *fleet) fillDisks(rng *rand.Rand) {
 	// The last value cannot be compressed, and is more than a raft log has allocated in advance.
 	large := make([]byte, 512<<10)
 	_, _ = rand.NewChaCha8([32]byte{byte(rng.Uint32())}).Read(large)
-	_ = f.call(some[0].host, func(ctx context.Context, c *clientv3.Client) error {
-		for _, padding := range []string{"", string(large)} {
+	f.put(some[0], "", string(large))
+	f.halt(f.kill, some[:rng.IntN(len(some)+1)]...)
+	f.superviseFor(time.Duration(rng.IntN(3)) * time.Second)
+	for _, file := range ballast {
+		require.NoError(f.t, os.Remove(file))
+	}
+	// A member that has failed a write may still answer reads for a moment.
+	f.halt(f.kill, some...)
+}
+
+// put writes a new key for each padding, until a write fails.
+func (f *fleet) put(p *pod, paddings ...string) {
+	_ = f.call(p.host, func(ctx context.Context, c *clientv3.Client) error {
+		for _, padding := range paddings {
 			key := f.unique("/registry/pods/a/")
 			if _, err := c.Put(ctx, key, strings.Repeat(key, 3)+padding); err != nil {
 				return err
@@ -216,13 +228,6 @@ func (f *fleet) fillDisks(rng *rand.Rand) {
 		}
 		return nil
 	})
-	f.halt(f.kill, some[:rng.IntN(len(some)+1)]...)
-	f.superviseFor(time.Duration(rng.IntN(3)) * time.Second)
-	for _, file := range ballast {
-		require.NoError(f.t, os.Remove(file))
-	}
-	// A member that has failed a write may still answer reads for a moment.
-	f.halt(f.kill, some...)
 }
 
 // rescue saves a snapshot of a member whose disk takes no more files, and requires that the member goes on serving.
@@ -271,7 +276,8 @@ func (f *fleet) restoreAll(rng *rand.Rand) {
 	aside := f.restoreFrom(file)
 	f.awaitWhole("restore")
 
-	// The old directory still names the path of --wal-dir, which now has the log of the new store.
+	// The old directory still names the path of --wal-dir. The new store's log there must grow beyond the old one.
+	f.put(p, make([]string, 40)...)
 	salvaged := filepath.Join(f.dir, f.unique("salvaged"))
 	report, err := p.command("salvage", filepath.Join(aside, p.name), salvaged).CombinedOutput()
 	if err != nil {
