@@ -40,7 +40,7 @@ func (s *Situation) advice(v *datadir.Verdict) string {
 		return tooFew
 	}
 	return tooFew + "; if they are, start the member with the newest data once with --force-new-cluster (if it is damaged: " +
-		"pebbledash salvage --in-place --force-new-cluster), and add the others to it; or restore a backup; " +
+		"pebbledash salvage --in-place --force-new-cluster), and add the others to it as docs/operations/damage.md says; or restore a backup; " +
 		"an empty cluster needs a new --initial-cluster-token"
 }
 
