@@ -40,6 +40,8 @@ const (
 	// requestName asks the running member to revert. It answers in outcomeName.
 	requestName = "REVERT"
 	outcomeName = "OUTCOME"
+	// takenSuffix is added to requestName while the member checks the cluster. An interrupted command removes that file.
+	takenSuffix = ".taken"
 	// trialName asks the running member whether it would revert. It answers in outcomeName.
 	trialName = "REVERT.dry"
 	// aliveName exists for a moment, see showLife.

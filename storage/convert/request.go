@@ -78,7 +78,10 @@ func (f Folder) PlanRevert(ctx context.Context, c clock.Clock) (RevertResult, er
 }
 
 func (f Folder) awaitOutcome(ctx context.Context, c clock.Clock, request string, onStatus func(string)) error {
-	defer func() { _ = os.Remove(f.path(request)) }() // Usually the member has taken it.
+	defer func() { // Usually the member has taken the request, and is done with it.
+		_ = os.Remove(f.path(request))
+		_ = os.Remove(f.path(request + takenSuffix))
+	}()
 	var changed time.Time
 	for began, alive, said := c.Now(), c.Now(), ""; pause(ctx, c) == nil; {
 		if info, err := os.Stat(f.path()); err == nil && !info.ModTime().Equal(changed) {
@@ -179,11 +182,12 @@ func (f Folder) Watch(ctx context.Context, m *member.Member, cfg *member.Config)
 			_ = f.report(o) // The command gives up by itself.
 		}
 		// Ignore an old request. A killed command has left it, or it has come back with a copy of the directory.
-		if info, err := os.Stat(f.path(requestName)); err == nil && remove(f.path(requestName)) == nil {
+		if info, err := os.Stat(f.path(requestName)); err == nil && os.Rename(f.path(requestName), f.path(requestName+takenSuffix)) == nil {
 			err := errors.New("the request is too old: try again")
 			if cfg.Clock.Since(info.ModTime()) < pickUpTimeout {
 				proposed, err = f.propose(ctx, m, cfg)
 			}
+			_ = remove(f.path(requestName + takenSuffix)) // A leftover asks for nothing.
 			if err != nil {
 				cfg.Logger.Error("cannot return to etcd", "error", errors.Join(err, f.report(outcome{Failure: err.Error()})))
 			}
@@ -202,8 +206,12 @@ func (f Folder) propose(ctx context.Context, m *member.Member, cfg *member.Confi
 	if a, err := decodeAttempt(m.Records(revertTable)); err == nil && a.isActive() {
 		return a.ID, nil // The other members may be restarting for it.
 	}
+	cfg.Logger.Info("checking whether all members can return to etcd")
 	if _, err := f.checkCluster(ctx, m, cfg); err != nil {
 		return 0, err
+	}
+	if !exists(f.path(requestName + takenSuffix)) {
+		return 0, errors.New("the command was interrupted during the check, so nothing has changed")
 	}
 	a, err := decodeAttempt(m.LinearizableRecords(ctx, revertTable))
 	if err != nil || a.isActive() {

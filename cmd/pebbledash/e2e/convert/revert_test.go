@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -34,6 +35,26 @@ func TestRevertRefusesAtOnce(t *testing.T) {
 	c.revertEventually()
 	c.swapAll(c.etcd)
 	c.requireAll(want)
+}
+
+func TestRevertInterruptedInCheck(t *testing.T) {
+	c := newCluster(t, 3)
+	c.swapAll(c.ours)
+	c.put(0, "key", "value")
+	require.EventuallyWithT(t, func(t *assert.CollectT) {
+		code, out := c.try("revert", "--dry-run", c.path(0, ""))
+		assert.Zero(t, code, out)
+	}, hangTimeout, 100*time.Millisecond)
+	// The check waits for a member that is paused.
+	require.NoError(t, c.members[2].Signal(syscall.SIGSTOP))
+	command := exec.Command(c.ours, "revert", c.path(0, ""))
+	require.NoError(t, command.Start())
+	require.Eventually(t, func() bool { return strings.Contains(c.log(0), "checking whether all members") }, hangTimeout, time.Millisecond)
+	require.NoError(t, command.Process.Signal(syscall.SIGTERM))
+	require.Error(t, command.Wait())
+	require.NoError(t, c.members[2].Signal(syscall.SIGCONT))
+	require.Eventually(t, func() bool { return strings.Contains(c.log(0), "cannot return to etcd") }, hangTimeout, 50*time.Millisecond)
+	c.put(0, "still", "ours")
 }
 
 // awaitRevertOutput allows for followers that are healthy, but not connected to each other yet.
