@@ -136,6 +136,8 @@ func (f *Follower) CheckReady() error {
 		return errors.New("the repository has not caught up with the cluster yet")
 	case !f.restorable:
 		return errors.New("the newest changes cannot be restored until a new backup is complete; the log has the reason")
+	case f.damagedAt.After(f.fullAt):
+		return errors.New("a rehearsal has failed, and the next full backup is not complete yet; the log has the reason")
 	case lag > maxMissedIntervals*f.cfg.Interval+headTimeout:
 		return fmt.Errorf("the repository was last up to date %v ago; check the log, the members and the repository", lag.Round(time.Second))
 	}

@@ -184,4 +184,7 @@ func TestReadiness(t *testing.T) {
 	require.ErrorContains(t, f.CheckReady(), "until a new backup")
 	require.NoError(t, f.backUp(t.Context(), manual.Now()))
 	require.NoError(t, f.CheckReady())
+
+	f.damagedAt = f.fullAt.Add(time.Second)
+	require.ErrorContains(t, f.CheckReady(), "a rehearsal has failed")
 }

@@ -144,9 +144,9 @@ type Table struct {
 	Rows    []RecordWrite
 }
 
-// Replace replaces all leases and records.
+// Replace replaces all leases, and the given tables of records. Other tables stay: an older release may have left them out.
 func (r *Replay) Replace(leases []Lease, tables []Table) error {
-	for _, table := range []byte{tableLease, tableJoin, tableRecord} {
+	for _, table := range []byte{tableLease, tableJoin} {
 		lower, upper := CoreGroup.bounds(table)
 		if err := r.rows.batch.DeleteRange(lower, upper, nil); err != nil {
 			return err
@@ -158,6 +158,9 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 		}
 	}
 	for _, t := range tables {
+		if err := r.rows.batch.DeleteRange(CoreGroup.recordKey(nil, t.Name, ""), CoreGroup.recordsEnd(t.Name), nil); err != nil {
+			return err
+		}
 		if err := r.rows.Records(t.Name, t.Rows); err != nil {
 			return err
 		}

@@ -26,6 +26,11 @@ func (g GroupID) recordKey(dst []byte, table, key string) []byte {
 	return engine.AppendPrefix(append(append(dst, 0), key...))
 }
 
+// recordsEnd returns the first key after a table of records.
+func (g GroupID) recordsEnd(table string) []byte {
+	return engine.AppendPrefix(append(append(g.table(nil, tableRecord), table...), 1))
+}
+
 // RecordsVersion returns the version of a table of records. The version is the number of changes to the table.
 func (s *Store) RecordsVersion(table string) (int64, error) {
 	row, closer, err := s.db.Get(s.group.recordKey(nil, table, ""))
@@ -54,7 +59,7 @@ func (s *Store) Records(table string) (version int64, rows map[string][]byte, er
 func (g GroupID) readRecords(each rowSource, table string) (version int64, rows map[string][]byte, err error) {
 	first := g.recordKey(nil, table, "")
 	prefix := len(first) - 1
-	upper := engine.AppendPrefix(append(append(g.table(nil, tableRecord), table...), 1))
+	upper := g.recordsEnd(table)
 	rows = map[string][]byte{}
 	// Read the table's version and its rows in one pass, so that they are consistent.
 	err = each(first, upper, func(key, row []byte) (err error) {

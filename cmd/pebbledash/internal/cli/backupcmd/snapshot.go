@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"path/filepath"
 	"strings"
 
@@ -129,6 +130,7 @@ func restore(cmd *cobra.Command, f *restoreFlags, skipHash bool, path string) er
 	if limit, err := memlimit.ApplyFallback(memlimit.FromCgroup, memlimit.FromSystem)(); err == nil {
 		cfg.MemoryBytes = int64(limit / 4)
 	}
+	cfg.Logger = slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), &slog.HandlerOptions{Level: slog.LevelWarn}))
 	res, err := member.Restore(cmd.Context(), cfg)
 	if err != nil {
 		return err // The process is about to exit, so there is no need to close cfg.File.
