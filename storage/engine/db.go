@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -178,6 +179,23 @@ func (d *DB) Metrics() *Metrics {
 // EstimateDiskUsage estimates the size of [lower, upper] on disk.
 func (d *DB) EstimateDiskUsage(lower, upper []byte) (uint64, error) {
 	return d.pebble.EstimateDiskUsage(lower, upper)
+}
+
+// A TableInfo describes one of a database's tables.
+type TableInfo struct {
+	// First is a lower bound of the table's keys. The caller must not change it.
+	First []byte
+	Bytes uint64
+}
+
+// Tables lists the tables that are in use.
+func (d *DB) Tables() ([]TableInfo, error) {
+	levels, err := d.pebble.SSTables()
+	var all []TableInfo
+	for _, table := range slices.Concat(levels...) {
+		all = append(all, TableInfo{First: table.Smallest.UserKey, Bytes: table.Size})
+	}
+	return all, err
 }
 
 // Close closes the database. REQUIRES: no other call is in progress, and every iterator is closed.

@@ -24,6 +24,7 @@
 //	starttimes.go  the time at which the history of each class starts
 //	read.go        reads of versions
 //	trim.go        deletion of whole slots by age or size, and its background loop (Store.Run)
+//	join.go        joining of a slot's small tables
 //	cut.go         partial deletion of a large slot
 //	fair.go        deletion from the control planes that hold the most
 //	purge.go       erasure of chosen values from all files
@@ -62,7 +63,7 @@
 //     was current at that time or later is in the history or in the state.
 //  3. If scrubs pass the same version to the history twice, it might be stored in two slots. A read might thus return
 //     it twice.
-//  4. Writing or trimming the history can delay a scrub. This also delays a physical Compact request, which waits for
+//  4. Writing, trimming or joining tables can delay a scrub. This also delays a physical Compact request, which waits for
 //     the scrub. Reads and writes of etcd clients do not wait for the history.
 //
 // A Store may be used concurrently. Each group has its own [mvcc.Keeper], which only that group's scrubs may use.

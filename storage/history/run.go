@@ -121,6 +121,7 @@ func (st *Store) ingestRun(g mvcc.GroupID, done Interval, r *run) error {
 		if err := st.db.Ingest(context.Background(), r.paths); err != nil {
 			return fmt.Errorf("history: cannot add old versions of keys to the database: %w", err)
 		}
+		st.noteIngested(len(r.paths))
 	}
 	batch := st.db.NewBatch()
 	defer func() { _ = batch.Close() }()

@@ -91,7 +91,12 @@ type Store struct {
 	writeMu sync.Mutex
 	// lastShortWarning is when the last warning of a short history was logged. It is guarded by writeMu.
 	lastShortWarning time.Time
-	mu               sync.Mutex // guards the fields below; no other lock is taken while it is held
+	// numNewTables counts the tables that were ingested since the last signal on manyNewTables. It is guarded by writeMu.
+	numNewTables int
+	// manyNewTables wakes Run. It has a buffer of one.
+	manyNewTables chan struct{}
+
+	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// covered holds, for each group, the revision intervals that were fully copied to the history. An interval stays
 	// listed after its versions expire.
 	covered intervals
@@ -145,6 +150,7 @@ func newStore(cfg Config) *Store {
 	return &Store{
 		cfg: cfg, classes: newClasses(cmp.Or(cfg.Planes, route.NewPlanes(cfg.Prefix)), cfg.Limits, cfg.Resources),
 		startTimes: map[string]time.Time{}, planeStartTimes: map[string]time.Time{}, slotSizes: map[slot]*slotSizes{},
+		manyNewTables: make(chan struct{}, 1),
 		breaker: engine.NewBreaker(func(err error) error {
 			cfg.Logger.Error("the history has failed; the member runs without a history until the next restart", "error", err)
 			return fmt.Errorf("%w: %w", ErrFailed, err)

@@ -225,7 +225,7 @@ func (st *Store) trimToTotalLimit(ctx context.Context, slots, firstKept []slot, 
 // trimInterval is how often Run looks for expired versions to delete.
 const trimInterval = time.Minute
 
-// Run deletes expired versions until ctx is done.
+// Run deletes expired versions and joins small tables, until ctx is done.
 func (st *Store) Run(ctx context.Context) {
 	ticker := st.cfg.Clock.NewTicker(trimInterval)
 	defer ticker.Stop()
@@ -239,9 +239,13 @@ func (st *Store) Run(ctx context.Context) {
 			case <-retryTimer.C():
 			}
 		}
+		if err := st.JoinTables(ctx); err != nil && ctx.Err() == nil && st.Err() == nil {
+			st.cfg.Logger.Warn("cannot join the small files of the history", "error", err)
+		}
 		select {
 		case <-ctx.Done():
 			return
+		case <-st.manyNewTables:
 		case <-ticker.C():
 		}
 	}
