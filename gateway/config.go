@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
-	"github.com/pebbledash/pebbledash/pkg/entrance"
+	"github.com/pebbledash/pebbledash/pkg/openfiles"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -161,8 +161,7 @@ func (c Config) withDefaults() Config {
 	c.MaxTxnOps = cmp.Or(c.MaxTxnOps, 128)
 	c.StreamChunkBytes = cmp.Or(c.StreamChunkBytes, streamChunkBytes)
 	c.MaxConcurrentStreams = cmp.Or(c.MaxConcurrentStreams, math.MaxUint32)
-	// Leave half of the file descriptors to the store, because the store stops if it cannot open a file.
-	c.MaxConnections = cmp.Or(c.MaxConnections, min(1<<14, entrance.FileLimit()/2))
+	c.MaxConnections = cmp.Or(c.MaxConnections, openfiles.Shares().Clients)
 	c.MaxPendingConnections = cmp.Or(c.MaxPendingConnections, 1<<10)
 	c.HandshakeTimeout = cmp.Or(c.HandshakeTimeout, 30*time.Second)
 	c.KeepaliveMinTime = cmp.Or(c.KeepaliveMinTime, 5*time.Second)

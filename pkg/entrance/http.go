@@ -3,17 +3,11 @@ package entrance
 import (
 	"container/list"
 	"context"
-	"math"
 	"net"
 	"net/http"
 	"sync"
-	"syscall"
-)
 
-// The limit on an HTTP server's connections is min(maxHTTPConns, FileLimit()/filesPerHTTPConn).
-const (
-	maxHTTPConns     = 1024
-	filesPerHTTPConn = 8
+	"github.com/pebbledash/pebbledash/pkg/openfiles"
 )
 
 // HTTPLimiter bounds the connections of an HTTP server. At the limit it closes an old connection to make room. It never
@@ -41,17 +35,11 @@ type httpConn struct {
 type connKey struct{}
 
 // FileLimit returns how many files the process may open.
-func FileLimit() int {
-	var files syscall.Rlimit
-	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) != nil {
-		return math.MaxInt32
-	}
-	return int(min(files.Cur, math.MaxInt32))
-}
+func FileLimit() int { return openfiles.Limit() }
 
 // LimitHTTP bounds the connections of s. It wraps s.Handler, and sets s.ConnContext and s.ConnState.
 func LimitHTTP(s *http.Server) *HTTPLimiter {
-	h := &HTTPLimiter{limit: max(1, min(maxHTTPConns, FileLimit()/filesPerHTTPConn)), conns: map[net.Conn]*httpConn{}}
+	h := &HTTPLimiter{limit: openfiles.Shares().HTTP, conns: map[net.Conn]*httpConn{}}
 	next := s.Handler
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c, _ := r.Context().Value(connKey{}).(net.Conn)

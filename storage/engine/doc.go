@@ -18,6 +18,8 @@
 //	view.go         long-lived iterators that pin no memtables
 //	writable.go     the check that precedes a flush for a reader
 //	heldfs.go       the file system that keeps deleted files readable
+//	pooledfs.go     the file system that bounds the descriptors for reads
+//	pooled_file.go  its files, which have a descriptor only at times
 //	checkpoint.go   copies of a database, made with hard links
 //	table.go        the format of tables, and the TableWriter
 //	replace.go      atomic replacement of a key range with new tables

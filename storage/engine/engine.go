@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/openfiles"
 )
 
 // Aliases for Pebble's types.
@@ -69,6 +70,8 @@ const (
 	// l0Threshold starts an LSM compaction when half as many flushes have piled up. A lower number rewrites the keys more
 	// often. A higher one slows down reads, which search the output of each flush.
 	l0Threshold = 16
+	// maxCachedReaders bounds the files whose metadata Pebble keeps in memory. A [pooledFS] bounds their descriptors.
+	maxCachedReaders = 4096
 )
 
 // Config configures one database.
@@ -87,7 +90,8 @@ type Config struct {
 	// Packed tunes the database for data that is added with Ingest, rarely read, and deleted with Excise.
 	// Tables are compressed more strongly, and are not compacted automatically.
 	Packed bool
-	// HoldFiles keeps the tables and blob files open, so that the database stays readable if they are deleted.
+	// HoldFiles keeps the tables and blob files open, so that the database stays readable if they are deleted. Only
+	// the state may set it, because it takes the state's shares of the open files (see pkg/openfiles).
 	HoldFiles bool
 	// Logger receives Pebble's own messages.
 	Logger *slog.Logger
@@ -139,7 +143,6 @@ func Open(cfg Config) (*DB, error) {
 	}
 	pace := new(writeback)
 	opts := &pebble.Options{
-		FS:                          cfg.FS,
 		FormatMajorVersion:          formatVersion,
 		DisableWAL:                  !cfg.EnableWAL,
 		CacheSize:                   cfg.CacheBytes,
@@ -148,16 +151,18 @@ func Open(cfg Config) (*DB, error) {
 		L0CompactionThreshold:       l0Threshold,
 		L0StopWritesThreshold:       1000,
 		LBaseMaxBytes:               max(64<<20, l0Threshold/2*int64(cfg.MemTableBytes)),
-		MaxOpenFiles:                4096,
+		MaxOpenFiles:                maxCachedReaders,
 		BytesPerSync:                1 << 20,
 		MaxManifestFileSize:         cmp.Or(cfg.manifestBytes, manifestBytes),
 		Logger:                      logger{cfg.Logger, stop.abort},
 		EventListener:               listener(cfg),
 	}
 	var held *heldFS
-	if cfg.HoldFiles {
-		held = newHeldFS(cfg.FS, cfg.Dir)
-		opts.FS = held
+	if shares := openfiles.Shares(); cfg.HoldFiles {
+		held = newHeldFS(cfg.FS, cfg.Dir, shares.Held, cfg.Logger)
+		opts.FS = newPooledFS(held, shares.State)
+	} else {
+		opts.FS = newPooledFS(cfg.FS, shares.Database)
 	}
 	// Turn on Pebble's detection of slow disk operations. It is off by default for a custom file system.
 	opts.WithFSDefaults()

@@ -5,17 +5,11 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"math"
 	"sync"
-	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-)
-
-// A heldFS takes at most one in heldFilesDivisor of the process's descriptors, and at most maxHeldFiles.
-const (
-	heldFilesDivisor = 8
-	maxHeldFiles     = 8192
 )
 
 // heldFS is a file system that keeps the tables and blob files of one database open, so that they stay readable if
@@ -27,19 +21,23 @@ type heldFS struct {
 	dir string
 	// maxFiles bounds heldFS.files. Further files are readable only while they have their names.
 	maxFiles int
+	// warnOfLimit logs that maxFiles is reached, once.
+	warnOfLimit func()
 
-	mu sync.Mutex // guards files; no other lock is taken under it
+	mu sync.Mutex // guards the fields below, and maxFiles; no other lock is taken under it
 	// files is keyed by path.
 	files map[string]File
+	// unheld has the paths of the other data files.
+	unheld map[string]bool
 }
 
 // newHeldFS opens the data files that dir has now. The caller must call releaseAll.
-func newHeldFS(inner FS, dir string) *heldFS {
-	h := &heldFS{FS: inner, dir: dir, maxFiles: maxHeldFiles, files: map[string]File{}}
-	var limit syscall.Rlimit
-	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) == nil {
-		h.maxFiles = int(min(limit.Cur/heldFilesDivisor, maxHeldFiles))
-	}
+func newHeldFS(inner FS, dir string, maxFiles int, logger *slog.Logger) *heldFS {
+	h := &heldFS{FS: inner, dir: dir, maxFiles: maxFiles, files: map[string]File{}, unheld: map[string]bool{}}
+	h.warnOfLimit = sync.OnceFunc(func() {
+		logger.Warn("the database has more files than it may hold open, so a snapshot cannot rescue it if its directory is deleted; "+
+			"a higher limit of open files helps up to 65536", "dir", dir, "held_files", maxFiles)
+	})
 	names, _ := inner.List(dir) // Pebble reports an error.
 	for _, name := range names {
 		h.maybeHold(inner.PathJoin(dir, name))
@@ -47,35 +45,68 @@ func newHeldFS(inner FS, dir string) *heldFS {
 	return h
 }
 
-// maybeHold keeps path open if it is a data file of the database. The database works without, so a failure is ignored.
+// maybeHold keeps path open if it is a data file of the database, and if there is room.
 func (h *heldFS) maybeHold(path string) {
 	if !IsDataFile(path) || path != h.PathJoin(h.dir, h.PathBase(path)) {
 		return
 	}
 	h.release(path)
+	h.mu.Lock()
+	h.unheld[path] = true
+	isFull := h.files != nil && len(h.files) >= h.maxFiles
+	h.mu.Unlock()
+	if isFull {
+		h.warnOfLimit()
+		return
+	}
+	h.hold(path)
+}
+
+// hold opens one of the unheld files. The database works without, so a failure is ignored.
+func (h *heldFS) hold(path string) {
 	f, err := h.FS.Open(path)
 	if err != nil {
 		return
 	}
 	h.mu.Lock()
-	hasRoom := len(h.files) < h.maxFiles
-	if hasRoom {
+	// The file might have been removed meanwhile. Holding it would then keep its bytes on the disk.
+	isWanted := h.unheld[path] && len(h.files) < h.maxFiles
+	if isWanted {
 		h.files[path] = f
+		delete(h.unheld, path)
 	}
 	h.mu.Unlock()
-	if !hasRoom {
+	if !isWanted {
 		_ = f.Close() // Nothing was written.
 	}
 }
 
-func (h *heldFS) release(path string) {
+// release forgets a file. If that makes room, it returns the path of an unheld file, if there is one.
+func (h *heldFS) release(path string) (successor string) {
 	h.mu.Lock()
 	f := h.files[path]
 	delete(h.files, path)
-	h.mu.Unlock()
-	if f != nil {
-		_ = f.Close() // Nothing was written.
+	delete(h.unheld, path)
+	for successor = range h.unheld {
+		break
 	}
+	h.mu.Unlock()
+	if f == nil {
+		return ""
+	}
+	_ = f.Close() // Nothing was written.
+	return successor
+}
+
+// HeldFiles counts the data files that stay readable if they are deleted, and the others. Both are 0 without
+// Config.HoldFiles.
+func (d *DB) HeldFiles() (held, unheld int) {
+	if d.held == nil {
+		return 0, 0
+	}
+	d.held.mu.Lock()
+	defer d.held.mu.Unlock()
+	return len(d.held.files), len(d.held.unheld)
 }
 
 // releaseAll closes all files, and holds no further ones. h may be nil.
@@ -112,7 +143,9 @@ func (h *heldFS) Link(from, to string) error {
 
 // Remove implements FS.
 func (h *heldFS) Remove(name string) error {
-	h.release(name)
+	if successor := h.release(name); successor != "" {
+		h.hold(successor)
+	}
 	return h.FS.Remove(name)
 }
 

@@ -23,13 +23,24 @@ func TestHeldFiles(t *testing.T) {
 	}
 	require.NoError(t, mem.MkdirAll("db", 0o700))
 	write(mem, "db/1.sst")
-	held := newHeldFS(mem, "db")
-	held.maxFiles = 3
+	var log strings.Builder
+	held := newHeldFS(mem, "db", 3, slog.New(slog.NewTextHandler(&log, nil)))
+	requireUnheld := func(want int) {
+		numHeld, numUnheld := (&DB{held: held}).HeldFiles()
+		require.Equal(t, 3, numHeld)
+		require.Equal(t, want, numUnheld)
+	}
 	write(held, "other.sst")
 	write(held, "db/MANIFEST")
 	write(held, "db/2.blob")
+	write(held, "db/obsolete.sst")
+	require.Empty(t, log.String())
 	require.NoError(t, held.Link("other.sst", "db/3.sst"))
+	requireUnheld(1)
+	require.NoError(t, held.Remove("db/obsolete.sst")) // 3.sst takes its place.
+	requireUnheld(0)
 	write(held, "db/4.sst")
+	require.Equal(t, 1, strings.Count(log.String(), "more files than it may hold open"))
 	require.NoError(t, mem.RemoveAll("db"))
 	require.NoError(t, mem.Remove("other.sst"))
 

@@ -11,6 +11,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/pebbledash/pebbledash/pkg/openfiles"
 )
 
 // ReadConfig configures a read-only database.
@@ -46,13 +48,13 @@ func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 }
 
 func openReadOnly(cfg ReadConfig) (*DB, error) {
-	checked := &checkedFS{FS: ReadOnlyFS(cfg.FS), onDamage: cfg.Fatal}
+	checked := &checkedFS{FS: newPooledFS(ReadOnlyFS(cfg.FS), openfiles.Shares().Database), onDamage: cfg.Fatal}
 	opts := &pebble.Options{
 		FS:                 &shortManifestFS{FS: checked, minBytes: cmp.Or(cfg.longManifestBytes, longManifestBytes), hasWAL: cfg.HasWAL},
 		ReadOnly:           true,
 		FormatMajorVersion: formatVersion,
 		CacheSize:          cfg.CacheBytes,
-		MaxOpenFiles:       4096,
+		MaxOpenFiles:       maxCachedReaders,
 		Logger:             logger{slog.New(slog.DiscardHandler), cfg.Fatal},
 		EventListener: &pebble.EventListener{
 			DataCorruption: func(info pebble.DataCorruptionInfo) { cfg.Fatal(corruptionError(info)) },

@@ -23,6 +23,7 @@ type dbCollector struct {
 	knownPeers            *prometheus.Desc
 	groupBytes, versions  *prometheus.Desc
 	heldLog               *prometheus.Desc
+	held, unheld          *prometheus.Desc
 	history               retention.Metrics
 
 	sampling singleflight.Group
@@ -48,6 +49,9 @@ func newDBCollector(m *Member) *dbCollector {
 		heldLog: desc("pebbledash_member_held_log_bytes",
 			"Bytes of raft log kept so that members can catch up after receiving a snapshot of this group. Includes "+
 				"other groups' entries in the same files.", "group"),
+		held: desc("pebbledash_member_held_files", "Files of the state that are held open, and so stay readable if they are deleted."),
+		unheld: desc("pebbledash_member_unheld_files",
+			"Files of the state that are not held open. Unless this is 0, a snapshot can fail once the data directory is deleted."),
 	}
 	d.last.Store(&dbSample{state: new(engine.Metrics), logs: new(engine.Metrics)})
 	return d
@@ -57,7 +61,7 @@ func newDBCollector(m *Member) *dbCollector {
 func (d *dbCollector) Describe(ch chan<- *prometheus.Desc) {
 	d.engine.Describe(ch)
 	d.history.Describe(ch)
-	for _, desc := range []*prometheus.Desc{d.size, d.inUse, d.walBytes, d.knownPeers, d.groupBytes, d.versions, d.heldLog} {
+	for _, desc := range []*prometheus.Desc{d.size, d.inUse, d.walBytes, d.knownPeers, d.groupBytes, d.versions, d.heldLog, d.held, d.unheld} {
 		ch <- desc
 	}
 }
@@ -80,6 +84,9 @@ func (d *dbCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge(d.size, size)
 	gauge(d.inUse, size)
 	gauge(d.walBytes, float64(s.logs.WAL.BytesWritten))
+	held, unheld := m.state.DB.HeldFiles()
+	gauge(d.held, float64(held))
+	gauge(d.unheld, float64(unheld))
 	for _, r := range m.replicas.All {
 		if n, ok := s.groupBytes[r.Name]; ok {
 			gauge(d.groupBytes, float64(n), r.Name)

@@ -20,6 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
+	"github.com/pebbledash/pebbledash/pkg/openfiles"
 )
 
 // Handler receives the input from other members. Its methods are called concurrently, unless noted. They must not call
@@ -132,7 +133,7 @@ func (c Config) withDefaults() Config {
 	c.MaxCallBytes = cmp.Or(c.MaxCallBytes, 256<<20)
 	c.MaxAsks = cmp.Or(c.MaxAsks, 64)
 	c.MaxSnapshots = cmp.Or(c.MaxSnapshots, 16)
-	c.MaxConnections = cmp.Or(c.MaxConnections, 256)
+	c.MaxConnections = cmp.Or(c.MaxConnections, openfiles.Shares().Peers)
 	c.MaxChunkBytes = cmp.Or(c.MaxChunkBytes, MaxPayloadBytes)
 	c.MaxSilence = max(c.MaxSilence, 2*c.PingInterval)
 	return c

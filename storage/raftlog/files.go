@@ -12,6 +12,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/pebbledash/pebbledash/pkg/openfiles"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -56,6 +57,8 @@ type Config struct {
 	FS  engine.FS
 	// SegmentBytes defaults to DefaultSegmentBytes.
 	SegmentBytes int64
+	// maxReaders bounds the segments that stay open after a read. Only tests set it.
+	maxReaders int
 	// MarkPath, if set, is the file that stores the [Mark]. It should be outside Dir, so that the two are not lost
 	// together.
 	MarkPath string
@@ -109,6 +112,7 @@ type Files struct {
 // Open reads all log files. If entries are missing or damaged, it changes nothing and returns an [engine.FileError].
 func Open(cfg Config) (*Files, error) {
 	cfg.SegmentBytes = cmp.Or(cfg.SegmentBytes, DefaultSegmentBytes)
+	cfg.maxReaders = cmp.Or(cfg.maxReaders, openfiles.Shares().Log)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	f := &Files{cfg: cfg}
 	err := engine.Damaged(cfg.Dir, f.load())
@@ -300,11 +304,31 @@ func (f *Files) reader(s *segment) (engine.File, error) {
 	if other == nil {
 		s.reader = file
 	}
+	idle := f.takeSurplusReadersLocked()
 	f.mu.Unlock()
+	for _, r := range idle {
+		_ = r.Close() // Nothing was written.
+	}
 	if other != nil { // Another goroutine has opened the file meanwhile.
 		return other, file.Close()
 	}
 	return file, nil
+}
+
+// takeSurplusReadersLocked takes the open files of the oldest unpinned segments, until at most Config.maxReaders are
+// left. The caller must close them.
+func (f *Files) takeSurplusReadersLocked() (surplus []engine.File) {
+	numOpen := 0
+	for _, s := range slices.Backward(f.segments) {
+		if s.reader == nil {
+			continue
+		}
+		if numOpen++; numOpen > f.cfg.maxReaders && s.readers == 0 {
+			surplus = append(surplus, s.reader)
+			s.reader = nil
+		}
+	}
+	return surplus
 }
 
 func (f *Files) unpin(s *segment) {

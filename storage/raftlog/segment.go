@@ -37,7 +37,7 @@ type segment struct {
 	end int64
 	// isSealed is set if no record may be added, although the segment is not full.
 	isSealed bool
-	// reader is the file opened for reading, or nil before the first read. Files.mu guards it.
+	// reader is the file opened for reading, or nil. Files.mu guards it.
 	reader engine.File
 	// readers counts the reads in progress, which keep the segment from being reused or removed. Files.mu guards it.
 	readers int

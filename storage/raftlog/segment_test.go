@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -30,4 +31,23 @@ func TestStormIsNotPreallocated(t *testing.T) {
 		add(500)
 	}
 	require.Positive(t, add(500))
+}
+
+// A member that catches up reads many segments. They must not all stay open.
+func TestOpenSegmentsAreBounded(t *testing.T) {
+	f := openFiles(t, engine.NewMem(), 1<<10)
+	defer f.Close()
+	f.cfg.maxReaders = 3
+	write(t, f, Change{Restart: &Position{}})
+	const numEntries = 20
+	for i := range uint64(numEntries) {
+		write(t, f, Change{Entries: []*raftpb.Entry{entry(i+1, 1, strings.Repeat("x", 1<<10))}, PrevLastIndex: i})
+	}
+	require.Greater(t, len(f.segments), 10)
+	for i := range uint64(2 * numEntries) {
+		_, err := f.readEntry(f.groups[0].id, i%numEntries+1)
+		require.NoError(t, err)
+		open := slices.DeleteFunc(slices.Clone(f.segments), func(s *segment) bool { return s.reader == nil })
+		require.LessOrEqual(t, len(open), f.cfg.maxReaders+1) // The segment that was just read stays open too.
+	}
 }

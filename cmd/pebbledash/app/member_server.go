@@ -109,6 +109,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 		return nil, err
 	}
 	s.startGCPacer()
+	warnOfFileLimit(env.Logger)
 	tuneGOMAXPROCS(env.Logger) // Call this after admission.New, or it would double the CPU slots for wide lists.
 	s.memoryBytes = applyMemoryLimit(c, env.Logger)
 	s.hub = newHub(env, s.planes, s.memoryBytes)

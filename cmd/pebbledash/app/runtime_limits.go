@@ -14,6 +14,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
+	"github.com/pebbledash/pebbledash/pkg/openfiles"
 	"github.com/pebbledash/pebbledash/pkg/sysmon"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
@@ -30,6 +31,14 @@ func tuneGOMAXPROCS(logger *slog.Logger) {
 		runtime.GOMAXPROCS(n)
 	}
 	logger.Info("using GOMAXPROCS", "threads", n, "processors", runtime.NumCPU(), "reason", reason)
+}
+
+// warnOfFileLimit warns if the process may open too few files for its budget.
+func warnOfFileLimit(logger *slog.Logger) {
+	if limit := openfiles.Limit(); limit < openfiles.MinLimit {
+		logger.Warn("the limit of open files is too low, so the member can fail under load; raise it, for example with LimitNOFILE",
+			"limit", limit, "minimum", openfiles.MinLimit)
+	}
 }
 
 // minKeepAwakeThreads is the lowest GOMAXPROCS at which sysmon.KeepAwake is started. KeepAwake needs a spare

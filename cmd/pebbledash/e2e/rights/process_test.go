@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"k8s.io/apimachinery/pkg/runtime"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -157,4 +158,26 @@ func TestIdleUnauthenticatedConnections(t *testing.T) {
 	for lines := bufio.NewScanner(watch.Body); !strings.Contains(lines.Text(), "Learner"); {
 		require.True(t, lines.Scan(), "the watch has ended: %v", lines.Err())
 	}
+}
+
+// Each compaction adds tables to the history. Together they are more than the member may open.
+func TestHistoryUnderLowFileLimit(t *testing.T) {
+	const files = 256
+	program := wrapperScript(t, "ulimit -n "+strconv.Itoa(files))
+	t.Parallel()
+	m := start(t, nil, server.Config{Binary: program})
+	for i := range files {
+		m.put(t, "/registry/pods/a/b", strconv.Itoa(i))
+		put, err := m.root.Put(t.Context(), "/registry/configmaps/a/b", strconv.Itoa(i))
+		require.NoError(t, err)
+		_, err = m.root.Compact(t.Context(), put.Header.Revision, clientv3.WithCompactPhysical())
+		require.NoError(t, err)
+	}
+	require.NoError(t, m.Kill())
+	require.NoError(t, m.Restart(t.Context()))
+	versions := run(t, target.Path, "history", "versions", "pods/b", "-n", "a", "--from=1", "--endpoints="+m.Endpoint())
+	require.Greater(t, strings.Count(versions, "\n"), files/2, versions)
+	log, err := os.ReadFile(m.LogPath())
+	require.NoError(t, err)
+	require.NotContains(t, string(log), "too many open files")
 }

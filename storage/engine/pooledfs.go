@@ -1,0 +1,57 @@
+package engine
+
+import (
+	"container/list"
+	"io"
+	"math"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// pooledFS is a file system that reads any number of tables and blob files through a bounded number of descriptors. It
+// closes the file that was read least recently, and opens it again for its next read.
+//
+// Pebble's MaxOpenFiles is no such bound. It leaves out the files of open iterators, and one iterator opens all tables
+// that overlap.
+//
+// Pass pooledFS as a pointer. Pebble compares file systems with ==, which can panic for struct values.
+type pooledFS struct {
+	vfs.FS
+	maxOpen int
+
+	// mu guards the fields below, and those of each pooledFile. No other lock is taken under it.
+	mu sync.Mutex
+	// changed is signalled when a file has become idle, or has been opened or closed.
+	changed sync.Cond
+	// numOpen counts the descriptors, and the files that are being opened. Invariant: numOpen <= maxOpen.
+	numOpen int
+	// idle lists the pooledFiles that have a descriptor and no running call, least recently used first.
+	idle list.List
+}
+
+func newPooledFS(inner FS, maxOpen int) *pooledFS {
+	p := &pooledFS{FS: inner, maxOpen: maxOpen}
+	p.changed.L = &p.mu
+	return p
+}
+
+// Open implements FS.
+func (p *pooledFS) Open(name string, opts ...vfs.OpenOption) (File, error) {
+	// Pebble passes no options for a table that it is about to ingest, and closes it at once.
+	if !IsDataFile(name) || len(opts) == 0 {
+		return p.FS.Open(name, opts...)
+	}
+	f := &pooledFile{pool: p, name: name, opts: opts}
+	first, err := f.acquire()
+	if err != nil {
+		return nil, err
+	}
+	defer f.release()
+	f.File = first
+	f.reader = io.NewSectionReader(f, 0, math.MaxInt64)
+	return f, nil
+}
+
+// Unwrap implements FS.
+func (p *pooledFS) Unwrap() vfs.FS { return p.FS }
