@@ -29,6 +29,7 @@
 //	tracing.go                 the trace exporter and its configuration file
 //	runtime_limits.go          GOMAXPROCS, the runtime's monitor thread, and the cgroup's memory limit
 //	memory_high.go             memory.high of cgroup v2, as a memory limit
+//	cgroup.go                  the directories of the control group, and its CPU quota
 //	gcpace.go                  the heap's headroom, which sets the pace of garbage collections
 //	heap.go                    the return of unused heap when the process is idle
 package app

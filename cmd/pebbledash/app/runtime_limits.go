@@ -26,7 +26,7 @@ const procsTuningThreshold = 8
 // precedence.
 func tuneGOMAXPROCS(logger *slog.Logger) {
 	before := runtime.GOMAXPROCS(0)
-	n, reason := chooseGOMAXPROCS(runtime.NumCPU(), before, os.Getenv("GOMAXPROCS") != "")
+	n, reason := chooseGOMAXPROCS(runtime.NumCPU(), before, cpuQuota(os.DirFS("/")), os.Getenv("GOMAXPROCS") != "")
 	if n != before {
 		runtime.GOMAXPROCS(n)
 	}
@@ -53,12 +53,13 @@ func (s *memberServer) startSysmonKeepAwake() {
 	}
 }
 
-// chooseGOMAXPROCS returns the value for GOMAXPROCS, and the reason for it.
-func chooseGOMAXPROCS(processors, goDefault int, isSet bool) (n int, reason string) {
+// chooseGOMAXPROCS returns the value for GOMAXPROCS, and the reason for it. Go's default does not reveal each quota,
+// because it is rounded up, and is at least 2.
+func chooseGOMAXPROCS(processors, goDefault int, quota float64, isSet bool) (n int, reason string) {
 	switch {
 	case isSet:
 		return goDefault, "GOMAXPROCS is set"
-	case goDefault < processors:
+	case goDefault < processors, quota < float64(processors):
 		// Keep Go's default. More threads would exhaust the CPU quota early. The kernel would then pause the whole
 		// process, which would delay raft heartbeats.
 		return goDefault, "the control group has a CPU quota"

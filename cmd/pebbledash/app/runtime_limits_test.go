@@ -1,6 +1,7 @@
 package app
 
 import (
+	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -12,16 +13,20 @@ func TestChooseGOMAXPROCS(t *testing.T) {
 	for _, c := range []struct {
 		name            string
 		processors, now int
+		quota           float64
 		given           bool
 		want            int
 	}{
-		{"one processor", 1, 1, false, 2},
-		{"a small machine", 2, 2, false, 5},
-		{"a large one", 16, 16, false, 16},
-		{"a container with a quota on a large one", 16, 2, false, 2},
-		{"GOMAXPROCS on a small one", 2, 2, true, 2},
+		{"one processor", 1, 1, math.Inf(1), false, 2},
+		{"a small machine", 2, 2, math.Inf(1), false, 5},
+		{"a large one", 16, 16, math.Inf(1), false, 16},
+		{"a container with a quota on a large one", 16, 2, 2, false, 2},
+		{"half of a processor, of two", 2, 2, 0.5, false, 2},
+		{"a quota that Go rounds up", 4, 4, 3.5, false, 4},
+		{"a quota that cannot be used up", 2, 2, 2, false, 5},
+		{"GOMAXPROCS on a small one", 2, 2, math.Inf(1), true, 2},
 	} {
-		n, why := chooseGOMAXPROCS(c.processors, c.now, c.given)
+		n, why := chooseGOMAXPROCS(c.processors, c.now, c.quota, c.given)
 		require.Equal(t, c.want, n, c.name)
 		require.NotEmpty(t, why)
 	}
