@@ -46,7 +46,8 @@ type Config struct {
 	Endpoint string
 	// Region is the bucket's region. By default, minio-go looks it up.
 	Region string
-	// RootCAs verifies the endpoint's certificate. If it is nil, the system's roots are used.
+	// RootCAs verifies the certificates of the endpoint, and of the services that issue credentials. If it is nil, the
+	// system's roots are used.
 	RootCAs *x509.CertPool
 	// PathStyle puts the bucket's name in the URL's path, not in the host name. By default, minio-go chooses the style.
 	PathStyle bool
@@ -98,7 +99,7 @@ func New(cfg Config) (*Bucket, error) {
 		}
 		transport.TLSClientConfig.RootCAs = cfg.RootCAs
 	}
-	options := &minio.Options{Creds: newCredentials(cfg.Getenv, cfg.Clock), Secure: secure, Transport: xmlCheckTransport{transport}, Region: cfg.Region, MaxRetries: maxAttempts}
+	options := &minio.Options{Creds: newCredentials(cfg, transport), Secure: secure, Transport: xmlCheckTransport{transport}, Region: cfg.Region, MaxRetries: maxAttempts}
 	switch {
 	case cfg.PathStyle && cfg.VirtualHostStyle:
 		return nil, errors.New("--s3-path-style cannot be combined with --s3-virtual-host-style")

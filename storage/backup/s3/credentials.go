@@ -20,15 +20,20 @@ const iamTimeout = 10 * time.Second
 // A chain looks for credentials in the same order as Amazon's SDKs. It replaces minio-go's chain, which drops all
 // errors and continues without credentials.
 type chain struct {
-	getenv  func(string) string
-	current credentials.Provider
+	getenv func(string) string
+	// client asks for the credentials of a role.
+	client *http.Client
+	// stsEndpoint gets the token of a web identity. If it is empty, Amazon does.
+	stsEndpoint string
+	current     credentials.Provider
 	// last holds the most recently retrieved credentials.
 	last  credentials.Value
 	clock clock.Clock
 }
 
-func newCredentials(getenv func(string) string, clock clock.Clock) *credentials.Credentials {
-	return credentials.New(&chain{getenv: getenv, clock: clock})
+// newCredentials returns the credentials for a bucket. bucket is the transport to it.
+func newCredentials(cfg Config, bucket http.RoundTripper) *credentials.Credentials {
+	return credentials.New(&chain{getenv: cfg.Getenv, client: cfg.roleClient(bucket), stsEndpoint: cfg.stsEndpoint(), clock: cfg.Clock})
 }
 
 func (c *chain) IsExpired() bool { return c.current == nil || c.current.IsExpired() }
@@ -54,9 +59,9 @@ func (c *chain) find(cc *credentials.CredContext) (credentials.Value, error) {
 			AccessKeyID: id, SecretAccessKey: secret, SessionToken: c.getenv("AWS_SESSION_TOKEN"), SignerType: credentials.SignatureV4,
 		}})
 	}
-	role := &credentials.IAM{Client: &http.Client{Timeout: iamTimeout}}
+	role := &credentials.IAM{Client: c.client}
 	if c.getenv("AWS_WEB_IDENTITY_TOKEN_FILE") != "" {
-		role.Endpoint = c.getenv("AWS_ENDPOINT_URL_STS")
+		role.Endpoint = c.stsEndpoint
 		return c.use(cc, role)
 	}
 	value, err := c.use(cc, &credentials.FileAWSCredentials{})

@@ -12,6 +12,7 @@
 //	upload.go       Put, in one request or in parts
 //	lock.go         locks, which are objects that expire unless they are renewed
 //	credentials.go  the search for credentials in the environment, files and IAM roles
+//	identity.go     which service issues a role's credentials, and which CAs verify it
 //	xmlcheck.go     an HTTP transport that detects failures in responses with status 200
 //
 // # Invariants

@@ -35,8 +35,8 @@ func AddRepositoryFlags(cmd *cobra.Command, environ []string) *RepositoryFlags {
 		"the age tool; see \"backup keygen\". [$PEBBLEDASH_ENCRYPTION_KEY_FILE]")
 	fs.StringVar(&f.s3Endpoint, "s3-endpoint", "", "URL of the S3 service, if it is not Amazon's. [$AWS_ENDPOINT_URL]")
 	fs.StringVar(&f.s3Region, "s3-region", "", "Region of the bucket. If empty, the region is detected automatically. [$AWS_REGION]")
-	fs.StringVar(&f.s3CAFile, "s3-cacert", "", "File with the CA certificates used to verify the S3 service's "+
-		"certificate. [$AWS_CA_BUNDLE]")
+	fs.StringVar(&f.s3CAFile, "s3-cacert", "", "File with the CA certificates used to verify the S3 service, "+
+		"and the service that issues its credentials. [$AWS_CA_BUNDLE]")
 	fs.BoolVar(&f.s3PathStyle, "s3-path-style", false, "Always use path-style URLs, which have the bucket name in the "+
 		"path instead of the host name.")
 	fs.BoolVar(&f.s3VirtualHostStyle, "s3-virtual-host-style", false, "Always put the bucket name in the host name.")

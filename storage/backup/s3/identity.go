@@ -1,0 +1,75 @@
+package s3
+
+import (
+	"crypto/tls"
+	"errors"
+	"net/http"
+	"net/url"
+	"regexp"
+	"strings"
+)
+
+// amazonRole matches the name of a role at Amazon, whose accounts have twelve digits.
+var amazonRole = regexp.MustCompile(`^arn:aws[a-z-]*:iam::\d{12}:`)
+
+// stsEndpoint returns the service that gets the token of a web identity, or "" for Amazon's.
+func (cfg Config) stsEndpoint() string {
+	if endpoint := cfg.Getenv("AWS_ENDPOINT_URL_STS"); endpoint != "" {
+		return endpoint
+	}
+	// This variable applies to all services, as in Amazon's SDKs. But a host of Amazon's serves only one, which is S3.
+	if endpoint := cfg.Getenv("AWS_ENDPOINT_URL"); !isAmazon(endpoint) {
+		return endpoint
+	}
+	// Other stores serve STS at their S3 endpoint. They must not get a token for a role at Amazon, which they could use.
+	if !isAmazon(cfg.Endpoint) && !amazonRole.MatchString(cfg.Getenv("AWS_ROLE_ARN")) {
+		return cfg.Endpoint
+	}
+	return ""
+}
+
+// isAmazon reports whether an endpoint is one of Amazon's, or is empty.
+func isAmazon(endpoint string) bool {
+	host := hostOf(endpoint)
+	return endpoint == "" || strings.HasSuffix(host, ".amazonaws.com") || strings.HasSuffix(host, ".amazonaws.com.cn")
+}
+
+func hostOf(endpoint string) string {
+	u, err := url.Parse(endpoint)
+	if err != nil {
+		return ""
+	}
+	return strings.ToLower(u.Hostname())
+}
+
+// roleClient returns the client that asks for the credentials of a role. bucket is the transport to the bucket.
+func (cfg Config) roleClient(bucket http.RoundTripper) *http.Client {
+	client := &http.Client{Timeout: iamTimeout}
+	if cfg.RootCAs != nil {
+		client.Transport = roleTransport{bucket: bucket, bucketHost: hostOf(cfg.Endpoint), system: http.DefaultTransport}
+	}
+	return client
+}
+
+// roleTransport trusts Config.RootCAs. For other hosts than the bucket's it also trusts the system's CAs, because
+// credentials for a private bucket can come from a public service.
+type roleTransport struct {
+	bucket, system http.RoundTripper
+	bucketHost     string
+}
+
+// RoundTrip implements http.RoundTripper.
+func (t roleTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	response, err := t.bucket.RoundTrip(r)
+	if !errors.As(err, new(*tls.CertificateVerificationError)) || strings.EqualFold(r.URL.Hostname(), t.bucketHost) {
+		return response, err
+	}
+	// The handshake has failed, so nothing was sent.
+	again := r.Clone(r.Context())
+	if r.GetBody != nil {
+		if again.Body, err = r.GetBody(); err != nil {
+			return nil, err
+		}
+	}
+	return t.system.RoundTrip(again)
+}
