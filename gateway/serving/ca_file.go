@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"k8s.io/apiserver/pkg/server/dynamiccertificates"
+	"k8s.io/client-go/util/cert"
 
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
@@ -21,6 +22,8 @@ type caFile struct {
 	listeners []dynamiccertificates.Listener
 	// content is the last valid content. It is never nil.
 	content atomic.Pointer[dynamiccertificates.CAContentProvider]
+	// authorities holds the certificates of content. It is never nil.
+	authorities atomic.Pointer[[]*x509.Certificate]
 }
 
 var _ dynamiccertificates.CAContentProvider = (*caFile)(nil)
@@ -46,6 +49,11 @@ func (f *caFile) load() error {
 	if err != nil {
 		return err
 	}
+	authorities, err := cert.ParseCertsPEM(content)
+	if err != nil {
+		return err
+	}
+	f.authorities.Store(&authorities)
 	f.content.Store(&next)
 	for _, l := range f.listeners {
 		l.Enqueue()

@@ -4,8 +4,6 @@ import (
 	"context"
 	"sync"
 	"time"
-
-	"k8s.io/apiserver/pkg/server/dynamiccertificates"
 )
 
 // checkInterval is how often Run polls the TLS files, in case the file system sends no change notifications.
@@ -19,8 +17,8 @@ type source struct {
 	load    func(context.Context) error
 	// run, if not nil, watches the source's files until the context ends.
 	run func(context.Context)
-	// pair holds the loaded certificate and key. It is nil for other kinds of files.
-	pair *dynamiccertificates.DynamicCertKeyPairContent
+	// validity returns the period in which the file's certificates work. It is nil for a file without certificates.
+	validity func() (from, end time.Time)
 	// loggedNotAfter is the expiry time of the last certificate that was logged as expired. It prevents repeated
 	// warnings.
 	loggedNotAfter time.Time

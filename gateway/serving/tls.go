@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"time"
 
 	"k8s.io/apiserver/pkg/server/dynamiccertificates"
 
@@ -87,7 +88,9 @@ func NewTLS(cfg TLSConfig, logger *slog.Logger, clk clock.Clock) (*TLS, error) {
 			return nil, err
 		}
 		t.ca.AddListener(reloadLogger{t, cfg.TrustedCAFile})
-		t.sources = append(t.sources, source{file: cfg.TrustedCAFile, load: func(context.Context) error { return t.ca.load() }})
+		t.sources = append(t.sources, source{
+			file: cfg.TrustedCAFile, load: func(context.Context) error { return t.ca.load() }, validity: t.authorityValidity,
+		})
 	}
 	if cfg.CRLFile != "" {
 		if t.revoked, err = loadCRLFile(cfg.CRLFile, reloadLogger{t, cfg.CRLFile}.Enqueue); err != nil {
@@ -122,7 +125,10 @@ func (t *TLS) loadKeyPair(purpose, certFile, keyFile string) (*dynamiccertificat
 		return nil, fmt.Errorf("cannot load certificate %s with key %s: %w", certFile, keyFile, err)
 	}
 	p.AddListener(reloadLogger{t, certFile})
-	t.sources = append(t.sources, source{file: certFile, keyFile: keyFile, load: p.RunOnce, run: func(ctx context.Context) { p.Run(ctx, 1) }, pair: p})
+	t.sources = append(t.sources, source{
+		file: certFile, keyFile: keyFile, load: p.RunOnce, run: func(ctx context.Context) { p.Run(ctx, 1) },
+		validity: func() (from, end time.Time) { return validity(p) },
+	})
 	return p, nil
 }
 

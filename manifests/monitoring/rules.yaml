@@ -109,7 +109,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A certificate that {{ $labels.instance }} shows to {{ $labels.side }} ends in {{ $value | humanizeDuration }}."
+          summary: "A certificate or an authority that {{ $labels.instance }} uses for {{ $labels.side }} ends in {{ $value | humanizeDuration }}."
           runbook: docs/alerts.md#certificate
 
   - name: pebbledash.disk

@@ -15,7 +15,7 @@ func (cs *certificates) register(reg prometheus.Registerer) {
 	for side, files := range map[string]*serving.TLS{"clients": cs.clients, "members": cs.members} {
 		promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: "pebbledash", Subsystem: "serving", Name: "certificate_expiration_timestamp_seconds",
-			Help:        "Time at which the first certificate for client or peer connections expires; +Inf if no certificate is in use.",
+			Help:        "Time at which the first certificate for client or peer connections expires, or its trusted authority; +Inf if no certificate is in use.",
 			ConstLabels: prometheus.Labels{"side": side},
 		}, func() float64 {
 			first, shown := files.Expiration()

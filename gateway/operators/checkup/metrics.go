@@ -231,7 +231,9 @@ func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
 			}
 		}
 	}
-	for _, c := range [...]struct{ side, flag string }{{"clients", "--cert-file"}, {"members", "--peer-cert-file"}} {
+	for _, c := range [...]struct{ side, flag, caFlag string }{
+		{"clients", "--cert-file", "--trusted-ca-file"}, {"members", "--peer-cert-file", "--peer-trusted-ca-file"},
+	} {
 		end, ok := s.certExpiry[c.side]
 		if !ok {
 			continue
@@ -242,8 +244,8 @@ func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
 		left := end.Sub(s.at)
 		f := Finding{
 			Level: Bad, Topic: TopicCertificate, Summary: fmt.Sprintf("The certificate for %s expires in %s.", c.side, FormatDuration(left)),
-			Advice: fmt.Sprintf("Once it expires, %s cannot connect. Replace the certificate file that %s points to. "+
-				"The member reloads it without a restart.", c.side, c.flag),
+			Advice: fmt.Sprintf("Once it expires, %s cannot connect. Replace the certificate in %s or the authority in %s, "+
+				"whichever ends first. The member reloads it without a restart.", c.side, c.flag, c.caFlag),
 		}
 		switch {
 		case left >= certWarningPeriod:
@@ -252,8 +254,8 @@ func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
 			f.Level = Warn
 		case left <= 0:
 			f.Summary = fmt.Sprintf("The certificate for %s has expired.", c.side)
-			f.Advice = fmt.Sprintf("New connections fail. Replace the certificate file that %s points to. The member "+
-				"reloads it without a restart.", c.flag)
+			f.Advice = fmt.Sprintf("New connections fail. Replace the certificate in %s or the authority in %s: the log names the file. "+
+				"The member reloads it without a restart.", c.flag, c.caFlag)
 		}
 		r.Findings = append(r.Findings, f)
 	}
