@@ -18,6 +18,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/pkg/lookup"
 )
 
 // Config holds the endpoints and credentials of a command.
@@ -29,7 +31,7 @@ type Config struct {
 	TLS *tls.Config
 	// User is empty for anonymous access.
 	User, Password string
-	// DialTimeout is how long one endpoint may take to answer.
+	// DialTimeout is how long one endpoint may take to answer, besides the time for looking up its name.
 	DialTimeout time.Duration
 	// AllowNoQuorum lets [First] fall back to a member without a quorum. It has no effect if User is set, because a
 	// login needs a quorum.
@@ -105,7 +107,7 @@ func first(
 		if err != nil {
 			return nil, learners, err
 		}
-		greetCtx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
+		greetCtx, cancel := lookup.New(lookup.Config{}).WithTimeout(ctx, endpoint, cfg.DialTimeout)
 		err = greetFn(greetCtx, login, conn)
 		cancel()
 		if err == nil {

@@ -70,6 +70,7 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 		grpc.WithTransportCredentials(transport),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 		grpc.WithChainUnaryInterceptor(retryOnTimeout),
+		grpc.WithDisableServiceConfig(), // It would cost a second lookup.
 		// Send keepalives, because a host that loses power does not close its connections.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}),
 	)

@@ -4,10 +4,17 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/lookup"
 )
 
 // memberTimeout is how long to wait for an answer from a single member of the destination cluster.
 const memberTimeout = 5 * time.Second
+
+// withMemberTimeout returns a context for connecting to one member, and for one call.
+func withMemberTimeout(ctx context.Context, url string) (context.Context, context.CancelFunc) {
+	return lookup.New(lookup.Config{}).WithTimeout(ctx, url, memberTimeout)
+}
 
 // checkSpace returns the reason why the destination would soon refuse writes, or "" if there is room. Unreachable
 // members are skipped.
@@ -16,7 +23,7 @@ func checkSpace(ctx context.Context, to Endpoint) string {
 	for _, url := range to.URLs {
 		member := to
 		member.URLs = []string{url}
-		callCtx, cancel := context.WithTimeout(ctx, memberTimeout)
+		callCtx, cancel := withMemberTimeout(ctx, url)
 		st, err := Status(callCtx, member)
 		cancel()
 		if err == nil && st.NoRoom != "" {

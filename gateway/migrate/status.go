@@ -31,7 +31,7 @@ func Abort(ctx context.Context, to Endpoint) error {
 // firstAnswering tries the members in order, and connects to the first one that reports its status.
 func firstAnswering(ctx context.Context, e Endpoint) (*cluster, *migrationpb.StatusResponse, error) {
 	for n := range len(e.URLs) - 1 {
-		callCtx, cancel := context.WithTimeout(ctx, memberTimeout)
+		callCtx, cancel := withMemberTimeout(ctx, e.URLs[n])
 		c, st, err := askStatus(callCtx, e, n)
 		cancel()
 		if err == nil || !isTransient(err) {

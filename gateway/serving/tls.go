@@ -11,6 +11,7 @@ import (
 	"k8s.io/apiserver/pkg/server/dynamiccertificates"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/lookup"
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
@@ -52,6 +53,8 @@ type TLS struct {
 	cfg    TLSConfig
 	logger *slog.Logger
 	clock  clock.Clock
+	// resolver serves TLSConfig.CheckAddress. If a lookup outlasts a handshake, the next handshake gets its answer.
+	resolver resolver
 
 	// The fields below hold the last valid content of their files, or nil if no file is configured.
 	cert, dialCert *dynamiccertificates.DynamicCertKeyPairContent
@@ -67,7 +70,7 @@ type TLS struct {
 
 // NewTLS loads the files that cfg names. Call [TLS.Run] to reload them when they change.
 func NewTLS(cfg TLSConfig, logger *slog.Logger, clk clock.Clock) (*TLS, error) {
-	t := &TLS{cfg: cfg, logger: logger, clock: clk}
+	t := &TLS{cfg: cfg, logger: logger, clock: clk, resolver: lookup.New(lookup.Config{Clock: clk, Logger: logger})}
 	err := checkFiles(cfg.CertFile, cfg.KeyFile, cfg.DialCertFile, cfg.DialKeyFile, cfg.TrustedCAFile, cfg.CRLFile)
 	if err != nil {
 		return nil, err

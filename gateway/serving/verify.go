@@ -68,10 +68,10 @@ func (t *TLS) admitFrom(ctx context.Context, peerCerts []*x509.Certificate, from
 	if err := t.admit(peerCerts); err != nil || !t.cfg.CheckAddress {
 		return err
 	}
-	return checkAddress(ctx, net.DefaultResolver, peerCerts[0], from)
+	return checkAddress(ctx, t.resolver, peerCerts[0], from)
 }
 
-// resolver is the part of net.Resolver that checkAddress uses.
+// resolver is the part of lookup.Resolver that checkAddress uses.
 type resolver interface {
 	LookupAddr(ctx context.Context, address string) ([]string, error)
 	LookupHost(ctx context.Context, name string) ([]string, error)
@@ -88,20 +88,20 @@ func checkAddress(ctx context.Context, dns resolver, cert *x509.Certificate, fro
 	if len(cert.IPAddresses) > 0 && cert.VerifyHostname(ip) == nil {
 		return nil
 	}
-	// Run the reverse and forward DNS lookups concurrently. If one hangs, the other can still succeed in time.
+	// Run all DNS lookups concurrently. If one hangs, another can still succeed in time.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	matched := make(chan bool, 2)
+	matched := make(chan bool, 1+len(cert.DNSNames))
 	go func() {
 		names, _ := dns.LookupAddr(ctx, host)
 		matched <- slices.ContainsFunc(names, func(name string) bool { return cert.VerifyHostname(name) == nil })
 	}()
-	go func() {
-		matched <- slices.ContainsFunc(cert.DNSNames, func(name string) bool {
+	for _, name := range cert.DNSNames {
+		go func() {
 			addresses, err := dns.LookupHost(ctx, name)
-			return err == nil && slices.Contains(addresses, host)
-		})
-	}()
+			matched <- err == nil && slices.Contains(addresses, host)
+		}()
+	}
 	for range cap(matched) {
 		if <-matched {
 			return nil

@@ -31,6 +31,8 @@ func TestAddressCheckWithHangingDNS(t *testing.T) {
 			return checkAddress(context.Background(), dns, &x509.Certificate{DNSNames: []string{"a.test"}}, "192.0.2.1:1")
 		}
 		require.NoError(t, check(fakeDNS{"192.0.2.1": "a.test."}))
+		twoNames := &x509.Certificate{DNSNames: []string{"hangs.test", "a.test"}}
+		require.NoError(t, checkAddress(context.Background(), fakeDNS{"a.test": "192.0.2.1"}, twoNames, "192.0.2.1:1"))
 		require.NoError(t, check(fakeDNS{"a.test": "192.0.2.1"}))
 		require.NoError(t, check(fakeDNS{"a.test": "192.0.2.1", "192.0.2.1": "b.test."}))
 		require.NoError(t, check(fakeDNS{"a.test": "192.0.2.2", "192.0.2.1": "a.test."}))

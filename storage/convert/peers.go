@@ -125,8 +125,6 @@ var (
 
 // askOthers asks all members but self, at once.
 func askOthers(ctx context.Context, cfg *member.Config, members []snapshot.Member, self uint64) []answer {
-	ctx, cancel := context.WithTimeout(ctx, max(statusTimeout, 2*cfg.Dial().Timeout))
-	defer cancel()
 	others := slices.DeleteFunc(slices.Clone(members), func(m snapshot.Member) bool { return m.ID == self })
 	answers := make([]answer, len(others))
 	var asks sync.WaitGroup
@@ -138,6 +136,8 @@ func askOthers(ctx context.Context, cfg *member.Config, members []snapshot.Membe
 }
 
 func ask(ctx context.Context, cfg *member.Config, m snapshot.Member) answer {
+	ctx, cancel := cfg.Dial().WithTimeout(ctx, max(statusTimeout, 2*cfg.Dial().Timeout), m.PeerURLs...)
+	defer cancel()
 	a := answer{asked: m, label: fmt.Sprintf("%s (%s)", cmp.Or(m.Name, member.FormatID(m.ID)), strings.Join(m.PeerURLs, ","))}
 	// Ask for etcd first, because etcd logs each call that it does not understand.
 	if i := slices.IndexFunc(m.PeerURLs, func(u string) bool { return peer.IsEtcd(ctx, u, cfg.Dial()) }); i >= 0 {
@@ -164,7 +164,7 @@ func ask(ctx context.Context, cfg *member.Config, m snapshot.Member) answer {
 
 // IsServedByUs reports whether a member of a Pebbledash cluster answers at the peer URLs.
 func IsServedByUs(ctx context.Context, urls []string, cfg peer.DialConfig) bool {
-	ctx, cancel := context.WithTimeout(ctx, max(statusTimeout, 2*cfg.Timeout))
+	ctx, cancel := cfg.WithTimeout(ctx, max(statusTimeout, 2*cfg.Timeout), urls...)
 	defer cancel()
 	_, err := peer.Ask(ctx, urls, cfg, methodStatus, nil)
 	return errors.As(err, new(*peer.RemoteError))
@@ -172,7 +172,7 @@ func IsServedByUs(ctx context.Context, urls []string, cfg peer.DialConfig) bool 
 
 // CheckNoEtcdPeer returns an error if a member that has never run would start beside members of etcd.
 func CheckNoEtcdPeer(ctx context.Context, cfg *member.Config) error {
-	ctx, cancel := context.WithTimeout(ctx, etcdTimeout)
+	ctx, cancel := cfg.Dial().WithTimeout(ctx, etcdTimeout, cfg.FirstPeers()...)
 	defer cancel()
 	asks, ctx := errgroup.WithContext(ctx)
 	for _, u := range cfg.FirstPeers() {

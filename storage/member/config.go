@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/lookup"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -84,6 +85,8 @@ type Config struct {
 	PeerTLSOnly bool
 	// PeerLocalAddr is the source address of connections to other members. If it is zero, the system chooses one.
 	PeerLocalAddr netip.Addr
+	// PeerResolver looks up the names of other members. By default the member has its own.
+	PeerResolver *lookup.Resolver
 	// PeerConnect, if set, opens the connections to other members. Simulations set it.
 	PeerConnect func(ctx context.Context, network, address string) (net.Conn, error)
 	// SpreadLeaders distributes the leadership of the groups over the members.
@@ -187,6 +190,9 @@ func (c *Config) complete() {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
+	if c.PeerResolver == nil {
+		c.PeerResolver = lookup.New(lookup.Config{Clock: c.Clock, Logger: c.Logger})
+	}
 	c.CacheBytes = cmp.Or(c.CacheBytes, DefaultCacheBytes)
 	c.MemTableBytes = cmp.Or(c.MemTableBytes, DefaultMemTableBytes)
 }
@@ -196,7 +202,7 @@ func (c *Config) electionTimeout() time.Duration {
 }
 
 func (c *Config) dialConfig() peer.DialConfig {
-	return peer.DialConfig{TLS: c.PeerTLS, Addr: c.PeerLocalAddr, Timeout: c.dialTimeout(), Connect: c.PeerConnect}
+	return peer.DialConfig{TLS: c.PeerTLS, Addr: c.PeerLocalAddr, Timeout: c.dialTimeout(), Resolver: c.PeerResolver, Connect: c.PeerConnect}
 }
 
 // dialTimeout limits the time to connect to another member. As in etcd, it grows with the election timeout.

@@ -1,7 +1,6 @@
 package peer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,8 +21,7 @@ import (
 // Ask makes an anonymous call: the receiving Handler sees 0 as the sender. Ask tries the URLs in order until a member
 // accepts the call. It returns the same errors as Transport.Call.
 func Ask(ctx context.Context, urls []string, cfg DialConfig, method byte, payload []byte) ([]byte, error) {
-	cfg.Timeout = cmp.Or(cfg.Timeout, defaultDialTimeout)
-	d := dialer{cfg: cfg, clock: clock.Real{}, buffers: new(bufferpool.Pool)}
+	d := dialer{cfg: cfg.withDefaults(), clock: clock.Real{}, buffers: new(bufferpool.Pool)}
 	if len(payload) > MaxPayloadBytes {
 		return nil, fmt.Errorf("%w: the payload of %d bytes is too large", ErrNotSent, len(payload))
 	}
@@ -63,6 +61,9 @@ func isHangUp(err error) bool {
 }
 
 func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byte) ([]byte, error) {
+	if err := d.cfg.awaitNames(ctx, url); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
+	}
 	l, err := d.open(url)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)

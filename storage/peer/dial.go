@@ -21,6 +21,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/lookup"
 	"github.com/pebbledash/pebbledash/pkg/nonblock"
 )
 
@@ -51,8 +52,44 @@ type DialConfig struct {
 	Addr netip.Addr
 	// Timeout limits the time to connect to one URL and complete the handshake. The default is 2 s.
 	Timeout time.Duration
+	// Resolver looks up host names. Calls that share one need not each wait for a slow name server.
+	Resolver *lookup.Resolver
 	// Connect, if set, replaces the operating system's network. Simulations set it.
 	Connect func(ctx context.Context, network, address string) (net.Conn, error)
+}
+
+func (c DialConfig) withDefaults() DialConfig {
+	c.Timeout = cmp.Or(c.Timeout, defaultDialTimeout)
+	if c.Resolver == nil {
+		c.Resolver = lookup.New(lookup.Config{})
+	}
+	return c
+}
+
+// WithTimeout is like context.WithTimeout, but first waits until c.Resolver has looked up the hosts of the URLs. So a
+// slow name server does not make a member look silent.
+func (c DialConfig) WithTimeout(ctx context.Context, timeout time.Duration, urls ...string) (context.Context, context.CancelFunc) {
+	_ = c.awaitNames(ctx, urls...) // The attempt to connect reports a failure.
+	return context.WithTimeout(ctx, timeout)
+}
+
+func (c DialConfig) awaitNames(ctx context.Context, urls ...string) error {
+	if c.Connect != nil || c.Resolver == nil {
+		return nil
+	}
+	return c.Resolver.Await(ctx, urls...)
+}
+
+// dial opens a connection. It calls onConnect when the lookup is over, if it has to connect at all.
+func (c DialConfig) dial(ctx context.Context, network, address string, onConnect func()) (net.Conn, error) {
+	nd := net.Dialer{Control: func(string, string, syscall.RawConn) error {
+		onConnect()
+		return nil
+	}}
+	if host, _, _ := net.SplitHostPort(address); network == "tcp" && c.canReach(host) {
+		nd.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(c.Addr, 0))
+	}
+	return c.withDefaults().Resolver.Dial(ctx, &nd, network, address)
 }
 
 // canReach reports whether c.Addr is set and can be the source address of a connection to host.
@@ -86,6 +123,8 @@ type link struct {
 	cancel context.CancelFunc
 	// conn is the raw connection below TLS, or nil before the first dial has succeeded.
 	conn atomic.Pointer[countingConn]
+	// isLookingUp is set from the start of a dial until its host's name has been looked up.
+	isLookingUp atomic.Bool
 	// refused is set if nothing listens at the address.
 	refused atomic.Bool
 	// handshakeErr holds the error if the TLS handshake has failed.
@@ -142,15 +181,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 			}
 			return nil, errClosed
 		}
-		var nd net.Dialer
-		if network == "tcp" && d.cfg.canReach(u.Hostname()) {
-			nd.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(d.cfg.Addr, 0))
-		}
-		dial := nd.DialContext
-		if d.cfg.Connect != nil {
-			dial = d.cfg.Connect
-		}
-		c, err := dial(ctx, network, address)
+		c, err := d.connect(ctx, l, network, address)
 		if err != nil {
 			l.refused.Store(errors.Is(err, syscall.ECONNREFUSED) || network == "unix" && errors.Is(err, syscall.ENOENT))
 			return nil, err
@@ -196,6 +227,14 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	return l, nil
 }
 
+func (d *dialer) connect(ctx context.Context, l *link, network, address string) (net.Conn, error) {
+	if d.cfg.Connect != nil {
+		return d.cfg.Connect(ctx, network, address)
+	}
+	l.isLookingUp.Store(true)
+	return d.cfg.dial(ctx, network, address, func() { l.isLookingUp.Store(false) })
+}
+
 // cut ends the stream and closes the raw connection. It does not close the TLS or gRPC connection, because closing
 // either could block on unsent data.
 func (l *link) cut() {
@@ -220,7 +259,10 @@ func (d *dialer) greet(ctx context.Context, url, method string, h hello) (*link,
 	ctx, l.cancel = context.WithCancel(ctx)
 	stop := afterFunc(d.clock, d.cfg.Timeout, l.cancel)
 	s, err := d.exchange(ctx, l, method, h)
-	if !stop() && !errors.As(err, new(*refusedError)) {
+	switch isLate := !stop(); {
+	case err != nil && l.isLookingUp.Load() && isLate:
+		err = fmt.Errorf("%w for %s within %v", errSlowLookup, url, d.cfg.Timeout)
+	case isLate && !errors.As(err, new(*refusedError)):
 		err = fmt.Errorf("peer: %s did not answer the handshake within %v", url, d.cfg.Timeout)
 	}
 	if err != nil {
@@ -257,6 +299,9 @@ func afterFunc(c clock.Clock, d time.Duration, fn func()) (stop func() bool) {
 		return timer.Stop()
 	}
 }
+
+// errSlowLookup means that an attempt to connect has ended before its lookup. A later attempt uses the lookup's answer.
+var errSlowLookup = errors.New("peer: this machine's name servers gave no answer")
 
 // unreachableError means that nothing listens at a URL.
 type unreachableError struct{ error }

@@ -8,9 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
-	"net/netip"
 	"net/url"
 	"strconv"
 	"strings"
@@ -28,7 +26,8 @@ func IsEtcd(ctx context.Context, rawURL string, cfg DialConfig) bool {
 
 // EtcdVersion returns the version of the etcd at a peer URL.
 func EtcdVersion(ctx context.Context, rawURL string, cfg DialConfig) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(cfg.Timeout, defaultDialTimeout))
+	cfg = cfg.withDefaults()
+	ctx, cancel := cfg.WithTimeout(ctx, cfg.Timeout, rawURL)
 	defer cancel()
 	var version struct {
 		Server string `json:"etcdserver"`
@@ -45,15 +44,12 @@ func AskEtcd(ctx context.Context, rawURL string, cfg DialConfig, path, body stri
 	if err != nil {
 		return 0, err
 	}
-	var nd net.Dialer
 	network, address := "tcp", u.Host
 	if u.Scheme == "unix" || u.Scheme == "unixs" {
 		network, address = "unix", u.Host+u.Path
-	} else if cfg.canReach(u.Hostname()) {
-		nd.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(cfg.Addr, 0))
 	}
 	// Do not use http.Transport. It prints a line when a member greets it with HTTP/2.
-	raw, err := nd.DialContext(ctx, network, address)
+	raw, err := cfg.dial(ctx, network, address, func() {})
 	if err != nil {
 		return 0, err
 	}

@@ -274,6 +274,8 @@ func (p *peer) reportConnectFailure(url string, err error, unreachable bool) {
 	switch {
 	case unreachable:
 		kind = "unreachable"
+	case errors.Is(err, errSlowLookup):
+		kind = "lookup"
 	case errors.As(err, new(*refusedError)):
 		kind = err.Error()
 		if errors.As(err, new(*RemoteError)) || errors.Is(err, ErrBusy) || errors.Is(err, ErrClusterMismatch) {

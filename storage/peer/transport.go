@@ -124,7 +124,7 @@ const (
 func (c Config) withDefaults() Config {
 	c.Clock = cmp.Or(c.Clock, clock.Clock(clock.Real{}))
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
-	c.Dial.Timeout = cmp.Or(c.Dial.Timeout, defaultDialTimeout)
+	c.Dial = c.Dial.withDefaults()
 	c.RedialMin = cmp.Or(c.RedialMin, 20*time.Millisecond)
 	c.RedialMax = cmp.Or(c.RedialMax, max(c.RedialMin, 500*time.Millisecond))
 	c.PingInterval = cmp.Or(c.PingInterval, time.Second)

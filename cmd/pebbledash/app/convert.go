@@ -10,6 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/backupcmd"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/telemetry"
 	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/pkg/lookup"
 	"github.com/pebbledash/pebbledash/storage/convert"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -50,7 +51,7 @@ func checkNoEtcdPeer(ctx context.Context, c *options.CompletedConfig, certs *cer
 	}
 	return convert.CheckNoEtcdPeer(ctx, &member.Config{
 		DataDir: c.DataDir, Name: c.Name, InitialName: c.InitialName, InitialCluster: c.InitialCluster,
-		PeerTLS: certs.members.ClientConfig, PeerLocalAddr: c.PeerLocalAddr,
+		PeerTLS: certs.members.ClientConfig, PeerLocalAddr: c.PeerLocalAddr, PeerResolver: lookup.New(lookup.Config{}),
 	})
 }
 

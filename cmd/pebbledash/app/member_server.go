@@ -25,6 +25,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/console"
 	"github.com/pebbledash/pebbledash/gateway/serving"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
+	"github.com/pebbledash/pebbledash/pkg/lookup"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/autocompact"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -217,6 +218,7 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 		Routes:                  c.Routes,
 		PeerListeners:           netListeners(env.PeerListeners),
 		PeerTLS:                 env.PeerDialTLS,
+		PeerResolver:            lookup.New(lookup.Config{Clock: env.Clock, Logger: env.Logger}),
 		PeerTLSOnly:             !slices.ContainsFunc(env.PeerListeners, func(l Listener) bool { return !options.Secure(l.URL) }),
 		PeerLocalAddr:           c.PeerLocalAddr,
 		SpreadLeaders:           c.SpreadLeaders,

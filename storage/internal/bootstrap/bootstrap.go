@@ -220,7 +220,7 @@ func (b *bootstrap) ask(ctx context.Context, step startup.Step) {
 	case s.Join && !s.Dir.HasIdentity():
 		s.Peers = client.Ask(ctx, step.URLs, true, peerapi.Lists(s.URLs))
 	default:
-		ctx, cancel := context.WithTimeout(ctx, foundTimeout)
+		ctx, cancel := client.Dial.WithTimeout(ctx, foundTimeout, step.URLs...)
 		defer cancel()
 		s.Peers = client.Ask(ctx, step.URLs, false, peerapi.Lists(nil))
 	}

@@ -92,7 +92,7 @@ func (rc *Reconfig) checkReplace(members, old []identity.Info, newID uint64) err
 // ConfirmReplace checks that the request comes from the process that answers at the member's peer URLs. Before it
 // answers, that process durably gives up its old ID.
 func (rc *Reconfig) ConfirmReplace(ctx context.Context, old identity.Info, q peerapi.ReplaceRequest) error {
-	ctx, cancel := rc.WithRequestTimeout(ctx)
+	ctx, cancel := rc.Dial.WithTimeout(ctx, rc.RequestTimeout(), old.PeerURLs...)
 	defer cancel()
 	if _, err := peer.Ask(ctx, old.PeerURLs, rc.Dial, peerapi.MethodConfirmReplace, peerapi.Encode(q.NewID)); err != nil {
 		return fmt.Errorf("the request was not confirmed at %v, where another process may be listening: %w", old.PeerURLs, err)

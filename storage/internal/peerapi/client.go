@@ -94,12 +94,14 @@ const askTimeout = 5 * time.Second
 // Ask asks all URLs at once. It returns when all have answered or failed, or when isEnough, which may be nil, accepts an
 // answer. The result is not nil.
 func (c Client) Ask(ctx context.Context, urls []string, isJoining bool, isEnough func(Answer) bool) Answers {
-	ctx, cancel := context.WithTimeout(ctx, max(askTimeout, 2*c.Dial.Timeout))
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	question := Question{IsJoining: isJoining, Formats: c.Formats, ReadsStanding: true}.Encode()
 	arrived := make(chan Answer, len(urls))
 	for _, url := range urls {
 		go func() {
+			ctx, cancel := c.Dial.WithTimeout(ctx, max(askTimeout, 2*c.Dial.Timeout), url)
+			defer cancel()
 			a := Answer{URL: url}
 			a.Err = c.Call(ctx, []string{url}, MethodJoin, question, &a.Description)
 			arrived <- a

@@ -19,6 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/operators/console"
+	"github.com/pebbledash/pebbledash/pkg/lookup"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
@@ -46,8 +47,13 @@ URL is one of the member's --listen-operators-urls. The default is port 2383 of 
 		if err != nil {
 			return subcommand.UsageError{Err: err}
 		}
+		resolver := lookup.New(lookup.Config{})
+		_ = resolver.Await(cmd.Context(), member.Host) // checkConsole reports a failure.
 		transport := &http.Transport{
-			TLSClientConfig: cfg.TLS, TLSHandshakeTimeout: cfg.DialTimeout, DialContext: (&net.Dialer{Timeout: cfg.DialTimeout}).DialContext,
+			TLSClientConfig: cfg.TLS, TLSHandshakeTimeout: cfg.DialTimeout,
+			DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+				return resolver.Dial(ctx, &net.Dialer{Timeout: cfg.DialTimeout}, network, address)
+			},
 		}
 		defer transport.CloseIdleConnections()
 		if err := checkConsole(cmd.Context(), &http.Client{Transport: transport, Timeout: 2 * cfg.DialTimeout}, member); err != nil {

@@ -47,7 +47,7 @@ func (f *ClientFlags) Add(to *pflag.FlagSet) {
 	fs.BoolVar(&f.insecureSkipTLSVerify, "insecure-skip-tls-verify", false, "Do not verify the server's certificate. For tests only.")
 	fs.StringVar(&f.user, "user", "", "User, as name[:password]. Prompts for the password if none is given.")
 	fs.StringVar(&f.password, "password", "", "Password of --user, unless it is given as name:password.")
-	fs.DurationVar(&f.dialTimeout, "dial-timeout", 5*time.Second, "Timeout for connecting to an endpoint.")
+	fs.DurationVar(&f.dialTimeout, "dial-timeout", 5*time.Second, "Timeout for connecting to an endpoint, besides the lookup of its name.")
 	fs.VisitAll(func(flag *pflag.Flag) {
 		flag.Usage += " [$" + ClientEnv + EnvName(flag.Name) + "]"
 	})

@@ -1,0 +1,116 @@
+package lookup
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// fallbackDelay is how long one address of a host is tried alone, as in net.Dialer.
+const fallbackDelay = 300 * time.Millisecond
+
+// nameOf returns the host name in a URL or in host:port. It returns "" if there is nothing to look up.
+func nameOf(endpoint string) string {
+	if strings.HasPrefix(endpoint, "unix:") || strings.HasPrefix(endpoint, "unixs:") {
+		return ""
+	}
+	if _, rest, isURL := strings.Cut(endpoint, "://"); isURL {
+		endpoint, _, _ = strings.Cut(rest, "/")
+	}
+	host, _, err := net.SplitHostPort(endpoint)
+	if err != nil {
+		host = strings.Trim(endpoint, "[]")
+	}
+	if _, err := netip.ParseAddr(host); err == nil {
+		return ""
+	}
+	return host
+}
+
+// Await looks up the hosts of URLs, or of addresses of the form host:port. For the next minute, [Resolver.Dial] hardly
+// waits for these names.
+func (r *Resolver) Await(ctx context.Context, endpoints ...string) error {
+	errs := make([]error, len(endpoints))
+	var lookups sync.WaitGroup
+	for i, endpoint := range endpoints {
+		if name := nameOf(endpoint); name != "" {
+			lookups.Go(func() { _, errs[i] = r.LookupHost(ctx, name) })
+		}
+	}
+	lookups.Wait()
+	return errors.Join(errs...)
+}
+
+// WithTimeout is like context.WithTimeout, but adds the time of a lookup of endpoint, which it measures. It is for
+// libraries that do their own lookups.
+func (r *Resolver) WithTimeout(ctx context.Context, endpoint string, timeout time.Duration) (context.Context, context.CancelFunc) {
+	begin := r.cfg.Clock.Now()
+	_ = r.Await(ctx, endpoint) // The library reports its own failure, or connects through a proxy.
+	return context.WithTimeout(ctx, timeout+r.cfg.Clock.Since(begin))
+}
+
+// Dial is like dialer.DialContext, but dialer.Timeout does not count the lookup.
+func (r *Resolver) Dial(ctx context.Context, dialer *net.Dialer, network, address string) (net.Conn, error) {
+	_, port, err := net.SplitHostPort(address)
+	if network != "tcp" || err != nil || nameOf(address) == "" {
+		return dialer.DialContext(ctx, network, address)
+	}
+	ips, err := r.LookupHost(ctx, nameOf(address))
+	if err != nil {
+		return nil, err
+	}
+	if source, ok := dialer.LocalAddr.(*net.TCPAddr); ok && !source.IP.IsUnspecified() {
+		isIPv6 := source.IP.To4() == nil
+		ips = slices.DeleteFunc(slices.Clone(ips), func(ip string) bool { return strings.Contains(ip, ":") != isIPv6 })
+	}
+	if len(ips) == 0 {
+		return nil, &net.AddrError{Err: "no suitable address found", Addr: address}
+	}
+	return r.dialAny(ctx, dialer, ips, port)
+}
+
+// dialAny returns the first connection that succeeds, or the error of the first address. It tries the remaining addresses
+// once the first has failed, or has taken fallbackDelay.
+func (r *Resolver) dialAny(ctx context.Context, dialer *net.Dialer, ips []string, port string) (net.Conn, error) {
+	if len(ips) == 1 {
+		return dialer.DialContext(ctx, "tcp", net.JoinHostPort(ips[0], port))
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	firstFailed := make(chan struct{})
+	var fallback net.Conn
+	var others sync.WaitGroup
+	others.Go(func() {
+		timer := r.cfg.Clock.NewTimer(fallbackDelay)
+		defer timer.Stop()
+		select {
+		case <-ctx.Done():
+			return
+		case <-firstFailed:
+		case <-timer.C():
+		}
+		if conn, err := r.dialAny(ctx, dialer, ips[1:], port); err == nil {
+			fallback = conn
+			cancel()
+		}
+	})
+	conn, err := r.dialAny(ctx, dialer, ips[:1], port)
+	if err == nil {
+		cancel()
+	} else {
+		close(firstFailed)
+	}
+	others.Wait()
+	switch {
+	case fallback == nil:
+		return conn, err
+	case err == nil:
+		_ = conn.Close() // Both have succeeded.
+	}
+	return fallback, nil
+}
