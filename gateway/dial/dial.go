@@ -1,6 +1,7 @@
 package dial
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -141,9 +142,11 @@ func connect(cfg Config, endpoint string, opts ...grpc.DialOption) (*grpc.Client
 	}
 	scheme = strings.ToLower(scheme)
 	creds := insecure.NewCredentials()
+	advisor := Advisor{Network: "tcp", Address: strings.Replace(strings.TrimSuffix(address, "/"), "%25", "%", 1)}
 	switch {
-	case scheme == "https" || scheme == "unixs" || scheme == "" && cfg.TLS != nil:
+	case scheme == "https" || scheme == "unixs" || (scheme == "" && cfg.TLS != nil):
 		creds = credentials.NewTLS(cfg.TLS)
+		advisor.TLS = cmp.Or(cfg.TLS, &tls.Config{})
 	case scheme != "" && scheme != "http" && scheme != "unix":
 		return nil, fmt.Errorf("endpoint %q has an unsupported scheme; use host:port, or a URL with the scheme http, https, unix or unixs", endpoint)
 	case cfg.TLS != nil:
@@ -152,10 +155,11 @@ func connect(cfg Config, endpoint string, opts ...grpc.DialOption) (*grpc.Client
 	target := "passthrough:///" + strings.TrimSuffix(address, "/")
 	if strings.HasPrefix(scheme, "unix") {
 		target = "unix:" + address
+		advisor.Network = "unix"
 	} else if !strings.Contains(target, "%25") {
 		target = strings.ReplaceAll(target, "%", "%25") // gRPC parses the target as a URL, so escape any IPv6 zone.
 	}
-	return grpc.NewClient(target, append(opts, grpc.WithTransportCredentials(creds),
+	return grpc.NewClient(target, append(opts, grpc.WithTransportCredentials(creds), advisor.Option(),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))...) // as in etcd's client
 }

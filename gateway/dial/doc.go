@@ -3,7 +3,8 @@
 // it when it expires.
 //
 // The package also recognises errors that mean that a member is unreachable or is a learner. [Within] limits the time
-// for opening a stream. gateway/migrate makes its own connections, but uses Login and Within.
+// for opening a stream. If a connection fails, an [Advisor] names the TLS flags that the command lacks. gateway/migrate
+// makes its own connections, but uses Login, Within and Advisor.
 //
 // [First] may be called concurrently.
 package dial

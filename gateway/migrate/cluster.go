@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -34,6 +35,8 @@ type Endpoint struct {
 	TLS *tls.Config
 	// User and Password are the login credentials. If User is empty, no login is attempted.
 	User, Password string
+	// FlagPrefix begins the names of the TLS flags that errors mention, such as "from-".
+	FlagPrefix string
 }
 
 // cluster is a connection to a member of the source or of the destination.
@@ -61,13 +64,16 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 		return nil, fmt.Errorf("endpoint %q is not an http:// or https:// URL", e.URLs[attempt%len(e.URLs)])
 	}
 	transport := insecure.NewCredentials()
+	advisor := dial.Advisor{Network: "tcp", Address: u.Host, FlagPrefix: e.FlagPrefix}
 	if u.Scheme == "https" {
 		transport = credentials.NewTLS(e.TLS)
+		advisor.TLS = cmp.Or(e.TLS, &tls.Config{})
 	}
 	login := &dial.Login{User: e.User, Password: e.Password}
 	options = append(options, login.Options()...)
 	options = append(options,
 		grpc.WithTransportCredentials(transport),
+		advisor.Option(),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 		grpc.WithChainUnaryInterceptor(retryOnTimeout),
 		grpc.WithDisableServiceConfig(), // It would cost a second lookup.

@@ -2,7 +2,9 @@ package cli
 
 import (
 	"bufio"
+	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -57,6 +59,13 @@ URL is one of the member's --listen-operators-urls. The default is port 2383 of 
 		}
 		defer transport.CloseIdleConnections()
 		if err := checkConsole(cmd.Context(), &http.Client{Transport: transport, Timeout: 2 * cfg.DialTimeout}, member); err != nil {
+			advisor := dial.Advisor{Network: "tcp", Address: member.Host}
+			if member.Scheme == "https" {
+				advisor.TLS = cmp.Or(cfg.TLS, &tls.Config{})
+			}
+			if advice := advisor.Advise(cmd.Context()); advice != "" {
+				err = fmt.Errorf("%w; %s", err, advice)
+			}
 			return fmt.Errorf("cannot open the console at %s://%s: %w", member.Scheme, member.Host, err)
 		}
 		l, err := new(net.ListenConfig).Listen(cmd.Context(), "tcp", fmt.Sprintf("127.0.0.1:%d", *port))

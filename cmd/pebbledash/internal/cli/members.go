@@ -46,10 +46,19 @@ func newMembersWait() *cobra.Command {
 				}
 				all = errors.Join(all, err)
 			}
-			return all
+			return explainMissingPods(all)
 		})
 	}
 	return cmd
+}
+
+// explainMissingPods adds the usual cause if DNS does not know a member. A pod gets its name only when it is on a node.
+func explainMissingPods(err error) error {
+	if failure, ok := errors.AsType[*net.DNSError](err); !ok || !failure.IsNotFound {
+		return err
+	}
+	return fmt.Errorf("%w\na member without an address has no running pod; \"kubectl describe pod\" says why. The chart needs a node "+
+		"for each member: on fewer nodes, install it with scheduling.antiAffinity=preferred or members=1", err)
 }
 
 // probeTimeout exceeds the time after which a member without a quorum fails a read.

@@ -44,7 +44,7 @@ func (f *sideFlags) add(fs *pflag.FlagSet, side, description string, defaultURLs
 
 // endpoint returns the endpoint that the flags describe. It warns if certificates are given for a URL without TLS.
 func (f *sideFlags) endpoint(warnings io.Writer) (migrate.Endpoint, error) {
-	e := migrate.Endpoint{URLs: f.urls}
+	e := migrate.Endpoint{URLs: f.urls, FlagPrefix: f.side + "-"}
 	if len(f.urls) == 0 {
 		return e, subcommand.UsageError{Err: fmt.Errorf("--%s is required", f.side)}
 	}
