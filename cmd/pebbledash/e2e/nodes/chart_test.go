@@ -61,6 +61,14 @@ func (r *release) install(folder string, members int) {
 	r.load = r.loadStore(r.client)
 }
 
+// installOnTooFewNodes requires that Helm says why three members do not start on one node.
+func (r *release) installOnTooFewNodes() {
+	r.step("helm install on too few nodes")
+	out := r.on(1, "! helm install pebbledash "+chart+chartValues+" --set scheduling.antiAffinity=required --timeout=45s 2>&1")
+	require.Contains(r.t, out, "scheduling.antiAffinity=preferred")
+	r.on(1, "helm uninstall pebbledash --wait; kubectl delete jobs,pvc --all")
+}
+
 // awaitVoters waits for that many ready pods, and requires that they are the cluster's voters.
 func (r *release) awaitVoters(members int) {
 	r.members = members
@@ -173,6 +181,7 @@ func newPebbledashLab(t *testing.T, size int) *lab {
 
 func TestChart(t *testing.T) {
 	r := newPebbledashLab(t, 1).prepareChart()
+	r.installOnTooFewNodes()
 	r.install(chart, 1)
 	r.resize(3)
 	r.resize(5)

@@ -81,6 +81,8 @@ metadata:
   annotations:
     helm.sh/hook: {{ last . }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    # If the Job fails or Helm times out, Helm prints the Job's log, which says what it has waited for.
+    helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
   # The Job must not go on after Helm has given up. A first start may wait long for volumes.
