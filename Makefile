@@ -13,7 +13,7 @@ export PEBBLEDASH_CACHE := $(CACHE)
 CLI := cmd/pebbledash/internal/cli
 E2E := ./cmd/pebbledash/e2e
 MODULE := github.com/pebbledash/pebbledash
-VERSION ?= $(shell sed -n 's/^const release = "\(.*\)"/\1/p' $(CLI)/version.go)
+VERSION ?= $(shell manifests/packages/version.sh)
 COMMIT ?= $(shell git describe --always --dirty --exclude='*' 2>/dev/null || echo unknown)
 LDFLAGS := -X $(MODULE)/$(CLI).version=$(VERSION) -X $(MODULE)/$(CLI).gitSHA=$(COMMIT)
 
@@ -73,6 +73,10 @@ build-packaged: build
 dist: ## packages and images in ./dist (ARCHS=amd64,arm64)
 	rm -rf dist
 	go run -C manifests/packages . -version='$(VERSION)' -ldflags='$(LDFLAGS)' -archs=$(ARCHS)
+publish: ## push the images of ./dist, and the chart (REGISTRY=HOST/PATH ARCHS=amd64,arm64)
+	go run -C manifests/packages . -version='$(VERSION)' -archs=$(ARCHS) -publish='$(REGISTRY)'
+version:
+	@echo '$(VERSION)'
 clean: ## remove ./bin and ./dist; the data stays
 	rm -rf bin dist
 
@@ -99,7 +103,7 @@ peers:
 conformance: build peers
 	$(TEST) -count=1 -p 3 -timeout 30m $(E2E)/{mishaps,snapshot,faults,operations,backups,outage,cluster,...} ./benchmarks/...
 test-modules: manifests console
-	cd manifests/packages && go test -vet=off $(TESTFLAGS) -count=1
+	bin=$$($(E2E)/kube/programs.sh); cd manifests/packages && PATH=$$PATH:$$bin go test -vet=off $(TESTFLAGS) -count=1
 	cd gateway/internal/transport/http2 && $(TEST) -count=1
 test-dist:
 	cd manifests/packages && PEBBLEDASH_INSTALL=1 go test -vet=off $(TESTFLAGS) -count=1 -v -run TestInstalled
@@ -191,6 +195,9 @@ kube-storm: build
 	PEBBLEDASH_KUBE_STORM=1 $(KUBE) -run TestStorm
 kube-move: build peers
 	PEBBLEDASH_KUBE_MOVE_MB=$(or $(MOVE_MB),8000) $(KUBE) -run TestMove
+kube-convert: build peers
+	bin=$$($(E2E)/kube/programs.sh); KUBE_BIN=$$bin PATH=$$bin:$$PATH PEBBLEDASH_KUBE_CONVERT_MB=$(or $(CONVERT_MB),100) \
+		$(KUBE) -run TestConversion
 kube-repair: build peers
 	PEBBLEDASH_KUBE_REPAIR_MB=$(or $(REPAIR_MB),1000) $(KUBE) -run TestRepair
 kube-tenants: build peers

@@ -109,11 +109,16 @@ func (r *release) writeImage(img v1.Image, config *v1.ConfigFile, repository, su
 	if err := addDockerManifest(files, img, name); err != nil {
 		return err
 	}
-	return r.write("pebbledash-"+r.version+"-linux-"+arch+suffix, func(f *os.File) error {
+	return r.write(r.imageFile(arch, suffix), func(f *os.File) error {
 		t := &tarWriter{Writer: tar.NewWriter(f), r: r}
 		t.tree(folder)
 		return errors.Join(t.err, t.Close())
 	})
+}
+
+// imageFile returns the name of an image's archive.
+func (r *release) imageFile(arch, suffix string) string {
+	return "pebbledash-" + r.version + "-linux-" + arch + suffix
 }
 
 // addDockerManifest adds manifest.json to an OCI layout. Docker needs that file unless it stores images in containerd.

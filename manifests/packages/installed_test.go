@@ -11,7 +11,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -25,10 +24,6 @@ func TestInstalled(t *testing.T) {
 	if os.Getenv("PEBBLEDASH_INSTALL") == "" {
 		t.Skip("make test-dist runs it, as root")
 	}
-	out, err := exec.CommandContext(t.Context(), "../../benchmarks/peers/build.sh", "etcdctl").Output()
-	require.NoError(t, err)
-	etcdctl := strings.TrimSpace(string(out))
-
 	// Repackage the binary with a higher version number, to test upgrades.
 	r := &release{root: "../..", out: t.TempDir(), work: t.TempDir(), version: "v99.0.0", time: time.Unix(1_900_000_000, 0)}
 	p := &program{arch: runtime.GOARCH, binary: programOf(t), manual: []byte(".TH"), completions: map[string][]byte{"bash": {'\n'}, "fish": {'\n'}, "zsh": {'\n'}}}
@@ -48,7 +43,7 @@ func TestInstalled(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			machine := packageArch(kind)
 			file, newer := globOne(t, "../../dist/*"+machine+"."+kind), globOne(t, r.out+"/*."+kind)
-			boot(t, etcdctl, file, newer, "../../docs/configuration.md")
+			boot(t, file, newer, "../../docs/configuration.md")
 		})
 	}
 }

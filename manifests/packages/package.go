@@ -115,6 +115,7 @@ func (r *release) contents(p *program) (files.Contents, error) {
 		{path: "/usr/bin/pebbledash", mode: 0o755, source: p.binary},
 		{path: "/usr/bin/" + plugin, mode: 0o777, source: "pebbledash", kind: files.TypeSymlink},
 		// In /usr/bin these names belong to a distribution's etcd.
+		{path: "/usr/lib/pebbledash/etcdctl", mode: 0o755, source: p.etcdctl},
 		{path: "/usr/lib/pebbledash/etcdutl", mode: 0o755, source: p.etcdutl},
 		{path: "/usr/lib/pebbledash/etcd", mode: 0o777, source: "../../bin/pebbledash", kind: files.TypeSymlink},
 		{path: "/usr/lib/systemd/system/pebbledash.service", mode: 0o644, content: unit},

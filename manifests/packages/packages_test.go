@@ -165,6 +165,7 @@ func checkDeb(t *testing.T, path string) {
 		"usr/lib/sysusers.d/pebbledash.conf": 0o644, "usr/share/man/man1/pebbledash.1.gz": 0o644,
 		"usr/share/bash-completion/completions/pebbledash": 0o644, licensesPath: 0o644,
 		"usr/lib/systemd/system/pebbledash-backup.service": 0o644, "usr/share/pebbledash/backup.env": 0o644,
+		"usr/lib/pebbledash/etcdctl": 0o755, "usr/lib/pebbledash/etcdutl": 0o755,
 	} {
 		require.Contains(t, files, name)
 		require.Equal(t, mode, files[name].Mode&0o777, name)

@@ -34,7 +34,7 @@ type program struct {
 	arch string
 	// binary is the path of the executable, and libc is the version of its C library.
 	binary, libc string
-	// etcdctl and etcdutl are the paths of etcd's tools. The images include both, and the packages etcdutl.
+	// etcdctl and etcdutl are the paths of etcd's tools. The images and the packages include both.
 	etcdctl, etcdutl string
 	// licenses holds the licences and notices of all programs and their libraries.
 	licenses []byte

@@ -9,7 +9,7 @@ clusterState: new
 fullnameOverride: ""
 
 image:
-  # An image built from manifests/Containerfile, or by make dist.
+  # Where the image is. "make publish" pushes it there, with a chart that names it.
   repository: registry.example.com/pebbledash
   # Default: the chart's appVersion.
   tag: ""

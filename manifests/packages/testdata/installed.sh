@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 #
-# installed.sh ETCDCTL FILE NEWER PAGE installs a package, and later a newer one, on a machine with
+# installed.sh FILE NEWER PAGE installs a package, and later a newer one, on a machine with
 # systemd, and checks that the member serves and keeps its data. TestInstalled runs it.
 
 set -euxo pipefail
 
-etcdctl=$1 file=$2 newer=$3 page=$4
+etcdctl=/usr/lib/pebbledash/etcdctl file=$1 newer=$2 page=$3
 case $file in
 *.deb)
 	install() { dpkg --install "$1"; }
@@ -83,7 +83,7 @@ systemctl start pebbledash
 remove
 [[ $(systemctl is-active pebbledash-backup) != active ]]
 not systemctl is-active pebbledash
-not "$etcdctl" --command-timeout=1s get k
+not bash -c ': </dev/tcp/127.0.0.1/2379'
 install "$newer"
 systemctl enable --now pebbledash
 [[ $(value) == v2 ]]

@@ -52,12 +52,12 @@ func TestVersionFromBuildInfo(t *testing.T) {
 	for _, c := range []struct {
 		module, revision, version, commit string
 	}{
-		{"", "", release, "Not provided"},
-		{"(devel)", "", release, "Not provided"},
-		{"(devel)", sha, release, sha},
+		{"", "", unreleased, "Not provided"},
+		{"(devel)", "", unreleased, "Not provided"},
+		{"(devel)", sha, unreleased, sha},
 		{"v1.2.3", "", "v1.2.3", "Not provided"},
-		{"v0.0.0-20261221044600-3d5ef93abcde", "", release, "3d5ef93abcde"},
-		{"v1.2.4-0.20261221044600-3d5ef93abcde+dirty", sha, release, sha},
+		{"v0.0.0-20261221044600-3d5ef93abcde", "", unreleased, "3d5ef93abcde"},
+		{"v1.2.4-0.20261221044600-3d5ef93abcde+dirty", sha, unreleased, sha},
 	} {
 		info := &debug.BuildInfo{Main: debug.Module{Version: c.module}}
 		if c.revision != "" {

@@ -14,8 +14,12 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 )
 
-// release is the version of this source. The Makefile reads it, and a test compares the chart and the manifests with it.
+// release names the newest release. manifests/packages/version.sh reads it, and a test compares the chart and the
+// manifests with it.
 const release = "v0.2.0"
+
+// unreleased is the version of a build that is not a release, unless the Makefile has given it a more exact one.
+const unreleased = release + "+dev"
 
 // The linker sets these variables (see the Makefile). They are never written at run time.
 var (
@@ -24,7 +28,7 @@ var (
 )
 
 // Version returns Pebbledash's version and Git commit. If the linker did not set them, they come from Go's build
-// information, or the version is that of the source.
+// information.
 func Version() (ver, commit string) {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
@@ -38,7 +42,7 @@ func Version() (ver, commit string) {
 var pseudoVersion = regexp.MustCompile(`\d{14}-([0-9a-f]{12})(\+dirty)?$`)
 
 func versionFromBuildInfo(info *debug.BuildInfo) (ver, commit string) {
-	ver, commit = release, "Not provided"
+	ver, commit = unreleased, "Not provided"
 	if match := pseudoVersion.FindStringSubmatch(info.Main.Version); match != nil {
 		commit = match[1]
 	} else if v := info.Main.Version; v != "" && v != "(devel)" {

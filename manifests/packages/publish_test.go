@@ -1,0 +1,66 @@
+package main
+
+import (
+	"io"
+	"log"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/google/go-containerregistry/pkg/name"
+	"github.com/google/go-containerregistry/pkg/registry"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
+	"github.com/stretchr/testify/require"
+)
+
+func TestPublish(t *testing.T) {
+	if _, err := exec.LookPath("helm"); err != nil {
+		t.Skip("there is no helm in PATH")
+	}
+	t.Setenv("HOME", t.TempDir()) // Use none of the user's credentials.
+	server := httptest.NewServer(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
+	defer server.Close()
+	to := server.Listener.Addr().String() + "/team"
+	const version = "v1.2.4-dev.20270102151042.g3d5ef93a"
+	r := &release{root: "../..", out: t.TempDir(), version: version, archs: []string{"amd64", "arm64"}}
+	build := func(content string) {
+		r.work = t.TempDir()
+		file := filepath.Join(r.work, "program")
+		require.NoError(t, os.WriteFile(file, []byte(content), 0o600))
+		for _, arch := range r.archs {
+			require.NoError(t, r.writeImages(&program{arch: arch, binary: file, etcdctl: file, etcdutl: file}))
+		}
+	}
+	require.ErrorContains(t, r.publish(to), "make dist")
+	build("program")
+	for _, wrong := range []string{"", "team", "https://" + to, to + "/Team"} {
+		require.ErrorContains(t, r.publish(wrong), "set REGISTRY", wrong)
+	}
+	require.NoError(t, r.publish(to))
+	require.NoError(t, r.publish(to), "a failed job can be repeated")
+
+	for repository, user := range map[string]string{"pebbledash": "65532:65532", "pebbledash/etcd": "0:0"} {
+		tag, err := name.NewTag(to + "/" + repository + ":" + version)
+		require.NoError(t, err)
+		for _, arch := range r.archs {
+			img, err := remote.Image(tag, remote.WithPlatform(v1.Platform{OS: "linux", Architecture: arch}))
+			require.NoError(t, err)
+			config, err := img.ConfigFile()
+			require.NoError(t, err)
+			require.Equal(t, arch, config.Architecture)
+			require.Equal(t, user, config.Config.User)
+			checkLayers(t, img, "/usr/local/bin/pebbledash")
+		}
+	}
+	out, err := exec.CommandContext(t.Context(), "helm", "template", "oci://"+to+"/charts/pebbledash", "--version="+version[1:],
+		"--plain-http", "--set=monitoring.rules=true").CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.Contains(t, string(out), `image: "`+to+"/pebbledash:"+version+`"`)
+	require.Contains(t, string(out), "alert:")
+
+	build("another program")
+	require.ErrorContains(t, r.publish(to), "exists with other content")
+}
