@@ -89,6 +89,9 @@ func (l *lab) prepared(swap func()) {
 	require.Equal(l.t, stores, l.onAll(storePID), "the preparation has restarted a member")
 	swap()
 	require.Equal(l.t, apiServers, l.onAll(apiServerPID), "kube-apiserver has restarted")
+	for _, mode := range l.onAll("stat -c %a /etc/kubernetes/manifests/etcd.yaml") {
+		require.Equal(l.t, "600", mode)
+	}
 }
 
 func (l *lab) convert() {
@@ -120,6 +123,17 @@ func (l *lab) upgrade() {
 	l.awaitStore("pebbledash")
 }
 
+// downgrade takes the upgrade back.
+func (l *lab) downgrade() {
+	l.setImageTag("v0.2.0")
+	for n := 1; n <= l.size; n++ {
+		old := l.on(n, storePID)
+		l.on(n, "tag=v0.2.0\n"+l.blocks(kubeadmPage, "Back to an older Pebbledash")[0])
+		l.requirePatched(n, "v0.2.0")
+		l.on(n, until("[[ ! -e /proc/"+old+" ]] && curl -sfm 2 127.0.0.1:2381/statusz && curl -sfm 2 127.0.0.1:2381/readyz"))
+	}
+}
+
 func (l *lab) revert() {
 	l.setImageTag("")
 	l.on(1, until("kubectl -n kube-system exec etcd-n1 -- etcdctl version"))
@@ -144,6 +158,7 @@ func TestKubeadm(t *testing.T) {
 				l.prepared(func() { run("convert", l.convert) })
 			}
 			run("upgrade", l.upgrade)
+			l.prepared(func() { run("back to the older image", l.downgrade) })
 			l.prepared(func() { run("back to etcd", l.revert) })
 		})
 	}
