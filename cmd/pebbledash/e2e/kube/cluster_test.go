@@ -83,7 +83,7 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 	c.api = newAPI(apiURL, admin, c.creds.ca)
 
 	c.makeStore()
-	if !targetIsEtcd() {
+	if !targetIsEtcd() && !l.beginsWithEtcd {
 		c.serveOperators(t, store)
 	}
 	r.addDuration("store: start to ready", c.startStore(t, c.store...))
@@ -93,21 +93,23 @@ func startCluster(t *testing.T, l layout, dir string, b binaries, r *report) *cl
 	c.waitReady(t, stepTimeout)
 	r.addDuration("kube-apiserver: start to ready", now().Sub(began))
 
-	c.otherProcesses = append(c.otherProcesses, startProcess(t, dir, "kube-controller-manager", b.controllers,
-		"--kubeconfig="+c.creds.kubeconfig(t, "controllers", apiURL, controllers),
+	// The controller manager and the scheduler must keep their leases through an outage of the store.
+	election := []string{"--leader-elect-lease-duration=60s", "--leader-elect-renew-deadline=45s"}
+	if l.beginsWithEtcd {
+		election = nil
+	}
+	c.otherProcesses = append(c.otherProcesses, startProcess(t, dir, "kube-controller-manager", b.controllers, append([]string{
+		"--kubeconfig=" + c.creds.kubeconfig(t, "controllers", apiURL, controllers),
 		"--bind-address=127.0.0.1",
 		"--use-service-account-credentials",
-		"--service-account-private-key-file="+c.creds.path("service-account.key"),
-		"--root-ca-file="+c.creds.path("ca.crt"),
+		"--service-account-private-key-file=" + c.creds.path("service-account.key"),
+		"--root-ca-file=" + c.creds.path("ca.crt"),
 		"--kube-api-qps=200", "--kube-api-burst=400",
 		"--horizontal-pod-autoscaler-sync-period=1s", "--pvclaimbinder-sync-period=1s",
-		// The controller manager must keep its lease through an outage of the store.
-		"--leader-elect-lease-duration=60s", "--leader-elect-renew-deadline=45s",
-	), startProcess(t, dir, "kube-scheduler", b.scheduler,
-		"--kubeconfig="+c.creds.kubeconfig(t, "scheduler", apiURL, scheduler),
+	}, election...)...), startProcess(t, dir, "kube-scheduler", b.scheduler, append([]string{
+		"--kubeconfig=" + c.creds.kubeconfig(t, "scheduler", apiURL, scheduler),
 		"--bind-address=127.0.0.1",
-		"--leader-elect-lease-duration=60s", "--leader-elect-renew-deadline=45s",
-	))
+	}, election...)...))
 	// Cleanups run in reverse order, so this one runs after the nodes are killed.
 	t.Cleanup(func() { c.tidyNodes(t) })
 	for i, node := range c.bin.nodes() {

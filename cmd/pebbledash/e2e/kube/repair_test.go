@@ -83,7 +83,7 @@ func (c *cluster) addBallast(t *testing.T, megabytes int) {
 			value := make([]byte, 10_000)
 			for i := w; i < 100*megabytes && !t.Failed(); i += clients {
 				_, _ = rand.Read(value)
-				_, err := client.Put(t.Context(), fmt.Sprintf("/ballast/%08d", i), string(value))
+				_, err := client.Put(t.Context(), ballastKey(i), string(value))
 				assert.NoError(t, err)
 			}
 		})

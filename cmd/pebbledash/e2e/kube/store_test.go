@@ -40,6 +40,8 @@ type layout struct {
 	defaultProgress bool
 	// eventTTL overrides kube-apiserver's --event-ttl, unless it is zero.
 	eventTTL time.Duration
+	// beginsWithEtcd gives the members only etcd's flags, and leaves the control plane its default leader election.
+	beginsWithEtcd bool
 	// runsInShort is set if this configuration is also tested under -short, with fewer subtests.
 	runsInShort bool
 }
@@ -174,7 +176,7 @@ func (c *cluster) makeStore() {
 					"--"+of+"client-cert-auth=true")
 			}
 		}
-		if !targetIsEtcd() {
+		if !targetIsEtcd() && !c.layout.beginsWithEtcd {
 			if !c.layout.hidesPrefix {
 				m.args = append(m.args, "--etcd-prefix="+c.prefix())
 			}

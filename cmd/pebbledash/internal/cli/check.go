@@ -71,8 +71,9 @@ endpoint and the certificates. Run the command on each member's machine, as root
 					report.AskPeers(cmd.Context(), &survey, peers)
 				}
 				settings := settingsOf(cfg, manifest)
-				report.DryRun(cmd.Context(), survey, settings, to)
+				timing := report.DryRun(cmd.Context(), survey, settings, to)
 				report.Judge(survey, settings)
+				report.EstimatePause(survey, settings, timing)
 			}
 		}
 		return printFindings(cmd.OutOrStdout(), report, format)
@@ -133,6 +134,7 @@ func peerDialOf(c *options.CompletedConfig, m preflight.Manifest) (peer.DialConf
 
 func settingsOf(c *options.CompletedConfig, m preflight.Manifest) preflight.Settings {
 	s := preflight.Settings{Routes: c.Routes, HasPrefixFlag: c.HasPrefixFlag(), QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), FreeBytes: -1}
+	s.ElectionTimeout = c.ElectionTimeout
 	s.PeerURLs = options.Strings(c.AdvertisePeerURLs)
 	if wal := m.HostPath(cmp.Or(c.WALDir, filepath.Join(c.DataDir, member.FolderName, etcddir.WALName))); wal != "" {
 		s.Folder = convert.Folder{DataDir: m.HostPath(c.DataDir), WALDir: wal}

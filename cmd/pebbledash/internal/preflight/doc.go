@@ -5,6 +5,7 @@
 //	peers.go     reaches the peer URLs, and compares the members
 //	dryrun.go    runs the converter on this machine's directory
 //	findings.go  judges the result
+//	pause.go     estimates how long clients wait
 //
 // It changes nothing, and reports no stored value. Its functions may be called concurrently.
 package preflight

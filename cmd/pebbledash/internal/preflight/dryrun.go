@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -18,19 +19,23 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// DryRun runs the converter's first steps on this machine's data directory, and adds the findings.
-func (r *Report) DryRun(ctx context.Context, s Survey, set Settings, to dial.Config) {
+// DryRun runs the converter's first steps on this machine's data directory, and adds the findings. It returns how long
+// the steps took.
+func (r *Report) DryRun(ctx context.Context, s Survey, set Settings, to dial.Config) Timing {
 	dir := set.Folder.DataDir
 	if s.IsConverted {
 		r.Addf(Note, "directory", "the cluster runs Pebbledash already")
-		return
+		return Timing{}
 	}
 	// A relative path depends on etcd's working directory, which is unknown.
 	if _, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) && !filepath.IsAbs(dir) {
 		r.Addf(Note, "directory", "NOT CHECKED: the settings do not tell where this machine has etcd's data; give an absolute --data-dir")
-		return
+		return Timing{}
 	}
+	var copied time.Time
+	began := time.Now()
 	plan, err := set.Folder.DryRun(ctx, func(out io.Writer) error {
+		defer func() { copied = time.Now() }()
 		id, err := etcddir.MemberOf(ctx, set.Folder.WALDir)
 		if err != nil {
 			return fmt.Errorf("%w; check --wal-dir", err)
@@ -47,9 +52,10 @@ func (r *Report) DryRun(ctx context.Context, s Survey, set Settings, to dial.Con
 	}
 	if err != nil {
 		r.Addf(Problem, "directory", "%v", err)
-	} else {
-		r.Addf(OK, "directory", "read the database and the WAL in %s; both can be moved to stray/", dir)
+		return Timing{}
 	}
+	r.Addf(OK, "directory", "read the database and the WAL in %s; both can be moved to stray/", dir)
+	return Timing{Copy: copied.Sub(began), Read: time.Since(copied)}
 }
 
 // checkPlan returns an error unless the converter would look for the members where they are.

@@ -47,20 +47,14 @@ type Settings struct {
 	HasPrefixFlag bool
 	QuotaBytes    int64
 	// FreeBytes is the room on the data directory's file system, or -1 if it is unknown.
-	FreeBytes int64
+	FreeBytes       int64
+	ElectionTimeout time.Duration
 }
-
-// The costs of a conversion, rounded up from the figures in docs/operations/convert.md.
-const (
-	startDuration  = 5 * time.Second
-	bytesPerSecond = 60 << 20
-)
 
 // Judge adds the findings about a cluster.
 func (r *Report) Judge(s Survey, set Settings) {
-	var used, file int64
+	used, file := s.sizes()
 	for _, m := range s.Members {
-		used, file = max(used, m.UsedBytes), max(file, m.FileBytes)
 		r.judgeMember(m)
 	}
 	for _, alarm := range s.Alarms {
@@ -81,8 +75,6 @@ func (r *Report) Judge(s Survey, set Settings) {
 	default:
 		r.Addf(OK, "disk", "each member needs up to %s, and %s are free here", bytesize.Binary(needed), bytesize.Binary(set.FreeBytes))
 	}
-	r.Addf(OK, "time", "clients wait from swap %d of %d until about %v after the last one",
-		(len(s.Members)+1)/2, len(s.Members), startDuration+time.Duration(used/bytesPerSecond)*time.Second)
 }
 
 func (r *Report) judgeMember(m Member) {

@@ -1,9 +1,11 @@
 package preflight
 
 import (
+	"fmt"
 	"io"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -68,4 +70,29 @@ func TestProblems(t *testing.T) {
 		}
 	}
 	require.Equal(t, strings.Fields("member member member alarm prefix quota disk"), topics)
+}
+
+func TestPauseFollowsDataAndMachine(t *testing.T) {
+	const warning = "--leader-elect-renew-deadline"
+	for _, c := range []struct {
+		usedMiB, keys int64
+		election      time.Duration
+		measured      Timing
+		want          string
+		warns         bool
+	}{
+		{1, 100, time.Second, Timing{Read: time.Millisecond}, "about 5s .* 12s if etcd is stopped", false},
+		{1, 100, 5 * time.Second, Timing{}, "about 13s .* 28s if etcd is stopped.*no dry run", true},
+		{600, 100, time.Second, Timing{Read: time.Millisecond}, "about 15s", true},
+		{600, 2_000_000, time.Second, Timing{}, "about 55s", true},
+		{60, 100, time.Second, Timing{Copy: 24 * time.Second}, "about 29s", true},
+		{60, 100, time.Second, Timing{Read: 2 * time.Second}, "about 17s", true},
+	} {
+		m := Member{UsedBytes: c.usedMiB << 20, FileBytes: 2 * c.usedMiB << 20}
+		s := Survey{Members: []Member{m, m, m}, Keys: c.keys}
+		var r Report
+		r.EstimatePause(s, Settings{ElectionTimeout: c.election}, c.measured)
+		require.Regexp(t, c.want, fmt.Sprint(r))
+		require.Equal(t, c.warns, strings.Contains(fmt.Sprint(r), warning), r)
+	}
 }

@@ -48,6 +48,15 @@ type Survey struct {
 	Encrypted []route.Prefix
 }
 
+// sizes returns the most bytes that a member has in use, and the size of the largest database file.
+func (s *Survey) sizes() (used, file int64) {
+	for _, m := range s.Members {
+		used = max(used, m.UsedBytes)
+		file = max(file, m.FileBytes)
+	}
+	return used, file
+}
+
 // Member describes a member of etcd.
 type Member struct {
 	ID                   uint64
