@@ -18,7 +18,7 @@ func TestKubeadmPageKeepsThePodPrivate(t *testing.T) {
 	pod := filepath.Join(dir, "manifests/etcd.yaml")
 	require.NoError(t, os.Mkdir(filepath.Dir(pod), 0o700))
 	require.NoError(t, os.WriteFile(pod, []byte(strings.Replace(read(t, root+"/kubeadm/etcd.yaml"), "/pebbledash/etcd:", "/etcd:", 1)), 0o600))
-	const prelude = "umask 022; tag=v0.0.1; kubectl() { echo 1234; }; systemctl() { :; }; pgrep() { false; }\n"
+	const prelude = "umask 022; tag=v0.0.1; kubectl() { echo 1234; }; systemctl() { :; }\n"
 	var images []string
 	for _, block := range regexp.MustCompile("(?ms)^```bash\n(cd /etc/kubernetes\n.*?)^```$").FindAllStringSubmatch(read(t, root+"/kubeadm/README.md"), -1) {
 		out, err := exec.CommandContext(t.Context(), "bash", "-ec", prelude+strings.ReplaceAll(block[1], "/etc/kubernetes", dir)).CombinedOutput()

@@ -97,7 +97,7 @@ func (l *lab) prepared(swap func()) {
 func (l *lab) convert() {
 	swap := l.blocks(kubeadmPage, "Convert a cluster")[0]
 	l.on(1, swap)
-	require.Equal(l.t, "1", l.on(1, "cd /etc/kubernetes; grep -cvxFf etcd.yaml.before manifests/etcd.yaml"))
+	require.Equal(l.t, "2", l.on(1, "cd /etc/kubernetes; grep -cvxFf etcd.yaml.before manifests/etcd.yaml"))
 	if l.size > 1 {
 		l.on(1, until("curl -sm 2 '127.0.0.1:2381/readyz?verbose' | grep 'conversion.*n3'"))
 	}

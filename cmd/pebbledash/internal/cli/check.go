@@ -135,6 +135,8 @@ func peerDialOf(c *options.CompletedConfig, m preflight.Manifest) (peer.DialConf
 func settingsOf(c *options.CompletedConfig, m preflight.Manifest) preflight.Settings {
 	s := preflight.Settings{Routes: c.Routes, HasPrefixFlag: c.HasPrefixFlag(), QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), FreeBytes: -1}
 	s.ElectionTimeout = c.ElectionTimeout
+	s.NumClientURLs = len(c.ListenClientURLs)
+	s.IsPod = m.IsPod()
 	s.PeerURLs = options.Strings(c.AdvertisePeerURLs)
 	if wal := m.HostPath(cmp.Or(c.WALDir, filepath.Join(c.DataDir, member.FolderName, etcddir.WALName))); wal != "" {
 		s.Folder = convert.Folder{DataDir: m.HostPath(c.DataDir), WALDir: wal}

@@ -49,6 +49,9 @@ type Settings struct {
 	// FreeBytes is the room on the data directory's file system, or -1 if it is unknown.
 	FreeBytes       int64
 	ElectionTimeout time.Duration
+	// NumClientURLs counts the URLs at which etcd listens for clients.
+	NumClientURLs int
+	IsPod         bool
 }
 
 // Judge adds the findings about a cluster.

@@ -90,6 +90,9 @@ func (m Manifest) locateConfigFile() {
 	}
 }
 
+// IsPod reports whether a kubelet runs etcd.
+func (m Manifest) IsPod() bool { return m.mounts != nil }
+
 // HostPath returns where the host has a file that etcd's flags name, or "" if it is on another kind of volume.
 func (m Manifest) HostPath(path string) string {
 	clean := filepath.Clean(path)

@@ -15,9 +15,11 @@ const (
 )
 
 const (
-	// etcdDrainTimeout, plus two election timeouts, is how long a stopping etcd waits for its watchers to leave. It takes
-	// no new requests meanwhile, and kube-apiserver's watchers never leave.
+	// etcdDrainTimeout, plus two election timeouts, is how long a stopping etcd waits for the watchers of one client
+	// URL to leave. It takes no new requests there meanwhile, and kube-apiserver's watchers never leave.
 	etcdDrainTimeout = 5 * time.Second
+	// podGracePeriod is the shortest time between a kubelet's SIGTERM and its SIGKILL.
+	podGracePeriod = 2 * time.Second
 	// renewDeadline is the default --leader-elect-renew-deadline of Kubernetes' programs.
 	renewDeadline = 10 * time.Second
 )
@@ -33,8 +35,11 @@ type Timing struct {
 // EstimatePause adds the findings about the time for which clients wait.
 func (r *Report) EstimatePause(s Survey, set Settings, measured Timing) {
 	killed := (startDuration + 2*set.ElectionTimeout + dataDuration(s, measured)).Round(time.Second)
-	stopped := (killed + etcdDrainTimeout + 2*set.ElectionTimeout).Round(time.Second)
-	r.Addf(OK, "time", "clients wait about %v if you kill and swap all members at once, and %v if etcd is stopped instead of killed",
+	stopped := killed + (time.Duration(set.NumClientURLs) * (etcdDrainTimeout + 2*set.ElectionTimeout)).Round(time.Second)
+	if set.IsPod {
+		killed += podGracePeriod
+	}
+	r.Addf(OK, "time", "clients wait about %v if you kill and swap all members at once, and up to %v if etcd is stopped instead of killed",
 		killed, stopped)
 	if len(s.Members) > 1 {
 		r.Addf(Note, "time", "if you swap one member after another, add the time from swap %d of %d to the last one",

@@ -91,8 +91,11 @@ func TestPauseFollowsDataAndMachine(t *testing.T) {
 		m := Member{UsedBytes: c.usedMiB << 20, FileBytes: 2 * c.usedMiB << 20}
 		s := Survey{Members: []Member{m, m, m}, Keys: c.keys}
 		var r Report
-		r.EstimatePause(s, Settings{ElectionTimeout: c.election}, c.measured)
+		r.EstimatePause(s, Settings{ElectionTimeout: c.election, NumClientURLs: 1}, c.measured)
 		require.Regexp(t, c.want, fmt.Sprint(r))
 		require.Equal(t, c.warns, strings.Contains(fmt.Sprint(r), warning), r)
 	}
+	var r Report
+	r.EstimatePause(Survey{}, Settings{ElectionTimeout: time.Second, NumClientURLs: 2, IsPod: true}, Timing{})
+	require.Regexp(t, "about 7s .* 19s if etcd is stopped", fmt.Sprint(r))
 }
