@@ -112,7 +112,6 @@ type Files struct {
 // Open reads all log files. If entries are missing or damaged, it changes nothing and returns an [engine.FileError].
 func Open(cfg Config) (*Files, error) {
 	cfg.SegmentBytes = cmp.Or(cfg.SegmentBytes, DefaultSegmentBytes)
-	cfg.maxReaders = cmp.Or(cfg.maxReaders, openfiles.Shares().Log)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	f := &Files{cfg: cfg}
 	err := engine.Damaged(cfg.Dir, f.load())
@@ -287,7 +286,8 @@ func (f *Files) pin(g mvcc.GroupID, index uint64) (*segment, entryLocation, erro
 	return f.segments[i], loc, nil
 }
 
-// reader returns the open file of a segment. The file is valid until unpin is called. REQUIRES: the segment is pinned.
+// reader returns the open file of a segment. The file is valid while the segment is pinned. A caller that has the Files
+// to itself need not pin the segment; its file is then valid until the next call of reader.
 func (f *Files) reader(s *segment) (engine.File, error) {
 	f.mu.Lock()
 	file := s.reader
@@ -304,7 +304,7 @@ func (f *Files) reader(s *segment) (engine.File, error) {
 	if other == nil {
 		s.reader = file
 	}
-	idle := f.takeSurplusReadersLocked()
+	idle := f.takeSurplusReadersLocked(s)
 	f.mu.Unlock()
 	for _, r := range idle {
 		_ = r.Close() // Nothing was written.
@@ -316,14 +316,15 @@ func (f *Files) reader(s *segment) (engine.File, error) {
 }
 
 // takeSurplusReadersLocked takes the open files of the oldest unpinned segments, until at most Config.maxReaders are
-// left. The caller must close them.
-func (f *Files) takeSurplusReadersLocked() (surplus []engine.File) {
+// left besides that of inUse. The caller must close them.
+func (f *Files) takeSurplusReadersLocked(inUse *segment) (surplus []engine.File) {
+	maxOpen := cmp.Or(f.cfg.maxReaders, openfiles.Shares().Log)
 	numOpen := 0
 	for _, s := range slices.Backward(f.segments) {
-		if s.reader == nil {
+		if s.reader == nil || s == inUse {
 			continue
 		}
-		if numOpen++; numOpen > f.cfg.maxReaders && s.readers == 0 {
+		if numOpen++; numOpen > maxOpen && s.readers == 0 {
 			surplus = append(surplus, s.reader)
 			s.reader = nil
 		}

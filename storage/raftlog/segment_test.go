@@ -50,4 +50,14 @@ func TestOpenSegmentsAreBounded(t *testing.T) {
 		open := slices.DeleteFunc(slices.Clone(f.segments), func(s *segment) bool { return s.reader == nil })
 		require.LessOrEqual(t, len(open), f.cfg.maxReaders+1) // The segment that was just read stays open too.
 	}
+
+	// Remains pin no segments.
+	remains := OpenRemains(f.cfg, func(err error) { t.Error(err) })
+	defer remains.Close()
+	numRead := 0
+	require.NoError(t, remains.Each(f.groups[0].id, 0, func(*raftpb.Entry) error {
+		numRead++
+		return nil
+	}))
+	require.Equal(t, numEntries, numRead)
 }
