@@ -35,7 +35,11 @@ type Timing struct {
 // EstimatePause adds the findings about the time for which clients wait.
 func (r *Report) EstimatePause(s Survey, set Settings, measured Timing) {
 	killed := (startDuration + 2*set.ElectionTimeout + dataDuration(s, measured)).Round(time.Second)
-	stopped := killed + (time.Duration(set.NumClientURLs) * (etcdDrainTimeout + 2*set.ElectionTimeout)).Round(time.Second)
+	waits := set.NumClientURLs
+	if len(s.Members) > 1 {
+		waits++ // The leader can wait as long again for a stopped member to take over.
+	}
+	stopped := killed + (time.Duration(waits) * (etcdDrainTimeout + 2*set.ElectionTimeout)).Round(time.Second)
 	if set.IsPod {
 		killed += podGracePeriod
 	}

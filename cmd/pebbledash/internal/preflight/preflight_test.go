@@ -81,8 +81,8 @@ func TestPauseFollowsDataAndMachine(t *testing.T) {
 		want          string
 		warns         bool
 	}{
-		{1, 100, time.Second, Timing{Read: time.Millisecond}, "about 5s .* 12s if etcd is stopped", false},
-		{1, 100, 5 * time.Second, Timing{}, "about 13s .* 28s if etcd is stopped.*no dry run", true},
+		{1, 100, time.Second, Timing{Read: time.Millisecond}, "about 5s .* 19s if etcd is stopped", false},
+		{1, 100, 5 * time.Second, Timing{}, "about 13s .* 43s if etcd is stopped.*no dry run", true},
 		{600, 100, time.Second, Timing{Read: time.Millisecond}, "about 15s", true},
 		{600, 2_000_000, time.Second, Timing{}, "about 55s", true},
 		{60, 100, time.Second, Timing{Copy: 24 * time.Second}, "about 29s", true},
