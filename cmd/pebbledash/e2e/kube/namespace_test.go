@@ -82,7 +82,7 @@ func findBinaries() (b binaries, err error) {
 		"kube-apiserver": &b.apiserver, "kube-controller-manager": &b.controllers, "kube-scheduler": &b.scheduler, "kubemark": &b.hollowNode,
 	} {
 		if dir := os.Getenv(envPrograms); dir != "" {
-			// Kubernetes' releases have no kubemark. The cluster then has no nodes.
+			// Only a release's test archive has kubemark. Without it the cluster has no nodes.
 			if *path, err = exec.LookPath(filepath.Join(dir, name)); err != nil && name != "kubemark" {
 				return b, fmt.Errorf("%s: %w", envPrograms, err)
 			}
