@@ -23,7 +23,7 @@ func Rerun(marker string) (int, error) {
 		return 0, err
 	}
 	signals := make(chan os.Signal, 1)
-	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
+	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	defer close(signals)
 	defer signal.Stop(signals)
 	// Keep this thread alive, because the kernel sends Pdeathsig to a child as soon as its parent thread exits.
