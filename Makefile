@@ -216,9 +216,19 @@ soak: build
 
 # Benchmarks
 
-kubemark: ## Kubernetes on it and on etcd (SCENARIOS=all STORE=all NODES= PODS= MEMBERS=; as root)
-	exec benchmarks/kubemark/run.sh $(NODES:%=-nodes=%) $(PODS:%=-pods=%) $(MEMBERS:%=-members=%) $(STORE:%=-store=%) \
-		$(SCENARIOS:%=-scenarios=%) $(NAME:%=-name=%) $(ARGS)
+KUBEMARK = exec benchmarks/kubemark/run.sh $(KUBELET:%=-kubelet=%) $(NODES:%=-nodes=%) $(PODS:%=-pods=%) $(MEMBERS:%=-members=%) \
+	$(STORE:%=-store=%) $(DISK_IOPS:%=-disk-iops=%) $(DISK_MB:%=-disk-mb=%) $(SCENARIOS:%=-scenarios=%) $(NAME:%=-name=%)
+try: ## Kubernetes with simulated nodes, for your kubectl (STORE= NODES= MEMBERS=)
+	@$(KUBEMARK) -try $(ARGS)
+kubemark: ## a load test of Kubernetes on it and on etcd (KUBELET=kwok SCENARIOS=all STORE=all NODES= PODS= MEMBERS=)
+	@$(KUBEMARK) $(ARGS)
+search: ## how many nodes and new pods a second a disk carries (STORE= MEMBERS= DISK_IOPS= DISK_MB=)
+	@$(KUBEMARK) -search $(ARGS)
+# These two reuse the packages that "make run" has compiled.
+build-kubemark:
+	@CGO_ENABLED=1 $(DEV) GOGC=400 go build -buildvcs=false -ldflags=-s -o bin/kubemark ./benchmarks/kubemark
+build-kwok:
+	@benchmarks/peers/build.sh kwok
 bench: ## the figures of docs/performance.md, beside etcd (an hour)
 	benchmarks/run.sh all $(BENCH)
 bench-grid: ## disks x values x loads beside etcd; fails if a cell is behind (BENCH=...; as root)

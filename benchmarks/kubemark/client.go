@@ -74,6 +74,16 @@ func (c *client) readyNodes(ctx context.Context) (int, error) {
 	return ready, nil
 }
 
+// count returns the number of objects in a collection, and reads only one of them.
+func (c *client) count(ctx context.Context, collection string) (int, error) {
+	var list struct {
+		Metadata struct{ RemainingItemCount int }
+		Items    []struct{}
+	}
+	err := c.exchange(ctx, http.MethodGet, collection+"?limit=1", nil, &list)
+	return len(list.Items) + list.Metadata.RemainingItemCount, err
+}
+
 // The histograms that are read from kube-apiserver.
 const (
 	// requestHistogram measures requests to kube-apiserver.

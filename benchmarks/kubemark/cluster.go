@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/testing/certs"
@@ -21,15 +21,12 @@ const (
 
 	// startTimeout is how long kube-apiserver, or the nodes, may take to become ready. It allows for a busy machine.
 	startTimeout = 5 * time.Minute
-
-	// hollowNodes names the program that runs the hollow nodes.
-	hollowNodes = "hollow-nodes"
 )
 
 // binaries maps the name of each program to its path.
 type binaries map[string]string
 
-// cluster is a Kubernetes cluster: a store, a control plane and hollow nodes.
+// cluster is a Kubernetes cluster: a store, a control plane and simulated nodes.
 type cluster struct {
 	dir       string
 	store     *store
@@ -37,6 +34,11 @@ type cluster struct {
 	others    []*child // controllers, scheduler, nodes
 	creds     *certs.Kubernetes
 	token     string // the administrator's bearer token
+
+	// objects is set if kwok plays the nodes.
+	objects *realObjects
+	// kwokNodes counts the nodes that were created for kwok.
+	kwokNodes int
 }
 
 // startCluster starts a cluster, and waits until all nodes are ready. The caller must stop a non-nil cluster even after
@@ -55,7 +57,12 @@ func startCluster(ctx context.Context, dir string, p *plan, storeName string, sh
 	if err != nil {
 		return nil, err
 	}
-	list, err := c.writeNodes(p.nodes)
+	var nodes []*child
+	if p.usesKwok() {
+		nodes, err = c.prepareKwok()
+	} else {
+		nodes, err = c.prepareHollowNodes(p)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -69,53 +76,55 @@ func startCluster(ctx context.Context, dir string, p *plan, storeName string, sh
 		return c, err
 	}
 	showStatus("kube-apiserver")
-	if err := c.startAPI(ctx, p.binaries["kube-apiserver"], storeArgs); err != nil {
+	if err := c.startAPI(ctx, p, storeArgs); err != nil {
 		return c, err
 	}
-	// Only the scenarios count lost elections and dead nodes. Other runs must survive a busy machine or a restore.
-	elect, grace := "--leader-elect=false", "--node-monitor-grace-period=2m"
-	if len(p.scenarios) > 0 {
-		elect, grace = "--leader-elect=true", "--node-monitor-grace-period=50s" // Kubernetes' defaults
-	}
 	showStatus("controllers, scheduler, nodes")
-	for _, program := range []*child{
-		{name: "kube-controller-manager", args: []string{
-			"--kubeconfig=" + controllers, "--bind-address=127.0.0.1", "--use-service-account-credentials",
-			"--service-account-private-key-file=" + creds.Path("service-account.key"),
-			"--root-ca-file=" + creds.Path("ca.crt"), "--kube-api-qps=200", "--kube-api-burst=400", elect, grace,
-		}},
-		{name: "kube-scheduler", args: []string{"--kubeconfig=" + scheduler, "--bind-address=127.0.0.1", elect}},
-		// Raise kubemark's default rate limits, which are 10 calls per second and a burst of 20 for each node.
-		{name: hollowNodes, args: []string{"-nodes=" + list, "--", "--kube-api-qps=50", "--kube-api-burst=100"}},
-	} {
-		program.binary, program.dir = p.binaries[program.name], dir
+	for _, program := range append(c.controllers(p, controllers, scheduler), nodes...) {
+		program.binary = cmp.Or(program.binary, p.binaries[program.name])
+		program.dir = dir
 		if err := program.start(); err != nil {
 			return c, err
 		}
 		c.others = append(c.others, program)
 	}
-	return c, c.waitNodes(ctx, p.nodes, func(ready int) { showStatus(fmt.Sprintf("%d of %d nodes are ready", ready, p.nodes)) })
+	onProgress := func(ready int) { showStatus(fmt.Sprintf("%d of %d nodes are ready", ready, p.nodes)) }
+	switch {
+	case !p.usesKwok():
+		return c, c.waitNodes(ctx, p.nodes, onProgress)
+	case p.isTry:
+		return c, c.addKwokNodes(ctx, p.nodes, 0, onProgress)
+	default:
+		return c, c.addKwokNodes(ctx, p.nodes, leaseInterval, onProgress)
+	}
 }
 
-// writeNodes creates a user and a kubeconfig for each node. It returns the path of a file that lists the nodes.
-func (c *cluster) writeNodes(n int) (string, error) {
-	var list strings.Builder
-	for i := range n {
-		// Name the node after an IP address. A kubelet without a default route takes its address from the node name.
-		name := fmt.Sprintf("198.18.%d.%d", i/250, 1+i%250)
-		config, err := c.creds.Kubeconfig("node-"+name, apiURL, c.creds.AddUser("system:node:"+name, "system:nodes"))
-		if err != nil {
-			return "", err
-		}
-		fmt.Fprintln(&list, name, config)
+// controllers returns the unstarted controller manager and scheduler.
+func (c *cluster) controllers(p *plan, managerKubeconfig, schedulerKubeconfig string) []*child {
+	// Only the scenarios count lost elections and dead nodes. Other runs must survive a busy machine or a restore.
+	elect, grace := "--leader-elect=false", "--node-monitor-grace-period=2m"
+	if len(p.scenarios) > 0 {
+		elect, grace = "--leader-elect=true", "--node-monitor-grace-period=50s" // Kubernetes' defaults
 	}
-	file := filepath.Join(c.dir, "nodes")
-	return file, os.WriteFile(file, []byte(list.String()), 0o600)
+	manager := &child{name: "kube-controller-manager", args: []string{
+		"--kubeconfig=" + managerKubeconfig, "--bind-address=127.0.0.1", "--use-service-account-credentials",
+		"--service-account-private-key-file=" + c.creds.Path("service-account.key"),
+		"--root-ca-file=" + c.creds.Path("ca.crt"), "--kube-api-qps=200", "--kube-api-burst=400", elect, grace,
+	}}
+	scheduler := &child{name: "kube-scheduler", args: []string{"--kubeconfig=" + schedulerKubeconfig, "--bind-address=127.0.0.1", elect}}
+	if p.usesKwok() {
+		// The TTL controller rewrites every node when the cluster passes 100, 500, 1000 and 2000 nodes.
+		manager.args = append(manager.args, "--controllers=*,-ttl")
+		// By default the scheduler binds 50 pods a second.
+		scheduler.args = append(scheduler.args, "--kube-api-qps=5000", "--kube-api-burst=5000")
+	}
+	return []*child{manager, scheduler}
 }
 
 // startStore returns the flags with which kube-apiserver uses the store.
 func (c *cluster) startStore(ctx context.Context, p *plan, name string) ([]string, error) {
 	c.store = &store{name: name, binaries: p.binaries, dir: c.dir, ca: c.creds.Authority, machines: p.members}
+	c.store.hasConsole = p.isTry && name == storePebbledash
 	if name == storeExternal {
 		return p.external.apiserverArgs(filepath.Base(c.dir)), nil
 	}
@@ -133,13 +142,19 @@ resources:
   - aesgcm: {keys: [{name: kubemark, secret: %q}]}
 `
 
-func (c *cluster) startAPI(ctx context.Context, binary string, storeArgs []string) error {
-	encryption := filepath.Join(c.dir, "encryption.yaml")
+func (c *cluster) encryptionFile() string { return filepath.Join(c.dir, "encryption.yaml") }
+
+func (c *cluster) startAPI(ctx context.Context, p *plan, storeArgs []string) error {
+	encryption := c.encryptionFile()
 	if err := os.WriteFile(encryption, fmt.Appendf(nil, encryptionConfig, randomText(32)), 0o600); err != nil {
 		return err
 	}
 	args := append(c.creds.APIServerFlags(), "--encryption-provider-config="+encryption)
-	c.apiserver = &child{name: "kube-apiserver", binary: binary, dir: c.dir, args: append(args, storeArgs...)}
+	if p.usesKwok() {
+		// The nodes are created ready. Removing their first taint would double the time that adding them takes.
+		args = append(args, "--disable-admission-plugins=TaintNodesByCondition")
+	}
+	c.apiserver = &child{name: "kube-apiserver", binary: p.binaries["kube-apiserver"], dir: c.dir, args: append(args, storeArgs...)}
 	if err := c.apiserver.start(); err != nil {
 		return err
 	}
@@ -188,10 +203,24 @@ func (c *cluster) waitAPI(ctx context.Context) error {
 // waitNodes waits until the given number of nodes is ready, and reports progress.
 func (c *cluster) waitNodes(ctx context.Context, nodes int, onProgress func(ready int)) error {
 	admin := newClient(c, newCallStats())
-	hollow := c.others[slices.IndexFunc(c.others, func(p *child) bool { return p.name == hollowNodes })]
-	return hollow.wait(ctx, startTimeout, func(ctx context.Context) bool {
+	return c.waitUntil(ctx, "the nodes", func(ctx context.Context) bool {
 		ready, err := admin.readyNodes(ctx)
 		onProgress(ready)
-		return err == nil && ready == nodes && c.alive() == nil
+		return err == nil && ready == nodes
 	})
+}
+
+// waitUntil polls until isDone returns true. It fails after startTimeout, or if a process exits.
+func (c *cluster) waitUntil(ctx context.Context, awaited string, isDone func(context.Context) bool) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	for !isDone(ctx) {
+		if err := c.alive(); err != nil {
+			return err
+		}
+		if !pause(ctx, 250*time.Millisecond) {
+			return fmt.Errorf("gave up waiting for %s (-keep keeps the logs): %w", awaited, ctx.Err())
+		}
+	}
+	return nil
 }

@@ -27,9 +27,10 @@ var splitResources = [...]string{"/events", "coordination.k8s.io/leases", "/pods
 // Member i listens on clientPort+i*portStep and peerPort+i*portStep. Fixed ports are safe, because the benchmark runs
 // in its own network namespace.
 const (
-	clientPort = 2379
-	peerPort   = 2380
-	portStep   = 100
+	clientPort    = 2379
+	peerPort      = 2380
+	operatorsPort = 2383
+	portStep      = 100
 
 	// maxMembers is the maximum number of members in all of a store's clusters.
 	maxMembers = 3 * (1 + len(splitResources))
@@ -38,6 +39,10 @@ const (
 func memberName(i int) string { return fmt.Sprintf("m%d", i+1) }
 
 func memberURL(port, i int) string { return fmt.Sprintf("https://127.0.0.1:%d", port+i*portStep) }
+
+func operatorsAddress(i int) string {
+	return strings.TrimPrefix(memberURL(operatorsPort, i), "https://")
+}
 
 // initialCluster returns the value of --initial-cluster for n members, from the given one on.
 func initialCluster(first, n int) string {
@@ -67,6 +72,9 @@ func (s *store) member(i int, extraArgs ...string) *child {
 	}
 	args = append(args, s.tlsArgs("--trusted-ca-file", "--cert-file", "--key-file")...)
 	args = append(args, s.tlsArgs("--peer-trusted-ca-file", "--peer-cert-file", "--peer-key-file")...)
+	if s.hasConsole {
+		args = append(args, "--listen-operators-urls="+memberURL(operatorsPort, i), "--console")
+	}
 	return &child{name: "store-" + name, binary: s.binaries[programOf[s.name]], dir: s.dir, data: folder, args: append(args, extraArgs...)}
 }
 

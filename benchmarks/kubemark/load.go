@@ -39,6 +39,8 @@ type load struct {
 	clients []*client
 	watch   *podWatcher
 	lag     *lagWatchers
+	// objects, if set, gives the pods real sizes. Hollow kubelets would wait for the volumes of such pods.
+	objects *realObjects
 }
 
 func (l *load) client(n int) *client { return l.clients[n%len(l.clients)] }
@@ -55,23 +57,24 @@ func (l *load) deployments() int { return (l.pods + podsPerDeployment - 1) / pod
 // object is a Kubernetes object of any kind.
 type object map[string]any
 
-func deployment(n, replicas int) object {
-	labels := object{"app": fmt.Sprintf("d%d", n)}
+func (l *load) deployment(n, replicas int) object {
+	name := fmt.Sprintf("d%d", n)
+	labels := object{"app": name}
+	var template any = object{
+		"metadata": object{"labels": labels},
+		"spec": object{
+			// Terminate pods quickly, so that a rollout finishes before the load ends.
+			"terminationGracePeriodSeconds": 1,
+			"containers":                    []object{{"name": "c", "image": "registry.example.invalid/pause:1"}},
+		},
+	}
+	if l.objects != nil {
+		template = l.objects.template(n, name)
+	}
 	return object{
 		"apiVersion": "apps/v1", "kind": "Deployment",
-		"metadata": object{"name": fmt.Sprintf("d%d", n)},
-		"spec": object{
-			"replicas": replicas,
-			"selector": object{"matchLabels": labels},
-			"template": object{
-				"metadata": object{"labels": labels},
-				"spec": object{
-					// Terminate pods quickly, so that a rollout finishes before the load ends.
-					"terminationGracePeriodSeconds": 1,
-					"containers":                    []object{{"name": "c", "image": "registry.example.invalid/pause:1"}},
-				},
-			},
-		},
+		"metadata": object{"name": name},
+		"spec":     object{"replicas": replicas, "selector": object{"matchLabels": labels}, "template": template},
 	}
 }
 
@@ -100,11 +103,21 @@ func (l *load) prepare(ctx context.Context) error {
 			object{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": name}}, nil); err != nil {
 			return err
 		}
-		// Pods are refused until the controllers have created the default service account.
-		for l.client(0).Status(ctx, "/api/v1/namespaces/"+name+"/serviceaccounts/default") != http.StatusOK {
-			if !pause(ctx, 50*time.Millisecond) {
-				return ctx.Err()
-			}
+		if err := l.waitServiceAccount(ctx, name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// waitServiceAccount waits until the controllers have created a namespace's default service account. Pods are refused
+// until then.
+func (l *load) waitServiceAccount(ctx context.Context, namespace string) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	for l.client(0).Status(ctx, "/api/v1/namespaces/"+namespace+"/serviceaccounts/default") != http.StatusOK {
+		if !pause(ctx, 50*time.Millisecond) {
+			return fmt.Errorf("namespace %s has no service account: %w", namespace, ctx.Err())
 		}
 	}
 	return nil
@@ -116,7 +129,7 @@ func (l *load) fill(ctx context.Context, rate float64, progress func(done, total
 	for n := range l.deployments() {
 		replicas := min(podsPerDeployment, l.pods-n*podsPerDeployment)
 		path, _, _ := strings.Cut(deploymentPath(n), "/d"+strconv.Itoa(n))
-		if err := l.client(n).do(ctx, "create deployments", http.MethodPost, path, deployment(n, replicas), nil); err != nil {
+		if err := l.client(n).do(ctx, "create deployments", http.MethodPost, path, l.deployment(n, replicas), nil); err != nil {
 			return err
 		}
 		progress(int(l.watch.running.Load()), l.pods)

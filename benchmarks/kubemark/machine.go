@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"strconv"
 	"strings"
 
 	"github.com/pebbledash/pebbledash/benchmarks/about"
@@ -23,7 +24,7 @@ func describe(ctx context.Context, p *plan, args []string) (*about.About, error)
 		}
 		a.Add(store, "%s", versions)
 	}
-	for _, name := range []string{"kube-apiserver", hollowNodes} {
+	for _, name := range []string{"kube-apiserver", p.nodeProgram()} {
 		version, err := tool(ctx, p.binaries[name], "--version")
 		if err != nil {
 			return nil, err
@@ -32,23 +33,41 @@ func describe(ctx context.Context, p *plan, args []string) (*about.About, error)
 	}
 	a.Machine()
 	a.Load("before")
-	a.Add("cluster", "%d hollow nodes, %d pods, encrypted Secrets", p.nodes, p.pods)
+	switch {
+	case p.isTry:
+		a.Add("cluster", "%d %s nodes, encrypted Secrets", p.nodes, p.kubelet)
+	case p.isSearch:
+		a.Add("search", "from %d kwok nodes and %.3g new pods a second, times %.3g in each step of %v", p.nodes, p.rate, p.growth, p.steady)
+	default:
+		a.Add("cluster", "%d %s nodes, %d pods, encrypted Secrets", p.nodes, p.kubelet, p.pods)
+		a.Add("load", "%.3g of the full load for %v, %.3g new pods a second, %d watchers", p.load, p.steady, p.rate, p.watchers)
+	}
 	if !p.isOnlyExternal() {
 		a.Add("members", "%d, with mutual TLS", p.members)
 	}
-	a.Add("load", "%.3g of the full load for %v, %.3g new pods a second, %d watchers", p.load, p.steady, p.rate, p.watchers)
-	if p.limitsDisks() {
+	if p.hasConstantLimits() {
+		a.Add("limited disks", "one for each member; MB/s: %s, writes a second: %s", limitText(p.diskMB), limitText(p.diskWrites))
+	} else if p.limitsDisks() {
 		a.Add("limited disks", "%d MB/s; in slow-disk also %d writes a second", p.diskMB, p.diskWrites)
 		a.Add("storms", "%d writers of %d KiB", stormWriters, stormObjectBytes>>10)
 	}
 	if p.operationName != "" {
 		a.Add("meanwhile", "%s, as docs/operations/%s.md says", p.operationName, p.operationName)
 	}
-	a.Add("measured", "%d turns of each; median (least-greatest)", p.turns)
+	if !p.isTry && !p.isSearch {
+		a.Add("measured", "%d turns of each; median (least-greatest)", p.turns)
+	}
 	return a, nil
+}
+
+func limitText(limit int) string {
+	if limit == 0 {
+		return "unlimited"
+	}
+	return strconv.Itoa(limit)
 }
 
 // command returns the command line without the flags that run.sh adds.
 func command(args []string) string {
-	return about.Command("benchmarks/kubemark/run.sh", args, map[string]string{"bin": "", "commit": "", "dir": "", "save": "-save"})
+	return about.Command("benchmarks/kubemark/run.sh", args, map[string]string{"bin": "", "commit": "", "dir": "", "owner": "", "save": "-save"})
 }

@@ -33,21 +33,24 @@ func main() {
 	case err != nil:
 	case os.Getenv(envInside) != "":
 		err = run(p)
-	case os.Geteuid() != 0:
-		err = errors.New("only root can create a network namespace; try sudo -E")
 	case p.listsMissing:
 		fmt.Println(strings.Join(p.missingPrograms(), " "))
+		if lacksRoot(p) {
+			fmt.Println("sudo")
+		}
+	case lacksRoot(p):
+		err = errors.New("only root can limit a disk; run.sh calls sudo for you")
 	case len(p.missingPrograms()) > 0:
 		err = fmt.Errorf("missing -bin %s=PATH; run.sh sets it for you", p.missingPrograms()[0])
 	case p.external.endpoints != "":
 		err = p.external.lend(func() (err error) {
 			// From here on, survive signals, to clean up. Rerun passes Ctrl-C on.
 			signal.Notify(make(chan os.Signal, 1), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE)
-			code, err = netns.Rerun(envInside + "=1")
+			code, err = enterNamespace(p)
 			return err
 		})
 	default:
-		code, err = netns.Rerun(envInside + "=1")
+		code, err = enterNamespace(p)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "kubemark:", err)
@@ -56,10 +59,35 @@ func main() {
 	os.Exit(code)
 }
 
+func lacksRoot(p *plan) bool { return p.limitsDisks() && os.Geteuid() != 0 }
+
+// enterNamespace runs this program again in a new network namespace, and returns its exit code.
+func enterNamespace(p *plan) (int, error) {
+	if p.isTry {
+		if err := bequeathListeners(); err != nil {
+			return 0, err
+		}
+	}
+	code, err := netns.Rerun(envInside + "=1")
+	if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EACCES) || errors.Is(err, syscall.ENOSPC) {
+		err = fmt.Errorf("%w; %s", err, namespaceAdvice)
+	}
+	return code, err
+}
+
+const namespaceAdvice = "if this machine restricts user namespaces, as Ubuntu does, add SUDO=1 to the make command"
+
 // run is the main function inside the network namespace.
 func run(p *plan) (err error) {
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
+	// Clean up also if Ctrl-C has ended the reader of the output.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	if p.isTry {
+		if p.listeners, err = inheritListeners(); err != nil {
+			return err
+		}
+	}
 	if err := os.MkdirAll(filepath.Dir(p.dir), 0o755); err != nil {
 		return err
 	}
@@ -70,12 +98,13 @@ func run(p *plan) (err error) {
 	defer func() {
 		if p.keep {
 			fmt.Fprintln(os.Stderr, "logs and data are kept in", p.dir)
+			err = errors.Join(err, p.handOver(p.dir))
 			return
 		}
 		err = errors.Join(err, os.RemoveAll(p.dir))
 	}()
 	if err := netns.RaiseLoopback(); err != nil {
-		return fmt.Errorf("cannot bring up the loopback interface: %w", err)
+		return fmt.Errorf("cannot bring up the loopback interface: %w; %s", err, namespaceAdvice)
 	}
 	a, err := describe(ctx, p, os.Args[1:])
 	if err != nil {
@@ -90,7 +119,10 @@ func run(p *plan) (err error) {
 				return err
 			}
 			r, err := runTurn(ctx, p, store, dir, func(text string) {
-				progress.show(fmt.Sprintf("%s, turn %d of %d: %s", store, n+1, p.turns, text))
+				if text != "" && !p.isTry {
+					text = fmt.Sprintf("%s, turn %d of %d: %s", store, n+1, p.turns, text)
+				}
+				progress.show(text)
 			})
 			progress.done()
 			if err != nil {
@@ -126,7 +158,7 @@ func publish(p *plan, a *about.About, results map[string][]*result) error {
 	files := map[string][]byte{".txt": text.Bytes()}
 	if len(p.scenarios) > 0 {
 		files[".svg"] = r.scenarioChart()
-	} else {
+	} else if !p.isTry && !p.isSearch {
 		var page bytes.Buffer
 		if err := r.page(&page, text.String()); err != nil {
 			return err
@@ -135,6 +167,9 @@ func publish(p *plan, a *about.About, results map[string][]*result) error {
 	}
 	for extension, content := range files {
 		if err := os.WriteFile(base+extension, content, 0o600); err != nil {
+			return err
+		}
+		if err := p.handOver(base + extension); err != nil {
 			return err
 		}
 		fmt.Fprintln(os.Stderr, "kept:", base+extension)

@@ -23,8 +23,21 @@ type plan struct {
 	// listsMissing is set if the command only prints the programs that it lacks.
 	listsMissing bool
 
+	// kubelet is kubeletHollow or kwokProgram.
+	kubelet string
+
+	// isTry is set if the cluster waits for the user, and gets no load.
+	isTry bool
+	// listeners are set for isTry, inside the network namespace.
+	listeners *listeners
+
+	// isSearch is set if the load rises from nodes and rate by the factor growth, up to maxNodes and maxRate.
+	isSearch        bool
+	growth, maxRate float64
+	maxNodes        int
+
 	scenarios          []scenario
-	diskMB, diskWrites int // what a limited disk takes in a second
+	diskMB, diskWrites int // what a limited disk takes in a second; 0 is no limit
 
 	nodes, pods, members, turns, watchers int
 
@@ -35,7 +48,10 @@ type plan struct {
 	name, dir    string // the run's name, and the directory in which its folder is created
 	save, commit string
 	keep         bool
+	owner        int // the user ID that gets the files, or -1
 }
+
+const kubeletHollow = "hollow"
 
 // fullLoadProcessors is the number of processors that -load=1 needs.
 const fullLoadProcessors = 10
@@ -62,23 +78,30 @@ func parse(args []string, processors int) (*plan, error) {
 	f.StringVar(&p.external.caFile, "cacert", "", "the CA certificate for -endpoints")
 	f.StringVar(&p.external.certFile, "cert", "", "the client certificate for -endpoints")
 	f.StringVar(&p.external.keyFile, "key", "", "the key of -cert")
+	f.StringVar(&p.kubelet, "kubelet", "", "the nodes: hollow (kubemark's kubelets) or kwok (default hollow, or kwok with -try and -search)")
+	f.BoolVar(&p.isTry, "try", false, "run no load: print a kubeconfig, wait for Ctrl-C, and then print what the store has cost")
+	f.BoolVar(&p.isSearch, "search", false, "raise first -rate and then -nodes until an SLO breaks")
+	f.Float64Var(&p.growth, "growth", 2, "multiplies the load in each step of -search")
+	f.IntVar(&p.maxNodes, "max-nodes", maxKwokNodes, "the nodes at which -search ends")
+	f.Float64Var(&p.maxRate, "max-rate", 2000, "the new pods a second at which -search ends")
 	chosen := f.String("scenarios", "", "all, or a list of "+strings.Join(scenarioNames(), ", "))
-	f.IntVar(&p.diskMB, "disk-mb", 5, "megabytes that a disk writes per second in slow-disk and the storms")
-	f.IntVar(&p.diskWrites, "disk-iops", 100, "writes that a disk takes per second in slow-disk")
+	f.IntVar(&p.diskMB, "disk-mb", 0, "megabytes that each member's disk writes per second; with -scenarios only in slow-disk and the storms (default 5 there)")
+	f.IntVar(&p.diskWrites, "disk-iops", 0, "writes that each member's disk takes per second; with -scenarios only in slow-disk (default 100 there)")
 	f.Float64Var(&p.load, "load", min(float64(processors)/fullLoadProcessors, 1), "multiplies the rates of calls; the default follows the number of processors")
-	f.IntVar(&p.nodes, "nodes", 0, "hollow nodes (default 100 times -load)")
-	f.IntVar(&p.pods, "pods", 0, "the initial number of pods; at most 100 per node (default 10 per node)")
+	f.IntVar(&p.nodes, "nodes", 0, "nodes (default 100 times -load; with kwok 500 times; 10 with -try, and 250 with -search)")
+	f.IntVar(&p.pods, "pods", 0, "the initial number of pods; at most 100 per node (default 10 per node, or 1 with kwok)")
 	f.IntVar(&p.members, "members", 0, "members of the store (default 1, or 3 with -scenarios)")
 	f.IntVar(&p.turns, "turns", 1, "turns of each store")
 	f.IntVar(&p.watchers, "watchers", 0, "the number of watchers that measure watch lag (default 50 times -load)")
-	f.Float64Var(&p.rate, "rate", 0, "pods created per second; 0 means -pods/50, at least 2, but at most 10 times -load")
-	f.DurationVar(&p.steady, "for", 0, "how long the steady load or a scenario runs; 0 means 1s per 5 pods, limited to between 15s and 60s, and 60s for a scenario")
+	f.Float64Var(&p.rate, "rate", 0, "pods created per second; 0 means -pods/50, at least 2, but at most 10 times -load; 1 with -search")
+	f.DurationVar(&p.steady, "for", 0, "how long the steady load or a scenario runs; 0 means 1s per 5 pods, limited to between 15s and 60s, 60s for a scenario,\nand 20s for a step of -search")
 	f.StringVar(&p.operationName, "during", "", "an operation to run on the store during the load: "+strings.Join(slices.Sorted(maps.Keys(operations)), ", "))
-	f.StringVar(&p.name, "name", "kubemark", "name of this run, and of its folder in -dir")
+	f.StringVar(&p.name, "name", "", "name of this run, and of its folder in -dir (default kubemark, try or search)")
 	f.StringVar(&p.dir, "dir", "data/kubemark", "the parent folder of all runs; must be on a disk")
 	f.StringVar(&p.save, "save", "", "folder to keep the results in")
 	f.StringVar(&p.commit, "commit", "unknown", "the commit to record in the results")
 	f.BoolVar(&p.keep, "keep", false, "keep logs and data")
+	f.IntVar(&p.owner, "owner", -1, "the ID of the user who gets the files of a run as root")
 	if err := f.Parse(args); err != nil {
 		return nil, err
 	}
@@ -90,13 +113,17 @@ func parse(args []string, processors int) (*plan, error) {
 	if err := cmp.Or(p.external.complete(), p.chooseStores(*stores), p.chooseScenarios(*chosen)); err != nil {
 		return nil, err
 	}
+	p.setModeDefaults(isSet)
 	p.setDefaults(isSet)
-	return p, cmp.Or(p.check(), p.checkCombinations(isSet))
+	return p, cmp.Or(p.checkMode(isSet), p.check(), p.checkCombinations(isSet))
 }
 
 func (p *plan) chooseStores(list string) error {
 	if list == "" && p.external.endpoints != "" {
 		list = storeExternal
+	}
+	if list == "" && p.isTry {
+		list = storePebbledash
 	}
 	list = strings.NewReplacer("both", "pebbledash,etcd", "all", "pebbledash,etcd,"+storeSplit).Replace(cmp.Or(list, "both"))
 	for name := range strings.SplitSeq(list, ",") {
@@ -133,13 +160,45 @@ func (p *plan) chooseScenarios(list string) error {
 	return nil
 }
 
+// setModeDefaults fills in the settings whose defaults depend on -try, -search and -scenarios.
+func (p *plan) setModeDefaults(isSet map[string]bool) {
+	name, kubelet := "kubemark", kubeletHollow
+	switch {
+	case p.isTry:
+		name, kubelet = "try", kwokProgram
+	case p.isSearch:
+		name, kubelet = "search", kwokProgram
+		p.rate = cmp.Or(p.rate, 1)
+		p.steady = cmp.Or(p.steady, 2*leaseInterval)
+	case len(p.scenarios) > 0:
+		if !isSet["disk-mb"] {
+			p.diskMB = 5
+		}
+		if !isSet["disk-iops"] {
+			p.diskWrites = 100
+		}
+	}
+	p.name = cmp.Or(p.name, name)
+	p.kubelet = cmp.Or(p.kubelet, kubelet)
+}
+
 // setDefaults fills in the settings whose defaults depend on others.
 func (p *plan) setDefaults(isSet map[string]bool) {
-	if !isSet["nodes"] {
-		p.nodes = max(int(100*p.load), (p.pods+podsPerNode-1)/podsPerNode)
+	nodes, podsOfNode := int(100*p.load), 10
+	if p.usesKwok() {
+		nodes, podsOfNode = int(500*p.load), 1
+	}
+	switch {
+	case isSet["nodes"]:
+	case p.isTry:
+		p.nodes = 10
+	case p.isSearch:
+		p.nodes = min(250, p.maxNodes)
+	default:
+		p.nodes = max(nodes, (p.pods+podsPerNode-1)/podsPerNode)
 	}
 	if !isSet["pods"] {
-		p.pods = 10 * p.nodes
+		p.pods = podsOfNode * p.nodes
 	}
 	if !isSet["watchers"] {
 		p.watchers = int(50 * p.load)
@@ -155,15 +214,42 @@ func (p *plan) setDefaults(isSet map[string]bool) {
 	p.rate = cmp.Or(p.rate, min(max(float64(p.pods)/50, 2), 10*p.load))
 }
 
+func (p *plan) usesKwok() bool { return p.kubelet == kwokProgram }
+
+// nodeProgram names the program that plays the nodes.
+func (p *plan) nodeProgram() string {
+	switch {
+	case p.usesKwok():
+		return kwokProgram
+	case p.binaries[hollowNodes] == "" && p.binaries[kubemarkProgram] != "":
+		return kubemarkProgram
+	default:
+		return hollowNodes
+	}
+}
+
+// constantLimits returns the bytes and the writes that a disk takes in a second outside scenarios. 0 is no limit.
+func (p *plan) constantLimits() (bytes, writes int) {
+	if len(p.scenarios) > 0 {
+		return 0, 0
+	}
+	return p.diskMB * 1e6, p.diskWrites
+}
+
+func (p *plan) hasConstantLimits() bool {
+	bytes, writes := p.constantLimits()
+	return bytes > 0 || writes > 0
+}
+
 func (p *plan) limitsDisks() bool {
-	return slices.ContainsFunc(p.scenarios, func(s scenario) bool { return s.limitsBytes })
+	return p.hasConstantLimits() || slices.ContainsFunc(p.scenarios, func(s scenario) bool { return s.limitsBytes })
 }
 
 func (p *plan) isOnlyExternal() bool { return slices.Equal(p.stores, []string{storeExternal}) }
 
 // missingPrograms returns the programs that the run needs, and whose paths it lacks.
 func (p *plan) missingPrograms() []string {
-	names := []string{"kube-apiserver", "kube-controller-manager", "kube-scheduler", hollowNodes}
+	names := []string{"kube-apiserver", "kube-controller-manager", "kube-scheduler", p.nodeProgram()}
 	for _, store := range p.stores {
 		names = append(names, programOf[store])
 	}
@@ -172,55 +258,4 @@ func (p *plan) missingPrograms() []string {
 	}
 	slices.Sort(names)
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return name == "" || p.binaries[name] != "" })
-}
-
-// podsPerNode limits the pods on a node. It is below the kubelet's limit of 110, to leave room for rollouts.
-const podsPerNode = 100
-
-func (p *plan) check() error {
-	op := operations[p.operationName]
-	switch {
-	case p.load < 0.01 || p.load > 10:
-		return errors.New("-load must be between 0.01 and 10")
-	case p.steady < 0 || p.diskMB < 1 || p.diskWrites < 2 || p.watchers < 0:
-		return errors.New("-for and -disk-mb must be positive, -disk-iops at least 2, and -watchers not negative")
-	case p.nodes < 1 || p.nodes > 1000 || p.pods < 1 || p.turns < 1 || p.rate <= 0:
-		return errors.New("-nodes, -pods, -turns and -rate must be positive, and -nodes at most 1000")
-	case p.pods > p.nodes*podsPerNode:
-		return fmt.Errorf("-pods=%d is too many for -nodes: each node can run at most %d pods", p.pods, podsPerNode)
-	case p.members != 1 && p.members != 3:
-		return errors.New("-members must be 1 or 3")
-	case p.operationName != "" && op.members == 0:
-		return fmt.Errorf("unknown operation in -during=%s; see -help", p.operationName)
-	case p.operationName != "" && op.members != p.members:
-		return fmt.Errorf("-during=%s requires -members=%d", p.operationName, op.members)
-	}
-	dir, err := filepath.Abs(filepath.Join(p.dir, p.name))
-	if err != nil {
-		return err
-	}
-	p.dir = dir
-	return nil
-}
-
-// checkCombinations refuses the flags that this run could not obey.
-func (p *plan) checkCombinations(isSet map[string]bool) error {
-	hasExternal, hasScenarios := slices.Contains(p.stores, storeExternal), len(p.scenarios) > 0
-	switch {
-	case hasExternal != (p.external.endpoints != ""):
-		return errors.New("-endpoints needs external in -store, and external needs -endpoints")
-	case hasExternal && (hasScenarios || p.operationName != ""):
-		return errors.New("-scenarios and -during stop or flood a store, so they do not work with -endpoints")
-	case p.isOnlyExternal() && isSet["members"]:
-		return errors.New("-members does not apply to an external store; list its members in -endpoints")
-	case p.operationName != "" && (hasScenarios || slices.Contains(p.stores, storeSplit)):
-		return errors.New("-during works neither with -scenarios nor with " + storeSplit)
-	case p.members == 1 && slices.ContainsFunc(p.scenarios, func(s scenario) bool { return s.killsLeader }):
-		return errors.New("the scenario killed-leader requires -members=3")
-	case isSet["disk-mb"] && !p.limitsDisks():
-		return errors.New("-disk-mb requires slow-disk, event-storm or runaway in -scenarios")
-	case isSet["disk-iops"] && !slices.ContainsFunc(p.scenarios, func(s scenario) bool { return s.limitsWrites }):
-		return errors.New("-disk-iops requires slow-disk in -scenarios")
-	}
-	return nil
 }

@@ -23,6 +23,32 @@ func TestMissingPrograms(t *testing.T) {
 	require.Equal(t, []string{"etcd", hollowNodes, "kube-apiserver", "kube-controller-manager"}, p.missingPrograms())
 }
 
+func TestNodeProgram(t *testing.T) {
+	for flags, want := range map[string]string{
+		"":                   hollowNodes,
+		"-try":               kwokProgram,
+		"-search":            kwokProgram,
+		"-bin=kubemark=true": kubemarkProgram,
+		"-bin=kubemark=true -bin=hollow-nodes=true": hollowNodes,
+	} {
+		p, err := parse(strings.Fields(flags), 2)
+		require.NoError(t, err)
+		require.Equal(t, want, p.nodeProgram(), flags)
+	}
+}
+
+// Root is needed exactly if a disk is limited.
+func TestLimitsDisks(t *testing.T) {
+	for flags, want := range map[string]bool{
+		"": false, "-try": false, "-search": false, "-scenarios=killed-leader": false,
+		"-scenarios=runaway": true, "-try -disk-mb=5": true, "-search -disk-iops=500": true,
+	} {
+		p, err := parse(strings.Fields(flags), 2)
+		require.NoError(t, err)
+		require.Equal(t, want, p.limitsDisks(), flags)
+	}
+}
+
 func TestRefusedFlags(t *testing.T) {
 	const endpoint = "-endpoints=http://127.0.0.1:1"
 	for _, c := range [][2]string{
@@ -38,7 +64,21 @@ func TestRefusedFlags(t *testing.T) {
 		{"-store=external", "needs -endpoints"},
 		{"-scenarios=no", "unknown scenario"},
 		{"-scenarios=all -members=1", "requires -members=3"},
-		{"-disk-mb=1", "requires slow-disk"},
+		{"-disk-mb=1 -scenarios=killed-leader", "requires slow-disk"},
+		{"-disk-mb=0", "positive"},
+		{"-disk-mb=1 -during=grow", "limited disks"},
+		{endpoint + " -disk-iops=9", "cannot limit"},
+		{"-kubelet=real", "hollow or kwok"},
+		{"-nodes=2000", "with -kubelet=kwok"},
+		{"-try -search", "exclude"},
+		{"-try -store=both", "one store"},
+		{"-try -pods=5", "-pods does not apply to -try"},
+		{"-search -scenarios=all", "-scenarios does not apply to -search"},
+		{"-search -kubelet=hollow", "requires -kubelet=kwok"},
+		{"-search -growth=1", "between"},
+		{"-search -nodes=20 -max-nodes=10", "-nodes <= -max-nodes"},
+		{"-search -for=2s", "raise -for"},
+		{"-growth=3", "without -search"},
 		{"-disk-iops=9 -scenarios=runaway", "requires slow-disk"},
 		{"-endpoints=127.0.0.1:1", "want http://HOST:PORT"},
 		{endpoint + " -cacert=ca.crt", "https"},

@@ -36,11 +36,16 @@ func newProgress() *progress {
 // minLineInterval is the minimum time between two lines if stderr is not a terminal.
 const minLineInterval = 10 * time.Second
 
+// show replaces the status line. An empty text erases it.
 func (p *progress) show(text string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	elapsed := time.Since(p.began).Round(time.Second)
 	switch {
+	case text == "":
+		if p.terminal {
+			fmt.Fprint(os.Stderr, "\r\x1b[K")
+		}
 	case p.terminal:
 		fmt.Fprintf(os.Stderr, "\r\x1b[K%6v  %s", elapsed, text)
 	case time.Since(p.last) >= minLineInterval:

@@ -33,8 +33,13 @@ func (r *report) write(w io.Writer) error {
 		r.about.Write, r.writeFigures, r.writeSLOs, r.writeRequests, r.writeCallLatencies, r.writeStorage, r.writeGroups,
 		r.writeSteps, r.writeFailures, r.writeSparks,
 	}
-	if len(r.plan.scenarios) > 0 {
+	switch {
+	case len(r.plan.scenarios) > 0:
 		parts = []func(io.Writer) error{r.about.Write, r.writeScenarios}
+	case r.plan.isSearch:
+		parts = []func(io.Writer) error{r.about.Write, r.writeSearches}
+	case r.plan.isTry:
+		parts = []func(io.Writer) error{r.about.Write, r.writeFigures}
 	}
 	for _, part := range parts {
 		if err := part(w); err != nil {
@@ -78,6 +83,10 @@ func (r *report) writeFigures(w io.Writer) error {
 	if len(r.plan.stores) == 2 {
 		head = append(head, strings.Join(r.plan.stores, " : "))
 	}
+	title, figures := "the whole load, from the first pod to the last namespace's end", loadFigures
+	if r.plan.isTry {
+		title, figures = "the store's cost since the cluster was ready", tryFigures
+	}
 	var rows [][]string
 	for _, figure := range figures {
 		row := []string{figure.title}
@@ -91,7 +100,7 @@ func (r *report) writeFigures(w io.Writer) error {
 		}
 		rows = append(rows, row)
 	}
-	return table(w, "the whole load, from the first pod to the last namespace's end", head, rows)
+	return table(w, title, head, rows)
 }
 
 // merged returns a store's histograms by key, each summed over all repetitions.

@@ -36,6 +36,22 @@ func idleMeter() func() float64 {
 	}
 }
 
+// memoryBytes returns a field of /proc/meminfo, or math.MaxInt64 if it is unknown.
+func memoryBytes(field string) int64 {
+	info, _ := os.ReadFile("/proc/meminfo")
+	for line := range strings.Lines(string(info)) {
+		var kib int64
+		if _, err := fmt.Sscanf(line, field+": %d kB", &kib); err == nil {
+			return kib << 10
+		}
+	}
+	return math.MaxInt64
+}
+
+func freeMemoryShare() float64 {
+	return float64(memoryBytes("MemAvailable")) / float64(memoryBytes("MemTotal"))
+}
+
 // idleTicks sums the times in /proc/stat. A processor that waits for a disk is idle.
 func idleTicks(stat string, isAllowed func(cpu int) bool) (idle, total float64) {
 	for line := range strings.Lines(stat) {

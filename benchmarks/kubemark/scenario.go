@@ -98,7 +98,7 @@ func (t *turn) play(ctx context.Context, s scenario) (o *outcome, err error) {
 	}
 	o.recovery, o.calls, o.startup = time.Since(began)-o.took, t.callStats.take(), t.load.watch.startups()
 	after, err := t.load.client(0).metrics(ctx)
-	o.leaseRenewals = delta(before, after, requestHistogram, requestOf)["PUT\tleases\tresource"]
+	o.leaseRenewals = delta(before, after, requestHistogram, requestOf)[leaseRenewal]
 	return o, err
 }
 

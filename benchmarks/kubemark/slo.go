@@ -40,6 +40,9 @@ func requestOf(labels map[string]string) string {
 
 const verbDeleteCollection = "DELETECOLLECTION"
 
+// leaseRenewal is the result of requestOf for the renewal of a lease.
+const leaseRenewal = "PUT\tleases\tresource"
+
 func parseRequest(key string) request {
 	parts := strings.SplitN(key, "\t", 3)
 	return request{parts[0], parts[1], parts[2]}
@@ -70,7 +73,7 @@ var slos = []struct {
 	{"reads of one object", 1},
 	{"lists of a namespace", 5},
 	{"lists of the cluster", 30},
-	{podStartup, 5},
+	{podStartup, podStartBound.Seconds()},
 }
 
 const podStartup = "start of a pod"

@@ -30,6 +30,8 @@ type store struct {
 	machines int // the initial number of members in each cluster
 	members  []*child
 	urls     []string // client URLs of all maxMembers possible members
+	// hasConsole is set if the members serve Pebbledash's console.
+	hasConsole bool
 
 	// mu is held while a member is started, stopped or replaced, and while usage is read.
 	mu sync.Mutex
@@ -251,6 +253,19 @@ func (s *store) requests(ctx context.Context) (map[string]float64, error) {
 		for _, sample := range samples {
 			sum[sample.Labels["group"]] += sample.Value
 		}
+	}
+	return sum, nil
+}
+
+// syncs returns the durations of the syncs of all members' logs.
+func (s *store) syncs(ctx context.Context) (sum exposition.Histogram, err error) {
+	const name = "etcd_disk_wal_fsync_duration_seconds"
+	for i := range s.members {
+		samples, err := s.metric(ctx, i, name+"_bucket")
+		if err != nil {
+			return sum, err
+		}
+		sum = sum.Plus(sumHistograms(exposition.Histograms(samples, name, func(map[string]string) string { return name })))
 	}
 	return sum, nil
 }

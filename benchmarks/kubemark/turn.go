@@ -47,6 +47,7 @@ type result struct {
 	failures             map[string]int
 	steps                []step     // the steps of the maintenance operation, such as a rolling restart
 	outcomes             []*outcome // one for each of the plan's scenarios; if there are any, nothing else is measured
+	findings             findings   // of a search, which measures nothing else
 }
 
 // runTurn starts a cluster in dir, runs the load, and stops the cluster.
@@ -61,11 +62,25 @@ func runTurn(ctx context.Context, p *plan, storeName, dir string, showStatus fun
 	}
 	t := &turn{plan: p, cluster: c, callStats: newCallStats(), showStatus: showStatus, result: &result{}}
 	t.result.start = time.Since(began)
-	t.load = &load{pods: p.pods, rate: p.rate, factor: p.load, onlyRollouts: len(p.scenarios) > 0, watch: newPodWatcher(), lag: &lagWatchers{}}
+	t.load = &load{
+		pods: p.pods, rate: p.rate, factor: p.load, onlyRollouts: len(p.scenarios) > 0,
+		watch: newPodWatcher(), lag: &lagWatchers{}, objects: c.objects,
+	}
 	for range clients {
 		t.load.clients = append(t.load.clients, newClient(c, t.callStats))
 	}
-	if err := t.measure(ctx); err != nil {
+	if err := c.store.disks.limit(p.constantLimits()); err != nil {
+		return nil, err
+	}
+	switch {
+	case p.isTry:
+		err = t.serveUser(ctx)
+	case p.isSearch:
+		err = t.search(ctx)
+	default:
+		err = t.measure(ctx)
+	}
+	if err != nil {
 		return nil, errors.Join(err, c.alive())
 	}
 	return t.result, c.alive()
@@ -91,6 +106,9 @@ func (t *turn) measure(ctx context.Context) error {
 		// Watchers share the load's connections, as they do in real clients.
 		c := t.load.client(n)
 		watchers.Go(func() { t.load.lag.run(ctx, c, "/api/v1/namespaces/"+lagNamespace+"/configmaps") })
+	}
+	if t.plan.usesKwok() && (len(t.plan.scenarios) > 0 || t.plan.operationName != "") {
+		watchers.Go(func() { wakeStuckPods(ctx, t.load.client(0)) })
 	}
 	if len(t.plan.scenarios) > 0 {
 		return t.playScenarios(ctx)

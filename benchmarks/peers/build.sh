@@ -7,6 +7,7 @@
 #           kine (with SQLite; the one that needs a C compiler)
 #           kube-apiserver kube-controller-manager kube-scheduler kubemark
 #           hollow-nodes, many of kubemark's nodes in one process (kube/hollow-nodes)
+#           kwok, by "make build-kwok", which supplies the flags of "make run"
 #           pebbledash-released, this project as it was released first, out of git;
 #           pebbledash-released-2, -3 and -4, its later releases
 #   groups  etcd-all kube-all released-all
@@ -33,6 +34,7 @@ readonly kube_version=v1.38.0-rc.0
 readonly kube_toolchain=go1.27.3
 # kubemark has left Kubernetes in 1.38, so hollow nodes are of the last version that has it.
 readonly hollow_version=v1.37.1
+readonly kwok_version=v0.8.0
 # What members of today's version must be able to run beside, and whose data they must read.
 readonly released_commit=58fbc72 released_2_commit=c6eac26 released_3_commit=5972a1f released_4_commit=a36191b
 
@@ -50,7 +52,7 @@ die() {
 usage() {
 	cat >&2 <<-EOF
 		usage: build.sh NAME...
-		  names:  ${etcd_names[*]} kine ${kube_names[*]} ${released_names[*]}
+		  names:  ${etcd_names[*]} kine kwok ${kube_names[*]} ${released_names[*]}
 		  groups: etcd-all kube-all released-all
 	EOF
 	exit 2
@@ -59,7 +61,7 @@ usage() {
 family_of() {
 	case $1 in
 	etcd*) echo etcd ;;
-	kine) echo kine ;;
+	kine | kwok) echo "$1" ;;
 	pebbledash-*) echo released ;;
 	*) echo kube ;;
 	esac
@@ -69,6 +71,7 @@ version_of() {
 	case $(family_of "$1") in
 	etcd) echo "$etcd_version" ;;
 	kine) echo "$kine_version" ;;
+	kwok) echo "$kwok_version" ;;
 	kube) if [[ $1 == kube-* ]]; then echo "${PEBBLEDASH_KUBE_VERSION:-$kube_version}"; else echo "${PEBBLEDASH_KUBE_VERSION:-$hollow_version}"; fi ;;
 	released)
 		case $1 in
@@ -99,6 +102,19 @@ build_etcd() {
 build_kine() {
 	CGO_ENABLED=1 nice -n 10 go build -C "$here/kine" -mod=readonly -trimpath -tags nats,sqlite_stat4 \
 		-ldflags "-s -w -X github.com/k3s-io/kine/pkg/version.Version=$kine_version" -o "$2" .
+}
+
+# build_kwok NAME OUT
+#
+# With this project's versions of all libraries, so that Go's cache has most packages.
+#
+# REQUIRES: the kwok lock, for the module.
+build_kwok() {
+	local module=$cache/kwok-module main=sigs.k8s.io/kwok/cmd/kwok
+	mkdir -p "$module" && cp "$here"/../../go.{mod,sum} "$module" || return
+	go get -C "$module" "$main@$kwok_version" || return
+	CGO_ENABLED=1 GOFLAGS=${DEV_GOFLAGS-} GOGC=400 go build -C "$module" -buildvcs=false -ldflags=-s -o "$2" "$main" || return
+	rm -rf "$module"
 }
 
 # build_released NAME OUT
@@ -170,6 +186,7 @@ ensure() {
 	fi
 	if [[ ! -x $out ]]; then # else whoever held the lock has built it
 		say "$name: building $out"
+		[[ $name != hollow-nodes ]] || say "that takes 18 minutes of CPU; a load test with KUBELET=kwok does without"
 		# NB: one fixed name, so that killed builds do not pile up; the lock
 		# keeps it ours.
 		tmp=$bin/.$(basename "$out").tmp
@@ -191,7 +208,7 @@ main() {
 		released-all) names+=("${released_names[@]}") ;;
 		-h | --help) usage ;;
 		*)
-			case " ${etcd_names[*]} kine ${kube_names[*]} ${released_names[*]} " in
+			case " ${etcd_names[*]} kine kwok ${kube_names[*]} ${released_names[*]} " in
 			*" $arg "*) names+=("$arg") ;;
 			*)
 				say "error: unknown peer '$arg'"

@@ -1,0 +1,106 @@
+//go:build linux
+
+package main
+
+import (
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"path"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// envListeners has the descriptors of sockets that listen outside the network namespace. A socket stays in the namespace
+// in which it was made, so the process inside can accept the user's connections with it.
+const envListeners = "PEBBLEDASH_KUBEMARK_LISTENERS"
+
+// listeners are the addresses at which the user reaches a cluster.
+type listeners struct{ api, store, console net.Listener }
+
+// bequeathListeners opens three free ports on 127.0.0.1 for the next child process, which calls inheritListeners.
+func bequeathListeners() error {
+	var descriptors []string
+	for range 3 {
+		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM, 0) // Without SOCK_CLOEXEC.
+		if err != nil {
+			return err
+		}
+		if err := unix.Bind(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}); err != nil {
+			return fmt.Errorf("cannot open a port on 127.0.0.1: %w", err)
+		}
+		if err := unix.Listen(fd, unix.SOMAXCONN); err != nil {
+			return err
+		}
+		descriptors = append(descriptors, strconv.Itoa(fd))
+	}
+	return os.Setenv(envListeners, strings.Join(descriptors, " "))
+}
+
+// inheritListeners must run before this process starts others, which would inherit the sockets too.
+func inheritListeners() (*listeners, error) {
+	var fds [3]uintptr
+	if _, err := fmt.Sscan(os.Getenv(envListeners), &fds[0], &fds[1], &fds[2]); err != nil {
+		return nil, fmt.Errorf("%s: %w", envListeners, err)
+	}
+	l := &listeners{}
+	for i, listener := range []*net.Listener{&l.api, &l.store, &l.console} {
+		file := os.NewFile(fds[i], "listener")
+		var err error
+		if *listener, err = net.FileListener(file); err != nil {
+			return nil, err
+		}
+		if err := file.Close(); err != nil {
+			return nil, err
+		}
+	}
+	return l, nil
+}
+
+// forward passes the listener's connections to the server at the URL, until the listener is closed. TLS passes through
+// unchanged.
+func forward(listener net.Listener, serverURL string) {
+	for {
+		outside, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		go func() {
+			defer outside.Close()
+			inside, err := net.Dial("tcp", strings.TrimPrefix(serverURL, "https://"))
+			if err != nil {
+				return
+			}
+			go func() {
+				defer inside.Close()
+				_, _ = io.Copy(inside, outside)
+			}()
+			_, _ = io.Copy(outside, inside)
+		}()
+	}
+}
+
+const consolePath = "/console/"
+
+// consoleProxy serves the console of the member at the given address to browsers, which have no client certificate.
+// It refuses other names than host, because any web site can point its own name at 127.0.0.1.
+func consoleProxy(host, member string, config *tls.Config) http.Handler {
+	proxy := &httputil.ReverseProxy{
+		Transport: &http.Transport{TLSClientConfig: config},
+		Rewrite:   func(r *httputil.ProxyRequest) { r.SetURL(&url.URL{Scheme: "https", Host: member}) },
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Host != host || r.Method != http.MethodGet || !strings.HasPrefix(path.Clean(r.URL.Path)+"/", consolePath) {
+			http.Error(w, "this port serves only http://"+host+consolePath, http.StatusForbidden)
+			return
+		}
+		proxy.ServeHTTP(w, r)
+	})
+}

@@ -1,0 +1,112 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+)
+
+// serveUser opens the cluster to the user until ctx is done, and measures what the store costs meanwhile.
+func (t *turn) serveUser(ctx context.Context) (err error) {
+	c := t.cluster
+	// The user's first pod needs the default service account.
+	if err := t.load.waitServiceAccount(ctx, "default"); err != nil {
+		return err
+	}
+	if t.before, err = t.read(ctx); err != nil {
+		return err
+	}
+	go func() {
+		// The watcher returns early only if it cannot list the pods.
+		for api := newClient(c, t.callStats); ctx.Err() == nil; pause(ctx, time.Second) {
+			_ = t.load.watch.run(ctx, api)
+		}
+	}()
+	text, err := t.open()
+	if err != nil {
+		return err
+	}
+	t.showStatus("")
+	fmt.Print(text)
+	for pause(ctx, time.Second) {
+		if err := errors.Join(c.alive(), c.store.alive()); err != nil {
+			return err
+		}
+	}
+	finalCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
+	defer cancel()
+	after, err := t.read(finalCtx)
+	if err != nil {
+		return err
+	}
+	return t.recordDeltas(t.before, after)
+}
+
+const (
+	welcomeText = `Kubernetes runs on %s, with %d simulated nodes.
+
+  kubeconfig  %s
+%s
+In another terminal:
+
+  . %s
+  kubectl get nodes
+  kubectl create namespace shop
+  kubectl create deployment web -n shop --image=nginx --replicas=20
+%s
+Press Ctrl-C here to see what the store has cost. That also deletes the cluster.
+`
+	undoText = `  before=$(date -u +%FT%T.%NZ)
+  kubectl delete namespace shop
+  pebbledash history apply -n shop --at=$before --encryption-provider-config="$ENCRYPTION_CONFIG"
+`
+)
+
+// open serves the plan's listeners, and writes the user's files. It returns the instructions for the user.
+func (t *turn) open() (string, error) {
+	c, l := t.cluster, t.plan.listeners
+	go forward(l.api, apiURL)
+	kubeconfig, err := c.creds.Kubeconfig("admin", "https://"+l.api.Addr().String(), c.token)
+	if err != nil {
+		return "", err
+	}
+	env := export("KUBECONFIG", kubeconfig) + export("ENCRYPTION_CONFIG", c.encryptionFile())
+	// kubectl is usually beside kube-apiserver.
+	env += addToPath(filepath.Dir(t.plan.binaries["kube-apiserver"]))
+	if c.store.name != storeExternal {
+		go forward(l.store, c.store.urls[0])
+		env += export("ETCDCTL_ENDPOINTS", "https://"+l.store.Addr().String()) + export("ETCDCTL_CACERT", c.creds.Path("ca.crt")) +
+			export("ETCDCTL_CERT", c.creds.Path("store.crt")) + export("ETCDCTL_KEY", c.creds.Path("store.key"))
+	}
+	var console, undo string
+	if c.store.hasConsole {
+		config, err := c.creds.Client("console")
+		if err != nil {
+			return "", err
+		}
+		host := l.console.Addr().String()
+		server := &http.Server{Handler: consoleProxy(host, operatorsAddress(0), config), ReadHeaderTimeout: callTimeout}
+		go func() { _ = server.Serve(l.console) }() // It serves until this process ends.
+		console = "  console     http://" + host + consolePath + "\n"
+		undo = undoText
+		env += fmt.Sprintf("pebbledash() { %s \"$@\"; }\n", shellQuote(t.plan.binaries[storePebbledash]))
+	}
+	envFile := filepath.Join(t.plan.dir, "env")
+	if err := os.WriteFile(envFile, []byte(env), 0o600); err != nil {
+		return "", err
+	}
+	return fmt.Sprintf(welcomeText, c.store.name, t.plan.nodes, kubeconfig, console, shellQuote(envFile), undo), t.plan.handOver(t.plan.dir)
+}
+
+func export(name, value string) string { return "export " + name + "=" + shellQuote(value) + "\n" }
+
+func addToPath(dir string) string { return "export PATH=" + shellQuote(dir) + ":\"$PATH\"\n" }
+
+func shellQuote(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
