@@ -149,17 +149,21 @@ func (h *heldFS) Remove(name string) error {
 	return h.FS.Remove(name)
 }
 
-// Open implements FS.
+// Open implements FS. It returns the held file if the path does not lead to that any more.
 func (h *heldFS) Open(name string, opts ...vfs.OpenOption) (File, error) {
 	f, err := h.FS.Open(name, opts...)
-	if !errors.Is(err, fs.ErrNotExist) {
-		return f, err
-	}
 	h.mu.Lock()
 	held := h.files[name]
 	h.mu.Unlock()
-	if held != nil {
+	isReplaced := held != nil && err == nil && idOf(f).differsFrom(idOf(held))
+	if isReplaced {
+		_ = f.Close() // Nothing was written.
+	}
+	if isReplaced || (held != nil && (errors.Is(err, fs.ErrNotExist) || isEnvironmental(err))) {
 		return &heldFile{held, io.NewSectionReader(held, 0, math.MaxInt64)}, nil
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return f, err
 	}
 	if IsDataFile(name) {
 		// A missing file would count as damage, and stop the database. Fail only this read, to keep the other data readable.

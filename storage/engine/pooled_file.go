@@ -1,15 +1,18 @@
 package engine
 
 import (
+	"cmp"
 	"container/list"
+	"fmt"
 	"io"
+	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // pooledFile is a file for reading, which has a descriptor only at times.
 type pooledFile struct {
-	// File is the first descriptor, and might be closed. It serves only to refuse writes.
+	// File is the first descriptor, and might be closed or nil. It serves only to refuse writes.
 	File
 	pool *pooledFS
 	name string
@@ -17,6 +20,8 @@ type pooledFile struct {
 	// reader has the position for Read.
 	reader io.Reader
 
+	// id identifies the file that was opened first. Only the call that has set isOpening uses it.
+	id fileID
 	// current is the descriptor, or nil.
 	current   File
 	isOpening bool
@@ -58,7 +63,7 @@ func (f *pooledFile) openLocked() error {
 	if evicted != nil {
 		_ = evicted.Close() // Nothing was written.
 	}
-	file, err := p.FS.Open(f.name, f.opts...)
+	file, err := f.openSame()
 	p.mu.Lock()
 	f.isOpening = false
 	p.changed.Broadcast()
@@ -68,6 +73,41 @@ func (f *pooledFile) openLocked() error {
 	}
 	f.current = file
 	return nil
+}
+
+// openSame opens the path, unless another file has taken it, as when a volume is mounted over the directory.
+func (f *pooledFile) openSame() (File, error) {
+	file, err := f.pool.FS.Open(f.name, f.opts...)
+	if err != nil {
+		return nil, err
+	}
+	id := idOf(file)
+	if id.differsFrom(f.id) {
+		_ = file.Close() // Nothing was written.
+		return nil, fmt.Errorf("another file has taken the place of %s: %w", f.name, errDeleted)
+	}
+	f.id = cmp.Or(f.id, id)
+	return file, nil
+}
+
+// A fileID identifies a file on a disk. It is zero if the file system does not tell.
+type fileID struct {
+	// device has a type that depends on the system.
+	device any
+	inode  uint64
+}
+
+func idOf(f File) fileID {
+	if info, err := f.Stat(); err == nil {
+		if stat, ok := info.Sys().(*syscall.Stat_t); ok {
+			return fileID{stat.Dev, stat.Ino}
+		}
+	}
+	return fileID{}
+}
+
+func (id fileID) differsFrom(other fileID) bool {
+	return id != other && id != fileID{} && other != fileID{}
 }
 
 func (f *pooledFile) release() {

@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"io"
 	"math"
+	"slices"
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -43,13 +44,17 @@ func (p *pooledFS) Open(name string, opts ...vfs.OpenOption) (File, error) {
 		return p.FS.Open(name, opts...)
 	}
 	f := &pooledFile{pool: p, name: name, opts: opts}
+	f.reader = io.NewSectionReader(f, 0, math.MaxInt64)
 	first, err := f.acquire()
+	if isEnvironmental(err) && slices.Contains(opts, vfs.SequentialReadsOption) {
+		// Let the first read try again. Pebble would fall back to a file that is no scannedTable, and may fail likewise.
+		return f, nil
+	}
 	if err != nil {
 		return nil, err
 	}
 	defer f.release()
 	f.File = first
-	f.reader = io.NewSectionReader(f, 0, math.MaxInt64)
 	return f, nil
 }
 

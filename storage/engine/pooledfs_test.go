@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -78,4 +81,35 @@ func TestPooledFilesShareDescriptors(t *testing.T) {
 	}
 	require.Zero(t, scarce.numOpen.Load())
 	require.Zero(t, pool.numOpen)
+}
+
+// A file is opened again by its path, which may lead to another store by then.
+func TestReplacedFileIsNotRead(t *testing.T) {
+	dir := t.TempDir()
+	names := []string{filepath.Join(dir, "1.sst"), filepath.Join(dir, "2.sst")}
+	for _, name := range names {
+		require.NoError(t, os.WriteFile(name, []byte("own"), 0o600))
+	}
+	held := newHeldFS(OSFS(), dir, 1, slog.New(slog.DiscardHandler))
+	defer held.releaseAll()
+	if held.files[names[0]] == nil {
+		names[0], names[1] = names[1], names[0]
+	}
+	pool := newPooledFS(held, 1)
+	var files []File
+	for _, name := range names {
+		f, err := pool.Open(name, vfs.RandomReadsOption)
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = f.Close() })
+		files = append(files, f)
+		require.NoError(t, os.Rename(name, name+".covered"))
+		require.NoError(t, os.WriteFile(name, []byte("not"), 0o600))
+	}
+	content := make([]byte, 3)
+	_, err := files[0].ReadAt(content, 0)
+	require.NoError(t, err)
+	require.Equal(t, "own", string(content))
+	_, err = files[1].ReadAt(content, 0)
+	require.ErrorContains(t, err, "another file has taken the place")
+	require.False(t, IsDamage(Damaged(names[1], err)))
 }
