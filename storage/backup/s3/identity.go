@@ -9,6 +9,9 @@ import (
 	"strings"
 )
 
+// amazonBucketHost matches the hosts of Amazon's S3.
+var amazonBucketHost = regexp.MustCompile(`(^|\.)s3([a-z0-9.-]*)\.amazonaws\.com(\.cn)?$`)
+
 // amazonRole matches the name of a role at Amazon, whose accounts have twelve digits.
 var amazonRole = regexp.MustCompile(`^arn:aws[a-z-]*:iam::\d{12}:`)
 
@@ -28,10 +31,10 @@ func (cfg Config) stsEndpoint() string {
 	return ""
 }
 
-// isAmazon reports whether an endpoint is one of Amazon's, or is empty.
+// isAmazon reports whether an endpoint is one of Amazon's own S3, or is empty. Customers' machines have other names.
 func isAmazon(endpoint string) bool {
 	host := hostOf(endpoint)
-	return endpoint == "" || strings.HasSuffix(host, ".amazonaws.com") || strings.HasSuffix(host, ".amazonaws.com.cn")
+	return endpoint == "" || (amazonBucketHost.MatchString(host) && !strings.Contains(host, ".elb."))
 }
 
 func hostOf(endpoint string) string {

@@ -21,6 +21,7 @@ const roleAtAmazon = "arn:aws:iam::123456789012:role/backup"
 
 func TestChoiceOfSTS(t *testing.T) {
 	const a, b, amazon = "https://a.test", "https://b.test", "https://s3.eu-west-1.amazonaws.com"
+	const balancer = "https://s3-1234.eu-west-1.elb.amazonaws.com"
 	for _, c := range []struct{ sts, general, bucket, role, want string }{
 		{role: roleAtAmazon},
 		{sts: a, general: b, bucket: b, want: a},
@@ -30,6 +31,7 @@ func TestChoiceOfSTS(t *testing.T) {
 		{bucket: a, role: "arn:aws:iam:::role/ceph", want: a},
 		{bucket: a, want: a},
 		{bucket: amazon},
+		{general: balancer, bucket: balancer, want: balancer},
 	} {
 		env := map[string]string{"AWS_ENDPOINT_URL_STS": c.sts, "AWS_ENDPOINT_URL": c.general, "AWS_ROLE_ARN": c.role}
 		cfg := Config{Endpoint: c.bucket, Getenv: func(name string) string { return env[name] }}
