@@ -102,13 +102,15 @@ func first(
 	onConnect func(context.Context, *grpc.ClientConn) error,
 ) (_ *grpc.ClientConn, learners []string, _ error) {
 	var errs []error
+	// Slow name servers may extend the timeouts, but one dead name must not keep the other endpoints waiting.
+	lookupTime := lookup.New(lookup.Config{}).Measure(ctx, cfg.Endpoints...)
 	for _, endpoint := range cfg.Endpoints {
 		login := &Login{User: cfg.User, Password: cfg.Password}
 		conn, err := connect(cfg, endpoint, login.Options()...)
 		if err != nil {
 			return nil, learners, err
 		}
-		greetCtx, cancel := lookup.New(lookup.Config{}).WithTimeout(ctx, endpoint, cfg.DialTimeout)
+		greetCtx, cancel := context.WithTimeout(ctx, cfg.DialTimeout+lookupTime)
 		err = greetFn(greetCtx, login, conn)
 		cancel()
 		if err == nil {

@@ -32,26 +32,45 @@ func nameOf(endpoint string) string {
 	return host
 }
 
-// Await looks up the hosts of URLs, or of addresses of the form host:port. For the next minute, [Resolver.Dial] hardly
-// waits for these names.
+// Await looks up the hosts of URLs, or of addresses of the form host:port, until one is known, or all have failed. For the
+// next minute, [Resolver.Dial] hardly waits for that name.
 func (r *Resolver) Await(ctx context.Context, endpoints ...string) error {
-	errs := make([]error, len(endpoints))
-	var lookups sync.WaitGroup
-	for i, endpoint := range endpoints {
-		if name := nameOf(endpoint); name != "" {
-			lookups.Go(func() { _, errs[i] = r.LookupHost(ctx, name) })
-		}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	ended := make(chan error, len(endpoints))
+	for _, endpoint := range endpoints {
+		go func() {
+			var err error
+			if name := nameOf(endpoint); name != "" {
+				_, err = r.LookupHost(ctx, name)
+			}
+			ended <- err
+		}()
 	}
-	lookups.Wait()
+	var errs []error
+	for range endpoints {
+		err := <-ended
+		if err == nil {
+			return nil
+		}
+		errs = append(errs, err)
+	}
 	return errors.Join(errs...)
 }
 
-// WithTimeout is like context.WithTimeout, but adds the time of a lookup of endpoint, which it measures. It is for
-// libraries that do their own lookups.
-func (r *Resolver) WithTimeout(ctx context.Context, endpoint string, timeout time.Duration) (context.Context, context.CancelFunc) {
+// Measure returns the time that [Resolver.Await] takes, or 0 if it fails. A library that does its own lookups needs that
+// much more time. It also reports its own failure, or connects through a proxy.
+func (r *Resolver) Measure(ctx context.Context, endpoints ...string) time.Duration {
 	begin := r.cfg.Clock.Now()
-	_ = r.Await(ctx, endpoint) // The library reports its own failure, or connects through a proxy.
-	return context.WithTimeout(ctx, timeout+r.cfg.Clock.Since(begin))
+	if r.Await(ctx, endpoints...) != nil {
+		return 0
+	}
+	return r.cfg.Clock.Since(begin)
+}
+
+// WithTimeout is like context.WithTimeout, but adds the time of a lookup of endpoint. See [Resolver.Measure].
+func (r *Resolver) WithTimeout(ctx context.Context, endpoint string, timeout time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, timeout+r.Measure(ctx, endpoint))
 }
 
 // Dial is like dialer.DialContext, but dialer.Timeout does not count the lookup.

@@ -2,10 +2,12 @@ package lookup
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -82,6 +84,38 @@ func TestSlowNameServers(t *testing.T) {
 		deadline, _ := ctx.Deadline()
 		require.Equal(t, 6*time.Second, time.Until(deadline))
 		<-clock.Real{}.After(lookupTimeout)
+	})
+}
+
+// silentDNS answers no question, and counts those that wait.
+type silentDNS struct {
+	DNS
+	waiting atomic.Int64
+}
+
+func (d *silentDNS) LookupIPAddr(ctx context.Context, _ string) ([]net.IPAddr, error) {
+	d.waiting.Add(1)
+	defer d.waiting.Add(-1)
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func TestSilentNameServers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dns := &silentDNS{}
+		r := New(Config{DNS: dns})
+		endpoints := []string{"127.0.0.1:2380"}
+		for i := range 2 * cap(r.querying) {
+			endpoints = append(endpoints, fmt.Sprintf("m%d.test:2380", i))
+		}
+		require.NoError(t, r.Await(t.Context(), endpoints...), "one known address is enough")
+		synctest.Wait()
+		require.EqualValues(t, cap(r.querying), dns.waiting.Load())
+
+		ctx, cancel := r.WithTimeout(t.Context(), endpoints[1], time.Second)
+		defer cancel()
+		deadline, _ := ctx.Deadline()
+		require.Equal(t, time.Second, time.Until(deadline), "a failed lookup adds no time")
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/openfiles"
 )
 
 const (
@@ -41,6 +42,8 @@ type Config struct {
 // A Resolver looks up names and addresses. Its lookups outlive their callers.
 type Resolver struct {
 	cfg Config
+	// querying has an element for each lookup that uses sockets.
+	querying chan struct{}
 
 	mu sync.Mutex // guards the fields below; no other lock is taken under it
 	// running holds the unfinished lookups, and finished the last result of each question.
@@ -67,7 +70,10 @@ func New(cfg Config) *Resolver {
 	cfg.DNS = cmp.Or(cfg.DNS, DNS(net.DefaultResolver))
 	cfg.Clock = cmp.Or(cfg.Clock, clock.Clock(clock.Real{}))
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	return &Resolver{cfg: cfg, running: map[question]*result{}, finished: map[question]*result{}}
+	return &Resolver{
+		cfg: cfg, querying: make(chan struct{}, openfiles.Shares().Lookups),
+		running: map[question]*result{}, finished: map[question]*result{},
+	}
 }
 
 // LookupHost returns the addresses of a host. The caller must not change them.
@@ -139,6 +145,12 @@ func (r *Resolver) run(q question, out *result) {
 func (r *Resolver) query(q question) ([]string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
+	select {
+	case r.querying <- struct{}{}:
+		defer func() { <-r.querying }()
+	case <-ctx.Done():
+		return nil, fmt.Errorf("too many other lookups wait for the name servers to look up %s", q.subject)
+	}
 	if q.isReverse {
 		return r.cfg.DNS.LookupAddr(ctx, q.subject)
 	}

@@ -11,7 +11,7 @@ const MinLimit = 1024
 // A Budget holds the shares of a limit of open files.
 //
 // A member has two HTTP servers, and usually up to four other databases than its state. About a seventh of the limit
-// then remains for listeners, connections to other members, and files that are being written or copied.
+// then remains for listeners, lookups, connections to other members, and files that are being written or copied.
 type Budget struct {
 	// Clients bounds the connections of clients.
 	Clients int
@@ -28,6 +28,8 @@ type Budget struct {
 	Database int
 	// Log bounds the files that stay open for reads of the raft log.
 	Log int
+	// Lookups bounds the DNS lookups that a resolver runs at once. Each may have two sockets.
+	Lookups int
 }
 
 // Limit returns how many files the process may open.
@@ -52,5 +54,6 @@ func divide(limit int) Budget {
 		State:    share(32, 4096),
 		Database: share(64, 1024),
 		Log:      share(128, 128),
+		Lookups:  share(64, 256),
 	}
 }

@@ -66,7 +66,7 @@ func (c DialConfig) withDefaults() DialConfig {
 	return c
 }
 
-// WithTimeout is like context.WithTimeout, but first waits until c.Resolver has looked up the hosts of the URLs. So a
+// WithTimeout is like context.WithTimeout, but first waits until c.Resolver has looked up the host of one URL. So a
 // slow name server does not make a member look silent.
 func (c DialConfig) WithTimeout(ctx context.Context, timeout time.Duration, urls ...string) (context.Context, context.CancelFunc) {
 	_ = c.awaitNames(ctx, urls...) // The attempt to connect reports a failure.
