@@ -66,8 +66,9 @@ func TestPooledFilesShareDescriptors(t *testing.T) {
 				for name, f := range files {
 					content := make([]byte, len(name))
 					_, err := f.ReadAt(content, 0)
-					assert.NoError(t, err)
-					assert.Equal(t, name, string(content))
+					if assert.NoError(t, err) {
+						assert.Equal(t, name, string(content))
+					}
 				}
 			}
 		})

@@ -60,7 +60,6 @@ func (p *publisher) run(ctx context.Context) {
 		p.readiness.published.Store(true)
 		p.readiness.update()
 	}
-	p.keepHome(ctx)
 }
 
 // keepHome publishes the member's home again below each new sequencer, until the cluster has all of it. A sequencer of an

@@ -37,6 +37,8 @@ var untranslatedErrors = map[string]string{
 	"member.ErrReplaced":            "it stops the member",
 	"member.ErrRestart":             "only opening or closing the member returns it",
 	"startup.ErrLastCopy":           "only a member under repair gets it",
+	"startup.ErrHadData":            "only a founder that waits logs it",
+	"datadir.ErrUnknownLog":         "only commands read the log of a stopped member",
 	"membership.ErrNoHealthyQuorum": "only a member under repair gets it",
 	"peerapi.ErrUnderRepair":        "it ends a connection before any call",
 	"peer.ErrCertificate":           "only anonymous calls between members return it",
