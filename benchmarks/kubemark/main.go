@@ -79,7 +79,7 @@ const namespaceAdvice = "if this machine restricts user namespaces, as Ubuntu do
 
 // run is the main function inside the network namespace.
 func run(p *plan) (err error) {
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
+	ctx, stop := signal.NotifyContext(context.Background(), netns.StopSignals()...)
 	defer stop()
 	// Clean up also if Ctrl-C has ended the reader of the output.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)

@@ -14,6 +14,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// StopSignals returns the signals that end a run. A hangup is none below nohup.
+func StopSignals() []os.Signal {
+	if signal.Ignored(syscall.SIGHUP) {
+		return []os.Signal{syscall.SIGINT, syscall.SIGTERM}
+	}
+	return []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP}
+}
+
 // Rerun runs this program again as a child process in a new network namespace, and returns the child's exit code. It
 // adds marker ("NAME=value") to the child's environment, so that the program can tell that it is the child. The child
 // must call RaiseLoopback.
@@ -23,7 +31,7 @@ func Rerun(marker string) (int, error) {
 		return 0, err
 	}
 	signals := make(chan os.Signal, 1)
-	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
+	signal.Notify(signals, StopSignals()...)
 	defer close(signals)
 	defer signal.Stop(signals)
 	// Keep this thread alive, because the kernel sends Pdeathsig to a child as soon as its parent thread exits.
