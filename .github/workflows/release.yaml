@@ -12,7 +12,6 @@ jobs:
     timeout-minutes: 120
     permissions:
       contents: write
-      packages: write
     env:
       REGISTRY: ${{ vars.REGISTRY }}
     steps:
@@ -40,8 +39,8 @@ jobs:
       - name: Log in
         env:
           LOGIN: ${{ vars.REGISTRY_USER || github.actor }}
-          TOKEN: ${{ secrets.REGISTRY_TOKEN || github.token }}
-        run: docker login --username="$LOGIN" --password-stdin "${REGISTRY%%/*}" <<<"$TOKEN"
+          TOKEN: ${{ secrets.REGISTRY_TOKEN }}
+        run: docker login --username="$LOGIN" --password-stdin "${REGISTRY%%/*}" <<<"${TOKEN:?set the secret REGISTRY_TOKEN}"
       - name: Push the images and the chart
         run: make publish
       - name: Publish the packages

@@ -43,8 +43,8 @@ func (r *Report) EstimatePause(s Survey, set Settings, measured Timing) {
 	if set.IsPod {
 		killed += podGracePeriod
 	}
-	r.Addf(OK, "time", "clients wait about %v if you kill and swap all members at once, and up to %v if etcd is stopped instead of killed",
-		killed, stopped)
+	r.Addf(OK, "time", "clients wait about %v if you kill and swap all members at once, and up to %v if etcd is stopped instead of killed; "+
+		"an etcd that has users must be stopped", killed, stopped)
 	if len(s.Members) > 1 {
 		r.Addf(Note, "time", "if you swap one member after another, add the time from swap %d of %d to the last one",
 			(len(s.Members)+1)/2, len(s.Members))
