@@ -9,7 +9,7 @@
 #           hollow-nodes, many of kubemark's nodes in one process (kube/hollow-nodes)
 #           kwok, by "make build-kwok", which supplies the flags of "make run"
 #           pebbledash-released, this project as it was released first, out of git;
-#           pebbledash-released-2, -3 and -4, its later releases
+#           pebbledash-released-2 to -5, its later releases
 #   groups  etcd-all kube-all released-all
 #
 # It prints the absolute path of every binary asked for on stdout, one a line,
@@ -37,9 +37,10 @@ readonly hollow_version=v1.37.1
 readonly kwok_version=v0.8.0
 # What members of today's version must be able to run beside, and whose data they must read.
 readonly released_commit=58fbc72 released_2_commit=c6eac26 released_3_commit=5972a1f released_4_commit=a36191b
+readonly released_5_commit=d992ff5
 
 readonly etcd_names=(etcd etcdctl etcdutl)
-readonly released_names=(pebbledash-released pebbledash-released-2 pebbledash-released-3 pebbledash-released-4)
+readonly released_names=(pebbledash-released pebbledash-released-2 pebbledash-released-3 pebbledash-released-4 pebbledash-released-5)
 readonly kube_names=(kube-apiserver kube-controller-manager kube-scheduler kubemark hollow-nodes)
 
 say() { printf 'peers: %s\n' "$*" >&2; }
@@ -78,6 +79,7 @@ version_of() {
 		*-2) echo "$released_2_commit" ;;
 		*-3) echo "$released_3_commit" ;;
 		*-4) echo "$released_4_commit" ;;
+		*-5) echo "$released_5_commit" ;;
 		*) echo "$released_commit" ;;
 		esac
 		;;
