@@ -14,7 +14,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/pebbledash/pebbledash/benchmarks/documents"
+	"github.com/pebbledash/pebbledash/benchmarks/corpus"
 	"github.com/pebbledash/pebbledash/benchmarks/fill"
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
@@ -42,7 +42,7 @@ var (
 		[]*metric{p50, p99, worst, compactSeconds, cores, memory},
 	}
 	steadySheet = sheet{
-		"steady", fmt.Sprintf("puts of 1 KiB of %d clients, all but the latest compacted %d times meanwhile", steadyClients, steadyCompactions),
+		"steady", fmt.Sprintf("puts of %d clients, all but the latest compacted %d times meanwhile", steadyClients, steadyCompactions),
 		"values",
 		[]*metric{perByte, serverCPU, rate, disk},
 	}
@@ -54,12 +54,16 @@ func runCompaction(ctx context.Context, t *turn) error {
 	if err := runCompactionLatency(ctx, t); err != nil {
 		return err
 	}
+	pods, err := corpus.LoadPopulation(corpus.Pods)
+	if err != nil {
+		return err
+	}
 	for _, v := range []struct {
 		name  string
 		value func(i int) []byte
 	}{
-		{"random", randomValue},
-		{"like Kubernetes'", func(i int) []byte { return documents.Pod(i%compactedKeys, i/compactedKeys, compactedValue) }},
+		{"random, 1 KiB", randomValue},
+		{"real pods", func(i int) []byte { return pods.Value(i%compactedKeys, i/compactedKeys) }},
 	} {
 		if err := runSteady(ctx, t, v.name, v.value); err != nil {
 			return fmt.Errorf("compaction benchmark (values: %s) failed: %w", v.name, err)
@@ -163,7 +167,8 @@ func runSteady(ctx context.Context, t *turn, name string, value func(i int) []by
 		return err
 	}
 	began := time.Now()
-	if err := putAndCompact(ctx, t.puts, conns, value); err != nil {
+	valueBytes, err := putAndCompact(ctx, t.puts, conns, value)
+	if err != nil {
 		return err
 	}
 	took := time.Since(began)
@@ -172,23 +177,27 @@ func runSteady(ctx context.Context, t *turn, name string, value func(i int) []by
 		return err
 	}
 	t.add(steadySheet, name, sample{
-		perByte:   float64(after.WrittenBytes-before.WrittenBytes) / float64(t.puts*compactedValue),
+		perByte:   float64(after.WrittenBytes-before.WrittenBytes) / float64(valueBytes),
 		serverCPU: per(after.CPU-before.CPU, t.puts), rate: float64(t.puts) / took.Seconds(), disk: mib(space),
 	})
 	return nil
 }
 
-func putAndCompact(ctx context.Context, puts int, conns []*grpc.ClientConn, value func(i int) []byte) error {
-	var next atomic.Int64
+// putAndCompact returns the bytes of all values.
+func putAndCompact(ctx context.Context, puts int, conns []*grpc.ClientConn, value func(i int) []byte) (int64, error) {
+	var next, valueBytes atomic.Int64
 	interval := max(1, puts/steadyCompactions)
-	return workload.InParallel(steadyClients, func(c int) (err error) {
+	err := workload.InParallel(steadyClients, func(c int) (err error) {
 		kv := pb.NewKVClient(conns[c%len(conns)])
 		for i := int(next.Add(1)) - 1; i < puts && err == nil; i = int(next.Add(1)) - 1 {
-			_, err = kv.Put(ctx, &pb.PutRequest{Key: compactedKey(i * 7919), Value: value(i)})
+			put := &pb.PutRequest{Key: compactedKey(i * 7919), Value: value(i)}
+			valueBytes.Add(int64(len(put.Value)))
+			_, err = kv.Put(ctx, put)
 			if err == nil && i%interval == interval-1 {
 				err = compactAll(ctx, kv)
 			}
 		}
 		return err
 	})
+	return valueBytes.Load(), err
 }

@@ -29,6 +29,7 @@ var (
 	requestRate = &metric{"requests/s"}
 	writeRate   = &metric{"writes/s"}
 	mixFailures = &metric{"failures"}
+	leaseP99    = &metric{"lease p99 ms"}
 	mostNodes   = &metric{"nodes"}
 	clientCores = &metric{"client cores"}
 	diskReads   = &metric{"read MB/s"}
@@ -37,7 +38,7 @@ var (
 	wakeUps     = &metric{"wake-ups/op"}
 
 	mixColumns = []*metric{
-		writeRate, serverCPU, p50, p99, worst, mixFailures, cores, clientCores, memory, disk, diskReads, diskWrites, syncRate, wakeUps,
+		writeRate, serverCPU, p50, p99, worst, leaseP99, mixFailures, cores, clientCores, memory, disk, diskReads, diskWrites, syncRate, wakeUps,
 	}
 	mixSheet     = sheet{"mix", "the writes of a cluster, from when each was due", "members, nodes, share", mixColumns}
 	mixKindSheet = sheet{"mix-kinds", "by kind of request", "load, kind", []*metric{p50, p99, worst, requestRate}}
@@ -63,7 +64,9 @@ func withMixStore(ctx context.Context, t *turn, fn func(*mixStore) error) (err e
 	// The clients share the processors with the store, so let them collect their garbage less often.
 	defer debug.SetGCPercent(debug.SetGCPercent(400))
 	s := &mixStore{turn: t, byResource: map[string]process.Cluster{}, resources: []string{mix.Nodes}}
-	s.objects = mix.NewCluster(s.dial)
+	if s.objects, err = mix.NewCluster(s.dial); err != nil {
+		return err
+	}
 	if t.peer().overrides {
 		s.resources = append(s.resources, mix.Events, mix.Leases, mix.Pods)
 	}
@@ -192,6 +195,7 @@ func (s *mixStore) measureLoad(ctx context.Context, to sheet, name string, w mix
 	row[serverCPU] = line.between(last/2, int(time.Duration(last)*cmp.Or(restartAt, s.measure)/s.measure))[serverCPU]
 	peak, err := s.all.PeakBytes()
 	row[memory], row[mixFailures] = mib(peak), float64(report.Failures)
+	row[leaseP99] = milliseconds(report.Latencies[mix.Leases], 0.99)
 	s.add(to, name, withLatencies(row, report.Latencies[mix.Write]))
 	for _, kind := range mix.Kinds[1:] {
 		if all := report.Latencies[kind]; len(all) > 0 {

@@ -13,14 +13,15 @@ import (
 // podPageKeys is the size of the pages with which kube-apiserver fills its cache.
 const podPageKeys = 10_000
 
-var podsSheet = sheet{"pods", "random updates of pods of 5 KB, with three watchers and compactions", "members", mixColumns}
+var podsSheet = sheet{"pods", "random updates of real pods, with node leases, three watchers and compactions", "members", mixColumns}
 
 // runPods measures writes, lists and a compaction on a store of pods. Random updates get little help from caches.
 func runPods(ctx context.Context, t *turn) error {
 	return withMixStore(ctx, t, func(s *mixStore) error {
-		w := mix.Workload{Pods: t.keys, PodBytes: 5000, APIServers: 3, PodUpdates: 1000}
+		w := mix.OfPods(t.keys)
+		w.PodUpdates = 1000
 		if t.members > 1 {
-			w.PodUpdates = 500
+			w.PodUpdates = 250
 		}
 		name := fmt.Sprint(t.members)
 		if _, err := s.measureLoad(ctx, podsSheet, name, w, 0); err != nil {

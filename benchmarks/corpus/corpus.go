@@ -15,6 +15,7 @@ const (
 	Pods           = "/registry/pods/"
 	Nodes          = "/registry/minions/"
 	NodeLeases     = "/registry/leases/kube-node-lease/"
+	Events         = "/registry/events/"
 	CustomResource = "/registry/delivery.example.com/releases/"
 )
 

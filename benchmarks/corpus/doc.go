@@ -14,5 +14,5 @@
 // The pods belong to only six workloads, so they are more alike than those of a real cluster. To offset that, a copy
 // also gets new values for IDs that real replicas share, such as the digests of images. Timestamps stay the same.
 //
-// An [Object] is immutable, and may be used concurrently.
+// An [Object] and a [Population] are immutable, and may be used concurrently.
 package corpus

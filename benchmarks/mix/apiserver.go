@@ -152,7 +152,7 @@ func (r *run) follow(ctx context.Context, w *watcher, isTimed bool) error {
 				err = fmt.Errorf("revision %d is out of order", mod)
 			}
 			if value := raw.Bytes(kv, kvValue); isTimed && len(value) > 0 {
-				r.recorders[Watched].Done(r.begin.Add(time.Duration(binary.BigEndian.Uint64(value))))
+				r.recorders[Watched].Done(r.begin.Add(time.Duration(binary.LittleEndian.Uint64(value[len(value)-protowire.SizeFixed64():]))))
 			}
 		})
 		err = errors.Join(err, malformed)

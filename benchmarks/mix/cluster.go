@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
-	"github.com/pebbledash/pebbledash/benchmarks/documents"
+	"github.com/pebbledash/pebbledash/benchmarks/corpus"
 )
 
 // The resources that are written, by their names in the store.
@@ -47,18 +47,28 @@ type Cluster struct {
 // resource holds the client's state for one resource. Its objects have the numbers in [first, next).
 type resource struct {
 	name        string
+	population  *corpus.Population
 	first, next atomic.Int64
 
 	mu sync.Mutex // guards the fields below
 	// mods holds the mod revision of each object. It is empty for events, which are never updated.
 	mods []int64
+	// updates counts the updates that were sent for each object.
+	updates []int
 	// writes counts the acknowledged writes, of which the newest has lastRevision.
 	writes, lastRevision int64
 }
 
 // NewCluster returns a Cluster for an empty store.
-func NewCluster(dial Dialer) *Cluster {
-	return &Cluster{dial: dial, leases: &resource{name: Leases}, nodes: &resource{name: Nodes}, pods: &resource{name: Pods}, events: &resource{name: Events}}
+func NewCluster(dial Dialer) (*Cluster, error) {
+	c := &Cluster{dial: dial, leases: &resource{name: Leases}, nodes: &resource{name: Nodes}, pods: &resource{name: Pods}, events: &resource{name: Events}}
+	for r, prefix := range map[*resource]string{c.leases: corpus.NodeLeases, c.nodes: corpus.Nodes, c.pods: corpus.Pods, c.events: corpus.Events} {
+		var err error
+		if r.population, err = corpus.LoadPopulation(prefix); err != nil {
+			return nil, err
+		}
+	}
+	return c, nil
 }
 
 // Range returns a request for all objects of a resource.
@@ -81,24 +91,21 @@ func (r *resource) key(i int) []byte {
 	return fmt.Appendf(nil, "/registry/events/namespace-%d/web-%08x.%016x", i/5%500, scramble(i/5), 1<<60+i*400_009)
 }
 
-func (r *resource) value(w *Workload, i, version int) []byte {
-	value := r.plainValue(w, i, version)
+func (r *resource) value(w *Workload, i, updates int) []byte {
+	value := r.population.Value(i, updates)
 	if w.IsEncrypted {
 		_, _ = rand.Read(value) // It never fails.
 	}
 	return value
 }
 
-func (r *resource) plainValue(w *Workload, i, version int) []byte {
-	switch r.name {
-	case Leases:
-		return documents.Lease(i, version)
-	case Nodes:
-		return documents.Node(i, version)
-	case Pods:
-		return documents.Pod(i, version, w.PodBytes)
-	}
-	return documents.Event(i)
+// countUpdate returns how often object i has been updated, including this time.
+func (r *resource) countUpdate(i int) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.updates = append(r.updates, make([]int, max(i+1-len(r.updates), 0))...)
+	r.updates[i]++
+	return r.updates[i]
 }
 
 func (r *resource) mod(i int) int64 {

@@ -7,11 +7,16 @@ import (
 )
 
 func TestWorkloadOfLargeCluster(t *testing.T) {
-	w, c := OfNodes(100_000, 1), NewCluster(nil)
+	w := OfNodes(100_000, 1)
+	c, err := NewCluster(nil)
+	require.NoError(t, err)
 	require.InEpsilon(t, 16_000, w.Writes(), 0.01)
 	bytes := 0
 	for r, n := range map[*resource]int{c.leases: w.Nodes, c.nodes: w.Nodes, c.pods: w.Pods, c.events: w.Events} {
-		bytes += n * len(r.value(&w, n, 1))
+		const samples = 1000
+		for i := range samples {
+			bytes += n / samples * len(r.value(&w, i, r.countUpdate(i)))
+		}
 		keys, all := map[string]bool{}, Range(r.name)
 		for i := range 10_000 {
 			keys[string(r.key(i))] = true
@@ -19,8 +24,13 @@ func TestWorkloadOfLargeCluster(t *testing.T) {
 		require.Len(t, keys, 10_000)
 		require.IsIncreasing(t, []string{string(all.Key), string(r.key(n)), string(all.RangeEnd)})
 	}
-	require.InEpsilon(t, 18e9, bytes, 0.02)
+	require.InEpsilon(t, 14e9, bytes, 0.03)
 	require.InEpsilon(t, w.Writes()/2, OfNodes(10_000, 5).Writes(), 1e-9)
+}
+
+func TestWorkloadOfPodsRenewsLeases(t *testing.T) {
+	require.InDelta(t, 150, OfPods(150_000).Renewals, 0)
+	require.Positive(t, OfPods(1).Renewals)
 }
 
 func TestWatcherNoticesMissingEvents(t *testing.T) {

@@ -2,13 +2,13 @@ package mix
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/requests"
@@ -16,6 +16,9 @@ import (
 
 // podStep is the time between two writes of a pod that starts or ends.
 const podStep = time.Second
+
+// dueField is a protobuf field that kube-apiserver's envelope does not use. A value with this field can still be decoded.
+const dueField = 15
 
 // schedule is a series of requests at random times.
 type schedule struct {
@@ -82,11 +85,10 @@ func (r *run) write(ctx context.Context, of *resource, i int, due time.Time, txn
 	}
 }
 
-// update writes object i, which need not exist. The value begins with the due time, for the watchers.
+// update writes object i, which need not exist. The value ends with the due time, for the watchers.
 func (r *run) update(ctx context.Context, of *resource, i int, due time.Time) {
-	elapsed := due.Sub(r.begin)
-	value := of.value(&r.cfg.Workload, i, int(elapsed.Seconds()))
-	binary.BigEndian.PutUint64(value, uint64(elapsed))
+	value := of.value(&r.cfg.Workload, i, of.countUpdate(i))
+	value = protowire.AppendFixed64(protowire.AppendTag(value, dueField, protowire.Fixed64Type), uint64(due.Sub(r.begin)))
 	r.write(ctx, of, i, due, func(key []byte, mod int64) *pb.TxnRequest { return requests.Update(key, mod, value) })
 }
 

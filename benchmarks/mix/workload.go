@@ -4,7 +4,6 @@ package mix
 type Workload struct {
 	// Each node also has a lease.
 	Nodes, Pods, Events int
-	PodBytes            int
 	APIServers          int
 	// IsEncrypted makes all values random, like those that kube-apiserver has encrypted.
 	IsEncrypted bool
@@ -25,9 +24,16 @@ type Workload struct {
 func OfNodes(nodes int, share float64) Workload {
 	scale := share * float64(nodes) / 100_000
 	return Workload{
-		Nodes: nodes, Pods: 9 * nodes, Events: 90 * nodes, PodBytes: 10_000, APIServers: 5,
+		Nodes: nodes, Pods: 9 * nodes, Events: 90 * nodes, APIServers: 5,
 		Renewals: 10_000 * scale, NodeUpdates: 370 * scale, NewPods: 500 * scale, NewEvents: 2500 * scale,
 	}
+}
+
+// OfPods returns a cluster with the given number of pods on full nodes, in which only the nodes' leases are renewed.
+func OfPods(pods int) Workload {
+	const podsPerNode, secondsPerRenewal = 100, 10
+	nodes := max(pods/podsPerNode, 1)
+	return Workload{Nodes: nodes, Pods: pods, APIServers: 3, Renewals: float64(nodes) / secondsPerRenewal}
 }
 
 // Writes returns the writes per second, without the expiry of events.

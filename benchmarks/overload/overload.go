@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/benchmarks/corpus"
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 	"github.com/pebbledash/pebbledash/benchmarks/raw"
@@ -33,8 +34,7 @@ import (
 const (
 	nodes = 100
 	// period is how often a node renews its lease. Kubernetes' period of ten seconds would give too few samples.
-	period     = 2 * time.Second
-	leaseBytes = 512
+	period = 2 * time.Second
 	// nodesNice is the nice value of the process that simulates the nodes.
 	nodesNice = -10
 
@@ -42,14 +42,14 @@ const (
 	// kube-apiserver's default limit of concurrent writes.
 	writers      = 2000
 	writersConns = 20
-	eventBytes   = 1 << 10
 	// backoff is a writer's average wait after a refusal.
 	backoff = 100 * time.Millisecond
 
 	// lists is the number of clients that repeatedly list all pods, without paging.
-	lists    = 10
-	pods     = 10_000
-	podBytes = 2 << 10
+	lists = 10
+	pods  = 2500
+	// minPodBytes is below the size of every pod.
+	minPodBytes = 2 << 10
 )
 
 // Report holds the results of one client process.
@@ -151,17 +151,13 @@ func (c *client) countResponse(err error, began time.Time) error {
 	return err
 }
 
-func value(n int) []byte {
-	b := make([]byte, n)
-	for i := range b {
-		b[i] = byte(rand.Uint32())
-	}
-	return b
-}
-
 // renew simulates nodes that renew their leases. Each node sends one transaction per period, as kube-apiserver
 // would on its behalf.
 func renew(ctx context.Context, c *client) error {
+	leases, err := corpus.LoadPopulation(corpus.NodeLeases)
+	if err != nil {
+		return err
+	}
 	conn, err := process.Dial(c.address)
 	if err != nil {
 		return err
@@ -178,14 +174,13 @@ func renew(ctx context.Context, c *client) error {
 		if len(r.Kvs) > 0 {
 			mod = r.Kvs[0].ModRevision
 		}
-		lease := value(leaseBytes)
 		next := time.Now().Add(period * time.Duration(i) / nodes)
-		for next.Before(c.to) {
+		for n := 0; next.Before(c.to); n++ {
 			if err := openloop.SleepUntil(ctx, next); err != nil {
 				return err
 			}
 			began := time.Now()
-			t, err := kv.Txn(ctx, requests.Update(key, mod, lease))
+			t, err := kv.Txn(ctx, requests.Update(key, mod, leases.Value(i, n)))
 			took := time.Since(began)
 			switch {
 			case err == nil && !t.Succeeded:
@@ -209,19 +204,22 @@ func renew(ctx context.Context, c *client) error {
 
 // storm runs the clients that create events. They use WaitForReady, because connecting to an overloaded server is slow.
 func storm(ctx context.Context, c *client) error {
+	events, err := corpus.LoadPopulation(corpus.Events)
+	if err != nil {
+		return err
+	}
 	conns, err := process.DialMany(writersConns, c.address)
 	if err != nil {
 		return err
 	}
 	defer process.CloseAll(conns)
-	event := value(eventBytes + writers)
 	run := strconv.FormatInt(time.Now().UnixNano(), 36)
 	return workload.InParallel(writers, func(i int) error {
 		kv := pb.NewKVClient(conns[i%len(conns)])
 		for n := 0; time.Now().Before(c.to); n++ {
 			began := time.Now()
 			key := fmt.Appendf(nil, "/registry/events/default/%s.%04d.%d", run, i, n)
-			_, err := kv.Txn(ctx, requests.Update(key, 0, event[i:i+eventBytes]), grpc.WaitForReady(true))
+			_, err := kv.Txn(ctx, requests.Update(key, 0, events.Value(n*writers+i, 0)), grpc.WaitForReady(true))
 			if err := c.countResponse(err, began); err != nil {
 				return err
 			}
@@ -257,7 +255,7 @@ func list(ctx context.Context, c *client) error {
 				if err := openloop.Sleep(ctx, backoff); err != nil {
 					return err
 				}
-			} else if size < pods*podBytes {
+			} else if size < pods*minPodBytes {
 				return fmt.Errorf("listing all pods returned only %d bytes", size)
 			}
 		}
@@ -271,6 +269,10 @@ func allPods() *pb.RangeRequest {
 
 // Prepare writes the keys that the list requests will read.
 func Prepare(ctx context.Context, address string) error {
+	population, err := corpus.LoadPopulation(corpus.Pods)
+	if err != nil {
+		return err
+	}
 	conn, err := process.Dial(address)
 	if err != nil {
 		return err
@@ -281,7 +283,7 @@ func Prepare(ctx context.Context, address string) error {
 	return workload.InParallel(at, func(i int) error {
 		for n := i; n < pods; n += at {
 			key := fmt.Appendf(nil, "/registry/pods/default/pod-%06d", n)
-			if _, err := kv.Put(ctx, &pb.PutRequest{Key: key, Value: value(podBytes)}); err != nil {
+			if _, err := kv.Put(ctx, &pb.PutRequest{Key: key, Value: population.Value(n, 0)}); err != nil {
 				return err
 			}
 		}
