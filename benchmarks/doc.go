@@ -27,6 +27,7 @@
 //	leases.go      leases granted and kept alive
 //	bulk.go        many keys deleted at once
 //	capacity.go    the highest rate of writes
+//	quiet.go       the counts of an idle second, and of a single write and read
 //	bystander.go   a client that measures how long a bulk deletion delays its puts and watch events
 //	compaction.go  write latency during a compaction, and write amplification
 //	failover.go    the next write after the leader's death

@@ -168,7 +168,7 @@ func TestReportUsesExistingColumns(t *testing.T) {
 	sheets := []sheet{
 		totalsSheet(one), totalsSheet(three), overloadSheet, overloadTrafficSheet, fanoutSheet, snapshotSheet(one), backupSheet(one), listSheet,
 		grantSheet, aliveSheet, podsSheet, choreSheet, compactionSheet, steadySheet, failoverSheet, mixSheet, mixKindSheet, mixMostSheet,
-		consoleSheet, besidePagesSheet, apiReadSheet, apiCallSheet,
+		consoleSheet, besidePagesSheet, apiReadSheet, apiCallSheet, quietSheet,
 	}
 	for _, of := range []string{"keys", "watchers", "groups", "bytes"} {
 		sheets = append(sheets, growthSheet(of, ""))

@@ -124,6 +124,7 @@ var modes = map[string]mode{
 		turns: 3, warmup: 3 * time.Second, measure: 20 * time.Second, members: 1,
 		overloadKinds: []string{overload.Storm, overload.Lists},
 	}},
+	"quiet":      {inTurn(runQuiet), plan{turns: 1, warmup: time.Second, measure: 8 * time.Second, members: 3}},
 	"fanout":     {inTurn(runFanouts), plan{turns: 3, warmup: time.Second, measure: 3 * time.Second, members: 1}},
 	"apiserver":  {inTurn(runAPIServer), plan{turns: 3, warmup: 3 * time.Second, measure: 12 * time.Second, members: 1}},
 	"proxies":    {inTurn(runProxies), plan{turns: 3, warmup: 2 * time.Second, measure: 5 * time.Second, members: 1}},

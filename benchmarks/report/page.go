@@ -44,6 +44,7 @@ var sections = []section{
 		[]string{"p50 ms", "p99 ms", "worst ms", "CPU µs/op", "RSS MiB", "writes/s"},
 	},
 	{"The same by kind of request", "", []string{"mix-kinds"}, []string{"p50 ms", "p99 ms"}},
+	{"An idle second, a write, a read", "", []string{"quiet"}, []string{"CPU µs", "system calls", "wake-ups", "peer segments", "RSS MiB"}},
 	{"Saturated with pods", "", []string{"capacity"}, []string{"writes/s", "CPU µs/op", "RSS MiB", "lease p99 ms"}},
 	{"The most nodes in time", "", []string{"mix-most"}, []string{"nodes"}},
 	{
