@@ -222,6 +222,8 @@ try: ## Kubernetes with simulated nodes, for your kubectl (STORE= NODES= MEMBERS
 	@$(KUBEMARK) -try $(ARGS)
 kubemark: ## a load test of Kubernetes on it and on etcd (KUBELET=kwok SCENARIOS=all STORE=all NODES= PODS= MEMBERS=)
 	@$(KUBEMARK) $(ARGS)
+ordinary: ## a cluster of 50 nodes and 1,500 pods on it, on its last release and on etcd (20 minutes; STORE=)
+	@$(KUBEMARK) -ordinary $(ARGS)
 search: ## how many nodes and new pods a second a disk carries (STORE= MEMBERS= DISK_IOPS= DISK_MB=)
 	@$(KUBEMARK) -search $(ARGS)
 # These two reuse the packages that "make run" has compiled.
@@ -229,7 +231,7 @@ build-kubemark:
 	@CGO_ENABLED=1 $(DEV) GOGC=400 go build -buildvcs=false -ldflags=-s -o bin/kubemark ./benchmarks/kubemark
 build-kwok:
 	@benchmarks/peers/build.sh kwok
-bench: ## the figures of docs/performance.md, beside etcd (an hour)
+bench: ## the main figures of docs/performance.md, beside etcd (20 minutes)
 	benchmarks/run.sh all $(BENCH)
 bench-grid: ## disks x values x loads beside etcd; fails if a cell is behind (BENCH=...; as root)
 	exec benchmarks/run.sh grid $(BENCH)

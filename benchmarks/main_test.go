@@ -168,7 +168,7 @@ func TestReportUsesExistingColumns(t *testing.T) {
 	sheets := []sheet{
 		totalsSheet(one), totalsSheet(three), overloadSheet, overloadTrafficSheet, fanoutSheet, snapshotSheet(one), backupSheet(one), listSheet,
 		grantSheet, aliveSheet, podsSheet, choreSheet, compactionSheet, steadySheet, failoverSheet, mixSheet, mixKindSheet, mixMostSheet,
-		consoleSheet, besidePagesSheet, apiReadSheet, apiCallSheet, quietSheet,
+		consoleSheet, besidePagesSheet, apiReadSheet, apiCallSheet, quietSheet, capacitySheet,
 	}
 	for _, of := range []string{"keys", "watchers", "groups", "bytes"} {
 		sheets = append(sheets, growthSheet(of, ""))
@@ -192,7 +192,9 @@ func TestReportUsesExistingColumns(t *testing.T) {
 		}
 	}
 	for _, g := range report.Headlines {
-		require.Contains(t, columns[g.Sheet], g.Metric, g.Title)
+		if g.Sheet != report.OrdinarySheet { // The tests of kubemark check that one.
+			require.Contains(t, columns[g.Sheet], g.Metric, g.Title)
+		}
 	}
 }
 

@@ -75,6 +75,11 @@ func startCluster(ctx context.Context, dir string, p *plan, storeName string, sh
 	if err != nil {
 		return c, err
 	}
+	if p.isOrdinary {
+		if err := c.addResidents(ctx); err != nil {
+			return c, fmt.Errorf("cannot write the resident pods: %w", err)
+		}
+	}
 	showStatus("kube-apiserver")
 	if err := c.startAPI(ctx, p, storeArgs); err != nil {
 		return c, err

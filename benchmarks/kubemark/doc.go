@@ -39,6 +39,9 @@
 //	health.go           nodes that turn NotReady, and lost leader elections
 //	scenario_report.go  the scenarios' tables and chart
 //
+//	ordinary.go   the fixed load of an ordinary cluster
+//	residents.go  its pods that are in the store from the start
+//
 //	try.go      a cluster that waits for the user
 //	forward.go  the user's way into the network namespace
 //

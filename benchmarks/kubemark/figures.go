@@ -41,6 +41,25 @@ var tryFigures = slices.Concat([]figure{
 	{"pods started", func(r *result) float64 { return float64(len(r.startup)) }},
 }, podFigures, costFigures)
 
+const ordinaryTitle = "the ordinary cluster, from the first new pod to the last rollout; sums over the members"
+
+// ordinaryFigures lists the rows of the table of -ordinary. Those from "time s" on show what load the store really got.
+var ordinaryFigures = slices.Concat([]figure{
+	{"store CPU s", func(r *result) float64 { return r.storeUsed.CPU.Seconds() }},
+	{"store peak RSS MiB", func(r *result) float64 { return mib(r.peakBytes) }},
+	{"store written MB", func(r *result) float64 { return float64(r.storeUsed.WrittenBytes) / 1e6 }},
+	{"store update mean ms", func(r *result) float64 { return 1000 * r.updates().Mean() }},
+}, podFigures, []figure{
+	{"time s", func(r *result) float64 { return r.took.Seconds() }},
+	{"store writes/s", func(r *result) float64 { return r.writes() / r.took.Seconds() }},
+	{"store reads/s", func(r *result) float64 { return (sumHistograms(r.storage).Count() - r.writes()) / r.took.Seconds() }},
+	{"pods started", func(r *result) float64 { return float64(len(r.startup)) }},
+	{"calls of the load that failed", func(r *result) float64 { return float64(r.failed) }},
+	{"kube-apiserver CPU s", func(r *result) float64 { return r.apiUsed.CPU.Seconds() }},
+	{"processors idle %, the lower of both phases", func(r *result) float64 { return 100 * min(r.fillIdle, r.steadyIdle) }},
+	{"cluster start s", func(r *result) float64 { return r.start.Seconds() }},
+})
+
 var podFigures = []figure{
 	{"pod start p50 s", func(r *result) float64 { return seconds(r.startup, 0.5) }},
 	{"pod start p99 s", func(r *result) float64 { return seconds(r.startup, 0.99) }},
@@ -62,9 +81,17 @@ var costFigures = []figure{
 }
 
 // updates returns the durations of the store's updates of all resources.
-func (r *result) updates() (sum exposition.Histogram) {
+func (r *result) updates() exposition.Histogram { return r.operation("update") }
+
+// writes returns the number of kube-apiserver's writes to the store, including those that met a conflict.
+func (r *result) writes() float64 {
+	return r.operation("create").Count() + r.updates().Count() + r.operation("delete").Count()
+}
+
+// operation returns the durations of one of the store's operations on all resources.
+func (r *result) operation(name string) (sum exposition.Histogram) {
 	for kind, h := range r.storage {
-		if strings.HasPrefix(kind, "update ") {
+		if strings.HasPrefix(kind, name+" ") {
 			sum = sum.Plus(h)
 		}
 	}

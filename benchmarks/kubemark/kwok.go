@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -84,10 +83,7 @@ func wakeStuckPods(ctx context.Context, api *client) {
 		earlier := versions
 		versions = map[string]bool{}
 		for _, p := range pods.Items {
-			isReady := slices.ContainsFunc(p.Status.Conditions, func(c corev1.PodCondition) bool {
-				return c.Type == corev1.PodReady && c.Status == corev1.ConditionTrue
-			})
-			if isReady && p.DeletionTimestamp == nil {
+			if isReady(&p) && p.DeletionTimestamp == nil {
 				continue
 			}
 			versions[p.ResourceVersion] = true

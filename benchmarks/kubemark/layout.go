@@ -11,13 +11,16 @@ import (
 // The names of the stores in -store.
 const (
 	storePebbledash = "pebbledash"
+	storeReleased   = "released"
 	storeEtcd       = "etcd"
 	storeSplit      = "etcd-overrides"
 	storeExternal   = "external"
 )
 
 // programOf maps each store's name to the program that its members run.
-var programOf = map[string]string{storePebbledash: "pebbledash", storeEtcd: "etcd", storeSplit: "etcd", storeExternal: ""}
+var programOf = map[string]string{
+	storePebbledash: "pebbledash", storeReleased: "pebbledash-released-5", storeEtcd: "etcd", storeSplit: "etcd", storeExternal: "",
+}
 
 // splitResources have a cluster each in storeSplit, as they have a raft group each in Pebbledash. The members of these
 // clusters are numbered after those of the main cluster. The n-th members of all clusters count as one machine: they

@@ -16,7 +16,7 @@ import (
 const (
 	// namespaces is the number of namespaces that deployments are spread over.
 	namespaces = 4
-	// podsPerDeployment is a deployment's initial size.
+	// podsPerDeployment is the default of load.replicas.
 	podsPerDeployment = 10
 	// lagNamespace holds the timestamped objects that measure watch lag.
 	lagNamespace = "kubemark-lag"
@@ -29,9 +29,13 @@ const (
 // load generates the clients' requests at fixed rates. It slows down only if maxInflight calls of one kind are
 // unanswered.
 type load struct {
-	pods   int
-	rate   float64 // pods created per second
-	factor float64 // multiplies the rates of the other calls
+	pods int
+	// residents is the number of those pods that run from the start, and have no deployment.
+	residents int
+	// replicas is the initial size of a deployment.
+	replicas int
+	rate     float64 // pods created per second
+	factor   float64 // multiplies the rates of the other calls
 	// onlyRollouts turns scaling off. Scaling down deletes the pods that are slow to start, and so hides them.
 	onlyRollouts bool
 	// calls counts each activity's calls, so that a later run continues with new objects.
@@ -52,7 +56,7 @@ func deploymentPath(n int) string {
 }
 
 // deployments returns the number of deployments needed for l.pods pods. The last deployment may start with fewer pods.
-func (l *load) deployments() int { return (l.pods + podsPerDeployment - 1) / podsPerDeployment }
+func (l *load) deployments() int { return (l.pods - l.residents + l.replicas - 1) / l.replicas }
 
 // object is a Kubernetes object of any kind.
 type object map[string]any
@@ -125,9 +129,9 @@ func (l *load) waitServiceAccount(ctx context.Context, namespace string) error {
 
 // fill creates the deployments, and waits until all their pods run. It paces itself to add rate pods per second.
 func (l *load) fill(ctx context.Context, rate float64, progress func(done, total int)) error {
-	interval := time.Duration(podsPerDeployment / rate * float64(time.Second))
+	interval := time.Duration(float64(l.replicas) / rate * float64(time.Second))
 	for n := range l.deployments() {
-		replicas := min(podsPerDeployment, l.pods-n*podsPerDeployment)
+		replicas := min(l.replicas, l.pods-l.residents-n*l.replicas)
 		path, _, _ := strings.Cut(deploymentPath(n), "/d"+strconv.Itoa(n))
 		if err := l.client(n).do(ctx, "create deployments", http.MethodPost, path, l.deployment(n, replicas), nil); err != nil {
 			return err
@@ -171,11 +175,11 @@ func (l *load) activities() []activity {
 		{perSecond(0.5), l.listNodes},
 	}
 	if l.onlyRollouts {
-		return append(all, activity{pods(podsPerDeployment) / 2, l.roll})
+		return append(all, activity{pods(l.replicas) / 2, l.roll})
 	}
 	// l.scale adds pods only half of the time, so run it twice as often.
 	const addedPods = 5
-	return append(all, activity{pods(addedPods) / 2, l.scale}, activity{pods(podsPerDeployment), l.roll})
+	return append(all, activity{pods(addedPods) / 2, l.scale}, activity{pods(l.replicas), l.roll})
 }
 
 // run runs all activities until scheduleCtx is done, and then waits for the calls in flight.
@@ -193,7 +197,7 @@ func (l *load) run(ctx, scheduleCtx context.Context) {
 
 // scale adds pods to a deployment if n is even, and removes them again if n is odd.
 func (l *load) scale(ctx context.Context, n int) {
-	replicas := podsPerDeployment + 5*(1-n%2)
+	replicas := l.replicas + 5*(1-n%2)
 	_ = l.client(n).do(ctx, "patch deployments/scale", http.MethodPatch, deploymentPath(n/2%l.deployments())+"/scale",
 		patch(fmt.Sprintf(`{"spec":{"replicas":%d}}`, replicas)), nil)
 }

@@ -34,6 +34,9 @@ func describe(ctx context.Context, p *plan, args []string) (*about.About, error)
 	a.Machine()
 	a.Load("before")
 	switch {
+	case p.isOrdinary:
+		a.Add("cluster", "%d kwok nodes, %d pods, of which %d are stored before the measurement", p.nodes, p.pods, ordinaryResidents)
+		a.Add("load", "%.3g new pods a second, and then rollouts for %v, beside events, config maps, Secrets and GETs", p.rate, p.steady)
 	case p.isTry:
 		a.Add("cluster", "%d %s nodes, encrypted Secrets", p.nodes, p.kubelet)
 	case p.isSearch:

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/benchmarks/about"
+	"github.com/pebbledash/pebbledash/benchmarks/record"
 	"github.com/pebbledash/pebbledash/pkg/testing/netns"
 )
 
@@ -156,14 +157,24 @@ func publish(p *plan, a *about.About, results map[string][]*result) error {
 	}
 	base := filepath.Join(p.save, a.Began.Format(time.DateOnly)+"-"+p.name)
 	files := map[string][]byte{".txt": text.Bytes()}
-	if len(p.scenarios) > 0 {
+	switch {
+	case len(p.scenarios) > 0:
 		files[".svg"] = r.scenarioChart()
-	} else if !p.isTry && !p.isSearch {
+	case p.isOrdinary:
+		var lines bytes.Buffer
+		if err := r.ordinaryRecord().Write(&lines); err != nil {
+			return err
+		}
+		files[record.Suffix] = lines.Bytes()
+	case !p.isTry && !p.isSearch:
 		var page bytes.Buffer
 		if err := r.page(&page, text.String()); err != nil {
 			return err
 		}
 		files[".html"] = page.Bytes()
+	}
+	if err := os.MkdirAll(p.save, 0o755); err != nil {
+		return err
 	}
 	for extension, content := range files {
 		if err := os.WriteFile(base+extension, content, 0o600); err != nil {

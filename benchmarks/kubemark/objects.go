@@ -19,7 +19,7 @@ import (
 
 // realObjects makes nodes and pods of real sizes from the corpus. It is immutable.
 type realObjects struct {
-	nodes []*corpus.Object
+	nodes, pods []*corpus.Object
 	// workloads has a template for each of the corpus' deployments.
 	workloads []corev1.PodTemplateSpec
 }
@@ -33,7 +33,7 @@ func loadRealObjects() (*realObjects, error) {
 	if err != nil {
 		return nil, err
 	}
-	o := &realObjects{nodes: nodes}
+	o := &realObjects{nodes: nodes, pods: pods}
 	isKnown := map[string]bool{}
 	for i, recorded := range pods {
 		var pod corev1.Pod
@@ -50,10 +50,13 @@ func loadRealObjects() (*realObjects, error) {
 
 func seeded(n int) *rand.Rand { return rand.New(rand.NewPCG(1, uint64(n))) }
 
+// storedPrefix begins a value in kube-apiserver's protobuf encoding.
+const storedPrefix = "k8s\x00"
+
 // decodeStored decodes a value in kube-apiserver's protobuf encoding.
 func decodeStored(value []byte, into interface{ Unmarshal([]byte) error }) error {
 	var envelope runtime.Unknown
-	if err := envelope.Unmarshal(bytes.TrimPrefix(value, []byte("k8s\x00"))); err != nil {
+	if err := envelope.Unmarshal(bytes.TrimPrefix(value, []byte(storedPrefix))); err != nil {
 		return err
 	}
 	return into.Unmarshal(envelope.Raw)
@@ -71,6 +74,12 @@ func templateOf(pod *corev1.Pod) corev1.PodTemplateSpec {
 	}
 	delete(pod.Labels, "pod-template-hash")
 	return corev1.PodTemplateSpec{ObjectMeta: metav1.ObjectMeta{Labels: pod.Labels, Annotations: pod.Annotations}, Spec: pod.Spec}
+}
+
+// withBarePods returns objects that have only the smallest workload. Its pods resemble those of ClusterLoader2.
+func (o *realObjects) withBarePods() *realObjects {
+	smallest := slices.MinFunc(o.workloads, func(a, b corev1.PodTemplateSpec) int { return a.Size() - b.Size() })
+	return &realObjects{nodes: o.nodes, pods: o.pods, workloads: []corev1.PodTemplateSpec{smallest}}
 }
 
 // template returns the pods' template of the n-th deployment, with the label app.

@@ -31,6 +31,9 @@ type plan struct {
 	// listeners are set for isTry, inside the network namespace.
 	listeners *listeners
 
+	// isOrdinary is set for the fixed load of ordinary.go.
+	isOrdinary bool
+
 	// isSearch is set if the load rises from nodes and rate by the factor growth, up to maxNodes and maxRate.
 	isSearch        bool
 	growth, maxRate float64
@@ -72,14 +75,15 @@ func parse(args []string, processors int) (*plan, error) {
 		return err
 	})
 	f.BoolVar(&p.listsMissing, "missing", false, "only print the programs that this run needs and that -bin does not name")
-	stores := f.String("store", "", "a list of pebbledash, etcd, etcd-overrides (split etcds) and external; both means the first two, all the first three\n"+
-		"(default both, or external with -endpoints)")
+	stores := f.String("store", "", "a list of pebbledash, etcd, etcd-overrides (split etcds), released (Pebbledash's last release) and external;\n"+
+		"both means the first two, all the first three (default both; with -ordinary also released; external with -endpoints)")
 	f.StringVar(&p.external.endpoints, "endpoints", "", "the URLs of a running store, which -store calls external")
 	f.StringVar(&p.external.caFile, "cacert", "", "the CA certificate for -endpoints")
 	f.StringVar(&p.external.certFile, "cert", "", "the client certificate for -endpoints")
 	f.StringVar(&p.external.keyFile, "key", "", "the key of -cert")
 	f.StringVar(&p.kubelet, "kubelet", "", "the nodes: hollow (kubemark's kubelets) or kwok (default hollow, or kwok with -try and -search)")
 	f.BoolVar(&p.isTry, "try", false, "run no load: print a kubeconfig, wait for Ctrl-C, and then print what the store has cost")
+	f.BoolVar(&p.isOrdinary, ordinaryName, false, "a fixed load like ClusterLoader2's: 50 nodes, 1500 pods, three members, three turns")
 	f.BoolVar(&p.isSearch, "search", false, "raise first -rate and then -nodes until an SLO breaks")
 	f.Float64Var(&p.growth, "growth", 2, "multiplies the load in each step of -search")
 	f.IntVar(&p.maxNodes, "max-nodes", maxKwokNodes, "the nodes at which -search ends")
@@ -91,12 +95,12 @@ func parse(args []string, processors int) (*plan, error) {
 	f.IntVar(&p.nodes, "nodes", 0, "nodes (default 100 times -load; with kwok 500 times; 10 with -try, and 250 with -search)")
 	f.IntVar(&p.pods, "pods", 0, "the initial number of pods; at most 100 per node (default 10 per node, or 1 with kwok)")
 	f.IntVar(&p.members, "members", 0, "members of the store (default 1, or 3 with -scenarios)")
-	f.IntVar(&p.turns, "turns", 1, "turns of each store")
+	f.IntVar(&p.turns, "turns", 1, "turns of each store; 3 with -ordinary")
 	f.IntVar(&p.watchers, "watchers", 0, "the number of watchers that measure watch lag (default 50 times -load)")
 	f.Float64Var(&p.rate, "rate", 0, "pods created per second; 0 means -pods/50, at least 2, but at most 10 times -load; 1 with -search")
 	f.DurationVar(&p.steady, "for", 0, "how long the steady load or a scenario runs; 0 means 1s per 5 pods, limited to between 15s and 60s, 60s for a scenario,\nand 20s for a step of -search")
 	f.StringVar(&p.operationName, "during", "", "an operation to run on the store during the load: "+strings.Join(slices.Sorted(maps.Keys(operations)), ", "))
-	f.StringVar(&p.name, "name", "", "name of this run, and of its folder in -dir (default kubemark, try or search)")
+	f.StringVar(&p.name, "name", "", "name of this run, and of its folder in -dir (default kubemark, ordinary, try or search)")
 	f.StringVar(&p.dir, "dir", "data/kubemark", "the parent folder of all runs; must be on a disk")
 	f.StringVar(&p.save, "save", "", "folder to keep the results in")
 	f.StringVar(&p.commit, "commit", "unknown", "the commit to record in the results")
@@ -114,7 +118,9 @@ func parse(args []string, processors int) (*plan, error) {
 		return nil, err
 	}
 	p.setModeDefaults(isSet)
-	p.setDefaults(isSet)
+	if !p.isOrdinary {
+		p.setDefaults(isSet)
+	}
 	return p, cmp.Or(p.checkMode(isSet), p.check(), p.checkCombinations(isSet))
 }
 
@@ -124,6 +130,9 @@ func (p *plan) chooseStores(list string) error {
 	}
 	if list == "" && p.isTry {
 		list = storePebbledash
+	}
+	if list == "" && p.isOrdinary {
+		list = strings.Join([]string{storePebbledash, storeReleased, storeEtcd}, ",")
 	}
 	list = strings.NewReplacer("both", "pebbledash,etcd", "all", "pebbledash,etcd,"+storeSplit).Replace(cmp.Or(list, "both"))
 	for name := range strings.SplitSeq(list, ",") {
@@ -160,10 +169,20 @@ func (p *plan) chooseScenarios(list string) error {
 	return nil
 }
 
-// setModeDefaults fills in the settings whose defaults depend on -try, -search and -scenarios.
+// setModeDefaults fills in the settings whose defaults depend on -ordinary, -try, -search and -scenarios.
 func (p *plan) setModeDefaults(isSet map[string]bool) {
 	name, kubelet := "kubemark", kubeletHollow
 	switch {
+	case p.isOrdinary:
+		name, kubelet = ordinaryName, kwokProgram
+		p.nodes = ordinaryNodes
+		p.pods = ordinaryPods
+		p.rate = ordinaryRate
+		p.members = 3
+		p.steady = cmp.Or(p.steady, ordinarySteady)
+		if !isSet["turns"] {
+			p.turns = 3
+		}
 	case p.isTry:
 		name, kubelet = "try", kwokProgram
 	case p.isSearch:

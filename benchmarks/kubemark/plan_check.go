@@ -14,12 +14,16 @@ const (
 	maxKwokNodes   = 100_000
 )
 
-// checkMode refuses the flags that do not apply to -try, to -search, or to a run with neither.
+// checkMode refuses the flags that do not apply to -ordinary, to -try, to -search, or to a run with none of them.
 func (p *plan) checkMode(isSet map[string]bool) error {
 	searchFlags := []string{"growth", "max-nodes", "max-rate"}
 	loadFlags := []string{"scenarios", "during", "load", "pods", "watchers"}
 	mode, refused := "a run without -search", searchFlags
 	switch {
+	case p.isOrdinary && (slices.Contains(p.stores, storeSplit) || slices.Contains(p.stores, storeExternal)):
+		return errors.New("-ordinary takes only the stores pebbledash, released and etcd")
+	case p.isOrdinary:
+		mode, refused = "-ordinary", slices.Concat(searchFlags, loadFlags, []string{"try", "search", "kubelet", "nodes", "members", "rate"})
 	case p.isTry && p.isSearch:
 		return errors.New("-try and -search exclude each other")
 	case p.isTry && len(p.stores) > 1:

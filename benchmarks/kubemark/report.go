@@ -80,12 +80,15 @@ func (r *report) values(store string, figure func(*result) float64) []float64 {
 
 func (r *report) writeFigures(w io.Writer) error {
 	head := r.perStore([]string{""}, "")
-	if len(r.plan.stores) == 2 {
-		head = append(head, strings.Join(r.plan.stores, " : "))
+	others, last := r.plan.stores[:len(r.plan.stores)-1], r.plan.stores[len(r.plan.stores)-1]
+	for _, store := range others {
+		head = append(head, store+" : "+last)
 	}
 	title, figures := "the whole load, from the first pod to the last namespace's end", loadFigures
 	if r.plan.isTry {
 		title, figures = "the store's cost since the cluster was ready", tryFigures
+	} else if r.plan.isOrdinary {
+		title, figures = ordinaryTitle, ordinaryFigures
 	}
 	var rows [][]string
 	for _, figure := range figures {
@@ -93,9 +96,9 @@ func (r *report) writeFigures(w io.Writer) error {
 		for _, store := range r.plan.stores {
 			row = append(row, stats.Summarize(r.values(store, figure.of)).String())
 		}
-		if len(r.plan.stores) == 2 {
-			// Each ratio compares the two stores in the same repetition of the benchmark.
-			ratios := stats.Ratios(r.values(r.plan.stores[0], figure.of), r.values(r.plan.stores[1], figure.of))
+		for _, store := range others {
+			// Each ratio compares two stores in the same repetition of the benchmark.
+			ratios := stats.Ratios(r.values(store, figure.of), r.values(last, figure.of))
 			row = append(row, stats.Summarize(ratios).String())
 		}
 		rows = append(rows, row)
@@ -147,9 +150,13 @@ func (r *report) writeSLOs(w io.Writer) error {
 		rows = append(rows, row)
 	}
 	err := table(w, "what Kubernetes promises, of the worst kind of request, by "+sliHistogram, head, rows)
+	remedy := "lower -load, -nodes or -pods"
+	if r.plan.isOrdinary {
+		remedy = "run nothing else, on at least two processors"
+	}
 	for _, store := range r.plan.stores {
 		if r.isSaturated(store) {
-			fmt.Fprintf(w, "  %s: %s; lower -load, -nodes or -pods\n", store, saturatedAdvice)
+			fmt.Fprintf(w, "  %s: %s; %s\n", store, saturatedAdvice, remedy)
 		}
 	}
 	return err

@@ -189,7 +189,7 @@ func TestCommand(t *testing.T) {
 
 func TestDeploymentsHoldAllPods(t *testing.T) {
 	for pods, want := range map[int]int{1: 1, 10: 1, 11: 2, 25: 3, 1000: 100} {
-		require.Equal(t, want, (&load{pods: pods}).deployments(), "%d pods", pods)
+		require.Equal(t, want, (&load{pods: pods, replicas: podsPerDeployment}).deployments(), "%d pods", pods)
 	}
 }
 

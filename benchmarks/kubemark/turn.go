@@ -63,8 +63,13 @@ func runTurn(ctx context.Context, p *plan, storeName, dir string, showStatus fun
 	t := &turn{plan: p, cluster: c, callStats: newCallStats(), showStatus: showStatus, result: &result{}}
 	t.result.start = time.Since(began)
 	t.load = &load{
-		pods: p.pods, rate: p.rate, factor: p.load, onlyRollouts: len(p.scenarios) > 0,
+		pods: p.pods, replicas: podsPerDeployment, rate: p.rate, factor: p.load, onlyRollouts: len(p.scenarios) > 0,
 		watch: newPodWatcher(), lag: &lagWatchers{}, objects: c.objects,
+	}
+	if p.isOrdinary {
+		t.load.residents = ordinaryResidents
+		t.load.replicas = ordinaryReplicas
+		t.load.objects = c.objects.withBarePods()
 	}
 	for range clients {
 		t.load.clients = append(t.load.clients, newClient(c, t.callStats))
@@ -113,14 +118,22 @@ func (t *turn) measure(ctx context.Context) error {
 	if len(t.plan.scenarios) > 0 {
 		return t.playScenarios(ctx)
 	}
-	var err error
+	// The watcher times no pod before it has listed the residents.
+	err := t.cluster.waitUntil(ctx, "the list of pods", func(context.Context) bool { return int(t.load.watch.running.Load()) >= t.load.residents })
+	if err != nil {
+		return errors.Join(err, context.Cause(ctx))
+	}
 	if t.before, err = t.read(ctx); err != nil {
 		return err
 	}
 	sampling, stop := context.WithCancel(ctx)
 	sampled := make(chan []seriesPoint, 1)
 	go func() { sampled <- t.sampleUntil(sampling) }()
-	err = t.phases(ctx)
+	if t.plan.isOrdinary {
+		err = t.ordinaryPhases(ctx)
+	} else {
+		err = t.phases(ctx)
+	}
 	stop()
 	t.result.series = <-sampled
 	if err != nil {
@@ -135,13 +148,9 @@ func (t *turn) measure(ctx context.Context) error {
 
 // phases runs the load: it creates the pods, runs the steady load, and deletes the namespaces.
 func (t *turn) phases(ctx context.Context) error {
-	began := time.Now()
-	idle := idleMeter()
-	if err := t.load.fill(ctx, t.plan.rate, t.progress("pods run")); err != nil {
+	if err := t.fill(ctx); err != nil {
 		return err
 	}
-	t.result.fill, t.result.fillStartup, t.result.fillIdle = time.Since(began), t.load.watch.startups(), idle()
-
 	steady, idle := time.Now(), idleMeter()
 	scheduleCtx, endSchedule := context.WithCancel(ctx)
 	defer endSchedule()
@@ -176,6 +185,17 @@ func (t *turn) phases(ctx context.Context) error {
 		return err
 	}
 	t.result.removal = time.Since(removal)
+	return nil
+}
+
+// fill creates the pods, and waits until they run.
+func (t *turn) fill(ctx context.Context) error {
+	began := time.Now()
+	idle := idleMeter()
+	if err := t.load.fill(ctx, t.plan.rate, t.progress("pods run")); err != nil {
+		return err
+	}
+	t.result.fill, t.result.fillStartup, t.result.fillIdle = time.Since(began), t.load.watch.startups(), idle()
 	return nil
 }
 

@@ -17,19 +17,26 @@ type Headline struct {
 	Sheet, Row, Metric string
 }
 
-// Headlines lists the figures of the overview.
+// OrdinarySheet is the table that "make ordinary" saves.
+const OrdinarySheet = "ordinary"
+
+// Headlines lists the figures of the overview. They come from "make ordinary" and "make bench".
 var Headlines = []Headline{
+	{"ordinary cluster: CPU", OrdinarySheet, "3", "store CPU s"},
+	{"ordinary cluster: memory", OrdinarySheet, "3", "store peak RSS MiB"},
+	{"ordinary cluster: bytes written", OrdinarySheet, "3", "store written MB"},
+	{"ordinary cluster: time of an update", OrdinarySheet, "3", "store update mean ms"},
+	{"idle: CPU", "quiet", "3, idle", "CPU µs"},
+	{"idle: memory", "quiet", "3, idle", "RSS MiB"},
 	{"GET through kube-apiserver, median", "apiserver-reads", "3, GET", "p50 ms"},
 	{"next write after the leader's death", "failover", "20", "next write ms"},
+	{"saturated: CPU of a write", "capacity", "3", "CPU µs/op"},
 	{"150,000 pods: p99 of a write", "pods", "3", "p99 ms"},
 	{"150,000 pods: memory", "pods", "3", "RSS MiB"},
 	{"150,000 pods: disk space", "pods", "3", "disk MiB"},
 	{"150,000 pods: CPU of a write", "pods", "3", "CPU µs/op"},
 	{"150,000 pods: time of a list", "chores", "3, list in pages", "took s"},
 	{"150,000 pods: syncs of the log", "pods", "3", "log syncs/s"},
-	{"small store: memory", "apiserver-calls", "3", "RSS MiB"},
-	{"10 GiB: snapshot save", "backup", "snapshot save", "took s"},
-	{"10 GiB: snapshot restore", "backup", "snapshot restore", "took s"},
 }
 
 // ratio returns the median ratio of Pebbledash's figure to etcd's, in the latest run that has both.

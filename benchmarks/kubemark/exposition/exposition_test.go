@@ -66,6 +66,7 @@ func TestHistogramDelta(t *testing.T) {
 	require.InDelta(t, 0.55, d.Quantile(75.0/110), 1e-9)
 	require.InDelta(t, 1, d.Quantile(0.99), 0, "above the greatest bound")
 	require.InDelta(t, 220, d.Plus(d).Count(), 0)
+	require.InDelta(t, 60.0/110, d.Plus(d).Mean(), 1e-9)
 	// A new series counts from zero.
 	require.InDelta(t, 120, all["GET"].Since(Histogram{}).Count(), 0)
 }
