@@ -7,7 +7,7 @@
 #   benchmarks/run.sh                       quick: under five minutes
 #   benchmarks/run.sh full -save            keep the results in benchmarks/results
 #   benchmarks/run.sh quick -loads put1k -shapes 8/64 -turns 5
-#   benchmarks/run.sh all                   the runs of docs/performance.md; keeps the results
+#   benchmarks/run.sh all                   the main runs of docs/performance.md; keeps the results
 #   benchmarks/run.sh grid                  disks x values x loads, with a verdict; as root
 #   benchmarks/run.sh page                  plots of all saved results, benchmarks/results/index.html
 #   benchmarks/run.sh -help                 all modes and flags
@@ -85,14 +85,10 @@ grid() {
 	exec "$root/bin/grid" "-commit=$commit" "${args[@]}"
 }
 
-# all runs the benchmarks of docs/performance.md, and keeps their results. A failure does not stop the others.
+# all runs the main benchmarks of docs/performance.md, and keeps their results. A failure does not stop the others.
 all() {
 	local run failed=()
-	for run in 'pods -members=3 -measure=40s' 'pods -measure=40s' 'apiserver -members=3 -measure=6s' 'capacity -turns=3' failover \
-		'mix -members=3 -overrides -measure=20s -nodes=250,500' \
-		'mix -members=3 -overrides -measure=20s -nodes=1000,2000,3000,4500,7000,10000' \
-		'quick -loads=txn1k,get1k -shapes=1/1,8/64' 'fanout -watchers=1000 -turns=1' \
-		'bulk -least-keys=1000000 -ways=one-range' 'backup -fill=10737418240 -value=8192'; do
+	for run in quiet 'pods -members=3 -measure=40s' 'capacity -turns=3' failover 'apiserver -members=3 -measure=6s'; do
 		# shellcheck disable=SC2086 # Words.
 		"$here/run.sh" $run -save "$@" || failed+=("$run")
 	done
