@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -20,6 +21,8 @@ type applier struct {
 	inflight inflightQueue
 	// index is the index of the last applied entry.
 	index atomic.Uint64
+	// buffers holds the memory into which entries are decompressed.
+	buffers bufferpool.Pool
 	// applyMu is held while entries are applied. It guards conf, entries and failed. Acquire it before mu.
 	applyMu sync.Mutex
 	// conf is the configuration as of the last applied entry. While a snapshot waits to be restored, raft may have a
@@ -49,6 +52,7 @@ type appliedEntry struct{ epoch, number, piece, index uint64 }
 
 func (a *applier) init(g *Group) {
 	a.g, a.conf = g, g.conf
+	a.buffers.MaxBytes = maxScratch
 	a.index.Store(g.cfg.Store.Applied().Index)
 	a.wake = make(chan struct{}, 1)
 	a.stopped = make(chan struct{})
@@ -157,9 +161,9 @@ func (a *applier) do(t task) error {
 	return nil
 }
 
-// maxBatchBytes limits the size of one write to the state. Raft limits how many bytes of entries it delivers at once,
-// but those entries can be much larger once they are decompressed.
-const maxBatchBytes = 16 << 20
+// maxBatchBytes limits the size of one write to the state, unless it has only one entry. Pebble reuses the memory of
+// batches up to 1 MiB, and an entry's rows are somewhat larger than the entry.
+const maxBatchBytes = 768 << 10
 
 // applyBatch applies as many entries as fit in one batch, answers their requests, and returns how many it applied. If
 // it has applied all the entries, it acknowledges them by sending the response message to raft.
@@ -170,12 +174,7 @@ func (a *applier) applyBatch(entries []*raftpb.Entry, response *raftpb.Message) 
 	batch := a.g.cfg.Store.NewBatch()
 	a.entries = a.entries[:0]
 	var note appliedNote
-	for n < len(entries) && batch.Len() < maxBatchBytes {
-		if data := entries[n].GetData(); n > 0 && (a.needsNewBatch(data) || isFence(data)) {
-			// Leave this entry for the next batch. A very large entry does not fit in the current batch, and
-			// Line.Applied requires a fence to be the first entry of a batch.
-			break
-		}
+	for n < len(entries) && (n == 0 || !a.needsNewBatch(batch, entries[n].GetData())) {
 		if err := a.add(batch, entries[n], &note); err != nil {
 			batch.Drop()
 			return 0, err
@@ -248,10 +247,14 @@ func (a *applier) recordOwn(note *appliedNote, f inflightEntry, index uint64) {
 	}
 }
 
-// needsNewBatch reports whether data is a very large entry, or the last piece of one. Such an entry must start a new
-// batch.
-func (a *applier) needsNewBatch(data []byte) bool {
-	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
+// needsNewBatch reports whether the entry with the given data must be left for the next batch.
+func (a *applier) needsNewBatch(batch *mvcc.Batch, data []byte) bool {
+	length := entryLength(data)
+	if batch.Len()+length > maxBatchBytes {
+		return true
+	}
+	// A very large entry needs a batch of its own, and Line.Applied requires a fence to be the first entry of a batch.
+	return isEnd(data) || a.g.cfg.Store.IsLong(length) || isFence(data)
 }
 
 // add adds a raft entry to the batch.
@@ -266,7 +269,13 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) er
 	if len(re.GetData()) == 0 {
 		return batch.Add(index, term, nil) // the first entry of a leader's term
 	}
-	e, err := decodeEntry(re.GetData())
+	var scratch []byte
+	if data := re.GetData(); isCompressed(data) && entryLength(data) <= maxScratch {
+		buffer := a.buffers.Get(entryLength(data))
+		defer a.buffers.Put(buffer) // The batch copies what it keeps.
+		scratch = *buffer
+	}
+	e, err := decodeEntryInto(scratch, re.GetData())
 	if err != nil {
 		return fmt.Errorf("cannot decode entry %d: %w", index, err)
 	}

@@ -99,15 +99,15 @@ func looksRandom(data []byte) bool {
 	return sum < expected+expected/4
 }
 
-// decompress decodes S2 data. It must accept valid data of any size, because a member that rejected a committed entry
-// would fail at every restart.
-func decompress(data []byte) ([]byte, error) {
+// decompress decodes S2 data, into dst if that is long enough. It must accept valid data of any size, because a member
+// that rejected a committed entry would fail at every restart.
+func decompress(dst, data []byte) ([]byte, error) {
 	n, err := s2.DecodedLen(data)
 	if err == nil && n/maxExpansion > len(data) {
 		err = fmt.Errorf("a compressed raft entry (%d bytes) declares an invalid uncompressed size of %d bytes", len(data), n)
 	}
 	if err == nil {
-		data, err = s2.Decode(nil, data)
+		data, err = s2.Decode(dst, data)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("decompress: %w", err)
@@ -117,7 +117,7 @@ func decompress(data []byte) ([]byte, error) {
 
 // entryLength returns the uncompressed size of an entry.
 func entryLength(data []byte) int {
-	if len(data) > 0 && data[0] == compressedFormat {
+	if isCompressed(data) {
 		if n, err := s2.DecodedLen(data[1:]); err == nil {
 			return n
 		}

@@ -68,6 +68,8 @@ func isFence(data []byte) bool {
 	return len(data) > 1 && data[0] == entryFormat && Kind(data[1]) == KindFence
 }
 
+func isCompressed(data []byte) bool { return len(data) > 0 && data[0] == compressedFormat }
+
 // appendHeader appends the header of a KindEffects entry. The caller appends the effects.
 func appendHeader(dst []byte, epoch, number uint64) []byte {
 	dst = append(dst, entryFormat, byte(KindEffects))
@@ -97,11 +99,14 @@ func (e *entry) encode() []byte {
 
 var errShortEntry = errors.New("the raft entry is too short")
 
-func decodeEntry(data []byte) (entry, error) {
+func decodeEntry(data []byte) (entry, error) { return decodeEntryInto(nil, data) }
+
+// decodeEntryInto decodes an entry. It decompresses into scratch if that is long enough, and the result then aliases it.
+func decodeEntryInto(scratch, data []byte) (entry, error) {
 	var e entry
-	if len(data) > 0 && data[0] == compressedFormat {
+	if isCompressed(data) {
 		var err error
-		if data, err = decompress(data[1:]); err != nil {
+		if data, err = decompress(scratch, data[1:]); err != nil {
 			return e, err
 		}
 	}

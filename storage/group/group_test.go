@@ -142,15 +142,16 @@ func TestLargeMessage(t *testing.T) {
 	again := makeReplica(t, nil, engine.NewMem(), 1, []uint64{1}, nil)
 	response := &raftpb.Message{}
 	require.NoError(t, again.applier.do(task{m: &raftpb.Message{Entries: entries, Responses: []*raftpb.Message{response}}}))
-	require.Equal(t, 3, again.observer.batches, "the fence starts a new batch")
+	require.Equal(t, 4, again.observer.batches, "the fence starts a new batch")
 	require.Len(t, again.observer.events, 5)
 	require.Equal(t, last, again.AppliedIndex())
 	var box inputs
 	again.inbox.take(&box)
-	require.Len(t, box.applied, 3)
+	require.Len(t, box.applied, 4)
 	require.Nil(t, box.applied[0].response)
 	require.Nil(t, box.applied[1].response)
-	require.Same(t, response, box.applied[2].response)
+	require.Nil(t, box.applied[2].response)
+	require.Same(t, response, box.applied[3].response)
 	again.writer.Close()
 	again.files.close(t)
 }

@@ -1,6 +1,7 @@
 package mvcc
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -97,7 +98,8 @@ func (b *Batch) event(kind mvccpb.Event_EventType, sub int64) *mvccpb.KeyValue {
 
 // Outcome holds the decoded effects of an applied batch.
 type Outcome struct {
-	// Events holds the changes in revision order, without PrevKv. The keys and values alias the log entries.
+	// Events holds the changes in revision order, without PrevKv. Each has its own copy of its key and value, so that
+	// a cache can keep them without pinning a log entry. They are shared, and must not be modified.
 	Events []*mvccpb.Event
 	// Subs holds the sub-revision of each event.
 	Subs []uint32
@@ -147,11 +149,11 @@ func (s *Store) NewBatch() *Batch {
 	return &Batch{store: s, pb: pb, rows: pb, next: s.applied, staged: s.staged, scratch: &s.scratch}
 }
 
-// Add adds the effects of the entry at index. The effects may be empty.
+// Add adds the effects of the entry at index. The effects may be empty. The batch keeps no reference to them.
 //
 // An error means that the entry is damaged or comes from a newer release. The caller must then drop the batch.
 //
-// REQUIRES: index is above the previous entry's index. The caller does not modify effects afterwards.
+// REQUIRES: index is above the previous entry's index.
 func (b *Batch) Add(index, term uint64, effects []byte) error {
 	if index <= b.next.Index {
 		return fmt.Errorf("mvcc: entry %d is out of order: the previous entry is %d", index, b.next.Index)
@@ -290,6 +292,7 @@ func (b *Batch) addPut(r *wire.Reader) error {
 	b.next.Written += versionBytes(key, length)
 	b.puts++
 	b.putBytes += int64(len(key) + len(value))
+	key, value = clonePair(key, value)
 	h.setKeyValue(b.event(mvccpb.Event_PUT, rev.Sub), key, value)
 	return nil
 }
@@ -318,7 +321,7 @@ func (b *Batch) addDelete(r *wire.Reader) error {
 	b.next.Written += versionBytes(key, 0)
 	b.deletes++
 	kv := b.event(mvccpb.Event_DELETE, rev.Sub)
-	kv.Key, kv.ModRevision = key, rev.Main
+	kv.Key, kv.ModRevision = slices.Clip(bytes.Clone(key)), rev.Main
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package mvcc
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 
@@ -44,12 +45,15 @@ func (h Head) keyValue(key, value []byte) *mvccpb.KeyValue {
 	return kv
 }
 
-// cloneKeyValue builds a KeyValue from copies of key and value. The two copies share one allocation.
+// cloneKeyValue builds a KeyValue from copies of key and value.
 func (h Head) cloneKeyValue(key, value []byte) *mvccpb.KeyValue {
-	buf := make([]byte, len(key)+len(value))
-	n := copy(buf, key)
-	copy(buf[n:], value)
-	return h.keyValue(buf[:n:n], buf[n:])
+	return h.keyValue(clonePair(key, value))
+}
+
+// clonePair returns copies of key and value, which share one allocation with nothing else.
+func clonePair(key, value []byte) (keyCopy, valueCopy []byte) {
+	buf := bytes.Join([][]byte{key, value}, nil) // Unlike make, Join does not zero the memory first.
+	return buf[:len(key):len(key)], buf[len(key):]
 }
 
 func (h Head) setKeyValue(kv *mvccpb.KeyValue, key, value []byte) {

@@ -12,11 +12,11 @@ import (
 // A very large log entry arrives in several pieces (docs/protocol.md, section 2). The store keeps the pieces in Pebble
 // until the entry is complete. So the pieces survive a log truncation, and are included in raft snapshots.
 
-// Stage stores the next piece of a large entry. The caller must not modify piece afterwards.
+// Stage stores a copy of the next piece of a large entry.
 func (b *Batch) Stage(piece []byte) error {
 	b.keyBuf = b.store.group.stagedKey(b.keyBuf[:0], len(b.staged))
 	// NB: limit the capacity so that append makes a copy, because another Batch may share the slice's array.
-	b.staged = append(slices.Clip(b.staged), piece)
+	b.staged = append(slices.Clip(b.staged), bytes.Clone(piece))
 	return b.pb.Set(b.keyBuf, piece, nil)
 }
 

@@ -14,7 +14,7 @@ import (
 // Sink receives the merged events of all groups. Its methods must not block.
 type Sink interface {
 	// Publish receives the next events up to closedRev, in revision order. The slice may be empty. A revision is never
-	// split between calls.
+	// split between calls. The sink may keep an event's key and value, which pin no other memory, but must not modify them.
 	Publish(events []*mvccpb.Event, closedRev int64)
 	// PublishBulk receives a single revision that contains bulk deletes. Those deletes are passed only as key ranges,
 	// so the sink must read the deleted keys from the stores. The revision's other changes are passed as events.
