@@ -12,20 +12,15 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
-// minAliasEventBytes is the minimum size of an event that is passed to gRPC without a copy.
-const minAliasEventBytes = 4 << 10
-
 // maxPooledMessageBytes is the size up to which a message uses gRPC's pool. Its next larger buffers have a whole MiB.
 const maxPooledMessageBytes = 32 << 10
 
-// eventsMessage is a WatchResponse made of already encoded events, which all watchers share. The message may be reused
-// after it is sent.
+// eventsMessage is a WatchResponse whose keys and values all watchers share. The message may be reused after it is sent.
 type eventsMessage struct {
 	header   pb.ResponseHeader
 	id       int64
 	fragment bool
-	// events are encoded mvccpb.Events.
-	events [][]byte
+	events   []pbencode.Event
 }
 
 var _ grpccodec.WireMessage = (*eventsMessage)(nil)
@@ -42,45 +37,35 @@ func (m *eventsMessage) sizeWithoutEvents() int {
 	return n
 }
 
-// WireBuffers implements grpccodec.WireMessage.
+// WireBuffers implements grpccodec.WireMessage. It passes large values on without a copy.
 func (m *eventsMessage) WireBuffers() mem.BufferSlice {
-	size, aliased := m.sizeWithoutEvents(), 0
+	size, numShared := m.sizeWithoutEvents(), 0
 	for _, ev := range m.events {
-		size += pbencode.SizeField(len(ev))
-		if len(ev) >= minAliasEventBytes {
-			aliased += len(ev)
-		}
+		values, bytes := ev.Shared()
+		size += pbencode.SizeField(ev.Size()) - bytes
+		numShared += values
 	}
-	size -= aliased
-	if aliased == 0 && size <= maxPooledMessageBytes && !mem.IsBelowBufferPoolingThreshold(size) {
+	if numShared == 0 && size <= maxPooledMessageBytes && !mem.IsBelowBufferPoolingThreshold(size) {
 		pool := mem.DefaultBufferPool()
 		b := pool.Get(size)
 		*b = m.appendTo((*b)[:0])
 		return mem.BufferSlice{mem.NewBuffer(b, pool)}
 	}
-	b := make([]byte, 0, size)
-	if aliased == 0 {
-		return mem.BufferSlice{mem.SliceBuffer(m.appendTo(b))}
-	}
-	var out mem.BufferSlice
+	// The appends below fill exactly this buffer, so parts of it can be cut off meanwhile.
+	copied := make([]byte, size)
+	out := make(mem.BufferSlice, 0, 2*numShared+2) // The sender may add a sentinel.
 	from := 0
-	cut := func() {
-		if from < len(b) {
-			out = append(out, mem.SliceBuffer(b[from:len(b):len(b)]))
-			from = len(b)
-		}
+	share := func(at int, value []byte) {
+		out = append(out, mem.SliceBuffer(copied[from:at:at]), mem.SliceBuffer(value))
+		from = at
 	}
-	b = m.appendWithoutEvents(b)
+	b := m.appendWithoutEvents(copied[:0])
 	for _, ev := range m.events {
-		b = pbencode.AppendHead(b, respEvents, len(ev))
-		if len(ev) < minAliasEventBytes {
-			b = append(b, ev...)
-			continue
-		}
-		cut()
-		out = append(out, mem.SliceBuffer(ev))
+		b = ev.AppendSharing(pbencode.AppendHead(b, respEvents, ev.Size()), share)
 	}
-	cut()
+	if from < len(b) {
+		out = append(out, mem.SliceBuffer(b[from:]))
+	}
 	return out
 }
 
@@ -107,7 +92,7 @@ func (m *eventsMessage) sendFragments(limit int, send func(any) error) error {
 	m.fragment = false
 	total := m.sizeWithoutEvents()
 	for _, ev := range m.events {
-		total += pbencode.SizeField(len(ev))
+		total += pbencode.SizeField(ev.Size())
 	}
 	if total < limit || len(m.events) < 2 {
 		return send(m)
@@ -118,7 +103,7 @@ func (m *eventsMessage) sendFragments(limit int, send func(any) error) error {
 	baseSize := m.sizeWithoutEvents()
 	for from, to := 0, 0; from < len(events); from = to {
 		for size := baseSize; to < len(events); to++ {
-			size += pbencode.SizeField(len(events[to]))
+			size += pbencode.SizeField(events[to].Size())
 			if to > from && size >= limit {
 				break
 			}
@@ -132,19 +117,19 @@ func (m *eventsMessage) sendFragments(limit int, send func(any) error) error {
 	return nil
 }
 
-// encodeEvent returns the encoding of an event, with the previous value if w asks for it.
-func (ws *watchStream) encodeEvent(w *watch, e *watchcache.Event) ([]byte, error) {
+// prepareEvent returns an event for a message, with the previous value if w asks for it.
+func (ws *watchStream) prepareEvent(w *watch, e *watchcache.Event) (pbencode.Event, error) {
 	if !w.prevKV {
-		return e.Wire(), nil
+		return pbencode.NewEvent(e.Type(), e.KV(), nil), nil
 	}
-	ev, err := ws.server.cfg.Hub.WithPrevious(e)
+	prev, err := ws.server.cfg.Hub.Previous(e)
 	if err != nil {
 		ws.server.Log.Warn("ended a watch stream: cannot read the previous value of a key", slog.Any("error", err))
-		return nil, rpcerr.ToGRPC(err)
+		return pbencode.Event{}, rpcerr.ToGRPC(err)
 	}
-	return ev, nil
+	return pbencode.NewEvent(e.Type(), e.KV(), prev), nil
 }
 
-func appendEvent(b, ev []byte) []byte {
-	return append(pbencode.AppendHead(b, respEvents, len(ev)), ev...)
+func appendEvent(b []byte, ev pbencode.Event) []byte {
+	return ev.Append(pbencode.AppendHead(b, respEvents, ev.Size()))
 }

@@ -38,7 +38,7 @@ func randomKV(rnd *rand.Rand) *mvccpb.KeyValue {
 	}
 	return &mvccpb.KeyValue{
 		Key: bytes(0, 1, 60, 200), CreateRevision: num(), ModRevision: num(), Version: num(), Lease: num(),
-		Value: bytes(0, 1, 127, 128, 1000, minAliasEventBytes-1, minAliasEventBytes, 20_000),
+		Value: bytes(0, 1, 127, 128, 1000, pbencode.MinSharedBytes-1, pbencode.MinSharedBytes, 20_000),
 	}
 }
 
@@ -57,14 +57,7 @@ func randomMessage(rnd *rand.Rand, events int) (*eventsMessage, *pb.WatchRespons
 			ev.PrevKv = &mvccpb.KeyValue{}
 		}
 		all = append(all, ev)
-		encoded, kv := pbencode.Event(ev)
-		if ev.PrevKv != nil {
-			encoded = pbencode.WithPrevious(encoded, ev.PrevKv)
-		}
-		if !proto.Equal(ev.Kv, kv) {
-			panic("the copy differs from the original")
-		}
-		m.events = append(m.events, encoded)
+		m.events = append(m.events, pbencode.NewEvent(ev.Type, ev.Kv, ev.PrevKv))
 	}
 	return m, &pb.WatchResponse{
 		Header: proto.CloneOf(&m.header), WatchId: m.id, Fragment: m.fragment, Events: all,
@@ -165,8 +158,7 @@ func BenchmarkEventsMessage(b *testing.B) {
 		ev := &mvccpb.Event{Kv: &mvccpb.KeyValue{
 			Key: make([]byte, 40), Value: make([]byte, size), CreateRevision: 1 << 20, ModRevision: 1 << 20, Version: 1,
 		}}
-		encoded, _ := pbencode.Event(ev)
-		m := &eventsMessage{id: 7, events: [][]byte{encoded}}
+		m := &eventsMessage{id: 7, events: []pbencode.Event{pbencode.NewEvent(ev.Type, ev.Kv, nil)}}
 		m.header.ClusterId, m.header.MemberId, m.header.Revision, m.header.RaftTerm = 1<<62, 1<<61, 1<<20, 2
 		b.Run(fmt.Sprintf("hand/%d", size), func(b *testing.B) {
 			b.ReportAllocs()

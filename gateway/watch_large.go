@@ -93,8 +93,8 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 	limit, baseSize := ws.server.cfg.MaxRequestBytes+recvOverhead, m.sizeWithoutEvents()
 	size := baseSize
 	client := guardedStream{ws.rpc, ws.stallGuard()}
-	compacted, err = ws.events.ReadLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
-		n := pbencode.SizeField(len(ev))
+	compacted, err = ws.events.ReadLarge(ctx, d, ws.eachEvent(w, func(ev pbencode.Event) error {
+		n := pbencode.SizeField(ev.Size())
 		if len(m.events) > 0 && size+n >= limit {
 			if err := client.SendMsg(&m); err != nil {
 				return err
@@ -120,14 +120,14 @@ func (ws *watchStream) stallGuard() stallGuard {
 	return p
 }
 
-// eventEncoder returns a callback that encodes a watch's events and calls emit() with each result.
-func (ws *watchStream) eventEncoder(w *watch, emit func(ev []byte) error) func([]*watchcache.Event) error {
+// eachEvent returns a callback that prepares a watch's events and calls emit() with each result.
+func (ws *watchStream) eachEvent(w *watch, emit func(ev pbencode.Event) error) func([]*watchcache.Event) error {
 	return func(events []*watchcache.Event) error {
 		if ws.server.IsStopping() {
 			return rpctypes.ErrGRPCStopped
 		}
 		for _, e := range events {
-			ev, err := ws.encodeEvent(w, e)
+			ev, err := ws.prepareEvent(w, e)
 			if err == nil {
 				err = emit(ev)
 			}
@@ -153,8 +153,8 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 		maxBytes = min(maxBytes, ws.claim.MaxBytes())
 	}
 	size := head.sizeWithoutEvents()
-	compacted, err = ws.events.PeekLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
-		if size += pbencode.SizeField(len(ev)); size > maxBytes {
+	compacted, err = ws.events.PeekLarge(ctx, d, ws.eachEvent(w, func(ev pbencode.Event) error {
+		if size += pbencode.SizeField(ev.Size()); size > maxBytes {
 			return errLargeResponse
 		}
 		return nil
@@ -212,8 +212,8 @@ func (ws *watchStream) sendInParts(
 		ws.server.codec.Sent.Add(int64(len(part)))
 		return out.Send(mem.SliceBuffer(part))
 	}
-	compacted, err = ws.events.ReadLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
-		n := pbencode.SizeField(len(ev))
+	compacted, err = ws.events.ReadLarge(ctx, d, ws.eachEvent(w, func(ev pbencode.Event) error {
+		n := pbencode.SizeField(ev.Size())
 		if len(part)+n > left {
 			return errResponseChanged
 		}
@@ -247,8 +247,8 @@ func (ws *watchStream) sendAssembled(
 	r.add(head.sizeWithoutEvents(), head.appendWithoutEvents)
 	baseSize, heldGauge := r.size, ws.server.metrics.largeWatchBytes
 	defer func() { heldGauge.Sub(float64(r.size - baseSize)) }()
-	compacted, err = ws.events.ReadLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
-		n := pbencode.SizeField(len(ev))
+	compacted, err = ws.events.ReadLarge(ctx, d, ws.eachEvent(w, func(ev pbencode.Event) error {
+		n := pbencode.SizeField(ev.Size())
 		if r.size+n > ws.server.cfg.MaxWatchResponseBytes {
 			return errLargeResponse
 		}

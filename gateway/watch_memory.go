@@ -138,7 +138,7 @@ func (ws *watchStream) send(m any) error {
 	bytes := overheadBytes
 	if events, ok := m.(*eventsMessage); ok {
 		for _, ev := range events.events {
-			bytes += len(ev)
+			bytes += ev.Size()
 		}
 	}
 	ws.unconfirmedBytes += bytes

@@ -6,6 +6,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
@@ -52,16 +53,16 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 			revStart, sizeBefore = len(m.events), size
 			bytesBefore = heldBytes
 		}
-		ev, err := ws.encodeEvent(w, e)
+		ev, err := ws.prepareEvent(w, e)
 		if err != nil {
 			return err
 		}
-		heldBytes += memoryOf(e, ev)
+		heldBytes += memoryOf(ev)
 		if !ws.hold(heldBytes) {
 			return ws.putBack(ctx, w, d, i, revStart, heldBytes-bytesBefore)
 		}
 		m.events = append(m.events, ev)
-		if size += len(ev); size > maxMergedBytes && revStart > 0 {
+		if size += ev.Size(); size > maxMergedBytes && revStart > 0 {
 			current := slices.Clone(m.events[revStart:])
 			m.events = slices.Delete(m.events, revStart, len(m.events))
 			if err := ws.flushEvents(w, e.Revision()-1); err != nil {
@@ -89,16 +90,11 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 	return ws.flushEvents(w, d.Revision)
 }
 
-// memoryOf returns the memory that an event takes on its way to a client, in the given encoding.
-func memoryOf(e *watchcache.Event, encoded []byte) int {
-	bytes := overheadBytes + len(encoded)
-	if len(encoded) < minAliasEventBytes {
-		bytes += len(encoded) // The message has a copy.
-	}
-	if len(encoded) != len(e.Wire()) {
-		bytes += len(e.Wire()) // The event also exists without its previous value.
-	}
-	return bytes
+// memoryOf returns the memory that an event takes on its way to a client.
+func memoryOf(ev pbencode.Event) int {
+	values, sharedBytes := ev.Shared()
+	// The message has a copy of the event, except for the shared values. Each of those is a part of its own.
+	return (1+values)*overheadBytes + 2*ev.Size() - sharedBytes
 }
 
 // putBack ends a delivery because there is no memory for d.Events[i]. It sends the earlier revisions, or else waits for

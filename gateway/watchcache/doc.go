@@ -21,6 +21,10 @@
 // log. All watchers share each [Event], so a slow client pins no memory except the last result of Next. The caller
 // bounds that with [Stream.LimitChunks] and [Stream.PutBack].
 //
+// The hub copies no value. The event, the cached object and the next event's previous value share the buffer that the
+// store has published, and the gateway sends a large value from there. That buffer holds one key and its value, so each
+// cache pins only what it counts.
+//
 // A watcher is in one of three states:
 //
 //   - idle: the watcher has received everything in its span's log.
@@ -34,7 +38,7 @@
 //	hub.go             the Hub and its Config: start, close, publication, and watchers that join or leave spans
 //	preload.go         the latest events, read from the store at startup
 //	fanout.go          the Hub's goroutine, which appends events to spans and wakes their watchers
-//	event.go           an event, encoded once for all watchers
+//	event.go           an event, which all watchers share
 //	window.go          the recent batches of events, in a linked list of segments, and their lookup by key
 //	span.go            a watched key or range, with its log and its idle watchers
 //	span_index.go      the lookup of spans by key

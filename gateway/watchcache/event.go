@@ -17,32 +17,44 @@ type Event struct {
 	kind     mvccpb.Event_EventType
 	kv       *mvccpb.KeyValue
 	revision int64
-	// wire is the encoded event without PrevKv. The key and value in kv point into it.
-	wire []byte
 	// bytes is the event's approximate size in memory.
 	bytes int
 	// unshared is set if the event was read for one watcher, and no other watcher uses it.
 	unshared bool
 
-	// prev is the key's previous version, if known. It is cleared once wireWithPrev holds that version in encoded form.
+	// prev is the key's previous version, if it is attached.
 	prev atomic.Pointer[mvccpb.KeyValue]
-	// wireWithPrev caches the event's encoding for watchers that want PrevKv.
-	wireWithPrev atomic.Pointer[[]byte]
-	// attachedBytes is this event's share of attachments.bytes, the memory used for previous values. It is guarded by
-	// attachments.mu.
-	attachedBytes int64
+	// lacksPrev is set once the store has been found to have no previous version.
+	lacksPrev atomic.Bool
 }
 
-// newEvent encodes an event. It copies the key and value, so that the event does not pin its log entry.
+// newEvent returns an event that shares the key and value of ev.
 func newEvent(ev *mvccpb.Event) *Event {
-	encoded, kv := pbencode.Event(ev)
-	size := len(kv.Key) + len(kv.Value) + eventOverhead
-	return &Event{kind: ev.Type, kv: kv, revision: kv.ModRevision, wire: encoded, bytes: size}
+	// Do not keep ev.Kv itself. It might be allocated together with other events, and would pin their values.
+	kv := &mvccpb.KeyValue{
+		Key: ev.Kv.Key, Value: ev.Kv.Value,
+		CreateRevision: ev.Kv.CreateRevision, ModRevision: ev.Kv.ModRevision, Version: ev.Kv.Version, Lease: ev.Kv.Lease,
+	}
+	return &Event{kind: ev.Type, kv: kv, revision: kv.ModRevision, bytes: versionBytes(kv)}
 }
 
-// Wire returns the event as an encoded mvccpb.Event without PrevKv. The result has no field tag or length
-// prefix. The caller must not modify it.
-func (e *Event) Wire() []byte { return e.wire }
+// versionBytes returns the approximate memory of a version in an event.
+func versionBytes(kv *mvccpb.KeyValue) int { return len(kv.Key) + len(kv.Value) + eventOverhead }
+
+// Type tells a put from a deletion.
+func (e *Event) Type() mvccpb.Event_EventType { return e.kind }
+
+// KV returns the key's new version. The caller must not modify it.
+func (e *Event) KV() *mvccpb.KeyValue { return e.kv }
+
+// Wire returns a copy of the event as an encoded mvccpb.Event without PrevKv. The result has no field tag or length
+// prefix.
+func (e *Event) Wire() []byte { return e.encode(nil) }
+
+func (e *Event) encode(prev *mvccpb.KeyValue) []byte {
+	ev := pbencode.NewEvent(e.kind, e.kv, prev)
+	return ev.Append(make([]byte, 0, ev.Size()))
+}
 
 // Revision returns the event's main revision.
 func (e *Event) Revision() int64 { return e.revision }

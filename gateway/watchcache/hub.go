@@ -222,7 +222,7 @@ func NewHub(cfg Config) *Hub {
 
 // Publish tells the hub that the store has reached the given revision, and hands over any new events. It never waits
 // for watchers. The events must be in order, and must not be modified afterwards. All events of a revision must be
-// passed in the same call.
+// passed in the same call. The hub keeps their keys and values, so these should not be parts of a larger buffer.
 //
 // REQUIRES: the changes can already be read from the Source.
 //

@@ -8,8 +8,6 @@ import (
 	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
-
-	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
 )
 
 // attachments limits the memory of the previous values that are attached to events. It drops the oldest values first. A
@@ -33,49 +31,33 @@ type attachments struct {
 
 func (a *attachments) limit() int64 { return a.recent.limit(a.maxBytes) }
 
-// setPrevious attaches the previous version to e, unless e already has one.
+// setPrevious attaches the previous version to e, unless e already has one. It evicts older values if memory runs
+// short.
 func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if e.prev.Load() != nil || e.wireWithPrev.Load() != nil {
+	if e.prev.Load() != nil {
 		return
 	}
 	e.prev.Store(prev)
-	a.countLocked(e, int64(len(prev.Key)+len(prev.Value)+eventOverhead))
-}
-
-// setWireWithPrev caches the encoding of e with PrevKv included. It clears e.prev, which is no longer needed.
-func (a *attachments) setWireWithPrev(e *Event, wireWithPrev []byte) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	e.wireWithPrev.Store(&wireWithPrev)
-	e.prev.Store(nil)
-	a.countLocked(e, int64(len(wireWithPrev)))
-}
-
-// countLocked records that e's previous value takes n bytes. It evicts older values if memory runs short.
-func (a *attachments) countLocked(e *Event, n int64) {
-	if e.attachedBytes == 0 {
-		a.events = append(a.events, e)
-	}
-	n += int64(e.bytes)
-	a.growLocked(n - e.attachedBytes)
-	e.attachedBytes = n
+	a.events = append(a.events, e)
+	a.growLocked(attachedBytes(e))
 	// Evict the oldest values until the rest fit. Never evict the newest value, because it is about to be used.
 	for a.bytes.Load() > a.limit() && a.head < len(a.events)-1 {
 		old := a.events[a.head]
 		a.events[a.head] = nil
 		a.head++
+		a.growLocked(-attachedBytes(old))
 		old.prev.Store(nil)
-		old.wireWithPrev.Store(nil)
-		a.growLocked(-old.attachedBytes)
-		old.attachedBytes = 0
 		a.dropped.Add(1)
 	}
 	if a.head > len(a.events)/2 {
 		a.events, a.head = slices.Delete(a.events, 0, a.head), 0
 	}
 }
+
+// attachedBytes returns the memory that attachments.events pins for e. REQUIRES: e has a previous value attached.
+func attachedBytes(e *Event) int64 { return int64(e.bytes + versionBytes(e.prev.Load())) }
 
 func (a *attachments) growLocked(delta int64) {
 	a.bytes.Add(delta)
@@ -85,43 +67,47 @@ func (a *attachments) growLocked(delta int64) {
 // numPrevKVLocks is the number of locks in Hub.prevKVMu. It limits the concurrent reads of previous values.
 const numPrevKVLocks = 64
 
-// WithPrevious is like Event.Wire, but includes PrevKv. PrevKv is omitted if the key is new or its previous value is
-// compacted. WithPrevious may read from the store.
-func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
+// Previous returns the PrevKv of an event, or nil if the key is new or its previous value is compacted. It may read from
+// the store. The caller must not modify the result.
+func (h *Hub) Previous(e *Event) (prev *mvccpb.KeyValue, err error) {
 	// As in etcd, omit a compacted PrevKv. NB: check this before looking in the cache, so that the answer does not
 	// depend on what is cached.
 	if e.creates() || e.revision-1 < h.source.Compacted() {
-		return e.wire, nil
+		return prev, nil
 	}
-	if wireWithPrev := e.wireWithPrev.Load(); wireWithPrev != nil {
-		return *wireWithPrev, nil
+	if prev = e.prev.Load(); prev != nil {
+		return prev, nil
 	}
-	prev := e.prev.Load()
-	if prev == nil {
-		// Only the first watcher of e reads the store. The others reuse its result.
-		mu := &h.prevKVMu[(uint32(e.revision)+crc32.ChecksumIEEE(e.kv.Key))%numPrevKVLocks]
-		mu.Lock()
-		defer mu.Unlock()
-		if wireWithPrev := e.wireWithPrev.Load(); wireWithPrev != nil {
-			return *wireWithPrev, nil
-		}
-		h.prevKVReads.Add(1)
-		// As in etcd, a compacted value counts as absent.
-		if stored, err := h.source.Previous(e.kv.Key, e.revision); err == nil {
-			prev = stored
-		} else if e.revision-1 >= h.source.Compacted() {
-			return nil, fmt.Errorf("watchcache: cannot read the previous value for the event at revision %d: %w", e.revision, err)
-		}
+	// Only the first watcher of e reads the store. The others reuse its result.
+	mu := &h.prevKVMu[(uint32(e.revision)+crc32.ChecksumIEEE(e.kv.Key))%numPrevKVLocks]
+	mu.Lock()
+	defer mu.Unlock()
+	if prev = e.prev.Load(); prev != nil || e.lacksPrev.Load() {
+		return prev, nil
 	}
-	if prev == nil {
-		e.wireWithPrev.Store(&e.wire)
-		return e.wire, nil
+	h.prevKVReads.Add(1)
+	// As in etcd, a compacted value counts as absent.
+	if stored, err := h.source.Previous(e.kv.Key, e.revision); err == nil {
+		prev = stored
+	} else if e.revision-1 >= h.source.Compacted() {
+		return nil, fmt.Errorf("watchcache: cannot read the previous value for the event at revision %d: %w", e.revision, err)
 	}
-	wireWithPrev := pbencode.WithPrevious(e.wire, prev)
-	if !e.unshared {
-		h.attachments.setWireWithPrev(e, wireWithPrev)
+	switch {
+	case prev == nil:
+		e.lacksPrev.Store(true)
+	case !e.unshared:
+		h.attachments.setPrevious(e, prev)
 	}
-	return wireWithPrev, nil
+	return prev, nil
+}
+
+// WithPrevious is like [Event.Wire], but includes the result of [Hub.Previous].
+func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
+	prev, err := h.Previous(e)
+	if err != nil {
+		return nil, err
+	}
+	return e.encode(prev), nil
 }
 
 // addPrevKVWatchers adds delta to the number of watchers that want PrevKv.

@@ -15,15 +15,15 @@ const (
 	maxEventsAhead = 256
 )
 
-// LoadPrevious reads the previous values of the first events concurrently, so that [Hub.WithPrevious] finds them in memory.
-// It returns how many events it has dealt with, which is at least one if there is any. It leaves errors to WithPrevious.
+// LoadPrevious reads the previous values of the first events concurrently, so that [Hub.Previous] finds them in memory.
+// It returns how many events it has dealt with, which is at least one if there is any. It leaves errors to Previous.
 //
 // Writes share their disk operations. A watch that waited for one read after the other would fall ever further behind them.
 func (h *Hub) LoadPrevious(events []*Event) int {
 	events = events[:min(len(events), maxEventsAhead)]
 	missing, first := 0, (*Event)(nil)
 	for _, e := range events {
-		if !e.creates() && !e.unshared && e.prev.Load() == nil && e.wireWithPrev.Load() == nil {
+		if !e.creates() && !e.unshared && e.prev.Load() == nil && !e.lacksPrev.Load() {
 			missing, first = missing+1, cmp.Or(first, e)
 		}
 	}
@@ -32,11 +32,17 @@ func (h *Hub) LoadPrevious(events []*Event) int {
 	}
 	// Load about a chunk, because the hub might drop further values before they are sent. One value tells how many fit.
 	maxBytes := min(h.cfg.ChunkBytes, h.cfg.MaxRevisionBytes, int(h.attachments.limit()/4))
-	sample, err := h.WithPrevious(first)
-	if err != nil || maxBytes/len(sample) < 2*readsPerHelper {
+	sampleBytes, err := h.loadOne(first)
+	if err != nil || maxBytes/sampleBytes < 2*readsPerHelper {
 		return len(events)
 	}
-	return h.loadConcurrently(events, min(missing, maxBytes/len(sample))/readsPerHelper-1, int64(maxBytes))
+	return h.loadConcurrently(events, min(missing, maxBytes/sampleBytes)/readsPerHelper-1, int64(maxBytes))
+}
+
+// loadOne loads the previous value of e, and returns the size of e with it.
+func (h *Hub) loadOne(e *Event) (bytes int, err error) {
+	prev, err := h.Previous(e)
+	return e.bytes + len(prev.GetKey()) + len(prev.GetValue()), err
 }
 
 func (h *Hub) loadConcurrently(events []*Event, maxHelpers int, maxBytes int64) int {
@@ -47,11 +53,11 @@ func (h *Hub) loadConcurrently(events []*Event, maxHelpers int, maxBytes int64) 
 			if i >= len(events) {
 				return
 			}
-			encoded, err := h.WithPrevious(events[i])
+			n, err := h.loadOne(events[i])
 			if err != nil {
 				return
 			}
-			bytes.Add(int64(len(encoded)))
+			bytes.Add(int64(n))
 		}
 	}
 	var helpers sync.WaitGroup

@@ -15,7 +15,7 @@ type Watch struct {
 	// NoPut filters out puts. NoDelete filters out deletions.
 	NoPut, NoDelete bool
 	// Previous declares that the watcher needs PrevKv. Setting it does not add PrevKv to the events, so the caller must
-	// also call Hub.WithPrevious for each event.
+	// also call Hub.Previous for each event.
 	Previous bool
 	// Owner is opaque to the hub. Watcher.Owner returns it.
 	Owner any

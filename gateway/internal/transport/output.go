@@ -1,6 +1,10 @@
 package transport
 
-import "google.golang.org/grpc/mem"
+import (
+	"slices"
+
+	"google.golang.org/grpc/mem"
+)
 
 // A connection collects its output and sends it in one write. Small slices are copied into a shared buffer. Large
 // slices go to the socket without a copy.
@@ -58,6 +62,10 @@ func (o *output) len() int { return len(o.b) + o.referenced }
 // useful if earlier output still points into that buffer.
 func (o *output) add(p piece, forceCopy bool) {
 	if len(p.data) > 0 && (forceCopy || len(p.data) <= maxCopyBytes && !p.isRemainder) {
+		if len(o.b)+len(p.data) > cap(o.b) {
+			// append grows a large slice by a quarter at a time, and so would allocate five times its final size.
+			o.b = slices.Grow(o.b, max(len(p.data), min(3*len(o.b), maxOutput+2*minMaxFrame-len(o.b))))
+		}
 		o.b = append(o.b, p.data...)
 		p.free()
 		return
