@@ -3,12 +3,13 @@ package group
 import (
 	"errors"
 	"fmt"
+	"math/bits"
 	"sync"
 	"sync/atomic"
+	"weak"
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -21,9 +22,7 @@ type applier struct {
 	inflight inflightQueue
 	// index is the index of the last applied entry.
 	index atomic.Uint64
-	// buffers holds the memory into which entries are decompressed.
-	buffers bufferpool.Pool
-	// applyMu is held while entries are applied. It guards conf, entries and failed. Acquire it before mu.
+	// applyMu is held while entries are applied. It guards conf, entries, scratch and failed. Acquire it before mu.
 	applyMu sync.Mutex
 	// conf is the configuration as of the last applied entry. While a snapshot waits to be restored, raft may have a
 	// newer configuration.
@@ -31,6 +30,8 @@ type applier struct {
 	// entries lists the log entries applied in the current batch, without the stale and duplicate ones. The slice is
 	// reused for each batch.
 	entries []appliedEntry
+	// scratch is the memory into which entries are decompressed. It is weak, so that a burst leaves nothing behind.
+	scratch weak.Pointer[[]byte]
 	// failed is set once a task has failed. No later task may run.
 	failed bool
 
@@ -52,7 +53,6 @@ type appliedEntry struct{ epoch, number, piece, index uint64 }
 
 func (a *applier) init(g *Group) {
 	a.g, a.conf = g, g.conf
-	a.buffers.MaxBytes = maxScratch
 	a.index.Store(g.cfg.Store.Applied().Index)
 	a.wake = make(chan struct{}, 1)
 	a.stopped = make(chan struct{})
@@ -257,6 +257,20 @@ func (a *applier) needsNewBatch(batch *mvcc.Batch, data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(length) || isFence(data)
 }
 
+// scratchFor returns memory into which data can be decompressed, or nil. It is valid until the next call.
+func (a *applier) scratchFor(data []byte) []byte {
+	length := entryLength(data)
+	if !isCompressed(data) || length > maxScratch {
+		return nil
+	}
+	b := a.scratch.Value()
+	if b == nil || len(*b) < length {
+		b = new(make([]byte, 1<<bits.Len(uint(length))))
+		a.scratch = weak.Make(b)
+	}
+	return *b
+}
+
 // add adds a raft entry to the batch.
 func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) error {
 	index, term := re.GetIndex(), re.GetTerm()
@@ -269,13 +283,7 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) er
 	if len(re.GetData()) == 0 {
 		return batch.Add(index, term, nil) // the first entry of a leader's term
 	}
-	var scratch []byte
-	if data := re.GetData(); isCompressed(data) && entryLength(data) <= maxScratch {
-		buffer := a.buffers.Get(entryLength(data))
-		defer a.buffers.Put(buffer) // The batch copies what it keeps.
-		scratch = *buffer
-	}
-	e, err := decodeEntryInto(scratch, re.GetData())
+	e, err := decodeEntryInto(a.scratchFor(re.GetData()), re.GetData()) // The batch copies what it keeps.
 	if err != nil {
 		return fmt.Errorf("cannot decode entry %d: %w", index, err)
 	}

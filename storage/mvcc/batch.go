@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"weak"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -63,6 +64,9 @@ type Batch struct {
 // scratch holds memory that is reused from one batch to the next.
 type scratch struct {
 	keyBuf, valueBuf, headBuf []byte
+	// spare is an empty Pebble batch that has grown to the size of recent ones. Pebble's pool would often return a small
+	// batch instead, which then grows by doubling. The pointer is weak, so that a burst leaves nothing behind.
+	spare weak.Pointer[engine.Batch]
 	// eventsHint is the number of events in the previous batch, capped at maxEventsHint.
 	eventsHint int
 }
@@ -145,7 +149,11 @@ const (
 
 // NewBatch returns an empty batch that continues from the last applied entry.
 func (s *Store) NewBatch() *Batch {
-	pb := s.db.NewBatch()
+	pb := s.scratch.spare.Value()
+	s.scratch.spare = weak.Pointer[engine.Batch]{}
+	if pb == nil {
+		pb = s.db.NewBatch()
+	}
 	return &Batch{store: s, pb: pb, rows: pb, next: s.applied, staged: s.staged, scratch: &s.scratch}
 }
 
@@ -442,7 +450,7 @@ func (b *Batch) Commit() (Outcome, error) {
 	if len(b.bulk)+len(b.detached) > 0 {
 		err = b.commitBulk()
 	} else {
-		err = s.commitRows(b.pb)
+		err = b.commitAndRecycle()
 	}
 	if err != nil {
 		return Outcome{}, fmt.Errorf("mvcc: cannot write the effects of raft entries to the database: %w", err)
@@ -468,6 +476,18 @@ func (b *Batch) Commit() (Outcome, error) {
 	s.revision.Store(b.next.Revision)
 	b.eventsHint = min(len(b.out.Events), maxEventsHint)
 	return b.out, nil
+}
+
+// commitAndRecycle commits b.pb, and leaves it to the next Batch.
+func (b *Batch) commitAndRecycle() error {
+	b.store.commitMu.Lock()
+	defer b.store.commitMu.Unlock()
+	if err := b.store.db.Commit(b.pb); err != nil {
+		return err
+	}
+	b.pb.Reset()
+	b.spare = weak.Make(b.pb)
+	return nil
 }
 
 // commitBulk commits a batch that adds a bulk delete, or that may conflict with an unfinished one.
