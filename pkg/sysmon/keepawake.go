@@ -40,12 +40,12 @@ func keepAwake(ctx context.Context, c clock.Clock, writes func() int64, cpuTime 
 				hold()
 			}
 		} else {
-			timer := c.NewTimer(sampleInterval)
+			ticker := c.NewTicker(sampleInterval) // Unlike a timer, a ticker may share its wake-up with others.
 			select {
-			case <-timer.C():
+			case <-ticker.C():
 			case <-ctx.Done():
-				timer.Stop()
 			}
+			ticker.Stop()
 		}
 		elapsed := c.Since(began)
 		rate := float64(writes()-writesBefore) / elapsed.Seconds()

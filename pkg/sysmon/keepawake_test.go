@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -17,7 +18,9 @@ import (
 
 // TestKeepAwake checks that keepAwake holds a P (a processor of Go's scheduler) only under moderate load.
 // It must start to hold the P after an interval of moderate load, and stop when the load ends.
-func TestKeepAwake(t *testing.T) {
+func TestKeepAwake(t *testing.T) { synctest.Test(t, testKeepAwake) }
+
+func testKeepAwake(t *testing.T) {
 	c := clock.NewManual(time.Unix(0, 0))
 	var writes, cpu atomic.Int64
 	holds := 0
@@ -35,12 +38,12 @@ func TestKeepAwake(t *testing.T) {
 	wg.Go(func() {
 		keepAwake(ctx, c, writes.Load, func() time.Duration { return time.Duration(cpu.Load()) }, hold)
 	})
-	c.WaitForTimers(1)
+	synctest.Wait()
 	for _, step := range []struct{ rate, processors, holds int }{{0, 0, 0}, {40, 0, 0}, {400, 0, 3}, {6000, 0, 3}, {400, 2, 3}, {4000, 1, 6}} {
 		cpu.Add(int64(step.processors) * int64(sampleInterval))
 		writes.Add(int64(float64(step.rate) * sampleInterval.Seconds()))
 		c.Advance(sampleInterval)
-		c.WaitForTimers(1)
+		synctest.Wait()
 		require.Equal(t, step.holds, holds, "after %d writes a second on %d processors", step.rate, step.processors)
 	}
 }

@@ -71,11 +71,14 @@ type server interface {
 	Stop(ctx context.Context) error
 }
 
+// beatInterval is the period of the timer that the server's tickers share. It is the default of --heartbeat-interval.
+const beatInterval = 100 * time.Millisecond
+
 // Run runs the server until ctx is done, and then shuts it down gracefully. See [ErrRestart].
 func Run(ctx context.Context, cfg *options.CompletedConfig) error {
 	r := runner{
 		open:         open,
-		clock:        clock.Real{},
+		clock:        clock.NewShared(clock.Real{}, beatInterval),
 		logClock:     clock.Real{},
 		stdout:       os.Stdout,
 		stderr:       os.Stderr,

@@ -163,6 +163,8 @@ const summonTicks = 3
 // attend exchanges marks with a peer while it is connected, and summons it while it is not.
 func (g *Gate) attend(ctx context.Context, id uint64) {
 	c := &contact{id: id}
+	ticker := g.Clock.NewTicker(summonTicks * g.Tick)
+	defer ticker.Stop()
 	for isUrgent := true; ctx.Err() == nil && !g.Member.IsFormer(id); {
 		woken := g.wake.Wait()
 		isConnected, since := g.Peers.HasConnection(id), g.Member.Connected()[id]
@@ -181,7 +183,12 @@ func (g *Gate) attend(ctx context.Context, id uint64) {
 		} else {
 			g.summon(ctx, c)
 		}
-		_ = g.await(ctx, woken, summonTicks*g.Tick)
+		ticker.Reset(summonTicks * g.Tick)
+		select {
+		case <-woken:
+		case <-ticker.C():
+		case <-ctx.Done():
+		}
 		isUrgent = g.wake.Wait() != woken
 	}
 }
