@@ -78,6 +78,15 @@ func validity(pair *dynamiccertificates.DynamicCertKeyPairContent) (from, end ti
 	return from, end
 }
 
+// readValidity notes when the certificates in use work. That takes a check of their signatures.
+func (t *TLS) readValidity() {
+	for i := range t.sources {
+		if s := &t.sources[i]; s.validity != nil {
+			s.validFrom, s.validUntil = s.validity()
+		}
+	}
+}
+
 // logExpired logs an error, once per certificate, if a certificate or an authority in use has expired or is not valid yet.
 func (t *TLS) logExpired() {
 	for i := range t.sources {
@@ -85,7 +94,7 @@ func (t *TLS) logExpired() {
 		if s.validity == nil {
 			continue
 		}
-		from, end := s.validity()
+		from, end := s.validFrom, s.validUntil
 		if t.clock.Now().After(end) && !end.Equal(s.loggedNotAfter) {
 			s.loggedNotAfter = end
 			t.logger.Error("a certificate has expired, so TLS connections will fail; renew it", "file", s.file, "expired", end)

@@ -2,6 +2,8 @@ package serving
 
 import (
 	"context"
+	"crypto/sha256"
+	"os"
 	"sync"
 	"time"
 )
@@ -19,6 +21,10 @@ type source struct {
 	run func(context.Context)
 	// validity returns the period in which the file's certificates work. It is nil for a file without certificates.
 	validity func() (from, end time.Time)
+	// validFrom and validUntil are the last result of validity.
+	validFrom, validUntil time.Time
+	// checkedSum is the checksum of the files at the last check.
+	checkedSum [sha256.Size]byte
 	// loggedNotAfter is the expiry time of the last certificate that was logged as expired. It prevents repeated
 	// warnings.
 	loggedNotAfter time.Time
@@ -66,10 +72,30 @@ func (t *TLS) Run(ctx context.Context) {
 	}
 }
 
-// check reloads every file, and logs each problem once.
+// sum returns a checksum of the source's files. A file that cannot be read counts by its error.
+func (s *source) sum() [sha256.Size]byte {
+	var all []byte
+	for _, name := range []string{s.file, s.keyFile} {
+		content, err := os.ReadFile(name)
+		if err != nil {
+			content = []byte(err.Error())
+		}
+		all = append(all, content...)
+	}
+	return sha256.Sum256(all)
+}
+
+// check reloads the files that have changed or have failed before, and logs each problem once.
 func (t *TLS) check(ctx context.Context) {
+	hasLoaded := false
 	for i := range t.sources {
 		s := &t.sources[i]
+		sum := s.sum()
+		if sum == s.checkedSum && s.lastError == "" {
+			continue
+		}
+		s.checkedSum = sum
+		hasLoaded = true
 		err := checkFiles(s.file, s.keyFile)
 		if err == nil {
 			err = s.load(ctx)
@@ -82,6 +108,9 @@ func (t *TLS) check(ctx context.Context) {
 			t.logger.Error("cannot reload certificates, still using the old ones", "file", s.file, "error", problem)
 		}
 		s.lastError = problem
+	}
+	if hasLoaded {
+		t.readValidity()
 	}
 	t.logExpired()
 }

@@ -101,6 +101,7 @@ func NewTLS(cfg TLSConfig, logger *slog.Logger, clk clock.Clock) (*TLS, error) {
 		}
 		t.sources = append(t.sources, source{file: cfg.CRLFile, load: func(context.Context) error { return t.revoked.load() }})
 	}
+	t.readValidity()
 	t.logExpired()
 	if t.cert == nil {
 		return t, nil
