@@ -5,6 +5,7 @@ import (
 	"container/list"
 	"fmt"
 	"io"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -22,42 +23,57 @@ type pooledFile struct {
 
 	// id identifies the file that was opened first. Only the call that has set isOpening uses it.
 	id fileID
-	// current is the descriptor, or nil.
+	// current is the descriptor, or nil. It changes only while refs is 0, so a call that holds a reference needs no lock.
 	current   File
 	isOpening bool
-	// calls counts the running calls that use the descriptor.
-	calls int
-	// idleAt is the file's place in pooledFS.idle, or nil.
-	idleAt *list.Element
+	// openAt is the file's place in pooledFS.open, or nil.
+	openAt *list.Element
+
+	// refs is 0 without a descriptor. Otherwise it is 1 plus the number of running calls that use the descriptor. It
+	// changes from or to 0 only under the pool's lock.
+	refs atomic.Int64
+	// wasUsed is set by each call, and cleared by the search for an idle file.
+	wasUsed atomic.Bool
+}
+
+// tryAcquire takes a reference if the file has a descriptor.
+func (f *pooledFile) tryAcquire() bool {
+	for refs := f.refs.Load(); refs > 0; refs = f.refs.Load() {
+		if f.refs.CompareAndSwap(refs, refs+1) {
+			f.wasUsed.Store(true)
+			return true
+		}
+	}
+	return false
 }
 
 // acquire returns a descriptor that is valid until release is called. It waits while all descriptors are in use. A call
 // holds only one, so the wait ends.
 func (f *pooledFile) acquire() (File, error) {
+	if f.tryAcquire() {
+		return f.current, nil
+	}
 	p := f.pool
+	// Announce the wait before looking for an idle file. Then either we see a release, or it sees us.
+	p.numWaiting.Add(1)
+	defer p.numWaiting.Add(-1)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for f.current == nil {
-		if f.isOpening || (p.numOpen == p.maxOpen && p.idle.Len() == 0) {
+	for !f.tryAcquire() {
+		if f.isOpening {
 			p.changed.Wait()
-		} else if err := f.openLocked(); err != nil {
+		} else if evicted, ok := p.reserveLocked(); !ok {
+			p.changed.Wait()
+		} else if err := f.openLocked(evicted); err != nil {
 			return nil, err
 		}
 	}
-	f.leaveIdleLocked()
-	f.calls++
 	return f.current, nil
 }
 
-// openLocked opens the file, if necessary in place of an idle one. It releases the lock meanwhile.
-func (f *pooledFile) openLocked() error {
+// openLocked opens the file in the place that reserveLocked has found. It releases the lock meanwhile.
+func (f *pooledFile) openLocked(evicted File) error {
 	p := f.pool
-	var evicted File
-	if p.numOpen == p.maxOpen {
-		evicted = p.idle.Front().Value.(*pooledFile).takeLocked()
-	} else {
-		p.numOpen++
-	}
 	f.isOpening = true
 	p.mu.Unlock()
 	if evicted != nil {
@@ -72,6 +88,8 @@ func (f *pooledFile) openLocked() error {
 		return err
 	}
 	f.current = file
+	f.openAt = p.open.PushBack(f)
+	f.refs.Store(1)
 	return nil
 }
 
@@ -111,25 +129,20 @@ func (id fileID) differsFrom(other fileID) bool {
 }
 
 func (f *pooledFile) release() {
-	p := f.pool
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if f.calls--; f.calls == 0 {
-		f.idleAt = p.idle.PushBack(f)
+	if p := f.pool; f.refs.Add(-1) == 1 && p.numWaiting.Load() > 0 {
+		p.mu.Lock()
+		defer p.mu.Unlock()
 		p.changed.Broadcast()
 	}
 }
 
-func (f *pooledFile) leaveIdleLocked() {
-	if f.idleAt != nil {
-		f.pool.idle.Remove(f.idleAt)
-		f.idleAt = nil
-	}
-}
-
-// takeLocked takes the descriptor away, if there is one. The caller must close it.
+// takeLocked takes the descriptor away, if there is one and no call uses it. The caller must close it.
 func (f *pooledFile) takeLocked() File {
-	f.leaveIdleLocked()
+	if !f.refs.CompareAndSwap(1, 0) {
+		return nil
+	}
+	f.pool.open.Remove(f.openAt)
+	f.openAt = nil
 	file := f.current
 	f.current = nil
 	return file

@@ -6,12 +6,13 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // pooledFS is a file system that reads any number of tables and blob files through a bounded number of descriptors. It
-// closes the file that was read least recently, and opens it again for its next read.
+// closes a file that has not been read lately, and opens it again for its next read. A read of an open file takes no lock.
 //
 // Pebble's MaxOpenFiles is no such bound. It leaves out the files of open iterators, and one iterator opens all tables
 // that overlap.
@@ -20,6 +21,8 @@ import (
 type pooledFS struct {
 	vfs.FS
 	maxOpen int
+	// numWaiting counts the calls that need a descriptor.
+	numWaiting atomic.Int64
 
 	// mu guards the fields below, and those of each pooledFile. No other lock is taken under it.
 	mu sync.Mutex
@@ -27,14 +30,34 @@ type pooledFS struct {
 	changed sync.Cond
 	// numOpen counts the descriptors, and the files that are being opened. Invariant: numOpen <= maxOpen.
 	numOpen int
-	// idle lists the pooledFiles that have a descriptor and no running call, least recently used first.
-	idle list.List
+	// open lists the pooledFiles that have a descriptor, the next candidate for eviction first.
+	open list.List
 }
 
 func newPooledFS(inner FS, maxOpen int) *pooledFS {
 	p := &pooledFS{FS: inner, maxOpen: maxOpen}
 	p.changed.L = &p.mu
 	return p
+}
+
+// reserveLocked finds room for one descriptor, if necessary in place of an idle one, which the caller must close.
+func (p *pooledFS) reserveLocked() (evicted File, ok bool) {
+	if p.numOpen < p.maxOpen {
+		p.numOpen++
+		return nil, true
+	}
+	// The first pass spares the files that were used since the last search. The second takes any idle file.
+	numFiles := p.open.Len()
+	for i := range 2 * numFiles {
+		f := p.open.Front().Value.(*pooledFile)
+		if !f.wasUsed.Swap(false) || i >= numFiles {
+			if evicted = f.takeLocked(); evicted != nil {
+				return evicted, true
+			}
+		}
+		p.open.MoveToBack(f.openAt)
+	}
+	return nil, false
 }
 
 // Open implements FS.
