@@ -43,6 +43,8 @@ type Cache struct {
 	unreserve func()
 	// misses is Pebble's miss count at the last Fit.
 	misses int64
+	// hasManyMisses is set if the last Fit found more than lowMissRate.
+	hasManyMisses bool
 	// lowMissDuration is the length of the current period of few cache misses (at most lowMissRate per second).
 	lowMissDuration time.Duration
 	// skipsGrowth is set from SkipGrowth until the next Fit.
@@ -51,6 +53,7 @@ type Cache struct {
 
 // NewCache returns a cache with the given maximum size. The caller must call Unref.
 func NewCache(bytes int64) *Cache {
+	mapLargeAllocations()
 	return &Cache{blocks: pebble.NewCache(bytes), budget: bytes, unreserve: func() {}}
 }
 
@@ -122,7 +125,8 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 	defer c.mu.Unlock()
 	misses, before := m.Misses-c.misses, c.budget
 	c.misses = m.Misses
-	if c.lowMissDuration += elapsed; float64(misses) > lowMissRate*elapsed.Seconds() {
+	c.hasManyMisses = float64(misses) > lowMissRate*elapsed.Seconds()
+	if c.lowMissDuration += elapsed; c.hasManyMisses {
 		c.lowMissDuration = 0
 	}
 	switch {
@@ -147,4 +151,11 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 		c.limitLocked(c.budget)
 	}
 	return misses > 0 || c.budget < before
+}
+
+// IsCalm reports whether the last Fit found few misses.
+func (c *Cache) IsCalm() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !c.hasManyMisses
 }

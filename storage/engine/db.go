@@ -116,6 +116,7 @@ func (d *DB) NewBatch() *Batch { return d.pebble.NewBatch() }
 
 // Commit commits a batch without a sync, and counts its bytes for [DB.CheckWritable].
 func (d *DB) Commit(b *Batch) error {
+	d.unflushed.committedBytes.Add(int64(b.Len()))
 	defer d.unflushed.bytes.Add(int64(b.Len()))
 	return b.Commit(NoSync)
 }

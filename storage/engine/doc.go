@@ -27,6 +27,8 @@
 //	deletions.go    waiting until obsolete files are deleted
 //	readonly.go     read-only databases and file systems, and the check of all LSM levels
 //	cache.go        the adaptive block cache
+//	memtables.go    the bytes in the memtables, and the return of their memory
+//	scheduler.go    the number of LSM compactions that run at once
 //	memory_*.go     release of freed memory to the operating system
 //
 //	events.go       handling of Pebble's events and log messages

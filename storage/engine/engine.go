@@ -177,6 +177,11 @@ func Open(cfg Config) (*DB, error) {
 		cfg.Cache.addDatabase(cfg.MemTableBytes)
 	}
 	setTableOptions(opts)
+	workers := BackgroundWorkers()
+	if cfg.Packed {
+		workers = 1
+	}
+	setScheduler(opts, &cfg, pace, workers)
 	unflushed := new(unflushedCount)
 	unflushed.watchFlushes(opts.EventListener)
 	rewrites, failedDeletions := new(rewriteCount), watchDeletions(&cfg, opts.EventListener)

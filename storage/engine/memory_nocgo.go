@@ -7,3 +7,5 @@ const OutsideHeap = false
 
 // ReturnMemory does nothing: Go's runtime returns freed blocks and memtables by itself.
 func ReturnMemory() {}
+
+func mapLargeAllocations() {}

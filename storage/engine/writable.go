@@ -35,6 +35,8 @@ var errDeleted = errors.New("the database's files were deleted")
 type unflushedCount struct {
 	// bytes is the estimate.
 	bytes atomic.Int64
+	// committedBytes also counts the bytes that have been flushed.
+	committedBytes atomic.Int64
 	// bytesAtFlush is the estimate at the beginning of the last flush.
 	bytesAtFlush atomic.Int64
 }

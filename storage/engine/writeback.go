@@ -23,7 +23,14 @@ const (
 type writeback struct {
 	// db is nil while the database opens, and for files outside a database.
 	db atomic.Pointer[DB]
+	// numPortions counts the portions since the last call of takeBusy.
+	numPortions atomic.Int64
+	// numSlow counts those of them that found the disk busy.
+	numSlow atomic.Int64
 }
+
+// takeBusy reports whether more than a quarter of the portions since its last call found the disk busy.
+func (w *writeback) takeBusy() bool { return 4*w.numSlow.Swap(0) > w.numPortions.Swap(0) }
 
 // backlog returns the number of full memtables that wait behind the one that is being flushed.
 func (w *writeback) backlog() int64 {
@@ -77,7 +84,9 @@ func (f *portionedFile) Write(p []byte) (int, error) {
 	// SyncTo waits for the previous portion, but not for this one.
 	f.syncsFully, err = f.SyncTo(f.written)
 	f.handedOver = f.written
+	f.pace.numPortions.Add(1)
 	if waited := (clock.Real{}).Since(began); waited >= minBusyWait && err == nil {
+		f.pace.numSlow.Add(1)
 		var rest time.Duration
 		rest, f.portion = nextPortion(waited, f.pace.backlog())
 		<-clock.Real{}.After(rest)
