@@ -67,4 +67,5 @@
 //     the scrub. Reads and writes of etcd clients do not wait for the history.
 //
 // A Store may be used concurrently. Each group has its own [mvcc.Keeper], which only that group's scrubs may use.
+// Several groups may scrub at once.
 package history

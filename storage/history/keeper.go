@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -16,7 +17,7 @@ func (st *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
 	store.SetKeeper(&keeper{history: st, group: g, store: store})
 }
 
-// keeper implements [mvcc.Keeper]. It writes compacted versions straight to the history's sstables.
+// keeper implements [mvcc.ParallelKeeper]. It writes compacted versions straight to the history's sstables.
 type keeper struct {
 	history *Store
 	group   mvcc.GroupID
@@ -37,24 +38,41 @@ type keeper struct {
 	minNextSlot slot
 	// nowSlot is the ten-minute period in which BeginRound was last called.
 	nowSlot slot
-	run     runWriter
+	// parts holds the writers of the current round, one for each goroutine of the scrub.
+	parts []*keeperPart
+}
+
+// keeperPart writes the versions that one goroutine of a scrub finds.
+type keeperPart struct {
+	writer runWriter
+	// err is the writer's first error.
+	err error
+}
+
+// closeParts finishes the sstables of all parts, and returns them as one run, even after an error.
+func (k *keeper) closeParts() (*run, error) {
+	all := &run{usage: map[usageKey]*Usage{}}
+	var err error
+	for _, p := range k.parts {
+		err = errors.Join(err, p.err, p.writer.close())
+		all.merge(&p.writer.run)
+	}
+	k.parts = nil
+	return all, err
 }
 
 // BeginRound implements mvcc.Keeper.
 func (k *keeper) BeginRound(from, to int64) {
 	st := k.history
-	if k.run.history != nil {
-		// The previous round was aborted because it grew too large. Discard the files that it wrote.
-		_ = k.run.close()
-		st.discardRun(&k.run.run)
-	}
+	// If the previous round was aborted because it grew too large, discard the files that it wrote.
+	aborted, _ := k.closeParts()
+	st.discardRun(aborted)
 	*k = keeper{
 		history: st, group: k.group, store: k.store, from: from, to: to, covered: st.Covered(k.group), err: st.checkSpace(),
 		// The history may have been disabled during earlier scrubs. So assume that it has gaps up to the last scrubbed
 		// revision.
 		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(st.cfg.Clock.Now()),
 	}
-	k.run = newRunWriter(st)
 }
 
 // maxScrubBytes limits the bytes that one round of a scrub copies to the history.
@@ -62,7 +80,11 @@ const maxScrubBytes = 256 << 20
 
 // MaxRoundBytes implements mvcc.Keeper. It limits how much a scrub copies to the history at a time, so that the history
 // cannot grow far beyond its size limit before it is trimmed.
-func (k *keeper) MaxRoundBytes() int64 { return min(k.history.MaxBytes()/4, maxScrubBytes) }
+func (k *keeper) MaxRoundBytes() int64 {
+	// The groups that scrub at the same time share the limit.
+	numScrubs := min(engine.BackgroundWorkers(), len(k.history.stores))
+	return min(k.history.MaxBytes()/4/int64(numScrubs), maxScrubBytes)
+}
 
 // momentsPerRead is the number of revision timestamps to read at once.
 const momentsPerRead = 1 << 10
@@ -108,17 +130,26 @@ func (k *keeper) Wants(key []byte, by int64) bool {
 }
 
 // Keep implements mvcc.Keeper.
-func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) {
-	if k.err == nil {
-		k.err = k.run.add(k.slot, key, rev, record)
+func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) { k.Part(0)(key, rev, record) }
+
+// Part implements mvcc.ParallelKeeper. The sstables of the parts do not overlap, because each batch has a slot of its own.
+func (k *keeper) Part(i int) func(key []byte, rev mvcc.Revision, record []byte) {
+	for len(k.parts) <= i {
+		k.parts = append(k.parts, &keeperPart{writer: newRunWriter(k.history)})
+	}
+	p := k.parts[i]
+	return func(key []byte, rev mvcc.Revision, record []byte) {
+		if k.err == nil && p.err == nil {
+			p.err = p.writer.add(k.slot, key, rev, record)
+		}
 	}
 }
 
 // EndRound implements mvcc.Keeper.
 func (k *keeper) EndRound(to int64) {
 	st := k.history
-	defer func() { k.run = runWriter{} }()
-	k.err = errors.Join(k.err, k.run.close())
+	written, err := k.closeParts()
+	k.err = errors.Join(k.err, err)
 	i := Interval{From: max(k.from, k.lastMissing), Since: st.cfg.Clock.Now()}
 	i.To = max(i.From, to)
 	if k.err == nil {
@@ -129,10 +160,10 @@ func (k *keeper) EndRound(to int64) {
 		}
 	}
 	if k.err == nil {
-		// Give the closure copies of k's fields, to avoid a data race. If the database fails, st.do returns at once and
+		// Give the closure a copy of k's field, to avoid a data race. If the database fails, st.do returns at once and
 		// leaves the closure running.
-		g, r := k.group, k.run.run
-		k.err = st.do(func() error { return st.ingestRun(g, i, &r) })
+		g := k.group
+		k.err = st.do(func() error { return st.ingestRun(g, i, written) })
 	}
 	if k.err == nil {
 		return
@@ -147,7 +178,7 @@ func (k *keeper) EndRound(to int64) {
 		st.cfg.Logger.Warn("cannot save compacted versions to the history; they are lost",
 			"group", k.group, "above_revision", k.from, "up_to_revision", to, "error", k.err)
 	}
-	st.discardRun(&k.run.run)
+	st.discardRun(written)
 }
 
 var errNoTimes = errors.New("history: no revision has a timestamp yet")

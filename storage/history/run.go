@@ -18,6 +18,20 @@ type run struct {
 	usage map[usageKey]*Usage
 }
 
+// merge adds the sstables of other, which must not overlap those of r.
+func (r *run) merge(other *run) {
+	r.paths = append(r.paths, other.paths...)
+	r.slots = append(r.slots, other.slots...)
+	slices.Sort(r.slots)
+	r.slots = slices.Compact(r.slots)
+	for at, u := range other.usage {
+		if r.usage[at] == nil {
+			r.usage[at] = new(Usage)
+		}
+		r.usage[at].add(*u)
+	}
+}
+
 // runWriter writes versions to a set of non-overlapping sstables. All versions in one sstable belong to the same
 // ten-minute period and to the same section (see keyRange.section). So they expire together, and the file can be deleted
 // whole.

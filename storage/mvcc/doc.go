@@ -41,6 +41,7 @@
 //	hash_journal.go     checksums of recent changes, from which that checksum is put together
 //
 //	scrub.go            deletion of compacted versions
+//	scrub_lookup.go     the search for the versions that a scrub deletes, on several goroutines
 //	scrublong.go        the scrub of a revision that is too large for one batch
 //	scrub_keeper.go     handover of compacted versions to the history
 //

@@ -4,8 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"math"
-	"runtime"
-	"slices"
+	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -130,9 +129,11 @@ type scrubRound struct {
 	// last is the revision up to which all compacted versions have been deleted so far.
 	last int64
 	// numExamined is the number of changes examined so far.
-	numExamined int
-	// keptBytes is the total size of the versions copied to the history. It is limited to maxBytes.
-	keptBytes, maxBytes int64
+	numExamined atomic.Int64
+	// keptBytes is the total size of the versions copied to the history.
+	keptBytes atomic.Int64
+	// maxBytes limits keptBytes.
+	maxBytes int64
 	// tombstones holds the tombstones of the most recently scrubbed revision. A watch that starts at that revision
 	// needs them, so they are deleted only when the scrub moves on.
 	tombstones []*scrubChange
@@ -177,14 +178,8 @@ func (r *scrubRound) prepare(limit int) (err error) {
 // findAllReplaced looks up the replaced version for each change in the round. It uses the given iterator's read view.
 // If r.keeper is set, findAllReplaced offers the replaced versions to the keeper.
 func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
-	s := r.store
-	data, err := s.cloneForData(it)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = data.Close() }()
 	if r.keeper == nil {
-		return r.findReplaced(data, r.changes)
+		return r.findReplaced(it, r.changes)
 	}
 	r.keeper.BeginRound(r.from, r.to)
 	for rest := r.changes; len(rest) > 0; {
@@ -193,7 +188,7 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 		for n < len(rest) && rest[n].rev.Main <= last {
 			n++
 		}
-		if err := r.findReplaced(data, rest[:n]); err != nil {
+		if err := r.findReplaced(it, rest[:n]); err != nil {
 			return err
 		}
 		rest = rest[n:]
@@ -226,76 +221,6 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 		return fmt.Errorf("mvcc: cannot list the compacted versions to remove: %w", err)
 	}
 	r.keptUpTo = r.to
-	return nil
-}
-
-// lookupsPerYield is the number of lookups after which findReplaced lets other goroutines run.
-const lookupsPerYield = 16
-
-// findReplaced looks up the version that each change replaced. If r.keeper is set, findReplaced offers these versions
-// to the keeper.
-func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) error {
-	byKey := make([]*scrubChange, len(changes))
-	for i := range changes {
-		byKey[i] = &changes[i]
-	}
-	// Sort the changes as Pebble stores them: by key, and newest first within a key. Then the iterator only has to move
-	// forward.
-	slices.SortFunc(byKey, func(a, b *scrubChange) int {
-		if c := bytes.Compare(a.key, b.key); c != 0 {
-			return c
-		}
-		return b.rev.Compare(a.rev)
-	})
-	var seek []byte
-	ok := false
-	for i, c := range byKey {
-		r.numExamined++
-		if i%lookupsPerYield == 0 {
-			runtime.Gosched()
-		}
-		seek = r.store.group.dataKey(seek[:0], c.key, c.rev)
-		// Skip the seek if the previous lookup has left the iterator on the right row, as it often does.
-		if !ok || !bytes.Equal(data.Key(), seek) {
-			if ok = data.SeekPrefixGE(seek); !ok || !bytes.Equal(data.Key(), seek) {
-				if err := data.Error(); err != nil {
-					return fmt.Errorf("mvcc: cannot look up the compacted versions to remove: %w", err)
-				}
-				// The revision index lists a version that does not exist. Skip it, and let reads report the corruption.
-				continue
-			}
-		}
-		// If c is a deletion, mark its tombstone for removal, unless the key is written again in the same revision. In
-		// that case the later write replaces the tombstone, which is then removed like any other replaced version.
-		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
-		if v := data.LazyValue(); v.Len() == 0 && isLast {
-			c.tombstone = true
-			if c.rev.Main < r.to {
-				if err := r.keep(data, c.key, c.rev, c.rev.Main+1); err != nil {
-					return err
-				}
-			}
-		}
-		// The next row, if any, is the version that c replaced.
-		if ok = data.Next(); !ok {
-			if err := data.Error(); err != nil {
-				return fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
-			}
-			continue
-		}
-		_, older, err := splitDataKey(data.Key())
-		if err != nil {
-			return err
-		}
-		v := data.LazyValue()
-		if v.Len() == 0 && older.Main >= r.from && older.Main < c.rev.Main {
-			continue
-		}
-		c.replacedRev, c.size = older, v.Len()
-		if err := r.keep(data, c.key, older, c.rev.Main); err != nil {
-			return err
-		}
-	}
 	return nil
 }
 

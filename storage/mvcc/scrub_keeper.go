@@ -2,10 +2,7 @@ package mvcc
 
 import (
 	"errors"
-	"fmt"
 	"math"
-
-	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
 // Keeper receives the compacted versions that [Store.Scrub] is about to delete. The same version may arrive again after
@@ -32,6 +29,15 @@ type Keeper interface {
 	EndRound(to int64)
 }
 
+// A ParallelKeeper is a [Keeper] that can receive several parts of a batch at once. The parts are disjoint ranges of keys.
+// Wants may then be called concurrently.
+type ParallelKeeper interface {
+	Keeper
+	// Part returns the function that takes the place of Keep for part i of the current batch. The functions of different
+	// parts may run concurrently, on any goroutine. They have all returned before Scrub calls any other method but Wants.
+	Part(i int) (keep func(key []byte, rev Revision, record []byte))
+}
+
 // SetKeeper sets the store's Keeper. It must be called before the first [Store.Scrub].
 func (s *Store) SetKeeper(k Keeper) { s.keeper = k }
 
@@ -49,35 +55,21 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 		if s.roundChanges > 0 {
 			n = min(limit, s.roundChanges)
 		}
-		r.changes, r.numExamined, r.keptBytes, r.maxBytes = nil, 0, 0, bytes
+		r.changes = nil
+		r.numExamined.Store(0)
+		r.keptBytes.Store(0)
+		r.maxBytes = bytes
 		if n == 1 {
 			r.maxBytes = math.MaxInt64
 		}
 		err := fn(n)
 		if errors.Is(err, errRoundTooLarge) {
-			s.roundChanges = max(min(r.numExamined, n)/2, 1)
+			s.roundChanges = max(min(int(r.numExamined.Load()), n)/2, 1)
 			continue
 		}
-		if err == nil && r.keptBytes < bytes/4 {
+		if err == nil && r.keptBytes.Load() < bytes/4 {
 			s.roundChanges = min(2*s.roundChanges, limit)
 		}
 		return err
 	}
-}
-
-// keep offers the iterator's current version to the [Keeper]. See [Keeper.Wants] for freedAt.
-func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freedAt int64) error {
-	k := r.keeper
-	if k == nil || !k.Wants(key, freedAt) {
-		return nil
-	}
-	row, err := data.ValueAndErr()
-	if err != nil {
-		return fmt.Errorf("mvcc: cannot read a compacted version to add it to the history: %w", err)
-	}
-	if r.keptBytes += int64(len(key) + len(row)); r.keptBytes > r.maxBytes {
-		return errRoundTooLarge
-	}
-	k.Keep(key, rev, row)
-	return nil
 }

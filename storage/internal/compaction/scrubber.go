@@ -26,7 +26,7 @@ type Scrubber struct {
 	*node.Env
 	Replicas    *replica.Set
 	Compactions *Queue
-	// OnStep is called after each step of a scrub.
+	// OnStep is called after each step of a scrub. The scrubs of several groups may call it at once.
 	OnStep func(context.Context)
 	// TimesHorizon returns the time before which the timestamps of revisions are deleted.
 	TimesHorizon func() time.Time
@@ -116,13 +116,14 @@ func (s *Scrubber) SaveHashTail(ctx context.Context, rev int64) error {
 
 // scrubTo deletes compacted versions, up to revision rev.
 func (s *Scrubber) scrubTo(ctx context.Context, rev int64) error {
-	began, worked := s.Clock.Now(), false
+	began := s.Clock.Now()
+	var worked atomic.Bool
 	s.Logger.Debug("deleting compacted versions", "up_to_revision", rev)
-	for _, r := range s.Replicas.All {
+	err := eachGroup(s.Replicas.All, func(r *replica.Replica) error {
 		step := s.Clock.Now()
 		// Yield to other goroutines between the steps.
 		err := r.Store.ScrubTo(rev, scrubRows, func() bool {
-			worked = true
+			worked.Store(true)
 			s.StepMillis.Observe(milliseconds(s.Clock.Since(step)))
 			s.OnStep(ctx)
 			runtime.Gosched()
@@ -132,11 +133,15 @@ func (s *Scrubber) scrubTo(ctx context.Context, rev int64) error {
 		if err != nil {
 			return fmt.Errorf("member: cannot delete the compacted versions of raft group %q: %w", r.Name, err)
 		}
+		return nil
+	})
+	if err != nil {
+		return err
 	}
 	if ctx.Err() == nil {
 		s.Logger.Debug("deleted compacted versions", "up_to_revision", rev)
 	}
-	if worked && ctx.Err() == nil {
+	if worked.Load() && ctx.Err() == nil {
 		s.TotalMillis.Observe(milliseconds(s.Clock.Since(began)))
 		s.LastTime.Store(s.Clock.Now().Unix())
 	}
