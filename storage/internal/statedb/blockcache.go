@@ -11,13 +11,15 @@ import (
 
 const (
 	// The block cache's minimum capacity is the sum of:
-	//   - baseCacheBytes
 	//   - the size of two memtables
 	//   - the store's size divided by storeSizeDivisor, for indexes and filters
-	baseCacheBytes   = 16 << 20
-	storeSizeDivisor = 16
+	//   - minBaseCacheBytes and the same share again, together at most maxBaseCacheBytes, which a busy store always gets
+	minBaseCacheBytes, maxBaseCacheBytes = 4 << 20, 16 << 20
+	storeSizeDivisor                     = 16
 
-	fitInterval = 250 * time.Millisecond
+	// The sizes are checked every fitInterval, or every calmFitInterval while misses and writes are few.
+	fitInterval     = 250 * time.Millisecond
+	calmFitInterval = time.Second
 	// Freed blocks are returned to the operating system at most once per returnInterval.
 	returnInterval = 5 * time.Second
 
@@ -49,31 +51,48 @@ func (l *listMeter) isFirstPass(now time.Time, storeBytes int64) bool {
 	return l.seriesBytes <= storeBytes
 }
 
-// FitCache adapts the size of the state's block cache until ctx ends.
+// minCacheBytes returns the block cache's minimum capacity. Pebble counts the memtables against it.
+func minCacheBytes(storeBytes int64, memTables *memTableFitter) int64 {
+	share := storeBytes / storeSizeDivisor
+	base := min(minBaseCacheBytes+share, maxBaseCacheBytes)
+	if memTables.isBusy {
+		base = maxBaseCacheBytes
+	}
+	return memTables.reservedBytes + share + base
+}
+
+// FitCache adapts the memory of the state's block cache and memtables until ctx ends.
 func (st *State) FitCache(ctx context.Context) {
-	minCapacity := func() int64 { return baseCacheBytes + 2*int64(st.MemTableBytes) + st.Replicas.Bytes()/storeSizeDivisor }
-	st.Cache.Fit(0, minCapacity())
-	// Cache sizing depends on real elapsed time, so use the real clock. That also keeps this ticker from disturbing
+	// Cache sizing depends on real elapsed time, so use the real clock. That also keeps this timer from disturbing
 	// tests that use a fake clock.
 	c := clock.Real{}
-	ticker := c.NewTicker(fitInterval)
-	defer ticker.Stop()
+	memTables := newMemTableFitter(st, c.Now())
+	st.Cache.Fit(0, minCacheBytes(st.Replicas.Bytes(), memTables))
+	timer := c.NewTimer(fitInterval)
+	defer timer.Stop()
 	lastFit, lastReturn, freed := c.Now(), c.Now(), false
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-ticker.C():
+		case <-timer.C():
 		}
 		now := c.Now()
-		if st.lists.isFirstPass(now, st.Replicas.Bytes()) {
+		storeBytes := st.Replicas.Bytes()
+		if st.lists.isFirstPass(now, storeBytes) {
 			st.Cache.SkipGrowth()
 		}
-		freed = st.Cache.Fit(max(now.Sub(lastFit), fitInterval), minCapacity()) || freed
+		freed = memTables.fit(ctx, now, storeBytes) || freed
+		freed = st.Cache.Fit(max(now.Sub(lastFit), fitInterval), minCacheBytes(storeBytes, memTables)) || freed
 		lastFit = now
 		if freed && now.Sub(lastReturn) >= returnInterval {
 			engine.ReturnMemory()
 			lastReturn, freed = now, false
+		}
+		if st.Cache.IsCalm() && !memTables.isBusy {
+			timer.Reset(calmFitInterval)
+		} else {
+			timer.Reset(fitInterval)
 		}
 	}
 }

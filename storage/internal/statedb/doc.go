@@ -1,5 +1,5 @@
-// Package statedb opens and flushes a member's state, sizes its block cache, and makes hard-linked copies for the parts
-// that scan it.
+// Package statedb opens and flushes a member's state, sizes its block cache and memtables, and makes hard-linked copies
+// for the parts that scan it.
 //
 // # Invariants
 //
