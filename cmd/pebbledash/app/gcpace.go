@@ -13,7 +13,9 @@ import (
 // These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
 	// minHeadroom is the smallest headroom. It is kept low, so that a member with little data uses little memory.
-	minHeadroom = 24 << 20
+	minHeadroom = 8 << 20
+	// Below smallHeadroom, the headroom grows sooner, because a collection has a cost however small the heap is.
+	smallHeadroom = 24 << 20
 	// The headroom is also at least 1/minHeadroomDivisor of the live heap.
 	minHeadroomDivisor = 8
 	// The maximum headroom is the size of the live heap plus extraHeadroom.
@@ -21,12 +23,16 @@ const (
 	// The GC percentage is computed as if the live heap held at least minLiveBytes.
 	minLiveBytes = 8 << 20
 
-	paceInterval = 250 * time.Millisecond
+	// The pacer looks at the collector every paceInterval, or every calmPaceInterval if it has not run since the last look.
+	paceInterval     = 250 * time.Millisecond
+	calmPaceInterval = time.Second
 	// shrinkDelay is how long the garbage collector must stay mostly idle before the heap's headroom is halved.
 	shrinkDelay = 5 * time.Second
 	// The garbage collector is busy if it runs more than highGCRate times per second. It is mostly idle only if it runs
 	// less than lowGCRate times per second.
 	highGCRate, lowGCRate = 4.0, 1.0
+	// These rates take their place below smallHeadroom.
+	smallHighGCRate, smallLowGCRate = 0.5, 0.125
 	// The collector is also busy if it marks more than highMarkRate bytes of live heap per second. It is mostly idle
 	// only if it marks less than lowMarkRate bytes per second.
 	highMarkRate, lowMarkRate = 64 << 20, 16 << 20
@@ -56,10 +62,16 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	seconds := max(p.elapsed, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
 	maxRate := float64(p.collections+1) / seconds
+	lowRate := lowGCRate
+	if p.headroom/2 < smallHeadroom {
+		lowRate = smallLowGCRate
+	}
 	switch {
 	case p.collections > 1 && (rate > highGCRate || rate*float64(live) > highMarkRate):
-		p.set(p.headroom * 2)
-	case p.elapsed >= shrinkDelay && maxRate < lowGCRate && maxRate*float64(live) < lowMarkRate:
+		p.set(max(p.headroom*2, smallHeadroom))
+	case p.collections > 1 && rate > smallHighGCRate && p.headroom < smallHeadroom:
+		p.set(min(p.headroom*2, smallHeadroom))
+	case p.elapsed >= shrinkDelay && maxRate < lowRate && maxRate*float64(live) < lowMarkRate:
 		p.set(p.headroom / 2)
 	case p.collections > 1 && p.elapsed >= shrinkDelay:
 		p.set(p.headroom)
@@ -76,10 +88,10 @@ func (p *pacer) set(headroom uint64) {
 	p.elapsed, p.collections = 0, 0
 }
 
-// paceHeap adjusts the GC percentage every paceInterval until ctx is done.
+// paceHeap adjusts the GC percentage until ctx is done.
 func paceHeap(ctx context.Context, c clock.Clock, read func() (collections, live uint64), set func(percent int)) {
-	ticker := c.NewTicker(paceInterval)
-	defer ticker.Stop()
+	timer := c.NewTimer(paceInterval)
+	defer timer.Stop()
 	p := pacer{headroom: minHeadroom}
 	before, live := read()
 	percent := p.observe(0, 0, live)
@@ -89,11 +101,16 @@ func paceHeap(ctx context.Context, c clock.Clock, read func() (collections, live
 		select {
 		case <-ctx.Done():
 			return
-		case <-ticker.C():
+		case <-timer.C():
 		}
 		now := c.Now()
 		collections, live := read()
 		wanted := p.observe(now.Sub(at), collections-before, live)
+		if collections == before {
+			timer.Reset(calmPaceInterval)
+		} else {
+			timer.Reset(paceInterval)
+		}
 		at, before = now, collections
 		// Skip changes below 10%, because setting the GC percentage stops the world.
 		if wanted*10 < percent*9 || wanted*10 > percent*11 {

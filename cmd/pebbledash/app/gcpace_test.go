@@ -50,7 +50,23 @@ func TestPacer(t *testing.T) {
 		look(20, 0, 10*mib)
 	}
 	require.EqualValues(t, minHeadroom, p.headroom)
-	require.Equal(t, 240, look(1, 0, 10*mib))
+	require.Equal(t, 80, look(1, 0, 10*mib))
+}
+
+// The headroom of a small heap follows the rate of allocations, up and down.
+func TestPacerFollowsAllocations(t *testing.T) {
+	const mib = 1 << 20
+	p := pacer{headroom: minHeadroom}
+	var allocated uint64
+	for _, c := range []struct{ mibPerSecond, headroomMiB uint64 }{{3, 8}, {6, 16}, {60, 24}, {12, 24}, {0, 8}} {
+		for range time.Minute / paceInterval {
+			allocated += c.mibPerSecond * mib / uint64(time.Second/paceInterval)
+			collections := allocated / p.headroom
+			allocated %= p.headroom
+			p.observe(paceInterval, collections, 12*mib)
+		}
+		require.Equal(t, c.headroomMiB, p.headroom/mib, "at %d MiB/s", c.mibPerSecond)
+	}
 }
 
 // TestPaceHeap checks that paceHeap sets the GC percentage at the start, and afterwards ignores small changes.
@@ -67,13 +83,14 @@ func TestPaceHeap(t *testing.T) {
 		}, func(percent int) { set <- percent })
 	})
 	readings <- reading{7, 64 << 20}
-	require.Equal(t, 37, <-set)
+	require.Equal(t, 12, <-set)
 	clk.WaitForTimers(1)
 	clk.Advance(paceInterval)
 	readings <- reading{7, 68 << 20}
-	clk.Advance(paceInterval)
+	clk.WaitForTimers(1)
+	clk.Advance(calmPaceInterval)
 	readings <- reading{8, 32 << 20}
-	require.Equal(t, 75, <-set)
+	require.Equal(t, 25, <-set)
 	cancel()
 	worker.Wait()
 	require.Empty(t, set)

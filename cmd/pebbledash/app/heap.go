@@ -12,8 +12,9 @@ import (
 const (
 	// The process counts as idle if no garbage collection has run for idleInterval.
 	idleInterval = 10 * time.Second
-	// A collection is forced only if it could return at least minReturnBytes to the operating system.
-	minReturnBytes = 64 << 20
+	// A collection is forced only if it could return as much to the operating system as it has to mark. That amount is
+	// kept between minReturnBytes and ampleReturnBytes.
+	minReturnBytes, ampleReturnBytes = 16 << 20, 64 << 20
 )
 
 // heapUse is a sample of the heap's statistics.
@@ -22,6 +23,8 @@ type heapUse struct {
 	collections uint64
 	// returnable estimates how many bytes could be returned to the operating system.
 	returnable uint64
+	// live is the size of the objects that the last collection found in use.
+	live uint64
 }
 
 func readHeap() heapUse {
@@ -33,7 +36,7 @@ func readHeap() heapUse {
 	}
 	metrics.Read(s)
 	cycles, objects, free, live := s[0].Value.Uint64(), s[1].Value.Uint64(), s[2].Value.Uint64(), s[3].Value.Uint64()
-	return heapUse{cycles, objects + free - min(live, objects)}
+	return heapUse{cycles, objects + free - min(live, objects), live}
 }
 
 // scavengeWhenIdle returns unused heap to the operating system when the process is idle.
@@ -49,7 +52,7 @@ func scavengeWhenIdle(ctx context.Context, c clock.Clock, read func() heapUse, f
 		}
 		now := read()
 		// An idle process can go minutes without a garbage collection, so force one.
-		if now.collections == before.collections && now.returnable >= minReturnBytes {
+		if now.collections == before.collections && now.returnable >= min(max(now.live, minReturnBytes), ampleReturnBytes) {
 			free()
 			now = read()
 		}

@@ -27,18 +27,20 @@ func TestScavengeWhenIdle(t *testing.T) {
 		use  heapUse
 		want bool
 	}{
-		{heapUse{2, minReturnBytes}, false}, // A collection ran, so the process is not idle.
-		{heapUse{2, minReturnBytes - 1}, false},
-		{heapUse{2, minReturnBytes}, true},
-		{heapUse{3, 0}, false},
-		{heapUse{4, minReturnBytes}, false},
-		{heapUse{4, minReturnBytes}, true},
+		{heapUse{2, minReturnBytes, 0}, false}, // A collection ran, so the process is not idle.
+		{heapUse{2, minReturnBytes - 1, 0}, false},
+		{heapUse{2, minReturnBytes, 0}, true},
+		{heapUse{3, 0, 0}, false},
+		{heapUse{4, minReturnBytes, 0}, false},
+		{heapUse{4, minReturnBytes, 0}, true},
+		{heapUse{5, minReturnBytes, 1 << 30}, false}, // Marking a large heap costs too much for that.
+		{heapUse{5, ampleReturnBytes, 1 << 30}, true},
 	} {
 		clk.Advance(idleInterval)
 		uses <- c.use
 		if c.want {
 			<-freed
-			uses <- heapUse{c.use.collections + 1, 0}
+			uses <- heapUse{c.use.collections + 1, 0, 0}
 		}
 		require.Empty(t, freed, c)
 	}
