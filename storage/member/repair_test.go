@@ -476,6 +476,8 @@ func TestTornWritesAreNoDamage(t *testing.T) {
 			for round := 0; log.count(torn) < 3; round++ {
 				require.Less(t, round, 100, "no write was torn")
 				c.write(c.all[0], 2)
+				// Any sync can cut the power, so take the member before the fault is armed.
+				running := c.all[0].running.Load()
 				var disks [3]atomic.Pointer[engine.MemFS]
 				var once sync.Once
 				c.all[0].inject.Store(new(func(op errorfs.Op) error {
@@ -495,7 +497,6 @@ func TestTornWritesAreNoDamage(t *testing.T) {
 				for i := range long {
 					long[i] = byte(c.rng.Uint32())
 				}
-				running := c.all[0].running.Load()
 				go func() {
 					_, _ = running.Do(t.Context(), &evaluate.Put{Key: []byte("long"), Value: long}, evaluate.TableVersion{})
 				}()
