@@ -15,6 +15,7 @@
 // # Files
 //
 //	store.go       the Store: its configuration, opening and closing
+//	lock.go        the lock for writes to the disk
 //	limits.go      which keys are kept, and their age and size limits, by class
 //	slot.go        slots, their key ranges, and the list of the slots that hold versions
 //	row.go         the kinds of rows, iteration over one kind, and decoding of version rows

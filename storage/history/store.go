@@ -72,7 +72,7 @@ type Store struct {
 	// grown is set if versions were added since the size was last checked.
 	grown atomic.Bool
 
-	trimMu sync.Mutex // held by Trim, which may then take writeMu and mu
+	trimMu diskLock // held by Trim, which may then take writeMu and mu
 	// lastCutFinished is false if a [cut] may have been interrupted, which is always possible after a start. It is
 	// guarded by trimMu.
 	lastCutFinished bool
@@ -88,7 +88,7 @@ type Store struct {
 	slotSizes map[slot]*slotSizes
 
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
-	writeMu sync.Mutex
+	writeMu diskLock
 	// lastShortWarning is when the last warning of a short history was logged. It is guarded by writeMu.
 	lastShortWarning time.Time
 	// numNewTables counts the tables that were ingested since the last signal on manyNewTables. It is guarded by writeMu.
@@ -150,7 +150,7 @@ func newStore(cfg Config) *Store {
 	return &Store{
 		cfg: cfg, classes: newClasses(cmp.Or(cfg.Planes, route.NewPlanes(cfg.Prefix)), cfg.Limits, cfg.Resources),
 		startTimes: map[string]time.Time{}, planeStartTimes: map[string]time.Time{}, slotSizes: map[slot]*slotSizes{},
-		manyNewTables: make(chan struct{}, 1),
+		manyNewTables: make(chan struct{}, 1), trimMu: newDiskLock(), writeMu: newDiskLock(),
 		breaker: engine.NewBreaker(func(err error) error {
 			cfg.Logger.Error("the history has failed; the member runs without a history until the next restart", "error", err)
 			return fmt.Errorf("%w: %w", ErrFailed, err)
