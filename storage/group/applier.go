@@ -227,12 +227,22 @@ func (a *applier) applyBatch(entries []*raftpb.Entry, response *raftpb.Message) 
 		a.recordOwn(&note, f, e.index)
 		deferred = finishNow(deferred, f.waiting)
 	}
-	_ = a.g.inbox.putApplied(note)
+	a.report(note)
 	if out.ConfChanged {
 		a.g.cfg.Observer.Configured()
 	}
 	notify(deferred) // Call the proposals' listeners last, so that the group's loop can continue while they run.
+	if a.g.cfg.OnApplied != nil {
+		a.g.cfg.OnApplied()
+	}
 	return n, nil
+}
+
+// report tells raft and the loop what has been applied.
+func (a *applier) report(note appliedNote) {
+	if a.g.inbox.putApplied(note) {
+		a.g.visit()
+	}
 }
 
 // recordOwn records in note and in the metrics that an entry of this member was applied at the given index.

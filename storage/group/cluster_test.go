@@ -35,6 +35,8 @@ type cluster struct {
 	// independentSequencer is set if the test chooses the sequencer independently of the raft leader. This models a
 	// group other than core. Otherwise the raft leader is the sequencer.
 	independentSequencer bool
+	// hasVisits lets the bringer of an input take the loop's turn, as in a running group.
+	hasVisits bool
 	// epoch is the last epoch that the test has assigned to a sequencer.
 	epoch uint64
 	// pendingConfirms holds the ConfirmLeadership calls that the test has yet to answer.
@@ -298,13 +300,20 @@ func (n *node) runOnce() {
 	n.group.inbox.take(&box)
 	n.group.handle(&box)
 	n.group.evaluate()
+	n.endTurn()
+}
+
+func (n *node) endTurn() {
 	n.group.handleReady()
+	if n.c.hasVisits {
+		n.group.prepareRest()
+	}
 }
 
 func (n *node) tick() {
 	n.group.tick()
 	n.group.evaluate()
-	n.group.handleReady()
+	n.endTurn()
 }
 
 // write writes some of the log's pending requests in one batch.
@@ -777,6 +786,7 @@ func TestReplicas(t *testing.T) {
 
 // run runs one random history and checks the answers.
 func (c *cluster) run(faults bool) {
+	c.hasVisits = c.seed%2 == 0
 	for range 20_000 {
 		c.step(true)
 		c.pollCalls()

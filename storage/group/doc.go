@@ -18,6 +18,9 @@
 // in progress. It also applies small batches itself. Under light load, this is faster than handing
 // over to another goroutine.
 //
+// Waking the loop costs more than a step of raft. So while the group is steady, the goroutine that brings a message, a
+// tick or the end of a write takes the loop's turn. Where comments say "the loop", they include these visitors.
+//
 // If the sequencer leads the group, it waits for each entry to be synced before it builds the next. Requests that
 // arrive meanwhile share the next entry. So batches grow with the load, and an idle member answers after one sync.
 // Before a slow sync, the log writer asks all groups for further entries.
@@ -32,6 +35,7 @@
 //
 //	group.go          the Group, its Config, Observer and errors, and the loop that ticks raft and handles its Ready
 //	inbox.go          the queue of the loop's inputs
+//	visit.go          other goroutines take the loop's turn, while the group is steady
 //	yield.go          raft's ticks and messages during a long evaluation
 //	message_check.go  Step, and its checks of messages from other members
 //

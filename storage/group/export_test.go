@@ -51,8 +51,7 @@ func (w *LogWriter) dequeue(n int) []appendRequest {
 // method.
 type ManualGroup struct {
 	*Group
-	box   inputs
-	ticks chan time.Time
+	box inputs
 }
 
 // OpenManual is like Open, but the test drives the group step by step and does not call Start. The group calls
@@ -68,9 +67,7 @@ func OpenManual(cfg Config, duringEval func()) (*ManualGroup, error) {
 	evaluation.OnYield = func() { duringEval(); g.yieldToRaft() }
 	g.eval = evaluate.New(cfg.Store, cfg.ID, evaluation)
 	g.eval.SetYieldInterval(1)
-	mg := &ManualGroup{Group: g, ticks: make(chan time.Time, 1)}
-	g.ticks = mg.ticks
-	return mg, nil
+	return &ManualGroup{Group: g}, nil
 }
 
 // CheckEntry returns an error for data that no replica can apply.

@@ -133,7 +133,8 @@ type Config struct {
 	// Transport may be nil if the group has only one replica.
 	Transport Transport
 	Clock     clock.Clock
-	Tick      time.Duration
+	// Tick is the time between two ticks of raft. If it is 0, the caller calls [Group.Tick].
+	Tick time.Duration
 	// ElectionTicks is the number of ticks without a leader before an election.
 	ElectionTicks int
 	Logger        *slog.Logger
@@ -146,6 +147,8 @@ type Config struct {
 	// Behind, if set, reports whether this member lags in another group. While the member lags, this replica delays
 	// campaigning.
 	Behind func() bool
+	// OnApplied, if set, is called after each batch of applied entries, when its requests have been answered.
+	OnApplied func()
 	// Fatal is called on an unrecoverable error.
 	Fatal func(error)
 }
@@ -164,8 +167,17 @@ type Group struct {
 	stopped    chan struct{}
 	once       sync.Once
 
-	// The fields from here through Group.unlogged are accessed only by the group's loop.
+	// ticks holds a tick that has not been handled yet.
+	ticks chan time.Time
+	// turn holds a value while a goroutine runs the loop's code (see visit.go).
+	turn chan struct{}
 
+	// The fields from here through Group.unlogged are accessed only by the goroutine that has the turn.
+
+	// isSteady is set if other goroutines may take the loop's turn.
+	isSteady bool
+	// visitBox is scratch space for Group.visit.
+	visitBox inputs
 	// appending counts the unfinished log appends that carry entries.
 	appending int
 	// lastAppended is the index of the last entry that raft has asked to append.
@@ -188,8 +200,6 @@ type Group struct {
 	lastCall chan<- struct{}
 	// leaderlessTicks counts the ticks for which no leader has been known.
 	leaderlessTicks int
-	// ticks is the ticker's channel. It is nil until the loop runs.
-	ticks <-chan time.Time
 	// yieldBox is scratch space for Group.yieldToRaft.
 	yieldBox inputs
 	// leaderTerm is the term last passed to Observer.LeadershipChanged.
@@ -246,6 +256,7 @@ func Open(cfg Config) (*Group, error) {
 	g := &Group{
 		cfg: cfg, stop: make(chan struct{}), stopped: make(chan struct{}), ready: make(chan struct{}),
 		unconfirmed: map[*unconfirmed]struct{}{}, probes: probes{},
+		ticks: make(chan time.Time, 1), turn: make(chan struct{}, 1),
 	}
 	if cfg.Core == nil {
 		g.cfg.Core = g
@@ -344,10 +355,12 @@ func (g *Group) Stop() {
 
 func (g *Group) run() {
 	defer close(g.stopped)
+	// The loop keeps the turn when it ends.
+	g.turn <- struct{}{}
 	defer g.failAll()
-	ticker := g.cfg.Clock.NewTicker(g.cfg.Tick)
-	defer ticker.Stop()
-	g.ticks = ticker.C()
+	if g.cfg.Tick > 0 {
+		go g.runTicker(g.cfg.Clock.NewTicker(g.cfg.Tick))
+	}
 	if g.isAlone() {
 		g.campaignAlone()
 	} else {
@@ -362,21 +375,58 @@ func (g *Group) run() {
 	defer func() { g.queue = append(g.queue, box.proposals...) }()
 	for {
 		g.handleReady()
-		// A leader cannot evaluate requests while it is appending to its log. Tell the inbox not to wake the loop for
-		// new requests during that time.
-		g.inbox.setAwaitsAppend(g.role == raft.StateLeader && g.appending > 0)
-		select {
-		case <-g.stop:
+		if !g.awaitInput() {
 			return
-		case <-g.ticks:
-			g.tick()
-		case <-g.inbox.wake:
 		}
+		g.tickIfDue()
 		// Empty the inbox after a tick as well. During a slow log write, new requests do not wake the loop, so ticks
 		// are our chance to discard the cancelled ones.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
+	}
+}
+
+// awaitInput gives up the turn until the loop has work. It returns false if the group is to stop.
+func (g *Group) awaitInput() bool {
+	g.prepareRest()
+	<-g.turn
+	defer func() { g.turn <- struct{}{} }()
+	select {
+	case <-g.stop:
+		return false
+	case <-g.inbox.wake:
+		return true
+	}
+}
+
+// runTicker calls Tick until the loop has ended.
+func (g *Group) runTicker(ticker clock.Ticker) {
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C():
+			g.Tick()
+		case <-g.stopped:
+			return
+		}
+	}
+}
+
+// Tick advances raft's clock. It does not block. If the last tick has not been handled yet, this one is dropped.
+func (g *Group) Tick() {
+	select {
+	case g.ticks <- time.Time{}:
+		g.visit()
+	default:
+	}
+}
+
+func (g *Group) tickIfDue() {
+	select {
+	case <-g.ticks:
+		g.tick()
+	default:
 	}
 }
 
@@ -636,7 +686,7 @@ func (g *Group) addCommit(m *raftpb.Message) {
 func (g *Group) write(m *raftpb.Message) {
 	g.addCommit(m)
 	g.writing++
-	g.cfg.Writer.submit(appendRequest{log: g.cfg.Log, msg: m, numRequests: g.numRequestsOf(len(m.GetEntries())), done: g.inbox.step})
+	g.cfg.Writer.submit(appendRequest{log: g.cfg.Log, msg: m, numRequests: g.numRequestsOf(len(m.GetEntries())), done: g.deliver})
 }
 
 // maxInlineRequests limits the number of requests in a batch that the loop applies inline. For such a small batch, a

@@ -1,6 +1,7 @@
 package group
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -55,6 +56,10 @@ type appliedNote struct {
 	at time.Time
 }
 
+// needsLoop reports whether the note makes work for the loop: beginning an epoch, running callbacks, or proposing the
+// next piece of a split entry.
+func (a appliedNote) needsLoop() bool { return a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated }
+
 type appliedCall struct {
 	fn    func(index uint64)
 	index uint64
@@ -84,8 +89,15 @@ func (in *inbox) signal() {
 	}
 }
 
-// put adds inputs, and wakes the loop.
-func (in *inbox) put(add func(*inputs) error) error { return in.enqueue(true, add) }
+// add adds inputs without waking the loop. The caller must call Group.visit or inbox.signal.
+func (in *inbox) add(add func(*inputs) error) error {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.closed {
+		return ErrStopped
+	}
+	return add(&in.box)
+}
 
 // enqueue adds inputs and wakes the loop. While the loop waits for a log append, only urgent inputs wake it.
 func (in *inbox) enqueue(urgent bool, add func(*inputs) error) error {
@@ -110,8 +122,9 @@ func (in *inbox) setAwaitsAppend(awaitsAppend bool) {
 	in.awaitsAppend = awaitsAppend
 }
 
+// putRead queues a read, without waking the loop.
 func (in *inbox) putRead(r *read) error {
-	return in.put(func(l *inputs) error {
+	return in.add(func(l *inputs) error {
 		if in.pendingReads.Load() >= maxPendingReads {
 			return ErrTooManyRequests
 		}
@@ -121,20 +134,35 @@ func (in *inbox) putRead(r *read) error {
 	})
 }
 
-// step queues a raft message, or drops it if the inbox is closed.
-func (in *inbox) step(m *raftpb.Message) {
-	_ = in.put(func(l *inputs) error { l.steps = append(l.steps, m); return nil })
+// putStep queues a raft message without waking the loop, or drops it if the inbox is closed.
+func (in *inbox) putStep(m *raftpb.Message) {
+	_ = in.add(func(l *inputs) error { l.steps = append(l.steps, m); return nil })
 }
 
-func (in *inbox) putApplied(a appliedNote) error {
-	// Wake the loop at once if it has work to do: beginning an epoch, running callbacks, or proposing the next piece of
-	// a split entry.
-	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
-	return in.enqueue(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
+// putApplied queues a note without waking the loop. It returns false if the note can wait for the end of a log append.
+func (in *inbox) putApplied(a appliedNote) (isDue bool) {
+	_ = in.add(func(l *inputs) error {
+		l.applied = append(l.applied, a)
+		isDue = a.needsLoop() || !in.awaitsAppend
+		return nil
+	})
+	return isDue
 }
 
 func (in *inbox) call(f func()) error {
-	return in.put(func(l *inputs) error { l.calls = append(l.calls, f); return nil })
+	return in.enqueue(true, func(l *inputs) error { l.calls = append(l.calls, f); return nil })
+}
+
+// takeRoutine is like take, but takes nothing and returns false if any input is for the loop alone.
+func (in *inbox) takeRoutine(box *inputs) bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if len(in.box.proposals) > 0 || len(in.box.calls) > 0 || slices.ContainsFunc(in.box.applied, appliedNote.needsLoop) {
+		return false
+	}
+	in.box, *box = *box, in.box
+	in.awaitsAppend = false
+	return true
 }
 
 // take moves the pending inputs into box, which must be empty.

@@ -34,10 +34,12 @@ func TestInboxWakes(t *testing.T) {
 
 	in.setAwaitsAppend(true)
 	require.NoError(t, request())
-	require.NoError(t, in.putApplied(appliedNote{epoch: 1, own: 1, evaluated: 1}))
+	require.False(t, in.putApplied(appliedNote{epoch: 1, own: 1, evaluated: 1}))
 	require.False(t, wakes())
-	in.step(&raftpb.Message{})
-	require.True(t, wakes())
+	in.putStep(&raftpb.Message{})
+	box.reset()
+	require.False(t, in.takeRoutine(&box), "only the loop evaluates")
+	in.take(&box)
 	require.Len(t, box.proposals, 1)
 	require.Len(t, box.applied, 1)
 
@@ -45,8 +47,10 @@ func TestInboxWakes(t *testing.T) {
 		{fence: 1}, {epoch: 1, own: 1, evaluated: 1, calls: []appliedCall{{}}}, {epoch: 1, own: 1}, // a piece
 	} {
 		in.setAwaitsAppend(true)
-		require.NoError(t, in.putApplied(urgent))
-		require.True(t, wakes())
+		require.True(t, in.putApplied(urgent))
+		box.reset()
+		require.False(t, in.takeRoutine(&box))
+		in.take(&box)
 	}
 	in.setAwaitsAppend(true)
 	require.NoError(t, in.call(func() {}))

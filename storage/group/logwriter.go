@@ -136,13 +136,21 @@ func (w *LogWriter) run() {
 	defer close(w.stopped)
 	var work []appendRequest
 	for range w.wake {
-		// Yield, so that other groups can add their appends to this sync.
-		runtime.Gosched()
+		// Under load, yield, so that other groups can add their appends to this sync. It would wake an idle thread.
+		if w.isBusy() {
+			runtime.Gosched()
+		}
 		var closed bool
 		if work, closed = w.writeQueued(work); closed {
 			return
 		}
 	}
+}
+
+// isBusy reports whether the log has been written for most of the time since the last write began.
+func (w *LogWriter) isBusy() bool {
+	last := w.last.Load()
+	return last != nil && w.clock.Since(last.began) < 2*last.took
 }
 
 // writeQueued writes the queued messages. The spare slice becomes the new, empty queue. The old queue is returned for

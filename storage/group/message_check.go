@@ -22,7 +22,7 @@ func (g *Group) Step(m *raftpb.Message) {
 		g.cfg.Fatal(err)
 		return
 	}
-	g.inbox.step(m)
+	g.deliver(m)
 }
 
 var (

@@ -2,6 +2,7 @@ package group
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 )
@@ -81,5 +82,18 @@ func (g *Group) ConfirmLeadership(answer func(error)) {
 	}
 	if err := g.inbox.putRead(&read{answer: answer}); err != nil {
 		answer(err)
+		return
 	}
+	// Do not visit: the goroutine of a request would recover from a panic of raft.
+	g.inbox.signal()
+}
+
+// IsConfirmedBy reports whether this replica leads in the given term, and forms a quorum with the follower. If the
+// follower was in that term after a read had begun, the read needs no round of heartbeats (docs/protocol.md, section 4).
+func (g *Group) IsConfirmedBy(follower, term uint64) bool {
+	if s := g.Status(); s.Leader != g.cfg.Replica || s.Term != term || follower == g.cfg.Replica {
+		return false
+	}
+	voters := g.Replicas().Voters
+	return len(voters) <= 3 && slices.Contains(voters, follower) && slices.Contains(voters, g.cfg.Replica)
 }

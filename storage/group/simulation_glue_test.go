@@ -10,6 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
+	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
 // This file imitates the path of a request through storage/member. Wherever the real code blocks, this code
@@ -291,7 +292,7 @@ type pointWait struct {
 
 func (m *member) awaitReadPoint(t *task, groups mvcc.GroupSet, done func(revline.Point, error)) {
 	if m.isSequencer {
-		m.readPointAtSequencer(t, groups, done)
+		m.readPointAtSequencer(t, sequencer.Follower{}, groups, done)
 		return
 	}
 	w := &pointWait{groups: groups}
@@ -332,10 +333,10 @@ func (m *member) askPoints(t *task) {
 }
 
 // readPointAtSequencer computes the revision at which to serve a read.
-func (m *member) readPointAtSequencer(t *task, groups mvcc.GroupSet, done func(revline.Point, error)) {
+func (m *member) readPointAtSequencer(t *task, f sequencer.Follower, groups mvcc.GroupSet, done func(revline.Point, error)) {
 	w := &pointWait{}
 	compacted := m.space.Compacted()
-	m.sequencer.ReadPoint(groups, func(p revline.Point, err error) {
+	m.sequencer.ReadPointFor(f, groups, func(p revline.Point, err error) {
 		p.Compacted = compacted
 		w.finished, w.point, w.err = true, p, err
 		if err == nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
+	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
 // network has one link in each direction between any two members. A link's packets arrive in order unless a fault
@@ -207,6 +208,8 @@ type remoteCall struct {
 	op evaluate.Op
 	// groups are the groups that the read point must cover.
 	groups mvcc.GroupSet
+	// term is the caller's term in core.
+	term uint64
 	// reply is set once the server has sent its reply.
 	reply *reply
 	// done is set once the caller has the outcome.
@@ -240,6 +243,7 @@ func (m *member) call(t *task, k *remoteCall, then func(*remoteCall)) {
 		return
 	}
 	k.server = leader
+	k.term = m.core().Status().Term
 	m.c.calls = append(m.c.calls, k)
 	m.c.net.send(m, leader, &packet{kind: carriesCall, call: k})
 	t.wait(func() bool { return k.done }, func() { then(k) })
@@ -263,7 +267,8 @@ func (m *member) serve(k *remoteCall) {
 		m.doAtSequencer(k.ctx, t, k.op, func(res evaluate.Result, err error) { answer(&reply{res: res, err: err}) })
 		return
 	}
-	m.readPointAtSequencer(t, k.groups, func(p revline.Point, err error) { answer(&reply{point: p, err: err}) })
+	follower := sequencer.Follower{ID: k.caller.id, Term: k.term}
+	m.readPointAtSequencer(t, follower, k.groups, func(p revline.Point, err error) { answer(&reply{point: p, err: err}) })
 }
 
 // pendingSnapshot is a snapshot that raft has asked to send.

@@ -123,7 +123,7 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 		a.recordOwn(&note, f, applied.Index)
 		Finish(f.waiting...)
 	}
-	_ = a.g.inbox.putApplied(note)
+	a.report(note)
 	a.g.post(func() { a.g.restored(m) })
 	a.g.cfg.Observer.Configured()
 	return nil

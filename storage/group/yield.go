@@ -9,11 +9,7 @@ import "go.etcd.io/raft/v3/raftpb"
 // first put each pending request in exactly one of the lists that failAll reads, such as g.queue.
 func (g *Group) yieldToRaft() {
 	g.counts.workDone.Add(1)
-	select {
-	case <-g.ticks:
-		g.tick()
-	default:
-	}
+	g.tickIfDue()
 	g.inbox.takeRaft(&g.yieldBox)
 	g.handleRaft(&g.yieldBox)
 	g.yieldBox.reset()

@@ -25,6 +25,7 @@
 //	closing.go     Close, and the cleanup after a failed Open
 //	observer.go    passes the events of the groups, the revision line and the sequencer to the parts
 //	handler.go     passes the messages and calls of other members to the parts
+//	tick.go        the ticks of all groups
 //	status.go      getters for leader, term, revisions and sizes
 //	exported.go    the names of the packages below storage/internal that others use
 //	metrics.go     the metrics of requests, raft and the store

@@ -11,6 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/peer"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
@@ -124,6 +125,32 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 		return nil, peerapi.ToRemote(err)
 	}
 	return reply, nil
+}
+
+// serveBatch serves calls that arrived together from another member. It must not block.
+func (h handler) serveBatch(from uint64, calls []*peer.Incoming) {
+	writes := calls[:0]
+	for _, c := range calls {
+		if c.Method() != peerapi.MethodPoint || !h.m.seq.IsLocal.Load() {
+			writes = append(writes, c)
+			continue
+		}
+		follower := from
+		if h.m.gate.IgnoresRaft(from) {
+			follower = 0 // Its answer to a heartbeat would not count either.
+		}
+		h.m.seq.ServePointAsync(follower, c.Payload(), func(reply []byte, err error) {
+			if err != nil {
+				err = peerapi.ToRemote(err)
+			}
+			var answers peer.Answers
+			answers.Add(c, reply, err)
+			answers.Send()
+		})
+	}
+	if len(writes) > 0 {
+		h.m.writes.serveBatch(from, writes)
+	}
 }
 
 // serveAsSequencer answers a call to the sequencer, from this member or another.

@@ -278,7 +278,7 @@ func (m *Member) openGroups() error {
 			ID: r.GroupID, Replica: m.env.ID.MemberID, Log: r.Log, Writer: m.logs.Writer, Store: r.Store,
 			Line: m.replicas.Line, Evaluation: m.evaluateConfig(),
 			Observer: observer{m, i}, Transport: m.transport,
-			Clock: m.cfg.Clock, Tick: m.cfg.TickInterval, ElectionTicks: m.cfg.ElectionTicks,
+			Clock: m.cfg.Clock, ElectionTicks: m.cfg.ElectionTicks, OnApplied: m.transport.AnnounceCommits,
 			Logger: m.cfg.Logger.With("group", r.Name), Fatal: m.env.Fail, ApplySeconds: m.metrics,
 			Traced: m.cfg.Traced, Formats: m.Formats, Pacer: pacer, HasSlowLookups: r.Store.HasSlowLookups,
 			MaxRunning: m.cfg.MaxRunningWrites,
@@ -350,6 +350,7 @@ func (m *Member) startWorkers() {
 	m.env.Run(m.truncator.Loop)
 	m.env.Run(m.leaseKeeper.Expire)
 	m.env.Run(m.leaseKeeper.ReportServing)
+	m.env.Run(m.tick)
 	m.env.Run(m.placer.Loop)
 	m.env.Run(m.reconfig.ReconcileWithCore)
 	m.env.Run(m.formats.Raise)
@@ -363,15 +364,16 @@ func (m *Member) openPeers() {
 	if len(m.cfg.PeerListeners) == 0 {
 		return
 	}
+	// Find a detour before a cut link causes an election.
+	ticksPerPulse := max(m.cfg.ElectionTicks/5, 1)
 	m.network.Peers = peer.New(peer.Config{
-		ClusterID: m.env.ID.ClusterID, MemberID: m.env.ID.MemberID, Handler: handler{m}, HandleBatch: m.writes.serveBatch, OnCallsDone: m.writes.onAnswers,
+		ClusterID: m.env.ID.ClusterID, MemberID: m.env.ID.MemberID, Handler: handler{m}, HandleBatch: handler{m}.serveBatch, OnCallsDone: m.writes.onAnswers,
 		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Dial: m.cfg.dialConfig(),
 		FirstState: string(m.env.Origin.Encode()), AdmitFirstState: m.env.Origin.Admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
 		// Use the same limit as raft, whose followers wait at most two election timeouts to hear from their leader.
-		MaxSilence: 2 * m.cfg.electionTimeout(),
-		// Find a detour before a cut link causes an election.
-		PulseInterval: m.cfg.electionTimeout() / 5,
+		MaxSilence:    2 * m.cfg.electionTimeout(),
+		PulseInterval: time.Duration(ticksPerPulse) * m.cfg.TickInterval, TicksPerPulse: ticksPerPulse,
 	})
 }
 

@@ -35,6 +35,7 @@
 //	greet.go       the greeting's messages, and their checks of version, cluster and member
 //	callback.go    connections that the other member opens on request
 //	control.go     the control connection
+//	tick.go        the periodic work, and the messages that share a frame
 //
 //	router.go      finding cut links and detours, with pulses
 //	path.go        encoding of paths and pulses

@@ -20,8 +20,10 @@ type inbound struct {
 	version byte
 	// finished is closed when the connection delivers no more input.
 	finished chan struct{}
-	// batch holds the calls decoded from the current gRPC message. Only the reader goroutine uses it.
-	batch []*Incoming
+	// newCalls holds the calls decoded from the current frame. Only the reader goroutine uses it and held.
+	newCalls []*Incoming
+	// held collects the answers to the current frame's messages. It may be nil.
+	held *outbox
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
@@ -78,7 +80,7 @@ func (t *Transport) newInbound(h hello, st stream, raw net.Conn, l lane) *inboun
 				cancel()
 			},
 			// A member can have up to 1<<slotBits pending calls. Make room for twice as many replies.
-			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, lazyDelay, t.clock),
+			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes),
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
 		},
@@ -94,7 +96,7 @@ func (t *Transport) newInbound(h hello, st stream, raw net.Conn, l lane) *inboun
 func (s *inbound) serve() error {
 	var writer sync.WaitGroup
 	writer.Go(func() { s.write(s.repliesTaken) })
-	err := s.read(s.handleRecord, s.dispatchBatch)
+	err := s.read(s.beginFrame, s.handleRecord, s.endFrame)
 	s.cut()
 	s.out.close()
 	writer.Wait()
@@ -170,17 +172,28 @@ func (s *inbound) begin(r *record) error {
 	if s.t.cfg.HandleBatch == nil || c.isRelayed {
 		c.Serve()
 	} else {
-		s.batch = append(s.batch, c)
+		s.newCalls = append(s.newCalls, c)
 	}
 	return nil
 }
 
-// dispatchBatch passes the calls that arrived in one gRPC message to Config.HandleBatch.
-func (s *inbound) dispatchBatch() {
-	if len(s.batch) > 0 {
-		s.t.cfg.HandleBatch(s.member, s.batch)
-		clear(s.batch)
-		s.batch = s.batch[:0]
+// beginFrame lets the answers to the heartbeats of all groups share a frame, as the heartbeats do.
+func (s *inbound) beginFrame() {
+	if s.lane == controlLane {
+		s.held = s.t.holdControl(s.member)
+	}
+}
+
+// endFrame passes the calls of a frame to Config.HandleBatch, and sends the answers to its messages.
+func (s *inbound) endFrame() {
+	if len(s.newCalls) > 0 {
+		s.t.cfg.HandleBatch(s.member, s.newCalls)
+		clear(s.newCalls)
+		s.newCalls = s.newCalls[:0]
+	}
+	if s.held != nil {
+		s.t.releaseControl(s.member, s.held)
+		s.held = nil
 	}
 }
 

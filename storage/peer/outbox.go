@@ -4,19 +4,12 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
-
-	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // outbox is the send queue of one stream.
 type outbox struct {
 	// maxMessages and maxBytes limit the queue. See hasRoomLocked for the exceptions.
 	maxMessages, maxBytes int
-	lazyDelay             time.Duration
-	// timer wakes the writer goroutine when a non-urgent message has waited for lazyDelay. No other goroutine receives
-	// from it.
-	timer clock.Timer
 	// wake wakes the idle writer goroutine. The channel has a buffer of one.
 	wake chan struct{}
 
@@ -24,7 +17,7 @@ type outbox struct {
 	bytes, messages atomic.Int64
 
 	// mu guards the fields below. It also guards pendingCall.sent and pendingCall.withdrawn of the queued calls. No
-	// other lock is taken while mu is held, except inside the fake clock that tests use.
+	// other lock is taken while mu is held.
 	mu sync.Mutex
 	// queue[head:] holds the queued records.
 	queue []record
@@ -41,9 +34,13 @@ type outbox struct {
 	// nextNotice is still waiting. A notice must wait for all messages queued before it, so each replacement extends
 	// the wait. Without this flag, a busy connection might never send a notice.
 	noticePinned bool
-	// urgent is set if something must be sent at once. armed is set while the timer runs.
-	urgent, armed bool
-	idle, closed  bool
+	// isUrgent is set if something must be sent at once.
+	isUrgent bool
+	// isIdle is set while the writer waits. The goroutine that clears it wakes the writer.
+	isIdle bool
+	// numHolds counts the goroutines that are about to add more records (see outbox.hold).
+	numHolds int
+	closed   bool
 }
 
 // notice is an unsent payload of [Transport.Notify].
@@ -55,20 +52,11 @@ type notice struct {
 	valid bool
 }
 
-func newOutbox(maxMessages, maxBytes int, lazyDelay time.Duration, c clock.Clock) *outbox {
-	o := &outbox{
-		maxMessages: maxMessages,
-		maxBytes:    maxBytes,
-		lazyDelay:   lazyDelay,
-		timer:       c.NewTimer(time.Hour),
-		wake:        make(chan struct{}, 1),
-	}
-	o.timer.Stop()
-	return o
+func newOutbox(maxMessages, maxBytes int) *outbox {
+	return &outbox{maxMessages: maxMessages, maxBytes: maxBytes, wake: make(chan struct{}, 1)}
 }
 
-// push queues r, or returns errFull or errClosed. If lazy is set, r may wait up to lazyDelay to be sent together with
-// later messages.
+// push queues r, or returns errFull or errClosed. If lazy is set, r waits for the next urgent record or flush.
 func (o *outbox) push(r record, lazy bool) error {
 	size := int64(r.size())
 	o.mu.Lock()
@@ -81,15 +69,7 @@ func (o *outbox) push(r record, lazy bool) error {
 		return errFull
 	}
 	o.pushLocked(r, size)
-	if lazy {
-		if !o.urgent && !o.armed {
-			o.armed = true
-			o.timer.Reset(o.lazyDelay)
-		}
-		o.mu.Unlock()
-		return nil
-	}
-	o.unlockAndWake()
+	o.unlockAndSend(!lazy)
 	return nil
 }
 
@@ -113,7 +93,7 @@ func (o *outbox) pushAll(rs []record) (queued int, err error) {
 		o.mu.Unlock()
 		return 0, err
 	}
-	o.unlockAndWake()
+	o.unlockAndSend(true)
 	return queued, err
 }
 
@@ -138,17 +118,55 @@ func (o *outbox) pushLocked(r record, size int64) {
 	o.bytes.Add(size)
 }
 
+// unlockAndSend releases mu, and wakes the writer if anything is urgent and not held.
+func (o *outbox) unlockAndSend(isUrgent bool) {
+	o.isUrgent = o.isUrgent || isUrgent
+	if !o.isUrgent || o.numHolds > 0 {
+		o.mu.Unlock()
+		return
+	}
+	o.unlockAndWake()
+}
+
 // unlockAndWake releases mu and wakes the writer goroutine.
 func (o *outbox) unlockAndWake() {
-	wake := o.idle
-	o.urgent, o.idle = true, false
+	wasIdle := o.isIdle
+	o.isIdle = false
 	o.mu.Unlock()
-	if wake {
-		select {
-		case o.wake <- struct{}{}:
-		default:
-		}
+	if wasIdle {
+		o.wake <- struct{}{}
 	}
+}
+
+// flush sends the lazy records.
+func (o *outbox) flush() {
+	o.mu.Lock()
+	o.unlockAndSend(o.head < len(o.queue))
+}
+
+// hold lets even urgent records wait until release is called. The caller must not block in between.
+func (o *outbox) hold() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.numHolds++
+}
+
+// release ends a hold. It sends the urgent records even if other holds remain, because those may overlap without end.
+func (o *outbox) release() {
+	o.mu.Lock()
+	o.numHolds--
+	if !o.isUrgent {
+		o.mu.Unlock()
+		return
+	}
+	o.unlockAndWake()
+}
+
+// hasUrgent reports whether a frame is about to be sent.
+func (o *outbox) hasUrgent() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.isUrgent
 }
 
 // notify schedules payload to be sent after all messages that are now queued. An earlier payload that is unsent may be
@@ -165,7 +183,7 @@ func (o *outbox) notify(payload []byte) error {
 	} else {
 		o.nextNotice = n
 	}
-	o.unlockAndWake()
+	o.unlockAndSend(true)
 	return nil
 }
 
@@ -182,27 +200,15 @@ func (o *outbox) withdraw(c *pendingCall) bool {
 
 // wait blocks until it is time to send the contents of the outbox. It returns false if the outbox is closed.
 func (o *outbox) wait() bool {
-	for {
-		o.mu.Lock()
-		if o.closed {
-			o.mu.Unlock()
-			return false
-		}
-		if o.urgent {
-			o.mu.Unlock()
-			return true
-		}
-		o.idle = true
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for !o.closed && !o.isUrgent {
+		o.isIdle = true
 		o.mu.Unlock()
-		select {
-		case <-o.wake:
-		case <-o.timer.C():
-			o.mu.Lock()
-			o.idle, o.armed = false, false
-			o.urgent = o.urgent || o.head < len(o.queue)
-			o.mu.Unlock()
-		}
+		<-o.wake
+		o.mu.Lock()
 	}
+	return !o.closed
 }
 
 // take dequeues as many items as fit in one gRPC message, and appends them to batch. It might find no items.
@@ -241,7 +247,7 @@ func (o *outbox) take(batch []record) []record {
 	if o.head == len(o.queue) {
 		// Nothing is left to send, so reset the queue and let the writer sleep.
 		o.queue, o.head = o.queue[:0], 0
-		o.urgent, o.armed = false, false
+		o.isUrgent = false
 	}
 	return batch
 }
@@ -284,7 +290,6 @@ func (o *outbox) close() (lost int, unsent notice) {
 	o.queue, o.head, o.nextNotice, o.newerNotice = nil, 0, notice{}, notice{}
 	o.messages.Store(0)
 	o.bytes.Store(0)
-	o.timer.Stop()
 	o.unlockAndWake()
 	return lost, unsent
 }

@@ -5,17 +5,13 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-func testOutbox() (*outbox, *clock.Manual) {
-	c := clock.NewManual(time.Unix(0, 0))
-	return newOutbox(100, 8<<20, time.Millisecond, c), c
-}
+func testOutbox() *outbox { return newOutbox(100, 8<<20) }
 
 func raftRecord(payload string) record { return record{kind: recordRaft, payload: []byte(payload)} }
 
@@ -43,7 +39,7 @@ func (o *outbox) frames() string {
 }
 
 func TestQueuedRecordsShareOneFrame(t *testing.T) {
-	o, _ := testOutbox()
+	o := testOutbox()
 	for i := range 5 {
 		require.NoError(t, o.push(raftRecord(fmt.Sprint(i)), i%2 == 0))
 	}
@@ -51,7 +47,7 @@ func TestQueuedRecordsShareOneFrame(t *testing.T) {
 }
 
 func TestFramesAreBounded(t *testing.T) {
-	o, _ := testOutbox()
+	o := testOutbox()
 	third := strings.Repeat("x", maxFrameBytes/3)
 	for _, p := range []string{"a", third, third, third, "b", strings.Repeat("x", 2*maxFrameBytes), "c"} {
 		require.NoError(t, o.push(raftRecord(p), false))
@@ -60,7 +56,7 @@ func TestFramesAreBounded(t *testing.T) {
 }
 
 func TestNoticesReplaceOlderOnes(t *testing.T) {
-	o, _ := testOutbox()
+	o := testOutbox()
 	require.NoError(t, o.push(raftRecord("a"), false))
 	require.NoError(t, o.notify([]byte("1")))
 	require.NoError(t, o.push(raftRecord("b"), false))
@@ -75,7 +71,7 @@ func TestNoticesReplaceOlderOnes(t *testing.T) {
 // new notice normally cancels the unsent one and joins the back of the queue. If that happened every time, no notice
 // would reach the front.
 func TestNoticeIsNotStarved(t *testing.T) {
-	o, _ := testOutbox()
+	o := testOutbox()
 	half := strings.Repeat("x", maxFrameBytes/2-maxRecordHead)
 	for range 4 {
 		require.NoError(t, o.push(raftRecord(half), false))
@@ -103,7 +99,7 @@ func TestNoticeIsNotStarved(t *testing.T) {
 func TestNoticesDoNotOvertakeMessages(t *testing.T) {
 	for seed := range uint64(50) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		o, _ := testOutbox()
+		o := testOutbox()
 		pushed, notices, got, newest := 0, 0, 0, -1
 		before := map[int]int{} // before[n] counts the messages pushed before the n-th call of o.notify.
 		take := func() {
@@ -141,7 +137,7 @@ func TestNoticesDoNotOvertakeMessages(t *testing.T) {
 }
 
 func TestQueueIsBounded(t *testing.T) {
-	o, _ := testOutbox()
+	o := testOutbox()
 	for range 100 {
 		require.NoError(t, o.push(raftRecord("x"), false))
 	}
@@ -161,7 +157,7 @@ func TestQueueIsBounded(t *testing.T) {
 }
 
 func TestWithdrawnCallIsNotSent(t *testing.T) {
-	o, _ := testOutbox()
+	o := testOutbox()
 	a, b := &pendingCall{}, &pendingCall{}
 	require.NoError(t, o.push(record{kind: recordCall, payload: []byte("a"), call: a}, false))
 	require.NoError(t, o.push(record{kind: recordCall, payload: []byte("b"), call: b}, false))
@@ -169,58 +165,6 @@ func TestWithdrawnCallIsNotSent(t *testing.T) {
 	require.Equal(t, "b", o.frames())
 	require.False(t, o.withdraw(b))
 	require.Zero(t, o.messages.Load())
-}
-
-// TestLazyRecordsWait checks that a non-urgent message stays queued until a timer fires or an urgent message arrives.
-func TestLazyRecordsWait(t *testing.T) {
-	o, c := testOutbox()
-	woken := make(chan string)
-	go func() {
-		for o.wait() {
-			woken <- o.frames()
-		}
-		close(woken)
-	}()
-	// idle blocks until the writer is waiting, so that only the following steps can wake it.
-	idle := func() {
-		for {
-			o.mu.Lock()
-			idle := o.idle
-			o.mu.Unlock()
-			if idle {
-				return
-			}
-			select {
-			case got := <-woken:
-				t.Errorf("woken for %q", got)
-			default:
-			}
-		}
-	}
-	idle()
-	require.NoError(t, o.push(raftRecord("a"), true))
-	require.NoError(t, o.push(raftRecord("b"), true))
-	require.Equal(t, 1, c.Timers())
-	idle()
-	c.Advance(time.Millisecond)
-	require.Equal(t, "a, b", <-woken)
-
-	idle()
-	require.NoError(t, o.push(raftRecord("c"), true))
-	require.NoError(t, o.push(raftRecord("d"), false))
-	require.Equal(t, "c, d", <-woken)
-
-	// The non-urgent message "e" must wait for a full delay. The timer left over from "c" must not send it early.
-	idle()
-	c.Advance(time.Millisecond / 2)
-	require.NoError(t, o.push(raftRecord("e"), true))
-	c.Advance(time.Millisecond / 2)
-	idle()
-	c.Advance(time.Millisecond / 2)
-	require.Equal(t, "e", <-woken)
-	o.close()
-	_, open := <-woken
-	require.False(t, open)
 }
 
 func TestCallTable(t *testing.T) {
@@ -259,7 +203,7 @@ func TestCallTable(t *testing.T) {
 // TestReplyQueueOverflow overfills the queue with answers. The answers that fit are sent, and the other calls fail
 // with ErrUnknown. The connection stays open.
 func TestReplyQueueOverflow(t *testing.T) {
-	o := newOutbox(100, 1000, time.Millisecond, clock.NewManual(time.Unix(0, 0)))
+	o := newOutbox(100, 1000)
 	s := &inbound{session: session{out: o, cut: func() { t.Error("the connection was cut") }}, active: map[uint64]*Incoming{}}
 	answers := []record{
 		{kind: recordReply, payload: []byte("done")},
@@ -284,7 +228,7 @@ func TestReplyQueueOverflow(t *testing.T) {
 // retrying it elsewhere.
 func TestAbandonedCalls(t *testing.T) {
 	s := &outbound{
-		session: session{t: &Transport{}, out: newOutbox(10, 1<<10, time.Hour, clock.Real{})},
+		session: session{t: &Transport{}, out: newOutbox(10, 1<<10)},
 		calls:   callTable{max: 10},
 	}
 	call := func(method byte) <-chan error {
@@ -305,4 +249,51 @@ func TestAbandonedCalls(t *testing.T) {
 	require.ErrorIs(t, <-unsent, ErrNotSent)
 	require.Equal(t, []record{{kind: recordCancel, id: first.id}}, s.out.take(nil))
 	require.Equal(t, 1, s.calls.len(), "a call of another method stays")
+}
+
+// TestWhenRecordsLeave checks that lazy and held records wait, and what ends their wait.
+func TestWhenRecordsLeave(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := testOutbox()
+		defer o.close()
+		var log []string
+		go func() {
+			for o.wait() {
+				log = append(log, o.frames())
+			}
+		}()
+		expect := func(want ...string) {
+			t.Helper()
+			synctest.Wait()
+			require.Equal(t, want, log)
+			log = nil
+		}
+		push := func(payload string, lazy bool) { require.NoError(t, o.push(raftRecord(payload), lazy)) }
+		expect()
+
+		push("a", true)
+		expect()
+		push("b", false)
+		expect("a, b")
+		o.flush()
+		expect()
+		push("c", true)
+		o.flush()
+		expect("c")
+
+		o.hold()
+		push("d", false)
+		push("e", false)
+		expect()
+		o.release()
+		expect("d, e")
+
+		// A holder that is stuck delays nothing beyond the next hold.
+		o.hold()
+		push("f", false)
+		o.hold()
+		o.release()
+		expect("f")
+		o.release()
+	})
 }

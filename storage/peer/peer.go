@@ -296,7 +296,7 @@ func (p *peer) newSession(url string, l carrier, st stream, queueBytes int) *out
 			member:   p.id,
 			stream:   st,
 			cut:      l.cut,
-			out:      newOutbox(maxQueuedMessages, queueBytes, lazyDelay, p.t.clock),
+			out:      newOutbox(maxQueuedMessages, queueBytes),
 			sent:     m.sentBytes.WithLabelValues(id),
 			received: m.receivedBytes.WithLabelValues(id),
 		},
@@ -338,7 +338,7 @@ func (p *peer) runSession(s *outbound) {
 
 // readReplies reads from a connection until it breaks.
 func (p *peer) readReplies(s *outbound) error {
-	return s.read(func(r *record) error { return p.handleRecord(s, r) }, func() {
+	return s.read(func() {}, func(r *record) error { return p.handleRecord(s, r) }, func() {
 		p.t.notifyCallsDone(s.finishedCalls)
 		s.finishedCalls = nil
 	})

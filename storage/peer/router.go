@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 )
 
 // maxMissedPulses is the number of pulse intervals after which a silent link counts as cut.
@@ -28,6 +29,8 @@ type router struct {
 	ticks uint64
 	// neighbors holds the last pulse of each member whose pulses arrive.
 	neighbors map[uint64]neighbor
+	// pulsedAt holds the time of the last pulse to each member.
+	pulsedAt map[uint64]time.Time
 	// distant holds the members whose signs of life arrive over a detour.
 	distant map[uint64]distantMember
 	// paths holds the best path to each reachable member, ordered by the member's ID.
@@ -48,28 +51,18 @@ type distantMember struct {
 // detour returns the path to a member, or nil if messages should take the direct link.
 func (r *router) detour(to uint64) path { return (*r.detours.Load())[to] }
 
-// run sends pulses until the Transport is closed.
-func (r *router) run() {
-	ticker := r.t.clock.NewTicker(r.t.cfg.PulseInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ticker.C():
-			r.tick()
-		case <-r.t.ctx.Done():
-			return
-		}
-	}
-}
-
+// tick is called once in each pulse interval.
 func (r *router) tick() {
 	r.mu.Lock()
 	r.ticks++
 	maps.DeleteFunc(r.neighbors, func(_ uint64, n neighbor) bool { return r.ticks-n.heardAt >= maxMissedPulses })
 	maps.DeleteFunc(r.distant, func(_ uint64, d distantMember) bool { return r.ticks-d.heardAt >= maxMissedPulses })
 	r.updateLocked()
+	maps.DeleteFunc(r.pulsedAt, func(_ uint64, at time.Time) bool { return r.t.clock.Since(at) >= r.t.cfg.PulseInterval*3/4 })
 	for id := range *r.t.peers.Load() {
-		r.sendPulseLocked(id)
+		if _, isRecent := r.pulsedAt[id]; !isRecent {
+			r.sendPulseLocked(id)
+		}
 	}
 	r.mu.Unlock()
 	// For a few intervals after a member has died, the others offer each other outdated paths to it. So only a message
@@ -98,8 +91,18 @@ func (r *router) controlOutbox(to uint64) *outbox {
 	return nil
 }
 
+// offerPulse adds a pulse to a frame that is about to be sent, unless the member has just had one.
+func (r *router) offerPulse(to uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.t.clock.Since(r.pulsedAt[to]) >= r.t.cfg.PulseInterval/4 {
+		r.sendPulseLocked(to)
+	}
+}
+
 func (r *router) sendPulseLocked(to uint64) {
 	if out := r.controlOutbox(to); out != nil {
+		r.pulsedAt[to] = r.t.clock.Now()
 		_, hears := r.neighbors[to]
 		_ = out.push(record{kind: recordPulse, payload: pulse{hears, r.paths}.encode()}, false)
 	}

@@ -2,6 +2,7 @@ package peer
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -10,12 +11,12 @@ import (
 
 // A restarted member can get a peer's pulse before its own connection to that peer is open.
 func TestDetourEndsWhenLinkOpens(t *testing.T) {
-	transport := &Transport{cfg: Config{MemberID: 1}}
+	transport := &Transport{cfg: Config{MemberID: 1}, clock: clock.Real{}}
 	transport.peers.Store(&map[uint64]*peer{2: {}, 3: {}})
-	r := &router{t: transport, neighbors: map[uint64]neighbor{}}
+	r := &router{t: transport, neighbors: map[uint64]neighbor{}, pulsedAt: map[uint64]time.Time{}}
 	open := func(to uint64) {
 		s := new(outbound)
-		s.control.Store(&outbound{session: session{out: newOutbox(10, 1<<10, 0, clock.Real{})}})
+		s.control.Store(&outbound{session: session{out: newOutbox(10, 1<<10)}})
 		transport.peer(to).session.Store(s)
 		r.controlOpened(to)
 	}

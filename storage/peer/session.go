@@ -58,7 +58,7 @@ func (s *session) write(onBatch func(batch []record)) {
 }
 
 // read is the reader's loop. It runs until the connection is lost.
-func (s *session) read(onRecord func(r *record) error, onFrameEnd func()) error {
+func (s *session) read(onFrameBegin func(), onRecord func(r *record) error, onFrameEnd func()) error {
 	var (
 		m message
 		d decoder
@@ -69,6 +69,7 @@ func (s *session) read(onRecord func(r *record) error, onFrameEnd func()) error 
 			return err
 		}
 		s.received.Add(float64(m.buffers.Len()))
+		onFrameBegin()
 		err := error(nil)
 		for d.begin(&m); err == nil && d.next(&r); {
 			err = onRecord(&r)

@@ -91,6 +91,9 @@ type Config struct {
 	PingInterval time.Duration
 	// PulseInterval is the time between two pulses. Traffic takes a detour after two or three intervals without one.
 	PulseInterval time.Duration
+	// TicksPerPulse, if not 0, is the number of times that the caller calls [Transport.Tick] in a PulseInterval.
+	// Otherwise the Transport ticks by itself.
+	TicksPerPulse int
 	// MaxSilence is how long a member may be silent without losing its connections. The minimum is twice PingInterval.
 	MaxSilence time.Duration
 
@@ -113,9 +116,6 @@ type Config struct {
 
 const (
 	defaultDialTimeout = 2 * time.Second
-	// lazyDelay is how long a non-urgent message may be held back, so that it can be sent together with later messages.
-	// See Transport.Send.
-	lazyDelay = time.Millisecond
 	// maxQueuedMessages and maxQueuedBytes limit the size of each send queue. There is one queue per peer.
 	maxQueuedMessages = 16 << 10
 	maxQueuedBytes    = 64 << 20
@@ -168,8 +168,10 @@ type Transport struct {
 	// background tracks the goroutines that dial other members and run the resulting connections.
 	background sync.WaitGroup
 	closeOnce  sync.Once
-	// routerOnce starts the router when the first peer is added.
-	routerOnce sync.Once
+	// tickerOnce starts the Transport's own ticks when the first peer is added.
+	tickerOnce sync.Once
+	// numTicks counts the calls of Tick.
+	numTicks atomic.Int64
 
 	// peers holds the members to dial. The map is copy-on-write, under mu.
 	peers atomic.Pointer[map[uint64]*peer]
@@ -207,6 +209,7 @@ func New(cfg Config) *Transport {
 	t.peers.Store(&map[uint64]*peer{})
 	t.dialer = dialer{cfg: cfg.Dial, clock: t.clock, buffers: &t.buffers}
 	t.router = router{t: t, process: rand.Text(), neighbors: map[uint64]neighbor{}, distant: map[uint64]distantMember{}}
+	t.router.pulsedAt = map[uint64]time.Time{}
 	t.router.detours.Store(&map[uint64]path{})
 	t.metrics = newMetrics(cfg.Registerer, t)
 	t.grpc = t.newServer()
@@ -299,7 +302,9 @@ func (t *Transport) addPeerLocked(id uint64, urls []string) {
 	peers[id] = p
 	t.peers.Store(&peers)
 	t.background.Go(p.run)
-	t.routerOnce.Do(func() { t.background.Go(t.router.run) })
+	if t.cfg.TicksPerPulse == 0 {
+		t.tickerOnce.Do(func() { t.background.Go(t.runTicker) })
+	}
 }
 
 // RemovePeer closes the connections to and from a member, and drops its queued messages.
@@ -346,8 +351,8 @@ func (t *Transport) inbound(id uint64) *inbound {
 	return t.accepted[id]
 }
 
-// Send queues a raft message without blocking, or drops the message if it cannot be queued. A lazy message may wait
-// briefly to share a gRPC message with others. The payload must not be modified afterwards.
+// Send queues a raft message without blocking, or drops the message if it cannot be queued. A lazy message waits
+// for the next message on its connection, [Transport.Flush] or [Transport.Tick]. The payload must not be modified afterwards.
 func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	t.send(to, record{kind: recordRaft, id: uint64(group), payload: payload}, mainLane, lazy)
 }

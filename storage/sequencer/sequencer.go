@@ -239,6 +239,14 @@ func (s *Sequencer) endLocked() {
 // read at, and the log indexes that must be applied first. If this member is not the sequencer, fn gets
 // [group.ErrNotSequencer].
 func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error)) {
+	s.ReadPointFor(Follower{}, groups, fn)
+}
+
+// Follower is a member that asks for a read point, and its term in core at a moment after the read began.
+type Follower struct{ ID, Term uint64 }
+
+// ReadPointFor is like ReadPoint, for a read of another member. If the two members form a quorum, it asks no others.
+func (s *Sequencer) ReadPointFor(f Follower, groups mvcc.GroupSet, fn func(revline.Point, error)) {
 	epoch, begun := s.Epoch()
 	if !begun {
 		fn(revline.Point{}, group.ErrNotSequencer)
@@ -248,7 +256,11 @@ func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error
 	// The current revision covers every write that was acknowledged before this call, unless another sequencer has
 	// taken over. To rule out a takeover, read the revision first, and then confirm that this member still leads core.
 	revision := s.cfg.Line.Current()
-	s.groups[0].ConfirmLeadership(func(err error) {
+	confirm := s.groups[0].ConfirmLeadership
+	if f.Term == epoch && s.groups[0].IsConfirmedBy(f.ID, f.Term) {
+		confirm = func(answer func(error)) { answer(nil) }
+	}
+	confirm(func(err error) {
 		if err != nil {
 			fn(revline.Point{}, err)
 			return

@@ -183,7 +183,6 @@ func (g *Gate) attend(ctx context.Context, id uint64) {
 		} else {
 			g.summon(ctx, c)
 		}
-		ticker.Reset(summonTicks * g.Tick)
 		select {
 		case <-woken:
 		case <-ticker.C():

@@ -64,9 +64,6 @@ func (p *Placer) Loop(ctx context.Context) {
 				p.ticksSinceMove[i]++
 			}
 			p.placeLeaders()
-			// Resend the sequencer's [revline.Promise], in case it was lost. Without the promise, the other members
-			// cannot advance their closed revision.
-			p.Promises.Send()
 			p.Pauses.tick()
 			p.OnTick()
 			p.checkDisk()

@@ -1,6 +1,7 @@
 package link
 
 import (
+	"cmp"
 	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -19,10 +20,25 @@ type Promises struct {
 
 	// newest is the most recent [revline.Promise] received from the sequencer, or nil if none has arrived.
 	newest atomic.Pointer[revline.Promise]
+	// wasSent is set if Send has been called since the last call of Repeat.
+	wasSent atomic.Bool
 }
 
 // Send sends the current promise to the other members.
 func (ps *Promises) Send() {
+	ps.wasSent.Store(true)
+	ps.sendWith(ps.Network.Peers.Notify)
+}
+
+// Repeat is called once in a tick. It sends the promise again with the heartbeats, in case the last one was lost. Without
+// it, the other members could not advance their closed revision.
+func (ps *Promises) Repeat() {
+	if !ps.wasSent.Swap(false) {
+		ps.sendWith(ps.Network.Peers.Remind)
+	}
+}
+
+func (ps *Promises) sendWith(send func(to uint64, payload []byte)) {
 	r := ps.Replicas.Core.Replicas()
 	if ps.Network.Peers == nil || r.Alone() {
 		return
@@ -35,17 +51,18 @@ func (ps *Promises) Send() {
 	for _, ids := range [...][]uint64{r.Voters, r.Learners} {
 		for _, id := range ids {
 			if id != ps.ID.MemberID {
-				ps.Network.Peers.Notify(id, payload)
+				send(id, payload)
 			}
 		}
 	}
 }
 
-// Note makes p the newest promise, unless a promise from a later epoch has already arrived.
+// Note makes p the newest promise, unless a later one has overtaken it.
 func (ps *Promises) Note(p *revline.Promise) {
 	for {
 		old := ps.newest.Load()
-		if old != nil && old.Epoch > p.Epoch || ps.newest.CompareAndSwap(old, p) {
+		isOvertaken := old != nil && cmp.Or(cmp.Compare(old.Epoch, p.Epoch), cmp.Compare(old.Closed, p.Closed)) > 0
+		if isOvertaken || ps.newest.CompareAndSwap(old, p) {
 			return
 		}
 	}

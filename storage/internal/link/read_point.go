@@ -11,6 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
+	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
 // pointQueue batches linearizable reads. Reads that arrive during one call to the sequencer share the next call.
@@ -85,13 +86,18 @@ func (sl *Sequencer) askPoints() {
 // The encoding below is part of the protocol between members. All fields are uvarints. Older releases omit the fields
 // in brackets.
 //
-//	request:  groups (a bit set, with core at bit 0) [askMinCoreIndex]
+//	request:  groups (a bit set, with core at bit 0) [askMinCoreIndex [term]]
 //	reply:    Revision Compacted Indexes... [MinCoreIndex]
+//
+// The term is the sender's term in core, after its reads began.
 const askMinCoreIndex = 1
 
 // remotePoint asks a remote sequencer for the revision and log indexes that a linearizable read must wait for.
 func (sl *Sequencer) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
 	request := append(binary.AppendUvarint(nil, uint64(groups>>mvcc.CoreGroup)), askMinCoreIndex)
+	if s := sl.Replicas.Core.Status(); s.Leader != 0 {
+		request = binary.AppendUvarint(request, s.Term)
+	}
 	reply, err := sl.CallRemote(sl.StopCtx, peerapi.MethodPoint, request)
 	if err != nil {
 		return revline.Point{}, asRetryable(err)
@@ -119,37 +125,69 @@ func decodePoint(data []byte, groups int) (revline.Point, error) {
 
 // ServePoint answers another member's [Sequencer.Point].
 func (sl *Sequencer) ServePoint(ctx context.Context, payload []byte) ([]byte, error) {
-	groups, n := binary.Uvarint(payload)
-	if n <= 0 || groups>>len(sl.Replicas.All) != 0 {
-		return nil, errBadPoint
+	type answer struct {
+		reply []byte
+		err   error
 	}
-	p, err := sl.LocalPoint(ctx, mvcc.GroupSet(groups)<<mvcc.CoreGroup)
-	if err != nil {
-		return nil, err
+	done := make(chan answer, 1)
+	sl.ServePointAsync(0, payload, func(reply []byte, err error) { done <- answer{reply, err} })
+	select {
+	case a := <-done:
+		return a.reply, a.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case <-sl.StopCtx.Done():
+		return nil, group.ErrStopped
 	}
-	reply := binary.AppendUvarint(nil, uint64(p.Revision))
-	reply = binary.AppendUvarint(reply, uint64(p.Compacted))
-	for _, index := range p.Indexes {
-		reply = binary.AppendUvarint(reply, index)
+}
+
+// ServePointAsync is like ServePoint, but does not block. from is the sender's ID, or 0 if it is unknown. answer must not
+// block.
+func (sl *Sequencer) ServePointAsync(from uint64, payload []byte, answer func(reply []byte, err error)) {
+	r := wire.NewReader(payload)
+	groups := r.Uint()
+	wantsCoreIndex := r.Len() > 0 && r.Byte() == askMinCoreIndex
+	follower := sequencer.Follower{ID: from}
+	if r.Len() > 0 {
+		follower.Term = r.Uint()
 	}
-	if len(payload) > n && payload[n] == askMinCoreIndex {
-		// Make the read wait for the latest change to users and roles, so that the read is checked against current
-		// permissions.
-		reply = binary.AppendUvarint(reply, sl.RecordsIndex.Load())
+	if r.Err() != nil || groups>>len(sl.Replicas.All) != 0 {
+		answer(nil, errBadPoint)
+		return
 	}
-	return reply, nil
+	sl.readPoint(follower, mvcc.GroupSet(groups)<<mvcc.CoreGroup, func(p revline.Point, err error) {
+		if err != nil {
+			answer(nil, err)
+			return
+		}
+		reply := binary.AppendUvarint(nil, uint64(p.Revision))
+		reply = binary.AppendUvarint(reply, uint64(p.Compacted))
+		for _, index := range p.Indexes {
+			reply = binary.AppendUvarint(reply, index)
+		}
+		if wantsCoreIndex {
+			// Make the read wait for the latest change to users and roles, so that the read is checked against current
+			// permissions.
+			reply = binary.AppendUvarint(reply, sl.RecordsIndex.Load())
+		}
+		answer(reply, nil)
+	})
+}
+
+func (sl *Sequencer) readPoint(f sequencer.Follower, groups mvcc.GroupSet, fn func(revline.Point, error)) {
+	// Read the compacted revision now, so that it includes every compaction that was acknowledged before the call.
+	compacted := sl.Replicas.Space.Compacted()
+	sl.Local.ReadPointFor(f, groups, func(p revline.Point, err error) {
+		p.Compacted = compacted
+		fn(p, err)
+	})
 }
 
 // LocalPoint returns the revision and log indexes that a linearizable read must wait for. It runs on the sequencer, and
 // confirms with a quorum that this member still has that role.
 func (sl *Sequencer) LocalPoint(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
 	done := make(chan pointAnswer, 1)
-	// Read the compacted revision now, so that it includes every compaction that was acknowledged before the call.
-	compacted := sl.Replicas.Space.Compacted()
-	sl.Local.ReadPoint(groups, func(p revline.Point, err error) {
-		p.Compacted = compacted
-		done <- pointAnswer{p, err}
-	})
+	sl.readPoint(sequencer.Follower{}, groups, func(p revline.Point, err error) { done <- pointAnswer{p, err} })
 	select {
 	case a := <-done:
 		return a.point, a.err

@@ -23,8 +23,8 @@ type Replica struct {
 	IncomingSnapshots atomic.Int64
 	// ReceivedBytes counts the bytes of all incoming snapshots.
 	ReceivedBytes atomic.Int64
-	// LastAckedIndex is the log index in this replica's last response to a raft append.
-	LastAckedIndex atomic.Uint64
+	// LastAckedTerm and LastAckedIndex are those of this replica's last response to a raft append.
+	LastAckedTerm, LastAckedIndex atomic.Uint64
 	// ShownRevision is at least the revision of the group's newest change that a read has seen above the closed revision.
 	ShownRevision atomic.Int64
 	// Completed is the ID of the last multi-group change that this group applied before the current epoch.

@@ -54,7 +54,12 @@ func (rt *Transport) Send(g mvcc.GroupID, messages []*raftpb.Message) {
 		if isControl(msg) {
 			send = rt.Network.Peers.SendControl
 		}
-		send(msg.GetTo(), uint16(g), payload, rt.canWait(rt.Replicas.All[g-mvcc.CoreGroup], msg))
+		r := rt.Replicas.All[g-mvcc.CoreGroup]
+		canWait := rt.canWait(r, msg)
+		send(msg.GetTo(), uint16(g), payload, canWait)
+		if canWait && msg.GetType() == raftpb.MsgApp && msg.GetCommit() <= r.AppliedIndex() {
+			rt.AnnounceCommits() // The applier's call may have come just before the message was queued.
+		}
 	}
 }
 
@@ -69,19 +74,25 @@ func isControl(msg *raftpb.Message) bool {
 	return false
 }
 
-// canWait reports whether a message may be delayed a little, to be batched with others to the same member.
+// canWait reports whether a message may wait for the next one to the same member, or at most for a tick.
 func (rt *Transport) canWait(r *replica.Replica, msg *raftpb.Message) bool {
 	switch msg.GetType() { //nolint:exhaustive // All other types are sent at once.
-	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
-		// A heartbeat with a non-empty Context must not be delayed, because linearizable reads wait for it.
-		return len(msg.GetContext()) == 0
 	case raftpb.MsgApp:
 		// An append without entries only announces the commit index. Only the sequencer needs that index urgently,
-		// because it answers the writes. If we are the sequencer, the receiver is not, so the message can wait.
-		return len(msg.GetEntries()) == 0 && rt.Seq.IsLocal.Load()
+		// because it answers the writes. Other members show nothing before the sequencer has applied it, so the message
+		// travels with the promise, or with AnnounceCommits.
+		return len(msg.GetEntries()) == 0 && msg.GetCommit() > r.AppliedIndex() && rt.Seq.IsLocal.Load()
 	case raftpb.MsgAppResp:
 		// A duplicate acknowledgment can wait, because it tells the leader nothing new.
-		return r.LastAckedIndex.Swap(msg.GetIndex()) == msg.GetIndex() && !msg.GetReject()
+		isSameTerm := r.LastAckedTerm.Swap(msg.GetTerm()) == msg.GetTerm()
+		return r.LastAckedIndex.Swap(msg.GetIndex()) == msg.GetIndex() && isSameTerm && !msg.GetReject()
 	}
 	return false
+}
+
+// AnnounceCommits is called when a group has applied entries. It sends the commit indexes that no promise has carried.
+func (rt *Transport) AnnounceCommits() {
+	if rt.Network.Peers != nil {
+		rt.Network.Peers.Flush()
+	}
 }

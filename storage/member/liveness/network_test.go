@@ -41,6 +41,8 @@ type network struct {
 	// busyUntil is the time at which a link has sent the packets that it was given.
 	busyUntil [maxMembers][maxMembers]time.Time
 	listeners [maxMembers]*listener
+	// numPackets counts the packets of all links.
+	numPackets int
 }
 
 func (n *network) setCuts(c cuts) {
@@ -77,6 +79,7 @@ func (n *network) awaitLink(from, to int, done <-chan struct{}) bool {
 // transmit waits until the link has sent a packet, and returns the time of its arrival.
 func (n *network) transmit(from, to, bytes int) time.Time {
 	n.mu.Lock()
+	n.numPackets++
 	var wait time.Duration
 	if n.bytesPerSecond > 0 {
 		wait = max(n.busyUntil[from][to].Sub(now()), 0) + time.Duration(bytes)*time.Second/time.Duration(n.bytesPerSecond)
