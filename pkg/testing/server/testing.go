@@ -181,11 +181,11 @@ func End(tb testing.TB, s *Server) {
 	}
 }
 
-// EachRelease calls the test function once for each released version, in the subtests "released" to "released-4". The
+// EachRelease calls the test function once for each released version, in the subtests "released" to "released-5". The
 // released programs are built from git.
 func EachRelease(t *testing.T, test func(t *testing.T, name string, old *Binary)) {
 	t.Helper()
-	for _, name := range []string{"released", "released-2", "released-3", "released-4"} {
+	for _, name := range []string{"released", "released-2", "released-3", "released-4", "released-5"} {
 		t.Run(name, func(t *testing.T) {
 			test(t, name, Peer(t, "pebbledash-"+name))
 		})

@@ -150,13 +150,17 @@ var releases = map[string]release{
 	"released-2": {methods: []map[string]string{firstMethods, laterMethods}, operatorPages: operatorPages},
 	"released-3": {methods: []map[string]string{firstMethods, laterMethods, thirdMethods}, operatorPages: thirdPages},
 	"released-4": {methods: []map[string]string{firstMethods, laterMethods, thirdMethods, fourthMethods}, operatorPages: thirdPages},
+	"released-5": {
+		methods: []map[string]string{firstMethods, laterMethods, thirdMethods, fourthMethods, fifthMethods}, operatorPages: thirdPages,
+	},
 }
 
-// The additions of the third and the fourth release, commits 5972a1f and a36191b.
+// The additions of the third to the fifth release, commits 5972a1f, a36191b and d992ff5.
 var (
 	thirdMethods  = map[string]string{"pebbledash.backup.v1.Backup": "Changes", "pebbledash.search.v1.Search": "Find"}
 	thirdPages    = append([]string{"/console/find"}, operatorPages...)
 	fourthMethods = map[string]string{"pebbledash.history.v1.ControlPlanes": "List", "pebbledash.history.v1.Purge": "Start Progress"}
+	fifthMethods  = map[string]string{"pebbledash.history.v1.Quotas": "List Set"}
 )
 
 // newDefaults holds the flag defaults that differ from those of earlier releases. These changes affect only memory use.

@@ -24,7 +24,7 @@ func TestReleasedData(t *testing.T) {
 	b := findBinaries(t)
 	server.EachRelease(t, func(t *testing.T, name string, old *server.Binary) {
 		t.Helper()
-		testReleasedData(t, b, old.Path, name == "released-4")
+		testReleasedData(t, b, old.Path, name >= "released-4")
 	})
 }
 
@@ -69,6 +69,26 @@ func testReleasedData(t *testing.T, b binaries, old string, readsOurBackups bool
 		return
 	}
 	require.Contains(t, runExpectingFailure(t, old, "backup", "verify", "--repository="+dir("repository")), "format 3")
+}
+
+// TestReleasedQuotas opens a data directory and a backup with a quota that d992ff5 has stored.
+func TestReleasedQuotas(t *testing.T) {
+	if testing.Short() {
+		t.Skip("may have to build the released version")
+	}
+	today, old := server.PebbledashOnly(t).Path, server.Peer(t, "pebbledash-released-5").Path
+	folder, one := t.TempDir(), newMemberURLs(t, 1)
+	endpoints, repository := "--endpoints="+one[0].client, filepath.Join(folder, "repository")
+	s := start(t, old, filepath.Join(folder, "data"), one, 0)
+	run(t, old, "quota", "set", "/registry", "3Mi", "--force", endpoints)
+	backup(t, old, one[0].client, repository)
+	stop(t, s)
+	restoreBackup(t, today, repository, "latest", filepath.Join(folder, "restored"), one, 0)
+	for _, data := range []string{"data", "restored"} {
+		s = start(t, today, filepath.Join(folder, data), one, 0)
+		require.Regexp(t, `/registry .* 3.0 MiB +command`, run(t, today, "quota", "list", endpoints), data)
+		stop(t, s)
+	}
 }
 
 // TestReleasedDataAfterKill checks that data written by a released version survives kills and an upgrade to the current
