@@ -75,8 +75,9 @@ func (f *memTableFitter) fit(ctx context.Context, now time.Time, storeBytes int6
 	if flushBytes >= int64(f.state.MemTableBytes) || (!f.needsRenewal && db.UnflushedBytes() < flushBytes) {
 		return false
 	}
-	// Saving memory is no reason to risk a failed flush, which would stop the member.
-	if f.state.Err() != nil || db.CheckWritable() != nil {
+	// Saving memory is no reason to risk a failed flush, which would stop the member. Nor may it queue a memtable behind a
+	// slow flush: Pebble stops all writes when a few are waiting, however empty they are.
+	if f.state.Err() != nil || db.Metrics().MemTable.Count > 1 || db.CheckWritable() != nil {
 		return false
 	}
 	var err error

@@ -5,9 +5,12 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/prometheus/procfs"
 	"github.com/stretchr/testify/require"
 
@@ -27,7 +30,7 @@ type writer struct {
 	rows   int
 }
 
-func newWriter(t *testing.T) *writer {
+func newWriter(t *testing.T, fs engine.FS) *writer {
 	t.Helper()
 	st := &State{Env: node.New(node.Config{}), MemTableBytes: 16 * mib}
 	cache := engine.NewCache(64 * mib)
@@ -35,7 +38,8 @@ func newWriter(t *testing.T) *writer {
 	w := &writer{t: t, dir: t.TempDir(), now: time.Unix(1, 0)}
 	var err error
 	st.DB, err = engine.Open(engine.Config{
-		Dir: w.dir, Cache: cache, MemTableBytes: st.MemTableBytes, Logger: st.Logger, Fatal: func(err error) { t.Error(err) },
+		Dir: w.dir, FS: fs, Cache: cache, MemTableBytes: st.MemTableBytes, Logger: st.Logger,
+		Fatal: func(err error) { t.Error(err) },
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, st.DB.Close()) })
@@ -59,7 +63,7 @@ func (w *writer) write(bytes int, storeBytes int64) bool {
 }
 
 func TestOnlySmallQuietStoreFlushesEarly(t *testing.T) {
-	w := newWriter(t)
+	w := newWriter(t, nil)
 	require.False(t, w.write(2*mib, 0), "there is too little to flush")
 	require.False(t, w.write(3*mib, 1<<30), "the store is large")
 	require.True(t, w.write(0, 0))
@@ -73,7 +77,7 @@ func TestOnlySmallQuietStoreFlushesEarly(t *testing.T) {
 }
 
 func TestNoEarlyFlushOntoUnwritableDisk(t *testing.T) {
-	w := newWriter(t)
+	w := newWriter(t, nil)
 	require.False(t, w.write(3*mib, 0))
 	require.NoError(t, os.Rename(w.dir, w.dir+".moved"))
 	require.False(t, w.write(3*mib, 0))
@@ -81,8 +85,29 @@ func TestNoEarlyFlushOntoUnwritableDisk(t *testing.T) {
 	require.True(t, w.write(0, 0))
 }
 
+func TestNoEarlyFlushBehindSlowOne(t *testing.T) {
+	reached, resume := make(chan struct{}), make(chan struct{})
+	defer close(resume)
+	stall := sync.OnceFunc(func() {
+		close(reached)
+		<-resume
+	})
+	w := newWriter(t, engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if strings.HasSuffix(op.Path, ".sst") {
+			stall()
+		}
+		return nil
+	})))
+	require.False(t, w.write(3*mib, 0))
+	require.True(t, w.write(3*mib, 0))
+	<-reached
+	for range 3 {
+		require.False(t, w.write(8<<10, 0))
+	}
+}
+
 func TestBurstIsGivenBack(t *testing.T) {
-	w := newWriter(t)
+	w := newWriter(t, nil)
 	for range 4 {
 		require.False(t, w.write(14*mib, 0))
 		require.NoError(t, w.db.Flush())
