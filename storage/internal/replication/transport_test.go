@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/link"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
 )
@@ -23,27 +24,28 @@ func TestDelayableRaftMessages(t *testing.T) {
 	answer := func(index uint64, reject bool) *raftpb.Message {
 		return message(raftpb.MsgAppResp, func(m *raftpb.Message) { m.Index, m.Reject = &index, &reject })
 	}
-	require.Equal(t, []bool{true, false, true, false, false}, canWait(true,
-		message(raftpb.MsgHeartbeat, nil),
-		message(raftpb.MsgHeartbeat, func(m *raftpb.Message) { m.Context = []byte("confirm") }),
+	commit := message(raftpb.MsgApp, func(m *raftpb.Message) { m.Commit = new(uint64(1)) })
+	require.Equal(t, []bool{true, false, false, false, false}, canWait(true,
+		commit,
+		// This commit index has been applied, so no promise would follow.
 		message(raftpb.MsgApp, nil),
 		message(raftpb.MsgApp, func(m *raftpb.Message) { m.Entries = []*raftpb.Entry{{}} }),
+		message(raftpb.MsgHeartbeat, nil),
 		message(raftpb.MsgVote, nil),
 	))
 	require.Equal(t, []bool{false, true, false, true, false}, canWait(true,
 		answer(7, false), answer(7, false), answer(8, false), answer(8, false), answer(8, true),
 	))
-	require.Equal(t, []bool{true, false}, canWait(false,
-		message(raftpb.MsgHeartbeat, nil),
-		// An empty append is urgent here, because it carries the commit index. The receiver may be the sequencer, which
-		// needs that index to answer writes.
-		message(raftpb.MsgApp, nil),
-	))
+	nextTerm := answer(7, false)
+	nextTerm.Term = new(uint64(2))
+	require.Equal(t, []bool{false, false}, canWait(true, answer(7, false), nextTerm))
+	// The receiver may be the sequencer, which needs the commit index to answer writes.
+	require.Equal(t, []bool{false}, canWait(false, commit))
 }
 
 // canWait reports, for each of the given raft messages, whether it may be delayed.
 func canWait(atSequencer bool, ms ...*raftpb.Message) (can []bool) {
-	rt, r := &Transport{Seq: &link.Sequencer{}}, &replica.Replica{}
+	rt, r := &Transport{Seq: &link.Sequencer{}}, &replica.Replica{Group: new(group.Group)}
 	rt.Seq.IsLocal.Store(atSequencer)
 	for _, msg := range ms {
 		can = append(can, rt.canWait(r, msg))
