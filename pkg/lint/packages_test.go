@@ -12,20 +12,24 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestPackagesAreDescribed checks that each package has a row in docs/architecture.md.
-func TestPackagesAreDescribed(t *testing.T) {
-	page, err := os.ReadFile(filepath.Join(root, "docs/architecture.md"))
+// pathInPage matches a package or a source file that a page names in backquotes.
+var pathInPage = regexp.MustCompile("`((?:cmd|gateway|pkg|storage)/[\\w/-]+(?:\\.go|\\.txt)?)`")
+
+// TestNamedPathsExist checks that the packages and files that the pages in docs/ name exist.
+func TestNamedPathsExist(t *testing.T) {
+	pages, err := filepath.Glob(filepath.Join(root, "docs/*.md"))
 	require.NoError(t, err)
-	for _, p := range list(t) {
-		dir := strings.TrimPrefix(p.ImportPath, module+"/")
-		// benchmarks/ and cmd/pebbledash/e2e/ list their packages in their own tables. storage/ itself has no code.
-		if within(dir, []string{"benchmarks", "cmd/pebbledash/e2e"}) || dir == "storage" {
-			continue
-		}
-		if !strings.Contains(string(page), "`"+dir+"`") {
-			t.Errorf("docs/architecture.md does not list %s", dir)
+	named := 0
+	for _, page := range pages {
+		content, err := os.ReadFile(page)
+		require.NoError(t, err)
+		for _, path := range pathInPage.FindAllStringSubmatch(string(content), -1) {
+			named++
+			_, err := os.Stat(filepath.Join(root, path[1]))
+			assert.NoError(t, err, "docs/%s names %s", filepath.Base(page), path[1])
 		}
 	}
+	require.Greater(t, named, 50)
 }
 
 // A package with at least manyFiles source files must describe its files in doc.go.
