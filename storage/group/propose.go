@@ -120,7 +120,8 @@ const (
 const (
 	// maxForwarded limits the entries in flight while this member is a follower. A follower forwards its entries to the
 	// group's leader.
-	maxForwarded        = 4
+	maxForwarded = 4
+	// maxUnappliedEntries and maxUnappliedBytes limit the entries that are not applied yet. At either, evaluation waits.
 	maxUnappliedEntries = 256
 	maxUnappliedBytes   = 64 << 20
 )

@@ -11,9 +11,8 @@
 //
 // # Parts
 //
-// This package has the paths of reads and writes. Each other job belongs to a part in a package below storage/internal;
-// docs/architecture.md lists them. newMember gives each part the settings, functions and other parts that it needs. No
-// part sees Member or Config.
+// This package has the paths of reads and writes. Each other job belongs to a part in a package below storage/internal.
+// newMember gives each part the settings, functions and other parts that it needs. No part sees Member or Config.
 //
 // # Files
 //

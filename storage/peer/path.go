@@ -9,7 +9,7 @@ import (
 // path lists the members that a message passes, from its sender to its receiver. No member occurs twice.
 type path []uint64
 
-// maxPathMembers limits the length of a path.
+// maxPathMembers limits the length of a path, with both ends. A member that needs a longer one is unreachable.
 const maxPathMembers = 8
 
 var errBadPath = fmt.Errorf("%w: invalid path of members", ErrProtocol)

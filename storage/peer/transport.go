@@ -105,7 +105,7 @@ type Config struct {
 	MaxCallBytes int
 	// MaxAsks limits the concurrent calls from senders that give no member ID, such as a joining member. See [Ask].
 	MaxAsks int
-	// MaxSnapshots limits the concurrent incoming snapshots.
+	// MaxSnapshots limits the concurrent incoming snapshots. Each takes the memory of about four memtables.
 	MaxSnapshots int
 	// MaxConnections limits the accepted connections. At the limit, a connection with an unfinished handshake is closed
 	// to make room (see pkg/entrance).
