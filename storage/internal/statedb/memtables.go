@@ -77,7 +77,7 @@ func (f *memTableFitter) fit(ctx context.Context, now time.Time, storeBytes int6
 	}
 	// Saving memory is no reason to risk a failed flush, which would stop the member. Nor may it queue a memtable behind a
 	// slow flush: Pebble stops all writes when a few are waiting, however empty they are.
-	if f.state.Err() != nil || db.Metrics().MemTable.Count > 1 || db.CheckWritable() != nil {
+	if f.state.Err() != nil || db.Metrics().Flush.NumInProgress > 0 || db.CheckWritable() != nil {
 		return false
 	}
 	var err error
