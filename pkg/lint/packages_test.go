@@ -26,7 +26,7 @@ func TestNamedPathsExist(t *testing.T) {
 		for _, path := range pathInPage.FindAllStringSubmatch(string(content), -1) {
 			named++
 			_, err := os.Stat(filepath.Join(root, path[1]))
-			assert.NoError(t, err, "docs/%s names %s", filepath.Base(page), path[1])
+			require.NoError(t, err, "docs/%s names %s", filepath.Base(page), path[1])
 		}
 	}
 	require.Greater(t, named, 50)

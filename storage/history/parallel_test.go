@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -58,7 +59,7 @@ func TestOneGroupIsCopiedInParallel(t *testing.T) {
 		select {
 		case <-met:
 			return nil
-		case <-time.After(time.Minute):
+		case <-clock.Real{}.After(time.Minute):
 			return errors.New("the other parts have not started")
 		}
 	})

@@ -28,7 +28,7 @@ func TestGroupsAreScrubbedInParallel(t *testing.T) {
 			synctest.Wait()
 			assert.Equal(t, want, numStarted.Load(), "with %d threads", threads)
 			close(release)
-			assert.NoError(t, <-done)
+			require.NoError(t, <-done)
 			assert.EqualValues(t, 4, numStarted.Load())
 		})
 		runtime.GOMAXPROCS(before)
