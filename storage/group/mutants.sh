@@ -47,8 +47,8 @@ simulate() {
 		head -20 <<<"$out"
 		return 1
 	fi
-	report "$name" "$(grep -o 'TestSimulation -seed [0-9]*' <<<"$out" | head -1 | tr -dc 0-9)" \
-		"$(grep -A1 'steps after its begin' <<<"$out" | sed -n 2p | sed 's/^ *//' | cut -c1-90)"
+	report "$name" "$(grep -ao 'TestSimulation -seed [0-9]*' <<<"$out" | head -1 | tr -dc 0-9)" \
+		"$(grep -a -A1 'steps after its begin' <<<"$out" | sed -n 2p | sed 's/^ *//' | cut -c1-90)"
 }
 
 run_test() {
