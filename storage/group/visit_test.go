@@ -43,7 +43,9 @@ func (c *cluster) runWithoutLoops() {
 		for _, n := range c.nodes {
 			isBusy = isBusy || len(n.writer.queue)+len(n.group.applier.queue) > 0
 			n.writeAll()
-			n.applyAll()
+			for len(n.group.applier.queue) > 0 {
+				n.apply()
+			}
 		}
 	}
 }
