@@ -231,7 +231,7 @@ build-kubemark:
 	@CGO_ENABLED=1 $(DEV) GOGC=400 go build -buildvcs=false -ldflags=-s -o bin/kubemark ./benchmarks/kubemark
 build-kwok:
 	@benchmarks/peers/build.sh kwok
-bench: ## the main figures of docs/performance.md, beside etcd (20 minutes)
+bench: ## the main figures of docs/performance.md, beside etcd (15 minutes)
 	benchmarks/run.sh all $(BENCH)
 bench-grid: ## disks x values x loads beside etcd; fails if a cell is behind (BENCH=...; as root)
 	exec benchmarks/run.sh grid $(BENCH)

@@ -88,7 +88,7 @@ grid() {
 # all runs the main benchmarks of docs/performance.md, and keeps their results. A failure does not stop the others.
 all() {
 	local run failed=()
-	for run in quiet 'pods -members=3 -measure=40s' 'capacity -turns=3' failover 'apiserver -members=3 -measure=6s'; do
+	for run in quiet 'pods -members=3 -measure=40s' 'capacity -turns=3' failover; do
 		# shellcheck disable=SC2086 # Words.
 		"$here/run.sh" $run -save "$@" || failed+=("$run")
 	done

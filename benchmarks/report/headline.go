@@ -28,7 +28,6 @@ var Headlines = []Headline{
 	{"ordinary cluster: time of an update", OrdinarySheet, "3", "store update mean ms"},
 	{"idle: CPU", "quiet", "3, idle", "CPU µs"},
 	{"idle: memory", "quiet", "3, idle", "RSS MiB"},
-	{"GET through kube-apiserver, median", "apiserver-reads", "3, GET", "p50 ms"},
 	{"next write after the leader's death", "failover", "20", "next write ms"},
 	{"saturated: CPU of a write", "capacity", "3", "CPU µs/op"},
 	{"150,000 pods: p99 of a write", "pods", "3", "p99 ms"},
