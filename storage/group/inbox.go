@@ -89,7 +89,7 @@ func (in *inbox) signal() {
 	}
 }
 
-// add adds inputs without waking the loop. The caller must call Group.visit or inbox.signal.
+// add adds inputs without waking the loop. The caller must call Group.visit.
 func (in *inbox) add(add func(*inputs) error) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -122,9 +122,10 @@ func (in *inbox) setAwaitsAppend(awaitsAppend bool) {
 	in.awaitsAppend = awaitsAppend
 }
 
-// putRead queues a read, without waking the loop.
+// putRead queues a read, and wakes the loop. A reader must not visit, because its goroutine would recover from a panic of
+// raft.
 func (in *inbox) putRead(r *read) error {
-	return in.add(func(l *inputs) error {
+	return in.enqueue(true, func(l *inputs) error {
 		if in.pendingReads.Load() >= maxPendingReads {
 			return ErrTooManyRequests
 		}

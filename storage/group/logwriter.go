@@ -136,7 +136,8 @@ func (w *LogWriter) run() {
 	defer close(w.stopped)
 	var work []appendRequest
 	for range w.wake {
-		// Under load, yield, so that other groups can add their appends to this sync. It would wake an idle thread.
+		// Under load, yield, so that other groups can add their appends to this sync. Otherwise a yield only wakes
+		// an idle thread.
 		if w.isBusy() {
 			runtime.Gosched()
 		}

@@ -82,10 +82,7 @@ func (g *Group) ConfirmLeadership(answer func(error)) {
 	}
 	if err := g.inbox.putRead(&read{answer: answer}); err != nil {
 		answer(err)
-		return
 	}
-	// Do not visit: the goroutine of a request would recover from a panic of raft.
-	g.inbox.signal()
 }
 
 // IsConfirmedBy reports whether this replica leads in the given term, and forms a quorum with the follower. If the
