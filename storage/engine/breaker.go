@@ -3,7 +3,6 @@ package engine
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -18,9 +17,9 @@ const closeTimeout = 10 * time.Second
 // be reused.
 var ErrStillOpen = errors.New("engine: the damaged database did not close, so it cannot be replaced; restart the member")
 
-// Breaker keeps the process running if a non-essential database, such as the history, fails. Callers run
-// all database operations through [Breaker.Do], which returns an error once the database has failed. A Breaker is safe
-// for concurrent use.
+// Breaker keeps the process running if a non-essential database, such as the history, fails. Callers run all database
+// operations through [Breaker.Do], which runs each as a [Task], and returns an error once the database has failed. A
+// Breaker is safe for concurrent use.
 type Breaker struct {
 	onFailure func(error) error
 	failed    atomic.Bool
@@ -58,24 +57,10 @@ func (b *Breaker) Do(fn func() error) error {
 	if err := b.Err(); err != nil {
 		return err
 	}
-	done := make(chan error, 1)
-	// Run fn on a new goroutine, because a call into a failed database may block forever or call runtime.Goexit.
-	go func() {
-		err := errors.New("engine: the database has failed")
-		defer func() {
-			if p := recover(); p != nil {
-				b.Fatal(fmt.Errorf("engine: %v", p))
-			}
-			done <- err
-		}()
-		err = fn()
-	}()
+	task := startTask(fn, b.Fatal)
 	select {
-	case err := <-done:
-		if failure := b.Err(); failure != nil {
-			return failure
-		}
-		return err
+	case <-task.Done():
+		return cmp.Or(b.Err(), task.Wait())
 	case <-b.failedCh:
 		return b.err
 	}

@@ -47,8 +47,9 @@
 //
 //	failstop.go     stopping a database after a fatal disk error
 //	badread.go      detection of bad disk reads that Pebble would overlook
-//	breaker.go      the Breaker, which lets the process outlive a failed database
-//	guard.go        the Guard, which turns a panic or runtime.Goexit in one call into an error
+//	task.go         the Task, the boundary between a caller and a database that may fail
+//	breaker.go      tasks of a writable database that the process can outlive
+//	guard.go        tasks of a read-only database
 //	damage.go       recognition of a damaged database
 //	checkedfs.go    the file system that reports every failed read of a table or blob file
 //	checkfile.go    verification of all checksums in one such file

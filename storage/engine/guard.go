@@ -1,13 +1,8 @@
 package engine
 
-import (
-	"errors"
-	"fmt"
-)
-
-// Guard turns a panic or runtime.Goexit into an error. Either can occur when Pebble reads a damaged database.
+// Guard runs each call into a read-only database as a [Task]. A failure of the database fails only the current call.
 //
-// Use a Guard only for read-only databases. A writable one can block forever after a failure, and needs a [Breaker].
+// NB: a writable database can block forever, and needs a [Breaker].
 type Guard struct{ fatal chan error }
 
 // NewGuard returns a Guard. Each database that it protects must be configured with the Guard's Fatal method.
@@ -21,22 +16,13 @@ func (g *Guard) Fatal(err error) {
 	}
 }
 
-// Do calls fn on a new goroutine, and returns fn's error or the database's failure. Do is not safe for concurrent use.
+// Do waits until fn has ended, and returns the database's failure, or else fn's error. Do is not safe for concurrent use.
 func (g *Guard) Do(fn func() error) error {
-	done := make(chan error, 1)
-	go func() {
-		err := errors.New("a database operation called runtime.Goexit")
-		defer func() {
-			if p := recover(); p != nil {
-				err = fmt.Errorf("%v", p)
-			}
-			select {
-			case err = <-g.fatal:
-			default:
-			}
-			done <- err
-		}()
-		err = fn()
-	}()
-	return <-done
+	err := startTask(fn, g.Fatal).Wait()
+	select {
+	case failure := <-g.fatal:
+		return failure
+	default:
+		return err
+	}
 }

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
-	"github.com/pebbledash/pebbledash/storage/internal/node"
 )
 
 const (
@@ -18,12 +18,12 @@ const (
 )
 
 // abortOpen releases the resources of a member that could not be opened, and returns why opening failed.
-func (m *Member) abortOpen(ctx context.Context, opened *node.Task) error {
+func (m *Member) abortOpen(ctx context.Context, opened *engine.Task) error {
 	m.env.Stop()
-	released := node.StartTask(func() error {
+	released := engine.StartTask(func() error {
 		// The goroutine that opens the member may still be writing to the data directory. Wait for it before m.close
 		// unlocks the directory.
-		<-opened.Done
+		<-opened.Done()
 		return m.close()
 	})
 	if opened.Finished() {
@@ -32,12 +32,12 @@ func (m *Member) abortOpen(ctx context.Context, opened *node.Task) error {
 	switch err := m.Err(); {
 	case err != nil:
 		return m.withRestart(err)
-	case !opened.Finished() || opened.Err == nil: // The caller stopped waiting before the member was open.
+	case !opened.Finished() || opened.Wait() == nil: // The caller stopped waiting before the member was open.
 		return fmt.Errorf("member: startup was interrupted while opening the data directory: %w", context.Cause(ctx))
 	case released.Finished():
-		return errors.Join(opened.Err, released.Err)
+		return errors.Join(opened.Wait(), released.Wait())
 	}
-	return opened.Err
+	return opened.Wait()
 }
 
 // withRestart adds ErrRestart to a failure that the next start deals with by itself. A process must not repeat
@@ -57,7 +57,7 @@ func (m *Member) withRestart(failure error) error {
 func (m *Member) Close() error {
 	var err error
 	m.closeOnce.Do(func() {
-		err = m.awaitClosed(node.StartTask(func() error {
+		err = m.awaitClosed(engine.StartTask(func() error {
 			m.handover.BeforeStop()
 			m.env.Stop()
 			return m.close()
@@ -68,7 +68,7 @@ func (m *Member) Close() error {
 	return err
 }
 
-func (m *Member) awaitClosed(closed *node.Task) error {
+func (m *Member) awaitClosed(closed *engine.Task) error {
 	timer := m.cfg.Clock.NewTimer(closeTimeout)
 	defer timer.Stop()
 	failed := m.env.Failed
@@ -78,7 +78,7 @@ func (m *Member) awaitClosed(closed *node.Task) error {
 		failed = nil
 	}
 	select {
-	case <-closed.Done:
+	case <-closed.Done():
 	case <-timer.C():
 	case <-failed:
 		m.waitForTask(closed)
@@ -94,7 +94,7 @@ func (m *Member) awaitClosed(closed *node.Task) error {
 		return fmt.Errorf("member: the databases in %s were not closed within %v: the disk is slow or unresponsive; "+
 			"acknowledged writes are safe, and will be recovered from the raft log at the next start", m.cfg.Dir, closeTimeout)
 	}
-	return closed.Err
+	return closed.Wait()
 }
 
 // close waits until no goroutine uses the databases, and then closes them.
@@ -133,6 +133,6 @@ func (m *Member) closeFiles() error {
 }
 
 // waitForTask waits until t has finished, or until abortTimeout has passed.
-func (m *Member) waitForTask(t *node.Task) {
-	_ = m.env.Await(context.Background(), t.Done, abortTimeout) // The context never ends, so await cannot fail.
+func (m *Member) waitForTask(t *engine.Task) {
+	_ = m.env.Await(context.Background(), t.Done(), abortTimeout) // The context never ends, so await cannot fail.
 }

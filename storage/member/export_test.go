@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/lease"
@@ -106,8 +107,8 @@ func (m *Member) IsBehind() bool { return m.promises.IsBehind() }
 // AbortAfterOpen simulates a race: Open is cancelled just as the member finishes starting. It runs Open's cleanup, and
 // returns the error that Open would return.
 func AbortAfterOpen(ctx context.Context, cfg Config) error {
-	opened := node.StartTask(func() error { return nil })
-	<-opened.Done
+	opened := engine.StartTask(func() error { return nil })
+	<-opened.Done()
 	return newMember(cfg).abortOpen(ctx, opened)
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/bootstrap"
@@ -12,7 +13,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/leasing"
 	"github.com/pebbledash/pebbledash/storage/internal/logstore"
-	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/internal/startup"
@@ -31,15 +31,15 @@ import (
 func Open(ctx context.Context, cfg Config) (*Member, error) {
 	m := newMember(cfg)
 	m.tokenKeys.Renew(m.env.Now())
-	opened := node.StartTask(func() error { return m.open(ctx) })
+	opened := engine.StartTask(func() error { return m.open(ctx) })
 	select {
-	case <-opened.Done:
+	case <-opened.Done():
 	case <-m.env.Failed:
 		m.waitForTask(opened)
 	case <-ctx.Done():
 		m.waitForTask(opened)
 	}
-	if opened.Finished() && opened.Err == nil {
+	if opened.Finished() && opened.Wait() == nil {
 		return m, nil
 	}
 	return nil, m.abortOpen(ctx, opened)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/compaction"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
@@ -164,7 +165,7 @@ type sharedHashes struct {
 type hashSpan struct{ compacted, revision int64 }
 
 type sharedHash struct {
-	*node.Task
+	*engine.Task
 	result  HashResult
 	callers int
 	cancel  context.CancelFunc
@@ -178,7 +179,7 @@ func (s *sharedHashes) do(ctx context.Context, span hashSpan, compute func(conte
 	if h == nil {
 		shared, cancel := context.WithCancel(context.WithoutCancel(ctx))
 		h = &sharedHash{cancel: cancel}
-		h.Task = node.StartTask(func() (err error) {
+		h.Task = engine.StartTask(func() (err error) {
 			h.result, err = compute(shared)
 			return err
 		})
@@ -198,8 +199,8 @@ func (s *sharedHashes) do(ctx context.Context, span hashSpan, compute func(conte
 		}
 	}()
 	select {
-	case <-h.Done:
-		return h.result, h.Err
+	case <-h.Done():
+		return h.result, h.Wait()
 	case <-ctx.Done():
 		return HashResult{}, ctx.Err()
 	}
