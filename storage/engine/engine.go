@@ -177,11 +177,6 @@ func Open(cfg Config) (*DB, error) {
 		cfg.Cache.addDatabase(cfg.MemTableBytes)
 	}
 	setTableOptions(opts)
-	workers := BackgroundWorkers()
-	if cfg.Packed {
-		workers = 1
-	}
-	setScheduler(opts, &cfg, pace, workers)
 	unflushed := new(unflushedCount)
 	unflushed.watchFlushes(opts.EventListener)
 	rewrites, failedDeletions := new(rewriteCount), watchDeletions(&cfg, opts.EventListener)
@@ -191,6 +186,11 @@ func Open(cfg Config) (*DB, error) {
 		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return rewrites.adjust(valueSeparation) }
 		rewrites.watchCompactions(opts.EventListener)
 	}
+	workers := BackgroundWorkers()
+	if cfg.Packed {
+		workers = 1
+	}
+	setScheduler(opts, &cfg, pace, workers)
 	// Pebble may defer an ingestion until a later flush. Forbid this if there is no write-ahead log, because the
 	// ingestion would not be durable. Also forbid it during an excise, which must finish before guardExcise returns.
 	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.EnableWAL || stop.excises.Load() > 0 }

@@ -88,7 +88,7 @@ func (backloggedDB) GetWaitingCompaction() (bool, pebble.WaitingCompaction) {
 
 func TestBusyDiskGetsOneCompaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var opts pebble.Options
+		opts := pebble.Options{EventListener: &pebble.EventListener{}}
 		var pace writeback
 		setScheduler(&opts, &Config{FS: NewMem()}, &pace, 4)
 		s := opts.Experimental.CompactionScheduler
@@ -108,4 +108,95 @@ func TestBusyDiskGetsOneCompaction(t *testing.T) {
 			require.Equal(t, c.isGranted, isGranted, "%d of 10 portions were slow", c.numSlow)
 		}
 	})
+}
+
+// askedFS answers each question for the free space with the next value from freeBytes.
+type askedFS struct {
+	FS
+	freeBytes chan uint64
+}
+
+func (a askedFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	return vfs.DiskUsage{AvailBytes: <-a.freeBytes, TotalBytes: 1 << 40}, nil
+}
+
+// TestOutdatedDecisionIsDropped lets the disk change after a flush has found it quick.
+func TestOutdatedDecisionIsDropped(t *testing.T) {
+	const (
+		ample  = 1 << 40
+		scarce = roomPerCompactionBytes
+	)
+	type database struct {
+		flush, endCompaction, slowDown func()
+		// answer tells the scheduler the free space, if it is asking.
+		answer func(freeBytes uint64)
+	}
+	for _, c := range []struct {
+		name      string
+		then      func(database)
+		isGranted bool
+	}{
+		{name: "no change", isGranted: true, then: func(d database) {
+			d.answer(ample)
+			d.endCompaction()
+			d.answer(ample)
+		}},
+		{name: "answer after the next flush", then: func(d database) {
+			d.slowDown()
+			d.flush()
+			d.answer(ample)
+		}},
+		{name: "full without a flush", then: func(d database) {
+			d.answer(ample)
+			d.endCompaction()
+			d.answer(scarce)
+		}},
+		{name: "busy without a flush", then: func(d database) {
+			d.answer(ample)
+			d.slowDown()
+			d.endCompaction()
+			d.answer(ample)
+		}},
+		{name: "busy at the last flush", then: func(d database) {
+			d.answer(ample)
+			d.slowDown()
+			d.flush()
+			d.endCompaction()
+			d.answer(ample)
+		}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				opts := pebble.Options{EventListener: &pebble.EventListener{}}
+				var pace writeback
+				fs := askedFS{freeBytes: make(chan uint64)}
+				setScheduler(&opts, &Config{FS: fs}, &pace, 4)
+				s := opts.Experimental.CompactionScheduler
+				s.Register(1, backloggedDB{})
+				defer s.Unregister()
+				isGranted, _ := s.TrySchedule()
+				require.True(t, isGranted)
+
+				s.UpdateGetAllowedWithoutPermission()
+				c.then(database{
+					flush:         s.UpdateGetAllowedWithoutPermission,
+					endCompaction: func() { opts.EventListener.CompactionEnd(pebble.CompactionInfo{}) },
+					slowDown: func() {
+						pace.numPortions.Add(1)
+						pace.numSlow.Add(1)
+					},
+					answer: func(freeBytes uint64) {
+						synctest.Wait()
+						select {
+						case fs.freeBytes <- freeBytes:
+						default:
+						}
+						synctest.Wait()
+					},
+				})
+				isGranted, _ = s.TrySchedule()
+				require.Equal(t, c.isGranted, isGranted)
+			})
+		})
+	}
 }

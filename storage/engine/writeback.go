@@ -29,7 +29,10 @@ type writeback struct {
 	numSlow atomic.Int64
 }
 
-// takeBusy reports whether more than a quarter of the portions since its last call found the disk busy.
+// isBusy reports whether more than a quarter of the portions since the last call of takeBusy found the disk busy.
+func (w *writeback) isBusy() bool { return 4*w.numSlow.Load() > w.numPortions.Load() }
+
+// takeBusy is like isBusy, but also resets the counts.
 func (w *writeback) takeBusy() bool { return 4*w.numSlow.Swap(0) > w.numPortions.Swap(0) }
 
 // backlog returns the number of full memtables that wait behind the one that is being flushed.
