@@ -35,8 +35,9 @@ func (f *rereadFile) Read(p []byte) (int, error) {
 
 // scannedTable is a table that one iterator has opened for an LSM compaction or a long scan.
 //
-// If Pebble 2.1.7 cannot read the last value of an LSM compaction, it drops the error and writes an empty value. So
-// Close reports the error again, which fails the LSM compaction (see TestBadReadDuringCompaction).
+// If Pebble 2.1.7 cannot read the last value of an LSM compaction, it drops the error and writes an empty value
+// (pebblefaults.TestFailedReadInCompactionLosesValue). So Close reports the error again, which fails the LSM compaction
+// (see TestBadReadDuringCompaction).
 type scannedTable struct {
 	File
 	readErr error

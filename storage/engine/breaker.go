@@ -77,7 +77,7 @@ func (b *Breaker) Open(cfg Config, load func(*DB) error) error {
 	}
 	cfg.Fatal = b.Fatal
 	// Use no blob files. Pebble 2.1.7 panics if it opens a corrupt one, and a Breaker cannot recover from a panic in an
-	// LSM compaction.
+	// LSM compaction (pebblefaults.TestDamagedBlobFooterCrashes).
 	cfg.noBlobFiles = true
 	// Until Breaker.Open returns, keep the database running even if Pebble finds corrupt data. Stopping the database
 	// could block Pebble's goroutines, and Breaker.Open could then hang.

@@ -22,7 +22,7 @@ const (
 
 // checkedFS is a file system that reports every failed read of a table or blob file. Pebble 2.1.7 reports only wrong
 // checksums in tables. It returns other failures to one reader, and panics if a blob file is missing or has a damaged
-// footer (see TestEveryFailedReadIsReported).
+// footer (pebblefaults.TestDamagedBlobIsNotReported, pebblefaults.TestDamagedBlobFooterCrashes).
 //
 // Pass checkedFS as a pointer. Pebble compares file systems with ==, which can panic for struct values.
 type checkedFS struct {

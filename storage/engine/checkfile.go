@@ -85,7 +85,8 @@ func tableLayout(f File) (*sstable.Layout, error) {
 	return l, errors.Join(err, r.Close())
 }
 
-// tableBlocks lists the blocks of a table. Pebble's ValidateBlockChecksums would skip those with older versions.
+// tableBlocks lists the blocks of a table. Pebble's ValidateBlockChecksums would skip those with older versions
+// (pebblefaults.TestValidationSkipsValueBlocks).
 func tableBlocks(f File) (blocks []block.Handle, err error) {
 	l, err := tableLayout(f)
 	if err != nil {

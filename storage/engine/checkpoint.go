@@ -12,7 +12,8 @@ import (
 func Checkpoint(db *DB, dir string) error {
 	db.replaceMu.RLock()
 	defer db.replaceMu.RUnlock()
-	// Pebble copies the manifest from the disk, and does not notice if its end is missing.
+	// Pebble copies the manifest from the disk, and does not notice if its end is missing
+	// (pebblefaults.TestCheckpointOfShortManifestLosesTables).
 	if err := errors.Join(db.pebble.Checkpoint(dir), db.CheckManifest()); err != nil {
 		return fmt.Errorf("engine: cannot create a checkpoint: %w", err)
 	}

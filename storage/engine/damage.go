@@ -73,7 +73,7 @@ func RetryIfBroken[T any](log *slog.Logger, dir string, open func() (T, error)) 
 
 // checkManifest fails if a manifest's last record is valid but an earlier record is invalid. This indicates corruption:
 // each record is synced, so a crash can tear only the last record. Pebble would treat the invalid record as a torn
-// write, and delete all newer tables.
+// write, and delete all newer tables (pebblefaults.TestDamagedManifestLosesTables).
 //
 // NB: damage goes unnoticed if the last record spans two blocks.
 func checkManifest(f File, name string, size int64) (err error) {

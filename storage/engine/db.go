@@ -13,7 +13,8 @@ import (
 
 // DB is an open Pebble database.
 //
-// Open every read view through DB. A view opened directly in Pebble could see a half-finished [Replace].
+// Open every read view through DB. A view opened directly in Pebble could see a half-finished [Replace]
+// (pebblefaults.TestReaderSeesHalfOfReplacement).
 type DB struct {
 	pebble *pebble.DB
 	// fs and dir locate the files. fs is the caller's file system, without our wrappers.
@@ -80,7 +81,8 @@ func (d *DB) Get(key []byte) (value []byte, closer io.Closer, err error) {
 			continue
 		}
 		value, closer, err = d.pebble.Get(key)
-		// If a blob file cannot be read, Pebble returns an empty value, and the error only from Close.
+		// If a blob file cannot be read, Pebble returns an empty value, and the error only from Close
+		// (pebblefaults.TestFailedBlobReadGivesEmptyValue).
 		if it, ok := closer.(*Iterator); ok && it.Error() != nil {
 			return nil, nil, it.Close()
 		}
@@ -169,10 +171,10 @@ func (d *DB) Compact(ctx context.Context, lower, upper []byte) error {
 func (d *DB) Metrics() *Metrics {
 	m := d.pebble.Metrics()
 	// Pebble counts the local blob files from zero after each start, so DiskSpaceUsage would be too low, or wrap around.
-	// All our files are local.
+	// All our files are local (pebblefaults.TestBlobFilesAreNotCountedAfterOpen).
 	m.BlobFiles.Local.LiveCount, m.BlobFiles.Local.LiveSize = m.BlobFiles.LiveCount, m.BlobFiles.LiveSize
 	if !d.hasWAL {
-		m.WAL.BytesWritten = 0 // Pebble reports the flushed bytes instead.
+		m.WAL.BytesWritten = 0 // Pebble reports the flushed bytes instead (pebblefaults.TestDisabledLogCountsBytes).
 	}
 	return m
 }

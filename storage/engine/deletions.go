@@ -84,7 +84,7 @@ func (d *DB) AwaitDeletions(ctx context.Context) error {
 }
 
 // startDeletions makes Pebble delete the files that a file iterator has released. It does so only after a flush or an LSM
-// compaction, which an idle database never has.
+// compaction, which an idle database never has (pebblefaults.TestClosedViewLeavesObsoleteFiles).
 func (d *DB) startDeletions() (err error) {
 	if m := d.Metrics(); m.Table.ObsoleteCount > 0 || m.BlobFiles.ObsoleteCount > 0 {
 		_, err = d.AsyncFlush()

@@ -10,6 +10,9 @@
 // at a time. The callbacks in Config may run on Pebble's background goroutines, or on a goroutine that called the
 // database.
 //
+// [Task] explains how a caller survives a failed database. Each workaround for a fault of Pebble names a test in the
+// package pebblefaults, which fails once Pebble has mended the fault.
+//
 // # Files
 //
 //	engine.go       Open, its Config, Pebble's options, and aliases for Pebble's types

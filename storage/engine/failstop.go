@@ -16,12 +16,14 @@ const blobSuffix = ".blob"
 
 // failStop is a file system that intercepts the disk errors that Pebble 2.1.7 mishandles:
 //
-//   - A failed write, sync or close of a blob file causes a nil dereference in sstable/blob.FileWriter.Close.
-//   - A failed sync of a directory causes a panic.
-//   - A failed switch to a new write-ahead log crashes the process, even if the caller recovers from panics.
-//   - A failed write during Open makes Pebble tear down state that its background jobs still use.
+//   - A failed write, sync or close of a blob file causes a nil dereference (pebblefaults.TestFailedBlobSyncCrashes).
+//   - A failed sync of a directory causes a panic (pebblefaults.TestFailedDirectorySyncCrashes).
+//   - A failed switch to a new write-ahead log crashes the process, even if the caller recovers from panics
+//     (pebblefaults.TestFailedLogSwitchCrashes).
+//   - A failed write during Open makes Pebble tear down state that its background jobs still use
+//     (pebblefaults.TestFailedOpenCrashes).
 //   - A failed read of a table during [DB.Excise] or [Replace] counts as "no more rows". Pebble then deletes the
-//     table's rows outside the given range too, and reports success (see TestBadReadDuringExcise).
+//     table's rows outside the given range too, and reports success (pebblefaults.TestFailedReadInExciseLosesRows).
 //
 // failStop reports such an error (see [failStop.fail]), and then blocks the calling goroutine forever. No result
 // is safe to return: Pebble would mishandle an error, and nil would claim that the data is on disk.
@@ -112,7 +114,7 @@ func (fs *failStop) check(err error, alwaysFatal bool) error {
 // Create implements FS.
 func (fs *failStop) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if fs.failed.Load() {
-		// Block forever. An error would make Pebble retry the flush in a tight loop.
+		// Block forever. An error would make Pebble retry the flush in a tight loop (pebblefaults.TestFailedFlushSpins).
 		select {}
 	}
 	f, err := fs.FS.Create(name, category)
@@ -225,8 +227,8 @@ func (f *failStopFile) SyncTo(length int64) (bool, error) {
 // Close implements File.
 func (f *failStopFile) Close() error { return f.fs.check(f.File.Close(), f.alwaysFatal) }
 
-// open calls pebble.Open on a new goroutine. If the disk fails, pebble.Open may block forever or call
-// runtime.Goexit.
+// open calls pebble.Open on a new goroutine, for the reasons given at [Task]. Only a pebble.Open that returns ends the
+// phase of opening, so open must tell a return from an exit.
 func (fs *failStop) open(dir string, opts *pebble.Options) (*pebble.DB, error) {
 	type result struct {
 		db  *pebble.DB

@@ -89,7 +89,7 @@ func checkSize(fs FS, path string, want int64) error {
 }
 
 // checkSizes returns an error if a closed database lacks a data file with the given suffix, or a part of one. When it
-// opens a database, Pebble checks only the tables.
+// opens a database, Pebble checks only the tables (pebblefaults.TestOpenOverlooksEmptyBlobFile).
 func checkSizes(fs FS, dir, suffix string) error {
 	if has, err := HasDataFiles(fs, dir); !has {
 		return err

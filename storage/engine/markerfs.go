@@ -11,7 +11,7 @@ import (
 const markerPrefix = "marker."
 
 // markerFS is a file system that syncs the directory before it creates or removes a marker file. It works around issue
-// 5825 in Pebble 2.1.7.
+// 5825 in Pebble 2.1.7 (pebblefaults.TestMarkerMovesWithoutSyncs).
 //
 // To switch manifests, Pebble creates a new manifest, creates a new marker, and removes the old marker. Without syncs
 // in between, these steps can reach the disk in any order. After a power loss, the marker could name a missing

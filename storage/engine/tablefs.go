@@ -51,7 +51,8 @@ func (f *bufferedFile) Write(p []byte) (int, error) { return f.w.Write(p) }
 func (f *bufferedFile) flush() error {
 	err := f.w.Flush()
 	if err != nil {
-		// Close the file here, or its disk space would leak: Pebble does not close a file after a failed sync.
+		// Close the file here, or its disk space would leak: Pebble does not close a file after a failed sync
+		// (pebblefaults.TestFailedSyncLeaksFile).
 		err = errors.Join(err, f.close())
 	}
 	return err

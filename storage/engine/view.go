@@ -36,7 +36,7 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 	isReadOnly := db.rewrites == nil
 	mayWait := isReadOnly || db.HasAmpleRoom()
 	// Hold the lock to keep [Replace] from running meanwhile. Pebble panics if a key range is replaced while the read
-	// view below depends on unflushed rows in that range.
+	// view below depends on unflushed rows in that range (pebblefaults.TestViewDuringExciseCrashes).
 	db.replaceMu.RLock()
 	defer db.replaceMu.RUnlock()
 	view := db.pebble.NewEventuallyFileOnlySnapshot(keys)
