@@ -12,7 +12,7 @@ import (
 )
 
 // maxBackgroundErrors is how many flushes and LSM compactions may fail in a row before the database fails. Without this
-// limit, Pebble would retry forever in a tight loop.
+// limit, Pebble would retry forever in a tight loop (pebblefaults.TestFailedFlushSpins).
 const maxBackgroundErrors = 10
 
 func listener(cfg Config) *pebble.EventListener {

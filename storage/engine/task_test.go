@@ -34,11 +34,24 @@ func TestFailedCalls(t *testing.T) {
 		isFatal bool
 	}{
 		{"error", func(func(error)) error { return errDisk }, errDisk.Error(), false},
-		{"exit", func(func(error)) error { runtime.Goexit(); return nil }, errAborted.Error(), false},
+		{"exit", func(func(error)) error {
+			runtime.Goexit()
+			return nil
+		}, errAborted.Error(), false},
 		{"panic", func(func(error)) error { panic("bad block") }, "bad block", true},
-		{"failure and success", func(fatal func(error)) error { fatal(errDisk); return nil }, errDisk.Error(), true},
-		{"failure and exit", func(fatal func(error)) error { fatal(errDisk); runtime.Goexit(); return nil }, errDisk.Error(), true},
-		{"failure and panic", func(fatal func(error)) error { fatal(errDisk); panic("bad block") }, errDisk.Error(), true},
+		{"failure and success", func(fatal func(error)) error {
+			fatal(errDisk)
+			return nil
+		}, errDisk.Error(), true},
+		{"failure and exit", func(fatal func(error)) error {
+			fatal(errDisk)
+			runtime.Goexit()
+			return nil
+		}, errDisk.Error(), true},
+		{"failure and panic", func(fatal func(error)) error {
+			fatal(errDisk)
+			panic("bad block")
+		}, errDisk.Error(), true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			succeed := func() error { return nil }

@@ -101,6 +101,8 @@ func TestFailedOpenCrashes(t *testing.T) {
 			})))
 			opts.DisableAutomaticCompactions = false
 			opts.L0CompactionThreshold = 1
+			// A failed Open would leave the goroutine of the default scheduler behind.
+			opts.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 			failure := make(chan error, 1)
 			go func() {
 				_, err := pebble.Open("db", opts)

@@ -101,7 +101,7 @@ func TestFailedFlushSpins(t *testing.T) {
 		require.NoError(t, err)
 		synctest.Wait() // No time passes.
 		require.Positive(t, failures.Load())
-		requireFault(t, failures.Load() == maxFailures, "the block in failStop.Create (failstop.go), and reconsider maxBackgroundErrors")
+		requireFault(t, failures.Load() == maxFailures, "maxBackgroundErrors (events.go), if Pebble now gives up by itself")
 	})
 }
 
