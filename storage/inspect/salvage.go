@@ -33,6 +33,9 @@ type SalvageConfig struct {
 	FS engine.FS
 	// Report receives each finding. The text may quote keys, and never values.
 	Report func(kind Finding, text string)
+
+	// onMembers, if set, gets the member list in the state. The list is empty if it is unreadable.
+	onMembers func([]member.Info)
 }
 
 // A Finding is a kind of line in the report of Salvage.
@@ -53,8 +56,6 @@ const (
 // Salvaged describes the snapshot that Salvage has written.
 type Salvaged struct {
 	Revision, Keys int64
-	// members is the member list in the state, if it is readable.
-	members []member.Info
 }
 
 // Salvage writes all that can be read from a data directory to out, in etcd's snapshot format. It includes the writes
@@ -236,8 +237,10 @@ func (s *salvager) replay(ctx context.Context, groups []mvcc.GroupID) error {
 			s.reportf(FoundLoss, "group %s: all its keys, which this member has not received", s.name(store.Group()))
 		}
 	}
-	members, _, _ := member.StoredMembers(s.stores[0]) // The snapshot does not need them.
-	s.result.members = members
+	if s.cfg.onMembers != nil {
+		members, _, _ := member.StoredMembers(s.stores[0]) // The snapshot does not need them.
+		s.cfg.onMembers(members)
+	}
 	err := sequencer.Replay(ctx, replicas, func(g mvcc.GroupID, err error) { s.reportf(FoundLoss, "group %s: %v", s.name(g), err) })
 	for i, log := range logs {
 		for _, gap := range log.Gaps {

@@ -116,18 +116,22 @@ func salvageTo(ctx context.Context, cfg InPlaceConfig, id identity.Identity, pat
 		return id, err
 	}
 	state := filepath.Join(scratch, datadir.StateName)
-	res, err := Salvage(ctx, SalvageConfig{Dir: cfg.DataDir, WALDir: cfg.WALDir, Scratch: state, Report: func(kind Finding, text string) {
-		if !strings.HasSuffix(text, scratch) {
-			cfg.Report(kind, text)
-		}
-	}}, file)
+	var known []identity.Info
+	_, err = Salvage(ctx, SalvageConfig{
+		Dir: cfg.DataDir, WALDir: cfg.WALDir, Scratch: state,
+		Report: func(kind Finding, text string) {
+			if !strings.HasSuffix(text, scratch) {
+				cfg.Report(kind, text)
+			}
+		},
+		onMembers: func(members []identity.Info) { known = members },
+	}, file)
 	if err == nil {
 		err = errors.Join(file.Sync(), engine.SyncDir(engine.OSFS(), scratch), engine.SyncDir(engine.OSFS(), filepath.Dir(scratch)))
 	}
 	if err := errors.Join(err, file.Close(), os.RemoveAll(state)); err != nil {
 		return id, err
 	}
-	known := res.members
 	for _, v := range id.Voters {
 		known = append(known, identity.Info{ID: v.ID, PeerURLs: v.PeerURLs})
 	}

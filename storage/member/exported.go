@@ -5,7 +5,6 @@ import (
 	"io"
 	"net"
 	"net/url"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -104,12 +103,8 @@ type VersionsHead = retention.VersionsHead
 // VersionsRequest is [retention.VersionsRequest].
 type VersionsRequest = retention.VersionsRequest
 
-// Moment is a point in the history, given as either a revision or a time. If a bound of an interval is the zero Moment,
-// the interval is unbounded on that side.
-type Moment struct {
-	Revision int64
-	Time     time.Time
-}
+// Moment is [retention.Moment].
+type Moment = retention.Moment
 
 // The table that describes a migration, and its row. See [records.MirrorTable].
 const (

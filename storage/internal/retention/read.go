@@ -15,8 +15,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Moment is a revision or a time. It is an unnamed type, so that the released type member.Moment is assignable to it.
-type Moment = struct {
+// Moment is a point in the history, given as either a revision or a time. If a bound of an interval is the zero Moment,
+// the interval is unbounded on that side.
+type Moment struct {
 	Revision int64
 	Time     time.Time
 }
