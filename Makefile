@@ -77,6 +77,8 @@ publish: ## push the images of ./dist, and the chart (REGISTRY=HOST/PATH ARCHS=a
 	go run -C manifests/packages . -version='$(VERSION)' -archs=$(ARCHS) -publish='$(REGISTRY)'
 version:
 	@echo '$(VERSION)'
+toolchain:
+	@echo '$(TOOLCHAIN)'
 clean: ## remove ./bin and ./dist; the data stays
 	rm -rf bin dist
 
