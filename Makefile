@@ -134,7 +134,7 @@ generate: ## write the generated code anew
 check-generated:
 	.ci/generated
 check-api:
-	$(DEV) .ci/api
+	$(DEV) go run ./pkg/testing/apicheck
 # govulncheck takes the version of the standard library from the first go in PATH.
 vulncheck: ## look for known vulnerabilities in the libraries
 	PATH=$$(go env GOROOT)/bin:$$PATH $(call tool,golang.org/x/vuln/cmd/govulncheck@v1.10.0) $(VULNDB:%=-db=%) ./cmd/pebbledash

@@ -19,7 +19,7 @@ const (
 
 // programOf maps each store's name to the program that its members run.
 var programOf = map[string]string{
-	storePebbledash: "pebbledash", storeReleased: "pebbledash-released-5", storeEtcd: "etcd", storeSplit: "etcd", storeExternal: "",
+	storePebbledash: "pebbledash", storeReleased: "pebbledash-last", storeEtcd: "etcd", storeSplit: "etcd", storeExternal: "",
 }
 
 // splitResources have a cluster each in storeSplit, as they have a raft group each in Pebbledash. The members of these

@@ -9,7 +9,8 @@
 #           hollow-nodes, many of kubemark's nodes in one process (kube/hollow-nodes)
 #           kwok, by "make build-kwok", which supplies the flags of "make run"
 #           pebbledash-released, this project as it was released first, out of git;
-#           pebbledash-released-2 to -5, its later releases
+#           pebbledash-released-2 and so on, the later commits of releases.txt;
+#           pebbledash-last, the last of them
 #   groups  etcd-all kube-all released-all
 #
 # It prints the absolute path of every binary asked for on stdout, one a line,
@@ -35,12 +36,12 @@ readonly kube_toolchain=go1.27.3
 # kubemark has left Kubernetes in 1.38, so hollow nodes are of the last version that has it.
 readonly hollow_version=v1.37.1
 readonly kwok_version=v0.8.0
-# What members of today's version must be able to run beside, and whose data they must read.
-readonly released_commit=58fbc72 released_2_commit=c6eac26 released_3_commit=5972a1f released_4_commit=a36191b
-readonly released_5_commit=d992ff5
+# What members of today's version must be able to run beside, and whose data they must read. The oldest is first.
+mapfile -t released_commits <"$(dirname "${BASH_SOURCE[0]}")/releases.txt"
 
 readonly etcd_names=(etcd etcdctl etcdutl)
-readonly released_names=(pebbledash-released pebbledash-released-2 pebbledash-released-3 pebbledash-released-4 pebbledash-released-5)
+released_names=(pebbledash-released)
+for ((n = 2; n <= ${#released_commits[@]}; n++)); do released_names+=("pebbledash-released-$n"); done
 readonly kube_names=(kube-apiserver kube-controller-manager kube-scheduler kubemark hollow-nodes)
 
 say() { printf 'peers: %s\n' "$*" >&2; }
@@ -53,7 +54,7 @@ die() {
 usage() {
 	cat >&2 <<-EOF
 		usage: build.sh NAME...
-		  names:  ${etcd_names[*]} kine kwok ${kube_names[*]} ${released_names[*]}
+		  names:  ${etcd_names[*]} kine kwok ${kube_names[*]} ${released_names[*]} pebbledash-last
 		  groups: etcd-all kube-all released-all
 	EOF
 	exit 2
@@ -75,13 +76,10 @@ version_of() {
 	kwok) echo "$kwok_version" ;;
 	kube) if [[ $1 == kube-* ]]; then echo "${PEBBLEDASH_KUBE_VERSION:-$kube_version}"; else echo "${PEBBLEDASH_KUBE_VERSION:-$hollow_version}"; fi ;;
 	released)
-		case $1 in
-		*-2) echo "$released_2_commit" ;;
-		*-3) echo "$released_3_commit" ;;
-		*-4) echo "$released_4_commit" ;;
-		*-5) echo "$released_5_commit" ;;
-		*) echo "$released_commit" ;;
-		esac
+		local i
+		for i in "${!released_names[@]}"; do
+			[[ ${released_names[i]} != "$1" ]] || echo "${released_commits[i]}"
+		done
 		;;
 	esac
 }
@@ -208,6 +206,7 @@ main() {
 		etcd-all) names+=("${etcd_names[@]}") ;;
 		kube-all) names+=("${kube_names[@]}") ;;
 		released-all) names+=("${released_names[@]}") ;;
+		pebbledash-last) names+=("${released_names[-1]}") ;;
 		-h | --help) usage ;;
 		*)
 			case " ${etcd_names[*]} kine kwok ${kube_names[*]} ${released_names[*]} " in

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -181,11 +182,23 @@ func End(tb testing.TB, s *Server) {
 	}
 }
 
-// EachRelease calls the test function once for each released version, in the subtests "released" to "released-5". The
-// released programs are built from git.
+// EachRelease calls the test function once for each commit in benchmarks/peers/releases.txt, in the subtests "released",
+// "released-2" and so on. The released programs are built from git.
 func EachRelease(t *testing.T, test func(t *testing.T, name string, old *Binary)) {
 	t.Helper()
-	for _, name := range []string{"released", "released-2", "released-3", "released-4", "released-5"} {
+	root, err := moduleRoot()
+	if err != nil {
+		t.Fatal(err)
+	}
+	commits, err := os.ReadFile(filepath.Join(root, "benchmarks", "peers", "releases.txt"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range strings.Fields(string(commits)) {
+		name := "released"
+		if i > 0 {
+			name += "-" + strconv.Itoa(i+1)
+		}
 		t.Run(name, func(t *testing.T) {
 			test(t, name, Peer(t, "pebbledash-"+name))
 		})
