@@ -16,15 +16,9 @@
 //	loads.go       puts, transactions and gets
 //	cell.go        measures one load on one server
 //	compare.go     puts, transactions and gets, on all servers at once
-//	overload.go    more requests than the store can serve
 //	fanout.go      one event to many watchers
-//	proxies.go     puts through proxies, while other calls leave their responses unread
-//	console.go     the pages of the console on a large cluster, and the pods and nodes that fill it
-//	store.go       fills a store for snapshots and backups; measures an operation with or without concurrent puts
-//	snapshot.go    a snapshot of the filled store
+//	store.go       fills a store for backups; measures an operation with or without concurrent puts
 //	backup.go      snapshots, backups and restores of the filled store, and "backup follow"
-//	lists.go       unpaged, paged and streamed lists
-//	leases.go      leases granted and kept alive
 //	bulk.go        many keys deleted at once
 //	capacity.go    the highest rate of writes
 //	quiet.go       the counts of an idle second, and of a single write and read
@@ -34,5 +28,4 @@
 //	mix.go         the requests of kube-apiserver, for a given number of nodes
 //	pods.go        random updates, lists and a compaction of many pods
 //	timeline.go    memory, disk and latency in the course of those two, and their chart
-//	growth.go      how cost grows with keys, watchers, groups and sizes
 package main

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
@@ -49,20 +48,12 @@ func loadSheet(p *plan, l workload.Load) sheet {
 
 // runLoads runs all workloads against a new, empty server.
 func runLoads(ctx context.Context, t *turn) (err error) {
-	loads, args := t.loads, []string{t.maxQuota()} // The 16 KiB puts add up to more than etcd's default quota.
-	for _, l := range loads {
-		// Add every workload's table to the report now, so that skipping a workload does not change the tables' order.
-		t.resultSet.table(loadSheet(t.plan, l))
-	}
-	if process.IsKine(t.peer().binary) {
-		loads, args = slices.DeleteFunc(slices.Clone(loads), workload.Load.NeedsFullAPI), nil
-	}
-	server, stop, err := t.start(ctx, args...)
+	server, stop, err := t.start(ctx, t.maxQuota()) // Large puts add up to more than etcd's default quota.
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	leader, err := prepareLeader(ctx, server, loads)
+	leader, err := prepareLeader(ctx, server, t.loads)
 	if err != nil {
 		return err
 	}
@@ -70,19 +61,12 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 	if err != nil {
 		return err
 	}
-	writes, leftOut := 0, false
-	for _, load := range loads {
+	writes := 0
+	for _, load := range t.loads {
 		for _, shape := range t.shapes {
 			c := cell{p: t.plan, server: server, leader: leader, load: load, shape: shape}
 			c.profile = t.profileName(cellName(load, shape))
 			s, err := c.run(ctx)
-			if process.IsKine(t.peer().binary) && err != nil && ctx.Err() == nil {
-				// With many writers, some of kine's requests time out while they wait for SQLite's lock.
-				fmt.Fprintf(t.progress, "kine is left out of %s at %s: %v\n", load.Name, shape, err)
-				t.add(loadSheet(t.plan, load), shape.String(), sample{})
-				leftOut = true
-				continue
-			}
 			if err != nil {
 				return fmt.Errorf("workload %s (connections/clients: %s) failed: %w", load.Name, shape, err)
 			}
@@ -95,9 +79,6 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 	one, err := totalUsage(server, before, writes)
 	if err != nil {
 		return err
-	}
-	if leftOut {
-		delete(one, bytesPerWrite) // Omit the bytes per write, because the writes of the failed load distort that figure.
 	}
 	t.add(totalsSheet(t.plan), "", one)
 	return nil

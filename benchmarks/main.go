@@ -14,23 +14,19 @@ import (
 	"syscall"
 
 	"github.com/pebbledash/pebbledash/benchmarks/about"
-	"github.com/pebbledash/pebbledash/benchmarks/overload"
 	"github.com/pebbledash/pebbledash/benchmarks/record"
 )
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	do := func() error { return run(ctx, os.Args[1:], os.Stdout, os.Stderr) }
-	if len(os.Args) > 1 {
-		switch os.Args[1] {
-		case overloadClient:
-			do = func() error { return overload.Main(ctx, os.Args[2:], os.Stdout) }
-		case pageCommand:
-			do = func() error { return drawPage(os.Args[2:], os.Stderr) }
-		}
+	var err error
+	if len(os.Args) > 1 && os.Args[1] == pageCommand {
+		err = drawPage(os.Args[2:], os.Stderr)
+	} else {
+		err = run(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	}
-	if err := do(); err != nil {
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "benchmarks:", err)
 		os.Exit(1)
 	}

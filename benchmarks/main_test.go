@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/benchmarks/mix"
-	"github.com/pebbledash/pebbledash/benchmarks/overload"
 	"github.com/pebbledash/pebbledash/benchmarks/record"
 	"github.com/pebbledash/pebbledash/benchmarks/report"
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
@@ -22,15 +21,15 @@ import (
 
 func TestParse(t *testing.T) {
 	p, mode, err := parse([]string{
-		"full", "-server=a=/x/a --flag=1", "-server", "b=/x/b", "-loads=put1k", "-shapes=2/3", "-turns=7",
+		"compare", "-server=a=/x/a --flag=1", "-server", "b=/x/b", "-loads=put1k", "-shapes=2/3", "-turns=7",
 	})
 	require.NoError(t, err)
-	require.Equal(t, "full", mode)
+	require.Equal(t, "compare", mode)
 	require.Equal(t, []peer{{name: "a", binary: "/x/a", args: []string{"--flag=1"}}, {name: "b", binary: "/x/b", args: []string{}}}, p.peers)
 	require.Equal(t, "put1k", workload.Names(p.loads))
 	require.Equal(t, []workload.Shape{{Conns: 2, Clients: 3}}, p.shapes)
 	require.Equal(t, 7, p.turns)
-	require.Equal(t, modes["full"].measure, p.measure)
+	require.Equal(t, modes["compare"].measure, p.measure)
 
 	p, mode, err = parse([]string{"-server=a=x/a"})
 	require.NoError(t, err)
@@ -40,20 +39,12 @@ func TestParse(t *testing.T) {
 	require.Equal(t, 1, p.members)
 	require.Equal(t, workload.Loads, p.loads)
 
-	p, mode, err = parse([]string{"cluster", "-server=a=/x/a", "-members=5"})
+	p, _, err = parse([]string{"capacity", "-server=a=/x/a", "-members=5"})
 	require.NoError(t, err)
-	require.Equal(t, "cluster", mode)
 	require.Equal(t, 5, p.members)
-	require.Len(t, p.shapes, 6)
-	require.False(t, workload.Reads(p.loads))
-
-	p, mode, err = parse([]string{"overload", "-server=a=/x/a", "-around=lists"})
-	require.NoError(t, err)
-	require.Equal(t, "overload", mode)
-	require.Equal(t, []string{overload.Lists}, p.overloadKinds)
 
 	for _, bad := range []string{
-		"overload -server=a=b -around=x", "quick -server=a=b -keys=5", "pods -server=a=b -keys=0", "mix -server=a=b -nodes=1,x", "quick -server=a=b -fill=5", "backup -server=a=b -value=0", "snapshot -server=a=b -fill=5 -value=6", "pods -server=a=b -scatter", "", "slow", "quick", "-server=a", "-server=a=", "-server=a=b x", "-server=a=b -turns=0", "-server=a=b -loads=x",
+		"quick -server=a=b -keys=5", "pods -server=a=b -keys=0", "mix -server=a=b -nodes=1,x", "quick -server=a=b -fill=5", "backup -server=a=b -value=0", "backup -server=a=b -fill=5 -value=6", "pods -server=a=b -scatter", "", "slow", "quick", "-server=a", "-server=a=", "-server=a=b x", "-server=a=b -turns=0", "-server=a=b -loads=x",
 		"quick -server=a=b -rounds=2", "compare -server=a=b -rounds=-1", "mix -server=a=b -share=0", "mix -server=a=b -share=-1",
 	} {
 		_, _, err := parse(strings.Fields(bad))
@@ -77,8 +68,8 @@ func TestQuickModeDuration(t *testing.T) {
 }
 
 func TestCommand(t *testing.T) {
-	require.Equal(t, "benchmarks/run.sh full -turns 3 -loads=put1k",
-		command([]string{"full", "-commit=1", "-server=a=/home/me/a", "-server", "b=/b", "-turns", "3", "-save=/home/me/results", "-loads=put1k"}))
+	require.Equal(t, "benchmarks/run.sh compare -turns 3 -loads=put1k",
+		command([]string{"compare", "-commit=1", "-server=a=/home/me/a", "-server", "b=/b", "-turns", "3", "-save=/home/me/results", "-loads=put1k"}))
 }
 
 func TestResultSet(t *testing.T) {
@@ -114,12 +105,6 @@ func TestCount(t *testing.T) {
 	}
 }
 
-func TestResourceGroups(t *testing.T) {
-	require.Empty(t, resourceGroups(1, 4))
-	require.Equal(t, "resource01#group01;resource03#group01", resourceGroups(2, 4))
-	require.Equal(t, 3, strings.Count(resourceGroups(4, 4), "#"), "the fourth group is the default group")
-}
-
 func TestWithOverrides(t *testing.T) {
 	var names []string
 	for _, p := range withOverrides([]peer{{name: "a"}, {name: "b", binary: "etcd"}}) {
@@ -147,12 +132,6 @@ func TestStoreKey(t *testing.T) {
 	require.Equal(t, "/registry/events/namespace-1/00000000000000000101", string(storeKey(101, false)))
 }
 
-func TestListSets(t *testing.T) {
-	require.Len(t, listSets(100_000), 5)
-	require.Len(t, listSets(1000), 2)
-	require.Equal(t, "10k × 15 KiB", listSet{10_000, 15 << 10}.name())
-}
-
 func TestMeetsMixSLO(t *testing.T) {
 	report := func(write time.Duration, failures int) *mix.Report {
 		return &mix.Report{Failures: failures, Latencies: map[mix.Kind][]time.Duration{mix.Write: {write}, mix.Restart: {time.Minute}}}
@@ -166,12 +145,8 @@ func TestMeetsMixSLO(t *testing.T) {
 func TestReportUsesExistingColumns(t *testing.T) {
 	one, three := &plan{members: 1}, &plan{members: 3}
 	sheets := []sheet{
-		totalsSheet(one), totalsSheet(three), overloadSheet, overloadTrafficSheet, fanoutSheet, snapshotSheet(one), backupSheet(one), listSheet,
-		grantSheet, aliveSheet, podsSheet, choreSheet, compactionSheet, steadySheet, failoverSheet, mixSheet, mixKindSheet, mixMostSheet,
-		consoleSheet, besidePagesSheet, apiReadSheet, apiCallSheet, quietSheet, capacitySheet,
-	}
-	for _, of := range []string{"keys", "watchers", "groups", "bytes"} {
-		sheets = append(sheets, growthSheet(of, ""))
+		totalsSheet(one), totalsSheet(three), fanoutSheet, backupSheet(one), podsSheet, choreSheet, compactionSheet, steadySheet,
+		failoverSheet, mixSheet, mixKindSheet, mixMostSheet, apiReadSheet, apiCallSheet, quietSheet, capacitySheet,
 	}
 	for _, l := range workload.All() {
 		sheets = append(sheets, loadSheet(one, l))
@@ -185,10 +160,7 @@ func TestReportUsesExistingColumns(t *testing.T) {
 	}
 	for name, own := range columns {
 		for _, m := range report.Metrics(name) {
-			// Skip the overload and lease tables, because their charts combine the columns of two tables.
-			if !strings.HasPrefix(name, "overload") && !strings.HasPrefix(name, "lease-") {
-				require.Contains(t, own, m, name)
-			}
+			require.Contains(t, own, m, name)
 		}
 	}
 	for _, g := range report.Headlines {

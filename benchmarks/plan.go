@@ -15,7 +15,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pebbledash/pebbledash/benchmarks/overload"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
@@ -43,24 +42,18 @@ type plan struct {
 	// rounds is 0, the benchmark measures all servers at the same time.
 	rounds int
 
-	// overloadKinds lists the kinds of clients that the "overload" benchmark runs.
-	overloadKinds []string
-	// fill is the total size in bytes of the values that the snapshot and backup benchmarks write to the store.
+	// fill is the total size in bytes of the values that the backup benchmark writes to the store.
 	fill int64
 	// value is the size of each value.
 	value int64
 	// scatter is set if the keys are written in random order.
 	scatter bool
-	// keys is the maximum number of keys in the modes "pods", "lists", "growth", "bulk" and "console".
+	// keys is the maximum number of keys in the modes "pods", "capacity" and "bulk".
 	keys int
 	// minKeys is the number of keys that the mode "bulk" starts with.
 	minKeys int
 	// deleteMethods lists the kinds of deletion that the mode "bulk" measures.
 	deleteMethods []deleteMethod
-	// growthDimensions lists the quantities to scale up in the "growth" benchmark.
-	growthDimensions []growthDimension
-	// leases is the number of leases to keep alive.
-	leases int
 	// watchers restricts the mode "fanout" to the loads with this many watchers. If it is 0, all loads run.
 	watchers int
 	// revisions is the number of versions that the mode "compaction" writes and then compacts.
@@ -106,42 +99,24 @@ const (
 var modes = map[string]mode{
 	quickMode: {inTurn(runLoads), plan{
 		turns: 3, warmup: 500 * time.Millisecond, measure: 2 * time.Second,
-		members: 1, loads: workload.Loads, shapes: singleShapes,
-	}},
-	"full": {inTurn(runLoads), plan{
-		turns: 5, warmup: time.Second, measure: 4 * time.Second,
-		members: 1, loads: slices.Concat(workload.Loads, workload.Large), shapes: singleShapes,
-	}},
-	"cluster": {inTurn(runLoads), plan{
-		turns: 5, warmup: 500 * time.Millisecond, measure: 2 * time.Second,
-		members: 3, loads: []workload.Load{workload.Grouped[0], workload.Grouped[2]}, shapes: clusterShapes,
+		members: 1, loads: workload.Loads, shapes: defaultShapes,
 	}},
 	compareMode: {runCompare, plan{
 		turns: 12, warmup: 500 * time.Millisecond, measure: 2 * time.Second,
-		members: 1, loads: workload.Loads, shapes: singleShapes[:2],
-	}},
-	"overload": {inTurn(runOverload), plan{
-		turns: 3, warmup: 3 * time.Second, measure: 20 * time.Second, members: 1,
-		overloadKinds: []string{overload.Storm, overload.Lists},
+		members: 1, loads: workload.Loads, shapes: defaultShapes[:2],
 	}},
 	"quiet":      {inTurn(runQuiet), plan{turns: 1, warmup: time.Second, measure: 8 * time.Second, members: 3}},
 	"fanout":     {inTurn(runFanouts), plan{turns: 3, warmup: time.Second, measure: 3 * time.Second, members: 1}},
 	"apiserver":  {inTurn(runAPIServer), plan{turns: 3, warmup: 3 * time.Second, measure: 12 * time.Second, members: 1}},
-	"proxies":    {inTurn(runProxies), plan{turns: 3, warmup: 2 * time.Second, measure: 5 * time.Second, members: 1}},
-	"snapshot":   {inTurn(runSnapshot), plan{turns: 1, measure: time.Second, members: 1, fill: 5 << 30, value: 8 << 10}},
 	"backup":     {inTurn(runBackups), plan{turns: 1, measure: time.Second, members: 1, fill: 1 << 30, value: 1 << 10}},
-	"lists":      {inTurn(runLists), plan{turns: 3, measure: 3 * time.Second, members: 1, keys: 100_000}},
-	"leases":     {inTurn(runLeases), plan{turns: 3, warmup: time.Second, measure: 10 * time.Second, members: 1, leases: 10_000}},
 	"pods":       {inTurn(runPods), plan{turns: 1, warmup: 2 * time.Second, measure: time.Minute, members: 1, keys: 150_000}},
 	"capacity":   {inTurn(runCapacity), plan{turns: 1, warmup: 3 * time.Second, measure: 20 * time.Second, members: 3, keys: 20_000}},
-	"console":    {inTurn(runConsole), plan{turns: 1, measure: 20 * time.Second, members: 1, keys: 100_000}},
 	"bulk":       {inTurn(runBulk), plan{turns: 1, measure: 5 * time.Second, members: 1, keys: 1_000_000, minKeys: 10_000, deleteMethods: allDeleteMethods}},
 	"compaction": {inTurn(runCompaction), plan{turns: 1, measure: 10 * time.Second, members: 1, revisions: 1_000_000, puts: 200_000}},
 	"failover":   {inTurn(runFailover), plan{turns: 1, measure: 1, members: 3, kills: 20}},
 	"mix": {inTurn(runMix), plan{
 		turns: 1, warmup: 4 * time.Second, measure: time.Minute, members: 1, nodes: []int{5000}, shares: []float64{1},
 	}},
-	"growth": {inTurn(runGrowth), plan{turns: 1, warmup: 500 * time.Millisecond, measure: 2 * time.Second, members: 1, keys: 1_000_000, growthDimensions: allGrowthDimensions()}},
 }
 
 // modeNames returns the names of all modes, separated by commas.
@@ -149,18 +124,7 @@ func modeNames() string {
 	return strings.Join(slices.Sorted(maps.Keys(modes)), ", ")
 }
 
-var (
-	singleShapes = []workload.Shape{{Conns: 1, Clients: 1}, {Conns: 8, Clients: 64}, {Conns: 32, Clients: 512}}
-	// clusterShapes lists the shapes for a cluster. Multiples of three spread the connections evenly over the members.
-	clusterShapes = []workload.Shape{
-		{Conns: 1, Clients: 1},
-		{Conns: 9, Clients: 64},
-		{Conns: 33, Clients: 512},
-		{Conns: 1, Clients: 1, Leader: true},
-		{Conns: 9, Clients: 64, Leader: true},
-		{Conns: 33, Clients: 512, Leader: true},
-	}
-)
+var defaultShapes = []workload.Shape{{Conns: 1, Clients: 1}, {Conns: 8, Clients: 64}, {Conns: 32, Clients: 512}}
 
 // parse parses the command line: an optional mode, followed by flags.
 func parse(args []string) (p *plan, name string, err error) {
@@ -208,11 +172,9 @@ func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 		{"keys", defaults.keys > 0, p.keys > 0},
 		{"least-keys", defaults.minKeys > 0, p.minKeys > 0},
 		{"ways", defaults.deleteMethods != nil, p.deleteMethods != nil},
-		{"growing", defaults.growthDimensions != nil, p.growthDimensions != nil},
 		{"share", defaults.shares != nil, p.shares != nil},
 		{"encrypted", defaults.shares != nil, defaults.shares != nil || p.isEncrypted},
 		{"kills", defaults.kills > 0, p.kills > 0},
-		{"leases", defaults.leases > 0, p.leases > 0},
 		{"revisions", defaults.revisions > 0, p.revisions > 0},
 		{"puts", defaults.puts > 0, p.puts > 0},
 		{"rounds", mode == compareMode && p.rounds != 0, p.rounds > 0},
@@ -239,15 +201,6 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 	flags.Func("shapes", "`connections/clients`,..., followed by @leader to connect only to the leader", func(s string) (err error) {
 		p.shapes, err = workload.ParseShapes(s)
 		return err
-	})
-	flags.Func("around", "the clients that cause the load in overload: storm, lists, or storm,lists", func(s string) error {
-		p.overloadKinds = strings.Split(s, ",")
-		for _, kind := range p.overloadKinds {
-			if kind != overload.Storm && kind != overload.Lists {
-				return fmt.Errorf("unknown kind of client %q", kind)
-			}
-		}
-		return nil
 	})
 	flags.Func("nodes", "`sizes` of clusters in mix, ascending and separated by commas", func(s string) error {
 		p.nodes = nil
@@ -276,21 +229,16 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 	flags.StringVar(&p.plot, "plot", "", "in mix and pods, the SVG `file` for a chart of the first server's last run")
 	flags.BoolVar(&p.overrides, "overrides", p.overrides, "in mix, also measure etcd with separate clusters for events, leases and pods")
 	flags.IntVar(&p.members, "members", p.members, "the number of members of each server")
-	flags.Int64Var(&p.fill, "fill", p.fill, "the total bytes of values for snapshot and backup")
-	flags.Int64Var(&p.value, "value", p.value, "the bytes of each value for snapshot and backup")
-	flags.BoolVar(&p.scatter, "scatter", p.scatter, "put the keys for snapshot and backup in random order")
-	flags.IntVar(&p.keys, "keys", p.keys, "the greatest number of keys in pods, capacity, lists, growth and bulk, and of pods in console")
+	flags.Int64Var(&p.fill, "fill", p.fill, "the total bytes of values for backup")
+	flags.Int64Var(&p.value, "value", p.value, "the bytes of each value for backup")
+	flags.BoolVar(&p.scatter, "scatter", p.scatter, "put the keys for backup in random order")
+	flags.IntVar(&p.keys, "keys", p.keys, "the greatest number of keys in pods, capacity and bulk")
 	flags.IntVar(&p.minKeys, "least-keys", p.minKeys, "the number of keys in the first step of bulk; each further step has ten times as many")
-	flags.Func("growing", "the dimensions of growth: keys, watchers, groups, values", func(s string) (err error) {
-		p.growthDimensions, err = workload.Pick("dimension", allGrowthDimensions(), func(g growthDimension) string { return g.name }, s)
-		return err
-	})
 	flags.Func("ways", "`names` of ways in which bulk deletes keys, of "+workload.NamesOf(allDeleteMethods, deleteMethod.flag), func(s string) (err error) {
 		p.deleteMethods, err = workload.Pick("way", allDeleteMethods, deleteMethod.flag, s)
 		return err
 	})
 	flags.IntVar(&p.watchers, "watchers", 0, "run only the rows of fanout with this `number` of watchers")
-	flags.IntVar(&p.leases, "leases", p.leases, "the number of leases to keep alive in the mode leases")
 	flags.IntVar(&p.revisions, "revisions", p.revisions, "the number of versions to compact in the mode compaction")
 	flags.IntVar(&p.puts, "puts", p.puts, "the number of puts with which compaction measures write amplification")
 	flags.IntVar(&p.kills, "kills", p.kills, "how often failover kills the leader")

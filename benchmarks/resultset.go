@@ -19,7 +19,6 @@ type metric struct{ title string }
 // The columns that several tables share.
 var (
 	serverCPU  = &metric{"CPU µs/op"}
-	perKey     = &metric{"CPU µs/key"}
 	cpuSeconds = &metric{"CPU s"}
 	cores      = &metric{"server cores"}
 	rate       = &metric{"ops/s"}

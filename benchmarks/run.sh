@@ -5,7 +5,7 @@
 # ratios. README.md says what the modes and the columns are.
 #
 #   benchmarks/run.sh                       quick: under five minutes
-#   benchmarks/run.sh full -save            keep the results in benchmarks/results
+#   benchmarks/run.sh pods -save            keep the results in benchmarks/results
 #   benchmarks/run.sh quick -loads put1k -shapes 8/64 -turns 5
 #   benchmarks/run.sh all                   the main runs of docs/performance.md; keeps the results
 #   benchmarks/run.sh grid                  disks x values x loads, with a verdict; as root
@@ -44,31 +44,15 @@ main() {
 		all "${args[@]}"
 		return
 		;;
-	apiserver) args=("-kube-apiserver=$("$here/peers/build.sh" kube-apiserver)" "${args[@]}") ;;
+	apiserver) [[ ${args[*]} == *-kube-apiserver* ]] || args+=("-kube-apiserver=$("$here/peers/build.sh" kube-apiserver)") ;;
 	page) exec "$root/bin/benchmarks" "$mode" "-results=$here/results" "${args[@]}" ;;
 	esac
 	if ((!own)); then
 		make -s -C "$root" build >&2
 		etcd=$("$here/peers/build.sh" etcd)
-		# kine takes no plain puts, and is no cluster.
-		if [[ $mode == full ]]; then
-			args=("-server=kine=$("$here/peers/build.sh" kine)" "${args[@]}")
-		fi
-		if [[ $mode == cluster ]]; then
-			args=("-server=one-group=$root/bin/pebbledash --resource-groups=" "${args[@]}")
-			args=("-server=four-groups=$root/bin/pebbledash" "${args[@]}")
-		else
-			args=("-server=pebbledash=$root/bin/pebbledash" "${args[@]}")
-		fi
-		if [[ $mode == proxies ]]; then
-			args+=("-server=released=$("$here/peers/build.sh" pebbledash-released-2)")
-		fi
+		args=("-server=pebbledash=$root/bin/pebbledash" "${args[@]}" "-server=etcd=$etcd")
 		if [[ $mode == backup ]]; then
 			"$here/peers/build.sh" etcd-all >/dev/null
-		fi
-		# etcd has no console.
-		if [[ $mode != console ]]; then
-			args+=("-server=etcd=$etcd")
 		fi
 	fi
 	exec "$root/bin/benchmarks" "$mode" "-commit=$commit" "${args[@]}"

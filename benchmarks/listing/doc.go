@@ -1,3 +1,3 @@
-// Package listing reads all keys under a prefix. It can read them in one response, in pages as kube-apiserver does, or
-// as a stream. It decodes as little of each response as it can.
+// Package listing reads all keys under a prefix. It reads them in pages or as a stream, as kube-apiserver does.
+// It decodes as little of each response as it can.
 package listing

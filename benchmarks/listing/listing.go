@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -17,29 +16,20 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/raw"
 )
 
-// PageKeys is the number of keys per page, which is kube-apiserver's usual limit.
-const PageKeys = 500
-
 // Method is a way to list.
 type Method string
 
 // The ways to list a prefix.
 const (
-	Whole  Method = "whole"
 	Pages  Method = "pages"
 	Stream Method = "stream"
 )
-
-// Methods lists all methods.
-var Methods = []Method{Whole, Pages, Stream}
 
 // Result describes a finished list.
 type Result struct {
 	Keys int
 	// Revision is the revision in the first header.
 	Revision int64
-	// First holds the time until the first response arrived. Took holds the duration of the whole list.
-	First, Took time.Duration
 }
 
 // The protobuf field numbers of responses; see rpc.proto.
@@ -52,38 +42,23 @@ const (
 	chunkResponse  = 1
 )
 
-// List lists the keys that begin with prefix.
-func List(ctx context.Context, conn *grpc.ClientConn, method Method, prefix string) (Result, error) {
-	request := &pb.RangeRequest{Key: []byte(prefix), RangeEnd: []byte(prefix)}
-	request.RangeEnd[len(prefix)-1]++
-	if method == Pages {
-		request.Limit = PageKeys
-	}
-	return Request(ctx, conn, method, request)
-}
-
 // Request lists the keys of a request, whose limit is the size of a page. It modifies the request.
 func Request(ctx context.Context, conn *grpc.ClientConn, method Method, request *pb.RangeRequest) (Result, error) {
-	began := time.Now()
 	var r Result
 	answer := func(data []byte) (chunk, error) {
-		if r.First == 0 {
-			r.First = time.Since(began)
-		}
 		c, err := parse(data)
 		r.Keys, r.Revision = r.Keys+c.keys, cmp.Or(r.Revision, c.revision)
 		return c, err
 	}
 	var err error
 	switch method {
-	case Whole, Pages:
+	case Pages:
 		err = pages(ctx, conn, request, answer)
 	case Stream:
 		err = stream(ctx, conn, request, answer)
 	default:
 		return r, fmt.Errorf("unknown list method %q", method)
 	}
-	r.Took = time.Since(began)
 	return r, err
 }
 

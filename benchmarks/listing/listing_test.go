@@ -54,7 +54,8 @@ func (f *fake) RangeStream(r *pb.RangeRequest, s pb.KV_RangeStreamServer) error 
 
 func TestList(t *testing.T) {
 	f := &fake{}
-	const n = 2*PageKeys + 1
+	const pageKeys = 500
+	const n = 2*pageKeys + 1
 	for i := range n {
 		f.keys = append(f.keys, fmt.Appendf(nil, "/registry/pods/%05d", i))
 	}
@@ -69,13 +70,11 @@ func TestList(t *testing.T) {
 	require.NoError(t, err)
 	defer conn.Close()
 
-	for _, how := range Methods {
+	for how, limit := range map[Method]int64{Pages: pageKeys, Stream: 0} {
 		f.requests = nil
-		r, err := List(t.Context(), conn, how, "/registry/pods/")
+		r, err := Request(t.Context(), conn, how, &pb.RangeRequest{Key: []byte("/registry/pods/"), RangeEnd: []byte("/registry/pods0"), Limit: limit})
 		require.NoError(t, err, how)
 		require.Equal(t, n, r.Keys, how)
-		require.Positive(t, r.First, how)
-		require.LessOrEqual(t, r.First, r.Took, how)
 		if how == Pages {
 			require.Len(t, f.requests, 3)
 			require.Equal(t, int64(42), f.requests[2].Revision, "all pages are of the first one's revision")
@@ -84,6 +83,6 @@ func TestList(t *testing.T) {
 			require.Len(t, f.requests, 1, how)
 		}
 	}
-	_, err = List(t.Context(), conn, "backwards", "/registry/pods/")
+	_, err = Request(t.Context(), conn, "backwards", &pb.RangeRequest{})
 	require.Error(t, err)
 }

@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
 #
-# build.sh NAME... builds the peers: the real etcd, kine and Kubernetes binaries
+# build.sh NAME... builds the peers: the real etcd and Kubernetes binaries
 # that tests and benchmarks run beside or on top of pebbledash.
 #
 #   names   etcd etcdctl etcdutl
-#           kine (with SQLite; the one that needs a C compiler)
 #           kube-apiserver kube-controller-manager kube-scheduler kubemark
 #           hollow-nodes, many of kubemark's nodes in one process (kube/hollow-nodes)
 #           kwok, by "make build-kwok", which supplies the flags of "make run"
@@ -23,13 +22,13 @@
 #
 # PEBBLEDASH_KUBE_VERSION=v1.X.Y builds Kubernetes' programs at that version.
 #
-# Concurrent callers are safe: a family (etcd, kine, kube) is built under one lock,
+# Concurrent callers are safe: a family (etcd, kube) is built under one lock,
 # and a binary appears under its name only whole, and only after it has told
 # its version.
 
 set -euo pipefail
 
-# The versions of etcd and kine are pinned in etcd/go.mod and kine/go.mod.
+# The version of etcd is pinned in etcd/go.mod.
 readonly kube_version=v1.38.0-rc.0
 # Kubernetes 1.38 needs a newer Go, which the go command fetches like a module.
 readonly kube_toolchain=go1.27.3
@@ -54,7 +53,7 @@ die() {
 usage() {
 	cat >&2 <<-EOF
 		usage: build.sh NAME...
-		  names:  ${etcd_names[*]} kine kwok ${kube_names[*]} ${released_names[*]} pebbledash-last
+		  names:  ${etcd_names[*]} kwok ${kube_names[*]} ${released_names[*]} pebbledash-last
 		  groups: etcd-all kube-all released-all
 	EOF
 	exit 2
@@ -63,7 +62,7 @@ usage() {
 family_of() {
 	case $1 in
 	etcd*) echo etcd ;;
-	kine | kwok) echo "$1" ;;
+	kwok) echo kwok ;;
 	pebbledash-*) echo released ;;
 	*) echo kube ;;
 	esac
@@ -72,7 +71,6 @@ family_of() {
 version_of() {
 	case $(family_of "$1") in
 	etcd) echo "$etcd_version" ;;
-	kine) echo "$kine_version" ;;
 	kwok) echo "$kwok_version" ;;
 	kube) if [[ $1 == kube-* ]]; then echo "${PEBBLEDASH_KUBE_VERSION:-$kube_version}"; else echo "${PEBBLEDASH_KUBE_VERSION:-$hollow_version}"; fi ;;
 	released)
@@ -96,12 +94,6 @@ path_of() {
 build_etcd() {
 	nice -n 10 go build -C "$here/etcd" -mod=readonly -trimpath -ldflags '-s -w' \
 		-o "$2" "./cmd/$1"
-}
-
-# build_kine NAME OUT
-build_kine() {
-	CGO_ENABLED=1 nice -n 10 go build -C "$here/kine" -mod=readonly -trimpath -tags nats,sqlite_stat4 \
-		-ldflags "-s -w -X github.com/k3s-io/kine/pkg/version.Version=$kine_version" -o "$2" .
 }
 
 # build_kwok NAME OUT
@@ -209,7 +201,7 @@ main() {
 		pebbledash-last) names+=("${released_names[-1]}") ;;
 		-h | --help) usage ;;
 		*)
-			case " ${etcd_names[*]} kine kwok ${kube_names[*]} ${released_names[*]} " in
+			case " ${etcd_names[*]} kwok ${kube_names[*]} ${released_names[*]} " in
 			*" $arg "*) names+=("$arg") ;;
 			*)
 				say "error: unknown peer '$arg'"
@@ -226,9 +218,7 @@ main() {
 	bin=$cache/bin
 	etcd_version=$(sed -n 's|^[[:space:]]*go\.etcd\.io/etcd/server/v3 \(v[^ ]*\).*|\1|p' "$here/etcd/go.mod")
 	[[ -n $etcd_version ]] || die "no go.etcd.io/etcd/server/v3 in $here/etcd/go.mod"
-	kine_version=$(sed -n 's|^[[:space:]]*github\.com/k3s-io/kine \(v[^ ]*\).*|\1|p' "$here/kine/go.mod")
-	[[ -n $kine_version ]] || die "no github.com/k3s-io/kine in $here/kine/go.mod"
-	readonly here cache bin etcd_version kine_version
+	readonly here cache bin etcd_version
 
 	# The same binary whatever the caller's settings are. -p=2: a build shares
 	# the machine with other work.

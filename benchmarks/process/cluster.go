@@ -41,7 +41,6 @@ func Start(ctx context.Context, binary, dir string, n int, o Options) (Cluster, 
 	for i, member := range members {
 		member.initial = strings.Join(initial, ",")
 		folder := filepath.Join(dir, member.name)
-		// Create the data directory too, because kine does not.
 		if err := os.MkdirAll(filepath.Join(folder, "data"), 0o700); err != nil {
 			return nil, err
 		}
@@ -91,7 +90,7 @@ const leaderTimeout = 10 * time.Second
 // Leader returns the current leader.
 func (c Cluster) Leader(ctx context.Context) (*Server, error) {
 	if len(c) == 1 {
-		return c[0], nil // Skip the Status request: a single server may be kine, which never reports a leader.
+		return c[0], nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()

@@ -61,7 +61,7 @@ type memberConfig struct {
 // Start starts the server, and returns once the server responds. The server keeps any data from earlier runs, and
 // appends its output to s.dir/log.
 func (s *Server) Start(ctx context.Context) error {
-	cmd := exec.Command(s.binary, append(arguments(s.binary, s.dir, s.member), s.options.Args...)...)
+	cmd := exec.Command(s.binary, append(arguments(s.dir, s.member), s.options.Args...)...)
 	cmd.Dir = s.dir
 	cmd.Env = Environ()
 	if limit := s.options.MemoryBytes; limit > 0 {
@@ -92,24 +92,12 @@ func (s *Server) Pid() int { return s.cmd.Process.Pid }
 // CheckRunning returns an error, with the end of the log, if the server has exited.
 func (s *Server) CheckRunning() error { return s.child.CheckRunning() }
 
-// IsKine reports whether the program's name begins with "kine". kine has different flags than etcd, and supports only
-// some requests.
-func IsKine(binary string) bool { return strings.HasPrefix(filepath.Base(binary), "kine") }
-
 // IsEtcd reports whether the program's name begins with "etcd".
 func IsEtcd(binary string) bool { return strings.HasPrefix(filepath.Base(binary), "etcd") }
 
 // arguments returns the flags for a program's addresses and data directory.
-func arguments(binary, dir string, member memberConfig) []string {
+func arguments(dir string, member memberConfig) []string {
 	data := filepath.Join(dir, "data")
-	if IsKine(binary) {
-		// _sync=FULL makes kine as durable as etcd and Pebbledash. By default kine does not sync each commit.
-		return []string{
-			"--listen-address=" + member.client, "--metrics-bind-address=0",
-			"--endpoint=sqlite://" + filepath.Join(data, "state.db") +
-				"?_journal=WAL&cache=shared&_busy_timeout=30000&_txlock=immediate&_sync=FULL",
-		}
-	}
 	client, peer := url(member.isTLS, member.client), url(member.isTLS, member.peer)
 	return []string{
 		"--name=" + member.name, "--data-dir=" + data,

@@ -73,10 +73,7 @@ func TestStartQuotesTheLog(t *testing.T) {
 
 func TestArguments(t *testing.T) {
 	member := memberConfig{name: "m1", client: "127.0.0.1:1", peer: "127.0.0.1:2", initial: "m1=http://127.0.0.1:2"}
-	require.Contains(t, arguments("/x/etcd-v3.7.3", "/d", member), "--data-dir=/d/data")
-	kine := arguments("/x/kine-v0.17.5", "/d", member)
-	require.Contains(t, kine, "--listen-address=127.0.0.1:1")
-	require.Contains(t, kine[len(kine)-1], "_sync=FULL", "as durable as the others")
+	require.Contains(t, arguments("/d", member), "--data-dir=/d/data")
 	require.True(t, IsEtcd("/x/etcd-v3.7.3"))
 	require.False(t, IsEtcd("/etcd/pebbledash"))
 }

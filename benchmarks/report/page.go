@@ -47,11 +47,6 @@ var sections = []section{
 	{"An idle second, a write, a read", "", []string{"quiet"}, []string{"CPU µs", "system calls", "wake-ups", "peer segments", "RSS MiB"}},
 	{"Saturated with pods", "", []string{"capacity"}, []string{"writes/s", "CPU µs/op", "RSS MiB", "lease p99 ms"}},
 	{"The most nodes in time", "", []string{"mix-most"}, []string{"nodes"}},
-	{
-		"Lists", "",
-		[]string{"lists"},
-		[]string{"list ms", "CPU µs/key", "above idle MiB", "first answer ms", "put p99 ms"},
-	},
 	{"Reads through kube-apiserver", "", []string{"apiserver-reads"}, []string{"p50 ms", "p99 ms"}},
 	{"The store below kube-apiserver", "", []string{"apiserver-calls"}, []string{"CPU µs/op", "RSS MiB"}},
 	{
@@ -59,24 +54,11 @@ var sections = []section{
 		[]string{"fanout"},
 		[]string{"CPU µs/event", "p50 ms", "p99 ms", "events/s", "puts/s", "RSS MiB"},
 	},
-	{
-		"Overload", "Node leases under a storm of events and unbounded lists.",
-		[]string{"overload", "overload-around"},
-		[]string{"quiet p99 ms", "loaded p50 ms", "loaded p99 ms", "loaded max ms", "events/s", "lists/s"},
-	},
-	{"Leases", "", []string{"lease-grant", "lease-alive"}, []string{"CPU µs/op", "p50 ms", "p99 ms", "RSS MiB"}},
 	{"Single operations on a large store", "", []string{"chores"}, []string{"took s", "CPU s"}},
 	{"A writer beside a compaction", "", []string{"compaction"}, []string{"p50 ms", "p99 ms", "worst ms", "compaction s"}},
 	{"Bytes written in the long run", "", []string{"steady"}, []string{"written B/B", "CPU µs/op", "ops/s"}},
 	{"The leader's end", "", []string{"failover"}, []string{"next write ms", "worst ms", "member back ms"}},
-	{"A snapshot of a large store", "", []string{"snapshot"}, []string{"snapshot s", "first byte s", "above idle MiB", "CPU s"}},
-	{"Backups and restores of one", "", []string{"backup"}, []string{"took s", "server CPU s", "above idle MiB", "written MiB"}},
-	{"Pages of the console", "", []string{"console"}, []string{"first answer ms", "worst ms", "above idle MiB"}},
-	{"Puts beside pages of the console", "", []string{"pages"}, []string{"p50 ms", "p99 ms", "worst ms"}},
-	{"Growth: keys", "Level is good.", []string{"growth-keys"}, growthMetrics},
-	{"Growth: watchers of other keys", "Level is good.", []string{"growth-watchers"}, growthMetrics},
-	{"Growth: raft groups", "Level is good; etcd has one.", []string{"growth-groups"}, growthMetrics},
-	{"Growth: bytes of a value", "", []string{"growth-bytes"}, growthMetrics},
+	{"Backups and restores", "", []string{"backup"}, []string{"took s", "server CPU s", "above idle MiB", "written MiB"}},
 }
 
 // Metrics returns the names of the metrics that the page plots for the given table.
@@ -91,8 +73,6 @@ func Metrics(sheet string) []string {
 }
 
 var totalsMetrics = []string{"start ms", "CPU s", "written B/write", "disk MiB"}
-
-var growthMetrics = []string{"put CPU µs/op", "put p50 ms", "get CPU µs/op", "get p50 ms"}
 
 // Page writes a self-contained HTML report to w. The report has charts of the given results, followed by the .txt files
 // found in dir.

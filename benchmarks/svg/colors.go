@@ -6,12 +6,9 @@ import "slices"
 // grey.
 var peerColors = []struct{ peer, color string }{
 	{"pebbledash", "#1f63b5"},
-	{"four-groups", "#1f63b5"},
 	{"pebbledash-overrides", "#6fb1e0"},
-	{"one-group", "#6fb1e0"},
 	{"etcd", "#d9730d"},
 	{"etcd-overrides", "#f2b266"},
-	{"kine", "#3f8f3a"},
 }
 
 const otherColor = "#777777"

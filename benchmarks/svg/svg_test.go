@@ -37,8 +37,6 @@ func TestShort(t *testing.T) {
 }
 
 func TestColors(t *testing.T) {
-	require.Equal(t, ColorOf("pebbledash"), ColorOf("four-groups"))
 	require.NotEqual(t, ColorOf("pebbledash"), ColorOf("etcd"))
-	require.NotEqual(t, ColorOf("kine"), ColorOf("etcd"))
 	require.Equal(t, otherColor, ColorOf("before"))
 }

@@ -1,7 +1,6 @@
 package workload
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,18 +56,16 @@ func newClient(ctx context.Context, l Load, conn *grpc.ClientConn, n int, values
 	c := &client{kv: pb.NewKVClient(conn), random: rand.New(rand.NewPCG(uint64(n), 0)), values: values}
 	switch l.kind {
 	case put:
-		c.setFolders(l, cmp.Or(l.folder, l.Name))
-		n := cmp.Or(l.keys, putKeys)
-		return c, func(ctx context.Context) error { return c.put(ctx, l.valueBytes, c.random.IntN(n)) }, nil
+		c.setFolders(l, l.Name)
+		return c, func(ctx context.Context) error { return c.put(ctx, l.valueBytes, c.random.IntN(putKeys)) }, nil
 	case txn:
 		// A client must know the current revision of each key that it updates, so clients do not share keys.
 		c.setFolders(l, fmt.Sprintf("%s/%04d", l.Name, n))
 		return c, func(ctx context.Context) error { return c.txn(ctx, l.valueBytes) }, c.beginTxn(ctx)
 	case get, serializableGet:
-		c.setFolders(l, cmp.Or(l.folder, readFolder))
+		c.setFolders(l, readFolder)
 		c.rangeRequest.Serializable = l.kind == serializableGet
-		n := cmp.Or(l.keys, readKeys)
-		return c, func(ctx context.Context) error { return c.get(ctx, l.valueBytes, c.random.IntN(n)) }, nil
+		return c, func(ctx context.Context) error { return c.get(ctx, l.valueBytes, c.random.IntN(readKeys)) }, nil
 	}
 	panic("workload: unknown kind of load")
 }
@@ -118,7 +115,7 @@ func (c *client) get(ctx context.Context, size, i int) error {
 	return nil
 }
 
-// create creates a key with the transaction that kube-apiserver uses, because kine does not support plain puts.
+// create creates a key with the transaction that kube-apiserver uses.
 func (c *client) create(ctx context.Context, size, i int) error {
 	c.setKey(i)
 	_, err := c.kv.Txn(ctx, requests.Create(c.key, c.value(size), 0))

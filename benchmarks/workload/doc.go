@@ -3,7 +3,6 @@
 // as the server.
 //
 //	load.go        the kinds of load, and their selection by name
-//	population.go  a set with any number of keys, and the loads that use it
 //	shape.go       the numbers of connections and clients
 //	client.go      one client of each kind
 //	run.go         runs the clients: prepare, warm up, measure

@@ -15,11 +15,6 @@ type Load struct {
 
 	kind       kind
 	valueBytes int
-	// keys is the number of distinct keys to put or get. If it is 0, putKeys or readKeys is used.
-	keys int
-	// folder is the part of a key before its number, as in /registry/benchmark/<folder>/00000042. It defaults to "read"
-	// for gets, and to the load's name for puts.
-	folder string
 	// resources lists the Kubernetes resources that the keys are spread over. If it is empty, all keys share one
 	// resource.
 	resources []string
@@ -67,27 +62,21 @@ var Grouped = []Load{
 // groupedResources has one resource from each raft group. "configmaps" is in core.
 var groupedResources = []string{"configmaps", "events", "leases", "pods"}
 
-// Large lists the loads with unusually large values, like a large config map or custom resource.
+// Large lists the loads with unusually large values, like a large config map or custom resource. They run only if
+// the -loads flag names them.
 var Large = []Load{
 	{Name: "put16k", Title: "put, 16 KiB", Writes: true, kind: put, valueBytes: 16 << 10},
-}
-
-// Huge lists the loads with the largest values. They run only if the user selects them with the -loads flag.
-var Huge = []Load{
 	{Name: "put100k", Title: "put, 100 KiB", Writes: true, kind: put, valueBytes: 100 << 10},
 	{Name: "put1m", Title: "put, 1 MiB", Writes: true, kind: put, valueBytes: 1 << 20},
 }
 
 // All returns every benchmark load, including those that do not run by default.
-func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
+func All() []Load { return slices.Concat(Loads, Large, Grouped) }
 
 // Reads reports whether any of the loads reads keys. If so, the caller must first create the keys with [Prepare].
 func Reads(loads []Load) bool {
 	return slices.ContainsFunc(loads, func(l Load) bool { return !l.Writes })
 }
-
-// NeedsFullAPI reports whether the load needs the full etcd API, which kine lacks.
-func (l Load) NeedsFullAPI() bool { return l.kind == put || l.kind == serializableGet }
 
 // folders returns a key prefix for each of the load's resources, such as "/registry/pods/benchmark/".
 func (l Load) folders() []string {
