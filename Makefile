@@ -239,11 +239,7 @@ bench-grid: ## disks x values x loads beside etcd; fails if a cell is behind (BE
 	exec benchmarks/run.sh grid $(BENCH)
 bench-%: ## one mode of benchmarks/README.md, such as bench-pods (BENCH=...)
 	benchmarks/run.sh $(*:report=page) $(BENCH)
-bench-weekly: build peers
-	$(SUITE) $(E2E)/faults -run TestRoutineMaintenance -peers -weekly=$${WEEKLY:-3x100,3x1000,5x10,7x10} -chores='$(CHORES)'
 overload: build
 	$(SUITE) $(E2E)/overload -limit-mib=1024 -data-mib=5000 -crowd=4s
-bench-storms: build peers
-	$(SUITE) $(E2E)/faults -run TestStorms -peers -storm=12s
 profile:
 	benchmarks/profile.sh

@@ -4,6 +4,7 @@ package faults
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -114,4 +115,10 @@ func slowDisks(ctx context.Context, s *session, _ int) error {
 	err := errors.Join(s.wait(ctx, 3*hang), s.injectFault(ctx, func() error { return nil }), s.writeAllGroups(ctx, s.members[0]))
 	stop()
 	return errors.Join(err, disks.Wait())
+}
+
+func randomValue(size int) string {
+	value := make([]byte, size)
+	_, _ = rand.Read(value)
+	return string(value)
 }

@@ -31,15 +31,6 @@
 //	checkers_test.go    faulty histories that the checkers must reject
 //	report_test.go      the summary at the end of a run
 //
-// The benchmark of routine maintenance (make bench-weekly) uses the same networks and disks:
-//
-//	weekly_test.go       the load, and the measurements
-//	maintenance_test.go  rolling update, drained node, replaced member, ...
-//	statefulset_test.go  a cluster as manifests/statefulset describes it
-//	kubelet_test.go      starts, probes and stops a pod
-//
-// So does the benchmark of storms (make bench-storms), in storm_test.go and storm_process_test.go.
-//
 // # The checker
 //
 // The checker treats the store as one object, which consists of a revision and all keys at that revision. Each change

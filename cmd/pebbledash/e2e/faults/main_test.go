@@ -68,13 +68,6 @@ func TestFlagsFromEnv(t *testing.T) {
 var rows []row
 
 func TestMain(m *testing.M) {
-	if settings := os.Getenv(stormVariable); settings != "" {
-		if err := runStormClient(settings); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(1)
-		}
-		return
-	}
 	if err := setFlagsFromEnv(flag.CommandLine, os.Getenv); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(2)
