@@ -43,7 +43,7 @@ func (m *Member) abortOpen(ctx context.Context, opened *engine.Task) error {
 // withRestart adds ErrRestart to a failure that the next start deals with by itself. A process must not repeat
 // --force-new-cluster, because the cluster may have grown since.
 func (m *Member) withRestart(failure error) error {
-	if m.mayRestart.Load() && (m.recovery.IsCondemned() || errors.Is(failure, datadir.ErrReplaced)) {
+	if m.mayRestart.Load() && (m.ledger.IsCondemned() || errors.Is(failure, datadir.ErrReplaced)) {
 		return errors.Join(failure, ErrRestart)
 	}
 	return failure
@@ -71,7 +71,7 @@ func (m *Member) Close() error {
 func (m *Member) awaitClosed(closed *engine.Task) error {
 	timer := m.cfg.Clock.NewTimer(closeTimeout)
 	defer timer.Stop()
-	failed := m.env.Failed
+	failed := m.env.Failed()
 	if errors.Is(m.Err(), ErrRemoved) {
 		// A failed member normally gets less time to close, because its disk may hang. Removal from the cluster counts
 		// as a failure, but says nothing about the disk. So give a removed member the full time.
@@ -88,7 +88,7 @@ func (m *Member) awaitClosed(closed *engine.Task) error {
 		return nil
 	case err != nil:
 		return m.withRestart(err)
-	case !closed.Finished() && m.env.IsDeleted.Load():
+	case !closed.Finished() && m.env.IsDeleted():
 		return fmt.Errorf("member: the databases in %s were deleted, and were not closed within %v", m.cfg.Dir, closeTimeout)
 	case !closed.Finished():
 		return fmt.Errorf("member: the databases in %s were not closed within %v: the disk is slow or unresponsive; "+
@@ -100,35 +100,39 @@ func (m *Member) awaitClosed(closed *engine.Task) error {
 // close waits until no goroutine uses the databases, and then closes them.
 // REQUIRES: stop was called.
 func (m *Member) close() error {
-	if m.network.Peers != nil {
-		m.network.Peers.Close()
+	if m.network != nil {
+		m.network.Close()
 	}
 	m.env.WaitForWorkers()
 	return m.closeFiles()
 }
 
+// closeFiles closes as much as Open has opened.
 func (m *Member) closeFiles() error {
-	if m.logs.Writer != nil {
-		m.logs.Writer.Close()
+	if m.dir == nil {
+		return m.Err()
 	}
-	m.recovery.Condemn(true)
-	if err := m.state.Flush(); err != nil {
+	m.logs.StopWriting()
+	m.ledger.Stamp(m.logs.Files())
+	err := m.Err()
+	if m.state != nil {
+		err = m.state.Flush()
+	}
+	if err != nil {
 		// Closing a failed database may hang. Leave its files as a crash would; a restart recovers from that.
 		return err
 	}
-	errs := []error{m.gate.Close()}
-	if m.history.Store != nil {
-		errs = append(errs, m.history.Store.Close())
+	var errs []error
+	if m.gate != nil {
+		errs = append(errs, m.gate.Close())
 	}
-	if m.state.DB != nil {
-		errs = append(errs, m.state.DB.Close())
+	if m.history != nil {
+		errs = append(errs, m.history.Close())
 	}
-	if m.logs.Store != nil {
-		errs = append(errs, m.logs.Store.Close())
+	if m.state != nil {
+		errs = append(errs, m.state.Close())
 	}
-	if m.dir != nil {
-		errs = append(errs, m.dir.Close())
-	}
+	errs = append(errs, m.logs.Close(), m.dir.Close())
 	return errors.Join(errs...)
 }
 

@@ -16,9 +16,9 @@ func (m *Member) TimeOf(id uint64) (time.Time, bool) { return m.clocks.TimeOf(id
 // Formats calls [formats.Tracker.Level].
 func (m *Member) Formats() group.Formats { return m.formats.Level() }
 
-// FormatsOf calls [formats.Tracker.NewestOf].
+// FormatsOf calls [formats.Raiser.NewestOf].
 func (m *Member) FormatsOf(ctx context.Context, id uint64) (group.Formats, error) {
-	return m.formats.NewestOf(ctx, id)
+	return m.raiser.NewestOf(ctx, id)
 }
 
 // MoveLeader calls [leadership.Handover.MoveLeader].
@@ -27,7 +27,7 @@ func (m *Member) MoveLeader(ctx context.Context, to uint64) error {
 }
 
 // Members calls [membership.Roster.List].
-func (m *Member) Members() []Info { return m.membership.List() }
+func (m *Member) Members() []Info { return m.roster.List() }
 
 // MemberAdd adds a member with these peer URLs, which must come from ParseURLs. It returns the new member and the
 // updated member list.

@@ -93,10 +93,10 @@ func (m *Member) SetRevertCheck(check func(context.Context) error) { m.revertChe
 // AskCanRevert returns the reason why another member could not return to etcd now. It returns errors.ErrUnsupported if
 // that member runs an older release.
 func (m *Member) AskCanRevert(ctx context.Context, id uint64) error {
-	if m.network.Peers == nil {
+	if m.network.Peers() == nil {
 		return peer.ErrNotSent
 	}
-	reason, err := m.network.Peers.Call(ctx, id, peerapi.MethodCanRevert, nil)
+	reason, err := m.network.Peers().Call(ctx, id, peerapi.MethodCanRevert, nil)
 	if _, isRefused := errors.AsType[*peer.RemoteError](err); isRefused {
 		return errors.ErrUnsupported // serveCanRevert never fails.
 	}

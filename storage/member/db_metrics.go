@@ -77,14 +77,14 @@ func (d *dbCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	defer m.env.Release()
 	s := d.sample()
-	d.engine.Collect(ch, "state", s.state, &m.state.Stalls)
-	d.engine.Collect(ch, "log", s.logs, &m.logs.Stalls)
+	d.engine.Collect(ch, "state", s.state, m.state.Stalls())
+	d.engine.Collect(ch, "log", s.logs, m.logs.Stalls())
 	d.history.Collect(ch, m.history, s.historyBytes)
 	size := float64(m.Status().DBSize)
 	gauge(d.size, size)
 	gauge(d.inUse, size)
 	gauge(d.walBytes, float64(s.logs.WAL.BytesWritten))
-	held, unheld := m.state.DB.HeldFiles()
+	held, unheld := m.state.DB().HeldFiles()
 	gauge(d.held, float64(held))
 	gauge(d.unheld, float64(unheld))
 	for _, r := range m.replicas.All {
@@ -126,15 +126,13 @@ func (d *dbCollector) refresh() (any, error) {
 		return nil, group.ErrStopped
 	}
 	defer m.env.Release()
-	s := &dbSample{state: m.state.DB.Metrics(), logs: m.logs.Store.Metrics(), groupBytes: map[string]uint64{}}
+	s := &dbSample{state: m.state.DB().Metrics(), logs: m.logs.Metrics(), groupBytes: map[string]uint64{}}
 	for _, r := range m.replicas.All {
 		if n, err := r.Store.DiskUsage(); err == nil {
 			s.groupBytes[r.Name] = n
 		}
 	}
-	if h := m.history.Store; h != nil {
-		s.historyBytes, _ = h.DiskUsage() // A broken store is already reported by pebbledash_archive_has_failed.
-	}
+	s.historyBytes = m.history.DiskBytes()
 	d.last.Store(s)
 	return s, nil
 }

@@ -12,15 +12,17 @@
 // # Parts
 //
 // This package has the paths of reads and writes. Each other job belongs to a part in a package below storage/internal.
-// newMember gives each part the settings, functions and other parts that it needs. No part sees Member or Config.
+// Open finds the directory and the identity first. It then builds each part once, from the settings, functions and earlier
+// parts that it needs. No part sees Member or Config.
 //
 // # Files
 //
 // The member as a whole:
 //
-//	member.go      Member, and newMember, which wires the parts together
+//	member.go      Member
 //	config.go      Config and its defaults
-//	open.go        Open, and the steps that start the groups and the workers
+//	open.go        Open, which opens the data, and starts the groups and the workers
+//	parts.go       builds the parts
 //	closing.go     Close, and the cleanup after a failed Open
 //	observer.go    passes the events of the groups, the revision line and the sequencer to the parts
 //	handler.go     passes the messages and calls of other members to the parts
@@ -76,7 +78,7 @@
 //     read arrived.
 //  3. A forwarded write is answered once this member's closed revision has reached the answer's revision.
 //  4. The databases are closed only when no goroutine uses them any more. A goroutine must call Env.Hold to
-//     keep them open, unless it is one of the member's background workers (Env.Workers). Close does not wait
+//     keep them open, unless it is one of the member's background workers (Env.Run). Close does not wait
 //     for calls that hang on a failed disk. The directory then stays locked until the process ends (closing.go).
 //  5. Open changes no data before it has examined the directory. No raft message reaches a group unless guard.Gate
 //     allows it.

@@ -52,7 +52,7 @@ func (m *Member) SetLeaseExpiry(on bool) {
 func (m *Member) NotifyRestored() { observer{m, 0}.Restored(m.replicas.Core.Store.Applied()) }
 
 // CachedBytes returns the size of the state's block cache.
-func (m *Member) CachedBytes() int64 { return m.state.DB.Metrics().BlockCache.Size }
+func (m *Member) CachedBytes() int64 { return m.state.DB().Metrics().BlockCache.Size }
 
 // Bind creates a data directory as Open does, and closes it.
 func Bind(ctx context.Context, cfg Config) error {
@@ -91,7 +91,7 @@ func (m *Member) NoteLeaving(ctx context.Context, id uint64) error {
 }
 
 // HasUnsettledChange reports whether core's log may hold a membership change that has not been applied.
-func (m *Member) HasUnsettledChange() bool { return m.reconfig.OutcomeUnknown.Load() }
+func (m *Member) HasUnsettledChange() bool { return m.reconfig.IsOutcomeUnknown() }
 
 // ReceivePromise delivers a [revline.Promise] as if another member had sent it.
 func (m *Member) ReceivePromise(from uint64, p revline.Promise) {
@@ -113,7 +113,7 @@ func AbortAfterOpen(ctx context.Context, cfg Config) error {
 }
 
 // ForgetMessagesFrom makes it appear that another member has never sent a raft message.
-func (m *Member) ForgetMessagesFrom(id uint64) { m.network.LastHeard.Delete(id) }
+func (m *Member) ForgetMessagesFrom(id uint64) { m.network.ForgetMessages(id) }
 
 // InFlightInCore returns the number of entries that this member has proposed to core and not yet applied.
 func (m *Member) InFlightInCore() int64 { return m.replicas.Core.InFlight() }
@@ -245,7 +245,7 @@ func (m *Member) CheckFiles(ctx context.Context) (isDamaged bool) {
 // HasSeen reports whether m remembers how far the other member's log is now.
 func (m *Member) HasSeen(other *Member) bool {
 	seen := m.gate.MarkOf(other.env.ID.MemberID)
-	return seen != nil && *seen == other.guards.Mark()
+	return seen != nil && *seen == other.logs.Mark()
 }
 
 // CheckDispensable returns the reason why damage in cold data does not stop the member.
@@ -253,11 +253,7 @@ func (m *Member) CheckDispensable(ctx context.Context) error { return m.patrol.C
 
 // Discard frees the databases of a member that has failed and was closed. They would run until the process ends.
 func (m *Member) Discard() {
-	closers := []io.Closer{m.state.DB, m.logs.Store}
-	if m.history.Store != nil {
-		closers = append(closers, m.history.Store)
-	}
-	for _, c := range closers {
+	for _, c := range []io.Closer{m.state, m.logs, m.history} {
 		go func() {
 			defer func() { _ = recover() }() // A failed database may hang or panic.
 			_ = c.Close()

@@ -12,17 +12,21 @@ import (
 
 // forceNewCluster implements --force-new-cluster. It removes all other members by appending configuration changes to
 // every group's log. Entries past the local commit index are kept if the old cluster may have acknowledged them to a
-// client.
-func (m *Member) forceNewCluster(ctx context.Context) error {
+// client. It returns the members that it has removed.
+func (m *Member) forceNewCluster(ctx context.Context) (former []uint64, err error) {
 	if !m.cfg.ForceNewCluster {
-		return nil
+		return nil, nil
+	}
+	if len(m.env.ID.Voters) > 1 && m.replicas.Core.Log.IsUnused() && m.replicas.Origin == identity.EmptyOrigin() {
+		// The disk may have been wiped. The flag would then replace the cluster's data with an empty store.
+		return nil, errNeverReplicated
 	}
 	_, removed, err := StoredMembers(m.replicas.Core.Store)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if slices.Contains(removed, m.env.ID.MemberID) {
-		return m.dir.WithCopies(errCannotForceNewCluster)
+		return nil, m.dir.WithCopies(errCannotForceNewCluster)
 	}
 	others := make([][]uint64, len(m.replicas.All))
 	stored := make([]sequencer.StoredReplica, len(m.replicas.All))
@@ -31,21 +35,21 @@ func (m *Member) forceNewCluster(ctx context.Context) error {
 		stored[i] = sequencer.StoredReplica{Log: r.Log, Store: r.Store}
 		others[i], err = r.Log.OtherReplicas(m.env.ID.MemberID, r.Store)
 		if errors.Is(err, group.ErrNoReplica) {
-			return m.dir.WithCopies(errCannotForceNewCluster)
+			return nil, m.dir.WithCopies(errCannotForceNewCluster)
 		}
 		if err != nil {
-			return err
+			return nil, err
 		}
 		isOnlyMember = isOnlyMember && len(others[i]) == 0
 	}
 	found, err := sequencer.FindAbandoned(ctx, stored)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	// Fail if this member has part of a multi-group transaction, but lacks core's entry for it. We have not modified
 	// any log yet, so the member can still rejoin its old cluster after this failure.
 	if found.MissingDecision > 0 {
-		return errHalfRestored
+		return nil, errHalfRestored
 	}
 	abandoned, newestEpoch := found.FirstAbandoned, found.NewestEpoch
 	if found.Unverified {
@@ -58,9 +62,8 @@ func (m *Member) forceNewCluster(ctx context.Context) error {
 	mustRaiseTerm := hard.GetTerm() < newestEpoch
 	if isOnlyMember && !mustRaiseTerm {
 		m.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
-		return nil
+		return nil, nil
 	}
-	m.membership.Abandoned = slices.Concat(others...)
 	// Change the core group last. Otherwise this member could make itself the sequencer before all groups are changed.
 	for i, r := range slices.Backward(m.replicas.All) {
 		if len(others[i]) == 0 && abandoned[i] == 0 && !mustRaiseTerm {
@@ -73,13 +76,13 @@ func (m *Member) forceNewCluster(ctx context.Context) error {
 				"group", r.Name, "first_index", abandoned[i])
 		}
 		if err := r.Log.MakeSole(m.env.ID.MemberID, others[i], lastToKeep, newestEpoch); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	m.cfg.Logger.Warn("this member is now the only member of its cluster; " +
 		"remove --force-new-cluster before the next start; " +
 		"before you start a former member, move its data directory away and add it to the cluster again")
-	return nil
+	return slices.Concat(others...), nil
 }
 
 // mightBeInOldCluster reports whether a peer might belong to the cluster from which --force-new-cluster split this
@@ -93,7 +96,7 @@ func (h handler) mightBeInOldCluster(id uint64) bool {
 	// An unknown peer may have joined the old cluster while this member was down, so suspect it too. ID 0 is exempt,
 	// because it marks an anonymous call, such as a request to join.
 	_, isMember := identity.Find(m.Members(), id)
-	return id != 0 && !isMember && !m.membership.IsRemoved(id)
+	return id != 0 && !isMember && !m.roster.IsRemoved(id)
 }
 
 // checkNotHalfRestored returns errHalfRestored if the groups of a single-voter cluster are inconsistent with each
@@ -108,11 +111,11 @@ func (m *Member) checkNotHalfRestored() error {
 	if err != nil {
 		return err
 	}
-	for _, r := range m.replicas.All {
+	for i, r := range m.replicas.All {
 		switch partlyApplied, err := r.Store.IsPartlyApplied(); {
 		case err != nil:
 			return err
-		case partlyApplied || r.Completed.Load() > decided:
+		case partlyApplied || m.completed[i].Load() > decided:
 			return errHalfRestored
 		}
 	}
@@ -130,7 +133,7 @@ func (m *Member) warnIfGroupLagged() error {
 	if !m.cfg.ForceNewCluster {
 		return nil
 	}
-	if m.seq.Local.HasRecovered() {
+	if m.seq.Local().HasRecovered() {
 		// This member's replica of a group lacked the last multi-group change, so the sequencer had to complete the
 		// change there. The replica may also lack the earlier changes on which that change was based.
 		m.cfg.Logger.Warn("a raft group on this member lacked the last multi-group change, and might lack earlier " +
@@ -138,13 +141,13 @@ func (m *Member) warnIfGroupLagged() error {
 	}
 	// Look for two signs that a group has missed changes. First, core has compacted at a revision that no group has
 	// reached. Second, a group has keys that should have been deleted with their lease.
-	lagged := m.compactions.Decided.Load() > m.replicas.Line.Current()
+	lagged := m.compactions.Decided() > m.replicas.Line.Current()
 	for _, r := range m.replicas.All[1:] {
 		err := r.Store.AttachedLeases(func(id int64) error {
 			if lagged || m.leases.Joined(id, r.GroupID) {
 				return nil
 			}
-			keys, err := r.Store.AttachedKeys(m.env.StopCtx, id, 1)
+			keys, err := r.Store.AttachedKeys(m.env.StopCtx(), id, 1)
 			lagged = len(keys) > 0
 			return err
 		})

@@ -92,10 +92,10 @@ func (wp *writePath) forward(fs []*forwarded) {
 			group.Finish(f.proposal)
 			continue
 		}
-		wp.Trace(f.proposal.Context()).Mark(tracing.Forwarded)
+		wp.env.Trace(f.proposal.Context()).Mark(tracing.Forwarded)
 		calls = append(calls, &f.AsyncCall)
 	}
-	wp.network.Peers.CallAsync(wp.seq.Remote(), calls) // If no sequencer is known, the calls fail with peer.ErrNotSent.
+	wp.network.Peers().CallAsync(wp.seq.Remote(), calls) // If no sequencer is known, the calls fail with peer.ErrNotSent.
 }
 
 // onAnswers receives the sequencer's answers. It must not block, so it decodes each long answer on a new goroutine.
@@ -117,14 +117,14 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 	var newest int64
 	for _, c := range calls {
 		f := c.UserData.(*forwarded)
-		wp.Trace(f.proposal.Context()).Mark(tracing.Returned)
+		wp.env.Trace(f.proposal.Context()).Mark(tracing.Returned)
 		reply, err := c.Outcome()
 		var res evaluate.Result
 		switch {
 		case err == nil:
 			res, err = codec.DecodeResult(reply)
 			evaluate.MemoryOf(f.proposal.Context()).Resize(res.Bytes())
-		case wp.StopCtx.Err() != nil:
+		case wp.env.StopCtx().Err() != nil:
 			err = group.ErrStopped
 		default:
 			err = peerapi.FromRemote(err)
@@ -143,7 +143,7 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 		wp.replicas.Line.ObserveRevision(newest)
 		wp.pending.add(done)
 		wp.releaseAnswers() // Answer the forwarded writes whose revisions this member has already applied.
-		if wp.StopCtx.Err() != nil {
+		if wp.env.StopCtx().Err() != nil {
 			// The member is stopping, and may already have called failAnswers. Call it again for the new writes.
 			wp.failAnswers()
 		}
@@ -154,7 +154,7 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 func (wp *writePath) releaseAnswers() {
 	ready := wp.pending.takeUpTo(wp.replicas.Line.Closed())
 	for _, p := range ready {
-		wp.Trace(p.Context()).Mark(tracing.Ready)
+		wp.env.Trace(p.Context()).Mark(tracing.Ready)
 	}
 	group.Finish(ready...)
 }

@@ -29,7 +29,7 @@ func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
 func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	wp := b.writes
 	isWrite := c.Method() == peerapi.MethodDo || c.Method() == peerapi.MethodDoChecked
-	if !isWrite || !wp.seq.IsLocal.Load() || len(c.Payload()) > maxInlineBytes {
+	if !isWrite || !wp.seq.IsLocal() || len(c.Payload()) > maxInlineBytes {
 		return false
 	}
 	op, tableVersion, err := decodeWrite(c.Method(), c.Payload())

@@ -116,7 +116,7 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 		reply = h.serveCanRevert(ctx)
 	case method == peerapi.MethodLeaving:
 		err = m.handover.ServeLeaving(ctx, from)
-	case !m.seq.IsLocal.Load():
+	case !m.seq.IsLocal():
 		err = group.ErrNotSequencer
 	default:
 		reply, err = h.serveAsSequencer(ctx, method, payload)
@@ -131,7 +131,7 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 func (h handler) serveBatch(from uint64, calls []*peer.Incoming) {
 	writes := calls[:0]
 	for _, c := range calls {
-		if c.Method() != peerapi.MethodPoint || !h.m.seq.IsLocal.Load() {
+		if c.Method() != peerapi.MethodPoint || !h.m.seq.IsLocal() {
 			writes = append(writes, c)
 			continue
 		}
@@ -153,6 +153,9 @@ func (h handler) serveBatch(from uint64, calls []*peer.Incoming) {
 	}
 }
 
+// onCallsDone receives the answers to forwarded writes.
+func (h handler) onCallsDone(calls []*peer.AsyncCall) { h.m.writes.onAnswers(calls) }
+
 // serveAsSequencer answers a call to the sequencer, from this member or another.
 func (h handler) serveAsSequencer(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	m := h.m
@@ -172,7 +175,7 @@ func (h handler) serveAsSequencer(ctx context.Context, method byte, payload []by
 	case peerapi.MethodReplace:
 		return m.reconfig.ServeReplace(ctx, payload)
 	case peerapi.MethodRecords:
-		return m.records.ServeVersion(ctx, payload)
+		return m.seq.ServeTableVersion(ctx, payload)
 	case peerapi.MethodLinearizableMembers:
 		return m.reconfig.ServeLinearizableMembers(ctx)
 	}
@@ -191,7 +194,7 @@ func (h handler) Snapshot(ctx context.Context, from uint64, header []byte, next 
 
 // Admit implements peer.Handler.
 func (h handler) Admit(from uint64) error {
-	if h.m.membership.IsRefused(from) {
+	if h.m.roster.IsRefused(from) {
 		return peerapi.ToRemote(ErrRemoved)
 	}
 	if h.m.cfg.ForceNewCluster && h.mightBeInOldCluster(from) {
@@ -208,7 +211,7 @@ func (h handler) Connected(id uint64) {
 	h.m.env.Run(func(ctx context.Context) { h.m.network.RetryWhileConnected(ctx, id, h.m.clocks.FetchOffset) })
 	h.m.env.Run(func(ctx context.Context) { h.m.network.RetryWhileConnected(ctx, id, h.m.tokenKeys.Fetch) })
 	h.m.promises.Send()
-	h.m.seq.Changed.Notify()
+	h.m.seq.NotifyChanged()
 }
 
 // Lost implements peer.Handler.

@@ -19,10 +19,10 @@ import (
 
 func (h handler) serveJoin(ctx context.Context, payload []byte) ([]byte, error) {
 	m := h.m
-	if err := m.membership.AwaitReplay(ctx); err != nil {
+	if err := m.roster.AwaitReplay(ctx); err != nil {
 		return nil, peerapi.ToRemote(err)
 	}
-	answer := m.membership.Describe()
+	answer := m.roster.Describe()
 	if q := peerapi.DecodeQuestion(payload); q.IsJoining {
 		// Do not wait long for the sequencer. The cluster may have no quorum without the joining member, and then no
 		// sequencer can be elected until this request is answered.
@@ -31,7 +31,7 @@ func (h handler) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 		if members, err := m.LinearizableMembers(ctx); err == nil {
 			answer.Members = members
 		}
-		if err := m.formats.CheckJoiner(ctx, q.Formats); err != nil {
+		if err := m.raiser.CheckJoiner(ctx, q.Formats); err != nil {
 			return nil, peerapi.ToRemote(err)
 		}
 	}
@@ -41,7 +41,7 @@ func (h handler) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 
 // connectAfterJoin connects a newly joined member to the others. It returns once core's state has the member list.
 func (m *Member) connectAfterJoin(ctx context.Context) {
-	if len(m.membership.List()) > 0 {
+	if len(m.roster.List()) > 0 {
 		return
 	}
 	urls, err := m.dir.Peers()
@@ -52,15 +52,15 @@ func (m *Member) connectAfterJoin(ctx context.Context) {
 	urls = append(urls, m.cfg.claim().OtherURLs()...)
 	slices.Sort(urls)
 	urls = slices.Compact(urls)
-	for len(m.membership.List()) == 0 {
-		changed := m.membership.Changed.Wait()
+	for len(m.roster.List()) == 0 {
+		changed := m.roster.Changed()
 		answer, err := m.cfg.client().Describe(ctx, urls, nil)
 		if err != nil {
 			m.cfg.Logger.Warn("cannot reach the other members while joining the cluster; retrying", "error", err)
 		}
 		for _, i := range answer.Members {
 			if i.ID != m.env.ID.MemberID {
-				m.network.Peers.SetPeer(i.ID, i.PeerURLs)
+				m.network.Peers().SetPeer(i.ID, i.PeerURLs)
 			}
 		}
 		if m.env.Await(ctx, changed, time.Second) != nil {
@@ -72,9 +72,9 @@ func (m *Member) connectAfterJoin(ctx context.Context) {
 // keepPeersFile writes the file PEERS whenever the members change.
 func (m *Member) keepPeersFile(ctx context.Context) {
 	// After a crash, the state may have an older list than the file.
-	for err := m.membership.AwaitReplay(ctx); err == nil; err = ctx.Err() {
-		changed := m.membership.Changed.Wait()
-		if cluster := m.membership.Describe(); len(cluster.Members) > 0 {
+	for err := m.roster.AwaitReplay(ctx); err == nil; err = ctx.Err() {
+		changed := m.roster.Changed()
+		if cluster := m.roster.Describe(); len(cluster.Members) > 0 {
 			if err := m.dir.RememberPeers(cluster.URLsExcept(m.env.ID.MemberID)); err != nil {
 				m.cfg.Logger.Warn("cannot store the other members' peer URLs, which a repair may need", "error", err)
 			}
@@ -104,17 +104,17 @@ func (h handler) serveReplace(ctx context.Context, payload []byte) ([]byte, erro
 
 func (h handler) replace(ctx context.Context, q peerapi.ReplaceRequest) (peerapi.ReplaceAnswer, error) {
 	m := h.m
-	if err := m.membership.AwaitReplay(ctx); err != nil {
+	if err := m.roster.AwaitReplay(ctx); err != nil {
 		return peerapi.ReplaceAnswer{}, err
 	}
-	cluster := m.membership.Describe()
+	cluster := m.roster.Describe()
 	cluster.Formats = m.Formats()
 	if q.ClusterID != 0 && q.ClusterID != cluster.ClusterID {
 		return peerapi.ReplaceAnswer{}, fmt.Errorf("the other members belong to cluster %s, not to %s; to join theirs, move the data directory away",
 			identity.FormatID(cluster.ClusterID), identity.FormatID(q.ClusterID))
 	}
 	// The IDs follow from the flags, so they are the same after a restore, or after all other members have lost their data.
-	if seen, ok := q.Seen[m.env.ID.MemberID]; ok && m.guards.Mark().IsReborn(&seen) || cluster.Origin.Admit(string(q.Origin.Encode())) != nil {
+	if seen, ok := q.Seen[m.env.ID.MemberID]; ok && m.logs.Mark().IsReborn(&seen) || cluster.Origin.Admit(string(q.Origin.Encode())) != nil {
 		return peerapi.ReplaceAnswer{}, startup.ErrLastCopy
 	}
 	if err := cmp.Or(cluster.CheckRoutes(q.Routes), formats.CheckCanRead(q.Formats, cluster.Formats)); err != nil {

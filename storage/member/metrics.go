@@ -193,7 +193,7 @@ func (m *Member) register(reg prometheus.Registerer) {
 		m.replicas.Sum(func(r *replica.Replica) int64 { return r.Store.MissingTombstones() }))
 	gauge("pebbledash", "member", "log_write_running_seconds", "Time spent so far on the current raft log write, or 0 "+
 		"if no write is in progress.",
-		func() float64 { return m.logs.Writer.CurrentWriteDuration().Seconds() })
+		func() float64 { return m.logs.Writer().CurrentWriteDuration().Seconds() })
 	gauge("pebbledash", "member", "voters", "Members of the cluster that are not learners.",
 		func() float64 { return float64(len(m.replicas.Core.Replicas().Voters)) })
 	gauge("etcd", "server", "has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.",
@@ -244,7 +244,7 @@ func (m *Member) register(reg prometheus.Registerer) {
 	counter("etcd_debugging", "mvcc", "db_compaction_keys_total", "Total number of db keys compacted.",
 		stat(func(t mvcc.Stats) int64 { return t.Scrubbed }))
 	gauge("etcd_debugging", "mvcc", "db_compaction_last", "The unix time of the last db compaction. Resets to 0 on start.",
-		func() float64 { return float64(m.scrubber.LastTime.Load()) })
+		func() float64 { return float64(m.scrubber.LastTime()) })
 
 	names := make([]string, len(m.replicas.All))
 	groups := make([]*group.Group, len(m.replicas.All))
@@ -252,7 +252,7 @@ func (m *Member) register(reg prometheus.Registerer) {
 		names[i], groups[i] = r.Name, r.Group
 	}
 	m.replicas.Line.Register(reg)
-	m.seq.Local.Register(reg)
+	m.seq.Local().Register(reg)
 	reg.MustRegister(group.NewCollector(names, groups), newDBCollector(m))
 }
 

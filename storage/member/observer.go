@@ -29,8 +29,7 @@ func (o observer) Applied(index uint64, out *mvcc.Outcome) {
 		o.m.leases.Applied(out.Leases)
 	}
 	if len(out.Records) > 0 {
-		o.m.seq.RecordsIndex.Store(index)
-		o.m.recordsChanged(out.Records)
+		o.m.recordsChanged(index, out.Records)
 	}
 	if len(out.Bulk) > 0 {
 		o.m.tombstones.Wake()
@@ -44,10 +43,7 @@ func (o observer) Compacted(rev int64) {
 }
 
 // Restoring implements group.Observer.
-func (o observer) Restoring(floor int64) {
-	o.m.replicas.Space.RaiseFloor(floor)
-	o.m.compactions.Effective.Notify()
-}
+func (o observer) Restoring(floor int64) { o.m.compactions.RaiseFloor(floor) }
 
 // Restored implements group.Observer.
 func (o observer) Restored(at mvcc.Applied) {
@@ -55,56 +51,52 @@ func (o observer) Restored(at mvcc.Applied) {
 	// Scrub again, because the snapshot may contain compacted versions that this member had already deleted.
 	o.m.compactions.WakeScrubber()
 	o.m.tombstones.Wake()
-	o.m.formats.Loaded.Notify()
+	o.m.formats.OnRestored()
 	o.loadMembers()
 	if !o.isCore() {
 		return
 	}
-	store := o.m.replicas.Core.Store
-	if err := errors.Join(o.m.dir.MarkStarted(), o.m.leases.Reload(store)); err != nil {
+	if err := errors.Join(o.m.dir.MarkStarted(), o.m.leases.Reload()); err != nil {
 		o.m.env.Fail(err)
 		return
 	}
-	o.m.seq.RecordsIndex.Store(at.Index)
-	o.m.recordsChanged(nil)
-	o.Compacted(store.DecidedCompaction())
+	o.m.recordsChanged(at.Index, nil)
+	o.Compacted(o.m.replicas.Core.Store.DecidedCompaction())
 }
 
 // LeadershipChanged implements group.Observer.
 func (o observer) LeadershipChanged(term uint64) {
 	if o.isCore() {
-		o.m.seq.Local.SetLeaderTerm(term)
+		o.m.seq.Local().SetLeaderTerm(term)
 	}
-	o.m.seq.Changed.Notify()
+	o.m.seq.NotifyChanged()
 }
 
 // Fenced implements group.Observer.
 func (o observer) Fenced(epoch, completed uint64) {
-	o.m.replicas.All[o.groupIndex].Completed.Store(completed)
-	o.m.seq.Local.Fenced(o.groupIndex, epoch, completed)
+	o.m.completed[o.groupIndex].Store(completed)
+	o.m.seq.Local().Fenced(o.groupIndex, epoch, completed)
 }
 
 // Changed implements group.Observer.
-func (o observer) Changed() { o.m.seq.Changed.Notify() }
+func (o observer) Changed() { o.m.seq.NotifyChanged() }
 
 // Configured implements group.Observer.
-func (o observer) Configured() { o.m.membership.Changed.Notify() }
+func (o observer) Configured() { o.m.roster.NotifyChanged() }
 
 // loadMembers reloads the member list after a raft configuration change.
 //
 // Call it before waking any reads. A restarted member declares itself ready after a linearizable read, and its member
 // list must be current by then.
 func (o observer) loadMembers() {
-	if o.isCore() || !o.m.membership.RefusesAll() {
-		if err := o.m.membership.Load(); err != nil {
-			o.m.env.Fail(err)
-		}
+	if err := o.m.roster.Reload(o.m.replicas.All[o.groupIndex].GroupID); err != nil {
+		o.m.env.Fail(err)
 	}
 }
 
-// recordsChanged is called after the given tables have changed. A nil slice stands for all tables.
-func (m *Member) recordsChanged(tables []string) {
-	tables = m.records.Invalidate(tables)
+// recordsChanged is called after core's entries up to index have changed the given tables. A nil slice stands for all tables.
+func (m *Member) recordsChanged(index uint64, tables []string) {
+	tables = m.records.Invalidate(index, tables)
 	if slices.Contains(tables, MirrorTable) || slices.Contains(tables, alarm.Table) {
 		if err := m.restrictions.load(); err != nil {
 			m.env.Fail(err)
@@ -123,7 +115,7 @@ func (m *Member) recordsChanged(tables []string) {
 		}
 	}
 	// Notify last, so that waiters see the effects of the callbacks above.
-	m.records.Changed.Notify()
+	m.records.NotifyChanged()
 }
 
 // onEpochBegin is called when this member has become the sequencer.
@@ -137,7 +129,7 @@ func (m *Member) onEpochBegin(uint64) {
 		return
 	}
 	m.network.StartSilenceTimers()
-	m.seq.IsLocal.Store(true)
+	m.seq.SetLocal(true)
 	// Extend the leases, because clients could not renew them during the election.
 	extend := m.cfg.electionTimeout()
 	if r := m.replicas.Core.Replicas(); len(r.Voters) == 1 {
@@ -146,14 +138,14 @@ func (m *Member) onEpochBegin(uint64) {
 	m.leases.Promote(extend)
 	m.readiness.wasSequencer.Store(true)
 	m.readiness.update()
-	m.seq.Changed.Notify()
+	m.seq.NotifyChanged()
 }
 
 // onEpochEnd is called when this member is no longer the sequencer.
 func (m *Member) onEpochEnd() {
-	m.seq.IsLocal.Store(false)
+	m.seq.SetLocal(false)
 	m.leases.Demote()
-	m.seq.Changed.Notify()
+	m.seq.NotifyChanged()
 }
 
 // onAdvance is called when the closed revision has grown.
@@ -162,6 +154,9 @@ func (m *Member) onAdvance() {
 	m.readiness.update()
 	m.writes.releaseAnswers()
 }
+
+// onPromise is called when the sequencer has a new promise for the other members.
+func (m *Member) onPromise() { m.promises.Send() }
 
 // onEventsDropped is called when [revline.Line] has dropped buffered watch events.
 func (m *Member) onEventsDropped() {

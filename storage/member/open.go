@@ -3,25 +3,20 @@ package member
 import (
 	"context"
 	"errors"
-	"time"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
-	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/bootstrap"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
-	"github.com/pebbledash/pebbledash/storage/internal/identity"
-	"github.com/pebbledash/pebbledash/storage/internal/leasing"
+	"github.com/pebbledash/pebbledash/storage/internal/guard"
 	"github.com/pebbledash/pebbledash/storage/internal/logstore"
-	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
+	"github.com/pebbledash/pebbledash/storage/internal/retention"
 	"github.com/pebbledash/pebbledash/storage/internal/startup"
-	"github.com/pebbledash/pebbledash/storage/keyspace"
-	"github.com/pebbledash/pebbledash/storage/lease"
+	"github.com/pebbledash/pebbledash/storage/internal/statedb"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
-	"github.com/pebbledash/pebbledash/storage/peer"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
 	"github.com/pebbledash/pebbledash/storage/revline"
-	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
 // Open opens or creates the member's data, and starts the member's groups. Cancelling ctx aborts Open. The member
@@ -30,11 +25,10 @@ import (
 // If the error of Open or of [Member.Close] wraps ErrRestart, the caller must start a new process.
 func Open(ctx context.Context, cfg Config) (*Member, error) {
 	m := newMember(cfg)
-	m.tokenKeys.Renew(m.env.Now())
 	opened := engine.StartTask(func() error { return m.open(ctx) })
 	select {
 	case <-opened.Done():
-	case <-m.env.Failed:
+	case <-m.env.Failed():
 		m.waitForTask(opened)
 	case <-ctx.Done():
 		m.waitForTask(opened)
@@ -76,17 +70,15 @@ func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
 		return nil, err
 	}
 	facts := &opened.Facts
-	m.mayRestart.Store(c.AutoRepair && !c.ForceNewCluster)
-	m.env.ID, m.env.DirPath = facts.Identity, facts.Path
-	m.useDir(opened.Dir)
-	c.Dir, c.FS, c.ForceNewCluster = facts.Path, opened.Dir.FS(), opened.IsForced
-	if opened.Log != nil {
-		m.logs.Store = logstore.Files{Files: opened.Log}
-	}
-	m.guards.Dir, m.guards.Identity, m.guards.Files = opened.Dir, m.env.ID, opened.Log
-	m.recovery.Load(facts.Record)
-	m.publisher.home = facts.Home
-	m.publisher.home.Token = claim.Token
+	mayRestart := c.AutoRepair && !c.ForceNewCluster
+	c.Dir = facts.Path
+	c.FS = opened.Dir.FS()
+	c.ForceNewCluster = opened.IsForced
+	m.env.Identify(facts.Identity, facts.Path)
+	m.dir = opened.Dir
+	m.logs = logstore.New(m.env, m.dir, opened.Log, logstore.Config{Routes: c.Routes, MemTableBytes: c.MemTableBytes, SyncSeconds: m.metrics.fsync})
+	m.ledger = guard.NewLedger(m.env, m.dir, facts.Record)
+	m.mayRestart.Store(mayRestart)
 	// A restore or a conversion gives the cluster an ID that the flags do not.
 	isFromFlags := !facts.Origin.Value.IsRestored() && !m.env.ID.Joined
 	if isFromFlags && claim.Err == nil && claim.Initial.ID != m.env.ID.ClusterID && !c.InitialClusterIsDefault && !c.AutoJoin {
@@ -102,9 +94,9 @@ func (m *Member) open(ctx context.Context) error {
 		return err
 	}
 	// Do not leave the verdict to Close, which may hang on the failed database.
-	m.env.Workers.Go(func() {
-		<-m.env.StopCtx.Done()
-		m.recovery.Condemn(false)
+	m.env.Go(func() {
+		<-m.env.StopCtx().Done()
+		m.ledger.Condemn()
 	})
 	err = m.env.FailIfDamaged(m.start(ctx, facts))
 	// Drop the request before a client is served: a second forced start would remove the members that have joined since.
@@ -114,58 +106,34 @@ func (m *Member) open(ctx context.Context) error {
 	return err
 }
 
+// start opens the data, builds the parts, and sets them to work.
 func (m *Member) start(ctx context.Context, facts *datadir.Facts) error {
-	mark := m.guards.Mark()
-	// The disk may be full, so delete leftover files before opening the databases. Deleting a partial snapshot is safe,
-	// because the leader resends it.
-	if err := mvcc.RemoveIngests(m.cfg.FS, m.dir.StateDir()); err != nil {
+	mark := m.logs.Mark()
+	if err := m.removeLeftovers(); err != nil {
 		return err
 	}
-	if err := m.state.RemoveCheckpoints(); err != nil {
+	journal := new(mvcc.HashJournal)
+	if err := m.openData(mark, journal); err != nil {
 		return err
 	}
-	if err := m.history.RemoveIfOff(); err != nil {
+	abandoned, err := m.forceNewCluster(ctx)
+	if err != nil {
 		return err
 	}
-	if err := m.dir.RecordLogOwner(mark.Born); err != nil {
+	if err := m.loadLocalParts(); err != nil {
 		return err
 	}
-	if err := m.logs.Open(); err != nil {
-		return err
-	}
-	if err := m.state.Open(); err != nil {
-		return err
-	}
-	if err := m.openReplicas(); err != nil {
-		return err
-	}
-	m.history.Open()
-	if m.cfg.ForceNewCluster && len(m.env.ID.Voters) > 1 && m.replicas.Core.Log.IsUnused() && m.env.Origin == identity.EmptyOrigin() {
-		// The disk may have been wiped. --force-new-cluster would then replace the cluster's data with an empty store.
-		return errNeverReplicated
-	}
-	if err := m.forceNewCluster(ctx); err != nil {
-		return err
-	}
-	m.leases.Lessor = lease.New(lease.Config{Clock: m.cfg.Clock, MaxSilence: leasing.MaxSilence(m.env), Registerer: m.cfg.Registerer})
-	if err := m.leases.Reload(m.replicas.Core.Store); err != nil {
-		return err
-	}
-	if err := m.restrictions.load(); err != nil {
-		return err
-	}
-	if err := m.formats.Load(); err != nil {
-		return err
-	}
-	if err := m.openLine(); err != nil {
-		return err
-	}
-	m.openPeers()
-	m.logs.Writer = group.NewLogWriter(m.logs.Store, m.cfg.Clock, m.metrics.fsync)
+	m.buildLinks(abandoned)
+	m.buildRequestPaths()
+	m.buildClusterParts()
+	m.buildMaintenanceParts(journal)
+	// The history is open now, and keeps the versions that the last compaction frees.
+	m.compactions.Advance()
 	if err := m.openGroups(); err != nil {
 		return err
 	}
-	m.armGuards(facts, mark)
+	m.buildGuards(facts, mark)
+	m.publisher = m.newPublisher(facts.Home)
 	if err := m.startGroups(); err != nil {
 		return err
 	}
@@ -174,138 +142,52 @@ func (m *Member) start(ctx context.Context, facts *datadir.Facts) error {
 	return nil
 }
 
-// openReplicas opens every group's state and log, and bootstraps the groups that are new.
-func (m *Member) openReplicas() (err error) {
-	stores := map[mvcc.GroupID]*mvcc.Store{}
-	voters, rows := m.initialVoters()
-	for _, g := range m.cfg.Routes.Groups() {
-		r := &replica.Replica{GroupID: g.ID, Name: g.Name}
-		if r.Store, err = mvcc.Open(m.state.DB, g.ID); err != nil {
-			return err
-		}
-		if r.Log, err = group.OpenLog(m.logs.Store, g.ID); err != nil {
-			return err
-		}
-		if g.ID != mvcc.CoreGroup {
-			rows = nil
-		} else if err := m.dir.CheckNotLost(r.Store.Applied(), r.Log.Bootstrapped()); err != nil {
-			return err
-		} else if err := m.loadOrigin(r); err != nil {
-			return err
-		}
-		switch {
-		case r.Log.Bootstrapped():
-		case m.env.ID.Joined:
-			err = r.Log.BeginEmpty()
-		default:
-			err = group.Bootstrap(r.Log, r.Store, voters, rows, m.state.Flush)
-		}
-		if err != nil {
-			return err
-		}
-		m.compactions.Decide(r.Store.DeferCompactions())
-		stores[g.ID] = r.Store
-		m.replicas.All, m.replicas.Groups = append(m.replicas.All, r), m.replicas.Groups.With(g.ID)
+// removeLeftovers makes room before the databases are opened, because the disk may be full.
+func (m *Member) removeLeftovers() error {
+	// Deleting a partial snapshot is safe, because the leader resends it.
+	if err := mvcc.RemoveIngests(m.cfg.FS, m.dir.StateDir()); err != nil {
+		return err
 	}
-	m.replicas.Core = m.replicas.All[0]
-	// Once core has data, record this fact in a file outside the database. If the database is later wiped, the file
-	// shows that this member has lost its data and is not new.
-	if m.replicas.Core.Store.Applied().Index > 0 {
-		if err := m.dir.MarkStarted(); err != nil {
-			return err
-		}
+	if err := statedb.RemoveCheckpoints(m.dir); err != nil {
+		return err
 	}
-	m.health.Init()
-	m.replicas.Space = keyspace.New(m.cfg.Routes, stores)
-	m.reads.reader = heldReader{m.replicas.Space, m.env}
-	if m.cfg.WrapReader != nil {
-		m.reads.reader = m.cfg.WrapReader(m.reads.reader)
+	if m.cfg.History == nil {
+		return retention.Remove(m.dir)
 	}
 	return nil
 }
 
-// openLine creates the sequencer and the [revline.Line], which tracks revisions across all groups.
-func (m *Member) openLine() error {
-	line := revline.Config{
-		Sink:            m.cfg.Events,
-		Hashes:          &m.scrubber.Journal,
-		OnAdvance:       m.onAdvance,
-		OnPromise:       m.promises.Send,
-		OnEventsDropped: m.onEventsDropped,
+// openData opens the raft logs, the state, and each group's share of both.
+func (m *Member) openData(mark raftlog.Mark, journal *mvcc.HashJournal) (err error) {
+	if err := m.dir.RecordLogOwner(mark.Born); err != nil {
+		return err
 	}
-	for _, r := range m.replicas.All {
-		closed, err := r.Store.Closed()
-		if err != nil {
-			return err
-		}
-		line.Groups = append(line.Groups, r.GroupID)
-		line.Applied = append(line.Applied, r.Store.Applied())
-		line.Closed = max(line.Closed, closed)
+	if err := m.logs.Resume(); err != nil {
+		return err
 	}
-	m.seq.RecordsIndex.Store(m.replicas.Core.Store.Applied().Index)
-	m.compactions.WakeScrubber()
-	m.replicas.Line = revline.New(line)
-	m.compactions.Advance()
-	cfg := m.evaluateConfig()
-	cfg.Next, cfg.NextAt = m.replicas.Line.NextMultiGroup, m.replicas.Line.NextMultiGroupAt
-	m.seq.Local = sequencer.New(sequencer.Config{
-		Line: m.replicas.Line, Core: m.replicas.Core.Store, MultiGroup: evaluate.NewMultiGroup(m.replicas.Space, cfg), Logger: m.cfg.Logger,
-		OnEpochBegin: m.onEpochBegin, OnEpochEnd: m.onEpochEnd, Fatal: m.env.Fail, Traced: m.cfg.Traced, Clock: m.cfg.Clock,
-		// Run evaluations on worker goroutines, so that Member.Close waits for them before it closes the database.
-		GoEvaluate: m.env.Workers.Go,
+	m.state, err = statedb.Open(m.env, m.dir, statedb.Config{CacheBytes: m.cfg.CacheBytes, MemTableBytes: m.cfg.MemTableBytes})
+	if err != nil {
+		return err
+	}
+	m.replicas, err = replica.Open(m.env, m.dir, m.state, m.logs.Store(), replica.Config{
+		Routes: m.cfg.Routes,
+		Line: revline.Config{
+			Sink: m.cfg.Events, Hashes: journal,
+			OnAdvance: m.onAdvance, OnPromise: m.onPromise, OnEventsDropped: m.onEventsDropped,
+		},
 	})
-	return nil
-}
-
-// evaluateConfig returns the evaluate.Config that all groups share.
-func (m *Member) evaluateConfig() evaluate.Config {
-	return evaluate.Config{
-		Leases: m.leases, MinTTL: lease.MinTTL(m.cfg.TickInterval, m.cfg.ElectionTicks),
-		CurrentRevision: m.replicas.Line.Current, Compacted: m.compactions.Decided.Load,
-		Mirroring: m.restrictions.mirroring.Load, CheckVersion: m.records.CheckVersion, Limits: m.formats.Limits, Panicked: m.panicked,
-		Time: func() int64 { return group.Time(m.Formats(), m.cfg.Clock) },
-	}
-}
-
-func (m *Member) openGroups() error {
-	var pacer *group.Pacer
-	if !m.cfg.NoPacing {
-		pacer = group.NewPacer(m.cfg.Clock)
-	}
-	held := newHeldWrites(&m.cfg)
-	for i, r := range m.replicas.All {
-		cfg := group.Config{
-			ID: r.GroupID, Replica: m.env.ID.MemberID, Log: r.Log, Writer: m.logs.Writer, Store: r.Store,
-			Line: m.replicas.Line, Evaluation: m.evaluateConfig(),
-			Observer: observer{m, i}, Transport: m.transport,
-			Clock: m.cfg.Clock, ElectionTicks: m.cfg.ElectionTicks, OnApplied: m.transport.AnnounceCommits,
-			Logger: m.cfg.Logger.With("group", r.Name), Fatal: m.env.Fail, ApplySeconds: m.metrics,
-			Traced: m.cfg.Traced, Formats: m.Formats, Pacer: pacer, HasSlowLookups: r.Store.HasSlowLookups,
-			MaxRunning: m.cfg.MaxRunningWrites,
-			OnHeld:     func(op evaluate.Op, numWaiting int, d time.Duration) { held.add(r.Name, op, numWaiting, d) },
-		}
-		if r.GroupID == mvcc.CoreGroup {
-			cfg.Behind = m.promises.IsBehind
-		} else {
-			cfg.Core = m.replicas.Core
-		}
-		var err error
-		if r.Group, err = group.Open(cfg); err != nil {
-			return err
-		}
-	}
-	return nil
+	return err
 }
 
 func (m *Member) startGroups() error {
+	if err := m.roster.Load(); err != nil {
+		return err
+	}
 	var groups []*group.Group
 	for _, r := range m.replicas.All {
 		groups = append(groups, r.Group)
 	}
-	if err := m.membership.Load(); err != nil {
-		return err
-	}
-	m.seq.Local.Start(groups)
+	m.seq.Local().Start(groups)
 	for _, r := range m.replicas.All {
 		r.Start()
 	}
@@ -314,17 +196,17 @@ func (m *Member) startGroups() error {
 
 func (m *Member) startWorkers() {
 	// Do not use m.env.Run, which does nothing once the member has failed. The groups must be stopped even then.
-	m.env.Workers.Go(func() {
-		<-m.env.StopCtx.Done()
-		m.seq.Local.End()
+	m.env.Go(func() {
+		<-m.env.StopCtx().Done()
+		m.seq.Local().End()
 		for _, r := range m.replicas.All {
 			r.Stop()
 		}
 		// This member may have become the sequencer while the groups were stopping. End that new epoch too.
-		m.seq.Local.End()
+		m.seq.Local().End()
 		m.writes.failAnswers()
 	})
-	if m.network.Peers != nil {
+	if m.network.Peers() != nil {
 		m.env.Run(m.network.Serve)
 		m.env.Run(m.network.CloseAfterDamage)
 		m.env.Run(m.gate.Run)
@@ -342,10 +224,8 @@ func (m *Member) startWorkers() {
 	m.env.Run(m.patrol.Run)
 	m.env.Run(m.scrubber.Loop)
 	m.env.Run(m.purger.Loop)
-	m.env.Workers.Go(func() { m.state.FitCache(m.env.StopCtx) })
-	if m.history.Store != nil {
-		m.env.Run(m.history.Store.Run)
-	}
+	m.env.Go(func() { m.state.FitCache(m.env.StopCtx(), m.replicas.Bytes) })
+	m.env.Run(m.history.Run)
 	m.env.Run(m.tombstones.Loop)
 	m.env.Run(m.truncator.Loop)
 	m.env.Run(m.leaseKeeper.Expire)
@@ -353,54 +233,8 @@ func (m *Member) startWorkers() {
 	m.env.Run(m.tick)
 	m.env.Run(m.placer.Loop)
 	m.env.Run(m.reconfig.ReconcileWithCore)
-	m.env.Run(m.formats.Raise)
+	m.env.Run(m.raiser.Raise)
 	m.env.Run(m.formats.AddHeadRows)
-	m.env.Run(m.formats.EnableRunningCounts)
+	m.env.Run(func(ctx context.Context) { m.formats.EnableRunningCounts(ctx, m.reads.readIndex) })
 	m.env.Run(m.tokenKeys.Loop)
-}
-
-// openPeers creates the transport to the other members, unless the member has no peer listeners.
-func (m *Member) openPeers() {
-	if len(m.cfg.PeerListeners) == 0 {
-		return
-	}
-	// Find a detour before a cut link causes an election.
-	ticksPerPulse := max(m.cfg.ElectionTicks/5, 1)
-	m.network.Peers = peer.New(peer.Config{
-		ClusterID: m.env.ID.ClusterID, MemberID: m.env.ID.MemberID, Handler: handler{m}, HandleBatch: handler{m}.serveBatch, OnCallsDone: m.writes.onAnswers,
-		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Dial: m.cfg.dialConfig(),
-		FirstState: string(m.env.Origin.Encode()), AdmitFirstState: m.env.Origin.Admit,
-		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
-		// Use the same limit as raft, whose followers wait at most two election timeouts to hear from their leader.
-		MaxSilence:    2 * m.cfg.electionTimeout(),
-		PulseInterval: time.Duration(ticksPerPulse) * m.cfg.TickInterval, TicksPerPulse: ticksPerPulse,
-	})
-}
-
-// initialVoters returns the IDs of a new cluster's initial voters, and the encoded Info of each.
-func (m *Member) initialVoters() ([]uint64, map[uint64][]byte) {
-	var ids []uint64
-	rows := map[uint64][]byte{}
-	for _, v := range m.env.ID.Voters {
-		ids = append(ids, v.ID)
-		rows[v.ID] = peerapi.Encode(identity.Info{ID: v.ID, Name: v.Name, PeerURLs: v.PeerURLs})
-	}
-	return ids, rows
-}
-
-// loadOrigin sets m.env.Origin.
-//
-// REQUIRES: this process has not yet bootstrapped core.
-func (m *Member) loadOrigin(core *replica.Replica) (err error) {
-	var found bool
-	if m.env.Origin, found, err = m.dir.ReadOrigin(); err != nil || !found && (core.Log.Bootstrapped() || m.env.ID.Joined) {
-		return err
-	}
-	if found {
-		return m.dir.SealOrigin(m.env.Origin)
-	}
-	// An older release restored this member without writing the ORIGIN file, which identifies the restored data. This
-	// is the first start after the restore, so the file can be derived from core's state.
-	m.env.Origin = identity.Origin{Revision: max(core.Store.Applied().Revision, mvcc.FirstRevision), Compacted: core.Store.DecidedCompaction()}
-	return m.dir.WriteOrigin(m.env.Origin)
 }

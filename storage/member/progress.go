@@ -15,14 +15,14 @@ const (
 // [Config.ProgressWanted]). It does not block, and the message may be lost.
 func (m *Member) RequestProgress(key []byte, revision int64) {
 	r := m.replicas.Core.Replicas()
-	if m.network.Peers == nil || r.Alone() || len(key) > maxProgressKeyBytes {
+	if m.network.Peers() == nil || r.Alone() || len(key) > maxProgressKeyBytes {
 		return
 	}
 	// This encoding is part of the protocol between members.
 	payload := append(binary.AppendUvarint(nil, uint64(revision)), key...)
 	for _, id := range r.Voters { // Skip learners, because they serve no watches.
 		if id != m.env.ID.MemberID {
-			m.network.Peers.Send(id, progressGroup, payload, false)
+			m.network.Peers().Send(id, progressGroup, payload, false)
 		}
 	}
 }

@@ -16,10 +16,10 @@ import (
 func (wp *writePath) withProgressTimeout(ctx context.Context, fn func(context.Context) error) error {
 	progressCtx, cancel := context.WithCancelCause(node.MarkProgressTimeout(ctx))
 	defer cancel(nil)
-	wp.Run(func(stop context.Context) {
+	wp.env.Run(func(stop context.Context) {
 		defer context.AfterFunc(stop, func() { cancel(group.ErrStopped) })()
-		step := wp.ElectionTimeout()
-		waitForIdle(progressCtx, wp.Clock, wp.RequestTimeout()-step, step, wp.askWorkCounter)
+		step := wp.env.ElectionTimeout()
+		waitForIdle(progressCtx, wp.env.Clock, wp.env.RequestTimeout()-step, step, wp.askWorkCounter)
 		cancel(group.ErrTimeout)
 	})
 	err := fn(progressCtx)
@@ -56,10 +56,10 @@ func waitForIdle(ctx context.Context, clk clock.Clock, initialDelay, interval ti
 // askWorkCounter asks the sequencer for its work counter. The counter rises during long operations, such as scanning
 // the keys of a bulk delete. A rising counter shows that the sequencer is busy rather than stuck.
 func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
-	if wp.seq.IsLocal.Load() {
+	if wp.seq.IsLocal() {
 		return wp.replicas.WorkCounter(), nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, wp.ElectionTimeout())
+	ctx, cancel := context.WithTimeout(ctx, wp.env.ElectionTimeout())
 	defer cancel()
 	reply, err := wp.seq.CallRemote(ctx, peerapi.MethodWorkCounter, nil)
 	if err != nil {

@@ -18,19 +18,22 @@ import (
 
 // publisher announces a starting member to the cluster.
 type publisher struct {
-	*node.Env
-	replicas   *replica.Set
-	seq        *link.Sequencer
-	membership *membership.Roster
-	gate       *guard.Gate
-	readiness  *readiness
-	reads      *readPath
-	reconfig   *membership.Reconfig
-	formats    *formats.Tracker
-	recovery   *guard.Recovery
+	env       *node.Env
+	replicas  *replica.Set
+	seq       *link.Sequencer
+	roster    *membership.Roster
+	gate      *guard.Gate
+	readiness *readiness
+	reads     *readPath
+	reconfig  *membership.Reconfig
+	formats   *formats.Tracker
+	raiser    *formats.Raiser
+	recovery  *guard.Recovery
 	// The member announces name and clientURLs.
 	name       string
 	clientURLs []string
+	// peerURLs are those of the flags.
+	peerURLs []string
 	// home is where the member keeps its data.
 	home identity.Home
 }
@@ -39,21 +42,21 @@ type publisher struct {
 // that clients find every ready member's URLs in the list.
 func (p *publisher) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		sequencerChanged, membersChanged := p.seq.Changed.Wait(), p.membership.Changed.Wait()
+		sequencerChanged, membersChanged := p.seq.Changed(), p.roster.Changed()
 		if p.tryPublish(ctx) == nil && p.awaitRecords(ctx) == nil {
 			break
 		}
-		if p.AwaitEither(ctx, sequencerChanged, membersChanged, p.ElectionTimeout()) != nil {
+		if p.env.AwaitEither(ctx, sequencerChanged, membersChanged, p.env.ElectionTimeout()) != nil {
 			return
 		}
 	}
 	p.reconfig.WaitInSync(ctx)
-	p.recovery.Finish(ctx, p.gate)
+	p.recovery.Finish(ctx)
 	p.gate.AwaitSummons(ctx)
 	// A sole member raises the format level before becoming ready, so that the first clients can use all features.
-	if r := p.replicas.Core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && p.formats.Level() < p.formats.Newest {
-		if err := p.formats.MaybeRaise(ctx); err != nil {
-			p.Logger.Debug("cannot switch to a newer data format yet", "formats", p.formats.Level(), "error", err)
+	if r := p.replicas.Core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && !p.formats.IsNewest() {
+		if err := p.raiser.MaybeRaise(ctx); err != nil {
+			p.env.Logger.Debug("cannot switch to a newer data format yet", "formats", p.formats.Level(), "error", err)
 		}
 	}
 	if ctx.Err() == nil { // A member that stops or fails must not become ready.
@@ -66,13 +69,13 @@ func (p *publisher) run(ctx context.Context) {
 // older release drops the fields that it does not know.
 func (p *publisher) keepHome(ctx context.Context) {
 	for tried := uint64(0); ctx.Err() == nil; {
-		changed := p.seq.Changed.Wait()
-		self, found := identity.Find(p.membership.List(), p.ID.MemberID)
+		changed := p.seq.Changed()
+		self, found := identity.Find(p.roster.List(), p.env.ID.MemberID)
 		term := p.replicas.Core.Status().Term
 		if found && self.Home != p.home && term != tried && p.tryPublish(ctx) == nil {
 			tried = term
 		}
-		_ = p.Await(ctx, changed, homeInterval)
+		_ = p.env.Await(ctx, changed, homeInterval)
 	}
 }
 
@@ -82,7 +85,7 @@ const homeInterval = time.Minute
 // awaitRecords waits until this member has the latest records, such as users and alarms. It waits for an index in
 // core's log, because a change to a record creates no revision.
 func (p *publisher) awaitRecords(ctx context.Context) error {
-	askCtx, cancel := p.WithRequestTimeout(ctx)
+	askCtx, cancel := p.env.WithRequestTimeout(ctx)
 	defer cancel()
 	point, err := p.reads.awaitPoint(askCtx, mvcc.OnlyCore)
 	if err != nil {
@@ -100,9 +103,9 @@ func (p *publisher) tryPublish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	self, found := identity.Find(members, p.ID.MemberID)
+	self, found := identity.Find(members, p.env.ID.MemberID)
 	home := p.home
-	if own := p.gate.Claim.URLs; !self.IsAt(own) && len(identity.At(members, own)) > 0 {
+	if own := p.peerURLs; !self.IsAt(own) && len(identity.At(members, own)) > 0 {
 		home = self.Home // The volume is mounted at another member, whose path says nothing about this one.
 	}
 	if found && self.Name == p.name && self.Home == home &&
@@ -113,7 +116,7 @@ func (p *publisher) tryPublish(ctx context.Context) error {
 		return err
 	}
 	p.gate.NoteFormerHome(self.Home)
-	self = Info{ID: p.ID.MemberID, Name: p.name, ClientURLs: p.clientURLs, Home: home}
+	self = Info{ID: p.env.ID.MemberID, Name: p.name, ClientURLs: p.clientURLs, Home: home}
 	_, err = p.reconfig.Request(ctx, membership.Change{Kind: group.UpdateMember, Info: self, Publish: true})
 	return err
 }

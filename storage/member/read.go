@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -19,7 +20,7 @@ import (
 
 // readPath chooses the revision of a read, waits until this member has applied it, and reads at that revision.
 type readPath struct {
-	*node.Env
+	env         *node.Env
 	replicas    *replica.Set
 	network     *link.Network
 	seq         *link.Sequencer
@@ -28,9 +29,12 @@ type readPath struct {
 	metrics     *metrics
 	// closedStall returns how long the closed revision has been stuck.
 	closedStall func() time.Duration
-
 	// reader reads keys for clients, and keeps Pebble open during each read.
 	reader evaluate.Reader
+
+	// shown has an element for each replica. It is at least the revision of the group's newest change that a read has seen
+	// above the closed revision.
+	shown []atomic.Int64
 }
 
 // Read runs op, which must be an *evaluate.Range or a read-only *evaluate.Txn. The read is linearizable unless
@@ -60,7 +64,7 @@ func (rp *readPath) atHead(
 ) (evaluate.Result, error) {
 	rp.metrics.inflightReads.Add(1)
 	defer rp.metrics.inflightReads.Add(-1)
-	trace := rp.Trace(ctx)
+	trace := rp.env.Trace(ctx)
 	for {
 		compacted := rp.replicas.Space.Compacted()
 		trace.Mark(tracing.ReadPointRequested)
@@ -139,7 +143,7 @@ func (m *Member) RangeStream(
 func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error) {
 	// Fast path on the sequencer: skip raft's leadership check if the read is serializable or the cluster has only one
 	// voter.
-	if rp.seq.IsLocal.Load() && (serializable || rp.replicas.Core.IsSoleVoter()) {
+	if rp.seq.IsLocal() && (serializable || rp.replicas.Core.IsSoleVoter()) {
 		if rev := rp.replicas.Line.Current(); rp.replicas.Line.IsSettled(groups, rev) {
 			return rev, nil
 		}
@@ -153,10 +157,10 @@ func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializ
 // linearizableRevision returns a revision that includes every write acknowledged before the call. It waits until the
 // given groups have applied that revision on this member.
 func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
-	ctx, cancel := rp.WithRequestTimeout(ctx)
+	ctx, cancel := rp.env.WithRequestTimeout(ctx)
 	defer cancel()
 	p, err := rp.awaitPoint(ctx, groups)
-	rp.Trace(ctx).Mark(tracing.ReadPointReceived)
+	rp.env.Trace(ctx).Mark(tracing.ReadPointReceived)
 	if err == nil {
 		rp.replicas.Line.ObserveRevision(p.Revision)
 		isNew := p.Compacted > rp.replicas.Space.Compacted()
@@ -171,7 +175,7 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 		}
 	}
 	if err != nil && ctx.Err() != nil {
-		err = rp.Cause(ctx)
+		err = rp.env.Cause(ctx)
 	}
 	rp.metrics.observeReadIndex(err)
 	return p.Revision, err
@@ -196,4 +200,4 @@ func (rp *readPath) readIndex(ctx context.Context) (int64, error) {
 }
 
 // CanReadLocally reports whether this member can currently serve linearizable reads without contacting other members.
-func (m *Member) CanReadLocally() bool { return m.seq.IsLocal.Load() && m.replicas.Core.IsSoleVoter() }
+func (m *Member) CanReadLocally() bool { return m.seq.IsLocal() && m.replicas.Core.IsSoleVoter() }

@@ -16,8 +16,8 @@ var errStuck = errors.New("member: this member cannot catch up to a revision tha
 // serializableRevision returns the revision for a serializable read of the given groups. It does not contact any other
 // member.
 func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
-	if rp.seq.IsLocal.Load() {
-		wait, cancel := rp.WithRequestTimeout(ctx)
+	if rp.seq.IsLocal() {
+		wait, cancel := rp.env.WithRequestTimeout(ctx)
 		defer cancel()
 		rev := rp.replicas.Line.Current()
 		err := rp.waitUnlessStuck(wait, func(ctx context.Context) error { return rp.replicas.Line.WaitSettled(ctx, groups, rev) })
@@ -25,7 +25,7 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return rev, nil
 		}
 		if !errors.Is(err, revline.ErrEpochEnded) && !errors.Is(err, errStuck) {
-			return 0, rp.Cause(wait)
+			return 0, rp.env.Cause(wait)
 		}
 	}
 	// Clients should not see the revision decrease, so try to read at the highest revision that they may have seen.
@@ -52,9 +52,9 @@ func (rp *readPath) noteShown(groups mvcc.GroupSet, rev int64) {
 	if rev <= rp.replicas.Line.Closed() {
 		return // No later read goes below the closed revision.
 	}
-	for _, r := range rp.replicas.All {
+	for i, r := range rp.replicas.All {
 		for shown := min(rev, r.Store.Revision()); groups.Has(r.GroupID); {
-			if old := r.ShownRevision.Load(); old >= shown || r.ShownRevision.CompareAndSwap(old, shown) {
+			if old := rp.shown[i].Load(); old >= shown || rp.shown[i].CompareAndSwap(old, shown) {
 				break
 			}
 		}
@@ -63,9 +63,9 @@ func (rp *readPath) noteShown(groups mvcc.GroupSet, rev int64) {
 
 // shownRevision returns a revision at which the groups have every change that earlier reads of them have seen.
 func (rp *readPath) shownRevision(groups mvcc.GroupSet) (rev int64) {
-	for _, r := range rp.replicas.All {
+	for i, r := range rp.replicas.All {
 		if groups.Has(r.GroupID) {
-			rev = max(rev, r.ShownRevision.Load())
+			rev = max(rev, rp.shown[i].Load())
 		}
 	}
 	return rev
@@ -78,7 +78,7 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	if currentRev := rp.replicas.Line.Current(); rp.replicas.Line.Closed() < currentRev {
-		wait, cancel := context.WithTimeout(ctx, rp.ElectionTimeout())
+		wait, cancel := context.WithTimeout(ctx, rp.env.ElectionTimeout())
 		defer cancel()
 		err := rp.waitUnlessStuck(wait, func(ctx context.Context) error { return rp.replicas.Line.WaitClosed(ctx, currentRev) })
 		if err != nil && ctx.Err() != nil {
@@ -97,7 +97,7 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 // canceled, and is restarted unless isStuck returns true.
 func (rp *readPath) waitUnlessStuck(ctx context.Context, waitFn func(context.Context) error) error {
 	for !rp.isStuck() {
-		tick, cancel := context.WithTimeout(ctx, rp.TickInterval)
+		tick, cancel := context.WithTimeout(ctx, rp.env.TickInterval)
 		err := waitFn(tick)
 		cancel()
 		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
@@ -115,7 +115,7 @@ func (rp *readPath) isStuck() bool {
 	}
 	// Stop waiting after one election timeout without progress, unless this member is the sequencer. Always stop if no
 	// quorum is reachable.
-	if stalled >= rp.ElectionTimeout() && !rp.seq.IsLocal.Load() {
+	if stalled >= rp.env.ElectionTimeout() && !rp.seq.IsLocal() {
 		return true
 	}
 	return !rp.network.CanElect()

@@ -12,7 +12,7 @@ import (
 
 // readiness decides when a starting member is ready to serve.
 type readiness struct {
-	*node.Env
+	env      *node.Env
 	replicas *replica.Set
 
 	// firstPromise is the revision of the first promise from core's leader, or 0. The member has caught up once it
@@ -26,6 +26,10 @@ type readiness struct {
 	closeReady sync.Once
 }
 
+func newReadiness(env *node.Env, replicas *replica.Set) *readiness {
+	return &readiness{env: env, replicas: replicas, ready: make(chan struct{})}
+}
+
 // Ready returns a channel that is closed once the member is ready. A ready member has caught up with a sequencer, and
 // has published its name and client URLs.
 func (m *Member) Ready() <-chan struct{} { return m.readiness.ready }
@@ -34,7 +38,7 @@ func (m *Member) Ready() <-chan struct{} { return m.readiness.ready }
 func (rd *readiness) update() {
 	first := rd.firstPromise.Load()
 	current := rd.wasSequencer.Load() || first > 0 && rd.replicas.Line.Closed() >= first
-	if current && rd.published.Load() && rd.StopCtx.Err() == nil {
+	if current && rd.published.Load() && rd.env.StopCtx().Err() == nil {
 		rd.closeReady.Do(func() { close(rd.ready) })
 	}
 }
@@ -56,7 +60,7 @@ func (rd *readiness) wait(ctx context.Context) error {
 	select {
 	case <-rd.ready:
 		return nil
-	case <-rd.StopCtx.Done():
+	case <-rd.env.StopCtx().Done():
 		return group.ErrStopped
 	case <-ctx.Done():
 		return ctx.Err()

@@ -11,5 +11,5 @@ func (m *Member) Records(name string) (version int64, rows map[string][]byte, er
 func (m *Member) LinearizableRecords(
 	ctx context.Context, name string,
 ) (version int64, rows map[string][]byte, err error) {
-	return m.records.GetLatest(ctx, name)
+	return m.seq.LatestRecords(ctx, name)
 }

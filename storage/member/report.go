@@ -13,10 +13,10 @@ var ErrNoReports = errors.New("member: the other member runs an older version th
 
 // AskReport fetches another member's health report, which that member builds with Config.Report.
 func (m *Member) AskReport(ctx context.Context, id uint64) ([]byte, error) {
-	if m.network.Peers == nil {
+	if m.network.Peers() == nil {
 		return nil, peer.ErrNotSent
 	}
-	reply, err := m.network.Peers.Call(ctx, id, peerapi.MethodReport, nil)
+	reply, err := m.network.Peers().Call(ctx, id, peerapi.MethodReport, nil)
 	if _, refused := errors.AsType[*peer.RemoteError](err); refused {
 		return nil, ErrNoReports // serveReport never fails, so the error means that the peer does not know this RPC.
 	}

@@ -13,7 +13,7 @@ import (
 
 // restrictions tracks the conditions that stop writes or lease expiry, according to this member's replica of core.
 type restrictions struct {
-	*node.Env
+	env     *node.Env
 	records *records.Cache
 	leases  *leasing.Leases
 	// holdLeases is Config.HoldLeases.
@@ -53,7 +53,7 @@ func (rs *restrictions) load() error {
 	rs.mirroring.Store(mirroring)
 	rs.corrupt.Store(corrupt)
 	// During a migration, clients send their lease renewals to the old cluster.
-	rs.leases.Pause(corrupt || mirroring || rs.holdLeases && !rs.released.Load(), rs.ElectionTimeout())
+	rs.leases.Pause(corrupt || mirroring || rs.holdLeases && !rs.released.Load(), rs.env.ElectionTimeout())
 	return nil
 }
 

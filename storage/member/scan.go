@@ -27,7 +27,7 @@ func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, f
 		defer func() { _ = cursor.Close() }() // cursor.Err below reports any failure.
 		for n := 0; cursor.Next(); n++ {
 			if n == cachedScanKeys {
-				defer m.state.Cache.LimitGrowth()()
+				defer m.state.LimitCacheGrowth()()
 			}
 			evaluate.Yield(n)
 			if err := fn(cursor); err != nil {
@@ -48,7 +48,7 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 			if err := m.replicas.FinishDeletes(ctx, upTo); err != nil {
 				return err
 			}
-			err := m.state.WithCopy(func(db *engine.DB) error {
+			err := m.state.WithCopy(m.replicas.Bytes(), func(db *engine.DB) error {
 				for ; len(rest) > 0; rest = rest[1:] {
 					if err := rest[0].Store.VersionsIn(ctx, db, mvcc.SpanOf([]byte{0}, []byte{0}), upTo, fn); err != nil {
 						return err
@@ -70,7 +70,7 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 func (m *Member) EachSize(ctx context.Context, fn func(key []byte, bytes int64)) error {
 	upTo := m.Closed()
 	return m.env.WithDatabases(ctx, func(ctx context.Context) error {
-		defer m.state.Cache.LimitGrowth()()
+		defer m.state.LimitCacheGrowth()()
 		for _, s := range m.replicas.Stores() {
 			if err := s.EachSize(ctx, upTo, fn); err != nil {
 				return err

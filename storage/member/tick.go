@@ -12,8 +12,8 @@ func (m *Member) tick(ctx context.Context) {
 			return
 		case <-ticker.C():
 		}
-		if m.network.Peers != nil {
-			m.network.Peers.Tick(m.tickGroups)
+		if m.network.Peers() != nil {
+			m.network.Peers().Tick(m.tickGroups)
 		} else {
 			m.tickGroups()
 		}

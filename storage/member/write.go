@@ -22,7 +22,7 @@ import (
 // writePath submits writes to their groups, or forwards them to the sequencer. It has two entry points: [WriteBatch]
 // for ordinary writes, and [writePath.do] for writes that may block, such as range deletes.
 type writePath struct {
-	*node.Env
+	env          *node.Env
 	replicas     *replica.Set
 	network      *link.Network
 	seq          *link.Sequencer
@@ -63,7 +63,7 @@ func (wp *writePath) do(ctx context.Context, op evaluate.Op, tableVersion evalua
 		}
 	}
 	try := func(ctx context.Context) (err error) {
-		if wp.seq.IsLocal.Load() {
+		if wp.seq.IsLocal() {
 			res, err = wp.doLocal(ctx, op, tableVersion)
 		} else {
 			res, err = wp.doRemote(ctx, op, tableVersion)
@@ -80,10 +80,10 @@ func (wp *writePath) do(ctx context.Context, op evaluate.Op, tableVersion evalua
 
 // doRemote forwards a request to the sequencer, and waits until this member has applied it.
 func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, tableVersion evaluate.TableVersion) (evaluate.Result, error) {
-	ctx, cancel := wp.WithRequestTimeout(ctx)
+	ctx, cancel := wp.env.WithRequestTimeout(ctx)
 	defer cancel()
 	if ctx.Err() != nil {
-		return evaluate.Result{}, wp.Cause(ctx) // Do not send a request whose caller has given up.
+		return evaluate.Result{}, wp.env.Cause(ctx) // Do not send a request whose caller has given up.
 	}
 	b, p := wp.newBatch(), &group.Proposal{TableVersion: tableVersion}
 	p.Set(ctx, op, nil)
@@ -94,7 +94,7 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, tableVersion 
 	res, err := p.Wait()
 	switch {
 	case err != nil && ctx.Err() != nil:
-		err = wp.Cause(ctx)
+		err = wp.env.Cause(ctx)
 	case err == nil && compactionRevision(op) > 0:
 		_, err = wp.reads.linearizableRevision(ctx, 0) // Wait until the compaction has taken effect on this member.
 	}
@@ -144,7 +144,7 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, tableVersion 
 		res, err = p.Wait()
 	}
 	if errors.Is(err, evaluate.ErrMultiGroup) {
-		res, err = wp.seq.Local.Do(ctx, op, tableVersion)
+		res, err = wp.seq.Local().Do(ctx, op, tableVersion)
 	}
 	if rev := compactionRevision(op); rev > 0 && err == nil {
 		err = wp.compactions.Wait(ctx, rev)
@@ -158,13 +158,13 @@ const countRetryDelay = 10 * time.Millisecond
 // count counts the keys that a large delete would remove. Evaluation refuses such a delete until its keys are counted,
 // so the caller must retry the request with the returned counts.
 func (wp *writePath) count(ctx context.Context, u *evaluate.UncountedError) (evaluate.Counts, error) {
-	if !wp.Hold() {
+	if !wp.env.Hold() {
 		return nil, group.ErrStopped
 	}
-	defer wp.Release()
-	counts, err := u.Count(wp.UntilStop(ctx))
+	defer wp.env.Release()
+	counts, err := u.Count(wp.env.UntilStop(ctx))
 	if err == nil && u.WasBusy(ctx, counts) {
-		_ = wp.Await(ctx, wp.StopCtx.Done(), countRetryDelay) // The next attempt notices if ctx has ended.
+		_ = wp.env.Await(ctx, wp.env.StopCtx().Done(), countRetryDelay) // The next attempt notices if ctx has ended.
 	}
 	return counts, err
 }

@@ -33,7 +33,7 @@ func (b *WriteBatch) Add(p *group.Proposal) (ok bool) {
 	wp := b.writes
 	switch {
 	case wp == nil, !wp.canBatch(p.Op):
-	case !wp.seq.IsLocal.Load():
+	case !wp.seq.IsLocal():
 		ok = b.addRemote(p)
 	default:
 		ok = !wp.pauses.MayBeDeposed() && b.addLocal(p)
@@ -108,7 +108,7 @@ func firstChangedKey(op evaluate.Op) []byte {
 // addRemote queues a request for the sequencer. It returns false if this member has no peer transport.
 func (b *WriteBatch) addRemote(p *group.Proposal) bool {
 	wp := b.writes
-	if wp.network.Peers == nil {
+	if wp.network.Peers() == nil {
 		return false
 	}
 	f := &forwarded{pending: &wp.pending, proposal: p}

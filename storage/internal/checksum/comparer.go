@@ -20,18 +20,28 @@ import (
 
 var errOtherCompaction = errors.New("the other member has a different compacted revision than this member")
 
-// Comparer compares the checksums of the members, to find corruption.
-type Comparer struct {
-	*node.Env
-	Replicas *replica.Set
-	Network  *link.Network
-	Hasher   *Hasher
+// ComparerConfig configures a [Comparer].
+type ComparerConfig struct {
 	// Members returns the cluster's members.
 	Members func() []identity.Info
 	// ReadIndex waits until this member has applied all acknowledged writes.
 	ReadIndex func(context.Context) (int64, error)
 	// ClosedRevision returns a revision that this member can read without a quorum.
 	ClosedRevision func(context.Context) (int64, error)
+}
+
+// Comparer compares the checksums of the members, to find corruption.
+type Comparer struct {
+	env      *node.Env
+	replicas *replica.Set
+	hasher   *Hasher
+	network  *link.Network
+	cfg      ComparerConfig
+}
+
+// NewComparer returns a Comparer that gets this member's checksums from hasher.
+func NewComparer(hasher *Hasher, network *link.Network, cfg ComparerConfig) *Comparer {
+	return &Comparer{env: hasher.env, replicas: hasher.replicas, hasher: hasher, network: network, cfg: cfg}
 }
 
 // Comparison is the result of comparing the members' data.
@@ -53,11 +63,11 @@ func (c Comparison) IsTie() bool { return len(c.Different) > 0 && len(c.Differen
 // Compare checks whether all members hold the same data, including every write acknowledged before the call. Each
 // member reads all its keys. An error means that this member could not compute its own checksum.
 func (cp *Comparer) Compare(ctx context.Context) (Comparison, error) {
-	rev, err := cp.ReadIndex(ctx)
+	rev, err := cp.cfg.ReadIndex(ctx)
 	if err != nil {
 		return Comparison{}, err
 	}
-	members := cp.Members()
+	members := cp.cfg.Members()
 	c, retry, err := cp.compareAt(ctx, rev, members, len(members))
 	if err != nil {
 		return c, err
@@ -75,10 +85,10 @@ func (cp *Comparer) CompareSelf(ctx context.Context) (Comparison, error) {
 	for retries := 0; ; {
 		// Try to catch up first, so that this member has applied the same compactions as its peers. Checksums are
 		// comparable only at the same compacted revision.
-		if _, err := cp.ReadIndex(ctx); err != nil && ctx.Err() == nil {
-			cp.Logger.Warn("this member has not caught up; comparing checksums at an older revision", "error", err)
+		if _, err := cp.cfg.ReadIndex(ctx); err != nil && ctx.Err() == nil {
+			cp.env.Logger.Warn("this member has not caught up; comparing checksums at an older revision", "error", err)
 		}
-		rev, err := cp.ClosedRevision(ctx)
+		rev, err := cp.cfg.ClosedRevision(ctx)
 		if err != nil {
 			return Comparison{}, err
 		}
@@ -93,7 +103,7 @@ func (cp *Comparer) CompareSelf(ctx context.Context) (Comparison, error) {
 
 // compareSelfAt compares this member's data at rev with that of the others. It returns as soon as a majority agrees.
 func (cp *Comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, recheck, error) {
-	members := cp.Members()
+	members := cp.cfg.Members()
 	for minAgreeing := len(members)/2 + 1; ; minAgreeing = len(members) {
 		c, retry, err := cp.compareAt(ctx, rev, members, minAgreeing)
 		if err != nil || len(retry.otherCompaction) == 0 {
@@ -129,12 +139,12 @@ func (cp *Comparer) compareAt(
 	c := Comparison{Revision: rev}
 	answers := make(chan hashAnswer, len(members))
 	for _, i := range members {
-		if i.ID == cp.ID.MemberID {
+		if i.ID == cp.env.ID.MemberID {
 			continue
 		}
 		c.Missing = append(c.Missing, i.ID)
 		calls.Go(func() {
-			if !cp.Network.IsConnected(i.ID) {
+			if !cp.network.IsConnected(i.ID) {
 				// The other member is not connected. Give it time to connect while this member computes its own hash.
 				<-hashCtx.Done()
 			}
@@ -142,19 +152,19 @@ func (cp *Comparer) compareAt(
 			answers <- hashAnswer{res, i.ID, err}
 		})
 	}
-	began := cp.Clock.Now()
-	local, err := cp.Hasher.hashShared(ctx, rev)
+	began := cp.env.Clock.Now()
+	local, err := cp.hasher.hashShared(ctx, rev)
 	cancelHash()
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
 	// Give the other members twice as long as our own hash took, plus the request timeout. The time that we spent
 	// hashing counts toward this total, so the timer runs only for the rest.
-	took := cp.Clock.Since(began)
-	retry := recheck{timeout: 2*took + cp.RequestTimeout()}
-	timer := cp.Clock.NewTimer(took + cp.RequestTimeout())
+	took := cp.env.Clock.Since(began)
+	retry := recheck{timeout: 2*took + cp.env.RequestTimeout()}
+	timer := cp.env.Clock.NewTimer(took + cp.env.RequestTimeout())
 	defer timer.Stop()
-	hashes := map[uint64]uint32{cp.ID.MemberID: local.Hash}
+	hashes := map[uint64]uint32{cp.env.ID.MemberID: local.Hash}
 	// Collect answers until enough members agree with us. If a member has a different compacted revision, assume for
 	// now that it agrees. The caller checks such members separately.
 	for left, equal := len(c.Missing), 1; left > 0 && equal+len(retry.otherCompaction) < minAgreeing; {
@@ -165,7 +175,7 @@ func (cp *Comparer) compareAt(
 		case a := <-answers:
 			left--
 			if a.err != nil || a.CompactRevision != local.CompactRevision {
-				cp.Logger.Info("cannot compare checksums with another member", "member", identity.FormatID(a.id),
+				cp.env.Logger.Info("cannot compare checksums with another member", "member", identity.FormatID(a.id),
 					"error", cmp.Or(a.err, errOtherCompaction))
 				retry.note(a)
 				continue
@@ -198,10 +208,10 @@ func outvoted(hashes map[uint64]uint32) (ids []uint64) {
 
 // hashOf asks another member for a checksum. The request is a revision or a [liveHashRequest].
 func (cp *Comparer) hashOf(ctx context.Context, id uint64, request any) (HashResult, error) {
-	if cp.Network.Peers == nil {
+	if cp.network.Peers() == nil {
 		return HashResult{}, group.ErrNoLeader
 	}
-	reply, err := cp.Network.CallMember(ctx, id, peerapi.MethodHash, peerapi.Encode(request))
+	reply, err := cp.network.CallMember(ctx, id, peerapi.MethodHash, peerapi.Encode(request))
 	if err != nil {
 		return HashResult{}, err
 	}
@@ -214,16 +224,16 @@ func (cp *Comparer) hashOf(ctx context.Context, id uint64, request any) (HashRes
 func (cp *Comparer) ServeHash(ctx context.Context, payload []byte) ([]byte, error) {
 	var rev int64
 	var live liveHashRequest
-	hash := cp.Hasher.hashShared
+	hash := cp.hasher.hashShared
 	if json.Unmarshal(payload, &rev) != nil && json.Unmarshal(payload, &live) == nil {
-		rev, hash = live.Revision, cp.Hasher.hashLive
+		rev, hash = live.Revision, cp.hasher.hashLive
 	}
 	if rev <= 0 {
 		return nil, errors.New("member: a hash request has an invalid revision")
 	}
 	// This member may lag behind the caller, so wait until it has reached rev.
-	wait, cancel := cp.WithRequestTimeout(ctx)
-	err := cp.Replicas.Line.WaitClosed(wait, rev)
+	wait, cancel := cp.env.WithRequestTimeout(ctx)
+	err := cp.replicas.Line.WaitClosed(wait, rev)
 	cancel()
 	if err != nil {
 		return nil, err

@@ -53,14 +53,14 @@ func (cp *Comparer) compareLive(
 	agreeing := c.Compared
 	// If no checksum had a majority in the first comparison, compare all members, not just those in ids.
 	if c.IsTie() {
-		agreeing = []uint64{cp.ID.MemberID}
-		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.ID.MemberID })
+		agreeing = []uint64{cp.env.ID.MemberID}
+		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.env.ID.MemberID })
 	}
 	answers := cp.askLive(ctx, ids, c.Revision, timeout)
 	if len(answers) == 0 {
 		return c, nil
 	}
-	local, err := cp.Hasher.hashLive(ctx, c.Revision)
+	local, err := cp.hasher.hashLive(ctx, c.Revision)
 	if err != nil || local.CompactRevision > c.Revision {
 		return c, err
 	}
@@ -71,7 +71,7 @@ func (cp *Comparer) compareLive(
 	for id, remote := range answers {
 		if remote.CompactRevision <= c.Revision {
 			hashes[id] = remote.Hash
-		} else if now, err := cp.ReadIndex(ctx); err == nil && remote.CompactRevision > now {
+		} else if now, err := cp.cfg.ReadIndex(ctx); err == nil && remote.CompactRevision > now {
 			// The other member has compacted at a revision that the cluster has not reached, so its data is wrong.
 			// Record a checksum for it that cannot match ours.
 			hashes[id] = ^local.Hash

@@ -12,23 +12,31 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/compaction"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
-	"github.com/pebbledash/pebbledash/storage/internal/statedb"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Hasher computes checksums of this member's keys.
-type Hasher struct {
-	*node.Env
-	Replicas    *replica.Set
-	Compactions *compaction.Queue
-	Scrubber    *compaction.Scrubber
-	State       *statedb.State
+// HasherConfig configures a [Hasher].
+type HasherConfig struct {
 	// AwaitReady waits until the member is ready to serve.
 	AwaitReady func(context.Context) error
 	// HashSeconds and HashKVSeconds receive the durations of Hash and HashKV.
 	HashSeconds, HashKVSeconds prometheus.Observer
+}
+
+// Hasher computes checksums of this member's keys.
+type Hasher struct {
+	env         *node.Env
+	replicas    *replica.Set
+	compactions *compaction.Queue
+	scrubber    *compaction.Scrubber
+	cfg         HasherConfig
 
 	shared sharedHashes
+}
+
+// NewHasher returns a Hasher of the replicas' keys.
+func NewHasher(env *node.Env, replicas *replica.Set, compactions *compaction.Queue, scrubber *compaction.Scrubber, cfg HasherConfig) *Hasher {
+	return &Hasher{env: env, replicas: replicas, compactions: compactions, scrubber: scrubber, cfg: cfg}
 }
 
 // HashResult is a checksum of the store; see mvcc.Store.HashKV.
@@ -43,9 +51,9 @@ type HashResult struct {
 // If the last compaction was at exactly rev, HashKV returns the checksum from before that compaction, as etcd does.
 // That checksum relies on data in memory, so the same call returns a different checksum after a restart.
 func (hs *Hasher) HashKV(ctx context.Context, rev int64) (HashResult, error) {
-	began := hs.Clock.Now()
+	began := hs.env.Clock.Now()
 	res, err := hs.hashAt(ctx, rev, hs.hashWithTail)
-	hs.HashKVSeconds.Observe(hs.Clock.Since(began).Seconds())
+	hs.cfg.HashKVSeconds.Observe(hs.env.Clock.Since(began).Seconds())
 	return res, err
 }
 
@@ -58,9 +66,9 @@ func (hs *Hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 // hashCopy returns a checksum of the key versions up to rev. It scans a copy of the state with a separate block cache,
 // to avoid polluting the main cache.
 func (hs *Hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
-	err = hs.State.WithCopiedStores(func(stores []*mvcc.Store) (err error) {
+	err = hs.replicas.WithCopiedStores(func(stores []*mvcc.Store) (err error) {
 		// Read the compacted revision after copying the stores, so that it covers every compaction in the copy.
-		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.Replicas.MaxCompacted())
+		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.replicas.MaxCompacted())
 		return err
 	})
 	return hash, compacted, err
@@ -69,16 +77,16 @@ func (hs *Hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compact
 // hashWithTail computes the checksum for [Hasher.HashKV].
 func (hs *Hasher) hashWithTail(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	for {
-		last := hs.Compactions.LastEffective()
+		last := hs.compactions.LastEffective()
 		if rev == last {
 			// The last compaction was at rev. In this case etcd's checksum includes the versions that the compaction
 			// freed. The scrubber hashes those versions before deleting them, so wait for the scrubber to finish.
-			if err := hs.Scrubber.Wait(ctx, rev); err != nil {
+			if err := hs.scrubber.Wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}
-			if t := hs.Scrubber.Tail.Load(); t != nil && t.To == rev {
-				err = hs.State.WithCopiedStores(func(stores []*mvcc.Store) (err error) {
-					hash, err = t.HashKV(ctx, stores, hs.Replicas.MaxCompacted)
+			if t := hs.scrubber.Tail(); t != nil && t.To == rev {
+				err = hs.replicas.WithCopiedStores(func(stores []*mvcc.Store) (err error) {
+					hash, err = t.HashKV(ctx, stores, hs.replicas.MaxCompacted)
 					return err
 				})
 				return hash, t.From, err
@@ -95,11 +103,11 @@ func (hs *Hasher) hashWithTail(ctx context.Context, rev int64) (hash uint32, com
 func (hs *Hasher) hashAt(
 	ctx context.Context, rev int64, hashOf func(context.Context, int64) (uint32, int64, error),
 ) (HashResult, error) {
-	if err := hs.AwaitReady(ctx); err != nil {
+	if err := hs.cfg.AwaitReady(ctx); err != nil {
 		return HashResult{}, err
 	}
 	// After one group has installed a raft snapshot, the compacted revision can be above the current revision.
-	newest := func() int64 { return max(hs.Replicas.Line.Current(), hs.Replicas.MaxCompacted()) }
+	newest := func() int64 { return max(hs.replicas.Line.Current(), hs.replicas.MaxCompacted()) }
 	currentRev := newest()
 	if rev > currentRev {
 		return HashResult{}, mvcc.ErrFutureRevision
@@ -112,30 +120,30 @@ func (hs *Hasher) hashAt(
 		return res, err
 	}
 	// Apply the timeout only to this wait. The hashing that follows reads all keys, and may take arbitrarily long.
-	wait, cancel := hs.WithRequestTimeout(ctx)
+	wait, cancel := hs.env.WithRequestTimeout(ctx)
 	defer cancel()
-	if err := hs.Replicas.Line.WaitClosed(wait, rev); err != nil {
-		return HashResult{}, hs.Cause(wait)
+	if err := hs.replicas.Line.WaitClosed(wait, rev); err != nil {
+		return HashResult{}, hs.env.Cause(wait)
 	}
-	if !hs.Hold() {
+	if !hs.env.Hold() {
 		return HashResult{}, group.ErrStopped
 	}
-	defer hs.Release()
-	hash, compacted, err := hashOf(hs.UntilStop(ctx), rev)
+	defer hs.env.Release()
+	hash, compacted, err := hashOf(hs.env.UntilStop(ctx), rev)
 	if err != nil {
 		return HashResult{}, err
 	}
 	if compacted == 0 {
 		compacted = -1 // etcd reports -1 before the first compaction.
 	}
-	return HashResult{Hash: hash, Revision: hs.Replicas.Line.Current(), HashRevision: rev, CompactRevision: compacted}, nil
+	return HashResult{Hash: hash, Revision: hs.replicas.Line.Current(), HashRevision: rev, CompactRevision: compacted}, nil
 }
 
 // Hash returns a checksum of all versions that are not compacted. It also returns the store's revision.
 func (hs *Hasher) Hash(ctx context.Context) (uint32, int64, error) {
-	began := hs.Clock.Now()
+	began := hs.env.Clock.Now()
 	res, err := hs.hashNow(ctx, 0)
-	hs.HashSeconds.Observe(hs.Clock.Since(began).Seconds())
+	hs.cfg.HashSeconds.Observe(hs.env.Clock.Since(began).Seconds())
 	return res.Hash, res.Revision, err
 }
 
@@ -143,11 +151,11 @@ func (hs *Hasher) Hash(ctx context.Context) (uint32, int64, error) {
 // no checksum, and its CompactRevision is greater than rev.
 func (hs *Hasher) hashLive(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, func(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
-		err = hs.State.WithCopiedStores(func(stores []*mvcc.Store) (err error) {
-			hash, compacted, err = mvcc.HashKV(ctx, stores, rev, max(rev, hs.Replicas.MaxCompacted()))
+		err = hs.replicas.WithCopiedStores(func(stores []*mvcc.Store) (err error) {
+			hash, compacted, err = mvcc.HashKV(ctx, stores, rev, max(rev, hs.replicas.MaxCompacted()))
 			return err
 		})
-		if compacted := hs.Replicas.MaxCompacted(); errors.Is(err, mvcc.ErrCompacted) && compacted > rev {
+		if compacted := hs.replicas.MaxCompacted(); errors.Is(err, mvcc.ErrCompacted) && compacted > rev {
 			return 0, compacted, nil
 		}
 		return hash, compacted, err
@@ -208,7 +216,7 @@ func (s *sharedHashes) do(ctx context.Context, span hashSpan, compute func(conte
 
 // hashShared returns a checksum of the versions up to rev. Identical concurrent calls share one computation.
 func (hs *Hasher) hashShared(ctx context.Context, rev int64) (HashResult, error) {
-	return hs.shared.do(ctx, hashSpan{hs.Replicas.Space.Compacted(), rev}, func(ctx context.Context) (HashResult, error) {
+	return hs.shared.do(ctx, hashSpan{hs.replicas.Space.Compacted(), rev}, func(ctx context.Context) (HashResult, error) {
 		return hs.hashNow(ctx, rev)
 	})
 }

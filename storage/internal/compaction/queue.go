@@ -8,7 +8,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
-	"github.com/pebbledash/pebbledash/storage/internal/notify"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/keyspace"
 )
@@ -19,22 +18,44 @@ const MaxPending = 64
 // Queue holds back each committed compaction until all groups on this member have reached its revision
 // (docs/protocol.md, section 5).
 type Queue struct {
-	*node.Env
-	Replicas *replica.Set
+	env      *node.Env
+	replicas *replica.Set
 
-	// Decided is a copy of pending.Decided that can be read without mu.
-	Decided atomic.Int64
+	// decided is a copy of pending.Decided that can be read without mu.
+	decided atomic.Int64
 	// next is a copy of pending.First() that can be read without mu.
 	next atomic.Int64
-	// Effective is a notifier that fires each time a compaction takes effect.
-	Effective notify.Notifier
-	// ScrubDue wakes the [Scrubber], which deletes compacted versions. It must have a buffer of one.
-	ScrubDue chan struct{}
+	// effective is notified each time a compaction takes effect.
+	effective node.Notifier
+	// scrubDue wakes the [Scrubber], which deletes compacted versions.
+	scrubDue chan struct{}
 
 	mu      sync.Mutex // guards the fields below; held while a compaction takes effect in the stores
 	pending keyspace.PendingCompactions
 	// recent holds the revisions of the last MaxPending compactions.
 	recent []int64
+}
+
+// NewQueue returns a Queue with the last compaction that the replicas have applied. A scrub is due, because an earlier
+// process may have left one unfinished.
+//
+// REQUIRES: the groups have not started.
+func NewQueue(env *node.Env, replicas *replica.Set) *Queue {
+	c := &Queue{env: env, replicas: replicas, scrubDue: make(chan struct{}, 1)}
+	for _, r := range replicas.All {
+		c.Decide(r.Store.DecidedCompaction())
+	}
+	c.WakeScrubber()
+	return c
+}
+
+// Decided returns the revision of the last committed compaction.
+func (c *Queue) Decided() int64 { return c.decided.Load() }
+
+// RaiseFloor refuses reads below floor at once, because a group is about to apply a snapshot that is compacted there.
+func (c *Queue) RaiseFloor(floor int64) {
+	c.replicas.Space.RaiseFloor(floor)
+	c.effective.Notify()
 }
 
 // Decide queues a committed compaction at rev. Repeating the call has no effect.
@@ -46,7 +67,7 @@ func (c *Queue) Decide(rev int64) {
 		c.recent = c.recent[max(0, len(c.recent)-MaxPending):]
 	}
 	c.pending.Add(rev, MaxPending)
-	c.Decided.Store(c.pending.Decided)
+	c.decided.Store(c.pending.Decided)
 	c.next.Store(c.pending.First())
 }
 
@@ -61,7 +82,7 @@ func (c *Queue) isRecent(rev int64) bool {
 func (c *Queue) Advance() {
 	// Compact only up to the published revision. The watch events of a bulk delete are built from the deleted versions,
 	// so those versions must stay until the events are published.
-	published := c.Replicas.Line.Published()
+	published := c.replicas.Line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
 		return
 	}
@@ -74,22 +95,22 @@ func (c *Queue) Advance() {
 		//
 		// NB: this call is needed even if space.Compacted() has already reached rev. A raft snapshot can raise that
 		// value without compacting the stores.
-		c.Replicas.Space.SetCompacted(rev)
+		c.replicas.Space.SetCompacted(rev)
 		c.WakeScrubber()
-		c.Effective.Notify()
+		c.effective.Notify()
 	}
 }
 
 // Wait blocks until this member refuses reads below rev.
 func (c *Queue) Wait(ctx context.Context, rev int64) error {
 	for {
-		effective := c.Effective.Wait()
-		if c.Replicas.Space.Compacted() >= rev {
+		effective := c.effective.Wait()
+		if c.replicas.Space.Compacted() >= rev {
 			return nil
 		}
 		select {
 		case <-effective:
-		case <-c.StopCtx.Done():
+		case <-c.env.StopCtx().Done():
 			return group.ErrStopped
 		case <-ctx.Done():
 			return ctx.Err()
@@ -100,7 +121,7 @@ func (c *Queue) Wait(ctx context.Context, rev int64) error {
 // WakeScrubber tells the [Scrubber] to look for compacted versions to delete.
 func (c *Queue) WakeScrubber() {
 	select {
-	case c.ScrubDue <- struct{}{}:
+	case c.scrubDue <- struct{}{}:
 	default:
 	}
 }
@@ -109,7 +130,7 @@ func (c *Queue) WakeScrubber() {
 func (c *Queue) LastEffective() (rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, r := range c.Replicas.All {
+	for _, r := range c.replicas.All {
 		rev = max(rev, r.Store.Compacted())
 	}
 	return rev

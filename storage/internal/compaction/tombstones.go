@@ -14,11 +14,15 @@ const tombstonePauseFactor = 2
 
 // TombstoneWriter writes the tombstones of bulk deletes in the background (storage/mvcc/bulk.go).
 type TombstoneWriter struct {
-	*node.Env
-	Replicas *replica.Set
+	env      *node.Env
+	replicas *replica.Set
+	// due wakes the loop.
+	due chan struct{}
+}
 
-	// Due wakes the loop. It must have a buffer of one.
-	Due chan struct{}
+// NewTombstoneWriter returns a TombstoneWriter for the replicas. The caller must run [TombstoneWriter.Loop].
+func NewTombstoneWriter(env *node.Env, replicas *replica.Set) *TombstoneWriter {
+	return &TombstoneWriter{env: env, replicas: replicas, due: make(chan struct{}, 1)}
 }
 
 // Loop writes the outstanding tombstones of bulk deletes. Ordinary reads and writes do not wait for these tombstones,
@@ -27,26 +31,26 @@ func (tw *TombstoneWriter) Loop(ctx context.Context) {
 	for {
 		for more := true; more; {
 			more = false
-			for _, r := range tw.Replicas.All {
-				began := tw.Clock.Now()
+			for _, r := range tw.replicas.All {
+				began := tw.env.Clock.Now()
 				pending, err := r.Store.WriteTombstones(ctx, mvcc.TombstoneBatchSize)
-				if err = tw.Replicas.LogMismatch(r, err); ctx.Err() != nil {
+				if err = tw.replicas.LogMismatch(r, err); ctx.Err() != nil {
 					return
 				}
 				if err != nil {
-					tw.Fail(err)
+					tw.env.Fail(err)
 					return
 				}
 				if pending {
 					more = true
-					tw.Sleep(ctx, tombstonePauseFactor*tw.Clock.Since(began))
+					tw.env.Sleep(ctx, tombstonePauseFactor*tw.env.Clock.Since(began))
 				}
 			}
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-tw.Due:
+		case <-tw.due:
 		}
 	}
 }
@@ -54,7 +58,7 @@ func (tw *TombstoneWriter) Loop(ctx context.Context) {
 // Wake tells the background goroutine that there may be tombstones to write.
 func (tw *TombstoneWriter) Wake() {
 	select {
-	case tw.Due <- struct{}{}:
+	case tw.due <- struct{}{}:
 	default:
 	}
 }

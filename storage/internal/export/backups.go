@@ -23,21 +23,25 @@ const MaxCheckpoints = 2
 // ErrTooManyBackups means that too many backups of this member are in progress.
 var ErrTooManyBackups = fmt.Errorf("pebbledash: too many concurrent backups of this member (limit %d)", MaxCheckpoints)
 
-// Backups creates checkpoints, change sets and snapshot files of the running member.
-type Backups struct {
-	*node.Env
-	Replicas *replica.Set
-	Network  *link.Network
-	Leases   *leasing.Leases
-	State    *statedb.State
-	// Dir is set before the first use.
-	Dir *datadir.Dir
+// Config configures [Backups].
+type Config struct {
 	// ReadIndex waits until this member has applied all acknowledged writes.
 	ReadIndex func(context.Context) (int64, error)
 	// ClosedRevision returns a revision that this member can read without a quorum.
 	ClosedRevision func(context.Context) (int64, error)
 	// IsRemoved reports whether id is a former member.
 	IsRemoved func(id uint64) bool
+}
+
+// Backups creates checkpoints, change sets and snapshot files of the running member.
+type Backups struct {
+	env      *node.Env
+	dir      *datadir.Dir
+	state    *statedb.State
+	replicas *replica.Set
+	leases   *leasing.Leases
+	network  *link.Network
+	cfg      Config
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// open is the number of checkpoints that have not been closed yet.
@@ -46,50 +50,60 @@ type Backups struct {
 	sums map[string][sha256.Size]byte
 }
 
+// NewBackups returns Backups of the given state.
+func NewBackups(
+	env *node.Env, dir *datadir.Dir, state *statedb.State, replicas *replica.Set, leases *leasing.Leases, network *link.Network, cfg Config,
+) *Backups {
+	return &Backups{
+		env: env, dir: dir, state: state, replicas: replicas, leases: leases, network: network, cfg: cfg,
+		sums: map[string][sha256.Size]byte{},
+	}
+}
+
 // Checkpoint flushes the state and hard-links its sstables, for a backup. If this member can reach a quorum, the
 // checkpoint includes every write acknowledged before the call.
 func (bk *Backups) Checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
-	if !bk.Hold() {
+	if !bk.env.Hold() {
 		return nil, group.ErrStopped
 	}
-	defer bk.Release()
+	defer bk.env.Release()
 	if !bk.tryReserveCheckpoint() {
 		return nil, ErrTooManyBackups
 	}
-	c := &Checkpoint{backups: bk, ClusterID: bk.ID.ClusterID, MemberID: bk.ID.MemberID, Name: bk.ID.Name, Routes: bk.ID.Routes}
+	c := &Checkpoint{backups: bk, ClusterID: bk.env.ID.ClusterID, MemberID: bk.env.ID.MemberID, Name: bk.env.ID.Name, Routes: bk.env.ID.Routes}
 	defer func() {
 		if err != nil {
 			_ = c.Close()
-			if bk.StopCtx.Err() != nil {
+			if bk.env.StopCtx().Err() != nil {
 				err = group.ErrStopped
 			}
 		}
 	}()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(bk.StopCtx, cancel)()
+	defer context.AfterFunc(bk.env.StopCtx(), cancel)()
 	for tries := 1; ; tries++ {
-		leases := bk.Leases.Journal.Cursor()
+		leases := bk.leases.Cursor()
 		// Choose the backup's revision. Later writes may also end up in the checkpoint, but a restore drops them.
 		if c.Revision, c.Unconfirmed, err = bk.revision(ctx); err != nil {
 			return nil, err
 		}
-		c.Time = bk.Clock.Now()
+		c.Time = bk.env.Clock.Now()
 		if c.Mark, err = bk.mark(ctx, c.Revision, leases); errors.Is(err, mvcc.ErrCompacted) {
 			continue
 		} else if err != nil {
 			return nil, err
 		}
-		replaced := mvcc.IngestCount(bk.Replicas.Stores())
-		if err := bk.Replicas.FinishDeletes(ctx, c.Revision); err != nil {
+		replaced := mvcc.IngestCount(bk.replicas.Stores())
+		if err := bk.replicas.FinishDeletes(ctx, c.Revision); err != nil {
 			return nil, err
 		}
-		if c.dir, err = bk.State.Link(); err != nil {
+		if c.dir, err = bk.state.Link(); err != nil {
 			return nil, err
 		}
 		// Read the compacted revision after linking the files, because a compaction may have run in the meantime.
-		c.Compacted = bk.Replicas.MaxCompacted()
-		noBulkDeletes := bk.Replicas.NoBulkDeleteAfter(c.Revision) && mvcc.IngestCount(bk.Replicas.Stores()) == replaced
+		c.Compacted = bk.replicas.MaxCompacted()
+		noBulkDeletes := bk.replicas.NoBulkDeleteAfter(c.Revision) && mvcc.IngestCount(bk.replicas.Stores()) == replaced
 		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
 			return c, c.loadFiles()
 		}
@@ -109,8 +123,8 @@ const maxBulkTries = 5
 func (bk *Backups) revision(ctx context.Context) (rev int64, unconfirmed bool, err error) {
 	rev, err = bk.confirmedRevision(ctx)
 	if unconfirmed = errors.Is(err, group.ErrTimeout) || errors.Is(err, group.ErrNoLeader); unconfirmed {
-		bk.Logger.Warn("cannot reach a quorum to confirm the newest revision; the backup may lack the latest writes", "error", err)
-		rev, err = bk.ClosedRevision(ctx)
+		bk.env.Logger.Warn("cannot reach a quorum to confirm the newest revision; the backup may lack the latest writes", "error", err)
+		rev, err = bk.cfg.ClosedRevision(ctx)
 	}
 	return rev, unconfirmed, err
 }

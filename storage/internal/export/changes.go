@@ -50,10 +50,10 @@ type lineage struct {
 func (bk *Backups) mark(ctx context.Context, rev int64, journalPos leasing.Cursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{
-		Cluster: bk.ID.ClusterID, Routes: bk.ID.Routes, Origin: bk.Origin.Encode(),
-		Voters: bk.Replicas.Core.Replicas().Voters, Leases: journalPos,
+		Cluster: bk.env.ID.ClusterID, Routes: bk.env.ID.Routes, Origin: bk.replicas.Origin.Encode(),
+		Voters: bk.replicas.Core.Replicas().Voters, Leases: journalPos,
 	}
-	for _, s := range bk.Replicas.Stores() {
+	for _, s := range bk.replicas.Stores() {
 		at, ok, err := s.MomentOf(rev)
 		if err != nil {
 			return mark, err
@@ -82,7 +82,7 @@ func (bk *Backups) mark(ctx context.Context, rev int64, journalPos leasing.Curso
 
 // checkMark returns ErrDiverged unless the mark identifies one of this cluster's revisions up to currentRev.
 func (bk *Backups) checkMark(ctx context.Context, backupMark backup.Mark, currentRev int64) error {
-	if backupMark.Revision > currentRev || backupMark.Revision < max(mvcc.FirstRevision, bk.Origin.Revision) {
+	if backupMark.Revision > currentRev || backupMark.Revision < max(mvcc.FirstRevision, bk.replicas.Origin.Revision) {
 		return ErrDiverged
 	}
 	localMark, err := bk.mark(ctx, backupMark.Revision, leasing.Cursor{})
@@ -95,12 +95,12 @@ func (bk *Backups) checkMark(ctx context.Context, backupMark backup.Mark, curren
 	var a, b lineage
 	if json.Unmarshal([]byte(localMark.Lineage), &a) != nil || json.Unmarshal([]byte(backupMark.Lineage), &b) != nil ||
 		localMark.Sum != backupMark.Sum || a.Cluster != b.Cluster || a.Routes != b.Routes || a.Moment != b.Moment ||
-		bk.Origin.Admit(string(b.Origin)) != nil {
+		bk.replicas.Origin.Admit(string(b.Origin)) != nil {
 		return ErrDiverged
 	}
 	// Detect a restart with --force-new-cluster, which can lose writes that are already in the backup. The flag removes
 	// all voters but one, so check whether most of the backup's voters are gone.
-	if remainingVoters := slices.DeleteFunc(slices.Clone(b.Voters), bk.IsRemoved); 2*len(remainingVoters) < len(b.Voters) {
+	if remainingVoters := slices.DeleteFunc(slices.Clone(b.Voters), bk.cfg.IsRemoved); 2*len(remainingVoters) < len(b.Voters) {
 		return ErrDiverged
 	}
 	return nil
@@ -110,23 +110,23 @@ func (bk *Backups) checkMark(ctx context.Context, backupMark backup.Mark, curren
 // which the view may lack versions.
 func (bk *Backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta, compacted int64, err error) {
 	for ok := false; !ok; {
-		if err := bk.Replicas.FinishDeletes(ctx, to); err != nil {
+		if err := bk.replicas.FinishDeletes(ctx, to); err != nil {
 			return nil, 0, err
 		}
-		if d, ok, err = mvcc.OpenDelta(ctx, bk.Replicas.Stores(), from, to); err != nil {
+		if d, ok, err = mvcc.OpenDelta(ctx, bk.replicas.Stores(), from, to); err != nil {
 			return nil, 0, err
 		}
 	}
-	return d, bk.Replicas.MaxCompacted(), nil
+	return d, bk.replicas.MaxCompacted(), nil
 }
 
 // CheckMark returns ErrDiverged unless mark identifies one of this cluster's revisions.
 func (bk *Backups) CheckMark(ctx context.Context, mark backup.Mark) error {
-	head, err := bk.ReadIndex(ctx)
+	head, err := bk.cfg.ReadIndex(ctx)
 	if err != nil {
 		return err
 	}
-	return bk.WithDatabases(ctx, func(ctx context.Context) error { return bk.checkMark(ctx, mark, head) })
+	return bk.env.WithDatabases(ctx, func(ctx context.Context) error { return bk.checkMark(ctx, mark, head) })
 }
 
 // WriteChanges writes a change set to out. The set covers all changes after the given mark, including every write
@@ -137,13 +137,13 @@ func (bk *Backups) CheckMark(ctx context.Context, mark backup.Mark) error {
 // the mark does not match this cluster. In both cases, nothing is written.
 func (bk *Backups) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
-		leases := bk.Leases.Journal.Cursor()
-		to, err := bk.ReadIndex(ctx)
+		leases := bk.leases.Cursor()
+		to, err := bk.cfg.ReadIndex(ctx)
 		if err != nil {
 			return err
 		}
-		head := backup.ChangesHead{After: after, To: backup.Mark{Revision: to}, Time: bk.Clock.Now().UTC()}
-		err = bk.WithDatabases(ctx, func(ctx context.Context) error { return bk.writeChanges(ctx, head, leases, allowGap, out) })
+		head := backup.ChangesHead{After: after, To: backup.Mark{Revision: to}, Time: bk.env.Clock.Now().UTC()}
+		err = bk.env.WithDatabases(ctx, func(ctx context.Context) error { return bk.writeChanges(ctx, head, leases, allowGap, out) })
 		if !errors.Is(err, errCompactedDuringRead) {
 			return err
 		}
@@ -160,12 +160,12 @@ func (bk *Backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 		return err
 	}
 	from := after + 1
-	if head.Gap = from < bk.Replicas.MaxCompacted(); head.Gap {
+	if head.Gap = from < bk.replicas.MaxCompacted(); head.Gap {
 		if !allowGap {
 			return mvcc.ErrCompacted
 		}
 		from = 0
-		defer bk.State.Cache.LimitGrowth()()
+		defer bk.state.LimitCacheGrowth()()
 	}
 	if head.To, err = bk.mark(ctx, to, leases); errors.Is(err, mvcc.ErrCompacted) {
 		return errCompactedDuringRead
@@ -198,7 +198,7 @@ func (bk *Backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 		if d.Revision().Main <= after {
 			err = w.AddKept(d.Revision())
 		} else if err = d.Read(&v); err == nil {
-			err = w.Version(&v, bk.Leases.GrantedTTL(v.Head.Lease))
+			err = w.Version(&v, bk.leases.GrantedTTL(v.Head.Lease))
 		}
 	}
 	if err = errors.Join(err, d.Err()); err != nil {
@@ -209,7 +209,7 @@ func (bk *Backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 
 // moments returns the recorded times of the revisions in [from, to], sorted by revision.
 func (bk *Backups) moments(from, to int64) (all []mvcc.Moment, err error) {
-	for _, s := range bk.Replicas.Stores() {
+	for _, s := range bk.replicas.Stores() {
 		groupMoments, err := s.Moments(from, math.MaxInt)
 		if err != nil {
 			return nil, err
@@ -223,11 +223,11 @@ func (bk *Backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 // backupState returns the leases, alarms, users and quotas for a change set. It sets head.AllLeases if the result lists all
 // leases rather than just the changed ones.
 func (bk *Backups) backupState(head *backup.ChangesHead) (*backup.State, error) {
-	core, state := bk.Replicas.Core.Store, new(backup.State)
+	core, state := bk.replicas.Core.Store, new(backup.State)
 	var after lineage
 	err := json.Unmarshal([]byte(head.After.Lineage), &after)
 	if err == nil {
-		state.Leases, head.AllLeases, err = bk.Leases.ChangedSince(after.Leases)
+		state.Leases, head.AllLeases, err = bk.leases.ChangedSince(after.Leases)
 	}
 	if err != nil {
 		return nil, err

@@ -46,13 +46,13 @@ type Checkpoint struct {
 }
 
 func (c *Checkpoint) loadFiles() error {
-	names, err := c.backups.Dir.FS().List(c.dir)
+	names, err := c.backups.dir.FS().List(c.dir)
 	if err != nil {
 		return fmt.Errorf("member: cannot list the files of the backup checkpoint: %w", err)
 	}
 	exists := map[string]bool{}
 	for _, name := range names {
-		info, err := c.backups.Dir.FS().Stat(c.backups.Dir.FS().PathJoin(c.dir, name))
+		info, err := c.backups.dir.FS().Stat(c.backups.dir.FS().PathJoin(c.dir, name))
 		if err != nil {
 			return fmt.Errorf("member: cannot stat a file of the backup checkpoint: %w", err)
 		}
@@ -69,7 +69,7 @@ func (c *Checkpoint) loadFiles() error {
 
 // Open opens a file for reading.
 func (c *Checkpoint) Open(f CheckpointFile) (io.ReadCloser, error) {
-	return c.backups.Dir.FS().Open(c.backups.Dir.FS().PathJoin(c.dir, f.Name))
+	return c.backups.dir.FS().Open(c.backups.dir.FS().PathJoin(c.dir, f.Name))
 }
 
 // Sum returns the SHA-256 of a file, and the number of bytes read to compute it. The sums of sstables and blob files
@@ -96,7 +96,7 @@ func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Siz
 		if errors.Is(err, io.EOF) {
 			break
 		}
-		if err = errors.Join(s.State.FailIfCorrupt(engine.Damaged(f.Name, err)), ctx.Err()); err != nil {
+		if err = errors.Join(s.state.FailIfCorrupt(engine.Damaged(f.Name, err)), ctx.Err()); err != nil {
 			return sum, read, fmt.Errorf("member: cannot compute the checksum of %s in the backup checkpoint: %w", f.Name, err)
 		}
 	}
@@ -107,14 +107,11 @@ func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Siz
 	// Only table and blob files are immutable. Other files may differ between checkpoints.
 	if engine.IsDataFile(f.Name) {
 		// Check after summing. Later damage shows when the backup compares the bytes with this sum.
-		if err := engine.CheckFile(s.Dir.FS(), s.Dir.FS().PathJoin(c.dir, f.Name), func(int) error { return ctx.Err() }); err != nil {
-			return sum, read, s.State.FailIfCorrupt(err)
+		if err := engine.CheckFile(s.dir.FS(), s.dir.FS().PathJoin(c.dir, f.Name), func(int) error { return ctx.Err() }); err != nil {
+			return sum, read, s.state.FailIfCorrupt(err)
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if s.sums == nil {
-			s.sums = map[string][sha256.Size]byte{}
-		}
 		s.sums[f.Name] = sum
 	}
 	return sum, read, nil
@@ -127,7 +124,7 @@ func (c *Checkpoint) remove() error {
 	if c.dir == "" {
 		return nil
 	}
-	if err := c.backups.Dir.FS().RemoveAll(c.dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := c.backups.dir.FS().RemoveAll(c.dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("member: cannot remove the backup checkpoint: %w", err)
 	}
 	c.dir = ""

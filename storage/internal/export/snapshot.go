@@ -20,16 +20,16 @@ import (
 //
 // The snapshot holds all groups at one revision. It may lack acknowledged writes if no quorum is reachable.
 func (bk *Backups) Snapshot(ctx context.Context, begin func(size int64) io.Writer) error {
-	if !bk.Hold() {
+	if !bk.env.Hold() {
 		return group.ErrStopped
 	}
-	defer bk.Release()
-	defer bk.State.Cache.LimitGrowth()()
+	defer bk.env.Release()
+	defer bk.state.LimitCacheGrowth()()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(bk.StopCtx, cancel)()
-	err := bk.snapshot(bk.UntilStop(ctx), begin)
-	if err != nil && bk.StopCtx.Err() != nil {
+	defer context.AfterFunc(bk.env.StopCtx(), cancel)()
+	err := bk.snapshot(bk.env.UntilStop(ctx), begin)
+	if err != nil && bk.env.StopCtx().Err() != nil {
 		return group.ErrStopped
 	}
 	return err
@@ -37,16 +37,16 @@ func (bk *Backups) Snapshot(ctx context.Context, begin func(size int64) io.Write
 
 // SumKeys returns the checksum that the keys of a snapshot must have. See [snapshot.SumKeys].
 func (bk *Backups) SumKeys(ctx context.Context) (uint64, error) {
-	if !bk.Hold() {
+	if !bk.env.Hold() {
 		return 0, group.ErrStopped
 	}
-	defer bk.Release()
-	view, err := bk.newView(bk.UntilStop(ctx))
+	defer bk.env.Release()
+	view, err := bk.newView(bk.env.UntilStop(ctx))
 	if err != nil {
 		return 0, err
 	}
 	defer view.Close()
-	return snapshot.SumKeys(bk.UntilStop(ctx), view)
+	return snapshot.SumKeys(bk.env.UntilStop(ctx), view)
 }
 
 // quorumGrace is how long a backup waits for the newest revision even if most voters are disconnected.
@@ -61,15 +61,15 @@ func (bk *Backups) confirmedRevision(ctx context.Context) (int64, error) {
 			grace, stop := context.WithTimeout(readCtx, quorumGrace)
 			<-grace.Done()
 			stop()
-			voters, leader := bk.Replicas.Core.Replicas().Voters, bk.Replicas.Core.Status().Leader
-			gone := slices.DeleteFunc(slices.Clone(voters), bk.Network.IsConnected)
+			voters, leader := bk.replicas.Core.Replicas().Voters, bk.replicas.Core.Status().Leader
+			gone := slices.DeleteFunc(slices.Clone(voters), bk.network.IsConnected)
 			// Another member that leads may reach the voters.
-			if 2*len(gone) >= len(voters) && (leader == bk.ID.MemberID || !bk.Network.IsConnected(leader)) {
+			if 2*len(gone) >= len(voters) && (leader == bk.env.ID.MemberID || !bk.network.IsConnected(leader)) {
 				cancel()
 			}
 		}
 	}()
-	rev, err := bk.ReadIndex(readCtx)
+	rev, err := bk.cfg.ReadIndex(readCtx)
 	if err != nil && ctx.Err() == nil && readCtx.Err() != nil {
 		err = fmt.Errorf("most voters are disconnected: %w", group.ErrNoLeader)
 	}
@@ -101,17 +101,17 @@ func WriteSnapshot(ctx context.Context, view *mvcc.View, begin func(size int64) 
 
 // newView opens a view of all groups at one revision.
 func (bk *Backups) newView(ctx context.Context) (*mvcc.View, error) {
-	stores := bk.Replicas.Stores()
+	stores := bk.replicas.Stores()
 	for {
 		rev, _, err := bk.revision(ctx)
 		if err != nil {
 			return nil, err
 		}
-		if err := bk.Replicas.FinishDeletes(ctx, rev); err != nil {
+		if err := bk.replicas.FinishDeletes(ctx, rev); err != nil {
 			return nil, err
 		}
 		// Retry if rev was compacted in the meantime.
-		view, err := mvcc.NewView(ctx, stores, rev, bk.Replicas.Space.Compacted)
+		view, err := mvcc.NewView(ctx, stores, rev, bk.replicas.Space.Compacted)
 		if !errors.Is(err, mvcc.ErrCompacted) {
 			return view, err
 		}

@@ -1,5 +1,5 @@
-// Package formats raises the cluster's format level to the newest that all members can read, and converts older rows.
-// storage/member runs its loops.
+// Package formats looks after the cluster's format level. A [Tracker] follows it, and converts older rows. A [Raiser]
+// raises it to the newest that all members can read. storage/member runs their loops.
 //
 // # Invariants
 //

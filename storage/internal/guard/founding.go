@@ -18,13 +18,13 @@ import (
 // This file tells the members of a new cluster from members that have lost their data.
 
 // looksNew reports whether this member appears to be bootstrapping a multi-member cluster for the first time.
-func (g *Gate) looksNew() bool { return len(g.Identity.Voters) > 1 && g.Replicas[0].Log.IsUnused() }
+func (g *Gate) looksNew() bool { return len(g.env.ID.Voters) > 1 && g.cfg.Replicas.Core.Log.IsUnused() }
 
 // AwaitUsedLog waits until a newly bootstrapped member has written to its raft log. Call it before publishing the
 // client URLs, because a member with published URLs and an empty log is assumed to have lost its data.
 func (g *Gate) AwaitUsedLog(ctx context.Context) (err error) {
 	for g.looksNew() && err == nil {
-		err = g.await(ctx, nil, g.Tick)
+		err = g.env.Await(ctx, nil, g.env.TickInterval)
 	}
 	return err
 }
@@ -35,7 +35,7 @@ func (g *Gate) Confirm(ctx context.Context, other uint64) error {
 	if g.state.Load() != gateUnconfirmed {
 		return nil
 	}
-	reply, err := g.Peers.Call(ctx, other, peerapi.MethodJoin, peerapi.Question{}.Encode())
+	reply, err := g.cfg.Peers.Call(ctx, other, peerapi.MethodJoin, peerapi.Question{}.Encode())
 	var answer identity.Cluster
 	if err == nil {
 		err = json.Unmarshal(reply, &answer)
@@ -44,17 +44,17 @@ func (g *Gate) Confirm(ctx context.Context, other uint64) error {
 		return err
 	}
 	g.judge(peerapi.Summons{Cluster: answer})
-	mismatch := answer.CheckRoutes(g.Identity.Routes)
+	mismatch := answer.CheckRoutes(g.env.ID.Routes)
 	switch {
-	case g.Member.Err() != nil:
+	case g.env.Err() != nil:
 	case len(answer.Members) == 0:
 		return fmt.Errorf("member %s is still joining, and does not have the member list yet", identity.FormatID(other))
 	case mismatch != nil && answer.HasServed():
-		g.Member.Fail(mismatch)
+		g.env.Fail(mismatch)
 	case mismatch != nil:
 		// The cluster is new, so either side may be wrong. Keep running and retry, in case the operator fixes the peer.
 		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
-			g.Logger.Warn("cannot form a cluster: this member and a peer disagree on the routing of keys to groups",
+			g.env.Logger.Warn("cannot form a cluster: this member and a peer disagree on the routing of keys to groups",
 				"peer", identity.FormatID(other), "error", mismatch)
 		}
 		return mismatch
@@ -64,7 +64,7 @@ func (g *Gate) Confirm(ctx context.Context, other uint64) error {
 		// a quorum, including this member, agrees that we are new, and the others have had their chance to object.
 		g.mu.Lock()
 		g.vouchers[other] = nil
-		hasQuorum := len(g.vouchers) >= len(g.Identity.Voters)/2
+		hasQuorum := len(g.vouchers) >= len(g.env.ID.Voters)/2
 		g.mu.Unlock()
 		if !answer.HasServed() && (!hasQuorum || !g.askAbsent(ctx)) {
 			return errors.New("the raft log is empty; waiting for more peers to confirm that this member is new")
@@ -79,29 +79,29 @@ func (g *Gate) Confirm(ctx context.Context, other uint64) error {
 func (g *Gate) askAbsent(ctx context.Context) bool {
 	var mustWait atomic.Bool
 	var asks sync.WaitGroup
-	for _, v := range g.Identity.Voters {
+	for _, v := range g.env.ID.Voters {
 		g.mu.Lock()
 		_, hasConfirmed := g.vouchers[v.ID]
 		g.mu.Unlock()
-		if hasConfirmed || v.ID == g.Identity.MemberID {
+		if hasConfirmed || v.ID == g.env.ID.MemberID {
 			continue
 		}
 		asks.Go(func() {
-			answers := g.Client.Ask(ctx, v.PeerURLs, false, func(a peerapi.Answer) bool { return !a.IsSilent() || peer.IsNotListening(a.Err) })
+			answers := g.cfg.Client.Ask(ctx, v.PeerURLs, false, func(a peerapi.Answer) bool { return !a.IsSilent() || peer.IsNotListening(a.Err) })
 			a := answers[len(answers)-1]
 			g.judge(peerapi.Summons{Cluster: a.Cluster})
 			if err := g.checkAbsent(v.ID, a); err != nil {
 				mustWait.Store(true)
-				g.Logger.Info("waiting for an initial member, in case it knows of the cluster's data", "name", v.Name, "error", err)
+				g.env.Logger.Info("waiting for an initial member, in case it knows of the cluster's data", "name", v.Name, "error", err)
 			} else if errors.Is(a.Err, peer.ErrCertificate) {
 				if _, warned := g.warnedOf.LoadOrStore(v.Name, true); !warned {
-					g.Logger.Warn("cannot ask an initial member whether it has data; a new cluster may begin without it", "name", v.Name, "error", a.Err)
+					g.env.Logger.Warn("cannot ask an initial member whether it has data; a new cluster may begin without it", "name", v.Name, "error", a.Err)
 				}
 			}
 		})
 	}
 	asks.Wait()
-	return !mustWait.Load() && g.Member.Err() == nil
+	return !mustWait.Load() && g.env.Err() == nil
 }
 
 // checkAbsent returns an error if a new cluster must wait for the initial member that gives this answer.
@@ -110,7 +110,7 @@ func (g *Gate) askAbsent(ctx context.Context) bool {
 // member takes that for its own verdict after a while, and ends as an emptied member does. The other may end for the same
 // reason, so its silence changes nothing.
 func (g *Gate) checkAbsent(id uint64, a peerapi.Answer) error {
-	err := startup.CheckAbsent(g.store(), a, g.Clock.Since(g.began) >= startup.AbsentTimeouts*g.ElectionTimeout)
+	err := startup.CheckAbsent(g.store(), a, g.env.Clock.Since(g.began) >= startup.AbsentTimeouts*g.env.ElectionTimeout())
 	if !g.hidesMounts {
 		return err
 	}
@@ -118,7 +118,7 @@ func (g *Gate) checkAbsent(id uint64, a peerapi.Answer) error {
 	since, hadData := g.hadData[id]
 	switch {
 	case errors.Is(err, startup.ErrHadData) && !hadData:
-		g.hadData[id] = g.Clock.Now()
+		g.hadData[id] = g.env.Clock.Now()
 	case !errors.Is(err, startup.ErrHadData) && !a.IsSilent():
 		delete(g.hadData, id)
 		hadData = false
@@ -127,48 +127,48 @@ func (g *Gate) checkAbsent(id uint64, a peerapi.Answer) error {
 	if !hadData {
 		return err
 	}
-	if g.Clock.Since(since) >= startup.MountTimeouts*g.ElectionTimeout && g.state.Load() == gateUnconfirmed {
-		g.Member.Fail(g.store().Emptied(identity.Info{ID: g.Identity.MemberID}, identity.Cluster{ClusterID: g.Identity.ClusterID}))
+	if g.env.Clock.Since(since) >= startup.MountTimeouts*g.env.ElectionTimeout() && g.state.Load() == gateUnconfirmed {
+		g.env.Fail(g.store().Emptied(identity.Info{ID: g.env.ID.MemberID}, identity.Cluster{ClusterID: g.env.ID.ClusterID}))
 	}
 	return startup.ErrHadData
 }
 
 // keepAsking asks the absent members until this member is confirmed. Older releases send no summons.
 func (g *Gate) keepAsking(ctx context.Context) {
-	for g.state.Load() == gateUnconfirmed && g.await(ctx, nil, 2*g.ElectionTimeout) == nil {
+	for g.state.Load() == gateUnconfirmed && g.env.Await(ctx, nil, 2*g.env.ElectionTimeout()) == nil {
 		g.askAbsent(ctx)
 	}
 }
 
 func (g *Gate) store() startup.Store {
 	s := startup.Store{
-		Claim: g.Claim, Identity: g.Identity, Origin: g.Member.Cluster().Origin, Dir: g.Dir.Path(""), Mark: g.Mark(),
-		IsUnconfirmed: g.state.Load() == gateUnconfirmed, HasWrites: g.Member.HasWrites(), HasAlwaysBeenAlone: g.Member.HasAlwaysBeenAlone(),
+		Claim: g.cfg.Claim, Identity: g.env.ID, Origin: g.cfg.Member.Cluster().Origin, Dir: g.cfg.Dir.Path(""), Mark: g.cfg.Logs.Mark(),
+		IsUnconfirmed: g.state.Load() == gateUnconfirmed, HasWrites: g.cfg.Member.HasWrites(), HasAlwaysBeenAlone: g.cfg.Member.HasAlwaysBeenAlone(),
 	}
-	s.Age = g.Clock.Since(time.Unix(0, s.Mark.Born))
-	s.MayHaveWrites = !s.IsUnconfirmed && (s.HasWrites || !g.isSoleFounder || g.Member.IsReady())
+	s.Age = g.env.Clock.Since(time.Unix(0, s.Mark.Born))
+	s.MayHaveWrites = !s.IsUnconfirmed && (s.HasWrites || !g.isSoleFounder || g.cfg.Member.IsReady())
 	return s
 }
 
 func (g *Gate) judge(s peerapi.Summons) {
 	if err := startup.Judge(g.store(), s); err != nil {
-		g.Member.Fail(err)
+		g.env.Fail(err)
 	}
 }
 
 // Admit stops a sole founder when a member that it has never added connects to it.
 func (g *Gate) Admit(from uint64) error {
-	if !g.isSoleFounder || from == 0 || g.Clock.Since(g.began) >= startup.YieldAge || !g.Member.HasAlwaysBeenAlone() {
+	if !g.isSoleFounder || from == 0 || g.env.Clock.Since(g.began) >= startup.YieldAge || !g.cfg.Member.HasAlwaysBeenAlone() {
 		return nil
 	}
-	g.Member.Fail(g.store().Emptied(identity.Info{ID: g.Identity.MemberID}, identity.Cluster{}))
+	g.env.Fail(g.store().Emptied(identity.Info{ID: g.env.ID.MemberID}, identity.Cluster{}))
 	return peerapi.ErrUnderRepair
 }
 
 // AwaitSummons gives the old cluster of a sole founder, if there is one, the time to reach it.
 func (g *Gate) AwaitSummons(ctx context.Context) {
-	if s := g.store(); g.FoundingDelay > 0 && s.Origin == identity.EmptyOrigin() && !s.HasWrites && s.HasAlwaysBeenAlone {
-		g.Logger.Info("waiting before serving an empty store, in case a running cluster knows this member", "delay", g.FoundingDelay)
-		_ = g.await(ctx, nil, g.FoundingDelay)
+	if s := g.store(); g.cfg.FoundingDelay > 0 && s.Origin == identity.EmptyOrigin() && !s.HasWrites && s.HasAlwaysBeenAlone {
+		g.env.Logger.Info("waiting before serving an empty store, in case a running cluster knows this member", "delay", g.cfg.FoundingDelay)
+		_ = g.env.Await(ctx, nil, g.cfg.FoundingDelay)
 	}
 }

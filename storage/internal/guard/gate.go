@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
-	"github.com/pebbledash/pebbledash/storage/internal/notify"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/internal/startup"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -33,10 +33,11 @@ const (
 
 // A Gate stands between a member and raft. It opens once the peers have no objection to the member's log.
 type Gate struct {
-	*Config
-	Recovery *Recovery
-	state    atomic.Int32
-	began    time.Time
+	env *node.Env
+	cfg Config
+
+	state atomic.Int32
+	began time.Time
 	// isSoleFounder is set if this member has begun an empty store by itself, in this process.
 	isSoleFounder bool
 	// home and hidesMounts are as in datadir.Facts.
@@ -56,7 +57,7 @@ type Gate struct {
 	// warnedOf holds the subjects of the warnings that have been logged.
 	warnedOf sync.Map
 	// wake is notified when a peer has connected, or when the mark is worth telling at once.
-	wake notify.Notifier
+	wake node.Notifier
 
 	seenMu sync.Mutex // guards seen and note; Member.IsFormer may be called while it is held
 	// seen holds the newest mark that each peer has reported.
@@ -73,28 +74,42 @@ type Gate struct {
 	hadData map[uint64]time.Time
 }
 
-// Arm closes the gate if the log needs the peers' word. mark is that of the log before this process wrote to it.
+// NewGate returns a gate that is closed if the log needs the peers' word. mark is that of the log before this process wrote
+// to it. The caller must run [Gate.Run] if the member has peers, and close the gate.
 //
-// REQUIRES: Config is complete, the groups have not started, and no peer is connected.
-func (g *Gate) Arm(facts *datadir.Facts, mark raftlog.Mark, isForced bool) {
-	g.began, g.vouchers, g.seen = g.Clock.Now(), map[uint64]group.Ends{}, map[uint64]raftlog.Mark{}
-	g.home = facts.Home
-	g.hidesMounts = facts.HidesMounts
-	g.hadData = map[uint64]time.Time{}
+// REQUIRES: no peer is connected.
+func NewGate(env *node.Env, cfg Config, facts *datadir.Facts, mark raftlog.Mark, isForced bool) *Gate {
+	g := &Gate{
+		env: env, cfg: cfg, began: env.Clock.Now(), home: facts.Home, hidesMounts: facts.HidesMounts,
+		seen:     map[uint64]raftlog.Mark{},
+		vouchers: map[uint64]group.Ends{},
+		hadData:  map[uint64]time.Time{},
+	}
 	if maps.Copy(g.seen, facts.Seen.Value); facts.Seen.Err != nil {
-		g.Logger.Warn("cannot read what this member knew about the other members' logs; starting anew", "error", facts.Seen.Err)
+		g.env.Logger.Warn("cannot read what this member knew about the other members' logs; starting anew", "error", facts.Seen.Err)
 	}
 	// A mended log has a new mark, which would hide that it was also rolled back.
 	g.opened = statement{Mark: *cmp.Or(facts.Record.Mended, &mark), Last: g.lastEntries()}
-	switch isUnused := g.Replicas[0].Log.IsUnused(); {
+	switch isUnused := g.cfg.Replicas.Core.Log.IsUnused(); {
 	case g.looksNew():
 		g.state.Store(gateUnconfirmed)
 	case isUnused:
-		g.isSoleFounder = len(g.Identity.Voters) == 1 && facts.Origin.Value == identity.EmptyOrigin()
+		g.isSoleFounder = len(g.env.ID.Voters) == 1 && facts.Origin.Value == identity.EmptyOrigin()
 	case !isForced:
 		g.state.Store(gateUnvouched)
 		g.floor, g.opened.IsReset = facts.Record.Floor, facts.Record.Floor != nil
 	}
+	return g
+}
+
+func (g *Gate) hasLeader() bool { return g.cfg.Replicas.Core.Status().Leader != 0 }
+
+func (g *Gate) ends() group.Ends {
+	ends := group.Ends{}
+	for _, r := range g.cfg.Replicas.All {
+		ends[r.ID()] = r.Log.End()
+	}
+	return ends
 }
 
 // IgnoresRaft reports whether this member or the sender may have forgotten what it once told the other.
@@ -114,10 +129,10 @@ func (g *Gate) AllowsVote(id mvcc.GroupID, last raftlog.Position, term uint64) b
 	if floor := g.floor[id]; last.Before(floor.Last) || term != 0 && term <= floor.Term {
 		return false
 	}
-	if g.Member.IsReady() {
+	if g.cfg.Member.IsReady() {
 		return true
 	}
-	connected := g.Member.Connected()
+	connected := g.cfg.Member.Connected()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for peer := range connected {
@@ -134,19 +149,19 @@ const resumeTimeouts = 20
 
 // followsLeader is like hasLeader, but false for a member without a vote. That one never campaigns, and so keeps a lost leader.
 func (g *Gate) followsLeader() bool {
-	return g.hasLeader() && slices.Contains(g.Replicas[0].Replicas().Voters, g.Identity.MemberID)
+	return g.hasLeader() && slices.Contains(g.cfg.Replicas.Core.Replicas().Voters, g.env.ID.MemberID)
 }
 
 // Standing returns what this member can contribute to its cluster.
 func (g *Gate) Standing() *peerapi.Standing {
-	s := &peerapi.Standing{ID: g.Identity.MemberID, HasLeader: g.followsLeader(), Voters: g.Replicas[0].Replicas().Voters, Mark: g.Mark()}
-	if !g.Replicas[0].Log.IsUnused() {
+	s := &peerapi.Standing{ID: g.env.ID.MemberID, HasLeader: g.followsLeader(), Voters: g.cfg.Replicas.Core.Replicas().Voters, Mark: g.cfg.Logs.Mark()}
+	if !g.cfg.Replicas.Core.Log.IsUnused() {
 		s.Ends = g.ends()
 	}
-	s.IsRolledBack = g.floor != nil && (!g.Member.IsReady() || g.Clock.Since(g.began) < resumeTimeouts*g.ElectionTimeout)
-	self, _ := identity.Find(g.Member.Cluster().Members, g.Identity.MemberID)
+	s.IsRolledBack = g.floor != nil && (!g.cfg.Member.IsReady() || g.env.Clock.Since(g.began) < resumeTimeouts*g.env.ElectionTimeout())
+	self, _ := identity.Find(g.cfg.Member.Cluster().Members, g.env.ID.MemberID)
 	g.NoteFormerHome(self.Home)
-	s.HasMoved = g.hasMoved.Load() && (!g.Member.IsReady() || g.Clock.Since(g.began) < startup.YieldAge)
+	s.HasMoved = g.hasMoved.Load() && (!g.cfg.Member.IsReady() || g.env.Clock.Since(g.began) < startup.YieldAge)
 	return s
 }
 
@@ -163,16 +178,16 @@ func (g *Gate) CheckQuorumLost(ctx context.Context) error {
 	switch {
 	case g.followsLeader(), len(urls) == 0:
 		return errors.New("this member has a quorum, so there is nothing to recover: lost members repair themselves")
-	case g.Replicas[0].Log.IsUnused() && !g.Member.HasWrites():
+	case g.cfg.Replicas.Core.Log.IsUnused() && !g.cfg.Member.HasWrites():
 		return errors.New("this member has never received data: choose one that has kept its data")
 	}
-	answers := g.Client.Ask(ctx, urls, false, nil)
-	return cmp.Or(ctx.Err(), startup.CheckQuorumLost(g.Identity, answers, true))
+	answers := g.cfg.Client.Ask(ctx, urls, false, nil)
+	return cmp.Or(ctx.Err(), startup.CheckQuorumLost(g.env.ID, answers, true))
 }
 
 func (g *Gate) peerURLs() []string {
-	stored, _ := g.Dir.Peers() // A member that is still joining has no other list.
-	return slices.Compact(slices.Sorted(slices.Values(append(g.Member.Cluster().URLsExcept(g.Identity.MemberID), stored...))))
+	stored, _ := g.cfg.Dir.Peers() // A member that is still joining has no other list.
+	return slices.Compact(slices.Sorted(slices.Values(append(g.cfg.Member.Cluster().URLsExcept(g.env.ID.MemberID), stored...))))
 }
 
 // explainTimeouts is the number of election timeouts between two looks whether the member has a leader.
@@ -180,16 +195,16 @@ const explainTimeouts = 10
 
 // explain logs why the member has no leader, for as long as that lasts.
 func (g *Gate) explain(ctx context.Context) {
-	for hadLeader := false; g.await(ctx, nil, explainTimeouts*g.ElectionTimeout) == nil; hadLeader = g.hasLeader() {
+	for hadLeader := false; g.env.Await(ctx, nil, explainTimeouts*g.env.ElectionTimeout()) == nil; hadLeader = g.hasLeader() {
 		if hadLeader || g.hasLeader() {
 			continue
 		}
-		answers := g.Client.Ask(ctx, g.peerURLs(), false, peerapi.Answer.HasLeader)
+		answers := g.cfg.Client.Ask(ctx, g.peerURLs(), false, peerapi.Answer.HasLeader)
 		g.seenMu.Lock()
 		seen := maps.Clone(g.seen)
 		g.seenMu.Unlock()
 		if ctx.Err() == nil && !g.hasLeader() {
-			g.Logger.Warn("this member has no leader", "why", startup.Explain(g.store(), g.Member.Cluster().Members, seen, answers))
+			g.env.Logger.Warn("this member has no leader", "why", startup.Explain(g.store(), g.cfg.Member.Cluster().Members, seen, answers))
 		}
 	}
 }
@@ -200,22 +215,22 @@ func (g *Gate) OnConnected() { g.wake.Notify() }
 // OnRemoved stops a member whose ID the cluster has removed, with the given error. But if a later member has served at the
 // same peer URLs, the directory is from before a replacement.
 func (g *Gate) OnRemoved(removed error) {
-	if g.Member.IsReady() || !g.AutoRepair {
-		g.Member.Fail(removed)
+	if g.cfg.Member.IsReady() || !g.cfg.AutoRepair {
+		g.env.Fail(removed)
 		return
 	}
-	g.Member.Run(func(ctx context.Context) {
-		peers := g.Member.Cluster().URLsExcept(g.Identity.MemberID)
-		cluster, err := g.Client.Describe(ctx, peers, g.Claim.URLs)
+	g.env.Run(func(ctx context.Context) {
+		peers := g.cfg.Member.Cluster().URLsExcept(g.env.ID.MemberID)
+		cluster, err := g.cfg.Client.Describe(ctx, peers, g.cfg.Claim.URLs)
 		for retries := 2; err != nil && retries > 0; retries-- { // Nothing restarts a removed member.
-			cluster, err = g.Client.Describe(ctx, peers, g.Claim.URLs)
+			cluster, err = g.cfg.Client.Describe(ctx, peers, g.cfg.Claim.URLs)
 		}
-		for _, later := range identity.At(cluster.Members, g.Claim.URLs) {
-			if later.ID != g.Identity.MemberID && later.HasRun() {
-				g.Member.Fail(fmt.Errorf("%w: it has since run as member %s", group.ErrForgot, identity.FormatID(later.ID)))
+		for _, later := range identity.At(cluster.Members, g.cfg.Claim.URLs) {
+			if later.ID != g.env.ID.MemberID && later.HasRun() {
+				g.env.Fail(fmt.Errorf("%w: it has since run as member %s", group.ErrForgot, identity.FormatID(later.ID)))
 			}
 		}
-		g.Member.Fail(removed)
+		g.env.Fail(removed)
 	})
 }
 

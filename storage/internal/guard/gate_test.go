@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/peer"
 	"github.com/pebbledash/pebbledash/storage/raftlog"
@@ -21,7 +22,7 @@ func (starting) Connected() map[uint64]time.Time { return map[uint64]time.Time{2
 func TestAllowsVote(t *testing.T) {
 	const core = mvcc.CoreGroup
 	at := func(index uint64) raftlog.Position { return raftlog.Position{Index: index, Term: 2} }
-	g := &Gate{Config: &Config{Member: starting{}}}
+	g := &Gate{cfg: Config{Member: starting{}}}
 	g.vouchers = map[uint64]group.Ends{2: {core: {Last: at(20), Committed: at(10)}}, 3: {core: {Committed: at(30)}}}
 	require.False(t, g.AllowsVote(core, at(9), 3))
 	require.True(t, g.AllowsVote(core, at(10), 3), "neither uncommitted entries nor an absent member may delay an election")
@@ -35,8 +36,9 @@ func TestAllowsVote(t *testing.T) {
 
 // By the next call the log may end with the leader's own entries, which prove nothing.
 func TestFailedCallRepeatsLogOfStart(t *testing.T) {
-	g, c := &Gate{Config: &Config{Peers: peer.New(peer.Config{MemberID: 1})}}, &contact{id: 2}
-	defer g.Peers.Close()
+	g := &Gate{env: node.New(node.Config{}), cfg: Config{Peers: peer.New(peer.Config{MemberID: 1})}}
+	c := &contact{id: 2}
+	defer g.cfg.Peers.Close()
 	g.opened.Last = map[mvcc.GroupID]group.Fingerprint{mvcc.CoreGroup: {Index: 7, Term: 2}}
 	require.ErrorIs(t, g.exchange(t.Context(), c, true), peer.ErrNotSent)
 	require.Equal(t, g.opened, g.statementFor(c, true))

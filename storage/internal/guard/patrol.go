@@ -14,6 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 )
 
@@ -28,10 +29,10 @@ const (
 
 // A Patrol reads all of the member's files in the background, to find damage in data that nobody asks for.
 type Patrol struct {
-	*Config
-	Recovery *Recovery
-	// HistoryDirs holds the databases that the member can do without.
-	HistoryDirs []string
+	env *node.Env
+	cfg Config
+	// historyDirs holds the databases that the member can do without.
+	historyDirs []string
 
 	// damage is the last round's finding in the files that only a repair can replace, or nil.
 	damage atomic.Pointer[datadir.DamageError]
@@ -43,15 +44,21 @@ type Patrol struct {
 	finished atomic.Int64
 }
 
+// NewPatrol returns a Patrol of the member's files. historyDirs holds the databases that the member can do without. The
+// caller must run [Patrol.Run].
+func NewPatrol(env *node.Env, cfg Config, historyDirs ...string) *Patrol {
+	return &Patrol{env: env, cfg: cfg, historyDirs: historyDirs}
+}
+
 // Run makes a round in each Config.FileCheckInterval.
 func (p *Patrol) Run(ctx context.Context) {
-	interval := p.FileCheckInterval
+	interval := p.cfg.FileCheckInterval
 	for pause := min(interval, patrolDelay); interval > 0 && p.Pause(ctx, pause) == nil; {
-		began := p.Clock.Now()
+		began := p.env.Clock.Now()
 		err := p.Round(ctx, p.pace(ctx))
-		pause = max(interval-p.Clock.Since(began), minPatrolPause)
+		pause = max(interval-p.env.Clock.Since(began), minPatrolPause)
 		if err != nil && ctx.Err() == nil {
-			p.Logger.Warn("cannot check this member's files", "error", err)
+			p.env.Logger.Warn("cannot check this member's files", "error", err)
 			pause = min(pause, patrolDelay)
 		}
 	}
@@ -61,33 +68,33 @@ func (p *Patrol) Run(ctx context.Context) {
 // then the member is of more use running: it stops anyway if a request needs the damaged block.
 func (p *Patrol) Pause(ctx context.Context, pause time.Duration) error {
 	damage := p.damage.Load()
-	if damage == nil || !p.AutoRepair {
-		return p.await(ctx, nil, pause)
+	if damage == nil || !p.cfg.AutoRepair {
+		return p.env.Await(ctx, nil, pause)
 	}
-	for began, logged := p.Clock.Now(), ""; ctx.Err() == nil && p.Clock.Since(began) < pause; {
+	for began, logged := p.env.Clock.Now(), ""; ctx.Err() == nil && p.env.Clock.Since(began) < pause; {
 		if err := p.CheckDispensable(ctx); err == nil {
 			p.stop(ctx, damage)
 		} else if err.Error() != logged {
 			logged = err.Error()
-			p.Logger.Warn("the repair of a damaged file must wait", "error", err)
+			p.env.Logger.Warn("the repair of a damaged file must wait", "error", err)
 		}
-		_ = p.await(ctx, nil, min(pause, reminderInterval))
+		_ = p.env.Await(ctx, nil, min(pause, reminderInterval))
 	}
 	return ctx.Err()
 }
 
 // CheckDispensable returns an error unless the other voters can serve without this member, and repair it.
 func (p *Patrol) CheckDispensable(ctx context.Context) error {
-	dir, members, sound := p.Dir, p.Member.Cluster().Members, 0
+	dir, members, sound := p.cfg.Dir, p.cfg.Member.Cluster().Members, 0
 	for _, i := range members {
-		if i.ID == p.Identity.MemberID || p.Peers == nil || !p.Peers.HasConnection(i.ID) {
+		if i.ID == p.env.ID.MemberID || p.cfg.Peers == nil || !p.cfg.Peers.HasConnection(i.ID) {
 			continue
 		}
 		if i.Replaces != 0 {
 			return fmt.Errorf("member %s is being repaired", i.Name)
 		}
-		ctx, cancel := context.WithTimeout(ctx, p.RequestTimeout)
-		if _, err := p.Peers.Call(ctx, i.ID, peerapi.MethodIsSound, nil); err == nil && !i.IsLearner {
+		ctx, cancel := context.WithTimeout(ctx, p.env.RequestTimeout())
+		if _, err := p.cfg.Peers.Call(ctx, i.ID, peerapi.MethodIsSound, nil); err == nil && !i.IsLearner {
 			sound++
 		}
 		cancel()
@@ -95,8 +102,8 @@ func (p *Patrol) CheckDispensable(ctx context.Context) error {
 	if sound <= len(identity.Voters(members))/2 {
 		return errors.New("too few other members are up to date, and have found their own files intact")
 	}
-	left, _, known, err := engine.SpaceLeft(p.Dir.FS(), dir.StateDir())
-	if err == nil && known && int64(left) < engine.DataBytes(p.Dir.FS(), dir.StateDir()) {
+	left, _, known, err := engine.SpaceLeft(p.cfg.Dir.FS(), dir.StateDir())
+	if err == nil && known && int64(left) < engine.DataBytes(p.cfg.Dir.FS(), dir.StateDir()) {
 		return errors.New("the disk has no room for a second copy of the data: enlarge it, or stop the member and move its data directory away")
 	}
 	return nil
@@ -107,7 +114,7 @@ func (p *Patrol) IsDamaged() bool { return p.damage.Load() != nil }
 
 // CheckSound returns an error unless the files are known to be intact, or are never checked.
 func (p *Patrol) CheckSound() error {
-	if p.IsDamaged() || p.finished.Load() == 0 && p.FileCheckInterval > 0 {
+	if p.IsDamaged() || p.finished.Load() == 0 && p.cfg.FileCheckInterval > 0 {
 		return errors.New("member: the files are not known to be intact")
 	}
 	return nil
@@ -118,9 +125,9 @@ const flushTimeout = 3 * time.Second
 
 // stop fails the member. It flushes the state, so that "salvage" needs nothing from a damaged log.
 func (p *Patrol) stop(ctx context.Context, damage error) {
-	if p.Member.Fail(damage); p.State.CheckManifest() == nil {
-		if flushed, err := p.State.AsyncFlush(); err == nil {
-			_ = p.await(context.WithoutCancel(ctx), flushed, flushTimeout)
+	if p.env.Fail(damage); p.cfg.State.CheckManifest() == nil {
+		if flushed, err := p.cfg.State.AsyncFlush(); err == nil {
+			_ = p.env.Await(context.WithoutCancel(ctx), flushed, flushTimeout)
 		}
 	}
 }
@@ -128,8 +135,8 @@ func (p *Patrol) stop(ctx context.Context, damage error) {
 // Round reads every file once. It returns an error if it cannot tell whether they are damaged.
 func (p *Patrol) Round(ctx context.Context, pace engine.Pace) error {
 	err := p.checkRestartable(ctx, pace)
-	if engine.IsDamage(err) && ctx.Err() == nil && len(identity.Voters(p.Member.Cluster().Members)) == 1 {
-		if gone := p.State.CheckInPlace(); gone != nil && !errors.Is(p.Dir.CheckInPlace(), datadir.ErrReplaced) {
+	if engine.IsDamage(err) && ctx.Err() == nil && len(identity.Voters(p.cfg.Member.Cluster().Members)) == 1 {
+		if gone := p.cfg.State.CheckInPlace(); gone != nil && !errors.Is(p.cfg.Dir.CheckInPlace(), datadir.ErrReplaced) {
 			p.damaged.Store(1)
 			return gone // Recovery.Run logs the advice.
 		}
@@ -137,31 +144,31 @@ func (p *Patrol) Round(ctx context.Context, pace engine.Pace) error {
 		return err
 	}
 	if err == nil {
-		err = engine.CheckFiles(p.Dir.FS(), p.Dir.StateDir(), "", pace)
+		err = engine.CheckFiles(p.cfg.Dir.FS(), p.cfg.Dir.StateDir(), "", pace)
 	}
-	damage, damaged := datadir.AsDamage(err, p.Dir.Path("")), int64(0)
+	damage, damaged := datadir.AsDamage(err, p.cfg.Dir.Path("")), int64(0)
 	if ctx.Err() != nil || err != nil && damage == nil {
 		return cmp.Or(ctx.Err(), err)
 	}
 	if p.damage.Store(damage); damage != nil {
 		damaged++
-		p.Logger.Error("a file is damaged; this member stops when a request needs the file, or when the other members can repair it", "error", damage)
+		p.env.Logger.Error("a file is damaged; this member stops when a request needs the file, or when the other members can repair it", "error", damage)
 	}
-	for _, db := range p.HistoryDirs {
-		if !p.Dir.Exists(db) {
+	for _, db := range p.historyDirs {
+		if !p.cfg.Dir.Exists(db) {
 			continue
 		}
-		switch err := engine.CheckFiles(p.Dir.FS(), db, "", pace); {
+		switch err := engine.CheckFiles(p.cfg.Dir.FS(), db, "", pace); {
 		case ctx.Err() != nil, err != nil && !engine.IsDamage(err):
 			return cmp.Or(ctx.Err(), err)
 		case err != nil:
 			damaged++
-			p.Logger.Error("a file of the history is damaged; the next start begins a new history",
-				"error", errors.Join(err, engine.MarkSuspect(p.Dir.FS(), db)))
+			p.env.Logger.Error("a file of the history is damaged; the next start begins a new history",
+				"error", errors.Join(err, engine.MarkSuspect(p.cfg.Dir.FS(), db)))
 		}
 	}
 	p.damaged.Store(damaged)
-	p.finished.Store(p.Clock.Now().Unix())
+	p.finished.Store(p.env.Clock.Now().Unix())
 	return nil
 }
 
@@ -171,36 +178,36 @@ const rewriteTimeout = time.Minute
 // checkRestartable reads the files that only a start needs. The running member knows all that its raft log says, so it
 // writes a damaged one anew.
 func (p *Patrol) checkRestartable(ctx context.Context, pace engine.Pace) error {
-	if err := cmp.Or(p.Dir.CheckIdentity(), p.State.CheckManifest()); err != nil {
+	if err := cmp.Or(p.cfg.Dir.CheckIdentity(), p.cfg.State.CheckManifest()); err != nil {
 		return err
 	}
-	found := p.Dir.CheckLog(p.Files, pace)
-	if !engine.IsDamage(found) || !p.AutoRepair || !p.Dir.Exists(p.Dir.Path(datadir.LogFilesName)) {
+	found := p.cfg.Dir.CheckLog(p.cfg.Logs.Files(), pace)
+	if !engine.IsDamage(found) || !p.cfg.AutoRepair || !p.cfg.Dir.Exists(p.cfg.Dir.Path(datadir.LogFilesName)) {
 		return found
 	}
 	// With a damaged state, the log may have the last copy of some writes.
-	if err := p.Dir.CheckState(ctx, ""); err != nil {
+	if err := p.cfg.Dir.CheckState(ctx, ""); err != nil {
 		return errors.Join(found, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, rewriteTimeout)
 	defer cancel()
-	if err := p.Member.RewriteLog(ctx); err != nil {
+	if err := p.cfg.Member.RewriteLog(ctx); err != nil {
 		return errors.Join(found, err)
 	}
-	p.Logger.Warn("wrote the raft log anew, and no write is lost; check the disk", "cause", found)
-	return cmp.Or(p.Recovery.countIncident(), p.Dir.CheckLog(p.Files, pace))
+	p.env.Logger.Warn("wrote the raft log anew, and no write is lost; check the disk", "cause", found)
+	return cmp.Or(p.cfg.Ledger.countIncident(), p.cfg.Dir.CheckLog(p.cfg.Logs.Files(), pace))
 }
 
 // pace returns the pace at which a round takes at most about half of the interval.
 func (p *Patrol) pace(ctx context.Context) engine.Pace {
-	bytes := float64(p.State.Metrics().DiskSpaceUsage()) + float64(p.Dir.Bytes(p.Dir.Path(datadir.LogFilesName), 1))
-	bytes += float64(engine.DataBytes(p.Dir.FS(), p.Dir.HistoryDir()))
-	rate := max(2*bytes/p.FileCheckInterval.Seconds(), minPatrolRate)
+	bytes := float64(p.cfg.State.Metrics().DiskSpaceUsage()) + float64(p.cfg.Dir.Bytes(p.cfg.Dir.Path(datadir.LogFilesName), 1))
+	bytes += float64(engine.DataBytes(p.cfg.Dir.FS(), p.cfg.Dir.HistoryDir()))
+	rate := max(2*bytes/p.cfg.FileCheckInterval.Seconds(), minPatrolRate)
 	var owed time.Duration
 	return func(n int) error {
 		p.bytesRead.Add(int64(n))
 		if owed += time.Duration(float64(n) / rate * float64(time.Second)); owed >= minPatrolPause {
-			_ = p.await(ctx, nil, owed)
+			_ = p.env.Await(ctx, nil, owed)
 			owed = 0
 		}
 		return ctx.Err()
@@ -214,7 +221,7 @@ func (p *Patrol) Register(reg prometheus.Registerer) {
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_member_damaged_databases", Help: "Databases of this member in which the last check of all files found damage.",
 	}, func() float64 {
-		if p.IsDeleted.Load() {
+		if p.env.IsDeleted() {
 			return float64(max(p.damaged.Load(), 1))
 		}
 		return float64(p.damaged.Load())

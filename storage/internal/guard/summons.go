@@ -10,16 +10,16 @@ import (
 
 // summon sends a summons to a peer that should have data. It logs what is wrong with that peer.
 func (g *Gate) summon(ctx context.Context, c *contact) {
-	s := peerapi.Summons{Cluster: g.Member.Cluster(), To: c.id, Seen: g.MarkOf(c.id), HasLeader: g.hasLeader(), Token: g.Claim.Token}
+	s := peerapi.Summons{Cluster: g.cfg.Member.Cluster(), To: c.id, Seen: g.MarkOf(c.id), HasLeader: g.hasLeader(), Token: g.cfg.Claim.Token}
 	info, _ := identity.Find(s.Cluster.Members, c.id)
 	if !s.Cluster.ExpectsDataAt(info) {
 		return
 	}
 	// Give up when the peer connects: a starting member waits for the exchange of marks.
-	ctx, cancel := context.WithTimeout(ctx, g.Client.Dial.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, g.cfg.Client.Dial.Timeout)
 	defer cancel()
 	go func() {
-		for woken := g.wake.Wait(); g.IsStranger(c.id) || !g.Peers.HasConnection(c.id); woken = g.wake.Wait() {
+		for woken := g.wake.Wait(); g.IsStranger(c.id) || !g.cfg.Peers.HasConnection(c.id); woken = g.wake.Wait() {
 			select {
 			case <-ctx.Done():
 				return
@@ -29,15 +29,15 @@ func (g *Gate) summon(ctx context.Context, c *contact) {
 		cancel()
 	}()
 	var status peerapi.RepairStatus
-	if g.Client.Call(ctx, info.PeerURLs, peerapi.MethodSummon, peerapi.Encode(s), &status) != nil {
+	if g.cfg.Client.Call(ctx, info.PeerURLs, peerapi.MethodSummon, peerapi.Encode(s), &status) != nil {
 		g.repairs.Delete(c.id)
 		return
 	}
 	g.repairs.Store(c.id, status)
-	if g.Clock.Since(c.reminded) < reminderInterval {
+	if g.env.Clock.Since(c.reminded) < reminderInterval {
 		return
 	}
-	switch log := g.Logger.With("member", identity.FormatID(c.id), "name", info.Name); {
+	switch log := g.env.Logger.With("member", identity.FormatID(c.id), "name", info.Name); {
 	case status.Step != peerapi.NoRepair:
 		log.Warn("another member has lost its data, and waits for its repair", "status", status.Summary)
 	case g.IsStranger(c.id):
@@ -47,7 +47,7 @@ func (g *Gate) summon(ctx context.Context, c *contact) {
 	default:
 		return
 	}
-	c.reminded = g.Clock.Now()
+	c.reminded = g.env.Clock.Now()
 }
 
 // RepairOf returns the status of another member that waits for its repair. The step is NoRepair for all others.

@@ -48,7 +48,7 @@ type testimony struct {
 
 func (g *Gate) lastEntries() map[mvcc.GroupID]group.Fingerprint {
 	last := map[mvcc.GroupID]group.Fingerprint{}
-	for _, r := range g.Replicas {
+	for _, r := range g.cfg.Replicas.All {
 		last[r.ID()] = r.Log.LastEntry()
 	}
 	return last
@@ -71,16 +71,16 @@ func (g *Gate) ServeWitness(ctx context.Context, from uint64, payload []byte) ([
 		return nil, err
 	}
 	// A member that has never served may still be emptied, to correct its flags.
-	if info, _ := identity.Find(g.Member.Cluster().Members, from); info.HasServed() || s.IsReset {
+	if info, _ := identity.Find(g.cfg.Member.Cluster().Members, from); info.HasServed() || s.IsReset {
 		if err := g.remember(from, s.Mark, s.IsReset); err != nil {
-			g.Logger.Warn("cannot store how far another member's log is", "error", err)
+			g.env.Logger.Warn("cannot store how far another member's log is", "error", err)
 		}
 	}
-	t := testimony{Seen: g.MarkOf(from), Own: g.Mark(), HasLeader: g.hasLeader()}
+	t := testimony{Seen: g.MarkOf(from), Own: g.cfg.Logs.Mark(), HasLeader: g.hasLeader()}
 	if !t.HasLeader {
 		t.Ends = g.ends()
 	}
-	for _, r := range g.Replicas {
+	for _, r := range g.cfg.Replicas.All {
 		if r.Disowns(ctx, s.Last[r.ID()]) {
 			t.Disowned = r.ID()
 		}
@@ -97,9 +97,9 @@ func (g *Gate) remember(id uint64, mark raftlog.Mark, isReset bool) (err error) 
 	}
 	mark.Born = cmp.Or(mark.Born, seen.Born)
 	g.seen[id] = mark
-	maps.DeleteFunc(g.seen, func(id uint64, _ raftlog.Mark) bool { return g.Member.IsFormer(id) })
+	maps.DeleteFunc(g.seen, func(id uint64, _ raftlog.Mark) bool { return g.cfg.Member.IsFormer(id) })
 	if g.note == nil {
-		if g.note, err = g.Dir.OpenSeen(); err != nil {
+		if g.note, err = g.cfg.Dir.OpenSeen(); err != nil {
 			return err
 		}
 	}
@@ -110,25 +110,25 @@ func (g *Gate) remember(id uint64, mark raftlog.Mark, isReset bool) (err error) 
 	if err := g.note.Sync(); err != nil {
 		return err
 	}
-	return engine.SyncDir(g.Dir.FS(), g.Dir.Path(""))
+	return engine.SyncDir(g.cfg.Dir.FS(), g.cfg.Dir.Path(""))
 }
 
 // Run keeps in touch with each peer.
 func (g *Gate) Run(ctx context.Context) {
-	g.Member.Run(g.keepAsking)
-	g.Member.Run(g.explain)
-	attended := map[uint64]bool{g.Identity.MemberID: true}
+	g.env.Run(g.keepAsking)
+	g.env.Run(g.explain)
+	attended := map[uint64]bool{g.env.ID.MemberID: true}
 	for {
-		changed, woken := g.Member.MembersChanged(), g.wake.Wait()
+		changed, woken := g.cfg.Member.MembersChanged(), g.wake.Wait()
 		// The list lacks a leader that joined while this member was down.
-		ids := slices.Collect(maps.Keys(g.Member.Connected()))
-		for _, i := range g.Member.Cluster().Members {
+		ids := slices.Collect(maps.Keys(g.cfg.Member.Connected()))
+		for _, i := range g.cfg.Member.Cluster().Members {
 			ids = append(ids, i.ID)
 		}
 		for _, id := range ids {
 			if !attended[id] {
 				attended[id] = true
-				g.Member.Run(func(ctx context.Context) { g.attend(ctx, id) })
+				g.env.Run(func(ctx context.Context) { g.attend(ctx, id) })
 			}
 		}
 		select {
@@ -163,16 +163,16 @@ const summonTicks = 3
 // attend exchanges marks with a peer while it is connected, and summons it while it is not.
 func (g *Gate) attend(ctx context.Context, id uint64) {
 	c := &contact{id: id}
-	ticker := g.Clock.NewTicker(summonTicks * g.Tick)
+	ticker := g.env.Clock.NewTicker(summonTicks * g.env.TickInterval)
 	defer ticker.Stop()
-	for isUrgent := true; ctx.Err() == nil && !g.Member.IsFormer(id); {
+	for isUrgent := true; ctx.Err() == nil && !g.cfg.Member.IsFormer(id); {
 		woken := g.wake.Wait()
-		isConnected, since := g.Peers.HasConnection(id), g.Member.Connected()[id]
-		isDue := c.told != g.Mark() && (isUrgent || g.Clock.Since(c.exchanged) >= g.ElectionTimeout)
+		isConnected, since := g.cfg.Peers.HasConnection(id), g.cfg.Member.Connected()[id]
+		isDue := c.told != g.cfg.Logs.Mark() && (isUrgent || g.env.Clock.Since(c.exchanged) >= g.env.ElectionTimeout())
 		if isConnected && (isDue || !since.Equal(c.connected) || g.state.Load() == gateUnvouched) {
 			wasFirst := !c.hasCompared
 			if g.exchange(ctx, c, !since.Equal(c.connected)) == nil {
-				c.connected, c.exchanged = since, g.Clock.Now()
+				c.connected, c.exchanged = since, g.env.Clock.Now()
 				if isUrgent = wasFirst; isUrgent {
 					continue
 				}
@@ -195,8 +195,8 @@ func (g *Gate) attend(ctx context.Context, id uint64) {
 func (g *Gate) statementFor(c *contact, isNewConnection bool) statement {
 	// Begin with the mark of the start. This process may have written enough to hide that the log was set back.
 	s := g.opened
-	if c.hasCompared && (g.state.Load() != gateUnvouched || g.Recovery.record.Load().Mended == nil) {
-		if s = (statement{Mark: g.Mark()}); isNewConnection {
+	if c.hasCompared && (g.state.Load() != gateUnvouched || g.cfg.Ledger.current().Mended == nil) {
+		if s = (statement{Mark: g.cfg.Logs.Mark()}); isNewConnection {
 			s.Last = g.lastEntries()
 		}
 	}
@@ -207,10 +207,10 @@ func (g *Gate) statementFor(c *contact, isNewConnection bool) statement {
 func (g *Gate) exchange(ctx context.Context, c *contact, isNewConnection bool) error {
 	s := g.statementFor(c, isNewConnection)
 	mark := s.Mark
-	ctx, cancel := context.WithTimeout(ctx, g.RequestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, g.env.RequestTimeout())
 	defer cancel()
 	var t testimony
-	switch reply, err := g.Peers.Call(ctx, c.id, peerapi.MethodWitness, peerapi.Encode(s)); {
+	switch reply, err := g.cfg.Peers.Call(ctx, c.id, peerapi.MethodWitness, peerapi.Encode(s)); {
 	case errors.As(err, new(*peer.RemoteError)):
 		t = testimony{Seen: &mark, HasLeader: true} // An older release remembers nothing.
 	case err != nil:
@@ -232,16 +232,16 @@ func (g *Gate) exchange(ctx context.Context, c *contact, isNewConnection bool) e
 	g.strangers.Delete(c.id)
 	switch {
 	case t.Disowned != 0:
-		g.Member.Fail(fmt.Errorf("%w: member %s leads group %d, and has forgotten entry %d and used its term again",
+		g.env.Fail(fmt.Errorf("%w: member %s leads group %d, and has forgotten entry %d and used its term again",
 			group.ErrLeaderForgot, identity.FormatID(c.id), t.Disowned, s.Last[t.Disowned].Index))
 	case t.Seen == nil || !mark.Before(*t.Seen):
 		c.agreed = true
 		g.vouch(c.id, t)
-	case hadAgreed || !g.Member.IsReady():
-		g.Member.Fail(fmt.Errorf("%w: member %s has seen a newer raft log of this member", group.ErrForgot, identity.FormatID(c.id)))
+	case hadAgreed || !g.cfg.Member.IsReady():
+		g.env.Fail(fmt.Errorf("%w: member %s has seen a newer raft log of this member", group.ErrForgot, identity.FormatID(c.id)))
 	case wasFirst:
 		// Stopping would not undo this member's votes, and it has caught up since.
-		g.Logger.Error("this member's data directory was rolled back while another member was away; that member stops if writes were lost",
+		g.env.Logger.Error("this member's data directory was rolled back while another member was away; that member stops if writes were lost",
 			"member", identity.FormatID(c.id))
 	}
 	return nil
@@ -253,32 +253,32 @@ func (g *Gate) vouch(id uint64, t testimony) {
 	if g.state.Load() != gateUnvouched {
 		return
 	}
-	voters := identity.Voters(g.Member.Cluster().Members)
+	voters := identity.Voters(g.cfg.Member.Cluster().Members)
 	g.mu.Lock()
 	g.vouchers[id] = t.Ends
 	isUnanimous := !slices.ContainsFunc(voters, func(i identity.Info) bool {
 		_, hasVouched := g.vouchers[i.ID]
-		return i.ID != g.Identity.MemberID && !hasVouched
+		return i.ID != g.env.ID.MemberID && !hasVouched
 	})
 	if g.firstVouched.IsZero() {
-		g.firstVouched = g.Clock.Now()
+		g.firstVouched = g.env.Clock.Now()
 	}
-	isLate := g.Clock.Since(g.firstVouched) >= g.ElectionTimeout
+	isLate := g.env.Clock.Since(g.firstVouched) >= g.env.ElectionTimeout()
 	g.mu.Unlock()
 	if !t.HasLeader && !isUnanimous && !isLate {
 		return
 	}
 	// The peers are about to learn the mark of a mended log. A later start must not report the old one again.
-	if g.Recovery.record.Load().Mended != nil {
-		if err := g.Recovery.update(false, func(r *datadir.Record) { r.Mended = nil }); err != nil {
-			g.Member.Fail(err)
+	if g.cfg.Ledger.current().Mended != nil {
+		if err := g.cfg.Ledger.update(false, func(r *datadir.Record) { r.Mended = nil }); err != nil {
+			g.env.Fail(err)
 			return
 		}
 	}
 	if g.state.CompareAndSwap(gateUnvouched, gateOpen) {
 		// Advance the mark, so that the peers can tell this start from the last one.
-		if err := g.Logs.Write(nil, true); err != nil {
-			g.Member.Fail(err)
+		if err := g.cfg.Logs.Store().Write(nil, true); err != nil {
+			g.env.Fail(err)
 		}
 		g.wake.Notify()
 	}

@@ -5,5 +5,5 @@
 //
 //  1. A check calls no other member.
 //
-// One goroutine calls Tick. After Init, the other methods may be called concurrently.
+// One goroutine calls Tick. The other methods may be called concurrently.
 package health

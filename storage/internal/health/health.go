@@ -26,18 +26,26 @@ const (
 
 // Monitor detects when a group or the closed revision stops advancing.
 type Monitor struct {
-	*node.Env
-	Replicas *replica.Set
-	Promises *link.Promises
-	Logs     *logstore.Logs
-	// Dir is set before the first use.
-	Dir *datadir.Dir
+	env      *node.Env
+	dir      *datadir.Dir
+	replicas *replica.Set
+	logs     *logstore.Logs
+	promises *link.Promises
 
 	// applyStalls and commitStalls have one counter per group. The counters measure how long the group has been
 	// stuck applying or committing log entries.
 	applyStalls, commitStalls []stallCounter
 	// closedRevStall measures how long the closed revision has been stuck.
 	closedRevStall stallCounter
+}
+
+// NewMonitor returns a Monitor that has seen no stall. The caller must call [Monitor.Tick] once per TickInterval.
+func NewMonitor(env *node.Env, dir *datadir.Dir, replicas *replica.Set, logs *logstore.Logs, promises *link.Promises) *Monitor {
+	return &Monitor{
+		env: env, dir: dir, replicas: replicas, logs: logs, promises: promises,
+		applyStalls:  make([]stallCounter, len(replicas.All)),
+		commitStalls: make([]stallCounter, len(replicas.All)),
+	}
 }
 
 // Check is one health check of the member.
@@ -50,7 +58,7 @@ type Check struct {
 // Checks returns one check per group, one for the closed revision, and one for the disk.
 func (hl *Monitor) Checks() []Check {
 	var checks []Check
-	for i, r := range hl.Replicas.All {
+	for i, r := range hl.replicas.All {
 		checks = append(checks, Check{"group_" + r.Name, func(context.Context) error {
 			s := r.Status()
 			err := hl.groupProblem(s.Leader, s.Commit, r.AppliedIndex(), hl.stalledFor(&hl.applyStalls[i]))
@@ -62,7 +70,7 @@ func (hl *Monitor) Checks() []Check {
 	}
 	return append(checks,
 		Check{"closed_revision", func(context.Context) error {
-			return hl.closedProblem(hl.Replicas.Line.Closed(), hl.knownRevision(), hl.ClosedStall())
+			return hl.closedProblem(hl.replicas.Line.Closed(), hl.knownRevision(), hl.ClosedStall())
 		}},
 		Check{"disk", func(context.Context) error { return hl.diskProblem() }},
 	)
@@ -70,13 +78,13 @@ func (hl *Monitor) Checks() []Check {
 
 // IsFollowing reports whether this member receives the changes of all groups. If it does not, its watches go stale.
 func (hl *Monitor) IsFollowing() bool {
-	isStuck := hl.Replicas.Line.Closed() < hl.Promises.Closed() && hl.ClosedStall() >= hl.stallTimeout()
-	return !isStuck && !slices.ContainsFunc(hl.Replicas.All, func(r *replica.Replica) bool { return r.Status().Leader == 0 })
+	isStuck := hl.replicas.Line.Closed() < hl.promises.Closed() && hl.ClosedStall() >= hl.stallTimeout()
+	return !isStuck && !slices.ContainsFunc(hl.replicas.All, func(r *replica.Replica) bool { return r.Status().Leader == 0 })
 }
 
 // knownRevision returns the greatest revision that this member has heard of.
 func (hl *Monitor) knownRevision() int64 {
-	return max(hl.Replicas.Line.Current(), hl.Promises.Closed())
+	return max(hl.replicas.Line.Current(), hl.promises.Closed())
 }
 
 func (hl *Monitor) groupProblem(leader, committed, applied uint64, stalled time.Duration) error {
@@ -107,11 +115,11 @@ func (hl *Monitor) closedProblem(closed, current int64, stalled time.Duration) e
 }
 
 func (hl *Monitor) diskProblem() error {
-	if stalled := hl.Logs.Writer.CurrentWriteDuration(); stalled >= hl.ElectionTimeout() {
+	if stalled := hl.logs.Writer().CurrentWriteDuration(); stalled >= hl.env.ElectionTimeout() {
 		return fmt.Errorf("a write to the raft log has been stalled for %v", stalled)
 	}
-	err := hl.spaceProblem(hl.DirPath)
-	if wal := hl.Dir.SeparateLogDir(); err == nil && wal != "" {
+	err := hl.spaceProblem(hl.env.DirPath)
+	if wal := hl.dir.SeparateLogDir(); err == nil && wal != "" {
 		if err = hl.spaceProblem(wal); err != nil {
 			err = fmt.Errorf("--wal-dir: %w", err)
 		}
@@ -120,7 +128,7 @@ func (hl *Monitor) diskProblem() error {
 }
 
 func (hl *Monitor) spaceProblem(dir string) error {
-	left, total, known, err := engine.SpaceLeft(hl.Dir.FS(), dir)
+	left, total, known, err := engine.SpaceLeft(hl.dir.FS(), dir)
 	switch {
 	case err != nil:
 		return fmt.Errorf("cannot determine the free disk space: %w", err)
@@ -131,7 +139,7 @@ func (hl *Monitor) spaceProblem(dir string) error {
 }
 
 func (hl *Monitor) stallTimeout() time.Duration {
-	return stallElectionTimeouts * hl.ElectionTimeout()
+	return stallElectionTimeouts * hl.env.ElectionTimeout()
 }
 
 // stallCounter counts the consecutive ticks in which pending work makes no progress.
@@ -152,22 +160,17 @@ func (s *stallCounter) observe(at, goal uint64) {
 }
 
 func (hl *Monitor) stalledFor(s *stallCounter) time.Duration {
-	return time.Duration(s.ticks.Load()) * hl.TickInterval
+	return time.Duration(s.ticks.Load()) * hl.env.TickInterval
 }
 
 // Tick checks whether the groups and the closed revision are advancing. It updates each [stallCounter].
 func (hl *Monitor) Tick() {
-	for i, r := range hl.Replicas.All {
+	for i, r := range hl.replicas.All {
 		applied := r.AppliedIndex()
 		hl.applyStalls[i].observe(applied, r.Status().Commit)
 		hl.commitStalls[i].observe(applied, applied+uint64(min(r.InFlight(), 1)))
 	}
-	hl.closedRevStall.observe(uint64(hl.Replicas.Line.Closed()), uint64(hl.knownRevision()))
-}
-
-// Init prepares the checks. Call it once the set of replicas is complete.
-func (hl *Monitor) Init() {
-	hl.applyStalls, hl.commitStalls = make([]stallCounter, len(hl.Replicas.All)), make([]stallCounter, len(hl.Replicas.All))
+	hl.closedRevStall.observe(uint64(hl.replicas.Line.Closed()), uint64(hl.knownRevision()))
 }
 
 // ClosedStall returns how long the closed revision has been stuck.

@@ -23,7 +23,7 @@ func TestStallCounter(t *testing.T) {
 }
 
 func TestProgressHealthChecks(t *testing.T) {
-	h := &Monitor{Env: node.New(node.Config{TickInterval: 100 * time.Millisecond, ElectionTicks: 10})}
+	h := &Monitor{env: node.New(node.Config{TickInterval: 100 * time.Millisecond, ElectionTicks: 10})}
 	const long = 3 * time.Second
 	require.NoError(t, h.groupProblem(1, 10, 10, long))
 	require.NoError(t, h.groupProblem(1, 10, 11, long), "committed was read before applied")

@@ -23,27 +23,32 @@ const handoverTimeout = 5 * time.Second
 
 // A Handover moves the leadership of this member's groups to a successor.
 type Handover struct {
-	*node.Env
-	Replicas *replica.Set
-	Network  *link.Network
-	Seq      *link.Sequencer
-	Logs     *logstore.Logs
+	env      *node.Env
+	replicas *replica.Set
+	logs     *logstore.Logs
+	network  *link.Network
+	seq      *link.Sequencer
+}
+
+// NewHandover returns a Handover for the given replicas.
+func NewHandover(env *node.Env, replicas *replica.Set, logs *logstore.Logs, network *link.Network, seq *link.Sequencer) *Handover {
+	return &Handover{env: env, replicas: replicas, logs: logs, network: network, seq: seq}
 }
 
 // BeforeStop hands over the groups that this member leads. Otherwise those groups would be leaderless for an election
 // timeout, and requests in flight would have an unknown outcome.
 func (ho *Handover) BeforeStop() {
-	if ho.Err() != nil || ho.Network.Peers == nil || len(ho.Replicas.Core.Replicas().Voters) <= 1 || !slices.ContainsFunc(ho.Replicas.All, ho.Replicas.Leads) {
+	if ho.env.Err() != nil || ho.network.Peers() == nil || len(ho.replicas.Core.Replicas().Voters) <= 1 || !slices.ContainsFunc(ho.replicas.All, ho.replicas.Leads) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ho.StopCtx, handoverTimeout)
+	ctx, cancel := context.WithTimeout(ho.env.StopCtx(), handoverTimeout)
 	defer cancel()
-	others := ho.Replicas.Core.Replicas().Without(ho.ID.MemberID)
-	reachable := slices.DeleteFunc(slices.Concat(others.Voters, others.Learners), ho.Network.IsUnreachable)
-	if ho.Replicas.Leads(ho.Replicas.Core) {
+	others := ho.replicas.Core.Replicas().Without(ho.env.ID.MemberID)
+	reachable := slices.DeleteFunc(slices.Concat(others.Voters, others.Learners), ho.network.IsUnreachable)
+	if ho.replicas.Leads(ho.replicas.Core) {
 		ho.resignSequencer(ctx)
 	}
-	if !ho.Replicas.Leads(ho.Replicas.Core) {
+	if !ho.replicas.Leads(ho.replicas.Core) {
 		ho.announceStop(ctx, reachable)
 		ho.TransferGroupLeadership(ctx)
 	}
@@ -53,7 +58,7 @@ func (ho *Handover) BeforeStop() {
 func (ho *Handover) resignSequencer(ctx context.Context) {
 	to := ho.Successor(ctx)
 	// NB: pause the sequencer and never resume it, because the shutdown would interrupt any new write.
-	_, _ = ho.Seq.Local.Pause(ctx)
+	_, _ = ho.seq.Local().Pause(ctx)
 	for to != 0 {
 		err := ho.transferCoreLeadership(ctx, to)
 		switch {
@@ -64,7 +69,7 @@ func (ho *Handover) resignSequencer(ctx context.Context) {
 		case err != nil && !errors.Is(err, group.ErrTimeout):
 			// ErrTimeout needs no warning. It means that a member other than the chosen successor has become the
 			// leader.
-			ho.Logger.Warn("could not transfer leadership before stopping", "to", identity.FormatID(to), "error", err)
+			ho.env.Logger.Warn("could not transfer leadership before stopping", "to", identity.FormatID(to), "error", err)
 		}
 		return
 	}
@@ -75,9 +80,9 @@ func (ho *Handover) resignSequencer(ctx context.Context) {
 // REQUIRES: this member leads core.
 func (ho *Handover) MoveLeader(ctx context.Context, to uint64) error {
 	// Refuse a voter that is not ready. If it became the sequencer, all requests would have to wait for it.
-	if to != ho.ID.MemberID && (!ho.Network.IsConnected(to) || !ho.canBeSequencer(ctx, to)) {
+	if to != ho.env.ID.MemberID && (!ho.network.IsConnected(to) || !ho.canBeSequencer(ctx, to)) {
 		if ctx.Err() != nil {
-			return ho.Cause(ctx)
+			return ho.env.Cause(ctx)
 		}
 		return peerapi.ErrUnhealthy
 	}
@@ -88,18 +93,18 @@ func (ho *Handover) MoveLeader(ctx context.Context, to uint64) error {
 // sequencer resumes. Once the transfer has begun, ctx is ignored, because raft cannot cancel a transfer.
 func (ho *Handover) PauseAndTransfer(ctx context.Context, to uint64) error {
 	// Raft abandons a leadership transfer after one election timeout, so allow twice that time.
-	timeout := 2 * ho.ElectionTimeout()
+	timeout := 2 * ho.env.ElectionTimeout()
 	pauseCtx, cancelPause := context.WithTimeoutCause(ctx, timeout, group.ErrTimeout)
 	defer cancelPause()
 	transferCtx, cancelTransfer := context.WithTimeoutCause(context.WithoutCancel(ctx), timeout, group.ErrTimeout)
 	defer cancelTransfer()
 	// Let the writes in flight finish first. Otherwise their outcome would be unknown, because the transfer ends this
 	// sequencer's epoch.
-	if resume, err := ho.Seq.Local.Pause(pauseCtx); err == nil {
+	if resume, err := ho.seq.Local().Pause(pauseCtx); err == nil {
 		defer resume() // Unpause the sequencer, unless its epoch has ended by then.
 	}
 	if pauseCtx.Err() != nil {
-		return ho.Cause(pauseCtx)
+		return ho.env.Cause(pauseCtx)
 	}
 	return ho.transferCoreLeadership(transferCtx, to)
 }
@@ -108,19 +113,19 @@ func (ho *Handover) PauseAndTransfer(ctx context.Context, to uint64) error {
 // the voter cannot take over, and group.ErrTimeout if a different member becomes the leader.
 func (ho *Handover) transferCoreLeadership(ctx context.Context, to uint64) error {
 	for {
-		seqChanged := ho.Seq.Changed.Wait()
-		leader := ho.Replicas.Core.Status().Leader
+		seqChanged := ho.seq.Changed()
+		leader := ho.replicas.Core.Status().Leader
 		switch {
 		case leader == to:
 			return nil
-		case leader != 0 && leader != ho.ID.MemberID:
+		case leader != 0 && leader != ho.env.ID.MemberID:
 			return group.ErrTimeout
-		case !ho.Network.IsConnected(to) || ho.Network.IsLeaving(to) || !ho.Network.CanElect():
+		case !ho.network.IsConnected(to) || ho.network.IsLeaving(to) || !ho.network.CanElect():
 			return peerapi.ErrUnhealthy
 		case leader != 0:
-			ho.Replicas.Core.TransferLeadership(to)
+			ho.replicas.Core.TransferLeadership(to)
 		}
-		if err := ho.Await(ctx, seqChanged, ho.TickInterval); err != nil {
+		if err := ho.env.Await(ctx, seqChanged, ho.env.TickInterval); err != nil {
 			return err
 		}
 	}
@@ -129,24 +134,24 @@ func (ho *Handover) transferCoreLeadership(ctx context.Context, to uint64) error
 // TransferGroupLeadership makes core's new leader take over the other groups that this member leads. It returns early
 // if the new leader cannot do so.
 func (ho *Handover) TransferGroupLeadership(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, ho.ElectionTimeout())
+	ctx, cancel := context.WithTimeout(ctx, ho.env.ElectionTimeout())
 	defer cancel()
 	for {
-		seqChanged := ho.Seq.Changed.Wait()
-		to := ho.Replicas.Core.Status().Leader
-		if to == ho.ID.MemberID || !ho.Network.IsConnected(to) || ho.Network.IsLeaving(to) || !ho.Network.CanElect() {
+		seqChanged := ho.seq.Changed()
+		to := ho.replicas.Core.Status().Leader
+		if to == ho.env.ID.MemberID || !ho.network.IsConnected(to) || ho.network.IsLeaving(to) || !ho.network.CanElect() {
 			return
 		}
 		// Wait until every group has a leader other than this member, because the elections may need this member's
 		// vote.
 		moved := true
-		for _, r := range ho.Replicas.All[1:] {
-			if leader := r.Status().Leader; leader == 0 || leader == ho.ID.MemberID {
+		for _, r := range ho.replicas.All[1:] {
+			if leader := r.Status().Leader; leader == 0 || leader == ho.env.ID.MemberID {
 				moved = false
 				r.TransferLeadership(to)
 			}
 		}
-		if moved || ho.Await(ctx, seqChanged, ho.TickInterval) != nil {
+		if moved || ho.env.Await(ctx, seqChanged, ho.env.TickInterval) != nil {
 			return
 		}
 	}
@@ -155,12 +160,12 @@ func (ho *Handover) TransferGroupLeadership(ctx context.Context) {
 // announceStop tells the given members that this member is stopping. It waits until they have received the answers to
 // all requests that they forwarded to this member.
 func (ho *Handover) announceStop(ctx context.Context, ids []uint64) {
-	ctx, cancel := context.WithTimeout(ctx, ho.ElectionTimeout())
+	ctx, cancel := context.WithTimeout(ctx, ho.env.ElectionTimeout())
 	defer cancel()
 	var calls sync.WaitGroup
 	for _, id := range ids {
 		// Ignore errors. For example, a member of an older release does not know this call, and refuses it at once.
-		calls.Go(func() { _, _ = ho.Network.Peers.Call(ctx, id, peerapi.MethodLeaving, nil) })
+		calls.Go(func() { _, _ = ho.network.Peers().Call(ctx, id, peerapi.MethodLeaving, nil) })
 	}
 	calls.Wait()
 }
@@ -168,13 +173,13 @@ func (ho *Handover) announceStop(ctx context.Context, ids []uint64) {
 // ServeLeaving handles a peer's announcement that it is about to stop. It delays the reply until we no longer depend on
 // that peer: the peer must have given up leading core, and answered all requests that we forwarded to it.
 func (ho *Handover) ServeLeaving(ctx context.Context, id uint64) error {
-	ho.Network.NoteLeaving(id)
+	ho.network.NoteLeaving(id)
 	for {
-		seqChanged := ho.Seq.Changed.Wait()
-		if ho.Replicas.Core.Status().Leader != id && !ho.Network.Peers.HasPendingCall(id, peerapi.IsForSequencer) {
+		seqChanged := ho.seq.Changed()
+		if ho.replicas.Core.Status().Leader != id && !ho.network.Peers().HasPendingCall(id, peerapi.IsForSequencer) {
 			return nil
 		}
-		if err := ho.Await(ctx, seqChanged, link.RetryInterval); err != nil {
+		if err := ho.env.Await(ctx, seqChanged, link.RetryInterval); err != nil {
 			return err
 		}
 	}
@@ -183,7 +188,7 @@ func (ho *Handover) ServeLeaving(ctx context.Context, id uint64) error {
 // Successor picks another voter to take over as the sequencer. It prefers the voter that lags least in core. It returns
 // 0 if no voter is ready, or if too few are reachable to hold an election.
 func (ho *Handover) Successor(ctx context.Context) uint64 {
-	if !ho.Network.CanElect() {
+	if !ho.network.CanElect() {
 		return 0
 	}
 	var calls sync.WaitGroup
@@ -198,7 +203,7 @@ func (ho *Handover) Successor(ctx context.Context) uint64 {
 		var askNext <-chan time.Time
 		if len(candidates) > 0 {
 			id := candidates[0]
-			candidates, pending, askNext = candidates[1:], pending+1, ho.Clock.After(ho.TickInterval)
+			candidates, pending, askNext = candidates[1:], pending+1, ho.env.Clock.After(ho.env.TickInterval)
 			calls.Go(func() {
 				if ho.canBeSequencer(ctx, id) {
 					ready <- id
@@ -221,18 +226,18 @@ func (ho *Handover) Successor(ctx context.Context) uint64 {
 // Candidates returns the other reachable voters, in descending order of their match index in core.
 // REQUIRES: this member leads core.
 func (ho *Handover) Candidates(ctx context.Context) []uint64 {
-	ids := ho.Replicas.Core.Replicas().Without(ho.ID.MemberID).Voters
+	ids := ho.replicas.Core.Replicas().Without(ho.env.ID.MemberID).Voters
 	if len(ids) == 0 {
 		// There is no other voter. Do not call AskProgress, because it waits for core's raft loop, which may be
 		// blocked on I/O.
 		return nil
 	}
-	all, err := ho.Replicas.Core.AskProgress(ctx)
+	all, err := ho.replicas.Core.AskProgress(ctx)
 	if err != nil {
 		return nil
 	}
 	// NB: do not use raft's RecentActive flag here. Raft clears it periodically, even for a healthy member.
-	ids = slices.DeleteFunc(ids, ho.Network.IsUnreachable)
+	ids = slices.DeleteFunc(ids, ho.network.IsUnreachable)
 	slices.SortStableFunc(ids, func(a, b uint64) int { return cmp.Compare(all[b].Match, all[a].Match) })
 	return ids
 }

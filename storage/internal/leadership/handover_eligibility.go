@@ -47,11 +47,11 @@ func decodeFitness(b []byte, groups int) (f fitness, ok bool) {
 
 // ServeAppliedIndexes returns this member's encoded [fitness], or nil if it is unfit to become the sequencer.
 func (ho *Handover) ServeAppliedIndexes() []byte {
-	if !ho.Replicas.HasAllReplicas() || ho.Replicas.IsRestoring() {
+	if !ho.replicas.HasAllReplicas() || ho.replicas.IsRestoring() {
 		return nil
 	}
-	f := fitness{logLatency: ho.Logs.Writer.Latency()}
-	for _, r := range ho.Replicas.All {
+	f := fitness{logLatency: ho.logs.Writer().Latency()}
+	for _, r := range ho.replicas.All {
 		f.applied = append(f.applied, r.AppliedIndex())
 	}
 	return f.encode()
@@ -65,26 +65,26 @@ func (ho *Handover) canBeSequencer(ctx context.Context, id uint64) bool {
 
 // askFitness is like canBeSequencer, and also returns the member's answer.
 func (ho *Handover) askFitness(ctx context.Context, id uint64) (_ fitness, canBeSequencer bool) {
-	if ho.Network.IsLeaving(id) {
+	if ho.network.IsLeaving(id) {
 		return fitness{}, false
 	}
-	for _, r := range ho.Replicas.All {
+	for _, r := range ho.replicas.All {
 		if r.Laggards.NeedsSnapshot(id, r.Status().Term) {
 			return fitness{}, false
 		}
 	}
 	// Limit the wait, because a member that is slow to reply would be a slow sequencer.
-	ctx, cancel := context.WithTimeout(ctx, ho.ElectionTimeout())
+	ctx, cancel := context.WithTimeout(ctx, ho.env.ElectionTimeout())
 	defer cancel()
-	reply, err := ho.Network.Peers.Call(ctx, id, peerapi.MethodAppliedIndexes, nil)
+	reply, err := ho.network.Peers().Call(ctx, id, peerapi.MethodAppliedIndexes, nil)
 	if err != nil {
 		// A member that runs an older release rejects this call. Assume that such a member can be the sequencer.
 		_, refused := errors.AsType[*peer.RemoteError](err)
 		return fitness{}, refused
 	}
-	f, ok := decodeFitness(reply, len(ho.Replicas.All))
+	f, ok := decodeFitness(reply, len(ho.replicas.All))
 	for i, index := range f.applied {
-		ok = ok && index+group.MaxLeadLag >= ho.Replicas.All[i].AppliedIndex()
+		ok = ok && index+group.MaxLeadLag >= ho.replicas.All[i].AppliedIndex()
 	}
 	return f, ok
 }
@@ -92,12 +92,12 @@ func (ho *Handover) askFitness(ctx context.Context, id uint64) (_ fitness, canBe
 // betterVoter asks all other voters for their fitness. If at least n of them can be the sequencer and satisfy isBetter,
 // it returns one of these. Otherwise it returns 0.
 func (ho *Handover) betterVoter(ctx context.Context, n int, isBetter func(fitness) bool) uint64 {
-	if !ho.Network.CanElect() {
+	if !ho.network.CanElect() {
 		return 0
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	others := ho.Replicas.Core.Replicas().Without(ho.ID.MemberID).Voters
+	others := ho.replicas.Core.Replicas().Without(ho.env.ID.MemberID).Voters
 	answers := make(chan uint64, len(others))
 	for _, id := range others {
 		go func() {
@@ -125,7 +125,7 @@ func (ho *Handover) betterVoter(ctx context.Context, n int, isBetter func(fitnes
 // isAhead reports whether the other member has applied more than this one in some group.
 func (ho *Handover) isAhead(f fitness) bool {
 	for i, index := range f.applied {
-		if index > ho.Replicas.All[i].AppliedIndex() {
+		if index > ho.replicas.All[i].AppliedIndex() {
 			return true
 		}
 	}

@@ -15,21 +15,26 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Placer moves the leadership of each group to the member that should lead it. The mutable fields belong to the
-// goroutine that runs [Placer.Loop].
-type Placer struct {
-	*node.Env
-	Replicas *replica.Set
-	Network  *link.Network
-	Seq      *link.Sequencer
-	Promises *link.Promises
-	Pauses   *PauseDetector
-	Handover *Handover
-	Logs     *logstore.Logs
+// PlacerConfig configures a [Placer].
+type PlacerConfig struct {
 	// OnTick is called once per tick.
 	OnTick func()
 	// SpreadLeaders distributes the leadership of the groups over the members.
 	SpreadLeaders bool
+}
+
+// Placer moves the leadership of each group to the member that should lead it. The mutable fields belong to the
+// goroutine that runs [Placer.Loop].
+type Placer struct {
+	env      *node.Env
+	replicas *replica.Set
+	logs     *logstore.Logs
+	network  *link.Network
+	seq      *link.Sequencer
+	handover *Handover
+	pauses   *PauseDetector
+	promises *link.Promises
+	cfg      PlacerConfig
 
 	// ticksSinceMove counts, for each group, the ticks since the last attempt to move its leadership.
 	ticksSinceMove []int
@@ -45,27 +50,36 @@ type Placer struct {
 	givingWay atomic.Bool
 }
 
+// NewPlacer returns a Placer for the replicas of ho. The caller must run [Placer.Loop].
+func NewPlacer(ho *Handover, pauses *PauseDetector, promises *link.Promises, cfg PlacerConfig) *Placer {
+	return &Placer{
+		env: ho.env, replicas: ho.replicas, logs: ho.logs, network: ho.network, seq: ho.seq,
+		handover: ho, pauses: pauses, promises: promises, cfg: cfg,
+		ticksSinceMove: make([]int, len(ho.replicas.All)),
+		leader:         make([]uint64, len(ho.replicas.All)),
+	}
+}
+
 // Loop moves the leadership of every group to core's leader, unless SpreadLeaders is set. It also runs the member's
 // periodic checks.
 func (p *Placer) Loop(ctx context.Context) {
-	ticker := p.Clock.NewTicker(p.TickInterval)
+	ticker := p.env.Clock.NewTicker(p.env.TickInterval)
 	defer ticker.Stop()
-	p.ticksSinceMove, p.leader = make([]int, len(p.Replicas.All)), make([]uint64, len(p.Replicas.All))
 	for {
-		seqChanged := p.Seq.Changed.Wait()
+		seqChanged := p.seq.Changed()
 		select {
 		case <-ctx.Done():
 			return
 		case <-seqChanged:
 			p.placeLeaders()
 		case <-ticker.C():
-			p.Network.Ticks.Add(1)
+			p.network.Tick()
 			for i := range p.ticksSinceMove {
 				p.ticksSinceMove[i]++
 			}
 			p.placeLeaders()
-			p.Pauses.tick()
-			p.OnTick()
+			p.pauses.tick()
+			p.cfg.OnTick()
 			p.checkDisk()
 			p.checkSequencer()
 		}
@@ -73,15 +87,15 @@ func (p *Placer) Loop(ctx context.Context) {
 }
 
 func (p *Placer) placeLeaders() {
-	leads := p.Replicas.Leads(p.Replicas.Core)
+	leads := p.replicas.Leads(p.replicas.Core)
 	if leads && !p.ledCore {
 		// This member has just become the leader of the core group. Skip the usual delay between leadership transfers.
 		for i := range p.ticksSinceMove {
-			p.ticksSinceMove[i] = p.ElectionTicks
+			p.ticksSinceMove[i] = p.env.ElectionTicks
 		}
 	}
 	p.ledCore = leads
-	for i, r := range p.Replicas.All[1:] {
+	for i, r := range p.replicas.All[1:] {
 		p.placeLeader(i+1, r, leads)
 	}
 	p.abortCallsToOldSequencer()
@@ -90,7 +104,7 @@ func (p *Placer) placeLeaders() {
 // placeLeader moves the leadership of one group if necessary.
 func (p *Placer) placeLeader(i int, r *replica.Replica, leadsCore bool) {
 	s := r.Status()
-	isLost := func(id uint64) bool { return p.Network.IsUnreachable(id) || !r.Replicas().Has(id) }
+	isLost := func(id uint64) bool { return p.network.IsUnreachable(id) || !r.Replicas().Has(id) }
 	leaderless := s.Leader == 0 || isLost(s.Leader)
 	if !leaderless {
 		// The group has a leader, so end any backoff from an earlier campaign. During a backoff, ticksSinceMove is
@@ -98,27 +112,27 @@ func (p *Placer) placeLeader(i int, r *replica.Replica, leadsCore bool) {
 		p.leader[i], p.ticksSinceMove[i] = s.Leader, max(p.ticksSinceMove[i], 0)
 	} else if last := p.leader[i]; last != 0 && isLost(last) {
 		// The leader is gone. Stop waiting for any leadership transfer that this member has requested.
-		p.leader[i], p.ticksSinceMove[i] = 0, p.ElectionTicks
+		p.leader[i], p.ticksSinceMove[i] = 0, p.env.ElectionTicks
 	}
-	if p.ticksSinceMove[i] < p.ElectionTicks/2 {
+	if p.ticksSinceMove[i] < p.env.ElectionTicks/2 {
 		return
 	}
 	switch {
-	case s.Leader == p.ID.MemberID && p.SpreadLeaders:
+	case s.Leader == p.env.ID.MemberID && p.cfg.SpreadLeaders:
 		to := p.PreferredLeader(r)
-		if to != p.ID.MemberID && !p.Network.IsUnreachable(to) && !p.Network.IsLeaving(to) {
+		if to != p.env.ID.MemberID && !p.network.IsUnreachable(to) && !p.network.IsLeaving(to) {
 			p.ticksSinceMove[i] = 0
-			p.Run(func(ctx context.Context) { p.spread(ctx, r, to) })
+			p.env.Run(func(ctx context.Context) { p.spread(ctx, r, to) })
 		}
-	case !leadsCore || s.Leader == p.ID.MemberID:
+	case !leadsCore || s.Leader == p.env.ID.MemberID:
 	case leaderless:
 		// Start an election. Our log may be too old for us to win, so delay our next attempt. The delay lets other
 		// members campaign.
-		p.ticksSinceMove[i] = -2 * p.ElectionTicks
-		if !p.Promises.LagsIn(i) {
+		p.ticksSinceMove[i] = -2 * p.env.ElectionTicks
+		if !p.promises.LagsIn(i) {
 			r.RequestLeadership(true)
 		}
-	case !p.SpreadLeaders:
+	case !p.cfg.SpreadLeaders:
 		p.ticksSinceMove[i] = 0
 		r.RequestLeadership(false)
 	}
@@ -126,8 +140,8 @@ func (p *Placer) placeLeader(i int, r *replica.Replica, leadsCore bool) {
 
 // spread transfers a group to its preferred leader, unless that member lags, or a slow disk would prolong the election.
 func (p *Placer) spread(ctx context.Context, r *replica.Replica, to uint64) {
-	f, ok := p.Handover.askFitness(ctx, to)
-	if ok && max(f.logLatency, p.Logs.Writer.Latency()) < p.ElectionTimeout()/slowDiskFactor && to == p.PreferredLeader(r) {
+	f, ok := p.handover.askFitness(ctx, to)
+	if ok && max(f.logLatency, p.logs.Writer().Latency()) < p.env.ElectionTimeout()/slowDiskFactor && to == p.PreferredLeader(r) {
 		r.TransferLeadership(to)
 	}
 }
@@ -135,11 +149,11 @@ func (p *Placer) spread(ctx context.Context, r *replica.Replica, to uint64) {
 // PreferredLeader returns the member that should lead r's group. It is used only with SpreadLeaders, and never for
 // core.
 func (p *Placer) PreferredLeader(r *replica.Replica) uint64 {
-	voters := p.Replicas.Core.Replicas().Voters
+	voters := p.replicas.Core.Replicas().Voters
 	if len(voters) == 0 {
-		return p.ID.MemberID
+		return p.env.ID.MemberID
 	}
-	core := max(slices.Index(voters, p.Replicas.Core.Status().Leader), 0)
+	core := max(slices.Index(voters, p.replicas.Core.Status().Leader), 0)
 	return voters[(core+int(r.GroupID-mvcc.CoreGroup))%len(voters)]
 }
 
@@ -150,11 +164,11 @@ const slowDiskFactor = 4
 // and a quorum has much faster disks. The other members would not notice the stall, because raft's heartbeats do not
 // wait for the disk.
 func (p *Placer) checkDisk() {
-	stalled := p.Logs.Writer.CurrentWriteDuration()
-	p.Logs.ReportSlow(stalled)
-	if stalled >= p.ElectionTimeout() && slices.ContainsFunc(p.Replicas.All, p.Replicas.Leads) {
-		p.giveWay("a write to the raft log has stalled; transferring leadership", p.Replicas.All,
-			len(p.Replicas.Core.Replicas().Voters)/2+1, func(f fitness) bool { return f.logLatency <= stalled/slowDiskFactor })
+	stalled := p.logs.Writer().CurrentWriteDuration()
+	p.logs.ReportSlow(stalled)
+	if stalled >= p.env.ElectionTimeout() && slices.ContainsFunc(p.replicas.All, p.replicas.Leads) {
+		p.giveWay("a write to the raft log has stalled; transferring leadership", p.replicas.All,
+			len(p.replicas.Core.Replicas().Voters)/2+1, func(f fitness) bool { return f.logLatency <= stalled/slowDiskFactor })
 	}
 }
 
@@ -165,80 +179,80 @@ const takeoverWrites = 16
 // election timeouts without becoming a working sequencer. That can happen if one of its replicas is missing or far
 // behind. The time for the log writes does not count.
 func (p *Placer) checkSequencer() {
-	if !p.Replicas.Leads(p.Replicas.Core) || p.Seq.IsLocal.Load() && p.Replicas.HasAllReplicas() {
+	if !p.replicas.Leads(p.replicas.Core) || p.seq.IsLocal() && p.replicas.HasAllReplicas() {
 		p.waitTicks = 0
 		return
 	}
-	if p.waitTicks++; p.waitTicks < 3*p.ElectionTicks+int(takeoverWrites*p.Logs.Writer.Latency()/p.TickInterval) {
+	if p.waitTicks++; p.waitTicks < 3*p.env.ElectionTicks+int(takeoverWrites*p.logs.Writer().Latency()/p.env.TickInterval) {
 		return
 	}
 	p.waitTicks = 0
 	p.giveWay("this member leads the core group but is still not ready for writes; transferring leadership",
-		p.Replicas.All[:1], 1, func(f fitness) bool { return !p.Replicas.HasAllReplicas() || p.Handover.isAhead(f) })
+		p.replicas.All[:1], 1, func(f fitness) bool { return !p.replicas.HasAllReplicas() || p.handover.isAhead(f) })
 }
 
 // giveWay transfers the leadership of the groups if at least n other voters would do better. It does not block.
 func (p *Placer) giveWay(warning string, groups []*replica.Replica, n int, isBetter func(fitness) bool) {
-	if p.Network.Peers == nil || p.givingWay.Swap(true) {
+	if p.network.Peers() == nil || p.givingWay.Swap(true) {
 		return
 	}
-	p.Run(func(ctx context.Context) {
+	p.env.Run(func(ctx context.Context) {
 		defer p.givingWay.Store(false)
-		to := p.Handover.betterVoter(ctx, n, isBetter)
+		to := p.handover.betterVoter(ctx, n, isBetter)
 		if to == 0 {
 			return
 		}
 		for _, r := range groups {
-			if p.Replicas.Leads(r) {
-				p.Logger.Warn(warning, "group", r.Name, "to", identity.FormatID(to)) //nolint:sloglint // The callers pass constants.
+			if p.replicas.Leads(r) {
+				p.env.Logger.Warn(warning, "group", r.Name, "to", identity.FormatID(to)) //nolint:sloglint // The callers pass constants.
 				r.TransferLeadership(to)
 			}
 		}
-		p.Sleep(ctx, p.ElectionTimeout()/2) // Another transfer would abort this one.
+		p.env.Sleep(ctx, p.env.ElectionTimeout()/2) // Another transfer would abort this one.
 	})
 }
 
 // OnLost is called when another member's process has terminated. If that member led the core group, the remaining
 // members campaign one after another, without waiting for the election timeout.
 func (p *Placer) OnLost(id uint64) {
-	wasLeader := p.Replicas.Core.Status().Leader == id
-	for _, rep := range p.Replicas.All {
+	wasLeader := p.replicas.Core.Status().Leader == id
+	for _, rep := range p.replicas.All {
 		rep.ReportMemberDown(id, false)
 	}
-	r := p.Replicas.Core.Replicas()
-	if !wasLeader || !slices.Contains(r.Voters, p.ID.MemberID) {
+	r := p.replicas.Core.Replicas()
+	if !wasLeader || !slices.Contains(r.Voters, p.env.ID.MemberID) {
 		return
 	}
 	rank := 0
 	for _, v := range r.Voters {
-		if v < p.ID.MemberID && v != id && p.Network.IsConnected(v) {
+		if v < p.env.ID.MemberID && v != id && p.network.IsConnected(v) {
 			rank++
 		}
 	}
-	p.Run(func(ctx context.Context) { p.campaign(ctx, id, rank) })
+	p.env.Run(func(ctx context.Context) { p.campaign(ctx, id, rank) })
 }
 
 // campaign starts elections in core until core has a leader other than lostLeader.
 func (p *Placer) campaign(ctx context.Context, lostLeader uint64, rank int) {
 	// Give the other voters a moment to notice that the leader is lost. The voters then campaign one tick apart, in
 	// order of member ID. rank is this member's position in that order.
-	wait := p.TickInterval / 10
-	wait += time.Duration(rank) * p.TickInterval
-	term := p.Replicas.Core.Status().Term
-	for range p.ElectionTicks / 2 {
-		if p.Await(ctx, nil, wait) != nil {
+	wait := p.env.TickInterval / 10
+	wait += time.Duration(rank) * p.env.TickInterval
+	term := p.replicas.Core.Status().Term
+	for range p.env.ElectionTicks / 2 {
+		if p.env.Await(ctx, nil, wait) != nil {
 			return
 		}
-		switch s := p.Replicas.Core.Status(); {
+		switch s := p.replicas.Core.Status(); {
 		case s.Leader != 0 && s.Leader != lostLeader:
 			return
 		case s.Term != term:
 			// An election is under way, so wait rather than disrupt it. An election takes about two ticks, because the
 			// candidate syncs its disk, and then the voters sync theirs.
-			term, wait = s.Term, time.Duration(2+rank)*p.TickInterval
+			term, wait = s.Term, time.Duration(2+rank)*p.env.TickInterval
 		default:
-			p.Replicas.Core.ReportMemberDown(lostLeader, true)
-			wait = p.TickInterval
+			p.replicas.Core.ReportMemberDown(lostLeader, true)
+			wait = p.env.TickInterval
 		}
 	}
 }
@@ -246,16 +260,16 @@ func (p *Placer) campaign(ctx context.Context, lostLeader uint64, rank int) {
 // abortCallsToOldSequencer aborts the pending calls to a former sequencer that has gone silent. Idempotent calls are
 // retried at the new sequencer. Writes that were already sent fail.
 func (p *Placer) abortCallsToOldSequencer() {
-	leader, now := p.Replicas.Core.Status().Leader, p.Network.Ticks.Load()
+	leader, now := p.replicas.Core.Status().Leader, p.network.Ticks()
 	if leader != p.leader[0] {
 		p.leader[0], p.electedAt = leader, now
 	}
-	for _, id := range p.Replicas.Core.Replicas().Voters {
+	for _, id := range p.replicas.Core.Replicas().Voters {
 		// A former leader is probably dead if it went silent well before core elected the current leader. Later silence
 		// proves nothing: the former leader is now a follower, and followers send each other no raft messages.
-		wasOverdue := p.Network.SilentTicks(id)-int(now-p.electedAt) > p.ElectionTicks/2
-		if leader != 0 && leader != id && wasOverdue && p.Network.IsSilent(id) {
-			p.Network.Peers.Abandon(id, peerapi.IsForSequencer)
+		wasOverdue := p.network.SilentTicks(id)-int(now-p.electedAt) > p.env.ElectionTicks/2
+		if leader != 0 && leader != id && wasOverdue && p.network.IsSilent(id) {
+			p.network.Peers().Abandon(id, peerapi.IsForSequencer)
 		}
 	}
 }

@@ -1,5 +1,5 @@
 // Package leasing connects storage/lease to the cluster. storage/member passes core's changes to [Leases], whose
-// [Journal] keeps them for backups. A [Keeper] renews and expires leases.
+// journal keeps them for backups. A [Keeper] renews and expires leases.
 //
 // # Invariants
 //

@@ -9,12 +9,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// maxJournaledLeases bounds a Journal. A full journal drops its older half.
+// maxJournaledLeases bounds a journal. A full journal drops its older half.
 const maxJournaledLeases = 1 << 17
 
-// Journal keeps recent lease changes in memory, so that an incremental backup can include just the leases that
+// journal keeps recent lease changes in memory, so that an incremental backup can include just the leases that
 // have changed. The store cannot tell which leases have changed, because leases have no revisions.
-type Journal struct {
+type journal struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// id is a random name for this journal, used to reject a [Cursor] from another member or an earlier run. It is
 	// "" until the first backup turns the journal on.
@@ -24,7 +24,7 @@ type Journal struct {
 	changes []mvcc.Lease
 }
 
-// Cursor is a position in a Journal. Its JSON is part of the file format of backups.
+// Cursor is a position in a journal. Its JSON is part of the file format of backups.
 type Cursor struct {
 	Journal  string `json:"journal"`
 	Position int    `json:"position"`
@@ -32,7 +32,7 @@ type Cursor struct {
 
 // add appends the new state of a lease.
 // REQUIRES: the change has already been applied to core's store.
-func (j *Journal) add(l mvcc.Lease) {
+func (j *journal) add(l mvcc.Lease) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.id == "" {
@@ -47,14 +47,14 @@ func (j *Journal) add(l mvcc.Lease) {
 
 // reset empties the journal, and invalidates every existing [Cursor]. It is called when a raft snapshot has
 // replaced the leases.
-func (j *Journal) reset() {
+func (j *journal) reset() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.id, j.first, j.changes = "", 0, nil
 }
 
 // Cursor returns the position after the journal's last change.
-func (j *Journal) Cursor() Cursor {
+func (j *journal) Cursor() Cursor {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.id == "" {
@@ -64,7 +64,7 @@ func (j *Journal) Cursor() Cursor {
 }
 
 // since returns the changes after a cursor, in order. ok is false if the journal does not have them all.
-func (j *Journal) since(c Cursor) (changes []mvcc.Lease, ok bool) {
+func (j *journal) since(c Cursor) (changes []mvcc.Lease, ok bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.id == "" || c.Journal != j.id || c.Position < j.first || c.Position > j.first+len(j.changes) {
@@ -73,12 +73,12 @@ func (j *Journal) since(c Cursor) (changes []mvcc.Lease, ok bool) {
 	return slices.Clone(j.changes[c.Position-j.first:]), true
 }
 
-// journalChange records a lease change in the [Journal].
+// journalChange records a lease change in the journal.
 //
 // REQUIRES: the Lessor has already applied the change.
 func (l *Leases) journalChange(c mvcc.LeaseChange) {
 	if c.Kind != mvcc.LeaseJoined && c.Kind != mvcc.LeaseLeft {
-		l.Journal.add(mvcc.Lease{ID: c.ID, TTL: l.GrantedTTL(c.ID), Remaining: c.Remaining})
+		l.journal.add(mvcc.Lease{ID: c.ID, TTL: l.GrantedTTL(c.ID), Remaining: c.Remaining})
 	}
 }
 
@@ -92,11 +92,14 @@ func (l *Leases) GrantedTTL(id int64) int64 {
 	return backup.RevokedTTL
 }
 
+// Cursor returns the position after the last change, for [Leases.ChangedSince].
+func (l *Leases) Cursor() Cursor { return l.journal.Cursor() }
+
 // ChangedSince returns the lease changes since the given cursor. If they are no longer known, it returns all leases.
 func (l *Leases) ChangedSince(c Cursor) (changes []mvcc.Lease, isFullList bool, err error) {
-	if changes, ok := l.Journal.since(c); ok {
+	if changes, ok := l.journal.since(c); ok {
 		return changes, false, nil
 	}
-	changes, err = l.Replicas.Core.Store.AllLeases()
+	changes, err = l.replicas.Core.Store.AllLeases()
 	return changes, true, err
 }

@@ -10,7 +10,7 @@ import (
 
 // TestLeaseJournal checks that a journal refuses a cursor if some of the changes since that cursor have been dropped.
 func TestLeaseJournal(t *testing.T) {
-	var j Journal
+	var j journal
 	j.add(mvcc.Lease{ID: 1})
 	require.Empty(t, j.changes, "the journal has not started")
 	oldest := j.Cursor()

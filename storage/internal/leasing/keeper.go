@@ -30,19 +30,29 @@ const (
 	maxRenewBatch = 4096
 )
 
-// Keeper renews and expires leases while this member is the sequencer.
-type Keeper struct {
-	*node.Env
-	Replicas *replica.Set
-	Seq      *link.Sequencer
-	Leases   *Leases
+// KeeperConfig connects a [Keeper] to the paths of reads and writes.
+type KeeperConfig struct {
 	// ReadIndex waits until this member has applied all acknowledged writes.
 	ReadIndex func(context.Context) (int64, error)
 	// DoLocal runs a write on this member, which must be the sequencer.
 	DoLocal func(context.Context, evaluate.Op, evaluate.TableVersion) (evaluate.Result, error)
+}
+
+// Keeper renews and expires leases while this member is the sequencer.
+type Keeper struct {
+	env      *node.Env
+	replicas *replica.Set
+	leases   *Leases
+	seq      *link.Sequencer
+	cfg      KeeperConfig
 
 	// clearingRenewals counts the calls of ServeRenew that wait for the log, to clear checkpoints.
 	clearingRenewals atomic.Int64
+}
+
+// NewKeeper returns a Keeper of the leases. The caller must run [Keeper.Expire] and [Keeper.ReportServing].
+func NewKeeper(env *node.Env, leases *Leases, seq *link.Sequencer, cfg KeeperConfig) *Keeper {
+	return &Keeper{env: env, replicas: leases.replicas, leases: leases, seq: seq, cfg: cfg}
 }
 
 // LeaseInfo describes a lease.
@@ -57,7 +67,7 @@ type LeaseInfo struct {
 // RenewBatch renews the first leases of ids, at least one, in one round trip. It returns their new TTLs in
 // seconds, with 0 for a lease that does not exist.
 func (lk *Keeper) RenewBatch(ctx context.Context, ids []int64) ([]int64, error) {
-	reply, err := lk.Seq.CallIdempotent(ctx, peerapi.MethodRenew, encodeVarints(ids[:min(len(ids), maxRenewBatch)]))
+	reply, err := lk.seq.CallIdempotent(ctx, peerapi.MethodRenew, encodeVarints(ids[:min(len(ids), maxRenewBatch)]))
 	if errors.Is(err, lease.ErrNotFound) {
 		return []int64{0}, nil
 	}
@@ -94,11 +104,11 @@ func (lk *Keeper) ServeRenew(ctx context.Context, payload []byte) ([]byte, error
 	if err != nil {
 		return nil, err
 	}
-	epoch := lk.Replicas.Line.Epoch()
+	epoch := lk.replicas.Line.Epoch()
 	ttls := make([]int64, len(ids))
 	var resets []lease.Remaining
 	for i, id := range ids {
-		ttl, reset, err := lk.Leases.Renew(ctx, id)
+		ttl, reset, err := lk.leases.Renew(ctx, id)
 		if err != nil && !errors.Is(err, lease.ErrNotFound) {
 			return nil, peerapi.ToNotSequencerError(err)
 		}
@@ -108,7 +118,7 @@ func (lk *Keeper) ServeRenew(ctx context.Context, payload []byte) ([]byte, error
 	}
 	if len(resets) > 0 {
 		lk.clearingRenewals.Add(1)
-		_, err := lk.DoLocal(ctx, &evaluate.LeaseCheckpoint{Remaining: resets}, evaluate.TableVersion{})
+		_, err := lk.cfg.DoLocal(ctx, &evaluate.LeaseCheckpoint{Remaining: resets}, evaluate.TableVersion{})
 		lk.clearingRenewals.Add(-1)
 		if err != nil {
 			return nil, err
@@ -116,13 +126,13 @@ func (lk *Keeper) ServeRenew(ctx context.Context, payload []byte) ([]byte, error
 	}
 	// Confirm that we are still the sequencer. A newer one would not know of the renewals, and may have granted a lease
 	// that we have not found.
-	if len(resets) < len(ids) && (slices.Contains(ttls, 0) || !lk.Replicas.Core.IsSoleVoter()) {
-		if _, err := lk.Seq.LocalPoint(ctx, mvcc.OnlyCore); err != nil {
+	if len(resets) < len(ids) && (slices.Contains(ttls, 0) || !lk.replicas.Core.IsSoleVoter()) {
+		if _, err := lk.seq.LocalPoint(ctx, mvcc.OnlyCore); err != nil {
 			return nil, err
 		}
 	}
 	switch {
-	case lk.Replicas.Line.Epoch() != epoch:
+	case lk.replicas.Line.Epoch() != epoch:
 		return nil, group.ErrNotSequencer
 	case len(ids) == 1 && ttls[0] == 0:
 		return nil, lease.ErrNotFound // Older releases expect this error.
@@ -132,7 +142,7 @@ func (lk *Keeper) ServeRenew(ctx context.Context, payload []byte) ([]byte, error
 
 // TimeToLive describes a lease, or returns lease.ErrNotFound.
 func (lk *Keeper) TimeToLive(ctx context.Context, id int64, keys bool) (LeaseInfo, error) {
-	reply, err := lk.Seq.CallIdempotent(ctx, peerapi.MethodTimeToLive, binary.AppendVarint(nil, id))
+	reply, err := lk.seq.CallIdempotent(ctx, peerapi.MethodTimeToLive, binary.AppendVarint(nil, id))
 	if err != nil {
 		return LeaseInfo{}, err
 	}
@@ -144,7 +154,7 @@ func (lk *Keeper) TimeToLive(ctx context.Context, id int64, keys bool) (LeaseInf
 		return LeaseInfo{}, errBadLease
 	}
 	if keys {
-		if _, err := lk.ReadIndex(ctx); err != nil {
+		if _, err := lk.cfg.ReadIndex(ctx); err != nil {
 			return LeaseInfo{}, err
 		}
 		info.Keys, err = lk.claimLeaseKeys(ctx, id)
@@ -154,13 +164,13 @@ func (lk *Keeper) TimeToLive(ctx context.Context, id int64, keys bool) (LeaseInf
 
 // claimLeaseKeys is like LeaseKeys, but first claims the memory for the keys.
 func (lk *Keeper) claimLeaseKeys(ctx context.Context, id int64) ([][]byte, error) {
-	if !lk.Hold() {
+	if !lk.env.Hold() {
 		return nil, group.ErrStopped
 	}
-	defer lk.Release()
+	defer lk.env.Release()
 	const keyOverhead = 48
 	for limit := 512; ; limit *= 2 {
-		keys, err := lk.Replicas.Space.AttachedKeys(lk.UntilStop(ctx), id, limit)
+		keys, err := lk.replicas.Space.AttachedKeys(lk.env.UntilStop(ctx), id, limit)
 		if err != nil || len(keys) < limit {
 			return keys, err
 		}
@@ -180,10 +190,10 @@ func (lk *Keeper) ServeTimeToLive(ctx context.Context, payload []byte) ([]byte, 
 	if n <= 0 {
 		return nil, errBadLease
 	}
-	if _, err := lk.Seq.LocalPoint(ctx, mvcc.OnlyCore); err != nil {
+	if _, err := lk.seq.LocalPoint(ctx, mvcc.OnlyCore); err != nil {
 		return nil, err
 	}
-	granted, remaining, err := lk.Leases.TimeToLive(id)
+	granted, remaining, err := lk.leases.TimeToLive(id)
 	if err != nil {
 		return nil, peerapi.ToNotSequencerError(err)
 	}
@@ -192,10 +202,10 @@ func (lk *Keeper) ServeTimeToLive(ctx context.Context, payload []byte) ([]byte, 
 
 // Expire revokes expired leases, and checkpoints the remaining time of long-lived leases.
 func (lk *Keeper) Expire(ctx context.Context) {
-	for lk.Leases.Wait(ctx) == nil {
+	for lk.leases.Wait(ctx) == nil {
 		lk.RevokeExpired(ctx, lk.expired)
-		if due := lk.Leases.DueCheckpoints(checkpointBatch); len(due) > 0 {
-			lk.Leases.CheckpointDone(due, lk.Checkpoint(ctx, due))
+		if due := lk.leases.DueCheckpoints(checkpointBatch); len(due) > 0 {
+			lk.leases.CheckpointDone(due, lk.Checkpoint(ctx, due))
 		}
 	}
 }
@@ -205,16 +215,16 @@ func (lk *Keeper) Checkpoint(ctx context.Context, due []lease.Remaining) error {
 	op := &evaluate.LeaseCheckpoint{Remaining: due}
 	// Check each lease again at evaluation. By then a client may have reused the ID, or renewed the lease in a new
 	// epoch.
-	_, err := lk.DoLocal(evaluate.OnlyIfDue(ctx, lk.Leases.IsCheckpointing), op, evaluate.TableVersion{})
+	_, err := lk.cfg.DoLocal(evaluate.OnlyIfDue(ctx, lk.leases.IsCheckpointing), op, evaluate.TableVersion{})
 	return err
 }
 
 // expired returns the leases that are to be revoked next, the oldest first.
 func (lk *Keeper) expired(ctx context.Context) []int64 {
-	return revocationBatch(lk.Leases.Expired, func(id int64) int {
+	return revocationBatch(lk.leases.Expired, func(id int64) int {
 		// An inexact count is acceptable: it only determines the size of the batch. The revocation itself finds all
 		// keys.
-		attached, _ := lk.Replicas.Space.AttachedKeys(ctx, id, maxExpiryBatchKeys)
+		attached, _ := lk.replicas.Space.AttachedKeys(ctx, id, maxExpiryBatchKeys)
 		return len(attached)
 	})
 }
@@ -237,18 +247,18 @@ func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (id
 func (lk *Keeper) RevokeExpired(ctx context.Context, expired func(context.Context) []int64) {
 	// Check each lease again at evaluation. By then a client may have reused the ID, or a new epoch may have extended
 	// the lease.
-	ctx = evaluate.OnlyIfDue(ctx, lk.Leases.IsRevoking)
+	ctx = evaluate.OnlyIfDue(ctx, lk.leases.IsRevoking)
 	var wg sync.WaitGroup
 	for _, id := range expired(ctx) {
 		wg.Go(func() {
-			_, err := lk.DoLocal(ctx, &evaluate.LeaseRevoke{ID: id}, evaluate.TableVersion{})
+			_, err := lk.cfg.DoLocal(ctx, &evaluate.LeaseRevoke{ID: id}, evaluate.TableVersion{})
 			if err == nil {
 				return
 			}
 			if !errors.Is(err, lease.ErrNotFound) {
-				lk.Logger.Warn("could not revoke an expired lease; retrying", "lease", id, "error", err)
+				lk.env.Logger.Warn("could not revoke an expired lease; retrying", "lease", id, "error", err)
 			}
-			lk.Leases.RevokeFailed(id)
+			lk.leases.RevokeFailed(id)
 		})
 	}
 	wg.Wait()

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
@@ -14,19 +16,30 @@ import (
 // Leases is this member's in-memory view of all leases. It also tracks which groups hold keys of each lease
 // (docs/protocol.md, section 7). It implements evaluate.Leases.
 type Leases struct {
-	*node.Env
-	Replicas *replica.Set
-
 	*lease.Lessor
-	Journal Journal
+	replicas *replica.Set
+	journal  journal
 
 	mu            sync.RWMutex // guards the map below; no other lock is taken while it is held
 	groupsByLease map[int64][]mvcc.GroupID
 }
 
+// Open loads the leases from core's state. reg may be nil.
+func Open(env *node.Env, replicas *replica.Set, reg prometheus.Registerer) (*Leases, error) {
+	l := &Leases{
+		Lessor:   lease.New(lease.Config{Clock: env.Clock, MaxSilence: maxSilence(env), Registerer: reg}),
+		replicas: replicas,
+	}
+	if err := l.Reload(); err != nil {
+		return nil, err
+	}
+	return l, nil
+}
+
 // Reload reloads all leases from core's state.
-func (l *Leases) Reload(core *mvcc.Store) error {
-	l.Journal.reset()
+func (l *Leases) Reload() error {
+	core := l.replicas.Core.Store
+	l.journal.reset()
 	exists := map[int64]bool{}
 	err := core.Leases(func(id, ttl, remaining int64) {
 		exists[id] = true
@@ -94,5 +107,5 @@ func (l *Leases) Groups(id int64) []mvcc.GroupID {
 
 // GroupsOf returns the groups that a request touches.
 func (l *Leases) GroupsOf(op evaluate.Op) mvcc.GroupSet {
-	return evaluate.Needs(op, l.Replicas.Space, l)
+	return evaluate.Needs(op, l.replicas.Space, l)
 }

@@ -10,16 +10,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// MaxSilence returns the value for lease.Config.MaxSilence. It is at most a third of the shortest TTL, unless an
+// maxSilence returns the value for lease.Config.MaxSilence. It is at most a third of the shortest TTL, unless an
 // election timeout has fewer than four ticks.
-func MaxSilence(env *node.Env) time.Duration {
+func maxSilence(env *node.Env) time.Duration {
 	return max(env.ElectionTimeout()/2, 2*env.TickInterval)
 }
 
-// ReportServing lets leases age for as long as their holders can renew them. Twice in MaxSilence it takes the steps of a
+// ReportServing lets leases age for as long as their holders can renew them. Twice in maxSilence it takes the steps of a
 // renewal. So whatever delays renewals also delays its report: a suspended process, a silent quorum or a stalled disk.
 func (lk *Keeper) ReportServing(ctx context.Context) {
-	ticker := lk.Clock.NewTicker(MaxSilence(lk.Env) / 2)
+	ticker := lk.env.Clock.NewTicker(maxSilence(lk.env) / 2)
 	defer ticker.Stop()
 	for {
 		select {
@@ -27,12 +27,12 @@ func (lk *Keeper) ReportServing(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		isCounting := lk.Leases.IsCounting()
+		isCounting := lk.leases.IsCounting()
 		if isCounting {
 			lk.probeRenewal(ctx)
 		}
-		if skipped := lk.Leases.Serving(); isCounting && skipped > lk.ElectionTimeout() {
-			lk.Logger.Warn("could not serve lease renewals for a while; that time does not count against the leases", "duration", skipped)
+		if skipped := lk.leases.Serving(); isCounting && skipped > lk.env.ElectionTimeout() {
+			lk.env.Logger.Warn("could not serve lease renewals for a while; that time does not count against the leases", "duration", skipped)
 		}
 	}
 }
@@ -43,11 +43,11 @@ func (lk *Keeper) ReportServing(ctx context.Context) {
 // one restarts the leases anyway.
 func (lk *Keeper) probeRenewal(ctx context.Context) {
 	// Most renewals need no write. But one that does also blocks the later renewals of its stream.
-	if lk.clearingRenewals.Load() > 0 || lk.Leases.HasWaitingRenewals() {
+	if lk.clearingRenewals.Load() > 0 || lk.leases.HasWaitingRenewals() {
 		// No lease has the ID 0, so this entry of the log changes nothing.
-		_, _ = lk.DoLocal(ctx, &evaluate.LeaseCheckpoint{Remaining: []lease.Remaining{{ID: 0}}}, evaluate.TableVersion{})
+		_, _ = lk.cfg.DoLocal(ctx, &evaluate.LeaseCheckpoint{Remaining: []lease.Remaining{{ID: 0}}}, evaluate.TableVersion{})
 	}
-	if !lk.Replicas.Core.IsSoleVoter() {
-		_, _ = lk.Seq.LocalPoint(ctx, mvcc.OnlyCore)
+	if !lk.replicas.Core.IsSoleVoter() {
+		_, _ = lk.seq.LocalPoint(ctx, mvcc.OnlyCore)
 	}
 }

@@ -20,15 +20,13 @@ import (
 
 // Network holds the transport to the other members, and tracks which of them are reachable.
 type Network struct {
-	*node.Env
-	Replicas *replica.Set
+	env      *node.Env
+	replicas *replica.Set
+	peers    *peer.Transport
 
-	// Peers is nil if the member has no peer listeners.
-	Peers *peer.Transport
-	// Ticks is a coarse clock that advances once per TickInterval.
-	Ticks atomic.Uint64
-	// LastHeard maps each peer to the tick at which its last raft message arrived.
-	LastHeard sync.Map
+	ticks atomic.Uint64
+	// lastHeard maps each peer to the tick at which its last raft message arrived.
+	lastHeard sync.Map
 	// leaving holds the IDs of the members that have announced a shutdown. An ID is removed when its member
 	// reconnects.
 	leaving sync.Map
@@ -38,27 +36,48 @@ type Network struct {
 	connectedAt map[uint64]time.Time
 }
 
+// NewNetwork returns a Network in which no member is connected yet. peers is nil if the member has no peer listeners.
+func NewNetwork(env *node.Env, replicas *replica.Set, peers *peer.Transport) *Network {
+	return &Network{env: env, replicas: replicas, peers: peers, connectedAt: map[uint64]time.Time{}}
+}
+
+// Peers returns the transport, or nil if the member has no peer listeners.
+func (nw *Network) Peers() *peer.Transport { return nw.peers }
+
+// Close ends all connections.
+func (nw *Network) Close() {
+	if nw.peers != nil {
+		nw.peers.Close()
+	}
+}
+
+// Tick advances the coarse clock that measures silence. Call it once per TickInterval.
+func (nw *Network) Tick() { nw.ticks.Add(1) }
+
+// Ticks returns the number of calls of Tick.
+func (nw *Network) Ticks() uint64 { return nw.ticks.Load() }
+
 // Serve accepts the other members' connections. If it cannot, it stops the member.
 func (nw *Network) Serve(ctx context.Context) {
-	if err := nw.Peers.Serve(); err != nil && ctx.Err() == nil {
-		nw.Fail(fmt.Errorf("member: cannot accept connections from other members: %w", err))
+	if err := nw.peers.Serve(); err != nil && ctx.Err() == nil {
+		nw.env.Fail(fmt.Errorf("member: cannot accept connections from other members: %w", err))
 	}
 }
 
 // CloseAfterDamage ends all connections as soon as the member fails because of damage. The other members then elect a
 // leader at once, without waiting for this member's clients to drain.
 func (nw *Network) CloseAfterDamage(ctx context.Context) {
-	if <-ctx.Done(); errors.As(nw.Err(), new(*datadir.DamageError)) {
-		nw.Peers.Close()
+	if <-ctx.Done(); errors.As(nw.env.Err(), new(*datadir.DamageError)) {
+		nw.peers.Close()
 	}
 }
 
 // CallMember calls a method on another member.
-// REQUIRES: nw.Peers is not nil.
+// REQUIRES: the member has peer listeners.
 func (nw *Network) CallMember(ctx context.Context, id uint64, method byte, payload []byte) ([]byte, error) {
-	reply, err := nw.Peers.Call(ctx, id, method, payload)
-	if err != nil && (ctx.Err() != nil || nw.StopCtx.Err() != nil) {
-		return nil, nw.Cause(ctx)
+	reply, err := nw.peers.Call(ctx, id, method, payload)
+	if err != nil && (ctx.Err() != nil || nw.env.StopCtx().Err() != nil) {
+		return nil, nw.env.Cause(ctx)
 	}
 	if err != nil {
 		return nil, peerapi.FromRemote(err)
@@ -69,7 +88,7 @@ func (nw *Network) CallMember(ctx context.Context, id uint64, method byte, paylo
 // RetryWhileConnected retries a call until it succeeds or the member with the given ID disconnects.
 func (nw *Network) RetryWhileConnected(ctx context.Context, id uint64, ask func(ctx context.Context, id uint64) error) {
 	for nw.IsConnected(id) && ask(ctx, id) != nil {
-		if nw.Sleep(ctx, nw.ElectionTimeout()); ctx.Err() != nil {
+		if nw.env.Sleep(ctx, nw.env.ElectionTimeout()); ctx.Err() != nil {
 			return
 		}
 	}
@@ -78,10 +97,7 @@ func (nw *Network) RetryWhileConnected(ctx context.Context, id uint64, ask func(
 // NoteConnected records that the given member has just connected or reconnected.
 func (nw *Network) NoteConnected(id uint64) {
 	nw.mu.Lock()
-	if nw.connectedAt == nil {
-		nw.connectedAt = map[uint64]time.Time{}
-	}
-	nw.connectedAt[id] = nw.Clock.Now()
+	nw.connectedAt[id] = nw.env.Clock.Now()
 	nw.mu.Unlock()
 	nw.leaving.Delete(id)
 }
@@ -98,36 +114,39 @@ func (nw *Network) IsConnected(id uint64) bool {
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
 	_, ok := nw.connectedAt[id]
-	return ok || id == nw.ID.MemberID
+	return ok || id == nw.env.ID.MemberID
 }
 
 // IsUnreachable reports whether a member is disconnected or silent.
 func (nw *Network) IsUnreachable(id uint64) bool { return !nw.IsConnected(id) || nw.IsSilent(id) }
 
 // HeardFrom is called when a raft message arrives from a member. It records the current tick.
-func (nw *Network) HeardFrom(id uint64) { nw.LastHeard.Store(id, nw.Ticks.Load()) }
+func (nw *Network) HeardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
+
+// ForgetMessages undoes all calls of HeardFrom for a member. It is for tests.
+func (nw *Network) ForgetMessages(id uint64) { nw.lastHeard.Delete(id) }
 
 // StartSilenceTimers starts measuring the silence of connected peers that have never sent us a raft message. A new
 // sequencer calls it, because such a peer would otherwise never count as silent.
 func (nw *Network) StartSilenceTimers() {
 	for _, id := range nw.ConnectedMembers() {
-		nw.LastHeard.LoadOrStore(id, nw.Ticks.Load())
+		nw.lastHeard.LoadOrStore(id, nw.ticks.Load())
 	}
 }
 
 // IsSilent reports whether a member has sent no raft message for about an election timeout. A silent member might
 // still be connected.
 func (nw *Network) IsSilent(id uint64) bool {
-	return nw.SilentTicks(id) > max(nw.ElectionTicks-2, 0)
+	return nw.SilentTicks(id) > max(nw.env.ElectionTicks-2, 0)
 }
 
 // SilentTicks returns the number of ticks since a member's last raft message, or 0 if it has never sent one.
 func (nw *Network) SilentTicks(id uint64) int {
-	at, ok := nw.LastHeard.Load(id)
+	at, ok := nw.lastHeard.Load(id)
 	if !ok {
 		return 0
 	}
-	return int(nw.Ticks.Load() - at.(uint64))
+	return int(nw.ticks.Load() - at.(uint64))
 }
 
 // laggardSilenceTimeouts is the number of election timeouts for which the leader keeps log entries for an
@@ -137,8 +156,8 @@ const laggardSilenceTimeouts = 10
 // IsLongSilent reports whether a member has been silent for so long that leaders no longer keep log entries for it. It
 // also returns true if the member has never sent a message.
 func (nw *Network) IsLongSilent(id uint64) bool {
-	at, ok := nw.LastHeard.Load(id)
-	return !ok || nw.Ticks.Load()-at.(uint64) > uint64(laggardSilenceTimeouts*nw.ElectionTicks)
+	at, ok := nw.lastHeard.Load(id)
+	return !ok || nw.ticks.Load()-at.(uint64) > uint64(laggardSilenceTimeouts*nw.env.ElectionTicks)
 }
 
 // NoteLeaving records that a member is stopping.
@@ -167,13 +186,13 @@ func (nw *Network) ConnectedMembers() []uint64 {
 // CountHealthy returns how many of the given members are healthy. A peer is healthy if it is responsive and has been
 // connected for the interval or longer. This member always counts as healthy.
 func (nw *Network) CountHealthy(members []identity.Info, interval time.Duration) int {
-	now := nw.Clock.Now()
+	now := nw.env.Clock.Now()
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
 	n := 0
 	for _, i := range members {
 		since, ok := nw.connectedAt[i.ID]
-		if i.ID == nw.ID.MemberID || ok && now.Sub(since) >= interval && !nw.IsSilent(i.ID) {
+		if i.ID == nw.env.ID.MemberID || ok && now.Sub(since) >= interval && !nw.IsSilent(i.ID) {
 			n++
 		}
 	}
@@ -182,7 +201,7 @@ func (nw *Network) CountHealthy(members []identity.Info, interval time.Duration)
 
 // CanElect reports whether enough voters are connected to elect a leader.
 func (nw *Network) CanElect() bool {
-	n, all := 0, nw.Replicas.Core.Replicas().Voters
+	n, all := 0, nw.replicas.Core.Replicas().Voters
 	for _, id := range all {
 		if nw.IsConnected(id) {
 			n++
@@ -201,6 +220,6 @@ func (nw *Network) ConnectionTimes() map[uint64]time.Time {
 // IsCutOff reports whether the member has no contact with core's leader. If so, the member's state may be stale.
 func (nw *Network) IsCutOff() bool {
 	// Also check that the leader is reachable, because raft on a learner keeps reporting a dead leader.
-	leader := nw.Replicas.Core.Status().Leader
+	leader := nw.replicas.Core.Status().Leader
 	return leader == 0 || nw.IsUnreachable(leader)
 }

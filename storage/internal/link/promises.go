@@ -14,9 +14,9 @@ import (
 // (docs/protocol.md, section 4). Each announcement contains log indexes, so the receiver also learns how far it lags
 // behind the sequencer.
 type Promises struct {
-	*node.Env
-	Replicas *replica.Set
-	Network  *Network
+	env      *node.Env
+	replicas *replica.Set
+	network  *Network
 
 	// newest is the most recent [revline.Promise] received from the sequencer, or nil if none has arrived.
 	newest atomic.Pointer[revline.Promise]
@@ -24,33 +24,38 @@ type Promises struct {
 	wasSent atomic.Bool
 }
 
+// NewPromises returns Promises that have received nothing yet.
+func NewPromises(env *node.Env, replicas *replica.Set, network *Network) *Promises {
+	return &Promises{env: env, replicas: replicas, network: network}
+}
+
 // Send sends the current promise to the other members.
 func (ps *Promises) Send() {
 	ps.wasSent.Store(true)
-	ps.sendWith(ps.Network.Peers.Notify)
+	ps.sendWith(ps.network.peers.Notify)
 }
 
 // Repeat is called once in a tick. It sends the promise again with the heartbeats, in case the last one was lost. Without
 // it, the other members could not advance their closed revision.
 func (ps *Promises) Repeat() {
 	if !ps.wasSent.Swap(false) {
-		ps.sendWith(ps.Network.Peers.Remind)
+		ps.sendWith(ps.network.peers.Remind)
 	}
 }
 
 func (ps *Promises) sendWith(send func(to uint64, payload []byte)) {
-	r := ps.Replicas.Core.Replicas()
-	if ps.Network.Peers == nil || r.Alone() {
+	r := ps.replicas.Core.Replicas()
+	if ps.network.peers == nil || r.Alone() {
 		return
 	}
-	p, ok := ps.Replicas.Line.Promise()
+	p, ok := ps.replicas.Line.Promise()
 	if !ok {
 		return
 	}
 	payload := p.Append(nil)
 	for _, ids := range [...][]uint64{r.Voters, r.Learners} {
 		for _, id := range ids {
-			if id != ps.ID.MemberID {
+			if id != ps.env.ID.MemberID {
 				send(id, payload)
 			}
 		}
@@ -78,17 +83,17 @@ func (ps *Promises) Closed() int64 {
 
 // IsBehind reports whether this member has a lot to catch up on, which makes it a poor choice for the next sequencer.
 func (ps *Promises) IsBehind() bool {
-	for i := range ps.Replicas.All {
+	for i := range ps.replicas.All {
 		if ps.LagsIn(i) {
 			return true
 		}
 	}
-	return ps.Replicas.IsRestoring()
+	return ps.replicas.IsRestoring()
 }
 
 // LagsIn reports whether the i-th replica is more than group.MaxLeadLag entries behind the index last announced by the
 // sequencer.
 func (ps *Promises) LagsIn(i int) bool {
 	p := ps.newest.Load()
-	return p != nil && ps.Replicas.All[i].AppliedIndex()+group.MaxLeadLag < p.Indexes[i]
+	return p != nil && ps.replicas.All[i].AppliedIndex()+group.MaxLeadLag < p.Indexes[i]
 }

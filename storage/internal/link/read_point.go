@@ -33,10 +33,10 @@ type pointAnswer struct {
 
 // Point asks the sequencer which revision and log indexes a linearizable read of the given groups must wait for.
 func (sl *Sequencer) Point(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
-	if sl.IsLocal.Load() {
+	if sl.isLocal.Load() {
 		return sl.LocalPoint(ctx, groups)
 	}
-	if sl.Network.Peers == nil {
+	if sl.network.peers == nil {
 		return revline.Point{}, group.ErrNotSequencer
 	}
 	w := &pointWait{groups, make(chan pointAnswer, 1)}
@@ -95,14 +95,14 @@ const askMinCoreIndex = 1
 // remotePoint asks a remote sequencer for the revision and log indexes that a linearizable read must wait for.
 func (sl *Sequencer) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
 	request := append(binary.AppendUvarint(nil, uint64(groups>>mvcc.CoreGroup)), askMinCoreIndex)
-	if s := sl.Replicas.Core.Status(); s.Leader != 0 {
+	if s := sl.replicas.Core.Status(); s.Leader != 0 {
 		request = binary.AppendUvarint(request, s.Term)
 	}
-	reply, err := sl.CallRemote(sl.StopCtx, peerapi.MethodPoint, request)
+	reply, err := sl.CallRemote(sl.env.StopCtx(), peerapi.MethodPoint, request)
 	if err != nil {
 		return revline.Point{}, asRetryable(err)
 	}
-	return decodePoint(reply, len(sl.Replicas.All))
+	return decodePoint(reply, len(sl.replicas.All))
 }
 
 var errBadPoint = errors.New("member: another member sent a malformed request or response for a linearizable read")
@@ -136,7 +136,7 @@ func (sl *Sequencer) ServePoint(ctx context.Context, payload []byte) ([]byte, er
 		return a.reply, a.err
 	case <-ctx.Done():
 		return nil, ctx.Err()
-	case <-sl.StopCtx.Done():
+	case <-sl.env.StopCtx().Done():
 		return nil, group.ErrStopped
 	}
 }
@@ -151,7 +151,7 @@ func (sl *Sequencer) ServePointAsync(from uint64, payload []byte, answer func(re
 	if r.Len() > 0 {
 		follower.Term = r.Uint()
 	}
-	if r.Err() != nil || groups>>len(sl.Replicas.All) != 0 {
+	if r.Err() != nil || groups>>len(sl.replicas.All) != 0 {
 		answer(nil, errBadPoint)
 		return
 	}
@@ -168,7 +168,7 @@ func (sl *Sequencer) ServePointAsync(from uint64, payload []byte, answer func(re
 		if wantsCoreIndex {
 			// Make the read wait for the latest change to users and roles, so that the read is checked against current
 			// permissions.
-			reply = binary.AppendUvarint(reply, sl.RecordsIndex.Load())
+			reply = binary.AppendUvarint(reply, sl.records.Index())
 		}
 		answer(reply, nil)
 	})
@@ -176,8 +176,8 @@ func (sl *Sequencer) ServePointAsync(from uint64, payload []byte, answer func(re
 
 func (sl *Sequencer) readPoint(f sequencer.Follower, groups mvcc.GroupSet, fn func(revline.Point, error)) {
 	// Read the compacted revision now, so that it includes every compaction that was acknowledged before the call.
-	compacted := sl.Replicas.Space.Compacted()
-	sl.Local.ReadPointFor(f, groups, func(p revline.Point, err error) {
+	compacted := sl.replicas.Space.Compacted()
+	sl.local.ReadPointFor(f, groups, func(p revline.Point, err error) {
 		p.Compacted = compacted
 		fn(p, err)
 	})
@@ -193,7 +193,7 @@ func (sl *Sequencer) LocalPoint(ctx context.Context, groups mvcc.GroupSet) (revl
 		return a.point, a.err
 	case <-ctx.Done():
 		return revline.Point{}, ctx.Err()
-	case <-sl.StopCtx.Done():
+	case <-sl.env.StopCtx().Done():
 		return revline.Point{}, group.ErrStopped
 	}
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
-	"github.com/pebbledash/pebbledash/storage/internal/notify"
+	"github.com/pebbledash/pebbledash/storage/internal/records"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
@@ -16,22 +16,43 @@ import (
 // Sequencer sends RPCs to the sequencer, which may be this member or another. An RPC waits while there is no
 // sequencer.
 type Sequencer struct {
-	*node.Env
-	Replicas *replica.Set
-	Network  *Network
+	env      *node.Env
+	replicas *replica.Set
+	network  *Network
+	records  *records.Cache
+	local    *sequencer.Sequencer
+	serve    ServeFunc
 
-	// Local does the sequencer's work while this member has that role.
-	Local *sequencer.Sequencer
-	// IsLocal is set while this member is the sequencer.
-	IsLocal atomic.Bool
-	// RecordsIndex is the index in core's log that a member must reach to have the latest records, such as users.
-	RecordsIndex atomic.Uint64
-	// Changed is notified when the sequencer, or a group's leader, may have changed.
-	Changed notify.Notifier
+	isLocal atomic.Bool
+	changed node.Notifier
 	points  pointQueue
-	// Serve answers a call if this member is the sequencer.
-	Serve func(ctx context.Context, method byte, payload []byte) ([]byte, error)
 }
+
+// A ServeFunc answers a call to the sequencer.
+type ServeFunc func(ctx context.Context, method byte, payload []byte) ([]byte, error)
+
+// NewSequencer returns a link to the sequencer. While this member has that role, local does its work, and serve answers
+// the calls.
+func NewSequencer(
+	env *node.Env, replicas *replica.Set, network *Network, records *records.Cache, local *sequencer.Sequencer, serve ServeFunc,
+) *Sequencer {
+	return &Sequencer{env: env, replicas: replicas, network: network, records: records, local: local, serve: serve}
+}
+
+// Local returns this member's own sequencer, which is idle while another member has the role.
+func (sl *Sequencer) Local() *sequencer.Sequencer { return sl.local }
+
+// IsLocal reports whether this member is the sequencer.
+func (sl *Sequencer) IsLocal() bool { return sl.isLocal.Load() }
+
+// SetLocal is called when an epoch of this member begins or ends. A call of NotifyChanged must follow.
+func (sl *Sequencer) SetLocal(isLocal bool) { sl.isLocal.Store(isLocal) }
+
+// Changed returns a channel that is closed at the next call of NotifyChanged.
+func (sl *Sequencer) Changed() <-chan struct{} { return sl.changed.Wait() }
+
+// NotifyChanged is called when the sequencer, or a group's leader, may have changed.
+func (sl *Sequencer) NotifyChanged() { sl.changed.Notify() }
 
 // RetryInterval is the longest wait between two attempts to reach a sequencer.
 const RetryInterval = 20 * time.Millisecond
@@ -43,18 +64,18 @@ func (sl *Sequencer) Retry(ctx context.Context, fn func(context.Context) error) 
 	if !errors.Is(err, group.ErrNotSequencer) {
 		return err
 	}
-	ctx, cancel := sl.WithRequestTimeout(ctx)
+	ctx, cancel := sl.env.WithRequestTimeout(ctx)
 	defer cancel()
 	for {
-		changed := sl.Changed.Wait()
+		changed := sl.changed.Wait()
 		if err := fn(ctx); !errors.Is(err, group.ErrNotSequencer) {
 			if ctx.Err() != nil && errors.Is(err, context.DeadlineExceeded) {
-				err = sl.Cause(ctx)
+				err = sl.env.Cause(ctx)
 			}
 			return err
 		}
-		if sl.AwaitEither(ctx, changed, sl.StopCtx.Done(), RetryInterval) != nil || sl.StopCtx.Err() != nil {
-			return sl.Cause(ctx)
+		if sl.env.AwaitEither(ctx, changed, sl.env.StopCtx().Done(), RetryInterval) != nil || sl.env.StopCtx().Err() != nil {
+			return sl.env.Cause(ctx)
 		}
 	}
 }
@@ -72,8 +93,8 @@ func (sl *Sequencer) Call(ctx context.Context, method byte, payload []byte) (rep
 
 // callOnce is like Sequencer.Call, but does not retry.
 func (sl *Sequencer) callOnce(ctx context.Context, method byte, payload []byte) ([]byte, error) {
-	if sl.IsLocal.Load() {
-		return sl.Serve(ctx, method, payload)
+	if sl.isLocal.Load() {
+		return sl.serve(ctx, method, payload)
 	}
 	return sl.CallRemote(ctx, method, payload)
 }
@@ -81,14 +102,14 @@ func (sl *Sequencer) callOnce(ctx context.Context, method byte, payload []byte) 
 // CallIdempotent is like Sequencer.Call, but retries at the next sequencer if the current one is lost. The RPC must
 // be idempotent.
 func (sl *Sequencer) CallIdempotent(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
-	ctx, cancel := sl.WithRequestTimeout(ctx)
+	ctx, cancel := sl.env.WithRequestTimeout(ctx)
 	defer cancel()
 	err = sl.Retry(ctx, func(ctx context.Context) error {
 		reply, err = sl.callOnce(ctx, method, payload)
 		return asRetryable(err)
 	})
 	if ctx.Err() != nil && errors.Is(err, context.DeadlineExceeded) {
-		err = sl.Cause(ctx)
+		err = sl.env.Cause(ctx)
 	}
 	return reply, err
 }
@@ -104,10 +125,10 @@ func asRetryable(err error) error {
 
 // Remote returns the sequencer's ID, or 0 if the sequencer is unknown, silent, or this member.
 func (sl *Sequencer) Remote() uint64 {
-	leader := sl.Replicas.Core.Status().Leader
+	leader := sl.replicas.Core.Status().Leader
 	// Treat a silent leader as unknown, so that writes wait for a working leader. Waiting is better than sending,
 	// because a write that gets no answer cannot safely be retried.
-	if leader == sl.ID.MemberID || sl.Network.SilentTicks(leader) > sl.ElectionTicks/2 {
+	if leader == sl.env.ID.MemberID || sl.network.SilentTicks(leader) > sl.env.ElectionTicks/2 {
 		return 0
 	}
 	return leader
@@ -116,16 +137,16 @@ func (sl *Sequencer) Remote() uint64 {
 // CallRemote calls the sequencer on another member.
 func (sl *Sequencer) CallRemote(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	leader := sl.Remote()
-	if leader == 0 || sl.Network.Peers == nil {
+	if leader == 0 || sl.network.peers == nil {
 		return nil, group.ErrNotSequencer
 	}
-	ctx, cancel := sl.WithRequestTimeout(ctx)
+	ctx, cancel := sl.env.WithRequestTimeout(ctx)
 	defer cancel()
-	return sl.Network.CallMember(ctx, leader, method, payload)
+	return sl.network.CallMember(ctx, leader, method, payload)
 }
 
 // AwaitChange waits up to one raft tick for a change of the sequencer or of a group's leader. It may return early
 // even if nothing has changed.
 func (sl *Sequencer) AwaitChange(ctx context.Context) error {
-	return sl.Await(ctx, sl.Changed.Wait(), sl.TickInterval)
+	return sl.env.Await(ctx, sl.changed.Wait(), sl.env.TickInterval)
 }

@@ -4,5 +4,5 @@
 //
 //  1. The old database is removed only after the files are durable.
 //
-// The methods of Logs must not be called concurrently.
+// Between Resume and StopWriting, all methods but ReportSlow may be called concurrently.
 package logstore

@@ -11,15 +11,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
 // TestSlowWriteIsReportedOnce: a slow write is logged once, even if many ticks see it.
 func TestSlowWriteIsReportedOnce(t *testing.T) {
 	var out strings.Builder
-	ls := &Logs{Env: node.New(node.Config{Logger: slog.New(slog.NewTextHandler(&out, nil))})}
+	env := node.New(node.Config{Logger: slog.New(slog.NewTextHandler(&out, nil))})
 	dir, err := datadir.New(datadir.Config{FS: engine.NewMem(), Dir: "data"})
 	require.NoError(t, err)
-	ls.Dir, ls.Store = dir, Files{}
+	ls := New(env, dir, new(raftlog.Files), Config{})
 	for _, took := range []time.Duration{0, slowLogWriteThreshold - 1, slowLogWriteThreshold, slowLogWriteThreshold + 1, time.Hour, 0, slowLogWriteThreshold + 2, slowLogWriteThreshold + 3} {
 		ls.ReportSlow(took)
 	}

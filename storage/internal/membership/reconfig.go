@@ -20,14 +20,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// Reconfig changes the cluster's members (see section 8 of docs/protocol.md).
-type Reconfig struct {
-	*node.Env
-	Replicas *replica.Set
-	Network  *link.Network
-	Seq      *link.Sequencer
-	Roster   *Roster
-	Handover *leadership.Handover
+// ReconfigConfig configures a [Reconfig].
+type ReconfigConfig struct {
 	// Dial configures the calls to a member that has not joined yet.
 	Dial peer.DialConfig
 	// OnPromotion receives the outcome of each attempt to promote a learner.
@@ -35,14 +29,36 @@ type Reconfig struct {
 	// These settings are those of member.Config.
 	MaxLearners                          int
 	LaxReconfig, AutoJoin, SpreadLeaders bool
+}
 
-	// ChangeSem serializes membership changes, because raft accepts only one at a time. It must have a buffer of one.
-	ChangeSem chan struct{}
-	// OutcomeUnknown is set while the outcome of a proposed membership change is unknown.
-	OutcomeUnknown atomic.Bool
-	// lastReplace is when this member last replaced another. ChangeSem guards it.
+// Reconfig changes the cluster's members (see section 8 of docs/protocol.md).
+type Reconfig struct {
+	env      *node.Env
+	replicas *replica.Set
+	network  *link.Network
+	roster   *Roster
+	seq      *link.Sequencer
+	handover *leadership.Handover
+	cfg      ReconfigConfig
+
+	// changeSem serializes membership changes, because raft accepts only one at a time.
+	changeSem      chan struct{}
+	outcomeUnknown atomic.Bool
+	// lastReplace is when this member last replaced another. changeSem guards it.
 	lastReplace time.Time
 }
+
+// NewReconfig returns a Reconfig for the members in roster. The caller must run [Reconfig.ReconcileWithCore].
+func NewReconfig(roster *Roster, seq *link.Sequencer, handover *leadership.Handover, cfg ReconfigConfig) *Reconfig {
+	return &Reconfig{
+		env: roster.env, replicas: roster.replicas, network: roster.network,
+		roster: roster, seq: seq, handover: handover, cfg: cfg,
+		changeSem: make(chan struct{}, 1),
+	}
+}
+
+// IsOutcomeUnknown reports whether this member has proposed a membership change that may still be applied.
+func (rc *Reconfig) IsOutcomeUnknown() bool { return rc.outcomeUnknown.Load() }
 
 // Change is one membership change. Its JSON is part of the protocol between members.
 type Change struct {
@@ -58,18 +74,18 @@ type Change struct {
 
 // Request asks the sequencer for a membership change, and returns the resulting members.
 func (rc *Reconfig) Request(ctx context.Context, change Change) ([]identity.Info, error) {
-	ctx, cancel := rc.WithRequestTimeout(ctx)
+	ctx, cancel := rc.env.WithRequestTimeout(ctx)
 	defer cancel()
 	for {
-		reply, err := rc.Seq.Call(ctx, peerapi.MethodMembers, peerapi.Encode(change))
+		reply, err := rc.seq.Call(ctx, peerapi.MethodMembers, peerapi.Encode(change))
 		if err == nil {
 			return DecodeMembers(reply)
 		}
-		if change.Kind == group.RemoveReplica && change.Info.ID == rc.ID.MemberID &&
-			(rc.isApplied(change) || errors.Is(rc.Err(), peerapi.ErrRemoved)) {
+		if change.Kind == group.RemoveReplica && change.Info.ID == rc.env.ID.MemberID &&
+			(rc.isApplied(change) || errors.Is(rc.env.Err(), peerapi.ErrRemoved)) {
 			// This member might never apply its own removal, so the local list may still include it.
-			isThis := func(i identity.Info) bool { return i.ID == rc.ID.MemberID }
-			return slices.DeleteFunc(rc.Roster.List(), isThis), nil
+			isThis := func(i identity.Info) bool { return i.ID == rc.env.ID.MemberID }
+			return slices.DeleteFunc(rc.roster.List(), isThis), nil
 		}
 		if !errors.Is(err, group.ErrLeaderChanged) || ctx.Err() != nil {
 			return nil, err
@@ -82,7 +98,7 @@ func (rc *Reconfig) Request(ctx context.Context, change Change) ([]identity.Info
 
 // LinearizableMembers returns the cluster's members, including every change that was acknowledged before the call.
 func (rc *Reconfig) LinearizableMembers(ctx context.Context) ([]identity.Info, error) {
-	reply, err := rc.Seq.CallIdempotent(ctx, peerapi.MethodLinearizableMembers, nil)
+	reply, err := rc.seq.CallIdempotent(ctx, peerapi.MethodLinearizableMembers, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -92,24 +108,24 @@ func (rc *Reconfig) LinearizableMembers(ctx context.Context) ([]identity.Info, e
 // ServeLinearizableMembers returns the encoded member list. It first confirms that this member is still the sequencer,
 // because any other member's list may lack acknowledged changes.
 func (rc *Reconfig) ServeLinearizableMembers(ctx context.Context) ([]byte, error) {
-	if _, err := rc.Seq.LocalPoint(ctx, 0); err != nil {
+	if _, err := rc.seq.LocalPoint(ctx, 0); err != nil {
 		return nil, err
 	}
-	return rc.Roster.encode()
+	return rc.roster.encode()
 }
 
 // Begin waits until no other membership change is in progress, or ctx ends.
 func (rc *Reconfig) Begin(ctx context.Context) error {
 	select {
-	case rc.ChangeSem <- struct{}{}:
+	case rc.changeSem <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-		return rc.Cause(ctx)
+		return rc.env.Cause(ctx)
 	}
 }
 
 // End lets the next membership change begin. Call it after each successful [Reconfig.Begin].
-func (rc *Reconfig) End() { <-rc.ChangeSem }
+func (rc *Reconfig) End() { <-rc.changeSem }
 
 // ServeChange runs at the sequencer. It carries out a membership change that a member sent with [Reconfig.Request].
 func (rc *Reconfig) ServeChange(ctx context.Context, payload []byte) ([]byte, error) {
@@ -123,7 +139,7 @@ func (rc *Reconfig) ServeChange(ctx context.Context, payload []byte) ([]byte, er
 		}
 		err := rc.makeChange(ctx, change)
 		if change.Promote {
-			rc.OnPromotion(err)
+			rc.cfg.OnPromotion(err)
 		}
 		return err
 	})
@@ -136,7 +152,7 @@ func (rc *Reconfig) exclusively(ctx context.Context, fn func() error) ([]byte, e
 		return nil, err
 	}
 	defer rc.End()
-	if !rc.Seq.IsLocal.Load() {
+	if !rc.seq.IsLocal() {
 		return nil, group.ErrNotSequencer
 	}
 	if err := rc.settle(ctx); err != nil {
@@ -145,32 +161,32 @@ func (rc *Reconfig) exclusively(ctx context.Context, fn func() error) ([]byte, e
 	if err := fn(); err != nil {
 		return nil, err
 	}
-	if err := rc.reconcileReplicas(ctx, rc.Replicas.Core.Replicas()); err != nil {
+	if err := rc.reconcileReplicas(ctx, rc.replicas.Core.Replicas()); err != nil {
 		return nil, err
 	}
 	if err := rc.commitExtraEntry(ctx); err != nil {
 		return nil, err
 	}
-	return rc.Roster.encode()
+	return rc.roster.encode()
 }
 
 // settle waits until any earlier membership change has either been applied or been lost for good. This is needed
 // because a change can commit after its request has timed out, and the next change must be checked against the final
 // member list.
 func (rc *Reconfig) settle(ctx context.Context) error {
-	if !rc.OutcomeUnknown.Load() {
+	if !rc.outcomeUnknown.Load() {
 		return nil
 	}
 	// Propose an empty entry and wait until it is applied. Raft applies entries in order, so by then every earlier
 	// proposal is applied or lost.
 	var applied atomic.Bool
 	err := rc.proposeUntil(ctx, applied.Load, func() {
-		rc.Replicas.Core.SpreadCommitIndex(func() {
+		rc.replicas.Core.SpreadCommitIndex(func() {
 			applied.Store(true)
-			rc.Roster.Changed.Notify()
+			rc.roster.changed.Notify()
 		})
 	})
-	rc.OutcomeUnknown.Store(err != nil)
+	rc.outcomeUnknown.Store(err != nil)
 	return err
 }
 
@@ -180,21 +196,21 @@ func (rc *Reconfig) settle(ctx context.Context) error {
 func (rc *Reconfig) commitExtraEntry(ctx context.Context) error {
 	// With one or two voters, the extra entry is unnecessary: every election involves this member, which knows the new
 	// membership. If no quorum is reachable, the entry cannot commit, so report success at once, as etcd does.
-	if len(rc.Replicas.Core.Replicas().Voters) <= 2 || !rc.Network.CanElect() {
+	if len(rc.replicas.Core.Replicas().Voters) <= 2 || !rc.network.CanElect() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, rc.ElectionTimeout())
+	ctx, cancel := context.WithTimeout(ctx, rc.env.ElectionTimeout())
 	defer cancel()
-	noted := make([]atomic.Bool, len(rc.Replicas.All))
+	noted := make([]atomic.Bool, len(rc.replicas.All))
 	all := func() bool {
-		return !slices.ContainsFunc(rc.Replicas.All, func(r *replica.Replica) bool { return !noted[r.GroupID-mvcc.CoreGroup].Load() })
+		return !slices.ContainsFunc(rc.replicas.All, func(r *replica.Replica) bool { return !noted[r.GroupID-mvcc.CoreGroup].Load() })
 	}
 	err := rc.proposeUntil(ctx, all, func() {
-		for i, r := range rc.Replicas.All {
+		for i, r := range rc.replicas.All {
 			if !noted[i].Load() {
 				r.SpreadCommitIndex(func() {
 					noted[i].Store(true)
-					rc.Roster.Changed.Notify()
+					rc.roster.changed.Notify()
 				})
 			}
 		}
@@ -209,14 +225,14 @@ func (rc *Reconfig) commitExtraEntry(ctx context.Context) error {
 // isApplied reports whether core has already added, promoted or removed the member as requested. For an update, such as
 // new URLs, it always returns false. An update is safe to apply twice.
 func (rc *Reconfig) isApplied(change Change) bool {
-	r, id := rc.Replicas.Core.Replicas(), change.Info.ID
+	r, id := rc.replicas.Core.Replicas(), change.Info.ID
 	switch change.Kind {
 	case group.AddVoter:
 		return slices.Contains(r.Voters, id)
 	case group.AddLearner:
 		return slices.Contains(r.Learners, id)
 	case group.RemoveReplica:
-		return rc.Roster.IsRemoved(id)
+		return rc.roster.IsRemoved(id)
 	default:
 		return false
 	}
@@ -227,16 +243,16 @@ func (rc *Reconfig) makeChange(ctx context.Context, change Change) error {
 	if err := rc.checkChange(ctx, &change); err != nil {
 		return err
 	}
-	if change.Kind == group.RemoveReplica && change.Info.ID == rc.ID.MemberID {
+	if change.Kind == group.RemoveReplica && change.Info.ID == rc.env.ID.MemberID {
 		// Make another member the sequencer first. A sequencer that removed itself could stop while the groups still
 		// need its vote.
-		if to := rc.Handover.Successor(ctx); to != 0 {
-			if rc.Handover.PauseAndTransfer(ctx, to) == nil && !rc.SpreadLeaders {
-				rc.Handover.TransferGroupLeadership(ctx)
+		if to := rc.handover.Successor(ctx); to != 0 {
+			if rc.handover.PauseAndTransfer(ctx, to) == nil && !rc.cfg.SpreadLeaders {
+				rc.handover.TransferGroupLeadership(ctx)
 			}
 			return group.ErrNotSequencer // The caller retries at the new leader.
 		}
-		if len(rc.Handover.Candidates(ctx)) > 0 {
+		if len(rc.handover.Candidates(ctx)) > 0 {
 			return peerapi.ErrUnhealthy // Other voters are reachable, but none is ready to take over.
 		}
 	}
@@ -247,17 +263,17 @@ func (rc *Reconfig) makeChange(ctx context.Context, change Change) error {
 func (rc *Reconfig) carryOut(ctx context.Context, change Change) error {
 	// Confirm that there is a quorum. Otherwise the change could stay in the log, and take effect long after the caller
 	// has timed out.
-	if _, err := rc.Seq.LocalPoint(ctx, 0); err != nil {
-		return cmp.Or(rc.Cause(ctx), err)
+	if _, err := rc.seq.LocalPoint(ctx, 0); err != nil {
+		return cmp.Or(rc.env.Cause(ctx), err)
 	}
 	// Finish any interrupted change first.
-	if err := rc.reconcileReplicas(ctx, rc.Replicas.Core.Replicas()); err != nil {
+	if err := rc.reconcileReplicas(ctx, rc.replicas.Core.Replicas()); err != nil {
 		return err
 	}
 	// Remove the member from the other groups first, because removing it from core deletes its address. The other
 	// groups need the address for as long as the member belongs to them (see section 8 of docs/protocol.md).
 	if change.Kind == group.RemoveReplica {
-		if err := rc.reconcileReplicas(ctx, rc.Replicas.Core.Replicas().Without(change.Info.ID)); err != nil {
+		if err := rc.reconcileReplicas(ctx, rc.replicas.Core.Replicas().Without(change.Info.ID)); err != nil {
 			return err
 		}
 	}
@@ -268,8 +284,8 @@ func (rc *Reconfig) carryOut(ctx context.Context, change Change) error {
 func (rc *Reconfig) changeCore(ctx context.Context, change Change) error {
 	id := change.Info.ID
 	done := func() bool {
-		r := rc.Replicas.Core.Replicas()
-		existing, found := identity.Find(rc.Roster.List(), id)
+		r := rc.replicas.Core.Replicas()
+		existing, found := identity.Find(rc.roster.List(), id)
 		infoMatches := found && string(peerapi.Encode(existing)) == string(peerapi.Encode(change.Info))
 		switch change.Kind {
 		case group.AddVoter:
@@ -283,18 +299,18 @@ func (rc *Reconfig) changeCore(ctx context.Context, change Change) error {
 		}
 	}
 	err := rc.proposeUntil(ctx, done, func() {
-		rc.OutcomeUnknown.Store(true)
-		rc.Replicas.Core.ProposeConfChange(rc.Replicas.Core.Replicas(), change.Kind, id, peerapi.Encode(change.Info))
+		rc.outcomeUnknown.Store(true)
+		rc.replicas.Core.ProposeConfChange(rc.replicas.Core.Replicas(), change.Kind, id, peerapi.Encode(change.Info))
 	})
 	if err == nil {
-		rc.OutcomeUnknown.Store(false)
+		rc.outcomeUnknown.Store(false)
 	}
 	return err
 }
 
 // reconcileReplicas changes the replicas of every group except core to the given set.
 func (rc *Reconfig) reconcileReplicas(ctx context.Context, to group.Replicas) error {
-	for _, r := range rc.Replicas.All[1:] {
+	for _, r := range rc.replicas.All[1:] {
 		err := rc.proposeUntil(ctx,
 			func() bool { return r.Replicas().Equal(to) },
 			func() {
@@ -334,23 +350,23 @@ func nextConfChange(from, to group.Replicas) (change group.ConfChange, id uint64
 // proposeUntil calls propose until isDone returns true. One call might not be enough, because raft drops a
 // configuration change while another is pending.
 func (rc *Reconfig) proposeUntil(ctx context.Context, isDone func() bool, propose func()) error {
-	ctx, cancel := rc.WithRequestTimeout(ctx)
+	ctx, cancel := rc.env.WithRequestTimeout(ctx)
 	defer cancel()
 	for {
-		membersChanged := rc.Roster.Changed.Wait()
+		membersChanged := rc.roster.changed.Wait()
 		if isDone() {
 			return nil
 		}
-		if !rc.Seq.IsLocal.Load() {
+		if !rc.seq.IsLocal() {
 			return group.ErrLeaderChanged
 		}
 		if ctx.Err() != nil {
 			// Do not propose the change after ctx has ended. The client may already have been told that the change
 			// failed.
-			return rc.Cause(ctx)
+			return rc.env.Cause(ctx)
 		}
 		propose()
-		if err := rc.Await(ctx, membersChanged, rc.TickInterval); err != nil {
+		if err := rc.env.Await(ctx, membersChanged, rc.env.TickInterval); err != nil {
 			return err
 		}
 	}
@@ -360,21 +376,21 @@ func (rc *Reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 // can differ if a crash interrupts a membership change.
 func (rc *Reconfig) ReconcileWithCore(ctx context.Context) {
 	for {
-		seqChanged, membersChanged := rc.Seq.Changed.Wait(), rc.Roster.Changed.Wait()
-		if rc.Seq.IsLocal.Load() && rc.Begin(ctx) == nil {
+		seqChanged, membersChanged := rc.seq.Changed(), rc.roster.changed.Wait()
+		if rc.seq.IsLocal() && rc.Begin(ctx) == nil {
 			// Wait for any pending membership change before copying core's members to the other groups. A removal
 			// changes the other groups before it changes core, so copying midway would add the removed member back.
 			err := rc.settle(ctx)
 			if err == nil {
-				err = rc.reconcileReplicas(ctx, rc.Replicas.Core.Replicas())
+				err = rc.reconcileReplicas(ctx, rc.replicas.Core.Replicas())
 			}
 			if err != nil {
-				rc.Logger.Debug("some groups do not have the same replicas as the core group yet", "error", err)
+				rc.env.Logger.Debug("some groups do not have the same replicas as the core group yet", "error", err)
 			}
 			rc.End()
 		}
 		// Wait with a timeout, because neither channel is signalled when a membership change is abandoned.
-		if rc.AwaitEither(ctx, seqChanged, membersChanged, rc.ElectionTimeout()) != nil {
+		if rc.env.AwaitEither(ctx, seqChanged, membersChanged, rc.env.ElectionTimeout()) != nil {
 			return
 		}
 	}

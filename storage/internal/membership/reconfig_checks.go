@@ -13,9 +13,9 @@ import (
 // checkChange validates a membership change as etcd does. If the change updates or promotes a member,
 // checkChange also copies the member's unchanged fields into change.Info.
 func (rc *Reconfig) checkChange(ctx context.Context, change *Change) error {
-	members := rc.Roster.List()
+	members := rc.roster.List()
 	existing, found := identity.Find(members, change.Info.ID)
-	removed := rc.Roster.IsRemoved(change.Info.ID)
+	removed := rc.roster.IsRemoved(change.Info.ID)
 	isAdd := change.Kind == group.AddLearner || change.Kind == group.AddVoter && !change.Promote
 	if !isAdd && !found {
 		return peerapi.ErrMemberNotFound
@@ -56,10 +56,10 @@ func (rc *Reconfig) checkChange(ctx context.Context, change *Change) error {
 const healthInterval = 5 * time.Second
 
 func (rc *Reconfig) checkAdd(members []identity.Info, learner bool) error {
-	if learner && len(members)-len(identity.Voters(members)) >= rc.MaxLearners {
+	if learner && len(members)-len(identity.Voters(members)) >= rc.cfg.MaxLearners {
 		return peerapi.ErrTooManyLearners
 	}
-	if rc.LaxReconfig {
+	if rc.cfg.LaxReconfig {
 		return nil
 	}
 	v := identity.Voters(members)
@@ -72,7 +72,7 @@ func (rc *Reconfig) checkAdd(members []identity.Info, learner bool) error {
 	}
 	// As in etcd, the healthy voters must form a quorum of the enlarged cluster. For this check, a new learner counts
 	// as a voter. A one-voter cluster is exempt, because it could otherwise never grow.
-	if len(v) > 1 && rc.Network.CountHealthy(v, healthInterval) < (len(v)+1)/2+1 {
+	if len(v) > 1 && rc.network.CountHealthy(v, healthInterval) < (len(v)+1)/2+1 {
 		return peerapi.ErrUnhealthy
 	}
 	return nil
@@ -83,17 +83,17 @@ func (rc *Reconfig) checkRemove(members []identity.Info, target identity.Info) e
 	if !target.IsLearner && len(v) == 1 {
 		return peerapi.ErrNotEnoughStarted // Raft needs at least one voter.
 	}
-	if target.IsLearner || rc.LaxReconfig {
+	if target.IsLearner || rc.cfg.LaxReconfig {
 		return nil
 	}
 	rest := slices.DeleteFunc(slices.Clone(v), func(i identity.Info) bool { return i.ID == target.ID })
 	if countStarted(rest) < len(rest)/2+1 {
 		return peerapi.ErrNotEnoughStarted
 	}
-	if target.ID != rc.ID.MemberID && rc.Network.IsUnreachable(target.ID) {
+	if target.ID != rc.env.ID.MemberID && rc.network.IsUnreachable(target.ID) {
 		return nil // Removing an unreachable member cannot break the quorum.
 	}
-	if rc.Network.CountHealthy(v, healthInterval)-1 < 1+(len(v)-1)/2 {
+	if rc.network.CountHealthy(v, healthInterval)-1 < 1+(len(v)-1)/2 {
 		return peerapi.ErrUnhealthy
 	}
 	return nil

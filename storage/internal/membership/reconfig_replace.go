@@ -25,15 +25,15 @@ func (rc *Reconfig) ServeReplace(ctx context.Context, payload []byte) ([]byte, e
 		return nil, err
 	}
 	return rc.exclusively(ctx, func() error {
-		members := rc.Roster.List()
+		members := rc.roster.List()
 		added, isAdded := identity.Find(members, q.NewID)
 		old := slices.DeleteFunc(identity.At(members, q.PeerURLs), func(i identity.Info) bool { return i.ID == q.NewID })
 		switch {
-		case rc.Roster.IsRemoved(q.NewID), isAdded && (!added.IsLearner || added.HasServed()):
+		case rc.roster.IsRemoved(q.NewID), isAdded && (!added.IsLearner || added.HasServed()):
 			return peerapi.ErrMemberExists // The caller's directory was rolled back to the middle of an earlier repair.
 		case len(old) == 0 && isAdded:
 			return nil
-		case len(old) == 0 && q.AutoJoin && rc.AutoJoin:
+		case len(old) == 0 && q.AutoJoin && rc.cfg.AutoJoin:
 			return rc.addJoiner(ctx, q)
 		case len(old) == 0:
 			return fmt.Errorf("the cluster has no member with the peer URLs %v; add it with etcdctl member add", q.PeerURLs)
@@ -50,8 +50,8 @@ func (rc *Reconfig) ServeReplace(ctx context.Context, payload []byte) ([]byte, e
 				added.Replaces = i.ID
 			}
 		}
-		rc.Logger.Warn("replacing a member that cannot use its data", "name", q.Name, "member", identity.FormatID(old[0].ID), "new_member", identity.FormatID(q.NewID))
-		rc.lastReplace = rc.Clock.Now()
+		rc.env.Logger.Warn("replacing a member that cannot use its data", "name", q.Name, "member", identity.FormatID(old[0].ID), "new_member", identity.FormatID(q.NewID))
+		rc.lastReplace = rc.env.Clock.Now()
 		var err error
 		if !isAdded {
 			err = rc.carryOut(ctx, Change{Kind: group.AddLearner, Info: added})
@@ -74,16 +74,16 @@ func (rc *Reconfig) checkReplace(members, old []identity.Info, newID uint64) err
 	for _, i := range members {
 		_, isOld := identity.Find(old, i.ID)
 		switch {
-		case isOld && (i.ID == rc.ID.MemberID || rc.Network.Peers.HasConnection(i.ID)):
+		case isOld && (i.ID == rc.env.ID.MemberID || rc.network.Peers().HasConnection(i.ID)):
 			return fmt.Errorf("another process still runs as member %s; stop one of the two", identity.FormatID(i.ID))
 		case isOld, i.ID == newID:
 		case !i.IsLearner:
 			others = append(others, i)
-		case i.Replaces != 0 && (!rc.Network.IsUnreachable(i.ID) || rc.Clock.Since(rc.lastReplace) < rejoinTimeout):
+		case i.Replaces != 0 && (!rc.network.IsUnreachable(i.ID) || rc.env.Clock.Since(rc.lastReplace) < rejoinTimeout):
 			return fmt.Errorf("member %s is being repaired, and only one is repaired at a time", i.Name)
 		}
 	}
-	if !rc.LaxReconfig && rc.Network.CountHealthy(others, min(healthInterval, 5*rc.ElectionTimeout())) <= len(identity.Voters(members))/2 {
+	if !rc.cfg.LaxReconfig && rc.network.CountHealthy(others, min(healthInterval, 5*rc.env.ElectionTimeout())) <= len(identity.Voters(members))/2 {
 		return ErrNoHealthyQuorum
 	}
 	return nil
@@ -92,9 +92,9 @@ func (rc *Reconfig) checkReplace(members, old []identity.Info, newID uint64) err
 // ConfirmReplace checks that the request comes from the process that answers at the member's peer URLs. Before it
 // answers, that process durably gives up its old ID.
 func (rc *Reconfig) ConfirmReplace(ctx context.Context, old identity.Info, q peerapi.ReplaceRequest) error {
-	ctx, cancel := rc.Dial.WithTimeout(ctx, rc.RequestTimeout(), old.PeerURLs...)
+	ctx, cancel := rc.cfg.Dial.WithTimeout(ctx, rc.env.RequestTimeout(), old.PeerURLs...)
 	defer cancel()
-	if _, err := peer.Ask(ctx, old.PeerURLs, rc.Dial, peerapi.MethodConfirmReplace, peerapi.Encode(q.NewID)); err != nil {
+	if _, err := peer.Ask(ctx, old.PeerURLs, rc.cfg.Dial, peerapi.MethodConfirmReplace, peerapi.Encode(q.NewID)); err != nil {
 		return fmt.Errorf("the request was not confirmed at %v, where another process may be listening: %w", old.PeerURLs, err)
 	}
 	return nil
@@ -115,6 +115,6 @@ func (rc *Reconfig) addJoiner(ctx context.Context, q peerapi.ReplaceRequest) err
 	if err := rc.ConfirmReplace(ctx, change.Info, q); err != nil {
 		return err
 	}
-	rc.Logger.Info("adding a member that asks to join", "name", q.Name, "member", identity.FormatID(q.NewID))
+	rc.env.Logger.Info("adding a member that asks to join", "name", q.Name, "member", identity.FormatID(q.NewID))
 	return rc.carryOut(ctx, change)
 }

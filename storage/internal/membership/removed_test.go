@@ -22,7 +22,7 @@ func TestRemovedMemberAdmittedWhileReplica(t *testing.T) {
 	})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, db.Close()) }()
-	m := &Roster{Env: node.New(node.Config{}), Replicas: &replica.Set{}}
+	m := &Roster{env: node.New(node.Config{}), replicas: &replica.Set{}}
 	for i, voters := range [][]uint64{{1, 3}, {1, 2, 3}} {
 		store, err := mvcc.Open(db, mvcc.CoreGroup+mvcc.GroupID(i))
 		require.NoError(t, err)
@@ -33,15 +33,15 @@ func TestRemovedMemberAdmittedWhileReplica(t *testing.T) {
 		require.NoError(t, batch.Add(1, 1, nil))
 		_, err = batch.Commit()
 		require.NoError(t, err)
-		m.Replicas.All = append(m.Replicas.All, &replica.Replica{Store: store})
+		m.replicas.All = append(m.replicas.All, &replica.Replica{Store: store})
 	}
 	removed := map[uint64]bool{2: true, 4: true}
-	m.ID.MemberID = 3
+	m.env.ID.MemberID = 3
 	needed, err := m.stillNeeded(removed)
 	require.NoError(t, err)
 	require.Equal(t, map[uint64]bool{2: true}, needed)
 
-	m.ID.MemberID = 5 // This member is not a voter.
+	m.env.ID.MemberID = 5 // This member is not a voter.
 	needed, err = m.stillNeeded(removed)
 	require.NoError(t, err)
 	require.Equal(t, removed, needed)

@@ -11,23 +11,21 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/link"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
-	"github.com/pebbledash/pebbledash/storage/internal/notify"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
 )
 
 // Roster holds the cluster's members, according to this member's replica of core.
 type Roster struct {
-	*node.Env
-	Replicas *replica.Set
-	Network  *link.Network
-	// FlushState makes the state durable.
-	FlushState func() error
-	// Abandoned holds the members that --force-new-cluster is removing. They are never called, because this directory may
-	// be a copy, and their cluster alive. It is set before the first Load.
-	Abandoned []uint64
+	env      *node.Env
+	replicas *replica.Set
+	network  *link.Network
+	// flushState makes the state durable.
+	flushState func() error
+	// abandoned holds the members that --force-new-cluster is removing. They are never called, because this directory may
+	// be a copy, and their cluster alive.
+	abandoned []uint64
 
-	// Changed is notified when the members, or a group's replicas, have changed.
-	Changed notify.Notifier
+	changed node.Notifier
 	// loadMu is held while the members are read from core's state. Lock order: loadMu before mu.
 	loadMu sync.Mutex
 
@@ -41,10 +39,22 @@ type Roster struct {
 	refused map[uint64]bool
 }
 
+// NewRoster returns a Roster that is empty until [Roster.Load]. flushState makes the state durable. abandoned holds the
+// members that --force-new-cluster is removing.
+func NewRoster(env *node.Env, replicas *replica.Set, network *link.Network, flushState func() error, abandoned []uint64) *Roster {
+	return &Roster{env: env, replicas: replicas, network: network, flushState: flushState, abandoned: abandoned}
+}
+
+// Changed returns a channel that is closed at the next call of NotifyChanged.
+func (ms *Roster) Changed() <-chan struct{} { return ms.changed.Wait() }
+
+// NotifyChanged is called when the members, or a group's replicas, have changed.
+func (ms *Roster) NotifyChanged() { ms.changed.Notify() }
+
 // List returns the cluster's members according to this member's state. Membership changes have no revision, so
 // the result may be stale even after a linearizable read. See LinearizableMembers.
 func (ms *Roster) List() []identity.Info {
-	r := ms.Replicas.Core.Replicas()
+	r := ms.replicas.Core.Replicas()
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	members := slices.Clone(ms.members)
@@ -125,18 +135,18 @@ func StoredMembers(core InfoRows) (members []identity.Info, removed []uint64, er
 
 // Describe returns what this member knows about its cluster, except for the format level.
 func (ms *Roster) Describe() identity.Cluster {
-	return identity.Cluster{ClusterID: ms.ID.ClusterID, Routes: ms.ID.Routes, Members: ms.List(), Origin: ms.Origin}
+	return identity.Cluster{ClusterID: ms.env.ID.ClusterID, Routes: ms.env.ID.Routes, Members: ms.List(), Origin: ms.replicas.Origin}
 }
 
 // AwaitReplay waits until core's log is replayed, and reloads the member list. Call it before sending the list to a
 // starting peer. A peer with an empty data directory looks itself up in the list. If it finds client URLs in its entry,
 // it knows that it has run before and lost its data. An outdated list may lack these URLs, and so hide the loss.
 func (ms *Roster) AwaitReplay(ctx context.Context) error {
-	stored, _, _ := ms.Replicas.Core.Log.InitialState()
-	for ms.Replicas.Core.AppliedIndex() < stored.GetCommit() {
-		if err := ms.Await(ctx, ms.Changed.Wait(), ms.TickInterval); err != nil {
+	stored, _, _ := ms.replicas.Core.Log.InitialState()
+	for ms.replicas.Core.AppliedIndex() < stored.GetCommit() {
+		if err := ms.env.Await(ctx, ms.changed.Wait(), ms.env.TickInterval); err != nil {
 			return err
 		}
 	}
-	return ms.WithDatabases(ctx, func(context.Context) error { return ms.Load() })
+	return ms.env.WithDatabases(ctx, func(context.Context) error { return ms.Load() })
 }

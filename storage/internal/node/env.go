@@ -27,7 +27,7 @@ type Config struct {
 	TickInterval time.Duration
 	// ElectionTicks is the election timeout in ticks.
 	ElectionTicks int
-	// DirPath is the directory of the member's files.
+	// DirPath is the directory of the member's files, as far as it is known before [Env.Identify].
 	DirPath string
 	// Traced is set if the contexts of requests may carry a tracing.Request.
 	Traced bool
@@ -38,35 +38,60 @@ type Config struct {
 // Env holds the identity and the lifetime of a member.
 type Env struct {
 	Config
-	// ID and origin are set once the data directory has been opened.
-	ID     identity.Identity
-	Origin identity.Origin
-	// Began is the time at which this process started the member.
-	Began time.Time
+	// ID is set by [Env.Identify].
+	ID identity.Identity
 
-	// StopCtx ends when the member stops or fails.
-	StopCtx context.Context
-	Stop    context.CancelFunc
-	// Workers counts the goroutines that must finish before the databases can be closed (see Env.Run and Env.Hold).
-	Workers sync.WaitGroup
+	// began is the time at which this process started the member.
+	began time.Time
+	// stopCtx ends when the member stops or fails.
+	stopCtx context.Context
+	stop    context.CancelFunc
+	// workers counts the goroutines that must finish before the databases can be closed.
+	workers sync.WaitGroup
 	// startMu keeps new workers from starting once WaitForWorkers has begun. Hold its read lock
-	// while checking StopCtx and adding a worker.
+	// while checking stopCtx and adding a worker.
 	startMu sync.RWMutex
 	failure atomic.Pointer[error]
-	// Failed is a channel that is closed once an error is stored in Env.failure.
-	Failed chan struct{}
-	// IsDeleted is set while the state's files are known to be deleted.
-	IsDeleted atomic.Bool
+	// failed is closed once failure is set.
+	failed    chan struct{}
+	isDeleted atomic.Bool
 }
 
 // New begins the lifetime of a member. By default it uses the real clock, and logs nothing.
 func New(cfg Config) *Env {
 	cfg.Clock = cmp.Or[clock.Clock](cfg.Clock, clock.Real{})
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	e := &Env{Config: cfg, Began: cfg.Clock.Now(), Failed: make(chan struct{})}
-	e.StopCtx, e.Stop = context.WithCancel(context.Background())
+	e := &Env{Config: cfg, began: cfg.Clock.Now(), failed: make(chan struct{})}
+	e.stopCtx, e.stop = context.WithCancel(context.Background())
 	return e
 }
+
+// Identify records who the member is, and where its files are. The lifetime begins earlier, because the search for both
+// can be stopped, and can fail. Call Identify once, before any part is built.
+func (e *Env) Identify(id identity.Identity, dirPath string) {
+	e.ID = id
+	e.DirPath = dirPath
+}
+
+// Stop ends the member's lifetime.
+func (e *Env) Stop() { e.stop() }
+
+// StopCtx returns a context that ends when the member stops or fails.
+func (e *Env) StopCtx() context.Context { return e.stopCtx }
+
+// Failed returns a channel that is closed once [Env.Err] returns an error.
+func (e *Env) Failed() <-chan struct{} { return e.failed }
+
+// IsDeleted reports whether the state's files are known to be deleted.
+func (e *Env) IsDeleted() bool { return e.isDeleted.Load() }
+
+// SetDeleted sets the result of [Env.IsDeleted].
+func (e *Env) SetDeleted(isDeleted bool) { e.isDeleted.Store(isDeleted) }
+
+// Go is like [Env.Run], but starts the worker even if the member has stopped.
+//
+// REQUIRES: WaitForWorkers cannot return during the call, because it has not begun or another worker is running.
+func (e *Env) Go(work func()) { e.workers.Go(work) }
 
 // WaitForWorkers waits until no goroutine uses the databases.
 //
@@ -74,7 +99,7 @@ func New(cfg Config) *Env {
 func (e *Env) WaitForWorkers() {
 	e.startMu.Lock()
 	e.startMu.Unlock() //nolint:staticcheck // The lock only waits for workers that are being started.
-	e.Workers.Wait()
+	e.workers.Wait()
 }
 
 // Run starts a worker goroutine whose context is cancelled when the member stops.
@@ -84,7 +109,7 @@ func (e *Env) Run(work func(context.Context)) {
 	}
 	go func() {
 		defer e.Release()
-		work(e.StopCtx)
+		work(e.stopCtx)
 	}()
 }
 
@@ -97,14 +122,14 @@ func (e *Env) Fail(err error) {
 	if !e.failure.CompareAndSwap(nil, &err) {
 		return
 	}
-	close(e.Failed)
+	close(e.failed)
 	switch {
 	case damage != nil:
 		e.Logger.Error("stopping the member, because it cannot use its data", "error", damage.Cause)
 	case errors.Is(err, peerapi.ErrRemoved):
 		e.Logger.Warn("stopping because this member was removed from the cluster; move its data directory away, and keep it until "+
 			"you have checked the cluster's data", "data_dir", e.DirPath)
-	case e.IsDeleted.Load(), errors.Is(err, fs.ErrNotExist):
+	case e.isDeleted.Load(), errors.Is(err, fs.ErrNotExist):
 		e.Logger.Error("stopping the member after a fatal error; files of its data directory were deleted", "error", err)
 	default:
 		e.Logger.Error("stopping the member after a fatal error; acknowledged writes are safe", "error", err)
@@ -136,15 +161,15 @@ func (e *Env) Err() error {
 func (e *Env) Hold() bool {
 	e.startMu.RLock()
 	defer e.startMu.RUnlock()
-	if e.StopCtx.Err() != nil {
+	if e.stopCtx.Err() != nil {
 		return false
 	}
-	e.Workers.Add(1)
+	e.workers.Add(1)
 	return true
 }
 
 // Release undoes [Env.Hold], so that the databases can be closed. Call it once after each successful call of Hold.
-func (e *Env) Release() { e.Workers.Done() }
+func (e *Env) Release() { e.workers.Done() }
 
 // WithDatabases calls fn and keeps the databases open until fn returns. fn's context ends when the member stops.
 func (e *Env) WithDatabases(ctx context.Context, fn func(context.Context) error) error {
@@ -171,7 +196,7 @@ func (c untilStop) Err() error {
 }
 
 // UntilStop returns a context whose Err method also reports that the member has stopped.
-func (e *Env) UntilStop(ctx context.Context) context.Context { return untilStop{ctx, e.StopCtx} }
+func (e *Env) UntilStop(ctx context.Context) context.Context { return untilStop{ctx, e.stopCtx} }
 
 // WithRequestTimeout applies the request timeout to ctx, unless the request is exempt from it (see HasProgressTimeout).
 func (e *Env) WithRequestTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
@@ -189,7 +214,7 @@ func (e *Env) RequestTimeout() time.Duration { return 5*time.Second + 2*e.Electi
 
 // Cause returns group.ErrStopped if the member has stopped, and otherwise the reason why ctx has ended.
 func (e *Env) Cause(ctx context.Context) error {
-	if e.StopCtx.Err() != nil {
+	if e.stopCtx.Err() != nil {
 		return group.ErrStopped
 	}
 	return context.Cause(ctx)
@@ -218,7 +243,10 @@ func (e *Env) AwaitEither(ctx context.Context, a, b <-chan struct{}, timeout tim
 func (e *Env) Sleep(ctx context.Context, d time.Duration) { _ = e.Await(ctx, nil, d) }
 
 // Now returns the current time. It follows the monotonic clock, so it does not jump when the system time is set.
-func (e *Env) Now() time.Time { return e.Began.Add(e.Clock.Since(e.Began)) }
+func (e *Env) Now() time.Time { return e.began.Add(e.Uptime()) }
+
+// Uptime returns how long ago this process started the member.
+func (e *Env) Uptime() time.Duration { return e.Clock.Since(e.began) }
 
 // Trace returns the request trace that ctx carries, or nil if the request is not traced.
 func (e *Env) Trace(ctx context.Context) *tracing.Request {

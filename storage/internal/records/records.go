@@ -2,9 +2,7 @@ package records
 
 import (
 	"context"
-	"encoding/binary"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,26 +11,40 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
-	"github.com/pebbledash/pebbledash/storage/internal/link"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
-	"github.com/pebbledash/pebbledash/storage/internal/notify"
-	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
-	"github.com/pebbledash/pebbledash/storage/internal/replica"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // Cache holds tables of records (see storage/mvcc/records.go). It reads them from this member's replica of core.
 type Cache struct {
-	*node.Env
-	Replicas *replica.Set
-	Seq      *link.Sequencer
+	env  *node.Env
+	core *mvcc.Store
 
-	mu sync.Mutex // held while reading a table from core's store or replacing rs.tables
+	// index is the index of the last entry of core's log that may have changed a table.
+	index atomic.Uint64
+	mu    sync.Mutex // held while reading a table from core's store or replacing rs.tables
 	// tables has an entry for each table that was ever read. An invalidated entry is nil. The map is copied on write,
 	// so lookups take no lock.
-	tables atomic.Pointer[map[string]*table]
-	// Changed is notified after any of the tables has changed.
-	Changed notify.Notifier
+	tables  atomic.Pointer[map[string]*table]
+	changed node.Notifier
 }
+
+// New returns an empty cache of the tables in core's store.
+func New(env *node.Env, core *mvcc.Store) *Cache {
+	rs := &Cache{env: env, core: core}
+	rs.index.Store(core.Applied().Index)
+	return rs
+}
+
+// Index returns the index in core's log that another member must reach to have the same records as this one.
+func (rs *Cache) Index() uint64 { return rs.index.Load() }
+
+// Changed returns a channel that is closed at the next call of NotifyChanged.
+func (rs *Cache) Changed() <-chan struct{} { return rs.changed.Wait() }
+
+// NotifyChanged wakes the goroutines that wait for a change of the tables. Call it after Invalidate, once all else that
+// depends on the tables is up to date.
+func (rs *Cache) NotifyChanged() { rs.changed.Notify() }
 
 type table struct {
 	version int64
@@ -46,8 +58,10 @@ func (rs *Cache) all() map[string]*table {
 	return nil
 }
 
-// Invalidate drops the given tables from the cache, and returns their names. A nil argument means all tables.
-func (rs *Cache) Invalidate(tables []string) []string {
+// Invalidate drops the tables that core's entries up to index have changed, and returns their names. A nil slice means
+// all tables.
+func (rs *Cache) Invalidate(index uint64, tables []string) []string {
+	rs.index.Store(index)
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	now := map[string]*table{}
@@ -70,10 +84,10 @@ func (rs *Cache) Get(name string) (version int64, rows map[string][]byte, err er
 	if t := rs.all()[name]; t != nil {
 		return t.version, t.rows, nil
 	}
-	if !rs.Hold() {
+	if !rs.env.Hold() {
 		return 0, nil, group.ErrStopped
 	}
-	defer rs.Release()
+	defer rs.env.Release()
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	if t := rs.all()[name]; t != nil {
@@ -95,7 +109,7 @@ func (rs *Cache) readLocked(name string) (version int64, rows map[string][]byte,
 	// A concurrent write cannot leave stale rows in the cache. Every write is followed by a call to Invalidate,
 	// which waits for us to release rs.mu and then drops the rows that we cached.
 	t := new(table)
-	if t.version, t.rows, err = rs.Replicas.Core.Store.Records(name); err != nil {
+	if t.version, t.rows, err = rs.core.Records(name); err != nil {
 		return 0, nil, err
 	}
 	now := map[string]*table{}
@@ -105,47 +119,22 @@ func (rs *Cache) readLocked(name string) (version int64, rows map[string][]byte,
 	return t.version, t.rows, nil
 }
 
-// GetLatest is like Records, but includes every change acknowledged before the call.
-func (rs *Cache) GetLatest(ctx context.Context, name string) (version int64, rows map[string][]byte, err error) {
-	reply, err := rs.Seq.CallIdempotent(ctx, peerapi.MethodRecords, []byte(name))
-	if err != nil {
-		return 0, nil, err
-	}
-	minVersion, n := binary.Uvarint(reply)
-	if n <= 0 {
-		return 0, nil, errors.New("member: malformed reply from the leader: cannot decode a table version")
-	}
-	if err := rs.Wait(ctx, name, int64(minVersion)); err != nil {
-		return 0, nil, err
-	}
-	return rs.Get(name)
-}
-
-// ServeVersion runs on the sequencer, and returns a table's current version.
-func (rs *Cache) ServeVersion(ctx context.Context, payload []byte) ([]byte, error) {
-	if _, err := rs.Seq.LocalPoint(ctx, 0); err != nil {
-		return nil, err
-	}
-	version, _, err := rs.Get(string(payload))
-	return binary.AppendUvarint(nil, uint64(version)), err
-}
-
 // Wait blocks until this member has applied the given version of a table, or a later version.
 func (rs *Cache) Wait(ctx context.Context, name string, minVersion int64) error {
-	ctx, cancel := rs.WithRequestTimeout(ctx)
+	ctx, cancel := rs.env.WithRequestTimeout(ctx)
 	defer cancel()
 	for {
-		changed := rs.Changed.Wait()
+		changed := rs.changed.Wait()
 		version, _, err := rs.Get(name)
 		if err != nil || version >= minVersion {
 			return err
 		}
 		select {
 		case <-changed:
-		case <-rs.StopCtx.Done():
-			return rs.Cause(ctx)
+		case <-rs.env.StopCtx().Done():
+			return rs.env.Cause(ctx)
 		case <-ctx.Done():
-			return rs.Cause(ctx)
+			return rs.env.Cause(ctx)
 		}
 	}
 }

@@ -22,12 +22,15 @@ type Laggards struct {
 // Laggard is a replica that was sent a snapshot and has not caught up yet.
 type Laggard struct {
 	To, Term uint64
-	state    laggardState
+	// FollowsFailure is set if the previous snapshot to this replica has failed.
+	FollowsFailure bool
+
+	state laggardState
 	// keepAfter is a log index. The leader keeps all later entries for this replica, unless Laggard.state is
 	// laggardFailed.
 	keepAfter uint64
-	// Failures counts consecutive failed snapshots. reason is the text of the last error.
-	Failures int
+	// failures counts consecutive failed snapshots. reason is the text of the last error.
+	failures int
 	reason   string
 }
 
@@ -49,7 +52,9 @@ func (ls *Laggards) Begin(m *raftpb.Message) *Laggard {
 	defer ls.mu.Unlock()
 	l := &Laggard{To: m.GetTo(), Term: m.GetTerm(), keepAfter: m.GetSnapshot().GetMetadata().GetIndex()}
 	if prev := ls.all[l.To]; prev != nil {
-		l.Failures, l.reason = prev.Failures, prev.reason
+		l.FollowsFailure = prev.failures > 0
+		l.failures = prev.failures
+		l.reason = prev.reason
 		if prev.state == laggardRestored && prev.Term == l.Term {
 			// The replica has restored an earlier snapshot, and may still need the log entries that follow it. Keep
 			// those entries too.
@@ -69,15 +74,15 @@ func (ls *Laggards) End(l *Laggard, err error) (failures int, shouldLog bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	if err == nil {
-		if failures = l.Failures; l.state == laggardSending {
-			l.state, l.Failures, l.reason = laggardRestored, 0, ""
+		if failures = l.failures; l.state == laggardSending {
+			l.state, l.failures, l.reason = laggardRestored, 0, ""
 		}
 		return failures, failures > 0
 	}
 	shouldLog = l.reason != err.Error()
 	l.state, l.reason = laggardFailed, err.Error()
-	l.Failures++
-	return l.Failures, shouldLog
+	l.failures++
+	return l.failures, shouldLog
 }
 
 // RetainsLogFor reports whether the leader is still sending l's snapshot and keeping the log entries after it.

@@ -11,6 +11,7 @@ import (
 
 // Replica is this member's replica of one group, with its log and its state.
 type Replica struct {
+	// Group is nil until [Set.OpenGroups].
 	*group.Group
 	GroupID mvcc.GroupID
 	Name    string
@@ -19,16 +20,15 @@ type Replica struct {
 	// Laggards tracks the followers that are catching up from a snapshot, so that the leader keeps the log entries that
 	// they will need next.
 	Laggards Laggards
-	// IncomingSnapshots is the number of snapshots being received.
-	IncomingSnapshots atomic.Int64
-	// ReceivedBytes counts the bytes of all incoming snapshots.
-	ReceivedBytes atomic.Int64
-	// LastAckedTerm and LastAckedIndex are those of this replica's last response to a raft append.
-	LastAckedTerm, LastAckedIndex atomic.Uint64
-	// ShownRevision is at least the revision of the group's newest change that a read has seen above the closed revision.
-	ShownRevision atomic.Int64
-	// Completed is the ID of the last multi-group change that this group applied before the current epoch.
-	Completed atomic.Uint64
+
+	// incomingSnapshots is the number of snapshots being received.
+	incomingSnapshots atomic.Int64
+}
+
+// BeginReceiving makes [Set.IsRestoring] report a snapshot, until end is called.
+func (r *Replica) BeginReceiving() (end func()) {
+	r.incomingSnapshots.Add(1)
+	return func() { r.incomingSnapshots.Add(-1) }
 }
 
 // AskProgress returns the replication progress of the other replicas. It is empty unless this replica is the leader.

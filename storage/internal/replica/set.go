@@ -7,15 +7,17 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
+	"github.com/pebbledash/pebbledash/storage/internal/statedb"
 	"github.com/pebbledash/pebbledash/storage/keyspace"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// Set holds this member's replicas. Its fields do not change once the member is open.
+// Set holds this member's replicas. Its exported fields never change.
 type Set struct {
-	*node.Env
 	// All is sorted by group ID, so core comes first.
 	All  []*Replica
 	Core *Replica
@@ -23,6 +25,11 @@ type Set struct {
 	Groups mvcc.GroupSet
 	Space  *keyspace.Space
 	Line   *revline.Line
+	// Origin describes the data with which the cluster began.
+	Origin identity.Origin
+
+	env   *node.Env
+	state *statedb.State
 }
 
 // Stores returns the groups' states, starting with core's.
@@ -32,6 +39,26 @@ func (rs *Set) Stores() []*mvcc.Store {
 		stores[i] = r.Store
 	}
 	return stores
+}
+
+// WithCopiedStores is like [statedb.State.WithCopy], but calls fn with one store for each group.
+//
+// REQUIRES: the caller keeps the databases open with [node.Env.Hold].
+func (rs *Set) WithCopiedStores(fn func([]*mvcc.Store) error) error {
+	return rs.state.WithCopy(rs.Bytes(), func(db *engine.DB) error {
+		stores := rs.Stores()
+		if db == rs.state.DB() {
+			return fn(stores)
+		}
+		for i := range stores {
+			var err error
+			if stores[i], err = mvcc.Open(db, stores[i].Group()); err != nil {
+				return fmt.Errorf("member: %w", err)
+			}
+			stores[i].DeferCompactions() // Core's last compaction may still be waiting for a lagging group.
+		}
+		return fn(stores)
+	})
 }
 
 // MaxCompacted returns the revision below which versions may be missing on this member.
@@ -58,16 +85,16 @@ func (rs *Set) Bytes() (n int64) {
 }
 
 // Leads reports whether this member leads r's group.
-func (rs *Set) Leads(r *Replica) bool { return r.Status().Leader == rs.ID.MemberID }
+func (rs *Set) Leads(r *Replica) bool { return r.Status().Leader == rs.env.ID.MemberID }
 
 // HasAllReplicas reports whether this member is a voter or a learner in every group.
 func (rs *Set) HasAllReplicas() bool {
-	return !slices.ContainsFunc(rs.All, func(r *Replica) bool { return !r.Replicas().Has(rs.ID.MemberID) })
+	return !slices.ContainsFunc(rs.All, func(r *Replica) bool { return !r.Replicas().Has(rs.env.ID.MemberID) })
 }
 
 // IsRestoring reports whether a snapshot is being received or applied.
 func (rs *Set) IsRestoring() bool {
-	return slices.ContainsFunc(rs.All, func(r *Replica) bool { return r.IncomingSnapshots.Load() > 0 || r.Restoring() > 0 })
+	return slices.ContainsFunc(rs.All, func(r *Replica) bool { return r.incomingSnapshots.Load() > 0 || r.Restoring() > 0 })
 }
 
 // Sum returns a function that adds up value(r) for all replicas r.
@@ -100,7 +127,7 @@ func (rs *Set) LogMismatch(r *Replica, err error) error {
 	if !errors.Is(err, mvcc.ErrBulkDiffers) {
 		return err
 	}
-	rs.Logger.Error("a bulk delete removed an unexpected set of keys, so this member's data might differ from "+
+	rs.env.Logger.Error("a bulk delete removed an unexpected set of keys, so this member's data might differ from "+
 		"that of other members; compare their hashes (etcdctl endpoint hashkv --cluster)",
 		"group", r.Name, "error", err)
 	return nil

@@ -39,16 +39,16 @@ func (rt *Transport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload []byt
 	if _, busy := rt.longMessages.LoadOrStore(key, true); busy {
 		return
 	}
-	rt.Run(func(ctx context.Context) {
+	rt.env.Run(func(ctx context.Context) {
 		defer rt.longMessages.Delete(key)
-		log := rt.Logger.With("group", rt.Replicas.All[g-mvcc.CoreGroup].Name, "to", identity.FormatID(key.to), "bytes", len(payload))
+		log := rt.env.Logger.With("group", rt.replicas.All[g-mvcc.CoreGroup].Name, "to", identity.FormatID(key.to), "bytes", len(payload))
 		log.Info("sending a large raft message over a separate connection")
 		header, err := proto.Marshal(&raftpb.Message{Type: msg.Type, To: msg.To})
 		if err != nil {
 			panic(err)
 		}
 		rest := payload
-		err = rt.Network.Peers.SendSnapshot(ctx, key.to, append(binary.BigEndian.AppendUint16(nil, uint16(g)), header...), func() ([]byte, error) {
+		err = rt.network.Peers().SendSnapshot(ctx, key.to, append(binary.BigEndian.AppendUint16(nil, uint16(g)), header...), func() ([]byte, error) {
 			if len(rest) == 0 {
 				return nil, io.EOF
 			}
@@ -62,7 +62,7 @@ func (rt *Transport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload []byt
 	})
 }
 
-// receiveLong reads an oversized raft message in chunks, and passes it to rt.Replicas.All[index].
+// receiveLong reads an oversized raft message in chunks, and passes it to the replica with the given index.
 func (rt *Transport) receiveLong(index int, next func() ([]byte, error)) error {
 	var payload []byte
 	for {
@@ -82,9 +82,9 @@ func (rt *Transport) receiveLong(index int, next func() ([]byte, error)) error {
 	if err := proto.Unmarshal(payload, msg); err != nil {
 		return fmt.Errorf("member: cannot decode a raft message: %w", err)
 	}
-	if msg.GetTo() != rt.ID.MemberID {
+	if msg.GetTo() != rt.env.ID.MemberID {
 		return fmt.Errorf("member: received a raft message addressed to another member (%s)", identity.FormatID(msg.GetTo()))
 	}
-	rt.Replicas.All[index].Step(msg)
+	rt.replicas.All[index].Step(msg)
 	return nil
 }

@@ -44,21 +44,21 @@ var errCorruptSource = errors.New("member: this member has a CORRUPT alarm, so i
 // SendSnapshot implements group.Transport. It sends the snapshot in the background, and does not retry. After a
 // failure, raft requests another snapshot.
 func (rt *Transport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
-	if rt.Network.Peers == nil {
+	if rt.network.Peers() == nil {
 		return
 	}
-	r := rt.Replicas.All[g-mvcc.CoreGroup]
+	r := rt.replicas.All[g-mvcc.CoreGroup]
 	// The receiver will need the log entries that follow the snapshot. Protect them now, because the log could be
 	// truncated before the goroutine runs.
 	l := r.Laggards.Begin(msg)
-	rt.Run(func(ctx context.Context) {
-		began := rt.Clock.Now()
+	rt.env.Run(func(ctx context.Context) {
+		began := rt.env.Clock.Now()
 		err := rt.streamSnapshot(ctx, r, msg, l)
 		if ctx.Err() != nil {
 			return
 		}
 		failures, shouldLog := r.Laggards.End(l, err)
-		log := rt.Logger.With("group", r.Name, "to", identity.FormatID(msg.GetTo()), "failures", failures)
+		log := rt.env.Logger.With("group", r.Name, "to", identity.FormatID(msg.GetTo()), "failures", failures)
 		switch {
 		case err == nil && shouldLog:
 			log.Info("sent a snapshot after earlier failures")
@@ -68,7 +68,7 @@ func (rt *Transport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 			if shouldLog {
 				log.Warn("could not send a snapshot; retrying with backoff", "error", err)
 			}
-			rt.waitBackoff(ctx, r, l, max(snapshotBackoff(failures), min(rt.Clock.Since(began), maxSlowSnapshotBackoff)))
+			rt.waitBackoff(ctx, r, l, max(snapshotBackoff(failures), min(rt.env.Clock.Since(began), maxSlowSnapshotBackoff)))
 		}
 		// Report the outcome to raft only if this is the latest snapshot, because raft cannot distinguish the outcomes
 		// of different snapshots.
@@ -102,10 +102,10 @@ func (rt *Transport) streamSnapshot(ctx context.Context, r *replica.Replica, msg
 		return err
 	}
 	header := append(binary.BigEndian.AppendUint16(nil, uint16(r.GroupID)), payload...)
-	if l.Failures == 0 { // No lock is needed: only this goroutine changes l.Failures.
-		rt.Logger.Info("sending a snapshot", "group", r.Name, "to", identity.FormatID(msg.GetTo()), "index", applied.Index)
+	if !l.FollowsFailure {
+		rt.env.Logger.Info("sending a snapshot", "group", r.Name, "to", identity.FormatID(msg.GetTo()), "index", applied.Index)
 	}
-	return rt.Network.Peers.SendSnapshot(ctx, msg.GetTo(), header, func() ([]byte, error) {
+	return rt.network.Peers().SendSnapshot(ctx, msg.GetTo(), header, func() ([]byte, error) {
 		if err := cmp.Or(rt.checkStillUseful(r, l), rt.checkNotCorrupt()); err != nil {
 			return nil, err
 		}
@@ -124,12 +124,12 @@ func snapshotBackoff(failures int) time.Duration {
 
 // waitBackoff waits for d, or until the receiver reconnects or the raft term changes.
 func (rt *Transport) waitBackoff(ctx context.Context, r *replica.Replica, l *replica.Laggard, d time.Duration) {
-	prevSince := rt.Network.ConnectedSince(l.To)
-	timer := rt.Clock.NewTimer(d)
+	prevSince := rt.network.ConnectedSince(l.To)
+	timer := rt.env.Clock.NewTimer(d)
 	defer timer.Stop()
 	for {
-		seqChanged := rt.Seq.Changed.Wait()
-		if since := rt.Network.ConnectedSince(l.To); !since.IsZero() && !since.Equal(prevSince) || r.Status().Term != l.Term {
+		seqChanged := rt.seq.Changed()
+		if since := rt.network.ConnectedSince(l.To); !since.IsZero() && !since.Equal(prevSince) || r.Status().Term != l.Term {
 			return
 		}
 		select {
@@ -156,8 +156,8 @@ func (rt *Transport) checkStillUseful(r *replica.Replica, l *replica.Laggard) er
 // checkNotCorrupt returns errCorruptSource if a CORRUPT alarm names this member. A corrupt member's snapshots would
 // spread the damage, perhaps to a majority.
 func (rt *Transport) checkNotCorrupt() error {
-	_, rows, err := rt.Records.Get(alarm.Table)
-	if _, isNamed := rows[alarm.Alarm{Kind: alarm.Corrupt, Member: rt.ID.MemberID}.Row()]; isNamed {
+	_, rows, err := rt.records.Get(alarm.Table)
+	if _, isNamed := rows[alarm.Alarm{Kind: alarm.Corrupt, Member: rt.env.ID.MemberID}.Row()]; isNamed {
 		return errCorruptSource
 	}
 	return err
@@ -170,9 +170,9 @@ func (rt *Transport) checkDiskSpace(s *raftpb.Snapshot) error {
 	if len(size) != 8 {
 		return nil
 	}
-	left, _, known, err := engine.SpaceLeft(rt.Dir.FS(), rt.DirPath)
+	left, _, known, err := engine.SpaceLeft(rt.dir.FS(), rt.env.DirPath)
 	lacksSpace := err == nil && known && left < binary.BigEndian.Uint64(size)
-	if rt.LacksSpace.Store(lacksSpace); lacksSpace {
+	if rt.lacksSpace.Store(lacksSpace); lacksSpace {
 		return errNoSpaceForSnapshot
 	}
 	return nil
@@ -185,14 +185,14 @@ func (rt *Transport) ReceiveSnapshot(ctx context.Context, from uint64, header []
 		return errors.New("member: the header of the received snapshot is too short")
 	}
 	i := int(binary.BigEndian.Uint16(header)) - int(mvcc.CoreGroup)
-	if i < 0 || i >= len(rt.Replicas.All) {
+	if i < 0 || i >= len(rt.replicas.All) {
 		return fmt.Errorf("member: received a snapshot for the unknown group %d", binary.BigEndian.Uint16(header))
 	}
 	msg := &raftpb.Message{}
 	if err := proto.Unmarshal(header[2:], msg); err != nil {
 		return fmt.Errorf("member: cannot decode the header of a snapshot: %w", err)
 	}
-	if msg.GetTo() != rt.ID.MemberID {
+	if msg.GetTo() != rt.env.ID.MemberID {
 		return fmt.Errorf("member: received a snapshot that is addressed to member %s", identity.FormatID(msg.GetTo()))
 	}
 	switch msg.GetType() {
@@ -201,18 +201,18 @@ func (rt *Transport) ReceiveSnapshot(ctx context.Context, from uint64, header []
 			return errors.New("member: the header of a received snapshot has no metadata")
 		}
 	case raftpb.MsgApp, raftpb.MsgProp:
-		rt.Network.HeardFrom(from)
+		rt.network.HeardFrom(from)
 		return rt.receiveLong(i, next)
 	default:
 		return errors.New("member: the header of a received snapshot has an unexpected raft message type")
 	}
-	r := rt.Replicas.All[i]
+	r := rt.replicas.All[i]
 	if err := rt.checkDiskSpace(msg.GetSnapshot()); err != nil {
 		return err
 	}
-	r.IncomingSnapshots.Add(1)
-	defer r.IncomingSnapshots.Add(-1)
-	rt.Logger.Info("receiving a snapshot", "group", r.Name, "from", identity.FormatID(from),
+	endReceiving := r.BeginReceiving()
+	defer endReceiving()
+	rt.env.Logger.Info("receiving a snapshot", "group", r.Name, "from", identity.FormatID(from),
 		"index", msg.GetSnapshot().GetMetadata().GetIndex())
 	in, err := rt.receiveRows(r, next)
 	if err != nil {
@@ -227,7 +227,7 @@ func (rt *Transport) ReceiveSnapshot(ctx context.Context, from uint64, header []
 	// If those entries reached raft first, raft would reject them, and the leader would send another snapshot.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(rt.StopCtx, cancel)()
+	defer context.AfterFunc(rt.env.StopCtx(), cancel)()
 	_, _ = r.AskProgress(ctx)
 	return nil
 }
@@ -241,7 +241,7 @@ type receivedRows struct {
 
 // receiveRows receives the rows of a snapshot.
 func (rt *Transport) receiveRows(r *replica.Replica, next func() ([]byte, error)) (receivedRows, error) {
-	in, err := mvcc.NewIngest(rt.State.DB, rt.Dir.FS(), rt.Dir.StateDir(), r.GroupID)
+	in, err := mvcc.NewIngest(rt.state.DB(), rt.dir.FS(), rt.dir.StateDir(), r.GroupID)
 	if err != nil {
 		return receivedRows{}, err
 	}
@@ -251,7 +251,7 @@ func (rt *Transport) receiveRows(r *replica.Replica, next func() ([]byte, error)
 			break
 		}
 		if err == nil {
-			r.ReceivedBytes.Add(int64(len(chunk)))
+			rt.receivedBytes.Add(int64(len(chunk)))
 			err = in.Add(chunk)
 		}
 		if err != nil {

@@ -17,9 +17,9 @@ import (
 // TestRefusedTransfers sends a member invalid data, as raft snapshots and as long messages. Each error must explain
 // what is wrong.
 func TestRefusedTransfers(t *testing.T) {
-	rt := &Transport{Env: node.New(node.Config{}), Replicas: &replica.Set{}}
-	rt.ID.MemberID = 1
-	rt.Replicas.All = []*replica.Replica{{GroupID: mvcc.CoreGroup}}
+	rt := &Transport{env: node.New(node.Config{}), replicas: &replica.Set{}}
+	rt.env.ID.MemberID = 1
+	rt.replicas.All = []*replica.Replica{{GroupID: mvcc.CoreGroup}}
 
 	garbage := []byte{0xff}
 	misaddressed, err := proto.Marshal(&raftpb.Message{Type: raftpb.MsgSnap.Enum(), To: new(uint64(0xab))})
@@ -32,7 +32,7 @@ func TestRefusedTransfers(t *testing.T) {
 	require.ErrorContains(t, snapshot(mvcc.CoreGroup+1, misaddressed), "unknown group")
 	require.ErrorContains(t, snapshot(mvcc.CoreGroup, garbage), "cannot decode the header")
 	require.ErrorContains(t, snapshot(mvcc.CoreGroup, misaddressed), "addressed to member ab")
-	empty, err := proto.Marshal(&raftpb.Message{Type: raftpb.MsgSnap.Enum(), To: &rt.ID.MemberID})
+	empty, err := proto.Marshal(&raftpb.Message{Type: raftpb.MsgSnap.Enum(), To: &rt.env.ID.MemberID})
 	require.NoError(t, err)
 	require.ErrorContains(t, snapshot(mvcc.CoreGroup, empty), "has no metadata")
 

@@ -18,27 +18,48 @@ import (
 
 // Transport carries the groups' raft messages and snapshots. It implements group.Transport.
 type Transport struct {
-	*node.Env
-	Replicas *replica.Set
-	Network  *link.Network
-	Seq      *link.Sequencer
-	Records  *records.Cache
-	State    *statedb.State
-	// Dir is set before the first use.
-	Dir *datadir.Dir
-	// MaxMessageBytes is the size above which a message is sent on a separate connection.
-	MaxMessageBytes int
+	env      *node.Env
+	dir      *datadir.Dir
+	state    *statedb.State
+	replicas *replica.Set
+	records  *records.Cache
+	network  *link.Network
+	seq      *link.Sequencer
+	// maxMessageBytes is the size above which a message is sent on a separate connection.
+	maxMessageBytes int
 
-	// LacksSpace is set if the last raft snapshot was refused because the disk is too full.
-	LacksSpace atomic.Bool
-
+	// lastAcks has an element for each replica.
+	lastAcks      []ack
+	receivedBytes atomic.Int64
+	lacksSpace    atomic.Bool
 	// longMessages holds each [longMessage] that is being sent.
 	longMessages sync.Map
 }
 
+// ack holds the term and the index of a replica's last response to a raft append.
+type ack struct{ term, index atomic.Uint64 }
+
+// NewTransport returns a Transport for the replicas. A message of more than maxMessageBytes gets a separate connection.
+func NewTransport(
+	env *node.Env, dir *datadir.Dir, state *statedb.State, replicas *replica.Set, records *records.Cache,
+	network *link.Network, seq *link.Sequencer, maxMessageBytes int,
+) *Transport {
+	return &Transport{
+		env: env, dir: dir, state: state, replicas: replicas, records: records, network: network, seq: seq,
+		maxMessageBytes: maxMessageBytes,
+		lastAcks:        make([]ack, len(replicas.All)),
+	}
+}
+
+// ReceivedBytes returns the size of all snapshots that have arrived so far.
+func (rt *Transport) ReceivedBytes() int64 { return rt.receivedBytes.Load() }
+
+// LacksSpace reports whether the last snapshot was refused because the disk is too full.
+func (rt *Transport) LacksSpace() bool { return rt.lacksSpace.Load() }
+
 // Send implements group.Transport.
 func (rt *Transport) Send(g mvcc.GroupID, messages []*raftpb.Message) {
-	if rt.Network.Peers == nil {
+	if rt.network.Peers() == nil {
 		return
 	}
 	for _, msg := range messages {
@@ -46,15 +67,15 @@ func (rt *Transport) Send(g mvcc.GroupID, messages []*raftpb.Message) {
 		if err != nil {
 			panic(err)
 		}
-		if len(payload) > rt.MaxMessageBytes {
+		if len(payload) > rt.maxMessageBytes {
 			rt.sendLong(g, msg, payload)
 			continue
 		}
-		send := rt.Network.Peers.Send
+		send := rt.network.Peers().Send
 		if isControl(msg) {
-			send = rt.Network.Peers.SendControl
+			send = rt.network.Peers().SendControl
 		}
-		r := rt.Replicas.All[g-mvcc.CoreGroup]
+		r := rt.replicas.All[g-mvcc.CoreGroup]
 		canWait := rt.canWait(r, msg)
 		send(msg.GetTo(), uint16(g), payload, canWait)
 		if canWait && msg.GetType() == raftpb.MsgApp && msg.GetCommit() <= r.AppliedIndex() {
@@ -81,18 +102,19 @@ func (rt *Transport) canWait(r *replica.Replica, msg *raftpb.Message) bool {
 		// An append without entries only announces the commit index. Only the sequencer needs that index urgently,
 		// because it answers the writes. Other members show nothing before the sequencer has applied it, so the message
 		// travels with the promise, or with AnnounceCommits.
-		return len(msg.GetEntries()) == 0 && msg.GetCommit() > r.AppliedIndex() && rt.Seq.IsLocal.Load()
+		return len(msg.GetEntries()) == 0 && msg.GetCommit() > r.AppliedIndex() && rt.seq.IsLocal()
 	case raftpb.MsgAppResp:
 		// A duplicate acknowledgment can wait, because it tells the leader nothing new.
-		isSameTerm := r.LastAckedTerm.Swap(msg.GetTerm()) == msg.GetTerm()
-		return r.LastAckedIndex.Swap(msg.GetIndex()) == msg.GetIndex() && isSameTerm && !msg.GetReject()
+		last := &rt.lastAcks[r.GroupID-mvcc.CoreGroup]
+		isSameTerm := last.term.Swap(msg.GetTerm()) == msg.GetTerm()
+		return last.index.Swap(msg.GetIndex()) == msg.GetIndex() && isSameTerm && !msg.GetReject()
 	}
 	return false
 }
 
 // AnnounceCommits is called when a group has applied entries. It sends the commit indexes that no promise has carried.
 func (rt *Transport) AnnounceCommits() {
-	if rt.Network.Peers != nil {
-		rt.Network.Peers.Flush()
+	if rt.network.Peers() != nil {
+		rt.network.Peers().Flush()
 	}
 }

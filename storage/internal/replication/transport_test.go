@@ -9,6 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/link"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // TestDelayableRaftMessages checks which raft messages may be delayed. A message may be delayed if it is not urgent, or
@@ -45,8 +46,9 @@ func TestDelayableRaftMessages(t *testing.T) {
 
 // canWait reports, for each of the given raft messages, whether it may be delayed.
 func canWait(atSequencer bool, ms ...*raftpb.Message) (can []bool) {
-	rt, r := &Transport{Seq: &link.Sequencer{}}, &replica.Replica{Group: new(group.Group)}
-	rt.Seq.IsLocal.Store(atSequencer)
+	rt := &Transport{seq: new(link.Sequencer), lastAcks: make([]ack, 1)}
+	r := &replica.Replica{Group: new(group.Group), GroupID: mvcc.CoreGroup}
+	rt.seq.SetLocal(atSequencer)
 	for _, msg := range ms {
 		can = append(can, rt.canWait(r, msg))
 	}

@@ -16,16 +16,28 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/statedb"
 )
 
+// TruncatorConfig configures a [Truncator]. Its fields are those of member.Config.
+type TruncatorConfig struct {
+	SnapshotCount  uint64
+	CatchUpEntries uint64
+	HeldLogBytes   int64
+}
+
 // Truncator drops raft log entries that are no longer needed for crash recovery or by other replicas.
 type Truncator struct {
-	*node.Env
-	Replicas *replica.Set
-	Network  *link.Network
-	State    *statedb.State
-	Logs     *logstore.Logs
-	// These settings are those of member.Config.
-	SnapshotCount, CatchUpEntries uint64
-	HeldLogBytes                  int64
+	env      *node.Env
+	state    *statedb.State
+	logs     *logstore.Logs
+	replicas *replica.Set
+	network  *link.Network
+	cfg      TruncatorConfig
+}
+
+// NewTruncator returns a Truncator of the replicas' logs. The caller must run [Truncator.Loop].
+func NewTruncator(
+	env *node.Env, state *statedb.State, logs *logstore.Logs, replicas *replica.Set, network *link.Network, cfg TruncatorConfig,
+) *Truncator {
+	return &Truncator{env: env, state: state, logs: logs, replicas: replicas, network: network, cfg: cfg}
 }
 
 // These constants determine how often the truncator checks whether a raft log is too long. The interval is
@@ -39,31 +51,31 @@ const (
 
 // logCheckInterval returns the interval at which the logs' lengths are checked.
 func (tr *Truncator) logCheckInterval() time.Duration {
-	entries := min(tr.SnapshotCount, uint64(maxLogCheckInterval/checkIntervalPerEntry))
+	entries := min(tr.cfg.SnapshotCount, uint64(maxLogCheckInterval/checkIntervalPerEntry))
 	return max(time.Duration(entries)*checkIntervalPerEntry, minLogCheckInterval)
 }
 
 // Loop truncates the logs after each flush of the state, and also periodically while any group has laggards. It forces
 // a flush if a log grows by SnapshotCount entries.
 func (tr *Truncator) Loop(ctx context.Context) {
-	ticker := tr.Clock.NewTicker(tr.logCheckInterval())
+	ticker := tr.env.Clock.NewTicker(tr.logCheckInterval())
 	defer ticker.Stop()
 	for {
 		var err error
 		select {
 		case <-ctx.Done():
 			return
-		case <-tr.State.Flushed:
+		case <-tr.state.Flushed():
 			tr.updateLaggards(ctx)
 		case <-ticker.C():
-			if files, ok := tr.Logs.Store.(logstore.Files); ok {
+			if files := tr.logs.Files(); files != nil {
 				if err = files.SyncMark(); err != nil {
 					break
 				}
 			}
 			hadLaggards := tr.updateLaggards(ctx)
 			if tr.isLogLong() {
-				err = tr.State.Flush()
+				err = tr.state.Flush()
 			} else if !hadLaggards {
 				continue
 			}
@@ -72,7 +84,7 @@ func (tr *Truncator) Loop(ctx context.Context) {
 			err = tr.Truncate()
 		}
 		if err != nil {
-			tr.Fail(err)
+			tr.env.Fail(err)
 			return
 		}
 	}
@@ -80,9 +92,9 @@ func (tr *Truncator) Loop(ctx context.Context) {
 
 // isLogLong reports whether flushing the state would let any group truncate at least SnapshotCount log entries.
 func (tr *Truncator) isLogLong() bool {
-	for _, r := range tr.Replicas.All {
+	for _, r := range tr.replicas.All {
 		first, _ := r.Log.FirstIndex()
-		if end := tr.truncatableUpTo(r, r.AppliedIndex()) + 1; end > first && end-first >= tr.SnapshotCount {
+		if end := tr.truncatableUpTo(r, r.AppliedIndex()) + 1; end > first && end-first >= tr.cfg.SnapshotCount {
 			return true
 		}
 	}
@@ -92,7 +104,7 @@ func (tr *Truncator) isLogLong() bool {
 // Truncate drops the log entries whose effects are durable in the state. It keeps some of these entries for lagging
 // replicas.
 func (tr *Truncator) Truncate() error {
-	for _, r := range tr.Replicas.All {
+	for _, r := range tr.replicas.All {
 		durable, err := r.Store.DurableApplied()
 		if err == nil {
 			if index := tr.truncatableUpTo(r, durable.Index); index > 0 {
@@ -126,7 +138,7 @@ func (tr *Truncator) truncatableUpTo(rep *replica.Replica, maxIndex uint64) uint
 // lagging replica to catch up. The result is at most maxIndex.
 func (tr *Truncator) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 	first, _ := log.FirstIndex()
-	from := min(max(maxIndex-min(maxIndex, tr.CatchUpEntries), first-1), maxIndex)
+	from := min(max(maxIndex-min(maxIndex, tr.cfg.CatchUpEntries), first-1), maxIndex)
 	return from + uint64(sort.Search(int(maxIndex-from), func(i int) bool {
 		return replica.LogBytesAfter(log, from+uint64(i)) <= maxCatchUpBytes
 	}))
@@ -138,7 +150,7 @@ func (tr *Truncator) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint6
 //
 // It reports whether any group had a laggard before the call.
 func (tr *Truncator) updateLaggards(ctx context.Context) (hadLaggards bool) {
-	for _, r := range tr.Replicas.All {
+	for _, r := range tr.replicas.All {
 		if r.Laggards.IsEmpty() {
 			continue
 		}
@@ -147,10 +159,10 @@ func (tr *Truncator) updateLaggards(ctx context.Context) (hadLaggards bool) {
 		if err != nil {
 			return false // The member is stopping.
 		}
-		r.Laggards.UpdateProgress(all, tr.catchUpTruncateIndex(r.Log, r.AppliedIndex()), tr.Network.IsLongSilent)
-		for held := r.HeldBytes(); held > tr.HeldLogBytes; held = r.HeldBytes() {
+		r.Laggards.UpdateProgress(all, tr.catchUpTruncateIndex(r.Log, r.AppliedIndex()), tr.network.IsLongSilent)
+		for held := r.HeldBytes(); held > tr.cfg.HeldLogBytes; held = r.HeldBytes() {
 			for _, id := range r.Laggards.DropSlowest() {
-				tr.Logger.Warn("a member is still too far behind after a snapshot, "+
+				tr.env.Logger.Warn("a member is still too far behind after a snapshot, "+
 					"and will need another snapshot; use a faster network link, or reduce the write rate",
 					"group", r.Name, "member", identity.FormatID(id), "log_bytes", held)
 			}

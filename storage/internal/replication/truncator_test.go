@@ -40,7 +40,7 @@ func TestIdleGroupLogIsTruncated(t *testing.T) {
 	logs := &costlyLogs{Files: files}
 	log, err := group.OpenLog(logs, 1)
 	require.NoError(t, err)
-	tr := Truncator{CatchUpEntries: 80}
+	tr := Truncator{cfg: TruncatorConfig{CatchUpEntries: 80}}
 	require.EqualValues(t, 20, tr.catchUpTruncateIndex(log, 100))
 	for _, upTo := range []uint64{0, 30, 60, 70, 95, 100} {
 		logs.upTo = upTo
@@ -72,7 +72,7 @@ func (largeEntryLogs) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) err
 func TestLargeEntriesInDatabase(t *testing.T) {
 	log, err := group.OpenLog(largeEntryLogs{}, 1)
 	require.NoError(t, err)
-	tr := Truncator{CatchUpEntries: 80}
+	tr := Truncator{cfg: TruncatorConfig{CatchUpEntries: 80}}
 	require.EqualValues(t, 98, tr.catchUpTruncateIndex(log, 100))
 	require.EqualValues(t, 50, tr.catchUpTruncateIndex(log, 50), "entries after the applied index must be kept")
 }

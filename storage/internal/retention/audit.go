@@ -32,20 +32,20 @@ func (kh *History) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error
 		return nil, errors.New("member: cannot open this member's audit log, because the history is disabled or has failed")
 	}
 	log, err := auditlog.Open(auditlog.Config{
-		Dir: kh.AuditDir(), FS: kh.Dir.FS(), Planes: cmp.Or(kh.Planes, route.NewPlanes(kh.Retention.Prefix)),
+		Dir: kh.AuditDir(), FS: kh.dir.FS(), Planes: cmp.Or(kh.cfg.Planes, route.NewPlanes(kh.cfg.Retention.Prefix)),
 		Horizon: h.Horizon, OutboxRetention: min(auditOutboxRetention, h.ShortestRetention()), MaxBytes: h.MaxBytes() / auditShare,
 		Peers: func() (ids []uint64) {
-			for _, other := range kh.Members() {
-				if other.ID != kh.ID.MemberID && kh.Network.IsConnected(other.ID) {
+			for _, other := range kh.cfg.Members() {
+				if other.ID != kh.env.ID.MemberID && kh.network.IsConnected(other.ID) {
 					ids = append(ids, other.ID)
 				}
 			}
 			return ids
 		},
 		Fetch: func(ctx context.Context, id uint64, cursor []byte) ([]byte, error) {
-			return kh.Network.Peers.Call(ctx, id, peerapi.MethodAudit, cursor)
+			return kh.network.Peers().Call(ctx, id, peerapi.MethodAudit, cursor)
 		},
-		Metrics: metrics, Clock: kh.Clock, Logger: kh.Logger,
+		Metrics: metrics, Clock: kh.env.Clock, Logger: kh.env.Logger,
 	})
 	if err == nil {
 		kh.auditLog.Store(log)
@@ -58,12 +58,12 @@ func (kh *History) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error
 //
 // REQUIRES: OpenAuditLog has not been called.
 func (kh *History) RemoveAuditLog() error {
-	damaged := kh.Dir.FS().PathJoin(kh.Dir.HistoryDir()+history.DamagedSuffix, auditName)
-	return errors.Join(kh.Dir.FS().RemoveAll(kh.AuditDir()), kh.Dir.FS().RemoveAll(damaged))
+	damaged := kh.dir.FS().PathJoin(kh.dir.HistoryDir()+history.DamagedSuffix, auditName)
+	return errors.Join(kh.dir.FS().RemoveAll(kh.AuditDir()), kh.dir.FS().RemoveAll(damaged))
 }
 
 // AuditDir returns the audit log's directory.
-func (kh *History) AuditDir() string { return kh.Dir.FS().PathJoin(kh.Dir.HistoryDir(), auditName) }
+func (kh *History) AuditDir() string { return kh.dir.FS().PathJoin(kh.dir.HistoryDir(), auditName) }
 
 // ServeAudit returns this member's audit events after cursor, for another member to copy.
 func (kh *History) ServeAudit(cursor []byte) ([]byte, error) {

@@ -20,5 +20,5 @@
 //  2. A read that may have missed versions says so in its header, or fails.
 //  3. Each step of a purge can be repeated after a crash.
 //
-// After History.Open, all methods may be called concurrently, but each loop runs only once.
+// All methods but History.Close may be called concurrently, but each loop runs only once.
 package retention

@@ -25,7 +25,7 @@ func (kh *History) extentOf(a *history.Store) (e extent) {
 	if a != nil {
 		e.slotTrims = a.SlotTrims.Load()
 	}
-	for _, r := range kh.Replicas.All {
+	for _, r := range kh.replicas.All {
 		if from, at, _ := completeFrom(a, r.GroupID, r.Store); from > e.sinceRev {
 			e.sinceRev, e.sinceTime = from, at
 		}
@@ -75,7 +75,7 @@ func (kh *History) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versions
 // history at all. It also returns nil if the read starts at or after the compacted revision, because such a read needs
 // no history.
 func (kh *History) notKept(a *history.Store, span mvcc.Span, from int64) []string {
-	if a == nil || from >= kh.Replicas.Space.Compacted() {
+	if a == nil || from >= kh.replicas.Space.Compacted() {
 		return nil
 	}
 	return a.NotKept(span)
@@ -87,7 +87,7 @@ func (kh *History) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	h.PartlyDisabled = a != kh.usableStore()
 	e := kh.extentOf(a)
 	h.Since, h.SinceTime = e.sinceRev, e.sinceTime
-	base, err := kh.Records.MirrorBase()
+	base, err := kh.records.MirrorBase()
 	if err != nil {
 		return err
 	}

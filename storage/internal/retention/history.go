@@ -25,86 +25,122 @@ type HistoryConfig struct {
 	history.Limits
 	// Resources overrides the limits for individual resources. Its keys are paths below Prefix, such as "pods".
 	Resources map[string]history.Limits
-	// Prefix is kube-apiserver's --etcd-prefix. History.Planes, if set, takes its place.
+	// Prefix is kube-apiserver's --etcd-prefix. Config.Planes, if set, takes its place.
 	Prefix route.Prefix
 }
 
-// History combines the old versions in the history store with the newer ones in the groups' MVCC stores.
-type History struct {
-	*node.Env
-	Replicas *replica.Set
-	Records  *records.Cache
-	State    *statedb.State
-	Network  *link.Network
-	// Dir is set before the first use.
-	Dir *datadir.Dir
-	// Members returns the cluster's members.
-	Members func() []identity.Info
-	// ReadRevision chooses the revision for a read, and waits until the groups have applied it.
-	ReadRevision func(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error)
+// Config configures a [History].
+type Config struct {
 	// Retention is nil if the history is turned off.
 	Retention *HistoryConfig
 	// Planes receives the control planes in the store. It may be nil.
 	Planes *route.Planes
+	// Members returns the cluster's members.
+	Members func() []identity.Info
+	// ReadRevision chooses the revision for a read, and waits until the groups have applied it.
+	ReadRevision func(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error)
+}
 
-	// Store is nil if the member keeps no history.
-	Store *history.Store
+// History combines the old versions in the history store with the newer ones in the groups' MVCC stores.
+type History struct {
+	env      *node.Env
+	dir      *datadir.Dir
+	state    *statedb.State
+	replicas *replica.Set
+	records  *records.Cache
+	network  *link.Network
+	cfg      Config
+
+	// store is nil if the member keeps no history.
+	store *history.Store
 	// erasedPurge is the number up to which the purger has carried out all purges in the history store.
 	erasedPurge atomic.Int64
 	// auditLog is set by OpenAuditLog.
 	auditLog atomic.Pointer[auditlog.Log]
 }
 
-// RemoveIfOff deletes the history's directories if the history is turned off.
-func (kh *History) RemoveIfOff() error {
-	if kh.Retention != nil {
-		return nil
-	}
+// Remove deletes the history's directories. Call it if the history is turned off.
+func Remove(dir *datadir.Dir) error {
 	for _, name := range []string{datadir.HistoryName, datadir.HistoryName + history.DamagedSuffix} {
-		if err := kh.Dir.CheckRemoved(name, kh.Dir.FS().RemoveAll(kh.Dir.Path(name))); err != nil {
+		if err := dir.CheckRemoved(name, dir.FS().RemoveAll(dir.Path(name))); err != nil {
 			return fmt.Errorf("member: cannot remove the history directory: %w", err)
 		}
 	}
 	return nil
 }
 
-// Open opens the history, if one is configured. The member starts even if that fails.
-func (kh *History) Open() {
+// Open opens the history, if one is configured. If that fails, the History works as if it were turned off. The caller
+// must run [History.Run], and close the History.
+//
+// REQUIRES: no compaction has taken effect in this process.
+func Open(
+	env *node.Env, dir *datadir.Dir, state *statedb.State, replicas *replica.Set, records *records.Cache, network *link.Network, cfg Config,
+) *History {
+	kh := &History{env: env, dir: dir, state: state, replicas: replicas, records: records, network: network, cfg: cfg}
 	// The history's limits depend on the control planes, so find them first.
-	if err := kh.DiscoverPlanes(kh.StopCtx); err != nil {
-		kh.Logger.Warn("cannot find the control planes in the store", "error", err)
+	if err := kh.DiscoverPlanes(kh.env.StopCtx()); err != nil {
+		kh.env.Logger.Warn("cannot find the control planes in the store", "error", err)
 	}
-	c, dir := kh.Retention, kh.Dir.HistoryDir()
-	if c == nil {
-		return
+	if cfg.Retention != nil {
+		kh.openStore()
 	}
+	return kh
+}
+
+func (kh *History) openStore() {
+	c := kh.cfg.Retention
+	dir := kh.dir.HistoryDir()
 	a, err := history.Open(history.Config{
-		Dir: dir, FS: kh.Dir.FS(), Prefix: c.Prefix, Planes: kh.Planes, Limits: c.Limits, Resources: c.Resources,
-		Clock: kh.Clock, Logger: kh.Logger, Closed: func() int64 { return kh.Replicas.Line.Closed() },
+		Dir: dir, FS: kh.dir.FS(), Prefix: c.Prefix, Planes: kh.cfg.Planes, Limits: c.Limits, Resources: c.Resources,
+		Clock: kh.env.Clock, Logger: kh.env.Logger, Closed: kh.replicas.Line.Closed,
 	})
 	if err != nil {
-		kh.Logger.Error("cannot open the history; the member runs without it, and compacted versions are not kept", "dir", dir, "error", err)
+		kh.env.Logger.Error("cannot open the history; the member runs without it, and compacted versions are not kept", "dir", dir, "error", err)
 		return
 	}
-	kh.Store = a
-	for _, r := range kh.Replicas.All {
+	kh.store = a
+	for _, r := range kh.replicas.All {
 		a.Keep(r.GroupID, r.Store)
 	}
 }
 
+// Run does the background work of the history store until ctx ends.
+func (kh *History) Run(ctx context.Context) {
+	if kh.store != nil {
+		kh.store.Run(ctx)
+	}
+}
+
+// Close closes the history store.
+func (kh *History) Close() error {
+	if kh.store == nil {
+		return nil
+	}
+	return kh.store.Close()
+}
+
+// DiskBytes returns the size of the history store, or 0 if it is absent or has failed.
+func (kh *History) DiskBytes() uint64 {
+	if kh.store == nil {
+		return 0
+	}
+	bytes, _ := kh.store.DiskUsage() // A broken store is already reported by pebbledash_archive_has_failed.
+	return bytes
+}
+
 // EnforceSizeLimit drops the oldest versions from the history if it has become too large.
 func (kh *History) EnforceSizeLimit(ctx context.Context) {
-	if kh.Store != nil {
-		kh.Store.TrimIfOverLimit(ctx)
+	if kh.store != nil {
+		kh.store.TrimIfOverLimit(ctx)
 	}
 }
 
 // usableStore returns the history store. It returns nil if the store is absent or has failed.
 func (kh *History) usableStore() *history.Store {
-	if kh.Store == nil || kh.Store.Err() != nil {
+	if kh.store == nil || kh.store.Err() != nil {
 		return nil
 	}
-	return kh.Store
+	return kh.store
 }
 
 // usableStoreFor is like [History.usableStore], but also returns nil if the history is off for every key in span.
@@ -121,7 +157,7 @@ func (kh *History) usableStoreFor(span mvcc.Span) *history.Store {
 //
 // NB: after EachReplacedSize returns history.ErrFailed, another goroutine might still call fn.
 func (kh *History) EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) error {
-	return kh.WithDatabases(ctx, func(ctx context.Context) error {
+	return kh.env.WithDatabases(ctx, func(ctx context.Context) error {
 		a := kh.usableStore()
 		if a == nil {
 			return nil

@@ -34,7 +34,7 @@ func (m Metrics) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect sends the metrics, unless the history is turned off.
 func (m Metrics) Collect(ch chan<- prometheus.Metric, kh *History, diskBytes uint64) {
-	if kh.Retention == nil {
+	if kh.cfg.Retention == nil {
 		return
 	}
 	send := func(desc *prometheus.Desc, kind prometheus.ValueType, v int64) {
@@ -45,7 +45,7 @@ func (m Metrics) Collect(ch chan<- prometheus.Metric, kh *History, diskBytes uin
 		failed = 1
 	}
 	send(m.failed, prometheus.GaugeValue, failed)
-	a := kh.Store
+	a := kh.store
 	if a == nil {
 		return
 	}

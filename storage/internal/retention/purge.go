@@ -78,7 +78,7 @@ func (all purgeList) covers(key []byte, rev int64) bool {
 // pendingPurges returns the purges whose values may still be in the history store.
 func (kh *History) pendingPurges() (purgeList, error) {
 	erased := kh.erasedPurge.Load()
-	version, rows, err := kh.Records.Get(purgesTable)
+	version, rows, err := kh.records.Get(purgesTable)
 	if err != nil || version <= erased {
 		return nil, err
 	}
@@ -88,7 +88,7 @@ func (kh *History) pendingPurges() (purgeList, error) {
 
 // PurgedAt returns, for each span, the revision of the last recorded purge that named exactly this span, or 0.
 func (p *Purger) PurgedAt(ctx context.Context, spans []mvcc.Span) ([]int64, error) {
-	_, rows, err := p.Records.GetLatest(ctx, purgesTable)
+	_, rows, err := p.seq.LatestRecords(ctx, purgesTable)
 	if err != nil {
 		return nil, err
 	}
@@ -122,10 +122,10 @@ type PurgeProgress struct {
 // from its files. It does not wait for them; see [Purger.PurgeProgress]. For the last argument, see [member.Member.Do].
 func (p *Purger) Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.TableVersion) (number, revision int64, err error) {
 	progress := p.PurgeProgress(ctx)
-	if revision, err = p.ReadIndex(ctx); err != nil {
+	if revision, err = p.cfg.ReadIndex(ctx); err != nil {
 		return 0, 0, err
 	}
-	if _, err := p.Do(ctx, &evaluate.Compact{Revision: revision}, checked); err != nil && !errors.Is(err, mvcc.ErrCompacted) {
+	if _, err := p.cfg.Do(ctx, &evaluate.Compact{Revision: revision}, checked); err != nil && !errors.Is(err, mvcc.ErrCompacted) {
 		return 0, 0, err
 	}
 	row, err := json.Marshal(purge{Revision: revision, Spans: spans})
@@ -133,7 +133,7 @@ func (p *Purger) Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.
 		return 0, 0, err
 	}
 	for {
-		version, rows, err := p.Records.GetLatest(ctx, purgesTable)
+		version, rows, err := p.seq.LatestRecords(ctx, purgesTable)
 		if err != nil {
 			return 0, 0, err
 		}
@@ -142,7 +142,7 @@ func (p *Purger) Purge(ctx context.Context, spans []mvcc.Span, checked evaluate.
 			return 0, 0, err
 		}
 		writes = append(writes, mvcc.RecordWrite{Key: strconv.FormatInt(version+1, 10), Value: row})
-		if number, err = p.WriteRecords(ctx, purgesTable, version, writes); !errors.Is(err, evaluate.ErrRecordsChanged) {
+		if number, err = p.cfg.WriteRecords(ctx, purgesTable, version, writes); !errors.Is(err, evaluate.ErrRecordsChanged) {
 			return number, revision, err
 		}
 	}
@@ -167,7 +167,7 @@ func makeRoom(version int64, rows map[string][]byte, progress []PurgeProgress) (
 
 // CheckPurge returns the error with which [Purger.Purge] would refuse, or else what each member would meet.
 func (p *Purger) CheckPurge(ctx context.Context) ([]PurgeProgress, error) {
-	version, rows, err := p.Records.GetLatest(ctx, purgesTable)
+	version, rows, err := p.seq.LatestRecords(ctx, purgesTable)
 	if err != nil {
 		return nil, err
 	}
@@ -180,9 +180,9 @@ func (p *Purger) CheckPurge(ctx context.Context) ([]PurgeProgress, error) {
 func (p *Purger) PurgeProgress(ctx context.Context) []PurgeProgress { return p.askMembers(ctx, false) }
 
 func (p *Purger) askMembers(ctx context.Context, isCheck bool) []PurgeProgress {
-	ctx, cancel := p.WithRequestTimeout(ctx)
+	ctx, cancel := p.env.WithRequestTimeout(ctx)
 	defer cancel()
-	members := p.Members()
+	members := p.history.cfg.Members()
 	all := make([]PurgeProgress, len(members))
 	var wg sync.WaitGroup
 	for i, info := range members {
@@ -196,18 +196,18 @@ func (p *Purger) askMembers(ctx context.Context, isCheck bool) []PurgeProgress {
 }
 
 func (p *Purger) askPurgeProgress(ctx context.Context, id uint64, isCheck bool) (progress PurgeProgress) {
-	if id == p.ID.MemberID {
+	if id == p.env.ID.MemberID {
 		return p.ownProgress(ctx, isCheck)
 	}
 	absent := PurgeProgress{Problem: "it cannot be reached; it erases the values when it returns", IsChecked: isCheck}
-	if p.Network.Peers == nil || !p.Network.IsConnected(id) {
+	if p.network.Peers() == nil || !p.network.IsConnected(id) {
 		return absent
 	}
 	var payload []byte
 	if isCheck {
 		payload = []byte{1}
 	}
-	reply, err := p.Network.Peers.Call(ctx, id, peerapi.MethodPurgeProgress, payload)
+	reply, err := p.network.Peers().Call(ctx, id, peerapi.MethodPurgeProgress, payload)
 	if _, refused := errors.AsType[*peer.RemoteError](err); refused {
 		return PurgeProgress{Problem: "it runs an older release; it erases the values when it is upgraded", IsChecked: isCheck}
 	}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -29,9 +28,9 @@ func TestPurgeWaitsForItsCompaction(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	p := &Purger{
-		Env:        &node.Env{Config: node.Config{Clock: clock.Real{}}, StopCtx: ctx},
-		Replicas:   &replica.Set{All: []*replica.Replica{{Store: new(mvcc.Store)}}},
-		AwaitScrub: func(context.Context, int64) error { return errors.New("the purge has gone on") },
+		env:      node.New(node.Config{}),
+		replicas: &replica.Set{All: []*replica.Replica{{Store: new(mvcc.Store)}}},
+		cfg:      PurgerConfig{AwaitScrub: func(context.Context, int64) error { return errors.New("the purge has gone on") }},
 	}
 	require.ErrorIs(t, p.finish(ctx, 1, map[string][]byte{"1": []byte(`{"revision":30}`)}), context.Canceled)
 }

@@ -17,7 +17,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
-	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/link"
 	"github.com/pebbledash/pebbledash/storage/internal/logstore"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
@@ -36,19 +35,8 @@ const (
 	maxDefragmentWait = 2 * time.Second
 )
 
-// A Purger erases old values from this member's files. Each of its steps can be repeated after a crash.
-type Purger struct {
-	*node.Env
-	Replicas *replica.Set
-	Records  *records.Cache
-	History  *History
-	State    *statedb.State
-	Logs     *logstore.Logs
-	Network  *link.Network
-	// Dir is set before the first use.
-	Dir *datadir.Dir
-	// Members returns the cluster's members.
-	Members func() []identity.Info
+// PurgerConfig connects a [Purger] to the paths of reads and writes.
+type PurgerConfig struct {
 	// ReadIndex waits until this member has applied all acknowledged writes.
 	ReadIndex func(context.Context) (int64, error)
 	// WriteRecords changes a table, provided that it has the given version.
@@ -57,6 +45,20 @@ type Purger struct {
 	Do func(context.Context, evaluate.Op, evaluate.TableVersion) (evaluate.Result, error)
 	// AwaitScrub waits until the state lacks the versions that a compaction at rev has freed.
 	AwaitScrub func(ctx context.Context, rev int64) error
+}
+
+// A Purger erases old values from this member's files. Each of its steps can be repeated after a crash.
+type Purger struct {
+	env      *node.Env
+	dir      *datadir.Dir
+	state    *statedb.State
+	replicas *replica.Set
+	records  *records.Cache
+	network  *link.Network
+	history  *History
+	logs     *logstore.Logs
+	seq      *link.Sequencer
+	cfg      PurgerConfig
 
 	finished atomic.Int64
 	// historyErased, stateErased and logsErased are the purges up to which each step has succeeded. A retry skips such a
@@ -71,6 +73,14 @@ type Purger struct {
 	rewrittenRev int64
 }
 
+// NewPurger returns a Purger of the history, of its state, and of the logs. The caller must run [Purger.Loop].
+func NewPurger(kh *History, logs *logstore.Logs, seq *link.Sequencer, cfg PurgerConfig) *Purger {
+	return &Purger{
+		env: kh.env, dir: kh.dir, state: kh.state, replicas: kh.replicas, records: kh.records, network: kh.network,
+		history: kh, logs: logs, seq: seq, cfg: cfg,
+	}
+}
+
 type purgeFailure struct {
 	number int64
 	err    error
@@ -79,7 +89,7 @@ type purgeFailure struct {
 func (p *Purger) progress() PurgeProgress {
 	progress := PurgeProgress{Finished: p.finished.Load()}
 	// A newer purge gets an attempt of its own.
-	version, _, _ := p.Records.Get(purgesTable)
+	version, _, _ := p.records.Get(purgesTable)
 	if f := p.failure.Load(); f != nil && f.number >= version {
 		progress.Problem = f.err.Error()
 	}
@@ -89,7 +99,7 @@ func (p *Purger) progress() PurgeProgress {
 // check is like progress, but reports the obstacles to a new purge.
 func (p *Purger) check(ctx context.Context) PurgeProgress {
 	progress := PurgeProgress{Finished: p.finished.Load(), IsChecked: true}
-	if err := p.WithDatabases(ctx, func(context.Context) error { return p.checkSteps() }); err != nil {
+	if err := p.env.WithDatabases(ctx, func(context.Context) error { return p.checkSteps() }); err != nil {
 		progress.Problem = err.Error()
 	}
 	return progress
@@ -97,12 +107,12 @@ func (p *Purger) check(ctx context.Context) PurgeProgress {
 
 // checkSteps runs the check with which each step of finish begins. It erases nothing.
 func (p *Purger) checkSteps() error {
-	if err := p.State.TryFlush(); err != nil {
+	if err := p.state.TryFlush(); err != nil {
 		return err
 	}
 	_, historyErr := p.historyToErase()
 	_, logsErr := p.logsToErase()
-	copies, copiesErr := p.Dir.Copies()
+	copies, copiesErr := p.dir.Copies()
 	for _, c := range copies {
 		copiesErr = cmp.Or(copiesErr, c.CheckDeletable())
 	}
@@ -123,20 +133,20 @@ func (p *Purger) ownProgress(ctx context.Context, isCheck bool) PurgeProgress {
 
 // Loop carries out the purges in purgesTable that this member has not finished.
 func (p *Purger) Loop(ctx context.Context) {
-	p.finished.Store(p.Dir.Purged(""))
-	p.historyErased = max(p.Dir.Purged(datadir.HistoryName), p.finished.Load())
-	p.History.erasedPurge.Store(p.historyErased)
+	p.finished.Store(p.dir.Purged(""))
+	p.historyErased = max(p.dir.Purged(datadir.HistoryName), p.finished.Load())
+	p.history.erasedPurge.Store(p.historyErased)
 	for delay := minPurgeRetryDelay; ctx.Err() == nil; {
-		changed := p.Records.Changed.Wait()
+		changed := p.records.Changed()
 		p.failure.Store(nil)
-		version, rows, err := p.Records.Get(purgesTable)
+		version, rows, err := p.records.Get(purgesTable)
 		if err == nil && version > p.finished.Load() {
 			err = p.finish(ctx, version, rows)
 		}
 		if err != nil && ctx.Err() == nil {
 			p.failure.Store(&purgeFailure{version, err})
-			p.Logger.Error("cannot erase purged values from this member's files", "retry_in", delay, "error", err)
-			_ = p.Await(ctx, changed, delay)
+			p.env.Logger.Error("cannot erase purged values from this member's files", "retry_in", delay, "error", err)
+			_ = p.env.Await(ctx, changed, delay)
 			delay = min(2*delay, maxPurgeRetryDelay)
 			continue
 		}
@@ -157,19 +167,19 @@ func (p *Purger) finish(ctx context.Context, version int64, rows map[string][]by
 	pending := all.after(p.historyErased)
 	for _, one := range all.after(p.finished.Load()) {
 		// The compaction takes effect only when all groups have caught up. Until then no scrub is pending.
-		for slices.ContainsFunc(p.Replicas.All, func(r *replica.Replica) bool { return r.Store.Compacted() < one.Revision }) {
-			if p.Sleep(ctx, p.TickInterval); ctx.Err() != nil {
+		for slices.ContainsFunc(p.replicas.All, func(r *replica.Replica) bool { return r.Store.Compacted() < one.Revision }) {
+			if p.env.Sleep(ctx, p.env.TickInterval); ctx.Err() != nil {
 				return ctx.Err()
 			}
 		}
 		// After the scrub, the old versions are rows only in the history.
-		if err := p.AwaitScrub(ctx, one.Revision); err != nil {
+		if err := p.cfg.AwaitScrub(ctx, one.Revision); err != nil {
 			return err
 		}
 	}
-	p.Logger.Info("erasing purged values from this member's files", "purge", version)
+	p.env.Logger.Info("erasing purged values from this member's files", "purge", version)
 	// Make the scrub durable, so that a crash cannot bring the versions back.
-	if err := p.State.TryFlush(); err != nil {
+	if err := p.state.TryFlush(); err != nil {
 		return err
 	}
 	step := func(erased *int64, erase func(context.Context) error) (err error) {
@@ -188,23 +198,23 @@ func (p *Purger) finish(ctx context.Context, version int64, rows map[string][]by
 		return err
 	}
 	if err := p.EraseCopies(version); err != nil {
-		p.Logger.Warn("erased purged values from this member's own files, but not from those that are set aside", "purge", version)
+		p.env.Logger.Warn("erased purged values from this member's own files, but not from those that are set aside", "purge", version)
 		return fmt.Errorf("%w, and purge again", err)
 	}
 	if err := p.writeNumber("", version); err != nil {
 		return err
 	}
 	p.finished.Store(version)
-	p.Logger.Info("erased purged values from this member's files", "purge", version)
+	p.env.Logger.Info("erased purged values from this member's files", "purge", version)
 	return nil
 }
 
 // EraseCopies deletes the old files that may hold purged values. It fails for those that only a person may delete.
 func (p *Purger) EraseCopies(version int64) error {
-	copies, err := p.Dir.Copies()
+	copies, err := p.dir.Copies()
 	for _, c := range copies {
 		if err == nil && (c.Expires.IsZero() || c.Purged < version) {
-			err = p.Dir.Delete(c)
+			err = p.dir.Delete(c)
 		}
 	}
 	return err
@@ -214,21 +224,21 @@ func (p *Purger) EraseCopies(version int64) error {
 // member repeats some purges. The history has such a file too, because a late repetition would erase versions that were
 // current at the purge.
 func (p *Purger) writeNumber(sub string, n int64) error {
-	err := p.Dir.WriteFile(p.Dir.FS().PathJoin(sub, datadir.PurgedName), strconv.AppendInt(nil, n, 10), true)
-	return errors.Join(err, engine.SyncDir(p.Dir.FS(), p.Dir.Path(sub)))
+	err := p.dir.WriteFile(p.dir.FS().PathJoin(sub, datadir.PurgedName), strconv.AppendInt(nil, n, 10), true)
+	return errors.Join(err, engine.SyncDir(p.dir.FS(), p.dir.Path(sub)))
 }
 
 // historyToErase returns nil, and no error, if the history is turned off.
 func (p *Purger) historyToErase() (*history.Store, error) {
-	store := p.History.usableStore()
-	if store == nil && p.History.Retention != nil {
+	store := p.history.usableStore()
+	if store == nil && p.history.cfg.Retention != nil {
 		return nil, errors.New("the member's history has failed; see its log, and restart it")
 	}
 	return store, nil
 }
 
 func (p *Purger) eraseInHistory(ctx context.Context, version int64, pending purgeList) error {
-	if err := p.Dir.FS().RemoveAll(p.Dir.HistoryDir() + history.DamagedSuffix); err != nil {
+	if err := p.dir.FS().RemoveAll(p.dir.HistoryDir() + history.DamagedSuffix); err != nil {
 		return err
 	}
 	store, err := p.historyToErase()
@@ -238,7 +248,7 @@ func (p *Purger) eraseInHistory(ctx context.Context, version int64, pending purg
 	if err := store.Purge(ctx, pending.covers); err != nil {
 		return err
 	}
-	p.History.erasedPurge.Store(version)
+	p.history.erasedPurge.Store(version)
 	return p.writeNumber(datadir.HistoryName, version)
 }
 
@@ -249,18 +259,18 @@ func (p *Purger) eraseInState(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := p.State.DB.AwaitDeletions(ctx); err != nil {
+	if err := p.state.DB().AwaitDeletions(ctx); err != nil {
 		return err
 	}
 	// A running backup has hard links to the old files.
-	dir := p.Dir.CheckpointsDir()
-	names, err := p.Dir.FS().List(dir)
+	dir := p.dir.CheckpointsDir()
+	names, err := p.dir.FS().List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	for _, name := range names {
-		for ctx.Err() == nil && p.Dir.Exists(p.Dir.FS().PathJoin(dir, name)) {
-			p.Sleep(ctx, p.ElectionTimeout())
+		for ctx.Err() == nil && p.dir.Exists(p.dir.FS().PathJoin(dir, name)) {
+			p.env.Sleep(ctx, p.env.ElectionTimeout())
 		}
 	}
 	return cmp.Or(err, ctx.Err())
@@ -270,22 +280,22 @@ func (p *Purger) rewriteStateLocked(ctx context.Context) error {
 	if err := p.checkRoomForRewrite(); err != nil {
 		return err
 	}
-	return p.State.DB.Rewrite(ctx)
+	return p.state.DB().Rewrite(ctx)
 }
 
 func (p *Purger) checkRoomForRewrite() error {
-	needed := p.State.DB.Metrics().DiskSpaceUsage()
+	needed := p.state.DB().Metrics().DiskSpaceUsage()
 	needed += needed/2 + datadir.MinFreeBytes // Writes go on meanwhile.
-	if left, _, known, err := engine.SpaceLeft(p.Dir.FS(), p.Dir.StateDir()); err == nil && known && left < needed {
+	if left, _, known, err := engine.SpaceLeft(p.dir.FS(), p.dir.StateDir()); err == nil && known && left < needed {
 		return fmt.Errorf("rewriting the member's data needs %d MiB of free disk space, but only %d MiB are free", needed>>20, left>>20)
 	}
 	return nil
 }
 
-func (p *Purger) logsToErase() (logstore.Files, error) {
-	files, ok := p.Logs.Store.(logstore.Files)
-	if !ok {
-		return files, errors.New("the member's raft logs have the format of an older release; upgrade all members, and then restart this one")
+func (p *Purger) logsToErase() (*raftlog.Files, error) {
+	files := p.logs.Files()
+	if files == nil {
+		return nil, errors.New("the member's raft logs have the format of an older release; upgrade all members, and then restart this one")
 	}
 	return files, nil
 }
@@ -297,19 +307,19 @@ func (p *Purger) EraseInLogs(ctx context.Context) error {
 		return err
 	}
 	mustDrop := map[*replica.Replica]uint64{}
-	for pause := p.ElectionTimeout(); ctx.Err() == nil; pause = p.TickInterval {
-		if err := p.State.Flush(); err != nil {
+	for pause := p.env.ElectionTimeout(); ctx.Err() == nil; pause = p.env.TickInterval {
+		if err := p.state.Flush(); err != nil {
 			return err
 		}
 		durable := map[*replica.Replica]uint64{}
-		for _, r := range p.Replicas.All {
+		for _, r := range p.replicas.All {
 			applied, err := r.Store.DurableApplied()
 			if err != nil {
 				return err
 			}
 			durable[r], mustDrop[r] = applied.Index, cmp.Or(mustDrop[r], applied.Index)
 		}
-		p.Sleep(ctx, pause) // Let the running members fetch these entries, so that they need no snapshot.
+		p.env.Sleep(ctx, pause) // Let the running members fetch these entries, so that they need no snapshot.
 		isDropped := true
 		for r, index := range durable {
 			if err := r.Log.Truncate(min(index, r.Laggards.MaxTruncateIndex())); err != nil {
@@ -324,7 +334,7 @@ func (p *Purger) EraseInLogs(ctx context.Context) error {
 				return err
 			}
 		}
-		p.Sleep(ctx, p.ElectionTimeout())
+		p.env.Sleep(ctx, p.env.ElectionTimeout())
 	}
 	return ctx.Err()
 }
@@ -335,7 +345,7 @@ func (p *Purger) EraseInLogs(ctx context.Context) error {
 // REQUIRES: these versions are scrubbed.
 func (p *Purger) Defragment(ctx context.Context, rev int64) {
 	done := make(chan struct{})
-	p.Run(func(ctx context.Context) {
+	p.env.Run(func(ctx context.Context) {
 		defer close(done)
 		p.rewriteMu.Lock()
 		defer p.rewriteMu.Unlock()
@@ -344,10 +354,10 @@ func (p *Purger) Defragment(ctx context.Context, rev int64) {
 		}
 		if err := p.rewriteStateLocked(ctx); err == nil {
 			p.rewrittenRev = rev
-			p.Logger.Info("rewrote the state without the compacted versions", "compacted_revision", rev)
+			p.env.Logger.Info("rewrote the state without the compacted versions", "compacted_revision", rev)
 		} else if ctx.Err() == nil {
-			p.Logger.Warn("cannot rewrite the state; its files may still hold compacted versions", "error", err)
+			p.env.Logger.Warn("cannot rewrite the state; its files may still hold compacted versions", "error", err)
 		}
 	})
-	_ = p.Await(ctx, done, maxDefragmentWait)
+	_ = p.env.Await(ctx, done, maxDefragmentWait)
 }

@@ -94,7 +94,7 @@ const (
 // It first calls onHead with the header. Then it calls onVersion for each version, sorted by key and then oldest first.
 // A deletion within the requested interval is passed as a tombstone. onVersion may retain its argument.
 func (kh *History) Versions(ctx context.Context, r *VersionsRequest, begin func(*VersionsHead) error, emit func(*PastVersion) error) error {
-	head, err := kh.ReadRevision(ctx, kh.Replicas.Groups, r.Serializable)
+	head, err := kh.cfg.ReadRevision(ctx, kh.replicas.Groups, r.Serializable)
 	if err != nil {
 		return err
 	}
@@ -119,7 +119,7 @@ func (kh *History) Versions(ctx context.Context, r *VersionsRequest, begin func(
 	// the read began, because fn may then have missed versions.
 	hadHistory := kh.usableStoreFor(fullSpan) != nil
 	step := func(fn func(context.Context) error) error {
-		err := kh.WithDatabases(ctx, fn)
+		err := kh.env.WithDatabases(ctx, fn)
 		if err == nil && hadHistory && kh.usableStore() == nil {
 			return ErrVersionsDropped
 		}
@@ -163,7 +163,7 @@ func (kh *History) Versions(ctx context.Context, r *VersionsRequest, begin func(
 			err := step(func(ctx context.Context) error {
 				if !r.SmallBatches && !span.Single() {
 					// This scan reads many blocks. Keep them from filling the block cache.
-					defer kh.State.Cache.LimitGrowth()()
+					defer kh.state.LimitCacheGrowth()()
 				}
 				if err := kh.fill(ctx, &w, span); err != nil {
 					return err
@@ -208,7 +208,7 @@ func (kh *History) namespaceSpans(ctx context.Context, allKeys mvcc.Span, name s
 		prefix = "/"
 	}
 	paths := map[string]bool{}
-	for _, r := range kh.Replicas.All {
+	for _, r := range kh.replicas.All {
 		err := r.Store.Skim(ctx, allKeys, func(key []byte) []byte {
 			path := prefix.ResourcePath(key)
 			if path == nil {
@@ -257,7 +257,7 @@ func (kh *History) fill(ctx context.Context, w *window, span mvcc.Span) error {
 	}
 	// The scrub concurrently moves versions from the state to the history. Read the state first, so that a moving
 	// version is seen at least once.
-	for _, r := range kh.Replicas.All {
+	for _, r := range kh.replicas.All {
 		if err := kh.versionsOf(ctx, r, span, w); err != nil && !errors.Is(err, history.ErrNextSlot) {
 			return err
 		}
@@ -274,7 +274,7 @@ func (kh *History) fill(ctx context.Context, w *window, span mvcc.Span) error {
 	w.shrink()
 	for i := range w.versions {
 		v := &w.versions[i]
-		at, ok, err := kh.Replicas.Space.Store(kh.Replicas.Space.Of(v.Key)).MomentOf(v.Rev.Main)
+		at, ok, err := kh.replicas.Space.Store(kh.replicas.Space.Of(v.Key)).MomentOf(v.Rev.Main)
 		if err != nil {
 			return err
 		}
@@ -294,7 +294,7 @@ func (kh *History) hideStale(ctx context.Context, w *window) error {
 			// The history holds only superseded versions. So if the key existed at w.head.From, it has a later version,
 			// which is a tombstone or has v's create revision.
 			next := window{
-				head: VersionsHead{From: w.head.From, To: kh.Replicas.Line.Closed()}, limit: smallBatchBytes,
+				head: VersionsHead{From: w.head.From, To: kh.replicas.Line.Closed()}, limit: smallBatchBytes,
 				lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},
 			}
 			if err := kh.fill(ctx, &next, mvcc.SpanOf(v.Key, nil)); err != nil {
@@ -320,8 +320,8 @@ func (kh *History) mayLackTombstone(v *PastVersion, rev int64) bool {
 		return true
 	}
 	// A deletion in a gap of the history leaves no tombstone.
-	g := kh.Replicas.Space.Of(v.Key)
-	gapEnd, _, hasGap := completeFrom(kh.usableStore(), g, kh.Replicas.Space.Store(g))
+	g := kh.replicas.Space.Of(v.Key)
+	gapEnd, _, hasGap := completeFrom(kh.usableStore(), g, kh.replicas.Space.Store(g))
 	return hasGap && v.Rev.Main < gapEnd && gapEnd <= rev
 }
 
@@ -334,6 +334,6 @@ func (kh *History) versionsOf(ctx context.Context, r *replica.Replica, span mvcc
 		}
 		// The store has finished a pending bulk delete, but the deleted keys were not the expected ones. Log the
 		// mismatch and retry. The bulk delete is now done, so the same mismatch cannot recur.
-		_ = kh.Replicas.LogMismatch(r, err)
+		_ = kh.replicas.LogMismatch(r, err)
 	}
 }

@@ -11,13 +11,13 @@ import (
 // TimesHorizon returns the cutoff for the timestamps of revisions: older timestamps are deleted.
 func (kh *History) TimesHorizon() time.Time {
 	longest := 24 * time.Hour
-	if c := kh.Retention; c != nil {
+	if c := kh.cfg.Retention; c != nil {
 		longest = max(longest, c.Retention)
 		for _, l := range c.Resources {
 			longest = max(longest, l.Retention)
 		}
 	}
-	return kh.Clock.Now().Add(-longest - 2*time.Hour)
+	return kh.env.Clock.Now().Add(-longest - 2*time.Hour)
 }
 
 // revisionAt converts a [Moment] to a revision. For the zero Moment it returns the fallback argument. The head argument
@@ -32,7 +32,7 @@ func (kh *History) revisionAt(at Moment, fallback, head int64) (int64, error) {
 		return fallback, nil
 	}
 	rev, known := head, head <= 1 // A store without writes needs no timestamps: the answer is head.
-	for _, r := range kh.Replicas.All {
+	for _, r := range kh.replicas.All {
 		// Find this group's first write after at.Time. The revision that we want must be older than that write.
 		next, hasNext, err := r.Store.MomentAfter(at.Time)
 		if err != nil {
@@ -63,7 +63,7 @@ func (kh *History) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	}
 	horizon := kh.TimesHorizon()
 	before, err := kh.timeOf(h.From)
-	for _, r := range kh.Replicas.All {
+	for _, r := range kh.replicas.All {
 		first, failed := r.Store.Moments(0, 1)
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
@@ -83,7 +83,7 @@ func (kh *History) noteUnknownTime(t time.Time, h *VersionsHead) error {
 
 // RevisionTime returns the approximate time of a revision, or the zero time if it is unknown.
 func (kh *History) RevisionTime(ctx context.Context, rev int64) (t time.Time, err error) {
-	err = kh.WithDatabases(ctx, func(context.Context) (err error) {
+	err = kh.env.WithDatabases(ctx, func(context.Context) (err error) {
 		t, err = kh.timeOf(rev)
 		return err
 	})
@@ -93,7 +93,7 @@ func (kh *History) RevisionTime(ctx context.Context, rev int64) (t time.Time, er
 // timeOf returns the approximate time of a revision, or the zero time if it is unknown.
 // REQUIRES: the caller keeps the databases open with [node.Env.Hold].
 func (kh *History) timeOf(rev int64) (t time.Time, err error) {
-	for _, r := range kh.Replicas.All {
+	for _, r := range kh.replicas.All {
 		at, ok, err := r.Store.MomentOf(rev)
 		if err != nil {
 			return t, err

@@ -20,11 +20,11 @@ func TestMoments(t *testing.T) {
 	})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, db.Close()) }()
-	kh := &History{Replicas: &replica.Set{}}
+	kh := &History{replicas: &replica.Set{}}
 	for g := range mvcc.GroupID(2) {
 		store, err := mvcc.Open(db, g)
 		require.NoError(t, err)
-		kh.Replicas.All = append(kh.Replicas.All, &replica.Replica{GroupID: g, Store: store})
+		kh.replicas.All = append(kh.replicas.All, &replica.Replica{GroupID: g, Store: store})
 	}
 	at := func(second int) time.Time { return time.Unix(1_800_000_000+int64(second), 0) }
 	first, err := kh.revisionAt(Moment{Time: at(0)}, 0, 1)
@@ -34,7 +34,7 @@ func TestMoments(t *testing.T) {
 	require.ErrorIs(t, err, ErrNoTimestamps)
 	index := [2]uint64{}
 	write := func(g int, revision int64, second int) {
-		batch := kh.Replicas.All[g].Store.NewBatch()
+		batch := kh.replicas.All[g].Store.NewBatch()
 		e := mvcc.NewEffects(nil)
 		if second > 0 {
 			e.Time(at(second).UnixMilli())

@@ -61,13 +61,14 @@ func minCacheBytes(storeBytes int64, memTables *memTableFitter) int64 {
 	return memTables.reservedBytes + share + base
 }
 
-// FitCache adapts the memory of the state's block cache and memtables until ctx ends.
-func (st *State) FitCache(ctx context.Context) {
+// FitCache adapts the memory of the state's block cache and memtables until ctx ends. measureStore returns the size of
+// all versions in the state.
+func (st *State) FitCache(ctx context.Context, measureStore func() int64) {
 	// Cache sizing depends on real elapsed time, so use the real clock. That also keeps this timer from disturbing
 	// tests that use a fake clock.
 	c := clock.Real{}
 	memTables := newMemTableFitter(st, c.Now())
-	st.Cache.Fit(0, minCacheBytes(st.Replicas.Bytes(), memTables))
+	st.cache.Fit(0, minCacheBytes(measureStore(), memTables))
 	timer := c.NewTimer(fitInterval)
 	defer timer.Stop()
 	lastFit, lastReturn, freed := c.Now(), c.Now(), false
@@ -78,18 +79,18 @@ func (st *State) FitCache(ctx context.Context) {
 		case <-timer.C():
 		}
 		now := c.Now()
-		storeBytes := st.Replicas.Bytes()
+		storeBytes := measureStore()
 		if st.lists.isFirstPass(now, storeBytes) {
-			st.Cache.SkipGrowth()
+			st.cache.SkipGrowth()
 		}
 		freed = memTables.fit(ctx, now, storeBytes) || freed
-		freed = st.Cache.Fit(max(now.Sub(lastFit), fitInterval), minCacheBytes(storeBytes, memTables)) || freed
+		freed = st.cache.Fit(max(now.Sub(lastFit), fitInterval), minCacheBytes(storeBytes, memTables)) || freed
 		lastFit = now
 		if freed && now.Sub(lastReturn) >= returnInterval {
 			engine.ReturnMemory()
 			lastReturn, freed = now, false
 		}
-		if st.Cache.IsCalm() && !memTables.isBusy {
+		if st.cache.IsCalm() && !memTables.isBusy {
 			timer.Reset(calmFitInterval)
 		} else {
 			timer.Reset(fitInterval)
@@ -99,3 +100,6 @@ func (st *State) FitCache(ctx context.Context) {
 
 // NoteListed records that a list has read this many bytes of values.
 func (st *State) NoteListed(bytes int64) { st.lists.bytes.Add(bytes) }
+
+// LimitCacheGrowth keeps a long scan from enlarging the block cache, until end is called.
+func (st *State) LimitCacheGrowth() (end func()) { return st.cache.LimitGrowth() }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
-	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 const (
@@ -19,50 +18,31 @@ const (
 )
 
 // WithCopy calls fn with a read-only copy of the current state. The copy has its own block cache, so scanning it does
-// not evict blocks that clients need. If the state is small or cannot be copied, fn gets the live state.
+// not evict blocks that clients need. If the state is small or cannot be copied, fn gets the live state. storeBytes is
+// the size of all versions in the state.
 //
 // REQUIRES: the caller keeps the databases open with [node.Env.Hold].
-func (st *State) WithCopy(fn func(*engine.DB) error) (err error) {
-	if st.Replicas.Bytes() < st.CacheBytes/minCopyDivisor {
-		return fn(st.DB)
+func (st *State) WithCopy(storeBytes int64, fn func(*engine.DB) error) (err error) {
+	if storeBytes < st.cfg.CacheBytes/minCopyDivisor {
+		return fn(st.db)
 	}
 	db, remove, err := st.copyState()
 	if err != nil {
 		// Scan anyway. Copying can fail on a full disk, and that is when an operator needs the scan most.
 		if !errors.Is(err, ErrUnwritable) { // A tight disk has its own health check.
-			st.Logger.Warn("cannot make a temporary copy of the database; scanning the live database instead", "error", err)
+			st.env.Logger.Warn("cannot make a temporary copy of the database; scanning the live database instead", "error", err)
 		}
-		defer st.Cache.LimitGrowth()()
-		return fn(st.DB)
+		defer st.cache.LimitGrowth()()
+		return fn(st.db)
 	}
 	defer func() { err = errors.Join(err, db.Close(), remove()) }()
 	return fn(db)
 }
 
-// WithCopiedStores is like [State.WithCopy], but calls fn with one store for each group.
-//
-// REQUIRES: the caller keeps the databases open with [node.Env.Hold].
-func (st *State) WithCopiedStores(fn func([]*mvcc.Store) error) error {
-	return st.WithCopy(func(db *engine.DB) error {
-		stores := st.Replicas.Stores()
-		for i := range stores {
-			if db == st.DB {
-				break
-			}
-			var err error
-			if stores[i], err = mvcc.Open(db, stores[i].Group()); err != nil {
-				return fmt.Errorf("member: %w", err)
-			}
-			stores[i].DeferCompactions() // Core's last compaction may still be waiting for a lagging group.
-		}
-		return fn(stores)
-	})
-}
-
 // copyState copies the state's files by hard-linking them, and opens the copy. The caller must close db and
 // then call remove.
 func (st *State) copyState() (db *engine.DB, remove func() error, err error) {
-	if !st.DB.HasAmpleRoom() {
+	if !st.db.HasAmpleRoom() {
 		return nil, nil, ErrUnwritable
 	}
 	dir, err := st.Link()
@@ -70,15 +50,15 @@ func (st *State) copyState() (db *engine.DB, remove func() error, err error) {
 		return nil, nil, err
 	}
 	// If RemoveAll fails, the member deletes the files when it restarts.
-	remove = func() error { return st.Dir.FS().RemoveAll(dir) }
+	remove = func() error { return st.dir.FS().RemoveAll(dir) }
 	fatal := func(err error) {
 		// The copy's files vanish if somebody deletes the data directory. That fails only the scan.
-		if st.DB.CheckInPlace() == nil && st.Dir.Exists(dir) {
-			st.Fail(err)
+		if st.db.CheckInPlace() == nil && st.dir.Exists(dir) {
+			st.env.Fail(err)
 		}
 	}
 	if err == nil {
-		db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: dir, FS: st.Dir.FS(), CacheBytes: copyCacheBytes, Fatal: fatal})
+		db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: dir, FS: st.dir.FS(), CacheBytes: copyCacheBytes, Fatal: fatal})
 	}
 	if err != nil {
 		return nil, nil, errors.Join(err, remove())
@@ -93,16 +73,16 @@ func (st *State) Link() (dir string, err error) {
 		return "", err
 	}
 	// Check whether the member was removed. In that case flushState has done nothing, although it returned nil.
-	if err := st.Err(); err != nil {
+	if err := st.env.Err(); err != nil {
 		return "", err
 	}
-	dir = st.Dir.FS().PathJoin(st.Dir.CheckpointsDir(), fmt.Sprintf("%016x", rand.Uint64()))
-	return dir, st.FailIfCorrupt(engine.Checkpoint(st.DB, dir))
+	dir = st.dir.FS().PathJoin(st.dir.CheckpointsDir(), fmt.Sprintf("%016x", rand.Uint64()))
+	return dir, st.FailIfCorrupt(engine.Checkpoint(st.db, dir))
 }
 
 // RemoveCheckpoints removes the checkpoints that an earlier process has left.
-func (st *State) RemoveCheckpoints() error {
-	if err := st.Dir.CheckRemoved(datadir.CheckpointsName, st.Dir.FS().RemoveAll(st.Dir.CheckpointsDir())); err != nil {
+func RemoveCheckpoints(dir *datadir.Dir) error {
+	if err := dir.CheckRemoved(datadir.CheckpointsName, dir.FS().RemoveAll(dir.CheckpointsDir())); err != nil {
 		return fmt.Errorf("member: cannot remove old checkpoints: %w", err)
 	}
 	return nil

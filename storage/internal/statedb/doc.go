@@ -7,5 +7,5 @@
 //  2. A reader starts a flush only after the disk has passed [engine.DB.CheckWritable].
 //     A reader that can do without a flush also demands [engine.DB.HasAmpleRoom].
 //
-// After Open, all methods may be called concurrently, but each loop runs only once.
+// All methods but Close may be called concurrently, but each loop runs only once.
 package statedb

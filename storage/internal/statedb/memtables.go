@@ -38,22 +38,22 @@ type memTableFitter struct {
 }
 
 func newMemTableFitter(st *State, now time.Time) *memTableFitter {
-	committed := st.DB.CommittedBytes()
+	committed := st.db.CommittedBytes()
 	f := &memTableFitter{state: st, committedBytes: committed, windowAt: now, committedBytesAtWindow: committed}
 	f.measureReserved()
 	return f
 }
 
 func (f *memTableFitter) measureReserved() {
-	if maxBytes := 2 * int64(f.state.MemTableBytes); f.reservedBytes < maxBytes && f.state.Err() == nil {
-		m := f.state.DB.Metrics().MemTable
+	if maxBytes := 2 * int64(f.state.cfg.MemTableBytes); f.reservedBytes < maxBytes && f.state.env.Err() == nil {
+		m := f.state.db.Metrics().MemTable
 		f.reservedBytes = min(max(f.reservedBytes, int64(m.Size+m.ZombieSize)), maxBytes)
 	}
 }
 
 // fit flushes or renews the memtables if that is due, and reports whether it did.
 func (f *memTableFitter) fit(ctx context.Context, now time.Time, storeBytes int64) bool {
-	db := f.state.DB
+	db := f.state.db
 	if committed := db.CommittedBytes(); committed != f.committedBytes {
 		f.committedBytes = committed
 		f.measureReserved()
@@ -72,12 +72,12 @@ func (f *memTableFitter) fit(ctx context.Context, now time.Time, storeBytes int6
 		return false
 	}
 	flushBytes := max(storeBytes/earlyFlushDivisor, minEarlyFlushBytes)
-	if flushBytes >= int64(f.state.MemTableBytes) || (!f.needsRenewal && db.UnflushedBytes() < flushBytes) {
+	if flushBytes >= int64(f.state.cfg.MemTableBytes) || (!f.needsRenewal && db.UnflushedBytes() < flushBytes) {
 		return false
 	}
 	// Saving memory is no reason to risk a failed flush, which would stop the member. Nor may it queue a memtable behind a
 	// slow flush: Pebble stops all writes when a few are waiting, however empty they are.
-	if f.state.Err() != nil || db.Metrics().Flush.NumInProgress > 0 || db.CheckWritable() != nil {
+	if f.state.env.Err() != nil || db.Metrics().Flush.NumInProgress > 0 || db.CheckWritable() != nil {
 		return false
 	}
 	var err error
@@ -88,7 +88,7 @@ func (f *memTableFitter) fit(ctx context.Context, now time.Time, storeBytes int6
 		_, err = db.AsyncFlush()
 	}
 	if err != nil && ctx.Err() == nil {
-		f.state.Logger.Warn("cannot flush the database to free memory", "error", err)
+		f.state.env.Logger.Warn("cannot flush the database to free memory", "error", err)
 	}
 	return err == nil
 }

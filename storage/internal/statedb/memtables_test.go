@@ -32,18 +32,18 @@ type writer struct {
 
 func newWriter(t *testing.T, fs engine.FS) *writer {
 	t.Helper()
-	st := &State{Env: node.New(node.Config{}), MemTableBytes: 16 * mib}
+	st := &State{env: node.New(node.Config{}), cfg: Config{MemTableBytes: 16 * mib}}
 	cache := engine.NewCache(64 * mib)
 	defer cache.Unref()
 	w := &writer{t: t, dir: t.TempDir(), now: time.Unix(1, 0)}
 	var err error
-	st.DB, err = engine.Open(engine.Config{
-		Dir: w.dir, FS: fs, Cache: cache, MemTableBytes: st.MemTableBytes, Logger: st.Logger,
+	st.db, err = engine.Open(engine.Config{
+		Dir: w.dir, FS: fs, Cache: cache, MemTableBytes: st.cfg.MemTableBytes, Logger: st.env.Logger,
 		Fatal: func(err error) { t.Error(err) },
 	})
 	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, st.DB.Close()) })
-	w.db = st.DB
+	t.Cleanup(func() { require.NoError(t, st.db.Close()) })
+	w.db = st.db
 	w.fitter = newMemTableFitter(st, w.now)
 	return w
 }

@@ -9,47 +9,68 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
-	"github.com/pebbledash/pebbledash/storage/internal/replica"
 )
+
+// Config configures a [State].
+type Config struct {
+	// CacheBytes bounds the block cache.
+	CacheBytes int64
+	// MemTableBytes bounds the memtable.
+	MemTableBytes uint64
+}
 
 // State is the database to which the raft logs are applied.
 type State struct {
-	*node.Env
-	Replicas *replica.Set
-	// Dir is set before the first use.
-	Dir *datadir.Dir
-	// CacheBytes bounds the block cache. MemTableBytes bounds the memtable.
-	CacheBytes    int64
-	MemTableBytes uint64
-	// Flushed is signalled after each flush. It must have a buffer of one.
-	Flushed chan struct{}
+	env *node.Env
+	dir *datadir.Dir
+	cfg Config
 
-	// DB and cache are set by Open.
-	DB     *engine.DB
-	Cache  *engine.Cache
-	lists  listMeter
-	Stalls engine.Stalls
+	db    *engine.DB
+	cache *engine.Cache
+	// flushed is signalled after each flush.
+	flushed chan struct{}
+	lists   listMeter
+	stalls  engine.Stalls
 }
 
-// Open opens or creates the database.
-func (st *State) Open() (err error) {
+// Open opens or creates the database. The caller must close the result.
+func Open(env *node.Env, dir *datadir.Dir, cfg Config) (*State, error) {
+	st := &State{env: env, dir: dir, cfg: cfg, flushed: make(chan struct{}, 1)}
 	// Pebble counts its memtables against the cache's capacity. So make room for two memtables, plus at least
 	// CacheBytes/2 for cached blocks.
-	st.Cache = engine.NewCache(max(st.CacheBytes, st.CacheBytes/2+2*int64(st.MemTableBytes)))
-	defer st.Cache.Unref()
-	st.DB, err = engine.Open(engine.Config{
-		Dir: st.Dir.StateDir(), FS: st.Dir.FS(),
-		Cache: st.Cache, MemTableBytes: st.MemTableBytes, HoldFiles: true,
-		Logger: st.Logger, Fatal: st.Fail, Stalls: &st.Stalls, Clock: st.Clock,
-		OnFlush: func() {
-			select {
-			case st.Flushed <- struct{}{}:
-			default:
-			}
-		},
+	st.cache = engine.NewCache(max(cfg.CacheBytes, cfg.CacheBytes/2+2*int64(cfg.MemTableBytes)))
+	defer st.cache.Unref()
+	var err error
+	st.db, err = engine.Open(engine.Config{
+		Dir: dir.StateDir(), FS: dir.FS(),
+		Cache: st.cache, MemTableBytes: cfg.MemTableBytes, HoldFiles: true,
+		Logger: env.Logger, Fatal: env.Fail, Stalls: &st.stalls, Clock: env.Clock,
+		OnFlush: st.onFlush,
 	})
-	return err
+	if err != nil {
+		return nil, err
+	}
+	return st, nil
 }
+
+func (st *State) onFlush() {
+	select {
+	case st.flushed <- struct{}{}:
+	default:
+	}
+}
+
+// Close closes the database, without a flush.
+func (st *State) Close() error { return st.db.Close() }
+
+// DB returns the database.
+func (st *State) DB() *engine.DB { return st.db }
+
+// Flushed returns a channel that receives a value after one or more flushes. It is for one receiver.
+func (st *State) Flushed() <-chan struct{} { return st.flushed }
+
+// Stalls returns the counts of stalled writes.
+func (st *State) Stalls() *engine.Stalls { return &st.stalls }
 
 // ErrUnwritable means that a request needs to write to the member's disk, and the disk cannot take that.
 var ErrUnwritable = errors.New("pebbledash: the member's disk is full, read-only, or has lost the data directory " +
@@ -58,11 +79,11 @@ var ErrUnwritable = errors.New("pebbledash: the member's disk is full, read-only
 // TryFlush is like [State.Flush], but returns ErrUnwritable if the flush would fail, and so stop the member. Use it for
 // every flush that a client asks for.
 func (st *State) TryFlush() error {
-	if st.Err() != nil {
+	if st.env.Err() != nil {
 		return st.Flush() // It writes nothing.
 	}
-	if err := st.DB.CheckWritable(); err != nil {
-		st.Logger.Warn("cannot flush the database for a request; the member keeps serving", "error", err)
+	if err := st.db.CheckWritable(); err != nil {
+		st.env.Logger.Warn("cannot flush the database for a request; the member keeps serving", "error", err)
 		return ErrUnwritable
 	}
 	return st.Flush()
@@ -71,28 +92,28 @@ func (st *State) TryFlush() error {
 // FailIfCorrupt stops the member if a reader has found damage, and returns err. Deleted files do not count, because the
 // running member may then have the last copy of the data.
 func (st *State) FailIfCorrupt(err error) error {
-	if !engine.IsDamage(err) || errors.Is(err, fs.ErrNotExist) || st.DB.CheckInPlace() != nil {
+	if !engine.IsDamage(err) || errors.Is(err, fs.ErrNotExist) || st.db.CheckInPlace() != nil {
 		return err
 	}
-	return st.FailIfDamaged(err)
+	return st.env.FailIfDamaged(err)
 }
 
 // Flush makes the state durable, so that the next start has little to replay. It gives up if the member fails.
 func (st *State) Flush() error {
-	switch err := st.Err(); {
+	switch err := st.env.Err(); {
 	case errors.Is(err, peerapi.ErrRemoved):
 		return nil // A removed member never restarts, so it needs no flush.
-	case st.DB == nil || err != nil:
+	case err != nil:
 		return err
 	}
-	flushed, err := st.DB.AsyncFlush()
+	flushed, err := st.db.AsyncFlush()
 	if err != nil {
 		return fmt.Errorf("member: cannot flush the database to disk: %w", err)
 	}
 	select {
 	case <-flushed:
 		return nil
-	case <-st.Failed:
+	case <-st.env.Failed():
 	}
-	return st.Err()
+	return st.env.Err()
 }

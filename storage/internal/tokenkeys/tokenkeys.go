@@ -18,11 +18,10 @@ import (
 // Ring holds the keys that sign users' tokens. Each member generates a new key daily, and shares it with the other
 // members. A key is accepted for about two days. The keys are never written to disk, so no backup contains them.
 type Ring struct {
-	*node.Env
-	Network *link.Network
-	Clocks  *Clocks
-	// IsRemoved reports whether id is a former member.
-	IsRemoved func(id uint64) bool
+	env       *node.Env
+	network   *link.Network
+	clocks    *Clocks
+	isRemoved func(id uint64) bool
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// own holds this member's keys, the newest first.
@@ -30,6 +29,14 @@ type Ring struct {
 	// others holds the token keys last received from each peer, by member ID. Each list starts with the key that signs
 	// new tokens.
 	others map[uint64][][]byte
+}
+
+// NewRing returns a Ring with this member's first key. isRemoved reports whether a member has left the cluster. The
+// caller must run [Ring.Loop].
+func NewRing(clocks *Clocks, isRemoved func(id uint64) bool) *Ring {
+	k := &Ring{env: clocks.env, network: clocks.network, clocks: clocks, isRemoved: isRemoved, others: map[uint64][][]byte{}}
+	k.renew(k.env.Now())
+	return k
 }
 
 // tokenKey is a key with which this member signs users' tokens.
@@ -53,8 +60,8 @@ const (
 	maxTokenKeys = 3
 )
 
-// Renew creates this member's next token-signing key when it is due, and drops the member's expired keys.
-func (k *Ring) Renew(now time.Time) {
+// renew creates this member's next token-signing key when it is due, and drops the member's expired keys.
+func (k *Ring) renew(now time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if len(k.own) == 0 || !now.Before(k.own[0].activeFrom.Add(tokenKeyRotationPeriod-tokenKeyActivationDelay)) {
@@ -89,10 +96,10 @@ func (k *Ring) ownKeys(now time.Time) [][]byte {
 // Of returns a member's signing keys, the current key first. It returns nil if the keys are unknown, or the
 // member was removed.
 func (k *Ring) Of(id uint64) [][]byte {
-	if id == k.ID.MemberID {
-		return k.ownKeys(k.Now())
+	if id == k.env.ID.MemberID {
+		return k.ownKeys(k.env.Now())
 	}
-	if k.IsRemoved(id) {
+	if k.isRemoved(id) {
 		return nil
 	}
 	k.mu.Lock()
@@ -104,7 +111,7 @@ func (k *Ring) Of(id uint64) [][]byte {
 // offset of each member's clock, because a token's expiry time is based on the clock of the member that issued the
 // token.
 func (k *Ring) Loop(ctx context.Context) {
-	ticker := k.Clock.NewTicker(tokenKeyInterval)
+	ticker := k.env.Clock.NewTicker(tokenKeyInterval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -112,11 +119,11 @@ func (k *Ring) Loop(ctx context.Context) {
 			return
 		case <-ticker.C():
 		}
-		k.Renew(k.Now())
-		for _, id := range k.Network.ConnectedMembers() {
+		k.renew(k.env.Now())
+		for _, id := range k.network.ConnectedMembers() {
 			// Ignore errors, because the next tick tries again.
 			_ = k.Fetch(ctx, id)
-			_ = k.Clocks.FetchOffset(ctx, id)
+			_ = k.clocks.FetchOffset(ctx, id)
 		}
 	}
 }
@@ -124,9 +131,9 @@ func (k *Ring) Loop(ctx context.Context) {
 // Fetch asks another member for its token-signing keys, and caches them. A member that is too old to support the RPC is
 // recorded as having no keys.
 func (k *Ring) Fetch(ctx context.Context, id uint64) error {
-	ctx, cancel := context.WithTimeout(ctx, k.ElectionTimeout())
+	ctx, cancel := context.WithTimeout(ctx, k.env.ElectionTimeout())
 	defer cancel()
-	reply, err := k.Network.Peers.Call(ctx, id, peerapi.MethodTokenKeys, nil)
+	reply, err := k.network.Peers().Call(ctx, id, peerapi.MethodTokenKeys, nil)
 	if _, refused := errors.AsType[*peer.RemoteError](err); err != nil && !refused {
 		return err
 	}
@@ -136,12 +143,9 @@ func (k *Ring) Fetch(ctx context.Context, id uint64) error {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.others == nil {
-		k.others = map[uint64][][]byte{}
-	}
 	k.others[id] = keys
 	return nil
 }
 
 // Serve returns this member's token-signing keys, concatenated. Other members request them with Ring.Fetch.
-func (k *Ring) Serve() []byte { return bytes.Join(k.ownKeys(k.Now()), nil) }
+func (k *Ring) Serve() []byte { return bytes.Join(k.ownKeys(k.env.Now()), nil) }

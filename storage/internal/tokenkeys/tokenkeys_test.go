@@ -15,7 +15,7 @@ func TestTokenKeysAreRenewed(t *testing.T) {
 	used := map[string]time.Time{} // the last use of each key
 	told := map[string]time.Time{}
 	for range 5 * 24 * 6 {
-		k.Renew(now)
+		k.renew(now)
 		keys := k.ownKeys(now)
 		require.LessOrEqual(t, len(keys), maxTokenKeys)
 		for _, key := range keys {

@@ -1,4 +1,4 @@
-package notify
+package node
 
 import "sync"
 

@@ -1,4 +1,4 @@
-package member
+package membership
 
 import (
 	"log/slog"
@@ -9,11 +9,15 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/link"
+	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -21,22 +25,17 @@ import (
 // Member IDs for the tests below.
 const localID, removedID, otherRemovedID = 1, 2, 3
 
-// removalFixture has a stub Member that holds only the states of two groups.
+// removalFixture has a Roster of two groups that do not run.
 type removalFixture struct {
-	*Member
+	*Roster
 	t       *testing.T
 	indexes [2]uint64
-	// outcomes holds the outcome of each group's last batch.
-	outcomes [2]mvcc.Outcome
 }
 
 // newRemoval returns a fixture with two empty groups.
 func newRemoval(t *testing.T, beforeFlush func()) *removalFixture {
 	t.Helper()
-	r := &removalFixture{Member: newMember(Config{}), t: t}
-	r.env.ID.MemberID = localID
-	var err error
-	r.state.DB, err = engine.Open(engine.Config{
+	db, err := engine.Open(engine.Config{
 		Dir: "state", CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
 		FS: engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") {
@@ -47,15 +46,18 @@ func newRemoval(t *testing.T, beforeFlush func()) *removalFixture {
 		Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
 	})
 	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, r.state.DB.Close()) })
-	for i := range r.indexes {
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	replicas := new(replica.Set)
+	for i := range 2 {
 		g := mvcc.CoreGroup + mvcc.GroupID(i)
-		store, err := mvcc.Open(r.state.DB, g)
+		store, err := mvcc.Open(db, g)
 		require.NoError(t, err)
-		r.replicas.All = append(r.replicas.All, &replica.Replica{GroupID: g, Store: store})
+		replicas.All = append(replicas.All, &replica.Replica{GroupID: g, Store: store})
 	}
-	r.replicas.Core = r.replicas.All[0]
-	return r
+	replicas.Core = replicas.All[0]
+	env := node.New(node.Config{})
+	env.Identify(identity.Identity{MemberID: localID}, "")
+	return &removalFixture{Roster: NewRoster(env, replicas, link.NewNetwork(env, replicas, nil), db.Flush, nil), t: t}
 }
 
 // apply sets the voters of one group, and marks the given members as removed. Core has groupIndex 0.
@@ -70,13 +72,13 @@ func (r *removalFixture) apply(groupIndex int, voters []uint64, removed ...uint6
 	for _, id := range removed {
 		require.NoError(r.t, b.SetMember(id, nil))
 	}
-	r.outcomes[groupIndex], err = b.Commit()
+	_, err = b.Commit()
 	require.NoError(r.t, err)
 }
 
-// report tells the member that a group has applied entries, as the group's applier would.
+// report tells the Roster that a group has applied entries, as the group's applier would.
 func (r *removalFixture) report(groupIndex int) {
-	observer{r.Member, groupIndex}.Applied(r.indexes[groupIndex], &r.outcomes[groupIndex])
+	assert.NoError(r.t, r.Reload(r.replicas.All[groupIndex].GroupID))
 }
 
 // TestConcurrentRemovals removes two members from core. While that change is being flushed to disk, a second group also
@@ -99,9 +101,9 @@ func TestConcurrentRemovals(t *testing.T) {
 	r.apply(0, []uint64{localID}, removedID, otherRemovedID)
 	r.report(0)
 	others.Wait()
-	require.NoError(t, handler{r.Member}.Admit(localID))
-	require.Error(t, handler{r.Member}.Admit(otherRemovedID))
-	require.Error(t, handler{r.Member}.Admit(removedID))
+	require.False(t, r.IsRefused(localID))
+	require.True(t, r.IsRefused(otherRemovedID))
+	require.True(t, r.IsRefused(removedID))
 }
 
 // TestRemovalFlushWaitsForAllGroups removes a member from core while another group needs its vote. The removal deletes
@@ -113,11 +115,11 @@ func TestRemovalFlushWaitsForAllGroups(t *testing.T) {
 	r.apply(1, []uint64{localID, removedID})
 	r.apply(0, []uint64{localID}, removedID)
 	r.report(0)
-	require.NoError(t, handler{r.Member}.Admit(removedID))
+	require.False(t, r.IsRefused(removedID))
 	require.Zero(t, flushes.Load())
 	r.apply(1, []uint64{localID})
 	r.report(1)
-	require.Error(t, handler{r.Member}.Admit(removedID))
+	require.True(t, r.IsRefused(removedID))
 	require.Positive(t, flushes.Load())
 }
 
@@ -129,11 +131,11 @@ func TestRemovalIsFlushedBeforeRefusal(t *testing.T) {
 	r.apply(1, []uint64{localID, removedID})
 	r.apply(0, []uint64{localID}, removedID, otherRemovedID)
 	r.report(0)
-	require.NoError(t, handler{r.Member}.Admit(removedID))
-	require.Error(t, handler{r.Member}.Admit(otherRemovedID))
+	require.False(t, r.IsRefused(removedID))
+	require.True(t, r.IsRefused(otherRemovedID))
 	r.apply(1, []uint64{localID, otherRemovedID})
 	r.report(1)
-	require.Error(t, handler{r.Member}.Admit(removedID))
+	require.True(t, r.IsRefused(removedID))
 	durable, err := r.replicas.All[1].Store.DurableApplied()
 	require.NoError(t, err)
 	require.Equal(t, r.indexes[1], durable.Index)
