@@ -12,6 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
+	"github.com/pebbledash/pebbledash/gateway/internal/service"
+	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -22,12 +24,12 @@ type admitter struct {
 	*serviceBase
 	tracer *tracer
 	codec  *grpccodec.Codec
-	stalls *stallMonitor
+	stalls *stall.Monitor
 }
 
 // admit runs a unary call when it has its seats and its memory. The call keeps the memory until the answer is sent.
 func (a *admitter) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (resp any, err error) {
-	c := a.newClaim(ctx, copiesOf(ctx, req))
+	c := a.newClaim(ctx, service.CopiesOf(ctx, req))
 	err = rpcerr.ErrInternal // A panic must close the claim too.
 	defer func() { resp, err = c.closeWhenSent(a.codec, resp, err) }()
 	err = c.run(func() (err error) {
@@ -183,10 +185,10 @@ func (a *admitter) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, sen
 	if a.cfg.Admission == nil {
 		return send(r, stream)
 	}
-	c := a.newClaim(stream.Context(), copiesOf(stream.Context(), r))
+	c := a.newClaim(stream.Context(), service.CopiesOf(stream.Context(), r))
 	defer c.Close()
-	if guard, ok := c.Value(guardKey{}).(*stallGuard); ok {
-		guard.claim = &c.Claim
+	if guard, ok := c.Value(guardKey{}).(*stall.Guard); ok {
+		guard.SetClaim(&c.Claim)
 	}
 	return c.run(func() error { return a.streamSeated(c, r, stream, send) })
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/request"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
+	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -51,7 +52,7 @@ func (s *Server) newAsyncCall(call *transport.Call, now time.Time) *asyncCall {
 		unaryCall: unaryCall{server: s, ctx: call.Context(), metrics: s.metrics.methods[call.Method()], began: now},
 		call:      call,
 	}
-	c.claim.init(c.ctx, s.serviceBase, encodedCopies)
+	c.claim.init(c.ctx, s.serviceBase, service.EncodedCopies)
 	return c
 }
 

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -28,7 +29,7 @@ func (c noTimerClock) NewTimer(time.Duration) clock.Timer {
 // backup's checkpoint.
 func TestSlowBackupTimesOut(t *testing.T) {
 	t.Parallel()
-	const pause = stallCredit * 9 / 10
+	const pause = stall.Credit * 9 / 10
 	fs := engine.NewMem()
 	m := openMember(t, fs, nil)
 	for i := range 72 {
@@ -50,7 +51,7 @@ func TestSlowBackupTimesOut(t *testing.T) {
 			// Pause half as long as for a backup, because the messages are half as large.
 			_, err = stream.Recv()
 		}
-		require.ErrorContains(t, err, errStalled.Error())
+		require.ErrorContains(t, err, stall.ErrStalled.Error())
 	})
 	t.Run("backup", func(t *testing.T) {
 		stream, err := backuppb.NewBackupClient(conn).Create(t.Context())
@@ -60,7 +61,7 @@ func TestSlowBackupTimesOut(t *testing.T) {
 				_ = stream.Send(wantAll(r.GetFiles())) // If Send fails, the next Recv returns the error.
 			}
 		}
-		require.ErrorContains(t, err, errStalled.Error())
+		require.ErrorContains(t, err, stall.ErrStalled.Error())
 		left, err := fs.List("data/checkpoints")
 		require.NoError(t, err)
 		require.Empty(t, left)

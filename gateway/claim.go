@@ -6,32 +6,16 @@ import (
 	"log/slog"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/mem"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
-	"github.com/pebbledash/pebbledash/gateway/internal/loopback"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
+	"github.com/pebbledash/pebbledash/gateway/internal/service"
+	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
-	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
-)
-
-// These are the numbers of copies that an answer has in memory at its peak.
-const (
-	// rangeCopies is for Range, whose encoding refers to the values.
-	rangeCopies = 1
-	// encodedCopies is for all other methods.
-	encodedCopies = 2
-	// compressedCopies includes the compressor's growing buffer.
-	compressedCopies = 4
-	// forwardedCopies includes the message to the other member.
-	forwardedCopies = 4
-	// jsonCopies includes both ends of the loopback connection, and the growing text.
-	jsonCopies = 8
 )
 
 // partsInMemory is the memory of a streamed list, in parts: one is read, one waits, one is sent, and one is for the cursor.
@@ -64,8 +48,8 @@ func (s *serviceBase) newClaim(ctx context.Context, copies int) *claim {
 func (c *claim) init(ctx context.Context, s *serviceBase, copies int) {
 	c.Context, c.base = ctx, s
 	maxSmallBytes := max(s.cfg.MaxRequestBytes, defaultMaxRequestBytes) + recvOverhead
-	if copies == jsonCopies {
-		maxSmallBytes /= jsonCopies
+	if copies == service.JSONCopies {
+		maxSmallBytes /= service.JSONCopies
 	}
 	c.Open(s.memory, copies, maxSmallBytes)
 	c.SetClient(transport.ClientOf(ctx))
@@ -73,23 +57,6 @@ func (c *claim) init(ctx context.Context, s *serviceBase, copies int) {
 
 // claimOf returns the claim of a call. REQUIRES: ctx is derived from a claim.
 func claimOf(ctx context.Context) *claim { return evaluate.MemoryOf(ctx).(*claim) }
-
-// copiesOf returns the number of copies of the answer to req.
-func copiesOf(ctx context.Context, req any) int {
-	if !transport.CanSendLong(ctx) {
-		switch {
-		case loopback.IsUntrusted(ctx):
-			return jsonCopies
-		case transport.Serves(ctx):
-			return compressedCopies
-		}
-	}
-	switch req.(type) {
-	case *pb.RangeRequest, *pb.WatchRequest:
-		return rangeCopies
-	}
-	return encodedCopies
-}
 
 // Value implements context.Context.
 func (c *claim) Value(key any) any {
@@ -184,32 +151,9 @@ func (c *claim) closeWhenSent(codec *grpccodec.Codec, resp any, err error) (any,
 		return nil, err
 	}
 	// grpc-go frees no buffer if the connection breaks, so a timer must close the claim at the latest.
-	timer := time.AfterFunc(maxStall, c.Close)
-	return encodedAnswer(append(buffers, newSentinel(&codec.Buffers, func() {
+	timer := time.AfterFunc(stall.DefaultBudget, c.Close)
+	return grpccodec.Encoded(append(buffers, grpccodec.NewSentinel(&codec.Buffers, func() {
 		timer.Stop()
 		c.Close()
 	}))), nil
-}
-
-// encodedAnswer is a response that can be sent once.
-type encodedAnswer mem.BufferSlice
-
-// WireBuffers implements grpccodec.WireMessage.
-func (a encodedAnswer) WireBuffers() mem.BufferSlice { return mem.BufferSlice(a) }
-
-// newSentinel returns an empty buffer for the end of a message. gRPC frees it after sending, which calls onSent.
-func newSentinel(pool *bufferpool.Pool, onSent func()) mem.Buffer {
-	b := pool.Get(bufferpool.MinBytes) // gRPC does not recycle tiny buffers.
-	*b = (*b)[:0]
-	return mem.NewBuffer(b, &sentinelPool{pool, onSent})
-}
-
-type sentinelPool struct {
-	*bufferpool.Pool
-	onSent func()
-}
-
-func (p *sentinelPool) Put(b *[]byte) {
-	p.Pool.Put(b)
-	p.onSent()
 }

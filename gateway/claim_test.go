@@ -100,7 +100,7 @@ func TestStalledSnapshotsLeaveRoom(t *testing.T) {
 // A list whose client reads steadily, but too slowly, gives up its small claim.
 func TestSlowListsGiveWay(t *testing.T) {
 	r := newClaimRig(t)
-	r.server.stalls.evictAfter = time.Hour
+	r.server.stalls.EvictAfter = time.Hour
 	defer hog(r.server, claimBudget/4*3, 0)()
 	ctx, leave := context.WithCancel(testContext(t))
 	defer leave()
@@ -205,13 +205,4 @@ func TestWatchWaitsForMemory(t *testing.T) {
 	require.Less(t, w.server.memory.UsedBytes(), 1<<30, "the watch has not waited")
 	w.expectPut("0b", 5)
 	awaitNoClaims(t, w.server)
-}
-
-func TestStalledStreamGivesWay(t *testing.T) {
-	s, _ := serve(t, Config{}, newFakeStore())
-	s.stalls.evictAfter = time.Millisecond
-	checks := 0
-	guard := stallGuard{monitor: s.stalls, isMemoryWanted: func() bool { checks++; return checks == 3 }}
-	require.ErrorIs(t, guard.wait(func() error { <-t.Context().Done(); return nil }), errEvicted)
-	require.Equal(t, 3, checks)
 }

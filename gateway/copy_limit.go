@@ -3,6 +3,7 @@ package gateway
 import (
 	"time"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/gateway/internal/users"
 )
 
@@ -15,13 +16,13 @@ const (
 
 // newCopyGuard returns a check to run before sending each chunk of a backup or snapshot. The check fails if the time
 // limit has passed, or the user is no longer an administrator.
-func (m *stallMonitor) newCopyGuard(by Caller, method string, totalBytes int64) (mayContinue func() error) {
-	began, limit := m.clock.Now(), copyGrace+time.Duration(totalBytes/minCopyBytesPerSecond)*time.Second
+func (s *Server) newCopyGuard(by Caller, method string, totalBytes int64) (mayContinue func() error) {
+	began, limit := s.Clock.Now(), copyGrace+time.Duration(totalBytes/minCopyBytesPerSecond)*time.Second
 	return func() error {
-		if m.clock.Since(began) <= limit {
+		if s.Clock.Since(began) <= limit {
 			return by.Recheck(users.Admin)
 		}
-		m.count(method)
-		return errStalled
+		s.stalls.Count(method)
+		return stall.ErrStalled
 	}
 }

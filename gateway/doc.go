@@ -64,7 +64,7 @@
 //
 //	quota.go               space quotas, which raise the NOSPACE alarm
 //	corruption_check.go    periodic comparison of the members, which raises the CORRUPT alarm
-//	stall_guard.go         the time limit for a client that has stopped reading or sending
+//	stall_guard.go         the time limits for streams whose clients have stopped reading or sending (gateway/internal/stall)
 //	copy_limit.go          the time limit for a whole backup or snapshot
 //	metrics.go             metrics, and the classification of requests for their labels
 //	tracing.go             OpenTelemetry traces: the traceparent header, sampling and spans

@@ -48,7 +48,7 @@ var _ grpccodec.WireMessage = (*heldAnswer)(nil)
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = grpccodec.EncodeRange(r, pool)
-	h.buffers = append(h.buffers, newSentinel(pool, func() {
+	h.buffers = append(h.buffers, grpccodec.NewSentinel(pool, func() {
 		h.timer.Stop()
 		h.leave()
 	}))

@@ -12,9 +12,11 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
 	"github.com/pebbledash/pebbledash/gateway/internal/request"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
+	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
@@ -60,7 +62,8 @@ type longList struct {
 	admitter *admitter
 	ctx      context.Context //nolint:containedctx // It is the call's context.
 	cpu      *cpuSlot
-	guard    stallGuard
+	guard    stall.Guard
+	claim    *memory.Claim
 	part     grpccodec.ListPart
 	out      *transport.LongMessage
 	// bytesLeft is exactly how many bytes of key-value pairs and padding must still be sent.
@@ -77,11 +80,12 @@ type longList struct {
 // sendLongList reads the range r from the store, and sends it to the client in parts.
 func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, cpu *cpuSlot) (*longList, error) {
 	l := &longList{
-		admitter: a, ctx: ctx, cpu: cpu, guard: a.stalls.newGuard(pb.KV_Range_FullMethodName),
+		admitter: a, ctx: ctx, cpu: cpu, claim: &claimOf(ctx).Claim,
 		part: grpccodec.ListPart{Pool: &a.codec.Buffers, MaxBytes: streamChunkBytes},
 	}
-	l.guard.isMemoryWanted = a.memory.HasSmallWaiters
-	l.guard.claim = &claimOf(ctx).Claim
+	l.guard = a.stalls.NewGuard(stall.Limits{
+		Method: pb.KV_Range_FullMethodName, Budget: stall.DefaultBudget, IsMemoryWanted: a.memory.HasSmallWaiters, Claim: l.claim,
+	})
 	defer l.part.Drop()
 	op := request.ToRange(r)
 	err := a.guardRead(ctx, r.Serializable, rangeReadRule(r), func(checked evaluate.TableVersion) error {
@@ -128,12 +132,12 @@ func (l *longList) send() error {
 	if b == nil {
 		return nil
 	}
-	l.guard.claim.Force(partsInMemory * b.Len())
-	l.guard.claim.Sent(b.Len())
+	l.claim.Force(partsInMemory * b.Len())
+	l.claim.Sent(b.Len())
 	if !l.out.Ready() {
 		l.cpu.release()
 		began := l.admitter.Clock.Now()
-		err := l.guard.waitReady(l.out)
+		err := l.guard.WaitReady(l.out)
 		l.waitTime += l.admitter.Clock.Since(began)
 		if err == nil {
 			err = l.cpu.acquire(l.ctx)

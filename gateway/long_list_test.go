@@ -24,6 +24,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
@@ -166,7 +167,7 @@ func TestUnreadLongListIsAborted(t *testing.T) {
 		case <-late:
 			t.Fatal("the stalled call did not release the store")
 		case <-clock.Real{}.After(time.Millisecond):
-			manual.Advance(stallCredit)
+			manual.Advance(stall.Credit)
 		}
 	}
 	require.Error(t, stream.RecvMsg(new(pb.RangeResponse)))

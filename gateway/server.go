@@ -23,6 +23,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/historysvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/searchsvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/gateway/serving/connmux"
 	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
@@ -77,7 +78,7 @@ type Server struct {
 	writer   *writer
 	// reader answers single-key reads in batches.
 	reader *batchReader
-	stalls *stallMonitor
+	stalls *stall.Monitor
 
 	slowLogThrottle throttle.Throttle
 	leaderStreams   leaderStreams
@@ -107,7 +108,7 @@ func New(cfg Config, store Store) *Server {
 	s.Reserve = s.reserve
 	s.Lend = s.lend
 	if m, ok := store.(*member.Member); ok {
-		m.LimitMemory(func(ctx context.Context) member.MemoryClaim { return s.newClaim(ctx, forwardedCopies) })
+		m.LimitMemory(func(ctx context.Context) member.MemoryClaim { return s.newClaim(ctx, service.ForwardedCopies) })
 	}
 	s.loopback = loopback.New(
 		func(l net.Listener) { s.background.Go(func() { _ = s.inner.Serve(l) }) },
@@ -122,7 +123,7 @@ func New(cfg Config, store Store) *Server {
 	registerMemoryMetrics(cfg.Registerer, s.memory)
 	s.tracer = newTracer(&cfg)
 	s.Alarms = alarms.New(store, cfg.Routes, cfg.Logger, s.metrics.alarms)
-	s.stalls = &stallMonitor{log: s.Log, clock: s.Clock, stalled: s.metrics.stalledStreams, memory: s.memory, evictAfter: evictAfter}
+	s.stalls = stall.NewMonitor(s.Log, s.Clock, s.metrics.stalledStreams)
 	s.grpc = s.newGRPCServer()
 	s.inner = grpc.NewServer(s.options(loopback.Credentials())...)
 	s.registerServices()
@@ -166,7 +167,7 @@ func (s *Server) newGRPCServer() grpcServer {
 		Stream:            s.stream,
 		Memory:            s.memory,
 		ErrNoMemory:       rpctypes.ErrGRPCRequestTooManyRequests,
-		Stalled:           s.stalls.count,
+		Stalled:           s.stalls.Count,
 		HTTP:              http.HandlerFunc(s.serveHTTP),
 		MaxMessageBytes:   s.cfg.MaxRequestBytes + recvOverhead,
 		MaxStreams:        s.cfg.MaxConcurrentStreams,

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 )
 
 // stream is the gRPC interceptor for streaming calls. Keep its stack frame small, because every open watch holds one
@@ -38,11 +39,11 @@ type serverStream struct {
 
 func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream {
 	wrapped := &serverStream{
-		ServerStream: s.stalls.guardStream(method, ss), server: s, metrics: s.metrics.methods[method], ctx: ss.Context(), began: s.Clock.Now(),
+		ServerStream: s.guardStream(method, ss), server: s, metrics: s.metrics.methods[method], ctx: ss.Context(), began: s.Clock.Now(),
 	}
 	wrapped.metrics.started.Inc()
-	if guarded, ok := wrapped.ServerStream.(*guardedStream); ok && method == pb.KV_RangeStream_FullMethodName {
-		wrapped.ctx = context.WithValue(wrapped.ctx, guardKey{}, &guarded.stallGuard)
+	if guarded, ok := wrapped.ServerStream.(*stall.Stream); ok && method == pb.KV_RangeStream_FullMethodName {
+		wrapped.ctx = context.WithValue(wrapped.ctx, guardKey{}, &guarded.Guard)
 	}
 	if s.tracer != nil && method == pb.KV_RangeStream_FullMethodName {
 		wrapped.ctx, wrapped.traced = s.tracer.begin(wrapped.ctx, method)

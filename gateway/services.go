@@ -96,7 +96,7 @@ func (s *Server) newAuthService() *authsvc.Server {
 func (s *Server) newMaintenanceService() *maintenancesvc.Server {
 	return &maintenancesvc.Server{
 		Base: &s.Base, Store: s.store, QuotaBytes: s.cfg.QuotaBytes, RequestTimeout: s.cfg.RequestTimeout,
-		NewCopyGuard: s.stalls.newCopyGuard,
+		NewCopyGuard: s.newCopyGuard,
 	}
 }
 
@@ -110,6 +110,6 @@ func (s *Server) newMigrationService() *migrationsvc.Server {
 func (s *Server) newBackupService() *backupsvc.Server {
 	return &backupsvc.Server{
 		Base: &s.Base, Store: s.store, ProductVersion: s.cfg.ProductVersion,
-		NewCopyGuard: s.stalls.newCopyGuard, ChangeSets: s.metrics.changeSets, Rehearsal: s.metrics.rehearsal,
+		NewCopyGuard: s.newCopyGuard, ChangeSets: s.metrics.changeSets, Rehearsal: s.metrics.rehearsal,
 	}
 }

@@ -15,7 +15,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/maintenancesvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
@@ -83,12 +85,12 @@ func TestStalledClientReleasesStore(t *testing.T) {
 				select {
 				case <-sent: // The chunk fit into the connection's buffers.
 				case err := <-ended:
-					require.ErrorIs(t, err, errStalled)
+					require.ErrorIs(t, err, stall.ErrStalled)
 					over = true
 				case <-late:
 					t.Fatal("the stalled call did not release the store")
 				case <-clock.Real{}.After(time.Millisecond):
-					manual.Advance(stallCredit)
+					manual.Advance(stall.Credit)
 				}
 			}
 			require.Greater(t, testutil.ToFloat64(s.metrics.stalledStreams), before)
@@ -96,14 +98,14 @@ func TestStalledClientReleasesStore(t *testing.T) {
 			for err == nil {
 				err = recv()
 			}
-			requireRPC(t, errStalled, err)
+			requireRPC(t, stall.ErrStalled, err)
 
 			recv = begin()
 			got := 0
 			go func() {
 				for range chunks {
 					<-sent
-					manual.Advance(stallCredit / 2)
+					manual.Advance(stall.Credit / 2)
 				}
 			}()
 			for err = recv(); err == nil; err = recv() {
@@ -137,8 +139,11 @@ func TestStallBudgets(t *testing.T) {
 		t.Run(method, func(t *testing.T) {
 			manual, client := clock.NewManual(time.Unix(1, 0)), blockedStream{read: make(chan struct{})}
 			defer close(client.read)
-			monitor := &stallMonitor{log: slog.New(slog.DiscardHandler), clock: manual, stalled: prometheus.NewCounter(prometheus.CounterOpts{})}
-			stream := monitor.guardStream(method, client)
+			s := &Server{
+				serviceBase: &serviceBase{memory: memory.NewBudget(1 << 20)},
+				stalls:      stall.NewMonitor(slog.New(slog.DiscardHandler), manual, prometheus.NewCounter(prometheus.CounterOpts{})),
+			}
+			stream := s.guardStream(method, client)
 			// send sends a message, which the client reads after the pause unless the call has timed out.
 			send := func(pause time.Duration) error {
 				done := make(chan error, 1)
@@ -155,7 +160,7 @@ func TestStallBudgets(t *testing.T) {
 					require.NoError(t, send(0))
 				}
 			}
-			require.ErrorIs(t, send(budget), errStalled)
+			require.ErrorIs(t, send(budget), stall.ErrStalled)
 		})
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
+	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
@@ -38,7 +39,7 @@ type watchServer struct {
 	pb.UnsafeWatchServer
 	resourceWatches *resourceWatches
 	progressStreams progressStreams
-	stalls          *stallMonitor
+	stalls          *stall.Monitor
 	codec           *grpccodec.Codec
 	metrics         *serverMetrics
 	// stopped is cancelled when the server or the hub stops. It wakes every stream, so that streams need not select on

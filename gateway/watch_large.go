@@ -14,9 +14,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/pbencode"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
+	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
-	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // This file sends very large watch responses with bounded memory. One revision may have any number of events, and
@@ -31,7 +31,7 @@ import (
 //   - If a response is too large for gRPC clients or for the memory, the server cancels the watch with a "compacted" error.
 //     This error makes the client list the keys again, instead of retrying the same watch forever.
 //
-// The server ends the call if the client stops reading (stall_guard.go).
+// The server ends the call if the client stops reading (gateway/internal/stall).
 
 const (
 	// Large responses are assembled in buffers of at least responseBufferBytes each.
@@ -92,7 +92,7 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 	ws.server.FillHeader(&m.header, d.Revision)
 	limit, baseSize := ws.server.cfg.MaxRequestBytes+recvOverhead, m.sizeWithoutEvents()
 	size := baseSize
-	client := guardedStream{ws.rpc, ws.stallGuard()}
+	client := stall.Stream{ServerStream: ws.rpc, Guard: ws.server.stalls.NewGuard(ws.stallLimits())}
 	compacted, err = ws.events.ReadLarge(ctx, d, ws.eachEvent(w, func(ev pbencode.Event) error {
 		n := pbencode.SizeField(ev.Size())
 		if len(m.events) > 0 && size+n >= limit {
@@ -113,11 +113,12 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 	return 0, ws.send(&m)
 }
 
-func (ws *watchStream) stallGuard() stallGuard {
-	p := ws.server.stalls.newGuard(pb.Watch_Watch_FullMethodName)
-	p.stopping, p.isMemoryWanted = ws.server.Stopping, ws.server.memory.HasWaiters
-	p.claim = &ws.claim
-	return p
+// stallLimits returns the limits for a client that keeps the stream's memory in use.
+func (ws *watchStream) stallLimits() stall.Limits {
+	return stall.Limits{
+		Method: pb.Watch_Watch_FullMethodName, Budget: stall.DefaultBudget, Stopping: ws.server.Stopping,
+		IsMemoryWanted: ws.server.memory.HasWaiters, Claim: &ws.claim,
+	}
 }
 
 // eachEvent returns a callback that prepares a watch's events and calls emit() with each result.
@@ -195,7 +196,9 @@ func (ws *watchStream) sendInParts(
 	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage, size int,
 ) (compacted int64, err error) {
 	var out *transport.LongMessage
-	client, part, left := ws.stallGuard(), head.appendWithoutEvents(nil), size
+	client := ws.server.stalls.NewGuard(ws.stallLimits())
+	part := head.appendWithoutEvents(nil)
+	left := size
 	send := func() (err error) {
 		// Start the gRPC message only when its first part is ready. If reading the events fails before then, the watch
 		// can be cancelled without leaving a half-sent message.
@@ -204,7 +207,7 @@ func (ws *watchStream) sendInParts(
 				return err
 			}
 		}
-		if err := client.waitReady(out); err != nil {
+		if err := client.WaitReady(out); err != nil {
 			return err
 		}
 		left -= len(part)
@@ -236,7 +239,7 @@ func (ws *watchStream) sendInParts(
 	if err := send(); err != nil {
 		return 0, err
 	}
-	return 0, client.waitReady(out) // The claim covers the last part too.
+	return 0, client.WaitReady(out) // The claim covers the last part too.
 }
 
 // sendAssembled assembles a response in memory and sends it. It returns when the client has read the response.
@@ -268,47 +271,14 @@ func (ws *watchStream) sendAssembled(
 // sendAndWait sends r, and waits until gRPC has freed all of r's buffers. The wait can be long if the client stops
 // reading.
 func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error {
-	left := len(r.parts)
-	r.freed = make(chan struct{}, left)
+	parts := len(r.parts)
+	r.freed = make(chan struct{}, parts)
 	sent := make(chan error, 1)
 	go func() { sent <- ws.sendNow(r) }()
-	began, guard := ws.server.Clock.Now(), ws.stallGuard()
-	checks := clock.Real{}.NewTicker(guard.monitor.evictAfter)
-	defer checks.Stop()
-	timer := ws.server.Clock.NewTimer(guard.left)
-	defer timer.Stop()
-	for left > 0 || sent != nil {
-		select {
-		case err := <-sent:
-			if err != nil {
-				return err
-			}
-			sent = nil
-		case <-r.freed:
-			left--
-			now := ws.server.Clock.Now()
-			guard.charge(now.Sub(began))
-			ws.claim.Sent(responseBufferBytes)
-			if ws.claim.Lag(now.Sub(began)) {
-				return guard.evict()
-			}
-			began = now
-			timer.Reset(guard.left)
-			checks.Reset(guard.monitor.evictAfter)
-		case <-checks.C():
-			if guard.isMemoryWanted() {
-				return guard.evict()
-			}
-		case <-timer.C():
-			ws.server.stalls.count(guard.method)
-			return errStalled
-		case <-ws.server.Stopping:
-			return rpctypes.ErrGRPCStopped
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	return nil
+	limits := ws.stallLimits()
+	limits.Context = ctx
+	guard := ws.server.stalls.NewGuard(limits)
+	return guard.AwaitParts(sent, r.freed, parts, responseBufferBytes)
 }
 
 // wholeResponse is an encoded WatchResponse that is assembled in memory. It can be sent only once, because sending

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
@@ -132,14 +133,14 @@ func TestUnreadLargeResponseEndsWatch(t *testing.T) {
 			case <-late:
 				t.Fatal("the stalled watch was not ended")
 			case <-clock.Real{}.After(time.Millisecond):
-				manual.Advance(stallCredit)
+				manual.Advance(stall.Credit)
 			}
 		}
 		var err error
 		for err == nil {
 			_, err = stalled.Recv()
 		}
-		requireRPC(t, errStalled, err)
+		requireRPC(t, stall.ErrStalled, err)
 	}
 	r.Fragment = false
 	reads := watch()

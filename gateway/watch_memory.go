@@ -11,7 +11,10 @@ import (
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+	"github.com/pebbledash/pebbledash/gateway/internal/service"
+	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
 )
 
@@ -47,9 +50,9 @@ func (s *watchServer) isCrowded() bool { return s.streamCopies.Load() > s.maxStr
 // openClaim counts the stream, and prepares its claim. After a success, the caller must call closeClaim.
 func (ws *watchStream) openClaim(ctx context.Context) error {
 	s := ws.server
-	ws.copies = copiesOf(ctx, (*pb.WatchRequest)(nil))
+	ws.copies = service.CopiesOf(ctx, (*pb.WatchRequest)(nil))
 	limit := s.maxStreams()
-	if ws.copies > rangeCopies {
+	if ws.copies > service.RangeCopies {
 		limit /= 2 // kube-apiserver uses neither JSON nor compression.
 	}
 	if s.streamCopies.Add(int64(ws.copies)) > limit {
@@ -58,11 +61,11 @@ func (ws *watchStream) openClaim(ctx context.Context) error {
 		return errTooManyStreams
 	}
 	maxSmallBytes := 2 * s.cfg.Hub.MaxRevisionBytes()
-	if ws.copies == jsonCopies {
+	if ws.copies == service.JSONCopies {
 		maxSmallBytes = 0
 	}
 	ws.claim.OpenWatch(s.memory, transport.ClientOf(ctx), ws.copies, maxSmallBytes)
-	ws.mayBorrow = ws.copies == rangeCopies && !isCompressedByGRPCGo(ctx)
+	ws.mayBorrow = ws.copies == service.RangeCopies && !isCompressedByGRPCGo(ctx)
 	ws.events.LimitChunks(minChunkBytes, ws.borrow)
 	return nil
 }
@@ -156,18 +159,19 @@ func (ws *watchStream) sendConfirmed(m any) error {
 	if err != nil {
 		return err
 	}
-	guard := stallGuard{monitor: ws.server.stalls, stopping: ws.server.Stopping, claim: &ws.claim, holdsNothing: true}
+	limits := stall.Limits{Stopping: ws.server.Stopping, Claim: &ws.claim, HoldsNothing: true}
 	if ws.claimedBytes > 0 {
-		guard = ws.stallGuard()
-		guard.budget = 0
-		guard.messageParts = buffers.Len() / streamChunkBytes
+		limits = ws.stallLimits()
+		limits.Budget = 0
+		limits.MessageParts = buffers.Len() / streamChunkBytes
 	}
-	guard.ctx = ctx
+	limits.Context = ctx
+	guard := ws.server.stalls.NewGuard(limits)
 	if ws.corker != nil {
 		ws.corker.Uncork()
 	}
 	written := make(chan error, 1)
-	message := encodedAnswer(append(buffers, newSentinel(&ws.server.codec.Buffers, func() { written <- nil })))
+	message := grpccodec.Encoded(append(buffers, grpccodec.NewSentinel(&ws.server.codec.Buffers, func() { written <- nil })))
 	defer func() {
 		ws.claim.Sent(ws.unconfirmedBytes)
 		ws.unconfirmedBytes = 0
@@ -177,14 +181,14 @@ func (ws *watchStream) sendConfirmed(m any) error {
 		if err := ws.sendNow(message); err != nil || len(written) > 0 {
 			return err
 		}
-		return guard.await(written)
+		return guard.Await(written)
 	}
-	err = guard.wait(func() error {
+	err = guard.Wait(func() error {
 		defer transport.WaitSent(ctx) // A compressor frees the sentinel early.
 		return ws.sendNow(message)
 	})
 	if err != nil {
 		return err
 	}
-	return guard.await(written)
+	return guard.Await(written)
 }
