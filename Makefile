@@ -96,7 +96,7 @@ nightly: ## long histories, fuzzing, mutants, grpc-go, real nodes (as root; hour
 # Pebble is ten times slower under the race detector. So of the packages that use it most, only the tests of concurrent
 # requests run, unless RACE names packages.
 CONCURRENT := Cluster(Writes|Leases|Restarts)|(MoveLeader|Snapshot|Reads)During|WriteBatch|Lagging|Stop[WT]|^Test(Compaction|Concurrent|Expiry|History$$)
-CORE := ./storage/{group,peer,revline,sequencer,keyspace,lease} ./gateway{,/watchcache,/admission,/internal/{transport,grpccodec}}
+CORE := ./storage/{group,peer,revline,sequencer,keyspace,lease} ./gateway{,/watchcache,/admission,/internal/{transport,grpccodec,service/watchsvc}}
 test-race:
 	$(TEST) -race -short -p 3 -timeout 2h $(or $(RACE),$(CORE))
 	$(if $(RACE),,$(TEST) -race -short -run '$(CONCURRENT)' ./storage/{member,mvcc})

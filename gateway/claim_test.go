@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -188,21 +187,4 @@ func TestStreamedRangesEqualBuiltOnes(t *testing.T) {
 			require.True(t, proto.Equal(&pb.RangeResponse{Header: got.Header, Kvs: want.KVs, More: want.More, Count: want.Count}, got), req)
 		}
 	}
-}
-
-func TestWatchWaitsForMemory(t *testing.T) {
-	w := serveLargePrevious(t, Config{RequestMemoryBytes: 1 << 30})
-	release := hog(w.server, 1<<30, 1<<30)
-	var err error
-	w.stream, err = pb.NewWatchClient(dial(t, w.addr)).Watch(testContext(t), grpc.UseCompressor("gzip"))
-	require.NoError(t, err)
-	go func() {
-		defer release()
-		assert.Eventually(t, w.server.memory.HasWaiters, time.Minute, time.Millisecond)
-	}()
-	w.watchPrevious(false)
-	require.Equal(t, largePreviousKeys, w.expectDeletes())
-	require.Less(t, w.server.memory.UsedBytes(), 1<<30, "the watch has not waited")
-	w.expectPut("0b", 5)
-	awaitNoClaims(t, w.server)
 }

@@ -11,7 +11,7 @@
 //	 [6] storage/revline     called by [5]: assigns the next revision
 //	 [7] storage/mvcc        applies the effects to the state in Pebble (storage/engine)
 //	 [8] gateway/watchcache  keeps recent events and listed objects in memory, and serves watchers
-//	 [9] gateway             sends events to clients (watch_stream.go, watch_send.go)
+//	 [9] watchsvc            sends events to clients (gateway/internal/service/watchsvc)
 //
 // Before [2], gateway/internal/users identifies the caller and checks its permissions.
 //
@@ -49,15 +49,6 @@
 //	write.go               the steps that all writes share
 //	long_list.go           a long answer to Range, streamed as it is read from the store
 //
-//	watch.go               the Watch service
-//	watch_stream.go        the loop of one stream: it receives requests, and creates and ends watches
-//	watch_send.go          grouping of events into responses; sending of these responses
-//	watch_large.go         sending of very large revisions with bounded memory
-//	watch_memory.go        the memory of the events that wait for a client
-//	watch_encode.go        encoding of events and watch responses; splitting of responses into fragments
-//	watch_progress.go      progress notifications: periodic ones, and those for kube-apiserver's reads
-//	watch_compaction.go    progress notifications that keep quiet watches ahead of compactions
-//
 //	lease.go               the Lease service
 //	lease_keepalive.go     its stream of renewals
 //	history.go, search.go  the history and the search for HTTP handlers
@@ -71,7 +62,7 @@
 //	slow_log.go            the log of slow calls
 //	refusal_log.go         the log of calls that were refused because of a limit
 //
-// This package serves KV, Watch and Lease. The other services are below gateway/internal/service.
+// This package serves KV and Lease. The other services are below gateway/internal/service.
 // gateway/internal/request checks and translates requests, and gateway/internal/rpcerr translates errors.
 // gateway/internal/grpccodec encodes messages, and gateway/internal/transport frames and sends them.
 //
@@ -84,7 +75,7 @@
 // [Store], and fills in the response header. Here are three examples; the numbers refer to the steps at the top:
 //
 //	a put    gateway/serving/connmux -> gateway/internal/transport -> call_batch.go, async_call.go -> write.go -> [2] -> [3]
-//	a watch  gateway/serving/connmux -> gateway/internal/transport -> server_stream.go -> watch.go, watch_stream.go -> [8]
+//	a watch  gateway/serving/connmux -> gateway/internal/transport -> server_stream.go -> watchsvc -> [8]
 //	a login  gateway/serving/connmux -> gateway/internal/transport -> unary_call.go -> admit.go -> authsvc -> gateway/internal/users
 //
 // docs/architecture.md lists the functions that a put passes through.

@@ -116,6 +116,7 @@ func (f *fakeStore) Do(ctx context.Context, op evaluate.Op, checked evaluate.Tab
 func (f *fakeStore) NewWriteBatch() member.WriteBatch { return member.WriteBatch{} }
 func (f *fakeStore) ObserveWrite(*group.Proposal)     {}
 func (f *fakeStore) ObserveAbandonedWrite()           {}
+func (f *fakeStore) RequestProgress([]byte, int64)    {}
 func (f *fakeStore) CanReadLocally() bool             { return true }
 func (f *fakeStore) Checks() []member.Check           { return nil }
 

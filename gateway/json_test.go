@@ -20,7 +20,6 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/service/locksvc"
-	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
@@ -92,7 +91,7 @@ func TestJSONHasTheClientsAddress(t *testing.T) {
 // The size limit applies to each message, not to the whole body, because a watch client may keep sending
 // requests over one WebSocket forever.
 func TestJSONMessageSizeLimit(t *testing.T) {
-	addr := serveWatch(t, Config{MaxRequestBytes: 1000}, watchcache.Config{}).addr
+	addr := serveWatch(t, Config{MaxRequestBytes: 1000}).addr
 	limit := 2 * (1000 + recvOverhead)
 	padded := func(n int) string {
 		body := `{"key":"aw==","range_end":"` + strings.Repeat("!", n)
@@ -177,7 +176,7 @@ func TestCrossOriginFormIsRefused(t *testing.T) {
 
 // JSON requests that would never finish are ended when the server stops.
 func TestStopEndsJSON(t *testing.T) {
-	w := serveWatch(t, Config{}, watchcache.Config{})
+	w := serveWatch(t, Config{})
 	waiting := make(chan struct{}, 1)
 	w.store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 		waiting <- struct{}{}
@@ -224,7 +223,7 @@ func TestMalformedJSONWatchEnds(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := serveWatch(t, Config{}, watchcache.Config{})
+			w := serveWatch(t, Config{})
 			conn := send(t, w.addr)
 			started := w.server.metrics.methods[pb.Watch_Watch_FullMethodName].started
 			require.Eventually(t, func() bool { return testutil.ToFloat64(started) == 2 }, time.Minute, time.Millisecond,

@@ -5,6 +5,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/service/watchsvc"
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
@@ -14,7 +15,7 @@ type kvServer struct {
 	pb.UnsafeKVServer
 	writer          *writer
 	admitter        *admitter
-	resourceWatches *resourceWatches
+	resourceWatches *watchsvc.ResourceWatches
 	buffers         *bufferpool.Pool
 }
 

@@ -28,7 +28,7 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	if err != nil {
 		return nil, err
 	}
-	s.maybeWantProgress(r, res.Revision)
+	s.resourceWatches.AfterRead(r, res.Revision)
 	a := new(request.RangeAnswer)
 	a.Fill(&res)
 	s.FillHeader(&a.Header, res.Revision)

@@ -289,6 +289,12 @@ func (s *Server) ReloadRecords() {
 	s.Users.Invalidate()
 }
 
+// ProgressWanted requests a progress notification from this member's watches on a resource, such as /registry/pods.
+// Each watch sends the notification when it reaches the given revision. ProgressWanted does not block.
+func (s *Server) ProgressWanted(root []byte, revision int64) {
+	s.kv.resourceWatches.WantProgress(root, revision)
+}
+
 // QuotaReached reports whether a NOSPACE alarm is raised. During this alarm, admission control favours deletes and
 // compactions, because they free space.
 func (s *Server) QuotaReached() bool { return s.Alarms.QuotaReached() }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/watchsvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 )
 
@@ -36,6 +37,8 @@ type serverStream struct {
 	// cancel cancels ctx. This field is set only if the client requires a leader.
 	cancel context.CancelCauseFunc
 }
+
+var _ watchsvc.InterceptedStream = (*serverStream)(nil)
 
 func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream {
 	wrapped := &serverStream{
@@ -79,7 +82,7 @@ func (ss *serverStream) Context() context.Context { return ss.ctx }
 func (ss *serverStream) SendMsg(m any) error {
 	err := ss.ServerStream.SendMsg(m)
 	if err == nil {
-		ss.metrics.sent.Inc()
+		ss.CountSent()
 	}
 	return err
 }
@@ -87,12 +90,19 @@ func (ss *serverStream) SendMsg(m any) error {
 func (ss *serverStream) RecvMsg(m any) error {
 	err := ss.ServerStream.RecvMsg(m)
 	if err == nil {
-		ss.received(m)
+		ss.CountReceived(m)
 	}
 	return err
 }
 
-func (ss *serverStream) received(m any) {
+// Unwrap implements watchsvc.InterceptedStream.
+func (ss *serverStream) Unwrap() grpc.ServerStream { return ss.ServerStream }
+
+// CountSent implements watchsvc.InterceptedStream.
+func (ss *serverStream) CountSent() { ss.metrics.sent.Inc() }
+
+// CountReceived implements watchsvc.InterceptedStream.
+func (ss *serverStream) CountReceived(m any) {
 	ss.metrics.received.Inc()
 	ss.metrics.countResource(m)
 }

@@ -1,8 +1,6 @@
 package gateway
 
 import (
-	"context"
-
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
@@ -18,6 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/service/migrationsvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/planesvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/searchsvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/watchsvc"
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
@@ -26,7 +25,7 @@ import (
 // registerServices builds the services, and registers them with the gRPC servers s.grpc and s.inner.
 func (s *Server) registerServices() {
 	base := s.serviceBase
-	resourceWatches := &resourceWatches{planes: s.cfg.Planes}
+	resourceWatches := watchsvc.NewResourceWatches(s.cfg.Planes, s.store)
 	clients := locksvc.Clients{Loopback: s.loopback, Lifetime: s.lifetime}
 	s.writer = newWriter(base, resourceWatches)
 	s.admitter = &admitter{serviceBase: base, tracer: s.tracer, codec: s.codec, stalls: s.stalls}
@@ -42,26 +41,7 @@ func (s *Server) registerServices() {
 	lease := &leaseServer{serviceBase: base, writer: s.writer, failures: s.metrics.keepAliveFailures}
 	maintenance := s.newMaintenanceService()
 	migration := s.newMigrationService()
-	var watch pb.WatchServer = pb.UnimplementedWatchServer{}
-	if s.cfg.Hub != nil {
-		stopped, cancel := context.WithCancel(s.lifetime)
-		s.background.Go(func() {
-			defer cancel()
-			select {
-			case <-s.Stopping:
-			case <-s.cfg.Hub.Done():
-			}
-		})
-		watches := &watchServer{
-			serviceBase: base, resourceWatches: resourceWatches, stalls: s.stalls, codec: s.codec, metrics: s.metrics,
-			stopped: stopped, unmeasuredSlot: make(chan struct{}, 1),
-		}
-		if source, ok := s.store.(compactionSource); ok {
-			compacted := s.store.Compacted()
-			s.background.Go(func() { watches.followCompactions(stopped, source, compacted) })
-		}
-		watch = watches
-	}
+	watch := s.startWatchService(resourceWatches)
 
 	for _, g := range [...]grpcServer{s.grpc, s.inner} {
 		pb.RegisterKVServer(g, s.kv)
@@ -85,6 +65,29 @@ func (s *Server) registerServices() {
 		// server.
 		healthpb.RegisterHealthServer(g, s.health)
 	}
+}
+
+func (s *Server) startWatchService(resources *watchsvc.ResourceWatches) pb.WatchServer {
+	if s.cfg.Hub == nil {
+		return pb.UnimplementedWatchServer{}
+	}
+	watch := watchsvc.New(s.lifetime, &s.Base, watchsvc.Config{
+		Store:            s.store,
+		Hub:              s.cfg.Hub,
+		Resources:        resources,
+		Memory:           s.memory,
+		Stalls:           s.stalls,
+		Codec:            s.codec,
+		OnRefusal:        s.refusals.add,
+		ProgressInterval: s.cfg.WatchProgressInterval,
+		FragmentBytes:    s.cfg.MaxRequestBytes + recvOverhead,
+		MaxResponseBytes: s.cfg.MaxWatchResponseBytes,
+		ReceiveFailures:  s.metrics.watchFailures.receive,
+		SendFailures:     s.metrics.watchFailures.send,
+		LargeBytes:       s.metrics.largeWatchBytes,
+	})
+	s.background.Go(watch.Run)
+	return watch
 }
 
 func (s *Server) newAuthService() *authsvc.Server {

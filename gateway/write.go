@@ -11,6 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/request"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/migrationsvc"
+	"github.com/pebbledash/pebbledash/gateway/internal/service/watchsvc"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -29,14 +30,14 @@ import (
 // writer runs the writes of the KV and Lease services.
 type writer struct {
 	*serviceBase
-	resourceWatches *resourceWatches
+	resourceWatches *watchsvc.ResourceWatches
 	// groupQuotas holds the quotas of individual groups, in bytes.
 	groupQuotas map[route.Group]int64
 	// lastSuccess is when the store last answered an asyncCall's write, in Unix nanoseconds.
 	lastSuccess atomic.Int64
 }
 
-func newWriter(base *serviceBase, watches *resourceWatches) *writer {
+func newWriter(base *serviceBase, watches *watchsvc.ResourceWatches) *writer {
 	w := &writer{serviceBase: base, resourceWatches: watches, groupQuotas: map[route.Group]int64{}}
 	for name, n := range w.cfg.GroupQuotaBytes {
 		if g, ok := w.cfg.Routes.Lookup(name); ok && n > 0 {
@@ -96,7 +97,7 @@ func (w *writer) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *requ
 	switch op := op.(type) {
 	case *evaluate.Txn:
 		if !res.Succeeded {
-			w.wantProgressAfterConflict(op, res.Revision)
+			w.resourceWatches.AfterConflict(op, res.Revision)
 		}
 		a := request.ResetOrNew(&reuse.Txn)
 		w.FillHeader(&a.Header, res.Revision)

@@ -1,7 +1,7 @@
 // Package watchcache keeps recent events in memory and delivers them to watchers. It also caches the objects of
 // resources that clients list often. It is step [8] of the request path in gateway/doc.go.
 //
-// The storage layer calls [Hub.Publish], and gateway/watch_stream.go calls [Stream.Next]. Read requests pass through
+// The storage layer calls [Hub.Publish], and the Watch service (watchsvc) calls [Stream.Next]. Read requests pass through
 // [Hub.CachingReader].
 //
 //	applier ── Publish ──> resources           each resource's event buffer and objects

@@ -1,4 +1,4 @@
-package gateway
+package watchsvc
 
 import (
 	"testing"
@@ -19,7 +19,7 @@ func progressWatch(key string, start int64) *pb.WatchCreateRequest {
 }
 
 func TestCompactionPushesProgress(t *testing.T) {
-	w := serveWatch(t, Config{WatchProgressInterval: time.Hour}, watchcache.Config{})
+	w := serveWatch(t, settings{ProgressInterval: time.Hour}, watchcache.Config{})
 	w.create(progressWatch("quiet", 2))
 	w.create(watchRequest("quiet", ""))
 	w.create(progressWatch("quiet", 100))
@@ -41,14 +41,14 @@ func TestCompactionPushesProgress(t *testing.T) {
 	w.store.compact(3)
 	w.expect("#0@4")
 
-	w.server.beginStop()
+	w.beginStop()
 	w.expectError(rpctypes.ErrGRPCStopped)
 }
 
 // Each of many watches gets its events, and then the compacted revision.
 func TestCompactionReachesAllWatches(t *testing.T) {
 	const watches = 2000
-	w := serveWatch(t, Config{WatchProgressInterval: time.Hour}, watchcache.Config{})
+	w := serveWatch(t, settings{ProgressInterval: time.Hour}, watchcache.Config{})
 	for range watches {
 		w.create(progressWatch("a", 2))
 		_, err := w.stream.Recv()
@@ -75,11 +75,11 @@ func TestCompactionReachesAllWatches(t *testing.T) {
 
 func TestStopPushesProgress(t *testing.T) {
 	for name, stop := range map[string]func(*watchRig){
-		"server": func(w *watchRig) { w.server.beginStop() },
+		"server": func(w *watchRig) { w.beginStop() },
 		"hub":    func(w *watchRig) { w.store.hub.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := serveWatch(t, Config{WatchProgressInterval: time.Hour}, watchcache.Config{})
+			w := serveWatch(t, settings{ProgressInterval: time.Hour}, watchcache.Config{})
 			w.create(progressWatch("quiet", 2))
 			w.create(watchRequest("quiet", ""))
 			w.expect("#0@1 created", "#1@1 created")

@@ -1,34 +1,41 @@
-package gateway
+package watchsvc
 
 import (
-	"context"
-	"sync/atomic"
+	"fmt"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/pebbledash/pebbledash/gateway/internal/request"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-func (*fakeStore) RequestProgress([]byte, int64) {}
+// recordedPeers records the requests to the other members.
+type recordedPeers []string
+
+func (p *recordedPeers) RequestProgress(root []byte, revision int64) {
+	*p = append(*p, fmt.Sprintf("%s@%d", root, revision))
+}
+
+// The other members hear only of the resources of a recognised control plane.
+func TestPeersAreAskedForProgress(t *testing.T) {
+	var peers recordedPeers
+	resources := NewResourceWatches(route.NewPlanes("/r"), &peers)
+	for _, key := range []string{"/r/pods", "/r/health", "/r/pods/shop/a", "/other/pods"} {
+		resources.AfterRead(&pb.RangeRequest{Key: []byte(key), Limit: 1}, 2)
+	}
+	for _, key := range []string{"/r/nodes/a", "/other/nodes/a"} {
+		resources.AfterConflict(&evaluate.Txn{Compare: []evaluate.Compare{{Target: evaluate.CompareMod, Key: []byte(key)}}}, 3)
+	}
+	require.Equal(t, recordedPeers{"/r/pods@2", "/r/nodes@3"}, peers)
+}
 
 func TestReadPushesProgress(t *testing.T) {
-	w := serveWatch(t, Config{Planes: route.NewPlanes("/r"), WatchProgressInterval: time.Hour}, watchcache.Config{})
-	var answered atomic.Int64
-	w.store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
-		return evaluate.Result{Revision: answered.Load()}, nil
-	}
-	kv := pb.NewKVClient(dial(t, w.addr))
-	readAt := func(revision int64, r *pb.RangeRequest) {
-		answered.Store(revision)
-		_, err := kv.Range(testContext(t), r)
-		require.NoError(t, err)
-	}
+	w := serveWatch(t, settings{Planes: route.NewPlanes("/r"), ProgressInterval: time.Hour}, watchcache.Config{})
+	resources := w.server.cfg.Resources
 	root := &pb.RangeRequest{Key: []byte("/r/pods"), Limit: 1}
 	// expectNothing checks that no notification is pending. It makes a few round trips, during which a pending
 	// notification would arrive.
@@ -50,9 +57,9 @@ func TestReadPushesProgress(t *testing.T) {
 	// A read of the root key triggers a progress notification. Only the watches that cover the whole resource and
 	// set ProgressNotify receive it. A second read at the same revision triggers no notification.
 	w.store.write("/r/leases/a=1")
-	readAt(2, root)
+	resources.AfterRead(root, 2)
 	w.expect("#0@2")
-	readAt(2, root)
+	resources.AfterRead(root, 2)
 	expectNothing("2")
 	w.cancel(3)
 	w.expect("#3@2 canceled")
@@ -64,18 +71,18 @@ func TestReadPushesProgress(t *testing.T) {
 		{Key: root.Key, Revision: 2},
 		{Key: []byte("/r/pods/shop")},
 	} {
-		readAt(3, r)
+		resources.AfterRead(r, 3)
 	}
 	expectNothing("3")
 
 	// A read at revision 4 triggers no progress notification, because the watch already gets an event at that revision.
 	w.store.write("/r/pods/a=1")
-	readAt(4, root)
+	resources.AfterRead(root, 4)
 	w.expect("#0@4 /r/pods/a=1")
 	expectNothing("4")
 
 	// A read at revision 6 triggers a progress notification, but only after this member has published revision 6.
-	readAt(6, root)
+	resources.AfterRead(root, 6)
 	expectNothing("4")
 	w.store.write("/r/pods/a=2")
 	w.expect("#0@5 /r/pods/a=2")
@@ -85,9 +92,9 @@ func TestReadPushesProgress(t *testing.T) {
 
 	// Two reads, at revisions 7 and 8, each trigger a progress notification. The first notification is sent as soon as
 	// revision 7 is published.
-	readAt(7, root)
+	resources.AfterRead(root, 7)
 	expectNothing("6")
-	readAt(8, root)
+	resources.AfterRead(root, 8)
 	w.store.write("/r/leases/a=4")
 	w.expect("#0@7")
 	w.store.write("/r/leases/a=5")
@@ -96,17 +103,16 @@ func TestReadPushesProgress(t *testing.T) {
 	// So does a conflict, unless its answer carries the object.
 	w.store.write("/r/leases/a=6")
 	update := &evaluate.Txn{Compare: []evaluate.Compare{{Target: evaluate.CompareMod, Key: []byte("/r/pods/web/a")}}}
-	w.server.writer.wantProgressAfterConflict(&evaluate.Txn{Compare: update.Compare, Failure: []evaluate.Op{&evaluate.Range{}}}, 9)
-	w.server.writer.writeResponse(update, &evaluate.Result{Revision: 9, Succeeded: true}, new(request.ReusedAnswers))
+	resources.AfterConflict(&evaluate.Txn{Compare: update.Compare, Failure: []evaluate.Op{&evaluate.Range{}}}, 9)
 	expectNothing("9")
-	w.server.writer.writeResponse(update, &evaluate.Result{Revision: 9}, new(request.ReusedAnswers))
+	resources.AfterConflict(update, 9)
 	w.expect("#0@9")
 
-	// Ended watches are removed from resourceWatches.
+	// Ended watches are removed from the index.
 	enlisted := func() int {
-		w.server.kv.resourceWatches.mu.RLock()
-		defer w.server.kv.resourceWatches.mu.RUnlock()
-		return len(w.server.kv.resourceWatches.byRoot)
+		resources.mu.RLock()
+		defer resources.mu.RUnlock()
+		return len(resources.byRoot)
 	}
 	w.cancel(0)
 	w.expect("#0@9 canceled")

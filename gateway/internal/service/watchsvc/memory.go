@@ -1,4 +1,4 @@
-package gateway
+package watchsvc
 
 import (
 	"context"
@@ -43,9 +43,9 @@ const (
 // errTooManyStreams has the code with which etcd's clients try again.
 var errTooManyStreams = status.Error(codes.Unavailable, "pebbledash: too many watch streams for this member's memory; try again")
 
-func (s *watchServer) maxStreams() int64 { return int64(s.memory.TotalBytes() / watchStreamBytes) }
+func (s *Server) maxStreams() int64 { return int64(s.cfg.Memory.TotalBytes() / watchStreamBytes) }
 
-func (s *watchServer) isCrowded() bool { return s.streamCopies.Load() > s.maxStreams()/2 }
+func (s *Server) isCrowded() bool { return s.streamCopies.Load() > s.maxStreams()/2 }
 
 // openClaim counts the stream, and prepares its claim. After a success, the caller must call closeClaim.
 func (ws *watchStream) openClaim(ctx context.Context) error {
@@ -57,14 +57,14 @@ func (ws *watchStream) openClaim(ctx context.Context) error {
 	}
 	if s.streamCopies.Add(int64(ws.copies)) > limit {
 		s.streamCopies.Add(-int64(ws.copies))
-		s.refusals.add("too many watch streams", slog.Int64("limit", limit))
+		s.cfg.OnRefusal("too many watch streams", slog.Int64("limit", limit))
 		return errTooManyStreams
 	}
 	maxSmallBytes := 2 * s.cfg.Hub.MaxRevisionBytes()
 	if ws.copies == service.JSONCopies {
 		maxSmallBytes = 0
 	}
-	ws.claim.OpenWatch(s.memory, transport.ClientOf(ctx), ws.copies, maxSmallBytes)
+	ws.claim.OpenWatch(s.cfg.Memory, transport.ClientOf(ctx), ws.copies, maxSmallBytes)
 	ws.mayBorrow = ws.copies == service.RangeCopies && !isCompressedByGRPCGo(ctx)
 	ws.events.LimitChunks(minChunkBytes, ws.borrow)
 	return nil
@@ -155,7 +155,7 @@ func (ws *watchStream) send(m any) error {
 // needs the stream's memory.
 func (ws *watchStream) sendConfirmed(m any) error {
 	ctx := ws.rpc.Context()
-	buffers, err := ws.server.codec.Encode(m) // The stream reuses m, and an abandoned send might still read it.
+	buffers, err := ws.server.cfg.Codec.Encode(m) // The stream reuses m, and an abandoned send might still read it.
 	if err != nil {
 		return err
 	}
@@ -163,15 +163,15 @@ func (ws *watchStream) sendConfirmed(m any) error {
 	if ws.claimedBytes > 0 {
 		limits = ws.stallLimits()
 		limits.Budget = 0
-		limits.MessageParts = buffers.Len() / streamChunkBytes
+		limits.MessageParts = buffers.Len() / partBytes
 	}
 	limits.Context = ctx
-	guard := ws.server.stalls.NewGuard(limits)
+	guard := ws.server.cfg.Stalls.NewGuard(limits)
 	if ws.corker != nil {
 		ws.corker.Uncork()
 	}
 	written := make(chan error, 1)
-	message := grpccodec.Encoded(append(buffers, grpccodec.NewSentinel(&ws.server.codec.Buffers, func() { written <- nil })))
+	message := grpccodec.Encoded(append(buffers, grpccodec.NewSentinel(&ws.server.cfg.Codec.Buffers, func() { written <- nil })))
 	defer func() {
 		ws.claim.Sent(ws.unconfirmedBytes)
 		ws.unconfirmedBytes = 0

@@ -1,4 +1,4 @@
-package gateway
+package watchsvc
 
 import (
 	"context"
@@ -36,14 +36,16 @@ import (
 const (
 	// Large responses are assembled in buffers of at least responseBufferBytes each.
 	responseBufferBytes = 1 << 20
+	// partBytes is the size of the parts in which a long response is sent. It equals that of a list.
+	partBytes = 256 << 10
 
 	reasonLargeRevision = "pebbledash: the events of one revision do not fit in a watch response: list the keys again, " +
 		"or enable the watch's fragment option"
 )
 
 var (
-	errLargeResponse = errors.New("gateway: a watch response is too long")
-	errNoRoom        = errors.New("gateway: a watch response cannot be built in memory now")
+	errLargeResponse = errors.New("watchsvc: a watch response is too long")
+	errNoRoom        = errors.New("watchsvc: a watch response cannot be built in memory now")
 	// errResponseChanged means that a response changed size between being measured and being sent. A compaction can
 	// cause this by removing the events' previous values. The code Unavailable makes the client retry.
 	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response changed while it was being sent")
@@ -70,7 +72,7 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 	case compacted != 0:
 		return ws.cancelCompacted(w, compacted)
 	case errors.Is(err, errLargeResponse):
-		ws.server.refusals.add("a revision has more events than fit in a watch response", slog.Int64("revision", d.Revision))
+		ws.server.cfg.OnRefusal("a revision has more events than fit in a watch response", slog.Int64("revision", d.Revision))
 		ws.events.Remove(d.Watcher)
 		ws.end(w)
 		// Set CompactRevision, because without it etcd's client does not report the cancellation to its caller.
@@ -90,9 +92,9 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchcache.Delivery) (compacted int64, err error) {
 	m := eventsMessage{id: w.id, fragment: true}
 	ws.server.FillHeader(&m.header, d.Revision)
-	limit, baseSize := ws.server.cfg.MaxRequestBytes+recvOverhead, m.sizeWithoutEvents()
+	limit, baseSize := ws.server.cfg.FragmentBytes, m.sizeWithoutEvents()
 	size := baseSize
-	client := stall.Stream{ServerStream: ws.rpc, Guard: ws.server.stalls.NewGuard(ws.stallLimits())}
+	client := stall.Stream{ServerStream: ws.rpc, Guard: ws.server.cfg.Stalls.NewGuard(ws.stallLimits())}
 	compacted, err = ws.events.ReadLarge(ctx, d, ws.eachEvent(w, func(ev pbencode.Event) error {
 		n := pbencode.SizeField(ev.Size())
 		if len(m.events) > 0 && size+n >= limit {
@@ -117,7 +119,7 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 func (ws *watchStream) stallLimits() stall.Limits {
 	return stall.Limits{
 		Method: pb.Watch_Watch_FullMethodName, Budget: stall.DefaultBudget, Stopping: ws.server.Stopping,
-		IsMemoryWanted: ws.server.memory.HasWaiters, Claim: &ws.claim,
+		IsMemoryWanted: ws.server.cfg.Memory.HasWaiters, Claim: &ws.claim,
 	}
 }
 
@@ -149,7 +151,7 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	}
 	ws.claimedBytes = min(s.cfg.Hub.MaxRevisionBytes(), ws.claim.MaxBytes())
 	ws.claim.Resize(ws.claimedBytes)
-	maxBytes := s.cfg.MaxWatchResponseBytes
+	maxBytes := s.cfg.MaxResponseBytes
 	if !transport.CanSendLong(ctx) {
 		maxBytes = min(maxBytes, ws.claim.MaxBytes())
 	}
@@ -196,7 +198,7 @@ func (ws *watchStream) sendInParts(
 	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage, size int,
 ) (compacted int64, err error) {
 	var out *transport.LongMessage
-	client := ws.server.stalls.NewGuard(ws.stallLimits())
+	client := ws.server.cfg.Stalls.NewGuard(ws.stallLimits())
 	part := head.appendWithoutEvents(nil)
 	left := size
 	send := func() (err error) {
@@ -212,7 +214,7 @@ func (ws *watchStream) sendInParts(
 		}
 		left -= len(part)
 		ws.claim.Sent(len(part))
-		ws.server.codec.Sent.Add(int64(len(part)))
+		ws.server.cfg.Codec.Sent.Add(int64(len(part)))
 		return out.Send(mem.SliceBuffer(part))
 	}
 	compacted, err = ws.events.ReadLarge(ctx, d, ws.eachEvent(w, func(ev pbencode.Event) error {
@@ -220,11 +222,11 @@ func (ws *watchStream) sendInParts(
 		if len(part)+n > left {
 			return errResponseChanged
 		}
-		if len(part)+n > streamChunkBytes {
+		if len(part)+n > partBytes {
 			if err := send(); err != nil {
 				return err
 			}
-			part = make([]byte, 0, streamChunkBytes)
+			part = make([]byte, 0, partBytes)
 		}
 		part = appendEvent(part, ev)
 		return nil
@@ -235,7 +237,7 @@ func (ws *watchStream) sendInParts(
 	if len(part) != left {
 		return 0, errResponseChanged
 	}
-	ws.server.metrics.methods[pb.Watch_Watch_FullMethodName].sent.Inc()
+	ws.intercepted.CountSent()
 	if err := send(); err != nil {
 		return 0, err
 	}
@@ -248,11 +250,11 @@ func (ws *watchStream) sendAssembled(
 ) (compacted int64, err error) {
 	r := &wholeResponse{}
 	r.add(head.sizeWithoutEvents(), head.appendWithoutEvents)
-	baseSize, heldGauge := r.size, ws.server.metrics.largeWatchBytes
+	baseSize, heldGauge := r.size, ws.server.cfg.LargeBytes
 	defer func() { heldGauge.Sub(float64(r.size - baseSize)) }()
 	compacted, err = ws.events.ReadLarge(ctx, d, ws.eachEvent(w, func(ev pbencode.Event) error {
 		n := pbencode.SizeField(ev.Size())
-		if r.size+n > ws.server.cfg.MaxWatchResponseBytes {
+		if r.size+n > ws.server.cfg.MaxResponseBytes {
 			return errLargeResponse
 		}
 		if ws.claim.Need(r.size+n) != nil {
@@ -277,7 +279,7 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 	go func() { sent <- ws.sendNow(r) }()
 	limits := ws.stallLimits()
 	limits.Context = ctx
-	guard := ws.server.stalls.NewGuard(limits)
+	guard := ws.server.cfg.Stalls.NewGuard(limits)
 	return guard.AwaitParts(sent, r.freed, parts, responseBufferBytes)
 }
 

@@ -1,4 +1,4 @@
-package gateway
+package watchsvc
 
 import (
 	"fmt"
@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding/gzip"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
@@ -27,7 +28,7 @@ const (
 
 // serveLargePrevious starts a server whose revision 4 deletes keys with large values. The delete events are small, but
 // with PrevKv they exceed MaxRevisionBytes. Revisions 3 and 5 each put a small key.
-func serveLargePrevious(t *testing.T, cfg Config) *watchRig {
+func serveLargePrevious(t *testing.T, cfg settings) *watchRig {
 	t.Helper()
 	w := serveWatch(t, cfg, watchcache.Config{MaxRevisionBytes: 5 * largePreviousBytes / 2})
 	var puts, deletes []string
@@ -84,7 +85,7 @@ func (w *watchRig) expectDeletes() (withPrevious int) {
 // Previous values (PrevKv) count toward the size limits of watch responses.
 func TestWatchLargePreviousValues(t *testing.T) {
 	t.Run("a response is bounded", func(t *testing.T) {
-		w := serveLargePrevious(t, Config{MaxWatchResponseBytes: 1 << 20})
+		w := serveLargePrevious(t, settings{MaxResponseBytes: 1 << 20})
 		w.watchPrevious(false)
 		r, err := w.stream.Recv()
 		require.NoError(t, err)
@@ -95,11 +96,11 @@ func TestWatchLargePreviousValues(t *testing.T) {
 		w.expect("#1@5 created")
 	})
 	t.Run("fragments are sent while they are read", func(t *testing.T) {
-		w := serveLargePrevious(t, Config{MaxWatchResponseBytes: 1 << 20})
+		w := serveLargePrevious(t, settings{MaxResponseBytes: 1 << 20})
 		var sentBeforeLast atomic.Int64
 		hook := func(key string) {
 			if key == fmt.Sprintf("%04d", largePreviousKeys-1) {
-				sentBeforeLast.Store(w.server.codec.Sent.Load())
+				sentBeforeLast.Store(w.server.cfg.Codec.Sent.Load())
 			}
 		}
 		w.store.onPrevious.Store(&hook)
@@ -110,7 +111,7 @@ func TestWatchLargePreviousValues(t *testing.T) {
 	})
 	for _, fragment := range []bool{false, true} {
 		t.Run(fmt.Sprintf("at the end of a delivery, fragment=%t", fragment), func(t *testing.T) {
-			w := serveLargePrevious(t, Config{})
+			w := serveLargePrevious(t, settings{})
 			r := watchRequest("0", "01")
 			r.StartRevision, r.PrevKv, r.Fragment = 3, true, fragment
 			w.create(r)
@@ -124,12 +125,13 @@ func TestWatchLargePreviousValues(t *testing.T) {
 
 // The clock stands still, so only the waiting claim can end the watch.
 func TestUnreadLargeRevisionGivesWay(t *testing.T) {
-	w := serveLargePrevious(t, Config{Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0))})
+	w := serveLargePrevious(t, settings{Transport: ownTransport, Clock: clock.NewManual(time.Unix(1, 0))})
 	w.watchLarge()
-	require.Eventually(t, func() bool { return testutil.ToFloat64(w.server.metrics.largeWatchBytes) > 0 }, time.Minute, time.Millisecond)
-	c := w.server.newClaim(t.Context(), 1)
+	require.Eventually(t, func() bool { return testutil.ToFloat64(w.server.cfg.LargeBytes) > 0 }, time.Minute, time.Millisecond)
+	c := new(memory.Claim)
+	c.Open(w.server.cfg.Memory, 1, 2<<20)
 	defer c.Close()
-	defer hog(w.server, w.server.memory.TotalBytes()/4, w.server.memory.TotalBytes())()
+	defer hog(w.server, w.server.cfg.Memory.TotalBytes()/4, w.server.cfg.Memory.TotalBytes())()
 	require.Error(t, c.Expect(c.MaxBytes()))
 	require.NoError(t, c.Wait(testContext(t), c.MaxBytes()))
 }
@@ -152,12 +154,12 @@ func TestWatchLargePreviousValuesAreCompacted(t *testing.T) {
 		// Try an early and a late compaction. At key 3, the values read so far have just exceeded MaxRevisionBytes.
 		for _, at := range []int{3, largePreviousKeys - 1} {
 			t.Run(fmt.Sprintf("%s at key %d", mode, at), func(t *testing.T) {
-				w := serveLargePrevious(t, Config{Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0))})
+				w := serveLargePrevious(t, settings{Transport: ownTransport, Clock: clock.NewManual(time.Unix(1, 0))})
 				if mode == "measured" {
 					// Stall another client on a large response. While that response is in memory, the server computes
 					// the size of any other large response before building it.
 					w.watchLarge()
-					held := func() bool { return testutil.ToFloat64(w.server.metrics.largeWatchBytes) > 0 }
+					held := func() bool { return testutil.ToFloat64(w.server.cfg.LargeBytes) > 0 }
 					require.Eventually(t, held, 20*time.Second, time.Millisecond)
 				}
 				w.compactAtPrevious(at)
@@ -174,7 +176,7 @@ func TestWatchLargePreviousValuesAreCompacted(t *testing.T) {
 // A watch that has caught up gets large previous values too, and then continues.
 func TestWatchLargePreviousValuesLive(t *testing.T) {
 	for _, fragment := range []bool{false, true} {
-		w := serveWatch(t, Config{}, watchcache.Config{MaxRevisionBytes: 1})
+		w := serveWatch(t, settings{}, watchcache.Config{MaxRevisionBytes: 1})
 		w.store.write("a=1", "b=2")
 		r := watchRequest("a", "c")
 		r.PrevKv, r.Fragment = true, fragment
@@ -191,12 +193,12 @@ func TestWatchLargePreviousValuesLive(t *testing.T) {
 
 // serveLargePreviousNearLimit starts a server whose revision 4 deletes large values. With PrevKv, the events barely fit
 // in a response.
-func serveLargePreviousNearLimit(t *testing.T, memoryBytes int64) *watchRig {
+func serveLargePreviousNearLimit(t *testing.T, memoryBytes int) *watchRig {
 	t.Helper()
-	return serveLargePrevious(t, Config{
-		Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0)),
-		RequestMemoryBytes:    memoryBytes,
-		MaxWatchResponseBytes: (largePreviousKeys + 1) * largePreviousBytes,
+	return serveLargePrevious(t, settings{
+		Transport: ownTransport, Clock: clock.NewManual(time.Unix(1, 0)),
+		MemoryBytes:      memoryBytes,
+		MaxResponseBytes: (largePreviousKeys + 1) * largePreviousBytes,
 	})
 }
 
@@ -204,7 +206,7 @@ func serveLargePreviousNearLimit(t *testing.T, memoryBytes int64) *watchRig {
 // holds that response in memory.
 func (w *watchRig) stallOnPrevious(n int) {
 	w.Helper()
-	held := func() int { return int(testutil.ToFloat64(w.server.metrics.largeWatchBytes)) }
+	held := func() int { return int(testutil.ToFloat64(w.server.cfg.LargeBytes)) }
 	want := held() + n*largePreviousBytes
 	stream, err := pb.NewWatchClient(dialStaticWindow(w.T, w.addr)).Watch(testContext(w.T))
 	require.NoError(w, err)

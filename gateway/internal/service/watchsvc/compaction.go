@@ -1,4 +1,4 @@
-package gateway
+package watchsvc
 
 import (
 	"context"
@@ -52,12 +52,13 @@ func (p *progressStreams) wantProgress(revision int64) {
 	}
 }
 
-// followCompactions asks for progress notifications after each compaction above the given revision, until ctx ends.
-func (s *watchServer) followCompactions(ctx context.Context, source compactionSource, compacted int64) {
-	for source.AwaitCompacted(ctx, compacted+1) == nil {
-		compacted = s.store.Compacted()
+// followCompactions asks for progress notifications after each compaction, until the server or the hub stops.
+func (s *Server) followCompactions(source compactionSource) {
+	compacted := s.compactedAtStart
+	for source.AwaitCompacted(s.stopped, compacted+1) == nil {
+		compacted = s.cfg.Store.Compacted()
 		// After a raft snapshot, the store's revision can be below the compacted one for a while.
-		s.progressStreams.wantProgress(max(compacted, s.store.Revision()))
+		s.progressStreams.wantProgress(max(compacted, s.cfg.Store.Revision()))
 	}
 }
 

@@ -1,4 +1,4 @@
-package gateway
+package watchsvc
 
 import (
 	"context"
@@ -15,21 +15,35 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
+	"github.com/pebbledash/pebbledash/gateway/internal/users"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
+// An InterceptedStream is the stream that the server's interceptor passes to the handler. For speed, the service uses
+// the transport's stream below it directly, and then reports the messages that the interceptor has not seen.
+type InterceptedStream interface {
+	grpc.ServerStream
+	// Unwrap returns the transport's stream.
+	Unwrap() grpc.ServerStream
+	// CountReceived counts a request that did not pass RecvMsg.
+	CountReceived(m any)
+	// CountSent counts a response that did not pass SendMsg.
+	CountSent()
+}
+
 // watchStream is the state of one Watch call. It belongs to the goroutine that runs ws.serve. The channels and atomic
 // fields are shared with other goroutines.
 type watchStream struct {
-	server *watchServer
+	server *Server
 	rpc    watchRPC
-	// underlying is the call's gRPC stream, for use with ws.asyncReceiver. It is nil if ws.asyncReceiver is nil, or if
+	// intercepted is the stream below rpc. It counts the messages that bypass rpc.
+	intercepted InterceptedStream
+	// asyncReceiver is used to receive requests without blocking. It is nil if the transport does not support this, or if
 	// the client has finished sending.
-	underlying *serverStream
-	// asyncReceiver is used to receive requests without blocking. It is nil if the transport does not support this.
 	asyncReceiver transport.AsyncReceiver
-	// requests and recvErr carry the results of the goroutine ws.receive, which runs only if ws.asyncReceiver is nil.
+	// requests and recvErr carry the results of the goroutine ws.receive, which runs only if the transport has no
+	// AsyncReceiver.
 	requests chan *pb.WatchRequest
 	recvErr  chan error
 	// corker lets the streams of one connection share a socket write. It is nil with grpc-go.
@@ -85,28 +99,30 @@ func (ws *watchStream) wake() {
 // socket writes with other streams.
 func (ws *watchStream) initTransport() {
 	if rpc, ok := ws.rpc.(*grpc.GenericServerStream[pb.WatchRequest, pb.WatchResponse]); ok {
-		if inner, ok := rpc.ServerStream.(*serverStream); ok {
-			if ws.corker, _ = inner.ServerStream.(transport.Corker); ws.corker != nil {
-				ws.corker.UseCorks()
-				ws.events.OnFanOut(ws.corker.Cork)
-			}
-			if transport.CanSendLong(inner.Context()) {
-				ws.readier, _ = inner.ServerStream.(transport.Readier)
-			}
-			if receiver, ok := inner.ServerStream.(transport.AsyncReceiver); ok {
-				ws.underlying, ws.asyncReceiver = inner, receiver
-				receiver.OnArrival(ws.wake)
-				return
-			}
+		ws.intercepted, _ = rpc.ServerStream.(InterceptedStream)
+	}
+	if ws.intercepted != nil {
+		inner := ws.intercepted.Unwrap()
+		if ws.corker, _ = inner.(transport.Corker); ws.corker != nil {
+			ws.corker.UseCorks()
+			ws.events.OnFanOut(ws.corker.Cork)
+		}
+		if transport.CanSendLong(ws.rpc.Context()) {
+			ws.readier, _ = inner.(transport.Readier)
+		}
+		if ws.asyncReceiver, _ = inner.(transport.AsyncReceiver); ws.asyncReceiver != nil {
+			ws.asyncReceiver.OnArrival(ws.wake)
+			return
 		}
 	}
-	ws.requests, ws.recvErr = make(chan *pb.WatchRequest, maxWatchRequests), make(chan error, 1)
+	ws.requests = make(chan *pb.WatchRequest, maxWatchRequests)
+	ws.recvErr = make(chan error, 1)
 	go ws.receive()
 }
 
 // next returns the next received request, or nil if there is none.
 func (ws *watchStream) next(ctx context.Context) (*pb.WatchRequest, error) {
-	if ws.underlying == nil {
+	if ws.asyncReceiver == nil {
 		select {
 		case r := <-ws.requests:
 			return r, nil
@@ -118,13 +134,13 @@ func (ws *watchStream) next(ctx context.Context) (*pb.WatchRequest, error) {
 	ok, err := ws.asyncReceiver.TryRecvMsg(r)
 	switch {
 	case ok:
-		ws.underlying.received(r)
+		ws.intercepted.CountReceived(r)
 		return r, nil
 	case errors.Is(err, io.EOF):
-		ws.underlying = nil // The client has no more requests, but still receives events.
+		ws.asyncReceiver = nil // The client has no more requests, but still receives events.
 		return nil, nil
 	case err != nil:
-		ws.server.StreamFailed(ctx, err, ws.server.metrics.watchFailures.receive)
+		ws.server.StreamFailed(ctx, err, ws.server.cfg.ReceiveFailures)
 	}
 	return nil, err
 }
@@ -144,7 +160,7 @@ func (ws *watchStream) receive() {
 			return // The client has no more requests, but still receives events.
 		}
 		if err != nil {
-			ws.server.StreamFailed(ctx, err, ws.server.metrics.watchFailures.receive)
+			ws.server.StreamFailed(ctx, err, ws.server.cfg.ReceiveFailures)
 			ws.recvErr <- err
 			return
 		}
@@ -306,7 +322,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 		return ws.refuse(rpctypes.ErrorDesc(rpctypes.ErrGRPCCompacted))
 	}
 	// The stream's credentials are checked for each new watch. As in etcd, a running watch is not checked again.
-	if err := ws.server.CheckPermission(ws.rpc.Context(), func(by Caller) error { return by.CheckRange(key, end) }); err != nil {
+	if err := ws.server.CheckPermission(ws.rpc.Context(), func(by users.Caller) error { return by.CheckRange(key, end) }); err != nil {
 		return ws.refuse(err.Error())
 	}
 	switch {
@@ -327,7 +343,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	}
 	watcher, revision, err := ws.events.Add(options)
 	if err != nil {
-		ws.server.refusals.add("too many watches", slog.Any("error", err))
+		ws.server.cfg.OnRefusal("too many watches", slog.Any("error", err))
 		return ws.refuse(rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests))
 	}
 	w.watcher = watcher
@@ -344,7 +360,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 		ws.progressWatches[w] = struct{}{}
 		ws.server.progressStreams.add(ws)
 		ws.startTicker()
-		ws.maybeAddResourceWatch(w, r)
+		ws.server.cfg.Resources.maybeAdd(ws, w, r)
 	}
 	return ws.send(&pb.WatchResponse{Header: ws.server.Header(revision), WatchId: w.id, Created: true})
 }
@@ -377,7 +393,7 @@ func (ws *watchStream) cancel(id int64) error {
 func (ws *watchStream) forget(w *watch) {
 	delete(ws.watches, w.id)
 	delete(ws.progressWatches, w)
-	ws.server.resourceWatches.remove(w)
+	ws.server.cfg.Resources.remove(w)
 }
 
 // cancelCompacted ends w, because w needs a revision that has been compacted. It notifies the client.

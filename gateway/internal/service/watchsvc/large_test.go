@@ -1,4 +1,4 @@
-package gateway
+package watchsvc
 
 import (
 	"fmt"
@@ -22,7 +22,7 @@ import (
 
 // serveLargeRevisions puts keys at revision 2 and deletes them at revision 3. Both revisions are too large for
 // the cache, so their events are read from the store.
-func serveLargeRevisions(t *testing.T, cfg Config, keys int) *watchRig {
+func serveLargeRevisions(t *testing.T, cfg settings, keys int) *watchRig {
 	t.Helper()
 	w := serveWatch(t, cfg, watchcache.Config{MaxRevisionBytes: 1, ChunkEvents: 7})
 	var puts, deletes []string
@@ -54,7 +54,7 @@ func (w *watchRig) next(stream pb.Watch_WatchClient) (events []*mvccpb.Event, re
 // for them. Previous values and filters work in both cases.
 func TestWatchLargeRevision(t *testing.T) {
 	const keys = 200
-	w := serveLargeRevisions(t, Config{}, keys)
+	w := serveLargeRevisions(t, settings{}, keys)
 	for _, fragment := range []bool{false, true} {
 		for _, prev := range []bool{false, true} {
 			r := watchRequest("0", "1")
@@ -91,13 +91,13 @@ func TestWatchLargeRevision(t *testing.T) {
 	w.expect("#4@3 created")
 	w.requestProgress()
 	w.expect("#-1@3")
-	require.Zero(t, testutil.ToFloat64(w.server.metrics.largeWatchBytes))
+	require.Zero(t, testutil.ToFloat64(w.server.cfg.LargeBytes))
 }
 
 // The server cancels a watch if a revision does not fit into one response. It gives a reason, and the stream stays
 // usable. A watch that accepts fragments is not cancelled.
 func TestWatchResponseIsBounded(t *testing.T) {
-	w := serveLargeRevisions(t, Config{MaxWatchResponseBytes: 1 << 20}, 100)
+	w := serveLargeRevisions(t, settings{MaxResponseBytes: 1 << 20}, 100)
 	r := watchRequest("0", "1")
 	r.StartRevision = 2
 	w.create(r)
@@ -115,7 +115,7 @@ func TestWatchResponseIsBounded(t *testing.T) {
 // still receive the same response afterwards.
 func TestUnreadLargeResponseEndsWatch(t *testing.T) {
 	manual := clock.NewManual(time.Unix(1, 0))
-	w := serveLargeRevisions(t, Config{Clock: manual}, 1000)
+	w := serveLargeRevisions(t, settings{Clock: manual}, 1000)
 	r := watchRequest("0", "1")
 	r.StartRevision = 2
 	watch := func() pb.Watch_WatchClient {
@@ -125,10 +125,10 @@ func TestUnreadLargeResponseEndsWatch(t *testing.T) {
 		return stream
 	}
 	for _, r.Fragment = range []bool{false, true} {
-		before := testutil.ToFloat64(w.server.metrics.stalledStreams)
+		before := testutil.ToFloat64(w.stalled)
 		stalled := watch()
 		late := testContext(t).Done()
-		for testutil.ToFloat64(w.server.metrics.stalledStreams) == before {
+		for testutil.ToFloat64(w.stalled) == before {
 			select {
 			case <-late:
 				t.Fatal("the stalled watch was not ended")
@@ -140,7 +140,7 @@ func TestUnreadLargeResponseEndsWatch(t *testing.T) {
 		for err == nil {
 			_, err = stalled.Recv()
 		}
-		requireRPC(t, stall.ErrStalled, err)
+		require.ErrorIs(t, err, stall.ErrStalled)
 	}
 	r.Fragment = false
 	reads := watch()
@@ -164,12 +164,12 @@ func (w *watchRig) watchLarge() pb.Watch_WatchClient {
 // A client gets its large responses while two other clients do not read theirs. The clock is stopped, so the
 // two stalled calls never time out.
 func TestSlowReaderDelaysNoOtherWatch(t *testing.T) {
-	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
-		t.Run(string(by), func(t *testing.T) {
+	for _, by := range []string{ownTransport, grpcGo} {
+		t.Run(by, func(t *testing.T) {
 			const keys = 200
-			w := serveLargeRevisions(t, Config{Transport: by, Clock: clock.NewManual(time.Unix(1, 0))}, keys)
+			w := serveLargeRevisions(t, settings{Transport: by, Clock: clock.NewManual(time.Unix(1, 0))}, keys)
 			first := w.watchLarge()
-			require.Eventually(t, func() bool { return testutil.ToFloat64(w.server.metrics.largeWatchBytes) > 0 }, 20*time.Second, time.Millisecond)
+			require.Eventually(t, func() bool { return testutil.ToFloat64(w.server.cfg.LargeBytes) > 0 }, 20*time.Second, time.Millisecond)
 			second := w.watchLarge()
 			for _, stream := range []pb.Watch_WatchClient{w.watchLarge(), second, first} {
 				puts, responses := w.next(stream)
@@ -190,16 +190,16 @@ func TestSlowReaderDelaysNoOtherWatch(t *testing.T) {
 // A stream that fails in the middle of a response delivers no part of the revision. Its error code makes
 // etcd's clients resume the watch.
 func TestAbortedResponseDeliversNoEvents(t *testing.T) {
-	w := serveLargeRevisions(t, Config{Transport: TransportPebbledash}, 200)
+	w := serveLargeRevisions(t, settings{Transport: ownTransport}, 200)
 	sent := func(n int64) {
-		require.Eventually(t, func() bool { return w.server.codec.Sent.Load() > n }, 20*time.Second, time.Millisecond)
+		require.Eventually(t, func() bool { return w.server.cfg.Codec.Sent.Load() > n }, 20*time.Second, time.Millisecond)
 	}
 	w.watchLarge()
 	sent(1 << 20)
-	before := w.server.codec.Sent.Load()
+	before := w.server.cfg.Codec.Sent.Load()
 	stream := w.watchLarge()
-	sent(before + streamChunkBytes/2)
-	w.server.beginStop()
+	sent(before + partBytes/2)
+	w.beginStop()
 	_, err := stream.Recv()
 	require.Equal(t, codes.Internal, status.Code(err), "%v", err)
 	require.ErrorContains(t, err, "RST_STREAM")

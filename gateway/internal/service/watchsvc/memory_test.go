@@ -1,4 +1,4 @@
-package gateway
+package watchsvc
 
 import (
 	"context"
@@ -8,16 +8,20 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding/gzip"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
 // watchFrom starts a watch on a connection of its own, whose window does not grow. It reads only the confirmation.
 func (w *watchRig) watchFrom(ctx context.Context, key string, revision int64, prevKV bool) pb.Watch_WatchClient {
 	w.Helper()
-	stream, err := pb.NewWatchClient(dialStaticWindow(w.T, w.addr)).Watch(ctx, anySize)
+	stream, err := pb.NewWatchClient(dialStaticWindow(w.T, w.addr)).Watch(ctx, grpc.MaxCallRecvMsgSize(1<<30))
 	require.NoError(w, err)
 	r := &pb.WatchCreateRequest{Key: []byte(key), StartRevision: revision, PrevKv: prevKV}
 	require.NoError(w, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
@@ -46,9 +50,9 @@ func TestWatchersStayWithinTheMemory(t *testing.T) {
 	const freeBytes = 128 << 10
 	for _, source := range []string{"window", "store", "live"} {
 		for _, valueBytes := range []int{2000, 400_000} {
-			for _, transport := range []Transport{TransportPebbledash, TransportGRPCGo} {
-				t.Run(fmt.Sprint(source, "/", valueBytes, "/", transport), func(t *testing.T) {
-					w := serveWatch(t, Config{RequestMemoryBytes: budget, Transport: transport}, watchcache.Config{})
+			for _, by := range []string{ownTransport, grpcGo} {
+				t.Run(fmt.Sprint(source, "/", valueBytes, "/", by), func(t *testing.T) {
+					w := serveWatch(t, settings{MemoryBytes: budget, Transport: by}, watchcache.Config{})
 					writes := int64(historyBytes / valueBytes)
 					write := func() {
 						for range writes {
@@ -73,10 +77,10 @@ func TestWatchersStayWithinTheMemory(t *testing.T) {
 						write()
 					}
 					w.expectRevisions(w.watchFrom(ctx, "bystander", 2, true), writes+2, writes+101)
-					require.LessOrEqual(t, w.server.memory.UsedBytes(), budget/8*7)
+					require.LessOrEqual(t, w.server.cfg.Memory.UsedBytes(), budget/8*7)
 					// An ended watch may have had its turn, and left its message behind.
-					evictedBytes := int(testutil.ToFloat64(w.server.metrics.stalledStreams)) * 2 * valueBytes
-					require.Less(t, int(w.server.codec.Sent.Load()), budget+crowd*freeBytes+2*evictedBytes)
+					evictedBytes := int(testutil.ToFloat64(w.stalled)) * 2 * valueBytes
+					require.Less(t, int(w.server.cfg.Codec.Sent.Load()), budget+crowd*freeBytes+2*evictedBytes)
 					leave()
 					awaitNoClaims(t, w.server)
 				})
@@ -89,7 +93,7 @@ func TestWatchersStayWithinTheMemory(t *testing.T) {
 func TestWatchResumesAfterWaitForMemory(t *testing.T) {
 	const budget = 16 << 20
 	for _, isLive := range []bool{false, true} {
-		w := serveWatch(t, Config{RequestMemoryBytes: budget}, watchcache.Config{})
+		w := serveWatch(t, settings{MemoryBytes: budget}, watchcache.Config{})
 		release := hog(w.server, budget, budget)
 		var stream pb.Watch_WatchClient
 		if isLive {
@@ -102,7 +106,7 @@ func TestWatchResumesAfterWaitForMemory(t *testing.T) {
 			stream = w.watchFrom(testContext(t), "k", 2, true)
 		}
 		w.expectRevisions(stream, 2, 3)
-		require.Eventually(t, w.server.memory.HasWaiters, time.Minute, time.Millisecond)
+		require.Eventually(t, w.server.cfg.Memory.HasWaiters, time.Minute, time.Millisecond)
 		release()
 		w.expectRevisions(stream, 4, 7)
 		w.store.write("k=v")
@@ -112,7 +116,7 @@ func TestWatchResumesAfterWaitForMemory(t *testing.T) {
 }
 
 func TestWatchStreamsAreBounded(t *testing.T) {
-	w := serveWatch(t, Config{RequestMemoryBytes: 2 * watchStreamBytes}, watchcache.Config{})
+	w := serveWatch(t, settings{MemoryBytes: 2 * watchStreamBytes}, watchcache.Config{})
 	w.create(watchRequest("a", "b"))
 	w.expect("#0@1 created")
 	ctx, leave := context.WithCancel(testContext(t))
@@ -128,9 +132,9 @@ func TestWatchStreamsAreBounded(t *testing.T) {
 
 func (w *watchRig) watchWhenAdmitted() {
 	w.Helper()
-	client := pb.NewWatchClient(dial(w, w.addr))
+	client := pb.NewWatchClient(dial(w.T, w.addr))
 	require.Eventually(w, func() bool {
-		stream, err := client.Watch(testContext(w))
+		stream, err := client.Watch(testContext(w.T))
 		if err == nil {
 			// If Send fails, Recv returns the error.
 			_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: watchRequest("a", "b")}})
@@ -138,4 +142,34 @@ func (w *watchRig) watchWhenAdmitted() {
 		}
 		return err == nil
 	}, time.Minute, time.Millisecond)
+}
+
+func TestWatchWaitsForMemory(t *testing.T) {
+	w := serveLargePrevious(t, settings{MemoryBytes: 1 << 30})
+	release := hog(w.server, 1<<30, 1<<30)
+	var err error
+	w.stream, err = pb.NewWatchClient(dial(t, w.addr)).Watch(testContext(t), grpc.UseCompressor(gzip.Name))
+	require.NoError(t, err)
+	go func() {
+		defer release()
+		assert.Eventually(t, w.server.cfg.Memory.HasWaiters, time.Minute, time.Millisecond)
+	}()
+	w.watchPrevious(false)
+	require.Equal(t, largePreviousKeys, w.expectDeletes())
+	require.Less(t, w.server.cfg.Memory.UsedBytes(), 1<<30, "the watch has not waited")
+	w.expectPut("0b", 5)
+	awaitNoClaims(t, w.server)
+}
+
+func awaitNoClaims(t *testing.T, s *Server) {
+	t.Helper()
+	require.Eventually(t, func() bool { return s.cfg.Memory.UsedBytes() == 0 }, time.Minute, time.Millisecond)
+}
+
+// hog takes memory as a large claim, or as a small one.
+func hog(s *Server, bytes, maxSmallBytes int) (release func()) {
+	c := new(memory.Claim)
+	c.Open(s.cfg.Memory, 1, maxSmallBytes)
+	c.Force(bytes)
+	return c.Close
 }

@@ -1,4 +1,4 @@
-package gateway
+package watchsvc
 
 import (
 	"context"
@@ -133,7 +133,7 @@ func (ws *watchStream) flushEvents(w *watch, revision int64) (err error) {
 	m.id, m.fragment = w.id, false
 	ws.server.FillHeader(&m.header, revision)
 	if w.fragment {
-		err = m.sendFragments(ws.server.cfg.MaxRequestBytes+recvOverhead, ws.send)
+		err = m.sendFragments(ws.server.cfg.FragmentBytes, ws.send)
 	} else {
 		err = ws.send(m)
 	}
@@ -154,7 +154,7 @@ func (ws *watchStream) trim(m *eventsMessage) {
 func (ws *watchStream) sendNow(m any) error {
 	err := ws.rpc.SendMsg(m)
 	if err != nil {
-		ws.server.StreamFailed(ws.rpc.Context(), err, ws.server.metrics.watchFailures.send)
+		ws.server.StreamFailed(ws.rpc.Context(), err, ws.server.cfg.SendFailures)
 	}
 	return err
 }

@@ -1,0 +1,29 @@
+package watchsvc
+
+import (
+	"github.com/pebbledash/pebbledash/gateway/watchcache"
+)
+
+const (
+	// autoWatchID is the watch ID that a client sends to let the server choose the ID.
+	autoWatchID = 0
+	// noWatchID marks a response that is not for one particular watch.
+	noWatchID = -1
+)
+
+// These are etcd's reasons for refusing a watch. They have no error code.
+const (
+	reasonEmptyRange  = "mvcc: watcher range is empty"
+	reasonDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
+)
+
+// watch holds the state of one watch. A stream can carry many watches.
+type watch struct {
+	id       int64
+	watcher  *watchcache.Watcher
+	prevKV   bool
+	fragment bool
+	// quiet is set if no events were sent since the last tick of the progress ticker.
+	quiet    bool
+	progress watchProgress
+}
