@@ -3,7 +3,6 @@ package gateway
 import (
 	"context"
 	"runtime"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,14 +11,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/crypto/bcrypt"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
-	"github.com/pebbledash/pebbledash/gateway/internal/service/authsvc"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -249,21 +246,4 @@ func TestLeaseCheckSharesTheWriteTimeout(t *testing.T) {
 	checkDeadline, writeDeadline := <-deadlines, <-deadlines
 	require.NotZero(t, writeDeadline)
 	require.Equal(t, writeDeadline, checkDeadline)
-}
-
-// The server refuses a user or role name that is too long for a snapshot file. It also refuses a permission
-// that exceeds the request size limit.
-func TestAuthSizeLimits(t *testing.T) {
-	const limit = 2 * authsvc.MaxNameBytes
-	_, addr := serve(t, Config{MaxRequestBytes: limit}, newFakeStore())
-	client, ctx := pb.NewAuthClient(dial(t, addr)), testContext(t)
-	for length, want := range map[int]error{authsvc.MaxNameBytes: nil, authsvc.MaxNameBytes + 1: authsvc.ErrNameTooLong} {
-		name := strings.Repeat("n", length)
-		_, err := client.RoleAdd(ctx, &pb.AuthRoleAddRequest{Name: name})
-		requireRefusal(t, want, err)
-		_, err = client.UserAdd(ctx, &pb.AuthUserAddRequest{Name: name, Options: &authpb.UserAddOptions{NoPassword: true}})
-		requireRefusal(t, want, err)
-	}
-	_, err := client.RoleGrantPermission(ctx, &pb.AuthRoleGrantPermissionRequest{Name: "r", Perm: &authpb.Permission{Key: make([]byte, limit)}})
-	requireRefusal(t, rpctypes.ErrGRPCRequestTooLarge, err)
 }

@@ -58,8 +58,6 @@ type fakeStore struct {
 	onMemberChange func(verb string, id uint64, urls ...string) error
 
 	snapshot func(begin func(size int64) io.Writer) error
-	// onVersions is called before versions are sent.
-	onVersions func(context.Context) error
 	// bytes is the size of the store, and of each group.
 	bytes atomic.Int64
 
@@ -285,12 +283,7 @@ func (f *fakeStore) WriteChanges(context.Context, backup.Mark, bool, io.Writer) 
 
 func (f *fakeStore) CheckMark(context.Context, backup.Mark) error { return member.ErrDiverged }
 
-func (f *fakeStore) Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error {
-	if f.onVersions != nil {
-		if err := f.onVersions(ctx); err != nil {
-			return err
-		}
-	}
+func (f *fakeStore) Versions(_ context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error {
 	err := begin(&member.VersionsHead{Revision: fakeRevision, To: fakeRevision})
 	if err == nil {
 		err = emit(&member.PastVersion{Version: mvcc.Version{Key: r.Key, Rev: mvcc.Revision{Main: fakeRevision}, Tombstone: true}})
