@@ -264,16 +264,20 @@ func TestCertificates(t *testing.T) {
 	}
 }
 
-// kube-apiserver sends a header for each of a user's groups.
+// kube-apiserver sends a header for each of a user's groups. So the server limits the headers' size to 64 KiB, and does
+// not limit their number, as Go 1.27 would.
 func TestUserWithManyGroups(t *testing.T) {
 	_, api := start(t)
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, api+apiPath+"clustermembers", nil)
-	require.NoError(t, err)
-	for i := range 1000 {
-		req.Header.Add("X-Remote-Group", fmt.Sprint("team-", i))
+	const groupBytes = len("X-Remote-Group: team-0000\r\n")
+	for headerBytes, want := range map[int]int{60 << 10: http.StatusOK, 80 << 10: http.StatusRequestHeaderFieldsTooLarge} {
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, api+apiPath+"clustermembers", nil)
+		require.NoError(t, err)
+		for i := range headerBytes / groupBytes {
+			req.Header.Add("X-Remote-Group", fmt.Sprintf("team-%04d", i))
+		}
+		resp, err := (&http.Client{Timeout: testTimeout}).Do(req)
+		require.NoError(t, err)
+		require.NoError(t, resp.Body.Close())
+		require.Equal(t, want, resp.StatusCode, "%d bytes of headers", headerBytes)
 	}
-	resp, err := (&http.Client{Timeout: testTimeout}).Do(req)
-	require.NoError(t, err)
-	require.NoError(t, resp.Body.Close())
-	require.Equal(t, http.StatusOK, resp.StatusCode)
 }
