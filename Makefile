@@ -103,7 +103,7 @@ test-race:
 peers:
 	benchmarks/peers/build.sh etcd-all released-all
 conformance: build peers
-	$(TEST) -count=1 -p 3 -timeout 30m $(E2E)/{mishaps,snapshot,faults,operations,backups,outage,cluster,...} ./benchmarks/...
+	$(TEST) -count=1 -p 3 -timeout 30m $(E2E)/{mishaps,snapshot,faults,kubestorage,operations,backups,outage,cluster,...} ./benchmarks/...
 test-modules: manifests console
 	bin=$$($(E2E)/kube/programs.sh); cd manifests/packages && PATH=$$PATH:$$bin go test -vet=off $(TESTFLAGS) -count=1
 	cd gateway/internal/transport/http2 && $(TEST) -count=1

@@ -8,9 +8,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // http sends an HTTP request to the client port, and renders the response as "code: body".
@@ -31,7 +34,11 @@ const decidedVersion = `200: {"etcdserver":"3.7.4","etcdcluster":"3.7.0","storag
 // awaitVersion waits until the cluster version is set. etcd sets it shortly after becoming ready.
 func (m *member) awaitVersion(t *testing.T) {
 	t.Helper()
-	eventually(timeoutContext(t), t, func() bool { return m.http(t, http.MethodGet, "/version", "") == decidedVersion })
+	ctx := timeoutContext(t)
+	for m.http(t, http.MethodGet, "/version", "") != decidedVersion {
+		require.NoError(t, ctx.Err(), "the cluster version was not set")
+		<-clock.Real{}.After(10 * time.Millisecond)
+	}
 }
 
 func TestHTTP(t *testing.T) {

@@ -3,10 +3,6 @@
 //
 //	client_*_test.go   the etcd API itself, written like a specification: a
 //	                   request, and what etcd answers
-//	etcd3_test.go      Kubernetes' storage suites (k8s.io/apiserver's RunTest...)
-//	                   over its etcd3 store
-//	cacher_test.go     the same suites over kube-apiserver's watch cache
-//	suites_test.go     checks that every suite is run or listed as skipped
 //	skips_test.go      the skipped cases, by target, with reasons
 //
 // The same tests must pass unchanged against the real etcd. If etcd fails one, either the test is wrong, or etcd has a

@@ -11,9 +11,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/go-logr/logr"
 	"google.golang.org/grpc/grpclog"
-	"k8s.io/klog/v2"
 
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
@@ -28,7 +26,6 @@ func TestMain(m *testing.M) {
 	flag.Parse()
 	// Silence gRPC, which would log an error for each killed server.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
-	klog.SetLogger(logr.Discard())
 	code := server.RunTests(m, &target)
 	if target == nil {
 		os.Exit(code)
@@ -134,20 +131,5 @@ func skipIfShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("not in -short")
-	}
-}
-
-// shortSuites are the Kubernetes suites that run with -short: one for each kind of operation that
-// kube-apiserver uses.
-var shortSuites = []string{
-	"Create", "ConditionalDelete", "GuaranteedUpdate", "ListContinuation", "CompactRevision",
-	"List", "ConsistentList", "NamespaceScopedWatch", "WatchFromZero", "WatchSemantics", "Correctness",
-}
-
-// skipUnlessShortSuite skips the test if -short is set, unless the test is one of shortSuites.
-func skipUnlessShortSuite(t *testing.T) {
-	t.Helper()
-	if !slices.Contains(shortSuites, t.Name()[strings.LastIndexByte(t.Name(), '/')+1:]) {
-		skipIfShort(t)
 	}
 }

@@ -1,8 +1,13 @@
 package e2e
 
 import (
+	"os"
 	"slices"
+	"strings"
 	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
@@ -48,4 +53,15 @@ func staleSkips() []string {
 		}
 	}
 	return stale
+}
+
+// README.md names every case that is skipped.
+func TestReadmeListsSkippedTests(t *testing.T) {
+	registerCase(t)
+	readme, err := os.ReadFile("README.md")
+	require.NoError(t, err)
+	page := strings.Join(strings.Fields(string(readme)), " ")
+	for _, s := range skips {
+		require.Contains(t, page, "`"+s.name+"` | "+s.reason)
+	}
 }

@@ -1,4 +1,4 @@
-package e2e
+package kubestorage
 
 import (
 	"context"
@@ -14,6 +14,9 @@ import (
 )
 
 // Some of Kubernetes' suites assume an idle machine. The store wrappers in this file make them pass on a busy one.
+
+// maxUnreadEvents exceeds the number of events that any suite leaves unread.
+const maxUnreadEvents = 1000
 
 // watchSyncStore is a store whose Create waits until all watches have received the new object. The watch semantics
 // suites need this, because they wait only 0.15 seconds for the event.
@@ -32,7 +35,7 @@ func (s *watchSyncStore) Watch(ctx context.Context, key string, opts storage.Lis
 	}
 	w := &prefetchWatch{
 		Interface: inner, store: s, prefix: strings.TrimSuffix(key, "/") + "/",
-		events: make(chan watch.Event, responsesBuffer), versions: map[string]bool{},
+		events: make(chan watch.Event, maxUnreadEvents), versions: map[string]bool{},
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

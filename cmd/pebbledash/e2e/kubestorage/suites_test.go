@@ -1,4 +1,4 @@
-package e2e
+package kubestorage
 
 import (
 	"go/ast"
@@ -50,7 +50,6 @@ func TestEverySuiteIsRunOrSkipped(t *testing.T) {
 	require.Greater(t, len(suites), 50)
 	for file, exceptions := range skippedSuites {
 		t.Run(file, func(t *testing.T) {
-			registerCase(t)
 			called := suitesCalled(t, parse(t, file))
 			versioned := parse(t, versionFile).Decls
 			i := slices.IndexFunc(versioned, func(d ast.Decl) bool {
@@ -78,15 +77,11 @@ func TestEverySuiteIsRunOrSkipped(t *testing.T) {
 	}
 }
 
-// README.md names every case and every suite that is skipped.
-func TestReadmeListsSkippedTests(t *testing.T) {
-	registerCase(t)
-	readme, err := os.ReadFile("README.md")
+// The README of the end-to-end tests names every suite that is skipped.
+func TestReadmeListsSkippedSuites(t *testing.T) {
+	readme, err := os.ReadFile("../README.md")
 	require.NoError(t, err)
 	page := strings.Join(strings.Fields(string(readme)), " ")
-	for _, s := range skips {
-		require.Contains(t, page, "`"+s.name+"` | "+s.reason)
-	}
 	for _, exceptions := range slices.AppendSeq(slices.Collect(maps.Values(skippedSuites)), maps.Values(notRunOfVersion)) {
 		for name, reason := range exceptions {
 			require.Contains(t, page, "`"+name+"`")

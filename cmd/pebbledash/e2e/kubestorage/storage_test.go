@@ -1,4 +1,4 @@
-package e2e
+package kubestorage
 
 import (
 	"context"
@@ -100,8 +100,6 @@ type etcd3Store struct {
 // checker are global to the process.
 func newEtcd3Store(t *testing.T, opts storageOptions) *etcd3Store {
 	t.Helper()
-	skipUnlessShortSuite(t)
-	registerCase(t)
 	srv := server.Run(t, server.Config{Binary: target.Path, Args: opts.serverArgs})
 
 	// Install a new feature checker, because the current one has cached the features of earlier servers.
@@ -111,7 +109,7 @@ func newEtcd3Store(t *testing.T, opts storageOptions) *etcd3Store {
 
 	client, err := kubernetes.New(clientv3.Config{
 		Endpoints:   []string{srv.Endpoint()},
-		DialTimeout: requestTimeout,
+		DialTimeout: wait.ForeverTestTimeout,
 		Logger:      zap.NewNop(),
 	})
 	require.NoError(t, err)
