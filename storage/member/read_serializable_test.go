@@ -2,6 +2,7 @@ package member
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -88,6 +89,7 @@ func TestAcknowledgedWritesVisibleAfterEpoch(t *testing.T) {
 func TestSerializableReadWithoutPromise(t *testing.T) {
 	m := newStubMember(t)
 	close(m.readiness.ready)
+	m.env.TickInterval = time.Hour
 	m.reads.closedStall = m.env.ElectionTimeout
 	m.apply(0, 2)
 	m.apply(1, 4)

@@ -37,7 +37,7 @@ func Open(t *testing.T, line revline.Config) *Data {
 	t.Helper()
 	routes, err := route.Parse("pods#pods", "/registry")
 	require.NoError(t, err)
-	env := node.New(node.Config{TickInterval: time.Second, ElectionTicks: 60, Fatal: func(err error) { t.Error(err) }})
+	env := node.New(node.Config{TickInterval: 100 * time.Millisecond, ElectionTicks: 10, Fatal: func(err error) { t.Error(err) }})
 	const url = "http://127.0.0.1:1"
 	opened, err := bootstrap.Run(t.Context(), bootstrap.Config{
 		Dir:    datadir.Config{Dir: "data", FS: engine.NewMem(), Logger: env.Logger, Formats: group.NewestFormats},
