@@ -86,8 +86,13 @@ clean: ## remove ./bin and ./dist; the data stays
 # The slowest packages are named first, or nothing would run beside them at the end.
 
 PACKAGES := ./storage/member ./gateway ./storage/... ./gateway/... ./pkg/... ./cmd/pebbledash/app/... ./cmd/pebbledash/internal/...
-test: build-dev ## the short tests of the program, and of its etcd API
-	$(TEST) -short -p 4 -parallel 4 -timeout 30m $(E2E) $(PACKAGES)
+# "make test" must take no longer than the first "make run". So it has only the packages that every write and watch needs.
+MAIN_PACKAGES := ./storage/{mvcc,sequencer,revline,keyspace,evaluate,lease,raftlog} ./gateway/{watchcache,admission}
+SHORT = $(TEST) -short -p 4 -parallel 4 -timeout 30m $(E2E)
+test: build-dev ## etcd's API on one member and on three, and the short tests of the main packages
+	$(SHORT) $(MAIN_PACKAGES)
+test-short: build-dev ## the same with the short tests of all packages
+	$(SHORT) $(PACKAGES)
 check: ## all that must pass before a merge (as root)
 	.ci/run
 nightly: ## long histories, fuzzing, mutants, grpc-go, real nodes (as root; hours)
