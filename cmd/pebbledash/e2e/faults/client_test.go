@@ -3,9 +3,9 @@ package faults
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -15,13 +15,21 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/keystate"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
+type verdict = keystate.Verdict
+
 const (
+	everything = keystate.Everything
+
 	// requestTimeout is how long clients wait for an answer.
 	requestTimeout = 3 * time.Second
 
-	leaseTTL = 3600 // in seconds; no lease expires during a test
+	leaseTTL = time.Hour // no lease expires during a test
 )
 
 // dial returns a client of one or more members. It reconnects at once, without gRPC's default backoff of seconds.
@@ -37,6 +45,16 @@ func dialTLS(config *tls.Config, endpoints ...string) (*clientv3.Client, error) 
 	})
 }
 
+// recorder is the state that the clients of a session share.
+type recorder struct {
+	*checker.Recorder
+	clk clock.Clock
+	// timeout is how long clients wait for a response.
+	timeout time.Duration
+	// requestedCompactRev is the highest revision whose compaction was requested.
+	requestedCompactRev atomic.Int64
+}
+
 // client sends requests and records their outcomes.
 type client struct {
 	name     string
@@ -45,17 +63,17 @@ type client struct {
 }
 
 // do sends a request, waits for its outcome, and records it.
-func (c *client) do(ctx context.Context, q request) *op {
+func (c *client) do(ctx context.Context, q checker.Request) *checker.Op {
 	ctx, cancel := context.WithTimeout(ctx, c.recorder.timeout)
 	defer cancel()
-	o := c.recorder.begin(c.name, q)
-	a, err := c.send(ctx, &o.request)
+	o := c.recorder.Begin(c.name, q)
+	a, err := c.send(ctx, &o.Request)
 	if err == nil {
-		o.outcome, o.answer = answered, a
+		o.Outcome, o.Answer = checker.Answered, a
 	} else {
-		o.outcome, o.failure = classify(&o.request, err), err.Error()
+		o.Outcome, o.Failure = classify(&o.Request, err), err.Error()
 	}
-	c.recorder.end(o)
+	c.recorder.End(o)
 	return o
 }
 
@@ -63,32 +81,32 @@ func (c *client) do(ctx context.Context, q request) *op {
 const compactedText = "required revision has been compacted"
 
 // classify returns refused if err proves that the request had no effect, and unknown otherwise.
-func classify(q *request, err error) outcome {
+func classify(q *checker.Request, err error) checker.Outcome {
 	text := err.Error()
 	switch {
 	case status.Code(err) == codes.Unavailable && strings.Contains(text, "Error while dialing"):
 		// gRPC had no connection, so it has not sent the request.
-		return refused
+		return checker.Refused
 	case strings.Contains(text, compactedText):
-		return refused
-	case q.revoke == 0 && strings.Contains(text, leaseNotFound):
+		return checker.Refused
+	case q.Revoke == 0 && strings.Contains(text, checker.LeaseNotFound):
 		// client/v3 never retries a put, so this error proves that the put had no effect. It proves nothing for a
 		// revocation: client/v3 retries revocations, and an earlier attempt may have succeeded.
-		return refused
+		return checker.Refused
 	default:
-		return unknown
+		return checker.Unknown
 	}
 }
 
 // isUnexpectedFailure reports whether o failed with an error that no injected fault explains, such as an invalid
 // request or an internal error.
-func isUnexpectedFailure(o *op) bool {
-	if o.outcome != unknown {
+func isUnexpectedFailure(o *checker.Op) bool {
+	if o.Outcome != checker.Unknown {
 		return false
 	}
 	for _, usual := range []string{
 		"code = Unavailable", "code = DeadlineExceeded", "code = Canceled",
-		context.DeadlineExceeded.Error(), context.Canceled.Error(), leaseNotFound,
+		context.DeadlineExceeded.Error(), context.Canceled.Error(), checker.LeaseNotFound,
 		// gRPC's errors for a broken connection.
 		"code = Internal desc = stream terminated", "server closed the stream without sending trailers",
 		// etcd's errors during elections, stops and overload.
@@ -96,79 +114,57 @@ func isUnexpectedFailure(o *op) bool {
 		"etcdserver: server stopped", "etcdserver: too many requests", "rpc not supported for learner",
 		"etcdserver: not leader", "raft proposal dropped", "raft: stopped",
 	} {
-		if strings.Contains(o.failure, usual) {
+		if strings.Contains(o.Failure, usual) {
 			return false
 		}
 	}
 	return true
 }
 
-var errResponseMismatch = errors.New("the response does not match the request")
-
-func (c *client) send(ctx context.Context, q *request) (answer, error) {
+func (c *client) send(ctx context.Context, q *checker.Request) (checker.Answer, error) {
 	switch {
-	case q.grant:
-		r, err := c.library.Grant(ctx, leaseTTL)
+	case q.Grant != 0:
+		r, err := c.library.Grant(ctx, int64(q.Grant.Seconds()))
 		if err != nil {
-			return answer{}, err
+			return checker.Answer{}, err
 		}
-		return answer{rev: r.Revision, succeeded: true, lease: int64(r.ID)}, nil
-	case q.revoke != 0:
-		r, err := c.library.Revoke(ctx, clientv3.LeaseID(q.revoke))
+		return checker.Answer{Rev: r.Revision, Succeeded: true, Lease: int64(r.ID)}, nil
+	case q.Revoke != 0:
+		r, err := c.library.Revoke(ctx, clientv3.LeaseID(q.Revoke))
 		if err != nil {
-			return answer{}, err
+			return checker.Answer{}, err
 		}
-		return answer{rev: r.Header.Revision, succeeded: true}, nil
-	case q.txn:
+		return checker.Answer{Rev: r.Header.Revision, Succeeded: true}, nil
+	case q.Txn:
 		return c.sendTxn(ctx, q)
 	}
-	r, err := c.library.Do(ctx, opOf(q.then[0], q.serializable))
+	r, err := c.library.Do(ctx, opOf(q.Then[0], q.Serializable))
 	if err != nil {
-		return answer{}, err
+		return checker.Answer{}, err
 	}
 	switch {
 	case r.Get() != nil:
-		return answer{rev: r.Get().Header.Revision, succeeded: true, parts: []stepResult{partOfRange((*pb.RangeResponse)(r.Get()))}}, nil
+		return checker.RangeAnswer((*pb.RangeResponse)(r.Get())), nil
 	case r.Put() != nil:
-		return answer{rev: r.Put().Header.Revision, succeeded: true, parts: []stepResult{partOfPut((*pb.PutResponse)(r.Put()))}}, nil
+		return checker.PutAnswer((*pb.PutResponse)(r.Put())), nil
 	default:
-		return answer{rev: r.Del().Header.Revision, succeeded: true, parts: []stepResult{partOfDelete((*pb.DeleteRangeResponse)(r.Del()))}}, nil
+		return checker.DeleteAnswer((*pb.DeleteRangeResponse)(r.Del())), nil
 	}
 }
 
-func (c *client) sendTxn(ctx context.Context, q *request) (answer, error) {
+func (c *client) sendTxn(ctx context.Context, q *checker.Request) (checker.Answer, error) {
 	var guards []clientv3.Cmp
-	for _, g := range q.guards {
-		guards = append(guards, clientv3.Compare(clientv3.ModRevision(g.key), "=", g.mod))
+	for _, g := range q.Guards {
+		guards = append(guards, clientv3.Compare(clientv3.ModRevision(g.Key), "=", g.Mod))
 	}
-	r, err := c.library.Txn(ctx).If(guards...).Then(opsOf(q.then)...).Else(opsOf(q.otherwise)...).Commit()
+	r, err := c.library.Txn(ctx).If(guards...).Then(opsOf(q.Then)...).Else(opsOf(q.Else)...).Commit()
 	if err != nil {
-		return answer{}, err
+		return checker.Answer{}, err
 	}
-	a := answer{rev: r.Header.Revision, succeeded: r.Succeeded}
-	steps := q.branch(a.succeeded)
-	if len(r.Responses) != len(steps) {
-		return answer{}, errResponseMismatch
-	}
-	for i, s := range steps {
-		var result stepResult
-		got, put, del := r.Responses[i].GetResponseRange(), r.Responses[i].GetResponsePut(), r.Responses[i].GetResponseDeleteRange()
-		switch {
-		case s.verb == get && got != nil:
-			result = partOfRange(got)
-		case s.verb == remove && del != nil:
-			result = partOfDelete(del)
-		case put != nil:
-			result = partOfPut(put)
-		default:
-			return answer{}, errResponseMismatch
-		}
-		a.parts = append(a.parts, result)
-	}
-	return a, nil
+	return checker.TxnAnswer(q, (*pb.TxnResponse)(r))
 }
 
-func opsOf(steps []step) []clientv3.Op {
+func opsOf(steps []checker.Step) []clientv3.Op {
 	var all []clientv3.Op
 	for _, s := range steps {
 		all = append(all, opOf(s, false))
@@ -176,60 +172,45 @@ func opsOf(steps []step) []clientv3.Op {
 	return all
 }
 
-func opOf(s step, serializable bool) clientv3.Op {
+func opOf(s checker.Step, serializable bool) clientv3.Op {
 	var opts []clientv3.OpOption
-	if s.end != "" {
-		opts = append(opts, clientv3.WithRange(s.end))
+	if s.End != "" {
+		opts = append(opts, clientv3.WithRange(s.End))
 	}
-	if s.prev {
+	if s.Prev {
 		opts = append(opts, clientv3.WithPrevKV())
 	}
-	switch s.verb {
-	case put:
-		if s.lease != 0 {
-			opts = append(opts, clientv3.WithLease(clientv3.LeaseID(s.lease)))
+	switch s.Verb {
+	case checker.Put:
+		if s.Lease != 0 {
+			opts = append(opts, clientv3.WithLease(clientv3.LeaseID(s.Lease)))
 		}
-		return clientv3.OpPut(s.key, s.value, opts...)
-	case remove:
-		return clientv3.OpDelete(s.key, opts...)
+		return clientv3.OpPut(s.Key, s.Value, opts...)
+	case checker.Delete:
+		return clientv3.OpDelete(s.Key, opts...)
 	default:
 		if serializable {
 			opts = append(opts, clientv3.WithSerializable())
 		}
-		return clientv3.OpGet(s.key, append(opts, clientv3.WithRev(s.rev), clientv3.WithLimit(s.limit))...)
+		return clientv3.OpGet(s.Key, append(opts, clientv3.WithRev(s.Rev), clientv3.WithLimit(s.Limit))...)
 	}
-}
-
-func partOfRange(r *pb.RangeResponse) stepResult {
-	return stepResult{items: internItems(r.Kvs), count: r.Count, more: r.More}
-}
-
-func partOfDelete(r *pb.DeleteRangeResponse) stepResult {
-	return stepResult{items: internItems(r.PrevKvs), count: r.Deleted}
-}
-
-func partOfPut(r *pb.PutResponse) stepResult {
-	if r.PrevKv == nil {
-		return stepResult{}
-	}
-	return stepResult{items: []itemHandle{internItem(r.PrevKv)}}
 }
 
 // doUntilAnswered repeats a request until it is answered. It gives up after waitTimeout.
-func (c *client) doUntilAnswered(ctx context.Context, q request) (*op, error) {
+func (c *client) doUntilAnswered(ctx context.Context, q checker.Request) (*checker.Op, error) {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	for {
 		again := q
-		again.then = append([]step(nil), q.then...)
+		again.Then = append([]checker.Step(nil), q.Then...)
 		o := c.do(ctx, again)
-		if o.outcome == answered {
+		if o.Outcome == checker.Answered {
 			return o, nil
 		}
 		select {
 		case <-c.recorder.clk.After(50 * time.Millisecond):
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%s: no answer in %v: %s", c.name, waitTimeout, o.failure)
+			return nil, fmt.Errorf("%s: no answer in %v: %s", c.name, waitTimeout, o.Failure)
 		}
 	}
 }

@@ -71,17 +71,14 @@ type cluster struct {
 	folder  string
 	logs    string
 	members []*member // members[i] is node i+1
-	// initialSize is the number of initial members. The others may join later.
-	initialSize int
-	disks       bool
+	disks   bool
 }
 
-// newCluster starts a cluster, and stops it when the test ends. size is the number of members, and spares is the number
-// of vacant places for later members.
-func newCluster(ctx context.Context, t *testing.T, program *server.Binary, size, spares int, disks, shortLogs bool, args ...string) *cluster {
+// newCluster starts a cluster, and stops it when the test ends. size is the number of members.
+func newCluster(ctx context.Context, t *testing.T, program *server.Binary, size int, disks, shortLogs bool, args ...string) *cluster {
 	t.Helper()
 	c := &cluster{
-		network: newNetwork(t, size+spares), initialSize: size, clk: clock.Real{}, program: program.Path, target: program.Target,
+		network: newNetwork(t, size), clk: clock.Real{}, program: program.Path, target: program.Target,
 		folder: t.TempDir(), logs: t.ArtifactDir(), disks: disks,
 		args: slices.Concat(memberArgs, server.LogArgs(program.Target, shortLogs), args),
 	}
@@ -90,15 +87,14 @@ func newCluster(ctx context.Context, t *testing.T, program *server.Binary, size,
 			t.Error(err)
 		}
 	})
-	for i := range size + spares {
+	for i := range size {
 		m := &member{node: i + 1, logScanner: newLogScanner()}
-		m.leaving.Store(i >= size)
 		c.members = append(c.members, m)
 		if err := c.prepare(m); err != nil {
 			t.Fatal(err)
 		}
 	}
-	err := server.Each(c.members[:size], func(m *member) error { return c.launch(ctx, m, c.initialCluster(), "new") })
+	err := server.Each(c.members, func(m *member) error { return c.launch(ctx, m, c.initialCluster(), "new") })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -146,7 +142,7 @@ func (c *cluster) endpoints() []string {
 // initialCluster returns the value of --initial-cluster for the cluster's initial members.
 func (c *cluster) initialCluster() string {
 	var all []string
-	for _, m := range c.members[:c.initialSize] {
+	for _, m := range c.members {
 		all = append(all, fmt.Sprintf("m%d=%s", m.node, c.peerURL(m)))
 	}
 	return strings.Join(all, ",")

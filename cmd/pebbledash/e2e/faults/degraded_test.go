@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
@@ -24,7 +25,7 @@ func (s *session) writeAllGroups(ctx context.Context, m *member) error {
 	var writes errgroup.Group
 	for _, prefix := range prefixes {
 		writes.Go(func() error {
-			_, err := c.doUntilAnswered(ctx, request{then: []step{{verb: put, key: numberedKey(prefix, 0)}}})
+			_, err := c.doUntilAnswered(ctx, checker.Request{Then: []checker.Step{{Verb: checker.Put, Key: numberedKey(prefix, 0)}}})
 			return err
 		})
 	}
@@ -71,12 +72,12 @@ func thinLinks(ctx context.Context, s *session, _ int) error {
 		for i := 0; i < burstValues && s.flooded < maxFloodValues; i++ {
 			s.flooded++
 			value := base64.StdEncoding.EncodeToString([]byte(randomValue(floodBytes * 3 / 4)))
-			burst.Go(func() { c.do(ctx, request{then: []step{{verb: put, key: key, value: value}}}) })
+			burst.Go(func() { c.do(ctx, checker.Request{Then: []checker.Step{{Verb: checker.Put, Key: key, Value: value}}}) })
 		}
 		return nil
 	})
 	burst.Wait()
-	c.do(ctx, request{then: []step{{verb: put, key: key}}}) // Keep the large value out of later reads.
+	c.do(ctx, checker.Request{Then: []checker.Step{{Verb: checker.Put, Key: key}}}) // Keep the large value out of later reads.
 	return errors.Join(err, s.writeAllGroups(ctx, leader), server.Each(rest, func(m *member) error { return s.unlimit(m.node) }))
 }
 

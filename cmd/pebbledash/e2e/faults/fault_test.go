@@ -10,6 +10,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
 )
 
 // fault is something that goes wrong with a cluster.
@@ -27,11 +29,6 @@ type fault struct {
 	// stages names the operations that the fault interrupts. If there are any, the members keep short raft logs, so
 	// that a lagging member soon needs a snapshot.
 	stages []string
-	// spares is the number of extra members that join the cluster during the test. They must all be in the cluster when
-	// runOnce returns.
-	spares int
-	// outages is set if the fault kills members right after a membership change, before they have flushed their state.
-	outages bool
 	// long is set if the fault runs only with -duration.
 	long bool
 	// runOnce injects the fault, lets it last for a while, and repairs it. n selects a variant of the fault, and
@@ -75,9 +72,6 @@ var suite = []fault{
 	{name: "full disk", minMembers: 1, measuredFrom: "full", disks: true, runOnce: fullDisk},
 	{name: "leader moved", minMembers: 3, measuredFrom: "move", runOnce: moveLeader},
 	{name: "member replaced", minMembers: 3, measuredFrom: "removal", runOnce: replaceMember},
-	{name: "members added", long: true, minMembers: 1, measuredFrom: "majority", spares: 2, outages: true, runOnce: addMembers},
-	{name: "members lost", long: true, minMembers: 3, measuredFrom: "majority", outages: true, runOnce: loseMembers},
-	{name: "kill after a change of members", minMembers: 3, measuredFrom: "majority", spares: 2, outages: true, runOnce: killAfterChange},
 	{name: "in a restore", minMembers: 3, measuredFrom: "end", disks: true, runOnce: interruptRestore, stages: []string{"restore"}},
 	{name: "in a start or stop", minMembers: 3, measuredFrom: "end", disks: true, runOnce: interruptStartAndStop, stages: []string{"start", "stop"}},
 	{
@@ -158,14 +152,12 @@ func killMajority(ctx context.Context, s *session, n int) error {
 // checkNoWrites waits for d, and checks that only serializable reads were answered meanwhile. The two member counts are
 // used only in the failure message.
 func (s *session) checkNoWrites(ctx context.Context, d time.Duration, running, total int) error {
-	since := s.recorder.now()
+	since := s.recorder.Now()
 	if err := s.wait(ctx, d); err != nil {
 		return err
 	}
-	s.recorder.mu.Lock()
-	defer s.recorder.mu.Unlock()
-	for i := len(s.recorder.ops) - 1; i >= 0 && s.recorder.ops[i].sentAt > since; i-- {
-		if o := s.recorder.ops[i]; o.returnedAt != 0 && o.outcome == answered && !o.serializable {
+	for _, o := range s.recorder.AnsweredSince(since) {
+		if !o.Serializable {
 			s.Violation("%v, although only %d of %d members were running", o, running, total)
 		}
 	}
@@ -368,7 +360,7 @@ func (s *session) flood(ctx context.Context, m *member) {
 	stone := strings.Repeat("stone ", floodBytes/6)
 	for n := 0; n < valuesPerFlood && s.flooded < maxFloodValues && m.srv.IsRunning(); n++ {
 		s.flooded++
-		if o := c.do(ctx, request{then: []step{{verb: put, key: numberedKey(prefixes[n%len(prefixes)], 0), value: stone}}}); o.outcome != answered {
+		if o := c.do(ctx, checker.Request{Then: []checker.Step{{Verb: checker.Put, Key: numberedKey(prefixes[n%len(prefixes)], 0), Value: stone}}}); o.Outcome != checker.Answered {
 			_ = s.wait(ctx, failurePause) // The next step notices if ctx is done.
 		}
 	}
@@ -441,7 +433,7 @@ func replaceMember(ctx context.Context, s *session, n int) error {
 	}
 	measured := make(chan error, 1)
 	removed := func() {
-		since := s.recorder.now()
+		since := s.recorder.Now()
 		s.injectedFaults++
 		go func() { measured <- s.measureRecovery(ctx, since) }()
 	}

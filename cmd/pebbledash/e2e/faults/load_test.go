@@ -8,6 +8,8 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
 )
 
 // prefixes are the key prefixes that the workers use. Each prefix has few keys, so that workers often collide.
@@ -51,7 +53,7 @@ func (w *worker) run(ctx context.Context, stop <-chan struct{}) {
 	for {
 		o := w.do(ctx, w.request())
 		wait := time.Duration(w.random.Int64N(int64(maxRequestPause)))
-		if o.outcome == answered {
+		if o.Outcome == checker.Answered {
 			w.learn(o)
 		} else {
 			wait += failurePause
@@ -61,30 +63,27 @@ func (w *worker) run(ctx context.Context, stop <-chan struct{}) {
 		case <-stop:
 			return
 		}
-		if !w.recorder.await(stop) {
-			return
-		}
 	}
 }
 
 // learn keeps the parts of a response that later requests need.
-func (w *worker) learn(o *op) {
-	w.seen = max(w.seen, o.rev)
-	if o.grant {
-		w.leases = append(w.leases, o.lease)
+func (w *worker) learn(o *checker.Op) {
+	w.seen = max(w.seen, o.Rev)
+	if o.Grant != 0 {
+		w.leases = append(w.leases, o.Lease)
 	}
-	for i, s := range o.branch(o.succeeded) {
-		switch s.verb {
-		case put:
-			w.mods[s.key] = o.rev
-		case remove:
-			delete(w.mods, s.key)
-		case get:
-			if s.end == "" && s.rev == 0 {
-				w.mods[s.key] = 0
+	for i, s := range o.Branch(o.Succeeded) {
+		switch s.Verb {
+		case checker.Put:
+			w.mods[s.Key] = o.Rev
+		case checker.Delete:
+			delete(w.mods, s.Key)
+		case checker.Get:
+			if s.End == "" && s.Rev == 0 {
+				w.mods[s.Key] = 0
 			}
-			for _, item := range o.parts[i].items {
-				if s.rev == 0 {
+			for _, item := range o.Parts[i].Items {
+				if s.Rev == 0 {
 					w.mods[item.Value().Key] = item.Value().Mod
 				}
 			}
@@ -93,10 +92,10 @@ func (w *worker) learn(o *op) {
 }
 
 // request returns the next request.
-func (w *worker) request() request {
+func (w *worker) request() checker.Request {
 	choices := []struct {
 		weight int
-		make   func() request
+		make   func() checker.Request
 	}{
 		{16, w.put},
 		{3, w.remove},
@@ -133,27 +132,29 @@ func (w *worker) oneIn(n int) bool { return w.random.IntN(n) == 0 }
 // filler returns a value of random length.
 func (w *worker) filler() string { return strings.Repeat("pebble ", w.random.IntN(24)) }
 
-func (w *worker) putStep(key string) step { return step{verb: put, key: key, value: w.filler()} }
-
-func (w *worker) put() request {
-	s := w.putStep(w.key())
-	s.prev = w.oneIn(2)
-	return request{then: []step{s}}
+func (w *worker) putStep(key string) checker.Step {
+	return checker.Step{Verb: checker.Put, Key: key, Value: w.filler()}
 }
 
-func (w *worker) remove() request {
-	return request{then: []step{{verb: remove, key: w.key(), prev: true}}}
+func (w *worker) put() checker.Request {
+	s := w.putStep(w.key())
+	s.Prev = w.oneIn(2)
+	return checker.Request{Then: []checker.Step{s}}
+}
+
+func (w *worker) remove() checker.Request {
+	return checker.Request{Then: []checker.Step{{Verb: checker.Delete, Key: w.key(), Prev: true}}}
 }
 
 // update returns a compare-and-swap transaction like kube-apiserver's. The transaction puts or deletes a key, provided
 // that the key is unchanged since the worker last saw it. Otherwise the transaction reads the key.
-func (w *worker) update() request {
+func (w *worker) update() checker.Request {
 	key := w.key()
-	q := request{txn: true, guards: []guard{{key, w.mods[key]}}, otherwise: []step{{verb: get, key: key}}}
+	q := checker.Request{Txn: true, Guards: []checker.Guard{{Key: key, Mod: w.mods[key]}}, Else: []checker.Step{{Verb: checker.Get, Key: key}}}
 	if w.mods[key] != 0 && w.oneIn(5) {
-		q.then = []step{{verb: remove, key: key}}
+		q.Then = []checker.Step{{Verb: checker.Delete, Key: key}}
 	} else {
-		q.then = []step{w.putStep(key)}
+		q.Then = []checker.Step{w.putStep(key)}
 	}
 	return q
 }
@@ -168,106 +169,106 @@ func (w *worker) randomPrefixes() []string {
 }
 
 // multiGroupTxn returns a transaction that changes keys of several groups, sometimes with guards and a read.
-func (w *worker) multiGroupTxn() request {
-	q := request{txn: true}
+func (w *worker) multiGroupTxn() checker.Request {
+	q := checker.Request{Txn: true}
 	for i, prefix := range w.randomPrefixes() {
 		key := numberedKey(prefix, w.random.IntN(sharedKeys))
 		if i < 2 && w.oneIn(2) {
-			q.guards = append(q.guards, guard{key, w.mods[key]})
-			q.otherwise = append(q.otherwise, step{verb: get, key: key})
+			q.Guards = append(q.Guards, checker.Guard{Key: key, Mod: w.mods[key]})
+			q.Else = append(q.Else, checker.Step{Verb: checker.Get, Key: key})
 		}
 		if i > 0 && w.oneIn(5) {
-			q.then = append(q.then, step{verb: remove, key: key, prev: w.oneIn(2)})
+			q.Then = append(q.Then, checker.Step{Verb: checker.Delete, Key: key, Prev: w.oneIn(2)})
 		} else {
 			s := w.putStep(key)
-			s.prev = w.oneIn(2)
-			q.then = append(q.then, s)
+			s.Prev = w.oneIn(2)
+			q.Then = append(q.Then, s)
 		}
 	}
 	if w.oneIn(2) {
-		q.then = append(q.then, step{verb: get, key: registry, end: clientv3.GetPrefixRangeEnd(registry)})
+		q.Then = append(q.Then, checker.Step{Verb: checker.Get, Key: registry, End: clientv3.GetPrefixRangeEnd(registry)})
 	}
 	return q
 }
 
 // multiGroupRead returns a transaction that reads keys of several groups.
-func (w *worker) multiGroupRead() request {
-	q := request{txn: true}
+func (w *worker) multiGroupRead() checker.Request {
+	q := checker.Request{Txn: true}
 	for _, prefix := range w.randomPrefixes() {
 		if w.oneIn(2) {
-			q.then = append(q.then, step{verb: get, key: numberedKey(prefix, w.random.IntN(sharedKeys))})
+			q.Then = append(q.Then, checker.Step{Verb: checker.Get, Key: numberedKey(prefix, w.random.IntN(sharedKeys))})
 		} else {
-			q.then = append(q.then, step{verb: get, key: prefix, end: clientv3.GetPrefixRangeEnd(prefix)})
+			q.Then = append(q.Then, checker.Step{Verb: checker.Get, Key: prefix, End: clientv3.GetPrefixRangeEnd(prefix)})
 		}
 	}
 	return q
 }
 
-func (w *worker) get() request {
+func (w *worker) get() checker.Request {
 	if w.oneIn(4) { // Reading a resource's root key makes the resource's watches report their progress.
 		prefix := w.prefix()
-		return request{then: []step{{verb: get, key: prefix[:len(prefix)-1]}}}
+		return checker.Request{Then: []checker.Step{{Verb: checker.Get, Key: prefix[:len(prefix)-1]}}}
 	}
-	return request{then: []step{{verb: get, key: w.key()}}, serializable: w.oneIn(4)}
+	return checker.Request{Then: []checker.Step{{Verb: checker.Get, Key: w.key()}}, Serializable: w.oneIn(4)}
 }
 
-func (w *worker) list() request {
+func (w *worker) list() checker.Request {
 	prefix := w.prefix()
-	return request{then: []step{{verb: get, key: prefix, end: clientv3.GetPrefixRangeEnd(prefix), limit: w.random.Int64N(6)}}, serializable: w.oneIn(4)}
+	return checker.Request{Then: []checker.Step{{Verb: checker.Get, Key: prefix, End: clientv3.GetPrefixRangeEnd(prefix), Limit: w.random.Int64N(6)}}, Serializable: w.oneIn(4)}
 }
 
 // listAll returns a read of a range that spans several groups.
-func (w *worker) listAll() request {
-	s := step{verb: get, key: registry, end: clientv3.GetPrefixRangeEnd(registry)}
+func (w *worker) listAll() checker.Request {
+	s := checker.Step{Verb: checker.Get, Key: registry, End: clientv3.GetPrefixRangeEnd(registry)}
 	if w.oneIn(3) {
-		s = step{verb: get, key: numberedKey(prefixes[1], 4), end: numberedKey(prefixes[3], 4)}
+		s = checker.Step{Verb: checker.Get, Key: numberedKey(prefixes[1], 4), End: numberedKey(prefixes[3], 4)}
 	}
-	return request{then: []step{s}}
+	return checker.Request{Then: []checker.Step{s}}
 }
 
 // readOldRevision returns a read at a recent past revision.
-func (w *worker) readOldRevision() request {
+func (w *worker) readOldRevision() checker.Request {
 	q := w.listAll()
 	if w.oneIn(2) {
 		q = w.get()
-		q.serializable = false
+		q.Serializable = false
 	}
 	if w.seen > 1 {
-		q.then[0].rev = max(1, w.seen-w.random.Int64N(maxAge))
+		q.Then[0].Rev = max(1, w.seen-w.random.Int64N(maxAge))
 	}
 	return q
 }
 
 // removeRange returns a deletion of a range of keys, which sometimes spans several prefixes.
-func (w *worker) removeRange() request {
+func (w *worker) removeRange() checker.Request {
 	prefix := w.prefix()
 	n := w.random.IntN(sharedKeys)
-	s := step{verb: remove, key: numberedKey(prefix, n), end: numberedKey(prefix, n+3), prev: w.oneIn(2)}
+	s := checker.Step{Verb: checker.Delete, Key: numberedKey(prefix, n), End: numberedKey(prefix, n+3), Prev: w.oneIn(2)}
 	if w.oneIn(6) {
-		s.key, s.end = numberedKey(prefixes[0], 6), numberedKey(prefixes[2], 2)
+		s.Key, s.End = numberedKey(prefixes[0], 6), numberedKey(prefixes[2], 2)
 	}
-	return request{then: []step{s}}
+	return checker.Request{Then: []checker.Step{s}}
 }
 
 // useLease returns a request that grants a lease, attaches keys of several groups to a lease, or revokes a lease.
-func (w *worker) useLease() request {
+func (w *worker) useLease() checker.Request {
 	if len(w.leases) == 0 || len(w.leases) < maxLeases && w.oneIn(4) {
-		return request{grant: true}
+		return checker.Request{Grant: leaseTTL}
 	}
 	i := w.random.IntN(len(w.leases))
 	id := w.leases[i]
 	if w.oneIn(6) {
 		w.leases = append(w.leases[:i:i], w.leases[i+1:]...)
-		return request{revoke: id}
+		return checker.Request{Revoke: id}
 	}
-	q := request{txn: true}
+	q := checker.Request{Txn: true}
 	for _, prefix := range w.randomPrefixes() {
 		s := w.putStep(leasedKey(prefix, w.random.IntN(leasedKeys)))
-		s.lease = id
-		q.then = append(q.then, s)
+		s.Lease = id
+		q.Then = append(q.Then, s)
 	}
 	if w.oneIn(2) {
-		q.txn, q.then = false, q.then[:1]
+		q.Txn, q.Then = false, q.Then[:1]
 	}
 	return q
 }

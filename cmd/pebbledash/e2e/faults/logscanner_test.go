@@ -145,7 +145,6 @@ const (
 	core = "core" // the name of a group, not of a metric
 
 	metricApplied     = "pebbledash_group_applied_index"
-	metricLeads       = "pebbledash_group_is_leader"
 	metricFirst       = "pebbledash_group_log_first_index"
 	metricEntries     = "pebbledash_group_log_entries"
 	metricTruncations = "pebbledash_group_log_truncations_total"

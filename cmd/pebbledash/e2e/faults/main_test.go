@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/grpclog"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
 	"github.com/pebbledash/pebbledash/pkg/testing/seeds"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
@@ -132,7 +133,12 @@ func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 	}()
 	err := s.runWithFaults(t.Context(), *durationFlag, seed)
 	r.stages, r.interruptionCounts, r.truncated, r.restored = s.stages(), s.interruptionCounts, s.truncations(), s.restores()
-	r.duration, r.faults, r.recoveryTimes, r.ops, r.pause = s.recorder.now(), s.injectedFaults, s.recoveryTimes, len(s.recorder.ops), longestPause(s.recorder.ops)
+	ops := s.recorder.Ops()
+	r.duration = s.recorder.Now()
+	r.faults = s.injectedFaults
+	r.recoveryTimes = s.recoveryTimes
+	r.ops = len(ops)
+	r.pause = longestPause(ops)
 	if err != nil {
 		t.Errorf("%v\n%s%s", err, s.describeGroups(t.Context()), s.logTails())
 		s.keepLogs(t)
@@ -158,8 +164,14 @@ func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 			"-short-logs=%t -clocks=%t",
 			n, server.TargetVariable, p.Target, t.Name(), seed, *durationFlag, *membersFlag, *shortFlag, *clocksFlag)
 	}
-	for _, text := range slices.Sorted(maps.Keys(s.recorder.failures)) {
-		t.Logf("%6d requests: %s", s.recorder.failures[text], text)
+	failures := map[string]int{}
+	for _, o := range ops {
+		if o.Outcome != checker.Answered {
+			failures[o.Failure]++
+		}
+	}
+	for _, text := range slices.Sorted(maps.Keys(failures)) {
+		t.Logf("%6d requests: %s", failures[text], text)
 	}
 }
 
@@ -172,26 +184,21 @@ func (s *session) judge(t *testing.T, r *row) {
 		return
 	}
 	began := s.clk.Now()
-	j := checkHistory(s.verdict, h)
-	judged := s.clk.Since(began)
-	for _, l := range s.logs {
-		r.events += checkWatch(s.verdict, l, h.finalHistory, j.model, s.finalRev)
-	}
-	began = s.clk.Now()
-	windows := linearize(s.verdict, h, j.model, windowOps)
-	t.Logf("%d requests judged in %v, %d watches; by porcupine in %v, in %d windows",
-		len(h.ops), judged, len(s.logs), s.clk.Since(began), windows)
-	r.revisions, r.gaps, r.watches = len(h.finalHistory.revs), j.counts.gaps, len(s.logs)
-	for _, o := range h.ops {
-		if o.outcome == unknown {
+	counts := checker.Check(s.verdict, h)
+	t.Logf("%d requests and %d watches judged in %v: %+v", len(h.Ops), len(h.Watches), s.clk.Since(began), counts)
+	r.revisions = counts.Revisions
+	r.gaps = counts.Gaps
+	r.events = counts.Events
+	r.watches = len(h.Watches)
+	for _, o := range h.Ops {
+		if o.Outcome == checker.Unknown {
 			r.unknown++
 		}
-		if o.outcome == refused && strings.Contains(o.failure, compactedText) && o.then[0].rev >= s.recorder.requestedCompactRev.Load() {
+		if o.Outcome == checker.Refused && strings.Contains(o.Failure, compactedText) && o.Then[0].Rev >= s.recorder.requestedCompactRev.Load() {
 			s.Violation("%v", o)
 		}
-		if isUnexpectedFailure(o) || s.fault.faultFree && o.outcome != answered && !strings.Contains(o.failure, leaseNotFound) {
+		if isUnexpectedFailure(o) || s.fault.faultFree && o.Outcome != checker.Answered && !strings.Contains(o.Failure, checker.LeaseNotFound) {
 			s.Violation("%v", o)
 		}
 	}
-	t.Logf("%+v", j.counts)
 }

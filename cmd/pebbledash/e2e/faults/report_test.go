@@ -7,6 +7,8 @@ import (
 	"slices"
 	"text/tabwriter"
 	"time"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
 )
 
 // row holds the results of one program under one fault.
@@ -114,11 +116,11 @@ func reportStages(w io.Writer, rows []row) {
 }
 
 // longestPause returns the longest time between two acknowledged writes.
-func longestPause(ops []*op) time.Duration {
+func longestPause(ops []*checker.Op) time.Duration {
 	var rets []time.Duration
 	for _, o := range ops {
-		if o.provesChange() {
-			rets = append(rets, o.returnedAt)
+		if o.ProvesChange() {
+			rets = append(rets, o.ReturnedAt)
 		}
 	}
 	slices.Sort(rets)

@@ -4,7 +4,6 @@ package faults
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -15,7 +14,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/keystate"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
@@ -45,16 +44,12 @@ type session struct {
 	running       sync.WaitGroup   // the watchers' goroutines
 
 	mu   sync.Mutex
-	logs []*watchLog // guarded by mu
+	logs []*checker.WatchLog // guarded by mu
 
 	maxDelays          map[string]time.Duration // the maximum delay before an operation is interrupted, by operation name
 	interruptionCounts map[interruptionCase]int
 	rounds             int
 	truncationCounter  truncationCounter
-
-	voterSet
-	indexBeforeChange uint64 // core's applied index before the last membership change
-	staleMembers      int    // number of killed members whose state on disk lacked a logged membership change
 
 	recoveryTimes  []time.Duration // for each injected fault, the time until the next successful write
 	injectedFaults int             // number of faults injected
@@ -69,16 +64,12 @@ func newSession(ctx context.Context, t *testing.T, program *server.Binary, f *fa
 	if f.faultFree {
 		args = append(args, "--election-timeout=10000") // A busy machine must not cause an election.
 	}
-	if f.outages {
-		args = append(args, outageArgs(*shortFlag)...)
-	}
 	s := &session{
-		verdict: &verdict{}, cluster: newCluster(ctx, t, program, size, f.spares, f.disks, len(f.stages) > 0 || *shortFlag, args...),
+		verdict: &verdict{}, cluster: newCluster(ctx, t, program, size, f.disks, len(f.stages) > 0 || *shortFlag, args...),
 		random: rand.New(rand.NewPCG(seed, 0)), fault: f,
 		maxDelays: map[string]time.Duration{}, interruptionCounts: map[interruptionCase]int{},
 	}
-	s.voterSet = voterSet{voters: s.members[:size], oldVoters: s.members[:size]}
-	s.recorder = newRecorder(s.clk)
+	s.recorder = &recorder{Recorder: checker.NewRecorder(s.clk), clk: s.clk, timeout: requestTimeout}
 	if f.faultFree {
 		s.recorder.timeout = waitTimeout // Every request must be answered, even on a busy machine.
 	}
@@ -102,7 +93,7 @@ func (s *session) runWithFaults(ctx context.Context, duration time.Duration, see
 	defer stopWorking()
 	stop := make(chan struct{})
 	var workers sync.WaitGroup
-	warm := s.recorder.afterAnswers(200)
+	warm := s.recorder.AfterAnswers(200)
 	for _, w := range s.workers(seed) {
 		workers.Go(func() { w.run(working, stop) })
 	}
@@ -111,15 +102,14 @@ func (s *session) runWithFaults(ctx context.Context, duration time.Duration, see
 	first := s.random.IntN(6)
 	// A fault can come too late to interrupt the operation under test. In that case run more rounds, up to this limit.
 	const maxRounds = 12
-	for began, n := s.recorder.now(), 0; err == nil && (n == 0 || s.recorder.now()-began < duration || n < maxRounds && len(s.untestedCases()) > 0); n++ {
+	for began, n := s.recorder.Now(), 0; err == nil && (n == 0 || s.recorder.Now()-began < duration || n < maxRounds && len(s.untestedCases()) > 0); n++ {
 		s.rounds++
 		err = s.fault.runOnce(ctx, s, first+n)
-		s.recorder.resumeWorkers()
 		if err == nil {
 			err = s.ensureAllRunning(ctx)
 		}
 		if err == nil {
-			err = s.await(ctx, s.recorder.afterAnswers(100))
+			err = s.await(ctx, s.recorder.AfterAnswers(100))
 		}
 	}
 	close(stop)
@@ -169,7 +159,7 @@ func (s *session) workers(seed uint64) []*worker {
 	return all
 }
 
-func (s *session) addWatchLog(l *watchLog) {
+func (s *session) addWatchLog(l *checker.WatchLog) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.logs = append(s.logs, l)
@@ -179,13 +169,13 @@ func (s *session) addWatchLog(l *watchLog) {
 func (s *session) newestRev() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return max(s.logs[0].resumeRev()-1, firstRevision)
+	return max(s.logs[0].ResumeRev()-1, checker.FirstRevision)
 }
 
 // registerSessionWatch creates and registers the watchLog for a watch that stays open for the whole session.
-func (s *session) registerSessionWatch(name, key, end string) *watchLog {
-	l := newWatchLog(name, key, end, firstRevision)
-	l.sessionLong = true
+func (s *session) registerSessionWatch(name, key, end string) *checker.WatchLog {
+	l := checker.NewWatchLog(name, key, end, checker.FirstRevision)
+	l.SessionLong = true
 	s.addWatchLog(l)
 	return l
 }
@@ -198,8 +188,8 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 
 		// Watch all keys on a long-lived stream, with PrevKv and progress notifications.
 		all := s.registerSessionWatch(who+" watch of everything", everything, everything)
-		all.prev, all.progress = true, true
-		lasting := &stream{verdict: s.verdict, recorder: s.recorder, conn: conn, logs: []*watchLog{all}, requireLeader: true}
+		all.Prev, all.Progress = true, true
+		lasting := &stream{verdict: s.verdict, recorder: s.recorder, conn: conn, logs: []*checker.WatchLog{all}, requireLeader: true}
 		s.running.Go(func() { lasting.run(ctx) })
 
 		// Open one stream that has a watch for each prefix, with varying options. The stream sends progress requests,
@@ -210,7 +200,7 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 		}
 		for i, prefix := range prefixes {
 			l := s.registerSessionWatch(who+" watch of "+prefix, prefix, clientv3.GetPrefixRangeEnd(prefix))
-			l.prev, l.fragment, l.progress = i%2 == 0, i == 1, i == 2
+			l.Prev, l.Fragment, l.Progress = i%2 == 0, i == 1, i == 2
 			broken.logs = append(broken.logs, l)
 		}
 		broken.logs = append(broken.logs, s.registerSessionWatch(who+" watch of a key", numberedKey(prefixes[0], 0), ""))
@@ -224,16 +214,16 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 		s.running.Go(func() { short.run(ctx) })
 	}
 	all := s.registerSessionWatch("client/v3's watch of everything", everything, everything)
-	all.prev, all.usesClientv3, all.progress = true, true, true
+	all.Prev, all.UsesClientv3, all.Progress = true, true, true
 	s.running.Go(func() { watchLibrary(ctx, s.verdict, s.recorder, s.clusterClient, all, true) })
 	lasting := s.registerSessionWatch("client/v3's watch of "+registry, registry, clientv3.GetPrefixRangeEnd(registry))
-	lasting.usesClientv3, lasting.fragment = true, true
+	lasting.UsesClientv3, lasting.Fragment = true, true
 	s.running.Go(func() { watchLibrary(ctx, s.verdict, s.recorder, s.clusterClient, lasting, false) })
 }
 
 // injectFault calls inject to cause a fault, and measures the time until a later write is answered.
 func (s *session) injectFault(ctx context.Context, inject func() error) error {
-	since := s.recorder.now()
+	since := s.recorder.Now()
 	if err := inject(); err != nil {
 		return err
 	}
@@ -254,7 +244,7 @@ func (s *session) measureRecovery(ctx context.Context, start time.Duration) erro
 // the time of that answer.
 func (s *session) write(ctx context.Context) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
-	began := s.recorder.now()
+	began := s.recorder.Now()
 	var probes sync.WaitGroup
 	defer probes.Wait()
 	defer cancel()
@@ -264,9 +254,9 @@ func (s *session) write(ctx context.Context) (time.Duration, error) {
 		m := s.members[n%len(s.members)]
 		c := &client{name: fmt.Sprintf("probe of member %d", m.node), recorder: s.recorder, library: m.lib}
 		probes.Go(func() {
-			o := c.do(ctx, request{then: []step{{verb: put, key: numberedKey(prefixes[n%len(prefixes)], n%sharedKeys)}}})
-			if o.outcome == answered {
-				once.Do(func() { done <- o.returnedAt })
+			o := c.do(ctx, checker.Request{Then: []checker.Step{{Verb: checker.Put, Key: numberedKey(prefixes[n%len(prefixes)], n%sharedKeys)}}})
+			if o.Outcome == checker.Answered {
+				once.Do(func() { done <- o.ReturnedAt })
 			}
 		})
 		select {
@@ -274,7 +264,7 @@ func (s *session) write(ctx context.Context) (time.Duration, error) {
 			return at, nil
 		case <-s.clk.After(probeInterval):
 		case <-ctx.Done():
-			return 0, fmt.Errorf("no write was answered in %v after the fault", (s.recorder.now() - began).Round(time.Second))
+			return 0, fmt.Errorf("no write was answered in %v after the fault", (s.recorder.Now() - began).Round(time.Second))
 		}
 	}
 }
@@ -308,7 +298,7 @@ func (s *session) awaitServing(ctx context.Context, m *member) (ended bool, err 
 	ctx, cancel := m.srv.WhileRunning(ctx)
 	defer cancel()
 	c := &client{name: fmt.Sprintf("member %d's", m.node), recorder: s.recorder, library: m.lib}
-	_, err = c.doUntilAnswered(ctx, request{then: []step{{verb: get, key: numberedKey(prefixes[0], 0)}}})
+	_, err = c.doUntilAnswered(ctx, checker.Request{Then: []checker.Step{{Verb: checker.Get, Key: numberedKey(prefixes[0], 0)}}})
 	return err != nil && !m.srv.IsRunning(), err
 }
 
@@ -316,9 +306,9 @@ func (s *session) awaitServing(ctx context.Context, m *member) (ended bool, err 
 // member.
 func (s *session) finish(ctx context.Context, stopWatching func()) error {
 	c := &client{name: "the last client", recorder: s.recorder, library: s.clusterClient}
-	last := request{txn: true, then: []step{{verb: put, key: numberedKey(prefixes[0], 0)}}}
+	last := checker.Request{Txn: true, Then: []checker.Step{{Verb: checker.Put, Key: numberedKey(prefixes[0], 0)}}}
 	for _, prefix := range prefixes[1:] {
-		last.then = append(last.then, step{verb: put, key: prefix + "last"})
+		last.Then = append(last.Then, checker.Step{Verb: checker.Put, Key: prefix + "last"})
 	}
 	o, err := c.doUntilAnswered(ctx, last)
 	if err != nil {
@@ -330,13 +320,13 @@ func (s *session) finish(ctx context.Context, stopWatching func()) error {
 	logs := slices.Clone(s.logs)
 	s.mu.Unlock()
 	for _, l := range logs {
-		if l.sessionLong {
-			if err := l.wait(patient, o.rev); err != nil {
+		if l.SessionLong {
+			if err := l.Wait(patient, o.Rev); err != nil {
 				return err
 			}
 		}
 	}
-	s.finalRev = o.rev
+	s.finalRev = o.Rev
 	stopWatching()
 	s.running.Wait()
 	s.verifyBackups(ctx)
@@ -345,7 +335,7 @@ func (s *session) finish(ctx context.Context, stopWatching func()) error {
 
 // readAtAllMembers reads everything through every member.
 func (s *session) readAtAllMembers(ctx context.Context, c *client) error {
-	readAll := request{then: []step{{verb: get, key: everything, end: everything}}}
+	readAll := checker.Request{Then: []checker.Step{{Verb: checker.Get, Key: everything, End: everything}}}
 	for _, m := range s.members {
 		own := &client{name: fmt.Sprintf("member %d's", m.node), recorder: s.recorder, library: m.lib}
 		if _, err := own.doUntilAnswered(ctx, readAll); err != nil {
@@ -353,7 +343,7 @@ func (s *session) readAtAllMembers(ctx context.Context, c *client) error {
 		}
 		// Read the member's own state, without asking the others.
 		local := readAll
-		local.serializable = true
+		local.Serializable = true
 		if _, err := own.doUntilAnswered(ctx, local); err != nil {
 			return err
 		}
@@ -364,7 +354,7 @@ func (s *session) readAtAllMembers(ctx context.Context, c *client) error {
 
 // history collects the history for the checkers. It starts over if the store's revision changes meanwhile. That happens
 // when an unanswered request takes effect late.
-func (s *session) history(ctx context.Context) (*history, error) {
+func (s *session) history(ctx context.Context) (*checker.History, error) {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	for {
@@ -372,17 +362,19 @@ func (s *session) history(ctx context.Context) (*history, error) {
 		if err != nil {
 			return nil, err
 		}
-		h := &history{mayLeaveGaps: !s.fault.faultFree}
+		h := &checker.History{Watches: s.logs, FinalRev: s.finalRev, MayLeaveGaps: !s.fault.faultFree}
 		compacted := s.recorder.requestedCompactRev.Load()
 		for _, m := range s.members {
-			final, err := readFinalHistory(ctx, m.lib, s.logs[0].historyUpTo(compacted), last)
-			switch {
+			final := s.logs[0].HistoryUpTo(compacted)
+			switch err := final.ReadRest(ctx, m.lib, last); {
 			case err != nil:
 				return nil, fmt.Errorf("%s's history: %w", m.name, err)
-			case h.finalHistory == nil:
-				h.finalHistory = final
+			case h.Final == nil:
+				h.Final = final
 			default:
-				s.checkSameHistory(m, h.finalHistory, final)
+				if err := h.Final.CheckSame(final); err != nil {
+					s.Violation("%s differs from %s: %v", m.name, s.members[0].name, err)
+				}
 			}
 		}
 		for range extraHashChecks {
@@ -394,10 +386,7 @@ func (s *session) history(ctx context.Context) (*history, error) {
 		} else if now != last {
 			continue
 		}
-		h.ops = s.recorder.ops
-		for _, l := range s.logs {
-			h.sightings = append(h.sightings, l.sightings()...)
-		}
+		h.Ops = s.recorder.Ops()
 		return h, nil
 	}
 }
@@ -409,19 +398,6 @@ func (s *session) revision(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	return r.Header.Revision, nil
-}
-
-// checkSameHistory compares two members' histories.
-func (s *session) checkSameHistory(m *member, want, got *finalHistory) {
-	for _, rev := range want.revs {
-		if a, b := want.eventsByRev[rev], got.eventsByRev[rev]; !slices.Equal(a, b) {
-			s.Violation("revision %d differs between %s and %s: %s", rev, m.name, s.members[0].name, keystate.Difference(a, b, formatEvent))
-			return
-		}
-	}
-	if len(want.revs) != len(got.revs) {
-		s.Violation("%s has %d revisions, and %s %d", m.name, len(got.revs), s.members[0].name, len(want.revs))
-	}
 }
 
 // checkSameHash compares the members' HashKV.
@@ -439,32 +415,4 @@ func (s *session) checkSameHash(ctx context.Context, rev int64) {
 				m.name, r.Hash, rev, r.CompactRevision, s.members[0].name, first.Hash, first.CompactRevision)
 		}
 	}
-}
-
-// readFinalHistory reads the revisions in (h.upTo, last] with a watch, and appends them to h.
-// REQUIRES: h already holds the revisions that have been compacted.
-func readFinalHistory(ctx context.Context, lib *clientv3.Client, h *finalHistory, last int64) (*finalHistory, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	for r := range lib.Watch(ctx, everything, clientv3.WithRange(everything), clientv3.WithRev(h.upTo+1)) {
-		if err := r.Err(); err != nil {
-			return nil, err
-		}
-		for all := r.Events; len(all) > 0; {
-			rev := all[0].Kv.ModRevision
-			if rev > last {
-				return h, nil
-			}
-			var these []eventHandle
-			for len(all) > 0 && all[0].Kv.ModRevision == rev {
-				these = append(these, internEvent(all[0]))
-				all = all[1:]
-			}
-			h.add(rev, these)
-		}
-		if h.last() >= last {
-			return h, nil
-		}
-	}
-	return nil, errors.Join(ctx.Err(), errors.New("the watch has ended"))
 }

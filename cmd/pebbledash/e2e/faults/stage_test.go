@@ -18,6 +18,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
 	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
@@ -72,7 +73,7 @@ func (s *session) runInterrupted(ctx context.Context, st *stage) error {
 	if err := errors.Join(err, s.wait(ctx, i.duration), i.end(ctx, s, who)); err != nil {
 		return fmt.Errorf("%s of %s, with %s: %w", st.name, st.member.name, i.name, err)
 	}
-	since := s.recorder.now()
+	since := s.recorder.Now()
 	if err := <-over; err != nil {
 		// Retry the stage. A full disk may have made the stage's member exit, so first restart the member if needed.
 		again := func(ctx context.Context) error {
@@ -107,7 +108,7 @@ func (s *session) restartAfterFullDisk(ctx context.Context, m *member) {
 // interruptRunning interrupts the running operation st after a random delay. It adjusts the delay from call to call, to
 // match the operation's duration.
 func (s *session) interruptRunning(ctx context.Context, st *stage, i *interruption, who *member, over chan error) error {
-	began := s.recorder.now()
+	began := s.recorder.Now()
 	if st.awaitBegin != nil {
 		if err := st.awaitBegin(ctx); err != nil {
 			return fmt.Errorf("the stage did not begin: %w", err)
@@ -129,7 +130,7 @@ func (s *session) interruptRunning(ctx context.Context, st *stage, i *interrupti
 		over <- err
 		if err == nil {
 			// The fault came too late: the operation had already finished. Inject the next fault sooner.
-			s.maxDelays[st.name] = min(maxDelay, s.recorder.now()-began) / 2
+			s.maxDelays[st.name] = min(maxDelay, s.recorder.Now()-began) / 2
 			return nil
 		}
 	default:
@@ -164,9 +165,6 @@ func (s *session) stages() []string {
 // untestedCases describes the cases that have not been tested yet, such as "kill -9 in a restore".
 func (s *session) untestedCases() []string {
 	var all []string
-	if s.fault.outages && s.staleMembers == 0 && s.target == server.Pebbledash && !*shortFlag {
-		all = append(all, "a restart of a member whose disk lacks a membership change")
-	}
 	for _, name := range s.stages() {
 		hits, none := 0, []string(nil)
 		for _, i := range interruptions {
@@ -325,7 +323,7 @@ func (s *session) restoreStage(name string, m *member, back func(context.Context
 const burstClients = 8
 
 // startBurst starts clients that send requests back to back to the given members, until ctx is done.
-func (s *session) startBurst(ctx context.Context, members []*member, newRequest func(key string) request) *sync.WaitGroup {
+func (s *session) startBurst(ctx context.Context, members []*member, newRequest func(key string) checker.Request) *sync.WaitGroup {
 	clients := &sync.WaitGroup{}
 	for i := range burstClients {
 		m := members[i%len(members)]
@@ -333,7 +331,7 @@ func (s *session) startBurst(ctx context.Context, members []*member, newRequest 
 		clients.Go(func() {
 			for n := i; ctx.Err() == nil; n++ {
 				key := numberedKey(prefixes[n%len(prefixes)], n/len(prefixes)%sharedKeys)
-				if o := c.do(ctx, newRequest(key)); o.outcome != answered {
+				if o := c.do(ctx, newRequest(key)); o.Outcome != checker.Answered {
 					_ = s.wait(ctx, failurePause) // The loop checks ctx.
 				}
 			}
@@ -344,15 +342,15 @@ func (s *session) startBurst(ctx context.Context, members []*member, newRequest 
 
 // startReadBurst reads m's local state continuously, to catch the short moment in which a restore replaces the rows.
 func (s *session) startReadBurst(ctx context.Context, m *member) *sync.WaitGroup {
-	return s.startBurst(ctx, []*member{m}, func(key string) request {
-		return request{then: []step{{verb: get, key: key}}, serializable: true}
+	return s.startBurst(ctx, []*member{m}, func(key string) checker.Request {
+		return checker.Request{Then: []checker.Step{{Verb: checker.Get, Key: key}}, Serializable: true}
 	})
 }
 
 // startWriteBurst writes to the given members continuously, so that they soon truncate their logs.
 func (s *session) startWriteBurst(ctx context.Context, members []*member) *sync.WaitGroup {
-	return s.startBurst(ctx, members, func(key string) request {
-		return request{then: []step{{verb: put, key: key}}}
+	return s.startBurst(ctx, members, func(key string) checker.Request {
+		return checker.Request{Then: []checker.Step{{Verb: checker.Put, Key: key}}}
 	})
 }
 
@@ -582,7 +580,7 @@ func (s *session) compactableRevision(ctx context.Context) (int64, error) {
 		if at > s.recorder.requestedCompactRev.Load() {
 			return at, nil
 		}
-		if err := s.await(ctx, s.recorder.afterAnswers(100)); err != nil {
+		if err := s.await(ctx, s.recorder.AfterAnswers(100)); err != nil {
 			return 0, err
 		}
 	}
@@ -594,8 +592,8 @@ func (s *session) watchedRevision() int64 {
 	defer s.mu.Unlock()
 	at := int64(math.MaxInt64)
 	for _, l := range s.logs {
-		if l.sessionLong {
-			at = min(at, l.resumeRev()-1)
+		if l.SessionLong {
+			at = min(at, l.ResumeRev()-1)
 		}
 	}
 	return at

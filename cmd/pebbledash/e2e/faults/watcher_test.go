@@ -9,6 +9,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
 )
 
 const (
@@ -25,7 +27,7 @@ type stream struct {
 	*verdict
 	recorder *recorder
 	conn     *grpc.ClientConn
-	logs     []*watchLog
+	logs     []*checker.WatchLog
 	// requestsProgress is set if the stream sends progress requests.
 	requestsProgress bool
 	// requireLeader asks the member to end the stream if there is no leader. kube-apiserver asks for the same.
@@ -61,7 +63,7 @@ func (s *stream) watchOnce(ctx context.Context) {
 		return
 	}
 	for i, l := range s.logs {
-		if err := w.Send(l.request(int64(i+1), l.open(s.recorder.now()))); err != nil {
+		if err := w.Send(l.Request(int64(i+1), l.Open(s.recorder.Now()))); err != nil {
 			return
 		}
 	}
@@ -79,15 +81,15 @@ func (s *stream) watchOnce(ctx context.Context) {
 
 // checkCompacted checks that the server was right to cancel a watch as compacted. The cancellation is right
 // only if at least one watch in logs needed a revision that may have been compacted.
-func checkCompacted(v *verdict, r *recorder, logs []*watchLog, compacted int64) {
+func checkCompacted(v *verdict, r *recorder, logs []*checker.WatchLog, compacted int64) {
 	asked := r.requestedCompactRev.Load()
 	for _, l := range logs {
-		if !l.sessionLong && l.resumeRev() <= asked {
+		if !l.SessionLong && l.ResumeRev() <= asked {
 			return
 		}
 	}
 	v.Violation("%s was cancelled as compacted at %d, but it was at %d, and the highest requested compaction is %d",
-		logs[0].name, compacted, logs[0].resumeRev(), asked)
+		logs[0].Name, compacted, logs[0].ResumeRev(), asked)
 }
 
 // askForProgress sends progress requests until ctx is done. No other goroutine may send on w meanwhile.
@@ -106,7 +108,7 @@ func (s *stream) askForProgress(ctx context.Context, w pb.Watch_WatchClient) {
 
 // handleResponse records a response, and reports whether the stream continues.
 func (s *stream) handleResponse(r *pb.WatchResponse, isCreated []bool) bool {
-	now := s.recorder.now()
+	now := s.recorder.Now()
 	if r.Canceled {
 		if r.CompactRevision != 0 {
 			checkCompacted(s.verdict, s.recorder, s.logs, r.CompactRevision)
@@ -117,7 +119,7 @@ func (s *stream) handleResponse(r *pb.WatchResponse, isCreated []bool) bool {
 		// This progress notification is for all watches of the stream.
 		for i, l := range s.logs {
 			if isCreated[i] {
-				l.record(deliveryOf(now, r.Header.Revision, false, nil))
+				l.RecordEvents(now, r.Header.Revision, false, nil)
 			}
 		}
 		return true
@@ -129,15 +131,15 @@ func (s *stream) handleResponse(r *pb.WatchResponse, isCreated []bool) bool {
 	}
 	if r.Created {
 		isCreated[i] = true
-		s.logs[i].record(delivery{at: now, kind: created, rev: r.Header.Revision})
+		s.logs[i].RecordCreated(now, r.Header.Revision)
 		return true
 	}
-	s.logs[i].record(deliveryOf(now, r.Header.Revision, r.Fragment, r.Events))
+	s.logs[i].RecordEvents(now, r.Header.Revision, r.Fragment, r.Events)
 	return true
 }
 
 // watchLibrary watches with client/v3, which resumes a broken stream by itself.
-func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv3.Client, l *watchLog, leader bool) {
+func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv3.Client, l *checker.WatchLog, leader bool) {
 	for ctx.Err() == nil {
 		// A member without a leader may end the watch. If it does, start a new watch at the next revision, as
 		// kube-apiserver does.
@@ -145,21 +147,21 @@ func watchLibrary(ctx context.Context, v *verdict, r *recorder, library *clientv
 		if leader {
 			once = clientv3.WithRequireLeader(once)
 		}
-		opts := []clientv3.OpOption{clientv3.WithRange(l.end), clientv3.WithRev(l.open(r.now()))}
-		if l.prev {
+		opts := []clientv3.OpOption{clientv3.WithRange(l.End), clientv3.WithRev(l.Open(r.Now()))}
+		if l.Prev {
 			opts = append(opts, clientv3.WithPrevKV())
 		}
-		if l.progress {
+		if l.Progress {
 			opts = append(opts, clientv3.WithProgressNotify())
 		}
-		for w := range library.Watch(once, l.key, opts...) {
+		for w := range library.Watch(once, l.Key, opts...) {
 			switch {
 			case w.CompactRevision != 0:
-				checkCompacted(v, r, []*watchLog{l}, w.CompactRevision)
+				checkCompacted(v, r, []*checker.WatchLog{l}, w.CompactRevision)
 			case w.Err() != nil || w.Canceled:
 			case len(w.Events) == 0 && !w.IsProgressNotify():
 			default:
-				l.record(deliveryOf(r.now(), w.Header.Revision, false, w.Events))
+				l.RecordEvents(r.Now(), w.Header.Revision, false, w.Events)
 			}
 		}
 		cancel()
@@ -179,7 +181,7 @@ type shortWatcher struct {
 	conn     *grpc.ClientConn
 	random   *rand.Rand
 	newest   func() int64 // the newest revision that any client has seen
-	add      func(*watchLog)
+	add      func(*checker.WatchLog)
 }
 
 func (w *shortWatcher) run(ctx context.Context) {
@@ -205,22 +207,22 @@ func (w *shortWatcher) watchOnce(ctx context.Context, n int) {
 	if w.random.IntN(4) == 0 {
 		start, name = 0, fmt.Sprintf("%s's watch %d from now", w.name, n)
 	}
-	l := newWatchLog(name, everything, everything, start)
+	l := checker.NewWatchLog(name, everything, everything, start)
 	if w.random.IntN(2) == 0 {
-		l.key = prefixes[w.random.IntN(len(prefixes))]
-		l.end = clientv3.GetPrefixRangeEnd(l.key)
+		l.Key = prefixes[w.random.IntN(len(prefixes))]
+		l.End = clientv3.GetPrefixRangeEnd(l.Key)
 	}
-	l.prev, l.fragment, l.progress = w.random.IntN(2) == 0, w.random.IntN(4) == 0, w.random.IntN(2) == 0
+	l.Prev, l.Fragment, l.Progress = w.random.IntN(2) == 0, w.random.IntN(4) == 0, w.random.IntN(2) == 0
 	w.add(l)
 	watching, stop := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		s := &stream{verdict: w.verdict, recorder: w.recorder, conn: w.conn, logs: []*watchLog{l}, requestsProgress: true}
+		s := &stream{verdict: w.verdict, recorder: w.recorder, conn: w.conn, logs: []*checker.WatchLog{l}, requestsProgress: true}
 		s.watchOnce(watching)
 	}()
 	// Ignore the error: the member may be cut off or stopped.
-	_ = l.wait(ctx, newest)
+	_ = l.Wait(ctx, newest)
 	stop()
 	<-done
 }

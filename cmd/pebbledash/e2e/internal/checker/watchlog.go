@@ -1,4 +1,4 @@
-package faults
+package checker
 
 import (
 	"context"
@@ -28,20 +28,21 @@ type delivery struct {
 	rev      int64 // the revision in the header
 	fragment bool  // more fragments of this response follow
 	events   []eventHandle
-	prev     []itemHandle // the PrevKv of each event; nil if no event has a PrevKv
+	prev     []ItemHandle // the PrevKv of each event; nil if no event has a PrevKv
 }
 
-// watchLog records a watcher's requests and deliveries.
-type watchLog struct {
-	name     string
-	key, end string
-	prev     bool
-	fragment bool
-	progress bool
-	// usesClientv3 is set if the watch uses client/v3, which resumes a broken stream itself.
-	usesClientv3 bool
-	// sessionLong is set if the watch lasts for the whole session. Such a watch must receive the last write.
-	sessionLong bool
+// WatchLog records a watcher's requests and deliveries. Set its fields before the first call; its methods are safe
+// for concurrent use.
+type WatchLog struct {
+	Name     string
+	Key, End string
+	Prev     bool
+	Fragment bool
+	Progress bool
+	// UsesClientv3 is set if the watch uses client/v3, which resumes a broken stream itself.
+	UsesClientv3 bool
+	// SessionLong is set if the watch lasts for the whole session. Such a watch must receive the last write.
+	SessionLong bool
 
 	mu         sync.Mutex
 	deliveries []delivery    // guarded by mu
@@ -49,28 +50,39 @@ type watchLog struct {
 	advanced   chan struct{} // capacity 1; signals that next may have changed
 }
 
-func newWatchLog(name, key, end string, start int64) *watchLog {
-	return &watchLog{name: name, key: key, end: end, next: start, advanced: make(chan struct{}, 1)}
+// NewWatchLog returns the log of a watch that begins at revision start, or "from now" if start is 0.
+func NewWatchLog(name, key, end string, start int64) *WatchLog {
+	return &WatchLog{Name: name, Key: key, End: end, next: start, advanced: make(chan struct{}, 1)}
 }
 
-// resumeRev returns the revision at which the watcher must resume.
-func (w *watchLog) resumeRev() int64 {
+// ResumeRev returns the revision at which the watcher must resume.
+func (w *WatchLog) ResumeRev() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.next
 }
 
-// open records that a watch is requested, and returns its start revision.
-func (w *watchLog) open(at time.Duration) int64 {
+// Open records that a watch is requested, and returns its start revision.
+func (w *WatchLog) Open(at time.Duration) int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.deliveries = append(w.deliveries, delivery{at: at, kind: opened, rev: w.next})
 	return w.next
 }
 
+// RecordCreated records the response that confirms the watch. header is the revision in its header.
+func (w *WatchLog) RecordCreated(at time.Duration, header int64) {
+	w.record(delivery{at: at, kind: created, rev: header})
+}
+
+// RecordEvents records any other response. One without events is a progress notification.
+func (w *WatchLog) RecordEvents(at time.Duration, header int64, fragment bool, all []*mvccpb.Event) {
+	w.record(deliveryOf(at, header, fragment, all))
+}
+
 // record stores a response without checking it. It also tracks the revision at which to resume the watch, as a
 // client would.
-func (w *watchLog) record(d delivery) {
+func (w *WatchLog) record(d delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.deliveries = append(w.deliveries, d)
@@ -96,7 +108,7 @@ func deliveryOf(at time.Duration, header int64, fragment bool, all []*mvccpb.Eve
 		d.events = append(d.events, internEvent(e))
 		if e.PrevKv != nil {
 			if d.prev == nil {
-				d.prev = make([]itemHandle, len(all))
+				d.prev = make([]ItemHandle, len(all))
 			}
 			d.prev[i] = internItem(e.PrevKv)
 		}
@@ -104,29 +116,29 @@ func deliveryOf(at time.Duration, header int64, fragment bool, all []*mvccpb.Eve
 	return d
 }
 
-// wait waits until a watcher has received everything up to a revision.
-func (w *watchLog) wait(ctx context.Context, rev int64) error {
-	for w.resumeRev() <= rev {
+// Wait waits until a watcher has received everything up to a revision.
+func (w *WatchLog) Wait(ctx context.Context, rev int64) error {
+	for w.ResumeRev() <= rev {
 		select {
 		case <-w.advanced:
 		case <-ctx.Done():
-			return fmt.Errorf("%s is still waiting for revision %d, and must reach %d: %w", w.name, w.resumeRev(), rev, ctx.Err())
+			return fmt.Errorf("%s is still waiting for revision %d, and must reach %d: %w", w.Name, w.ResumeRev(), rev, ctx.Err())
 		}
 	}
 	return nil
 }
 
-// request returns the watcher's create request.
-func (w *watchLog) request(id, start int64) *pb.WatchRequest {
+// Request returns the watcher's create request.
+func (w *WatchLog) Request(id, start int64) *pb.WatchRequest {
 	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{
-		Key: []byte(w.key), RangeEnd: []byte(w.end), StartRevision: start,
-		PrevKv: w.prev, Fragment: w.fragment, ProgressNotify: w.progress, WatchId: id,
+		Key: []byte(w.Key), RangeEnd: []byte(w.End), StartRevision: start,
+		PrevKv: w.Prev, Fragment: w.Fragment, ProgressNotify: w.Progress, WatchId: id,
 	}}}
 }
 
 // sightings returns the revisions in the watcher's responses, with their arrival times. It skips responses that did not
 // advance the revision.
-func (w *watchLog) sightings() []sighting {
+func (w *WatchLog) sightings() []sighting {
 	var all []sighting
 	var seen int64
 	for _, d := range w.deliveries {
@@ -135,16 +147,18 @@ func (w *watchLog) sightings() []sighting {
 			continue
 		}
 		seen = rev
-		all = append(all, sighting{at: d.at, rev: rev, by: w.name})
+		all = append(all, sighting{at: d.at, rev: rev, by: w.Name})
 	}
 	return all
 }
 
-// historyUpTo returns the events that the watcher has received up to revision upTo. The test uses them for compacted
-// revisions, which it can no longer read from the store.
+// HistoryUpTo returns the events that the watcher has received up to revision upTo. Tests use them for compacted
+// revisions, which they can no longer read from the store.
 //
-// REQUIRES: w watches all keys, without fragments, and has received a revision after upTo.
-func (w *watchLog) historyUpTo(upTo int64) *finalHistory {
+// REQUIRES: w watches all keys, without fragments, and has reached upTo.
+func (w *WatchLog) HistoryUpTo(upTo int64) *FinalHistory {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	h := newFinalHistory()
 	for _, d := range w.deliveries {
 		for all := d.events; len(all) > 0; {
@@ -154,7 +168,7 @@ func (w *watchLog) historyUpTo(upTo int64) *finalHistory {
 				n++
 			}
 			// Skip duplicates and events out of order. checkWatch reports them.
-			if rev > h.last() && rev <= upTo {
+			if rev > h.Last() && rev <= upTo {
 				h.add(rev, all[:n:n])
 			}
 			all = all[n:]

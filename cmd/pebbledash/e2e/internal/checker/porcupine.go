@@ -1,4 +1,4 @@
-package faults
+package checker
 
 import (
 	"cmp"
@@ -25,7 +25,7 @@ const (
 // orderedOp is a request with its position in the order of all requests. A change is placed at the revision that it
 // created. A read is placed at the revision in its response header, after that revision's change.
 type orderedOp struct {
-	*op
+	*Op
 	rev     int64
 	change  bool
 	prevRev int64 // for a change, the previous revision
@@ -35,37 +35,37 @@ type orderedOp struct {
 type storeState struct {
 	rev    int64
 	reads  int          // number of reads checked so far at this revision
-	items  []itemHandle // sorted by key
+	items  []ItemHandle // sorted by key
 	parent *storeState  // the state at the previous revision
 }
 
-func (s *storeState) scan(key, end string) []itemHandle {
+func (s *storeState) scan(key, end string) []ItemHandle {
 	i := sort.Search(len(s.items), func(i int) bool { return s.items[i].Value().Key >= key })
-	items := []itemHandle{}
+	items := []ItemHandle{}
 	for ; i < len(s.items) && keystate.Covers(key, end, s.items[i].Value().Key); i++ {
 		items = append(items, s.items[i])
 	}
 	return items
 }
 
-func (s *storeState) attached(lease int64) []itemHandle {
-	return slices.DeleteFunc(slices.Clone(s.items), func(h itemHandle) bool { return h.Value().Lease != lease })
+func (s *storeState) attached(lease int64) []ItemHandle {
+	return slices.DeleteFunc(slices.Clone(s.items), func(h ItemHandle) bool { return h.Value().Lease != lease })
 }
 
 // order sorts the requests by the revision at which they were executed. It omits serializable reads, and unanswered
 // requests that had no effect.
-func order(h *history) []orderedOp {
+func order(ops []*Op) []orderedOp {
 	var all []orderedOp
-	changes := []int64{firstRevision - 1}
-	for _, o := range h.ops {
-		ordered := orderedOp{op: o, change: true}
+	changes := []int64{FirstRevision - 1}
+	for _, o := range ops {
+		ordered := orderedOp{Op: o, change: true}
 		switch {
-		case o.provesChange():
-			ordered.rev = o.rev
+		case o.ProvesChange():
+			ordered.rev = o.Rev
 		case o.createdRev != 0: // a request of unknown outcome, or a revocation
 			ordered.rev = o.createdRev
-		case o.outcome == answered && !o.serializable && !o.grant && o.revoke == 0:
-			ordered.rev, ordered.change = o.rev, false
+		case o.Outcome == Answered && !o.Serializable && o.Grant == 0 && o.Revoke == 0:
+			ordered.rev, ordered.change = o.Rev, false
 		default:
 			continue
 		}
@@ -93,11 +93,11 @@ func order(h *history) []orderedOp {
 // linearize uses porcupine to search for an order of all requests that agrees with real time and with the model. The
 // whole store is treated as one object.
 //
-// REQUIRES: checkHistory has run on h, and has set op.createdRev.
-func linearize(v *verdict, h *history, m *model, window int) (windows int) {
-	begin := int64(firstRevision - 1)
+// Only the judge can tell at which revision an unanswered request took effect, so the search takes that from j.
+func linearize(v *verdict, j *judge, window int) (windows int) {
+	begin := int64(FirstRevision - 1)
 	// Search one window of revisions at a time. Each window starts from the final state of the previous window.
-	for all := order(h); ; {
+	for all := order(j.opsAndExpiries()); ; {
 		n := min(window, len(all))
 		for n < len(all) && all[n].rev == all[n-1].rev {
 			n++
@@ -106,12 +106,12 @@ func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 		for _, o := range all[:n] {
 			end = max(end, o.rev)
 		}
-		last := modelView{m, end}
+		last := modelView{j.model, end}
 		if n == len(all) {
-			last.rev = max(end, h.finalHistory.last())
+			last.rev = max(end, j.Final.Last())
 		}
 		windows++
-		switch porcupine.CheckOperationsTimeout(storeModel(all[:n], modelView{m, begin}), operations(all[:n], end, last), porcupineTimeout) {
+		switch porcupine.CheckOperationsTimeout(storeModel(all[:n], modelView{j.model, begin}), operations(all[:n], end, last), porcupineTimeout) {
 		case porcupine.Ok:
 		case porcupine.Illegal:
 			v.Violation("porcupine finds no order of revisions %d to %d (%d requests)", begin, end, n)
@@ -130,16 +130,16 @@ func operations(all []orderedOp, end int64, last modelView) []porcupine.Operatio
 	ops := make([]porcupine.Operation, 0, len(all)+1)
 	for i := range all {
 		o := &all[i]
-		ret := int64(o.returnedAt)
-		if o.outcome == unknown {
+		ret := int64(o.ReturnedAt)
+		if o.Outcome == Unknown {
 			ret = math.MaxInt64
 		}
-		ops = append(ops, porcupine.Operation{Input: o, Call: int64(o.sentAt), Return: ret})
+		ops = append(ops, porcupine.Operation{Input: o, Call: int64(o.SentAt), Return: ret})
 	}
-	readAll := &orderedOp{rev: end, op: &op{
-		request: request{then: []step{{verb: get, key: everything, end: everything}}},
-		answer:  answer{succeeded: true, parts: []stepResult{getResponse(last.scan(everything, everything), 0)}},
-		outcome: answered,
+	readAll := &orderedOp{rev: end, Op: &Op{
+		Request: Request{Then: []Step{{Verb: Get, Key: everything, End: everything}}},
+		Answer:  Answer{Succeeded: true, Parts: []StepResult{getResponse(last.scan(everything, everything), 0)}},
+		Outcome: Answered,
 	}}
 	return append(ops, porcupine.Operation{Input: readAll, Call: math.MaxInt64 - 1, Return: math.MaxInt64})
 }
@@ -185,7 +185,7 @@ func storeModel(all []orderedOp, initial modelView) porcupine.Model {
 
 // change applies a request that created a revision.
 func (s *storeState) change(o *orderedOp) (bool, any) {
-	x := execute(s, &o.request, o.rev)
+	x := execute(s, &o.Request, o.rev)
 	if len(x.events) == 0 || !o.agrees(x) {
 		return false, nil
 	}
@@ -202,14 +202,14 @@ func (s *storeState) read(o *orderedOp) (bool, any) {
 		return false, nil
 	}
 	at := s
-	if old := o.then[0].rev; old != 0 {
+	if old := o.Then[0].Rev; old != 0 {
 		for at != nil && at.rev > old {
 			at = at.parent
 		}
 	}
 	// Skip the comparison if the read asks for a revision older than all available states. checkHistory checks such
 	// reads.
-	if at != nil && !o.agrees(execute(at, &o.request, 0)) {
+	if at != nil && !o.agrees(execute(at, &o.Request, 0)) {
 		return false, nil
 	}
 	next := *s
@@ -219,8 +219,8 @@ func (s *storeState) read(o *orderedOp) (bool, any) {
 
 // agrees reports whether a request's response, if it has one, matches an execution.
 func (o *orderedOp) agrees(x execution) bool {
-	if o.outcome != answered || o.revoke != 0 {
+	if o.Outcome != Answered || o.Revoke != 0 {
 		return true
 	}
-	return o.succeeded == x.succeeded && slices.EqualFunc(o.parts, x.parts, stepResult.equal)
+	return o.Succeeded == x.succeeded && slices.EqualFunc(o.Parts, x.parts, StepResult.equal)
 }

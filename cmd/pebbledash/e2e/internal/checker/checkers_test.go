@@ -1,4 +1,4 @@
-package faults
+package checker
 
 import (
 	"fmt"
@@ -14,18 +14,18 @@ import (
 
 // scene is a synthetic session: a correct store, its clients, and a watcher of all keys. Tests plant faults in it.
 type scene struct {
-	history
+	History
 	model *model
-	watch *watchLog
+	watch *WatchLog
 	now   time.Duration
 	lease int64
 }
 
 func newScene() *scene {
-	s := &scene{history: history{finalHistory: newFinalHistory()}, model: newModel(), watch: newWatchLog("a watch", everything, everything, firstRevision)}
-	s.watch.prev, s.watch.sessionLong = true, true
-	s.watch.open(0)
-	s.watch.record(delivery{kind: created, rev: firstRevision - 1})
+	s := &scene{History: History{Final: newFinalHistory()}, model: newModel(), watch: NewWatchLog("a watch", everything, everything, FirstRevision)}
+	s.watch.Prev, s.watch.SessionLong = true, true
+	s.watch.Open(0)
+	s.watch.record(delivery{kind: created, rev: FirstRevision - 1})
 	return s
 }
 
@@ -33,51 +33,51 @@ func newScene() *scene {
 const tick = 2 * time.Millisecond
 
 // do sends, executes and answers a request.
-func (s *scene) do(q request) *op {
-	o := &op{
-		request: q, id: int64(len(s.ops) + 1), client: "a client",
-		sentAt: s.now, returnedAt: s.now + tick, outcome: answered,
+func (s *scene) do(q Request) *Op {
+	o := &Op{
+		Request: q, ID: int64(len(s.Ops) + 1), Client: "a client",
+		SentAt: s.now, ReturnedAt: s.now + tick, Outcome: Answered,
 	}
 	s.now += 2 * tick
-	for _, steps := range [][]step{o.then, o.otherwise} {
+	for _, steps := range [][]Step{o.Then, o.Else} {
 		for i := range steps {
-			if steps[i].verb == put {
-				steps[i].value = valueOf(o.id, "")
+			if steps[i].Verb == Put {
+				steps[i].Value = valueOf(o.ID, "")
 			}
 		}
 	}
-	s.ops = append(s.ops, o)
+	s.Ops = append(s.Ops, o)
 	s.execute(o)
 	return o
 }
 
 // execute runs a request on the scene's model of the store.
-func (s *scene) execute(o *op) {
-	if o.grant {
+func (s *scene) execute(o *Op) {
+	if o.Grant != 0 {
 		s.lease++
-		o.answer = answer{rev: s.model.Revision, succeeded: true, lease: s.lease}
+		o.Answer = Answer{Rev: s.model.Revision, Succeeded: true, Lease: s.lease}
 		return
 	}
 	rev := s.model.Revision + 1
 	at := modelView{s.model, s.model.Revision}
-	if len(o.then) == 1 && o.then[0].rev != 0 {
-		at.rev = o.then[0].rev
+	if len(o.Then) == 1 && o.Then[0].Rev != 0 {
+		at.rev = o.Then[0].Rev
 	}
-	x := execute(at, &o.request, rev)
+	x := execute(at, &o.Request, rev)
 	if len(x.events) > 0 {
-		s.applyAndDeliver(rev, x.events, o.returnedAt)
+		s.applyAndDeliver(rev, x.events, o.ReturnedAt)
 	}
-	o.answer = answer{rev: s.model.Revision, succeeded: x.succeeded, parts: x.parts}
+	o.Answer = Answer{Rev: s.model.Revision, Succeeded: x.succeeded, Parts: x.parts}
 }
 
 // applyAndDeliver applies a revision, and delivers it to the watcher.
 func (s *scene) applyAndDeliver(rev int64, all []event, at time.Duration) {
-	d := delivery{at: at, kind: events, rev: rev, prev: make([]itemHandle, len(all))}
+	d := delivery{at: at, kind: events, rev: rev, prev: make([]ItemHandle, len(all))}
 	for i, e := range all {
 		d.prev[i], _ = s.model.At(e.Key, s.model.Revision)
 	}
 	d.events = internEvents(all)
-	s.finalHistory.add(rev, d.events)
+	s.Final.add(rev, d.events)
 	s.model.Apply(rev, all)
 	s.watch.record(d)
 }
@@ -85,10 +85,11 @@ func (s *scene) applyAndDeliver(rev int64, all []event, at time.Duration) {
 // verdicts returns the violations found by checkHistory, linearize and checkWatch, in that order.
 func (s *scene) verdicts() (string, string, string) {
 	var v [3]verdict
-	s.sightings = s.watch.sightings()
-	j := checkHistory(&v[0], &s.history)
-	linearize(&v[1], &s.history, j.model, windowOps)
-	checkWatch(&v[2], s.watch, s.finalHistory, j.model, s.finalHistory.last())
+	s.Watches = []*WatchLog{s.watch}
+	s.FinalRev = s.Final.Last()
+	j := checkHistory(&v[0], &s.History)
+	linearize(&v[1], j, windowOps)
+	checkWatch(&v[2], s.watch, j)
 	var said [3]string
 	for i := range v {
 		_, lines := v[i].Violations()
@@ -97,23 +98,31 @@ func (s *scene) verdicts() (string, string, string) {
 	return said[0], said[1], said[2]
 }
 
-func putRequest(key string) request { return request{then: []step{{verb: put, key: key, prev: true}}} }
-func getRequest(key string) request { return request{then: []step{{verb: get, key: key}}} }
-func deleteRequest(key, end string) request {
-	return request{then: []step{{verb: remove, key: key, end: end, prev: true}}}
+func internEvents(events []event) []eventHandle {
+	all := make([]eventHandle, 0, len(events))
+	for _, e := range events {
+		all = append(all, unique.Make(e))
+	}
+	return all
 }
 
-func casRequest(key string, mod int64) request {
-	return request{
-		txn: true, guards: []guard{{key, mod}},
-		then: []step{{verb: put, key: key}}, otherwise: []step{{verb: get, key: key}},
+func putRequest(key string) Request { return Request{Then: []Step{{Verb: Put, Key: key, Prev: true}}} }
+func getRequest(key string) Request { return Request{Then: []Step{{Verb: Get, Key: key}}} }
+func deleteRequest(key, end string) Request {
+	return Request{Then: []Step{{Verb: Delete, Key: key, End: end, Prev: true}}}
+}
+
+func casRequest(key string, mod int64) Request {
+	return Request{
+		Txn: true, Guards: []Guard{{key, mod}},
+		Then: []Step{{Verb: Put, Key: key}}, Else: []Step{{Verb: Get, Key: key}},
 	}
 }
 
 // lose removes a revision from the final history and from the watcher's log.
 func (s *scene) lose(rev int64) {
-	s.finalHistory.revs = slices.DeleteFunc(s.finalHistory.revs, func(r int64) bool { return r == rev })
-	delete(s.finalHistory.eventsByRev, rev)
+	s.Final.revs = slices.DeleteFunc(s.Final.revs, func(r int64) bool { return r == rev })
+	delete(s.Final.eventsByRev, rev)
 	s.watch.deliveries = slices.DeleteFunc(s.watch.deliveries, func(d delivery) bool { return d.kind == events && d.rev == rev })
 }
 
@@ -123,8 +132,8 @@ func (s *scene) deliveryIndex(rev int64) int {
 }
 
 // timeOut changes o into a request that timed out, so that its outcome is unknown.
-func timeOut(o *op) *op {
-	o.outcome, o.failure, o.answer = unknown, "deadline exceeded", answer{}
+func timeOut(o *Op) *Op {
+	o.Outcome, o.Failure, o.Answer = Unknown, "deadline exceeded", Answer{}
 	return o
 }
 
@@ -142,14 +151,14 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 			s.do(casRequest("/a", 2))
 			s.do(casRequest("/a", 2))
 			s.do(getRequest("/a"))
-			s.do(request{then: []step{{verb: get, key: "/", end: "0", rev: 3}}})
+			s.do(Request{Then: []Step{{Verb: Get, Key: "/", End: "0", Rev: 3}}})
 			s.do(deleteRequest("/a", ""))
 			s.do(deleteRequest("/a", ""))
-			s.do(request{then: []step{{verb: get, key: "/", end: "0", limit: 1}}})
-			l := s.do(request{grant: true})
-			s.do(request{txn: true, then: []step{{verb: put, key: "/a", lease: l.lease}, {verb: put, key: "/c", lease: l.lease}, {verb: get, key: "/", end: "0"}}})
-			s.do(request{revoke: l.lease})
-			s.do(request{revoke: l.lease})
+			s.do(Request{Then: []Step{{Verb: Get, Key: "/", End: "0", Limit: 1}}})
+			l := s.do(Request{Grant: time.Hour})
+			s.do(Request{Txn: true, Then: []Step{{Verb: Put, Key: "/a", Lease: l.Lease}, {Verb: Put, Key: "/c", Lease: l.Lease}, {Verb: Get, Key: "/", End: "0"}}})
+			s.do(Request{Revoke: l.Lease})
+			s.do(Request{Revoke: l.Lease})
 			s.watch.record(delivery{at: s.now, kind: progress, rev: 7})
 		}},
 		"of unknown outcome, there": {play: func(s *scene) {
@@ -166,9 +175,9 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 		"of unknown outcome, there later": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			o := timeOut(s.do(putRequest("/a")))
-			s.ops[1] = s.do(getRequest("/a"))
-			s.ops[2] = o
-			o.sentAt, o.returnedAt = 2*tick, 2*tick+1
+			s.Ops[1] = s.do(getRequest("/a"))
+			s.Ops[2] = o
+			o.SentAt, o.ReturnedAt = 2*tick, 2*tick+1
 		}},
 		"of unknown outcome, twice": {play: func(s *scene) {
 			timeOut(s.do(putRequest("/a")))
@@ -178,11 +187,11 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 			s.do(putRequest("/a"))
 			o := timeOut(s.do(deleteRequest("/a", "")))
 			s.do(putRequest("/b"))
-			o.sentAt = s.now
+			o.SentAt = s.now
 		}, judge: "before that request was sent", porcupine: found},
 		"of unknown outcome, half": {play: func(s *scene) {
-			timeOut(s.do(request{txn: true, then: []step{{verb: put, key: "/a"}, {verb: put, key: "/b"}}}))
-			s.finalHistory.eventsByRev[2] = s.finalHistory.eventsByRev[2][:1]
+			timeOut(s.do(Request{Txn: true, Then: []Step{{Verb: Put, Key: "/a"}, {Verb: Put, Key: "/b"}}}))
+			s.Final.eventsByRev[2] = s.Final.eventsByRev[2][:1]
 		}, judge: "is 1, want 2", porcupine: found, watch: ": 2, want 1"},
 		"a lost write": {play: func(s *scene) {
 			s.do(putRequest("/a"))
@@ -199,101 +208,101 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 		"a lost write, its revision given to another": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			timeOut(s.do(putRequest("/b")))
-			o := *s.ops[1]
-			o.id, o.outcome, o.answer = 3, answered, answer{rev: 3, succeeded: true, parts: []stepResult{{}}}
-			o.then = []step{{verb: put, key: "/b", value: valueOf(3, ""), prev: true}}
-			s.ops = append(s.ops, &o)
+			o := *s.Ops[1]
+			o.ID, o.Outcome, o.Answer = 3, Answered, Answer{Rev: 3, Succeeded: true, Parts: []StepResult{{}}}
+			o.Then = []Step{{Verb: Put, Key: "/b", Value: valueOf(3, ""), Prev: true}}
+			s.Ops = append(s.Ops, &o)
 		}, judge: "revision 3, of #3", porcupine: found},
 		"a stale read": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			old := s.do(getRequest("/a"))
 			s.do(putRequest("/a"))
 			o := s.do(getRequest("/a"))
-			o.answer = old.answer
+			o.Answer = old.Answer
 		}, judge: "before it was sent, revision 3 was seen by", porcupine: found},
 		"a stale read with a new header": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			old := s.do(getRequest("/a"))
 			s.do(putRequest("/a"))
-			s.do(getRequest("/a")).parts = old.parts
+			s.do(getRequest("/a")).Parts = old.Parts
 		}, judge: "the answer of step 0 is", porcupine: found},
 		"a stale list of one group": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			s.do(putRequest("/b"))
 			s.do(putRequest("/a"))
-			o := s.do(request{then: []step{{verb: get, key: "/", end: "0"}}})
+			o := s.do(Request{Then: []Step{{Verb: Get, Key: "/", End: "0"}}})
 			old, _ := s.model.At("/a", 2)
-			o.parts[0].items[0] = old
+			o.Parts[0].Items[0] = old
 		}, judge: "the answer of step 0 is", porcupine: found},
 		"a stale read behind a watch": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			old := s.do(getRequest("/a"))
 			timeOut(s.do(putRequest("/a")))
-			s.do(getRequest("/a")).answer = old.answer
+			s.do(getRequest("/a")).Answer = old.Answer
 		}, judge: "before it was sent, revision 3 was seen by a watch"},
 		"a read of the future": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			o := s.do(getRequest("/a"))
 			s.do(putRequest("/a"))
-			o.answer = s.do(getRequest("/a")).answer
+			o.Answer = s.do(getRequest("/a")).Answer
 		}, judge: "up to that revision was sent only at", porcupine: found},
 		"a wrong read of the past": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			s.do(putRequest("/a"))
 			q := getRequest("/a")
-			q.then[0].rev = 2
+			q.Then[0].Rev = 2
 			o := s.do(q)
-			o.parts = s.do(getRequest("/a")).parts
+			o.Parts = s.do(getRequest("/a")).Parts
 		}, judge: "the answer of step 0 is", porcupine: found},
 		"a wrong count": {play: func(s *scene) {
 			s.do(putRequest("/a"))
-			s.do(request{then: []step{{verb: get, key: "/", end: "0", limit: 5}}}).parts[0].count = 2
+			s.do(Request{Then: []Step{{Verb: Get, Key: "/", End: "0", Limit: 5}}}).Parts[0].Count = 2
 		}, judge: "the answer of step 0 is", porcupine: found},
 		"a serializable read of the past": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			old := s.do(getRequest("/a"))
 			s.do(putRequest("/a"))
 			o := s.do(getRequest("/a"))
-			o.serializable, o.answer = true, old.answer
+			o.Serializable, o.Answer = true, old.Answer
 		}},
 		"a serializable read of what never was": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			s.do(putRequest("/a"))
 			o := s.do(getRequest("/a"))
-			o.serializable, o.rev = true, 2
+			o.Serializable, o.Rev = true, 2
 		}, judge: "the answer of step 0 is"},
 		"a reused revision": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			o := s.do(putRequest("/b"))
 			s.lose(3)
-			o.rev = 2
+			o.Rev = 2
 		}, judge: "revision 2 was given twice", porcupine: found},
 		"a revision for two requests": {play: func(s *scene) {
 			s.do(putRequest("/a"))
-			s.do(putRequest("/b")).rev = 2
-			s.finalHistory.eventsByRev[2] = append(s.finalHistory.eventsByRev[2], s.finalHistory.eventsByRev[3]...)
+			s.do(putRequest("/b")).Rev = 2
+			s.Final.eventsByRev[2] = append(s.Final.eventsByRev[2], s.Final.eventsByRev[3]...)
 			s.lose(3)
 		}, judge: "revision 2 was given twice", porcupine: found, watch: ": 1, want 2"},
 		"a split revision": {play: func(s *scene) {
-			o := s.do(request{txn: true, then: []step{{verb: put, key: "/a"}, {verb: put, key: "/b"}}})
-			s.finalHistory, s.watch = newFinalHistory(), newScene().watch
+			o := s.do(Request{Txn: true, Then: []Step{{Verb: Put, Key: "/a"}, {Verb: Put, Key: "/b"}}})
+			s.Final, s.watch = newFinalHistory(), newScene().watch
 			s.model = newModel()
-			s.applyAndDeliver(2, []event{{Item: item{Key: "/a", Value: valueOf(o.id, ""), Create: 2, Mod: 2, Version: 1}}}, s.now)
-			s.applyAndDeliver(3, []event{{Item: item{Key: "/b", Value: valueOf(o.id, ""), Create: 3, Mod: 3, Version: 1}}}, s.now)
+			s.applyAndDeliver(2, []event{{Item: item{Key: "/a", Value: valueOf(o.ID, ""), Create: 2, Mod: 2, Version: 1}}}, s.now)
+			s.applyAndDeliver(3, []event{{Item: item{Key: "/b", Value: valueOf(o.ID, ""), Create: 3, Mod: 3, Version: 1}}}, s.now)
 		}, judge: "is 1, want 2", porcupine: found},
 		"a gap without a fault": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			s.applyAndDeliver(4, []event{{Item: item{Key: "/b", Value: valueOf(2, ""), Create: 4, Mod: 4, Version: 1}}}, s.now+tick)
-			s.ops = append(s.ops, timeOut(&op{
-				request: request{then: []step{{verb: put, key: "/b", value: valueOf(2, "")}}}, id: 2, sentAt: s.now,
+			s.Ops = append(s.Ops, timeOut(&Op{
+				Request: Request{Then: []Step{{Verb: Put, Key: "/b", Value: valueOf(2, "")}}}, ID: 2, SentAt: s.now,
 			}))
 		}, judge: "no revision between 2 and 4"},
 		"a gap with a fault": {play: func(s *scene) {
-			s.mayLeaveGaps = true
+			s.MayLeaveGaps = true
 			s.do(putRequest("/a"))
 			s.applyAndDeliver(4, []event{{Item: item{Key: "/b", Value: valueOf(2, ""), Create: 4, Mod: 4, Version: 1}}}, s.now+tick)
-			s.ops = append(s.ops, timeOut(&op{
-				request: request{then: []step{{verb: put, key: "/b", value: valueOf(2, "")}}}, id: 2, sentAt: s.now,
+			s.Ops = append(s.Ops, timeOut(&Op{
+				Request: Request{Then: []Step{{Verb: Put, Key: "/b", Value: valueOf(2, "")}}}, ID: 2, SentAt: s.now,
 			}))
 		}},
 		"a write that nobody asked for": {play: func(s *scene) {
@@ -306,65 +315,65 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 		}, judge: "no request caused", porcupine: found},
 		"a write that was refused": {play: func(s *scene) {
 			o := s.do(putRequest("/a"))
-			o.outcome, o.failure = refused, "connection refused"
+			o.Outcome, o.Failure = Refused, "connection refused"
 		}, judge: "refused: connection refused", porcupine: found},
 		"a write of another value": {play: func(s *scene) {
 			s.do(putRequest("/a"))
-			s.finalHistory.eventsByRev[2] = internEvents([]event{{Item: item{Key: "/a", Value: valueOf(1, "x"), Create: 2, Mod: 2, Version: 1}}})
-			s.watch.deliveries[s.deliveryIndex(2)].events = s.finalHistory.eventsByRev[2]
+			s.Final.eventsByRev[2] = internEvents([]event{{Item: item{Key: "/a", Value: valueOf(1, "x"), Create: 2, Mod: 2, Version: 1}}})
+			s.watch.deliveries[s.deliveryIndex(2)].events = s.Final.eventsByRev[2]
 		}, judge: "revision 2, of #1", porcupine: found},
 		"a wrong version": {play: func(s *scene) {
 			s.do(putRequest("/a"))
-			s.finalHistory.eventsByRev[2] = internEvents([]event{{Item: item{Key: "/a", Value: valueOf(1, ""), Create: 2, Mod: 2, Version: 2}}})
-			s.watch.deliveries[s.deliveryIndex(2)].events = s.finalHistory.eventsByRev[2]
+			s.Final.eventsByRev[2] = internEvents([]event{{Item: item{Key: "/a", Value: valueOf(1, ""), Create: 2, Mod: 2, Version: 2}}})
+			s.watch.deliveries[s.deliveryIndex(2)].events = s.Final.eventsByRev[2]
 		}, judge: "revision 2, of #1", porcupine: found},
 		"a wrong previous state in an answer": {play: func(s *scene) {
 			s.do(putRequest("/a"))
-			s.do(putRequest("/a")).parts[0].items = nil
+			s.do(putRequest("/a")).Parts[0].Items = nil
 		}, judge: "the answer of step 0 is", porcupine: found},
 		"a swap on the wrong revision": {play: func(s *scene) {
 			s.do(putRequest("/a"))
-			s.do(casRequest("/a", 2)).guards[0].mod = 1
+			s.do(casRequest("/a", 2)).Guards[0].Mod = 1
 		}, judge: "is 1, want 0", porcupine: found},
 		"a swap that lost, and should not": {play: func(s *scene) {
 			s.do(putRequest("/a"))
-			s.do(casRequest("/a", 1)).guards[0].mod = 2
+			s.do(casRequest("/a", 1)).Guards[0].Mod = 2
 		}, judge: "the guards held: false, want true", porcupine: found},
 		"two swaps on one revision": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			s.do(casRequest("/a", 2))
-			s.do(casRequest("/a", 3)).guards[0].mod = 2
+			s.do(casRequest("/a", 3)).Guards[0].Mod = 2
 		}, judge: "revision 4, of #3", porcupine: found},
 		"an order against real time": {play: func(s *scene) {
 			a, b := s.do(putRequest("/a")), s.do(putRequest("/b"))
-			a.sentAt, a.returnedAt, b.sentAt, b.returnedAt = b.sentAt, b.returnedAt, a.sentAt, a.returnedAt
+			a.SentAt, a.ReturnedAt, b.SentAt, b.ReturnedAt = b.SentAt, b.ReturnedAt, a.SentAt, a.ReturnedAt
 		}, judge: "before it was sent, revision 3 was seen by", porcupine: found},
 		"a lease that outlives its end": {play: func(s *scene) {
-			l := s.do(request{grant: true}).lease
-			s.do(request{then: []step{{verb: put, key: "/a", lease: l}}})
-			s.do(request{then: []step{{verb: put, key: "/b", lease: l}}})
-			o := s.do(request{revoke: l})
+			l := s.do(Request{Grant: time.Hour}).Lease
+			s.do(Request{Then: []Step{{Verb: Put, Key: "/a", Lease: l}}})
+			s.do(Request{Then: []Step{{Verb: Put, Key: "/b", Lease: l}}})
+			o := s.do(Request{Revoke: l})
 			s.lose(4)
-			o.rev = 3
+			o.Rev = 3
 		}, judge: "is still attached"},
 		"a lease that ends in part": {play: func(s *scene) {
-			l := s.do(request{grant: true}).lease
-			s.do(request{txn: true, then: []step{{verb: put, key: "/a", lease: l}, {verb: put, key: "/b", lease: l}}})
-			s.do(request{revoke: l})
-			s.finalHistory.eventsByRev[3] = s.finalHistory.eventsByRev[3][:1]
-			s.watch.deliveries[s.deliveryIndex(3)].events = s.finalHistory.eventsByRev[3]
+			l := s.do(Request{Grant: time.Hour}).Lease
+			s.do(Request{Txn: true, Then: []Step{{Verb: Put, Key: "/a", Lease: l}, {Verb: Put, Key: "/b", Lease: l}}})
+			s.do(Request{Revoke: l})
+			s.Final.eventsByRev[3] = s.Final.eventsByRev[3][:1]
+			s.watch.deliveries[s.deliveryIndex(3)].events = s.Final.eventsByRev[3]
 		}, judge: "no request caused", porcupine: found},
 		"a key with a lease that is gone": {play: func(s *scene) {
-			l := s.do(request{grant: true}).lease
-			s.do(request{then: []step{{verb: put, key: "/a", lease: l}}})
-			s.do(request{revoke: l})
-			s.do(request{then: []step{{verb: put, key: "/b", lease: l}}})
+			l := s.do(Request{Grant: time.Hour}).Lease
+			s.do(Request{Then: []Step{{Verb: Put, Key: "/a", Lease: l}}})
+			s.do(Request{Revoke: l})
+			s.do(Request{Then: []Step{{Verb: Put, Key: "/b", Lease: l}}})
 		}, judge: "whose lease was revoked at 3"},
 		"a lease that is not found, and is there": {play: func(s *scene) {
-			l := s.do(request{grant: true}).lease
-			o := s.do(request{then: []step{{verb: put, key: "/b", lease: l}}})
+			l := s.do(Request{Grant: time.Hour}).Lease
+			o := s.do(Request{Then: []Step{{Verb: Put, Key: "/b", Lease: l}}})
 			s.lose(2)
-			o.outcome, o.failure = refused, leaseNotFound
+			o.Outcome, o.Failure = Refused, LeaseNotFound
 		}, judge: "no client had revoked"},
 
 		"an event twice": {play: func(s *scene) {
@@ -378,7 +387,7 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 		}, watch: ": 2, want 1"},
 		"an event twice, over a broken stream": {play: func(s *scene) {
 			s.do(putRequest("/a"))
-			s.watch.open(s.now)
+			s.watch.Open(s.now)
 			s.watch.deliveries = append(s.watch.deliveries, s.watch.deliveries[s.deliveryIndex(2)])
 		}, watch: "after everything up to 2"},
 		"a missing event": {play: func(s *scene) {
@@ -399,7 +408,7 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 			s.lose(3)
 			s.model = newModel()
 			s.watch.deliveries = append(s.watch.deliveries, d)
-			s.now = o.returnedAt
+			s.now = o.ReturnedAt
 		}, watch: "the history ends at 2"},
 		"events out of order": {play: func(s *scene) {
 			s.do(putRequest("/a"))
@@ -418,16 +427,16 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 			s.watch.deliveries = slices.Delete(w, a, a+1)
 		}, watch: "out of order"},
 		"a revision in two responses": {play: func(s *scene) {
-			s.do(request{txn: true, then: []step{{verb: put, key: "/a"}, {verb: put, key: "/b"}}})
+			s.do(Request{Txn: true, Then: []Step{{Verb: Put, Key: "/a"}, {Verb: Put, Key: "/b"}}})
 			s.split(false)
 		}, watch: ": 1, want 2"},
 		"a revision in two fragments": {play: func(s *scene) {
-			s.watch.fragment = true
-			s.do(request{txn: true, then: []step{{verb: put, key: "/a"}, {verb: put, key: "/b"}}})
+			s.watch.Fragment = true
+			s.do(Request{Txn: true, Then: []Step{{Verb: Put, Key: "/a"}, {Verb: Put, Key: "/b"}}})
 			s.split(true)
 		}},
 		"a revision in two fragments that nobody asked for": {play: func(s *scene) {
-			s.do(request{txn: true, then: []step{{verb: put, key: "/a"}, {verb: put, key: "/b"}}})
+			s.do(Request{Txn: true, Then: []Step{{Verb: Put, Key: "/a"}, {Verb: Put, Key: "/b"}}})
 			s.split(true)
 		}, watch: "did not request them"},
 		"progress ahead of events": {play: func(s *scene) {
@@ -496,7 +505,7 @@ func concurrentHistory(random *rand.Rand, n int) *scene {
 	key := func() string { return keys[random.IntN(len(keys))] }
 	mods := map[string]int64{}
 	for range n {
-		var q request
+		var q Request
 		switch k := key(); random.IntN(8) {
 		case 0, 1:
 			q = putRequest(k)
@@ -507,19 +516,19 @@ func concurrentHistory(random *rand.Rand, n int) *scene {
 		case 4:
 			q = casRequest(k, mods[k])
 		case 5:
-			q = request{txn: true, then: []step{{verb: put, key: k}, {verb: get, key: "/", end: "0"}, {verb: remove, key: "/e"}}}
+			q = Request{Txn: true, Then: []Step{{Verb: Put, Key: k}, {Verb: Get, Key: "/", End: "0"}, {Verb: Delete, Key: "/e"}}}
 		case 6:
 			q = getRequest(k)
 		default:
-			q = request{then: []step{{verb: get, key: "/", end: "0", limit: random.Int64N(4)}}}
+			q = Request{Then: []Step{{Verb: Get, Key: "/", End: "0", Limit: random.Int64N(4)}}}
 		}
 		o := s.do(q)
-		if o.provesChange() && len(o.then) > 0 && o.then[0].verb == put {
-			mods[o.then[0].key] = o.rev
+		if o.ProvesChange() && len(o.Then) > 0 && o.Then[0].Verb == Put {
+			mods[o.Then[0].Key] = o.Rev
 		}
 		// Widen the request's interval, so that it overlaps with others.
-		o.sentAt -= time.Duration(random.Int64N(int64(12 * tick)))
-		o.returnedAt += time.Duration(random.Int64N(int64(12 * tick)))
+		o.SentAt -= time.Duration(random.Int64N(int64(12 * tick)))
+		o.ReturnedAt += time.Duration(random.Int64N(int64(12 * tick)))
 		if random.IntN(8) == 0 {
 			timeOut(o)
 		}
@@ -536,8 +545,8 @@ func TestCheckersAcceptConcurrentHistory(t *testing.T) {
 		judge, porcupine, watch := s.verdicts()
 		require.Empty(t, judge+porcupine+watch, "seed %d", seed)
 		var v verdict
-		j := checkHistory(&v, &s.history)
-		require.Greater(t, linearize(&v, &s.history, j.model, 10), 3)
+		j := checkHistory(&v, &s.History)
+		require.Greater(t, linearize(&v, j, 10), 3)
 		_, lines := v.Violations()
 		require.Empty(t, lines, "seed %d", seed)
 	}
@@ -548,39 +557,39 @@ func TestCheckersAcceptConcurrentHistory(t *testing.T) {
 func TestCheckersRejectFaultyConcurrentHistory(t *testing.T) {
 	faults := map[string]func(s *scene, random *rand.Rand) (judge, porcupine, watch bool){
 		"lost write": func(s *scene, random *rand.Rand) (bool, bool, bool) {
-			o := pick(random, s.ops, func(o *op) bool { return o.provesChange() })
-			s.finalHistory.revs = slices.DeleteFunc(s.finalHistory.revs, func(r int64) bool { return r == o.rev })
+			o := pick(random, s.Ops, func(o *Op) bool { return o.ProvesChange() })
+			s.Final.revs = slices.DeleteFunc(s.Final.revs, func(r int64) bool { return r == o.Rev })
 			return true, false, true
 		},
 		"stale read": func(s *scene, random *rand.Rand) (bool, bool, bool) {
-			o := pick(random, s.ops, func(o *op) bool {
-				return o.outcome == answered && len(o.then) == 1 && o.then[0].verb == get && o.rev > 20
+			o := pick(random, s.Ops, func(o *Op) bool {
+				return o.Outcome == Answered && len(o.Then) == 1 && o.Then[0].Verb == Get && o.Rev > 20
 			})
 			// Find the latest change that was acknowledged before the read was sent. Make the read return the state
 			// from just before that change.
 			var known int64
-			for _, other := range s.ops {
-				if other.provesChange() && other.returnedAt < o.sentAt {
-					known = max(known, other.rev)
+			for _, other := range s.Ops {
+				if other.ProvesChange() && other.ReturnedAt < o.SentAt {
+					known = max(known, other.Rev)
 				}
 			}
-			o.rev = known - 1
-			o.parts = execute(modelView{s.model, o.rev}, &o.request, 0).parts
+			o.Rev = known - 1
+			o.Parts = execute(modelView{s.model, o.Rev}, &o.Request, 0).parts
 			return true, true, false
 		},
 		"wrong read": func(s *scene, random *rand.Rand) (bool, bool, bool) {
-			o := pick(random, s.ops, func(o *op) bool {
-				return o.outcome == answered && len(o.then) == 1 && o.then[0].verb == get && len(o.parts[0].items) > 0
+			o := pick(random, s.Ops, func(o *Op) bool {
+				return o.Outcome == Answered && len(o.Then) == 1 && o.Then[0].Verb == Get && len(o.Parts[0].Items) > 0
 			})
-			i := o.parts[0].items[0].Value()
+			i := o.Parts[0].Items[0].Value()
 			i.Value += "?"
-			o.parts[0].items[0] = unique.Make(i)
+			o.Parts[0].Items[0] = unique.Make(i)
 			return true, true, false
 		},
 		"reused revision": func(s *scene, random *rand.Rand) (bool, bool, bool) {
-			a := pick(random, s.ops, func(o *op) bool { return o.provesChange() })
-			b := pick(random, s.ops, func(o *op) bool { return o.provesChange() && o.rev != a.rev })
-			b.rev = a.rev
+			a := pick(random, s.Ops, func(o *Op) bool { return o.ProvesChange() })
+			b := pick(random, s.Ops, func(o *Op) bool { return o.ProvesChange() && o.Rev != a.Rev })
+			b.Rev = a.Rev
 			return true, true, false
 		},
 		"duplicated event": func(s *scene, random *rand.Rand) (bool, bool, bool) {
@@ -622,7 +631,7 @@ func TestCheckersRejectFaultyConcurrentHistory(t *testing.T) {
 	}
 }
 
-func pick(random *rand.Rand, ops []*op, want func(*op) bool) *op {
+func pick(random *rand.Rand, ops []*Op, want func(*Op) bool) *Op {
 	for {
 		if o := ops[random.IntN(len(ops))]; want(o) {
 			return o
@@ -642,8 +651,8 @@ func (s *scene) someDelivery(random *rand.Rand) int {
 func TestPorcupineWindowFinishesInTime(t *testing.T) {
 	s := concurrentHistory(rand.New(rand.NewPCG(1, 2)), 2*windowOps)
 	var v verdict
-	j := checkHistory(&v, &s.history)
-	require.Greater(t, linearize(&v, &s.history, j.model, windowOps), 1)
+	j := checkHistory(&v, &s.History)
+	require.Greater(t, linearize(&v, j, windowOps), 1)
 	n, lines := v.Violations()
 	require.Zero(t, n, fmt.Sprint(lines))
 }

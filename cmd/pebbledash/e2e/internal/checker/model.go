@@ -1,4 +1,4 @@
-package faults
+package checker
 
 import (
 	"slices"
@@ -11,27 +11,27 @@ import (
 // storeView is the store at a revision.
 type storeView interface {
 	// scan returns the items of a range, sorted by key.
-	scan(key, end string) []itemHandle
+	scan(key, end string) []ItemHandle
 	// attached returns the keys that are attached to a lease.
-	attached(lease int64) []itemHandle
+	attached(lease int64) []ItemHandle
 }
 
 // execution holds the effects of a request, and its response.
 type execution struct {
 	succeeded bool
-	parts     []stepResult
+	parts     []StepResult
 	events    []event // in the order of steps
 }
 
 // execute runs a request on a view of the store. Any changes get the revision rev. This function is the complete
 // specification of the store.
-func execute(s storeView, q *request, rev int64) execution {
-	if q.revoke != 0 {
-		return execution{succeeded: true, events: removals(s.attached(q.revoke), rev)}
+func execute(s storeView, q *Request, rev int64) execution {
+	if q.Revoke != 0 {
+		return execution{succeeded: true, events: removals(s.attached(q.Revoke), rev)}
 	}
 	x := execution{succeeded: guardsHold(s, q)}
 	o := overlay{storeView: s}
-	for _, st := range q.branch(x.succeeded) {
+	for _, st := range q.Branch(x.succeeded) {
 		x.parts = append(x.parts, o.step(st, rev))
 	}
 	x.events = o.events
@@ -39,20 +39,20 @@ func execute(s storeView, q *request, rev int64) execution {
 }
 
 // guardsHold reports whether a request's guards are satisfied.
-func guardsHold(s storeView, q *request) bool {
-	for _, g := range q.guards {
+func guardsHold(s storeView, q *Request) bool {
+	for _, g := range q.Guards {
 		var mod int64
-		if found := s.scan(g.key, ""); len(found) > 0 {
+		if found := s.scan(g.Key, ""); len(found) > 0 {
 			mod = found[0].Value().Mod
 		}
-		if mod != g.mod {
+		if mod != g.Mod {
 			return false
 		}
 	}
 	return true
 }
 
-func removals(items []itemHandle, rev int64) []event {
+func removals(items []ItemHandle, rev int64) []event {
 	var events []event
 	for _, i := range items {
 		events = append(events, removal(i.Value().Key, rev))
@@ -70,43 +70,43 @@ type overlay struct {
 	events []event
 }
 
-func (o *overlay) step(s step, rev int64) stepResult {
-	switch s.verb {
-	case put:
-		before := o.scan(s.key, "")
-		i := item{Key: s.key, Value: s.value, Create: rev, Mod: rev, Version: 1, Lease: s.lease}
+func (o *overlay) step(s Step, rev int64) StepResult {
+	switch s.Verb {
+	case Put:
+		before := o.scan(s.Key, "")
+		i := item{Key: s.Key, Value: s.Value, Create: rev, Mod: rev, Version: 1, Lease: s.Lease}
 		if len(before) > 0 {
 			b := before[0].Value()
 			i.Create, i.Version = b.Create, b.Version+1
 		}
 		o.events = append(o.events, event{Item: i})
-		if !s.prev {
-			return stepResult{}
+		if !s.Prev {
+			return StepResult{}
 		}
-		return stepResult{items: before}
-	case remove:
-		gone := o.scan(s.key, s.end)
+		return StepResult{Items: before}
+	case Delete:
+		gone := o.scan(s.Key, s.End)
 		o.events = append(o.events, removals(gone, rev)...)
-		r := stepResult{count: int64(len(gone))}
-		if s.prev {
-			r.items = gone
+		r := StepResult{Count: int64(len(gone))}
+		if s.Prev {
+			r.Items = gone
 		}
 		return r
 	default:
-		return getResponse(o.scan(s.key, s.end), s.limit)
+		return getResponse(o.scan(s.Key, s.End), s.Limit)
 	}
 }
 
 // getResponse builds the response to a get from the matching items. It cuts off the list at limit.
-func getResponse(items []itemHandle, limit int64) stepResult {
-	r := stepResult{items: items, count: int64(len(items))}
-	if limit > 0 && r.count > limit {
-		r.items, r.more = items[:limit], true
+func getResponse(items []ItemHandle, limit int64) StepResult {
+	r := StepResult{Items: items, Count: int64(len(items))}
+	if limit > 0 && r.Count > limit {
+		r.Items, r.More = items[:limit], true
 	}
 	return r
 }
 
-func (o *overlay) scan(key, end string) []itemHandle {
+func (o *overlay) scan(key, end string) []ItemHandle {
 	items := o.storeView.scan(key, end)
 	for _, e := range o.events {
 		if keystate.Covers(key, end, e.Key) {
@@ -117,8 +117,8 @@ func (o *overlay) scan(key, end string) []itemHandle {
 }
 
 // withEvent applies an event to a sorted list, and returns the result. It does not modify the original list.
-func withEvent(items []itemHandle, e event) []itemHandle {
-	i, known := slices.BinarySearchFunc(items, e.Key, func(h itemHandle, key string) int {
+func withEvent(items []ItemHandle, e event) []ItemHandle {
+	i, known := slices.BinarySearchFunc(items, e.Key, func(h ItemHandle, key string) int {
 		return strings.Compare(h.Value().Key, key)
 	})
 	switch {
@@ -136,12 +136,12 @@ func withEvent(items []itemHandle, e event) []itemHandle {
 }
 
 // model is the expected store, with all its revisions.
-type model = keystate.Model[itemHandle]
+type model = keystate.Model[ItemHandle]
 
 func newModel() *model { return keystate.NewModel(unique.Make[item]) }
 
-// firstRevision is the revision of a new store's first change.
-const firstRevision = 2
+// FirstRevision is the revision of a new store's first change.
+const FirstRevision = 2
 
 // modelView is a view of the model at revision rev.
 type modelView struct {
@@ -149,8 +149,8 @@ type modelView struct {
 	rev int64
 }
 
-func (v modelView) scan(key, end string) []itemHandle { return v.Scan(key, end, v.rev) }
+func (v modelView) scan(key, end string) []ItemHandle { return v.Scan(key, end, v.rev) }
 
-func (v modelView) attached(lease int64) []itemHandle {
-	return slices.DeleteFunc(v.scan(everything, everything), func(h itemHandle) bool { return h.Value().Lease != lease })
+func (v modelView) attached(lease int64) []ItemHandle {
+	return slices.DeleteFunc(v.scan(everything, everything), func(h ItemHandle) bool { return h.Value().Lease != lease })
 }
