@@ -108,7 +108,7 @@ test-race:
 peers:
 	benchmarks/peers/build.sh etcd-all released-all
 conformance: build peers
-	$(TEST) -count=1 -p 3 -timeout 30m $(E2E)/{mishaps,snapshot,faults,kubestorage,operations,backups,outage,cluster,...} ./benchmarks/...
+	$(TEST) -count=1 -p 3 -timeout 30m $(E2E)/{mishaps,snapshot,faults,kubestorage,operations,backups,crash,cluster,...} ./benchmarks/...
 test-modules: manifests console
 	bin=$$($(E2E)/kube/programs.sh); cd manifests/packages && PATH=$$PATH:$$bin go test -vet=off $(TESTFLAGS) -count=1
 	cd gateway/internal/transport/http2 && $(TEST) -count=1
@@ -168,9 +168,10 @@ conversions: build peers
 envtest: build
 	bin=$$($(E2E)/kube/programs.sh); cd $(E2E)/envtest && KUBEBUILDER_ASSETS=$$bin TEST_ASSET_ETCD=$(CURDIR)/bin/pebbledash $(SUITE)
 kill: build
-	PEBBLEDASH_KILLS=$(or $(KILLS),50) $(SUITE) $(E2E)/crash
+	PEBBLEDASH_KILLS=$(or $(KILLS),50) $(SUITE) $(E2E)/crash -args -rounds=$(or $(ROUNDS),8) -programs=today
 outages: build
-	$(SUITE) $(E2E)/outage -args -rounds=$(or $(ROUNDS),100) -programs=$${PROGRAMS:-today,upgraded}
+	$(SUITE) $(E2E)/crash -run TestOutages -args -rounds=$(or $(ROUNDS),100) -programs=$${PROGRAMS:-today,upgraded} \
+		-members=$(or $(MEMBERS),3) -short-logs=$(SHORT_LOGS)
 faults: build peers
 	$(SUITE) $(E2E)/faults -count=$(COUNT) -run 'TestFaults/$(FAULTS)' -peers -duration=$(or $(DURATION),30s) \
 		-short-logs=$(SHORT_LOGS) -clocks=$(or $(CLOCKS),0)

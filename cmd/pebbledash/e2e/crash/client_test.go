@@ -2,14 +2,16 @@ package crash_test
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"net/url"
+	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/keystate"
 	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
 )
@@ -17,6 +19,8 @@ import (
 const (
 	// requestTimeout bounds every wait for the server. Exceeding it is a violation.
 	requestTimeout = 30 * time.Second
+
+	everything = keystate.Everything
 
 	// maxMessageBytes is larger than the whole store.
 	maxMessageBytes = 64 << 20
@@ -43,161 +47,147 @@ func dial(endpoint string, more ...grpc.DialOption) (*grpc.ClientConn, error) {
 // waitForReady makes requests wait for a connection. Once sent, a request still fails if the connection breaks.
 func waitForReady() grpc.DialOption { return grpc.WithDefaultCallOptions(grpc.WaitForReady(true)) }
 
-// client talks to one run of the server, and records the responses.
+// client sends requests over one connection, and records the responses.
 type client struct {
+	name   string
 	ledger *ledger
 	conn   *grpc.ClientConn
+	// isOtherMember is set if conn leads to another member than the one that takes the load.
+	isOtherMember bool
 
 	kv          pb.KVClient
 	lease       pb.LeaseClient
 	maintenance pb.MaintenanceClient
 }
 
-func newClient(l *ledger, conn *grpc.ClientConn) *client {
-	return &client{l, conn, pb.NewKVClient(conn), pb.NewLeaseClient(conn), pb.NewMaintenanceClient(conn)}
+func newClient(name string, l *ledger, conn *grpc.ClientConn) *client {
+	return &client{
+		name: name, ledger: l, conn: conn,
+		kv: pb.NewKVClient(conn), lease: pb.NewLeaseClient(conn), maintenance: pb.NewMaintenanceClient(conn),
+	}
 }
 
-// write sends an op. After an error its outcome is unknown.
-func (c *client) write(ctx context.Context, o *op) error {
+// do sends a request, and records its outcome. Leases are granted with client.grant instead.
+func (c *client) do(ctx context.Context, q checker.Request) (*checker.Op, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	c.ledger.begin(o)
-	header, err := c.send(ctx, o)
-	if err != nil {
-		return err
-	}
-	o.rev = header.Revision
-	c.ledger.checkHeader(header)
-	c.ledger.done(o)
-	return nil
+	o := c.ledger.recorder.Begin(c.name, q)
+	answer, err := c.send(ctx, &o.Request)
+	c.record(o, answer, err)
+	return o, err
 }
 
-// send sends o with the RPC that real clients would use, and sets o.outcome, o.prevItems and o.found from the response.
-func (c *client) send(ctx context.Context, o *op) (*pb.ResponseHeader, error) {
+// record records the outcome of a request.
+func (c *client) record(o *checker.Op, answer checker.Answer, err error) {
+	if err == nil {
+		o.Outcome = checker.Answered
+		o.Answer = answer
+	} else {
+		o.Failure = err.Error()
+		if strings.Contains(o.Failure, checker.LeaseNotFound) {
+			o.Outcome = checker.Refused
+		}
+	}
+	c.ledger.recorder.End(o)
+}
+
+func (c *client) checkHeader(h *pb.ResponseHeader) {
+	if !c.isOtherMember {
+		c.ledger.checkHeader(h)
+	}
+}
+
+// send sends q with the RPC that real clients would use.
+func (c *client) send(ctx context.Context, q *checker.Request) (checker.Answer, error) {
 	switch {
-	case o.revoke != 0:
-		r, err := c.lease.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: o.revoke})
+	case q.Revoke != 0:
+		r, err := c.lease.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: q.Revoke})
 		if err != nil {
-			return nil, err
+			return checker.Answer{}, err
 		}
-		o.outcome = applied
-		return r.Header, nil
-	case o.guard != nil || len(o.steps) > 1:
-		return c.sendTxn(ctx, o)
-	case o.steps[0].remove:
-		r, err := c.kv.DeleteRange(ctx, o.steps[0].deleteRequest())
+		c.checkHeader(r.Header)
+		return checker.Answer{Rev: r.Header.Revision, Succeeded: true}, nil
+	case q.Txn:
+		r, err := c.kv.Txn(ctx, txnRequest(q))
 		if err != nil {
-			return nil, err
+			return checker.Answer{}, err
 		}
-		o.outcome = applied
-		return r.Header, o.recordDelete(r)
+		c.checkHeader(r.Header)
+		return checker.TxnAnswer(q, r)
+	case q.Then[0].Verb == checker.Put:
+		r, err := c.kv.Put(ctx, putRequest(q.Then[0]))
+		if err != nil {
+			return checker.Answer{}, err
+		}
+		c.checkHeader(r.Header)
+		return checker.PutAnswer(r), nil
+	case q.Then[0].Verb == checker.Delete:
+		r, err := c.kv.DeleteRange(ctx, deleteRequest(q.Then[0]))
+		if err != nil {
+			return checker.Answer{}, err
+		}
+		c.checkHeader(r.Header)
+		return checker.DeleteAnswer(r), nil
 	default:
-		r, err := c.kv.Put(ctx, o.steps[0].putRequest())
+		r, err := c.kv.Range(ctx, rangeRequest(q.Then[0], q.Serializable))
 		if err != nil {
-			return nil, err
+			return checker.Answer{}, err
 		}
-		o.outcome = applied
-		o.recordPut(r)
-		return r.Header, nil
+		c.checkHeader(r.Header)
+		return checker.RangeAnswer(r), nil
 	}
 }
 
-func (c *client) sendTxn(ctx context.Context, o *op) (*pb.ResponseHeader, error) {
-	r, err := c.kv.Txn(ctx, o.txnRequest())
-	if err != nil {
-		return nil, err
-	}
-	if !r.Succeeded {
-		o.outcome = refused
-		if o.guard == nil || len(r.Responses) != 1 || r.Responses[0].GetResponseRange() == nil {
-			return nil, errResponseMismatch
-		}
-		o.found = itemsOf(r.Responses[0].GetResponseRange().Kvs)
-		return r.Header, nil
-	}
-	o.outcome = applied
-	if len(r.Responses) != len(o.steps) {
-		return nil, errResponseMismatch
-	}
-	for i, s := range o.steps {
-		put, del := r.Responses[i].GetResponsePut(), r.Responses[i].GetResponseDeleteRange()
-		switch {
-		case s.remove && del != nil:
-			if err := o.recordDelete(del); err != nil {
-				return nil, err
-			}
-		case !s.remove && put != nil:
-			o.recordPut(put)
-		default:
-			return nil, errResponseMismatch
-		}
-	}
-	return r.Header, nil
+func putRequest(s checker.Step) *pb.PutRequest {
+	return &pb.PutRequest{Key: []byte(s.Key), Value: []byte(s.Value), Lease: s.Lease, PrevKv: s.Prev}
 }
 
-// errResponseMismatch means that a response does not fit its request. It is always a violation.
-var errResponseMismatch = errors.New("the response does not match the request")
-
-func (o *op) recordDelete(r *pb.DeleteRangeResponse) error {
-	o.prevItems = append(o.prevItems, itemsOf(r.PrevKvs))
-	if r.Deleted != int64(len(r.PrevKvs)) {
-		return errResponseMismatch
-	}
-	return nil
+func deleteRequest(s checker.Step) *pb.DeleteRangeRequest {
+	return &pb.DeleteRangeRequest{Key: []byte(s.Key), RangeEnd: []byte(s.End), PrevKv: s.Prev}
 }
 
-func (o *op) recordPut(r *pb.PutResponse) {
-	before := []item{}
-	if r.PrevKv != nil {
-		before = append(before, keystate.ItemOf(r.PrevKv))
-	}
-	o.prevItems = append(o.prevItems, before)
+func rangeRequest(s checker.Step, serializable bool) *pb.RangeRequest {
+	return &pb.RangeRequest{Key: []byte(s.Key), RangeEnd: []byte(s.End), Revision: s.Rev, Limit: s.Limit, Serializable: serializable}
 }
 
-func (s step) putRequest() *pb.PutRequest {
-	return &pb.PutRequest{Key: []byte(s.key), Value: []byte(s.value), Lease: s.lease, PrevKv: true}
-}
-
-func (s step) deleteRequest() *pb.DeleteRangeRequest {
-	return &pb.DeleteRangeRequest{Key: []byte(s.key), RangeEnd: []byte(s.end), PrevKv: true}
-}
-
-// txnRequest builds the transaction that kube-apiserver would send. If its comparison fails, the transaction reads the
-// compared key.
-func (o *op) txnRequest() *pb.TxnRequest {
-	txn := &pb.TxnRequest{}
-	if o.guard != nil {
-		key := []byte(o.guard.key)
-		txn.Compare = []*pb.Compare{{
-			Result: pb.Compare_EQUAL, Target: pb.Compare_MOD, Key: key,
-			TargetUnion: &pb.Compare_ModRevision{ModRevision: o.guard.mod},
-		}}
-		txn.Failure = []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: key}}}}
-	}
-	for _, s := range o.steps {
-		part := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: s.putRequest()}}
-		if s.remove {
-			part = &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: s.deleteRequest()}}
-		}
-		txn.Success = append(txn.Success, part)
+func txnRequest(q *checker.Request) *pb.TxnRequest {
+	txn := &pb.TxnRequest{Success: requestOps(q.Then), Failure: requestOps(q.Else)}
+	for _, g := range q.Guards {
+		txn.Compare = append(txn.Compare, &pb.Compare{
+			Result: pb.Compare_EQUAL, Target: pb.Compare_MOD, Key: []byte(g.Key),
+			TargetUnion: &pb.Compare_ModRevision{ModRevision: g.Mod},
+		})
 	}
 	return txn
 }
 
-// read reads a range and records the result.
-func (c *client) read(ctx context.Context, desc string, req *pb.RangeRequest) (*pb.RangeResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	// The response's revision must be at least maxSeen. Serializable reads are no exception, because this member has
-	// already reported maxSeen since its last start.
-	maxSeen, seenIn := c.ledger.maxSeenWithSource()
-	r, err := c.kv.Range(ctx, req)
-	if err != nil {
-		return nil, err
+func requestOps(steps []checker.Step) []*pb.RequestOp {
+	var ops []*pb.RequestOp
+	for _, s := range steps {
+		op := &pb.RequestOp{}
+		switch s.Verb {
+		case checker.Put:
+			op.Request = &pb.RequestOp_RequestPut{RequestPut: putRequest(s)}
+		case checker.Delete:
+			op.Request = &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: deleteRequest(s)}
+		case checker.Get:
+			op.Request = &pb.RequestOp_RequestRange{RequestRange: rangeRequest(s, false)}
+		}
+		ops = append(ops, op)
 	}
-	c.ledger.checkHeader(r.Header)
-	c.ledger.recordRead(desc, req, r, maxSeen, seenIn)
-	return r, nil
+	return ops
+}
+
+// plain returns a request of one step, which is not sent as a transaction.
+func plain(s checker.Step) checker.Request { return checker.Request{Then: []checker.Step{s}} }
+
+// listAll lists all keys at a revision, or at the current one if rev is 0.
+func (c *client) listAll(ctx context.Context, rev int64) (*checker.Op, error) {
+	o, err := c.do(ctx, plain(checker.Step{Verb: checker.Get, Key: everything, End: everything, Rev: rev}))
+	if err != nil {
+		return nil, fmt.Errorf("a list at revision %d: %w", rev, err)
+	}
+	return o, nil
 }
 
 // hash returns the result of HashKV at a revision.
@@ -219,11 +209,15 @@ func (c *client) grant(ctx context.Context, l *lease) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	c.ledger.recordGrantRequest(l)
+	o := c.ledger.recorder.Begin(c.name, checker.Request{Grant: time.Duration(l.ttl) * time.Second})
 	r, err := c.lease.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: l.id, TTL: l.ttl})
 	if err != nil {
+		c.record(o, checker.Answer{}, err)
 		return err
 	}
-	c.ledger.checkHeader(r.Header)
+	o.Grant = time.Duration(r.TTL) * time.Second // The server may grant more.
+	c.record(o, checker.Answer{Rev: r.Header.Revision, Succeeded: true, Lease: l.id}, nil)
+	c.checkHeader(r.Header)
 	if r.ID != l.id || r.TTL < l.ttl {
 		c.ledger.Violation("lease %d of %d s was granted as %d of %d s", l.id, l.ttl, r.ID, r.TTL)
 	}

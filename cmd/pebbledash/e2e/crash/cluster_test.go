@@ -2,11 +2,15 @@ package crash_test
 
 import (
 	"context"
-	"errors"
+	"encoding/json"
 	"fmt"
-	"os"
+	"net/http"
+	"net/http/httptest"
+	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -15,213 +19,200 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/pkg/testing/etcdclient"
-	"github.com/pebbledash/pebbledash/pkg/testing/seeds"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
-const (
-	// A cluster grows and shrinks between these sizes.
-	initialMembers, maxMembers = 3, 5
+// electionTimeout is the default of the members' --election-timeout.
+const electionTimeout = time.Second
 
-	// TestKillCluster divides $PEBBLEDASH_KILLS by killsPerOutage to get its number of cluster outages.
-	killsPerOutage = 3
-
-	// minorityDuration is how long a minority runs alone after an outage. It is long enough for an election.
-	minorityDuration = 3 * time.Second
-)
-
-// cluster holds all members of a session except the one that the clients use.
+// cluster holds the members of one round of TestOutages.
 type cluster struct {
-	cfg    server.Config
-	others server.Cluster // in the order in which they were added
-	joined int
-	admin  etcdclient.Admin
+	t *testing.T
+	// cfg is the configuration that all members share.
+	cfg server.Config
+	// members are those that have been started and not removed, oldest first. The first takes the load, and stays.
+	members server.Cluster
+	// voters are the voters according to the acknowledged changes, oldest first.
+	voters server.Cluster
+	// otherVoters are the voters that a member might assume instead: those before the last change, or those after a
+	// change that was not answered. Without such a doubt, otherVoters equals voters.
+	otherVoters server.Cluster
 
-	stats clusterStats
+	conns       map[*server.Server]*grpc.ClientConn
+	metricsURLs map[*server.Server]string
 }
 
-type clusterStats struct {
-	outages, added, removed int
-	earlyRestarts           int // members that restarted before the others
-	lateRestarts            int // members that stayed down until the cluster worked again
-	leaderTransfers         int // leader transfers under load
-}
-
-// TestKillCluster repeatedly kills all members of a cluster, and adds and removes members in between. Clients use one
-// member, which must obey the same rules as a single server; see doc.go.
-func TestKillCluster(t *testing.T) {
-	outages := max(1, int(uintFromEnv(t, killsVariable, defaultKills))/killsPerOutage)
-	seed := seeds.First()
-	t.Logf("%s, %d outages, seed %d", target.Path, outages, seed)
-
-	s := newClusterSession(t, seed)
-	s.begin(t)
-	s.cluster.admin = etcdclient.Admin{s.conn}
-	for range outages {
-		if s.hasViolation() {
-			break
-		}
-		s.clusterRound(t)
-	}
-	s.report(t.Output(), seed)
-	t.Logf("%+v", s.cluster.stats)
-	if n, lines := s.Violations(); n > 0 {
-		for _, line := range lines {
-			t.Error(line)
-		}
-		t.Errorf("%d violations. To repeat the load, though not its timing, run\n"+
-			"%s=%s %s=%d %s=%d go test ./cmd/pebbledash/e2e/crash -run TestKillCluster -count=1 -v",
-			n, server.TargetVariable, target.Target, seedVariable, seed, killsVariable, outages*killsPerOutage)
-	}
-}
-
-func newClusterSession(t *testing.T, seed uint64) *session {
+// startCluster starts the initial members.
+func startCluster(t *testing.T, program string, size int, shortLogs bool) *cluster {
 	t.Helper()
-	s := newIdleSession(seed)
-	s.ledger.clustered = true
-	cfg := serverConfig(t)
-	// Disable the strict check to allow membership changes in quick succession. The high snapshot count delays flushes,
-	// so a kill loses recently applied state.
-	cfg.Args = append(cfg.Args, "--strict-reconfig-check=false", "--snapshot-count=100000")
-	members := server.RunCluster(t, cfg, initialMembers)
-	s.server, s.cluster = members[0], &cluster{cfg: cfg, others: members[1:], joined: initialMembers}
-	s.recordStart()
-	return s
+	c := &cluster{t: t, cfg: serverConfig(t), conns: map[*server.Server]*grpc.ClientConn{}, metricsURLs: map[*server.Server]string{}}
+	c.cfg.Binary = program
+	// Allow membership changes in quick succession.
+	c.cfg.Args = append(c.cfg.Args, "--strict-reconfig-check=false")
+	if !shortLogs {
+		// Write the state to disk rarely, so that a killed member's state lacks some applied entries.
+		c.cfg.Args = append(c.cfg.Args, "--snapshot-count=100000")
+	}
+	for range size {
+		c.members = append(c.members, c.newMember())
+	}
+	c.members.SetInitialCluster()
+	require.NoError(t, c.members.Start(t.Context()))
+	c.voters = slices.Clone(c.members)
+	c.otherVoters = c.voters
+	return c
 }
 
-// clusterRound changes the membership, kills all members under load, and restarts them in stages.
-func (s *session) clusterRound(t *testing.T) {
-	t.Helper()
-	c := s.cluster
-	ctx, cancel := context.WithTimeout(t.Context(), 4*requestTimeout)
-	defer cancel()
-	if err := s.changeMembers(ctx, t); err != nil {
-		s.Violation("cannot change the membership: %v", err)
-		return
-	}
-	size := len(c.others) + 1
-	// Kill a minority before the load begins, so that it falls behind.
-	early := slices.Clone(c.others[:(size-1)/2])
-	if err := early.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	s.load(t, func(ctx context.Context) {
-		s.afterAcks(ctx, maxAcks/4)
-		s.transferLeadership(ctx, t)
-		s.afterAcks(ctx, maxAcks/4)
-		s.ledger.expectErrors()
-		if err := errors.Join(s.server.Kill(), c.others.Kill()); err != nil {
-			t.Fatal(err)
-		}
-		s.stats.kills++
-	})
-	if s.hasViolation() {
-		return
-	}
-	c.stats.outages++
-	c.stats.earlyRestarts += len(early)
-	// First restart the minority that fell behind. Then restart just enough members to form a majority.
-	require.NoError(t, early.StartAsync())
-	select {
-	case <-s.clk.After(minorityDuration):
-	case <-ctx.Done():
-	}
-	enough := size / 2 // s.server needs this many other members for a majority.
-	rest := c.others.Without(early...)
-	now := max(0, enough-len(early))
-	require.NoError(t, rest[:now].StartAsync())
-	if err := s.server.Restart(ctx); err != nil {
-		s.Violation("the server did not start, although a majority (%d of %d) is up: %v", size/2+1, size, err)
-		return
-	}
-	s.recordStart()
-	s.writeMarker(t)
-	// The cluster works again. Restart the remaining members.
-	c.stats.lateRestarts += len(rest) - now
-	require.NoError(t, rest[now:].StartAsync())
-	if err := c.others.AwaitServing(ctx); err != nil {
-		s.Violation("%v", err)
-	}
-	s.verify(t)
-}
-
-// changeMembers shrinks the cluster to initialMembers by removing the oldest members. It then grows the cluster to
-// maxMembers, but sometimes skips this step at random.
-func (s *session) changeMembers(ctx context.Context, t *testing.T) error {
-	t.Helper()
-	c := s.cluster
-	shrunk := len(c.others)+1 == maxMembers
-	for len(c.others)+1 > initialMembers {
-		if err := c.remove(ctx, c.others[0]); err != nil {
-			return err
-		}
-	}
-	if shrunk && s.random.IntN(3) == 0 {
-		return nil
-	}
-	for len(c.others)+1 < maxMembers {
-		if err := c.add(ctx, t, s.random.IntN(2) == 0); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (c *cluster) remove(ctx context.Context, o *server.Server) error {
-	if err := c.admin.Remove(ctx, o.PeerURL()); err != nil {
-		return fmt.Errorf("remove: %w", err)
-	}
-	c.others = c.others.Without(o)
-	c.stats.removed++
-	return errors.Join(o.Kill(), os.RemoveAll(o.DataDir()))
-}
-
-// add adds a voter or a learner.
-func (c *cluster) add(ctx context.Context, t *testing.T, learner bool) error {
-	t.Helper()
+// newMember configures a member without starting it.
+func (c *cluster) newMember() *server.Server {
+	// A member without a leader does not serve its client URL, so its metrics need their own.
 	urls, err := server.FreeURLs(1)
-	require.NoError(t, err)
+	require.NoError(c.t, err)
 	cfg := c.cfg
-	cfg.Name, cfg.PeerURL = server.MemberName(c.joined), urls[0]
-	c.joined++
-	if err := c.admin.Add(ctx, cfg.PeerURL, learner); err != nil {
-		return fmt.Errorf("add: %w", err)
-	}
-	var id uint64
-	if id, cfg.InitialCluster, err = c.admin.Find(ctx, cfg.Name, cfg.PeerURL); err != nil {
-		return err
-	}
-	cfg.Args = append(slices.Clone(cfg.Args), "--initial-cluster-state=existing")
+	cfg.Name = server.MemberName(len(c.conns))
 	cfg.DataDir = filepath.Join(cfg.DataDir, cfg.Name)
-	c.others = append(c.others, server.Run(t, cfg))
-	c.stats.added++
-	if learner {
-		return c.admin.Promote(ctx, id)
-	}
-	return nil
+	cfg.Args = append(slices.Clone(cfg.Args), "--listen-metrics-urls="+urls[0])
+	m, err := server.New(cfg)
+	require.NoError(c.t, err)
+	c.t.Cleanup(func() { server.End(c.t, m) })
+	c.conns[m] = etcdclient.Connect(c.t, nil, m.Endpoint())[0]
+	c.metricsURLs[m] = urls[0]
+	return m
 }
 
-// transferLeadership transfers the leadership to the member that the clients use, or away from that member if it is the
-// leader. It ignores failures.
-func (s *session) transferLeadership(ctx context.Context, t *testing.T) {
-	t.Helper()
+// setProgram sets the program of all later starts.
+func (c *cluster) setProgram(program string) {
+	c.cfg.Binary = program
+	for m := range c.conns {
+		m.Config().Binary = program
+	}
+}
+
+// isMajority reports whether the given members can certainly elect a leader.
+func (c *cluster) isMajority(some server.Cluster) bool {
+	return server.IsMajority(some, c.voters) && server.IsMajority(some, c.otherVoters)
+}
+
+// isMinority reports whether the given members are certainly too few to elect a leader.
+func (c *cluster) isMinority(some server.Cluster) bool {
+	return !server.IsMajority(some, c.voters) && !server.IsMajority(some, c.otherVoters)
+}
+
+// admin returns the connections to the given members.
+func (c *cluster) admin(some server.Cluster) (admin etcdclient.Admin) {
+	for _, m := range some {
+		admin = append(admin, c.conns[m])
+	}
+	return admin
+}
+
+// leader waits until there is a leader, and returns it.
+func (c *cluster) leader(ctx context.Context) (*server.Server, error) {
+	running := c.members.Running()
+	i, _, err := c.admin(running).Leader(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return running[i], nil
+}
+
+// tryMakeLeader asks the leader to hand over to the given member, and reports whether it did.
+func (c *cluster) tryMakeLeader(ctx context.Context, to *server.Server) bool {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout/5)
 	defer cancel()
-	conns := etcdclient.Connect(t, nil, append(server.Cluster{s.server}, s.cluster.others.Running()...).Endpoints()...)
-	defer func() { _ = server.Each(conns, (*grpc.ClientConn).Close) }()
-	from, _, err := conns.Leader(ctx)
+	from, err := c.leader(ctx)
+	if err != nil || from == to {
+		return false
+	}
+	next, err := c.admin(server.Cluster{to}).Status(ctx, 0)
 	if err != nil {
-		return
+		return false
 	}
-	to := 0
-	if from == 0 {
-		to = len(conns) - 1
-	}
-	next, err := conns.Status(ctx, to)
+	_, err = pb.NewMaintenanceClient(c.conns[from]).MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: next.Header.MemberId})
+	return err == nil
+}
+
+// checkVoters checks that the cluster lists the expected voters.
+func (c *cluster) checkVoters(ctx context.Context) error {
+	listed, err := c.admin(c.voters).Members(ctx)
 	if err != nil {
-		return
+		return err
 	}
-	if _, err := pb.NewMaintenanceClient(conns[from]).MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: next.Header.MemberId}); err == nil {
-		s.cluster.stats.leaderTransfers++
+	var want, got []string
+	for _, m := range c.voters {
+		want = append(want, m.PeerURL())
 	}
+	for _, m := range listed {
+		if !m.IsLearner {
+			got = append(got, m.PeerURLs...)
+		}
+	}
+	slices.Sort(want)
+	slices.Sort(got)
+	if !slices.Equal(want, got) {
+		return fmt.Errorf("the voters are %v, want %v", got, want)
+	}
+	return nil
+}
+
+// checkRunning returns an error if one of the given members has exited.
+func checkRunning(some server.Cluster) error {
+	if exited := some.Without(some.Running()...); len(exited) > 0 {
+		return fmt.Errorf("%s exited unexpectedly", exited)
+	}
+	return nil
+}
+
+// The metrics that the test reads.
+const (
+	hasLeaderMetric   = "etcd_server_has_leader"
+	coreAppliedMetric = `pebbledash_group_applied_index{group="core"}`
+)
+
+// metric returns the value of one of a member's metrics.
+func (c *cluster) metric(ctx context.Context, m *server.Server, name string) (float64, error) {
+	page, err := server.Fetch(ctx, nil, c.metricsURLs[m]+"/metrics")
+	if err != nil {
+		return 0, err
+	}
+	for line := range strings.Lines(page) {
+		if value, ok := strings.CutPrefix(line, name+" "); ok {
+			return strconv.ParseFloat(strings.TrimSpace(value), 64)
+		}
+	}
+	return 0, fmt.Errorf("%s has no metric %s", m.Name(), name)
+}
+
+// An error page must not count as the metrics of a member that has no leader.
+func TestErrorPageIsNotMetrics(t *testing.T) {
+	pages := httptest.NewServer(http.NotFoundHandler())
+	defer pages.Close()
+	m := &server.Server{}
+	c := &cluster{metricsURLs: map[*server.Server]string{m: pages.URL}}
+	_, err := c.metric(t.Context(), m, hasLeaderMetric)
+	require.Error(t, err)
+}
+
+// isStale reads a killed member's files. It reports whether core's log goes beyond an index, and its state does not.
+func isStale(ctx context.Context, m *server.Server, index uint64) (bool, error) {
+	out, err := exec.CommandContext(ctx, m.Config().Binary, "groups", "-w", "json", m.DataDir()).Output()
+	if err != nil {
+		return false, fmt.Errorf("groups of %s: %w", m.Name(), err)
+	}
+	var files struct {
+		Groups []struct {
+			Name    string
+			Applied uint64 `json:"applied_index"`
+			Last    uint64 `json:"last_index"`
+		}
+	}
+	if err := json.Unmarshal(out, &files); err != nil {
+		return false, err
+	}
+	for _, g := range files.Groups {
+		if g.Name == "core" {
+			return g.Applied <= index && g.Last > index, nil
+		}
+	}
+	return false, fmt.Errorf("%s has no group core", m.Name())
 }

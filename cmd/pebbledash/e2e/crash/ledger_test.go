@@ -2,30 +2,22 @@ package crash_test
 
 import (
 	"fmt"
+	"slices"
 	"sync"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/keystate"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// serverRun is one run of the server, from the moment it is ready until it is killed.
-type serverRun struct {
-	// markerRev is the revision of the first write in this run of the server. A request that was sent during an earlier
-	// run must not take effect after that revision.
-	markerRev int64
-	// maxSeen is the highest revision that any client had seen when the server died.
-	maxSeen int64
-	// hadFailure is set if a request failed during this run of the server. Requests may fail only while a cluster
-	// changes its leader.
-	hadFailure bool
-}
+type verdict = keystate.Verdict
 
 // lease is a lease that a client has requested.
 type lease struct {
 	id, ttl int64 // ttl in seconds
-	// requestedAt is the time of the grant request. The lease must not expire before requestedAt + ttl.
-	requestedAt time.Time
-	granted     bool // the grant was acknowledged
+	granted bool  // the grant was acknowledged
 	// revoking is set before the revocation is sent. revoked is set when the revocation is acknowledged.
 	revoking, revoked bool
 }
@@ -45,9 +37,11 @@ type hash struct {
 	sum            uint32
 }
 
-// ledger records all responses. Clients write to it concurrently. The checker reads it while the clients are idle.
+// ledger records all responses: the requests and watches for the checker, and the compactions, hashes and leases for
+// session.verify. Clients write to it concurrently.
 type ledger struct {
 	*verdict
+	recorder *checker.Recorder
 
 	// compactionMu is held during a compaction request. Lock order: compactionMu, then mu.
 	compactionMu sync.Mutex
@@ -55,102 +49,50 @@ type ledger struct {
 	mu sync.Mutex
 	// mu guards the fields below.
 
-	maxSeen    int64          // the highest revision in any answer
-	seenIn     string         // where maxSeen came from, for error messages
-	down       bool           // the server is being killed, so errors are expected
-	open       map[string]*op // ops not yet found in the server's history, by ID
-	writes     map[int64]*op  // acknowledged ops that made a revision, by revision
-	revokes    map[int64][]*op
-	reads      []readResult
-	serverRuns []serverRun
-	leases     map[int64]*lease
-	hashes     []hash
+	maxSeen int64 // the highest revision in any header
+	down    bool  // the server is being killed, so errors are expected
+	runs    []checker.Run
+	watches []*checker.WatchLog
+	leases  map[int64]*lease
+	hashes  []hash
 	// compactions are in the order of their revisions.
 	compactions []compaction
 	cluster     uint64 // the cluster ID that every header must have
 	member      uint64
 	term        uint64
 	clustered   bool // the test runs a cluster; set before the first request
-
-	acks int // number of answered ops
-	goal int // the value of acks at which goalReached is closed
-	// goalReached is the channel that afterAcks returned. It is nil if no caller is waiting.
-	goalReached chan struct{}
 }
 
-func newLedger(v *verdict) *ledger {
-	return &ledger{
-		verdict: v,
-		open:    map[string]*op{}, writes: map[int64]*op{}, revokes: map[int64][]*op{}, leases: map[int64]*lease{},
-	}
+func newLedger(v *verdict, clk clock.Clock) *ledger {
+	return &ledger{verdict: v, recorder: checker.NewRecorder(clk), leases: map[int64]*lease{}}
 }
 
-// begin records that an op is about to be sent.
-func (l *ledger) begin(o *op) {
+// newWatch returns the log for a watch that begins at revision start, or "from now" if start is 0.
+func (l *ledger) newWatch(name, key, end string, start int64) *checker.WatchLog {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	o.serverRun, o.maxSeen, o.seenIn = len(l.serverRuns)-1, l.maxSeen, l.seenIn
-	l.open[o.id] = o
+	log := checker.NewWatchLog(name, key, end, start)
+	l.watches = append(l.watches, log)
+	return log
 }
 
-// done records an op's response.
-func (l *ledger) done(o *op) {
+// history returns the input of the checker. Its events are those that the given watch of all keys has received.
+//
+// REQUIRES: no client or watcher is running.
+func (l *ledger) history(all *checker.WatchLog) *checker.History {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.acks++
-	if l.goalReached != nil && l.acks >= l.goal {
-		close(l.goalReached)
-		l.goalReached = nil
-	}
-	atLeast := o.maxSeen
-	if o.changed() {
-		atLeast++
-	}
-	if o.rev < atLeast {
-		l.Violation("%v is too old: before it was sent, revision %d was reported by %s", o, o.maxSeen, o.seenIn)
-	}
-	l.recordSeenLocked(o.rev, o.String)
-	switch {
-	case o.outcome == refused:
-		l.reads = append(l.reads, readResult{"the else branch of " + o.String(), o.guard.key, "", o.rev, o.found})
-		if len(o.found) > 0 && o.found[0].Mod == o.guard.mod || len(o.found) == 0 && o.guard.mod == 0 {
-			l.Violation("%v, but its guard holds for %v", o, o.found)
-		}
-	case o.revoke != 0:
-		l.revokes[o.rev] = append(l.revokes[o.rev], o)
-	case o.changed():
-		if other := l.writes[o.rev]; other != nil {
-			l.Violation("%v and %v got the same revision", other, o)
-		}
-		l.writes[o.rev] = o
-	default:
-		for _, s := range o.steps {
-			l.reads = append(l.reads, readResult{"the answer to " + o.String(), s.key, s.end, o.rev, nil})
-		}
+	return &checker.History{
+		Ops:       l.recorder.Ops(),
+		Watches:   slices.Clone(l.watches),
+		Final:     all.HistoryUpTo(all.ResumeRev() - 1),
+		FinalRev:  l.runs[len(l.runs)-1].FirstRev,
+		Runs:      slices.Clone(l.runs),
+		OneMember: true,
 	}
 }
 
-// recordRead records the result of a range request. maxSeen is the highest revision that any client had seen before the
-// request. seenIn describes where maxSeen was reported.
-func (l *ledger) recordRead(desc string, req *pb.RangeRequest, r *pb.RangeResponse, maxSeen int64, seenIn string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if r.Header.Revision < maxSeen {
-		l.Violation("%s of %s returned revision %d, but before it was sent, revision %d was reported by %s",
-			desc, req.Key, r.Header.Revision, maxSeen, seenIn)
-	}
-	l.recordSeenLocked(r.Header.Revision, func() string { return fmt.Sprintf("%s of %s", desc, req.Key) })
-	at := req.Revision
-	if at == 0 {
-		at = r.Header.Revision
-	}
-	if r.Count != int64(len(r.Kvs)) {
-		l.Violation("%s of %s has a count of %d, but %d keys", desc, req.Key, r.Count, len(r.Kvs))
-	}
-	l.reads = append(l.reads, readResult{desc, string(req.Key), string(req.RangeEnd), at, itemsOf(r.Kvs)})
-}
-
-// checkHeader checks the IDs and the term in a response header.
+// checkHeader checks the IDs and the term in a response header, and notes its revision.
 func (l *ledger) checkHeader(h *pb.ResponseHeader) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -164,45 +106,14 @@ func (l *ledger) checkHeader(h *pb.ResponseHeader) {
 		l.Violation("the term in a header was %d, now it is %d", l.term, h.RaftTerm)
 	}
 	l.term = h.RaftTerm
+	l.maxSeen = max(l.maxSeen, h.Revision)
 }
 
 // maxSeenRev returns the highest revision that any client has seen.
 func (l *ledger) maxSeenRev() int64 {
-	rev, _ := l.maxSeenWithSource()
-	return rev
-}
-
-// maxSeenWithSource is like maxSeenRev, and also describes the response or watcher that reported the revision.
-func (l *ledger) maxSeenWithSource() (int64, string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.maxSeen, l.seenIn
-}
-
-// recordSeen records that a watcher has seen a revision.
-func (l *ledger) recordSeen(rev int64, by string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.recordSeenLocked(rev, func() string { return by })
-}
-
-func (l *ledger) recordSeenLocked(rev int64, by func() string) {
-	if rev > l.maxSeen {
-		l.maxSeen, l.seenIn = rev, by()
-	}
-}
-
-// afterAcks returns a channel that is closed when n more ops have been answered.
-func (l *ledger) afterAcks(n int) <-chan struct{} {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	reached := make(chan struct{})
-	if n <= 0 {
-		close(reached)
-		return reached
-	}
-	l.goal, l.goalReached = l.acks+n, reached
-	return reached
+	return l.maxSeen
 }
 
 // expectErrors records that errors are expected from now on. Call it before a kill, and call startServerRun after the
@@ -210,7 +121,7 @@ func (l *ledger) afterAcks(n int) <-chan struct{} {
 func (l *ledger) expectErrors() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.down, l.goalReached = true, nil
+	l.down = true
 }
 
 func (l *ledger) isDown() bool {
@@ -219,35 +130,35 @@ func (l *ledger) isDown() bool {
 	return l.down
 }
 
-// recordFailure records that a request has failed. It returns true if the test has several members, because a leader
-// change can then excuse the failure.
-func (l *ledger) recordFailure() bool {
+// recordLeaderChange records that the leader of a cluster might have changed, which can leave a gap in the revisions.
+func (l *ledger) recordLeaderChange() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.serverRuns[len(l.serverRuns)-1].hadFailure = true
-	return l.clustered
+	if !l.down {
+		l.runs[len(l.runs)-1].MayLeaveGaps = true
+	}
 }
 
-// endServerRun records the highest revision that clients saw before the server died.
+// endServerRun records that the server is dead.
 //
 // REQUIRES: no client is running.
 func (l *ledger) endServerRun() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.serverRuns[len(l.serverRuns)-1].maxSeen = l.maxSeen
+	l.runs[len(l.runs)-1].EndedAt = l.recorder.Now()
 }
 
 func (l *ledger) startServerRun() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.down = false
-	l.serverRuns = append(l.serverRuns, serverRun{})
+	l.runs = append(l.runs, checker.Run{})
 }
 
 func (l *ledger) recordMarker(rev int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.serverRuns[len(l.serverRuns)-1].markerRev = rev
+	l.runs[len(l.runs)-1].FirstRev = rev
 }
 
 // compactedAtLeast is the highest revision whose compaction was acknowledged.

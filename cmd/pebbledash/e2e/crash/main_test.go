@@ -2,6 +2,7 @@ package crash_test
 
 import (
 	"flag"
+	"fmt"
 	"io"
 	"os"
 	"strconv"
@@ -48,21 +49,14 @@ func TestKill(t *testing.T) {
 	if !s.hasViolation() {
 		s.finish(t)
 	}
-	s.report(t.Output(), seed)
+	s.report(t.Output(), s.judge())
 	for _, task := range tasks {
 		// If the run had at least ten kills per task, each task must have been interrupted at least once.
 		if s.stats.kills >= 10*len(tasks) && s.stats.killsByTask[task.name] == 0 && (task.name != "backup" || target.Target != server.Etcd) {
 			t.Errorf("the server was never killed during a %s", task.name)
 		}
 	}
-	if n, lines := s.Violations(); n > 0 {
-		for _, line := range lines {
-			t.Error(line)
-		}
-		t.Errorf("%d violations. To repeat the load, though not its timing, run\n"+
-			"%s=%s %s=%d %s=%d go test ./cmd/pebbledash/e2e/crash -run TestKill -count=1 -v",
-			n, server.TargetVariable, target.Target, seedVariable, seed, killsVariable, kills)
-	}
+	s.reportViolations(t, fmt.Sprintf("%s=%d go test ./cmd/pebbledash/e2e/crash -run 'TestKill$' -count=1 -v", killsVariable, kills))
 }
 
 func uintFromEnv(t *testing.T, variable string, otherwise uint64) uint64 {

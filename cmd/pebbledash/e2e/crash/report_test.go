@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"testing"
 	"text/tabwriter"
 	"time"
 
-	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/keystate"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
+	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 // sessionStats holds the session's totals for the summary at the end of the test.
@@ -23,37 +25,43 @@ type sessionStats struct {
 }
 
 // report prints the summary of the session.
-func (s *session) report(w io.Writer, seed uint64) {
+func (s *session) report(w io.Writer, counts checker.Counts) {
 	violations, _ := s.Violations()
-	counts, starts := s.checker.counts, s.stats.starts
-	streams, progress := 0, 0
-	for _, watch := range s.watches {
-		watch.mu.Lock()
-		streams += watch.streams
-		progress += watch.progress
-		watch.mu.Unlock()
-	}
+	starts := s.stats.starts
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	row := func(what, format string, args ...any) {
 		fmt.Fprintf(table, "  %s\t%s\n", what, fmt.Sprintf(format, args...))
 	}
-	fmt.Fprintf(table, "kill -9 of %s, seed %d\n", target.Target, seed)
+	fmt.Fprintf(table, "kill -9 of %s, seed %d\n", target.Target, s.seed)
 	row("kills", "%d under load, %d more during a start; verified after %d", s.stats.kills, s.stats.startKills, s.stats.verified)
 	for _, task := range tasks {
 		row("kills in a "+task.name, "%d", s.stats.killsByTask[task.name])
 	}
-	row("acknowledged writes", "%d found as they were acknowledged", counts.acknowledged)
-	row("unacknowledged writes", "%d applied, %d not", counts.late, counts.lost)
-	row("revisions", "%d, %d left out at a kill", s.checker.model.Revision, counts.gaps)
-	row("answers to reads", "%d correct", counts.reads)
-	row("events", "%d compared, by %d watches; %d progress notifications", s.checker.history.eventCount(), len(s.watches), progress)
+	row("acknowledged writes", "%d found as they were acknowledged", counts.Acknowledged)
+	row("unanswered requests", "%d applied, %d not", counts.Late, counts.Absent)
+	row("revisions", "%d, %d left out at a kill", counts.Revisions, counts.Gaps)
+	row("answers to reads", "%d correct", counts.Reads)
+	row("events", "%d correct, in %d watches", counts.Events, len(s.ledger.watches))
 	row("revisions read again", "%d", s.stats.replayed)
 	row("compactions", "%d, the last at %d", len(s.ledger.compactions), s.ledger.compactedAtLeast())
 	row("hashes", "%d the same as before", s.stats.hashes)
-	row("leases", "%d requested, %d checked, %d expired", len(s.ledger.leases), s.stats.leases, counts.expired)
+	row("leases", "%d requested, %d checked, %d expired", len(s.ledger.leases), s.stats.leases, counts.Expired)
 	row("start-up", "median %v, worst %v, of %d", milliseconds(median(starts)), milliseconds(slices.Max(starts)), len(starts))
 	row("violations", "%d", violations)
 	_ = table.Flush() // Ignore errors: this is only the test's own output.
+}
+
+// reportViolations fails the test if there are violations. command is the command that repeats the test.
+func (s *session) reportViolations(t *testing.T, command string) {
+	t.Helper()
+	n, lines := s.Violations()
+	for _, line := range lines {
+		t.Error(line)
+	}
+	if n > 0 {
+		t.Errorf("%d violations. To repeat the load, though not its timing, run\n%s=%s %s=%d %s",
+			n, server.TargetVariable, target.Target, seedVariable, s.seed, command)
+	}
 }
 
 func milliseconds(d time.Duration) time.Duration { return d.Round(time.Millisecond) }
@@ -61,11 +69,4 @@ func milliseconds(d time.Duration) time.Duration { return d.Round(time.Milliseco
 func median(all []time.Duration) time.Duration {
 	sorted := slices.Sorted(slices.Values(all))
 	return sorted[len(sorted)/2]
-}
-
-func difference[T interface {
-	comparable
-	fmt.Stringer
-}](want, got []T) string {
-	return keystate.Difference(want, got, T.String)
 }

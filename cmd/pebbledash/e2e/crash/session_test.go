@@ -10,19 +10,16 @@ import (
 	"testing"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
 const (
-	// firstRevision is the revision of a new store's first write.
-	firstRevision = 2
-
 	connections = 4 // number of gRPC connections that the writers share
 
 	maxMarkerAttempts = 10 // maximum number of attempts at the first write after a start
@@ -40,22 +37,21 @@ const progressArg = "--watch-progress-notify-interval=100ms"
 // session is a server, its clients, and their responses.
 type session struct {
 	*verdict
-	ledger  *ledger
-	checker *checker
-	clk     clock.Clock
-	random  *rand.Rand
-	seed    uint64
+	ledger *ledger
+	clk    clock.Clock
+	random *rand.Rand
+	seed   uint64
 
 	server  *server.Server
 	library *clientv3.Client
-	conn    *grpc.ClientConn // used by watchers with raw streams, and for requests while no writer runs
-	watches []*watcher
-	running sync.WaitGroup // the watchers' goroutines
+	conn    *grpc.ClientConn    // used by watchers with raw streams, and for requests while no writer runs
+	watches []*checker.WatchLog // the watches that outlive all kills
+	running sync.WaitGroup      // the watchers' goroutines
+	// stopWatchers ends the watches, and waits for their goroutines.
+	stopWatchers func()
 
-	cluster *cluster // nil for a single server
-
-	verified int64 // the revision up to which watchers have been checked
-	stats    sessionStats
+	loads int // number of loads so far; each has its own random numbers
+	stats sessionStats
 	// maxKillDelays limits how long killDuringTask lets each kind of task, such as a backup, run before it kills the
 	// server.
 	maxKillDelays map[string]time.Duration
@@ -81,13 +77,12 @@ func serverConfig(t *testing.T) server.Config {
 // newIdleSession makes a session without a server.
 func newIdleSession(seed uint64) *session {
 	v := &verdict{}
-	s := &session{
-		verdict: v, ledger: newLedger(v), clk: clock.Real{},
-		random: rand.New(rand.NewPCG(seed, 0)), seed: seed, verified: firstRevision - 1,
+	clk := clock.Real{}
+	return &session{
+		verdict: v, ledger: newLedger(v, clk), clk: clk,
+		random: rand.New(rand.NewPCG(seed, 0)), seed: seed,
 		maxKillDelays: map[string]time.Duration{}, stats: sessionStats{killsByTask: map[string]int{}},
 	}
-	s.checker = newChecker(s.ledger, newHistory(s.clk))
-	return s
 }
 
 // hasViolation reports whether a violation has been found, which ends the session.
@@ -110,45 +105,33 @@ func (s *session) begin(t *testing.T) {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	t.Cleanup(func() {
+	s.stopWatchers = func() {
 		cancel()
 		s.running.Wait()
+	}
+	t.Cleanup(func() {
+		s.stopWatchers()
 		if err := errors.Join(s.conn.Close(), s.library.Close()); err != nil {
 			t.Error(err)
 		}
 	})
 
-	r, err := newClient(s.ledger, s.conn).read(ctx, "the first list", &pb.RangeRequest{
-		Key: []byte(everything), RangeEnd: []byte(everything),
-	})
+	list, err := newClient("the first client", s.ledger, s.conn).listAll(ctx, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.Header.Revision != firstRevision-1 {
-		s.Violation("a new store is at revision %d, not %d", r.Header.Revision, firstRevision-1)
+	if list.Rev != checker.FirstRevision-1 {
+		s.Violation("a new store is at revision %d, not %d", list.Rev, checker.FirstRevision-1)
 	}
-	all := s.checker.history
-	s.watches = []*watcher{
-		{name: "watch of all keys", key: everything, end: everything, rawStream: true, history: all},
-		{name: "client/v3's watch of all keys", key: everything, end: everything, prev: true, history: all},
-		{name: "client/v3's watch of all keys in fragments", key: root, end: clientv3.GetPrefixRangeEnd(root), fragment: true, history: all},
-		{name: "watch of shared keys", key: sharedRoot, end: clientv3.GetPrefixRangeEnd(sharedRoot), rawStream: true, prev: true},
-		{name: "watch of one shared key", key: numberedKey(sharedRoot, 0), rawStream: true},
-		{name: "client/v3's watch of one shared key", key: numberedKey(sharedRoot, 1), prev: true},
-		{name: "client/v3's watch of one writer's keys", key: ownRoot(0), end: clientv3.GetPrefixRangeEnd(ownRoot(0))},
-		{name: "client/v3's watch of leased keys", key: leaseRoot, end: clientv3.GetPrefixRangeEnd(leaseRoot), prev: true},
-	}
-	for _, w := range s.watches {
-		w.ledger, w.reached, w.advanced = s.ledger, firstRevision-1, make(chan bool, 1)
-		s.running.Go(func() {
-			if w.rawStream {
-				w.watchRawStream(ctx, s.conn)
-			} else {
-				w.watchLibrary(ctx, s.library)
-			}
-		})
-	}
+	s.startWatchers(ctx)
 	s.writeMarker(t)
+}
+
+// judge ends the watches, and passes all that the session has recorded to the checker. If the session was cut short by
+// a violation, the checker can miss the last events.
+func (s *session) judge() checker.Counts {
+	s.stopWatchers()
+	return checker.Check(s.verdict, s.ledger.history(s.watches[0]))
 }
 
 // recordStart records that the server is ready.
@@ -161,11 +144,10 @@ func (s *session) recordStart() {
 // the boundary between the server's previous run and the new one.
 func (s *session) writeMarker(t *testing.T) {
 	t.Helper()
-	runIndex := len(s.ledger.serverRuns) - 1
-	err := s.tryWriteMarker(t, fmt.Sprintf("mark%d", runIndex))
+	err := s.tryWriteMarker(t.Context())
 	// A cluster may still be electing its leader.
-	for again := 1; err != nil && s.cluster != nil && again < maxMarkerAttempts; again++ {
-		err = s.tryWriteMarker(t, fmt.Sprintf("mark%d.%d", runIndex, again))
+	for again := 1; err != nil && s.ledger.clustered && again < maxMarkerAttempts; again++ {
+		err = s.tryWriteMarker(t.Context())
 	}
 	if err != nil {
 		t.Errorf("the first write after a start failed: %v", err)
@@ -173,45 +155,53 @@ func (s *session) writeMarker(t *testing.T) {
 	}
 }
 
-func (s *session) tryWriteMarker(t *testing.T, id string) error {
-	t.Helper()
-	o := &op{id: id}
+func (s *session) tryWriteMarker(ctx context.Context) error {
+	q := checker.Request{Txn: true}
 	written := map[string]bool{}
 	for _, w := range s.watches {
-		key := w.key
+		key := w.Key
 		switch {
-		case w.end == everything:
+		case w.End == everything:
 			key = root + markerKey
-		case w.end != "":
+		case w.End != "":
 			key += markerKey
 		}
 		if !written[key] {
-			o.steps = append(o.steps, step{key: key, value: o.id + idSeparator})
+			q.Then = append(q.Then, checker.Step{Verb: checker.Put, Key: key, Prev: true})
 			written[key] = true
 		}
 	}
-	if err := newClient(s.ledger, s.conn).write(t.Context(), o); err != nil {
+	o, err := newClient("the first writer after a start", s.ledger, s.conn).do(ctx, q)
+	if err != nil {
 		return err
 	}
-	s.ledger.recordMarker(o.rev)
+	s.ledger.recordMarker(o.Rev)
 	return nil
 }
 
 // round runs the server under load, kills it and restarts it. Most rounds end with a verification.
 func (s *session) round(t *testing.T) {
 	t.Helper()
-	s.load(t, func(ctx context.Context) { s.kill(ctx, t) })
+	s.load(t, fullPace, func(ctx context.Context) { s.kill(ctx, t) })
 	if s.hasViolation() || !s.restart(t) {
 		return
 	}
 	s.writeMarker(t)
-	if s.random.IntN(4) > 0 || s.hasViolation() { // After a violation, verify at once for a full report.
+	if s.random.IntN(4) > 0 {
 		s.verify(t)
 	}
 }
 
-// load runs all writers while fn runs. It returns when the writers have stopped.
-func (s *session) load(t *testing.T, fn func(context.Context)) {
+// pace is the strength of a load.
+type pace struct {
+	writers int
+	pause   time.Duration // the longest wait between two requests of a writer
+}
+
+var fullPace = pace{writers: writers}
+
+// load runs writers while fn runs. It returns when the writers have stopped.
+func (s *session) load(t *testing.T, p pace, fn func(context.Context)) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -225,11 +215,12 @@ func (s *session) load(t *testing.T, fn func(context.Context)) {
 	}
 	stop := make(chan struct{})
 	var working sync.WaitGroup
-	runIndex := len(s.ledger.serverRuns) - 1
-	for i := range writers {
+	s.loads++
+	for i := range p.writers {
 		w := &writer{
-			client: newClient(s.ledger, conns[i%connections]), clk: s.clk, number: i, name: fmt.Sprintf("%d.%d", runIndex, i),
-			random:  rand.New(rand.NewPCG(s.seed, uint64(1+runIndex*writers+i))),
+			client: newClient(fmt.Sprintf("writer %d.%d", s.loads, i), s.ledger, conns[i%connections]),
+			clk:    s.clk, number: i, pause: p.pause,
+			random:  rand.New(rand.NewPCG(s.seed, uint64(s.loads*writers+i))),
 			library: s.library, watches: s.watches, mods: map[string]int64{},
 		}
 		working.Go(func() { w.run(ctx, stop) })
@@ -271,12 +262,12 @@ func (s *session) kill(ctx context.Context, t *testing.T) {
 	s.stats.kills++
 }
 
-// afterAcks waits until n ops have been answered, or the session is over.
+// afterAcks waits until n requests have been answered, or the session is over.
 func (s *session) afterAcks(ctx context.Context, n int) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	select {
-	case <-s.ledger.afterAcks(n):
+	case <-s.ledger.recorder.AfterAnswers(n):
 	case <-s.Violated():
 	case <-s.server.Exited():
 	case <-ctx.Done():
@@ -313,11 +304,10 @@ func (s *session) restart(t *testing.T) bool {
 // finish lets leases expire, stops the server gracefully, and verifies it a last time.
 func (s *session) finish(t *testing.T) {
 	t.Helper()
-	s.load(t, func(ctx context.Context) { s.afterAcks(ctx, maxAcks) })
+	s.load(t, fullPace, func(ctx context.Context) { s.afterAcks(ctx, maxAcks) })
 	if s.hasViolation() {
 		return
 	}
-	s.verifyUpTo(t, s.ledger.maxSeenRev())
 	s.waitForLeases(t)
 	s.verifyBackups(t.Context())
 	s.ledger.expectErrors()
@@ -335,25 +325,30 @@ func (s *session) finish(t *testing.T) {
 	s.verify(t)
 }
 
-// waitForLeases waits until the history shows that every key with a short-lived lease has been deleted.
+// waitForLeases waits until every key with a short-lived lease has been deleted. The store then changes no more.
 func (s *session) waitForLeases(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
 	defer cancel()
+	c := newClient("the last client", s.ledger, s.conn)
 	for !s.hasViolation() {
-		var left []item
-		for _, i := range s.checker.model.Scan(everything, everything, s.checker.model.Revision) {
-			if l := s.ledger.leases[i.Lease]; l != nil && l.short() {
-				left = append(left, i)
+		list, err := c.listAll(ctx, 0)
+		if err != nil {
+			s.Violation("%v", err)
+			return
+		}
+		var left []string
+		for _, i := range list.Parts[0].Items {
+			if l := s.ledger.leases[i.Value().Lease]; l != nil && l.short() {
+				left = append(left, i.Value().Key)
 			}
 		}
 		if len(left) == 0 {
+			s.awaitWatchers(t, list.Rev)
 			return
 		}
-		if err := s.watches[0].wait(ctx, s.checker.model.Revision+1); err != nil {
+		if err := s.watches[0].Wait(ctx, list.Rev+1); err != nil {
 			s.Violation("the leases of %v did not expire: %v", left, err)
-			return
 		}
-		s.verifyUpTo(t, s.watches[0].reachedRev())
 	}
 }

@@ -25,7 +25,7 @@ type task struct {
 // tasks lists the operations that killDuringTask interrupts, in rotation.
 var tasks = []task{
 	{"compaction", func(ctx context.Context, s *session) error {
-		w := &writer{client: newClient(s.ledger, s.conn), watches: s.watches, random: rand.New(rand.NewPCG(s.seed, uint64(s.stats.kills)))}
+		w := &writer{client: newClient("the compactor", s.ledger, s.conn), watches: s.watches, random: rand.New(rand.NewPCG(s.seed, uint64(s.stats.kills)))}
 		return w.compact(ctx, true)
 	}},
 	{"snapshot", func(ctx context.Context, s *session) error {

@@ -12,6 +12,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
 )
 
 const (
@@ -25,15 +27,16 @@ const (
 	spreadSeconds = 60
 )
 
-// verify compares the restarted server with the ledger. No writer runs, but leases may expire meanwhile.
+// verify compares the restarted server with the ledger. It also reads the server's states and events again, for the
+// checker. No writer runs, but leases may expire meanwhile.
 func (s *session) verify(t *testing.T) {
 	t.Helper()
-	upTo := s.ledger.serverRuns[len(s.ledger.serverRuns)-1].markerRev
-	s.verifyUpTo(t, upTo)
-	if s.hasViolation() { // After a violation the model is unreliable.
+	upTo := s.ledger.runs[len(s.ledger.runs)-1].FirstRev
+	s.awaitWatchers(t, upTo)
+	if s.hasViolation() {
 		return
 	}
-	c := newClient(s.ledger, s.conn)
+	c := newClient("a client after a restart", s.ledger, s.conn)
 	for _, verify := range []func(context.Context, *client, int64) error{
 		s.verifyHistory, s.verifyStates, s.verifyCompacted, s.verifyHashes, s.verifyLeases,
 	} {
@@ -44,49 +47,26 @@ func (s *session) verify(t *testing.T) {
 	s.stats.verified++
 }
 
-// verifyUpTo waits until all watchers have reached revision upTo. It then checks the responses so far against
-// the history that the watchers received.
-func (s *session) verifyUpTo(t *testing.T, upTo int64) {
+// awaitWatchers waits until all watchers have reached revision upTo.
+func (s *session) awaitWatchers(t *testing.T, upTo int64) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
 	defer cancel()
 	for _, w := range s.watches {
-		if err := w.wait(ctx, upTo); err != nil {
+		if err := w.Wait(ctx, upTo); err != nil {
 			s.Violation("%v", err)
 			return
 		}
 	}
-	s.checker.advance(upTo)
-	for _, w := range s.watches {
-		w.check(s.checker, s.verified, upTo)
-	}
-	s.verified = upTo
 }
 
-// verifyHistory watches all uncompacted revisions again, and compares them with the events received earlier. It also
-// finds out at which revision the server is compacted.
-func (s *session) verifyHistory(ctx context.Context, _ *client, upTo int64) error {
+// verifyHistory watches all uncompacted revisions again. It also finds out at which revision the server is compacted.
+func (s *session) verifyHistory(ctx context.Context, c *client, upTo int64) error {
 	from := s.ledger.compactedAtLeast()
-	same := func(rev int64, events []event) {
-		if err := s.checker.history.add(rev, events); err != nil {
-			s.Violation("after a restart: %v", err)
-		}
-	}
-	next := max(from, firstRevision)
-	whole := func(rev int64, events []event) {
-		for ; next < rev; next++ {
-			if seen, ok := s.checker.history.at(next); ok {
-				s.Violation("after a restart revision %d, %v, is not in the history", next, seen.events)
-			}
-		}
-		next = rev + 1
-		same(rev, events)
-	}
-	err := replay(ctx, s.conn, max(from, 1), upTo, whole)
+	err := c.replay(ctx, max(from, 1), upTo)
 	if compacted, ok := errors.AsType[errCompacted](err); ok { // An unacknowledged compaction has taken effect.
 		from = compacted.rev
-		next = from
-		err = replay(ctx, s.conn, from, upTo, whole)
+		err = c.replay(ctx, from, upTo)
 	}
 	if err != nil {
 		return fmt.Errorf("reading history again from revision %d: %w", from, err)
@@ -95,29 +75,25 @@ func (s *session) verifyHistory(ctx context.Context, _ *client, upTo int64) erro
 	return s.ledger.settleCompactions(from)
 }
 
-// verifyStates lists all keys at revision upTo and at some older revisions, and compares the results with the model.
+// verifyStates lists all keys at revision upTo and at some older revisions.
 func (s *session) verifyStates(ctx context.Context, c *client, upTo int64) error {
-	low := max(s.ledger.compactedAtLeast(), firstRevision-1)
+	low := max(s.ledger.compactedAtLeast(), checker.FirstRevision-1)
 	revisions := []int64{low, upTo}
 	for range randomRevisions {
 		revisions = append(revisions, low+s.random.Int64N(upTo-low+1))
 	}
 	for _, rev := range revisions {
-		_, err := c.read(ctx, "a list after a restart", &pb.RangeRequest{
-			Key: []byte(everything), RangeEnd: []byte(everything), Revision: rev,
-		})
-		if err != nil {
-			return fmt.Errorf("a list at revision %d: %w", rev, err)
+		if _, err := c.listAll(ctx, rev); err != nil {
+			return err
 		}
 	}
-	s.checker.advance(upTo) // Check the reads above.
 	return nil
 }
 
 // verifyCompacted checks that the server refuses requests for compacted revisions.
 func (s *session) verifyCompacted(ctx context.Context, c *client, _ int64) error {
 	at := s.ledger.compactedAtLeast()
-	if at < firstRevision {
+	if at < checker.FirstRevision {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -126,7 +102,7 @@ func (s *session) verifyCompacted(ctx context.Context, c *client, _ int64) error
 	if status.Code(err) != codes.OutOfRange || !strings.Contains(err.Error(), "compacted") {
 		return fmt.Errorf("a get at revision %d must fail after a compaction at %d, but returned %v, %w", at-1, at, r, err)
 	}
-	err = replay(ctx, s.conn, at-1, at, func(int64, []event) {})
+	err = c.replay(ctx, at-1, at)
 	if want := (errCompacted{at}); !errors.Is(err, want) {
 		return fmt.Errorf("a watch from revision %d ends with %w, want %w", at-1, err, want)
 	}
@@ -187,25 +163,31 @@ func (s *session) verifyLeases(ctx context.Context, c *client, upTo int64) error
 		}
 		alive = append(alive, l)
 	}
+	list, err := c.listAll(ctx, upTo)
+	if err != nil {
+		return err
+	}
 	s.random.Shuffle(len(alive), func(i, j int) { alive[i], alive[j] = alive[j], alive[i] })
 	for _, l := range alive[:min(maxLeasesChecked, len(alive))] {
-		if err := s.verifyLease(ctx, c, l, upTo); err != nil {
+		if err := s.verifyLease(ctx, c, l, list.Parts[0].Items); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// verifyLease checks a long-lived lease. Its TTL must be in range, and its keys must be those that the model
-// has attached to it at revision upTo.
-func (s *session) verifyLease(ctx context.Context, c *client, l *lease, upTo int64) error {
+// verifyLease checks a long-lived lease. Its TTL must be in range, and its keys must be those that name it in
+// the list of all keys.
+func (s *session) verifyLease(ctx context.Context, c *client, l *lease, list []checker.ItemHandle) error {
 	r, err := c.lease.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: l.id, Keys: true})
 	if err != nil {
 		return fmt.Errorf("lease %d: %w", l.id, err)
 	}
 	var want, got []string
-	for _, i := range s.checker.model.attached(l.id, upTo) {
-		want = append(want, i.Key)
+	for _, i := range list {
+		if i.Value().Lease == l.id {
+			want = append(want, i.Value().Key)
+		}
 	}
 	for _, key := range r.Keys {
 		got = append(got, string(key))

@@ -13,14 +13,15 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // The writers use only a few keys under these prefixes, so that their writes often collide.
 const (
-	root       = "/crash/"
-	sharedRoot = root + "shared/"
-	leaseRoot  = root + "lease/"
+	root       = "/"
+	sharedRoot = "/crash/shared/"
+	leaseRoot  = "/crash/lease/"
 
 	writers    = 8
 	ownKeys    = 10 // per writer; no other writer uses them
@@ -30,7 +31,12 @@ const (
 	markerKey  = "~mark" // a key name that sorts last under each prefix
 )
 
-func ownRoot(writer int) string { return fmt.Sprintf("%sown/%d/", root, writer) }
+// groupRoots has one prefix for core, and one for each default group.
+var groupRoots = []string{"/crash/", "/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/pods/"}
+
+func ownRoot(writer int) string {
+	return fmt.Sprintf("%sown/%d/", groupRoots[writer%len(groupRoots)], writer)
+}
 
 func numberedKey(folder string, n int) string { return fmt.Sprintf("%s%02d", folder, n) }
 
@@ -48,12 +54,11 @@ type writer struct {
 	*client
 	clk     clock.Clock
 	number  int
-	name    string // the prefix of its ops' IDs
+	pause   time.Duration // the longest wait between two requests
 	random  *rand.Rand
 	library *clientv3.Client // the client that the watchers use
-	watches []*watcher
+	watches []*checker.WatchLog
 
-	sent        int
 	mods        map[string]int64 // the last known mod revisions of shared keys
 	leases      []*lease
 	shortLeases int
@@ -68,20 +73,24 @@ func (w *writer) run(ctx context.Context, stop <-chan struct{}) {
 			return
 		default:
 		}
-		err := w.act(ctx)
-		switch {
+		pause := time.Duration(w.random.Int64N(int64(w.pause) + 1))
+		switch err := w.act(ctx); {
 		case err == nil:
-			continue
-		case !errors.Is(err, errResponseMismatch) && !w.ledger.isDown() && isLeaderChangeError(err) && w.ledger.recordFailure():
+		case w.ledger.isDown() && !errors.Is(err, checker.ErrResponseMismatch):
+			return
+		case w.ledger.clustered && isLeaderChangeError(err):
+			w.ledger.recordLeaderChange()
+			pause = electionPause
+		default:
+			w.ledger.Violation("%s: %v", w.name, err)
+			return
+		}
+		if pause > 0 {
 			select {
-			case <-w.clk.After(electionPause):
-				continue
+			case <-w.clk.After(pause):
 			case <-stop:
 			}
-		case errors.Is(err, errResponseMismatch) || !w.ledger.isDown():
-			w.ledger.Violation("writer %s: %v", w.name, err)
 		}
-		return
 	}
 }
 
@@ -123,139 +132,116 @@ func (w *writer) act(ctx context.Context) error {
 	}
 }
 
-// op returns an empty op with a new ID.
-func (w *writer) op() *op {
-	w.sent++
-	return &op{id: fmt.Sprintf("%s.%d", w.name, w.sent)}
-}
-
 var padding = strings.Repeat("stone ", 3000)
 
-// value returns a value for an op. Most values are small, and a few are large.
-func (w *writer) value(o *op) string {
+// putStep returns a put of a key. Most values are small, and a few are large.
+func (w *writer) putStep(key string) checker.Step {
 	n := w.random.IntN(200)
 	if w.random.IntN(50) == 0 {
 		n = w.random.IntN(len(padding))
 	}
-	return o.id + idSeparator + padding[:n]
+	return checker.Step{Verb: checker.Put, Key: key, Value: padding[:n], Prev: true}
+}
+
+func deleteStep(key string) checker.Step {
+	return checker.Step{Verb: checker.Delete, Key: key, Prev: true}
+}
+
+// request sends a request whose answer only the checker needs.
+func (w *writer) request(ctx context.Context, q checker.Request) error {
+	_, err := w.do(ctx, q)
+	return err
 }
 
 func (w *writer) ownKey() string    { return numberedKey(ownRoot(w.number), w.random.IntN(ownKeys)) }
 func (w *writer) sharedKey() string { return numberedKey(sharedRoot, w.random.IntN(sharedKeys)) }
 
 func (w *writer) put(ctx context.Context) error {
-	o := w.op()
-	o.steps = []step{{key: w.ownKey(), value: w.value(o)}}
-	return w.write(ctx, o)
+	return w.request(ctx, plain(w.putStep(w.ownKey())))
 }
 
 // remove deletes a key or a range of keys. The keys need not exist.
 func (w *writer) remove(ctx context.Context) error {
-	o := w.op()
-	s := step{remove: true, key: w.ownKey()}
+	s := deleteStep(w.ownKey())
 	if w.random.IntN(4) == 0 {
-		s.end = s.key + "\xff"
+		s.End = s.Key + "\xff"
 		if w.random.IntN(2) == 0 {
-			s.end = numberedKey(ownRoot(w.number), ownKeys)
+			s.End = numberedKey(ownRoot(w.number), ownKeys)
 		}
 	}
-	o.steps = []step{s}
-	return w.write(ctx, o)
+	return w.request(ctx, plain(s))
 }
 
 // update creates, changes or deletes a shared key, as kube-apiserver does. The write succeeds only if the key is
-// unchanged since this writer last saw it.
+// unchanged since this writer last saw it. Otherwise the transaction reads the key.
 func (w *writer) update(ctx context.Context) error {
-	o := w.op()
 	key := w.sharedKey()
-	o.guard = &guard{key: key, mod: w.mods[key]}
-	s := step{key: key, value: w.value(o)}
-	if o.guard.mod != 0 && w.random.IntN(6) == 0 {
-		s = step{remove: true, key: key}
+	s := w.putStep(key)
+	if w.mods[key] != 0 && w.random.IntN(6) == 0 {
+		s = deleteStep(key)
 	}
-	o.steps = []step{s}
-	if err := w.write(ctx, o); err != nil {
-		return err
-	}
+	o, err := w.do(ctx, checker.Request{
+		Txn:    true,
+		Guards: []checker.Guard{{Key: key, Mod: w.mods[key]}},
+		Then:   []checker.Step{s},
+		Else:   []checker.Step{{Verb: checker.Get, Key: key}},
+	})
 	switch {
-	case o.outcome == refused && len(o.found) == 1:
-		w.mods[key] = o.found[0].Mod
-	case o.outcome == refused || s.remove:
-		w.mods[key] = 0
+	case err != nil:
+		return err
+	case o.Succeeded && s.Verb == checker.Put:
+		w.mods[key] = o.Rev
+	case !o.Succeeded && len(o.Parts[0].Items) == 1:
+		w.mods[key] = o.Parts[0].Items[0].Value().Mod
 	default:
-		w.mods[key] = o.rev
+		w.mods[key] = 0
 	}
 	return nil
 }
 
 // multiKeyTxn sends a transaction of several puts and deletions, which must be applied atomically.
 func (w *writer) multiKeyTxn(ctx context.Context) error {
-	o := w.op()
-	keys := w.random.Perm(ownKeys)[:2+w.random.IntN(5)]
-	for _, k := range keys {
-		o.steps = append(o.steps, step{key: numberedKey(ownRoot(w.number), k), value: w.value(o)})
+	q := checker.Request{Txn: true}
+	for _, k := range w.random.Perm(ownKeys)[:2+w.random.IntN(5)] {
+		q.Then = append(q.Then, w.putStep(numberedKey(ownRoot(w.number), k)))
 	}
 	if w.random.IntN(2) == 0 {
-		o.steps[1] = step{remove: true, key: o.steps[1].key}
+		q.Then[1] = deleteStep(q.Then[1].Key)
 	}
 	if w.random.IntN(2) == 0 {
-		o.steps = append(o.steps, step{key: w.sharedKey(), value: w.value(o)})
+		q.Then = append(q.Then, w.putStep(w.sharedKey()))
 	}
-	return w.write(ctx, o)
+	return w.request(ctx, q)
 }
 
-// get reads a key, either linearizably or serializably.
+// get reads a shared key or one of any writer, either linearizably or serializably.
 func (w *writer) get(ctx context.Context) error {
-	req := &pb.RangeRequest{Key: []byte(w.sharedKey()), Serializable: w.random.IntN(3) == 0}
-	desc := "a get"
-	if req.Serializable {
-		desc = "a serializable get"
+	key := w.sharedKey()
+	if w.random.IntN(2) == 0 {
+		key = numberedKey(ownRoot(w.random.IntN(writers)), w.random.IntN(ownKeys))
 	}
-	_, err := w.read(ctx, desc, req)
-	return err
+	q := plain(checker.Step{Verb: checker.Get, Key: key})
+	q.Serializable = w.random.IntN(3) == 0
+	return w.request(ctx, q)
 }
 
 func (w *writer) list(ctx context.Context) error {
-	_, err := w.read(ctx, "a list", &pb.RangeRequest{Key: []byte(root), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(root))})
-	return err
+	return w.request(ctx, plain(checker.Step{Verb: checker.Get, Key: root, End: clientv3.GetPrefixRangeEnd(root)}))
 }
 
-// watchNew starts a watch at the current revision, and checks two things. The watch must not begin below any
-// revision that the member has already reported. It must deliver only events after the revision at which it
-// begins.
+// watchNew starts a watch at the current revision, and waits for its first events or progress.
 func (w *writer) watchNew(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	maxSeen, seenIn := w.ledger.maxSeenWithSource()
-	stream, err := openWatch(ctx, w.conn, &pb.WatchCreateRequest{
-		Key: []byte(everything), RangeEnd: []byte(everything), ProgressNotify: true,
-	})
-	if err != nil {
-		return err
-	}
-	r, err := stream.Recv()
-	if err != nil {
-		return err
-	}
-	began := r.Header.Revision
-	if !r.Created || began < maxSeen {
-		w.ledger.Violation("a new watch begins at revision %d, but before it was created, revision %d was reported by %s", began, maxSeen, seenIn)
-	}
-	if r, err = stream.Recv(); err != nil {
-		return err
-	}
-	if len(r.Events) > 0 && r.Events[0].Kv.ModRevision <= began {
-		w.ledger.Violation("a new watch that begins at revision %d received revision %d", began, r.Events[0].Kv.ModRevision)
-	}
-	return nil
+	log := w.ledger.newWatch("a new watch of "+w.name, everything, everything, 0)
+	log.Progress = true
+	return w.watch(ctx, log, func(r *pb.WatchResponse) bool { return !r.Created })
 }
 
 // getOld reads at an old revision, which a concurrent compaction may remove.
 func (w *writer) getOld(ctx context.Context) error {
 	rev := w.randomRevision(w.ledger.compactedAtMost(), w.ledger.maxSeenRev())
-	_, err := w.read(ctx, "a get at a revision", &pb.RangeRequest{
-		Key: []byte(sharedRoot), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(sharedRoot)), Revision: rev,
-	})
+	err := w.request(ctx, plain(checker.Step{Verb: checker.Get, Key: sharedRoot, End: clientv3.GetPrefixRangeEnd(sharedRoot), Rev: rev}))
 	if w.isCompacted(err, rev) {
 		return nil
 	}
@@ -281,7 +267,7 @@ func (w *writer) compact(ctx context.Context, physical bool) error {
 	defer w.ledger.compactionMu.Unlock()
 	low, high := w.ledger.compactedAtMost()+1, w.ledger.maxSeenRev()
 	for _, watch := range w.watches {
-		high = min(high, watch.reachedRev())
+		high = min(high, watch.ResumeRev()-1)
 	}
 	if low > high {
 		return nil
@@ -325,33 +311,30 @@ func (w *writer) askProgress(ctx context.Context) error {
 // test.
 func (w *writer) useLease(ctx context.Context) error {
 	if len(w.leases) == 0 || len(w.leases) < maxLongLeases && w.random.IntN(10) == 0 {
-		l := &lease{id: w.random.Int64N(1<<40) + 1, ttl: longTTL, requestedAt: w.clk.Now()}
+		l := &lease{id: w.random.Int64N(1<<40) + 1, ttl: longTTL}
 		if w.shortLeases < maxShortLeases && w.random.IntN(3) == 0 {
 			l.ttl = shortTTL
 		}
 		if err := w.grant(ctx, l); err != nil {
 			return err
 		}
-		o := w.op()
-		o.steps = []step{w.leasedPut(o, l)}
+		q := plain(w.leasedPut(l))
 		if l.short() {
 			// A short lease may expire at any time, so use it for only one write. That write attaches a key to the
 			// lease, so that the expiry appears in the history as the deletion of the key.
 			w.shortLeases++
-			return w.writeWithShortLease(ctx, o)
+			return w.writeWithShortLease(ctx, q)
 		}
 		w.leases = append(w.leases, l)
-		return w.write(ctx, o)
+		return w.request(ctx, q)
 	}
 	i := w.random.IntN(len(w.leases))
 	l := w.leases[i]
-	o := w.op()
 	switch w.random.IntN(12) {
 	case 0:
 		w.leases = append(w.leases[:i:i], w.leases[i+1:]...)
-		o.revoke = l.id
 		w.ledger.recordRevokeRequest(l)
-		if err := w.write(ctx, o); err != nil {
+		if err := w.request(ctx, checker.Request{Revoke: l.id}); err != nil {
 			return err
 		}
 		w.ledger.recordRevoked(l)
@@ -359,31 +342,34 @@ func (w *writer) useLease(ctx context.Context) error {
 	case 1:
 		return w.keepAlive(ctx, l)
 	default:
-		o.steps = []step{w.leasedPut(o, l)}
+		q := plain(w.leasedPut(l))
 		if w.random.IntN(4) == 0 {
-			other := w.leasedPut(o, w.leases[w.random.IntN(len(w.leases))])
-			if other.key != o.steps[0].key {
-				o.steps = append(o.steps, other)
+			other := w.leasedPut(w.leases[w.random.IntN(len(w.leases))])
+			if other.Key != q.Then[0].Key {
+				q.Txn = true
+				q.Then = append(q.Then, other)
 			}
 		}
-		return w.write(ctx, o)
+		return w.request(ctx, q)
 	}
 }
 
 // leasedPut returns a put that attaches a key to l. The put detaches the key from any previous lease.
-func (w *writer) leasedPut(o *op, l *lease) step {
+func (w *writer) leasedPut(l *lease) checker.Step {
 	key := numberedKey(leaseRoot, w.random.IntN(leaseKeys))
 	if l.short() {
 		key = numberedKey(leaseRoot+"short/", w.random.IntN(shortKeys))
 	}
-	return step{key: key, value: w.value(o), lease: l.id}
+	s := w.putStep(key)
+	s.Lease = l.id
+	return s
 }
 
-// writeWithShortLease is like write, but ignores "lease not found". On a slow machine a short lease may expire before
-// the write.
-func (w *writer) writeWithShortLease(ctx context.Context, o *op) error {
-	err := w.write(ctx, o)
-	if status.Code(err) == codes.NotFound && strings.Contains(err.Error(), "lease not found") {
+// writeWithShortLease ignores "lease not found". On a slow machine a short lease may expire before the write. The
+// checker makes sure that its TTL had passed.
+func (w *writer) writeWithShortLease(ctx context.Context, q checker.Request) error {
+	o, err := w.do(ctx, q)
+	if o.Outcome == checker.Refused {
 		return nil
 	}
 	return err
