@@ -14,8 +14,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/stretchr/testify/require"
 )
 
 // baselinePath holds the baseline: kube-apiserver's warnings and errors about storage in runs against etcd.
@@ -224,14 +222,6 @@ func TestLinesMissingFromBaseline(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-}
-
-func TestCompactorLosesItsWatchOnlyInOutage(t *testing.T) {
-	lines := storageWarnings{}
-	lines.addFrom([]byte("E0102 06:32:53.937935   19898 compact.go:273] etcd: endpoint ([https://127.0.0.1:2379]): " +
-		"etcdserver: mvcc: required revision has been compacted"))
-	require.Len(t, baseline{}.unknown(lines, nil), 1)
-	require.Empty(t, baseline{}.unknown(nil, lines))
 }
 
 // readStorageLog reads kube-apiserver's log up to the given offset. It returns the warnings about storage, split by
