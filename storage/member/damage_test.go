@@ -179,7 +179,7 @@ func (c cell) prepare(t *testing.T) (*machines, *machine, *engine.MemFS) {
 }
 
 // settle waits until the member has exited, or serves all data and has nothing left to repair. It returns true in the
-// second case.
+// second case, and after an exit that allowsExit permits.
 func (c cell) settle(t *testing.T, cluster *machines, m *machine) bool {
 	t.Helper()
 	var failure error
@@ -199,10 +199,22 @@ func (c cell) settle(t *testing.T, cluster *machines, m *machine) bool {
 		return failure != nil || err == nil && (!ready.CheckFiles(t.Context()) || c.role == "alone") && ready.Err() == nil
 	})
 	require.NoError(t, failure)
-	if m.hasExited() && c.when == "running" && (c.file == "." || !errors.As(m.exit, new(*member.DamageError)) && !strings.Contains(m.exit.Error(), "salvage")) {
-		return true // A write has failed, in a directory that is gone. The service manager starts the member again.
+	return !m.hasExited() || c.allowsExit(m.exit)
+}
+
+// allowsExit reports whether a member that is harmed while it runs may exit with the given error, and leave its next
+// start to the service manager. That start must then end like the start of a member that was harmed while it was down.
+func (c cell) allowsExit(exit error) bool {
+	if c.when != "running" {
+		return false
 	}
-	return !m.hasExited()
+	if damage, ok := errors.AsType[*member.DamageError](exit); ok {
+		// A member restarts itself only after it has stored its verdict, so that the next start finds it. It cannot store
+		// one if its whole directory is gone.
+		return c.file == "." && c.fault == "missing" && path.Base(damage.File) == "VERSION"
+	}
+	// A write has failed, in a directory that is gone. An error that recommends salvage is a refusal instead.
+	return !strings.Contains(exit.Error(), "salvage")
 }
 
 // harm applies the cell's fault to the largest file of its kind.
