@@ -234,7 +234,7 @@ func isTimeout(err error) bool {
 func waitGone(ctx context.Context, kv pb.KVClient) error {
 	for {
 		r, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte(bulkPrefix), RangeEnd: []byte(bulkEnd), CountOnly: true})
-		if err == nil && r.Count == 0 || err != nil && !isTimeout(err) {
+		if (err == nil && r.Count == 0) || (err != nil && !isTimeout(err)) {
 			return err
 		}
 		if err := openloop.Sleep(ctx, bulkPoll); err != nil {

@@ -69,7 +69,7 @@ func (c *asyncCall) prepare() (ok bool) {
 	c.req = req
 	read, isRead := req.(*pb.RangeRequest)
 	txn, isTxn := req.(*pb.TxnRequest)
-	if isRead && len(read.RangeEnd) > 0 || isTxn && request.IsReadOnly(txn) {
+	if (isRead && len(read.RangeEnd) > 0) || (isTxn && request.IsReadOnly(txn)) {
 		return false // The request is neither a write nor a single-key read.
 	}
 	if !isRead {

@@ -571,7 +571,7 @@ func TestAsyncCallsUnderOverload(t *testing.T) {
 					}
 				}
 				cancel()
-				if !assert.True(t, err == nil || givesUp && status.Code(err) == codes.Canceled || stopping.Load(), "%v", err) {
+				if !assert.True(t, err == nil || (givesUp && status.Code(err) == codes.Canceled) || stopping.Load(), "%v", err) {
 					return
 				}
 			}

@@ -215,7 +215,7 @@ func (w *worker) update(ctx context.Context) error {
 		return w.reportWrongAnswer("an update of %v has %d answers", scope, len(resp.Responses))
 	}
 	if resp.Succeeded {
-		if value != nil && resp.Responses[0].GetResponsePut() == nil || value == nil && resp.Responses[0].GetResponseDeleteRange().GetDeleted() != 1 {
+		if (value != nil && resp.Responses[0].GetResponsePut() == nil) || (value == nil && resp.Responses[0].GetResponseDeleteRange().GetDeleted() != 1) {
 			return w.reportWrongAnswer("an update of %v was answered by %v", scope, resp.Responses[0])
 		}
 		return w.recordWrite("update", scope, resp.Header.Revision, before, value)

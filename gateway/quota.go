@@ -85,7 +85,7 @@ func (w *writer) reserve(ctx context.Context, op evaluate.Op) (r controlplanes.R
 		r, err = w.cfg.PlaneQuotas.Reserve(op, func(key []byte) ([]byte, error) { return w.currentValue(ctx, key) })
 	}
 	// The last twentieth of the store is for the control planes that keep to their quotas.
-	if quota := w.cfg.QuotaBytes; r.UsesHeadroom && (raise != nil || quota > 0 && w.store.Bytes()+n > quota-quota/20) {
+	if quota := w.cfg.QuotaBytes; r.UsesHeadroom && (raise != nil || (quota > 0 && w.store.Bytes()+n > quota-quota/20)) {
 		err = controlplanes.ErrFull
 	}
 	switch {

@@ -53,7 +53,7 @@ func (r request) slo() string {
 	switch {
 	case r.verb == verbDeleteCollection:
 		return ""
-	case r.verb == "GET" || r.verb == "LIST" && r.scope == "resource":
+	case r.verb == "GET" || (r.verb == "LIST" && r.scope == "resource"):
 		return "reads of one object"
 	case r.verb != "LIST":
 		return "changes"

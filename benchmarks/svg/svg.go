@@ -112,7 +112,7 @@ func NewScale(values []float64, startPos, endPos float64, kind Kind) Scale {
 	switch {
 	case math.IsInf(low, 1): // Nothing is positive.
 		s.high = 1
-	case kind == Log || kind == Auto && high/low > autoLogRatio:
+	case kind == Log || (kind == Auto && high/low > autoLogRatio):
 		s.log = true
 		s.low, s.high = low/1.15, high*1.15
 		if s.high/s.low < 4 { // Widen a narrow range, so that small differences do not look large.

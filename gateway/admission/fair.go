@@ -105,10 +105,10 @@ func (f *fairQueues) push(w *waiter, a *arrival, maxBytes int64) bool {
 		i, variant = i^int(variant&1), variant>>1
 		other := &f.all[i]
 		other.number = i
-		if other.length >= queueLength || other.length > 0 && other.waitingBytes+a.bytes > maxBytes {
+		if other.length >= queueLength || (other.length > 0 && other.waitingBytes+a.bytes > maxBytes) {
 			return
 		}
-		if load := f.load(other); q == nil || load < least || load == least && other.start < q.start {
+		if load := f.load(other); q == nil || load < least || (load == least && other.start < q.start) {
 			q, least = other, load
 		}
 	})
@@ -148,7 +148,7 @@ func (f *fairQueues) first() *waiter {
 	for busyMask := f.busy; busyMask != 0; busyMask &= busyMask - 1 {
 		w := f.all[bits.TrailingZeros64(busyMask)].first
 		if first == nil || w.queue.start < first.queue.start ||
-			w.queue.start == first.queue.start && w.seq < first.seq {
+			(w.queue.start == first.queue.start && w.seq < first.seq) {
 			first = w
 		}
 	}

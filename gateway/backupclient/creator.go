@@ -54,7 +54,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 		opts.Progress = func(Progress) {}
 	}
 	// After a CORRUPT alarm, the earlier backups are suspect too.
-	opts.Full = opts.Full || to.Previous != nil && hasCorruptAlarm(to.Previous)
+	opts.Full = opts.Full || (to.Previous != nil && hasCorruptAlarm(to.Previous))
 	c := creator{to: to, cancel: cancel, Options: opts}
 	// "backup create" (onBegin == nil) may use a member that has no quorum. "backup follow" must not.
 	cfg.AllowNoQuorum = c.onBegin == nil

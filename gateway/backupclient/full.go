@@ -40,7 +40,7 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	}
 	// Flag the backup as unconfirmed if the member has no quorum. Older members send neither head.Mark nor
 	// head.Unconfirmed, so test their quorum directly.
-	m.Unconfirmed = head.Unconfirmed || head.Mark == nil && !hasQuorum(ctx, conn)
+	m.Unconfirmed = head.Unconfirmed || (head.Mark == nil && !hasQuorum(ctx, conn))
 	if mark := head.Mark; mark != nil {
 		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
 		m.MemberTime = time.UnixMilli(head.Time).UTC()

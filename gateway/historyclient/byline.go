@@ -66,8 +66,8 @@ func describe(a *historypb.Author) string {
 	}
 	// Omit the groups that are obvious from the user's name, such as system:nodes for a node.
 	groups := slices.DeleteFunc(slices.Clone(a.Groups), func(g string) bool {
-		return g == "system:authenticated" || g == "system:nodes" && strings.HasPrefix(a.User, "system:node:") ||
-			strings.HasPrefix(g, "system:serviceaccounts") && strings.HasPrefix(a.User, "system:serviceaccount:")
+		return g == "system:authenticated" || (g == "system:nodes" && strings.HasPrefix(a.User, "system:node:")) ||
+			(strings.HasPrefix(g, "system:serviceaccounts") && strings.HasPrefix(a.User, "system:serviceaccount:"))
 	})
 	if len(groups) > 0 {
 		text += " [" + strings.Join(groups, ",") + "]"

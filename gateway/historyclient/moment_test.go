@@ -121,6 +121,6 @@ func FuzzParseMoment(f *testing.F) {
 		if err != nil || m == nil {
 			return
 		}
-		require.True(t, m.GetRevision() > 0 || m.GetTime() >= 0 && (m.GetTime() <= now.UnixMilli() || m.GetTime() == 1<<52), "%v", m)
+		require.True(t, m.GetRevision() > 0 || (m.GetTime() >= 0 && (m.GetTime() <= now.UnixMilli() || m.GetTime() == 1<<52)), "%v", m)
 	})
 }

@@ -145,7 +145,7 @@ func (r *Record) compare(before, after *unstructured.Unstructured, beforeValue, 
 
 // OnlyStatus reports whether a version changed nothing but the status.
 func (r *Record) OnlyStatus() bool {
-	return r.ChangeType == Unchanged || r.Note == "" && len(r.Changes) > 0 && objects.OnlyStatus(r.Changes)
+	return r.ChangeType == Unchanged || (r.Note == "" && len(r.Changes) > 0 && objects.OnlyStatus(r.Changes))
 }
 
 // maxSummaryChanges is the maximum number of changed fields that a summary lists.

@@ -60,7 +60,7 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 		return nil, errors.New("no endpoint specified")
 	}
 	u, err := url.Parse(e.URLs[attempt%len(e.URLs)])
-	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+	if err != nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") {
 		return nil, fmt.Errorf("endpoint %q is not an http:// or https:// URL", e.URLs[attempt%len(e.URLs)])
 	}
 	transport := insecure.NewCredentials()
@@ -183,7 +183,7 @@ func (c *cluster) leases(ctx context.Context) (map[int64]bool, error) {
 // timeToLive returns the TTL information of a lease, or nil if the lease has expired or was revoked.
 func (c *cluster) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeToLiveResponse, error) {
 	r, err := c.lease.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id})
-	if status.Code(err) == codes.NotFound || err == nil && r.TTL < 0 {
+	if status.Code(err) == codes.NotFound || (err == nil && r.TTL < 0) {
 		r, err = nil, nil
 	}
 	return r, err

@@ -95,7 +95,7 @@ func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.Ha
 	default:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{})
 	}
-	if isCompacted(err) || err == nil && revision <= compacted && r.Header.GetRevision() != revision {
+	if isCompacted(err) || (err == nil && revision <= compacted && r.Header.GetRevision() != revision) {
 		return nil, errCompactedDuringCompare
 	}
 	return r, err

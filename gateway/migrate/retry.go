@@ -40,7 +40,7 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirr
 		// settings. In that case retry: the next attempt will log in.
 		needsLogin := cfg.To.User != "" && err != nil &&
 			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
-		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {
+		if err == nil || ctx.Err() != nil || (!isTransient(err) && !needsLogin) {
 			return err
 		}
 		cfg.OnRetry(err)

@@ -38,7 +38,7 @@ func (m *mirror) checkRoutes(ctx context.Context, file *snapshot.File) error {
 		return nil
 	}
 	dst, err := historypb.NewControlPlanesClient(m.dst.conn).List(ctx, &historypb.ListControlPlanesRequest{})
-	if status.Code(err) == codes.Unimplemented || err == nil && !dst.Routed {
+	if status.Code(err) == codes.Unimplemented || (err == nil && !dst.Routed) {
 		return nil // An older release does not tell its prefix.
 	}
 	if err != nil {

@@ -67,7 +67,7 @@ func (b *protobufBudget) check(typ reflect.Type, content []byte, depth int) erro
 		switch {
 		case wireType != protowire.BytesType:
 		case typ == reflect.TypeFor[resource.Quantity]():
-			if i := bytes.LastIndexAny(field, "eE"); len(field) > maxQuantityBytes || i >= 0 && len(field[i+1:]) > maxExponentBytes {
+			if i := bytes.LastIndexAny(field, "eE"); len(field) > maxQuantityBytes || (i >= 0 && len(field[i+1:]) > maxExponentBytes) {
 				err = ErrTooComplex
 			}
 		case kind == reflect.Map:

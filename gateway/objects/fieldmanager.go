@@ -62,7 +62,7 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	// Drop the managedFields entries that are too old to come from this write. Keep entries without a timestamp,
 	// because a write to the scale subresource records no time.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
-		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
+		return e.Manager == placeholderManager || (e.Time != nil && e.Time.Time.Before(since))
 	})
 	add := func(wrote func(metav1.ManagedFieldsEntry) bool) {
 		for _, e := range recent {
@@ -142,7 +142,7 @@ func child(parent any, step fieldpath.PathElement) any {
 	for _, item := range items {
 		fields, _ := item.(map[string]any)
 		differs := func(f value.Field) bool { return !value.Equals(f.Value, value.NewValueInterface(fields[f.Name])) }
-		if step.Key != nil && !slices.ContainsFunc(*step.Key, differs) || step.Value != nil && value.Equals(*step.Value, value.NewValueInterface(item)) {
+		if (step.Key != nil && !slices.ContainsFunc(*step.Key, differs)) || (step.Value != nil && value.Equals(*step.Value, value.NewValueInterface(item))) {
 			return item
 		}
 	}

@@ -170,7 +170,7 @@ func IsAutoCreated(obj *unstructured.Unstructured) bool {
 	case "EndpointSlice/discovery.k8s.io":
 		// People write EndpointSlices for Services without a selector. kube-apiserver writes the one for itself.
 		return strings.HasSuffix(obj.GetLabels()["endpointslice.kubernetes.io/managed-by"], "-controller.k8s.io") ||
-			obj.GetNamespace() == metav1.NamespaceDefault && obj.GetName() == "kubernetes"
+			(obj.GetNamespace() == metav1.NamespaceDefault && obj.GetName() == "kubernetes")
 	case "APIService/apiregistration.k8s.io":
 		return obj.GetLabels()["kube-aggregator.kubernetes.io/automanaged"] != ""
 	case "Endpoints/":

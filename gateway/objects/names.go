@@ -52,7 +52,7 @@ var builtinResources = sync.OnceValue(func() map[string]schema.GroupResource {
 		}
 		// If a resource exists in two API groups, choose the group that comes first alphabetically, but rank
 		// "extensions" last.
-		if other, ok := all[path]; !ok || other.Group == "extensions" || r.Group != "extensions" && r.Group < other.Group {
+		if other, ok := all[path]; !ok || other.Group == "extensions" || (r.Group != "extensions" && r.Group < other.Group) {
 			all[path] = r
 		}
 	}

@@ -20,7 +20,7 @@ func holdsSecret(path string) bool {
 	top, _, _ := strings.Cut(path, ".")
 	top, _, _ = strings.Cut(top, "[")
 	annotation, isAnnotation := strings.CutPrefix(path, annotationsPath+".")
-	return top == "data" || top == "stringData" || path == "metadata" || isAnnotation && holdsCopy(annotation)
+	return top == "data" || top == "stringData" || path == "metadata" || (isAnnotation && holdsCopy(annotation))
 }
 
 // holdsCopy reports whether an annotation might contain a copy of its object. kubectl, kapp and Rancher write such

@@ -146,7 +146,7 @@ func (c *counter) mayRead(ctx context.Context, o object) bool {
 	by, ok := userInfo.(*caller)
 	if !ok {
 		prefix, err := c.chooser.prefixFor(ctx)
-		return o.GetName() == route.OtherName || err == nil && strings.HasPrefix(p, prefix.Root())
+		return o.GetName() == route.OtherName || (err == nil && strings.HasPrefix(p, prefix.Root()))
 	}
 	key, end := []byte{0}, []byte{0} // By default, require the right to read all keys.
 	if p != "" {

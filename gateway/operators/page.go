@@ -179,7 +179,7 @@ func (p *page) toObjectVersion(v *member.PastVersion, ref *objectRef) (item *v1a
 	item.By, item.Authors = record.Managers(), v1alpha1.FromProto(record.Authors)
 	matchesLabels = p.selector == nil || p.selector.Empty()
 	for _, obj := range []*unstructured.Unstructured{p.describer.Before, p.describer.Object} {
-		matchesLabels = matchesLabels || obj != nil && p.selector.Matches(labels.Set(obj.GetLabels()))
+		matchesLabels = matchesLabels || (obj != nil && p.selector.Matches(labels.Set(obj.GetLabels())))
 	}
 	if v.Tombstone {
 		return item, matchesLabels, nil

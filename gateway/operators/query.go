@@ -55,7 +55,7 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 			return err
 		}
 	}
-	if strings.Contains(q.name, "/") || q.name != "" && q.path == "" {
+	if strings.Contains(q.name, "/") || (q.name != "" && q.path == "") {
 		return errors.New(`the field selector "objectName" requires the field selector "resource", ` +
 			"and must not contain a slash")
 	}

@@ -53,7 +53,7 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 	found, err := s.cfg.Search(ctx, r, func(key []byte) (bool, error) {
 		// Hide the objects of other namespaces. Let cluster-scoped objects pass, because the search also reads
 		// CustomResourceDefinitions through this filter.
-		if ref := objectRefOf(q.prefix, key); ref == nil || scope.Namespace != "" && ref.namespace != "" && ref.namespace != scope.Namespace {
+		if ref := objectRefOf(q.prefix, key); ref == nil || (scope.Namespace != "" && ref.namespace != "" && ref.namespace != scope.Namespace) {
 			return false, nil
 		}
 		return may(key)

@@ -198,7 +198,7 @@ type watcherState struct {
 }
 
 func (w *watcherState) wants(ev *mvccpb.Event) bool {
-	if ev.Type == mvccpb.Event_DELETE && w.watch.NoDelete || ev.Type == mvccpb.Event_PUT && w.watch.NoPut {
+	if (ev.Type == mvccpb.Event_DELETE && w.watch.NoDelete) || (ev.Type == mvccpb.Event_PUT && w.watch.NoPut) {
 		return false
 	}
 	return ev.Kv.ModRevision >= w.firstRevision && contains(w.watch.Key, w.watch.End, ev.Kv.Key)

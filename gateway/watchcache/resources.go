@@ -175,7 +175,7 @@ func (rs *resources) ofSpan(span mvcc.Span) *resource {
 		return nil
 	}
 	path := rs.mapper.ResourcePath(span.Key)
-	if path == nil || !bytes.HasPrefix(span.End, path) && !isEndOf(span.End, path) {
+	if path == nil || (!bytes.HasPrefix(span.End, path) && !isEndOf(span.End, path)) {
 		return nil
 	}
 	return rs.getOrCreate(path)

@@ -384,7 +384,7 @@ func (s *Stream) beginCycle() bool {
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			isWaiting := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || isWaiting
-			held := (s.barrier != 0 && w.next > s.barrier || isWaiting) && !w.removed
+			held := ((s.barrier != 0 && w.next > s.barrier) || isWaiting) && !w.removed
 			if held {
 				s.nextWork = append(s.nextWork, w)
 			}
@@ -416,7 +416,7 @@ func (s *Stream) read(w *Watcher) (revision int64) {
 		if e.revision < w.next {
 			continue
 		}
-		if s.fullAt(e.revision, last) || s.barrier != 0 && e.revision > s.barrier {
+		if s.fullAt(e.revision, last) || (s.barrier != 0 && e.revision > s.barrier) {
 			more = true
 			break
 		}

@@ -172,7 +172,7 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bul
 
 	seg := w.last
 	n := seg.n.Load()
-	if n == segmentBatches || n > 0 && (bulkDelete != nil || seg.bulk != nil || seg.bytes >= w.limit()/8) {
+	if n == segmentBatches || (n > 0 && (bulkDelete != nil || seg.bulk != nil || seg.bytes >= w.limit()/8)) {
 		seg = w.extend(seg, before)
 		n, addedSegment = 0, true
 	}
@@ -208,7 +208,7 @@ func (w *window) isFullLocked(oldestEnd int64) bool {
 	// w.fannedOutRev is the last distributed revision.
 	//
 	// NB: use <, not <=. The hub's read position can stay in a segment until the hub distributes a later revision.
-	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fannedOutRev.Load()
+	return size > w.maxBytes || w.events.Load() > w.maxEvents || (size > w.limit() && oldestEnd < w.fannedOutRev.Load())
 }
 
 // extend appends an empty segment to the window and returns that segment. It drops the oldest segments if the window is

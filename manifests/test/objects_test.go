@@ -174,7 +174,7 @@ func checkPod(t *testing.T, pod podInfo) error {
 		}
 		env[e.Name] = map[string]string{"metadata.name": "pebbledash-0", "metadata.namespace": "pebbledash"}[e.ValueFrom.FieldRef.FieldPath]
 	}
-	if len(c.Command) == 0 || c.Command[0] != "pebbledash" && c.Command[0] != "etcd" {
+	if len(c.Command) == 0 || (c.Command[0] != "pebbledash" && c.Command[0] != "etcd") {
 		return errors.New("the command is not pebbledash")
 	}
 	var args []string

@@ -36,7 +36,7 @@ func checkUnit(t *testing.T, content string) error {
 	require.NoError(t, os.WriteFile(file, program.ReplaceAll([]byte(content), []byte("ExecStart=/bin/true")), 0o600))
 	for _, args := range [][]string{{"verify", file}, {"security", "--offline=yes", "--threshold=" + maxExposure, file}} {
 		out, err := exec.CommandContext(t.Context(), analyze, args...).CombinedOutput()
-		if err != nil || args[0] == "verify" && len(out) > 0 {
+		if err != nil || (args[0] == "verify" && len(out) > 0) {
 			return fmt.Errorf("%s: %s", args[0], out)
 		}
 	}

@@ -30,7 +30,7 @@ func Parse(text string) (int64, error) {
 	hasUnit := strings.ContainsAny(strings.ToUpper(text), "KMGTPE")
 	// The library would read 1,5G as 15G, and 0.5 as 0, which often means "no limit".
 	n, err := humanize.ParseBytes(text)
-	if err != nil || n > math.MaxInt64 || strings.Contains(text, ",") || strings.Contains(text, ".") && (n == 0 || !hasUnit) {
+	if err != nil || n > math.MaxInt64 || strings.Contains(text, ",") || (strings.Contains(text, ".") && (n == 0 || !hasUnit)) {
 		return 0, fmt.Errorf("%q is not a size; give a number of bytes, or add a unit, as in 2Gi, 2GiB or 2G", text)
 	}
 	return int64(n), nil

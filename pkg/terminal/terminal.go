@@ -28,7 +28,7 @@ func escape(s string, allowed []string) string {
 	copied := 0 // length of the prefix of s that has been escaped into out
 	for i, r := range s {
 		invalid := r == utf8.RuneError && !strings.HasPrefix(s[i:], string(utf8.RuneError))
-		if !invalid && (!unicode.IsControl(r) || r == '\n' || r == '\t') ||
+		if (!invalid && (!unicode.IsControl(r) || r == '\n' || r == '\t')) ||
 			slices.ContainsFunc(allowed, func(sequence string) bool { return strings.HasPrefix(s[i:], sequence) }) {
 			continue
 		}

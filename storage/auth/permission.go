@@ -87,7 +87,7 @@ func (s span) endsBefore(key []byte) bool { return s.end != nil && bytes.Compare
 // Otherwise, if end is empty or end <= key, only the single key is checked.
 func (s spans) contain(key, end []byte) bool {
 	i := sort.Search(len(s), func(i int) bool { return bytes.Compare(s[i].begin, key) > 0 }) - 1
-	if i < 0 || s[i].end != nil && bytes.Compare(s[i].end, key) <= 0 {
+	if i < 0 || (s[i].end != nil && bytes.Compare(s[i].end, key) <= 0) {
 		return false
 	}
 	switch {

@@ -55,7 +55,7 @@ func ParseKey(in io.Reader) (*Key, error) {
 // Keys are ASCII, so dropping the NULs and the byte order mark also decodes UTF-16. Each key has a checksum.
 func normalizeKeyFile(text string) string {
 	text = strings.Map(func(r rune) rune {
-		if r == '\n' || r == '\r' || ' ' < r && r <= '~' && !strings.ContainsRune("\"'`", r) {
+		if r == '\n' || r == '\r' || (' ' < r && r <= '~' && !strings.ContainsRune("\"'`", r)) {
 			return r
 		}
 		return -1

@@ -41,7 +41,7 @@ func (l *Line) isLoose() bool {
 // sharesCluster reports whether two lines seem to come from the same running cluster. An equal cluster ID is not enough,
 // because a restored copy can have it too.
 func (l *Line) sharesCluster(other *Line) bool {
-	return l == other || l.ClusterID() == other.ClusterID() && (l.isLoose() || other.isLoose())
+	return l == other || (l.ClusterID() == other.ClusterID() && (l.isLoose() || other.isLoose()))
 }
 
 // precedes reports whether l ended before the other line began.
@@ -58,7 +58,7 @@ func (l *Line) mightMean(target Point, rival *Line) bool {
 	}
 	began, ended := l.Period()
 	rivalBegan, _ := rival.Period()
-	return began.Before(rivalBegan) || began.Before(target.Time) && target.Time.Before(ended)
+	return began.Before(rivalBegan) || (began.Before(target.Time) && target.Time.Before(ended))
 }
 
 // checkNewest returns an error if another line might hold the state that the user means by "the newest".

@@ -172,7 +172,7 @@ func (c *Catalog) At(ctx context.Context, lineName string, target Point) (*Plan,
 	found := covering[0]
 	for _, l := range lines {
 		isRival := !l.sharesCluster(found) && !l.precedes(found) && !found.precedes(l)
-		if slices.Contains(covering, l) || isRival && l.mightMean(target, found) {
+		if slices.Contains(covering, l) || (isRival && l.mightMean(target, found)) {
 			candidates = append(candidates, l)
 		}
 	}
@@ -223,7 +223,7 @@ func (l *Line) locate(at Point) (found *Span, before int) {
 				if s.Revision <= at.Revision && at.Revision <= span.To.Revision {
 					found, before = &span, i
 				}
-			case s.Time.Equal(at.Time) || s.Time.Before(at.Time) && at.Time.Before(next.Time):
+			case s.Time.Equal(at.Time) || (s.Time.Before(at.Time) && at.Time.Before(next.Time)):
 				// The requested time lies between s.Time and next.Time. Clock jumps can make such intervals overlap.
 				// Pick the shortest matching interval, because it is the most precise.
 				if (found == nil || w.Abs() <= width) && !span.jumpsOver(i, at.Time) {

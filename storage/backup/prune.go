@@ -52,7 +52,7 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (PruneResult, er
 // PruneWith is like Prune, but has options for a repository with several lines.
 func (r *Repository) PruneWith(ctx context.Context, opts PruneOptions) (p PruneResult, err error) {
 	rule := opts.Retention
-	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || min(rule.Within, opts.OtherLines) < 0 || rule == (Retention{}) && opts.Discard == "" && !opts.DiscardUnreadable {
+	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || min(rule.Within, opts.OtherLines) < 0 || (rule == (Retention{}) && opts.Discard == "" && !opts.DiscardUnreadable) {
 		return p, errors.New("the --keep flags must not be negative, and at least one must be positive")
 	}
 	// If this process stalls, its lock on a bucket can expire, and another process can start a backup while Prune is
@@ -189,7 +189,7 @@ func (r *Repository) listAndLock(ctx context.Context, isDryRun bool) (c *Catalog
 		return nil, nil, nil, err
 	}
 	after, err := r.IDs(ctx)
-	if err == nil && (!slices.Equal(before, after) || c.vanishedErr == nil && !slices.Equal(before, c.IDs)) {
+	if err == nil && (!slices.Equal(before, after) || (c.vanishedErr == nil && !slices.Equal(before, c.IDs))) {
 		err = fmt.Errorf("repository %s: %w: another process has just added or removed a backup; try again", r, ErrInUse)
 	}
 	if err != nil {
@@ -245,7 +245,7 @@ func (c *Catalog) unneededSegments(needsSegments map[string]bool) (expired, orph
 			continue
 		}
 		for _, s := range l.Segments {
-			if s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {
+			if s.To < l.Backups[first].Revision || (s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time)) {
 				expired = append(expired, s)
 			}
 		}

@@ -174,8 +174,8 @@ func (s *simulation) checkRule(rule backup.Retention, before *backup.Catalog) {
 	oldest := slices.Min(slices.Collect(maps.Keys(wanted)))
 	for i, m := range all {
 		isEnd := i == len(all)-1 || all[i+1].Line != m.Line
-		want, got := wanted[m.ID] || isEnd && m.ID > oldest, slices.Contains(after.IDs, m.ID)
-		require.True(t, got == want || got && isEnd && s.hasJumps, "backup %s: kept is %v", m.ID, got)
+		want, got := wanted[m.ID] || (isEnd && m.ID > oldest), slices.Contains(after.IDs, m.ID)
+		require.True(t, got == want || (got && isEnd && s.hasJumps), "backup %s: kept is %v", m.ID, got)
 		for _, f := range slices.Concat(m.Files, m.Increments) {
 			used[objectOf(f)] = used[objectOf(f)] || got
 		}
@@ -186,7 +186,7 @@ func (s *simulation) checkRule(rule backup.Retention, before *backup.Catalog) {
 	for _, l := range before.Lines {
 		for _, segment := range l.Segments {
 			got := slices.ContainsFunc(after.Lines, func(l *backup.Line) bool { return slices.Contains(l.Segments, segment) })
-			if l.Name == start.Line && segment.To != start.Revision || l.Backups[0].ID > start.ID && segment.To > l.Backups[0].Revision {
+			if (l.Name == start.Line && segment.To != start.Revision) || (l.Backups[0].ID > start.ID && segment.To > l.Backups[0].Revision) {
 				require.Equal(t, l.Name != start.Line || segment.To > start.Revision, got, "segment %+v", segment)
 			}
 		}
@@ -207,7 +207,7 @@ func (s *simulation) checkPlans() {
 		spans, writes, isCovered := l.Spans(), s.writes[l.ClusterID()], false
 		for _, w := range writes {
 			rev := w.Revision
-			isCovered = isCovered && slices.ContainsFunc(l.Segments, func(g backup.Segment) bool { return g.After < rev && rev <= g.To }) ||
+			isCovered = (isCovered && slices.ContainsFunc(l.Segments, func(g backup.Segment) bool { return g.After < rev && rev <= g.To })) ||
 				slices.ContainsFunc(l.Backups, func(m *backup.Manifest) bool { return m.Revision == rev })
 			isListed := slices.ContainsFunc(spans, func(p backup.Span) bool { return p.From.Revision <= rev && rev <= p.To.Revision })
 			require.Equal(t, isCovered, isListed, "revision %d", rev)
@@ -243,5 +243,5 @@ func (s *simulation) checkPlan(p *backup.Plan, want int64) {
 	for _, segment := range p.Segments {
 		reached, ok = segment.To, ok && segment.After <= reached && reached <= segment.To
 	}
-	require.True(s.t, ok && (reached == want || p.Partial && reached > want), "revision %d has the plan %+v", want, p)
+	require.True(s.t, ok && (reached == want || (p.Partial && reached > want)), "revision %d has the plan %+v", want, p)
 }

@@ -226,7 +226,7 @@ func (rs *Restore) advance(ctx context.Context, increments []File, p *Plan) erro
 // the leases, users and compaction at the change set's end.
 func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64, partial bool) error {
 	head, from := changes.Head, rs.position
-	if head.After.Revision > from.Revision || head.To.Revision < from.Revision || head.Gap && head.After.Revision != from.Revision {
+	if head.After.Revision > from.Revision || head.To.Revision < from.Revision || (head.Gap && head.After.Revision != from.Revision) {
 		return fmt.Errorf("cannot apply the changes from revision %d to %d: "+
 			"the data restored so far ends at revision %d", head.After.Revision, head.To.Revision, from.Revision)
 	}

@@ -52,7 +52,7 @@ func (c *checker) readMeta(size int64) (root uint64, err error) {
 		pageSize := uint64(binary.LittleEndian.Uint32(m[8:]))
 		if binary.LittleEndian.Uint32(m) != magic || binary.LittleEndian.Uint32(m[4:]) != version ||
 			sum.Sum64() != binary.LittleEndian.Uint64(m[metaLen-8:]) || pageSize < 1<<10 || pageSize > 64<<10 ||
-			at != 0 && uint64(at) != pageSize {
+			(at != 0 && uint64(at) != pageSize) {
 			continue
 		}
 		if id := binary.LittleEndian.Uint64(m[48:]); !found || id > txid {
@@ -144,7 +144,7 @@ func (c *checker) checkElements(name string, b []byte, depth int, inNameTree boo
 	}
 	kind := binary.LittleEndian.Uint16(b[8:])
 	count := int(binary.LittleEndian.Uint16(b[10:]))
-	if headerLen+count*elementLen > len(b) || kind != kindLeaf && kind != kindBranch || kind == kindBranch && count == 0 {
+	if headerLen+count*elementLen > len(b) || (kind != kindLeaf && kind != kindBranch) || (kind == kindBranch && count == 0) {
 		return fmt.Errorf("%s has an invalid header: kind %d, %d elements", name, kind, count)
 	}
 	last := parentKey
@@ -155,7 +155,7 @@ func (c *checker) checkElements(name string, b []byte, depth int, inNameTree boo
 			return fmt.Errorf("%s: element %d has an invalid offset or length", name, i)
 		}
 		key := e[at : at+keyLen]
-		if order := bytes.Compare(last, key); last != nil && (order > 0 || order == 0 && i > 0) {
+		if order := bytes.Compare(last, key); last != nil && (order > 0 || (order == 0 && i > 0)) {
 			return fmt.Errorf("%s: keys are out of order: %x follows %x", name, key, last)
 		}
 		last = key

@@ -147,7 +147,7 @@ func (c *converter) advance(ctx context.Context) (isDecided bool, err error) {
 		return false, err
 	}
 	for _, a := range others {
-		if a.Build.ID != c.self.Build.ID || c.self.IsSealed && !a.IsSealed {
+		if a.Build.ID != c.self.Build.ID || (c.self.IsSealed && !a.IsSealed) {
 			return false, waitFor("%s is copying the converted data", a.label)
 		}
 	}

@@ -39,7 +39,7 @@ func (f Folder) installOurs() error {
 		func() error { return f.moveLogAside(aside) },
 		func() error {
 			return eachName(f.path(convertedName, member.FolderName), func(path, name string) error {
-				if name == etcddir.SnapName || name == etcddir.WALName && exists(f.path(name)) {
+				if name == etcddir.SnapName || (name == etcddir.WALName && exists(f.path(name))) {
 					return nil
 				}
 				return f.move(path, f.path(name))
@@ -58,7 +58,7 @@ func (f Folder) hasDefaultWALDir() bool { return isSameFile(f.walDir(), f.path(e
 // isEtcdLog reports whether a name in the log's directory belongs to etcd. A --wal-dir may have the operator's files too.
 func (f Folder) isEtcdLog(name string) bool {
 	return slices.Contains([]string{".wal", ".tmp", ".broken"}, filepath.Ext(name)) ||
-		f.hasDefaultWALDir() && name != member.StrayName && name != "lost+found" && !strings.HasPrefix(name, probeName)
+		(f.hasDefaultWALDir() && name != member.StrayName && name != "lost+found" && !strings.HasPrefix(name, probeName))
 }
 
 // moveLogAside moves etcd's log to the given path below member/, or below the log's directory if that is on another

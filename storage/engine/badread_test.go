@@ -34,7 +34,7 @@ func TestBadReadDuringOpen(t *testing.T) {
 					require.NoError(t, db.Close())
 				}
 				spoiled = fs.countdown.Load() <= 0
-				require.True(t, spoiled || read > 1 && err == nil)
+				require.True(t, spoiled || (read > 1 && err == nil))
 				require.False(t, engine.IsBroken(err))
 				require.Equal(t, map[string]int{"a": 10}, spanValues(t, open(t, mem, cfg.EnableWAL), 'a'), "read %d", read)
 			}
@@ -61,7 +61,7 @@ func TestBadReadDuringCompaction(t *testing.T) {
 				fs.countdown.Store(read)
 				err = breaker.Do(func() error { return errors.Join(db.Compact(t.Context(), lower, upper), db.Close()) })
 				spoiled = fs.countdown.Load() <= 0
-				require.True(t, spoiled || read > 1 && err == nil)
+				require.True(t, spoiled || (read > 1 && err == nil))
 				// After a failure Do returns early. Give Pebble a chance to do harm.
 				for range 1000 {
 					runtime.Gosched()
@@ -94,7 +94,7 @@ func TestBadReadDuringBreakerOpen(t *testing.T) {
 			return err
 		})
 		require.NotErrorIs(t, err, engine.ErrStillOpen, "read %d", read)
-		require.True(t, spoiled || read > 1 && err == nil)
+		require.True(t, spoiled || (read > 1 && err == nil))
 		if err == nil {
 			require.NoError(t, db.Close())
 		}

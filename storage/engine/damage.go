@@ -54,7 +54,7 @@ func IsDamage(err error) bool {
 func IsBroken(err error) bool {
 	// Pebble has no sentinel for a table of the wrong size (see TestTruncatedTable in storage/history).
 	return IsDamage(err) || errors.Is(err, fs.ErrNotExist) ||
-		err != nil && strings.Contains(err.Error(), "object size mismatch")
+		(err != nil && strings.Contains(err.Error(), "object size mismatch"))
 }
 
 // RetryIfBroken opens a database with the given function. It retries once if the database in dir seems damaged, because

@@ -105,7 +105,7 @@ func (d *DB) stillObsolete(names []string) ([]string, error) {
 	return slices.DeleteFunc(names, func(name string) bool {
 		ext := path.Ext(name)
 		number, err := strconv.ParseUint(strings.TrimSuffix(name, ext), 10, 64)
-		if err != nil || live[number] || ext != tableSuffix && (ext != blobSuffix || !hasOldBlobs) {
+		if err != nil || live[number] || (ext != tableSuffix && (ext != blobSuffix || !hasOldBlobs)) {
 			return true
 		}
 		_, err = d.fs.Stat(d.fs.PathJoin(d.dir, name))

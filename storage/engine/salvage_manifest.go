@@ -70,7 +70,7 @@ func salvageRecords(content []byte, fn func(record []byte)) (hasGap bool, damage
 		if n == 0 && isInStep {
 			n = mendChunk(rest)
 		}
-		hasGap = hasGap || n > 0 && !isInStep
+		hasGap = hasGap || (n > 0 && !isInStep)
 		if isInStep = n > 0; !isInStep {
 			record, at = nil, at+1
 			continue

@@ -27,7 +27,7 @@ type bufferedFS struct {
 // Create implements FS.
 func (fs *bufferedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := fs.FS.Create(name, category)
-	if err != nil || !strings.HasSuffix(name, tableSuffix) && !strings.HasSuffix(name, blobSuffix) {
+	if err != nil || (!strings.HasSuffix(name, tableSuffix) && !strings.HasSuffix(name, blobSuffix)) {
 		return f, err
 	}
 	return newBufferedFile(inPortions(f, fs.pace)), nil

@@ -142,7 +142,7 @@ func (l v2Members) apply(data []byte, stored map[uint64]snapshot.Member) error {
 	var isURLTaken, hasLearner bool
 	for _, other := range l.current {
 		hasLearner = hasLearner || other.IsLearner
-		isURLTaken = isURLTaken || other.ID != id && slices.ContainsFunc(other.PeerURLs, func(u string) bool { return slices.Contains(wanted.PeerURLs, u) })
+		isURLTaken = isURLTaken || (other.ID != id && slices.ContainsFunc(other.PeerURLs, func(u string) bool { return slices.Contains(wanted.PeerURLs, u) }))
 	}
 	switch m, isListed := l.current[id]; {
 	case l.removed[id], isURLTaken, isListed != (kind == changeRemove || kind == changeUpdate || wanted.IsPromote):

@@ -135,7 +135,7 @@ func (r *replay) loadKeys(ctx context.Context, requests []*pb.InternalRaftReques
 	}
 	last, err := r.file.Versions(ctx, func(v *mvcc.Version) error {
 		needsValue := named[string(v.Key)]
-		needsKey := needsValue || v.Head.Lease != 0 && leases[v.Head.Lease]
+		needsKey := needsValue || (v.Head.Lease != 0 && leases[v.Head.Lease])
 		for _, a := range ranges {
 			if mvcc.SpanOf(a.key, a.end).Contains(v.Key) {
 				needsKey, needsValue = true, needsValue || a.comparesValue

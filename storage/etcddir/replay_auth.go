@@ -31,7 +31,7 @@ func loadUsers(tables snapshot.Tables) (*auth.State, error) {
 // checkPermitted returns an error unless every version of etcd permits the request. etcd checks permissions when it
 // applies an entry, and its patch releases have added checks.
 func (r *replay) checkPermitted(request *pb.InternalRaftRequest) (err error) {
-	if !r.users.Enabled() || request.Txn == nil && request.LeaseRevoke == nil {
+	if !r.users.Enabled() || (request.Txn == nil && request.LeaseRevoke == nil) {
 		return nil
 	}
 	user := auth.Identity{User: request.Header.GetUsername(), Revision: request.Header.GetAuthRevision()}

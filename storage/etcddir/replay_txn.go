@@ -98,7 +98,7 @@ func holds(c *pb.Compare, v *mvcc.Version) bool {
 // fails reports whether op makes its whole transaction fail.
 func (r *replay) fails(op *pb.RequestOp) bool {
 	if put := op.GetRequestPut(); put != nil {
-		return r.leases[put.Lease].ID != put.Lease || (put.IgnoreValue || put.IgnoreLease) && r.keys[string(put.Key)] == nil
+		return r.leases[put.Lease].ID != put.Lease || ((put.IgnoreValue || put.IgnoreLease) && r.keys[string(put.Key)] == nil)
 	}
 	rev := op.GetRequestRange().GetRevision()
 	return rev > 0 && (rev < r.compacted || rev > r.revision)

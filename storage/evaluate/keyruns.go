@@ -43,7 +43,7 @@ func (k *keyRuns) appendIn(dst []string, span mvcc.Span) []string {
 			end = k.starts[i+1]
 		}
 		run := k.keys[start:end]
-		if run[len(run)-1] < lower || span.End != nil && run[0] >= upper {
+		if run[len(run)-1] < lower || (span.End != nil && run[0] >= upper) {
 			continue
 		}
 		from, _ := slices.BinarySearch(run, lower)

@@ -34,7 +34,7 @@ func (m *mergedCursor) Next() bool {
 		if m.Err() != nil {
 			return false
 		}
-		if len(m.unappliedKeys) == 0 || m.baseOK && string(m.baseKey) < m.unappliedKeys[0] {
+		if len(m.unappliedKeys) == 0 || (m.baseOK && string(m.baseKey) < m.unappliedKeys[0]) {
 			m.current = nil
 			m.currentKey, m.baseRead = m.baseKey, false
 			return m.baseOK

@@ -83,7 +83,7 @@ func (m *Mirror) Check() error {
 					last, c.Sub, sub)
 			}
 			sub = c.Sub
-			if len(c.Key) == 0 || !c.Deleted && (c.Create <= 0 || c.Create > last || c.Version <= 0 || c.Version > mvcc.MaxImportedRevision) {
+			if len(c.Key) == 0 || (!c.Deleted && (c.Create <= 0 || c.Create > last || c.Version <= 0 || c.Version > mvcc.MaxImportedRevision)) {
 				return fmt.Errorf("evaluate: the migrated change at revision %d, sub-revision %d has an invalid "+
 					"key, create revision or version",
 					last, sub)

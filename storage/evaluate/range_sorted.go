@@ -52,7 +52,7 @@ func streamSelected(ctx context.Context, src source, head int64, r *Range, w *Wa
 	for i, k := range keys {
 		Yield(i)
 		kv, err := getKey(ctx, src, k.key, r.KeysOnly)
-		if errors.Is(err, mvcc.ErrCompacted) || err == nil && kv == nil {
+		if errors.Is(err, mvcc.ErrCompacted) || (err == nil && kv == nil) {
 			err = errCompactedMidway
 		}
 		if err == nil {

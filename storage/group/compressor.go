@@ -52,7 +52,7 @@ func (c *compressor) pack(data []byte) []byte {
 
 // compress returns the compressed data, or data itself if compression would save less than an eighth.
 func (c *compressor) compress(data []byte) []byte {
-	if len(data) < minCompressBytes || len(data) >= minBytesToSample && looksRandom(data) {
+	if len(data) < minCompressBytes || (len(data) >= minBytesToSample && looksRandom(data)) {
 		return data
 	}
 	dst := c.scratch

@@ -91,7 +91,7 @@ func (w *unappliedWalk) visit(re *raftpb.Entry) error {
 		return nil
 	}
 	e, err := decodeEntry(re.GetData())
-	if w.isAfterGap && e.kind != KindFence && (e.epoch > w.epoch || e.epoch == w.epoch && e.number > w.number+1) {
+	if w.isAfterGap && e.kind != KindFence && (e.epoch > w.epoch || (e.epoch == w.epoch && e.number > w.number+1)) {
 		w.epoch, w.number, w.pieces = e.epoch, e.number-1, nil
 	}
 	switch {

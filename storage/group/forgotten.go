@@ -44,7 +44,7 @@ func (l *Log) checkRemembered(m *raftpb.Message) error {
 	committed := l.committedLocked()
 	conflicts := func(index, term uint64) bool {
 		ours, _ := l.termLocked(max(index, l.truncated))
-		return index <= committed && (term > ours || term < ours && index >= l.truncated)
+		return index <= committed && (term > ours || (term < ours && index >= l.truncated))
 	}
 	index, term := m.GetIndex(), m.GetLogTerm()
 	if meta := m.GetSnapshot().GetMetadata(); m.GetType() == raftpb.MsgSnap {

@@ -101,7 +101,7 @@ func (g *Group) proposeAgain() {
 	s := g.rn.BasicStatus()
 	leaderChanged := s.Lead != g.seq.lead || s.GetTerm() != g.seq.term
 	stalled := s.Lead != g.cfg.Replica && g.seq.stalledTicks > reproposeTicks+min(bytes/reproposeBytesPerTick, 5*g.cfg.ElectionTicks)
-	if s.Lead == raft.None || !leaderChanged && !stalled && !g.seq.dropped {
+	if s.Lead == raft.None || (!leaderChanged && !stalled && !g.seq.dropped) {
 		return
 	}
 	g.seq.lead, g.seq.term, g.seq.stalledTicks, g.seq.dropped = s.Lead, s.GetTerm(), 0, false

@@ -38,7 +38,7 @@ func (q *readQueue) leaderChanged(g *Group) {
 // serve issues one ReadIndex request for all waiting reads, unless a request is pending. It repeats a pending request
 // after an election timeout.
 func (q *readQueue) serve(g *Group) {
-	if len(q.inflight) == 0 && len(q.waiting) == 0 || len(q.inflight) > 0 && q.ticks <= g.cfg.ElectionTicks {
+	if (len(q.inflight) == 0 && len(q.waiting) == 0) || (len(q.inflight) > 0 && q.ticks <= g.cfg.ElectionTicks) {
 		return
 	}
 	if g.role != raft.StateLeader {

@@ -189,7 +189,7 @@ func (s *script) changes(m *member, g int, before, now replicaState) (all []stri
 	if now.commit > before.commit {
 		add("commits %d", now.commit)
 	}
-	if now.last() < now.applied || now.truncated > before.applied && now.applied > before.applied {
+	if now.last() < now.applied || (now.truncated > before.applied && now.applied > before.applied) {
 		if now.applied > before.applied {
 			add("replaces its state by that of %d", now.applied)
 		}

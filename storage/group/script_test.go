@@ -105,7 +105,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	// run [MEMBER...] [but=apply]: these members, or all, run until they are idle. With but=apply
 	// their appliers are paused.
 	case "run":
-		s.act(members, func(a action) bool { return !d.HasArg("but") || a.kind != applies && a.kind != resumesApplier })
+		s.act(members, func(a action) bool { return !d.HasArg("but") || (a.kind != applies && a.kind != resumesApplier) })
 
 	// Each of the next four commands does one part of the work of "run".
 	//

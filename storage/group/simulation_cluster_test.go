@@ -435,7 +435,7 @@ func (c *cluster) request() {
 	}
 	var up, sequencers []*member
 	for _, m := range c.members {
-		if !m.up || open[m] >= maxOpen && m != c.deposed && m != c.overtaken || open[m] >= 4*maxOpen {
+		if !m.up || (open[m] >= maxOpen && m != c.deposed && m != c.overtaken) || open[m] >= 4*maxOpen {
 			continue
 		}
 		up = append(up, m)

@@ -188,7 +188,7 @@ func (c *cluster) pursue(change memberChange, old *member) bool {
 	if r := m.core().Replicas(); r.Equal(change.after(r)) {
 		return true
 	}
-	if change.kind != group.AddVoter || c.members[change.id-1].up && c.members[change.id-1].ready {
+	if change.kind != group.AddVoter || (c.members[change.id-1].up && c.members[change.id-1].ready) {
 		c.change(m, change)
 	}
 	return false

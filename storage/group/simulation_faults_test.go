@@ -303,7 +303,7 @@ func (c *cluster) readyToDepose() bool {
 		c.deposing = nil
 		return false
 	}
-	return m != nil && !slices.ContainsFunc(m.groups, func(mg *group.ManualGroup) bool { return mg.InFlight() > 0 || c.noMultiGroup && mg.Held() })
+	return m != nil && !slices.ContainsFunc(m.groups, func(mg *group.ManualGroup) bool { return mg.InFlight() > 0 || (c.noMultiGroup && mg.Held()) })
 }
 
 func (c *cluster) deposeNow(m *member) {

@@ -158,7 +158,7 @@ func (m *member) read(t *task, op evaluate.Op, serializable bool, done func(eval
 		look := func() {
 			m.c.truth.recordVisible(head, "a read")
 			res, err := m.readAt(op, head)
-			if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && m.space.Compacted() == compacted {
+			if !errors.Is(err, mvcc.ErrCompacted) || (compacted <= head && m.space.Compacted() == compacted) {
 				done(res, err)
 				return
 			}
@@ -407,7 +407,7 @@ func (m *member) colocateLeaders() {
 
 func (m *member) checkSequencer() {
 	inAll := !slices.ContainsFunc(m.groups, func(mg *group.ManualGroup) bool { return !mg.Replicas().Has(m.id) })
-	if m.core().Status().Leader != m.id || m.isSequencer && inAll {
+	if m.core().Status().Leader != m.id || (m.isSequencer && inAll) {
 		m.colocator.stalledTicks = 0
 		return
 	}

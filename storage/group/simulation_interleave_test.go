@@ -32,7 +32,7 @@ const noGroup = -1
 func (c *cluster) maybeInterleave(m *member, g int) {
 	// If m.waitingAppliers[g] is set, this call may come from the applier's own goroutine. Only the main goroutine is
 	// allowed to drive the simulation.
-	if c.interleaving || !m.up || g != noGroup && m.waitingAppliers[g] != nil {
+	if c.interleaving || !m.up || (g != noGroup && m.waitingAppliers[g] != nil) {
 		return
 	}
 	if c.faults.interleave == 0 || c.rng.IntN(c.faults.interleave) != 0 {

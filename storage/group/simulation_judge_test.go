@@ -58,7 +58,7 @@ func (c *cluster) judgeChange(r *revision, seen []*call) []*call {
 	owner := c.callByRevision[r.main]
 	if n := callOfEvents(events); n != 0 {
 		m := c.sent[n]
-		if m == nil || owner != nil && owner != m {
+		if m == nil || (owner != nil && owner != m) {
 			violated("revision %d was made by call %d, and another, or none, knows of it:\n%s", r.main, n, formatEvents(events))
 		}
 		if m.ended && m.err != nil && isRefusal(m.err) {
@@ -254,7 +254,7 @@ func (m *member) checkLeases() {
 		for id := range m.c.newestLease + 1 {
 			keys, err := s.LeaseKeys(id)
 			must(err)
-			if len(keys) > 0 && (!m.leases.Exists(id) || g != 0 && !m.leases.Joined(id, m.c.groups[g])) {
+			if len(keys) > 0 && (!m.leases.Exists(id) || (g != 0 && !m.leases.Joined(id, m.c.groups[g]))) {
 				violated("member %d: %q have lease %d, which is not there, or does not know of group %d", m.id, keys, id, g)
 			}
 		}

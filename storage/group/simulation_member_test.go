@@ -486,7 +486,7 @@ func (m *member) checkNoRevisionGaps() {
 }
 
 func (m *member) checkPublication(p publication) {
-	if p.revision < m.published || p.restored && p.revision == m.published {
+	if p.revision < m.published || (p.restored && p.revision == m.published) {
 		violated("member %d publishes %d after %d", m.id, p.revision, m.published)
 	}
 	m.c.checkClosed(m, p.revision, "what is published")

@@ -219,7 +219,7 @@ func (st *Store) dropPlanes(ctx context.Context, s slot, class int, roots planeR
 		}
 		lower, upper := s.bounds()
 		err := st.rewriteLocked(ctx, engine.Range{Lower: lower, Upper: upper}, func(v *mvcc.Version, row []byte) ([]byte, bool) {
-			return row, dropped[roots.of(v.Key)].IsZero() || class != allClasses && st.classes.of(v.Key) != class
+			return row, dropped[roots.of(v.Key)].IsZero() || (class != allClasses && st.classes.of(v.Key) != class)
 		})
 		if err != nil {
 			return err

@@ -124,7 +124,7 @@ func (c *classes) resource(key []byte) []byte {
 // lookup returns the range that contains key. Passing the same hint to successive calls speeds up the lookup of
 // neighbouring keys.
 func (ranges keyRanges) lookup(key []byte, hint *int) keyRange {
-	if string(key) < ranges[*hint].start || *hint+1 < len(ranges) && string(key) >= ranges[*hint+1].start {
+	if string(key) < ranges[*hint].start || (*hint+1 < len(ranges) && string(key) >= ranges[*hint+1].start) {
 		*hint = ranges.indexOf(key)
 	}
 	return ranges[*hint]

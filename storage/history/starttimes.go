@@ -66,7 +66,7 @@ func (st *Store) updateStartTimes() error {
 		}
 		if !enabled {
 			t = MaxTime
-		} else if t.Equal(MaxTime) || t.After(now) && now.Year() >= minYear {
+		} else if t.Equal(MaxTime) || (t.After(now) && now.Year() >= minYear) {
 			// Either the history was disabled until now, or it was trimmed while the clock was set to a future time.
 			t = now
 		}

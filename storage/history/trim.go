@@ -195,7 +195,7 @@ func (st *Store) trimToTotalLimit(ctx context.Context, slots, firstKept []slot, 
 			return nil, err
 		}
 		hasSpace := st.hasSpace(0)
-		if int64(used) <= maxBytes && hasSpace || used == 0 {
+		if (int64(used) <= maxBytes && hasSpace) || used == 0 {
 			return nil, nil
 		}
 		if hasSpace && !skipCut {

@@ -24,7 +24,7 @@ type versionWindow struct {
 
 // add stores a copy of v if it is within the window. If the window overflows, add drops the newest versions.
 func (w *versionWindow) add(v *mvcc.Version) error {
-	if v.Rev.Compare(w.after) <= 0 || w.isCut && v.Rev.Compare(w.end) >= 0 {
+	if v.Rev.Compare(w.after) <= 0 || (w.isCut && v.Rev.Compare(w.end) >= 0) {
 		return nil
 	}
 	c := *v

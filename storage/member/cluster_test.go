@@ -326,7 +326,7 @@ func (c *cluster) leader() *node {
 			if n.Member == nil || n.Err() != nil {
 				continue
 			}
-			if l := n.Leader(); l == 0 || id != 0 && l != id {
+			if l := n.Leader(); l == 0 || (id != 0 && l != id) {
 				return false
 			}
 			id = n.Leader()

@@ -72,7 +72,7 @@ func (c *Config) Dial() peer.DialConfig { return c.dialConfig() }
 
 // FirstPeers returns the other members' URLs in InitialCluster, or none if the member has run before.
 func (c *Config) FirstPeers() []string {
-	if f := datadir.Survey(c.dataDirConfig()); f.HasStarted || f.IsExchanging || f.IsMoving || f.Obstacle != nil && !f.HasIdentity() {
+	if f := datadir.Survey(c.dataDirConfig()); f.HasStarted || f.IsExchanging || f.IsMoving || (f.Obstacle != nil && !f.HasIdentity()) {
 		return nil
 	}
 	return c.claim().OtherURLs()

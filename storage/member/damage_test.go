@@ -50,7 +50,7 @@ func damageCells() (cells []cell) {
 				for _, when := range []string{"stopped", "killed", "running"} {
 					for _, role := range []string{"alone", "follower", "leader"} {
 						// No store can tell that all it has is gone or older. And a sole member has no file SEEN.
-						if role != "alone" || file != "." && file != "SEEN" {
+						if role != "alone" || (file != "." && file != "SEEN") {
 							cells = append(cells, cell{file, fault, when, role})
 						}
 					}
@@ -196,7 +196,7 @@ func (c cell) settle(t *testing.T, cluster *machines, m *machine) bool {
 		case err != nil && !errors.Is(err, group.ErrTimeout) && ready.Err() == nil:
 			failure = fmt.Errorf("green but failing: %w", err)
 		}
-		return failure != nil || err == nil && (!ready.CheckFiles(t.Context()) || c.role == "alone") && ready.Err() == nil
+		return failure != nil || (err == nil && (!ready.CheckFiles(t.Context()) || c.role == "alone") && ready.Err() == nil)
 	})
 	require.NoError(t, failure)
 	return !m.hasExited() || c.allowsExit(m.exit)

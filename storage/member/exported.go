@@ -238,7 +238,7 @@ func RegisterRepairStep(reg prometheus.Registerer, status func() RepairStatus) {
 // error unless a new member could use the directory. A missing directory is fine.
 func HoldsMember(dataDir string) (bool, error) {
 	facts := datadir.Survey(DataDirConfig{DataDir: dataDir})
-	if facts.IsUsed() || facts.HasStarted && facts.Obstacle != nil {
+	if facts.IsUsed() || (facts.HasStarted && facts.Obstacle != nil) {
 		return true, nil
 	}
 	return false, facts.Obstacle

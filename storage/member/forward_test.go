@@ -73,7 +73,7 @@ func testWriteBatchOnAnyMember(t *testing.T) {
 		var seen batchListener
 		seen.onAnswer = func(p *group.Proposal) {
 			res, err := p.Outcome()
-			if err != nil || n != leader && n.Closed() < res.Revision {
+			if err != nil || (n != leader && n.Closed() < res.Revision) {
 				t.Errorf("%s: revision %d, error %v, closed revision %d", n.name, res.Revision, err, n.Closed())
 			}
 		}
@@ -152,7 +152,7 @@ func TestWriteBatchDuringLeaderTransfer(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		for _, err := range outcomes {
-			if errors.Is(err, want) || want == nil && err == nil {
+			if errors.Is(err, want) || (want == nil && err == nil) {
 				n++
 			}
 		}
@@ -216,7 +216,7 @@ func TestAbandonedWritesAreDropped(t *testing.T) {
 	behind := c.nodes[2]
 	c.eventually(func() bool {
 		leader := c.leader()
-		return leader != behind || leader.MoveLeader(t.Context(), c.nodes[0].id()) == nil && c.leader() != behind
+		return leader != behind || (leader.MoveLeader(t.Context(), c.nodes[0].id()) == nil && c.leader() != behind)
 	}, "the lead does not move")
 	stalls.Store(true)
 

@@ -100,7 +100,7 @@ func testVersions(t *testing.T) {
 		slices.SortStableFunc(sorted, func(a, b version) int { return strings.Compare(a.key, b.key) })
 		for i, v := range sorted {
 			current := i+1 == len(sorted) || sorted[i+1].key != v.key || sorted[i+1].rev > from
-			if is(v.key) && v.rev <= to && (v.rev > from || current && v.value != "deleted") {
+			if is(v.key) && v.rev <= to && (v.rev > from || (current && v.value != "deleted")) {
 				all = append(all, fmt.Sprintf("%s@%d %s", v.key, v.rev, v.value))
 			}
 		}

@@ -79,7 +79,7 @@ func (rp *readPath) atHead(
 		trace.Mark(tracing.Read)
 		// On ErrCompacted, retry the read if the chosen revision might have been compacted. That is possible if the
 		// compacted revision was already above the chosen one, or changed during this attempt.
-		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.replicas.Space.Compacted() == compacted {
+		if !errors.Is(err, mvcc.ErrCompacted) || (compacted <= head && rp.replicas.Space.Compacted() == compacted) {
 			return res, err
 		}
 	}

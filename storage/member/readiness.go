@@ -37,7 +37,7 @@ func (m *Member) Ready() <-chan struct{} { return m.readiness.ready }
 // update marks the member as ready once the member has both caught up and published its name and client URLs.
 func (rd *readiness) update() {
 	first := rd.firstPromise.Load()
-	current := rd.wasSequencer.Load() || first > 0 && rd.replicas.Line.Closed() >= first
+	current := rd.wasSequencer.Load() || (first > 0 && rd.replicas.Line.Closed() >= first)
 	if current && rd.published.Load() && rd.env.StopCtx().Err() == nil {
 		rd.closeReady.Do(func() { close(rd.ready) })
 	}

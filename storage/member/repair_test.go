@@ -451,7 +451,7 @@ func TestPowerCutAtEachStepOfRepair(t *testing.T) {
 				m.start()
 				m.await("neither cut nor repaired", func() bool {
 					wasCut = finish()
-					return wasCut || m.ready() != nil && !target.isDead.Load()
+					return wasCut || (m.ready() != nil && !target.isDead.Load())
 				})
 				if wasCut {
 					cuts++

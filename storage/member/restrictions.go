@@ -48,12 +48,12 @@ func (rs *restrictions) load() error {
 	corrupt := false
 	for row := range alarms {
 		a, ok := alarm.Parse(row)
-		corrupt = corrupt || ok && a.Kind == alarm.Corrupt
+		corrupt = corrupt || (ok && a.Kind == alarm.Corrupt)
 	}
 	rs.mirroring.Store(mirroring)
 	rs.corrupt.Store(corrupt)
 	// During a migration, clients send their lease renewals to the old cluster.
-	rs.leases.Pause(corrupt || mirroring || rs.holdLeases && !rs.released.Load(), rs.env.ElectionTimeout())
+	rs.leases.Pause(corrupt || mirroring || (rs.holdLeases && !rs.released.Load()), rs.env.ElectionTimeout())
 	return nil
 }
 

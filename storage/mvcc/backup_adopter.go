@@ -177,7 +177,7 @@ func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	return s.each(lower, upper, func(row, _ []byte) error {
 		_, key := splitAttachKey(row)
 		h, live, err := s.HeadAt(key, ad.BackupRevision)
-		if err != nil || live && h.Lease == d.Lease {
+		if err != nil || (live && h.Lease == d.Lease) {
 			return err
 		}
 		if err := ad.batch.Delete(row, nil); err != nil {

@@ -93,7 +93,7 @@ func (e *Export) Next() ([]byte, error) {
 		if bytes.Equal(key, e.closedKey) || bytes.Equal(key, e.restoredKey) {
 			continue
 		}
-		if e.headRowsKey != nil && (bytes.Equal(key, e.headRowsKey) || key[tablePrefixLen-1] == tableData && isHeadRow(key)) {
+		if e.headRowsKey != nil && (bytes.Equal(key, e.headRowsKey) || (key[tablePrefixLen-1] == tableData && isHeadRow(key))) {
 			continue
 		}
 		value, err := e.it.ValueAndErr()

@@ -105,7 +105,7 @@ func (s *Store) AddHeadRows() (more bool, err error) {
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
 	from, err := s.readMeta(metaHeadRows)
-	if err != nil || from != nil && len(from) == 0 {
+	if err != nil || (from != nil && len(from) == 0) {
 		return false, err
 	}
 	// Read the values before locking out the applier.

@@ -45,7 +45,7 @@ func (s *Store) Scrub(stepRows int, pause func() bool) error {
 
 // ScrubTo is like Scrub, but stops at revision rev.
 func (s *Store) ScrubTo(rev int64, stepRows int, pause func() bool) error {
-	for limit := s.scrubLimit(rev); s.Scrubbed() < limit || s.Scrubbed() == limit && s.partlyScrubbed.Load(); limit = s.scrubLimit(rev) {
+	for limit := s.scrubLimit(rev); s.Scrubbed() < limit || (s.Scrubbed() == limit && s.partlyScrubbed.Load()); limit = s.scrubLimit(rev) {
 		if proceed, err := s.scrubSome(rev, stepRows, pause); err != nil || !proceed {
 			return err
 		}

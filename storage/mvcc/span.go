@@ -40,7 +40,7 @@ func (s Span) intersect(other Span) Span {
 	if string(s.Key) < string(other.Key) {
 		s.Key = other.Key
 	}
-	if s.End == nil || other.End != nil && string(other.End) < string(s.End) {
+	if s.End == nil || (other.End != nil && string(other.End) < string(s.End)) {
 		s.End = other.End
 	}
 	return s

@@ -70,7 +70,7 @@ func (s *Store) Moments(rev int64, n int) (all []Moment, err error) {
 		return nil, err
 	}
 	defer func() { _ = it.Close() }()
-	valid := it.SeekLT(s.group.timeKey(nil, rev+1)) || it.Error() == nil && it.First()
+	valid := it.SeekLT(s.group.timeKey(nil, rev+1)) || (it.Error() == nil && it.First())
 	for ; valid && len(all) < n; valid = it.Next() {
 		m, _, err := momentAt(it, valid)
 		if err != nil {

@@ -226,7 +226,7 @@ func (v *version) consistent() bool {
 // checkPredecessor checks that two consecutive versions of a key fit together. The later version is in v.newer.
 func (v *verifier) checkPredecessor(older version) {
 	newer := v.newer
-	if older.Mod == 0 && !older.tombstone || newer.Mod == 0 && !newer.tombstone {
+	if (older.Mod == 0 && !older.tombstone) || (newer.Mod == 0 && !newer.tombstone) {
 		return // One of the two versions cannot be decoded. dataRow has already reported that.
 	}
 	at := func(problem string) {

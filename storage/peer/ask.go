@@ -28,7 +28,7 @@ func Ask(ctx context.Context, urls []string, cfg DialConfig, method byte, payloa
 	var errs []error
 	for _, url := range urls {
 		reply, err := d.ask(ctx, url, method, payload)
-		if err == nil || !errors.Is(err, ErrNotSent) && !errors.Is(err, ErrBusy) {
+		if err == nil || (!errors.Is(err, ErrNotSent) && !errors.Is(err, ErrBusy)) {
 			return reply, err
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", url, err))

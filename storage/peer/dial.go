@@ -158,7 +158,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	}
 	secure := isSecure(u)
 	switch {
-	case address == "" || network == "tcp" && u.Port() == "":
+	case address == "" || (network == "tcp" && u.Port() == ""):
 		return nil, fmt.Errorf("peer: the URL %q has an incomplete address; want host:port or a socket path", rawURL)
 	case u.Scheme == "http" || u.Scheme == "unix":
 	case secure && d.cfg.TLS != nil:
@@ -183,7 +183,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 		}
 		c, err := d.connect(ctx, l, network, address)
 		if err != nil {
-			l.refused.Store(errors.Is(err, syscall.ECONNREFUSED) || network == "unix" && errors.Is(err, syscall.ENOENT))
+			l.refused.Store(errors.Is(err, syscall.ECONNREFUSED) || (network == "unix" && errors.Is(err, syscall.ENOENT)))
 			return nil, err
 		}
 		counted := &countingConn{Conn: nonblock.Wrap(c)}

@@ -155,7 +155,7 @@ func (s *inbound) begin(r *record) error {
 	c.callContext.Context = s.ctx
 	s.mu.Lock()
 	s.count++
-	busy := s.count > s.t.cfg.MaxCalls || s.bytes > 0 && s.bytes+c.size > s.t.cfg.MaxCallBytes
+	busy := s.count > s.t.cfg.MaxCalls || (s.bytes > 0 && s.bytes+c.size > s.t.cfg.MaxCallBytes)
 	if !busy {
 		if s.active[c.id] != nil {
 			s.mu.Unlock()

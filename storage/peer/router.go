@@ -132,7 +132,7 @@ func (r *router) updateLocked() {
 	best := map[uint64]path{}
 	offer := func(p path) {
 		old, ok := best[p.receiver()]
-		if !ok && len(best) < maxPeers || len(p) < len(old) || len(p) == len(old) && slices.Compare(p, old) < 0 {
+		if (!ok && len(best) < maxPeers) || len(p) < len(old) || (len(p) == len(old) && slices.Compare(p, old) < 0) {
 			best[p.receiver()] = p
 		}
 	}

@@ -59,7 +59,7 @@ func TestBadReadDuringOpen(t *testing.T) {
 			fs := &badReadFS{FS: mem, offset: ends[5] - 1, countdown: read}
 			f, err := Open(Config{Dir: testDir, FS: fs})
 			spoiled = fs.countdown <= 0
-			require.True(t, spoiled || read > 1 && err == nil)
+			require.True(t, spoiled || (read > 1 && err == nil))
 			if err == nil {
 				write(t, f, Change{Group: 2, HardState: []byte("later")})
 				require.NoError(t, f.Close())

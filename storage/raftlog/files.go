@@ -25,7 +25,7 @@ type Position struct{ Index, Term uint64 }
 
 // Before reports whether a log that ends at p would lose an election against one that ends at other.
 func (p Position) Before(other Position) bool {
-	return p.Term < other.Term || p.Term == other.Term && p.Index < other.Index
+	return p.Term < other.Term || (p.Term == other.Term && p.Index < other.Index)
 }
 
 // Change is a write to the log of one group. Its fields take effect in order.

@@ -23,7 +23,7 @@ type Mark struct {
 
 // Before reports whether m is an earlier position than other.
 func (m Mark) Before(other Mark) bool {
-	return m.Segment < other.Segment || m.Segment == other.Segment && m.Offset < other.Offset
+	return m.Segment < other.Segment || (m.Segment == other.Segment && m.Offset < other.Offset)
 }
 
 // IsReborn reports whether m belongs to other files than an earlier mark, which may be nil.

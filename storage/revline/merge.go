@@ -207,7 +207,7 @@ type eventPosition struct {
 }
 
 func (p eventPosition) less(q eventPosition) bool {
-	return p.main < q.main || p.main == q.main && p.sub < q.sub
+	return p.main < q.main || (p.main == q.main && p.sub < q.sub)
 }
 
 func (q *eventQueue) at(i int) eventPosition {

@@ -138,7 +138,7 @@ func isPlain(s string) bool {
 	}) < 0
 }
 
-func isLowerAlnum(r rune) bool { return '0' <= r && r <= '9' || 'a' <= r && r <= 'z' }
+func isLowerAlnum(r rune) bool { return ('0' <= r && r <= '9') || ('a' <= r && r <= 'z') }
 
 // checkLabel returns an error unless s is a lower-case DNS label.
 func checkLabel(s string) error {

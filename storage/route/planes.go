@@ -190,7 +190,7 @@ func (ps *Planes) mayBeRoot(root []byte) bool {
 	}
 	// The key may be an object in a store for single resources, which has no marker of its own.
 	name := path.Base(string(p))
-	return ps.configured.Matches(p) || name != "secrets" && !slices.Contains(EphemeralResources(), name)
+	return ps.configured.Matches(p) || (name != "secrets" && !slices.Contains(EphemeralResources(), name))
 }
 
 func (ps *Planes) maybeAddPlane(key []byte) {
@@ -257,7 +257,7 @@ func (ps *Planes) Discover(firstKey func(mvcc.Span) ([]byte, error)) error {
 		}
 		ps.Observe(marker)
 		// A pattern may be too short, so go on below a control plane that has no marker.
-		if marker != nil && ps.set.Load().rootLen([]byte(folder)) > 0 || strings.Count(folder, "/") > maxPrefixSegments {
+		if (marker != nil && ps.set.Load().rootLen([]byte(folder)) > 0) || strings.Count(folder, "/") > maxPrefixSegments {
 			continue
 		}
 		rest := mvcc.Span{Key: []byte(folder), End: []byte(PathEnd(folder))}

@@ -233,7 +233,7 @@ func (t *Table) OwnersOf(span mvcc.Span) mvcc.GroupSet {
 	}
 	_, below, ok := t.relative(span)
 	if !ok {
-		if p := t.patternSpan; span.Single() || !p.Contains(span.Key) && !span.Contains(p.Key) {
+		if p := t.patternSpan; span.Single() || (!p.Contains(span.Key) && !span.Contains(p.Key)) {
 			return owners.With(mvcc.CoreGroup)
 		}
 		below = mvcc.Span{} // The span may cover a whole control plane.

@@ -229,7 +229,7 @@ func referenceOwner(table *Table, key []byte) mvcc.GroupID {
 		_, list, _ := strings.Cut(table.String(), fmt.Sprintf(" %s=%d:", g.Name, g.ID))
 		list, _, _ = strings.Cut(list, " ")
 		for name := range strings.SplitSeq(list, ",") {
-			if string(key) == name || strings.HasSuffix(name, "/") && strings.HasPrefix(string(key), name) {
+			if string(key) == name || (strings.HasSuffix(name, "/") && strings.HasPrefix(string(key), name)) {
 				return g.ID
 			}
 		}

@@ -109,7 +109,7 @@ func decodeGroup(field string, prefix Prefix) (groupRoutes, error) {
 		if prefix.IsPattern() && (!isBelow || below == "") {
 			return groupRoutes{}, fmt.Errorf("key %q is not below the pattern %s", n, prefix)
 		}
-		if !strings.HasPrefix(n, "/") || !isPlain(below) || i > 0 && names[i-1] >= n {
+		if !strings.HasPrefix(n, "/") || !isPlain(below) || (i > 0 && names[i-1] >= n) {
 			return groupRoutes{}, fmt.Errorf("invalid key %q: a group's keys must start with a slash, "+
 				"be in ascending order, and contain only letters, digits and these characters: ._-~:@+/", n)
 		}

@@ -19,7 +19,7 @@ func Replay(ctx context.Context, replicas []StoredReplica, onSkip func(mvcc.Grou
 	}
 	for i, r := range replicas {
 		err := r.Log.EachUnapplied(r.Store, func(e group.Unapplied) error {
-			if err := ctx.Err(); err != nil || abandoned[i] > 0 && e.Index >= abandoned[i] {
+			if err := ctx.Err(); err != nil || (abandoned[i] > 0 && e.Index >= abandoned[i]) {
 				return err
 			}
 			return replayEntry(r.Store, e, onSkip)

@@ -34,7 +34,7 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	// limit, because their announced size may include the values.
 	n := int64(len(kvs))
 	if announced.Revision != res.Revision || announced.Keys != n || announced.Count != res.Count || size > announced.Bytes ||
-		announced.Bytes > size+evaluate.MaxOverestimatePerKey*n && !r.KeysOnly {
+		(announced.Bytes > size+evaluate.MaxOverestimatePerKey*n && !r.KeysOnly) {
 		return res, fmt.Errorf("sim: a streamed range does not match its announced totals: "+
 			"got keys=%d count=%d bytes=%d revision=%d, announced %+v", n, res.Count, size, res.Revision, *announced)
 	}

@@ -203,7 +203,7 @@ func (s *crashSeries) checkCompaction(target *memberTarget, calls []*sim.Call, f
 	possible := []int64{least}
 	for _, c := range calls {
 		op, ok := c.Op.(*evaluate.Compact)
-		if !ok || c.Err != nil && !c.Unknown || c.Begin > to {
+		if !ok || (c.Err != nil && !c.Unknown) || c.Begin > to {
 			continue
 		}
 		possible = append(possible, op.Revision)

@@ -174,7 +174,7 @@ func (f *fault) MaybeError(op errorfs.Op) error {
 		// Never fail the sync of this directory. Pebble would panic, and that would abort the test.
 		return nil
 	}
-	if n := f.count.Add(1); n == f.at || f.permanent && n > f.at {
+	if n := f.count.Add(1); n == f.at || (f.permanent && n > f.at) {
 		f.hit.Store(true)
 		return errFault
 	}

@@ -149,7 +149,7 @@ func (h *etcdHistory) hash() {
 	rev := max(0, h.gen.Revision(h.model))
 	// Skip rev if a compaction was made at exactly that revision. For such a revision, etcd may return a hash from
 	// before the compaction.
-	if h.compactions[rev] || rev == 0 && h.compactions[h.model.Revision()] {
+	if h.compactions[rev] || (rev == 0 && h.compactions[h.model.Revision()]) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(h.tb.Context(), 30*time.Second)

@@ -400,7 +400,7 @@ func (s *groupsTarget) Do(op evaluate.Op) (evaluate.Result, error) {
 		}
 		ctx = counts.With(ctx)
 	}
-	if _, ok := op.(*evaluate.Compact); ok && err == nil || s.applyAtOnce || s.rng.IntN(10) == 0 {
+	if _, ok := op.(*evaluate.Compact); (ok && err == nil) || s.applyAtOnce || s.rng.IntN(10) == 0 {
 		if serr := s.applyAll(); serr != nil {
 			return evaluate.Result{}, serr
 		}

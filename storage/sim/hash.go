@@ -56,7 +56,7 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 		at := c.kv.ModRevision
 		// Skip changes after the requested revision. Also skip compacted changes, except for the one version per key
 		// that etcd hashes.
-		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchorRev) != c.kv {
+		if at > revision || (at <= compacted && m.at(string(c.kv.Key), anchorRev) != c.kv) {
 			continue
 		}
 		row = binary.BigEndian.AppendUint64(row[:0], uint64(at))

@@ -285,8 +285,8 @@ func (s *sink) check(history []*mvccpb.Event) error {
 		published[name(e)] = true
 	}
 	want := slices.DeleteFunc(slices.Clone(history), func(e *mvccpb.Event) bool {
-		return e.Kv.ModRevision < first || e.Type == mvccpb.Event_DELETE && !published[name(e)] &&
-			slices.ContainsFunc(s.bulk[e.Kv.ModRevision], func(span mvcc.Span) bool { return span.Contains(e.Kv.Key) })
+		return e.Kv.ModRevision < first || (e.Type == mvccpb.Event_DELETE && !published[name(e)] &&
+			slices.ContainsFunc(s.bulk[e.Kv.ModRevision], func(span mvcc.Span) bool { return span.Contains(e.Kv.Key) }))
 	})
 	if got, want := sim.FormatEvents(s.events, false), sim.FormatEvents(want, false); got != want {
 		return fmt.Errorf("the member published\n%s\nnot\n%s", got, want)

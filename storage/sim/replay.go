@@ -296,7 +296,7 @@ func (r *Replay) try(c *Call) error {
 	}
 	// A read may have run before or after a concurrent Compact. Try each compacted revision that it could have seen.
 	for _, last := range slices.Backward(candidates) {
-		if last.supersededAt < c.Begin || compacts && last.revision != latest {
+		if last.supersededAt < c.Begin || (compacts && last.revision != latest) {
 			break
 		}
 		rollBack := r.Model.savepoint()
@@ -328,7 +328,7 @@ func (r *Replay) checkAllReplayed() error {
 		if c.Err == nil {
 			low, high = c.Result.Revision, c.Result.Revision
 		}
-		if r.UpTo == 0 || low <= r.UpTo && high <= r.UpTo {
+		if r.UpTo == 0 || (low <= r.UpTo && high <= r.UpTo) {
 			return fmt.Errorf("sim: none of the replayed revisions (up to %d) matches this call's result:\n%s",
 				r.Model.revision, c)
 		}

@@ -48,7 +48,7 @@ func appendRevision(dst []byte, rev mvcc.Revision) []byte {
 
 func splitRevision(row []byte) (rev mvcc.Revision, tombstone bool, err error) {
 	n := len(row)
-	if n < revisionLen || n > revisionLen+1 || row[8] != '_' || n > revisionLen && row[revisionLen] != tombstoneMark {
+	if n < revisionLen || n > revisionLen+1 || row[8] != '_' || (n > revisionLen && row[revisionLen] != tombstoneMark) {
 		return mvcc.Revision{}, false, fmt.Errorf("snapshot: malformed revision key %x", row)
 	}
 	rev.Main = int64(binary.BigEndian.Uint64(row))

@@ -103,7 +103,7 @@ func readTracingConfig(path string) (*tracingapi.TracingConfiguration, error) {
 	}
 	group, version, _ := strings.Cut(file.APIVersion, "/")
 	if group != "apiserver.config.k8s.io" || file.Kind != "TracingConfiguration" ||
-		version != "v1" && version != "v1beta1" && version != "v1alpha1" {
+		(version != "v1" && version != "v1beta1" && version != "v1alpha1") {
 		return nil, fmt.Errorf("--tracing-config-file %s: the file has kind %q and apiVersion %q; expected kind "+
 			"TracingConfiguration and apiVersion apiserver.config.k8s.io/v1, v1beta1 or v1alpha1",
 			path, file.Kind, file.APIVersion)

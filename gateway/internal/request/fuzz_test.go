@@ -70,7 +70,7 @@ func FuzzPut(f *testing.F) {
 		if (CheckPutSize(r, 100) == nil) != (CheckSize(r, 100) == nil) {
 			t.Fatal("the quick size check disagrees with checkSize")
 		}
-		if op := ToPut(r); len(op.Key) == 0 || op.IgnoreValue && len(op.Value) > 0 || op.IgnoreLease && op.Lease != 0 {
+		if op := ToPut(r); len(op.Key) == 0 || (op.IgnoreValue && len(op.Value) > 0) || (op.IgnoreLease && op.Lease != 0) {
 			t.Fatalf("an invalid request passed the check: %+v", op)
 		}
 	})

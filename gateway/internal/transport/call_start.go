@@ -12,7 +12,7 @@ import (
 // open creates the call for a new stream. The call is started later, by startOpened.
 func (c *conn) open(stream uint32, requestComplete bool) {
 	r := c.requestOf()
-	if r.malformed || requestComplete && r.length > 0 {
+	if r.malformed || (requestComplete && r.length > 0) {
 		c.reset(stream, codeProtocol)
 		return
 	}

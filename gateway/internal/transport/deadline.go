@@ -28,7 +28,7 @@ func (d *deadlines) addLocked(c *conn, at time.Time) {
 	if at.Before(d.earliestScan) {
 		at = d.earliestScan
 	}
-	if d.stopped || !d.next.IsZero() && !at.Before(d.next) {
+	if d.stopped || (!d.next.IsZero() && !at.Before(d.next)) {
 		return
 	}
 	d.next = at

@@ -89,7 +89,7 @@ func kindOf(name, value string) fieldKind {
 		return fieldBad
 	}
 	for i := range len(name) {
-		if c := name[i]; c <= ' ' || c >= 0x7f || c == ':' || 'A' <= c && c <= 'Z' {
+		if c := name[i]; c <= ' ' || c >= 0x7f || c == ':' || ('A' <= c && c <= 'Z') {
 			return fieldBad
 		}
 	}

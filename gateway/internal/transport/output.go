@@ -61,7 +61,7 @@ func (o *output) len() int { return len(o.b) + o.referenced }
 // If p has no data, add just arranges for p.buffer to be freed after the output has been written to the socket. This is
 // useful if earlier output still points into that buffer.
 func (o *output) add(p piece, forceCopy bool) {
-	if len(p.data) > 0 && (forceCopy || len(p.data) <= maxCopyBytes && !p.isRemainder) {
+	if len(p.data) > 0 && (forceCopy || (len(p.data) <= maxCopyBytes && !p.isRemainder)) {
 		if len(o.b)+len(p.data) > cap(o.b) {
 			// append grows a large slice by a quarter at a time, and so would allocate five times its final size.
 			o.b = slices.Grow(o.b, max(len(p.data), min(3*len(o.b), maxOutput+2*minMaxFrame-len(o.b))))

@@ -19,7 +19,7 @@ func TestNoMissedWakeups(t *testing.T) {
 	first := seeds.First()
 	waits := []string{"to start", "to upload", "to send"}
 	unseen := func(wait string) bool { return !waited[wait] } // Run extra seeds until every kind of wait has occurred.
-	for seed := first; seed < first+8 || seed < first+100 && slices.ContainsFunc(waits, unseen); seed++ {
+	for seed := first; seed < first+8 || (seed < first+100 && slices.ContainsFunc(waits, unseen)); seed++ {
 		t.Run(fmt.Sprint("PEBBLEDASH_SEED=", seed), func(t *testing.T) { actAtRandom(t, seed, waited) })
 	}
 	for _, wait := range waits {

@@ -92,7 +92,7 @@ func (c *conn) newRequest(fields []*field) *request {
 			}
 		case fieldLength:
 			n, err := strconv.Atoi(f.value)
-			if err != nil || n < 0 || r.length >= 0 && r.length != n {
+			if err != nil || n < 0 || (r.length >= 0 && r.length != n) {
 				r.malformed = true
 			}
 			r.length = n
@@ -143,7 +143,7 @@ func answerType(f *field) (string, bool) {
 		return "", false
 	}
 	subtype, ok := strings.CutPrefix(f.value, baseContentType)
-	if !ok || subtype != "" && subtype[0] != '+' && subtype[0] != ';' {
+	if !ok || (subtype != "" && subtype[0] != '+' && subtype[0] != ';') {
 		return "", false
 	}
 	if len(subtype) <= 1 {

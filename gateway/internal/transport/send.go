@@ -255,7 +255,7 @@ func (c *conn) writeLocked(wait bool) {
 	for rounds := 0; c.out != nil && c.err == nil; rounds++ {
 		// If wait is false, hand the remaining output to a new goroutine after maxRounds writes, or before a large
 		// write that might block.
-		if !wait && (rounds == maxRounds || c.in.socket == nil && c.outputLen() > minMaxFrame) {
+		if !wait && (rounds == maxRounds || (c.in.socket == nil && c.outputLen() > minMaxFrame)) {
 			c.mu.Unlock()
 			go func() {
 				c.mu.Lock()

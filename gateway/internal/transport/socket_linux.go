@@ -133,7 +133,7 @@ func (s *socket) tryWrite(fd uintptr) bool {
 			s.writeErr = err
 			return true
 		}
-		for n > 0 || len(s.parts) > 0 && len(s.parts[0]) == 0 {
+		for n > 0 || (len(s.parts) > 0 && len(s.parts[0]) == 0) {
 			k := min(n, len(s.parts[0]))
 			if n -= k; k < len(s.parts[0]) {
 				s.parts[0] = s.parts[0][k:]

@@ -40,11 +40,11 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 			}
 		}
 		if s.answerClaim != nil || s.requestClaim != nil {
-			underPressure = underPressure || idle >= shortTimeout && c.server.cfg.Memory.HasWaiters()
+			underPressure = underPressure || (idle >= shortTimeout && c.server.cfg.Memory.HasWaiters())
 		} else if len(s.queue) > 0 {
 			underPressure = underPressure || isTooMuchUnread
 		}
-		if isLate || mustYield || underPressure && idle >= shortTimeout || !mayStay && idle >= longTimeout {
+		if isLate || mustYield || (underPressure && idle >= shortTimeout) || (!mayStay && idle >= longTimeout) {
 			streamed -= s.unbudgetedBytesLocked()
 			c.sendResetLocked(s.id, code)
 			c.removeLocked(s)

@@ -194,7 +194,7 @@ type uploads struct {
 
 // hasRoom reports whether call s can start uploading without exceeding the limits.
 func (u *uploads) hasRoom(s *Call) bool {
-	return u.active == 0 || u.active < maxUploads && u.bytes+int(s.uploadBytes) <= maxUploadBytes
+	return u.active == 0 || (u.active < maxUploads && u.bytes+int(s.uploadBytes) <= maxUploadBytes)
 }
 
 // grantLocked marks call s as an active upload, and grants the client enough flow-control window to send the rest of

@@ -93,7 +93,7 @@ func (c Caller) Recheck(may Rule) error {
 	}
 	// Identify the caller again if authentication was off, because the credentials were ignored then. Do the same if
 	// the user was recreated or has a new password, because the credentials may be outdated.
-	if u, err := st.User(c.User()); !c.State.Enabled() || err == nil && u.PasswordRevision > c.State.Revision() {
+	if u, err := st.User(c.User()); !c.State.Enabled() || (err == nil && u.PasswordRevision > c.State.Revision()) {
 		now, err := c.authority.identify(c.callCtx, st)
 		if err != nil {
 			return err

@@ -69,14 +69,14 @@ func IsLoginUnavailable(err error) bool {
 
 // IsKnown reports whether the request comes from an authenticated user or has a verified client certificate.
 func (c Caller) IsKnown(r *http.Request) bool {
-	return c.User() != "" || r.TLS != nil && len(r.TLS.VerifiedChains) > 0
+	return c.User() != "" || (r.TLS != nil && len(r.TLS.VerifiedChains) > 0)
 }
 
 // MaySeeValues reports whether the response to r may contain stored values.
 func (c Caller) MaySeeValues(r *http.Request) bool {
 	// An anonymous client must be local, and must address the server by IP or as localhost. Any other host name could
 	// be a DNS rebinding attack.
-	return c.IsKnown(r) || isLocal(r) && isIPOrLocalhost(httpaccess.Hostname(r))
+	return c.IsKnown(r) || (isLocal(r) && isIPOrLocalhost(httpaccess.Hostname(r)))
 }
 
 // isLocal reports whether a request comes from a loopback address.

@@ -48,7 +48,7 @@ func newChange(before, after *historypb.Version) *change {
 	// Use the earlier version only if it directly precedes the new one. If versions are missing in between, a
 	// comparison would mix the changes of several users.
 	if before != nil && bytes.Equal(before.Key, after.Key) &&
-		(after.Deleted || before.CreateRevision == after.CreateRevision && before.Version+1 == after.Version) {
+		(after.Deleted || (before.CreateRevision == after.CreateRevision && before.Version+1 == after.Version)) {
 		c.prev = decode(before)
 	}
 	if c.cur != nil && (c.prev != nil || c.isCreation()) {
@@ -120,7 +120,7 @@ func (c *change) matchRevision(r *auditlog.Request) verdict {
 
 func (c *change) matchCreation(r *auditlog.Request) verdict {
 	isUnnamed := strings.HasSuffix(r.Key, "/")
-	if r.Verb != auditlog.Create || isUnnamed && (!c.hasGeneratedName() || !c.allowsManager(r)) {
+	if r.Verb != auditlog.Create || (isUnnamed && (!c.hasGeneratedName() || !c.allowsManager(r))) {
 		return noMatch
 	}
 	return c.matchRevision(r)
@@ -130,7 +130,7 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	switch {
 	case r.Wrote && r.Revision == c.Revision:
 		return certainMatch
-	case c.marksDeletion || r.Revision == 0 && !c.allowsSubresource(r):
+	case c.marksDeletion || (r.Revision == 0 && !c.allowsSubresource(r)):
 		return noMatch
 	case !c.allowsManager(r):
 		// managedFields credits the change to a different field manager, which normally rules out r. But if a change
@@ -192,7 +192,7 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 // sets deletionTimestamp, which is stored as an update.
 func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	// If the old or the new object is unavailable, we cannot tell whether deletionTimestamp is new.
-	isUnknown := c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil
+	isUnknown := c.cur == nil || (c.prev == nil && c.cur.GetDeletionTimestamp() != nil)
 	switch {
 	case !isUnknown && !c.marksDeletion:
 		// An eviction adds a condition to the pod's status before deleting the pod.
@@ -240,13 +240,13 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 		// The match is certain if r and the change have the same revision, or if r names this object's UID and was not
 		// a dry run. The UID and the dry run have been checked earlier: the UID by change.match if c.prev is known, and
 		// the dry run by event.requests if r.HadBodies is set.
-		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
+		if (r.HadBodies && c.prev != nil) || r.Revision == c.Revision {
 			return certainMatch
 		}
 		return maybeMatch
 	case auditlog.Update:
 		// The update might have cleared the last finalizer. Only the old object can rule that out.
-		if r.Revision == 0 && (c.prev == nil || c.wasMarkedForDeletion() && hadFinalizers) {
+		if r.Revision == 0 && (c.prev == nil || (c.wasMarkedForDeletion() && hadFinalizers)) {
 			return maybeMatch
 		}
 	case auditlog.Delete:

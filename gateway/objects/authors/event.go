@@ -119,7 +119,7 @@ func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 			}
 		}
 	}
-	if r.Key = folder + name; len(r.Key) > maxKeyBytes || name == "" && verb != auditlog.Create {
+	if r.Key = folder + name; len(r.Key) > maxKeyBytes || (name == "" && verb != auditlog.Create) {
 		return nil
 	}
 	return []*auditlog.Request{r}

@@ -55,7 +55,7 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	switch {
 	case len(certainAuthors) > 0:
 		return mergeByUser(certainAuthors)
-	case err != nil && (c.Deleted || c.marksDeletion || c.cur == nil || c.isCreation() && c.hasGeneratedName()):
+	case err != nil && (c.Deleted || c.marksDeletion || c.cur == nil || (c.isCreation() && c.hasGeneratedName())):
 		return nil
 	}
 	return mergeByUser(candidates)

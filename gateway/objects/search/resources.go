@@ -43,13 +43,13 @@ func ObjectRefOf(prefix route.Prefix, key []byte) ObjectRef {
 //
 // REQUIRES: namespace is not empty.
 func (r ObjectRef) InNamespace(namespace string) bool {
-	return string(r.Namespace) == namespace || string(r.Path) == "namespaces" && string(r.Name) == namespace
+	return string(r.Namespace) == namespace || (string(r.Path) == "namespaces" && string(r.Name) == namespace)
 }
 
 // IsSecret reports whether the key belongs to a Secret. A key outside --etcd-prefix is treated as a Secret if it
 // contains "/secrets/".
 func (r ObjectRef) IsSecret() bool {
-	return string(r.Path) == "secrets" || r.Path == nil && bytes.Contains(r.Name, []byte("/secrets/"))
+	return string(r.Path) == "secrets" || (r.Path == nil && bytes.Contains(r.Name, []byte("/secrets/")))
 }
 
 // IsSecretKey reports whether a key belongs to a Secret, under the given prefix or in the key's own control plane. So a

@@ -68,7 +68,7 @@ func (d *diskLog) maybeWarn(ctx context.Context, now time.Time, left, total uint
 		}
 		return
 	}
-	isWorse := d.level == Good || d.level == Warn && level == Bad || left < d.left/2
+	isWorse := d.level == Good || (d.level == Warn && level == Bad) || left < d.left/2
 	if !isWorse && now.Sub(d.at) < repeatInterval {
 		return
 	}

@@ -137,7 +137,7 @@ func (m *Monitor) measure(r *Report) {
 	s.addFindings(r, ago)
 	hasFetched := s.fetches > m.latest.fetches
 	isFollowed := hasFetched && s.fetches-ago(shortWindow).fetches >= minFetches
-	if s.backups > m.latest.backups || hasFetched && !isFollowed {
+	if s.backups > m.latest.backups || (hasFetched && !isFollowed) {
 		m.backups = append(m.backups[max(0, len(m.backups)+1-maxBackups):], s.at)
 	}
 	if isFollowed {

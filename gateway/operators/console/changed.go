@@ -292,7 +292,7 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 			}
 			rows, hidden = len(p.records), p.HiddenStatusChanges
 		}
-		if len(p.records) == maxRows || i%16 == 15 && c.Clock.Now().Sub(began) > maxDescribeTime {
+		if len(p.records) == maxRows || (i%16 == 15 && c.Clock.Now().Sub(began) > maxDescribeTime) {
 			if rev != newestRev {
 				p.records, p.HiddenStatusChanges = p.records[:rows], hidden
 			}

@@ -82,7 +82,7 @@ func textOrHexDump(value []byte, limit int) (text string, truncated bool) {
 	return hex.Dump(value), truncated
 }
 
-func isControl(r rune) bool { return r < ' ' && r != '\n' && r != '\r' && r != '\t' || r == 0x7f }
+func isControl(r rune) bool { return (r < ' ' && r != '\n' && r != '\r' && r != '\t') || r == 0x7f }
 
 // shorten truncates a value to one short line.
 func shorten(value []byte) string {

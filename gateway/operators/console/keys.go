@@ -169,7 +169,7 @@ func (l *lister) add(key []byte) bool {
 	}
 	l.all = append(l.all, e)
 	l.nextKey = keyAfter(l.prefix, e.Name)
-	if len(l.nextKey) == 1 && l.nextKey[0] == 0 || len(l.end) != 1 && bytes.Compare(l.nextKey, l.end) >= 0 {
+	if (len(l.nextKey) == 1 && l.nextKey[0] == 0) || (len(l.end) != 1 && bytes.Compare(l.nextKey, l.end) >= 0) {
 		l.nextKey = nil
 	}
 	return true

@@ -163,7 +163,7 @@ type changeRange struct {
 // changesIn appends the selected changes to out.Changes. If it stops at maxChanges, it sets out.Next.
 func (c *console) changesIn(ctx context.Context, s *changeRange, out *changes) error {
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
-		if !s.scope.has(c.prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.prefix.Root(), string(e.Kv.Key)) {
+		if !s.scope.has(c.prefix, e.Kv.Key) || (s.hidesHeartbeats && historyclient.IsHeartbeat(c.prefix.Root(), string(e.Kv.Key))) {
 			return nil
 		}
 		if n := len(out.Changes); n == maxChanges {

@@ -96,7 +96,7 @@ func (c *console) loadPlane(r *http.Request, o *overview) error {
 	err := c.list(r, "controlplanes", &list)
 	for i := range list.Items {
 		p := planeRow{list.Items[i].Status}
-		if p.Prefix != string(c.prefix) || !c.isShared && p.QuotaBytes == 0 {
+		if p.Prefix != string(c.prefix) || (!c.isShared && p.QuotaBytes == 0) {
 			continue
 		}
 		o.Plane, o.State.PlaneBytes, o.State.PlaneQuota = &p, p.Bytes, "no quota"

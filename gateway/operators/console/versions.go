@@ -69,7 +69,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 			last = append(last, v)
 			bytes += len(v.Value)
 			// Keep one extra version, so that the oldest version on the page can be compared with its predecessor.
-			for len(last) > maxVersions+1 || bytes > maxVersionBytes && len(last) > 2 {
+			for len(last) > maxVersions+1 || (bytes > maxVersionBytes && len(last) > 2) {
 				bytes -= len(last[0].Value)
 				last, truncated = slices.Delete(last, 0, 1), true
 			}

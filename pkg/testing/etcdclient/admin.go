@@ -133,7 +133,7 @@ func (a Admin) Leader(ctx context.Context) (index int, id uint64, err error) {
 		for i := range a {
 			if s, err := a.Status(ctx, i); err == nil {
 				ids[i] = s.Header.MemberId
-				if newest == nil || s.RaftTerm > newest.RaftTerm || s.RaftTerm == newest.RaftTerm && newest.Leader == 0 {
+				if newest == nil || s.RaftTerm > newest.RaftTerm || (s.RaftTerm == newest.RaftTerm && newest.Leader == 0) {
 					newest = s
 				}
 			}

@@ -84,7 +84,7 @@ func New(cfg Config) (*Bucket, error) {
 		prefix += "/"
 	}
 	endpoint, err := url.Parse(cmp.Or(cfg.Endpoint, "https://s3.amazonaws.com"))
-	if err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || endpoint.User != nil || strings.Trim(endpoint.Path, "/") != "" {
+	if err != nil || (endpoint.Scheme != "http" && endpoint.Scheme != "https") || endpoint.User != nil || strings.Trim(endpoint.Path, "/") != "" {
 		return nil, errors.New("--s3-endpoint must be https://host[:port] or http://host[:port], without credentials")
 	}
 	secure := endpoint.Scheme == "https"

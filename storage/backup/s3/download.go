@@ -56,7 +56,7 @@ func (d *download) request() error {
 		if minio.ToErrorResponse(err).Code == "InvalidObjectState" {
 			return backup.ErrArchived
 		}
-		if isMissing(err) || minio.ToErrorResponse(err).Code == minio.AccessDenied && d.isUnlisted() {
+		if isMissing(err) || (minio.ToErrorResponse(err).Code == minio.AccessDenied && d.isUnlisted()) {
 			return fmt.Errorf("%s: %w", d.key, fs.ErrNotExist)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
@@ -119,7 +119,7 @@ func (d *download) Read(p []byte) (int, error) {
 		n, err := d.body.Read(p)
 		d.idleTimer.Stop()
 		d.offset += int64(n)
-		if err == nil || errors.Is(err, io.EOF) && (d.size < 0 || d.offset == d.size) {
+		if err == nil || (errors.Is(err, io.EOF) && (d.size < 0 || d.offset == d.size)) {
 			return n, err
 		}
 		_ = d.Close()

@@ -131,7 +131,7 @@ func (l *lock) put(ctx context.Context) (err error) {
 		l.names = append(l.names, name)
 		err = l.b.putSmall(request, l.b.prefix+name, []byte("\n"))
 	}
-	l.mayReappear = l.mayReappear || err != nil && !isRefused(err)
+	l.mayReappear = l.mayReappear || (err != nil && !isRefused(err))
 	return err
 }
 

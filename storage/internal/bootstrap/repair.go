@@ -36,7 +36,7 @@ func (b *bootstrap) report(step peerapi.RepairStep, v *datadir.Verdict, doing st
 	standing := peerapi.Standing{
 		ID: cmp.Or(v.OldID, s.Self.ID), IsWaiting: true, IsEmpty: v.IsEmpty(), Token: cmp.Or(v.Token, s.Token), Mark: s.Dir.Mark.Value,
 	}
-	if e := s.Exam; e != nil && !s.Dir.IsReplacing() && (v.Harm == datadir.RolledBack || e.Mend != nil && e.Mend.IsBehind) {
+	if e := s.Exam; e != nil && !s.Dir.IsReplacing() && (v.Harm == datadir.RolledBack || (e.Mend != nil && e.Mend.IsBehind)) {
 		standing.Ends, standing.IsRolledBack = e.Ends, true
 	}
 	cluster := identity.Cluster{ClusterID: cmp.Or(v.ClusterID, s.Dir.Identity.ClusterID), Origin: s.Dir.Origin.Value}
@@ -156,7 +156,7 @@ func (b *bootstrap) rejoin(record datadir.Record, cluster identity.Cluster) erro
 		record.Repairs = nil // No disk has failed.
 	}
 	// The new member does not follow from the old one, perhaps after --force-new-cluster on a member that lacked writes.
-	if v.Harm != datadir.Emptied && (self.Name == "" || record.Promote && self.Replaces != v.OldID) {
+	if v.Harm != datadir.Emptied && (self.Name == "" || (record.Promote && self.Replaces != v.OldID)) {
 		v.HasStrayWrites = true
 	}
 	if err := b.dir.WriteRecord(record); err != nil {

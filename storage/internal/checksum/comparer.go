@@ -114,7 +114,7 @@ func (cp *Comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 		//
 		// If a checksum differs or too few members answer, run the loop one more time, and wait for all members.
 		c, err = cp.compareLive(ctx, c, retry.otherCompaction, retry.timeout)
-		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
+		if err != nil || minAgreeing == len(members) || (len(c.Compared) >= minAgreeing && len(c.Different) == 0) {
 			return c, retry, err
 		}
 	}

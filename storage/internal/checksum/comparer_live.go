@@ -47,7 +47,7 @@ func (r *recheck) note(a hashAnswer) {
 func (cp *Comparer) compareLive(
 	ctx context.Context, c Comparison, ids []uint64, timeout time.Duration,
 ) (Comparison, error) {
-	if len(c.Different) > 0 && !c.IsTie() || len(ids) == 0 {
+	if (len(c.Different) > 0 && !c.IsTie()) || len(ids) == 0 {
 		return c, nil
 	}
 	agreeing := c.Compared

@@ -152,7 +152,7 @@ func (d *Dir) KeepCopy(now time.Time) (path string, err error) {
 		}
 		for _, name := range files[sub] {
 			from := d.fs.PathJoin(d.Path(sub), name)
-			if info, err := d.fs.Stat(from); name == lockName || err == nil && info.IsDir() {
+			if info, err := d.fs.Stat(from); name == lockName || (err == nil && info.IsDir()) {
 				continue
 			}
 			if err := engine.CopyFile(d.fs, from, d.fs.PathJoin(to, name)); err != nil {
@@ -188,7 +188,7 @@ func (d *Dir) Copies() (all []Copy, err error) {
 	for _, parent := range parents {
 		for _, kind := range []string{DamagedName, StrayName} {
 			dir := d.fs.PathJoin(d.Path(parent), kind)
-			if info, err := d.fs.Stat(d.Path(parent)); err == nil && !info.IsDir() || !d.Exists(dir) {
+			if info, err := d.fs.Stat(d.Path(parent)); (err == nil && !info.IsDir()) || !d.Exists(dir) {
 				continue
 			}
 			names, listErr := d.fs.List(dir)

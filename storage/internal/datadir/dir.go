@@ -271,7 +271,7 @@ func (d *Dir) LogDir() string { return d.Path(logName) }
 func (d *Dir) LogFiles() (dir string, exists bool, err error) {
 	dir = d.Path(LogFilesName)
 	switch _, err := d.fs.Stat(dir); {
-	case errors.Is(err, fs.ErrNotExist) || err == nil && d.Formats() < group.LogFileFormats:
+	case errors.Is(err, fs.ErrNotExist) || (err == nil && d.Formats() < group.LogFileFormats):
 		return dir, false, nil
 	case err != nil:
 		return dir, false, err

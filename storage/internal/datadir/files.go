@@ -40,7 +40,7 @@ func (d *Dir) listContents(sub string) ([]string, error) {
 	names, err := d.list(sub)
 	return slices.DeleteFunc(names, func(name string) bool {
 		return name == LostAndFound || name == DamagedName || name == StrayName ||
-			sub == LogFilesName && d.walDir != "" && !raftlog.IsFileName(name)
+			(sub == LogFilesName && d.walDir != "" && !raftlog.IsFileName(name))
 	}), err
 }
 

@@ -166,10 +166,10 @@ func (d *Dir) shouldNest() bool {
 		return false
 	}
 	for _, name := range flatNames() {
-		if info, err := os.Lstat(d.Path(name)); err == nil && info.Mode().Type() == fs.ModeSymlink || slices.Contains(inner, name) {
+		if info, err := os.Lstat(d.Path(name)); (err == nil && info.Mode().Type() == fs.ModeSymlink) || slices.Contains(inner, name) {
 			return false
 		}
 	}
 	peers, _ := d.ReadFile(peersName)
-	return v.format > group.LogFileFormats || v.format == group.LogFileFormats && string(peers) == "\n"
+	return v.format > group.LogFileFormats || (v.format == group.LogFileFormats && string(peers) == "\n")
 }

@@ -138,7 +138,7 @@ func (d *Dir) surveyStore(f *Facts, walFlag string) error {
 		return err
 	}
 	// In the middle of a repair, any part of the old files may be left.
-	if _, err = d.inspect(); engine.IsDamage(err) || f.Record.Verdict != nil && !slices.Contains(names, versionName) {
+	if _, err = d.inspect(); engine.IsDamage(err) || (f.Record.Verdict != nil && !slices.Contains(names, versionName)) {
 		f.Damage, err = err, nil
 	}
 	return cmp.Or(d.checkLinks(), err)
@@ -158,7 +158,7 @@ func (f *Facts) IsUsed() bool {
 
 // IsOwnID reports whether the directory's member has, or once had, the given ID.
 func (f *Facts) IsOwnID(id uint64) bool {
-	return id != 0 && (id == f.Identity.MemberID || slices.Contains(f.Record.FormerIDs, id) || f.IsReplacing() && id == f.Record.Verdict.OldID)
+	return id != 0 && (id == f.Identity.MemberID || slices.Contains(f.Record.FormerIDs, id) || (f.IsReplacing() && id == f.Record.Verdict.OldID))
 }
 
 // IsReplacing reports whether the cluster may have given up the ID under which these files were written.
@@ -169,7 +169,7 @@ func (f *Facts) IsReplacing() bool {
 // CanContinueAlone reports whether the files may be the store that an operator wants to force on a cluster.
 func (f *Facts) CanContinueAlone() bool {
 	v := f.Verdict()
-	return f.HasStarted && (v == nil || v.Harm != Salvaging && (v.Harm != Emptied || v.HasStrayWrites))
+	return f.HasStarted && (v == nil || (v.Harm != Salvaging && (v.Harm != Emptied || v.HasStrayWrites)))
 }
 
 // Stamp identifies the files as they are now.

@@ -32,7 +32,7 @@ func (d *Dir) chooseLogDir(flag string) error {
 		return fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 	}
 	v, _ := d.readVersion() // The caller reports an error.
-	isInside := len(inside)+len(rows) > 0 || v != nil && v.format < group.LogFileFormats
+	isInside := len(inside)+len(rows) > 0 || (v != nil && v.format < group.LogFileFormats)
 	if flag == "" {
 		if isInside || !d.Exists(d.Path(versionName)) {
 			return nil
@@ -72,7 +72,7 @@ func (d *Dir) checkLogMoved(recorded string, names []string) error {
 		return nil // The old path may serve another member by now.
 	}
 	left := fileOf(d.fs.List(recorded))
-	if files := slices.DeleteFunc(left.Value, func(name string) bool { return !raftlog.IsFileName(name) }); left.Err == nil && len(files) == 0 ||
+	if files := slices.DeleteFunc(left.Value, func(name string) bool { return !raftlog.IsFileName(name) }); (left.Err == nil && len(files) == 0) ||
 		slices.ContainsFunc(files, func(name string) bool { return slices.Contains(names, name) }) {
 		return nil
 	}
@@ -145,7 +145,7 @@ func storeText(id uint64, born int64) string { return fmt.Sprintln(identity.Form
 func (d *Dir) checkLogStore(owner uint64) error {
 	text, born := fileOf(d.at(d.walDir).ReadFile(storeName)), fileOf(raftlog.ReadMark(d.fs, d.Path(markName))).Value.Born
 	if d.version == nil || d.version.identity.MemberID != owner || born == 0 || string(text.Value) == storeText(owner, born) ||
-		text.Err == nil && !strings.HasPrefix(string(text.Value), identity.FormatID(owner)+" ") {
+		(text.Err == nil && !strings.HasPrefix(string(text.Value), identity.FormatID(owner)+" ")) {
 		return nil
 	}
 	return errors.Join(text.Err, fmt.Errorf("the file %s in --wal-dir=%s does not name the store in %s: check both flags and the mounts; "+

@@ -126,7 +126,7 @@ func (g *Gate) IsStranger(id uint64) bool {
 //
 // A candidate that lacks a committed entry can win only if a majority was rolled back. So refusing it costs nothing.
 func (g *Gate) AllowsVote(id mvcc.GroupID, last raftlog.Position, term uint64) bool {
-	if floor := g.floor[id]; last.Before(floor.Last) || term != 0 && term <= floor.Term {
+	if floor := g.floor[id]; last.Before(floor.Last) || (term != 0 && term <= floor.Term) {
 		return false
 	}
 	if g.cfg.Member.IsReady() {

@@ -114,7 +114,7 @@ func (p *Patrol) IsDamaged() bool { return p.damage.Load() != nil }
 
 // CheckSound returns an error unless the files are known to be intact, or are never checked.
 func (p *Patrol) CheckSound() error {
-	if p.IsDamaged() || p.finished.Load() == 0 && p.cfg.FileCheckInterval > 0 {
+	if p.IsDamaged() || (p.finished.Load() == 0 && p.cfg.FileCheckInterval > 0) {
 		return errors.New("member: the files are not known to be intact")
 	}
 	return nil
@@ -147,7 +147,7 @@ func (p *Patrol) Round(ctx context.Context, pace engine.Pace) error {
 		err = engine.CheckFiles(p.cfg.Dir.FS(), p.cfg.Dir.StateDir(), "", pace)
 	}
 	damage, damaged := datadir.AsDamage(err, p.cfg.Dir.Path("")), int64(0)
-	if ctx.Err() != nil || err != nil && damage == nil {
+	if ctx.Err() != nil || (err != nil && damage == nil) {
 		return cmp.Or(ctx.Err(), err)
 	}
 	if p.damage.Store(damage); damage != nil {

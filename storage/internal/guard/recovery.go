@@ -42,7 +42,7 @@ func (rv *Recovery) Finish(ctx context.Context) {
 	for {
 		changed := rv.cfg.Member.MembersChanged()
 		self, found := identity.Find(rv.cfg.Member.Cluster().Members, rv.env.ID.MemberID)
-		if !found || self.IsLearner && (record.Promote || self.Replaces != 0) {
+		if !found || (self.IsLearner && (record.Promote || self.Replaces != 0)) {
 			if err := rv.cfg.Member.Promote(ctx); err != nil {
 				rv.env.Logger.Debug("cannot become a voter yet", "error", err)
 			}

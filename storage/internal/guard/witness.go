@@ -92,7 +92,7 @@ func (g *Gate) remember(id uint64, mark raftlog.Mark, isReset bool) (err error) 
 	g.seenMu.Lock()
 	defer g.seenMu.Unlock()
 	seen, isKnown := g.seen[id]
-	if isKnown && (mark.IsReborn(&seen) || !seen.Before(mark) && !isReset) {
+	if isKnown && (mark.IsReborn(&seen) || (!seen.Before(mark) && !isReset)) {
 		return nil
 	}
 	mark.Born = cmp.Or(mark.Born, seen.Born)
@@ -103,7 +103,7 @@ func (g *Gate) remember(id uint64, mark raftlog.Mark, isReset bool) (err error) 
 			return err
 		}
 	}
-	if err := g.note.Write(peerapi.Encode(g.seen)); err != nil || isKnown && !isReset {
+	if err := g.note.Write(peerapi.Encode(g.seen)); err != nil || (isKnown && !isReset) {
 		return err
 	}
 	// A peer's first mark tells its store from a later one, so it must survive a power cut.

@@ -61,8 +61,8 @@ func (c *Claim) Former(running Cluster, ifUnknown bool) (Info, bool) {
 		if m.Home.Token != "" && c.Token != "" {
 			hasToken = m.Home.Token == c.Token
 		}
-		if m.HasRun() && (m.ID == c.Self.ID || m.IsAt(c.URLs) &&
-			(c.Join || running.Origin.IsRestored() && hasToken || c.Initial.MayHaveGrownFrom(running.ClusterID))) {
+		if m.HasRun() && (m.ID == c.Self.ID || (m.IsAt(c.URLs) &&
+			(c.Join || (running.Origin.IsRestored() && hasToken) || c.Initial.MayHaveGrownFrom(running.ClusterID)))) {
 			return m, true
 		}
 	}

@@ -52,12 +52,12 @@ func (id Identity) Check() error {
 		if err != nil || !slices.Equal(urls, v.PeerURLs) {
 			return fmt.Errorf("the peer URLs of member %q are invalid or unsorted", v.Name)
 		}
-		if v.ID == 0 || slices.Contains(ids, v.ID) || v.Name == "" || i > 0 && id.Voters[i-1].Name >= v.Name {
+		if v.ID == 0 || slices.Contains(ids, v.ID) || v.Name == "" || (i > 0 && id.Voters[i-1].Name >= v.Name) {
 			return errors.New("the list of initial members is invalid: IDs must be unique and non-zero, and names must " +
 				"be unique, non-empty and sorted")
 		}
 		ids = append(ids, v.ID)
-		found = found || v.ID == id.MemberID && v.Name == id.Name
+		found = found || (v.ID == id.MemberID && v.Name == id.Name)
 	}
 	// The cluster's ID need not follow from these IDs: a converted cluster keeps etcd's.
 	if !found {

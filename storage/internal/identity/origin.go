@@ -48,7 +48,7 @@ func (o Origin) Admit(encoded string) error {
 		return fmt.Errorf("cannot decode the ORIGIN file sent by the connecting member: %w", err)
 	}
 	sameSource := o.Source == other.Source || o.Source == "" || other.Source == ""
-	if o.Revision == 0 || other.Revision == 0 || sameSource && o.Revision == other.Revision && o.Compacted == other.Compacted {
+	if o.Revision == 0 || other.Revision == 0 || (sameSource && o.Revision == other.Revision && o.Compacted == other.Compacted) {
 		return nil
 	}
 	return fmt.Errorf("the members were created from different data: the connecting member was created from %s, but the "+

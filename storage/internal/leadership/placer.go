@@ -179,7 +179,7 @@ const takeoverWrites = 16
 // election timeouts without becoming a working sequencer. That can happen if one of its replicas is missing or far
 // behind. The time for the log writes does not count.
 func (p *Placer) checkSequencer() {
-	if !p.replicas.Leads(p.replicas.Core) || p.seq.IsLocal() && p.replicas.HasAllReplicas() {
+	if !p.replicas.Leads(p.replicas.Core) || (p.seq.IsLocal() && p.replicas.HasAllReplicas()) {
 		p.waitTicks = 0
 		return
 	}

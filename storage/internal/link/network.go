@@ -192,7 +192,7 @@ func (nw *Network) CountHealthy(members []identity.Info, interval time.Duration)
 	n := 0
 	for _, i := range members {
 		since, ok := nw.connectedAt[i.ID]
-		if i.ID == nw.env.ID.MemberID || ok && now.Sub(since) >= interval && !nw.IsSilent(i.ID) {
+		if i.ID == nw.env.ID.MemberID || (ok && now.Sub(since) >= interval && !nw.IsSilent(i.ID)) {
 			n++
 		}
 	}

@@ -16,7 +16,7 @@ func (rc *Reconfig) checkChange(ctx context.Context, change *Change) error {
 	members := rc.roster.List()
 	existing, found := identity.Find(members, change.Info.ID)
 	removed := rc.roster.IsRemoved(change.Info.ID)
-	isAdd := change.Kind == group.AddLearner || change.Kind == group.AddVoter && !change.Promote
+	isAdd := change.Kind == group.AddLearner || (change.Kind == group.AddVoter && !change.Promote)
 	if !isAdd && !found {
 		return peerapi.ErrMemberNotFound
 	}

@@ -54,7 +54,7 @@ func (rc *Reconfig) checkInSync(ctx context.Context, learner uint64) error {
 func (rc *Reconfig) WaitInSync(ctx context.Context) {
 	for {
 		self, found := identity.Find(rc.roster.List(), rc.env.ID.MemberID)
-		if found && (!self.IsLearner || rc.checkInSync(ctx, self.ID) == nil) || rc.seq.AwaitChange(ctx) != nil {
+		if (found && (!self.IsLearner || rc.checkInSync(ctx, self.ID) == nil)) || rc.seq.AwaitChange(ctx) != nil {
 			return
 		}
 	}
@@ -103,7 +103,7 @@ func (rc *Reconfig) checkCaughtUp(ctx context.Context, q caughtUpRequest) error 
 	}
 	pr, ok := all[q.Learner]
 	if !ok || pr.Match == 0 || rc.network.IsUnreachable(q.Learner) ||
-		pr.Match*100 < pr.Last*minCaughtUpPercent && pr.Last-pr.Match > maxInflightEntries {
+		(pr.Match*100 < pr.Last*minCaughtUpPercent && pr.Last-pr.Match > maxInflightEntries) {
 		return peerapi.ErrLearnerNotReady
 	}
 	return nil

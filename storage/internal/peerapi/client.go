@@ -39,7 +39,7 @@ type Answer struct {
 
 // IsWaiting reports whether the answer comes from a member that cannot use its data.
 func (a Answer) IsWaiting() bool {
-	return HasCode(a.Err, CodeUnderRepair) || a.Standing != nil && a.Standing.IsWaiting
+	return HasCode(a.Err, CodeUnderRepair) || (a.Standing != nil && a.Standing.IsWaiting)
 }
 
 // IsRunning reports whether the answer comes from a member that runs on its data, and knows the other members.

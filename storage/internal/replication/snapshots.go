@@ -129,7 +129,7 @@ func (rt *Transport) waitBackoff(ctx context.Context, r *replica.Replica, l *rep
 	defer timer.Stop()
 	for {
 		seqChanged := rt.seq.Changed()
-		if since := rt.network.ConnectedSince(l.To); !since.IsZero() && !since.Equal(prevSince) || r.Status().Term != l.Term {
+		if since := rt.network.ConnectedSince(l.To); (!since.IsZero() && !since.Equal(prevSince)) || r.Status().Term != l.Term {
 			return
 		}
 		select {

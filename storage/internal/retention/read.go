@@ -300,7 +300,7 @@ func (kh *History) hideStale(ctx context.Context, w *window) error {
 			if err := kh.fill(ctx, &next, mvcc.SpanOf(v.Key, nil)); err != nil {
 				return err
 			}
-			if len(next.versions) == 0 || !next.versions[0].Tombstone && next.versions[0].Head.Create != v.Head.Create {
+			if len(next.versions) == 0 || (!next.versions[0].Tombstone && next.versions[0].Head.Create != v.Head.Create) {
 				continue
 			}
 		}

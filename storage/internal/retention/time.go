@@ -74,7 +74,7 @@ func (kh *History) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		// Timestamps may be missing in two cases:
 		//   - Revision h.From has no timestamp, and the group's timestamps begin at the next revision.
 		//   - The oldest timestamp has expired, so older timestamps may have been deleted.
-		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(horizon)) {
+		if m := first[0]; m.Revision > h.Since && ((before.IsZero() && m.Revision == h.From+1) || m.Time.Before(horizon)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
 	}

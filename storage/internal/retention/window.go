@@ -72,7 +72,7 @@ func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	case rev.Main > w.head.To:
 	case rev.Main > w.head.From:
 		w.sawNewer = true
-	case w.sawOlder || w.changedOnly && !w.sawNewer:
+	case w.sawOlder || (w.changedOnly && !w.sawNewer):
 		return false, nil
 	default:
 		w.sawOlder = true

@@ -96,7 +96,7 @@ func TestChangedKeysPaging(t *testing.T) {
 			if i == 0 || string(all[i-1].Key) != string(v.Key) {
 				newer, changed = 0, false
 			}
-			isThere := newer > scrubbed || newer == 0 && (!v.Tombstone || v.Rev.Main > scrubbed)
+			isThere := newer > scrubbed || (newer == 0 && (!v.Tombstone || v.Rev.Main > scrubbed))
 			if isThere {
 				state = append(state, v)
 			}

@@ -31,7 +31,7 @@ func takeCensus(self identity.Identity, answers peerapi.Answers) census {
 		switch {
 		case a.Err == nil && a.ClusterID != self.ClusterID:
 		case a.Standing == nil:
-			c.isUnclear = c.isUnclear || !a.IsSilent() && !a.IsWaiting()
+			c.isUnclear = c.isUnclear || (!a.IsSilent() && !a.IsWaiting())
 		case a.Standing.ID != self.MemberID:
 			c.standings[a.Standing.ID] = standing{*a.Standing, a.Origin}
 			for _, id := range a.Standing.Voters {

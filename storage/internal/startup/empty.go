@@ -85,7 +85,7 @@ func (s *Situation) checkRoutesOfPeer(running identity.Cluster, routes string) e
 
 // checkNotMeantToJoin returns an error if the operator has apparently forgotten --initial-cluster-state=existing.
 func (s *Situation) checkNotMeantToJoin(running identity.Cluster) error {
-	if _, isListed := identity.Find(running.Members, s.Self.ID); isListed && running.ClusterID == s.Initial.ID || !running.HasServed() {
+	if _, isListed := identity.Find(running.Members, s.Self.ID); (isListed && running.ClusterID == s.Initial.ID) || !running.HasServed() {
 		return nil
 	}
 	cluster, listed := identity.FormatID(running.ClusterID), identity.At(running.Members, s.Self.PeerURLs)

@@ -101,7 +101,7 @@ func CheckAbsent(own Store, a peerapi.Answer, isLate bool) error {
 	switch {
 	case own.Origin.IsRestored():
 	case a.IsWaiting():
-		if a.Standing == nil || a.ClusterID == 0 || own.Claim.Initial.MayHaveGrownFrom(a.ClusterID) || a.Standing.Token != "" && a.Standing.Token == own.Claim.Token {
+		if a.Standing == nil || a.ClusterID == 0 || own.Claim.Initial.MayHaveGrownFrom(a.ClusterID) || (a.Standing.Token != "" && a.Standing.Token == own.Claim.Token) {
 			return ErrHadData
 		}
 	case errors.Is(a.Err, peer.ErrCertificate), peer.IsNotListening(a.Err): // Waiting would change neither.

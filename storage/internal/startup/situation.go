@@ -141,5 +141,5 @@ func (s *Situation) peerURLs(more ...string) []string {
 
 // isAlone reports whether the directory belongs to the only member of a cluster. The flags may name former members.
 func (s *Situation) isAlone() bool {
-	return s.Dir.Peers.IsPresent && len(s.Dir.Peers.Value) == 0 || len(s.peerURLs()) == 0
+	return (s.Dir.Peers.IsPresent && len(s.Dir.Peers.Value) == 0) || len(s.peerURLs()) == 0
 }

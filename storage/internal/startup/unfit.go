@@ -56,7 +56,7 @@ func (s *Situation) repair(v *datadir.Verdict) Step {
 	}
 	if !d.IsReplacing() {
 		v.OldID, v.Peers = cmp.Or(v.OldID, d.Log.Owner), s.peerURLs(v.Peers...)
-		v.HasStrayWrites = v.HasStrayWrites || v.Harm != datadir.Emptied && !s.knows(running)
+		v.HasStrayWrites = v.HasStrayWrites || (v.Harm != datadir.Emptied && !s.knows(running))
 	}
 	// The cluster tells a new store by the file SEEN. Without it, a cluster in which this member has never run may be one.
 	if self, found := identity.Find(running.Members, v.OldID); found && !self.HasRun() && d.Seen.Err != nil && v.Harm != datadir.Emptied {
@@ -83,7 +83,7 @@ func (s *Situation) keepIdentity(v *datadir.Verdict) (Step, bool) {
 		return Step{}, false
 	}
 	c := takeCensus(s.Dir.Identity, s.Peers)
-	if mend := s.Exam.Mend; v.Harm == datadir.RolledBack || mend != nil && mend.IsBehind {
+	if mend := s.Exam.Mend; v.Harm == datadir.RolledBack || (mend != nil && mend.IsBehind) {
 		if floor := s.floor(c); floor != nil {
 			v.Harm = datadir.RolledBack
 			return Step{Action: Resume, Floor: floor}, true
@@ -126,7 +126,7 @@ func (s *Situation) floor(c census) group.Ends {
 		peer := c.standings[id]
 		if seen, ok := d.Seen.Value[id]; id == d.Identity.MemberID {
 			continue
-		} else if peer.Ends == nil || ok && peer.Mark.IsReborn(&seen) || d.Origin.Value.Admit(string(peer.origin.Encode())) != nil {
+		} else if peer.Ends == nil || (ok && peer.Mark.IsReborn(&seen)) || d.Origin.Value.Admit(string(peer.origin.Encode())) != nil {
 			return nil
 		}
 		for g, end := range peer.Ends {

@@ -39,8 +39,8 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 		name := flagOfEnv(key)
 		flag := fs.Lookup(name)
 		switch {
-		case value == "" || name == ConfigFileFlag && cleanValue(value) == "": // An empty variable counts as unset.
-		case flag == nil || isCommandFlag(name) && !flag.Changed || key != envName(name):
+		case value == "" || (name == ConfigFileFlag && cleanValue(value) == ""): // An empty variable counts as unset.
+		case flag == nil || (isCommandFlag(name) && !flag.Changed) || key != envName(name):
 			warnings = append(warnings, "unrecognized environment variable "+key)
 		case flag.Changed:
 			warnings = append(warnings, fmt.Sprintf("environment variable %s is shadowed by flag --%s", key, name))

@@ -92,7 +92,7 @@ func perResource[V comparable](text string, parse func(string) (V, error)) (_ ma
 
 func parseRetention(text string) (time.Duration, error) {
 	d, err := time.ParseDuration(text)
-	if err != nil || d != 0 && (d < minHistoryRetention || d > maxHistoryRetention) {
+	if err != nil || (d != 0 && (d < minHistoryRetention || d > maxHistoryRetention)) {
 		return 0, fmt.Errorf("the retention must be 0 or a duration between %v and %v, such as 24h or 90m", minHistoryRetention, maxHistoryRetention)
 	}
 	return d, nil

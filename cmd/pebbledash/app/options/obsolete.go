@@ -111,7 +111,7 @@ func (o *ObsoleteOptions) AddFlags(fs *pflag.FlagSet) {
 		}
 		flag := fs.VarPF(value, f.name, "", f.effect())
 		flag.Hidden = true
-		if value.kind == "bool" || f.successor == "" && !f.needsValue {
+		if value.kind == "bool" || (f.successor == "" && !f.needsValue) {
 			flag.NoOptDefVal = "true"
 		}
 	}

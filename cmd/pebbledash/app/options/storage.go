@@ -107,7 +107,7 @@ func (o *StorageOptions) retention() (period time.Duration, revisions int64, err
 		}
 	}
 	d, err := time.ParseDuration(o.CompactionRetention)
-	if err != nil || d < 0 || d > 0 && (d < time.Second || o.CompactionMode == compactionRevision) {
+	if err != nil || d < 0 || (d > 0 && (d < time.Second || o.CompactionMode == compactionRevision)) {
 		return 0, 0, fmt.Errorf("--auto-compaction-retention %q is not valid for --auto-compaction-mode=%s: in periodic mode, give a number of hours or a duration of at least 1s; in revision mode, give a number of revisions",
 			o.CompactionRetention, o.CompactionMode)
 	}

@@ -14,7 +14,7 @@ func nearest(input string, names []string) string {
 		if len(input)-len(name) > bestDistance {
 			continue // The lengths differ too much, so skip the costly comparison.
 		}
-		if d := distance(input, normalize(name)); d < bestDistance || d == bestDistance && suggestion != "" && name < suggestion {
+		if d := distance(input, normalize(name)); d < bestDistance || (d == bestDistance && suggestion != "" && name < suggestion) {
 			bestDistance, suggestion = d, name
 		}
 	}

@@ -90,7 +90,7 @@ func SameAddress(u, other url.URL) bool {
 		return network == otherNetwork && address == otherAddress
 	}
 	// 0.0.0.0 and :: count as the same host, because Go listens on both IPv4 and IPv6 for either of them.
-	return u.Port() != "0" && (address == otherAddress || u.Port() == other.Port() && isWildcard(u) && isWildcard(other))
+	return u.Port() != "0" && (address == otherAddress || (u.Port() == other.Port() && isWildcard(u) && isWildcard(other)))
 }
 
 func isWildcard(u url.URL) bool { return net.ParseIP(u.Hostname()).IsUnspecified() }

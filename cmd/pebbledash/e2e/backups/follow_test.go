@@ -270,7 +270,7 @@ func TestFullDisk(t *testing.T) {
 		seen := 0
 		for _, f := range families {
 			for _, m := range f.Metric {
-				if strings.HasSuffix(f.GetName(), "failures_total") && m.Counter.GetValue() > 1 || strings.HasSuffix(f.GetName(), "lag_seconds") && m.Gauge.GetValue() > 1 {
+				if (strings.HasSuffix(f.GetName(), "failures_total") && m.Counter.GetValue() > 1) || (strings.HasSuffix(f.GetName(), "lag_seconds") && m.Gauge.GetValue() > 1) {
 					seen++
 				}
 			}

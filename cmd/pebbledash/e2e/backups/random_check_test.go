@@ -100,12 +100,12 @@ func (w *world) reachable(c *backup.Catalog, l *backup.Line) (revisions []int64)
 		if n > 1 {
 			start = ends[m.Increments[n-2].Name]
 		}
-		return n > 0 && hasCopy[m.Increments[n-1].SHA] && slices.Contains(revisions, start) ||
+		return (n > 0 && hasCopy[m.Increments[n-1].SHA] && slices.Contains(revisions, start)) ||
 			!slices.ContainsFunc(slices.Concat(m.Files, m.Increments), func(f backup.File) bool { return !hasCopy[f.SHA] })
 	}
 	for rev := range w.clusterOf(l.ClusterID()).revision + 1 {
 		inSegment := slices.ContainsFunc(l.Segments, func(s backup.Segment) bool { return s.After < rev && rev <= s.To && w.isIntact(segmentKey(s)) })
-		if inSegment && slices.Contains(revisions, rev-1) ||
+		if (inSegment && slices.Contains(revisions, rev-1)) ||
 			slices.ContainsFunc(l.Backups, func(m *backup.Manifest) bool { return m.Revision == rev && isRestorable(m) }) {
 			revisions = append(revisions, rev)
 		}

@@ -91,7 +91,7 @@ func TestPowerCutInConversion(t *testing.T) {
 				admitting := c.admitEtcd()
 				for i := range size {
 					if _, err := os.Stat(c.path(i, "member/VERSION")); err == nil {
-						require.True(c.t, admitting == 0 || admitting == 1 && name == "restored", "both programs can serve")
+						require.True(c.t, admitting == 0 || (admitting == 1 && name == "restored"), "both programs can serve")
 					}
 				}
 				c.swapAll(c.ours)

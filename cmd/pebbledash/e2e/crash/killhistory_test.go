@@ -332,7 +332,7 @@ func (h *historyRun) check() {
 	for _, c := range changes {
 		replaced, ok := next[c.key]
 		next[c.key] = c.rev
-		if ok && replaced <= head.Since || c.rev <= head.Since && len(c.value) == 0 {
+		if (ok && replaced <= head.Since) || (c.rev <= head.Since && len(c.value) == 0) {
 			continue // the history is complete only from head.Since on
 		}
 		v := have[place{c.key, c.rev}]

@@ -310,7 +310,7 @@ func (w *writer) askProgress(ctx context.Context) error {
 // useLease grants a lease, attaches keys to it, renews it, or revokes it. Some leases expire, and some outlive the
 // test.
 func (w *writer) useLease(ctx context.Context) error {
-	if len(w.leases) == 0 || len(w.leases) < maxLongLeases && w.random.IntN(10) == 0 {
+	if len(w.leases) == 0 || (len(w.leases) < maxLongLeases && w.random.IntN(10) == 0) {
 		l := &lease{id: w.random.Int64N(1<<40) + 1, ttl: longTTL}
 		if w.shortLeases < maxShortLeases && w.random.IntN(3) == 0 {
 			l.ttl = shortTTL

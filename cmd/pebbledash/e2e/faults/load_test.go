@@ -252,7 +252,7 @@ func (w *worker) removeRange() checker.Request {
 
 // useLease returns a request that grants a lease, attaches keys of several groups to a lease, or revokes a lease.
 func (w *worker) useLease() checker.Request {
-	if len(w.leases) == 0 || len(w.leases) < maxLeases && w.oneIn(4) {
+	if len(w.leases) == 0 || (len(w.leases) < maxLeases && w.oneIn(4)) {
 		return checker.Request{Grant: leaseTTL}
 	}
 	i := w.random.IntN(len(w.leases))

@@ -197,7 +197,7 @@ func (s *session) judge(t *testing.T, r *row) {
 		if o.Outcome == checker.Refused && strings.Contains(o.Failure, compactedText) && o.Then[0].Rev >= s.recorder.requestedCompactRev.Load() {
 			s.Violation("%v", o)
 		}
-		if isUnexpectedFailure(o) || s.fault.faultFree && o.Outcome != checker.Answered && !strings.Contains(o.Failure, checker.LeaseNotFound) {
+		if isUnexpectedFailure(o) || (s.fault.faultFree && o.Outcome != checker.Answered && !strings.Contains(o.Failure, checker.LeaseNotFound)) {
 			s.Violation("%v", o)
 		}
 	}

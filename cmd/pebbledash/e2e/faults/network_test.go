@@ -237,7 +237,7 @@ func (n *network) isolate(some ...int) error { return n.forEachLink(some, true, 
 func (n *network) forEachLink(nodes []int, alsoClients bool, fn func(from, to int) error) error {
 	var errs []error
 	for _, a := range n.nodes() {
-		if slices.Contains(nodes, a) || a == clientNode && !alsoClients {
+		if slices.Contains(nodes, a) || (a == clientNode && !alsoClients) {
 			continue
 		}
 		for _, b := range nodes {

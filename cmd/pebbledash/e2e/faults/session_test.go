@@ -102,7 +102,7 @@ func (s *session) runWithFaults(ctx context.Context, duration time.Duration, see
 	first := s.random.IntN(6)
 	// A fault can come too late to interrupt the operation under test. In that case run more rounds, up to this limit.
 	const maxRounds = 12
-	for began, n := s.recorder.Now(), 0; err == nil && (n == 0 || s.recorder.Now()-began < duration || n < maxRounds && len(s.untestedCases()) > 0); n++ {
+	for began, n := s.recorder.Now(), 0; err == nil && (n == 0 || s.recorder.Now()-began < duration || (n < maxRounds && len(s.untestedCases()) > 0)); n++ {
 		s.rounds++
 		err = s.fault.runOnce(ctx, s, first+n)
 		if err == nil {

@@ -38,7 +38,7 @@ func TestKube(t *testing.T) {
 			if err := os.Mkdir(dir, 0o700); err != nil {
 				t.Fatal(err)
 			}
-			runSession(t, l, dir, b, l.plain || testing.Short() && l.runsInShort)
+			runSession(t, l, dir, b, l.plain || (testing.Short() && l.runsInShort))
 		})
 	}
 }

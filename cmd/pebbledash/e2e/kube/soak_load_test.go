@@ -113,7 +113,7 @@ func (l *soakLoad) increment(ctx context.Context, c *counter) error {
 
 // adopt checks a version that was read. One update may have happened without an acknowledgment.
 func (c *counter) adopt(o *object) error {
-	if o.Metadata.ResourceVersion == c.last.Metadata.ResourceVersion && maps.Equal(o.Data, c.last.Data) || countOf(o) == countOf(c.last)+1 {
+	if (o.Metadata.ResourceVersion == c.last.Metadata.ResourceVersion && maps.Equal(o.Data, c.last.Data)) || countOf(o) == countOf(c.last)+1 {
 		c.last = o
 		return nil
 	}

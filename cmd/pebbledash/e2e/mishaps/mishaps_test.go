@@ -139,7 +139,7 @@ func (q sequence) run(t *testing.T, program *server.Binary) {
 			continue
 		}
 		ours.keepingWrites(func() { ours.settle(patience) })
-		require.True(t, within(hangTimeout, func() bool { return ours.servesRightData() || !q.isHarmless(ours.done) && ours.exception() != "" }),
+		require.True(t, within(hangTimeout, func() bool { return ours.servesRightData() || (!q.isHarmless(ours.done) && ours.exception() != "") }),
 			"after step %d only etcd serves the right data", ours.done)
 		if !ours.servesRightData() {
 			t.Logf("step %d: exception: %s", ours.done, ours.exception())

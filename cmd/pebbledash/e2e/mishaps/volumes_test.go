@@ -105,7 +105,7 @@ func (s *site) age(h *host) {
 	edit := func(name string, change func([]byte) []byte) {
 		path := filepath.Join(h.volume, "data/member", name)
 		old, err := engine.ReadNote(engine.OSFS(), path)
-		if s.isEtcd || name == "SEEN" && errors.Is(err, fs.ErrNotExist) {
+		if s.isEtcd || (name == "SEEN" && errors.Is(err, fs.ErrNotExist)) {
 			return
 		}
 		require.NoError(s.t, err)

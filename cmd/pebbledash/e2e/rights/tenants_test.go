@@ -39,8 +39,8 @@ func TestTenantsSeeOnlyTheirOwn(t *testing.T) {
 				for _, name := range tenants {
 					if strings.Contains(body, "value-of-"+name) {
 						cell += "+" + name
-					} else if strings.Contains(body, "/"+name) && !strings.Contains(row, "/"+name) ||
-						strings.Contains(body, name+"-shop") && !strings.Contains(row, name+"-shop") {
+					} else if (strings.Contains(body, "/"+name) && !strings.Contains(row, "/"+name)) ||
+						(strings.Contains(body, name+"-shop") && !strings.Contains(row, name+"-shop")) {
 						cell += "+(" + name + ")"
 					}
 					require.False(t, user != name && user != "root" && strings.Contains(cell, name), "%s asks for %s: %s", user, row, body)

@@ -126,7 +126,7 @@ func (p *planner) next() step {
 func (p *planner) generate() evaluate.Op {
 	for {
 		op := p.gen.Next(p.model)
-		if t, ok := op.(*evaluate.Txn); !ok || !hasNestedPutThenDelete(t.Success) && !hasNestedPutThenDelete(t.Failure) {
+		if t, ok := op.(*evaluate.Txn); !ok || (!hasNestedPutThenDelete(t.Success) && !hasNestedPutThenDelete(t.Failure)) {
 			return op
 		}
 	}
@@ -217,7 +217,7 @@ func (p *planner) dropUnsafeLimits(op evaluate.Op) {
 		// Leave a margin: earlier ops of the same transaction may add keys to the range.
 		const most = maxStableSort - 8
 		res, err := p.model.Do(&evaluate.Range{Key: op.Key, End: op.End, CountOnly: true, Revision: op.Revision})
-		if op.SortOrder == evaluate.SortNone || err == nil && res.Count > most {
+		if op.SortOrder == evaluate.SortNone || (err == nil && res.Count > most) {
 			op.Limit = 0
 		}
 	case *evaluate.Txn:

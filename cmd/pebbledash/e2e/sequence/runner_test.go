@@ -200,7 +200,7 @@ func (r *runner) shouldSkip(st step) bool {
 	switch req := st.req.(type) {
 	case *pb.HashKVRequest:
 		// Skip HashKV at the revision of a compaction; see exception 6 in doc.go.
-		return r.compactions[req.Revision] || req.Revision == 0 && r.compactions[r.model.Revision()]
+		return r.compactions[req.Revision] || (req.Revision == 0 && r.compactions[r.model.Revision()])
 	case *pb.WatchCancelRequest:
 		// A watch that was refused cannot be cancelled.
 		return r.watches[st.watch] == nil
@@ -342,8 +342,8 @@ func sameEvents(a, b []*mvccpb.Event) bool {
 // filter removes the events that a watch did not ask for.
 func filter(events []*mvccpb.Event, w *watchState) []*mvccpb.Event {
 	return slices.DeleteFunc(events, func(e *mvccpb.Event) bool {
-		return slices.Contains(w.req.Filters, pb.WatchCreateRequest_NOPUT) && e.Type == mvccpb.Event_PUT ||
-			slices.Contains(w.req.Filters, pb.WatchCreateRequest_NODELETE) && e.Type == mvccpb.Event_DELETE
+		return (slices.Contains(w.req.Filters, pb.WatchCreateRequest_NOPUT) && e.Type == mvccpb.Event_PUT) ||
+			(slices.Contains(w.req.Filters, pb.WatchCreateRequest_NODELETE) && e.Type == mvccpb.Event_DELETE)
 	})
 }
 
@@ -376,10 +376,10 @@ func (s *system) collect(
 			missing = ""
 			for number, w := range mine {
 				in := ws.byNumber[number]
-				if w.lost || !w.startCompacted && in.cancelResp != nil {
+				if w.lost || (!w.startCompacted && in.cancelResp != nil) {
 					continue
 				}
-				if w.startCompacted && in.cancelResp == nil || !w.startCompacted && (in.partial || len(in.events) < len(want[number])) {
+				if (w.startCompacted && in.cancelResp == nil) || (!w.startCompacted && (in.partial || len(in.events) < len(want[number]))) {
 					missing = fmt.Sprintf("watch number %d has %d events of %d, ended %t", number, len(in.events), len(want[number]), in.cancelResp != nil)
 					return false
 				}

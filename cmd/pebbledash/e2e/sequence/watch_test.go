@@ -106,7 +106,7 @@ func (ws *watchStream) wake() {
 
 // handleResponse records a response, or hands it to the caller that waits for it.
 func (ws *watchStream) handleResponse(r *pb.WatchResponse) error {
-	if r.Created || r.Canceled && r.CompactRevision == 0 {
+	if r.Created || (r.Canceled && r.CompactRevision == 0) {
 		ws.control <- r
 		return nil
 	}

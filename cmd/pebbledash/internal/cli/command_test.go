@@ -75,7 +75,7 @@ func TestOneVersion(t *testing.T) {
 	named := regexp.MustCompile(`(?m)(?:pebbledash(?:/etcd)?:|imageTag: |^appVersion: |^version: )v?(\d+\.\d+\.\d+[\w.-]*)`)
 	found := 0
 	require.NoError(t, fs.WalkDir(checkout, "manifests", func(path string, _ fs.DirEntry, err error) error {
-		if ext := filepath.Ext(path); err != nil || ext != ".yaml" && ext != ".md" {
+		if ext := filepath.Ext(path); err != nil || (ext != ".yaml" && ext != ".md") {
 			return err
 		}
 		content, err := fs.ReadFile(checkout, path)

@@ -96,7 +96,7 @@ func consoleURL(cfg *dial.Config, args []string) (*url.URL, error) {
 		text = map[bool]string{false: "http://", true: "https://"}[cfg.TLS != nil] + text
 	}
 	u, err := url.Parse(text)
-	if err != nil || u.Hostname() == "" || u.Scheme != "http" && u.Scheme != "https" {
+	if err != nil || u.Hostname() == "" || (u.Scheme != "http" && u.Scheme != "https") {
 		return nil, fmt.Errorf("%q is not a URL such as https://10.0.0.1:2383", all[0])
 	}
 	if len(args) == 0 {

@@ -34,7 +34,7 @@ func newMembersWait() *cobra.Command {
 			return subcommand.UsageError{Err: errors.New("expected the members' metrics URLs, such as http://10.0.0.1:2381")}
 		}
 		for _, text := range urls {
-			if u, err := url.Parse(text); err != nil || u.Scheme != "http" && u.Scheme != "https" {
+			if u, err := url.Parse(text); err != nil || (u.Scheme != "http" && u.Scheme != "https") {
 				return subcommand.UsageError{Err: fmt.Errorf("%q is not a URL such as http://10.0.0.1:2381", text)}
 			}
 		}

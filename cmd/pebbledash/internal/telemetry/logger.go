@@ -160,7 +160,7 @@ func newTextLogHandler(w io.Writer, level slog.Level) *textLogHandler {
 				// Two attributes can have the key "msg": slog's built-in message, and an attribute that the caller
 				// added. Recognize the built-in message by its value, which Handle always leaves empty.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
-				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {
+				if len(groups) == 0 && ((a.Key == slog.LevelKey && isLevel) || isMessage) {
 					return slog.Attr{}
 				}
 				return a

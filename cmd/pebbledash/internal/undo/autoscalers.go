@@ -58,5 +58,5 @@ func hasScaledToZero(autoscaler *unstructured.Unstructured) bool {
 func (p *Plan) isAutoscaled(obj *unstructured.Unstructured) bool {
 	scaled := slices.ContainsFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool { return e.Subresource == "scale" })
 	_, isTarget := p.autoscaled[asTarget(obj)]
-	return isTarget || scaled && p.owners(obj).field("spec", "replicas").onlyControllers()
+	return isTarget || (scaled && p.owners(obj).field("spec", "replicas").onlyControllers())
 }

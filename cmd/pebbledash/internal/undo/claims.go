@@ -154,7 +154,7 @@ func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) erro
 			claim := &Step{Ref: Ref{claims, namespace, live.GetName()}, Action: Refuse, newest: &list.Items[i]}
 			planned := p.byRef[claim.Ref]
 			all := slices.Concat(users.recreators(claim), users.workloads[claim.Ref])
-			if live.GetDeletionTimestamp() == nil || len(all) == 0 || planned != nil && planned.Urgent {
+			if live.GetDeletionTimestamp() == nil || len(all) == 0 || (planned != nil && planned.Urgent) {
 				// Skip a claim that is not terminating, that no workload in the plan uses, or that already has a
 				// warning.
 				continue

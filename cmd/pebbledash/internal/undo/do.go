@@ -97,8 +97,8 @@ func (p *Plan) do(ctx, retryCtx context.Context, s *Step) (err error) {
 // isNotReadyError reports whether err may mean that an earlier step has not taken effect yet. For example,
 // kube-apiserver needs a moment to serve a new CRD.
 func (s *Step) isNotReadyError(err error) bool {
-	return s.awaitsCRD() && (apierrors.IsNotFound(err) || apierrors.IsBadRequest(err) || apierrors.IsInvalid(err) || apierrors.IsMethodNotSupported(err)) ||
-		apierrors.IsForbidden(err) && matchesAny([]string{"*status unknown for quota*", "*looking up service account*", "*being terminated*"}, err.Error())
+	return (s.awaitsCRD() && (apierrors.IsNotFound(err) || apierrors.IsBadRequest(err) || apierrors.IsInvalid(err) || apierrors.IsMethodNotSupported(err))) ||
+		(apierrors.IsForbidden(err) && matchesAny([]string{"*status unknown for quota*", "*looking up service account*", "*being terminated*"}, err.Error()))
 }
 
 func (p *Plan) create(ctx context.Context, s *Step) error {

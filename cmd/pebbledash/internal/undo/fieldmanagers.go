@@ -150,7 +150,7 @@ func (all owners) isWrittenByPerson(obj *unstructured.Unstructured) bool {
 			content = append(content, all.field(name)...)
 		}
 	}
-	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
+	return slices.ContainsFunc(all, owner.hasToolAnnotation) || (!all.onlyControllers() && !content.onlyControllers())
 }
 
 // transferFields transfers ownership of obj's fields from the undo to other field managers. The undo keeps only the

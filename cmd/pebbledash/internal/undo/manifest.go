@@ -37,7 +37,7 @@ func forCreation(m, old *unstructured.Unstructured, by owners) {
 	// let Kubernetes assign new values. A clusterIP counts as chosen if any client set it. A nodeName counts only if a
 	// person set it, because controllers also place pods on nodes.
 	for _, name := range assignedFields[kindOf(old)] {
-		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
+		if set := by.field("spec", name); set.hasPerson() || (kindOf(old) == kindService && len(set) > 0) {
 			copyField(m, old, "spec", name)
 		}
 	}

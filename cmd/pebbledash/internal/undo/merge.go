@@ -33,7 +33,7 @@ type merger struct {
 
 func (m *merger) merge(path string, old, current field) field {
 	allOwners := slices.Concat(old.owners, current.owners)
-	if !allOwners.hasController() || old.exists == current.exists && reflect.DeepEqual(old.value, current.value) {
+	if !allOwners.hasController() || (old.exists == current.exists && reflect.DeepEqual(old.value, current.value)) {
 		return old
 	}
 	// If the elements of a map or list have their own field managers, merge each element separately. Otherwise choose
@@ -95,7 +95,7 @@ func (m *merger) mergeMaps(path string, old, current field) field {
 			delete(merged, name)
 		}
 	}
-	return field{value: merged, exists: len(merged) > 0 || old.exists && (current.exists || len(before) == 0)}
+	return field{value: merged, exists: len(merged) > 0 || (old.exists && (current.exists || len(before) == 0))}
 }
 
 // mergeLists merges the old and the current version of a list, item by item. It returns false if a version is not a
@@ -124,7 +124,7 @@ func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, old, 
 			merged = slices.Insert(merged, min(i, len(merged)), after[id].value)
 		}
 	}
-	return field{value: merged, exists: len(merged) > 0 || old.exists && (current.exists || len(before) == 0)}, true
+	return field{value: merged, exists: len(merged) > 0 || (old.exists && (current.exists || len(before) == 0))}, true
 }
 
 // itemsOf indexes the items of a list by their IDs in managedFields, such as [name="web"]. It also returns the IDs in

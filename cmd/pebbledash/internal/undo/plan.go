@@ -150,7 +150,7 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.Action = unchanged
 		return
 	case s.old == nil:
-		s.Encrypted = objects.IsEncrypted(c.Old) || c.Deleted && errors.As(unreadable, new(*objects.EncryptedError))
+		s.Encrypted = objects.IsEncrypted(c.Old) || (c.Deleted && errors.As(unreadable, new(*objects.EncryptedError)))
 		s.skip(Refuse, unreadable.Error())
 		return
 	}

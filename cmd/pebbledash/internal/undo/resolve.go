@@ -155,7 +155,7 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 	live := map[Ref]*unstructured.Unstructured{}
 	for _, s := range steps {
 		for _, ref := range s.parents() {
-			if parent := p.byRef[ref]; parent != nil && (parent.Action == Create || parent.Action == Update && ref.Resource == crdResource) {
+			if parent := p.byRef[ref]; parent != nil && (parent.Action == Create || (parent.Action == Update && ref.Resource == crdResource)) {
 				s.needs = append(s.needs, parent)
 				continue
 			}

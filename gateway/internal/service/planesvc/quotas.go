@@ -66,7 +66,7 @@ func (s *QuotasServer) List(ctx context.Context, _ *historypb.ListQuotasRequest)
 // Set stores or removes a quota.
 func (s *QuotasServer) Set(ctx context.Context, r *historypb.SetQuotaRequest) (*historypb.SetQuotaResponse, error) {
 	prefix, _ := route.ParsePrefix(r.Prefix)
-	if r.Prefix != "" && string(prefix) != r.Prefix || len(prefix) >= route.MaxPrefixBytes || r.QuotaBytes < 0 {
+	if (r.Prefix != "" && string(prefix) != r.Prefix) || len(prefix) >= route.MaxPrefixBytes || r.QuotaBytes < 0 {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: a quota needs a prefix such as /team-a, and a size that is not negative")
 	}
 	row := controlplanes.Row(route.Prefix(r.Prefix), r.QuotaBytes)

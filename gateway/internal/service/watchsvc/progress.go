@@ -42,7 +42,7 @@ func (p *watchProgress) raiseWantedRev(revision int64) bool {
 func (ws *watchStream) pushProgress(idle bool) error {
 	// The loop below visits every watch, which is costly. So a busy stream usually skips the loop: with N watches, it
 	// runs the loop about once in N calls of pushProgress.
-	if !ws.progressWanted.Load() || !idle && ws.passes%uint(len(ws.progressWatches)+1) != 0 {
+	if !ws.progressWanted.Load() || (!idle && ws.passes%uint(len(ws.progressWatches)+1) != 0) {
 		return nil
 	}
 	// NB: clear the flag first, so that a request that arrives during the loop is not lost.

@@ -34,7 +34,7 @@ func (t *TableWriter) Row(cells ...any) {
 	isWide := false
 	for i, c := range cells {
 		text, _ := c.(string)
-		isWide = isWide || len(text) > maxAlignedBytes && i < len(cells)-1 // The last cell is never padded.
+		isWide = isWide || (len(text) > maxAlignedBytes && i < len(cells)-1) // The last cell is never padded.
 	}
 	if t.rows++; (t.rows%tableRows == 0 || isWide || t.wasWide) && t.Err == nil {
 		t.Err = t.tabs.Flush()

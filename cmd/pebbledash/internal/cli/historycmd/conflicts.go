@@ -39,7 +39,7 @@ func (f *historyFlags) checkScope(targets []target) error {
 	for _, t := range targets {
 		key, namespace := display.Printable([]byte(t.key)), t.namespaceIn(f.prefix)
 		// As in kubectl, a resource without namespaces may stand beside --namespace. To write, it needs a name.
-		mayStandBeside := t.resource != "" && t.kubeNamespace == "" && (!f.isWriting || t.end == "" && isNamespaceUsed)
+		mayStandBeside := t.resource != "" && t.kubeNamespace == "" && (!f.isWriting || (t.end == "" && isNamespaceUsed))
 		switch {
 		case f.etcdPrefix != "" && !strings.HasPrefix(t.key, f.prefix.Root()):
 			return subcommand.UsageError{Err: fmt.Errorf("%s is not below %s; leave out one of the two", key, f.prefix.Flag())}

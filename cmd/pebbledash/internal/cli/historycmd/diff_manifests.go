@@ -118,7 +118,7 @@ func (d *differ) show(oldest, newest *historypb.Version, filter func(...*unstruc
 		_, err := fmt.Fprintf(d.out, "%s differs: %s\n", name, strings.Trim(noteBefore+", "+noteAfter, ", "))
 		return err
 	}
-	if before == nil && after == nil || !filter(before, after) {
+	if (before == nil && after == nil) || !filter(before, after) {
 		return nil
 	}
 	text, err := objects.Diff(before, after, d.title(name, oldest, d.reader.head.From), d.title(name, newest, d.reader.head.To))
@@ -252,7 +252,7 @@ func (hr *historyReader) objectsAtMoment(targets []target, selector labels.Selec
 // shouldPrint reports whether "history manifests" should print obj, which is one of the objects in t's key range.
 func (t *target) shouldPrint(obj *unstructured.Unstructured) bool {
 	_, omit := undo.Caution(obj)
-	return t.specificity() == undo.ByName || !objects.IsAutoCreated(obj) && !objects.HasCompleted(obj) && (!omit || t.specificity() == undo.ByResource)
+	return t.specificity() == undo.ByName || (!objects.IsAutoCreated(obj) && !objects.HasCompleted(obj) && (!omit || t.specificity() == undo.ByResource))
 }
 
 func writeManifests(out io.Writer, all []*unstructured.Unstructured) error {

@@ -99,7 +99,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 			return nil, subcommand.UsageError{Err: err}
 		}
 	}
-	if strings.Contains(f.namespace, "/") || f.namespace != "" && f.allNamespaces {
+	if strings.Contains(f.namespace, "/") || (f.namespace != "" && f.allNamespaces) {
 		return nil, subcommand.UsageError{Err: errors.New("--namespace must not contain a slash or be combined with --all-namespaces")}
 	}
 	if len(args) == 0 {
@@ -181,7 +181,7 @@ func (f *historyFlags) objects(resources string, names []string) (all []target, 
 		}
 		for _, name := range names {
 			t := f.target(f.prefix.Join(path), objects.ScopeOf(path), name)
-			t.isCustom = !objects.IsBuiltin(path) || !strings.Contains(resource, ".") && objects.IsExperimental(path)
+			t.isCustom = !objects.IsBuiltin(path) || (!strings.Contains(resource, ".") && objects.IsExperimental(path))
 			if err := f.checkNamed(objects.ScopeOf(path), name); err != nil && !t.isCustom {
 				return nil, err
 			}

@@ -102,7 +102,7 @@ func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, err
 // list fetches one page of versions. An empty namespace selects all.
 func (k *kubeHistory) list(ctx context.Context, namespace string, options metav1.ListOptions) (list v1alpha1.ObjectVersionList, err error) {
 	err = k.client.Get().NamespaceIfScoped(namespace, namespace != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
-	if apierrors.IsNotFound(err) || apierrors.IsServiceUnavailable(err) && !apierrors.HasStatusCause(err, v1alpha1.CauseMemberCorrupt) {
+	if apierrors.IsNotFound(err) || (apierrors.IsServiceUnavailable(err) && !apierrors.HasStatusCause(err, v1alpha1.CauseMemberCorrupt)) {
 		err = fmt.Errorf("kube-apiserver cannot reach Pebbledash's aggregated API; register that API as "+
 			"described in manifests/operators/README.md, or set --endpoints to ask members directly: %w", err)
 	}

@@ -48,7 +48,7 @@ func (f *historyFlags) askPrefix(hr *historyReader, notes io.Writer, targets []t
 		return "", connect.MemberError{Err: err}
 	}
 	if f.etcdPrefix != "" {
-		if len(all) == 0 && configured.Matches(given) || slices.Contains(all, given) {
+		if (len(all) == 0 && configured.Matches(given)) || slices.Contains(all, given) {
 			return given, nil
 		}
 		// The history may still have the keys of a deleted control plane.

@@ -53,7 +53,7 @@ func (hr *historyReader) resolveCustomResource(f *historyFlags, t *target) error
 		// exists.
 		t.hasCRD = true
 		return nil
-	case (isForbidden(err) || err == nil && len(all) == 0) && objects.IsBuiltin(objects.Resource(t.resource)):
+	case (isForbidden(err) || (err == nil && len(all) == 0)) && objects.IsBuiltin(objects.Resource(t.resource)):
 		return f.checkNamed(objects.ScopeOf(objects.Resource(t.resource)), t.object)
 	case isForbidden(err):
 		return fmt.Errorf("cannot look up resource %q, because you have no permission to read custom resource definitions; "+
