@@ -87,7 +87,8 @@ func (r backupRun) measureSnapshots(ctx context.Context) error {
 	}
 	// Look for etcdctl and etcdutl next to the etcd binary.
 	dir, name := filepath.Split(r.peers[i].binary)
-	etcdctl, restorer := dir+strings.Replace(name, "etcd", "etcdctl", 1), r.peer().binary
+	etcdctl := dir + strings.Replace(name, "etcd", "etcdctl", 1)
+	restorer := r.peer().binary
 	if process.IsEtcd(restorer) {
 		restorer = dir + strings.Replace(name, "etcd", "etcdutl", 1)
 	}

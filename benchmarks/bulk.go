@@ -86,7 +86,10 @@ func deleteAll(ctx context.Context, kv pb.KVClient, _ int) error {
 	return err
 }
 
-const bulkPrefix, bulkEnd = "/registry/events/default/", "/registry/events/default0"
+const (
+	bulkPrefix = "/registry/events/default/"
+	bulkEnd    = "/registry/events/default0"
+)
 
 func bulkKey(i int) []byte {
 	return fmt.Appendf(nil, "%snode-%08d.17f3a9c2b4d5e6f7-and-some-more-of-a-name", bulkPrefix, i)
@@ -124,7 +127,8 @@ func (t *turn) runBulk(ctx context.Context, method deleteMethod, keys int) (err 
 		return err
 	}
 	defer conn.Close()
-	kv, maintenance := pb.NewKVClient(conn), pb.NewMaintenanceClient(conn)
+	kv := pb.NewKVClient(conn)
+	maintenance := pb.NewMaintenanceClient(conn)
 	leases := pb.NewLeaseClient(conn)
 	ids, err := grantBulk(ctx, leases, method.leases)
 	if err != nil {

@@ -27,7 +27,8 @@ const (
 	// compactionWrites is the number of puts per second during a compaction.
 	compactionWrites = 500
 	// steadyClients and steadyConns are the numbers of clients and connections in runSteady.
-	steadyClients, steadyConns = 64, 8
+	steadyClients = 64
+	steadyConns   = 8
 	// steadyCompactions is the number of compactions in runSteady. They are evenly spaced among the puts.
 	steadyCompactions = 10
 )

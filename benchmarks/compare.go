@@ -74,7 +74,9 @@ func measureTogether(ctx context.Context, servers []contender, load workload.Loa
 	g, ctx := errgroup.WithContext(ctx)
 	for i, s := range servers {
 		c := s.cell
-		c.load, c.shape, c.profile = load, shape, s.turn.profileName(cellName(load, shape))
+		c.load = load
+		c.shape = shape
+		c.profile = s.turn.profileName(cellName(load, shape))
 		g.Go(func() (err error) {
 			if samples[i], err = c.run(ctx); err != nil {
 				return fmt.Errorf("%s: workload %s (connections/clients: %s) failed: %w",

@@ -50,7 +50,10 @@ func command(args []string) string {
 
 // probe measures the disk's latency for appending one block and syncing it.
 func probe(dir string) (string, error) {
-	const block, times = 4 << 10, 200
+	const (
+		block = 4 << 10
+		times = 200
+	)
 	file, err := os.Create(filepath.Join(dir, "probe"))
 	if err != nil {
 		return "", err

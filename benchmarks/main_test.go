@@ -61,7 +61,11 @@ func TestSchedule(t *testing.T) {
 
 // The steps of the quick mode must add up to less than five minutes.
 func TestQuickModeDuration(t *testing.T) {
-	const peers, shapes, startsAndSettles = 2, 3, 5 * time.Second
+	const (
+		peers            = 2
+		shapes           = 3
+		startsAndSettles = 5 * time.Second
+	)
 	quick := modes["quick"]
 	turn := time.Duration(len(workload.Loads)*shapes)*(quick.warmup+quick.measure) + startsAndSettles
 	require.Less(t, time.Duration(peers*quick.turns)*turn, 5*time.Minute)
@@ -119,7 +123,8 @@ func TestStoreKey(t *testing.T) {
 	const keys = 20_000
 	for _, scatter := range []bool{false, true} {
 		for _, every := range []int{1, backupEvery} {
-			seen, prefixes := map[string]bool{}, map[string]bool{}
+			seen := map[string]bool{}
+			prefixes := map[string]bool{}
 			for i := range keys {
 				key := string(storeKey(i*every, scatter))
 				seen[key] = true
@@ -143,7 +148,8 @@ func TestMeetsMixSLO(t *testing.T) {
 
 // The report's charts may refer only to columns that exist in the result tables.
 func TestReportUsesExistingColumns(t *testing.T) {
-	one, three := &plan{members: 1}, &plan{members: 3}
+	one := &plan{members: 1}
+	three := &plan{members: 3}
 	sheets := []sheet{
 		totalsSheet(one), totalsSheet(three), fanoutSheet, backupSheet(one), podsSheet, choreSheet, compactionSheet, steadySheet,
 		failoverSheet, mixSheet, mixKindSheet, mixMostSheet, apiReadSheet, apiCallSheet, quietSheet, capacitySheet,

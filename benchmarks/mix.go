@@ -76,7 +76,8 @@ func withMixStore(ctx context.Context, t *turn, fn func(*mixStore) error) (err e
 			return startErr
 		}
 		defer func() { err = errors.Join(err, stop()) }()
-		s.all, s.byResource[resource] = append(s.all, cluster...), cluster
+		s.all = append(s.all, cluster...)
+		s.byResource[resource] = cluster
 	}
 	return fn(s)
 }
@@ -94,7 +95,9 @@ func (s *mixStore) dial(apiServer int, resource string) (*grpc.ClientConn, error
 // load that is not served in time.
 func runMix(ctx context.Context, t *turn) error {
 	return withMixStore(ctx, t, func(s *mixStore) error {
-		most, name, restartAt := 0, "", t.measure*3/4
+		most := 0
+		name := ""
+		restartAt := t.measure * 3 / 4
 		if len(t.shares) > 1 {
 			restartAt = 0 // The first lists of a large store outlast a step of the search.
 		}
@@ -194,7 +197,8 @@ func (s *mixStore) measureLoad(ctx context.Context, to sheet, name string, w mix
 	// weigh the more, the shorter the run is.
 	row[serverCPU] = line.between(last/2, int(time.Duration(last)*cmp.Or(restartAt, s.measure)/s.measure))[serverCPU]
 	peak, err := s.all.PeakBytes()
-	row[memory], row[mixFailures] = mib(peak), float64(report.Failures)
+	row[memory] = mib(peak)
+	row[mixFailures] = float64(report.Failures)
 	row[leaseP99] = milliseconds(report.Latencies[mix.Leases], 0.99)
 	s.add(to, name, withLatencies(row, report.Latencies[mix.Write]))
 	for _, kind := range mix.Kinds[1:] {
@@ -209,7 +213,9 @@ func (s *mixStore) measureLoad(ctx context.Context, to sheet, name string, w mix
 }
 
 func withLatencies(s sample, sorted []time.Duration) sample {
-	s[p50], s[p99], s[worst] = milliseconds(sorted, 0.5), milliseconds(sorted, 0.99), milliseconds(sorted, 1)
+	s[p50] = milliseconds(sorted, 0.5)
+	s[p99] = milliseconds(sorted, 0.99)
+	s[worst] = milliseconds(sorted, 1)
 	return s
 }
 

@@ -41,7 +41,8 @@ func runPods(ctx context.Context, t *turn) error {
 		list := func(how string, keysOnly bool, limit int64) error {
 			return s.chore(name+", "+how, func() error {
 				request := mix.Range(mix.Pods)
-				request.KeysOnly, request.Limit = keysOnly, limit
+				request.KeysOnly = keysOnly
+				request.Limit = limit
 				got, err := listing.Request(ctx, conn, listing.Pages, request)
 				if err == nil && got.Keys != t.keys {
 					err = fmt.Errorf("got %d pods, want %d", got.Keys, t.keys)

@@ -106,7 +106,8 @@ func (rs *resultSet) write(w io.Writer) error {
 
 // writeRow prints a line of results for each server. It then prints the ratios between each server and the last server.
 func (rs *resultSet) writeRow(w io.Writer, columns []*metric, r *row) {
-	first, last := r.name, len(rs.peers)-1
+	first := r.name
+	last := len(rs.peers) - 1
 	for i, samples := range r.samples {
 		if len(samples) == 0 {
 			continue

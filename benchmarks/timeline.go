@@ -78,11 +78,14 @@ func (l *timeline) add(ctx context.Context, writes []time.Duration) error {
 
 // between returns the rates from point i to point j, and the state at point j.
 func (l *timeline) between(i, j int) sample {
-	from, to, writes := l.points[i], l.points[j], 0
+	from := l.points[i]
+	to := l.points[j]
+	writes := 0
 	for _, p := range l.points[i+1 : j+1] {
 		writes += p.writes
 	}
-	used, seconds := to.usage.Since(from.usage), to.at.Sub(from.at).Seconds()
+	used := to.usage.Since(from.usage)
+	seconds := to.at.Sub(from.at).Seconds()
 	return sample{
 		writeRate: float64(writes) / seconds, serverCPU: per(used.CPU, writes), wakeUps: float64(used.WakeUps) / float64(max(writes, 1)),
 		cores: used.CPU.Seconds() / seconds, clientCores: (to.clientCPU - from.clientCPU).Seconds() / seconds,
@@ -104,7 +107,8 @@ func (l *timeline) draw(path string) error {
 		for _, m := range plotted {
 			row = append(row, l.between(i-1, i)[m])
 		}
-		curve.Minutes, curve.Rows = append(curve.Minutes, l.points[i].at.Sub(l.points[0].at).Minutes()), append(curve.Rows, row)
+		curve.Minutes = append(curve.Minutes, l.points[i].at.Sub(l.points[0].at).Minutes())
+		curve.Rows = append(curve.Rows, row)
 	}
 	return os.WriteFile(path, svg.Timelines("A store during a run", titles, curve), 0o644)
 }

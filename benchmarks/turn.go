@@ -85,7 +85,10 @@ const settleTimeout = 10 * time.Second
 
 // settle waits until the server is idle, but no longer than the given timeout.
 func settle(server process.Cluster, timeout time.Duration) (process.Usage, error) {
-	const interval, idle = 250 * time.Millisecond, 0.04
+	const (
+		interval = 250 * time.Millisecond
+		idle     = 0.04
+	)
 	for end := time.Now().Add(timeout); ; {
 		before, err := server.Usage()
 		if err != nil {

@@ -117,7 +117,8 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	}
 	// Encode the answer here, so that this work counts against the CPU limit for list requests. gRPC would encode it
 	// later, outside that limit.
-	resp, seatsHeld = holdUntilSent(r, &a.codec.Buffers, v), true
+	resp = holdUntilSent(r, &a.codec.Buffers, v)
+	seatsHeld = true
 	return resp, nil
 }
 

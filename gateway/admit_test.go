@@ -45,7 +45,8 @@ func withEachTransport(t *testing.T, test func(*testing.T, Transport)) {
 
 func testAdmit(t *testing.T, by Transport) { //nolint:thelper // It is the body of a test.
 	store := newFakeStore()
-	enter, leave := make(chan struct{}), make(chan string)
+	enter := make(chan struct{})
+	leave := make(chan string)
 	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {
 		enter <- struct{}{}
 		if why := <-leave; why == "panic" {
@@ -217,7 +218,8 @@ func TestNestedSeatRelease(t *testing.T) {
 	require.NoError(t, err)
 	l, err := admission.New(admission.Config{MaxInflight: 16, MaxMutatingInflight: 16, Resources: limits})
 	require.NoError(t, err)
-	list, put := &pb.RangeRequest{Key: []byte("/registry/pods/"), RangeEnd: []byte("/registry/pods0")}, &pb.PutRequest{Key: []byte("/registry/pods/a/b")}
+	list := &pb.RangeRequest{Key: []byte("/registry/pods/"), RangeEnd: []byte("/registry/pods0")}
+	put := &pb.PutRequest{Key: []byte("/registry/pods/a/b")}
 	v := l.Arrive(pb.KV_Range_FullMethodName, list)
 	require.True(t, v.Admitted())
 	answer := holdUntilSent(&pb.RangeResponse{Count: 1}, new(bufferpool.Pool), v)

@@ -42,7 +42,8 @@ func TestCompactHashCheckIsRetried(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	store := newFakeStore()
 	store.leader.Store(fakeMember)
-	store.mismatchedMembers, store.compareErrs = []uint64{fakeVoter}, make(chan error)
+	store.mismatchedMembers = []uint64{fakeVoter}
+	store.compareErrs = make(chan error)
 	s, _ := serve(t, Config{Clock: clk, CompactHashCheckTime: time.Minute}, store)
 	store.onRecordsChanged = s.RecordsChanged
 	store.compacted.Store(1)
@@ -96,7 +97,8 @@ func TestIncompleteCorruptionCheck(t *testing.T) {
 	store.missingMembers = []uint64{fakeVoter}
 	require.False(t, corruptionMonitor{s.serviceBase}.compareMembers(t.Context()))
 
-	store.missingMembers, store.mismatchedMembers = nil, []uint64{fakeVoter}
+	store.missingMembers = nil
+	store.mismatchedMembers = []uint64{fakeVoter}
 	s.Alarms.RaiseSem <- struct{}{} // Another alarm is being raised.
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -115,7 +117,8 @@ func TestCorrupt(t *testing.T) {
 	s, addr := serve(t, Config{Clock: clk, CorruptCheckTime: time.Hour}, store)
 	store.onRecordsChanged = s.RecordsChanged
 	cc := dial(t, addr)
-	kv, maintenance := pb.NewKVClient(cc), pb.NewMaintenanceClient(cc)
+	kv := pb.NewKVClient(cc)
+	maintenance := pb.NewMaintenanceClient(cc)
 	alarmsNow := func() []*pb.AlarmMember {
 		r, err := maintenance.Alarm(t.Context(), &pb.AlarmRequest{Action: pb.AlarmRequest_GET})
 		require.NoError(t, err)
@@ -302,7 +305,10 @@ func TestRaiseAlarmHonorsContext(t *testing.T) {
 
 // A group's quota counts only the bytes that a transaction adds to that group.
 func TestGroupQuotaCountsItsOwnBytes(t *testing.T) {
-	const event, other = "/registry/events/a/b", "other"
+	const (
+		event = "/registry/events/a/b"
+		other = "other"
+	)
 	routes, err := route.Parse("events#events", "/registry")
 	require.NoError(t, err)
 	put := func(key string, size int) *pb.RequestOp {

@@ -77,7 +77,9 @@ func (c *asyncCall) prepare() (ok bool) {
 		if err != nil || s.Users.CheckRequest(c.ctx, by, c.req) != nil {
 			return false
 		}
-		c.proposal.UserData, c.proposal.Op, c.proposal.TableVersion = c, op, by.TableVersion()
+		c.proposal.UserData = c
+		c.proposal.Op = op
+		c.proposal.TableVersion = by.TableVersion()
 	}
 	if s.cfg.Admission != nil {
 		c.visit = s.cfg.Admission.Arrive(c.call.Method(), c.req)

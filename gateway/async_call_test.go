@@ -222,7 +222,8 @@ func TestAsyncCallsAreMeasured(t *testing.T) {
 // Asynchronous calls obey alarms, quotas and permissions.
 func TestAsyncCallsObeyAlarmsQuotasAndAuth(t *testing.T) {
 	r := newAsyncRig(t, Config{QuotaBytes: 4 << 10, BcryptCost: bcrypt.MinCost})
-	s, ctx := r.server, testContext(t)
+	s := r.server
+	ctx := testContext(t)
 	put := func(ctx context.Context, key string) error {
 		_, err := r.Put(ctx, kvreq.PutOf(key))
 		return err
@@ -522,7 +523,8 @@ func TestRetriedWriteKeepsDeadline(t *testing.T) {
 	_, err := r.Put(testContext(t), kvreq.PutOf("k")) // The first call loads the users, so it is not asynchronous.
 	require.NoError(t, err)
 	r.serveHook.Store(new(func(calls []*transport.Call) {
-		b, c := r.server.newBatch(), r.server.newAsyncCall(calls[0], r.server.Clock.Now())
+		b := r.server.newBatch()
+		c := r.server.newAsyncCall(calls[0], r.server.Clock.Now())
 		assert.True(t, c.prepare())
 		c.settled.Store(true) // as if the store had answered group.ErrNotSequencer
 		b.deadline = deadlineIn(time.Millisecond)
@@ -621,7 +623,9 @@ func TestCorruptAlarmWhileQueued(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			l := limiter(t, time.Minute)
 			r := newAsyncRig(t, Config{Admission: l}, func(s *Server) { s.Users.Current() })
-			ctx, conn, before := testContext(t), dial(t, r.addr), r.member.Revision()
+			ctx := testContext(t)
+			conn := dial(t, r.addr)
+			before := r.member.Revision()
 			var seats []admission.Visit
 			for v := l.Arrive(c.method, c.req); v.Admitted(); v = l.Arrive(c.method, c.req) {
 				seats = append(seats, v)

@@ -61,8 +61,11 @@ func TestAnonymousWriteOnLaggingMember(t *testing.T) {
 	require.False(t, s.Users.Current().Enabled())
 	enableAuthInStore(t, store)
 	require.False(t, s.Users.Current().Enabled(), "the server must not have noticed the change yet")
-	conn, ctx, key := dial(t, addr), testContext(t), []byte("a")
-	kv, leases := pb.NewKVClient(conn), pb.NewLeaseClient(conn)
+	conn := dial(t, addr)
+	ctx := testContext(t)
+	key := []byte("a")
+	kv := pb.NewKVClient(conn)
+	leases := pb.NewLeaseClient(conn)
 	for name, call := range map[string]func() error{
 		"put":    func() error { _, err := kv.Put(ctx, &pb.PutRequest{Key: key}); return err },
 		"delete": func() error { _, err := kv.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: key}); return err },

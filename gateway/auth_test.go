@@ -151,7 +151,8 @@ func TestPasswordChecksAreLimited(t *testing.T) {
 	populate(t, s, pb.NewAuthClient(dial(t, addr)))
 
 	store.unblock = make(chan struct{})
-	client, ctx := pb.NewAuthClient(dial(t, addr)), testContext(t)
+	client := pb.NewAuthClient(dial(t, addr))
+	ctx := testContext(t)
 	var all sync.WaitGroup
 	for i := range many {
 		all.Go(func() {
@@ -243,7 +244,8 @@ func TestLeaseCheckSharesTheWriteTimeout(t *testing.T) {
 	_, err = pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte("a"), Lease: 7})
 	require.NoError(t, err)
 	require.Len(t, deadlines, 2)
-	checkDeadline, writeDeadline := <-deadlines, <-deadlines
+	checkDeadline := <-deadlines
+	writeDeadline := <-deadlines
 	require.NotZero(t, writeDeadline)
 	require.Equal(t, writeDeadline, checkDeadline)
 }

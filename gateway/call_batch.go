@@ -36,7 +36,8 @@ func (s *Server) newBatch() callBatch {
 // serveBatch starts the calls that arrived together on a connection. It does not block. Calls that cannot join the
 // batch each get their own goroutine. serveBatch returns the number of calls that became asyncCalls.
 func (s *Server) serveBatch(calls []*transport.Call) (async int) {
-	b, now := s.newBatch(), s.Clock.Now()
+	b := s.newBatch()
+	now := s.Clock.Now()
 	for _, call := range calls {
 		if call.Method() == pb.KV_Range_FullMethodName && !s.store.CanReadLocally() {
 			// This read must wait for other members, so it cannot join the batch.

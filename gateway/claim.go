@@ -46,7 +46,8 @@ func (s *serviceBase) newClaim(ctx context.Context, copies int) *claim {
 }
 
 func (c *claim) init(ctx context.Context, s *serviceBase, copies int) {
-	c.Context, c.base = ctx, s
+	c.Context = ctx
+	c.base = s
 	maxSmallBytes := max(s.cfg.MaxRequestBytes, defaultMaxRequestBytes) + recvOverhead
 	if copies == service.JSONCopies {
 		maxSmallBytes /= service.JSONCopies

@@ -18,7 +18,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-const claimBudget, claimKeys = 16 << 20, 60
+const (
+	claimBudget = 16 << 20
+	claimKeys   = 60
+)
 
 var anySize = grpc.MaxCallRecvMsgSize(1 << 30)
 
@@ -60,7 +63,8 @@ func claimTxn(keys int, isWrite bool) *pb.TxnRequest {
 }
 
 func TestAnswerThatNeverFitsIsRefused(t *testing.T) {
-	r, ctx := newClaimRig(t), testContext(t)
+	r := newClaimRig(t)
+	ctx := testContext(t)
 	before := r.member.Revision()
 	for _, isWrite := range []bool{false, true} {
 		_, err := r.Txn(ctx, claimTxn(claimKeys, isWrite))
@@ -116,8 +120,10 @@ func TestSlowListsGiveWay(t *testing.T) {
 
 // Large requests wait without their seats, so kube-apiserver's requests pass them. A write that has waited runs once.
 func TestOrdinaryRequestsPassThoseThatWaitForMemory(t *testing.T) {
-	r, ctx := newClaimRig(t), testContext(t)
-	before, release := r.member.Revision(), hog(r.server, claimBudget/4*3, 0)
+	r := newClaimRig(t)
+	ctx := testContext(t)
+	before := r.member.Revision()
+	release := hog(r.server, claimBudget/4*3, 0)
 	done := make(chan error)
 	for _, isWrite := range []bool{false, true} {
 		go func() {

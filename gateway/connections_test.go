@@ -108,7 +108,8 @@ func testOnePort(t *testing.T, by Transport) {
 		require.Error(t, put(t, addr, secure))
 	})
 	t.Run("secure", func(t *testing.T) {
-		store, authenticated := newFakeStore(), false
+		store := newFakeStore()
+		authenticated := false
 		store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 			p, _ := peer.FromContext(ctx)
 			_, authenticated = p.AuthInfo.(credentials.TLSInfo)

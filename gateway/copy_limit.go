@@ -17,7 +17,8 @@ const (
 // newCopyGuard returns a check to run before sending each chunk of a backup or snapshot. The check fails if the time
 // limit has passed, or the user is no longer an administrator.
 func (s *Server) newCopyGuard(by Caller, method string, totalBytes int64) (mayContinue func() error) {
-	began, limit := s.Clock.Now(), copyGrace+time.Duration(totalBytes/minCopyBytesPerSecond)*time.Second
+	began := s.Clock.Now()
+	limit := copyGrace + time.Duration(totalBytes/minCopyBytesPerSecond)*time.Second
 	return func() error {
 		if s.Clock.Since(began) <= limit {
 			return by.Recheck(users.Admin)

@@ -25,7 +25,8 @@ func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 	compactions, stopCompactions := m.tickEvery(m.cfg.CompactHashCheckTime)
 	defer stopCompactions()
 	// attempts counts the comparisons since the compacted revision last changed.
-	attempts, lastSeen := 0, checkedRev
+	attempts := 0
+	lastSeen := checkedRev
 	for {
 		select {
 		case <-ctx.Done():
@@ -40,7 +41,8 @@ func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 			continue
 		}
 		if now := m.store.Compacted(); now != lastSeen {
-			attempts, lastSeen = 0, now
+			attempts = 0
+			lastSeen = now
 		}
 		if attempts++; m.compareMembers(ctx) || attempts >= maxComparisons {
 			checkedRev = lastSeen

@@ -217,6 +217,8 @@ func (c *historyChecker) verify() (verdicts []string) {
 		}
 	}
 	applyTo(math.MaxInt64)
-	c.history, c.observations, c.watches = nil, nil, nil
+	c.history = nil
+	c.observations = nil
+	c.watches = nil
 	return verdicts
 }

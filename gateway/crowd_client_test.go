@@ -48,7 +48,8 @@ type crowdConn struct {
 
 // blockReads stops the client from reading until release is called.
 func (c *crowdConn) blockReads() (release func()) {
-	s, blocker := c.socket.Load(), make(chan struct{})
+	s := c.socket.Load()
+	blocker := make(chan struct{})
 	if s != nil {
 		s.readBlocker.Store(&blocker)
 	}
@@ -160,7 +161,9 @@ func (w *worker) recordWrite(call string, scope keyScope, rev, before int64, val
 	}
 	o := observation{call: call, scope: scope, rev: rev, want: scopeState{modRevision: rev}}
 	if w.modRevisions[scope] = 0; value != nil {
-		o.want.count, o.want.sum, w.modRevisions[scope] = 1, sumOfPut(scope.String(), value, rev), rev
+		o.want.count = 1
+		o.want.sum = sumOfPut(scope.String(), value, rev)
+		w.modRevisions[scope] = rev
 	}
 	w.checker.addObservations(o)
 	w.observeRevision(rev)
@@ -176,15 +179,18 @@ func (w *worker) recordRead(call string, scope keyScope, rev int64, kvs []*mvccp
 			return w.reportWrongAnswer("%s of %v returned %d keys, including %s", call, scope, len(kvs), kv.Key)
 		}
 		o.want.add(kv)
-		o.want.modRevision, w.modRevisions[scope] = kv.ModRevision, kv.ModRevision
+		o.want.modRevision = kv.ModRevision
+		w.modRevisions[scope] = kv.ModRevision
 	}
 	w.checker.addObservations(o)
 	return nil
 }
 
 func (w *worker) put(ctx context.Context) error {
-	scope, before := w.key(), w.maxSeenRevision.Load()
-	value, prev := w.value(scope), w.rng.IntN(4) == 0
+	scope := w.key()
+	before := w.maxSeenRevision.Load()
+	value := w.value(scope)
+	prev := w.rng.IntN(4) == 0
 	resp, err := w.kv().Put(ctx, &pb.PutRequest{Key: []byte(scope.String()), Value: value, PrevKv: prev})
 	if err != nil {
 		return err
@@ -197,12 +203,16 @@ func (w *worker) put(ctx context.Context) error {
 
 // update creates, changes or deletes a key the way kube-apiserver does.
 func (w *worker) update(ctx context.Context) error {
-	scope, before := w.key(), w.maxSeenRevision.Load()
-	key, mod, value := scope.String(), w.modRevisions[scope], w.value(scope)
+	scope := w.key()
+	before := w.maxSeenRevision.Load()
+	key := scope.String()
+	mod := w.modRevisions[scope]
+	value := w.value(scope)
 	r := kvreq.KubeTxn(key, mod)
 	change := r.Success[0]
 	if mod > 0 && w.rng.IntN(4) == 0 {
-		change, value = kvreq.Del(key, ""), nil
+		change = kvreq.Del(key, "")
+		value = nil
 		r.Success[0] = change
 	} else {
 		change.GetRequestPut().Value = value
@@ -229,7 +239,8 @@ func (w *worker) update(ctx context.Context) error {
 
 // putTwoResources runs one transaction that puts two keys of different resources.
 func (w *worker) putTwoResources(ctx context.Context) error {
-	scope, before := w.key(), w.maxSeenRevision.Load()
+	scope := w.key()
+	before := w.maxSeenRevision.Load()
 	other := scope
 	other.resource = crowdResources[(slices.Index(crowdResources, scope.resource)+1)%len(crowdResources)]
 	values := [][]byte{w.value(scope), w.value(other)}
@@ -245,7 +256,8 @@ func (w *worker) putTwoResources(ctx context.Context) error {
 }
 
 func (w *worker) get(ctx context.Context) error {
-	scope, before := w.key(), w.maxSeenRevision.Load()
+	scope := w.key()
+	before := w.maxSeenRevision.Load()
 	resp, err := w.kv().Range(ctx, &pb.RangeRequest{Key: []byte(scope.String())})
 	if err != nil {
 		return err
@@ -309,7 +321,8 @@ func (w *worker) list(ctx context.Context) error {
 			return err
 		}
 	case 1:
-		call, r.Limit = "pages", int64(20+w.rng.IntN(400))
+		call = "pages"
+		r.Limit = int64(20 + w.rng.IntN(400))
 		for more := true; more; {
 			resp, err := w.kv().Range(ctx, r)
 			if status.Convert(err).Message() == status.Convert(rpctypes.ErrGRPCCompacted).Message() && r.Revision > 0 {
@@ -322,7 +335,8 @@ func (w *worker) list(ctx context.Context) error {
 				return err
 			}
 			if rev == 0 {
-				rev, r.Revision = resp.Header.Revision, resp.Header.Revision
+				rev = resp.Header.Revision
+				r.Revision = resp.Header.Revision
 			}
 			if more = resp.More; more {
 				r.Key = append(resp.Kvs[len(resp.Kvs)-1].Key, 0)
@@ -334,7 +348,8 @@ func (w *worker) list(ctx context.Context) error {
 		for err == nil {
 			var resp *pb.RangeStreamResponse
 			if resp, err = stream.Recv(); err == nil {
-				err, rev = note(resp.RangeResponse), resp.RangeResponse.GetHeader().GetRevision()
+				err = note(resp.RangeResponse)
+				rev = resp.RangeResponse.GetHeader().GetRevision()
 				if w.rng.IntN(20) == 0 {
 					w.pause(20 * time.Millisecond)
 				}
@@ -412,7 +427,8 @@ func (w *worker) watch(ctx context.Context) error {
 		if left--; left < 0 || w.conn.disconnecting.Load() {
 			return nil
 		}
-		value, before := w.value(own), w.maxSeenRevision.Load()
+		value := w.value(own)
+		before := w.maxSeenRevision.Load()
 		put, err := w.kv().Put(ctx, &pb.PutRequest{Key: []byte(own.String()), Value: value})
 		if err == nil {
 			err = w.recordWrite("put of a watched key", own, put.Header.Revision, before, value)
@@ -438,7 +454,8 @@ func (w *worker) lease(ctx context.Context) error {
 		return err
 	}
 	// Use a separate key, because an earlier cancelled put might still overwrite one of the worker's usual keys.
-	scope, before := w.key(), w.maxSeenRevision.Load()
+	scope := w.key()
+	before := w.maxSeenRevision.Load()
 	scope.name = fmt.Sprintf("%s-lease-%d", w.name, w.puts)
 	value := w.value(scope)
 	resp, err := w.kv().Put(ctx, &pb.PutRequest{Key: []byte(scope.String()), Value: value, Lease: lease.ID})
@@ -505,7 +522,8 @@ func (c *crowd) runSession(client string, rng *rand.Rand, workers []*worker) {
 	defer cancel()
 	var working sync.WaitGroup
 	for _, w := range workers[:1+rng.IntN(len(workers))] {
-		w.conn, w.ctx = conn, ctx
+		w.conn = conn
+		w.ctx = ctx
 		working.Go(w.work)
 	}
 	pause := func(most time.Duration) { <-clock.Real{}.After(time.Duration(rng.Int64N(int64(most)))) }

@@ -120,7 +120,11 @@ func newCrowd(t *testing.T, clients []string, plain bool) *crowd {
 			s.RecordsChanged(table)
 		}
 	}, func(cfg *member.Config) {
-		cfg.Dir, cfg.Routes, cfg.Events, cfg.WrapReader, cfg.Registerer = filepath.Join(t.TempDir(), "data"), routes, hub, hub.CachingReader, c.metrics
+		cfg.Dir = filepath.Join(t.TempDir(), "data")
+		cfg.Routes = routes
+		cfg.Events = hub
+		cfg.WrapReader = hub.CachingReader
+		cfg.Registerer = c.metrics
 	})
 	hub.Start(m, m.Closed())
 	by := Transport(os.Getenv("PEBBLEDASH_GRPC_TRANSPORT"))
@@ -170,7 +174,8 @@ func (c *crowd) populate() {
 	t := c.t
 	root := c.dial(auth.Root)
 	defer root.Close()
-	users, kv := pb.NewAuthClient(root), pb.NewKVClient(root)
+	users := pb.NewAuthClient(root)
+	kv := pb.NewKVClient(root)
 	ctx, cancel := context.WithTimeout(t.Context(), crowdTimeout)
 	defer cancel()
 	must := func(_ any, err error) {
@@ -281,7 +286,9 @@ func (c *crowd) runQuietClient(stopping *atomic.Bool) (worst time.Duration) {
 	now := clock.Real{}.Now
 	w := &worker{crowd: c, client: "quiet", name: "quiet", conn: l, modRevisions: map[keyScope]int64{}}
 	for i := 0; !stopping.Load(); i++ {
-		at, before, began := keyScope{"pods", "quiet", "k"}, c.maxSeenRevision.Load(), now()
+		at := keyScope{"pods", "quiet", "k"}
+		before := c.maxSeenRevision.Load()
+		began := now()
 		value := fmt.Append(nil, at, i)
 		ctx, cancel := context.WithTimeout(c.t.Context(), crowdTimeout)
 		resp, err := w.kv().Put(ctx, &pb.PutRequest{Key: []byte(at.String()), Value: value})
@@ -461,7 +468,8 @@ func pollUntil(done func() bool) bool {
 // TestCrowd runs clients that act and disconnect at random. It checks that all calls end, all answers are correct, and
 // nothing leaks.
 func TestCrowd(t *testing.T) {
-	length, seed := *crowdDuration, *crowdSeed
+	length := *crowdDuration
+	seed := *crowdSeed
 	if length == 0 {
 		if length = 10 * time.Second; testing.Short() {
 			length = 3 * time.Second
@@ -471,7 +479,10 @@ func TestCrowd(t *testing.T) {
 		seed = seeds.First()
 	}
 	t.Logf("go test ./gateway -run TestCrowd -args -crowd %v -crowd-seed %d", length, seed)
-	const clients, workers = 12, 12
+	const (
+		clients = 12
+		workers = 12
+	)
 	names := []string{auth.Root, "quiet"}
 	for i := range clients {
 		names = append(names, fmt.Sprintf("client%d", i))
@@ -495,7 +506,8 @@ func TestCrowd(t *testing.T) {
 		c.round(seed+uint64(i), all, length/time.Duration(rounds))
 		switch now := heap(); {
 		case i == 0:
-			goroutines, mib = runtime.NumGoroutine(), now
+			goroutines = runtime.NumGoroutine()
+			mib = now
 		// A connection's goroutines exit shortly after it is closed.
 		case !pollUntil(func() bool { return runtime.NumGoroutine() <= goroutines+20 }):
 			t.Errorf("%d goroutines after the first round, and %d now", goroutines, runtime.NumGoroutine())

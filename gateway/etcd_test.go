@@ -188,7 +188,9 @@ func (tr *transcriber) askTxns() {
 	compare := func(question string, c *pb.Compare) {
 		tr.txn("if "+question, &pb.TxnRequest{Compare: []*pb.Compare{c}})
 	}
-	there, gone, end := []byte("k"), []byte("gone"), []byte("gonf")
+	there := []byte("k")
+	gone := []byte("gone")
+	end := []byte("gonf")
 	compare("no key", &pb.Compare{})
 	compare("unknown target =", &pb.Compare{Key: there, Target: 9})
 	compare("unknown target !=", &pb.Compare{Key: there, Target: 9, Result: pb.Compare_NOT_EQUAL})
@@ -266,24 +268,65 @@ func (tr *transcriber) askRanges() {
 		with("limit 3", func(r *pb.RangeRequest) { r.Limit = 3 })
 		with("limit 12", func(r *pb.RangeRequest) { r.Limit = 12 })
 		with("limit 13", func(r *pb.RangeRequest) { r.Limit = 13 })
-		with("limit -2", func(r *pb.RangeRequest) { r.Limit, r.KeysOnly = -2, true })
+		with("limit -2", func(r *pb.RangeRequest) {
+			r.Limit = -2
+			r.KeysOnly = true
+		})
 		with("nothing", func(r *pb.RangeRequest) { r.Key = []byte("ss") })
-		with("count", func(r *pb.RangeRequest) { r.CountOnly, r.Limit = true, 2 })
-		with("keys", func(r *pb.RangeRequest) { r.KeysOnly, r.Limit = true, 2 })
-		with("of an older revision", func(r *pb.RangeRequest) { r.Revision, r.Key = 16, []byte("a") })
-		with("in ascending order", func(r *pb.RangeRequest) { r.SortOrder, r.Limit = pb.RangeRequest_ASCEND, 1 })
-		with("in descending order", func(r *pb.RangeRequest) { r.SortOrder, r.Limit = pb.RangeRequest_DESCEND, 1 })
-		with("by version", func(r *pb.RangeRequest) { r.SortOrder, r.SortTarget = pb.RangeRequest_ASCEND, pb.RangeRequest_CREATE })
-		with("filtered", func(r *pb.RangeRequest) { r.MinModRevision, r.Limit = 25, 2 })
-		with("filtered otherwise", func(r *pb.RangeRequest) { r.MaxCreateRevision, r.KeysOnly = 25, true })
-		with("without a key", func(r *pb.RangeRequest) { r.Key, r.MinModRevision = nil, 3 })
+		with("count", func(r *pb.RangeRequest) {
+			r.CountOnly = true
+			r.Limit = 2
+		})
+		with("keys", func(r *pb.RangeRequest) {
+			r.KeysOnly = true
+			r.Limit = 2
+		})
+		with("of an older revision", func(r *pb.RangeRequest) {
+			r.Revision = 16
+			r.Key = []byte("a")
+		})
+		with("in ascending order", func(r *pb.RangeRequest) {
+			r.SortOrder = pb.RangeRequest_ASCEND
+			r.Limit = 1
+		})
+		with("in descending order", func(r *pb.RangeRequest) {
+			r.SortOrder = pb.RangeRequest_DESCEND
+			r.Limit = 1
+		})
+		with("by version", func(r *pb.RangeRequest) {
+			r.SortOrder = pb.RangeRequest_ASCEND
+			r.SortTarget = pb.RangeRequest_CREATE
+		})
+		with("filtered", func(r *pb.RangeRequest) {
+			r.MinModRevision = 25
+			r.Limit = 2
+		})
+		with("filtered otherwise", func(r *pb.RangeRequest) {
+			r.MaxCreateRevision = 25
+			r.KeysOnly = true
+		})
+		with("without a key", func(r *pb.RangeRequest) {
+			r.Key = nil
+			r.MinModRevision = 3
+		})
 		with("in the future", func(r *pb.RangeRequest) { r.Revision = 999 })
-		with("at -1", func(r *pb.RangeRequest) { r.Revision, r.Limit = -1, 1 })
-		with("to no end", func(r *pb.RangeRequest) { r.Key, r.RangeEnd = []byte("s09"), []byte{0} })
-		with("with the end first", func(r *pb.RangeRequest) { r.Key, r.RangeEnd = []byte("t"), []byte("s") })
+		with("at -1", func(r *pb.RangeRequest) {
+			r.Revision = -1
+			r.Limit = 1
+		})
+		with("to no end", func(r *pb.RangeRequest) {
+			r.Key = []byte("s09")
+			r.RangeEnd = []byte{0}
+		})
+		with("with the end first", func(r *pb.RangeRequest) {
+			r.Key = []byte("t")
+			r.RangeEnd = []byte("s")
+		})
 	}
 	r := all()
-	r.SortOrder, r.SortTarget, r.Limit = pb.RangeRequest_ASCEND, pb.RangeRequest_VALUE, 3
+	r.SortOrder = pb.RangeRequest_ASCEND
+	r.SortTarget = pb.RangeRequest_VALUE
+	r.Limit = 3
 	tr.get("by value", r)
 	r = all()
 	r.SortTarget = pb.RangeRequest_VALUE // Set no limit: with a limit, etcd would sort only the keys that it has read.

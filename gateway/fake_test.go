@@ -121,7 +121,8 @@ func (f *fakeStore) Checks() []member.Check           { return nil }
 func (f *fakeStore) Alive([]byte) error { return f.aliveErr }
 
 func (f *fakeStore) Read(ctx context.Context, op evaluate.Op, serializable bool, checked evaluate.TableVersion) (evaluate.Result, error) {
-	res, err := evaluate.Result{Revision: fakeRevision}, error(nil)
+	res := evaluate.Result{Revision: fakeRevision}
+	err := error(nil)
 	if f.read != nil {
 		res, err = f.read(ctx, op, serializable)
 	}
@@ -323,7 +324,8 @@ func (f *fakeStore) WriteRecords(_ context.Context, table string, version int64,
 		return 0, evaluate.ErrRecordsChanged
 	}
 	if f.tables == nil {
-		f.tables, f.versions = map[string]map[string][]byte{}, map[string]int{}
+		f.tables = map[string]map[string][]byte{}
+		f.versions = map[string]int{}
 	}
 	if f.tables[table] == nil {
 		f.tables[table] = map[string][]byte{}
@@ -408,4 +410,7 @@ func tapWith(s *Server, version string) error {
 }
 
 // Short names for the tests of claims.
-var errAnswerTooLong, toRange = rpcerr.ErrAnswerTooLong, request.ToRange
+var (
+	errAnswerTooLong = rpcerr.ErrAnswerTooLong
+	toRange          = request.ToRange
+)

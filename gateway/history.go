@@ -16,7 +16,8 @@ import (
 // History reads only this member's data, which may be stale.
 func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	req := *r
-	req.Serializable, req.Visible = true, by.Visible
+	req.Serializable = true
+	req.Visible = by.Visible
 	if r.Visible != nil { // Apply r.Visible in addition to the caller's permissions.
 		req.Visible = func(key []byte) (bool, error) {
 			if ok, err := r.Visible(key); !ok || err != nil {

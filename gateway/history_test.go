@@ -40,7 +40,8 @@ func TestHistoryPermission(t *testing.T) {
 	store := newFakeStore()
 	s, addr := serve(t, Config{BcryptCost: bcrypt.MinCost}, store)
 	conn := dial(t, addr)
-	users, client := pb.NewAuthClient(conn), historypb.NewHistoryClient(conn)
+	users := pb.NewAuthClient(conn)
+	client := historypb.NewHistoryClient(conn)
 	populate(t, s, users)
 	ctx := testContext(t)
 	a := &historypb.VersionsRequest{Key: []byte("a")}

@@ -51,7 +51,8 @@ func TestProbesOfStore(t *testing.T) {
 
 // This test covers the probe states in docs/http.md that are too brief to observe in a real process.
 func TestProbesFromStartToStop(t *testing.T) {
-	store, serving := newFakeStore(), make(chan struct{})
+	store := newFakeStore()
+	serving := make(chan struct{})
 	s := New(Config{Serving: serving}, store)
 	t.Cleanup(s.Close)
 	expect := func(alive, ready bool) {
@@ -82,7 +83,8 @@ func TestProbesFromStartToStop(t *testing.T) {
 func TestMetrics(t *testing.T) {
 	store := newFakeStore()
 	s, addr := serve(t, Config{ExtensiveMetrics: true}, store)
-	kv, ctx := pb.NewKVClient(dial(t, addr)), testContext(t)
+	kv := pb.NewKVClient(dial(t, addr))
+	ctx := testContext(t)
 	for range 3 {
 		_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("k")})
 		require.NoError(t, err)

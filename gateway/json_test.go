@@ -188,7 +188,8 @@ func TestStopEndsJSON(t *testing.T) {
 	_, created, err := ws.ReadMessage()
 	require.NoError(t, err)
 	require.Contains(t, string(created), "created")
-	patience, stopped := testContext(t), make(chan struct{})
+	patience := testContext(t)
+	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
 		<-waiting

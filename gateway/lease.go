@@ -45,7 +45,8 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 // grant creates a lease. If the client specified no ID, grant picks a random ID, and retries if that ID is taken or
 // the leader changes. The retries stop when ctx ends.
 func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
-	id, maybeGranted := r.ID, false
+	id := r.ID
+	maybeGranted := false
 	for try := 1; ; try++ {
 		if r.ID == 0 && !maybeGranted {
 			id = rand.Int64() // As in etcd, generated IDs are never negative.

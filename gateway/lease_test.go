@@ -20,7 +20,8 @@ import (
 // The server retries a lease grant after an ID collision or a leader change. All attempts must share one deadline.
 func TestLeaseGrantHasOneDeadline(t *testing.T) {
 	store := newFakeStore()
-	answers, deadlines := make(chan error, 3), make(chan time.Time, 3)
+	answers := make(chan error, 3)
+	deadlines := make(chan time.Time, 3)
 	answers <- lease.ErrExists
 	answers <- group.ErrLeaderChanged
 	answers <- nil
@@ -54,7 +55,8 @@ func TestLeaseGrantTimesOut(t *testing.T) {
 		"query":          func(context.Context) error { return lease.ErrExists },
 	} {
 		t.Run(name, func(t *testing.T) {
-			store, tries := newFakeStore(), 0
+			store := newFakeStore()
+			tries := 0
 			store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 				if tries++; tries == 1 {
 					return evaluate.Result{}, group.ErrLeaderChanged

@@ -25,8 +25,11 @@ func TestLocksWithoutQuorum(t *testing.T) {
 		return evaluate.Result{}, group.ErrTimeout
 	}
 	_, addr := serve(t, Config{}, store)
-	cc, ctx, name := dial(t, addr), testContext(t), []byte("door")
-	locks, elections := lockpb.NewLockClient(cc), electionpb.NewElectionClient(cc)
+	cc := dial(t, addr)
+	ctx := testContext(t)
+	name := []byte("door")
+	locks := lockpb.NewLockClient(cc)
+	elections := electionpb.NewElectionClient(cc)
 	leader := &electionpb.LeaderKey{Name: name, Key: name, Rev: 2, Lease: 7}
 	timedOut := func(_ any, err error) {
 		t.Helper()
@@ -44,7 +47,8 @@ func TestLocksWithoutQuorum(t *testing.T) {
 // with which the client has since won a new Campaign.
 func TestCancelledCampaignEnds(t *testing.T) {
 	store := newFakeStore()
-	joining, ended := make(chan struct{}), make(chan error, 1)
+	joining := make(chan struct{})
+	ended := make(chan error, 1)
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 		close(joining)
 		<-ctx.Done()

@@ -108,7 +108,8 @@ func (l *longList) begin(e evaluate.Extent) (err error) {
 	l.end = grpccodec.ListEnd{Header: l.admitter.Header(e.Revision), More: e.HasMore(), Count: e.Count}
 	l.part.Grow(grpccodec.FirstPartBytes)
 	l.part.B = grpccodec.AppendAnswerHeader(l.part.B, l.end.Header)
-	l.bytesLeft, l.keysLeft = e.Bytes+minPadding, e.Keys
+	l.bytesLeft = e.Bytes + minPadding
+	l.keysLeft = e.Keys
 	size := len(l.part.B) + int(l.bytesLeft) + len(l.appendSuffix(nil))
 	if size > grpcDefaultLimit && int64(size)-minPadding-e.Keys*evaluate.MaxOverestimatePerKey <= grpcDefaultLimit {
 		return rpcerr.StreamError{Err: errPaddingExceedsLimit}
@@ -127,7 +128,8 @@ func (l *longList) add(kv *mvccpb.KeyValue) error {
 
 // send sends the buffered part of the list. It first waits until nearly all earlier parts have been sent.
 func (l *longList) send() error {
-	l.keys, l.bytes = l.keys+l.part.Keys, l.bytes+l.part.Bytes
+	l.keys += l.part.Keys
+	l.bytes += l.part.Bytes
 	b := l.part.Take()
 	if b == nil {
 		return nil

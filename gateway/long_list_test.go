@@ -63,12 +63,14 @@ func manyKVs(n, bytes int) (kvs []*mvccpb.KeyValue) {
 // The client gets the same answer, whether a list is sent in parts or built in memory.
 func TestLongLists(t *testing.T) {
 	kvs := manyKVs(3000, 1000)
-	kvs[7].Value, kvs[8].Value = nil, make([]byte, 3*streamChunkBytes)
+	kvs[7].Value = nil
+	kvs[8].Value = make([]byte, 3*streamChunkBytes)
 	store := longStore(kvs)
 	l, err := admission.New(admission.Config{MaxInflight: 16})
 	require.NoError(t, err)
 	s, addr := serve(t, Config{Admission: l, Transport: TransportPebbledash}, store)
-	kv, all := pb.NewKVClient(dial(t, addr)), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")}
+	kv := pb.NewKVClient(dial(t, addr))
+	all := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")}
 	want := &pb.RangeResponse{Header: s.Header(fakeRevision), Kvs: kvs, More: true, Count: int64(len(kvs)) + 5}
 	list := func(r *pb.RangeRequest, streamed bool, options ...grpc.CallOption) {
 		t.Helper()
@@ -89,7 +91,8 @@ func TestLongLists(t *testing.T) {
 	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, MinModRevision: 1}, true)
 
 	// The client never mistakes a truncated list for a complete list.
-	stream, res := store.stream, evaluate.Result{Revision: fakeRevision, Count: want.Count, More: true}
+	stream := store.stream
+	res := evaluate.Result{Revision: fakeRevision, Count: want.Count, More: true}
 	for _, sent := range []int{0, 10, 2500, 2999} {
 		for fault, code := range map[error]codes.Code{errors.New("a disk that does not answer"): codes.Unavailable, nil: codes.Internal} {
 			store.stream = func(_ context.Context, _ *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
@@ -153,7 +156,8 @@ func TestPaddingFits(t *testing.T) {
 
 // If the client does not read a list, the server must end the call and stop reading from the store.
 func TestUnreadLongListIsAborted(t *testing.T) {
-	store, manual := longStore(manyKVs(600, 64<<10)), clock.NewManual(time.Unix(1, 0))
+	store := longStore(manyKVs(600, 64<<10))
+	manual := clock.NewManual(time.Unix(1, 0))
 	l, err := admission.New(admission.Config{MaxInflight: 16})
 	require.NoError(t, err)
 	s, addr := serve(t, Config{Admission: l, Clock: manual, Transport: TransportPebbledash}, store)
@@ -175,8 +179,13 @@ func TestUnreadLongListIsAborted(t *testing.T) {
 
 // An unread list occupies only a few buffers, however long it is.
 func TestUnreadListsUseBoundedMemory(t *testing.T) {
-	const lists, keys, most = 16, 1000, 4 * streamChunkBytes
-	store, manual := longStore(nil), clock.NewManual(time.Unix(1, 0))
+	const (
+		lists = 16
+		keys  = 1000
+		most  = 4 * streamChunkBytes
+	)
+	store := longStore(nil)
+	manual := clock.NewManual(time.Unix(1, 0))
 	kv := manyKVs(1, 64<<10)[0]
 	store.extent = evaluate.Extent{Revision: fakeRevision, Keys: keys, Bytes: keys * (65 << 10), Count: keys}
 	store.stream = func(_ context.Context, _ *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
@@ -232,7 +241,8 @@ func TestCorruptAlarmBeforeListIsRead(t *testing.T) {
 			v := l.Arrive("", all)
 			v.RecordListSize(1, 1, bytes)
 			v.Leave()
-			store, servers := longStore(manyKVs(3, 10)), make(chan *Server, 1)
+			store := longStore(manyKVs(3, 10))
+			servers := make(chan *Server, 1)
 			store.onReadIndex = func(context.Context) error {
 				setCorruptAlarm(<-servers)
 				return nil

@@ -38,12 +38,15 @@ func callerOf(ctx context.Context) string {
 // impersonate another client.
 func TestLoopbackCallsKeepCallerIdentity(t *testing.T) {
 	serverTLS, clientTLS := newTLSConfigs(t)
-	serverTLS.ClientAuth, serverTLS.ClientCAs = tls.RequireAndVerifyClientCert, clientTLS.RootCAs
+	serverTLS.ClientAuth = tls.RequireAndVerifyClientCert
+	serverTLS.ClientCAs = clientTLS.RootCAs
 	clientTLS.Certificates = serverTLS.Certificates
 	store := newFakeStore()
 	const callerKey = "pebbledash-caller"
 	type call struct{ name, token, version string }
-	calls, ids, goOn := make(chan call), make(chan string, 4), make(chan struct{})
+	calls := make(chan call)
+	ids := make(chan string, 4)
+	goOn := make(chan struct{})
 	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
 		first := func(key string) string {
 			if vs := metadata.ValueFromIncomingContext(ctx, key); len(vs) > 0 {
@@ -97,7 +100,8 @@ func TestLoopbackCallsKeepCallerIdentity(t *testing.T) {
 // Clients of a JSON proxy must not get the permissions of the proxy's certificate, even through the Lock service.
 func TestCertificateOfAProxy(t *testing.T) {
 	serverTLS, clientTLS := newTLSConfigs(t)
-	serverTLS.ClientAuth, serverTLS.ClientCAs = tls.RequireAndVerifyClientCert, clientTLS.RootCAs
+	serverTLS.ClientAuth = tls.RequireAndVerifyClientCert
+	serverTLS.ClientCAs = clientTLS.RootCAs
 	clientTLS.Certificates = serverTLS.Certificates
 	s, addr := serveTLS(t, Config{ClientCertAuth: true, BcryptCost: bcrypt.MinCost}, serverTLS, newFakeStore())
 	conn := dial(t, addr, grpc.WithTransportCredentials(credentials.NewTLS(clientTLS)))
@@ -108,7 +112,8 @@ func TestCertificateOfAProxy(t *testing.T) {
 	require.NoError(t, err)
 	populate(t, s, client)
 
-	locks, unlock := lockpb.NewLockClient(conn), &lockpb.UnlockRequest{Key: []byte("k")}
+	locks := lockpb.NewLockClient(conn)
+	unlock := &lockpb.UnlockRequest{Key: []byte("k")}
 	_, err = locks.Unlock(testContext(t), unlock)
 	require.NoError(t, err)
 	_, err = locks.Unlock(metadata.AppendToOutgoingContext(testContext(t), "grpcgateway-accept", "*/*"), unlock)
@@ -119,7 +124,8 @@ func TestCertificateOfAProxy(t *testing.T) {
 func TestBlockedLoopbackCallsDoNotBlockOthers(t *testing.T) {
 	const calls = 5
 	store := newFakeStore()
-	came, goOn := make(chan struct{}), make(chan struct{})
+	came := make(chan struct{})
+	goOn := make(chan struct{})
 	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {
 		came <- struct{}{}
 		<-goOn

@@ -139,7 +139,8 @@ func newServerMetrics(cfg *Config, c *grpccodec.Codec, conns *entrance.Limiter, 
 	failuresOf := func(api string) streamFailures {
 		return streamFailures{receive: failures.WithLabelValues("receive", api), send: failures.WithLabelValues("send", api)}
 	}
-	m.keepAliveFailures, m.watchFailures = failuresOf("lease-keepalive"), failuresOf("watch")
+	m.keepAliveFailures = failuresOf("lease-keepalive")
+	m.watchFailures = failuresOf("watch")
 
 	bytes := func(name, help string, n *atomic.Int64) {
 		auto.NewCounterFunc(prometheus.CounterOpts{

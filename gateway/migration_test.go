@@ -115,7 +115,8 @@ func TestHistoryAfterAbort(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			m := openMember(t, engine.NewMem(), nil)
 			_, addr := serve(t, Config{}, m)
-			ctx, client := testContext(t), migrationpb.NewMigrationClient(dial(t, addr))
+			ctx := testContext(t)
+			client := migrationpb.NewMigrationClient(dial(t, addr))
 			begin := func(source uint64, base int64) {
 				_, err := client.Begin(ctx, &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: source}, Base: base})
 				require.NoError(t, err)

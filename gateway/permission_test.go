@@ -50,7 +50,8 @@ func TestBasicLoginHasTheClientsAddress(t *testing.T) {
 		"@": "bufconn",
 	} {
 		r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil)
-		r.RemoteAddr, r.TLS = remote, &state
+		r.RemoteAddr = remote
+		r.TLS = &state
 		r.Header.Set("X-Forwarded-For", "192.0.2.9")
 		r.SetBasicAuth("alice", "guess")
 		_, err := s.Caller(r)

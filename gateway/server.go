@@ -135,7 +135,8 @@ func New(cfg Config, store Store) *Server {
 	s.initHTTP()
 	s.background.Go(s.monitorLeader)
 	if cfg.CorruptCheckTime > 0 || cfg.CompactHashCheckTime > 0 {
-		monitor, compacted := corruptionMonitor{s.serviceBase}, store.Compacted()
+		monitor := corruptionMonitor{s.serviceBase}
+		compacted := store.Compacted()
 		s.background.Go(func() { monitor.run(s.lifetime, compacted) })
 	}
 	s.background.Go(func() { _ = s.http.Serve(s.mux.HTTPListener()) })

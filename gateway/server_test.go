@@ -50,8 +50,10 @@ func requireHeader(t *testing.T, h *pb.ResponseHeader) {
 func TestKVMethods(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{}, store)
-	cc, ctx := dial(t, addr), testContext(t)
-	kv, key := pb.NewKVClient(cc), []byte("k")
+	cc := dial(t, addr)
+	ctx := testContext(t)
+	kv := pb.NewKVClient(cc)
+	key := []byte("k")
 
 	var asked evaluate.Op
 	store.do = func(_ context.Context, op evaluate.Op) (evaluate.Result, error) {
@@ -86,7 +88,8 @@ func TestKVMethods(t *testing.T) {
 
 	var serializable bool
 	store.read = func(_ context.Context, op evaluate.Op, s bool) (evaluate.Result, error) {
-		asked, serializable = op, s
+		asked = op
+		serializable = s
 		return evaluate.Result{Revision: fakeRevision, KVs: []*mvccpb.KeyValue{{Key: key}}, More: true, Count: 9}, nil
 	}
 	rng, err := kv.Range(ctx, &pb.RangeRequest{Key: key, Serializable: true})
@@ -122,7 +125,8 @@ func responsesOf(op evaluate.Op) []evaluate.Op {
 
 func TestRequestTooLarge(t *testing.T) {
 	_, addr := serve(t, Config{MaxRequestBytes: 1000}, newFakeStore())
-	kv, ctx := pb.NewKVClient(dial(t, addr)), testContext(t)
+	kv := pb.NewKVClient(dial(t, addr))
+	ctx := testContext(t)
 	key := []byte("k")
 	_, err := kv.Put(ctx, &pb.PutRequest{Key: key, Value: make([]byte, 900)})
 	require.NoError(t, err)
@@ -141,7 +145,8 @@ func TestRequestTooLarge(t *testing.T) {
 func TestRangeStream(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{StreamChunkBytes: 10}, store)
-	kv, ctx := pb.NewKVClient(dial(t, addr)), testContext(t)
+	kv := pb.NewKVClient(dial(t, addr))
+	ctx := testContext(t)
 	keys := func(names ...string) (kvs []*mvccpb.KeyValue) {
 		for _, n := range names {
 			kvs = append(kvs, &mvccpb.KeyValue{Key: []byte(n)})
@@ -236,7 +241,8 @@ func TestPanicBarrier(t *testing.T) {
 	}
 	logged := &lockedBuffer{}
 	_, addr := serve(t, Config{Logger: slog.New(slog.NewTextHandler(logged, nil))}, store)
-	kv, ctx := pb.NewKVClient(dial(t, addr)), testContext(t)
+	kv := pb.NewKVClient(dial(t, addr))
+	ctx := testContext(t)
 	for range 2 {
 		_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("k"), Value: []byte("secret")})
 		requireRPC(t, rpcerr.ErrInternal, err)
@@ -298,7 +304,8 @@ func TestRetriedWritesAreBounded(t *testing.T) {
 
 // TestSlowDeleteIsRetried changes the users during the first attempt of a delete, which outlasts the request timeout.
 func TestSlowDeleteIsRetried(t *testing.T) {
-	store, manual := newFakeStore(), clock.NewManual(time.Unix(0, 0))
+	store := newFakeStore()
+	manual := clock.NewManual(time.Unix(0, 0))
 	var attempts atomic.Int32
 	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {
 		manual.Advance(2 * time.Second)
@@ -315,11 +322,14 @@ func TestSlowDeleteIsRetried(t *testing.T) {
 }
 
 func TestRequireLeader(t *testing.T) {
-	store, manual := newFakeStore(), clock.NewManual(time.Unix(0, 0))
+	store := newFakeStore()
+	manual := clock.NewManual(time.Unix(0, 0))
 	_, addr := serve(t, Config{Clock: manual, ElectionTimeout: time.Second}, store)
-	cc, ctx := dial(t, addr), testContext(t)
+	cc := dial(t, addr)
+	ctx := testContext(t)
 	strict := metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
-	kv, leases := pb.NewKVClient(cc), pb.NewLeaseClient(cc)
+	kv := pb.NewKVClient(cc)
+	leases := pb.NewLeaseClient(cc)
 
 	_, err := kv.Range(strict, &pb.RangeRequest{Key: []byte("k")})
 	require.NoError(t, err)
@@ -417,14 +427,16 @@ func TestClientVersionIsCountedOnce(t *testing.T) {
 
 func TestStopWaitsForCallsAndEndsStreams(t *testing.T) {
 	store := newFakeStore()
-	entered, leave := make(chan struct{}), make(chan struct{})
+	entered := make(chan struct{})
+	leave := make(chan struct{})
 	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {
 		close(entered)
 		<-leave
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
 	s, addr := serve(t, Config{}, store)
-	cc, ctx := dial(t, addr), testContext(t)
+	cc := dial(t, addr)
+	ctx := testContext(t)
 	kv := pb.NewKVClient(cc)
 	alive, err := pb.NewLeaseClient(cc).LeaseKeepAlive(ctx)
 	require.NoError(t, err)
@@ -487,14 +499,16 @@ func TestGRPCHealth(t *testing.T) {
 }
 
 func TestSlowCallsAreLoggedOnceASecond(t *testing.T) {
-	logged, manual := &lockedBuffer{}, clock.NewManual(time.Unix(0, 0))
+	logged := &lockedBuffer{}
+	manual := clock.NewManual(time.Unix(0, 0))
 	store := newFakeStore()
 	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {
 		manual.Advance(400 * time.Millisecond)
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
 	_, addr := serve(t, Config{Logger: slog.New(slog.NewTextHandler(logged, nil)), Clock: manual}, store)
-	kv, ctx := pb.NewKVClient(dial(t, addr)), testContext(t)
+	kv := pb.NewKVClient(dial(t, addr))
+	ctx := testContext(t)
 	for range 6 {
 		// Each put takes 0.4 s. At most one slow request is logged per second, so only the first and fourth puts
 		// appear.

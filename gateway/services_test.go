@@ -34,7 +34,8 @@ func TestRetryAfterLeaderChange(t *testing.T) {
 	for _, wasDone := range []bool{false, true} {
 		store := newFakeStore()
 		_, addr := serve(t, Config{}, allLeasesExistStore{store})
-		cc, ctx := dial(t, addr), testContext(t)
+		cc := dial(t, addr)
+		ctx := testContext(t)
 		var grants []int64
 		places := 0
 		store.do = func(_ context.Context, op evaluate.Op) (evaluate.Result, error) {
@@ -86,7 +87,8 @@ func TestRetryAfterLeaderChange(t *testing.T) {
 func TestLeases(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{}, store)
-	client, ctx := pb.NewLeaseClient(dial(t, addr)), testContext(t)
+	client := pb.NewLeaseClient(dial(t, addr))
+	ctx := testContext(t)
 
 	var ids []int64
 	store.do = func(_ context.Context, op evaluate.Op) (evaluate.Result, error) {
@@ -155,7 +157,8 @@ func TestLeases(t *testing.T) {
 func TestMaintenance(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{}, store)
-	client, ctx := pb.NewMaintenanceClient(dial(t, addr)), testContext(t)
+	client := pb.NewMaintenanceClient(dial(t, addr))
+	ctx := testContext(t)
 
 	st, err := client.Status(ctx, &pb.StatusRequest{})
 	require.NoError(t, err)
@@ -240,12 +243,15 @@ func TestMaintenance(t *testing.T) {
 
 // As in etcd, a learner serves only serializable ranges, its status, and snapshots.
 func TestLearner(t *testing.T) {
-	store, hub := newFakeStore(), watchcache.NewHub(watchcache.Config{})
+	store := newFakeStore()
+	hub := watchcache.NewHub(watchcache.Config{})
 	hub.Start(store, fakeRevision)
 	t.Cleanup(hub.Close)
 	_, addr := serve(t, Config{Hub: hub}, store)
-	cc, ctx := dial(t, addr), testContext(t)
-	kv, maintenance := pb.NewKVClient(cc), pb.NewMaintenanceClient(cc)
+	cc := dial(t, addr)
+	ctx := testContext(t)
+	kv := pb.NewKVClient(cc)
+	maintenance := pb.NewMaintenanceClient(cc)
 	key := []byte("k")
 	calls := map[string]func() error{
 		"range":   func() error { _, err := kv.Range(ctx, &pb.RangeRequest{Key: key}); return err },

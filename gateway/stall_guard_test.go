@@ -27,8 +27,10 @@ import (
 func TestStalledClientReleasesStore(t *testing.T) {
 	const chunks = 600 // This exceeds what the client's largest window and the sockets can hold.
 	chunk := make([]byte, 64<<10)
-	store, manual := newFakeStore(), clock.NewManual(time.Unix(1, 0))
-	sent, ended := make(chan struct{}), make(chan error, 1)
+	store := newFakeStore()
+	manual := clock.NewManual(time.Unix(1, 0))
+	sent := make(chan struct{})
+	ended := make(chan error, 1)
 	next := func(send func() error) error {
 		if err := send(); err != nil {
 			ended <- err
@@ -137,7 +139,8 @@ func TestStallBudgets(t *testing.T) {
 		backuppb.Backup_Changes_FullMethodName: 5 * time.Minute,
 	} {
 		t.Run(method, func(t *testing.T) {
-			manual, client := clock.NewManual(time.Unix(1, 0)), blockedStream{read: make(chan struct{})}
+			manual := clock.NewManual(time.Unix(1, 0))
+			client := blockedStream{read: make(chan struct{})}
 			defer close(client.read)
 			s := &Server{
 				serviceBase: &serviceBase{memory: memory.NewBudget(1 << 20)},

@@ -83,7 +83,10 @@ const million = 1_000_000
 // common, so isUnsampled avoids a full parse and looks at the "sampled" flag directly: the lowest bit of the last hex
 // digit.
 func isUnsampled(parent string) bool {
-	const version, length = "00-", 55
+	const (
+		version = "00-"
+		length  = 55
+	)
 	return len(parent) == length && strings.HasPrefix(parent, version) && strings.IndexByte("02468ace", parent[length-1]) >= 0
 }
 

@@ -20,7 +20,10 @@ func dialStaticWindow(t *testing.T, addr string) *grpc.ClientConn {
 // A client sends many Range requests and leaves the answers unread. This must not block a later put. The reads beyond
 // the connection's part of the memory wait.
 func TestUnreadRangesDoNotBlockPut(t *testing.T) {
-	const calls, size = 100, 1 << 20
+	const (
+		calls = 100
+		size  = 1 << 20
+	)
 	r := newAsyncRig(t, Config{RequestMemoryBytes: 256 << 20})
 	cc := dialStaticWindow(t, r.addr)
 	put := func() {

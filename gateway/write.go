@@ -69,15 +69,18 @@ func (w *writer) prepareWrite(
 	switch r := req.(type) {
 	case *pb.PutRequest:
 		if err = request.CheckPut(r); err == nil {
-			op, tooLarge = new(request.ToPut(r)), request.CheckPutSize(r, w.cfg.MaxRequestBytes)
+			op = new(request.ToPut(r))
+			tooLarge = request.CheckPutSize(r, w.cfg.MaxRequestBytes)
 		}
 	case *pb.DeleteRangeRequest:
 		if err = request.CheckDelete(r); err == nil {
-			op, tooLarge = new(request.ToDelete(r)), request.CheckSize(r, w.cfg.MaxRequestBytes)
+			op = new(request.ToDelete(r))
+			tooLarge = request.CheckSize(r, w.cfg.MaxRequestBytes)
 		}
 	case *pb.TxnRequest:
 		if err = request.CheckTxn(r, w.cfg.MaxTxnOps); err == nil {
-			op, tooLarge = &request.ToTxn(r).Txn, request.CheckTxnSize(r, w.cfg.MaxRequestBytes)
+			op = &request.ToTxn(r).Txn
+			tooLarge = request.CheckTxnSize(r, w.cfg.MaxRequestBytes)
 		}
 	default:
 		panic("gateway: the request is not a write")

@@ -16,7 +16,8 @@ import (
 // BenchmarkWrite sends writes to a member on an in-memory file system. The figures include the client. With
 // 4 seats nearly every write waits in a queue.
 func BenchmarkWrite(b *testing.B) {
-	put, txn := kvreq.PutOf("k"), kvreq.KubeTxn("k", 0)
+	put := kvreq.PutOf("k")
+	txn := kvreq.KubeTxn("k", 0)
 	txn.Compare[0].Result = pb.Compare_NOT_EQUAL
 	for _, transport := range []Transport{TransportPebbledash, TransportGRPCGo} {
 		for _, seats := range []int{200, 4} {

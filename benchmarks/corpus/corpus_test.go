@@ -40,7 +40,8 @@ func TestCopiesHaveTheirOwnIDs(t *testing.T) {
 	longID := regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{64}`)
 	random := rand.New(rand.NewPCG(1, 0))
 	for _, pod := range pods {
-		a, b := pod.Copy(random), pod.Copy(random)
+		a := pod.Copy(random)
+		b := pod.Copy(random)
 		require.NotEqual(t, a.Key, b.Key)
 		name := a.Key[bytes.LastIndexByte(a.Key, '/')+1:]
 		uid := longID.Find(a.Value(0))

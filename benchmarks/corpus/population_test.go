@@ -78,7 +78,8 @@ func TestPopulationResemblesCorpus(t *testing.T) {
 			require.Equal(t, copies[7][0], population.Value(7, 0))
 
 			batchObjects := min(len(recorded), 25)
-			want, got := profileOf(t, recorded, batchObjects), profileOf(t, copies, batchObjects)
+			want := profileOf(t, recorded, batchObjects)
+			got := profileOf(t, copies, batchObjects)
 			t.Logf("recorded %+.0f, copies %+.0f", want, got)
 			require.InEpsilon(t, want.raw, got.raw, 0.05)
 			require.InEpsilon(t, want.alone, got.alone, 0.05)

@@ -145,7 +145,11 @@ type diskCounters struct{ operations, bytes, flushes float64 }
 // counters returns the mean of the disks' counters.
 func (d *disks) counters() (diskCounters, error) {
 	// These are columns of the file; see Linux's Documentation/block/stat.rst.
-	const writesColumn, sectorsColumn, flushesColumn = 4, 6, 15
+	const (
+		writesColumn  = 4
+		sectorsColumn = 6
+		flushesColumn = 15
+	)
 	var mean [flushesColumn + 1]float64
 	for _, device := range d.devices {
 		text, err := os.ReadFile("/sys/dev/block/" + device + "/stat")

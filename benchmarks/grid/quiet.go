@@ -181,7 +181,8 @@ func summarizeQuiet(calls []quietCall, from, to time.Time) quietResult {
 	for name, all := range latencies {
 		slices.Sort(all)
 		if p99 := stats.Quantile(all, 0.99); p99 > result.p99 {
-			result.slowest, result.p99 = name, p99
+			result.slowest = name
+			result.p99 = p99
 		}
 	}
 	return result

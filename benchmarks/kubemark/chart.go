@@ -35,10 +35,12 @@ type curve struct {
 
 // lines draws a chart of the given curves. Unless bound is NaN, it adds a vertical line at x = bound.
 func lines(title string, curves []curve, kind svg.Kind, bound float64) string {
-	xs, ys := []float64{bound}, []float64(nil)
+	xs := []float64{bound}
+	ys := []float64(nil)
 	for _, c := range curves {
 		for _, p := range c.points {
-			xs, ys = append(xs, p[0]), append(ys, p[1])
+			xs = append(xs, p[0])
+			ys = append(ys, p[1])
 		}
 	}
 	bottom := chartHeight - marginBottom
@@ -62,7 +64,10 @@ func lines(title string, curves []curve, kind svg.Kind, bound float64) string {
 
 // dots draws a row for each name, with one dot per store.
 func dots(title string, stores, names []string, rows map[string]map[string]float64, bound float64) string {
-	const row, nameWidth = 17.0, 230.0
+	const (
+		row       = 17.0
+		nameWidth = 230.0
+	)
 	values := []float64{bound}
 	for _, byStore := range rows {
 		for _, v := range byStore {

@@ -34,7 +34,8 @@ const stopGrace = 20 * time.Second
 
 func (c *child) start() error {
 	cmd := exec.Command(c.binary, c.args...)
-	cmd.Dir, cmd.Env = c.dir, append(process.Environ(), "HOME="+c.dir)
+	cmd.Dir = c.dir
+	cmd.Env = append(process.Environ(), "HOME="+c.dir)
 	// Use a separate process group, so that Ctrl-C does not reach the child. The parent stops its children in order.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	p, err := subprocess.Start(c.name, cmd, c.log())

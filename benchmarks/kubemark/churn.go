@@ -33,7 +33,9 @@ func (c *churn) run(ctx, scheduleCtx context.Context, rate float64) {
 }
 
 func (c *churn) create(ctx context.Context, n int) {
-	api, collection, created := c.load.client(n), "/api/v1/namespaces/"+namespace(n)+"/pods", c.load.objects.pod(n)
+	api := c.load.client(n)
+	collection := "/api/v1/namespaces/" + namespace(n) + "/pods"
+	created := c.load.objects.pod(n)
 	if api.do(ctx, "create pods", http.MethodPost, collection, created, nil) != nil {
 		return
 	}

@@ -45,7 +45,8 @@ func (c *client) do(ctx context.Context, kind, method, path string, body, answer
 func (c *client) exchange(ctx context.Context, method, path string, body, answer any) error {
 	contentType := "application/json"
 	if p, ok := body.(patch); ok {
-		body, contentType = string(p), "application/merge-patch+json"
+		body = string(p)
+		contentType = "application/merge-patch+json"
 	}
 	resp, err := c.Open(ctx, method, path, contentType, body)
 	if err != nil {

@@ -107,9 +107,12 @@ func startCluster(ctx context.Context, dir string, p *plan, storeName string, sh
 // controllers returns the unstarted controller manager and scheduler.
 func (c *cluster) controllers(p *plan, managerKubeconfig, schedulerKubeconfig string) []*child {
 	// Only the scenarios count lost elections and dead nodes. Other runs must survive a busy machine or a restore.
-	elect, grace := "--leader-elect=false", "--node-monitor-grace-period=2m"
+	elect := "--leader-elect=false"
+	grace := "--node-monitor-grace-period=2m"
 	if len(p.scenarios) > 0 {
-		elect, grace = "--leader-elect=true", "--node-monitor-grace-period=50s" // Kubernetes' defaults
+		// Kubernetes' defaults
+		elect = "--leader-elect=true"
+		grace = "--node-monitor-grace-period=50s"
 	}
 	manager := &child{name: "kube-controller-manager", args: []string{
 		"--kubeconfig=" + managerKubeconfig, "--bind-address=127.0.0.1", "--use-service-account-credentials",

@@ -33,7 +33,8 @@ func (d *disks) mount(dir string, n int) (err error) {
 		if err != nil {
 			return err
 		}
-		d.folders, d.devices = append(d.folders, folder), append(d.devices, device)
+		d.folders = append(d.folders, folder)
+		d.devices = append(d.devices, device)
 	}
 	return d.limit(0, 0) // Fail now if the disks cannot be limited.
 }

@@ -46,7 +46,8 @@ func (c *cluster) addKwokNodes(ctx context.Context, total int, spread time.Durat
 	admin := newClient(c, newCallStats())
 	group, groupCtx := errgroup.WithContext(ctx)
 	group.SetLimit(creators)
-	began, first := time.Now(), c.kwokNodes
+	began := time.Now()
+	first := c.kwokNodes
 	for n := first; n < total; n++ {
 		due := began.Add(spread * time.Duration(n-first) / time.Duration(total-first))
 		if !pause(groupCtx, time.Until(due)) {

@@ -61,7 +61,9 @@ func dataDir(folder string) string { return filepath.Join(folder, "data") }
 
 // member returns an unstarted process for the i-th server. The given flags are appended to its command line.
 func (s *store) member(i int, extraArgs ...string) *child {
-	name, folder, peer := memberName(i), filepath.Join(s.dir, memberName(i)), memberURL(peerPort, i)
+	name := memberName(i)
+	folder := filepath.Join(s.dir, memberName(i))
+	peer := memberURL(peerPort, i)
 	if len(s.disks.folders) > 0 {
 		folder = filepath.Join(s.disks.folders[i%s.machines], name)
 	}

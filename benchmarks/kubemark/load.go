@@ -228,7 +228,9 @@ func (l *load) secrets(ctx context.Context, n int) { l.cycle(ctx, n, "secrets", 
 
 // cycle creates, reads, replaces and deletes an object.
 func (l *load) cycle(ctx context.Context, n int, resource string, newObject func(name, text string) object) {
-	c, collection, name := l.client(n), "/api/v1/namespaces/"+namespace(n)+"/"+resource, fmt.Sprintf("c%d", n)
+	c := l.client(n)
+	collection := "/api/v1/namespaces/" + namespace(n) + "/" + resource
+	name := fmt.Sprintf("c%d", n)
 	if c.do(ctx, "create "+resource, http.MethodPost, collection, newObject(name, ""), nil) != nil {
 		return
 	}
@@ -243,7 +245,9 @@ const stampedObjects = 20
 
 // stamp writes the current time into a watched ConfigMap, so that the watcher can measure its lag.
 func (l *load) stamp(ctx context.Context, n int) {
-	c, collection, name := l.client(n), "/api/v1/namespaces/"+lagNamespace+"/configmaps", fmt.Sprintf("lag%d", n%stampedObjects)
+	c := l.client(n)
+	collection := "/api/v1/namespaces/" + lagNamespace + "/configmaps"
+	name := fmt.Sprintf("lag%d", n%stampedObjects)
 	m := configMap(name, strconv.FormatInt(time.Now().UnixNano(), 10))
 	if n < stampedObjects {
 		_ = c.do(ctx, "create configmaps", http.MethodPost, collection, m, nil)

@@ -151,7 +151,8 @@ func (t *turn) join(ctx context.Context, i int, others []string) error {
 
 // restoreSnapshot saves a snapshot under load, lets the load continue for a while, and then restores the snapshot.
 func restoreSnapshot(ctx context.Context, t *turn) error {
-	s, api := t.cluster.store, t.cluster.apiserver
+	s := t.cluster.store
+	api := t.cluster.apiserver
 	file := filepath.Join(t.cluster.dir, "snapshot.db")
 	if err := t.step("a snapshot is saved", func() error { return s.saveSnapshot(ctx, file) }); err != nil {
 		return err

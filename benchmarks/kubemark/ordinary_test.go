@@ -27,7 +27,8 @@ func TestResidents(t *testing.T) {
 	require.NoError(t, err)
 	values, err := objects.residents(100, 2)
 	require.NoError(t, err)
-	uids, podsOfNode := map[string]bool{}, map[string]int{}
+	uids := map[string]bool{}
+	podsOfNode := map[string]int{}
 	for n, value := range values {
 		var pod corev1.Pod
 		require.NoError(t, decodeStored(value, &pod))

@@ -171,10 +171,12 @@ func (p *plan) chooseScenarios(list string) error {
 
 // setModeDefaults fills in the settings whose defaults depend on -ordinary, -try, -search and -scenarios.
 func (p *plan) setModeDefaults(isSet map[string]bool) {
-	name, kubelet := "kubemark", kubeletHollow
+	name := "kubemark"
+	kubelet := kubeletHollow
 	switch {
 	case p.isOrdinary:
-		name, kubelet = ordinaryName, kwokProgram
+		name = ordinaryName
+		kubelet = kwokProgram
 		p.nodes = ordinaryNodes
 		p.pods = ordinaryPods
 		p.rate = ordinaryRate
@@ -184,9 +186,11 @@ func (p *plan) setModeDefaults(isSet map[string]bool) {
 			p.turns = 3
 		}
 	case p.isTry:
-		name, kubelet = "try", kwokProgram
+		name = "try"
+		kubelet = kwokProgram
 	case p.isSearch:
-		name, kubelet = "search", kwokProgram
+		name = "search"
+		kubelet = kwokProgram
 		p.rate = cmp.Or(p.rate, 1)
 		p.steady = cmp.Or(p.steady, 2*leaseInterval)
 	case len(p.scenarios) > 0:
@@ -203,9 +207,11 @@ func (p *plan) setModeDefaults(isSet map[string]bool) {
 
 // setDefaults fills in the settings whose defaults depend on others.
 func (p *plan) setDefaults(isSet map[string]bool) {
-	nodes, podsOfNode := int(100*p.load), 10
+	nodes := int(100 * p.load)
+	podsOfNode := 10
 	if p.usesKwok() {
-		nodes, podsOfNode = int(500*p.load), 1
+		nodes = int(500 * p.load)
+		podsOfNode = 1
 	}
 	switch {
 	case isSet["nodes"]:
@@ -222,9 +228,12 @@ func (p *plan) setDefaults(isSet map[string]bool) {
 	if !isSet["watchers"] {
 		p.watchers = int(50 * p.load)
 	}
-	members, steady := 1, min(max(time.Duration(p.pods)*time.Second/5, 15*time.Second), time.Minute)
+	members := 1
+	steady := min(max(time.Duration(p.pods)*time.Second/5, 15*time.Second), time.Minute)
 	if len(p.scenarios) > 0 {
-		members, steady = 3, time.Minute // A node turns NotReady only after 50 s.
+		// A node turns NotReady only after 50 s.
+		members = 3
+		steady = time.Minute
 	}
 	if !isSet["members"] {
 		p.members = members

@@ -18,18 +18,21 @@ const (
 func (p *plan) checkMode(isSet map[string]bool) error {
 	searchFlags := []string{"growth", "max-nodes", "max-rate"}
 	loadFlags := []string{"scenarios", "during", "load", "pods", "watchers"}
-	mode, refused := "a run without -search", searchFlags
+	mode := "a run without -search"
+	refused := searchFlags
 	switch {
 	case p.isOrdinary && (slices.Contains(p.stores, storeSplit) || slices.Contains(p.stores, storeExternal)):
 		return errors.New("-ordinary takes only the stores pebbledash, released and etcd")
 	case p.isOrdinary:
-		mode, refused = "-ordinary", slices.Concat(searchFlags, loadFlags, []string{"try", "search", "kubelet", "nodes", "members", "rate"})
+		mode = "-ordinary"
+		refused = slices.Concat(searchFlags, loadFlags, []string{"try", "search", "kubelet", "nodes", "members", "rate"})
 	case p.isTry && p.isSearch:
 		return errors.New("-try and -search exclude each other")
 	case p.isTry && len(p.stores) > 1:
 		return errors.New("-try takes one store")
 	case p.isTry:
-		mode, refused = "-try", slices.Concat(searchFlags, loadFlags, []string{"rate", "for", "turns"})
+		mode = "-try"
+		refused = slices.Concat(searchFlags, loadFlags, []string{"rate", "for", "turns"})
 	case p.isSearch && !p.usesKwok():
 		return errors.New("-search requires -kubelet=kwok")
 	case p.isSearch && !(p.growth >= 1.1 && p.growth <= 10):
@@ -39,7 +42,8 @@ func (p *plan) checkMode(isSet map[string]bool) error {
 	case p.isSearch && (p.steady < leaseInterval || p.rate*p.steady.Seconds() < 10):
 		return fmt.Errorf("a step of -search must last %v and create 10 pods; raise -for or -rate", leaseInterval)
 	case p.isSearch:
-		mode, refused = "-search", loadFlags
+		mode = "-search"
+		refused = loadFlags
 	}
 	for _, name := range refused {
 		if isSet[name] {
@@ -84,7 +88,8 @@ func (p *plan) check() error {
 
 // checkCombinations refuses the flags that this run could not obey.
 func (p *plan) checkCombinations(isSet map[string]bool) error {
-	hasExternal, hasScenarios := slices.Contains(p.stores, storeExternal), len(p.scenarios) > 0
+	hasExternal := slices.Contains(p.stores, storeExternal)
+	hasScenarios := len(p.scenarios) > 0
 	switch {
 	case hasExternal != (p.external.endpoints != ""):
 		return errors.New("-endpoints needs external in -store, and external needs -endpoints")

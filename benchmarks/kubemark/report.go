@@ -80,15 +80,19 @@ func (r *report) values(store string, figure func(*result) float64) []float64 {
 
 func (r *report) writeFigures(w io.Writer) error {
 	head := r.perStore([]string{""}, "")
-	others, last := r.plan.stores[:len(r.plan.stores)-1], r.plan.stores[len(r.plan.stores)-1]
+	others := r.plan.stores[:len(r.plan.stores)-1]
+	last := r.plan.stores[len(r.plan.stores)-1]
 	for _, store := range others {
 		head = append(head, store+" : "+last)
 	}
-	title, figures := "the whole load, from the first pod to the last namespace's end", loadFigures
+	title := "the whole load, from the first pod to the last namespace's end"
+	figures := loadFigures
 	if r.plan.isTry {
-		title, figures = "the store's cost since the cluster was ready", tryFigures
+		title = "the store's cost since the cluster was ready"
+		figures = tryFigures
 	} else if r.plan.isOrdinary {
-		title, figures = ordinaryTitle, ordinaryFigures
+		title = ordinaryTitle
+		figures = ordinaryFigures
 	}
 	var rows [][]string
 	for _, figure := range figures {
@@ -211,7 +215,8 @@ func (r *report) writeRequests(w io.Writer) error {
 		for _, store := range r.plan.stores {
 			l, ok := byKind[store][kind]
 			if !ok {
-				l.P50, l.P99 = math.NaN(), math.NaN()
+				l.P50 = math.NaN()
+				l.P99 = math.NaN()
 			}
 			row = append(row, fmt.Sprintf("%.0f", l.Count), millis(l.P50), millis(l.P99))
 		}

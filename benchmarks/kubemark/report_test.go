@@ -74,7 +74,9 @@ func TestNothingMeasured(t *testing.T) {
 
 	r := aReport()
 	for _, turn := range r.results["etcd"] {
-		turn.callLatencies, turn.lag, turn.storage = nil, nil, nil
+		turn.callLatencies = nil
+		turn.lag = nil
+		turn.storage = nil
 	}
 	var out bytes.Buffer
 	require.NoError(t, r.write(&out))
@@ -147,7 +149,8 @@ func TestSentAt(t *testing.T) {
 
 // TestPodWatcher follows one pod that runs and is deleted, and one that is deleted before it runs.
 func TestPodWatcher(t *testing.T) {
-	w, now := newPodWatcher(), time.Now()
+	w := newPodWatcher()
+	now := time.Now()
 	note := func(kind, uid, phase string, after time.Duration) {
 		w.handleEvent(kind, aPod(uid, phase), now.Add(after))
 	}
@@ -165,14 +168,16 @@ func TestPodWatcher(t *testing.T) {
 }
 
 func aPod(uid, phase string) (p pod) {
-	p.Metadata.UID, p.Status.Phase = uid, phase
+	p.Metadata.UID = uid
+	p.Status.Phase = phase
 	return p
 }
 
 // TestPodWatcherRelists checks that the watcher catches up by listing the pods again, after pods were
 // created, started and deleted while its watch was down.
 func TestPodWatcherRelists(t *testing.T) {
-	w, now := newPodWatcher(), time.Now()
+	w := newPodWatcher()
+	now := time.Now()
 	w.replace([]pod{aPod("a", "Running"), aPod("b", "Pending"), aPod("c", "Pending")}, now)
 	require.EqualValues(t, 1, w.running.Load())
 	w.replace([]pod{aPod("b", "Running"), aPod("d", "Pending")}, now.Add(time.Second))

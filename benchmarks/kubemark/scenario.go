@@ -96,7 +96,9 @@ func (t *turn) play(ctx context.Context, s scenario) (o *outcome, err error) {
 	if err := t.waitRecovered(ctx); err != nil {
 		return nil, err
 	}
-	o.recovery, o.calls, o.startup = time.Since(began)-o.took, t.callStats.take(), t.load.watch.startups()
+	o.recovery = time.Since(began) - o.took
+	o.calls = t.callStats.take()
+	o.startup = t.load.watch.startups()
 	after, err := t.load.client(0).metrics(ctx)
 	o.leaseRenewals = delta(before, after, requestHistogram, requestOf)[leaseRenewal]
 	return o, err
@@ -111,7 +113,9 @@ func (t *turn) loadInTrouble(ctx context.Context, s scenario, o *outcome) (err e
 	defer clients.Wait()
 	window, cancel := context.WithTimeout(ctx, o.took)
 	defer cancel()
-	store, began, idle := t.cluster.store, time.Now(), idleMeter()
+	store := t.cluster.store
+	began := time.Now()
+	idle := idleMeter()
 	clients.Go(func() { t.load.run(ctx, window) })
 	if s.limitsBytes {
 		writes := 0

@@ -100,7 +100,13 @@ func (r *report) writeScenarios(w io.Writer) error {
 
 // scenarioChart draws a column for each drawn symptom, and a row for each scenario and store.
 func (r *report) scenarioChart() []byte {
-	const nameWidth, columnWidth, valueWidth, top, row = 200.0, 230.0, 55.0, 30.0, 16.0
+	const (
+		nameWidth   = 200.0
+		columnWidth = 230.0
+		valueWidth  = 55.0
+		top         = 30.0
+		row         = 16.0
+	)
 	drawn := slices.DeleteFunc(slices.Clone(symptoms), func(s symptom) bool { return !s.isDrawn })
 	y := func(n, i int) float64 { return top + row*float64(n*(len(r.plan.stores)+1)+i+1) }
 	bottom := y(len(r.plan.scenarios), -1)
@@ -111,7 +117,8 @@ func (r *report) scenarioChart() []byte {
 		c.Text(8, y(n, 0)+4, "start", "", scenario.name)
 		for i, store := range r.plan.stores {
 			if r.isScenarioSaturated(store, n) {
-				store, note = store+"*", "Shorter is better. * The processors were saturated."
+				store += "*"
+				note = "Shorter is better. * The processors were saturated."
 			}
 			c.Text(nameWidth-10, y(n, i)+4, "end", "", store)
 		}

@@ -29,7 +29,8 @@ func (t *turn) search(ctx context.Context) (err error) {
 	if err := t.load.prepare(ctx); err != nil {
 		return err
 	}
-	p, found := t.plan, &t.result.findings
+	p := t.plan
+	found := &t.result.findings
 	// The pods come first, because it is cheaper to take them away again.
 	for rate := p.rate; ; rate = min(rate*p.growth, p.maxRate) {
 		if found.pods, err = s.climb(ctx, found.pods, p.nodes, rate); err != nil {

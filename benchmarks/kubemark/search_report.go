@@ -55,7 +55,8 @@ func (l *level) row() []string {
 // answer returns a row with the greatest load that was carried, the load that was not, and the reason. boundFlag names
 // the flag that ends a search which meets no limit.
 func answer(store string, levels []*level, boundFlag string, describe func(*level) string) []string {
-	carried, broken := "-", "-"
+	carried := "-"
+	broken := "-"
 	for _, l := range levels {
 		if l.isKept() {
 			carried = describe(l)

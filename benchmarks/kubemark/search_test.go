@@ -74,7 +74,8 @@ func TestLimit(t *testing.T) {
 }
 
 func TestSearchReport(t *testing.T) {
-	first, broken := aLevel(100, 1), aLevel(100, 1, slowRenewals(9), saturated)
+	first := aLevel(100, 1)
+	broken := aLevel(100, 1, slowRenewals(9), saturated)
 	r := &report{plan: &plan{isSearch: true, stores: []string{"a", "b"}}, about: &about.About{}, results: map[string][]*result{
 		"a": {{findings: findings{
 			pods:  []*level{first, aLevel(100, 2, slowRenewals(1.5)), aLevel(100, 2)},

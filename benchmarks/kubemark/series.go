@@ -27,7 +27,10 @@ const sampleInterval = time.Second
 // restart.
 func (t *turn) sampleUntil(ctx context.Context) (series []seriesPoint) {
 	began := time.Now()
-	last, lastStore, lastAPI, lastCalls := began, process.Usage{}, process.Usage{}, 0
+	last := began
+	lastStore := process.Usage{}
+	lastAPI := process.Usage{}
+	lastCalls := 0
 	for first := true; ; first = false {
 		store, err := t.cluster.store.usage()
 		api, err2 := t.cluster.apiserver.meter.Load().Usage()
@@ -48,7 +51,10 @@ func (t *turn) sampleUntil(ctx context.Context) (series []seriesPoint) {
 					callsPerSecond: float64(answered-lastCalls) / by,
 				})
 			}
-			last, lastStore, lastAPI, lastCalls = now, store, api, answered
+			last = now
+			lastStore = store
+			lastAPI = api
+			lastCalls = answered
 		}
 		if !pause(ctx, sampleInterval) {
 			return series

@@ -22,7 +22,8 @@ func (r request) String() string {
 
 // requestOf returns the kind of request that the metric labels describe, or "" if the series should be ignored.
 func requestOf(labels map[string]string) string {
-	verb, resource := labels["verb"], labels["resource"]
+	verb := labels["verb"]
+	resource := labels["resource"]
 	// No SLO covers long-running requests or requests without a resource.
 	if verb == "WATCH" || verb == "CONNECT" || resource == "" {
 		return ""

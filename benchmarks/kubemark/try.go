@@ -71,7 +71,8 @@ Press Ctrl-C here to see what the store has cost. That also deletes the cluster.
 
 // open serves the plan's listeners, and writes the user's files. It returns the instructions for the user.
 func (t *turn) open() (string, error) {
-	c, l := t.cluster, t.plan.listeners
+	c := t.cluster
+	l := t.plan.listeners
 	go forward(l.api, apiURL)
 	kubeconfig, err := c.creds.Kubeconfig("admin", "https://"+l.api.Addr().String(), c.token)
 	if err != nil {

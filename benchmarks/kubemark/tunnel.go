@@ -27,7 +27,8 @@ func withTunnel(addresses []string, use func(egressFile string) error) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	socket, egressFile := filepath.Join(dir, "socket"), filepath.Join(dir, "egress.yaml")
+	socket := filepath.Join(dir, "socket")
+	egressFile := filepath.Join(dir, "egress.yaml")
 	if err := os.WriteFile(egressFile, fmt.Appendf(nil, egressConfig, socket), 0o600); err != nil {
 		return err
 	}

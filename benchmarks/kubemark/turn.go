@@ -151,7 +151,8 @@ func (t *turn) phases(ctx context.Context) error {
 	if err := t.fill(ctx); err != nil {
 		return err
 	}
-	steady, idle := time.Now(), idleMeter()
+	steady := time.Now()
+	idle := idleMeter()
 	scheduleCtx, endSchedule := context.WithCancel(ctx)
 	defer endSchedule()
 	operationErr := make(chan error, 1)
@@ -195,7 +196,9 @@ func (t *turn) fill(ctx context.Context) error {
 	if err := t.load.fill(ctx, t.plan.rate, t.progress("pods run")); err != nil {
 		return err
 	}
-	t.result.fill, t.result.fillStartup, t.result.fillIdle = time.Since(began), t.load.watch.startups(), idle()
+	t.result.fill = time.Since(began)
+	t.result.fillStartup = t.load.watch.startups()
+	t.result.fillIdle = idle()
 	return nil
 }
 
@@ -235,14 +238,17 @@ func (t *turn) read(ctx context.Context) (r reading, err error) {
 func (t *turn) recordDeltas(before, after reading) error {
 	r := t.result
 	r.took = after.at.Sub(before.at)
-	r.storeUsed, r.apiUsed = after.store.Since(before.store), after.api.Since(before.api)
+	r.storeUsed = after.store.Since(before.store)
+	r.apiUsed = after.api.Since(before.api)
 	r.answered = after.answered - before.answered
 	_, r.failed = t.callStats.counts()
 	r.requests = delta(before.samples, after.samples, requestHistogram, requestOf)
 	r.sli = delta(before.samples, after.samples, sliHistogram, requestOf)
 	r.storage = delta(before.samples, after.samples, storeHistogram, storeRequestOf)
-	r.callLatencies, r.failures = t.callStats.latencies(), t.callStats.failures
-	r.startup, r.lag = t.load.watch.startups(), t.load.lag.sorted()
+	r.callLatencies = t.callStats.latencies()
+	r.failures = t.callStats.failures
+	r.startup = t.load.watch.startups()
+	r.lag = t.load.lag.sorted()
 	r.groups = map[string]float64{}
 	// Skip the per-group request rates if a maintenance operation ran, because a restart resets a member's counters.
 	if t.plan.operationName == "" {

@@ -47,7 +47,8 @@ func Request(ctx context.Context, conn *grpc.ClientConn, method Method, request 
 	var r Result
 	answer := func(data []byte) (chunk, error) {
 		c, err := parse(data)
-		r.Keys, r.Revision = r.Keys+c.keys, cmp.Or(r.Revision, c.revision)
+		r.Keys += c.keys
+		r.Revision = cmp.Or(r.Revision, c.revision)
 		return c, err
 	}
 	var err error

@@ -123,7 +123,8 @@ const (
 	responseCanceled = 4
 	responseEvents   = 11
 	eventKV          = 2
-	kvMod, kvValue   = 3, 5
+	kvMod            = 3
+	kvValue          = 5
 )
 
 // follow receives events until an error occurs.

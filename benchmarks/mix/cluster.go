@@ -28,7 +28,8 @@ const (
 	// eventTTL outlasts a run, which revokes the leases on schedule instead. Filling the store takes an unknown time.
 	eventTTL = 24 * 3600
 	// fillPuts is the number of puts in a transaction that fills the store, and fillClients how many run at once.
-	fillPuts, fillClients = 100, 8
+	fillPuts    = 100
+	fillClients = 8
 )
 
 // Dialer connects the given kube-apiserver to the store of a resource.
@@ -120,7 +121,8 @@ func (r *resource) mod(i int) int64 {
 func (r *resource) noteWrite(i int, revision int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.writes, r.lastRevision = r.writes+1, max(r.lastRevision, revision)
+	r.writes++
+	r.lastRevision = max(r.lastRevision, revision)
 	if r.name != Events {
 		r.mods = append(r.mods, make([]int64, max(i+1-len(r.mods), 0))...)
 		r.mods[i] = revision

@@ -17,7 +17,8 @@ func TestWorkloadOfLargeCluster(t *testing.T) {
 		for i := range samples {
 			bytes += n / samples * len(r.value(&w, i, r.countUpdate(i)))
 		}
-		keys, all := map[string]bool{}, Range(r.name)
+		keys := map[string]bool{}
+		all := Range(r.name)
 		for i := range 10_000 {
 			keys[string(r.key(i))] = true
 		}

@@ -31,7 +31,10 @@ func OfNodes(nodes int, share float64) Workload {
 
 // OfPods returns a cluster with the given number of pods on full nodes, in which only the nodes' leases are renewed.
 func OfPods(pods int) Workload {
-	const podsPerNode, secondsPerRenewal = 100, 10
+	const (
+		podsPerNode       = 100
+		secondsPerRenewal = 10
+	)
 	nodes := max(pods/podsPerNode, 1)
 	return Workload{Nodes: nodes, Pods: pods, APIServers: 3, Renewals: float64(nodes) / secondsPerRenewal}
 }

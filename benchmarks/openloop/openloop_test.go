@@ -13,8 +13,13 @@ import (
 )
 
 func TestArrivals(t *testing.T) {
-	const rate, n = 50, 20_000
-	a, again, other := NewArrivals(rate, 1), NewArrivals(rate, 1), NewArrivals(rate, 2)
+	const (
+		rate = 50
+		n    = 20_000
+	)
+	a := NewArrivals(rate, 1)
+	again := NewArrivals(rate, 1)
+	other := NewArrivals(rate, 2)
 	var last time.Duration
 	differ := false
 	for range n {

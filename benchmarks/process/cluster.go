@@ -36,7 +36,8 @@ func Start(ctx context.Context, binary, dir string, n int, o Options) (Cluster, 
 		members[i] = memberConfig{name: fmt.Sprintf("m%d", i+1), client: addrs[2*i], peer: addrs[2*i+1], isTLS: o.TLS}
 		initial = append(initial, members[i].name+"="+url(o.TLS, members[i].peer))
 	}
-	servers, errs := make(Cluster, n), make([]error, n)
+	servers := make(Cluster, n)
+	errs := make([]error, n)
 	var wg sync.WaitGroup
 	for i, member := range members {
 		member.initial = strings.Join(initial, ",")

@@ -78,13 +78,16 @@ func url(isTLS bool, address string) string {
 
 // limitMemory makes cmd run in a new cgroup. The caller must remove the cgroup's directory when the process has ended.
 func limitMemory(cmd *exec.Cmd, bytes int64) (cgroup string, err error) {
-	root, file := "/sys/fs/cgroup/memory", "memory.limit_in_bytes"
+	root := "/sys/fs/cgroup/memory"
+	file := "memory.limit_in_bytes"
 	if _, err := os.Stat(filepath.Join(root, file)); err != nil {
-		root, file = "/sys/fs/cgroup", "memory.max"
+		root = "/sys/fs/cgroup"
+		file = "memory.max"
 	}
 	if cgroup, err = os.MkdirTemp(root, "benchmarks-"); err != nil {
 		return "", fmt.Errorf("cannot make a cgroup; run as root, or without a memory limit: %w", err)
 	}
-	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, cgroup}, cmd.Args...)
+	cmd.Path = "/bin/sh"
+	cmd.Args = append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, cgroup}, cmd.Args...)
 	return cgroup, os.WriteFile(filepath.Join(cgroup, file), strconv.AppendInt(nil, bytes, 10), 0o600)
 }

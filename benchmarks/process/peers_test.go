@@ -20,7 +20,10 @@ func TestPeerTrafficCountsOnlyPeers(t *testing.T) {
 		require.NoError(t, err)
 		accepted, err = listener.Accept()
 		require.NoError(t, err)
-		t.Cleanup(func() { _, _ = dialed.Close(), accepted.Close() })
+		t.Cleanup(func() {
+			_ = dialed.Close()
+			_ = accepted.Close()
+		})
 		return dialed, accepted
 	}
 	send := func(from, to net.Conn) {

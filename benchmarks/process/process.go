@@ -75,7 +75,9 @@ func (s *Server) Start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.cmd, s.child, s.killed = cmd, child, false
+	s.cmd = cmd
+	s.child = child
+	s.killed = false
 	if err := s.waitReady(ctx); err != nil {
 		err = fmt.Errorf("%s does not respond: %w; last log lines:\n%s", s.binary, err, subprocess.LogTail(s.log()))
 		return errors.Join(err, s.Kill())
@@ -98,7 +100,8 @@ func IsEtcd(binary string) bool { return strings.HasPrefix(filepath.Base(binary)
 // arguments returns the flags for a program's addresses and data directory.
 func arguments(dir string, member memberConfig) []string {
 	data := filepath.Join(dir, "data")
-	client, peer := url(member.isTLS, member.client), url(member.isTLS, member.peer)
+	client := url(member.isTLS, member.client)
+	peer := url(member.isTLS, member.peer)
 	return []string{
 		"--name=" + member.name, "--data-dir=" + data,
 		"--listen-client-urls=" + client, "--advertise-client-urls=" + client,

@@ -24,7 +24,8 @@ func TestWriteAndRead(t *testing.T) {
 	got, err := Read("x", strings.NewReader(text.String()))
 	require.NoError(t, err)
 	require.True(t, math.IsNaN(got.Rows[1].Values["p50 ms"][0]), "a missing value must stay NaN")
-	got.Rows[1], f.Rows[1] = Row{}, Row{}
+	got.Rows[1] = Row{}
+	f.Rows[1] = Row{}
 	require.Equal(t, f, got)
 
 	_, err = Read("x", strings.NewReader(text.String()+"{"))

@@ -59,12 +59,17 @@ const OverviewLabel = "Pebbledash's figures divided by etcd's"
 
 // Overview draws the headlines on a logarithmic scale. A dot has the colour of the better server.
 func Overview(files []*record.File) *svg.Canvas {
-	const left, top, row = 250.0, 24.0, 22.0
+	const (
+		left = 250.0
+		top  = 24.0
+		row  = 22.0
+	)
 	var titles []string
 	var ratios []float64
 	for _, h := range Headlines {
 		if ratio, ok := h.ratio(files); ok {
-			titles, ratios = append(titles, h.Title), append(ratios, ratio)
+			titles = append(titles, h.Title)
+			ratios = append(ratios, ratio)
 		}
 	}
 	bottom := top + float64(len(ratios))*row
@@ -75,7 +80,8 @@ func Overview(files []*record.File) *svg.Canvas {
 	s.Text(x.At(1)-8, top-8, "end", "tick", "Pebbledash is better")
 	s.Text(x.At(1)+8, top-8, "start", "tick", "etcd is better")
 	for i, ratio := range ratios {
-		y, color := top+(float64(i)+0.5)*row, svg.ColorOf("pebbledash")
+		y := top + (float64(i)+0.5)*row
+		color := svg.ColorOf("pebbledash")
 		if ratio > 1 {
 			color = svg.ColorOf("etcd")
 		}

@@ -96,7 +96,10 @@ func (s *server) answer(op uint32, in []byte) ([]byte, unix.Errno) {
 	order := binary.NativeEndian
 	switch op {
 	case opInit:
-		const bigWrites, maxPages = 1 << 5, 1 << 22
+		const (
+			bigWrites = 1 << 5
+			maxPages  = 1 << 22
+		)
 		out := make([]byte, 64) // fuse_init_out
 		order.PutUint32(out, 7)
 		order.PutUint32(out[4:], 31)

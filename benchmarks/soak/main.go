@@ -40,7 +40,8 @@ func plot(samples io.Reader, out io.Writer) error {
 			}
 		}
 		c := &curves[member]
-		c.Minutes, c.Rows = append(c.Minutes, row[0]), append(c.Rows, row[1:])
+		c.Minutes = append(c.Minutes, row[0])
+		c.Rows = append(c.Rows, row[1:])
 	}
 	_, err = out.Write(svg.Timelines("Three members during a soak", records[0][2:], curves...))
 	return err

@@ -102,10 +102,12 @@ const autoLogRatio = 12
 // NewScale returns a scale that maps values to positions between startPos and endPos. A logarithmic scale shows only
 // positive values.
 func NewScale(values []float64, startPos, endPos float64, kind Kind) Scale {
-	low, high := math.Inf(1), math.Inf(-1)
+	low := math.Inf(1)
+	high := math.Inf(-1)
 	for _, v := range values {
 		if v > 0 && !math.IsInf(v, 0) {
-			low, high = min(low, v), max(high, v)
+			low = min(low, v)
+			high = max(high, v)
 		}
 	}
 	s := Scale{from: startPos, to: endPos}
@@ -114,10 +116,12 @@ func NewScale(values []float64, startPos, endPos float64, kind Kind) Scale {
 		s.high = 1
 	case kind == Log || (kind == Auto && high/low > autoLogRatio):
 		s.log = true
-		s.low, s.high = low/1.15, high*1.15
+		s.low = low / 1.15
+		s.high = high * 1.15
 		if s.high/s.low < 4 { // Widen a narrow range, so that small differences do not look large.
 			middle := math.Sqrt(s.low * s.high)
-			s.low, s.high = middle/2, middle*2
+			s.low = middle / 2
+			s.high = middle * 2
 		}
 	default:
 		s.high = high * 1.08

@@ -9,18 +9,26 @@ type Curve struct {
 
 // Timelines returns a file with a chart for each column of the curves' rows.
 func Timelines(title string, columns []string, curves ...Curve) []byte {
-	const abreast, width, height = 3, 300.0, 190.0
+	const (
+		abreast = 3
+		width   = 300.0
+		height  = 190.0
+	)
 	canvas := Canvas{Width: abreast * width, Height: height * float64((len(columns)+abreast-1)/abreast)}
 	for n, column := range columns {
 		var minutes, values []float64
 		for _, c := range curves {
 			for i, row := range c.Rows {
-				minutes, values = append(minutes, c.Minutes[i]), append(values, row[n])
+				minutes = append(minutes, c.Minutes[i])
+				values = append(values, row[n])
 			}
 		}
-		left, top := width*float64(n%abreast)+50, height*float64(n/abreast)+30
-		right, bottom := left+width-65, top+height-60
-		x, y := NewScale(minutes, left, right, Linear), NewScale(values, bottom, top, Linear)
+		left := width*float64(n%abreast) + 50
+		top := height*float64(n/abreast) + 30
+		right := left + width - 65
+		bottom := top + height - 60
+		x := NewScale(minutes, left, right, Linear)
+		y := NewScale(values, bottom, top, Linear)
 		canvas.Text(left, top-10, "start", "", column+", by minute")
 		canvas.XAxis(x, 7, top, bottom)
 		canvas.YAxis(y, 6, left, right)

@@ -97,14 +97,16 @@ func (c *client) value(size int) []byte {
 
 func (c *client) put(ctx context.Context, size, i int) error {
 	c.setKey(i)
-	c.putRequest.Key, c.putRequest.Value = c.key, c.value(size)
+	c.putRequest.Key = c.key
+	c.putRequest.Value = c.value(size)
 	_, err := c.kv.Put(ctx, &c.putRequest)
 	return err
 }
 
 func (c *client) get(ctx context.Context, size, i int) error {
 	c.setKey(i)
-	c.rangeRequest.Key, c.rangeRequest.Limit = c.key, 1
+	c.rangeRequest.Key = c.key
+	c.rangeRequest.Limit = 1
 	r, err := c.kv.Range(ctx, &c.rangeRequest)
 	if err != nil {
 		return err
@@ -158,8 +160,10 @@ var errCompare = errors.New("a transaction's comparison failed on a key that onl
 func (c *client) txn(ctx context.Context, size int) error {
 	i := c.random.IntN(txnKeys)
 	c.setKey(i)
-	c.compare.Key, c.expected.ModRevision = c.key, c.mods[i]
-	c.putRequest.Key, c.putRequest.Value = c.key, c.value(size)
+	c.compare.Key = c.key
+	c.expected.ModRevision = c.mods[i]
+	c.putRequest.Key = c.key
+	c.putRequest.Value = c.value(size)
 	c.rangeRequest.Key = c.key
 	r, err := c.kv.Txn(ctx, c.txnRequest)
 	if err != nil {

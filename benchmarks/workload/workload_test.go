@@ -73,7 +73,8 @@ func (f *fake) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error)
 
 func (f *fake) serve(t *testing.T) string {
 	t.Helper()
-	f.rev, f.kvs = 1, map[string]*mvccpb.KeyValue{}
+	f.rev = 1
+	f.kvs = map[string]*mvccpb.KeyValue{}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	s := grpc.NewServer()
@@ -94,7 +95,9 @@ func TestRun(t *testing.T) {
 
 	// Run each load twice. The second run finds the keys that the first run wrote.
 	for _, l := range slices.Concat(All(), All()) {
-		began, ended, before := 0, 0, f.rev
+		began := 0
+		ended := 0
+		before := f.rev
 		r, err := Run(t.Context(), Config{
 			Load: l, Shape: Shape{Conns: 2, Clients: 5}, Addresses: []string{address}, Warmup: time.Millisecond, Measure: 100 * time.Millisecond,
 			Begin: func() error { began++; return nil },

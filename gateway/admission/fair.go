@@ -109,7 +109,8 @@ func (f *fairQueues) push(w *waiter, a *arrival, maxBytes int64) bool {
 			return
 		}
 		if load := f.load(other); q == nil || load < least || (load == least && other.start < q.start) {
-			q, least = other, load
+			q = other
+			least = load
 		}
 	})
 	if q == nil {
@@ -120,7 +121,10 @@ func (f *fairQueues) push(w *waiter, a *arrival, maxBytes int64) bool {
 		q.start = max(q.start, f.virtualTime)
 	}
 	f.arrivals++
-	w.seq, w.queue, w.prev, w.next = f.arrivals, q, q.last, nil
+	w.seq = f.arrivals
+	w.queue = q
+	w.prev = q.last
+	w.next = nil
 	if q.last != nil {
 		q.last.next = w
 	} else {
@@ -188,7 +192,9 @@ func (f *fairQueues) remove(w *waiter) {
 	} else {
 		q.last = w.prev
 	}
-	w.queue, w.next, w.prev = nil, nil, nil
+	w.queue = nil
+	w.next = nil
+	w.prev = nil
 	q.waitingBytes -= w.bytes
 	q.waitingSeats -= w.seats
 	if q.length--; q.length == 0 {

@@ -141,9 +141,11 @@ func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 // pushLocked adds w to a queue. If that would exceed a limit, it returns queueFull or bytesFull instead.
 func (g *gate) pushLocked(w *waiter, a *arrival) reason {
 	freeBytes := maxWaitingBytes - g.waitingBytes.Load()
-	maxBytes, refusal := int64(maxWaitingBytes), queueFull
+	maxBytes := int64(maxWaitingBytes)
+	refusal := queueFull
 	if a.bytes > max(freeBytes-reservedBytes, 0) {
-		maxBytes, refusal = shortQueueBytes, bytesFull
+		maxBytes = shortQueueBytes
+		refusal = bytesFull
 	}
 	if a.bytes > max(freeBytes, 0) || !g.fair.push(w, a, maxBytes) {
 		return refusal

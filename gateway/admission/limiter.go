@@ -169,7 +169,8 @@ func (l *Limiter) arrivalOf(ctx context.Context, r *resource, req any) arrival {
 	if l.planes.Count() > 1 {
 		// Give a control plane one flow. Otherwise it could fill all queues, by using many resources or addresses.
 		if root := l.planes.RootOf(l.classify("", req).key); len(root) > 0 {
-			a.flow, a.variant = maphash.Bytes(l.seed, root), uint8(maphash.String(l.seed, r.name))
+			a.flow = maphash.Bytes(l.seed, root)
+			a.variant = uint8(maphash.String(l.seed, r.name))
 		}
 		// Permissions are checked later, so a tenant's key may be another tenant's.
 		if l.tenantOf != nil {

@@ -78,7 +78,8 @@ func serve(ctx context.Context, l *Limiter, req any, run func()) error {
 
 // waitAsync is like Wait, but uses a Ticket the way the gateway's asynchronous calls do.
 func (v *Visit) waitAsync(ctx context.Context, req any) (err error) {
-	refused, notified := make(chan error, 1), make(chan struct{})
+	refused := make(chan error, 1)
+	notified := make(chan struct{})
 	maxWait := v.limiter.MaxWait()
 	t := v.Ticket(notified)
 	defer context.AfterFunc(ctx, func() {
@@ -388,7 +389,11 @@ func TestFairAfterStall(t *testing.T) {
 
 // A slow, wide list delays its queue for a long time. A client that shares this queue uses its other queues instead.
 func TestFairAfterWideList(t *testing.T) {
-	const seats, wideFlow, narrowFlow = 50, 0, 20 * numQueues
+	const (
+		seats      = 50
+		wideFlow   = 0
+		narrowFlow = 20 * numQueues
+	)
 	clk := clock.NewManual(time.Unix(0, 0))
 	g := newGate("lists", seats, clk)
 	var h Handoff
@@ -552,7 +557,8 @@ func TestQueuesAreNotBypassed(t *testing.T) {
 		require.Equal(t, 10, l.maxWidth)
 		l.resourceOf([]byte("/registry/pods/")).wholeEstimate.record(1000, 1000, 1<<30) // Make this list take the most seats possible.
 		l.resourceOf([]byte("/registry/nodes/")).wholeEstimate.record(1, 1, 1)
-		wide, narrow := listRequest("/registry/pods/"), listRequest("/registry/nodes/")
+		wide := listRequest("/registry/pods/")
+		narrow := listRequest("/registry/nodes/")
 		var inside []Visit
 		for range 3 {
 			inside = append(inside, l.Arrive("", wide))
@@ -749,7 +755,8 @@ func TestNestedTransactions(t *testing.T) {
 		defer v.Leave()
 		return outcome{v.class, v.resource.name, int(v.width)}
 	}
-	pods, pod := rangeOp(listRequest("/registry/pods/")), "/registry/pods/a"
+	pods := rangeOp(listRequest("/registry/pods/"))
+	pod := "/registry/pods/a"
 	v := l.Arrive("", pods.GetRequestRange())
 	v.RecordListSize(1_000_000, 10_000, 10_000<<10)
 	v.Leave()

@@ -75,7 +75,8 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 	kinds := map[string]int64{"mutating": 0, "readOnly": 0}
 	for _, r := range c.allResources() {
 		for class := range r.counts {
-			n, labels := &r.counts[class], []string{Class(class).String(), r.name}
+			n := &r.counts[class]
+			labels := []string{Class(class).String(), r.name}
 			if n.dispatched.Load() == 0 && n.waiting.Load() == 0 && n.totalRejected() == 0 {
 				continue
 			}

@@ -42,13 +42,18 @@ func (v *Visit) Wait(ctx context.Context, req any) (err error) {
 	} else {
 		t = &Ticket{done: make(chan struct{}, 1), timer: l.clock.NewTimer(l.maxWait)}
 	}
-	t.visit, t.err, t.queued, t.finished, *v = *v, nil, false, false, Visit{}
+	t.visit = *v
+	t.err = nil
+	t.queued = false
+	t.finished = false
+	*v = Visit{}
 	t.Enqueue(ctx, req, nil)
 	timedOut := false
 	select {
 	case <-t.done:
 	case <-t.timer.C():
-		timedOut, err = true, rpctypes.ErrGRPCRequestTooManyRequests
+		timedOut = true
+		err = rpctypes.ErrGRPCRequestTooManyRequests
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
@@ -81,8 +86,10 @@ func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()
 	if v := &t.visit; !t.finished {
-		t.notify, t.queued = notify, true
-		t.began, t.arrival = v.limiter.clock.Now(), v.limiter.arrivalOf(ctx, v.resource, req)
+		t.notify = notify
+		t.queued = true
+		t.began = v.limiter.clock.Now()
+		t.arrival = v.limiter.arrivalOf(ctx, v.resource, req)
 		v.resource.counts[v.class].waiting.Add(1)
 		t.advanceLocked(&h)
 	}

@@ -45,7 +45,8 @@ func (l *Limiter) Arrive(method string, req any) Visit {
 	width := 1
 	switch {
 	case c.list != nil:
-		v.listEstimate, v.keysOnly = l.estimateOf(c.key, v.resource), c.list.KeysOnly
+		v.listEstimate = l.estimateOf(c.key, v.resource)
+		v.keysOnly = c.list.KeysOnly
 		width = v.listEstimate.width(c.list)
 	case c.txn != nil:
 		width = l.txnWidth(c.txn, evaluate.MaxTxnDepth)
@@ -61,7 +62,8 @@ func (l *Limiter) Arrive(method string, req any) Visit {
 	for _, g := range [...]*gate{v.resource.gate, classGate} {
 		if g != nil && c.class != Exempt {
 			v.width = int32(max(1, min(width, l.maxWidth, int(g.limit))))
-			v.gates[v.numGates], v.seats[v.numGates] = g, int64(v.width)
+			v.gates[v.numGates] = g
+			v.seats[v.numGates] = int64(v.width)
 			v.numGates++
 		}
 	}

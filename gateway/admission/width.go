@@ -56,7 +56,8 @@ func (v *Visit) EstimatedBytes(r *pb.RangeRequest) int {
 
 // width returns the estimated number of seats that a list needs. The result may exceed Limiter.maxWidth.
 func (e *estimate) width(r *pb.RangeRequest) int {
-	keys, size := e.keys.Load(), e.bytes.Load()
+	keys := e.keys.Load()
+	size := e.bytes.Load()
 	// A client may send any limit. Clamp it, so that the arithmetic below cannot overflow.
 	limit := min(max(r.Limit, 0), maxLimit)
 	if keys == 0 {

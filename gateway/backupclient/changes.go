@@ -97,7 +97,8 @@ func openChanges(ctx context.Context, client backuppb.BackupClient, after backup
 
 func (c *changeStream) receive() error {
 	msg, err := recvWithTimeout(c.stream.Recv, c.close)
-	c.unread, c.hasFailed = msg.GetChunk(), err != nil && !errors.Is(err, io.EOF)
+	c.unread = msg.GetChunk()
+	c.hasFailed = err != nil && !errors.Is(err, io.EOF)
 	if c.received += int64(len(c.unread)); c.progress != nil {
 		c.progress(c.received)
 	}

@@ -167,9 +167,14 @@ func (c *creator) beginIncremental(ctx context.Context, client backuppb.BackupCl
 		changes.close()
 		return err
 	}
-	m, head := manifestOf(changes.source), changes.head
-	m.Revision, m.Compacted, m.Routes = head.To.Revision, max(head.Compacted, previous.Compacted), previous.Routes
-	m.Line, m.Mark, m.MemberTime = previous.Line, head.To, head.Time
+	m := manifestOf(changes.source)
+	head := changes.head
+	m.Revision = head.To.Revision
+	m.Compacted = max(head.Compacted, previous.Compacted)
+	m.Routes = previous.Routes
+	m.Line = previous.Line
+	m.Mark = head.To
+	m.MemberTime = head.Time
 	c.manifest = m
 	c.transfer = func(ctx context.Context) error {
 		defer changes.close()

@@ -174,7 +174,8 @@ func (f *Follower) Run(ctx context.Context) error {
 		began := f.cfg.Clock.Now()
 		err := f.backUp(ctx, began)
 		if err == nil {
-			untilNextBackup, pause = f.cfg.IncrementalEvery-f.cfg.Clock.Since(began), f.cfg.Interval
+			untilNextBackup = f.cfg.IncrementalEvery - f.cfg.Clock.Since(began)
+			pause = f.cfg.Interval
 		} else {
 			f.reportFailure(ctx, taskBackup, err)
 			untilNextBackup, pause = pause, min(2*pause, maxBackoff)
@@ -266,8 +267,11 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	// Initialize coveredAt and backedUpAt from the times stored in the repository, so that a restart does not reset the
 	// reported lag.
 	now := f.cfg.Clock.Now()
-	f.coveredAt, f.backedUpAt = now.Add(-max(now.Sub(end.Time), 0)), now.Add(-max(now.Sub(newest.Time), 0))
-	f.next, f.baseID, f.end = &position{newest.Line, tip}, newest.ID, end
+	f.coveredAt = now.Add(-max(now.Sub(end.Time), 0))
+	f.backedUpAt = now.Add(-max(now.Sub(newest.Time), 0))
+	f.next = &position{newest.Line, tip}
+	f.baseID = newest.ID
+	f.end = end
 	// Check for damage even if the revisions match. A damaged segment makes a restore fail, whether or not the segment
 	// contains a new revision.
 	f.restorable = end.Revision == tip.Revision && len(damage) == 0
@@ -307,7 +311,9 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.restorable, f.baseID, f.backedUpAt = f.next != nil, m.ID, began
+	f.restorable = f.next != nil
+	f.baseID = m.ID
+	f.backedUpAt = began
 	// Unconfirmed means that the backup may be stale, for example because the member had no quorum.
 	if !m.Unconfirmed {
 		f.markCaughtUpLocked(began)
@@ -323,7 +329,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 // runBackup calls [Run] with the Follower's settings.
 func (f *Follower) runBackup(ctx context.Context, from dial.Config, to *backup.Creation) (*backup.Manifest, error) {
 	// Full backups and rehearsals read the stored files, so the incremental backups between them need not.
-	to.Interval, to.Quick = f.cfg.IncrementalEvery, true
+	to.Interval = f.cfg.IncrementalEvery
+	to.Quick = true
 	to.MaxReuseAge = cmp.Or(f.cfg.MaxReuseAge, max(backup.DefaultMaxReuseAge, f.cfg.FullEvery))
 	if f.failed != nil {
 		to.Resume(f.failed)
@@ -351,7 +358,9 @@ func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	// Start copying changes without waiting for the backup to finish. A backup can take long, and the cluster might
 	// compact the changes in the meantime.
 	if f.next == nil || f.next.line != line {
-		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
+		f.next = &position{line, mark}
+		f.restorable = false
+		f.end = backup.Point{}
 	}
 	select {
 	case <-f.backupNeeded:

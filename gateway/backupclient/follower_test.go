@@ -57,7 +57,8 @@ func (fakeMember) Changes(r *backuppb.ChangesRequest, stream backuppb.Backup_Cha
 func changesAfter(revision int64) ([]*backuppb.ChangesResponse, error) {
 	var set bytes.Buffer
 	head := backup.ChangesHead{Time: clock.Real{}.Now()}
-	head.After.Revision, head.To.Revision = revision, revision+1
+	head.After.Revision = revision
+	head.To.Revision = revision + 1
 	w, err := backup.NewChangesWriter(&set, head, &backup.State{}, nil)
 	if err == nil {
 		err = w.Finish()
@@ -135,15 +136,18 @@ func TestResumeAfterDamagedSegment(t *testing.T) {
 			var log strings.Builder
 			now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 			f := followerOf(t, "")
-			f.cfg.Clock, f.cfg.Repository.Clock = clock.NewManual(now), clock.NewManual(now)
-			f.cfg.IncrementalEvery, f.cfg.Logger = time.Hour, slog.New(slog.NewTextHandler(&log, nil))
+			f.cfg.Clock = clock.NewManual(now)
+			f.cfg.Repository.Clock = clock.NewManual(now)
+			f.cfg.IncrementalEvery = time.Hour
+			f.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
 			r, err := backup.OpenOrCreate(t.Context(), f.cfg.Repository)
 			require.NoError(t, err)
 			line := addBackup(t, r, 2, now).Line
 			var damaged []string
 			for _, s := range tc.segments {
 				head := backup.ChangesHead{Time: now.Add(time.Duration(s.second) * time.Second)}
-				head.After.Revision, head.To.Revision = s.after, s.to
+				head.After.Revision = s.after
+				head.To.Revision = s.to
 				var set bytes.Buffer
 				w, err := backup.NewChangesWriter(&set, head, &backup.State{}, nil)
 				require.NoError(t, err)
@@ -191,8 +195,10 @@ func TestPruneOfLockedRepository(t *testing.T) {
 		"a backup is needed":    {needBackupAt: 2, pauses: 2, failures: 1, backups: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f, manual := followerOf(t, ""), clock.NewManual(time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC))
-			f.cfg.Interval, f.cfg.Retention = 2*time.Second, backup.Retention{Last: 1}
+			f := followerOf(t, "")
+			manual := clock.NewManual(time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC))
+			f.cfg.Interval = 2 * time.Second
+			f.cfg.Retention = backup.Retention{Last: 1}
 			r, err := backup.OpenOrCreate(t.Context(), backup.Config{Dir: t.TempDir()})
 			require.NoError(t, err)
 			addBackup(t, r, 1, manual.Now())
@@ -226,7 +232,8 @@ func TestPruneOfLockedRepository(t *testing.T) {
 // After a rehearsal has found damage, a Follower keeps the older backups until a rehearsal succeeds.
 func TestNoPruneAfterFailedRehearsal(t *testing.T) {
 	f := followerOf(t, "")
-	f.cfg.Retention, f.damagedAt = backup.Retention{Last: 1}, f.startedAt
+	f.cfg.Retention = backup.Retention{Last: 1}
+	f.damagedAt = f.startedAt
 	r, err := backup.OpenOrCreate(t.Context(), f.cfg.Repository)
 	require.NoError(t, err)
 	addBackup(t, r, 1, f.startedAt)
@@ -243,7 +250,9 @@ func TestNoPruneAfterFailedRehearsal(t *testing.T) {
 // A restarted Follower does not know that its last rehearsal has failed.
 func TestNoPruneBeforeFirstRehearsal(t *testing.T) {
 	f := followerOf(t, "")
-	f.cfg.Retention, f.cfg.RehearseEvery, f.restorable = backup.Retention{Last: 1}, time.Hour, true
+	f.cfg.Retention = backup.Retention{Last: 1}
+	f.cfg.RehearseEvery = time.Hour
+	f.restorable = true
 	r, err := backup.OpenOrCreate(t.Context(), f.cfg.Repository)
 	require.NoError(t, err)
 	addBackup(t, r, 1, f.startedAt)

@@ -199,6 +199,7 @@ func (r *receiver) Read(p []byte) (int, error) {
 		r.report(r.progress)
 	}
 	n := copy(p, r.chunk)
-	r.chunk, r.left = r.chunk[n:], r.left-int64(n)
+	r.chunk = r.chunk[n:]
+	r.left -= int64(n)
 	return n, nil
 }

@@ -36,7 +36,8 @@ func (r *rehearser) run(ctx context.Context) {
 // step rehearses a restore if one is due.
 func (r *rehearser) step(ctx context.Context) error {
 	r.mu.Lock()
-	at, restorable := r.next, r.restorable
+	at := r.next
+	restorable := r.restorable
 	r.mu.Unlock()
 	if !restorable {
 		return nil
@@ -55,7 +56,8 @@ func (r *rehearser) step(ctx context.Context) error {
 		defer r.mu.Unlock()
 		r.hasVerdict = true
 	}()
-	every, began := r.cfg.RehearseEvery, r.cfg.Clock.Now()
+	every := r.cfg.RehearseEvery
+	began := r.cfg.Clock.Now()
 	if r.cfg.Repository.Key.IsWriteOnly() || began.Sub(last) < every || began.Sub(r.failedAt) < min(every, rehearsalRetryInterval) {
 		return nil
 	}
@@ -99,9 +101,11 @@ func (r *rehearser) recordRehearsal(at time.Time) {
 func (f *Follower) rehearsal() *backuppb.Rehearsal {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	r, since := new(backuppb.Rehearsal), f.startedAt
+	r := new(backuppb.Rehearsal)
+	since := f.startedAt
 	if !f.rehearsedAt.IsZero() {
-		r.Last, since = f.rehearsedAt.Unix(), f.rehearsedAt
+		r.Last = f.rehearsedAt.Unix()
+		since = f.rehearsedAt
 	}
 	if f.damagedAt.After(f.rehearsedAt) {
 		r.Deadline = f.damagedAt.Unix()

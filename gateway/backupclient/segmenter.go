@@ -94,7 +94,8 @@ func (s *segmenter) storeLast(ctx context.Context) {
 // from the same position.
 func (s *segmenter) step(ctx context.Context) error {
 	s.mu.Lock()
-	from, end := s.next, s.end
+	from := s.next
+	end := s.end
 	s.mu.Unlock()
 	if from == nil {
 		return nil
@@ -134,7 +135,8 @@ func (s *segmenter) step(ctx context.Context) error {
 
 // startOverLocked stops storing segments, and asks for a new backup.
 func (s *segmenter) startOverLocked() {
-	s.next, s.restorable = nil, false
+	s.next = nil
+	s.restorable = false
 	s.metrics.gaps.Inc()
 	s.requestBackup()
 }
@@ -144,7 +146,9 @@ func (s *segmenter) startOverLocked() {
 // a new one.
 func (s *segmenter) checkLine(ctx context.Context) error {
 	s.mu.Lock()
-	from, baseID, restorable := s.next, s.baseID, s.restorable
+	from := s.next
+	baseID := s.baseID
+	restorable := s.restorable
 	s.mu.Unlock()
 	if !restorable {
 		return nil
@@ -212,7 +216,8 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	if err != nil {
 		return backup.Mark{}, err
 	}
-	s.last, s.storedAt = head, s.cfg.Clock.Now()
+	s.last = head
+	s.storedAt = s.cfg.Clock.Now()
 	s.metrics.recordAdded(kindSegment, size)
 	return head.To, nil
 }

@@ -50,7 +50,8 @@ func TestLastSegmentWithFrozenMember(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f, line := followerOf(t, healthy), backup.LineName("")
+				f := followerOf(t, healthy)
+				line := backup.LineName("")
 				f.next = &position{line, backup.Mark{Revision: 1}}
 				r, err := backup.OpenOrCreate(t.Context(), f.cfg.Repository)
 				require.NoError(t, err)
@@ -118,7 +119,8 @@ func (m *tokenMember) Changes(r *backuppb.ChangesRequest, stream backuppb.Backup
 
 // An expired token costs one login on the same connection. It does not cost a segment.
 func TestExpiredToken(t *testing.T) {
-	m, server := &tokenMember{}, grpc.NewServer()
+	m := &tokenMember{}
+	server := grpc.NewServer()
 	backuppb.RegisterBackupServer(server, m)
 	pb.RegisterAuthServer(server, m)
 	endpoint := listen(t, server)
@@ -156,7 +158,8 @@ func TestReadiness(t *testing.T) {
 		Revision: 1, Mark: &backuppb.Mark{Revision: 1}, Routes: routes.String(), Files: 1,
 	}}))
 	manual := clock.NewManual(f.startedAt)
-	f.cfg.Clock, f.cfg.Interval = manual, 2*time.Second
+	f.cfg.Clock = manual
+	f.cfg.Interval = 2 * time.Second
 	require.ErrorContains(t, f.CheckReady(), "not caught up")
 	require.NoError(t, f.backUp(t.Context(), manual.Now()))
 	r, err := backup.OpenOrCreate(t.Context(), f.cfg.Repository)

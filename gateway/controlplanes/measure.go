@@ -32,25 +32,30 @@ type Source interface {
 // Run measures the store at once, and again after compactions, raft snapshots and new control planes, until ctx is
 // done.
 func (m *Meter) Run(ctx context.Context, source Source, clk clock.Clock, logger *slog.Logger) {
-	measuredCompaction, measuredVersion := int64(0), int64(-1)
+	measuredCompaction := int64(0)
+	measuredVersion := int64(-1)
 	for sampled := clk.Now(); ; {
 		if period := clk.Since(sampled); period >= ratePeriod {
 			sampled = clk.Now()
 			m.updateRates(period)
 		}
 		pause := checkInterval
-		compacted, version, missed := source.Compacted(), m.planes.Version(), m.missedEvents.Swap(false)
+		compacted := source.Compacted()
+		version := m.planes.Version()
+		missed := m.missedEvents.Swap(false)
 		if missed || compacted != measuredCompaction || version != measuredVersion {
 			var err error
 			if missed {
 				err = source.DiscoverPlanes(ctx)
 			}
 			if err == nil && measuredVersion >= 0 { // Quotas need a first measurement soon, even a high one.
-				measuredCompaction, err = compacted, source.CompactWait(ctx, compacted)
+				measuredCompaction = compacted
+				err = source.CompactWait(ctx, compacted)
 			}
 			began := clk.Now()
 			if err == nil {
-				measuredVersion, err = version, m.measure(ctx, source)
+				measuredVersion = version
+				err = m.measure(ctx, source)
 			}
 			pause = max(pause, pauseFactor*clk.Since(began))
 			if err != nil && ctx.Err() == nil {
@@ -79,7 +84,8 @@ func (m *Meter) updateRates(period time.Duration) {
 
 func (m *Meter) measure(ctx context.Context, source Source) error {
 	accounts := m.accounts()
-	written, stored := map[*account]int64{}, map[*account]int64{}
+	written := map[*account]int64{}
+	stored := map[*account]int64{}
 	for _, a := range accounts {
 		written[a] = a.writtenBytes.Load()
 	}

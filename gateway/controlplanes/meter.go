@@ -96,7 +96,8 @@ func (m *Meter) accounts() map[string]*account {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	old, s := m.set.Load(), &accountSet{map[string]*account{}, m.planes.Version()}
+	old := m.set.Load()
+	s := &accountSet{map[string]*account{}, m.planes.Version()}
 	if old.planesVersion == s.planesVersion {
 		return old.byRoot
 	}

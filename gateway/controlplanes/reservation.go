@@ -111,7 +111,8 @@ func (m *Meter) addCharges(to charges, ops []evaluate.Op, conditions []evaluate.
 	for _, op := range ops {
 		switch op := op.(type) {
 		case *evaluate.Put:
-			a, value := m.accountOf(op.Key), op.Value
+			a := m.accountOf(op.Key)
+			value := op.Value
 			if a == nil {
 				continue
 			}
@@ -122,7 +123,8 @@ func (m *Meter) addCharges(to charges, ops []evaluate.Op, conditions []evaluate.
 			}
 			to.add(a, charge{mvcc.ApproximateBytes(op.Key, value), m.headroomOf(op.Key, value, provesExistence(conditions, op.Key))})
 		case *evaluate.Txn:
-			success, failure := charges{}, charges{}
+			success := charges{}
+			failure := charges{}
 			if err := cmp.Or(m.addCharges(success, op.Success, op.Compare, valueOf), m.addCharges(failure, op.Failure, nil, valueOf)); err != nil {
 				return err
 			}

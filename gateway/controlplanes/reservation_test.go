@@ -59,7 +59,8 @@ func TestLoweredQuotaLeavesHeadroom(t *testing.T) {
 }
 
 func TestWritesInFlightAreCharged(t *testing.T) {
-	m, value := newTestMeter(), make([]byte, testQuotaBytes/3)
+	m := newTestMeter()
+	value := make([]byte, testQuotaBytes/3)
 	valueOf := func([]byte) ([]byte, error) { return value, nil }
 	keep := func(key string) evaluate.Op { return &evaluate.Put{Key: []byte(key), IgnoreValue: true} }
 	txn := &evaluate.Txn{

@@ -46,7 +46,8 @@ func (m *Meter) Reload(records RecordsFunc) error {
 	if err != nil {
 		return err
 	}
-	stored, merged := Quotas{}, Quotas{}
+	stored := Quotas{}
+	merged := Quotas{}
 	for key, row := range rows {
 		if stored[PrefixOfRow(key)], err = strconv.ParseInt(string(row), 10, 64); err != nil {
 			return fmt.Errorf("the stored quota of %q is malformed; set it again: %w", key, err)

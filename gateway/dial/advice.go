@@ -60,9 +60,11 @@ func (a Advisor) Option() grpc.DialOption {
 // Advise returns what the user must change, or "" if it finds nothing wrong with TLS.
 func (a Advisor) Advise(ctx context.Context) string {
 	h := a.shakeHands(ctx)
-	secure, plain := "https://", "http://"
+	secure := "https://"
+	plain := "http://"
 	if a.Network == "unix" {
-		secure, plain = "unixs://", "unix://"
+		secure = "unixs://"
+		plain = "unix://"
 	}
 	if a.TLS != nil && errors.As(h.err, new(tls.RecordHeaderError)) {
 		return fmt.Sprintf("the member does not use TLS: connect to %s%s, without certificates", plain, a.Address)
@@ -141,7 +143,8 @@ func (h *handshake) isClientCertRefused() bool {
 func (a Advisor) shakeHands(ctx context.Context) *handshake {
 	ctx, cancel := context.WithTimeout(ctx, adviceTimeout)
 	defer cancel()
-	own, h := cmp.Or(a.TLS, &tls.Config{}), &handshake{}
+	own := cmp.Or(a.TLS, &tls.Config{})
+	h := &handshake{}
 	host, _, err := net.SplitHostPort(a.Address)
 	if err != nil || a.Network == "unix" {
 		host = "localhost" // as in gRPC

@@ -40,7 +40,10 @@ type Config struct {
 }
 
 // The keepalive settings are those of etcd's clients. Keepalive pings detect a server that has vanished.
-const keepaliveTime, keepaliveTimeout = 30 * time.Second, 20 * time.Second
+const (
+	keepaliveTime    = 30 * time.Second
+	keepaliveTimeout = 20 * time.Second
+)
 
 // First returns the first connection for which onConnect succeeds. It tries the endpoints in order. All calls on the
 // connection carry the user's token; see [Login].
@@ -140,7 +143,8 @@ func first(
 func connect(cfg Config, endpoint string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	scheme, address, ok := strings.Cut(endpoint, "://")
 	if !ok {
-		scheme, address = "", endpoint
+		scheme = ""
+		address = endpoint
 	}
 	scheme = strings.ToLower(scheme)
 	creds := insecure.NewCredentials()

@@ -41,7 +41,8 @@ func serve(t *testing.T, err error, reply any) string {
 
 func TestLearnerIsTheLastResort(t *testing.T) {
 	learner := serveAuthError(t, rpctypes.ErrGRPCNotSupportedForLearner)
-	voter, noQuorum := serveAuthError(t, rpctypes.ErrGRPCAuthNotEnabled), serveAuthError(t, rpctypes.ErrGRPCNoLeader)
+	voter := serveAuthError(t, rpctypes.ErrGRPCAuthNotEnabled)
+	noQuorum := serveAuthError(t, rpctypes.ErrGRPCNoLeader)
 	for _, c := range []struct {
 		cfg  dial.Config
 		want string

@@ -50,7 +50,8 @@ func TestStreamIsRepeatedOnlyBeforeItsFirstResponse(t *testing.T) {
 		end    error
 		logins int64
 	}{{false, io.EOF, 2}, {true, rpctypes.ErrGRPCInvalidAuthToken, 1}} {
-		m, s := &refusingMember{late: c.late}, grpc.NewServer()
+		m := &refusingMember{late: c.late}
+		s := grpc.NewServer()
 		pb.RegisterAuthServer(s, m)
 		pb.RegisterKVServer(s, m)
 		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")

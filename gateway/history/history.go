@@ -77,7 +77,8 @@ type Past struct {
 func (p *Past) Tell(v *historypb.Version) *Record {
 	p.describer.Object = p.Object
 	r := p.describer.Describe(v)
-	p.Object, p.Before = p.describer.Object, p.describer.Before
+	p.Object = p.describer.Object
+	p.Before = p.describer.Before
 	if p.Plain != nil && p.Object == nil && !v.Deleted {
 		if _, err := objects.Decode(v.Value); errors.Is(err, objects.ErrNotObject) {
 			r.Note = p.Plain(v.Key, v.Value)

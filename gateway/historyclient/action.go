@@ -45,7 +45,8 @@ func (a *Action) Summary() string {
 //
 // REQUIRES: the records are sorted by revision.
 func Actions(prefix route.Prefix, records []*Record) (all []*Action) {
-	namespaces, definitions := prefix.Root()+"namespaces/", prefix.Root()+"apiextensions.k8s.io/customresourcedefinitions/"
+	namespaces := prefix.Root() + "namespaces/"
+	definitions := prefix.Root() + "apiextensions.k8s.io/customresourcedefinitions/"
 	running := map[string]*Action{} // by the key of the namespace or definition
 	for _, r := range records {
 		ref := search.ObjectRefOf(prefix, []byte(r.Key))
@@ -59,7 +60,8 @@ func Actions(prefix route.Prefix, records []*Record) (all []*Action) {
 			}
 			continue
 		}
-		name, at := string(ref.Name), fmt.Sprintf("--at=%d", r.Revision-1)
+		name := string(ref.Name)
+		at := fmt.Sprintf("--at=%d", r.Revision-1)
 		a := &Action{Request: r}
 		switch {
 		case !slices.ContainsFunc(r.Changes, func(c objects.Change) bool { return c.Path == "metadata.deletionTimestamp" }):
@@ -71,7 +73,8 @@ func Actions(prefix route.Prefix, records []*Record) (all []*Action) {
 		default:
 			continue
 		}
-		all, running[r.Key] = append(all, a), a
+		all = append(all, a)
+		running[r.Key] = a
 	}
 	return all
 }

@@ -20,7 +20,8 @@ func TestActions(t *testing.T) {
 		words := strings.Fields(line)
 		r := &Record{Revision: int64(10 + i), Key: "/k/" + words[2], ChangeType: words[1], Authors: []*historypb.Author{{User: words[0]}}}
 		if words[1] == "marks" {
-			r.ChangeType, r.Changes = Changed, []objects.Change{{Path: "metadata.deletionTimestamp"}}
+			r.ChangeType = Changed
+			r.Changes = []objects.Change{{Path: "metadata.deletionTimestamp"}}
 		}
 		all = append(all, r)
 	}

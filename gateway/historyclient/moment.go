@@ -71,7 +71,8 @@ func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 	if err != nil && calendarUnit.MatchString(text) {
 		err = errors.New(`is ambiguous: months and years vary in length, and "M" may mean months; use minutes, hours, days or weeks`)
 	} else if ago, ok := parseAgo(text, now); ok {
-		at, err = ago, nil
+		at = ago
+		err = nil
 	}
 	if err == nil && at.UnixMilli() < 0 {
 		err = errNoMoment

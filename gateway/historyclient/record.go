@@ -87,12 +87,14 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 	}
 	if v.Deleted {
 		r.ChangeType = Deleted
-		d.Object, d.lastKnown = nil, true
+		d.Object = nil
+		d.lastKnown = true
 		return r
 	}
 	prevKnown := d.lastKnown && !isGap
 	obj, err := objects.Decode(v.Value)
-	d.Object, d.lastKnown = obj, err == nil
+	d.Object = obj
+	d.lastKnown = err == nil
 	if v.Version == 1 {
 		r.ChangeType = Created
 	}

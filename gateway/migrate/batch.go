@@ -79,7 +79,9 @@ func (m *mirror) newBatch(ctx context.Context, head int64) (*batch, error) {
 }
 
 func (b *batch) begin() {
-	b.next, b.size, b.firstArrival = &migrationpb.MirrorRequest{ClusterId: b.m.source.ClusterId, After: b.lastAdded}, 0, time.Time{}
+	b.next = &migrationpb.MirrorRequest{ClusterId: b.m.source.ClusterId, After: b.lastAdded}
+	b.size = 0
+	b.firstArrival = time.Time{}
 }
 
 // add appends a change to the batch. It may first send earlier revisions to the destination.
@@ -97,7 +99,10 @@ func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValu
 	}
 	c := &migrationpb.Change{Sub: sub, Key: kv.Key, Deleted: deleted}
 	if !deleted {
-		c.Value, c.CreateRevision, c.Version, c.Lease = kv.Value, kv.CreateRevision, kv.Version, kv.Lease
+		c.Value = kv.Value
+		c.CreateRevision = kv.CreateRevision
+		c.Version = kv.Version
+		c.Lease = kv.Lease
 		if err := b.needLease(ctx, kv.Lease); err != nil {
 			return err
 		}
@@ -127,7 +132,8 @@ func (b *batch) startRevision(revision int64) error {
 			return err
 		}
 	}
-	b.lastAdded, b.nextFreeSub = revision, 0
+	b.lastAdded = revision
+	b.nextFreeSub = 0
 	b.next.Revisions = append(b.next.Revisions, &migrationpb.Revision{Revision: revision})
 	b.size += changeBytes
 	return nil
@@ -181,7 +187,8 @@ func (b *batch) flush() error {
 	}
 	// The revisions in a [gap] are incomplete. Compact them, so that clients cannot read them.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
-		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
+		b.next.CompactRevision = upTo
+		b.m.sentCompacted = upTo
 	}
 	b.sent = append(b.sent, sentBatch{firstArrival: b.firstArrival, lastRevision: b.lastAdded})
 	for _, r := range split(b.next) {
@@ -244,7 +251,8 @@ func split(r *migrationpb.MirrorRequest) []*migrationpb.MirrorRequest {
 	revisions := r.Revisions
 	r.Revisions = nil
 	all := []*migrationpb.MirrorRequest{r}
-	last, size := r, changeBytes*(len(r.Grants)+len(r.Revokes))
+	last := r
+	size := changeBytes * (len(r.Grants) + len(r.Revokes))
 	for _, rev := range revisions {
 		to := &migrationpb.Revision{Revision: rev.Revision}
 		last.Revisions = append(last.Revisions, to)
@@ -254,7 +262,8 @@ func split(r *migrationpb.MirrorRequest) []*migrationpb.MirrorRequest {
 			if size > 0 && size+n > messageBytes {
 				last.More = true
 				to = &migrationpb.Revision{Revision: rev.Revision}
-				last, size = &migrationpb.MirrorRequest{Revisions: []*migrationpb.Revision{to}}, 0
+				last = &migrationpb.MirrorRequest{Revisions: []*migrationpb.Revision{to}}
+				size = 0
 				all = append(all, last)
 			}
 			to.Changes = append(to.Changes, c)

@@ -188,7 +188,8 @@ func (s *subRevisionStream) Send(r *migrationpb.MirrorRequest) error {
 // The changes of each revision are numbered from 0, even if the revision spans two fragments of a watch response.
 func TestSubRevisions(t *testing.T) {
 	t.Parallel()
-	now, stream := clock.NewManual(time.Unix(1, 0)), &subRevisionStream{}
+	now := clock.NewManual(time.Unix(1, 0))
+	stream := &subRevisionStream{}
 	spool, err := newSpool(t.TempDir())
 	require.NoError(t, err)
 	defer spool.close()

@@ -184,7 +184,8 @@ func (c *cluster) leases(ctx context.Context) (map[int64]bool, error) {
 func (c *cluster) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeToLiveResponse, error) {
 	r, err := c.lease.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id})
 	if status.Code(err) == codes.NotFound || (err == nil && r.TTL < 0) {
-		r, err = nil, nil
+		r = nil
+		err = nil
 	}
 	return r, err
 }
@@ -219,7 +220,8 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 	if err != nil {
 		return nil, err
 	}
-	r.Key, r.RangeEnd = []byte{0}, []byte{0}
+	r.Key = []byte{0}
+	r.RangeEnd = []byte{0}
 	if err := w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}); err != nil {
 		return nil, err
 	}

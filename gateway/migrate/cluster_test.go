@@ -128,7 +128,8 @@ func TestLearnerIsSkipped(t *testing.T) {
 			retried = err
 			cancel()
 		}
-		from, to := Endpoint{URLs: []string{learner, voter}}, Endpoint{URLs: []string{voter}}
+		from := Endpoint{URLs: []string{learner, voter}}
+		to := Endpoint{URLs: []string{voter}}
 		require.Error(t, Run(ctx, Config{From: from, To: to, Clock: clock.Real{}, OnRetry: onRetry}))
 		require.ErrorIs(t, retried, rpctypes.ErrGRPCNotSupportedForLearner)
 	})

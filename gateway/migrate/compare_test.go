@@ -68,7 +68,11 @@ func TestLeaseLookupsRunConcurrently(t *testing.T) {
 
 // The comparison notices one wrong lease among many.
 func TestCompareLeases(t *testing.T) {
-	const count, odd, ended = 200, 7, -1
+	const (
+		count = 200
+		odd   = 7
+		ended = -1
+	)
 	with := func(ttl int64, err error) *cluster {
 		return clusterWithLeases(count, func(id int64) (int64, error) {
 			if id == odd {

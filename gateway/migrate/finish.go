@@ -112,7 +112,8 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	if err != nil {
 		return done, err
 	}
-	done.UsersCopied, done.authRevision = len(users.rows) > 0, users.revision
+	done.UsersCopied = len(users.rows) > 0
+	done.authRevision = users.revision
 	if err := guard.check(ctx, m); err != nil {
 		return done, err
 	}

@@ -137,7 +137,8 @@ func (m *mirror) followLeasesAndCompactions(ctx context.Context) error {
 // the compacted revision are queued.
 func (m *mirror) forwardCompaction() {
 	if m.compacted > m.sentCompacted && m.compacted <= m.batch.lastAdded {
-		m.batch.next.CompactRevision, m.sentCompacted = m.compacted, m.compacted
+		m.batch.next.CompactRevision = m.compacted
+		m.sentCompacted = m.compacted
 	}
 }
 

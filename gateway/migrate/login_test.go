@@ -40,7 +40,8 @@ type tokenMember struct {
 // startTokenMember starts a member and logs in. Then it lets the token expire, and installs onLogin.
 func startTokenMember(t *testing.T, refusal error, onLogin func(*tokenMember) error) (*tokenMember, *cluster) {
 	t.Helper()
-	m, s := &tokenMember{refusal: refusal}, grpc.NewServer()
+	m := &tokenMember{refusal: refusal}
+	s := grpc.NewServer()
 	pb.RegisterAuthServer(s, m)
 	pb.RegisterLeaseServer(s, m)
 	pb.RegisterMaintenanceServer(s, m)
@@ -52,7 +53,8 @@ func startTokenMember(t *testing.T, refusal error, onLogin func(*tokenMember) er
 	require.NoError(t, err)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.tokens, m.onLogin = nil, onLogin
+	m.tokens = nil
+	m.onLogin = onLogin
 	return m, c
 }
 
@@ -101,7 +103,8 @@ func (m *tokenMember) Watch(s pb.Watch_WatchServer) error {
 	}
 	r := &pb.WatchResponse{Created: true}
 	if err := m.check(s.Context()); err != nil {
-		r.Canceled, r.CancelReason = true, err.Error()
+		r.Canceled = true
+		r.CancelReason = err.Error()
 	}
 	return s.Send(r)
 }

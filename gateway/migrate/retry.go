@@ -91,7 +91,8 @@ func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func
 	if m.dst, err = connect(ctx, cfg.To, destinationOf(n, len(cfg.From.URLs))); err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
-	m.dst.runsPebbledash, m.needsSnapshot = true, needsSnapshot
+	m.dst.runsPebbledash = true
+	m.needsSnapshot = needsSnapshot
 	if m.spool, err = newSpool(cfg.WorkDir); err != nil {
 		return err
 	}

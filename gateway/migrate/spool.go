@@ -116,7 +116,9 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 		if s.written > spoolTruncateBytes {
 			_ = s.file.Truncate(0)
 		}
-		s.read, s.written, s.completeEnd = 0, 0, 0
+		s.read = 0
+		s.written = 0
+		s.completeEnd = 0
 	}
 	r := new(pb.WatchResponse)
 	return r, time.Unix(0, int64(binary.BigEndian.Uint64(head[4:]))), proto.Unmarshal(data, r)

@@ -90,7 +90,9 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 				return found, err
 			}
 			if !expiry && revision > lastCounted {
-				lastCounted, found.count, found.key = revision, found.count+1, e.Kv.Key
+				lastCounted = revision
+				found.count++
+				found.key = e.Kv.Key
 			}
 		}
 	}

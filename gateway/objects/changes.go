@@ -45,7 +45,8 @@ func Changes(before, after *unstructured.Unstructured) []Change {
 	if IsSecret(before) || IsSecret(after) {
 		for i := range c.all {
 			if holdsSecret(c.all[i].Path) {
-				c.all[i].Before, c.all[i].After = hide(c.all[i].Before), hide(c.all[i].After)
+				c.all[i].Before = hide(c.all[i].Before)
+				c.all[i].After = hide(c.all[i].After)
 			}
 		}
 	}
@@ -148,7 +149,8 @@ func byField(list []any, field string) (items map[string]any, order []string, ok
 		if !ok || items[name] != nil {
 			return nil, nil, false
 		}
-		items[name], order = item, append(order, name)
+		items[name] = item
+		order = append(order, name)
 	}
 	return items, order, true
 }

@@ -62,14 +62,16 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 	if err != nil {
 		return nil, err
 	}
-	obj, failure := &unstructured.Unstructured{}, errDamaged
+	obj := &unstructured.Unstructured{}
+	failure := errDamaged
 	switch {
 	case bytes.HasPrefix(value, protobufMagic):
 		obj, err = fromProtobuf(value)
 	case bytes.HasPrefix(value, cborMagic):
 		err = direct.Unmarshal(value, &obj.Object)
 	default:
-		err, failure = utiljson.Unmarshal(value, &obj.Object), ErrNotObject
+		err = utiljson.Unmarshal(value, &obj.Object)
+		failure = ErrNotObject
 	}
 	switch {
 	case errors.Is(err, ErrTooComplex):
@@ -118,7 +120,8 @@ func fromProtobuf(value []byte) (*unstructured.Unstructured, error) {
 	case errors.Is(err, ErrTooComplex):
 		return nil, err
 	}
-	part.APIVersion, part.Kind = u.APIVersion, u.Kind
+	part.APIVersion = u.APIVersion
+	part.Kind = u.Kind
 	content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(&part)
 	if err != nil {
 		return nil, err

@@ -23,7 +23,8 @@ const (
 	maxPathBytes = 64 << 20
 	// maxQuantityBytes and maxExponentBytes limit the length of a resource.Quantity and of its exponent. Parsing a
 	// quantity such as 1e-2000000000 is very slow.
-	maxQuantityBytes, maxExponentBytes = 1 << 10, 4
+	maxQuantityBytes = 1 << 10
+	maxExponentBytes = 4
 	// maxManagerBytes is kube-apiserver's limit for the name of a field manager.
 	maxManagerBytes = 128
 )

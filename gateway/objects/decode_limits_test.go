@@ -41,7 +41,12 @@ func list(format string, n int) string {
 // TestCostlyValues checks that a small value is refused if processing it would take hours, or gigabytes of
 // memory.
 func TestCostlyValues(t *testing.T) {
-	const spec, containers, overhead, mapValue = 2, 2, 32, 2
+	const (
+		spec       = 2
+		containers = 2
+		overhead   = 32
+		mapValue   = 2
+	)
 	long := strings.Repeat("k", 500_000)
 	quantity := func(text string) []byte {
 		return envelope(t, "v1", "Pod", nest([]byte(text), spec, overhead, mapValue, 1))

@@ -29,11 +29,16 @@ func unframe(value []byte) ([]byte, error) {
 	if !bytes.HasPrefix(value, frameMagic) {
 		return value, nil
 	}
-	const checksumAt, bodyAt = 5, 9
+	const (
+		checksumAt = 5
+		bodyAt     = 9
+	)
 	if len(value) < bodyAt {
 		return nil, errors.New("the compressed value is truncated")
 	}
-	algorithm, rest, table := value[checksumAt-1], value[bodyAt:], crc32.MakeTable(crc32.Castagnoli)
+	algorithm := value[checksumAt-1]
+	rest := value[bodyAt:]
+	table := crc32.MakeTable(crc32.Castagnoli)
 	if crc32.Update(crc32.Checksum(value[:checksumAt], table), table, rest) != binary.LittleEndian.Uint32(value[checksumAt:]) {
 		return nil, errors.New("the compressed value has a wrong checksum")
 	}

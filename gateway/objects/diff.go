@@ -22,7 +22,8 @@ func Diff(before, after *unstructured.Unstructured, nameBefore, nameAfter string
 
 // Lines returns the lines that Diff compares. It hides the data of Secrets unless reveal is set.
 func Lines(before, after *unstructured.Unstructured, reveal bool) (a, b []string, err error) {
-	before, after = forDiff(before), forDiff(after)
+	before = forDiff(before)
+	after = forDiff(after)
 	if !reveal {
 		redactSecretPair(before, after)
 	}

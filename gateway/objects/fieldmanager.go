@@ -52,7 +52,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 		if MarksForDeletion(prev, obj) {
 			return nil // A delete request has no field manager.
 		}
-		old, since = prev.GetManagedFields(), time.Time{}
+		old = prev.GetManagedFields()
+		since = time.Time{}
 	}
 	for _, e := range old {
 		if e.Time != nil && e.Time.After(since) {

@@ -27,7 +27,8 @@ func TestManagers(t *testing.T) {
 		return fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"managedFields":[%s]},"spec":{"nodeName":%q},"status":{"message":%q}}`,
 			entry("scheduler", 10, `{"f:status":{"f:message":{}}}`), node, message)
 	}
-	create, edit := entry("create", 10, image), entry("edit", 10, replicas)
+	create := entry("create", 10, image)
+	edit := entry("edit", 10, replicas)
 	for _, c := range []struct{ name, before, after, want string }{
 		{"created", "", deployment(1, 1, create), "[create]"},
 		{"created from a copy", "", deployment(1, 1, entry("old", 1, image), scale, edit), "[edit]"},

@@ -68,7 +68,8 @@ type newestManager struct {
 
 func (n *newestManager) add(name string, seconds int64) {
 	if name != placeholderManager && (n.name == "" || seconds >= n.seconds) {
-		n.name, n.seconds = name, seconds
+		n.name = name
+		n.seconds = seconds
 	}
 }
 

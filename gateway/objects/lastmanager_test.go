@@ -24,7 +24,10 @@ func withManagedFields(kind string, managers ...string) string {
 }
 
 func TestLastManager(t *testing.T) {
-	const configMap, widget = `{"apiVersion":"v1","kind":"ConfigMap"}`, `{"apiVersion":"example.com/v1","kind":"Widget"}`
+	const (
+		configMap = `{"apiVersion":"v1","kind":"ConfigMap"}`
+		widget    = `{"apiVersion":"example.com/v1","kind":"Widget"}`
+	)
 	three := stored(t, withManagedFields(configMap, "one@10", "two@30", "three@20"))
 	var fields map[string]any
 	require.NoError(t, json.Unmarshal([]byte(withManagedFields(widget, "one@30", "two@10")), &fields))

@@ -67,7 +67,9 @@ func metadataOfJSON(text []byte) (m Metadata, ok bool) {
 				Created metav1.Time       `json:"creationTimestamp"`
 			}
 			err = d.Decode(&metadata)
-			m.Labels, m.Created, ok = metadata.Labels, metadata.Created.Time, true
+			m.Labels = metadata.Labels
+			m.Created = metadata.Created.Time
+			ok = true
 		default:
 			err = d.Decode(new(json.RawMessage))
 		}

@@ -78,7 +78,8 @@ func TestDecode(t *testing.T) {
 
 	var u runtime.Unknown
 	require.NoError(t, u.Unmarshal(value[4:]))
-	u.APIVersion, u.Kind = "new.k8s.io/v9", "Novelty"
+	u.APIVersion = "new.k8s.io/v9"
+	u.Kind = "Novelty"
 	unknown, err := u.Marshal()
 	require.NoError(t, err)
 	obj, err := objects.Decode(append([]byte("k8s\x00"), unknown...))
@@ -144,7 +145,8 @@ func TestChanges(t *testing.T) {
 	version := func(gen string) *unstructured.Unstructured {
 		return parse(t, strings.NewReplacer("GEN", gen, "MANAGER", "kube-controller-manager").Replace(deployment))
 	}
-	one, two := version("1"), version("2")
+	one := version("1")
+	two := version("2")
 	var got []string
 	for _, c := range objects.Changes(one, two) {
 		got = append(got, c.String())
@@ -159,7 +161,8 @@ func TestChanges(t *testing.T) {
 		return parse(t, `{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s","annotations":{
 			"kubectl.kubernetes.io/last-applied-configuration":`+applied+`,"plain":"text"}},"data":{`+data+`}}`)
 	}
-	before, after := secret(`"a":"aGlkZGVu","b":"aGlkZGVu","c":"aGlkZGVu"`), secret(`"a":"aGlkZGVu","b":"c2VjcmV0","d":"c2VjcmV0"`)
+	before := secret(`"a":"aGlkZGVu","b":"aGlkZGVu","c":"aGlkZGVu"`)
+	after := secret(`"a":"aGlkZGVu","b":"c2VjcmV0","d":"c2VjcmV0"`)
 	changes := sprint(objects.Changes(before, after))
 	require.Contains(t, changes, "data.b: changed")
 	require.Contains(t, changes, "data.c: - ***")
@@ -172,7 +175,8 @@ func TestChanges(t *testing.T) {
 	require.Equal(t, map[string]any{"a": "*** (6 bytes)", "b": "*** (6 bytes)", "d": "*** (6 bytes)"}, after.Object["data"])
 	require.Equal(t, "text", after.GetAnnotations()["plain"])
 	// "kubectl apply" keeps a copy of the data in an annotation.
-	created, applied := before.DeepCopy(), before.DeepCopy()
+	created := before.DeepCopy()
+	applied := before.DeepCopy()
 	created.SetAnnotations(nil)
 	applied.SetAnnotations(map[string]string{"kubectl.kubernetes.io/last-applied-configuration": `{"data":{"a":"aGlkZGVu"}}`, "note": "x"})
 	changes += sprint(objects.Changes(created, applied))
@@ -347,7 +351,8 @@ func TestCopiesOfSecrets(t *testing.T) {
 	secret := func(password string) *unstructured.Unstructured {
 		return parse(t, `{"apiVersion":"v1","kind":"Secret","metadata":{"annotations":{"team":"sales","kapp.k14s.io/original":"`+password+`"}}}`)
 	}
-	before, after := secret("hunter1"), secret("hunter2")
+	before := secret("hunter1")
+	after := secret("hunter2")
 	diff, err := objects.Diff(before, after, "a", "b")
 	require.NoError(t, err)
 	require.Contains(t, diff, "team: sales")

@@ -82,15 +82,18 @@ func RedactSecret(obj *unstructured.Unstructured) {
 
 // redactSecretPair hides the values in two versions of a Secret. The placeholders still show which values differ.
 func redactSecretPair(before, after *unstructured.Unstructured) {
-	b, a := secretFields(before), secretFields(after)
+	b := secretFields(before)
+	a := secretFields(after)
 	forEachHidden(b, func(i int, name string) {
 		oldValue := b[i][name]
 		newValue, inBoth := a[i][name]
 		switch {
 		case inBoth && reflect.DeepEqual(oldValue, newValue):
-			b[i][name], a[i][name] = secretPlaceholder, secretPlaceholder
+			b[i][name] = secretPlaceholder
+			a[i][name] = secretPlaceholder
 		case inBoth:
-			b[i][name], a[i][name] = secretPlaceholder+" (before)", secretPlaceholder+" (after)"
+			b[i][name] = secretPlaceholder + " (before)"
+			a[i][name] = secretPlaceholder + " (after)"
 		default:
 			b[i][name] = secretPlaceholder
 		}

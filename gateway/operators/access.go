@@ -148,9 +148,12 @@ func (c *counter) mayRead(ctx context.Context, o object) bool {
 		prefix, err := c.chooser.prefixFor(ctx)
 		return o.GetName() == route.OtherName || (err == nil && strings.HasPrefix(p, prefix.Root()))
 	}
-	key, end := []byte{0}, []byte{0} // By default, require the right to read all keys.
+	// By default, require the right to read all keys.
+	key := []byte{0}
+	end := []byte{0}
 	if p != "" {
-		key, end = []byte(p), route.PathEnd([]byte(p))
+		key = []byte(p)
+		end = route.PathEnd([]byte(p))
 	}
 	// Permissions may have changed while the keys were counted, so check the current permissions too.
 	return by.MayRead(key, end) && by.RecheckRange(key, end) == nil

@@ -50,7 +50,8 @@ func TestFailedLogin(t *testing.T) {
 		rpctypes.ErrGRPCRequestTooManyRequests: http.StatusServiceUnavailable,
 		rpctypes.ErrGRPCNotSupportedForLearner: http.StatusServiceUnavailable,
 	} {
-		failure, logins = cause, 0
+		failure = cause
+		logins = 0
 		w := ask()
 		require.Equal(t, want, w.Code, "%v", cause)
 		require.Equal(t, 1, logins, "a failed login must not be repeated")

@@ -19,7 +19,8 @@ func (l fakeGroups) load(context.Context) ([]object, error) {
 	var all []object
 	for name, term := range l {
 		g := &v1alpha1.RaftGroup{}
-		g.Name, g.Status.Term = name, term
+		g.Name = name
+		g.Status.Term = term
 		all = append(all, g)
 	}
 	return all, nil

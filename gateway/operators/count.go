@@ -72,13 +72,15 @@ func (c *counter) load(context.Context) ([]object, error) {
 	}
 	tallies, byPlane, err := c.count(c.lifetime)
 	now := c.clock.Now()
-	c.last, c.err = nil, err
+	c.last = nil
+	c.err = err
 	if err != nil {
 		// Do not apply minCountInterval here, so that a count that failed quickly can be retried quickly.
 		c.nextCountAt = now.Add(countIntervalFactor * now.Sub(began))
 		return nil, err
 	}
-	all, planes := finish(tallies, now), map[route.Prefix]map[string]tally{}
+	all := finish(tallies, now)
+	planes := map[route.Prefix]map[string]tally{}
 	for name, t := range all {
 		c.paths.Store(name, t.keyPrefix)
 		c.last = append(c.last, &v1alpha1.StoredResource{ObjectMeta: metav1.ObjectMeta{Name: name}, Status: t.status})
@@ -135,7 +137,8 @@ func copies(all []object) []object {
 // control plane by itself.
 func (c *counter) count(ctx context.Context) (tallies map[string]*tally, byPlane map[route.Prefix]map[string]*tally, err error) {
 	since := c.source.Compacted() + 1
-	tallies, byPlane = map[string]*tally{}, map[route.Prefix]map[string]*tally{}
+	tallies = map[string]*tally{}
+	byPlane = map[route.Prefix]map[string]*tally{}
 	for _, p := range c.planes.All() {
 		byPlane[p] = map[string]*tally{}
 	}
@@ -145,7 +148,8 @@ func (c *counter) count(ctx context.Context) (tallies map[string]*tally, byPlane
 	var prevVer mvcc.Version
 	err = c.source.EachVersion(ctx, func(v *mvcc.Version) error {
 		isNewest := !bytes.Equal(v.Key, prevVer.Key)
-		isLive, isOld := isNewest && !v.Tombstone, !isNewest && !v.Tombstone && prevVer.Rev.Main >= since
+		isLive := isNewest && !v.Tombstone
+		isOld := !isNewest && !v.Tombstone && prevVer.Rev.Main >= since
 		isWrite := v.Rev.Main >= since
 		if isLive || isOld || isWrite {
 			size := int64(len(v.Key) + len(v.Value))
@@ -155,7 +159,8 @@ func (c *counter) count(ctx context.Context) (tallies map[string]*tally, byPlane
 			}
 			var one v1alpha1.StoredResourceStatus
 			if isLive {
-				one.Keys, one.Bytes = 1, size
+				one.Keys = 1
+				one.Bytes = size
 			}
 			if isWrite {
 				one.Writes = 1

@@ -34,7 +34,8 @@ func (s *storedVersions) EachVersion(ctx context.Context, fn func(*mvcc.Version)
 		return ctx.Err()
 	}
 	for _, v := range s.all {
-		v.Key, v.Value = append([]byte(nil), v.Key...), append([]byte(nil), v.Value...)
+		v.Key = append([]byte(nil), v.Key...)
+		v.Value = append([]byte(nil), v.Value...)
 		if err := fn(&v); err != nil {
 			return err
 		}
@@ -69,8 +70,10 @@ func TestCount(t *testing.T) {
 	got, ok := all[0].(*v1alpha1.StoredResource)
 	require.True(t, ok)
 	require.Equal(t, "configmaps", got.Name)
-	changed, freed, gone, same := int64(len("/registry/configmaps/a/changed")), int64(len("/registry/configmaps/a/freed")),
-		int64(len("/registry/configmaps/b/gone")), int64(len("/registry/configmaps/b/same"))
+	changed := int64(len("/registry/configmaps/a/changed"))
+	freed := int64(len("/registry/configmaps/a/freed"))
+	gone := int64(len("/registry/configmaps/b/gone"))
+	same := int64(len("/registry/configmaps/b/same"))
 	value := int64(len(by))
 	require.Equal(t, v1alpha1.StoredResourceStatus{
 		Group: route.CoreName, Keys: 3, Bytes: changed + 3 + freed + 3 + same + value,

@@ -44,7 +44,8 @@ func delegate(ctx context.Context, kubeconfig string, chooser *planeChooser, log
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", kubeconfig, err)
 	}
-	config.QPS, config.Burst = kubeRate, kubeBurst
+	config.QPS = kubeRate
+	config.Burst = kubeBurst
 	client, err := kubernetes.NewForConfig(config)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", kubeconfig, err)

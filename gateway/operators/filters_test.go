@@ -40,7 +40,8 @@ func newFilteredHandler(t *testing.T, log *slog.Logger, h http.HandlerFunc) http
 }
 
 func send(ctx context.Context, h http.Handler, target string, header http.Header) *httptest.ResponseRecorder {
-	w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, http.MethodGet, target, http.NoBody)
+	w := httptest.NewRecorder()
+	r := httptest.NewRequestWithContext(ctx, http.MethodGet, target, http.NoBody)
 	if header != nil {
 		r.Header = header
 	}

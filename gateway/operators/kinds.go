@@ -68,7 +68,8 @@ func (k *kind) ConvertToTable(_ context.Context, in runtime.Object, options runt
 		return table, row(in)
 	}
 	if m, err := meta.ListAccessor(in); err == nil {
-		table.ResourceVersion, table.Continue = m.GetResourceVersion(), m.GetContinue()
+		table.ResourceVersion = m.GetResourceVersion()
+		table.Continue = m.GetContinue()
 	}
 	return table, meta.EachListItem(in, row)
 }

@@ -77,7 +77,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 			// key's resource (h.PartlyDisabled), h.Since is too recent for other resources. So clear h.Since if the
 			// list covers all resources.
 			if h.PartlyDisabled && q.path == "" {
-				h.Since, h.SinceTime = 0, time.Time{}
+				h.Since = 0
+				h.SinceTime = time.Time{}
 			}
 			return p.begin(h)
 		}
@@ -91,7 +92,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	}
 	switch {
 	case errors.Is(err, errFull):
-		p.nextToken.From, p.nextToken.To = p.list.History.From, p.list.History.To
+		p.nextToken.From = p.list.History.From
+		p.nextToken.To = p.list.History.To
 		token, err := json.Marshal(&p.nextToken)
 		if err != nil {
 			return nil, err
@@ -109,7 +111,8 @@ func (p *page) versionsRequest() member.VersionsRequest {
 	ref := objectRef{path: p.path, namespace: p.namespace, name: p.name}
 	switch {
 	case p.path == "":
-		r.Namespace, ref = p.namespace, objectRef{}
+		r.Namespace = p.namespace
+		ref = objectRef{}
 	case p.namespace == "" && objects.ScopeOf(p.path) != objects.ClusterWide:
 		// Without a namespace, the name does not identify a single key. Scan the whole resource.
 		ref.name = ""
@@ -156,7 +159,8 @@ func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 		p.list.Items = append(p.list.Items, *item)
 		p.bytes += len(v.Value)
 	}
-	p.nextToken.Key, p.nextToken.Revision = v.Key, v.Rev.Main
+	p.nextToken.Key = v.Key
+	p.nextToken.Revision = v.Rev.Main
 	if len(p.list.Items) >= p.limit || p.bytes >= pageBytes || p.scanned >= scanBytes {
 		return errFull
 	}
@@ -175,8 +179,10 @@ func (p *page) toObjectVersion(v *member.PastVersion, ref *objectRef) (item *v1a
 		Resource: resource, ObjectName: ref.name, Revision: v.Rev.Main, Time: microTime(v.Time),
 		CreateRevision: v.Head.Create, Version: v.Head.Version, Change: record.Summary(),
 	}
-	item.Namespace, item.Name = ref.namespace, fmt.Sprintf("%s:%s:%d", resource, ref.name, v.Rev.Main)
-	item.By, item.Authors = record.Managers(), v1alpha1.FromProto(record.Authors)
+	item.Namespace = ref.namespace
+	item.Name = fmt.Sprintf("%s:%s:%d", resource, ref.name, v.Rev.Main)
+	item.By = record.Managers()
+	item.Authors = v1alpha1.FromProto(record.Authors)
 	matchesLabels = p.selector == nil || p.selector.Empty()
 	for _, obj := range []*unstructured.Unstructured{p.describer.Before, p.describer.Object} {
 		matchesLabels = matchesLabels || (obj != nil && p.selector.Matches(labels.Set(obj.GetLabels())))

@@ -37,7 +37,8 @@ func controlPlanes() kind {
 		},
 		cells: func(o object) []any {
 			p, _ := o.(*v1alpha1.ControlPlane)
-			s, quota := p.Status, "<none>"
+			s := p.Status
+			quota := "<none>"
 			if s.QuotaBytes > 0 {
 				quota = bytesize.Kubernetes(s.QuotaBytes)
 			}
@@ -86,7 +87,8 @@ type planeChooser struct {
 }
 
 func (c *planeChooser) prefixFor(ctx context.Context) (route.Prefix, error) {
-	configured, seen := c.planes.Configured(), c.planes.Seen()
+	configured := c.planes.Configured()
+	seen := c.planes.Seen()
 	userInfo, _ := request.UserFrom(ctx)
 	if by, ok := userInfo.(*caller); ok {
 		candidates := by.ControlPlanes(seen)

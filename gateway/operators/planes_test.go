@@ -25,7 +25,8 @@ func (configMapStore) Versions(_ context.Context, r *member.VersionsRequest, _ f
 
 // The member's --etcd-prefix may be that of another cluster than the user's.
 func TestControlPlaneOfKubernetesUserIsNotGuessed(t *testing.T) {
-	planes, uid := route.NewPlanes("/registry"), types.UID("unknown")
+	planes := route.NewPlanes("/registry")
+	uid := types.UID("unknown")
 	planes.Observe([]byte("/registry/" + route.MarkerPath))
 	planes.Observe([]byte("/other/" + route.MarkerPath))
 	c := &planeChooser{planes: planes, source: configMapStore{}, configMapUID: func(context.Context) (types.UID, error) { return uid, nil }}

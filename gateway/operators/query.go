@@ -72,7 +72,8 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 	if err != nil || q.after == nil || len(q.after.Key) == 0 || min(q.after.From, q.after.To, q.after.Revision) < 0 {
 		return errors.New("the continue token is invalid")
 	}
-	q.from, q.to = member.Moment{Revision: q.after.From}, member.Moment{Revision: q.after.To}
+	q.from = member.Moment{Revision: q.after.From}
+	q.to = member.Moment{Revision: q.after.To}
 	return nil
 }
 

@@ -80,8 +80,12 @@ func listOf(found *searchpb.FindResponse, isFirst bool) *v1alpha1.ObjectVersionL
 	list.ResourceVersion = strconv.FormatInt(found.Revision, 10)
 	for i, o := range found.Objects {
 		item := &list.Items[i]
-		item.Resource, item.ObjectName, item.Revision, item.Change = o.Resource, o.Name, o.Revision, o.Match
-		item.Namespace, item.Name = o.Namespace, fmt.Sprintf("%s:%s:%d", o.Resource, o.Name, o.Revision)
+		item.Resource = o.Resource
+		item.ObjectName = o.Name
+		item.Revision = o.Revision
+		item.Change = o.Match
+		item.Namespace = o.Namespace
+		item.Name = fmt.Sprintf("%s:%s:%d", o.Resource, o.Name, o.Revision)
 		item.Annotations = map[string]string{v1alpha1.BytesAnnotation: strconv.FormatInt(o.Bytes, 10)}
 		if o.Created != 0 {
 			item.CreationTimestamp = metav1.NewTime(time.UnixMilli(o.Created))

@@ -130,7 +130,9 @@ func storages(cfg *Config, g *gate, versionAuth *versionAuthorizer, count *count
 		{kind: raftGroups(), collection: newCollection(first, groupLoader(cfg.Source))},
 		{kind: storedResources(), collection: newCollection(first, count.load), visible: count.mayRead},
 	} {
-		s.clock, s.gate, s.log = cfg.Clock, g, cfg.Logger
+		s.clock = cfg.Clock
+		s.gate = g
+		s.log = cfg.Logger
 		all[s.plural] = s
 	}
 	v := &versions{kind: objectVersions(cfg.Clock.Now), cfg: cfg, authorizer: versionAuth}

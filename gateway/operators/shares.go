@@ -35,7 +35,8 @@ func (s *Server) PlaneResources(by gateway.Caller, prefix route.Prefix) (*v1alph
 	if counted == nil || (*counted)[prefix] == nil {
 		return nil, nil
 	}
-	list, own := new(v1alpha1.StoredResourceList), (*counted)[prefix]
+	list := new(v1alpha1.StoredResourceList)
+	own := (*counted)[prefix]
 	for name, t := range own {
 		key := []byte(cmp.Or(t.keyPrefix, prefix.Root()))
 		if end := route.PathEnd(key); by.MayRead(key, end) && by.RecheckRange(key, end) == nil {

@@ -52,7 +52,8 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	if q.prefix, err = a.chooser.prefixFor(ctx); err != nil {
 		return nil, err
 	}
-	named, allowed := objectRef{path: q.path, namespace: q.namespace, name: q.name}, q.path == ""
+	named := objectRef{path: q.path, namespace: q.namespace, name: q.name}
+	allowed := q.path == ""
 	if by, ok := info.(*caller); ok {
 		if !by.seesValues {
 			return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
@@ -149,7 +150,8 @@ func (u *kubeUser) attributes(ref objectRef) authorizer.AttributesRecord {
 		ResourceRequest: true,
 	}
 	if ref.name != "" {
-		a.Verb, a.Name = "get", ref.name
+		a.Verb = "get"
+		a.Name = ref.name
 	}
 	if ref.path == namespacesPath {
 		a.Namespace = ref.name // kube-apiserver authorizes the Namespace "x" as an object in namespace x.

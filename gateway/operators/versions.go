@@ -43,7 +43,8 @@ func (*versions) NamespaceScoped() bool { return true }
 // Get implements rest.Getter.
 func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (runtime.Object, error) {
 	missing := apierrors.NewNotFound(v1alpha1.GroupVersion.WithResource(s.plural).GroupResource(), name)
-	first, last := strings.Index(name, ":"), strings.LastIndex(name, ":")
+	first := strings.Index(name, ":")
+	last := strings.LastIndex(name, ":")
 	if first == last {
 		return nil, missing
 	}
@@ -63,7 +64,9 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 			continue // PathOf or PathOfStored rejected the resource name.
 		}
 		q := query{path: path, namespace: request.NamespaceValue(ctx), name: name[first+1 : last], limit: pageVersions}
-		q.from.Revision, q.to.Revision = rev-1, rev // Also read the previous version, to compute the changes.
+		// Also read the previous version, to compute the changes.
+		q.from.Revision = rev - 1
+		q.to.Revision = rev
 		list, err := s.read(ctx, &q)
 		if errors.Is(err, mvcc.ErrFutureRevision) {
 			return nil, missing

@@ -26,7 +26,8 @@ func TestInitialEvents(t *testing.T) {
 	ctx := request.WithRequestInfo(context.WithValue(t.Context(), originalRequestKey{}, &http.Request{}), &request.RequestInfo{})
 	for _, version := range []string{"", "0"} {
 		for send, want := range map[*bool]string{nil: "ADDED a", new(true): "ADDED a", new(false): "MODIFIED b"} {
-			there, manual := fakeGroups{"a": 1, "b": 1}, clock.NewManual(time.Unix(0, 0))
+			there := fakeGroups{"a": 1, "b": 1}
+			manual := clock.NewManual(time.Unix(0, 0))
 			s := &storage{
 				kind:       kind{newObject: func() runtime.Object { return &v1alpha1.RaftGroup{} }},
 				collection: newCollection(100, there.load), clock: manual,
@@ -47,7 +48,8 @@ func TestInitialEvents(t *testing.T) {
 func TestPanicInPollEndsWatch(t *testing.T) {
 	ctx := request.WithRequestInfo(context.WithValue(t.Context(), originalRequestKey{}, &http.Request{}), &request.RequestInfo{})
 	var log bytes.Buffer
-	manual, loads := clock.NewManual(time.Unix(0, 0)), 0
+	manual := clock.NewManual(time.Unix(0, 0))
+	loads := 0
 	s := &storage{
 		collection: newCollection(100, func(context.Context) ([]object, error) {
 			if loads++; loads > 1 {

@@ -53,7 +53,8 @@ func (cc *clientCerts) add(config *tls.Config, leaf *x509.Certificate, now time.
 		use = &certUse{}
 		cc.uses[id] = use
 	}
-	use.connections, use.lastHandshake = use.connections+1, now
+	use.connections++
+	use.lastHandshake = now
 	runtime.AddCleanup(config, func(use *certUse) {
 		cc.mu.Lock()
 		defer cc.mu.Unlock()

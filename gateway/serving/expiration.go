@@ -16,7 +16,8 @@ func (t *TLS) Expiration() (first time.Time, found bool) {
 	for i := range t.sources {
 		if validity := t.sources[i].validity; validity != nil {
 			if _, end := validity(); !found || end.Before(first) {
-				first, found = end, true
+				first = end
+				found = true
 			}
 		}
 	}
@@ -94,7 +95,8 @@ func (t *TLS) logExpired() {
 		if s.validity == nil {
 			continue
 		}
-		from, end := s.validFrom, s.validUntil
+		from := s.validFrom
+		end := s.validUntil
 		if t.clock.Now().After(end) && !end.Equal(s.loggedNotAfter) {
 			s.loggedNotAfter = end
 			t.logger.Error("a certificate has expired, so TLS connections will fail; renew it", "file", s.file, "expired", end)

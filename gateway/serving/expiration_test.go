@@ -18,7 +18,8 @@ import (
 )
 
 func TestExpiration(t *testing.T) {
-	logger, now := slog.New(slog.DiscardHandler), time.Unix(1_000_000_000, 0)
+	logger := slog.New(slog.DiscardHandler)
+	now := time.Unix(1_000_000_000, 0)
 	none, err := NewTLS(TLSConfig{}, logger, clock.NewManual(now))
 	require.NoError(t, err)
 	_, shown := none.Expiration()
@@ -42,7 +43,8 @@ func TestExpiration(t *testing.T) {
 
 // Each expired certificate is logged once.
 func TestExpired(t *testing.T) {
-	log, now := &logBuffer{}, time.Unix(1_000_000_000, 0)
+	log := &logBuffer{}
+	now := time.Unix(1_000_000_000, 0)
 	var cfg TLSConfig
 	var err error
 	cfg.CertFile, cfg.KeyFile, _, err = SelfSigned(t.TempDir(), []string{"h"}, 1, now)
@@ -101,8 +103,10 @@ func newTestCert(t *testing.T, end time.Time, key *ecdsa.PrivateKey, issuer *tes
 
 func TestExpiringAuthority(t *testing.T) {
 	year := func(n int) time.Time { return time.Date(2000+n, 1, 1, 0, 0, 0, 0, time.UTC) }
-	old, next := newTestCert(t, year(1), nil, nil), newTestCert(t, year(5), nil, nil)
-	prolonged, foreign := newTestCert(t, year(4), old.key, nil), newTestCert(t, year(20), nil, nil)
+	old := newTestCert(t, year(1), nil, nil)
+	next := newTestCert(t, year(5), nil, nil)
+	prolonged := newTestCert(t, year(4), old.key, nil)
+	foreign := newTestCert(t, year(20), nil, nil)
 	for _, c := range []struct {
 		name    string
 		trusted []*testCert
@@ -133,7 +137,8 @@ func TestExpiringAuthority(t *testing.T) {
 		for _, ca := range c.trusted {
 			trusted = append(trusted, ca.Raw)
 		}
-		log, now := &logBuffer{}, clock.NewManual(year(0))
+		log := &logBuffer{}
+		now := clock.NewManual(year(0))
 		s, err := NewTLS(TLSConfig{
 			CertFile: write("own.crt", "CERTIFICATE", own.Raw), KeyFile: write("own.key", "EC PRIVATE KEY", key),
 			TrustedCAFile: write("ca.crt", "CERTIFICATE", trusted...),

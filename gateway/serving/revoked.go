@@ -49,7 +49,8 @@ func (f *crlFile) load() error {
 	if f.serials != nil {
 		f.onChange()
 	}
-	f.content, f.serials = content, serials
+	f.content = content
+	f.serials = serials
 	return nil
 }
 

@@ -18,7 +18,8 @@ import (
 // SelfSigned returns the paths of a self-signed certificate and its key in folder. If folder has no unexpired
 // certificate, SelfSigned creates one for the given hosts.
 func SelfSigned(folder string, hosts []string, years int, now time.Time) (certFile, keyFile string, created bool, err error) {
-	certFile, keyFile = filepath.Join(folder, "cert.pem"), filepath.Join(folder, "key.pem")
+	certFile = filepath.Join(folder, "cert.pem")
+	keyFile = filepath.Join(folder, "key.pem")
 	if pair, err := tls.LoadX509KeyPair(certFile, keyFile); err == nil && now.Before(pair.Leaf.NotAfter) {
 		return certFile, keyFile, false, nil
 	}

@@ -14,7 +14,8 @@ import (
 )
 
 func TestSelfSigned(t *testing.T) {
-	dir, now := filepath.Join(t.TempDir(), "fixtures", "client"), clock.Real{}.Now()
+	dir := filepath.Join(t.TempDir(), "fixtures", "client")
+	now := clock.Real{}.Now()
 	cert, key, made, err := SelfSigned(dir, []string{"127.0.0.1", "a.example"}, 2, now)
 	require.NoError(t, err)
 	require.True(t, made)

@@ -226,7 +226,10 @@ func (s *tlsServer) handshake(t *testing.T, client tls.Certificate) error {
 	return err
 }
 
-const testTimeout, pollInterval = 20 * time.Second, 5 * time.Millisecond
+const (
+	testTimeout  = 20 * time.Second
+	pollInterval = 5 * time.Millisecond
+)
 
 // After the certificate and key are replaced, new connections use them. The same holds for a replaced CA.
 func TestCertificateFilesAreReloaded(t *testing.T) {
@@ -383,7 +386,8 @@ func TestRevoked(t *testing.T) {
 		c.CRLFile = f.path("revoked.crl")
 		f.write(t, "revoked.crl", newAuthority(t, "any").revoke(t))
 	})
-	alice, bob := s.ca.issue(t, "alice"), s.ca.issue(t, "bob")
+	alice := s.ca.issue(t, "alice")
+	bob := s.ca.issue(t, "bob")
 	require.NoError(t, s.handshake(t, alice))
 	s.folder.write(t, "revoked.crl", s.ca.revoke(t, alice))
 	require.Error(t, s.handshake(t, alice))
@@ -408,7 +412,8 @@ func TestRevoked(t *testing.T) {
 
 func TestTLSVersionsAndCipherSuites(t *testing.T) {
 	s := newTLSServer(t, func(_ folder, c *TLSConfig) {
-		c.MaxVersion, c.CipherSuites = tls.VersionTLS12, []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384}
+		c.MaxVersion = tls.VersionTLS12
+		c.CipherSuites = []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384}
 	})
 	client := &tls.Config{RootCAs: s.ca.pool(), Certificates: []tls.Certificate{s.ca.issue(t, "alice")}}
 	conn, err := tls.Dial("tcp", s.addr, client)
@@ -417,14 +422,16 @@ func TestTLSVersionsAndCipherSuites(t *testing.T) {
 	require.EqualValues(t, tls.VersionTLS12, conn.ConnectionState().Version)
 	require.Equal(t, tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, conn.ConnectionState().CipherSuite)
 	s = newTLSServer(t, func(_ folder, c *TLSConfig) { c.MinVersion = tls.VersionTLS13 })
-	client.RootCAs, client.MaxVersion = s.ca.pool(), tls.VersionTLS12
+	client.RootCAs = s.ca.pool()
+	client.MaxVersion = tls.VersionTLS12
 	_, err = tls.Dial("tcp", s.addr, client)
 	require.ErrorContains(t, err, "protocol version")
 	require.EqualValues(t, tls.VersionTLS13, s.ClientConfig().MinVersion)
 }
 
 func TestFilesThatCannotBeLoaded(t *testing.T) {
-	f, ca := folder(t.TempDir()), newAuthority(t, "ca")
+	f := folder(t.TempDir())
+	ca := newAuthority(t, "ca")
 	f.put(t, "server", ca.issue(t, "server"))
 	f.put(t, "other", ca.issue(t, "other"))
 	f.write(t, "empty", nil)
@@ -440,7 +447,10 @@ func TestFilesThatCannotBeLoaded(t *testing.T) {
 		"cannot load trusted CA":          func(c *TLSConfig) { c.TrustedCAFile = f.path("empty") },
 		"none.ca":                         func(c *TLSConfig) { c.TrustedCAFile = f.path("none.ca") },
 		"the certificate revocation list": func(c *TLSConfig) { c.CRLFile = f.path("empty") },
-		"none.key":                        func(c *TLSConfig) { c.DialCertFile, c.DialKeyFile = f.path("other.crt"), f.path("none.key") },
+		"none.key": func(c *TLSConfig) {
+			c.DialCertFile = f.path("other.crt")
+			c.DialKeyFile = f.path("none.key")
+		},
 	} {
 		cfg := good
 		change(&cfg)
@@ -460,7 +470,8 @@ func TestDial(t *testing.T) {
 	require.False(t, c.InsecureSkipVerify)
 
 	s := newTLSServer(t, func(f folder, c *TLSConfig) {
-		c.DialCertFile, c.DialKeyFile = f.path("dial.crt"), f.path("dial.key")
+		c.DialCertFile = f.path("dial.crt")
+		c.DialKeyFile = f.path("dial.key")
 		f.put(t, "dial", newAuthority(t, "other").issue(t, "dial"))
 	})
 	shown, err := s.ClientConfig().GetClientCertificate(nil)

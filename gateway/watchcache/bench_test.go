@@ -53,7 +53,8 @@ func BenchmarkFanOut(b *testing.B) {
 					r.add(streams[len(streams)-1], "/registry/pods/", "/registry/pods0", 0)
 				}
 				event := benchEvents(1000)
-				rev, delivered := int64(1), 0
+				rev := int64(1)
+				delivered := 0
 				b.ReportAllocs()
 				for b.Loop() {
 					rev++
@@ -79,14 +80,16 @@ func BenchmarkDisjointWatchers(b *testing.B) {
 			r := newRig(b, Config{})
 			s := r.hub.NewStream()
 			for i := range watchers {
-				key, end := fmt.Sprintf("/registry/pods/default/pod-%06d", i), ""
+				key := fmt.Sprintf("/registry/pods/default/pod-%06d", i)
+				end := ""
 				if kind == "prefixes" {
 					end = key + "0"
 				}
 				r.add(s, key, end, 0)
 			}
 			event := benchEvents(watchers)
-			rev, delivered := int64(1), 0
+			rev := int64(1)
+			delivered := 0
 			b.ReportAllocs()
 			for b.Loop() {
 				rev++

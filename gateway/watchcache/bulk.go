@@ -195,11 +195,13 @@ func (h *Hub) loadNow(ctx context.Context, b *bulk) {
 	events, size, err := h.readBulk(ctx, b)
 	if err != nil {
 		// Each watcher will read the events from the store instead. If that read also fails, the watcher gets an error.
-		events, size = nil, 0
+		events = nil
+		size = 0
 	}
 	h.window.grow(b, int64(size), int64(len(events)))
 	b.mu.Lock()
-	b.events, b.uncached = sortEvents(events), err != nil
+	b.events = sortEvents(events)
+	b.uncached = err != nil
 	b.ready.Store(true)
 	waiting := b.waiting
 	b.waiting = nil
@@ -256,7 +258,8 @@ func (s *Stream) readBulk(w *Watcher, b *bulk) bool {
 		return false
 	case !b.ready.Load():
 		if len(s.events) == 0 {
-			w.awaitedBulk, s.hasWaiters = b, true
+			w.awaitedBulk = b
+			s.hasWaiters = true
 			s.hub.load(b, s)
 		}
 		return false

@@ -38,7 +38,8 @@ func (r *rig) await(s *Stream, n int) []string {
 func TestBulk(t *testing.T) {
 	r := newRig(t, Config{MaxStoreReads: 1})
 	r.put("a=1 b=1 c=1 d=1")
-	s, other := r.hub.NewStream(), r.hub.NewStream()
+	s := r.hub.NewStream()
+	other := r.hub.NewStream()
 	r.add(s, "b", "d", 0)
 	r.add(s, "c", "", 0)
 	r.add(s, "x", "\x00", 0)

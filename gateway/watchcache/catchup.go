@@ -233,12 +233,16 @@ func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 			return errChunkFull
 		}
 		if rev != last {
-			last, events, bytes = rev, len(s.events), s.bytes
+			last = rev
+			events = len(s.events)
+			bytes = s.bytes
 		}
 		if s.addToChunk(w, newEvent(ev)); s.bytes-bytes > h.cfg.MaxRevisionBytes {
 			clear(s.events[events:])
-			s.events, s.bytes = s.events[:events], bytes
-			next, w.largeRevision = rev, rev
+			s.events = s.events[:events]
+			s.bytes = bytes
+			next = rev
+			w.largeRevision = rev
 			return errChunkFull
 		}
 		return nil

@@ -108,11 +108,15 @@ func (c *cursor) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
 // BorrowKV implements mvcc.Cursor.
 func (c *cursor) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 	from := c.current
-	kv.Key, kv.Value = from.Key, from.Value
+	kv.Key = from.Key
+	kv.Value = from.Value
 	if keysOnly {
 		kv.Value = nil
 	}
-	kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease = from.CreateRevision, from.ModRevision, from.Version, from.Lease
+	kv.CreateRevision = from.CreateRevision
+	kv.ModRevision = from.ModRevision
+	kv.Version = from.Version
+	kv.Lease = from.Lease
 	return nil
 }
 

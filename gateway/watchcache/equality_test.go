@@ -73,7 +73,8 @@ func newHubPair(t *testing.T, rng *rand.Rand, limits watchcache.Config) *hubPair
 	routes, err := route.Parse(route.DefaultResourceGroups, route.DefaultEtcdPrefix)
 	require.NoError(t, err)
 	b := &hubPair{t: t, rng: rng, reg: prometheus.NewRegistry(), revision: 1}
-	limits.Resources, limits.Registerer = route.Prefix(route.DefaultEtcdPrefix), b.reg
+	limits.Resources = route.Prefix(route.DefaultEtcdPrefix)
+	limits.Registerer = b.reg
 	b.cached = watchcache.NewHub(limits)
 	b.plain = watchcache.NewHub(watchcache.Config{WindowBytes: 1, WindowEvents: 1, PreloadRevisions: -1})
 	b.m, err = member.Open(t.Context(), member.Config{
@@ -81,7 +82,8 @@ func newHubPair(t *testing.T, rng *rand.Rand, limits watchcache.Config) *hubPair
 		Routes: routes, CacheBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Events: b,
 		Formats: group.NewestFormats, MaxListedKeys: 3,
 		WrapReader: func(r evaluate.Reader) evaluate.Reader {
-			b.storeReader, b.cachedReader = r, b.cached.CachingReader(r)
+			b.storeReader = r
+			b.cachedReader = b.cached.CachingReader(r)
 			return b.cachedReader
 		},
 	})
@@ -185,12 +187,15 @@ func (b *hubPair) request(rng *rand.Rand, head int64) *evaluate.Range {
 	if rng.IntN(3) == 0 {
 		r.Limit = rng.Int64N(30)
 	}
-	r.CountOnly, r.KeysOnly = rng.IntN(8) == 0, rng.IntN(6) == 0
+	r.CountOnly = rng.IntN(8) == 0
+	r.KeysOnly = rng.IntN(6) == 0
 	if rng.IntN(5) == 0 {
-		r.SortTarget, r.SortOrder = evaluate.SortTarget(rng.IntN(5)), evaluate.SortOrder(rng.IntN(3))
+		r.SortTarget = evaluate.SortTarget(rng.IntN(5))
+		r.SortOrder = evaluate.SortOrder(rng.IntN(3))
 	}
 	if rng.IntN(8) == 0 {
-		r.MinMod, r.MaxCreate = rng.Int64N(head+1), rng.Int64N(head+1)
+		r.MinMod = rng.Int64N(head + 1)
+		r.MaxCreate = rng.Int64N(head + 1)
 	}
 	return r
 }
@@ -236,8 +241,10 @@ func (b *hubPair) compareWatch() {
 		return
 	}
 	watch.Previous = b.rng.IntN(2) == 0
-	watch.NoPut, watch.NoDelete = b.rng.IntN(8) == 0, b.rng.IntN(8) == 0
-	got, want := b.collectWatch(b.cached, watch), b.collectWatch(b.plain, watch)
+	watch.NoPut = b.rng.IntN(8) == 0
+	watch.NoDelete = b.rng.IntN(8) == 0
+	got := b.collectWatch(b.cached, watch)
+	want := b.collectWatch(b.plain, watch)
 	require.Equal(b.t, want, got, "%+v", watch)
 	b.watches.Add(1)
 	b.events += int64(len(want))
@@ -337,7 +344,8 @@ func TestCachedMatchesUncached(t *testing.T) {
 			}
 			stop.Store(true)
 			readers.Wait()
-			hits, misses := b.metricSum("pebbledash_watchcache_resource_hits_total"), b.metricSum("pebbledash_watchcache_resource_misses_total")
+			hits := b.metricSum("pebbledash_watchcache_resource_hits_total")
+			misses := b.metricSum("pebbledash_watchcache_resource_misses_total")
 			t.Logf("seed %d: %d reads, of which %.0f scans and gets from memory and %.0f from the store; %d watches with %d events",
 				seed, b.reads.Load(), hits, misses, b.watches.Load(), b.events)
 			require.Greater(t, hits, 0.0)
@@ -356,7 +364,10 @@ func TestLargeResource(t *testing.T) {
 			require.NoError(t, err)
 		}
 	}
-	const large, small = "/registry/pods/", "/registry/minions/"
+	const (
+		large = "/registry/pods/"
+		small = "/registry/minions/"
+	)
 	objects := func(n float64) bool {
 		for _, path := range []string{large, small} {
 			end := []byte(path)

@@ -53,7 +53,8 @@ func (h *Hub) skipToTailLocked() {
 	if appendedRev != h.appendedRev {
 		h.prevKVCache.clear()
 	}
-	h.pos, h.appendedRev = at, appendedRev
+	h.pos = at
+	h.appendedRev = appendedRev
 	if !h.wakePending {
 		h.fannedOutRev.Store(h.appendedRev)
 	}
@@ -108,7 +109,8 @@ func (h *Hub) wakeStreams() {
 	// only events that have no live watchers.
 	fannedOutRev := h.appendedRev
 	if invariants.Enabled {
-		before, published := h.fannedOutRev.Load(), h.window.published.Load()
+		before := h.fannedOutRev.Load()
+		published := h.window.published.Load()
 		invariants.Assertf(before <= fannedOutRev && fannedOutRev <= published, "watchcache: fanned out %d, appended %d, published %d", before, fannedOutRev, published)
 	}
 	h.fannedOutRev.Store(fannedOutRev)
@@ -231,7 +233,8 @@ func (h *Hub) overrunLocked() {
 	}
 	h.index.clear()
 	clear(h.cleanupQueue)
-	h.cleanupQueue, h.cleanupHead = h.cleanupQueue[:0], 0
+	h.cleanupQueue = h.cleanupQueue[:0]
+	h.cleanupHead = 0
 	// Hold back progress notifications until wakeStreams has told the watchers to catch up.
 	h.wakePending = true
 	h.skipToTailLocked()
@@ -249,7 +252,8 @@ func notify(idle []*Watcher, minRevision int64) {
 			s = w.stream
 			s.mu.Lock()
 		}
-		w.queued, w.queuedFrom = true, minRevision
+		w.queued = true
+		w.queuedFrom = minRevision
 		if !s.closed {
 			s.inbox = append(s.inbox, w)
 		}

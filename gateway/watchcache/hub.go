@@ -207,12 +207,19 @@ func NewHub(cfg Config) *Hub {
 	}
 	h.previousHelpers = make(chan struct{}, maxPreviousHelpers)
 	h.recent.update(0)
-	h.prevKVCache.maxBytes, h.prevKVCache.recent = int64(cfg.PreviousBytes), &h.recent
-	h.window.maxBytes, h.window.maxEvents = cfg.WindowBytes, cfg.WindowEvents
-	h.window.recent, h.window.fannedOutRev, h.window.behind = &h.recent, &h.fannedOutRev, &h.behind
+	h.prevKVCache.maxBytes = int64(cfg.PreviousBytes)
+	h.prevKVCache.recent = &h.recent
+	h.window.maxBytes = cfg.WindowBytes
+	h.window.maxEvents = cfg.WindowEvents
+	h.window.recent = &h.recent
+	h.window.fannedOutRev = &h.fannedOutRev
+	h.window.behind = &h.behind
 	h.resources.init(&cfg, &h.window.published)
-	h.window.onEvents, h.window.onBulk = h.resources.addEvents, h.resources.invalidate
-	h.attachments.maxBytes, h.attachments.total, h.attachments.recent = cfg.MaxBytes/4, &h.resources.bytes, &h.recent
+	h.window.onEvents = h.resources.addEvents
+	h.window.onBulk = h.resources.invalidate
+	h.attachments.maxBytes = cfg.MaxBytes / 4
+	h.attachments.total = &h.resources.bytes
+	h.attachments.recent = &h.recent
 	h.resources.recent = &h.recent
 	if cfg.Registerer != nil {
 		h.register(cfg.Registerer)

@@ -47,7 +47,8 @@ func TestFilters(t *testing.T) {
 		{Owner: "none", NoPut: true, NoDelete: true},
 		{Owner: "old puts", NoDelete: true, Start: 1},
 	} {
-		w.Key, w.End = []byte("a"), []byte("z")
+		w.Key = []byte("a")
+		w.End = []byte("z")
 		_, revision, err := s.Add(w)
 		require.NoError(t, err)
 		require.EqualValues(t, 1, revision)
@@ -63,7 +64,9 @@ func TestFilters(t *testing.T) {
 func TestRemove(t *testing.T) {
 	r := newRig(t, Config{})
 	s := r.hub.NewStream()
-	gone, queued, stays := r.add(s, "gone", "\x00", 0), r.add(s, "queued", "\x00", 0), r.add(s, "k", "\x00", 0)
+	gone := r.add(s, "gone", "\x00", 0)
+	queued := r.add(s, "queued", "\x00", 0)
+	stays := r.add(s, "k", "\x00", 0)
 	past := r.add(s, "past", "\x00", 1)
 	s.Remove(gone)
 	s.Remove(gone)
@@ -297,7 +300,8 @@ func TestManyWatchersCatchUp(t *testing.T) {
 	start := r.hub.window.start.Load() + 1
 	spans := [][2]string{{"c", ""}, {"a03", ""}, {"a03", "a05"}, {"a", "c"}, {"b03", "\x00"}, {"x", "\x00"}, {"0", "1"}}
 	for _, span := range spans {
-		alone, many := r.hub.NewStream(), r.hub.NewStream()
+		alone := r.hub.NewStream()
+		many := r.hub.NewStream()
 		r.add(alone, span[0], span[1], start+5)
 		want := r.drain(alone)
 		for range minLaggingForSort {
@@ -383,7 +387,8 @@ func TestSlowWatcher(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRig(t, c.cfg)
-			slow, fast := r.hub.NewStream(), r.hub.NewStream()
+			slow := r.hub.NewStream()
+			fast := r.hub.NewStream()
 			r.add(slow, "a", "", 0)
 			r.add(fast, "a", "", 0)
 			var want []string
@@ -431,7 +436,8 @@ func TestSpanLogsReleaseEvictedEvents(t *testing.T) {
 
 // Events that the window has dropped are freed, even without watchers.
 func TestEventsAreFreedWithoutWatchers(t *testing.T) {
-	hub, store := NewHub(Config{WindowBytes: 10 * eventOverhead}), newFakeStore()
+	hub := NewHub(Config{WindowBytes: 10 * eventOverhead})
+	store := newFakeStore()
 	hub.Start(store, 1)
 	defer hub.Close()
 	r := &rig{t, store, hub}
@@ -450,7 +456,8 @@ func TestEventsAreFreedWithoutWatchers(t *testing.T) {
 // A write does not wake the hub while the last watcher is leaving. A watcher that joins then must wake it.
 func TestJoinWhileLastWatcherLeaves(t *testing.T) {
 	r := newRig(t, Config{})
-	old, s := r.hub.NewStream(), r.hub.NewStream()
+	old := r.hub.NewStream()
+	s := r.hub.NewStream()
 	last := r.add(old, "k", "", 0)
 	r.hub.asleep.Store(true)
 
@@ -483,7 +490,8 @@ func TestRestoredIsNoOverrun(t *testing.T) {
 // must then catch up from its last position.
 func TestOverrun(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 8 * eventOverhead})
-	idle, queued := r.hub.NewStream(), r.hub.NewStream()
+	idle := r.hub.NewStream()
+	queued := r.hub.NewStream()
 	r.add(idle, "a", "", 0)
 	r.add(idle, "other", "\x00", 0)
 	r.add(queued, "a", "\x00", 0)
@@ -597,7 +605,8 @@ func TestPreviousIsCompacted(t *testing.T) {
 func TestPrevious(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=2 b=2")
-	s, other := r.hub.NewStream(), r.hub.NewStream()
+	s := r.hub.NewStream()
+	other := r.hub.NewStream()
 	watch := Watch{Key: []byte("a"), End: []byte("z"), Previous: true, Owner: "p"}
 	w, _, err := s.Add(watch)
 	require.NoError(t, err)
@@ -733,7 +742,8 @@ func TestProgressBarrier(t *testing.T) {
 	s := r.hub.NewStream()
 	r.add(s, "a", "", 0)
 	r.add(s, "b", "", 0)
-	shown, events := map[string]int64{}, 0
+	shown := map[string]int64{}
+	events := 0
 	var progress []int64
 	s.RequestProgress()
 	for i := range 200 {
@@ -763,7 +773,8 @@ func TestProgressBarrier(t *testing.T) {
 // between these two steps, because it would overtake the events.
 func TestProgressInsidePass(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 8 * eventOverhead})
-	s, other := r.hub.NewStream(), r.hub.NewStream()
+	s := r.hub.NewStream()
+	other := r.hub.NewStream()
 	a := r.add(s, "a", "", 0)
 	notYet := func(shown int64) {
 		t.Helper()
@@ -798,7 +809,8 @@ func TestProgressInsidePass(t *testing.T) {
 
 // A progress request is answered when the hub catches up, even if the stream has no events.
 func TestProgressWaitsForHub(t *testing.T) {
-	hub, store := NewHub(Config{}), newFakeStore()
+	hub := NewHub(Config{})
+	store := newFakeStore()
 	hub.Start(store, 1)
 	t.Cleanup(hub.Close)
 	r := &rig{t, store, hub}
@@ -836,7 +848,8 @@ func TestLimits(t *testing.T) {
 }
 
 func TestClose(t *testing.T) {
-	hub, store := NewHub(Config{}), newFakeStore()
+	hub := NewHub(Config{})
+	store := newFakeStore()
 	hub.Start(store, 1)
 	r := &rig{t, store, hub}
 	s := hub.NewStream()

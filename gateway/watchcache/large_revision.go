@@ -21,7 +21,8 @@ func (h *Hub) MaxRevisionBytes() int { return h.cfg.MaxRevisionBytes }
 // AsLarge extracts one revision from d, so that it can be read in chunks with [Stream.ReadLarge]. first is the index of
 // the revision's first event. The result shares memory with d, so it is valid only as long as d is.
 func (d *Delivery) AsLarge(first int) *Delivery {
-	revision, end := d.Events[first].revision, first+1
+	revision := d.Events[first].revision
+	end := first + 1
 	for end < len(d.Events) && d.Events[end].revision == revision {
 		end++
 	}
@@ -31,7 +32,9 @@ func (d *Delivery) AsLarge(first int) *Delivery {
 // fillLargeDelivery fills d with a placeholder for revision w.largeRevision, whose events are too large for memory. The
 // caller of [Stream.Next] must then fetch the events with [Stream.ReadLarge].
 func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
-	d.Watcher, d.Revision, d.Large = w, w.largeRevision, true
+	d.Watcher = w
+	d.Revision = w.largeRevision
+	d.Large = true
 	s.maxSentRevision = max(s.maxSentRevision, w.largeRevision)
 	w.next, w.largeRevision = w.largeRevision+1, 0
 	s.nextWork = append(s.nextWork, w)
@@ -54,7 +57,8 @@ func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) e
 // PeekLarge is like [Stream.ReadLarge], but does not update the metric of sent events. Use it to compute the size of a
 // response in advance.
 func (s *Stream) PeekLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
-	w, h := d.Watcher, s.hub
+	w := d.Watcher
+	h := s.hub
 	if len(d.Events) > 0 {
 		for chunk := range slices.Chunk(d.Events, h.cfg.ChunkEvents) {
 			if err := fn(chunk); err != nil {
@@ -64,12 +68,14 @@ func (s *Stream) PeekLarge(ctx context.Context, d *Delivery, fn func([]*Event) e
 		return 0, nil
 	}
 	var batch []*Event
-	size, sawEvent := 0, false
+	size := 0
+	sawEvent := false
 	var fnErr error
 	flush := func() error {
 		fnErr = fn(batch)
 		clear(batch)
-		batch, size = batch[:0], 0
+		batch = batch[:0]
+		size = 0
 		return fnErr
 	}
 	err = h.source.Changes(ctx, w.key, w.end, d.Revision, d.Revision, func(ev *mvccpb.Event) error {

@@ -60,7 +60,8 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 	require.Greater(t, hub.resources.eventBytes.Load(), int64(minRecentBytes/2))
 	require.Less(t, hub.attachments.bytes.Load(), int64(minRecentBytes))
 	// A resource that seldom changes keeps its events longer.
-	first, at := hub.resources.get([]byte("r/")), hub.resources.get([]byte("q/"))
+	first := hub.resources.get([]byte("r/"))
+	at := hub.resources.get([]byte("q/"))
 	require.Less(t, first.buffer.startRev, at.buffer.startRev)
 
 	store.bytes.Store(1 << 30)
@@ -81,7 +82,8 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 // Preloaded events obey the memory limits, and show in the metrics of their resource.
 func TestPreloadObeysLimits(t *testing.T) {
 	const maxBytes = 1 << 20
-	reg, store := prometheus.NewPedanticRegistry(), newFakeStore()
+	reg := prometheus.NewPedanticRegistry()
+	store := newFakeStore()
 	value := strings.Repeat("v", 64<<10)
 	for range 2 * minRecentBytes / len(value) {
 		store.apply(change{"p/a", value})
@@ -140,10 +142,15 @@ func TestObjectsOutliveOldVersions(t *testing.T) {
 
 // TestSetSizesAreKept: in a small store, only MaxBytes lowers a number of events that the operator has set.
 func TestSetSizesAreKept(t *testing.T) {
-	const size, valueBytes = 5000, 10 << 10
+	const (
+		size       = 5000
+		valueBytes = 10 << 10
+	)
 	fill := func(cfg Config) (p, r *eventBuffer) {
-		cfg.Resources, cfg.PreloadRevisions = threeResources{}, -1
-		store, hub := newFakeStore(), NewHub(cfg)
+		cfg.Resources = threeResources{}
+		cfg.PreloadRevisions = -1
+		store := newFakeStore()
+		hub := NewHub(cfg)
 		hub.bind(store, 1)
 		value := make([]byte, valueBytes)
 		for rev := int64(2); rev < 2*size; rev++ {

@@ -34,7 +34,10 @@ func heapBytes() int64 {
 // TestMemoryWithPrevious checks that memory stays within the limits when watchers want previous values, as
 // kube-apiserver does. It covers cached values, values from the store, and deletions.
 func TestMemoryWithPrevious(t *testing.T) {
-	const window, limit = 8 << 20, 32 << 20
+	const (
+		window = 8 << 20
+		limit  = 32 << 20
+	)
 	store := largeStore{newFakeStore(), make([]byte, 16<<10)}
 	hub := NewHub(Config{
 		Resources: oneResource{}, WindowBytes: window, MaxBytes: limit, PreviousBytes: 1 << 20, BufferEvents: 1 << 20,

@@ -105,7 +105,10 @@ func (rs *resources) Collect(metrics chan<- prometheus.Metric) {
 		var hits, misses, bytes, events, objects, lag int64
 		for _, r := range all {
 			count, size, behind := r.objects.count()
-			hits, misses, objects, lag = hits+r.hits.Load(), misses+r.misses.Load(), objects+count, lag+behind
+			hits += r.hits.Load()
+			misses += r.misses.Load()
+			objects += count
+			lag += behind
 			bytes += size + r.buffer.bytes.Load()
 			events += r.buffer.nextSeq.Load() - r.buffer.oldest()
 		}

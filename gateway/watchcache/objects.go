@@ -72,7 +72,9 @@ func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int6
 		return false
 	}
 	o.clearLocked()
-	o.tree, o.next, o.oldest = tree, next, next
+	o.tree = tree
+	o.next = next
+	o.oldest = next
 	o.growLocked(size)
 	o.hasTree.Store(true)
 	return true
@@ -97,7 +99,8 @@ func (o *objects) clear() {
 
 func (o *objects) clearLocked() {
 	o.growLocked(-o.bytes)
-	o.tree, o.replaced = nil, nil
+	o.tree = nil
+	o.replaced = nil
 	o.hasTree.Store(false)
 }
 

@@ -52,7 +52,10 @@ func (h *observedHub) isAnyPodInMemory() bool {
 // TestEventPinsOnlyItself writes small and large values in the same log entries, and caches only the small ones. The large
 // ones must leave the memory, and the small ones must outlast the reuse of the entries' buffers.
 func TestEventPinsOnlyItself(t *testing.T) {
-	const entries, podsPerEntry = 5, 8
+	const (
+		entries      = 5
+		podsPerEntry = 8
+	)
 	hub := &observedHub{Hub: watchcache.NewHub(watchcache.Config{
 		Resources: route.Prefix(route.DefaultEtcdPrefix), BufferSizes: map[string]int{"pods": 0}, WindowBytes: 1,
 	})}

@@ -19,7 +19,8 @@ func (h *Hub) preload() {
 	budget := int(h.recent.limit(h.window.maxBytes / 8))
 	var revisions []batch
 	// Event sizes are unknown, so read backwards in small steps to stay near the budget.
-	last, size := to, 0
+	last := to
+	size := 0
 	for step := int64(few); last >= from && size < budget; {
 		first := max(last-step+1, from)
 		part, partSize, err := h.readChanges(first, last, 2*budget)

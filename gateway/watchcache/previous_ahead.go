@@ -21,10 +21,12 @@ const (
 // Writes share their disk operations. A watch that waited for one read after the other would fall ever further behind them.
 func (h *Hub) LoadPrevious(events []*Event) int {
 	events = events[:min(len(events), maxEventsAhead)]
-	missing, first := 0, (*Event)(nil)
+	missing := 0
+	first := (*Event)(nil)
 	for _, e := range events {
 		if !e.creates() && !e.unshared && e.prev.Load() == nil && !e.lacksPrev.Load() {
-			missing, first = missing+1, cmp.Or(first, e)
+			missing++
+			first = cmp.Or(first, e)
 		}
 	}
 	if missing < 2*readsPerHelper {

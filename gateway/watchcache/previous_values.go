@@ -62,7 +62,11 @@ func (p *previousValues) queueOf(v *lastVersion) *versionQueue {
 	return &p.large
 }
 
-func (p *previousValues) clear() { p.byKey, p.small, p.large = nil, versionQueue{}, versionQueue{} }
+func (p *previousValues) clear() {
+	p.byKey = nil
+	p.small = versionQueue{}
+	p.large = versionQueue{}
+}
 
 // record makes e the newest version of its key. It returns the previous version, or nil if that is unknown. A key that
 // nobody watches is forgotten instead.

@@ -20,7 +20,8 @@ func (s *Stream) RequestProgress() {
 	h := s.hub
 	need := max(h.window.published.Load(), h.source.Revision())
 	if s.allBegun(need) {
-		s.minProgress, s.lastRequested = cmp.Or(s.minProgress, need), max(s.lastRequested, need)
+		s.minProgress = cmp.Or(s.minProgress, need)
+		s.lastRequested = max(s.lastRequested, need)
 		s.newRequest = true
 	}
 }
@@ -98,7 +99,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		}
 		return false
 	}
-	s.minProgress, s.barrier = 0, 0
+	s.minProgress = 0
+	s.barrier = 0
 	if s.lastRequested > progressRev {
 		s.minProgress = s.lastRequested
 	}

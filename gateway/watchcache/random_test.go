@@ -56,11 +56,15 @@ func randomRound(t *testing.T, seed uint64) {
 		MaxRevisionBytes: pick(0, 1, 3*eventOverhead),
 	}
 	t.Logf("%+v", cfg)
-	hub, store := NewHub(cfg), newFakeStore()
+	hub := NewHub(cfg)
+	store := newFakeStore()
 	hub.Start(store, 1)
 	defer hub.Close()
 
-	const clients, revisions = 8, 1500
+	const (
+		clients   = 8
+		revisions = 1500
+	)
 	m := &model{store: store, revisionChanged: make(chan struct{})}
 	var g errgroup.Group
 	for i := range clients {
@@ -99,7 +103,8 @@ type model struct {
 func (m *model) awaitRevision(revision int64) {
 	for {
 		m.mu.Lock()
-		changed, done := m.revisionChanged, m.done
+		changed := m.revisionChanged
+		done := m.done
 		m.mu.Unlock()
 		if done || m.store.Revision() >= revision {
 			return
@@ -119,7 +124,8 @@ func (m *model) broadcast(done bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	close(m.revisionChanged)
-	m.revisionChanged, m.done = make(chan struct{}), done
+	m.revisionChanged = make(chan struct{})
+	m.done = done
 }
 
 func randomKey(rnd *rand.Rand) string { return fmt.Sprintf("k%02d", rnd.IntN(20)) }
@@ -127,7 +133,8 @@ func randomKey(rnd *rand.Rand) string { return fmt.Sprintf("k%02d", rnd.IntN(20)
 // publishBulk publishes events revision by revision, and turns some of their deletions into bulk deletes.
 func publishBulk(hub *Hub, rnd *rand.Rand, events []*mvccpb.Event) {
 	for len(events) > 0 {
-		rev, n := events[0].Kv.ModRevision, 1
+		rev := events[0].Kv.ModRevision
+		n := 1
 		for n < len(events) && events[n].Kv.ModRevision == rev {
 			n++
 		}
@@ -156,7 +163,8 @@ func (m *model) write(hub *Hub, rnd *rand.Rand, revisions int64) {
 			var changes []change
 			keys := map[string]bool{}
 			for range 1 + rnd.IntN(1+rnd.IntN(12)) {
-				key, value := randomKey(rnd), fmt.Sprint(rnd.Int())
+				key := randomKey(rnd)
+				value := fmt.Sprint(rnd.Int())
 				if rnd.IntN(4) == 0 {
 					value = ""
 				}
@@ -391,7 +399,8 @@ func (c *client) check(d *Delivery) error {
 }
 
 func (c *client) checkEvent(w *watcherState, e *Event, want *mvccpb.Event) error {
-	ev, rev := e.Plain(), want.Kv.ModRevision
+	ev := e.Plain()
+	rev := want.Kv.ModRevision
 	if ev.PrevKv != nil || ev.Type != want.Type || ev.Kv.ModRevision != rev ||
 		string(ev.Kv.Key) != string(want.Kv.Key) || string(ev.Kv.Value) != string(want.Kv.Value) {
 		return fmt.Errorf("got %v, want %v", ev, want)

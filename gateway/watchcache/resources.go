@@ -111,8 +111,12 @@ type resources struct {
 }
 
 func (rs *resources) init(cfg *Config, published *atomic.Int64) {
-	rs.mapper, rs.maxBytes, rs.defaultBufferSize, rs.sizes = cfg.Resources, cfg.MaxBytes, cfg.BufferEvents, cfg.BufferSizes
-	rs.published, rs.keepsDefaultSize = published, cfg.KeepsBufferEvents
+	rs.mapper = cfg.Resources
+	rs.maxBytes = cfg.MaxBytes
+	rs.defaultBufferSize = cfg.BufferEvents
+	rs.sizes = cfg.BufferSizes
+	rs.published = published
+	rs.keepsDefaultSize = cfg.KeepsBufferEvents
 	rs.ctx, rs.cancel = context.WithCancel(context.Background())
 	rs.byPath.Store(&map[string]*resource{})
 }
@@ -156,8 +160,10 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	}
 	rs.lastSerial++
 	r := &resource{path: string(path), name: name, serial: rs.lastSerial, sweptActivity: -1}
-	r.buffer.maxEvents, r.buffer.startRev = size, rs.bufferStartRev
-	r.buffer.total, r.objects.total = &rs.bytes, &rs.bytes
+	r.buffer.maxEvents = size
+	r.buffer.startRev = rs.bufferStartRev
+	r.buffer.total = &rs.bytes
+	r.objects.total = &rs.bytes
 	if !isNamed && !rs.keepsDefaultSize {
 		r.buffer.bufferTotal = &rs.eventBytes
 	}
@@ -239,7 +245,8 @@ func (rs *resources) invalidate(b *bulk) {
 // shrinkBuffers halves the largest event buffers until the total is within the limit.
 func (rs *resources) shrinkBuffers() {
 	for {
-		size, limit := rs.eventBytes.Load(), rs.recent.limit(rs.maxBytes)
+		size := rs.eventBytes.Load()
+		limit := rs.recent.limit(rs.maxBytes)
 		if size <= limit {
 			return
 		}
@@ -275,7 +282,8 @@ func (rs *resources) largestBuffer() (largest *eventBuffer) {
 	most := int64(0)
 	for _, r := range *rs.byPath.Load() {
 		if size := r.buffer.bytes.Load(); size > most {
-			largest, most = &r.buffer, size
+			largest = &r.buffer
+			most = size
 		}
 	}
 	return largest
@@ -406,7 +414,8 @@ func (rs *resources) load(r *resource) bool {
 		return false
 	}
 	defer func() { _ = cur.Close() }()
-	tree, size := newTree(), int64(0)
+	tree := newTree()
+	size := int64(0)
 	for cur.Next() {
 		kv, err := cur.KV(false)
 		if err != nil {

@@ -88,7 +88,8 @@ func (sp *span) takeIdleLocked() []*Watcher {
 func (sp *span) finish(revision int64) (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	sp.ended, sp.endedAt = true, revision
+	sp.ended = true
+	sp.endedAt = revision
 	sp.dropLocked(len(sp.log) - sp.head)
 	return sp.takeIdleLocked()
 }
@@ -115,7 +116,8 @@ func (sp *span) dropLocked(n int) {
 	sp.base += int64(n)
 	switch {
 	case sp.head == len(sp.log):
-		sp.log, sp.head = sp.log[:0], 0
+		sp.log = sp.log[:0]
+		sp.head = 0
 		if cap(sp.log) > 2*sp.maxEvents {
 			sp.log = nil
 		}
@@ -129,7 +131,8 @@ func (sp *span) dropLocked(n int) {
 // REQUIRES: w has read the whole log.
 func (sp *span) parkLocked(w *Watcher) {
 	w.cursor = sp.endSeqLocked()
-	w.round, w.idleIndex = sp.round, len(sp.idle)
+	w.round = sp.round
+	w.idleIndex = len(sp.idle)
 	sp.idle = append(sp.idle, w)
 	sp.maybeClearLocked()
 }
@@ -145,7 +148,8 @@ func (sp *span) leaveLocked(w *Watcher) {
 	if w.idle && w.round == sp.round {
 		last := len(sp.idle) - 1
 		moved := sp.idle[last]
-		sp.idle[w.idleIndex], moved.idleIndex = moved, w.idleIndex
+		sp.idle[w.idleIndex] = moved
+		moved.idleIndex = w.idleIndex
 		sp.idle[last] = nil
 		sp.idle = sp.idle[:last]
 	}

@@ -29,7 +29,9 @@ func toInfinity(end []byte) bool { return len(end) == 1 && end[0] == 0 }
 func (x *index) empty() bool { return len(x.exact) == 0 && x.tree == nil }
 
 func (x *index) clear() {
-	x.exact, x.ranges, x.tree = nil, nil, nil
+	x.exact = nil
+	x.ranges = nil
+	x.tree = nil
 }
 
 // get returns the span with the given key and range end, adding it if there is none.

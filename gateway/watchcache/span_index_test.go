@@ -21,7 +21,8 @@ func TestIndex(t *testing.T) {
 	for range 3000 {
 		switch rnd.IntN(3) {
 		case 0, 1:
-			key, end := letter()+letter(), ""
+			key := letter() + letter()
+			end := ""
 			switch rnd.IntN(4) {
 			case 0:
 			case 1:

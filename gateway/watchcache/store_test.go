@@ -59,9 +59,12 @@ func (s *fakeStore) apply(changes ...change) []*mvccpb.Event {
 			ev.Type = mvccpb.Event_DELETE
 			delete(s.latest, c.key)
 		} else {
-			ev.Kv.Value, ev.Kv.Version, ev.Kv.CreateRevision = []byte(c.value), 1, rev
+			ev.Kv.Value = []byte(c.value)
+			ev.Kv.Version = 1
+			ev.Kv.CreateRevision = rev
 			if before != nil {
-				ev.Kv.Version, ev.Kv.CreateRevision = before.Version+1, before.CreateRevision
+				ev.Kv.Version = before.Version + 1
+				ev.Kv.CreateRevision = before.CreateRevision
 			}
 			s.latest[c.key] = ev.Kv
 		}

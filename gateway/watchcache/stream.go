@@ -173,7 +173,8 @@ func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 		owner: watch.Owner, streamIndex: len(s.watchers),
 	}
 	if w.next <= 0 {
-		w.start, w.next = 0, revision+1
+		w.start = 0
+		w.next = revision + 1
 	}
 	if w.previous {
 		h.addPrevKVWatchers(1)
@@ -205,7 +206,8 @@ func (s *Stream) Remove(w *Watcher) {
 	}
 	last := len(s.watchers) - 1
 	moved := s.watchers[last]
-	s.watchers[w.streamIndex], moved.streamIndex = moved, w.streamIndex
+	s.watchers[w.streamIndex] = moved
+	moved.streamIndex = w.streamIndex
 	s.watchers[last] = nil
 	s.watchers = s.watchers[:last]
 }
@@ -272,7 +274,10 @@ func (s *Stream) Close() {
 	h.leave(s.watchers...)
 	s.finishDelivery()
 	h.streams.Add(-1)
-	s.watchers, s.work, s.nextWork, s.events = nil, nil, nil, nil
+	s.watchers = nil
+	s.work = nil
+	s.nextWork = nil
+	s.events = nil
 }
 
 // Next fills d with the next delivery: events, the end of a watch, or progress. It may block to read from the
@@ -320,11 +325,13 @@ func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 			if compacted := s.lostPrevious(w); compacted != 0 {
 				s.dropEvents()
 				s.Remove(w)
-				d.Revision, d.Compacted = 0, compacted
+				d.Revision = 0
+				d.Compacted = compacted
 			}
 		}
 		if len(s.events) > 0 || d.Compacted != 0 {
-			d.Watcher, d.Events = w, s.events
+			d.Watcher = w
+			d.Events = s.events
 			s.pendingEvents = int64(len(s.events))
 			s.hub.pending.Add(s.pendingEvents)
 			if len(s.events) > 0 {
@@ -354,14 +361,16 @@ func (s *Stream) finishDelivery() {
 
 func (s *Stream) dropEvents() {
 	clear(s.events)
-	s.events, s.bytes = s.events[:0], 0
+	s.events = s.events[:0]
+	s.bytes = 0
 	s.allowedBytes = 0
 }
 
 // collectLocked moves the watchers in s.inbox to s.nextWork, so that the next cycle serves them.
 func (s *Stream) collectLocked() {
 	for i, w := range s.inbox {
-		w.queued, w.idle = false, false
+		w.queued = false
+		w.idle = false
 		w.next = max(w.next, w.queuedFrom)
 		s.nextWork = append(s.nextWork, w)
 		s.inbox[i] = nil
@@ -375,7 +384,8 @@ func (s *Stream) beginCycle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.collectLocked()
-	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
+	s.work, s.nextWork = s.nextWork, s.work[:0]
+	s.workAt = 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
 		// Postpone the watchers that are waiting for the hub to read a bulk delete's events from the store. Also

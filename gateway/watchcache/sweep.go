@@ -10,7 +10,8 @@ func (h *Hub) Sweep() {
 	rs := &h.resources
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	all, retained := *rs.byPath.Load(), map[string]*resource{}
+	all := *rs.byPath.Load()
+	retained := map[string]*resource{}
 	if len(all) >= maxResources {
 		// The cache is full, so it may have turned resources away and missed their events. If such a resource is cached
 		// later, its event buffer must start after the missed events. So advance the start revision of new buffers.
@@ -18,7 +19,8 @@ func (h *Hub) Sweep() {
 	}
 	for path, r := range all {
 		if now := r.activity(); now != r.sweptActivity {
-			r.sweptActivity, retained[path] = now, r
+			r.sweptActivity = now
+			retained[path] = r
 			continue
 		}
 		// Drop the resource's events. Advance rs.bufferStartRev, where new buffers start, so that a future buffer does

@@ -111,7 +111,8 @@ func TestLimitIsCheckedUnderTheLock(t *testing.T) {
 		stacks := make([]byte, 1<<20)
 		return regexp.MustCompile(`Mutex\)\.Lock.*\n.*\n.*getOrCreate`).Match(stacks[:runtime.Stack(stacks, true)])
 	}, time.Minute, time.Millisecond, "getOrCreate does not wait for the lock")
-	before, full := rs.byPath.Load(), map[string]*resource{}
+	before := rs.byPath.Load()
+	full := map[string]*resource{}
 	for i := range maxResources {
 		full[fmt.Sprint(i)] = new(resource)
 	}

@@ -79,7 +79,10 @@ func sortEvents(events []*Event) keyedEvents {
 }
 
 // A key range is dense if it has more than minDenseEvents, and more than 1/denseShare of a segment's events.
-const minDenseEvents, denseShare = 64, 16
+const (
+	minDenseEvents = 64
+	denseShare     = 16
+)
 
 // isDense reports whether a scan of the segment is the better way to read [start, end). A scan can stop after a short
 // chunk, but find collects and sorts all events of the range.
@@ -174,7 +177,8 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bul
 	n := seg.n.Load()
 	if n == segmentBatches || (n > 0 && (bulkDelete != nil || seg.bulk != nil || seg.bytes >= w.limit()/8)) {
 		seg = w.extend(seg, before)
-		n, addedSegment = 0, true
+		n = 0
+		addedSegment = true
 	}
 	if bulkDelete != nil {
 		w.mu.Lock()

@@ -51,7 +51,8 @@ type tarWriter struct {
 
 func (t *tarWriter) header(h *tar.Header) bool {
 	if t.err == nil {
-		h.ModTime, h.Format = t.r.time, tar.FormatPAX
+		h.ModTime = t.r.time
+		h.Format = tar.FormatPAX
 		t.err = t.WriteHeader(h)
 	}
 	return t.err == nil

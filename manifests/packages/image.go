@@ -68,7 +68,9 @@ func (r *release) writeImages(p *program) error {
 		return err
 	}
 	config = config.DeepCopy()
-	config.OS, config.Architecture, config.Created = "linux", p.arch, created
+	config.OS = "linux"
+	config.Architecture = p.arch
+	config.Created = created
 	config.Config = v1.Config{
 		User: "65532:65532", WorkingDir: "/var/lib/pebbledash",
 		Env:          []string{"PATH=/usr/local/bin"},
@@ -83,8 +85,10 @@ func (r *release) writeImages(p *program) error {
 	}
 	// The second image starts like etcd's. Only root can read the keys and the data that etcd's image leaves.
 	likeEtcd := config.DeepCopy()
-	likeEtcd.Config.User, likeEtcd.Config.WorkingDir = "0:0", "/"
-	likeEtcd.Config.Entrypoint, likeEtcd.Config.Cmd = nil, []string{"/usr/local/bin/etcd"}
+	likeEtcd.Config.User = "0:0"
+	likeEtcd.Config.WorkingDir = "/"
+	likeEtcd.Config.Entrypoint = nil
+	likeEtcd.Config.Cmd = []string{"/usr/local/bin/etcd"}
 	return errors.Join(r.writeImage(img, config, "pebbledash", ".oci.tar"), r.writeImage(img, likeEtcd, "pebbledash/etcd", ".etcd.tar"))
 }
 
@@ -94,7 +98,8 @@ func (r *release) writeImage(img v1.Image, config *v1.ConfigFile, repository, su
 	if err != nil {
 		return err
 	}
-	name, arch := "localhost/"+repository+":"+r.version, config.Architecture
+	name := "localhost/" + repository + ":" + r.version
+	arch := config.Architecture
 	folder := filepath.Join(r.work, "image-"+arch+suffix)
 	files, err := layout.Write(folder, empty.Index)
 	if err != nil {

@@ -42,7 +42,8 @@ func TestInstalled(t *testing.T) {
 	for _, kind := range []string{"deb", "rpm"} {
 		t.Run(kind, func(t *testing.T) {
 			machine := packageArch(kind)
-			file, newer := globOne(t, "../../dist/*"+machine+"."+kind), globOne(t, r.out+"/*."+kind)
+			file := globOne(t, "../../dist/*"+machine+"."+kind)
+			newer := globOne(t, r.out+"/*."+kind)
 			boot(t, file, newer, "../../docs/configuration.md")
 		})
 	}

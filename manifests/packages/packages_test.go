@@ -33,7 +33,8 @@ func buildTestRelease(t *testing.T, version string) *release {
 		completions: map[string][]byte{"bash": []byte("b"), "fish": []byte("f"), "zsh": []byte("z")},
 	}
 	require.NoError(t, os.WriteFile(p.binary, []byte("program"), 0o600))
-	p.etcdctl, p.etcdutl = p.binary, p.binary
+	p.etcdctl = p.binary
+	p.etcdutl = p.binary
 	for _, step := range []func(*program) error{r.writeArchive, r.writePackages, r.writeImages} {
 		require.NoError(t, step(p))
 	}

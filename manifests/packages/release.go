@@ -168,7 +168,8 @@ func (r *release) buildEtcdTools(p *program) error {
 
 func (r *release) gatherLicenses(p *program) (err error) {
 	cmd := exec.Command(filepath.Join(r.root, "manifests/packages/licenses.sh"))
-	cmd.Env, cmd.Stderr = append(os.Environ(), "GOOS=linux", "GOARCH="+p.arch), os.Stderr
+	cmd.Env = append(os.Environ(), "GOOS=linux", "GOARCH="+p.arch)
+	cmd.Stderr = os.Stderr
 	if p.licenses, err = cmd.Output(); err != nil {
 		return fmt.Errorf("cannot gather the licences: %w", err)
 	}
@@ -178,7 +179,8 @@ func (r *release) gatherLicenses(p *program) (err error) {
 // libc returns the version of the C library that the given compiler uses. The version comes from <features.h>.
 func libc(compiler string) (string, error) {
 	cmd := exec.Command(compiler, "-E", "-P", "-")
-	cmd.Stdin, cmd.Stderr = strings.NewReader("#include <features.h>\n__GLIBC__ __GLIBC_MINOR__\n"), os.Stderr
+	cmd.Stdin = strings.NewReader("#include <features.h>\n__GLIBC__ __GLIBC_MINOR__\n")
+	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
 		return "", fmt.Errorf("cannot get the version of the C library from %s: %w", compiler, err)

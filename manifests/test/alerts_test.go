@@ -124,7 +124,8 @@ func knownPeers(n int) string {
 func TestAlerts(t *testing.T) {
 	groups, errs := rulefmt.Parse([]byte(read(t, root+"/monitoring/rules.yaml")), false, model.LegacyValidation, promQLParser, slog.New(slog.DiscardHandler))
 	require.Empty(t, errs)
-	alerts, records := map[string]string{}, map[string]string{}
+	alerts := map[string]string{}
+	records := map[string]string{}
 	for _, g := range groups.Groups {
 		for _, r := range g.Rules {
 			if r.Alert != "" {

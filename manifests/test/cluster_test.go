@@ -40,7 +40,8 @@ func TestClusterScript(t *testing.T) {
 		require.NoError(t, cmd.Start())
 		defer func() { require.NoError(t, errors.Join(cmd.Cancel(), cmd.Wait())) }()
 
-		url, printed := "", false
+		url := ""
+		printed := false
 		for lines := bufio.NewScanner(out); !printed && lines.Scan(); {
 			url, printed = strings.CutPrefix(lines.Text(), "console: ")
 		}

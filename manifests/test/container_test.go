@@ -25,7 +25,9 @@ func checkContainerfile(t *testing.T, content string) error {
 	if len(stages) != 3 {
 		return fmt.Errorf("there are %d stages", len(stages))
 	}
-	build, likeEtcd, last := stages[0], stages[1], stages[2]
+	build := stages[0]
+	likeEtcd := stages[1]
+	last := stages[2]
 	if likeEtcd.BaseName != last.BaseName || fmt.Sprint(likeEtcd.Commands[0]) != fmt.Sprint(last.Commands[0]) {
 		return errors.New("the two images have different programs")
 	}

@@ -21,7 +21,8 @@ func complete(o *options.Options, flags *pflag.FlagSet) error {
 }
 
 func newFlags() (*options.Options, *pflag.FlagSet) {
-	o, flags := options.New(), pflag.NewFlagSet("pebbledash", pflag.ContinueOnError)
+	o := options.New()
+	flags := pflag.NewFlagSet("pebbledash", pflag.ContinueOnError)
 	for _, set := range o.Flags().FlagSets {
 		flags.AddFlagSet(set)
 	}

@@ -118,7 +118,8 @@ func (n *node) command(spec *corev1.PodSpec, c corev1.Container, pod, address st
 	}
 	// Simulate a read-only root file system.
 	cmd.Env = []string{"TMPDIR=" + tmp, "HOME=/nonexistent"}
-	cmd.Stdout, cmd.Stderr = n.t.Output(), n.t.Output()
+	cmd.Stdout = n.t.Output()
+	cmd.Stderr = n.t.Output()
 	return cmd
 }
 

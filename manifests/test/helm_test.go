@@ -34,7 +34,9 @@ func helm(t *testing.T, stdin string, args ...string) (string, error) {
 	}
 	var stdout, stderr bytes.Buffer
 	cmd := exec.CommandContext(t.Context(), program, args...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &stdout, &stderr
+	cmd.Stdin = strings.NewReader(stdin)
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
 	if err := cmd.Run(); err != nil {
 		return "", fmt.Errorf("%w: %s%s", err, &stdout, &stderr)
 	}
@@ -54,7 +56,8 @@ func render(t *testing.T, release, values string) *objects {
 	for name, value := range all.configMaps[0].Data {
 		c.Args = append(c.Args, strings.ToLower(strings.NewReplacer("ETCD_", "--", "_", "-").Replace(name))+"="+value)
 	}
-	c.EnvFrom, all.configMaps = nil, all.configMaps[1:]
+	c.EnvFrom = nil
+	all.configMaps = all.configMaps[1:]
 	return all
 }
 
@@ -78,11 +81,13 @@ func TestChartEqualsStatefulSet(t *testing.T) {
 	require.NoError(t, checkCertificates(all))
 	require.Len(t, all.budgets, 1)
 
-	want, got := plain.pods[0], all.pods[0]
+	want := plain.pods[0]
+	got := all.pods[0]
 	for _, spec := range []*corev1.PodSpec{want.spec, got.spec} {
 		c := &spec.Containers[0]
 		differs := regexp.MustCompile("^--(initial-cluster-token|auto-join)=").MatchString
-		c.Args, c.Env = slices.Sorted(slices.Values(slices.DeleteFunc(argsOf(*c, "pebbledash-0"), differs))), nil
+		c.Args = slices.Sorted(slices.Values(slices.DeleteFunc(argsOf(*c, "pebbledash-0"), differs)))
+		c.Env = nil
 		// Ignore the label selectors, because the chart sets more labels than the plain manifests do.
 		apart := spec.Affinity.PodAntiAffinity
 		apart.RequiredDuringSchedulingIgnoredDuringExecution[0].LabelSelector = nil
@@ -107,7 +112,8 @@ func TestChartOfOneMember(t *testing.T) {
 func TestChartWithAllOptions(t *testing.T) {
 	all := render(t, "other", read(t, "testdata/everything.yaml"))
 	require.Len(t, all.pods, 2)
-	follow, members := all.pods[0], all.pods[1]
+	follow := all.pods[0]
+	members := all.pods[1]
 	require.NoError(t, checkPod(t, members))
 	require.NoError(t, checkServices(members, all.services))
 	require.NoError(t, checkCertificates(all))
@@ -198,7 +204,8 @@ func TestChartRefusesInvalidValues(t *testing.T) {
 func TestChartOfDrill(t *testing.T) {
 	all := render(t, "pebbledash", `{restore: {at: 5, repository: 's3://b/production', encryptionKeySecret: complete},
   backup: {repository: 's3://b/drill', encryptionKeySecret: writer, follow: {enabled: true}}}`)
-	follow, members := all.pods[0].spec, all.pods[1].spec
+	follow := all.pods[0].spec
+	members := all.pods[1].spec
 	require.Contains(t, members.InitContainers[0].Args, "--repository=s3://b/production")
 	require.Contains(t, follow.Containers[0].Args, "--repository=s3://b/drill")
 	require.True(t, mounted(follow.Containers[0], "/tmp/scratch"))

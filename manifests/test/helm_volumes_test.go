@@ -42,7 +42,8 @@ func TestChartReplacesAllVolumes(t *testing.T) {
 		_ = running[ordinal].Wait()
 	}
 	startOnNewVolume := func(all *objects, ordinal int) {
-		name, spec := fmt.Sprint("pebbledash-", ordinal), all.pods[0].spec
+		name := fmt.Sprint("pebbledash-", ordinal)
+		spec := all.pods[0].spec
 		n.claims[name] = t.TempDir()
 		running[ordinal] = n.command(spec, spec.Containers[0], name, fmt.Sprint(n.network, 10+ordinal))
 		require.NoError(t, running[ordinal].Start())

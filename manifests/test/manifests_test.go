@@ -113,7 +113,8 @@ func TestManifests(t *testing.T) {
 func TestMutations(t *testing.T) {
 	for _, k := range kinds {
 		for i := 0; i < len(k.mutations); i += 2 {
-			was, is := k.mutations[i], k.mutations[i+1]
+			was := k.mutations[i]
+			is := k.mutations[i+1]
 			applied := 0
 			for _, file := range k.files(t) {
 				content := read(t, file)

@@ -50,7 +50,8 @@ func knownMetrics(t *testing.T) map[string]labels {
 			set[l] = true
 		}
 		if kind == "histogram" {
-			known[name+"_sum"], known[name+"_count"] = set, set
+			known[name+"_sum"] = set
+			known[name+"_count"] = set
 			name += "_bucket"
 			set = maps.Clone(set)
 			set["le"] = true

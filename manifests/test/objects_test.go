@@ -216,7 +216,8 @@ func portNames(c corev1.Container) map[string]int32 {
 
 // checkServices checks that the services select the pod and its ports, and that a StatefulSet's service exists.
 func checkServices(pod podInfo, services []*corev1.Service) error {
-	ports, found := portNames(pod.spec.Containers[0]), pod.service == ""
+	ports := portNames(pod.spec.Containers[0])
+	found := pod.service == ""
 	for _, s := range services {
 		found = found || s.Name == pod.service
 		for key, value := range s.Spec.Selector {

@@ -88,7 +88,8 @@ func TestManualTicker(t *testing.T) {
 // Timers and tickers fire in the order of their due times. Ties fire in the order in which they were started.
 func TestManualOrder(t *testing.T) {
 	c := NewManual(start)
-	late, early := c.NewTimer(3*time.Second), c.NewTimer(time.Second)
+	late := c.NewTimer(3 * time.Second)
+	early := c.NewTimer(time.Second)
 	ticker := c.NewTicker(time.Second)
 	require.Equal(t, 3, c.Timers())
 	c.Advance(2 * time.Second)
@@ -119,7 +120,8 @@ func TestManualWaitForTimers(t *testing.T) {
 func TestReal(t *testing.T) {
 	var c Clock = Real{}
 	before := c.Now()
-	timer, ticker := c.NewTimer(time.Hour), c.NewTicker(time.Hour)
+	timer := c.NewTimer(time.Hour)
+	ticker := c.NewTicker(time.Hour)
 	require.True(t, timer.Reset(time.Millisecond))
 	<-timer.C()
 	require.False(t, timer.Stop())

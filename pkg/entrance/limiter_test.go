@@ -103,7 +103,10 @@ func TestOldestSilentConnectionIsEvicted(t *testing.T) {
 // either evict another connection from the same address, or be refused.
 func TestPerAddressLimit(t *testing.T) {
 	r := newLimiterRig(t, 8, 4)
-	const greedy, other = "2001:db8::1", "10.0.0.1"
+	const (
+		greedy = "2001:db8::1"
+		other  = "10.0.0.1"
+	)
 	first, _, ok := r.connect(other, false)
 	require.True(t, ok)
 	for i := range 20 {

@@ -32,7 +32,8 @@ func isSkipped(folder string) bool {
 // TestLinks checks that every Markdown link leads to an existing file or heading, and that every
 // page named in code or scripts exists.
 func TestLinks(t *testing.T) {
-	links, names := 0, 0
+	links := 0
+	names := 0
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err

@@ -17,7 +17,8 @@ const manyMethods = 10
 
 // TestTypesAreInTheirFiles checks the rules of STYLE.md for the file that declares a type.
 func TestTypesAreInTheirFiles(t *testing.T) {
-	fset, packages := token.NewFileSet(), map[string][]*ast.File{}
+	fset := token.NewFileSet()
+	packages := map[string][]*ast.File{}
 	// stems holds the folder and the stem of each source file.
 	stems := map[[2]string]bool{}
 	for _, path := range goFiles(t) {
@@ -36,7 +37,8 @@ func TestTypesAreInTheirFiles(t *testing.T) {
 		require.NoError(t, err)
 		for _, typ := range p.Types {
 			path := fset.Position(typ.Decl.Pos()).Filename
-			name, stem := strings.ToLower(typ.Name), stemOf(path)
+			name := strings.ToLower(typ.Name)
+			stem := stemOf(path)
 			methods := 0
 			for _, m := range typ.Methods {
 				if m.Level == 0 { // Do not count the methods of embedded types.

@@ -21,8 +21,12 @@ func Wrap(c net.Conn) net.Conn {
 		return c
 	}
 	w := &conn{TCPConn: tcp}
-	w.in.op, w.in.wait, w.in.try = "read", raw.Read, w.in.tryRead
-	w.out.op, w.out.wait, w.out.try = "write", raw.Write, w.out.tryWrite
+	w.in.op = "read"
+	w.in.wait = raw.Read
+	w.in.try = w.in.tryRead
+	w.out.op = "write"
+	w.out.wait = raw.Write
+	w.out.try = w.out.tryWrite
 	return w
 }
 
@@ -64,7 +68,9 @@ func (c *conn) Write(b []byte) (int, error) { return c.transfer(&c.out, b) }
 func (c *conn) transfer(d *direction, b []byte) (int, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.buf, d.done, d.err = b, 0, nil
+	d.buf = b
+	d.done = 0
+	d.err = nil
 	err := d.wait(d.try)
 	d.buf = nil
 	if err != nil {
@@ -86,7 +92,8 @@ func (d *direction) tryRead(fd uintptr) bool {
 		case errors.Is(err, syscall.EAGAIN):
 			return false
 		default:
-			d.done, d.err = max(n, 0), err
+			d.done = max(n, 0)
+			d.err = err
 			return true
 		}
 	}
@@ -100,7 +107,8 @@ func (d *direction) tryWrite(fd uintptr) bool {
 		case errors.Is(err, syscall.EAGAIN):
 			return false
 		default:
-			d.done, d.err = d.done+max(n, 0), err
+			d.done += max(n, 0)
+			d.err = err
 		}
 	}
 	return true

@@ -24,7 +24,10 @@ func pipe() (c1, c2 net.Conn, stop func(), err error) {
 	if c2, err = l.Accept(); err != nil {
 		return nil, nil, nil, err
 	}
-	return Wrap(c1), Wrap(c2), func() { _, _ = c1.Close(), c2.Close() }, nil
+	return Wrap(c1), Wrap(c2), func() {
+		_ = c1.Close()
+		_ = c2.Close()
+	}, nil
 }
 
 // TestConn runs the standard test suite for net.Conn implementations: deadlines, closing and concurrent calls.

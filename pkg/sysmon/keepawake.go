@@ -12,7 +12,8 @@ import (
 
 const (
 	// KeepAwake is active only between minRate and maxRate writes per second. Outside this range it saves no CPU time.
-	minRate, maxRate = 50, 5000
+	minRate = 50
+	maxRate = 5000
 	// KeepAwake pauses while the process uses more than maxProcessors CPU cores. KeepAwake occupies one of the
 	// GOMAXPROCS scheduler slots, and a busy server may need them all.
 	maxProcessors = 1
@@ -34,7 +35,9 @@ func KeepAwake(ctx context.Context, c clock.Clock, writeCount func() int64) {
 
 func keepAwake(ctx context.Context, c clock.Clock, writes func() int64, cpuTime func() time.Duration, hold func()) {
 	for isModerateLoad := false; ctx.Err() == nil; {
-		began, writesBefore, cpuBefore := c.Now(), writes(), cpuTime()
+		began := c.Now()
+		writesBefore := writes()
+		cpuBefore := cpuTime()
 		if isModerateLoad {
 			for ctx.Err() == nil && c.Since(began) < sampleInterval {
 				hold()

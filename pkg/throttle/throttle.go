@@ -27,6 +27,7 @@ func (t *Throttle) Allow(now time.Time) (skipped int, ok bool) {
 		return 0, false
 	}
 	skipped = t.skipped
-	t.last, t.skipped = now, 0
+	t.last = now
+	t.skipped = 0
 	return skipped, true
 }

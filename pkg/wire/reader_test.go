@@ -20,7 +20,9 @@ func FuzzReader(f *testing.F) {
 		input := append(bytes.Clone(whole), 0)
 		for n := range len(input) + 1 {
 			r := NewReader(input[:n])
-			gotKind, gotNumber, gotText := r.Byte(), r.Int(), r.Bytes()
+			gotKind := r.Byte()
+			gotNumber := r.Int()
+			gotText := r.Bytes()
 			if n < len(whole) {
 				require.Nil(t, gotText)
 				require.Zero(t, r.Len())

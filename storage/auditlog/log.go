@@ -184,7 +184,8 @@ func (l *Log) enqueue(r row) error {
 	if l.queuedBytes+len(r.value) > maxQueuedBytes {
 		return errQueueFull
 	}
-	l.queue, l.queuedBytes = append(l.queue, r), l.queuedBytes+len(r.value)
+	l.queue = append(l.queue, r)
+	l.queuedBytes += len(r.value)
 	l.cfg.Metrics.queuedBytes.Set(float64(l.queuedBytes))
 	select {
 	case l.wake <- struct{}{}:
@@ -223,7 +224,8 @@ func (l *Log) runWriter(ctx context.Context) {
 func (l *Log) writeQueue() {
 	l.mu.Lock()
 	rows := l.queue
-	l.queue, l.queuedBytes = nil, 0
+	l.queue = nil
+	l.queuedBytes = 0
 	l.cfg.Metrics.queuedBytes.Set(0)
 	l.mu.Unlock()
 	for len(rows) > 0 {
@@ -277,7 +279,9 @@ func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 			return err
 		}
 		defer func() { err = errors.Join(err, it.Close()) }()
-		name, first, read := key[len(resource):], from.UnixMilli(), 0
+		name := key[len(resource):]
+		first := from.UnixMilli()
+		read := 0
 		for class, duration := range durationClasses {
 			last := to.Add(duration).UnixMilli()
 			for minute := minuteOf(first); minute <= minuteOf(last); minute++ {

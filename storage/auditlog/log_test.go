@@ -105,7 +105,8 @@ func TestFind(t *testing.T) {
 
 func TestRequestsExpireWithTheHistory(t *testing.T) {
 	cfg, now := testConfig()
-	l, at := openIdle(t, cfg), now.Now()
+	l := openIdle(t, cfg)
+	at := now.Now()
 	l.Add(request(pod, "alice", at, 0))
 	l.Add(request(secret, "bob", at, 0))
 	l.writeQueue()
@@ -128,7 +129,10 @@ func TestRequestsExpireWithTheHistory(t *testing.T) {
 func TestAuditLogIsCompressed(t *testing.T) {
 	cfg, now := testConfig()
 	l := openIdle(t, cfg)
-	const requests, nameBytes = 1000, 100
+	const (
+		requests  = 1000
+		nameBytes = 100
+	)
 	for i := range requests {
 		l.Add(request(fmt.Sprint(pod, i), strings.Repeat("u", nameBytes), now.Now(), 0))
 	}
@@ -141,7 +145,8 @@ func TestAuditLogIsCompressed(t *testing.T) {
 func TestAuditLogIsBounded(t *testing.T) {
 	cfg, now := testConfig()
 	cfg.MaxBytes = 1 << 20
-	l, first := openIdle(t, cfg), now.Now()
+	l := openIdle(t, cfg)
+	first := now.Now()
 	var name string
 	for range 100 {
 		now.Advance(time.Minute)
@@ -189,7 +194,8 @@ func TestFindWithDeletedCandidate(t *testing.T) {
 func TestFollow(t *testing.T) {
 	cfg, now := testConfig()
 	origin := openIdle(t, cfg)
-	cfg.FS, cfg.Metrics = engine.NewMem(), NewMetrics(nil)
+	cfg.FS = engine.NewMem()
+	cfg.Metrics = NewMetrics(nil)
 	cfg.Fetch = func(_ context.Context, _ uint64, cursor []byte) ([]byte, error) { return origin.Outbox(cursor) }
 	const requests = 600 // enough to need several calls of Outbox
 	for i := range requests {
@@ -255,7 +261,8 @@ func TestCorruptBlock(t *testing.T) {
 func checkReplaced(t *testing.T, damage func(path string) error) {
 	t.Helper()
 	cfg, now := testConfig()
-	cfg.Dir, cfg.FS = t.TempDir(), engine.OSFS()
+	cfg.Dir = t.TempDir()
+	cfg.FS = engine.OSFS()
 	l, err := open(cfg)
 	require.NoError(t, err)
 	l.Add(request(pod, "alice", now.Now(), 0))
@@ -313,7 +320,9 @@ func TestFollowAfterClockWasAhead(t *testing.T) {
 	cfg.Fetch = func(_ context.Context, _ uint64, cursor []byte) ([]byte, error) { return origin.Outbox(cursor) }
 	l := openIdle(t, cfg)
 	for _, at := range []time.Time{now.Now().AddDate(1, 0, 0), now.Now()} {
-		cfg.FS, cfg.Metrics, cfg.Clock = engine.NewMem(), NewMetrics(nil), clock.NewManual(at)
+		cfg.FS = engine.NewMem()
+		cfg.Metrics = NewMetrics(nil)
+		cfg.Clock = clock.NewManual(at)
 		origin = openIdle(t, cfg)
 		origin.Add(request(pod, "alice", at, 0))
 		origin.writeQueue()

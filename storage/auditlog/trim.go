@@ -65,7 +65,8 @@ func (l *Log) trim(ctx context.Context) error {
 
 // measure returns the log's size on disk. If the log is over its limit, measure first frees the space of deleted rows.
 func (l *Log) measure(ctx context.Context) (int64, error) {
-	lower, upper := tableBounds(tableOutbox).LowerBound, tableBounds(tableRequests).UpperBound
+	lower := tableBounds(tableOutbox).LowerBound
+	upper := tableBounds(tableRequests).UpperBound
 	used, err := l.db.EstimateDiskUsage(lower, upper)
 	if err != nil || int64(used) <= l.cfg.MaxBytes {
 		return int64(used), err
@@ -89,7 +90,8 @@ func (l *Log) nextFloor(floor, now, excessBytes int64) (int64, error) {
 	for _, first := range resources {
 		oldest = min(oldest, first)
 	}
-	low, high := max(floor, oldest)+1, now
+	low := max(floor, oldest) + 1
+	high := now
 	for low < high {
 		middle := (low + high + 1) / 2
 		size, err := l.db.EstimateDiskUsage(numberKey(tableOutbox, 0), numberKey(tableOutbox, uint64(middle*int64(time.Minute))))

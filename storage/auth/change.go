@@ -73,7 +73,8 @@ func (st *State) ChangePassword(name string, hash []byte) ([]Write, error) {
 		return nil, err
 	}
 	u := *old
-	u.Password, u.PasswordRevision = nil, st.revision+1
+	u.Password = nil
+	u.PasswordRevision = st.revision + 1
 	if !u.NoPassword {
 		u.Password = hash
 	}

@@ -71,7 +71,8 @@ func TestSpans(t *testing.T) {
 			to := from + 1 + r.IntN(keys-from)
 			p := Permission{Key: key(from), End: key(to)}
 			if r.IntN(5) == 0 {
-				p.End, to = unboundedEnd, keys+1
+				p.End = unboundedEnd
+				to = keys + 1
 			}
 			s = append(s, spanOf(p))
 			for i := from; i < to; i++ {

@@ -27,7 +27,8 @@ func (st *State) Buckets() (map[string]map[string][]byte, error) {
 	if st.enabled {
 		enabled = 1
 	}
-	users, roles := map[string][]byte{}, map[string][]byte{}
+	users := map[string][]byte{}
+	roles := map[string][]byte{}
 	for name, u := range st.users {
 		data, err := proto.Marshal(&authpb.User{
 			Name: []byte(name), Password: u.Password, Roles: u.Roles,
@@ -63,7 +64,8 @@ func (st *State) Buckets() (map[string]map[string][]byte, error) {
 // FromBuckets converts the auth data in etcd's bbolt buckets to rows of our auth table, in a fixed order. It returns no
 // rows if auth was never configured. The secret for signing tokens is created later, at the first login.
 func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
-	users, roles := buckets[bucketUsers], buckets[bucketRoles]
+	users := buckets[bucketUsers]
+	roles := buckets[bucketRoles]
 	m := metaRow{Revision: firstRevision}
 	if row := buckets[bucketAuth][rowRevision]; len(row) == 8 {
 		m.Revision = max(m.Revision, binary.BigEndian.Uint64(row))

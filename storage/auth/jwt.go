@@ -64,7 +64,8 @@ func newJWTs(c *TokenConfig, options map[string]string) (*jwts, error) {
 		if len(pem.private) == 0 {
 			return nil, errMissingKey
 		}
-		j.private, j.public = pem.private, pem.private
+		j.private = pem.private
+		j.public = pem.private
 	default:
 		err = fmt.Errorf("auth: unsupported signing method: %T", j.method)
 	}
@@ -90,7 +91,8 @@ func parseKeyPair[Public, Private any](
 		if err != nil {
 			return err
 		}
-		j.private, j.public = key, any(key).(crypto.Signer).Public()
+		j.private = key
+		j.public = any(key).(crypto.Signer).Public()
 	}
 	if len(public) > 0 {
 		key, err := parsePublic(pemfile.StripParameters(public))

@@ -170,7 +170,8 @@ func (t *simpleTokens) parse(secret, token string) *seenToken {
 	if err != nil || len(b) < tokenUserOffset+tokenSignatureLen || !t.accepts(b[0], t.now()) || secret == "" {
 		return nil
 	}
-	signed, signature := b[:len(b)-tokenSignatureLen], b[len(b)-tokenSignatureLen:]
+	signed := b[:len(b)-tokenSignatureLen]
+	signature := b[len(b)-tokenSignatureLen:]
 	if !slices.ContainsFunc(t.keys(secret, signed), func(key []byte) bool {
 		return hmac.Equal(signature, sign(key, secret, signed))
 	}) {

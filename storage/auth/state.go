@@ -98,7 +98,8 @@ func Load(version int64, rows map[string][]byte) (*State, error) {
 		case key == metaKey:
 			var m metaRow
 			err = json.Unmarshal(value, &m)
-			st.enabled, st.revision = m.Enabled, m.Revision
+			st.enabled = m.Enabled
+			st.revision = m.Revision
 		case key == secretKey:
 			st.secret = string(value)
 		case isUser:
@@ -176,7 +177,8 @@ func (st *State) permittedKeys(a *account) (read, write spans) {
 				}
 			}
 		}
-		a.read, a.write = a.read.merge(), a.write.merge()
+		a.read = a.read.merge()
+		a.write = a.write.merge()
 	})
 	return a.read, a.write
 }

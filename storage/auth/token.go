@@ -76,7 +76,8 @@ func NewTokensFactory(c TokenConfig) (TokensFactory, error) {
 // are not an error.
 func ParseTokenSpec(spec string) (kind string, options map[string]string, err error) {
 	parts := strings.Split(spec, ",")
-	kind, options = parts[0], map[string]string{}
+	kind = parts[0]
+	options = map[string]string{}
 	for _, pair := range parts[1:] {
 		name, value, ok := strings.Cut(pair, "=")
 		if _, isDuplicate := options[name]; !ok || isDuplicate || strings.Contains(value, "=") {

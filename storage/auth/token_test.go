@@ -93,7 +93,8 @@ func requireTokenAccepted(t *testing.T, tokens Tokens, st *State, token, user st
 func TestSimpleTokens(t *testing.T) {
 	clk := clock.NewManual(startTime)
 	of := testTokensFactory(t, "simple", clk, nil)
-	first, second := of(1), of(2)
+	first := of(1)
+	second := of(2)
 	tb := sampleTable(t)
 	st := tb.do(t, enable)
 	alice := mustIssue(t, first, st, "alice")
@@ -140,8 +141,10 @@ func TestSimpleTokensAreInvalidated(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			tb := sampleTable(t)
 			of := testTokensFactory(t, "simple", clock.NewManual(startTime), nil)
-			tokens, st := of(1), tb.do(t, enable)
-			alice, bob := mustIssue(t, tokens, st, "alice"), mustIssue(t, tokens, st, "bob")
+			tokens := of(1)
+			st := tb.do(t, enable)
+			alice := mustIssue(t, tokens, st, "alice")
+			bob := mustIssue(t, tokens, st, "bob")
 			requireTokenAccepted(t, tokens, st, alice, "alice")
 			st = tb.do(t, c...)
 			requireTokenRefused(t, tokens, st, alice)
@@ -156,7 +159,8 @@ func TestSimpleTokensAreInvalidated(t *testing.T) {
 func TestSimpleTokenExpiry(t *testing.T) {
 	clk := clock.NewManual(startTime)
 	of := testTokensFactory(t, "simple", clk, nil)
-	used, other := of(1), of(2)
+	used := of(1)
+	other := of(2)
 	st := sampleTable(t).do(t, enable)
 	alice := mustIssue(t, used, st, "alice")
 	for range 5 { // each use extends the token by a minute
@@ -181,9 +185,12 @@ func TestSimpleTokensWithClockSkew(t *testing.T) {
 	st := sampleTable(t).do(t, enable)
 	for _, made := range []uint64{1, 2, 3} {
 		for _, shown := range []uint64{1, 2, 3} {
-			maker, early, late := m(made, times), m(shown, times), m(shown, times)
+			maker := m(made, times)
+			early := m(shown, times)
+			late := m(shown, times)
 			if made == shown {
-				early, late = maker, maker
+				early = maker
+				late = maker
 			}
 			token := mustIssue(t, maker, st, "alice")
 			clk.Advance(59 * time.Second)
@@ -201,16 +208,19 @@ func TestSimpleTokensWithClockSkew(t *testing.T) {
 // keys. Backups contain that secret, so it must be useless for forging tokens afterwards. Clients must not notice the
 // upgrade.
 func TestSimpleTokensCannotBeForgedFromBackup(t *testing.T) {
-	clk, upgrading := clock.NewManual(startTime), true
+	clk := clock.NewManual(startTime)
+	upgrading := true
 	m, err := NewTokensFactory(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
 	require.NoError(t, err)
 	st := sampleTable(t).do(t, enable)
 	members := fakeMembers{clock: clk, upgrading: &upgrading}
-	first, second := m(1, members), m(2, members)
+	first := m(1, members)
+	second := m(2, members)
 	// forge acts as an attacker who has read the cluster's signing secret from a backup.
 	forge := func() string { return mustIssue(t, m(3, fakeMembers{clock: clk, upgrading: &upgrading}), st, "alice") }
 
-	old, forged := mustIssue(t, first, st, "alice"), forge()
+	old := mustIssue(t, first, st, "alice")
+	forged := forge()
 	requireTokenAccepted(t, second, st, old, "alice")
 	requireTokenAccepted(t, first, st, forged, "alice")
 
@@ -276,7 +286,8 @@ func TestTokenCache(t *testing.T) {
 }
 
 func TestNoTokens(t *testing.T) {
-	tokens, st := testTokensFactory(t, "", clock.Real{}, nil)(1), sampleTable(t).do(t, enable)
+	tokens := testTokensFactory(t, "", clock.Real{}, nil)(1)
+	st := sampleTable(t).do(t, enable)
 	_, err := tokens.Issue(st, "alice")
 	require.ErrorIs(t, err, ErrAuthFailed)
 	requireTokenRefused(t, tokens, st, "x")

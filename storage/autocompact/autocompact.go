@@ -120,7 +120,8 @@ func (r *runner) compact(ctx context.Context) {
 		r.Logger.Warn("cannot compact the store", slog.Int64("revision", target), slog.Any("error", err))
 		return
 	}
-	r.lastTime, r.lastRevision = now, target
+	r.lastTime = now
+	r.lastRevision = target
 	if err == nil {
 		r.Logger.Info("compacted the store", slog.Int64("revision", target), slog.Duration("took", r.Clock.Since(now)))
 	}

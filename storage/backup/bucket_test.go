@@ -248,7 +248,8 @@ func TestLateManifest(t *testing.T) {
 			_, err := add(t.Context(), cfg, content{"x": strings.Repeat("larger than the increment", 10)}, manifestAt(revision), baseTime, 0)
 			require.NoError(t, err)
 		}
-		late, m := beginIncrement(t, cfg), manifestAt(7)
+		late := beginIncrement(t, cfg)
+		m := manifestAt(7)
 		if overtaken {
 			_, err := add(t.Context(), cfg, content{"y": "another checkpoint"}, manifestAt(6), baseTime, 0)
 			require.NoError(t, err)

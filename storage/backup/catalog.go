@@ -150,7 +150,8 @@ func (l *Line) Spans() (spans []Span) {
 		for _, later := range spans[first+1:] {
 			joined.steps = append(joined.steps, later.steps...)
 		}
-		joined.To, joined.steps = s.Point, append(joined.steps, s)
+		joined.To = s.Point
+		joined.steps = append(joined.steps, s)
 		spans = spans[:first+1]
 	}
 	return spans
@@ -174,7 +175,8 @@ type Hole struct {
 //
 // REQUIRES: span comes from l.Spans.
 func (l *Line) HoleAfter(span Span) *Hole {
-	h, segments := &Hole{From: span.To}, l.Segments
+	h := &Hole{From: span.To}
+	segments := l.Segments
 	numSegmentsUpTo := func(rev int64) int {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
@@ -182,13 +184,15 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		// Prune may have removed segments on purpose, so missing revisions count as a hole only if they make later
 		// segments unusable. Consider only the segments that end before the next backup's revision. The others remain
 		// usable, because a restore can start from that backup.
-		h.Bridged, segments = true, segments[:numSegmentsUpTo(l.Backups[i].Revision-1)]
+		h.Bridged = true
+		segments = segments[:numSegmentsUpTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[numSegmentsUpTo(span.To.Revision):]; len(segments) == 0 {
 		return nil
 	}
 	last := segments[len(segments)-1]
-	h.To, h.Next = Point{last.To, last.Time}, slices.MinFunc(segments, func(a, b Segment) int { return cmp.Compare(a.After, b.After) })
+	h.To = Point{last.To, last.Time}
+	h.Next = slices.MinFunc(segments, func(a, b Segment) int { return cmp.Compare(a.After, b.After) })
 	return h
 }
 

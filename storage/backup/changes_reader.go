@@ -62,7 +62,8 @@ func NewChangesReader(in io.Reader) (*ChangesReader, error) {
 		case r.kind == kindTable:
 			r.State.Tables = append(tables, mvcc.Table{Name: string(r.text()), Version: r.number()})
 		case r.kind == kindRow && len(tables) > 0:
-			t, key := &tables[len(tables)-1], string(r.text())
+			t := &tables[len(tables)-1]
+			key := string(r.text())
 			t.Rows = append(t.Rows, mvcc.RecordWrite{Key: key, Value: append([]byte{}, r.rest...)})
 		case r.kind == kindMoment:
 			r.Moments = append(r.Moments, mvcc.Moment{Revision: r.number(), Time: time.UnixMilli(r.number())})
@@ -95,7 +96,8 @@ func (r *ChangesReader) Versions(fn func(v *mvcc.Version, leaseTTL int64) error)
 		v.Head = mvcc.Head{Mod: v.Rev.Main, Create: r.number(), Version: r.number(), Lease: r.number()}
 		leaseTTL := r.number()
 		v.Key = r.text()
-		v.Value, v.Tombstone = r.rest, v.Head.Version == 0
+		v.Value = r.rest
+		v.Tombstone = v.Head.Version == 0
 		if v.Tombstone {
 			v.Head = mvcc.Head{}
 		}
@@ -156,7 +158,9 @@ func (r *ChangesReader) advance() {
 		r.err = fmt.Errorf("cannot read changes: %w", err)
 		return
 	}
-	r.kind, r.rest, r.sum = kind, r.payload.Bytes(), r.nextSum
+	r.kind = kind
+	r.rest = r.payload.Bytes()
+	r.sum = r.nextSum
 	r.nextSum = crc32.Update(crc32.Update(r.sum, castagnoli, binary.AppendUvarint([]byte{kind}, length)), castagnoli, r.rest)
 }
 

@@ -20,7 +20,8 @@ func sampleChanges(tb testing.TB) ([]byte, string) {
 		Leases: []mvcc.Lease{{ID: -1, TTL: 60, Remaining: 3}},
 		Tables: []mvcc.Table{{Name: "auth", Version: 2, Rows: []mvcc.RecordWrite{{Key: "k", Value: []byte("v")}}}},
 	}
-	moments, kept := []mvcc.Moment{{Revision: 7, Time: time.UnixMilli(1e12)}}, mvcc.Revision{Main: 3, Sub: 1}
+	moments := []mvcc.Moment{{Revision: 7, Time: time.UnixMilli(1e12)}}
+	kept := mvcc.Revision{Main: 3, Sub: 1}
 	var out bytes.Buffer
 	w, err := backup.NewChangesWriter(&out, head, &state, moments)
 	require.NoError(tb, err)

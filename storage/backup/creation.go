@@ -144,14 +144,16 @@ func (c *Creation) Write(ctx context.Context, f File, content io.Reader) error {
 		return c.writeError(err)
 	}
 	c.next.NewBytes += f.Size
-	c.checked[f.object()], c.ciphertexts[f.object()] = true, w.ciphertext()
+	c.checked[f.object()] = true
+	c.ciphertexts[f.object()] = w.ciphertext()
 	c.addFile(f)
 	return nil
 }
 
 // addFile adds a stored file to the new manifest.
 func (c *Creation) addFile(f File) {
-	f.Ciphertext, c.generations[f.SHA] = c.ciphertexts[f.object()], f.Generation
+	f.Ciphertext = c.ciphertexts[f.object()]
+	c.generations[f.SHA] = f.Generation
 	if f.isIncrement() {
 		c.next.Increments = append(c.next.Increments, f)
 	} else {
@@ -170,7 +172,9 @@ func (c *Creation) WriteIncrement(ctx context.Context, changes io.Reader) error 
 	if err != nil {
 		return err
 	}
-	f.Size, f.SHA, c.ciphertexts[f.object()] = w.size, w.digest().SHA, w.ciphertext()
+	c.ciphertexts[f.object()] = w.ciphertext()
+	f.Size = w.size
+	f.SHA = w.digest().SHA
 	full := c.Previous.Checkpoint()
 	c.next = Manifest{Full: &full, NewBytes: f.Size}
 	for _, f := range append(c.Previous.allFiles(), f) {
@@ -189,8 +193,12 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 		// leases, so it must sort last. Advance its time accordingly.
 		m.MemberTime = c.earliest.Time
 	}
-	m.NewBytes, m.Files, m.Full, m.Increments = c.next.NewBytes, slices.Clone(c.next.Files), c.next.Full, c.next.Increments
-	m.Format, m.KeyID = headFormat, c.key.ID()
+	m.NewBytes = c.next.NewBytes
+	m.Files = slices.Clone(c.next.Files)
+	m.Full = c.next.Full
+	m.Increments = c.next.Increments
+	m.Format = headFormat
+	m.KeyID = c.key.ID()
 	if m.Full != nil {
 		// Only a checkpoint can hold head rows.
 		m.Format = max(m.leastFormat(), c.Previous.Format)

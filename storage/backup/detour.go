@@ -92,7 +92,8 @@ func (d *detour) isBad(object string) bool {
 // approach returns the intact plan that gets closest to the target without passing it, or nil.
 func (d *detour) approach(ctx context.Context, target Point) (*Plan, error) {
 	for {
-		p, numRead := d.plan(target), len(d.intact)
+		p := d.plan(target)
+		numRead := len(d.intact)
 		if p == nil {
 			return nil, nil
 		}
@@ -145,9 +146,12 @@ func (d *detour) extend(p *Plan, steps []step, target Point) {
 			}
 		case s.segment.After > p.Revision || d.isBad(s.segment.object()):
 		case s.Compare(target) <= 0:
-			p.Point, p.Segments = s.Point, append(p.Segments, *s.segment)
+			p.Point = s.Point
+			p.Segments = append(p.Segments, *s.segment)
 		case p.Revision < target.Revision:
-			p.Revision, p.Segments, p.Partial = target.Revision, append(p.Segments, *s.segment), true
+			p.Revision = target.Revision
+			p.Segments = append(p.Segments, *s.segment)
+			p.Partial = true
 			return
 		}
 	}
@@ -243,7 +247,8 @@ func (d *detour) record(object string, fault error) {
 //
 // REQUIRES: d.faults is not empty.
 func (d *detour) refuse(ctx context.Context, earlier *Plan, target Point) error {
-	cause, nearest := d.faults[0], ""
+	cause := d.faults[0]
+	nearest := ""
 	if n := len(d.faults); n > 1 {
 		cause = fmt.Errorf("%w (%d objects are unusable; see \"pebbledash backup verify\")", cause, n)
 	}

@@ -131,7 +131,8 @@ func (u *fileUpload) Write(p []byte) (int, error) {
 }
 
 func (u *fileUpload) Commit() error {
-	d, to := u.d, u.d.path(u.name)
+	d := u.d
+	to := u.d.path(u.name)
 	err := errors.Join(u.out.Sync(), u.out.Close())
 	u.out = nil
 	if err == nil {
@@ -238,9 +239,11 @@ type flocks []*os.File
 
 // acquire opens and locks the file at path. It adds the open file to l.
 func (l *flocks) acquire(path string, exclusive bool) error {
-	lockMode, flags := syscall.LOCK_SH, os.O_RDONLY|os.O_CREATE
+	lockMode := syscall.LOCK_SH
+	flags := os.O_RDONLY | os.O_CREATE
 	if exclusive {
-		lockMode, flags = syscall.LOCK_EX, os.O_RDWR|os.O_CREATE
+		lockMode = syscall.LOCK_EX
+		flags = os.O_RDWR | os.O_CREATE
 	}
 	f, err := os.OpenFile(path, flags, 0o600)
 	if !exclusive && (errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission)) {

@@ -28,7 +28,8 @@ func ParseKey(in io.Reader) (*Key, error) {
 	if len(content) > maxKeyFileBytes {
 		return nil, errors.New("the file is too large for a key file")
 	}
-	text, k := normalizeKeyFile(string(content)), new(Key)
+	text := normalizeKeyFile(string(content))
+	k := new(Key)
 	for _, entry := range splitKeys(text) {
 		if !hasKeyPrefix(entry.parts[0]) {
 			return nil, fmt.Errorf("line %d is not a key: a key begins with %s, and a comment with #", entry.line, privateKeyPrefix)

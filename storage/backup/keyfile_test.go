@@ -21,7 +21,8 @@ func parseKey(t *testing.T, file string) *backup.Key {
 func TestPastedKeys(t *testing.T) {
 	file, err := backup.NewKeyFile()
 	require.NoError(t, err)
-	public, secret := strings.Fields(file)[3], strings.Fields(file)[4]
+	public := strings.Fields(file)[3]
+	secret := strings.Fields(file)[4]
 	wide := strings.Join(strings.Split(file, ""), "\x00")
 	for _, pasted := range []string{
 		"\ufeff" + file, "\xff\xfe" + wide + "\x00", "\xfe\xff\x00" + wide, wide, strings.ToLower(file),
@@ -67,10 +68,12 @@ func TestRotation(t *testing.T) {
 func TestWriteOnlyKeyResumes(t *testing.T) {
 	_, writer, err := backup.NewKeyFiles()
 	require.NoError(t, err)
-	cfg, c := backup.Config{Store: &memBucket{objects: map[string][]byte{}}, Key: parseKey(t, writer)}, content{"x": "1"}
+	cfg := backup.Config{Store: &memBucket{objects: map[string][]byte{}}, Key: parseKey(t, writer)}
+	c := content{"x": "1"}
 	_, err = backup.OpenOrCreate(t.Context(), cfg)
 	require.NoError(t, err)
-	failed, next := begin(t, cfg, c), begin(t, cfg, nil)
+	failed := begin(t, cfg, c)
+	next := begin(t, cfg, nil)
 	for _, want := range []bool{false, true} {
 		reused, err := next.TryReuse(t.Context(), c.file("x"))
 		require.NoError(t, err)

@@ -117,7 +117,8 @@ func (c *Catalog) successions(grace time.Duration) (all []*Catalog) {
 			best = &Catalog{repository: c.repository}
 			all = append(all, best)
 		}
-		best.Lines, byLine[l.Name] = slices.Insert(best.Lines, 0, l), best
+		best.Lines = slices.Insert(best.Lines, 0, l)
+		byLine[l.Name] = best
 	}
 	for _, m := range c.Backups {
 		s := byLine[m.Plan().Line]

@@ -58,7 +58,8 @@ func TestNewestWithOrphans(t *testing.T) {
 
 func TestTimeInDamagedSegment(t *testing.T) {
 	bucket := &memBucket{objects: map[string][]byte{}}
-	cfg, at := backup.Config{Store: bucket}, backup.Point{Time: atSecond(5)}
+	cfg := backup.Config{Store: bucket}
+	at := backup.Point{Time: atSecond(5)}
 	addToLine(t, cfg, "a", 10, atSecond(0))
 	addSegment(t, cfg, "a", 10, 20, atSecond(10))
 	for name, stored := range bucket.objects {

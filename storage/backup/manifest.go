@@ -171,7 +171,8 @@ func (f File) object() string {
 	name := f.SHA.String()
 	dir := name[:2]
 	if f.isIncrement() {
-		dir, name = "increments", f.Name
+		dir = "increments"
+		name = f.Name
 	}
 	if f.Generation != "" {
 		name += generationSeparator + f.Generation
@@ -278,10 +279,12 @@ func (m *Manifest) encode() ([]byte, error) {
 }
 
 func decodeManifest(content []byte) (*Manifest, error) {
-	body, last := content, []byte(nil)
+	body := content
+	last := []byte(nil)
 	if n := len(content); n > 0 && content[n-1] == '\n' {
 		at := bytes.LastIndexByte(content[:n-1], '\n') + 1
-		body, last = content[:at], content[at:n-1]
+		body = content[:at]
+		last = content[at : n-1]
 	}
 	text, ok := strings.CutPrefix(string(last), sumPrefix)
 	var sum Sum

@@ -221,13 +221,16 @@ func (l *Line) locate(at Point) (found *Span, before int) {
 			switch w := next.Time.Sub(s.Time); {
 			case at.Revision != 0:
 				if s.Revision <= at.Revision && at.Revision <= span.To.Revision {
-					found, before = &span, i
+					found = &span
+					before = i
 				}
 			case s.Time.Equal(at.Time) || (s.Time.Before(at.Time) && at.Time.Before(next.Time)):
 				// The requested time lies between s.Time and next.Time. Clock jumps can make such intervals overlap.
 				// Pick the shortest matching interval, because it is the most precise.
 				if (found == nil || w.Abs() <= width) && !span.jumpsOver(i, at.Time) {
-					found, before, width = &span, i, w.Abs()
+					found = &span
+					before = i
+					width = w.Abs()
 				}
 			}
 		}
@@ -241,7 +244,8 @@ const minClockJump = time.Minute
 
 // jumpsOver reports whether the member's clock jumped forward past time t between span.steps[i] and span.steps[i+1].
 func (span *Span) jumpsOver(i int, t time.Time) bool {
-	from, to := span.steps[i].Time, span.steps[min(i+1, len(span.steps)-1)].Time
+	from := span.steps[i].Time
+	to := span.steps[min(i+1, len(span.steps)-1)].Time
 	if from.Equal(t) || to.Sub(from) <= minClockJump {
 		return false
 	}
@@ -288,11 +292,15 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 		// Skip a segment that starts too late to continue from p.Revision. Nothing is lost: a span has no gaps, so a
 		// longer segment further on in span.steps starts early enough and also contains the skipped changes.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
-			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
+			p.Point = s.Point
+			p.Segments = append(p.Segments, *s.segment)
+			reached = i
 		}
 	}
 	if p.Revision < rev {
-		p.Revision, p.Segments, p.Partial = rev, append(p.Segments, *span.segmentAfter(reached)), true
+		p.Revision = rev
+		p.Segments = append(p.Segments, *span.segmentAfter(reached))
+		p.Partial = true
 	}
 	return p
 }

@@ -114,7 +114,8 @@ func TestPlans(t *testing.T) {
 func TestRetention(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	rule := backup.Retention{Within: 3 * time.Hour, Hourly: 5, Daily: 2, Weekly: 2}
-	line, revision := "a", int64(0)
+	line := "a"
+	revision := int64(0)
 	// addHourly adds the next backup at the given time. The nth backup has revision 10*n.
 	addHourly := func(now time.Time) {
 		revision += 10
@@ -221,7 +222,8 @@ func TestVerifyIOErrorIsNotDamage(t *testing.T) {
 		{mem, failingFS(engine.NewMem(), errorfs.OpMkdirAll, "", syscall.EROFS), syscall.EROFS},
 	} {
 		cfg := backup.Config{Dir: "r", FS: tc.repository}
-		c, got := catalog(t, cfg), backup.VerifyResult{}
+		c := catalog(t, cfg)
+		got := backup.VerifyResult{}
 		scratch := memScratch(tc.scratch)
 		require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), scratch, func(v backup.VerifyResult) { got = v }))
 		require.Empty(t, got.Damage)
@@ -256,7 +258,8 @@ func TestVerifyAfterFailedFlush(t *testing.T) {
 		return nil
 	}))
 	verify := func() (results []backup.VerifyResult) {
-		c, scratch := catalog(t, cfg), memScratch(disk)
+		c := catalog(t, cfg)
+		scratch := memScratch(disk)
 		require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), scratch, func(v backup.VerifyResult) {
 			_, err := disk.Stat(scratch.Dir)
 			require.ErrorIs(t, err, os.ErrNotExist)
@@ -296,7 +299,8 @@ func TestVerifyKeepsFindingsAfterFailedFlush(t *testing.T) {
 		require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), memScratch(disk), func(r backup.VerifyResult) { v = r }))
 		return v
 	}
-	want, got := verify(100), verify(1)
+	want := verify(100)
+	got := verify(1)
 	require.NoError(t, want.Err)
 	require.NotZero(t, want.Hash)
 	require.ErrorContains(t, got.Err, "the scratch directory is full")
@@ -379,7 +383,8 @@ func TestRevisionGaps(t *testing.T) {
 
 		// A hole is harmless if a compaction caused it, and Verify learns that from the next segment. If that segment
 		// is unreadable, Verify must report a read error instead of damage.
-		c, unreadable := catalog(t, cfg), backup.Config{Dir: "r", FS: failingFS(cfg.FS, errorfs.OpOpen, "r/changes/", syscall.EACCES)}
+		c := catalog(t, cfg)
+		unreadable := backup.Config{Dir: "r", FS: failingFS(cfg.FS, errorfs.OpOpen, "r/changes/", syscall.EACCES)}
 		var errs []error
 		require.NoError(t, open(t, unreadable).Verify(t.Context(), c.Checks(c.IDs), memScratch(engine.NewMem()), func(v backup.VerifyResult) {
 			require.NotContains(t, strings.Join(v.Damage, "\n"), hole)

@@ -82,7 +82,8 @@ func (r *Repository) PruneWith(ctx context.Context, opts PruneOptions) (p PruneR
 	var removed, manifests []string
 	for _, id := range c.IDs {
 		if _, ok := kept[id]; !ok && ownNames.MatchString(manifestName(id)) {
-			removed, manifests = append(removed, id), append(manifests, manifestName(id))
+			removed = append(removed, id)
+			manifests = append(manifests, manifestName(id))
 		}
 	}
 	for _, m := range c.Backups {
@@ -98,12 +99,14 @@ func (r *Repository) PruneWith(ctx context.Context, opts PruneOptions) (p PruneR
 	var segments []string
 	var segmentBytes int64
 	for _, s := range slices.Backward(expired) {
-		segments, segmentBytes = append(segments, s.object()), segmentBytes+s.Size
+		segments = append(segments, s.object())
+		segmentBytes += s.Size
 	}
 	if err := remove(segments); err != nil {
 		return p, err
 	}
-	p.Files, p.Bytes = len(segments), segmentBytes
+	p.Files = len(segments)
+	p.Bytes = segmentBytes
 	// Remove the orphaned segments only after the backups. If a backup outlived its segments, a restore to the end of
 	// its line could silently stop early.
 	for _, s := range orphans {

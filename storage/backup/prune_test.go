@@ -131,7 +131,8 @@ func TestPruneWithHiddenManifest(t *testing.T) {
 // TestPruneWithIncompleteBackup checks that Prune keeps the older backups while the newest lacks a file.
 func TestPruneWithIncompleteBackup(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-	one, two := content{"x": "1"}, content{"x": "2"}
+	one := content{"x": "1"}
+	two := content{"x": "2"}
 	m, err := create(t.Context(), cfg, one, 5, baseTime)
 	require.NoError(t, err)
 	_, err = create(t.Context(), cfg, two, 6, atSecond(1))
@@ -170,7 +171,8 @@ func TestKeepsUnrelatedFiles(t *testing.T) {
 	for _, dir := range []string{"files", "files/other", "tmp", "tmp/other"} {
 		t.Run(dir, func(t *testing.T) {
 			mem := engine.NewMem()
-			outer, inner := backup.Config{Dir: "r", FS: mem}, backup.Config{Dir: "r/" + dir, FS: mem}
+			outer := backup.Config{Dir: "r", FS: mem}
+			inner := backup.Config{Dir: "r/" + dir, FS: mem}
 			_, err := backup.OpenOrCreate(t.Context(), outer)
 			require.NoError(t, err)
 			m, err := create(t.Context(), inner, content{"x": "2"}, 5, baseTime)

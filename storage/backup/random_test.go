@@ -98,8 +98,12 @@ func (s *simulation) addSegment() {
 }
 
 func (s *simulation) backUp() {
-	t, m, clk := s.t, manifestAt(s.revision()), clock.NewManual(s.now)
-	m.ClusterID, m.Line, m.MemberTime = s.line, backup.LineName(s.line), s.now
+	t := s.t
+	m := manifestAt(s.revision())
+	clk := clock.NewManual(s.now)
+	m.ClusterID = s.line
+	m.Line = backup.LineName(s.line)
+	m.MemberTime = s.now
 	to := begin(t, backup.Config{Store: s.bucket, Clock: clk}, nil)
 	if to.CanExtend() && to.Previous.Line == m.Line && s.rng.IntN(2) == 0 {
 		require.NoError(t, to.WriteIncrement(t.Context(), strings.NewReader("changes")))
@@ -123,7 +127,9 @@ func (s *simulation) backUp() {
 func (s *simulation) prune() {
 	some := func(n int) int { return s.rng.IntN(2) * s.rng.IntN(n) }
 	rule := backup.Retention{Last: some(4), Within: time.Duration(some(8)) * time.Hour / 2, Hourly: some(6), Daily: some(3), Weekly: some(3)}
-	t, r, before := s.t, open(s.t, s.cfg), catalog(s.t, s.cfg)
+	t := s.t
+	r := open(s.t, s.cfg)
+	before := catalog(s.t, s.cfg)
 	if rule == (backup.Retention{}) || len(before.Backups) == 0 {
 		return
 	}
@@ -156,25 +162,32 @@ func (s *simulation) prune() {
 
 // checkRule checks the result of a complete Prune.
 func (s *simulation) checkRule(rule backup.Retention, before *backup.Catalog) {
-	t, all, after := s.t, before.Backups, catalog(s.t, s.cfg)
+	t := s.t
+	all := before.Backups
+	after := catalog(s.t, s.cfg)
 	newest := all[len(all)-1]
-	wanted, start, used := map[string]bool{}, newest, map[string]bool{}
+	wanted := map[string]bool{}
+	start := newest
+	used := map[string]bool{}
 	for length, count := range map[time.Duration]int{time.Hour: rule.Hourly, 24 * time.Hour: rule.Daily, 168 * time.Hour: rule.Weekly} {
 		for i := len(all) - 1; i >= 0 && count > 0; i-- {
 			if all[i] == newest || !all[i].SteadyTime.Truncate(length).Equal(all[i+1].SteadyTime.Truncate(length)) {
-				wanted[all[i].ID], count = true, count-1
+				wanted[all[i].ID] = true
+				count--
 			}
 		}
 	}
 	for i, m := range slices.Backward(all) {
 		if m == newest || len(all)-i <= rule.Last || newest.SteadyTime.Sub(start.SteadyTime) < rule.Within {
-			wanted[m.ID], start = true, m
+			wanted[m.ID] = true
+			start = m
 		}
 	}
 	oldest := slices.Min(slices.Collect(maps.Keys(wanted)))
 	for i, m := range all {
 		isEnd := i == len(all)-1 || all[i+1].Line != m.Line
-		want, got := wanted[m.ID] || (isEnd && m.ID > oldest), slices.Contains(after.IDs, m.ID)
+		want := wanted[m.ID] || (isEnd && m.ID > oldest)
+		got := slices.Contains(after.IDs, m.ID)
 		require.True(t, got == want || (got && isEnd && s.hasJumps), "backup %s: kept is %v", m.ID, got)
 		for _, f := range slices.Concat(m.Files, m.Increments) {
 			used[objectOf(f)] = used[objectOf(f)] || got
@@ -202,9 +215,12 @@ func objectOf(f backup.File) string {
 
 // checkPlans compares the spans and the plans with the revisions that the stored objects can restore.
 func (s *simulation) checkPlans() {
-	t, c := s.t, catalog(s.t, s.cfg)
+	t := s.t
+	c := catalog(s.t, s.cfg)
 	for _, l := range c.Lines {
-		spans, writes, isCovered := l.Spans(), s.writes[l.ClusterID()], false
+		spans := l.Spans()
+		writes := s.writes[l.ClusterID()]
+		isCovered := false
 		for _, w := range writes {
 			rev := w.Revision
 			isCovered = (isCovered && slices.ContainsFunc(l.Segments, func(g backup.Segment) bool { return g.After < rev && rev <= g.To })) ||
@@ -236,7 +252,8 @@ func (s *simulation) checkAt(c *backup.Catalog, l *backup.Line, at backup.Point,
 
 // checkPlan checks that p uses only stored files, and leads to the revision without a hole.
 func (s *simulation) checkPlan(p *backup.Plan, want int64) {
-	reached, ok := p.Backup.Revision, p.Revision == want
+	reached := p.Backup.Revision
+	ok := p.Revision == want
 	for _, f := range slices.Concat(p.Backup.Files, p.Backup.Increments) {
 		ok = ok && s.bucket.objects[objectOf(f)] != nil
 	}

@@ -54,7 +54,8 @@ func add(ctx context.Context, cfg backup.Config, c content, m *backup.Manifest, 
 	if err := addFiles(ctx, to, c); err != nil {
 		return nil, err
 	}
-	m.Routes, to.Interval = route.CoreOnly().String(), interval
+	m.Routes = route.CoreOnly().String()
+	to.Interval = interval
 	return m, to.Finish(ctx, m)
 }
 
@@ -313,7 +314,8 @@ func TestNewerManifest(t *testing.T) {
 func TestPruneFailsOnDamagedManifest(t *testing.T) {
 	fs := engine.NewMem()
 	cfg := backup.Config{Dir: "r", FS: fs}
-	one, two := content{"x": "1"}, content{"x": "2"}
+	one := content{"x": "1"}
+	two := content{"x": "2"}
 	first, err := create(t.Context(), cfg, one, 5, baseTime)
 	require.NoError(t, err)
 	second, err := create(t.Context(), cfg, two, 6, baseTime.Add(time.Second))

@@ -39,10 +39,12 @@ func (r *Repository) Copy(ctx context.Context, m *Manifest, to engine.FS, dir st
 
 // readFile passes the content of f to fn, and then verifies the file's size and checksum. fn must read to the end.
 func (r *Repository) readFile(ctx context.Context, f File, progress func(int64), fn func(io.Reader) error) error {
-	name, opened := r.nameOf(f.object()), false
+	name := r.nameOf(f.object())
+	opened := false
 	err := r.get(ctx, f.object(), func(in io.Reader) error {
 		opened = true
-		sum, size := sha256.New(), int64(0)
+		sum := sha256.New()
+		size := int64(0)
 		err := fn(readerFunc(func(p []byte) (int, error) {
 			n, err := in.Read(p)
 			sum.Write(p[:n])
@@ -135,7 +137,8 @@ func (rs *Restore) Run(ctx context.Context, p *Plan) (err error) {
 		rs.groups = append(rs.groups, g.ID)
 	}
 	checkpoint := p.Backup.Checkpoint()
-	rs.position, rs.Compacted = checkpoint.Mark, checkpoint.Compacted
+	rs.position = checkpoint.Mark
+	rs.Compacted = checkpoint.Compacted
 	if len(p.Backup.Increments)+len(p.Segments) > 0 {
 		if err := rs.adopt(ctx, 0); err != nil {
 			return err
@@ -185,7 +188,8 @@ func (rs *Restore) advance(ctx context.Context, increments []File, p *Plan) erro
 	if err != nil {
 		return err
 	}
-	rs.leases, rs.state = newLeaseSet(leases), nil
+	rs.leases = newLeaseSet(leases)
+	rs.state = nil
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, rs.routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
@@ -225,7 +229,8 @@ func (rs *Restore) advance(ctx context.Context, increments []File, p *Plan) erro
 // apply applies the changes that are newer than rs.position, up to revision upTo. If partial is true, it leaves out
 // the leases, users and compaction at the change set's end.
 func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64, partial bool) error {
-	head, from := changes.Head, rs.position
+	head := changes.Head
+	from := rs.position
 	if head.After.Revision > from.Revision || head.To.Revision < from.Revision || (head.Gap && head.After.Revision != from.Revision) {
 		return fmt.Errorf("cannot apply the changes from revision %d to %d: "+
 			"the data restored so far ends at revision %d", head.After.Revision, head.To.Revision, from.Revision)
@@ -248,13 +253,15 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	}
 	// Check that the change set continues the data restored so far: both must have the same checksum for from.Revision.
 	// Matching revision numbers are not enough, because a cluster reuses them after it is rolled back or replaced.
-	sum, seen := uint32(0), head.After.Revision == from.Revision
+	sum := uint32(0)
+	seen := head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum
 	}
 	err := changes.Versions(func(v *mvcc.Version, leaseTTL int64) error {
 		if v.Rev.Main == from.Revision && !seen {
-			sum, seen = ChangeSum(v), true
+			sum = ChangeSum(v)
+			seen = true
 		}
 		if v.Rev.Main <= from.Revision || v.Rev.Main > upTo {
 			return nil
@@ -281,6 +288,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		return nil
 	}
 	rs.leases.apply(changes.State.Leases, head.AllLeases)
-	rs.state, rs.Compacted = &changes.State, max(rs.Compacted, min(head.Compacted, upTo))
+	rs.state = &changes.State
+	rs.Compacted = max(rs.Compacted, min(head.Compacted, upTo))
 	return rs.replay.Compact(ctx, rs.Compacted)
 }

@@ -55,7 +55,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		seen := map[time.Time]bool{}
 		for _, m := range slices.Backward(c.Backups) {
 			if period := m.steadyTime().Truncate(p.length).UTC(); len(seen) < p.count && !seen[period] {
-				seen[period], kept[m.ID] = true, false
+				seen[period] = true
+				kept[m.ID] = false
 			}
 		}
 	}
@@ -68,7 +69,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
-		kept[m.ID], windowStart = true, m
+		kept[m.ID] = true
+		windowStart = m
 	}
 	// Keep the last backup of each [Line], because it may be the only copy of a cluster that has been replaced. Such a
 	// backup expires once it is older than all the backups chosen above.

@@ -105,7 +105,9 @@ func (c *Creation) isReusable(ctx context.Context, f File) (bool, error) {
 
 // compare returns an error unless the stored bytes are a copy of f under the current key.
 func (c *Creation) compare(f File, stored io.Reader) (err error) {
-	want, got, ciphertext := Digest{f.Size, f.SHA}, newDigester(), newDigester()
+	want := Digest{f.Size, f.SHA}
+	got := newDigester()
+	ciphertext := newDigester()
 	decrypts := c.key != nil && !c.key.IsWriteOnly()
 	if decrypts {
 		if stored, err = age.Decrypt(io.TeeReader(stored, ciphertext), c.key.dataIdentity); err != nil {

@@ -47,7 +47,9 @@ func (s Segment) object() string {
 func parseSegment(name string, size int64) (s Segment, ok bool) {
 	var ms int64
 	_, err := fmt.Sscanf(path.Base(name), segmentLayout, &s.To, &ms, &s.After)
-	s.Line, s.Time, s.Size = path.Base(path.Dir(name)), time.UnixMilli(ms).UTC(), size
+	s.Line = path.Base(path.Dir(name))
+	s.Time = time.UnixMilli(ms).UTC()
+	s.Size = size
 	return s, err == nil && isLine(s.Line) && s.After <= s.To && s.object() == name
 }
 

@@ -40,7 +40,8 @@ func TestSegmentsAfterClockWentBack(t *testing.T) {
 
 // TestTipSkipsDamagedTail checks that Tip skips and reports a segment with an intact header and a wrong checksum.
 func TestTipSkipsDamagedTail(t *testing.T) {
-	cfg, line := backup.Config{Dir: "r", FS: engine.NewMem()}, backup.LineName("a")
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	line := backup.LineName("a")
 	addToLine(t, cfg, "a", 5, baseTime)
 	addSegment(t, cfg, "a", 5, 7, atSecond(1))
 

@@ -54,9 +54,11 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 					continue
 				}
 				var check Check
-				last, rev := len(span.steps)-1, span.To.Revision
+				last := len(span.steps) - 1
+				rev := span.To.Revision
 				if n := slices.IndexFunc(span.steps[i+1:], func(s step) bool { return s.backup != nil }); n >= 0 {
-					last, check.next = i+n, span.steps[i+1+n].backup
+					last = i + n
+					check.next = span.steps[i+1+n].backup
 					rev = check.next.Revision
 				} else {
 					check.hole = l.HoleAfter(span)
@@ -120,7 +122,8 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 func (r *Repository) runCheck(ctx context.Context, c Check, s Scratch, replayedHashes map[string]uint32) (VerifyResult, error) {
 	m := c.Plan.Backup
 	// The callback can outlive WithRestored. So it works on its own v and hashes, and publishes copies of v.
-	v, hashes := VerifyResult{ID: m.ID, Revision: m.Revision}, maps.Clone(replayedHashes)
+	v := VerifyResult{ID: m.ID, Revision: m.Revision}
+	hashes := maps.Clone(replayedHashes)
 	var published atomic.Pointer[VerifyResult]
 	publish := func() {
 		result := v
@@ -137,7 +140,8 @@ func (r *Repository) runCheck(ctx context.Context, c Check, s Scratch, replayedH
 		if err := restored.advance(ctx, c.Plan); err != nil {
 			return err
 		}
-		v.Segments, v.ReachedRevision = len(c.Plan.Segments), c.Plan.Revision
+		v.Segments = len(c.Plan.Segments)
+		v.ReachedRevision = c.Plan.Revision
 		if c.next == nil {
 			_, err = v.checkRows(ctx, restored)
 		} else {

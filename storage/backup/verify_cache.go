@@ -35,7 +35,8 @@ func newDownloadCache(store Store, checks []Check, s Scratch) *downloadCache {
 
 func (c *downloadCache) Get(ctx context.Context, name string) (io.ReadCloser, error) {
 	c.mu.Lock()
-	path, uses := c.paths[name], c.uses[name]
+	path := c.paths[name]
+	uses := c.uses[name]
 	c.mu.Unlock()
 	if path == "" {
 		in, err := c.Store.Get(ctx, name)

@@ -56,8 +56,11 @@ func (c *checker) readMeta(size int64) (root uint64, err error) {
 			continue
 		}
 		if id := binary.LittleEndian.Uint64(m[48:]); !found || id > txid {
-			found, txid = true, id
-			root, c.pages, c.pageSize = binary.LittleEndian.Uint64(m[16:]), binary.LittleEndian.Uint64(m[40:]), pageSize
+			found = true
+			txid = id
+			root = binary.LittleEndian.Uint64(m[16:])
+			c.pages = binary.LittleEndian.Uint64(m[40:])
+			c.pageSize = pageSize
 		}
 	}
 	switch {
@@ -106,7 +109,8 @@ func (c *checker) readPage(id uint64) ([]byte, error) {
 
 // usedBytes returns how many bytes of the page b are in use.
 func usedBytes(b []byte) uint64 {
-	kind, count := binary.LittleEndian.Uint16(b[8:]), int(binary.LittleEndian.Uint16(b[10:]))
+	kind := binary.LittleEndian.Uint16(b[8:])
+	count := int(binary.LittleEndian.Uint16(b[10:]))
 	end := headerLen + count*elementLen
 	usedLen := uint64(end)
 	for offset := headerLen; offset < end && offset+elementLen <= len(b); offset += elementLen {

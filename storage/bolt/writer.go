@@ -109,7 +109,8 @@ func (w *Writer) run(fill func(*Writer) error) (Layout, error) {
 // Bucket begins a bucket; the rows that follow are in it.
 func (w *Writer) Bucket(name string) error {
 	w.closeBucket(0)
-	w.name, w.inBucket = append(w.name[:0], name...), true
+	w.name = append(w.name[:0], name...)
+	w.inBucket = true
 	return w.err
 }
 
@@ -191,7 +192,8 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	}
 	// If the row does not fit, either start a new leaf or extend this leaf with overflow pages. To avoid wasting space,
 	// start a new leaf only if this one is nearly full.
-	pages, newSize := roundUp(l.size()), l.size()+elementLen+len(key)+size
+	pages := roundUp(l.size())
+	newSize := l.size() + elementLen + len(key) + size
 	if l.count > 0 && newSize > pages && (pages-l.size())*maxWasteDivisor <= pages {
 		w.push(t, 0, l.first, w.writeLeaf(l, 0))
 	}
@@ -287,7 +289,8 @@ func (w *Writer) finish(t *tree, endPage uint64) uint64 {
 		first = b.elements[0].key
 		page = w.writeBranch(b, endPageAt(level+1))
 	}
-	t.branches, t.last = t.branches[:0], nil
+	t.branches = t.branches[:0]
+	t.last = nil
 	return page
 }
 
@@ -306,8 +309,10 @@ func (w *Writer) writeLeaf(l *leaf, endPage uint64) (page uint64) {
 		w.flush(l.data)
 		w.pad(page, size)
 	}
-	l.count, l.bytes = 0, 0
-	l.elements, l.data = l.elements[:0], l.data[:0]
+	l.count = 0
+	l.bytes = 0
+	l.elements = l.elements[:0]
+	l.data = l.data[:0]
 	if cap(l.data) > maxKeptBytes {
 		l.data = nil
 	}
@@ -337,7 +342,8 @@ func (w *Writer) writeBranch(b *branch, endPage uint64) (page uint64) {
 		w.flush(w.buf)
 		w.pad(page, size)
 	}
-	b.elements, b.size = b.elements[:0], headerLen
+	b.elements = b.elements[:0]
+	b.size = headerLen
 	return page
 }
 

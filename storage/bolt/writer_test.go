@@ -141,7 +141,8 @@ func TestRandom(t *testing.T) {
 	rounds := 60
 	first := seeds.First()
 	if *seedFlag != 0 {
-		first, rounds = *seedFlag, 1
+		first = *seedFlag
+		rounds = 1
 	}
 	for i := range rounds {
 		seed := first + uint64(i)
@@ -203,12 +204,14 @@ func TestBboltCanModifyFile(t *testing.T) {
 // TestReserve estimates a file's layout from only the number and size of a bucket's rows. The resulting file must be
 // valid, and not much larger than with an exact layout.
 func TestReserve(t *testing.T) {
-	rounds, first := 60, seeds.First()
+	rounds := 60
+	first := seeds.First()
 	if testing.Short() {
 		rounds = 10
 	}
 	if *seedFlag != 0 {
-		first, rounds = *seedFlag, 1
+		first = *seedFlag
+		rounds = 1
 	}
 	for i := range rounds {
 		seed := first + uint64(i)

@@ -51,7 +51,8 @@ func (f Folder) convert(ctx context.Context, cfg Config, dir *etcddir.Dir) error
 	cfg.Member.Logger.Info("converted etcd's data", "revision", c.self.Build.Revision, "old_files", f.path(member.StrayName))
 	if len(c.newest.Members) > 1 {
 		// Let the others see the seal. Otherwise they must wait until this member has started.
-		_, _ = pause(ctx, cfg.Member.Clock), pause(ctx, cfg.Member.Clock)
+		_ = pause(ctx, cfg.Member.Clock)
+		_ = pause(ctx, cfg.Member.Clock)
 	}
 	return nil
 }
@@ -74,7 +75,8 @@ func (c *converter) load(ctx context.Context) error {
 	if err := c.folder.examine(ctx, c.etcd); err != nil {
 		return err
 	}
-	f, cluster := c.folder, c.etcd.Cluster
+	f := c.folder
+	cluster := c.etcd.Cluster
 	c.self = status{
 		ClusterID: c.etcd.ClusterID, MemberID: c.etcd.MemberID, Name: c.cfg.Member.Name, Routes: c.cfg.Member.Routes.String(),
 		Last: c.etcd.Last(), Applied: cluster.Index, Members: cluster.Members, IsSealed: f.isSealed(), Formats: group.NewestFormats,

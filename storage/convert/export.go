@@ -30,7 +30,8 @@ type export struct {
 
 func (e export) matches(other export) bool {
 	hasSameKeys := e.Keys == nil || other.Keys == nil || *e.Keys == *other.Keys
-	e.Keys, other.Keys = nil, nil
+	e.Keys = nil
+	other.Keys = nil
 	return hasSameKeys && e == other
 }
 

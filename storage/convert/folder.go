@@ -155,7 +155,10 @@ func (f Folder) lock() (unlock func(), err error) {
 		return nil, errors.Join(fmt.Errorf("%w: another process is converting %s", member.ErrLocked, f.DataDir), dir.Close())
 	}
 	// Closing is not enough: a forked process shares the lock until its exec.
-	return func() { _, _ = syscall.Flock(int(dir.Fd()), syscall.LOCK_UN), dir.Close() }, nil
+	return func() {
+		_ = syscall.Flock(int(dir.Fd()), syscall.LOCK_UN)
+		_ = dir.Close()
+	}, nil
 }
 
 // steps runs the functions in order, until one fails.
@@ -273,6 +276,7 @@ func (r *reminder) isDue(reason string) bool {
 	if age := r.cfg.Member.Clock.Since(r.logged); reason == r.reason && age < reminderInterval {
 		return false
 	}
-	r.reason, r.logged = reason, r.cfg.Member.Clock.Now()
+	r.reason = reason
+	r.logged = r.cfg.Member.Clock.Now()
 	return true
 }

@@ -85,7 +85,8 @@ func (f Folder) awaitOutcome(ctx context.Context, c clock.Clock, request string,
 	var changed time.Time
 	for began, alive, said := c.Now(), c.Now(), ""; pause(ctx, c) == nil; {
 		if info, err := os.Stat(f.path()); err == nil && !info.ModTime().Equal(changed) {
-			changed, alive = info.ModTime(), c.Now()
+			changed = info.ModTime()
+			alive = c.Now()
 		}
 		var o outcome
 		switch err := readJSON(f.path(outcomeName), &o); {

@@ -43,7 +43,8 @@ func (c *converter) advanceRestored(ctx context.Context, others []answer) (isDec
 	if slices.ContainsFunc(others, func(a answer) bool { return a.conversion == id }) {
 		return true, c.seal()
 	}
-	built, sealed := 1, 1
+	built := 1
+	sealed := 1
 	for _, a := range restored {
 		if a.Build.ID == id {
 			if built++; a.IsSealed {

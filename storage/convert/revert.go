@@ -18,7 +18,10 @@ import (
 )
 
 // The table of records, and its only row, which holds the last [attempt].
-const revertTable, attemptRow = "revert", "attempt"
+const (
+	revertTable = "revert"
+	attemptRow  = "attempt"
+)
 
 // absenceTimeout is how long the members wait for one that takes no part, before they serve clients again.
 const absenceTimeout = time.Minute
@@ -91,7 +94,8 @@ func (f Folder) revert(ctx context.Context, cfg Config) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	go f.showLife(ctx, cfg.Member.Clock)
-	cfg.Member.HoldLeases, cfg.Member.Fatal = true, fail
+	cfg.Member.HoldLeases = true
+	cfg.Member.Fatal = fail
 	m, err := member.Open(ctx, cfg.Member)
 	if err != nil {
 		return fmt.Errorf("%w; if the other members serve clients again, delete %s", err, f.path(revertingName))
@@ -221,7 +225,8 @@ func (r *reverter) addExport(ctx context.Context, a *attempt) error {
 		a.Failure = r.cfg.Member.Name + " has written other data than the members before it: try again; if that " +
 			"fails too, " + differenceRemedy
 	default:
-		a.Export, a.Exported = r.export, append(a.Exported, r.self)
+		a.Export = r.export
+		a.Exported = append(a.Exported, r.self)
 	}
 	return nil
 }
@@ -229,7 +234,8 @@ func (r *reverter) addExport(ctx context.Context, a *attempt) error {
 // awaitEtcd tells the other members about the decision, and the operator when all have carried it out.
 func (f Folder) awaitEtcd(ctx context.Context, cfg Config, id uint64, members []snapshot.Member, self uint64) error {
 	defer f.listen(&cfg.Member, func() status { return status{Left: id} })()
-	waits, began := reminder{cfg: cfg}, cfg.Member.Clock.Now()
+	waits := reminder{cfg: cfg}
+	began := cfg.Member.Clock.Now()
 	for {
 		var o outcome
 		answers := askOthers(ctx, &cfg.Member, members, self)
@@ -237,7 +243,8 @@ func (f Folder) awaitEtcd(ctx context.Context, cfg Config, id uint64, members []
 		var late []string
 		for _, a := range answers {
 			if a.Left != id && !errors.Is(a.err, errRunsEtcd) {
-				members, late = append(members, a.asked), append(late, a.label)
+				members = append(members, a.asked)
+				late = append(late, a.label)
 				o.Waiting = "not finished: " + strings.Join(late, ", ")
 			}
 		}

@@ -49,7 +49,8 @@ func (f Folder) checkCluster(ctx context.Context, m *member.Member, cfg *member.
 	if err != nil {
 		return res, err
 	}
-	res.QuotaBytes, res.PlaneQuotas = f.QuotaBytes, snapshot.QuotasOf(0, quotas).Rows
+	res.QuotaBytes = f.QuotaBytes
+	res.PlaneQuotas = snapshot.QuotasOf(0, quotas).Rows
 
 	answers := make([]error, len(members))
 	var asks sync.WaitGroup

@@ -44,7 +44,8 @@ func TestRevertChecksEveryMemberFirst(t *testing.T) {
 
 	disk.freeBytes.Store(SpareBytes + uint64(plan.DatabaseBytes) - 1)
 	for _, n := range nodes {
-		f, serving := Folder{DataDir: n.DataDir}, n.serving.Load()
+		f := Folder{DataDir: n.DataDir}
+		serving := n.serving.Load()
 		dryErr := f.TryRevert(t.Context(), hastyClock{})
 		require.ErrorContains(t, dryErr, nodes[1].address+" cannot take part: no space left")
 		require.EqualError(t, f.Revert(t.Context(), hastyClock{}, func(string) {}), dryErr.Error())

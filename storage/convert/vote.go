@@ -77,7 +77,8 @@ func describeVotes(all []answer) string {
 
 // elect returns the member whose database is converted. It casts this member's vote when that is due.
 func (c *converter) elect(ctx context.Context, ranked []answer) (answer, error) {
-	newest, self := ranked[0], slices.IndexFunc(ranked, c.isSelf)
+	newest := ranked[0]
+	self := slices.IndexFunc(ranked, c.isSelf)
 	source, isElected, err := tally(ranked)
 	if !c.self.Vote.isAt(newest.Last) && (self < majorityOf(len(ranked)) || c.isSelf(source) || c.self.Last == newest.Last) {
 		if err := c.vote(ctx, newest); err != nil {

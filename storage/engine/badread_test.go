@@ -52,7 +52,8 @@ func TestBadReadDuringCompaction(t *testing.T) {
 				fs := &badReadFS{FS: mem, nameSubstring: ".sst", corrupts: corrupts}
 				breaker := engine.NewBreaker(func(err error) error { return err })
 				cfg := config(fs, false)
-				cfg.CacheBytes, cfg.Fatal = 1, breaker.Fatal
+				cfg.CacheBytes = 1
+				cfg.Fatal = breaker.Fatal
 				db, err := engine.Open(cfg)
 				require.NoError(t, err)
 				flushVersions(t, db)

@@ -23,7 +23,8 @@ func TestBreakerOpenWaitsForDamagedDatabase(t *testing.T) {
 			clk := clock.NewManual(time.Unix(0, 0))
 			cfg := Config{Dir: "db", FS: vfs.NewMem(), Clock: clk, Logger: slog.New(slog.DiscardHandler)}
 			breaker := NewBreaker(func(err error) error { return err })
-			release, result := make(chan struct{}), make(chan error, 1)
+			release := make(chan struct{})
+			result := make(chan error, 1)
 			go func() {
 				result <- breaker.Open(cfg, func(*DB) error {
 					breaker.Fatal(fs.ErrNotExist)

@@ -123,7 +123,8 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 	m := c.blocks.Metrics()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	misses, before := m.Misses-c.misses, c.budget
+	misses := m.Misses - c.misses
+	before := c.budget
 	c.misses = m.Misses
 	c.hasManyMisses = float64(misses) > lowMissRate*elapsed.Seconds()
 	if c.lowMissDuration += elapsed; c.hasManyMisses {
@@ -143,7 +144,8 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 			c.budget *= 2
 		}
 	case c.lowMissDuration >= shrinkDelay:
-		c.budget, c.lowMissDuration = c.budget/4*3, 0
+		c.budget = c.budget / 4 * 3
+		c.lowMissDuration = 0
 	}
 	c.skipsGrowth = false
 	c.budget = min(max(c.budget, minBytes), c.blocks.MaxSize())

@@ -14,7 +14,11 @@ import (
 // TestCacheFollowsMisses checks that the cache's size follows the miss rate. The database holds 24 MiB, and
 // the cache may grow to 64 MiB.
 func TestCacheFollowsMisses(t *testing.T) {
-	const least, rows, rowBytes = 4 << 20, 3000, 8 << 10
+	const (
+		least    = 4 << 20
+		rows     = 3000
+		rowBytes = 8 << 10
+	)
 	cache := engine.NewCache(64 << 20)
 	defer cache.Unref()
 	db, err := engine.Open(engine.Config{
@@ -66,7 +70,11 @@ func TestCacheFollowsMisses(t *testing.T) {
 // TestLimitGrowthAllowsForMemTables caps the block cache with Cache.LimitGrowth. Pebble counts memtables against the
 // cache's size, so the cap must be high enough for both memtables and blocks.
 func TestLimitGrowthAllowsForMemTables(t *testing.T) {
-	const memTableBytes, rows, rowBytes = 16 << 20, 4500, 8 << 10
+	const (
+		memTableBytes = 16 << 20
+		rows          = 4500
+		rowBytes      = 8 << 10
+	)
 	cache := engine.NewCache(128 << 20)
 	defer cache.Unref()
 	db, err := engine.Open(engine.Config{

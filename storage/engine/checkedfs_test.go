@@ -34,7 +34,9 @@ func contentOf(tb testing.TB, fs engine.FS, path string) []byte {
 // TestEveryFailedReadIsReported flips bits all over a table and a blob file. A read must return the right value, or fail
 // and report damage. CheckFile must find whatever a read finds.
 func TestEveryFailedReadIsReported(t *testing.T) {
-	whole, key, value := engine.NewCrashableMem(), engine.AppendVersion([]byte("a"), 1, 0), make([]byte, 700)
+	whole := engine.NewCrashableMem()
+	key := engine.AppendVersion([]byte("a"), 1, 0)
+	value := make([]byte, 700)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(value)
 	cfg := config(whole, false)
 	db, err := engine.Open(cfg)
@@ -48,7 +50,8 @@ func TestEveryFailedReadIsReported(t *testing.T) {
 	require.Len(t, names, 2, "want a table and a blob file")
 
 	for _, name := range names {
-		path, failures := cfg.Dir+"/"+name, 0
+		path := cfg.Dir + "/" + name
+		failures := 0
 		for at, size := 0, len(contentOf(t, whole, path)); at < size; at += 7 {
 			cfg := config(whole.CrashClone(engine.CrashCloneCfg{}), false)
 			content := contentOf(t, whole, path)
@@ -78,7 +81,8 @@ func TestEveryFailedReadIsReported(t *testing.T) {
 func FuzzNote(f *testing.F) {
 	f.Add([]byte("\x00\x00\x00\x00\xff\xff"), []byte("content"))
 	f.Fuzz(func(t *testing.T, old, content []byte) {
-		fs, content := engine.NewMem(), content[:min(len(content), 1<<16-1)]
+		fs := engine.NewMem()
+		content = content[:min(len(content), 1<<16-1)]
 		replaceContent(t, fs, "note", old)
 		if got, err := engine.ReadNote(fs, "note"); err == nil {
 			require.Contains(t, string(old), string(got))

@@ -121,7 +121,10 @@ func blobBlocks(f File) (blocks []block.Handle, err error) {
 	}
 	defer index.Release()
 	// The index has a column with the offset of each block, and one more offset for the end of the last.
-	const headerBytes, offsetsColumn = 4, 1
+	const (
+		headerBytes   = 4
+		offsetsColumn = 1
+	)
 	d := colblk.DecodeBlock(index.BlockData(), headerBytes)
 	offsets := colblk.DecodeColumn(&d, offsetsColumn, d.Rows()+1, colblk.DataTypeUint, colblk.DecodeUnsafeUints)
 	for i := range d.Rows() {

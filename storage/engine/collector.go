@@ -28,7 +28,10 @@ type levelMetricDef struct {
 // NewCollector returns a Collector.
 func NewCollector() *Collector {
 	c := &Collector{}
-	const gauge, counter = prometheus.GaugeValue, prometheus.CounterValue
+	const (
+		gauge   = prometheus.GaugeValue
+		counter = prometheus.CounterValue
+	)
 	add := func(kind prometheus.ValueType, name, help string, value func(*Metrics, *Stalls) float64) {
 		desc := prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "engine", name), help, []string{"database"}, nil)
 		c.all = append(c.all, metricDef{desc, kind, value})

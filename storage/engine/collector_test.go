@@ -19,7 +19,8 @@ func TestMetrics(t *testing.T) {
 	var stalls engine.Stalls
 	c := clock.NewManual(time.Unix(1, 0))
 	cfg := config(engine.NewMem(), false)
-	cfg.Stalls, cfg.Clock = &stalls, c
+	cfg.Stalls = &stalls
+	cfg.Clock = c
 	db, err := engine.Open(cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
@@ -89,7 +90,9 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 // A purge decides by this size whether the disk has room for it.
 func TestDiskUsageAfterRestart(t *testing.T) {
 	const size = 1 << 20
-	fs, key, value := engine.NewMem(), engine.AppendVersion([]byte("k"), 1, 0), make([]byte, size)
+	fs := engine.NewMem()
+	key := engine.AppendVersion([]byte("k"), 1, 0)
+	value := make([]byte, size)
 	_, _ = rand.Read(value)
 	db, err := engine.Open(config(fs, false))
 	require.NoError(t, err)

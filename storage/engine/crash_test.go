@@ -89,7 +89,8 @@ func TestLosingPower(t *testing.T) {
 func losePower(t *testing.T, log bool, rng *rand.Rand) (lost int) {
 	t.Helper()
 	fs := engine.NewCrashableMem()
-	committed, durable := 0, 0
+	committed := 0
+	durable := 0
 	for range 4 {
 		db, err := engine.Open(config(fs, log))
 		require.NoError(t, err)
@@ -172,7 +173,8 @@ func TestFailedLog(t *testing.T) {
 	commitBatch(t, db, 0, rng, true)
 
 	breakNow.Store(true)
-	ended, acknowledged := make(chan struct{}), false
+	ended := make(chan struct{})
+	acknowledged := false
 	go func() {
 		defer close(ended)
 		b := db.NewBatch()

@@ -172,7 +172,8 @@ func (d *DB) Metrics() *Metrics {
 	m := d.pebble.Metrics()
 	// Pebble counts the local blob files from zero after each start, so DiskSpaceUsage would be too low, or wrap around.
 	// All our files are local (pebblefaults.TestBlobFilesAreNotCountedAfterOpen).
-	m.BlobFiles.Local.LiveCount, m.BlobFiles.Local.LiveSize = m.BlobFiles.LiveCount, m.BlobFiles.LiveSize
+	m.BlobFiles.Local.LiveCount = m.BlobFiles.LiveCount
+	m.BlobFiles.Local.LiveSize = m.BlobFiles.LiveSize
 	if !d.hasWAL {
 		m.WAL.BytesWritten = 0 // Pebble reports the flushed bytes instead (pebblefaults.TestDisabledLogCountsBytes).
 	}

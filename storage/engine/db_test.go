@@ -58,7 +58,8 @@ func replaceUntil(t *testing.T, isDone func() bool, readers ...func(db *engine.D
 // checkSingleReplace returns an error unless all rows of span b come from a single Replace, possibly followed by later
 // writes.
 func checkSingleReplace(it *pebble.Iterator) error {
-	rows, value := 0, ""
+	rows := 0
+	value := ""
 	for ok := it.First(); ok; ok = it.Next() {
 		if rows++; rows > 1 && value != string(it.Value()) {
 			return errors.Join(fmt.Errorf("row %d has value %s, but earlier rows have %s", rows, it.Value(), value), it.Close())

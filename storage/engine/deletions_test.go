@@ -20,7 +20,8 @@ import (
 
 func writeBlob(t *testing.T, db *engine.DB) {
 	t.Helper()
-	key, value := engine.AppendVersion([]byte("k"), 1, 0), make([]byte, 100<<10)
+	key := engine.AppendVersion([]byte("k"), 1, 0)
+	value := make([]byte, 100<<10)
 	_, _ = rand.Read(value)
 	require.NoError(t, db.Set(key, value, engine.NoSync))
 	require.NoError(t, db.Flush())

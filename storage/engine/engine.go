@@ -65,8 +65,9 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 
 const (
 	// Writes stall when about stallBytes have piled up in memtables, but only with minMemTables to maxMemTables of them.
-	stallBytes                 = 128 << 20
-	minMemTables, maxMemTables = 4, 16
+	stallBytes   = 128 << 20
+	minMemTables = 4
+	maxMemTables = 16
 	// l0Threshold starts an LSM compaction when half as many flushes have piled up. A lower number rewrites the keys more
 	// often. A higher one slows down reads, which search the output of each flush.
 	l0Threshold = 16
@@ -179,7 +180,8 @@ func Open(cfg Config) (*DB, error) {
 	setTableOptions(opts)
 	unflushed := new(unflushedCount)
 	unflushed.watchFlushes(opts.EventListener)
-	rewrites, failedDeletions := new(rewriteCount), watchDeletions(&cfg, opts.EventListener)
+	rewrites := new(rewriteCount)
+	failedDeletions := watchDeletions(&cfg, opts.EventListener)
 	if cfg.Packed {
 		setPackedOptions(opts)
 	} else if !cfg.noBlobFiles {
@@ -202,10 +204,14 @@ func Open(cfg Config) (*DB, error) {
 	}
 	manifests.opened.Store(true)
 	d := newDB(db, cfg.FS, cfg.Dir)
-	d.rewrites, d.failedDeletions = rewrites, failedDeletions
-	d.memTableBytes, d.held = cfg.MemTableBytes, held
+	d.rewrites = rewrites
+	d.failedDeletions = failedDeletions
+	d.memTableBytes = cfg.MemTableBytes
+	d.held = held
 	d.unflushed = unflushed
-	d.packed, d.hasWAL, d.excises = cfg.Packed, cfg.EnableWAL, &stop.excises
+	d.packed = cfg.Packed
+	d.hasWAL = cfg.EnableWAL
+	d.excises = &stop.excises
 	pace.db.Store(d)
 	return d, nil
 }

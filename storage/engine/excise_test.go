@@ -71,7 +71,9 @@ func TestBadReadDuringExcise(t *testing.T) {
 				fs := &badReadFS{FS: mem, nameSubstring: ".sst", corrupts: c.corrupts}
 				breaker := engine.NewBreaker(func(err error) error { return err })
 				cfg := config(fs, !c.replaces)
-				cfg.CacheBytes, cfg.MemTableBytes, cfg.Fatal = 1, 1<<20, breaker.Fatal
+				cfg.CacheBytes = 1
+				cfg.MemTableBytes = 1 << 20
+				cfg.Fatal = breaker.Fatal
 				db, err := engine.Open(cfg)
 				require.NoError(t, err)
 				for _, span := range []byte("abc") {

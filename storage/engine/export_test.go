@@ -13,7 +13,8 @@ func ListenerOf(cfg Config) *pebble.EventListener { return listener(cfg) }
 
 // WithManifests returns cfg with overrides for the constants manifestBytes and longManifestBytes.
 func WithManifests(cfg Config, manifestBytes, longManifest int64) Config {
-	cfg.manifestBytes, cfg.longManifestBytes = manifestBytes, longManifest
+	cfg.manifestBytes = manifestBytes
+	cfg.longManifestBytes = longManifest
 	return cfg
 }
 

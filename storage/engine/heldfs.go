@@ -116,7 +116,8 @@ func (h *heldFS) releaseAll() {
 	}
 	h.mu.Lock()
 	files := h.files
-	h.files, h.maxFiles = nil, 0
+	h.files = nil
+	h.maxFiles = 0
 	h.mu.Unlock()
 	for _, f := range files {
 		_ = f.Close() // Nothing was written.

@@ -66,7 +66,8 @@ func oddVersions() []version {
 
 func checkOrder(t *testing.T, a, b version) {
 	t.Helper()
-	ka, kb := a.key(), b.key()
+	ka := a.key()
+	kb := b.key()
 	require.Equal(t, compare(a, b), sign(engine.Compare(ka, kb)), "%+v (%x) and %+v (%x)", a, ka, b, kb)
 }
 

@@ -303,7 +303,8 @@ func (r *fieldReader) tableFields(t *tableField) error {
 		case tableMarked, tableTime:
 			r.Bytes()
 		case tableBacking:
-			t.backing, t.isVirtual = r.Uint(), true
+			t.backing = r.Uint()
+			t.isVirtual = true
 		case tableBlobs:
 			r.Uint()
 			for n := r.Uint(); n > 0 && r.Err() == nil; n-- {

@@ -327,7 +327,8 @@ func TestManifestsAreShort(t *testing.T) {
 	db := open(t, fs, false)
 	// The manifest records each table's first and last key, so a long key makes the manifest grow fast.
 	key := engine.AppendVersion(bytes.Repeat([]byte("k"), 20_000), 1, 0)
-	names, written := map[string]bool{}, 0
+	names := map[string]bool{}
+	written := 0
 	for range 150 {
 		require.NoError(t, db.Set(key, nil, engine.NoSync))
 		require.NoError(t, db.Flush())

@@ -39,7 +39,8 @@ func (c *rewriteCount) watchCompactions(events *pebble.EventListener) {
 			}
 		}
 	}
-	events.CompactionBegin, events.CompactionEnd = count(1), count(-1)
+	events.CompactionBegin = count(1)
+	events.CompactionEnd = count(-1)
 }
 
 // maxRewritePasses limits the attempts of a rewrite. An automatic LSM compaction can spoil an attempt.
@@ -90,7 +91,8 @@ func (d *DB) compactAll(ctx context.Context) (err error) {
 	// keys that enclose all others. The read view keeps Pebble from dropping these deletions on their way.
 	view := d.pebble.NewSnapshot()
 	defer func() { err = errors.Join(err, view.Close()) }()
-	first, last := AppendPrefix([]byte{0}), AppendPrefix([]byte{0xff})
+	first := AppendPrefix([]byte{0})
+	last := AppendPrefix([]byte{0xff})
 	if err := d.Delete(first, NoSync); err != nil {
 		return err
 	}

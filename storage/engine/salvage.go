@@ -144,7 +144,8 @@ func readUnpacked(f File, h block.Handle) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	method, packed := block.CompressionIndicator(b[h.Length]), b[:h.Length]
+	method := block.CompressionIndicator(b[h.Length])
+	packed := b[:h.Length]
 	if method == block.NoCompressionIndicator {
 		return packed, nil
 	}

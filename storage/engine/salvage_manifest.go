@@ -20,7 +20,9 @@ const (
 	manifestBlockBytes = 32 << 10
 	chunkHeaderBytes   = 7
 
-	fullChunk, firstChunk, lastChunk = 1, 2, 4
+	fullChunk  = 1
+	firstChunk = 2
+	lastChunk  = 4
 )
 
 // salvageManifest returns the files that the readable records of the manifests in dir describe. It needs no marker.
@@ -48,7 +50,9 @@ func (s *Salvage) salvageManifest(names []string) *manifestState {
 	}
 	m.comparer = []byte(cockroachkvs.Comparer.Name)
 	// Without these, Pebble would refuse the manifest, or hide the rows of tables whose later records are lost.
-	m.numbers[tagLog], m.numbers[tagNextFile], m.numbers[tagLastSequence] = 1, 1<<40, 1<<54
+	m.numbers[tagLog] = 1
+	m.numbers[tagNextFile] = 1 << 40
+	m.numbers[tagLastSequence] = 1 << 54
 	return m
 }
 
@@ -72,7 +76,8 @@ func salvageRecords(content []byte, fn func(record []byte)) (hasGap bool, damage
 		}
 		hasGap = hasGap || (n > 0 && !isInStep)
 		if isInStep = n > 0; !isInStep {
-			record, at = nil, at+1
+			record = nil
+			at++
 			continue
 		}
 		kind := rest[chunkHeaderBytes-1]
@@ -92,7 +97,8 @@ func salvageRecords(content []byte, fn func(record []byte)) (hasGap bool, damage
 
 // chunkBytes returns the size of the chunk at the start of b, or 0 if no intact chunk is there.
 func chunkBytes(b []byte) int {
-	n, kind := chunkHeaderBytes+int(binary.LittleEndian.Uint16(b[sumBytes:])), b[chunkHeaderBytes-1]
+	n := chunkHeaderBytes + int(binary.LittleEndian.Uint16(b[sumBytes:]))
+	kind := b[chunkHeaderBytes-1]
 	if n > len(b) || kind < fullChunk || kind > lastChunk || checkSum(b[chunkHeaderBytes-1:n], b) != nil {
 		return 0
 	}
@@ -137,7 +143,8 @@ func (m *manifestState) applyLeniently(record []byte) {
 // only returns a state with the tables that keep selects, and with exactly the blob and backing files that they need.
 func (m *manifestState) only(keep func(file string) bool) *manifestState {
 	kept := newManifestState()
-	kept.comparer, kept.numbers = m.comparer, m.numbers
+	kept.comparer = m.comparer
+	kept.numbers = m.numbers
 	for _, t := range m.tables {
 		if name, _ := m.fileOf(t); !keep(name) {
 			continue

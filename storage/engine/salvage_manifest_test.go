@@ -18,7 +18,8 @@ func FuzzSalvageRecords(f *testing.F) {
 		_, _ = salvageRecords(slices.Clone(content), func(r []byte) { require.Less(t, len(r), len(content)) })
 
 		var file bytes.Buffer
-		w, want := record.NewWriter(&file), []string{"a" + string(content), "last"}
+		w := record.NewWriter(&file)
+		want := []string{"a" + string(content), "last"}
 		for _, r := range want {
 			_, err := w.WriteRecord([]byte(r))
 			require.NoError(t, err)

@@ -181,7 +181,8 @@ func TestReplaceOverMemtable(t *testing.T) {
 func TestCommitsDuringReplace(t *testing.T) {
 	fs := engine.NewMem()
 	db := open(t, fs, false)
-	stop, stopped := make(chan struct{}), make(chan struct{})
+	stop := make(chan struct{})
+	stopped := make(chan struct{})
 	n := 0
 	go func() {
 		defer close(stopped)
@@ -290,8 +291,12 @@ func TestFileIter(t *testing.T) {
 
 // An LSM compaction moves the values of an ingested table to a blob file. Later ones leave that file alone.
 func TestCompactionSeparatesIngestedValues(t *testing.T) {
-	const rows, valueBytes = 4000, 1000
-	fs, value := engine.NewMem(), strings.Repeat("v", valueBytes)
+	const (
+		rows       = 4000
+		valueBytes = 1000
+	)
+	fs := engine.NewMem()
+	value := strings.Repeat("v", valueBytes)
 	db := open(t, fs, false)
 	lower, upper := spanBounds('b')
 	require.NoError(t, engine.Replace(t.Context(), db, lower, upper, []string{writeTable(t, db, fs, "table", 'b', 0, rows, value)}))

@@ -49,7 +49,8 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 			for _, it := range its {
 				_ = it.Close()
 			}
-			its, err = nil, fmt.Errorf("engine: cannot open a read view: %w", err)
+			its = nil
+			err = fmt.Errorf("engine: cannot open a read view: %w", err)
 		}
 	}()
 	if mayWait {

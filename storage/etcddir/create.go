@@ -13,7 +13,10 @@ import (
 )
 
 // The log of a created directory begins with a raft snapshot at this entry.
-const firstTerm, firstIndex = 1, 1
+const (
+	firstTerm  = 1
+	firstIndex = 1
+)
 
 // IsUnused reports whether no etcd has logged an entry since [Create].
 func (d *Dir) IsUnused() bool { return d.Last().Index == firstIndex }

@@ -62,7 +62,8 @@ func OpenCopy(ctx context.Context, database, memberDir, walDir string) (_ *Dir, 
 	if err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
-	d.MemberID, d.ClusterID = d.tail.memberID, d.tail.clusterID
+	d.MemberID = d.tail.memberID
+	d.ClusterID = d.tail.clusterID
 	return d, nil
 }
 

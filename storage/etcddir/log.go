@@ -90,7 +90,8 @@ func (t *logTail) read(ctx context.Context, dir string) error {
 func (t *logTail) add(kind uint64, m message) error {
 	switch kind {
 	case kindMetadata:
-		t.memberID, t.clusterID = m[1].num, m[2].num
+		t.memberID = m[1].num
+		t.clusterID = m[2].num
 	case kindEntry:
 		at := Position{Term: m[2].num, Index: m[3].num}
 		// An entry replaces those of an earlier leader from its index on.

@@ -34,7 +34,9 @@ func TestLog(t *testing.T) {
 		"damage in an applied file":     {func(b, _ []byte) { b[200]++ }, Position{2, 6}, "0 up to {2 6}"},
 	} {
 		var c chain
-		dir, first, second := t.TempDir(), c.file(1, 1, 1, 2, 1, 3, 1, 4, 1, 5), c.file(2, 3, 2, 4)
+		dir := t.TempDir()
+		first := c.file(1, 1, 1, 2, 1, 3, 1, 4, 1, 5)
+		second := c.file(2, 3, 2, 4)
 		tc.change(first, second)
 		for i, content := range [][]byte{first, second} {
 			require.NoError(t, os.WriteFile(filepath.Join(dir, fmt.Sprintf(logFileFormat, i, 6*i)), append(content, make([]byte, 999)...), 0o600))

@@ -132,7 +132,8 @@ func (l v2Members) apply(data []byte, stored map[uint64]snapshot.Member) error {
 		snapshot.Member
 		IsPromote bool `json:"isPromote"`
 	}
-	kind, id := change[2].num, change[3].num
+	kind := change[2].num
+	id := change[3].num
 	if err == nil && kind != changeRemove {
 		err = json.Unmarshal(change[4].data, &wanted)
 	}

@@ -71,7 +71,8 @@ func checksum(sum uint32, data []byte) uint32 {
 }
 
 func appendFrame(b, record []byte) []byte {
-	header, padding := uint64(len(record)), -len(record)&7
+	header := uint64(len(record))
+	padding := -len(record) & 7
 	if padding > 0 {
 		header |= uint64(0x80|padding) << 56
 	}
@@ -108,7 +109,9 @@ func (c *chain) read(file []byte, fn func(kind uint64, m message) error) error {
 		}
 		end := at + int(size)
 		record, err := parseMessage(file[at:end])
-		kind, sum, data := record[1].num, uint32(record[2].num), record[3].data
+		kind := record[1].num
+		sum := uint32(record[2].num)
+		data := record[3].data
 		if kind == kindChecksum && c.sum == 0 {
 			c.sum = sum
 		}

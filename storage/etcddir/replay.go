@@ -18,7 +18,10 @@ import (
 )
 
 // etcd's bounds for the TTL of a lease, in seconds. The lower one is that of the default election timeout.
-const minTTL, maxTTL = 2, 9_000_000_000
+const (
+	minTTL = 2
+	maxTTL = 9_000_000_000
+)
 
 // Replay amends d.File with the entries that are only in the log, and returns their number. It includes those that this
 // member did not know to be committed, as a new leader does. After an error, d.File must not be used.
@@ -119,7 +122,8 @@ func (r *replay) loadTables(ctx context.Context) error {
 // loadKeys reads the keys that the requests name, and those of the leases that they name.
 func (r *replay) loadKeys(ctx context.Context, requests []*pb.InternalRaftRequest) (err error) {
 	var ranges []access
-	named, leases := map[string]bool{}, map[int64]bool{}
+	named := map[string]bool{}
+	leases := map[int64]bool{}
 	for _, request := range requests {
 		leases[request.LeaseRevoke.GetID()] = true
 		for _, a := range accesses(request.Txn) {
@@ -138,7 +142,8 @@ func (r *replay) loadKeys(ctx context.Context, requests []*pb.InternalRaftReques
 		needsKey := needsValue || (v.Head.Lease != 0 && leases[v.Head.Lease])
 		for _, a := range ranges {
 			if mvcc.SpanOf(a.key, a.end).Contains(v.Key) {
-				needsKey, needsValue = true, needsValue || a.comparesValue
+				needsKey = true
+				needsValue = needsValue || a.comparesValue
 			}
 		}
 		if v.Tombstone || !needsKey {
@@ -193,7 +198,8 @@ func (r *replay) apply(request *pb.InternalRaftRequest) (err error) {
 		r.file.DeleteLease(id)
 	}
 	if r.changes > 0 {
-		r.revision, r.changes = r.revision+1, 0
+		r.revision++
+		r.changes = 0
 	}
 	return err
 }
@@ -202,7 +208,8 @@ func (r *replay) setAlarm(request *pb.AlarmRequest) {
 	if request.Action != pb.AlarmRequest_ACTIVATE && request.Action != pb.AlarmRequest_DEACTIVATE {
 		return
 	}
-	a, isRaised := alarm.Alarm{Kind: alarm.Kind(request.Alarm), Member: request.MemberID}, request.Action == pb.AlarmRequest_ACTIVATE
+	a := alarm.Alarm{Kind: alarm.Kind(request.Alarm), Member: request.MemberID}
+	isRaised := request.Action == pb.AlarmRequest_ACTIVATE
 	r.alarms[a] = isRaised
 	for _, rows := range alarm.Buckets(map[string][]byte{a.Row(): nil}) {
 		for row := range rows {

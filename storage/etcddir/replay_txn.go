@@ -108,7 +108,8 @@ func (r *replay) put(put *pb.PutRequest) {
 	rev := r.revision + 1
 	v := &mvcc.Version{Key: put.Key, Value: put.Value, Head: mvcc.Head{Create: rev, Mod: rev, Version: 1, Lease: put.Lease}}
 	if old := r.keys[string(put.Key)]; old != nil {
-		v.Head.Create, v.Head.Version = old.Head.Create, old.Head.Version+1
+		v.Head.Create = old.Head.Create
+		v.Head.Version = old.Head.Version + 1
 		if put.IgnoreValue {
 			v.Value = old.Value
 		}

@@ -91,7 +91,8 @@ func TestLargeComparisonsLetRaftRun(t *testing.T) {
 // TestShortScansLetRaftRun sends transactions with many scans. Each scan is too short to check its context on the way.
 func TestShortScansLetRaftRun(t *testing.T) {
 	const scans = 50
-	key, end := []byte("k"), []byte("l")
+	key := []byte("k")
+	end := []byte("l")
 	for name, txn := range map[string]*evaluate.Txn{
 		"comparisons": {Compare: slices.Repeat([]evaluate.Compare{{Key: key, End: end, Result: evaluate.CompareGreater}}, scans)},
 		"counts":      {Success: slices.Repeat([]evaluate.Op{&evaluate.Range{Key: key, End: end, CountOnly: true}}, scans)},
@@ -160,8 +161,10 @@ func (c constantCursor) KV(bool) (*mvccpb.KeyValue, error) { return c.r.Get(nil,
 
 // TestDefaultAnswerLimit sends small read-only transactions that read 4 GiB.
 func TestDefaultAnswerLimit(t *testing.T) {
-	store, kv := newEvalRig(t).store, &mvccpb.KeyValue{Value: make([]byte, 1<<20)}
-	key, end := []byte("k"), []byte("l")
+	store := newEvalRig(t).store
+	kv := &mvccpb.KeyValue{Value: make([]byte, 1<<20)}
+	key := []byte("k")
+	end := []byte("l")
 	gets := &evaluate.Txn{Success: slices.Repeat([]evaluate.Op{&evaluate.Range{Key: key}}, 64)}
 	for name, ops := range map[string][]evaluate.Op{
 		"gets":   slices.Repeat([]evaluate.Op{gets}, 64),

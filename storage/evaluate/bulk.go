@@ -41,7 +41,10 @@ type keyCount struct {
 // changes exceeds this limit, the keys are counted again. The limit rises with repeated attempts, so that steady writes
 // do not starve the delete.
 func (c *keyCount) recountLimit() int {
-	const freeAttempts, maxDoublings = 4, 5
+	const (
+		freeAttempts = 4
+		maxDoublings = 5
+	)
 	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)
 }
 
@@ -273,7 +276,8 @@ func (r *request) recount(c *keyCount, owns func(key []byte) bool) (ok bool, err
 	if before == nil {
 		return false, nil
 	}
-	c.SelectionStats, c.attempts = before.SelectionStats, before.attempts
+	c.SelectionStats = before.SelectionStats
+	c.attempts = before.attempts
 	w := &r.s.w
 	for _, d := range w.overlay.bulk {
 		if d.Touches(c.Span) {

@@ -43,7 +43,8 @@ func New(store *mvcc.Store, group mvcc.GroupID, cfg Config) *Evaluator {
 // already applied, or never will be.
 func (e *Evaluator) Reset() {
 	e.reset()
-	e.effects, e.lastTime = nil, 0
+	e.effects = nil
+	e.lastTime = 0
 }
 
 // InFlight returns the number of entries that have been built but not yet applied.
@@ -52,7 +53,8 @@ func (e *Evaluator) InFlight() int { return len(e.entries) }
 // Begin starts a new entry. Its encoded effects are appended to dst.
 func (e *Evaluator) Begin(dst []byte) {
 	e.begin()
-	e.effects, e.main = mvcc.NewEffects(dst), 0
+	e.effects = mvcc.NewEffects(dst)
+	e.main = 0
 }
 
 // Len returns the current size of the entry, including the bytes passed to Begin.

@@ -82,7 +82,8 @@ func (rig *evalRig) entry(ops ...evaluate.Op) (results []evaluate.Result, errs [
 	rig.eval.Begin(nil)
 	for _, op := range ops {
 		res, err := rig.eval.Do(rig.t.Context(), op)
-		results, errs = append(results, res), append(errs, err)
+		results = append(results, res)
+		errs = append(errs, err)
 	}
 	if encoded, ok := rig.eval.Seal(0); ok {
 		rig.entries = append(rig.entries, encoded)

@@ -379,7 +379,8 @@ func (b hookContext) Err() error {
 // and report that revision.
 func TestRevisionIsTakenLast(t *testing.T) {
 	s := newGroupScript(t)
-	events, pods := s.groups[2], s.groups[3]
+	events := s.groups[2]
+	pods := s.groups[3]
 	events.eval.Begin(nil)
 	many := &evaluate.Txn{}
 	for i := range 3000 {
@@ -439,13 +440,15 @@ func TestRevisionIsTakenLast(t *testing.T) {
 // must use the transaction's revision, although it is assigned only at the end of the evaluation.
 func TestRevisionFiltersSeeOwnTxnWrites(t *testing.T) {
 	s := newGroupScript(t)
-	events, pods := s.groups[2], s.groups[3]
+	events := s.groups[2]
+	pods := s.groups[3]
 	pods.eval.Begin(nil)
 	_, err := pods.eval.Do(t.Context(), put("/r/pods/a", "1")) // Use up revision 2 in another group.
 	require.NoError(t, err)
 	events.eval.Begin(nil)
 	of := func(r evaluate.Range) *evaluate.Range {
-		r.Key, r.End = []byte("/r/events/"), []byte("/r/events0")
+		r.Key = []byte("/r/events/")
+		r.End = []byte("/r/events0")
 		return &r
 	}
 	txn := &evaluate.Txn{Success: []evaluate.Op{

@@ -26,7 +26,9 @@ type headOrNone struct {
 }
 
 func (hs *heads) reset() {
-	hs.young, hs.old, hs.bytes = map[string]headOrNone{}, nil, 0
+	hs.young = map[string]headOrNone{}
+	hs.old = nil
+	hs.bytes = 0
 }
 
 func (hs *heads) get(key []byte) (headOrNone, bool) {

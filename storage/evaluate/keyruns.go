@@ -28,7 +28,8 @@ func (k *keyRuns) reset() {
 		return
 	}
 	clear(k.keys)
-	k.keys, k.starts = k.keys[:0], k.starts[:0]
+	k.keys = k.keys[:0]
+	k.starts = k.starts[:0]
 }
 
 // appendIn finds the keys within the span, and appends them to dst.
@@ -36,7 +37,8 @@ func (k *keyRuns) appendIn(dst []string, span mvcc.Span) []string {
 	if span.Empty() {
 		return dst
 	}
-	lower, upper := string(span.Key), string(span.End)
+	lower := string(span.Key)
+	upper := string(span.End)
 	for i, start := range k.starts {
 		end := len(k.keys)
 		if i+1 < len(k.starts) {

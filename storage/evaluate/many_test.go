@@ -107,7 +107,8 @@ func TestLimit(t *testing.T) {
 func TestLeaseKeyCountDuringLongApply(t *testing.T) {
 	const keys = 50
 	rig := newEvalRig(t)
-	rig.lease, rig.maxListedKeys = 7, 10
+	rig.lease = 7
+	rig.maxListedKeys = 10
 	rig.store.SetLongBytes(100)
 	rig.entry(put("a", "1"))
 	rig.apply()
@@ -186,7 +187,8 @@ func TestUncountedBulkDeleteTakesNoRevision(t *testing.T) {
 	}
 	rig.entry(puts...)
 	rig.apply()
-	ctx, assigned := t.Context(), rig.revisionsAssigned
+	ctx := t.Context()
+	assigned := rig.revisionsAssigned
 	txn := &evaluate.Txn{Success: []evaluate.Op{
 		put("a", "1"),
 		&evaluate.DeleteRange{Key: []byte("k00"), End: []byte("k02")},

@@ -36,7 +36,8 @@ func (m *mergedCursor) Next() bool {
 		}
 		if len(m.unappliedKeys) == 0 || (m.baseOK && string(m.baseKey) < m.unappliedKeys[0]) {
 			m.current = nil
-			m.currentKey, m.baseRead = m.baseKey, false
+			m.currentKey = m.baseKey
+			m.baseRead = false
 			return m.baseOK
 		}
 		key := m.unappliedKeys[0]
@@ -48,7 +49,8 @@ func (m *mergedCursor) Next() bool {
 		if v.deleted {
 			continue
 		}
-		m.current, m.currentKey = v, []byte(key)
+		m.current = v
+		m.currentKey = []byte(key)
 		return true
 	}
 }
@@ -91,11 +93,15 @@ func (m *mergedCursor) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 		return m.base.BorrowKV(kv, keysOnly)
 	}
 	v := m.current
-	kv.Key, kv.Value = m.currentKey, v.value
+	kv.Key = m.currentKey
+	kv.Value = v.value
 	if keysOnly {
 		kv.Value = nil
 	}
-	kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease = v.head.Create, v.head.Mod, v.head.Version, v.head.Lease
+	kv.CreateRevision = v.head.Create
+	kv.ModRevision = v.head.Mod
+	kv.Version = v.head.Version
+	kv.Lease = v.head.Lease
 	return nil
 }
 

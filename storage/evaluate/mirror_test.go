@@ -36,7 +36,10 @@ func history(m *sim.Model) (all []evaluate.MirrorRevision) {
 		last := &all[len(all)-1]
 		c := evaluate.MirrorChange{Sub: int64(len(last.Changes)), Key: e.Kv.Key, Deleted: e.Type == mvccpb.Event_DELETE}
 		if !c.Deleted {
-			c.Value, c.Create, c.Version, c.Lease = e.Kv.Value, e.Kv.CreateRevision, e.Kv.Version, e.Kv.Lease
+			c.Value = e.Kv.Value
+			c.Create = e.Kv.CreateRevision
+			c.Version = e.Kv.Version
+			c.Lease = e.Kv.Lease
 		}
 		last.Changes = append(last.Changes, c)
 	}
@@ -78,7 +81,8 @@ func TestMirror(t *testing.T) {
 					}
 				}
 			}
-			next, head = to, all[to-1].Revision
+			next = to
+			head = all[to-1].Revision
 			res, effects, err := s.mirror(op)
 			require.NoError(t, err, "seed %d", seed)
 			require.Equal(t, head, res.Revision)

@@ -14,7 +14,8 @@ import (
 // Under a pattern, every group has keys in the range of a bulk delete. A key that the same batch has written must count
 // only in its own group.
 func TestBulkDeleteOfInterleavedGroups(t *testing.T) {
-	s, stores := newGroupScript(t), map[mvcc.GroupID]*mvcc.Store{}
+	s := newGroupScript(t)
+	stores := map[mvcc.GroupID]*mvcc.Store{}
 	for id, g := range s.groups {
 		stores[id] = g.store
 	}

@@ -329,8 +329,10 @@ func readKV(ctx context.Context, cur mvcc.Cursor, keysOnly bool) (*mvccpb.KeyVal
 
 // collect reads the keys of a range.
 func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r *Range, used *footprint) (Result, error) {
-	sorted, filtered := r.isSorted(), r.isFiltered()
-	limit, maxBytes := r.Limit, MaxAnswer(ctx)
+	sorted := r.isSorted()
+	filtered := r.isFiltered()
+	limit := r.Limit
+	maxBytes := MaxAnswer(ctx)
 	if sorted || filtered {
 		// Read all keys. As in etcd, r.Limit applies after the filters and the sort.
 		limit = 0
@@ -349,7 +351,8 @@ func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r
 				*used -= footprint(kvFootprint(kv))
 			}
 			clear(res.KVs[r.Limit:]) // Let the garbage collector free the values.
-			res.KVs, res.More = res.KVs[:r.Limit], true
+			res.KVs = res.KVs[:r.Limit]
+			res.More = true
 		}
 	}
 	var n int64
@@ -360,7 +363,8 @@ func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r
 		if err != nil {
 			return Result{}, err
 		}
-		n, last = n+1, kv.Key
+		n++
+		last = kv.Key
 		if filtered && !matchesFilters(r, kv) {
 			continue
 		}

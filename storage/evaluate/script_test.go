@@ -223,7 +223,8 @@ func parseLine(t *testing.T, line string) evaluate.Op {
 		require.NoError(t, err)
 		word, err := strconv.Unquote(quoted)
 		require.NoError(t, err)
-		p.words, line = append(p.words, "\x00string"+word), line[len(quoted):]
+		p.words = append(p.words, "\x00string"+word)
+		line = line[len(quoted):]
 	}
 	op := p.op()
 	require.Empty(t, p.words, "%s", line)

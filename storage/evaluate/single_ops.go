@@ -138,7 +138,8 @@ func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	if maxKeys := r.listAllowance(); maxKeys >= 0 && !d.PrevKV {
 		// Try to list the keys, and give up with errTooManyKeys if there are too many. Skip this scan if the context
 		// carries key counts, because that means an earlier attempt of this request already found too many keys.
-		kvs, err := []*mvccpb.KeyValue(nil), errTooManyKeys
+		kvs := []*mvccpb.KeyValue(nil)
+		err := errTooManyKeys
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listWithLimit(&boundedContext{r.scanContext(), maxRangeScanChecks}, d, span, maxKeys)
 		}
@@ -155,7 +156,8 @@ func (r *request) listWithLimit(ctx context.Context, d *DeleteRange, span mvcc.S
 		return nil, err
 	}
 	defer func() { _ = cur.Close() }()
-	size, answer := r.size, r.answer
+	size := r.size
+	answer := r.answer
 	for cur.Next() {
 		if len(kvs) == maxKeys {
 			return nil, errTooManyKeys
@@ -268,7 +270,8 @@ type deferredFilter struct {
 // [deferredFilter.finish] filters them later.
 func (r *request) relaxFilters(g *Range) *Range {
 	relaxed := *g
-	relaxed.MinMod, relaxed.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
+	relaxed.MinMod = min(g.MinMod, r.main)
+	relaxed.MinCreate = min(g.MinCreate, r.main)
 	if g.Limit > 0 {
 		// The keys that this request has written might be filtered out later. Read one extra key for each of them, so
 		// that enough keys remain to fill g.Limit.
@@ -283,7 +286,8 @@ func (f *deferredFilter) finish() {
 	res := f.res
 	res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !matchesFilters(f.op, kv) })
 	if limit := f.op.Limit; limit > 0 && int64(len(res.KVs)) > limit {
-		res.KVs, res.More = res.KVs[:limit], true
+		res.KVs = res.KVs[:limit]
+		res.More = true
 	}
 }
 
@@ -439,7 +443,8 @@ func (r *request) records(c *Records, res *Result) error {
 		return ErrRecordsChanged
 	}
 	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.Records(c.Table, c.Version+1, c.Writes) })
-	r.table, r.version = c.Table, c.Version+1
+	r.table = c.Table
+	r.version = c.Version + 1
 	res.Revision = r.currentRevision()
 	return nil
 }

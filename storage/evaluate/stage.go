@@ -80,7 +80,8 @@ type entry struct {
 }
 
 func (s *stage) init(sc scope) {
-	s.scope, s.yieldInterval = sc, defaultYieldInterval
+	s.scope = sc
+	s.yieldInterval = defaultYieldInterval
 	s.overlay = newOverlay()
 	s.w = workingState{
 		state: s.state, overlay: &s.overlay, entries: &s.entries,

@@ -166,7 +166,8 @@ func (r *request) checkTxn(t *Txn, b *branches) error {
 }
 
 func (r *request) runTxn(t *Txn, b *branches, res *Result) error {
-	ops, nested := b.ops(t), b.nested
+	ops := b.ops(t)
+	nested := b.nested
 	res.Succeeded = b.succeeded
 	res.Responses = make([]Result, len(ops))
 	for i, op := range ops {
@@ -281,7 +282,8 @@ func ReadTxn(ctx context.Context, state Reader, head int64, t *Txn) (Result, err
 }
 
 func readTxn(ctx context.Context, state Reader, head int64, t *Txn, b *branches, res *Result, size *answerSize, used *footprint) error {
-	ops, nested := b.ops(t), b.nested
+	ops := b.ops(t)
+	nested := b.nested
 	*res = Result{Revision: head, Succeeded: b.succeeded, Responses: make([]Result, len(ops))}
 	for i, op := range ops {
 		var err error

@@ -52,7 +52,8 @@ type task struct {
 type appliedEntry struct{ epoch, number, piece, index uint64 }
 
 func (a *applier) init(g *Group) {
-	a.g, a.conf = g, g.conf
+	a.g = g
+	a.conf = g.conf
 	a.index.Store(g.cfg.Store.Applied().Index)
 	a.wake = make(chan struct{}, 1)
 	a.stopped = make(chan struct{})
@@ -283,7 +284,8 @@ func (a *applier) scratchFor(data []byte) []byte {
 
 // add adds a raft entry to the batch.
 func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) error {
-	index, term := re.GetIndex(), re.GetTerm()
+	index := re.GetIndex()
+	term := re.GetTerm()
 	if re.GetType() != raftpb.EntryNormal {
 		if err := a.configure(batch, re); err != nil {
 			return err
@@ -301,7 +303,8 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) er
 	if e.kind == KindFence {
 		if e.epoch > epoch {
 			batch.SetEpochPosition(e.epoch, 0)
-			note.fence, note.completed = e.epoch, completed
+			note.fence = e.epoch
+			note.completed = completed
 			if err := batch.Unstage(); err != nil {
 				return fmt.Errorf("cannot apply fence entry %d: %w", index, err)
 			}

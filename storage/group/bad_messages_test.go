@@ -28,9 +28,12 @@ func TestBadMessages(t *testing.T) {
 		"a question that is not for others":     {Type: raftpb.MsgReadIndex.Enum()},
 		"an answer that is not for this member": {Type: raftpb.MsgReadIndexResp.Enum()},
 	} {
-		m.From, m.To = proto.Uint64(2), proto.Uint64(1)
+		m.From = proto.Uint64(2)
+		m.To = proto.Uint64(1)
 		if m.GetType() == raftpb.MsgApp {
-			m.Term, m.Index, m.LogTerm = proto.Uint64(3), proto.Uint64(9), proto.Uint64(2)
+			m.Term = proto.Uint64(3)
+			m.Index = proto.Uint64(9)
+			m.LogTerm = proto.Uint64(2)
 		}
 		a.group.Step(m)
 		require.False(t, a.hasInput(), name)

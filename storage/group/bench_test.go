@@ -32,7 +32,8 @@ func BenchmarkEntry(b *testing.B) {
 				eval := evaluate.New(r.store, 0, evaluate.Config{Leases: r.observer, Next: func() int64 { revision++; return revision }})
 				var c compressor
 				together := max(1, min(clients, maxEntryBytes/size))
-				ops, keys := make([]evaluate.Put, together), make([][]byte, together)
+				ops := make([]evaluate.Put, together)
+				keys := make([][]byte, together)
 				for i := range keys {
 					keys[i] = fmt.Appendf(nil, "/registry/pods/default/%06d", i)
 				}

@@ -15,7 +15,10 @@ import (
 //
 // memberRows describes the members by ID, and may be empty. flushState must make the state durable.
 func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64][]byte, flushState func() error) error {
-	const index, term = 1, 1
+	const (
+		index = 1
+		term  = 1
+	)
 	if l.Bootstrapped() {
 		return nil
 	}
@@ -61,7 +64,9 @@ func (l *Log) Bootstrap(index, term uint64) error {
 		return fmt.Errorf("group: cannot initialize the raft log: %w", err)
 	}
 	l.bootstrapped = true
-	l.truncated, l.last, l.written = index, index, index
+	l.truncated = index
+	l.last = index
+	l.written = index
 	l.terms = []termRun{{index, term}}
 	l.sizes = []sizeMark{{index: index}}
 	l.hard.Term = &term

@@ -130,8 +130,13 @@ func (n *node) open() {
 	require.NoError(t, mvcc.RemoveIngests(n.fs, "state"))
 	cfg := replicaConfig(t, n.files, n.id, n.c.voters(), observer)
 	n.seq = &testSequencer{recordingObserver: observer, line: cfg.Line}
-	n.store, n.log, n.line, n.writer = cfg.Store, cfg.Log, cfg.Line, idleWriter(n.files.logs)
-	cfg.Writer, cfg.Transport, cfg.Observer = n.writer, n, n
+	n.store = cfg.Store
+	n.log = cfg.Log
+	n.line = cfg.Line
+	n.writer = idleWriter(n.files.logs)
+	cfg.Writer = n.writer
+	cfg.Transport = n
+	cfg.Observer = n
 	cfg.Core = n
 	var err error
 	n.group, err = Open(cfg)
@@ -338,10 +343,13 @@ func (n *node) hasInput() bool {
 // deliver delivers the oldest message. With faults, it picks a random message instead, and may lose
 // or duplicate it.
 func (c *cluster) deliver(faults bool) {
-	i, stays, lost := 0, false, false
+	i := 0
+	stays := false
+	lost := false
 	if faults {
 		i = c.rng.IntN(min(len(c.net), 20))
-		stays, lost = c.rng.IntN(20) == 0, c.rng.IntN(20) == 0
+		stays = c.rng.IntN(20) == 0
+		lost = c.rng.IntN(20) == 0
 	}
 	p := c.net[i]
 	if !stays {
@@ -406,7 +414,8 @@ func (c *cluster) fault() {
 		c.cut[n.id*10+other.id] = true
 	case 2:
 		for _, other := range c.nodes {
-			c.cut[n.id*10+other.id], c.cut[other.id*10+n.id] = true, true
+			c.cut[n.id*10+other.id] = true
+			c.cut[other.id*10+n.id] = true
 		}
 	case 3:
 		c.tally.Crashes++
@@ -503,7 +512,8 @@ func (c *cluster) request() {
 		op = &evaluate.Put{Key: []byte(key), Value: fmt.Append(nil, k.n), Lease: 1 + c.rng.Int64N(3), PrevKV: true}
 	case 8, 9:
 		n := c.sequencer()
-		k.readDone, k.readRev = make(chan error, 1), n.line.Current()
+		k.readDone = make(chan error, 1)
+		k.readRev = n.line.Current()
 		epoch := n.line.Epoch()
 		if !n.isSequencer() || n.group.seq.epoch != epoch {
 			k.readDone <- ErrNotSequencer

@@ -70,7 +70,8 @@ func splitGuard(context []byte) (c confGuard, row []byte, err error) {
 	if len(context) < 16 {
 		return c, nil, errShortEntry
 	}
-	c.epoch, c.confDigest = binary.BigEndian.Uint64(context), binary.BigEndian.Uint64(context[8:])
+	c.epoch = binary.BigEndian.Uint64(context)
+	c.confDigest = binary.BigEndian.Uint64(context[8:])
 	return c, context[16:], nil
 }
 
@@ -120,7 +121,8 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	if a.conf, err = nextConf(a.conf, cc); err != nil {
 		return fmt.Errorf("cannot apply the configuration change in entry %d: %w", e.GetIndex(), err)
 	}
-	conf, done := a.conf, make(chan struct{})
+	conf := a.conf
+	done := make(chan struct{})
 	if err := a.g.inbox.call(func() { a.g.applyConfChange(cc, conf); close(done) }); err != nil {
 		return err
 	}

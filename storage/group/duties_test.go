@@ -105,7 +105,9 @@ func TestVoteIsStoredFirst(t *testing.T) {
 func TestTermIsDurableBeforeLeading(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.closeAll()
-	candidate, follower, voter := c.nodes[0], c.nodes[1], c.nodes[2]
+	candidate := c.nodes[0]
+	follower := c.nodes[1]
+	voter := c.nodes[2]
 	fence := func(epoch uint64) {
 		_ = candidate.group.rn.Propose((&entry{kind: KindFence, epoch: epoch}).encode()) // Only a leader accepts it.
 	}
@@ -173,7 +175,8 @@ func (a *auditor) audit(m *raftpb.Message, check func(*Log)) {
 // TestVotesAndAcksAreDurableBeforeSend checks that a replica sends a vote or an acknowledgement only after the
 // corresponding write is durable. The test injects all kinds of faults.
 func TestVotesAndAcksAreDurableBeforeSend(t *testing.T) {
-	votes, acks := 0, 0
+	votes := 0
+	acks := 0
 	for seed := range uint64(3) {
 		c := newCluster(t, seed, 3, false)
 		for range 10_000 {
@@ -228,7 +231,8 @@ type recorder struct {
 // Send implements Transport.
 func (r *recorder) Send(id mvcc.GroupID, ms []*raftpb.Message) {
 	for _, m := range ms {
-		r.sent, r.copies = append(r.sent, m), append(r.copies, proto.Clone(m).(*raftpb.Message))
+		r.sent = append(r.sent, m)
+		r.copies = append(r.copies, proto.Clone(m).(*raftpb.Message))
 	}
 	r.Transport.Send(id, ms)
 }
@@ -329,7 +333,8 @@ func TestSnapshotMetadataMismatch(t *testing.T) {
 func TestUnreachableMemberPausesReplication(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
-	a, gone := c.elect(1), c.nodes[1]
+	a := c.elect(1)
+	gone := c.nodes[1]
 	r := &recorder{Transport: a}
 	a.group.cfg.Transport = r
 	a.group.ReportMemberDown(gone.id, false)
@@ -376,7 +381,8 @@ func TestInFlightIsBounded(t *testing.T) {
 func TestConfChangeReplayIsDeterministic(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
-	leader, late := c.elect(1), c.nodes[2]
+	leader := c.elect(1)
+	late := c.nodes[2]
 	three := leader.group.Replicas()
 	for _, id := range []uint64{4, 5} {
 		leader.group.ProposeConfChange(three, AddLearner, id, []byte("row")) // The second change is stale.
@@ -432,7 +438,8 @@ func TestRemovedLeaderStepsDown(t *testing.T) {
 func TestIsolatedReplicas(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
-	a, b := c.elect(1), c.nodes[1]
+	a := c.elect(1)
+	b := c.nodes[1]
 	term := a.group.rn.BasicStatus().GetTerm()
 	away := func(n *node) {
 		c.isolate(n)

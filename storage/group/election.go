@@ -62,7 +62,10 @@ func (e *electionTimer) tick(leader uint64, electionTicks int) bool {
 }
 
 // ended is called when a leader is known.
-func (e *electionTimer) ended() { e.vote, e.graceTicks = nil, 0 }
+func (e *electionTimer) ended() {
+	e.vote = nil
+	e.graceTicks = 0
+}
 
 // applied is called when an entry of the given term is applied.
 func (e *electionTimer) applied(term uint64) {

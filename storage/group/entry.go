@@ -128,7 +128,8 @@ func decodeEntryInto(scratch, data []byte) (entry, error) {
 	case KindCompletion, KindPiece, KindEnd:
 		n = 3
 	case KindDecision:
-		n, fields[2] = 3, &length
+		n = 3
+		fields[2] = &length
 	case KindEffects:
 	}
 	for _, field := range fields[:n] {
@@ -136,7 +137,8 @@ func decodeEntryInto(scratch, data []byte) (entry, error) {
 		if size <= 0 {
 			return e, errShortEntry
 		}
-		*field, data = v, data[size:]
+		*field = v
+		data = data[size:]
 	}
 	e.effects = data
 	switch {
@@ -146,7 +148,8 @@ func decodeEntryInto(scratch, data []byte) (entry, error) {
 		if length > uint64(len(data)) {
 			return e, errShortEntry
 		}
-		e.effects, e.others = data[:length], data[length:]
+		e.effects = data[:length]
+		e.others = data[length:]
 	}
 	return e, nil
 }

@@ -21,7 +21,10 @@ func sameEntry(t *testing.T, want, got entry) {
 	t.Helper()
 	require.Equal(t, string(want.effects), string(got.effects))
 	require.Equal(t, string(want.others), string(got.others))
-	want.effects, want.others, got.effects, got.others = nil, nil, nil, nil
+	want.effects = nil
+	want.others = nil
+	got.effects = nil
+	got.others = nil
 	require.Equal(t, want, got)
 }
 
@@ -69,7 +72,8 @@ func TestCompress(t *testing.T) {
 		small := compressor.compress(data)
 		require.Equal(t, c.smaller, len(small) < len(data))
 		require.Equal(t, wasBefore, before, "returned entries are not reused")
-		before, wasBefore = small, bytes.Clone(small)
+		before = small
+		wasBefore = bytes.Clone(small)
 		got, err := decodeEntry(small)
 		require.NoError(t, err)
 		sameEntry(t, e, got)
@@ -127,7 +131,8 @@ func TestEntryBuffersAreNotReused(t *testing.T) {
 				close(told)
 			}
 		})
-		words, size := rng.IntN(2) == 0, 1<<rng.IntN(17)
+		words := rng.IntN(2) == 0
+		size := 1 << rng.IntN(17)
 		for i := range ps {
 			at := rng.IntN(len(random) - size)
 			values[i] = random[at:][:size]
@@ -160,7 +165,10 @@ func TestEntryBuffersAreNotReused(t *testing.T) {
 // TestEntryOfAnyLength checks that decoding has no size limit. If the decoder rejected an entry that is already
 // in the log, every restart would fail.
 func TestEntryOfAnyLength(t *testing.T) {
-	const repeats, each = 64, 1<<24 - 1 + 1<<16 + 4
+	const (
+		repeats = 64
+		each    = 1<<24 - 1 + 1<<16 + 4
+	)
 	const length = 1 + 4 + repeats*each
 	require.Greater(t, length, 1<<30)
 	header := appendHeader(nil, 300, 2)
@@ -231,7 +239,8 @@ func FuzzDecodeEntry(f *testing.F) {
 	for _, kind := range []Kind{KindEffects, KindFence, KindDecision, KindCompletion, KindPiece, KindEnd} {
 		e := entry{kind: kind, epoch: 300, number: 2, id: 3, effects: []byte("effects"), others: []byte("others")}
 		if kind == KindFence {
-			e.effects, e.others = nil, nil
+			e.effects = nil
+			e.others = nil
 		}
 		f.Add(e.encode())
 	}

@@ -105,7 +105,8 @@ func (g *Group) Release(epoch uint64) {
 			g.eval.Reset()
 			g.seq.queueFirst = true
 		}
-		g.seq.hold, g.seq.held = nil, false
+		g.seq.hold = nil
+		g.seq.held = false
 	})
 }
 

@@ -44,7 +44,8 @@ func (o *fairOrder) sort(queue []*Proposal) {
 		return
 	}
 	if o.planes == nil {
-		o.lastTimes, o.planes = map[Flow]int64{}, map[uint32]*planeOrder{}
+		o.lastTimes = map[Flow]int64{}
+		o.planes = map[uint32]*planeOrder{}
 	}
 	clear(o.lastTimes)
 	clear(o.planes)
@@ -55,7 +56,9 @@ func (o *fairOrder) sort(queue []*Proposal) {
 			}
 			p.times.inPlane = max(o.lastTimes[p.Flow], p.plane.served.inPlane) + int64(p.size+requestCost)
 		}
-		o.planes[p.Flow.Plane], o.lastTimes[p.Flow], p.plane.queuedCost = p.plane, p.times.inPlane, 0
+		o.planes[p.Flow.Plane] = p.plane
+		o.lastTimes[p.Flow] = p.times.inPlane
+		p.plane.queuedCost = 0
 	}
 	slices.SortStableFunc(queue, func(a, b *Proposal) int { return cmp.Compare(a.times.inPlane, b.times.inPlane) })
 	for _, p := range queue {
@@ -70,6 +73,7 @@ func (o *fairOrder) sort(queue []*Proposal) {
 // advance is called for each request that is evaluated.
 func (o *fairOrder) advance(p *Proposal) {
 	if p.plane != nil {
-		p.plane.served, o.virtualTime = p.times, max(o.virtualTime, p.times.inGroup)
+		p.plane.served = p.times
+		o.virtualTime = max(o.virtualTime, p.times.inGroup)
 	}
 }

@@ -19,7 +19,9 @@ func servedCosts(t *testing.T, loads ...fairLoad) []int {
 	type label struct{ load, number int }
 	var order fairOrder
 	var queue []*Proposal
-	sent, served, costs := make([]int, len(loads)), make([]int, len(loads)), make([]int, len(loads))
+	sent := make([]int, len(loads))
+	served := make([]int, len(loads))
+	costs := make([]int, len(loads))
 	send := func(i int) {
 		queue = append(queue, &Proposal{Flow: loads[i].flow, size: loads[i].size, UserData: label{i, sent[i]}})
 		sent[i]++

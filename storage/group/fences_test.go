@@ -99,7 +99,8 @@ func TestStaleSequencerEntriesAreDropped(t *testing.T) {
 	c.makeSequencer(d)
 	c.runUntilIdle(c.nodes...)
 	require.True(t, d.isSequencer())
-	p, q := a.propose(put("k", "old")), a.propose(put("k", "old"))
+	p := a.propose(put("k", "old"))
+	q := a.propose(put("k", "old"))
 	r := d.propose(put("k", "new"))
 	c.runUntilIdle(c.nodes...)
 	require.EqualValues(t, 2, r.requireSuccess(t).Revision)
@@ -122,7 +123,8 @@ func TestDeposedSequencerAppliesSuccessorEntries(t *testing.T) {
 	c.cut[21] = true // Replica a can send but not receive.
 	c.makeSequencer(d)
 	c.runUntilIdle(c.nodes...)
-	p, q := a.propose(put("k", "old")), a.propose(put("k", "old"))
+	p := a.propose(put("k", "old"))
+	q := a.propose(put("k", "old"))
 	d.propose(put("k", "new"))
 	c.runUntilIdle(c.nodes...)
 	clear(c.cut)
@@ -309,12 +311,15 @@ func TestDecisionsAndCompletions(t *testing.T) {
 func TestEvaluationAfterEpochEndIsDropped(t *testing.T) {
 	c, a, b := newForwardingCluster(t)
 	defer c.closeAll()
-	d, epoch := c.nodes[2], a.seq.epoch
+	d := c.nodes[2]
+	epoch := a.seq.epoch
 	a.hold(epoch)
-	c.cut[21], c.cut[31] = true, true
+	c.cut[21] = true
+	c.cut[31] = true
 	c.makeSequencer(d)
 	c.runUntilIdle(c.nodes...)
-	p, q := d.propose(put("k", 1)), d.propose(put("k", 2))
+	p := d.propose(put("k", 1))
+	q := d.propose(put("k", 2))
 	c.runUntilIdle(c.nodes...)
 	p.requireSuccess(t)
 	q.requireSuccess(t)

@@ -62,7 +62,8 @@ type Unapplied struct {
 // restore.
 func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 	l.mu.Lock()
-	w, last := newUnappliedWalk(store, l.hard.GetCommit(), fn), l.last
+	w := newUnappliedWalk(store, l.hard.GetCommit(), fn)
+	last := l.last
 	l.mu.Unlock()
 	var entryErr error
 	_, err := l.readEntries(store.Applied().Index+1, last+1, func(re *raftpb.Entry) (done bool) {
@@ -92,13 +93,17 @@ func (w *unappliedWalk) visit(re *raftpb.Entry) error {
 	}
 	e, err := decodeEntry(re.GetData())
 	if w.isAfterGap && e.kind != KindFence && (e.epoch > w.epoch || (e.epoch == w.epoch && e.number > w.number+1)) {
-		w.epoch, w.number, w.pieces = e.epoch, e.number-1, nil
+		w.epoch = e.epoch
+		w.number = e.number - 1
+		w.pieces = nil
 	}
 	switch {
 	case err != nil:
 		return err
 	case e.kind == KindFence && e.epoch > w.epoch:
-		w.epoch, w.number, w.pieces = e.epoch, 0, nil
+		w.epoch = e.epoch
+		w.number = 0
+		w.pieces = nil
 	case e.kind == KindFence, !e.isNext(w.epoch, w.number, len(w.pieces)):
 		return nil
 	case e.kind == KindPiece:
@@ -108,7 +113,8 @@ func (w *unappliedWalk) visit(re *raftpb.Entry) error {
 		if e, err = joinPieces(w.pieces, e); err != nil {
 			return err
 		}
-		w.number, w.pieces = w.number+1, nil
+		w.number++
+		w.pieces = nil
 	default:
 		w.number++
 	}
@@ -173,7 +179,8 @@ func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]boo
 	}
 	l.mu.Lock()
 	applied := store.Applied().Index
-	lower, upper := applied+1, l.last+1
+	lower := applied + 1
+	upper := l.last + 1
 	// MakeSole must append its entries after the applied index, so check that the log reaches that index.
 	err = l.checkAppliedLocked(applied)
 	l.mu.Unlock()

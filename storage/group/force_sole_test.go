@@ -15,7 +15,8 @@ import (
 // Otherwise the recovery from a lost quorum would mistake them for real writes.
 func TestEachUnapplied(t *testing.T) {
 	fs := engine.NewMem()
-	l, db := openLogs(t, fs), openDB(t, fs, "state", func(err error) { t.Error(err) })
+	l := openLogs(t, fs)
+	db := openDB(t, fs, "state", func(err error) { t.Error(err) })
 	defer l.close(t)
 	defer func() { require.NoError(t, db.Close()) }()
 	store, err := mvcc.Open(db, mvcc.CoreGroup)

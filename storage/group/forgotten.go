@@ -46,15 +46,18 @@ func (l *Log) checkRemembered(m *raftpb.Message) error {
 		ours, _ := l.termLocked(max(index, l.truncated))
 		return index <= committed && (term > ours || (term < ours && index >= l.truncated))
 	}
-	index, term := m.GetIndex(), m.GetLogTerm()
+	index := m.GetIndex()
+	term := m.GetLogTerm()
 	if meta := m.GetSnapshot().GetMetadata(); m.GetType() == raftpb.MsgSnap {
-		index, term = meta.GetIndex(), meta.GetTerm()
+		index = meta.GetIndex()
+		term = meta.GetTerm()
 	}
 	for _, e := range m.GetEntries() {
 		if e.GetIndex() > committed {
 			break
 		}
-		index, term = e.GetIndex(), e.GetTerm()
+		index = e.GetIndex()
+		term = e.GetTerm()
 	}
 	if conflicts(index, term) {
 		return fmt.Errorf("%w: entry %d of group %d is committed here, but member %x has another entry in its place",

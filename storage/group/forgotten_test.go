@@ -36,7 +36,8 @@ func TestDisownsWhileAppending(t *testing.T) {
 	require.Positive(t, n.group.appending)
 	require.Equal(t, stored, n.group.cfg.Log.LastEntry())
 	for ahead, want := range []bool{false, false, true} {
-		theirs, answer := stored, make(chan bool, 1)
+		theirs := stored
+		answer := make(chan bool, 1)
 		theirs.Index += uint64(ahead)
 		go func() { answer <- n.group.Disowns(t.Context(), theirs) }()
 		for len(answer) == 0 {

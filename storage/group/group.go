@@ -523,7 +523,8 @@ func (g *Group) step(m *raftpb.Message) {
 		//
 		// Raft would refuse the vote if our log has extra entries, so pretend that the candidate's log is newer. This
 		// is safe: every commit needed both voters, so the candidate has all committed entries.
-		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
+		m.LogTerm = new(m.GetTerm())
+		m.Index = new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {
 		g.cfg.Logger.Debug("raft rejected a message", "type", m.GetType().String(), "error", err)
@@ -676,7 +677,9 @@ func (g *Group) addCommit(m *raftpb.Message) {
 	case m.Term != nil:
 		g.deferredHardState = nil
 	case g.deferredHardState != nil && len(m.GetEntries()) > 0:
-		m.Term, m.Vote, m.Commit = g.deferredHardState.Term, g.deferredHardState.Vote, g.deferredHardState.Commit
+		m.Term = g.deferredHardState.Term
+		m.Vote = g.deferredHardState.Vote
+		m.Commit = g.deferredHardState.Commit
 		g.deferredHardState = nil
 	}
 }

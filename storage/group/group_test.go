@@ -67,7 +67,8 @@ func TestRestartReplays(t *testing.T) {
 				r := startReplica(t, fs)
 				require.Equal(t, revision, r.store.Revision())
 				for range rng.IntN(60) {
-					key, value := fmt.Sprintf("k%d", rng.IntN(20)), fmt.Sprint(rng.IntN(1000))
+					key := fmt.Sprintf("k%d", rng.IntN(20))
+					value := fmt.Sprint(rng.IntN(1000))
 					revision++
 					require.Equal(t, revision, r.do(t, put(key, value)).Revision)
 					want[key] = fmt.Sprintf("%s=%s@%d", key, value, revision)
@@ -181,7 +182,8 @@ func TestCanceled(t *testing.T) {
 // block blocks the loop until release is called.
 func (r *replica) block(tb testing.TB) (release func()) {
 	tb.Helper()
-	held, free := make(chan struct{}), make(chan struct{})
+	held := make(chan struct{})
+	free := make(chan struct{})
 	require.NoError(tb, r.inbox.call(func() {
 		close(held)
 		<-free
@@ -253,7 +255,10 @@ func TestEntriesAreBounded(t *testing.T) {
 	defer r.stop(t)
 	release := r.block(t)
 	before := r.AppliedIndex()
-	const n, size = 8, 300 << 10
+	const (
+		n    = 8
+		size = 300 << 10
+	)
 	var wg sync.WaitGroup
 	for i := range n {
 		wg.Go(func() { r.do(t, put(fmt.Sprintf("k%03d", i), strings.Repeat("x", size))) })
@@ -353,12 +358,15 @@ func TestTickDuringEvaluation(t *testing.T) {
 	close(alwaysDue)
 	var yields int64
 	r.inLoop(t, func() {
-		ticks, before := r.ticks, r.WorkDone()
-		r.ticks, r.queue = alwaysDue, slices.Clone(ps)
+		ticks := r.ticks
+		before := r.WorkDone()
+		r.ticks = alwaysDue
+		r.queue = slices.Clone(ps)
 		r.inbox.queued.Add(int64(len(ps)))
 		r.eval.SetYieldInterval(1)
 		r.evaluateEntry(r.cfg.Pacer.budget())
-		r.ticks, yields = ticks, r.WorkDone()-before
+		r.ticks = ticks
+		yields = r.WorkDone() - before
 	})
 	require.Positive(t, yields)
 	for i, p := range ps {
@@ -552,7 +560,8 @@ func TestFailedLogDuringYield(t *testing.T) {
 		r.do(t, put("a", 1))
 		gone, cancel := context.WithCancel(t.Context())
 		cancel()
-		left, waits := new(Proposal), new(Proposal)
+		left := new(Proposal)
+		waits := new(Proposal)
 		left.Set(gone, put("b", 1), nil)
 		waits.Set(t.Context(), &evaluate.Put{Key: []byte("c"), Value: make([]byte, 1000)}, nil)
 		var returned atomic.Bool
@@ -593,7 +602,8 @@ func TestLastVoterWithUnappliedChange(t *testing.T) {
 		require.Eventually(t, func() (written bool) {
 			r.inLoop(t, func() {
 				last, _ := r.log.LastIndex()
-				written, is = last == e.GetIndex() && r.writing == 0 && !r.rn.HasReady(), r.isLastVoter(1)
+				written = last == e.GetIndex() && r.writing == 0 && !r.rn.HasReady()
+				is = r.isLastVoter(1)
 			})
 			return written
 		}, time.Minute, time.Millisecond)
@@ -764,7 +774,8 @@ func TestObserverSeesRevisionsInOrder(t *testing.T) {
 	wg.Wait()
 	require.Len(t, r.observer.events, 800)
 	for i := 0; i < len(r.observer.events); i += 2 {
-		a, b := r.observer.events[i], r.observer.events[i+1]
+		a := r.observer.events[i]
+		b := r.observer.events[i+1]
 		require.EqualValues(t, 2+i/2, a.Kv.ModRevision)
 		require.Equal(t, a.Kv.ModRevision, b.Kv.ModRevision)
 		require.Equal(t, mvccpb.Event_PUT, a.Type)

@@ -26,8 +26,10 @@ func (in *inputs) reset() {
 	clear(in.applied)
 	clear(in.calls)
 	in.calls = in.calls[:0]
-	in.proposals, in.reads = in.proposals[:0], in.reads[:0]
-	in.steps, in.applied = in.steps[:0], in.applied[:0]
+	in.proposals = in.proposals[:0]
+	in.reads = in.reads[:0]
+	in.steps = in.steps[:0]
+	in.applied = in.applied[:0]
 }
 
 // appliedNote tells the group's raft loop that a batch of entries has been applied.

@@ -70,7 +70,8 @@ func (q *inflightQueue) hasUnproposed() bool {
 func (q *inflightQueue) rewind() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.numProposed, q.proposedBytes = 0, 0
+	q.numProposed = 0
+	q.proposedBytes = 0
 }
 
 // attachToNewest attaches the proposals to the newest entry in flight, so that they are answered once that entry is
@@ -128,7 +129,10 @@ func (q *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflig
 func (q *inflightQueue) fail(err error) (numWaiting int) {
 	q.mu.Lock()
 	entries := q.entries
-	q.entries, q.bytes, q.numProposed, q.proposedBytes = nil, 0, 0, 0
+	q.entries = nil
+	q.bytes = 0
+	q.numProposed = 0
+	q.proposedBytes = 0
 	q.mu.Unlock()
 	for _, e := range entries {
 		for _, p := range e.waiting {

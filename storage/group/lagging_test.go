@@ -9,7 +9,8 @@ import (
 // isolate cuts all links between a replica and the others.
 func (c *cluster) isolate(n *node) {
 	for _, m := range c.nodes {
-		c.cut[n.id*10+m.id], c.cut[m.id*10+n.id] = true, true
+		c.cut[n.id*10+m.id] = true
+		c.cut[m.id*10+n.id] = true
 	}
 	c.net = nil
 }
@@ -20,7 +21,8 @@ func TestLaggingMemberDelaysCampaign(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
 	c.isolate(c.elect(1))
-	behind, other := c.nodes[1], c.nodes[2]
+	behind := c.nodes[1]
+	other := c.nodes[2]
 	behind.group.cfg.Behind = func() bool { return true }
 	require.NoError(t, other.group.rn.ForgetLeader())
 	ticks := 0
@@ -38,7 +40,8 @@ func TestLaggingMemberDelaysCampaign(t *testing.T) {
 func TestNoTransferToALaggingReplica(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
-	a, far := c.elect(1), c.nodes[2]
+	a := c.elect(1)
+	far := c.nodes[2]
 	c.isolate(far)
 	p := a.propose(put("missed", 1))
 	c.runUntilIdle(c.nodes[:2]...)

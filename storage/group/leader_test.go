@@ -33,7 +33,8 @@ func (c *cluster) elect(id uint64) *node {
 // isolateAndElect cuts a replica off from the others, and returns the new leader that they elect.
 func (c *cluster) isolateAndElect(n *node) (leader *node) {
 	for _, m := range c.nodes {
-		c.cut[n.id*10+m.id], c.cut[m.id*10+n.id] = true, true
+		c.cut[n.id*10+m.id] = true
+		c.cut[m.id*10+n.id] = true
 	}
 	c.net = nil
 	others := slices.DeleteFunc(slices.Clone(c.nodes), func(m *node) bool { return m == n })
@@ -181,7 +182,8 @@ func TestRefusedProposal(t *testing.T) {
 	require.Equal(t, 1, a.group.eval.InFlight())
 
 	// Start a leadership transfer whose messages are lost.
-	c.cut[12], c.cut[13] = true, true
+	c.cut[12] = true
+	c.cut[13] = true
 	a.group.rn.TransferLeader(2)
 	refused := a.propose(put("refused", 1))
 	require.EqualValues(t, 1, a.group.Refused())
@@ -253,7 +255,10 @@ func TestNewSequencerWaits(t *testing.T) {
 		n.runOnce()
 		n.write()
 	}
-	c.cut[12], c.cut[13], c.cut[21], c.cut[31] = true, true, true, true
+	c.cut[12] = true
+	c.cut[13] = true
+	c.cut[21] = true
+	c.cut[31] = true
 	c.net = nil
 
 	// The other replicas forget their leader. Then replica 2 campaigns and wins.
@@ -309,7 +314,8 @@ func TestLostConfirmation(t *testing.T) {
 	first := ask(a)
 	require.NotEmpty(t, c.net)
 	c.net = nil
-	later, latest := ask(a), ask(a)
+	later := ask(a)
+	latest := ask(a)
 	require.Empty(t, c.net, "only one ReadIndex round runs at a time")
 	require.Empty(t, first)
 	for range 2 {
@@ -339,7 +345,8 @@ func TestLateConfirmation(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
 	a := c.elect(1)
-	first, second := make(chan error, 1), make(chan error, 1)
+	first := make(chan error, 1)
+	second := make(chan error, 1)
 	a.group.ConfirmLeadership(func(err error) { first <- err })
 	a.runOnce()
 	delayed := c.net
@@ -443,7 +450,8 @@ func TestStep(t *testing.T) {
 		{Type: raftpb.MsgStorageApply.Enum()},
 		{Type: raftpb.MsgStorageApplyResp.Enum()},
 	} {
-		m.From, m.To = proto.Uint64(2), proto.Uint64(1)
+		m.From = proto.Uint64(2)
+		m.To = proto.Uint64(1)
 		a.group.Step(m)
 		require.False(t, a.hasInput(), m.GetType())
 	}
@@ -555,7 +563,10 @@ func TestFailedApply(t *testing.T) {
 
 // TestMessageSizeLimit checks that messages do not grow much beyond their size limit when entries are long.
 func TestMessageSizeLimit(t *testing.T) {
-	const entries, size = 20, maxMessageBytes / 4
+	const (
+		entries = 20
+		size    = maxMessageBytes / 4
+	)
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
 	a := c.elect(1)
@@ -623,7 +634,8 @@ func TestCommitIndexIsStored(t *testing.T) {
 func TestStaleCommitIndexIsRewrittenAfterRestart(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
-	a, n := c.elect(1), c.nodes[2]
+	a := c.elect(1)
+	n := c.nodes[2]
 	a.propose(put("a", 1))
 	c.settle()
 	require.NoError(t, n.files.state.Flush())
@@ -648,7 +660,9 @@ func TestStaleCommitIndexIsRewrittenAfterRestart(t *testing.T) {
 func TestSpreadCommitIndexAtANewLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.closeAll()
-	a, b, d := c.elect(1), c.nodes[1], c.nodes[2]
+	a := c.elect(1)
+	b := c.nodes[1]
+	d := c.nodes[2]
 	c.makeSequencer(a)
 	c.settle()
 	turn := func(n *node) {
@@ -673,7 +687,10 @@ func TestSpreadCommitIndexAtANewLeader(t *testing.T) {
 
 	// The others do not learn of the commit, and elect a new leader.
 	c.net = nil
-	c.cut[12], c.cut[13], c.cut[21], c.cut[31] = true, true, true, true
+	c.cut[12] = true
+	c.cut[13] = true
+	c.cut[21] = true
+	c.cut[31] = true
 	require.NoError(t, b.group.rn.ForgetLeader())
 	require.NoError(t, d.group.rn.ForgetLeader())
 	require.NoError(t, b.group.rn.Campaign())

@@ -103,14 +103,16 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 	var entries []raftlog.Position
 	var sizes []int
 	stored, bootstrapped, err := logs.Load(group, func(p raftlog.Position, bytes int) error {
-		entries, sizes = append(entries, p), append(sizes, bytes)
+		entries = append(entries, p)
+		sizes = append(sizes, bytes)
 		return nil
 	})
 	if err != nil || !bootstrapped {
 		return l, err
 	}
 	l.bootstrapped = true
-	l.truncated, l.last = stored.Truncated.Index, stored.Truncated.Index
+	l.truncated = stored.Truncated.Index
+	l.last = stored.Truncated.Index
 	l.terms = []termRun{{l.truncated, stored.Truncated.Term}}
 	l.sizes = []sizeMark{{index: l.truncated}}
 	if err := proto.Unmarshal(stored.HardState, l.hard); err != nil {
@@ -131,7 +133,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 	// Raft expects the current term to be at least the term at which the log begins. A newly created log has no stored
 	// hard state, so raise the term here.
 	if term := stored.Truncated.Term; l.hard.GetTerm() < term {
-		l.hard.Term, l.hard.Vote = &term, nil
+		l.hard.Term = &term
+		l.hard.Vote = nil
 	}
 	return l, nil
 }
@@ -154,7 +157,8 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	if err := l.checkAppliedLocked(applied); err != nil {
 		return err
 	}
-	l.applied, l.conf = applied, conf
+	l.applied = applied
+	l.conf = conf
 	committed, err := l.knownCommitted(max(l.hard.GetCommit(), applied))
 	if err != nil {
 		return err
@@ -184,7 +188,9 @@ func (l *Log) knownCommitted(index uint64) (uint64, error) {
 // change returns the raftlog.Change that stores the raft message m. ok is false if there is nothing to write. Once the
 // group is open, only the log writer calls this method.
 func (l *Log) change(m *raftpb.Message) (c raftlog.Change, ok bool) {
-	c.Group, c.PrevLastIndex, c.Entries = l.group, l.written, m.GetEntries()
+	c.Group = l.group
+	c.PrevLastIndex = l.written
+	c.Entries = m.GetEntries()
 	if m.Term != nil {
 		c.HardState = encodeHardState(hardStateOf(m))
 	}
@@ -313,7 +319,8 @@ func (l *Log) setAlone(alone bool) {
 func (l *Log) setRaftApplied(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.hasRaftApplied, l.raftApplied = true, max(l.raftApplied, index)
+	l.hasRaftApplied = true
+	l.raftApplied = max(l.raftApplied, index)
 }
 
 // Truncate drops the entries up to and including index, except those that raft still needs. It does nothing if index is

@@ -52,7 +52,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	// If the snapshot has a newer term, adopt that term and clear the vote, which belongs to the old term.
 	hard := &raftpb.HardState{Term: l.hard.Term, Vote: l.hard.Vote, Commit: &index}
 	if hard.GetTerm() < term {
-		hard.Term, hard.Vote = &term, nil
+		hard.Term = &term
+		hard.Vote = nil
 	}
 	err = l.logs.Write([]raftlog.Change{{
 		Group: l.group, Restart: &raftlog.Position{Index: index, Term: term}, HardState: encodeHardState(hard),
@@ -79,12 +80,15 @@ func (l *Log) beginRestart() {
 // restartLocked empties the in-memory log, so that its next entry is index+1. The caller must already have reset the
 // log on disk in the same way.
 func (l *Log) restartLocked(index, term uint64) {
-	l.truncated, l.last = index, index
+	l.truncated = index
+	l.last = index
 	l.terms = []termRun{{index, term}}
-	l.tail, l.tailSize = nil, 0
+	l.tail = nil
+	l.tailSize = 0
 	l.sizes = []sizeMark{{index, l.bytes}}
 	// The entries up to index are part of the snapshot, so count them as applied.
-	l.applied, l.raftApplied = max(l.applied, index), max(l.raftApplied, index)
+	l.applied = max(l.applied, index)
+	l.raftApplied = max(l.raftApplied, index)
 	l.restarting = false
 }
 

@@ -197,7 +197,8 @@ func TestSnapshotSource(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
 	l.write(appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0)))
-	index, conf := uint64(3), &raftpb.ConfState{Voters: []uint64{7}}
+	index := uint64(3)
+	conf := &raftpb.ConfState{Voters: []uint64{7}}
 	_, err := l.log.Snapshot()
 	require.ErrorIs(t, err, raft.ErrSnapshotTemporarilyUnavailable, "no source")
 	l.log.setSnapshotSource(func() (uint64, uint64, *raftpb.ConfState) { return index, 2, conf })
@@ -214,7 +215,8 @@ func TestSnapshotSource(t *testing.T) {
 	require.NoError(t, l.log.Truncate(4))
 	_, err = l.log.Snapshot()
 	require.ErrorIs(t, err, raft.ErrSnapshotTemporarilyUnavailable, "it ends before the log begins")
-	index, conf = 4, nil
+	index = 4
+	conf = nil
 	_, err = l.log.Snapshot()
 	require.ErrorIs(t, err, raft.ErrSnapshotTemporarilyUnavailable, "no configuration")
 	l.close(t)
@@ -462,7 +464,8 @@ func (r *raftReplica) append(m *raftpb.Message) {
 		require.Equal(r.t, m.GetSnapshot().GetMetadata().GetIndex(), r.store.Applied().Index)
 		require.Equal(r.t, m.GetSnapshot().GetMetadata().GetTerm(), r.store.Applied().Term)
 		if r.crashBeforeLogReset {
-			r.dead, r.crashedFS = true, r.fs.CrashClone(engine.CrashCloneCfg{})
+			r.dead = true
+			r.crashedFS = r.fs.CrashClone(engine.CrashCloneCfg{})
 			return
 		}
 	}
@@ -485,8 +488,10 @@ func exchange(a, b *raftReplica) {
 	for {
 		a.work()
 		b.work()
-		ab, ba := a.sent, b.sent
-		a.sent, b.sent = nil, nil
+		ab := a.sent
+		ba := b.sent
+		a.sent = nil
+		b.sent = nil
 		if len(ab)+len(ba) == 0 {
 			return
 		}
@@ -600,7 +605,8 @@ func TestRaftRestores(t *testing.T) {
 func TestPowerLostWhileRaftRestores(t *testing.T) {
 	leader := newLeader(t)
 	learner := newLearner(t, engine.NewCrashableMem())
-	learner.source, learner.crashBeforeLogReset = leader, true
+	learner.source = leader
+	learner.crashBeforeLogReset = true
 	for range 5 {
 		leader.rn.Tick()
 		exchange(leader, learner)
@@ -627,7 +633,8 @@ func TestStorageAppendWithSnapshotAndEntries(t *testing.T) {
 	leader := newLeader(t)
 	learner := newLearner(t, engine.NewCrashableMem())
 	learner.source = leader
-	index, term := leader.store.Applied().Index, leader.store.Applied().Term
+	index := leader.store.Applied().Index
+	term := leader.store.Applied().Term
 	snapshot, err := leader.log.Snapshot()
 	require.NoError(t, err)
 	one := uint64(1)

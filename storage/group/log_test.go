@@ -31,7 +31,9 @@ func logEntry(index, term uint64, size int) *raftpb.Entry {
 func appendMessage(term, vote, commit uint64, entries ...*raftpb.Entry) *raftpb.Message {
 	m := &raftpb.Message{Type: raftpb.MsgStorageAppend.Enum(), Entries: entries}
 	if term > 0 {
-		m.Term, m.Vote, m.Commit = &term, &vote, &commit
+		m.Term = &term
+		m.Vote = &vote
+		m.Commit = &commit
 	}
 	return m
 }
@@ -339,7 +341,8 @@ func TestLogsShareADatabase(t *testing.T) {
 func TestWritesShareASync(t *testing.T) {
 	var counting atomic.Bool
 	var syncs atomic.Int32
-	entered, release := make(chan struct{}), make(chan struct{})
+	entered := make(chan struct{})
+	release := make(chan struct{})
 	fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		sync := op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData || op.Kind == errorfs.OpFileSyncTo
 		if counting.Load() && sync && filepath.Ext(op.Path) == ".log" {

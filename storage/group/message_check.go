@@ -49,7 +49,8 @@ func check(m *raftpb.Message) error {
 
 // checkAppend returns an error unless the entries have consecutive indexes and valid terms.
 func checkAppend(m *raftpb.Message) error {
-	index, term := m.GetIndex(), m.GetLogTerm()
+	index := m.GetIndex()
+	term := m.GetLogTerm()
 	for _, e := range m.GetEntries() {
 		index++
 		if e.GetIndex() != index || e.GetTerm() < term || e.GetTerm() > m.GetTerm() {

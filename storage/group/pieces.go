@@ -72,7 +72,8 @@ func (g *Group) split(e inflightEntry) inflightEntry {
 		g.yieldToRaft()
 	}
 	g.splitProposals = nil
-	e.isPiece, e.data = true, g.compressor.encodePiece(KindEnd, e.epoch, e.number, e.piece, rest)
+	e.isPiece = true
+	e.data = g.compressor.encodePiece(KindEnd, e.epoch, e.number, e.piece, rest)
 	return e
 }
 

@@ -55,7 +55,11 @@ func startThree(t *testing.T, transport *measuringTransport, pieceBytes int) []*
 // TestPieces deletes many keys in one request. Messages stay short, and every replica applies the
 // deletion at one revision.
 func TestPieces(t *testing.T) {
-	const pieceBytes, keys, keyBytes = 64 << 10, 2000, 2000
+	const (
+		pieceBytes = 64 << 10
+		keys       = 2000
+		keyBytes   = 2000
+	)
 	rng := rand.NewChaCha8([32]byte{})
 	transport := &measuringTransport{}
 	all := startThree(t, transport, pieceBytes)

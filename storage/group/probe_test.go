@@ -19,10 +19,12 @@ func TestProbeIsNotRepeatedInFull(t *testing.T) {
 		})
 	}
 	requireSent := func(wantAppends, wantEntries int) {
-		appends, entries := 0, 0
+		appends := 0
+		entries := 0
 		for _, p := range c.net {
 			if p.to == 2 {
-				appends, entries = appends+1, entries+len(p.message.GetEntries())
+				appends++
+				entries += len(p.message.GetEntries())
 			}
 		}
 		require.Equal(t, []int{wantAppends, wantEntries}, []int{appends, entries})

@@ -97,10 +97,14 @@ func (p *Proposal) GiveUp() { p.Executor.Abandoned() }
 func (g *Group) Abandoned() { g.counts.abandoned.Add(1) }
 
 // Answer sets the outcome of a proposal that no local Group handles. The caller must then call Finish.
-func (p *Proposal) Answer(res evaluate.Result, err error) { p.res, p.err = res, err }
+func (p *Proposal) Answer(res evaluate.Result, err error) {
+	p.res = res
+	p.err = err
+}
 
 func (p *Proposal) fail(err error) {
-	p.res, p.err = evaluate.Result{}, err
+	p.res = evaluate.Result{}
+	p.err = err
 	Finish(p)
 }
 

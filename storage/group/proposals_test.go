@@ -143,8 +143,10 @@ func TestForwardedOutOfOrder(t *testing.T) {
 func TestLeaderOfTheGroupLost(t *testing.T) {
 	c, a, b := newForwardingCluster(t)
 	defer c.closeAll()
-	c.cut[21], c.cut[23] = true, true
-	p, q := a.propose(put("k", 1)), a.propose(put("k", 2))
+	c.cut[21] = true
+	c.cut[23] = true
+	p := a.propose(put("k", 1))
+	q := a.propose(put("k", 2))
 	c.runUntilIdle(c.nodes...)
 	last, err := b.log.LastIndex()
 	require.NoError(t, err)

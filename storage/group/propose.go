@@ -61,7 +61,9 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 func (g *Group) propose(e inflightEntry) {
 	if n, _ := g.applier.inflight.size(); n == 0 {
 		s := g.rn.BasicStatus()
-		g.seq.lead, g.seq.term, g.seq.stalledTicks = s.Lead, s.GetTerm(), 0
+		g.seq.lead = s.Lead
+		g.seq.term = s.GetTerm()
+		g.seq.stalledTicks = 0
 	}
 	if g.needsSplit(len(e.data)) {
 		e = g.split(e)
@@ -104,7 +106,10 @@ func (g *Group) proposeAgain() {
 	if s.Lead == raft.None || (!leaderChanged && !stalled && !g.seq.dropped) {
 		return
 	}
-	g.seq.lead, g.seq.term, g.seq.stalledTicks, g.seq.dropped = s.Lead, s.GetTerm(), 0, false
+	g.seq.lead = s.Lead
+	g.seq.term = s.GetTerm()
+	g.seq.stalledTicks = 0
+	g.seq.dropped = false
 	g.applier.inflight.rewind()
 	g.proposePending()
 }
@@ -260,7 +265,8 @@ func (g *Group) evaluateEntry(budgetBytes int, now time.Time) {
 			p.fail(err)
 			continue
 		}
-		p.res, p.err = res, err
+		p.res = res
+		p.err = err
 		changed = append(changed, p)
 	}
 	g.queue = slices.Delete(g.queue, 0, numTaken)

@@ -68,7 +68,8 @@ func (q *readQueue) confirmed(g *Group, ctx []byte) {
 
 func (q *readQueue) fail(g *Group, err error) {
 	all := append(q.inflight, q.waiting...)
-	q.inflight, q.waiting = nil, nil
+	q.inflight = nil
+	q.waiting = nil
 	for _, r := range all {
 		r.finish(g, err)
 	}

@@ -259,10 +259,15 @@ func makeReplica(
 	cfg := replicaConfig(tb, r.files, id, voters, r.observer)
 	c := &testSequencer{recordingObserver: r.observer, line: cfg.Line}
 	cfg.Writer = NewLogWriter(r.files.logs, nil, nil)
-	cfg.Clock, cfg.Transport, cfg.Observer = r.clock, transport, c
+	cfg.Clock = r.clock
+	cfg.Transport = transport
+	cfg.Observer = c
 	cfg.Fatal = func(err error) { r.fatal <- err }
 	cfg.Evaluation.Limits = func() evaluate.Limits { return Limits(r.cfg.Formats()) }
-	r.store, r.log, r.line, r.writer = cfg.Store, cfg.Log, cfg.Line, cfg.Writer
+	r.store = cfg.Store
+	r.log = cfg.Log
+	r.line = cfg.Line
+	r.writer = cfg.Writer
 	var err error
 	r.Group, err = Open(cfg)
 	require.NoError(tb, err)

@@ -22,7 +22,8 @@ func (l *DamagedLog) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) 
 	last := max(store.Applied().Index, 1) // A log begins after entry 1.
 	reach := func(index uint64) {
 		if index > last+1 {
-			l.Gaps, w.isAfterGap = append(l.Gaps, [2]uint64{last + 1, index - 1}), true
+			l.Gaps = append(l.Gaps, [2]uint64{last + 1, index - 1})
+			w.isAfterGap = true
 		}
 		last = index
 	}

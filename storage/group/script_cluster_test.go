@@ -29,7 +29,8 @@ func (m *member) name() string { return fmt.Sprintf("m%d", m.id) }
 // Its members are m1, m2 and so on. m1 leads all groups, and is the sequencer. A key pods/a belongs to the group pods,
 // if there is one, and otherwise to core. If an entry is longer than 4*BYTES, it is cut into pieces of size BYTES.
 func (s *script) create(d *datadriven.TestData) {
-	size, piece := 0, 0
+	size := 0
+	piece := 0
 	d.ScanArgs(s.t, "members", &size)
 	d.MaybeScanArgs(s.t, "piece", &piece)
 	for _, a := range d.CmdArgs {
@@ -52,7 +53,8 @@ func (s *script) create(d *datadriven.TestData) {
 	for _, g := range c.table.Groups() {
 		c.groups = append(c.groups, g.ID)
 	}
-	c.net.c, c.requests.c = c, c
+	c.net.c = c
+	c.requests.c = c
 	for id := range uint64(size) {
 		c.founders = append(c.founders, id+1)
 	}
@@ -74,7 +76,8 @@ func (s *script) create(d *datadriven.TestData) {
 
 // receive runs the script command "receive", which delivers pending messages to members.
 func (s *script) receive(d *datadriven.TestData, members []*member) {
-	from, n := "", 0
+	from := ""
+	n := 0
 	d.MaybeScanArgs(s.t, "from", &from)
 	d.MaybeScanArgs(s.t, "n", &n)
 	for _, m := range members {
@@ -92,7 +95,8 @@ func (s *script) receive(d *datadriven.TestData, members []*member) {
 
 // put runs the script command "put", which sends a write request to m.
 func (s *script) put(d *datadriven.TestData, m *member, keys []string) {
-	size, busy := 1, ""
+	size := 1
+	busy := ""
 	d.MaybeScanArgs(s.t, "bytes", &size)
 	d.MaybeScanArgs(s.t, "busy", &busy)
 	txn := &evaluate.Txn{}

@@ -61,7 +61,8 @@ func (p *scriptPrinter) forget(member uint64) {
 func (s *script) printChanges() {
 	p := &s.printer
 	if p.known == nil {
-		p.known, p.sequencers = map[replica]replicaState{}, map[uint64]bool{}
+		p.known = map[replica]replicaState{}
+		p.sequencers = map[uint64]bool{}
 	}
 	for _, m := range s.c.members {
 		if !m.up {
@@ -105,8 +106,11 @@ func (s *script) printChanges() {
 }
 
 func (s *script) stateOf(m *member, g int) replicaState {
-	mg, log := m.groups[g], m.logOf[g]
-	status, applied, replicas := mg.Status(), m.stores[g].Applied(), mg.Replicas()
+	mg := m.groups[g]
+	log := m.logOf[g]
+	status := mg.Status()
+	applied := m.stores[g].Applied()
+	replicas := mg.Replicas()
 	now := replicaState{
 		leader: status.Leader, term: status.Term, commit: status.Commit,
 		voters: replicas.Voters, learners: replicas.Learners, inFlight: mg.DescribeInFlight(s.keys),
@@ -219,14 +223,17 @@ func (s *script) applied(m *member, g int, before, now replicaState) (all []stri
 		switch next := e.Epoch == at.epoch && e.Number == at.number+1 && e.Pieces == at.pieces; {
 		case e.Kind == 0: // an entry of raft itself
 		case e.Kind == group.KindFence && e.Epoch > at.epoch:
-			at.epoch, at.number, at.pieces = e.Epoch, 0, 0
+			at.epoch = e.Epoch
+			at.number = 0
+			at.pieces = 0
 		case e.Kind == group.KindFence || !next:
 			what = "drops"
 		case e.Kind == group.KindPiece:
 			what = "keeps"
 			at.pieces++
 		default:
-			at.number, at.pieces = e.Number, 0
+			at.number = e.Number
+			at.pieces = 0
 		}
 		done.add(i, what)
 	}

@@ -62,7 +62,8 @@ func (c *cluster) send(m *member, op evaluate.Op, kind callKind) *call {
 	}
 	if id := leaseOf(op); id != 0 {
 		l := c.lease(id)
-		k.leaseAlive, k.leaseGone = l.granted && l.revokes == 0, l.revoked
+		k.leaseAlive = l.granted && l.revokes == 0
+		k.leaseGone = l.revoked
 	}
 	k.begin(c, m)
 	return k
@@ -114,7 +115,9 @@ func (c *cluster) finishCall(k *call, res evaluate.Result, err error) {
 	if k.ended {
 		return
 	}
-	k.ended, k.res, k.err = true, res, err
+	k.ended = true
+	k.res = res
+	k.err = err
 	k.cancel()
 	if c.tracing {
 		c.trace("call %d: %s", k.n, sim.FormatResult(k.op, res, err))
@@ -194,7 +197,8 @@ func (c *cluster) checkSuccess(k *call) {
 // checkMember checks the member that answered the call. The member's revision must not go backwards, and every
 // compaction that the member has acknowledged must be in effect. Serializable reads and new watches rely on both.
 func (k *call) checkMember() {
-	m, rev := k.task.member, k.res.Revision
+	m := k.task.member
+	rev := k.res.Revision
 	if k.kind == callSerializableRead && rev < k.memberAnswered && !k.task.timedOut {
 		violated("call %d at member %d, %s, shows revision %d, and the member had answered with %d before",
 			k.n, m.id, sim.FormatOp(k.op), rev, k.memberAnswered)

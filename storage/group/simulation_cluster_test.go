@@ -200,7 +200,8 @@ func newCluster(seed uint64) *cluster {
 	for _, g := range c.table.Groups() {
 		c.groups = append(c.groups, g.ID)
 	}
-	c.net.c, c.requests.c = c, c
+	c.net.c = c
+	c.requests.c = c
 	c.electionTicks = 4 + c.rng.IntN(5)
 	c.maxHeldBytes = []int{0, 0, 3000}[c.rng.IntN(3)]
 	c.reconfigures = c.rng.IntN(4) == 0
@@ -469,13 +470,15 @@ func (c *cluster) request() {
 		// Send a plain put. A multi-group request would wait for core's loop, which is paused, and would block the
 		// other groups while it waits.
 		c.requests.numPuts = 0
-		op, kind = c.requests.putOf(c.requests.group()), callWrite
+		op = c.requests.putOf(c.requests.group())
+		kind = callWrite
 	case c.deposing != nil, m == c.deposed && m.isSequencer && !c.delayToDeposed:
 		// Send a request that changes nothing. A write would never commit at a deposed sequencer, and would block that
 		// member's other requests.
 		op, kind = c.requests.noopRequest()
 	case m == c.deposed && m.isSequencer:
-		op, kind = c.requests.largePut(), callWrite
+		op = c.requests.largePut()
+		kind = callWrite
 	}
 	c.send(m, op, kind)
 }

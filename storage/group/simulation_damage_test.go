@@ -28,13 +28,15 @@ func (c *cluster) canDamage() bool {
 // damage harms a voter's files at the worst time: a bare quorum has committed entries, and the rest of that quorum is
 // down. The entries are lost if the victim votes. REQUIRES: canDamage.
 func (c *cluster) damage() {
-	c.faults.fault, c.faults.tick = 0, 60
+	c.faults.fault = 0
+	c.faults.tick = 60
 	var voters []*member
 	for _, id := range c.sequencer().core().Replicas().Voters {
 		voters = append(voters, c.members[id-1])
 	}
 	c.rng.Shuffle(len(voters), func(i, j int) { voters[i], voters[j] = voters[j], voters[i] })
-	victim, quorum := voters[0], len(voters)/2+1
+	victim := voters[0]
+	quorum := len(voters)/2 + 1
 	if c.rng.IntN(5) == 0 {
 		// A second process has the victim's name and no data. The first keeps running, and may return at any time.
 		c.tally.Twins++
@@ -84,15 +86,18 @@ func (m *member) copyFiles() files {
 
 // harm kills the member and damages its files. If only its peers can notice that, it returns the mark that they have seen.
 func (m *member) harm(older files) (seen raftlog.Mark) {
-	mark, kind := m.copyFiles().mark, m.c.rng.IntN(9)
+	mark := m.copyFiles().mark
+	kind := m.c.rng.IntN(9)
 	m.c.trace("member %d is killed, and suffers harm %d", m.id, kind)
 	m.crash(true, true)
 	switch kind {
 	case 0:
-		m.logFS, m.stateFS = engine.NewCrashableMem(), engine.NewCrashableMem()
+		m.logFS = engine.NewCrashableMem()
+		m.stateFS = engine.NewCrashableMem()
 		return mark
 	case 1:
-		m.logFS, m.stateFS = older.log, older.state
+		m.logFS = older.log
+		m.stateFS = older.state
 		return mark
 	case 2, 3:
 		m.stateFS = older.state
@@ -160,9 +165,12 @@ func (m *member) mayVote(seen raftlog.Mark) bool {
 // changes, members lose their power at a random step.
 func (c *cluster) repair(old *member) {
 	c.faults = faults{tick: 150, request: 60, colocateLeaders: true}
-	id, killed := uint64(len(c.members)+1), c.rng.IntN(3)
+	id := uint64(len(c.members) + 1)
+	killed := c.rng.IntN(3)
 	for i, change := range []memberChange{{group.AddLearner, id}, {group.RemoveReplica, old.id}, {group.AddVoter, id}} {
-		step, g, mustKill := changeStep(c.rng.IntN(int(changeSteps))), c.rng.IntN(len(c.groups)), i == killed
+		step := changeStep(c.rng.IntN(int(changeSteps)))
+		g := c.rng.IntN(len(c.groups))
+		mustKill := i == killed
 		c.watchedConfChange = watchedChange{}
 		c.runUntil("the repair does not end", func() bool {
 			if w := &c.watchedConfChange; mustKill && w.m != nil && (w.g == g || step == changeAnswered) && w.hasReached(step) {

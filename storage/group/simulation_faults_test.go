@@ -19,7 +19,9 @@ func (c *cluster) planFaults() {
 		return // a schedule without faults
 	}
 	if r.IntN(2) == 0 {
-		f.lose, f.duplicate, f.reorder = 10+r.IntN(60), 10+r.IntN(60), 5+r.IntN(30)
+		f.lose = 10 + r.IntN(60)
+		f.duplicate = 10 + r.IntN(60)
+		f.reorder = 5 + r.IntN(30)
 	}
 	f.fault = 15 + r.IntN(150)
 	// Pick a subset of the fault kinds, so that each schedule has a different mix of faults.
@@ -92,7 +94,8 @@ func (c *cluster) crashMember(m *member) {
 // powerOff cuts a member's power.
 func (c *cluster) powerOff(m *member) {
 	c.tally.Crashes++
-	keptLog, keptState := c.rng.IntN(2) == 0, c.rng.IntN(2) == 0
+	keptLog := c.rng.IntN(2) == 0
+	keptState := c.rng.IntN(2) == 0
 	if n := m.writer.Waiting(); n > 0 && keptLog {
 		must(m.writer.WriteUnsynced(c.rng.IntN(n + 1)))
 	}
@@ -142,7 +145,8 @@ func (c *cluster) stopOne() {
 }
 
 func (c *cluster) cutLink() {
-	a, b := c.pickTarget(), c.randomMember(isUp)
+	a := c.pickTarget()
+	b := c.randomMember(isUp)
 	if a == nil || a == b {
 		return
 	}
@@ -189,7 +193,8 @@ func (c *cluster) healNetwork() {
 
 // breakConnection drops all packets in flight between two members.
 func (c *cluster) breakConnection() {
-	a, b := c.pickTarget(), c.randomMember(isUp)
+	a := c.pickTarget()
+	b := c.randomMember(isUp)
 	if a == nil || a == b {
 		return
 	}
@@ -217,7 +222,8 @@ func (c *cluster) pauseComponent() {
 		return
 	}
 	c.tally.Pauses++
-	until, g := c.randomDeadline(), c.rng.IntN(len(m.groups))
+	until := c.randomDeadline()
+	g := c.rng.IntN(len(m.groups))
 	switch c.rng.IntN(5) {
 	case 0:
 		m.pause.disk = until
@@ -235,7 +241,8 @@ func (c *cluster) pauseComponent() {
 }
 
 func (c *cluster) holdLink() {
-	a, b := c.pickTarget(), c.randomMember(isUp)
+	a := c.pickTarget()
+	b := c.randomMember(isUp)
 	if a == nil || a == b {
 		return
 	}
@@ -307,7 +314,8 @@ func (c *cluster) readyToDepose() bool {
 }
 
 func (c *cluster) deposeNow(m *member) {
-	c.deposing, c.noFaultsUntil = nil, c.now+c.rng.IntN(1000)
+	c.deposing = nil
+	c.noFaultsUntil = c.now + c.rng.IntN(1000)
 	other := c.randomMember(func(o *member) bool {
 		return o.up && o != m && slices.Contains(m.core().Replicas().Voters, o.id)
 	})
@@ -316,7 +324,8 @@ func (c *cluster) deposeNow(m *member) {
 	}
 	c.tally.Cuts++
 	c.trace("member %d is deposed by %d, and not told", m.id, other.id)
-	c.deposed, c.delayToDeposed = m, c.pieceBytes > 0 && c.rng.IntN(2) == 0
+	c.deposed = m
+	c.delayToDeposed = c.pieceBytes > 0 && c.rng.IntN(2) == 0
 	if c.delayToDeposed {
 		c.noFaultsUntil += 500 // Leave time to elect new leaders.
 	}
@@ -346,7 +355,13 @@ func (c *cluster) deposeNow(m *member) {
 // sequencer usually steps down before a new one begins.
 func (c *cluster) splitBrain() {
 	f := &c.faults
-	f.tick, f.request, f.fault, f.lose, f.duplicate, f.reorder, f.colocateLeaders = 60, 0, 0, 0, 0, 0, true
+	f.tick = 60
+	f.request = 0
+	f.fault = 0
+	f.lose = 0
+	f.duplicate = 0
+	f.reorder = 0
+	f.colocateLeaders = true
 	m := c.sequencer()
 	for ; m == nil; m = c.sequencer() {
 		c.step() // The sequencer is down for good. Wait for a new one.
@@ -388,7 +403,8 @@ func (c *cluster) overtake(m *member) {
 	c.trace("member %d is overtaken by %d", m.id, other.id)
 	c.overtaken = m
 	defer func() { c.overtaken = nil }()
-	began, epochs := c.now, c.epochs
+	began := c.now
+	epochs := c.epochs
 	m.pause.loops[0] = began + 2000
 	c.faults.colocateLeaders = false // Otherwise the old sequencer would take the leadership back.
 	for ; c.now < began+2000 && c.epochs == epochs; c.step() {
@@ -543,7 +559,12 @@ func (c *cluster) cancelRequest() {
 // members must converge.
 func (c *cluster) heal() {
 	c.faults = faults{tick: 400, colocateLeaders: true}
-	c.deposing, c.deposed, c.laggard, c.restoring, c.noFaultsUntil, c.delayToDeposed = nil, nil, nil, nil, 0, false
+	c.deposing = nil
+	c.deposed = nil
+	c.laggard = nil
+	c.restoring = nil
+	c.noFaultsUntil = 0
+	c.delayToDeposed = false
 	c.trace("everything works again")
 	c.healNetwork()
 	for _, m := range c.members {
@@ -629,7 +650,8 @@ func (c *cluster) quiet() bool {
 			return false
 		}
 		for g, mg := range m.groups {
-			a, b := mg.Status(), sequencer.groups[g].Status()
+			a := mg.Status()
+			b := sequencer.groups[g].Status()
 			if !mg.Quiet() || a.Leader == 0 || a != b || !mg.Replicas().Equal(core) {
 				return false
 			}

@@ -36,7 +36,10 @@ func (m *member) newTask() *task {
 }
 
 // wait suspends the task until ready() returns true. The task then continues with next().
-func (t *task) wait(ready func() bool, next func()) { t.ready, t.next = ready, next }
+func (t *task) wait(ready func() bool, next func()) {
+	t.ready = ready
+	t.next = next
+}
 
 // isDone reports whether the task is finished or its member has stopped.
 func (t *task) isDone() bool {
@@ -45,7 +48,8 @@ func (t *task) isDone() bool {
 
 func (t *task) run() {
 	next := t.next
-	t.ready, t.next = nil, nil
+	t.ready = nil
+	t.next = nil
 	next()
 }
 
@@ -72,7 +76,8 @@ func (m *member) retryAtSequencer(t *task, try func(tried func(error)), done fun
 			done(err)
 			return
 		}
-		changeCount, ticks := m.changeCount, m.ticks
+		changeCount := m.changeCount
+		ticks := m.ticks
 		t.wait(func() bool { return m.changeCount != changeCount || m.ticks != ticks }, func() { m.retryAtSequencer(t, try, done) })
 	})
 }
@@ -229,7 +234,8 @@ func (m *member) serializableRevision(t *task, groups mvcc.GroupSet, done func(i
 
 func (m *member) closedRevision(t *task, done func(int64, error)) {
 	t.wait(func() bool { return m.ready }, func() {
-		exposed, until := m.line.Current(), m.ticks+m.c.electionTicks
+		exposed := m.line.Current()
+		until := m.ticks + m.c.electionTicks
 		t.wait(func() bool { return m.line.Closed() >= exposed || m.ticks >= until }, func() {
 			t.timedOut = m.line.Closed() < exposed
 			compacted := m.space.Compacted()
@@ -323,7 +329,8 @@ func (m *member) askPoints(t *task) {
 			err = group.ErrNotSequencer // The request had no effect, so it may be retried.
 		}
 		for _, w := range waiting {
-			w.finished, w.err = true, err
+			w.finished = true
+			w.err = err
 			if err == nil {
 				w.point = k.reply.point
 			}
@@ -338,7 +345,9 @@ func (m *member) readPointAtSequencer(t *task, f sequencer.Follower, groups mvcc
 	compacted := m.space.Compacted()
 	m.sequencer.ReadPointFor(f, groups, func(p revline.Point, err error) {
 		p.Compacted = compacted
-		w.finished, w.point, w.err = true, p, err
+		w.finished = true
+		w.point = p
+		w.err = err
 		if err == nil {
 			m.uncheckedExposed = append(m.uncheckedExposed, p.Revision)
 		}
@@ -446,5 +455,6 @@ func (m *member) onMemberDown(id uint64) {
 			rank++
 		}
 	}
-	m.campaignTicks, m.lostMember = m.c.electionTicks/2+rank, id
+	m.campaignTicks = m.c.electionTicks/2 + rank
+	m.lostMember = id
 }

@@ -71,7 +71,8 @@ func (c *cluster) beforePieces(m *member, g int) group.Formats {
 
 // supersedes reports whether m leads group g in a newer term, while oldLeader still considers itself the leader.
 func (m *member) supersedes(oldLeader *member, g int) bool {
-	now, old := m.groups[g].Status(), oldLeader.groups[g].Status()
+	now := m.groups[g].Status()
+	old := oldLeader.groups[g].Status()
 	return now.Leader == m.id && old.Leader == oldLeader.id && now.Term > old.Term
 }
 

@@ -203,7 +203,8 @@ func (c *cluster) judgeStaleRead(k *call, r *evaluate.Range) {
 }
 
 func (c *cluster) compare(k *call, want evaluate.Result) {
-	got, model := sim.FormatResult(k.op, stripNestedRevisions(k.res), nil), sim.FormatResult(k.op, stripNestedRevisions(want), nil)
+	got := sim.FormatResult(k.op, stripNestedRevisions(k.res), nil)
+	model := sim.FormatResult(k.op, stripNestedRevisions(want), nil)
 	if got != model {
 		violated("call %d at member %d, %s, is answered\n%s\nwhich should be\n%s", k.n, k.task.member.id, sim.FormatOp(k.op), got, model)
 	}

@@ -129,7 +129,8 @@ func (m *member) open() {
 		pause: pause{loops: make([]int, len(c.groups)), appliers: make([]int, len(c.groups))},
 	}
 	c.tally.Starts++
-	m.logs, m.state = c.openLogs(m.logFS), c.openDB(m.stateFS, "state")
+	m.logs = c.openLogs(m.logFS)
+	m.state = c.openDB(m.stateFS, "state")
 	m.writer = group.NewIdleLogWriter(m.logs)
 	must(mvcc.RemoveIngests(m.stateFS, "ingest"))
 	m.openReplicas()
@@ -204,7 +205,8 @@ func (m *member) openReplicas() {
 		rows = nil
 		m.compactions.Add(store.DeferCompactions(), maxPending)
 		stores[g] = store
-		m.stores, m.logOf = append(m.stores, store), append(m.logOf, log)
+		m.stores = append(m.stores, store)
+		m.logOf = append(m.logOf, log)
 	}
 	m.space = keyspace.New(m.c.table, stores)
 }
@@ -310,7 +312,9 @@ func (m *member) maybeReady() {
 }
 
 func (m *member) onEpochBegin(epoch uint64) {
-	m.isSequencer, m.ready, m.gapsCheckedUpTo = true, true, m.line.Current()
+	m.isSequencer = true
+	m.ready = true
+	m.gapsCheckedUpTo = m.line.Current()
 	m.changeCount++
 	m.c.recordEpoch(m, epoch)
 }
@@ -369,19 +373,23 @@ func (m *member) crash(keptLog, keptState bool) {
 		if kept {
 			// NB: keep all unsynced data, so that runs are repeatable. If only a part were kept, map iteration order
 			// would decide which part.
-			cfg.UnsyncedDataPercent, cfg.RNG = 100, rand.New(rand.NewPCG(0, 0))
+			cfg.UnsyncedDataPercent = 100
+			cfg.RNG = rand.New(rand.NewPCG(0, 0))
 		}
 		return fs.CrashClone(cfg)
 	}
 	m.c.waitIdle()
-	logFS, stateFS := crash(m.logFS, keptLog), crash(m.stateFS, keptState)
+	logFS := crash(m.logFS, keptLog)
+	stateFS := crash(m.stateFS, keptState)
 	m.halt()
-	m.logFS, m.stateFS = logFS, stateFS
+	m.logFS = logFS
+	m.stateFS = stateFS
 }
 
 // halt stops the member, and leaves its files as they are.
 func (m *member) halt() {
-	m.up, m.pause.all = false, 0
+	m.up = false
+	m.pause.all = 0
 	close(m.dead)
 	for _, mg := range m.groups {
 		mg.Abort()
@@ -391,7 +399,9 @@ func (m *member) halt() {
 	m.c.waitIdle()
 	must(m.logs.Close())
 	must(m.state.Close())
-	m.logs, m.state, m.exports = nil, nil, nil
+	m.logs = nil
+	m.state = nil
+	m.exports = nil
 }
 
 // stop shuts down cleanly, which flushes the state.
@@ -537,7 +547,8 @@ type leases struct {
 }
 
 func (l *leases) load(core *mvcc.Store) {
-	l.ttls, l.joined = map[int64]int64{}, map[int64][]mvcc.GroupID{}
+	l.ttls = map[int64]int64{}
+	l.joined = map[int64][]mvcc.GroupID{}
 	must(core.Leases(func(id, ttl, _ int64) { l.ttls[id] = ttl }))
 	must(core.Joins(func(id int64, g mvcc.GroupID) { l.joined[id] = append(l.joined[id], g) }))
 }
@@ -635,7 +646,8 @@ func (m *member) expandBulk(g int, out *mvcc.Outcome) *mvcc.Outcome {
 	})
 	named := &mvcc.Outcome{}
 	for _, c := range all {
-		named.Events, named.Subs = append(named.Events, c.e), append(named.Subs, c.sub)
+		named.Events = append(named.Events, c.e)
+		named.Subs = append(named.Subs, c.sub)
 	}
 	return named
 }

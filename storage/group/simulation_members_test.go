@@ -221,7 +221,8 @@ func (m *member) proposeUntil(t *task, tick int, is func() bool, propose func(),
 		return
 	}
 	propose()
-	changed, ticks := m.confSteps, m.ticks
+	changed := m.confSteps
+	ticks := m.ticks
 	t.wait(func() bool { return m.confSteps != changed || m.ticks != ticks }, func() { m.proposeUntil(t, tick, is, propose, done) })
 }
 

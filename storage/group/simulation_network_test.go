@@ -67,7 +67,8 @@ func (n *network) send(from *member, to uint64, p *packet) {
 	case carriesRaft:
 		payload, err := proto.Marshal(p.raft)
 		must(err)
-		p.raft, p.payload = nil, payload
+		p.raft = nil
+		p.payload = payload
 	case carriesPromise:
 		// An older promise may arrive late, over another connection.
 		if l.promise != nil && n.c.faults.duplicate > 0 && n.c.rng.IntN(8) == 0 {
@@ -94,8 +95,10 @@ func (n *network) lose(p *packet) {
 
 // deliver delivers the next packet of a link, subject to the schedule's faults.
 func (n *network) deliver(from, to uint64) {
-	f, l := &n.c.faults, &n.links[from][to]
-	i, stays := 0, false
+	f := &n.c.faults
+	l := &n.links[from][to]
+	i := 0
+	stays := false
 	if f.reorder > 0 && n.c.rng.IntN(f.reorder) == 0 {
 		i = n.c.rng.IntN(min(len(l.queue), 10))
 	}
@@ -153,7 +156,8 @@ func (n *network) arrive(from, to uint64, p *packet) {
 func (n *network) drop(from, to uint64) {
 	l := &n.links[from][to]
 	queue := l.queue
-	l.queue, l.promise = nil, nil
+	l.queue = nil
+	l.promise = nil
 	for _, p := range queue {
 		n.lose(p)
 	}
@@ -227,7 +231,9 @@ func (k *remoteCall) end(r *reply, err error) {
 	if k.done {
 		return
 	}
-	k.done, k.reply, k.err = true, r, err
+	k.done = true
+	k.reply = r
+	k.err = err
 	if r != nil && r.err != nil {
 		k.err = r.err
 	}
@@ -235,7 +241,8 @@ func (k *remoteCall) end(r *reply, err error) {
 
 // call sends a call to the sequencer on another member.
 func (m *member) call(t *task, k *remoteCall, then func(*remoteCall)) {
-	k.caller, k.incarnation = m, m.incarnation
+	k.caller = m
+	k.incarnation = m.incarnation
 	leader := m.core().Status().Leader
 	if leader == 0 || leader == m.id {
 		k.end(nil, group.ErrNotSequencer)

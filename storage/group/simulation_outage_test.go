@@ -40,7 +40,8 @@ func (c *cluster) trackChange(m *member, g int) {
 
 // hasReached reports whether the membership change has reached the given step.
 func (w *watchedChange) hasReached(step changeStep) bool {
-	mg, log := w.m.groups[w.g], w.m.logOf[w.g]
+	mg := w.m.groups[w.g]
+	log := w.m.logOf[w.g]
 	if step == changeProposed {
 		return !mg.HasInput()
 	}
@@ -72,7 +73,13 @@ func (w *watchedChange) hasReached(step changeStep) bool {
 func (c *cluster) outage() {
 	c.tally.Outages++
 	f := &c.faults
-	f.tick, f.request, f.fault, f.lose, f.duplicate, f.reorder, f.colocateLeaders = 150, 10+c.rng.IntN(80), 0, 0, 0, 0, true
+	f.tick = 150
+	f.request = 10 + c.rng.IntN(80)
+	f.fault = 0
+	f.lose = 0
+	f.duplicate = 0
+	f.reorder = 0
+	f.colocateLeaders = true
 	var before, away []*member
 	if m := c.sequencer(); m != nil {
 		for _, v := range m.core().Replicas().Voters {
@@ -137,7 +144,8 @@ func (c *cluster) stepWithReconfig() {
 // crashDuringReconfig cuts the power at a random stage of a membership change. Either all members crash, or only the
 // sequencer.
 func (c *cluster) crashDuringReconfig() {
-	step, g := changeStep(c.rng.IntN(int(changeSteps))), c.rng.IntN(len(c.groups))
+	step := changeStep(c.rng.IntN(int(changeSteps)))
+	g := c.rng.IntN(len(c.groups))
 	c.watchedConfChange = watchedChange{}
 	w := &c.watchedConfChange
 	for until := c.now + 400; c.now < until; c.stepWithReconfig() {

@@ -100,13 +100,21 @@ func (r *requestGenerator) compare(g int) evaluate.Compare {
 	c := evaluate.Compare{Key: r.key(g)}
 	switch r.c.rng.IntN(5) {
 	case 0:
-		c.Target, c.Result = evaluate.CompareVersion, evaluate.CompareEqual // the key does not exist
+		// the key does not exist
+		c.Target = evaluate.CompareVersion
+		c.Result = evaluate.CompareEqual
 	case 1:
-		c.Target, c.Result, c.Number = evaluate.CompareVersion, evaluate.CompareGreater, r.c.rng.Int64N(5)
+		c.Target = evaluate.CompareVersion
+		c.Result = evaluate.CompareGreater
+		c.Number = r.c.rng.Int64N(5)
 	case 2, 3:
-		c.Target, c.Result, c.Number = evaluate.CompareMod, evaluate.CompareLess, r.recentRevision()
+		c.Target = evaluate.CompareMod
+		c.Result = evaluate.CompareLess
+		c.Number = r.recentRevision()
 	default:
-		c.Target, c.Result, c.Number = evaluate.CompareMod, evaluate.CompareGreater, r.recentRevision()
+		c.Target = evaluate.CompareMod
+		c.Result = evaluate.CompareGreater
+		c.Number = r.recentRevision()
 		c.Key, c.End = r.span(g)
 	}
 	return c
@@ -197,7 +205,8 @@ func (r *requestGenerator) leasedPut() evaluate.Op {
 func (r *requestGenerator) rangeOp(g int) *evaluate.Range {
 	key, end := r.span(g)
 	if g >= 0 && r.oneIn(3) {
-		key, end = r.key(g), nil
+		key = r.key(g)
+		end = nil
 	}
 	return &evaluate.Range{Key: key, End: end}
 }

@@ -38,7 +38,8 @@ func TestSimulation(t *testing.T) {
 		}
 	}
 	if *simSeed != 0 {
-		clusters, first = 1, *simSeed
+		clusters = 1
+		first = *simSeed
 	}
 	var total tally
 	for seed := first; seed < first+uint64(clusters); seed++ {
@@ -70,7 +71,8 @@ const fullRunClusters = 25
 func simulate(t *testing.T, seed uint64) tally {
 	t.Helper()
 	var c *cluster
-	schedule, began := 0, 0
+	schedule := 0
+	began := 0
 	defer func() {
 		if found := recover(); found != nil {
 			stack := ""
@@ -97,7 +99,8 @@ func simulate(t *testing.T, seed uint64) tally {
 	}()
 	c = newCluster(seed)
 	if *simSeed != 0 {
-		c.tracing, c.out = true, os.Stdout
+		c.tracing = true
+		c.out = os.Stdout
 	}
 	c.afterStep()
 	c.heal()

@@ -55,8 +55,10 @@ func (c *cluster) snapshot(leader, lags *node) packet {
 func newLaggingCluster(t *testing.T) (c *cluster, leader, lags *node) {
 	t.Helper()
 	c = newCluster(t, 1, 3, false)
-	leader, lags = c.elect(1), c.nodes[2]
-	c.cut[13], c.cut[23] = true, true
+	leader = c.elect(1)
+	lags = c.nodes[2]
+	c.cut[13] = true
+	c.cut[23] = true
 	for i := range 5 {
 		p := leader.propose(put("k", i))
 		c.runUntilIdle(c.nodes...)
@@ -165,8 +167,11 @@ func TestUnwantedSnapshots(t *testing.T) {
 func TestSnapshotAcknowledgesPendingWrites(t *testing.T) {
 	c, a, b := newForwardingCluster(t)
 	defer c.closeAll()
-	c.cut[21], c.cut[31] = true, true // a can send but not receive
-	p, q := a.propose(put("k", 1)), a.propose(put("k", 2))
+	// a can send but not receive
+	c.cut[21] = true
+	c.cut[31] = true
+	p := a.propose(put("k", 1))
+	q := a.propose(put("k", 2))
 	c.runUntilIdle(c.nodes...)
 	require.Equal(t, "k=2@3 ", contents(t, b.store))
 	require.False(t, p.Answered() || q.Answered())
@@ -195,7 +200,8 @@ func TestSnapshotAcknowledgesPendingWrites(t *testing.T) {
 func TestSnapshotEndsAnEpoch(t *testing.T) {
 	c, a, b := newForwardingCluster(t)
 	defer c.closeAll()
-	c.cut[21], c.cut[31] = true, true
+	c.cut[21] = true
+	c.cut[31] = true
 	c.makeSequencer(c.nodes[2])
 	c.runUntilIdle(c.nodes...)
 	p := a.propose(put("k", "old"))
@@ -218,7 +224,8 @@ func TestSnapshotEndsAnEpoch(t *testing.T) {
 // TestLogWriteDurationIsVisibleInProgress: the duration of a log write is visible while the write is in progress.
 func TestLogWriteDurationIsVisibleInProgress(t *testing.T) {
 	var blocking atomic.Bool
-	entered, release := make(chan struct{}), make(chan struct{})
+	entered := make(chan struct{})
+	release := make(chan struct{})
 	fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		sync := op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData || op.Kind == errorfs.OpFileSyncTo
 		if sync && filepath.Ext(op.Path) == ".log" && blocking.CompareAndSwap(true, false) {
@@ -281,7 +288,10 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 	first := s.message.GetSnapshot().GetMetadata().GetIndex()
 	lags.receiveSnapshot(s)
 	lags.runOnce()
-	c.cut[13], c.cut[23], c.cut[31], c.cut[32] = true, true, true, true
+	c.cut[13] = true
+	c.cut[23] = true
+	c.cut[31] = true
+	c.cut[32] = true
 	propose()
 	propose()
 	step(first)
@@ -373,7 +383,8 @@ func (c *cluster) runWithoutApplyOn(but *node) {
 func TestConfChangeSupersededBySnapshot(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.closeAll()
-	leader, lags := c.elect(1), c.nodes[2]
+	leader := c.elect(1)
+	lags := c.nodes[2]
 	change := func(kind ConfChange, id uint64) {
 		leader.group.ProposeConfChange(leader.group.Replicas(), kind, id, []byte("row"))
 		leader.runOnce()
@@ -394,7 +405,8 @@ func TestConfChangeSupersededBySnapshot(t *testing.T) {
 	}
 	require.Equal(t, 1, waiting)
 
-	c.cut[13], c.cut[23] = true, true
+	c.cut[13] = true
+	c.cut[23] = true
 	change(RemoveReplica, 4)
 	require.Equal(t, three, leader.group.Replicas())
 	for i := range 5 {

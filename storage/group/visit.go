@@ -62,7 +62,8 @@ func (g *Group) checkSteady() bool {
 	if len(g.queue) > 0 || g.seq.hold != nil || g.restoring > 0 || len(g.incoming) > 0 || g.isAlone() {
 		return false
 	}
-	s, published := g.rn.BasicStatus(), g.Status()
+	s := g.rn.BasicStatus()
+	published := g.Status()
 	if s.Lead == raft.None || s.Lead != published.Leader || s.GetTerm() != published.Term {
 		return false
 	}

@@ -50,7 +50,8 @@ func BenchmarkVersions(b *testing.B) {
 					for i := range same {
 						same[i] = byte('a' + rng.IntN(20))
 					}
-					rev, index := int64(1), uint64(0)
+					rev := int64(1)
+					index := uint64(0)
 					told := time.Time{}
 					versions := map[int]int64{}
 					write := func(n int) {
@@ -142,7 +143,11 @@ func openLarge(b *testing.B, now clock.Clock) (*engine.DB, *mvcc.Store, history.
 // BenchmarkReadKeyVersions reads one key's versions from a day of history, both for a busy key and for a key that
 // changes hourly. It reports the first read separately.
 func BenchmarkReadKeyVersions(b *testing.B) {
-	const slots, tables, perTable = 150, 2, 1200
+	const (
+		slots    = 150
+		tables   = 2
+		perTable = 1200
+	)
 	now := clock.NewManual(time.Unix(1_800_000_000, 0))
 	state, store, cfg := openLarge(b, now)
 	defer func() { require.NoError(b, state.Close()) }()
@@ -154,9 +159,11 @@ func BenchmarkReadKeyVersions(b *testing.B) {
 	for i := range value {
 		value[i] = byte('a' + rng.IntN(20))
 	}
-	rev, index := int64(1), uint64(0)
+	rev := int64(1)
+	index := uint64(0)
 	put := func(batch *mvcc.Batch, key string) {
-		rev, index = rev+1, index+1
+		rev++
+		index++
 		copy(value[rng.IntN(1900):], fmt.Sprintf("%016x", rng.Uint64()))
 		e := mvcc.NewEffects(nil)
 		e.Time(now.Now().UnixMilli())

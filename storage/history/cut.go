@@ -64,7 +64,8 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if c.isFair {
 		return st.cutLargest(ctx, c.class, c.targetBytes)
 	}
-	histogram, all := sizeHistogram{buckets: map[int64]int64{}}, c.bounds(st)
+	histogram := sizeHistogram{buckets: map[int64]int64{}}
+	all := c.bounds(st)
 	disk, err := st.estimate(all)
 	if err != nil {
 		return false, err
@@ -327,9 +328,11 @@ func (st *Store) fillReplacedBy(prev *replacedRow, rows []replacedRow) error {
 			// Ask the member's state which revision replaced this row. If the key's next version has been compacted,
 			// the answer may be too high. That is safe: a cut deletes the rows with the lowest replacedBy first, so
 			// this row is merely kept longer.
-			newest, newestRows = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(newestRows, row)
+			newest = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev})
+			newestRows = append(newestRows, row)
 		}
-		prev, before = row, key
+		prev = row
+		before = key
 	}
 	for _, s := range st.stores {
 		if err := s.FillNewer(newest); err != nil {
@@ -413,7 +416,8 @@ func (h *sizeHistogram) add(rev, size int64) {
 // that were replaced at or before it. The result is 0 if there is no such cutoff, or if the cutoff would free all
 // versions.
 func (h *sizeHistogram) cutRevision(fraction float64) int64 {
-	sum, needed := int64(0), int64(fraction*float64(h.total))
+	sum := int64(0)
+	needed := int64(fraction * float64(h.total))
 	for _, at := range slices.Sorted(maps.Keys(h.buckets)) {
 		if sum += h.buckets[at]; sum == h.total {
 			break

@@ -38,7 +38,8 @@ func (m *member) valuesAt(at time.Time) map[string]string {
 	for _, v := range m.h.all {
 		made[v.rev.Main] = v.at
 	}
-	newest, now := map[string]int64{}, map[string]string{}
+	newest := map[string]int64{}
+	now := map[string]string{}
 	add := func(v *mvcc.Version) error {
 		if key := string(v.Key); !made[v.Rev.Main].After(at) && v.Rev.Main > newest[key] {
 			newest[key] = v.Rev.Main
@@ -153,7 +154,8 @@ func TestWarningOfShortHistory(t *testing.T) {
 	for maxBytes, warnings := range map[int64]int{100 << 10: 1, 1 << 30: 0} {
 		var log strings.Builder
 		m := newMember(t, newTimeline(7), func(cfg *history.Config) {
-			cfg.Limits.MaxBytes, cfg.Logger = maxBytes, slog.New(slog.NewTextHandler(&log, nil))
+			cfg.Limits.MaxBytes = maxBytes
+			cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
 		})
 		for range 3 {
 			m.writeBurst(200)
@@ -184,7 +186,8 @@ func (unmeasuredDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 func TestUnknownFreeSpace(t *testing.T) {
 	m := newMember(t, newTimeline(8), nil)
 	m.close()
-	m.cfg.FS, m.cfg.Limits.MaxBytes = unmeasuredDisk{m.fs}, 300<<10
+	m.cfg.FS = unmeasuredDisk{m.fs}
+	m.cfg.Limits.MaxBytes = 300 << 10
 	m.open()
 	m.writeBurst(1000)
 	require.Zero(t, m.history.FailedSaves.Load())
@@ -206,7 +209,8 @@ func TestTrimDeletesWholeSlotIfCutFails(t *testing.T) {
 			m.writeBurst(1000)
 			require.NoError(t, m.state.Flush()) // Flush, or the restart would replay the whole log.
 			m.close()
-			m.cfg.FS, m.cfg.Limits.MaxBytes = &smallDisk{FS: m.fs, left: left}, 300<<10
+			m.cfg.FS = &smallDisk{FS: m.fs, left: left}
+			m.cfg.Limits.MaxBytes = 300 << 10
 			if name == "bad sectors" {
 				m.cfg.FS = engine.WrapFaulty(m.cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
 					if op.Kind == errorfs.OpFileReadAt && strings.HasPrefix(op.Path, "history") && strings.HasSuffix(op.Path, ".sst") && op.Offset > 100<<10 && op.Offset < 200<<10 {
@@ -296,8 +300,11 @@ func TestCutWaitsForReplay(t *testing.T) {
 		m.writeBurst(1000)
 		require.NoError(t, m.state.Flush())
 		m.close()
-		closed, disk := int64(1), &smallDisk{FS: m.fs, left: 1 << 30}
-		m.cfg.FS, m.cfg.Limits.MaxBytes, m.cfg.Closed = disk, 300<<10, func() int64 { return closed }
+		closed := int64(1)
+		disk := &smallDisk{FS: m.fs, left: 1 << 30}
+		m.cfg.FS = disk
+		m.cfg.Limits.MaxBytes = 300 << 10
+		m.cfg.Closed = func() int64 { return closed }
 		m.open()
 		require.ErrorContains(t, m.history.Trim(t.Context()), "replayed its raft log")
 		// Trim checks its context once for the slot. A read of the slot's rows would check it again, and fail.

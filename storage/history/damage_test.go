@@ -21,8 +21,12 @@ import (
 // directory aside and create an empty history.
 func checkDamagedHistoryIsReplaced(t *testing.T, pattern string, damage func(path string) error) {
 	t.Helper()
-	h, dir := newTimeline(3), filepath.Join(t.TempDir(), "history")
-	m := newMember(t, h, func(c *history.Config) { c.Dir, c.FS = dir, engine.OSFS() })
+	h := newTimeline(3)
+	dir := filepath.Join(t.TempDir(), "history")
+	m := newMember(t, h, func(c *history.Config) {
+		c.Dir = dir
+		c.FS = engine.OSFS()
+	})
 	for range 20 {
 		h.write(time.Minute, "/registry/pods/a")
 	}

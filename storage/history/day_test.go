@@ -55,7 +55,8 @@ func (d *workload) flush() {
 	}
 	_, err := d.batch.Commit()
 	require.NoError(d.b, err)
-	d.batch, d.size = nil, 0
+	d.batch = nil
+	d.size = 0
 }
 
 // compact frees the replaced versions.
@@ -106,8 +107,12 @@ const (
 // pod returns a new pod of a deployment.
 func (d *workload) pod(namespace, app, hash string) *corev1.Pod {
 	p := &corev1.Pod{}
-	p.Name, p.Namespace, p.GenerateName = fmt.Sprintf("%s-%s-%05x", app, hash, d.rng.IntN(1<<20)), namespace, app+"-"+hash+"-"
-	p.UID, p.CreationTimestamp, p.Labels = types.UID(d.id()), d.now(), map[string]string{"app": app, "pod-template-hash": hash}
+	p.Name = fmt.Sprintf("%s-%s-%05x", app, hash, d.rng.IntN(1<<20))
+	p.Namespace = namespace
+	p.GenerateName = app + "-" + hash + "-"
+	p.UID = types.UID(d.id())
+	p.CreationTimestamp = d.now()
+	p.Labels = map[string]string{"app": app, "pod-template-hash": hash}
 	yes := true
 	p.OwnerReferences = []metav1.OwnerReference{{APIVersion: "apps/v1", Kind: "ReplicaSet", Name: app + "-" + hash, UID: "x", Controller: &yes}}
 	p.ManagedFields = []metav1.ManagedFieldsEntry{d.manager("kube-controller-manager", "", podFields)}
@@ -143,7 +148,8 @@ func (d *workload) replace(old, p *corev1.Pod) {
 		p.Status.StartTime = &now
 		state := corev1.ContainerState{Waiting: &corev1.ContainerStateWaiting{Reason: "ContainerCreating"}}
 		if ready == "True" {
-			p.Status.Phase, p.Status.PodIP = "Running", fmt.Sprintf("10.%d.%d.%d", d.rng.IntN(256), d.rng.IntN(256), d.rng.IntN(256))
+			p.Status.Phase = "Running"
+			p.Status.PodIP = fmt.Sprintf("10.%d.%d.%d", d.rng.IntN(256), d.rng.IntN(256), d.rng.IntN(256))
 			p.Status.PodIPs = []corev1.PodIP{{IP: p.Status.PodIP}}
 			state = corev1.ContainerState{Running: &corev1.ContainerStateRunning{StartedAt: now}}
 		}
@@ -165,7 +171,12 @@ func (d *workload) replace(old, p *corev1.Pod) {
 // BenchmarkDay compares the size of one day's history with the total size of the values in it. The workload has
 // 100 nodes and 100 deployments with 2,000 pods in all. Each deployment is updated four times.
 func BenchmarkDay(b *testing.B) {
-	const nodes, deployments, replicas, updates = 100, 100, 20, 4
+	const (
+		nodes       = 100
+		deployments = 100
+		replicas    = 20
+		updates     = 4
+	)
 	for b.Loop() {
 		now := clock.NewManual(time.Unix(1_800_000_000, 0))
 		state, store, cfg := openLarge(b, now)
@@ -183,7 +194,8 @@ func BenchmarkDay(b *testing.B) {
 		for step := range steps {
 			for n := range nodes {
 				node := &corev1.Node{}
-				node.Name, node.UID = fmt.Sprintf("node-%d", n), "x"
+				node.Name = fmt.Sprintf("node-%d", n)
+				node.UID = "x"
 				node.Status.Images = images[n%10:]
 				for _, kind := range []corev1.NodeConditionType{"MemoryPressure", "DiskPressure", "PIDPressure", "Ready"} {
 					node.Status.Conditions = append(node.Status.Conditions, corev1.NodeCondition{Type: kind, Status: "False", LastHeartbeatTime: d.now()})
@@ -191,12 +203,14 @@ func BenchmarkDay(b *testing.B) {
 				d.put("/registry/minions/"+node.Name, "Node", node)
 			}
 			for i := step * deployments * updates / steps; i < (step+1)*deployments*updates/steps; i++ {
-				app, hash := fmt.Sprintf("app-%d", i%deployments), fmt.Sprintf("%010x", d.rng.Int64N(1<<40))
+				app := fmt.Sprintf("app-%d", i%deployments)
+				hash := fmt.Sprintf("%010x", d.rng.Int64N(1<<40))
 				namespace := fmt.Sprintf("team-%d", i%10)
 				old := pods[i%deployments]
 				all := make([]*corev1.Pod, replicas)
 				slice := &discoveryv1.EndpointSlice{AddressType: "IPv4", Endpoints: make([]discoveryv1.Endpoint, replicas)}
-				slice.Name, slice.Namespace = app+"-slice", namespace
+				slice.Name = app + "-slice"
+				slice.Namespace = namespace
 				for r := range all {
 					all[r] = d.pod(namespace, app, hash)
 					var before *corev1.Pod

@@ -58,7 +58,9 @@ func (st *Store) cutLargest(ctx context.Context, class int, targetBytes int64) (
 	slots := st.cachedSlots
 	st.mu.Unlock()
 	roots := newPlaneRoots(st.classes.planes)
-	sizes, held, disk := map[slot]map[string]int64{}, map[string]int64{}, int64(0)
+	sizes := map[slot]map[string]int64{}
+	held := map[string]int64{}
+	disk := int64(0)
 	for _, s := range slots {
 		n, err := st.estimate((&cut{slot: s, class: class}).bounds(st))
 		if err != nil {
@@ -68,14 +70,16 @@ func (st *Store) cutLargest(ctx context.Context, class int, targetBytes int64) (
 		if err != nil {
 			return false, err
 		}
-		sizes[s], disk = all.byClass[class], disk+n
+		sizes[s] = all.byClass[class]
+		disk += n
 		for root, bytes := range sizes[s] {
 			held[root] += bytes
 		}
 	}
 	share := fairShare(slices.Sorted(maps.Values(held)), float64(targetBytes)/float64(max(disk, 1)))
 	for _, s := range slots {
-		dropped, fractions := map[string]time.Time{}, map[string]float64{}
+		dropped := map[string]time.Time{}
+		fractions := map[string]float64{}
 		for root, bytes := range sizes[s] {
 			excess := held[root] - share
 			if excess <= 0 {
@@ -84,7 +88,9 @@ func (st *Store) cutLargest(ctx context.Context, class int, targetBytes int64) (
 			if excess < bytes && isLarge(bytes, share) {
 				fractions[root] = float64(excess) / float64(bytes)
 			}
-			ok, held[root], dropped[root] = true, held[root]-bytes, (s + 1).begin()
+			ok = true
+			held[root] -= bytes
+			dropped[root] = (s + 1).begin()
 		}
 		cutoffs, err := st.cutPlanes(ctx, &cut{slot: s, class: class}, roots, fractions)
 		if err != nil {
@@ -181,13 +187,15 @@ func (st *Store) cutPlanes(ctx context.Context, c *cut, roots planeRoots, fracti
 			return nil, err
 		}
 	}
-	cutoffs, starts := map[string]int64{}, map[string]time.Time{}
+	cutoffs := map[string]int64{}
+	starts := map[string]time.Time{}
 	for root, h := range histograms {
 		rev := h.cutRevision(fractions[root])
 		if since, err := st.startAfterCut(c.slot, rev); err != nil {
 			return nil, err
 		} else if !since.IsZero() {
-			cutoffs[root], starts[root] = rev, since
+			cutoffs[root] = rev
+			starts[root] = since
 		}
 	}
 	err := st.do(func() error {

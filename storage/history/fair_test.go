@@ -20,10 +20,12 @@ func TestTrimsTakeFromLargestPlanes(t *testing.T) {
 	for seed := first; seed < first+2; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Logf("PEBBLEDASH_SEED=%d go test ./storage/history -run TestTrimsTakeFromLargestPlanes/^%[1]d$", seed)
-			h, folders := newTimeline(seed), []string{"/a/pods/", "/z/pods/", "/quiet/pods/"}
+			h := newTimeline(seed)
+			folders := []string{"/a/pods/", "/z/pods/", "/quiet/pods/"}
 			m := newMember(t, h, func(cfg *history.Config) {
 				if seed%2 == 0 {
-					cfg.Limits.MaxBytes, folders = maxBytes, append([]string{"foreign/"}, folders...)
+					cfg.Limits.MaxBytes = maxBytes
+					folders = append([]string{"foreign/"}, folders...)
 				} else {
 					cfg.Resources["pods"] = history.Limits{Retention: day, MaxBytes: maxBytes}
 				}

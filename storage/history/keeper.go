@@ -100,7 +100,9 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 		}
 		if len(all) == 0 {
 			// This group has no timestamps yet, for example after a restore. Store its versions under the current time.
-			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.history.checkHasTimes()
+			k.slot = k.nowSlot
+			k.minNextSlot = k.nowSlot
+			k.err = k.history.checkHasTimes()
 			break
 		}
 		if from == rev {

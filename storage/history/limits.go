@@ -98,11 +98,13 @@ func (c *classes) ranges() keyRanges {
 	}
 	slices.Sort(starts)
 	var ranges keyRanges
-	section, lastClass := 0, 0
+	section := 0
+	lastClass := 0
 	for _, start := range starts {
 		class := c.of([]byte(start))
 		if c.all[class].keeps() && class != lastClass {
-			section, lastClass = section+1, class
+			section++
+			lastClass = class
 		}
 		if len(ranges) == 0 || ranges[len(ranges)-1].class != class {
 			ranges = append(ranges, keyRange{start, class, section})

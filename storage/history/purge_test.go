@@ -47,7 +47,8 @@ func TestPurgeAfterCrash(t *testing.T) {
 }
 
 func TestLimitsApplyToLaterControlPlanes(t *testing.T) {
-	h, planes := newTimeline(1), route.NewPlanes("/registry")
+	h := newTimeline(1)
+	planes := route.NewPlanes("/registry")
 	m := newMember(t, h, func(c *history.Config) { c.Planes = planes })
 	for range 10 {
 		h.write(time.Second, "/k8s/events/a/b", "/k8s/pods/a/b")

@@ -181,7 +181,9 @@ func (m *member) scrub(rows int, pause func() bool) {
 func (m *member) crash(fs *engine.MemFS) {
 	m.t.Helper()
 	m.close()
-	m.fs, m.cfg.FS, m.faulty = fs, nil, false
+	m.fs = fs
+	m.cfg.FS = nil
+	m.faulty = false
 	m.open()
 	m.apply()
 }
@@ -425,7 +427,8 @@ func TestCrashDuringTrim(t *testing.T) {
 		var forgets atomic.Bool
 		var count atomic.Int64
 		var left atomic.Pointer[engine.MemFS]
-		f.fs, f.cfg.FS = plain, engine.WrapFaulty(plain, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		f.fs = plain
+		f.cfg.FS = engine.WrapFaulty(plain, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if forgets.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite && count.Add(1) == int64(kills+1) {
 				left.Store(plain.CrashClone(engine.CrashCloneCfg{}))
 			}
@@ -457,7 +460,8 @@ func TestCrashDuringTrim(t *testing.T) {
 // keys.
 func TestRetention(t *testing.T) {
 	f := newRetentionFixture(t)
-	check, have := f.check, f.checkAge
+	check := f.check
+	have := f.checkAge
 	round := func(hours int) {
 		f.simulate(hours)
 		require.NoError(t, f.history.Trim(t.Context()))
@@ -494,7 +498,10 @@ func TestRetention(t *testing.T) {
 // TestMaxBytes checks that the oldest versions are deleted when the history is too large.
 func TestMaxBytes(t *testing.T) {
 	h := newTimeline(2)
-	const most, mostPods = 100 << 10, 40 << 10
+	const (
+		most     = 100 << 10
+		mostPods = 40 << 10
+	)
 	m := newMember(t, h, func(cfg *history.Config) {
 		cfg.Limits.MaxBytes = most
 		cfg.Resources["pods"] = history.Limits{Retention: day, MaxBytes: mostPods}
@@ -582,7 +589,8 @@ func TestWriteBurstOverSizeLimit(t *testing.T) {
 					}
 					cuts++
 					require.True(t, since.Before(h.time), "%s, and now it is %s", since, h.time)
-					got, size := map[string]bool{}, 0
+					got := map[string]bool{}
+					size := 0
 					for _, v := range m.read(prefix("/registry/pods/"), time.Time{}, farFuture, true) {
 						got[v] = true
 					}

@@ -58,7 +58,8 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 		return nil, err
 	}
 	if ranges := st.classes.ranges(); !slices.Equal(ranges, st.trimRanges) {
-		st.trimRanges, st.emptied = ranges, map[slotClass]bool{}
+		st.trimRanges = ranges
+		st.emptied = map[slotClass]bool{}
 	}
 	maps.DeleteFunc(st.emptied, func(at slotClass, _ bool) bool { return at.slot < slots[0] })
 	totalBytes, err := st.diskUsage()
@@ -82,7 +83,9 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 				return nil, err
 			}
 			if next != nil && skipCut {
-				firstKept[i], next, skipCut = next.slot+1, nil, false
+				firstKept[i] = next.slot + 1
+				next = nil
+				skipCut = false
 			}
 		}
 	}

@@ -100,7 +100,8 @@ func (m *trimModel) write(values map[string]func() string, keys map[string]int) 
 // trim trims the history, and checks that it has deleted enough, and not too much.
 func (m *trimModel) trim() {
 	t := m.t
-	sinceBefore, before := map[string]time.Time{}, map[string][]*version{}
+	sinceBefore := map[string]time.Time{}
+	before := map[string][]*version{}
 	for _, r := range m.resources {
 		sinceBefore[r], _ = m.history.Since(prefix("/registry/" + r + "/"))
 		before[r] = m.stored(r)
@@ -163,12 +164,14 @@ func TestRandomTrims(t *testing.T) {
 			t.Logf("PEBBLEDASH_SEED=%d go test ./storage/history -run TestRandomTrims/^%[1]d$", seed)
 			h := newTimeline(seed)
 			pick := func(from ...int) int { return from[h.rng.IntN(len(from))] }
-			values, keys := map[string]func() string{}, map[string]int{}
+			values := map[string]func() string{}
+			keys := map[string]int{}
 			m := &trimModel{scratch: scratch, scrubs: map[mvcc.Revision]int{}}
 			m.member = newMember(t, h, func(cfg *history.Config) {
 				cfg.Limits.MaxBytes = int64(pick(300<<10, 1<<20, 1<<30))
 				for _, r := range []string{"pods", "nodes", "secrets", "jobs", "roles"}[:1+h.rng.IntN(5)] {
-					bytes, randomPercent := pick(20, 500, 2000, 8000), pick(5, 100, 100)
+					bytes := pick(20, 500, 2000, 8000)
+					randomPercent := pick(5, 100, 100)
 					values[r] = func() string {
 						return h.randomDigits(bytes*randomPercent/100) + strings.Repeat("x", bytes*(100-randomPercent)/100)
 					}

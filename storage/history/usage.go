@@ -51,7 +51,8 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 			err = errors.New("the value is truncated")
 			break
 		}
-		*field, row = int64(v), row[n:]
+		*field = int64(v)
+		row = row[n:]
 	}
 	if len(prefix) < slotPrefixLen {
 		err = errors.New("the key is truncated")
@@ -110,7 +111,8 @@ const UsageResolution = slotSpan
 // a range of revisions. A row is deleted if its range ends at or before rev and the match function selects the row's
 // resource.
 func (st *Store) deleteUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
-	lower, upper := engine.AppendPrefix(s.appendPrefix(nil, tableUsage)), engine.AppendPrefix((s+1).appendPrefix(nil, tableUsage))
+	lower := engine.AppendPrefix(s.appendPrefix(nil, tableUsage))
+	upper := engine.AppendPrefix((s + 1).appendPrefix(nil, tableUsage))
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
 		return err

@@ -83,7 +83,8 @@ func Open(cfg Config) (*Dir, error) {
 }
 
 func (d *Dir) open(cfg engine.ReadConfig) (*engine.DB, error) {
-	cfg.CacheBytes, cfg.Fatal = cacheBytes, d.guarded.Fatal
+	cfg.CacheBytes = cacheBytes
+	cfg.Fatal = d.guarded.Fatal
 	return engine.OpenReadOnly(cfg)
 }
 

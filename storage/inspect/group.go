@@ -105,7 +105,9 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 	if err != nil {
 		return err
 	}
-	info.Term, info.Vote, info.Commit = hard.GetTerm(), hard.GetVote(), hard.GetCommit()
+	info.Term = hard.GetTerm()
+	info.Vote = hard.GetVote()
+	info.Commit = hard.GetCommit()
 	return nil
 }
 

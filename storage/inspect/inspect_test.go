@@ -253,7 +253,9 @@ func TestVersionGapIsNotDamageIfCoreLags(t *testing.T) {
 	require.Len(t, damage, 1, "core has applied the change, and no compaction explains the gap")
 
 	// Reset core's state to the time before the change.
-	db, lower, upper := openState(fs), engine.AppendPrefix([]byte{0, core}), engine.AppendPrefix([]byte{0, core + 1})
+	db := openState(fs)
+	lower := engine.AppendPrefix([]byte{0, core})
+	upper := engine.AppendPrefix([]byte{0, core + 1})
 	require.NoError(t, db.DeleteRange(lower, upper, engine.NoSync))
 	it, err := before.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	require.NoError(t, err)
@@ -304,7 +306,10 @@ func entryKey(group byte, index uint64) []byte {
 
 // The IDs of the groups in the default routing table.
 const (
-	core, events, leases, pods = 1, 2, 3, 4
+	core   = 1
+	events = 2
+	leases = 3
+	pods   = 4
 )
 
 func get(t *testing.T, db *engine.DB, key []byte) []byte {
@@ -416,7 +421,8 @@ func TestDamage(t *testing.T) {
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				row := get(t, db, dataKey(core, "core", 8))
-				row[0], row[1] = 5, 2
+				row[0] = 5
+				row[1] = 2
 				require.NoError(t, db.Set(dataKey(core, "core", 8), row, engine.NoSync))
 			},
 		},
@@ -698,13 +704,16 @@ func TestUnreadableIsNotDamaged(t *testing.T) {
 
 // A subdirectory is a link to a volume that is not mounted. The member refuses to start, and leaves the link alone.
 func TestBrokenLink(t *testing.T) {
-	dir, volume := filepath.Join(t.TempDir(), "data"), t.TempDir()
+	dir := filepath.Join(t.TempDir(), "data")
+	volume := t.TempDir()
 	m := openMember(t, engine.OSFS(), dir)
 	fill(t, m)
 	revision := m.Revision()
 	require.NoError(t, m.Close())
 	for _, sub := range []string{"raft", "state"} {
-		link, target, unmounted := filepath.Join(dir, sub), filepath.Join(volume, sub), filepath.Join(volume, "unmounted")
+		link := filepath.Join(dir, sub)
+		target := filepath.Join(volume, sub)
+		unmounted := filepath.Join(volume, "unmounted")
 		require.NoError(t, os.Rename(link, unmounted))
 		require.NoError(t, os.Symlink(target, link))
 		_, err := member.Open(t.Context(), memberConfig(t, engine.OSFS(), dir, 0))

@@ -226,7 +226,9 @@ func (s *salvager) replay(ctx context.Context, groups []mvcc.GroupID) error {
 			return err
 		}
 		log := &group.DamagedLog{Remains: remains}
-		s.stores, logs, replicas = append(s.stores, store), append(logs, log), append(replicas, sequencer.StoredReplica{Log: log, Store: store})
+		s.stores = append(s.stores, store)
+		logs = append(logs, log)
+		replicas = append(replicas, sequencer.StoredReplica{Log: log, Store: store})
 	}
 	if restored := s.dir.RestoredRevision(); s.stores[0].Revision() < restored {
 		s.reportf(FoundDoubt, "the data up to revision %d, from which this cluster was restored", restored)

@@ -37,7 +37,8 @@ const InPlaceBump = 1_000_000_000
 // until a second call has finished the work.
 func SalvageInPlace(ctx context.Context, cfg InPlaceConfig) (revision int64, aside string, err error) {
 	place := datadir.Config{DataDir: cfg.DataDir, WALDir: cfg.WALDir}
-	facts, before := datadir.Survey(place), datadir.Fingerprint(place)
+	facts := datadir.Survey(place)
+	before := datadir.Fingerprint(place)
 	if facts.Verdict() == nil { // Other files have taken the place of an interrupted call's.
 		facts.Record.Salvaged = nil
 	}
@@ -46,7 +47,8 @@ func SalvageInPlace(ctx context.Context, cfg InPlaceConfig) (revision int64, asi
 	}
 	// Purges and the member's log know this folder, in case it is left behind.
 	scratch := filepath.Join(facts.Path, datadir.StrayName, "salvaging")
-	path, record := filepath.Join(scratch, "snapshot"), facts.Record
+	path := filepath.Join(scratch, "snapshot")
+	record := facts.Record
 	if record.Salvaged == nil {
 		id, err := salvageTo(ctx, cfg, facts.Identity, path)
 		if err != nil {
@@ -139,6 +141,7 @@ func salvageTo(ctx context.Context, cfg InPlaceConfig, id identity.Identity, pat
 	if !found {
 		return id, errors.New("the member's peer URLs are lost: salvage into a snapshot, and restore that")
 	}
-	id.Joined, id.Voters = false, []identity.InitialMember{{ID: id.MemberID, Name: id.Name, PeerURLs: self.PeerURLs}}
+	id.Joined = false
+	id.Voters = []identity.InitialMember{{ID: id.MemberID, Name: id.Name, PeerURLs: self.PeerURLs}}
 	return id, id.Check()
 }

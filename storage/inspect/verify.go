@@ -111,7 +111,8 @@ func (d *Dir) verifyGroup(ctx context.Context, g route.Group, v *VerifyResult, r
 	// Continue despite infoErr, because the state may be readable when the log is damaged.
 	info, infoErr := d.group(g)
 	v.Group = info
-	v.ID, v.Name = g.ID, g.Name
+	v.ID = g.ID
+	v.Name = g.Name
 	store, err := mvcc.Open(d.state, g.ID)
 	if err != nil {
 		return err

@@ -28,7 +28,8 @@ func (w *versionWindow) add(v *mvcc.Version) error {
 		return nil
 	}
 	c := *v
-	c.Key, c.Value = bytes.Clone(v.Key), bytes.Clone(v.Value)
+	c.Key = bytes.Clone(v.Key)
+	c.Value = bytes.Clone(v.Value)
 	w.versions = append(w.versions, &c)
 	if w.size += len(c.Value); w.size <= w.limit {
 		return nil
@@ -36,7 +37,9 @@ func (w *versionWindow) add(v *mvcc.Version) error {
 	w.size = 0
 	for i, v := range w.sorted() {
 		if i > 0 && w.size+len(v.Value) > w.limit/2 {
-			w.isCut, w.end, w.versions = true, v.Rev, slices.Delete(w.versions, i, len(w.versions))
+			w.isCut = true
+			w.end = v.Rev
+			w.versions = slices.Delete(w.versions, i, len(w.versions))
 			break
 		}
 		w.size += len(v.Value)

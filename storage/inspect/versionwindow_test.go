@@ -12,7 +12,11 @@ import (
 // TestVersionWindow adds versions to a versionWindow in random order. The window must stay within its size limit by
 // keeping only the oldest versions.
 func TestVersionWindow(t *testing.T) {
-	const versions, limit, longest = 50, 40, 10
+	const (
+		versions = 50
+		limit    = 40
+		longest  = 10
+	)
 	for seed := range uint64(100) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		w := versionWindow{after: mvcc.Revision{Main: 3}, limit: limit}

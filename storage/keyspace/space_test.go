@@ -90,7 +90,8 @@ func newPair(t *testing.T, seed uint64) *pair {
 	t.Helper()
 	p := &pair{t: t, rng: rand.New(rand.NewPCG(seed, 3)), model: sim.NewModel(), leases: map[string]int64{}}
 	p.gen = sim.NewGenerator(seed)
-	p.gen.Keys, p.gen.MaxBigValueBytes = keys(), 100
+	p.gen.Keys = keys()
+	p.gen.MaxBigValueBytes = 100
 	var err error
 	p.singleStore, err = mvcc.Open(openDB(t), mvcc.CoreGroup)
 	require.NoError(t, err)
@@ -152,7 +153,8 @@ func (p *pair) write(op evaluate.Op) {
 			parts[g] = mvcc.NewEffects(nil)
 			parts[g].Revision(e.Kv.ModRevision)
 		}
-		key, sub := string(e.Kv.Key), int64(out.Subs[i])
+		key := string(e.Kv.Key)
+		sub := int64(out.Subs[i])
 		if e.Type == mvccpb.Event_DELETE {
 			parts[g].Delete(sub, e.Kv.Key, p.leases[key])
 			delete(p.leases, key)
@@ -194,11 +196,13 @@ func (p *pair) compare() string {
 			return fmt.Sprint(sim.FormatKV(kv), err)
 		}
 	case 1:
-		rev, stop := p.revision(), p.rng.IntN(10)
+		rev := p.revision()
+		stop := p.rng.IntN(10)
 		what = fmt.Sprintf("scan [%q, %q) at %d, count after %d", span.Key, span.End, rev, stop)
 		ask = func(r reader) string { return p.scan(r, span, rev, stop) }
 	case 2:
-		from, to := p.revision(), p.revision()
+		from := p.revision()
+		to := p.revision()
 		what = fmt.Sprintf("changes of [%q, %q) from %d to %d", span.Key, span.End, from, to)
 		ask = func(r reader) string { return p.changes(r, span, from, to) }
 	case 3:
@@ -215,8 +219,13 @@ func (p *pair) compare() string {
 	default:
 		// Read in pages, to exercise the cached counts.
 		rg := p.gen.Range(p.model)
-		rg.Limit, rg.SortTarget, rg.SortOrder = 1+p.rng.Int64N(3), 0, 0
-		rg.MinMod, rg.MaxMod, rg.MinCreate, rg.MaxCreate = 0, 0, 0, 0
+		rg.Limit = 1 + p.rng.Int64N(3)
+		rg.SortTarget = 0
+		rg.SortOrder = 0
+		rg.MinMod = 0
+		rg.MaxMod = 0
+		rg.MinCreate = 0
+		rg.MaxCreate = 0
 		what = "pages of " + sim.FormatOp(rg)
 		head := p.model.Revision()
 		ask = func(r reader) string { return p.pages(r, *rg, head) }
@@ -387,7 +396,8 @@ func deleteAllAndScrub(t *testing.T, n int, space *keyspace.Space, stores map[mv
 	t.Helper()
 	deleted := int64(4*n + 2)
 	for g, s := range stores {
-		b, e := s.NewBatch(), mvcc.NewEffects(nil)
+		b := s.NewBatch()
+		e := mvcc.NewEffects(nil)
 		e.Revision(deleted)
 		for i := range n {
 			for _, resource := range []string{"minions", "events", "pods", "leases"} {

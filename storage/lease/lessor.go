@@ -174,7 +174,8 @@ func (le *Lessor) Load(id, ttl, remaining int64) {
 	}
 	l := &lease{id: id, ttl: ttl, remaining: remaining}
 	for q := range numQueues {
-		l.due[q], l.pos[q] = forever, -1
+		l.due[q] = forever
+		l.pos[q] = -1
 	}
 	le.leases[id] = l
 	if le.primary {
@@ -213,7 +214,8 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 		// Renew again, because a promotion after [Lessor.Renew] may have restarted the lease from the old checkpoint.
 		le.renewLocked(l)
 	}
-	l.remaining, l.checkpointUncertain = remaining, false
+	l.remaining = remaining
+	l.checkpointUncertain = false
 }
 
 // Exists reports whether a lease with the given ID exists.

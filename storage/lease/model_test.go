@@ -84,7 +84,9 @@ func (m *model) expired(limit int) []int64 {
 	ids = ids[:min(limit, len(ids))]
 	for _, id := range ids {
 		l := m.leases[id]
-		l.expired, l.retry, l.checkpoint = true, forever, forever
+		l.expired = true
+		l.retry = forever
+		l.checkpoint = forever
 	}
 	return ids
 }
@@ -129,8 +131,12 @@ func (m *model) next() time.Duration {
 func (m *model) demote() {
 	m.primary = false
 	for _, l := range m.leases {
-		l.expiry, l.retry, l.checkpoint = forever, forever, forever
-		l.expired, l.checkpointInFlight, l.checkpointUnknown = false, false, false
+		l.expiry = forever
+		l.retry = forever
+		l.checkpoint = forever
+		l.expired = false
+		l.checkpointInFlight = false
+		l.checkpointUnknown = false
 	}
 }
 
@@ -267,7 +273,8 @@ func runModel(t *testing.T, seed uint64) bool {
 				}
 				if reset {
 					le.Checkpointed(id, 0)
-					l.remaining, l.checkpointUnknown = 0, false
+					l.remaining = 0
+					l.checkpointUnknown = false
 				}
 				l.minExpiry = l.expiry
 			}

@@ -161,7 +161,8 @@ func (le *Lessor) restartLocked(extension time.Duration) {
 	all := make([]entry, 0, len(le.leases))
 	var retries []*lease // leases whose revocation has failed
 	for id, l := range le.leases {
-		due, queued := saturatingAdd(now, seconds(l.effectiveTTL()), extension), l.pos[byExpiry] >= 0
+		due := saturatingAdd(now, seconds(l.effectiveTTL()), extension)
+		queued := l.pos[byExpiry] >= 0
 		if queued {
 			// Never move the expiry earlier. Right after a renewal, effectiveTTL can be too short, because the
 			// checkpoint from before the renewal might not be cleared yet.
@@ -172,7 +173,8 @@ func (le *Lessor) restartLocked(extension time.Duration) {
 		} else if queued {
 			retries = append(retries, l)
 		}
-		l.pos[byExpiry], l.pos[byCheckpoint] = -1, -1
+		l.pos[byExpiry] = -1
+		l.pos[byCheckpoint] = -1
 	}
 	le.queues[byCheckpoint].items = nil
 	sortEntries(all)
@@ -184,7 +186,8 @@ func (le *Lessor) restartLocked(extension time.Duration) {
 			all[i].due = max(all[i].due, saturatingAdd(all[i-rate].due, time.Second))
 		}
 		items[i] = all[i].lease
-		items[i].due[byExpiry], items[i].pos[byExpiry] = all[i].due, int32(i)
+		items[i].due[byExpiry] = all[i].due
+		items[i].pos[byExpiry] = int32(i)
 	}
 	le.queues[byExpiry].items = items
 
@@ -213,9 +216,12 @@ func (le *Lessor) Demote() {
 func (le *Lessor) stopLocked() {
 	for _, l := range le.leases {
 		for q := range numQueues {
-			l.due[q], l.pos[q] = forever, -1
+			l.due[q] = forever
+			l.pos[q] = -1
 		}
-		l.revoking, l.checkpointing, l.checkpointUncertain = false, false, false
+		l.revoking = false
+		l.checkpointing = false
+		l.checkpointUncertain = false
 	}
 	for q := range le.queues {
 		le.queues[q].items = nil

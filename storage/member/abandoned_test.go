@@ -85,7 +85,8 @@ func TestAbandonedMoveLeader(t *testing.T) {
 func TestAbandonedRemoval(t *testing.T) { simulate(t, testAbandonedRemoval) }
 
 func testAbandonedRemoval(t *testing.T) {
-	stalled, release := make(chan struct{}), make(chan struct{})
+	stalled := make(chan struct{})
+	release := make(chan struct{})
 	resume := sync.OnceFunc(func() { close(release) })
 	c := newCluster(t, 1, func(cfg *member.Config) {
 		withStableLeader(cfg)
@@ -97,7 +98,8 @@ func testAbandonedRemoval(t *testing.T) {
 		}
 	})
 	t.Cleanup(resume) // must run before the members are closed
-	leader, other := c.nodes[0], c.add(true)
+	leader := c.nodes[0]
+	other := c.add(true)
 	info, _, err := leader.MemberAdd(t.Context(), []string{other.url}, true)
 	require.NoError(t, err)
 	c.open(other)

@@ -16,13 +16,16 @@ func withAutoJoin(cfg *member.Config) { cfg.AutoJoin = true }
 func (c *machines) addJoiners(count int) []*machine {
 	addrs, err := ports.Free(count)
 	require.NoError(c.t, err)
-	cfg, before := c.all[0].cfg, len(c.all)
-	cfg.Join, cfg.AutoJoin = true, true
+	cfg := c.all[0].cfg
+	before := len(c.all)
+	cfg.Join = true
+	cfg.AutoJoin = true
 	for i, addr := range addrs {
 		cfg.InitialCluster += fmt.Sprintf(",m%d=http://%s", before+i, addr)
 	}
 	for i, addr := range addrs {
-		cfg.Name, cfg.PeerURLs = fmt.Sprint("m", before+i), []string{"http://" + addr}
+		cfg.Name = fmt.Sprint("m", before+i)
+		cfg.PeerURLs = []string{"http://" + addr}
 		c.all = append(c.all, newMachine(c.t, cfg, addr))
 	}
 	return c.all[before:]
@@ -71,7 +74,8 @@ func testAutoJoinOfLateFounder(t *testing.T) {
 	first.kill()
 	first.wipe()
 	others := c.addJoiners(2)
-	first.cfg.InitialCluster, others[0].cfg.Join = others[0].cfg.InitialCluster, false
+	first.cfg.InitialCluster = others[0].cfg.InitialCluster
+	others[0].cfg.Join = false
 	c.start(first, others[0])
 	c.write(first, 8)
 	c.start(others[1])

@@ -108,15 +108,20 @@ func TestRestoreMoments(t *testing.T) {
 
 func restoreMoments(t *testing.T, routes *route.Table, seed uint64, seen map[string]int) {
 	t.Helper()
-	random, fs := rand.New(rand.NewPCG(seed, 0)), engine.NewMem()
-	m, r := start(t, engine.NewMem(), routes), repositoryOn(t, fs)
-	model, gen := sim.NewModel(), sim.NewGenerator(seed)
-	gen.Keys, gen.MaxBigValueBytes = nil, 2000
+	random := rand.New(rand.NewPCG(seed, 0))
+	fs := engine.NewMem()
+	m := start(t, engine.NewMem(), routes)
+	r := repositoryOn(t, fs)
+	model := sim.NewModel()
+	gen := sim.NewGenerator(seed)
+	gen.Keys = nil
+	gen.MaxBigValueBytes = 2000
 	for _, k := range groupKeys {
 		gen.Keys = append(gen.Keys, []byte(k), []byte(k+"/2"), []byte(k+"/3"))
 	}
 	first := backUp(t, m, fs)
-	ids, marks := []string{first.ID}, []backup.Mark{first.Mark, first.Mark}
+	ids := []string{first.ID}
+	marks := []backup.Mark{first.Mark, first.Mark}
 	keys := map[int64][]string{m.Revision(): nil}
 	increment := func() backup.Mark {
 		added, gap := addIncrement(t, m, r)
@@ -185,7 +190,8 @@ func restoreMoments(t *testing.T, routes *route.Table, seed uint64, seen map[str
 // point inside a [backup.Segment] (a file of changes), and to the segment's end.
 func TestRestoreLeasesAndUsers(t *testing.T) {
 	fs := engine.NewMem()
-	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
+	m := start(t, engine.NewMem(), nil)
+	r := repositoryOn(t, fs)
 	users := func(version int64, name string) {
 		_, err := m.WriteRecords(t.Context(), auth.Table, version, []mvcc.RecordWrite{{Key: "k", Value: []byte(name)}, {Key: "secret", Value: []byte("s")}})
 		require.NoError(t, err)
@@ -262,7 +268,8 @@ func TestLeaseDuringChanges(t *testing.T) {
 // backup must also reflect a bulk delete, although the compaction has removed the tombstones.
 func TestIncrementCarriesChanges(t *testing.T) {
 	fs := engine.NewMem()
-	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
+	m := start(t, engine.NewMem(), nil)
+	r := repositoryOn(t, fs)
 	random := rand.NewChaCha8([32]byte{})
 	put := func(prefix string, n, size int) {
 		for i := 0; i < n; i += 100 {
@@ -306,16 +313,19 @@ func TestIncrementCarriesChanges(t *testing.T) {
 // clusters have the same ID, initial state and revisions.
 func TestMarks(t *testing.T) {
 	fs := engine.NewMem()
-	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
+	m := start(t, engine.NewMem(), nil)
+	r := repositoryOn(t, fs)
 	do(t, m, &evaluate.Put{Key: []byte("k")})
 	base := backUp(t, m, fs)
-	one, other := startFromPlan(t, r, base.Plan(), 0), startFromPlan(t, r, base.Plan(), 0)
+	one := startFromPlan(t, r, base.Plan(), 0)
+	other := startFromPlan(t, r, base.Plan(), 0)
 	require.NoError(t, m.CheckMark(t.Context(), base.Mark))
 	require.ErrorIs(t, one.CheckMark(t.Context(), base.Mark), member.ErrDiverged, "another origin")
 
 	// Imitate a mark from an older release, whose "origin" field is empty. CheckMark must still tell the clusters
 	// apart.
-	bumped, older := startFromPlan(t, r, base.Plan(), 1000), base.Mark
+	bumped := startFromPlan(t, r, base.Plan(), 1000)
+	older := base.Mark
 	older.Lineage = regexp.MustCompile(`"origin":\{.*?\}`).ReplaceAllString(older.Lineage, `"origin":{}`)
 	require.NotEqual(t, base.Mark, older)
 	require.NoError(t, m.CheckMark(t.Context(), older))
@@ -342,8 +352,10 @@ func TestMarks(t *testing.T) {
 func TestRestoreKeepsTimes(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
-	fs, now := engine.NewMem(), new(jumpingClock)
-	m, r := start(t, engine.NewMem(), routes, func(cfg *member.Config) { cfg.Clock = now }), repositoryOn(t, fs)
+	fs := engine.NewMem()
+	now := new(jumpingClock)
+	m := start(t, engine.NewMem(), routes, func(cfg *member.Config) { cfg.Clock = now })
+	r := repositoryOn(t, fs)
 	defer m.Close()
 	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, testTimeout, time.Millisecond)
 	put := func(name string) int64 {

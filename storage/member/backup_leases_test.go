@@ -45,8 +45,10 @@ func restoredTTLs(t *testing.T, r *backup.Repository, rev int64) map[int64]int64
 // TestSegmentsCarryChangedLeases checks that a segment normally lists only the leases that have changed. The first
 // segment after a restart of the member lists all leases.
 func TestSegmentsCarryChangedLeases(t *testing.T) {
-	data, fs := engine.NewMem(), engine.NewMem()
-	m, r := start(t, data, nil), repositoryOn(t, fs)
+	data := engine.NewMem()
+	fs := engine.NewMem()
+	m := start(t, data, nil)
+	r := repositoryOn(t, fs)
 	for id := int64(1); id <= 3; id++ {
 		do(t, m, &evaluate.LeaseGrant{ID: id, TTL: 1000 * id})
 	}
@@ -80,7 +82,8 @@ func TestSegmentsCarryChangedLeases(t *testing.T) {
 // whose grant is missing from the backup, and a very short-lived lease.
 func TestRestoredKeysHaveTheirLeases(t *testing.T) {
 	fs := engine.NewMem()
-	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
+	m := start(t, engine.NewMem(), nil)
+	r := repositoryOn(t, fs)
 	mark := backUp(t, m, fs).Mark
 	// Simulate losing the backup file that contains this grant. The loss goes unnoticed, because a grant creates no
 	// revision.

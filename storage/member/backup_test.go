@@ -216,7 +216,8 @@ func TestBackupIsIncremental(t *testing.T) {
 			}
 		}
 		require.Equal(t, added, next.NewBytes)
-		last, settled = next, added*10 < next.Bytes()
+		last = next
+		settled = added*10 < next.Bytes()
 	}
 	cp, err := m.Checkpoint(t.Context())
 	require.NoError(t, err)

@@ -110,7 +110,8 @@ func benchmarkCluster(b *testing.B, groups string, clients int) {
 	left.Store(int64(b.N))
 	var running sync.WaitGroup
 	b.ReportAllocs()
-	before, synced := sysmon.CPUTime(), syncsOf(b, registry)
+	before := sysmon.CPUTime()
+	synced := syncsOf(b, registry)
 	b.ResetTimer()
 	for _, m := range members {
 		w := &benchWriter{m: m, left: &left, value: value, running: &running, fatal: b.Error}
@@ -184,7 +185,8 @@ func openCluster(b *testing.B, groups string, registry *prometheus.Registry) []*
 	b.Helper()
 	routes, err := route.Parse(groups, "/registry")
 	require.NoError(b, err)
-	listeners, initial := make([]net.Listener, 3), make([]string, 3)
+	listeners := make([]net.Listener, 3)
+	initial := make([]string, 3)
 	for i := range listeners {
 		listeners[i], err = ports.Listen()
 		require.NoError(b, err)

@@ -21,7 +21,8 @@ func testBulkDeletes(t *testing.T) {
 	const keys = 400
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
-		cfg.Formats, cfg.MaxListedKeys = group.BulkFormats, 20
+		cfg.Formats = group.BulkFormats
+		cfg.MaxListedKeys = 20
 	})
 	for _, n := range c.nodes {
 		c.eventually(func() bool { return n.Formats() == group.BulkFormats }, "the level does not rise")
@@ -92,7 +93,8 @@ func testBulkDeletesNeedFormatLevel(t *testing.T) {
 	reads := map[string]group.Formats{"b": group.TimeFormats}
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
-		cfg.Formats, cfg.MaxListedKeys = reads[cfg.Name], 2
+		cfg.Formats = reads[cfg.Name]
+		cfg.MaxListedKeys = 2
 	})
 	some := func() {
 		for i := range 10 {

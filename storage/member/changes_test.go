@@ -96,7 +96,9 @@ func (c *crashCluster) kill(nodes ...*node) {
 		left := n.fs.CrashClone(engine.CrashCloneCfg{UnsyncedDataPercent: 100 - c.lossPercent, RNG: rand.New(rand.NewPCG(1, 1))})
 		m := n.Member
 		ended.Go(func() { _ = m.Close() })
-		n.fs, n.Member, n.listener = left, nil, nil
+		n.fs = left
+		n.Member = nil
+		n.listener = nil
 	}
 	ended.Wait()
 }
@@ -193,7 +195,8 @@ func TestStaleMinorityElectsNoLeader(t *testing.T) {
 		t.Run(name, simulated(func(t *testing.T) {
 			c := newCrashCluster(t, lossPercent, 3)
 			leader := c.leader()
-			d, e := c.addAndStart(leader, false), c.addAndStart(leader, false)
+			d := c.addAndStart(leader, false)
+			e := c.addAndStart(leader, false)
 			leader.put("k", "")
 			leader = c.leader()
 			var two, three []*node

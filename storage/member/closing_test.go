@@ -125,7 +125,8 @@ func (d *hangingDisk) inject(op errorfs.Op) error {
 
 // Open can be cancelled while the disk hangs. The data directory stays locked until the disk responds again.
 func TestStartOnHangingDisk(t *testing.T) {
-	disk, hanging := crashedDisk(t), newHangingDisk()
+	disk := crashedDisk(t)
+	hanging := newHangingDisk()
 	fs := engine.WrapFaulty(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if strings.Contains(op.Path, "/state/") {
 			hanging.on.Store(true)
@@ -216,7 +217,8 @@ func TestStopWaitsForReads(t *testing.T) {
 			do(t, m, manyPuts(i, 100))
 		}
 	}
-	reading, goOn := make(chan struct{}), make(chan struct{})
+	reading := make(chan struct{})
+	goOn := make(chan struct{})
 	read := make(chan error, 1)
 	go func() {
 		first := true
@@ -264,7 +266,8 @@ func (b evaluationBlocker) Done() <-chan struct{} {
 func TestStopWaitsForEvaluation(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
-	m, reads := start(t, engine.NewMem(), routes), newHangingDisk()
+	m := start(t, engine.NewMem(), routes)
+	reads := newHangingDisk()
 	txn := manyPuts(0, 1)
 	txn.Success = append(txn.Success, &evaluate.Put{Key: []byte("core")})
 	go func() { _, _ = m.Do(evaluationBlocker{t.Context(), reads}, txn, evaluate.TableVersion{}) }()
@@ -426,7 +429,8 @@ func TestHandOverWaits(t *testing.T) {
 	}
 	require.NoError(t, <-put)
 	require.NoError(t, <-closed)
-	leader.Member, leader.listener = nil, nil
+	leader.Member = nil
+	leader.listener = nil
 	require.Zero(t, leader.log.count("could not transfer leadership before stopping"))
 	require.Equal(t, "v", others[0].get("k"))
 }

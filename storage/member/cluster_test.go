@@ -105,7 +105,8 @@ func (s *sink) Restored(revision int64) {
 	if revision <= s.revision {
 		s.t.Errorf("restored at %d, after %d", revision, s.revision)
 	}
-	s.events, s.revision = nil, revision
+	s.events = nil
+	s.revision = revision
 	s.restored++
 }
 
@@ -239,7 +240,9 @@ func (n *node) config() member.Config {
 		initial = append(initial, m.name+"="+m.url)
 	}
 	failed := make(chan error, 1) // A killed member may still fail after the node has restarted.
-	n.sink, n.log, n.failed = &sink{t: n.c.t}, newLog(n.c.t), failed
+	n.sink = &sink{t: n.c.t}
+	n.log = newLog(n.c.t)
+	n.failed = failed
 	cfg := member.Config{
 		Dir: "data", FS: n.fs, Name: n.name, PeerURLs: []string{n.url}, ClientURLs: []string{"http://client-of-" + n.name + ":1"},
 		InitialCluster: strings.Join(initial, ","), Join: n.join, Routes: n.c.routes,
@@ -306,7 +309,8 @@ func (n *node) close() {
 		return
 	}
 	require.NoError(n.c.t, n.Close())
-	n.Member, n.listener = nil, nil
+	n.Member = nil
+	n.listener = nil
 }
 
 // eventually waits until ok returns true.
@@ -501,7 +505,9 @@ func TestClusterLeases(t *testing.T) { simulate(t, testClusterLeases) }
 
 func testClusterLeases(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
-	a, b, d := c.nodes[0], c.nodes[1], c.nodes[2]
+	a := c.nodes[0]
+	b := c.nodes[1]
+	d := c.nodes[2]
 	a.do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
 	for i, key := range groupKeys {
 		c.nodes[i%3].do(&evaluate.Put{Key: []byte(key), Value: []byte("x"), Lease: 7})
@@ -543,7 +549,8 @@ func TestMoveLeaderDuringWrites(t *testing.T) {
 	c := newCluster(t, 3, withStableLeader)
 	stop := make(chan struct{})
 	var mu sync.Mutex // guards the maps
-	acknowledged, owner := map[string]string{}, map[int64]string{}
+	acknowledged := map[string]string{}
+	owner := map[int64]string{}
 	var callers sync.WaitGroup
 	for i, n := range c.nodes {
 		callers.Go(func() {
@@ -553,7 +560,8 @@ func TestMoveLeaderDuringWrites(t *testing.T) {
 					return
 				default:
 				}
-				key, value := fmt.Sprintf("%s/%s%d", groupKeys[k%4], n.name, k%20), fmt.Sprint(i, k)
+				key := fmt.Sprintf("%s/%s%d", groupKeys[k%4], n.name, k%20)
+				value := fmt.Sprint(i, k)
 				res, err := n.Do(t.Context(), &evaluate.Put{Key: []byte(key), Value: []byte(value)}, evaluate.TableVersion{})
 				mu.Lock()
 				if err != nil {
@@ -562,7 +570,8 @@ func TestMoveLeaderDuringWrites(t *testing.T) {
 					if other := owner[res.Revision]; other != "" {
 						t.Errorf("revision %d for %s and %s", res.Revision, other, value)
 					}
-					owner[res.Revision], acknowledged[key] = value, value
+					owner[res.Revision] = value
+					acknowledged[key] = value
 				}
 				mu.Unlock()
 			}
@@ -711,7 +720,8 @@ func testMemberUpdate(t *testing.T) {
 		return i.ID == id && i.Name == n.name && slices.Equal(i.PeerURLs, []string{url}) && len(i.ClientURLs) == 1
 	}))
 	// The other members must reach the updated member at its new address.
-	n.listener, n.addr = l, l.Addr().String()
+	n.listener = l
+	n.addr = l.Addr().String()
 	c.open(n)
 	require.NotZero(t, n.put("k", "v"))
 	require.Equal(t, "v", n.get("k"))

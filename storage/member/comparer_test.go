@@ -124,7 +124,8 @@ func TestCompareOmitsHangingMember(t *testing.T) {
 	var slow string
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		if slow == "" {
-			slow, cfg.CacheBytes = cfg.Name, 1<<20
+			slow = cfg.Name
+			cfg.CacheBytes = 1 << 20
 			cfg.FS = hangingCopyFS{cfg.FS, func() {
 				hangs()
 				<-t.Context().Done()
@@ -185,7 +186,9 @@ func TestCompareBreaksATie(t *testing.T) { simulate(t, testCompareBreaksATie) }
 
 func testCompareBreaksATie(t *testing.T) {
 	c := newDamagedCluster(t)
-	bad, healthy, third := c.nodes[0], c.nodes[1], c.nodes[2]
+	bad := c.nodes[0]
+	healthy := c.nodes[1]
+	third := c.nodes[2]
 	third.CompactWithoutScrub(third.Revision() - 1)
 	c.eventually(func() bool { return healthy.IsConnected(bad.id()) && healthy.IsConnected(third.id()) }, "the members do not connect")
 	got, err := healthy.Compare(t.Context())

@@ -65,7 +65,8 @@ func damageCells() (cells []cell) {
 // may also refuse to run, with a remedy that works, and without changing its files.
 func TestDamageMatrix(t *testing.T) {
 	t.Parallel()
-	seed, cells := seeds.First(), damageCells()
+	seed := seeds.First()
+	cells := damageCells()
 	if !*allCells {
 		rand.New(rand.NewPCG(seed, 0)).Shuffle(len(cells), func(i, j int) { cells[i], cells[j] = cells[j], cells[i] })
 		cells = cells[:scaleForShort(40)]
@@ -220,7 +221,8 @@ func (c cell) allowsExit(exit error) bool {
 // harm applies the cell's fault to the largest file of its kind.
 func (c cell) harm(t *testing.T, m *machine, older *engine.MemFS, rng *rand.Rand) {
 	t.Helper()
-	disk, target := m.disk.Load(), path.Join("data/member", c.file)
+	disk := m.disk.Load()
+	target := path.Join("data/member", c.file)
 	files := readTree(disk, "data")
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		if matches, _ := path.Match("data/member/"+c.file, name); matches && len(files[name]) >= len(files[target]) {

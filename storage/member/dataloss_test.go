@@ -35,7 +35,9 @@ func TestRestoredWithOtherRoutes(t *testing.T) {
 	for _, n := range c.nodes {
 		flags := n.config()
 		cfg := restoreConfig(t, file, n.fs, flags.Routes)
-		cfg.Name, cfg.PeerURLs, cfg.InitialCluster = flags.Name, flags.PeerURLs, flags.InitialCluster
+		cfg.Name = flags.Name
+		cfg.PeerURLs = flags.PeerURLs
+		cfg.InitialCluster = flags.InitialCluster
 		_, err := member.Restore(t.Context(), cfg)
 		require.NoError(t, err)
 	}
@@ -47,6 +49,7 @@ func TestRestoredWithOtherRoutes(t *testing.T) {
 	case <-n.Ready():
 	}
 	_ = n.Close() // Close would only repeat err.
-	n.Member, n.listener = nil, nil
+	n.Member = nil
+	n.listener = nil
 	require.ErrorContains(t, err, "--resource-groups or --etcd-prefix does not match the cluster")
 }

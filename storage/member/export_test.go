@@ -137,7 +137,8 @@ func (m *Member) ReceiveLongAppend(ctx context.Context, from, term uint64) error
 	if err != nil {
 		return err
 	}
-	header, sent := append([]byte{0, byte(mvcc.CoreGroup)}, payload...), false
+	header := append([]byte{0, byte(mvcc.CoreGroup)}, payload...)
+	sent := false
 	return handler{m}.Snapshot(ctx, from, header, func() ([]byte, error) {
 		if sent {
 			return nil, io.EOF
@@ -211,7 +212,8 @@ func (m *Member) PublishAgain(ctx context.Context) bool {
 
 // CompactAhead makes core apply a compaction at a revision that this member has not reached, as if a group lagged.
 func (m *Member) CompactAhead(rev int64) {
-	effects, applied := mvcc.NewEffects(nil), make(chan struct{})
+	effects := mvcc.NewEffects(nil)
+	applied := make(chan struct{})
 	effects.Compact(rev)
 	m.replicas.Core.Submit(m.replicas.Line.Epoch(), group.KindEffects, 0, effects.Bytes(), nil, func(uint64) { close(applied) })
 	<-applied

@@ -21,7 +21,8 @@ func TestBootstrapIntoRunningClusterIsRefused(t *testing.T) {
 
 func testBootstrapIntoRunningClusterIsRefused(t *testing.T) {
 	c := newCluster(t, 1, withStableLeader)
-	first, second := c.nodes[0], c.add(false)
+	first := c.nodes[0]
+	second := c.add(false)
 	second.requireOpenFails("etcdctl member add b --peer-urls=" + second.url)
 
 	_, _, err := first.MemberAdd(t.Context(), []string{second.url}, true)
@@ -41,7 +42,8 @@ func TestBootstrapWithPeerInOtherCluster(t *testing.T) {
 
 func testBootstrapWithPeerInOtherCluster(t *testing.T) {
 	c := newCluster(t, 1, nil)
-	second, third := c.add(false), c.add(false)
+	second := c.add(false)
+	third := c.add(false)
 	c.open(second, third)
 	require.NotEqual(t, c.nodes[0].Status().ClusterID, second.Status().ClusterID)
 }
@@ -60,7 +62,9 @@ func testRestoredTwice(t *testing.T) {
 	restore := func(n *node) {
 		n.fs = engine.NewMem()
 		cfg := restoreConfig(t, file, n.fs, c.routes)
-		cfg.Name, cfg.PeerURLs, cfg.InitialCluster = n.name, []string{n.url}, n.config().InitialCluster
+		cfg.Name = n.name
+		cfg.PeerURLs = []string{n.url}
+		cfg.InitialCluster = n.config().InitialCluster
 		_, err := member.Restore(t.Context(), cfg)
 		require.NoError(t, err)
 	}

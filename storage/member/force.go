@@ -51,7 +51,8 @@ func (m *Member) forceNewCluster(ctx context.Context) (former []uint64, err erro
 	if found.MissingDecision > 0 {
 		return nil, errHalfRestored
 	}
-	abandoned, newestEpoch := found.FirstAbandoned, found.NewestEpoch
+	abandoned := found.FirstAbandoned
+	newestEpoch := found.NewestEpoch
 	if found.Unverified {
 		m.cfg.Logger.Warn("cannot verify that this member has all parts of the last multi-group transaction: " +
 			"the transaction's revision has been compacted")

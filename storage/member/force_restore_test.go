@@ -124,7 +124,10 @@ func TestForceNewClusterWithCoreAhead(t *testing.T) {
 // lease index, and makes a bulk delete use a sub-revision twice. The repair in docs/operations/lost-quorum.md must
 // work.
 func TestForceNewClusterRepairsLastChange(t *testing.T) {
-	const key, many = "/registry/pods/leased", "/registry/pods/many/"
+	const (
+		key  = "/registry/pods/leased"
+		many = "/registry/pods/many/"
+	)
 	n := newHalfRestoredNode(t, "pods", "core", restoreSteps{
 		setup: func(c *cluster) {
 			puts := []evaluate.Op{&evaluate.Put{Key: []byte(key), Lease: 7}, &evaluate.Put{Key: []byte("z")}}
@@ -166,7 +169,10 @@ func TestForceNewClusterRepairsLastChange(t *testing.T) {
 // A sequencer logs writes that never reach a quorum, and its successor reuses their revisions. When the old sequencer
 // restarts with --force-new-cluster, it must discard those writes.
 func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
-	const kept, abandoned = "/registry/pods/kept", "/registry/pods/abandoned"
+	const (
+		kept      = "/registry/pods/kept"
+		abandoned = "/registry/pods/abandoned"
+	)
 	for held, c := range map[string]struct{ ahead, key string }{"pods": {"core", abandoned}, "core": {"pods", "abandoned"}} {
 		t.Run("in "+held, func(t *testing.T) {
 			var reused int64
@@ -246,7 +252,8 @@ func TestForceNewClusterWithReplacedDecision(t *testing.T) {
 // Each op must produce the given number of entries in the given group. The result is the last index of core's log on
 // c.nodes[2].
 func abandonWrites(c *cluster, group string, entries uint64, ops ...evaluate.Op) uint64 {
-	t, last := c.t, c.nodes[2]
+	t := c.t
+	last := c.nodes[2]
 	if leader := c.leader(); leader != last {
 		c.eventually(func() bool { return leader.MoveLeader(t.Context(), last.id()) == nil }, "the leadership does not move")
 	}
@@ -296,11 +303,14 @@ func newHalfRestoredNode(t *testing.T, held, ahead string, steps restoreSteps) *
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
 	heldGroup, _ := routes.Lookup(held)
-	force, holds := "", false
+	force := ""
+	holds := false
 	release := make(chan struct{})
 	registries := map[string]*prometheus.Registry{}
 	c := &cluster{t: t, routes: routes, configure: func(cfg *member.Config) {
-		cfg.SnapshotCount, cfg.CatchUpEntries, cfg.ElectionTicks = 50, 5, 50
+		cfg.SnapshotCount = 50
+		cfg.CatchUpEntries = 5
+		cfg.ElectionTicks = 50
 		if cfg.Name == "c" {
 			cfg.ElectionTicks = 1000 // The survivor keeps leading while the others are down.
 		}
@@ -360,7 +370,9 @@ func newHalfRestoredNode(t *testing.T, held, ahead string, steps restoreSteps) *
 	for _, n := range c.nodes {
 		n.close()
 	}
-	lags.fs, force, holds = crashed, "c", false
+	lags.fs = crashed
+	force = "c"
+	holds = false
 	return lags
 }
 
@@ -370,7 +382,8 @@ func TestForceNewClusterWithShortLog(t *testing.T) { simulate(t, testForceNewClu
 func testForceNewClusterWithShortLog(t *testing.T) {
 	force := false
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.ForceNewCluster = force })
-	n, oldLog := c.nodes[2], engine.NewMem()
+	n := c.nodes[2]
+	oldLog := engine.NewMem()
 	n.close()
 	_, err := vfs.Clone(n.fs, oldLog, "data/raft", "raft")
 	require.NoError(t, err)
@@ -397,7 +410,8 @@ func TestForceNewClusterWithGroupInNewerEpoch(t *testing.T) {
 		t.Run(name, simulated(func(t *testing.T) {
 			force := false
 			c := newCluster(t, tc.members, func(cfg *member.Config) { cfg.ForceNewCluster = force })
-			n, oldState := c.nodes[tc.members-1], engine.NewMem()
+			n := c.nodes[tc.members-1]
+			oldState := engine.NewMem()
 			n.close()
 			_, err := vfs.Clone(n.fs, oldState, "data/state", "state")
 			require.NoError(t, err)

@@ -49,7 +49,8 @@ func TestForceNewCluster(t *testing.T) {
 				n.close()
 			}
 			others := c.nodes[:2]
-			left.fs, force = crashed, left.name
+			left.fs = crashed
+			force = left.name
 			c.open(left)
 			require.Len(t, left.Members(), 1)
 			require.False(t, left.IsLearner())

@@ -51,7 +51,9 @@ func testFormats(t *testing.T) {
 			require.Equal(t, olderFormats, n.Formats(), n.name)
 		}
 	}
-	a, b, d := c.nodes[0], c.nodes[1], c.nodes[2]
+	a := c.nodes[0]
+	b := c.nodes[1]
+	d := c.nodes[2]
 	for _, n := range c.nodes { // The cluster first settles on the older format level.
 		c.eventually(func() bool { return n.Formats() == olderFormats }, "the level does not rise")
 	}
@@ -78,7 +80,8 @@ func testFormats(t *testing.T) {
 	require.NoError(t, err)
 	reads["d"] = olderFormats
 	e.requireOpenFails("upgrade this member to the same version as the others")
-	reads["d"], reads["b"] = newerFormats, newerFormats
+	reads["d"] = newerFormats
+	reads["b"] = newerFormats
 	c.open(b, e)
 	require.Equal(t, newerFormats, e.Formats())
 	e.close()

@@ -186,7 +186,8 @@ func (pa *pendingAnswers) abandon(f *forwarded) {
 	f.abandoned = true
 	// Removing abandoned writes takes a scan of the whole list, so wait until about half of the list is abandoned.
 	if pa.abandoned++; pa.abandoned > len(pa.list)/2 {
-		pa.list, pa.abandoned = slices.DeleteFunc(pa.list, isAbandoned), 0
+		pa.list = slices.DeleteFunc(pa.list, isAbandoned)
+		pa.abandoned = 0
 	}
 }
 
@@ -229,7 +230,8 @@ func appendTableVersion(dst []byte, v evaluate.TableVersion) []byte {
 // decodeTableVersion decodes a table version that appendTableVersion encoded. It also returns the remaining bytes.
 func decodeTableVersion(data []byte) (v evaluate.TableVersion, rest []byte, err error) {
 	r := wire.NewReader(data)
-	version, table := r.Int(), r.Bytes()
+	version := r.Int()
+	table := r.Bytes()
 	if r.Err() != nil {
 		return v, nil, errors.New("member: malformed request: cannot decode a table version")
 	}

@@ -86,7 +86,8 @@ func testWriteBatchOnAnyMember(t *testing.T) {
 		}
 
 		// Test a put with a long answer, a transaction, and a multi-group transaction.
-		key, long := []byte(groupKeys[0]+n.name+"0"), strings.Repeat("x", 200_000)
+		key := []byte(groupKeys[0] + n.name + "0")
+		long := strings.Repeat("x", 200_000)
 		n.put(string(key), long)
 		old := &evaluate.Put{Key: key, PrevKV: true}
 		other := &evaluate.Put{Key: []byte(groupKeys[1] + n.name)}

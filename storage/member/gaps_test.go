@@ -42,7 +42,8 @@ func testNoRevisionIsMissing(t *testing.T) {
 		txn.Success = append(txn.Success, &evaluate.Range{Key: []byte("/registry/pods/"), End: []byte("/registry/pods0")})
 		ctx := hookContext{evaluate.WithMaxAnswer(t.Context(), 1000), func() {
 			res, err := leader.Do(t.Context(), other, evaluate.TableVersion{})
-			others, errs = append(others, res.Revision), append(errs, err)
+			others = append(others, res.Revision)
+			errs = append(errs, err)
 		}}
 		_, err := leader.Do(ctx, txn, evaluate.TableVersion{})
 		require.ErrorIs(t, err, evaluate.ErrAnswerTooLong)

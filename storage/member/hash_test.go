@@ -43,7 +43,8 @@ func testLargeHashDoesNotFillBlockCache(t *testing.T) {
 	// Call EachVersion only for its side effect: it flushes the memtables.
 	require.NoError(t, n.EachVersion(t.Context(), func(*mvcc.Version) error { return nil }))
 	// A compaction must not change the hash at the compacted revision.
-	head, before := hash(0), hash(rev)
+	head := hash(0)
+	before := hash(rev)
 	n.compact(rev)
 	require.Equal(t, before, hash(rev))
 	_, err := n.HashKV(t.Context(), rev-1)

@@ -82,8 +82,10 @@ func (c *jumpingClock) Since(t time.Time) time.Duration { return c.Now().Sub(t) 
 // While the log's disk stalls, the member fails its disk check and logs a warning.
 func TestStalledLogFailsDiskCheck(t *testing.T) {
 	var stalls atomic.Bool
-	met, release := make(chan struct{}), make(chan struct{})
-	meet, goOn := sync.OnceFunc(func() { close(met) }), sync.OnceFunc(func() { close(release) })
+	met := make(chan struct{})
+	release := make(chan struct{})
+	meet := sync.OnceFunc(func() { close(met) })
+	goOn := sync.OnceFunc(func() { close(release) })
 	fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		syncs := op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData || op.Kind == errorfs.OpFileSyncTo
 		if syncs && stalls.Load() && strings.HasPrefix(op.Path, "data/raft/") {
@@ -92,8 +94,12 @@ func TestStalledLogFailsDiskCheck(t *testing.T) {
 		}
 		return nil
 	}))
-	log, clk := newLog(t), &jumpingClock{}
-	m := start(t, fs, nil, func(cfg *member.Config) { cfg.Logger, cfg.Clock = slog.New(log), clk })
+	log := newLog(t)
+	clk := &jumpingClock{}
+	m := start(t, fs, nil, func(cfg *member.Config) {
+		cfg.Logger = slog.New(log)
+		cfg.Clock = clk
+	})
 	defer m.Close()
 	defer goOn()
 	stalls.Store(true)

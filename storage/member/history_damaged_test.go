@@ -12,7 +12,10 @@ import (
 // A member moves a damaged history to history.damaged, together with the audit log. Turning off either feature must
 // delete that feature's files from this directory.
 func TestDamagedHistoryIsDeleted(t *testing.T) {
-	const aside, audit = "data/history.damaged", "data/history.damaged/audit"
+	const (
+		aside = "data/history.damaged"
+		audit = "data/history.damaged/audit"
+	)
 	disk := engine.NewMem()
 	require.NoError(t, start(t, disk, nil, withHistory).Close())
 	require.NoError(t, disk.MkdirAll(audit, 0o700))

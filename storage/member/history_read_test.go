@@ -48,7 +48,9 @@ func testVersions(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
 		withHistory(cfg)
-		cfg.Formats, cfg.MaxListedKeys = group.BulkFormats, 2 // Larger deletes are bulk deletes.
+		// Larger deletes are bulk deletes.
+		cfg.Formats = group.BulkFormats
+		cfg.MaxListedKeys = 2
 	})
 	for _, n := range c.nodes {
 		c.eventually(func() bool { return n.Formats() == group.BulkFormats }, "the level does not rise")
@@ -80,7 +82,8 @@ func testVersions(t *testing.T) {
 			rev := n.do(&evaluate.DeleteRange{Key: []byte("/registry/"), End: []byte("/registry0")}).Revision
 			for _, key := range keys {
 				if there[key] && strings.HasPrefix(key, "/registry/") {
-					written, there[key] = append(written, version{rev, key, "deleted"}), false
+					written = append(written, version{rev, key, "deleted"})
+					there[key] = false
 				}
 			}
 		}
@@ -94,7 +97,8 @@ func testVersions(t *testing.T) {
 		}
 	}
 	c.requireSameData()
-	first, last := written[0].rev, written[len(written)-1].rev
+	first := written[0].rev
+	last := written[len(written)-1].rev
 	want := func(is func(string) bool, from, to int64) (all []string) {
 		sorted := slices.Clone(written)
 		slices.SortStableFunc(sorted, func(a, b version) int { return strings.Compare(a.key, b.key) })
@@ -127,7 +131,8 @@ func testVersions(t *testing.T) {
 				slices.ContainsFunc(written, func(v version) bool { return v.key == key && from < v.rev && v.rev <= to })
 		}, from, to), got)
 
-		r.Namespace, r.ChangedOnly = "shop", false
+		r.Namespace = "shop"
+		r.ChangedOnly = false
 		_, got, err = n.versions(r)
 		require.NoError(t, err)
 		require.Equal(t, want(func(key string) bool { return strings.Contains(key, "/shop/") || key == "/registry/namespaces/shop" }, from, to), got)
@@ -195,7 +200,8 @@ func testEachVersion(t *testing.T) {
 	f, err := n.fs.Create("data/checkpoints", "")
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
-	count, most := 0, int64(0)
+	count := 0
+	most := int64(0)
 	require.NoError(t, n.EachVersion(t.Context(), func(*mvcc.Version) error {
 		count++
 		most = max(most, n.CachedBytes())
@@ -309,7 +315,11 @@ func testDeletedDuringAGap(t *testing.T) {
 	c := newCluster(t, 1, withHistory)
 	n := c.nodes[0]
 	c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
-	const gone, again, stays = "/registry/pods/a/gone", "/registry/pods/a/again", "/registry/pods/a/stays"
+	const (
+		gone  = "/registry/pods/a/gone"
+		again = "/registry/pods/a/again"
+		stays = "/registry/pods/a/stays"
+	)
 	old := n.put(stays, "old")
 	for _, key := range []string{gone, again, gone, again} {
 		n.put(key, "old")
@@ -344,11 +354,15 @@ func testDeletedAfterClockStep(t *testing.T) {
 	now := new(jumpingClock)
 	c := newCluster(t, 1, func(cfg *member.Config) {
 		withHistory(cfg)
-		cfg.Clock, cfg.History.Retention = now, 24*time.Hour
+		cfg.Clock = now
+		cfg.History.Retention = 24 * time.Hour
 	})
 	n := c.nodes[0]
 	c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
-	const gone, stays = "/registry/pods/a/gone", "/registry/pods/a/stays"
+	const (
+		gone  = "/registry/pods/a/gone"
+		stays = "/registry/pods/a/stays"
+	)
 	now.ahead.Store(int64(45 * time.Minute))
 	old := n.put(stays, "old")
 	n.put(gone, "1")
@@ -443,7 +457,8 @@ func testTimeBeforeTheTimestamps(t *testing.T) {
 func TestHistoryWithQuietRestoredGroup(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
-	source, fs := start(t, engine.NewMem(), routes), engine.NewMem()
+	source := start(t, engine.NewMem(), routes)
+	fs := engine.NewMem()
 	defer source.Close()
 	put := func(m *member.Member, key string) int64 { return do(t, m, &evaluate.Put{Key: []byte(key)}).Revision }
 	put(source, "/registry/pods/a/quiet")
@@ -454,7 +469,8 @@ func TestHistoryWithQuietRestoredGroup(t *testing.T) {
 	m := start(t, fs, routes, withHistory)
 	defer m.Close()
 	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, testTimeout, time.Millisecond)
-	first, last := put(m, "/registry/secrets/a/busy"), put(m, "/registry/secrets/a/busy")
+	first := put(m, "/registry/secrets/a/busy")
+	last := put(m, "/registry/secrets/a/busy")
 	do(t, m, &evaluate.Compact{Revision: last})
 	require.NoError(t, m.CompactWait(t.Context(), last))
 	var revisions []int64

@@ -79,17 +79,22 @@ func TestIdempotentRequestsRetryAfterLeaderStops(t *testing.T) {
 }
 
 func testIdempotentRequestsRetryAfterLeaderStops(t *testing.T) {
-	listeners, registries := map[string]*stallingListener{}, map[string]*prometheus.Registry{}
+	listeners := map[string]*stallingListener{}
+	registries := map[string]*prometheus.Registry{}
 	var mu sync.Mutex // guards the maps
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
-		l, reg := &stallingListener{Listener: cfg.PeerListeners[0]}, prometheus.NewRegistry()
-		cfg.PeerListeners, cfg.Registerer = []net.Listener{l}, reg
+		l := &stallingListener{Listener: cfg.PeerListeners[0]}
+		reg := prometheus.NewRegistry()
+		cfg.PeerListeners = []net.Listener{l}
+		cfg.Registerer = reg
 		mu.Lock()
 		defer mu.Unlock()
-		listeners[cfg.Name], registries[cfg.Name] = l, reg
+		listeners[cfg.Name] = l
+		registries[cfg.Name] = reg
 	})
-	leader, asker := c.leader(), c.nodes[0]
+	leader := c.leader()
+	asker := c.nodes[0]
 	if asker == leader {
 		asker = c.nodes[1]
 	}

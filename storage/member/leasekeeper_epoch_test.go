@@ -39,7 +39,8 @@ func TestRenewAtDeposedSequencer(t *testing.T) { simulate(t, testRenewAtDeposedS
 func testRenewAtDeposedSequencer(t *testing.T) {
 	c, hosts := newPausableCluster(t, withStableLeader)
 	deposed := c.leader()
-	other, id := c.except(deposed)[0], deposed.id()
+	other := c.except(deposed)[0]
+	id := deposed.id()
 	deposed.put("k", "v") // Wait until the epoch has begun.
 	resume := hosts[deposed.name].pause(t)
 	c.eventually(func() bool { return other.Leader() != 0 && other.Leader() != id }, "no other leader is elected")

@@ -189,12 +189,14 @@ func TestForeignFileNamedLikeWAL(t *testing.T) {
 func TestExistingSymlinksAreKept(t *testing.T) {
 	for _, join := range []bool{false, true} {
 		t.Run(fmt.Sprint("join=", join), simulated(func(t *testing.T) {
-			dir, raft := t.TempDir(), t.TempDir()
+			dir := t.TempDir()
+			raft := t.TempDir()
 			require.NoError(t, os.Symlink(raft, dir+"/raft"))
 			require.NoError(t, os.Symlink(t.TempDir(), dir+"/log"))
 			c := newCluster(t, 1, func(cfg *member.Config) {
 				if cfg.Join == join {
-					cfg.FS, cfg.Dir = engine.OSFS(), dir
+					cfg.FS = engine.OSFS()
+					cfg.Dir = dir
 				}
 			})
 			n := c.add(true)

@@ -134,7 +134,8 @@ func TestPowerLostInTheFirstStart(t *testing.T) {
 		rng := rand.New(rand.NewPCG(1, 0))
 		left := map[string]*engine.MemFS{} // the disk after each simulated power cut, keyed by a description
 		var mu sync.Mutex                  // guards left and the variables below
-		writes, created := 0, ""
+		writes := 0
+		created := ""
 		m := start(t, engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind.ReadOrWrite() != errorfs.OpIsWrite {
 				return nil

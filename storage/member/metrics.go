@@ -153,7 +153,8 @@ func countTxn(t *evaluate.Txn, res *evaluate.Result) (ranges, writes int64) {
 		case *evaluate.Txn:
 			if i < len(res.Responses) {
 				r, w := countTxn(op, &res.Responses[i])
-				ranges, writes = ranges+r, writes+w
+				ranges += r
+				writes += w
 			}
 		default:
 			writes++
@@ -249,7 +250,8 @@ func (m *Member) register(reg prometheus.Registerer) {
 	names := make([]string, len(m.replicas.All))
 	groups := make([]*group.Group, len(m.replicas.All))
 	for i, r := range m.replicas.All {
-		names[i], groups[i] = r.Name, r.Group
+		names[i] = r.Name
+		groups[i] = r.Group
 	}
 	m.replicas.Line.Register(reg)
 	m.seq.Local().Register(reg)

@@ -41,7 +41,8 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 
 // Repair is like Open with Config.OnRepair, but does not open the member. It returns nil if Open should be called again.
 func Repair(ctx context.Context, cfg Config, _ *DamageError, onStatus func(RepairStatus)) error {
-	cfg.OnRepair, cfg.Registerer = onStatus, nil
+	cfg.OnRepair = onStatus
+	cfg.Registerer = nil
 	m := newMember(cfg)
 	defer m.env.Stop()
 	if _, err := m.bootstrap(ctx); !errors.Is(err, ErrRestart) {
@@ -52,7 +53,8 @@ func Repair(ctx context.Context, cfg Config, _ *DamageError, onStatus func(Repai
 
 // bootstrap gets a directory on which the member can run, and finds the member's identity.
 func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
-	c, claim := &m.cfg, m.cfg.claim()
+	c := &m.cfg
+	claim := m.cfg.claim()
 	opened, err := bootstrap.Run(ctx, bootstrap.Config{
 		Dir: c.dataDirConfig(),
 		Intent: startup.Intent{

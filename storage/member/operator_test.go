@@ -66,7 +66,8 @@ func TestForeignLogIsUntouched(t *testing.T) { simulate(t, testForeignLogIsUntou
 
 func testForeignLogIsUntouched(t *testing.T) {
 	withWAL := func(cfg *member.Config) { cfg.WALDir = "wal" }
-	c, other := newMachines(t, 3, withWAL), newMachines(t, 1, withWAL).all[0]
+	c := newMachines(t, 3, withWAL)
+	other := newMachines(t, 1, withWAL).all[0]
 	m := c.all[0]
 	c.awaitSeen()
 	other.kill()
@@ -207,7 +208,8 @@ func TestNewestCopyIsNotRepairedFromOlderOnes(t *testing.T) {
 
 func testNewestCopyIsNotRepairedFromOlderOnes(t *testing.T) {
 	c := newMachines(t, 3, nil)
-	newest, others := c.all[0], c.all[1:]
+	newest := c.all[0]
+	others := c.all[1:]
 	var older []*engine.MemFS
 	for _, m := range others {
 		m.stop()
@@ -237,7 +239,8 @@ func testVerdictEndsWithItsFiles(t *testing.T) {
 	c := newMachines(t, 3, nil)
 	c.write(c.all[0], 4)
 	c.awaitSeen()
-	ids, volumes := c.ids(), map[*machine]*engine.MemFS{}
+	ids := c.ids()
+	volumes := map[*machine]*engine.MemFS{}
 	for _, m := range c.all[1:] {
 		m.stop()
 		volumes[m] = m.copyDisk()
@@ -288,7 +291,8 @@ func TestVolumeSnapshotsOfDifferentMoments(t *testing.T) {
 
 func testVolumeSnapshotsOfDifferentMoments(t *testing.T) {
 	c := newMachines(t, 3, nil)
-	ids, copies := c.ids(), []*engine.MemFS{}
+	ids := c.ids()
+	copies := []*engine.MemFS{}
 	for _, m := range c.all {
 		c.write(m, 8)
 		c.awaitSeen()
@@ -319,7 +323,8 @@ func TestDamageInAppliedEntry(t *testing.T) { simulate(t, testDamageInAppliedEnt
 
 func testDamageInAppliedEntry(t *testing.T) {
 	c := newMachines(t, 3, nil)
-	m, ids := c.all[0], c.ids()
+	m := c.all[0]
+	ids := c.ids()
 	c.all[2].stop()
 	c.write(m, 4)
 	running := m.awaitReady()

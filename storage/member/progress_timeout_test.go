@@ -15,7 +15,10 @@ import (
 // TestLargeDeletesWaitForProgress checks that a large delete waits as long as the sequencer is reachable and makes
 // progress.
 func TestLargeDeletesWaitForProgress(t *testing.T) {
-	const first, step = 6 * time.Second, time.Second
+	const (
+		first = 6 * time.Second
+		step  = time.Second
+	)
 	for _, c := range []struct {
 		name   string
 		worked []int64

@@ -42,7 +42,8 @@ type publisher struct {
 // that clients find every ready member's URLs in the list.
 func (p *publisher) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		sequencerChanged, membersChanged := p.seq.Changed(), p.roster.Changed()
+		sequencerChanged := p.seq.Changed()
+		membersChanged := p.roster.Changed()
 		if p.tryPublish(ctx) == nil && p.awaitRecords(ctx) == nil {
 			break
 		}

@@ -106,7 +106,8 @@ func (m *Member) RangeStream(
 	// The read must fail if users or roles have changed since the caller checked permissions. Look for such a change
 	// just before w.Begin starts the response, so that a refused read sends nothing. If w.Begin is never called, look
 	// for the change after the read.
-	walk, started := *w, false
+	walk := *w
+	started := false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
 			if err := m.records.CheckVersion(tableVersion); err != nil {

@@ -24,10 +24,12 @@ func TestOldPromiseIsIgnored(t *testing.T) { simulate(t, testOldPromiseIsIgnored
 
 func testOldPromiseIsIgnored(t *testing.T) {
 	c := newCluster(t, 3, nil)
-	restarted, others := c.nodes[0], c.nodes[1:]
+	restarted := c.nodes[0]
+	others := c.nodes[1:]
 	restarted.close()
 	last := others[0].put("k", "v")
-	first, second := others[0].id(), others[1].id()
+	first := others[0].id()
+	second := others[1].id()
 	for _, n := range others {
 		n.close()
 	}

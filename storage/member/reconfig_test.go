@@ -31,7 +31,9 @@ func testAddWhileOneIsDown(t *testing.T) {
 		clk := steppedClock{elapsedNanos: new(atomic.Int64)}
 		c := newCluster(t, size, func(cfg *member.Config) {
 			withStableLeader(cfg)
-			cfg.LaxReconfig, cfg.Clock, cfg.MaxLearners = false, clk, 3
+			cfg.LaxReconfig = false
+			cfg.Clock = clk
+			cfg.MaxLearners = 3
 		})
 		leader := c.leader()
 		add := func() error {

@@ -53,7 +53,9 @@ func TestForgetfulMemberDoesNotVote(t *testing.T) {
 	} {
 		t.Run(name, simulated(func(t *testing.T) {
 			c := newMachines(t, 3, nil)
-			complete, forgetful, lagging := c.all[0], c.all[1], c.all[2]
+			complete := c.all[0]
+			forgetful := c.all[1]
+			lagging := c.all[2]
 			forgetful.stop()
 			older := forgetful.copyDisk()
 			c.start(forgetful)
@@ -99,7 +101,8 @@ func TestWipedMajorityRemembers(t *testing.T) { simulate(t, testWipedMajorityRem
 
 func testWipedMajorityRemembers(t *testing.T) {
 	c := newMachines(t, 3, nil)
-	survivor, wiped := c.all[0], c.all[1:]
+	survivor := c.all[0]
+	wiped := c.all[1:]
 	c.write(survivor, 4)
 	c.awaitSeen()
 	for _, m := range wiped {
@@ -142,7 +145,8 @@ func TestYoungStoreGivesWay(t *testing.T) { simulate(t, testYoungStoreGivesWay) 
 
 func testYoungStoreGivesWay(t *testing.T) {
 	c := newMachines(t, 3, nil)
-	survivor, wiped := c.all[0], c.all[1:]
+	survivor := c.all[0]
+	wiped := c.all[1:]
 	c.write(survivor, 4)
 	c.awaitSeen()
 	for _, m := range c.all {
@@ -168,7 +172,8 @@ func TestLastCopyIsNotRepaired(t *testing.T) { simulate(t, testLastCopyIsNotRepa
 
 func testLastCopyIsNotRepaired(t *testing.T) {
 	c := newMachines(t, 3, nil)
-	last, wiped := c.all[0], c.all[1:]
+	last := c.all[0]
+	wiped := c.all[1:]
 	c.write(last, 1)
 	c.awaitSeen()
 	for _, m := range c.all {
@@ -252,7 +257,9 @@ func TestDivergedMemberKeepsItsData(t *testing.T) { simulate(t, testDivergedMemb
 
 func testDivergedMemberKeepsItsData(t *testing.T) {
 	c := newMachines(t, 3, nil)
-	complete, forgetful, lagging := c.all[0], c.all[1], c.all[2]
+	complete := c.all[0]
+	forgetful := c.all[1]
+	lagging := c.all[2]
 	lagging.kill()
 	// Let any election end before the copy. TestReusedTermIsNoticed has a majority that forgets a term too.
 	c.write(complete, len(groupKeys))
@@ -289,7 +296,9 @@ func testReusedTermIsNoticed(t *testing.T) {
 		addrs, err := ports.Free(1)
 		require.NoError(t, err)
 		cfg := voter.cfg
-		cfg.Name, cfg.PeerURLs, cfg.Join = "learner", []string{"http://" + addrs[0]}, true
+		cfg.Name = "learner"
+		cfg.PeerURLs = []string{"http://" + addrs[0]}
+		cfg.Join = true
 		cfg.InitialCluster += ",learner=" + cfg.PeerURLs[0]
 		_, _, err = voter.awaitReady().MemberAdd(t.Context(), cfg.PeerURLs, true)
 		require.NoError(t, err)
@@ -435,7 +444,8 @@ func TestPowerCutAtEachStepOfRepair(t *testing.T) {
 	for victim, name := range []string{"damaged", "leader"} {
 		t.Run(name, simulated(func(t *testing.T) {
 			c := newMachines(t, 3, nil)
-			m, cuts := c.all[0], 0
+			m := c.all[0]
+			cuts := 0
 			for step, wasCut := 1+int(seeds.First()%uint64(stride)), true; wasCut; step += stride {
 				c.write(m, 1)
 				m.kill()

@@ -99,12 +99,15 @@ func TestReadingNeverHarms(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			ctx, dir, disk := t.Context(), filepath.Join(t.TempDir(), "data"), newBrokenDisk(engine.OSFS(), isInState)
+			ctx := t.Context()
+			dir := filepath.Join(t.TempDir(), "data")
+			disk := newBrokenDisk(engine.OSFS(), isInState)
 			routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 			require.NoError(t, err)
 			configure := func(cfg *member.Config) {
 				withHistory(cfg)
-				cfg.Dir, cfg.Fatal = dir, func(error) {}
+				cfg.Dir = dir
+				cfg.Fatal = func(error) {}
 			}
 			write := func(m *member.Member, round int) {
 				for i := range 40 {
@@ -183,7 +186,8 @@ func testRaftSnapshotNeedsNoFlush(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		withStableLeader(cfg)
 		disks[cfg.Name] = newBrokenDisk(cfg.FS, isInState)
-		cfg.FS, cfg.CatchUpEntries = disks[cfg.Name], 5
+		cfg.FS = disks[cfg.Name]
+		cfg.CatchUpEntries = 5
 	})
 	lags := c.nodes[2]
 	lags.close()
@@ -207,7 +211,8 @@ func testRaftSnapshotNeedsNoFlush(t *testing.T) {
 func TestTightDisk(t *testing.T) { simulate(t, testTightDisk) }
 
 func testTightDisk(t *testing.T) {
-	ctx, disk := t.Context(), newBrokenDisk(engine.NewMem(), isInState)
+	ctx := t.Context()
+	disk := newBrokenDisk(engine.NewMem(), isInState)
 	m := start(t, disk, nil, withHistory, func(cfg *member.Config) { cfg.MemTableBytes = 16 << 20 })
 	defer m.Close()
 	key := []byte("/registry/secrets/a/b")
@@ -254,7 +259,8 @@ func TestDeletedLockIsHarmless(t *testing.T) {
 func TestDeletionIsNoticed(t *testing.T) { simulate(t, testDeletionIsNoticed) }
 
 func testDeletionIsNoticed(t *testing.T) {
-	mem, log := engine.NewMem(), newLog(t)
+	mem := engine.NewMem()
+	log := newLog(t)
 	m := start(t, mem, nil, func(cfg *member.Config) {
 		cfg.Logger = slog.New(log)
 		cfg.Fatal = func(error) {}

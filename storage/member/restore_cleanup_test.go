@@ -19,7 +19,8 @@ func TestRestoreKeepsFilesAfterFailedStat(t *testing.T) {
 
 func testRestoreKeepsFilesAfterFailedStat(t *testing.T) {
 	source := newCluster(t, 1, nil)
-	mem, filled := engine.NewMem(), false
+	mem := engine.NewMem()
+	filled := false
 	fsys := engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		switch {
 		case op.Kind == errorfs.OpLock:

@@ -43,7 +43,8 @@ func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, f
 // versions are passed together, newest first. fn must not retain its argument.
 func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) error {
 	return m.env.WithDatabases(ctx, func(ctx context.Context) error {
-		upTo, rest := m.Closed(), m.replicas.All
+		upTo := m.Closed()
+		rest := m.replicas.All
 		for {
 			if err := m.replicas.FinishDeletes(ctx, upTo); err != nil {
 				return err

@@ -134,7 +134,8 @@ func TestDefragmentOnLaggingMember(t *testing.T) {
 			return nil
 		}))
 	})
-	leader, follower := c.leader(), c.nodes[0]
+	leader := c.leader()
+	follower := c.nodes[0]
 	if follower == leader {
 		follower = c.nodes[1]
 	}

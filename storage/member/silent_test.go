@@ -68,11 +68,14 @@ func testVanishedHost(t *testing.T, moveLeader bool) {
 		t.Cleanup(func() { _ = l.Close() })
 		cfg.PeerListeners = []net.Listener{newSilentHost(l)}
 		withStableLeader(cfg)
-		cfg.LaxReconfig, cfg.Clock, cfg.MaxLearners = false, clk, 3
+		cfg.LaxReconfig = false
+		cfg.Clock = clk
+		cfg.MaxLearners = 3
 	})
 	leader := c.leader()
 	others := c.except(leader)
-	gone, alive := others[0], others[1]
+	gone := others[0]
+	alive := others[1]
 	id := gone.id()
 	c.eventually(func() bool { return alive.IsConnected(id) && alive.IsConnected(leader.id()) }, "the members do not connect")
 	clk.elapsedNanos.Add(int64(time.Minute)) // Now all members have been connected for longer than healthInterval.
@@ -103,7 +106,8 @@ func testVanishedLearner(t *testing.T) {
 		t.Cleanup(func() { _ = l.Close() })
 		cfg.PeerListeners = []net.Listener{newSilentHost(l)}
 	})
-	leader, learner := c.nodes[0], c.add(true)
+	leader := c.nodes[0]
+	learner := c.add(true)
 	info, _, err := leader.MemberAdd(t.Context(), []string{learner.url}, true)
 	require.NoError(t, err)
 	c.open(learner)
@@ -123,7 +127,8 @@ func testLearnerIsCutOff(t *testing.T) {
 		cfg.LaxReconfig = true
 	})
 	leader := c.leader()
-	follower, learner := c.except(leader)[0], c.add(true)
+	follower := c.except(leader)[0]
+	learner := c.add(true)
 	_, _, err := leader.MemberAdd(t.Context(), []string{learner.url}, true)
 	require.NoError(t, err)
 	c.open(learner)
@@ -144,7 +149,8 @@ func testJoinResumesWithoutInitialCluster(t *testing.T) {
 	joined := false
 	c := newCluster(t, 1, func(cfg *member.Config) {
 		if joined {
-			cfg.Join, cfg.InitialCluster = false, cfg.Name+"="+cfg.PeerURLs[0]
+			cfg.Join = false
+			cfg.InitialCluster = cfg.Name + "=" + cfg.PeerURLs[0]
 		}
 	})
 	added := c.add(true)
@@ -164,7 +170,8 @@ func testJoinWithDifferentDiscoveryName(t *testing.T) {
 	joins := false
 	c := newCluster(t, 1, func(cfg *member.Config) {
 		if joins && cfg.Name == "b" {
-			cfg.Name, cfg.InitialName = "infra-b", "b"
+			cfg.Name = "infra-b"
+			cfg.InitialName = "b"
 		}
 	})
 	added := c.add(true)

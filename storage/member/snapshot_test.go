@@ -127,8 +127,10 @@ func sameStore(t *testing.T, want, got *member.Member) {
 // fillMember sends random requests to m.
 func fillMember(t *testing.T, m *member.Member, seed uint64, steps int) {
 	t.Helper()
-	model, gen := sim.NewModel(), sim.NewGenerator(seed)
-	gen.Keys, gen.MaxBigValueBytes = nil, 20_000
+	model := sim.NewModel()
+	gen := sim.NewGenerator(seed)
+	gen.Keys = nil
+	gen.MaxBigValueBytes = 20_000
 	for _, k := range groupKeys {
 		gen.Keys = append(gen.Keys, []byte(k), []byte(k+"/2"))
 	}
@@ -418,7 +420,8 @@ func TestRestoreRefuses(t *testing.T) {
 	cfg.Name = "b"
 	_, err = member.Restore(t.Context(), cfg)
 	require.ErrorContains(t, err, `couldn't find local name "b"`)
-	cfg.Name, cfg.PeerURLs = "a", []string{"http://127.0.0.1:1"}
+	cfg.Name = "a"
+	cfg.PeerURLs = []string{"http://127.0.0.1:1"}
 	_, err = member.Restore(t.Context(), cfg)
 	require.ErrorContains(t, err, "initial-advertise-peer-urls")
 	cfg.PeerURLs = []string{"http://127.0.0.1:2380"}
@@ -475,7 +478,8 @@ func TestRestoreRefuses(t *testing.T) {
 func TestRestoreLosesARace(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	defer m.Close()
-	fs, lists := engine.NewMem(), 0
+	fs := engine.NewMem()
+	lists := 0
 	cfg := restoreConfig(t, save(t, m), fs, nil)
 	theirs := fs.PathJoin(cfg.Dir, "state", "theirs")
 	cfg.FS = engine.WrapFaulty(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {

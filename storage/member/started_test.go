@@ -19,7 +19,8 @@ func TestEmptiedMemberIsRefused(t *testing.T) { simulate(t, testEmptiedMemberIsR
 
 func testEmptiedMemberIsRefused(t *testing.T) {
 	c := newCluster(t, 1, nil)
-	founder, joined := c.nodes[0], c.add(true)
+	founder := c.nodes[0]
+	joined := c.add(true)
 	_, _, err := founder.MemberAdd(t.Context(), []string{joined.url}, true)
 	require.NoError(t, err)
 	c.open(joined)
@@ -78,7 +79,8 @@ func testRestoredStateIsGone(t *testing.T) {
 	source.do(&evaluate.Put{Key: []byte("k")})
 	n := newCluster(t, 0, nil).add(false)
 	cfg := restoreConfig(t, save(t, source.Member), n.fs, n.c.routes)
-	cfg.PeerURLs, cfg.InitialCluster = []string{n.url}, n.config().InitialCluster
+	cfg.PeerURLs = []string{n.url}
+	cfg.InitialCluster = n.config().InitialCluster
 	_, err := member.Restore(t.Context(), cfg)
 	require.NoError(t, err)
 	require.NoError(t, errors.Join(n.fs.RemoveAll("data/state"), n.fs.MkdirAll("data/state", 0o700)))
@@ -92,7 +94,9 @@ func TestLostDataWhileOthersAreDown(t *testing.T) { simulate(t, testLostDataWhil
 func testLostDataWhileOthersAreDown(t *testing.T) {
 	for _, size := range []int{3, 5} {
 		c := newCluster(t, size, nil)
-		complete, lagging, emptied := c.nodes[:size/2], c.nodes[size/2], c.nodes[size/2+1:]
+		complete := c.nodes[:size/2]
+		lagging := c.nodes[size/2]
+		emptied := c.nodes[size/2+1:]
 		lagging.awaitPublished()
 		lagging.close()
 		complete[0].do(&evaluate.Put{Key: []byte("k")})
@@ -129,7 +133,8 @@ func TestUnconfirmedFounderIgnoresRaft(t *testing.T) { simulate(t, testUnconfirm
 
 func testUnconfirmedFounderIgnoresRaft(t *testing.T) {
 	c := newCluster(t, 0, nil)
-	founder, _ := c.add(false), c.add(false)
+	founder := c.add(false)
+	_ = c.add(false)
 	require.NoError(t, founder.open())
 	refusal := founder.ReceiveLongAppend(t.Context(), 1, 9)
 	term, err := founder.TermAfterHeartbeat(1, 9)
@@ -147,7 +152,8 @@ func TestForceNewClusterRefusesWipedMember(t *testing.T) {
 func testForceNewClusterRefusesWipedMember(t *testing.T) {
 	force := false
 	c := newCluster(t, 0, func(cfg *member.Config) { cfg.ForceNewCluster = force })
-	founder, absent := c.add(false), c.add(false)
+	founder := c.add(false)
+	absent := c.add(false)
 	require.NoError(t, absent.listener.Close())
 	absent.listener = nil
 	require.NoError(t, founder.open())
@@ -166,10 +172,12 @@ func testForceNewClusterSkipsPeerConfirmation(t *testing.T) {
 	source := newCluster(t, 1, nil).nodes[0]
 	source.put("k", "restored")
 	c := newCluster(t, 0, func(cfg *member.Config) { cfg.ForceNewCluster = !cfg.Join })
-	founder, absent := c.add(false), c.add(false)
+	founder := c.add(false)
+	absent := c.add(false)
 	require.NoError(t, absent.listener.Close())
 	cfg := restoreConfig(t, save(t, source.Member), founder.fs, c.routes)
-	cfg.PeerURLs, cfg.InitialCluster = []string{founder.url}, founder.config().InitialCluster
+	cfg.PeerURLs = []string{founder.url}
+	cfg.InitialCluster = founder.config().InitialCluster
 	_, err := member.Restore(t.Context(), cfg)
 	require.NoError(t, err)
 	c.nodes = c.nodes[:1]
@@ -188,7 +196,8 @@ func TestRemovedMemberWithoutData(t *testing.T) { simulate(t, testRemovedMemberW
 
 func testRemovedMemberWithoutData(t *testing.T) {
 	c := newCluster(t, 3, nil)
-	first, lost := c.nodes[0], c.nodes[2]
+	first := c.nodes[0]
+	lost := c.nodes[2]
 	id := lost.Status().MemberID
 	lost.close()
 	lost.fs = engine.NewMem()

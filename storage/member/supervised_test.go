@@ -88,7 +88,8 @@ func newMachines(t *testing.T, size int, configure func(*member.Config)) *machin
 func newMachine(t *testing.T, cfg member.Config, addr string) *machine {
 	t.Helper()
 	log := &failureLog{}
-	cfg.Logger, cfg.PeerConnect = slog.New(slog.NewTextHandler(log, nil)), connect
+	cfg.Logger = slog.New(slog.NewTextHandler(log, nil))
+	cfg.PeerConnect = connect
 	m := &machine{t: t, cfg: cfg, addr: addr}
 	m.wipe()
 	t.Cleanup(func() {
@@ -133,7 +134,8 @@ func (m *machine) cutDisk(percent int, seed uint64) *engine.MemFS {
 
 func (m *machine) start() {
 	ctx, cancel := context.WithCancel(context.Background())
-	m.cancel, m.exited = cancel, make(chan struct{})
+	m.cancel = cancel
+	m.exited = make(chan struct{})
 	m.isDead.Store(false)
 	m.status.Store(&member.RepairStatus{})
 	go func() {
@@ -155,8 +157,10 @@ func (m *machine) runProcess(ctx context.Context) (again bool, err error) {
 		return false, err
 	}
 	defer listener.Close()
-	cfg, failed := m.cfg, make(chan struct{})
-	cfg.PeerListeners, cfg.Fatal = []net.Listener{listener}, func(error) { close(failed) }
+	cfg := m.cfg
+	failed := make(chan struct{})
+	cfg.PeerListeners = []net.Listener{listener}
+	cfg.Fatal = func(error) { close(failed) }
 	cfg.FS = engine.WrapFaulty(m.disk.Load(), errorfs.InjectorFunc(func(op errorfs.Op) (err error) {
 		if inject := m.inject.Load(); inject != nil {
 			err = (*inject)(op)
@@ -244,7 +248,8 @@ func (m *machine) awaitReady() (ready *member.Member) {
 // onceHealthy changes the members as soon as they have been connected for long enough.
 func (m *machine) onceHealthy(change func(*member.Member) error) {
 	m.t.Helper()
-	ready, err := m.awaitReady(), error(nil)
+	ready := m.awaitReady()
+	err := error(nil)
 	m.await("the cluster stays unhealthy", func() bool {
 		err = change(ready)
 		return !errors.Is(err, member.ErrUnhealthy)
@@ -281,7 +286,8 @@ func (c *machines) start(some ...*machine) {
 func (c *machines) write(m *machine, count int) {
 	c.t.Helper()
 	for i := range count {
-		key, value := fmt.Sprint(groupKeys[i%len(groupKeys)], len(c.acked)), make([]byte, 700)
+		key := fmt.Sprint(groupKeys[i%len(groupKeys)], len(c.acked))
+		value := make([]byte, 700)
 		for j := range value {
 			value[j] = byte(c.rng.Uint32())
 		}
@@ -342,7 +348,8 @@ func readTree(fs engine.FS, path string) map[string]string {
 		}
 	} else if f, err := fs.Open(path); err == nil {
 		content, _ := io.ReadAll(f)
-		files[path], _ = string(content), f.Close()
+		files[path] = string(content)
+		_ = f.Close()
 	}
 	return files
 }

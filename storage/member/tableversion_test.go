@@ -27,7 +27,8 @@ func testTableVersion(t *testing.T) {
 	b.Version, err = c.nodes[0].WriteRecords(t.Context(), b.Table, 0, nil)
 	require.NoError(t, err)
 	for i := range 60 {
-		writer, asker := c.nodes[i%3], c.nodes[(i+1+i/3%2)%3]
+		writer := c.nodes[i%3]
+		asker := c.nodes[(i+1+i/3%2)%3]
 		version, err := writer.WriteRecords(t.Context(), b.Table, b.Version, []mvcc.RecordWrite{{Key: "k", Value: []byte{byte(i)}}})
 		require.NoError(t, err)
 		before := writer.Revision()
@@ -102,7 +103,8 @@ func testQueuedWriteSeesNewTableVersion(t *testing.T) {
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Registerer = reg })
 	leader := c.leader()
 	event := &evaluate.Put{Key: []byte("/registry/events/e")}
-	busy, release := make(chan struct{}), make(chan struct{})
+	busy := make(chan struct{})
+	release := make(chan struct{})
 	resume := sync.OnceFunc(func() { close(release) })
 	t.Cleanup(resume) // must run before the member is closed
 	block := hookContext{t.Context(), sync.OnceFunc(func() {

@@ -50,7 +50,8 @@ func TestSnapshotCount(t *testing.T) { simulate(t, testSnapshotCount) }
 func testSnapshotCount(t *testing.T) {
 	registries := map[string]*prometheus.Registry{}
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		cfg.SnapshotCount, cfg.CatchUpEntries = 50, 5
+		cfg.SnapshotCount = 50
+		cfg.CatchUpEntries = 5
 		registries[cfg.Name] = prometheus.NewRegistry()
 		cfg.Registerer = registries[cfg.Name]
 	})
@@ -88,7 +89,8 @@ func newLaggingCluster(t *testing.T, wrapFS func(engine.FS) engine.FS, configure
 	l := &laggingCluster{registries: map[string]*prometheus.Registry{}}
 	back := false
 	l.cluster = newCluster(t, 3, func(cfg *member.Config) {
-		cfg.SnapshotCount, cfg.CatchUpEntries = 50, 5
+		cfg.SnapshotCount = 50
+		cfg.CatchUpEntries = 5
 		withStableLeader(cfg)
 		if configure != nil {
 			configure(cfg)

@@ -95,7 +95,9 @@ func newPausableCluster(t *testing.T, setTimeouts func(*member.Config)) (*cluste
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		setTimeouts(cfg)
 		h := &pausableHost{Listener: cfg.PeerListeners[0], tick: cfg.TickInterval}
-		cfg.PeerListeners, cfg.Clock, hosts[cfg.Name] = []net.Listener{h}, h, h
+		cfg.PeerListeners = []net.Listener{h}
+		cfg.Clock = h
+		hosts[cfg.Name] = h
 	})
 	for _, n := range c.nodes {
 		if n.log.count("cannot connect to a member") > 0 {
@@ -120,7 +122,8 @@ func testHandOverWithFrozenFollower(t *testing.T) {
 	// The leader ranks its possible successors by how much of the log they have. To get a stable ranking, wait for the
 	// cluster's last startup write, which raises the format level.
 	c.eventually(func() bool { return leader.Formats() == group.NewestFormats }, "the format level is not raised")
-	frozen, healthy := c.except(leader)[0], c.except(leader)[1]
+	frozen := c.except(leader)[0]
+	healthy := c.except(leader)[1]
 	c.eventually(func() bool {
 		applied := leader.Groups()[0].Applied
 		return frozen.Groups()[0].Applied == applied && healthy.Groups()[0].Applied == applied
@@ -143,14 +146,16 @@ func TestVanishedLeader(t *testing.T) { simulate(t, testVanishedLeader) }
 func testVanishedLeader(t *testing.T) {
 	c, hosts := newPausableCluster(t, withStableLeader)
 	leader := c.leader()
-	asker, id := c.except(leader)[0], leader.id()
+	asker := c.except(leader)[0]
+	id := leader.id()
 	put := func(key string) error {
 		_, err := asker.Do(member.WithoutTimeout(t.Context()), &evaluate.Put{Key: []byte(key), Value: []byte("v")}, evaluate.TableVersion{})
 		return err
 	}
 	require.NoError(t, put("before"))
 	resume := hosts[leader.name].pause(t)
-	sent, read := make(chan error, 1), make(chan error, 1)
+	sent := make(chan error, 1)
+	read := make(chan error, 1)
 	go func() { sent <- put("sent") }()
 	go func() {
 		_, err := asker.LinearizableMembers(member.WithoutTimeout(t.Context()))
@@ -185,7 +190,8 @@ func TestStopTransfersAllLeaderships(t *testing.T) {
 			if spread {
 				n = c.except(n)[0]
 			}
-			id, stopped := n.id(), n.Member
+			id := n.id()
+			stopped := n.Member
 			c.eventually(n.LeadersArePlaced, "the leads do not settle")
 			timeout := clock.Real{}.After(3 * time.Second) // the election timeout that withStableLeader sets
 			n.close()
@@ -223,7 +229,8 @@ func testAbandonedMembershipChangeIsNotApplied(t *testing.T) {
 	unchanged()
 
 	others := c.except(leader)
-	first, second := hosts[others[0].name].pause(t), hosts[others[1].name].pause(t)
+	first := hosts[others[0].name].pause(t)
+	second := hosts[others[1].name].pause(t)
 	add(100 * time.Millisecond)
 	first()
 	second()
@@ -290,7 +297,8 @@ func testClusterMismatchIsLoggedOnce(t *testing.T) {
 	onHost := c.configure
 	c.configure = func(cfg *member.Config) {
 		onHost(cfg)
-		cfg.Dir, cfg.ClusterToken = "other", "other"
+		cfg.Dir = "other"
+		cfg.ClusterToken = "other"
 	}
 	require.NoError(t, stranger.open())
 	for _, h := range []*pausableHost{hosts[leader.name], hosts[stranger.name]} {
@@ -306,7 +314,8 @@ func testClusterMismatchIsLoggedOnce(t *testing.T) {
 func TestStalledLeaderIsReplaced(t *testing.T) {
 	c, disks := newHangingLogCluster(t, withStableLeader)
 	leader := c.leader()
-	other, disk := c.except(leader)[0], disks[leader.name]
+	other := c.except(leader)[0]
+	disk := disks[leader.name]
 	disk.on.Store(true)
 	defer close(disk.release)
 	other.put("k", "v")

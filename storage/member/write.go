@@ -85,7 +85,8 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, tableVersion 
 	if ctx.Err() != nil {
 		return evaluate.Result{}, wp.env.Cause(ctx) // Do not send a request whose caller has given up.
 	}
-	b, p := wp.newBatch(), &group.Proposal{TableVersion: tableVersion}
+	b := wp.newBatch()
+	p := &group.Proposal{TableVersion: tableVersion}
 	p.Set(ctx, op, nil)
 	if !b.addRemote(p) {
 		return evaluate.Result{}, group.ErrNotSequencer
@@ -136,7 +137,8 @@ func runsDuringCorruptAlarm(op evaluate.Op) bool {
 // tryLocal makes one attempt to run a request on this member. A large delete needs its keys counted in advance. If the
 // count is missing, tryLocal returns an *evaluate.UncountedError.
 func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, tableVersion evaluate.TableVersion) (res evaluate.Result, err error) {
-	b, p := wp.newBatch(), &group.Proposal{TableVersion: tableVersion}
+	b := wp.newBatch()
+	p := &group.Proposal{TableVersion: tableVersion}
 	p.Set(ctx, op, nil)
 	err = evaluate.ErrMultiGroup
 	if b.addLocal(p) {

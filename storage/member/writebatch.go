@@ -72,14 +72,16 @@ func (b *WriteBatch) addLocal(p *group.Proposal) bool {
 		b.local = make([][]*group.Proposal, len(wp.replicas.All))
 	}
 	i := g - mvcc.CoreGroup
-	p.Executor, p.Flow = wp.replicas.All[i].Group, wp.flowOf(p.Op)
+	p.Executor = wp.replicas.All[i].Group
+	p.Flow = wp.flowOf(p.Op)
 	b.local[i] = append(b.local[i], p)
 	return true
 }
 
 // flowOf returns the control plane and the resource of the first key that op changes.
 func (wp *writePath) flowOf(op evaluate.Op) group.Flow {
-	key, planes := firstChangedKey(op), wp.planes
+	key := firstChangedKey(op)
+	planes := wp.planes
 	if planes == nil {
 		return group.Flow{}
 	}
@@ -115,7 +117,8 @@ func (b *WriteBatch) addRemote(p *group.Proposal) bool {
 	if g, ok := wp.leases.GroupsOf(p.Op).Only(); ok {
 		f.Flow = uint16(g)
 	}
-	f.UserData, p.Executor = f, f
+	f.UserData = f
+	p.Executor = f
 	b.remote = append(b.remote, f)
 	return true
 }

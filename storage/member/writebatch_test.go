@@ -21,11 +21,13 @@ func TestWriteBatchDeletesNoRanges(t *testing.T) { simulate(t, testWriteBatchDel
 func testWriteBatchDeletesNoRanges(t *testing.T) {
 	leader := newCluster(t, 1, nil).leader()
 	add := func(op evaluate.Op) bool {
-		l, all := &group.Proposal{}, leader.NewWriteBatch()
+		l := &group.Proposal{}
+		all := leader.NewWriteBatch()
 		l.Set(t.Context(), op, nil)
 		return all.Add(l)
 	}
-	one, many := &evaluate.DeleteRange{Key: []byte("a")}, &evaluate.DeleteRange{Key: []byte("a"), End: []byte("b")}
+	one := &evaluate.DeleteRange{Key: []byte("a")}
+	many := &evaluate.DeleteRange{Key: []byte("a"), End: []byte("b")}
 	require.True(t, add(one))
 	require.False(t, add(many))
 	require.True(t, add(&evaluate.Txn{Success: []evaluate.Op{one}}))

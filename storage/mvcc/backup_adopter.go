@@ -122,7 +122,8 @@ func (ad *adopter) rollBackGroup(s *Store) error {
 		return err
 	}
 	applied := Applied{Revision: ad.Revision, Written: s.applied.Written}
-	lower, upper := s.group.revsKey(nil, Revision{Main: ad.BackupRevision + 1}), s.group.revsKey(nil, Revision{Main: maxRevision})
+	lower := s.group.revsKey(nil, Revision{Main: ad.BackupRevision + 1})
+	upper := s.group.revsKey(nil, Revision{Main: maxRevision})
 	// s.each iterates over a fixed view, so the callback may commit batches.
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)

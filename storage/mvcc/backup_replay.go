@@ -23,7 +23,8 @@ type Replay struct {
 // NewReplay prepares to apply incremental backups to db. The groups in db must be at the given revision.
 func NewReplay(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupID, revision int64) *Replay {
 	r := &Replay{rows: NewRestore(db, groups, groupOf), revision: revision}
-	r.rows.last, r.rows.rewritten = Revision{Main: revision, Sub: maxSub}, nil
+	r.rows.last = Revision{Main: revision, Sub: maxSub}
+	r.rows.rewritten = nil
 	return r
 }
 
@@ -99,7 +100,8 @@ func (r *Replay) Compact(ctx context.Context, rev int64) error {
 	if rev <= r.compacted {
 		return nil
 	}
-	r.compacted, r.revision = rev, max(r.revision, rev)
+	r.compacted = rev
+	r.revision = max(r.revision, rev)
 	stores, err := r.stores()
 	if err != nil {
 		return err

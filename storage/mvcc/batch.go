@@ -87,14 +87,16 @@ const maxEventsPerAlloc = 16
 func (b *Batch) event(kind mvccpb.Event_EventType, sub int64) *mvccpb.KeyValue {
 	n := len(b.out.Events)
 	if n == 0 {
-		b.out.Events, b.out.Subs = make([]*mvccpb.Event, 0, b.eventsHint), make([]uint32, 0, b.eventsHint)
+		b.out.Events = make([]*mvccpb.Event, 0, b.eventsHint)
+		b.out.Subs = make([]uint32, 0, b.eventsHint)
 	}
 	if len(b.freeEvents) == 0 {
 		b.freeEvents = make([]eventWithKV, min(max(b.eventsHint-n, n+1), maxEventsPerAlloc))
 	}
 	e := &b.freeEvents[0]
 	b.freeEvents = b.freeEvents[1:]
-	e.event.Type, e.event.Kv = kind, &e.kv
+	e.event.Type = kind
+	e.event.Kv = &e.kv
 	b.out.Events = append(b.out.Events, &e.event)
 	b.out.Subs = append(b.out.Subs, uint32(sub))
 	return &e.kv
@@ -166,9 +168,11 @@ func (b *Batch) Add(index, term uint64, effects []byte) error {
 	if index <= b.next.Index {
 		return fmt.Errorf("mvcc: entry %d is out of order: the previous entry is %d", index, b.next.Index)
 	}
-	b.next.Index, b.next.Term = index, term
+	b.next.Index = index
+	b.next.Term = term
 	r := wire.NewReader(effects)
-	b.main, b.time = 0, 0
+	b.main = 0
+	b.time = 0
 	if b.store.IsLong(len(effects)) {
 		b.beginLong()
 	}
@@ -197,7 +201,9 @@ func (b *Batch) add(kind effectKind, r *wire.Reader) error {
 		if main <= b.next.Revision {
 			return fmt.Errorf("revision %d is out of order: the previous revision is %d", main, b.next.Revision)
 		}
-		b.main, b.nextSub, b.next.Revision = main, 0, main
+		b.main = main
+		b.nextSub = 0
+		b.next.Revision = main
 		if b.time != 0 {
 			return b.addTime()
 		}
@@ -207,7 +213,8 @@ func (b *Batch) add(kind effectKind, r *wire.Reader) error {
 	case effectDelete:
 		return b.addDelete(r)
 	case effectGrant:
-		id, ttl := r.Int(), r.Int()
+		id := r.Int()
+		ttl := r.Int()
 		return b.addLease(LeaseChange{ID: id, TTL: ttl, Kind: LeaseGranted}, ttl, 0)
 	case effectRevoke:
 		id := r.Int()
@@ -215,7 +222,8 @@ func (b *Batch) add(kind effectKind, r *wire.Reader) error {
 		b.keyBuf = b.store.group.leaseKey(b.keyBuf[:0], id)
 		return b.pb.Delete(b.keyBuf, nil)
 	case effectCheckpoint:
-		id, remaining := r.Int(), r.Int()
+		id := r.Int()
+		remaining := r.Int()
 		ttl, err := b.leaseTTL(id)
 		if errors.Is(err, engine.ErrNotFound) {
 			return nil // Ignore the checkpoint: an earlier log entry has revoked the lease.
@@ -229,15 +237,18 @@ func (b *Batch) add(kind effectKind, r *wire.Reader) error {
 		if before := max(b.store.decidedCompaction, b.out.Compacted); main <= before {
 			return fmt.Errorf("compaction at revision %d is out of order: the previous one was at %d", main, before)
 		}
-		b.out.Compactions, b.out.Compacted = append(b.out.Compactions, main), main
+		b.out.Compactions = append(b.out.Compactions, main)
+		b.out.Compacted = main
 		return b.setMetaRevision(metaCompacted, main)
 	case effectJoin:
-		id, g := r.Int(), GroupID(r.Int())
+		id := r.Int()
+		g := GroupID(r.Int())
 		b.out.Leases = append(b.out.Leases, LeaseChange{ID: id, Group: g, Kind: LeaseJoined})
 		b.keyBuf = b.store.group.joinKey(b.keyBuf[:0], id, g)
 		return b.pb.Set(b.keyBuf, nil, nil)
 	case effectLeave:
-		id, g := r.Int(), GroupID(r.Int())
+		id := r.Int()
+		g := GroupID(r.Int())
 		b.out.Leases = append(b.out.Leases, LeaseChange{ID: id, Group: g, Kind: LeaseLeft})
 		b.keyBuf = b.store.group.joinKey(b.keyBuf[:0], id, g)
 		return b.pb.Delete(b.keyBuf, nil)
@@ -271,7 +282,8 @@ func (b *Batch) addPut(r *wire.Reader) error {
 	b.valueBuf = appendRecord(b.valueBuf[:0], h, nil)
 	length := len(b.valueBuf) + len(value)
 	if needsHeadRow(length) && b.store.writesHeadRows.Load() {
-		b.keyBuf, b.headBuf = g.headKey(b.keyBuf[:0], key), (&headRow{h, rev.Sub}).append(b.headBuf[:0])
+		b.keyBuf = g.headKey(b.keyBuf[:0], key)
+		b.headBuf = (&headRow{h, rev.Sub}).append(b.headBuf[:0])
 		if err := b.rows.Set(b.keyBuf, b.headBuf, nil); err != nil {
 			return err
 		}
@@ -329,7 +341,8 @@ func (b *Batch) addDelete(r *wire.Reader) error {
 	b.next.Written += versionBytes(key, 0)
 	b.deletes++
 	kv := b.event(mvccpb.Event_DELETE, rev.Sub)
-	kv.Key, kv.ModRevision = slices.Clip(bytes.Clone(key)), rev.Main
+	kv.Key = slices.Clip(bytes.Clone(key))
+	kv.ModRevision = rev.Main
 	return nil
 }
 
@@ -383,7 +396,8 @@ func (b *Batch) EpochPosition() (epoch, number, completed uint64) {
 // SetEpochPosition sets the group's sequencer epoch, and the number of the last entry applied in that epoch. See
 // [Applied.Epoch].
 func (b *Batch) SetEpochPosition(epoch, number uint64) {
-	b.next.Epoch, b.next.EntryNumber = epoch, number
+	b.next.Epoch = epoch
+	b.next.EntryNumber = number
 }
 
 // SetCompleted records that the group has applied its part of the multi-group change with the given ID.

@@ -39,7 +39,8 @@ func benchmarkApply(b *testing.B, keys, puts int) {
 	for i := range value {
 		value[i] = byte(rng.Uint32())
 	}
-	index, rev := uint64(0), int64(mvcc.FirstRevision)
+	index := uint64(0)
+	rev := int64(mvcc.FirstRevision)
 	var key []byte
 	apply := func(n int) {
 		e := mvcc.NewEffects(make([]byte, 0, n*320))

@@ -30,7 +30,8 @@ type SelectionStats struct {
 // ApplyChange adjusts the counts and bounds for a change to key. prev and cur describe the key before and after the
 // change. prevLive and curLive report whether the key existed at those times.
 func (stats *SelectionStats) ApplyChange(s Selection, key []byte, prev Head, prevLive bool, cur Head, curLive bool) {
-	had, has := s.has(key, prev, prevLive), s.has(key, cur, curLive)
+	had := s.has(key, prev, prevLive)
+	has := s.has(key, cur, curLive)
 	switch {
 	case has && !had:
 		stats.Keys++

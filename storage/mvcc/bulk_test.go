@@ -89,7 +89,8 @@ func (pair *storePair) key() string { return fmt.Sprintf("k%02d", pair.rng.IntN(
 // change makes one random change: it puts a few keys, deletes a range, or deletes a lease's keys. A delete is
 // sometimes followed by one put.
 func (pair *storePair) change() {
-	named, bulk := mvcc.NewEffects(nil), mvcc.NewEffects(nil)
+	named := mvcc.NewEffects(nil)
+	bulk := mvcc.NewEffects(nil)
 	both := func(fn func(*mvcc.Effects)) { fn(named); fn(bulk) }
 	both(func(e *mvcc.Effects) { e.Revision(pair.main + 1) })
 	sub := int64(0)
@@ -112,7 +113,9 @@ func (pair *storePair) change() {
 			}
 		}
 	} else {
-		first, last, lease := pair.key(), pair.key(), pair.rng.Int64N(3)
+		first := pair.key()
+		last := pair.key()
+		lease := pair.rng.Int64N(3)
 		d := mvcc.BulkDelete{Lease: lease}
 		var gone []string
 		for key, h := range pair.keys {
@@ -130,7 +133,9 @@ func (pair *storePair) change() {
 			d.KeyBytes += int64(len(key))
 			sub++
 		}
-		d.Keys, d.First, d.Last = int64(len(gone)), []byte(gone[0]), []byte(gone[len(gone)-1])
+		d.Keys = int64(len(gone))
+		d.First = []byte(gone[0])
+		d.Last = []byte(gone[len(gone)-1])
 		bulk.Bulk(&d)
 		pair.deletes++
 		if pair.rng.IntN(3) == 0 {
@@ -197,7 +202,8 @@ func (pair *storePair) readAll(s *mvcc.Store, from, to int64, one string) (out [
 // TestBulkDeletes checks that reads cannot tell a bulk delete from deletes of single keys. This must hold at every
 // revision, with any number of tombstones written, and after crashes. Only the store with bulk deletes has head rows.
 func TestBulkDeletes(t *testing.T) {
-	missing, seeds := 0, 30
+	missing := 0
+	seeds := 30
 	if testing.Short() {
 		seeds = 4
 	}
@@ -254,7 +260,10 @@ func TestBulkDeletes(t *testing.T) {
 // TestTombstonesAreWrittenInSteps checks that WriteTombstones visits a limited number of rows per call. Stale rows of
 // the lease index need no tombstone, but must count toward the limit.
 func TestTombstonesAreWrittenInSteps(t *testing.T) {
-	const keys, step = 100, 10
+	const (
+		keys = 100
+		step = 10
+	)
 	pair := newStorePair(t, 1)
 	e := mvcc.NewEffects(nil)
 	commit := func() {
@@ -360,7 +369,8 @@ func mustVerify(t *testing.T, s *mvcc.Store) mvcc.Rows {
 // TestBackupWithPendingTombstones restores a backup that was taken while bulk deletes were writing their tombstones.
 // The restored store must show exactly the deletions up to the backup's revision.
 func TestBackupWithPendingTombstones(t *testing.T) {
-	amid, before := 0, 0
+	amid := 0
+	before := 0
 	for seed := range uint64(40) {
 		pair := newStorePair(t, seed)
 		for range 30 {
@@ -533,7 +543,8 @@ func TestNewViewDuringIngest(t *testing.T) {
 	e.Revision(4)
 	e.Put(0, []byte("z"), mvcc.Head{Create: 4, Version: 1}, 0, nil)
 	e.Revision(5)
-	span.Keys, span.KeyBytes = 1, 1
+	span.Keys = 1
+	span.KeyBytes = 1
 	e.Bulk(&span)
 	pair.apply(second, 2, e.Bytes())
 

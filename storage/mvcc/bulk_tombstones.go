@@ -82,7 +82,8 @@ func (k *bulkKeys) next() bool {
 	}
 	if k.scan != nil {
 		ok := k.scan.Next()
-		k.key, k.err = k.scan.Key(), k.scan.Err()
+		k.key = k.scan.Key()
+		k.err = k.scan.Err()
 		return ok && k.err == nil
 	}
 	for k.nextAttached() {
@@ -103,7 +104,8 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	if k.begun {
 		ok = k.leaseIter.Next()
 	} else {
-		k.begun, ok = true, k.leaseIter.First()
+		ok = k.leaseIter.First()
+		k.begun = true
 	}
 	if !ok {
 		if err := k.leaseIter.Error(); err != nil {
@@ -252,7 +254,9 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	if err := s.db.Commit(b); err != nil {
 		return err
 	}
-	d.written, d.writtenBytes, d.lastKey = next.written, next.writtenBytes, next.lastKey
+	d.written = next.written
+	d.writtenBytes = next.writtenBytes
+	d.lastKey = next.lastKey
 	return nil
 }
 

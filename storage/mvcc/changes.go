@@ -89,15 +89,24 @@ func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 		case effectRevision:
 			main = r.Int()
 		case effectPut:
-			_, key := r.Int(), r.Bytes()
+			_ = r.Int()
+			key := r.Bytes()
 			h := Head{Create: r.Int(), Version: r.Int(), Lease: r.Int()}
-			_, value := r.Int(), r.Bytes()
+			_ = r.Int()
+			value := r.Bytes()
 			same = nextMatches(key, key, appendRecord(nil, h, value))
 		case effectDelete:
-			_, key, _ := r.Int(), r.Bytes(), r.Int()
+			_ = r.Int()
+			key := r.Bytes()
+			_ = r.Int()
 			same = nextMatches(key, key, nil)
 		case effectBulk:
-			_, keys, _, lease, first, last := r.Int(), r.Int(), r.Int(), r.Int(), r.Bytes(), r.Bytes()
+			_ = r.Int()
+			keys := r.Int()
+			_ = r.Int()
+			lease := r.Int()
+			first := r.Bytes()
+			last := r.Bytes()
 			for ; same && keys > 0; keys-- {
 				if same = nextMatches(first, last, nil); same && lease != 0 {
 					var deleted Head

@@ -53,7 +53,8 @@ func (s *Store) EnableRunningCounts() { s.keepsCounts.Store(true) }
 func (rc *runningCounts) reset(revision int64) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
-	rc.revision, rc.all = revision, nil
+	rc.revision = revision
+	rc.all = nil
 }
 
 // apply counts the changes of a batch. It must be called before they become visible.
@@ -146,6 +147,7 @@ func (rc *runningCounts) put(span Span, rev, n int64) {
 		rc.all = append(slices.Delete(rc.all, 0, len(rc.all)/maxRunningCounts), c)
 	}
 	if gained, ok := c.gainedAt(rev); ok {
-		c.base, c.hasBase = n-gained, true
+		c.base = n - gained
+		c.hasBase = true
 	}
 }

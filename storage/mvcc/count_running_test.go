@@ -13,7 +13,8 @@ import (
 func TestRunningCount(t *testing.T) {
 	const keys = 3000
 	db, _ := openMem(t)
-	s, rng := openStore(t, db, mvcc.CoreGroup), rand.New(rand.NewPCG(1, 2))
+	s := openStore(t, db, mvcc.CoreGroup)
+	rng := rand.New(rand.NewPCG(1, 2))
 	s.EnableRunningCounts()
 	commit(t, s, func(e *mvcc.Effects, main int64) {
 		for i := range int64(keys) {
@@ -25,7 +26,8 @@ func TestRunningCount(t *testing.T) {
 		require.NoError(t, err)
 		e.Put(sub, key, mvcc.Head{Create: 2, Version: h.Version + 1}, 0, nil)
 	}
-	prefix, known := mvcc.Span{Key: []byte("k/"), End: []byte("k0")}, 0
+	prefix := mvcc.Span{Key: []byte("k/"), End: []byte("k0")}
+	known := 0
 	for step := range int64(200) {
 		commit(t, s, func(e *mvcc.Effects, _ int64) {
 			i := rng.Int64N(20)

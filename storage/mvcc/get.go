@@ -35,7 +35,8 @@ func (s *Store) HeadAt(key []byte, rev int64) (h Head, ok bool, err error) {
 	err = s.lookup(key, rev, func(it *engine.Iterator, pending bulkDeletes, seek []byte) error {
 		found, live, err := newestVersion(s, it, &seek, key, rev)
 		if live && !pending.deletesHead(key, found, rev) {
-			h, ok = found, true
+			h = found
+			ok = true
 		}
 		mean := s.meanReadWait.Load()
 		s.meanReadWait.Store(mean + (int64(it.Stats().InternalStats.BlockReadDuration)-mean)/readWaitSamples)

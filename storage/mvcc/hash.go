@@ -135,5 +135,6 @@ func (h *hasher) add(v *Version) {
 	for _, part := range [][]byte{b[:valueAt], v.Value, b[valueAt:]} {
 		h.sum = crc32.Update(h.sum, castagnoli, part)
 	}
-	h.buf, h.size = b, h.size+int64(len(b)+len(v.Value))
+	h.buf = b
+	h.size += int64(len(b) + len(v.Value))
 }

@@ -43,17 +43,22 @@ func (j *HashJournal) Add(from, to int64, events []*mvccpb.Event, subs []uint32)
 		if j.numChanges > 0 && len(j.runs) < maxRuns {
 			j.runs = append(j.runs, hashedRun{j.from, j.to, j.open.sum, j.open.size})
 		}
-		j.from, j.numChanges, j.open.sum, j.open.size = from, 0, 0, 0
+		j.from = from
+		j.numChanges = 0
+		j.open.sum = 0
+		j.open.size = 0
 	}
 	for i, e := range events {
 		kv := e.Kv
 		v := Version{Rev: Revision{kv.ModRevision, int64(subs[i])}, Key: kv.Key, Tombstone: e.Type == mvccpb.Event_DELETE}
 		if !v.Tombstone {
-			v.Head, v.Value = Head{kv.ModRevision, kv.CreateRevision, kv.Version, kv.Lease}, kv.Value
+			v.Head = Head{kv.ModRevision, kv.CreateRevision, kv.Version, kv.Lease}
+			v.Value = kv.Value
 		}
 		j.open.add(&v)
 	}
-	j.to, j.numChanges = to, j.numChanges+len(events)
+	j.to = to
+	j.numChanges += len(events)
 }
 
 // take returns the runs that lie within the revisions (from, to], and forgets all runs up to that interval's end.

@@ -40,7 +40,8 @@ func NewHashTail(ctx context.Context, stores []*Store, journal *HashJournal, fro
 	// scrub is about to delete those versions. So in this case compute the complete hash now, instead of hashing only
 	// the changes in (t.From, t.To].
 	if t.isFullHash = !live; t.isFullHash {
-		h, first = newHasher(), 0
+		h = newHasher()
+		first = 0
 	}
 	// Read only the changes that the journal lacks.
 	for _, run := range append(runs, hashedRun{from: to}) {
@@ -54,13 +55,16 @@ func NewHashTail(ctx context.Context, stores []*Store, journal *HashJournal, fro
 				return nil, err
 			}
 		}
-		h.sum, h.size, first = joinChecksums(h.sum, run.sum, run.size), h.size+run.size, run.to+1
+		h.sum = joinChecksums(h.sum, run.sum, run.size)
+		h.size += run.size
+		first = run.to + 1
 	}
 	// Check again, because a raft snapshot may have replaced a store's rows since the first call of areScrubbed.
 	if !areScrubbed(stores, t.From) {
 		return nil, nil
 	}
-	t.sum, t.size = h.sum, h.size
+	t.sum = h.sum
+	t.size = h.size
 	return t, nil
 }
 
@@ -105,8 +109,13 @@ func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev fun
 //
 // It treats the checksums as polynomials, and computes first*x^(8*size) + second.
 func joinChecksums(first, second uint32, size int64) uint32 {
-	const one, x8 = 1 << 31, 1 << 23 // the polynomials 1 and x^8; the top bit stands for x^0
-	shift, power := uint32(one), uint32(x8)
+	// the polynomials 1 and x^8; the top bit stands for x^0
+	const (
+		one = 1 << 31
+		x8  = 1 << 23
+	)
+	shift := uint32(one)
+	power := uint32(x8)
 	for n := size; n > 0; n >>= 1 {
 		if n&1 != 0 {
 			shift = multiply(shift, power)

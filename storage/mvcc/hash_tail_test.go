@@ -17,7 +17,8 @@ func TestJoinChecksums(t *testing.T) {
 			text[i] = byte(rng.Uint32())
 		}
 		cut := rng.IntN(len(text) + 1)
-		first, second := crc32.Checksum(text[:cut], castagnoli), crc32.Checksum(text[cut:], castagnoli)
+		first := crc32.Checksum(text[:cut], castagnoli)
+		second := crc32.Checksum(text[cut:], castagnoli)
 		require.Equal(t, crc32.Checksum(text, castagnoli), joinChecksums(first, second, int64(len(text)-cut)), "%d of %d", cut, len(text))
 	}
 }

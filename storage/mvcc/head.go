@@ -33,7 +33,8 @@ func splitRecord(rec []byte, mod int64) (h Head, value []byte, err error) {
 		if n <= 0 {
 			return Head{}, nil, fmt.Errorf("mvcc: malformed key-value record (%d bytes) at revision %d", len(rec), mod)
 		}
-		*field, value = int64(v), value[n:]
+		*field = int64(v)
+		value = value[n:]
 	}
 	return h, value, nil
 }
@@ -57,6 +58,10 @@ func clonePair(key, value []byte) (keyCopy, valueCopy []byte) {
 }
 
 func (h Head) setKeyValue(kv *mvccpb.KeyValue, key, value []byte) {
-	kv.Key, kv.Value = key, value
-	kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease = h.Create, h.Mod, h.Version, h.Lease
+	kv.Key = key
+	kv.Value = value
+	kv.CreateRevision = h.Create
+	kv.ModRevision = h.Mod
+	kv.Version = h.Version
+	kv.Lease = h.Lease
 }

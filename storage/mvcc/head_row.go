@@ -38,7 +38,11 @@ func (h *headRow) append(dst []byte) []byte {
 
 func (h *headRow) decode(row []byte) error {
 	r := wire.NewReader(row)
-	h.Mod, h.sub, h.Create, h.Version, h.Lease = r.Int(), r.Int(), r.Int(), r.Int(), r.Int()
+	h.Mod = r.Int()
+	h.sub = r.Int()
+	h.Create = r.Int()
+	h.Version = r.Int()
+	h.Lease = r.Int()
 	if r.Finish() != nil {
 		return fmt.Errorf("mvcc: the copy of a key's metadata is malformed (%d bytes)", len(row))
 	}

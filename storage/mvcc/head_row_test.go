@@ -17,7 +17,8 @@ import (
 // commit applies one revision, whose changes fn adds.
 func commit(t *testing.T, s *mvcc.Store, fn func(e *mvcc.Effects, main int64)) mvcc.Outcome {
 	t.Helper()
-	e, b := mvcc.NewEffects(nil), s.NewBatch()
+	e := mvcc.NewEffects(nil)
+	b := s.NewBatch()
 	e.Revision(s.Revision() + 1)
 	fn(e, s.Revision()+1)
 	require.NoError(t, b.Add(s.Applied().Index+1, 1, e.Bytes()))

@@ -137,7 +137,8 @@ func (in *Ingest) add(chunk []byte) error {
 func (in *Ingest) addRows(body []byte) error {
 	r := wire.NewReader(body)
 	for r.Len() > 0 {
-		key, value := r.Bytes(), r.Bytes()
+		key := r.Bytes()
+		value := r.Bytes()
 		if r.Err() != nil {
 			return errors.New("a row is truncated")
 		}
@@ -222,7 +223,8 @@ func (in *Ingest) write(key, value []byte) error {
 		if err != nil {
 			return err
 		}
-		in.table, in.paths = table, append(in.paths, path)
+		in.table = table
+		in.paths = append(in.paths, path)
 	}
 	return in.table.Set(key, value)
 }

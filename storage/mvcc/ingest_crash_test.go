@@ -125,7 +125,8 @@ func (c *ingestCrash) maybeCrash() {
 	var now crash
 	now.duringIngest = duringIngest
 	for g := range crashGroups {
-		now.durable[g], now.applied[g] = c.durable[g].Load(), c.applied[g].Load()
+		now.durable[g] = c.durable[g].Load()
+		now.applied[g] = c.applied[g].Load()
 	}
 	c.linkMu.Lock()
 	defer c.linkMu.Unlock()

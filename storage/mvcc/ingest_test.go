@@ -221,7 +221,8 @@ func TestExportAndIngest(t *testing.T) {
 			}
 			for _, i := range rng.Perm(len(groups)) {
 				g := groups[i]
-				source, s := openStore(t, from, g), openStore(t, to, g)
+				source := openStore(t, from, g)
+				s := openStore(t, to, g)
 				compacted := max(s.Compacted(), source.Compacted())
 				closed, err := s.Closed()
 				require.NoError(t, err)
@@ -275,7 +276,8 @@ func TestExportKeepsItsView(t *testing.T) {
 	db, fs := openMem(t)
 	s := openStore(t, db, 1)
 	fill(t, s, rng, 200)
-	want, applied := dump(t, db, 1), s.Applied()
+	want := dump(t, db, 1)
+	applied := s.Applied()
 	other, _ := openMem(t)
 	ahead := openStore(t, other, 1)
 	fill(t, ahead, rng, 900)
@@ -591,11 +593,13 @@ func TestReadsDuringIngest(t *testing.T) {
 			if deferred {
 				s.DeferCompactions()
 			}
-			to, from := &script{db: db, store: s}, newScript(t)
+			to := &script{db: db, store: s}
+			from := newScript(t)
 			states := map[int64]string{1: ""}
 			kvs := map[string]string{}
 			for i := range 40 {
-				key, value := fmt.Sprint("key", i%7), fmt.Sprint(i)
+				key := fmt.Sprint("key", i%7)
+				value := fmt.Sprint(i)
 				line := "put " + key + " " + value
 				if i%5 == 4 {
 					line = "del " + key
@@ -671,7 +675,8 @@ func TestReadsDuringIngest(t *testing.T) {
 // TestScrubDuringIngest checks that if an ingest replaces the rows during a scrub, the scrub discards the
 // work that it prepared for the old rows.
 func TestScrubDuringIngest(t *testing.T) {
-	s, from := newScript(t), newScript(t)
+	s := newScript(t)
+	from := newScript(t)
 	var lines []string
 	for i := range 30 {
 		lines = append(lines, fmt.Sprintf("put a%d %d", i%3, i))
@@ -784,7 +789,10 @@ func TestBigIngest(t *testing.T) {
 	if testing.Short() {
 		t.Skip("writes 400 MB to the disk")
 	}
-	const total, valueSize = 200 << 20, 8 << 10
+	const (
+		total     = 200 << 20
+		valueSize = 8 << 10
+	)
 	open := func() (*engine.DB, string) {
 		dir := t.TempDir()
 		db, err := engine.Open(engine.Config{
@@ -817,7 +825,8 @@ func TestBigIngest(t *testing.T) {
 	require.NoError(t, from.Flush())
 
 	debug.FreeOSMemory()
-	before, most := residentBytes(t), 0
+	before := residentBytes(t)
+	most := 0
 	measure := func() { most = max(most, residentBytes(t)) }
 	e, err := source.Export(1 << 20)
 	require.NoError(t, err)
@@ -885,7 +894,8 @@ func residentBytes(t *testing.T) int {
 
 // Pebble holds a table's values in memory, and needs no less if they compress well.
 func TestIngestLimitsUncompressedValues(t *testing.T) {
-	from, to := newScript(t), newScript(t)
+	from := newScript(t)
+	to := newScript(t)
 	for range 10 {
 		from.apply([]string{"put a " + strings.Repeat("v", 1<<20)})
 	}

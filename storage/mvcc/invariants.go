@@ -12,11 +12,13 @@ import (
 // AssertCommitted reads back a committed batch. It checks invariants 2 and 5 of doc.go. Only the applying goroutine
 // may call it. A read that fails proves nothing, and is ignored.
 func (b *Batch) AssertCommitted() {
-	s, g := b.store, b.store.group
+	s := b.store
+	g := b.store.group
 	// newest holds the last event of each key so far.
 	newest := map[string]*mvccpb.KeyValue{}
 	for i, e := range b.out.Events {
-		kv, rev := e.Kv, Revision{e.Kv.ModRevision, int64(b.out.Subs[i])}
+		kv := e.Kv
+		rev := Revision{e.Kv.ModRevision, int64(b.out.Subs[i])}
 		hasRows := s.mayHaveRow(g.revsKey(nil, rev)) && s.mayHaveRow(g.dataKey(nil, kv.Key, rev))
 		invariants.Assertf(hasRows || rev.Main <= s.Compacted(), "mvcc: revision %v lacks its index row or its data row", rev)
 		newest[string(kv.Key)] = kv

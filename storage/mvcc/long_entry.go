@@ -34,7 +34,8 @@ func (b *Batch) beginLong() {
 	if b.indexed < len(b.out.Events) || b.long {
 		panic("mvcc: a long entry must precede all other changes in its batch")
 	}
-	b.rows, b.long = b.store.db.NewBatch(), true
+	b.rows = b.store.db.NewBatch()
+	b.long = true
 }
 
 // maybeWriteLong commits the rows collected so far, once they reach longBytes.

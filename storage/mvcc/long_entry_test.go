@@ -103,7 +103,8 @@ func TestLongEntry(t *testing.T) {
 // "k". Each change gets its own revision.
 func changesOfKey(lists ...string) (entries [][]byte) {
 	key := []byte("k")
-	main, now := int64(1), mvcc.Head{}
+	main := int64(1)
+	now := mvcc.Head{}
 	for _, steps := range lists {
 		e := mvcc.NewEffects(nil)
 		for _, step := range strings.Fields(steps) {
@@ -115,7 +116,8 @@ func changesOfKey(lists ...string) (entries [][]byte) {
 				next.Lease = 7
 				fallthrough
 			case "put": // Put the key without a lease.
-				next.Create, next.Version = cmp.Or(now.Create, main), now.Version+1
+				next.Create = cmp.Or(now.Create, main)
+				next.Version = now.Version + 1
 				e.Put(0, key, next, now.Lease, nil)
 			case "delete":
 				e.Delete(0, key, now.Lease)

@@ -17,7 +17,10 @@ import (
 // BenchmarkMemTables overwrites 10,000 keys repeatedly. For each memtable size it measures the CPU time, and
 // the bytes that flushes and LSM compactions write.
 func BenchmarkMemTables(b *testing.B) {
-	const keys, batchPuts = 10_000, 32
+	const (
+		keys      = 10_000
+		batchPuts = 32
+	)
 	for _, size := range []int{256, 1 << 10, 16 << 10} {
 		for _, mib := range []uint64{32, 8} {
 			b.Run(fmt.Sprintf("size=%d/memtable=%dMiB", size, mib), func(b *testing.B) {
@@ -30,7 +33,9 @@ func BenchmarkMemTables(b *testing.B) {
 				require.NoError(b, err)
 				rng := rand.New(rand.NewPCG(1, 2))
 				value := make([]byte, size)
-				rev, puts, began := int64(1), 0, sysmon.CPUTime()
+				rev := int64(1)
+				puts := 0
+				began := sysmon.CPUTime()
 				for b.Loop() {
 					batch := store.NewBatch()
 					for range batchPuts {

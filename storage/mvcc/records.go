@@ -92,7 +92,9 @@ func (e *Effects) Records(table string, version int64, writes []RecordWrite) {
 }
 
 func (b *Batch) addRecords(r *wire.Reader) error {
-	table, version, n := string(r.Bytes()), r.Int(), r.Int()
+	table := string(r.Bytes())
+	version := r.Int()
+	n := r.Int()
 	g := b.store.group
 	for ; n > 0 && r.Err() == nil; n-- {
 		b.keyBuf = g.recordKey(b.keyBuf[:0], table, string(r.Bytes()))

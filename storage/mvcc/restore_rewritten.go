@@ -23,7 +23,8 @@ func (k *rewrittenKeys) add(v *Version) {
 		if v.Head.Lease == 0 {
 			return
 		}
-		k.leased, k.rewritten = make([]byte, rewrittenKeyBits/8), make([]byte, rewrittenKeyBits/8)
+		k.leased = make([]byte, rewrittenKeyBits/8)
+		k.rewritten = make([]byte, rewrittenKeyBits/8)
 	}
 	i, mask := filterBit(v.Key)
 	k.rewritten[i] |= k.leased[i] & mask

@@ -165,7 +165,8 @@ func (sc *Scanner) nextInSegment() bool {
 	if sc.started {
 		ok = sc.it.NextPrefix()
 	} else {
-		sc.started, ok = true, sc.it.First()
+		ok = sc.it.First()
+		sc.started = true
 	}
 	for ; ok; ok = sc.it.NextPrefix() {
 		if sc.steps++; sc.steps%stepsPerCheck == 0 {

@@ -44,7 +44,11 @@ func (sc *Scanner) nextMerged() bool {
 	if least == nil {
 		return false
 	}
-	m.current, sc.openSegment, sc.key, sc.rev, sc.headRow = least, least.openSegment, least.key, least.rev, least.headRow
+	m.current = least
+	sc.openSegment = least.openSegment
+	sc.key = least.key
+	sc.rev = least.rev
+	sc.headRow = least.headRow
 	return true
 }
 

@@ -127,7 +127,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	// scrub [rows=N] [steps=N] deletes the versions that compactions have freed, in steps of the given number
 	// of rows (default 1000). It stops when it is done, or after the given number of steps.
 	case "scrub":
-		rows, steps := 1000, -1
+		rows := 1000
+		steps := -1
 		d.MaybeScanArgs(t, "rows", &rows)
 		d.MaybeScanArgs(t, "steps", &steps)
 		return s.scrub(rows, steps)
@@ -201,7 +202,8 @@ func words(line string) ([]string, error) {
 				}
 				word = strings.Repeat(what, n)
 			}
-			out, line = append(out, word), rest
+			out = append(out, word)
+			line = rest
 			continue
 		}
 		quoted, err := strconv.QuotedPrefix(line)
@@ -212,7 +214,8 @@ func words(line string) ([]string, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", line, err)
 		}
-		out, line = append(out, word), line[len(quoted):]
+		out = append(out, word)
+		line = line[len(quoted):]
 	}
 	return out, nil
 }
@@ -285,14 +288,17 @@ func formatOutcome(out mvcc.Outcome) string {
 
 func (e *entry) encode(line string) ([]byte, error) {
 	effects := mvcc.NewEffects(nil)
-	main, named := e.last+1, false
+	main := e.last + 1
+	named := false
 	if at, ok := strings.CutPrefix(line, "@"); ok {
 		number, rest, _ := strings.Cut(at, " ")
 		n, err := strconv.ParseInt(number, 10, 64)
 		if err != nil {
 			return nil, err
 		}
-		main, named, line = n, true, rest
+		main = n
+		named = true
+		line = rest
 	}
 	sub := int64(0)
 	for part := range strings.SplitSeq(line, ";") {
@@ -562,7 +568,8 @@ func (s *script) versions(tb testing.TB) []row {
 		for range 3 {
 			if len(v) > 0 {
 				n, size := binary.Uvarint(v)
-				r.lease, v = int64(n), v[size:]
+				r.lease = int64(n)
+				v = v[size:]
 			}
 		}
 		out = append(out, r)

@@ -76,7 +76,9 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (proceed bo
 			s.scrubMu.Unlock()
 		}
 	}()
-	from, last, target := s.scrubFrom(), s.Scrubbed(), s.scrubLimit(to)
+	from := s.scrubFrom()
+	last := s.Scrubbed()
+	target := s.scrubLimit(to)
 	if from >= target {
 		return true, nil // A snapshot has replaced the store's rows, and left no compacted versions to delete.
 	}
@@ -239,7 +241,8 @@ type scrubStep struct {
 func (r *scrubRound) step(stepRows int) error {
 	step := scrubStep{batch: r.store.db.NewBatch()}
 	defer func() { _ = step.batch.Close() }()
-	to, at := r.to, int64(0)
+	to := r.to
+	at := int64(0)
 	for len(r.changes) > 0 {
 		c := &r.changes[0]
 		// Stop when the batch is full. Progress is saved as a revision number, so stop only between two revisions, and
@@ -269,7 +272,8 @@ func (r *scrubRound) step(stepRows int) error {
 	if err := r.store.commitScrub(&step, to); err != nil {
 		return fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
 	}
-	r.last, r.store.scrubResumed = to, true
+	r.last = to
+	r.store.scrubResumed = true
 	r.store.partlyScrubbed.Store(false)
 	return nil
 }

@@ -17,7 +17,10 @@ import (
 
 // BenchmarkScrub measures a scrub after 10,000 keys have changed four times each, on average.
 func BenchmarkScrub(b *testing.B) {
-	const keys, changes = 10_000, 40_000
+	const (
+		keys    = 10_000
+		changes = 40_000
+	)
 	for _, size := range []int{200, 1 << 10} {
 		b.Run(fmt.Sprintf("size=%d", size), func(b *testing.B) {
 			db, err := engine.Open(engine.Config{
@@ -28,7 +31,8 @@ func BenchmarkScrub(b *testing.B) {
 			store, err := mvcc.Open(db, mvcc.CoreGroup)
 			require.NoError(b, err)
 			rng := rand.New(rand.NewPCG(1, 2))
-			rev, index := int64(1), uint64(0)
+			rev := int64(1)
+			index := uint64(0)
 			value := make([]byte, size)
 			used := time.Duration(0)
 			apply := func(e *mvcc.Effects, batch *mvcc.Batch) {

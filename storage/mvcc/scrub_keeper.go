@@ -50,7 +50,8 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 	if r.keeper == nil {
 		return fn(limit)
 	}
-	s, bytes := r.store, r.keeper.MaxRoundBytes()
+	s := r.store
+	bytes := r.keeper.MaxRoundBytes()
 	for n := limit; ; {
 		if s.roundChanges > 0 {
 			n = min(limit, s.roundChanges)

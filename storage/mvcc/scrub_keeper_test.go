@@ -47,15 +47,18 @@ func (k *keeper) BeginRound(from, to int64) {
 		k.retries++
 		clear(k.pending)
 	}
-	k.from, k.batchEnd = from, 0
-	k.bytes, k.versions = 0, 0
+	k.from = from
+	k.batchEnd = 0
+	k.bytes = 0
+	k.versions = 0
 }
 
 func (k *keeper) MaxRoundBytes() int64 { return k.maxBytes }
 
 func (k *keeper) BatchEnd(rev int64) int64 {
 	require.Greater(k.t, rev, k.batchEnd)
-	k.batchEnd, k.lastKey = rev+int64(k.rng.IntN(40)), nil
+	k.batchEnd = rev + int64(k.rng.IntN(40))
+	k.lastKey = nil
 	return k.batchEnd
 }
 
@@ -77,7 +80,8 @@ func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) {
 		order := cmp.Or(bytes.Compare(k.lastKey, key), rev.Compare(k.lastRev))
 		require.Negative(k.t, order, "%s %v is out of order after %s %v", key, rev, k.lastKey, k.lastRev)
 	}
-	k.lastKey, k.lastRev = bytes.Clone(key), rev
+	k.lastKey = bytes.Clone(key)
+	k.lastRev = rev
 }
 
 func (k *keeper) EndRound(to int64) {
@@ -169,7 +173,8 @@ func TestKeeper(t *testing.T) {
 // TestIngestDuringScrubWithKeeper ingests a snapshot in the middle of a scrub. Scrub plans its deletions ahead, and
 // must discard the plan for the old rows.
 func TestIngestDuringScrubWithKeeper(t *testing.T) {
-	s, other := newScript(t), newScript(t)
+	s := newScript(t)
+	other := newScript(t)
 	for _, s := range []*script{s, other} {
 		for i := range 40 {
 			s.apply([]string{fmt.Sprintf("put k %d", i)})

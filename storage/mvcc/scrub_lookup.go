@@ -150,7 +150,8 @@ func (p *scrubPart) findReplaced() error {
 		if v.Len() == 0 && older.Main >= r.from && older.Main < c.rev.Main {
 			continue
 		}
-		c.replacedRev, c.size = older, v.Len()
+		c.replacedRev = older
+		c.size = v.Len()
 		if err := p.offer(c.key, older, c.rev.Main); err != nil {
 			return err
 		}

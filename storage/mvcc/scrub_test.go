@@ -41,7 +41,8 @@ func TestInterruptedScrubKeepsTombstone(t *testing.T) {
 // scrubbed.
 func TestScrubStepCoversWholeRevisions(t *testing.T) {
 	for i := range 30 {
-		rows, steps := 1+i/3, 1+i%3
+		rows := 1 + i/3
+		steps := 1 + i%3
 		s := newScript(t)
 		s.apply([]string{"put a 1;put b 1;put c 1", "put z 1", "put z 2", "put a 2;put b 2;put c 2", "put z 3", "compact 6"})
 		s.scrub(rows, steps)
@@ -61,14 +62,16 @@ func TestScrubStepCoversWholeRevisions(t *testing.T) {
 // survive, and no garbage may be left at the end.
 func TestScrubOfManyKeys(t *testing.T) {
 	const keys = 80
-	parts, seeds := 0, uint64(6)
+	parts := 0
+	seeds := uint64(6)
 	if testing.Short() {
 		seeds = 2
 	}
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 1))
-			s, k := newScript(t), newKeeper(t)
+			s := newScript(t)
+			k := newKeeper(t)
 			s.store.SetKeeper(k)
 			change := func(what string, some int) {
 				var line []string

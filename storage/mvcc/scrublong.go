@@ -34,7 +34,8 @@ func (s *Store) hasUnscrubbedVersions(rev int64) (found bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	older, end := s.group.dataSeek(nil, key, rev-1), engine.AppendPrefix(s.group.dataPrefix(nil, key))
+	older := s.group.dataSeek(nil, key, rev-1)
+	end := engine.AppendPrefix(s.group.dataPrefix(nil, key))
 	err = s.each(older, end, func(_, _ []byte) error {
 		found = true
 		return nil

@@ -132,7 +132,8 @@ func (s *Store) load() error {
 	if err != nil {
 		return fmt.Errorf("mvcc: cannot check whether compacted versions remain: %w", err)
 	}
-	s.applied, s.decidedCompaction = applied, compacted
+	s.applied = applied
+	s.decidedCompaction = compacted
 	if err := s.loadBytes(); err != nil {
 		return err
 	}

@@ -82,7 +82,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		v.compacted = core.DecidedCompaction()
 		v.isAheadOfCore = s.applied.Completed > core.applied.Index
 	}
-	revRows, attachRows := int64(0), int64(0)
+	revRows := int64(0)
+	attachRows := int64(0)
 	for _, step := range []func() error{
 		v.checkTableIDs,
 		func() error { return v.table(tableData, v.dataRow) },

@@ -129,7 +129,8 @@ func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, isNewest
 		if err != nil {
 			return err
 		}
-		last, hasLast := []byte(nil), false
+		last := []byte(nil)
+		hasLast := false
 		for ok := data.First(); ok; ok = data.Next() {
 			if steps++; steps%stepsPerCheck == 0 {
 				if err := ctx.Err(); err != nil {
@@ -154,7 +155,8 @@ func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, isNewest
 				return err
 			}
 			newest := !hasLast || !bytes.Equal(last, key)
-			last, hasLast = append(last[:0], key...), true
+			last = append(last[:0], key...)
+			hasLast = true
 			if err := fn(&row, newest); err != nil {
 				return err
 			}

@@ -107,7 +107,9 @@ func (bt *batcher) resize(m Lender, hasWaited bool, other *rowBatch) {
 
 // refill lists the next versions to read, and stores their keys and revisions in bt.backlog.
 func (bt *batcher) refill() error {
-	bt.backlog, bt.next, bt.keys = bt.backlog[:0], 0, bt.keys[:0]
+	bt.backlog = bt.backlog[:0]
+	bt.next = 0
+	bt.keys = bt.keys[:0]
 	for len(bt.backlog) < bt.rows {
 		if !bt.w.next() {
 			bt.ended = true
@@ -123,7 +125,8 @@ func (bt *batcher) refill() error {
 
 // fetch reads the given rows into b, and reports whether they fit in one batch.
 func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
-	b.rows, b.data = append(b.rows[:0], rows...), b.data[:0]
+	b.rows = append(b.rows[:0], rows...)
+	b.data = b.data[:0]
 	key := func(i int) []byte { return bt.keys[rows[i].key:rows[i].rec] }
 	bt.order = bt.order[:0]
 	for i := range rows {
@@ -186,7 +189,8 @@ func eachVersion(ctx context.Context, w *walk, m Lender, fn func(*Version) error
 	caller := ctx
 	ctx, cancel := context.WithCancel(ctx)
 	w.ctx = ctx
-	free, full := make(chan *rowBatch, 2), make(chan *rowBatch)
+	free := make(chan *rowBatch, 2)
+	full := make(chan *rowBatch)
 	for range cap(free) {
 		free <- new(rowBatch)
 	}

@@ -125,7 +125,8 @@ func (w *walk) next() bool {
 		return false
 	}
 	if k := w.cur.keys; k != nil {
-		w.rev, w.key = Revision{k.d.Rev.Main, w.cur.sub}, k.key
+		w.rev = Revision{k.d.Rev.Main, w.cur.sub}
+		w.key = k.key
 		return true
 	}
 	if w.rev, w.err = splitRevsKey(w.cur.revs.Key()); w.err != nil {
@@ -165,7 +166,10 @@ func (w *walk) moveBulk(s *storeWalk) {
 }
 
 // rewind restarts the iteration at the first change.
-func (w *walk) rewind() { w.cur, w.err = nil, nil }
+func (w *walk) rewind() {
+	w.cur = nil
+	w.err = nil
+}
 
 func (w *walk) dataOf(s *storeWalk) (*engine.Iterator, error) {
 	if s.data == nil {

@@ -26,7 +26,8 @@ func benchmarkCall(b *testing.B, callers int, tls bool) {
 	var from, to *node
 	if tls {
 		s := withTLS(b)
-		from, to = start(b, 1, &handler{}, s), start(b, 2, h, s)
+		from = start(b, 1, &handler{}, s)
+		to = start(b, 2, h, s)
 		to.url = to.secureURL()
 		connect(b, from, to)
 	} else {

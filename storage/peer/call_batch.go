@@ -56,7 +56,9 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 			fail(c, notSent(err))
 			continue
 		}
-		c.id, r.id, r.call = id, id, &c.pending
+		c.id = id
+		r.id = id
+		r.call = &c.pending
 		c.via.Store(via)
 		if via == s {
 			records = append(records, r)

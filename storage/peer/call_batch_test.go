@@ -66,7 +66,8 @@ func TestBatchedCalls(t *testing.T) {
 	connect(t, from, to)
 	const n = 1000
 	from.CallAsync(to.id, asyncCalls(n))
-	remote, served := 0, 0
+	remote := 0
+	served := 0
 	for range n {
 		l := receive(t, answers)
 		reply, err := l.Outcome()

@@ -14,8 +14,12 @@ import (
 // oneWayPair connects two members. Member a cannot dial member b. Member b dials member a through the proxy p.
 func oneWayPair(t *testing.T, h *handler, change ...func(*peer.Config)) (a, b *node, p *proxy) {
 	t.Helper()
-	unhurried := func(c *peer.Config) { c.Dial.Timeout, c.MaxSilence = testTimeout, time.Hour }
-	a, b = start(t, 1, &handler{}, append(change, unhurried)...), start(t, 2, h, unhurried)
+	unhurried := func(c *peer.Config) {
+		c.Dial.Timeout = testTimeout
+		c.MaxSilence = time.Hour
+	}
+	a = start(t, 1, &handler{}, append(change, unhurried)...)
+	b = start(t, 2, h, unhurried)
 	p = newProxy(t, a)
 	a.SetPeer(2, []string{"unix://nowhere:1"})
 	b.SetPeer(1, []string{p.url})
@@ -76,8 +80,13 @@ func TestBrokenCallbackDoesNotReportLost(t *testing.T) {
 // Member 1 does not know the URLs of member 2 at first, so it asks member 2 to open the connection. Once member 1 has
 // learned the URLs, it must notice at once when member 2 stops.
 func TestUnknownPeer(t *testing.T) {
-	unhurried := func(c *peer.Config) { c.Dial.Timeout, c.MaxSilence, c.RedialMax = testTimeout, time.Hour, time.Hour }
-	a, b := start(t, 1, &handler{}, unhurried), start(t, 2, &handler{})
+	unhurried := func(c *peer.Config) {
+		c.Dial.Timeout = testTimeout
+		c.MaxSilence = time.Hour
+		c.RedialMax = time.Hour
+	}
+	a := start(t, 1, &handler{}, unhurried)
+	b := start(t, 2, &handler{})
 	a.SetPeer(3, []string{"unix://nowhere:1"})
 	b.SetPeer(1, []string{a.url})
 	a.expect(t, "connected 2")

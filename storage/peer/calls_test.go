@@ -192,7 +192,10 @@ func TestTooManyBytesOfReplies(t *testing.T) {
 	b := start(t, 2, &handler{call: func(context.Context, uint64, byte, []byte) ([]byte, error) {
 		handled <- struct{}{}
 		return reply, nil
-	}}, func(c *peer.Config) { c.PingInterval, c.MaxCallBytes = time.Hour, 20<<20 })
+	}}, func(c *peer.Config) {
+		c.PingInterval = time.Hour
+		c.MaxCallBytes = 20 << 20
+	})
 	p := newProxy(t, b)
 	a.SetPeer(2, []string{p.url})
 	a.expect(t, "connected 2")
@@ -242,7 +245,8 @@ func TestCallCancellation(t *testing.T) {
 
 func TestConnectionBreaksDuringCalls(t *testing.T) {
 	w := newBlockingCall()
-	a, b := start(t, 1, &handler{}), start(t, 2, &handler{call: w.call})
+	a := start(t, 1, &handler{})
+	b := start(t, 2, &handler{call: w.call})
 	p := newProxy(t, b)
 	a.SetPeer(2, []string{p.url})
 	a.expect(t, "connected 2")

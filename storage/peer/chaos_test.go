@@ -32,8 +32,12 @@ func testRandomConnectionBreaks(t *testing.T, rng *rand.Rand) {
 		mu       sync.Mutex
 		handled  = map[uint64]int{}
 	)
-	eager := func(c *peer.Config) { c.RedialMin, c.RedialMax = time.Millisecond, 2*time.Millisecond }
-	a, b := start(t, 1, &handler{}, eager), start(t, 2, &handler{
+	eager := func(c *peer.Config) {
+		c.RedialMin = time.Millisecond
+		c.RedialMax = 2 * time.Millisecond
+	}
+	a := start(t, 1, &handler{}, eager)
+	b := start(t, 2, &handler{
 		raft: messages.raft,
 		call: func(_ context.Context, _ uint64, _ byte, p []byte) ([]byte, error) {
 			mu.Lock()
@@ -135,7 +139,8 @@ func TestCloseLeaksNoGoroutines(t *testing.T) {
 			return ctx.Err()
 		}}
 	}
-	a, b := start(t, 1, h()), start(t, 2, h())
+	a := start(t, 1, h())
+	b := start(t, 2, h())
 	p := newProxy(t, b)
 	a.SetPeer(2, []string{p.url})
 	b.SetPeer(1, []string{a.url})

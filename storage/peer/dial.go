@@ -152,9 +152,12 @@ func (d *dialer) open(rawURL string) (*link, error) {
 		return nil, fmt.Errorf("peer: %w", err)
 	}
 	var config *tls.Config
-	network, address := "tcp", u.Host
+	network := "tcp"
+	address := u.Host
 	if u.Scheme == "unix" || u.Scheme == "unixs" {
-		network, address = "unix", u.Host+u.Path // the same path that the listener uses
+		// the same path that the listener uses
+		network = "unix"
+		address = u.Host + u.Path
 	}
 	secure := isSecure(u)
 	switch {
@@ -286,7 +289,8 @@ func (d *dialer) exchange(ctx context.Context, l *link, method string, h hello) 
 // afterFunc is like [time.AfterFunc], but uses the given clock. The returned function must be called exactly once. That
 // function returns false if the timer has already fired.
 func afterFunc(c clock.Clock, d time.Duration, fn func()) (stop func() bool) {
-	timer, stopped := c.NewTimer(d), make(chan struct{})
+	timer := c.NewTimer(d)
+	stopped := make(chan struct{})
 	go func() {
 		select {
 		case <-timer.C():
@@ -343,7 +347,8 @@ func (l *link) watch(ctx context.Context, cfg *Config, onPingReply func(time.Dur
 		}
 		// Any input counts as a sign of life, because a long message may delay the answer to a ping.
 		if now := conn.read.Load(); now != last {
-			last, silentTicks = now, 0
+			last = now
+			silentTicks = 0
 			continue
 		}
 		// Count ticks rather than elapsed time, so that a pause of this process does not count as silence.

@@ -64,7 +64,8 @@ func failureOf(err error) failure {
 	f := failure{class: classRemote}
 	switch {
 	case errors.As(err, &remote):
-		f.code, f.message = remote.Code, remote.Message
+		f.code = remote.Code
+		f.message = remote.Message
 	case errors.Is(err, ErrBusy):
 		f.class = classBusy
 	default:

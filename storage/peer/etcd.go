@@ -44,9 +44,11 @@ func AskEtcd(ctx context.Context, rawURL string, cfg DialConfig, path, body stri
 	if err != nil {
 		return 0, err
 	}
-	network, address := "tcp", u.Host
+	network := "tcp"
+	address := u.Host
 	if u.Scheme == "unix" || u.Scheme == "unixs" {
-		network, address = "unix", u.Host+u.Path
+		network = "unix"
+		address = u.Host + u.Path
 	}
 	// Do not use http.Transport. It prints a line when a member greets it with HTTP/2.
 	raw, err := cfg.dial(ctx, network, address, func() {})
@@ -57,12 +59,14 @@ func AskEtcd(ctx context.Context, rawURL string, cfg DialConfig, path, body stri
 	conn := raw
 	if isSecure(u) && cfg.TLS != nil {
 		config := cfg.TLS()
-		config.ServerName, config.NextProtos = cmp.Or(config.ServerName, u.Hostname()), nil
+		config.ServerName = cmp.Or(config.ServerName, u.Hostname())
+		config.NextProtos = nil
 		conn = tls.Client(raw, config)
 	}
 	request := &http.Request{URL: &url.URL{Host: cmp.Or(u.Host, "localhost"), Path: path}, Close: true}
 	if body != "" {
-		request.Body, request.ContentLength = io.NopCloser(strings.NewReader(body)), int64(len(body))
+		request.Body = io.NopCloser(strings.NewReader(body))
+		request.ContentLength = int64(len(body))
 	}
 	if err := request.Write(conn); err != nil {
 		return 0, cmp.Or(ctx.Err(), err)

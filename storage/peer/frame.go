@@ -89,9 +89,12 @@ func (r *record) readHead(in *wire.Reader) uint64 {
 	case recordRaft, recordReply:
 		r.id = in.Uint()
 	case recordCall, recordRelayed, recordRelayedCall:
-		r.id, r.method = in.Uint(), in.Byte()
+		r.id = in.Uint()
+		r.method = in.Byte()
 	case recordFailure:
-		r.id, r.method, r.code = in.Uint(), in.Byte(), in.Byte()
+		r.id = in.Uint()
+		r.method = in.Byte()
+		r.code = in.Byte()
 	case recordCallBack:
 		return 0
 	case recordCancel:
@@ -108,7 +111,8 @@ func (r *record) readHead(in *wire.Reader) uint64 {
 
 // encode builds a frame from one or more records.
 func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
-	small, large := 0, 0
+	small := 0
+	large := 0
 	for i := range records {
 		small += maxRecordHead
 		if n := len(records[i].payload); n < zeroCopyThreshold {
@@ -180,7 +184,10 @@ const (
 
 // begin starts decoding a frame. The caller must not free m until the last call of decoder.next has returned.
 func (d *decoder) begin(m *message) {
-	d.rest, d.cur, d.remaining, d.err = m.buffers, nil, m.buffers.Len(), nil
+	d.rest = m.buffers
+	d.cur = nil
+	d.remaining = m.buffers.Len()
+	d.err = nil
 }
 
 // next reads a record into r and reports whether there was one. The caller owns the payload.
@@ -226,7 +233,8 @@ func (d *decoder) read(p []byte) {
 			d.cur, d.rest = d.rest[0].ReadOnlyData(), d.rest[1:]
 		}
 		n := copy(p, d.cur)
-		p, d.cur = p[n:], d.cur[n:]
+		p = p[n:]
+		d.cur = d.cur[n:]
 	}
 }
 

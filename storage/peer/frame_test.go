@@ -21,12 +21,16 @@ func randomRecord(rng *rand.Rand) record {
 	case recordRaft:
 		r.id = uint64(rng.IntN(math.MaxUint16 + 1))
 	case recordRelayed:
-		r.id, r.method = uint64(rng.IntN(math.MaxUint16+1)), byte(rng.Uint32())
+		r.id = uint64(rng.IntN(math.MaxUint16 + 1))
+		r.method = byte(rng.Uint32())
 	case recordNotice, recordPulse:
 	case recordFailure:
-		r.id, r.method, r.code = rng.Uint64()>>rng.IntN(64), byte(rng.Uint32()), byte(rng.Uint32())
+		r.id = rng.Uint64() >> rng.IntN(64)
+		r.method = byte(rng.Uint32())
+		r.code = byte(rng.Uint32())
 	case recordCall, recordRelayedCall:
-		r.id, r.method = rng.Uint64()>>rng.IntN(64), byte(rng.Uint32())
+		r.id = rng.Uint64() >> rng.IntN(64)
+		r.method = byte(rng.Uint32())
 	default:
 		r.id = rng.Uint64() >> rng.IntN(64)
 	}

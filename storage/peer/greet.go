@@ -115,7 +115,8 @@ func (h hello) checkAnswer(b []byte) error {
 	if len(b) < welcomeBytes-1 {
 		return fmt.Errorf("%w: the handshake response is too short (%d bytes)", ErrProtocol, len(b))
 	}
-	cluster, member := binary.BigEndian.Uint64(b[1:]), binary.BigEndian.Uint64(b[9:])
+	cluster := binary.BigEndian.Uint64(b[1:])
+	member := binary.BigEndian.Uint64(b[9:])
 	switch {
 	case b[0] < oldestVersion || b[0] > version:
 		return fmt.Errorf("%w: the other member chose protocol version %d, which this member does not support", ErrVersionMismatch, b[0])

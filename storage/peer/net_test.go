@@ -245,7 +245,8 @@ func (p *proxy) serveConn(c net.Conn) {
 	}
 	defer d.Close()
 	p.mu.Lock()
-	p.conns[c], p.conns[d] = struct{}{}, struct{}{}
+	p.conns[c] = struct{}{}
+	p.conns[d] = struct{}{}
 	refusing := p.refusing
 	p.mu.Unlock()
 	if refusing {
@@ -272,7 +273,8 @@ func (p *proxy) copy(to, from net.Conn, there bool) {
 	for {
 		n, err := from.Read(buf)
 		p.mu.Lock()
-		held, cut := p.backwardGate, false
+		held := p.backwardGate
+		cut := false
 		if there {
 			held = p.forwardGate
 			if p.cutAfter > 0 {
@@ -350,7 +352,8 @@ func setHeld(held *chan struct{}, on bool) {
 // pair starts two members, and connects the first to the second.
 func pair(tb testing.TB, a, b *handler, change ...func(*peer.Config)) (from, to *node) {
 	tb.Helper()
-	from, to = start(tb, 1, a, change...), start(tb, 2, b, change...)
+	from = start(tb, 1, a, change...)
+	to = start(tb, 2, b, change...)
 	connect(tb, from, to)
 	return from, to
 }

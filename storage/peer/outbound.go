@@ -27,13 +27,16 @@ func (s *outbound) call(ctx context.Context, to uint64, r record) ([]byte, error
 		return nil, notSent(err)
 	}
 	c := s.t.calls.get()
-	c.method, c.to, c.bytes = r.method, to, r.size()
+	c.method = r.method
+	c.to = to
+	c.bytes = r.size()
 	s = s.forCall(c.flow, c.bytes)
 	id, err := s.calls.add(c)
 	if err != nil {
 		return nil, notSent(err)
 	}
-	r.id, r.call = id, c
+	r.id = id
+	r.call = c
 	if err := s.out.push(r, false); err != nil {
 		if s.calls.remove(id) == nil {
 			<-c.done // The connection has broken. Wait until the call has been marked as failed.
@@ -49,7 +52,8 @@ func (s *outbound) call(ctx context.Context, to uint64, r record) ([]byte, error
 		}
 		<-c.done // The answer is being delivered.
 	}
-	reply, err := c.reply, c.err
+	reply := c.reply
+	err = c.err
 	if !c.withdrawn { // Do not reuse a canceled call, which may still be in the send queue.
 		s.t.calls.put(c)
 	}

@@ -246,7 +246,8 @@ func (o *outbox) take(batch []record) []record {
 	}
 	if o.head == len(o.queue) {
 		// Nothing is left to send, so reset the queue and let the writer sleep.
-		o.queue, o.head = o.queue[:0], 0
+		o.queue = o.queue[:0]
+		o.head = 0
 		o.isUrgent = false
 	}
 	return batch
@@ -258,11 +259,15 @@ func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
 	case o.newerNotice.valid && o.newerNotice.after <= o.numTaken:
 		n := o.newerNotice.payload
-		o.nextNotice, o.newerNotice, o.noticePinned = notice{}, notice{}, false
+		o.nextNotice = notice{}
+		o.newerNotice = notice{}
+		o.noticePinned = false
 		return n, true
 	case o.nextNotice.valid && o.nextNotice.after <= o.numTaken:
 		n := o.nextNotice.payload
-		o.nextNotice, o.newerNotice, o.noticePinned = o.newerNotice, notice{}, false
+		o.nextNotice = o.newerNotice
+		o.newerNotice = notice{}
+		o.noticePinned = false
 		return n, true
 	default:
 		o.noticePinned = o.nextNotice.valid
@@ -287,7 +292,10 @@ func (o *outbox) close() (lost int, unsent notice) {
 	if o.newerNotice.valid {
 		unsent = o.newerNotice
 	}
-	o.queue, o.head, o.nextNotice, o.newerNotice = nil, 0, notice{}, notice{}
+	o.queue = nil
+	o.head = 0
+	o.nextNotice = notice{}
+	o.newerNotice = notice{}
 	o.messages.Store(0)
 	o.bytes.Store(0)
 	o.unlockAndWake()

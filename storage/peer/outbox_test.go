@@ -100,7 +100,10 @@ func TestNoticesDoNotOvertakeMessages(t *testing.T) {
 	for seed := range uint64(50) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		o := testOutbox()
-		pushed, notices, got, newest := 0, 0, 0, -1
+		pushed := 0
+		notices := 0
+		got := 0
+		newest := -1
 		before := map[int]int{} // before[n] counts the messages pushed before the n-th call of o.notify.
 		take := func() {
 			for _, r := range o.take(nil) {
@@ -158,7 +161,8 @@ func TestQueueIsBounded(t *testing.T) {
 
 func TestWithdrawnCallIsNotSent(t *testing.T) {
 	o := testOutbox()
-	a, b := &pendingCall{}, &pendingCall{}
+	a := &pendingCall{}
+	b := &pendingCall{}
 	require.NoError(t, o.push(record{kind: recordCall, payload: []byte("a"), call: a}, false))
 	require.NoError(t, o.push(record{kind: recordCall, payload: []byte("b"), call: b}, false))
 	require.True(t, o.withdraw(a))
@@ -232,7 +236,8 @@ func TestAbandonedCalls(t *testing.T) {
 		calls:   callTable{max: 10},
 	}
 	call := func(method byte) <-chan error {
-		done, queued := make(chan error, 1), s.out.messages.Load()
+		done := make(chan error, 1)
+		queued := s.out.messages.Load()
 		go func() {
 			_, err := s.call(t.Context(), 2, callRecord(nil, method, nil))
 			done <- err

@@ -35,7 +35,8 @@ func cutPath(b []byte) (p path, rest []byte, err error) {
 	if len(b) == 0 || b[0] < 2 || b[0] > maxPathMembers || len(b) < 1+8*int(b[0]) {
 		return nil, nil, errBadPath
 	}
-	p, rest = make(path, b[0]), b[1:]
+	p = make(path, b[0])
+	rest = b[1:]
 	for i := range p {
 		p[i], rest = binary.BigEndian.Uint64(rest), rest[8:]
 		if p[i] == 0 || slices.Contains(p[:i], p[i]) {
@@ -74,7 +75,8 @@ func decodePulse(sender uint64, b []byte) (pulse, error) {
 		if err != nil || path.sender() != sender || len(p.paths) == maxPeers {
 			return pulse{}, errBadPath
 		}
-		p.paths, b = append(p.paths, path), rest
+		p.paths = append(p.paths, path)
+		b = rest
 	}
 	return p, nil
 }

@@ -139,7 +139,8 @@ func (p *peer) run() {
 			if p.ctx.Err() != nil {
 				return
 			}
-			broken, announced = true, ""
+			broken = true
+			announced = ""
 			if s.url == callbackURL && hadURLs {
 				graceDeadline = p.t.clock.Now().Add(p.t.cfg.RedialMax)
 			}
@@ -150,12 +151,14 @@ func (p *peer) run() {
 			}
 		case distant != "":
 			if distant != announced {
-				broken, announced = true, distant
+				broken = true
+				announced = distant
 				p.log.Warn("the link to a member is cut; other members relay its messages")
 				p.t.cfg.Handler.Connected(p.id)
 			}
 		case refused && broken && !p.t.clock.Now().Before(graceDeadline):
-			broken, announced = false, ""
+			broken = false
+			announced = ""
 			p.log.Warn("a member is down: its address refuses connections")
 			p.t.cfg.Handler.Lost(p.id)
 		}
@@ -289,7 +292,8 @@ func (p *peer) reportConnectFailure(url string, err error, unreachable bool) {
 }
 
 func (p *peer) newSession(url string, l carrier, st stream, queueBytes int) *outbound {
-	id, m := formatID(p.id), p.t.metrics
+	id := formatID(p.id)
+	m := p.t.metrics
 	return &outbound{
 		session: session{
 			t:        p.t,

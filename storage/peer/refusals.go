@@ -34,7 +34,8 @@ func (r *refusals) allow(now time.Time, from net.Addr, reason error) (skipped in
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if now.Sub(r.began) >= refusalPeriod {
-		r.began, r.logged = now, nil
+		r.began = now
+		r.logged = nil
 	}
 	if len(r.logged) == maxRefusals || slices.Contains(r.logged, key) {
 		r.skipped++

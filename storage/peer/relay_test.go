@@ -33,7 +33,11 @@ func chain(t *testing.T, last *handler) []*node {
 }
 
 func TestDetour(t *testing.T) {
-	const echo, refuse, hang = 1, 2, 3
+	const (
+		echo   = 1
+		refuse = 2
+		hang   = 3
+	)
 	got := make(chan string, 10)
 	var isRemoved atomic.Bool
 	nodes := chain(t, &handler{
@@ -117,11 +121,15 @@ func TestDetour(t *testing.T) {
 
 // A member that knows no address of its only peer gets both connections by callbacks. Control messages overtake others.
 func TestControlOvertakes(t *testing.T) {
-	const blocking, control = 1, 2
+	const (
+		blocking = 1
+		control  = 2
+	)
 	release := make(chan struct{})
 	defer close(release)
 	var arrived atomic.Bool
-	a, b := start(t, 1, &handler{}), start(t, 2, &handler{raft: func(_ uint64, group uint16, _ []byte) {
+	a := start(t, 1, &handler{})
+	b := start(t, 2, &handler{raft: func(_ uint64, group uint16, _ []byte) {
 		if group == blocking {
 			<-release
 		}

@@ -98,8 +98,14 @@ func TestGreetingsThatAreRefused(t *testing.T) {
 		change func(*hello)
 		err    error
 	}{
-		"newer":    {func(h *hello) { h.newest, h.oldest = 9, version+1 }, ErrVersionMismatch},
-		"older":    {func(h *hello) { h.newest, h.oldest = 0, 0 }, ErrVersionMismatch},
+		"newer": {func(h *hello) {
+			h.newest = 9
+			h.oldest = version + 1
+		}, ErrVersionMismatch},
+		"older": {func(h *hello) {
+			h.newest = 0
+			h.oldest = 0
+		}, ErrVersionMismatch},
 		"cluster":  {func(h *hello) { h.cluster = 3 }, ErrClusterMismatch},
 		"receiver": {func(h *hello) { h.to = 9 }, ErrMemberMismatch},
 		"sender":   {func(h *hello) { h.from = 2 }, ErrMemberMismatch},

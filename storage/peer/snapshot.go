@@ -36,14 +36,18 @@ const maxPartsBytes = 4 << 30
 // nextChunk supplies the data, and returns io.EOF at the end. It may reuse its buffer between calls. SendSnapshot reads
 // at most a few MiB ahead of the receiver.
 func (t *Transport) SendSnapshot(ctx context.Context, to uint64, header []byte, nextChunk func() ([]byte, error)) error {
-	p, headerKind := t.peer(to), byte(snapshotHeader)
+	p := t.peer(to)
+	headerKind := byte(snapshotHeader)
 	if detour := t.router.detour(to); detour != nil {
-		p, headerKind, header = t.peer(detour[1]), snapshotRelayedHeader, detour.wrap(header)
+		p = t.peer(detour[1])
+		headerKind = snapshotRelayedHeader
+		header = detour.wrap(header)
 	}
 	if p == nil {
 		return fmt.Errorf("%w: member %s is not a known peer", ErrNotSent, formatID(to))
 	}
-	id, m := formatID(to), &t.metrics.snapshotSent
+	id := formatID(to)
+	m := &t.metrics.snapshotSent
 	start := t.clock.Now()
 	m.inflight.WithLabelValues(id).Inc()
 	defer m.inflight.WithLabelValues(id).Dec()
@@ -144,7 +148,8 @@ func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 	if err := st.SendMsg(outgoing(h.welcome())); err != nil {
 		return err
 	}
-	id, m := formatID(h.from), &t.metrics.snapshotReceived
+	id := formatID(h.from)
+	m := &t.metrics.snapshotReceived
 	start := t.clock.Now()
 	m.inflight.WithLabelValues(id).Inc()
 	defer m.inflight.WithLabelValues(id).Dec()

@@ -25,7 +25,8 @@ func (s *recordedStream) RecvMsg(m any) error {
 }
 
 func TestSnapshotChunkIsBounded(t *testing.T) {
-	part, last := []byte{snapshotPart, 'a', 'b'}, []byte{snapshotChunk, 'c'}
+	part := []byte{snapshotPart, 'a', 'b'}
+	last := []byte{snapshotChunk, 'c'}
 	st := &recordedStream{messages: [][]byte{part, part, last, part, part, part, part, last}}
 	in := snapshotReceiver{stream: st, maxPartsBytes: 4}
 

@@ -47,7 +47,8 @@ func TestSnapshot(t *testing.T) {
 		count = 50 << 20 / size
 	)
 	raft := make(chan string, 1)
-	stopped, release := make(chan struct{}), make(chan struct{})
+	stopped := make(chan struct{})
+	release := make(chan struct{})
 	var header string
 	from, to := pair(t, &handler{}, &handler{
 		raft: func(_ uint64, _ uint16, p []byte) { raft <- string(p) },
@@ -117,8 +118,10 @@ func endlessChunks() ([]byte, error) { return make([]byte, 10<<10), nil }
 // TestAbortedSnapshotIsNotEOF aborts a snapshot in several ways. The receiver must never see io.EOF.
 func TestAbortedSnapshotIsNotEOF(t *testing.T) {
 	// Abort only after the handler has started. Otherwise the receiver might not see the snapshot at all.
-	begun, received := make(chan struct{}, 10), make(chan error, 1)
-	a, b := start(t, 1, &handler{}), start(t, 2, &handler{
+	begun := make(chan struct{}, 10)
+	received := make(chan error, 1)
+	a := start(t, 1, &handler{})
+	b := start(t, 2, &handler{
 		snapshot: func(ctx context.Context, _ uint64, _ []byte, next func() ([]byte, error)) error {
 			begun <- struct{}{}
 			for {
@@ -236,7 +239,8 @@ func TestSnapshotErrorIsLoggedOnce(t *testing.T) {
 }
 
 func TestTooManySnapshots(t *testing.T) {
-	begun, release := make(chan struct{}), make(chan struct{})
+	begun := make(chan struct{})
+	release := make(chan struct{})
 	from, to := pair(t, &handler{}, &handler{
 		snapshot: func(context.Context, uint64, []byte, func() ([]byte, error)) error {
 			close(begun)
@@ -287,7 +291,8 @@ func TestSnapshotOfLongChunks(t *testing.T) {
 
 // TestSenderIsRemoved checks that RemovePeer ends all snapshots from the removed member, and no others.
 func TestSenderIsRemoved(t *testing.T) {
-	begun, release := make(chan struct{}, 3), make(chan struct{})
+	begun := make(chan struct{}, 3)
+	release := make(chan struct{})
 	removed, to := pair(t, &handler{}, &handler{
 		snapshot: func(ctx context.Context, _ uint64, _ []byte, _ func() ([]byte, error)) error {
 			begun <- struct{}{}

@@ -370,7 +370,8 @@ func (t *Transport) send(to uint64, r record, l lane, lazy bool) {
 		return
 	}
 	if detour := t.router.detour(to); detour != nil {
-		to, r = detour[1], relayed(detour, r)
+		to = detour[1]
+		r = relayed(detour, r)
 	}
 	t.enqueue(to, r, l, lazy)
 }

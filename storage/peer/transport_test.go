@@ -73,7 +73,8 @@ func TestEverythingOverTLS(t *testing.T) {
 		}
 	}
 	s := withTLS(t)
-	a, b := start(t, 1, h(), s), start(t, 2, h(), s)
+	a := start(t, 1, h(), s)
+	b := start(t, 2, h(), s)
 	a.SetPeer(2, []string{b.secureURL()})
 	b.SetPeer(1, []string{a.secureURL()})
 	a.expect(t, "connected 2")
@@ -181,7 +182,8 @@ func TestOrder(t *testing.T) {
 // the unsent older payloads.
 func TestNoticesCoalesceOnBlockedConnection(t *testing.T) {
 	notices := make(chan string, 1000)
-	a, b := start(t, 1, &handler{}), start(t, 2, &handler{notice: func(_ uint64, p []byte) { notices <- string(p[:4]) }})
+	a := start(t, 1, &handler{})
+	b := start(t, 2, &handler{notice: func(_ uint64, p []byte) { notices <- string(p[:4]) }})
 	p := newProxy(t, b)
 	a.SetPeer(2, []string{p.url})
 	a.expect(t, "connected 2")
@@ -247,7 +249,8 @@ func (n *node) dropped() float64 {
 // member stays reachable.
 func TestStalledMemberDoesNotBlockOthers(t *testing.T) {
 	got := make(chan uint16, 1)
-	a, b := start(t, 1, &handler{}, withoutPings), start(t, 2, &handler{})
+	a := start(t, 1, &handler{}, withoutPings)
+	b := start(t, 2, &handler{})
 	c := start(t, 3, &handler{raft: func(_ uint64, group uint16, _ []byte) { got <- group }})
 	p := newProxy(t, b)
 	a.SetPeer(2, []string{p.url})
@@ -337,7 +340,8 @@ func TestCloseEndsHandshakes(t *testing.T) {
 // TestIdleConnectionLives keeps a connection idle for many ping intervals, and checks that it stays open.
 func TestIdleConnectionLives(t *testing.T) {
 	c := clock.NewManual(time.Unix(1, 0))
-	a, b := start(t, 1, &handler{}, func(cfg *peer.Config) { cfg.Clock = c }), start(t, 2, &handler{})
+	a := start(t, 1, &handler{}, func(cfg *peer.Config) { cfg.Clock = c })
+	b := start(t, 2, &handler{})
 	connect(t, a, b)
 	isPing := func(stack string) bool { return strings.Contains(stack, "peer.(*link).watch in goroutine") }
 	for n := range 20 {
@@ -379,7 +383,8 @@ func TestAdmit(t *testing.T) {
 		}
 		return nil
 	}}
-	a, b := start(t, 1, &handler{}), start(t, 2, h)
+	a := start(t, 1, &handler{})
+	b := start(t, 2, h)
 	a.SetPeer(2, []string{b.url})
 	a.expect(t, "refused by 2: member 1 was removed (code 42)")
 	var remote *peer.RemoteError
@@ -397,7 +402,8 @@ func TestAdmit(t *testing.T) {
 // TestRemovedWhileAdmitted removes a member just after Admit has accepted it. The member must not stay connected.
 func TestRemovedWhileAdmitted(t *testing.T) {
 	var removed atomic.Bool
-	admitted, release := make(chan struct{}), make(chan struct{})
+	admitted := make(chan struct{})
+	release := make(chan struct{})
 	h := &handler{admit: func(uint64) error {
 		if removed.Swap(true) {
 			return &peer.RemoteError{Code: 42, Message: "removed"}
@@ -406,7 +412,8 @@ func TestRemovedWhileAdmitted(t *testing.T) {
 		<-release
 		return nil
 	}}
-	a, b := start(t, 1, &handler{}), start(t, 2, h)
+	a := start(t, 1, &handler{})
+	b := start(t, 2, h)
 	a.SetPeer(2, []string{b.url})
 	receive(t, admitted)
 	b.RemovePeer(1)
@@ -416,7 +423,8 @@ func TestRemovedWhileAdmitted(t *testing.T) {
 
 // TestLost stops and restarts a member twice, and expects one call of Lost each time.
 func TestLost(t *testing.T) {
-	a, b := start(t, 1, &handler{}), start(t, 2, &handler{})
+	a := start(t, 1, &handler{})
+	b := start(t, 2, &handler{})
 	connect(t, a, b)
 	address := strings.TrimPrefix(b.url, "http://")
 	for range 2 {
@@ -433,7 +441,8 @@ func TestLost(t *testing.T) {
 // TestBrokenConnectionDoesNotReportLost checks that Lost is not called if connections break while the member keeps
 // listening.
 func TestBrokenConnectionDoesNotReportLost(t *testing.T) {
-	a, b := start(t, 1, &handler{}), start(t, 2, &handler{})
+	a := start(t, 1, &handler{})
+	b := start(t, 2, &handler{})
 	p := newProxy(t, b)
 	a.SetPeer(2, []string{p.url})
 	a.expect(t, "connected 2")
@@ -539,7 +548,10 @@ func TestNewConnectionReplacesOld(t *testing.T) {
 		},
 	})
 	// Each round starts a new instance of member 1. A long redial pause keeps the old ones from reconnecting.
-	slow := func(c *peer.Config) { c.RedialMin, c.RedialMax = time.Hour, time.Hour }
+	slow := func(c *peer.Config) {
+		c.RedialMin = time.Hour
+		c.RedialMax = time.Hour
+	}
 	var (
 		n     atomic.Uint64
 		calls chan error
@@ -568,7 +580,9 @@ func TestNewConnectionReplacesOld(t *testing.T) {
 // TestOldConnectionEndsFirst checks that a new connection waits while the handler is busy with a message of the old
 // one.
 func TestOldConnectionEndsFirst(t *testing.T) {
-	begun, release, admitted := make(chan struct{}), make(chan struct{}), make(chan struct{}, 2)
+	begun := make(chan struct{})
+	release := make(chan struct{})
+	admitted := make(chan struct{}, 2)
 	var returned atomic.Bool
 	b := start(t, 2, &handler{
 		raft: func(uint64, uint16, []byte) {
@@ -581,8 +595,12 @@ func TestOldConnectionEndsFirst(t *testing.T) {
 			return nil
 		},
 	})
-	slow := func(c *peer.Config) { c.RedialMin, c.RedialMax = time.Hour, time.Hour }
-	first, second := start(t, 1, &handler{}, slow), start(t, 1, &handler{})
+	slow := func(c *peer.Config) {
+		c.RedialMin = time.Hour
+		c.RedialMax = time.Hour
+	}
+	first := start(t, 1, &handler{}, slow)
+	second := start(t, 1, &handler{})
 	connect(t, first, b)
 	receive(t, admitted)
 	receive(t, admitted) // Admit runs again once the connection is registered.
@@ -603,7 +621,10 @@ func TestOldConnectionEndsFirst(t *testing.T) {
 
 // TestNonPeerConnectionsAreClosed checks that connections that send nothing, or garbage, are closed.
 func TestNonPeerConnectionsAreClosed(t *testing.T) {
-	b := start(t, 2, &handler{}, func(c *peer.Config) { c.Dial.Timeout, c.MaxConnections = 300*time.Millisecond, 3 })
+	b := start(t, 2, &handler{}, func(c *peer.Config) {
+		c.Dial.Timeout = 300 * time.Millisecond
+		c.MaxConnections = 3
+	})
 	address := strings.TrimPrefix(b.url, "http://")
 	closed := func(say string) {
 		c, err := net.Dial("tcp", address) //nolint:noctx // Tests need no context.
@@ -634,7 +655,10 @@ func TestNonPeerConnectionsAreClosed(t *testing.T) {
 // MaxConnections.
 func TestSilentClientsDoNotBlockMembers(t *testing.T) {
 	const most = 4
-	b := start(t, 2, &handler{}, func(c *peer.Config) { c.Dial.Timeout, c.MaxConnections = time.Hour, most })
+	b := start(t, 2, &handler{}, func(c *peer.Config) {
+		c.Dial.Timeout = time.Hour
+		c.MaxConnections = most
+	})
 	for range 3 * most {
 		c, err := net.Dial("tcp", strings.TrimPrefix(b.url, "http://")) //nolint:noctx // Tests need no context.
 		require.NoError(t, err)

@@ -78,7 +78,8 @@ func TestBadReadOfEntry(t *testing.T) {
 	f := openFiles(t, fs, 1<<20)
 	p := f.find(1).at(1)
 	for i := range entryHeaderBytes + int64(p.length) {
-		fs.offset, fs.countdown = p.offset+i, 1
+		fs.offset = p.offset + i
+		fs.countdown = 1
 		require.ErrorContains(t, f.Read(1, 1, 2, func(*raftpb.Entry) bool { return true }), "is damaged", "byte %d", i)
 	}
 	require.NoError(t, f.Close())

@@ -17,7 +17,9 @@ import (
 
 // TestErase checks that dropped entries leave no bytes, and that a power failure at any step loses no other entry.
 func TestErase(t *testing.T) {
-	mem, rng, isErasing := engine.NewCrashableMem(), rand.New(rand.NewPCG(1, 0)), false
+	mem := engine.NewCrashableMem()
+	rng := rand.New(rand.NewPCG(1, 0))
+	isErasing := false
 	var crashes []*engine.MemFS
 	f := openFiles(t, engine.WrapFaulty(mem, errorfs.InjectorFunc(func(errorfs.Op) error {
 		if isErasing {

@@ -216,7 +216,8 @@ func (f *Files) PinnedBytes(g mvcc.GroupID, index uint64) int64 {
 	if l == nil || !l.has(index) {
 		return 0
 	}
-	from, bytes := l.at(index).segment, int64(0)
+	from := l.at(index).segment
+	bytes := int64(0)
 	for _, s := range f.segments[:len(f.segments)-1] {
 		if s.number >= from {
 			bytes += s.size

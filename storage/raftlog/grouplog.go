@@ -44,7 +44,10 @@ func (l *groupLog) has(index uint64) bool { return index > l.Truncated.Index && 
 
 func (l *groupLog) at(index uint64) entryLocation { return l.entries[index-l.Truncated.Index-1] }
 
-func (l *groupLog) restart(p Position) { l.Truncated, l.entries = p, nil }
+func (l *groupLog) restart(p Position) {
+	l.Truncated = p
+	l.entries = nil
+}
 
 // truncate drops the entries up to p.
 func (l *groupLog) truncate(p Position) {
@@ -56,7 +59,8 @@ func (l *groupLog) truncate(p Position) {
 
 // markWritten records that the log on disk matches the log in memory.
 func (l *groupLog) markWritten() {
-	l.truncatedOnDisk, l.oldestNeeded = l.Truncated.Index, math.MaxUint64
+	l.truncatedOnDisk = l.Truncated.Index
+	l.oldestNeeded = math.MaxUint64
 	if len(l.entries) > 0 {
 		l.oldestNeeded = l.entries[0].segment
 	}

@@ -158,7 +158,8 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 		// The item summarizes the group's log. In the first replayed file, it initializes the log. In a later file, it
 		// must match the log that has been replayed so far.
 		if first {
-			l.Truncated, l.entries = it.position, make([]entryLocation, it.last.Index-it.position.Index)
+			l.Truncated = it.position
+			l.entries = make([]entryLocation, it.last.Index-it.position.Index)
 			if n := len(l.entries); n > 0 {
 				l.entries[n-1].term = it.last.Term
 			}

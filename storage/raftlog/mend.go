@@ -42,7 +42,8 @@ func PlanMend(cfg Config, applied map[mvcc.GroupID]Position) (*Mend, error) {
 
 // each calls fn for all entries of a group's new log.
 func (m *Mend) each(g mvcc.GroupID, fn func(*raftpb.Entry) error) error {
-	at, gap := m.applied[g], fmt.Errorf("raftlog: the log of group %d lacks entries that are not applied", g)
+	at := m.applied[g]
+	gap := fmt.Errorf("raftlog: the log of group %d lacks entries that are not applied", g)
 	if slices.ContainsFunc(m.remains.entries[g], func(e remain) bool { return e.index == at.Index && e.at.term != at.Term }) {
 		return gap
 	}
@@ -74,7 +75,8 @@ func (m *Mend) Mark() Mark { return m.remains.files.mark }
 func (m *Mend) Apply() error {
 	defer func() { _ = m.remains.Close() }() // Those files are only read.
 	f := m.remains.files
-	s, temp := newSegment(f.newest().number+1), f.cfg.FS.PathJoin(f.cfg.Dir, mendName)
+	s := newSegment(f.newest().number + 1)
+	temp := f.cfg.FS.PathJoin(f.cfg.Dir, mendName)
 	file, err := f.cfg.FS.Create(temp, diskWriteCategory)
 	if err != nil {
 		return err

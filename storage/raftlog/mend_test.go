@@ -27,7 +27,8 @@ func TestMend(t *testing.T) {
 		want := model{1: {}, 2: {}}
 		for i := range uint64(10 + rng.IntN(30)) {
 			g := mvcc.GroupID(1 + min(i, rng.Uint64N(2)|i&1))
-			l, c := want[g], Change{Group: g}
+			l := want[g]
+			c := Change{Group: g}
 			if rng.IntN(3) == 0 {
 				l.hardState = fmt.Sprint("vote", i)
 				c.HardState = []byte(l.hardState)
@@ -47,7 +48,8 @@ func TestMend(t *testing.T) {
 		s := f.segments[rng.IntN(len(f.segments))]
 		file, err := cfg.FS.OpenReadWrite(f.path(s), "")
 		require.NoError(t, err)
-		b, at := []byte{0}, rng.Int64N(s.end)
+		b := []byte{0}
+		at := rng.Int64N(s.end)
 		_, err = file.ReadAt(b, at)
 		require.NoError(t, err)
 		_, err = file.WriteAt([]byte{b[0] ^ 1}, at)

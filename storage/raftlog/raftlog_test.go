@@ -96,7 +96,8 @@ func (l *modelLog) last() uint64 { return l.truncated.Index + uint64(len(l.entri
 func (l *modelLog) change(rng *rand.Rand, g mvcc.GroupID) Change {
 	c := Change{Group: g}
 	if rng.IntN(40) == 0 {
-		l.truncated, l.entries = Position{l.last() + uint64(rng.IntN(5)), l.truncated.Term + 1}, nil
+		l.truncated = Position{l.last() + uint64(rng.IntN(5)), l.truncated.Term + 1}
+		l.entries = nil
 		restart := l.truncated
 		c.Restart = &restart
 	}
@@ -110,13 +111,15 @@ func (l *modelLog) change(rng *rand.Rand, g mvcc.GroupID) Change {
 		if rng.IntN(3) == 0 {
 			e.Data = append(e.Data, make([]byte, rng.IntN(3*bufferBytes))...)
 		}
-		l.entries, c.Entries = append(l.entries, e), append(c.Entries, e)
+		l.entries = append(l.entries, e)
+		c.Entries = append(c.Entries, e)
 	}
 	if len(c.Entries) == 0 {
 		// Write at least one entry. The model may have dropped its last entries above, and the real log drops them only
 		// when a new entry overwrites them.
 		e := entry(from, l.truncated.Term, "one")
-		l.entries, c.Entries = append(l.entries, e), []*raftpb.Entry{e}
+		l.entries = append(l.entries, e)
+		c.Entries = []*raftpb.Entry{e}
 	}
 	if rng.IntN(2) == 0 {
 		l.hardState = fmt.Sprint(rng.IntN(1000))
@@ -150,7 +153,8 @@ func TestRandomOperations(t *testing.T) {
 			}
 			for range 150 {
 				g := mvcc.GroupID(1 + rng.IntN(len(want)))
-				oldest, count := f.segments[0].number, len(f.segments)
+				oldest := f.segments[0].number
+				count := len(f.segments)
 				switch n := rng.IntN(20); {
 				case n < 12:
 					changes := []Change{want[g].change(rng, g)}
@@ -214,7 +218,8 @@ func TestCrashAnywhere(t *testing.T) {
 	mem := engine.NewCrashableMem()
 	want := model{1: {}, 2: {}}
 	may := []string{""} // the acceptable states after a crash
-	crashes, written := 0, map[int]int{}
+	crashes := 0
+	written := map[int]int{}
 	renames := 0
 	check := func(fs *engine.MemFS, what string) {
 		f := openFiles(t, fs, segmentBytes)
@@ -261,7 +266,8 @@ func TestCrashAnywhere(t *testing.T) {
 			// The next entry will start a new segment. First truncate all logs without a sync, so that the truncations
 			// are not yet on disk when that entry is written.
 			for g, l := range want {
-				l.truncated, l.entries = Position{l.last(), 1}, nil
+				l.truncated = Position{l.last(), 1}
+				l.entries = nil
 				upTo := l.truncated
 				require.NoError(t, f.Write([]Change{{Group: g, Truncate: &upTo}}, false))
 			}
@@ -547,7 +553,8 @@ func TestIdleGroupDoesNotPinSegments(t *testing.T) {
 // TestReadWhileOthersWrite checks that a slow read does not block writers. The segment being read must not be
 // overwritten, even if it becomes obsolete.
 func TestReadWhileOthersWrite(t *testing.T) {
-	reading, goOn := make(chan struct{}), make(chan struct{})
+	reading := make(chan struct{})
+	goOn := make(chan struct{})
 	f := openFiles(t, engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileReadAt {
 			close(reading)
@@ -585,7 +592,8 @@ func TestReadWhileOthersWrite(t *testing.T) {
 func TestDiskHangs(t *testing.T) {
 	var diskWorks atomic.Bool // File operations hang unless this is set.
 	diskWorks.Store(true)
-	hangs, goOn := make(chan errorfs.Op), make(chan struct{})
+	hangs := make(chan errorfs.Op)
+	goOn := make(chan struct{})
 	f := openFiles(t, engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if !diskWorks.Load() {
 			hangs <- op

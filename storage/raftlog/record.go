@@ -49,7 +49,9 @@ type recordWriter struct {
 }
 
 func (w *recordWriter) begin(id uint64) {
-	w.buf, w.checksummed, w.sum = w.buf[:0], 0, 0
+	w.buf = w.buf[:0]
+	w.checksummed = 0
+	w.sum = 0
 	w.uint64(id)
 }
 
@@ -100,7 +102,8 @@ func (w *recordWriter) addSum() {
 
 func (w *recordWriter) flush() {
 	w.write(w.buf)
-	w.buf, w.checksummed = w.buf[:0], 0
+	w.buf = w.buf[:0]
+	w.checksummed = 0
 }
 
 func (w *recordWriter) write(p []byte) {
@@ -151,7 +154,8 @@ type recordReader struct {
 
 // read reads the next record. The items are valid until the next call.
 func (r *recordReader) read() ([]item, error) {
-	r.sum, r.items = 0, r.items[:0]
+	r.sum = 0
+	r.items = r.items[:0]
 	r.require(r.uint64() == r.id)
 	for r.err == nil {
 		it := item{entry: entryLocation{offset: r.offset}}
@@ -182,7 +186,9 @@ func (r *recordReader) item(it *item) {
 	case itemOldestNeeded:
 		it.oldestNeeded = r.uint64()
 	case itemState:
-		it.position, it.last, it.hardState = r.position(), r.position(), r.hardState()
+		it.position = r.position()
+		it.last = r.position()
+		it.hardState = r.hardState()
 	case itemRestart, itemTruncate:
 		it.position = r.position()
 	case itemHardState:
@@ -197,8 +203,11 @@ func (r *recordReader) item(it *item) {
 func (r *recordReader) entry(it *item) {
 	it.position = r.position()
 	b := r.take(1 + 4 + 4)
-	length, want := binary.BigEndian.Uint32(b[1:]), binary.BigEndian.Uint32(b[5:])
-	it.entry.term, it.entry.length, it.entry.entryType = it.position.Term, length, b[0]
+	length := binary.BigEndian.Uint32(b[1:])
+	want := binary.BigEndian.Uint32(b[5:])
+	it.entry.term = it.position.Term
+	it.entry.length = length
+	it.entry.entryType = b[0]
 	sum := uint32(0)
 	for left := int64(length); left > 0 && r.err == nil; left -= bufferBytes {
 		sum = crc32.Update(sum, castagnoli, r.bytes(int(min(left, bufferBytes))))

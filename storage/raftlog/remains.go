@@ -91,22 +91,26 @@ func (r *Remains) scan(s *segment) (damage error) {
 }
 
 func (r *Remains) add(s *segment, it *item) {
-	entries, index := r.entries[it.group], it.position.Index
+	entries := r.entries[it.group]
+	index := it.position.Index
 	switch it.kind {
 	case itemState:
 		if n := len(entries); r.isExact && n > 0 && it.last != (Position{entries[n-1].index, entries[n-1].at.term}) {
 			delete(r.entries, it.group)
 		}
-		r.last[it.group], r.hard[it.group] = it.last.Index, it.hardState
+		r.last[it.group] = it.last.Index
+		r.hard[it.group] = it.hardState
 	case itemHardState:
 		r.hard[it.group] = it.hardState
 	case itemRestart:
-		r.entries[it.group], r.last[it.group] = nil, index
+		r.entries[it.group] = nil
+		r.last[it.group] = index
 	case itemEntry:
 		for len(entries) > 0 && entries[len(entries)-1].index >= index {
 			entries = entries[:len(entries)-1]
 		}
-		r.entries[it.group], r.last[it.group] = append(entries, remain{index, s, it.entry}), index
+		r.entries[it.group] = append(entries, remain{index, s, it.entry})
+		r.last[it.group] = index
 	}
 }
 

@@ -164,7 +164,8 @@ func (f *Files) applyRecord(at *segment, changes []Change) error {
 		}
 	}
 	if !f.unsynced {
-		f.mark.Segment, f.mark.Offset = at.number, at.end
+		f.mark.Segment = at.number
+		f.mark.Offset = at.end
 		for _, l := range f.groups {
 			l.markWritten()
 		}

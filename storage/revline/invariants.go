@@ -6,7 +6,9 @@ import (
 
 // assertLocked checks invariants 1 to 3 of doc.go.
 func (l *Line) assertLocked() {
-	published, closed, current := l.Published(), l.Closed(), l.Current()
+	published := l.Published()
+	closed := l.Closed()
+	current := l.Current()
 	invariants.Assertf(published <= closed && closed <= current, "revline: published %d, closed %d, current %d", published, closed, current)
 	if l.epoch == 0 {
 		return
@@ -18,7 +20,8 @@ func (l *Line) assertLocked() {
 		for _, rev := range g.outstanding {
 			invariants.Assertf(rev > previous, "revline: revision %d of group %d is in flight after %d", rev, g.id, previous)
 			invariants.Assertf(!inFlight[rev], "revline: revision %d was handed out twice", rev)
-			previous, inFlight[rev] = rev, true
+			previous = rev
+			inFlight[rev] = true
 		}
 	}
 }

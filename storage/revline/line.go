@@ -181,7 +181,9 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 			return
 		}
 		ok = true
-		l.epoch, l.lastEpoch, l.lastRevision = epoch, epoch, l.revisionLocked()
+		l.epoch = epoch
+		l.lastEpoch = epoch
+		l.lastRevision = l.revisionLocked()
 		l.promises = nil
 		// Start with no revisions in flight. Any that are left from this member's previous epoch will never be applied.
 		l.clearLocked()
@@ -197,12 +199,14 @@ func (l *Line) endLocked() {
 	if l.epoch == 0 {
 		return
 	}
-	l.epoch, l.ownRevision = 0, l.current.Load()
+	l.epoch = 0
+	l.ownRevision = l.current.Load()
 	l.raiseCurrent(l.seenRevision)
 }
 
 func (l *Line) clearLocked() {
-	l.ownRevision, l.seenRevision = 0, 0
+	l.ownRevision = 0
+	l.seenRevision = 0
 	l.multiOutstanding = nil
 	for i := range l.groups {
 		l.groups[i].outstanding = nil
@@ -288,7 +292,9 @@ func (l *Line) Restored(g mvcc.GroupID, applied mvcc.Applied) {
 
 func (l *Line) recordAppliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
-	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
+	s.index = applied.Index
+	s.revision = applied.Revision
+	s.epoch = applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
 		// A newer sequencer has taken over. NB: step down at once. This member does not know which writes the new
 		// sequencer has in flight, so it can no longer compute the closed revision by itself.

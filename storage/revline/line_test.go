@@ -246,7 +246,8 @@ func TestNewerEpochEndsTheOlder(t *testing.T) {
 			r.apply(0, 9)
 		},
 		"restored": func(r *rig) {
-			r.groups[0].Epoch, r.groups[0].Revision = 2, 9
+			r.groups[0].Epoch = 2
+			r.groups[0].Revision = 9
 			r.Line.Restored(1, r.groups[0])
 		},
 		"a fence alone": func(r *rig) { r.fence(2, 0) },
@@ -411,7 +412,8 @@ func TestRestoredAtTheSequencer(t *testing.T) {
 	require.EqualValues(t, 5, r.next(1))
 	r.apply(1, 5)
 	require.Equal(t, [2]int64{5, 1}, r.currentAndClosed())
-	r.groups[0].Index, r.groups[0].Revision = 10, 3
+	r.groups[0].Index = 10
+	r.groups[0].Revision = 3
 	r.Line.Restored(1, r.groups[0])
 	require.Equal(t, [2]int64{5, 3}, r.currentAndClosed())
 	require.Equal(t, []string{"restored 3"}, r.takeNotifications())
@@ -425,7 +427,8 @@ func TestRestoredAtTheSequencer(t *testing.T) {
 func TestRestored(t *testing.T) {
 	r := newRig(2, nil)
 	r.apply(1, 3, 4, 9)
-	r.groups[0].Index, r.groups[0].Revision = 20, 6
+	r.groups[0].Index = 20
+	r.groups[0].Revision = 6
 	r.Line.Restored(1, r.groups[0])
 	r.apply(1, 10)
 	require.Empty(t, r.takeNotifications())
@@ -521,7 +524,9 @@ func TestWhenSettled(t *testing.T) {
 	now(ask(1, 0b1000, 4), 4, 2, 2, 3)
 	now(ask(1, 0b1110, 1), 1, 2, 2, 3)
 	now(ask(1, 0, 4), 4, 2, 2, 3)
-	first, second, both := ask(1, 0b0010, 4), ask(1, 0b0100, 3), ask(1, 0b0110, 4)
+	first := ask(1, 0b0010, 4)
+	second := ask(1, 0b0100, 3)
+	both := ask(1, 0b0110, 4)
 	for _, a := range []*answer{first, second, both} {
 		require.ErrorIs(t, a.err, context.Canceled)
 	}
@@ -578,7 +583,8 @@ func TestWaitClosed(t *testing.T) {
 	r := newRig(1, nil)
 	require.NoError(t, r.WaitClosed(t.Context(), 1))
 	ctx, cancel := context.WithCancel(t.Context())
-	gaveUp, done := make(chan error, 1), make(chan error, 1)
+	gaveUp := make(chan error, 1)
+	done := make(chan error, 1)
 	go func() { gaveUp <- r.WaitClosed(ctx, 3) }()
 	go func() { done <- r.WaitClosed(t.Context(), 3) }()
 	r.awaitWaiters(2)
@@ -617,7 +623,8 @@ func TestAbandonedWaiters(t *testing.T) {
 
 // A caller may give up just as its waiter becomes ready. The other waiters must still be counted.
 func TestAbandonReadyWaiter(t *testing.T) {
-	r, ready := newRig(1, nil), false
+	r := newRig(1, nil)
+	ready := false
 	for range 3 {
 		r.addWaiter(func(*waiter) bool { return false }, nil)
 	}
@@ -631,7 +638,10 @@ func TestAbandonReadyWaiter(t *testing.T) {
 // TestLineConcurrently uses a Line from several goroutines. Events must be published in revision order. At the
 // end, the closed revision must equal the greatest applied revision.
 func TestLineConcurrently(t *testing.T) {
-	const groups, each = 4, 400
+	const (
+		groups = 4
+		each   = 400
+	)
 	sink := &orderCheckingSink{t: t}
 	cfg := Config{Sink: sink}
 	var applied [groups]atomic.Int64

@@ -136,7 +136,8 @@ func (m *merge) enforceLimit() (dropped bool) {
 		m.missingRev = max(m.missingRev, m.bulk[n-1].Rev.Main)
 		m.bulk = nil
 	}
-	m.queuedBytes, m.largest = 0, heldRevision{}
+	m.queuedBytes = 0
+	m.largest = heldRevision{}
 	return true
 }
 
@@ -192,9 +193,11 @@ func (m *merge) take(closedRev int64) publication {
 			panic(fmt.Sprintf("revline: two groups have an event at revision %d.%d", end.main, end.sub))
 		}
 		if p.events == nil {
-			p.events, p.subs = q.events[:n:n], q.subs[:n:n]
+			p.events = q.events[:n:n]
+			p.subs = q.subs[:n:n]
 		} else {
-			p.events, p.subs = append(p.events, q.events[:n]...), append(p.subs, q.subs[:n]...)
+			p.events = append(p.events, q.events[:n]...)
+			p.subs = append(p.subs, q.subs[:n]...)
 		}
 		q.drop(m, n)
 	}
@@ -232,7 +235,8 @@ func (q *eventQueue) drop(m *merge, n int) {
 		*q = eventQueue{}
 		return
 	}
-	q.events, q.subs = q.events[n:], q.subs[n:]
+	q.events = q.events[n:]
+	q.subs = q.subs[n:]
 }
 
 // next returns the queue with the oldest event, or nil if no event is at or below the closed revision. The caller may

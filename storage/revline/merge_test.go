@@ -46,7 +46,8 @@ func newMergeFixture(t *testing.T, seed uint64) *mergeFixture {
 	t.Helper()
 	f := &mergeFixture{t: t, rng: rand.New(rand.NewPCG(seed, 0)), published: 1}
 	groups := 1 + f.rng.IntN(5)
-	f.entries, f.nextEntry = make([][]change, groups), make([]int, groups)
+	f.entries = make([][]change, groups)
+	f.nextEntry = make([]int, groups)
 	revision := int64(1)
 	for range 150 {
 		revision += 1 + f.rng.Int64N(2)*f.rng.Int64N(2) // gaps are legal
@@ -71,7 +72,8 @@ func newMergeFixture(t *testing.T, seed uint64) *mergeFixture {
 				})
 				continue
 			}
-			changes[g].events, changes[g].subs = append(changes[g].events, e), append(changes[g].subs, uint32(sub))
+			changes[g].events = append(changes[g].events, e)
+			changes[g].subs = append(changes[g].subs, uint32(sub))
 		}
 		for g, p := range changes {
 			f.entries[g] = append(f.entries[g], *p)
@@ -149,7 +151,8 @@ func (f *mergeFixture) apply(g int) bool {
 		f.nextEntry[g]++
 		f.applied[g].Index++
 		f.applied[g].Revision = c.revision
-		out.Events, out.Subs = append(out.Events, c.events...), append(out.Subs, c.subs...)
+		out.Events = append(out.Events, c.events...)
+		out.Subs = append(out.Subs, c.subs...)
 		out.Bulk = append(out.Bulk, c.bulk...)
 	}
 	f.line.Applied(mvcc.GroupID(g+1), f.applied[g], out)

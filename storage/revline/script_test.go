@@ -119,7 +119,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	// With sequencer=, that member begins epoch 1, and all members apply its fences.
 	// held= sets Config.MaxHeldBytes.
 	case "new":
-		held, sequencer := 0, ""
+		held := 0
+		sequencer := ""
 		d.MaybeScanArgs(t, "held", &held)
 		d.MaybeScanArgs(t, "sequencer", &sequencer)
 		s.create(d, held)
@@ -227,7 +228,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 
 	// reach MEMBER GROUP... waits until the member can read these groups at the revision from the last "ask" command.
 	case "reach":
-		p, groups := s.point, s.groupSet(args)
+		p := s.point
+		groups := s.groupSet(args)
 		m.wait(fmt.Sprintf("%s at %d", strings.Join(args, " and "), p.Revision),
 			func() error { return m.line.WaitPoint(s.ctx, groups, p) })
 
@@ -268,7 +270,9 @@ func (s *script) create(d *datadriven.TestData, held int) {
 	s.logs = make([][]scriptEntry, len(s.groups))
 	for _, m := range s.members {
 		cfg.Sink = m
-		m.line, m.applied, m.proposed = New(cfg), slices.Clone(cfg.Applied), make([][]scriptEntry, len(s.groups))
+		m.line = New(cfg)
+		m.applied = slices.Clone(cfg.Applied)
+		m.proposed = make([][]scriptEntry, len(s.groups))
 	}
 }
 
@@ -383,7 +387,8 @@ func (m *scriptMember) apply(g int) {
 	if e, counts := m.consumeEntry(g); counts {
 		for _, k := range e.keys {
 			kv := &mvccpb.KeyValue{Key: []byte(k.name), ModRevision: e.revision}
-			out.Events, out.Subs = append(out.Events, &mvccpb.Event{Kv: kv}), append(out.Subs, k.sub)
+			out.Events = append(out.Events, &mvccpb.Event{Kv: kv})
+			out.Subs = append(out.Subs, k.sub)
 		}
 	}
 	m.line.Applied(mvcc.GroupID(g+1), m.applied[g], out)
@@ -416,7 +421,8 @@ func errorSuffix(err error) string {
 }
 
 func (m *scriptMember) ask(groups []string) {
-	what, rev := strings.Join(groups, " and "), m.line.Current()
+	what := strings.Join(groups, " and ")
+	rev := m.line.Current()
 	if m.line.Epoch() == 0 {
 		m.s.printf("%s is not the sequencer", m.name)
 		return

@@ -39,7 +39,8 @@ type waiter struct {
 func (l *Line) takeReadyLocked() (due []*waiter) {
 	l.waiters = slices.DeleteFunc(l.waiters, func(w *waiter) bool {
 		if !w.ended && w.ready(w) {
-			w.ended, due = true, append(due, w)
+			w.ended = true
+			due = append(due, w)
 		}
 		return w.ended
 	})
@@ -57,7 +58,8 @@ func (l *Line) abandon(w *waiter) {
 	w.ended = true
 	// Removal requires a scan of the whole list, so delay the scan until half of the waiters are abandoned.
 	if l.abandoned++; 2*l.abandoned >= len(l.waiters) {
-		l.waiters, l.abandoned = slices.DeleteFunc(l.waiters, func(w *waiter) bool { return w.ended }), 0
+		l.waiters = slices.DeleteFunc(l.waiters, func(w *waiter) bool { return w.ended })
+		l.abandoned = 0
 	}
 }
 

@@ -164,7 +164,8 @@ func (ps *Planes) Observe(key []byte) {
 
 // maybeAddMarker notes that the given root has a marker.
 func (ps *Planes) maybeAddMarker(root []byte) {
-	plane, p := prefixOfRoot(root[:ps.configured.rootLen(root)]), prefixOfRoot(root)
+	plane := prefixOfRoot(root[:ps.configured.rootLen(root)])
+	p := prefixOfRoot(root)
 	isNew := func(s *planeSet) bool {
 		known := s.marked[plane]
 		return plane != "" && s.byRoot[plane.Root()] != "" && (p == plane || len(known) < maxDeeperPrefixes) && !slices.ContainsFunc(known, p.isWithin)
@@ -273,7 +274,8 @@ func (ps *Planes) Discover(firstKey func(mvcc.Span) ([]byte, error)) error {
 			rest.Key = append(slices.Clip(key), 0)
 			if i := bytes.IndexByte(key[len(folder):], '/'); i >= 0 {
 				inner := key[:len(folder)+i+1]
-				folders, rest.Key = append(folders, string(inner)), PathEnd(inner)
+				folders = append(folders, string(inner))
+				rest.Key = PathEnd(inner)
 			}
 		}
 	}

@@ -35,7 +35,9 @@ func TestRecognition(t *testing.T) {
 		{"/c/*/r", "/c/a/r/x /c/a/other /c/b/x /k/M", "/c/a/r, /k"},
 	} {
 		keys := slices.Sorted(strings.FieldsSeq(strings.ReplaceAll(c.keys, "M", route.MarkerPath)))
-		forward, backward, discovered := route.NewPlanes(c.configured), route.NewPlanes(c.configured), route.NewPlanes(c.configured)
+		forward := route.NewPlanes(c.configured)
+		backward := route.NewPlanes(c.configured)
+		discovered := route.NewPlanes(c.configured)
 		for i := range keys {
 			forward.Observe([]byte(keys[i]))
 			backward.Observe([]byte(keys[len(keys)-1-i]))
@@ -62,7 +64,8 @@ func TestPatternSegments(t *testing.T) {
 	table, err := route.Parse("pods#pods", "/*")
 	require.NoError(t, err)
 	seed := seeds.First()
-	rng, isPod := rand.New(rand.NewPCG(seed, 0)), regexp.MustCompile(`^/[^/]+/pods(/|$)`)
+	rng := rand.New(rand.NewPCG(seed, 0))
+	isPod := regexp.MustCompile(`^/[^/]+/pods(/|$)`)
 	newKey := func() (key []byte) {
 		parts := []string{"/a", "/a", "/b", "/pods", "/pods", "/", "0", "\x00", "-"}
 		for range 1 + rng.IntN(4) {
@@ -72,8 +75,10 @@ func TestPatternSegments(t *testing.T) {
 	}
 	podsByShared := map[bool]int{}
 	for range 50_000 {
-		span, key := mvcc.SpanOf(newKey(), newKey()), newKey()
-		owner, found := table.Of(key), 0
+		span := mvcc.SpanOf(newKey(), newKey())
+		key := newKey()
+		owner := table.Of(key)
+		found := 0
 		for _, s := range table.Segments(span, nil) {
 			if s.Span.Contains(key) && (s.Group == owner || !s.Shared) {
 				found++
@@ -110,7 +115,8 @@ func FuzzPattern(f *testing.F) {
 }
 
 func TestPlanesAreBounded(t *testing.T) {
-	planes, seeks := route.NewPlanes("/*"), 0
+	planes := route.NewPlanes("/*")
+	seeks := 0
 	require.NoError(t, planes.Discover(func(span mvcc.Span) ([]byte, error) {
 		if seeks++; span.Single() {
 			return nil, nil

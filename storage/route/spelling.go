@@ -36,7 +36,8 @@ var shortNames = map[string]string{
 var plurals = sync.OnceValue(func() map[string]string {
 	all := map[string]string{}
 	for plural := range strings.FieldsSeq(builtinResources) {
-		all[plural], all[singularOf(plural)] = plural, plural
+		all[plural] = plural
+		all[singularOf(plural)] = plural
 	}
 	for short, plural := range shortNames {
 		all[short] = plural
@@ -113,7 +114,8 @@ func checkKnown(path string) error {
 	resource := Prefix("/").ResourceName(path)
 	group, name, isGrouped := strings.Cut(resource, "/")
 	if !isGrouped {
-		group, name = "", resource
+		group = ""
+		name = resource
 	}
 	builtinPath, _ := PathOf(plurals()[name])
 	switch {
@@ -174,7 +176,8 @@ func ResolveAll[V comparable](list []Assignment[V]) (resolved []Assignment[V], w
 			a.Path = literal
 		}
 		if other, ok := byPath[a.Path]; !ok {
-			byPath[a.Path], resolved = a, append(resolved, a)
+			byPath[a.Path] = a
+			resolved = append(resolved, a)
 		} else if other.Value != a.Value {
 			return nil, nil, errConflict(other, a)
 		}

@@ -72,7 +72,8 @@ func build(prefix string, groups []groupRoutes) (*Table, error) {
 	t := &Table{prefix: prefix, groups: []Group{{mvcc.CoreGroup, CoreName}}}
 	root := ""
 	if head, _, isPattern := strings.Cut(prefix, wildcard); isPattern {
-		root, t.patternSpan = Prefix(prefix).Root(), &mvcc.Span{Key: []byte(head), End: []byte(PathEnd(head))}
+		root = Prefix(prefix).Root()
+		t.patternSpan = &mvcc.Span{Key: []byte(head), End: []byte(PathEnd(head))}
 	}
 	var claims []claim
 	for _, g := range groups {
@@ -109,7 +110,8 @@ func build(prefix string, groups []groupRoutes) (*Table, error) {
 func (t *Table) extend(border string, owner mvcc.GroupID) {
 	n := len(t.owners)
 	if n > 0 && string(t.borders[n-1]) == border {
-		t.borders, t.owners = t.borders[:n-1], t.owners[:n-1]
+		t.borders = t.borders[:n-1]
+		t.owners = t.owners[:n-1]
 		n--
 	}
 	if n > 0 && t.owners[n-1] == owner {
@@ -161,7 +163,8 @@ func (t *Table) find(key []byte) int {
 
 // search returns the greatest i for which t.borders[i] <= key.
 func (t *Table) search(key []byte) int {
-	lo, hi := 0, len(t.borders)
+	lo := 0
+	hi := len(t.borders)
 	for hi-lo > 1 {
 		if mid := int(uint(lo+hi) / 2); string(t.borders[mid]) <= string(key) {
 			lo = mid
@@ -216,7 +219,8 @@ func (t *Table) relative(span mvcc.Span) (root []byte, below mvcc.Span, ok bool)
 	if n == 0 {
 		return nil, span, false
 	}
-	root, below.Key = span.Key[:n], span.Key[n:]
+	root = span.Key[:n]
+	below.Key = span.Key[n:]
 	if bytes.HasPrefix(span.End, root) {
 		below.End = span.End[n:]
 		return root, below, true

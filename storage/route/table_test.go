@@ -12,7 +12,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-const core, events, leases, pods = mvcc.CoreGroup, mvcc.GroupID(2), mvcc.GroupID(3), mvcc.GroupID(4)
+const (
+	core   = mvcc.CoreGroup
+	events = mvcc.GroupID(2)
+	leases = mvcc.GroupID(3)
+	pods   = mvcc.GroupID(4)
+)
 
 func mustParse(tb testing.TB, resourceGroups string) *Table {
 	tb.Helper()

@@ -80,7 +80,8 @@ func decode(text string) (*Table, error) {
 		if g.ID <= last || names[g.Name] {
 			return nil, fmt.Errorf("raft group %q is listed twice or out of order", field)
 		}
-		last, names[g.Name] = g.ID, true
+		last = g.ID
+		names[g.Name] = true
 		groups = append(groups, g)
 	}
 	t, err := build(prefix, groups)

@@ -191,7 +191,8 @@ type loggedWrite struct {
 // REQUIRES: the first call is for core's replica.
 func (ev *evidence) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	applied := r.Store.Applied()
-	completed, lastWriteEpoch := applied.Completed, uint64(0)
+	completed := applied.Completed
+	lastWriteEpoch := uint64(0)
 	ev.NewestEpoch = max(ev.NewestEpoch, applied.Epoch)
 	err := r.Log.EachUnapplied(r.Store, func(e group.Unapplied) error {
 		ev.NewestEpoch = max(ev.NewestEpoch, e.Epoch)
@@ -226,7 +227,8 @@ func (ev *evidence) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error
 		}
 		slices.Sort(w.revisions)
 		if w.epoch > lastWriteEpoch {
-			ev.firstWrites, lastWriteEpoch = append(ev.firstWrites, w), w.epoch
+			ev.firstWrites = append(ev.firstWrites, w)
+			lastWriteEpoch = w.epoch
 		}
 		if !e.Committed {
 			uncommitted = append(uncommitted, w)

@@ -78,8 +78,10 @@ func TestFindAbandoned(t *testing.T) {
 	logOf := func(entries ...group.Unapplied) fakeReplica { return fakeReplica{epoch: 2, log: entries} }
 	elsewhere := encodeEffects([]evaluate.GroupEffects{{Group: podsID + 1, Effects: putsAt(11)}})
 	decidedElsewhere := group.Unapplied{Kind: group.KindDecision, Epoch: 2, Others: elsewhere}
-	committed, committedDecision := write(2, 11), decision(2, 11)
-	committed.Committed, committedDecision.Committed = true, true
+	committed := write(2, 11)
+	committedDecision := decision(2, 11)
+	committed.Committed = true
+	committedDecision.Committed = true
 	piece := group.Unapplied{Kind: group.KindPiece}
 
 	for name, c := range map[string]struct {

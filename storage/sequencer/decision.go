@@ -48,7 +48,8 @@ var errShortEffects = errors.New("cannot decode a change that spans several raft
 func decodeEffects(data []byte) ([]evaluate.GroupEffects, error) {
 	var effects []evaluate.GroupEffects
 	for r := wire.NewReader(data); r.Len() > 0; {
-		g, encoded := r.Uint(), r.Bytes()
+		g := r.Uint()
+		encoded := r.Bytes()
 		if r.Err() != nil {
 			return nil, errShortEffects
 		}

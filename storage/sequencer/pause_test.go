@@ -33,7 +33,8 @@ func TestPause(t *testing.T) {
 		resume := <-resumed
 		require.NoError(t, (<-busy).err)
 
-		alone, multi := r.async(put(keys[3], "later")), r.async(putInAllGroups("later"))
+		alone := r.async(put(keys[3], "later"))
+		multi := r.async(putInAllGroups("later"))
 		r.await(func() bool { return r.queued() == 1 })
 		require.Empty(t, alone)
 		require.Empty(t, multi)

@@ -84,7 +84,8 @@ type leases struct {
 
 func (l *leases) load(t *testing.T, core *mvcc.Store) {
 	t.Helper()
-	l.exists, l.joined = map[int64]bool{}, map[int64][]mvcc.GroupID{}
+	l.exists = map[int64]bool{}
+	l.joined = map[int64][]mvcc.GroupID{}
 	require.NoError(t, core.Leases(func(id, _, _ int64) { l.exists[id] = true }))
 	require.NoError(t, core.Joins(func(id int64, g mvcc.GroupID) { l.joined[id] = append(l.joined[id], g) }))
 }
@@ -217,7 +218,8 @@ func newRig(t *testing.T, fs *engine.MemFS) *rig {
 		leadsAll: make(chan struct{}), clock: clock.NewManual(time.Unix(0, 0)),
 	}
 	fatal := func(err error) { t.Errorf("fatal: %v", err) }
-	disk, logger := engine.WrapFaulty(fs, r.gate), slog.New(slog.DiscardHandler)
+	disk := engine.WrapFaulty(fs, r.gate)
+	logger := slog.New(slog.DiscardHandler)
 	require.NoError(t, errors.Join(disk.MkdirAll("log", 0o700), engine.SyncDir(disk, "")))
 	r.state, err = engine.Open(engine.Config{Dir: "state", FS: disk, CacheBytes: 1 << 20, MemTableBytes: 4 << 20, Logger: logger, Fatal: fatal})
 	require.NoError(t, err)
@@ -244,10 +246,12 @@ func (r *rig) openGroups(fatal func(error)) {
 		require.NoError(t, group.Bootstrap(log, store, []uint64{1}, nil, r.state.Flush))
 		closed, err := store.Closed()
 		require.NoError(t, err)
-		cfg.Groups, cfg.Applied = append(cfg.Groups, g.ID), append(cfg.Applied, store.Applied())
+		cfg.Groups = append(cfg.Groups, g.ID)
+		cfg.Applied = append(cfg.Applied, store.Applied())
 		cfg.Closed = max(cfg.Closed, closed)
 		byID[g.ID] = store
-		r.stores, logs = append(r.stores, store), append(logs, log)
+		r.stores = append(r.stores, store)
+		logs = append(logs, log)
 	}
 	r.space = keyspace.New(r.routes, byID)
 	r.line = revline.New(cfg)

@@ -40,7 +40,8 @@ type call struct {
 }
 
 func (c *call) fail(err error) {
-	c.res, c.err = evaluate.Result{}, err
+	c.res = evaluate.Result{}
+	c.err = err
 	close(c.done)
 }
 
@@ -148,7 +149,8 @@ func (s *Sequencer) maybeStartRoundLocked() {
 		s.queue = s.queue[1:]
 		rd.calls = append(rd.calls, c)
 		if c.isPause {
-			rd.pause, rd.groups = c, s.all
+			rd.pause = c
+			rd.groups = s.all
 			break
 		}
 		// NB: the groups that a request touches can change while it is queued, so look them up only when it leaves the
@@ -263,12 +265,16 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 		return
 	}
 	for i, o := range done {
-		rd.calls[i].res, rd.calls[i].err = o.res, o.err
+		rd.calls[i].res = o.res
+		rd.calls[i].err = o.err
 	}
 	// Put the unevaluated requests back at the front of the queue.
 	s.queue = append(slices.Clone(rd.calls[len(done):]), s.queue...)
 	rd.calls = rd.calls[:len(done)]
-	rd.effects, rd.coreEffects, rd.otherEffects, rd.encodedEffects = effects, coreEffects, otherEffects, encoded
+	rd.effects = effects
+	rd.coreEffects = coreEffects
+	rd.otherEffects = otherEffects
+	rd.encodedEffects = encoded
 	s.proposeLocked(rd)
 }
 

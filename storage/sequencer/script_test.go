@@ -157,7 +157,8 @@ func (s *script) evaluate(t *testing.T, crash int) {
 	}
 	// Discard everything that happened after the crash point.
 	s.rig.stop()
-	s.fs, s.calls = found, nil
+	s.fs = found
+	s.calls = nil
 	s.start(t)
 	s.printf("the power is lost, and the member starts again")
 }

@@ -223,7 +223,11 @@ func (s *Sequencer) endLocked() {
 	if s.begun && s.cfg.OnEpochEnd != nil {
 		s.cfg.OnEpochEnd()
 	}
-	s.epoch, s.begun, s.fenced, s.pendingCompletions, s.completionsProposed = 0, false, 0, 0, false
+	s.epoch = 0
+	s.begun = false
+	s.fenced = 0
+	s.pendingCompletions = 0
+	s.completionsProposed = false
 	for _, c := range s.queue {
 		c.fail(group.ErrNotSequencer)
 	}

@@ -67,7 +67,10 @@ func TestMultiGroupTransactions(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
 	r.begin()
-	const accounts, sum = 8, 8000
+	const (
+		accounts = 8
+		sum      = 8000
+	)
 	account := func(i int) string { return fmt.Sprintf("%s/account%d", keys[i%4], i) }
 	for i := range accounts {
 		r.mustDo(put(account(i), "1000"))
@@ -79,7 +82,8 @@ func TestMultiGroupTransactions(t *testing.T) {
 		movers.Go(func() {
 			rng := rand.New(rand.NewPCG(uint64(m), 0))
 			for range 60 {
-				from, to := rng.IntN(accounts), rng.IntN(accounts)
+				from := rng.IntN(accounts)
+				to := rng.IntN(accounts)
 				if from == to {
 					continue
 				}
@@ -671,7 +675,8 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 	}
 	r.stop()
 	r.gate.beforeSync = nil
-	counted, lost := 0, 0
+	counted := 0
+	lost := 0
 	for _, c := range crashes {
 		r := newRig(t, c.fs)
 		id, _, err := r.stores[0].Decision()

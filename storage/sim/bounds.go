@@ -38,7 +38,8 @@ func newBounds(calls []*Call) bounds {
 		slices.SortFunc(bs, func(x, y bound) int { return cmp.Compare(x.logicalTime, y.logicalTime) })
 		for i := 1; i < len(bs); i++ {
 			if last := bs[i-1]; last.revision > bs[i].revision {
-				bs[i].revision, bs[i].call = last.revision, last.call
+				bs[i].revision = last.revision
+				bs[i].call = last.call
 			}
 		}
 	}

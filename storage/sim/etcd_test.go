@@ -116,7 +116,8 @@ func (h *etcdHistory) step(i int, op evaluate.Op) {
 func (h *etcdHistory) do(op evaluate.Op) (evaluate.Result, error) {
 	ctx, cancel := context.WithTimeout(h.tb.Context(), 30*time.Second)
 	defer cancel()
-	kv, lease := pb.NewKVClient(h.conn), pb.NewLeaseClient(h.conn)
+	kv := pb.NewKVClient(h.conn)
+	lease := pb.NewLeaseClient(h.conn)
 	switch op := op.(type) {
 	case *evaluate.Range:
 		r, err := kv.Range(ctx, etcdop.Request(op).GetRequestRange())

@@ -180,7 +180,8 @@ func (g *Generator) someLease() int64 { return g.LeaseBase + 1 + g.rng.Int64N(8)
 // Put returns a random Put.
 func (g *Generator) Put(s State) *evaluate.Put {
 	p := &evaluate.Put{Key: g.Key(), PrevKV: g.oneIn(3)}
-	p.IgnoreValue, p.IgnoreLease = g.oneIn(12), g.oneIn(12)
+	p.IgnoreValue = g.oneIn(12)
+	p.IgnoreLease = g.oneIn(12)
 	if !p.IgnoreValue {
 		p.Value = g.value()
 	}
@@ -266,7 +267,8 @@ func (g *Generator) txn(s State, depth int) *evaluate.Txn {
 	for n := g.rng.IntN(3); n > 0; n-- {
 		t.Compare = append(t.Compare, g.compare(s))
 	}
-	t.Success, t.Failure = g.branch(s, depth), g.branch(s, depth)
+	t.Success = g.branch(s, depth)
+	t.Failure = g.branch(s, depth)
 	return t
 }
 

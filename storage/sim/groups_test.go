@@ -143,7 +143,9 @@ type leaseState struct {
 func newGroupsTarget(tb testing.TB, seed uint64) *groupsTarget {
 	tb.Helper()
 	s := &groupsTarget{tb: tb, rng: rand.New(rand.NewPCG(seed, 2)), groups: map[mvcc.GroupID]*groupTarget{}}
-	s.disk, s.applyAtOnce, s.maxListed = newDisk(s.rng), s.rng.IntN(3) == 0, s.rng.IntN(4)
+	s.disk = newDisk(s.rng)
+	s.applyAtOnce = s.rng.IntN(3) == 0
+	s.maxListed = s.rng.IntN(4)
 	s.table = groupsTable(tb)
 	for _, g := range s.table.Groups() {
 		s.groups[g.ID] = &groupTarget{id: g.ID}
@@ -165,7 +167,8 @@ func (s *groupsTarget) open() error {
 		if compacted := g.store.DeferCompactions(); id == mvcc.CoreGroup {
 			s.compacted = compacted
 		}
-		stores[id], g.eval = g.store, nil
+		stores[id] = g.store
+		g.eval = nil
 	}
 	s.space = keyspace.New(s.table, stores)
 	if err := s.loadLeases(); err != nil {

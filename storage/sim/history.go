@@ -171,8 +171,12 @@ func (h *History) note(format string, args ...any) {
 // stream compares the target's RangeStream with the model's Range.
 func (h *History) stream() error {
 	r := h.Generator.Range(h.Model)
-	r.SortTarget, r.SortOrder = evaluate.SortByKey, evaluate.SortNone
-	r.MinMod, r.MaxMod, r.MinCreate, r.MaxCreate = 0, 0, 0, 0
+	r.SortTarget = evaluate.SortByKey
+	r.SortOrder = evaluate.SortNone
+	r.MinMod = 0
+	r.MaxMod = 0
+	r.MinCreate = 0
+	r.MaxCreate = 0
 	h.note("stream: %s", FormatOp(r))
 	h.Tally.Streams++
 	want, wantErr := h.Model.Do(r)
@@ -217,12 +221,14 @@ func (h *History) pages() error {
 // changes compares the target's events with the model's, for a random span of keys and a random range of revisions.
 func (h *History) changes() error {
 	key, end := h.Generator.Span()
-	from, to := h.Generator.Revision(h.Model), h.Generator.Revision(h.Model)
+	from := h.Generator.Revision(h.Model)
+	to := h.Generator.Revision(h.Model)
 	if to <= 0 || to > h.Model.Revision() || h.rng.IntN(2) == 0 {
 		to = h.Model.Revision()
 	}
 	if from = max(1, from); from > to {
-		from, to = 1, h.Model.Revision()
+		from = 1
+		to = h.Model.Revision()
 	}
 	h.note("changes of %s from %d to %d", span(key, end), from, to)
 	h.Tally.Changes++

@@ -51,7 +51,9 @@ func newMember(d disk, inj engine.Injector, routes *route.Table) (*memberTarget,
 
 func (t *memberTarget) open(inj engine.Injector) error {
 	failure := make(chan error, 1)
-	t.sink, t.failure, t.fatalErr = newSink(), failure, nil
+	t.sink = newSink()
+	t.failure = failure
+	t.fatalErr = nil
 	fs := t.disk.fs()
 	if inj != nil {
 		fs = engine.WrapFaulty(fs, inj)

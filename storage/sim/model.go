@@ -75,7 +75,9 @@ func NewModel() *Model {
 // Clone returns an independent copy of the model.
 func (m *Model) Clone() *Model {
 	c := *m
-	c.history, c.leases, c.keys = slices.Clone(m.history), maps.Clone(m.leases), map[string][]change{}
+	c.history = slices.Clone(m.history)
+	c.leases = maps.Clone(m.leases)
+	c.keys = map[string][]change{}
 	c.compactions = slices.Clone(m.compactions)
 	for k, changes := range m.keys {
 		c.keys[k] = slices.Clone(changes)
@@ -343,7 +345,8 @@ func (m *Model) put(op *evaluate.Put) (evaluate.Result, error) {
 	var res evaluate.Result
 	switch old := m.at(string(op.Key), m.readRevision()); {
 	case old != nil:
-		kv.CreateRevision, kv.Version = old.CreateRevision, old.Version+1
+		kv.CreateRevision = old.CreateRevision
+		kv.Version = old.Version + 1
 		if op.IgnoreValue {
 			kv.Value = old.Value
 		}
@@ -401,7 +404,8 @@ func (m *Model) read(r *evaluate.Range) evaluate.Result {
 	}
 	sortBy(res.KVs, r.SortTarget, r.SortOrder)
 	if r.Limit > 0 && r.Limit < int64(len(res.KVs)) {
-		res.KVs, res.More = res.KVs[:r.Limit], true
+		res.KVs = res.KVs[:r.Limit]
+		res.More = true
 	}
 	for i, kv := range res.KVs {
 		if r.KeysOnly {
@@ -504,7 +508,8 @@ func (m *Model) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error
 	}
 	var events []*mvccpb.Event
 	for i, c := range m.history {
-		k, revision := string(c.kv.Key), c.kv.ModRevision
+		k := string(c.kv.Key)
+		revision := c.kv.ModRevision
 		if !within(k, key, end) || revision < from || revision > to {
 			continue
 		}
@@ -578,11 +583,17 @@ func (m *Model) Previous(key []byte, revision int64) *mvccpb.KeyValue {
 
 // savepoint returns a function that rolls the model back to its present state.
 func (m *Model) savepoint() (rollBack func()) {
-	n, revision, compacted, leases := len(m.history), m.revision, m.compacted, maps.Clone(m.leases)
+	n := len(m.history)
+	revision := m.revision
+	compacted := m.compacted
+	leases := maps.Clone(m.leases)
 	compactions := m.compactions
 	return func() {
 		m.undo(n)
-		m.revision, m.compacted, m.compactions, m.leases = revision, compacted, compactions, leases
+		m.revision = revision
+		m.compacted = compacted
+		m.compactions = compactions
+		m.leases = leases
 	}
 }
 

@@ -82,7 +82,8 @@ func TestModel(t *testing.T) {
 // TestGeneratorIsDeterministic checks that a seed gives the same requests again.
 func TestGeneratorIsDeterministic(t *testing.T) {
 	ops := func(seed uint64) (all []string) {
-		g, m := sim.NewGenerator(seed), sim.NewModel()
+		g := sim.NewGenerator(seed)
+		m := sim.NewModel()
 		for range 200 {
 			op := g.Next(m)
 			res, err := m.Do(op)

@@ -200,7 +200,8 @@ func (r *Replay) skipIfLost(revision int64) (bool, error) {
 			maps.DeleteFunc(r.callByRevision, func(_ int64, c *Call) bool { return c.Worker == w })
 		}
 	}
-	r.Model.revision, r.gap = revision, true
+	r.Model.revision = revision
+	r.gap = true
 	return true, nil
 }
 
@@ -326,7 +327,8 @@ func (r *Replay) checkAllReplayed() error {
 		c := q[0]
 		low, high := r.bounds.revisionRange(c)
 		if c.Err == nil {
-			low, high = c.Result.Revision, c.Result.Revision
+			low = c.Result.Revision
+			high = c.Result.Revision
 		}
 		if r.UpTo == 0 || (low <= r.UpTo && high <= r.UpTo) {
 			return fmt.Errorf("sim: none of the replayed revisions (up to %d) matches this call's result:\n%s",

@@ -48,7 +48,8 @@ func modelWithOverwrittenKey(t *testing.T) *sim.Model {
 // A store may compact, and then crash before it answers. Compaction changes the result of HashKV. So the model must
 // accept the new hash once Model.Adopt has copied the store's compacted revision.
 func TestAdoptRecordsCompaction(t *testing.T) {
-	store, m := modelWithOverwrittenKey(t), modelWithOverwrittenKey(t)
+	store := modelWithOverwrittenKey(t)
+	m := modelWithOverwrittenKey(t)
 	_, err := store.Do(&evaluate.Compact{Revision: 3})
 	require.NoError(t, err)
 	hash, err := store.HashKV(0)
@@ -76,8 +77,10 @@ func TestReplayUnansweredCompaction(t *testing.T) {
 // Replay rolls back a call whose answer differs from the model's. A rolled-back compaction must not affect which hashes
 // the model accepts.
 func TestReplayRollsBackCompaction(t *testing.T) {
-	store, m := modelWithOverwrittenKey(t), modelWithOverwrittenKey(t)
-	compact, put := &evaluate.Compact{Revision: 2}, &evaluate.Put{Key: []byte("k")}
+	store := modelWithOverwrittenKey(t)
+	m := modelWithOverwrittenKey(t)
+	compact := &evaluate.Compact{Revision: 2}
+	put := &evaluate.Put{Key: []byte("k")}
 	require.Error(t, (&sim.Replay{Model: m, UpTo: 3, Calls: []*sim.Call{
 		{Op: compact, Err: mvcc.ErrCompacted, Begin: 1, End: 2},
 	}}).Run())

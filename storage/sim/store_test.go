@@ -66,7 +66,8 @@ type storeTarget struct {
 func newStoreTarget(tb testing.TB, seed uint64) *storeTarget {
 	tb.Helper()
 	s := &storeTarget{tb: tb, rng: rand.New(rand.NewPCG(seed, 2))}
-	s.disk, s.maxListed = newDisk(s.rng), s.rng.IntN(4)
+	s.disk = newDisk(s.rng)
+	s.maxListed = s.rng.IntN(4)
 	require.NoError(tb, s.open())
 	return s
 }
@@ -280,7 +281,8 @@ func (s *storeTarget) Crash(rng *rand.Rand) error {
 	if err := s.db.Close(); err != nil {
 		return err
 	}
-	s.disk, s.eval = left, nil
+	s.disk = left
+	s.eval = nil
 	return s.open()
 }
 

@@ -47,7 +47,8 @@ func newWorkerPool(seed uint64, recorder *sim.Recorder, target *memberTarget, mo
 		}
 		w.gen.Keys = nil
 		w.gen.LeaseBase = int64(i * leasesPerWorker)
-		shared, own := []string{"\x00", "s", "s\x00", "s/1", "\xff"}, []string{"w%d", "w%d\x00", "w%d/1", "w%d/2"}
+		shared := []string{"\x00", "s", "s\x00", "s/1", "\xff"}
+		own := []string{"w%d", "w%d\x00", "w%d/1", "w%d/2"}
 		if target.routes != nil {
 			shared = []string{"/registry/events/s", "/registry/minions/s", "/registry/pods/s", "/registry/pods0"}
 			own = []string{"/registry/events/%d", "/registry/leases/%d", "/registry/pods/%d", "/registry/pods/%d/1", "w%d"}
@@ -236,7 +237,8 @@ func (p *changePoller) check(history []*mvccpb.Event) error {
 		})
 		// Compare only the last event of each key in each revision. A compaction at r.from may have removed a key's
 		// earlier events in that revision.
-		got, want := lastEventPerKey(r.events), lastEventPerKey(want)
+		got := lastEventPerKey(r.events)
+		want = lastEventPerKey(want)
 		if got, want := sim.FormatEvents(got, false), sim.FormatEvents(want, false); got != want {
 			return fmt.Errorf("the changes from %d to %d were read as\n%s\nnot\n%s", r.from, r.to, got, want)
 		}

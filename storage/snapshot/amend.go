@@ -43,7 +43,10 @@ func (f *File) SetAlarm(row []byte, isRaised bool) {
 func (f *File) SetCompacted(revision int64) { f.amendedCompaction = revision }
 
 // DropAmendments makes the File return only what is stored.
-func (f *File) DropAmendments() { f.amended, f.amendedCompaction = nil, 0 }
+func (f *File) DropAmendments() {
+	f.amended = nil
+	f.amendedCompaction = 0
+}
 
 func (f *File) amend(bucket string, key, value []byte) {
 	if f.amended == nil {

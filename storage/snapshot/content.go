@@ -66,7 +66,9 @@ func (f *File) Content(ctx context.Context) (c Content, err error) {
 		_, err := fmt.Fprintln(sum, l.ID, max(l.TTL, greatestMinTTL))
 		return err
 	})
-	c.Revision, c.Keys, c.Tables = max(last, c.Compacted, mvcc.FirstRevision), keys.total, sum.Sum64()
+	c.Revision = max(last, c.Compacted, mvcc.FirstRevision)
+	c.Keys = keys.total
+	c.Tables = sum.Sum64()
 	c.Logins = xxhash.Sum64String(fmt.Sprint(tables[bucketAuthUsers]))
 	return c, err
 }

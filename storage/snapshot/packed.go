@@ -60,7 +60,10 @@ func unlinkEarly(f *os.File) (path string, cleanup func()) {
 	if _, err := os.Stat(path); err == nil && os.Remove(f.Name()) == nil {
 		return path, func() { _ = f.Close() }
 	}
-	return f.Name(), func() { _, _ = f.Close(), os.Remove(f.Name()) }
+	return f.Name(), func() {
+		_ = f.Close()
+		_ = os.Remove(f.Name())
+	}
 }
 
 // newDecompressor returns a reader of a compressed file's content, or nil if the file is not compressed.

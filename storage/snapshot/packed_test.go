@@ -35,7 +35,8 @@ func TestUnpack(t *testing.T) {
 	_, err := w.Write([]byte("a snapshot"))
 	require.NoError(t, err)
 	require.NoError(t, w.Close())
-	files, unpacked := t.TempDir(), t.TempDir()
+	files := t.TempDir()
+	unpacked := t.TempDir()
 	t.Setenv("TMPDIR", unpacked)
 	for name, c := range map[string]struct {
 		content []byte

@@ -223,7 +223,8 @@ func TestBatches(t *testing.T) {
 				}
 				v := mvcc.Version{Rev: mvcc.Revision{Main: rev, Sub: sub}, Key: []byte(key), Head: h}
 				if heads[key].Version > 0 && rng.IntN(5) == 0 {
-					v.Tombstone, v.Head = true, mvcc.Head{}
+					v.Tombstone = true
+					v.Head = mvcc.Head{}
 					e.Delete(sub, v.Key, 0)
 				} else {
 					v.Value = bytes.Repeat([]byte{byte(rev)}, size)

@@ -79,6 +79,7 @@ func (f *File) status(ctx context.Context) (s Status, err error) {
 			return s, err
 		}
 	}
-	s.Hash, s.TotalKey = sum.Sum32(), len(keys)
+	s.Hash = sum.Sum32()
+	s.TotalKey = len(keys)
 	return s, nil
 }

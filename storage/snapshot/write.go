@@ -202,7 +202,8 @@ func (wr *Writer) fillKeys(ctx context.Context, w *bolt.Writer) error {
 
 // fillCluster writes the cluster's membership and metadata to the snapshot.
 func (wr *Writer) fillCluster(w *bolt.Writer) error {
-	members, removed := map[string][]byte{}, map[string][]byte{}
+	members := map[string][]byte{}
+	removed := map[string][]byte{}
 	for _, m := range wr.src.Members {
 		row, err := json.Marshal(m)
 		if err != nil {

@@ -71,12 +71,14 @@ func (h Histogram) Quantile(q float64) float64 {
 	if h.Count() <= 0 {
 		return math.NaN()
 	}
-	low, below := 0.0, 0.0
+	low := 0.0
+	below := 0.0
 	for _, bound := range slices.Sorted(maps.Keys(h.Buckets)) {
 		n := h.Buckets[bound]
 		switch {
 		case n < rank:
-			low, below = bound, n
+			low = bound
+			below = n
 		case math.IsInf(bound, 1):
 			return low
 		case n == below:

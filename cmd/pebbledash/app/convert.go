@@ -26,8 +26,10 @@ func runConversion(ctx context.Context, env *Env, cfg member.Config) error {
 	status.Store(new("this member is reading its files"))
 	stop := serveProbes(env, telemetry.NewRegistry(), "conversion", func() member.RepairStatus { return member.RepairStatus{Summary: *status.Load()} })
 	defer stop()
-	cfg.Events, cfg.WrapReader = nil, nil // The watch cache does not run.
-	cfg.Registerer = nil                  // The member that called this has registered the same metrics.
+	// The watch cache does not run.
+	cfg.Events = nil
+	cfg.WrapReader = nil
+	cfg.Registerer = nil // The member that called this has registered the same metrics.
 	err := folderOf(env.Config).Run(ctx, convert.Config{
 		Member:   cfg,
 		OnStatus: func(text string) { status.Store(&text) },

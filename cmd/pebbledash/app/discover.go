@@ -30,6 +30,8 @@ func (r *runner) discover(ctx context.Context, cfg *options.CompletedConfig, log
 	if err != nil {
 		return err
 	}
-	cfg.InitialCluster, cfg.InitialClusterToken, cfg.InitialName = found.Members, found.Token, found.Self
+	cfg.InitialCluster = found.Members
+	cfg.InitialClusterToken = found.Token
+	cfg.InitialName = found.Self
 	return nil
 }

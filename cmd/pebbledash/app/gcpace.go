@@ -30,12 +30,15 @@ const (
 	shrinkDelay = 5 * time.Second
 	// The garbage collector is busy if it runs more than highGCRate times per second. It is mostly idle only if it runs
 	// less than lowGCRate times per second.
-	highGCRate, lowGCRate = 4.0, 1.0
+	highGCRate = 4.0
+	lowGCRate  = 1.0
 	// These rates take their place below smallHeadroom.
-	smallHighGCRate, smallLowGCRate = 0.5, 0.125
+	smallHighGCRate = 0.5
+	smallLowGCRate  = 0.125
 	// The collector is also busy if it marks more than highMarkRate bytes of live heap per second. It is mostly idle
 	// only if it marks less than lowMarkRate bytes per second.
-	highMarkRate, lowMarkRate = 64 << 20, 16 << 20
+	highMarkRate = 64 << 20
+	lowMarkRate  = 16 << 20
 )
 
 // pacer chooses the headroom: how far the heap may grow between two garbage collections. It is not safe for concurrent
@@ -85,7 +88,8 @@ func (p *pacer) headroomFloor() uint64 { return max(minHeadroom, p.live/minHeadr
 
 func (p *pacer) set(headroom uint64) {
 	p.headroom = max(min(headroom, p.live+extraHeadroom), p.headroomFloor())
-	p.elapsed, p.collections = 0, 0
+	p.elapsed = 0
+	p.collections = 0
 }
 
 // paceHeap adjusts the GC percentage until ctx is done.
@@ -111,7 +115,8 @@ func paceHeap(ctx context.Context, c clock.Clock, read func() (collections, live
 		} else {
 			timer.Reset(paceInterval)
 		}
-		at, before = now, collections
+		at = now
+		before = collections
 		// Skip changes below 10%, because setting the GC percentage stops the world.
 		if wanted*10 < percent*9 || wanted*10 > percent*11 {
 			percent = wanted

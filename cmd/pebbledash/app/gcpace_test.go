@@ -74,7 +74,8 @@ func TestPaceHeap(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	ctx, cancel := context.WithCancel(t.Context())
 	type reading struct{ collections, live uint64 }
-	readings, set := make(chan reading), make(chan int, 1)
+	readings := make(chan reading)
+	set := make(chan int, 1)
 	var worker sync.WaitGroup
 	worker.Go(func() {
 		paceHeap(ctx, clk, func() (uint64, uint64) {

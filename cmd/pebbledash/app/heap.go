@@ -14,7 +14,8 @@ const (
 	idleInterval = 10 * time.Second
 	// A collection is forced only if it could return as much to the operating system as it has to mark. That amount is
 	// kept between minReturnBytes and ampleReturnBytes.
-	minReturnBytes, ampleReturnBytes = 16 << 20, 64 << 20
+	minReturnBytes   = 16 << 20
+	ampleReturnBytes = 64 << 20
 )
 
 // heapUse is a sample of the heap's statistics.
@@ -35,7 +36,10 @@ func readHeap() heapUse {
 		{Name: "/gc/heap/live:bytes"},
 	}
 	metrics.Read(s)
-	cycles, objects, free, live := s[0].Value.Uint64(), s[1].Value.Uint64(), s[2].Value.Uint64(), s[3].Value.Uint64()
+	cycles := s[0].Value.Uint64()
+	objects := s[1].Value.Uint64()
+	free := s[2].Value.Uint64()
+	live := s[3].Value.Uint64()
 	return heapUse{cycles, objects + free - min(live, objects), live}
 }
 

@@ -118,7 +118,8 @@ func closeAll(ls []Listener) error {
 
 // listen opens every socket. On error some sockets may remain open, and the caller must close them.
 func (e *Env) listen(cs *certificates) error {
-	clientTLS, peerTLS := cs.clients.Server(), cs.members.Server()
+	clientTLS := cs.clients.Server()
+	peerTLS := cs.members.Server()
 	e.PeerDialTLS = cs.members.ClientConfig
 	var err error
 	if e.ClientListeners, err = listen(e.Config.ListenClientURLs, clientTLS); err != nil {
@@ -133,7 +134,8 @@ func (e *Env) listen(cs *certificates) error {
 	if e.OperatorListeners, err = listen(e.Config.ListenOperatorsURLs, cs.clients.ServerRequestingCert()); err != nil {
 		return err
 	}
-	e.VerifyClient, e.ClientCerts = cs.clients.Verify, cs.clients.ClientCerts
+	e.VerifyClient = cs.clients.Verify
+	e.ClientCerts = cs.clients.ClientCerts
 	e.PeerListeners, err = listen(e.Config.ListenPeerURLs, peerTLS)
 	return err
 }

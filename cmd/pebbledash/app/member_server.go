@@ -161,7 +161,8 @@ func open(ctx context.Context, env *Env) (server, error) {
 
 // openOperators creates the operators' API and the console.
 func (s *memberServer) openOperators() (err error) {
-	env, c := s.env, s.env.Config
+	env := s.env
+	c := s.env.Config
 	s.operators, err = operators.New(operators.Config{
 		Source: s.member, AcquireHistorySlot: s.gateway.AcquireHistorySlot, Caller: s.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes,
 		Search: s.gateway.Search, Kubeconfig: c.OperatorsKubeconfig, CheckHost: s.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
@@ -195,7 +196,8 @@ func (s *memberServer) openOperators() (err error) {
 // memberConfig returns the member's configuration.
 // REQUIRES: s.hub and s.traces are set.
 func (s *memberServer) memberConfig(ver string) member.Config {
-	env, c := s.env, s.env.Config
+	env := s.env
+	c := s.env.Config
 	return member.Config{
 		Dir:                     member.FilesDir(c.DataDir),
 		WALDir:                  options.SeparateWALDir(c.DataDir, c.WALDir),
@@ -251,7 +253,8 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 // gatewayConfig returns the gateway's configuration.
 // REQUIRES: s.hub and s.traces are set.
 func (s *memberServer) gatewayConfig(ver string, limits *admission.Limiter, tokens auth.TokensFactory) gateway.Config {
-	env, c := s.env, s.env.Config
+	env := s.env
+	c := s.env.Config
 	return gateway.Config{
 		MaxRequestBytes:       c.MaxRequestBytes,
 		RequestMemoryBytes:    requestMemory(s.memoryBytes),
@@ -339,7 +342,8 @@ func newHub(env *Env, planes *route.Planes, memoryBytes int64) *watchcache.Hub {
 	cfg := watchcache.Config{Registerer: env.Registry, PreviousBytes: int(c.WatchCacheBytes / 2)}
 	fitWatches(&cfg, memoryBytes)
 	if c.WatchCache {
-		cfg.Resources, cfg.MaxBytes = cachedResources(sync.OnceValue(planes.Clone)), c.WatchCacheBytes
+		cfg.Resources = cachedResources(sync.OnceValue(planes.Clone))
+		cfg.MaxBytes = c.WatchCacheBytes
 		cfg.BufferEvents = cmp.Or(c.WatchCacheSize, -1) // To disable the buffer, the flag uses 0 but watchcache expects -1.
 		cfg.KeepsBufferEvents = c.HasWatchCacheSizeFlag()
 		cfg.BufferSizes = map[string]int{}
@@ -411,7 +415,8 @@ const missingMembersDelay = 10 * time.Second
 
 func (s *memberServer) logMissingMembers() {
 	var missing []string
-	members, self := s.member.Members(), s.member.Status().MemberID
+	members := s.member.Members()
+	self := s.member.Status().MemberID
 	for _, m := range members {
 		if m.ID != self && !s.member.IsConnected(m.ID) {
 			missing = append(missing, m.PeerURLs...)

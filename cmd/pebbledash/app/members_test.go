@@ -278,7 +278,8 @@ func TestDiscoveryInDNS(t *testing.T) {
 		{"https", "_etcd-server-ssl-east._tcp.example.test.", []string{"--peer-cert-file=" + certs.path("domain.crt"), "--peer-key-file=" + certs.path("domain.key")}},
 	} {
 		t.Run(c.scheme, func(t *testing.T) {
-			clients, peers := freeAddresses(t, 3), freeAddresses(t, 3)
+			clients := freeAddresses(t, 3)
+			peers := freeAddresses(t, 3)
 			resolver := serveDNS(t, c.service, peers, dnsmessage.RCodeNameError)
 			var members []*process
 			for i := range clients {
@@ -386,7 +387,8 @@ func TestDiscoveryService(t *testing.T) {
 		require.NoError(t, err)
 	}
 
-	clients, peers := freeAddresses(t, 6), freeAddresses(t, 6)
+	clients := freeAddresses(t, 6)
+	peers := freeAddresses(t, 6)
 	member := func(i int, name, token string) *process {
 		return start(t, nil, "--name="+name, "--data-dir="+t.TempDir(),
 			"--discovery-endpoints=http://"+addr, "--discovery-token="+token,

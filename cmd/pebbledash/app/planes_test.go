@@ -19,8 +19,10 @@ func TestLiteralRoutesStay(t *testing.T) {
 	const stored = "etcd-prefix=/registry core=1 pods=2:/registry/pod,/registry/pod/"
 	literal, err := route.Decode(stored)
 	require.NoError(t, err)
-	dir, names := t.TempDir(), []string{"a", "b", "c", "d"}
-	clients, peers := freeAddresses(t, len(names)), freeAddresses(t, len(names))
+	dir := t.TempDir()
+	names := []string{"a", "b", "c", "d"}
+	clients := freeAddresses(t, len(names))
+	peers := freeAddresses(t, len(names))
 	flags := func(i, size int) []string {
 		var initial []string
 		for j, name := range names[:size] {
@@ -34,7 +36,8 @@ func TestLiteralRoutesStay(t *testing.T) {
 		}
 	}
 	asRelease := func(c *options.CompletedConfig) { c.Routes = literal }
-	a, b := startWith(t, nil, asRelease, flags(0, 3)...), startWith(t, nil, asRelease, flags(1, 3)...)
+	a := startWith(t, nil, asRelease, flags(0, 3)...)
+	b := startWith(t, nil, asRelease, flags(1, 3)...)
 	a.waitReady(t)
 	b.waitReady(t)
 	startEmpty := func(args ...string) {

@@ -28,7 +28,8 @@ var ErrRestart = cli.ErrRestart
 
 // openMember opens the member. During a repair or a conversion it answers probes, and returns ErrRestart on success.
 func openMember(ctx context.Context, env *Env, cfg member.Config) (*member.Member, error) {
-	plain, c := cfg, env.Config
+	plain := cfg
+	c := env.Config
 	cfg.DataDir = c.DataDir
 	cfg.Exchange = func(context.Context) error { return folderOf(c).Recover() }
 	cfg.Convert = func(ctx context.Context) error {

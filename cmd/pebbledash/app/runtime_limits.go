@@ -88,9 +88,11 @@ const (
 	requestShare    = 4
 	minRequestBytes = 32 << 20
 	// By default, a memtable gets 1/memTableShare of the memory limit.
-	memTableShare                  = 128
-	minCacheMiB, maxCacheMiB       = 8, 4096
-	minMemTableMiB, maxMemTableMiB = 4, 32
+	memTableShare  = 128
+	minCacheMiB    = 8
+	maxCacheMiB    = 4096
+	minMemTableMiB = 4
+	maxMemTableMiB = 32
 	// numMemTables is the number of Pebble memtables to reserve memory for: two for the state, and four for the raft
 	// log. (Older data directories keep the raft log in Pebble.) Further memtables take their memory from the block
 	// cache.
@@ -123,7 +125,8 @@ func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) int64 {
 	heap := fitMemory(c, limit)
 	reason := "the heap gets the remainder of the cgroup memory limit"
 	if os.Getenv("GOMEMLIMIT") != "" {
-		heap, reason = debug.SetMemoryLimit(-1), "GOMEMLIMIT is set"
+		heap = debug.SetMemoryLimit(-1)
+		reason = "GOMEMLIMIT is set"
 	} else {
 		debug.SetMemoryLimit(heap)
 	}

@@ -22,7 +22,8 @@ type certificates struct{ clients, members *serving.TLS }
 
 // newCertificates loads the configured certificates, and creates self-signed ones if the flags ask for them.
 func newCertificates(c *options.CompletedConfig, logger *slog.Logger, clk clock.Clock) (*certificates, error) {
-	clients, members := c.TLS, c.PeerTLS
+	clients := c.TLS
+	members := c.PeerTLS
 	if c.AutoTLS && clients.CertFile == "" {
 		urls := slices.Concat(c.ListenClientURLs, c.ListenMetricsURLs, c.ListenOperatorsURLs, c.AdvertiseClientURLs,
 			c.GroupListenClientURLs.URLs())

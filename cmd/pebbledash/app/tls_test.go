@@ -99,11 +99,15 @@ func certPool(certs ...tls.Certificate) *x509.CertPool {
 	return pool
 }
 
-const eventuallyTimeout, eventuallyTick = 20 * time.Second, 5 * time.Millisecond
+const (
+	eventuallyTimeout = 20 * time.Second
+	eventuallyTick    = 5 * time.Millisecond
+)
 
 func TestTLS(t *testing.T) {
 	p := &pki{dir: t.TempDir()}
-	old, alice := p.issue(t, "server"), p.issue(t, "alice")
+	old := p.issue(t, "server")
+	alice := p.issue(t, "alice")
 	r := startServer(t, testConfig(t,
 		"--listen-client-urls=https://127.0.0.1:0", "--listen-metrics-urls=https://127.0.0.1:0",
 		"--cert-file="+p.path("server.crt"), "--key-file="+p.path("server.key"),
@@ -145,7 +149,8 @@ func TestTLS(t *testing.T) {
 // renewed certificates and CAs without a restart.
 func TestPeerTLS(t *testing.T) {
 	p := &pki{dir: t.TempDir()}
-	cert, mallory := p.issue(t, "member"), p.issue(t, "mallory")
+	cert := p.issue(t, "member")
+	mallory := p.issue(t, "mallory")
 	ca := func(certs ...tls.Certificate) {
 		var blocks []*pem.Block
 		for _, c := range certs {
@@ -159,7 +164,8 @@ func TestPeerTLS(t *testing.T) {
 		"--peer-cert-file="+p.path("member.crt"), "--peer-key-file="+p.path("member.key"),
 		"--peer-client-cert-auth", "--peer-trusted-ca-file="+p.path("ca.crt"),
 	))
-	address, dial := r.server.env.PeerListeners[0].Addr().String(), r.server.env.PeerDialTLS
+	address := r.server.env.PeerListeners[0].Addr().String()
+	dial := r.server.env.PeerDialTLS
 	_, err := fetchServerCert(t, address, dial())
 	require.NoError(t, err)
 	_, err = fetchServerCert(t, address, &tls.Config{RootCAs: certPool(cert)})

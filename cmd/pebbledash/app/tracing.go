@@ -59,7 +59,8 @@ func newTraceExporter(c *options.CompletedConfig, logger *slog.Logger) (*traceEx
 		if config, err = readTracingConfig(t.ConfigFile); err != nil {
 			return nil, err
 		}
-		t.ServiceName, t.InstanceID = serviceName, c.Name
+		t.ServiceName = serviceName
+		t.InstanceID = c.Name
 	case t.Address == "":
 		return nil, nil //nolint:nilnil // Tracing is disabled.
 	}

@@ -114,7 +114,11 @@ func TestAuth(t *testing.T) {
 	userGrant := func(user, role string) *pb.AuthUserGrantRoleRequest {
 		return &pb.AuthUserGrantRoleRequest{User: user, Role: role}
 	}
-	const read, write, readWrite = authpb.Permission_READ, authpb.Permission_WRITE, authpb.Permission_READWRITE
+	const (
+		read      = authpb.Permission_READ
+		write     = authpb.Permission_WRITE
+		readWrite = authpb.Permission_READWRITE
+	)
 	runStepsAs(t, m, "", []step{
 		{"it is off", &pb.AuthStatusRequest{}, "rev=1 enabled=false auth=1"},
 		{"nobody can authenticate", &pb.AuthenticateRequest{Name: "root", Password: "r"}, "FailedPrecondition: etcdserver: authentication is not enabled"},
@@ -167,7 +171,9 @@ func TestAuth(t *testing.T) {
 	})
 	runStepsAs(t, m, "made.up", []step{{"a token that is none", get("a"), invalid}})
 
-	alice, bob, root := m.token(t, "alice", "a"), m.token(t, "bob", "b"), m.token(t, "root", "r")
+	alice := m.token(t, "alice", "a")
+	bob := m.token(t, "bob", "b")
+	root := m.token(t, "root", "r")
 	runStepsAs(t, m, alice, []step{
 		{"alice reads", get("a"), "rev=3 count=1 [a=1@2/2/1]"},
 		{"all that she may", list("a", "d"), "rev=3 count=1 [a=1@2/2/1]"},
@@ -228,7 +234,8 @@ func TestAuth(t *testing.T) {
 	require.NoError(t, m.Restart(t.Context()))
 	runStepsAs(t, m, "", []step{{"it is on after a restart", get("a"), nobody}})
 	runStepsAs(t, m, alice, []step{{"tokens do not outlive one", get("a"), invalid}})
-	alice, root = m.token(t, "alice", "a"), m.token(t, "root", "r")
+	alice = m.token(t, "alice", "a")
+	root = m.token(t, "root", "r")
 	runStepsAs(t, m, root, []step{
 		{"switching it on did not count", &pb.AuthStatusRequest{}, "rev=7 enabled=true auth=12"},
 		{"a password", &pb.AuthUserChangePasswordRequest{Name: "alice", Password: "new"}, "rev=7"},

@@ -107,7 +107,8 @@ func TestHash(t *testing.T) {
 			require.NoError(t, err)
 			return r.Hash
 		}
-		h13, h12 := hash(13), hash(12)
+		h13 := hash(13)
+		h12 := hash(12)
 		require.NotEqual(t, h12, h13)
 		require.Equal(t, h13, hash(0))
 		m.must(t, put("x", "1"), "rev=14")
@@ -216,7 +217,8 @@ func TestSnapshot(t *testing.T) {
 		all.Write(r.Blob)
 	}
 	require.Zero(t, remaining)
-	file, sum := all.Bytes()[:all.Len()-sha256.Size], all.Bytes()[all.Len()-sha256.Size:]
+	file := all.Bytes()[:all.Len()-sha256.Size]
+	sum := all.Bytes()[all.Len()-sha256.Size:]
 	want := sha256.Sum256(file)
 	require.Equal(t, want[:], sum)
 	require.Greater(t, len(file), 500*1000)
@@ -241,7 +243,10 @@ func TestCluster(t *testing.T) {
 	// With the strict check, etcd refuses to reconfigure a cluster that is younger than 5 seconds.
 	m := start(t, "--strict-reconfig-check=false")
 	me := fmt.Sprintf("%q [%s] [%s] me", "default", m.PeerURL(), m.Endpoint())
-	const learner, learner2 = "http://127.0.0.1:1", "http://127.0.0.1:2"
+	const (
+		learner  = "http://127.0.0.1:1"
+		learner2 = "http://127.0.0.1:2"
+	)
 	peer := func(urls ...string) *pb.MemberAddRequest {
 		return &pb.MemberAddRequest{PeerURLs: urls, IsLearner: true}
 	}

@@ -44,7 +44,10 @@ func (m *member) awaitVersion(t *testing.T) {
 func TestHTTP(t *testing.T) {
 	t.Parallel()
 	m := start(t)
-	const get, post = http.MethodGet, http.MethodPost
+	const (
+		get  = http.MethodGet
+		post = http.MethodPost
+	)
 	tellHTTP := func(name, method, path, body, want string) {
 		t.Run(name, func(t *testing.T) {
 			registerCase(t)

@@ -140,7 +140,10 @@ func TestClientConcurrency(t *testing.T) {
 	}
 	t.Run("a lock", func(t *testing.T) {
 		registerCase(t)
-		const holders, rounds = 4, 10
+		const (
+			holders = 4
+			rounds  = 10
+		)
 		var g errgroup.Group
 		held := 0 // guarded only by the etcd lock
 		for range holders {
@@ -164,8 +167,10 @@ func TestClientConcurrency(t *testing.T) {
 	})
 	t.Run("an election", func(t *testing.T) {
 		registerCase(t)
-		one, two := session(t), session(t)
-		first, second := concurrency.NewElection(one, "/election"), concurrency.NewElection(two, "/election")
+		one := session(t)
+		two := session(t)
+		first := concurrency.NewElection(one, "/election")
+		second := concurrency.NewElection(two, "/election")
 		require.NoError(t, first.Campaign(timeoutContext(t), "one"))
 		leader, err := second.Leader(timeoutContext(t))
 		require.NoError(t, err)
@@ -181,7 +186,10 @@ func TestClientConcurrency(t *testing.T) {
 	})
 	t.Run("transactional memory", func(t *testing.T) {
 		registerCase(t)
-		const workers, rounds = 4, 25
+		const (
+			workers = 4
+			rounds  = 25
+		)
 		var g errgroup.Group
 		for range workers {
 			g.Go(func() error {

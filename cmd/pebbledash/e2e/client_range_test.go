@@ -56,10 +56,15 @@ func TestRange(t *testing.T) {
 	m := start(t)
 	m.fixture(t)
 	const (
-		key, version, create = pb.RangeRequest_KEY, pb.RangeRequest_VERSION, pb.RangeRequest_CREATE
-		mod, value           = pb.RangeRequest_MOD, pb.RangeRequest_VALUE
+		key     = pb.RangeRequest_KEY
+		version = pb.RangeRequest_VERSION
+		create  = pb.RangeRequest_CREATE
+		mod     = pb.RangeRequest_MOD
+		value   = pb.RangeRequest_VALUE
 
-		none, ascend, descend = pb.RangeRequest_NONE, pb.RangeRequest_ASCEND, pb.RangeRequest_DESCEND
+		none    = pb.RangeRequest_NONE
+		ascend  = pb.RangeRequest_ASCEND
+		descend = pb.RangeRequest_DESCEND
 	)
 	runSteps(t, m, []step{
 		// Key ranges.
@@ -175,7 +180,9 @@ func (m *member) drain(t *testing.T, rs pb.KV_RangeStreamClient, whole *pb.Range
 			require.Zero(t, r.Count, "the count comes with the header")
 			require.False(t, r.More, "more comes with the header")
 		}
-		whole.Header, whole.Count, whole.More = r.Header, r.Count, r.More
+		whole.Header = r.Header
+		whole.Count = r.Count
+		whole.More = r.More
 		whole.Kvs = append(whole.Kvs, r.Kvs...)
 	}
 }
@@ -266,7 +273,10 @@ func TestRangeStreamIsASnapshot(t *testing.T) {
 	m := start(t)
 	// Write more data than the flow-control windows hold, so that the server cannot send it all before the keys are
 	// deleted.
-	const keys, size = 100, 100 << 10
+	const (
+		keys = 100
+		size = 100 << 10
+	)
 	rev := m.putKeys(t, keys, size)
 	whole := m.stream(t, list("k", "l"))
 

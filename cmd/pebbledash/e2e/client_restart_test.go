@@ -36,7 +36,8 @@ func TestRestart(t *testing.T) {
 			m.must(t, compact(6), "rev=14")
 
 			end(t, m)
-			clusterID, memberID := m.clusterID, m.memberID
+			clusterID := m.clusterID
+			memberID := m.memberID
 			require.NoError(t, m.Restart(t.Context()))
 			m.connect(t)
 			require.Equal(t, clusterID, m.clusterID)
@@ -79,7 +80,10 @@ func TestKillWhileWriting(t *testing.T) {
 	registerCase(t)
 	m := start(t)
 	acknowledged := int64(1) // The revision of the last acknowledged put.
-	const kills, writesBetween = 5, 200
+	const (
+		kills         = 5
+		writesBetween = 200
+	)
 	for range kills {
 		for range writesBetween {
 			r, err := pb.NewKVClient(m.conn).Put(timeoutContext(t), put("k", fmt.Sprint(acknowledged+1)))

@@ -69,7 +69,8 @@ func (m *member) connect(t *testing.T) {
 
 	status, err := pb.NewMaintenanceClient(m.conn).Status(timeoutContext(t), &pb.StatusRequest{})
 	require.NoError(t, err)
-	m.clusterID, m.memberID = status.Header.ClusterId, status.Header.MemberId
+	m.clusterID = status.Header.ClusterId
+	m.memberID = status.Header.MemberId
 	require.NotZero(t, m.clusterID)
 	require.NotZero(t, m.memberID)
 }
@@ -129,7 +130,9 @@ func requestText(req proto.Message) string {
 
 // callAndRender sends any unary request and renders the response or the error.
 func (m *member) callAndRender(ctx context.Context, req proto.Message) string {
-	kv, lease, cluster := pb.NewKVClient(m.conn), pb.NewLeaseClient(m.conn), pb.NewClusterClient(m.conn)
+	kv := pb.NewKVClient(m.conn)
+	lease := pb.NewLeaseClient(m.conn)
+	cluster := pb.NewClusterClient(m.conn)
 	maintenance := pb.NewMaintenanceClient(m.conn)
 	switch req := req.(type) {
 	case *pb.RangeRequest:
@@ -259,13 +262,17 @@ func (m *member) renderTxn(r *pb.TxnResponse) string {
 		var body string
 		switch op := op.Response.(type) {
 		case *pb.ResponseOp_ResponseRange:
-			h, body = op.ResponseRange.Header, m.renderRange(op.ResponseRange)
+			h = op.ResponseRange.Header
+			body = m.renderRange(op.ResponseRange)
 		case *pb.ResponseOp_ResponsePut:
-			h, body = op.ResponsePut.Header, strings.TrimSpace("put "+m.renderPut(op.ResponsePut))
+			h = op.ResponsePut.Header
+			body = strings.TrimSpace("put " + m.renderPut(op.ResponsePut))
 		case *pb.ResponseOp_ResponseDeleteRange:
-			h, body = op.ResponseDeleteRange.Header, m.renderDelete(op.ResponseDeleteRange)
+			h = op.ResponseDeleteRange.Header
+			body = m.renderDelete(op.ResponseDeleteRange)
 		case *pb.ResponseOp_ResponseTxn:
-			h, body = op.ResponseTxn.Header, m.renderTxn(op.ResponseTxn)
+			h = op.ResponseTxn.Header
+			body = m.renderTxn(op.ResponseTxn)
 		}
 		s += " {"
 		if h.GetRevision() != 0 {

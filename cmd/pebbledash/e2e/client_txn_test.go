@@ -48,15 +48,20 @@ func cmp(key, what, how string, with any) *pb.Compare {
 	text, _ := with.(string)
 	switch what {
 	case "version":
-		c.Target, c.TargetUnion = pb.Compare_VERSION, &pb.Compare_Version{Version: int64(number)}
+		c.Target = pb.Compare_VERSION
+		c.TargetUnion = &pb.Compare_Version{Version: int64(number)}
 	case "create":
-		c.Target, c.TargetUnion = pb.Compare_CREATE, &pb.Compare_CreateRevision{CreateRevision: int64(number)}
+		c.Target = pb.Compare_CREATE
+		c.TargetUnion = &pb.Compare_CreateRevision{CreateRevision: int64(number)}
 	case "mod":
-		c.Target, c.TargetUnion = pb.Compare_MOD, &pb.Compare_ModRevision{ModRevision: int64(number)}
+		c.Target = pb.Compare_MOD
+		c.TargetUnion = &pb.Compare_ModRevision{ModRevision: int64(number)}
 	case "lease":
-		c.Target, c.TargetUnion = pb.Compare_LEASE, &pb.Compare_Lease{Lease: int64(number)}
+		c.Target = pb.Compare_LEASE
+		c.TargetUnion = &pb.Compare_Lease{Lease: int64(number)}
 	case "value":
-		c.Target, c.TargetUnion = pb.Compare_VALUE, &pb.Compare_Value{Value: b(text)}
+		c.Target = pb.Compare_VALUE
+		c.TargetUnion = &pb.Compare_Value{Value: b(text)}
 	default:
 		panic("cannot compare " + what)
 	}

@@ -218,7 +218,11 @@ func TestWatchRanges(t *testing.T) {
 	m.must(t, put("c", "1"), "rev=5")
 	m.must(t, put("\x00", "1"), "rev=6")
 	const (
-		onA, onB, onBB, onC, on0 = "put a=1@2/2/1", "put b=1@3/3/1", "put bb=1@4/4/1", "put c=1@5/5/1", "put \\0=1@6/6/1"
+		onA  = "put a=1@2/2/1"
+		onB  = "put b=1@3/3/1"
+		onBB = "put bb=1@4/4/1"
+		onC  = "put c=1@5/5/1"
+		on0  = "put \\0=1@6/6/1"
 	)
 	for _, c := range []struct {
 		name string
@@ -364,10 +368,12 @@ func TestWatchMany(t *testing.T) {
 		w.create(t, watchKey(fmt.Sprintf("k%03d", i)))
 		w.expect(t, fmt.Sprintf("#%d created rev=1", i))
 	}
-	want, got := map[string]int{}, map[string]int{}
+	want := map[string]int{}
+	got := map[string]int{}
 	for round := range 2 {
 		for i := range watches {
-			key, rev := fmt.Sprintf("k%03d", i), 2+round*watches+i
+			key := fmt.Sprintf("k%03d", i)
+			rev := 2 + round*watches + i
 			m.must(t, put(key, "x"), fmt.Sprintf("rev=%d", rev))
 			want[fmt.Sprintf("#%d put %s=x@%d/%d/%d", i, key, 2+i, rev, round+1)]++
 		}
@@ -430,8 +436,13 @@ func TestWatchFilters(t *testing.T) {
 	t.Parallel()
 	registerCase(t)
 	m := start(t)
-	const noPut, noDelete = pb.WatchCreateRequest_NOPUT, pb.WatchCreateRequest_NODELETE
-	deletions, puts, nothing := m.watch(t), m.watch(t), m.watch(t)
+	const (
+		noPut    = pb.WatchCreateRequest_NOPUT
+		noDelete = pb.WatchCreateRequest_NODELETE
+	)
+	deletions := m.watch(t)
+	puts := m.watch(t)
+	nothing := m.watch(t)
 	deletions.create(t, &pb.WatchCreateRequest{Key: b("a"), RangeEnd: b("z"), Filters: []pb.WatchCreateRequest_FilterType{noPut}})
 	puts.create(t, &pb.WatchCreateRequest{Key: b("a"), RangeEnd: b("z"), Filters: []pb.WatchCreateRequest_FilterType{noDelete}, PrevKv: true})
 	nothing.create(t, &pb.WatchCreateRequest{Key: b("a"), RangeEnd: b("z"), Filters: []pb.WatchCreateRequest_FilterType{noPut, noDelete}})
@@ -539,7 +550,10 @@ func TestWatchProgressNeverRunsAhead(t *testing.T) {
 	t.Parallel()
 	registerCase(t)
 	m := start(t)
-	const writers, writes = 4, 250
+	const (
+		writers = 4
+		writes  = 250
+	)
 	w := m.watch(t)
 	w.create(t, watchRange("k", "l"))
 	w.expect(t, "#0 created rev=1")
@@ -556,7 +570,8 @@ func TestWatchProgressNeverRunsAhead(t *testing.T) {
 			return nil
 		})
 	}
-	last, notified := int64(1), 0
+	last := int64(1)
+	notified := 0
 	for last < 1+writers*writes || notified == 0 {
 		w.requestProgress(t)
 		r := w.next(t)
@@ -578,14 +593,18 @@ func TestWatchFragment(t *testing.T) {
 	t.Parallel()
 	registerCase(t)
 	m := start(t)
-	const keys, size = 3, 450 << 10
+	const (
+		keys = 3
+		size = 450 << 10
+	)
 	big := string(make([]byte, size))
 	var write []*pb.RequestOp
 	for i := range keys {
 		write = append(write, op(put(fmt.Sprintf("k%d", i), big)))
 	}
 	m.must(t, txn(nil, write, nil), "rev=2 then"+strings.Repeat(" {rev=2 put}", keys))
-	whole, parts := m.watch(t), m.watch(t)
+	whole := m.watch(t)
+	parts := m.watch(t)
 	whole.create(t, &pb.WatchCreateRequest{Key: b("k"), RangeEnd: b("l"), PrevKv: true})
 	whole.expect(t, "#0 created rev=2")
 	parts.create(t, &pb.WatchCreateRequest{Key: b("k"), RangeEnd: b("l"), PrevKv: true, Fragment: true})
@@ -627,7 +646,10 @@ func TestWatchSlowReader(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, r.Created)
 
-	const writes, size = 200, 64 << 10
+	const (
+		writes = 200
+		size   = 64 << 10
+	)
 	value := string(make([]byte, size))
 	for i := range writes {
 		m.must(t, put("k", value), fmt.Sprintf("rev=%d", i+2))

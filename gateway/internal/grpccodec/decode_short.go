@@ -56,7 +56,9 @@ func (c *Codec) UnmarshalNoCopy(b []byte, v any) bool {
 	case *pb.TxnRequest:
 		t := new(shortTxn)
 		f.txn(t)
-		r.Compare, r.Success, r.Failure = t.txn.Compare, t.txn.Success, t.txn.Failure
+		r.Compare = t.txn.Compare
+		r.Success = t.txn.Success
+		r.Failure = t.txn.Failure
 	default: // Other requests contain no large values, so the regular decoder can copy them cheaply.
 		return false
 	}
@@ -99,7 +101,11 @@ type fieldDecoder struct {
 
 // next returns the tag of the next field, and its value as a number or as bytes. The tag is 0 at the end.
 func (f *fieldDecoder) next() (tag byte, n uint64, v []byte) {
-	const number, length, continuationBit = 0, 2, 0x80
+	const (
+		number          = 0
+		length          = 2
+		continuationBit = 0x80
+	)
 	if len(f.b) == 0 || f.unsupported {
 		return 0, 0, nil
 	}
@@ -193,7 +199,8 @@ func (f *fieldDecoder) txn(t *shortTxn) {
 		case tag == 0:
 			return
 		case tag == 1<<3|2 && t.txn.Compare == nil:
-			t.compares[0], t.txn.Compare = &t.compare, t.compares[:]
+			t.compares[0] = &t.compare
+			t.txn.Compare = t.compares[:]
 			in.compare(t)
 		case tag == 2<<3|2 && t.txn.Success == nil:
 			t.txn.Success = in.op(&t.success)
@@ -234,13 +241,16 @@ func (f *fieldDecoder) op(o *shortOp) []*pb.RequestOp {
 	in := fieldDecoder{b: v}
 	switch tag {
 	case 1<<3 | 2:
-		o.ofGet.RequestRange, o.op.Request = &o.get, &o.ofGet
+		o.ofGet.RequestRange = &o.get
+		o.op.Request = &o.ofGet
 		in.get(&o.get)
 	case 2<<3 | 2:
-		o.ofPut.RequestPut, o.op.Request = &o.put, &o.ofPut
+		o.ofPut.RequestPut = &o.put
+		o.op.Request = &o.ofPut
 		in.put(&o.put)
 	case 3<<3 | 2:
-		o.ofDelete.RequestDeleteRange, o.op.Request = &o.delete, &o.ofDelete
+		o.ofDelete.RequestDeleteRange = &o.delete
+		o.op.Request = &o.ofDelete
 		in.delete(&o.delete)
 	default:
 		f.unsupported = true

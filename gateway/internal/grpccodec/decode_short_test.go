@@ -16,7 +16,8 @@ func decodeBothWays(b []byte) (ours, theirs [4]proto.Message, errs [4][2]error) 
 		pb.KV_Put_FullMethodName, pb.KV_Range_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName,
 	} {
 		req, err := DecodeShort(method, b, new(pb.PutRequest))
-		ours[i], errs[i][0] = req.(proto.Message), err
+		ours[i] = req.(proto.Message)
+		errs[i][0] = err
 	}
 	theirs = [4]proto.Message{new(pb.PutRequest), new(pb.RangeRequest), new(pb.DeleteRangeRequest), new(pb.TxnRequest)}
 	for i, m := range theirs {

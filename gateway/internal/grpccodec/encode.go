@@ -24,9 +24,11 @@ const (
 
 // These protobuf tags are fixed by etcd's protocol.
 const (
-	rangeHeader, rangeKVs, rangeMore = 1<<3 | 2, 2<<3 | 2, 3 << 3
-	RangeCount                       = 4 << 3
-	streamRange                      = 1<<3 | 2
+	rangeHeader = 1<<3 | 2
+	rangeKVs    = 2<<3 | 2
+	rangeMore   = 3 << 3
+	RangeCount  = 4 << 3
+	streamRange = 1<<3 | 2
 )
 
 // sizeRange returns the encoded size of r.
@@ -135,7 +137,9 @@ func (w *listWriter) flush() {
 	} else {
 		rest.Free()
 	}
-	w.chunk, w.b, w.aliases = nil, nil, w.aliases[:0]
+	w.chunk = nil
+	w.b = nil
+	w.aliases = w.aliases[:0]
 }
 
 func (w *listWriter) begin(tag byte, size int) {

@@ -14,15 +14,20 @@ import (
 
 // These protobuf tags are fixed by etcd's protocol.
 const (
-	putPrevious                                = 2<<3 | 2
-	deletedCount, deletedKVs                   = 2 << 3, 3<<3 | 2
-	txnSucceeded, txnAnswers                   = 2 << 3, 3<<3 | 2
-	opRangeAnswer, opPutAnswer, opDeleteAnswer = 1<<3 | 2, 2<<3 | 2, 3<<3 | 2
+	putPrevious    = 2<<3 | 2
+	deletedCount   = 2 << 3
+	deletedKVs     = 3<<3 | 2
+	txnSucceeded   = 2 << 3
+	txnAnswers     = 3<<3 | 2
+	opRangeAnswer  = 1<<3 | 2
+	opPutAnswer    = 2<<3 | 2
+	opDeleteAnswer = 3<<3 | 2
 )
 
 // AppendShort appends the encoding of the response m to b. It returns false if m is too long or of an unsupported type.
 func (c *Codec) AppendShort(b []byte, m any) ([]byte, bool) {
-	to, ok := b, false
+	to := b
+	ok := false
 	switch m := m.(type) {
 	case *pb.PutResponse:
 		to, ok = appendPut(b, m)

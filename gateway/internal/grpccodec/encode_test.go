@@ -71,7 +71,8 @@ func TestEncodeRange(t *testing.T) {
 		}
 		check(r)
 		check(&pb.RangeStreamResponse{RangeResponse: r})
-		put, del := &pb.PutResponse{Header: r.Header}, &pb.DeleteRangeResponse{Header: r.Header, Deleted: r.Count, PrevKvs: r.Kvs}
+		put := &pb.PutResponse{Header: r.Header}
+		del := &pb.DeleteRangeResponse{Header: r.Header, Deleted: r.Count, PrevKvs: r.Kvs}
 		if len(r.Kvs) > 0 {
 			put.PrevKv = r.Kvs[0]
 		}

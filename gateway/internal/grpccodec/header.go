@@ -8,8 +8,11 @@ import (
 
 // These are the protobuf tags of etcd's ResponseHeader.
 const (
-	respHeader                                      = 1<<3 | 2
-	headCluster, headMember, headRevision, headTerm = 1 << 3, 2 << 3, 3 << 3, 4 << 3
+	respHeader   = 1<<3 | 2
+	headCluster  = 1 << 3
+	headMember   = 2 << 3
+	headRevision = 3 << 3
+	headTerm     = 4 << 3
 )
 
 // SizeHeader returns the encoded size of h.

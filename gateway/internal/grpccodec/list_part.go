@@ -52,7 +52,8 @@ func (p *ListPart) Grow(n int) {
 	if p.buffer != nil {
 		p.Pool.Put(p.buffer)
 	}
-	p.buffer, p.B = buffer, b
+	p.buffer = buffer
+	p.B = b
 }
 
 // Take returns the encoded keys and values, and empties p. It returns nil if p has no buffer.
@@ -62,7 +63,10 @@ func (p *ListPart) Take() mem.Buffer {
 		*p.buffer = p.B
 		b = mem.NewBuffer(p.buffer, p.Pool)
 	}
-	p.buffer, p.B, p.Keys, p.Bytes = nil, nil, 0, 0
+	p.buffer = nil
+	p.B = nil
+	p.Keys = 0
+	p.Bytes = 0
 	return b
 }
 
@@ -104,7 +108,8 @@ func (c *RangeChunk) WireBuffers() mem.BufferSlice { return c.buffers }
 // Chunk builds one RangeStream message from the keys in p, and empties p.
 func (p *ListPart) Chunk(end ListEnd) *RangeChunk {
 	c := &RangeChunk{Keys: p.Keys, Bytes: p.Bytes, Count: end.Count}
-	prefix, suffix := AppendAnswerHeader(nil, end.Header), end.AppendSuffix(nil)
+	prefix := AppendAnswerHeader(nil, end.Header)
+	suffix := end.AppendSuffix(nil)
 	head := pbencode.AppendHead(make([]byte, 0, 2*MaxVarintFieldBytes+len(prefix)), streamRange, len(prefix)+len(p.B)+len(suffix))
 	c.buffers = append(make(mem.BufferSlice, 0, 3), mem.SliceBuffer(append(head, prefix...)))
 	if list := p.Take(); list != nil {

@@ -71,7 +71,8 @@ func (l *Loopback) withCaller(
 // RestorePeer returns a context whose peer is the original caller of a loopback call. For any other call it returns ctx
 // unchanged.
 func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.Context {
-	ids, addresses := header[callerKey], header[forwardedFor]
+	ids := header[callerKey]
+	addresses := header[forwardedFor]
 	if len(ids) == 0 && len(addresses) == 0 {
 		return ctx
 	}

@@ -34,7 +34,10 @@ func TestOnlyTrustedCallsRestorePeer(t *testing.T) {
 	}
 	require.Empty(t, l.conns, "a connection was made before its first use")
 
-	const caller, nobody = "192.0.2.1", "bufconn"
+	const (
+		caller = "192.0.2.1"
+		nobody = "bufconn"
+	)
 	ctx, release := l.OnBehalfOf(peer.NewContext(t.Context(), &peer.Peer{Addr: &net.IPAddr{IP: net.ParseIP(caller)}}))
 	require.Equal(t, caller, peerOf(ctx, l.Trusted))
 	require.Equal(t, nobody, peerOf(ctx, l.Untrusted))

@@ -124,11 +124,13 @@ func (b *Budget) grantLocked() {
 
 func (b *Budget) grantKindLocked(k kind) {
 	// These are the least sizes that have been too much. They make a crowd of similar claims cheap to skip.
-	failedWatchBytes, failedOtherBytes := math.MaxInt, math.MaxInt
+	failedWatchBytes := math.MaxInt
+	failedOtherBytes := math.MaxInt
 	for e := b.waiting[k].Front(); e != nil; {
 		w := e.Value.(*waiter)
 		e = e.Next()
-		c, failedBytes := w.claim, &failedOtherBytes
+		c := w.claim
+		failedBytes := &failedOtherBytes
 		if c.isWatch {
 			failedBytes = &failedWatchBytes
 		}

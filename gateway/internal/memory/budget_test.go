@@ -25,7 +25,9 @@ func open(b *Budget) *Claim {
 func TestLargeClaimsLeaveRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := NewBudget(32 * mib)
-		holder, first, second := open(b), open(b), open(b)
+		holder := open(b)
+		first := open(b)
+		second := open(b)
 		require.ErrorIs(t, holder.Need(12*mib+1), ErrTooLarge)
 		require.NoError(t, holder.Need(8*mib))
 		require.ErrorIs(t, first.Need(5*mib), ErrShort)

@@ -58,7 +58,9 @@ type Claim struct {
 
 // Open prepares a zero Claim. The request keeps the given number of copies of its data.
 func (c *Claim) Open(b *Budget, copies, maxSmallBytes int) {
-	c.budget, c.copies, c.maxSmallBytes = b, copies, maxSmallBytes
+	c.budget = b
+	c.copies = copies
+	c.maxSmallBytes = maxSmallBytes
 }
 
 // SetClient names the connection that the claim belongs to. REQUIRES: the claim has not been used.
@@ -262,7 +264,8 @@ func (c *Claim) Rewind() {
 	if c.isUsed.Load() {
 		c.lock()
 		defer c.unlock()
-		c.neededBytes, c.missingBytes = 0, 0
+		c.neededBytes = 0
+		c.missingBytes = 0
 		c.holdLocked(c.kindOf(c.reservedBytes), c.reservedBytes)
 	}
 }
@@ -295,7 +298,9 @@ func (c *Claim) Resize(bytes int) {
 }
 
 func (c *Claim) releaseLocked() {
-	c.neededBytes, c.reservedBytes, c.missingBytes = 0, 0, 0
+	c.neededBytes = 0
+	c.reservedBytes = 0
+	c.missingBytes = 0
 	c.stopWaitingLocked()
 	c.holdLocked(kindSmall, 0)
 }

@@ -31,7 +31,8 @@ func TestEvent(t *testing.T) {
 
 			var joined []byte
 			rest := make([]byte, 0, e.Size())
-			from, calls := 0, 0
+			from := 0
+			calls := 0
 			rest = e.AppendSharing(rest, func(at int, value []byte) {
 				joined = append(append(joined, rest[from:at]...), value...)
 				from = at

@@ -104,7 +104,8 @@ func run(ctx context.Context, plugin, parameter string, request *pluginpb.CodeGe
 		return err
 	}
 	cmd := exec.CommandContext(ctx, "go", "tool", plugin)
-	cmd.Stdin, cmd.Stderr = bytes.NewReader(in), os.Stderr
+	cmd.Stdin = bytes.NewReader(in)
+	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
 		return err

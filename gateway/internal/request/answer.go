@@ -75,7 +75,8 @@ func (a *TxnAnswer) Fill(txn *evaluate.Txn, res *evaluate.Result) *pb.TxnRespons
 		a.opPtrs[0] = &a.ops[0]
 		a.resp.Responses = a.opPtrs[:]
 	default:
-		answers, ptrs := make([]pb.ResponseOp, n), make([]*pb.ResponseOp, n)
+		answers := make([]pb.ResponseOp, n)
+		ptrs := make([]*pb.ResponseOp, n)
 		for i := range answers {
 			ptrs[i] = &answers[i]
 		}

@@ -160,7 +160,8 @@ func fakeTxnResult(txn *evaluate.Txn, succeeded bool) evaluate.Result {
 		r := evaluate.Result{Revision: 5}
 		switch op := op.(type) {
 		case *evaluate.Range:
-			r.KVs, r.Count = kvs, 1
+			r.KVs = kvs
+			r.Count = 1
 		case *evaluate.Put, *evaluate.DeleteRange:
 			r.PrevKVs = kvs
 		case *evaluate.Txn:

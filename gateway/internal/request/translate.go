@@ -143,15 +143,20 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 	// As in etcd, an operand counts as 0 or empty if it is missing or has the wrong type.
 	switch c.Target {
 	case pb.Compare_VERSION:
-		cmp.Target, cmp.Number = evaluate.CompareVersion, c.GetVersion()
+		cmp.Target = evaluate.CompareVersion
+		cmp.Number = c.GetVersion()
 	case pb.Compare_CREATE:
-		cmp.Target, cmp.Number = evaluate.CompareCreate, c.GetCreateRevision()
+		cmp.Target = evaluate.CompareCreate
+		cmp.Number = c.GetCreateRevision()
 	case pb.Compare_MOD:
-		cmp.Target, cmp.Number = evaluate.CompareMod, c.GetModRevision()
+		cmp.Target = evaluate.CompareMod
+		cmp.Number = c.GetModRevision()
 	case pb.Compare_LEASE:
-		cmp.Target, cmp.Number = evaluate.CompareLease, c.GetLease()
+		cmp.Target = evaluate.CompareLease
+		cmp.Number = c.GetLease()
 	case pb.Compare_VALUE:
-		cmp.Target, cmp.Value = evaluate.CompareValue, c.GetValue()
+		cmp.Target = evaluate.CompareValue
+		cmp.Value = c.GetValue()
 	default:
 		// As in etcd, if Target is unknown, the two sides of the comparison count as equal.
 		if c.Result == pb.Compare_NOT_EQUAL || c.Result == pb.Compare_GREATER || c.Result == pb.Compare_LESS {

@@ -37,7 +37,8 @@ func TestToRange(t *testing.T) {
 }
 
 func TestToCompare(t *testing.T) {
-	key, end := []byte("k"), []byte("z")
+	key := []byte("k")
+	end := []byte("z")
 	number := func(target evaluate.CompareTarget, result evaluate.CompareResult, n int64) evaluate.Compare {
 		return evaluate.Compare{Target: target, Result: result, Key: key, End: end, Number: n}
 	}
@@ -82,7 +83,8 @@ func TestToCompare(t *testing.T) {
 			number(evaluate.CompareVersion, evaluate.CompareGreater, 0), false,
 		},
 	} {
-		c.cmp.Key, c.cmp.RangeEnd = key, end
+		c.cmp.Key = key
+		c.cmp.RangeEnd = end
 		got, holds := toCompare(c.cmp)
 		require.Equal(t, c.holds, holds, c.name)
 		if !holds {

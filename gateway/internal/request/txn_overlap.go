@@ -59,7 +59,8 @@ func (s *span) endsAfter(t *span) bool {
 	if s.open || t.open {
 		return s.open && !t.open
 	}
-	sEnd, tEnd := s.end, t.end
+	sEnd := s.end
+	tEnd := t.end
 	if s.point {
 		sEnd = s.start
 	}
@@ -167,7 +168,8 @@ func (c *changes) check() error {
 	// last (farthest). A put cannot conflict with a range from the same operation. So also track the range that ends
 	// last among all other operations (runnerUp).
 	var farthest, runnerUp *span
-	dels, puts := c.dels, c.puts[:0]
+	dels := c.dels
+	puts := c.puts[:0]
 	for _, put := range c.puts {
 		if n := len(puts); n > 0 && bytes.Equal(puts[n-1].key, put.key) {
 			if puts[n-1].owner != put.owner {

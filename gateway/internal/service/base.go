@@ -123,7 +123,10 @@ func (s *Base) FillHeader(h *pb.ResponseHeader, revision int64) {
 	if revision == 0 {
 		revision = s.Position.Revision()
 	}
-	h.ClusterId, h.MemberId, h.Revision, h.RaftTerm = s.ClusterID, s.MemberID, revision, s.Position.Term()
+	h.ClusterId = s.ClusterID
+	h.MemberId = s.MemberID
+	h.Revision = revision
+	h.RaftTerm = s.Position.Term()
 }
 
 // CheckPermission checks the caller against a rule, using this member's local copy of the users and roles.

@@ -47,7 +47,8 @@ var ErrTimeLimit = errors.New("transport: the call exceeded its time limit")
 func (s *Call) OnEnd(onEnd func(error), timeLimit time.Time) {
 	c := s.conn
 	c.mu.Lock()
-	s.onEnd, s.timeLimit = onEnd, timeLimit
+	s.onEnd = onEnd
+	s.timeLimit = timeLimit
 	c.deadlines.addLocked(c, timeLimit)
 	c.mu.Unlock()
 	if err := s.Err(); err != nil {

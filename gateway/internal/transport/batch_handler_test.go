@@ -46,7 +46,8 @@ func TestBatchHandler(t *testing.T) {
 			mu.Unlock()
 		}
 	}, pathUnary)
-	stop, stopped := make(chan struct{}), make(chan struct{})
+	stop := make(chan struct{})
+	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
 		var answers Answers

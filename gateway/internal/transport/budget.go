@@ -32,7 +32,8 @@ func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 // chargeLocked sets the number of bytes that the call's answer takes up in budget b.
 func (s *Call) chargeLocked(b *budget, charge int32) {
 	b.bytes += int(charge - s.charge)
-	s.budget, s.charge = b, charge
+	s.budget = b
+	s.charge = charge
 }
 
 // releaseBudgetLocked removes a finished call from its budget, and resumes waiting calls if there is room.
@@ -43,7 +44,9 @@ func (c *conn) releaseBudgetLocked(s *Call) {
 	} else {
 		b.bytes -= int(s.charge)
 	}
-	s.budget, s.charge, s.budgetElem = nil, 0, nil
+	s.budget = nil
+	s.charge = 0
+	s.budgetElem = nil
 	c.resumeLocked(b)
 }
 
@@ -59,7 +62,8 @@ func (c *conn) postponeLocked(s *Call, b *budget) bool {
 		c.sendResetLocked(s.id, codeEnhanceYourCalm)
 		return false
 	}
-	s.budget, s.budgetElem = b, b.waiting.PushBack(s)
+	s.budget = b
+	s.budgetElem = b.waiting.PushBack(s)
 	return true
 }
 

@@ -157,7 +157,8 @@ func tooLarge(n uint64, maxSize int) *status.Status {
 
 // run calls the registered handler of a unary call and sends its answer.
 func (s *Call) run() {
-	srv, m := s.conn.server, s.request.method
+	srv := s.conn.server
+	m := s.request.method
 	answer, err := m.unary.Handler(m.service, &s.callContext, s.decode, srv.cfg.Unary)
 	s.answer(answer, err)
 	s.conn.flushSoon()
@@ -232,13 +233,17 @@ func (s *Call) answerShort(answer any) bool {
 		return false
 	}
 	out := c.outLocked()
-	at, before, headerSent := len(out.b), c.encoder, s.headerSent
+	at := len(out.b)
+	before := c.encoder
+	headerSent := s.headerSent
 	s.sendHeaderLocked()
 	frame := len(out.b)
 	b, ok := c.server.cfg.EncodeShort(append(appendFrame(out.b, 0, frameData, 0, s.id), 0, 0, 0, 0, 0), answer)
 	n := len(b) - frame - frameHeaderLen
 	if !ok {
-		out.b, c.encoder, s.headerSent = b[:at], before, headerSent
+		out.b = b[:at]
+		c.encoder = before
+		s.headerSent = headerSent
 		return false
 	}
 	setLength(b, frame)
@@ -269,7 +274,8 @@ func (s *Call) sendLocked(prefix []byte, data mem.BufferSlice) {
 
 func (s *Call) beginQueueLocked() {
 	if s.queue == nil {
-		s.queue, s.progressAt = s.queueArray[:0], s.conn.server.ticks.Load()
+		s.queue = s.queueArray[:0]
+		s.progressAt = s.conn.server.ticks.Load()
 	}
 }
 
@@ -299,7 +305,8 @@ func (s *Call) endLocked(st *status.Status) {
 	if s.closed || s.ending {
 		return
 	}
-	s.ending, s.status = true, st
+	s.ending = true
+	s.status = st
 	if len(s.queue) == 0 {
 		s.finishLocked()
 	}

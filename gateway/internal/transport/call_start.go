@@ -17,7 +17,8 @@ func (c *conn) open(stream uint32, requestComplete bool) {
 		return
 	}
 	s := &Call{conn: c, id: stream, request: r, recvWindow: streamWindow, refusal: r.refusal}
-	s.call, s.base = s, r.base
+	s.call = s
+	s.base = r.base
 	c.newCalls = append(c.newCalls, s)
 	if r.httpStatus == 0 && s.refusal == nil && !r.http {
 		s.refusal = c.admit(s)
@@ -107,7 +108,8 @@ func (c *conn) startOpened() {
 	c.start(ready)
 	clear(c.newCalls)
 	clear(c.ready)
-	c.newCalls, c.ready = c.newCalls[:0], c.ready[:0]
+	c.newCalls = c.newCalls[:0]
+	c.ready = c.ready[:0]
 }
 
 // registerLocked adds a new call to the connection, or refuses it if there are too many.

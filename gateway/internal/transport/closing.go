@@ -44,7 +44,8 @@ func (cl *closing) refuses() bool { return cl.step >= stepRefusing }
 func (c *conn) drain() {
 	c.mu.Lock()
 	if c.closing.step == stepOpen {
-		c.closing.step, c.closing.waitStart = stepAnnounced, c.server.ticks.Load()
+		c.closing.step = stepAnnounced
+		c.closing.waitStart = c.server.ticks.Load()
 		out := c.outLocked()
 		out.b = appendGoAway(out.b, maxStreamID, codeNone, "")
 		out.b = appendPing(out.b, 0, []byte(closingPing))
@@ -89,6 +90,7 @@ func (cl *closing) lastCallEndedLocked(c *conn) {
 	if cl.step != stepRefusing {
 		return
 	}
-	cl.step, cl.waitStart = stepEmpty, c.server.ticks.Load()
+	cl.step = stepEmpty
+	cl.waitStart = c.server.ticks.Load()
 	go c.endSending()
 }

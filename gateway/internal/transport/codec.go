@@ -25,7 +25,8 @@ func (s *Server) encode(m any, by encoding.Compressor) (data mem.BufferSlice, pr
 		if err != nil {
 			return nil, prefix, status.Errorf(codes.Internal, "grpc: error while compressing: %v", err)
 		}
-		data, prefix[0] = packed, 1
+		data = packed
+		prefix[0] = 1
 	}
 	n := data.Len()
 	if uint64(n) > math.MaxUint32 {

@@ -106,8 +106,11 @@ func (s *Server) newConn(nc net.Conn, info credentials.AuthInfo) *conn {
 	c.writeCond.L = &c.mu
 	c.decoder.maxSize = tableBytes
 	c.in.init(nc, &s.inputs)
-	c.copyOutput, c.backlog = c.in.socket == nil, newBacklog(nc)
-	c.sendWindow, c.initialWindow, c.maxFrame = defaultWindow, defaultWindow, minMaxFrame
+	c.copyOutput = c.in.socket == nil
+	c.backlog = newBacklog(nc)
+	c.sendWindow = defaultWindow
+	c.initialWindow = defaultWindow
+	c.maxFrame = minMaxFrame
 	c.peerMaxHeaderList = math.MaxInt32
 	c.lastReadAt.Store(s.ticks.Load())
 	return c

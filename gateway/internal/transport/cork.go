@@ -54,7 +54,8 @@ func (ss *serverStream) Cork() {
 
 // Uncork implements Corker.
 func (ss *serverStream) Uncork() {
-	s, c := ss.call, ss.call.conn
+	s := ss.call
+	c := ss.call.conn
 	if !s.corked.Load() {
 		return
 	}

@@ -39,7 +39,8 @@ func (w *windowClient) awaitBytes(s *serverStream) {
 // TestCorksMakeOneWrite checks that nothing is written until the last stream is uncorked, and that
 // everything is written then.
 func TestCorksMakeOneWrite(t *testing.T) {
-	srv, socket := New(zeroAnswerConfig(func() {})), &scriptedConn{}
+	srv := New(zeroAnswerConfig(func() {}))
+	socket := &scriptedConn{}
 	srv.maxCorkDelay = time.Hour
 	c := srv.newConn(socket, nil)
 	var streams []*serverStream

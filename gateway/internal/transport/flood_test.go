@@ -114,7 +114,9 @@ func TestUnreadOutputStopsInput(t *testing.T) {
 // TestRapidReset checks that canceled calls count against maxOrphans as long as their handlers run.
 func TestRapidReset(t *testing.T) {
 	srv, e := run(t, Config{})
-	e.entered, e.waitEnded = make(chan struct{}, 1<<20), make(chan error) // Handlers block on e.waitEnded before they return.
+	// Handlers block on e.waitEnded before they return.
+	e.entered = make(chan struct{}, 1<<20)
+	e.waitEnded = make(chan error)
 	r := dialRaw(t, srv, false)
 	_, err := r.push(blockedTimeout, 64<<20, func(i int) []byte {
 		if i%2 == 1 {

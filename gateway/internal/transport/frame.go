@@ -115,7 +115,9 @@ func appendFrame(b []byte, length int, kind, flags byte, stream uint32) []byte {
 // setLength sets the length field of the frame that occupies b[at:].
 func setLength(b []byte, at int) {
 	n := len(b) - at - frameHeaderLen
-	b[at], b[at+1], b[at+2] = byte(n>>16), byte(n>>8), byte(n)
+	b[at] = byte(n >> 16)
+	b[at+1] = byte(n >> 8)
+	b[at+2] = byte(n)
 }
 
 func appendReset(b []byte, stream uint32, code errorCode) []byte {

@@ -35,7 +35,8 @@ type encoder struct {
 // setTableSize applies the client's SETTINGS_HEADER_TABLE_SIZE.
 func (e *encoder) setTableSize(size uint32) {
 	if size < tableBytes && !e.literalsOnly {
-		e.literalsOnly, e.announceSize = true, true
+		e.literalsOnly = true
+		e.announceSize = true
 	}
 }
 
@@ -55,7 +56,8 @@ func endBlock(b []byte, at int) []byte {
 		setLength(b, at)
 		return b
 	}
-	flags, stream := b[at+4], binary.BigEndian.Uint32(b[at+5:])
+	flags := b[at+4]
+	stream := binary.BigEndian.Uint32(b[at+5:])
 	block := slices.Clone(b[at+frameHeaderLen:])
 	b = append(appendFrame(b[:at], minMaxFrame, frameHeaders, flags&^flagEndHeaders, stream), block[:minMaxFrame]...)
 	for flags = 0; flags == 0; {

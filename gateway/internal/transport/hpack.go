@@ -105,8 +105,10 @@ func (d *decoder) add(f *field) {
 // matches the client's table.
 func (d *decoder) decode(b []byte, maxList int) error {
 	clear(d.fields)
-	d.fields, d.timeout = d.fields[:0], nil
-	list, sawField := 0, false
+	d.fields = d.fields[:0]
+	d.timeout = nil
+	list := 0
+	sawField := false
 	for len(b) > 0 {
 		var f *field
 		var err error

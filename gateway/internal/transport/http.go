@@ -81,7 +81,8 @@ func (w *responseWriter) WriteHeader(status int) {
 	if w.status != 0 || status < http.StatusOK {
 		return
 	}
-	w.status, w.fields = status, metadata.Pairs("date", now().UTC().Format(http.TimeFormat))
+	w.status = status
+	w.fields = metadata.Pairs("date", now().UTC().Format(http.TimeFormat))
 	for name, values := range w.header {
 		switch strings.ToLower(name) {
 		case "connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade", "trailer":
@@ -104,7 +105,8 @@ func (w *responseWriter) sendHeader(body []byte) {
 	if len(body) > 0 && w.fields["content-type"] == nil {
 		w.fields.Set("content-type", http.DetectContentType(body))
 	}
-	s, c := w.call, w.call.conn
+	s := w.call
+	c := w.call.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if s.headerRoomLocked(w.fields) < 0 {
@@ -133,7 +135,8 @@ func (w *responseWriter) Write(b []byte) (n int, err error) {
 // SetWriteDeadline implements the method of http.ResponseController. If a part of the response is still queued at the
 // deadline, the stream is reset. The zero time clears the deadline.
 func (w *responseWriter) SetWriteDeadline(deadline time.Time) error {
-	s, c := w.call, w.call.conn
+	s := w.call
+	c := w.call.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s.writeDeadline = 0

@@ -90,7 +90,8 @@ func TestTooManyHTTPRequests(t *testing.T) {
 // An unread response is reset at its write deadline. Without a deadline, the client may pause it indefinitely.
 func TestWriteDeadline(t *testing.T) {
 	cfg := zeroAnswerConfig(func() {})
-	started, failed := make(chan struct{}), make(chan string, 2)
+	started := make(chan struct{})
+	failed := make(chan string, 2)
 	cfg.HTTP = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		controller := http.NewResponseController(w)
 		_ = controller.SetWriteDeadline(now().Add(10 * time.Second))
@@ -103,7 +104,11 @@ func TestWriteDeadline(t *testing.T) {
 		}
 	})
 	wc := newWindowClient(t, cfg)
-	const get, post = 0x82, 0x83 // entries of HPACK's static table
+	// entries of HPACK's static table
+	const (
+		get  = 0x82
+		post = 0x83
+	)
 	request := func(method byte) uint32 {
 		id := wc.stream
 		wc.stream += 2
@@ -112,7 +117,8 @@ func TestWriteDeadline(t *testing.T) {
 		wc.waitFor("the response did not fill its window", func() bool { return !wc.conn.calls[id].readyLocked() })
 		return id
 	}
-	withDeadline, withoutDeadline := request(get), request(post)
+	withDeadline := request(get)
+	withoutDeadline := request(post)
 	wc.advanceSeconds(200)
 	require.Equal(t, map[string]int{"INTERNAL_ERROR": 1}, wc.awaitEnds(withDeadline))
 	require.Equal(t, http.MethodGet, <-failed)

@@ -96,7 +96,9 @@ func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byt
 			return 0, nil, err
 		}
 		if in.at > 0 && cap(in.current) > 2*streamWindow {
-			in.current, in.at = append([]byte(nil), rest...), 0 // An idle stream must not keep the buffer of a large message.
+			// An idle stream must not keep the buffer of a large message.
+			in.current = append([]byte(nil), rest...)
+			in.at = 0
 		}
 		if err := in.fill(wait); err != nil {
 			return 0, nil, err
@@ -114,7 +116,8 @@ func (in *incoming) charge(n int) error {
 		return nil
 	}
 	in.charged = n
-	s, c := in.call, in.call.conn
+	s := in.call
+	c := in.call.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if s.closed {

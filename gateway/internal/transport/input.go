@@ -10,7 +10,8 @@ const (
 	inputBytes = 64 << 10
 	// minIdleBuffer and maxIdleBuffer bound the size of input.idleBuffer. They are small, so that idle connections hold
 	// little memory.
-	minIdleBuffer, maxIdleBuffer = 512, 8 << 10
+	minIdleBuffer = 512
+	maxIdleBuffer = 8 << 10
 )
 
 type inputBuffer = [inputBytes]byte
@@ -29,7 +30,8 @@ type input struct {
 }
 
 func (in *input) init(nc net.Conn, pool *sync.Pool) {
-	in.nc, in.pool = nc, pool
+	in.nc = nc
+	in.pool = pool
 	if in.socket = newSocket(in); in.socket == nil {
 		in.idleBuffer = make([]byte, minIdleBuffer)
 	}
@@ -45,7 +47,9 @@ func (in *input) acquireBuffer() {
 func (in *input) release() {
 	if in.buffer != nil && in.from == in.to {
 		in.pool.Put(in.buffer)
-		in.buffer, in.from, in.to = nil, 0, 0
+		in.buffer = nil
+		in.from = 0
+		in.to = 0
 	}
 }
 

@@ -85,7 +85,8 @@ func (c *conn) answerProbeLocked() {
 	out := c.outLocked()
 	out.b = appendPing(out.b, flagAck, []byte(windowProbe))
 	c.acks++
-	c.probePending, c.probeAckEnd = false, c.submitted+int64(out.len())
+	c.probePending = false
+	c.probeAckEnd = c.submitted + int64(out.len())
 }
 
 // flushBatch flushes the output after a batch of incoming frames has been handled. If the output holds only ping acks,
@@ -150,7 +151,8 @@ func (c *conn) deliveredOffsetLocked(now uint32) int64 {
 	// Count any change in the socket's send queue as progress. A slow client may need minutes to drain it, and no write
 	// completes meanwhile.
 	if n := c.backlog.bytes(); n != c.backlogBytes {
-		c.backlogBytes, c.progressAt = n, now
+		c.backlogBytes = n
+		c.progressAt = now
 	}
 	return c.flushed - c.backlogBytes
 }

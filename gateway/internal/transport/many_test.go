@@ -41,7 +41,8 @@ func cancelManyCalls(t *testing.T, ask string) {
 	t.Helper()
 	srv, e, address := serve(t, Config{})
 	const calls = 2*maxIdleFrames + 10
-	e.entered, e.waitEnded = make(chan struct{}, calls), make(chan error, calls)
+	e.entered = make(chan struct{}, calls)
+	e.waitEnded = make(chan error, calls)
 	nc, err := net.Dial("tcp", address)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = nc.Close() })

@@ -135,7 +135,8 @@ func TestResetWhileWritten(t *testing.T) {
 	c := connsOf(srv)[0]
 	require.Eventually(t, func() bool {
 		c.mu.Lock()
-		writing, waits := c.writing && c.activeCalls.Len() > calls/2, c.outputLen() > 0
+		writing := c.writing && c.activeCalls.Len() > calls/2
+		waits := c.outputLen() > 0
 		c.mu.Unlock()
 		if writing && !waits {
 			ask() // No output is pending behind the blocked write yet, so add some.

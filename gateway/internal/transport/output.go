@@ -99,7 +99,8 @@ func (o *output) release() {
 		o.references[i].free()
 	}
 	clear(o.references)
-	o.references, o.referenced = o.references[:0], 0
+	o.references = o.references[:0]
+	o.referenced = 0
 	if cap(o.references) > 1024 {
 		o.references = nil
 	}

@@ -66,7 +66,9 @@ func TestLongMessage(t *testing.T) {
 
 // TestLongMessageFails checks that an incomplete LongMessage fails its call, and that the connection stays usable.
 func TestLongMessageFails(t *testing.T) {
-	said, sent, fault := 0, 0, error(nil)
+	said := 0
+	sent := 0
+	fault := error(nil)
 	_, _, address := serve(t, Config{Unary: func(ctx context.Context, _ any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
 		long, err := SendLong(ctx, said)
 		if err == nil {
@@ -90,7 +92,9 @@ func TestLongMessageFails(t *testing.T) {
 		{1 << 32, 0, nil, codes.ResourceExhausted},
 		{0, 0, nil, codes.OK},
 	} {
-		said, sent, fault = test.said, test.sent, test.fault
+		said = test.said
+		sent = test.sent
+		fault = test.fault
 		_, err := call(t.Context(), c, nil)
 		require.Equal(t, test.code, status.Code(err), "%+v: %v", test, err)
 	}

@@ -32,7 +32,8 @@ func actAtRandom(t *testing.T, seed uint64, waited map[string]bool) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	w := newWindowClient(t, zeroAnswerConfig(runtime.Gosched))
 	upload := zeroAnswerRequest(askWrite, 1, streamWindow)
-	ids, want := w.startCalls(1, askRead, 0), map[uint32]int{1: messagePrefix}
+	ids := w.startCalls(1, askRead, 0)
+	want := map[uint32]int{1: messagePrefix}
 	some := func() []uint32 {
 		from := rng.IntN(len(ids))
 		return ids[from:min(len(ids), from+rng.IntN(20))]
@@ -97,9 +98,11 @@ func requireInvariants(t *testing.T, c *conn, waitKinds map[string]bool) {
 	defer c.mu.Unlock()
 	require.NoError(t, c.err)
 	var queued, held, coming, lined int
-	charged, waiting := map[*budget]int{}, map[*budget]int{}
+	charged := map[*budget]int{}
+	waiting := map[*budget]int{}
 	for id, s := range c.calls {
-		queued, held = queued+s.queued, held+int(s.heldBytes)
+		queued += s.queued
+		held += int(s.heldBytes)
 		if s.queued > 0 || s.running {
 			charged[s.budget] += int(s.charge)
 		}

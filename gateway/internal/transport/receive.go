@@ -141,7 +141,8 @@ func (c *conn) handleFrame(kind, flags byte, stream uint32, p []byte) error {
 func (c *conn) countIdle() error {
 	now := c.server.ticks.Load()
 	if c.idleFrames == 0 || now-c.idleSince > c.server.inTicks(idleTime) {
-		c.idleFrames, c.idleSince = 0, now
+		c.idleFrames = 0
+		c.idleSince = now
 	}
 	if c.idleFrames++; c.idleFrames > maxIdleFrames {
 		return errIdleFrames
@@ -152,7 +153,8 @@ func (c *conn) countIdle() error {
 // find returns the Call on the given stream, or nil if the stream is closed.
 func (c *conn) find(stream uint32) *Call {
 	if n := len(c.newCalls); n > 0 && stream >= c.newCalls[0].id {
-		i, ok := n-1, true
+		i := n - 1
+		ok := true
 		if c.newCalls[i].id != stream {
 			i, ok = slices.BinarySearchFunc(c.newCalls, stream, func(s *Call, id uint32) int { return int(s.id) - int(id) })
 		}

@@ -106,7 +106,8 @@ func (c *conn) newRequest(fields []*field) *request {
 			r.encoding = f.value
 		case fieldTimeout, fieldReserved:
 		}
-		seen[f.kind], seen[fieldMetadata] = f, f
+		seen[f.kind] = f
+		seen[fieldMetadata] = f
 	}
 	if seen[fieldMethod] == nil || seen[fieldScheme] == nil || seen[fieldPath] == nil || seen[fieldPath].value == "" {
 		r.malformed = true
@@ -124,7 +125,9 @@ func (c *conn) newRequest(fields []*field) *request {
 	r.contentType, ok = answerType(seen[fieldContentType])
 	switch {
 	case !ok && c.server.cfg.HTTP != nil:
-		r.http, r.refusal, r.base = true, nil, c.base
+		r.http = true
+		r.refusal = nil
+		r.base = c.base
 	case !ok:
 		r.httpStatus = http.StatusUnsupportedMediaType
 	case seen[fieldMethod].value != http.MethodPost:

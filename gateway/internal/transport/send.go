@@ -131,8 +131,10 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 	c.sendWindow -= int64(n)
 	s.queued -= n
 	c.queued -= n
-	c.lastDataAt, c.lastDataEnd = c.server.ticks.Load(), c.submitted+int64(out.len()+n)
-	s.progressAt, s.lastDataEnd = c.lastDataAt, c.lastDataEnd
+	c.lastDataAt = c.server.ticks.Load()
+	c.lastDataEnd = c.submitted + int64(out.len()+n)
+	s.progressAt = c.lastDataAt
+	s.lastDataEnd = c.lastDataEnd
 	c.sentSincePing = true
 	for len(s.queue) > 0 {
 		p := &s.queue[0]
@@ -141,7 +143,8 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 		}
 		if len(p.data) > n {
 			out.add(piece{data: p.data[:n]}, c.copyOutput)
-			p.data, p.isRemainder = p.data[n:], true
+			p.data = p.data[n:]
+			p.isRemainder = true
 			return true
 		}
 		n -= len(p.data)
@@ -196,7 +199,8 @@ func (c *conn) dropQueueLocked(s *Call) {
 		go freeAll(s.queue) // Freeing a buffer may lock c.mu, so use another goroutine.
 	}
 	c.queued -= s.queued
-	s.queue, s.queued = nil, 0
+	s.queue = nil
+	s.queued = 0
 	c.unscheduleSendLocked(s)
 }
 
@@ -246,7 +250,8 @@ func (c *conn) write(wait bool) {
 		c.mu.Unlock()
 		return
 	}
-	c.writing, c.progressAt = true, c.server.ticks.Load()
+	c.writing = true
+	c.progressAt = c.server.ticks.Load()
 	c.writeLocked(wait)
 }
 
@@ -267,7 +272,9 @@ func (c *conn) writeLocked(wait bool) {
 			c.answerProbeLocked()
 		}
 		out := c.out
-		c.out, c.acks, c.progressAt = nil, 0, c.server.ticks.Load()
+		c.out = nil
+		c.acks = 0
+		c.progressAt = c.server.ticks.Load()
 		c.submitted += int64(out.len())
 		c.mu.Unlock()
 		left, err := c.writeOut(out, wait)

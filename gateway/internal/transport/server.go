@@ -249,7 +249,10 @@ func (s *Server) isStopping() bool {
 
 // accept accepts connections until the listener fails permanently.
 func (s *Server) accept(l net.Listener) error {
-	const minPause, maxPause = 5 * time.Millisecond, time.Second
+	const (
+		minPause = 5 * time.Millisecond
+		maxPause = time.Second
+	)
 	pause := minPause
 	for {
 		nc, err := l.Accept()
@@ -283,7 +286,8 @@ func (s *Server) serveConn(raw net.Conn) {
 		return
 	}
 	_ = raw.SetDeadline(now().Add(s.cfg.HandshakeTimeout))
-	nc, info := raw, credentials.AuthInfo(nil)
+	nc := raw
+	info := credentials.AuthInfo(nil)
 	if s.cfg.Credentials != nil {
 		var err error
 		if nc, info, err = s.cfg.Credentials.ServerHandshake(raw); err != nil {
@@ -406,7 +410,8 @@ func (s *Server) find(path string) (*method, *status.Status) {
 	}
 	text := fmt.Sprintf("malformed method name: %q", path)
 	if at := strings.LastIndexByte(path, '/'); at > 0 && path[0] == '/' {
-		service, name := path[1:at], path[at+1:]
+		service := path[1:at]
+		name := path[at+1:]
 		text = "unknown service " + service
 		if _, ok := s.services[service]; ok {
 			text = "unknown method " + name + " for service " + service

@@ -45,13 +45,15 @@ func newSocket(in *input) *socket {
 		return nil
 	}
 	s := &socket{raw: raw, input: in}
-	s.readFunc, s.writeFunc = s.tryRead, s.tryWrite
+	s.readFunc = s.tryRead
+	s.writeFunc = s.tryWrite
 	return s
 }
 
 // receive blocks until data arrives, and reads it.
 func (s *socket) receive() (int, error) {
-	s.bytesRead, s.readErr = 0, nil
+	s.bytesRead = 0
+	s.readErr = nil
 	if err := s.raw.Read(s.readFunc); err != nil {
 		return 0, err
 	}
@@ -115,7 +117,9 @@ func (b backlog) bytes() (n int64) {
 // send writes the given buffers to the socket. If mayBlock is false, send stops when the socket is full, and returns
 // the unwritten data.
 func (s *socket) send(parts [][]byte, mayBlock bool) (left [][]byte, err error) {
-	s.parts, s.wait, s.writeErr = parts, mayBlock, nil
+	s.parts = parts
+	s.wait = mayBlock
+	s.writeErr = nil
 	err = s.raw.Write(s.writeFunc)
 	left, s.parts = s.parts, nil
 	return left, errors.Join(err, s.writeErr)

@@ -28,13 +28,17 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 		code := codeInternal // If a reset has this error code, etcd's clients resume their watches.
 		switch {
 		case len(s.queue) > 0 && s.budget != nil:
-			idle, underPressure = c.unreadForLocked(s, deliveredOffset, now), s.activeElem == nil && s.budget.waiting.Len() > 0
+			idle = c.unreadForLocked(s, deliveredOffset, now)
+			underPressure = s.activeElem == nil && s.budget.waiting.Len() > 0
 			mustYield = s.answerClaim != nil && s.answerClaim.Lag(c.server.tickLength) && idle > 0
 		case len(s.queue) > 0:
-			idle, underPressure = c.unreadForLocked(s, deliveredOffset, now), streamed > maxUnreadBytes
+			idle = c.unreadForLocked(s, deliveredOffset, now)
+			underPressure = streamed > maxUnreadBytes
 			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch indefinitely.
 		case s.incoming == nil && !s.requestComplete && !s.ending && s.budgetElem == nil && s.uploadElem == nil:
-			idle, underPressure, code = now-s.progressAt, c.incompleteBytes > maxIncompleteBytes/2, codeRefused
+			idle = now - s.progressAt
+			underPressure = c.incompleteBytes > maxIncompleteBytes/2
+			code = codeRefused
 			if idle >= uploadStallTicks {
 				c.uploads.releaseSlotLocked(c, s)
 			}
@@ -66,10 +70,12 @@ func (s *Call) unbudgetedBytesLocked() int {
 // unreadForLocked returns how long the client has left the call's answer unread, in clock ticks. Any progress in
 // reading the answer restarts the count.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
-	sent, progressAt := s.lastDataEnd, s.progressAt
+	sent := s.lastDataEnd
+	progressAt := s.progressAt
 	if s.activeElem != nil {
 		// The call is queued behind other calls. So it counts as stalled only if the whole connection is stalled.
-		sent, progressAt = c.lastDataEnd, max(s.progressAt, c.lastDataAt)
+		sent = c.lastDataEnd
+		progressAt = max(s.progressAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {
 		// This is not a stall: the data is still on its way to the client.

@@ -12,7 +12,8 @@ import (
 
 // serveStream runs the registered handler of a stream.
 func (s *Call) serveStream() {
-	srv, m := s.conn.server, s.request.method
+	srv := s.conn.server
+	m := s.request.method
 	ss := &serverStream{call: s}
 	var err error
 	if srv.cfg.Stream != nil {

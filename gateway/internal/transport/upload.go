@@ -12,7 +12,8 @@ func (c *conn) handleData(stream uint32, flags byte, p []byte) error {
 	if stream > c.lastID {
 		return errIdleStream
 	}
-	length, end := len(p), flags&flagEndStream != 0
+	length := len(p)
+	end := flags&flagEndStream != 0
 	// Replenish the connection's window without waiting for the handler. Otherwise one unread stream could block the
 	// others.
 	if c.owedWindow += length; c.owedWindow >= connWindow/4 {
@@ -54,7 +55,8 @@ func (c *conn) handleData(stream uint32, flags byte, p []byte) error {
 			c.grant(stream, length)
 		}
 	case end && len(s.body) == 0:
-		s.body, s.ownsBody = p, false
+		s.body = p
+		s.ownsBody = false
 	default:
 		if s.recvWindow -= length; s.recvWindow < 0 {
 			c.reset(stream, codeFlowControl)
@@ -93,7 +95,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		return false
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
-	s.body, s.ownsBody = append(s.body, p...), true
+	s.body = append(s.body, p...)
+	s.ownsBody = true
 	// Grant enough flow-control window for the rest of the message, plus one byte. A unary call allows only one
 	// message, and the extra byte lets us detect a client that tries to send a second.
 	need := length + messagePrefix + 1 - n
@@ -169,7 +172,8 @@ func (c *conn) growBody(s *Call, n, totalSize int) bool {
 		return false
 	}
 	if !s.claimRequestLocked(room) {
-		s.refusal, s.body = statusOf(c.server.cfg.ErrNoMemory), nil
+		s.refusal = statusOf(c.server.cfg.ErrNoMemory)
+		s.body = nil
 		if c.calls[s.id] == s {
 			s.refuseLocked()
 		}
@@ -177,7 +181,8 @@ func (c *conn) growBody(s *Call, n, totalSize int) bool {
 		return false
 	}
 	c.incompleteBytes += grown
-	s.heldBytes, s.progressAt = int32(room), c.server.ticks.Load()
+	s.heldBytes = int32(room)
+	s.progressAt = c.server.ticks.Load()
 	c.mu.Unlock()
 	s.body = append(make([]byte, 0, room), s.body...)
 	return true
@@ -201,7 +206,8 @@ func (u *uploads) hasRoom(s *Call) bool {
 // the request.
 func (u *uploads) grantLocked(c *conn, s *Call) {
 	if !s.hasUploadSlot {
-		s.hasUploadSlot, s.progressAt = true, c.server.ticks.Load()
+		s.hasUploadSlot = true
+		s.progressAt = c.server.ticks.Load()
 		u.active++
 		u.bytes += int(s.uploadBytes)
 	}

@@ -90,7 +90,8 @@ func TestPaddedUploads(t *testing.T) {
 	b, id := r.request(pathUnary, 0)
 	_, err := r.write(b, data(id, 0, prefix))
 	require.NoError(t, err)
-	sent, padding := len(prefix), 0
+	sent := len(prefix)
+	padding := 0
 	for range 150 { // Use over half of the window, so that the call starts to wait for a larger window.
 		p := make([]byte, 1+1000+200)
 		p[0] = 200
@@ -134,7 +135,8 @@ func TestLongStreamMessage(t *testing.T) {
 func TestLargeUploadsWaitForMemory(t *testing.T) {
 	const size = maxIncompleteBytes / 4
 	_, _, address := serve(t, Config{MaxMessageBytes: size + 1<<10, Clock: clock.NewManual(now())}) // With a stopped clock, no upload times out.
-	c, request := dial(t, address), make([]byte, size)
+	c := dial(t, address)
+	request := make([]byte, size)
 	var calls errgroup.Group
 	for range 8 {
 		calls.Go(func() error {

@@ -87,7 +87,10 @@ func claimingConfig(budget *memory.Budget) Config {
 // TestBurstOfReads checks that the unread answers of many concurrent reads stay within their connection's part of the
 // memory. Later calls must not be delayed, and every read must eventually be answered.
 func TestBurstOfReads(t *testing.T) {
-	const n, capMiB = 200, 128
+	const (
+		n      = 200
+		capMiB = 128
+	)
 	budget := memory.NewBudget(4 * capMiB * mib)
 	w := newWindowClient(t, claimingConfig(budget))
 	ids := w.startCalls(n, askRead, mib)

@@ -162,7 +162,8 @@ func (w *windowClient) startCalls(n int, kind byte, size int) (ids []uint32) {
 	var frames [][]byte
 	for range n {
 		h, id := w.request(path, 0)
-		frames, ids = append(frames, h, data(id, flagEndStream, zeroAnswerRequest(kind, size, 0))), append(ids, id)
+		frames = append(frames, h, data(id, flagEndStream, zeroAnswerRequest(kind, size, 0)))
+		ids = append(ids, id)
 	}
 	w.send(frames...)
 	return ids

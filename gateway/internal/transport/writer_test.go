@@ -92,7 +92,8 @@ func TestStalledClientCanCancel(t *testing.T) {
 // TestContextEndsWithUnreadAnswer checks that a call's context ends when its handler returns, even if the client
 // does not read the answer.
 func TestContextEndsWithUnreadAnswer(t *testing.T) {
-	ended, goOn := make(chan (<-chan struct{})), make(chan struct{})
+	ended := make(chan (<-chan struct{}))
+	goOn := make(chan struct{})
 	srv, _ := run(t, Config{
 		Unary: func(ctx context.Context, r any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
 			ended <- ctx.Done()

@@ -197,7 +197,8 @@ func TestHashPasswordUsesTheLatestUsers(t *testing.T) {
 func TestTryIdentifyNeverWaits(t *testing.T) {
 	a, store := newAuthority(t)
 	enable(t, a)
-	alice, root := logIn(t, a, "alice"), logIn(t, a, auth.Root)
+	alice := logIn(t, a, "alice")
+	root := logIn(t, a, auth.Root)
 	check := func(ctx context.Context, identify func(context.Context) (Caller, error)) error {
 		by, err := identify(ctx)
 		if err != nil {

@@ -19,7 +19,8 @@ func TestFailedLoginsAreLoggedSparingly(t *testing.T) {
 	enable(t, a)
 	var log bytes.Buffer
 	manual := clock.NewManual(time.Unix(1, 0))
-	a.cfg.Logger, a.cfg.Clock = slog.New(slog.NewTextHandler(&log, nil)), manual
+	a.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	a.cfg.Clock = manual
 	fail := func(name string) {
 		_, err := a.Authenticate(t.Context(), name, "guess")
 		require.ErrorIs(t, err, auth.ErrAuthFailed)
@@ -45,7 +46,8 @@ func TestFailedLoginsAreLoggedSparingly(t *testing.T) {
 func TestUnreadableUsersAreLoggedSparingly(t *testing.T) {
 	a, store := newAuthority(t)
 	var log bytes.Buffer
-	a.cfg.Logger, a.cfg.Clock = slog.New(slog.NewTextHandler(&log, nil)), clock.NewManual(time.Unix(1, 0))
+	a.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	a.cfg.Clock = clock.NewManual(time.Unix(1, 0))
 	a.cfg.Store = unreadableStore{store}
 	for range 3 {
 		require.True(t, a.Current().DeniesAll())

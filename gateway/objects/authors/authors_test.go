@@ -48,7 +48,8 @@ func (l *memoryLog) Find(key string, from, to time.Time) (found []*auditlog.Requ
 
 // post sends body to a webhook, with a verified certificate for name, or without a certificate if name is empty.
 func (l *memoryLog) post(name, body string) *httptest.ResponseRecorder {
-	r, w := httptest.NewRequest(http.MethodPost, Path, strings.NewReader(body)), httptest.NewRecorder()
+	r := httptest.NewRequest(http.MethodPost, Path, strings.NewReader(body))
+	w := httptest.NewRecorder()
 	if name != "" {
 		r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{{Subject: pkix.Name{CommonName: name}}}}}
 	}
@@ -74,7 +75,8 @@ type call struct {
 }
 
 func (c call) String() string {
-	at, name := time.UnixMilli(noon).Add(c.after).Format(time.RFC3339Nano), "web"
+	at := time.UnixMilli(noon).Add(c.after).Format(time.RFC3339Nano)
+	name := "web"
 	if c.unnamed {
 		name = ""
 	}
@@ -106,15 +108,17 @@ func pod(metadata ...string) string {
 
 func TestAuthors(t *testing.T) {
 	const (
-		v19, v20, v21 = `"resourceVersion":"19"`, `"resourceVersion":"20"`, `"resourceVersion":"21"`
-		labelled      = `"labels":{"a":"b"}`
-		managed       = labelled + `,"managedFields":[{"manager":"edit","operation":"Update","time":"2026-01-01T12:00:00Z"}]`
-		marked        = `"deletionTimestamp":"2026-01-01T12:00:00Z"`
-		graceful      = marked + `,"deletionGracePeriodSeconds":30`
-		immediate     = marked + `,"deletionGracePeriodSeconds":0`
-		finalizer     = `"finalizers":["f"]`
-		encrypted     = "k8s:enc:aescbc:v1:key:x"
-		status        = `{"kind":"Status"}`
+		v19       = `"resourceVersion":"19"`
+		v20       = `"resourceVersion":"20"`
+		v21       = `"resourceVersion":"21"`
+		labelled  = `"labels":{"a":"b"}`
+		managed   = labelled + `,"managedFields":[{"manager":"edit","operation":"Update","time":"2026-01-01T12:00:00Z"}]`
+		marked    = `"deletionTimestamp":"2026-01-01T12:00:00Z"`
+		graceful  = marked + `,"deletionGracePeriodSeconds":30`
+		immediate = marked + `,"deletionGracePeriodSeconds":0`
+		finalizer = `"finalizers":["f"]`
+		encrypted = "k8s:enc:aescbc:v1:key:x"
+		status    = `{"kind":"Status"}`
 	)
 	replicas := func(n int) string {
 		return fmt.Sprintf(`%s,"spec":{"replicas":%d}}`, strings.TrimSuffix(pod(), "}"), n)
@@ -122,7 +126,8 @@ func TestAuthors(t *testing.T) {
 	owners := func(first, second string) string {
 		return fmt.Sprintf(`"ownerReferences":[{"name":%q},{"name":%q}]`, first, second)
 	}
-	alice, bob := call{user: "alice", verb: "patch"}, call{user: "bob", verb: "patch"}
+	alice := call{user: "alice", verb: "patch"}
+	bob := call{user: "bob", verb: "patch"}
 	for _, c := range []struct {
 		// A creation has no "before" object, and a deletion has no "after" object.
 		name, before, after string
@@ -191,7 +196,8 @@ func TestAuthors(t *testing.T) {
 		before := &historypb.Version{Key: key, Revision: 19, Version: 1, Value: []byte(c.before)}
 		after := &historypb.Version{Key: key, Revision: 20, Version: 2, Value: []byte(c.after), Deleted: c.after == "", Time: noon}
 		if c.before == "" {
-			before, after.Version = nil, 1
+			before = nil
+			after.Version = 1
 		}
 		require.Equal(t, c.want, historyclient.Byline(Finder{&log}.Authors(before, after), nil), c.name)
 	}
@@ -250,8 +256,10 @@ func TestWebhookKeepsNoBodies(t *testing.T) {
 
 func TestWebhookRefusals(t *testing.T) {
 	small := call{user: "alice", verb: "patch"}
-	large, huge := small, small
-	large.request, huge.request = `"`+strings.Repeat("x", maxEventBytes*5/8)+`"`, `"`+strings.Repeat("x", 2*maxEventBytes)+`"`
+	large := small
+	huge := small
+	large.request = `"` + strings.Repeat("x", maxEventBytes*5/8) + `"`
+	huge.request = `"` + strings.Repeat("x", 2*maxEventBytes) + `"`
 	deep := small
 	deep.request = strings.Repeat(`{"\"}":[`, 5000) + strings.Repeat("]}", 5000)
 	for _, c := range []struct {

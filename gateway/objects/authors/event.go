@@ -93,18 +93,22 @@ func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 		return nil
 	}
 	r := e.baseRequest()
-	r.Verb, r.Manager = verb, cmp.Or(clip(query.Get("fieldManager"), maxManagerBytes), managerOfAgent(e.UserAgent))
+	r.Verb = verb
+	r.Manager = cmp.Or(clip(query.Get("fieldManager"), maxManagerBytes), managerOfAgent(e.UserAgent))
 	name := e.ObjectRef.Name
 	switch {
 	case e.Verb == "deletecollection":
 		return e.deletedItems(r, folder, query.Get("labelSelector"))
 	case verb == auditlog.Delete && e.ResponseStatus.Details.UID != "":
-		r.Verb, r.UID = auditlog.Remove, clip(e.ResponseStatus.Details.UID, maxTextBytes)
+		r.Verb = auditlog.Remove
+		r.UID = clip(e.ResponseStatus.Details.UID, maxTextBytes)
 		r.Revision = decodeBody[response](e.ResponseObject).revision()
 	default:
 		body := decodeBody[response](e.ResponseObject)
 		meta := body.Metadata
-		name, r.UID, r.Revision = cmp.Or(name, meta.Name), clip(meta.UID, maxTextBytes), body.revision()
+		name = cmp.Or(name, meta.Name)
+		r.UID = clip(meta.UID, maxTextBytes)
+		r.Revision = body.revision()
 		if verb != auditlog.Update {
 			break
 		}
@@ -112,7 +116,8 @@ func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 			// This update probably removed the object, because the object is marked for deletion and has no finalizers
 			// left. Record no revision, because before Kubernetes 1.38 the response does not carry the revision of the
 			// removal.
-			r.Verb, r.Revision = auditlog.Finalize, 0
+			r.Verb = auditlog.Finalize
+			r.Revision = 0
 		} else if expected, _ := strconv.ParseInt(e.ObjectRef.ResourceVersion, 10, 64); expected != 0 && r.Revision != 0 {
 			if r.Wrote = r.Revision != expected; !r.Wrote {
 				return nil // The update changed nothing.
@@ -255,7 +260,8 @@ func (e *event) deletedItems(r *auditlog.Request, folder, selector string) (all 
 	}
 	for _, item := range items {
 		itemRequest := *r
-		itemRequest.Key, itemRequest.UID = folder+clip(item.Metadata.Name, maxKeyBytes), clip(item.Metadata.UID, maxTextBytes)
+		itemRequest.Key = folder + clip(item.Metadata.Name, maxKeyBytes)
+		itemRequest.UID = clip(item.Metadata.UID, maxTextBytes)
 		all = append(all, &itemRequest)
 	}
 	return all

@@ -31,8 +31,10 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if after.Time == 0 {
 		return nil
 	}
-	at, key := time.UnixMilli(after.Time), string(after.Key)
-	from, to := at.Add(-maxSkew), at.Add(timeStep+maxSkew)
+	at := time.UnixMilli(after.Time)
+	key := string(after.Key)
+	from := at.Add(-maxSkew)
+	to := at.Add(timeStep + maxSkew)
 	requests, err := f.Source.Find(key, from, to)
 	if err != nil {
 		return nil
@@ -82,7 +84,9 @@ func mergeByUser(authors []*historypb.Author) (merged []*historypb.Author) {
 			continue
 		}
 		m := merged[i]
-		m.Address, m.UserAgent, m.AuditId = keepIfEqual(m.Address, a.Address), keepIfEqual(m.UserAgent, a.UserAgent), keepIfEqual(m.AuditId, a.AuditId)
+		m.Address = keepIfEqual(m.Address, a.Address)
+		m.UserAgent = keepIfEqual(m.UserAgent, a.UserAgent)
+		m.AuditId = keepIfEqual(m.AuditId, a.AuditId)
 		if m.Exact = m.Exact || a.Exact; !slices.Equal(m.Groups, a.Groups) {
 			m.Groups = nil
 		}

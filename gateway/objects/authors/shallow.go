@@ -25,7 +25,8 @@ func (s *shallowReader) Read(p []byte) (int, error) {
 		case s.escaped:
 			s.escaped = false
 		case s.inString:
-			s.inString, s.escaped = c != '"', c == '\\'
+			s.inString = c != '"'
+			s.escaped = c == '\\'
 		case c == '"':
 			s.inString = true
 		case c == '{' || c == '[':

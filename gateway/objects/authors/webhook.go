@@ -113,7 +113,8 @@ func (h *Webhook) authorize(r *http.Request) (prefix route.Prefix, code int, err
 	if !isListed && !slices.Contains(h.cfg.AllowedNames, AnyOwner) {
 		return "", http.StatusForbidden, fmt.Errorf("the common name %q is not in --audit-webhook-allowed-cn", name)
 	}
-	candidates, configured := h.cfg.Owned(r), h.cfg.Planes.Configured()
+	candidates := h.cfg.Owned(r)
+	configured := h.cfg.Planes.Configured()
 	if len(candidates) == 0 {
 		if !isListed {
 			return "", http.StatusForbidden, fmt.Errorf("the common name %q is not in --audit-webhook-allowed-cn, and "+
@@ -183,7 +184,8 @@ func decodeList(dec *json.Decoder, fn func(*event)) error {
 		}
 		return nil
 	}
-	err, isList := expect(json.Delim('{')), false
+	err := expect(json.Delim('{'))
+	isList := false
 	for err == nil && dec.More() {
 		var field json.Token
 		if field, err = dec.Token(); err != nil {
@@ -193,7 +195,8 @@ func decodeList(dec *json.Decoder, fn func(*event)) error {
 		case "apiVersion":
 			err = expect("audit.k8s.io/v1")
 		case "kind":
-			err, isList = expect("EventList"), true
+			err = expect("EventList")
+			isList = true
 		case "items":
 			err = decodeItems(dec, fn)
 		default:

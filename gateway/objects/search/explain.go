@@ -65,7 +65,8 @@ func excerpt(text string, word []byte) string {
 	if i < 0 {
 		return ""
 	}
-	from, to := max(0, i-contextBytes), min(len(text), i+len(word)+contextBytes)
+	from := max(0, i-contextBytes)
+	to := min(len(text), i+len(word)+contextBytes)
 	part := strings.Join(strings.Fields(strings.ToValidUTF8(text[from:to], "")), " ")
 	if from > 0 {
 		part = "…" + part

@@ -63,7 +63,8 @@ func (f *finder) span(paths []string, namespace string) (key, end []byte) {
 		if f.prefix == f.planes.Configured() || f.planes.Count() <= 1 {
 			return []byte{0}, []byte{0} // Include the keys of clients other than Kubernetes.
 		}
-		paths, namespace = []string{""}, ""
+		paths = []string{""}
+		namespace = ""
 	}
 	var prefixes []string
 	for _, path := range paths {

@@ -76,7 +76,8 @@ func (m *matcher) wants(ref ObjectRef) bool {
 // needsValue reports whether the key's value must be read to decide the match. It also sets m.missingWords.
 // prefixLen is the length of --etcd-prefix in the key, with its trailing slash.
 func (m *matcher) needsValue(key []byte, prefixLen int) bool {
-	m.folded, m.missingWords = lowerASCII(m.folded, key), m.missingWords[:0]
+	m.folded = lowerASCII(m.folded, key)
+	m.missingWords = m.missingWords[:0]
 	for _, w := range m.words {
 		// Ignore matches that lie entirely in the prefix. Otherwise a search for "registry" would match every key.
 		if !bytes.Contains(m.folded[max(0, prefixLen+1-len(w.text)):], w.text) {
@@ -122,7 +123,10 @@ func isSecret(plain []byte) bool {
 
 // lowerASCII returns a copy of text with the ASCII letters in lower case. It reuses the memory of buf.
 func lowerASCII(buf, text []byte) []byte {
-	const ones, high = 0x0101010101010101, 0x8080808080808080
+	const (
+		ones = 0x0101010101010101
+		high = 0x8080808080808080
+	)
 	buf = slices.Grow(buf[:0], len(text))[:len(text)]
 	i := 0
 	// Convert eight bytes at a time. This is the hot loop of a text search.

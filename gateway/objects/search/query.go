@@ -97,7 +97,8 @@ func (q *Query) add(field, term string, isQuoted bool) error {
 		kind, name, _ := strings.Cut(term, "/")
 		namespace, inner, ok := strings.Cut(name, "/")
 		if !ok {
-			namespace, inner = "", name
+			namespace = ""
+			inner = name
 		}
 		q.Kinds = join(q.Kinds, kind)
 		return errors.Join(setOnce(&q.Namespace, "namespace", namespace), setOnce(&q.Name, "name", inner))

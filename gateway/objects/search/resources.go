@@ -34,7 +34,8 @@ func ObjectRefOf(prefix route.Prefix, key []byte) ObjectRef {
 	}
 	p := ObjectRef{Path: keyPrefix[len(strings.TrimSuffix(string(prefix), "/"))+1 : len(keyPrefix)-1], Name: key[len(keyPrefix):]}
 	if namespace, name, ok := bytes.Cut(p.Name, []byte("/")); ok {
-		p.Namespace, p.Name = namespace, name
+		p.Namespace = namespace
+		p.Name = name
 	}
 	return p
 }
@@ -114,7 +115,8 @@ func (s *Searcher) resources(ctx context.Context, name string, visible Visible) 
 // storedPaths finds the storage paths for a resource name, such as "widgets" or "widgets.example.com". To do so, it
 // reads one key of each stored resource.
 func (s *Searcher) storedPaths(ctx context.Context, name string, visible Visible) (paths []string, err error) {
-	from, end := []byte(s.keyPrefix("")), route.PathEnd([]byte(s.keyPrefix("")))
+	from := []byte(s.keyPrefix(""))
+	end := route.PathEnd([]byte(s.keyPrefix("")))
 	for err = errStop; errors.Is(err, errStop); {
 		err = s.scan(ctx, from, end, visible, func(c mvcc.Cursor) error {
 			path := string(ObjectRefOf(s.prefix, c.Key()).Path)

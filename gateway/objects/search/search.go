@@ -125,7 +125,8 @@ func (s *Searcher) Find(ctx context.Context, r *searchpb.FindRequest, visible Vi
 	if f.found.Incomplete = errors.Is(err, errSearchTimeout); err != nil && !f.found.Incomplete {
 		return nil, err
 	}
-	f.found.Resources, f.found.Namespaces = f.resources.largest(s.nameOf), f.namespaces.largest(strings.Clone)
+	f.found.Resources = f.resources.largest(s.nameOf)
+	f.found.Namespaces = f.namespaces.largest(strings.Clone)
 	return f.found, nil
 }
 

@@ -42,7 +42,9 @@ func (s *store) Key() []byte  { return []byte(s.key) }
 func (s *store) MaxSize() int { return len(s.key) + len(s.values[s.key]) + 12 }
 
 func (s *store) BorrowKV(kv *mvccpb.KeyValue, _ bool) error {
-	kv.Key, kv.Value, s.read = s.Key(), []byte(s.values[s.key]), append(s.read, s.key)
+	kv.Key = s.Key()
+	kv.Value = []byte(s.values[s.key])
+	s.read = append(s.read, s.key)
 	return nil
 }
 
@@ -153,7 +155,8 @@ func TestFind(t *testing.T) {
 
 // Kubernetes has an experimental resource "workloads". It must not hide a custom resource of that name.
 func TestNameOfExperimentalResource(t *testing.T) {
-	s, r := newStore(t), &searchpb.FindRequest{Query: "kind:workloads"}
+	s := newStore(t)
+	r := &searchpb.FindRequest{Query: "kind:workloads"}
 	_, got := find(t, s, r, allowAll)
 	require.Empty(t, got)
 	s.values["/registry/example.com/workloads/shop/w"] = `{"kind":"Workload","metadata":{}}`
@@ -178,7 +181,8 @@ func TestCountsAndPages(t *testing.T) {
 func TestHiddenKeys(t *testing.T) {
 	visible := func(key []byte) (bool, error) { return bytes.Contains(key, []byte("/shop/")), nil }
 	for _, query := range []string{"", "nginx", "app=web", "ns:bank", "ns:empty", "kind:widgets", "kind:gd", "kind:pods"} {
-		all, own := newStore(t), newStore(t)
+		all := newStore(t)
+		own := newStore(t)
 		maps.DeleteFunc(own.values, func(key, _ string) bool { return !strings.Contains(key, "/shop/") })
 		got, gotText := find(t, all, &searchpb.FindRequest{Query: query}, visible)
 		want, wantText := find(t, own, &searchpb.FindRequest{Query: query}, allowAll)
@@ -210,7 +214,8 @@ func TestSearchesLeaveHalfOfTheProcessors(t *testing.T) {
 }
 
 func TestSearchTimeAndConcurrencyLimits(t *testing.T) {
-	s, now := newStore(t), clock.NewManual(time.Unix(1, 0))
+	s := newStore(t)
+	now := clock.NewManual(time.Unix(1, 0))
 	searcher := New(s, route.NewPlanes("/registry"), now)
 	s.onKey = func(ctx context.Context, key string) {
 		if key == "/registry/pods/shop/db-1" {

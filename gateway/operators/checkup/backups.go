@@ -61,7 +61,8 @@ func (c *Cluster) checkBackups(now time.Time) []Finding {
 			continue
 		}
 		if t := m.Report.LastFetch; !t.IsZero() && t.Add(-m.ClockOffset).After(lastFetch) {
-			lastFetch, c.Rehearsal = t.Add(-m.ClockOffset), m.Report.Rehearsal
+			lastFetch = t.Add(-m.ClockOffset)
+			c.Rehearsal = m.Report.Rehearsal
 		}
 		for _, t := range m.Report.Backups {
 			times = append(times, t.Add(-m.ClockOffset))
@@ -85,12 +86,15 @@ func (c *Cluster) checkBackups(now time.Time) []Finding {
 		knownSince = c.LastBackup
 	}
 	age := now.Sub(knownSince)
-	maxAge, f := defaultMaxAge, Finding{
+	maxAge := defaultMaxAge
+	f := Finding{
 		Level: Warn, Summary: "No member has served a backup or a snapshot for " + FormatDuration(age) + ".",
 		Advice: "Check your backup job, or set one up with \"pebbledash backup\".",
 	}
 	if isFollowLast {
-		maxAge, f.Summary, f.Advice = maxFollowGap, "The continuous backup has fetched nothing for "+FormatDuration(age)+".", `Check that "pebbledash backup follow" runs, and read its log.`
+		maxAge = maxFollowGap
+		f.Summary = "The continuous backup has fetched nothing for " + FormatDuration(age) + "."
+		f.Advice = `Check that "pebbledash backup follow" runs, and read its log.`
 	} else if interval := regularInterval(times); interval > 0 {
 		maxAge = 2*interval + sampleInterval
 		f.Summary += " Before that, there was one every " + FormatDuration(interval) + "."
@@ -111,7 +115,9 @@ func regularInterval(times []time.Time) time.Duration {
 		gaps = append(gaps, times[i].Sub(times[i-1]))
 	}
 	slices.Sort(gaps)
-	shortest, median, longest := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
+	shortest := gaps[0]
+	median := gaps[len(gaps)/2]
+	longest := gaps[len(gaps)-1]
 	// Backups at very short or uneven intervals were probably made by hand. Tolerate small differences between the
 	// intervals, because the recorded times are only accurate to sampleInterval.
 	if shortest < 4*sampleInterval || longest-shortest > median/10+2*sampleInterval {

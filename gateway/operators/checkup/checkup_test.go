@@ -136,11 +136,17 @@ func TestFindings(t *testing.T) {
 		{func(*cluster) {}, ""},
 		{func(c *cluster) { c[1].freeBytes = 14 << 30 }, "warn [m2] The disk is filling up: 14 GiB of 100 GiB are left."},
 		{
-			func(c *cluster) { c[2].freeBytes, c[0].bytes = 10<<20, 80 },
+			func(c *cluster) {
+				c[2].freeBytes = 10 << 20
+				c[0].bytes = 80
+			},
 			"bad [m3] The disk is nearly full: 10 MiB of 100 GiB are left.\nwarn [] 80% of the quota is used.",
 		},
 		{
-			func(c *cluster) { c[0].bytes, c[0].cfg.GroupQuotaBytes = 8, map[string]int64{"events": 10} },
+			func(c *cluster) {
+				c[0].bytes = 8
+				c[0].cfg.GroupQuotaBytes = map[string]int64{"events": 10}
+			},
 			"warn [] 80% of the quota of group events is used.",
 		},
 		{func(c *cluster) { c[1].diskErr = errors.New("stalled") }, "bad [m2] The disk does not work: stalled."},
@@ -153,8 +159,14 @@ func TestFindings(t *testing.T) {
 		{func(c *cluster) { c[1].clock.Advance(maxClockOffset) }, ""},
 		{func(c *cluster) { c[1].clock.Advance(5 * time.Minute) }, "warn [m2] The member's clock is 5 minutes ahead of the clock of the member that ran this check."},
 		{func(c *cluster) { c[0].clock.Advance(3 * time.Second) }, "warn [m2 m3] The member's clock is 3 seconds behind the clock of the member that ran this check."},
-		{func(c *cluster) { c[0].closed, c[1].closed = 5000, 4500 }, "warn [m3] The member is more than 1000 revisions behind."},
-		{func(c *cluster) { c[1].closed, c[2].closed = 5000, 5000 }, "warn [m1] The member is more than 1000 revisions behind."},
+		{func(c *cluster) {
+			c[0].closed = 5000
+			c[1].closed = 4500
+		}, "warn [m3] The member is more than 1000 revisions behind."},
+		{func(c *cluster) {
+			c[1].closed = 5000
+			c[2].closed = 5000
+		}, "warn [m1] The member is more than 1000 revisions behind."},
 		{func(c *cluster) { c[2].isDown = true }, "warn [m3] The member is down, or cannot be reached from this one."},
 		{func(c *cluster) { c[2].repair.Step = member.RepairWaiting }, "warn [m3] The member cannot use its data, and waits for its repair."},
 		{func(c *cluster) { c[2].askErr = context.DeadlineExceeded }, "warn [m3] The member is running, but has not reported its status."},
@@ -163,7 +175,10 @@ func TestFindings(t *testing.T) {
 			"warn [m3] The member runs an older version, which does not report its disk, certificates and clock.",
 		},
 		{func(c *cluster) { c[1].groupErr = errors.New("no leader is known") }, "bad [m2] Raft group pods is not ready: no leader is known."},
-		{func(c *cluster) { c[0].leader, c[0].groupErr = 0, errors.New("none") }, "bad [m1] No leader is known, so nothing can be written."},
+		{func(c *cluster) {
+			c[0].leader = 0
+			c[0].groupErr = errors.New("none")
+		}, "bad [m1] No leader is known, so nothing can be written."},
 		{func(c *cluster) { c[1].readErr = errors.New("late") }, "bad [m2] A linearizable read was not answered within a second."},
 		{
 			func(c *cluster) {
@@ -258,7 +273,8 @@ func TestRehearsals(t *testing.T) {
 // An incremental backup counts when its changes are sent. Calls that only check a mark do not count.
 func TestIncrementalBackups(t *testing.T) {
 	c := newCluster()
-	checks, fetches := c[1].calls("Changes"), c[1].metrics.NewCounter(prometheus.CounterOpts{Name: changeSetsMetric})
+	checks := c[1].calls("Changes")
+	fetches := c[1].metrics.NewCounter(prometheus.CounterOpts{Name: changeSetsMetric})
 	for range 30 {
 		c.advance(time.Hour)
 		checks.Inc()
@@ -291,7 +307,8 @@ func TestBackupsOfRemovedMember(t *testing.T) {
 
 // A hung disk blocks only the goroutine that builds a report. Callers return when their context ends.
 func TestHangingDisk(t *testing.T) {
-	f, release := newCluster()[0], make(chan struct{})
+	f := newCluster()[0]
+	release := make(chan struct{})
 	ctx, cancel := context.WithCancel(t.Context())
 	f.cfg.Space = func() (uint64, uint64, error) {
 		cancel()
@@ -307,7 +324,8 @@ func TestHangingDisk(t *testing.T) {
 
 func TestDiskLog(t *testing.T) {
 	var out bytes.Buffer
-	d, now := diskLog{logger: slog.New(slog.NewTextHandler(&out, nil))}, time.Unix(1e9, 0)
+	d := diskLog{logger: slog.New(slog.NewTextHandler(&out, nil))}
+	now := time.Unix(1e9, 0)
 	for i, step := range []struct {
 		after   time.Duration
 		leftMiB uint64
@@ -343,7 +361,8 @@ func (c setBackClock) Now() time.Time { return c.Manual.Now().AddDate(-1, 0, 0) 
 func TestBackupsAfterClockWasAhead(t *testing.T) {
 	c := newCluster()
 	f := c[1]
-	f.lastFetch, f.backups = f.started, []time.Time{f.started}
+	f.lastFetch = f.started
+	f.backups = []time.Time{f.started}
 	c.advance(72 * time.Hour)
 	f.cfg.Clock = setBackClock{f.clock}
 	require.Contains(t, c.findings(t), "No member has served a backup or a snapshot for 3 days.")

@@ -84,13 +84,15 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	source := m.cfg.Source
-	infos, self := source.Members(), source.Status().MemberID
+	infos := source.Members()
+	self := source.Status().MemberID
 	infos = slices.SortedStableFunc(slices.Values(infos), func(a, b member.Info) int { return cmp.Compare(a.Name, b.Name) })
 	c := &Cluster{Members: make([]Member, len(infos))}
 	var wg sync.WaitGroup
 	for i, info := range infos {
 		mem := &c.Members[i]
-		mem.ID, mem.Name = info.ID, cmp.Or(info.Name, member.FormatID(info.ID))
+		mem.ID = info.ID
+		mem.Name = cmp.Or(info.Name, member.FormatID(info.ID))
 		if info.ID == self {
 			wg.Go(func() { mem.Report = m.report(ctx) })
 		} else {
@@ -100,7 +102,8 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 	wg.Wait()
 	// Read the local revision only after the reports have arrived. If it were read earlier, this member would seem to
 	// lag.
-	closed, newest := source.Closed(), int64(0)
+	closed := source.Closed()
+	newest := int64(0)
 	for _, mem := range c.Members {
 		if mem.Report != nil {
 			newest = max(newest, mem.Report.Revision)
@@ -131,7 +134,8 @@ func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 				"If its data is lost, it repairs itself when it starts.")
 		return
 	}
-	closed, asked := m.cfg.Source.Closed(), m.cfg.Clock.Now()
+	closed := m.cfg.Source.Closed()
+	asked := m.cfg.Clock.Now()
 	reply, err := m.cfg.Source.AskReport(ctx, other.ID)
 	answered := m.cfg.Clock.Now()
 	var r Report
@@ -142,7 +146,8 @@ func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 	case err != nil || json.Unmarshal(reply, &r) != nil:
 		// Nothing to do here: Member.addFindings will later note that the health report is missing.
 	default:
-		other.Report, other.Behind = &r, max(0, closed-r.Revision)
+		other.Report = &r
+		other.Behind = max(0, closed-r.Revision)
 		// If the clocks agree, r.Time lies between the time of the request and the time of the reply. The offset is how
 		// far r.Time lies outside this interval.
 		other.ClockOffset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
@@ -150,7 +155,8 @@ func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 }
 
 func (m *Member) markAbsent(reason, summary, advice string) {
-	m.AbsenceReason, m.Findings = reason, []Finding{{Level: Warn, Summary: summary, Advice: advice}}
+	m.AbsenceReason = reason
+	m.Findings = []Finding{{Level: Warn, Summary: summary, Advice: advice}}
 }
 
 // addFindings adds the problems that follow from a member's health report, or from the lack of a report.
@@ -187,7 +193,8 @@ func (c *Cluster) add(m *Member) {
 	for _, f := range m.Findings {
 		i := slices.IndexFunc(c.Findings, func(other Finding) bool { return other.Summary == f.Summary })
 		if i < 0 {
-			i, f.Members = len(c.Findings), nil
+			i = len(c.Findings)
+			f.Members = nil
 			c.Findings = append(c.Findings, f)
 		}
 		c.Findings[i].Members = append(c.Findings[i].Members, m.Name)

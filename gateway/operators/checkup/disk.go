@@ -33,7 +33,8 @@ func diskLevel(left, total uint64) Level {
 }
 
 func diskFindings(left, total uint64) []Finding {
-	level, state := diskLevel(left, total), "filling up"
+	level := diskLevel(left, total)
+	state := "filling up"
 	if level == Good {
 		return nil
 	}
@@ -72,7 +73,9 @@ func (d *diskLog) maybeWarn(ctx context.Context, now time.Time, left, total uint
 	if !isWorse && now.Sub(d.at) < repeatInterval {
 		return
 	}
-	d.level, d.left, d.at = level, left, now
+	d.level = level
+	d.left = left
+	d.at = now
 	severity := slog.LevelWarn
 	if level == Bad {
 		severity = slog.LevelError

@@ -149,8 +149,10 @@ func (m *Monitor) measure(r *Report) {
 			m.lastRemoval = s.at
 		}
 	}
-	m.latest, m.members = s, members
-	r.LastFetch, r.LastRemoval = m.adjustForClockStep(m.lastFetch), m.adjustForClockStep(m.lastRemoval)
+	m.latest = s
+	m.members = members
+	r.LastFetch = m.adjustForClockStep(m.lastFetch)
+	r.LastRemoval = m.adjustForClockStep(m.lastRemoval)
 	r.Rehearsal = s.rehearsal
 	for _, t := range m.backups {
 		r.Backups = append(r.Backups, m.adjustForClockStep(t))
@@ -213,7 +215,8 @@ func (m *Monitor) buildReport(ctx context.Context) *Report {
 		r.Findings = append(r.Findings, m.cfg.MoreFindings()...)
 	}
 	m.measure(r)
-	r.Revision, r.Time = m.cfg.Source.Closed(), m.cfg.Clock.Now()
+	r.Revision = m.cfg.Source.Closed()
+	r.Time = m.cfg.Clock.Now()
 	return r
 }
 

@@ -117,7 +117,8 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	if !errors.Is(err, errStopScan) {
 		return err
 	}
-	req.From, req.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
+	req.From = member.Moment{Revision: p.Head.From}
+	req.To = member.Moment{Revision: p.Head.To}
 	req.ChangedOnly = true
 	// There are two ways to find the changes. readByKey visits every selected key, so it suits a single namespace or
 	// object. readByRevision visits every change in the period, so it suits large selections.
@@ -131,7 +132,9 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	if isNarrow && err == nil && p.Incomplete {
 		if last, lerr := c.readByRevision(r.Context(), req, p); !errors.Is(lerr, mvcc.ErrCompacted) {
-			all, err, p.Incomplete = last, lerr, false
+			all = last
+			err = lerr
+			p.Incomplete = false
 		}
 	}
 	if err != nil {
@@ -208,7 +211,8 @@ func (c *console) readByRevision(ctx context.Context, req *member.VersionsReques
 	if p.Head.From < c.Source.Compacted() {
 		return all, mvcc.ErrCompacted
 	}
-	read, to := 0, p.Head.To
+	read := 0
+	to := p.Head.To
 	for revisions := int64(firstBatchRevisions); to > p.Head.From && read < maxChangesRead && len(all.all) < maxPairs && all.newestDroppedRev == 0; revisions *= 2 {
 		from := max(p.Head.From+1, to-revisions+1)
 		err := c.eachChange(ctx, req.Key, req.End, from, to, func(e *mvccpb.Event) error {
@@ -283,18 +287,23 @@ func (c *console) readByKey(ctx context.Context, by gateway.Caller, req *member.
 func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error {
 	all.sortAndTrim()
 	began := c.Clock.Now()
-	rows, hidden := 0, int64(0) // The page's counts after the last complete revision.
+	// The page's counts after the last complete revision.
+	rows := 0
+	hidden := int64(0)
 	for i, change := range all.all {
-		rev, newestRev := change.after.Revision, all.all[0].after.Revision
+		rev := change.after.Revision
+		newestRev := all.all[0].after.Revision
 		if i > 0 && rev != all.all[i-1].after.Revision {
 			if rev <= all.newestDroppedRev {
 				break
 			}
-			rows, hidden = len(p.records), p.HiddenStatusChanges
+			rows = len(p.records)
+			hidden = p.HiddenStatusChanges
 		}
 		if len(p.records) == maxRows || (i%16 == 15 && c.Clock.Now().Sub(began) > maxDescribeTime) {
 			if rev != newestRev {
-				p.records, p.HiddenStatusChanges = p.records[:rows], hidden
+				p.records = p.records[:rows]
+				p.HiddenStatusChanges = hidden
 			}
 			p.continueAt(rev, newestRev)
 			return nil
@@ -334,7 +343,9 @@ func (c *console) foldRows(p *changesPage) {
 	for _, r := range slices.Backward(records) {
 		row := c.rowOf(r)
 		if a := actions[r]; a != nil {
-			row.ChangeType, row.Summary, row.UndoCommand = historyclient.Deleted, a.Summary(), c.command("apply", a.UndoArgs...)
+			row.ChangeType = historyclient.Deleted
+			row.Summary = a.Summary()
+			row.UndoCommand = c.command("apply", a.UndoArgs...)
 			for _, key := range a.Deleted {
 				row.Deleted = append(row.Deleted, versionRow{Key: key, ShortKey: c.shortKey(key)})
 			}
@@ -349,6 +360,7 @@ func (p *changesPage) continueAt(nextRev, newestRev int64) {
 	if p.NextPageRevision = nextRev; nextRev == newestRev {
 		// A single revision fills the whole page. If the next page started at that revision, it would repeat this page.
 		// So skip the revision's remaining changes, and mark this page as incomplete.
-		p.NextPageRevision, p.Incomplete = nextRev-1, true
+		p.NextPageRevision = nextRev - 1
+		p.Incomplete = true
 	}
 }

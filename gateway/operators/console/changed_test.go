@@ -46,7 +46,8 @@ func TestPagesShowEachChangeOnce(t *testing.T) {
 		seed := seeds.First() + i
 		r := rand.New(rand.NewPCG(seed, 0))
 		var versions []*historypb.Version
-		want, got := map[int64]int{}, map[int64]int{}
+		want := map[int64]int{}
+		got := map[int64]int{}
 		for n := range 3 * maxRows {
 			v := &historypb.Version{Revision: 1 + r.Int64N(revisions), Version: 1, Time: 1, Deleted: true}
 			if seed%2 == 0 && n%50 == 0 { // These pages reach maxPairBytes before maxRows.

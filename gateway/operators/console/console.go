@@ -241,10 +241,14 @@ type view struct {
 func (c *console) page(name string, fill func(*console, *http.Request) (title string, data any, err error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := c.forRequest(w, r)
-		templateName, code := name, http.StatusOK
+		templateName := name
+		code := http.StatusOK
 		title, data, err := fill(c, r)
 		if err != nil {
-			templateName, code, title, data = "error", codeOf(err), "This page cannot be shown", failureOf(err)
+			templateName = "error"
+			code = codeOf(err)
+			title = "This page cannot be shown"
+			data = failureOf(err)
 		} else if form, ok := data.(interface{ status() int }); ok {
 			code = form.status()
 		}

@@ -71,7 +71,8 @@ func (c *console) diff(r *http.Request) (string, any, error) {
 	p := diffPage{Key: string(key), From: q.Get("from"), To: q.Get("to"), SideBySide: q.Get("view") != "lines", Reveal: q.Get("reveal") == "yes"}
 	err := c.History(r.Context(), callerOf(r), req,
 		func(h *historypb.Head) error {
-			p.Head, p.PredatesHistory = h, h.From < h.Since
+			p.Head = h
+			p.PredatesHistory = h.From < h.Since
 			return nil
 		},
 		func(v *historypb.Version) error {
@@ -168,8 +169,10 @@ func (p *diffPage) compare(a, b []string) {
 	if first == len(a) && first == len(b) {
 		return
 	}
-	from, rest := max(0, first-diffContext), max(0, suffixLen-diffContext)
-	a, b = a[:len(a)-rest], b[:len(b)-rest]
+	from := max(0, first-diffContext)
+	rest := max(0, suffixLen-diffContext)
+	a = a[:len(a)-rest]
+	b = b[:len(b)-rest]
 	if len(a)+len(b)-2*from > maxDiffLines {
 		// There are too many lines to compare. Show everything from the first to the last differing line as changed.
 		contextLen := suffixLen - rest
@@ -216,10 +219,14 @@ func (p *diffPage) addDiffering(oldLines, newLines []string, i, j int) {
 	for n := range max(len(oldLines), len(newLines)) {
 		var l line
 		if n < len(oldLines) {
-			l.Before, l.BeforeLine, l.BeforeClass = strings.TrimSuffix(oldLines[n], "\n"), i+n+1, removed
+			l.Before = strings.TrimSuffix(oldLines[n], "\n")
+			l.BeforeLine = i + n + 1
+			l.BeforeClass = removed
 		}
 		if n < len(newLines) {
-			l.After, l.AfterLine, l.AfterClass = strings.TrimSuffix(newLines[n], "\n"), j+n+1, added
+			l.After = strings.TrimSuffix(newLines[n], "\n")
+			l.AfterLine = j + n + 1
+			l.AfterClass = added
 		}
 		p.Lines = append(p.Lines, l)
 	}

@@ -39,7 +39,8 @@ func TestCompare(t *testing.T) {
 		for _, sideBySide := range []bool{true, false} {
 			p := diffPage{SideBySide: sideBySide}
 			p.compare(a, b)
-			before, after := make([]string, len(a)), make([]string, len(b))
+			before := make([]string, len(a))
+			after := make([]string, len(b))
 			copy(before, a)
 			copy(after, b)
 			var left, right []string // the lines that the diff leaves out

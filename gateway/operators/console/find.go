@@ -25,7 +25,8 @@ type findPage struct {
 // NarrowedURL returns a link to the same search, restricted to one resource or one namespace.
 func (p *findPage) NarrowedURL(kind, namespace string) string {
 	q := p.Query
-	q.Kinds, q.Namespace = cmp.Or(kind, q.Kinds), cmp.Or(namespace, q.Namespace)
+	q.Kinds = cmp.Or(kind, q.Kinds)
+	q.Namespace = cmp.Or(namespace, q.Namespace)
 	return Path + "find?" + url.Values{"q": {q.String()}}.Encode()
 }
 
@@ -40,7 +41,8 @@ func (c *console) find(r *http.Request) (string, any, error) {
 	if err != nil {
 		return "Find", p, p.capture(badRequest{err})
 	}
-	p.Query, p.Text = q, search.Query{Name: q.Name, Words: q.Words}.String()
+	p.Query = q
+	p.Text = search.Query{Name: q.Name, Words: q.Words}.String()
 	p.Found, err = c.Find(r.Context(), callerOf(r), &searchpb.FindRequest{
 		Query: q.String(), Limit: pageLength, After: []byte(form.Get("after")), Serializable: true, EtcdPrefix: string(c.prefix),
 	})

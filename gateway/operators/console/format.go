@@ -70,7 +70,8 @@ func asYAML(v any) string {
 // textOrHexDump formats the start of a value, up to limit bytes. It returns a hex dump if these bytes are not text.
 func textOrHexDump(value []byte, limit int) (text string, truncated bool) {
 	if len(value) > limit {
-		value, truncated = value[:limit], true
+		value = value[:limit]
+		truncated = true
 	}
 	valid := value
 	for n := 0; truncated && n < utf8.UTFMax-1 && !utf8.Valid(valid); n++ {

@@ -78,7 +78,8 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	if err != nil {
 		return "", nil, err
 	}
-	p.Entries, p.NextAfter = l.all, l.nextAfter
+	p.Entries = l.all
+	p.NextAfter = l.nextAfter
 	for i := range p.Entries {
 		e := &p.Entries[i]
 		if err := c.fillTimes(r.Context(), e); err != nil {
@@ -114,7 +115,10 @@ func foldersOf(prefix string) (all []entry) {
 
 // describe fills in an entry's size, revisions and creation time from a version of its key.
 func (e *entry) describe(value []byte, create, mod int64) {
-	e.Count, e.Bytes, e.create, e.mod = 1, int64(len(value)), create, mod
+	e.Count = 1
+	e.Bytes = int64(len(value))
+	e.create = create
+	e.mod = mod
 	// Use the creation time in the object's metadata. If there is none, fillTimes later derives one from e.create.
 	plain, _ := objects.Decompress(value)
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
@@ -157,7 +161,8 @@ type lister struct {
 // add appends the given key, or the subfolder that contains it, to the page. It returns false if the page is full.
 func (l *lister) add(key []byte) bool {
 	if len(l.all) == pageLength {
-		l.nextAfter, l.nextKey = l.all[pageLength-1].Name, nil
+		l.nextAfter = l.all[pageLength-1].Name
+		l.nextKey = nil
 		return false
 	}
 	name := string(key[len(l.prefix):])
@@ -165,7 +170,8 @@ func (l *lister) add(key []byte) bool {
 	// Show "shop/web" as the folder "shop/". A leading slash does not count, so "/registry/pods" becomes "/registry/".
 	if i := strings.IndexByte(name[min(1, len(name)):], '/'); i >= 0 {
 		e.Name = name[:i+2]
-		e.Key, e.IsFolder = l.prefix+e.Name, true
+		e.Key = l.prefix + e.Name
+		e.IsFolder = true
 	}
 	l.all = append(l.all, e)
 	l.nextKey = keyAfter(l.prefix, e.Name)
@@ -227,7 +233,8 @@ const maxSkipped = 20
 // listAt lists the keys that existed at the past time or revision t.
 func (c *console) listAt(r *http.Request, t *pageMoment, l *lister) error {
 	for l.nextKey != nil {
-		req, skipped := &member.VersionsRequest{Key: l.nextKey, End: l.end, From: t.moment, To: t.moment, SmallBatches: true}, 0
+		req := &member.VersionsRequest{Key: l.nextKey, End: l.end, From: t.moment, To: t.moment, SmallBatches: true}
+		skipped := 0
 		err := c.History(r.Context(), callerOf(r), req, t.pin, func(v *historypb.Version) error {
 			if l.nextKey != nil && bytes.Compare(v.Key, l.nextKey) < 0 {
 				if skipped++; skipped > maxSkipped {

@@ -103,7 +103,8 @@ func (c *console) changesSince(r *http.Request, selection scope, from int64) (an
 	// Hide Kubernetes Leases and Events by default. In a large cluster they would bury all other changes.
 	s.hidesHeartbeats = r.URL.Query().Get("all") != "yes" && !historyclient.IsHeartbeat(c.prefix.Root(), selection.Prefix)
 	closed := c.Source.Closed()
-	s.from, s.to = from, closed
+	s.from = from
+	s.to = closed
 	answer = changes{Changes: []change{}, Next: closed + 1}
 	switch {
 	case from > closed:
@@ -111,7 +112,8 @@ func (c *console) changesSince(r *http.Request, selection scope, from int64) (an
 	case from > 0:
 		err = c.changesIn(r.Context(), &s, &answer)
 		if errors.Is(err, mvcc.ErrCompacted) {
-			answer.Changes, answer.Next = answer.Changes[:0], c.Source.Compacted()+1
+			answer.Changes = answer.Changes[:0]
+			answer.Next = c.Source.Compacted() + 1
 		}
 	default:
 		// The page has just been opened. Read backwards to fill it with recent changes.
@@ -125,7 +127,8 @@ func (c *console) changesSince(r *http.Request, selection scope, from int64) (an
 				if s.to == closed {
 					answer = older
 				} else {
-					answer.OlderFrom, answer.OlderTo = max(s.from-1, 1), s.to
+					answer.OlderFrom = max(s.from-1, 1)
+					answer.OlderTo = s.to
 				}
 				break
 			}
@@ -134,7 +137,8 @@ func (c *console) changesSince(r *http.Request, selection scope, from int64) (an
 		}
 	}
 	if errors.Is(err, mvcc.ErrCompacted) {
-		answer.Missed, err = true, nil
+		answer.Missed = true
+		err = nil
 	}
 	if err != nil {
 		return answer, err
@@ -168,7 +172,8 @@ func (c *console) changesIn(ctx context.Context, s *changeRange, out *changes) e
 		}
 		if n := len(out.Changes); n == maxChanges {
 			last := out.Changes[n-1].Revision
-			out.Truncated, out.Next = last == e.Kv.ModRevision, last+1
+			out.Truncated = last == e.Kv.ModRevision
+			out.Next = last + 1
 			return errStopScan
 		}
 		kind := "changed"

@@ -44,7 +44,8 @@ func (f finding) Parts() (all []part) {
 func findings(c *checkup.Cluster, isAdmin bool) (all []finding) {
 	for _, f := range c.Findings {
 		if f.AdminOnly && !isAdmin {
-			f.Summary, f.Advice = "A control plane or a client needs attention.", adminOnlyAdvice
+			f.Summary = "A control plane or a client needs attention."
+			f.Advice = adminOnlyAdvice
 		}
 		if len(f.Members) > 0 {
 			f.Summary = strings.Join(f.Members, ", ") + ": " + f.Summary
@@ -81,7 +82,8 @@ func condition(m *checkup.Member) map[string]cell {
 			cells[topic] = cell{text(), m.Level(topic)}
 		}
 	}
-	r, ok := m.Report, m.Report != nil
+	r := m.Report
+	ok := m.Report != nil
 	if ok {
 		cells["condition"] = cell{map[checkup.Level]string{checkup.Good: "healthy", checkup.Warn: "at risk", checkup.Bad: "critical"}[m.Level("")], m.Level("")}
 	}

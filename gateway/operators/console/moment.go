@@ -104,7 +104,8 @@ func (t *pageMoment) pin(h *historypb.Head) error {
 	// Set t.PredatesHistory if the requested moment is before the start of the history. A page can call pin several
 	// times, and later calls must not clear the flag.
 	if !t.PredatesHistory {
-		t.PredatesHistory, t.Head = h.From < h.Since, h
+		t.PredatesHistory = h.From < h.Since
+		t.Head = h
 	}
 	t.moment = member.Moment{Revision: h.From}
 	return nil

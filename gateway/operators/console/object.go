@@ -48,7 +48,11 @@ func (c *console) object(r *http.Request) (string, any, error) {
 		if kv == nil {
 			return "", nil, notFound{errNotFound, key}
 		}
-		value, lease, p.Create, p.Mod, p.Version = kv.Value, kv.Lease, kv.CreateRevision, kv.ModRevision, kv.Version
+		value = kv.Value
+		lease = kv.Lease
+		p.Create = kv.CreateRevision
+		p.Mod = kv.ModRevision
+		p.Version = kv.Version
 	} else {
 		v, err := c.versionAt(r, []byte(key), &p.Moment)
 		if err != nil {
@@ -57,7 +61,12 @@ func (c *console) object(r *http.Request) (string, any, error) {
 		if v == nil {
 			return "", nil, notFoundAt(p.Moment.Head, key)
 		}
-		value, lease, p.Create, p.Mod, p.Version, p.ModifiedMillis = v.Value, v.Lease, v.CreateRevision, v.Revision, v.Version, v.Time
+		value = v.Value
+		lease = v.Lease
+		p.Create = v.CreateRevision
+		p.Mod = v.Revision
+		p.Version = v.Version
+		p.ModifiedMillis = v.Time
 	}
 	if p.ModifiedMillis == 0 {
 		if p.ModifiedMillis, err = c.revisionTime(r.Context(), p.Mod); err != nil {
@@ -89,7 +98,8 @@ func (p *objectPage) show(value []byte, reveal bool) {
 	var enc *objects.EncryptedError
 	switch {
 	case errors.As(err, &enc):
-		p.Note, p.Redacted = err.Error(), false
+		p.Note = err.Error()
+		p.Redacted = false
 		return
 	case err != nil && !errors.Is(err, objects.ErrNotObject):
 		p.Note = err.Error()

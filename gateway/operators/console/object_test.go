@@ -37,7 +37,9 @@ func compressed(t *testing.T, value []byte) []byte {
 // TestShow checks how a page shows each kind of value.
 func TestShow(t *testing.T) {
 	secret := &corev1.Secret{Data: map[string][]byte{"password": []byte("hunter2")}}
-	secret.APIVersion, secret.Kind, secret.Name = "v1", "Secret", "s"
+	secret.APIVersion = "v1"
+	secret.Kind = "Secret"
+	secret.Name = "s"
 	value := stored(t, secret)
 	for _, c := range []struct {
 		name             string

@@ -11,9 +11,12 @@ import (
 // list fetches all objects of a resource from the operators' API, using the credentials of r.
 func (c *console) list(r *http.Request, resource string, into any) error {
 	req := r.Clone(r.Context())
-	req.Method, req.Body = http.MethodGet, http.NoBody
+	req.Method = http.MethodGet
+	req.Body = http.NoBody
 	req.URL.Path = "/apis/" + v1alpha1.GroupVersion.String() + "/" + resource
-	req.URL.RawPath, req.URL.RawQuery, req.RequestURI = "", "", req.URL.Path
+	req.URL.RawPath = ""
+	req.URL.RawQuery = ""
+	req.RequestURI = req.URL.Path
 	req.Header.Set("Accept", "application/json")
 	req.Header.Del("Accept-Encoding")
 	answer := &responseRecorder{header: http.Header{}, code: http.StatusOK}

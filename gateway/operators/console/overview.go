@@ -65,7 +65,8 @@ func (c *console) loadOverview(r *http.Request, o *overview) error {
 	if err := c.list(r, "raftgroups", &groups); err != nil {
 		return err
 	}
-	o.Members, o.Groups = members.Items, groups.Items
+	o.Members = members.Items
+	o.Groups = groups.Items
 	slices.SortStableFunc(o.Members, func(a, b v1alpha1.ClusterMember) int {
 		return strings.Compare(a.Status.MemberName, b.Status.MemberName)
 	})
@@ -81,7 +82,9 @@ func (c *console) loadOverview(r *http.Request, o *overview) error {
 	}
 	cluster := c.Checkup(r.Context())
 	o.State.Rehearsal = lastRehearsal(cluster, c.Clock.Now())
-	o.State.Health, o.State.Members, o.State.Backup = findings(cluster, users.Admin(callerOf(r)) == nil), conditions(cluster), lastBackup(cluster, c.Clock.Now())
+	o.State.Health = findings(cluster, users.Admin(callerOf(r)) == nil)
+	o.State.Members = conditions(cluster)
+	o.State.Backup = lastBackup(cluster, c.Clock.Now())
 	for _, m := range o.Members {
 		if cells := o.State.Members[m.Name]; cells != nil {
 			cells["role"] = cell{Text: string(m.Status.Role)}
@@ -99,7 +102,9 @@ func (c *console) loadPlane(r *http.Request, o *overview) error {
 		if p.Prefix != string(c.prefix) || (!c.isShared && p.QuotaBytes == 0) {
 			continue
 		}
-		o.Plane, o.State.PlaneBytes, o.State.PlaneQuota = &p, p.Bytes, "no quota"
+		o.Plane = &p
+		o.State.PlaneBytes = p.Bytes
+		o.State.PlaneQuota = "no quota"
 		if p.QuotaBytes == 0 {
 			break
 		}
@@ -174,7 +179,8 @@ func (c *console) measure(s *state) error {
 		for _, m := range f.GetMetric() {
 			switch name := f.GetName(); {
 			case name == "etcd_disk_wal_fsync_duration_seconds":
-				s.Syncs, s.SyncSeconds = m.GetHistogram().GetSampleCount(), m.GetHistogram().GetSampleSum()
+				s.Syncs = m.GetHistogram().GetSampleCount()
+				s.SyncSeconds = m.GetHistogram().GetSampleSum()
 			case name == "etcd_debugging_mvcc_watcher_total":
 				s.Watches += value(m)
 			case strings.HasSuffix(name, "_flowcontrol_nominal_limit_seats"):
@@ -187,7 +193,8 @@ func (c *console) measure(s *state) error {
 				s.Waiting += waiting
 				l.Waiting += waiting
 				if waiting > l.topWaiting {
-					l.topWaiting, l.TopResource = waiting, checkup.Label(m, "resource")
+					l.topWaiting = waiting
+					l.TopResource = checkup.Label(m, "resource")
 				}
 			}
 		}

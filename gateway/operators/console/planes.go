@@ -15,7 +15,8 @@ const planeCookie = "pebbledash-plane"
 // forRequest returns a copy of c for the control plane that a request looks at. That is the control plane of the keys
 // in the URL, or else the one that the user has chosen last.
 func (c *console) forRequest(w http.ResponseWriter, r *http.Request) *console {
-	q, visible := r.URL.Query(), callerOf(r).ControlPlanes(c.Planes.Seen())
+	q := r.URL.Query()
+	visible := callerOf(r).ControlPlanes(c.Planes.Seen())
 	chosen := route.Prefix(q.Get("plane"))
 	if slices.Contains(visible, chosen) {
 		http.SetCookie(w, &http.Cookie{Name: planeCookie, Value: string(chosen), Path: Path, HttpOnly: true, SameSite: http.SameSiteLaxMode}) //nolint:gosec // It is no secret.
@@ -24,7 +25,8 @@ func (c *console) forRequest(w http.ResponseWriter, r *http.Request) *console {
 	}
 	ofKeys := c.Planes.Of([]byte(cmp.Or(q.Get("key"), q.Get("prefix"), q.Get("of"))))
 	own := *c
-	own.prefix, own.isShared = c.Planes.Configured(), len(visible) > 0 && c.Planes.Count() > 1
+	own.prefix = c.Planes.Configured()
+	own.isShared = len(visible) > 0 && c.Planes.Count() > 1
 	for _, p := range append([]route.Prefix{ofKeys, chosen, own.prefix}, visible...) {
 		if slices.Contains(visible, p) {
 			own.prefix = p

@@ -53,7 +53,8 @@ func (c *console) request(s scope) *member.VersionsRequest {
 // hasVersions reports whether the history has a version of any key in scope s, from the given moment on.
 func (c *console) hasVersions(r *http.Request, s scope, since member.Moment) (bool, error) {
 	req := c.request(s)
-	req.From, req.SmallBatches = since, true
+	req.From = since
+	req.SmallBatches = true
 	err := c.History(r.Context(), callerOf(r), req, func(*historypb.Head) error { return nil }, func(*historypb.Version) error { return errStopScan })
 	if errors.Is(err, errStopScan) {
 		return true, nil
@@ -81,7 +82,8 @@ func (c *console) scopeOf(r *http.Request, filter string) (scope, error) {
 	resource, rest, hasSlash := strings.Cut(filter, "/")
 	// The input is ambiguous. First try it as a namespace or, if it contains a slash, as a key relative to
 	// kube-apiserver's prefix. If nothing matches, look up the part before the first slash as a resource name.
-	guess, at := scope{Prefix: c.prefix.Root(), Namespace: filter}, search.ObjectRefOf(c.prefix, []byte(c.prefix.Root()+filter))
+	guess := scope{Prefix: c.prefix.Root(), Namespace: filter}
+	at := search.ObjectRefOf(c.prefix, []byte(c.prefix.Root()+filter))
 	if hasSlash {
 		guess = scope{Prefix: c.prefix.Root() + filter, Name: string(at.Name)}
 	}
@@ -143,7 +145,8 @@ func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 		}
 		return s, nil
 	}
-	s.Prefix, s.Name = s.Prefix+rest, name
+	s.Prefix += rest
+	s.Name = name
 	// Check that the namespace exists. Ignore errors, because the check reads all resources, and the user might lack
 	// permission for some.
 	if ok, err := c.hasVersions(r, scope{Prefix: c.prefix.Root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {

@@ -62,7 +62,8 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	}
 	p := versionsPage{Key: string(key), Folder: folderOf(string(key)), Command: c.commandFor(string(key), "versions")}
 	var last []*historypb.Version
-	bytes, truncated := 0, false
+	bytes := 0
+	truncated := false
 	err = c.History(r.Context(), callerOf(r), &member.VersionsRequest{Key: key, To: to},
 		func(h *historypb.Head) error { p.Head = h; return nil },
 		func(v *historypb.Version) error {
@@ -71,7 +72,8 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 			// Keep one extra version, so that the oldest version on the page can be compared with its predecessor.
 			for len(last) > maxVersions+1 || (bytes > maxVersionBytes && len(last) > 2) {
 				bytes -= len(last[0].Value)
-				last, truncated = slices.Delete(last, 0, 1), true
+				last = slices.Delete(last, 0, 1)
+				truncated = true
 			}
 			return nil
 		})
@@ -97,7 +99,8 @@ func placeOnTimeline(all []versionRow) {
 	if len(all) == 0 {
 		return
 	}
-	first, last := all[0].Millis, all[len(all)-1].Millis
+	first := all[0].Millis
+	last := all[len(all)-1].Millis
 	for i := range all {
 		all[i].X = int64(i+1) * 1000 / int64(len(all)+1) // Even spacing is the fallback if all times are equal or unknown.
 		if last > first && first > 0 {

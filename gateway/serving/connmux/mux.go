@@ -102,7 +102,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 		c.peeked = first
 		if first[0] == tlsHandshake {
 			t = tls.Server(&peekedConn{Conn: c.raw, peeked: first}, c.optionalTLS)
-			c.Conn, c.peeked = t, nil
+			c.Conn = t
+			c.peeked = nil
 		}
 	}
 	var info credentials.AuthInfo

@@ -21,7 +21,8 @@ func serve(t *testing.T) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	m := New(Config{MaxConnections: 100, MaxPending: 100, Logger: slog.New(slog.DiscardHandler), Clock: clock.Real{}})
-	calls, pages := grpc.NewServer(grpc.Creds(m)), &http.Server{Handler: http.NotFoundHandler(), ConnState: m.ConnState}
+	calls := grpc.NewServer(grpc.Creds(m))
+	pages := &http.Server{Handler: http.NotFoundHandler(), ConnState: m.ConnState}
 	go func() { _ = calls.Serve(m.Listener(l)) }()
 	go func() { _ = pages.Serve(m.HTTPListener()) }()
 	t.Cleanup(func() {

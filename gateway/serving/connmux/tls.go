@@ -17,7 +17,8 @@ func ServerTLS(base *tls.Config) *tls.Config {
 		c.NextProtos = []string{proto}
 		return c
 	}
-	http1, http2 := withProto(base, "http/1.1"), withProto(base, "h2")
+	http1 := withProto(base, "http/1.1")
+	http2 := withProto(base, "h2")
 	outer := base.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		// If the client offers both HTTP/1.1 and HTTP/2, the choice depends on the listener. A Mux chooses HTTP/2,

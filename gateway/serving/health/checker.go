@@ -162,9 +162,12 @@ func (c *Checker) serveChecks(w http.ResponseWriter, r *http.Request, kind strin
 		if slices.Contains(query["exclude"], check.Name) {
 			continue
 		}
-		outcome, value := "success", 1.0
+		outcome := "success"
+		value := 1.0
 		if err := check.Run(r.Context()); err != nil {
-			outcome, value, healthy = "error", 0, false
+			outcome = "error"
+			value = 0
+			healthy = false
 			fmt.Fprintf(&report, "[-]%s failed: %v\n", check.Name, err)
 		} else {
 			fmt.Fprintf(&report, "[+]%s ok\n", check.Name)

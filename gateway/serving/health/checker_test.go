@@ -34,7 +34,8 @@ func (m *fakeMember) Read(_ context.Context, serializable bool) error {
 }
 
 func TestHealth(t *testing.T) {
-	member, reg := new(fakeMember), prometheus.NewRegistry()
+	member := new(fakeMember)
+	reg := prometheus.NewRegistry()
 	mux := pages.NewMux(pages.Etcd{Metrics: promhttp.HandlerFor(reg, promhttp.HandlerOpts{})})
 	New(member, reg, slog.New(slog.DiscardHandler)).Install(mux)
 	ask := func(method, path string) (int, string) {
@@ -42,7 +43,10 @@ func TestHealth(t *testing.T) {
 		mux.ServeHTTP(w, httptest.NewRequest(method, path, nil))
 		return w.Code, w.Body.String()
 	}
-	const ok, bad = http.StatusOK, http.StatusServiceUnavailable
+	const (
+		ok  = http.StatusOK
+		bad = http.StatusServiceUnavailable
+	)
 	expect := func(path string, code int, body string) {
 		t.Helper()
 		gotCode, gotBody := ask(http.MethodGet, path)

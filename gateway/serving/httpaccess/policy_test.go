@@ -29,8 +29,12 @@ func TestCheckHost(t *testing.T) {
 }
 
 func TestCheckOrigin(t *testing.T) {
-	const good, other = "https://good.test", "https://other.test"
-	some, all := newPolicy([]string{good + ":443"}, nil), newPolicy(nil, nil)
+	const (
+		good  = "https://good.test"
+		other = "https://other.test"
+	)
+	some := newPolicy([]string{good + ":443"}, nil)
+	all := newPolicy(nil, nil)
 	for _, c := range []struct {
 		policy         *Policy
 		method, origin string
@@ -45,7 +49,8 @@ func TestCheckOrigin(t *testing.T) {
 		{some, http.MethodGet, other, true, http.StatusOK, ""}, // Served, but the missing CORS header hides the response from the page.
 		{some, http.MethodPost, other, false, http.StatusForbidden, ""},
 	} {
-		w, r := httptest.NewRecorder(), httptest.NewRequest(c.method, "http://member.test/", nil)
+		w := httptest.NewRecorder()
+		r := httptest.NewRequest(c.method, "http://member.test/", nil)
 		r.Header.Set("Origin", c.origin)
 		require.Equal(t, c.served, c.policy.CheckOrigin(w, r), "%s from %s", c.method, c.origin)
 		require.Equal(t, c.code, w.Code)

@@ -94,7 +94,8 @@ func (h *Handler) serveWebSocket(conn *websocket.Conn, r *http.Request, next htt
 	if err != nil {
 		return
 	}
-	request.RemoteAddr, request.TLS = r.RemoteAddr, r.TLS
+	request.RemoteAddr = r.RemoteAddr
+	request.TLS = r.TLS
 	for _, name := range []string{"Origin", "Referer", "Authorization"} {
 		if v := r.Header.Get(name); v != "" {
 			request.Header.Set(name, v)

@@ -35,7 +35,8 @@ func New(folder, name string) (*Authority, error) {
 	}
 	a := &Authority{Folder: folder, key: key}
 	template := a.template(name)
-	template.IsCA, template.KeyUsage = true, x509.KeyUsageCertSign
+	template.IsCA = true
+	template.KeyUsage = x509.KeyUsageCertSign
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
 		return nil, err

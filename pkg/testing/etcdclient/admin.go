@@ -88,7 +88,8 @@ func (a Admin) Find(ctx context.Context, name, peerURL string) (id uint64, initi
 	var pairs []string
 	for _, m := range members {
 		if slices.Contains(m.PeerURLs, peerURL) {
-			id, m.Name = m.ID, name
+			id = m.ID
+			m.Name = name
 		}
 		pairs = append(pairs, m.Name+"="+m.PeerURLs[0])
 	}

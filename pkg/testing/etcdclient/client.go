@@ -18,7 +18,8 @@ import (
 // New returns a client that logs nothing and is closed when the test ends. It overwrites cfg.Endpoints and cfg.Logger.
 func New(tb testing.TB, cfg clientv3.Config, endpoints ...string) *clientv3.Client {
 	tb.Helper()
-	cfg.Endpoints, cfg.Logger = endpoints, zap.NewNop()
+	cfg.Endpoints = endpoints
+	cfg.Logger = zap.NewNop()
 	c, err := clientv3.New(cfg)
 	if err != nil {
 		tb.Fatal(err)

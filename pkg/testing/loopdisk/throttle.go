@@ -37,9 +37,11 @@ func (t *Throttle) Attach(pid int) error { return t.set("cgroup.procs", strconv.
 // Limit sets the bytes and the writes that a device takes in a second. 0 means no limit.
 func (t *Throttle) Limit(device string, bytes, writes int) error {
 	for unit, n := range map[string]int{"bps": bytes, "iops": writes} {
-		file, value := "io.max", fmt.Sprintf("w%s=%d", unit, n)
+		file := "io.max"
+		value := fmt.Sprintf("w%s=%d", unit, n)
 		if t.isV1 {
-			file, value = "blkio.throttle.write_"+unit+"_device", strconv.Itoa(n)
+			file = "blkio.throttle.write_" + unit + "_device"
+			value = strconv.Itoa(n)
 		} else if n == 0 {
 			value = "w" + unit + "=max"
 		}

@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	first, end = 15000, 32000
+	first = 15000
+	end   = 32000
 	// blockSize is the number of consecutive ports that a process reserves at a time.
 	blockSize = 100
 
@@ -89,7 +90,8 @@ func (a *allocator) reserveBlock() {
 			break
 		}
 	}
-	a.next, a.remaining = start+1, blockSize-1
+	a.next = start + 1
+	a.remaining = blockSize - 1
 }
 
 func address(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }

@@ -42,8 +42,11 @@ func NewCluster(cfg Config, n int) (Cluster, error) {
 	c := make(Cluster, n)
 	for i := range c {
 		own := cfg
-		own.Name, own.DataDir, own.Args = MemberName(i), filepath.Join(cfg.DataDir, MemberName(i)), slices.Clone(cfg.Args)
-		own.ClientURL, own.PeerURL = "", ""
+		own.Name = MemberName(i)
+		own.DataDir = filepath.Join(cfg.DataDir, MemberName(i))
+		own.Args = slices.Clone(cfg.Args)
+		own.ClientURL = ""
+		own.PeerURL = ""
 		if cfg.LogPath != "" {
 			own.LogPath += "-" + own.Name
 		}

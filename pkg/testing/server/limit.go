@@ -13,9 +13,11 @@ import (
 // the command may use the shell's variables. The test is skipped if it cannot create control groups.
 func WithMemoryLimit(tb testing.TB, mib int, command ...string) string {
 	tb.Helper()
-	root, limitFile := "/sys/fs/cgroup/memory", "memory.limit_in_bytes"
+	root := "/sys/fs/cgroup/memory"
+	limitFile := "memory.limit_in_bytes"
 	if _, err := os.Stat(root); err != nil {
-		root, limitFile = "/sys/fs/cgroup", "memory.max"
+		root = "/sys/fs/cgroup"
+		limitFile = "memory.max"
 	}
 	prefix := fmt.Sprintf("%s/pebbledash-test-%d-", root, os.Getpid())
 	tb.Cleanup(func() {

@@ -94,7 +94,8 @@ func (c *Config) args() []string {
 func (c *Config) environ() []string {
 	// Read these variables so that "go test" discards its cached results when a variable changes. The reads in TestMain
 	// are not enough, because "go test" notices only reads made during a test.
-	_, _ = os.Getenv(TargetVariable), os.Getenv(BinaryVariable)
+	_ = os.Getenv(TargetVariable)
+	_ = os.Getenv(BinaryVariable)
 	var env []string
 	for _, kv := range os.Environ() {
 		if !strings.HasPrefix(kv, "ETCD_") {
@@ -229,7 +230,8 @@ func (s *Server) launch() error {
 	}
 	log := &logWatcher{ready: make(chan struct{}), onLine: s.cfg.OnLine}
 	cmd := exec.Command(s.cfg.Binary, s.cfg.args()...)
-	cmd.Env, cmd.Stdout = s.cfg.environ(), log
+	cmd.Env = s.cfg.environ()
+	cmd.Stdout = log
 	p, err := subprocess.Start("member "+s.cfg.Name, cmd, s.cfg.LogPath)
 	if err != nil {
 		return err

@@ -87,7 +87,8 @@ func TestReadyLine(t *testing.T) {
 
 func TestLifecycle(t *testing.T) {
 	s := Run(t, fakeMemberConfig(t, "says it on stdout"))
-	endpoint, first := s.Endpoint(), s.Pid()
+	endpoint := s.Endpoint()
+	first := s.Pid()
 	require.ErrorContains(t, s.Restart(t.Context()), "is still running")
 
 	require.NoError(t, s.Kill())

@@ -31,7 +31,8 @@ func RunScript(script string, run func(line, stdin string) string) string {
 		if line != "" {
 			out.WriteString(run(line, stdin))
 		}
-		line, stdin = next, ""
+		line = next
+		stdin = ""
 	}
 	return out.String()
 }

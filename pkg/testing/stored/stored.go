@@ -28,7 +28,8 @@ func WithUnknownKind(t *testing.T, object []byte) []byte {
 	t.Helper()
 	var u runtime.Unknown
 	require.NoError(t, u.Unmarshal(bytes.TrimPrefix(object, protobufMagic)))
-	u.APIVersion, u.Kind = "new.k8s.io/v9", "Novelty"
+	u.APIVersion = "new.k8s.io/v9"
+	u.Kind = "Novelty"
 	b, err := u.Marshal()
 	require.NoError(t, err)
 	return append(append([]byte{}, protobufMagic...), b...)

@@ -58,7 +58,9 @@ var message = regexp.MustCompile(`(?m)^ +\S+\.go:\d+: (.*)`)
 // that were only ever skipped, with their messages.
 func read(in io.Reader, out io.Writer) (skips []string, _ error) {
 	// The keys are "package test". A test's output is kept until it ends.
-	output, skipped, ran := map[string][]byte{}, map[string]string{}, map[string]bool{}
+	output := map[string][]byte{}
+	skipped := map[string]string{}
+	ran := map[string]bool{}
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, 1<<30)
 	for lines.Scan() {

@@ -22,7 +22,9 @@ func TestHosts(t *testing.T) {
 		{Config{Endpoint: "http://localhost", VirtualHostStyle: true}, "", "bucket.localhost"},
 	} {
 		env := map[string]string{"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_USE_DUALSTACK_ENDPOINT": c.dualStack}
-		c.cfg.Location, c.cfg.Region, c.cfg.Clock = "s3://bucket", "eu-west-1", clock.Real{}
+		c.cfg.Location = "s3://bucket"
+		c.cfg.Region = "eu-west-1"
+		c.cfg.Clock = clock.Real{}
 		c.cfg.Getenv = func(name string) string { return env[name] }
 		b, err := New(c.cfg)
 		require.NoError(t, err)
@@ -37,7 +39,9 @@ func TestConflictingOptions(t *testing.T) {
 		"must be AES256": {SSE: "yes"}, "needs --s3-sse=aws:kms": {SSE: "AES256", KMSKeyID: "key"},
 		"cannot be combined": {PathStyle: true, VirtualHostStyle: true}, "needs a host name": {VirtualHostStyle: true},
 	} {
-		cfg.Location, cfg.Endpoint, cfg.Getenv = "s3://bucket", "http://127.0.0.1", func(string) string { return "test" }
+		cfg.Location = "s3://bucket"
+		cfg.Endpoint = "http://127.0.0.1"
+		cfg.Getenv = func(string) string { return "test" }
 		_, err := New(cfg)
 		require.ErrorContains(t, err, want)
 	}

@@ -66,10 +66,13 @@ func (d *download) request() error {
 		return markBusy(err)
 	}
 	idleTimer.Stop()
-	d.body, d.idleTimer, d.cancel = body, idleTimer, cancel
+	d.body = body
+	d.idleTimer = idleTimer
+	d.cancel = cancel
 	switch {
 	case d.offset == 0:
-		d.size, d.etag = info.Size, info.ETag
+		d.size = info.Size
+		d.etag = info.ETag
 	case info.ETag != d.etag:
 		// Another backup may have uploaded the same file again. Encryption gives each upload different bytes, so the
 		// download cannot resume.

@@ -18,7 +18,10 @@ import (
 // An interrupted download continues only with the rest of the same object. Any other bytes would make an intact object
 // look damaged.
 func TestResumedDownload(t *testing.T) {
-	const content, half = "01234567", "0123"
+	const (
+		content = "01234567"
+		half    = "0123"
+	)
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for name, c := range map[string]struct {
 		firstETag, secondETag string

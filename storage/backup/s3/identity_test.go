@@ -20,7 +20,11 @@ import (
 const roleAtAmazon = "arn:aws:iam::123456789012:role/backup"
 
 func TestChoiceOfSTS(t *testing.T) {
-	const a, b, amazon = "https://a.test", "https://b.test", "https://s3.eu-west-1.amazonaws.com"
+	const (
+		a      = "https://a.test"
+		b      = "https://b.test"
+		amazon = "https://s3.eu-west-1.amazonaws.com"
+	)
 	const balancer = "https://s3-1234.eu-west-1.elb.amazonaws.com"
 	for _, c := range []struct{ sts, general, bucket, role, want string }{
 		{role: roleAtAmazon},

@@ -40,7 +40,8 @@ func TestLockAges(t *testing.T) {
 			defer mu.Unlock()
 			switch r.Method {
 			case http.MethodPut:
-				written[strings.TrimPrefix(r.URL.Path, "/bucket/")], written["locks/create-x"] = now, now.Add(-c.age)
+				written[strings.TrimPrefix(r.URL.Path, "/bucket/")] = now
+				written["locks/create-x"] = now.Add(-c.age)
 			case http.MethodGet:
 				fmt.Fprint(w, "<ListBucketResult>")
 				for key, at := range written {

@@ -72,7 +72,8 @@ func (u *upload) sendPart() (err error) {
 	if err != nil {
 		return err
 	}
-	u.parts, u.part = append(u.parts, minio.CompletePart{PartNumber: number, ETag: part.ETag}), u.part[:0]
+	u.parts = append(u.parts, minio.CompletePart{PartNumber: number, ETag: part.ETag})
+	u.part = u.part[:0]
 	return nil
 }
 

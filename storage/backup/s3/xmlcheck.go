@@ -43,7 +43,8 @@ func (t xmlCheckTransport) try(r *http.Request) (*http.Response, error) {
 	answer.Body = io.NopCloser(bytes.NewReader(body))
 	var document struct{ XMLName xml.Name }
 	if xml.Unmarshal(body, &document) != nil || document.XMLName.Local == "Error" {
-		answer.StatusCode, answer.Status = http.StatusInternalServerError, "500 Internal Server Error"
+		answer.StatusCode = http.StatusInternalServerError
+		answer.Status = "500 Internal Server Error"
 	}
 	return answer, nil
 }

@@ -334,7 +334,8 @@ func list(n int) *evaluate.Result {
 }
 
 func BenchmarkAppendTxn(b *testing.B) {
-	op, buf := guardedPut(), make([]byte, 0, 4096)
+	op := guardedPut()
+	buf := make([]byte, 0, 4096)
 	b.ReportAllocs()
 	for b.Loop() {
 		buf = codec.AppendOp(buf[:0], op)
@@ -353,7 +354,8 @@ func BenchmarkDecodeTxn(b *testing.B) {
 }
 
 func BenchmarkAppendList(b *testing.B) {
-	r, buf := list(500), make([]byte, 0, 1<<20)
+	r := list(500)
+	buf := make([]byte, 0, 1<<20)
 	b.ReportAllocs()
 	for b.Loop() {
 		buf = codec.AppendResult(buf[:0], r)

@@ -66,7 +66,10 @@ func (d *decoder) mirrorRevision() evaluate.MirrorRevision {
 		deleted := d.flags(changeFlags)&changeDeleted != 0
 		c := evaluate.MirrorChange{Sub: d.Int(), Key: d.bytes(), Deleted: deleted}
 		if !deleted {
-			c.Value, c.Create, c.Version, c.Lease = d.bytes(), d.Int(), d.Int(), d.Int()
+			c.Value = d.bytes()
+			c.Create = d.Int()
+			c.Version = d.Int()
+			c.Lease = d.Int()
 		}
 		rev.Changes = append(grow(rev.Changes, n), c)
 	}

@@ -240,7 +240,10 @@ func (d *decoder) rangeOp() *evaluate.Range {
 		op.SortOrder = enum(d, evaluate.SortDescend, "sort order")
 	}
 	if flags&rangeBounds != 0 {
-		op.MinMod, op.MaxMod, op.MinCreate, op.MaxCreate = d.Int(), d.Int(), d.Int(), d.Int()
+		op.MinMod = d.Int()
+		op.MaxMod = d.Int()
+		op.MinCreate = d.Int()
+		op.MaxCreate = d.Int()
 	}
 	return op
 }

@@ -92,7 +92,10 @@ func (m maker) mirror() *evaluate.Mirror {
 		for range m.IntN(4) {
 			c := evaluate.MirrorChange{Sub: m.int(), Key: m.bytes(), Deleted: m.bool()}
 			if !c.Deleted {
-				c.Value, c.Create, c.Version, c.Lease = m.bytes(), m.int(), m.int(), m.int()
+				c.Value = m.bytes()
+				c.Create = m.int()
+				c.Version = m.int()
+				c.Lease = m.int()
 			}
 			rev.Changes = append(rev.Changes, c)
 		}
@@ -106,13 +109,18 @@ func (m maker) branchOp(depth int) evaluate.Op {
 	case n == 0:
 		op := &evaluate.Range{Key: m.bytes(), End: m.bytes(), KeysOnly: m.bool(), CountOnly: m.bool()}
 		if m.bool() {
-			op.Limit, op.Revision = m.int(), m.int()
+			op.Limit = m.int()
+			op.Revision = m.int()
 		}
 		if m.bool() {
-			op.SortTarget, op.SortOrder = evaluate.SortTarget(m.IntN(5)), evaluate.SortOrder(m.IntN(3))
+			op.SortTarget = evaluate.SortTarget(m.IntN(5))
+			op.SortOrder = evaluate.SortOrder(m.IntN(3))
 		}
 		if m.bool() {
-			op.MinMod, op.MaxMod, op.MinCreate, op.MaxCreate = m.int(), m.int(), m.int(), m.int()
+			op.MinMod = m.int()
+			op.MaxMod = m.int()
+			op.MinCreate = m.int()
+			op.MaxCreate = m.int()
 		}
 		return op
 	case n == 1:
@@ -158,10 +166,12 @@ func (m maker) kvs() []*mvccpb.KeyValue {
 func (m maker) result(depth int) evaluate.Result {
 	r := evaluate.Result{Revision: m.int(), More: m.bool(), Succeeded: m.bool()}
 	if m.bool() {
-		r.KVs, r.Count = m.kvs(), m.int()
+		r.KVs = m.kvs()
+		r.Count = m.int()
 	}
 	if m.bool() {
-		r.PrevKVs, r.Deleted = m.kvs(), m.int()
+		r.PrevKVs = m.kvs()
+		r.Deleted = m.int()
 	}
 	if m.bool() {
 		r.TTL = m.int()

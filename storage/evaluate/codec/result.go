@@ -89,7 +89,8 @@ func (d *decoder) result(r *evaluate.Result, depth int) {
 		return
 	}
 	flags := d.Byte()
-	r.More, r.Succeeded = flags&resultMore != 0, flags&resultSucceeded != 0
+	r.More = flags&resultMore != 0
+	r.Succeeded = flags&resultSucceeded != 0
 	r.Revision = d.Int()
 	if flags&resultKVs != 0 {
 		r.KVs = d.kvs()

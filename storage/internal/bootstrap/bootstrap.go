@@ -95,7 +95,9 @@ func (b *bootstrap) run(ctx context.Context) (step startup.Step, err error) {
 		if err := b.noticeExchange(ctx); err != nil {
 			return step, err
 		}
-		b.s.Dir, b.s.Now, b.s.Summoners = datadir.Survey(b.cfg.Dir), b.cfg.Clock.Now(), b.desk.summoners()
+		b.s.Dir = datadir.Survey(b.cfg.Dir)
+		b.s.Now = b.cfg.Clock.Now()
+		b.s.Summoners = b.desk.summoners()
 		step = startup.Next(b.s)
 		b.cfg.Logger.Debug("taking a step of the start", "step", step.Action)
 		err = b.take(ctx, step)
@@ -127,7 +129,8 @@ func (b *bootstrap) take(ctx context.Context, step startup.Step) (err error) {
 		return datadir.Nest(b.cfg.Dir)
 	case startup.Lock:
 		b.dir, err = datadir.Lock(b.cfg.Dir)
-		b.s.IsLocked, b.s.HoldsLayout = true, true
+		b.s.IsLocked = true
+		b.s.HoldsLayout = true
 	case startup.Examine:
 		return b.examine(ctx, step.Verdict)
 	case startup.Ask:
@@ -170,14 +173,16 @@ func (b *bootstrap) forget() {
 	if b.s.Exam != nil && b.s.Exam.Log != nil {
 		_ = b.s.Exam.Log.Close() // Nothing was written.
 	}
-	b.s.Exam, b.fingerprint = nil, ""
+	b.s.Exam = nil
+	b.fingerprint = ""
 }
 
 func (b *bootstrap) unlock() (err error) {
 	if b.forget(); b.dir != nil {
 		err = b.dir.Close()
 	}
-	b.dir, b.s.IsLocked = nil, false
+	b.dir = nil
+	b.s.IsLocked = false
 	return err
 }
 
@@ -210,7 +215,8 @@ func (b *bootstrap) sleep(ctx context.Context, d time.Duration) {
 const foundTimeout = time.Second
 
 func (b *bootstrap) ask(ctx context.Context, step startup.Step) {
-	s, client := &b.s, b.cfg.Client
+	s := &b.s
+	client := b.cfg.Client
 	switch {
 	case step.Verdict != nil:
 		b.beginWaiting(step.Verdict)

@@ -35,7 +35,8 @@ type desk struct {
 func (d *desk) isOpen() bool { return d.transport != nil }
 
 func (d *desk) open(ownURLs []string, cfg peer.Config) {
-	cfg.Handler, d.ownURLs = d, ownURLs
+	cfg.Handler = d
+	d.ownURLs = ownURLs
 	d.transport = peer.New(cfg)
 	d.serving.Go(func() { _ = d.transport.Serve() }) // The others' refusal reports a failure.
 }
@@ -50,7 +51,8 @@ func (d *desk) close() {
 func (d *desk) post(status peerapi.RepairStatus, description peerapi.Description) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.status, d.description = status, description
+	d.status = status
+	d.description = description
 }
 
 func (d *desk) summoners() []string {
@@ -63,7 +65,9 @@ func (d *desk) summoners() []string {
 func (d *desk) expect(newID uint64, commit func() error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.newID, d.commit, d.commitErr = newID, commit, nil
+	d.newID = newID
+	d.commit = commit
+	d.commitErr = nil
 }
 
 func (d *desk) endExpecting() error {

@@ -18,7 +18,8 @@ import (
 // and that may happen on all members together.
 func (b *bootstrap) examine(ctx context.Context, stored *datadir.Verdict) (err error) {
 	log := b.dir.LogConfig()
-	log.Born, log.Fatal = b.s.Now.UnixNano(), b.cfg.Fatal
+	log.Born = b.s.Now.UnixNano()
+	log.Fatal = b.cfg.Fatal
 	suspicion := stored
 	if stored == nil || stored.Harm != datadir.Damaged {
 		if b.s.Exam, err = b.dir.Examine(log); err != nil || b.s.Exam.Damage == nil {
@@ -74,8 +75,10 @@ func (b *bootstrap) clear(v *datadir.Verdict) error {
 
 // mend replaces the raft log. If it fails, the files are as damaged as they were, and the start goes on from there.
 func (b *bootstrap) mend(ctx context.Context, v *datadir.Verdict) error {
-	plan, record := b.s.Exam.Mend, b.s.Dir.Record
-	kept, err := "", b.dir.CheckState(ctx, v.File)
+	plan := b.s.Exam.Mend
+	record := b.s.Dir.Record
+	kept := ""
+	err := b.dir.CheckState(ctx, v.File)
 	if err == nil && record.Floor == nil { // The step Resume has made a copy.
 		if record = record.WithVerdict(nil); !plan.IsBehind && record.Mended == nil {
 			record.Repairs = append(datadir.Recent(record.Repairs, b.s.Now), b.s.Now)

@@ -37,7 +37,8 @@ func (b *bootstrap) report(step peerapi.RepairStep, v *datadir.Verdict, doing st
 		ID: cmp.Or(v.OldID, s.Self.ID), IsWaiting: true, IsEmpty: v.IsEmpty(), Token: cmp.Or(v.Token, s.Token), Mark: s.Dir.Mark.Value,
 	}
 	if e := s.Exam; e != nil && !s.Dir.IsReplacing() && (v.Harm == datadir.RolledBack || (e.Mend != nil && e.Mend.IsBehind)) {
-		standing.Ends, standing.IsRolledBack = e.Ends, true
+		standing.Ends = e.Ends
+		standing.IsRolledBack = true
 	}
 	cluster := identity.Cluster{ClusterID: cmp.Or(v.ClusterID, s.Dir.Identity.ClusterID), Origin: s.Dir.Origin.Value}
 	b.desk.post(status, peerapi.Description{Cluster: cluster, Standing: &standing})
@@ -91,7 +92,9 @@ func randomID() uint64 { return 1 + rand.Uint64N(math.MaxInt64) }
 
 // replace makes one attempt to get a place in the cluster.
 func (b *bootstrap) replace(ctx context.Context, step startup.Step) error {
-	s, v, record := &b.s, step.Verdict, b.s.Dir.Record
+	s := &b.s
+	v := step.Verdict
+	record := b.s.Dir.Record
 	b.beginWaiting(v)
 	if !s.Dir.IsReplacing() {
 		record = record.BeginRepair(v, randomID(), s.Dir.Identity.MemberID, s.Now)
@@ -101,7 +104,9 @@ func (b *bootstrap) replace(ctx context.Context, step startup.Step) error {
 		Formats: b.cfg.Client.Formats, AutoJoin: s.AutoJoin && v.Harm == datadir.Emptied,
 	}
 	if v.Harm != datadir.Emptied {
-		request.ClusterID, request.Origin, request.Seen = s.Dir.Identity.ClusterID, s.Dir.Origin.Value, s.Dir.Seen.Value
+		request.ClusterID = s.Dir.Identity.ClusterID
+		request.Origin = s.Dir.Origin.Value
+		request.Seen = s.Dir.Seen.Value
 	}
 	b.desk.expect(record.NewID, func() error { return b.dir.WriteRecord(record) })
 	answer, refusal := b.request(ctx, request)
@@ -116,7 +121,8 @@ func (b *bootstrap) replace(ctx context.Context, step startup.Step) error {
 		record.NewID = answer.ID
 		return b.rejoin(record, answer.Cluster)
 	case peerapi.HasCode(refusal, peerapi.CodeMemberExists): // The directory is from the middle of an earlier repair.
-		record.NewID, record.Verdict.HasStrayWrites = randomID(), true
+		record.NewID = randomID()
+		record.Verdict.HasStrayWrites = true
 		return b.dir.WriteRecord(record)
 	}
 	return nil

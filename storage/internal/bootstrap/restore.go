@@ -145,7 +145,8 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ RestoreResult, err error
 	if err := dir.Bind(id, cfg.Version); err != nil {
 		return RestoreResult{}, fmt.Errorf("member: %w", err)
 	}
-	res.ClusterID, res.MemberID = id.ClusterID, id.MemberID
+	res.ClusterID = id.ClusterID
+	res.MemberID = id.MemberID
 	return res, nil
 }
 
@@ -179,7 +180,8 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 		if _, err := fsys.Stat(parent); !errors.Is(err, fs.ErrNotExist) {
 			break
 		}
-		createdDirs, top = append(createdDirs, parent), parent
+		createdDirs = append(createdDirs, parent)
+		top = parent
 	}
 	// top is the outermost directory that the restore will create. Fail if that path is a broken symbolic link. Stat
 	// reports such a link as missing, so the cleanup below would mistake the link for our directory and remove it.
@@ -206,7 +208,11 @@ const restoreCacheBytes = 64 << 20
 // memTableBytes returns the size of a restore's memtables. Each flush makes a blob file, and Pebble writes all values once
 // more if they are spread over hundreds of these. So a larger snapshot gets larger memtables.
 func (c *RestoreConfig) memTableBytes() uint64 {
-	const minBytes, maxBytes, flushes = 32 << 20, 256 << 20, 128
+	const (
+		minBytes = 32 << 20
+		maxBytes = 256 << 20
+		flushes  = 128
+	)
 	if c.File == nil {
 		return minBytes
 	}
@@ -238,7 +244,8 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *datadir.Dir) (Res
 		progress, stopProgress := backup.StoppableProgress(f.Progress)
 		defer stopProgress()
 		files := *f
-		files.Progress, cfg.Files = progress, &files
+		files.Progress = progress
+		cfg.Files = &files
 	}
 	var res RestoreResult
 	breaker := engine.NewBreaker(func(err error) error { return fmt.Errorf("%w: %w", errUnwritable, err) })
@@ -269,7 +276,9 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	if f := cfg.Files; f != nil {
 		rs := backup.Restore{Repository: f.Repository, DB: db, Keep: KeepsRecord, Bump: cfg.BumpRevision, Progress: f.Progress}
 		err := rs.Run(ctx, f.Plan)
-		res.Revision, res.Compacted, res.source = rs.Revision, rs.Compacted, rs.Source(f.Plan)
+		res.Revision = rs.Revision
+		res.Compacted = rs.Compacted
+		res.source = rs.Source(f.Plan)
 		return err
 	}
 	sum, err := cfg.File.Fingerprint(ctx)
@@ -317,7 +326,8 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 		revision += cfg.BumpRevision
 		compacted = revision
 	}
-	res.Revision, res.Compacted = revision, compacted
+	res.Revision = revision
+	res.Compacted = compacted
 	return to.Finish(revision, compacted, scrubbed)
 }
 

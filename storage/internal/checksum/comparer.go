@@ -185,7 +185,8 @@ func (cp *Comparer) compareAt(
 			}
 		}
 	}
-	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), outvoted(hashes)
+	c.Compared = slices.Sorted(maps.Keys(hashes))
+	c.Different = outvoted(hashes)
 	c.Missing = slices.DeleteFunc(c.Missing, func(id uint64) bool { return slices.Contains(c.Compared, id) })
 	slices.Sort(c.Missing)
 	return c, retry, ctx.Err()
@@ -226,7 +227,8 @@ func (cp *Comparer) ServeHash(ctx context.Context, payload []byte) ([]byte, erro
 	var live liveHashRequest
 	hash := cp.hasher.hashShared
 	if json.Unmarshal(payload, &rev) != nil && json.Unmarshal(payload, &live) == nil {
-		rev, hash = live.Revision, cp.hasher.hashLive
+		rev = live.Revision
+		hash = cp.hasher.hashLive
 	}
 	if rev <= 0 {
 		return nil, errors.New("member: a hash request has an invalid revision")

@@ -84,7 +84,8 @@ func (cp *Comparer) compareLive(
 		// first result.
 		return c, nil
 	}
-	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), different
+	c.Compared = slices.Sorted(maps.Keys(hashes))
+	c.Different = different
 	c.Missing = slices.DeleteFunc(c.Missing, func(id uint64) bool { return slices.Contains(c.Compared, id) })
 	return c, nil
 }

@@ -11,7 +11,8 @@ import (
 func TestHashesAreShared(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var s sharedHashes
-		finish, walks := make(chan struct{}), make(chan context.Context, 3)
+		finish := make(chan struct{})
+		walks := make(chan context.Context, 3)
 		ask := func(ctx context.Context, rev int64) <-chan int64 {
 			answer := make(chan int64, 1)
 			go func() {
@@ -26,7 +27,9 @@ func TestHashesAreShared(t *testing.T) {
 			return answer
 		}
 		impatient, leave := context.WithCancel(t.Context())
-		first, second, other := ask(impatient, 5), ask(t.Context(), 5), ask(impatient, 6)
+		first := ask(impatient, 5)
+		second := ask(t.Context(), 5)
+		other := ask(impatient, 6)
 		require.Len(t, walks, 2)
 		leave()
 		require.Zero(t, <-first)

@@ -17,7 +17,8 @@ func TestGroupsAreScrubbedInParallel(t *testing.T) {
 		before := runtime.GOMAXPROCS(threads)
 		synctest.Test(t, func(t *testing.T) {
 			var numStarted atomic.Int64
-			release, done := make(chan struct{}), make(chan error)
+			release := make(chan struct{})
+			done := make(chan error)
 			go func() {
 				done <- eachGroup(make([]*replica.Replica, 4), func(*replica.Replica) error {
 					numStarted.Add(1)

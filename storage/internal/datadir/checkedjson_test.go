@@ -14,7 +14,8 @@ func FuzzCheckedJSON(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string, bit uint) {
 		type value struct{ Text string }
 		_ = decodeChecked([]byte(text), new(value))
-		want, got := value{strings.ToValidUTF8(text, "")}, value{}
+		want := value{strings.ToValidUTF8(text, "")}
+		got := value{}
 		content := encodeChecked(want)
 		require.NoError(t, decodeChecked(content, &got))
 		require.Equal(t, want, got)

@@ -367,7 +367,8 @@ func TestDataDirLeftoverLogs(t *testing.T) {
 	fsys := engine.NewMem()
 	require.NoError(t, fsys.MkdirAll(testDir+"/raft", 0o700))
 	joins := testIdentity
-	joins.Voters, joins.Joined = nil, true
+	joins.Voters = nil
+	joins.Joined = true
 	d, created, err := openAndBind(fsys, testDir, joins)
 	require.NoError(t, err)
 	require.True(t, created)
@@ -499,7 +500,8 @@ func TestDataDirWithUnsyncableParent(t *testing.T) {
 func TestDataDirFaults(t *testing.T) {
 	for fail := 1; ; fail++ {
 		mem := engine.NewMem()
-		ops, failed := 0, ""
+		ops := 0
+		failed := ""
 		faulty := engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			// Do not fail the closing of a file, because the caller cannot handle that error.
 			if op.Kind == errorfs.OpFileClose {

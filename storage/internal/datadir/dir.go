@@ -319,7 +319,8 @@ func (d *Dir) create(v *versionFile) error {
 	}
 	logDir := LogFilesName
 	if v.format < group.LogFileFormats {
-		logDir, d.walDir = logName, ""
+		logDir = logName
+		d.walDir = ""
 		// An interrupted first start may have left raft/ behind. Remove it, because older releases delete log/ if raft/
 		// exists.
 		if err := d.CheckRemoved(LogFilesName, d.fs.Remove(d.Path(LogFilesName))); err != nil {

@@ -40,7 +40,8 @@ type Exam struct {
 // RuleOutMend makes the damage final.
 func (e *Exam) RuleOutMend() {
 	if e.Damage != nil {
-		e.Mend, e.Ends = nil, nil
+		e.Mend = nil
+		e.Ends = nil
 	}
 }
 
@@ -49,7 +50,8 @@ func (e *Exam) RuleOutMend() {
 //
 // It reads the whole raft log, but little of the state. It returns an error if it cannot tell.
 func (d *Dir) Examine(log raftlog.Config) (*Exam, error) {
-	e, err := &Exam{}, error(nil)
+	e := &Exam{}
+	err := error(nil)
 	if d.version, err = d.inspect(); err == nil && d.version == nil {
 		err = engine.Damaged(d.dir, errors.New("it holds no member"))
 	}
@@ -65,7 +67,9 @@ func (d *Dir) conclude(e *Exam, err error) (*Exam, error) {
 		_, e.Log = e.Log.Close(), nil // Nothing was written.
 	}
 	if damage := AsDamage(err, d.dir); damage != nil {
-		e.Damage, e.Ends, err = &damage.Verdict, nil, nil
+		e.Damage = &damage.Verdict
+		e.Ends = nil
+		err = nil
 	}
 	return e, err
 }
@@ -82,7 +86,8 @@ func (d *Dir) examine(e *Exam, config raftlog.Config, guard *engine.Guard) (err 
 		return engine.Damaged(d.StateDir(), err)
 	}
 	defer func() { err = errors.Join(err, state.Close()) }()
-	stores, applied := map[mvcc.GroupID]*mvcc.Store{}, map[mvcc.GroupID]raftlog.Position{}
+	stores := map[mvcc.GroupID]*mvcc.Store{}
+	applied := map[mvcc.GroupID]raftlog.Position{}
 	for _, g := range routes.Groups() {
 		if stores[g.ID], err = mvcc.Open(state, g.ID); err != nil {
 			return err
@@ -177,7 +182,8 @@ func (d *Dir) planMend(e *Exam) {
 		return
 	}
 	if plan, err := raftlog.PlanMend(d.LogConfig(), e.applied); err == nil {
-		e.Mend, e.Ends = plan, group.Ends{}
+		e.Mend = plan
+		e.Ends = group.Ends{}
 		for g, applied := range e.applied {
 			e.Ends[g] = group.End{Last: plan.Last(g), Committed: applied, Term: plan.Last(g).Term}
 		}

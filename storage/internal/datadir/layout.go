@@ -66,7 +66,8 @@ func (d *Dir) outer() *Dir { return d.at(d.flagDir()) }
 func CheckOneStore(fsys engine.FS, dataDir string) error {
 	d := &Dir{fs: fsys, dir: dataDir}
 	nested := d.Path(FolderName)
-	isFlat, isNested := d.Exists(d.Path(versionName)), d.Exists(filepath.Join(nested, versionName))
+	isFlat := d.Exists(d.Path(versionName))
+	isNested := d.Exists(filepath.Join(nested, versionName))
 	switch hasEtcd := HoldsEtcd(fsys, dataDir); {
 	case isFlat && (isNested || hasEtcd):
 		return fmt.Errorf("%s holds two stores, one in member/ and one beside it: to use member/, move everything else "+
@@ -91,7 +92,8 @@ func Nest(cfg Config) (err error) {
 		return err
 	}
 	defer d.leaveSignpost()
-	nested, marker := d.Path(FolderName), d.fs.PathJoin(FolderName, movingName)
+	nested := d.Path(FolderName)
+	marker := d.fs.PathJoin(FolderName, movingName)
 	if !d.Exists(d.Path(marker)) && !d.shouldNest() {
 		return nil
 	}

@@ -13,7 +13,8 @@ import (
 // The directory log/ is the member's only if it holds the old raft log database.
 func TestMakePrivateSparesOperatorsLogs(t *testing.T) {
 	for name, want := range map[string]os.FileMode{"20250101.log": 0o644, "MANIFEST-000001": 0o600} {
-		dir, logs := t.TempDir(), t.TempDir()
+		dir := t.TempDir()
+		logs := t.TempDir()
 		require.NoError(t, os.Symlink(logs, filepath.Join(dir, "log")))
 		file := filepath.Join(logs, name)
 		require.NoError(t, os.WriteFile(file, nil, 0o600))

@@ -109,7 +109,8 @@ func (d *Dir) surveyLayout(f *Facts) error {
 	}
 	f.IsExchanging = slices.Contains(inner, ConvertedName) || slices.Contains(inner, RevertedName)
 	f.IsConverting = slices.Contains(inner, RevertingName) || HoldsEtcd(d.fs, d.dir)
-	f.IsMoving, f.CanNest = slices.Contains(inner, movingName), d.shouldNest()
+	f.IsMoving = slices.Contains(inner, movingName)
+	f.CanNest = d.shouldNest()
 	request := fileOf(d.fs.Stat(d.Path(RequestName)))
 	if request.IsPresent {
 		f.Request = fileOf(request.Value.ModTime(), nil)
@@ -130,7 +131,9 @@ func (d *Dir) surveyStore(f *Facts, walFlag string) error {
 	}
 	f.HasStarted = slices.Contains(names, startedName)
 	f.Origin.Value, f.Origin.IsPresent, f.Origin.Err = d.ReadOrigin()
-	f.Peers, f.Seen, f.Mark = fileOf(d.Peers()), fileOf(d.ReadSeen()), fileOf(raftlog.ReadMark(d.fs, d.Path(markName)))
+	f.Peers = fileOf(d.Peers())
+	f.Seen = fileOf(d.ReadSeen())
+	f.Mark = fileOf(raftlog.ReadMark(d.fs, d.Path(markName)))
 	if err := d.chooseLogDir(walFlag); err != nil {
 		return err
 	}
@@ -177,7 +180,8 @@ func (f *Facts) Stamp() *Stamp { return &Stamp{MemberID: f.Identity.MemberID, Ma
 
 // Verdict returns the stored verdict, or nil if there is none, or if it is about files that have since been replaced.
 func (f *Facts) Verdict() *Verdict {
-	v, isReplaced := f.Record.Verdict, false
+	v := f.Record.Verdict
+	isReplaced := false
 	switch {
 	case v == nil, f.Record.NewID != 0:
 		isReplaced = !f.IsReplacing()

@@ -100,16 +100,20 @@ func (e *DamageError) remedy() string {
 func AsDamage(err error, dir string) *DamageError {
 	d := &DamageError{cause: err, dir: dir}
 	if found, ok := errors.AsType[*DamageError](err); ok {
-		d.Verdict, d.cause = found.Verdict, found.cause
+		d.Verdict = found.Verdict
+		d.cause = found.cause
 		return d
 	}
 	switch {
 	case errors.Is(err, group.ErrForgot):
-		d.Harm, d.Cause = RolledBack, "the data directory was rolled back or emptied: "+err.Error()
+		d.Harm = RolledBack
+		d.Cause = "the data directory was rolled back or emptied: " + err.Error()
 	case errors.Is(err, group.ErrLeaderForgot):
-		d.Harm, d.Cause = Diverged, err.Error()
+		d.Harm = Diverged
+		d.Cause = err.Error()
 	case engine.IsDamage(err):
-		d.Harm, d.Cause = Damaged, err.Error()
+		d.Harm = Damaged
+		d.Cause = err.Error()
 		if file, ok := errors.AsType[*engine.FileError](err); ok {
 			d.File = file.Path
 		}
@@ -161,7 +165,10 @@ const maxFormerIDs = 16
 func (r Record) BeginRepair(v *Verdict, newID, storedID uint64, now time.Time) Record {
 	r = r.WithVerdict(v)
 	ids := slices.Compact(slices.Concat(r.FormerIDs, []uint64{storedID, v.OldID}))
-	r.NewID, r.Mended, r.FormerIDs, r.Repairs = newID, nil, ids[max(0, len(ids)-maxFormerIDs):], append(Recent(r.Repairs, now), now)
+	r.NewID = newID
+	r.Mended = nil
+	r.FormerIDs = ids[max(0, len(ids)-maxFormerIDs):]
+	r.Repairs = append(Recent(r.Repairs, now), now)
 	return r
 }
 

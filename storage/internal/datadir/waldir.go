@@ -143,7 +143,8 @@ func storeText(id uint64, born int64) string { return fmt.Sprintln(identity.Form
 
 // checkLogStore returns an error if the log in --wal-dir has this member's ID, but belongs to another store.
 func (d *Dir) checkLogStore(owner uint64) error {
-	text, born := fileOf(d.at(d.walDir).ReadFile(storeName)), fileOf(raftlog.ReadMark(d.fs, d.Path(markName))).Value.Born
+	text := fileOf(d.at(d.walDir).ReadFile(storeName))
+	born := fileOf(raftlog.ReadMark(d.fs, d.Path(markName))).Value.Born
 	if d.version == nil || d.version.identity.MemberID != owner || born == 0 || string(text.Value) == storeText(owner, born) ||
 		(text.Err == nil && !strings.HasPrefix(string(text.Value), identity.FormatID(owner)+" ")) {
 		return nil
@@ -205,13 +206,15 @@ func (d *Dir) isOtherStore(path string) bool {
 	if path == "" || path == own || !d.Exists(d.fs.PathJoin(path, versionName)) {
 		return false
 	}
-	here, there := fileOf(d.inodeOf(d.dir)).Value, fileOf(d.inodeOf(path)).Value
+	here := fileOf(d.inodeOf(d.dir)).Value
+	there := fileOf(d.inodeOf(path)).Value
 	return here != there || here == (inode{})
 }
 
 // RecordLogOwner atomically brings the files OWNER, STORE and DATADIR up to date. REQUIRES: Examine has found no damage.
 func (d *Dir) RecordLogOwner(born int64) error {
-	id, path := d.version.identity.MemberID, d.fs.PathJoin(d.walDir, ownerName)
+	id := d.version.identity.MemberID
+	path := d.fs.PathJoin(d.walDir, ownerName)
 	if d.walDir == "" {
 		return nil
 	}

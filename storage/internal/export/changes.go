@@ -87,7 +87,8 @@ func (bk *Backups) checkMark(ctx context.Context, backupMark backup.Mark, curren
 	}
 	localMark, err := bk.mark(ctx, backupMark.Revision, leasing.Cursor{})
 	if errors.Is(err, mvcc.ErrCompacted) {
-		localMark.Sum, err = backupMark.Sum, nil
+		localMark.Sum = backupMark.Sum
+		err = nil
 	}
 	if err != nil {
 		return err
@@ -154,7 +155,8 @@ func (bk *Backups) WriteChanges(ctx context.Context, after backup.Mark, allowGap
 var errCompactedDuringRead = errors.New("member: the changes were compacted while they were being read")
 
 func (bk *Backups) writeChanges(ctx context.Context, head backup.ChangesHead, leases leasing.Cursor, allowGap bool, out io.Writer) error {
-	after, to := head.After.Revision, head.To.Revision
+	after := head.After.Revision
+	to := head.To.Revision
 	err := bk.checkMark(ctx, head.After, to)
 	if err != nil {
 		return err
@@ -223,7 +225,8 @@ func (bk *Backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 // backupState returns the leases, alarms, users and quotas for a change set. It sets head.AllLeases if the result lists all
 // leases rather than just the changed ones.
 func (bk *Backups) backupState(head *backup.ChangesHead) (*backup.State, error) {
-	core, state := bk.replicas.Core.Store, new(backup.State)
+	core := bk.replicas.Core.Store
+	state := new(backup.State)
 	var after lineage
 	err := json.Unmarshal([]byte(head.After.Lineage), &after)
 	if err == nil {

@@ -61,7 +61,8 @@ func (bk *Backups) confirmedRevision(ctx context.Context) (int64, error) {
 			grace, stop := context.WithTimeout(readCtx, quorumGrace)
 			<-grace.Done()
 			stop()
-			voters, leader := bk.replicas.Core.Replicas().Voters, bk.replicas.Core.Status().Leader
+			voters := bk.replicas.Core.Replicas().Voters
+			leader := bk.replicas.Core.Status().Leader
 			gone := slices.DeleteFunc(slices.Clone(voters), bk.network.IsConnected)
 			// Another member that leads may reach the voters.
 			if 2*len(gone) >= len(voters) && (leader == bk.env.ID.MemberID || !bk.network.IsConnected(leader)) {
@@ -135,7 +136,9 @@ func addClusterData(src *snapshot.Source) (err error) {
 	if err != nil {
 		return err
 	}
-	src.Voters, src.Learners, src.Removed = replicas.Voters, replicas.Learners, removed
+	src.Voters = replicas.Voters
+	src.Learners = replicas.Learners
+	src.Removed = removed
 	for _, i := range members {
 		src.Members = append(src.Members, snapshot.Member{
 			ID: i.ID, PeerURLs: i.PeerURLs, IsLearner: slices.Contains(replicas.Learners, i.ID),

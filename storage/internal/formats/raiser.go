@@ -54,7 +54,8 @@ func (r *Raiser) Raise(ctx context.Context) {
 			"formats", r.tracker.ceiling(), "newest_formats", r.tracker.cfg.Newest)
 	}
 	for !r.tracker.IsNewest() {
-		seqChanged, membersChanged := r.seq.Changed(), r.roster.Changed()
+		seqChanged := r.seq.Changed()
+		membersChanged := r.roster.Changed()
 		if r.seq.IsLocal() {
 			if err := r.MaybeRaise(ctx); err != nil {
 				r.env.Logger.Debug("cannot switch to a newer data format yet", "formats", r.tracker.Level(), "error", err)

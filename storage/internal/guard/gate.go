@@ -97,7 +97,8 @@ func NewGate(env *node.Env, cfg Config, facts *datadir.Facts, mark raftlog.Mark,
 		g.isSoleFounder = len(g.env.ID.Voters) == 1 && facts.Origin.Value == identity.EmptyOrigin()
 	case !isForced:
 		g.state.Store(gateUnvouched)
-		g.floor, g.opened.IsReset = facts.Record.Floor, facts.Record.Floor != nil
+		g.floor = facts.Record.Floor
+		g.opened.IsReset = facts.Record.Floor != nil
 	}
 	return g
 }

@@ -85,7 +85,9 @@ func (p *Patrol) Pause(ctx context.Context, pause time.Duration) error {
 
 // CheckDispensable returns an error unless the other voters can serve without this member, and repair it.
 func (p *Patrol) CheckDispensable(ctx context.Context) error {
-	dir, members, sound := p.cfg.Dir, p.cfg.Member.Cluster().Members, 0
+	dir := p.cfg.Dir
+	members := p.cfg.Member.Cluster().Members
+	sound := 0
 	for _, i := range members {
 		if i.ID == p.env.ID.MemberID || p.cfg.Peers == nil || !p.cfg.Peers.HasConnection(i.ID) {
 			continue
@@ -146,7 +148,8 @@ func (p *Patrol) Round(ctx context.Context, pace engine.Pace) error {
 	if err == nil {
 		err = engine.CheckFiles(p.cfg.Dir.FS(), p.cfg.Dir.StateDir(), "", pace)
 	}
-	damage, damaged := datadir.AsDamage(err, p.cfg.Dir.Path("")), int64(0)
+	damage := datadir.AsDamage(err, p.cfg.Dir.Path(""))
+	damaged := int64(0)
 	if ctx.Err() != nil || (err != nil && damage == nil) {
 		return cmp.Or(ctx.Err(), err)
 	}

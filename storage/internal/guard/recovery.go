@@ -172,7 +172,8 @@ func (rv *Recovery) Register(reg prometheus.Registerer) {
 		Name: "pebbledash_member_recent_repairs",
 		Help: "Repairs of this member in the last 24 hours, including restarts after failed reads of intact files.",
 	}, func() float64 {
-		record, now := rv.cfg.Ledger.current(), rv.env.Clock.Now()
+		record := rv.cfg.Ledger.current()
+		now := rv.env.Clock.Now()
 		return float64(len(datadir.Recent(record.Repairs, now)) + len(datadir.Recent(record.FalseAlarms, now)))
 	})
 	promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{

@@ -119,7 +119,8 @@ func (g *Gate) Run(ctx context.Context) {
 	g.env.Run(g.explain)
 	attended := map[uint64]bool{g.env.ID.MemberID: true}
 	for {
-		changed, woken := g.cfg.Member.MembersChanged(), g.wake.Wait()
+		changed := g.cfg.Member.MembersChanged()
+		woken := g.wake.Wait()
 		// The list lacks a leader that joined while this member was down.
 		ids := slices.Collect(maps.Keys(g.cfg.Member.Connected()))
 		for _, i := range g.cfg.Member.Cluster().Members {
@@ -167,12 +168,14 @@ func (g *Gate) attend(ctx context.Context, id uint64) {
 	defer ticker.Stop()
 	for isUrgent := true; ctx.Err() == nil && !g.cfg.Member.IsFormer(id); {
 		woken := g.wake.Wait()
-		isConnected, since := g.cfg.Peers.HasConnection(id), g.cfg.Member.Connected()[id]
+		isConnected := g.cfg.Peers.HasConnection(id)
+		since := g.cfg.Member.Connected()[id]
 		isDue := c.told != g.cfg.Logs.Mark() && (isUrgent || g.env.Clock.Since(c.exchanged) >= g.env.ElectionTimeout())
 		if isConnected && (isDue || !since.Equal(c.connected) || g.state.Load() == gateUnvouched) {
 			wasFirst := !c.hasCompared
 			if g.exchange(ctx, c, !since.Equal(c.connected)) == nil {
-				c.connected, c.exchanged = since, g.env.Clock.Now()
+				c.connected = since
+				c.exchanged = g.env.Clock.Now()
 				if isUrgent = wasFirst; isUrgent {
 					continue
 				}
@@ -220,8 +223,10 @@ func (g *Gate) exchange(ctx context.Context, c *contact, isNewConnection bool) e
 			return err
 		}
 	}
-	wasFirst, hadAgreed := !c.hasCompared, c.agreed
-	c.hasCompared, c.agreed = true, false
+	wasFirst := !c.hasCompared
+	hadAgreed := c.agreed
+	c.hasCompared = true
+	c.agreed = false
 	if t.Seen != nil {
 		c.told = mark
 	}

@@ -72,7 +72,8 @@ func (c *Claim) Former(running Cluster, ifUnknown bool) (Info, bool) {
 // Respell returns the claim with each URL as the given members spell it, if both lead to the same address. It resolves
 // only the URLs that one side lacks.
 func (c *Claim) Respell(ctx context.Context, members []Info, resolve Resolver) Claim {
-	listed, ours := Cluster{Members: members}.URLsExcept(0), urlsExcept(c.Initial.Members, 0)
+	listed := Cluster{Members: members}.URLsExcept(0)
+	ours := urlsExcept(c.Initial.Members, 0)
 	spelled := *c
 	spelled.Initial.Members = slices.Clone(c.Initial.Members)
 	for i, m := range spelled.Initial.Members {
@@ -85,7 +86,8 @@ func (c *Claim) Respell(ctx context.Context, members []Info, resolve Resolver) C
 			}
 		}
 		if spelled.Initial.Members[i] = m; m.ID == c.Self.ID && !slices.Equal(m.PeerURLs, c.Self.PeerURLs) {
-			spelled.Self, spelled.URLs = m, slices.Concat(c.URLs, m.PeerURLs)
+			spelled.Self = m
+			spelled.URLs = slices.Concat(c.URLs, m.PeerURLs)
 		}
 	}
 	return spelled

@@ -203,7 +203,9 @@ func (ho *Handover) Successor(ctx context.Context) uint64 {
 		var askNext <-chan time.Time
 		if len(candidates) > 0 {
 			id := candidates[0]
-			candidates, pending, askNext = candidates[1:], pending+1, ho.env.Clock.After(ho.env.TickInterval)
+			candidates = candidates[1:]
+			pending++
+			askNext = ho.env.Clock.After(ho.env.TickInterval)
 			calls.Go(func() {
 				if ho.canBeSequencer(ctx, id) {
 					ready <- id

@@ -109,10 +109,12 @@ func (p *Placer) placeLeader(i int, r *replica.Replica, leadsCore bool) {
 	if !leaderless {
 		// The group has a leader, so end any backoff from an earlier campaign. During a backoff, ticksSinceMove is
 		// negative.
-		p.leader[i], p.ticksSinceMove[i] = s.Leader, max(p.ticksSinceMove[i], 0)
+		p.leader[i] = s.Leader
+		p.ticksSinceMove[i] = max(p.ticksSinceMove[i], 0)
 	} else if last := p.leader[i]; last != 0 && isLost(last) {
 		// The leader is gone. Stop waiting for any leadership transfer that this member has requested.
-		p.leader[i], p.ticksSinceMove[i] = 0, p.env.ElectionTicks
+		p.leader[i] = 0
+		p.ticksSinceMove[i] = p.env.ElectionTicks
 	}
 	if p.ticksSinceMove[i] < p.env.ElectionTicks/2 {
 		return
@@ -249,7 +251,8 @@ func (p *Placer) campaign(ctx context.Context, lostLeader uint64, rank int) {
 		case s.Term != term:
 			// An election is under way, so wait rather than disrupt it. An election takes about two ticks, because the
 			// candidate syncs its disk, and then the voters sync theirs.
-			term, wait = s.Term, time.Duration(2+rank)*p.env.TickInterval
+			term = s.Term
+			wait = time.Duration(2+rank) * p.env.TickInterval
 		default:
 			p.replicas.Core.ReportMemberDown(lostLeader, true)
 			wait = p.env.TickInterval
@@ -260,9 +263,11 @@ func (p *Placer) campaign(ctx context.Context, lostLeader uint64, rank int) {
 // abortCallsToOldSequencer aborts the pending calls to a former sequencer that has gone silent. Idempotent calls are
 // retried at the new sequencer. Writes that were already sent fail.
 func (p *Placer) abortCallsToOldSequencer() {
-	leader, now := p.replicas.Core.Status().Leader, p.network.Ticks()
+	leader := p.replicas.Core.Status().Leader
+	now := p.network.Ticks()
 	if leader != p.leader[0] {
-		p.leader[0], p.electedAt = leader, now
+		p.leader[0] = leader
+		p.electedAt = now
 	}
 	for _, id := range p.replicas.Core.Replicas().Voters {
 		// A former leader is probably dead if it went silent well before core elected the current leader. Later silence

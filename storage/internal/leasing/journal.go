@@ -50,7 +50,9 @@ func (j *journal) add(l mvcc.Lease) {
 func (j *journal) reset() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.id, j.first, j.changes = "", 0, nil
+	j.id = ""
+	j.first = 0
+	j.changes = nil
 }
 
 // Cursor returns the position after the journal's last change.

@@ -17,7 +17,8 @@ func TestLeaseJournal(t *testing.T) {
 	for range maxJournaledLeases - 1 {
 		j.add(mvcc.Lease{ID: 2})
 	}
-	recent, want := j.Cursor(), []mvcc.Lease{{ID: 3}, {ID: 4}}
+	recent := j.Cursor()
+	want := []mvcc.Lease{{ID: 3}, {ID: 4}}
 	for _, l := range want {
 		j.add(l)
 	}

@@ -93,7 +93,8 @@ func decodeVarints(b []byte, limit int) (values []int64, _ error) {
 		if n <= 0 || len(values) == limit {
 			return nil, errBadLease
 		}
-		values, b = append(values, v), b[n:]
+		values = append(values, v)
+		b = b[n:]
 	}
 	return values, nil
 }

@@ -201,7 +201,8 @@ func (nw *Network) CountHealthy(members []identity.Info, interval time.Duration)
 
 // CanElect reports whether enough voters are connected to elect a leader.
 func (nw *Network) CanElect() bool {
-	n, all := 0, nw.replicas.Core.Replicas().Voters
+	n := 0
+	all := nw.replicas.Core.Replicas().Voters
 	for _, id := range all {
 		if nw.IsConnected(id) {
 			n++

@@ -120,7 +120,8 @@ type logFiles struct{ *raftlog.Files }
 // Metrics reports the size of the log files as if they were Pebble's WAL.
 func (f logFiles) Metrics() *engine.Metrics {
 	m := &engine.Metrics{}
-	m.WAL.PhysicalSize, m.WAL.BytesWritten = uint64(f.Size()), uint64(f.Written())
+	m.WAL.PhysicalSize = uint64(f.Size())
+	m.WAL.BytesWritten = uint64(f.Written())
 	return m
 }
 
@@ -205,7 +206,8 @@ func (ls *Logs) removeLogRows() error {
 
 func (ls *Logs) logConfig() raftlog.Config {
 	cfg := ls.dir.LogConfig()
-	cfg.Born, cfg.Fatal = ls.env.Clock.Now().UnixNano(), ls.env.Fail
+	cfg.Born = ls.env.Clock.Now().UnixNano()
+	cfg.Fatal = ls.env.Fail
 	return cfg
 }
 
@@ -292,7 +294,8 @@ func (ls *Logs) moveLog(from group.Logs, to *raftlog.Files, g mvcc.GroupID) erro
 		if err := to.Write([]raftlog.Change{c}, true); err != nil || next > last {
 			return err
 		}
-		c, bytes = raftlog.Change{Group: g}, 0
+		c = raftlog.Change{Group: g}
+		bytes = 0
 		err = from.Read(g, next, last+1, func(e *raftpb.Entry) bool {
 			c.Entries = append(c.Entries, e)
 			next++

@@ -225,7 +225,8 @@ func (rc *Reconfig) commitExtraEntry(ctx context.Context) error {
 // isApplied reports whether core has already added, promoted or removed the member as requested. For an update, such as
 // new URLs, it always returns false. An update is safe to apply twice.
 func (rc *Reconfig) isApplied(change Change) bool {
-	r, id := rc.replicas.Core.Replicas(), change.Info.ID
+	r := rc.replicas.Core.Replicas()
+	id := change.Info.ID
 	switch change.Kind {
 	case group.AddVoter:
 		return slices.Contains(r.Voters, id)
@@ -376,7 +377,8 @@ func (rc *Reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 // can differ if a crash interrupts a membership change.
 func (rc *Reconfig) ReconcileWithCore(ctx context.Context) {
 	for {
-		seqChanged, membersChanged := rc.seq.Changed(), rc.roster.changed.Wait()
+		seqChanged := rc.seq.Changed()
+		membersChanged := rc.roster.changed.Wait()
 		if rc.seq.IsLocal() && rc.Begin(ctx) == nil {
 			// Wait for any pending membership change before copying core's members to the other groups. A removal
 			// changes the other groups before it changes core, so copying midway would add the removed member back.

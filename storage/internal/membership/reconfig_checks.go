@@ -44,7 +44,9 @@ func (rc *Reconfig) checkChange(ctx context.Context, change *Change) error {
 		}
 		return rc.checkPromote(ctx, existing)
 	case change.Publish:
-		existing.Name, existing.ClientURLs, existing.Home = change.Info.Name, change.Info.ClientURLs, change.Info.Home
+		existing.Name = change.Info.Name
+		existing.ClientURLs = change.Info.ClientURLs
+		existing.Home = change.Info.Home
 	default:
 		existing.PeerURLs = change.Info.PeerURLs
 	}
@@ -65,7 +67,8 @@ func (rc *Reconfig) checkAdd(members []identity.Info, learner bool) error {
 	v := identity.Voters(members)
 	if !learner {
 		// As in etcd, a cluster with one started voter may always add a second voter.
-		n, newSize := countStarted(v), len(v)+1
+		n := countStarted(v)
+		newSize := len(v) + 1
 		if (n != 1 || newSize != 2) && n < newSize/2+1 {
 			return peerapi.ErrNotEnoughStarted
 		}

@@ -23,7 +23,11 @@ import (
 )
 
 // Member IDs for the tests below.
-const localID, removedID, otherRemovedID = 1, 2, 3
+const (
+	localID        = 1
+	removedID      = 2
+	otherRemovedID = 3
+)
 
 // removalFixture has a Roster of two groups that do not run.
 type removalFixture struct {

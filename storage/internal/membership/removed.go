@@ -41,7 +41,9 @@ func (ms *Roster) Load() error {
 		}
 	}
 	ms.mu.Lock()
-	ms.members, ms.removed, ms.refused = members, removed, refused
+	ms.members = members
+	ms.removed = removed
+	ms.refused = refused
 	ms.mu.Unlock()
 	if ms.network.Peers() != nil {
 		for id := range refused {

@@ -47,9 +47,11 @@ func TestJoinPrefersCurrentMemberList(t *testing.T) {
 		})
 		return "http://" + l.Addr().String()
 	}
-	now, later := make(chan struct{}), make(chan struct{})
+	now := make(chan struct{})
+	later := make(chan struct{})
 	close(now)
-	old, added := identity.Info{ID: 1, PeerURLs: []string{"http://old"}}, identity.Info{ID: 3, PeerURLs: []string{"http://added"}}
+	old := identity.Info{ID: 1, PeerURLs: []string{"http://old"}}
+	added := identity.Info{ID: 3, PeerURLs: []string{"http://added"}}
 	urls := []string{serve(1, now, old), serve(2, later, old, added)}
 	time.AfterFunc(100*time.Millisecond, func() { close(later) })
 

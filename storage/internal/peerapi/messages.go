@@ -75,7 +75,8 @@ func DecodeQuestion(b []byte) Question {
 	q := Question{IsJoining: len(b) > 0 && b[0] == 1, Formats: group.FirstFormats}
 	if len(b) > 1 {
 		level, n := binary.Uvarint(b[1:])
-		q.Formats, q.ReadsStanding = group.Formats(level), n > 0 && len(b) > 1+n && b[1+n] == 1
+		q.Formats = group.Formats(level)
+		q.ReadsStanding = n > 0 && len(b) > 1+n && b[1+n] == 1
 	}
 	return q
 }

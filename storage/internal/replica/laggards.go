@@ -75,12 +75,15 @@ func (ls *Laggards) End(l *Laggard, err error) (failures int, shouldLog bool) {
 	defer ls.mu.Unlock()
 	if err == nil {
 		if failures = l.failures; l.state == laggardSending {
-			l.state, l.failures, l.reason = laggardRestored, 0, ""
+			l.state = laggardRestored
+			l.failures = 0
+			l.reason = ""
 		}
 		return failures, failures > 0
 	}
 	shouldLog = l.reason != err.Error()
-	l.state, l.reason = laggardFailed, err.Error()
+	l.state = laggardFailed
+	l.reason = err.Error()
 	l.failures++
 	return l.failures, shouldLog
 }

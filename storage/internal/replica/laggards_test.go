@@ -16,7 +16,8 @@ func TestNewerSnapshotSupersedesOlder(t *testing.T) {
 	ask := func(to uint64) *Laggard {
 		return ls.Begin(&raftpb.Message{To: &to, Term: proto.Uint64(3)})
 	}
-	first, other := ask(2), ask(3)
+	first := ask(2)
+	other := ask(3)
 	require.True(t, ls.IsLast(first))
 	ls.End(first, errors.New("the answer was lost"))
 	require.True(t, ls.IsLast(first))

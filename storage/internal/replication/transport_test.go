@@ -23,7 +23,10 @@ func TestDelayableRaftMessages(t *testing.T) {
 		return m
 	}
 	answer := func(index uint64, reject bool) *raftpb.Message {
-		return message(raftpb.MsgAppResp, func(m *raftpb.Message) { m.Index, m.Reject = &index, &reject })
+		return message(raftpb.MsgAppResp, func(m *raftpb.Message) {
+			m.Index = &index
+			m.Reject = &reject
+		})
 	}
 	commit := message(raftpb.MsgApp, func(m *raftpb.Message) { m.Commit = new(uint64(1)) })
 	require.Equal(t, []bool{true, false, false, false, false}, canWait(true,

@@ -27,7 +27,8 @@ func (kh *History) extentOf(a *history.Store) (e extent) {
 	}
 	for _, r := range kh.replicas.All {
 		if from, at, _ := completeFrom(a, r.GroupID, r.Store); from > e.sinceRev {
-			e.sinceRev, e.sinceTime = from, at
+			e.sinceRev = from
+			e.sinceTime = at
 		}
 	}
 	return e
@@ -86,13 +87,15 @@ func (kh *History) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	a := kh.usableStoreFor(span)
 	h.PartlyDisabled = a != kh.usableStore()
 	e := kh.extentOf(a)
-	h.Since, h.SinceTime = e.sinceRev, e.sinceTime
+	h.Since = e.sinceRev
+	h.SinceTime = e.sinceTime
 	base, err := kh.records.MirrorBase()
 	if err != nil {
 		return err
 	}
 	if base > h.Since {
-		h.Since, h.SinceTime = base, time.Time{}
+		h.Since = base
+		h.SinceTime = time.Time{}
 	}
 	if h.Since > 0 && h.SinceTime.IsZero() {
 		if h.SinceTime, err = kh.timeOf(h.Since); err != nil {
@@ -103,7 +106,8 @@ func (kh *History) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 		return nil
 	}
 	at, allEnabled := a.Since(span)
-	h.PartlyDisabled, h.NotKept = !allEnabled, kh.notKept(a, span, h.From)
+	h.PartlyDisabled = !allEnabled
+	h.NotKept = kh.notKept(a, span, h.From)
 	if at.IsZero() {
 		return nil
 	}
@@ -115,7 +119,8 @@ func (kh *History) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	// The history has been trimmed up to rev. Advance h.Since and h.SinceTime if the trim point is newer, either by
 	// revision or by time. Both comparisons are needed, because times map to revisions only approximately.
 	if rev > h.Since || isLater {
-		h.Since, h.SinceTime = max(h.Since, rev), at
+		h.Since = max(h.Since, rev)
+		h.SinceTime = at
 	}
 	return err
 }

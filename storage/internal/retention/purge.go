@@ -65,7 +65,8 @@ func (all purgeList) after(number int64) (later purgeList) {
 			one.Spans = []mvcc.Span{mvcc.SpanOf([]byte{0}, []byte{0})}
 		}
 		if one.number > number {
-			later, number = append(later, one), one.number
+			later = append(later, one)
+			number = one.number
 		}
 	}
 	return later

@@ -317,7 +317,8 @@ func (p *Purger) EraseInLogs(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			durable[r], mustDrop[r] = applied.Index, cmp.Or(mustDrop[r], applied.Index)
+			durable[r] = applied.Index
+			mustDrop[r] = cmp.Or(mustDrop[r], applied.Index)
 		}
 		p.env.Sleep(ctx, pause) // Let the running members fetch these entries, so that they need no snapshot.
 		isDropped := true

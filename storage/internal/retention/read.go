@@ -177,7 +177,8 @@ func (kh *History) Versions(ctx context.Context, r *VersionsRequest, begin func(
 				return kh.checkNotDropped(oldExtent, fullSpan, &h)
 			})
 			if err == nil && delayBegin {
-				delayBegin, err = false, begin(&h)
+				delayBegin = false
+				err = begin(&h)
 			}
 			if err != nil {
 				return err

@@ -31,7 +31,9 @@ func (kh *History) revisionAt(at Moment, fallback, head int64) (int64, error) {
 	case at.Time.IsZero():
 		return fallback, nil
 	}
-	rev, known := head, head <= 1 // A store without writes needs no timestamps: the answer is head.
+	// A store without writes needs no timestamps: the answer is head.
+	rev := head
+	known := head <= 1
 	for _, r := range kh.replicas.All {
 		// Find this group's first write after at.Time. The revision that we want must be older than that write.
 		next, hasNext, err := r.Store.MomentAfter(at.Time)
@@ -75,7 +77,8 @@ func (kh *History) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		//   - Revision h.From has no timestamp, and the group's timestamps begin at the next revision.
 		//   - The oldest timestamp has expired, so older timestamps may have been deleted.
 		if m := first[0]; m.Revision > h.Since && ((before.IsZero() && m.Revision == h.From+1) || m.Time.Before(horizon)) {
-			h.Since, h.SinceTime = m.Revision, m.Time
+			h.Since = m.Revision
+			h.SinceTime = m.Time
 		}
 	}
 	return err

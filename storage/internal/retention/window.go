@@ -66,7 +66,9 @@ func (w *window) accepts(key []byte, rev mvcc.Revision) (bool, error) {
 // REQUIRES: the versions of each key are passed newest first.
 func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	if !bytes.Equal(key, w.lastKey) {
-		w.lastKey, w.sawNewer, w.sawOlder = append(w.lastKey[:0], key...), false, false
+		w.lastKey = append(w.lastKey[:0], key...)
+		w.sawNewer = false
+		w.sawOlder = false
 	}
 	switch {
 	case rev.Main > w.head.To:
@@ -113,7 +115,8 @@ func (w *window) insert(c PastVersion) error {
 	if ok, err := w.accepts(c.Key, c.Rev); err != nil || !ok {
 		return err
 	}
-	c.Key, c.Value = bytes.Clone(c.Key), bytes.Clone(c.Value)
+	c.Key = bytes.Clone(c.Key)
+	c.Value = bytes.Clone(c.Value)
 	w.versions = append(w.versions, c)
 	if w.bytes += c.size(); w.bytes > 2*w.limit {
 		w.shrink()
@@ -137,7 +140,8 @@ func (w *window) shrink() {
 			}
 		}
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
-			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
+			w.hi = versionPosition{v.Key, v.Rev}
+			w.hasHi = true
 			if v.Rev.Main <= w.head.From {
 				// Move all versions of this key to the next page. Versions arrive in any order, so a version older than
 				// v may be added later. On a page without v, that older version would wrongly appear to be the key's

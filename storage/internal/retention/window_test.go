@@ -91,10 +91,12 @@ func TestChangedKeysPaging(t *testing.T) {
 		scrubbed := int64(rng.IntN(100))
 		var state, inHistory []mvcc.Version
 		want := map[string]bool{}
-		newer, changed := int64(0), false
+		newer := int64(0)
+		changed := false
 		for i, v := range all { // The newest version of a key comes first.
 			if i == 0 || string(all[i-1].Key) != string(v.Key) {
-				newer, changed = 0, false
+				newer = 0
+				changed = false
 			}
 			isThere := newer > scrubbed || (newer == 0 && (!v.Tombstone || v.Rev.Main > scrubbed))
 			if isThere {
@@ -107,9 +109,11 @@ func TestChangedKeysPaging(t *testing.T) {
 			switch {
 			case v.Rev.Main > wanted.To:
 			case v.Rev.Main > wanted.From:
-				want[name], changed = true, true
+				want[name] = true
+				changed = true
 			case changed:
-				want[name], changed = !v.Tombstone, false
+				want[name] = !v.Tombstone
+				changed = false
 			}
 			newer = v.Rev.Main
 		}

@@ -30,7 +30,8 @@ func (s *Situation) withoutData() Step {
 	if former, found := s.Former(running, true); found {
 		return s.unfit(emptied(former, running))
 	}
-	listed, isAuto := identity.At(running.Members, s.URLs), s.AutoJoin && s.AutoRepair
+	listed := identity.At(running.Members, s.URLs)
+	isAuto := s.AutoJoin && s.AutoRepair
 	switch {
 	case !s.Join && len(listed) == 1 && running.ClusterID == s.Initial.ID && running.Origin.IsRestored() && running.HasServed():
 		// The others were restored without this member. An empty store of its own would never match theirs.
@@ -88,7 +89,8 @@ func (s *Situation) checkNotMeantToJoin(running identity.Cluster) error {
 	if _, isListed := identity.Find(running.Members, s.Self.ID); (isListed && running.ClusterID == s.Initial.ID) || !running.HasServed() {
 		return nil
 	}
-	cluster, listed := identity.FormatID(running.ClusterID), identity.At(running.Members, s.Self.PeerURLs)
+	cluster := identity.FormatID(running.ClusterID)
+	listed := identity.At(running.Members, s.Self.PeerURLs)
 	switch {
 	case s.AutoJoin:
 		return fmt.Errorf("a peer belongs to the running cluster %s: start with --initial-cluster-state=existing", cluster)

@@ -83,7 +83,8 @@ func (own Store) leftOutOf(s peerapi.Summons) (identity.Info, bool) {
 // Emptied returns the error of a member that has begun a store beside its cluster.
 func (own Store) Emptied(former identity.Info, running identity.Cluster) error {
 	v := emptied(former, running)
-	v.HasStrayWrites, v.Token = own.MayHaveWrites, own.Claim.Token
+	v.HasStrayWrites = own.MayHaveWrites
+	v.Token = own.Claim.Token
 	return v.AsError(own.Dir)
 }
 

@@ -92,7 +92,8 @@ func (s *Situation) withData(v *datadir.Verdict) Step {
 
 // whole decides for a member whose files are fit.
 func (s *Situation) whole() Step {
-	id, origin := s.Dir.Identity, s.Dir.Origin.Value
+	id := s.Dir.Identity
+	origin := s.Dir.Origin.Value
 	if id.Routes != s.Routes && id.Routes == s.RoutesFor(id.Routes) {
 		return Step{Action: Restart}
 	}

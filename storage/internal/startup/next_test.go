@@ -46,7 +46,8 @@ func healthy() Situation {
 		Identity: identity.Identity{Name: "a", ClusterID: claim.Initial.ID, MemberID: claim.Self.ID, Routes: routes, Voters: claim.Initial.Members},
 		Peers:    present(claim.OtherURLs()), Seen: present(map[uint64]raftlog.Mark{}),
 	}
-	cluster, voters := identity.Cluster{ClusterID: claim.Initial.ID, Routes: routes, Origin: identity.EmptyOrigin()}, []uint64{}
+	cluster := identity.Cluster{ClusterID: claim.Initial.ID, Routes: routes, Origin: identity.EmptyOrigin()}
+	voters := []uint64{}
 	for _, m := range claim.Initial.Members {
 		cluster.Members = append(cluster.Members, identity.Info{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs, ClientURLs: m.PeerURLs, Home: home})
 		voters = append(voters, m.ID)
@@ -76,7 +77,8 @@ func eachPeer(change func(*peerapi.Answer)) func(*Situation) {
 // onlyB changes the answer of b, which leaves c without a leader.
 func onlyB(change func(*peerapi.Answer)) func(*Situation) {
 	return func(s *Situation) {
-		s.Peers[0].Standing.HasLeader, s.Peers[1].Standing.HasLeader = false, false
+		s.Peers[0].Standing.HasLeader = false
+		s.Peers[1].Standing.HasLeader = false
 		change(&s.Peers[0])
 	}
 }
@@ -87,7 +89,10 @@ func fails(err error) func(*peerapi.Answer) {
 
 func waits(isRolledBack bool) func(*peerapi.Answer) {
 	return func(a *peerapi.Answer) {
-		a.Members, a.Standing.Voters, a.Standing.HasLeader, a.Standing.IsWaiting = nil, nil, false, true
+		a.Members = nil
+		a.Standing.Voters = nil
+		a.Standing.HasLeader = false
+		a.Standing.IsWaiting = true
 		if a.Standing.IsRolledBack = isRolledBack; !isRolledBack {
 			a.Standing.Ends = nil
 		}
@@ -105,9 +110,12 @@ var changes = map[string]func(*Situation){
 	"unasked":    func(s *Situation) { s.Peers = nil },
 	"refused":    func(s *Situation) { s.Refusal = errors.New("not now") },
 
-	"--force":     func(s *Situation) { s.Force = true },
-	"--join":      func(s *Situation) { s.Join = true },
-	"--auto-join": func(s *Situation) { s.Join, s.AutoJoin = true, true },
+	"--force": func(s *Situation) { s.Force = true },
+	"--join":  func(s *Situation) { s.Join = true },
+	"--auto-join": func(s *Situation) {
+		s.Join = true
+		s.AutoJoin = true
+	},
 	"--no-repair": func(s *Situation) { s.AutoRepair = false },
 	"--hold":      func(s *Situation) { s.HoldsLayout = true },
 	"--new-token": func(s *Situation) { s.Claim = identity.NewClaim("a", nil, initial, "new") },
@@ -145,16 +153,24 @@ var changes = map[string]func(*Situation){
 	"RECOVER":            func(s *Situation) { s.Dir.Request = present(now) },
 	"later":              func(s *Situation) { s.Now = now.Add(RequestLifetime) },
 	"other-prefix":       func(s *Situation) { s.Dir.Identity.Routes = tenants },
-	"restored":           func(s *Situation) { s.Dir.Origin.Value, s.Exam.HasLog = identity.Origin{Revision: 9}, false },
-	"damaged": func(s *Situation) {
-		s.Dir.Damage, s.Exam = errRead, &datadir.Exam{Damage: &datadir.Verdict{Harm: datadir.Damaged}}
+	"restored": func(s *Situation) {
+		s.Dir.Origin.Value = identity.Origin{Revision: 9}
+		s.Exam.HasLog = false
 	},
-	"mendable":  func(s *Situation) { s.Exam.Mend, s.Exam.Ends = &raftlog.Mend{}, endsAt(10) },
+	"damaged": func(s *Situation) {
+		s.Dir.Damage = errRead
+		s.Exam = &datadir.Exam{Damage: &datadir.Verdict{Harm: datadir.Damaged}}
+	},
+	"mendable": func(s *Situation) {
+		s.Exam.Mend = &raftlog.Mend{}
+		s.Exam.Ends = endsAt(10)
+	},
 	"live-copy": func(s *Situation) { s.Exam.Mend.IsBehind = true },
 	"copied-back": func(s *Situation) {
 		record := s.Dir.Record
 		s.Dir = healthy().Dir
-		s.Dir.Record, s.Dir.Mark.Value.Offset = record, 200
+		s.Dir.Record = record
+		s.Dir.Mark.Value.Offset = 200
 	},
 
 	"said-damaged":     condemned(datadir.Damaged),
@@ -162,12 +178,15 @@ var changes = map[string]func(*Situation){
 	"said-rolled-back": condemned(datadir.RolledBack),
 	"said-diverged":    condemned(datadir.Diverged),
 	"said-salvaging":   condemned(datadir.Salvaging),
-	"unstamped":        func(s *Situation) { s.Dir.Record.Verdict.Files, s.Dir.Record.Verdict.Token = nil, "" },
-	"with-writes":      func(s *Situation) { s.Dir.Record.Verdict.HasStrayWrites = true },
-	"replacing":        func(s *Situation) { s.Dir.Record.NewID = 9 },
-	"rejoined":         func(s *Situation) { s.Dir.Identity.MemberID = 9 },
-	"resumed":          func(s *Situation) { s.Dir.Record.Floor = endsAt(21) },
-	"thrice":           func(s *Situation) { s.Dir.Record.Repairs = []time.Time{now, now, now} },
+	"unstamped": func(s *Situation) {
+		s.Dir.Record.Verdict.Files = nil
+		s.Dir.Record.Verdict.Token = ""
+	},
+	"with-writes": func(s *Situation) { s.Dir.Record.Verdict.HasStrayWrites = true },
+	"replacing":   func(s *Situation) { s.Dir.Record.NewID = 9 },
+	"rejoined":    func(s *Situation) { s.Dir.Identity.MemberID = 9 },
+	"resumed":     func(s *Situation) { s.Dir.Record.Floor = endsAt(21) },
+	"thrice":      func(s *Situation) { s.Dir.Record.Repairs = []time.Time{now, now, now} },
 
 	"electing":          onlyB(func(*peerapi.Answer) {}),
 	"b-down":            onlyB(fails(peer.ErrNotSent)),
@@ -180,13 +199,19 @@ var changes = map[string]func(*Situation){
 	"all-emptied":       eachPeer(emptiedPeer),
 	"all-forget-log":    eachPeer(func(a *peerapi.Answer) { a.Members[0].Home.Log = identity.Place{} }),
 	"all-rolled-back":   eachPeer(waits(true)),
-	"all-older-release": eachPeer(func(a *peerapi.Answer) { a.Standing, a.Members[0].Home = nil, identity.Home{} }),
-	"all-behind":        eachPeer(func(a *peerapi.Answer) { a.Standing.Mark.Offset-- }),
-	"all-restored":      eachPeer(func(a *peerapi.Answer) { a.Origin = identity.Origin{Revision: 9} }),
-	"all-other-IDs":     eachPeer(func(a *peerapi.Answer) { a.ClusterID, a.Members[0].ID = 5, 6 }),
-	"all-other-prefix":  eachPeer(func(a *peerapi.Answer) { a.Routes = tenants }),
-	"never-served":      eachPeer(func(a *peerapi.Answer) { a.Members[0].ClientURLs = nil }),
-	"unlisted":          eachPeer(func(a *peerapi.Answer) { a.Members = a.Members[1:] }),
+	"all-older-release": eachPeer(func(a *peerapi.Answer) {
+		a.Standing = nil
+		a.Members[0].Home = identity.Home{}
+	}),
+	"all-behind":   eachPeer(func(a *peerapi.Answer) { a.Standing.Mark.Offset-- }),
+	"all-restored": eachPeer(func(a *peerapi.Answer) { a.Origin = identity.Origin{Revision: 9} }),
+	"all-other-IDs": eachPeer(func(a *peerapi.Answer) {
+		a.ClusterID = 5
+		a.Members[0].ID = 6
+	}),
+	"all-other-prefix": eachPeer(func(a *peerapi.Answer) { a.Routes = tenants }),
+	"never-served":     eachPeer(func(a *peerapi.Answer) { a.Members[0].ClientURLs = nil }),
+	"unlisted":         eachPeer(func(a *peerapi.Answer) { a.Members = a.Members[1:] }),
 }
 
 func situationOf(words string) Situation {

@@ -14,7 +14,8 @@ import (
 
 // unfit decides for a member that cannot run on its files.
 func (s *Situation) unfit(v datadir.Verdict) Step {
-	v.OldID, v.ClusterID = cmp.Or(v.OldID, s.Dir.Identity.MemberID), cmp.Or(v.ClusterID, s.Dir.Identity.ClusterID)
+	v.OldID = cmp.Or(v.OldID, s.Dir.Identity.MemberID)
+	v.ClusterID = cmp.Or(v.ClusterID, s.Dir.Identity.ClusterID)
 	step := s.repair(&v)
 	step.Verdict = &v
 	return step
@@ -55,7 +56,8 @@ func (s *Situation) repair(v *datadir.Verdict) Step {
 		return Step{Action: Wait, Reason: fmt.Errorf("%w%s", err, s.advice(v))}
 	}
 	if !d.IsReplacing() {
-		v.OldID, v.Peers = cmp.Or(v.OldID, d.Log.Owner), s.peerURLs(v.Peers...)
+		v.OldID = cmp.Or(v.OldID, d.Log.Owner)
+		v.Peers = s.peerURLs(v.Peers...)
 		v.HasStrayWrites = v.HasStrayWrites || (v.Harm != datadir.Emptied && !s.knows(running))
 	}
 	// The cluster tells a new store by the file SEEN. Without it, a cluster in which this member has never run may be one.
@@ -112,7 +114,8 @@ func (s *Situation) floor(c census) group.Ends {
 	if len(c.voters) == 0 { // All members wait, so none has the list.
 		for _, a := range s.Peers {
 			if a.Standing != nil {
-				c.voters[a.Standing.ID], c.voters[d.Identity.MemberID] = true, true
+				c.voters[a.Standing.ID] = true
+				c.voters[d.Identity.MemberID] = true
 			} else if slices.Contains(d.Peers.Value, a.URL) || !d.Peers.IsPresent {
 				return nil
 			}

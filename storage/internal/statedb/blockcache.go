@@ -14,8 +14,9 @@ const (
 	//   - the size of two memtables
 	//   - the store's size divided by storeSizeDivisor, for indexes and filters
 	//   - minBaseCacheBytes and the same share again, together at most maxBaseCacheBytes, which a busy store always gets
-	minBaseCacheBytes, maxBaseCacheBytes = 4 << 20, 16 << 20
-	storeSizeDivisor                     = 16
+	minBaseCacheBytes = 4 << 20
+	maxBaseCacheBytes = 16 << 20
+	storeSizeDivisor  = 16
 
 	// The sizes are checked every fitInterval, or every calmFitInterval while misses and writes are few.
 	fitInterval     = 250 * time.Millisecond
@@ -47,7 +48,8 @@ func (l *listMeter) isFirstPass(now time.Time, storeBytes int64) bool {
 	if now.Sub(l.seriesAt) >= maxListPause {
 		l.seriesBytes = 0
 	}
-	l.seriesBytes, l.seriesAt = l.seriesBytes+bytes, now
+	l.seriesBytes += bytes
+	l.seriesAt = now
 	return l.seriesBytes <= storeBytes
 }
 
@@ -71,7 +73,9 @@ func (st *State) FitCache(ctx context.Context, measureStore func() int64) {
 	st.cache.Fit(0, minCacheBytes(measureStore(), memTables))
 	timer := c.NewTimer(fitInterval)
 	defer timer.Stop()
-	lastFit, lastReturn, freed := c.Now(), c.Now(), false
+	lastFit := c.Now()
+	lastReturn := c.Now()
+	freed := false
 	for {
 		select {
 		case <-ctx.Done():
@@ -88,7 +92,8 @@ func (st *State) FitCache(ctx context.Context, measureStore func() int64) {
 		lastFit = now
 		if freed && now.Sub(lastReturn) >= returnInterval {
 			engine.ReturnMemory()
-			lastReturn, freed = now, false
+			lastReturn = now
+			freed = false
 		}
 		if st.cache.IsCalm() && !memTables.isBusy {
 			timer.Reset(calmFitInterval)

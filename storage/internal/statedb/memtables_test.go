@@ -86,7 +86,8 @@ func TestNoEarlyFlushOntoUnwritableDisk(t *testing.T) {
 }
 
 func TestNoEarlyFlushBehindSlowOne(t *testing.T) {
-	reached, resume := make(chan struct{}), make(chan struct{})
+	reached := make(chan struct{})
+	resume := make(chan struct{})
 	defer close(resume)
 	stall := sync.OnceFunc(func() {
 		close(reached)

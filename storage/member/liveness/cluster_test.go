@@ -79,7 +79,8 @@ func simulate(t *testing.T, name string, s setup, test func(*cluster)) {
 			rng := rand.New(rand.NewPCG(seeds.First(), h.Sum64()))
 			synctest.Test(t, func(t *testing.T) {
 				c := &cluster{setup: s, t: t, rng: rng, members: make([]*member.Member, s.size)}
-				c.net.changed, c.net.delay = make(chan struct{}), 200*time.Microsecond
+				c.net.changed = make(chan struct{})
+				c.net.delay = 200 * time.Microsecond
 				defer c.close()
 				for i := range s.size {
 					c.disks = append(c.disks, &disk{FS: engine.NewMem()})
@@ -115,7 +116,8 @@ func (c *cluster) start(i int) {
 		Fatal: func(err error) { c.t.Errorf("member %d: %v", i, err) },
 	}
 	if c.shortLogs {
-		cfg.SnapshotCount, cfg.CatchUpEntries = 2, 1
+		cfg.SnapshotCount = 2
+		cfg.CatchUpEntries = 1
 	}
 	if c.prepare != nil {
 		c.prepare(&cfg)
@@ -181,7 +183,8 @@ func (c *cluster) terms() (terms []uint64) {
 func (c *cluster) put(m *member.Member, prefix string, valueBytes int) (revision int64, err error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 7*time.Second)
 	defer cancel()
-	key, value := fmt.Sprint(prefix, rand.Uint64()), make([]byte, valueBytes)
+	key := fmt.Sprint(prefix, rand.Uint64())
+	value := make([]byte, valueBytes)
 	var seed [32]byte
 	copy(seed[:], key[len(prefix):])
 	_, _ = rand.NewChaCha8(seed).Read(value) // It never fails.

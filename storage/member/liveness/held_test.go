@@ -89,7 +89,11 @@ func TestPacingCanBeTurnedOff(t *testing.T) {
 }
 
 func TestRunningWritesAreLimited(t *testing.T) {
-	const limit, writes, syncTime = 4, 40, 100 * time.Millisecond
+	const (
+		limit    = 4
+		writes   = 40
+		syncTime = 100 * time.Millisecond
+	)
 	prepare := func(cfg *member.Config) { cfg.MaxRunningWrites = limit }
 	simulate(t, "pods", setup{size: 3, prepare: prepare}, func(c *cluster) {
 		c.slowDown(syncTime, c.all()...)

@@ -31,7 +31,10 @@ func (c *cluster) secondsLeft(id int64) int64 {
 
 // A renewal that waits for a stalled disk blocks the later renewals of its stream. Their leases must survive.
 func TestStalledRenewalsKeepLeases(t *testing.T) {
-	const blocking, held = 1, 2
+	const (
+		blocking = 1
+		held     = 2
+	)
 	for name, grantBlocking := range map[string]func(*cluster){
 		"revocation": func(c *cluster) { c.do(&evaluate.LeaseGrant{ID: blocking, TTL: 2}) },
 		"checkpoint": func(c *cluster) {

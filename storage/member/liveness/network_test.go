@@ -56,14 +56,16 @@ func (n *network) setCuts(c cuts) {
 func (n *network) shape(delay time.Duration, bytesPerSecond int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.delay, n.bytesPerSecond = delay, bytesPerSecond
+	n.delay = delay
+	n.bytesPerSecond = bytesPerSecond
 }
 
 // awaitLink waits while a link is cut. It returns false if done is closed first.
 func (n *network) awaitLink(from, to int, done <-chan struct{}) bool {
 	for {
 		n.mu.Lock()
-		isCut, changed := n.cuts[from][to], n.changed
+		isCut := n.cuts[from][to]
+		changed := n.changed
 		n.mu.Unlock()
 		if !isCut {
 			return true
@@ -103,7 +105,8 @@ func (n *network) connect(ctx context.Context, from, to int) (net.Conn, error) {
 	if l == nil {
 		return nil, syscall.ECONNREFUSED
 	}
-	client, server := newConn(), newConn()
+	client := newConn()
+	server := newConn()
 	select {
 	case l.conns <- server:
 	case <-l.closed:

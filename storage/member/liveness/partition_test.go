@@ -19,8 +19,10 @@ type link [2]int
 // cutLinks cuts the links in both directions, after renaming each member i to names[i].
 func cutLinks(links []link, names []int) (c cuts) {
 	for _, l := range links {
-		a, b := names[l[0]], names[l[1]]
-		c[a][b], c[b][a] = true, true
+		a := names[l[0]]
+		b := names[l[1]]
+		c[a][b] = true
+		c[b][a] = true
 	}
 	return c
 }
@@ -29,7 +31,8 @@ func cutLinks(links []link, names []int) (c cuts) {
 func isolate(members ...int) (c cuts) {
 	for _, a := range members {
 		for b := range maxMembers {
-			c[a][b], c[b][a] = a != b, a != b
+			c[a][b] = a != b
+			c[b][a] = a != b
 		}
 	}
 	return c
@@ -73,7 +76,8 @@ func graphs(size int) (all [][]link) {
 			}
 		}
 	}
-	seen, renamings := map[cuts]bool{}, permutations(size)
+	seen := map[cuts]bool{}
+	renamings := permutations(size)
 	for _, links := range subsets {
 		if !seen[cutLinks(links, renamings[0])] {
 			all = append(all, links)
@@ -155,7 +159,8 @@ func TestOneWayCuts(t *testing.T) {
 		simulate(t, fmt.Sprintf("sample=%d", i), setup{size: 3 + i%3, spread: i%2 == 0, shortLogs: true}, func(c *cluster) {
 			var cut cuts
 			for range 2 * c.size {
-				more, pair := cut, c.rng.Perm(c.size)
+				more := cut
+				pair := c.rng.Perm(c.size)
 				if more[pair[0]][pair[1]] = true; len(more.hubs(c.size)) > 0 {
 					cut = more
 				}

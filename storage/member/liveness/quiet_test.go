@@ -16,7 +16,8 @@ func (c *cluster) packetsDuring(fn func()) int {
 		defer c.net.mu.Unlock()
 		return c.net.numPackets
 	}
-	before, began := count(), now()
+	before := count()
+	began := now()
 	fn()
 	pass(time.Second - now().Sub(began))
 	return count() - before

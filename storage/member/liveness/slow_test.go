@@ -25,7 +25,8 @@ func TestSlowDisksCauseNoElection(t *testing.T) {
 	for _, spread := range []bool{false, true} {
 		for fast := range 2 {
 			simulate(t, fmt.Sprintf("fast=%d", fast), setup{size: 3, spread: spread}, func(c *cluster) {
-				terms, began := c.terms(), now()
+				terms := c.terms()
+				began := now()
 				c.slowDown(slowSync, c.all(c.all(c.leader())[:fast]...)...)
 				for range 4 {
 					c.requireServes(5*slowSync, c.all()...)

@@ -30,7 +30,9 @@ func TestBurstOnThinLinks(t *testing.T) {
 	} {
 		simulate(t, fmt.Sprintf("writes=%d", burst.writes), setup{size: 3, spread: burst.spread}, func(c *cluster) {
 			c.net.shape(time.Millisecond, burst.bytesPerSecond)
-			terms, began, at := c.terms(), now(), []int{c.leader()}
+			terms := c.terms()
+			began := now()
+			at := []int{c.leader()}
 			if burst.atFollowers {
 				at = c.all(at...)
 			}
@@ -88,7 +90,10 @@ func (c *cluster) stormBeside(
 }
 
 func TestStormStaysInItsGroup(t *testing.T) {
-	const writers, valueBytes = 128, 16 << 10
+	const (
+		writers    = 128
+		valueBytes = 16 << 10
+	)
 	// With one queue for all writes, a lease would wait this long.
 	const backlog = writers * valueBytes * time.Second / thinLink
 	for name, prefixes := range map[string][]string{"events": {events}, "core": {core}, "two": {events, pods}, "forwarded": {events}} {
@@ -107,7 +112,10 @@ func TestStormStaysInItsGroup(t *testing.T) {
 
 // A custom resource has no group, so it shares core with the nodes of all control planes.
 func TestStormStaysWithItsResource(t *testing.T) {
-	const writers, valueBytes = 128, 16 << 10
+	const (
+		writers    = 128
+		valueBytes = 16 << 10
+	)
 	const backlog = writers * valueBytes * time.Second / thinLink
 	var tenant []string
 	for i := range writers {
@@ -127,7 +135,11 @@ func TestStormStaysWithItsResource(t *testing.T) {
 
 // If writes take long whatever their size, then holding them back would help nobody.
 func TestDistanceIsNoOverload(t *testing.T) {
-	const writers, valueBytes, roundTrip = 64, 4 << 10, 80 * time.Millisecond
+	const (
+		writers    = 64
+		valueBytes = 4 << 10
+		roundTrip  = 80 * time.Millisecond
+	)
 	simulate(t, "80ms", setup{size: 3}, func(c *cluster) {
 		c.net.shape(roundTrip/2, 0)
 		c.requireServes(electionTimeout, c.all()...)

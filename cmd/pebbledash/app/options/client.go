@@ -150,7 +150,8 @@ func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	k.MinTime = cmp.Or(k.MinTime, d.MinTime)
 	// As in etcd, a value of 0 selects the defaults rather than disabling pings.
 	if k.Interval == 0 || k.Timeout == 0 {
-		k.Interval, k.Timeout = d.Interval, d.Timeout
+		k.Interval = d.Interval
+		k.Timeout = d.Timeout
 	}
 	return k
 }

@@ -70,7 +70,8 @@ func (o *ClusterOptions) AddFlags(fs *pflag.FlagSet) {
 // Complete fills in the values that depend on other flags.
 func (o *ClusterOptions) Complete(name string) {
 	if o.InitialCluster == "" {
-		o.InitialCluster, o.defaulted = member.FormatPeerURLs(name, Strings(o.AdvertisePeerURLs)), true
+		o.InitialCluster = member.FormatPeerURLs(name, Strings(o.AdvertisePeerURLs))
+		o.defaulted = true
 	}
 }
 
@@ -118,7 +119,8 @@ func (o *ClusterOptions) validateInitialCluster(name string) []error {
 
 func (o *ClusterOptions) applyTo(c *CompletedConfig) {
 	c.AdvertisePeerURLs = o.AdvertisePeerURLs.list()
-	c.InitialCluster, c.InitialClusterIsDefault = o.InitialCluster, o.defaulted
+	c.InitialCluster = o.InitialCluster
+	c.InitialClusterIsDefault = o.defaulted
 	if initial, err := member.ParseInitialCluster(o.InitialCluster, o.ClusterToken); err == nil {
 		c.InitialCluster = formatInitialCluster(initial)
 	}

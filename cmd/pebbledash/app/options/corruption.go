@@ -120,7 +120,8 @@ func (o *CheckOptions) Validate() []error {
 func (o *CheckOptions) applyTo(c *CompletedConfig) {
 	on, _ := o.features() // Validate has rejected invalid values.
 	c.InitialCorruptCheck = on[initialCorruptCheck]
-	c.AutoRepair, c.FileCheckInterval = o.AutoRepair, o.FileCheckInterval
+	c.AutoRepair = o.AutoRepair
+	c.FileCheckInterval = o.FileCheckInterval
 	c.CorruptCheckTime = o.CorruptCheckTime
 	if on[compactHashCheck] {
 		c.CompactHashCheckTime = o.CompactHashTime

@@ -131,6 +131,7 @@ func (o *DiscoveryOptions) applyTo(c *CompletedConfig) {
 	c.Discovery.Endpoints = slices.Clone(o.Endpoints)
 	c.Discovery.User = o.user
 	if name, password, hasPassword := strings.Cut(o.user, ":"); hasPassword && o.Password == "" {
-		c.Discovery.User, c.Discovery.Password = name, password
+		c.Discovery.User = name
+		c.Discovery.Password = password
 	}
 }

@@ -40,7 +40,9 @@ func TestAllEtcdFlagsAndKeys(t *testing.T) {
 	o, flags := allFlags()
 	for line := range strings.Lines(string(list)) {
 		fields := strings.SplitN(strings.TrimSpace(line), " ", 4)
-		kind, name, versions := fields[0], fields[1], versionRange(fields[2])
+		kind := fields[0]
+		name := fields[1]
+		versions := versionRange(fields[2])
 		if kind == "key" {
 			usual := strings.NewReplacer("client-transport-security.", "", "peer-transport-security.", "peer-").Replace(name)
 			if meaning := meaningOf(t, flags, name); meaning != "`--"+usual+"`" {

@@ -87,7 +87,8 @@ func (o *GroupOptions) Validate() []error {
 }
 
 func (o *GroupOptions) applyTo(c *CompletedConfig) {
-	c.EtcdPrefix, c.ResourceGroups = o.EtcdPrefix, o.ResourceGroups
+	c.EtcdPrefix = o.EtcdPrefix
+	c.ResourceGroups = o.ResourceGroups
 	c.PlaneQuotas, _ = controlplanes.ParseQuotas(o.PlaneQuotas)
 	c.warnOf("control-plane-quota-bytes", c.PlaneQuotas.Warnings())
 	routes, warnings, _ := route.ParseWithWarnings(o.ResourceGroups, o.EtcdPrefix) // Validate has rejected invalid values.

@@ -57,7 +57,8 @@ func (o *HistoryOptions) Validate() []error {
 // perResource parses a list such as "24h,secrets#0", and returns its values by path. The value without a resource has
 // the empty path.
 func perResource[V comparable](text string, parse func(string) (V, error)) (_ map[string]V, warnings []string, _ error) {
-	values, generalText := map[string]V{}, ""
+	values := map[string]V{}
+	generalText := ""
 	var named []route.Assignment[V]
 	for s := range strings.SplitSeq(text, ",") {
 		s = strings.TrimSpace(s)
@@ -74,7 +75,8 @@ func perResource[V comparable](text string, parse func(string) (V, error)) (_ ma
 		case generalText != "":
 			return nil, nil, fmt.Errorf("both %s and %s apply to the same resources; remove one of them", generalText, s)
 		default:
-			values[""], generalText = value, s
+			values[""] = value
+			generalText = s
 		}
 	}
 	named, warnings, err := route.ResolveAll(named)

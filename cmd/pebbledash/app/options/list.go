@@ -46,7 +46,8 @@ func (l *list) Type() string { return "strings" }
 
 func elementsOf(s string) ([]string, error) {
 	r := csv.NewReader(strings.NewReader(s))
-	r.TrimLeadingSpace, r.FieldsPerRecord = true, -1
+	r.TrimLeadingSpace = true
+	r.FieldsPerRecord = -1
 	lines, err := r.ReadAll()
 	if err != nil {
 		return nil, err

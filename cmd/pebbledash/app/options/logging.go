@@ -102,7 +102,8 @@ func (o *LoggingOptions) rotation() (*LogRotation, error) {
 	}
 	// Cap the limits so that they do not overflow when lumberjack converts them to bytes and nanoseconds. An overflow
 	// would make lumberjack reject every log line or delete all old files.
-	r.MaxMegabytes, r.MaxDays = min(r.MaxMegabytes, math.MaxInt32), min(r.MaxDays, 100*365)
+	r.MaxMegabytes = min(r.MaxMegabytes, math.MaxInt32)
+	r.MaxDays = min(r.MaxDays, 100*365)
 	return r, err
 }
 

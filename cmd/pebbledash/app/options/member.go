@@ -85,7 +85,9 @@ func (o *MemberOptions) Validate() []error {
 }
 
 func (o *MemberOptions) applyTo(c *CompletedConfig) {
-	c.Name, c.DataDir, c.WALDir = o.Name, o.DataDir, o.WALDir
+	c.Name = o.Name
+	c.DataDir = o.DataDir
+	c.WALDir = o.WALDir
 	c.ListenPeerURLs = o.ListenPeerURLs.list()
 	c.HeartbeatInterval = time.Duration(o.HeartbeatMS) * time.Millisecond
 	c.ElectionTimeout = time.Duration(o.ElectionMS) * time.Millisecond

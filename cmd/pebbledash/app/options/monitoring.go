@@ -83,7 +83,8 @@ func (c CompletedOptions) validateAuditWebhook() (errs []error) {
 // applyTo copies the monitoring options to c. It must run after SecurityOptions.applyTo, which sets c.TLS.
 func (o *MonitoringOptions) applyTo(c *CompletedConfig) {
 	c.ListenMetricsURLs = o.ListenMetricsURLs.list()
-	c.ListenOperatorsURLs, c.OperatorsKubeconfig = o.ListenOperatorsURLs.list(), o.OperatorsKubeconfig
+	c.ListenOperatorsURLs = o.ListenOperatorsURLs.list()
+	c.OperatorsKubeconfig = o.OperatorsKubeconfig
 	for _, u := range c.ListenOperatorsURLs {
 		if !Secure(u) && c.TLS.TrustedCAFile != "" {
 			c.Warnings = append(c.Warnings, fmt.Sprintf(
@@ -91,7 +92,8 @@ func (o *MonitoringOptions) applyTo(c *CompletedConfig) {
 					"which need TLS; use an https URL", u.String()))
 		}
 	}
-	c.Console, c.AuditWebhookAllowedCN = o.Console, o.AuditWebhookAllowedCN
+	c.Console = o.Console
+	c.AuditWebhookAllowedCN = o.AuditWebhookAllowedCN
 	c.EnablePprof = o.EnablePprof
 	c.ExtensiveMetrics = o.Metrics == extensiveMetrics
 	if o.Metrics != basicMetrics && !c.ExtensiveMetrics {

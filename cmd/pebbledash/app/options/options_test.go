@@ -93,7 +93,9 @@ func parse(args, environ []string) (*CompletedConfig, []error) {
 
 func printDifference(b *strings.Builder, prefix string, standard, v reflect.Value) {
 	for i := range v.NumField() {
-		name, was, is := prefix+v.Type().Field(i).Name, standard.Field(i), v.Field(i)
+		name := prefix + v.Type().Field(i).Name
+		was := standard.Field(i)
+		is := v.Field(i)
 		switch x := is.Interface().(type) {
 		case []url.URL:
 			if urls := URLs(x); !reflect.DeepEqual(was.Interface(), x) {

@@ -9,7 +9,8 @@ import (
 )
 
 func TestSizesTakeUnits(t *testing.T) {
-	o, fs := New(), pflag.NewFlagSet("", pflag.ContinueOnError)
+	o := New()
+	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
 	for _, section := range o.Flags().FlagSets {
 		fs.AddFlagSet(section)
 	}

@@ -9,13 +9,15 @@ func nearest(input string, names []string) string {
 	}
 	input = normalize(input)
 	// Allow one typo for every four characters, and at least one.
-	bestDistance, suggestion := max(1, len(input)/4)+1, ""
+	bestDistance := max(1, len(input)/4) + 1
+	suggestion := ""
 	for _, name := range names {
 		if len(input)-len(name) > bestDistance {
 			continue // The lengths differ too much, so skip the costly comparison.
 		}
 		if d := distance(input, normalize(name)); d < bestDistance || (d == bestDistance && suggestion != "" && name < suggestion) {
-			bestDistance, suggestion = d, name
+			bestDistance = d
+			suggestion = name
 		}
 	}
 	return suggestion
@@ -25,12 +27,17 @@ func nearest(input string, names []string) string {
 // adjacent letters.
 func distance(a, b string) int {
 	// Row i holds the edit distance from a[:i] to b[:j], for every j.
-	before, last, row := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
+	before := make([]int, len(b)+1)
+	last := make([]int, len(b)+1)
+	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j
 	}
 	for i := range len(a) {
-		before, last, row = last, row, before
+		spare := before
+		before = last
+		last = row
+		row = spare
 		row[0] = i + 1
 		for j := range len(b) {
 			d := last[j]

@@ -52,7 +52,8 @@ const maxValidityYears = 100
 
 // AddFlags registers the flags for these options with fs.
 func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
-	c, p := &o.Client, &o.Peer
+	c := &o.Client
+	p := &o.Peer
 	fs.StringVar(&c.CertFile, "cert-file", c.CertFile, "Certificate for serving clients, in PEM. All TLS files are reloaded when they change.")
 	fs.StringVar(&c.KeyFile, "key-file", c.KeyFile, "Private key of --cert-file.")
 	fs.StringVar(&c.TrustedCAFile, "trusted-ca-file", c.TrustedCAFile,
@@ -182,11 +183,15 @@ func (o *sideOptions) hasCert() bool { return o.CertFile != "" || o.AutoTLS }
 //
 // REQUIRES: the listen URLs in c are set.
 func (o *SecurityOptions) applyTo(c *CompletedConfig) {
-	c.TLS, c.PeerTLS = o.config(&o.Client), o.config(&o.Peer)
+	c.TLS = o.config(&o.Client)
+	c.PeerTLS = o.config(&o.Peer)
 	// A member never dials its own client port over TLS, so it needs no client certificate for that port.
-	c.TLS.DialCertFile, c.TLS.DialKeyFile = "", ""
+	c.TLS.DialCertFile = ""
+	c.TLS.DialKeyFile = ""
 	if !o.Client.hasCert() {
-		c.TLS.TrustedCAFile, c.TLS.CRLFile = "", "" // etcd also ignores these files if there is no server certificate.
+		// etcd also ignores these files if there is no server certificate.
+		c.TLS.TrustedCAFile = ""
+		c.TLS.CRLFile = ""
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipSANVerification
 	if o.Peer.TrustedCAFile == "" {
@@ -195,7 +200,8 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth
-	c.AutoTLS, c.PeerAutoTLS = o.Client.AutoTLS, o.Peer.AutoTLS
+	c.AutoTLS = o.Client.AutoTLS
+	c.PeerAutoTLS = o.Peer.AutoTLS
 	c.SelfSignedYears = int(o.ValidityYears)
 	c.PeerTLS.SelfSigned = o.Peer.AutoTLS && o.Peer.CertFile == ""
 	if o.Client.DialCertFile != "" {

@@ -27,7 +27,8 @@ func TestJWT(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts two servers")
 	}
-	binary, dir := server.Program(t).Path, t.TempDir()
+	binary := server.Program(t).Path
+	dir := t.TempDir()
 	secret := []byte("nobody knows")
 	file := filepath.Join(dir, "secret")
 	require.NoError(t, os.WriteFile(file, secret, 0o600))
@@ -39,7 +40,8 @@ func TestJWT(t *testing.T) {
 	status, err := pb.NewAuthClient(conn).AuthStatus(t.Context(), &pb.AuthStatusRequest{})
 	require.NoError(t, err)
 	now := status.AuthRevision
-	later, earlier := clock.Real{}.Now().Add(time.Hour).Unix(), clock.Real{}.Now().Add(-time.Hour).Unix()
+	later := clock.Real{}.Now().Add(time.Hour).Unix()
+	earlier := clock.Real{}.Now().Add(-time.Hour).Unix()
 	signed := func(name string, claims jwt.MapClaims, method jwt.SigningMethod, key any) caller {
 		token, err := jwt.NewWithClaims(method, claims).SignedString(key)
 		require.NoError(t, err)

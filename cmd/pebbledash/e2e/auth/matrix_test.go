@@ -95,7 +95,8 @@ func fill(t *testing.T, conn *grpc.ClientConn) {
 	for _, u := range [][2]string{
 		{"alice", "reader"}, {"bob", "writer"}, {"carol", "owner"}, {"dave", ""}, {"cert", "reader"}, {"root", "root"},
 	} {
-		user, role := u[0], u[1]
+		user := u[0]
+		role := u[1]
 		r := &pb.AuthUserAddRequest{Name: user, Password: user}
 		if user == "cert" {
 			r.Options = &authpb.UserAddOptions{NoPassword: true}
@@ -105,7 +106,8 @@ func fill(t *testing.T, conn *grpc.ClientConn) {
 			must(auth.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: user, Role: role}))
 		}
 	}
-	kv, lease := pb.NewKVClient(conn), pb.NewLeaseClient(conn)
+	kv := pb.NewKVClient(conn)
+	lease := pb.NewLeaseClient(conn)
 	for _, l := range []*pb.PutRequest{put("a", 7), put("k", 8)} {
 		must(lease.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: l.Lease, TTL: 1000}))
 		must(kv.Put(ctx, l))

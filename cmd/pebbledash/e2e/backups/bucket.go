@@ -87,7 +87,8 @@ func RunBucket(tb testing.TB) *Bucket {
 		args = append(args, "-"+[]string{"s3", "filer", "master", "volume"}[i%4]+".port"+strings.Repeat(".grpc", i/4)+"="+port)
 	}
 	cmd := exec.Command(weed, args...)
-	cmd.Dir, cmd.Env = dir, []string{"HOME=" + dir}
+	cmd.Dir = dir
+	cmd.Env = []string{"HOME=" + dir}
 	server.RunProgram(tb, cmd, filepath.Join(dir, "weed.log"))
 
 	b := &Bucket{URL: "http://" + addresses[0]}

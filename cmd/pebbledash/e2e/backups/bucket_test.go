@@ -135,10 +135,13 @@ func testPages(t *testing.T, b *Bucket) {
 func testLocks(t *testing.T, b *Bucket) {
 	t.Helper()
 	// Give the two lock holders wrong clocks that are years apart.
-	early, late := Config(b.URL, "locks"), Config(b.URL, "locks")
+	early := Config(b.URL, "locks")
+	late := Config(b.URL, "locks")
 	manual := clock.NewManual(time.Unix(1e9, 0))
-	early.Clock, late.Clock = manual, clock.NewManual(time.Unix(3e9, 0))
-	one, other := newStore(t, early), newStore(t, late)
+	early.Clock = manual
+	late.Clock = clock.NewManual(time.Unix(3e9, 0))
+	one := newStore(t, early)
+	other := newStore(t, late)
 	creating, err := one.Lock(t.Context(), backup.ToCreate)
 	require.NoError(t, err)
 	_, err = other.Lock(t.Context(), backup.ToPrune)
@@ -186,7 +189,10 @@ func testCredentials(t *testing.T, b *Bucket) {
 		require.NoError(t, os.WriteFile(filepath.Join(home, name), []byte(content), 0o600))
 		return filepath.Join(home, name)
 	}
-	const noInstance, accepted = "AWS_EC2_METADATA_DISABLED=true", "is not a backup repository"
+	const (
+		noInstance = "AWS_EC2_METADATA_DISABLED=true"
+		accepted   = "is not a backup repository"
+	)
 	r := Repository{server.PebbledashOnly(t).Path, []string{"--repository=s3://" + BucketName + "/none", "--s3-endpoint=" + b.URL}}
 	for _, c := range []struct {
 		want string

@@ -91,7 +91,8 @@ func testFollow(t *testing.T, b *Bucket) {
 
 	// Turn pruning off. Killing "backup follow" during a prune would leave a lock that blocks backups for minutes.
 	noPrune := []string{"--keep-within=0", "--keep-hourly=0", "--keep-daily=0", "--keep-weekly=0"}
-	first, second := follow(noPrune...), follow(noPrune...)
+	first := follow(noPrune...)
+	second := follow(noPrune...)
 	awaitBackup()
 	first.End(t, os.Kill)
 	require.NoError(t, members[0].Kill())
@@ -223,7 +224,8 @@ func TestGapsAndLines(t *testing.T) {
 func TestFollowAfterBackupsAreRemoved(t *testing.T) {
 	t.Parallel()
 	member := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path})
-	c, dir := etcdclient.New(t, clientv3.Config{}, member.Endpoint()), t.TempDir()
+	c := etcdclient.New(t, clientv3.Config{}, member.Endpoint())
+	dir := t.TempDir()
 	r := Repository{server.PebbledashOnly(t).Path, []string{"--repository=" + dir}}
 	f := r.Follow(t, "--endpoints="+member.Endpoint(), "--interval=20ms", "--keep-within=0", "--keep-hourly=0", "--keep-daily=0", "--keep-weekly=0")
 	r.WaitFor(t, mustPut(t, c, "k", "before"))
@@ -239,7 +241,9 @@ func TestFollowAfterBackupsAreRemoved(t *testing.T) {
 // "backup follow" falls behind while the repository's disk is full. Afterwards it must catch up without a gap.
 func TestFullDisk(t *testing.T) {
 	member := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path})
-	c, dir, registry := etcdclient.New(t, clientv3.Config{}, member.Endpoint()), filepath.Join(t.TempDir(), "r"), prometheus.NewRegistry()
+	c := etcdclient.New(t, clientv3.Config{}, member.Endpoint())
+	dir := filepath.Join(t.TempDir(), "r")
+	registry := prometheus.NewRegistry()
 	var full atomic.Bool
 	disk := engine.WrapFaulty(engine.OSFS(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if full.Load() && op.Kind == errorfs.OpFileWrite {

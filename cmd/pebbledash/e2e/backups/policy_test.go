@@ -23,7 +23,8 @@ import (
 // testPolicies uses a versioned bucket with Object Lock, whose policy demands server-side encryption.
 func testPolicies(t *testing.T, b *Bucket) {
 	t.Helper()
-	ctx, s := t.Context(), newShop(t)
+	ctx := t.Context()
+	s := newShop(t)
 	admin, err := minio.New(strings.TrimPrefix(b.URL, "http://"), &minio.Options{Creds: credentials.NewStaticV4(AccessKey, SecretKey, "")})
 	require.NoError(t, err)
 	require.NoError(t, admin.MakeBucket(ctx, "locked", minio.MakeBucketOptions{ObjectLocking: true}))
@@ -42,8 +43,11 @@ func testPolicies(t *testing.T, b *Bucket) {
 		require.Contains(t, r.Run(t, "prune", "--keep=1"), "removed 1 backups")
 		require.Contains(t, r.Run(t, "restore", "latest", "-n", "shop"), "green")
 
-		cfg, large := Config(b.URL, ""), make([]byte, 17<<20)
-		cfg.Location, cfg.SSE, cfg.KMSKeyID = "s3://locked/parts", c.sse, c.keyID
+		cfg := Config(b.URL, "")
+		large := make([]byte, 17<<20)
+		cfg.Location = "s3://locked/parts"
+		cfg.SSE = c.sse
+		cfg.KMSKeyID = c.keyID
 		require.NoError(t, put(ctx, newStore(t, cfg), "large", large))
 		in, err := newStore(t, cfg).Get(ctx, "large")
 		require.NoError(t, err)
@@ -88,7 +92,8 @@ func TestStrictBucket(t *testing.T) {
 func TestLockInWriteOnceBucket(t *testing.T) {
 	t.Parallel()
 	const renewInterval = 15 * time.Second
-	b, manual := newMockBucket(t, mockPolicy{retention: time.Hour}), clock.NewManual(clock.Real{}.Now())
+	b := newMockBucket(t, mockPolicy{retention: time.Hour})
+	manual := clock.NewManual(clock.Real{}.Now())
 	cfg := Config(b.URL, "r")
 	cfg.Clock = manual
 	store := newStore(t, cfg)
@@ -116,10 +121,12 @@ func TestLockInWriteOnceBucket(t *testing.T) {
 // A prune is stopped while it writes its lock, and the bucket stores the lock after the prune has removed it.
 func TestLateLockBlocksNothing(t *testing.T) {
 	t.Parallel()
-	b, manual := newMockBucket(t, mockPolicy{}), clock.NewManual(clock.Real{}.Now())
+	b := newMockBucket(t, mockPolicy{})
+	manual := clock.NewManual(clock.Real{}.Now())
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	delayed, locked := make(chan string, 1), make(chan error, 1)
+	delayed := make(chan string, 1)
+	locked := make(chan error, 1)
 	slow := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodPut || !strings.Contains(r.URL.Path, "prune-") {
 			b.ServeHTTP(w, r)
@@ -131,7 +138,8 @@ func TestLateLockBlocksNothing(t *testing.T) {
 	t.Cleanup(slow.Close)
 	cfg := Config(slow.URL, "r")
 	cfg.Clock = manual
-	pruner, creator := newStore(t, cfg), newStore(t, Config(b.URL, "r"))
+	pruner := newStore(t, cfg)
+	creator := newStore(t, Config(b.URL, "r"))
 	go func() {
 		_, err := pruner.Lock(ctx, backup.ToPrune)
 		locked <- err

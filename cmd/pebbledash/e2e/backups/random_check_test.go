@@ -30,7 +30,8 @@ func (w *world) clusterOf(id string) *cluster {
 
 // restore carries out a plan. If that succeeds, the keys must be those of the plan's cluster and revision.
 func (w *world) restore(r *backup.Repository, p *backup.Plan) error {
-	ctx, got := w.t.Context(), map[string]string{}
+	ctx := w.t.Context()
+	got := map[string]string{}
 	err := r.WithRestored(ctx, p, backup.Scratch{FS: engine.NewMem(), Dir: "s", Progress: func(int64) {}}, func(s *backup.Restored) error {
 		return s.Keys(ctx, mvcc.Span{}, func([]byte) bool { return true }, func(v *mvcc.Version) error {
 			got[string(v.Key)] = string(v.Value)
@@ -83,7 +84,8 @@ func (w *world) checkMoments() {
 
 // reachable returns the revisions of l for which intact data exists, in order. It does not use the planner.
 func (w *world) reachable(c *backup.Catalog, l *backup.Line) (revisions []int64) {
-	hasCopy, ends := map[backup.Sum]bool{}, map[string]int64{}
+	hasCopy := map[backup.Sum]bool{}
+	ends := map[string]int64{}
 	for _, m := range c.Backups {
 		for _, f := range slices.Concat(m.Files, m.Increments) {
 			hasCopy[f.SHA] = hasCopy[f.SHA] || w.isIntact(fileKey(f))
@@ -96,7 +98,8 @@ func (w *world) reachable(c *backup.Catalog, l *backup.Line) (revisions []int64)
 		}
 	}
 	isRestorable := func(m *backup.Manifest) bool {
-		n, start := len(m.Increments), m.Checkpoint().Mark.Revision
+		n := len(m.Increments)
+		start := m.Checkpoint().Mark.Revision
 		if n > 1 {
 			start = ends[m.Increments[n-2].Name]
 		}

@@ -90,8 +90,10 @@ func (w *world) start(cfg server.Config, keys map[string]string) *cluster {
 	c := &cluster{client: etcdclient.New(w.t, clientv3.Config{}, endpoint), dial: dial.Config{Endpoints: []string{endpoint}, DialTimeout: hangTimeout}}
 	r, err := c.client.Get(w.t.Context(), "k")
 	require.NoError(w.t, err)
-	c.id, c.revision = member.FormatID(r.Header.ClusterId), r.Header.Revision
-	c.keys, w.clusters = map[int64]map[string]string{c.revision: keys}, append(w.clusters, c)
+	c.id = member.FormatID(r.Header.ClusterId)
+	c.revision = r.Header.Revision
+	c.keys = map[int64]map[string]string{c.revision: keys}
+	w.clusters = append(w.clusters, c)
 	return c
 }
 
@@ -160,7 +162,8 @@ func (w *world) rotate() {
 	} else {
 		w.seen["write-only"]++
 	}
-	w.allKeys, w.writerKeys = complete+w.allKeys, writer+w.writerKeys
+	w.allKeys = complete + w.allKeys
+	w.writerKeys = writer + w.writerKeys
 }
 
 // create adds a backup, which must be restorable without a detour.
@@ -263,7 +266,9 @@ func (w *world) drill() {
 
 // harm loses, cuts, changes or archives an object in dir.
 func (w *world) harm(dir string) {
-	keys, which, how := w.bucket.keys("r/"+dir), w.random.Int(), w.random.IntN(5)
+	keys := w.bucket.keys("r/" + dir)
+	which := w.random.Int()
+	how := w.random.IntN(5)
 	if len(keys) == 0 {
 		return
 	}

@@ -139,7 +139,8 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 	for i := range n {
 		s := spans[random.IntN(len(spans))]
 		revision := s.From.Revision + random.Int64N(s.To.Revision-s.From.Revision+1)
-		at, targetTime := fmt.Sprint(revision), s.From.Time.Add(time.Duration(random.Int64N(int64(s.To.Time.Sub(s.From.Time))))).Truncate(time.Millisecond)
+		at := fmt.Sprint(revision)
+		targetTime := s.From.Time.Add(time.Duration(random.Int64N(int64(s.To.Time.Sub(s.From.Time))))).Truncate(time.Millisecond)
 		if i%2 == 1 {
 			at = targetTime.UTC().Format(time.RFC3339Nano)
 		}

@@ -89,8 +89,11 @@ func (r Repository) withKeys(t *testing.T, files ...string) Repository {
 // testKeys rotates to a key that cannot restore. The rehearsals move from the follower to another process.
 func testKeys(t *testing.T, b *Bucket) {
 	t.Helper()
-	s, dir := newShop(t), t.TempDir()
-	old, complete, writer := filepath.Join(dir, "old"), filepath.Join(dir, "complete"), filepath.Join(dir, "writer")
+	s := newShop(t)
+	dir := t.TempDir()
+	old := filepath.Join(dir, "old")
+	complete := filepath.Join(dir, "complete")
+	writer := filepath.Join(dir, "writer")
 	Repository{Program: s.program}.Run(t, "keygen", old)
 	Repository{Program: s.program}.Run(t, "keygen", complete, "--writer="+writer)
 	r := Repository{s.program, []string{"--repository=s3://" + BucketName + "/keys", "--s3-sse=AES256"}}.At(b.URL)
@@ -99,7 +102,8 @@ func testKeys(t *testing.T, b *Bucket) {
 	require.Contains(t, r.withKeys(t, writer, old).Run(t, "create", s.endpoints), backup.KindFull)
 	r.withKeys(t, writer, old).Run(t, "prune", "--keep=1")
 
-	writing, reading := r.withKeys(t, writer), r.withKeys(t, complete)
+	writing := r.withKeys(t, writer)
+	reading := r.withKeys(t, complete)
 	f, _ := s.follow(writing)
 	writing.WaitFor(t, s.paint("green"))
 	f.End(t, syscall.SIGTERM)
@@ -132,7 +136,8 @@ func testReleased(t *testing.T, b *Bucket) {
 		return Repository{s.program, []string{"--repository=s3://" + BucketName + "/" + rand.Text()}}.At(b.URL)
 	}
 	for _, released := range []Repository{inDirectory(), inDirectory().withKeys(t, key), inBucket(), inBucket().withKeys(t, key)} {
-		today, colours := Repository{server.PebbledashOnly(t).Path, released.Flags}, map[string]int64{}
+		today := Repository{server.PebbledashOnly(t).Path, released.Flags}
+		colours := map[string]int64{}
 		released.Run(t, "create", s.endpoints)
 		f, _ := s.follow(released)
 		colours["red"] = s.paint("red")
@@ -158,7 +163,9 @@ func testReleased(t *testing.T, b *Bucket) {
 // A rehearsal finds damage that no listing shows. The follower then takes a full backup, which passes the next one.
 func TestRehearsalLeadsToRepair(t *testing.T) {
 	t.Parallel()
-	s, b, scratch := newShop(t), newMockBucket(t, mockPolicy{}), t.TempDir()
+	s := newShop(t)
+	b := newMockBucket(t, mockPolicy{})
+	scratch := t.TempDir()
 	require.NoError(t, os.MkdirAll(filepath.Join(scratch, "pebbledash-scratch-1", "state"), 0o700)) // as after kill -9
 	r := NewRepository(t, s.program, b.URL)
 	s.paint("red")
@@ -178,7 +185,9 @@ func TestRehearsalLeadsToRepair(t *testing.T) {
 // within a segment, and continue with the second increment.
 func TestIncrementAfterSegments(t *testing.T) {
 	t.Parallel()
-	ctx, s, b := t.Context(), newShop(t), newMockBucket(t, mockPolicy{})
+	ctx := t.Context()
+	s := newShop(t)
+	b := newMockBucket(t, mockPolicy{})
 	r := NewRepository(t, s.program, b.URL)
 	grant := func() clientv3.LeaseID {
 		lease, err := s.client.Grant(ctx, 3600)
@@ -187,7 +196,8 @@ func TestIncrementAfterSegments(t *testing.T) {
 	}
 	r.Run(t, "create", s.endpoints)
 	f, _ := s.follow(r, "--interval=1h", "--rehearse-every=0") // It stores one more segment when it stops.
-	kept, revoked := grant(), grant()
+	kept := grant()
+	revoked := grant()
 	_, err := s.client.Put(ctx, "leased", "v", clientv3.WithLease(revoked))
 	require.NoError(t, err)
 	r.Run(t, "create", s.endpoints)
@@ -199,7 +209,8 @@ func TestIncrementAfterSegments(t *testing.T) {
 	require.NoError(t, err)
 	_, err = s.client.Compact(ctx, s.paint("green"), clientv3.WithCompactPhysical())
 	require.NoError(t, err)
-	first, last := b.keys("cluster/files/increments/")[0], s.paint("blue")
+	first := b.keys("cluster/files/increments/")[0]
+	last := s.paint("blue")
 	require.Contains(t, r.Run(t, "create", s.endpoints), backup.KindIncremental)
 	b.each(first, func(_ string, o *mockObject) { o.class = "GLACIER" })
 
@@ -224,7 +235,9 @@ func TestRestoreToEtcd(t *testing.T) {
 		t.Skip("starts etcd")
 	}
 	t.Parallel()
-	s, file, dir := newShop(t), filepath.Join(t.TempDir(), "snapshot.db"), filepath.Join(t.TempDir(), "data")
+	s := newShop(t)
+	file := filepath.Join(t.TempDir(), "snapshot.db")
+	dir := filepath.Join(t.TempDir(), "data")
 	r := Repository{s.program, []string{"--repository=" + t.TempDir()}}
 	_, err := s.client.RoleAdd(t.Context(), "reader")
 	require.NoError(t, err)

@@ -124,7 +124,9 @@ func parse(lines []byte) (calls []call) {
 // describe lists the calls of each goroutine. Its last line counts the functions, packages and types.
 func describe(calls []call) string {
 	var out strings.Builder
-	functions, packages, types := map[string]bool{}, map[string]bool{}, map[string]bool{}
+	functions := map[string]bool{}
+	packages := map[string]bool{}
+	types := map[string]bool{}
 	for first, c := range calls {
 		if slices.ContainsFunc(calls[:first], func(b call) bool { return b.goroutine == c.goroutine }) {
 			continue
@@ -137,7 +139,8 @@ func describe(calls []call) string {
 			fmt.Fprintf(&out, "%s%s\n", strings.Repeat("  ", c.depth), c.function)
 			folder, name := filepath.Split(c.function)
 			parts := strings.Split(name, ".")
-			functions[c.function], packages[folder+parts[0]] = true, true
+			functions[c.function] = true
+			packages[folder+parts[0]] = true
 			if len(parts) == 3 {
 				types[folder+parts[0]+"."+parts[1]] = true
 			}

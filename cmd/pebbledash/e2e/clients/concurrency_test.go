@@ -14,8 +14,12 @@ import (
 func TestMutex(t *testing.T) {
 	t.Parallel()
 	c := startMember(t)
-	first, second, third := session(t, c), session(t, c), session(t, c)
-	mine, yours, theirs := concurrency.NewMutex(first, "/door"), concurrency.NewMutex(second, "/door"), concurrency.NewMutex(third, "/door")
+	first := session(t, c)
+	second := session(t, c)
+	third := session(t, c)
+	mine := concurrency.NewMutex(first, "/door")
+	yours := concurrency.NewMutex(second, "/door")
+	theirs := concurrency.NewMutex(third, "/door")
 	require.NoError(t, mine.Lock(timeoutContext(t)))
 	require.ErrorIs(t, yours.TryLock(timeoutContext(t)), concurrency.ErrLocked)
 
@@ -52,8 +56,10 @@ func TestMutex(t *testing.T) {
 func TestElection(t *testing.T) {
 	t.Parallel()
 	c := startMember(t)
-	one, two := session(t, c), session(t, c)
-	first, second := concurrency.NewElection(one, "/bread"), concurrency.NewElection(two, "/bread")
+	one := session(t, c)
+	two := session(t, c)
+	first := concurrency.NewElection(one, "/bread")
+	second := concurrency.NewElection(two, "/bread")
 	_, err := first.Leader(timeoutContext(t))
 	require.ErrorIs(t, err, concurrency.ErrElectionNoLeader)
 	seen := second.Observe(timeoutContext(t))

@@ -255,7 +255,10 @@ func electionWorkload(ctx context.Context, _ *failoverTest, c *clientv3.Client, 
 // stmWorkload transfers money between accounts at each isolation level that prevents lost updates, and
 // checks the total.
 func stmWorkload(ctx context.Context, _ *failoverTest, c *clientv3.Client, round func() bool) error {
-	const accounts, each = 5, 100
+	const (
+		accounts = 5
+		each     = 100
+	)
 	account := func(i int) string { return fmt.Sprintf("/account/%d", i%accounts) }
 	for i := range accounts {
 		if err := retry(ctx, func(ctx context.Context) error {
@@ -269,7 +272,8 @@ func stmWorkload(ctx context.Context, _ *failoverTest, c *clientv3.Client, round
 	for i, level := range []concurrency.Isolation{concurrency.SerializableSnapshot, concurrency.Serializable, concurrency.RepeatableReads} {
 		tellers.Go(func() error {
 			for n := 1; round(); n++ {
-				from, to := account(i*n), account(i*n+n%(accounts-1)+1)
+				from := account(i * n)
+				to := account(i*n + n%(accounts-1) + 1)
 				if err := retry(ctx, func(ctx context.Context) error {
 					_, err := concurrency.NewSTM(c, func(stm concurrency.STM) error {
 						have, err := strconv.Atoi(stm.Get(from))

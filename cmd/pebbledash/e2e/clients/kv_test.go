@@ -20,7 +20,9 @@ import (
 func TestNamespace(t *testing.T) {
 	t.Parallel()
 	c := startMember(t)
-	kv, watcher, lease := namespace.NewKV(c, "mine/"), namespace.NewWatcher(c, "mine/"), namespace.NewLease(c, "mine/")
+	kv := namespace.NewKV(c, "mine/")
+	watcher := namespace.NewWatcher(c, "mine/")
+	lease := namespace.NewLease(c, "mine/")
 	event := watch(t, watcher, "")
 	put(t, c, "a", "outside")
 	put(t, kv, "a", "inside")

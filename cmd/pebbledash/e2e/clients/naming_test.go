@@ -43,7 +43,8 @@ func callHealthCheck(ctx context.Context, cc *grpc.ClientConn) (string, error) {
 func TestNaming(t *testing.T) {
 	t.Parallel()
 	c := startMember(t)
-	first, second := startHealthServer(t), startHealthServer(t)
+	first := startHealthServer(t)
+	second := startHealthServer(t)
 	manager, err := endpoints.NewManager(c, "service")
 	require.NoError(t, err)
 	require.NoError(t, manager.AddEndpoint(timeoutContext(t), "service/a", endpoints.Endpoint{Addr: first, Metadata: "x"}))

@@ -85,7 +85,8 @@ func ownAddress(t *testing.T) string {
 // TestSetMemberLocalAddr checks the source address of a member's outgoing peer connections. The test itself listens on
 // the peer's URL.
 func TestSetMemberLocalAddr(t *testing.T) {
-	binary, own := program(t), ownAddress(t)
+	binary := program(t)
+	own := ownAddress(t)
 	for on, want := range map[bool]string{true: own, false: "127.0.0.1"} {
 		l, err := ports.Listen()
 		require.NoError(t, err)

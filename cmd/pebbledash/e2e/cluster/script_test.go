@@ -71,7 +71,8 @@ func (s *session) command(t *testing.T, d *datadriven.TestData) string {
 	t.Helper()
 	switch d.Cmd {
 	case "cluster":
-		n, without := 3, ""
+		n := 3
+		without := ""
 		d.MaybeScanArgs(t, "n", &n)
 		d.MaybeScanArgs(t, "without", &without)
 		s.flags = strings.Fields(s.expand(d.Input))
@@ -114,12 +115,14 @@ func (s *session) command(t *testing.T, d *datadriven.TestData) string {
 	case "handover":
 		return s.handover()
 	case "put":
-		n, size := 1000, 100
+		n := 1000
+		size := 100
 		d.MaybeScanArgs(t, "n", &n)
 		d.MaybeScanArgs(t, "size", &size)
 		return s.put(n, size)
 	case "fill":
-		key, size := "/registry/pods/", 100_000
+		key := "/registry/pods/"
+		size := 100_000
 		d.MaybeScanArgs(t, "key", &key)
 		d.MaybeScanArgs(t, "size", &size)
 		return s.fill(key, size)

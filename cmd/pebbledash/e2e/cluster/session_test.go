@@ -146,7 +146,8 @@ func (s *session) newCluster(n int, tls bool, without string) string {
 	if tls {
 		s.certs = newAuthority(s.t, s.folder)
 		for _, m := range s.members {
-			m.peer, m.spare = strings.Replace(m.peer, "http:", "https:", 1), strings.Replace(m.spare, "http:", "https:", 1)
+			m.peer = strings.Replace(m.peer, "http:", "https:", 1)
+			m.spare = strings.Replace(m.spare, "http:", "https:", 1)
 		}
 	}
 	var peers []string
@@ -298,7 +299,8 @@ func (s *session) learnIDs() {
 	for _, info := range slices.Concat(s.memberLists()...) {
 		for _, m := range s.members {
 			if slices.Contains(info.PeerURLs, m.peer) && !s.seen[info.ID] {
-				m.id, s.seen[info.ID] = info.ID, true
+				m.id = info.ID
+				s.seen[info.ID] = true
 			}
 		}
 	}
@@ -310,7 +312,8 @@ func (s *session) awaitLeader() string {
 	ctx, cancel := context.WithTimeout(s.t.Context(), testTimeout)
 	defer cancel()
 	for {
-		leaders, voters := map[uint64]bool{}, map[uint64]*member{}
+		leaders := map[uint64]bool{}
+		voters := map[uint64]*member{}
 		for _, m := range s.running() {
 			r, err := s.status(m)
 			if err != nil {
@@ -324,7 +327,8 @@ func (s *session) awaitLeader() string {
 		}
 		for id := range leaders {
 			if m := voters[id]; m != nil && len(leaders) == 1 {
-				s.lastLeader, s.lastFollower = m, nil
+				s.lastLeader = m
+				s.lastFollower = nil
 				for _, v := range s.members {
 					if v != m && slices.Contains(slices.Collect(maps.Values(voters)), v) {
 						s.lastFollower = v

@@ -60,7 +60,8 @@ func writesDuring(t *testing.T, members []*server.Server, event func()) (failure
 	for _, m := range members {
 		c := clientOf(t, m)
 		for _, resource := range []string{"pods", "events", "leases", "secrets"} {
-			key, done := fmt.Sprintf("/registry/%s/%d", resource, clk.Now().UnixNano()), new(atomic.Int64)
+			key := fmt.Sprintf("/registry/%s/%d", resource, clk.Now().UnixNano())
+			done := new(atomic.Int64)
 			counts = append(counts, done)
 			writers.Go(func() {
 				var tried int64

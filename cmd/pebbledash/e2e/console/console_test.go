@@ -21,7 +21,8 @@ const (
 
 // TestConsole clicks through all pages.
 func TestConsole(t *testing.T) {
-	chromium, apiserver := findChromium(t), findKube(t)
+	chromium := findChromium(t)
+	apiserver := findKube(t)
 	binary, err := server.Resolve(t.Context())
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, binary.Close()) })
@@ -30,7 +31,10 @@ func TestConsole(t *testing.T) {
 	store := server.Run(t, server.Config{Binary: binary.Path, Args: []string{"--listen-operators-urls=" + urls[0], "--console"}})
 	k := startKube(t, apiserver, store.Endpoint())
 
-	const in, apps = "/api/v1/namespaces/shop", "/apis/apps/v1/namespaces/shop/deployments"
+	const (
+		in   = "/api/v1/namespaces/shop"
+		apps = "/apis/apps/v1/namespaces/shop/deployments"
+	)
 	k.create(t, "/api/v1/namespaces", `{"metadata":{"name":"shop"}}`)
 	first := k.create(t, in+"/configmaps", `{"metadata":{"name":"settings"},"data":{"colour":"red","planted":"`+strings.ReplaceAll(scriptPayload, `"`, `\"`)+`"}}`)
 	k.create(t, in+"/secrets", `{"metadata":{"name":"password"},"stringData":{"p":"hunter2"}}`)

@@ -16,13 +16,17 @@ import (
 
 // TestControlPlanes opens a shared store through "pebbledash console", and finds a tenant's deleted namespace.
 func TestControlPlanes(t *testing.T) {
-	chromium, binary := findChromium(t), server.PebbledashOnly(t)
+	chromium := findChromium(t)
+	binary := server.PebbledashOnly(t)
 	urls, err := server.FreeURLs(1)
 	require.NoError(t, err)
 	store := server.Run(t, server.Config{Binary: binary.Path, Args: []string{
 		"--listen-operators-urls=" + urls[0], "--console", "--etcd-prefix=/*", "--control-plane-quota-bytes=100000",
 	}}).Endpoint()
-	const namespace, settings = "/team-b/namespaces/shop", "/team-b/configmaps/shop/" + scriptPayload
+	const (
+		namespace = "/team-b/namespaces/shop"
+		settings  = "/team-b/configmaps/shop/" + scriptPayload
+	)
 	put(t, store, "/team-a/configmaps/default/large", strings.Repeat("x", 90_000))
 	put(t, store, namespace, `{"kind":"Namespace","metadata":{"name":"shop"}}`)
 	put(t, store, settings, `{"kind":"ConfigMap","metadata":{"name":"settings"}}`)

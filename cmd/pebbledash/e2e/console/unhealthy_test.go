@@ -20,7 +20,8 @@ import (
 // TestUnhealthyCluster checks the overview while the first member's certificate is about to expire, the second
 // member's disk fills up, and the third member dies.
 func TestUnhealthyCluster(t *testing.T) {
-	chromium, small := findChromium(t), t.TempDir()
+	chromium := findChromium(t)
+	small := t.TempDir()
 	if err := syscall.Mount("tmpfs", small, "tmpfs", 0, "size=512m"); err != nil {
 		t.Skipf("cannot mount a small file system: %v", err)
 	}
@@ -34,7 +35,8 @@ func TestUnhealthyCluster(t *testing.T) {
 	urls, err := server.FreeURLs(4)
 	require.NoError(t, err)
 
-	members, errs := make([]*server.Server, 3), make([]error, 3)
+	members := make([]*server.Server, 3)
+	errs := make([]error, 3)
 	var starting sync.WaitGroup
 	for i, dir := range []string{t.TempDir(), small, t.TempDir()} {
 		cfg := server.Config{

@@ -19,7 +19,8 @@ func TestCheck(t *testing.T) {
 	for _, key := range []string{"namespaces/kube-system", "namespaces/default", "ranges/serviceips", "secrets/default/a"} {
 		c.put(0, "/shop/"+key, "k8s:enc:aescbc:v1:key:private")
 	}
-	want, manifest := c.dump(0), t.TempDir()+"/etcd.yaml"
+	want := c.dump(0)
+	manifest := t.TempDir() + "/etcd.yaml"
 	require.NoError(t, os.WriteFile(manifest, fmt.Appendf(nil, `
 kind: Pod
 spec:
@@ -49,7 +50,8 @@ func TestCheckThroughPeerURLs(t *testing.T) {
 	c := newCluster(t, 2)
 	for i := range c.members {
 		m := c.members[i].Config()
-		m.PeerURL, m.InitialCluster = strings.Replace(m.PeerURL, "http", "https", 1), strings.ReplaceAll(m.InitialCluster, "http", "https")
+		m.PeerURL = strings.Replace(m.PeerURL, "http", "https", 1)
+		m.InitialCluster = strings.ReplaceAll(m.InitialCluster, "http", "https")
 		m.Args = []string{
 			"--advertise-client-urls=" + c.members[0].Endpoint(), "--peer-client-cert-auth", "--peer-trusted-ca-file=" + ca.Path("ca.crt"),
 			"--peer-cert-file=" + ca.Path("peer.crt"), "--peer-key-file=" + ca.Path("peer.key"),

@@ -155,7 +155,8 @@ func (c *cluster) killAll() { require.NoError(c.t, c.members.Kill()) }
 
 // save returns the path of a new snapshot, which has all acknowledged writes.
 func (c *cluster) save(i int) string {
-	file, client := c.t.TempDir()+"/snapshot", c.client(i)
+	file := c.t.TempDir() + "/snapshot"
+	client := c.client(i)
 	must(client.Get(c.ctx(), "any"))
 	require.NoError(c.t, os.WriteFile(file, must(io.ReadAll(must(client.Snapshot(c.ctx())))), 0o600))
 	return file
@@ -186,7 +187,8 @@ func (c *cluster) value(i int, key string) string {
 
 // dump returns all that a client can read at a member, with every event since the compaction.
 func (c *cluster) dump(i int) (lines []string) {
-	client, ctx := c.client(i), c.ctx()
+	client := c.client(i)
+	ctx := c.ctx()
 	defer func() { _ = client.Close() }()
 	add := func(args ...any) { lines = append(lines, fmt.Sprintln(args...)) }
 	all := must(client.Get(ctx, "", clientv3.WithPrefix()))

@@ -150,7 +150,8 @@ func TestNeverBesideEtcd(t *testing.T) {
 	c.stop(0)
 	db := c.path(0, "member/snap/db")
 	for _, state := range []string{"new", "existing"} {
-		c.members[0].Config().DataDir, c.members[0].Config().Args = t.TempDir(), []string{"--initial-cluster-state=" + state}
+		c.members[0].Config().DataDir = t.TempDir()
+		c.members[0].Config().Args = []string{"--initial-cluster-state=" + state}
 		require.Contains(t, c.refusal(0, c.ours), "runs etcd")
 	}
 	c.run(0, "snapshot", "restore", db, "--skip-hash-check", "--data-dir", c.path(0, ""))
@@ -201,7 +202,8 @@ func TestRevertOfCopyLeavesOriginalLog(t *testing.T) {
 
 // etcd's units allow a start 90 seconds, and a conversion may need more.
 func TestConversionExtendsStartTimeout(t *testing.T) {
-	c, socket := newCluster(t, 1), fmt.Sprint("@pebbledash-notify-", os.Getpid())
+	c := newCluster(t, 1)
+	socket := fmt.Sprint("@pebbledash-notify-", os.Getpid())
 	systemd := must(net.ListenPacket("unixgram", socket))
 	defer systemd.Close()
 	c.swapAll(c.etcd)

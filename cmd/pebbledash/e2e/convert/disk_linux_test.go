@@ -98,7 +98,8 @@ func (d *disk) sync(path string) bool {
 	if number == 0 {
 		return false
 	}
-	old, path := d.synced[number], d.pathOf(number)
+	old := d.synced[number]
+	path = d.pathOf(number)
 	if old.names == nil {
 		content := must(os.ReadFile(path))
 		d.synced[number] = inode{content: bytes.Clone(bytes.TrimRight(content, "\x00")), size: int64(len(content))}
@@ -150,7 +151,8 @@ func (p powerCut) write(path string, number uint64) error {
 
 // trace starts a program, and calls onSync before each of its syncs.
 func (c *cluster) trace(cmd *exec.Cmd, onSync func(file string)) (kill func()) {
-	started, killed := make(chan error), make(chan struct{})
+	started := make(chan error)
+	killed := make(chan struct{})
 	var listener uintptr
 	var all sync.WaitGroup
 	all.Go(func() {

@@ -17,7 +17,8 @@ func TestKubeadmRollback(t *testing.T) {
 	for _, old := range []string{c.etcd, c.ours} {
 		c.swapAll(old)
 		c.put(0, "before", old)
-		want, backup := c.dump(0), t.TempDir()
+		want := c.dump(0)
+		backup := t.TempDir()
 		require.NoError(t, exec.Command("cp", "-r", c.path(0, "")+"/.", backup).Run())
 		c.swapAll(c.ours)
 		c.put(0, "after", old)
@@ -34,7 +35,8 @@ func TestSwappedFolder(t *testing.T) {
 	released := server.Peer(t, "pebbledash-released-3").Path
 	c.swapAll(released)
 	c.put(0, "key", "good")
-	want, file := c.dump(0), t.TempDir()+"/snapshot"
+	want := c.dump(0)
+	file := t.TempDir() + "/snapshot"
 	require.NoError(t, os.WriteFile(file, must(io.ReadAll(must(c.client(0).Snapshot(c.ctx())))), 0o600))
 	swapFolder := func(tool string) {
 		c.stop(0)

@@ -82,7 +82,8 @@ func (p *past) replace(i int) {
 		return // The new member might copy the odd one.
 	}
 	p.t.Log("replaced", i)
-	id, other := p.id(i), (i+1)%3
+	id := p.id(i)
+	other := (i + 1) % 3
 	p.stop(i)
 	p.put(other, "without", "")
 	must(p.client(other).MemberRemove(p.ctx(), id))
@@ -102,7 +103,8 @@ func (p *past) move(i int) {
 }
 
 func (p *past) changeLayout(i int) {
-	kind, to := p.IntN(4), p.t.TempDir()+"/moved"
+	kind := p.IntN(4)
+	to := p.t.TempDir() + "/moved"
 	from := p.path(i, []string{"member/wal", "member/wal", "member/snap", "member"}[kind])
 	p.t.Log("layout", kind, "on", i)
 	p.stop(i)
@@ -133,7 +135,8 @@ func (p *past) obstruct(i int) {
 		p.obstacle = "must be a folder"
 		require.NoError(p.t, os.WriteFile(p.path(i, "member/stray"), nil, 0o600))
 	default:
-		p.obstacle, p.strayed = p.members[i].Config().PeerURL, p.members[i].Config()
+		p.obstacle = p.members[i].Config().PeerURL
+		p.strayed = p.members[i].Config()
 		p.members[i].Config().PeerURL = must(server.FreeURLs(1))[0]
 		p.swap(i, p.etcd)
 	}

@@ -14,7 +14,9 @@ import (
 
 // writeRandomly sends n requests of all kinds. Many fail, and are in etcd's log nevertheless.
 func (c *cluster) writeRandomly(i int, seed uint64, n int) {
-	client, ctx, r := c.client(i), c.ctx(), rand.New(rand.NewPCG(seed, 0))
+	client := c.client(i)
+	ctx := c.ctx()
+	r := rand.New(rand.NewPCG(seed, 0))
 	key := func() string {
 		return fmt.Sprintf("/registry/%s/n/%d", []string{"pods", "secrets"}[r.IntN(2)], r.IntN(8))
 	}

@@ -107,7 +107,8 @@ func newHistoryRun(t *testing.T, p phase, seed uint64) *historyRun {
 	all := server.PrepareCluster(t, server.Config{Binary: target.Path, Args: append(server.LogArgs(target.Target, p.shortLogs), "--log-level=debug")}, p.members)
 	all[0].Config().OnLine = h.onLogLine
 	require.NoError(t, all.Start(t.Context()))
-	h.victim, h.cfg = all[0], *all[0].Config()
+	h.victim = all[0]
+	h.cfg = *all[0].Config()
 	// Write through the last member. In a cluster of three, that member is never killed.
 	h.client = h.dial(all[p.members-1].Endpoint())
 	require.Eventually(t, func() bool {

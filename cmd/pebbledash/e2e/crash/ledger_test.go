@@ -97,7 +97,8 @@ func (l *ledger) checkHeader(h *pb.ResponseHeader) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.cluster == 0 {
-		l.cluster, l.member = h.ClusterId, h.MemberId
+		l.cluster = h.ClusterId
+		l.member = h.MemberId
 	}
 	if h.ClusterId != l.cluster || h.MemberId != l.member {
 		l.Violation("the ids in a header were %x and %x, now they are %x and %x", l.cluster, l.member, h.ClusterId, h.MemberId)
@@ -232,7 +233,8 @@ func (l *ledger) recordGrantRequest(of *lease) {
 func (l *ledger) recordGranted(of *lease, ttl int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	of.granted, of.ttl = true, ttl
+	of.granted = true
+	of.ttl = ttl
 }
 
 func (l *ledger) recordRevokeRequest(of *lease) {

@@ -82,7 +82,8 @@ func TestOutages(t *testing.T) {
 // runRound starts a cluster, leads it through its outages, and checks all answers.
 func runRound(t *testing.T, program string, seed uint64, countsStale bool) outageCounts {
 	t.Helper()
-	first, next := target.Path, target.Path
+	first := target.Path
+	next := target.Path
 	if program != "today" {
 		first = server.Peer(t, "pebbledash-released-2").Path
 	}

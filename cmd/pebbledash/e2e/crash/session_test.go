@@ -26,7 +26,8 @@ const (
 
 	// Each round kills the server after a random number of responses: up to maxAcks in most rounds, and up to fewAcks
 	// in the others.
-	maxAcks, fewAcks = 1500, 20
+	maxAcks = 1500
+	fewAcks = 20
 	// maxDelay is the longest random pause just before a kill.
 	maxDelay = 20 * time.Millisecond
 )

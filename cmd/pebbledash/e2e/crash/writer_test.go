@@ -265,7 +265,8 @@ func (w *writer) compact(ctx context.Context, physical bool) error {
 	// the lower revision.
 	w.ledger.compactionMu.Lock()
 	defer w.ledger.compactionMu.Unlock()
-	low, high := w.ledger.compactedAtMost()+1, w.ledger.maxSeenRev()
+	low := w.ledger.compactedAtMost() + 1
+	high := w.ledger.maxSeenRev()
 	for _, watch := range w.watches {
 		high = min(high, watch.ResumeRev()-1)
 	}

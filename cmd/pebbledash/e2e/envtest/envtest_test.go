@@ -29,7 +29,8 @@ func TestEnvtest(t *testing.T) {
 			}},
 		},
 	}}}
-	env.ControlPlaneStartTimeout, env.CRDInstallOptions.MaxTime = 2*time.Minute, 2*time.Minute
+	env.ControlPlaneStartTimeout = 2 * time.Minute
+	env.CRDInstallOptions.MaxTime = 2 * time.Minute
 	// Without this, kube-apiserver needs a default route.
 	env.ControlPlane.GetAPIServer().Configure().Set("advertise-address", "127.0.0.1").Set("endpoint-reconciler-type", "none")
 	config, err := env.Start()

@@ -69,9 +69,11 @@ func (c *client) do(ctx context.Context, q checker.Request) *checker.Op {
 	o := c.recorder.Begin(c.name, q)
 	a, err := c.send(ctx, &o.Request)
 	if err == nil {
-		o.Outcome, o.Answer = checker.Answered, a
+		o.Outcome = checker.Answered
+		o.Answer = a
 	} else {
-		o.Outcome, o.Failure = classify(&o.Request, err), err.Error()
+		o.Outcome = classify(&o.Request, err)
+		o.Failure = err.Error()
 	}
 	c.recorder.End(o)
 	return o

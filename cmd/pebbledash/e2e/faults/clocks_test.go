@@ -36,7 +36,8 @@ func withClocks(t *testing.T) *server.Binary {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	file, program := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "pebbledash")
+	file := filepath.Join(dir, "overlay.json")
+	program := filepath.Join(dir, "pebbledash")
 	if err := os.WriteFile(file, overlay, 0o600); err != nil {
 		t.Fatal(err)
 	}

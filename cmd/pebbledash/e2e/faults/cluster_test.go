@@ -24,7 +24,8 @@ import (
 )
 
 const (
-	clientPort, peerPort = "2379", "2380"
+	clientPort = "2379"
+	peerPort   = "2380"
 
 	// retryPause is the wait before a step is tried again.
 	retryPause = 200 * time.Millisecond

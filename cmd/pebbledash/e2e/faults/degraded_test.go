@@ -102,7 +102,10 @@ func distantMembers(ctx context.Context, s *session, n int) (err error) {
 
 // slowDisks imitates overloaded shared storage: all disks hang for longer than an election timeout, again and again.
 func slowDisks(ctx context.Context, s *session, _ int) error {
-	const hang, relief = 1200 * time.Millisecond, 5 * time.Millisecond
+	const (
+		hang   = 1200 * time.Millisecond
+		relief = 5 * time.Millisecond
+	)
 	slow, stop := context.WithCancel(ctx)
 	var disks errgroup.Group
 	for _, m := range s.members {

@@ -27,7 +27,8 @@ const (
 // delay delays each packet between two members, until the returned function is called. Many kernels lack tc's netem.
 // So the members send their packets to a TAP device on the switch, and this process sends them on.
 func (n *network) delay(d time.Duration) (stop func() error, err error) {
-	name, sw := n.name("d"), n.name("s")
+	name := n.name("d")
+	sw := n.name("s")
 	tap, err := openTAP(name)
 	if err != nil {
 		return nil, err

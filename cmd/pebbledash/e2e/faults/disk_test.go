@@ -25,7 +25,8 @@ const (
 	throttleFile = "/sys/fs/cgroup/blkio/blkio.throttle.write_iops_device"
 
 	// These are the ioctl numbers FIFREEZE and FITHAW from linux/fs.h.
-	freezeRequest, thawRequest = 0xc0045877, 0xc0045878
+	freezeRequest = 0xc0045877
+	thawRequest   = 0xc0045878
 
 	diskSuffix = ".disk"
 )

@@ -221,7 +221,8 @@ func partitionOneWay(ctx context.Context, s *session, n int) error {
 	rest := s.others(leader)
 	if err := s.injectFault(ctx, func() error {
 		for _, m := range rest {
-			from, to := leader.node, m.node
+			from := leader.node
+			to := m.node
 			if n%3 == 1 {
 				from, to = to, from
 			}

@@ -245,7 +245,8 @@ func (w *worker) removeRange() checker.Request {
 	n := w.random.IntN(sharedKeys)
 	s := checker.Step{Verb: checker.Delete, Key: numberedKey(prefix, n), End: numberedKey(prefix, n+3), Prev: w.oneIn(2)}
 	if w.oneIn(6) {
-		s.Key, s.End = numberedKey(prefixes[0], 6), numberedKey(prefixes[2], 2)
+		s.Key = numberedKey(prefixes[0], 6)
+		s.End = numberedKey(prefixes[2], 2)
 	}
 	return checker.Request{Then: []checker.Step{s}}
 }
@@ -268,7 +269,8 @@ func (w *worker) useLease() checker.Request {
 		q.Then = append(q.Then, s)
 	}
 	if w.oneIn(2) {
-		q.Txn, q.Then = false, q.Then[:1]
+		q.Txn = false
+		q.Then = q.Then[:1]
 	}
 	return q
 }

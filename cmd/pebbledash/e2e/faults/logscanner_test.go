@@ -105,7 +105,8 @@ func (s *logScanner) recordStart() {
 func (s *logScanner) await(ctx context.Context, is func() bool) error {
 	for {
 		s.mu.Lock()
-		ok, changed := is(), s.changed
+		ok := is()
+		changed := s.changed
 		s.mu.Unlock()
 		if ok {
 			return nil

@@ -132,7 +132,10 @@ func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 		rows = append(rows, r)
 	}()
 	err := s.runWithFaults(t.Context(), *durationFlag, seed)
-	r.stages, r.interruptionCounts, r.truncated, r.restored = s.stages(), s.interruptionCounts, s.truncations(), s.restores()
+	r.stages = s.stages()
+	r.interruptionCounts = s.interruptionCounts
+	r.truncated = s.truncations()
+	r.restored = s.restores()
 	ops := s.recorder.Ops()
 	r.duration = s.recorder.Now()
 	r.faults = s.injectedFaults

@@ -164,7 +164,8 @@ func (n *network) build() error {
 
 // plug connects a node to the switch.
 func (n *network) plug(node int) error {
-	sw, port := n.name("s"), fmt.Sprintf("p%d", node)
+	sw := n.name("s")
+	port := fmt.Sprintf("p%d", node)
 	if node != clientNode {
 		ns := n.namespace(node)
 		if err := run("ip", "netns", "add", ns); err != nil {

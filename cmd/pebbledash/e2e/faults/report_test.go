@@ -75,10 +75,14 @@ func report(w io.Writer, rows []row) {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "fault\tprogram\tmembers\tfaults\tduration\trequests\tunknown\trevisions\tgaps\tevents\ttruncated\trestored\tviolations\tnext write, median\tworst\tsince\tlongest pause")
 	for _, r := range rows {
-		median, worst, since := "", "", ""
+		median := ""
+		worst := ""
+		since := ""
 		if len(r.recoveryTimes) > 0 {
 			sorted := slices.Sorted(slices.Values(r.recoveryTimes))
-			median, worst, since = milliseconds(sorted[len(sorted)/2]), milliseconds(sorted[len(sorted)-1]), r.measuredFrom
+			median = milliseconds(sorted[len(sorted)/2])
+			worst = milliseconds(sorted[len(sorted)-1])
+			since = r.measuredFrom
 		}
 		violations := fmt.Sprint(r.violations)
 		if r.failed {

@@ -188,7 +188,8 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 
 		// Watch all keys on a long-lived stream, with PrevKv and progress notifications.
 		all := s.registerSessionWatch(who+" watch of everything", everything, everything)
-		all.Prev, all.Progress = true, true
+		all.Prev = true
+		all.Progress = true
 		lasting := &stream{verdict: s.verdict, recorder: s.recorder, conn: conn, logs: []*checker.WatchLog{all}, requireLeader: true}
 		s.running.Go(func() { lasting.run(ctx) })
 
@@ -200,7 +201,9 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 		}
 		for i, prefix := range prefixes {
 			l := s.registerSessionWatch(who+" watch of "+prefix, prefix, clientv3.GetPrefixRangeEnd(prefix))
-			l.Prev, l.Fragment, l.Progress = i%2 == 0, i == 1, i == 2
+			l.Prev = i%2 == 0
+			l.Fragment = i == 1
+			l.Progress = i == 2
 			broken.logs = append(broken.logs, l)
 		}
 		broken.logs = append(broken.logs, s.registerSessionWatch(who+" watch of a key", numberedKey(prefixes[0], 0), ""))
@@ -214,10 +217,13 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 		s.running.Go(func() { short.run(ctx) })
 	}
 	all := s.registerSessionWatch("client/v3's watch of everything", everything, everything)
-	all.Prev, all.UsesClientv3, all.Progress = true, true, true
+	all.Prev = true
+	all.UsesClientv3 = true
+	all.Progress = true
 	s.running.Go(func() { watchLibrary(ctx, s.verdict, s.recorder, s.clusterClient, all, true) })
 	lasting := s.registerSessionWatch("client/v3's watch of "+registry, registry, clientv3.GetPrefixRangeEnd(registry))
-	lasting.UsesClientv3, lasting.Fragment = true, true
+	lasting.UsesClientv3 = true
+	lasting.Fragment = true
 	s.running.Go(func() { watchLibrary(ctx, s.verdict, s.recorder, s.clusterClient, lasting, false) })
 }
 

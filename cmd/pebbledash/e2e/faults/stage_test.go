@@ -47,7 +47,8 @@ const (
 // runInterrupted runs the operation st and interrupts it with a fault, such as a full disk. It picks the fault that has
 // been tested least with this operation.
 func (s *session) runInterrupted(ctx context.Context, st *stage) error {
-	who, i := st.member, s.leastUsedInterruption(st.name)
+	who := st.member
+	i := s.leastUsedInterruption(st.name)
 	if i.leader {
 		var err error
 		if who, err = s.leader(ctx); err != nil {
@@ -166,7 +167,8 @@ func (s *session) stages() []string {
 func (s *session) untestedCases() []string {
 	var all []string
 	for _, name := range s.stages() {
-		hits, none := 0, []string(nil)
+		hits := 0
+		none := []string(nil)
 		for _, i := range interruptions {
 			n := s.interruptionCounts[interruptionCase{name, i.name}]
 			if hits += n; n == 0 {
@@ -193,11 +195,14 @@ func (s *session) forceSnapshot(ctx context.Context, m *member, n int) (back fun
 	}
 	switch n % 3 {
 	case 0:
-		err, back = s.split(m.node), func(context.Context) error { return s.heal() }
+		err = s.split(m.node)
+		back = func(context.Context) error { return s.heal() }
 	case 1:
-		err, back = s.stall(m), func(context.Context) error { return s.resume(m) }
+		err = s.stall(m)
+		back = func(context.Context) error { return s.resume(m) }
 	default:
-		err, back = s.kill(m), func(ctx context.Context) error { return s.ensureRunning(ctx, m) }
+		err = s.kill(m)
+		back = func(ctx context.Context) error { return s.ensureRunning(ctx, m) }
 	}
 	if err != nil {
 		return nil, err
@@ -298,7 +303,8 @@ func interruptRestore(ctx context.Context, s *session, n int) error {
 // from a snapshot.
 func (s *session) restoreStage(name string, m *member, back func(context.Context) error) *stage {
 	scanner := m.logScanner
-	begun, restored := scanner.count(func() int { return scanner.restoresBegun }), scanner.count(func() int { return scanner.restored })
+	begun := scanner.count(func() int { return scanner.restoresBegun })
+	restored := scanner.count(func() int { return scanner.restored })
 	return &stage{
 		name: name, member: m,
 		do: func(ctx context.Context) error {
@@ -427,9 +433,11 @@ func interruptMemberChange(ctx context.Context, s *session, n int) error {
 	if err != nil {
 		return err
 	}
-	id, urls := r.Header.MemberId, []string{s.peerURL(old)}
+	id := r.Header.MemberId
+	urls := []string{s.peerURL(old)}
 	// Send each attempt to a different member, because an injected fault can take a member down.
-	others, attempt := s.others(old), 0
+	others := s.others(old)
+	attempt := 0
 	change := func(name, doneSuffix string, do func(context.Context, pb.ClusterClient) error) error {
 		return s.runInterrupted(ctx, &stage{name: name, member: others[n%len(others)], do: func(ctx context.Context) error {
 			ctx, cancel := context.WithTimeout(ctx, requestTimeout)

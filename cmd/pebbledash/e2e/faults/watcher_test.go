@@ -205,14 +205,17 @@ func (w *shortWatcher) watchOnce(ctx context.Context, n int) {
 	start := max(newest-w.random.Int64N(max(1, age)), w.recorder.requestedCompactRev.Load()+1)
 	name := fmt.Sprintf("%s's watch %d from %d", w.name, n, start)
 	if w.random.IntN(4) == 0 {
-		start, name = 0, fmt.Sprintf("%s's watch %d from now", w.name, n)
+		start = 0
+		name = fmt.Sprintf("%s's watch %d from now", w.name, n)
 	}
 	l := checker.NewWatchLog(name, everything, everything, start)
 	if w.random.IntN(2) == 0 {
 		l.Key = prefixes[w.random.IntN(len(prefixes))]
 		l.End = clientv3.GetPrefixRangeEnd(l.Key)
 	}
-	l.Prev, l.Fragment, l.Progress = w.random.IntN(2) == 0, w.random.IntN(4) == 0, w.random.IntN(2) == 0
+	l.Prev = w.random.IntN(2) == 0
+	l.Fragment = w.random.IntN(4) == 0
+	l.Progress = w.random.IntN(2) == 0
 	w.add(l)
 	watching, stop := context.WithCancel(ctx)
 	done := make(chan struct{})

@@ -57,7 +57,8 @@ func Difference[T comparable](want, got []T, show func(T) string) string {
 	s := fmt.Sprintf("%d, want %d", len(got), len(want))
 	shown := 0
 	for i := range max(len(want), len(got)) {
-		a, b := "nothing", "nothing"
+		a := "nothing"
+		b := "nothing"
 		if i < len(want) {
 			a = show(want[i])
 		}

@@ -106,7 +106,8 @@ func TestAccidents(t *testing.T) {
 			}
 
 			began := now()
-			plan, named := c.history(t, "apply", "-A", good, "--yes"), ""
+			plan := c.history(t, "apply", "-A", good, "--yes")
+			named := ""
 			took := now().Sub(began)
 			summary, _, _ := strings.Cut(plan, "\n\n")
 			t.Log("\n" + summary)
@@ -257,7 +258,10 @@ func differingKeys(a, b map[string]string) (keys []string) {
 
 // TestUndoInLargeCluster measures how long it takes to undo ten changes in a cluster with many objects.
 func TestUndoInLargeCluster(t *testing.T) {
-	const edits, prefix = 10, productionPrefix + "/configmaps/default/"
+	const (
+		edits  = 10
+		prefix = productionPrefix + "/configmaps/default/"
+	)
 	c := startUndoCluster(t)
 	c.installOperators(t)
 	n := stormSize(t, envUndoObjects, 100_000)

@@ -65,7 +65,8 @@ func startAudited(t *testing.T, b binaries) *auditCluster {
 		c.tokens[user] = c.creds.addUser(t, user, "dev")
 	}
 	c.creds.writeTokens(t)
-	c.kubeconfig, c.api = c.creds.kubeconfig(t, "admin", apiURL, admin), newAPI(apiURL, admin, c.creds.ca)
+	c.kubeconfig = c.creds.kubeconfig(t, "admin", apiURL, admin)
+	c.api = newAPI(apiURL, admin, c.creds.ca)
 	require.NoError(t, c.creds.files.Issue("audit", "kube-apiserver-etcd-client"))
 	c.makeStore()
 	for i, m := range c.store {
@@ -176,7 +177,8 @@ func (c *auditCluster) testTwoWriters(t *testing.T) {
 	const with = " with Go-http-client"
 	c.kubectlAs(t, "carol", "create", "configmap", "turns", "--from-literal=turn=none")
 	c.kubectlAs(t, "carol", "create", "secret", "generic", "turns")
-	want, users := []string{"carol with kubectl-create"}, []string{"alice", "bob"}
+	want := []string{"carol with kubectl-create"}
+	users := []string{"alice", "bob"}
 	clients := []*api{c.client(users[0]), c.client(users[1])}
 	for i := range 10 {
 		_, err := clients[i%2].patch(t.Context(), "/api/v1/namespaces/shop/configmaps/turns", fmt.Sprintf(`{"data":{"turn":"%s-%d"}}`, bodyMarker, i))
@@ -200,8 +202,13 @@ func (c *auditCluster) testTwoWriters(t *testing.T) {
 }
 
 func (c *auditCluster) testDeletionAuthors(t *testing.T) {
-	const pods, maps = "/api/v1/namespaces/shop/pods/", "/api/v1/namespaces/shop/configmaps/"
-	alice, bob, ctx := c.client("alice"), c.client("bob"), t.Context()
+	const (
+		pods = "/api/v1/namespaces/shop/pods/"
+		maps = "/api/v1/namespaces/shop/configmaps/"
+	)
+	alice := c.client("alice")
+	bob := c.client("bob")
+	ctx := t.Context()
 	must := func(o *object, err error) *object {
 		require.NoError(t, err)
 		return o
@@ -232,7 +239,8 @@ func (c *auditCluster) testDeletionAuthors(t *testing.T) {
 // except with -short.
 func (c *auditCluster) testWebhookOutage(t *testing.T) {
 	c.store[0].process.kill(t)
-	killed, receiver := now(), c.store[0]
+	killed := now()
+	receiver := c.store[0]
 	c.store = c.store[1:] // Omit the killed member: c.check expects all of c.store to be running.
 	// Retry, because a write fails if kube-apiserver sends it to the killed member.
 	waitFor(t, "kube-apiserver to write again", func() bool {

@@ -196,7 +196,9 @@ func (c *cluster) tryKubectl(t *testing.T, stdin string, args ...string) (string
 	t.Helper()
 	cmd := c.kubectlCommand(t.Context(), args...)
 	var stdout, stderr bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &stdout, &stderr
+	cmd.Stdin = strings.NewReader(stdin)
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
 	if err := cmd.Run(); err != nil {
 		c.check(t)
 		return stdout.String(), fmt.Errorf("%w: %s", err, strings.TrimSpace(stderr.String()))

@@ -36,7 +36,8 @@ func measureConversion(t *testing.T, signal syscall.Signal) {
 	t.Helper()
 	b, err := decodeBinaries(os.Getenv(envChildBinaries))
 	require.NoError(t, err)
-	ours, r := b.store, &report{}
+	ours := b.store
+	r := &report{}
 	b.store = server.Peer(t, "etcd").Path
 	t.Cleanup(func() { t.Logf("\n%s", r) })
 	c := startCluster(t, layout{members: 3, beginsWithEtcd: true}, workFolder(t), b, r)

@@ -43,7 +43,8 @@ func (c *cluster) testKill(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	acked, seen := newLedger(), newLedger()
+	acked := newLedger()
+	seen := newLedger()
 	var wg sync.WaitGroup
 	ended := make(chan error, killTestWriters+1)
 	f := &follower{api: c.api, path: configMaps(nsCrash)}
@@ -254,7 +255,8 @@ func (c *cluster) createWithin(ctx context.Context, limit time.Duration, o objec
 // verifyWritten checks that the watch, lists and single reads all return every acknowledged object.
 func (c *cluster) verifyWritten(t *testing.T, acked, seen *ledger) {
 	t.Helper()
-	ctx, path := t.Context(), configMaps(nsCrash)
+	ctx := t.Context()
+	path := configMaps(nsCrash)
 	told := acked.snapshot()
 	there := map[string]string{}
 	whole, err := c.api.get(ctx, path)

@@ -24,7 +24,8 @@ const (
 // have the first page's revision and a correct remainingItemCount.
 func (c *cluster) testPaging(t *testing.T) {
 	c.beginSubtest(t)
-	ctx, path := t.Context(), configMaps(nsPages)
+	ctx := t.Context()
+	path := configMaps(nsPages)
 	c.createMany(t, path, pagesCount)
 	whole, err := c.api.get(ctx, path)
 	if err != nil {
@@ -175,7 +176,8 @@ func difference(want, got []string) string {
 // requests for that revision are refused as expired.
 func (c *cluster) testCompaction(t *testing.T) {
 	c.beginSubtest(t)
-	ctx, path := t.Context(), configMaps(nsPages)
+	ctx := t.Context()
+	path := configMaps(nsPages)
 	old := []string{"resourceVersion", c.firstPage.ResourceVersion, "resourceVersionMatch", "Exact"}
 	waitFor(t, "the first page's revision to be compacted", func() bool {
 		_, err := c.api.get(ctx, path, old...)

@@ -124,7 +124,8 @@ func (m *move) timed(what string, step func()) {
 // dataDirAndFlags returns the data directory of store i, and the flags that are needed both to start it and to restore
 // it.
 func (m *move) dataDirAndFlags(i int) (data string, flags []string) {
-	data, peer := filepath.Join(m.dir, fmt.Sprint("data-", i)), "http://"+address(peerPort, i)
+	data = filepath.Join(m.dir, fmt.Sprint("data-", i))
+	peer := "http://" + address(peerPort, i)
 	return data, []string{"--name=m", "--data-dir=" + data, "--initial-cluster=m=" + peer, "--initial-advertise-peer-urls=" + peer}
 }
 

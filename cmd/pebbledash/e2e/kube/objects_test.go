@@ -87,7 +87,8 @@ func (c *cluster) testNamespaces(t *testing.T) {
 
 func (c *cluster) testConfigMaps(t *testing.T) {
 	c.beginSubtest(t)
-	ctx, path := t.Context(), configMaps(nsSession)
+	ctx := t.Context()
+	path := configMaps(nsSession)
 	get := func() *object { return c.kubectlGet(t, "configmap", "settings", "-n", nsSession) }
 
 	c.kubectl(t, "create", "configmap", "settings", "-n", nsSession, "--from-literal=a=1")
@@ -147,8 +148,12 @@ func deleteOptions(revision string) string {
 // were both acknowledged, the sum would be too low.
 func (c *cluster) testOptimisticUpdates(t *testing.T) {
 	c.beginSubtest(t)
-	const clients, each = 4, 10
-	ctx, path := t.Context(), configMaps(nsSession)+"/counter"
+	const (
+		clients = 4
+		each    = 10
+	)
+	ctx := t.Context()
+	path := configMaps(nsSession) + "/counter"
 	if _, err := c.api.create(ctx, configMaps(nsSession), newConfigMap("counter", dict{"n": "0"})); err != nil {
 		t.Fatal(err)
 	}
@@ -223,7 +228,8 @@ const leasesPath = "/apis/coordination.k8s.io/v1/namespaces/"
 
 func (c *cluster) testLeases(t *testing.T) {
 	c.beginSubtest(t)
-	ctx, path := t.Context(), leasesPath+nsSession+"/leases"
+	ctx := t.Context()
+	path := leasesPath + nsSession + "/leases"
 	lease := object{
 		APIVersion: "coordination.k8s.io/v1", Kind: "Lease", Metadata: metadata{Name: "quarry"},
 		Spec: json.RawMessage(`{"holderIdentity":"first","leaseDurationSeconds":15,"renewTime":"2026-01-02T03:04:05.000000Z"}`),
@@ -297,7 +303,8 @@ func (c *cluster) testServerSideApply(t *testing.T) {
 
 func (c *cluster) testFinalizers(t *testing.T) {
 	c.beginSubtest(t)
-	ctx, path := t.Context(), configMaps(nsSession)
+	ctx := t.Context()
+	path := configMaps(nsSession)
 	o := newConfigMap("kept", nil)
 	o.Metadata.Finalizers = []string{"example.invalid/held"}
 	created, err := c.api.create(ctx, path, o)

@@ -132,7 +132,10 @@ func (c *cluster) testOperatorsRights(t *testing.T) {
 			return c.apiAs(user).Status(ctx, operatorsPath+"namespaces/"+ns+"/objectversions") == http.StatusOK
 		})
 	}
-	const own, secrets = "namespaces/" + ns + "/objectversions", "resource=secrets"
+	const (
+		own     = "namespaces/" + ns + "/objectversions"
+		secrets = "resource=secrets"
+	)
 	var covered []string
 	for _, row := range []struct{ path, fields, want string }{
 		// want lists one result for each user: stranger, viewer, reader, owner and the cluster's administrator.

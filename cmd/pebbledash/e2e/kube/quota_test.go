@@ -22,11 +22,13 @@ func TestTenantsRecoverFromFullQuota(t *testing.T) {
 	}
 	b, err := decodeBinaries(os.Getenv(envChildBinaries))
 	require.NoError(t, err)
-	dir, ctx := t.TempDir(), t.Context()
+	dir := t.TempDir()
+	ctx := t.Context()
 	c := &cluster{t: t, layout: layout{members: 1, eventTTL: time.Hour}, dir: dir, bin: b, creds: newCredentials(t, dir)}
 	token := c.creds.addUser(t, "admin", "system:masters")
 	c.creds.writeTokens(t)
-	c.kubeconfig, c.api = c.creds.kubeconfig(t, "admin", apiURL, token), newAPI(apiURL, token, c.creds.ca)
+	c.kubeconfig = c.creds.kubeconfig(t, "admin", apiURL, token)
+	c.api = newAPI(apiURL, token, c.creds.ca)
 	server.Run(t, server.Config{Binary: b.store, ClientURL: c.endpoints(clientPort)[0], Args: []string{
 		"--etcd-prefix=/*", "--control-plane-quota-bytes=8Mi", "--auto-compaction-retention=2s",
 		"--cert-file=" + c.creds.path("server.crt"), "--key-file=" + c.creds.path("server.key"),

@@ -44,7 +44,9 @@ func TestRepair(t *testing.T) {
 	var writers, watch sync.WaitGroup
 	ctx, cancel := context.WithCancel(t.Context())
 	defer func() { cancel(); writers.Wait(); watch.Wait() }()
-	acked, seen, enough := newLedger(), newLedger(), make(chan struct{})
+	acked := newLedger()
+	seen := newLedger()
+	enough := make(chan struct{})
 	watch.Go(func() {
 		f := &follower{api: c.api, path: configMaps(nsCrash)}
 		assert.NoError(t, f.run(ctx, list.Metadata.ResourceVersion, func(e event) error { return seen.record(&e.Object) }))
@@ -55,7 +57,8 @@ func TestRepair(t *testing.T) {
 	}
 	for _, harm := range []string{"damaged", "wiped"} {
 		for _, m := range c.store {
-			had, hadFailed := acked.len(), failed.Load()
+			had := acked.len()
+			hadFailed := failed.Load()
 			waitFor(t, "writes", func() bool { return acked.len() >= had+writesPerPhase })
 			what := fmt.Sprintf("%s %s (leader: %t)", m.name, harm, c.leader(t) == m)
 			took := c.harmAndAwaitRepair(t, m, harm == "wiped")
@@ -94,7 +97,9 @@ func (c *cluster) addBallast(t *testing.T, megabytes int) {
 // harmAndAwaitRepair returns the time from the harm until the member serves again.
 func (c *cluster) harmAndAwaitRepair(t *testing.T, m *storeMember, wipe bool) time.Duration {
 	t.Helper()
-	dir, from, began := filepath.Join(c.dir, m.name+".data"), m.process.logSize(t), now()
+	dir := filepath.Join(c.dir, m.name+".data")
+	from := m.process.logSize(t)
+	began := now()
 	if wipe {
 		m.process.kill(t)
 		require.NoError(t, os.RemoveAll(dir))

@@ -30,7 +30,8 @@ func (c *cluster) testRestores(t *testing.T) {
 	from := c.apiserver.logSize(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	acked, enough := newLedger(), make(chan struct{})
+	acked := newLedger()
+	enough := make(chan struct{})
 	var refusals atomic.Int64
 	var wg sync.WaitGroup
 	for i := range killTestWriters {
@@ -190,7 +191,8 @@ func (c *cluster) compareCache(t *testing.T, client *clientv3.Client, what strin
 	for _, kv := range stored.Kvs {
 		keys[kv.ModRevision] = string(kv.Key)
 	}
-	folder, found := "", map[string]bool{}
+	folder := ""
+	found := map[string]bool{}
 	for i := range list.Items {
 		o := &list.Items[i]
 		name := o.Metadata.Name
@@ -202,7 +204,8 @@ func (c *cluster) compareCache(t *testing.T, client *clientv3.Client, what strin
 			t.Errorf("%s has %s at revision %s, but the store has the key %q at that revision", what, name, o.Metadata.ResourceVersion, keys[o.revision(t)])
 			return
 		}
-		folder, found[before+"/"+name] = before+"/", true
+		folder = before + "/"
+		found[before+"/"+name] = true
 	}
 	for _, key := range keys {
 		if strings.HasPrefix(key, folder) && !found[key] {

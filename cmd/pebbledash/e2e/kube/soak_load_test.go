@@ -97,7 +97,8 @@ func (l *soakLoad) increment(ctx context.Context, c *counter) error {
 	l.writeMu.RLock()
 	defer l.writeMu.RUnlock()
 	next := *c.last
-	next.Metadata.Annotations, next.Data = dict{"count": strconv.Itoa(countOf(c.last) + 1)}, dict{"text": strings.Repeat(rand.Text(), 40)}
+	next.Metadata.Annotations = dict{"count": strconv.Itoa(countOf(c.last) + 1)}
+	next.Data = dict{"text": strings.Repeat(rand.Text(), 40)}
 	o, err := l.api.update(ctx, c.path, next)
 	if err == nil {
 		c.last = o
@@ -133,7 +134,8 @@ func (l *soakLoad) inform(ctx context.Context, in *informer) error {
 		note := func(o *object) {
 			in.mu.Lock()
 			defer in.mu.Unlock()
-			in.versions[in.path+"/"+o.Metadata.Name], counts[o.Metadata.Name] = o.Metadata.ResourceVersion, countOf(o)
+			in.versions[in.path+"/"+o.Metadata.Name] = o.Metadata.ResourceVersion
+			counts[o.Metadata.Name] = countOf(o)
 		}
 		for i := range list.Items {
 			note(&list.Items[i])

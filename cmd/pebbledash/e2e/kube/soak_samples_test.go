@@ -30,7 +30,8 @@ func (s *soak) startSampling(t *testing.T, path string) (stop func()) {
 	file, err := os.Create(path)
 	require.NoError(t, err)
 	fmt.Fprintln(file, "member,minute,RSS MiB,heap MiB,goroutines,descriptors,disk MiB,store MiB")
-	config, began := s.storeTLS(t), now()
+	config := s.storeTLS(t)
+	began := now()
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() {

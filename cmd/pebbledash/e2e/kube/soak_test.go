@@ -70,7 +70,8 @@ func TestSoak(t *testing.T) {
 		run  func(*testing.T, *storeMember)
 	}{{"kill", s.kill}, {"cut link", s.cutLink}, {"wipe", s.wipe}, {"storm", s.storm}, {"purge", s.purge}, {"rolling restart", s.restartAll}}
 	for began, i := now(), 0; (i < len(faults) || now().Sub(began) < *soakFlag) && !t.Failed(); i++ {
-		fault, victim := faults[i%len(faults)], s.store[(s.memberIndex(s.leader(t))+i/len(faults))%len(s.store)]
+		fault := faults[i%len(faults)]
+		victim := s.store[(s.memberIndex(s.leader(t))+i/len(faults))%len(s.store)]
 		// A leak shows only in a process that lives long. So the last member is left alone in the second half.
 		if i >= len(faults) && now().Sub(began) > *soakFlag/2 {
 			if victim = s.store[i/len(faults)%2]; fault.name == "rolling restart" {
@@ -168,7 +169,8 @@ func (s *soak) purge(t *testing.T, m *storeMember) {
 // requireRestores compares a restored member with the cluster, key by key. REQUIRES: nobody compacts.
 func (s *soak) requireRestores(t *testing.T, repository backups.Repository) {
 	t.Helper()
-	revision, dir := s.revisionNow(t), filepath.Join(t.TempDir(), "data")
+	revision := s.revisionNow(t)
+	dir := filepath.Join(t.TempDir(), "data")
 	repository.WaitFor(t, revision)
 	urls, err := server.FreeURLs(1)
 	require.NoError(t, err)

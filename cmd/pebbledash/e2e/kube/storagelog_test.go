@@ -74,9 +74,13 @@ var replacements = []struct {
 
 // normalizeWarning returns the normalised form of a warning or error about storage. It returns "" for any other line.
 func normalizeWarning(line string) string {
-	level, source, text := "W", "etcd-client", ""
+	level := "W"
+	source := "etcd-client"
+	text := ""
 	if m := klogLine.FindStringSubmatch(line); m != nil {
-		level, source, text = m[1], m[2], m[3]
+		level = m[1]
+		source = m[2]
+		text = m[3]
 		if level == "I" || harmlessLinePattern.MatchString(text) || !storageLinePattern.MatchString(source+" "+text) {
 			return ""
 		}
@@ -232,7 +236,8 @@ func (c *cluster) readStorageLog(t *testing.T, to int64) (normal, inOutage stora
 	if err != nil {
 		t.Fatal(err)
 	}
-	normal, inOutage = storageWarnings{}, storageWarnings{}
+	normal = storageWarnings{}
+	inOutage = storageWarnings{}
 	var at int64
 	for _, s := range c.outages {
 		normal.addFrom(log[at:s.from])

@@ -142,7 +142,8 @@ func (c *cluster) makeStore() {
 	}
 	for i := range c.layout.members {
 		m := &storeMember{name: fmt.Sprintf("m%d", i+1)}
-		client, peer := c.scheme()+address(clientPort, i), c.scheme()+address(peerPort, i)
+		client := c.scheme() + address(clientPort, i)
+		peer := c.scheme() + address(peerPort, i)
 		listen := client
 		if c.layout.overrides {
 			// Add a client URL for each resource in --etcd-servers-overrides. Pebbledash ties each URL to a group. For

@@ -37,7 +37,8 @@ func TestStorm(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	events, pods := stormSize(t, envStormEvents, 200_000), stormSize(t, envStormPods, 5000)
+	events := stormSize(t, envStormEvents, 200_000)
+	pods := stormSize(t, envStormPods, 5000)
 	r := &report{}
 	t.Cleanup(func() { t.Logf("on %s, %d pods and %d events:\n%s", filepath.Base(b.store), pods, events, r) })
 	l := layouts[0]
@@ -60,7 +61,8 @@ func TestStorm(t *testing.T) {
 	restarted := now()
 	c.waitReady(t, stepTimeout)
 
-	before, beside = c.countStoreRequests(t), c.startBystander(t)
+	before = c.countStoreRequests(t)
+	beside = c.startBystander(t)
 	began = now()
 	c.createAll(t, "pods", pods, stormPod)
 	r.addDuration("pods: creation", now().Sub(began))
@@ -76,7 +78,8 @@ func TestStorm(t *testing.T) {
 		t.Errorf("%d of %d events expired before the pods were deleted", int64(events)-left, events)
 	}
 
-	before, beside = c.countStoreRequests(t), c.startBystander(t)
+	before = c.countStoreRequests(t)
+	beside = c.startBystander(t)
 	var first time.Time
 	poll(t, l.eventTTL+10*time.Minute, "all events to expire", func(context.Context) bool {
 		left := c.countOf(t, "events")

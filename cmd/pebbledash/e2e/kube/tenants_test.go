@@ -75,7 +75,8 @@ func startFleet(t *testing.T, b binaries, flags ...string) *fleet {
 	t.Helper()
 	dir := t.TempDir()
 	c := &cluster{t: t, layout: layout{members: 1}, dir: dir, bin: b, creds: newCredentials(t, dir)}
-	token, url := c.creds.addUser(t, "admin", "system:masters"), c.endpoints(clientPort)[0]
+	token := c.creds.addUser(t, "admin", "system:masters")
+	url := c.endpoints(clientPort)[0]
 	c.creds.writeTokens(t)
 	server.Run(t, server.Config{Binary: b.store, ClientURL: url, Args: append(flags, "--client-cert-auth",
 		"--cert-file="+c.creds.path("server.crt"), "--key-file="+c.creds.path("server.key"), "--trusted-ca-file="+c.creds.path("ca.crt"))})
@@ -84,7 +85,8 @@ func startFleet(t *testing.T, b binaries, flags ...string) *fleet {
 		require.NoError(t, err)
 		return etcdclient.New(t, clientv3.Config{TLS: config, MaxUnaryRetries: 1}, url)
 	}
-	root, ctx := connect("root"), t.Context()
+	root := connect("root")
+	ctx := t.Context()
 	addTenant := func(name string) *clientv3.Client {
 		require.NoError(t, errors.Join(
 			errorOf(root.UserAddWithOptions(ctx, name, "", &clientv3.UserAddOptions{NoPassword: true})), errorOf(root.RoleAdd(ctx, name)),
@@ -104,7 +106,8 @@ func startFleet(t *testing.T, b binaries, flags ...string) *fleet {
 		require.NoError(t, c.creds.files.Issue(name, name))
 		port := strconv.Itoa(6443 + i)
 		api := newAPI("https://127.0.0.1:"+port, token, c.creds.ca)
-		c.api, c.apiserver = api, startProcess(t, dir, name, b.apiserver, append(c.apiserverArgs(), "--secure-port="+port, "--etcd-prefix=/"+name,
+		c.api = api
+		c.apiserver = startProcess(t, dir, name, b.apiserver, append(c.apiserverArgs(), "--secure-port="+port, "--etcd-prefix=/"+name,
 			"--etcd-compaction-interval=0", "--etcd-certfile="+c.creds.path(name+".crt"), "--etcd-keyfile="+c.creds.path(name+".key"))...)
 		c.waitReady(t, 2*stepTimeout)
 		waitFor(t, "the namespace", func() bool { return errorOf(api.create(ctx, configMaps("default"), newConfigMap("turns", nil))) == nil })
@@ -122,7 +125,8 @@ func startFleet(t *testing.T, b binaries, flags ...string) *fleet {
 
 // simulatedRound returns a function that renews a node's lease, updates a pod, and lists the pods.
 func simulatedRound(c *clientv3.Client, prefix string) func(int, sendFunc) {
-	value, revisions := strings.Repeat("v", 1000), map[string]int64{}
+	value := strings.Repeat("v", 1000)
+	revisions := map[string]int64{}
 	return func(n int, send sendFunc) {
 		for _, key := range []string{prefix + "/leases/kube-node-lease/node", fmt.Sprint(prefix, "/pods/default/", n%10)} {
 			send(func(ctx context.Context) error {

@@ -239,7 +239,10 @@ func (c *cluster) testUndoOperationalState(t *testing.T) {
 // testUndoUnknownField checks that an undo refuses to restore a config map that has an unknown field. A newer
 // kube-apiserver could have stored such a field.
 func (c *cluster) testUndoUnknownField(t *testing.T) {
-	const key, magic = productionPrefix + "/configmaps/default/newer", "k8s\x00"
+	const (
+		key   = productionPrefix + "/configmaps/default/newer"
+		magic = "k8s\x00"
+	)
 	c.kubectl(t, "create", "configmap", "newer", "--from-literal=a=good")
 	store := c.storeClient(t)
 	got, err := store.Get(t.Context(), key)

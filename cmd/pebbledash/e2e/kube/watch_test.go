@@ -23,7 +23,8 @@ func (c *cluster) testWatch(t *testing.T) {
 	c.beginSubtest(t)
 	c.testKubectlWatch(t)
 
-	ctx, path := t.Context(), configMaps(nsSession)
+	ctx := t.Context()
+	path := configMaps(nsSession)
 	start, err := c.api.get(ctx, path)
 	if err != nil {
 		t.Fatal(err)
@@ -113,7 +114,8 @@ func (c *cluster) wantChanges(t *testing.T, what string, w *watch, want []change
 		}
 		got := change{e.Type, e.Object.Metadata.Name, e.Object.Metadata.ResourceVersion}
 		if expected.revision == "" && got.eventType == "DELETED" {
-			want[i].revision, expected.revision = got.revision, got.revision
+			want[i].revision = got.revision
+			expected.revision = got.revision
 		}
 		if got != expected {
 			t.Fatalf("%s: event %d of %d is %v, want %v", what, i, len(want), got, expected)

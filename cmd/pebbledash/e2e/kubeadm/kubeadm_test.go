@@ -184,7 +184,8 @@ func TestStaticPod(t *testing.T) {
 	log, err := os.Create(filepath.Join(folder, "log"))
 	require.NoError(t, err)
 	cmd := exec.CommandContext(t.Context(), binary.Path, args...)
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	require.NoError(t, cmd.Start())
 	defer func() {

@@ -385,7 +385,8 @@ func TestCacher(t *testing.T) {
 	})
 	t.Run("ClusterScopedWatch", func(t *testing.T) {
 		opts := cacherDefaults(t)
-		opts.clusterScoped, opts.indexed = true, true
+		opts.clusterScoped = true
+		opts.indexed = true
 		storagetesting.RunTestClusterScopedWatch(t.Context(), t, newCachedStore(t, opts))
 	})
 	t.Run("NamespaceScopedWatch", func(t *testing.T) {

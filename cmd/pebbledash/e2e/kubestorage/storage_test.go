@@ -117,7 +117,8 @@ func newEtcd3Store(t *testing.T, opts storageOptions) *etcd3Store {
 	s := &etcd3Store{client: client, codec: opts.codec, transformer: newSwappable(opts.transformer)}
 	s.recorder = storagetesting.NewKubernetesRecorder(client.Kubernetes)
 	s.kv = storagetesting.NewKVRecorder(client.KV, s.recorder)
-	client.KV, client.Kubernetes = s.kv, s.recorder
+	client.KV = s.kv
+	client.Kubernetes = s.recorder
 	if opts.wrapWatcher != nil {
 		client.Watcher = opts.wrapWatcher(client.Watcher)
 	}

@@ -121,7 +121,9 @@ var rareMetrics = map[string]string{
 
 // describe returns the type, labels and buckets of every metric in scrapes, by name.
 func describe(scrapes []scrape) map[string]string {
-	labels, buckets, types := map[string]map[string]bool{}, map[string]string{}, map[string]string{}
+	labels := map[string]map[string]bool{}
+	buckets := map[string]string{}
+	types := map[string]string{}
 	for _, s := range scrapes {
 		for name, f := range s.families {
 			types[name] = strings.ToLower(f.GetType().String())

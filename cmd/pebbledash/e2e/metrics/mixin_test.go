@@ -14,7 +14,8 @@ import (
 // labels that they use.
 func testMixin(t *testing.T, one scrape, three []scrape) {
 	t.Helper()
-	alerts, names := 0, 0
+	alerts := 0
+	names := 0
 	for _, line := range mixinLines(t) {
 		if line.kind == "alert" {
 			alerts++

@@ -119,11 +119,13 @@ func withTraceParent(ctx context.Context, parent string) context.Context {
 // TestTracingConfigFile configures tracing with a file in kube-apiserver's format. The member must trace exactly the
 // requests that the client marks as sampled.
 func TestTracingConfigFile(t *testing.T) {
-	binary, to := server.PebbledashOnly(t), newCollector(t)
+	binary := server.PebbledashOnly(t)
+	to := newCollector(t)
 	file := filepath.Join(t.TempDir(), "tracing.yaml")
 	require.NoError(t, os.WriteFile(file, []byte("apiVersion: apiserver.config.k8s.io/v1\nkind: TracingConfiguration\nendpoint: "+to.addr+"\n"), 0o600))
 	m := server.Run(t, server.Config{Binary: binary.Path, Name: "a", Args: []string{"--tracing-config-file=" + file}, Env: []string{fastExportEnv}})
-	c, ctx := client(t, m), t.Context()
+	c := client(t, m)
+	ctx := t.Context()
 
 	_, err := c.Delete(ctx, "/registry/pods/a")
 	require.NoError(t, err)
@@ -185,7 +187,8 @@ func attributes(s *tracepb.Span) []string {
 
 // TestTracesOfCluster traces a write and a linearizable read on a member that is not the sequencer.
 func TestTracesOfCluster(t *testing.T) {
-	binary, to := server.PebbledashOnly(t), newCollector(t)
+	binary := server.PebbledashOnly(t)
+	to := newCollector(t)
 	members := server.RunCluster(t, server.Config{Binary: binary.Path, Env: []string{fastExportEnv}, Args: []string{
 		"--enable-distributed-tracing", "--distributed-tracing-address=" + to.addr, longElectionTimeoutFlag,
 	}}, 3)

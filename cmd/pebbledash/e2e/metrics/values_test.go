@@ -19,7 +19,8 @@ func value(s scrape, name string, labels map[string]string) (sum float64, found 
 			matches = matches && has[k] == v
 		}
 		if matches {
-			sum, found = sum+metricValue(m), true
+			sum += metricValue(m)
+			found = true
 		}
 	}
 	return sum, found

@@ -70,7 +70,8 @@ func drawIncidents(rng *rand.Rand, l layout) (kinds []string) {
 
 func TestContainers(t *testing.T) {
 	t.Parallel()
-	program, first := server.PebbledashOnly(t), seeds.First()
+	program := server.PebbledashOnly(t)
+	first := seeds.First()
 	for seed := first; seed < first+uint64(*sequences); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()

@@ -221,11 +221,15 @@ func (f *fleet) awaitWhole(after string) {
 	for _, p := range f.pods {
 		f.checkAdvice(p)
 		for _, v := range p.volumes {
-			v.path, v.source = v.mounted, v.mounted // The member may have taken a stand-in for a new volume.
+			// The member may have taken a stand-in for a new volume.
+			v.path = v.mounted
+			v.source = v.mounted
 		}
-		p.hasLostFiles, p.hasFullDisk = false, false
+		p.hasLostFiles = false
+		p.hasFullDisk = false
 	}
-	f.mayLookLost, f.mayLookReplaced = false, false
+	f.mayLookLost = false
+	f.mayLookReplaced = false
 }
 
 // snapshot returns a snapshot of a member, and requires that it is whole and has the given keys.

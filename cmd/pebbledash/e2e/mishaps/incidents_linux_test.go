@@ -74,7 +74,8 @@ func (f *fleet) missableVolumes(rng *rand.Rand) selection {
 
 // loseVolume begins a rollout whose containers lack volumes, and rolls it back.
 func (f *fleet) loseVolume(rng *rand.Rand) {
-	p, which := pick(rng, f.pods...), f.missableVolumes(rng)
+	p := pick(rng, f.pods...)
+	which := f.missableVolumes(rng)
 	f.halt(pick(rng, f.stop, f.kill), p)
 	for _, v := range which.of(p) {
 		v.source = pick(rng, noMount, memoryMount, "unmounted", "unmounted")
@@ -99,7 +100,8 @@ func (f *fleet) loseVolume(rng *rand.Rand) {
 
 // mountLate cuts the power. Some containers then start before the disks of their hosts are mounted.
 func (f *fleet) mountLate(rng *rand.Rand) {
-	late, which := f.somePods(rng), f.missableVolumes(rng)
+	late := f.somePods(rng)
+	which := f.missableVolumes(rng)
 	delay := time.Duration(rng.IntN(4)) * time.Second
 	if len(late) == f.size && which.from == 0 && f.laterState == "new" {
 		late = late[1:] // They would found an empty cluster, as etcd does.
@@ -160,7 +162,8 @@ func (f *fleet) replace(p *pod, volumes []*volume, how func(...*host)) {
 
 // copyToNewPaths copies volumes to storage of any kind, and changes the flags to new mount points.
 func (f *fleet) copyToNewPaths(rng *rand.Rand) {
-	some, which := f.somePods(rng), f.someVolumes(rng)
+	some := f.somePods(rng)
+	which := f.someVolumes(rng)
 	ids := f.memberIDs()
 	for group := range slices.Chunk(some, pick(rng, 1, f.size)) {
 		f.t.Logf("new paths: %v of %v", which, group)
@@ -192,7 +195,8 @@ func (f *fleet) memberIDs() (ids []uint64) {
 
 // fillDisks leaves members no space, reads and writes, and frees the space.
 func (f *fleet) fillDisks(rng *rand.Rand) {
-	some, which := f.somePods(rng), f.someVolumes(rng)
+	some := f.somePods(rng)
+	which := f.someVolumes(rng)
 	f.t.Logf("full disk: %v of %v", which, some)
 	var ballast []string
 	for _, p := range some {

@@ -154,7 +154,8 @@ func (q sequence) run(t *testing.T, program *server.Binary) {
 
 func TestSequences(t *testing.T) {
 	t.Parallel()
-	program, first := server.PebbledashOnly(t), seeds.First()
+	program := server.PebbledashOnly(t)
+	first := seeds.First()
 	for seed := first; seed < first+uint64(*sequences); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()

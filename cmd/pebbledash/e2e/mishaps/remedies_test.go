@@ -67,7 +67,8 @@ func (s *site) correctFlags(_, _ *host, _ string) (applies bool) {
 	for _, h := range s.hosts {
 		if h.mistake != nil {
 			s.stop(h)
-			h.mistake, applies = nil, true
+			h.mistake = nil
+			applies = true
 		}
 	}
 	return applies
@@ -76,7 +77,8 @@ func (s *site) correctFlags(_, _ *host, _ string) (applies bool) {
 func (s *site) startOthers(_, via *host, _ string) (applies bool) {
 	for _, h := range s.hosts {
 		if via == nil && h.process != nil && !h.isWanted {
-			h.isWanted, applies = true, true
+			h.isWanted = true
+			applies = true
 		}
 	}
 	return applies
@@ -126,7 +128,8 @@ func (s *site) recoverQuorum(_, via *host, _ string) bool {
 		return false
 	}
 	s.correctFlags(nil, nil, "")
-	candidates, hasServed := s.wanted(), false
+	candidates := s.wanted()
+	hasServed := false
 	slices.SortStableFunc(candidates, func(a, b *host) int { return len(b.keys) - len(a.keys) })
 	if s.keepingWrites(func() { hasServed = slices.ContainsFunc(candidates, s.force) }); !hasServed {
 		h := s.wanted()[0]

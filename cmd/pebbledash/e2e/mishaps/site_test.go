@@ -119,7 +119,10 @@ func (s *site) configure(state string, members []*host, some ...*host) {
 		pairs = append(pairs, h.name+"="+h.peer)
 	}
 	for _, h := range some {
-		h.cluster, h.state, h.mistake, h.isWanted = strings.Join(pairs, ","), state, nil, true
+		h.cluster = strings.Join(pairs, ",")
+		h.state = state
+		h.mistake = nil
+		h.isWanted = true
 	}
 }
 

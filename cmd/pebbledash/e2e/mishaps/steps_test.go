@@ -43,7 +43,8 @@ func (s *site) do(st step) {
 	for _, i := range st.hosts {
 		some = append(some, s.hosts[i])
 	}
-	first, next := some[0], s.founders[(st.hosts[0]+1)%len(s.founders)]
+	first := some[0]
+	next := s.founders[(st.hosts[0]+1)%len(s.founders)]
 	halt := []func(...*host){s.stop, s.kill}[rng.IntN(2)]
 	each := func(fn func(*host)) {
 		halt(some...)
@@ -80,8 +81,10 @@ func (s *site) do(st step) {
 		s.rollOut(some, s.putBack)
 	case "exchange":
 		if halt(first, next); first != next {
-			a, b := first.content, next.content
-			fromFirst, fromNext := s.moveAway(first), s.moveAway(next)
+			a := first.content
+			b := next.content
+			fromFirst := s.moveAway(first)
+			fromNext := s.moveAway(next)
 			s.mount(first, fromNext, b)
 			s.mount(next, fromFirst, a)
 		}
@@ -89,7 +92,8 @@ func (s *site) do(st step) {
 		s.rollOut(some, func(h *host) { h.mistake = []string{"--data-dir=" + h.volume + "-typo/data"} })
 	case "wrong log":
 		if s.kill(first, next); s.hasWALDir && first != next {
-			first.mistake, next.isWanted = []string{"--wal-dir=" + next.volume + "/wal"}, false
+			first.mistake = []string{"--wal-dir=" + next.volume + "/wal"}
+			next.isWanted = false
 		}
 	case "late mount":
 		each(func(*host) {})
@@ -99,7 +103,8 @@ func (s *site) do(st step) {
 		}
 		s.settle(patience)
 	case "flip":
-		inLog, where := rng.IntN(4) > 0, rng.Float64()
+		inLog := rng.IntN(4) > 0
+		where := rng.Float64()
 		each(func(h *host) { s.flip(h, inLog, where) })
 	case "restore", "new token":
 		token := first.token

@@ -56,7 +56,8 @@ func TestEmergencies(t *testing.T) {
 
 	l.step("lose a node")
 	lose := shell + "stop_control_plane; systemctl stop kubelet; mv /var/lib/etcd/member /root/"
-	remove, force := shell+l.blocks(replacePage, "kubeadm")[0], shell+l.blocks(quorumPage, "kubeadm")[0]
+	remove := shell + l.blocks(replacePage, "kubeadm")[0]
+	force := shell + l.blocks(quorumPage, "kubeadm")[0]
 	l.on(3, lose)
 	l.on(1, "node=n3\n"+remove+"kubectl create configmap later")
 	requireCluster(2, "saved", "later")

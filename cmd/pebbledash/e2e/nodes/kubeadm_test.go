@@ -72,7 +72,8 @@ func (l *lab) setImageTag(tag string) {
 
 // underLoad starts clients of the store and of kube-apiserver. The returned function runs a step, and checks them.
 func (l *lab) underLoad() func(name string, step func()) {
-	direct, indirect := l.loadStore(l.connectKubeadm()), l.loadKubernetes()
+	direct := l.loadStore(l.connectKubeadm())
+	indirect := l.loadKubernetes()
 	return func(name string, step func()) {
 		l.step("%s", name)
 		step()
@@ -83,7 +84,8 @@ func (l *lab) underLoad() func(name string, step func()) {
 
 // prepared prepares the nodes for a swap, and runs it. kube-apiserver must outlast it.
 func (l *lab) prepared(swap func()) {
-	apiServers, stores := l.onAll(apiServerPID), l.onAll(storePID)
+	apiServers := l.onAll(apiServerPID)
+	stores := l.onAll(storePID)
 	l.onAll(until("kubectl -n kube-system get pod etcd-$(hostname)") + l.blocks(kubeadmPage, "Prepare a swap")[0])
 	l.onAll(until("kubectl -n kube-system exec etcd-$(hostname) -- etcd --version"))
 	require.Equal(l.t, stores, l.onAll(storePID), "the preparation has restarted a member")

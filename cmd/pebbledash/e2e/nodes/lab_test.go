@@ -69,7 +69,9 @@ func newLab(t *testing.T, size int) *lab {
 // startNetwork starts the process that owns the lab. It has its own session, so that it cleans up after Ctrl-C too.
 func (l *lab) startNetwork() {
 	owner := exec.Command(script, "network")
-	owner.Env, owner.Stderr, owner.SysProcAttr = l.env, os.Stderr, &syscall.SysProcAttr{Setsid: true}
+	owner.Env = l.env
+	owner.Stderr = os.Stderr
+	owner.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	in, err := owner.StdinPipe()
 	require.NoError(l.t, err)
 	out, err := owner.StdoutPipe()
@@ -113,7 +115,9 @@ func (l *lab) script(args ...string) (string, error) {
 	defer cancel()
 	var stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, script, args...)
-	cmd.Env, cmd.Stderr, cmd.WaitDelay = l.env, &stderr, time.Second
+	cmd.Env = l.env
+	cmd.Stderr = &stderr
+	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
 	if err != nil {
 		err = fmt.Errorf("%s: %w\n%s", args, err, &stderr)

@@ -48,7 +48,8 @@ type load struct {
 }
 
 func (ld *load) start(create func(ctx context.Context, name string) (revision string, err error), observe func(context.Context)) {
-	ld.acked, ld.seen = map[string]string{}, map[string]string{}
+	ld.acked = map[string]string{}
+	ld.seen = map[string]string{}
 	ctx, cancel := context.WithCancel(ld.lab.t.Context())
 	var running sync.WaitGroup
 	ld.stop = func() {
@@ -67,7 +68,9 @@ func (ld *load) start(create func(ctx context.Context, name string) (revision st
 			revision, err := create(writeCtx, name)
 			if cancel(); err == nil {
 				ld.mu.Lock()
-				ld.acked[name], ld.longestPause, last = revision, max(ld.longestPause, wall.Since(last)), wall.Now()
+				ld.acked[name] = revision
+				ld.longestPause = max(ld.longestPause, wall.Since(last))
+				last = wall.Now()
 				ld.mu.Unlock()
 			}
 		}
@@ -186,7 +189,8 @@ func (l *lab) loadStore(client *clientv3.Client) *load {
 func (l *lab) loadKubernetes() *load {
 	config, err := clientcmd.BuildConfigFromFlags("", l.path(1, "/etc/kubernetes/admin.conf"))
 	require.NoError(l.t, err)
-	config.Dial, config.QPS = l.dial, -1
+	config.Dial = l.dial
+	config.QPS = -1
 	config.Proxy = func(*http.Request) (*url.URL, error) { return nil, nil }
 	client := dynamic.NewForConfigOrDie(config).Resource(schema.GroupVersionResource{Version: "v1", Resource: "configmaps"}).Namespace("default")
 	ld := &load{lab: l, store: l.connectKubeadm(), prefix: "/registry/configmaps/default/"}

@@ -254,7 +254,9 @@ func (m *machines) start(ctx context.Context, instance string, wait bool) error 
 	}
 	words := strings.Fields(commands[0])
 	if instance == followerUnit {
-		words, wait = m.followerCommand(commands[0], env), false // With Type=exec, systemd does not wait for readiness.
+		// With Type=exec, systemd does not wait for readiness.
+		words = m.followerCommand(commands[0], env)
+		wait = false
 	}
 	u, err := m.launch(instance, exec.Command(words[0], words[1:]...), env)
 	if err != nil || !wait {
@@ -295,7 +297,10 @@ func (m *machines) launch(instance string, cmd *exec.Cmd, env []string) (*unit, 
 		return nil, errors.Join(err, notified.Close())
 	}
 	u := &unit{cmd: cmd, ready: make(chan struct{}), exited: make(chan struct{})}
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = m.root, append(env, "NOTIFY_SOCKET="+path), log, log
+	cmd.Dir = m.root
+	cmd.Env = append(env, "NOTIFY_SOCKET="+path)
+	cmd.Stdout = log
+	cmd.Stderr = log
 	if err := cmd.Start(); err != nil {
 		return nil, errors.Join(err, notified.Close(), log.Close())
 	}

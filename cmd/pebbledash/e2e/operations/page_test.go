@@ -29,7 +29,8 @@ func readPage(t *testing.T, path string) []block {
 func parsePage(page string) ([]block, error) {
 	ends := map[string]string{"```bash": "```", "<!-- run": "-->"}
 	var blocks []block
-	end, number := "", 0
+	end := ""
+	number := 0
 	for line := range strings.Lines(page) {
 		number++
 		word := strings.TrimRight(line, " \n")

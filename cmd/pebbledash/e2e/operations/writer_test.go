@@ -109,7 +109,8 @@ func startWriter(folder string, endpoints []string) (*writer, error) {
 
 func (w *writer) run(ctx context.Context, i int) {
 	for n := 0; ctx.Err() == nil; n++ {
-		key, value := fmt.Sprintf("/registry/pods/writer-%d/%d", i, n%100), fmt.Sprint(n)
+		key := fmt.Sprintf("/registry/pods/writer-%d/%d", i, n%100)
+		value := fmt.Sprint(n)
 		var put error
 		w.call(ctx, true, func(ctx context.Context) error {
 			_, put = w.client.Put(ctx, key, value)

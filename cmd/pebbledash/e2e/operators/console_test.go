@@ -131,7 +131,10 @@ func TestConsoleRights(t *testing.T) {
 	require.NoError(t, err)
 	enableAuth(t, c, "/registry/configmaps/")
 
-	const mine, secret = "?key=/registry/configmaps/one/a", "?key=/registry/secrets/one/s"
+	const (
+		mine   = "?key=/registry/configmaps/one/a"
+		secret = "?key=/registry/secrets/one/s"
+	)
 	type rights struct{ may, mayNot []string }
 	everybody := rights{may: []string{""}}
 	table := map[string]rights{

@@ -26,7 +26,8 @@ func TestFind(t *testing.T) {
 	find := func(args ...string) (stdout, stderr string, err error) {
 		var out, notes bytes.Buffer
 		cmd := exec.CommandContext(t.Context(), target.Path, append([]string{"find", "--endpoints=" + c.Endpoints()[0]}, args...)...)
-		cmd.Stdout, cmd.Stderr = &out, &notes
+		cmd.Stdout = &out
+		cmd.Stderr = &notes
 		err = cmd.Run()
 		return out.String(), notes.String(), err
 	}
@@ -93,7 +94,11 @@ func linkedKeys(t *testing.T, page, to string) (keys []string) {
 func TestConsoleScopes(t *testing.T) {
 	c, port := startConsole(t)
 	base := "http://127.0.0.1:" + port + "/console/"
-	const shop, bank, other = "deployments/shop/web", "deployments/bank/web", "deployments/shop/web-2"
+	const (
+		shop  = "deployments/shop/web"
+		bank  = "deployments/bank/web"
+		other = "deployments/shop/web-2"
+	)
 	for _, key := range []string{shop, bank, other, "minions/n", "services/specs/shop/s", "example.com/gadgets/gone/g"} {
 		put(t, c, "/registry/"+key, object("alice"))
 	}

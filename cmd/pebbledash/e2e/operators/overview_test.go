@@ -78,7 +78,10 @@ func TestOverviewOfAllMembers(t *testing.T) {
 // carry the warning in the Pebbledash-Stale header.
 func TestConsoleOfCutOffMember(t *testing.T) {
 	members, consoleURL, await := startThree(t, func(*server.Config) {})
-	const shown, hidden = `id="stale" class="bad" role="alert">`, `id="stale" class="bad" role="alert" hidden>`
+	const (
+		shown  = `id="stale" class="bad" role="alert">`
+		hidden = `id="stale" class="bad" role="alert" hidden>`
+	)
 	staleHeader := func(route string) string {
 		resp, err := http.Get(consoleURL + route)
 		require.NoError(t, err)

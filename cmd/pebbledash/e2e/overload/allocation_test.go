@@ -25,7 +25,9 @@ import (
 // and its predecessor to a watcher.
 func TestAllocationOfLargeWrites(t *testing.T) {
 	const (
-		writers, rounds, valueBytes = 12, 150, 15 << 10
+		writers    = 12
+		rounds     = 150
+		valueBytes = 15 << 10
 		// A member needs one copy for the event, and a third for its share of the requests. The compressed entries, and
 		// forwarding, make up most of the rest.
 		maxCopies = 4.8
@@ -40,7 +42,8 @@ func TestAllocationOfLargeWrites(t *testing.T) {
 		client := etcdclient.New(t, clientv3.Config{}, m.Endpoint())
 		watch := client.Watch(ctx, "/registry/pods/", clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
 		require.True(t, (<-watch).Created)
-		clients, watches = append(clients, client), append(watches, watch)
+		clients = append(clients, client)
+		watches = append(watches, watch)
 	}
 	// load writes values that compress to a quarter, and waits for their events.
 	load := func(rounds int) {

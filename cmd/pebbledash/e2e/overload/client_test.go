@@ -46,7 +46,8 @@ func (r *request) encode() ([]byte, error) {
 		w := gzip.NewWriter(&packed)
 		_, _ = w.Write(b) // Close reports the error.
 		err = w.Close()
-		b, prefix[0] = packed.Bytes(), 1
+		b = packed.Bytes()
+		prefix[0] = 1
 	}
 	return append(binary.BigEndian.AppendUint32(prefix, uint32(len(b))), b...), err
 }

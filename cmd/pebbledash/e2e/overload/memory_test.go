@@ -38,10 +38,11 @@ var (
 
 const (
 	// A namespace has one MiB of pods.
-	podsPerNamespace, podBytes = 100, 10_480
-	crowdSize                  = 50
-	hangTimeout                = 25 * time.Minute
-	largeKey                   = "/registry/configmaps/default/large"
+	podsPerNamespace = 100
+	podBytes         = 10_480
+	crowdSize        = 50
+	hangTimeout      = 25 * time.Minute
+	largeKey         = "/registry/configmaps/default/large"
 )
 
 func namespace(n int) []byte { return fmt.Appendf(nil, "/registry/pods/ns-%05d/", n) }
@@ -53,7 +54,10 @@ func buildsAnswers() bool { return os.Getenv(server.TransportVariable) == "grpc-
 func reads() []request {
 	const kv = "/etcdserverpb.KV/"
 	// The range "most" exceeds the memory, but fits into a gRPC message. "some" fits into the memory once, but not 50 times.
-	first, all, most, some := namespace(0), namespace(*dataFlag), namespace(min(*dataFlag, 1500)), namespace(*limitFlag/50)
+	first := namespace(0)
+	all := namespace(*dataFlag)
+	most := namespace(min(*dataFlag, 1500))
+	some := namespace(*limitFlag / 50)
 	list := func(end []byte) *pb.RangeRequest { return &pb.RangeRequest{Key: first, RangeEnd: end} }
 	sorted := func(end []byte, by pb.RangeRequest_SortTarget, limit int64) *pb.RangeRequest {
 		return &pb.RangeRequest{Key: first, RangeEnd: end, SortTarget: by, SortOrder: pb.RangeRequest_DESCEND, Limit: limit}
@@ -114,7 +118,8 @@ func TestLargeRequestsFitTheMemory(t *testing.T) {
 	members := server.RunCluster(t, server.Config{Binary: program, Args: []string{"--quota-backend-bytes=34359738368"}}, *membersFlag)
 	c := &cluster{members: members}
 	for _, m := range members {
-		c.url, c.client = m.Endpoint(), etcdclient.New(t, clientv3.Config{}, m.Endpoint())
+		c.url = m.Endpoint()
+		c.client = etcdclient.New(t, clientv3.Config{}, m.Endpoint())
 		status, err := c.client.Status(t.Context(), c.url)
 		require.NoError(t, err)
 		if status.Leader != status.Header.MemberId {

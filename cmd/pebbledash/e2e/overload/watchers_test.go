@@ -29,7 +29,8 @@ const (
 	crowdPrefix     = "/registry/endpointslices/"
 	bystanderPrefix = "/registry/secrets/"
 	// The bystander's objects are large enough to need a claim.
-	bystanderKeys, bystanderBytes = 10, 100_000
+	bystanderKeys  = 10
+	bystanderBytes = 100_000
 )
 
 // A watcherCrowd describes what the watchers of a crowd have missed.

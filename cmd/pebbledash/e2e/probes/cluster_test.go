@@ -65,7 +65,8 @@ func newCluster(t *testing.T, size int, args ...string) *cluster {
 
 // startMember starts the next of c.servers.
 func (c *cluster) startMember(args ...string) *member {
-	t, s := c.t, c.servers[len(c.members)]
+	t := c.t
+	s := c.servers[len(c.members)]
 	urls, err := server.FreeURLs(2)
 	require.NoError(t, err)
 	maxReplyBytes := int64(math.MaxInt64)

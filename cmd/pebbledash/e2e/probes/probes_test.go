@@ -19,7 +19,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/server"
 )
 
-const statusOK, unavailable = http.StatusOK, http.StatusServiceUnavailable
+const (
+	statusOK    = http.StatusOK
+	unavailable = http.StatusServiceUnavailable
+)
 
 // A member passes its initial data check and serves requests, even if it never catches up with the leader.
 func TestStartWhileLagging(t *testing.T) {

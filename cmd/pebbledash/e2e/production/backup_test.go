@@ -17,8 +17,12 @@ import (
 
 func TestEncryptedNamespaceFromBackup(t *testing.T) {
 	t.Parallel()
-	const key, password = "/team-a/secrets/shop/db", "aHVudGVyMg=="
-	m, secret := start(t), make([]byte, 32)
+	const (
+		key      = "/team-a/secrets/shop/db"
+		password = "aHVudGVyMg=="
+	)
+	m := start(t)
+	secret := make([]byte, 32)
 	block, err := aes.NewCipher(secret)
 	require.NoError(t, err)
 	gcm, err := cipher.NewGCMWithRandomNonce(block)
@@ -45,7 +49,8 @@ resources:
 
 func TestOneControlPlaneFromBackup(t *testing.T) {
 	t.Parallel()
-	m, dir := start(t, "--etcd-prefix=/*"), t.TempDir()
+	m := start(t, "--etcd-prefix=/*")
+	dir := t.TempDir()
 	for _, prefix := range []string{"/a", "/a-neighbour"} {
 		lease, err := m.Grant(t.Context(), 3600)
 		require.NoError(t, err)
@@ -57,7 +62,9 @@ func TestOneControlPlaneFromBackup(t *testing.T) {
 	want, err := m.Get(t.Context(), "/a/", clientv3.WithPrefix())
 	require.NoError(t, err)
 
-	repository, file, data := "--repository="+filepath.Join(dir, "backups"), filepath.Join(dir, "a.db"), filepath.Join(dir, "data")
+	repository := "--repository=" + filepath.Join(dir, "backups")
+	file := filepath.Join(dir, "a.db")
+	data := filepath.Join(dir, "data")
 	m.run("backup", "create", repository)
 	restore := []string{"backup", "restore", "latest", repository, "--scratch-dir=" + dir, "--to-snapshot=" + file}
 	m.wantFailure("must not be empty", append(restore, "--etcd-prefix=")...)
@@ -80,8 +87,10 @@ func TestOneControlPlaneFromBackup(t *testing.T) {
 
 func TestRestoreSelection(t *testing.T) {
 	t.Parallel()
-	m, dir := start(t, "--etcd-prefix=/*"), t.TempDir()
-	repository, moments := "--repository="+filepath.Join(dir, "backups"), map[string]string{}
+	m := start(t, "--etcd-prefix=/*")
+	dir := t.TempDir()
+	repository := "--repository=" + filepath.Join(dir, "backups")
+	moments := map[string]string{}
 	for _, age := range []string{"early", "late"} {
 		for _, folder := range []string{"/a/configmaps/shop/", "/a/configmaps/bank/", "/b/configmaps/shop/"} {
 			m.put(folder+"c", object("ConfigMap", "c", folder+age))

@@ -54,7 +54,8 @@ clusters: [{name: c, cluster: {server: "`+strings.TrimSuffix(m.console, "/consol
 
 func TestRestoreAndMigrateFitTheRoutes(t *testing.T) {
 	t.Parallel()
-	m, dir := start(t), t.TempDir()
+	m := start(t)
+	dir := t.TempDir()
 	m.addPlane("/kubernetes.io")
 	m.wantFailure("start its members with --etcd-prefix=/kubernetes.io", "migrate", "--from="+m.Endpoint(), "--to="+start(t).Endpoint(), "--work-dir="+dir)
 
@@ -62,7 +63,8 @@ func TestRestoreAndMigrateFitTheRoutes(t *testing.T) {
 	require.NoError(t, err)
 	content, err := io.ReadAll(snapshot.Snapshot)
 	require.NoError(t, err)
-	file, data := filepath.Join(dir, "snapshot.db"), filepath.Join(dir, "data")
+	file := filepath.Join(dir, "snapshot.db")
+	data := filepath.Join(dir, "data")
 	require.NoError(t, os.WriteFile(file, content, 0o600))
 	m.wantFailure("set --etcd-prefix=/kubernetes.io", "snapshot", "restore", file, "--data-dir="+data, "--etcd-prefix=/registry")
 	m.run("snapshot", "restore", file, "--data-dir="+data)

@@ -23,7 +23,9 @@ import (
 // its type of compression and a checksum.
 func decompressed(t *testing.T, file []byte) (plain []byte) {
 	t.Helper()
-	table, sum, start := crc32.MakeTable(crc32.Castagnoli), uint32(0), 0
+	table := crc32.MakeTable(crc32.Castagnoli)
+	sum := uint32(0)
+	start := 0
 	for i := 0; i+block.TrailerLen <= len(file); i++ {
 		sum = crc32.Update(sum, table, file[i:i+1])
 		if (sum>>15|sum<<17)+0xa282ead8 != binary.LittleEndian.Uint32(file[i+1:]) {
@@ -37,7 +39,8 @@ func decompressed(t *testing.T, file []byte) (plain []byte) {
 			plain = append(plain, out...)
 		}
 		i += block.TrailerLen - 1
-		sum, start = 0, i+1
+		sum = 0
+		start = i + 1
 	}
 	return plain
 }
@@ -74,13 +77,15 @@ func TestPurgeErasesEveryFile(t *testing.T) {
 	for _, s := range server.RunCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path}, 3) {
 		all = append(all, connect(t, s))
 	}
-	m, absent := all[0], all[2]
+	m := all[0]
+	absent := all[2]
 	await(t, "timestamps, which the history needs", func() bool {
 		m.addPlane("/k8s")
 		out, _ := m.try("history", "versions", "namespaces/kube-system", "-w", "json")
 		return strings.Contains(out, `"time"`)
 	})
-	secret, kept := newSecret(), newSecret()
+	secret := newSecret()
+	kept := newSecret()
 	write := func() {
 		m.put("/k8s/secrets/shop/small", object("Secret", "small", secret))
 		m.put("/k8s/secrets/shop/large", object("Secret", "large", strings.Repeat(secret, 8)))
@@ -95,7 +100,8 @@ func TestPurgeErasesEveryFile(t *testing.T) {
 		each.awaitLog("rewrote the state")
 		require.Subset(t, holders(t, each.DataDir(), secret), []string{"history/.sst", "raft/.log", "state/.blob", "state/.sst"})
 	}
-	before, after := t.TempDir(), t.TempDir()
+	before := t.TempDir()
+	after := t.TempDir()
 	m.run("backup", "create", "--repository="+before)
 	require.NotEmpty(t, holders(t, before, secret))
 	_, err := absent.Stop()
@@ -130,7 +136,9 @@ func TestPurgeErasesEveryFile(t *testing.T) {
 
 func TestBackupAfterDefragmentLacksCompactedValues(t *testing.T) {
 	t.Parallel()
-	m, secret, repository := start(t), newSecret(), t.TempDir()
+	m := start(t)
+	secret := newSecret()
+	repository := t.TempDir()
 	m.put("/registry/secrets/shop/db", strings.Repeat(secret, 8))
 	m.put("/registry/pods/shop/neighbour", strings.Repeat("shares a blob file", 5000))
 	m.defragment()
@@ -197,7 +205,9 @@ func TestPurgeSelection(t *testing.T) {
 func TestPurgesReachRolledBackMember(t *testing.T) {
 	t.Parallel()
 	servers := server.RunCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path}, 3)
-	m, volume, secret := connect(t, servers[2]), t.TempDir(), newSecret()
+	m := connect(t, servers[2])
+	volume := t.TempDir()
+	secret := newSecret()
 	await(t, "timestamps, which the history needs", func() bool {
 		m.addPlane("/registry")
 		out, _ := m.try("history", "versions", "namespaces/kube-system", "-w", "json")

@@ -45,7 +45,9 @@ func TestQuotaDuringTrialOfUpgrade(t *testing.T) {
 
 func TestRestoresKeepStoredQuotas(t *testing.T) {
 	t.Parallel()
-	m, repository, files := startAboveFlagQuota(t), "--repository="+t.TempDir(), t.TempDir()
+	m := startAboveFlagQuota(t)
+	repository := "--repository=" + t.TempDir()
+	files := t.TempDir()
 	m.run("backup", "create", repository)
 	converted := filepath.Join(files, "converted")
 	m.run("backup", "restore", "latest", repository, "--to-snapshot="+converted)
@@ -79,7 +81,8 @@ func TestRestoresKeepStoredQuotas(t *testing.T) {
 
 func TestMigrationNamesQuotasThatItLeavesBehind(t *testing.T) {
 	t.Parallel()
-	from, to := startAboveFlagQuota(t), start(t, "--etcd-prefix=/*", "--control-plane-quota-bytes=100k")
+	from := startAboveFlagQuota(t)
+	to := start(t, "--etcd-prefix=/*", "--control-plane-quota-bytes=100k")
 	sides := []string{"--from=" + from.Endpoint(), "--to=" + to.Endpoint()}
 	mirror := exec.CommandContext(t.Context(), target.Path, append([]string{"migrate", "--work-dir=" + t.TempDir()}, sides...)...)
 	require.NoError(t, mirror.Start())

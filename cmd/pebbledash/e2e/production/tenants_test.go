@@ -48,7 +48,8 @@ func TestQuotaStopsOnlyItsControlPlane(t *testing.T) {
 // Under a pattern the groups' keys interleave. The deletions here are large enough to be logged as ranges.
 func TestRangesAcrossControlPlanes(t *testing.T) {
 	t.Parallel()
-	m, ctx := start(t, "--etcd-prefix=/*", "--max-txn-ops=5000"), t.Context()
+	m := start(t, "--etcd-prefix=/*", "--max-txn-ops=5000")
+	ctx := t.Context()
 	m.awaitLog("all members support a newer format level")
 	lease, err := m.Grant(ctx, 3600)
 	require.NoError(t, err)
@@ -117,7 +118,8 @@ func TestQuotaChangesWithoutRestart(t *testing.T) {
 	servers := server.RunCluster(t, server.Config{
 		Binary: server.PebbledashOnly(t).Path, Args: []string{"--etcd-prefix=/*", "--control-plane-quota-bytes=100k"},
 	}, 3)
-	m, other := connect(t, servers[0]), connect(t, servers[1])
+	m := connect(t, servers[0])
+	other := connect(t, servers[1])
 	isFull := func() bool {
 		_, err := other.Txn(t.Context()).Else(clientv3.OpPut("/a/pods/n/p", strings.Repeat("v", 150_000))).Commit()
 		return errors.Is(err, rpctypes.ErrNoSpace)
@@ -147,7 +149,8 @@ func TestQuotaChangesWithoutRestart(t *testing.T) {
 
 func TestDryRunOfShrinkNeedsRoot(t *testing.T) {
 	t.Parallel()
-	m, ctx := start(t, "--bcrypt-cost=4"), t.Context()
+	m := start(t, "--bcrypt-cost=4")
+	ctx := t.Context()
 	urls, err := server.FreeURLs(1)
 	require.NoError(t, err)
 	_, err = m.MemberAddAsLearner(ctx, urls)

@@ -45,7 +45,8 @@ func (c *cache) await(t *testing.T, revision int64) {
 		for _, e := range r.Events {
 			require.Greater(t, e.Kv.ModRevision, c.revision, "a progress notification was ahead of this event")
 			require.Equal(t, c.version+1, e.Kv.Version)
-			c.revision, c.version = e.Kv.ModRevision, e.Kv.Version
+			c.revision = e.Kv.ModRevision
+			c.version = e.Kv.Version
 		}
 	}
 }
@@ -71,7 +72,8 @@ func TestProgress(t *testing.T) {
 				c := etcdclient.New(t, clientv3.Config{}, m.Endpoint())
 				watch := c.Watch(ctx, root+"/", clientv3.WithPrefix(), clientv3.WithRev(2), clientv3.WithProgressNotify(), clientv3.WithCreatedNotify())
 				require.True(t, (<-watch).Created)
-				clients, caches = append(clients, c), append(caches, &cache{watch: watch})
+				clients = append(clients, c)
+				caches = append(caches, &cache{watch: watch})
 				awaitPeers(ctx, t, m, n-1)
 			}
 			for round := range 90 {

@@ -171,7 +171,8 @@ func TestCommands(t *testing.T) { eachRelease(t, testCommands) }
 
 func testCommands(t *testing.T, old release, today string) {
 	t.Helper()
-	commands, all := 0, 0
+	commands := 0
+	all := 0
 	var compare func(command []string)
 	compare = func(command []string) {
 		commands++
@@ -257,7 +258,9 @@ func testMethods(t *testing.T, old release, today string) {
 		call := func(method string) codes.Code {
 			stream, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, method)
 			require.NoError(t, err)
-			_, _ = stream.SendMsg(t), stream.CloseSend() // Any error is also returned by RecvMsg.
+			// Any error is also returned by RecvMsg.
+			_ = stream.SendMsg(t)
+			_ = stream.CloseSend()
 			return status.Code(stream.RecvMsg(t))
 		}
 		for _, methods := range old.methods {
@@ -305,7 +308,8 @@ func testSettings(t *testing.T, old release, today string) {
 
 	var variables []string
 	var file strings.Builder
-	want, known := start(old.path, nil), flags(t, old.path, nil)
+	want := start(old.path, nil)
+	known := flags(t, old.path, nil)
 	maps.DeleteFunc(want, func(name, value string) bool {
 		_, is := known[name]
 		return !is || value == "" || value == "CLASSIFIED" || slices.Contains([]string{"config-file", "data-dir", "help", "version"}, name)

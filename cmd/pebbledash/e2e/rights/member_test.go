@@ -59,7 +59,9 @@ func start(t *testing.T, ca *certs.Authority, cfg server.Config) *member {
 	var root *tls.Config
 	if ca != nil {
 		require.NoError(t, ca.Issue("server", "server", "127.0.0.1"))
-		operators, cfg.ClientURL, root = operators+","+m.secure, https(urls[3]), m.clientTLS(t, "root")
+		operators = operators + "," + m.secure
+		cfg.ClientURL = https(urls[3])
+		root = m.clientTLS(t, "root")
 		cfg.Args = append(cfg.Args, "--client-cert-auth", "--trusted-ca-file="+ca.Path("ca.crt"),
 			"--cert-file="+ca.Path("server.crt"), "--key-file="+ca.Path("server.key"))
 	}

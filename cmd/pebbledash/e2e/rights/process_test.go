@@ -63,7 +63,8 @@ func TestFilesArePrivate(t *testing.T) {
 		})
 		return all
 	}
-	data, made := t.TempDir(), t.TempDir()
+	data := t.TempDir()
+	made := t.TempDir()
 	require.NoError(t, os.Chmod(data, 0o755)) // the mode that the kubelet uses
 	m := start(t, nil, server.Config{Binary: program, DataDir: data})
 	m.put(t, "k", "v")

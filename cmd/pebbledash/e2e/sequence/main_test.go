@@ -47,7 +47,8 @@ func TestSequence(t *testing.T) {
 			if len(k.args) > 0 {
 				continue
 			}
-			k.args, k.allowEtcdQuirks = []string{"--unsafe-no-fsync"}, true
+			k.args = []string{"--unsafe-no-fsync"}
+			k.allowEtcdQuirks = true
 		}
 		k.args = append([]string{maxRequestBytesFlag}, k.args...)
 		others = append(others, k)

@@ -33,12 +33,14 @@ var groupKeys = [][]string{
 const (
 	// numWatchStreams is the number of watch streams per system. maxWatches is the number of watches that may be open
 	// at once.
-	numWatchStreams, maxWatches = 6, 16
+	numWatchStreams = 6
+	maxWatches      = 16
 	// maxValueBytes is the maximum length of the occasional large value.
 	maxValueBytes = 48 << 10
 
 	// A burst is burstPuts puts of burstValueBytes bytes each. It is too large for one watch response.
-	burstPuts, burstValueBytes = 16, 64 << 10
+	burstPuts       = 16
+	burstValueBytes = 64 << 10
 	// requestBytes is the server's --max-request-bytes. A watch response is limited to this size plus 512 KiB.
 	requestBytes = 256 << 10
 )
@@ -245,7 +247,10 @@ func (p *planner) kubernetesTxn() evaluate.Op {
 		return t
 	}
 	put := p.gen.Put(p.model)
-	put.Key, put.IgnoreValue, put.IgnoreLease, put.PrevKV = key, false, false, false
+	put.Key = key
+	put.IgnoreValue = false
+	put.IgnoreLease = false
+	put.PrevKV = false
 	t.Success = []evaluate.Op{put}
 	if mod == 0 && p.oneIn(2) {
 		t.Failure = nil
@@ -258,7 +263,10 @@ func (p *planner) rangeStream() step {
 	op := p.gen.Range(p.model)
 	op.SortTarget = evaluate.SortByKey
 	if !p.oneIn(10) {
-		op.MinMod, op.MaxMod, op.MinCreate, op.MaxCreate = 0, 0, 0, 0
+		op.MinMod = 0
+		op.MaxMod = 0
+		op.MinCreate = 0
+		op.MaxCreate = 0
 		op.SortOrder %= evaluate.SortDescend
 	}
 	s := p.stepFor(op)
@@ -282,7 +290,8 @@ func (p *planner) lease() proto.Message {
 }
 
 func (p *planner) invalidRequest() proto.Message {
-	key, value := p.gen.Key(), []byte("refused")
+	key := p.gen.Key()
+	value := []byte("refused")
 	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: value}}}
 	remove := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}}
 	within := func(ops ...*pb.RequestOp) *pb.RequestOp {

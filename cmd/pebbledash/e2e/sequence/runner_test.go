@@ -117,7 +117,8 @@ func (r *runner) run(ctx context.Context, steps []step) (*difference, error) {
 	var trace []string
 	complete := func(i int, d *difference, err error) (*difference, error) {
 		if d != nil {
-			d.step, d.trace = i, trace
+			d.step = i
+			d.trace = trace
 		}
 		if err != nil {
 			var logs strings.Builder
@@ -408,7 +409,8 @@ func (s *system) collect(
 			}
 		}
 		r.count(len(ws.notifications), ws.fragments)
-		ws.notifications, ws.fragments = nil, 0
+		ws.notifications = nil
+		ws.fragments = 0
 		ws.mu.Unlock()
 	}
 	return nil

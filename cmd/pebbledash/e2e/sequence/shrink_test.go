@@ -38,7 +38,8 @@ func shrink(t *testing.T, reference, other kind, steps []step, patience time.Dur
 			to := min(from+part, len(steps)-1)
 			fewer := append(append([]step(nil), steps[:from]...), steps[to:]...)
 			if d := differs(fewer); d != nil {
-				found, steps = d, fewer[:d.step+1]
+				found = d
+				steps = fewer[:d.step+1]
 			} else {
 				from = to
 			}

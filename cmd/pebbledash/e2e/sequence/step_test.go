@@ -113,7 +113,8 @@ func toAnswer[R proto.Message](r R, err error) answer {
 
 // send sends a request that has one answer.
 func send(ctx context.Context, conn *grpc.ClientConn, s step) answer {
-	kv, lease := pb.NewKVClient(conn), pb.NewLeaseClient(conn)
+	kv := pb.NewKVClient(conn)
+	lease := pb.NewLeaseClient(conn)
 	switch r := s.req.(type) {
 	case *pb.RangeRequest:
 		if s.stream {

@@ -230,7 +230,8 @@ func (ws *watchStream) inbox(number int) inbox {
 func (ws *watchStream) waitUntil(ctx context.Context, cond func() bool) error {
 	for {
 		ws.mu.Lock()
-		ok, err := cond(), ws.err
+		ok := cond()
+		err := ws.err
 		ws.mu.Unlock()
 		switch {
 		case ok:

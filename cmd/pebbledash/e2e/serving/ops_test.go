@@ -35,9 +35,10 @@ func TestPages(t *testing.T) {
 		"--listen-metrics-urls=" + urls[0], "--enable-pprof", "--initial-cluster-token=hush",
 	}})
 	const (
-		both, opsOnly = true, false
-		etcds         = `\[\+\]data_corruption ok\n\[\+\]serializable_read ok\n\[\+\]linearizable_read ok\n\[\+\]non_learner ok\n`
-		ours          = `\[\+\]group_core ok\n\[\+\]group_events ok\n\[\+\]group_leases ok\n\[\+\]group_pods ok\n\[\+\]closed_revision ok\n\[\+\]disk ok\n\[\+\]repair ok\n`
+		both    = true
+		opsOnly = false
+		etcds   = `\[\+\]data_corruption ok\n\[\+\]serializable_read ok\n\[\+\]linearizable_read ok\n\[\+\]non_learner ok\n`
+		ours    = `\[\+\]group_core ok\n\[\+\]group_events ok\n\[\+\]group_leases ok\n\[\+\]group_pods ok\n\[\+\]closed_revision ok\n\[\+\]disk ok\n\[\+\]repair ok\n`
 	)
 	for _, c := range []struct {
 		path    string

@@ -191,13 +191,15 @@ func (l *load) stop() {
 // succeed.
 func TestRotationUnderLoad(t *testing.T) {
 	f := folder(t.TempDir())
-	first, second := newAuthority(t, "first CA"), newAuthority(t, "second CA")
+	first := newAuthority(t, "first CA")
+	second := newAuthority(t, "second CA")
 	f.writeCABundle(t, "ca.crt", first)
 	f.put(t, "server", issue(t, first, "one"))
 	cfg, ops := secureConfig(t, f)
 	s := server.Run(t, cfg)
 
-	old, renewed := issue(t, first, "old client"), issue(t, second, "new client")
+	old := issue(t, first, "old client")
+	renewed := issue(t, second, "new client")
 	var mine atomic.Pointer[tls.Certificate]
 	mine.Store(&old)
 	as := func(c *tls.Certificate) *tls.Config {
@@ -256,7 +258,8 @@ func TestRotationUnderLoad(t *testing.T) {
 // use the new certificates.
 func TestRotationBetweenMembers(t *testing.T) {
 	f := folder(t.TempDir())
-	first, second := newAuthority(t, "first CA"), newAuthority(t, "second CA")
+	first := newAuthority(t, "first CA")
+	second := newAuthority(t, "second CA")
 	f.writeCABundle(t, "ca.crt", first)
 	f.put(t, "member", issue(t, first, "one"))
 	members := startSecureCluster(t, f)

@@ -265,7 +265,10 @@ const compactionMiB = 48
 // fillLarge writes mib MiB of incompressible values.
 func fillLarge(t *testing.T, c *clientv3.Client, mib int) {
 	t.Helper()
-	const size, clients = 256 << 10, 8
+	const (
+		size    = 256 << 10
+		clients = 8
+	)
 	errs := make([]error, clients)
 	var wg sync.WaitGroup
 	for w := range clients {
@@ -367,7 +370,8 @@ func TestBackupKilled(t *testing.T) {
 	}
 	binary := server.PebbledashOnly(t).Path
 	folder := t.TempDir()
-	repository, data := filepath.Join(folder, "repository"), filepath.Join(folder, "source")
+	repository := filepath.Join(folder, "repository")
+	data := filepath.Join(folder, "source")
 	urls := newMemberURLs(t, 1)
 	source := start(t, binary, data, urls, 0)
 	c := client(t, urls[0].client, "")
@@ -380,7 +384,8 @@ func TestBackupKilled(t *testing.T) {
 		cmd := exec.CommandContext(t.Context(), binary, "backup", "create",
 			"--endpoints=http://"+proxy.Addr().String(), "--repository="+repository, "--full")
 		var out bytes.Buffer
-		cmd.Stdout, cmd.Stderr = &out, &out
+		cmd.Stdout = &out
+		cmd.Stderr = &out
 		require.NoError(t, cmd.Start())
 		<-proxy.stalled
 		return cmd, &out
@@ -445,10 +450,12 @@ func TestBackupDamage(t *testing.T) {
 	require.NoError(t, err)
 	made := backup(t, binary, urls[0].client, repository)
 	stop(t, source)
-	largest, size := "", int64(0)
+	largest := ""
+	size := int64(0)
 	for path, n := range repositoryFiles(t, repository) {
 		if n > size {
-			largest, size = path, n
+			largest = path
+			size = n
 		}
 	}
 	manifest := filepath.Join(repository, "backups", made.ID+".json")

@@ -24,7 +24,9 @@ func requireKeyCount(t *testing.T, url string, want int) {
 
 // A backup must not copy damage and report success. Salvage then rescues or lists each key.
 func TestDamagedSoleMember(t *testing.T) {
-	today, one, dir := server.PebbledashOnly(t).Path, newMemberURLs(t, 1), filepath.Join(t.TempDir(), "data")
+	today := server.PebbledashOnly(t).Path
+	one := newMemberURLs(t, 1)
+	dir := filepath.Join(t.TempDir(), "data")
 	s := startAsync(t, today, dir, one, 0)
 	waitForText(t, s.LogPath(), "ready to serve client requests")
 	fillLarge(t, client(t, one[0].client, ""), 2)
@@ -54,7 +56,9 @@ func TestRepairWaitsForUpgrade(t *testing.T) {
 	if testing.Short() {
 		t.Skip("may have to build the released version")
 	}
-	today, urls, dir := server.PebbledashOnly(t).Path, newMemberURLs(t, 3), filepath.Join(t.TempDir(), "m")
+	today := server.PebbledashOnly(t).Path
+	urls := newMemberURLs(t, 3)
+	dir := filepath.Join(t.TempDir(), "m")
 	old := startAll(t, server.Peer(t, "pebbledash-released-3").Path, dir, urls)
 	for _, m := range old {
 		t.Cleanup(func() { server.End(t, m) })
@@ -86,8 +90,11 @@ func TestWipedFirstMemberRejoins(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for four changes of the membership")
 	}
-	today, urls, dir := server.PebbledashOnly(t).Path, newMemberURLs(t, 3), filepath.Join(t.TempDir(), "m")
-	first, c := startAsync(t, today, dir, urls[:1], 0), client(t, urls[0].client, "")
+	today := server.PebbledashOnly(t).Path
+	urls := newMemberURLs(t, 3)
+	dir := filepath.Join(t.TempDir(), "m")
+	first := startAsync(t, today, dir, urls[:1], 0)
+	c := client(t, urls[0].client, "")
 	fillLarge(t, c, 2)
 	for i := 1; i < len(urls); i++ {
 		require.Eventually(t, func() bool {

@@ -112,7 +112,9 @@ func TestFinishReportsLosses(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b, from, to := findBinaries(t), newMemberURLs(t, 1), newMemberURLs(t, 1)
+			b := findBinaries(t)
+			from := newMemberURLs(t, 1)
+			to := newMemberURLs(t, 1)
 			old, err := launch(t.Context(), b.etcd, t.TempDir(), from, 0)
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = old.Kill() })
@@ -152,7 +154,8 @@ func TestFinishReportsLosses(t *testing.T) {
 func TestFinishFailsOverQuota(t *testing.T) {
 	t.Parallel()
 	b := findBinaries(t)
-	from, to := newMemberURLs(t, 1), newMemberURLs(t, 1)
+	from := newMemberURLs(t, 1)
+	to := newMemberURLs(t, 1)
 	startNew(t, b.etcd, from)
 	do(t, client(t, from[0].client, ""), clientv3.OpPut("/registry/pods/p", strings.Repeat("v", 950_000)))
 	dir := filepath.Join(t.TempDir(), "m")

@@ -46,7 +46,8 @@ func eachSource(t *testing.T, test func(t *testing.T, b binaries, from, to strin
 	for name, binary := range map[string]string{"etcd": b.etcd, "pebbledash": b.pebbledash} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			from, to := newMemberURLs(t, 1), newMemberURLs(t, 1)
+			from := newMemberURLs(t, 1)
+			to := newMemberURLs(t, 1)
 			startNew(t, binary, from)
 			startNew(t, b.pebbledash, to)
 			test(t, b, from[0].client, to[0].client)
@@ -63,8 +64,13 @@ func TestMigrationResumesAfterCompactions(t *testing.T) {
 
 func testResumes(t *testing.T, b binaries, from, to string) {
 	t.Helper()
-	const large, values, rounds = 256 << 10, 56, 3
-	source, dst := client(t, from, ""), client(t, to, "")
+	const (
+		large  = 256 << 10
+		values = 56
+		rounds = 3
+	)
+	source := client(t, from, "")
+	dst := client(t, to, "")
 	key := func(round int, name string) string { return fmt.Sprint(groupPrefixes[round], "/", name) }
 	var leases []clientv3.LeaseID
 	for round := range rounds {

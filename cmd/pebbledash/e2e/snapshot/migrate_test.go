@@ -49,7 +49,8 @@ func (m *migration) start() (kill func(), done <-chan error) {
 	log, err := os.OpenFile(m.output, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	require.NoError(m.t, err)
 	cmd := exec.CommandContext(m.t.Context(), m.binary, append([]string{"migrate"}, m.flags...)...)
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	require.NoError(m.t, cmd.Start())
 	ended := make(chan error, 1)
 	go func() { ended <- errors.Join(cmd.Wait(), log.Close()) }()
@@ -76,7 +77,8 @@ func (m *migration) try(args ...string) (string, error) {
 // startPair starts a new etcd as the source of a migration, and a new Pebbledash as its destination.
 func startPair(t *testing.T, b binaries) (from, to []memberURLs) {
 	t.Helper()
-	from, to = newMemberURLs(t, 1), newMemberURLs(t, 1)
+	from = newMemberURLs(t, 1)
+	to = newMemberURLs(t, 1)
 	startNew(t, b.etcd, from)
 	startNew(t, b.pebbledash, to)
 	return from, to
@@ -85,7 +87,8 @@ func startPair(t *testing.T, b binaries) (from, to []memberURLs) {
 // startNew starts the members of a new cluster.
 func startNew(t *testing.T, binary string, urls []memberURLs) []*server.Server {
 	t.Helper()
-	members, errs := make([]*server.Server, len(urls)), make([]error, len(urls))
+	members := make([]*server.Server, len(urls))
+	errs := make([]error, len(urls))
 	folder := t.TempDir()
 	var wg sync.WaitGroup
 	for i := range urls {
@@ -244,7 +247,8 @@ func TestMigration(t *testing.T) {
 		t.Skip("starts four members")
 	}
 	b := findBinaries(t)
-	from, to := newMemberURLs(t, 1), newMemberURLs(t, 3)
+	from := newMemberURLs(t, 1)
+	to := newMemberURLs(t, 3)
 	startNew(t, b.etcd, from)
 	old := client(t, from[0].client, "")
 	fillKeys(t, old)
@@ -324,11 +328,15 @@ func TestMigrationIsRefused(t *testing.T) {
 		t.Skip("starts three members")
 	}
 	b := findBinaries(t)
-	one, other, to := newMemberURLs(t, 1), newMemberURLs(t, 1), newMemberURLs(t, 1)
+	one := newMemberURLs(t, 1)
+	other := newMemberURLs(t, 1)
+	to := newMemberURLs(t, 1)
 	startNew(t, b.etcd, one)
 	startNew(t, b.etcd, other)
 	startNew(t, b.pebbledash, to)
-	source, second, dst := client(t, one[0].client, ""), client(t, other[0].client, ""), client(t, to[0].client, "")
+	source := client(t, one[0].client, "")
+	second := client(t, other[0].client, "")
+	dst := client(t, to[0].client, "")
 	for _, c := range []*clientv3.Client{source, second} {
 		_, err := c.Put(t.Context(), "a", "1")
 		require.NoError(t, err)
@@ -380,7 +388,8 @@ func TestMigrationKeepsLeases(t *testing.T) {
 	}
 	b := findBinaries(t)
 	from, to := startPair(t, b)
-	source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
+	source := client(t, from[0].client, "")
+	dst := client(t, to[0].client, "")
 	const ttl = 5
 	lease, err := source.Grant(t.Context(), ttl)
 	require.NoError(t, err)
@@ -424,13 +433,18 @@ func TestMigrationOfLargeRevisions(t *testing.T) {
 	b := findBinaries(t)
 	for name, binary := range map[string]string{"etcd": b.etcd, "pebbledash": b.pebbledash} {
 		t.Run(name, func(t *testing.T) {
-			from, to := newMemberURLs(t, 1), newMemberURLs(t, 1)
+			from := newMemberURLs(t, 1)
+			to := newMemberURLs(t, 1)
 			startNew(t, binary, from)
 			startNew(t, b.pebbledash, to)
-			source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
+			source := client(t, from[0].client, "")
+			dst := client(t, to[0].client, "")
 			// Deleting these keys must produce a watch response large enough to be fragmented. Use long keys rather
 			// than more keys, because etcd is slow to fragment a response with many events.
-			const keys, atOnce = 3000, 100
+			const (
+				keys   = 3000
+				atOnce = 100
+			)
 			for i := 0; i < keys; i += atOnce {
 				var puts []clientv3.Op
 				for n := range atOnce {
@@ -481,7 +495,8 @@ func TestMigrationOverTLS(t *testing.T) {
 	}
 	from, fromCA := secured(b.etcd)
 	to, toCA := secured(b.pebbledash)
-	old, next := connect(from, fromCA), connect(to, toCA)
+	old := connect(from, fromCA)
+	next := connect(to, toCA)
 	fillKeys(t, old)
 
 	m := newMigration(t, b, from.client, to.client)

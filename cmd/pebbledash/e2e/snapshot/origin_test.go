@@ -26,12 +26,14 @@ type restoreCommands struct {
 
 func takeCopies(t *testing.T, b binaries) (r restoreCommands) {
 	t.Helper()
-	one, dir := newMemberURLs(t, 1), t.TempDir()
+	one := newMemberURLs(t, 1)
+	dir := t.TempDir()
 	// All versions can restore the backups of this release.
 	released := server.Peer(t, "pebbledash-released-3").Path
 	s := start(t, released, filepath.Join(dir, "data"), one, 0)
 	defer server.End(t, s)
-	c, repository := client(t, one[0].client, ""), filepath.Join(dir, "repository")
+	c := client(t, one[0].client, "")
+	repository := filepath.Join(dir, "repository")
 	for i, command := range []*[]string{&r.backup, &r.laterBackup} {
 		do(t, c, clientv3.OpPut("key", fmt.Sprint(i)))
 		*command = []string{b.pebbledash, "backup", "restore", backup(t, released, one[0].client, repository, "--full").ID, "--repository=" + repository}
@@ -114,7 +116,8 @@ func TestDifferentRestoresDoNotFormCluster(t *testing.T) {
 			t.Parallel()
 			urls := newMemberURLs(t, 2)
 			dir := restoreEach(t, urls, pair...)
-			one, other := startAsync(t, b.pebbledash, dir, urls, 0), startAsync(t, b.pebbledash, dir, urls, 1)
+			one := startAsync(t, b.pebbledash, dir, urls, 0)
+			other := startAsync(t, b.pebbledash, dir, urls, 1)
 			requireRefusal(t, one)
 			requireRefusal(t, other)
 		})
@@ -126,7 +129,8 @@ func TestDifferentRestoresDoNotFormCluster(t *testing.T) {
 func TestEqualRestoresFormCluster(t *testing.T) {
 	t.Parallel()
 	b := findBinaries(t)
-	r, urls := takeCopies(t, b), newMemberURLs(t, 4)
+	r := takeCopies(t, b)
+	urls := newMemberURLs(t, 4)
 	right := withBumpRevision(r.laterBackup, 1000)
 	dir := restoreEach(t, urls[:3], right, withReleasedBinary(t, right), withBumpRevision(r.backup, 1000))
 	first := []*server.Server{
@@ -160,7 +164,8 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 	t.Parallel()
 	b := findBinaries(t)
 	r := takeCopies(t, b)
-	older, newer := withReleasedBinary(t, withBumpRevision(r.backup, 1000)), withReleasedBinary(t, withBumpRevision(r.laterBackup, 1000))
+	older := withReleasedBinary(t, withBumpRevision(r.backup, 1000))
+	newer := withReleasedBinary(t, withBumpRevision(r.laterBackup, 1000))
 	for name, commands := range map[string][][]string{
 		"one is behind": {newer, newer, older},
 		"one is ahead":  {older, older, newer},

@@ -30,7 +30,8 @@ func TestReleasedData(t *testing.T) {
 
 func testReleasedData(t *testing.T, b binaries, old string, readsOurBackups bool) {
 	t.Helper()
-	folder, one := t.TempDir(), newMemberURLs(t, 1)
+	folder := t.TempDir()
+	one := newMemberURLs(t, 1)
 	dir := func(name string) string { return filepath.Join(folder, name) }
 	// save takes a snapshot and a backup of the running member.
 	save := func(binary, name string, flags ...string) {
@@ -76,9 +77,12 @@ func TestReleasedQuotas(t *testing.T) {
 	if testing.Short() {
 		t.Skip("may have to build the released version")
 	}
-	today, old := server.PebbledashOnly(t).Path, server.Peer(t, "pebbledash-released-5").Path
-	folder, one := t.TempDir(), newMemberURLs(t, 1)
-	endpoints, repository := "--endpoints="+one[0].client, filepath.Join(folder, "repository")
+	today := server.PebbledashOnly(t).Path
+	old := server.Peer(t, "pebbledash-released-5").Path
+	folder := t.TempDir()
+	one := newMemberURLs(t, 1)
+	endpoints := "--endpoints=" + one[0].client
+	repository := filepath.Join(folder, "repository")
 	s := start(t, old, filepath.Join(folder, "data"), one, 0)
 	run(t, old, "quota", "set", "/registry", "3Mi", "--force", endpoints)
 	backup(t, old, one[0].client, repository)
@@ -100,7 +104,8 @@ func TestReleasedDataAfterKill(t *testing.T) {
 	today := server.PebbledashOnly(t).Path
 	server.EachRelease(t, func(t *testing.T, _ string, old *server.Binary) {
 		t.Helper()
-		one, dir := newMemberURLs(t, 1), filepath.Join(t.TempDir(), "data")
+		one := newMemberURLs(t, 1)
+		dir := filepath.Join(t.TempDir(), "data")
 		s := start(t, old.Path, dir, one, 0)
 		c := client(t, one[0].client, "")
 		fillKeys(t, c)
@@ -190,7 +195,8 @@ func TestRollingUpgrade(t *testing.T) {
 
 func testRollingUpgrade(t *testing.T, today, old string) {
 	t.Helper()
-	urls, folder := newMemberURLs(t, 3), filepath.Join(t.TempDir(), "m")
+	urls := newMemberURLs(t, 3)
+	folder := filepath.Join(t.TempDir(), "m")
 	members := startAll(t, old, folder, urls)
 	t.Cleanup(func() {
 		for _, m := range members {
@@ -258,10 +264,12 @@ func TestReleasedCommands(t *testing.T) {
 	if testing.Short() {
 		t.Skip("may have to build the released version")
 	}
-	today, old := server.PebbledashOnly(t).Path, server.Peer(t, "pebbledash-released").Path
+	today := server.PebbledashOnly(t).Path
+	old := server.Peer(t, "pebbledash-released").Path
 	for _, c := range []struct{ name, command, member string }{{"released", old, today}, {"today's", today, old}} {
 		t.Run(c.name, func(t *testing.T) {
-			from, to := newMemberURLs(t, 1), newMemberURLs(t, 1)
+			from := newMemberURLs(t, 1)
+			to := newMemberURLs(t, 1)
 			startNew(t, c.member, from)
 			startNew(t, c.member, to)
 			source := client(t, from[0].client, "")

@@ -42,7 +42,8 @@ func findBinaries(t *testing.T) binaries {
 	}
 	b.newestEtcdutl = b.etcdutl
 	if dir := os.Getenv("PEBBLEDASH_OLDER_ETCD"); dir != "" { // See older.sh.
-		b.etcd, b.etcdutl = filepath.Join(dir, "etcd"), filepath.Join(dir, "etcdutl")
+		b.etcd = filepath.Join(dir, "etcd")
+		b.etcdutl = filepath.Join(dir, "etcdutl")
 	}
 	return b
 }
@@ -98,7 +99,8 @@ func launch(ctx context.Context, binary, dir string, urls []memberURLs, i int, a
 // startAll starts all members of a cluster. The data directory of member i is dir with i appended.
 func startAll(t *testing.T, binary, dir string, urls []memberURLs, args ...string) []*server.Server {
 	t.Helper()
-	members, errs := make([]*server.Server, len(urls)), make([]error, len(urls))
+	members := make([]*server.Server, len(urls))
+	errs := make([]error, len(urls))
 	var wg sync.WaitGroup
 	for i := range urls {
 		wg.Go(func() { members[i], errs[i] = launch(t.Context(), binary, fmt.Sprint(dir, i), urls, i, args...) })
@@ -124,7 +126,8 @@ func client(t *testing.T, url, user string) *clientv3.Client {
 	t.Helper()
 	cfg := clientv3.Config{DialTimeout: testTimeout}
 	if user != "" {
-		cfg.Username, cfg.Password = user, password
+		cfg.Username = user
+		cfg.Password = password
 	}
 	return etcdclient.New(t, cfg, url)
 }
@@ -409,7 +412,8 @@ func TestLastMember(t *testing.T) {
 // If etcd is started on a Pebbledash data directory by mistake, it must fail rather than create an empty cluster.
 func TestEtcdRefusesOurDirectory(t *testing.T) {
 	b := findBinaries(t)
-	dir, one := filepath.Join(t.TempDir(), "data"), newMemberURLs(t, 1)
+	dir := filepath.Join(t.TempDir(), "data")
+	one := newMemberURLs(t, 1)
 	// Imitate an empty directory left over from an earlier etcd installation.
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "member", "snap"), 0o700))
 	stop(t, start(t, b.pebbledash, dir, one, 0))

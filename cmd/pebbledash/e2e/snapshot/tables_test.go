@@ -82,8 +82,10 @@ func TestReleasedReadsTables(t *testing.T) {
 	if testing.Short() {
 		t.Skip("may have to build the released version")
 	}
-	today, old := server.PebbledashOnly(t).Path, server.Peer(t, "pebbledash-released").Path
-	urls, folder := newMemberURLs(t, 2), filepath.Join(t.TempDir(), "m")
+	today := server.PebbledashOnly(t).Path
+	old := server.Peer(t, "pebbledash-released").Path
+	urls := newMemberURLs(t, 2)
+	folder := filepath.Join(t.TempDir(), "m")
 	// A long election timeout keeps the leader stable on a busy machine.
 	args := []string{"--memtable-mib=4", "--heartbeat-interval=500", "--election-timeout=5000"}
 	members := startAll(t, old, folder, urls, args...)
@@ -101,7 +103,8 @@ func TestReleasedReadsTables(t *testing.T) {
 
 	stop(t, members[1])
 	then(today)
-	c, state := client(t, urls[1].client, ""), filepath.Join(folder+"1", "state")
+	c := client(t, urls[1].client, "")
+	state := filepath.Join(folder+"1", "state")
 	text := strings.Repeat("Kubernetes' objects compress well. ", 3000)
 	const folders = 7
 	for i := 0; i < folders || compactedBytes(t, urls[1].client) == 0; i++ {

@@ -11,7 +11,8 @@ import (
 // If all manifests are missing, "backup prune" keeps the data files. Someone may have moved the manifests by mistake.
 func TestPruneWithoutManifests(t *testing.T) {
 	addr := startSingle(t)
-	repository, aside := t.TempDir(), filepath.Join(t.TempDir(), "aside")
+	repository := t.TempDir()
+	aside := filepath.Join(t.TempDir(), "aside")
 	run := func(args ...string) {
 		t.Helper()
 		code, stdout, stderr := runMain(t, nil, append(append([]string{"backup"}, args...), "--repository="+repository)...)

@@ -52,7 +52,8 @@ endpoint and the certificates. Run the command on each member's machine, as root
 		} else {
 			report.Addf(preflight.OK, "flags", "Pebbledash accepts the given settings")
 			if len(args) == 0 {
-				report[0].Level, report[0].Text = preflight.Note, "no manifest was given: assuming etcd's defaults and the ETCD_ variables"
+				report[0].Level = preflight.Note
+				report[0].Text = "no manifest was given: assuming etcd's defaults and the ETCD_ variables"
 			}
 			for _, warning := range cfg.Warnings {
 				report.Addf(preflight.Note, "flags", "%s", warning)
@@ -118,7 +119,8 @@ func configOf(ctx context.Context, m preflight.Manifest) (cfg *options.Completed
 
 // peerDialOf returns how the member would connect to the others. TLS is nil if this machine has no certificates for that.
 func peerDialOf(c *options.CompletedConfig, m preflight.Manifest) (peer.DialConfig, error) {
-	cfg, files := peer.DialConfig{Timeout: time.Second + max(c.ElectionTimeout, time.Second)}, c.PeerTLS
+	cfg := peer.DialConfig{Timeout: time.Second + max(c.ElectionTimeout, time.Second)}
+	files := c.PeerTLS
 	for _, path := range []*string{&files.CertFile, &files.KeyFile, &files.DialCertFile, &files.DialKeyFile, &files.TrustedCAFile, &files.CRLFile} {
 		*path = m.HostPath(*path)
 	}

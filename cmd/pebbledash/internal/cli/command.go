@@ -57,7 +57,8 @@ const printTimeout = 2 * time.Second
 // plus printTimeout.
 func Main(ctx context.Context, run runFunc, args, environ []string, stdout, stderr io.Writer) int {
 	// Escape all output for the terminal, because even an error message may quote stored text.
-	stdout, stderr = &terminal.Writer{To: stdout}, &terminal.Writer{To: stderr}
+	stdout = &terminal.Writer{To: stdout}
+	stderr = &terminal.Writer{To: stderr}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	err := WithStopTimeout(ctx, clock.Real{}, StopTimeout, func() error { return Execute(ctx, run, args, environ, stdout, stderr) })
@@ -178,7 +179,8 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 				return subcommand.ConfigError{Err: err}
 			}
 			if path := o.Global.ConfigFile; path != "" {
-				o, flags = options.New(), pflag.NewFlagSet("", pflag.ContinueOnError)
+				o = options.New()
+				flags = pflag.NewFlagSet("", pflag.ContinueOnError)
 				sections = addSections(flags, o)
 				if warnings, err = readConfig(o, flags, path); err != nil {
 					return err

@@ -236,7 +236,8 @@ func TestExitCodes(t *testing.T) {
 func TestCommandStopTimeout(t *testing.T) {
 	c := clock.NewManual(time.Unix(0, 0))
 	ctx, cancel := context.WithCancel(t.Context())
-	stuck, ended := make(chan struct{}), make(chan error, 1)
+	stuck := make(chan struct{})
+	ended := make(chan error, 1)
 	defer close(stuck)
 	go func() {
 		ended <- WithStopTimeout(ctx, c, StopTimeout, func() error {

@@ -72,7 +72,8 @@ func TestApplyNamesRevision(t *testing.T) {
 			defer api.Close()
 
 			cmd := historycmd.NewApply(nil)
-			cmd.SilenceErrors, cmd.SilenceUsage = true, true
+			cmd.SilenceErrors = true
+			cmd.SilenceUsage = true
 			cmd.SetArgs(append(words(tc.args), "-n", "shop", "--at=2", "--skip-cluster-check", "--endpoints=http://"+addr, kubeconfigFlag(t, api.URL)))
 			cmd.SetIn(strings.NewReader("n\n"))
 			cmd.SetOut(io.Discard)
@@ -170,7 +171,8 @@ func TestApplyWaits(t *testing.T) {
 
 	var stdout strings.Builder
 	cmd := historycmd.NewApply(nil)
-	cmd.SilenceErrors, cmd.SilenceUsage = true, true
+	cmd.SilenceErrors = true
+	cmd.SilenceUsage = true
 	cmd.SetArgs(append(words("pvc/data -n shop --at=2 --skip-cluster-check --user=operator:secret"), "--endpoints=http://"+addr, kubeconfigFlag(t, api.URL)))
 	cmd.SetIn(lateYes(expireToken))
 	cmd.SetOut(&stdout)
@@ -193,7 +195,8 @@ func TestApplySelection(t *testing.T) {
 	put("/a/namespaces/kube-system", fmt.Sprintf(namespace, "ours"))
 	put("/other/namespaces/kube-system", fmt.Sprintf(namespace, "theirs"))
 	put("/encrypted/namespaces/kube-system", "k8s:enc:aescbc:v1:k:ciphertext")
-	planes, moments := words("a other encrypted missing"), map[string]int64{}
+	planes := words("a other encrypted missing")
+	moments := map[string]int64{}
 	for _, age := range words("early late") {
 		for _, plane := range planes {
 			for _, in := range words("shop bank") {

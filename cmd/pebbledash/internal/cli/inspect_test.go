@@ -159,7 +159,11 @@ func TestDumpWithDamagedLog(t *testing.T) {
 // In the data directory of a stopped member, a multi-group change may have reached only some of its groups. Commands
 // that read the directory must name the groups that lack the change.
 func TestInspectPartialChange(t *testing.T) {
-	const core, pods, id = 1, 4, 1000
+	const (
+		core = 1
+		pods = 4
+		id   = 1000
+	)
 	// This decision commits an empty change to the pods group.
 	decide := func(b *mvcc.Batch) { require.NoError(t, b.SetDecision(id, []byte{pods, 0})) }
 	complete := func(b *mvcc.Batch) { b.SetCompleted(id) }

@@ -139,7 +139,8 @@ func newMembersShrink(environ []string) *cobra.Command {
 			}
 			return err
 		}
-		unsettled, numRemoved := time.Now(), 0
+		unsettled := time.Now()
+		numRemoved := 0
 		return retryAloud(ctx, cmd, func() error {
 			stepCtx, cancel := context.WithTimeout(cmd.Context(), shrinkStepTimeout)
 			defer cancel()
@@ -149,7 +150,8 @@ func newMembersShrink(environ []string) *cobra.Command {
 				unsettled = time.Now()
 				return err
 			case removed != "":
-				unsettled, numRemoved = time.Now(), numRemoved+1
+				unsettled = time.Now()
+				numRemoved++
 				fmt.Fprintln(cmd.OutOrStdout(), "removed", removed)
 			case time.Since(unsettled) >= *settle:
 				fmt.Fprintf(cmd.ErrOrStderr(), "done: %d members have left\n", numRemoved)

@@ -71,7 +71,10 @@ their old data again.`
 }
 
 func checkQuorumLost(ctx context.Context, url string) error {
-	const unknown, maxReasonBytes = "cannot tell whether this member has a quorum", 4 << 10
+	const (
+		unknown        = "cannot tell whether this member has a quorum"
+		maxReasonBytes = 4 << 10
+	)
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err

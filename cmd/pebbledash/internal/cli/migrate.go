@@ -266,12 +266,15 @@ func (p *migrateProgress) report(now migrate.Progress) {
 	if now.Phase == p.phase {
 		rate = float64(now.Revision-p.revision) / at.Sub(p.line.ShownAt).Seconds()
 	}
-	p.phase, p.revision = now.Phase, now.Revision
+	p.phase = now.Phase
+	p.revision = now.Revision
 	text := string(now.Phase)
-	done, total := now.Revision, now.SourceRevision
+	done := now.Revision
+	total := now.SourceRevision
 	switch now.Phase {
 	case migrate.Fetching:
-		done, total = now.Bytes, now.TotalBytes
+		done = now.Bytes
+		total = now.TotalBytes
 		text += fmt.Sprintf(": %s of %s", bytesize.Etcd(now.Bytes), bytesize.Etcd(now.TotalBytes))
 	case migrate.InStep:
 		total = 0

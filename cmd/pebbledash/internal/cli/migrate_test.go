@@ -19,11 +19,15 @@ func TestMigrateTLSFlags(t *testing.T) {
 	s := grpc.NewServer()
 	go func() { _ = s.Serve(l) }()
 	defer s.Stop()
-	plain, secure := "http://"+l.Addr().String(), "https://"+l.Addr().String()
+	plain := "http://" + l.Addr().String()
+	secure := "https://" + l.Addr().String()
 	cert, key, _, err := serving.SelfSigned(t.TempDir(), nil, 1, clock.Real{}.Now())
 	require.NoError(t, err)
 
-	const reached, unpaired = "unknown service", "error: --to-cert and --to-key must be set together"
+	const (
+		reached  = "unknown service"
+		unpaired = "error: --to-cert and --to-key must be set together"
+	)
 	warning := func(side string) string {
 		return "warning: the connection to " + plain + " is not encrypted, and ignores the certificates given for --" +
 			side + "; use https://\n"

@@ -92,7 +92,8 @@ func pathOf(cmd *cobra.Command) string {
 
 // checkMode refuses the flags that a command would not obey.
 func checkMode(cmd *cobra.Command) error {
-	flags, modes := cmd.Flags(), commandModes()[pathOf(cmd)]
+	flags := cmd.Flags()
+	modes := commandModes()[pathOf(cmd)]
 	if modes == nil {
 		return nil
 	}

@@ -20,7 +20,8 @@ func TestEveryFlagIsUsedOrRefused(t *testing.T) {
 	}
 	unvisited := commandModes()
 	for queue := slices.Clone(NewCommand(nil, nil).Commands()); len(queue) > 0; queue = append(queue[1:], queue[0].Commands()...) {
-		cmd, path := queue[0], pathOf(queue[0])
+		cmd := queue[0]
+		path := pathOf(queue[0])
 		if slices.Contains(readOnly, path) {
 			continue
 		}
@@ -52,10 +53,13 @@ func TestEveryFlagIsUsedOrRefused(t *testing.T) {
 // runWithFlags reports whether a command would begin its work with the named flags set.
 func runWithFlags(t *testing.T, path string, names []string) (ran bool, err error) {
 	t.Helper()
-	root, args := NewCommand(nil, nil), strings.Fields(path)
+	root := NewCommand(nil, nil)
+	args := strings.Fields(path)
 	cmd, _, err := root.Find(args)
 	require.NoError(t, err)
-	cmd.Args, cmd.RunE, cmd.Run = cobra.ArbitraryArgs, nil, func(*cobra.Command, []string) { ran = true }
+	cmd.Args = cobra.ArbitraryArgs
+	cmd.RunE = nil
+	cmd.Run = func(*cobra.Command, []string) { ran = true }
 	for _, name := range names {
 		if args = append(args, "--"+name+"=1"); cmd.Flag(name).Value.Type() == "duration" {
 			args[len(args)-1] += "s"

@@ -135,7 +135,8 @@ func (q *quotaRun) askMembers(ctx context.Context) ([]memberQuotas, error) {
 	var asks sync.WaitGroup
 	for i, m := range voters {
 		asks.Go(func() {
-			a, cfg := &all[i], q.cfg
+			a := &all[i]
+			cfg := q.cfg
 			a.name = m.Name
 			if cfg.Endpoints = m.ClientURLs; m.ID == list.GetHeader().GetMemberId() {
 				a.ListQuotasResponse, a.err = listQuotas(ctx, q.conn)
@@ -231,7 +232,8 @@ func (q *quotaRun) print(quotas ...*historypb.Quota) error {
 	table := display.NewTableWriter(q.cmd.OutOrStdout())
 	table.Row("PREFIX", "SIZE", "QUOTA", "FROM")
 	for _, e := range quotas {
-		size, quota := "-", "none"
+		size := "-"
+		quota := "none"
 		if e.Prefix != "" {
 			size = bytesize.Binary(e.UsedBytes)
 		}

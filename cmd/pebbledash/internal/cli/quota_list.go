@@ -100,7 +100,8 @@ func warnOfMigratedQuotas(ctx context.Context, out io.Writer, from, to migrate.E
 		cfg := dial.Config{Endpoints: e.URLs, User: e.User, Password: e.Password, DialTimeout: askTimeout}
 		// Package dial refuses certificates for a plain URL.
 		if secure := slices.DeleteFunc(slices.Clone(e.URLs), isPlainURL); len(secure) > 0 {
-			cfg.Endpoints, cfg.TLS = secure, e.TLS
+			cfg.Endpoints = secure
+			cfg.TLS = e.TLS
 		}
 		resp, err := askQuotas(ctx, cfg)
 		if err != nil && !errors.Is(err, errNoQuotaService) {
@@ -108,7 +109,8 @@ func warnOfMigratedQuotas(ctx context.Context, out io.Writer, from, to migrate.E
 		}
 		return resp.GetQuotas()
 	}
-	source, destination := ask(from), ask(to)
+	source := ask(from)
+	destination := ask(to)
 	warnOfExceededQuotas(out, destination)
 	source = slices.DeleteFunc(source, func(e *historypb.Quota) bool {
 		there := destination.find(e.Prefix)

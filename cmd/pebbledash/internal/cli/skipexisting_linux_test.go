@@ -12,7 +12,8 @@ import (
 
 // The target of a link is never missing. A restore that was killed then would leave a broken link.
 func TestRestoreNeverRemovesLinkTarget(t *testing.T) {
-	link, disk := t.TempDir()+"/data", t.TempDir()
+	link := t.TempDir() + "/data"
+	disk := t.TempDir()
 	require.NoError(t, os.Mkdir(disk+"/data", 0o700))
 	require.NoError(t, os.Symlink(disk+"/data", link))
 	removals, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
@@ -28,7 +29,8 @@ func TestRestoreNeverRemovesLinkTarget(t *testing.T) {
 
 // A link in place of the staging directory is refused, and its target is not emptied.
 func TestRestoreRefusesStagingLink(t *testing.T) {
-	dir, other := t.TempDir()+"/data", t.TempDir()
+	dir := t.TempDir() + "/data"
+	other := t.TempDir()
 	require.NoError(t, os.WriteFile(other+"/notes", nil, 0o600))
 	require.NoError(t, os.Symlink(other, dir+backupcmd.RestoringSuffix))
 	code, _, stderr := runMain(t, nil, "snapshot", "restore", snapshotOf36(t), "--data-dir="+dir, "--skip-existing")

@@ -116,7 +116,8 @@ func TestRestorePeerURLs(t *testing.T) {
 }
 
 func TestRestoreSkipsExisting(t *testing.T) {
-	path, dir := snapshotOf36(t), filepath.Join(t.TempDir(), "data")
+	path := snapshotOf36(t)
+	dir := filepath.Join(t.TempDir(), "data")
 	restore := func(file string) (int, string, string) {
 		return runMain(t, nil, "snapshot", "restore", file, "--data-dir="+dir+"/", "--skip-existing")
 	}
@@ -149,7 +150,9 @@ func TestRestoreSkipsExisting(t *testing.T) {
 
 // A data directory that is a link to another disk stays a link, even while that disk is not mounted.
 func TestRestoreSkipsExistingThroughLink(t *testing.T) {
-	path, link, target := snapshotOf36(t), filepath.Join(t.TempDir(), "data"), filepath.Join(t.TempDir(), "data")
+	path := snapshotOf36(t)
+	link := filepath.Join(t.TempDir(), "data")
+	target := filepath.Join(t.TempDir(), "data")
 	args := []string{"snapshot", "restore", path, "--data-dir=" + link, "--wal-dir=" + link + "/member/wal", "--skip-existing"}
 	require.NoError(t, os.Symlink(target, link))
 	code, _, stderr := runMain(t, nil, args...)
@@ -170,7 +173,8 @@ func TestRestoreSkipsExistingThroughLink(t *testing.T) {
 
 // One of --data-dir and --wal-dir may be absolute while the other is relative.
 func TestRestoreWithMixedPaths(t *testing.T) {
-	path, dir := snapshotOf36(t), t.TempDir()
+	path := snapshotOf36(t)
+	dir := t.TempDir()
 	t.Chdir(dir)
 	for _, c := range []struct {
 		data, wal, skip string
@@ -188,7 +192,8 @@ func TestRestoreWithMixedPaths(t *testing.T) {
 
 // A restore that cannot use --data-dir must not change anything there.
 func TestRestoreLeavesUnusableDataDirUnchanged(t *testing.T) {
-	path, dir := snapshotOf36(t), t.TempDir()
+	path := snapshotOf36(t)
+	dir := t.TempDir()
 	restore := func(to string) string {
 		_, _, stderr := runMain(t, nil, "snapshot", "restore", path, "--data-dir="+dir+to)
 		return stderr

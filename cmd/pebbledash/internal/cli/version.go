@@ -42,7 +42,8 @@ func Version() (ver, commit string) {
 var pseudoVersion = regexp.MustCompile(`\d{14}-([0-9a-f]{12})(\+dirty)?$`)
 
 func versionFromBuildInfo(info *debug.BuildInfo) (ver, commit string) {
-	ver, commit = unreleased, "Not provided"
+	ver = unreleased
+	commit = "Not provided"
 	if match := pseudoVersion.FindStringSubmatch(info.Main.Version); match != nil {
 		commit = match[1]
 	} else if v := info.Main.Version; v != "" && v != "(devel)" {

@@ -59,7 +59,8 @@ func TestProviders(t *testing.T) {
 	go func() { _ = srv.Serve(l) }()
 	defer srv.Stop()
 
-	key, plain := []byte("/k8s/secrets/shop/db"), []byte(`{"kind":"Secret"}`)
+	key := []byte("/k8s/secrets/shop/db")
+	plain := []byte(`{"kind":"Secret"}`)
 	spoil := strings.NewReplacer(rightKey, wrongKey, socket, socket+"-missing", "3m", "10ms")
 	for provider, failure := range map[string]string{
 		"aescbc: " + keyList: "aescbc:v1:k", "aesgcm: " + keyList: "aesgcm:v1:k", "secretbox: " + keyList: "secretbox:v1:k",

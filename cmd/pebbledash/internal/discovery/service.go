@@ -222,6 +222,7 @@ func tlsOf(cfg options.DiscoveryConfig) (*tls.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	config.ServerName, config.InsecureSkipVerify = cfg.ServerName, cfg.SkipVerify
+	config.ServerName = cfg.ServerName
+	config.InsecureSkipVerify = cfg.SkipVerify
 	return config, nil
 }

@@ -28,12 +28,15 @@ func (r *Report) AskPeers(ctx context.Context, s *Survey, cfg peer.DialConfig) {
 		r.Addf(Note, "peers", "NOT CHECKED: the peer URLs need certificates; give etcd's manifest or flags")
 		return
 	}
-	urls, converted := map[string]string{}, 0
+	urls := map[string]string{}
+	converted := 0
 	for i := range s.Members {
 		m := &s.Members[i]
 		switch url, version, err := reach(ctx, m.PeerURLs, s.ClusterID, cfg); {
 		case err == nil:
-			urls[url], m.Version, m.Err = m.Name, version, nil
+			urls[url] = m.Name
+			m.Version = version
+			m.Err = nil
 		case convert.IsServedByUs(ctx, m.PeerURLs, cfg):
 			converted++
 		case m.Err == nil && len(s.Members) > 1:
@@ -74,7 +77,9 @@ func reach(ctx context.Context, urls []string, clusterID uint64, cfg peer.DialCo
 // groupByHash groups the names of members by the hash of their keys. urls maps peer URLs to names.
 func groupByHash(ctx context.Context, urls map[string]string, revision int64, cfg peer.DialConfig) (_ [][]string, err error) {
 	for range maxHashRounds {
-		groups, spans, oldest := map[uint32][]string{}, map[[2]int64]bool{}, int64(0)
+		groups := map[uint32][]string{}
+		spans := map[[2]int64]bool{}
+		oldest := int64(0)
 		// Ask one member at a time, because a hash delays that member's writes.
 		for _, url := range slices.Sorted(maps.Keys(urls)) {
 			var reply struct {

@@ -103,7 +103,10 @@ func (s *Survey) askMember(ctx context.Context, cfg dial.Config, listed *pb.Memb
 		if err != nil || status.Header.GetMemberId() != listed.ID {
 			return cmp.Or(err, errOtherMember)
 		}
-		m.Version, m.FileBytes, m.UsedBytes, s.Alarms = status.Version, status.DbSize, status.DbSizeInUse, status.Errors
+		m.Version = status.Version
+		m.FileBytes = status.DbSize
+		m.UsedBytes = status.DbSizeInUse
+		s.Alarms = status.Errors
 		return nil
 	})
 	if m.Err = err; err == nil {

@@ -71,7 +71,8 @@ func (h *journalHandler) Handle(ctx context.Context, r slog.Record) error {
 	if frame, _ := runtime.CallersFrames([]uintptr{r.PC}).Next(); frame.File != "" {
 		vars["PACKAGE"] = filepath.Base(filepath.Dir(frame.File))
 	}
-	line, p := w.line.String(), priority(r.Level)
+	line := w.line.String()
+	p := priority(r.Level)
 	w.queue.add(len(line), func() {
 		if w.send(strings.TrimSuffix(line, "\n"), p, vars) != nil {
 			_, _ = io.WriteString(w.fallback, line)

@@ -43,7 +43,8 @@ func newLogger(cfg options.LogConfig, queue *logQueue, stdout, stderr io.Writer)
 				// The rotating writer opens the file on its first write. f was opened only to detect a bad path at
 				// startup.
 				r := newRotatingLog(output, cfg.Rotation)
-				files, writers = append(files, f, r), append(writers, r)
+				files = append(files, f, r)
+				writers = append(writers, r)
 				break
 			}
 			files = append(files, f)

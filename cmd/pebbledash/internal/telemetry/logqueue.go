@@ -72,7 +72,8 @@ func (q *logQueue) spend(now time.Time, waited time.Duration) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if !now.Before(q.refillAt) {
-		q.allowance, q.refillAt = maxLogWait, now.Add(time.Second)
+		q.allowance = maxLogWait
+		q.refillAt = now.Add(time.Second)
 	}
 	q.allowance -= waited
 	return q.allowance
@@ -107,7 +108,8 @@ func (q *logQueue) push(size int, run func()) (done <-chan struct{}, idle bool) 
 			}
 		}()
 	}
-	q.writes, q.size = append(q.writes, w), q.size+size
+	q.writes = append(q.writes, w)
+	q.size += size
 	return w.done, idle
 }
 
@@ -129,7 +131,8 @@ func (q *logQueue) drain() {
 		w.run()
 		q.mu.Lock()
 		q.writes[0] = logWrite{} // Free the line.
-		q.writes, q.size = q.writes[1:], q.size-w.size
+		q.writes = q.writes[1:]
+		q.size -= w.size
 		close(w.done)
 	}
 	q.writes = nil

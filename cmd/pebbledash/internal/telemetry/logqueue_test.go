@@ -32,7 +32,10 @@ func TestBlockedLogOutput(t *testing.T) {
 				}, nil))
 			}
 
-			const kept, dropped = 16, 3
+			const (
+				kept    = 16
+				dropped = 3
+			)
 			start := time.Now()
 			for i := range kept + dropped {
 				logger.Info("line", "text", strings.Repeat("x", maxQueuedLogBytes/kept), "n", i)
@@ -62,7 +65,8 @@ func TestSlowLogOutput(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		queue := &logQueue{clock: clock.Real{}}
 		for range 2 {
-			start, written := time.Now(), 0
+			start := time.Now()
+			written := 0
 			for range 50 {
 				queue.add(1, func() {
 					<-queue.clock.After(30 * time.Millisecond)

@@ -116,7 +116,8 @@ func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, rema
 				delete(pending, ref)
 				progressed = time.Now()
 			case deletionStatus(obj) != before:
-				pending[ref], progressed = deletionStatus(obj), time.Now()
+				pending[ref] = deletionStatus(obj)
+				progressed = time.Now()
 				onProgress(ref, pending[ref])
 			}
 		}

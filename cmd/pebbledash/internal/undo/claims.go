@@ -73,7 +73,8 @@ func (u claimUsers) recreators(claim *Step) []*Step {
 	for owners := claim.old.GetOwnerReferences(); len(owners) > 0; owners = owners[1:] {
 		if uid := owners[0].UID; !seen[uid] {
 			seen[uid] = true
-			recreators, owners = append(recreators, u.byOldUID[uid]...), append(owners, u.plan.ownersByUID[uid]...)
+			recreators = append(recreators, u.byOldUID[uid]...)
+			owners = append(owners, u.plan.ownersByUID[uid]...)
 		}
 	}
 	return recreators
@@ -85,7 +86,8 @@ func (u claimUsers) recreators(claim *Step) []*Step {
 // The user can override the refusal by naming the claim on the command line, but only if the old volume no longer
 // exists.
 func (p *Plan) resolveClaims(ctx context.Context) error {
-	past, users := sync.OnceValues(p.readVolumes), p.claimUsers()
+	past := sync.OnceValues(p.readVolumes)
+	users := p.claimUsers()
 	for _, s := range slices.Clone(p.Steps) {
 		if s.Resource != claims {
 			continue
@@ -219,7 +221,8 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 // Volumes cannot shrink, so the claim may have to keep its current storage request. In that case, isGrowing reports
 // whether the volume is being expanded to the requested size.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
-	oldVolume, currentVolume := nestedString(s.old, "spec", "volumeName"), nestedString(s.newest, "spec", "volumeName")
+	oldVolume := nestedString(s.old, "spec", "volumeName")
+	currentVolume := nestedString(s.newest, "spec", "volumeName")
 	if s.keepsVolume = oldVolume == "" || oldVolume == currentVolume; !s.keepsVolume {
 		return false, fmt.Errorf("the claim was recreated and no longer uses its old volume %s; to go back to that "+
 			"volume, stop the workload that uses the claim, delete the claim, and try again", oldVolume)

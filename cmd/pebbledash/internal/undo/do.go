@@ -127,7 +127,8 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 }
 
 func (p *Plan) update(ctx context.Context, s *Step) error {
-	client, current := p.clientFor(s), s.newest
+	client := p.clientFor(s)
+	current := s.newest
 	// Retry on conflicts, because controllers keep writing the status.
 	return retry.RetryOnConflict(conflictBackoff, func() (err error) {
 		if current == nil {

@@ -72,7 +72,8 @@ func withChanges(live, oldManifest, newManifest *unstructured.Unstructured) *uns
 	// Copy the volume mounts from the live pod, because Kubernetes rejects any change to them. The overlay above may
 	// have dropped the mount of the service account token, which manifests omit.
 	for _, list := range []string{"containers", "initContainers"} {
-		old, now := itemsAt(live, "spec", list), itemsAt(obj, "spec", list)
+		old := itemsAt(live, "spec", list)
+		now := itemsAt(obj, "spec", list)
 		for i := range min(len(old), len(now)) {
 			copyField(now[i], old[i], "volumeMounts")
 		}

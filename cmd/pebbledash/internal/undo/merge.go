@@ -56,7 +56,10 @@ func isTypeOrAbsent[T any](f field) bool {
 
 // anyElement returns an arbitrary map key or list item that is owned by one of the given field managers.
 func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
-	setElement := func(e fieldpath.PathElement) { element, ok = e, true }
+	setElement := func(e fieldpath.PathElement) {
+		element = e
+		ok = true
+	}
 	for _, o := range all {
 		if o.subfields != nil {
 			o.subfields.Members.Iterate(setElement)
@@ -145,7 +148,8 @@ func itemsOf(list field, sampleItem fieldpath.PathElement) (items map[string]fie
 			element = fieldpath.KeyElement(key...)
 		}
 		id := element.String()
-		items[id], order = field{v, true, list.owners.at(element)}, append(order, id)
+		items[id] = field{v, true, list.owners.at(element)}
+		order = append(order, id)
 	}
 	return items, order, isTypeOrAbsent[[]any](list) && len(items) == len(values)
 }

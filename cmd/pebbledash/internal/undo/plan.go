@@ -104,7 +104,8 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 	}
 	if !s.Writes() {
 		// Free the decoded objects. In a large cluster, most steps write nothing.
-		s.old, s.newest = nil, nil
+		s.old = nil
+		s.newest = nil
 	}
 	if s.Action != unchanged && p.byRef[s.Ref] == nil {
 		p.insert(s)
@@ -112,7 +113,8 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 }
 
 func (p *Plan) insert(s *Step) {
-	p.Steps, p.byRef[s.Ref] = append(p.Steps, s), s
+	p.Steps = append(p.Steps, s)
+	p.byRef[s.Ref] = s
 }
 
 // chooseActionForNew chooses the action for an object that did not exist at the undo's target time.
@@ -164,7 +166,8 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.newest = s.old
 	}
 	if c.Deleted {
-		s.Action, current = Create, nil
+		s.Action = Create
+		current = nil
 	}
 	isComparable := sameSchema && !c.Deleted && (current.GetDeletionTimestamp() == nil || s.old.GetDeletionTimestamp() != nil)
 	if isComparable && equal(manifest(s.old), manifest(current)) {

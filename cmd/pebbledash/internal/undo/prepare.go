@@ -12,7 +12,9 @@ import (
 
 // setDesiredManifest sets s.After and s.Reason. It returns the fields that will keep their current values.
 func (p *Plan) setDesiredManifest(s *Step) (keptFields []string) {
-	old, current, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
+	old := manifest(s.old)
+	current := manifest(s.newest)
+	by := p.owners(s.old)
 	s.After = old
 	// Keep the current values of controller-owned fields, unless the user asked for this object by name. For a Node,
 	// always keep them, because many controllers store state there.
@@ -20,7 +22,8 @@ func (p *Plan) setDesiredManifest(s *Step) (keptFields []string) {
 		var m merger
 		merged := m.mergeMaps("", field{old.Object, true, by}, field{current.Object, true, p.owners(s.newest)})
 		fields, _ := merged.value.(map[string]any)
-		s.After, keptFields = &unstructured.Unstructured{Object: fields}, m.keptFields
+		s.After = &unstructured.Unstructured{Object: fields}
+		keptFields = m.keptFields
 	}
 	switch n := replicasOf(current); {
 	case (n > 0 || p.autoscaled[asTarget(s.newest)]) && n != replicasOf(s.After) && p.isAutoscaled(s.newest):
@@ -90,7 +93,8 @@ func (s *Step) hasStuckRollout() bool {
 
 // prepareCreation sets the manifest that recreates a deleted object.
 func (p *Plan) prepareCreation(s *Step) {
-	s.Action, s.Before = Create, nil
+	s.Action = Create
+	s.Before = nil
 	if keptFields := p.setDesiredManifest(s); len(keptFields) > 0 {
 		s.Reason += "; keeps " + summarize(keptFields)
 	}

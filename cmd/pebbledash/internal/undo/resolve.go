@@ -25,7 +25,8 @@ func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) erro
 	if err := p.findAutoscalers(ctx); err != nil {
 		return err
 	}
-	parents, others := []*Step{}, []*Step{}
+	parents := []*Step{}
+	others := []*Step{}
 	for _, s := range p.writeSteps() {
 		if s.Resource == namespaces || s.Resource == crdResource {
 			parents = append(parents, s)
@@ -33,7 +34,8 @@ func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) erro
 			others = append(others, s)
 		}
 	}
-	done, total := 0, len(parents)+len(others)
+	done := 0
+	total := len(parents) + len(others)
 	report := func(s *Step, err error) {
 		if err != nil {
 			s.refuse(err)
@@ -166,7 +168,8 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 				obj, err := p.get(ctx, ref)
 				// The user may lack permission to read the namespace or CRD. In that case, assume that it exists.
 				if apierrors.IsForbidden(err) {
-					obj, err = &unstructured.Unstructured{}, nil
+					obj = &unstructured.Unstructured{}
+					err = nil
 				}
 				if err != nil {
 					return err

@@ -255,7 +255,8 @@ func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	if !s.Writes() || s.specificity == ByName {
 		return
 	}
-	by, kind := p.owners(s.old), kindOf(s.old)
+	by := p.owners(s.old)
+	kind := kindOf(s.old)
 	switch {
 	case by.isWrittenByPerson(s.old), current != nil && p.owners(current).hasPerson(), current != nil && by.hasPerson():
 	case kind == kindClaim && strings.HasPrefix(by.field("spec", "accessModes").names(false), "kube-controller-manager"): // A StatefulSet created the claim.

@@ -116,7 +116,8 @@ func (c *model) runCommand(line string) {
 		resource, _ := meta.UnsafeGuessKindToResource(kind)
 		ref := Ref{Resource: resource.GroupResource(), Name: words[3]}
 		if namespace, name, ok := strings.Cut(ref.Name, "/"); ok {
-			ref.Namespace, ref.Name = namespace, name
+			ref.Namespace = namespace
+			ref.Name = name
 		}
 		obj := c.liveOrEmpty(ref, kind)
 		if isApply {
@@ -205,7 +206,8 @@ func (c *model) store(ref Ref, obj *unstructured.Unstructured) {
 		if change.Last != nil {
 			change.Intermediate = append(change.Intermediate, change.Last)
 		}
-		change.Last, change.Deleted = c.encode(obj), false
+		change.Last = c.encode(obj)
+		change.Deleted = false
 	}
 	c.live[ref] = obj
 }

@@ -84,7 +84,11 @@ func (s *Step) Writes() bool { return s.Action == Create || s.Action == Update }
 
 // skip turns s into a step that writes nothing.
 func (s *Step) skip(action Action, reason string) {
-	s.Action, s.Reason, s.Risk, s.Before, s.After = action, reason, "", nil, nil
+	s.Action = action
+	s.Reason = reason
+	s.Risk = ""
+	s.Before = nil
+	s.After = nil
 }
 
 func (s *Step) refuse(err error) {

@@ -45,7 +45,8 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 		for _, value := range append(c.Intermediate, c.Last) {
 			obj, err := objects.Decode(value)
 			if err != nil {
-				obj, v.err = &unstructured.Unstructured{}, err
+				obj = &unstructured.Unstructured{}
+				v.err = err
 			} else if losses := objects.Losses(value); len(losses) > 0 {
 				v.err = errors.New(losses[0].Reason)
 			}
@@ -99,11 +100,18 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 		p.insert(volume)
 	}
 	// Use the volume's newest version. Restoring an older reclaim policy could erase the disk.
-	volume.old, volume.newest, volume.reserves = last, last, true
-	volume.Action, volume.Before, volume.After = Create, nil, manifest(last)
-	volume.Reason, volume.Risk = "it is the volume of "+claim.String(), ruleExternalRef.risk
+	volume.old = last
+	volume.newest = last
+	volume.reserves = true
+	volume.Action = Create
+	volume.Before = nil
+	volume.After = manifest(last)
+	volume.Reason = "it is the volume of " + claim.String()
+	volume.Risk = ruleExternalRef.risk
 	if live != nil {
-		volume.Action, volume.Before, volume.Risk = Update, volume.guardedFields(live), ""
+		volume.Action = Update
+		volume.Before = volume.guardedFields(live)
+		volume.Risk = ""
 	}
 	volume.reserve(claim.Ref)
 	// Restore the claim's namespace before the volume. Otherwise another user could create both the namespace and the

@@ -131,7 +131,9 @@ func (s *Server) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePas
 	var hashErr error
 	if r.Password == "" {
 		if hash, hashErr = base64.StdEncoding.DecodeString(r.HashedPassword); hashErr != nil {
-			hash, hashErr = nil, auth.ErrNoPasswordUser // etcd returns the same error.
+			// etcd returns the same error.
+			hash = nil
+			hashErr = auth.ErrNoPasswordUser
 		}
 	} else {
 		var err error

@@ -22,7 +22,8 @@ func (s *retainingStream) Send(m *backuppb.ChangesResponse) error {
 
 // The store may free a value as soon as changesSender.Write returns. So the message must hold a copy of it.
 func TestChangesAreCopied(t *testing.T) {
-	stream, value := new(retainingStream), []byte("value")
+	stream := new(retainingStream)
+	value := []byte("value")
 	_, err := changesSender{stream, func() error { return nil }}.Write(value)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	clear(value)

@@ -69,7 +69,8 @@ func (s *Server) Versions(r *historypb.VersionsRequest, stream versionsStream) e
 		}
 		return stream.Send(msg)
 	}
-	chunk, bytes := new(historypb.VersionsResponse), 0
+	chunk := new(historypb.VersionsResponse)
+	bytes := 0
 	var last *historypb.Version
 	err = s.ReadVersions(ctx, req,
 		func(h *historypb.Head) error { return send(&historypb.VersionsResponse{Head: h}) },
@@ -82,7 +83,8 @@ func (s *Server) Versions(r *historypb.VersionsRequest, stream versionsStream) e
 				return nil
 			}
 			fullChunk := chunk
-			chunk, bytes = new(historypb.VersionsResponse), 0
+			chunk = new(historypb.VersionsResponse)
+			bytes = 0
 			return send(fullChunk)
 		})
 	if err == nil && len(chunk.Versions) > 0 {

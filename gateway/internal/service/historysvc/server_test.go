@@ -56,7 +56,8 @@ func (p signalingClock) NewTimer(d time.Duration) clock.Timer {
 // and is refused after MaxHistoryWait.
 func TestHistoryConcurrencyLimit(t *testing.T) {
 	manual := signalingClock{clock.NewManual(time.Unix(1, 0)), make(chan struct{}, 1)}
-	running, goOn := make(chan struct{}), make(chan struct{})
+	running := make(chan struct{})
+	goOn := make(chan struct{})
 	s := newServer(t, func() {
 		running <- struct{}{}
 		<-goOn

@@ -35,7 +35,8 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerStreamingServ
 	out := &snapshotSender{stream: stream, version: service.StorageVersion, buf: make([]byte, 0, SnapshotChunkBytes)}
 	err = s.Store.Snapshot(ctx, func(size int64) io.Writer {
 		s.Log.Info("sending a snapshot to a client", "bytes", size)
-		out.left, out.mayContinue = size, s.NewCopyGuard(by, pb.Maintenance_Snapshot_FullMethodName, size)
+		out.left = size
+		out.mayContinue = s.NewCopyGuard(by, pb.Maintenance_Snapshot_FullMethodName, size)
 		return out
 	})
 	if err == nil {

@@ -199,12 +199,14 @@ func (s *Server) Status(ctx context.Context, _ *migrationpb.StatusRequest) (*mig
 	resp := &migrationpb.StatusResponse{Header: s.Header(revision), CompactRevision: s.Store.Compacted()}
 	record := m.finished
 	if m.running != nil {
-		record, resp.On = m.running, true
+		record = m.running
+		resp.On = true
 		resp.NoRoom = s.LowSpaceWarning()
 	}
 	if record != nil {
 		resp.Source = &migrationpb.Source{ClusterId: record.ClusterID, Name: record.Name}
-		resp.Base, resp.FinishedRevision = record.Base, record.Revision
+		resp.Base = record.Base
+		resp.FinishedRevision = record.Revision
 	}
 	return resp, nil
 }
@@ -393,7 +395,8 @@ func (s *Server) Abort(ctx context.Context, _ *migrationpb.AbortRequest) (*migra
 			// Record where the complete history begins. It begins at or before the current revision, because this
 			// cluster writes all later revisions itself.
 			end := *m.running
-			end.Base, end.GapEnd = min(end.Base, revision), min(end.GapEnd, revision)
+			end.Base = min(end.Base, revision)
+			end.GapEnd = min(end.GapEnd, revision)
 			err = s.writeRow(ctx, m, abortedRow, &end)
 		} else {
 			// No key was copied, so the history lacks nothing.

@@ -26,7 +26,11 @@ type eventsMessage struct {
 var _ grpccodec.WireMessage = (*eventsMessage)(nil)
 
 // These are the protobuf tags of etcd's WatchResponse.
-const respID, respFragment, respEvents = 2 << 3, 7 << 3, 11<<3 | 2
+const (
+	respID       = 2 << 3
+	respFragment = 7 << 3
+	respEvents   = 11<<3 | 2
+)
 
 // sizeWithoutEvents returns the encoded size of the message without its events.
 func (m *eventsMessage) sizeWithoutEvents() int {
@@ -39,7 +43,8 @@ func (m *eventsMessage) sizeWithoutEvents() int {
 
 // WireBuffers implements grpccodec.WireMessage. It passes large values on without a copy.
 func (m *eventsMessage) WireBuffers() mem.BufferSlice {
-	size, numShared := m.sizeWithoutEvents(), 0
+	size := m.sizeWithoutEvents()
+	numShared := 0
 	for _, ev := range m.events {
 		values, bytes := ev.Shared()
 		size += pbencode.SizeField(ev.Size()) - bytes

@@ -45,8 +45,10 @@ func randomKV(rnd *rand.Rand) *mvccpb.KeyValue {
 // randomMessage returns a message, and the response that it encodes.
 func randomMessage(rnd *rand.Rand, events int) (*eventsMessage, *pb.WatchResponse) {
 	m := &eventsMessage{id: rnd.Int64N(3) - 1, fragment: rnd.IntN(2) == 0}
-	m.header.ClusterId, m.header.MemberId = rnd.Uint64(), rnd.Uint64()
-	m.header.Revision, m.header.RaftTerm = rnd.Int64N(1000), rnd.Uint64N(3)
+	m.header.ClusterId = rnd.Uint64()
+	m.header.MemberId = rnd.Uint64()
+	m.header.Revision = rnd.Int64N(1000)
+	m.header.RaftTerm = rnd.Uint64N(3)
 	var all []*mvccpb.Event
 	for range events {
 		ev := &mvccpb.Event{Type: mvccpb.Event_EventType(rnd.IntN(2)), Kv: randomKV(rnd)}
@@ -113,7 +115,8 @@ func TestSendFragments(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(seed, seed))
 	for range 300 {
 		m, want := randomMessage(rnd, rnd.IntN(12))
-		m.fragment, want.Fragment = false, false
+		m.fragment = false
+		want.Fragment = false
 		limit := []int{1, 100, 5_000, 30_000, 1 << 20}[rnd.IntN(5)]
 		var got []*pb.WatchResponse
 		require.NoError(t, m.sendFragments(limit, func(sent any) error {
@@ -159,7 +162,10 @@ func BenchmarkEventsMessage(b *testing.B) {
 			Key: make([]byte, 40), Value: make([]byte, size), CreateRevision: 1 << 20, ModRevision: 1 << 20, Version: 1,
 		}}
 		m := &eventsMessage{id: 7, events: []pbencode.Event{pbencode.NewEvent(ev.Type, ev.Kv, nil)}}
-		m.header.ClusterId, m.header.MemberId, m.header.Revision, m.header.RaftTerm = 1<<62, 1<<61, 1<<20, 2
+		m.header.ClusterId = 1 << 62
+		m.header.MemberId = 1 << 61
+		m.header.Revision = 1 << 20
+		m.header.RaftTerm = 2
 		b.Run(fmt.Sprintf("hand/%d", size), func(b *testing.B) {
 			b.ReportAllocs()
 			c := new(grpccodec.Codec)
@@ -177,8 +183,12 @@ func BenchmarkEventsMessage(b *testing.B) {
 					resp   pb.WatchResponse
 					header pb.ResponseHeader
 				}{}
-				a.resp.Header, a.resp.WatchId = &a.header, 7
-				a.header.ClusterId, a.header.MemberId, a.header.Revision, a.header.RaftTerm = 1<<62, 1<<61, 1<<20, 2
+				a.resp.Header = &a.header
+				a.resp.WatchId = 7
+				a.header.ClusterId = 1 << 62
+				a.header.MemberId = 1 << 61
+				a.header.Revision = 1 << 20
+				a.header.RaftTerm = 2
 				a.resp.Events = []*mvccpb.Event{ev}
 				buffers, err := c.Marshal(&a.resp)
 				require.NoError(b, err)

@@ -92,7 +92,8 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchcache.Delivery) (compacted int64, err error) {
 	m := eventsMessage{id: w.id, fragment: true}
 	ws.server.FillHeader(&m.header, d.Revision)
-	limit, baseSize := ws.server.cfg.FragmentBytes, m.sizeWithoutEvents()
+	limit := ws.server.cfg.FragmentBytes
+	baseSize := m.sizeWithoutEvents()
 	size := baseSize
 	client := stall.Stream{ServerStream: ws.rpc, Guard: ws.server.cfg.Stalls.NewGuard(ws.stallLimits())}
 	compacted, err = ws.events.ReadLarge(ctx, d, ws.eachEvent(w, func(ev pbencode.Event) error {
@@ -102,7 +103,8 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 				return err
 			}
 			ws.claim.Sent(size)
-			m.events, size = m.events[:0], baseSize
+			m.events = m.events[:0]
+			size = baseSize
 		}
 		m.events = append(m.events, ev)
 		size += n
@@ -250,7 +252,8 @@ func (ws *watchStream) sendAssembled(
 ) (compacted int64, err error) {
 	r := &wholeResponse{}
 	r.add(head.sizeWithoutEvents(), head.appendWithoutEvents)
-	baseSize, heldGauge := r.size, ws.server.cfg.LargeBytes
+	baseSize := r.size
+	heldGauge := ws.server.cfg.LargeBytes
 	defer func() { heldGauge.Sub(float64(r.size - baseSize)) }()
 	compacted, err = ws.events.ReadLarge(ctx, d, ws.eachEvent(w, func(ev pbencode.Event) error {
 		n := pbencode.SizeField(ev.Size())

@@ -49,7 +49,9 @@ func serveLargePrevious(t *testing.T, cfg settings) *watchRig {
 func (w *watchRig) watchPrevious(fragment bool) {
 	w.Helper()
 	r := watchRequest("0", "1")
-	r.StartRevision, r.PrevKv, r.Fragment = 3, true, fragment
+	r.StartRevision = 3
+	r.PrevKv = true
+	r.Fragment = fragment
 	w.create(r)
 	w.expect("#0@5 created")
 	w.expectPut("0a", 3)
@@ -113,7 +115,9 @@ func TestWatchLargePreviousValues(t *testing.T) {
 		t.Run(fmt.Sprintf("at the end of a delivery, fragment=%t", fragment), func(t *testing.T) {
 			w := serveLargePrevious(t, settings{})
 			r := watchRequest("0", "01")
-			r.StartRevision, r.PrevKv, r.Fragment = 3, true, fragment
+			r.StartRevision = 3
+			r.PrevKv = true
+			r.Fragment = fragment
 			w.create(r)
 			w.expect("#0@5 created")
 			require.Equal(t, largePreviousKeys, w.expectDeletes())
@@ -179,7 +183,8 @@ func TestWatchLargePreviousValuesLive(t *testing.T) {
 		w := serveWatch(t, settings{}, watchcache.Config{MaxRevisionBytes: 1})
 		w.store.write("a=1", "b=2")
 		r := watchRequest("a", "c")
-		r.PrevKv, r.Fragment = true, fragment
+		r.PrevKv = true
+		r.Fragment = fragment
 		w.create(r)
 		w.expect("#0@2 created")
 		w.store.write("-a", "-b")
@@ -211,7 +216,8 @@ func (w *watchRig) stallOnPrevious(n int) {
 	stream, err := pb.NewWatchClient(dialStaticWindow(w.T, w.addr)).Watch(testContext(w.T))
 	require.NoError(w, err)
 	r := watchRequest("0", fmt.Sprintf("%04d", n))
-	r.StartRevision, r.PrevKv = 4, true
+	r.StartRevision = 4
+	r.PrevKv = true
 	require.NoError(w, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
 	require.Eventually(w, func() bool { return held() >= want }, 20*time.Second, time.Millisecond)
 }

@@ -58,7 +58,9 @@ func TestWatchLargeRevision(t *testing.T) {
 	for _, fragment := range []bool{false, true} {
 		for _, prev := range []bool{false, true} {
 			r := watchRequest("0", "1")
-			r.Fragment, r.PrevKv, r.StartRevision = fragment, prev, 2
+			r.Fragment = fragment
+			r.PrevKv = prev
+			r.StartRevision = 2
 			w.create(r)
 			_, _ = w.next(w.stream)
 			for rev := int64(2); rev <= 3; rev++ {
@@ -86,7 +88,8 @@ func TestWatchLargeRevision(t *testing.T) {
 	}
 	// A watch that filters out all events gets no response.
 	r := watchRequest("0", "1")
-	r.StartRevision, r.Filters = 2, []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT, pb.WatchCreateRequest_NODELETE}
+	r.StartRevision = 2
+	r.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT, pb.WatchCreateRequest_NODELETE}
 	w.create(r)
 	w.expect("#4@3 created")
 	w.requestProgress()
@@ -155,7 +158,8 @@ func (w *watchRig) watchLarge() pb.Watch_WatchClient {
 	stream, err := pb.NewWatchClient(dialStaticWindow(w.T, w.addr)).Watch(testContext(w.T))
 	require.NoError(w, err)
 	r := watchRequest("0", "1")
-	r.StartRevision, r.PrevKv = 2, true
+	r.StartRevision = 2
+	r.PrevKv = true
 	require.NoError(w, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
 	_, _ = w.next(stream)
 	return stream

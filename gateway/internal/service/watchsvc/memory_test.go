@@ -45,7 +45,11 @@ func (w *watchRig) expectRevisions(stream pb.Watch_WatchClient, from, to int64) 
 
 // A crowd that does not read gets no more than the budget, wherever its events come from. A bystander is served meanwhile.
 func TestWatchersStayWithinTheMemory(t *testing.T) {
-	const crowd, budget, historyBytes = 40, 8 << 20, 2 << 20
+	const (
+		crowd        = 40
+		budget       = 8 << 20
+		historyBytes = 2 << 20
+	)
 	// freeBytes covers a client's window, and the messages that a stream sends without a claim.
 	const freeBytes = 128 << 10
 	for _, source := range []string{"window", "store", "live"} {

@@ -41,16 +41,19 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 	size := 0
 	// m.events[revStart:] holds the events of the current revision. sizeBefore is the size of the earlier events, in
 	// bytes.
-	revStart, sizeBefore := 0, 0
+	revStart := 0
+	sizeBefore := 0
 	// heldBytes is the memory of the events so far. bytesBefore is that of the revisions before the current one.
-	heldBytes, bytesBefore := 0, 0
+	heldBytes := 0
+	bytesBefore := 0
 	for i, loaded := 0, 0; i < len(d.Events); i++ {
 		if w.prevKV && i >= loaded {
 			loaded = i + ws.server.cfg.Hub.LoadPrevious(d.Events[i:])
 		}
 		e := d.Events[i]
 		if i > 0 && e.Revision() != d.Events[i-1].Revision() {
-			revStart, sizeBefore = len(m.events), size
+			revStart = len(m.events)
+			sizeBefore = size
 			bytesBefore = heldBytes
 		}
 		ev, err := ws.prepareEvent(w, e)
@@ -68,7 +71,9 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 			if err := ws.flushEvents(w, e.Revision()-1); err != nil {
 				return err
 			}
-			m.events, size, revStart = append(m.events, current...), size-sizeBefore, 0
+			m.events = append(m.events, current...)
+			size -= sizeBefore
+			revStart = 0
 			sizeBefore = 0
 			heldBytes -= bytesBefore
 			bytesBefore = 0
@@ -80,7 +85,8 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 			if err := ws.flushAndDeliverLarge(ctx, w, large); err != nil {
 				return err
 			}
-			i, size = first+len(large.Events)-1, 0
+			i = first + len(large.Events) - 1
+			size = 0
 			heldBytes = 0
 			if ended := ws.watches[w.id] != w; ended || i == len(d.Events)-1 {
 				return nil
@@ -130,7 +136,8 @@ func (ws *watchStream) flushAndDeliverLarge(ctx context.Context, w *watch, d *wa
 // flushEvents sends the events in ws.message, with the given revision in the header.
 func (ws *watchStream) flushEvents(w *watch, revision int64) (err error) {
 	m := &ws.message
-	m.id, m.fragment = w.id, false
+	m.id = w.id
+	m.fragment = false
 	ws.server.FillHeader(&m.header, revision)
 	if w.fragment {
 		err = m.sendFragments(ws.server.cfg.FragmentBytes, ws.send)

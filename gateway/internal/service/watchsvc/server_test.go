@@ -45,7 +45,8 @@ func TestWatch(t *testing.T) {
 
 	// A watch that starts in the past receives the history, with previous values.
 	r := watchRequest("a", "\x00")
-	r.StartRevision, r.PrevKv = 2, true
+	r.StartRevision = 2
+	r.PrevKv = true
 	w.create(r)
 	w.expect("#4@5 created", "#4@5 a=1 c=1 d=1 -d(1) c=2(1)")
 	w.cancel(4)
@@ -95,7 +96,8 @@ func TestWatchFilters(t *testing.T) {
 	w := serveWatch(t, settings{}, watchcache.Config{})
 	for _, filters := range [][]pb.WatchCreateRequest_FilterType{{0}, {1}, {0, 1}, {7}} {
 		r := watchRequest("a", "")
-		r.Filters, r.PrevKv = filters, true
+		r.Filters = filters
+		r.PrevKv = true
 		w.create(r)
 	}
 	w.expect("#0@1 created", "#1@1 created", "#2@1 created", "#3@1 created")
@@ -119,7 +121,8 @@ func TestWatchCompacted(t *testing.T) {
 	w.store.compact(4)
 	from := func(rev int64) *pb.WatchCreateRequest {
 		r := watchRequest("a", "")
-		r.StartRevision, r.PrevKv = rev, true
+		r.StartRevision = rev
+		r.PrevKv = true
 		return r
 	}
 	w.create(from(3))
@@ -150,7 +153,8 @@ func TestWatchWithLargePreviousValues(t *testing.T) {
 		w.store.write(fmt.Sprintf("a%d=%s", i, value), fmt.Sprintf("b%d=%s", i, value))
 	}
 	r := watchRequest("a", "c")
-	r.StartRevision, r.PrevKv = w.store.Revision()+1, true
+	r.StartRevision = w.store.Revision() + 1
+	r.PrevKv = true
 	for i := range revisions {
 		w.store.write(fmt.Sprintf("-a%d", i), fmt.Sprintf("-b%d", i))
 	}
@@ -216,7 +220,8 @@ func TestWatchProgressNotify(t *testing.T) {
 	w.create(r)
 	w.create(watchRequest("a", ""))
 	future := watchRequest("a", "")
-	future.ProgressNotify, future.StartRevision = true, 100
+	future.ProgressNotify = true
+	future.StartRevision = 100
 	w.create(future)
 	w.expect("#0@1 created", "#1@1 created", "#2@1 created")
 	ticker := <-c.tickers
@@ -326,7 +331,8 @@ func TestWatchReadsPreviousValuesConcurrently(t *testing.T) {
 	}
 	w.store.onPrevious.Store(&hook)
 	r := watchRequest("k", "l")
-	r.StartRevision, r.PrevKv = 3, true
+	r.StartRevision = 3
+	r.PrevKv = true
 	w.create(r)
 	for i := 0; i < changes; {
 		response, err := w.stream.Recv()

@@ -40,13 +40,18 @@ func (s *watchStore) write(changes ...string) {
 		kv := &mvccpb.KeyValue{ModRevision: s.revision}
 		ev := &mvccpb.Event{Kv: kv}
 		if put {
-			kv.Key, kv.Value, kv.Version, kv.CreateRevision = []byte(key), []byte(value), 1, s.revision
+			kv.Key = []byte(key)
+			kv.Value = []byte(value)
+			kv.Version = 1
+			kv.CreateRevision = s.revision
 			if before := s.latest[key]; before != nil {
-				kv.Version, kv.CreateRevision = before.Version+1, before.CreateRevision
+				kv.Version = before.Version + 1
+				kv.CreateRevision = before.CreateRevision
 			}
 			s.latest[key] = kv
 		} else {
-			kv.Key, ev.Type = []byte(key[1:]), mvccpb.Event_DELETE
+			kv.Key = []byte(key[1:])
+			ev.Type = mvccpb.Event_DELETE
 			delete(s.latest, key[1:])
 		}
 		events = append(events, ev)
@@ -96,7 +101,8 @@ func (s *watchStore) Compacted() int64 {
 
 func (s *watchStore) Changes(_ context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error {
 	s.mu.Lock()
-	history, compacted := s.history, s.compacted
+	history := s.history
+	compacted := s.compacted
 	s.mu.Unlock()
 	if from < compacted {
 		return mvcc.ErrCompacted

@@ -313,7 +313,8 @@ func (ws *watchStream) handle(r *pb.WatchRequest) error {
 // create starts a watch, and confirms it with a response. If r has no start revision, the watch begins right after the
 // revision in that response's header.
 func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
-	key, end := r.Key, r.RangeEnd
+	key := r.Key
+	end := r.RangeEnd
 	if len(key) == 0 {
 		key = []byte{0} // An empty key means the smallest possible key.
 	}

@@ -46,7 +46,8 @@ func TestH2Spec(t *testing.T) {
 	c := &config.Config{
 		Host: address.IP.String(), Port: address.Port, Path: "/", Timeout: 5 * time.Second, MaxHeaderLen: 4000, Strict: true,
 	}
-	passed, differ := 0, 0
+	passed := 0
+	differ := 0
 	for _, group := range []*spec.TestGroup{generic.Spec(), http2.Spec(), hpack.Spec()} {
 		group.Test(c)
 		passed += group.PassedCount

@@ -40,7 +40,9 @@ func Start(name string, cmd *exec.Cmd, logPath string) (*Process, error) {
 	if cmd.Stdout != nil {
 		out = io.MultiWriter(log, cmd.Stdout)
 	}
-	cmd.Stdout, cmd.Stderr = out, out // One writer gives both streams the same descriptor, which keeps their order.
+	// One writer gives both streams the same descriptor, which keeps their order.
+	cmd.Stdout = out
+	cmd.Stderr = out
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}

@@ -23,7 +23,8 @@ type scene struct {
 
 func newScene() *scene {
 	s := &scene{History: History{Final: newFinalHistory()}, model: newModel(), watch: NewWatchLog("a watch", everything, everything, FirstRevision)}
-	s.watch.Prev, s.watch.SessionLong = true, true
+	s.watch.Prev = true
+	s.watch.SessionLong = true
 	s.watch.Open(0)
 	s.watch.record(delivery{kind: created, rev: FirstRevision - 1})
 	return s
@@ -133,7 +134,9 @@ func (s *scene) deliveryIndex(rev int64) int {
 
 // timeOut changes o into a request that timed out, so that its outcome is unknown.
 func timeOut(o *Op) *Op {
-	o.Outcome, o.Failure, o.Answer = Unknown, "deadline exceeded", Answer{}
+	o.Outcome = Unknown
+	o.Failure = "deadline exceeded"
+	o.Answer = Answer{}
 	return o
 }
 
@@ -177,7 +180,8 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 			o := timeOut(s.do(putRequest("/a")))
 			s.Ops[1] = s.do(getRequest("/a"))
 			s.Ops[2] = o
-			o.SentAt, o.ReturnedAt = 2*tick, 2*tick+1
+			o.SentAt = 2 * tick
+			o.ReturnedAt = 2*tick + 1
 		}},
 		"of unknown outcome, twice": {play: func(s *scene) {
 			timeOut(s.do(putRequest("/a")))
@@ -209,7 +213,9 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 			s.do(putRequest("/a"))
 			timeOut(s.do(putRequest("/b")))
 			o := *s.Ops[1]
-			o.ID, o.Outcome, o.Answer = 3, Answered, Answer{Rev: 3, Succeeded: true, Parts: []StepResult{{}}}
+			o.ID = 3
+			o.Outcome = Answered
+			o.Answer = Answer{Rev: 3, Succeeded: true, Parts: []StepResult{{}}}
 			o.Then = []Step{{Verb: Put, Key: "/b", Value: valueOf(3, ""), Prev: true}}
 			s.Ops = append(s.Ops, &o)
 		}, judge: "revision 3, of #3", porcupine: found},
@@ -263,13 +269,15 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 			old := s.do(getRequest("/a"))
 			s.do(putRequest("/a"))
 			o := s.do(getRequest("/a"))
-			o.Serializable, o.Answer = true, old.Answer
+			o.Serializable = true
+			o.Answer = old.Answer
 		}},
 		"a serializable read of what never was": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			s.do(putRequest("/a"))
 			o := s.do(getRequest("/a"))
-			o.Serializable, o.Rev = true, 2
+			o.Serializable = true
+			o.Rev = 2
 		}, judge: "the answer of step 0 is"},
 		"a reused revision": {play: func(s *scene) {
 			s.do(putRequest("/a"))
@@ -285,7 +293,8 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 		}, judge: "revision 2 was given twice", porcupine: found, watch: ": 1, want 2"},
 		"a split revision": {play: func(s *scene) {
 			o := s.do(Request{Txn: true, Then: []Step{{Verb: Put, Key: "/a"}, {Verb: Put, Key: "/b"}}})
-			s.Final, s.watch = newFinalHistory(), newScene().watch
+			s.Final = newFinalHistory()
+			s.watch = newScene().watch
 			s.model = newModel()
 			s.applyAndDeliver(2, []event{{Item: item{Key: "/a", Value: valueOf(o.ID, ""), Create: 2, Mod: 2, Version: 1}}}, s.now)
 			s.applyAndDeliver(3, []event{{Item: item{Key: "/b", Value: valueOf(o.ID, ""), Create: 3, Mod: 3, Version: 1}}}, s.now)
@@ -315,7 +324,8 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 		}, judge: "no request caused", porcupine: found},
 		"a write that was refused": {play: func(s *scene) {
 			o := s.do(putRequest("/a"))
-			o.Outcome, o.Failure = Refused, "connection refused"
+			o.Outcome = Refused
+			o.Failure = "connection refused"
 		}, judge: "refused: connection refused", porcupine: found},
 		"a write of another value": {play: func(s *scene) {
 			s.do(putRequest("/a"))
@@ -345,8 +355,10 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 			s.do(casRequest("/a", 3)).Guards[0].Mod = 2
 		}, judge: "revision 4, of #3", porcupine: found},
 		"an order against real time": {play: func(s *scene) {
-			a, b := s.do(putRequest("/a")), s.do(putRequest("/b"))
-			a.SentAt, a.ReturnedAt, b.SentAt, b.ReturnedAt = b.SentAt, b.ReturnedAt, a.SentAt, a.ReturnedAt
+			a := s.do(putRequest("/a"))
+			b := s.do(putRequest("/b"))
+			a.SentAt, b.SentAt = b.SentAt, a.SentAt
+			a.ReturnedAt, b.ReturnedAt = b.ReturnedAt, a.ReturnedAt
 		}, judge: "before it was sent, revision 3 was seen by", porcupine: found},
 		"a lease that outlives its end": {play: func(s *scene) {
 			l := s.do(Request{Grant: time.Hour}).Lease
@@ -373,7 +385,8 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 			l := s.do(Request{Grant: time.Hour}).Lease
 			o := s.do(Request{Then: []Step{{Verb: Put, Key: "/b", Lease: l}}})
 			s.lose(2)
-			o.Outcome, o.Failure = Refused, LeaseNotFound
+			o.Outcome = Refused
+			o.Failure = LeaseNotFound
 		}, judge: "no client had revoked"},
 
 		"an event twice": {play: func(s *scene) {
@@ -383,7 +396,8 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 		"an event twice in a response": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			d := &s.watch.deliveries[s.deliveryIndex(2)]
-			d.events, d.prev = append(d.events, d.events[0]), append(d.prev, d.prev[0])
+			d.events = append(d.events, d.events[0])
+			d.prev = append(d.prev, d.prev[0])
 		}, watch: ": 2, want 1"},
 		"an event twice, over a broken stream": {play: func(s *scene) {
 			s.do(putRequest("/a"))
@@ -413,14 +427,16 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 		"events out of order": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			s.do(putRequest("/b"))
-			a, b := s.deliveryIndex(2), s.deliveryIndex(3)
+			a := s.deliveryIndex(2)
+			b := s.deliveryIndex(3)
 			w := s.watch.deliveries
 			w[a], w[b] = w[b], w[a]
 		}, watch: ": 1, want 2"},
 		"events out of order in a response": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			s.do(putRequest("/b"))
-			a, b := s.deliveryIndex(2), s.deliveryIndex(3)
+			a := s.deliveryIndex(2)
+			b := s.deliveryIndex(3)
 			w := s.watch.deliveries
 			w[b].events = []eventHandle{w[b].events[0], w[a].events[0]}
 			w[b].prev = nil
@@ -492,9 +508,13 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 func (s *scene) split(fragment bool) {
 	i := s.deliveryIndex(2)
 	d := s.watch.deliveries[i]
-	first, second := d, d
-	first.events, first.prev, first.fragment = d.events[:1], nil, fragment
-	second.events, second.prev = d.events[1:], nil
+	first := d
+	second := d
+	first.events = d.events[:1]
+	first.prev = nil
+	first.fragment = fragment
+	second.events = d.events[1:]
+	second.prev = nil
 	s.watch.deliveries = slices.Replace(s.watch.deliveries, i, i+1, first, second)
 }
 

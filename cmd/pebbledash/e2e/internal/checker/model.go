@@ -77,7 +77,8 @@ func (o *overlay) step(s Step, rev int64) StepResult {
 		i := item{Key: s.Key, Value: s.Value, Create: rev, Mod: rev, Version: 1, Lease: s.Lease}
 		if len(before) > 0 {
 			b := before[0].Value()
-			i.Create, i.Version = b.Create, b.Version+1
+			i.Create = b.Create
+			i.Version = b.Version + 1
 		}
 		o.events = append(o.events, event{Item: i})
 		if !s.Prev {
@@ -101,7 +102,8 @@ func (o *overlay) step(s Step, rev int64) StepResult {
 func getResponse(items []ItemHandle, limit int64) StepResult {
 	r := StepResult{Items: items, Count: int64(len(items))}
 	if limit > 0 && r.Count > limit {
-		r.Items, r.More = items[:limit], true
+		r.Items = items[:limit]
+		r.More = true
 	}
 	return r
 }

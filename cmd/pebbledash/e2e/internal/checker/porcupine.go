@@ -65,7 +65,8 @@ func order(ops []*Op) []orderedOp {
 		case o.createdRev != 0: // a request of unknown outcome, or a revocation
 			ordered.rev = o.createdRev
 		case o.Outcome == Answered && !o.Serializable && o.Grant == 0 && o.Revoke == 0:
-			ordered.rev, ordered.change = o.Rev, false
+			ordered.rev = o.Rev
+			ordered.change = false
 		default:
 			continue
 		}
@@ -161,7 +162,8 @@ func storeModel(all []orderedOp, initial modelView) porcupine.Model {
 		},
 		// To shorten porcupine's search, accept requests only in the order of their revisions.
 		Step: func(state, input, _ any) (bool, any) {
-			s, o := state.(*storeState), input.(*orderedOp)
+			s := state.(*storeState)
+			o := input.(*orderedOp)
 			if o.change {
 				if o.prevRev != s.rev || s.reads != reads[s.rev] {
 					return false, nil
@@ -171,7 +173,8 @@ func storeModel(all []orderedOp, initial modelView) porcupine.Model {
 			return s.read(o)
 		},
 		Equal: func(a, b any) bool {
-			s, other := a.(*storeState), b.(*storeState)
+			s := a.(*storeState)
+			other := b.(*storeState)
 			return s.rev == other.rev && s.reads == other.reads && slices.Equal(s.items, other.items)
 		},
 		Hash: func(state any) uint64 {

@@ -58,7 +58,8 @@ func (j *watchJudge) checkDelivery(d delivery) bool {
 	}
 	switch d.kind {
 	case opened:
-		j.parts, j.prevs = nil, nil
+		j.parts = nil
+		j.prevs = nil
 		j.streamRev = 0
 		j.openedAt = d.at
 		if j.begun = d.rev != 0; j.begun {
@@ -128,9 +129,12 @@ func (j *watchJudge) checkEvents(d delivery) bool {
 		}
 		return true
 	}
-	got, prevs := j.parts, j.prevs
-	j.parts, j.prevs = nil, nil
-	from, to := got[0].Value().Mod, got[len(got)-1].Value().Mod
+	got := j.parts
+	prevs := j.prevs
+	j.parts = nil
+	j.prevs = nil
+	from := got[0].Value().Mod
+	to := got[len(got)-1].Value().Mod
 	switch {
 	case !slices.IsSortedFunc(got, func(a, b eventHandle) int { return int(a.Value().Mod - b.Value().Mod) }):
 		j.Violation("%s received events out of order at %v: revisions %d to %d", j.Name, d.at, from, to)

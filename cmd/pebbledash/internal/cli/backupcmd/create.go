@@ -58,7 +58,8 @@ those that are lost, damaged, archived, too old, or encrypted with an older key.
 			return err
 		}
 		defer func() { err = errors.Join(err, to.Close()) }()
-		to.Quick, to.MaxReuseAge = *quick, *maxReuseAge
+		to.Quick = *quick
+		to.MaxReuseAge = *maxReuseAge
 		bar := display.NewProgress(cmd.ErrOrStderr(), "backup", 0)
 		m, err := backupclient.Run(cmd.Context(), cfg, to, backupclient.Options{Full: *full, Progress: func(p backupclient.Progress) {
 			bar.Set(p.Bytes, p.Total, bytesize.Etcd(p.New)+" new")

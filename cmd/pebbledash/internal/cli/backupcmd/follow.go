@@ -37,7 +37,8 @@ repository. It also rehearses a restore on a schedule; see "backup rehearse".
 
 List all members in --endpoints. If authentication is enabled, only root may run this command.`
 	cmd.Args = subcommand.NoArguments
-	repoFlags, fs := connect.AddRepositoryFlags(cmd, environ), cmd.Flags()
+	repoFlags := connect.AddRepositoryFlags(cmd, environ)
+	fs := cmd.Flags()
 	var client connect.ClientFlags
 	client.Add(fs)
 	cfg := backupclient.FollowConfig{Clock: clock.Real{}, Retention: backup.Retention{Within: 24 * time.Hour, Hourly: 48, Daily: 7, Weekly: 4}}
@@ -115,7 +116,8 @@ func followerServer(follower *backupclient.Follower, metrics prometheus.Gatherer
 		_, _ = io.WriteString(w, "ok\n")
 	})
 	server := pages.NewServer(mux)
-	server.ReadTimeout, server.WriteTimeout = time.Minute, time.Minute
+	server.ReadTimeout = time.Minute
+	server.WriteTimeout = time.Minute
 	entrance.LimitHTTP(server)
 	return server
 }

@@ -18,7 +18,9 @@ func planeIn(ctx context.Context, restored *backup.Restored, etcdPrefix string) 
 	if err != nil {
 		return "", subcommand.UsageError{Err: err}
 	}
-	planes, root, hasKeys := route.NewPlanes(prefix), []byte(prefix.Root()), false
+	planes := route.NewPlanes(prefix)
+	root := []byte(prefix.Root())
+	hasKeys := false
 	err = restored.Keys(ctx, mvcc.SpanOf([]byte("/"), []byte(route.PathEnd("/"))), func(key []byte) bool {
 		planes.Observe(key)
 		hasKeys = hasKeys || bytes.HasPrefix(key, root)

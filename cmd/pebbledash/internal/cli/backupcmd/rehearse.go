@@ -18,7 +18,8 @@ its metrics and for the console.
 "backup follow" rehearses by itself, unless its key can only write. In that case run this command
 on a schedule, on a machine that has the private key.`
 	cmd.Args = subcommand.NoArguments
-	repoFlags, scratch := connect.AddRepositoryFlags(cmd, environ), scratchFlag(cmd)
+	repoFlags := connect.AddRepositoryFlags(cmd, environ)
+	scratch := scratchFlag(cmd)
 	line := cmd.Flags().String("line", "", "Backup line to rehearse, if several clusters have written to the repository.")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return repoFlags.ReadData(cmd.Context(), func(_ *backup.Repository, c *backup.Catalog) error {

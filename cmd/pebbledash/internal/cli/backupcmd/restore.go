@@ -51,7 +51,8 @@ With --to-snapshot, it writes the moment as a snapshot file that etcd can restor
 
 If a file is lost, damaged or archived, the command uses other backups and changes that lead to
 the same moment. If there are none, it names the nearest moments that can be restored.`
-	repoFlags, fs := connect.AddRepositoryFlags(cmd, environ), cmd.Flags()
+	repoFlags := connect.AddRepositoryFlags(cmd, environ)
+	fs := cmd.Flags()
 	f := backupRestoreFlags{restoreFlags: restoreFlags{version: version}, scratch: scratchFlag(cmd)}
 	f.add(fs)
 	fs.StringVar(&f.at, "at", "", "Moment: "+historyclient.MomentHelp+". \"now\" means the newest moment in the repository.")

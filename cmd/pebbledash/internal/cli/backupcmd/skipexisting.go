@@ -21,7 +21,8 @@ const RestoringSuffix = ".restoring"
 
 // AddSkipExisting adds --skip-existing, which makes a restore command safe to run before every start of the member.
 func AddSkipExisting(cmd *cobra.Command) {
-	flags, restore := cmd.Flags(), cmd.RunE
+	flags := cmd.Flags()
+	restore := cmd.RunE
 	skip := flags.Bool("skip-existing", false,
 		"Do nothing if --data-dir already holds a member's data; useful in an init container. Otherwise restore into "+
 			"the temporary directory ${data-dir}"+RestoringSuffix+" "+

@@ -51,7 +51,8 @@ same hash as the next backup.
 
 With --against-cluster, it restores only the newest revision in the repository, and compares its
 hash with the running cluster's hash. The cluster must not have compacted that revision yet.`
-	repoFlags, scratch := connect.AddRepositoryFlags(cmd, environ), scratchFlag(cmd)
+	repoFlags := connect.AddRepositoryFlags(cmd, environ)
+	scratch := scratchFlag(cmd)
 	live := cmd.Flags().Bool("against-cluster", false, "Compare the newest revision in the repository with the running "+
 		"cluster at --endpoints.")
 	var client connect.ClientFlags
@@ -98,7 +99,8 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 		}
 		ids[i] = p.Backup.ID
 	}
-	checks, total := c.Checks(ids), int64(0)
+	checks := c.Checks(ids)
+	total := int64(0)
 	for _, check := range checks {
 		total += check.Plan.Bytes()
 	}

@@ -91,7 +91,8 @@ func (f *ClientFlags) Config(cmd *cobra.Command, environ []string) (dial.Config,
 	if cfg.TLS, err = f.TLS(); err != nil {
 		return cfg, err
 	}
-	cfg.User, cfg.Password = f.user, f.password
+	cfg.User = f.user
+	cfg.Password = f.password
 	if f.user == "" || f.password != "" {
 		return cfg, nil
 	}
@@ -132,7 +133,8 @@ func (f *ClientFlags) TLS() (*tls.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.ServerName, cfg.InsecureSkipVerify = f.serverName, f.insecureSkipTLSVerify
+	cfg.ServerName = f.serverName
+	cfg.InsecureSkipVerify = f.insecureSkipTLSVerify
 	return cfg, nil
 }
 
@@ -146,7 +148,8 @@ func (f *ClientFlags) DefaultTo(cmd *cobra.Command, c *options.CompletedConfig, 
 	}
 	f.caCert = cmp.Or(f.caCert, m.HostPath(c.TLS.TrustedCAFile))
 	if f.cert == "" && f.key == "" {
-		f.cert, f.key = m.HostPath(cmp.Or(c.TLS.DialCertFile, c.TLS.CertFile)), m.HostPath(cmp.Or(c.TLS.DialKeyFile, c.TLS.KeyFile))
+		f.cert = m.HostPath(cmp.Or(c.TLS.DialCertFile, c.TLS.CertFile))
+		f.key = m.HostPath(cmp.Or(c.TLS.DialKeyFile, c.TLS.KeyFile))
 	}
 }
 

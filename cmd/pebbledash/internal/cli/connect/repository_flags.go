@@ -29,7 +29,8 @@ type RepositoryFlags struct {
 
 // AddRepositoryFlags registers the flags with cmd.
 func AddRepositoryFlags(cmd *cobra.Command, environ []string) *RepositoryFlags {
-	f, fs := &RepositoryFlags{environ: environ}, cmd.Flags()
+	f := &RepositoryFlags{environ: environ}
+	fs := cmd.Flags()
 	fs.StringVar(&f.Location, "repository", "", "Directory, or s3://bucket/prefix. Required. [$PEBBLEDASH_REPOSITORY]")
 	fs.StringVar(&f.keyFile, "encryption-key-file", "", "File with the repository's encryption key, in the format of "+
 		"the age tool; see \"backup keygen\". [$PEBBLEDASH_ENCRYPTION_KEY_FILE]")

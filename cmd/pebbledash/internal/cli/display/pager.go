@@ -107,7 +107,9 @@ func page(cmd *cobra.Command, shellCommand string, environ []string, text io.Rea
 	pager := exec.CommandContext(cmd.Context(), "/bin/sh", "-c", shellCommand)
 	// Send SIGTERM instead of SIGKILL, so that the pager can restore the terminal.
 	pager.Cancel = func() error { return pager.Process.Signal(syscall.SIGTERM) }
-	pager.Env, pager.Stdout, pager.Stderr = environ, terminal.Raw(cmd.OutOrStdout()), terminal.Raw(cmd.ErrOrStderr())
+	pager.Env = environ
+	pager.Stdout = terminal.Raw(cmd.OutOrStdout())
+	pager.Stderr = terminal.Raw(cmd.ErrOrStderr())
 	pager.Stdin = text
 	if err := pager.Start(); err != nil {
 		return fmt.Errorf("pager: %w", err)

@@ -72,7 +72,9 @@ func (l *LiveLine) Show(now time.Time, fraction float64, text string) {
 		text += " "
 	}
 	_, _ = fmt.Fprintf(terminal.Raw(l.Out), "%s%s\x1b[K", l.rewind(), text)
-	l.drawn, l.extraRows, l.columns = true, (utf8.RuneCountInString(text)-1)/columns, columns
+	l.drawn = true
+	l.extraRows = (utf8.RuneCountInString(text) - 1) / columns
+	l.columns = columns
 }
 
 // rewind returns a control sequence that moves the cursor to the start of the line. If the line has wrapped, the
@@ -139,7 +141,9 @@ func NewProgress(out io.Writer, label string, total int64) *Progress {
 
 // Set records the progress, and redraws the line if an update is due. The note is shown after the numbers.
 func (p *Progress) Set(done, total int64, note string) {
-	p.done, p.total, p.note = done, total, note
+	p.done = done
+	p.total = total
+	p.note = note
 	if now := time.Now(); p.Line.Due(now) {
 		p.show(now)
 	}
@@ -151,7 +155,8 @@ func (p *Progress) Add(n int64) { p.Set(p.done+n, p.total, p.note) }
 func (p *Progress) show(now time.Time) {
 	seconds := max(now.Sub(p.began).Seconds(), 0.001)
 	rate := bytesize.Etcd(int64(float64(p.done) / seconds))
-	share, text := -1.0, fmt.Sprintf("%s: %s/s", p.label, rate)
+	share := -1.0
+	text := fmt.Sprintf("%s: %s/s", p.label, rate)
 	if p.total > 0 {
 		share = min(1, float64(p.done)/float64(p.total))
 		text = fmt.Sprintf("%s: %3.0f%% %s of %s, %s/s", p.label, 100*share, bytesize.Etcd(p.done), bytesize.Etcd(p.total), rate)

@@ -47,7 +47,8 @@ func (f *historyFlags) applyCommand(args ...string) string {
 // namespaceDeletion returns the revision at which the deletion of a namespace began, or 0. It considers only the
 // namespace of that name that existed at the undo's moment, and also returns the revision of that moment.
 func (u *undoRun) namespaceDeletion(name string) (began, moment int64, err error) {
-	t, created := objectKeyTarget(u.flags.prefix, u.flags.prefix.Root()+"namespaces/"+name), int64(0)
+	t := objectKeyTarget(u.flags.prefix, u.flags.prefix.Root()+"namespaces/"+name)
+	created := int64(0)
 	reader := *u.history
 	reader.to = reader.from
 	err = reader.versions(t, func(v *historypb.Version) error {
@@ -55,7 +56,8 @@ func (u *undoRun) namespaceDeletion(name string) (began, moment int64, err error
 		return nil
 	})
 	if moment = reader.head.GetFrom(); err == nil && created > 0 {
-		reader.from, reader.to = nil, nil
+		reader.from = nil
+		reader.to = nil
 		err = reader.versions(t, func(v *historypb.Version) error {
 			if obj, _ := decodeVersion(v); began == 0 && v.CreateRevision == created && obj != nil && obj.GetDeletionTimestamp() != nil {
 				began = v.Revision

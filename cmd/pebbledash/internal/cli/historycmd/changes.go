@@ -88,7 +88,8 @@ objects that went with it and the command that undoes it.`
 		}
 		hr.onlyChanged = true
 		var all []*historyclient.Record
-		numHidden, unreadable := 0, 0
+		numHidden := 0
+		unreadable := 0
 		before := historyclient.Describer{Prefix: f.prefix, Excerpt: display.Shorten}
 		_, err = hr.distinctVersions(targets, func(t target, v *historypb.Version) error {
 			if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
@@ -111,7 +112,8 @@ objects that went with it and the command that undoes it.`
 			return err
 		}
 		slices.SortStableFunc(all, func(a, b *historyclient.Record) int { return cmp.Compare(a.Revision, b.Revision) })
-		actions, total := historyclient.Actions(f.prefix, all), len(all)
+		actions := historyclient.Actions(f.prefix, all)
+		total := len(all)
 		if all = historyclient.FilterBy(*by, all); len(all) == 0 && total > 0 {
 			return fmt.Errorf("none of the %d changes names %q; users are known only with kube-apiserver's audit webhook", total, *by)
 		}

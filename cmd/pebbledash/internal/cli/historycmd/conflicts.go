@@ -37,7 +37,8 @@ func (f *historyFlags) checkScope(targets []target) error {
 	hasNamespace := f.set.Changed("namespace") && f.namespace != ""
 	isNamespaceUsed := slices.ContainsFunc(targets, func(t target) bool { return t.namespaceIn(f.prefix) == f.namespace })
 	for _, t := range targets {
-		key, namespace := display.Printable([]byte(t.key)), t.namespaceIn(f.prefix)
+		key := display.Printable([]byte(t.key))
+		namespace := t.namespaceIn(f.prefix)
 		// As in kubectl, a resource without namespaces may stand beside --namespace. To write, it needs a name.
 		mayStandBeside := t.resource != "" && t.kubeNamespace == "" && (!f.isWriting || (t.end == "" && isNamespaceUsed))
 		switch {

@@ -71,7 +71,8 @@ not the data itself.
 					return nil
 				}
 				err := show()
-				first, last = v, v
+				first = v
+				last = v
 				return err
 			})
 			if err != nil {

@@ -16,8 +16,13 @@ import (
 //
 // If it finds no key, it may return a hint for the user about how far back the history reaches.
 func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
-	reader, errFound := *hr, errors.New("found")
-	reader.from, reader.to, reader.onlyChanged, reader.withAuthors, reader.decrypter = nil, nil, false, false, nil
+	reader := *hr
+	errFound := errors.New("found")
+	reader.from = nil
+	reader.to = nil
+	reader.onlyChanged = false
+	reader.withAuthors = false
+	reader.decrypter = nil
 	err = reader.versions(t, func(*historypb.Version) error { return errFound })
 	if errors.Is(err, errFound) || isForbidden(err) {
 		return true, "", nil
@@ -74,7 +79,8 @@ func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 		if ok, hint, err := hr.mayExist(t); err != nil {
 			return err
 		} else if !ok {
-			missing, lastHint = append(missing, t.String()), hint
+			missing = append(missing, t.String())
+			lastHint = hint
 		}
 	}
 	if len(missing) == len(targets) {

@@ -144,7 +144,8 @@ func writeFound(out io.Writer, all []*searchpb.Object, format string) error {
 	}
 	for _, o := range all {
 		var created time.Time
-		age, name := "-", o.Resource+"/"+o.Name
+		age := "-"
+		name := o.Resource + "/" + o.Name
 		if o.Created != 0 {
 			created = time.UnixMilli(o.Created).UTC()
 			age = duration.HumanDuration(time.Since(created))

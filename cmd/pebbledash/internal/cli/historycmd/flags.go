@@ -62,7 +62,9 @@ func (f *historyFlags) addForKeys(cmd *cobra.Command, environ []string) {
 // addForMembers adds the flags for a command that needs a quorum, and cannot go through kube-apiserver.
 func (f *historyFlags) addForMembers(cmd *cobra.Command, environ []string) {
 	fs := cmd.Flags()
-	f.environ, f.set, f.consistency = environ, fs, "l"
+	f.environ = environ
+	f.set = fs
+	f.consistency = "l"
 	fs.StringVarP(&f.namespace, "namespace", "n", "", "Namespace of the objects. Defaults to \"default\" if you name "+
 		"objects or resources as arguments.")
 	AddPrefixFlag(fs, &f.etcdPrefix, "Needed only to choose among several control planes.")
@@ -156,7 +158,8 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 // namesOf returns the object names in kubectl-style arguments, such as "web" and "db" in "pods web db". It rejects
 // ambiguous arguments such as "deployment ingress", where the name is also a built-in resource type.
 func namesOf(args []string) ([]string, error) {
-	resource, names := args[0], args[1:]
+	resource := args[0]
+	names := args[1:]
 	if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/,") }) {
 		return nil, nil
 	}
@@ -224,7 +227,8 @@ func (f *historyFlags) target(path string, scope objects.Scope, name string) tar
 		if name != "" {
 			t = keyTarget(key + name)
 		}
-		t.kubeNamespace, t.object = namespace, name
+		t.kubeNamespace = namespace
+		t.object = name
 		return t
 	}
 	namespace := cmp.Or(f.namespace, "default")
@@ -234,7 +238,8 @@ func (f *historyFlags) target(path string, scope objects.Scope, name string) tar
 	case scope == objects.Namespaced:
 		return in(namespace)
 	}
-	t, fallback := in(namespace), in("")
+	t := in(namespace)
+	fallback := in("")
 	fallback.shallow = true
 	t.fallback = &fallback
 	return t

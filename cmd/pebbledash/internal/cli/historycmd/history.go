@@ -49,7 +49,8 @@ func NewHistory(environ []string) *cobra.Command {
 The commands below query a running member. To read a stopped member instead, pass its data directory
 and a key: this prints every stored version of that key.`
 	d.AddFlag(cmd.Flags())
-	args, run := cmd.Args, cmd.RunE
+	args := cmd.Args
+	run := cmd.RunE
 	cmd.Args = func(cmd *cobra.Command, cmdArgs []string) error {
 		if len(cmdArgs) == 0 {
 			return nil

@@ -93,7 +93,8 @@ func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, err
 		return nil, err
 	}
 	config = rest.CopyConfig(config)
-	config.GroupVersion, config.APIPath = &v1alpha1.GroupVersion, "/apis"
+	config.GroupVersion = &v1alpha1.GroupVersion
+	config.APIPath = "/apis"
 	config.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
 	client, err := rest.RESTClientFor(config)
 	return &kubeHistory{client: client, params: runtime.NewParameterCodec(scheme), prefix: prefix}, err

@@ -94,7 +94,8 @@ func TestHistoryShrinksBetweenPages(t *testing.T) {
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		page := v1alpha1.ObjectVersionList{History: v1alpha1.HistoryRange{From: 5, To: 5, Since: 9}}
 		if !r.URL.Query().Has("continue") {
-			page.History.Since, page.Continue = 2, "more"
+			page.History.Since = 2
+			page.Continue = "more"
 		}
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(page)

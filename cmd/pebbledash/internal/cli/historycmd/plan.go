@@ -69,13 +69,16 @@ const persistentVolumesResource = "persistentvolumes"
 func (u *undoRun) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 	bar := display.NewObjectBar(u.cmd.ErrOrStderr())
 	defer bar.Erase()
-	plan, read, existed := undo.NewPlan(u.config), 0, false
+	plan := undo.NewPlan(u.config)
+	read := 0
+	existed := false
 	u.history.to = nil // Read up to the present.
 	for _, t := range u.targets {
 		before := read
 		err := u.history.changes(prefix, t, func(c *undo.Change) {
 			plan.Add(c, t.specificity())
-			read, existed = read+1, existed || c.Existed
+			read++
+			existed = existed || c.Existed
 			bar.Set("reading the history", read, 0)
 		})
 		if err != nil {
@@ -96,8 +99,10 @@ func (u *undoRun) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 // checkSelection returns an error if the user's arguments and label selector match no object at the requested moment.
 // Without this check, a user who made a typo would be told that there is nothing to undo.
 func (u *undoRun) checkSelection() error {
-	reader, found := *u.history, errors.New("found")
-	reader.to, reader.onlyChanged = reader.from, false
+	reader := *u.history
+	found := errors.New("found")
+	reader.to = reader.from
+	reader.onlyChanged = false
 	for _, t := range u.targets {
 		err := reader.versions(t, func(v *historypb.Version) error {
 			if obj, _ := decodeVersion(v); matches(u.config.Selector, obj) {
@@ -121,7 +126,8 @@ func (u *undoRun) checkCluster(prefix route.Prefix) error {
 	// The UID of the kube-system namespace identifies a cluster.
 	namespaces := corev1.SchemeGroupVersion.WithResource("namespaces")
 	live, err := u.config.Client.Resource(namespaces).Get(u.cmd.Context(), metav1.NamespaceSystem, metav1.GetOptions{})
-	isSame, doubt := false, "is missing; check --endpoints and --etcd-prefix"
+	isSame := false
+	doubt := "is missing; check --endpoints and --etcd-prefix"
 	if err == nil {
 		reader := *u.history
 		err = reader.versions(keyTarget(prefix.Join("namespaces/"+metav1.NamespaceSystem)), func(v *historypb.Version) error {

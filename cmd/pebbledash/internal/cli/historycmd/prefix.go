@@ -42,7 +42,8 @@ func (f *historyFlags) askPrefix(hr *historyReader, notes io.Writer, targets []t
 	}
 	configured, all, err := listPlanes(hr.ctx, hr.conn)
 	if status.Code(err) == codes.Unimplemented {
-		configured, err = given, nil
+		configured = given
+		err = nil
 	}
 	if err != nil {
 		return "", connect.MemberError{Err: err}

@@ -172,7 +172,8 @@ func (p *purgeRun) await(client historypb.PurgeClient, number int64) error {
 		for _, m := range progress.Members {
 			outcome := "erased"
 			if m.Finished < number {
-				outcome, err = "NOT ERASED: "+m.Problem, errors.New("some members still have the values; see above")
+				outcome = "NOT ERASED: " + m.Problem
+				err = errors.New("some members still have the values; see above")
 			}
 			fmt.Fprintln(p.cmd.OutOrStdout(), terminal.EscapeLine("member "+m.Name+": "+outcome))
 		}

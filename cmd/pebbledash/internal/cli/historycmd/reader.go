@@ -82,7 +82,8 @@ func isForbidden(err error) bool {
 // at some time between hr.from and now.
 func (hr *historyReader) definitions(f *historyFlags, name string) (found []objects.CustomResource, err error) {
 	reader := *hr // The search needs a different time range, so use a copy of the reader.
-	reader.to, reader.onlyChanged = nil, false
+	reader.to = nil
+	reader.onlyChanged = false
 	readDefinition := func(definition string) error {
 		crdTargets, err := f.objects("customresourcedefinitions", []string{definition})
 		if err != nil {
@@ -200,7 +201,8 @@ func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error)
 // same period.
 func (hr *historyReader) pinRevisions(h *historypb.Head) {
 	if hr.head != nil {
-		h.Since, h.SinceTime = max(h.Since, hr.head.Since), max(h.SinceTime, hr.head.SinceTime)
+		h.Since = max(h.Since, hr.head.Since)
+		h.SinceTime = max(h.SinceTime, hr.head.SinceTime)
 		h.NotKept = slices.Compact(slices.Sorted(slices.Values(append(h.NotKept, hr.head.NotKept...))))
 	}
 	hr.head = h

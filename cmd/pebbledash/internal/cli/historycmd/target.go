@@ -44,7 +44,9 @@ func prefixTarget(path string) target {
 // namespaceTarget selects everything in a namespace, or all objects if namespace is "".
 func namespaceTarget(prefix route.Prefix, namespace string) target {
 	t := prefixTarget(prefix.Root())
-	t.namespace, t.kubeNamespace, t.explicit = namespace, namespace, false
+	t.namespace = namespace
+	t.kubeNamespace = namespace
+	t.explicit = false
 	return t
 }
 
@@ -66,7 +68,8 @@ func objectKeyTarget(prefix route.Prefix, key string) target {
 	t := keyTarget(key)
 	if ref := search.ObjectRefOf(prefix, []byte(key)); ref.Path != nil {
 		t.resource = search.ResourceName(prefix, string(ref.Path))
-		t.kubeNamespace, t.object = string(ref.Namespace), string(ref.Name)
+		t.kubeNamespace = string(ref.Namespace)
+		t.object = string(ref.Name)
 	}
 	return t
 }

@@ -41,9 +41,11 @@ func (u *undoRun) show(out io.Writer, plan *undo.Plan) error {
 	table := display.NewTableWriter(out)
 	table.Row("PLAN", "OBJECT", "REASON")
 	for _, s := range plan.Steps {
-		action, reason := s.Action.String(), terminal.EscapeLine(s.Reason)
+		action := s.Action.String()
+		reason := terminal.EscapeLine(s.Reason)
 		if s.Risk != "" {
-			action, reason = action+" !", reason+"; CANNOT BE UNDONE: "+s.Risk
+			action += " !"
+			reason = reason + "; CANNOT BE UNDONE: " + s.Risk
 		}
 		if coloured && (s.Risk != "" || s.Action == undo.Refuse) {
 			reason = display.Colour(reason, display.Red)
@@ -62,7 +64,8 @@ func (u *undoRun) show(out io.Writer, plan *undo.Plan) error {
 		if s.Risk != "" {
 			risks++
 		}
-		name, now := nameOf(s.Ref), "now"
+		name := nameOf(s.Ref)
+		now := "now"
 		if s.Before == nil {
 			now = "does not exist"
 		}
@@ -99,7 +102,9 @@ func (u *undoRun) do(plan *undo.Plan) error {
 	}
 	bar := display.NewObjectBar(stderr)
 	defer bar.Erase()
-	done, total, failed := 0, plan.Count(undo.Create, undo.Update), 0
+	done := 0
+	total := plan.Count(undo.Create, undo.Update)
+	failed := 0
 	err := plan.Do(u.cmd.Context(), func(s *undo.Step, err error) {
 		bar.Erase()
 		switch {

@@ -49,7 +49,9 @@ start again. The old files go to member/stray/. The revision jumps, so that clie
 		if !*inPlace {
 			return salvage(cmd.Context(), args[0], options.SeparateWALDir(args[0], cfg.WALDir), args[1], report)
 		}
-		cfg.DataDir, cfg.WALDir, cfg.Report = args[0], options.SeparateWALDir(args[0], cfg.WALDir), report.add
+		cfg.DataDir = args[0]
+		cfg.WALDir = options.SeparateWALDir(args[0], cfg.WALDir)
+		cfg.Report = report.add
 		cfg.Version = version
 		revision, aside, err := inspect.SalvageInPlace(cmd.Context(), cfg)
 		if err != nil {

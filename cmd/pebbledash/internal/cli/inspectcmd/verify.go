@@ -31,7 +31,8 @@ The exit code is 1 if anything is damaged, or could not be checked.`
 }
 
 func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) error {
-	damaged, unfinished := 0, false
+	damaged := 0
+	unfinished := false
 	damageByGroup := map[string]int{}
 	var failed error
 	line := func(format string, args ...any) {
@@ -55,7 +56,8 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 		if v.Damaged > 0 {
 			state = "damaged"
 		} else if v.PartlyApplied {
-			state, unfinished = "not checked", true
+			state = "not checked"
+			unfinished = true
 		}
 		line("group %s: %d keys, %d versions, %d bytes at revision %d; log entries %d to %d (%d not applied); status: %s",
 			v.Name, v.Rows.Keys, v.Rows.Versions, v.Rows.Bytes, v.Revision, v.First, v.Last, v.Unapplied(), state)
