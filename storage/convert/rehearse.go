@@ -77,10 +77,11 @@ func tryMove(path, parent string) error {
 	probe, err := os.MkdirTemp(parent, probeName)
 	if err == nil {
 		filler := filepath.Join(probe, probeName)
+		// A leftover does no harm.
 		defer func() {
 			_ = syscall.Rmdir(filler)
 			_ = syscall.Rmdir(probe)
-		}() // A leftover does no harm.
+		}()
 		err = os.Mkdir(filler, 0o700)
 	}
 	if err != nil {

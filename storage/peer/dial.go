@@ -155,9 +155,8 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	network := "tcp"
 	address := u.Host
 	if u.Scheme == "unix" || u.Scheme == "unixs" {
-		// the same path that the listener uses
 		network = "unix"
-		address = u.Host + u.Path
+		address = u.Host + u.Path // the same path that the listener uses
 	}
 	secure := isSecure(u)
 	switch {

@@ -31,8 +31,8 @@ func (kh *History) revisionAt(at Moment, fallback, head int64) (int64, error) {
 	case at.Time.IsZero():
 		return fallback, nil
 	}
-	// A store without writes needs no timestamps: the answer is head.
 	rev := head
+	// A store without writes needs no timestamps: the answer is head.
 	known := head <= 1
 	for _, r := range kh.replicas.All {
 		// Find this group's first write after at.Time. The revision that we want must be older than that write.

@@ -131,9 +131,8 @@ func (s *Server) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePas
 	var hashErr error
 	if r.Password == "" {
 		if hash, hashErr = base64.StdEncoding.DecodeString(r.HashedPassword); hashErr != nil {
-			// etcd returns the same error.
 			hash = nil
-			hashErr = auth.ErrNoPasswordUser
+			hashErr = auth.ErrNoPasswordUser // etcd returns the same error.
 		}
 	} else {
 		var err error
