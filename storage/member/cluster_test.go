@@ -928,10 +928,11 @@ func testPromoteWithSpreadLeaders(t *testing.T) {
 	require.NoError(t, err)
 	_, err = c.nodes[0].MemberPromote(t.Context(), info.ID)
 	require.ErrorIs(t, err, member.ErrLearnerNotReady)
+	// No leader must move after the learner is ready, because a new one does not know its progress at first.
 	c.eventually(func() bool {
 		leaders := c.nodes[0].GroupLeaders()
 		slices.Sort(leaders)
-		return leaders[0] != 0 && len(slices.Compact(leaders)) == 3
+		return leaders[0] != 0 && len(slices.Compact(leaders)) == 3 && c.nodes[0].LeadersArePlaced()
 	}, "the leaders are not spread over the members")
 	c.open(added)
 	_, err = c.nodes[1].MemberPromote(t.Context(), info.ID)
