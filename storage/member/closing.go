@@ -98,7 +98,7 @@ func (m *Member) awaitClosed(closed *engine.Task) error {
 }
 
 // close waits until no goroutine uses the databases, and then closes them.
-// REQUIRES: stop was called.
+// REQUIRES: m.env.Stop was called.
 func (m *Member) close() error {
 	if m.network != nil {
 		m.network.Close()
@@ -138,5 +138,5 @@ func (m *Member) closeFiles() error {
 
 // waitForTask waits until t has finished, or until abortTimeout has passed.
 func (m *Member) waitForTask(t *engine.Task) {
-	_ = m.env.Await(context.Background(), t.Done(), abortTimeout) // The context never ends, so await cannot fail.
+	_ = m.env.Await(context.Background(), t.Done(), abortTimeout) // The context never ends, so Await cannot fail.
 }

@@ -29,7 +29,7 @@ import (
 // Member is one running member. All methods may be called concurrently.
 //
 // A Member consists of parts, each with its own state and locks. Only Member refers to all of them. Open builds each part
-// once, from earlier ones (parts.go). After a failed Open, the later ones are nil.
+// once, from earlier ones (open.go, parts.go). After a failed Open, the later ones are nil.
 type Member struct {
 	cfg     Config
 	env     *node.Env

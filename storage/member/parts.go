@@ -29,8 +29,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
-// This file builds the parts, in the order of [Member.start]. A part gets only earlier parts. Calls in the other direction
-// come from the groups and the peers, through observer.go and handler.go, and begin once all parts exist.
+// This file builds the parts on the open data, in the order of [Member.start]. A part gets only earlier parts. Calls in the
+// other direction go through callbacks of Member (observer.go, handler.go, guarded.go), and begin once all parts exist.
 
 // loadLocalParts builds the parts that follow this member's state, and call no other member.
 func (m *Member) loadLocalParts() (err error) {

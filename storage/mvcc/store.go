@@ -161,8 +161,8 @@ func (s *Store) DeferCompactions() (decided int64) {
 	return s.decidedCompaction
 }
 
-// DecidedCompaction returns the revision of the last compaction in the log. Only the applying goroutine may
-// call it.
+// DecidedCompaction returns the revision of the last compaction in the log. Once entries are applied, only the
+// applying goroutine may call it.
 func (s *Store) DecidedCompaction() int64 { return s.decidedCompaction }
 
 // Compact puts a compaction at rev into effect: reads below rev are refused, and Scrub may delete the freed versions.

@@ -121,7 +121,7 @@ func (fm *Tracker) ceiling() group.Formats {
 	return fm.dir.Formats()
 }
 
-// Serve handles the sequencer's request about formats. If the payload announces a new format level, serve records it in
+// Serve handles the sequencer's request about formats. If the payload announces a new format level, Serve records it in
 // the data directory. The reply is this member's ceiling, and then the newest level that it can read.
 func (fm *Tracker) Serve(payload []byte) ([]byte, error) {
 	newLevel, n := binary.Uvarint(payload)

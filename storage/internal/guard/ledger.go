@@ -34,7 +34,7 @@ func NewLedger(env *node.Env, dir *datadir.Dir, record datadir.Record) *Ledger {
 // current returns the record, which the caller must not modify.
 func (l *Ledger) current() *datadir.Record { return l.record.Load() }
 
-// update durably changes the record, unless this process has stored a verdict and the change is none.
+// update durably changes the record, unless that would overwrite this process's verdict with something else.
 func (l *Ledger) update(isVerdict bool, change func(*datadir.Record)) error {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
