@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// Member is what the guards need of the parts above them.
+// Member gives the guards access to the parts above them.
 type Member interface {
 	// Cluster returns what the member knows about its cluster, except for the format level.
 	Cluster() identity.Cluster
@@ -35,7 +35,7 @@ type Member interface {
 	CopyProgress() string
 }
 
-// Config is what the guards are built from.
+// Config is shared by the guards.
 type Config struct {
 	Member Member
 	Ledger *Ledger

@@ -22,7 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Data is what a member has before it builds its parts.
+// Data holds the open data of a member, without its other parts.
 type Data struct {
 	Env      *node.Env
 	Dir      *datadir.Dir
