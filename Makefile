@@ -87,7 +87,8 @@ clean: ## remove ./bin and ./dist; the data stays
 
 PACKAGES := ./storage/member ./gateway ./storage/... ./gateway/... ./pkg/... ./cmd/pebbledash/app/... ./cmd/pebbledash/internal/...
 # "make test" must take no longer than the first "make run". So it has only the packages that every write and watch needs.
-MAIN_PACKAGES := ./storage/{mvcc,sequencer,revline,keyspace,evaluate,lease,raftlog} ./gateway/{watchcache,admission}
+MAIN_PACKAGES := ./storage/{mvcc,group,sequencer,revline,keyspace,evaluate,lease,raftlog} \
+	./gateway{,/watchcache,/admission,/internal/service/watchsvc}
 SHORT = $(TEST) -short -p 4 -parallel 4 -timeout 30m $(E2E)
 test: build-dev ## etcd's API on one member and on three, and the short tests of the main packages
 	$(SHORT) $(MAIN_PACKAGES)
