@@ -56,7 +56,10 @@ func (r *runner) reportStart(ctx context.Context, env *Env) (stop func()) {
 	var reporting sync.WaitGroup
 	reporting.Go(func() {
 		defer ticker.Stop()
-		for hasReported := false; ; {
+		hasReported := false
+		// A service manager that stays deaf is logged only once.
+		logger := env.Logger
+		for {
 			select {
 			case <-ctx.Done():
 				if hasReported {
@@ -71,10 +74,11 @@ func (r *runner) reportStart(ctx context.Context, env *Env) (stop func()) {
 			if status.isWorking {
 				state = fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\n%s", startExtension.Microseconds(), state)
 			}
-			if !r.notify(env.Logger, state) {
-				return
+			if r.notify(logger, state) {
+				hasReported = true
+			} else {
+				logger = slog.New(slog.DiscardHandler)
 			}
-			hasReported = true
 		}
 	})
 	return func() {

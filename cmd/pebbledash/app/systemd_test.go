@@ -1,7 +1,10 @@
 package app
 
 import (
+	"os"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -18,6 +21,24 @@ func TestStartIsReported(t *testing.T) {
 	close(r.server.ready)
 	require.Equal(t, "READY=1", r.nextNotification(t))
 	require.Equal(t, "STATUS=", r.nextNotification(t))
+	r.cancel()
+	require.NoError(t, <-r.done)
+}
+
+// The socket is missing for a moment while systemd executes itself anew. A long repair needs the later extensions.
+func TestReportsGoOnAfterFailure(t *testing.T) {
+	r := startServer(t, testConfig(t))
+	r.server.env.describeStart(func() startStatus { return startStatus{text: "copying", isWorking: true} })
+	socket := r.notify.LocalAddr().String()
+	require.NoError(t, os.Rename(socket, socket+".away"))
+	r.clock.Advance(reportInterval)
+	hasFailed := func() bool { return strings.Contains(r.log.String(), "cannot notify the service manager") }
+	require.Eventually(t, hasFailed, time.Minute, time.Millisecond)
+
+	require.NoError(t, os.Rename(socket+".away", socket))
+	r.clock.Advance(reportInterval)
+	require.NoError(t, r.notify.SetReadDeadline(time.Now().Add(time.Minute)))
+	require.Contains(t, r.nextNotification(t), "EXTEND_TIMEOUT_USEC=")
 	r.cancel()
 	require.NoError(t, <-r.done)
 }
