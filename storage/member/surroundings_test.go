@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
@@ -145,6 +146,20 @@ func testCopyDoesNotReadLogOfOriginal(t *testing.T) {
 	}
 	require.ErrorContains(t, verify(""), "was last used by /data/member")
 	require.NoError(t, verify("/wal"))
+
+	// Only the file DATADIR tells the two apart.
+	unreadable := engine.WrapFaulty(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Path == "/wal/DATADIR" {
+			return errorfs.ErrInjected
+		}
+		return nil
+	}))
+	var report string
+	cfg := inspect.SalvageConfig{Dir: "/copy/data", Scratch: "/scratch", FS: unreadable}
+	cfg.Report = func(kind inspect.Finding, text string) { report += string(kind) + ": " + text + "\n" }
+	_, err := inspect.Salvage(t.Context(), cfg, io.Discard)
+	require.NoError(t, err)
+	require.Contains(t, report, "uncertain: whether the raft log in /wal belongs to")
 }
 
 // One member has learnt that the cluster had data. The other two begin stores, and wait for it.

@@ -171,7 +171,7 @@ func (d *Dir) checkLogOwner(mustKnow bool) error {
 }
 
 // ErrUnknownLog means that nothing shows whether a raft log outside the directory belongs to it.
-var ErrUnknownLog = errors.New("one of the files VERSION, SYNCED and OWNER cannot be read")
+var ErrUnknownLog = errors.New("one of the files VERSION, SYNCED, OWNER and DATADIR cannot be read")
 
 // CheckOwnLog returns an error if the raft log outside the directory is, or might be, another store's. That happens when
 // the directory was moved away, and a new store uses its --wal-dir. The error wraps ErrUnknownLog if that is only possible.
@@ -185,12 +185,13 @@ func (d *Dir) CheckOwnLog() error {
 		return nil // Every member that uses a log writes OWNER.
 	}
 	mark := fileOf(raftlog.ReadMark(d.fs, d.Path(markName)))
-	switch user := string(fileOf(d.at(d.walDir).ReadFile(userName)).Value); {
-	case !d.isLogNamed && d.isOtherStore(user):
-		return fmt.Errorf("the raft log in %s was last used by %s, not by %s", d.walDir, user, d.dir)
+	user := fileOf(d.at(d.walDir).ReadFile(userName))
+	switch {
+	case !d.isLogNamed && d.isOtherStore(string(user.Value)):
+		return fmt.Errorf("the raft log in %s was last used by %s, not by %s", d.walDir, user.Value, d.dir)
 	case d.version != nil && owner.IsPresent && (owner.Value != d.version.identity.MemberID || d.checkLogStore(owner.Value) != nil):
 		return fmt.Errorf("the raft log in %s belongs to another store than %s", d.walDir, d.dir)
-	case d.version == nil || !mark.IsPresent || owner.Err != nil:
+	case d.version == nil || !mark.IsPresent || owner.Err != nil || (!d.isLogNamed && user.Err != nil):
 		return fmt.Errorf("whether the raft log in %s belongs to %s: %w", d.walDir, d.dir, ErrUnknownLog)
 	}
 	return nil
