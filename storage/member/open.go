@@ -72,6 +72,7 @@ func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
 		return nil, err
 	}
 	facts := &opened.Facts
+	// Only the flag forbids a restart. A request of "members recover" forces one start, and is then dropped.
 	mayRestart := c.AutoRepair && !c.ForceNewCluster
 	c.Dir = facts.Path
 	c.FS = opened.Dir.FS()

@@ -26,7 +26,6 @@ import (
 type Data struct {
 	Env      *node.Env
 	Dir      *datadir.Dir
-	State    *statedb.State
 	Replicas *replica.Set
 
 	t *testing.T
@@ -51,15 +50,15 @@ func Open(t *testing.T, line revline.Config) *Data {
 	const memoryBytes = 1 << 20
 	logs := logstore.New(env, d.Dir, opened.Log, logstore.Config{Routes: routes, MemTableBytes: memoryBytes})
 	require.NoError(t, logs.Resume())
-	d.State, err = statedb.Open(env, d.Dir, statedb.Config{CacheBytes: memoryBytes, MemTableBytes: memoryBytes})
+	state, err := statedb.Open(env, d.Dir, statedb.Config{CacheBytes: memoryBytes, MemTableBytes: memoryBytes})
 	require.NoError(t, err)
 	t.Cleanup(func() {
 		env.Stop()
 		env.WaitForWorkers()
 		logs.StopWriting()
-		require.NoError(t, errors.Join(d.State.Close(), logs.Close(), d.Dir.Close()))
+		require.NoError(t, errors.Join(state.Close(), logs.Close(), d.Dir.Close()))
 	})
-	d.Replicas, err = replica.Open(env, d.Dir, d.State, logs.Store(), replica.Config{Routes: routes, Line: line})
+	d.Replicas, err = replica.Open(env, d.Dir, state, logs.Store(), replica.Config{Routes: routes, Line: line})
 	require.NoError(t, err)
 	return d
 }
