@@ -5,6 +5,8 @@ package kube
 import (
 	"context"
 	"encoding/base64"
+	"errors"
+	"io"
 	"net/http"
 	"os"
 	"regexp"
@@ -217,5 +219,9 @@ func (c *cluster) testOperatorsRevocation(t *testing.T) {
 	}
 	if last.Object.Code != http.StatusForbidden {
 		t.Errorf("the watch ended with %v, want status 403", last)
+	}
+	// If the client hung up before the end, kube-apiserver's proxy would log an aborted request.
+	if after, err := w.next(); !errors.Is(err, io.EOF) {
+		t.Errorf("after the error, the watch returned %v, %v; want its end", after, err)
 	}
 }
