@@ -410,7 +410,7 @@ func TestCrashes(t *testing.T) {
 	}
 }
 
-// FuzzManifest checks that a modified manifest is never accepted.
+// FuzzManifest checks that a modified manifest is never accepted. Only the case of its checksum's digits is free.
 func FuzzManifest(f *testing.F) {
 	fs := engine.NewMem()
 	cfg := backup.Config{Dir: "r", FS: fs}
@@ -422,7 +422,9 @@ func FuzzManifest(f *testing.F) {
 	sound, err := io.ReadAll(in)
 	require.NoError(f, err)
 	require.NoError(f, in.Close())
+	sumAt := bytes.LastIndexByte(sound, ':') + 1
 	f.Add(sound)
+	f.Add(slices.Concat(sound[:sumAt], bytes.ToUpper(sound[sumAt:])))
 	f.Add(sound[:len(sound)-1])
 	f.Add([]byte{})
 	f.Add([]byte("\n"))
@@ -434,7 +436,8 @@ func FuzzManifest(f *testing.F) {
 		require.NoError(t, out.Close())
 		r := open(t, cfg)
 		if _, err := r.Manifest(t.Context(), m.ID); err == nil {
-			require.Equal(t, string(sound), string(data))
+			require.Len(t, data, len(sound))
+			require.Equal(t, string(sound), string(data[:sumAt])+strings.ToLower(string(data[sumAt:])))
 		}
 	})
 }
