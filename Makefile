@@ -103,6 +103,8 @@ nightly: ## long histories, fuzzing, mutants, grpc-go, real nodes (as root; hour
 # requests run, unless RACE names packages.
 CONCURRENT := Cluster(Writes|Leases|Restarts)|(MoveLeader|Snapshot|Reads)During|WriteBatch|Lagging|Stop[WT]|^Test(Compaction|Concurrent|Expiry|History$$)
 CORE := ./storage/{group,peer,revline,sequencer,keyspace,lease} ./gateway{,/watchcache,/admission,/internal/{transport,grpccodec,service/watchsvc}}
+# In Go 1.26 the race detector can crash when timers of a synctest bubble fire on two processors (golang/go#78156).
+test-race: export GOTOOLCHAIN = $(TOOLCHAIN)
 test-race:
 	$(TEST) -race -short -p 3 -timeout 2h $(or $(RACE),$(CORE))
 	$(if $(RACE),,$(TEST) -race -short -run '$(CONCURRENT)' ./storage/{member,mvcc})
