@@ -1,6 +1,7 @@
 package snapshot
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"crypto/rand"
@@ -409,9 +410,6 @@ func TestBackupKilled(t *testing.T) {
 
 	tool, _ := create()
 	require.NotEmpty(t, names(filepath.Join(data, "member/checkpoints")))
-	// A concurrent command gets an error that explains the conflict.
-	require.Contains(t, runExpectingFailure(t, binary, "backup", "create", "--endpoints="+urls[0].client, "--repository="+repository), "is in use")
-	require.Contains(t, runExpectingFailure(t, binary, "backup", "prune", "--keep=1", "--repository="+repository), "is in use")
 	require.NoError(t, tool.Process.Kill())
 	require.Error(t, tool.Wait())
 	sound()
@@ -435,8 +433,32 @@ func TestBackupKilled(t *testing.T) {
 	require.EqualValues(t, 80, r.Count)
 	third := backup(t, binary, urls[0].client, repository)
 	require.Greater(t, third.Revision, second.Revision)
+
+	// Concurrent commands wait for the lock, and then do their work.
+	fillLarge(t, c, 20)
+	tool, _ = create()
+	creator := startWaiting(t, binary, "backup", "create", "--endpoints="+urls[0].client, "--repository="+repository)
+	pruner := startWaiting(t, binary, "backup", "prune", "--keep=9", "--repository="+repository)
+	require.NoError(t, tool.Process.Kill())
+	require.Error(t, tool.Wait())
+	require.NoError(t, creator.Wait())
+	require.NoError(t, pruner.Wait())
+	require.Len(t, names(filepath.Join(repository, "backups")), 4)
 	stop(t, source)
 	sound()
+}
+
+// startWaiting starts a command, and returns when it says that it waits for the repository.
+func startWaiting(t *testing.T, binary string, args ...string) *exec.Cmd {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), binary, args...)
+	stderr, err := cmd.StderrPipe()
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start())
+	line, err := bufio.NewReader(stderr).ReadString('\n')
+	require.NoError(t, err)
+	require.Contains(t, line, "is in use; waiting")
+	return cmd
 }
 
 // TestBackupDamage checks that each kind of damage has its own message.

@@ -53,7 +53,7 @@ those that are lost, damaged, archived, too old, or encrypted with an older key.
 		if err != nil {
 			return err
 		}
-		to, err := r.Create(cmd.Context())
+		to, err := connect.WhileInUse(cmd.Context(), cmd.ErrOrStderr(), r.Create)
 		if err != nil {
 			return err
 		}

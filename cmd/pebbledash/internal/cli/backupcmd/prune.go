@@ -1,6 +1,7 @@
 package backupcmd
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -64,7 +65,9 @@ discarded copy, use --discard-line. While a backup cannot be read, nothing is de
 				"to delete the files of a failed first backup, empty the repository by hand")
 			return err
 		}
-		p, err := r.PruneWith(cmd.Context(), opts)
+		p, err := connect.WhileInUse(cmd.Context(), cmd.ErrOrStderr(), func(ctx context.Context) (backup.PruneResult, error) {
+			return r.PruneWith(ctx, opts)
+		})
 		verb := "removed"
 		if opts.DryRun {
 			verb = "would remove"

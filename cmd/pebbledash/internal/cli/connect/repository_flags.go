@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -20,6 +19,7 @@ import (
 
 // RepositoryFlags are the flags that locate a backup repository and give access to it.
 type RepositoryFlags struct {
+	cmd                             *cobra.Command
 	environ                         []string
 	Location, keyFile               string
 	s3Endpoint, s3Region, s3CAFile  string
@@ -29,7 +29,7 @@ type RepositoryFlags struct {
 
 // AddRepositoryFlags registers the flags with cmd.
 func AddRepositoryFlags(cmd *cobra.Command, environ []string) *RepositoryFlags {
-	f := &RepositoryFlags{environ: environ}
+	f := &RepositoryFlags{cmd: cmd, environ: environ}
 	fs := cmd.Flags()
 	fs.StringVar(&f.Location, "repository", "", "Directory, or s3://bucket/prefix. Required. [$PEBBLEDASH_REPOSITORY]")
 	fs.StringVar(&f.keyFile, "encryption-key-file", "", "File with the repository's encryption key, in the format of "+
@@ -122,23 +122,15 @@ func (f *RepositoryFlags) Open(ctx context.Context, open func(context.Context, b
 	return open(ctx, cfg)
 }
 
-// A command that reads the repository waits up to readLockWait for a running "backup prune" to finish.
-const (
-	readLockWait  = time.Minute
-	readLockPause = 100 * time.Millisecond
-)
-
 // Read calls fn with the repository and its [backup.Catalog].
 func (f *RepositoryFlags) Read(ctx context.Context, fn func(*backup.Repository, *backup.Catalog) error) error {
 	r, err := f.Open(ctx, backup.Open)
 	if err != nil {
 		return err
 	}
-	lock, err := r.Lock(ctx, backup.ToRead)
-	for began := time.Now(); errors.Is(err, backup.ErrInUse) && time.Since(began) < readLockWait && ctx.Err() == nil; {
-		time.Sleep(readLockPause)
-		lock, err = r.Lock(ctx, backup.ToRead)
-	}
+	lock, err := WhileInUse(ctx, f.cmd.ErrOrStderr(), func(ctx context.Context) (backup.Lock, error) {
+		return r.Lock(ctx, backup.ToRead)
+	})
 	if err != nil {
 		return err
 	}
@@ -149,7 +141,7 @@ func (f *RepositoryFlags) Read(ctx context.Context, fn func(*backup.Repository, 
 	return errors.Join(err, lock.Close())
 }
 
-// ReadData is like read, for a command that decrypts the data of backups.
+// ReadData is like Read, for a command that decrypts the data of backups.
 func (f *RepositoryFlags) ReadData(ctx context.Context, fn func(*backup.Repository, *backup.Catalog) error) error {
 	return f.Read(ctx, func(r *backup.Repository, c *backup.Catalog) error {
 		if err := r.CheckCanRestore(); err != nil {
