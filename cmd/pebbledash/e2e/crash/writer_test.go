@@ -265,7 +265,8 @@ func (w *writer) compact(ctx context.Context, physical bool) error {
 	// the lower revision.
 	w.ledger.compactionMu.Lock()
 	defer w.ledger.compactionMu.Unlock()
-	low := w.ledger.compactedAtMost() + 1
+	// After a kill, session.verifyHistory finds the compacted revision with a watch. No watch reveals a compaction at 1.
+	low := max(w.ledger.compactedAtMost()+1, checker.FirstRevision)
 	high := w.ledger.maxSeenRev()
 	for _, watch := range w.watches {
 		high = min(high, watch.ResumeRev()-1)
