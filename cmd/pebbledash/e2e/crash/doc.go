@@ -39,7 +39,7 @@
 //  2. An unacknowledged write is applied once and completely, or not at all. If it is absent when the restarted server
 //     first answers, it never appears later.
 //  3. No revision is used twice. Only a kill may leave a gap in the revisions. The gap must lie above every revision
-//     that a client saw before the kill.
+//     that a watcher reached before the kill. It can lie below an acknowledged write, which another raft group has taken.
 //  4. A response is correct at the revision in its header. That revision is at least as new as
 //     any that a client had seen before the request was sent.
 //  5. A watcher gets every event of its keys exactly once, in order, in whole revisions. It

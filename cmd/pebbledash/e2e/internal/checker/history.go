@@ -19,7 +19,7 @@ type History struct {
 	MayLeaveGaps bool
 	// Runs lists the times between kills of the whole store, if the session knows them. A request that is absent when
 	// the restarted store makes its first write must never appear later. A kill can leave a gap in the revisions, but
-	// only above every revision that a client has seen.
+	// only above every revision that a watch has reached, and only of revisions that no answer has shown.
 	Runs []Run
 	// OneMember is set if the clients talk to one member, and no library repeats their requests. That member must never
 	// show an older state: not to serializable reads, new watches or resumed ones. Its answer to a revocation must name

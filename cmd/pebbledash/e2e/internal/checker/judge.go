@@ -156,11 +156,21 @@ func (j *judge) isGapAllowed(before, after int64) bool {
 		if run.MayLeaveGaps && before >= run.FirstRev {
 			return true
 		}
-		if !isLast && before >= j.maxSeenBefore(run.EndedAt).rev {
-			return true
-		}
+		return !isLast && j.wereInFlight(before, after, run.EndedAt)
 	}
 	return false
+}
+
+// wereInFlight reports whether the revisions between before and after can have been in flight at the given time. No
+// answer shows such a revision, and no watch passes it. But a later revision in another raft group can be acknowledged.
+func (j *judge) wereInFlight(before, after int64, at time.Duration) bool {
+	isShown := slices.ContainsFunc(j.Ops, func(o *Op) bool {
+		return o.Outcome == Answered && o.ReturnedAt < at && before < o.Rev && o.Rev < after
+	})
+	isPassed := slices.ContainsFunc(j.Watches, func(w *WatchLog) bool {
+		return w.SessionLong && w.reachedBefore(at) > before
+	})
+	return !isShown && !isPassed
 }
 
 // isAfterRestart reports whether the server had been killed, and had made a new write, between o and revision rev.

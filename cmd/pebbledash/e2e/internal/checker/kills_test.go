@@ -192,6 +192,20 @@ func TestHistoriesWithKills(t *testing.T) {
 			s.do(getRequest("/k"))
 			s.kill()
 		}, "no revision between 2 and 4"},
+		"a gap at a kill, below an acknowledged write": {func(s *scene) {
+			s.do(putRequest("/k"))
+			s.model.Revision++
+			s.do(putRequest("/l"))
+			s.watch.deliveries[s.deliveryIndex(4)].at = s.now + tick // after the kill
+			s.kill()
+		}, ""},
+		"a gap at a kill, below a progress notification": {func(s *scene) {
+			s.do(putRequest("/k"))
+			s.model.Revision++
+			s.watch.RecordEvents(s.now, 3, false, nil)
+			s.now += tick
+			s.kill()
+		}, "no revision between 2 and 4"},
 		"a gap elsewhere": {func(s *scene) {
 			s.do(putRequest("/k"))
 			s.model.Revision++

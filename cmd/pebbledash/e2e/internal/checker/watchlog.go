@@ -31,6 +31,18 @@ type delivery struct {
 	prev     []ItemHandle // the PrevKv of each event; nil if no event has a PrevKv
 }
 
+// reaches returns the revision up to which the watcher has all events after d. It returns false if d does not tell.
+func (d delivery) reaches() (int64, bool) {
+	switch {
+	case d.kind == progress:
+		return d.rev, true
+	case d.kind == events && !d.fragment && len(d.events) > 0:
+		return d.events[len(d.events)-1].Value().Mod, true
+	default:
+		return 0, false
+	}
+}
+
 // WatchLog records a watcher's requests and deliveries. Set its fields before the first call; its methods are safe
 // for concurrent use.
 type WatchLog struct {
@@ -86,11 +98,10 @@ func (w *WatchLog) record(d delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.deliveries = append(w.deliveries, d)
-	switch {
-	case d.kind == created && w.next == 0, d.kind == progress:
-		w.next = max(w.next, d.rev+1)
-	case d.kind == events && !d.fragment && len(d.events) > 0:
-		w.next = max(w.next, d.events[len(d.events)-1].Value().Mod+1)
+	if rev, ok := d.reaches(); ok {
+		w.next = max(w.next, rev+1)
+	} else if d.kind == created && w.next == 0 {
+		w.next = d.rev + 1
 	}
 	select {
 	case w.advanced <- struct{}{}:
@@ -150,6 +161,17 @@ func (w *WatchLog) sightings() []sighting {
 		all = append(all, sighting{at: d.at, rev: rev, by: w.Name})
 	}
 	return all
+}
+
+// reachedBefore returns the revision up to which the watcher had all events before the given time.
+func (w *WatchLog) reachedBefore(at time.Duration) int64 {
+	var reached int64
+	for _, d := range w.deliveries {
+		if rev, ok := d.reaches(); ok && d.at < at {
+			reached = max(reached, rev)
+		}
+	}
+	return reached
 }
 
 // HistoryUpTo returns the events that the watcher has received up to revision upTo. Tests use them for compacted
