@@ -242,6 +242,8 @@ func TestCoreServesBeforeCompletion(t *testing.T) {
 	r.gate.closed.Store(true)
 	multi := r.async(putInAllGroups("x"))
 	r.awaitReleasingSyncs(func() bool { return r.applied(0).Revision == 2 })
+	// The sequencer releases core a moment after core has applied the decision.
+	r.await(func() bool { return r.line.IsSettled(mvcc.OnlyCore, 2) })
 	one := r.async(put(keys[0], "y"))
 	// Wait until core has evaluated the put. The raft log is blocked, so the other groups cannot complete the
 	// transaction yet.
