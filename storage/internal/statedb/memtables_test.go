@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/procfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/invariants"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
 )
@@ -117,7 +118,9 @@ func TestBurstIsGivenBack(t *testing.T) {
 	for range quietDelay/writeWindow - 1 {
 		require.False(t, w.write(0, 0))
 	}
-	canMeasure := engine.OutsideHeap && runtime.GOOS == "linux"
+	// With the race detector, Pebble keeps its memtables on Go's heap in half of all runs, and the detector's own memory
+	// counts as resident.
+	canMeasure := engine.OutsideHeap && runtime.GOOS == "linux" && !invariants.Enabled
 	var before int64
 	if canMeasure {
 		before = residentBytes(t)
