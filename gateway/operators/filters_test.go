@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -95,6 +96,13 @@ func TestStalledClient(t *testing.T) {
 				h.ServeHTTP(w, r)
 				took <- time.Since(began)
 			})}
+			// net/http lingers before it closes a connection with an unread body, and the bubble has to outlast that.
+			closed := make(chan struct{})
+			server.ConnState = func(_ net.Conn, state http.ConnState) {
+				if state == http.StateClosed {
+					close(closed)
+				}
+			}
 			listener := bufconn.Listen(1 << 10)
 			go func() { _ = server.Serve(listener) }()
 			defer func() { _ = server.Close() }()
@@ -103,6 +111,7 @@ func TestStalledClient(t *testing.T) {
 			_, err = fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", groupsPath, bodyBytes)
 			require.NoError(t, err)
 			require.Equal(t, requestTimeout+writeGrace, <-took) // The time in a synctest bubble is exact.
+			<-closed
 		})
 	}
 }
