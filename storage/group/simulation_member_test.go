@@ -599,6 +599,9 @@ type observer struct {
 // Applied implements group.Observer.
 func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 	m := o.m
+	if w := m.waitingAppliers[o.groupIndex]; w != nil {
+		w.writing = false
+	}
 	m.loadConf(o.groupIndex)
 	if out.ConfChanged {
 		m.loadMembers()
@@ -707,10 +710,15 @@ var _ group.Observer = observer{}
 type waitingApplier struct {
 	atGate atomic.Bool
 	open   chan struct{}
+	// writing is set from the arrival at the gate until the applier reports the batch.
+	writing bool
 }
 
 // gate lets the simulation pause an applier just before it writes to the state. The applier reads the time at that
 // point, so gate wraps the group's clock and blocks in Now.
+//
+// The applier reads the time again after the write. It must not pause there, because a snapshot or a flush would then
+// hold changes that cluster.truth has yet to record.
 type gate struct {
 	clock.Clock
 	m          *member
@@ -719,7 +727,8 @@ type gate struct {
 
 // Now implements clock.Clock.
 func (g gate) Now() time.Time {
-	if w := g.m.waitingAppliers[g.groupIndex]; w != nil {
+	if w := g.m.waitingAppliers[g.groupIndex]; w != nil && !w.writing {
+		w.writing = true
 		w.atGate.Store(true)
 		select {
 		case <-w.open:
