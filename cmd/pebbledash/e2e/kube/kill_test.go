@@ -14,6 +14,9 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 const (
@@ -24,6 +27,8 @@ const (
 	// storeTimeout is how long a request may take while the store has no leader. It equals etcd's request timeout
 	// for the default election timeout.
 	storeTimeout = 7 * time.Second
+	// compactorKey is the key by whose version kube-apiserver's compactors take turns.
+	compactorKey = "compact_rev_key"
 )
 
 // span is a range of byte offsets in kube-apiserver's log.
@@ -116,6 +121,9 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, while
 	more(acked)
 	victim := c.leader(t)
 	from := c.apiserver.logSize(t)
+	if len(c.store) == 1 {
+		c.postponeCompaction(t)
+	}
 	began := now()
 	victim.process.kill(t)
 	known := acked.snapshot()
@@ -156,6 +164,19 @@ func (c *cluster) killOnce(t *testing.T, what string, acked, seen *ledger, while
 		waitFor(t, "requests to time out", func() bool { return now().Sub(began) > storeTimeout })
 	}
 	c.outages = append(c.outages, span{from, c.apiserver.logSize(t)})
+}
+
+// postponeCompaction makes kube-apiserver's compactors skip their next turn, as they do after another compactor's write.
+//
+// The session's compactionInterval is shorter than an outage of the whole store and gRPC's backoff. So a compactor could
+// reconnect first, and compact past the watches that are still away.
+func (c *cluster) postponeCompaction(t *testing.T) {
+	t.Helper()
+	_, err := c.storeClient(t).Txn(t.Context()).
+		If(clientv3.Compare(clientv3.Version(compactorKey), ">", 0)).
+		Then(clientv3.OpPut(compactorKey, "", clientv3.WithIgnoreValue())).
+		Commit()
+	require.NoError(t, err)
 }
 
 // listEveryResource makes kube-apiserver reconnect to the store. It lists one object of every resource, because each

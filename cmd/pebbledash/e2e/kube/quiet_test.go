@@ -71,7 +71,7 @@ func (c *cluster) compactLikeAPIServer(t *testing.T) {
 	for range 3 {
 		_, err := client.Put(t.Context(), "other", "") // A cluster has other writes between two turns.
 		require.NoError(t, err)
-		turn, err := client.Put(t.Context(), "compact_rev_key", strconv.FormatInt(previous, 10))
+		turn, err := client.Put(t.Context(), compactorKey, strconv.FormatInt(previous, 10))
 		require.NoError(t, err)
 		if previous > 0 {
 			_, err = client.Compact(t.Context(), previous)

@@ -53,8 +53,6 @@ var (
 		`broken pipe|use of closed network connection|no leader|leader changed|timeout|` +
 		// Each override has its own compactor. The first that reconnects may compact past the others' watches.
 		`^E compact\.go\] etcd: endpoint \([^)]*\): etcdserver: mvcc: required revision has been compacted|` +
-		// It may also compact past a watch of events: see expiry.follow. A watch cache would log more than this line.
-		`^W watcher\.go\] watch chan error: etcdserver: mvcc: required revision has been compacted|` +
 		// A client has missed the response to its lease renewal, so its retry finds the lease modified.
 		`Failed to update lease.*the object has been modified`)
 )

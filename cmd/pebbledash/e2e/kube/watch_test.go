@@ -243,40 +243,22 @@ func (c *cluster) createExpiringEvent(t *testing.T, name string) *expiry {
 	if err != nil {
 		t.Fatal(err)
 	}
-	go func() {
-		if err := x.follow(t.Context(), path, o.Metadata.ResourceVersion); err != nil {
-			x.failed <- err
-		}
-	}()
+	go x.follow(t.Context(), path, o.Metadata.ResourceVersion)
 	return x
 }
 
 // follow watches the Kubernetes Event object until it is deleted.
-//
-// Events have no watch cache, so this watch gets no progress notifications. After an outage of the store, a compactor
-// can reconnect first and pass its revision. follow then lists again, as an informer does.
-func (x *expiry) follow(ctx context.Context, path, revision string) error {
+func (x *expiry) follow(ctx context.Context, path, revision string) {
 	f := &follower{api: x.cluster.api, path: path, query: []string{"fieldSelector", "metadata.name=" + x.name}}
-	for {
-		err := f.run(ctx, revision, func(e event) error {
-			if e.Type != "DELETED" {
-				return fmt.Errorf("watching an event: got %s", e)
-			}
-			x.deletedAt <- now()
-			return errStop
-		})
-		if !kubeclient.HasCode(err, http.StatusGone) {
-			return err
+	err := f.run(ctx, revision, func(e event) error {
+		if e.Type != "DELETED" {
+			return fmt.Errorf("watching an event: got %s", e)
 		}
-		list, err := f.api.get(ctx, path, f.query...)
-		if err != nil {
-			return err
-		}
-		if len(list.Items) == 0 {
-			x.deletedAt <- now()
-			return nil
-		}
-		revision = list.Metadata.ResourceVersion
+		x.deletedAt <- now()
+		return errStop
+	})
+	if err != nil {
+		x.failed <- err
 	}
 }
 
