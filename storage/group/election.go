@@ -8,6 +8,10 @@ import (
 // maxElectionDoublings limits the backoff after failed elections.
 const maxElectionDoublings = 3
 
+// resultTicks is the least time that a replica waits for the result after it has voted for another. The first tick can
+// come at once.
+const resultTicks = 2
+
 // electionTimer gives an election the time that the disks need. The candidate syncs its log, and then the voters sync
 // theirs. If that took longer than raft's election timeout, each election would be interrupted by the next one.
 //
@@ -36,8 +40,12 @@ func (e *electionTimer) logging(m *raftpb.Message, electionTicks int) {
 
 // logged is called when m is durable.
 func (e *electionTimer) logged(m *raftpb.Message) {
-	if e.vote == m {
-		e.vote = nil
+	if e.vote != m {
+		return
+	}
+	e.vote = nil
+	if candidate := m.GetVote(); candidate != raft.None && candidate != m.GetFrom() {
+		e.graceTicks = max(e.graceTicks, resultTicks)
 	}
 }
 
