@@ -130,12 +130,16 @@ func TestForceNewClusterRepairsLastChange(t *testing.T) {
 	)
 	n := newHalfRestoredNode(t, "pods", "core", restoreSteps{
 		setup: func(c *cluster) {
-			puts := []evaluate.Op{&evaluate.Put{Key: []byte(key), Lease: 7}, &evaluate.Put{Key: []byte("z")}}
-			for i := range 3000 {
-				puts = append(puts, &evaluate.Put{Key: fmt.Append(nil, many, i)})
-			}
 			c.nodes[0].do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
-			c.nodes[0].do(&evaluate.Txn{Success: puts})
+			c.nodes[0].do(&evaluate.Put{Key: []byte(key), Lease: 7})
+			c.nodes[0].put("z", "")
+			for i := range 30 { // Write enough keys for a bulk delete.
+				txn := new(evaluate.Txn)
+				for j := range 100 {
+					txn.Success = append(txn.Success, &evaluate.Put{Key: fmt.Append(nil, many, 100*i+j)})
+				}
+				c.nodes[0].do(txn)
+			}
 		},
 		afterRestore: func(c *cluster) {
 			c.nodes[0].put(key, "without a lease")

@@ -122,11 +122,9 @@ func TestHashAfterInterruptedScrub(t *testing.T) {
 	for i := range 10 {
 		do(t, m, &evaluate.Put{Key: []byte("k"), Value: fmt.Append(nil, i)})
 	}
-	many := new(evaluate.Txn) // enough changes for a scan to poll its context
-	for i := range 5000 {
-		many.Success = append(many.Success, &evaluate.Put{Key: fmt.Append(nil, i)})
+	for i := range 50 { // Make enough changes for a scan to poll its context.
+		do(t, m, manyPuts(100*i, 100))
 	}
-	do(t, m, many)
 	const interruptedAt = 5
 	m.CompactWithoutScrub(interruptedAt)
 	require.NoError(t, m.CompactWait(t.Context(), interruptedAt))
