@@ -125,8 +125,9 @@ func (p *Pacer) end(f flight, applied time.Time) {
 	delay := applied.Sub(f.began)
 	p.lastDelay = delay
 	p.baseDelay = min(p.baseDelay, delay)
-	// A heavy entry that began later counts too, because the two may have shared a sync.
-	if f.numEndedBefore == p.numHeavyBegun {
+	// A heavy entry that began later counts too, because the two may have shared a sync. And the load must be light for
+	// this entry's own delay. At its beginning it was judged by an earlier delay, which may be that of a full queue.
+	if f.numEndedBefore == p.numHeavyBegun && f.bytesAhead < p.lightBytesLocked() {
 		p.measureLocked(delay, applied)
 	} else if target := p.targetDelayLocked(); delay > target*3/4 && applied.Sub(p.measured) > remeasureDelays*target {
 		p.isMeasuring = true
