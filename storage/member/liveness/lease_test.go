@@ -87,7 +87,10 @@ func TestSilentQuorumKeepsLeases(t *testing.T) {
 		c.net.setCuts(all)
 		pass(9 * time.Second)
 		c.net.setCuts(cuts{})
-		require.InDelta(c.t, 55, c.secondsLeft(1), 1, "only half an election timeout counts")
+		// The lease ages for 5s from the sequencer's last probe. That came up to 2.5s before the silence.
+		left := c.secondsLeft(1)
+		require.GreaterOrEqual(c.t, left, int64(54), "only half an election timeout counts")
+		require.LessOrEqual(c.t, left, int64(57), "the lease did not age")
 		require.Equal(c.t, terms, c.terms())
 	})
 }
