@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
@@ -69,6 +70,15 @@ func (c *cluster) swapAll(program string) {
 		c.swap(i, program)
 	}
 	c.awaitHealth()
+}
+
+// startEtcd starts a new cluster of etcd, for a test that kills it. A conversion refuses a database without members, and
+// etcd commits its database only every 100 ms, or to hash it.
+func (c *cluster) startEtcd() {
+	c.swapAll(c.etcd)
+	for i := range c.members {
+		must(pb.NewMaintenanceClient(c.client(i).ActiveConnection()).Hash(c.ctx(), &pb.HashRequest{}))
+	}
 }
 
 func (c *cluster) awaitHealth() {

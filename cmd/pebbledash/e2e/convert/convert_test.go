@@ -17,7 +17,7 @@ import (
 func TestThereAndBack(t *testing.T) {
 	c := newCluster(t, 3)
 	c.members[1].Config().Args = []string{"--wal-dir=" + t.TempDir() + "/wal"}
-	c.swapAll(c.etcd)
+	c.startEtcd()
 	c.writeRandomly(0, 1, 50)
 	clusterID := must(c.client(0).MemberList(c.ctx())).Header.ClusterId
 
@@ -74,7 +74,7 @@ func TestThereAndBack(t *testing.T) {
 
 func TestNoAcknowledgedWriteIsLost(t *testing.T) {
 	c := newCluster(t, 3)
-	c.swapAll(c.etcd)
+	c.startEtcd()
 	var writers sync.WaitGroup
 	var isDone atomic.Bool
 	acknowledged := []map[string]int64{{}, {}, {}}

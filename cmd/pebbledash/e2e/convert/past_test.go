@@ -46,7 +46,7 @@ func TestPasts(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 0))
 			c := newCluster(t, 3, "--strict-reconfig-check=false", fmt.Sprint("--snapshot-count=", []int{20, 10000}[r.IntN(2)]))
 			p := &past{cluster: c, Rand: r, odd: r.IntN(3)}
-			c.swapAll(c.etcd)
+			c.startEtcd()
 			c.put(0, "secret", "password")
 			for _, event := range []func(int){p.restoreAll, p.replace, p.move, p.changeLayout, p.flipByte, p.obstruct} {
 				if r.IntN(5) < 2 {

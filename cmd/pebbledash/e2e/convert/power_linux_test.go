@@ -74,7 +74,7 @@ func TestPowerCutInConversion(t *testing.T) {
 	for name, size := range map[string]int{"one": 1, "three": 3, "restored": 3} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, size)
-			c.swapAll(c.etcd)
+			c.startEtcd()
 			c.writeRandomly(0, 1, 30)
 			want := c.dump(0)
 			if name == "restored" {
