@@ -31,7 +31,7 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 		err = rpctypes.ErrGRPCInvalidClientAPIVersion
 	} else {
 		s.metrics.countVersion(version, m.stream)
-		if requiresLeader(info.Header) && s.store.Leader() == 0 {
+		if requiresLeader(info.Header) && s.lacksLeader(m.stream) {
 			err = rpctypes.ErrGRPCNoLeader
 		}
 	}

@@ -330,6 +330,15 @@ func TestRequireLeader(t *testing.T) {
 	strict := metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
 	kv := pb.NewKVClient(cc)
 	leases := pb.NewLeaseClient(cc)
+	openStrict := func() error {
+		opened, err := leases.LeaseKeepAlive(strict)
+		if err != nil {
+			return err
+		}
+		_ = opened.Send(&pb.LeaseKeepAliveRequest{ID: 1}) // Recv returns the cause of a failure.
+		_, err = opened.Recv()
+		return err
+	}
 
 	_, err := kv.Range(strict, &pb.RangeRequest{Key: []byte("k")})
 	require.NoError(t, err)
@@ -344,11 +353,7 @@ func TestRequireLeader(t *testing.T) {
 	store.leader.Store(0)
 	_, err = kv.Range(strict, &pb.RangeRequest{Key: []byte("k")})
 	requireRPC(t, rpctypes.ErrGRPCNoLeader, err)
-	refused, err := leases.LeaseKeepAlive(strict)
-	if err == nil {
-		_, err = refused.Recv()
-	}
-	requireRPC(t, rpctypes.ErrGRPCNoLeader, err)
+	require.NoError(t, openStrict(), "a client of the dead leader must be able to reopen its stream during the election")
 	_, err = kv.Range(ctx, &pb.RangeRequest{Key: []byte("k")})
 	require.NoError(t, err, "a call that requires no leader must pass")
 
@@ -372,6 +377,9 @@ func TestRequireLeader(t *testing.T) {
 		}
 	}
 	requireRPC(t, rpctypes.ErrGRPCNoLeader, err)
+	requireRPC(t, rpctypes.ErrGRPCNoLeader, openStrict())
+	store.leader.Store(1)
+	require.NoError(t, openStrict())
 	require.NoError(t, lenient.Send(&pb.LeaseKeepAliveRequest{ID: 1}))
 	_, err = lenient.Recv()
 	require.NoError(t, err)
