@@ -7,6 +7,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -116,7 +117,19 @@ func listen(t *testing.T) net.Listener {
 	return l
 }
 
-// serveOn serves l with srv until the test ends.
+// acceptNotifier is a listener that calls notify before each Accept.
+type acceptNotifier struct {
+	net.Listener
+	notify func()
+}
+
+func (l *acceptNotifier) Accept() (net.Conn, error) {
+	l.notify()
+	return l.Listener.Accept()
+}
+
+// serveOn serves l with srv until the test ends. It returns once Serve is running, because a test that bypasses l with
+// dialRaw could otherwise end first.
 func serveOn(t *testing.T, srv interface {
 	Serve(l net.Listener) error
 	Stop()
@@ -124,7 +137,14 @@ func serveOn(t *testing.T, srv interface {
 ) {
 	t.Helper()
 	served := make(chan error, 1)
-	go func() { served <- srv.Serve(l) }()
+	accepting := make(chan struct{})
+	notifier := &acceptNotifier{Listener: l, notify: sync.OnceFunc(func() { close(accepting) })}
+	go func() { served <- srv.Serve(notifier) }()
+	select {
+	case <-accepting:
+	case err := <-served:
+		t.Fatalf("Serve returned before it accepted a connection: %v", err)
+	}
 	t.Cleanup(func() {
 		srv.Stop()
 		require.NoError(t, <-served)
