@@ -324,7 +324,7 @@ func TestSlowDeleteIsRetried(t *testing.T) {
 func TestRequireLeader(t *testing.T) {
 	store := newFakeStore()
 	manual := clock.NewManual(time.Unix(0, 0))
-	_, addr := serve(t, Config{Clock: manual, ElectionTimeout: time.Second}, store)
+	s, addr := serve(t, Config{Clock: manual, ElectionTimeout: time.Second}, store)
 	cc := dial(t, addr)
 	ctx := testContext(t)
 	strict := metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
@@ -383,6 +383,11 @@ func TestRequireLeader(t *testing.T) {
 	require.NoError(t, lenient.Send(&pb.LeaseKeepAliveRequest{ID: 1}))
 	_, err = lenient.Recv()
 	require.NoError(t, err)
+
+	require.Eventually(t, func() bool {
+		manual.Advance(time.Second)
+		return s.leaderStreams.missed.Load() == 0
+	}, 20*time.Second, time.Millisecond, "the next election must get the whole delay again")
 }
 
 func TestBadClientVersion(t *testing.T) {
