@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"math"
 	"sync"
+	"sync/atomic"
 )
 
 // A kind selects the ceiling of a claim. See doc.go. Waiting claims are tried in the order of their kinds.
@@ -20,6 +21,7 @@ const (
 // A Budget is the memory that all requests share.
 type Budget struct {
 	totalBytes int
+	pressure   atomic.Int32
 
 	// mu guards the fields below, and the state of all claims and clients. No other lock is taken while it is held.
 	mu        sync.Mutex

@@ -1,0 +1,22 @@
+package memory
+
+// Pressure says how close the memory that the process really uses is to its limit. Claims are estimates, and may miss
+// something. The pressure does not.
+type Pressure int32
+
+const (
+	// PressureNone means that at least half of the memory is free.
+	PressureNone Pressure = iota
+	// PressureSome means that less than half is free. A client that has more than its share gets no more.
+	PressureSome
+	// PressureHigh means that the limit is near. Only small work starts.
+	PressureHigh
+	// PressureCritical means that the process will be killed unless calls end.
+	PressureCritical
+)
+
+// Pressure returns what SetPressure has last set.
+func (b *Budget) Pressure() Pressure { return Pressure(b.pressure.Load()) }
+
+// SetPressure records a measurement of the memory in use.
+func (b *Budget) SetPressure(p Pressure) { b.pressure.Store(int32(p)) }
