@@ -16,6 +16,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/benchmarks/slowsync"
 	"github.com/pebbledash/pebbledash/pkg/testing/loopdisk"
+	"github.com/pebbledash/pebbledash/pkg/testing/processors"
 	"github.com/pebbledash/pebbledash/pkg/testing/server/subprocess"
 )
 
@@ -109,7 +110,7 @@ func serveSlowSyncs(path, delayText string) error {
 		return err
 	}
 	defer image.Close()
-	if err := raisePriority(); err != nil {
+	if err := processors.RaisePriority(); err != nil {
 		return err
 	}
 	return slowsync.Serve(os.Stdin, image, delay)

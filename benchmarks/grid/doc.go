@@ -15,7 +15,7 @@
 //	resource.go  the objects of one resource, and the requests that write them
 //	load.go      the loads, and the writers whose rate is measured
 //	quiet.go     the writers whose latency is measured
-//	child.go     starts child processes, and raises their priority
+//	child.go     starts child processes
 //	verdict.go   the limits that a cell must meet, and the median of its runs
 //	report.go    the table and its summary
 package main

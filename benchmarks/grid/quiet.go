@@ -18,6 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/corpus"
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
+	"github.com/pebbledash/pebbledash/pkg/testing/processors"
 	"github.com/pebbledash/pebbledash/pkg/testing/server/subprocess"
 )
 
@@ -112,7 +113,7 @@ func (q *quietClients) kill() {
 
 // runQuietClients is the main function of the child process.
 func runQuietClients(l load, to endpoints, input io.Reader, output io.Writer) error {
-	if err := raisePriority(); err != nil {
+	if err := processors.RaisePriority(); err != nil {
 		return err
 	}
 	ctx := context.Background()

@@ -48,6 +48,10 @@ func MountImage(image, folder string) (device string, err error) {
 	return fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev)), nil
 }
 
+// DiscardFreedBlocks makes the disk that is mounted on folder give the blocks of deleted files back to its image. Without
+// that, an image in memory grows with every write until it has its full size.
+func DiscardFreedBlocks(folder string) error { return run("mount", "-o", "remount,discard", folder) }
+
 func run(program string, args ...string) error {
 	cmd := exec.Command(program, args...)
 	// Ctrl-C must not interrupt a mount: the caller would not know that it has something to unmount.

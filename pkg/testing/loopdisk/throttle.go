@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 )
 
 // Throttle is a cgroup that limits the writes of its processes. Each device has its own limits.
@@ -50,6 +51,20 @@ func (t *Throttle) Limit(device string, bytes, writes int) error {
 		}
 	}
 	return nil
+}
+
+// WrittenBytes returns the bytes that the attached processes have submitted to a device. It needs cgroup v1.
+func (t *Throttle) WrittenBytes(device string) (int64, error) {
+	text, err := os.ReadFile(filepath.Join(t.dir, "blkio.throttle.io_service_bytes"))
+	if err != nil {
+		return 0, err
+	}
+	for line := range strings.Lines(string(text)) {
+		if number, ok := strings.CutPrefix(line, device+" Write "); ok {
+			return strconv.ParseInt(strings.TrimSpace(number), 10, 64)
+		}
+	}
+	return 0, nil
 }
 
 // Remove removes the cgroup. REQUIRES: the attached processes have ended.
