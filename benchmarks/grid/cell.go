@@ -88,6 +88,10 @@ type cell struct {
 	values  values
 	load    load
 	members int
+	// isLong is set for the cells of -long.
+	isLong bool
+	// writers overrides defaultWriters, unless it is 0.
+	writers int
 }
 
 // threeMemberSample names the cells that also run with three members. It has every disk, kind of values and load.

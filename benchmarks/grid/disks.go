@@ -116,6 +116,16 @@ func serveSlowSyncs(path, delayText string) error {
 	return slowsync.Serve(os.Stdin, image, delay)
 }
 
+// discardFreedBlocks keeps the images from growing with all that a long cell writes.
+func (d *disks) discardFreedBlocks() error {
+	for _, folder := range d.folders {
+		if err := loopdisk.DiscardFreedBlocks(folder); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // limit applies the limits on operations and bytes to each disk.
 func (d *disks) limit(limits disk) error {
 	for _, device := range d.devices {

@@ -9,6 +9,7 @@
 //	main.go      the order of cells and of their repetitions; saves the results
 //	plan.go      flags
 //	cell.go      the disks and values, their names, and the size of a burst
+//	long.go      the long cells, their compactions, and the metrics that they follow
 //	run.go       one store in one cell: start, prefill, calm, load
 //	disks.go     mounts and limits the members' disks, and reads their counters
 //	probe.go     checks the time of a slow sync

@@ -8,8 +8,10 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"math/rand/v2"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -26,7 +28,7 @@ func mustPlan(t *testing.T, args ...string) *plan {
 
 func TestPlan(t *testing.T) {
 	p := mustPlan(t, "-args=--b")
-	require.Equal(t, []store{{"etcd", "/etcd", []string{}}, {"new", "/new", []string{"--a", "--b"}}}, p.stores)
+	require.Equal(t, []store{{"etcd", "/etcd", []string{}, false}, {"new", "/new", []string{"--a", "--b"}, false}}, p.stores)
 	require.True(t, p.isJudged())
 	require.Len(t, p.cells, 60+len(threeMemberSample))
 	require.Len(t, mustPlan(t, "-cells=/x3").cells, len(threeMemberSample))
@@ -34,12 +36,12 @@ func TestPlan(t *testing.T) {
 
 	p = mustPlan(t, "-disks=600iops+60MBps+2ms", "-values=12KB", "-loads=burst", "-members=3")
 	limits := disk{"600iops+60MBps+2ms", 600, 60e6, 2 * time.Millisecond}
-	require.Equal(t, []cell{{limits, values{"12KB", 12000}, burst, 3}}, p.cells)
+	require.Equal(t, []cell{{limits, values{"12KB", 12000}, burst, 3, false, 0}}, p.cells)
 	require.Equal(t, 6250, p.cells[0].burstWrites(p.measure))
 
 	for _, bad := range []string{
 		"-disks=ssd", "-disks=0iops", "-disks=5", "-values=1MB", "-values=", "-loads=calm", "-cells=nothing", "-cells=(",
-		"-stores=old", "-bin=etcd=/other", "-bin=/path", "-measure=0s", "-members=-1", "sd",
+		"-stores=old", "-bin=etcd=/other", "-bin=/path", "-measure=0s", "-members=-1", "-parallel=0", "sd",
 	} {
 		_, err := parsePlan([]string{"-bin=etcd=/etcd", bad}, io.Discard)
 		require.Error(t, err, bad)
@@ -79,6 +81,55 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
+func TestLongPlan(t *testing.T) {
+	p := mustPlan(t, "-long", "-before=/old", "-args=--b")
+	require.Equal(t, longMeasure, p.measure)
+	require.Len(t, p.cells, 6)
+	require.Equal(t, store{earlierStore, "/old", []string{}, true}, p.stores[2])
+
+	p = mustPlan(t, "-long", "-measure=5s", "-cells=/x3")
+	require.Equal(t, 5*time.Second, p.measure)
+	require.Len(t, p.cells, 2)
+
+	_, err := parsePlan([]string{"-bin=etcd=/etcd", "-long", "-disks=sd"}, io.Discard)
+	require.ErrorContains(t, err, "-disks does not apply")
+}
+
+func TestLongVerdict(t *testing.T) {
+	reference := figures{rate: 100, quietP99: 10, long: longFigures{endP99: 8}}
+	for _, c := range []struct {
+		change func(*figures)
+		want   string
+	}{
+		{func(*figures) {}, ""},
+		{func(f *figures) { f.rate = 79 }, "rate"},
+		{func(f *figures) { f.quietP99 = 10 }, "p99"},
+		{func(f *figures) { f.long.endP99 = 8 }, "end p99"},
+		{func(f *figures) { f.quietFailed = 1 }, "failed"},
+		{func(f *figures) { f.long.stallSeconds = 0.01 }, "stall"},
+		{func(f *figures) { f.long.stallSeconds = math.NaN() }, "stall"},
+	} {
+		ours := figures{rate: 80, quietP99: 9, long: longFigures{endP99: 7}}
+		c.change(&ours)
+		require.Equal(t, c.want, strings.Join(comparison{cell{load: saturated, isLong: true}, ours, reference}.misses(), " "))
+	}
+}
+
+func TestStoresOfLongCellRunTogether(t *testing.T) {
+	p := mustPlan(t, "-long")
+	var started sync.WaitGroup
+	started.Add(len(p.stores))
+	var out strings.Builder
+	results, err := measureLongCell(p, p.cells[0], newTable(&out, p), func(s store) (figures, error) {
+		started.Done()
+		started.Wait()
+		return figures{slowestResource: s.name}, nil
+	})
+	require.NoError(t, err)
+	require.Equal(t, []figures{{slowestResource: "etcd"}, {slowestResource: "new"}}, results)
+	require.NotContains(t, out.String(), "%!")
+}
+
 func TestMissCountsByMedian(t *testing.T) {
 	for _, c := range []struct {
 		rates  []float64
@@ -109,12 +160,13 @@ func TestFailedQuietCallIsSlow(t *testing.T) {
 	from := time.Unix(100, 0)
 	to := from.Add(time.Second)
 	calls := []quietCall{
-		{"leases", from.Add(-1), time.Hour, true},
-		{"leases", from, time.Second, false},
-		{"pods", to, time.Millisecond, true},
-		{"nodes", to.Add(1), time.Hour, false},
+		{"leases", from.Add(-1), time.Hour, "early"},
+		{"leases", from, time.Second, ""},
+		{"pods", to, time.Millisecond, "refused"},
+		{"nodes", to.Add(1), time.Hour, ""},
 	}
-	require.Equal(t, quietResult{"pods", requestTimeout, 1}, summarizeQuiet(calls, from, to))
+	want := quietResult{slowest: "pods", p99: requestTimeout, median: requestTimeout, failed: 1, firstFailure: "pods at 1s: refused"}
+	require.Equal(t, want, summarizeQuiet(calls, from, to))
 }
 
 func TestBurstRepeatsFailedWrites(t *testing.T) {

@@ -4,6 +4,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -15,6 +16,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/pebbledash/pebbledash/benchmarks/about"
 )
@@ -60,7 +63,9 @@ func runGrid(ctx context.Context, args []string, stdout io.Writer) error {
 	misses := 0
 	for i, s := range p.stores {
 		if p.isJudged() && i > 0 && len(comparisons[i]) > 0 {
-			misses += writeSummary(out, s.name, comparisons[i])
+			if n := writeSummary(out, s.name, comparisons[i]); !s.isEarlier {
+				misses += n
+			}
 		}
 	}
 	if err != nil {
@@ -79,25 +84,57 @@ func runGrid(ctx context.Context, args []string, stdout io.Writer) error {
 
 // measureCells returns each store's comparisons with the first store. After an error it returns the finished cells.
 func measureCells(ctx context.Context, p *plan, t *table) ([][]comparison, error) {
-	comparisons := make([][]comparison, len(p.stores))
-	for _, c := range p.cells {
-		source, err := loadSource(c)
-		if err != nil {
-			return comparisons, err
-		}
-		medians, err := measureCell(p, c, t, func(s store) (figures, error) {
-			return (&run{plan: p, cell: c, store: s, source: source}).execute(ctx)
+	results := make([][]figures, len(p.cells))
+	group, running := errgroup.WithContext(ctx)
+	group.SetLimit(p.parallel)
+	for i, c := range p.cells {
+		group.Go(func() error {
+			source, err := loadSource(c)
+			if err := errors.Join(err, running.Err()); err != nil {
+				return err
+			}
+			measure := func(s store) (figures, error) {
+				return (&run{plan: p, cell: c, store: s, source: source}).execute(running)
+			}
+			if c.isLong {
+				results[i], err = measureLongCell(p, c, t, measure)
+			} else {
+				results[i], err = measureCell(p, c, t, measure)
+			}
+			return err
 		})
-		if ctx.Err() != nil {
-			return comparisons, context.Cause(ctx)
-		} else if err != nil {
-			return comparisons, err
-		}
-		for i, f := range medians {
-			comparisons[i] = append(comparisons[i], comparison{c, f, medians[0]})
+	}
+	err := group.Wait()
+	comparisons := make([][]comparison, len(p.stores))
+	for at, stores := range results {
+		for i, f := range stores {
+			comparisons[i] = append(comparisons[i], comparison{p.cells[at], f, stores[0]})
 		}
 	}
-	return comparisons, nil
+	return comparisons, cmp.Or(context.Cause(ctx), err)
+}
+
+// measureLongCell measures all stores at the same time, once. They have their own disks, which are their limit.
+func measureLongCell(p *plan, c cell, t *table, measure func(store) (figures, error)) ([]figures, error) {
+	results := make([]figures, len(p.stores))
+	var group errgroup.Group
+	for i, s := range p.stores {
+		group.Go(func() (err error) {
+			if results[i], err = measure(s); err != nil {
+				return fmt.Errorf("%s in %s: %w", s.name, c, err)
+			}
+			return nil
+		})
+	}
+	if err := group.Wait(); err != nil {
+		return nil, err
+	}
+	for i, s := range p.stores {
+		if err := t.row(comparison{c, results[i], results[0]}, s.name, "", i > 0, p.isJudged() && i > 0); err != nil {
+			return nil, err
+		}
+	}
+	return results, nil
 }
 
 // measureCell measures the stores in turn, and returns the figures that count for each. If a store misses a limit, all
@@ -114,11 +151,10 @@ func measureCell(p *plan, c cell, t *table, measure func(store) (figures, error)
 			runs[i] = append(runs[i], f)
 			result := comparison{c, f, runs[0][round]}
 			isJudged := p.isJudged() && i > 0
-			t.row(result, s.name, fmt.Sprint(round+1), i > 0, isJudged)
-			if t.err != nil {
-				return nil, t.err
+			if err := t.row(result, s.name, fmt.Sprint(round+1), i > 0, isJudged); err != nil {
+				return nil, err
 			}
-			if isJudged && p.repeat && len(result.misses()) > 0 {
+			if isJudged && !s.isEarlier && p.repeat && len(result.misses()) > 0 {
 				rounds = runsAfterMiss
 			}
 		}
@@ -126,8 +162,11 @@ func measureCell(p *plan, c cell, t *table, measure func(store) (figures, error)
 	medians := make([]figures, len(p.stores))
 	for i, s := range p.stores {
 		medians[i] = median(runs[i])
-		if rounds > 1 {
-			t.row(comparison{c, medians[i], medians[0]}, s.name, "median", i > 0, i > 0)
+		if rounds == 1 {
+			continue
+		}
+		if err := t.row(comparison{c, medians[i], medians[0]}, s.name, "median", i > 0, i > 0); err != nil {
+			return nil, err
 		}
 	}
 	return medians, nil
@@ -135,7 +174,7 @@ func measureCell(p *plan, c cell, t *table, measure func(store) (figures, error)
 
 // describe describes the programs, the machine and the disks. It probes each disk that has slow syncs.
 func describe(ctx context.Context, p *plan, args []string) (*about.About, error) {
-	hidden := map[string]string{"bin": "", "commit": "", "save": "", "keep": "", "dir": "-dir DIR"}
+	hidden := map[string]string{"bin": "", "before": "-before PATH", "commit": "", "save": "", "keep": "", "dir": "-dir DIR"}
 	a := about.New(p.commit, about.Command("benchmarks/run.sh grid", args, hidden))
 	for _, s := range p.stores {
 		versions, err := about.Versions(ctx, s.binary)
@@ -170,6 +209,9 @@ func describe(ctx context.Context, p *plan, args []string) (*about.About, error)
 		}
 	}
 	a.Add("measured", "%v of load after a prefill of %d MiB", p.measure, p.prefillMiB)
+	if p.isLong {
+		a.Add("long cells", "all stores at once; a compaction every %v; the end is the last %v", p.measure/compactionIntervals, p.measure/endFraction)
+	}
 	a.Load("before")
 	return a, nil
 }
@@ -187,7 +229,11 @@ func save(p *plan, a *about.About, results []byte, out io.Writer) error {
 	if err := os.MkdirAll(p.save, 0o755); err != nil {
 		return err
 	}
-	path := filepath.Join(p.save, fmt.Sprintf("%s-%s-grid.txt", a.Began.Format("2006-01-02-1504"), p.commit))
+	name := "grid"
+	if p.isLong {
+		name = "long-grid"
+	}
+	path := filepath.Join(p.save, fmt.Sprintf("%s-%s-%s.txt", a.Began.Format("2006-01-02-1504"), p.commit, name))
 	fmt.Fprintln(out, "kept in", path)
 	return os.WriteFile(path, text.Bytes(), 0o644)
 }

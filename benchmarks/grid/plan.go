@@ -17,11 +17,16 @@ import (
 // referenceStore is the name of the store against which the others are judged.
 const referenceStore = "etcd"
 
+// earlierStore is the name of the store of -before. Its misses are shown, but do not fail the grid.
+const earlierStore = "before"
+
 // store is a server's program and its flags.
 type store struct {
 	name   string
 	binary string
 	args   []string
+	// isEarlier is set for the store of -before.
+	isEarlier bool
 }
 
 // plan holds the settings of one invocation.
@@ -36,6 +41,10 @@ type plan struct {
 	writers int
 	// repeat asks for two more runs of a cell that misses.
 	repeat bool
+	// isLong selects the long cells. The stores of such a cell run at the same time.
+	isLong bool
+	// parallel is the number of cells that run at the same time.
+	parallel int
 
 	dir    string
 	keep   string
@@ -51,15 +60,18 @@ func parsePlan(args []string, help io.Writer) (*plan, error) {
 	flags := flag.NewFlagSet("grid", flag.ContinueOnError)
 	flags.SetOutput(help)
 	flags.Func("bin", "a store, as `'NAME=PATH [FLAG...]'`; repeat it for each store; the one named etcd is the reference", p.addStore)
+	before := flags.String("before", "", "the `path` of an earlier Pebbledash to measure too; its misses do not fail the grid")
+	flags.BoolVar(&p.isLong, "long", false, "run the six long cells: five minutes each, with compactions, and all stores at the same time")
+	flags.IntVar(&p.parallel, "parallel", 1, "the cells that run at the same time; they share the processors")
 	only := flags.String("stores", "", "run only the stores with these `names`, separated by commas")
-	extra := flags.String("args", "", "further `flags` for all stores except etcd")
+	extra := flags.String("args", "", "further `flags` for all stores except etcd and that of -before")
 	pattern := flags.String("cells", "", "run only the cells that match this `regexp`; cells are named DISK/VALUES/LOAD, and /x3 follows for three members")
 	disks := flags.String("disks", "sd,cloud-iops,cloud-bytes,sync10ms,unlimited", "the disks, by name or as limits such as 600iops+60MBps+2ms")
 	sizes := flags.String("values", "real,1KB,10KB,100KB", "real, or the sizes of random values")
 	loads := flags.String("loads", "saturated,burst,storm", "the loads")
 	members := flags.Int("members", 0, "the members in every cell; 0 means one, and a sample of cells with three")
-	flags.IntVar(&p.writers, "writers", 0, "the load's requests in flight; 0 means 64 if saturated, 500 in a burst and 200 in a storm")
-	flags.DurationVar(&p.measure, "measure", 5*time.Second, "the duration of a load; the size of a burst follows it")
+	flags.IntVar(&p.writers, "writers", 0, "the load's requests in flight; 0 means 64 if saturated, 500 in a burst and 200 in a storm, or a long cell's own number")
+	flags.DurationVar(&p.measure, "measure", 5*time.Second, "the duration of a load, by default 5m with -long; the size of a burst follows it")
 	flags.IntVar(&p.prefillMiB, "prefill-mib", 28, "the data that a store gets before its disk is limited")
 	flags.BoolVar(&p.repeat, "repeat", true, "run a cell that misses twice more, and judge the medians")
 	flags.StringVar(&p.dir, "dir", "/dev/shm", "the directory for the disks' images; it should be in memory")
@@ -72,8 +84,11 @@ func parsePlan(args []string, help io.Writer) (*plan, error) {
 	if flags.NArg() > 0 {
 		return nil, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	if p.measure <= 0 || min(*members, p.writers, p.prefillMiB) < 0 {
-		return nil, errors.New("-measure must be positive, and -members, -writers and -prefill-mib must not be negative")
+	if err := errors.Join(p.applyLong(flags), p.addEarlierStore(*before)); err != nil {
+		return nil, err
+	}
+	if p.measure <= 0 || p.parallel <= 0 || min(*members, p.writers, p.prefillMiB) < 0 {
+		return nil, errors.New("-measure and -parallel must be positive, and -members, -writers and -prefill-mib must not be negative")
 	}
 	if err := p.selectStores(*only, strings.Fields(*extra)); err != nil {
 		return nil, err
@@ -81,6 +96,9 @@ func parsePlan(args []string, help io.Writer) (*plan, error) {
 	cells, err := combine(*disks, *sizes, *loads, *members)
 	if err != nil {
 		return nil, err
+	}
+	if p.isLong {
+		cells = longCells()
 	}
 	selected, err := regexp.Compile(*pattern)
 	if err != nil {
@@ -91,6 +109,35 @@ func parsePlan(args []string, help io.Writer) (*plan, error) {
 		return nil, fmt.Errorf("no cell matches %q", *pattern)
 	}
 	return p, nil
+}
+
+// applyLong sets the defaults of -long, and refuses the flags that do not apply to it.
+func (p *plan) applyLong(flags *flag.FlagSet) (err error) {
+	if !p.isLong {
+		return nil
+	}
+	measure := longMeasure
+	flags.Visit(func(f *flag.Flag) {
+		switch f.Name {
+		case "measure":
+			measure = p.measure
+		case "disks", "values", "loads", "members", "repeat":
+			err = fmt.Errorf("-%s does not apply to -long; select cells with -cells", f.Name)
+		}
+	})
+	p.measure = measure
+	return err
+}
+
+func (p *plan) addEarlierStore(path string) error {
+	if path == "" {
+		return nil
+	}
+	if err := p.addStore(earlierStore + "=" + path); err != nil {
+		return err
+	}
+	p.stores[len(p.stores)-1].isEarlier = true
+	return nil
 }
 
 func (p *plan) addStore(text string) error {
@@ -110,7 +157,7 @@ func (p *plan) addStore(text string) error {
 	if name == referenceStore {
 		at = 0
 	}
-	p.stores = slices.Insert(p.stores, at, store{name, binary, words[1:]})
+	p.stores = slices.Insert(p.stores, at, store{name: name, binary: binary, args: words[1:]})
 	return nil
 }
 
@@ -133,7 +180,7 @@ func (p *plan) selectStores(list string, args []string) error {
 		return errors.New("name the stores with -bin, or use benchmarks/run.sh grid")
 	}
 	for i, s := range p.stores {
-		if s.name != referenceStore {
+		if s.name != referenceStore && !s.isEarlier {
 			p.stores[i].args = slices.Concat(s.args, args)
 		}
 	}
@@ -152,10 +199,10 @@ func combine(diskList, valuesList, loadList string, members int) ([]cell, error)
 	for _, d := range disks {
 		for _, v := range sizes {
 			for _, l := range loads {
-				c := cell{d, v, l, max(members, 1)}
+				c := cell{disk: d, values: v, load: l, members: max(members, 1)}
 				cells = append(cells, c)
 				if members == 0 && slices.Contains(threeMemberSample, c.String()) {
-					sample = append(sample, cell{d, v, l, 3})
+					sample = append(sample, cell{disk: d, values: v, load: l, members: 3})
 				}
 			}
 		}

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -48,7 +49,8 @@ type quietCall struct {
 	Due      time.Time
 	// Latency counts from Due.
 	Latency time.Duration
-	Failed  bool
+	// Error is empty if the write has succeeded.
+	Error string
 }
 
 // quietClients is the child process that writes the quiet resources. In the load's process they would wait for Go's
@@ -139,7 +141,10 @@ func runQuietClients(l load, to endpoints, input io.Reader, output io.Writer) er
 		wg.Go(func() {
 			openloop.Run(sending, quietRate, seed, time.Now(), time.Now().AddDate(1, 0, 0), func(_ int, due time.Time) {
 				err := r.write(ctx)
-				call := quietCall{quiet.name, due, time.Since(due), err != nil}
+				call := quietCall{quiet.name, due, time.Since(due), ""}
+				if err != nil {
+					call.Error = err.Error()
+				}
 				mu.Lock()
 				defer mu.Unlock()
 				calls = append(calls, call)
@@ -163,7 +168,11 @@ type quietResult struct {
 	// slowest is the resource with the highest p99.
 	slowest string
 	p99     time.Duration
-	failed  int64
+	// median is the highest median of a resource.
+	median time.Duration
+	failed int64
+	// firstFailure describes the first call that failed.
+	firstFailure string
 }
 
 func summarizeQuiet(calls []quietCall, from, to time.Time) quietResult {
@@ -173,14 +182,16 @@ func summarizeQuiet(calls []quietCall, from, to time.Time) quietResult {
 		if call.Due.Before(from) || call.Due.After(to) {
 			continue
 		}
-		if call.Failed {
+		if call.Error != "" {
 			result.failed++
+			result.firstFailure = cmp.Or(result.firstFailure, fmt.Sprintf("%s at %.0fs: %s", call.Resource, call.Due.Sub(from).Seconds(), call.Error))
 			call.Latency = max(call.Latency, requestTimeout)
 		}
 		latencies[call.Resource] = append(latencies[call.Resource], call.Latency)
 	}
 	for name, all := range latencies {
 		slices.Sort(all)
+		result.median = max(result.median, stats.Quantile(all, 0.5))
 		if p99 := stats.Quantile(all, 0.99); p99 > result.p99 {
 			result.slowest = name
 			result.p99 = p99

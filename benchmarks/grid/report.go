@@ -9,6 +9,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
@@ -20,15 +21,24 @@ const (
 	// Where etcd's quiet p99 exceeds slowQuietMilliseconds, it should be aimedQuietFactor times ours.
 	slowQuietMilliseconds = 500
 	aimedQuietFactor      = 3
+	// In a long cell, etcd's quiet p99 should be aimedLongQuietFactor times ours.
+	aimedLongQuietFactor = 2
 )
 
-// table prints a row for each store and run. Its columns have fixed widths, so that a row can be printed at once.
+// The formats of the columns that follow the cell and the store.
+const (
+	shortColumns = "%-6s %8s %6s %7s %-6s %7s %7s %7s %7s %9s  %s"
+	longColumns  = "%8s %6s %7s %7s %7s %7s %-6s %9s %7s %9s %11s %5s  %s"
+)
+
+// table prints a row for each store and run. Its columns have fixed widths, so that a row can be printed at once. It may
+// be used concurrently.
 type table struct {
-	out        io.Writer
 	cellWidth  int
 	storeWidth int
-	// err is the result of the last write.
-	err error
+
+	mu  sync.Mutex // guards out
+	out io.Writer
 }
 
 func newTable(out io.Writer, p *plan) *table {
@@ -40,25 +50,31 @@ func newTable(out io.Writer, p *plan) *table {
 		t.storeWidth = max(t.storeWidth, len(s.name))
 	}
 	fmt.Fprintln(out)
-	t.print("cell", "store", "run", "writes/s", "ratio", "p99 ms", "of", "failed", "ops/w", "KB/w", "syncs/w", "memtables", "verdict")
+	// If the output fails, the first row reports it.
+	if p.isLong {
+		_ = t.print("cell", "store", longColumns, "writes/s", "ratio", "p50 ms", "p99 ms", "end p50", "end p99", "of",
+			"failed", "stall s", "budget KB", "compactions", "idle", "verdict")
+	} else {
+		_ = t.print("cell", "store", shortColumns, "run", "writes/s", "ratio", "p99 ms", "of", "failed", "ops/w", "KB/w", "syncs/w",
+			"memtables", "verdict")
+	}
 	return t
 }
 
-func (t *table) print(cell, store string, columns ...any) {
-	line := fmt.Sprintf("%-*s  %-*s  ", t.cellWidth, cell, t.storeWidth, store)
-	line += fmt.Sprintf("%-6s %8s %6s %7s %-6s %7s %7s %7s %7s %9s  %s", columns...)
-	_, t.err = fmt.Fprintln(t.out, strings.TrimRight(line, " "))
+func (t *table) print(cell, store, format string, columns ...any) error {
+	line := fmt.Sprintf("%-*s  %-*s  ", t.cellWidth, cell, t.storeWidth, store) + fmt.Sprintf(format, columns...)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	_, err := fmt.Fprintln(t.out, strings.TrimRight(line, " "))
+	return err
 }
 
 // row prints a store's figures. The first store of a plan has no ratio.
-func (t *table) row(c comparison, store, run string, hasRatio, hasVerdict bool) {
+func (t *table) row(c comparison, store, run string, hasRatio, hasVerdict bool) error {
 	f := c.ours
-	var ratio, memTables, verdict string
+	var ratio, verdict string
 	if hasRatio {
 		ratio = stats.Format(c.rateRatio())
-	}
-	if !math.IsNaN(f.memTableFlushes) {
-		memTables = fmt.Sprint(f.memTableFlushes)
 	}
 	if hasVerdict {
 		verdict = "ok"
@@ -69,9 +85,24 @@ func (t *table) row(c comparison, store, run string, hasRatio, hasVerdict bool) 
 	if f.firstFailure != nil {
 		verdict += fmt.Sprintf(" (%.120v)", f.firstFailure)
 	}
-	t.print(c.cell.String(), store, run, stats.Format(f.rate), ratio, stats.Format(f.quietP99), f.slowestResource,
-		fmt.Sprintf("%.0f+%.0f", f.failed, f.quietFailed), fmt.Sprintf("%.3f", f.operations), stats.Format(f.bytes/1000),
-		fmt.Sprintf("%.3f", f.diskFlushes), memTables, verdict)
+	failed := fmt.Sprintf("%.0f+%.0f", f.failed, f.quietFailed)
+	if l := f.long; c.cell.isLong {
+		return t.print(c.cell.String(), store, longColumns, stats.Format(f.rate), ratio,
+			stats.Format(l.quietMedian), stats.Format(f.quietP99), stats.Format(l.endMedian), stats.Format(l.endP99), f.slowestResource,
+			failed, formatKnown("%.2f", l.stallSeconds), formatKnown("%.0f", l.peakBudgetBytes/1000), fmt.Sprint(l.compactions),
+			fmt.Sprintf("%.0f%%", 100*l.idleShare), verdict)
+	}
+	return t.print(c.cell.String(), store, shortColumns, run, stats.Format(f.rate), ratio, stats.Format(f.quietP99), f.slowestResource,
+		failed, fmt.Sprintf("%.3f", f.operations), stats.Format(f.bytes/1000), fmt.Sprintf("%.3f", f.diskFlushes),
+		formatKnown("%v", f.memTableFlushes), verdict)
+}
+
+// formatKnown returns an empty text for NaN.
+func formatKnown(format string, figure float64) string {
+	if math.IsNaN(figure) {
+		return ""
+	}
+	return fmt.Sprintf(format, figure)
 }
 
 // writeSummary prints a store's misses, its worst and best cells, and the aims. It returns the number of misses.
@@ -105,6 +136,11 @@ func writeSummary(out io.Writer, store string, all []comparison) int {
 			}
 			line(label, c)
 		}
+	}
+	if all[0].cell.isLong {
+		aim("half of etcd's quiet p99", func(comparison) bool { return true },
+			func(c comparison) bool { return aimedLongQuietFactor*c.ours.quietP99 <= c.reference.quietP99 })
+		return len(missed)
 	}
 	aim("with real pods on a disk that is limited by bytes, three times etcd's rate",
 		func(c comparison) bool {

@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// requestTimeout limits each request. It is also the least latency of a request that fails.
+	// requestTimeout limits each request, except those of a long cell's load. It is also the least latency of a request that fails.
 	requestTimeout = 10 * time.Second
 	// randomVersions is the number of versions of an object with random values. The pods of the corpus have about as many.
 	randomVersions = 8
@@ -80,6 +80,8 @@ type resource struct {
 	calls atomic.Uint64
 	// population is the number of objects among which a write chooses.
 	population int
+	// timeout limits each request.
+	timeout time.Duration
 
 	mu     sync.Mutex // guards the fields below
 	source objectSource
@@ -94,7 +96,7 @@ func dialResource(to endpoints, source objectSource, population int, seed uint64
 	if err != nil {
 		return nil, err
 	}
-	r := &resource{population: population, source: source, random: rand.New(rand.NewPCG(seed, 0))}
+	r := &resource{population: population, timeout: requestTimeout, source: source, random: rand.New(rand.NewPCG(seed, 0))}
 	for _, address := range to.Addresses {
 		conn, err := process.DialTLS(address, config)
 		if err != nil {
@@ -180,7 +182,7 @@ func (r *resource) prefill(ctx context.Context, bytes int) error {
 }
 
 func (r *resource) send(ctx context.Context, request *pb.TxnRequest) (revision int64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()
 	conn := r.conns[r.calls.Add(1)%uint64(len(r.conns))]
 	response, err := pb.NewKVClient(conn).Txn(ctx, request, grpc.WaitForReady(true))

@@ -73,7 +73,11 @@ func (r *run) execute(ctx context.Context) (result figures, err error) {
 	if err := r.prepare(ctx, loaded, quiet); err != nil {
 		return figures{}, err
 	}
-	if result, err = r.measure(ctx, loaded, quiet); err != nil {
+	measure := r.measure
+	if r.cell.isLong {
+		measure = r.measureLong
+	}
+	if result, err = measure(ctx, loaded, quiet); err != nil {
 		return figures{}, err
 	}
 	return result, r.keepFiles(ctx)
@@ -113,8 +117,7 @@ func (r *run) measure(ctx context.Context, loaded *resource, quiet *quietClients
 		return figures{}, err
 	}
 	begin := time.Now()
-	writers := cmp.Or(r.plan.writers, defaultWriters[r.cell.load])
-	result := runWriters(ctx, loaded.write, writers, maxWrites, begin.Add(duration))
+	result := runWriters(ctx, loaded.write, r.writers(), maxWrites, begin.Add(duration))
 	end := time.Now()
 	after, err := r.disks.counters()
 	if err := errors.Join(err, ctx.Err()); err != nil {
@@ -139,6 +142,50 @@ func (r *run) measure(ctx context.Context, loaded *resource, quiet *quietClients
 		diskFlushes:     (after.flushes - before.flushes) / writes,
 		memTableFlushes: flushesAfter - flushesBefore,
 	}, nil
+}
+
+// writers returns the number of requests that the load keeps in flight.
+func (r *run) writers() int {
+	return cmp.Or(r.plan.writers, r.cell.writers, defaultWriters[r.cell.load])
+}
+
+// measureLong runs the load of a long cell, beside compactions.
+func (r *run) measureLong(ctx context.Context, loaded *resource, quiet *quietClients) (figures, error) {
+	if err := r.disks.discardFreedBlocks(); err != nil {
+		return figures{}, err
+	}
+	loaded.timeout = longRequestTimeout
+	duration := r.plan.measure
+	var result loadResult
+	var begin, end time.Time
+	long, err := attend(ctx, r.cluster, duration/compactionIntervals, func() {
+		begin = time.Now()
+		result = runWriters(ctx, loaded.write, r.writers(), math.MaxInt64, begin.Add(duration))
+		end = time.Now()
+	})
+	if err := errors.Join(err, ctx.Err()); err != nil {
+		return figures{}, err
+	}
+	calls, err := quiet.finish()
+	if err != nil {
+		return figures{}, err
+	}
+	// The load dwindles after its deadline, so later calls do not count for the latency.
+	deadline := begin.Add(duration)
+	whole := summarizeQuiet(calls, begin, deadline)
+	last := summarizeQuiet(calls, deadline.Add(-duration/endFraction), deadline)
+	all := summarizeQuiet(calls, begin, end)
+	long.quietMedian = milliseconds(whole.median)
+	long.endMedian = milliseconds(last.median)
+	long.endP99 = milliseconds(last.p99)
+	f := figures{
+		rate: float64(result.written) / end.Sub(begin).Seconds(), quietP99: milliseconds(whole.p99), slowestResource: whole.slowest,
+		failed: float64(result.failed), quietFailed: float64(all.failed), firstFailure: result.firstFailure, long: long,
+	}
+	if all.failed > 0 {
+		f.firstFailure = errors.New(all.firstFailure)
+	}
+	return f, nil
 }
 
 // memTableFlushes returns the number of flushes that the first member has finished. It returns NaN if that is unknown,

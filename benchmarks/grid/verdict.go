@@ -35,6 +35,8 @@ type figures struct {
 	operations, bytes, diskFlushes float64
 	// memTableFlushes is NaN for etcd.
 	memTableFlushes float64
+	// long is set in a long cell, which leaves out the work of the disk and memTableFlushes.
+	long longFigures
 }
 
 // median returns the median of each figure. REQUIRES: there is an odd number of runs.
@@ -71,7 +73,7 @@ func (c comparison) rateRatio() float64 { return c.ours.rate / c.reference.rate 
 
 // quietLimit returns the limit on our quiet p99, in milliseconds.
 func (c comparison) quietLimit() float64 {
-	if c.cell.load == storm {
+	if c.cell.load == storm || c.cell.isLong {
 		return c.reference.quietP99
 	}
 	return max(maxQuietRatio*c.reference.quietP99, harmlessQuietMilliseconds)
@@ -83,9 +85,23 @@ func (c comparison) misses() []string {
 	if c.ours.rate == 0 || c.rateRatio() < minRateRatio {
 		missed = append(missed, "rate")
 	}
-	// In a storm we must be better than etcd, so a tie misses.
-	if limit := c.quietLimit(); c.ours.quietP99 > limit || (c.cell.load == storm && c.ours.quietP99 == limit) {
+	// In a storm and in a long cell we must be better than etcd, so a tie misses.
+	mustBeBetter := c.cell.load == storm || c.cell.isLong
+	if limit := c.quietLimit(); c.ours.quietP99 > limit || (mustBeBetter && c.ours.quietP99 == limit) {
 		missed = append(missed, "p99")
+	}
+	if !c.cell.isLong {
+		return missed
+	}
+	if c.ours.long.endP99 >= c.reference.long.endP99 {
+		missed = append(missed, "end p99")
+	}
+	if c.ours.quietFailed > 0 {
+		missed = append(missed, "failed")
+	}
+	// NaN misses too, because a store that does not show its stalls proves nothing.
+	if c.ours.long.stallSeconds != 0 {
+		missed = append(missed, "stall")
 	}
 	return missed
 }
