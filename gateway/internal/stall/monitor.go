@@ -1,6 +1,7 @@
 package stall
 
 import (
+	"errors"
 	"log/slog"
 	"time"
 
@@ -40,3 +41,6 @@ func (m *Monitor) Count(method string) {
 			slog.String("method", method), slog.Int("suppressed", skipped))
 	}
 }
+
+// IsStall reports whether err is that of a call that a guard has ended because of its client.
+func IsStall(err error) bool { return errors.Is(err, ErrStalled) || errors.Is(err, errEvicted) }

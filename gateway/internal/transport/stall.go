@@ -94,3 +94,23 @@ func (c *conn) reportStalled(stalled []*Call) {
 		}
 	}
 }
+
+// DropUnsent resets a stream that has messages queued, to free them at once. It does nothing unless Serves(ctx).
+func DropUnsent(ctx context.Context) {
+	s := callOf(ctx)
+	if s == nil {
+		return
+	}
+	c := s.conn
+	c.mu.Lock()
+	hasUnsent := !s.closed && len(s.queue) > 0
+	if hasUnsent {
+		c.sendResetLocked(s.id, codeInternal) // After this error code, etcd's clients resume their watches.
+		c.removeLocked(s)
+	}
+	c.mu.Unlock()
+	if hasUnsent {
+		s.cancelHandler(context.Canceled)
+		c.flushAsync()
+	}
+}

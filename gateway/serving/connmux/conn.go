@@ -3,6 +3,7 @@ package connmux
 import (
 	"bytes"
 	"crypto/tls"
+	"io"
 	"net"
 	"time"
 
@@ -107,3 +108,15 @@ type secureHTTPConn struct {
 
 // ConnectionState lets net/http fill in Request.TLS.
 func (c *secureHTTPConn) ConnectionState() tls.ConnectionState { return c.tls.ConnectionState() }
+
+// closableConn is a connection whose local address is an [io.Closer] that closes it. grpc-go gives a handler no other way
+// to free the messages that its client does not read.
+type closableConn struct{ *conn }
+
+// LocalAddr implements net.Conn.
+func (c closableConn) LocalAddr() net.Addr {
+	return struct {
+		net.Addr
+		io.Closer
+	}{c.conn.LocalAddr(), c.conn}
+}

@@ -127,6 +127,9 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	if err != nil {
 		return nil, nil, err
 	}
+	if isGRPC && m.onlyGRPC {
+		return closableConn{c}, info, nil
+	}
 	if isGRPC {
 		return c, info, nil
 	}
