@@ -23,6 +23,37 @@ func (s *Store) Changes(ctx context.Context, span Span, from, to int64, fn func(
 	return Changes(ctx, []*Store{s}, span, from, to, fn)
 }
 
+// BeforeRead is called with the revision and about the size of a change, before its value is read or copied. An error ends
+// the read of changes, which returns that error.
+type BeforeRead func(revision int64, bytes int) error
+
+type beforeReadKey struct{}
+
+// WithBeforeRead returns a context with which reads of changes call fn. They might not call it while a bulk delete is
+// pending.
+func WithBeforeRead(ctx context.Context, fn BeforeRead) context.Context {
+	return context.WithValue(ctx, beforeReadKey{}, fn)
+}
+
+// BeforeReadOf returns the function that was passed to [WithBeforeRead], or nil.
+func BeforeReadOf(ctx context.Context) BeforeRead {
+	fn, _ := ctx.Value(beforeReadKey{}).(BeforeRead)
+	return fn
+}
+
+// call calls fn, unless it is nil, for the version at the iterator's position.
+func (fn BeforeRead) call(data *engine.Iterator) error {
+	if fn == nil {
+		return nil
+	}
+	key, rev, err := splitDataKey(data.Key())
+	if err != nil {
+		return err
+	}
+	value := data.LazyValue()
+	return fn(rev.Main, len(key)+value.Len())
+}
+
 // Changes is like Store.Changes, but for a span whose keys are in several stores.
 func Changes(
 	ctx context.Context, stores []*Store, span Span, from, to int64, fn func(*mvccpb.Event) error,
@@ -151,6 +182,7 @@ func openChanges(stores []*Store, span Span, from, to int64) (*ChangesView, erro
 func (v *ChangesView) Each(ctx context.Context, span Span, fn func(*mvccpb.Event) error) error {
 	w := v.w
 	w.ctx = ctx
+	w.beforeRead = BeforeReadOf(ctx)
 	for w.next() {
 		if !span.Contains(w.key) {
 			continue
@@ -201,12 +233,19 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 		}
 		ok = it.Prev()
 	}
+	beforeRead := BeforeReadOf(ctx)
+	if len(k.bulk) > 0 {
+		beforeRead = nil // A version can cause an earlier deletion to be emitted, so the calls would be out of order.
+	}
 	// Versions are stored newest first, so iterate backwards to visit them in revision order.
 	for steps := 1; ok; ok = it.Prev() {
 		if steps++; steps%stepsPerCheck == 0 {
 			if err := ctx.Err(); err != nil {
 				return err
 			}
+		}
+		if err := beforeRead.call(it); err != nil {
+			return err
 		}
 		if err := v.read(it); err != nil {
 			return err

@@ -24,6 +24,8 @@ type walk struct {
 	// steps is the number of visited revisions. It determines when ctx is checked.
 	steps   int
 	seekBuf []byte
+	// beforeRead may be nil.
+	beforeRead BeforeRead
 }
 
 // storeWalk iterates over the changes of one store, in revision order.
@@ -202,7 +204,13 @@ func (w *walk) record() ([]byte, error) {
 		return nil, err
 	}
 	w.seekBuf = w.cur.store.group.dataKey(w.seekBuf[:0], w.key, w.rev)
-	return recordAt(data, data.SeekPrefixGE(w.seekBuf), w.seekBuf, w.key, w.rev)
+	found := data.SeekPrefixGE(w.seekBuf)
+	if found && bytes.Equal(data.Key(), w.seekBuf) {
+		if err := w.beforeRead.call(data); err != nil {
+			return nil, err
+		}
+	}
+	return recordAt(data, found, w.seekBuf, w.key, w.rev)
 }
 
 // live returns true if the current change is a put that is still the newest version of its key at mainRev.
