@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
@@ -16,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
 	"github.com/pebbledash/pebbledash/gateway/serving/health"
 	"github.com/pebbledash/pebbledash/gateway/serving/httpaccess"
@@ -42,6 +44,7 @@ func (s *Server) initHTTP() {
 	if !cfg.DisableJSON {
 		s.clientPages.Handle(jsonapi.Path, s.claimJSON(jsonapi.New(s.lifetime, jsonapi.Config{
 			Dial: s.loopback.Untrusted, MaxMessageBytes: cfg.MaxRequestBytes + recvOverhead, AllowsOrigin: s.access.AllowsOrigin, Logger: s.Log,
+			IsMemoryWanted: s.isMemoryWanted,
 		})))
 	}
 	s.http = pages.NewServer(http.HandlerFunc(s.serveHTTP))
@@ -64,6 +67,11 @@ func (s *Server) initHTTP() {
 	promauto.With(cfg.Registerer).NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_gateway_metrics_connections", Help: "Number of open connections to --listen-metrics-urls.",
 	}, func() float64 { return float64(connections.NumOpen()) })
+}
+
+// isMemoryWanted implements jsonapi.Config.IsMemoryWanted.
+func (s *Server) isMemoryWanted(blocked time.Duration) bool {
+	return s.memory.Pressure() == memory.PressureCritical || (blocked >= s.stalls.EvictAfter && s.memory.HasWaiters())
 }
 
 // Ops returns the HTTP mux for --listen-metrics-urls. Pages may be added to it until ServeOps is called.

@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // catchUp reads the next chunk of events for a watcher that is behind. It returns the revision that the watcher has
@@ -38,9 +40,25 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 				return 0, 0, err
 			}
 		}
+		if err := s.takeTurn(ctx); err != nil {
+			return 0, 0, err
+		}
+		// Ask only now, because the wait for a turn can be long.
+		if s.mayReadStore != nil && !s.mayReadStore() {
+			w.isPaused = true
+			s.hasWaiters = true
+			s.nextWork = append(s.nextWork, w)
+			return 0, 0, nil
+		}
 		h.caughtUpStore.Add(1)
 		if err := s.readStore(ctx, w); err != nil {
 			return s.handleReadError(ctx, w, err)
+		}
+		if s.missingBytes > 0 {
+			// Serve w first after the wait, or another watcher would use the memory.
+			s.workAt--
+			s.work[s.workAt] = w
+			return w.next - 1, 0, nil
 		}
 		p, inWindow = h.window.find(w.next)
 	}
@@ -208,16 +226,10 @@ func (s *Stream) readBuffer(w *Watcher) bool {
 var errChunkFull = errors.New("watchcache: the chunk of events is full")
 
 // readStore reads the next chunk of w's events from the store into s.events, and advances w.next past them.
+//
+// REQUIRES: the stream has a turn.
 func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 	h := s.hub
-	select {
-	case h.reads <- struct{}{}:
-		defer func() { <-h.reads }()
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-h.stop:
-		return ErrClosed
-	}
 	to := max(h.source.Closed(), h.window.published.Load())
 	to = min(to, w.next+h.cfg.ChunkRevisions-1)
 	if start := h.window.start.Load(); start >= w.next {
@@ -226,6 +238,13 @@ func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 	next := to + 1
 	var last int64
 	var events, bytes int // the chunk's size before the events of the current revision
+	ctx = mvcc.WithBeforeRead(ctx, func(rev int64, size int) error {
+		if rev == last || (!s.fullAt(rev, last) && s.holdMore(w, size)) {
+			return nil
+		}
+		next = rev
+		return errChunkFull
+	})
 	err := h.source.Changes(ctx, w.key, w.end, w.next, to, func(ev *mvccpb.Event) error {
 		rev := ev.Kv.ModRevision
 		if s.fullAt(rev, last) {

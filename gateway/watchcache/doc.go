@@ -19,7 +19,7 @@
 //
 // A span is a watched key or range. A watcher that is up to date joins its span: it becomes a cursor into the span's
 // log. All watchers share each [Event], so a slow client pins no memory except the last result of Next. The caller
-// bounds that with [Stream.LimitChunks] and [Stream.PutBack].
+// bounds that with [Stream.LimitChunks], [Stream.CountChunks] and [Stream.PutBack].
 //
 // The hub copies no value. The event, the cached object and the next event's previous value share the buffer that the
 // store has published, and the gateway sends a large value from there. That buffer holds one key and its value, so each
@@ -44,6 +44,7 @@
 //	span_index.go      the lookup of spans by key
 //	watcher.go         a watch's options, and its watcher's state
 //	stream.go          a stream: adding and removing watchers, and the next delivery
+//	chunk.go           the size of a delivery, the counting of its memory, and turns to read the store
 //	catchup.go         reads for watchers that are behind
 //	progress.go        progress notifications, and the waking of streams that wait for a revision
 //	previous.go        previous values for PrevKv: their memory limit, and reads from the store

@@ -145,6 +145,8 @@ type Hub struct {
 	prevKVMu [numPrevKVLocks]sync.Mutex
 	// previousHelpers is a semaphore of size maxPreviousHelpers.
 	previousHelpers chan struct{}
+	// previousReads is a semaphore of size maxPreviousReads. It is taken after prevKVMu.
+	previousReads chan struct{}
 
 	counts
 
@@ -206,6 +208,7 @@ func NewHub(cfg Config) *Hub {
 		waiting: map[*Stream]int64{},
 	}
 	h.previousHelpers = make(chan struct{}, maxPreviousHelpers)
+	h.previousReads = make(chan struct{}, maxPreviousReads)
 	h.recent.update(0)
 	h.prevKVCache.maxBytes = int64(cfg.PreviousBytes)
 	h.prevKVCache.recent = &h.recent

@@ -64,8 +64,13 @@ func (a *attachments) growLocked(delta int64) {
 	a.total.Add(delta)
 }
 
-// numPrevKVLocks is the number of locks in Hub.prevKVMu. It limits the concurrent reads of previous values.
-const numPrevKVLocks = 64
+const (
+	// numPrevKVLocks is the number of locks in Hub.prevKVMu.
+	numPrevKVLocks = 64
+	// maxPreviousReads limits the concurrent reads of previous values. Nobody knows the size of a deleted value before
+	// it is read, so no claim covers these reads.
+	maxPreviousReads = 2 * maxPreviousHelpers
+)
 
 // Previous returns the PrevKv of an event, or nil if the key is new or its previous value is compacted. It may read from
 // the store. The caller must not modify the result.
@@ -85,6 +90,8 @@ func (h *Hub) Previous(e *Event) (prev *mvccpb.KeyValue, err error) {
 	if prev = e.prev.Load(); prev != nil || e.lacksPrev.Load() {
 		return prev, nil
 	}
+	h.previousReads <- struct{}{}
+	defer func() { <-h.previousReads }()
 	h.prevKVReads.Add(1)
 	// As in etcd, a compacted value counts as absent.
 	if stored, err := h.source.Previous(e.kv.Key, e.revision); err == nil {

@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // fakeStore is a store that keeps its whole history in a slice.
@@ -96,6 +98,11 @@ func (s *fakeStore) Changes(ctx context.Context, key, end []byte, from, to int64
 		}
 		if rev < from || rev > to || !contains(key, end, ev.Kv.Key) {
 			continue
+		}
+		if beforeRead := mvcc.BeforeReadOf(ctx); beforeRead != nil {
+			if err := beforeRead(rev, len(ev.Kv.Key)+len(ev.Kv.Value)); err != nil {
+				return err
+			}
 		}
 		s.events.Add(1)
 		if err := fn(proto.CloneOf(ev)); err != nil {

@@ -22,6 +22,9 @@ type Delivery struct {
 	// Compacted is nonzero if the watch was canceled because the revisions it needs were compacted. It holds the
 	// compaction's revision. Such a delivery has no events.
 	Compacted int64
+	// MissingBytes is nonzero if the callback of Stream.CountChunks has refused this size, which the watcher's next
+	// revision needs. Such a delivery has no events. The caller should wait for the memory before it calls Next again.
+	MissingBytes int
 }
 
 // Status is the outcome of [Stream.Next].
@@ -56,6 +59,14 @@ type Stream struct {
 	minChunkBytes int
 	// allowedBytes is the size that mayGrow has allowed for the current chunk.
 	allowedBytes int
+	// hold is the callback that was registered with CountChunks, or nil.
+	hold func(bytes int) bool
+	// missingBytes is the size that hold has refused for the first event of the current chunk, or 0.
+	missingBytes int
+	// mayReadStore is the callback that was registered with GateStoreReads, or nil.
+	mayReadStore func() bool
+	// hasTurn is set while the stream has an element of Hub.reads.
+	hasTurn bool
 
 	watchers []*Watcher
 	// behind is the number of watchers that are catching up. Such watchers are not attached to a span.
@@ -81,7 +92,7 @@ type Stream struct {
 	// barrier is a revision at which fast watchers pause until the slower watchers catch up. This lets the stream
 	// report one progress revision for all of them. 0 means no barrier.
 	barrier int64
-	// hasWaiters is set if a watcher may be waiting for the hub to load a bulk delete's events from the store.
+	// hasWaiters is set if a watcher may be paused, or waiting for the hub to load a bulk delete's events.
 	hasWaiters bool
 
 	// events is the buffer that backs Delivery.Events.
@@ -114,18 +125,6 @@ func (h *Hub) NewStream() *Stream {
 //
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(fn func()) { s.onFanOut = fn }
-
-// OnStoreRead registers a callback that [Stream.Next] runs before it reads events from the store. No other stream shares
-// these events, so the callback may wait for their memory. Its error ends the stream. [Stream.LimitChunks]
-// bounds the events of all sources instead.
-func (s *Stream) OnStoreRead(fn func(context.Context) error) { s.onStoreRead = fn }
-
-// LimitChunks makes [Stream.Next] ask before a delivery grows beyond minBytes. If mayGrow refuses a size, the delivery ends
-// with the current revision. mayGrow must not block or call the hub.
-func (s *Stream) LimitChunks(minBytes int, mayGrow func(bytes int) bool) {
-	s.minChunkBytes = minBytes
-	s.mayGrow = mayGrow
-}
 
 // InCycle reports whether [Stream.Next] is partway through serving a list of watchers that have new events. If so,
 // calling Next again will probably return a delivery right away.
@@ -283,6 +282,7 @@ func (s *Stream) Close() {
 // Next fills d with the next delivery: events, the end of a watch, or progress. It may block to read from the
 // store. An error ends the stream.
 func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
+	defer s.endTurn()
 	s.finishDelivery()
 	select {
 	case <-s.hub.stop:
@@ -329,19 +329,21 @@ func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 				d.Compacted = compacted
 			}
 		}
-		if len(s.events) > 0 || d.Compacted != 0 {
+		if len(s.events) > 0 || d.Compacted != 0 || s.missingBytes > 0 {
 			d.Watcher = w
+			d.MissingBytes = s.missingBytes
 			d.Events = s.events
 			s.pendingEvents = int64(len(s.events))
 			s.hub.pending.Add(s.pendingEvents)
-			if len(s.events) > 0 {
-				s.maxSentRevision = max(s.maxSentRevision, d.Revision)
-			}
 			if invariants.Enabled {
 				w.check(d)
 			}
+			if s.countChunk(d); len(d.Events) > 0 {
+				s.maxSentRevision = max(s.maxSentRevision, d.Revision)
+			}
 			return Ready, nil
 		}
+		s.endTurn()
 	}
 	return More, nil
 }
@@ -364,6 +366,7 @@ func (s *Stream) dropEvents() {
 	s.events = s.events[:0]
 	s.bytes = 0
 	s.allowedBytes = 0
+	s.missingBytes = 0
 }
 
 // collectLocked moves the watchers in s.inbox to s.nextWork, so that the next cycle serves them.
@@ -388,11 +391,11 @@ func (s *Stream) beginCycle() bool {
 	s.workAt = 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Postpone the watchers that are waiting for the hub to read a bulk delete's events from the store. Also
+		// Postpone the watchers that are paused, or waiting for the hub to read a bulk delete's events. Also
 		// postpone the watchers that have reached revision s.barrier. The slower watchers must catch up first, because
 		// a progress notification needs all watchers at the same revision.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
-			isWaiting := w.isWaiting()
+			isWaiting := w.isPaused || w.isWaiting()
 			s.hasWaiters = s.hasWaiters || isWaiting
 			held := ((s.barrier != 0 && w.next > s.barrier) || isWaiting) && !w.removed
 			if held {
@@ -461,40 +464,4 @@ func (s *Stream) fallBehind(w *Watcher) {
 	s.hub.behind.Add(1)
 	s.barrier = 0
 	s.nextWork = append(s.nextWork, w)
-}
-
-// fullAt reports whether the current chunk is too full to take an event of the given revision.
-// prevRevision is the revision of the previous event.
-func (s *Stream) fullAt(revision, prevRevision int64) bool {
-	// Never split a revision, even if the chunk exceeds its limits.
-	return revision != prevRevision && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes || !s.hasRoom())
-}
-
-// chunkGrowth is the factor by which the memory of a chunk grows at a time.
-const chunkGrowth = 4
-
-// hasRoom reports whether the stream's owner has the memory for a longer chunk.
-func (s *Stream) hasRoom() bool {
-	if s.mayGrow == nil || s.bytes < max(s.minChunkBytes, s.allowedBytes) {
-		return true
-	}
-	bytes := min(chunkGrowth*s.bytes, s.hub.cfg.ChunkBytes)
-	if !s.mayGrow(bytes) {
-		return false
-	}
-	s.allowedBytes = bytes
-	return true
-}
-
-// addToChunk appends e to the events that Next will return, if w wants e. It reports whether e was added.
-func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
-	if !w.wants(e) {
-		return false
-	}
-	s.events = append(s.events, e)
-	s.bytes += e.bytes
-	if w.previous {
-		s.bytes += e.bytes // Assume that the key's previous value is as large as the event.
-	}
-	return true
 }

@@ -44,6 +44,8 @@ type Watcher struct {
 	idle bool
 	// awaitedBulk is set while the watcher waits for the hub to read a bulk delete's events from the store.
 	awaitedBulk *bulk
+	// isPaused is set from a refused read of the store until Stream.Resume.
+	isPaused bool
 	// largeRevision is normally 0. If the hub cannot load the watcher's next revision into memory, this field holds
 	// that revision, and its events must be read with Stream.ReadLarge.
 	largeRevision int64

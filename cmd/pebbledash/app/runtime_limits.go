@@ -138,12 +138,13 @@ func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) int64 {
 // requestMemory returns the memory that all requests may claim under the given limit.
 func requestMemory(limit int64) int64 { return max(limit/requestShare, minRequestBytes) }
 
-// fitWatches lowers the bounds of watches for a small memory limit.
+// fitWatches fits the bounds of watches to the memory limit.
 func fitWatches(cfg *watchcache.Config, limit int64) {
 	cfg.WindowBytes = min(limit/16, 64<<20)
 	cfg.MaxRevisionBytes = int(min(max(limit/256, 4<<20), 16<<20))
-	cfg.MaxWatchKeyBytes = min(limit/16, 512<<20)
-	cfg.MaxWatchers = min(limit/(4<<10), 1_000_000)
+	// The Watch service admits watches by client. One client could fill a bound of the hub, so these are out of its reach.
+	cfg.MaxWatchKeyBytes = limit
+	cfg.MaxWatchers = limit / 384
 }
 
 // fitMemory derives the defaults of the memory flags from the given memory limit, in bytes. It returns the number of

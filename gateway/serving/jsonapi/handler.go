@@ -45,7 +45,10 @@ type Config struct {
 	AllowsOrigin func(origin string) bool
 	// StallTimeout is how long a client may take to read one MiB of a long response. It defaults to a minute.
 	StallTimeout time.Duration
-	Logger       *slog.Logger
+	// IsMemoryWanted, if set, reports whether to abort a stream, such as a watch, whose client has left a message or a MiB
+	// unread for the given time.
+	IsMemoryWanted func(blocked time.Duration) bool
+	Logger         *slog.Logger
 }
 
 // A Handler serves the etcd API as JSON under /v3/.

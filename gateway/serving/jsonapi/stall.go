@@ -4,6 +4,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -30,18 +31,98 @@ func writeLong(w io.Writer, b []byte, timeout time.Duration, setDeadline func(ti
 	return n, nil
 }
 
-// stallWriter is an http.ResponseWriter that times out if the client stops reading a long response (see writeLong).
+// evictInterval is how often a blocked write asks whether its memory is wanted.
+const evictInterval = 100 * time.Millisecond
+
+// An evictor makes a blocked write of a stream fail when its memory is wanted. The end of the gRPC call would free
+// nothing, because the handler holds its messages, and is waiting for the client.
+type evictor struct {
+	// isWanted is Config.IsMemoryWanted. It is nil if no write is to fail.
+	isWanted    func(blocked time.Duration) bool
+	setDeadline func(time.Time) error
+
+	// mu guards the fields below. check holds it while it sets the deadline, which it must not do after the handler's end.
+	mu        sync.Mutex
+	timer     *time.Timer
+	isWriting bool
+	// blocked is the time since the write, or its current piece, has begun.
+	blocked time.Duration
+}
+
+func (h *Handler) newEvictor(r *http.Request, setDeadline func(time.Time) error) *evictor {
+	e := &evictor{setDeadline: setDeadline}
+	if StreamsRequests(r) {
+		e.isWanted = h.cfg.IsMemoryWanted
+	}
+	return e
+}
+
+// begin must precede each write, and end must follow it.
+func (e *evictor) begin() {
+	if e.isWanted == nil {
+		return
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.isWriting = true
+	e.blocked = 0
+	if e.timer == nil {
+		e.timer = time.AfterFunc(evictInterval, e.check)
+	} else {
+		e.timer.Reset(evictInterval)
+	}
+}
+
+// beginPiece is like begin, for a piece of a long write, and sets the piece's deadline.
+func (e *evictor) beginPiece(deadline time.Time) error {
+	e.begin()
+	return e.setDeadline(deadline)
+}
+
+func (e *evictor) end() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.isWriting {
+		e.isWriting = false
+		e.timer.Stop()
+	}
+}
+
+func (e *evictor) check() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if !e.isWriting {
+		return
+	}
+	if e.blocked += evictInterval; e.isWanted(e.blocked) {
+		_ = e.setDeadline(clock.Real{}.Now()) // This fails only if the connection is closed.
+		return
+	}
+	e.timer.Reset(evictInterval)
+}
+
+// stallWriter is an http.ResponseWriter that times out if the client stops reading (see writeLong and evictor).
 type stallWriter struct {
 	http.ResponseWriter
 	timeout time.Duration
+	evictor *evictor
 }
 
-// Unwrap lets http.ResponseController flush the response.
+// Unwrap lets http.ResponseController reach the response.
 func (w stallWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
+// FlushError implements the method Flush of http.ResponseController.
+func (w stallWriter) FlushError() error {
+	w.evictor.begin()
+	defer w.evictor.end()
+	return http.NewResponseController(w.ResponseWriter).Flush()
+}
+
 func (w stallWriter) Write(b []byte) (int, error) {
+	w.evictor.begin()
+	defer w.evictor.end()
 	if len(b) <= maxShortBytes {
 		return w.ResponseWriter.Write(b)
 	}
-	return writeLong(w.ResponseWriter, b, w.timeout, http.NewResponseController(w.ResponseWriter).SetWriteDeadline)
+	return writeLong(w.ResponseWriter, b, w.timeout, w.evictor.beginPiece)
 }

@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -53,6 +55,45 @@ func TestLongResponses(t *testing.T) {
 
 			get(t, serve(2*time.Second))
 			require.True(t, os.IsTimeout(<-written))
+		})
+	}
+}
+
+// Short messages have no deadline. But a client that does not read them is disconnected if the memory is wanted.
+func TestBlockedStreamEndsWhenMemoryIsWanted(t *testing.T) {
+	for name, open := range map[string]func(addr string) (io.Closer, error){
+		"HTTP": func(addr string) (io.Closer, error) {
+			conn, err := net.Dial("tcp", addr)
+			if err == nil {
+				_, err = io.WriteString(conn, "GET /v3/watch HTTP/1.1\r\nHost: member\r\n\r\n")
+			}
+			return conn, err
+		},
+		"WebSocket": func(addr string) (io.Closer, error) {
+			conn, _, err := websocket.DefaultDialer.DialContext(t.Context(), "ws://"+addr+"/v3/watch", nil)
+			return conn, err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var checks atomic.Int64
+			isWanted := func(time.Duration) bool { return checks.Add(1) > 2 }
+			h := New(t.Context(), Config{Logger: slog.New(slog.DiscardHandler), IsMemoryWanted: isWanted})
+			written := make(chan error, 1)
+			server := httptest.NewServer(h.webSockets(100, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				var err error
+				for line := append(bytes.Repeat([]byte("x"), 1000), '\n'); err == nil; {
+					if _, err = w.Write(line); err == nil {
+						err = http.NewResponseController(w).Flush()
+					}
+				}
+				written <- err
+			})))
+			defer server.Close()
+			conn, err := open(server.Listener.Addr().String())
+			require.NoError(t, err)
+			defer conn.Close()
+			require.True(t, os.IsTimeout(<-written))
+			require.Greater(t, checks.Load(), int64(2), "the write has failed before the memory was wanted")
 		})
 	}
 }

@@ -42,7 +42,7 @@ func (h *Handler) webSockets(maxBytes int64, next http.Handler) http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !websocket.IsWebSocketUpgrade(r) {
-			next.ServeHTTP(stallWriter{w, h.cfg.StallTimeout}, r)
+			next.ServeHTTP(stallWriter{w, h.cfg.StallTimeout, h.newEvictor(r, http.NewResponseController(w).SetWriteDeadline)}, r)
 			return
 		}
 		var header http.Header
@@ -107,7 +107,9 @@ func (h *Handler) serveWebSocket(conn *websocket.Conn, r *http.Request, next htt
 	if c, err := r.Cookie(webSocketCookie); err == nil {
 		request.Header.Set("Authorization", "Bearer "+c.Value)
 	}
-	answer := &webSocketWriter{conn: conn, header: http.Header{}, timeout: h.cfg.StallTimeout}
+	answer := &webSocketWriter{
+		conn: conn, header: http.Header{}, timeout: h.cfg.StallTimeout, evictor: h.newEvictor(r, conn.NetConn().SetWriteDeadline),
+	}
 	next.ServeHTTP(answer, request)
 	if answer.send() == nil {
 		_ = conn.WriteMessage(websocket.CloseMessage, websocket.FormatCloseMessage(websocket.CloseNormalClosure, ""))
@@ -120,6 +122,7 @@ type webSocketWriter struct {
 	header http.Header
 	// timeout is how long the client may take to read each MiB of a message.
 	timeout time.Duration
+	evictor *evictor
 	// line buffers an incomplete line.
 	line []byte
 }
@@ -150,6 +153,8 @@ func (w *webSocketWriter) send() error {
 	if len(w.line) == 0 {
 		return nil
 	}
+	w.evictor.begin()
+	defer w.evictor.end()
 	line := w.line
 	if len(line) <= maxShortBytes {
 		w.line = line[:0]
@@ -160,7 +165,11 @@ func (w *webSocketWriter) send() error {
 	if err != nil {
 		return err
 	}
-	if _, err := writeLong(message, line, w.timeout, w.conn.SetWriteDeadline); err != nil {
+	beginPiece := func(deadline time.Time) error {
+		w.evictor.begin()
+		return w.conn.SetWriteDeadline(deadline)
+	}
+	if _, err := writeLong(message, line, w.timeout, beginPiece); err != nil {
 		return err
 	}
 	return message.Close()

@@ -9,6 +9,8 @@
 //	send.go              grouping of events into responses; sending of these responses
 //	large.go             sending of very large revisions with bounded memory
 //	memory.go            the memory of the events that wait for a client
+//	shares.go            the admission of streams and watches, by client
+//	pressure.go          what happens near the memory limit: watches pause, and streams end
 //	encode.go            encoding of events and responses; splitting of responses into fragments
 //	progress.go          sending of progress notifications, periodic and requested ones
 //	resource_watches.go  requests for progress on behalf of kube-apiserver's reads
@@ -20,7 +22,8 @@
 //     accepts fragments.
 //  2. A progress notification follows all of the watch's events up to its revision.
 //  3. A client that does not read delays neither the store nor the hub. Its stream holds a claim on the memory for
-//     requests, or else only a few KiB.
+//     requests, or else only a few KiB. A stream that waits for memory holds no events.
+//  4. While half of the memory is free, no stream or watch is refused. A client with few streams is never refused.
 //
 // # Concurrency
 //

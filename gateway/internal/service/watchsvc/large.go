@@ -51,7 +51,13 @@ var (
 	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response changed while it was being sent")
 )
 
-// deliverLarge sends the events of a very large revision.
+// A shortError means that a response needs more memory than is free, and that its events are in memory. The stream must
+// put them back before it waits.
+type shortError struct{ bytes int }
+
+func (shortError) Error() string { return "watchsvc: no memory for a watch response" }
+
+// deliverLarge sends the events of a very large revision. If d has the events, it may return a [shortError].
 func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache.Delivery) error {
 	if ws.corker != nil {
 		// The connection may be holding back the messages of all its streams, to send them in one write. Release them
@@ -80,7 +86,7 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 			Header: ws.server.Header(0), WatchId: w.id, Canceled: true, CancelReason: reasonLargeRevision,
 			CompactRevision: d.Revision + 1,
 		})
-	case err == nil || ctx.Err() != nil:
+	case err == nil || ctx.Err() != nil || errors.As(err, new(shortError)):
 		return err
 	}
 	if _, ok := status.FromError(err); !ok {
@@ -121,7 +127,7 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 func (ws *watchStream) stallLimits() stall.Limits {
 	return stall.Limits{
 		Method: pb.Watch_Watch_FullMethodName, Budget: stall.DefaultBudget, Stopping: ws.server.Stopping,
-		IsMemoryWanted: ws.server.cfg.Memory.HasWaiters, Claim: &ws.claim,
+		IsMemoryWanted: ws.server.cfg.Memory.HasWaiters, Claim: &ws.claim, Context: ws.ctx,
 	}
 }
 
@@ -151,7 +157,7 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	if compacted, err = ws.sendUnmeasured(ctx, w, d, head); !errors.Is(err, errNoRoom) {
 		return compacted, err
 	}
-	ws.claimedBytes = min(s.cfg.Hub.MaxRevisionBytes(), ws.claim.MaxBytes())
+	ws.claimedBytes = min(ws.claimedBytes, ws.claim.MaxBytes())
 	ws.claim.Resize(ws.claimedBytes)
 	maxBytes := s.cfg.MaxResponseBytes
 	if !transport.CanSendLong(ctx) {
@@ -173,6 +179,8 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 		// (PrevKv) at any time. Sending in parts would then fail, because the size is sent first.
 	case transport.CanSendLong(ctx):
 		return ws.sendInParts(ctx, w, d, head, size)
+	case len(d.Events) > 0:
+		return 0, shortError{size}
 	default:
 		if err := ws.reserve(ctx, size); err != nil {
 			return 0, err
@@ -270,19 +278,17 @@ func (ws *watchStream) sendAssembled(
 	if err != nil || r.size == baseSize {
 		return compacted, err
 	}
-	return 0, ws.sendAndWait(ctx, r)
+	return 0, ws.sendAndWait(r)
 }
 
 // sendAndWait sends r, and waits until gRPC has freed all of r's buffers. The wait can be long if the client stops
 // reading.
-func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error {
+func (ws *watchStream) sendAndWait(r *wholeResponse) error {
 	parts := len(r.parts)
 	r.freed = make(chan struct{}, parts)
 	sent := make(chan error, 1)
 	go func() { sent <- ws.sendNow(r) }()
-	limits := ws.stallLimits()
-	limits.Context = ctx
-	guard := ws.server.cfg.Stalls.NewGuard(limits)
+	guard := ws.server.cfg.Stalls.NewGuard(ws.stallLimits())
 	return guard.AwaitParts(sent, r.freed, parts, responseBufferBytes)
 }
 

@@ -249,3 +249,18 @@ func TestCompactionAbortsStreamedPrevKvResponse(t *testing.T) {
 	_, err := w.stream.Recv()
 	require.ErrorIs(t, err, errResponseChanged)
 }
+
+// A response that must be built in memory waits without its events, so it reads them again afterwards.
+func TestLargeResponseWaitsWithoutItsEvents(t *testing.T) {
+	const budget = 8 << 20
+	w := serveLargePrevious(t, settings{MemoryBytes: budget, Transport: grpcGo})
+	release := hog(w.server, budget/2, 0)
+	w.watchPrevious(false)
+	require.Eventually(t, w.server.cfg.Memory.HasWaiters, time.Minute, time.Millisecond)
+	before := w.store.numReads.Load()
+	release()
+	require.Equal(t, largePreviousKeys, w.expectDeletes())
+	require.Greater(t, w.store.numReads.Load(), before)
+	w.expectPut("0b", 5)
+	awaitNoClaims(t, w.server)
+}

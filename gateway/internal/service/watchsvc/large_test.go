@@ -143,7 +143,8 @@ func TestUnreadLargeResponseEndsWatch(t *testing.T) {
 		for err == nil {
 			_, err = stalled.Recv()
 		}
-		require.ErrorIs(t, err, stall.ErrStalled)
+		// The status would have to wait behind the unread response, so the stream is reset.
+		require.Contains(t, []codes.Code{codes.Internal, codes.Unavailable}, status.Code(err))
 	}
 	r.Fragment = false
 	reads := watch()

@@ -2,14 +2,13 @@ package watchsvc
 
 import (
 	"context"
-	"log/slog"
+	"io"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding"
-	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/peer"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
@@ -25,7 +24,8 @@ import (
 //   - A longer delivery borrows spare memory. Without that, the deliveries stay short.
 //   - A revision that is not free needs a claim. Without one, the stream puts the events back, and waits.
 //
-// The number of streams bounds what is free. Beyond half of that bound, each stream gets less for free.
+// The hub has a delivery counted before the stream gets it, and so before any previous value is read. In a crowd, the
+// streams get less for free, above all those of the largest clients. shares.go bounds the number of streams.
 
 const (
 	// minChunkBytes is the size beyond which a delivery asks for memory.
@@ -36,30 +36,19 @@ const (
 	crowdedUnconfirmedBytes = 4 << 10
 	// overheadBytes is the memory of an event or a message, beside its encoding.
 	overheadBytes = 200
-	// watchStreamBytes is the memory for requests that allows one stream.
-	watchStreamBytes = 32 << 10
+	// The streams are a crowd if there is less than crowdedStreamBytes of the memory for requests for each.
+	crowdedStreamBytes = 64 << 10
 )
 
-// errTooManyStreams has the code with which etcd's clients try again.
-var errTooManyStreams = status.Error(codes.Unavailable, "pebbledash: too many watch streams for this member's memory; try again")
+func (s *Server) isCrowded() bool {
+	return s.streamCopies.Load() > int64(s.cfg.Memory.TotalBytes()/crowdedStreamBytes)
+}
 
-func (s *Server) maxStreams() int64 { return int64(s.cfg.Memory.TotalBytes() / watchStreamBytes) }
-
-func (s *Server) isCrowded() bool { return s.streamCopies.Load() > s.maxStreams()/2 }
-
-// openClaim counts the stream, and prepares its claim. After a success, the caller must call closeClaim.
-func (ws *watchStream) openClaim(ctx context.Context) error {
+// openClaim counts the stream, and prepares its claim. The caller must call closeClaim.
+func (ws *watchStream) openClaim(ctx context.Context) {
 	s := ws.server
 	ws.copies = service.CopiesOf(ctx, (*pb.WatchRequest)(nil))
-	limit := s.maxStreams()
-	if ws.copies > service.RangeCopies {
-		limit /= 2 // kube-apiserver uses neither JSON nor compression.
-	}
-	if s.streamCopies.Add(int64(ws.copies)) > limit {
-		s.streamCopies.Add(-int64(ws.copies))
-		s.cfg.OnRefusal("too many watch streams", slog.Int64("limit", limit))
-		return errTooManyStreams
-	}
+	s.streamCopies.Add(int64(ws.copies))
 	maxSmallBytes := 2 * s.cfg.Hub.MaxRevisionBytes()
 	if ws.copies == service.JSONCopies {
 		maxSmallBytes = 0
@@ -67,7 +56,7 @@ func (ws *watchStream) openClaim(ctx context.Context) error {
 	ws.claim.OpenWatch(s.cfg.Memory, transport.ClientOf(ctx), ws.copies, maxSmallBytes)
 	ws.mayBorrow = ws.copies == service.RangeCopies && !isCompressedByGRPCGo(ctx)
 	ws.events.LimitChunks(minChunkBytes, ws.borrow)
-	return nil
+	ws.events.CountChunks(ws.hold)
 }
 
 func isCompressedByGRPCGo(ctx context.Context) bool {
@@ -80,16 +69,25 @@ func (ws *watchStream) closeClaim() {
 	ws.server.streamCopies.Add(-int64(ws.copies))
 }
 
+// dropUnsent frees the messages that the client has not read, because the claim that counts them is about to end.
+func (ws *watchStream) dropUnsent() {
+	transport.DropUnsent(ws.ctx)
+	// grpc-go frees them only with their connection. See connmux.
+	if p, ok := peer.FromContext(ws.ctx); ok && ws.claimedBytes > 0 {
+		if conn, ok := p.LocalAddr.(io.Closer); ok {
+			_ = conn.Close()
+		}
+	}
+}
+
 // borrow asks for the memory of a longer delivery, and of its copy in a message. A message that is compressed or turned
 // into JSON leaves our sight before the client has it, so those deliveries stay short.
 func (ws *watchStream) borrow(bytes int) bool {
 	bytes *= 2
-	if ws.claim.IsFree(bytes) {
-		if !ws.server.isCrowded() {
-			return true
-		}
-		bytes = memory.FreeBytes // A watch pays for this size.
+	if ws.claim.IsFree(bytes) && !ws.server.isCrowded() {
+		return true
 	}
+	bytes = ws.price(bytes)
 	if !ws.mayBorrow || !ws.claim.Borrow(bytes) {
 		return false
 	}
@@ -99,14 +97,28 @@ func (ws *watchStream) borrow(bytes int) bool {
 
 // hold makes sure that ws.claim has the given size, without waiting, and reports whether it could.
 func (ws *watchStream) hold(bytes int) bool {
-	if bytes <= ws.claimedBytes || ws.claim.IsFree(bytes) {
+	if bytes <= ws.claimedBytes || ws.isFree(bytes) {
 		return true
 	}
+	bytes = ws.price(bytes)
 	if ws.claim.Expect(bytes) != nil {
 		return false
 	}
 	ws.claimedBytes = bytes
 	return true
+}
+
+// isFree reports whether a revision of the given size needs no claim. Those who make a crowd get less for free.
+func (ws *watchStream) isFree(bytes int) bool {
+	return bytes <= crowdedUnconfirmedBytes || (ws.claim.IsFree(bytes) && (!ws.server.isCrowded() || ws.share.isModest()))
+}
+
+// price returns the size of a claim that covers the given bytes, and that the budget counts.
+func (ws *watchStream) price(bytes int) int {
+	if ws.claim.IsFree(bytes) {
+		return memory.FreeBytes
+	}
+	return bytes
 }
 
 // reserve is like hold, but waits. A watch has no time limit, so neither has this wait.
@@ -120,12 +132,23 @@ func (ws *watchStream) reserve(ctx context.Context, bytes int) error {
 	untilStop, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(ws.server.stopped, cancel)()
-	ws.claimedBytes = bytes
+	ws.claimedBytes = 0
+	bytes = ws.price(bytes)
 	err := ws.claim.Wait(untilStop, bytes)
-	if err != nil && ctx.Err() == nil {
+	if err == nil {
+		ws.claimedBytes = bytes
+	} else if ctx.Err() == nil {
 		return rpctypes.ErrGRPCStopped
 	}
 	return err
+}
+
+// reserveForNext waits for memory, and keeps it until the next delivery.
+//
+// REQUIRES: the stream holds no events.
+func (ws *watchStream) reserveForNext(ctx context.Context, bytes int) error {
+	ws.isClaimKept = true
+	return ws.reserve(ctx, bytes)
 }
 
 // release gives back the stream's memory.
@@ -154,7 +177,7 @@ func (ws *watchStream) send(m any) error {
 // sendConfirmed sends a message, and waits until it is written to the socket. The client may pause for as long as nobody
 // needs the stream's memory.
 func (ws *watchStream) sendConfirmed(m any) error {
-	ctx := ws.rpc.Context()
+	ctx := ws.ctx
 	buffers, err := ws.server.cfg.Codec.Encode(m) // The stream reuses m, and an abandoned send might still read it.
 	if err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -12,7 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding/gzip"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
@@ -82,7 +85,7 @@ func TestWatchersStayWithinTheMemory(t *testing.T) {
 					}
 					w.expectRevisions(w.watchFrom(ctx, "bystander", 2, true), writes+2, writes+101)
 					require.LessOrEqual(t, w.server.cfg.Memory.UsedBytes(), budget/8*7)
-					// An ended watch may have had its turn, and left its message behind.
+					// An ended watch may have had its turn, and encoded its message.
 					evictedBytes := int(testutil.ToFloat64(w.stalled)) * 2 * valueBytes
 					require.Less(t, int(w.server.cfg.Codec.Sent.Load()), budget+crowd*freeBytes+2*evictedBytes)
 					leave()
@@ -91,6 +94,47 @@ func TestWatchersStayWithinTheMemory(t *testing.T) {
 			}
 		}
 	}
+}
+
+// An evicted stream's claim ends, so its unread message must go too. The client then sees an error instead of the message.
+func TestEvictedStreamLeavesNothingBehind(t *testing.T) {
+	const budget = 8 << 20
+	for _, by := range []string{ownTransport, grpcGo} {
+		t.Run(by, func(t *testing.T) {
+			w := serveWatch(t, settings{MemoryBytes: budget, Transport: by}, watchcache.Config{})
+			w.server.cfg.Stalls.EvictAfter = time.Millisecond
+			stream := w.watchFrom(testContext(t), "k", 0, false)
+			w.store.write("k=" + strings.Repeat("v", 3<<20))
+			require.Eventually(t, func() bool { return w.server.cfg.Codec.Sent.Load() > 3<<20 }, time.Minute, time.Millisecond)
+			var waiter memory.Claim
+			waiter.Open(w.server.cfg.Memory, 1, 0)
+			require.NoError(t, waiter.Wait(testContext(t), budget))
+			_, err := stream.Recv()
+			require.Contains(t, []codes.Code{codes.Internal, codes.Unavailable}, status.Code(err))
+		})
+	}
+}
+
+// In a crowd, only modest clients get events of some KiB for free.
+func TestCrowdPaysForShortEvents(t *testing.T) {
+	const budget = 2 << 20
+	w := serveWatch(t, settings{MemoryBytes: budget}, watchcache.Config{})
+	w.create(watchRequest("k", ""))
+	w.expect("#0@1 created")
+	const crowd = budget / crowdedStreamBytes
+	cc := dial(t, w.addr)
+	var last pb.Watch_WatchClient
+	for range crowd {
+		var err error
+		last, err = w.openOn(cc, "k")
+		require.NoError(t, err)
+	}
+	release := hog(w.server, budget, budget)
+	w.store.write("k=" + strings.Repeat("v", 10_000))
+	w.expectRevisions(w.stream, 2, 2)
+	require.Eventually(t, func() bool { return w.server.cfg.Memory.NumWaiting() == crowd }, time.Minute, time.Millisecond)
+	release()
+	w.expectRevisions(last, 2, 2)
 }
 
 // A watch that waits for memory in the middle of a delivery loses and repeats nothing.
@@ -119,33 +163,49 @@ func TestWatchResumesAfterWaitForMemory(t *testing.T) {
 	}
 }
 
-func TestWatchStreamsAreBounded(t *testing.T) {
-	w := serveWatch(t, settings{MemoryBytes: 2 * watchStreamBytes}, watchcache.Config{})
-	w.create(watchRequest("a", "b"))
-	w.expect("#0@1 created")
-	ctx, leave := context.WithCancel(testContext(t))
-	defer leave()
-	w.watchFrom(ctx, "k", 0, false)
-	refused, err := pb.NewWatchClient(dial(t, w.addr)).Watch(testContext(t))
-	require.NoError(t, err)
-	_, err = refused.Recv()
-	require.ErrorIs(t, err, errTooManyStreams)
-	leave()
-	w.watchWhenAdmitted()
-}
-
-func (w *watchRig) watchWhenAdmitted() {
-	w.Helper()
-	client := pb.NewWatchClient(dial(w.T, w.addr))
-	require.Eventually(w, func() bool {
-		stream, err := client.Watch(testContext(w.T))
-		if err == nil {
-			// If Send fails, Recv returns the error.
-			_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: watchRequest("a", "b")}})
-			_, err = stream.Recv()
-		}
-		return err == nil
-	}, time.Minute, time.Millisecond)
+// Streams that resume together read their events only as far as the memory counts them, also while they wait for previous
+// values.
+func TestResumingStreamsAreCountedBeforeTheyWait(t *testing.T) {
+	const (
+		crowd      = 40
+		budget     = 8 << 20
+		valueBytes = 400_000
+	)
+	for _, source := range []string{"window", "store"} {
+		t.Run(source, func(t *testing.T) {
+			w := serveWatch(t, settings{MemoryBytes: budget}, watchcache.Config{})
+			for range 3 {
+				w.store.write("k=" + strings.Repeat("v", valueBytes))
+			}
+			if source == "store" {
+				w.store.hub.Restored(w.store.revision)
+			}
+			slowDisk := make(chan struct{})
+			finishReads := sync.OnceFunc(func() { close(slowDisk) })
+			defer finishReads()
+			w.store.onPrevious.Store(new(func(string) { <-slowDisk }))
+			var streams []pb.Watch_WatchClient
+			for range crowd {
+				streams = append(streams, w.watchFrom(testContext(t), "k", 3, true))
+			}
+			// Each stream has its event and a claim for both values, or it has nothing and waits.
+			b := w.server.cfg.Memory
+			require.Eventually(t, func() bool { return b.NumWaiting() >= crowd-budget/(2*valueBytes) }, time.Minute, time.Millisecond)
+			require.LessOrEqual(t, b.UsedBytes(), budget)
+			finishReads()
+			var reading sync.WaitGroup
+			for _, stream := range streams {
+				reading.Go(func() {
+					r, err := stream.Recv()
+					if status.Code(err) != codes.Unavailable && assert.NoError(t, err) { // A slow machine makes slow readers.
+						assert.EqualValues(t, 2, r.Events[0].PrevKv.ModRevision)
+						_, _ = stream.Recv()
+					}
+				})
+			}
+			reading.Wait()
+		})
+	}
 }
 
 func TestWatchWaitsForMemory(t *testing.T) {

@@ -28,6 +28,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/service/servicetest"
 	"github.com/pebbledash/pebbledash/gateway/internal/stall"
 	"github.com/pebbledash/pebbledash/gateway/internal/transport"
+	"github.com/pebbledash/pebbledash/gateway/serving/connmux"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -108,8 +109,14 @@ func (w *watchRig) listen(transportName string) {
 		Stop()
 	}
 	cfg := &w.server.cfg
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(w, err)
 	if transportName == grpcGo {
-		g = grpc.NewServer(grpc.ForceServerCodecV2(cfg.Codec), experimental.BufferPool(&cfg.Codec.Buffers), grpc.StreamInterceptor(intercept))
+		mux := connmux.New(connmux.Config{OnlyGRPC: true, MaxConnections: 1000, MaxPending: 1000, Logger: w.server.Log, Clock: clock.Real{}})
+		w.Cleanup(mux.Close)
+		l = mux.Listener(l)
+		g = grpc.NewServer(grpc.Creds(mux), grpc.ForceServerCodecV2(cfg.Codec), experimental.BufferPool(&cfg.Codec.Buffers),
+			grpc.StreamInterceptor(intercept))
 	} else {
 		g = transport.New(transport.Config{
 			Codec: cfg.Codec, EncodeShort: cfg.Codec.AppendShort, Stream: intercept,
@@ -117,8 +124,6 @@ func (w *watchRig) listen(transportName string) {
 		})
 	}
 	pb.RegisterWatchServer(g, w.server)
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(w, err)
 	w.addr = l.Addr().String()
 	var running sync.WaitGroup
 	running.Go(w.server.Run)

@@ -2,6 +2,7 @@ package watchsvc
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -20,6 +21,11 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 		return ws.send(&pb.WatchResponse{Header: ws.server.Header(d.Revision), WatchId: noWatchID})
 	}
 	w := d.Watcher.Owner().(*watch)
+	w.watcher = d.Watcher // The hub replaces a watcher whose events it puts back.
+	if d.MissingBytes != 0 {
+		// Wait for a little more than the hub's estimate, or the encoding might need a second wait.
+		return ws.reserveForNext(ctx, d.MissingBytes+d.MissingBytes/8)
+	}
 	if d.Compacted != 0 {
 		return ws.cancelCompacted(w, d.Compacted)
 	}
@@ -82,7 +88,12 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 			first := i + 1 - len(m.events[revStart:])
 			large := d.AsLarge(first)
 			m.events = slices.Delete(m.events, revStart, len(m.events))
-			if err := ws.flushAndDeliverLarge(ctx, w, large); err != nil {
+			err := ws.flushAndDeliverLarge(ctx, w, large)
+			if short, ok := errors.AsType[shortError](err); ok {
+				w.watcher = ws.events.PutBack(d, first)
+				return ws.reserveForNext(ctx, short.bytes)
+			}
+			if err != nil {
 				return err
 			}
 			i = first + len(large.Events) - 1
@@ -118,8 +129,7 @@ func (ws *watchStream) putBack(ctx context.Context, w *watch, d *watchcache.Deli
 	if len(m.events) > 0 {
 		return ws.flushEvents(w, d.Revision)
 	}
-	ws.isClaimKept = true
-	return ws.reserve(ctx, revisionBytes)
+	return ws.reserveForNext(ctx, revisionBytes)
 }
 
 // flushAndDeliverLarge sends any earlier revisions that ws.message holds, and then the large revision d.
@@ -148,9 +158,12 @@ func (ws *watchStream) flushEvents(w *watch, revision int64) (err error) {
 	return err
 }
 
-// trim empties m.events, and drops the slice if it has grown very large.
+// trim empties m.events, and drops the slice if it has grown large.
 func (ws *watchStream) trim(m *eventsMessage) {
-	const keep = 1024
+	keep := 1024
+	if ws.server.isCrowded() {
+		keep = 16
+	}
 	clear(m.events)
 	m.events = m.events[:0]
 	if cap(m.events) > 2*keep {

@@ -86,6 +86,10 @@ type Server struct {
 	unmeasuredSlot chan struct{}
 	// streamCopies is the sum of watchStream.copies over all streams.
 	streamCopies atomic.Int64
+	shares       shares
+	paused       pausedStreams
+	// pressureMatters wakes followPressure. It has a buffer of one.
+	pressureMatters chan struct{}
 }
 
 // New returns a Server whose streams end with lifetime. The caller must call Run.
@@ -93,13 +97,18 @@ type Server struct {
 // REQUIRES: base.Stopping is lifetime.Done().
 func New(lifetime context.Context, base *service.Base, cfg Config) *Server {
 	s := &Server{Base: base, cfg: cfg, compactedAtStart: cfg.Store.Compacted(), unmeasuredSlot: make(chan struct{}, 1)}
+	s.pressureMatters = make(chan struct{}, 1)
+	s.shares.budget = cfg.Memory
+	s.shares.onExcess = s.wakePressureLoop
 	s.stopped, s.stop = context.WithCancel(lifetime)
 	return s
 }
 
-// Run follows the store's compactions. When the server or the hub stops, it tells the streams to end, and returns.
+// Run follows the store's compactions and the pressure on the memory. When the server or the hub stops, it tells the
+// streams to end, and returns.
 func (s *Server) Run() {
 	var following sync.WaitGroup
+	following.Go(s.followPressure)
 	if source, ok := s.cfg.Store.(compactionSource); ok {
 		following.Go(func() { s.followCompactions(source) })
 	}
@@ -119,19 +128,29 @@ type watchRPC = grpc.BidiStreamingServer[pb.WatchRequest, pb.WatchResponse]
 //
 // REQUIRES: with gateway/internal/transport, the interceptor passes an [InterceptedStream].
 func (s *Server) Watch(rpc watchRPC) error {
+	ctx, cancel := context.WithCancelCause(rpc.Context())
+	defer cancel(nil)
+	share := s.shares.open(ctx, streamBytes(ctx), func() { cancel(errDisplaced) })
+	if share == nil {
+		s.cfg.OnRefusal("too many watch streams", slog.String("client", clientOf(ctx).name))
+		return errTooManyStreams
+	}
+	defer share.close()
 	ws := &watchStream{
 		server:          s,
 		rpc:             rpc,
+		ctx:             ctx,
+		share:           share,
 		events:          s.cfg.Hub.NewStream(),
 		watches:         map[int64]*watch{},
 		endedIDs:        map[int64]struct{}{},
 		progressWatches: map[*watch]struct{}{},
 	}
 	defer ws.events.Close()
-	if err := ws.openClaim(rpc.Context()); err != nil {
-		return err
-	}
+	ws.openClaim(ctx)
 	defer ws.closeClaim()
+	ws.events.GateStoreReads(ws.mayReadStore)
+	defer s.paused.remove(ws)
 	// Make ws.serve check right away whether the server has already stopped.
 	ws.woken.Store(true)
 	defer func() {
@@ -141,11 +160,19 @@ func (s *Server) Watch(rpc watchRPC) error {
 		s.progressStreams.remove(ws)
 	}()
 	defer context.AfterFunc(s.stopped, ws.wake)()
-	defer context.AfterFunc(rpc.Context(), ws.wake)()
+	defer context.AfterFunc(ctx, ws.wake)()
 	ws.initTransport()
-	err := ws.serve(rpc.Context())
+	err := ws.serve(ctx)
 	if ws.ticker != nil {
 		ws.ticker.Stop()
+	}
+	isDisplaced := errors.Is(context.Cause(ctx), errDisplaced)
+	if isDisplaced || stall.IsStall(err) {
+		ws.dropUnsent()
+	}
+	if isDisplaced {
+		s.cfg.OnRefusal("ended a watch stream of the client that has the most", slog.String("client", clientOf(ctx).name))
+		return errDisplaced
 	}
 	if errors.Is(err, context.Canceled) {
 		return rpctypes.ErrGRPCWatchCanceled

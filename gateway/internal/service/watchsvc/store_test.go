@@ -19,6 +19,8 @@ type watchStore struct {
 	hub *watchcache.Hub
 	// onPrevious, if set, is called before each read of a previous value.
 	onPrevious atomic.Pointer[func(key string)]
+	// numReads counts the calls of Changes.
+	numReads atomic.Int64
 
 	mu        sync.Mutex
 	history   []*mvccpb.Event
@@ -100,6 +102,7 @@ func (s *watchStore) Compacted() int64 {
 }
 
 func (s *watchStore) Changes(_ context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error {
+	s.numReads.Add(1)
 	s.mu.Lock()
 	history := s.history
 	compacted := s.compacted

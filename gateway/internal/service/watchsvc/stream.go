@@ -37,6 +37,9 @@ type InterceptedStream interface {
 type watchStream struct {
 	server *Server
 	rpc    watchRPC
+	// ctx is the context of rpc. It also ends if the stream loses its share.
+	ctx   context.Context //nolint:containedctx // It is the call's.
+	share *share
 	// intercepted is the stream below rpc. It counts the messages that bypass rpc.
 	intercepted InterceptedStream
 	// asyncReceiver is used to receive requests without blocking. It is nil if the transport does not support this, or if
@@ -57,6 +60,10 @@ type watchStream struct {
 	progressWanted atomic.Bool
 	// allWantedRev is a revision that all progressWatches are to report, or 0; see takeAllWantedRev.
 	allWantedRev atomic.Int64
+	// isResumed is set to let the paused watches try again; see pressure.go.
+	isResumed atomic.Bool
+	// mayReadOnce lets the stream read the store once, whatever the pressure is.
+	mayReadOnce bool
 	// passes counts the calls of handlePending.
 	passes  uint
 	events  *watchcache.Stream
@@ -197,7 +204,7 @@ func (ws *watchStream) serve(ctx context.Context) error {
 			ws.isClaimKept = false
 			err = ws.deliver(ctx, d)
 		}
-		if !ws.isClaimKept || status == watchcache.Idle {
+		if err == nil && (!ws.isClaimKept || status == watchcache.Idle) {
 			ws.release()
 		}
 		if ws.corker != nil && !ws.events.InCycle() {
@@ -255,6 +262,7 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 	}
 	ws.woken.Store(false) // NB: clear ws.woken before the loop, so that a request that arrives during the loop is not missed.
 	ws.takeAllWantedRev()
+	ws.maybeResume()
 	for handled := 0; ; handled++ {
 		if handled == maxWatchRequests {
 			ws.wake() // Give events a chance to be sent before handling the remaining requests.
@@ -342,12 +350,14 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 			options.NoDelete = true
 		}
 	}
-	watcher, revision, err := ws.events.Add(options)
-	if err != nil {
-		ws.server.cfg.OnRefusal("too many watches", slog.Any("error", err))
+	revision, ok := ws.add(w, options)
+	if !ok {
+		if err := ws.ctx.Err(); err != nil {
+			return err // A client resumes the watches of an ended stream, but not a refused watch.
+		}
+		ws.server.cfg.OnRefusal("too many watches", slog.String("client", clientOf(ws.ctx).name))
 		return ws.refuse(rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests))
 	}
-	w.watcher = watcher
 	if r.WatchId == autoWatchID {
 		for ws.inUse(ws.nextID) {
 			ws.nextID++
@@ -364,6 +374,19 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 		ws.server.cfg.Resources.maybeAdd(ws, w, r)
 	}
 	return ws.send(&pb.WatchResponse{Header: ws.server.Header(revision), WatchId: w.id, Created: true})
+}
+
+// add gives w a watcher, and returns the current revision. It returns false if there is no room for the watch.
+func (ws *watchStream) add(w *watch, options watchcache.Watch) (revision int64, ok bool) {
+	w.bytes = watchBytes + len(options.Key) + len(options.End)
+	if !ws.share.grow(w.bytes) {
+		return 0, false
+	}
+	var err error
+	if w.watcher, revision, err = ws.events.Add(options); err != nil {
+		ws.share.shrink(w.bytes)
+	}
+	return revision, err == nil
 }
 
 func (ws *watchStream) inUse(id int64) bool {
@@ -392,6 +415,7 @@ func (ws *watchStream) cancel(id int64) error {
 }
 
 func (ws *watchStream) forget(w *watch) {
+	ws.share.shrink(w.bytes)
 	delete(ws.watches, w.id)
 	delete(ws.progressWatches, w)
 	ws.server.cfg.Resources.remove(w)

@@ -23,6 +23,8 @@ type watch struct {
 	watcher  *watchcache.Watcher
 	prevKV   bool
 	fragment bool
+	// bytes is the watch's part of its stream's share.
+	bytes int
 	// quiet is set if no events were sent since the last tick of the progress ticker.
 	quiet    bool
 	progress watchProgress
