@@ -107,6 +107,16 @@ func (c *Cache) shrinkLocked(size int64) {
 	c.limitLocked(c.budget)
 }
 
+// Halve evicts half of the blocks, and keeps the cache at that size until a Fit lets it grow.
+func (c *Cache) Halve() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	size := c.blocks.Size() / 2
+	c.budget = min(c.budget, size+c.memTables)
+	c.skipsGrowth = true
+	c.shrinkLocked(size)
+}
+
 // SkipGrowth makes the next Fit keep the cache near its current size, or at its minimum. Use it if a larger cache would not
 // have avoided the recent misses.
 func (c *Cache) SkipGrowth() {

@@ -35,6 +35,8 @@ type DB struct {
 	held *heldFS
 	// unflushed counts the bytes of DB.Commit that are only in memory.
 	unflushed *unflushedCount
+	// debt is nil unless the database is writable.
+	debt *debtMeter
 	// manifestPath is the last result of findManifest, or nil.
 	manifestPath atomic.Pointer[string]
 	// probeMu serializes test writes, which share their files. No other lock is taken under it.
@@ -116,9 +118,10 @@ func (d *DB) GetCopy(key []byte) ([]byte, error) {
 // NewBatch returns an empty, write-only batch.
 func (d *DB) NewBatch() *Batch { return d.pebble.NewBatch() }
 
-// Commit commits a batch without a sync, and counts its bytes for [DB.CheckWritable].
+// Commit commits a batch without a sync, and counts its bytes for [DB.CheckWritable] and [DB.Debt].
 func (d *DB) Commit(b *Batch) error {
 	d.unflushed.committedBytes.Add(int64(b.Len()))
+	d.debt.commit(b)
 	defer d.unflushed.bytes.Add(int64(b.Len()))
 	return b.Commit(NoSync)
 }

@@ -31,6 +31,7 @@
 //	readonly.go     read-only databases and file systems, and the check of all LSM levels
 //	cache.go        the adaptive block cache
 //	memtables.go    the bytes in the memtables, and the return of their memory
+//	debt.go         what flushes and LSM compactions must still write
 //	scheduler.go    the number of LSM compactions that run at once
 //	memory_*.go     release of freed memory to the operating system
 //

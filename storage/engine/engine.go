@@ -66,7 +66,7 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 const (
 	// Writes stall when about stallBytes have piled up in memtables, but only with minMemTables to maxMemTables of them.
 	stallBytes   = 128 << 20
-	minMemTables = 4
+	minMemTables = 8
 	maxMemTables = 16
 	// l0Threshold starts an LSM compaction when half as many flushes have piled up. A lower number rewrites the keys more
 	// often. A higher one slows down reads, which search the output of each flush.
@@ -143,6 +143,7 @@ func Open(cfg Config) (*DB, error) {
 		}
 	}
 	pace := new(writeback)
+	tables := &bufferedFS{FS: stop, pace: pace}
 	opts := &pebble.Options{
 		FormatMajorVersion:          formatVersion,
 		DisableWAL:                  !cfg.EnableWAL,
@@ -171,7 +172,7 @@ func Open(cfg Config) (*DB, error) {
 	if cfg.handleCorruption == nil {
 		stop.FS = &checkedFS{FS: stop.FS, onDamage: stop.fail}
 	}
-	manifests := &shortManifestFS{FS: &markerFS{&bufferedFS{stop, pace}}, minBytes: cmp.Or(cfg.longManifestBytes, longManifestBytes), hasWAL: cfg.EnableWAL}
+	manifests := &shortManifestFS{FS: &markerFS{tables}, minBytes: cmp.Or(cfg.longManifestBytes, longManifestBytes), hasWAL: cfg.EnableWAL}
 	opts.FS = manifests
 	if cfg.Cache != nil {
 		opts.Cache = cfg.Cache.blocks
@@ -193,6 +194,7 @@ func Open(cfg Config) (*DB, error) {
 		workers = 1
 	}
 	setScheduler(opts, &cfg, pace, workers)
+	tables.debt = newDebtMeter(opts, cmp.Or(cfg.Clock, clock.Clock(clock.Real{})))
 	// Pebble may defer an ingestion until a later flush. Forbid this if there is no write-ahead log, because the
 	// ingestion would not be durable. Also forbid it during an excise, which must finish before guardExcise returns.
 	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.EnableWAL || stop.excises.Load() > 0 }
@@ -212,6 +214,6 @@ func Open(cfg Config) (*DB, error) {
 	d.packed = cfg.Packed
 	d.hasWAL = cfg.EnableWAL
 	d.excises = &stop.excises
-	pace.db.Store(d)
+	d.debt = tables.debt
 	return d, nil
 }

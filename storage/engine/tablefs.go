@@ -22,6 +22,7 @@ const writeBufferBytes = 64 << 10
 type bufferedFS struct {
 	vfs.FS
 	pace *writeback
+	debt *debtMeter
 }
 
 // Create implements FS.
@@ -30,7 +31,7 @@ func (fs *bufferedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.F
 	if err != nil || (!strings.HasSuffix(name, tableSuffix) && !strings.HasSuffix(name, blobSuffix)) {
 		return f, err
 	}
-	return newBufferedFile(inPortions(f, fs.pace)), nil
+	return newBufferedFile(&meteredFile{File: inPortions(f, fs.pace), meter: fs.debt, isFlush: category == flushCategory}), nil
 }
 
 // newBufferedFile buffers the writes to f. The caller must write sequentially, and must not read the file.

@@ -20,9 +20,9 @@ const (
 
 // writeback hands new tables and blob files to the disk in portions, one at a time. A sync of the raft log waits for
 // everything that the disk has been given, which would otherwise be a whole flush.
+//
+// A flush, an LSM compaction and the history each have one portion on its way, so they share a busy disk equally.
 type writeback struct {
-	// db is nil while the database opens, and for files outside a database.
-	db atomic.Pointer[DB]
 	// numPortions counts the portions since the last call of takeBusy.
 	numPortions atomic.Int64
 	// numSlow counts those of them that found the disk busy.
@@ -35,34 +35,12 @@ func (w *writeback) isBusy() bool { return 4*w.numSlow.Load() > w.numPortions.Lo
 // takeBusy is like isBusy, but also resets the counts.
 func (w *writeback) takeBusy() bool { return 4*w.numSlow.Swap(0) > w.numPortions.Swap(0) }
 
-// backlog returns the number of full memtables that wait behind the one that is being flushed.
-func (w *writeback) backlog() int64 {
-	db := w.db.Load()
-	if db == nil || db.memTableBytes == 0 {
-		return 0
-	}
-	return max(int64(db.pebble.Metrics().MemTable.Size/db.memTableBytes)-2, 0)
-}
-
-// nextPortion returns the pause before the next portion, and its size. The disk is busy, and has made the last one wait.
-//
-// A busy disk is left to the raft log for a third of the time. But if the flushes fall behind, they take more of the
-// disk instead. That slows down a storm before Pebble stalls the writes of all groups.
-func nextPortion(waited time.Duration, backlog int64) (rest time.Duration, bytes int64) {
-	if backlog > 0 {
-		return 0, min(1+backlog, 4) * portionBytes
-	}
-	return min(waited/2, maxRest), portionBytes
-}
-
 // portionedFile is a file that is written sequentially, at the pace of a [writeback].
 type portionedFile struct {
 	vfs.File
 	pace *writeback
 	// written counts the bytes of the file. The disk has been given the first handedOver of them.
 	written, handedOver int64
-	// portion is the size of the next portion.
-	portion int64
 	// syncsFully is set if each portion would cost a whole sync, as on file systems other than ext4. Pebble's own sync
 	// after each MiB must then do.
 	syncsFully bool
@@ -73,14 +51,14 @@ func inPortions(f vfs.File, pace *writeback) vfs.File {
 	if f.Fd() == vfs.InvalidFd {
 		return f
 	}
-	return &portionedFile{File: f, pace: pace, portion: portionBytes}
+	return &portionedFile{File: f, pace: pace}
 }
 
 // Write implements File.
 func (f *portionedFile) Write(p []byte) (int, error) {
 	n, err := f.File.Write(p)
 	f.written += int64(n)
-	if err != nil || f.syncsFully || f.written-f.handedOver < f.portion {
+	if err != nil || f.syncsFully || f.written-f.handedOver < portionBytes {
 		return n, err
 	}
 	began := clock.Real{}.Now()
@@ -90,9 +68,8 @@ func (f *portionedFile) Write(p []byte) (int, error) {
 	f.pace.numPortions.Add(1)
 	if waited := (clock.Real{}).Since(began); waited >= minBusyWait && err == nil {
 		f.pace.numSlow.Add(1)
-		var rest time.Duration
-		rest, f.portion = nextPortion(waited, f.pace.backlog())
-		<-clock.Real{}.After(rest)
+		// Leave a busy disk to the raft log for a third of the time.
+		<-clock.Real{}.After(min(waited/2, maxRest))
 	}
 	return n, err
 }

@@ -84,6 +84,9 @@ func (st *State) FitCache(ctx context.Context, measureStore func() int64) {
 		}
 		now := c.Now()
 		storeBytes := measureStore()
+		if st.env.Err() == nil {
+			st.db.MeasureLevelZero()
+		}
 		if st.lists.isFirstPass(now, storeBytes) {
 			st.cache.SkipGrowth()
 		}
@@ -101,6 +104,12 @@ func (st *State) FitCache(ctx context.Context, measureStore func() int64) {
 			timer.Reset(fitInterval)
 		}
 	}
+}
+
+// ShrinkCache halves the block cache, and returns its memory to the operating system. FitCache lets it grow again.
+func (st *State) ShrinkCache() {
+	st.cache.Halve()
+	engine.ReturnMemory()
 }
 
 // NoteListed records that a list has read this many bytes of values.

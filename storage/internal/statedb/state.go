@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
@@ -29,8 +30,10 @@ type State struct {
 	cache *engine.Cache
 	// flushed is signalled after each flush.
 	flushed chan struct{}
-	lists   listMeter
-	stalls  engine.Stalls
+	// flushHook is set by OnFlush.
+	flushHook atomic.Pointer[func()]
+	lists     listMeter
+	stalls    engine.Stalls
 }
 
 // Open opens or creates the database. The caller must close the result.
@@ -53,7 +56,13 @@ func Open(env *node.Env, dir *datadir.Dir, cfg Config) (*State, error) {
 	return st, nil
 }
 
+// OnFlush sets a function that is called after each flush. It must not block.
+func (st *State) OnFlush(f func()) { st.flushHook.Store(&f) }
+
 func (st *State) onFlush() {
+	if f := st.flushHook.Load(); f != nil {
+		(*f)()
+	}
 	select {
 	case st.flushed <- struct{}{}:
 	default:
