@@ -21,6 +21,14 @@ type Memory interface {
 	Resize(bytes int)
 }
 
+// A Pinner is a [Memory] that also counts the request's own bytes. A queue that may keep a request after its caller has left
+// must pin it.
+type Pinner interface {
+	// Pin keeps the request counted until the matching call of Unpin.
+	Pin()
+	Unpin()
+}
+
 // MemoryKey is the key under which a context carries a [Memory].
 type MemoryKey struct{}
 

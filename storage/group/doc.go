@@ -46,6 +46,7 @@
 //	inflight.go       the queue of entries that are built but not yet applied
 //	fair.go           the order of waiting requests, which is fair between control planes and resources
 //	pacer.go          the budget of bytes in flight, which keeps a storm in its group
+//	debt.go           the wait for what the disks must still write, and for followers that lag
 //	applier.go        applying committed entries to the state
 //
 //	entry.go          the kinds of entries, and their encoding

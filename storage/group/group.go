@@ -55,8 +55,8 @@ const (
 	maxMessageBytes = 1 << 20
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
-	// maxInflightBytes limits the size of the entries that a follower has been sent but has not acknowledged. It keeps
-	// one group from overflowing the send queue, which all groups share.
+	// maxInflightBytes is the default of Config.MaxInflightBytes. It keeps one group from overflowing the send queue,
+	// which all groups share.
 	maxInflightBytes = 16 << 20
 )
 
@@ -116,6 +116,9 @@ type Config struct {
 	Pacer *Pacer
 	// MaxRunning, if not 0, limits the requests that are evaluated but not yet applied.
 	MaxRunning int
+	// MaxInflightBytes bounds the entries in memory at each stage: not applied by the sequencer, not acknowledged by a
+	// follower, cached by the log, and waiting for the applier. The default is 16 MiB.
+	MaxInflightBytes int
 	// OnHeld, if set, is called a few times a second while the Pacer leaves requests waiting. It gets a request of the
 	// flow with the longest backlog, the length of the queue, and the time since the last call. It must not block.
 	OnHeld func(op evaluate.Op, numWaiting int, d time.Duration)
@@ -253,6 +256,7 @@ func Open(cfg Config) (*Group, error) {
 		cfg.Formats = func() Formats { return NewestFormats }
 	}
 	cfg.PieceBytes = cmp.Or(cfg.PieceBytes, defaultPieceBytes)
+	cfg.MaxInflightBytes = cmp.Or(cfg.MaxInflightBytes, maxInflightBytes)
 	g := &Group{
 		cfg: cfg, stop: make(chan struct{}), stopped: make(chan struct{}), ready: make(chan struct{}),
 		unconfirmed: map[*unconfirmed]struct{}{}, probes: probes{},
@@ -286,6 +290,7 @@ func Open(cfg Config) (*Group, error) {
 	cfg.Log.setSnapshotSource(g.snapshotSource)
 	cfg.Log.onReadError = g.handleReadError
 	cfg.Log.setRaftApplied(applied.Index)
+	cfg.Log.limitTail(cfg.MaxInflightBytes + tailBytes)
 	g.rn, err = raft.NewRawNode(&raft.Config{
 		ID:                       cfg.Replica,
 		ElectionTick:             cfg.ElectionTicks,
@@ -294,9 +299,9 @@ func Open(cfg Config) (*Group, error) {
 		Applied:                  applied.Index,
 		AsyncStorageWrites:       true,
 		MaxSizePerMsg:            maxMessageBytes,
-		MaxCommittedSizePerReady: 16 << 20,
+		MaxCommittedSizePerReady: uint64(cfg.MaxInflightBytes),
 		MaxInflightMsgs:          maxInflightMessages,
-		MaxInflightBytes:         maxInflightBytes,
+		MaxInflightBytes:         uint64(cfg.MaxInflightBytes),
 		CheckQuorum:              true,
 		PreVote:                  true,
 		// A removed leader must step down, or it could serve stale reads.

@@ -364,7 +364,7 @@ func TestTickDuringEvaluation(t *testing.T) {
 		r.queue = slices.Clone(ps)
 		r.inbox.queued.Add(int64(len(ps)))
 		r.eval.SetYieldInterval(1)
-		r.evaluateEntry(r.cfg.Pacer.budget())
+		r.evaluateEntry(len(r.queue), math.MaxInt, time.Time{})
 		r.ticks = ticks
 		yields = r.WorkDone() - before
 	})
@@ -574,7 +574,7 @@ func TestFailedLogDuringYield(t *testing.T) {
 				r.eval.SetYieldInterval(1)
 			}
 			r.queue = []*Proposal{left, waits}
-			r.evaluateEntry(r.cfg.Pacer.budget())
+			r.evaluateEntry(len(r.queue), math.MaxInt, time.Time{})
 			returned.Store(true)
 		})
 		require.ErrorContains(t, <-r.fatal, "the disk is gone")

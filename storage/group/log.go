@@ -14,7 +14,7 @@ import (
 )
 
 // tailBytes limits the size of a log's cache of recent entries, which serves followers that lag slightly. Unapplied
-// entries stay cached even beyond the limit.
+// entries stay cached beyond it, up to Log.maxTailBytes.
 const tailBytes = 4 << 20
 
 // sizeStep is the sampling interval of Log.sizes. A sample is added whenever the log has grown by this many bytes.
@@ -60,6 +60,8 @@ type Log struct {
 	// tail caches the newest entries, up to and including the log's last entry.
 	tail     []*raftpb.Entry
 	tailSize int
+	// maxTailBytes is the size from which unapplied entries are evicted too.
+	maxTailBytes int
 	// alone is set if the group has no other replica. The log then does not keep applied entries in its cache.
 	alone bool
 	// bytes is the running total of the sizes of the appended entries. Truncation does not reduce it.
@@ -99,7 +101,7 @@ type sizeMark struct {
 
 // OpenLog opens the log of a group. If nothing was ever written, it returns an empty log.
 func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
-	l := &Log{logs: logs, group: group, hard: &raftpb.HardState{}, conf: &raftpb.ConfState{}}
+	l := &Log{logs: logs, group: group, hard: &raftpb.HardState{}, conf: &raftpb.ConfState{}, maxTailBytes: maxInflightBytes + tailBytes}
 	var entries []raftlog.Position
 	var sizes []int
 	stored, bootstrapped, err := logs.Load(group, func(p raftlog.Position, bytes int) error {
@@ -241,7 +243,7 @@ func (l *Log) stable(m *raftpb.Message) {
 	if l.alone {
 		maxBytes = 0
 	}
-	for l.tailSize > maxBytes && l.tail[0].GetIndex() <= l.applied {
+	for l.tailSize > l.maxTailBytes || (l.tailSize > maxBytes && l.tail[0].GetIndex() <= l.applied) {
 		l.tailSize -= len(l.tail[0].GetData())
 		l.tail[0] = nil
 		l.tail = l.tail[1:]
@@ -306,6 +308,13 @@ func (l *Log) setApplied(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.applied = index
+}
+
+// limitTail bounds the cache. A follower whose state is stalled goes on appending, and raft reads its entries again later.
+func (l *Log) limitTail(bytes int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.maxTailBytes = bytes
 }
 
 // setAlone records whether the group has only one replica.

@@ -584,6 +584,22 @@ func TestTailIsBounded(t *testing.T) {
 	l.close(t)
 }
 
+// TestUnappliedEntriesAreEvicted: a follower whose state is stalled keeps its entries on the disk only.
+func TestUnappliedEntriesAreEvicted(t *testing.T) {
+	const maxBytes = 6 << 20
+	l := openLogs(t, engine.NewMem())
+	require.NoError(t, l.log.Bootstrap(1, 1))
+	l.log.limitTail(maxBytes)
+	for i := uint64(2); i < 20; i++ {
+		l.write(appendMessage(2, 1, i, logEntry(i, 2, 1<<20)))
+		require.LessOrEqual(t, l.log.tailSize, maxBytes)
+	}
+	entries, err := l.log.Entries(2, 20, 1<<62)
+	require.NoError(t, err)
+	require.Len(t, entries, 18)
+	l.close(t)
+}
+
 func TestLogRowEncodingIsStable(t *testing.T) {
 	// The rows that this test expects are part of the file format, and should not be changed.
 	l := openRows(t, engine.NewMem())

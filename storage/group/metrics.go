@@ -100,7 +100,7 @@ func NewCollector(names []string, groups []*Group) *Collector {
 	gauge("inflight_budget_bytes", "Bytes of requests that the group may have in flight before further ones wait for evaluation.",
 		func(s *sample) float64 {
 			bytes, _ := s.cfg.Pacer.budget()
-			return float64(min(bytes, maxUnappliedBytes))
+			return float64(min(bytes, s.cfg.MaxInflightBytes))
 		})
 	gauge("log_first_index", "Index of the first entry in the log. A member that needs earlier entries gets a snapshot.",
 		func(s *sample) float64 { return float64(s.first) })

@@ -25,6 +25,8 @@ const (
 	lightBytesPerSecond = 256 << 10
 	// remeasureDelays is the age, in target delays, at which the delay without load is measured again.
 	remeasureDelays = 8
+	// maxLoadedBaseDelay is how far the delay without load may be raised while background work uses the disks.
+	maxLoadedBaseDelay = minTargetDelay / 2
 )
 
 // Pacer makes the group that overloads the disks, the links or the processors wait, so that the other groups do not.
@@ -37,11 +39,15 @@ const (
 // Smaller entries are no quicker on a disk whose syncs are slow, or between distant members. So the target follows the
 // delay without load. If that is not known, the Pacer measures it with a light entry.
 //
+// The Pacer also holds back the resources that write most while the disks have too much left to write (debt.go).
+//
 // The groups of a member share one Pacer. A nil Pacer sets no limit.
 type Pacer struct {
 	clock clock.Clock
+	// ownDebt is nil if the debt is unknown.
+	ownDebt func(now time.Time) Debt
 
-	mu          sync.Mutex // guards the fields below. No other lock is taken while it is held
+	mu          sync.Mutex // guards the fields below. Only ownDebt takes a lock while it is held
 	budgetBytes int
 	// baseDelay estimates the time from evaluating an entry to applying it, without load.
 	baseDelay time.Duration
@@ -53,6 +59,7 @@ type Pacer struct {
 	isMeasuring bool
 	// numHeavyBegun and numHeavyEnded count the heavy entries of all groups.
 	numHeavyBegun, numHeavyEnded uint64
+	debts                        debts
 }
 
 // flight describes an entry between its evaluation and its application.
@@ -95,13 +102,14 @@ func (p *Pacer) budget() (bytes int, now time.Time) {
 	return p.budgetBytes, now
 }
 
-// begin is called when a group proposes an entry.
-func (p *Pacer) begin(f *flight) {
+// begin is called when a group proposes an entry with the given requests.
+func (p *Pacer) begin(f *flight, ps []*Proposal) {
 	if p == nil {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.debts.begin(ps, f.bytes)
 	f.isHeavy = f.bytesAhead >= p.lightBytesLocked()
 	if f.isHeavy {
 		p.numHeavyBegun++
@@ -116,6 +124,7 @@ func (p *Pacer) end(f flight, applied time.Time) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.debts.endedBytes += int64(f.bytes)
 	if f.isHeavy {
 		p.numHeavyEnded++
 	}
@@ -144,6 +153,10 @@ func (p *Pacer) end(f flight, applied time.Time) {
 // measureLocked takes the delay of an entry that met no load. Even such an entry can wait for a flush, or for a
 // throttled disk's next allowance. So baseDelay rises only if the next entry is slow too.
 func (p *Pacer) measureLocked(delay time.Duration, now time.Time) {
+	// Background work is load too, and a storm causes it for as long as it lasts. So the measurement cannot wait for its end.
+	if p.debts.isWriting {
+		delay = min(delay, max(p.baseDelay, maxLoadedBaseDelay))
+	}
 	p.baseDelay = min(delay, p.lastUnloadedDelay)
 	p.lastUnloadedDelay = delay
 	if delay <= p.targetDelayLocked()/2 {

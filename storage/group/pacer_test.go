@@ -18,7 +18,7 @@ func TestPacerMeasuresWithoutItsOwnQueue(t *testing.T) {
 		both := make([]flight, 2)
 		for i := range both {
 			both[i] = flight{began: now, bytes: 16 << 10, bytesAhead: bytesAhead}
-			p.begin(&both[i])
+			p.begin(&both[i], nil)
 		}
 		now = now.Add(delay)
 		for _, f := range both {

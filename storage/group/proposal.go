@@ -35,6 +35,8 @@ type Proposal struct {
 	err      error
 	done     chan struct{}
 	listener Listener
+	// pin keeps the request's memory counted while the group has it. It may be nil.
+	pin evaluate.Pinner
 	// trace is nil if the request is not traced.
 	trace *tracing.Request
 }
@@ -119,8 +121,11 @@ func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error)
 
 // DoAsync submits a batch of requests. Refused requests are answered before DoAsync returns.
 func (g *Group) DoAsync(ps []*Proposal) {
-	if g.cfg.Traced {
-		for _, p := range ps {
+	for _, p := range ps {
+		if p.pin, _ = evaluate.MemoryOf(p.ctx).(evaluate.Pinner); p.pin != nil {
+			p.pin.Pin()
+		}
+		if g.cfg.Traced {
 			p.trace = tracing.From(p.ctx)
 			p.trace.Mark(tracing.Submitted)
 		}
@@ -152,6 +157,9 @@ func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 // to [notify].
 func finishNow(toNotify, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
+		if p.pin != nil {
+			p.pin.Unpin()
+		}
 		if p.listener == nil {
 			close(p.done)
 		} else {

@@ -172,24 +172,31 @@ func (g *Group) evaluate() {
 	if len(g.queue) > 0 && g.seq.epoch == 0 {
 		g.failQueue()
 	}
+	isInDebt := false
 	// On a leader with other voters, this loop usually runs once: the new entry starts a log write, and canEvaluate
 	// returns false until that write is done.
 	for g.seq.begun && (g.seq.hold == nil || g.seq.queueFirst) && !g.seq.drain && len(g.queue) > 0 && g.canEvaluate() {
 		budgetBytes, now := g.cfg.Pacer.budget()
+		budgetBytes = min(budgetBytes, g.cfg.MaxInflightBytes)
 		if g.flights.bytes >= budgetBytes {
+			break
+		}
+		numAffordable := g.moveAffordableFirst(now)
+		if numAffordable == 0 {
+			isInDebt = true
+			g.noteHeld(now)
 			break
 		}
 		if g.seq.hold != nil {
 			g.seq.queueFirst = false
 		}
-		g.evaluateEntry(budgetBytes, now)
+		g.evaluateEntry(numAffordable, budgetBytes, now)
 	}
 	g.endLastCall()
-	if len(g.queue) > 0 {
-		return
+	if len(g.queue) == 0 {
+		g.heldSince = time.Time{}
 	}
-	g.heldSince = time.Time{}
-	if g.seq.queueFirst {
+	if g.seq.queueFirst && (len(g.queue) == 0 || isInDebt) {
 		g.seq.queueFirst = false
 		g.resumeIfDrained()
 	}
@@ -198,7 +205,7 @@ func (g *Group) evaluate() {
 // heldInterval is how long requests must be left waiting until Config.OnHeld is called.
 const heldInterval = 500 * time.Millisecond
 
-// noteHeld is called when an entry cannot take all waiting requests. REQUIRES: the queue is sorted.
+// noteHeld is called when an entry cannot take all waiting requests. REQUIRES: the queue ends with one that is held back.
 func (g *Group) noteHeld(now time.Time) {
 	if g.heldSince.IsZero() {
 		g.heldSince = now
@@ -212,19 +219,19 @@ func (g *Group) noteHeld(now time.Time) {
 // largeRequest is the request size, in bytes, at which preallocating a buffer for the request stops paying off.
 const largeRequest = 32 << 10
 
-// evaluateEntry evaluates queued requests, collects their effects in one entry, and proposes that entry.
-func (g *Group) evaluateEntry(budgetBytes int, now time.Time) {
+// evaluateEntry evaluates up to maxRequests queued requests, collects their effects in one entry, and proposes that entry.
+func (g *Group) evaluateEntry(maxRequests, budgetBytes int, now time.Time) {
 	if invariants.Enabled {
 		invariants.Assertf(g.seq.fenced && !g.seq.held, "group: evaluating before the fence of epoch %d, or during a hold", g.seq.epoch)
 	}
 	number := g.seq.number + 1
 	// Leave room for a second entry, so that logging, sending and applying overlap.
 	limit := min(maxEntryBytes, max(budgetBytes/2, minLightBytes), budgetBytes-g.flights.bytes)
-	n, size := g.countFitting(limit)
+	n, size := g.countFitting(maxRequests, limit)
 	if n < len(g.queue) {
 		g.fair.sort(g.queue)
 		g.noteHeld(now)
-		n, size = g.countFitting(limit)
+		n, size = g.countFitting(maxRequests, limit)
 	}
 	room := size + 64*n + 64
 	if n == 1 && size >= largeRequest {
@@ -293,8 +300,8 @@ func (g *Group) evaluateEntry(budgetBytes int, now time.Time) {
 }
 
 // countFitting returns the number and the size of the first queued requests that fill an entry of the given size.
-func (g *Group) countFitting(limit int) (n, size int) {
-	maxRequests := min(len(g.queue), maxEntryRequests)
+func (g *Group) countFitting(maxRequests, limit int) (n, size int) {
+	maxRequests = min(maxRequests, maxEntryRequests)
 	if g.cfg.MaxRunning > 0 {
 		maxRequests = min(maxRequests, g.cfg.MaxRunning-g.flights.numRequests)
 	}
@@ -312,7 +319,7 @@ func (g *Group) beginFlight(ps []*Proposal, budgetBytes int, began time.Time) {
 		f.bytes += p.size
 	}
 	f.isLimited = g.flights.bytes+f.bytes >= budgetBytes/2
-	g.cfg.Pacer.begin(&f)
+	g.cfg.Pacer.begin(&f, ps)
 	g.flights.push(f)
 }
 

@@ -152,6 +152,8 @@ type Config struct {
 	// CacheBytes bounds the state's block cache. MemTableBytes bounds the state's memtable.
 	CacheBytes    int64
 	MemTableBytes uint64
+	// MemoryBytes is the memory of the whole member, or 0. Less than 1 GiB lowers the bounds of entries and events in memory.
+	MemoryBytes int64
 }
 
 // Defaults of the memory bounds in Config.
@@ -195,6 +197,14 @@ func (c *Config) complete() {
 	}
 	c.CacheBytes = cmp.Or(c.CacheBytes, DefaultCacheBytes)
 	c.MemTableBytes = cmp.Or(c.MemTableBytes, DefaultMemTableBytes)
+}
+
+// memoryShare returns a part of the memory, between 1 MiB and maxBytes. It returns 0 if the memory is unknown.
+func (c *Config) memoryShare(divisor, maxBytes int64) int {
+	if c.MemoryBytes == 0 {
+		return 0
+	}
+	return int(min(max(c.MemoryBytes/divisor, 1<<20), maxBytes))
 }
 
 func (c *Config) electionTimeout() time.Duration {

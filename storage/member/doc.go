@@ -46,8 +46,9 @@
 //	write.go              writePath: Do, which runs one write and waits for it
 //	writebatch.go         WriteBatch, which submits writes without blocking
 //	held.go               the log line and the metric for writes that a group holds back
+//	debt.go               what the disks must still write, for the pacer of the sequencer
 //	forward.go            sends writes to the sequencer, and holds the answers until the writes are applied here
-//	forward_memory.go     the memory for the answers to forwarded writes, on both sides
+//	forward_memory.go     the memory for forwarded writes and their answers
 //	forward_serve.go      the sequencer's side of forwarded writes
 //	progress_timeout.go   extends the timeout of a large delete while the sequencer works
 //	restrictions.go       restrictions: stops writes and lease expiry during a CORRUPT alarm or a migration

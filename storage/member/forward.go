@@ -96,6 +96,9 @@ func (wp *writePath) forward(fs []*forwarded) {
 		calls = append(calls, &f.AsyncCall)
 	}
 	wp.network.Peers().CallAsync(wp.seq.Remote(), calls) // If no sequencer is known, the calls fail with peer.ErrNotSent.
+	for _, f := range fs {
+		f.Payload = nil // No claim counts this copy, so it must not wait for the answer.
+	}
 }
 
 // onAnswers receives the sequencer's answers. It must not block, so it decodes each long answer on a new goroutine.

@@ -26,13 +26,35 @@ type unlimitedClaim struct{ context.Context }
 func (unlimitedClaim) AwaitMissing(context.Context) error { return nil }
 func (unlimitedClaim) Close()                             {}
 
-// claimFor returns the context in which a forwarded write runs.
-func (wp *writePath) claimFor(ctx context.Context) MemoryClaim {
+// requestCounter is a [MemoryClaim] that also counts the write itself.
+type requestCounter interface {
+	// CountRequest counts a write of the given first key and size until Close, and reports whether there is memory for it.
+	CountRequest(key []byte, bytes int) bool
+}
+
+// claimFor returns the context in which a forwarded write of the given size runs, or false if there is no memory for it.
+func (wp *writePath) claimFor(ctx context.Context, op evaluate.Op, bytes int) (MemoryClaim, bool) {
 	ctx = evaluate.WithMaxAnswer(ctx, wp.maxAnswerBytes)
-	if newClaim := wp.newClaim.Load(); newClaim != nil {
-		return (*newClaim)(ctx)
+	newClaim := wp.newClaim.Load()
+	if newClaim == nil {
+		return unlimitedClaim{ctx}, true
 	}
-	return unlimitedClaim{ctx}
+	claim := (*newClaim)(ctx)
+	// Only writes of keys come in floods.
+	key := firstChangedKey(op)
+	if counter, ok := claim.(requestCounter); ok && key != nil && !counter.CountRequest(key, bytes) {
+		claim.Close()
+		return nil, false
+	}
+	return claim, true
+}
+
+// ShrinkCache gives half of the block cache back to the operating system. The cache grows again if it is needed.
+func (m *Member) ShrinkCache() {
+	if m.env.Hold() {
+		defer m.env.Release()
+		m.state.ShrinkCache()
+	}
 }
 
 const (

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -58,4 +59,33 @@ func testForwardedWriteClaimsMemory(t *testing.T) {
 	require.Equal(t, before+1, follower.do(txn).Revision)
 	// The first attempt is part of a batch, and the second one waits.
 	require.Eventually(t, func() bool { return closed.Load() == 2 }, time.Minute, time.Millisecond)
+}
+
+// fullClaim has memory only for requests below a size.
+type fullClaim struct {
+	lateClaim
+	maxBytes int
+}
+
+func (c *fullClaim) CountRequest(_ []byte, bytes int) bool { return bytes < c.maxBytes }
+
+func TestForwardedWriteIsCounted(t *testing.T) { simulate(t, testForwardedWriteIsCounted) }
+
+func testForwardedWriteIsCounted(t *testing.T) {
+	c := newCluster(t, 3, withStableLeader)
+	leader := c.leader()
+	follower := c.nodes[slices.IndexFunc(c.nodes, func(n *node) bool { return n != leader })]
+	var numOpen atomic.Int64
+	leader.LimitMemory(func(ctx context.Context) member.MemoryClaim {
+		numOpen.Add(1)
+		return &fullClaim{lateClaim: lateClaim{Context: ctx, onClose: func() { numOpen.Add(-1) }}, maxBytes: 1000}
+	})
+	before := leader.Revision()
+	// The first write is part of a batch, and the second has a goroutine of its own.
+	for _, bytes := range []int{2000, 200_000} {
+		_, err := follower.Do(t.Context(), &evaluate.Put{Key: []byte("k"), Value: make([]byte, bytes)}, evaluate.TableVersion{})
+		require.ErrorIs(t, err, group.ErrTooManyRequests)
+	}
+	require.Equal(t, before+1, follower.do(&evaluate.Put{Key: []byte("k")}).Revision)
+	require.Zero(t, numOpen.Load())
 }

@@ -36,13 +36,17 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	if err != nil || !wp.canBatch(op) {
 		return false
 	}
-	ctx := c.Context()
-	if put, ok := op.(*evaluate.Put); !ok || put.PrevKV || put.IgnoreValue {
-		ctx = wp.claimFor(ctx)
+	claim, ok := wp.claimFor(c.Context(), op, len(c.Payload()))
+	if !ok {
+		return false
 	}
 	p := &group.Proposal{UserData: c, TableVersion: tableVersion}
-	p.Set(ctx, op, peerReplier{})
-	return b.addLocal(p)
+	p.Set(claim, op, peerReplier{})
+	if !b.addLocal(p) {
+		claim.Close()
+		return false
+	}
+	return true
 }
 
 // maxMemoryWait is how long a forwarded write waits for memory. The refusal must arrive before the write times out.
@@ -54,7 +58,10 @@ func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte
 	if err != nil {
 		return nil, err
 	}
-	claim := wp.claimFor(ctx)
+	claim, ok := wp.claimFor(ctx, op, len(payload))
+	if !ok {
+		return nil, group.ErrTooManyRequests
+	}
 	defer claim.Close()
 	res, err := wp.doLocal(claim, op, tableVersion)
 	if errors.Is(err, evaluate.ErrNoMemory) {

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// hookContext is a context that calls fn whenever its Value method is called. The evaluator calls Value after
-// each step of a transaction, to look up the size limit of the answer. So a test can use fn to run code there.
+// hookContext is a context that calls fn whenever it is asked for a value other than the request's memory. The evaluator asks
+// after each step of a transaction, for the size limit of the answer. So a test can use fn to run code there.
 type hookContext struct {
 	context.Context
 	fn func()
@@ -20,7 +20,9 @@ type hookContext struct {
 
 // Value implements context.Context.
 func (b hookContext) Value(key any) any {
-	b.fn()
+	if key != (evaluate.MemoryKey{}) {
+		b.fn()
+	}
 	return b.Context.Value(key)
 }
 

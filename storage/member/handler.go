@@ -26,6 +26,10 @@ func (h handler) Raft(from uint64, g uint16, payload []byte) {
 		h.serveProgress(payload)
 		return
 	}
+	if g == debtGroup {
+		h.m.debts.receive(from, payload)
+		return
+	}
 	i := int(g) - int(mvcc.CoreGroup)
 	if i < 0 || i >= len(h.m.replicas.All) || h.m.gate.IgnoresRaft(from) {
 		return

@@ -63,6 +63,7 @@ type Member struct {
 	handover  *leadership.Handover
 	transport *replication.Transport
 	promises  *link.Promises
+	debts     *debtReporter
 	clocks    *tokenkeys.Clocks
 	tokenKeys *tokenkeys.Ring
 

@@ -175,7 +175,7 @@ func (m *Member) openData(mark raftlog.Mark, journal *mvcc.HashJournal) (err err
 	m.replicas, err = replica.Open(m.env, m.dir, m.state, m.logs.Store(), replica.Config{
 		Routes: m.cfg.Routes,
 		Line: revline.Config{
-			Sink: m.cfg.Events, Hashes: journal,
+			Sink: m.cfg.Events, Hashes: journal, MaxHeldBytes: m.cfg.memoryShare(16, 64<<20),
 			OnAdvance: m.onAdvance, OnPromise: m.onPromise, OnEventsDropped: m.onEventsDropped,
 		},
 	})

@@ -126,7 +126,7 @@ func (m *Member) buildRequestPaths() {
 
 // buildClusterParts builds the parts that move leaders, change members, and agree on formats and keys.
 func (m *Member) buildClusterParts() {
-	m.handover = leadership.NewHandover(m.env, m.replicas, m.logs, m.network, m.seq)
+	m.handover = leadership.NewHandover(m.env, m.replicas, m.logs, m.state, m.network, m.seq)
 	m.placer = leadership.NewPlacer(m.handover, m.pauses, m.promises, leadership.PlacerConfig{
 		OnTick: m.health.Tick, SpreadLeaders: m.cfg.SpreadLeaders,
 	})
@@ -169,9 +169,15 @@ func (m *Member) buildMaintenanceParts(journal *mvcc.HashJournal) {
 
 // openGroups gives each replica its raft group.
 func (m *Member) openGroups() error {
-	var pacer *group.Pacer
+	m.debts = &debtReporter{env: m.env, db: m.state.DB(), replicas: m.replicas, network: m.network, promises: m.promises}
 	if !m.cfg.NoPacing {
-		pacer = group.NewPacer(m.cfg.Clock)
+		m.debts.pacer = group.NewPacer(m.cfg.Clock)
+		m.debts.pacer.SetOwnDebt(m.debts.own)
+		m.state.OnFlush(m.debts.pacer.DebtPaid)
+	}
+	onApplied := func() {
+		m.debts.onApplied()
+		m.transport.AnnounceCommits()
 	}
 	held := newHeldWrites(&m.cfg)
 	m.completed = make([]atomic.Uint64, len(m.replicas.All))
@@ -181,11 +187,11 @@ func (m *Member) openGroups() error {
 			ID: r.GroupID, Replica: m.env.ID.MemberID, Log: r.Log, Writer: m.logs.Writer(), Store: r.Store,
 			Line: m.replicas.Line, Evaluation: m.evaluateConfig(),
 			Observer: observer{m, i}, Transport: m.transport,
-			Clock: m.cfg.Clock, ElectionTicks: m.cfg.ElectionTicks, OnApplied: m.transport.AnnounceCommits,
+			Clock: m.cfg.Clock, ElectionTicks: m.cfg.ElectionTicks, OnApplied: onApplied,
 			Logger: m.cfg.Logger.With("group", r.Name), Fatal: m.env.Fail, ApplySeconds: m.metrics,
-			Traced: m.cfg.Traced, Formats: m.Formats, Pacer: pacer, HasSlowLookups: r.Store.HasSlowLookups,
-			MaxRunning: m.cfg.MaxRunningWrites,
-			OnHeld:     func(op evaluate.Op, numWaiting int, d time.Duration) { held.add(r.Name, op, numWaiting, d) },
+			Traced: m.cfg.Traced, Formats: m.Formats, Pacer: m.debts.pacer, HasSlowLookups: r.Store.HasSlowLookups,
+			MaxRunning: m.cfg.MaxRunningWrites, MaxInflightBytes: m.cfg.memoryShare(64, 16<<20),
+			OnHeld: func(op evaluate.Op, numWaiting int, d time.Duration) { held.add(r.Name, op, numWaiting, d) },
 		}
 		if r.GroupID == mvcc.CoreGroup {
 			cfg.Behind = m.promises.IsBehind

@@ -25,4 +25,5 @@ func (m *Member) tickGroups() {
 		r.Tick()
 	}
 	m.promises.Repeat()
+	m.debts.tick()
 }

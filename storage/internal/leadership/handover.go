@@ -15,6 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/internal/node"
 	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 	"github.com/pebbledash/pebbledash/storage/internal/replica"
+	"github.com/pebbledash/pebbledash/storage/internal/statedb"
 )
 
 // handoverTimeout is how long a stopping member may take to transfer its leadership. It is generous, because the new
@@ -26,13 +27,16 @@ type Handover struct {
 	env      *node.Env
 	replicas *replica.Set
 	logs     *logstore.Logs
+	state    *statedb.State
 	network  *link.Network
 	seq      *link.Sequencer
 }
 
 // NewHandover returns a Handover for the given replicas.
-func NewHandover(env *node.Env, replicas *replica.Set, logs *logstore.Logs, network *link.Network, seq *link.Sequencer) *Handover {
-	return &Handover{env: env, replicas: replicas, logs: logs, network: network, seq: seq}
+func NewHandover(
+	env *node.Env, replicas *replica.Set, logs *logstore.Logs, state *statedb.State, network *link.Network, seq *link.Sequencer,
+) *Handover {
+	return &Handover{env: env, replicas: replicas, logs: logs, state: state, network: network, seq: seq}
 }
 
 // BeforeStop hands over the groups that this member leads. Otherwise those groups would be leaderless for an election

@@ -21,7 +21,7 @@ import (
 type fitness struct {
 	// applied holds each group's applied index, ordered by group ID. It is nil if the member's release does not tell.
 	applied []uint64
-	// logLatency is the duration of the member's recent log writes. It is 0 if the member's release does not tell.
+	// logLatency is the duration of the member's recent log writes, or of a stalled flush. It is 0 if the member's release does not tell.
 	logLatency time.Duration
 }
 
@@ -50,11 +50,20 @@ func (ho *Handover) ServeAppliedIndexes() []byte {
 	if !ho.replicas.HasAllReplicas() || ho.replicas.IsRestoring() {
 		return nil
 	}
-	f := fitness{logLatency: ho.logs.Writer().Latency()}
+	f := fitness{logLatency: max(ho.logs.Writer().Latency(), ho.flushStall())}
 	for _, r := range ho.replicas.All {
 		f.applied = append(f.applied, r.AppliedIndex())
 	}
 	return f.encode()
+}
+
+// flushStall returns the time for which a flush of the state has written nothing, if that is more than an election timeout.
+// Shorter pauses are common under load.
+func (ho *Handover) flushStall() time.Duration {
+	if stalled := ho.state.DB().Debt(ho.env.Clock.Now()).Stalled; stalled >= ho.env.ElectionTimeout() {
+		return stalled
+	}
+	return 0
 }
 
 // canBeSequencer reports whether another member is nearly caught up and is not stopping.

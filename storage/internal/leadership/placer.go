@@ -162,15 +162,25 @@ func (p *Placer) PreferredLeader(r *replica.Replica) uint64 {
 // slowDiskFactor is how many times as long as the other members' a log write must take to justify an election.
 const slowDiskFactor = 4
 
-// checkDisk transfers the leadership of this member's groups if a log write has been stalled for an election timeout,
-// and a quorum has much faster disks. The other members would not notice the stall, because raft's heartbeats do not
-// wait for the disk.
+// flushStallTimeouts is the number of election timeouts for which a leader's flush may write nothing.
+const flushStallTimeouts = 3
+
+// checkDisk transfers the leadership of this member's groups if a log write or a flush has stalled, and a quorum has much
+// faster disks. The other members would not notice the stall, because raft's heartbeats do not wait for the disk.
 func (p *Placer) checkDisk() {
 	stalled := p.logs.Writer().CurrentWriteDuration()
 	p.logs.ReportSlow(stalled)
-	if stalled >= p.env.ElectionTimeout() && slices.ContainsFunc(p.replicas.All, p.replicas.Leads) {
+	if !slices.ContainsFunc(p.replicas.All, p.replicas.Leads) {
+		return
+	}
+	numBetter := len(p.replicas.Core.Replicas().Voters)/2 + 1
+	switch flushStalled := p.handover.flushStall(); {
+	case stalled >= p.env.ElectionTimeout():
 		p.giveWay("a write to the raft log has stalled; transferring leadership", p.replicas.All,
-			len(p.replicas.Core.Replicas().Voters)/2+1, func(f fitness) bool { return f.logLatency <= stalled/slowDiskFactor })
+			numBetter, func(f fitness) bool { return f.logLatency <= stalled/slowDiskFactor })
+	case flushStalled >= flushStallTimeouts*p.env.ElectionTimeout():
+		p.giveWay("a flush of the database has stalled; transferring leadership", p.replicas.All,
+			numBetter, func(f fitness) bool { return f.logLatency <= flushStalled/slowDiskFactor })
 	}
 }
 

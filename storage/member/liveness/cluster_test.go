@@ -141,6 +141,7 @@ func (c *cluster) heal() {
 	for _, d := range c.disks {
 		d.setSync(0)
 		d.tariff.Store(nil)
+		d.tableBytesPerSecond.Store(0)
 	}
 	pass(electionTimeout)
 }

@@ -21,7 +21,12 @@ type disk struct {
 	// meter charges each sync besides.
 	meter
 	unsyncedBytes atomic.Int64
+	// tableBytesPerSecond is the speed of flushes and LSM compactions. 0 means that they take no time.
+	tableBytesPerSecond atomic.Int64
 }
+
+// hungTables is a speed at which nothing is written.
+const hungTables = -1
 
 func (d *disk) setSync(t time.Duration) { d.syncNanos.Store(int64(t)) }
 
@@ -36,10 +41,31 @@ func (d *disk) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts .
 }
 
 func (d *disk) wrap(name string, f engine.File) engine.File {
-	if f == nil || !strings.Contains(name, "/raft") {
-		return f
+	switch {
+	case f == nil:
+		return nil
+	case strings.Contains(name, "/raft"):
+		return logFile{f, d}
+	case strings.HasSuffix(name, ".blob"), strings.HasSuffix(name, ".sst"):
+		return tableFile{f, d}
 	}
-	return logFile{f, d}
+	return f
+}
+
+type tableFile struct {
+	engine.File
+	disk *disk
+}
+
+func (f tableFile) Write(p []byte) (int, error) {
+	speed := f.disk.tableBytesPerSecond.Load()
+	for ; speed == hungTables; speed = f.disk.tableBytesPerSecond.Load() {
+		pass(electionTimeout / 10)
+	}
+	if speed > 0 {
+		pass(time.Duration(len(p)) * time.Second / time.Duration(speed))
+	}
+	return f.File.Write(p)
 }
 
 type logFile struct {
