@@ -8,6 +8,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
@@ -32,11 +33,26 @@ func (a *admitter) admit(ctx context.Context, method string, req any, handler gr
 	c := a.newClaim(ctx, service.CopiesOf(ctx, req))
 	err = rpcerr.ErrInternal // A panic must close the claim too.
 	defer func() { resp, err = c.closeWhenSent(a.codec, resp, err) }()
+	if bytes, ok := countedBytes(req); ok && !c.CountRequest(grpccodec.FirstKey(req), bytes) {
+		return nil, a.refuseRequest()
+	}
 	err = c.run(func() (err error) {
 		resp, err = a.runSeated(c, method, req, handler)
 		return err
 	})
 	return resp, err
+}
+
+// countedBytes returns the size of a request, if it counts against the memory for requests. Writes of keys do, however
+// small they are.
+func countedBytes(req any) (bytes int, isCounted bool) {
+	message, _ := req.(proto.Message)
+	bytes = proto.Size(message)
+	switch req.(type) {
+	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest:
+		return bytes, true
+	}
+	return bytes, bytes > callBytes
 }
 
 // runSeated acquires seats for a unary call, and then runs the handler. The seats are released when the handler returns,

@@ -34,7 +34,7 @@ type asyncCall struct {
 	call     *transport.Call
 	// visit holds the call's seat, once the call has been admitted.
 	visit admission.Visit
-	// claim holds the memory of the answer. The call runs in this context.
+	// claim holds the memory of the request and of the answer. The call runs in this context.
 	claim claim
 	// ticket holds the call's place in the queue.
 	ticket *admission.Ticket
@@ -80,6 +80,9 @@ func (c *asyncCall) prepare() (ok bool) {
 		c.proposal.UserData = c
 		c.proposal.Op = op
 		c.proposal.TableVersion = by.TableVersion()
+	}
+	if (!isRead || c.call.Len() > callBytes) && !c.claim.CountRequest(grpccodec.FirstKey(req), c.call.Len()) {
+		return false
 	}
 	if s.cfg.Admission != nil {
 		c.visit = s.cfg.Admission.Arrive(c.call.Method(), c.req)

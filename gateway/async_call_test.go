@@ -68,6 +68,8 @@ type asyncRig struct {
 	server *Server
 	addr   string
 	member *member.Member
+	// registry has the metrics of the member.
+	registry *prometheus.Registry
 	// asyncCalls counts the calls that were served asynchronously.
 	asyncCalls atomic.Int64
 	// serveHook, if set, is called in place of serveBatch.
@@ -88,7 +90,7 @@ func (r *asyncRig) release() { r.once.Do(func() { close(r.released) }) }
 // newAsyncRig starts a rig. The prepare functions may change the server before it serves.
 func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 	t.Helper()
-	r := &asyncRig{released: make(chan struct{})}
+	r := &asyncRig{released: make(chan struct{}), registry: prometheus.NewRegistry()}
 	var server atomic.Pointer[Server]
 	disk := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if r.stuck.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
@@ -101,7 +103,7 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 		if s := server.Load(); s != nil {
 			s.RecordsChanged(table)
 		}
-	})
+	}, func(cfg *member.Config) { cfg.Registerer = r.registry })
 	cfg.Transport = TransportPebbledash
 	r.server = New(cfg, r.member)
 	server.Store(r.server)

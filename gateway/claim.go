@@ -3,7 +3,9 @@ package gateway
 import (
 	"context"
 	"errors"
+	"hash/maphash"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -32,10 +34,18 @@ type claim struct {
 	context.Context //nolint:containedctx // A claim is itself a context.
 	memory.Claim
 	base *serviceBase
+	// request counts the request's own bytes.
+	request memory.Request
+	// numPins counts the pins of request. It is 1 less once the call has ended, and request is released at -1.
+	numPins  atomic.Int32
+	hasEnded atomic.Bool
+	// isReleased is set once request is released.
+	isReleased atomic.Bool
 }
 
 var (
 	_ evaluate.Memory    = (*claim)(nil)
+	_ evaluate.Pinner    = (*claim)(nil)
 	_ member.MemoryClaim = (*claim)(nil)
 )
 
@@ -54,6 +64,48 @@ func (c *claim) init(ctx context.Context, s *serviceBase, copies int) {
 	}
 	c.Open(s.memory, copies, maxSmallBytes)
 	c.SetClient(transport.ClientOf(ctx))
+}
+
+// callBytes estimates the memory of a write beside its encoded size.
+const callBytes = 2 << 10
+
+// flowOf returns the flow of the requests for a key, which is its resource and its control plane.
+func (s *serviceBase) flowOf(key []byte) uint64 {
+	return maphash.Bytes(s.flowSeed, s.cfg.Planes.ResourcePath(key))
+}
+
+// refuseRequest returns the error for a request that does not fit into memory.
+func (s *serviceBase) refuseRequest() error {
+	s.refusals.add("the memory for requests is in use", slog.Int("limit_bytes", s.memory.TotalBytes()))
+	return rpctypes.ErrGRPCRequestTooManyRequests
+}
+
+// CountRequest counts a request of the given first key and size, and reports whether there is memory for it. It stays
+// counted until the call has ended, and the store has let go of it.
+func (c *claim) CountRequest(key []byte, bytes int) bool {
+	return c.request.Take(c.base.memory, c.base.flowOf(key), bytes+callBytes)
+}
+
+// Pin implements evaluate.Pinner.
+func (c *claim) Pin() { c.numPins.Add(1) }
+
+// Unpin implements evaluate.Pinner.
+func (c *claim) Unpin() {
+	if c.numPins.Add(-1) < 0 && !c.isReleased.Swap(true) {
+		c.request.Release()
+	}
+}
+
+func (c *claim) endRequest() {
+	if !c.hasEnded.Swap(true) {
+		c.Unpin()
+	}
+}
+
+// Close implements member.MemoryClaim.
+func (c *claim) Close() {
+	c.endRequest()
+	c.Claim.Close()
 }
 
 // claimOf returns the claim of a call. REQUIRES: ctx is derived from a claim.
@@ -108,8 +160,7 @@ func (c *claim) AwaitMissing(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	c.base.refusals.add("the memory for requests is in use", slog.Int("limit_bytes", c.base.memory.TotalBytes()))
-	return rpctypes.ErrGRPCRequestTooManyRequests
+	return c.base.refuseRequest()
 }
 
 // run repeats an attempt until it has the memory that it needs.
@@ -138,6 +189,7 @@ func (s *serviceBase) lend(ctx context.Context) (_ context.Context, release func
 
 // closeWhenSent closes the claim once the client has the outcome of a unary call. It returns the response to send.
 func (c *claim) closeWhenSent(codec *grpccodec.Codec, resp any, err error) (any, error) {
+	c.endRequest()
 	if err != nil || !c.Trim() {
 		c.Close()
 		return resp, err

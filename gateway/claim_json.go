@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"sync"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
@@ -30,28 +31,45 @@ func (s *serviceBase) claimJSON(next http.Handler) http.Handler {
 		defer answer.Close()
 		r = r.WithContext(context.WithValue(r.Context(), jsonClaimKey{}, &answer))
 		if !jsonapi.StreamsRequests(r) {
-			body := &claimedBody{ReadCloser: r.Body}
-			body.claim.Open(s.memory, textCopies, 0)
-			defer body.claim.Close()
+			body := &claimedBody{ReadCloser: r.Body, budget: s.memory}
+			defer body.release()
 			r.Body = body
 		}
 		next.ServeHTTP(w, r)
 	})
 }
 
+// jsonFlow is the flow of all bodies, whose keys are not known yet.
+const jsonFlow = 1
+
 // claimedBody is a request body that fails if there is no memory for it.
 type claimedBody struct {
 	io.ReadCloser
-	claim memory.Claim
-	bytes int
+	budget *memory.Budget
+
+	mu         sync.Mutex // guards the fields below. The budget's lock is taken under it
+	request    memory.Request
+	bytes      int
+	isReleased bool
 }
 
 func (b *claimedBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
-	if b.bytes += n; !b.claim.Receive(b.bytes) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.bytes += n
+	if b.bytes > callBytes && !b.isReleased && !b.request.Take(b.budget, jsonFlow, textCopies*b.bytes) {
 		return 0, errors.New(rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests))
 	}
 	return n, err
+}
+
+// release gives the memory back. A goroutine of the handler may still read afterwards.
+func (b *claimedBody) release() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.isReleased = true
+	b.request.Release()
 }
 
 // countJSONAnswer records that the HTTP request of ctx, if there is one, now holds the message m. m may be nil.

@@ -29,6 +29,10 @@ type Config struct {
 	StreamChunkBytes int
 	// RequestMemoryBytes is the memory that all requests may claim together. The default is 16 GiB.
 	RequestMemoryBytes int64
+	// MemoryLimitBytes, if not 0, is the memory of the whole process. Near it, the server does only small work. It needs Linux.
+	MemoryLimitBytes int64
+	// ShrinkCaches, if set, is called repeatedly while the process is near that limit.
+	ShrinkCaches func()
 
 	// MaxConcurrentStreams bounds the concurrent calls on one connection.
 	MaxConcurrentStreams uint32

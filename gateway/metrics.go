@@ -376,4 +376,11 @@ func registerMemoryMetrics(reg prometheus.Registerer, b *memory.Budget) {
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_gateway_request_memory_waiters", Help: "Requests that wait for memory.",
 	}, func() float64 { return float64(b.NumWaiting()) })
+	auto.NewCounterFunc(prometheus.CounterOpts{
+		Name: "pebbledash_gateway_request_memory_refusals_total", Help: "Times that a request did not fit into its resource's share of the memory.",
+	}, func() float64 { return float64(b.NumRefused()) })
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_gateway_memory_pressure",
+		Help: "How full the member's memory is: 0 at most half, 1 more, 2 so full that only small work starts, 3 so full that calls are ended.",
+	}, func() float64 { return float64(b.Pressure()) })
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"hash/maphash"
 	"math"
 	"net"
 	"net/http"
@@ -102,7 +103,7 @@ func New(cfg Config, store Store) *Server {
 			Position: store, ClusterID: self.ClusterID, MemberID: self.MemberID,
 			Log: cfg.Logger, Clock: cfg.Clock, Stopping: s.lifetime.Done(),
 		},
-		cfg: cfg, store: store,
+		cfg: cfg, store: store, flowSeed: maphash.MakeSeed(),
 		memory: memory.NewBudget(int(cfg.RequestMemoryBytes)), refusals: &refusalLog{log: cfg.Logger, clock: cfg.Clock},
 	}
 	s.Reserve = s.reserve
@@ -125,11 +126,16 @@ func New(cfg Config, store Store) *Server {
 	s.Alarms = alarms.New(store, cfg.Routes, cfg.Logger, s.metrics.alarms)
 	s.stalls = stall.NewMonitor(s.Log, s.Clock, s.metrics.stalledStreams)
 	s.grpc = s.newGRPCServer()
-	s.inner = grpc.NewServer(s.options(loopback.Credentials())...)
+	s.inner = grpc.NewServer(append(s.options(loopback.Credentials()), grpc.InTapHandle(s.tap), grpc.StaticStreamWindowSize(streamWindow))...)
 	s.registerServices()
 	s.metrics.addMethods(&cfg, s.grpc)
+	stop := &backstop{serviceBase: s.serviceBase, measure: memory.ReadUsage}
 	if t, ok := s.grpc.(*transport.Server); ok {
 		s.enableAsync(t)
+		stop.shed = t.Shed
+	}
+	if cfg.MemoryLimitBytes > 0 {
+		s.background.Go(func() { stop.run(s.lifetime) })
 	}
 
 	s.initHTTP()
@@ -143,7 +149,7 @@ func New(cfg Config, store Store) *Server {
 	return s
 }
 
-// grpcServer is a *transport.Server or a *grpc.Server.
+// grpcServer is a *transport.Server or a *grpcGoServer.
 type grpcServer interface {
 	grpc.ServiceRegistrar
 	GetServiceInfo() map[string]grpc.ServiceInfo
@@ -154,8 +160,7 @@ type grpcServer interface {
 
 func (s *Server) newGRPCServer() grpcServer {
 	if s.cfg.Transport == TransportGRPCGo {
-		return grpc.NewServer(append(s.options(s.mux), grpc.MaxHeaderListSize(maxHeaderBytes),
-			grpc.MaxConcurrentStreams(s.cfg.MaxConcurrentStreams), grpc.NumStreamWorkers(s.cfg.StreamWorkers))...)
+		return s.newGRPCGoServer()
 	}
 	return transport.New(transport.Config{
 		Credentials:       s.mux,
@@ -167,6 +172,7 @@ func (s *Server) newGRPCServer() grpcServer {
 		Unary:             s.unary,
 		Stream:            s.stream,
 		Memory:            s.memory,
+		FlowOf:            func(method string, start []byte) uint64 { return s.flowOf(grpccodec.PeekKey(method, start)) },
 		ErrNoMemory:       rpctypes.ErrGRPCRequestTooManyRequests,
 		Stalled:           s.stalls.Count,
 		HTTP:              http.HandlerFunc(s.serveHTTP),
@@ -179,19 +185,17 @@ func (s *Server) newGRPCServer() grpcServer {
 	})
 }
 
-// options returns the options for a grpc-go server.
+// options returns the options that all grpc-go servers share.
 func (s *Server) options(creds credentials.TransportCredentials) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(creds),
 		grpc.ForceServerCodecV2(s.codec),
 		experimental.BufferPool(&s.codec.Buffers),
-		grpc.InTapHandle(s.tap),
 		grpc.UnaryInterceptor(s.unary),
 		grpc.StreamInterceptor(s.stream),
 		grpc.MaxRecvMsgSize(s.cfg.MaxRequestBytes + recvOverhead),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		grpc.ConnectionTimeout(s.cfg.HandshakeTimeout),
-		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
 			MinTime: s.cfg.KeepaliveMinTime,

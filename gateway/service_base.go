@@ -1,6 +1,8 @@
 package gateway
 
 import (
+	"hash/maphash"
+
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/service"
 )
@@ -12,4 +14,6 @@ type serviceBase struct {
 	store    Store
 	memory   *memory.Budget
 	refusals *refusalLog
+	// flowSeed seeds the hashes of flows.
+	flowSeed maphash.Seed
 }

@@ -232,6 +232,7 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 		CatchUpEntries:          c.CatchUpEntries,
 		CacheBytes:              c.CacheBytes,
 		MemTableBytes:           c.MemTableBytes,
+		MemoryBytes:             s.memoryBytes,
 		Version:                 ver,
 		TickInterval:            c.HeartbeatInterval,
 		ElectionTicks:           c.ElectionTicks(),
@@ -258,6 +259,8 @@ func (s *memberServer) gatewayConfig(ver string, limits *admission.Limiter, toke
 	return gateway.Config{
 		MaxRequestBytes:       c.MaxRequestBytes,
 		RequestMemoryBytes:    requestMemory(s.memoryBytes),
+		MemoryLimitBytes:      s.memoryBytes,
+		ShrinkCaches:          s.member.ShrinkCache,
 		MaxTxnOps:             c.MaxTxnOps,
 		QuotaBytes:            c.QuotaBytes,
 		CorruptCheckTime:      c.CorruptCheckTime,

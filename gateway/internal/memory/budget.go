@@ -27,6 +27,9 @@ type Budget struct {
 	mu        sync.Mutex
 	usedBytes [numKinds]int
 	waiting   [numKinds]list.List // of *waiter
+	// flowBytes holds the bytes of the requests of each flow that has any.
+	flowBytes  map[uint64]int
+	numRefused int
 	// mayGrant is set if a waiting claim might fit now.
 	mayGrant bool
 }
@@ -40,7 +43,7 @@ type waiter struct {
 }
 
 // NewBudget returns a budget of the given size.
-func NewBudget(bytes int) *Budget { return &Budget{totalBytes: bytes} }
+func NewBudget(bytes int) *Budget { return &Budget{totalBytes: bytes, flowBytes: map[uint64]int{}} }
 
 // TotalBytes returns the size of the budget.
 func (b *Budget) TotalBytes() int { return b.totalBytes }
@@ -95,15 +98,17 @@ func (b *Budget) isBelowCeilingLocked(c *Claim, k kind, bytes int) bool {
 	notSmall := used[kindLarge] + used[kindSpare] + used[kindRequest]
 	all := used[kindSmall] + notSmall
 	quarter := b.totalBytes - b.maxLargeBytes()
-	switch {
+	switch p := b.Pressure(); {
+	case p >= PressureHigh:
+		// One claim always fits, or a pressure that other memory causes would stop all reads.
+		isAlone := used[kindSmall] == bytes*c.copies
+		return k == kindSmall && (isAlone || used[kindSmall] <= b.smallBytesUnder(p, c.isWatch))
 	case k == kindSmall:
 		headroom := 0
 		if c.isWatch {
 			headroom = quarter / 2
 		}
 		return all+headroom <= b.totalBytes || used[kindSmall]+headroom <= quarter
-	case k == kindRequest:
-		return notSmall <= b.totalBytes
 	case k == kindSpare && used[kindSpare] > b.maxSpareBytes():
 		return false
 	}

@@ -47,7 +47,7 @@ func TestLargeClaimsLeaveRoom(t *testing.T) {
 		require.Equal(t, 22*mib, b.UsedBytes())
 
 		holder.Force(100 * mib)
-		require.False(t, open(b).Receive(2*mib))
+		require.False(t, new(Request).Take(b, 0, 2*mib))
 		for range 4 {
 			require.NoError(t, open(b).Need(mib), "a quarter is for small claims")
 		}
@@ -143,14 +143,16 @@ func TestGrowingClaimsFinish(t *testing.T) {
 func TestAnswerDoesNotWaitForItsRequest(t *testing.T) {
 	const total = 64 << 20
 	b := NewBudget(total)
-	var request, answer, other Claim
-	for _, c := range []*Claim{&request, &answer, &other} {
+	var request Request
+	var answer, other Claim
+	for _, c := range []*Claim{&answer, &other} {
 		c.Open(b, 1, 0)
 	}
-	require.True(t, request.Receive(total/4+1))
+	require.True(t, request.Take(b, 0, total/4+1))
 	require.ErrorIs(t, answer.Expect(total), ErrShort, "the overdraft is bounded")
-	require.True(t, request.Receive(1<<20))
+	request.Release()
+	require.True(t, request.Take(b, 0, 1<<20))
 	require.NoError(t, answer.Expect(total))
-	request.Close()
+	request.Release()
 	require.ErrorIs(t, other.Need(1<<20), ErrShort, "the overdraft ends with the request")
 }

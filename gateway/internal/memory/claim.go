@@ -202,20 +202,6 @@ func (c *Claim) Force(bytes int) {
 	}
 }
 
-// Receive grows the claim for a request that is arriving, and reports whether it could.
-func (c *Claim) Receive(bytes int) bool {
-	if c.IsFree(bytes) {
-		return true
-	}
-	c.lock()
-	defer c.unlock()
-	if c.budget.fitsLocked(c, kindRequest, bytes) {
-		c.holdLocked(kindRequest, bytes)
-		return true
-	}
-	return false
-}
-
 func (c *Claim) stopWaitingLocked() {
 	if c.waiting != nil {
 		c.budget.waiting[c.waiting.Value.(*waiter).kind].Remove(c.waiting)

@@ -11,7 +11,10 @@
 //	spare    reading ahead, and small claims of slow readers     a half
 //	request  a request that arrives or runs                      the whole budget, together with large and spare
 //
-// kube-apiserver's answers and events are small claims.
+// kube-apiserver's answers and events are small claims. The last kind is a [Request]. Resources share it fairly.
+//
+// Claims are estimates. So the gateway also measures the memory in use ([Usage]), and tells the Budget the [Pressure]. Near
+// the limit only small claims are granted, and only the requests of resources that hold little.
 //
 // # Invariants
 //
@@ -23,5 +26,6 @@
 //  5. Up to [FreeBytes], a claim costs nothing, never fails, and takes no lock.
 //  6. Only [Claim.Force] and [Claim.Resize] pass a ceiling. They account for memory that exists already.
 //
-// All methods may be called concurrently, except that a claim has only one wait at a time.
+// All methods may be called concurrently, except that a claim has only one wait at a time, and that a Request
+// belongs to one goroutine at a time.
 package memory

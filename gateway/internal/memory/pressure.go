@@ -19,4 +19,24 @@ const (
 func (b *Budget) Pressure() Pressure { return Pressure(b.pressure.Load()) }
 
 // SetPressure records a measurement of the memory in use.
-func (b *Budget) SetPressure(p Pressure) { b.pressure.Store(int32(p)) }
+func (b *Budget) SetPressure(p Pressure) {
+	if Pressure(b.pressure.Swap(int32(p))) <= p {
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.mayGrant = true
+	b.grantLocked()
+}
+
+// smallBytesUnder returns the ceiling of small claims under a high or a critical pressure. Watches get half of it.
+func (b *Budget) smallBytesUnder(p Pressure, isWatch bool) int {
+	bytes := b.totalBytes / 4
+	if p == PressureCritical {
+		bytes /= 4
+	}
+	if isWatch {
+		bytes /= 2
+	}
+	return bytes
+}

@@ -74,8 +74,10 @@ type Call struct {
 	prefix [messagePrefix]byte
 	// budget is conn.budget while the call waits for it or its answer is queued, and otherwise nil.
 	budget *budget
-	// requestClaim and answerClaim hold the memory of a large request and of a large answer. They may be nil.
-	requestClaim, answerClaim *memory.Claim
+	// requestClaim holds the memory of a request that is arriving or waits to start. It may be nil.
+	requestClaim *memory.Request
+	// answerClaim holds the memory of a large answer. It may be nil.
+	answerClaim *memory.Claim
 	// budgetElem is the call's element in the list budget.waiting. It is nil unless the call is waiting for memory.
 	budgetElem *list.Element
 	// charge is the number of bytes that the call's answer takes from the memory budget.

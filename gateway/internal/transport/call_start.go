@@ -169,6 +169,7 @@ func (c *conn) beginLocked(s *Call) bool {
 // markRunningLocked marks the call as running, just before its handler starts.
 func (c *conn) markRunningLocked(s *Call) {
 	c.releaseRequestLocked(s)
+	s.releaseClaimLocked() // The handler counts the request from here on.
 	s.running = true
 	c.server.handlers.Add(1)
 }

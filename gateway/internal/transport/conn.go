@@ -144,7 +144,7 @@ func (c *conn) serve(onReady func()) {
 	c.mu.Lock()
 	c.setUnreadLocked(0)
 	for _, s := range c.newCalls {
-		closeClaim(&s.requestClaim)
+		s.releaseClaimLocked()
 	}
 	openCalls := slices.Collect(maps.Values(c.calls))
 	c.mu.Unlock()
@@ -229,7 +229,7 @@ func (c *conn) releaseRequestLocked(s *Call) {
 	c.incompleteBytes -= int(s.heldBytes)
 	s.heldBytes = 0
 	if s.closed {
-		closeClaim(&s.requestClaim)
+		s.releaseClaimLocked()
 		closeClaim(&s.answerClaim)
 	}
 	c.uploads.leaveLocked(s)
@@ -242,6 +242,9 @@ func (c *conn) handlerReturnedLocked(s *Call) {
 		return
 	}
 	s.running = false
+	// Nothing counts the request any more, and the answer may wait long for the client.
+	s.body = nil
+	s.onEnd = nil
 	c.uncorkLocked(s)
 	c.server.handlers.Done()
 	if s.closed {

@@ -52,6 +52,7 @@
 //	budget.go         the budget for unread answers that have no claim
 //	memory.go         the memory that all connections share
 //	stall.go          resets of stalled calls
+//	shed.go           resets of the largest calls, when the process is nearly out of memory
 //
 // # Protocol
 //

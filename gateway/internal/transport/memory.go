@@ -53,17 +53,28 @@ func closeClaim(claim **memory.Claim) {
 	}
 }
 
-// claimRequestLocked reports whether there is memory for a request of the given size. The call keeps it until it ends.
-func (s *Call) claimRequestLocked(bytes int) bool {
-	budget := s.conn.server.cfg.Memory
-	if budget == nil || bytes <= memory.FreeBytes {
+// claimRequestLocked reports whether there is memory for a request of the given size. The call keeps it until its handler
+// starts. received is the request's beginning.
+func (s *Call) claimRequestLocked(bytes int, received []byte) bool {
+	cfg := &s.conn.server.cfg
+	if cfg.Memory == nil || bytes <= minMaxFrame {
 		return true
 	}
+	var flow uint64
 	if s.requestClaim == nil {
-		s.requestClaim = new(memory.Claim)
-		s.requestClaim.Open(budget, 1, 0)
+		s.requestClaim = new(memory.Request)
+		if cfg.FlowOf != nil && len(received) > messagePrefix && received[0] == 0 {
+			flow = cfg.FlowOf(s.Method(), received[messagePrefix:])
+		}
 	}
-	return s.requestClaim.Receive(bytes)
+	return s.requestClaim.Take(cfg.Memory, flow, bytes)
+}
+
+func (s *Call) releaseClaimLocked() {
+	if s.requestClaim != nil {
+		s.requestClaim.Release()
+		s.requestClaim = nil
+	}
 }
 
 // setUnreadLocked records the bytes that the client has stopped reading. It reports whether all clients together have

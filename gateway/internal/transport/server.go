@@ -52,8 +52,11 @@ type Config struct {
 	// Unary and Stream are the interceptors that wrap the handlers.
 	Unary  grpc.UnaryServerInterceptor
 	Stream grpc.StreamServerInterceptor
-	// Memory, if set, limits the large requests and the unread messages of all connections together.
+	// Memory, if set, limits the incomplete requests and the unread messages of all connections together.
 	Memory *memory.Budget
+	// FlowOf, if set, names the flow with which a request shares Memory. It gets the beginning of the encoded request, and
+	// runs with the connection locked.
+	FlowOf func(method string, start []byte) uint64
 	// ErrNoMemory is the status for a request that does not fit into Memory.
 	ErrNoMemory error
 	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending. The

@@ -3,6 +3,7 @@ package transport
 import (
 	"container/list"
 	"encoding/binary"
+	"slices"
 )
 
 func (c *conn) handleData(stream uint32, flags byte, p []byte) error {
@@ -91,7 +92,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		}
 		return false
 	}
-	if n > cap(s.body) && !c.growBody(s, n, length+messagePrefix) {
+	if n > cap(s.body) && !c.growBody(s, p, length+messagePrefix) {
 		return false
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
@@ -147,8 +148,12 @@ func lengthOf(buffered, payload []byte) int {
 // by announcing a long message.
 const maxAllocRatio = 8
 
-// growBody grows s.body to hold at least the first n bytes of a message. It returns false if the call has ended.
-func (c *conn) growBody(s *Call, n, totalSize int) bool {
+// minPeekBytes is how much of a request Config.FlowOf gets at least.
+const minPeekBytes = 512
+
+// growBody grows s.body so that p can be appended. It returns false if the call has ended.
+func (c *conn) growBody(s *Call, p []byte, totalSize int) bool {
+	n := len(s.body) + len(p)
 	c.mu.Lock()
 	if s.closed {
 		c.mu.Unlock()
@@ -171,7 +176,11 @@ func (c *conn) growBody(s *Call, n, totalSize int) bool {
 		c.mu.Unlock()
 		return false
 	}
-	if !s.claimRequestLocked(room) {
+	received := s.body
+	if len(received) < minPeekBytes {
+		received = slices.Concat(received, p[:min(len(p), minPeekBytes)])
+	}
+	if !s.claimRequestLocked(room, received) {
 		s.refusal = statusOf(c.server.cfg.ErrNoMemory)
 		s.body = nil
 		if c.calls[s.id] == s {

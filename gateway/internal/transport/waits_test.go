@@ -139,9 +139,7 @@ func TestUploadsClaimWhatHasArrived(t *testing.T) {
 	w.settle()
 	require.Less(t, budget.UsedBytes(), mib)
 
-	var hog memory.Claim
-	hog.Open(budget, 1, 0)
-	require.True(t, hog.Receive(4*mib-budget.UsedBytes()))
+	require.True(t, new(memory.Request).Take(budget, 0, 4*mib-budget.UsedBytes()))
 	refused := w.upload(m[:streamWindow])
 	require.Equal(t, map[string]int{"8": 1}, w.awaitEnds(refused))
 	w.requireOK(w.startCalls(1, askWrite, 10)...)

@@ -1,0 +1,151 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
+)
+
+const (
+	stormKey  = "/registry/example.com/reports/default/r"
+	secretKey = "/registry/secrets/default/s"
+)
+
+// serveWith returns a further server for the rig's member, and a client of it.
+func (r *asyncRig) serveWith(t *testing.T, cfg Config) (*Server, pb.KVClient) {
+	t.Helper()
+	s := New(cfg, r.member)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	served := make(chan error, 1)
+	go func() { served <- s.Serve(l) }()
+	t.Cleanup(func() {
+		r.release()
+		s.Close()
+		require.NoError(t, <-served)
+	})
+	return s, pb.NewKVClient(dial(t, l.Addr().String()))
+}
+
+// Writes behind a hung disk count whatever their size and transport, without seats, and also after their callers have left.
+func TestStormLeavesMemoryToOthers(t *testing.T) {
+	const budget = 8 << 20
+	for _, valueBytes := range []int{10_000, 500_000} {
+		t.Run(fmt.Sprint(valueBytes), func(t *testing.T) {
+			withEachTransport(t, func(t *testing.T, by Transport) {
+				r := newAsyncRig(t, Config{})
+				s, kv := r.serveWith(t, Config{Transport: by, RequestMemoryBytes: budget, RequestTimeout: time.Hour})
+				ctx := testContext(t)
+				r.stuck.Store(true)
+				var writers sync.WaitGroup
+				writers.Go(func() {
+					_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte(secretKey)})
+					assert.NoError(t, err)
+				})
+				require.Eventually(t, r.blocked.Load, time.Minute, time.Millisecond)
+
+				stormCtx, leave := context.WithCancel(ctx)
+				var storm sync.WaitGroup
+				var isRefused atomic.Bool
+				for n := int64(1); !isRefused.Load(); n++ {
+					require.LessOrEqual(t, n*int64(valueBytes), int64(budget), "the writes are not counted")
+					storm.Go(func() {
+						_, err := kv.Put(stormCtx, &pb.PutRequest{Key: []byte(stormKey), Value: make([]byte, valueBytes)})
+						if stormCtx.Err() == nil {
+							assert.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
+							isRefused.Store(true)
+						}
+					})
+					require.Eventually(t, func() bool { return isRefused.Load() || r.numQueued(t) == n }, time.Minute, 100*time.Microsecond)
+				}
+				numQueued := r.numQueued(t)
+				require.Greater(t, numQueued*int64(valueBytes), int64(budget/2))
+				leave()
+				storm.Wait()
+				require.Eventually(t, func() bool { return numRunning(t, s) == 1 }, time.Minute, time.Millisecond)
+				_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte(stormKey), Value: make([]byte, valueBytes)})
+				require.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests, "the abandoned writes are still in memory")
+
+				writers.Go(func() {
+					_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte(secretKey), Value: make([]byte, 200_000)})
+					assert.NoError(t, err)
+				})
+				require.Eventually(t, func() bool { return r.numQueued(t) > numQueued }, time.Minute, time.Millisecond)
+				r.release()
+				writers.Wait()
+				awaitNoClaims(t, s)
+			})
+		})
+	}
+}
+
+// numQueued returns the number of writes that wait in the member's groups.
+func (r *asyncRig) numQueued(t *testing.T) int64 {
+	t.Helper()
+	return int64(sumOfMetric(t, r.registry, "pebbledash_group_proposals_pending"))
+}
+
+// numRunning returns the number of calls that have begun and not ended.
+func numRunning(t *testing.T, s *Server) (n float64) {
+	t.Helper()
+	return sumOfMetric(t, s.cfg.Gatherer, "grpc_server_started_total") - sumOfMetric(t, s.cfg.Gatherer, "grpc_server_handled_total")
+}
+
+// The backstop acts on memory that no claim knows of.
+func TestBackstop(t *testing.T) {
+	const limit = 256 << 20
+	var numShrunk, shedBytes, residentBytes atomic.Int64
+	r := newAsyncRig(t, Config{RequestMemoryBytes: limit / 4})
+	base := *r.server.serviceBase
+	base.cfg.MemoryLimitBytes = limit
+	base.cfg.ShrinkCaches = func() { numShrunk.Add(1) }
+	b := &backstop{
+		serviceBase: &base, shed: func(bytes int) { shedBytes.Add(int64(bytes)) },
+		measure: func() (memory.Usage, error) { return memory.Usage{ResidentBytes: residentBytes.Load()}, nil },
+	}
+	ctx, stop := context.WithCancel(testContext(t))
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer stop()
+	residentBytes.Store(limit * 95 / 100)
+	running.Go(func() { b.run(ctx) })
+	require.Eventually(t, func() bool { return numShrunk.Load() > 0 && shedBytes.Load() > 0 }, time.Minute, time.Millisecond)
+
+	large := &pb.PutRequest{Key: []byte(stormKey), Value: make([]byte, 1200<<10)}
+	_, err := r.Put(ctx, large)
+	require.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
+	_, err = r.Put(ctx, &pb.PutRequest{Key: []byte(secretKey), Value: make([]byte, 200_000)})
+	require.NoError(t, err)
+
+	residentBytes.Store(limit / 4)
+	require.Eventually(t, func() bool { return r.server.memory.Pressure() == memory.PressureNone }, time.Minute, time.Millisecond)
+	_, err = r.Put(ctx, large)
+	require.NoError(t, err)
+}
+
+func sumOfMetric(t *testing.T, g prometheus.Gatherer, name string) (sum float64) {
+	t.Helper()
+	families, err := g.Gather()
+	require.NoError(t, err)
+	for _, f := range families {
+		if f.GetName() != name {
+			continue
+		}
+		for _, m := range f.GetMetric() {
+			sum += m.GetCounter().GetValue() + m.GetGauge().GetValue()
+		}
+	}
+	return sum
+}

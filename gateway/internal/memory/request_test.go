@@ -1,0 +1,93 @@
+package memory
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// flood takes requests of 1 MiB for the flows in turn, until all are refused.
+func flood(b *Budget, flows ...uint64) (all []*Request) {
+	for hasTaken := true; hasTaken; {
+		hasTaken = false
+		for _, flow := range flows {
+			if r := new(Request); r.Take(b, flow, mib) {
+				all = append(all, r)
+				hasTaken = true
+			}
+		}
+	}
+	return all
+}
+
+func TestStormsLeaveRoomForRequests(t *testing.T) {
+	const quiet = 0
+	for _, storms := range [][]uint64{{1}, {1, 2}, {1, 2, 3, 4, 5}} {
+		b := NewBudget(64 * mib)
+		all := flood(b, storms...)
+		require.GreaterOrEqual(t, len(all), 56, "nothing is refused while much is free")
+		var secret Request
+		require.True(t, secret.Take(b, quiet, mib))
+		secret.Release()
+		secret.Release()
+		for _, r := range all {
+			r.Release()
+		}
+		require.Zero(t, b.UsedBytes())
+		require.Empty(t, b.flowBytes)
+	}
+}
+
+func TestAnswersLeaveRoomForLightRequests(t *testing.T) {
+	b := NewBudget(64 * mib)
+	open(b).Force(32 * mib)
+	require.Len(t, flood(b, 1), 2)
+}
+
+func TestPressureLetsOnlySmallWorkStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(64 * mib)
+		b.SetPressure(PressureHigh)
+		require.Len(t, flood(b, 1), 4)
+		require.NoError(t, open(b).Need(mib))
+		require.False(t, open(b).Borrow(mib))
+		large := open(b)
+		require.ErrorIs(t, large.Expect(2*mib), ErrShort)
+		go func() { assert.NoError(t, large.Wait(t.Context(), large.MissingBytes())) }()
+
+		b.SetPressure(PressureCritical)
+		require.Empty(t, flood(b, 1))
+		require.True(t, new(Request).Take(b, 2, mib/4))
+		synctest.Wait()
+		require.Equal(t, 1, b.NumWaiting())
+
+		b.SetPressure(PressureSome)
+		require.Zero(t, b.NumWaiting())
+	})
+}
+
+func TestUsagePressure(t *testing.T) {
+	for _, c := range []struct {
+		limitMiB, residentMiB, liveMiB int64
+		isHeapFull                     bool
+		want                           Pressure
+	}{
+		{512, 400, 200, false, PressureNone},
+		{512, 250, 240, true, PressureNone},
+		{512, 400, 300, false, PressureSome},
+		{512, 400, 300, true, PressureHigh},
+		{512, 400, 380, false, PressureHigh},
+		{512, 440, 100, false, PressureHigh},
+		{512, 460, 100, false, PressureCritical},
+		{16384, 14500, 13000, false, PressureSome},
+		{16384, 15600, 13000, false, PressureCritical},
+	} {
+		u := Usage{ResidentBytes: c.residentMiB * mib, LiveBytes: c.liveMiB * mib, IsHeapFull: c.isHeapFull}
+		require.Equal(t, c.want, u.Pressure(c.limitMiB*mib), "%+v", c)
+	}
+	require.Equal(t, time.Second, Usage{ResidentBytes: 100 * mib}.Interval(4096*mib))
+	require.Equal(t, minInterval, Usage{ResidentBytes: 500 * mib}.Interval(512*mib))
+}

@@ -1,0 +1,27 @@
+package transport
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestShedEndsTheLargestCalls(t *testing.T) {
+	w := newWindowClient(t, zeroAnswerConfig(func() {}))
+	small := w.startCalls(3, askRead, mib)
+	large := w.startCalls(2, askRead, 4*mib)
+	w.settle()
+	w.conn.server.Shed(5 * mib)
+	require.Equal(t, map[string]int{"INTERNAL_ERROR": 2}, w.awaitEnds(large...))
+	w.setWindows(maxWindow)
+	w.requireOK(small...)
+}
+
+// A client may repeat a call that has not begun.
+func TestShedRefusesIncompleteRequests(t *testing.T) {
+	w := newWindowClient(t, zeroAnswerConfig(func() {}))
+	id := w.upload(zeroAnswerRequest(askWrite, 1, mib)[:streamWindow])
+	w.settle()
+	w.conn.server.Shed(1)
+	require.Equal(t, map[string]int{"REFUSED_STREAM": 1}, w.awaitEnds(id))
+}
