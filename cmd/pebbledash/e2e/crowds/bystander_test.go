@@ -49,6 +49,7 @@ type call struct {
 // A bystander is a well-behaved client. Its methods may be called concurrently.
 type bystander struct {
 	task   task
+	draw   *draw
 	values noise
 	// running counts the goroutines that write or wait for an event.
 	running sync.WaitGroup
@@ -57,7 +58,7 @@ type bystander struct {
 	calls []call
 }
 
-// A quietResource is a resource of the bystander. As in kube-apiserver, it has its own client with all endpoints.
+// A quietResource is a resource of the bystander. As in kube-apiserver, it has its own client with several endpoints.
 type quietResource struct {
 	name       string
 	prefix     string
@@ -82,11 +83,10 @@ func runBystander(ctx context.Context, t task, onReady func()) ([]call, error) {
 	if err := processors.RaisePriority(); err != nil {
 		return nil, err
 	}
-	b := &bystander{task: t, values: newNoise()}
-	secretBytes := newDraw(t.Seed, exclusions).secretBytes
+	b := &bystander{task: t, draw: newDraw(t.Seed, exclusions), values: newNoise()}
 	for _, r := range []*quietResource{
 		{name: "lease", prefix: "/registry/leases/", objects: nodes, valueBytes: leaseBytes, interval: leaseInterval, timeout: leaseTimeout},
-		{name: "Secret", prefix: "/registry/secrets/", objects: 1, valueBytes: secretBytes, interval: secretInterval, timeout: secretTimeout},
+		{name: "Secret", prefix: "/registry/secrets/", objects: 1, valueBytes: b.draw.secretBytes, interval: secretInterval, timeout: secretTimeout},
 	} {
 		if err := b.connect(ctx, r); err != nil {
 			return nil, err
@@ -120,7 +120,7 @@ func (b *bystander) connect(ctx context.Context, r *quietResource) error {
 		return err
 	}
 	r.client, err = clientv3.New(clientv3.Config{
-		Endpoints: b.task.Endpoints, TLS: id.tls, Logger: zap.NewNop(),
+		Endpoints: b.draw.withoutLaggards(b.task.Endpoints), TLS: id.tls, Logger: zap.NewNop(),
 		DialTimeout: 20 * time.Second, DialKeepAliveTime: 30 * time.Second, DialKeepAliveTimeout: 10 * time.Second,
 		DialOptions: []grpc.DialOption{grpc.WithContextDialer(id.dial), grpc.WithChainUnaryInterceptor(notePeer)},
 	})

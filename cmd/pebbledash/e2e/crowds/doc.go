@@ -5,7 +5,7 @@
 //
 //  1. No member exits.
 //  2. No call of the bystander fails while a quorum has disks of 5 MB/s or more. A call is also excused if it begins
-//     within five seconds after such a quorum has returned.
+//     within five seconds after such a quorum has returned. laggards_test.go names two exceptions.
 //  3. Each member serves again when the crowds have left.
 //  4. The crowds have reached the members, and the limits were in force.
 //
@@ -19,6 +19,7 @@
 // # Files
 //
 //	draw_test.go       the dimensions of a draw, and the combinations that are left out
+//	laggards_test.go   what cannot be held at a member with worse disks than the others
 //	words_test.go      a draw in words
 //	coverage_test.go   checks that draws are repeatable, and cover all dimensions
 //	main_test.go       flags, and the test that runs draws

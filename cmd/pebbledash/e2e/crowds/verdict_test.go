@@ -110,7 +110,7 @@ func (tr *trial) judgeBystander(firstExit time.Time) (findings []string) {
 		durations[c.Name] = append(durations[c.Name], c.Duration)
 		switch from := c.Began.Sub(tr.began); {
 		case c.Error == "":
-		case tr.draw.excuses(from, from+c.Duration):
+		case tr.draw.excuses(from, from+c.Duration), tr.draw.mayReplaceLeader(c.Error):
 			excused[c.Name]++
 		default:
 			kind := fmt.Sprintf("%s%s: %s", c.Name, either(c.Member == "", "", " at "+c.Member), c.Error)
