@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sort"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -112,14 +113,9 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 	return true
 }
 
-// minLaggingForSort is the number of lagging watchers at which the hub starts to index recent events by key. With fewer
-// watchers, it is cheaper to let each one scan all the events.
-const minLaggingForSort = 16
-
 // readWindow reads w's events from the hub's [window], starting at position p. It appends them to s.events, which Next
 // will deliver.
 func (s *Stream) readWindow(w *Watcher, p position) {
-	sorted := s.hub.behind.Load() >= minLaggingForSort
 	next := w.next
 	var last, visited int64
 	defer func() { clear(s.hits) }() // Clear the scratch slice, so that it does not keep old events in memory.
@@ -134,39 +130,12 @@ func (s *Stream) readWindow(w *Watcher, p position) {
 			}
 			last = b.revision
 			visited++
-		} else if nextSeg != nil && sorted && !p.seg.byKey().isDense(w.key, w.end) {
-			clear(s.hits)
-			s.hits = p.seg.byKey().find(w.key, w.end, s.hits[:0])
-			for _, hit := range s.hits {
-				e := hit.event
-				if e.revision < w.next {
-					continue
-				}
-				if s.fullAt(e.revision, last) {
-					w.next = e.revision
-					return
-				}
-				last = e.revision
-				s.addToChunk(w, e)
-			}
-			visited += int64(len(s.hits)) + 1
 		} else {
-			for i := range batches {
-				for _, e := range batches[i].events {
-					if e.revision < w.next {
-						continue
-					}
-					if s.fullAt(e.revision, last) {
-						w.next = e.revision
-						return
-					}
-					last = e.revision
-					visited++
-					if contains(w.key, w.end, e.kv.Key) {
-						s.addToChunk(w, e)
-					}
-				}
+			n, isFull := s.readSegment(w, p, batches, &last)
+			if isFull {
+				return
 			}
+			visited += n
 		}
 		if len(batches) > 0 {
 			next = max(next, batches[len(batches)-1].revision+1)
@@ -177,6 +146,46 @@ func (s *Stream) readWindow(w *Watcher, p position) {
 		}
 		p = position{nextSeg, 0}
 	}
+}
+
+// readSegment adds w's events in the given batches, which begin at p, to the chunk. It returns how many events it has
+// visited. If the chunk gets full, it sets w.next. last is the revision of the last visited event.
+func (s *Stream) readSegment(w *Watcher, p position, batches []batch, last *int64) (visited int64, isFull bool) {
+	// take reports whether the chunk had room for e.
+	take := func(e *Event) bool {
+		if s.fullAt(e.revision, *last) {
+			w.next = e.revision
+			return false
+		}
+		*last = e.revision
+		s.addToChunk(w, e)
+		return true
+	}
+	// NB: an index that is newer than batches has events that the caller would read again.
+	if k := p.seg.sorted.Load(); k != nil && p.i < k.n && k.n <= p.i+len(batches) && !k.isDense(w.key, w.end) {
+		clear(s.hits)
+		s.hits = k.find(w.key, w.end, s.hits[:0])
+		for _, hit := range s.hits {
+			if hit.event.revision >= w.next && !take(hit.event) {
+				return 0, true
+			}
+		}
+		visited = int64(len(s.hits)) + 1
+		batches = batches[k.n-p.i:]
+	}
+	var scanned int64
+	defer func() { p.seg.countScan(scanned) }()
+	for i := range batches {
+		events := batches[i].events
+		first := sort.Search(len(events), func(i int) bool { return events[i].revision >= w.next })
+		for _, e := range events[first:] {
+			scanned++
+			if contains(w.key, w.end, e.kv.Key) && !take(e) {
+				return 0, true
+			}
+		}
+	}
+	return visited + scanned, false
 }
 
 // readBuffer reads w's next events from its resource's [eventBuffer], and reports whether it could.

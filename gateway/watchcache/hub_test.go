@@ -304,7 +304,7 @@ func TestManyWatchersCatchUp(t *testing.T) {
 		many := r.hub.NewStream()
 		r.add(alone, span[0], span[1], start+5)
 		want := r.drain(alone)
-		for range minLaggingForSort {
+		for range scansBeforeSort {
 			r.add(many, span[0], span[1], start+5)
 		}
 		got := map[string]int{}
@@ -319,7 +319,7 @@ func TestManyWatchersCatchUp(t *testing.T) {
 			got[line]++
 		}
 		for _, line := range want {
-			require.Equal(t, minLaggingForSort+1, got[line], line)
+			require.Equal(t, scansBeforeSort+1, got[line], line)
 		}
 		require.Len(t, got, len(want))
 		for _, hit := range many.hits[:cap(many.hits)] {
@@ -329,6 +329,26 @@ func TestManyWatchersCatchUp(t *testing.T) {
 		many.Close()
 	}
 	require.NotNil(t, r.hub.window.segments[1].sorted.Load())
+}
+
+// Watchers that resume one after the other share the index too, even that of a segment that still grows.
+func TestSegmentsAreSortedForSuccessiveWatchers(t *testing.T) {
+	r := newRig(t, Config{})
+	r.put("busy=1", "busy=2")
+	r.pass()
+	for range scansBeforeSort {
+		require.Nil(t, r.hub.window.segments[0].sorted.Load())
+		s := r.hub.NewStream()
+		r.add(s, "quiet", "", 2)
+		require.Empty(t, r.drain(s))
+		s.Close()
+	}
+	require.NotNil(t, r.hub.window.segments[0].sorted.Load())
+	r.put("busy=3")
+	r.pass()
+	s := r.hub.NewStream()
+	r.add(s, "busy", "", 3)
+	require.Equal(t, []string{"busy@4: 3:busy=2 4:busy=3"}, r.drain(s), "the index lacks the last batch")
 }
 
 func TestChunks(t *testing.T) {

@@ -32,8 +32,11 @@ type segment struct {
 	evicted atomic.Bool
 	// wasReset is set if window.reset evicted the segment. Read it only after seeing that segment.evicted is set.
 	wasReset bool
-	// sorted is the cached result of byKey.
-	sorted atomic.Pointer[keyedEvents]
+	// scanned counts the events that watchers have visited one by one since sorted was last set.
+	scanned atomic.Int64
+	// sorted is the index of the segment's first batches, or nil. sortMu lets one watcher at a time make it.
+	sorted atomic.Pointer[sortedBatches]
+	sortMu sync.Mutex
 	// bulk is the bulk delete in this segment, or nil. A bulk delete's revision gets a segment to itself. To avoid a
 	// data race, read this field only after seeing that the segment is non-empty (segment.n > 0).
 	bulk *bulk
@@ -51,19 +54,39 @@ type keyedEvent struct {
 // keyedEvents holds the events of one [segment] of the window, sorted by key and then by their original order.
 type keyedEvents []keyedEvent
 
-// byKey returns the segment's events, sorted by key.
-// REQUIRES: seg.next is set, so the segment is complete.
-func (seg *segment) byKey() keyedEvents {
-	if sorted := seg.sorted.Load(); sorted != nil {
-		return *sorted
+// sortedBatches has the events of the first n batches of a [segment].
+type sortedBatches struct {
+	keyedEvents
+	n int
+}
+
+// scansBeforeSort is how often watchers scan a segment before the hub indexes its events by key. That costs about as much.
+const scansBeforeSort = 16
+
+// countScan records that a watcher has visited events of the segment one by one, and indexes them once that pays.
+func (seg *segment) countScan(visited int64) {
+	batches := seg.batches[:seg.n.Load()]
+	if sorted := seg.sorted.Load(); visited == 0 || (sorted != nil && sorted.n >= len(batches)) {
+		return
 	}
-	var events []*Event
-	for _, b := range seg.batches[:seg.n.Load()] {
-		events = append(events, b.events...)
+	numEvents := 0
+	for i := range batches {
+		numEvents += len(batches[i].events)
 	}
-	sorted := sortEvents(events)
-	seg.sorted.Store(&sorted)
-	return sorted
+	if seg.scanned.Add(visited) < int64(scansBeforeSort*numEvents) {
+		return
+	}
+	seg.sortMu.Lock()
+	defer seg.sortMu.Unlock()
+	if seg.scanned.Load() < int64(scansBeforeSort*numEvents) {
+		return // Another watcher has just done it.
+	}
+	events := make([]*Event, 0, numEvents)
+	for i := range batches {
+		events = append(events, batches[i].events...)
+	}
+	seg.sorted.Store(&sortedBatches{sortEvents(events), len(batches)})
+	seg.scanned.Store(0)
 }
 
 // sortEvents returns events sorted by key.

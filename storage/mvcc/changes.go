@@ -199,7 +199,12 @@ func (v *ChangesView) Each(ctx context.Context, span Span, fn func(*mvccpb.Event
 }
 
 // Close releases the view.
-func (v *ChangesView) Close() { v.w.close() }
+func (v *ChangesView) Close() {
+	if len(v.w.stores) > 0 {
+		v.w.stores[0].store.indexRowsRead.Add(int64(v.w.steps))
+	}
+	v.w.close()
+}
 
 // changesOfKey implements Changes for a single key. It needs no revision index, because a key's versions are adjacent.
 func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn func(*mvccpb.Event) error) error {

@@ -35,6 +35,7 @@
 //	count_running.go    key counts of large prefixes, kept current as changes are applied
 //	changes.go          events in revision order, and the check that a change was applied
 //	walk.go             the iterator over the revision indexes of one or more stores
+//	summary.go          summaries of the revision index, with which a walk skips the changes of other keys
 //	versions.go         Version, and reads of all stored versions of a key or span
 //	hash.go             etcd's HashKV
 //	hash_tail.go        HashKV at the compacted revision, from a checksum saved before the scrub

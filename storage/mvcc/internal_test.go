@@ -21,3 +21,9 @@ func (s *Store) SetBeforeViewHook(fn func()) { s.beforeViewHook = fn }
 
 // IsPartlyScrubbed reports whether Scrub has stopped in the middle of a revision.
 func (s *Store) IsPartlyScrubbed() bool { return s.partlyScrubbed.Load() }
+
+// IndexRowsRead returns the number of rows of the revision index that reads of changes have visited.
+func (s *Store) IndexRowsRead() int64 { return s.indexRowsRead.Load() }
+
+// NumSummaries returns the number of cached summaries.
+func (s *Store) NumSummaries() int { return len(s.summaries.sorted) }

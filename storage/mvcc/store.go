@@ -88,9 +88,13 @@ type Store struct {
 	// meanReadWait is the time that a lookup of a key's metadata has lately spent reading files, in nanoseconds.
 	meanReadWait atomic.Int64
 
-	counts  Counts
-	running runningCounts
-	stats   statCounters
+	// indexRowsRead counts the rows of the revision index that reads of changes have visited. Tests use it.
+	indexRowsRead atomic.Int64
+
+	counts    Counts
+	running   runningCounts
+	summaries summaries
+	stats     statCounters
 }
 
 // Open opens the group's state in db. The database may be empty.
@@ -169,6 +173,7 @@ func (s *Store) DecidedCompaction() int64 { return s.decidedCompaction }
 // Compact does nothing if a later compaction is in effect.
 // REQUIRES: the store has applied all its changes up to rev.
 func (s *Store) Compact(rev int64) {
+	s.summaries.dropBelow(rev)
 	for {
 		before := s.compacted.Load()
 		if rev <= before || s.compacted.CompareAndSwap(before, rev) {

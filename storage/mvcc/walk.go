@@ -5,6 +5,9 @@ import (
 	"context"
 	"fmt"
 	"runtime"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
@@ -41,6 +44,8 @@ type storeWalk struct {
 	number int
 	// bulk is the list of the store's bulk deletes that were unfinished when the walk began.
 	bulk bulkDeletes
+	// skipper, if set, moves revs past the changes of other directories.
+	skipper *skipper
 	// keys is set if this storeWalk reads an unfinished [BulkDelete] instead of the revision index. It yields the
 	// deleted keys that have no tombstone yet.
 	keys *bulkKeys
@@ -53,7 +58,9 @@ type storeWalk struct {
 // After newWalk returns, the caller must check that these revisions are not compacted.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
 	w := &walk{ctx: ctx, stores: make([]storeWalk, 0, len(stores))}
+	dir := span.directory()
 	for _, s := range stores {
+		applied := s.Revision() // NB: read this before the view is opened, so that the view has these revisions.
 		it, pending, err := s.view(&engine.IterOptions{
 			LowerBound: s.group.revsKey(nil, Revision{Main: from}),
 			UpperBound: s.group.revsKey(nil, Revision{Main: to + 1}),
@@ -63,6 +70,11 @@ func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*
 			return nil, fmt.Errorf("mvcc: cannot read changes: %w", err)
 		}
 		w.stores = append(w.stores, storeWalk{store: s, revs: it, number: len(w.stores)})
+		if len(dir) > 0 && !slices.ContainsFunc(pending, func(d *bulkDelete) bool { return from <= d.Rev.Main && d.Rev.Main <= to }) {
+			w.stores[len(w.stores)-1].skipper = &skipper{
+				store: s, revs: it, directoryHash: xxhash.Sum64(dir), runEnd: Revision{Main: max(from, 0)}, limit: Revision{Main: min(to, applied) + 1},
+			}
+		}
 		if len(pending) > 0 {
 			if err := w.addBulk(len(w.stores)-1, span, from, to); err != nil {
 				w.close()
@@ -146,8 +158,16 @@ func (w *walk) move(s *storeWalk, seek func(*engine.Iterator) bool) {
 		w.moveBulk(s)
 		return
 	}
-	ok := seek(s.revs)
+	var ok bool
+	var err error
+	if s.skipper != nil {
+		ok, err = s.skipper.next(w.ctx)
+	} else {
+		ok = seek(s.revs)
+	}
 	switch s.sortKey = nil; {
+	case err != nil:
+		w.err = err
 	case ok:
 		s.sortKey = s.revs.Key()[tablePrefixLen:]
 	case s.revs.Error() != nil:
@@ -168,6 +188,8 @@ func (w *walk) moveBulk(s *storeWalk) {
 }
 
 // rewind restarts the iteration at the first change.
+//
+// REQUIRES: the walk has no key span.
 func (w *walk) rewind() {
 	w.cur = nil
 	w.err = nil

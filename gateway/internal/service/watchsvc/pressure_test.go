@@ -114,5 +114,5 @@ func TestReadsOfTheStorePauseUnderPressure(t *testing.T) {
 	w.expect("#1@6 live=v")
 
 	step(memory.PressureSome)
-	w.expect("#0@3 old=v", "#0@4 old=v", "#-1@6")
+	w.expect("#0@3 old=v", "#0@6 old=v", "#-1@6")
 }
