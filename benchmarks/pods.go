@@ -6,12 +6,21 @@ import (
 	"context"
 	"fmt"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/benchmarks/fill"
 	"github.com/pebbledash/pebbledash/benchmarks/listing"
 	"github.com/pebbledash/pebbledash/benchmarks/mix"
 )
 
 // podPageKeys is the size of the pages with which kube-apiserver fills its cache.
 const podPageKeys = 10_000
+
+// A single member also gets as many small values as pods, below smallRoot.
+const (
+	smallRoot       = "/registry/example.com/things"
+	smallValueBytes = 100
+)
 
 var podsSheet = sheet{"pods", "random updates of real pods, with node leases, three watchers and compactions", "members", mixColumns}
 
@@ -38,21 +47,31 @@ func runPods(ctx context.Context, t *turn) error {
 			return err
 		}
 		defer conn.Close()
-		list := func(how string, keysOnly bool, limit int64) error {
+		list := func(how string, request *pb.RangeRequest, keysOnly bool, limit int64) error {
 			return s.chore(name+", "+how, func() error {
-				request := mix.Range(mix.Pods)
 				request.KeysOnly = keysOnly
 				request.Limit = limit
 				got, err := listing.Request(ctx, conn, listing.Pages, request)
 				if err == nil && got.Keys != t.keys {
-					err = fmt.Errorf("got %d pods, want %d", got.Keys, t.keys)
+					err = fmt.Errorf("got %d keys, want %d", got.Keys, t.keys)
 				}
 				return err
 			})
 		}
-		if err := list("list of keys", true, 0); err != nil {
+		if err := list("list of keys", mix.Range(mix.Pods), true, 0); err != nil {
 			return err
 		}
-		return list("list in pages", false, podPageKeys)
+		if err := list("list in pages", mix.Range(mix.Pods), false, podPageKeys); err != nil || t.members > 1 {
+			return err
+		}
+		// Small values lie between the keys, and not in files of their own.
+		err = fill.Run(ctx, fill.Config{
+			Address: s.all[0].Address, To: t.keys, ValueBytes: smallValueBytes,
+			Key: func(i int) []byte { return fmt.Appendf(nil, "%s/namespace-%d/object-%d", smallRoot, i%100, i) },
+		})
+		if err != nil {
+			return err
+		}
+		return list("list of keys, small values", &pb.RangeRequest{Key: []byte(smallRoot + "/"), RangeEnd: []byte(smallRoot + "0")}, true, 0)
 	})
 }

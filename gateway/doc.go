@@ -50,6 +50,7 @@
 //	txn.go, compact.go     Txn and Compact
 //	write.go               the steps that all writes share
 //	long_list.go           a long answer to Range, streamed as it is read from the store
+//	key_list.go            a long answer to Range without values, encoded in one pass
 //
 //	lease.go               the Lease service
 //	lease_keepalive.go     its stream of renewals

@@ -45,14 +45,21 @@ func mayBeLong(r *pb.RangeRequest) bool {
 }
 
 // isPlain reports whether r asks for all keys with their values, in the order of the keys.
-func isPlain(r *pb.RangeRequest) bool {
-	return !r.KeysOnly && request.CheckRangeStream(r) == nil && r.SortTarget == pb.RangeRequest_KEY
+func isPlain(r *pb.RangeRequest) bool { return !r.KeysOnly && isInKeyOrder(r) }
+
+// isInKeyOrder reports whether r has no filter, and asks for the order in which the keys are stored.
+func isInKeyOrder(r *pb.RangeRequest) bool {
+	return request.CheckRangeStream(r) == nil && r.SortTarget == pb.RangeRequest_KEY
 }
 
-// inMemoryLimit returns the size up to which the answer to r is built in memory. Only a plain list is cheap to measure.
+// inMemoryLimit returns the size up to which the answer to r is built in memory. A list that is sorted or filtered
+// is costly to measure.
 func inMemoryLimit(r *pb.RangeRequest) int {
-	if isPlain(r) {
+	switch {
+	case isPlain(r):
 		return maxInMemoryBytes
+	case isInKeyOrder(r):
+		return maxInMemoryKeyBytes
 	}
 	return 2 * grpcDefaultLimit
 }
@@ -87,6 +94,11 @@ func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, cpu *cp
 		Method: pb.KV_Range_FullMethodName, Budget: stall.DefaultBudget, IsMemoryWanted: a.memory.HasSmallWaiters, Claim: l.claim,
 	})
 	defer l.part.Drop()
+	if r.KeysOnly && isInKeyOrder(r) {
+		if isDone, err := l.sendKeyList(r); isDone {
+			return l, err
+		}
+	}
 	op := request.ToRange(r)
 	err := a.guardRead(ctx, r.Serializable, rangeReadRule(r), func(checked evaluate.TableVersion) error {
 		_, err := a.store.RangeStream(ctx, &op, r.Serializable, checked, &evaluate.Walk{Begin: l.begin, Take: l.add})

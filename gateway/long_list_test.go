@@ -87,7 +87,7 @@ func TestLongLists(t *testing.T) {
 	list(all, false, grpc.UseCompressor(gzip.Name))
 	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, SortTarget: pb.RangeRequest_VALUE}, false)
 	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, SortOrder: pb.RangeRequest_DESCEND}, true)
-	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, KeysOnly: true}, true)
+	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, KeysOnly: true, MinModRevision: 1}, true)
 	list(&pb.RangeRequest{Key: all.Key, RangeEnd: all.RangeEnd, MinModRevision: 1}, true)
 
 	// The client never mistakes a truncated list for a complete list.

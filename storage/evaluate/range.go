@@ -179,7 +179,7 @@ func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (R
 	var n int64
 	var last []byte
 	for (r.Limit <= 0 || n < r.Limit) && cur.Next() {
-		Yield(int(n))
+		yieldIn(n, r.KeysOnly)
 		if err := cur.BorrowKV(&kv, r.KeysOnly); err != nil {
 			return res, err
 		}
@@ -211,7 +211,7 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	var last []byte
 	var kv mvccpb.KeyValue
 	for (r.Limit <= 0 || e.Keys < r.Limit) && cur.Next() {
-		Yield(int(e.Keys))
+		yieldIn(e.Keys, true)
 		if r.KeysOnly {
 			if err := cur.BorrowKV(&kv, true); err != nil {
 				return e, err
@@ -245,6 +245,19 @@ const yieldEvery = 64
 func Yield(n int) {
 	if n%yieldEvery == yieldEvery-1 {
 		runtime.Gosched()
+	}
+}
+
+// keysPerValue is the number of keys without values that cost about as much as one with its value.
+const keysPerValue = 8
+
+// yieldIn is like Yield, but yields less often in a scan that reads no values.
+func yieldIn(n int64, keysOnly bool) {
+	switch {
+	case !keysOnly:
+		Yield(int(n))
+	case n%keysPerValue == 0:
+		Yield(int(n / keysPerValue))
 	}
 }
 
@@ -358,7 +371,7 @@ func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r
 	var n int64
 	var last []byte
 	for (limit <= 0 || n < limit) && cur.Next() {
-		Yield(int(n))
+		yieldIn(n, keysOnly)
 		kv, err := readKV(ctx, cur, keysOnly)
 		if err != nil {
 			return Result{}, err
