@@ -44,7 +44,7 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 			}
 		}
 		if s.answerClaim != nil || s.requestClaim != nil {
-			underPressure = underPressure || (idle >= shortTimeout && c.server.cfg.Memory.HasWaiters())
+			underPressure = underPressure || (idle >= shortTimeout && c.server.cfg.Memory.IsContended())
 		} else if len(s.queue) > 0 {
 			underPressure = underPressure || isTooMuchUnread
 		}

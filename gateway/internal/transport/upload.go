@@ -180,7 +180,13 @@ func (c *conn) growBody(s *Call, p []byte, totalSize int) bool {
 	if len(received) < minPeekBytes {
 		received = slices.Concat(received, p[:min(len(p), minPeekBytes)])
 	}
-	if !s.claimRequestLocked(room, received) {
+	// After its first frame, a request counts with its whole size. Otherwise a crowd of beginnings could fill the memory,
+	// and none would be completed.
+	claimedBytes := room
+	if n >= minMaxFrame {
+		claimedBytes = totalSize
+	}
+	if !s.claimRequestLocked(claimedBytes, received) {
 		s.refusal = statusOf(c.server.cfg.ErrNoMemory)
 		s.body = nil
 		if c.calls[s.id] == s {

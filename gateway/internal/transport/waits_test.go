@@ -127,7 +127,7 @@ func TestSlowAnswersGiveWay(t *testing.T) {
 	require.Equal(t, map[string]int{endOK: 2, "INTERNAL_ERROR": 1}, w.awaitEnds(unread...))
 }
 
-// Only the bytes of a request that have arrived count. A request that finds no memory is refused, because it could not
+// A request counts with its announced size only after its first frame. A request that finds no memory is refused, because it could not
 // wait without holding its first window.
 func TestUploadsClaimWhatHasArrived(t *testing.T) {
 	budget := memory.NewBudget(4 * mib)
@@ -143,6 +143,21 @@ func TestUploadsClaimWhatHasArrived(t *testing.T) {
 	refused := w.upload(m[:streamWindow])
 	require.Equal(t, map[string]int{"8": 1}, w.awaitEnds(refused))
 	w.requireOK(w.startCalls(1, askWrite, 10)...)
+}
+
+// Of a crowd of uploads, those that are admitted can be completed.
+func TestAdmittedUploadsHaveRoom(t *testing.T) {
+	w := newWindowClient(t, claimingConfig(memory.NewBudget(4*mib)))
+	m := zeroAnswerRequest(askWrite, 1, mib)
+	var ids []uint32
+	for range 30 {
+		ids = append(ids, w.upload(m[:minMaxFrame]))
+	}
+	require.Equal(t, map[string]int{"8": 27}, w.awaitEnds(ids[3:]...))
+	for _, id := range ids[:3] {
+		w.send(dataFrames(id, flagEndStream, m[minMaxFrame:]))
+	}
+	w.requireOK(ids[:3]...)
 }
 
 // TestBurstOfWrites sends so many writes that the server drops some answers to save memory. Those calls must fail,
