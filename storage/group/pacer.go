@@ -25,6 +25,8 @@ const (
 	lightBytesPerSecond = 256 << 10
 	// remeasureDelays is the age, in target delays, at which the delay without load is measured again.
 	remeasureDelays = 8
+	// slowBytesPerSecond is the speed at which large requests are taken to prolong a measurement of that delay.
+	slowBytesPerSecond = 10_000_000
 	// maxLoadedBaseDelay is how far the delay without load may be raised while background work uses the disks.
 	maxLoadedBaseDelay = minTargetDelay / 2
 )
@@ -75,6 +77,8 @@ type flight struct {
 	isLimited bool
 	// numEndedBefore is Pacer.numHeavyEnded at the entry's beginning.
 	numEndedBefore uint64
+	// endedBytesBefore is debts.endedBytes at that time.
+	endedBytesBefore int64
 }
 
 // NewPacer returns a Pacer for the groups of one member.
@@ -115,6 +119,7 @@ func (p *Pacer) begin(f *flight, ps []*Proposal) {
 		p.numHeavyBegun++
 	}
 	f.numEndedBefore = p.numHeavyEnded
+	f.endedBytesBefore = p.debts.endedBytes
 }
 
 // end is called when an entry was applied at the given time. The time is zero if the entry's epoch has ended instead.
@@ -137,7 +142,9 @@ func (p *Pacer) end(f flight, applied time.Time) {
 	// A heavy entry that began later counts too, because the two may have shared a sync. And the load must be light for
 	// this entry's own delay. At its beginning it was judged by an earlier delay, which may be that of a full queue.
 	if f.numEndedBefore == p.numHeavyBegun && f.bytesAhead < p.lightBytesLocked() {
-		p.measureLocked(delay, applied)
+		// A request of any size may go alone, so take off the time for the bytes. The target must stay above the delay.
+		transfer := time.Duration(p.debts.begunBytes-f.endedBytesBefore) * (time.Second / slowBytesPerSecond)
+		p.measureLocked(delay-min(transfer, delay/2), applied)
 	} else if target := p.targetDelayLocked(); delay > target*3/4 && applied.Sub(p.measured) > remeasureDelays*target {
 		p.isMeasuring = true
 	}

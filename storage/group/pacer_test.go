@@ -35,6 +35,34 @@ func TestPacerMeasuresWithoutItsOwnQueue(t *testing.T) {
 	require.True(t, p.isMeasuring)
 
 	send(0, 7*time.Millisecond)
-	require.Equal(t, 7*time.Millisecond, p.baseDelay)
+	require.InDelta(t, 5*time.Millisecond, p.baseDelay, float64(2*time.Millisecond))
 	require.False(t, p.isMeasuring)
+}
+
+// TestPacerTakesNoLoadedDelayForTheBase sends single requests to a disk on which each takes 400 ms.
+func TestPacerTakesNoLoadedDelayForTheBase(t *testing.T) {
+	const delay = 400 * time.Millisecond
+	for _, c := range []struct {
+		name      string
+		bytes     int
+		isWriting bool
+		want      time.Duration
+	}{
+		{"slow syncs", 0, false, delay},
+		{"a flush", 0, true, maxLoadedBaseDelay},
+		{"large requests", 1_000_000, false, delay - 100*time.Millisecond},
+		{"huge requests", 10_000_000, false, delay / 2},
+	} {
+		p := NewPacer(clock.Real{})
+		p.SetOwnDebt(func(time.Time) Debt { return Debt{MaxBytes: 1 << 30, IsWriting: c.isWriting} })
+		now := time.Unix(0, 0)
+		for range 10 {
+			require.Nil(t, p.roomOfFlows(nil, now))
+			f := flight{began: now, bytes: c.bytes}
+			p.begin(&f, nil)
+			now = now.Add(delay)
+			p.end(f, now)
+		}
+		require.Equal(t, c.want, p.baseDelay, c.name)
+	}
 }
