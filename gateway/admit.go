@@ -33,7 +33,7 @@ func (a *admitter) admit(ctx context.Context, method string, req any, handler gr
 	c := a.newClaim(ctx, service.CopiesOf(ctx, req))
 	err = rpcerr.ErrInternal // A panic must close the claim too.
 	defer func() { resp, err = c.closeWhenSent(a.codec, resp, err) }()
-	if bytes, ok := countedBytes(req); ok && !c.CountRequest(grpccodec.FirstKey(req), bytes) {
+	if message, _ := req.(proto.Message); !c.begin(req, proto.Size(message)) {
 		return nil, a.refuseRequest()
 	}
 	err = c.run(func() (err error) {
@@ -41,18 +41,6 @@ func (a *admitter) admit(ctx context.Context, method string, req any, handler gr
 		return err
 	})
 	return resp, err
-}
-
-// countedBytes returns the size of a request, if it counts against the memory for requests. Writes of keys do, however
-// small they are.
-func countedBytes(req any) (bytes int, isCounted bool) {
-	message, _ := req.(proto.Message)
-	bytes = proto.Size(message)
-	switch req.(type) {
-	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest:
-		return bytes, true
-	}
-	return bytes, bytes > callBytes
 }
 
 // runSeated acquires seats for a unary call, and then runs the handler. The seats are released when the handler returns,
@@ -204,6 +192,9 @@ func (a *admitter) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, sen
 	}
 	c := a.newClaim(stream.Context(), service.CopiesOf(stream.Context(), r))
 	defer c.Close()
+	if !c.begin(r, proto.Size(r)) {
+		return a.refuseRequest()
+	}
 	if guard, ok := c.Value(guardKey{}).(*stall.Guard); ok {
 		guard.SetClaim(&c.Claim)
 	}

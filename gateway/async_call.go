@@ -81,7 +81,7 @@ func (c *asyncCall) prepare() (ok bool) {
 		c.proposal.Op = op
 		c.proposal.TableVersion = by.TableVersion()
 	}
-	if (!isRead || c.call.Len() > callBytes) && !c.claim.CountRequest(grpccodec.FirstKey(req), c.call.Len()) {
+	if !c.claim.begin(req, c.call.Len()) {
 		return false
 	}
 	if s.cfg.Admission != nil {

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/grpccodec"
@@ -83,7 +84,24 @@ func (s *serviceBase) refuseRequest() error {
 // CountRequest counts a request of the given first key and size, and reports whether there is memory for it. It stays
 // counted until the call has ended, and the store has let go of it.
 func (c *claim) CountRequest(key []byte, bytes int) bool {
-	return c.request.Take(c.base.memory, c.base.flowOf(key), bytes+callBytes)
+	flow := c.base.flowOf(key)
+	c.SetFlow(flow)
+	return c.request.Take(c.base.memory, flow, bytes+callBytes)
+}
+
+// begin gives the claim the flow of a decoded request, and counts the request. It reports whether there is memory for it.
+// Seats bound the short reads, so those are not counted.
+func (c *claim) begin(req any, bytes int) bool {
+	key := grpccodec.FirstKey(req)
+	switch req.(type) {
+	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest:
+	default:
+		if bytes <= callBytes {
+			c.SetFlow(c.base.flowOf(key))
+			return true
+		}
+	}
+	return c.CountRequest(key, bytes)
 }
 
 // Pin implements evaluate.Pinner.

@@ -1,10 +1,13 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"hash/maphash"
+	"math/bits"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -12,6 +15,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
@@ -21,7 +25,7 @@ import (
 //
 //  1. Its header arrives. It counts as a stream's window, which the client may fill unasked. The connections
 //     share the memory for that fairly.
-//  2. It waits for its connection's turn, and for the memory of the largest request.
+//  2. It waits for its connection's turn, and for memory. It is expected to be as large as the connection's last one.
 //  3. It is received. From then on it counts with its real size, like any other.
 
 const (
@@ -29,9 +33,9 @@ const (
 	minStreamWindow = 64 << 10
 	// maxReceivers is the number of writes that a connection receives at a time.
 	maxReceivers = 4
-	// A write that is being received claims at most 1/receiverShare of the memory for requests.
-	receiverShare = 16
-	// receiveTimeout is how long that may take while others wait for memory.
+	// numSizeHints is the number of connections whose last sizes are told apart.
+	numSizeHints = 4096
+	// receiveTimeout is how long a write may take to arrive while others wait for memory.
 	receiveTimeout = 5 * time.Second
 )
 
@@ -41,6 +45,8 @@ type grpcGoServer struct {
 	base *serviceBase
 	// windows is the memory of the first step.
 	windows *memory.Budget
+	// lastBytes holds the size of the last write of a connection, by its hash, or 0.
+	lastBytes [numSizeHints]atomic.Int64
 
 	mu sync.Mutex // guards the fields below, and each upload.window. The lock of windows is taken under it
 	// conns holds the connections that have uploads.
@@ -56,7 +62,9 @@ type uploadConn struct {
 type upload struct {
 	conn   *uploadConn
 	window memory.Request
-	cancel context.CancelFunc
+	// lastBytes points to the hint of the connection.
+	lastBytes *atomic.Int64
+	cancel    context.CancelFunc
 	// end releases the window.
 	end func()
 }
@@ -85,10 +93,11 @@ func isUpload(method string) bool {
 // beginUpload is the first step. It must not block.
 func (g *grpcGoServer) beginUpload(ctx context.Context) (context.Context, error) {
 	from, _ := peer.FromContext(ctx) // grpc-go has one value for each connection.
-	u := new(upload)
+	hash := maphash.Comparable(g.base.flowSeed, from)
+	u := &upload{lastBytes: &g.lastBytes[hash%numSizeHints]}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if !u.window.Take(g.windows, maphash.Comparable(g.base.flowSeed, from), minStreamWindow) {
+	if !u.window.Take(g.windows, hash, minStreamWindow) {
 		return ctx, g.base.refuseRequest()
 	}
 	if u.conn = g.conns[from]; u.conn == nil {
@@ -136,17 +145,23 @@ func (g *grpcGoServer) receive(ctx context.Context, decode func(any) error, req 
 	case <-ctx.Done():
 		return status.FromContextError(ctx.Err()).Err()
 	}
-	budget := g.base.memory
 	c := g.base.newClaim(ctx, 1)
 	defer c.Close()
-	bytes := min(g.base.cfg.MaxRequestBytes+recvOverhead, budget.TotalBytes()/receiverShare)
+	bytes := min(cmp.Or(int(u.lastBytes.Load()), g.base.cfg.MaxRequestBytes), g.base.memory.MaxLightBytes())
+	// Each order of magnitude is a flow, so that a write waits for neither readers nor larger writes.
+	c.SetFlow(uint64(bits.Len(uint(bytes))))
 	if err := c.run(func() error { return c.Expect(bytes) }); err != nil {
 		return rpcerr.ToGRPC(err)
 	}
 	done := make(chan struct{})
 	defer close(done)
 	defer time.AfterFunc(receiveTimeout, func() { g.yield(u, done) }).Stop()
-	return decode(req)
+	if err := decode(req); err != nil {
+		return err
+	}
+	message, _ := req.(proto.Message)
+	u.lastBytes.Store(int64(proto.Size(message)))
+	return nil
 }
 
 // yield cancels a slow upload as soon as others wait for memory, unless it is done first.

@@ -76,6 +76,7 @@ func (s *Server) startWatchService(resources *watchsvc.ResourceWatches) pb.Watch
 		Hub:              s.cfg.Hub,
 		Resources:        resources,
 		Memory:           s.memory,
+		FlowOf:           s.flowOf,
 		Stalls:           s.stalls,
 		Codec:            s.codec,
 		OnRefusal:        s.refusals.add,

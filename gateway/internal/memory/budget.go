@@ -30,6 +30,7 @@ type Budget struct {
 	// flowBytes holds the bytes of the requests of each flow that has any.
 	flowBytes  map[uint64]int
 	numRefused int
+	light      lightFlows
 	// mayGrant is set if a waiting claim might fit now.
 	mayGrant bool
 }
@@ -43,7 +44,9 @@ type waiter struct {
 }
 
 // NewBudget returns a budget of the given size.
-func NewBudget(bytes int) *Budget { return &Budget{totalBytes: bytes, flowBytes: map[uint64]int{}} }
+func NewBudget(bytes int) *Budget {
+	return &Budget{totalBytes: bytes, flowBytes: map[uint64]int{}, light: lightFlows{flowBytes: map[uint64]int{}}}
+}
 
 // TotalBytes returns the size of the budget.
 func (b *Budget) TotalBytes() int { return b.totalBytes }
@@ -79,6 +82,13 @@ func (b *Budget) numWaitingLocked() (n int) {
 // HasWaiters reports whether any claim waits.
 func (b *Budget) HasWaiters() bool { return b.NumWaiting() > 0 }
 
+// IsContended reports whether a claim waits, or requests hold half of the budget.
+func (b *Budget) IsContended() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.numWaitingLocked() > 0 || b.usedBytes[kindRequest] >= b.totalBytes/2
+}
+
 // HasSmallWaiters reports whether a small claim waits.
 func (b *Budget) HasSmallWaiters() bool {
 	b.mu.Lock()
@@ -88,7 +98,7 @@ func (b *Budget) HasSmallWaiters() bool {
 
 // fitsLocked reports whether c can hold the given bytes of kind k, instead of what it holds.
 func (b *Budget) fitsLocked(c *Claim, k kind, bytes int) bool {
-	return b.isBelowCeilingLocked(c, k, bytes) && (k != kindSmall || c.fitsClientLocked(bytes))
+	return (b.isBelowCeilingLocked(c, k, bytes) && (k != kindSmall || c.fitsClientLocked(bytes))) || b.isLightLocked(c, k, bytes)
 }
 
 func (b *Budget) isBelowCeilingLocked(c *Claim, k kind, bytes int) bool {
@@ -142,14 +152,18 @@ func (b *Budget) grantKindLocked(k kind) {
 			failedBytes = &failedWatchBytes
 		}
 		switch {
+		case b.isLightLocked(c, k, w.bytes):
 		case w.bytes*c.copies >= *failedBytes:
+			continue
 		case !b.isBelowCeilingLocked(c, k, w.bytes):
 			*failedBytes = w.bytes * c.copies
-		case k != kindSmall || c.fitsClientLocked(w.bytes):
-			c.stopWaitingLocked()
-			c.holdLocked(k, w.bytes)
-			c.reservedBytes = w.bytes
-			close(w.granted)
+			continue
+		case k == kindSmall && !c.fitsClientLocked(w.bytes):
+			continue
 		}
+		c.stopWaitingLocked()
+		c.holdLocked(k, w.bytes)
+		c.reservedBytes = w.bytes
+		close(w.granted)
 	}
 }

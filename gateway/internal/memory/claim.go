@@ -44,6 +44,7 @@ type Claim struct {
 
 	// Budget.mu guards the fields below.
 
+	flow      uint64
 	kind      kind
 	heldBytes int
 	// waiting is the claim's element in Budget.waiting, or nil.
@@ -119,7 +120,11 @@ func (c *Claim) holdLocked(k kind, bytes int) {
 
 func (c *Claim) countLocked(bytes int) {
 	c.budget.usedBytes[c.kind] += bytes * c.copies
-	if c.kind == kindSmall && c.client != nil {
+	if c.kind != kindSmall {
+		return
+	}
+	c.budget.countSmallLocked(c.flow, bytes*c.copies)
+	if c.client != nil {
 		c.client.smallBytes += bytes * c.copies
 	}
 }

@@ -24,7 +24,8 @@
 //     ([Claim.Lag]).
 //  4. The small claims of one [Client] take at most a quarter of the budget, and those of watches leave an eighth free.
 //  5. Up to [FreeBytes], a claim costs nothing, never fails, and takes no lock.
-//  6. Only [Claim.Force] and [Claim.Resize] pass a ceiling. They account for memory that exists already.
+//  6. Only [Claim.Force] and [Claim.Resize] pass a ceiling at will. They account for memory that exists already.
+//  7. The small claims of a resource that holds little pass the ceilings and rule 4 (light.go).
 //
 // All methods may be called concurrently, except that a claim has only one wait at a time, and that a Request
 // belongs to one goroutine at a time.

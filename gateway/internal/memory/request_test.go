@@ -47,6 +47,40 @@ func TestAnswersLeaveRoomForLightRequests(t *testing.T) {
 	require.Len(t, flood(b, 1), 2)
 }
 
+func TestCrowdsLeaveRoomForLightFlows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const crowd, quiet = 1, 2
+		b := NewBudget(64 * mib)
+		watch := func(flow uint64) *Claim {
+			c := new(Claim)
+			c.OpenWatch(b, nil, 1, 2*mib)
+			c.SetFlow(flow)
+			return c
+		}
+		for range 40 {
+			list := open(b)
+			list.SetFlow(crowd)
+			go func() { _ = list.Wait(t.Context(), mib) }()
+		}
+		synctest.Wait()
+		require.Equal(t, 8, b.NumWaiting())
+		require.ErrorIs(t, watch(crowd).Need(mib), ErrShort)
+
+		first := watch(quiet)
+		require.NoError(t, first.Need(2*mib))
+		go func() { assert.NoError(t, watch(quiet).Wait(t.Context(), mib)) }()
+		synctest.Wait()
+		require.Equal(t, 9, b.NumWaiting())
+		first.Close()
+		require.Equal(t, 8, b.NumWaiting())
+
+		for flow := range uint64(100) {
+			_ = watch(quiet + flow).Need(mib)
+		}
+		require.LessOrEqual(t, b.UsedBytes(), (64+16)*mib)
+	})
+}
+
 func TestPressureLetsOnlySmallWorkStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := NewBudget(64 * mib)

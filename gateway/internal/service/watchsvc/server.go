@@ -44,6 +44,8 @@ type Config struct {
 	Resources *ResourceWatches
 	// Memory is the memory for requests.
 	Memory *memory.Budget
+	// FlowOf returns the flow with which a watch of the key shares Memory. It may be nil.
+	FlowOf func(key []byte) uint64
 	// Stalls ends the streams whose clients have stopped reading.
 	Stalls *stall.Monitor
 	// Codec is the codec of the gRPC servers.

@@ -321,6 +321,10 @@ func (ws *watchStream) handle(r *pb.WatchRequest) error {
 // create starts a watch, and confirms it with a response. If r has no start revision, the watch begins right after the
 // revision in that response's header.
 func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
+	// kube-apiserver has a stream for each resource.
+	if flowOf := ws.server.cfg.FlowOf; flowOf != nil {
+		ws.claim.SetFlow(flowOf(r.Key))
+	}
 	key := r.Key
 	end := r.RangeEnd
 	if len(key) == 0 {
