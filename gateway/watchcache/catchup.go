@@ -162,7 +162,7 @@ func (s *Stream) readSegment(w *Watcher, p position, batches []batch, last *int6
 		return true
 	}
 	// NB: an index that is newer than batches has events that the caller would read again.
-	if k := p.seg.sorted.Load(); k != nil && p.i < k.n && k.n <= p.i+len(batches) && !k.isDense(w.key, w.end) {
+	if k := p.seg.index(p.i, p.i+len(batches)); k != nil && p.i < k.n && k.n <= p.i+len(batches) && !k.isDense(w.key, w.end) {
 		clear(s.hits)
 		s.hits = k.find(w.key, w.end, s.hits[:0])
 		for _, hit := range s.hits {
@@ -173,19 +173,17 @@ func (s *Stream) readSegment(w *Watcher, p position, batches []batch, last *int6
 		visited = int64(len(s.hits)) + 1
 		batches = batches[k.n-p.i:]
 	}
-	var scanned int64
-	defer func() { p.seg.countScan(scanned) }()
 	for i := range batches {
 		events := batches[i].events
 		first := sort.Search(len(events), func(i int) bool { return events[i].revision >= w.next })
 		for _, e := range events[first:] {
-			scanned++
+			visited++
 			if contains(w.key, w.end, e.kv.Key) && !take(e) {
 				return 0, true
 			}
 		}
 	}
-	return visited + scanned, false
+	return visited, false
 }
 
 // readBuffer reads w's next events from its resource's [eventBuffer], and reports whether it could.

@@ -336,7 +336,7 @@ func TestSegmentsAreSortedForSuccessiveWatchers(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("busy=1", "busy=2")
 	r.pass()
-	for range scansBeforeSort {
+	for range scansBeforeSort + 1 {
 		require.Nil(t, r.hub.window.segments[0].sorted.Load())
 		s := r.hub.NewStream()
 		r.add(s, "quiet", "", 2)

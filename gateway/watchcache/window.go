@@ -32,7 +32,7 @@ type segment struct {
 	evicted atomic.Bool
 	// wasReset is set if window.reset evicted the segment. Read it only after seeing that segment.evicted is set.
 	wasReset bool
-	// scanned counts the events that watchers have visited one by one since sorted was last set.
+	// scanned counts the events that watchers have set out to scan since sorted was last set.
 	scanned atomic.Int64
 	// sorted is the index of the segment's first batches, or nil. sortMu lets one watcher at a time make it.
 	sorted atomic.Pointer[sortedBatches]
@@ -63,30 +63,40 @@ type sortedBatches struct {
 // scansBeforeSort is how often watchers scan a segment before the hub indexes its events by key. That costs about as much.
 const scansBeforeSort = 16
 
-// countScan records that a watcher has visited events of the segment one by one, and indexes them once that pays.
-func (seg *segment) countScan(visited int64) {
-	batches := seg.batches[:seg.n.Load()]
-	if sorted := seg.sorted.Load(); visited == 0 || (sorted != nil && sorted.n >= len(batches)) {
-		return
+// index returns the segment's index, or nil, for a watcher that is about to read the batches [first, end). It counts the
+// events that the watcher would have to scan, and sorts the batches once that pays.
+//
+// NB: count before the scan. Otherwise a crowd begins a thousand scans before the first ones have ended.
+func (seg *segment) index(first, end int) *sortedBatches {
+	sorted := seg.sorted.Load()
+	if sorted != nil {
+		first = max(first, sorted.n)
 	}
-	numEvents := 0
-	for i := range batches {
-		numEvents += len(batches[i].events)
+	if first >= end {
+		return sorted
 	}
-	if seg.scanned.Add(visited) < int64(scansBeforeSort*numEvents) {
-		return
+	total := numEvents(seg.batches[:end])
+	if seg.scanned.Add(numEvents(seg.batches[first:end])) <= scansBeforeSort*total {
+		return sorted
 	}
 	seg.sortMu.Lock()
 	defer seg.sortMu.Unlock()
-	if seg.scanned.Load() < int64(scansBeforeSort*numEvents) {
-		return // Another watcher has just done it.
+	if seg.sorted.Load() == sorted { // Otherwise another watcher has just done it.
+		events := make([]*Event, 0, total)
+		for _, b := range seg.batches[:end] {
+			events = append(events, b.events...)
+		}
+		seg.sorted.Store(&sortedBatches{sortEvents(events), end})
+		seg.scanned.Store(0)
 	}
-	events := make([]*Event, 0, numEvents)
+	return seg.sorted.Load()
+}
+
+func numEvents(batches []batch) (n int64) {
 	for i := range batches {
-		events = append(events, batches[i].events...)
+		n += int64(len(batches[i].events))
 	}
-	seg.sorted.Store(&sortedBatches{sortEvents(events), len(batches)})
-	seg.scanned.Store(0)
+	return n
 }
 
 // sortEvents returns events sorted by key.
