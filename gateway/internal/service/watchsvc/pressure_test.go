@@ -82,6 +82,14 @@ func TestWatchesCountWithTheirKeys(t *testing.T) {
 	require.EqualValues(t, grpcStreamBytes, w.shareBytes())
 }
 
+// A stream may just fit, and its first watch not. The client must get the error after which it tries again.
+func TestFirstWatchIsRefusedWithItsStream(t *testing.T) {
+	w := serveWatch(t, settings{MemoryBytes: 1 << 20}, watchcache.Config{})
+	w.server.cfg.Memory.SetPressure(memory.PressureSome)
+	w.create(watchRequest(strings.Repeat("k", 1<<20), ""))
+	w.expectError(errTooManyStreams)
+}
+
 func TestReadsOfTheStorePauseUnderPressure(t *testing.T) {
 	c := clock.NewManual(time.Unix(0, 0))
 	w := serveWatch(t, settings{Clock: c}, watchcache.Config{ChunkEvents: 1})

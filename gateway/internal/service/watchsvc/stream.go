@@ -356,10 +356,11 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	}
 	revision, ok := ws.add(w, options)
 	if !ok {
-		if err := ws.ctx.Err(); err != nil {
-			return err // A client resumes the watches of an ended stream, but not a refused watch.
-		}
 		ws.server.cfg.OnRefusal("too many watches", slog.String("client", clientOf(ws.ctx).name))
+		if len(ws.watches) == 0 || ws.ctx.Err() != nil {
+			// A client tries a stream again, but not a refused watch. No other watch suffers from the end of this stream.
+			return errTooManyStreams
+		}
 		return ws.refuse(rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests))
 	}
 	if r.WatchId == autoWatchID {
