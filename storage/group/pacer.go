@@ -17,8 +17,8 @@ const (
 	initialBudgetBytes = 256 << 10
 	// minBudgetBytes is the least budget. A group may always have one request in flight, whatever its size.
 	minBudgetBytes = 64 << 10
-	// minBytesPerSecond is the rate that the budget allows at once where even unloaded entries are slow. It would
-	// otherwise grow for seconds.
+	// minBytesPerSecond is the rate that the budget allows at once where even unloaded entries are slow, unless
+	// background work may be the cause. It would otherwise grow for seconds.
 	minBytesPerSecond = 2 << 20
 	// A light load counts as none. It is minLightBytes, or what lightBytesPerSecond brings during the last entry's delay.
 	minLightBytes       = 16 << 10
@@ -153,8 +153,10 @@ func (p *Pacer) end(f flight, applied time.Time) {
 	if (change > 0 && f.isLimited) || (change < 0 && f.isHeavy) {
 		p.budgetBytes += int(change * float64(f.bytes))
 	}
-	atMinRate := int(delayFactor * p.baseDelay.Seconds() * minBytesPerSecond)
-	p.budgetBytes = min(max(p.budgetBytes, atMinRate, minBudgetBytes), maxInflightBytes)
+	if !p.debts.isWriting {
+		p.budgetBytes = max(p.budgetBytes, int(delayFactor*p.baseDelay.Seconds()*minBytesPerSecond))
+	}
+	p.budgetBytes = min(max(p.budgetBytes, minBudgetBytes), maxInflightBytes)
 }
 
 // measureLocked takes the delay of an entry that met no load. Even such an entry can wait for a flush, or for a
