@@ -24,6 +24,7 @@ type dbCollector struct {
 	groupBytes, versions  *prometheus.Desc
 	heldLog               *prometheus.Desc
 	held, unheld          *prometheus.Desc
+	debt, maxDebt         *prometheus.Desc
 	history               retention.Metrics
 
 	sampling singleflight.Group
@@ -49,7 +50,9 @@ func newDBCollector(m *Member) *dbCollector {
 		heldLog: desc("pebbledash_member_held_log_bytes",
 			"Bytes of raft log kept so that members can catch up after receiving a snapshot of this group. Includes "+
 				"other groups' entries in the same files.", "group"),
-		held: desc("pebbledash_member_held_files", "Files of the state that are held open, and so stay readable if they are deleted."),
+		debt:    desc("pebbledash_member_debt_bytes", "Bytes that flushes and LSM compactions of the state must still write for the applied writes."),
+		maxDebt: desc("pebbledash_member_debt_limit_bytes", "The debt from which the resource that writes most is held back."),
+		held:    desc("pebbledash_member_held_files", "Files of the state that are held open, and so stay readable if they are deleted."),
 		unheld: desc("pebbledash_member_unheld_files",
 			"Files of the state that are not held open. Unless this is 0, a snapshot can fail once the data directory is deleted."),
 	}
@@ -61,7 +64,7 @@ func newDBCollector(m *Member) *dbCollector {
 func (d *dbCollector) Describe(ch chan<- *prometheus.Desc) {
 	d.engine.Describe(ch)
 	d.history.Describe(ch)
-	for _, desc := range []*prometheus.Desc{d.size, d.inUse, d.walBytes, d.knownPeers, d.groupBytes, d.versions, d.heldLog, d.held, d.unheld} {
+	for _, desc := range []*prometheus.Desc{d.size, d.inUse, d.walBytes, d.knownPeers, d.groupBytes, d.versions, d.heldLog, d.held, d.unheld, d.debt, d.maxDebt} {
 		ch <- desc
 	}
 }
@@ -84,6 +87,9 @@ func (d *dbCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge(d.size, size)
 	gauge(d.inUse, size)
 	gauge(d.walBytes, float64(s.logs.WAL.BytesWritten))
+	debt := m.state.DB().Debt(m.cfg.Clock.Now())
+	gauge(d.debt, float64(debt.Bytes))
+	gauge(d.maxDebt, float64(debt.MaxBytes))
 	held, unheld := m.state.DB().HeldFiles()
 	gauge(d.held, float64(held))
 	gauge(d.unheld, float64(unheld))
