@@ -8,7 +8,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/pebbledash/pebbledash/benchmarks/fill"
 	"github.com/pebbledash/pebbledash/benchmarks/listing"
 	"github.com/pebbledash/pebbledash/benchmarks/mix"
 )
@@ -65,13 +64,26 @@ func runPods(ctx context.Context, t *turn) error {
 			return err
 		}
 		// Small values lie between the keys, and not in files of their own.
-		err = fill.Run(ctx, fill.Config{
-			Address: s.all[0].Address, To: t.keys, ValueBytes: smallValueBytes,
-			Key: func(i int) []byte { return fmt.Appendf(nil, "%s/namespace-%d/object-%d", smallRoot, i%100, i) },
-		})
-		if err != nil {
+		if err := putSmallValues(ctx, pb.NewKVClient(conn), t.keys); err != nil {
 			return err
 		}
 		return list("list of keys, small values", &pb.RangeRequest{Key: []byte(smallRoot + "/"), RangeEnd: []byte(smallRoot + "0")}, true, 0)
 	})
+}
+
+// putSmallValues puts n keys below smallRoot.
+func putSmallValues(ctx context.Context, kv pb.KVClient, n int) error {
+	const putsPerTxn = 100
+	value := make([]byte, smallValueBytes)
+	for first := 0; first < n; first += putsPerTxn {
+		var txn pb.TxnRequest
+		for i := first; i < min(first+putsPerTxn, n); i++ {
+			put := &pb.PutRequest{Key: fmt.Appendf(nil, "%s/namespace-%d/object-%d", smallRoot, i%100, i), Value: value}
+			txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}})
+		}
+		if _, err := kv.Txn(ctx, &txn); err != nil {
+			return fmt.Errorf("cannot put small values: %w", err)
+		}
+	}
+	return nil
 }
