@@ -95,7 +95,7 @@ func (m *debtMeter) commit(b *Batch) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.waitingBytes += bytes
-	// The cap leaves room for light writers.
+	// A larger debt would only prolong the pause of heavy writers.
 	m.owedBytes = min(m.owedBytes+bytes*m.numExcessSublevels/sublevelsPerByte, m.maxBytes*5/4)
 }
 

@@ -91,7 +91,7 @@ func TestDebtOfLSMCompactions(t *testing.T) {
 	for range 10 {
 		m.commit(b)
 	}
-	require.Less(t, owed(), m.maxBytes*3/2, "light writers must not wait for an LSM compaction")
+	require.Less(t, owed(), m.maxBytes*3/2, "the debt for LSM compactions is capped")
 
 	m.setSublevels(1)
 	require.EqualValues(t, mib, owed())

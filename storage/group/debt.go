@@ -9,7 +9,7 @@ import (
 
 // A write costs the disks again after it is applied, and the delay of entries does not show that. So the [Pacer] also knows
 // each voter's debt. At the limit, the resources that write most wait, and go on as fast as the debt is paid. The others
-// have room beyond the limit, the more the less they write.
+// have room beyond the limit, the more the less they write. No debt stops those that write little.
 
 const (
 	// A flow's recent bytes lose half their weight in recentHalfLife. A flow is forgotten below minRecentBytes.
@@ -17,14 +17,14 @@ const (
 	minRecentBytes = 4 << 10
 	// decayInterval is the least time between two passes over the flows.
 	decayInterval = recentHalfLife / 16
-	// minHeavyBytes is the least size of the recent bytes with which a flow counts as the heaviest.
+	// minHeavyBytes is the least size of all recent bytes with which any flow counts as the heaviest.
 	minHeavyBytes = 1 << 20
 	// reportLifetime is the time after which another voter's report is forgotten.
 	reportLifetime = 2 * time.Second
 	// A voter that lags by more than maxLag counts as over its limit, because its clients wait that long.
 	maxLag = 300 * time.Millisecond
 	// A voter that the quorum does not need may hold writes back for 1/patienceShare of the time, and for maxPatience at a
-	// stretch. That keeps it in step if it is about as quick as the others. It holds nothing back if it lags by hopelessLag.
+	// stretch. That keeps it in step if it is about as quick as the others. No voter holds anything back if it lags by hopelessLag.
 	patienceShare = 6
 	maxPatience   = time.Second
 	hopelessLag   = 10 * time.Second
@@ -32,7 +32,7 @@ const (
 
 // Debt describes the work that a member must still do for the entries so far.
 type Debt struct {
-	// Bytes is the amount that its state must still write. At MaxBytes the heaviest flow waits, and at half as much again all flows do.
+	// Bytes is the amount that its state must still write. At MaxBytes the heaviest flow waits.
 	Bytes, MaxBytes int64
 	// IsWriting is set while background work uses its disk.
 	IsWriting bool
@@ -55,15 +55,15 @@ type room struct {
 	heavyBytes int64
 	// extraBytes is the further room for a flow without recent bytes.
 	extraBytes int64
-	isHopeless bool
 }
 
 func (d Debt) room(unknownBytes int64) room {
-	bytes := d.Bytes + unknownBytes
-	if d.Lag > maxLag {
-		bytes = max(bytes, d.MaxBytes*5/4)
+	// With this cap, a flow passes if it writes less than half as much as the heaviest.
+	bytes := d.MaxBytes * 5 / 4
+	if d.Lag <= maxLag {
+		bytes = min(bytes, d.Bytes+unknownBytes)
 	}
-	return room{heavyBytes: d.MaxBytes - bytes, extraBytes: d.MaxBytes / 2, isHopeless: d.Lag >= hopelessLag}
+	return room{heavyBytes: d.MaxBytes - bytes, extraBytes: d.MaxBytes / 2}
 }
 
 func byHeavyBytes(a, b room) int { return cmp.Compare(a.heavyBytes, b.heavyBytes) }
@@ -120,27 +120,34 @@ func (d *debts) wake() {
 	d.waiting = d.waiting[:0]
 }
 
-// SetSpareVoters records how many of the reachable voters a quorum can do without.
-func (p *Pacer) SetSpareVoters(n int) {
+// SetVoters names the other voters that are reachable, and the number of those that a quorum can do without.
+func (p *Pacer) SetVoters(reachable []uint64, numSpare int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.debts.numSpare = n
+	d := &p.debts
+	d.numSpare = numSpare
+	d.reports = slices.DeleteFunc(d.reports, func(r report) bool { return !slices.Contains(reachable, r.from) })
 }
 
 // leastRoom returns the least room of the members that writes must wait for.
 func (d *debts) leastRoom(own Debt, now time.Time) room {
 	d.reports = slices.DeleteFunc(d.reports, func(r report) bool { return now.Sub(r.at) >= reportLifetime })
 	d.rooms = d.rooms[:0]
+	numSpare := d.numSpare
 	numWriting := 0
 	for _, r := range d.reports {
+		if r.Lag >= hopelessLag {
+			numSpare = max(numSpare-1, 0)
+			continue
+		}
 		d.rooms = append(d.rooms, r.room(d.begunBytes-r.endedBytes))
 		if r.IsWriting {
 			numWriting++
 		}
 	}
-	d.isWriting = own.IsWriting || numWriting > d.numSpare
+	d.isWriting = own.IsWriting || numWriting > numSpare
 	slices.SortFunc(d.rooms, byHeavyBytes)
-	numSpare := min(d.numSpare, len(d.rooms))
+	numSpare = min(numSpare, len(d.rooms))
 	least := own.room(d.begunBytes - d.endedBytes)
 	if numSpare < len(d.rooms) && d.rooms[numSpare].heavyBytes < least.heavyBytes {
 		least = d.rooms[numSpare]
@@ -157,14 +164,11 @@ func (d *debts) waitForSpare(least room, spare []room, now time.Time) room {
 	}
 	d.patience = min(d.patience+elapsed/patienceShare, maxPatience)
 	d.isPatient = false
-	i := slices.IndexFunc(spare, func(r room) bool { return !r.isHopeless })
-	if i < 0 || spare[i].heavyBytes > 0 || least.heavyBytes <= 0 || d.patience <= 0 {
+	if len(spare) == 0 || spare[0].heavyBytes > 0 || least.heavyBytes <= 0 || d.patience <= 0 {
 		return least
 	}
 	d.isPatient = true
-	// Light flows never wait for a spare voter.
-	heavyBytes := -spare[i].extraBytes / 2
-	return room{heavyBytes: heavyBytes, extraBytes: min(spare[i].extraBytes, least.heavyBytes+least.extraBytes-heavyBytes)}
+	return spare[0]
 }
 
 // decay ages the recent bytes. They are kept only while less than half of the room is left.
@@ -204,8 +208,9 @@ func (d *debts) begin(ps []*Proposal, bytes int) {
 	}
 }
 
-// roomOfFlows returns the room that each flow of g has, or nil if all have room for a whole entry.
-func (p *Pacer) roomOfFlows(g *Group, now time.Time) func(Flow) int64 {
+// roomOfFlows returns a function for the room of a flow of g, given its next request. It returns nil if all flows have room
+// for a whole entry.
+func (p *Pacer) roomOfFlows(g *Group, now time.Time) func(next *Proposal) int64 {
 	if p == nil || p.ownDebt == nil {
 		return nil
 	}
@@ -219,14 +224,17 @@ func (p *Pacer) roomOfFlows(g *Group, now time.Time) func(Flow) int64 {
 	if !slices.Contains(p.debts.waiting, g) {
 		p.debts.waiting = append(p.debts.waiting, g)
 	}
-	heaviestBytes := float64(minHeavyBytes)
+	heaviestBytes := 1.0
+	allBytes := 1.0
 	for _, bytes := range p.debts.recentBytes {
 		heaviestBytes = max(heaviestBytes, bytes)
+		allBytes += bytes
 	}
-	return func(f Flow) int64 {
+	heaviestBytes *= max(minHeavyBytes/allBytes, 1)
+	return func(next *Proposal) int64 {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		weight := min(p.debts.recentBytes[f]/heaviestBytes, 1)
+		weight := min((p.debts.recentBytes[next.Flow]+float64(next.size))/heaviestBytes, 1)
 		return r.heavyBytes + int64((1-weight)*float64(r.extraBytes))
 	}
 }
@@ -245,7 +253,7 @@ func (g *Group) moveAffordableFirst(now time.Time) int {
 			continue
 		}
 		if _, ok := rooms[p.Flow]; !ok {
-			rooms[p.Flow] = roomOf(p.Flow)
+			rooms[p.Flow] = roomOf(p)
 			hasRoom = hasRoom || rooms[p.Flow] > 0
 		}
 	}

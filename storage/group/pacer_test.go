@@ -66,3 +66,29 @@ func TestPacerTakesNoLoadedDelayForTheBase(t *testing.T) {
 		require.Equal(t, c.want, p.baseDelay, c.name)
 	}
 }
+
+func TestDebtOfOtherVoters(t *testing.T) {
+	const maxBytes = 16 << 20
+	clk := clock.NewManual(time.Unix(0, 0))
+	p := NewPacer(clk)
+	p.SetOwnDebt(func(time.Time) Debt { return Debt{MaxBytes: maxBytes} })
+	large := &Proposal{size: 1 << 20}
+	passes := func(next *Proposal) bool {
+		roomOf := p.roomOfFlows(nil, clk.Now())
+		return roomOf == nil || roomOf(next) > 0
+	}
+	p.SetVoters([]uint64{2}, 0)
+	p.ReportDebt(2, Debt{Bytes: 100 * maxBytes, MaxBytes: maxBytes})
+	require.False(t, passes(large))
+	require.True(t, passes(&Proposal{size: 200_000}))
+	p.SetVoters([]uint64{3}, 0)
+	require.True(t, passes(large), "an unreachable voter holds nothing back")
+
+	p.debts.waiting = nil
+	p.ReportDebt(3, Debt{MaxBytes: maxBytes, Lag: hopelessLag})
+	require.True(t, passes(large))
+	p.ReportDebt(3, Debt{MaxBytes: maxBytes, Lag: 2 * maxLag})
+	require.False(t, passes(large))
+	clk.Advance(reportLifetime)
+	require.True(t, passes(large))
+}

@@ -70,14 +70,19 @@ func (dr *debtReporter) tick() {
 	}
 	if dr.pacer != nil {
 		voters := dr.replicas.Core.Replicas().Voters
-		numSpare := (len(voters) - 1) / 2
-		for _, id := range voters {
-			if id != dr.env.ID.MemberID && dr.network.IsUnreachable(id) {
-				numSpare--
-			}
-		}
-		dr.pacer.SetSpareVoters(max(numSpare, 0))
+		reachable := slices.DeleteFunc(slices.Clone(voters), func(id uint64) bool {
+			return id == dr.env.ID.MemberID || dr.network.IsUnreachable(id)
+		})
+		dr.pacer.SetVoters(reachable, max(len(reachable)-len(voters)/2, 0))
 	}
+}
+
+// onFlush is called after each flush of the state, under a mutex of Pebble.
+func (dr *debtReporter) onFlush() {
+	if dr.pacer != nil {
+		dr.pacer.DebtPaid()
+	}
+	go dr.report(false)
 }
 
 // onApplied is called after each batch of applied entries.

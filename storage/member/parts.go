@@ -119,7 +119,7 @@ func (m *Member) buildRequestPaths() {
 	m.writes = &writePath{
 		env: m.env, replicas: m.replicas, network: m.network, seq: m.seq, pauses: m.pauses,
 		compactions: m.compactions, records: m.records, leases: m.leases, restrictions: m.restrictions,
-		reads: m.reads, metrics: m.metrics, planes: m.cfg.Planes, maxAnswerBytes: m.cfg.MaxAnswerBytes,
+		reads: m.reads, metrics: m.metrics, planes: m.cfg.Planes, maxAnswerBytes: m.cfg.MaxAnswerBytes, isPaced: !m.cfg.NoPacing,
 	}
 	m.leaseKeeper = leasing.NewKeeper(m.env, m.leases, m.seq, leasing.KeeperConfig{ReadIndex: m.reads.readIndex, DoLocal: m.writes.doLocal})
 }
@@ -173,7 +173,6 @@ func (m *Member) openGroups() error {
 	if !m.cfg.NoPacing {
 		m.debts.pacer = group.NewPacer(m.cfg.Clock)
 		m.debts.pacer.SetOwnDebt(m.debts.own)
-		m.state.OnFlush(m.debts.pacer.DebtPaid)
 	}
 	onApplied := func() {
 		m.debts.onApplied()

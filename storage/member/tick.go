@@ -4,6 +4,7 @@ import "context"
 
 // tick gives all groups their ticks together. So their heartbeats to a member share one frame, and so do its answers.
 func (m *Member) tick(ctx context.Context) {
+	m.state.OnFlush(m.debts.onFlush)
 	ticker := m.cfg.Clock.NewTicker(m.cfg.TickInterval)
 	defer ticker.Stop()
 	for {

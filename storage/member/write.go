@@ -37,6 +37,7 @@ type writePath struct {
 	planes *route.Planes
 	// maxAnswerBytes is Config.MaxAnswerBytes.
 	maxAnswerBytes int
+	isPaced        bool
 
 	pending pendingAnswers
 	// newClaim is set by Member.LimitMemory.
@@ -134,6 +135,12 @@ func runsDuringCorruptAlarm(op evaluate.Op) bool {
 	return false
 }
 
+// A multi-group request of minPacedBytes or more waits for the flushes, for up to maxDebtWait.
+const (
+	minPacedBytes = 4 << 10
+	maxDebtWait   = 5 * time.Second
+)
+
 // tryLocal makes one attempt to run a request on this member. A large delete needs its keys counted in advance. If the
 // count is missing, tryLocal returns an *evaluate.UncountedError.
 func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, tableVersion evaluate.TableVersion) (res evaluate.Result, err error) {
@@ -146,6 +153,10 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, tableVersion 
 		res, err = p.Wait()
 	}
 	if errors.Is(err, evaluate.ErrMultiGroup) {
+		// The pacer does not see such requests.
+		if wp.isPaced && p.Size() >= minPacedBytes {
+			wp.replicas.AwaitLowDebt(ctx, maxDebtWait)
+		}
 		res, err = wp.seq.Local().Do(ctx, op, tableVersion)
 	}
 	if rev := compactionRevision(op); rev > 0 && err == nil {

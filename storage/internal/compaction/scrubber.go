@@ -20,6 +20,9 @@ import (
 // scrubRows is how many rows a scrub deletes in one step.
 const scrubRows = 1000
 
+// maxDebtWait is how long a step of background work waits for the flushes. A storm must not stop it.
+const maxDebtWait = 100 * time.Millisecond
+
 // ScrubberConfig configures a [Scrubber].
 type ScrubberConfig struct {
 	// Journal holds checksums of the changes since the last compaction. The revision line adds them.
@@ -138,6 +141,7 @@ func (s *Scrubber) scrubTo(ctx context.Context, rev int64) error {
 			worked.Store(true)
 			s.cfg.StepMillis.Observe(milliseconds(s.env.Clock.Since(step)))
 			s.cfg.OnStep(ctx)
+			s.replicas.AwaitLowDebt(ctx, maxDebtWait)
 			runtime.Gosched()
 			step = s.env.Clock.Now()
 			return ctx.Err() == nil

@@ -44,6 +44,7 @@ func (tw *TombstoneWriter) Loop(ctx context.Context) {
 				if pending {
 					more = true
 					tw.env.Sleep(ctx, tombstonePauseFactor*tw.env.Clock.Since(began))
+					tw.replicas.AwaitLowDebt(ctx, maxDebtWait)
 				}
 			}
 		}

@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 	"github.com/pebbledash/pebbledash/storage/internal/node"
@@ -59,6 +61,21 @@ func (rs *Set) WithCopiedStores(fn func([]*mvcc.Store) error) error {
 		}
 		return fn(stores)
 	})
+}
+
+// debtPollInterval is how often AwaitLowDebt looks at the debt.
+const debtPollInterval = 10 * time.Millisecond
+
+// AwaitLowDebt waits while the state has too much left to write, but not beyond the timeout or the end of ctx. It is for
+// the writers that the pacer does not see.
+func (rs *Set) AwaitLowDebt(ctx context.Context, timeout time.Duration) {
+	for ; timeout > 0 && ctx.Err() == nil; timeout -= debtPollInterval {
+		if d := rs.state.DB().Debt(rs.env.Clock.Now()); d.Bytes < d.MaxBytes {
+			return
+		}
+		// Flushes take real time.
+		<-clock.Real{}.After(debtPollInterval)
+	}
 }
 
 // MaxCompacted returns the revision below which versions may be missing on this member.

@@ -3,6 +3,7 @@ package liveness
 import (
 	"fmt"
 	"math"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -41,14 +43,20 @@ func (r *debtRig) setup(size int) setup {
 	}}
 }
 
-func (r *debtRig) numStalls(t *testing.T, i int) (n float64) {
+func (r *debtRig) numStalls(t *testing.T, i int) float64 {
+	t.Helper()
+	return r.metric(t, i, "pebbledash_engine_write_stalls_total")
+}
+
+// metric returns the sum of a metric of the member i.
+func (r *debtRig) metric(t *testing.T, i int, name string) (n float64) {
 	t.Helper()
 	families, err := r.registries[i].Gather()
 	require.NoError(t, err)
 	for _, f := range families {
-		if f.GetName() == "pebbledash_engine_write_stalls_total" {
+		if f.GetName() == name {
 			for _, m := range f.GetMetric() {
-				n += m.GetCounter().GetValue()
+				n += m.GetCounter().GetValue() + m.GetGauge().GetValue()
 			}
 			return n
 		}
@@ -151,5 +159,43 @@ func TestLeaderWithHungDataDiskGivesWay(t *testing.T) {
 		pass(4 * electionTimeout)
 		require.True(c.t, slices.Contains(others, c.leader()))
 		c.requireServes(electionTimeout, others...)
+	})
+}
+
+// A follower runs up a debt while the quorum does not need it. Then the other follower stops.
+func TestOldDebtHoldsNoQuietWrite(t *testing.T) {
+	var r debtRig
+	simulate(t, "hung", r.setup(3), func(c *cluster) {
+		leader := c.leader()
+		followers := c.all(leader)
+		c.disks[followers[0]].tableBytesPerSecond.Store(hungTables)
+		c.debtStorm(3*time.Second, leader)
+		require.Greater(c.t, r.metric(c.t, followers[0], "pebbledash_member_debt_bytes"), 6.0*smallMemTableBytes)
+		c.stop(followers[1])
+		for range 20 {
+			pass(100 * time.Millisecond)
+			sent := now()
+			_, err := c.put(c.members[leader], nodes, 500)
+			require.NoError(c.t, err)
+			require.Less(c.t, now().Sub(sent), 100*time.Millisecond)
+		}
+	})
+}
+
+func TestMultiGroupStormWaitsForFlushes(t *testing.T) {
+	var r debtRig
+	simulate(t, "two", r.setup(1), func(c *cluster) {
+		c.disks[0].tableBytesPerSecond.Store(slowTables)
+		value := make([]byte, 300_000)
+		noise := rand.NewChaCha8([32]byte{})
+		for i := range 60 {
+			_, _ = noise.Read(value) // It never fails.
+			txn := &evaluate.Txn{Success: []evaluate.Op{
+				&evaluate.Put{Key: fmt.Append(nil, core, i), Value: slices.Clone(value)}, &evaluate.Put{Key: fmt.Append(nil, events, i)},
+			}}
+			_, err := c.members[0].Do(c.t.Context(), txn, evaluate.TableVersion{})
+			require.NoError(c.t, err)
+		}
+		require.InDelta(c.t, 4*smallMemTableBytes, r.metric(c.t, 0, "pebbledash_member_debt_bytes"), smallMemTableBytes/2)
 	})
 }
