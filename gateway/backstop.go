@@ -27,7 +27,7 @@ const (
 type backstop struct {
 	*serviceBase
 	measure func() (memory.Usage, error)
-	// shed ends calls that hold about the given bytes. It may be nil.
+	// shed ends calls that hold about the given bytes.
 	shed func(bytes int)
 	// due asks for memory to be returned.
 	due chan struct{}
@@ -76,7 +76,7 @@ func (b *backstop) run(ctx context.Context) {
 // apply acts on a pressure, and returns it.
 func (b *backstop) apply(p memory.Pressure) memory.Pressure {
 	b.memory.SetPressure(p)
-	if p == memory.PressureCritical && b.shed != nil {
+	if p == memory.PressureCritical {
 		b.shed(int(b.cfg.MemoryLimitBytes / shedShare))
 	}
 	if p >= memory.PressureHigh {

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"cmp"
+	"container/list"
 	"context"
 	"hash/maphash"
 	"math/bits"
@@ -10,8 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
@@ -21,36 +22,47 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/rpcerr"
 )
 
-// grpc-go tells neither the size nor the key of a request before it has all of it. So a write takes these steps:
+// grpc-go tells neither the size nor the key of a request before it has all of it. So a unary request is expected to be as
+// large as the last one of its method and connection, and takes these steps:
 //
-//  1. Its header arrives. It counts as a stream's window, which the client may fill unasked. The connections
-//     share the memory for that fairly.
-//  2. It waits for its connection's turn, and for memory. It is expected to be as large as the connection's last one.
+//  1. Its header arrives. It counts as an upload, up to the window that the client may fill unasked.
+//  2. It waits for its connection's turn, and for the memory of the rest.
 //  3. It is received. From then on it counts with its real size, like any other.
+//
+// If the expectation is wrong, the backstop ends the uploads that take long.
 
 const (
 	// minStreamWindow is the least window that grpc-go allows. It widens the window for a message that is being received.
 	minStreamWindow = 64 << 10
-	// maxReceivers is the number of writes that a connection receives at a time.
+	// firstUploadBytes is the expectation in the first step if there is no last request.
+	firstUploadBytes = 14 << 10
+	// maxReceivers is the number of requests that a connection receives at a time.
 	maxReceivers = 4
-	// numSizeHints is the number of connections whose last sizes are told apart.
+	// numSizeHints is the number of last sizes that are told apart.
 	numSizeHints = 4096
-	// receiveTimeout is how long a write may take to arrive while others wait for memory.
+	// receiveTimeout is how long a request may take to arrive while others wait for memory.
 	receiveTimeout = 5 * time.Second
+	// minShedAge is how long it may take at a critical pressure.
+	minShedAge = 50 * time.Millisecond
 )
 
-// grpcGoServer is a grpc-go server that counts writes before they are received.
+// errNoMemoryForStream has the code with which etcd's clients try again.
+var errNoMemoryForStream = status.Error(codes.Unavailable, "pebbledash: the member's memory is nearly full; try again")
+
+// grpcGoServer is a grpc-go server that counts requests before they are received.
 type grpcGoServer struct {
 	*grpc.Server
 	base *serviceBase
-	// windows is the memory of the first step.
-	windows *memory.Budget
-	// lastBytes holds the size of the last write of a connection, by its hash, or 0.
+	// isUnary holds the unary methods. It does not change after the registration of the services.
+	isUnary map[string]bool
+	// lastBytes holds the size of the last request by the hash of its method and connection, or 0.
 	lastBytes [numSizeHints]atomic.Int64
 
-	mu sync.Mutex // guards the fields below, and each upload.window. The lock of windows is taken under it
+	mu sync.Mutex // guards the fields below, and each upload.window. The lock of the budget is taken under it
 	// conns holds the connections that have uploads.
 	conns map[*peer.Peer]*uploadConn
+	// uploads holds each *upload, the oldest first.
+	uploads list.List
 }
 
 type uploadConn struct {
@@ -58,46 +70,61 @@ type uploadConn struct {
 	numUploads int
 }
 
-// upload is a write that has not been received yet.
+// upload is a request that has not been received yet.
 type upload struct {
 	conn   *uploadConn
+	began  time.Time
 	window memory.Request
-	// lastBytes points to the hint of the connection.
+	// lastBytes points into grpcGoServer.lastBytes.
 	lastBytes *atomic.Int64
 	cancel    context.CancelFunc
-	// end releases the window.
+	// end forgets the upload.
 	end func()
 }
 
 type uploadKey struct{}
 
 func (s *Server) newGRPCGoServer() *grpcGoServer {
-	g := &grpcGoServer{base: s.serviceBase, windows: memory.NewBudget(s.memory.TotalBytes() / 2), conns: map[*peer.Peer]*uploadConn{}}
+	g := &grpcGoServer{base: s.serviceBase, isUnary: map[string]bool{}, conns: map[*peer.Peer]*uploadConn{}}
 	g.Server = grpc.NewServer(append(s.options(s.mux),
 		grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {
 			ctx, err := s.tap(ctx, info)
-			if err != nil || !isUpload(info.FullMethodName) {
+			switch {
+			case err != nil:
 				return ctx, err
+			case g.isUnary[info.FullMethodName]:
+				return g.beginUpload(ctx, info.FullMethodName)
+			case s.memory.Pressure() == memory.PressureCritical:
+				return ctx, errNoMemoryForStream
 			}
-			return g.beginUpload(ctx)
+			return ctx, nil
 		}),
 		grpc.StaticStreamWindowSize(minStreamWindow), grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.MaxConcurrentStreams(s.cfg.MaxConcurrentStreams), grpc.NumStreamWorkers(s.cfg.StreamWorkers))...)
 	return g
 }
 
-func isUpload(method string) bool {
-	return method == pb.KV_Put_FullMethodName || method == pb.KV_Txn_FullMethodName
+// RegisterService implements grpc.ServiceRegistrar.
+func (g *grpcGoServer) RegisterService(desc *grpc.ServiceDesc, impl any) {
+	counted := *desc
+	counted.Methods = slices.Clone(desc.Methods)
+	for i, m := range desc.Methods {
+		g.isUnary["/"+desc.ServiceName+"/"+m.MethodName] = true
+		counted.Methods[i].Handler = func(srv any, ctx context.Context, decode func(any) error, in grpc.UnaryServerInterceptor) (any, error) {
+			return m.Handler(srv, ctx, func(req any) error { return g.receive(ctx, decode, req) }, in)
+		}
+	}
+	g.Server.RegisterService(&counted, impl)
 }
 
 // beginUpload is the first step. It must not block.
-func (g *grpcGoServer) beginUpload(ctx context.Context) (context.Context, error) {
+func (g *grpcGoServer) beginUpload(ctx context.Context, method string) (context.Context, error) {
 	from, _ := peer.FromContext(ctx) // grpc-go has one value for each connection.
-	hash := maphash.Comparable(g.base.flowSeed, from)
-	u := &upload{lastBytes: &g.lastBytes[hash%numSizeHints]}
+	sender := maphash.Comparable(g.base.flowSeed, from)
+	u := &upload{began: g.base.Clock.Now(), lastBytes: &g.lastBytes[(sender^maphash.String(g.base.flowSeed, method))%numSizeHints]}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if !u.window.Take(g.windows, hash, minStreamWindow) {
+	if !u.window.TakeUpload(g.base.memory, sender, min(cmp.Or(int(u.lastBytes.Load()), firstUploadBytes)+callBytes, minStreamWindow)) {
 		return ctx, g.base.refuseRequest()
 	}
 	if u.conn = g.conns[from]; u.conn == nil {
@@ -105,10 +132,12 @@ func (g *grpcGoServer) beginUpload(ctx context.Context) (context.Context, error)
 		g.conns[from] = u.conn
 	}
 	u.conn.numUploads++
+	element := g.uploads.PushBack(u)
 	u.end = sync.OnceFunc(func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		u.window.Release()
+		g.uploads.Remove(element)
 		u.conn.numUploads--
 		if u.conn.numUploads == 0 {
 			delete(g.conns, from)
@@ -118,21 +147,6 @@ func (g *grpcGoServer) beginUpload(ctx context.Context) (context.Context, error)
 	context.AfterFunc(ctx, u.end)
 	ctx, u.cancel = context.WithCancel(ctx)
 	return context.WithValue(ctx, uploadKey{}, u), nil
-}
-
-// RegisterService implements grpc.ServiceRegistrar.
-func (g *grpcGoServer) RegisterService(desc *grpc.ServiceDesc, impl any) {
-	counted := *desc
-	counted.Methods = slices.Clone(desc.Methods)
-	for i, m := range desc.Methods {
-		if !isUpload("/" + desc.ServiceName + "/" + m.MethodName) {
-			continue
-		}
-		counted.Methods[i].Handler = func(srv any, ctx context.Context, decode func(any) error, in grpc.UnaryServerInterceptor) (any, error) {
-			return m.Handler(srv, ctx, func(req any) error { return g.receive(ctx, decode, req) }, in)
-		}
-	}
-	g.Server.RegisterService(&counted, impl)
 }
 
 // receive takes the second and the third step.
@@ -147,9 +161,13 @@ func (g *grpcGoServer) receive(ctx context.Context, decode func(any) error, req 
 	}
 	c := g.base.newClaim(ctx, 1)
 	defer c.Close()
-	bytes := min(cmp.Or(int(u.lastBytes.Load()), g.base.cfg.MaxRequestBytes), g.base.memory.MaxLightBytes())
-	// Each order of magnitude is a flow, so that a write waits for neither readers nor larger writes.
+	maxBytes := min(g.base.cfg.MaxRequestBytes, g.base.memory.MaxLightBytes())
+	bytes := min(cmp.Or(int(u.lastBytes.Load()), maxBytes), maxBytes)
+	// Each order of magnitude is a flow, so that a request waits for neither readers nor larger requests.
 	c.SetFlow(uint64(bits.Len(uint(bytes))))
+	if g.base.memory.Pressure() >= memory.PressureHigh {
+		bytes = maxBytes
+	}
 	if err := c.run(func() error { return c.Expect(bytes) }); err != nil {
 		return rpcerr.ToGRPC(err)
 	}
@@ -160,7 +178,7 @@ func (g *grpcGoServer) receive(ctx context.Context, decode func(any) error, req 
 		return err
 	}
 	message, _ := req.(proto.Message)
-	u.lastBytes.Store(int64(proto.Size(message)))
+	u.lastBytes.Store(int64(max(proto.Size(message), 1)))
 	return nil
 }
 
@@ -168,15 +186,26 @@ func (g *grpcGoServer) receive(ctx context.Context, decode func(any) error, req 
 func (g *grpcGoServer) yield(u *upload, done <-chan struct{}) {
 	ticker := g.base.Clock.NewTicker(time.Second)
 	defer ticker.Stop()
-	for {
+	for !g.base.memory.HasSmallWaiters() {
 		select {
 		case <-done:
 			return
 		case <-ticker.C():
 		}
-		if g.base.memory.HasSmallWaiters() {
+	}
+	u.cancel()
+}
+
+// Shed implements grpcServer. The sizes of the uploads are unknown, so it ends all that take long. A connection's only
+// upload stays for longer, because it is probably that of a quiet client.
+func (g *grpcGoServer) Shed(int) {
+	now := g.base.Clock.Now()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for e := g.uploads.Front(); e != nil; e = e.Next() {
+		u := e.Value.(*upload)
+		if age := now.Sub(u.began); age >= time.Second || (age >= minShedAge && u.conn.numUploads > 1) {
 			u.cancel()
-			return
 		}
 	}
 }

@@ -2,13 +2,17 @@ package gateway
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"hash/maphash"
 	"io"
+	"net"
 	"net/http"
 	"sync"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/internal/memory"
@@ -31,7 +35,11 @@ func (s *serviceBase) claimJSON(next http.Handler) http.Handler {
 		defer answer.Close()
 		r = r.WithContext(context.WithValue(r.Context(), jsonClaimKey{}, &answer))
 		if !jsonapi.StreamsRequests(r) {
-			body := &claimedBody{ReadCloser: r.Body, budget: s.memory}
+			body := &claimedBody{ReadCloser: r.Body, budget: s.memory, flow: s.senderOf(r)}
+			if bytes := int(min(r.ContentLength, int64(s.cfg.MaxRequestBytes))); bytes > callBytes && !s.memory.HasUploadRoom(body.flow, textCopies*bytes) {
+				writeTooManyRequests(w, s.refuseRequest())
+				return
+			}
 			defer body.release()
 			r.Body = body
 		}
@@ -39,13 +47,29 @@ func (s *serviceBase) claimJSON(next http.Handler) http.Handler {
 	})
 }
 
-// jsonFlow is the flow of all bodies, whose keys are not known yet.
-const jsonFlow = 1
+// senderOf returns the flow of a request's body. A crowd has a connection for each request, so long bodies count for their
+// host.
+func (s *serviceBase) senderOf(r *http.Request) uint64 {
+	sender := r.RemoteAddr
+	if host, _, err := net.SplitHostPort(sender); err == nil && (r.ContentLength < 0 || r.ContentLength > memory.FreeBytes/textCopies) {
+		sender = host
+	}
+	return maphash.String(s.flowSeed, sender)
+}
+
+// writeTooManyRequests answers as the JSON API does if a call fails with err.
+func writeTooManyRequests(w http.ResponseWriter, err error) {
+	st := status.Convert(err)
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(http.StatusTooManyRequests)
+	_ = json.NewEncoder(w).Encode(map[string]any{"code": int(st.Code()), "message": st.Message()}) // The client may have left.
+}
 
 // claimedBody is a request body that fails if there is no memory for it.
 type claimedBody struct {
 	io.ReadCloser
 	budget *memory.Budget
+	flow   uint64
 
 	mu         sync.Mutex // guards the fields below. The budget's lock is taken under it
 	request    memory.Request
@@ -58,7 +82,7 @@ func (b *claimedBody) Read(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.bytes += n
-	if b.bytes > callBytes && !b.isReleased && !b.request.Take(b.budget, jsonFlow, textCopies*b.bytes) {
+	if b.bytes > callBytes && !b.isReleased && !b.request.TakeUpload(b.budget, b.flow, textCopies*b.bytes) {
 		return 0, errors.New(rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests))
 	}
 	return n, err

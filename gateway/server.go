@@ -129,12 +129,11 @@ func New(cfg Config, store Store) *Server {
 	s.inner = grpc.NewServer(append(s.options(loopback.Credentials()), grpc.InTapHandle(s.tap), grpc.StaticStreamWindowSize(streamWindow))...)
 	s.registerServices()
 	s.metrics.addMethods(&cfg, s.grpc)
-	stop := &backstop{serviceBase: s.serviceBase, measure: memory.ReadUsage}
 	if t, ok := s.grpc.(*transport.Server); ok {
 		s.enableAsync(t)
-		stop.shed = t.Shed
 	}
 	if cfg.MemoryLimitBytes > 0 {
+		stop := &backstop{serviceBase: s.serviceBase, measure: memory.ReadUsage, shed: s.grpc.Shed}
 		s.background.Go(func() { stop.run(s.lifetime) })
 	}
 
@@ -154,6 +153,8 @@ type grpcServer interface {
 	grpc.ServiceRegistrar
 	GetServiceInfo() map[string]grpc.ServiceInfo
 	Serve(l net.Listener) error
+	// Shed ends calls that hold about the given bytes.
+	Shed(bytes int)
 	GracefulStop()
 	Stop()
 }

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
@@ -43,7 +44,7 @@ func (s *Server) registerServices() {
 	migration := s.newMigrationService()
 	watch := s.startWatchService(resourceWatches)
 
-	for _, g := range [...]grpcServer{s.grpc, s.inner} {
+	for _, g := range [...]grpc.ServiceRegistrar{s.grpc, s.inner} {
 		pb.RegisterKVServer(g, s.kv)
 		pb.RegisterWatchServer(g, watch)
 		pb.RegisterLeaseServer(g, lease)

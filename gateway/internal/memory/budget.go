@@ -24,13 +24,14 @@ type Budget struct {
 	pressure   atomic.Int32
 
 	// mu guards the fields below, and the state of all claims and clients. No other lock is taken while it is held.
-	mu        sync.Mutex
-	usedBytes [numKinds]int
-	waiting   [numKinds]list.List // of *waiter
-	// flowBytes holds the bytes of the requests of each flow that has any.
-	flowBytes  map[uint64]int
-	numRefused int
-	light      lightFlows
+	mu                sync.Mutex
+	usedBytes         [numKinds]int
+	waiting           [numKinds]list.List // of *waiter
+	requests, uploads pool
+	// releasedBytes counts what requests have freed since waiting claims last got a chance by that.
+	releasedBytes int
+	numRefused    int
+	light         lightFlows
 	// mayGrant is set if a waiting claim might fit now.
 	mayGrant bool
 }
@@ -45,7 +46,12 @@ type waiter struct {
 
 // NewBudget returns a budget of the given size.
 func NewBudget(bytes int) *Budget {
-	return &Budget{totalBytes: bytes, flowBytes: map[uint64]int{}, light: lightFlows{flowBytes: map[uint64]int{}}}
+	return &Budget{
+		totalBytes: bytes,
+		requests:   pool{maxBytes: bytes, flowBytes: map[uint64]int{}},
+		uploads:    pool{maxBytes: bytes / 2, flowBytes: map[uint64]int{}},
+		light:      lightFlows{flowBytes: map[uint64]int{}},
+	}
 }
 
 // TotalBytes returns the size of the budget.
@@ -55,14 +61,14 @@ func (b *Budget) maxLargeBytes() int { return b.totalBytes / 4 * 3 }
 
 func (b *Budget) maxSpareBytes() int { return b.totalBytes / 2 }
 
-// UsedBytes returns the sum of all claims.
+// UsedBytes returns the sum of all claims, requests and uploads.
 func (b *Budget) UsedBytes() (sum int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, bytes := range b.usedBytes {
 		sum += bytes
 	}
-	return sum
+	return sum + b.uploads.bytes
 }
 
 // NumWaiting returns the number of waiting claims.
@@ -82,11 +88,11 @@ func (b *Budget) numWaitingLocked() (n int) {
 // HasWaiters reports whether any claim waits.
 func (b *Budget) HasWaiters() bool { return b.NumWaiting() > 0 }
 
-// IsContended reports whether a claim waits, or requests hold half of the budget.
+// IsContended reports whether a claim waits, or uploads hold half of their pool.
 func (b *Budget) IsContended() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.numWaitingLocked() > 0 || b.usedBytes[kindRequest] >= b.totalBytes/2
+	return b.numWaitingLocked() > 0 || b.uploads.bytes >= b.uploads.maxBytes/2
 }
 
 // HasSmallWaiters reports whether a small claim waits.
@@ -109,10 +115,13 @@ func (b *Budget) isBelowCeilingLocked(c *Claim, k kind, bytes int) bool {
 	all := used[kindSmall] + notSmall
 	quarter := b.totalBytes - b.maxLargeBytes()
 	switch p := b.Pressure(); {
-	case p >= PressureHigh:
+	case p >= PressureHigh && k == kindSmall:
 		// One claim always fits, or a pressure that other memory causes would stop all reads.
-		isAlone := used[kindSmall] == bytes*c.copies
-		return k == kindSmall && (isAlone || used[kindSmall] <= b.smallBytesUnder(p, c.isWatch))
+		return used[kindSmall] == bytes*c.copies || used[kindSmall] <= b.smallBytesUnder(p, c.isWatch)
+	case p == PressureHigh:
+		return used[k] <= b.smallBytesUnder(p, c.isWatch)
+	case p == PressureCritical:
+		return false
 	case k == kindSmall:
 		headroom := 0
 		if c.isWatch {

@@ -14,7 +14,7 @@
 // kube-apiserver's answers and events are small claims. The last kind is a [Request]. Resources share it fairly.
 //
 // Claims are estimates. So the gateway also measures the memory in use ([Usage]), and tells the Budget the [Pressure]. Near
-// the limit only small claims are granted, and only the requests of resources that hold little.
+// the limit all ceilings fall, and then only small claims and the requests of resources that hold little are granted.
 //
 // # Invariants
 //

@@ -29,7 +29,7 @@ func (b *Budget) SetPressure(p Pressure) {
 	b.grantLocked()
 }
 
-// smallBytesUnder returns the ceiling of small claims under a high or a critical pressure. Watches get half of it.
+// smallBytesUnder returns the ceiling of each kind of claim under a high or a critical pressure. Watches get half of it.
 func (b *Budget) smallBytesUnder(p Pressure, isWatch bool) int {
 	bytes := b.totalBytes / 4
 	if p == PressureCritical {

@@ -37,7 +37,23 @@ func TestStormsLeaveRoomForRequests(t *testing.T) {
 			r.Release()
 		}
 		require.Zero(t, b.UsedBytes())
-		require.Empty(t, b.flowBytes)
+		require.Empty(t, b.requests.flowBytes)
+	}
+}
+
+// Each storm takes all that it can before the next one comes.
+func TestSuccessiveStormsLeaveRoomForShortRequests(t *testing.T) {
+	b := NewBudget(64 * mib)
+	for _, take := range []func(*Request, *Budget, uint64, int) bool{(*Request).TakeUpload, (*Request).Take} {
+		require.True(t, b.HasRoom(0, 8*mib), "uploads take nothing from complete requests")
+		for flow := range uint64(20) {
+			for bytes := mib; bytes > 0; bytes /= 16 {
+				for take(new(Request), b, 1+flow, bytes) {
+					require.Less(t, b.UsedBytes(), 2*b.TotalBytes())
+				}
+			}
+		}
+		require.True(t, take(new(Request), b, 0, 200_000))
 	}
 }
 
@@ -49,7 +65,10 @@ func TestAnswersLeaveRoomForLightRequests(t *testing.T) {
 
 func TestCrowdsLeaveRoomForLightFlows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const crowd, quiet = 1, 2
+		const (
+			crowd = 1
+			quiet = 2
+		)
 		b := NewBudget(64 * mib)
 		watch := func(flow uint64) *Claim {
 			c := new(Claim)
@@ -87,7 +106,7 @@ func TestPressureLetsOnlySmallWorkStart(t *testing.T) {
 		b.SetPressure(PressureHigh)
 		require.Len(t, flood(b, 1), 4)
 		require.NoError(t, open(b).Need(mib))
-		require.False(t, open(b).Borrow(mib))
+		require.NoError(t, open(b).Expect(7*mib), "a pressure that lasts must not stop all large answers")
 		large := open(b)
 		require.ErrorIs(t, large.Expect(2*mib), ErrShort)
 		go func() { assert.NoError(t, large.Wait(t.Context(), large.MissingBytes())) }()

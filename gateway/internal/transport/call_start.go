@@ -7,6 +7,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 )
 
 // open creates the call for a new stream. The call is started later, by startOpened.
@@ -127,6 +129,8 @@ func (c *conn) registerLocked(s *Call) {
 		c.releaseRequestLocked(s)
 		return
 	case maxStreams > 0 && len(c.calls) >= int(maxStreams), s.request.http && c.httpRequests == maxHTTPRequests:
+		code = codeRefused
+	case s.incoming != nil && len(c.calls) >= maxStreamsUnderPressure && c.server.pressure() >= memory.PressureHigh:
 		code = codeRefused
 	case s.sendWindow > maxWindow:
 		code = codeFlowControl

@@ -38,6 +38,8 @@ type conn struct {
 	lastReadAt atomic.Uint32
 	// client owns the claims of the calls.
 	client memory.Client
+	// flow identifies the connection among the senders of uploads.
+	flow uint64
 
 	// The reader goroutine (receive.go) owns the fields between here and mu.
 	in           input
@@ -99,7 +101,7 @@ type conn struct {
 }
 
 func (s *Server) newConn(nc net.Conn, info credentials.AuthInfo) *conn {
-	c := &conn{server: s, nc: nc, calls: map[uint32]*Call{}}
+	c := &conn{server: s, nc: nc, calls: map[uint32]*Call{}, flow: s.numAccepted.Add(1)}
 	c.base = peer.NewContext(context.Background(), &peer.Peer{
 		Addr: nc.RemoteAddr(), LocalAddr: nc.LocalAddr(), AuthInfo: info,
 	})

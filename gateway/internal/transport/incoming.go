@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"sync"
+	"sync/atomic"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -22,6 +23,9 @@ type incoming struct {
 	// charged is the number of bytes that this stream has counted against maxIncompleteBytes, the connection's memory
 	// limit for incomplete messages.
 	charged int
+
+	// bufferedBytes is the size of the data that the handler has not taken as whole messages.
+	bufferedBytes atomic.Int64
 
 	// mu guards the fields below. Its holder may take conn.mu.
 	mu       sync.Mutex
@@ -50,6 +54,7 @@ func (in *incoming) put(p []byte, paddedLen int) bool {
 	in.window -= paddedLen
 	if in.err == nil {
 		in.arrived = append(in.arrived, p...)
+		in.bufferedBytes.Add(int64(len(p)))
 	}
 	ok := in.window >= 0
 	in.consumedLocked(paddedLen - len(p))
@@ -89,6 +94,7 @@ func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byt
 			}
 			if totalSize := messagePrefix + int(n); len(rest) >= totalSize {
 				in.at += totalSize
+				in.bufferedBytes.Add(-int64(totalSize))
 				return rest[0], rest[messagePrefix:totalSize], in.charge(0)
 			}
 		}
@@ -188,5 +194,6 @@ func (in *incoming) Read(b []byte) (int, error) {
 	}
 	n := copy(b, in.current[in.at:])
 	in.at += n
+	in.bufferedBytes.Add(-int64(n))
 	return n, nil
 }

@@ -60,14 +60,14 @@ func (s *Call) claimRequestLocked(bytes int, received []byte) bool {
 	if cfg.Memory == nil || bytes <= minMaxFrame {
 		return true
 	}
-	var flow uint64
 	if s.requestClaim == nil {
-		s.requestClaim = new(memory.Request)
-		if cfg.FlowOf != nil && len(received) > messagePrefix && received[0] == 0 {
-			flow = cfg.FlowOf(s.Method(), received[messagePrefix:])
+		isPlain := len(received) > messagePrefix && received[0] == 0
+		if cfg.FlowOf != nil && isPlain && !cfg.Memory.HasRoom(cfg.FlowOf(s.Method(), received[messagePrefix:]), bytes) {
+			return false
 		}
+		s.requestClaim = new(memory.Request)
 	}
-	return s.requestClaim.Take(cfg.Memory, flow, bytes)
+	return s.requestClaim.TakeUpload(cfg.Memory, s.conn.flow, bytes)
 }
 
 func (s *Call) releaseClaimLocked() {

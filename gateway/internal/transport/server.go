@@ -54,8 +54,8 @@ type Config struct {
 	Stream grpc.StreamServerInterceptor
 	// Memory, if set, limits the incomplete requests and the unread messages of all connections together.
 	Memory *memory.Budget
-	// FlowOf, if set, names the flow with which a request shares Memory. It gets the beginning of the encoded request, and
-	// runs with the connection locked.
+	// FlowOf, if set, names the flow with which a complete request would share Memory. A request whose flow has no room is
+	// not received. FlowOf gets the beginning of the encoded request, and runs with the connection locked.
 	FlowOf func(method string, start []byte) uint64
 	// ErrNoMemory is the status for a request that does not fit into Memory.
 	ErrNoMemory error
@@ -107,6 +107,8 @@ func (c Config) withDefaults() Config {
 type Server struct {
 	// unreadBytes is the sum of conn.unreadBytes.
 	unreadBytes atomic.Int64
+	// numAccepted counts the connections so far.
+	numAccepted atomic.Uint64
 
 	// maxCorkDelay lets tests override the constant of that name.
 	maxCorkDelay time.Duration
@@ -284,7 +286,7 @@ func (s *Server) accept(l net.Listener) error {
 func (s *Server) serveConn(raw net.Conn) {
 	accepted := sync.OnceFunc(s.accepting.Done)
 	defer accepted()
-	if s.isStopping() {
+	if s.isStopping() || s.isCrowdedUnderPressure() {
 		_ = raw.Close()
 		return
 	}

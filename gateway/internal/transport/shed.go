@@ -4,12 +4,43 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+
+	"github.com/pebbledash/pebbledash/gateway/internal/memory"
 )
 
-// minShedBytes is the memory below which a connection loses no call.
-const minShedBytes = 256 << 10
+const (
+	// minShedBytes is the memory below which a connection loses no call.
+	minShedBytes = 256 << 10
+	// streamBytes estimates the memory of an idle stream and its handler.
+	streamBytes = 8 << 10
+	// maxStreamsUnderPressure is the number of calls from which a connection gets no new stream at a high pressure.
+	maxStreamsUnderPressure = 256
+	// maxConnsUnderPressure is the number of connections from which new ones are closed at a critical pressure.
+	maxConnsUnderPressure = 256
+)
 
-// Shed ends calls that hold about the given bytes in incomplete requests and unread answers. It begins with the largest
+func (s *Server) pressure() memory.Pressure {
+	if s.cfg.Memory == nil {
+		return memory.PressureNone
+	}
+	return s.cfg.Memory.Pressure()
+}
+
+func (s *Server) isCrowdedUnderPressure() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.conns) >= maxConnsUnderPressure && s.pressure() == memory.PressureCritical
+}
+
+// shedBytesLocked returns the memory that a reset of the call would free.
+func (s *Call) shedBytesLocked() int {
+	if s.incoming != nil {
+		return s.queued + streamBytes + int(s.incoming.bufferedBytes.Load())
+	}
+	return s.queued + int(s.heldBytes)
+}
+
+// Shed ends calls that hold about the given bytes in streams, incomplete requests and unread answers. It begins with the largest
 // calls of the connection that holds the most.
 func (s *Server) Shed(bytes int) {
 	type holder struct {
@@ -21,11 +52,15 @@ func (s *Server) Shed(bytes int) {
 	s.mu.Unlock()
 	var holders []holder
 	for _, c := range conns {
+		h := holder{conn: c}
 		c.mu.Lock()
-		if held := c.queued + c.incompleteBytes; held >= minShedBytes {
-			holders = append(holders, holder{c, held})
+		for _, call := range c.calls {
+			h.bytes += call.shedBytesLocked()
 		}
 		c.mu.Unlock()
+		if h.bytes >= minShedBytes {
+			holders = append(holders, h)
+		}
 	}
 	slices.SortFunc(holders, func(a, b holder) int { return cmp.Compare(b.bytes, a.bytes) })
 	for _, h := range holders {
@@ -38,7 +73,7 @@ func (s *Server) Shed(bytes int) {
 
 // shed resets the largest calls until they have freed the given bytes. It returns what they have freed.
 func (c *conn) shed(bytes int) (freedBytes int) {
-	heldBytes := func(s *Call) int { return s.queued + int(s.heldBytes) }
+	heldBytes := (*Call).shedBytesLocked
 	c.mu.Lock()
 	calls := slices.SortedFunc(maps.Values(c.calls), func(a, b *Call) int { return cmp.Compare(heldBytes(b), heldBytes(a)) })
 	var ended []*Call

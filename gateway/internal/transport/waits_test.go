@@ -139,7 +139,7 @@ func TestUploadsClaimWhatHasArrived(t *testing.T) {
 	w.settle()
 	require.Less(t, budget.UsedBytes(), mib)
 
-	require.True(t, new(memory.Request).Take(budget, 0, 4*mib-budget.UsedBytes()))
+	require.True(t, new(memory.Request).TakeUpload(budget, 0, 4*mib-budget.UsedBytes()))
 	refused := w.upload(m[:streamWindow])
 	require.Equal(t, map[string]int{"8": 1}, w.awaitEnds(refused))
 	w.requireOK(w.startCalls(1, askWrite, 10)...)
@@ -147,7 +147,7 @@ func TestUploadsClaimWhatHasArrived(t *testing.T) {
 
 // Of a crowd of uploads, those that are admitted can be completed.
 func TestAdmittedUploadsHaveRoom(t *testing.T) {
-	w := newWindowClient(t, claimingConfig(memory.NewBudget(4*mib)))
+	w := newWindowClient(t, claimingConfig(memory.NewBudget(8*mib)))
 	m := zeroAnswerRequest(askWrite, 1, mib)
 	var ids []uint32
 	for range 30 {

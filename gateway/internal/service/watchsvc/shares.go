@@ -167,15 +167,24 @@ func (s *shares) hasExcessLocked() bool { return s.all.bytes > s.roomBytes(memor
 // shedShare is the part of all streams' memory that one call of shed frees. The collector needs time to follow.
 const shedShare = 8
 
-// shed ends some streams of the clients that have the most, if the pressure is critical. It reports whether streams
+// shed ends some streams of the clients that have the most, if the pressure is high or critical. It reports whether streams
 // remain that it might end later.
 func (s *shares) shed() (hasExcess bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.budget.Pressure() == memory.PressureCritical {
-		for target := s.all.bytes - s.all.bytes/shedShare; s.all.bytes > target && s.hasExcessLocked(); {
-			s.all.endLargestStream()
+	keptBytes := s.all.bytes
+	switch s.budget.Pressure() {
+	case memory.PressureHigh:
+		// Idle streams must not keep the pressure high for good.
+		if len(s.all.children) > 0 && s.all.children[0].bytes > littleBytes {
+			keptBytes = s.roomBytes(memory.PressureSome)
 		}
+	case memory.PressureCritical:
+		keptBytes = s.roomBytes(memory.PressureCritical)
+	case memory.PressureNone, memory.PressureSome:
+	}
+	for target := max(s.all.bytes-s.all.bytes/shedShare, keptBytes); s.all.bytes > target; {
+		s.all.endLargestStream()
 	}
 	return s.hasExcessLocked()
 }

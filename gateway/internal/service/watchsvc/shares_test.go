@@ -115,6 +115,16 @@ func TestCriticalPressureEndsStreamsOfTheLargest(t *testing.T) {
 	require.Zero(t, r.ended[clientOf(bystander)])
 }
 
+func TestHighPressureEndsSomeIdleStreams(t *testing.T) {
+	r := newSharesRig(memory.PressureNone)
+	require.Len(t, r.openUpTo(fromAddress(1, 1), roomStreams), roomStreams)
+	r.budget.SetPressure(memory.PressureHigh)
+	for range 2 * shedShare {
+		r.shed()
+	}
+	require.EqualValues(t, roomStreams/2*grpcStreamBytes, r.all.bytes)
+}
+
 func TestCertificateNamesTheClient(t *testing.T) {
 	state := tls.ConnectionState{PeerCertificates: []*x509.Certificate{{Subject: pkix.Name{CommonName: "apiserver"}}}}
 	ctx := peer.NewContext(t.Context(), &peer.Peer{Addr: &net.TCPAddr{IP: net.IPv6loopback, Port: 1}, AuthInfo: credentials.TLSInfo{State: state}})
