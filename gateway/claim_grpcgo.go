@@ -25,7 +25,7 @@ import (
 // grpc-go tells neither the size nor the key of a request before it has all of it. So a unary request is expected to be as
 // large as the last one of its method and connection, and takes these steps:
 //
-//  1. Its header arrives. It counts as an upload, up to the window that the client may fill unasked.
+//  1. Its header arrives. If it must wait for its turn, it counts as an upload, up to the window that the client may fill unasked.
 //  2. It waits for its connection's turn, and for the memory of the rest.
 //  3. It is received. From then on it counts with its real size, like any other.
 //
@@ -124,10 +124,13 @@ func (g *grpcGoServer) beginUpload(ctx context.Context, method string) (context.
 	u := &upload{began: g.base.Clock.Now(), lastBytes: &g.lastBytes[(sender^maphash.String(g.base.flowSeed, method))%numSizeHints]}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if !u.window.TakeUpload(g.base.memory, sender, min(cmp.Or(int(u.lastBytes.Load()), firstUploadBytes)+callBytes, minStreamWindow)) {
+	u.conn = g.conns[from]
+	// The first uploads of a connection do not wait for their turn, so no crowd can get them refused.
+	bytes := min(cmp.Or(int(u.lastBytes.Load()), firstUploadBytes)+callBytes, minStreamWindow)
+	if u.conn != nil && u.conn.numUploads >= maxReceivers && !u.window.TakeUpload(g.base.memory, sender, bytes) {
 		return ctx, g.base.refuseRequest()
 	}
-	if u.conn = g.conns[from]; u.conn == nil {
+	if u.conn == nil {
 		u.conn = &uploadConn{receivers: make(chan struct{}, maxReceivers)}
 		g.conns[from] = u.conn
 	}
