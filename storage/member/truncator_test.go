@@ -238,14 +238,16 @@ func TestCorruptLeaderSendsNoSnapshot(t *testing.T) {
 		{Key: alarm.Alarm{Kind: alarm.Corrupt}.Row(), Value: []byte{}}, // This alarm blames no member.
 	})
 	require.NoError(t, err)
+	// Raft may have tried a snapshot for the stopped member before the alarm.
+	numBefore := corrupt.log.count("sending a snapshot")
 	require.NoError(t, l.laggingNode.open())
 	l.eventually(func() bool {
 		return corrupt.log.count("could not send a snapshot; retrying with backoff")+l.laggingNode.log.count("receiving a snapshot") > 0
 	}, "raft requests no snapshot")
-	require.Zero(t, corrupt.log.count("sending a snapshot"))
+	require.Equal(t, numBefore, corrupt.log.count("sending a snapshot"))
 	l.eventually(func() bool { return corrupt.MoveLeader(t.Context(), healthy.id()) == nil }, "the leadership does not move")
 	l.laggingNode.awaitReady()
-	require.Zero(t, corrupt.log.count("sending a snapshot"))
+	require.Equal(t, numBefore, corrupt.log.count("sending a snapshot"))
 	require.Positive(t, healthy.log.count("sending a snapshot"))
 }
 
