@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -38,6 +39,8 @@ func TestDebtFallsWhileFlushWrites(t *testing.T) {
 	})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, db.Close()) }()
+	heal := sync.OnceFunc(func() { close(diskWorks) })
+	defer heal()
 	noise := rand.NewChaCha8([32]byte{})
 	b := db.NewBatch()
 	for i := range byte(numValues) {
@@ -62,7 +65,7 @@ func TestDebtFallsWhileFlushWrites(t *testing.T) {
 	require.EqualValues(t, 4*memTableBytes, half.MaxBytes)
 	require.Equal(t, time.Minute, db.Debt(clk.Now().Add(time.Minute)).Stalled)
 
-	close(diskWorks)
+	heal()
 	<-flushed
 	require.Eventually(t, func() bool { return !db.Debt(clk.Now().Add(time.Minute)).IsWriting }, time.Minute, time.Millisecond)
 	require.Less(t, db.Debt(clk.Now()).Bytes, int64(valueBytes))
