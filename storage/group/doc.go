@@ -65,6 +65,7 @@
 //	readindex.go      leadership confirmation for reads (ReadIndex)
 //	leadership.go     transferring leadership, reporting that a member is down, reading the followers' progress
 //	election.go       more time for elections while disks are slow
+//	nomination.go     finding a single candidate that can win an election
 //	probe.go          repeating large appends without their entries
 //	lagging.go        rules for elections and transfers with lagging replicas
 //	replicas.go       the list of voters and learners

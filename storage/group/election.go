@@ -45,9 +45,12 @@ func (e *electionTimer) logged(m *raftpb.Message) {
 	}
 	e.vote = nil
 	if candidate := m.GetVote(); candidate != raft.None && candidate != m.GetFrom() {
-		e.graceTicks = max(e.graceTicks, resultTicks)
+		e.awaitResult()
 	}
 }
+
+// awaitResult is called when this replica has backed another candidate.
+func (e *electionTimer) awaitResult() { e.graceTicks = max(e.graceTicks, resultTicks) }
 
 // isPaused reports whether an election is under way that this replica must not interrupt.
 func (e *electionTimer) isPaused() bool { return e.vote != nil || e.graceTicks > 0 }

@@ -194,6 +194,7 @@ type Group struct {
 	compressor   compressor
 	role         raft.StateType
 	election     electionTimer
+	nomination   nomination
 	probes       probes
 	flights      flights
 	fair         fairOrder
@@ -516,6 +517,8 @@ func (g *Group) step(m *raftpb.Message) {
 	switch {
 	case m.GetType() == raftpb.MsgAppResp:
 		delete(g.probes, m.GetFrom())
+	case m.GetFrom() != g.cfg.Replica && !g.nominate(m):
+		return
 	case m.GetType() == raftpb.MsgTransferLeader && g.role == raft.StateLeader && !g.isNearlyCaughtUp(m.GetFrom()):
 		// Refuse the transfer, because its target lags. Writes would stall until the target caught up.
 		return
@@ -533,9 +536,6 @@ func (g *Group) step(m *raftpb.Message) {
 	}
 	if err := g.rn.Step(m); err != nil {
 		g.cfg.Logger.Debug("raft rejected a message", "type", m.GetType().String(), "error", err)
-	}
-	if m.GetType() == raftpb.MsgVote && g.cfg.ID != mvcc.CoreGroup {
-		g.maybeCampaignInstead(m.GetTerm())
 	}
 }
 
@@ -557,6 +557,7 @@ func (g *Group) handleReady() {
 			break
 		}
 	}
+	g.nomination.rivals = nil
 	g.publish()
 }
 
@@ -579,6 +580,11 @@ func (g *Group) handleOneReady(rd raft.Ready) {
 		switch m.GetTo() {
 		case raft.LocalAppendThread:
 			m.Responses, voteRequests = append(m.Responses, voteRequests...), nil
+			for _, r := range m.GetResponses() {
+				if r.GetType() == raftpb.MsgPreVoteResp && r.GetTo() != g.cfg.Replica {
+					g.answeringPreVote(r)
+				}
+			}
 			if n := len(m.GetEntries()); n > 0 {
 				g.lastAppended = m.GetEntries()[n-1].GetIndex()
 			}
@@ -602,6 +608,9 @@ func (g *Group) handleOneReady(rd raft.Ready) {
 				out = append(out, m)
 			case m.GetType() == raftpb.MsgPreVote && g.yieldsElection():
 				// Drop the pre-vote request, so that a more up-to-date replica can win.
+			case m.GetType() == raftpb.MsgPreVote:
+				g.nomination.asking(m)
+				out = append(out, m)
 			case m.GetType() == raftpb.MsgVote:
 				// Delay vote requests until the new term is on disk. Otherwise this replica could win the election,
 				// forget the term in a crash, and be elected for the same term twice (TestTermIsDurableBeforeLeading).

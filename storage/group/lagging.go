@@ -1,9 +1,6 @@
 package group
 
-import (
-	"go.etcd.io/raft/v3"
-	"go.etcd.io/raft/v3/tracker"
-)
+import "go.etcd.io/raft/v3/tracker"
 
 // MaxLeadLag is the maximum lag, in entries, of a follower that is to take over as leader. The lag must be small
 // because raft drops all proposals while that follower catches up.
@@ -34,16 +31,4 @@ func (g *Group) isNearlyCaughtUp(id uint64) bool {
 // that yields still votes.
 func (g *Group) yieldsElection() bool {
 	return g.cfg.Behind != nil && g.leaderlessTicks < yieldTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
-}
-
-// maybeCampaignInstead starts an election if this replica has just refused to vote for a candidate with an outdated
-// log. That candidate may well lose, so campaigning now saves waiting for an election timeout.
-func (g *Group) maybeCampaignInstead(term uint64) {
-	s := g.rn.BasicStatus()
-	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {
-		return
-	}
-	if err := g.rn.Campaign(); err != nil {
-		g.cfg.Logger.Debug("could not start an election", "error", err)
-	}
 }

@@ -5,18 +5,20 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// RequestLeadership asks the leader to transfer leadership to this replica. If leaderGone is set or no leader is known,
-// the replica campaigns at once, unless an election is under way.
+// RequestLeadership asks the leader to transfer leadership to this replica. If no leader is known, the replica campaigns.
+// If leaderGone is set, it forces an election, even if the voters still follow a leader. It never interrupts an election.
 func (g *Group) RequestLeadership(leaderGone bool) {
 	g.post(func() {
 		s := g.rn.BasicStatus()
 		switch {
 		case s.Lead == g.cfg.Replica || g.election.isPaused():
-		case leaderGone || s.Lead == raft.None:
+		case leaderGone:
 			// Campaign as if leadership had been transferred, to bypass the pre-vote and the leader lease.
 			g.step(&raftpb.Message{
 				Type: raftpb.MsgTimeoutNow.Enum(), From: &g.cfg.Replica, To: &g.cfg.Replica, Term: s.Term,
 			})
+		case s.Lead == raft.None:
+			g.campaign()
 		default:
 			g.rn.TransferLeader(g.cfg.Replica)
 		}
@@ -46,13 +48,9 @@ func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 		if s := g.rn.BasicStatus(); s.Lead != member && s.Lead != raft.None {
 			return
 		}
-		if err := g.rn.ForgetLeader(); err != nil {
-			g.cfg.Logger.Debug("could not make raft forget the unreachable leader", "error", err)
-		}
-		if campaign && !g.election.isPaused() {
-			if err := g.rn.Campaign(); err != nil {
-				g.cfg.Logger.Debug("could not start an election", "error", err)
-			}
+		g.forgetLeader()
+		if campaign {
+			g.campaign()
 		}
 	})
 }

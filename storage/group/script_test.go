@@ -162,6 +162,13 @@ func (s *script) fault(d *datadriven.TestData, members []*member, args []string)
 				m.groups[g].RequestLeadership(true)
 			}
 
+		// miss MEMBER... [GROUP...]: the members learn that the groups' leaders are down. With "campaign" they also start
+		// a pre-vote.
+		case "miss", "campaign":
+			for _, g := range s.groupIndexes(args) {
+				m.groups[g].ReportMemberDown(m.groups[g].Status().Leader, d.Cmd == "campaign")
+			}
+
 		// tick MEMBER... [n=N]: N ticks pass at these members. An election starts after 10 ticks without a leader.
 		case "tick":
 			n := 1

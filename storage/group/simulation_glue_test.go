@@ -399,14 +399,15 @@ func (m *member) colocateLeaders() {
 	}
 	m.colocator.ledCore = leads
 	for i := 1; leads && i < len(m.groups); i++ {
-		if m.colocator.ticksSinceRequest[i] < m.c.electionTicks/2 {
-			continue
-		}
 		switch s := m.groups[i].Status(); {
 		case s.Leader == m.id:
-		case s.Leader == 0 || !m.connected[s.Leader]:
-			m.colocator.ticksSinceRequest[i] = -2 * m.c.electionTicks
-			m.groups[i].RequestLeadership(true)
+		case s.Leader == 0:
+			m.colocator.ticksSinceRequest[i] = 0
+			m.groups[i].RequestLeadership(false)
+		case !m.connected[s.Leader]:
+			m.colocator.ticksSinceRequest[i] = 0
+			m.groups[i].ReportMemberDown(s.Leader, true)
+		case m.colocator.ticksSinceRequest[i] < m.c.electionTicks/2:
 		default:
 			m.colocator.ticksSinceRequest[i] = 0
 			m.groups[i].RequestLeadership(false)

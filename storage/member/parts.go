@@ -127,7 +127,7 @@ func (m *Member) buildRequestPaths() {
 // buildClusterParts builds the parts that move leaders, change members, and agree on formats and keys.
 func (m *Member) buildClusterParts() {
 	m.handover = leadership.NewHandover(m.env, m.replicas, m.logs, m.state, m.network, m.seq)
-	m.placer = leadership.NewPlacer(m.handover, m.pauses, m.promises, leadership.PlacerConfig{
+	m.placer = leadership.NewPlacer(m.handover, m.pauses, leadership.PlacerConfig{
 		OnTick: m.health.Tick, SpreadLeaders: m.cfg.SpreadLeaders,
 	})
 	m.reconfig = membership.NewReconfig(m.roster, m.seq, m.handover, membership.ReconfigConfig{

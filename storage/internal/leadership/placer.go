@@ -33,13 +33,12 @@ type Placer struct {
 	seq      *link.Sequencer
 	handover *Handover
 	pauses   *PauseDetector
-	promises *link.Promises
 	cfg      PlacerConfig
 
 	// ticksSinceMove counts, for each group, the ticks since the last attempt to move its leadership.
 	ticksSinceMove []int
-	// leader holds each group's last known leader, or 0 once that leader is lost.
-	leader []uint64
+	// coreLeader is core's leader at the last call of placeLeaders.
+	coreLeader uint64
 	// electedAt is the tick at which core's leader last changed.
 	electedAt uint64
 	// ledCore reports whether this member was the leader of the core group at the last call of placeLeaders.
@@ -51,12 +50,11 @@ type Placer struct {
 }
 
 // NewPlacer returns a Placer for the replicas of ho. The caller must run [Placer.Loop].
-func NewPlacer(ho *Handover, pauses *PauseDetector, promises *link.Promises, cfg PlacerConfig) *Placer {
+func NewPlacer(ho *Handover, pauses *PauseDetector, cfg PlacerConfig) *Placer {
 	return &Placer{
 		env: ho.env, replicas: ho.replicas, logs: ho.logs, network: ho.network, seq: ho.seq,
-		handover: ho, pauses: pauses, promises: promises, cfg: cfg,
+		handover: ho, pauses: pauses, cfg: cfg,
 		ticksSinceMove: make([]int, len(ho.replicas.All)),
-		leader:         make([]uint64, len(ho.replicas.All)),
 	}
 }
 
@@ -104,17 +102,13 @@ func (p *Placer) placeLeaders() {
 // placeLeader moves the leadership of one group if necessary.
 func (p *Placer) placeLeader(i int, r *replica.Replica, leadsCore bool) {
 	s := r.Status()
-	isLost := func(id uint64) bool { return p.network.IsUnreachable(id) || !r.Replicas().Has(id) }
-	leaderless := s.Leader == 0 || isLost(s.Leader)
-	if !leaderless {
-		// The group has a leader, so end any backoff from an earlier campaign. During a backoff, ticksSinceMove is
-		// negative.
-		p.leader[i] = s.Leader
-		p.ticksSinceMove[i] = max(p.ticksSinceMove[i], 0)
-	} else if last := p.leader[i]; last != 0 && isLost(last) {
-		// The leader is gone. Stop waiting for any leadership transfer that this member has requested.
-		p.leader[i] = 0
-		p.ticksSinceMove[i] = p.env.ElectionTicks
+	if s.Leader == 0 || p.network.IsUnreachable(s.Leader) || !r.Replicas().Has(s.Leader) {
+		// The next leader serves for a while before it is asked to give way.
+		p.ticksSinceMove[i] = 0
+		if leadsCore {
+			elect(r, s.Leader)
+		}
+		return
 	}
 	if p.ticksSinceMove[i] < p.env.ElectionTicks/2 {
 		return
@@ -127,16 +121,23 @@ func (p *Placer) placeLeader(i int, r *replica.Replica, leadsCore bool) {
 			p.env.Run(func(ctx context.Context) { p.spread(ctx, r, to) })
 		}
 	case !leadsCore || s.Leader == p.env.ID.MemberID:
-	case leaderless:
-		// Start an election. Our log may be too old for us to win, so delay our next attempt. The delay lets other
-		// members campaign.
-		p.ticksSinceMove[i] = -2 * p.env.ElectionTicks
-		if !p.promises.LagsIn(i) {
-			r.RequestLeadership(true)
-		}
 	case !p.cfg.SpreadLeaders:
 		p.ticksSinceMove[i] = 0
 		r.RequestLeadership(false)
+	}
+}
+
+// elect starts an election in a group that has no leader, or has lost the given one. If this member's log is too old to win,
+// the group passes the candidacy to a better replica.
+func elect(r *replica.Replica, lostLeader uint64) {
+	switch {
+	case lostLeader == 0:
+		r.RequestLeadership(false)
+	case r.Replicas().Has(lostLeader):
+		r.ReportMemberDown(lostLeader, true)
+	default:
+		// The voters would ignore a pre-vote, because they have heard from the leader until its removal.
+		r.RequestLeadership(true)
 	}
 }
 
@@ -235,19 +236,15 @@ func (p *Placer) OnLost(id uint64) {
 	if !wasLeader || !slices.Contains(r.Voters, p.env.ID.MemberID) {
 		return
 	}
-	rank := 0
-	for _, v := range r.Voters {
-		if v < p.env.ID.MemberID && v != id && p.network.IsConnected(v) {
-			rank++
-		}
-	}
-	p.env.Run(func(ctx context.Context) { p.campaign(ctx, id, rank) })
+	order := slices.DeleteFunc(slices.Sorted(slices.Values(r.Voters)), func(v uint64) bool { return v == id || !p.network.IsConnected(v) })
+	p.env.Run(func(ctx context.Context) { p.campaign(ctx, id, order) })
 }
 
-// campaign starts elections in core until core has a leader other than lostLeader.
-func (p *Placer) campaign(ctx context.Context, lostLeader uint64, rank int) {
-	// Give the other voters a moment to notice that the leader is lost. The voters then campaign one tick apart, in
-	// order of member ID. rank is this member's position in that order.
+// campaign starts elections in core until core has a leader other than lostLeader. The given voters take turns, one tick
+// apart.
+func (p *Placer) campaign(ctx context.Context, lostLeader uint64, order []uint64) {
+	rank := slices.Index(order, p.env.ID.MemberID)
+	// Give the other voters a moment to notice that the leader is lost.
 	wait := p.env.TickInterval / 10
 	wait += time.Duration(rank) * p.env.TickInterval
 	term := p.replicas.Core.Status().Term
@@ -265,7 +262,7 @@ func (p *Placer) campaign(ctx context.Context, lostLeader uint64, rank int) {
 			wait = time.Duration(2+rank) * p.env.TickInterval
 		default:
 			p.replicas.Core.ReportMemberDown(lostLeader, true)
-			wait = p.env.TickInterval
+			wait = time.Duration(len(order)) * p.env.TickInterval
 		}
 	}
 }
@@ -275,8 +272,8 @@ func (p *Placer) campaign(ctx context.Context, lostLeader uint64, rank int) {
 func (p *Placer) abortCallsToOldSequencer() {
 	leader := p.replicas.Core.Status().Leader
 	now := p.network.Ticks()
-	if leader != p.leader[0] {
-		p.leader[0] = leader
+	if leader != p.coreLeader {
+		p.coreLeader = leader
 		p.electedAt = now
 	}
 	for _, id := range p.replicas.Core.Replicas().Voters {

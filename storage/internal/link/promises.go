@@ -84,16 +84,16 @@ func (ps *Promises) Closed() int64 {
 // IsBehind reports whether this member has a lot to catch up on, which makes it a poor choice for the next sequencer.
 func (ps *Promises) IsBehind() bool {
 	for i := range ps.replicas.All {
-		if ps.LagsIn(i) {
+		if ps.lagsIn(i) {
 			return true
 		}
 	}
 	return ps.replicas.IsRestoring()
 }
 
-// LagsIn reports whether the i-th replica is more than group.MaxLeadLag entries behind the index last announced by the
+// lagsIn reports whether the i-th replica is more than group.MaxLeadLag entries behind the index last announced by the
 // sequencer.
-func (ps *Promises) LagsIn(i int) bool {
+func (ps *Promises) lagsIn(i int) bool {
 	p := ps.newest.Load()
 	return p != nil && ps.replicas.All[i].AppliedIndex()+group.MaxLeadLag < p.Indexes[i]
 }

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	maxMembers = 5
+	maxMembers = 7
 	// packetBytes is the unit in which the connections of a link share its bandwidth.
 	packetBytes = 8 << 10
 	// socketPackets is the size of a connection's buffers.
@@ -41,6 +41,10 @@ type network struct {
 	// busyUntil is the time at which a link has sent the packets that it was given.
 	busyUntil [maxMembers][maxMembers]time.Time
 	listeners [maxMembers]*listener
+	// conns holds both ends of each member's connections.
+	conns [maxMembers][]*conn
+	// isDead is set for a member whose process has died.
+	isDead [maxMembers]bool
 	// numPackets counts the packets of all links.
 	numPackets int
 }
@@ -51,6 +55,17 @@ func (n *network) setCuts(c cuts) {
 	n.cuts = c
 	close(n.changed)
 	n.changed = make(chan struct{})
+}
+
+// kill does what the end of a member's process does: the other members see their connections end, and can make no new ones.
+// Its unsent packets are lost.
+func (n *network) kill(member int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.isDead[member] = true
+	for _, c := range n.conns[member] {
+		_ = c.Close()
+	}
 }
 
 func (n *network) shape(delay time.Duration, bytesPerSecond int) {
@@ -95,18 +110,26 @@ func (n *network) transmit(from, to, bytes int) time.Time {
 	return now().Add(delay)
 }
 
-func (n *network) connect(ctx context.Context, from, to int) (net.Conn, error) {
-	if !n.awaitLink(from, to, ctx.Done()) || !n.awaitLink(to, from, ctx.Done()) {
-		return nil, ctx.Err()
-	}
+func (n *network) isKilled(member int) bool {
 	n.mu.Lock()
-	l := n.listeners[to]
-	n.mu.Unlock()
-	if l == nil {
-		return nil, syscall.ECONNREFUSED
+	defer n.mu.Unlock()
+	return n.isDead[member]
+}
+
+func (n *network) connect(ctx context.Context, from, to int) (net.Conn, error) {
+	if !n.isKilled(to) && (!n.awaitLink(from, to, ctx.Done()) || !n.awaitLink(to, from, ctx.Done())) {
+		return nil, ctx.Err()
 	}
 	client := newConn()
 	server := newConn()
+	n.mu.Lock()
+	l := n.listeners[to]
+	n.conns[from] = append(n.conns[from], client, server)
+	n.conns[to] = append(n.conns[to], client, server)
+	n.mu.Unlock()
+	if l == nil || n.isKilled(from) || n.isKilled(to) {
+		return nil, syscall.ECONNREFUSED
+	}
 	select {
 	case l.conns <- server:
 	case <-l.closed:
@@ -219,6 +242,7 @@ type listener struct {
 func (n *network) listen(member int) net.Listener {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	n.isDead[member] = false
 	n.listeners[member] = &listener{socket{closed: make(chan struct{})}, make(chan net.Conn)}
 	return n.listeners[member]
 }
