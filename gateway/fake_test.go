@@ -52,6 +52,8 @@ type fakeStore struct {
 	// onReadIndex simulates the wait for a quorum. If it is nil, a quorum is always available.
 	onReadIndex func(context.Context) error
 	leader      atomic.Uint64
+	// leaderSilence is the result of LeaderSilence.
+	leaderSilence atomic.Int64
 	// learner makes this member a learner.
 	learner atomic.Bool
 	// onMemberChange is called before each change of the members or the leader.
@@ -183,6 +185,8 @@ func (f *fakeStore) LeaseRenewBatch(_ context.Context, ids []int64) ([]int64, er
 }
 
 func (f *fakeStore) IsFollowing() bool { return f.Leader() != 0 }
+
+func (f *fakeStore) LeaderSilence() time.Duration { return time.Duration(f.leaderSilence.Load()) }
 
 func (f *fakeStore) LeaseTimeToLive(_ context.Context, id int64, keys bool) (member.LeaseInfo, error) {
 	if id != 1 {

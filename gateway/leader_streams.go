@@ -3,25 +3,35 @@ package gateway
 import (
 	"context"
 	"sync"
-	"sync/atomic"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// leaderlessTimeouts is how many election timeouts a leaderless member waits before it ends streams that have etcd's
-// "require leader" option. The delay spares clients from reopening their streams after a quick election.
-const leaderlessTimeouts = 3
+// Streams with etcd's "require leader" option are judged by the time since the member last heard a leader, in election
+// timeouts. The time at which it missed the leader would not do: our members miss a dead leader at once, just as its
+// clients reopen their watches with them, and kube-apiserver lists a resource again if its watch is refused.
+const (
+	// refusalTimeouts is the silence after which a member without a leader refuses new streams. etcd takes 1 to 2.
+	refusalTimeouts = 1
+	// leaderlessTimeouts is the silence after which a member ends open streams. etcd takes 3 to 5.
+	leaderlessTimeouts = 4
+)
 
-// refusalTimeouts is the same delay for new streams, which amounts to one or two election timeouts. That is how long
-// etcd's followers take to miss a dead leader. Ours miss it at once, just as its clients reopen their watches with them,
-// and kube-apiserver lists a resource again if its watch is refused.
-const refusalTimeouts = 2
+// leaderChecksPerTimeout is how often in an election timeout the member looks whether to end the streams.
+const leaderChecksPerTimeout = 2
+
+// A leaderListener is a Store that knows when it last heard a leader.
+type leaderListener interface {
+	LeaderSilence() time.Duration
+}
+
+var _ leaderListener = (*member.Member)(nil)
 
 // leaderStreams tracks the streams that must end when the cluster has no leader.
 type leaderStreams struct {
-	// missed counts the consecutive checks at which the member followed no leader.
-	missed atomic.Int64
-
 	// mu guards streams. The locks of the streams' contexts may be taken while it is held.
 	mu      sync.Mutex
 	streams map[*serverStream]context.CancelCauseFunc
@@ -51,18 +61,23 @@ func (l *leaderStreams) end() {
 	clear(l.streams)
 }
 
-// lacksLeader reports whether a new call with the "require leader" option must be refused.
-func (s *Server) lacksLeader(isStream bool) bool {
-	if isStream && s.leaderStreams.missed.Load() < refusalTimeouts {
-		return false
+// isLeaderSilentFor reports whether the member has heard no leader for the given number of election timeouts.
+func (s *Server) isLeaderSilentFor(timeouts time.Duration) bool {
+	if store, ok := s.store.(leaderListener); ok {
+		return store.LeaderSilence() >= timeouts*s.cfg.ElectionTimeout
 	}
-	return s.store.Leader() == 0
+	return !s.store.IsFollowing()
 }
 
-// monitorLeader checks periodically that the member follows a leader. After too long without one, it ends the streams
+// lacksLeader reports whether a new call with the "require leader" option must be refused.
+func (s *Server) lacksLeader(isStream bool) bool {
+	return s.store.Leader() == 0 && (!isStream || s.isLeaderSilentFor(refusalTimeouts))
+}
+
+// monitorLeader checks periodically that the member hears a leader. After too long without one, it ends the streams
 // that clients opened with etcd's "require leader" option.
 func (s *Server) monitorLeader() {
-	ticker := s.Clock.NewTicker(s.cfg.ElectionTimeout)
+	ticker := s.Clock.NewTicker(s.cfg.ElectionTimeout / leaderChecksPerTimeout)
 	defer ticker.Stop()
 	for {
 		select {
@@ -70,11 +85,7 @@ func (s *Server) monitorLeader() {
 			return
 		case <-ticker.C():
 		}
-		if s.store.IsFollowing() {
-			s.leaderStreams.missed.Store(0)
-			continue
-		}
-		if s.leaderStreams.missed.Add(1) >= leaderlessTimeouts {
+		if s.isLeaderSilentFor(leaderlessTimeouts) {
 			s.leaderStreams.end()
 		}
 	}

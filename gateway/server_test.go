@@ -357,7 +357,11 @@ func TestRequireLeader(t *testing.T) {
 	_, err = kv.Range(ctx, &pb.RangeRequest{Key: []byte("k")})
 	require.NoError(t, err, "a call that requires no leader must pass")
 
-	// A stream that already exists is not ended at once when the leader is lost.
+	// Silence first refuses new streams, and later ends open ones.
+	store.leaderSilence.Store(int64(time.Second))
+	requireRPC(t, rpctypes.ErrGRPCNoLeader, openStrict())
+	store.leaderSilence.Store(int64(3900 * time.Millisecond))
+	require.False(t, s.isLeaderSilentFor(leaderlessTimeouts))
 	require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: 1}))
 	_, err = stream.Recv()
 	require.NoError(t, err)
@@ -366,7 +370,7 @@ func TestRequireLeader(t *testing.T) {
 		_, err := stream.Recv()
 		ended <- err
 	}()
-	manual.WaitForTimers(1)
+	store.leaderSilence.Store(int64(4 * time.Second))
 	for err = nil; err == nil; {
 		manual.Advance(time.Second) // Advance repeatedly, because the ticker drops ticks that are not received.
 		select {
@@ -379,15 +383,10 @@ func TestRequireLeader(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCNoLeader, err)
 	requireRPC(t, rpctypes.ErrGRPCNoLeader, openStrict())
 	store.leader.Store(1)
-	require.NoError(t, openStrict())
+	require.False(t, s.lacksLeader(true))
 	require.NoError(t, lenient.Send(&pb.LeaseKeepAliveRequest{ID: 1}))
 	_, err = lenient.Recv()
 	require.NoError(t, err)
-
-	require.Eventually(t, func() bool {
-		manual.Advance(time.Second)
-		return s.leaderStreams.missed.Load() == 0
-	}, 20*time.Second, time.Millisecond, "the next election must get the whole delay again")
 }
 
 func TestBadClientVersion(t *testing.T) {

@@ -156,6 +156,7 @@ func TestWatchWithoutLeader(t *testing.T) {
 	require.NoError(t, err)
 	w.create(&pb.WatchCreateRequest{Key: []byte("a")})
 	w.store.leader.Store(0)
+	w.store.leaderSilence.Store(int64(time.Minute))
 	var ended atomic.Bool
 	var ticking sync.WaitGroup
 	ticking.Go(func() {

@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -46,4 +47,9 @@ func (m *Member) Checks() []Check {
 // IsFollowing calls [health.Monitor.IsFollowing].
 func (m *Member) IsFollowing() bool {
 	return m.health.IsFollowing()
+}
+
+// LeaderSilence calls [health.Monitor.LeaderSilence].
+func (m *Member) LeaderSilence() time.Duration {
+	return m.health.LeaderSilence()
 }

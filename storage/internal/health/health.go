@@ -30,6 +30,7 @@ type Monitor struct {
 	dir      *datadir.Dir
 	replicas *replica.Set
 	logs     *logstore.Logs
+	network  *link.Network
 	promises *link.Promises
 
 	// applyStalls and commitStalls have one counter per group. The counters measure how long the group has been
@@ -37,12 +38,16 @@ type Monitor struct {
 	applyStalls, commitStalls []stallCounter
 	// closedRevStall measures how long the closed revision has been stuck.
 	closedRevStall stallCounter
+	// heardAt is the network's tick at which the member, while it was following, last heard from the leaders of all groups.
+	heardAt atomic.Int64
 }
 
 // NewMonitor returns a Monitor that has seen no stall. The caller must call [Monitor.Tick] once per TickInterval.
-func NewMonitor(env *node.Env, dir *datadir.Dir, replicas *replica.Set, logs *logstore.Logs, promises *link.Promises) *Monitor {
+func NewMonitor(
+	env *node.Env, dir *datadir.Dir, replicas *replica.Set, logs *logstore.Logs, network *link.Network, promises *link.Promises,
+) *Monitor {
 	return &Monitor{
-		env: env, dir: dir, replicas: replicas, logs: logs, promises: promises,
+		env: env, dir: dir, replicas: replicas, logs: logs, network: network, promises: promises,
 		applyStalls:  make([]stallCounter, len(replicas.All)),
 		commitStalls: make([]stallCounter, len(replicas.All)),
 	}
@@ -80,6 +85,41 @@ func (hl *Monitor) Checks() []Check {
 func (hl *Monitor) IsFollowing() bool {
 	isStuck := hl.replicas.Line.Closed() < hl.promises.Closed() && hl.ClosedStall() >= hl.stallTimeout()
 	return !isStuck && !slices.ContainsFunc(hl.replicas.All, func(r *replica.Replica) bool { return r.Status().Leader == 0 })
+}
+
+// LeaderSilence returns how long ago the member last heard from the leaders of all groups while it was following them. The
+// time for which the process was suspended does not count.
+func (hl *Monitor) LeaderSilence() time.Duration {
+	hl.noteHeard()
+	return time.Duration(max(int64(hl.network.Ticks())-hl.heardAt.Load(), 0)) * hl.env.TickInterval
+}
+
+func (hl *Monitor) noteHeard() {
+	if !hl.IsFollowing() {
+		return
+	}
+	silentTicks := 0
+	for _, r := range hl.replicas.All {
+		if leader := r.Status().Leader; leader != hl.env.ID.MemberID {
+			silentTicks = max(silentTicks, hl.network.SilentTicks(leader))
+		} else {
+			silentTicks = max(silentTicks, hl.quorumSilentTicks(r.Replicas().Voters))
+		}
+	}
+	hl.heardAt.Store(int64(hl.network.Ticks()) - int64(silentTicks))
+}
+
+// quorumSilentTicks returns the ticks since this member has heard from a quorum. That is when it last knew itself to be
+// the leader.
+func (hl *Monitor) quorumSilentTicks(voters []uint64) int {
+	ticks := make([]int, 0, len(voters))
+	for _, id := range voters {
+		ticks = append(ticks, hl.network.SilentTicks(id))
+	}
+	if slices.Sort(ticks); len(ticks) == 0 {
+		return 0
+	}
+	return ticks[len(ticks)/2]
 }
 
 // knownRevision returns the greatest revision that this member has heard of.
@@ -171,6 +211,7 @@ func (hl *Monitor) Tick() {
 		hl.commitStalls[i].observe(applied, applied+uint64(min(r.InFlight(), 1)))
 	}
 	hl.closedRevStall.observe(uint64(hl.replicas.Line.Closed()), uint64(hl.knownRevision()))
+	hl.noteHeard()
 }
 
 // ClosedStall returns how long the closed revision has been stuck.
