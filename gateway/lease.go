@@ -67,7 +67,7 @@ func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequ
 			}
 			return &pb.LeaseGrantResponse{Header: s.Header(0), ID: id, TTL: info.GrantedTTL}, nil
 		case err == rpctypes.ErrGRPCLeaseExist && try < maxLeaseIDTries: //nolint:errorlint // As above.
-		case err == rpctypes.ErrGRPCLeaderChanged: //nolint:errorlint // As above.
+		case err == rpcerr.ErrOutcomeLost, err == rpctypes.ErrGRPCLeaderChanged: //nolint:errorlint // As above.
 			if err := ctx.Err(); err != nil {
 				return nil, err
 			}

@@ -77,10 +77,10 @@ func TestRetryAfterLeaderChange(t *testing.T) {
 		// whether the lease belongs to another client.
 		grants = nil
 		_, err = pb.NewLeaseClient(cc).LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: 5, TTL: 9})
-		requireRPC(t, rpctypes.ErrGRPCLeaderChanged, err)
+		requireRPC(t, rpctypes.ErrGRPCTimeoutDueToLeaderFail, err)
 		require.Len(t, grants, 1)
 		_, err = pb.NewKVClient(cc).Put(ctx, &pb.PutRequest{Key: []byte("k")})
-		requireRPC(t, rpctypes.ErrGRPCLeaderChanged, err)
+		requireRPC(t, rpctypes.ErrGRPCTimeoutDueToLeaderFail, err)
 	}
 }
 

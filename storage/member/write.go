@@ -98,7 +98,10 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, tableVersion 
 	case err != nil && ctx.Err() != nil:
 		err = wp.env.Cause(ctx)
 	case err == nil && compactionRevision(op) > 0:
-		_, err = wp.reads.linearizableRevision(ctx, 0) // Wait until the compaction has taken effect on this member.
+		// Wait until the compaction has taken effect on this member. It is done, so no error may claim otherwise.
+		if _, err = wp.reads.linearizableRevision(ctx, 0); errors.Is(err, group.ErrTooManyRequests) || errors.Is(err, group.ErrNotSequencer) {
+			err = group.ErrTimeout
+		}
 	}
 	return res, err
 }

@@ -21,6 +21,10 @@ import (
 // ErrInternal is returned for a request that caused a panic. The cause appears only in the log.
 var ErrInternal = status.Error(codes.Internal, "pebbledash: internal error; see the server's log")
 
+// ErrOutcomeLost is returned for a request that was in flight when the leader changed, and so may have been done. It must
+// not be etcd's "leader changed", which lets clients repeat a request.
+var ErrOutcomeLost = rpctypes.ErrGRPCTimeoutDueToLeaderFail
+
 // errDamaged is returned for a request that met a damaged file. With this code, clients repeat a read at another member.
 var errDamaged = status.Error(codes.Unavailable, "pebbledash: this member's data is damaged; see its log, and use another member")
 
@@ -51,7 +55,7 @@ var translations = [...]translation{
 	{evaluate.ErrNotMirroring, status.Error(codes.FailedPrecondition, "pebbledash: no migration is running")},
 	{evaluate.ErrMirrorGap, status.Error(codes.Aborted, "pebbledash: cannot copy these revisions: earlier ones are missing")},
 	{group.ErrNoLeader, rpctypes.ErrGRPCNoLeader},
-	{group.ErrLeaderChanged, rpctypes.ErrGRPCLeaderChanged},
+	{group.ErrLeaderChanged, ErrOutcomeLost},
 	{group.ErrTimeout, rpctypes.ErrGRPCTimeout},
 	{group.ErrTooManyRequests, rpctypes.ErrGRPCRequestTooManyRequests},
 	{group.ErrForgot, errDamaged},

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -156,4 +157,12 @@ func TestToGRPC(t *testing.T) {
 	require.Equal(t, codes.Canceled, CodeOf(context.Canceled))
 	require.Equal(t, codes.DeadlineExceeded, CodeOf(context.DeadlineExceeded))
 	require.Equal(t, codes.OutOfRange, CodeOf(rpctypes.ErrGRPCCompacted))
+}
+
+// Clients repeat a write after most transient errors. So one that may be stored gets an error after which they do not.
+func TestUnknownOutcomesStayUnknown(t *testing.T) {
+	unknown := []error{rpctypes.ErrGRPCTimeout, rpctypes.ErrGRPCTimeoutDueToLeaderFail, rpctypes.ErrGRPCStopped}
+	for _, err := range []error{group.ErrLeaderChanged, group.ErrTimeout, group.ErrStopped, context.DeadlineExceeded} {
+		require.Contains(t, unknown, ToGRPC(TranslateTimeout(t.Context(), err)), "%v", err)
+	}
 }

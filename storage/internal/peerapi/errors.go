@@ -1,6 +1,7 @@
 package peerapi
 
 import (
+	"context"
 	"errors"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -40,6 +41,9 @@ var remoteErrors = map[byte]error{
 func ToRemote(err error) error {
 	if engine.IsDamage(err) {
 		err = group.ErrStopped // This member is stopping, and the caller may try another.
+	}
+	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+		err = group.ErrTimeout // The caller's own context may be alive. The outcome of its call is unknown.
 	}
 	for code, e := range remoteErrors {
 		if errors.Is(err, e) {

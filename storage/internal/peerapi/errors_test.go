@@ -1,6 +1,7 @@
 package peerapi
 
 import (
+	"context"
 	"errors"
 	"testing"
 
@@ -23,5 +24,8 @@ func TestRemoteErrors(t *testing.T) {
 			want = group.ErrLeaderChanged
 		}
 		require.Equal(t, want, FromRemote(ToRemote(err)), code)
+	}
+	for _, err := range []error{context.Canceled, context.DeadlineExceeded} {
+		require.Equal(t, group.ErrTimeout, FromRemote(ToRemote(err)))
 	}
 }

@@ -109,8 +109,8 @@ func TestCluster(t *testing.T) {
 	// Change a password while one member is down. After its restart, that member too must reject the old token.
 	root := token(t, conns[0], "root")
 	require.NoError(t, members[2].Kill())
-	err := rpctypes.ErrLeaderChanged
-	for errors.Is(err, rpctypes.ErrLeaderChanged) { // The killed member may have been the leader.
+	err := rpctypes.ErrTimeoutDueToLeaderFail
+	for errors.Is(err, rpctypes.ErrTimeoutDueToLeaderFail) { // The killed member may have been the leader.
 		_, err = pb.NewAuthClient(conns[0]).UserChangePassword(withToken(t, root),
 			&pb.AuthUserChangePasswordRequest{Name: "carol", Password: "another"})
 		err = rpctypes.Error(err)

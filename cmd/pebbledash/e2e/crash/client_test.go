@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/url"
-	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -84,9 +83,7 @@ func (c *client) record(o *checker.Op, answer checker.Answer, err error) {
 		o.Answer = answer
 	} else {
 		o.Failure = err.Error()
-		if strings.Contains(o.Failure, checker.LeaseNotFound) {
-			o.Outcome = checker.Refused
-		}
+		o.Outcome = checker.OutcomeOf(err)
 	}
 	c.ledger.recorder.End(o)
 }

@@ -371,7 +371,7 @@ func (w *writer) leasedPut(l *lease) checker.Step {
 // checker makes sure that its TTL had passed.
 func (w *writer) writeWithShortLease(ctx context.Context, q checker.Request) error {
 	o, err := w.do(ctx, q)
-	if o.Outcome == checker.Refused {
+	if strings.Contains(o.Failure, checker.LeaseNotFound) {
 		return nil
 	}
 	return err

@@ -13,8 +13,6 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/internal/checker"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/keystate"
@@ -84,31 +82,21 @@ const compactedText = "required revision has been compacted"
 
 // classify returns refused if err proves that the request had no effect, and unknown otherwise.
 func classify(q *checker.Request, err error) checker.Outcome {
-	text := err.Error()
-	switch {
-	case status.Code(err) == codes.Unavailable && strings.Contains(text, "Error while dialing"):
-		// gRPC had no connection, so it has not sent the request.
-		return checker.Refused
-	case strings.Contains(text, compactedText):
-		return checker.Refused
-	case q.Revoke == 0 && strings.Contains(text, checker.LeaseNotFound):
-		// client/v3 never retries a put, so this error proves that the put had no effect. It proves nothing for a
-		// revocation: client/v3 retries revocations, and an earlier attempt may have succeeded.
-		return checker.Refused
-	default:
-		return checker.Unknown
+	if q.Revoke != 0 || q.Grant != 0 {
+		return checker.Unknown // client/v3 repeats these requests, and an earlier attempt may have succeeded.
 	}
+	return checker.OutcomeOf(err)
 }
 
 // isUnexpectedFailure reports whether o failed with an error that no injected fault explains, such as an invalid
 // request or an internal error.
 func isUnexpectedFailure(o *checker.Op) bool {
-	if o.Outcome != checker.Unknown {
+	if o.Outcome == checker.Answered {
 		return false
 	}
 	for _, usual := range []string{
 		"code = Unavailable", "code = DeadlineExceeded", "code = Canceled",
-		context.DeadlineExceeded.Error(), context.Canceled.Error(), checker.LeaseNotFound,
+		context.DeadlineExceeded.Error(), context.Canceled.Error(), checker.LeaseNotFound, compactedText,
 		// gRPC's errors for a broken connection.
 		"code = Internal desc = stream terminated", "server closed the stream without sending trailers",
 		// etcd's errors during elections, stops and overload.

@@ -142,8 +142,8 @@ func (w *writer) call(ctx context.Context, write bool, f func(context.Context) e
 	case err == nil:
 	case write && code(err) == codes.Unavailable:
 		// The leader may have died with this write in flight, and the client library retries only reads. In that
-		// case Pebbledash returns "leader changed" at once. etcd 3.7.4 takes seven seconds to return "request timed
-		// out, possibly due to previous leader failure", and sometimes does so even after a graceful stop.
+		// case the error is "request timed out, possibly due to previous leader failure". Pebbledash returns it at once.
+		// etcd 3.7.4 takes seven seconds, and sometimes returns it even after a graceful stop.
 		w.unknownOutcomeErrs = append(w.unknownOutcomeErrs, err.Error())
 	default:
 		w.failed = append(w.failed, err.Error())

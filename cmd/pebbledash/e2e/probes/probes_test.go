@@ -197,7 +197,7 @@ func TestWritesAtPausedLeader(t *testing.T) {
 	for _, call := range calls {
 		// Check the error only if the term is unchanged: a busy machine may cause another election.
 		if err := call.RecvMsg(new(pb.PutResponse)); c.status(other).RaftTerm == term {
-			require.NotErrorIs(t, rpctypes.Error(err), rpctypes.ErrLeaderChanged)
+			require.NotErrorIs(t, rpctypes.Error(err), rpctypes.ErrTimeoutDueToLeaderFail)
 		}
 	}
 }

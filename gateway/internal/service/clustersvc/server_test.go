@@ -186,7 +186,7 @@ func TestClusterErrorsAreTranslated(t *testing.T) {
 		member.ErrTooManyLearners:  rpctypes.ErrGRPCTooManyLearners,
 		member.ErrNotEnoughStarted: rpctypes.ErrGRPCMemberNotEnoughStarted,
 		member.ErrUnhealthy:        rpctypes.ErrGRPCUnhealthy,
-		group.ErrLeaderChanged:     rpctypes.ErrGRPCLeaderChanged,
+		group.ErrLeaderChanged:     rpctypes.ErrGRPCTimeoutDueToLeaderFail,
 	} {
 		store.onMemberChange = func(string, uint64, ...string) error { return refusal }
 		for verb, err := range changeMembers(t.Context(), s) {

@@ -93,7 +93,8 @@ func (t *retryingTxn) Else(ops ...clientv3.Op) clientv3.Txn {
 func (t *retryingTxn) Commit() (*clientv3.TxnResponse, error) {
 	for try := 1; ; try++ {
 		r, err := t.Txn.Commit()
-		if !t.joinsQueue || try == maxJoinTries || !errors.Is(err, rpctypes.ErrLeaderChanged) {
+		isLeaderLost := errors.Is(err, rpctypes.ErrTimeoutDueToLeaderFail) || errors.Is(err, rpctypes.ErrLeaderChanged)
+		if !t.joinsQueue || try == maxJoinTries || !isLeaderLost {
 			return r, err
 		}
 	}

@@ -33,11 +33,11 @@ func TestOnlyJoinsAreRepeated(t *testing.T) {
 		err        error
 		commits    int
 	}{
-		"join":                {[]clientv3.Cmp{join}, rpctypes.ErrLeaderChanged, maxJoinTries},
+		"join":                {[]clientv3.Cmp{join}, rpctypes.ErrTimeoutDueToLeaderFail, maxJoinTries},
 		"join that times out": {[]clientv3.Cmp{join}, rpctypes.ErrTimeout, 1},
-		"proclaim":            {[]clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision("door/1"), "=", 5)}, rpctypes.ErrLeaderChanged, 1},
-		"existing key":        {[]clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision("door/1"), ">", 0)}, rpctypes.ErrLeaderChanged, 1},
-		"no condition":        {nil, rpctypes.ErrLeaderChanged, 1},
+		"proclaim":            {[]clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision("door/1"), "=", 5)}, rpctypes.ErrTimeoutDueToLeaderFail, 1},
+		"existing key":        {[]clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision("door/1"), ">", 0)}, rpctypes.ErrTimeoutDueToLeaderFail, 1},
+		"no condition":        {nil, rpctypes.ErrTimeoutDueToLeaderFail, 1},
 	} {
 		inner := &failingTxn{err: c.err}
 		_, err := (&retryingTxn{Txn: inner}).If(c.conditions...).Commit()

@@ -10,6 +10,7 @@ import (
 	"unique"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 // scene is a synthetic session: a correct store, its clients, and a watcher of all keys. Tests plant faults in it.
@@ -327,6 +328,11 @@ func TestCheckersOnHandwrittenHistories(t *testing.T) {
 			o.Outcome = Refused
 			o.Failure = "connection refused"
 		}, judge: "refused: connection refused", porcupine: found},
+		"a stored write that clients may repeat": {play: func(s *scene) {
+			o := s.do(putRequest("/a"))
+			o.Outcome = OutcomeOf(rpctypes.ErrLeaderChanged)
+			o.Failure = rpctypes.ErrLeaderChanged.Error()
+		}, judge: "refused: etcdserver: leader changed", porcupine: found},
 		"a write of another value": {play: func(s *scene) {
 			s.do(putRequest("/a"))
 			s.Final.eventsByRev[2] = internEvents([]event{{Item: item{Key: "/a", Value: valueOf(1, "x"), Create: 2, Mod: 2, Version: 1}}})

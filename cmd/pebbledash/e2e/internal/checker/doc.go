@@ -3,6 +3,7 @@
 //
 //	op.go            requests, answers and outcomes
 //	response.go      converts etcd's responses to answers
+//	failure.go       what etcd's clients conclude from each error
 //	recorder.go      all requests, with their times
 //	watchlog.go      a watcher's deliveries
 //	finalhistory.go  the events of every revision
