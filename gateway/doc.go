@@ -57,6 +57,7 @@
 //	history.go, search.go  the history and the search for HTTP handlers
 //
 //	quota.go               space quotas, which raise the NOSPACE alarm
+//	quota_growth.go        the same quotas, for writes that come through other members
 //	corruption_check.go    periodic comparison of the members, which raises the CORRUPT alarm
 //	stall_guard.go         the time limits for streams whose clients have stopped reading or sending (gateway/internal/stall)
 //	copy_limit.go          the time limit for a whole backup or snapshot

@@ -139,6 +139,7 @@ func New(cfg Config, store Store) *Server {
 
 	s.initHTTP()
 	s.background.Go(s.monitorLeader)
+	s.startQuotaMonitor()
 	if cfg.CorruptCheckTime > 0 || cfg.CompactHashCheckTime > 0 {
 		monitor := corruptionMonitor{s.serviceBase}
 		compacted := store.Compacted()

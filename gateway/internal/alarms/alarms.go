@@ -115,6 +115,11 @@ func (s *Set) HasCorruptAlarm(id uint64) bool {
 	})
 }
 
+// Covers reports whether an alarm of any member already forbids the writes that the given NOSPACE alarm would forbid.
+func (s *Set) Covers(noSpace alarm.Alarm) bool {
+	return s.NoSpace || slices.ContainsFunc(s.List, func(a alarm.Alarm) bool { return a.Kind == alarm.NoSpace && a.Group == noSpace.Group })
+}
+
 // QuotaReached reports whether a NOSPACE alarm is raised, for the store or for a group.
 func (a *Cache) QuotaReached() bool {
 	now := a.Current.Load()

@@ -1,0 +1,68 @@
+package gateway
+
+import (
+	"context"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/alarm"
+)
+
+// A quotaUse is one quota of this member, and the bytes that count against it.
+type quotaUse struct {
+	alarm      alarm.Alarm
+	quotaBytes int64
+	usedBytes  func() int64
+	// lastBytes is the result of usedBytes at the last complete check.
+	lastBytes int64
+}
+
+// quotaUses returns the quotas of the store and its groups.
+func (w *writer) quotaUses() (all []*quotaUse) {
+	add := func(group string, quotaBytes int64, usedBytes func() int64) {
+		all = append(all, &quotaUse{alarm.Alarm{Kind: alarm.NoSpace, Member: w.MemberID, Group: group}, quotaBytes, usedBytes, usedBytes()})
+	}
+	if w.cfg.QuotaBytes > 0 {
+		add("", w.cfg.QuotaBytes, w.store.Bytes)
+	}
+	for g, quota := range w.groupQuotas {
+		add(g.Name, quota, func() int64 { return w.store.GroupBytes(g.ID) })
+	}
+	return all
+}
+
+// checkGrowth raises the alarm of a quota that is exceeded, if the data has grown since the last check. As in etcd, a
+// store that only stays above its quota raises none, so the alarm can be disarmed.
+func (w *writer) checkGrowth(ctx context.Context, q *quotaUse) {
+	used := q.usedBytes()
+	if used > q.lastBytes && used >= q.quotaBytes && !w.Alarms.Current.Load().Covers(q.alarm) {
+		// A member that catches up passes through sizes that a compaction has long since reduced.
+		if _, err := w.store.ReadIndex(ctx); err != nil {
+			return
+		}
+		if used = q.usedBytes(); used >= q.quotaBytes && !w.Alarms.Raise(ctx, q.alarm) {
+			return
+		}
+	}
+	q.lastBytes = used
+}
+
+// startQuotaMonitor applies this member's quotas to the writes that come through other members, whose quotas may be larger.
+func (s *Server) startQuotaMonitor() {
+	quotas := s.writer.quotaUses()
+	ticker := s.Clock.NewTicker(s.cfg.ElectionTimeout)
+	s.background.Go(func() { s.monitorQuotas(quotas, ticker) })
+}
+
+func (s *Server) monitorQuotas(quotas []*quotaUse, ticker clock.Ticker) {
+	defer ticker.Stop()
+	for {
+		select {
+		case <-s.Stopping:
+			return
+		case <-ticker.C():
+		}
+		for _, q := range quotas {
+			s.writer.checkGrowth(s.lifetime, q)
+		}
+	}
+}
