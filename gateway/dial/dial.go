@@ -34,6 +34,8 @@ type Config struct {
 	User, Password string
 	// DialTimeout is how long one endpoint may take to answer, besides the time for looking up its name.
 	DialTimeout time.Duration
+	// TimeoutCoversLookup makes the lookup count towards DialTimeout. Otherwise slow name servers get up to a minute more.
+	TimeoutCoversLookup bool
 	// AllowNoQuorum lets [First] fall back to a member without a quorum. It has no effect if User is set, because a
 	// login needs a quorum.
 	AllowNoQuorum bool
@@ -48,19 +50,25 @@ const (
 // First returns the first connection for which onConnect succeeds. It tries the endpoints in order. All calls on the
 // connection carry the user's token; see [Login].
 func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, conn *grpc.ClientConn) error) (*grpc.ClientConn, error) {
-	conn, learners, err := first(ctx, cfg, logIn, onConnect)
+	return firstWith(ctx, cfg, lookup.New(lookup.Config{}), onConnect)
+}
+
+func firstWith(
+	ctx context.Context, cfg Config, names *lookup.Resolver, onConnect func(context.Context, *grpc.ClientConn) error,
+) (*grpc.ClientConn, error) {
+	conn, learners, err := first(ctx, cfg, names, logIn, onConnect)
 	if !cannotServe(err) || ctx.Err() != nil {
 		return conn, err
 	}
 	if cfg.AllowNoQuorum && cfg.User == "" {
 		cfg.Endpoints = slices.DeleteFunc(slices.Clone(cfg.Endpoints), func(e string) bool { return slices.Contains(learners, e) })
-		if conn, _, failed := first(ctx, cfg, ping, onConnect); failed == nil {
+		if conn, _, failed := first(ctx, cfg, names, ping, onConnect); failed == nil {
 			return conn, nil
 		}
 	}
 	// A learner is the last resort. It serves only a few calls, such as a full backup. It refuses logins.
 	if cfg.Endpoints, cfg.User = learners, ""; len(learners) > 0 {
-		conn, _, failed := first(ctx, cfg, ping, onConnect)
+		conn, _, failed := first(ctx, cfg, names, ping, onConnect)
 		if failed == nil {
 			return conn, nil
 		}
@@ -100,14 +108,18 @@ func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) err
 // first returns a connection to the first endpoint for which greetFn and onConnect succeed. It also returns the
 // endpoints that turned out to be learners.
 func first(
-	ctx context.Context, cfg Config,
+	ctx context.Context, cfg Config, names *lookup.Resolver,
 	greetFn func(context.Context, *Login, *grpc.ClientConn) error,
 	onConnect func(context.Context, *grpc.ClientConn) error,
 ) (_ *grpc.ClientConn, learners []string, _ error) {
 	var errs []error
-	// Slow name servers may extend the timeouts, but one dead name must not keep the other endpoints waiting.
-	lookupTime := lookup.New(lookup.Config{}).Measure(ctx, cfg.Endpoints...)
+	var lookupTime time.Duration
+	if !cfg.TimeoutCoversLookup {
+		// Slow name servers may extend the timeouts, but one dead name must not keep the other endpoints waiting.
+		lookupTime = names.Measure(ctx, cfg.Endpoints...)
+	}
 	for _, endpoint := range cfg.Endpoints {
+		lookupFailure := names.Begin(endpoint)
 		login := &Login{User: cfg.User, Password: cfg.Password}
 		conn, err := connect(cfg, endpoint, login.Options()...)
 		if err != nil {
@@ -116,6 +128,10 @@ func first(
 		greetCtx, cancel := context.WithTimeout(ctx, cfg.DialTimeout+lookupTime)
 		err = greetFn(greetCtx, login, conn)
 		cancel()
+		if cause := lookupFailure(); cause != nil && status.Code(err) == codes.DeadlineExceeded {
+			err = status.Errorf(codes.DeadlineExceeded, "the DNS lookup has failed: %v; check the name servers in /etc/resolv.conf, "+
+				"raise --dial-timeout, or give an IP address", cause)
+		}
 		if err == nil {
 			err = onConnect(ctx, conn)
 		}

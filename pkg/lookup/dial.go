@@ -3,6 +3,7 @@ package lookup
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
@@ -56,6 +57,27 @@ func (r *Resolver) Await(ctx context.Context, endpoints ...string) error {
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
+}
+
+// Begin starts to look up the host of an endpoint, and does not wait. The function that it returns tells why the host is
+// still unknown, or returns nil if it is known. It explains the timeout of a library that does its own lookups.
+func (r *Resolver) Begin(endpoint string) (failure func() error) {
+	name := nameOf(endpoint)
+	if name == "" {
+		return func() error { return nil }
+	}
+	next, last := r.start(question{subject: name})
+	return func() error {
+		select {
+		case <-next.done:
+			return next.err
+		default:
+		}
+		if last != nil {
+			return last.err
+		}
+		return fmt.Errorf("the name servers have not answered for %s", name)
+	}
 }
 
 // Measure returns the time that [Resolver.Await] takes, or 0 if it fails. A library that does its own lookups needs that

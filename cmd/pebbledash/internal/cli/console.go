@@ -50,10 +50,17 @@ URL is one of the member's --listen-operators-urls. The default is port 2383 of 
 			return subcommand.UsageError{Err: err}
 		}
 		resolver := lookup.New(lookup.Config{})
-		_ = resolver.Await(cmd.Context(), member.Host) // checkConsole reports a failure.
+		if !cfg.TimeoutCoversLookup {
+			_ = resolver.Await(cmd.Context(), member.Host) // checkConsole reports a failure.
+		}
 		transport := &http.Transport{
 			TLSClientConfig: cfg.TLS, TLSHandshakeTimeout: cfg.DialTimeout,
 			DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+				if cfg.TimeoutCoversLookup {
+					var cancel context.CancelFunc
+					ctx, cancel = context.WithTimeout(ctx, cfg.DialTimeout)
+					defer cancel()
+				}
 				return resolver.Dial(ctx, &net.Dialer{Timeout: cfg.DialTimeout}, network, address)
 			},
 		}

@@ -47,7 +47,8 @@ func (f *ClientFlags) Add(to *pflag.FlagSet) {
 	fs.BoolVar(&f.insecureSkipTLSVerify, "insecure-skip-tls-verify", false, "Do not verify the server's certificate. For tests only.")
 	fs.StringVar(&f.user, "user", "", "User, as name[:password]. Prompts for the password if none is given.")
 	fs.StringVar(&f.password, "password", "", "Password of --user, unless it is given as name:password.")
-	fs.DurationVar(&f.dialTimeout, "dial-timeout", 5*time.Second, "Timeout for connecting to an endpoint, besides the lookup of its name.")
+	fs.DurationVar(&f.dialTimeout, "dial-timeout", 5*time.Second, "Timeout for connecting to an endpoint. Without the flag, "+
+		"the lookup of its name gets up to a minute more.")
 	fs.VisitAll(func(flag *pflag.Flag) {
 		flag.Usage += " [$" + ClientEnv + EnvName(flag.Name) + "]"
 	})
@@ -86,7 +87,7 @@ func (f *ClientFlags) Config(cmd *cobra.Command, environ []string) (dial.Config,
 	if inEnv, _ := subcommand.LookupEnv(environ, ClientEnv+"PASSWORD"); f.user == "" && f.password != "" && f.password != inEnv {
 		return dial.Config{}, subcommand.UsageError{Err: errors.New("--password needs --user")}
 	}
-	cfg := dial.Config{Endpoints: f.Endpoints, DialTimeout: f.dialTimeout}
+	cfg := dial.Config{Endpoints: f.Endpoints, DialTimeout: f.dialTimeout, TimeoutCoversLookup: cmd.Flags().Changed("dial-timeout")}
 	var err error
 	if cfg.TLS, err = f.TLS(); err != nil {
 		return cfg, err
