@@ -15,18 +15,30 @@ var amazonBucketHost = regexp.MustCompile(`(^|\.)s3([a-z0-9.-]*)\.amazonaws\.com
 // amazonRole matches the name of a role at Amazon, whose accounts have twelve digits.
 var amazonRole = regexp.MustCompile(`^arn:aws[a-z-]*:iam::\d{12}:`)
 
+// ConfiguredEndpoint returns the value of a variable such as AWS_ENDPOINT_URL. As in Amazon's SDKs, it returns "" if
+// AWS_IGNORE_CONFIGURED_ENDPOINT_URLS is true.
+func ConfiguredEndpoint(getenv func(string) string, name string) string {
+	if strings.EqualFold(getenv("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS"), "true") {
+		return ""
+	}
+	return getenv(name)
+}
+
 // stsEndpoint returns the service that gets the token of a web identity, or "" for Amazon's.
 func (cfg Config) stsEndpoint() string {
-	if endpoint := cfg.Getenv("AWS_ENDPOINT_URL_STS"); endpoint != "" {
+	if endpoint := ConfiguredEndpoint(cfg.Getenv, "AWS_ENDPOINT_URL_STS"); endpoint != "" {
 		return endpoint
 	}
-	// This variable applies to all services, as in Amazon's SDKs. But a host of Amazon's serves only one, which is S3.
-	if endpoint := cfg.Getenv("AWS_ENDPOINT_URL"); !isAmazon(endpoint) {
-		return endpoint
+	// Another store must not get a token for a role at Amazon, which it could use.
+	if amazonRole.MatchString(cfg.Getenv("AWS_ROLE_ARN")) {
+		return ""
 	}
-	// Other stores serve STS at their S3 endpoint. They must not get a token for a role at Amazon, which they could use.
-	if !isAmazon(cfg.Endpoint) && !amazonRole.MatchString(cfg.Getenv("AWS_ROLE_ARN")) {
-		return cfg.Endpoint
+	// AWS_ENDPOINT_URL applies to all services, and other stores serve STS at their S3 endpoint. But a host of Amazon's serves
+	// only S3.
+	for _, endpoint := range []string{ConfiguredEndpoint(cfg.Getenv, "AWS_ENDPOINT_URL"), cfg.Endpoint} {
+		if !isAmazon(endpoint) {
+			return endpoint
+		}
 	}
 	return ""
 }

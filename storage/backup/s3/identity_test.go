@@ -26,10 +26,15 @@ func TestChoiceOfSTS(t *testing.T) {
 		amazon = "https://s3.eu-west-1.amazonaws.com"
 	)
 	const balancer = "https://s3-1234.eu-west-1.elb.amazonaws.com"
-	for _, c := range []struct{ sts, general, bucket, role, want string }{
+	for _, c := range []struct{ sts, general, bucket, role, ignore, want string }{
 		{role: roleAtAmazon},
 		{sts: a, general: b, bucket: b, want: a},
-		{general: a, bucket: b, role: roleAtAmazon, want: a},
+		{general: a, bucket: b, want: a},
+		{general: a, bucket: b, role: roleAtAmazon},
+		{sts: a, bucket: b, role: roleAtAmazon, want: a},
+		{sts: a, general: a, bucket: b, ignore: "true", want: b},
+		{sts: a, role: roleAtAmazon, ignore: "TRUE"},
+		{general: a, bucket: b, ignore: "false", want: a},
 		{general: amazon, bucket: amazon, role: roleAtAmazon},
 		{bucket: a, role: roleAtAmazon},
 		{bucket: a, role: "arn:aws:iam:::role/ceph", want: a},
@@ -38,6 +43,7 @@ func TestChoiceOfSTS(t *testing.T) {
 		{general: balancer, bucket: balancer, want: balancer},
 	} {
 		env := map[string]string{"AWS_ENDPOINT_URL_STS": c.sts, "AWS_ENDPOINT_URL": c.general, "AWS_ROLE_ARN": c.role}
+		env["AWS_IGNORE_CONFIGURED_ENDPOINT_URLS"] = c.ignore
 		cfg := Config{Endpoint: c.bucket, Getenv: func(name string) string { return env[name] }}
 		require.Equal(t, c.want, cfg.stsEndpoint(), "%+v", c)
 	}
@@ -83,7 +89,7 @@ func TestCredentialsFromPrivateService(t *testing.T) {
 	t.Setenv("AWS_REGION", "no region") // The default URL of STS is then invalid, so that no failure sends a request there.
 	t.Setenv("AWS_ROLE_ARN", roleAtAmazon)
 	for name, env := range map[string]map[string]string{
-		"all services": {"AWS_WEB_IDENTITY_TOKEN_FILE": token, "AWS_ENDPOINT_URL": server.URL},
+		"all services": {"AWS_WEB_IDENTITY_TOKEN_FILE": token, "AWS_ENDPOINT_URL": server.URL, "AWS_ROLE_ARN": "arn:minio:iam:::role/backup"},
 		"only STS":     {"AWS_WEB_IDENTITY_TOKEN_FILE": token, "AWS_ENDPOINT_URL_STS": server.URL},
 		"container":    {"AWS_CONTAINER_CREDENTIALS_FULL_URI": server.URL + "/container"},
 	} {

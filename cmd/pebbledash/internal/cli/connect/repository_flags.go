@@ -80,7 +80,7 @@ func (f *RepositoryFlags) Config() (cfg backup.Config, err error) {
 func (f *RepositoryFlags) bucket(location string) (_ *s3.Bucket, err error) {
 	cfg := s3.Config{
 		Location: location, PathStyle: f.s3PathStyle, VirtualHostStyle: f.s3VirtualHostStyle, Getenv: f.Getenv, Clock: clock.Real{},
-		Endpoint: cmp.Or(f.s3Endpoint, f.Getenv("AWS_ENDPOINT_URL_S3"), f.Getenv("AWS_ENDPOINT_URL")),
+		Endpoint: cmp.Or(f.s3Endpoint, s3.ConfiguredEndpoint(f.Getenv, "AWS_ENDPOINT_URL_S3"), s3.ConfiguredEndpoint(f.Getenv, "AWS_ENDPOINT_URL")),
 		SSE:      cmp.Or(f.s3SSE, f.Getenv("PEBBLEDASH_S3_SSE")),
 		KMSKeyID: cmp.Or(f.s3KMSKeyID, f.Getenv("PEBBLEDASH_S3_SSE_KMS_KEY_ID")),
 		Region:   cmp.Or(f.s3Region, f.Getenv("AWS_REGION"), f.Getenv("AWS_DEFAULT_REGION")),
