@@ -82,6 +82,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	}
 	s := &memberServer{env: env, planes: route.NewPlanes(prefix), ready: make(chan struct{}), failed: make(chan error, 1)}
 	s.lifetime, s.cancel = context.WithCancel(context.Background())
+	applyCPUQuota()
 	limits, err := admission.New(admission.Config{
 		MaxInflight:         c.MaxRequestsInflight,
 		MaxMutatingInflight: c.MaxMutatingRequestsInflight,

@@ -22,6 +22,19 @@ import (
 // GOMAXPROCS is doubled only on machines with fewer than procsTuningThreshold processors.
 const procsTuningThreshold = 8
 
+// applyCPUQuota lowers GOMAXPROCS to the CPU quota of an ancestor of the control group. Go sees only the group's own.
+func applyCPUQuota() {
+	before := runtime.GOMAXPROCS(0)
+	if n := threadsUnderQuota(before, cpuQuota(os.DirFS("/"))); n != before && os.Getenv("GOMAXPROCS") == "" {
+		runtime.GOMAXPROCS(n)
+	}
+}
+
+// threadsUnderQuota rounds a quota as Go does: up, and to at least 2.
+func threadsUnderQuota(goDefault int, quota float64) int {
+	return int(min(float64(goDefault), max(math.Ceil(quota), 2)))
+}
+
 // tuneGOMAXPROCS doubles GOMAXPROCS on a machine with few processors. An explicit GOMAXPROCS variable takes
 // precedence.
 func tuneGOMAXPROCS(logger *slog.Logger) {

@@ -32,6 +32,14 @@ func TestChooseGOMAXPROCS(t *testing.T) {
 	}
 }
 
+// Go's default ignores the quota of an ancestor.
+func TestThreadsUnderQuota(t *testing.T) {
+	for quota, want := range map[float64]int{0.5: 2, 3.5: 4, 64: 16, math.Inf(1): 16} {
+		require.Equal(t, want, threadsUnderQuota(16, quota), "quota %v", quota)
+	}
+	require.Equal(t, 1, threadsUnderQuota(1, 0.5))
+}
+
 func TestFitMemory(t *testing.T) {
 	const mib = 1 << 20
 	outside := func(bytes int64) int64 {
