@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/pebbledash/pebbledash/pkg/bytesize"
+	"github.com/pebbledash/pebbledash/pkg/flagtext"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -16,29 +16,23 @@ import (
 // entry. 0 means no quota.
 type Quotas map[route.Prefix]int64
 
-// ParseQuotas parses a list such as "1Gi,/large#4Gi".
+// ParseQuotas parses a list such as "1Gi,/large#4Gi". The last quota of a control plane counts.
 func ParseQuotas(text string) (Quotas, error) {
-	if strings.TrimSpace(text) == "" {
-		return nil, nil
+	items, err := flagtext.ParseItems(text)
+	if err != nil || len(items) == 0 {
+		return nil, err
 	}
 	quotas := Quotas{}
-	for item := range strings.SplitSeq(text, ",") {
+	for _, item := range items {
+		n, err := bytesize.Parse(item.Value)
+		if err != nil {
+			return nil, fmt.Errorf("%q is not a size or prefix#size, as in 1Gi,/large#4Gi", item.Text)
+		}
 		var prefix route.Prefix
-		name, number, isNamed := strings.Cut(item, "#")
-		if !isNamed {
-			number = item
-		}
-		n, err := bytesize.Parse(number)
-		if name = strings.TrimSpace(name); err != nil || name == "" {
-			return nil, fmt.Errorf("%q is not a size or prefix#size, as in 1Gi,/large#4Gi", item)
-		}
-		if isNamed {
-			if prefix, err = route.ParsePrefix(name); err != nil {
+		if item.Name != "" {
+			if prefix, err = route.ParsePrefix(item.Name); err != nil {
 				return nil, errors.Unwrap(err)
 			}
-		}
-		if _, ok := quotas[prefix]; ok {
-			return nil, fmt.Errorf("%q repeats an earlier quota; remove one of the two", item)
 		}
 		quotas[prefix] = n
 	}

@@ -13,7 +13,7 @@ func TestParseQuotas(t *testing.T) {
 	require.Len(t, q.Warnings(), 2)
 	require.Contains(t, q.Warnings()[0], "as in 10Mi")
 	require.Empty(t, Quotas{"": 1 << 20}.Warnings())
-	for text, want := range map[string]string{"1Gx": "not a size", "-1": "not a size", "#1": "prefix#size", "1,2": "repeats", "/*#1": "pattern"} {
+	for text, want := range map[string]string{"1Gx": "not a size", "-1": "not a size", "#1": "lacks a name", "/a#1,5Gi": "decimal point", "/*#1": "pattern"} {
 		_, err := ParseQuotas(text)
 		require.ErrorContains(t, err, want)
 	}

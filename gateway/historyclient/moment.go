@@ -10,28 +10,17 @@ import (
 	"unicode"
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/pkg/flagtext"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // MomentHelp lists the forms that ParseMoment accepts.
 const MomentHelp = `now, "10 minutes ago", 90m, 14:05, "yesterday 2:05 PM", "2026-12-01 14:05", 2026-12-01T14:05:00Z, or a revision`
 
-// momentUnits maps the names of time units to their durations.
-var momentUnits = map[string]time.Duration{
-	"ms": time.Millisecond, "s": time.Second, "sec": time.Second, "second": time.Second,
-	"m": time.Minute, "min": time.Minute, "minute": time.Minute,
-	"h": time.Hour, "hr": time.Hour, "hour": time.Hour, "d": 24 * time.Hour, "day": 24 * time.Hour,
-	"w": 7 * 24 * time.Hour, "wk": 7 * 24 * time.Hour, "week": 7 * 24 * time.Hour,
-}
-
 // The errors of the parsers complete a sentence that begins with the user's text.
 var errNoMoment = errors.New("is not a time or a revision; use a value such as " + MomentHelp)
 
-var (
-	// calendarUnit matches a number of months or years. "M" stands for months in some tools, and for minutes in others.
-	calendarUnit = regexp.MustCompile(`\d ?M\b|(?i:(\d ?|^a )(mo|month|y|yr|year)s?\b)`)
-	article      = regexp.MustCompile(`^an? `)
-)
+var article = regexp.MustCompile(`^an? `)
 
 // normalize removes the quotes, invisible characters and unusual blanks that come with pasted text.
 func normalize(text string) string {
@@ -68,7 +57,7 @@ func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 		return &historypb.Moment{At: &historypb.Moment_Revision{Revision: rev}}, nil
 	}
 	at, err := parseClockTime(text, now)
-	if err != nil && calendarUnit.MatchString(text) {
+	if err != nil && flagtext.HasCalendarUnit(text) {
 		err = errors.New(`is ambiguous: months and years vary in length, and "M" may mean months; use minutes, hours, days or weeks`)
 	} else if ago, ok := parseAgo(text, now); ok {
 		at = ago
@@ -102,25 +91,6 @@ func MomentOf(text string, now time.Time) (at member.Moment, err error) {
 func parseAgo(text string, now time.Time) (time.Time, bool) {
 	text = strings.TrimSpace(strings.TrimSuffix(strings.ToLower(text), "ago"))
 	text = strings.NewReplacer(", ", " ", " and ", " ").Replace(article.ReplaceAllString(text, "1 "))
-	if d, err := time.ParseDuration(text); err == nil && d >= 0 {
-		return now.Add(-d), true
-	}
-	total := 0.0
-	for rest := text; ; rest = strings.TrimLeft(rest, " ") {
-		unit := strings.TrimLeft(rest, "0123456789.")
-		n, err := strconv.ParseFloat(rest[:len(rest)-len(unit)], 64)
-		unit = strings.TrimLeft(unit, " ")
-		rest = strings.TrimLeft(unit, "abcdefghijklmnopqrstuvwxyz")
-		unit = unit[:len(unit)-len(rest)]
-		size, ok := momentUnits[unit]
-		if !ok {
-			size, ok = momentUnits[strings.TrimSuffix(unit, "s")]
-		}
-		if total += n * float64(size); err != nil || !ok || total > 1<<62 {
-			return now, false
-		}
-		if rest == "" {
-			return now.Add(-time.Duration(total)), true
-		}
-	}
+	d, err := flagtext.ParseDuration(text)
+	return now.Add(-d), err == nil && d >= 0
 }

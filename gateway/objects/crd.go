@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // CustomResource holds the name and scope of a resource that a CustomResourceDefinition defines.
@@ -31,8 +33,9 @@ func CustomResourceOf(definition *unstructured.Unstructured, name string) (c Cus
 	}
 	names, _, _ := unstructured.NestedStringSlice(definition.Object, "spec", "names", "shortNames")
 	names = append(names, c.Plural, text("names", "singular"), strings.ToLower(text("names", "kind")))
+	_, unversioned, _ := strings.Cut(route.WithoutVersion(strings.ToLower(name)), ".")
 	name, group, grouped := strings.Cut(strings.ToLower(name), ".")
-	ok = name != "" && slices.Contains(names, name) && (!grouped || group == c.Group || version.ReplaceAllString(group, "") == c.Group)
+	ok = name != "" && slices.Contains(names, name) && (!grouped || group == c.Group || unversioned == c.Group)
 	return c, ok && c.Plural != "" && c.Group != ""
 }
 

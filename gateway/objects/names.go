@@ -1,7 +1,6 @@
 package objects
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -13,16 +12,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// version matches the API version in a name of the form resource.version.group, which kubectl also accepts.
-var version = regexp.MustCompile(`^v[0-9]+((alpha|beta)[0-9]+)?\.`)
-
 // Resource converts a resource's name to the form that route.PathOf accepts. It takes the spellings of [route.Resolve],
 // and also kubectl's resource.version.group for a custom resource.
 func Resource(name string) string {
-	if resource, group, ok := strings.Cut(strings.ToLower(name), "."); ok && !strings.Contains(name, "/") {
-		name = resource + "." + version.ReplaceAllString(group, "")
-	}
-	return route.Normalize(name)
+	return route.Normalize(route.WithoutVersion(name))
 }
 
 // PathOfStored converts the name of a StoredResource to its path below --etcd-prefix. For example,

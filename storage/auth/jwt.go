@@ -9,6 +9,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/flagtext"
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
@@ -37,7 +38,7 @@ func newJWTs(c *TokenConfig, options map[string]string) (*jwts, error) {
 	j := &jwts{ttl: DefaultTokenTTL, clock: c.Clock, method: jwt.GetSigningMethod(options["sign-method"])}
 	var err error
 	if ttl := options["ttl"]; ttl != "" {
-		if j.ttl, err = time.ParseDuration(ttl); err != nil {
+		if j.ttl, err = flagtext.ParseDuration(ttl); err != nil {
 			return nil, fmt.Errorf("%w: cannot parse the ttl option: %w", errOptions, err)
 		}
 	}

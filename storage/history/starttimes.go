@@ -184,7 +184,7 @@ func (st *Store) maybeWarnOfShortHistory(c class, name string, start time.Time) 
 	if holds := max(now.Sub(start), 0); c.keeps() && holds < c.Retention/2 && now.Sub(st.lastShortWarning) >= shortWarningInterval {
 		st.lastShortWarning = now
 		st.cfg.Logger.Warn("the history holds much less time than its retention; raise its size limit, or free disk space",
-			"resource", name, "holds", holds.Round(time.Second), "retention", c.Retention, "max_bytes", min(c.MaxBytes, st.MaxBytes()))
+			"resource", route.KubectlName(name), "holds", holds.Round(time.Second), "retention", c.Retention, "max_bytes", min(c.MaxBytes, st.MaxBytes()))
 	}
 }
 

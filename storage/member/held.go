@@ -58,7 +58,7 @@ func (h *heldWrites) add(group string, op evaluate.Op, numWaiting int, d time.Du
 	h.seconds.WithLabelValues(resource).Add(d.Seconds())
 	if shouldLog {
 		h.logger.Warn("holding back the writes of a resource, because they come faster than the cluster can store them",
-			"resource", resource, "prefix", string(plane), "group", group, "waiting", numWaiting,
+			"resource", route.KubectlName(resource), "prefix", string(plane), "group", group, "waiting", numWaiting,
 			"remedy", "slow down the client that writes this resource, or give the members faster disks, links or processors")
 	}
 }

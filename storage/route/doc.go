@@ -49,7 +49,7 @@
 //	pattern.go    prefixes with wildcards, which stand for many control planes
 //	planes.go     the set of control planes in a store, and how they are recognised
 //	resource.go   the path for a resource's name (PathOf); lists of built-in and ephemeral resources
-//	spelling.go   the other spellings of a name (Resolve), and conflicts between them
+//	spelling.go   the other spellings of a name (Resolve), and the one for people (KubectlName)
 //	resources.go  IDs for a Table's resources, used in metrics
 //	settings.go   per-resource settings, such as --watch-cache-sizes=pods#5000
 //

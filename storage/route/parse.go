@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pebbledash/pebbledash/pkg/flagtext"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -30,7 +31,7 @@ func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
 	return t, err
 }
 
-// ParseWithWarnings is like [Parse], and also returns the warnings of [ResolveAll].
+// ParseWithWarnings is like [Parse], and also warns of names that probably match no keys.
 func ParseWithWarnings(resourceGroups, etcdPrefix string) (_ *Table, warnings []string, _ error) {
 	pattern, err := ParsePattern(etcdPrefix)
 	if err != nil {
@@ -38,7 +39,7 @@ func ParseWithWarnings(resourceGroups, etcdPrefix string) (_ *Table, warnings []
 	}
 	entries, err := parseEntries(resourceGroups)
 	if err == nil {
-		entries, warnings, err = ResolveAll(entries)
+		entries, warnings, err = resolveRoutes(entries)
 	}
 	var t *Table
 	if err == nil {
@@ -106,29 +107,58 @@ type entry = Assignment[string]
 
 // parseEntries splits --resource-groups into its entries.
 func parseEntries(value string) (entries []entry, _ error) {
-	if strings.TrimSpace(value) == "" {
-		return nil, nil
+	items, err := flagtext.ParseItems(value)
+	if err != nil {
+		return nil, err
 	}
-	for s := range strings.SplitSeq(value, ";") {
-		e, err := parseEntry(strings.TrimSpace(s))
-		if err != nil {
-			return nil, err
+	for _, item := range items {
+		if item.Name == "" || item.Value == "" || strings.Contains(item.Value, "#") {
+			return nil, fmt.Errorf("%q is not of the form resource#group; separate several entries with semicolons, as in %s",
+				item.Text, DefaultResourceGroups)
 		}
-		entries = append(entries, e)
+		if err := checkLabel(item.Value); err != nil {
+			return nil, fmt.Errorf("invalid group name in %q: %w", item.Text, err)
+		}
+		entries = append(entries, entry{Text: item.Text, Resource: item.Name, Value: item.Value})
 	}
 	return entries, nil
 }
 
-func parseEntry(s string) (entry, error) {
-	resource, group, ok := strings.Cut(s, "#")
-	if !ok || resource == "" || group == "" || strings.ContainsAny(group, "#,") {
-		return entry{}, fmt.Errorf("%q is not of the form resource#group; separate several entries with semicolons, as in %s",
-			s, DefaultResourceGroups)
+// resolveRoutes is like [ResolveAll], but keeps the meaning of each flag with which a cluster may have been created.
+// So it never takes a part of a custom resource's name for a version. And if two names of a resource differ for
+// [PathOf], the one that PathOf understands wins, or else the first. The other one is taken literally.
+func resolveRoutes(list []entry) (resolved []entry, warnings []string, err error) {
+	// Take the literal names first, so that they win.
+	var first, later []entry
+	for _, e := range list {
+		if e.Path, err = Resolve(e.Resource); err != nil {
+			return nil, nil, err
+		}
+		if other, _ := Resolve(WithoutVersion(e.Resource)); other != e.Path && other != "" {
+			warnings = append(warnings, fmt.Sprintf("%q matches only keys below <etcd-prefix>/%s/; unless the API group's name "+
+				"begins with a version, write %s", e.Resource, e.Path, KubectlName(other)))
+		} else if err := checkKnown(e.Path); err != nil {
+			warnings = append(warnings, fmt.Sprintf("%q %v", e.Resource, err))
+		}
+		if literal, err := PathOf(e.Resource); err == nil && literal != e.Path {
+			later = append(later, e)
+		} else {
+			first = append(first, e)
+		}
 	}
-	if err := checkLabel(group); err != nil {
-		return entry{}, fmt.Errorf("invalid group name in %q: %w", s, err)
+	for _, e := range slices.Concat(first, later) {
+		if i := indexOfPath(resolved, e.Path); i >= 0 && resolved[i].Value != e.Value {
+			literal, err := PathOf(e.Resource)
+			winnerLiteral, winnerErr := PathOf(resolved[i].Resource)
+			if err == nil && winnerErr == nil && literal != winnerLiteral && literal != e.Path {
+				warnings = append(warnings, fmt.Sprintf("%s is ignored, because %s also names the resource %s; remove one of the two",
+					e.Text, resolved[i].Text, KubectlName(e.Path)))
+				e.Path = literal
+			}
+		}
+		resolved = assign(resolved, e)
 	}
-	return entry{Text: s, Resource: resource, Value: group}, nil
+	return resolved, warnings, nil
 }
 
 // isPlain reports whether s has only characters that are safe in the text form of a Table (see Table.String).

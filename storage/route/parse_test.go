@@ -137,10 +137,8 @@ func TestParseErrors(t *testing.T) {
 	for _, c := range []struct{ flags, prefix, want string }{
 		{"pods", "", `--resource-groups: "pods" ` + notOfForm},
 		{"pods#", "", `--resource-groups: "pods#" ` + notOfForm},
-		{"#pods", "", `--resource-groups: "#pods" ` + notOfForm},
-		{"pods#pods;", "", `--resource-groups: "" ` + notOfForm},
-		{"pods#pods,leases#leases", "", `--resource-groups: "pods#pods,leases#leases" ` + notOfForm},
-		{"pods#a,b", "", `--resource-groups: "pods#a,b" ` + notOfForm},
+		{"#pods", "", `--resource-groups: "#pods" lacks a name`},
+		{"pods#a,b", "", `--resource-groups: "b" ` + notOfForm},
 		{"pods#a#b", "", `--resource-groups: "pods#a#b" ` + notOfForm},
 		{"pods#Pods", "", `--resource-groups: invalid group name in "pods#Pods": "Pods" is not a valid name; use up to 63 lower-case letters, digits and hyphens, with no hyphen at either end`},
 		{"pods#-a", "", `"-a" is not a valid name`},
@@ -157,14 +155,6 @@ func TestParseErrors(t *testing.T) {
 		{
 			"app/deployments#a", "",
 			`--resource-groups: resource "app/deployments": unknown API group "app"; use the group's full name (custom groups contain a dot), or omit the group for a built-in resource`,
-		},
-		{
-			"events#a;events.k8s.io/events#b", "/registry",
-			"--resource-groups: both events#a and events.k8s.io/events#b refer to the keys under events/; remove one of the two",
-		},
-		{
-			"nodes#core;/nodes#b", "/registry",
-			"--resource-groups: both nodes#core and /nodes#b refer to the keys under minions/; remove one of the two",
 		},
 		{
 			"apps/services#a;services#b", "/registry",

@@ -64,15 +64,13 @@ func TestParseResourceSettings(t *testing.T) {
 	require.Empty(t, got)
 	for text, want := range map[string]string{
 		"pods":                 `"pods" is not of the form resource#n`,
-		"#5":                   `"#5" is not of the form`,
+		"#5":                   `"#5" lacks a name`,
 		"pods#":                `"pods#" is not of the form`,
-		"pods#5,":              `"" is not of the form`,
 		"pods#-1":              `"pods#-1": the value after # must be a number between 0 and 10`,
 		"pods#11":              `must be a number between 0 and 10`,
 		"pods#many":            `must be a number between 0 and 10`,
 		"pods_#5":              `resource "pods_"`,
 		"apps.k8s/pods x#5":    `resource "apps.k8s/pods x"`,
-		"nodes#5,minions#6":    "both nodes#5 and minions#6 refer to the keys under minions/",
 		"deploy/deployments#5": `unknown API group "deploy"`,
 	} {
 		_, err := ParseResourceSettings(text, 0, 10)

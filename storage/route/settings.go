@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pebbledash/pebbledash/pkg/flagtext"
 )
 
 // ResourceSetting is a numeric setting for one resource, as in --watch-cache-sizes=pods#5000.
@@ -30,21 +32,20 @@ func ParseResourceSettings(text string, minN, maxN int) (ResourceSettings, error
 
 // ParseResourceSettingsWithWarnings is like [ParseResourceSettings], and also returns the warnings of [ResolveAll].
 func ParseResourceSettingsWithWarnings(text string, minN, maxN int) (settings ResourceSettings, warnings []string, err error) {
-	if strings.TrimSpace(text) == "" {
-		return nil, nil, nil
+	items, err := flagtext.ParseItems(text)
+	if err != nil {
+		return nil, nil, err
 	}
 	var list []Assignment[int]
-	for s := range strings.SplitSeq(text, ",") {
-		s = strings.TrimSpace(s)
-		resource, number, ok := strings.Cut(s, "#")
-		if !ok || resource == "" || number == "" {
-			return nil, nil, fmt.Errorf("%q is not of the form resource#n; separate several entries with commas, as in events#50,leases#100", s)
+	for _, item := range items {
+		if item.Name == "" || item.Value == "" {
+			return nil, nil, fmt.Errorf("%q is not of the form resource#n; separate several entries with commas, as in events#50,leases#100", item.Text)
 		}
-		n, err := strconv.Atoi(number)
+		n, err := strconv.Atoi(item.Value)
 		if err != nil || n < minN || n > maxN {
-			return nil, nil, fmt.Errorf("%q: the value after # must be a number between %d and %d", s, minN, maxN)
+			return nil, nil, fmt.Errorf("%q: the value after # must be a number between %d and %d", item.Text, minN, maxN)
 		}
-		list = append(list, Assignment[int]{Text: s, Resource: resource, Value: n})
+		list = append(list, Assignment[int]{Text: item.Text, Resource: item.Name, Value: n})
 	}
 	list, warnings, err = ResolveAll(list)
 	for _, a := range list {

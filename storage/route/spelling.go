@@ -141,50 +141,56 @@ type Assignment[V comparable] struct {
 	Path string
 }
 
-// ResolveAll resolves the elements of one flag, and returns one for each path. It warns of names that probably match no
-// keys.
+// ResolveAll resolves the elements of one flag, and returns one for each path: the last that names it, in any spelling. It
+// warns of names that probably match no keys.
 //
-// Two spellings of a resource must have the same value. As an exception, a conflict is only a warning if the two names
-// differ for [PathOf], because running members may have such flags. The name that PathOf understands then wins, or else
-// the first. The other name is taken literally.
+// A name such as widgets.v1.example.com has two readings, as for kubectl, because the name of an API group may begin with
+// what looks like a version. It applies to both.
 func ResolveAll[V comparable](list []Assignment[V]) (resolved []Assignment[V], warnings []string, err error) {
-	// Take the literal names first, so that they win.
-	var first, later []Assignment[V]
 	for _, a := range list {
 		if a.Path, err = Resolve(a.Resource); err != nil {
 			return nil, nil, err
 		}
+		resolved = assign(resolved, a)
+		if other, err := Resolve(WithoutVersion(a.Resource)); err == nil && other != a.Path {
+			a.Path = other
+			resolved = assign(resolved, a)
+		}
 		if err := checkKnown(a.Path); err != nil {
 			warnings = append(warnings, fmt.Sprintf("%q %v", a.Resource, err))
-		}
-		if literal, err := PathOf(a.Resource); err == nil && literal != a.Path {
-			later = append(later, a)
-		} else {
-			first = append(first, a)
-		}
-	}
-	byPath := map[string]Assignment[V]{}
-	for _, a := range slices.Concat(first, later) {
-		if winner, ok := byPath[a.Path]; ok && winner.Value != a.Value {
-			conflict := errConflict(winner, a)
-			literal, err := PathOf(a.Resource)
-			winnerLiteral, winnerErr := PathOf(winner.Resource)
-			if err != nil || winnerErr != nil || literal == winnerLiteral || literal == a.Path {
-				return nil, nil, conflict
-			}
-			warnings = append(warnings, fmt.Sprintf("%s is ignored, because %v", a.Text, conflict))
-			a.Path = literal
-		}
-		if other, ok := byPath[a.Path]; !ok {
-			byPath[a.Path] = a
-			resolved = append(resolved, a)
-		} else if other.Value != a.Value {
-			return nil, nil, errConflict(other, a)
 		}
 	}
 	return resolved, warnings, nil
 }
 
-func errConflict[V comparable](a, b Assignment[V]) error {
-	return fmt.Errorf("both %s and %s refer to the keys under %s/; remove one of the two", a.Text, b.Text, b.Path)
+func indexOfPath[V comparable](list []Assignment[V], path string) int {
+	return slices.IndexFunc(list, func(a Assignment[V]) bool { return a.Path == path })
+}
+
+// assign adds a to the list, in place of an earlier element with the same path.
+func assign[V comparable](list []Assignment[V], a Assignment[V]) []Assignment[V] {
+	if i := indexOfPath(list, a.Path); i >= 0 {
+		list[i] = a
+		return list
+	}
+	return append(list, a)
+}
+
+// WithoutVersion removes the version from a name in kubectl's form resource.version.group. It returns other names unchanged.
+func WithoutVersion(name string) string {
+	resource, group, _ := strings.Cut(strings.ToLower(name), ".")
+	if rest := apiVersion.ReplaceAllString(group, ""); rest != group && rest != "" && !strings.Contains(name, "/") {
+		return resource + "." + rest
+	}
+	return name
+}
+
+// KubectlName returns what kubectl calls the resource at a path below --etcd-prefix, such as "nodes" for "minions" and
+// "widgets.example.com" for "example.com/widgets". Use it in all texts for people. Metrics have the paths as labels.
+func KubectlName(path string) string {
+	name := Prefix("/").ResourceName(path)
+	if group, resource, ok := strings.Cut(name, "/"); ok {
+		return resource + "." + group
+	}
+	return name
 }

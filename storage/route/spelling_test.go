@@ -46,12 +46,12 @@ func TestSettingsAreObeyedOrReported(t *testing.T) {
 		warning, err string
 	}{
 		{flag: "events#0,events.events.k8s.io#0,event#0", want: map[string]int{"events/": 0}},
-		{flag: "events#1,events.events.k8s.io#2", err: "both events#1 and events.events.k8s.io#2 refer to the keys under events/"},
-		{flag: "nodes#1,minions#2", err: "remove one of the two"},
-		{flag: "pod#1,pod#2", err: "remove one of the two"},
-		{flag: "pod#1,Pods#2", err: "remove one of the two"},
-		{flag: "pod#1,pods#2", want: map[string]int{"pods/": 2, "pod/": 1}, warning: "pod#1 is ignored, because both pods#2 and pod#1"},
-		{flag: "pod#1,po#2", want: map[string]int{"pods/": 1, "po/": 2}, warning: "po#2 is ignored"},
+		{flag: "events#1,events.events.k8s.io#2", want: map[string]int{"events/": 2}},
+		{flag: "nodes#1,minions#2", want: map[string]int{"minions/": 2}},
+		{flag: "pod#1,Pods#2", want: map[string]int{"pods/": 2}},
+		{flag: "pods#1,po#2", want: map[string]int{"pods/": 2}},
+		{flag: "widgets.v1.example.com#1", want: map[string]int{"example.com/widgets/": 1, "v1.example.com/widgets/": 1}},
+		{flag: "widget.v1.example.com#1", want: map[string]int{"example.com/widget/": 1, "v1.example.com/widget/": 1}, warning: "by its plural"},
 		{flag: "widgets#1", want: map[string]int{"widgets/": 1}, warning: "give a custom resource its API group"},
 		{flag: "deploymnts.apps#1", want: map[string]int{"deploymnts/": 1}, warning: "check the spelling"},
 		{flag: "apps/nodes#1", want: map[string]int{"nodes/": 1}, warning: "names the wrong API group"},
@@ -72,6 +72,34 @@ func TestSettingsAreObeyedOrReported(t *testing.T) {
 		require.Equal(t, c.want, got, c.flag)
 		require.Equal(t, c.warning == "", len(warnings) == 0, c.flag)
 		require.Contains(t, strings.Join(warnings, "\n"), c.warning, c.flag)
+	}
+}
+
+// The routes of a cluster never change, so a flag that was valid keeps its table. A warning says what a name matches.
+func TestRoutesKeepTheirMeaning(t *testing.T) {
+	for _, c := range []struct{ flag, sameAs, warning string }{
+		{"pods#a;pods#b", "pods#b", ""},
+		{"nodes#a, /nodes#b;", "nodes#b", ""},
+		{"widgets.v1.example.com#a", "v1.example.com/widgets#a", "write widgets.example.com"},
+		{"nodes#a;no#b", "nodes#a;no#b", "no#b is ignored, because nodes#a also names the resource nodes"},
+	} {
+		table, warnings, err := ParseWithWarnings(c.flag, DefaultEtcdPrefix)
+		require.NoError(t, err)
+		require.Equal(t, mustParse(t, c.sameAs).String(), table.String())
+		require.Equal(t, c.warning == "", len(warnings) == 0, c.flag)
+		require.Contains(t, strings.Join(warnings, "\n"), c.warning)
+	}
+}
+
+func TestKubectlName(t *testing.T) {
+	for path, want := range map[string]string{
+		"minions": "nodes", "services/specs": "services", "ingress": "ingresses", "example.com/widgets": "widgets.example.com",
+		"apiextensions.k8s.io/customresourcedefinitions": "customresourcedefinitions.apiextensions.k8s.io", OtherName: OtherName,
+	} {
+		require.Equal(t, want, KubectlName(path))
+		resolved, err := Resolve(want)
+		require.NoError(t, err)
+		require.Equal(t, path, resolved)
 	}
 }
 

@@ -6,9 +6,11 @@ import (
 	"log/slog"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/flagforms"
 	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -28,6 +30,11 @@ func adoptStoredRoutes(c *options.CompletedConfig, logger *slog.Logger) (err err
 			"these resources are in the group core", "stored", stored.String(), "intended", c.Routes.String(),
 			"remedy", "keep the flag as it is; to get the intended groups, restore a snapshot or migrate into a new cluster")
 		c.Routes = stored
+	} else if err == nil && hasRoutesOfLastFlag(c, stored) {
+		logger.Warn("this cluster was created with only the last of several --resource-groups, and keeps those groups",
+			"stored", stored.String(), "intended", c.Routes.String(),
+			"remedy", "remove the other flags; to get the intended groups, restore a snapshot or migrate into a new cluster")
+		c.Routes = stored
 	}
 	return err
 }
@@ -36,6 +43,20 @@ func adoptStoredRoutes(c *options.CompletedConfig, logger *slog.Logger) (err err
 func hasLiteralRoutes(c *options.CompletedConfig, routes *route.Table) bool {
 	hasSamePrefix := !c.HasPrefixFlag() || routes.EtcdPrefix() == c.Routes.EtcdPrefix()
 	return hasSamePrefix && routes.IsLiteralFor(c.ResourceGroups)
+}
+
+// hasRoutesOfLastFlag reports whether a cluster's routes are those of the last --resource-groups, and not those of all its
+// repeats together. Released versions have created such clusters.
+func hasRoutesOfLastFlag(c *options.CompletedConfig, routes *route.Table) bool {
+	repeats := strings.Split(c.ResourceGroups, flagforms.RepeatSeparator)
+	if len(repeats) == 1 || (c.HasPrefixFlag() && routes.EtcdPrefix() != c.Routes.EtcdPrefix()) {
+		return false
+	}
+	last := repeats[len(repeats)-1]
+	prefix := cmp.Or(routes.EtcdPrefix(), c.EtcdPrefix)
+	ofLast, lastErr := route.Parse(last, prefix)
+	ofAll, err := route.Parse(c.ResourceGroups, prefix)
+	return lastErr == nil && err == nil && !ofAll.Equal(routes) && (ofLast.Equal(routes) || routes.IsLiteralFor(last))
 }
 
 // cachedResources implements watchcache.Resources. The cache needs a fixed mapping, so the function returns the control

@@ -68,3 +68,20 @@ func TestLiteralRoutesStay(t *testing.T) {
 	require.NoError(t, a.result(t))
 	require.ErrorContains(t, start(t, nil, append(flags(0, 3), "--resource-groups=pods#pods")...).result(t), "different --resource-groups")
 }
+
+// Released versions have read only the last of several --resource-groups. A cluster keeps the routes that they gave it.
+func TestRoutesOfLastFlagStay(t *testing.T) {
+	addresses := freeAddresses(t, 2)
+	flags := []string{
+		"--data-dir=" + t.TempDir(), "--listen-client-urls=http://" + addresses[0], "--advertise-client-urls=http://" + addresses[0],
+		"--listen-peer-urls=http://" + addresses[1],
+	}
+	m := start(t, nil, append(flags, "--resource-groups=pods#pods")...)
+	m.waitReady(t)
+	m.cancel()
+	require.NoError(t, m.result(t))
+
+	m = start(t, nil, append(flags, "--resource-groups=events#events", "--resource-groups=pods#pods")...)
+	m.waitReady(t)
+	require.Contains(t, m.log.String(), "created with only the last of several --resource-groups")
+}

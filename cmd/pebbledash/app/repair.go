@@ -36,7 +36,7 @@ func openMember(ctx context.Context, env *Env, cfg member.Config) (*member.Membe
 		plain.Dir = member.FilesDir(c.DataDir)
 		return runConversion(ctx, env, plain)
 	}
-	cfg.AcceptsRoutes = func(routes *route.Table) bool { return hasLiteralRoutes(c, routes) }
+	cfg.AcceptsRoutes = func(routes *route.Table) bool { return hasLiteralRoutes(c, routes) || hasRoutesOfLastFlag(c, routes) }
 	if !c.HasPrefixFlag() {
 		cfg.RoutesWith = func(prefix string) string {
 			if routes, err := route.Parse(c.ResourceGroups, prefix); err == nil && prefix != "" {

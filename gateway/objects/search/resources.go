@@ -64,12 +64,8 @@ func IsSecretKey(planes *route.Planes, prefix route.Prefix, key []byte) bool {
 }
 
 // ResourceName returns kubectl's name for a resource. path is the resource's storage path below --etcd-prefix.
-func ResourceName(prefix route.Prefix, path string) string {
-	name := prefix.ResourceName(prefix.Root() + path)
-	if group, resource, ok := strings.Cut(name, "/"); ok {
-		return resource + "." + group
-	}
-	return name
+func ResourceName(_ route.Prefix, path string) string {
+	return route.KubectlName(path)
 }
 
 func (s *Searcher) nameOf(path string) string { return ResourceName(s.prefix, path) }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	dto "github.com/prometheus/client_model/go"
+
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // These are some of the Prometheus metrics that the health checks read.
@@ -276,7 +278,7 @@ func (s *sample) addHeldFindings(r *Report, older *sample) {
 	}
 	r.Findings = append(r.Findings, Finding{
 		Level: Warn, AdminOnly: true,
-		Summary: fmt.Sprintf("Writes of the resource %q were held back for %.0f seconds in the last 5 minutes.", resource, longest),
+		Summary: fmt.Sprintf("Writes of the resource %q were held back for %.0f seconds in the last 5 minutes.", route.KubectlName(resource), longest),
 		Advice: "They came faster than the cluster can store them, so other resources went first. Slow down their client, " +
 			"or give the members faster disks, links or processors. The member's log names the control plane.",
 	})

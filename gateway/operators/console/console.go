@@ -116,7 +116,10 @@ func New(cfg Config) (http.Handler, error) {
 }
 
 func (c *console) parse(page string) (*template.Template, error) {
-	funcs := template.FuncMap{"size": bytesize.Binary[int64], "count": count, "iso": iso, "utc": utc, "age": c.age, "parts": parts, "indented": indented}
+	funcs := template.FuncMap{
+		"size": bytesize.Binary[int64], "count": count, "iso": iso, "utc": utc, "age": c.age, "parts": parts, "indented": indented,
+		"resource": route.KubectlName,
+	}
 	return template.New("layout.html").Funcs(funcs).
 		ParseFS(files, "pages/layout.html", "pages/"+page+".html")
 }

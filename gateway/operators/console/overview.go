@@ -13,6 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/pkg/bytesize"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 type overview struct {
@@ -194,7 +195,7 @@ func (c *console) measure(s *state) error {
 				l.Waiting += waiting
 				if waiting > l.topWaiting {
 					l.topWaiting = waiting
-					l.TopResource = checkup.Label(m, "resource")
+					l.TopResource = route.KubectlName(checkup.Label(m, "resource"))
 				}
 			}
 		}

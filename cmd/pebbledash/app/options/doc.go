@@ -13,6 +13,8 @@
 //	c.Validate()                 reports all errors at once
 //	c.Config()                   returns the finished configuration
 //
+// cmd/pebbledash/internal/flagforms gives the flags their units, and decides what a repeat means.
+//
 // Nothing here touches the disk or the network.
 //
 // # Files
@@ -23,7 +25,7 @@
 //	env.go         ETCD_ variables
 //	file.go        the configuration file
 //	explain.go     error messages for flags that cannot be parsed
-//	sizes.go       units for the flags that take sizes
+//	foretcd.go     the flags and values that etcd would refuse
 //	suggest.go     the nearest match for a mistyped name
 //	list.go        the flag type for lists of strings
 //	urls.go        the flag type for URLs, and their socket addresses

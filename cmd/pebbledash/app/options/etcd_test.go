@@ -216,7 +216,7 @@ func TestConfigFile(t *testing.T) {
 	for _, bad := range []struct{ file, want string }{
 		{"nam: a", `nam: there is no such key`},
 		{"name: a\nname: b", "already defined"},
-		{"heartbeat-interval: fast", "heartbeat-interval: --heartbeat-interval must be a whole number"},
+		{"heartbeat-interval: fast", `"fast" is not a duration`},
 		{"client-transport-security:\n  certfile: a", "client-transport-security.certfile: there is no such key"},
 		{"client-transport-security: a", "client-transport-security must be a YAML mapping"},
 		{"name: {a: b}", "name: the setting must be a single value or a list, not a map"},

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/pflag"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/flagforms"
 	"github.com/pebbledash/pebbledash/pkg/jsonyaml"
 )
 
@@ -276,6 +277,10 @@ func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
 				text = `"` + strings.ReplaceAll(text, `"`, `""`) + `"`
 			}
 			parts = append(parts, text)
+		}
+		// In brackets, a comma may be meant as a decimal point, which the flag's parser must see.
+		if flagforms.AddsUp(flag) && n.Style != yaml.FlowStyle {
+			return strings.Join(parts, flagforms.RepeatSeparator), nil
 		}
 		return strings.Join(parts, ","), nil
 	case yaml.DocumentNode, yaml.MappingNode, yaml.AliasNode:

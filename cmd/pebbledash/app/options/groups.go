@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pebbledash/pebbledash/gateway/controlplanes"
+	"github.com/pebbledash/pebbledash/pkg/flagtext"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -90,7 +91,7 @@ func (o *GroupOptions) applyTo(c *CompletedConfig) {
 	c.EtcdPrefix = o.EtcdPrefix
 	c.ResourceGroups = o.ResourceGroups
 	c.PlaneQuotas, _ = controlplanes.ParseQuotas(o.PlaneQuotas)
-	c.warnOf("control-plane-quota-bytes", c.PlaneQuotas.Warnings())
+	c.warnOf("control-plane-quota-bytes", append(c.PlaneQuotas.Warnings(), flagtext.WarningsOfSizes(o.PlaneQuotas)...))
 	routes, warnings, _ := route.ParseWithWarnings(o.ResourceGroups, o.EtcdPrefix) // Validate has rejected invalid values.
 	c.Routes = routes
 	c.warnOf("resource-groups", warnings)
@@ -119,7 +120,10 @@ func (us *GroupURLs) Set(s string) error {
 	}
 	list := us.list()
 	for part := range strings.SplitSeq(s, ",") {
-		group, raw, ok := strings.Cut(strings.TrimSpace(part), "=")
+		if part = strings.TrimSpace(part); part == "" {
+			continue
+		}
+		group, raw, ok := strings.Cut(part, "=")
 		if !ok || group == "" {
 			return fmt.Errorf("%q is not of the form group=url", part)
 		}

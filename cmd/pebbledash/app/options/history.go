@@ -1,6 +1,7 @@
 package options
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pebbledash/pebbledash/pkg/bytesize"
+	"github.com/pebbledash/pebbledash/pkg/flagtext"
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -42,7 +44,7 @@ func (o *HistoryOptions) AddFlags(fs *pflag.FlagSet) {
 		"Keep versions of keys after compactions, for \"pebbledash history\". With --history=false the member deletes its existing history.")
 	fs.StringVar(&o.Retention, "history-retention", o.Retention,
 		"How long to keep a version after it is replaced. Accepts per-resource overrides, as in "+
-			"24h,secrets#0,example.com/widgets#72h. A value of 0 keeps no old versions, and is the default for "+strings.Join(route.EphemeralResources(), ", ")+".")
+			"24h,secrets#0,widgets.example.com#7d. A value of 0 keeps no old versions, and is the default for "+strings.Join(route.EphemeralResources(), ", ")+".")
 	fs.StringVar(&o.MaxBytes, "history-max-bytes", o.MaxBytes,
 		"Maximum size of the history on disk. Add resource#size to give a resource its own limit. Example: "+
 			"1Gi,pods#256Mi. The oldest versions are deleted first.")
@@ -57,47 +59,38 @@ func (o *HistoryOptions) Validate() []error {
 // perResource parses a list such as "24h,secrets#0", and returns its values by path. The value without a resource has
 // the empty path.
 func perResource[V comparable](text string, parse func(string) (V, error)) (_ map[string]V, warnings []string, _ error) {
+	items, err := flagtext.ParseItems(text)
+	if err != nil {
+		return nil, nil, err
+	}
 	values := map[string]V{}
-	generalText := ""
 	var named []route.Assignment[V]
-	for s := range strings.SplitSeq(text, ",") {
-		s = strings.TrimSpace(s)
-		resource, valueText, isNamed := strings.Cut(s, "#")
-		if !isNamed {
-			valueText = s
-		}
-		value, err := parse(valueText)
+	for _, item := range items {
+		value, err := parse(item.Value)
 		switch {
 		case err != nil:
-			return nil, nil, fmt.Errorf("%q: %w", s, err)
-		case isNamed:
-			named = append(named, route.Assignment[V]{Text: s, Resource: resource, Value: value})
-		case generalText != "":
-			return nil, nil, fmt.Errorf("both %s and %s apply to the same resources; remove one of them", generalText, s)
-		default:
+			return nil, nil, fmt.Errorf("%q: %w", item.Text, err)
+		case item.Name == "":
 			values[""] = value
-			generalText = s
+		case strings.EqualFold(item.Name, history.Other):
+			values[history.Other] = value
+		default:
+			named = append(named, route.Assignment[V]{Text: item.Text, Resource: item.Name, Value: value})
 		}
 	}
-	named, warnings, err := route.ResolveAll(named)
+	named, warnings, err = route.ResolveAll(named)
 	for _, a := range named {
 		values[a.Path] = a.Value
-		// A limit erases stored versions, so name the resource unless that is obvious.
-		if literal, _ := route.PathOf(a.Resource); literal != a.Path {
-			resource := route.Prefix("/").ResourceName(a.Path)
-			warnings = append(warnings, fmt.Sprintf("%s applies to the history of %s, and erases the versions beyond "+
-				"that limit; write %s to avoid this warning", a.Text, resource, resource))
-		}
 	}
 	return values, warnings, err
 }
 
 func parseRetention(text string) (time.Duration, error) {
-	d, err := time.ParseDuration(text)
-	if err != nil || (d != 0 && (d < minHistoryRetention || d > maxHistoryRetention)) {
-		return 0, fmt.Errorf("the retention must be 0 or a duration between %v and %v, such as 24h or 90m", minHistoryRetention, maxHistoryRetention)
+	d, err := flagtext.ParseDuration(text)
+	if err == nil && d != 0 && (d < minHistoryRetention || d > maxHistoryRetention) {
+		return 0, errors.New("the retention must be 0, or between a minute and ten years")
 	}
-	return d, nil
+	return d, err
 }
 
 func parseHistoryBytes(text string) (int64, error) {
@@ -118,6 +111,7 @@ func (o *HistoryOptions) config() (_ *member.HistoryConfig, warnings map[string]
 	if err != nil {
 		errs = append(errs, fmt.Errorf("--history-max-bytes: %w", err))
 	}
+	sizeWarnings = append(sizeWarnings, flagtext.WarningsOfSizes(o.MaxBytes)...)
 	limitsOf := func(path string, limits history.Limits) history.Limits {
 		if d, ok := retentions[path]; ok {
 			limits.Retention = d
@@ -151,7 +145,7 @@ func (o *HistoryOptions) applyTo(c *CompletedConfig) {
 		for _, path := range slices.Sorted(maps.Keys(c.History.Resources)) {
 			if total := c.History.MaxBytes; total > 0 && c.History.Resources[path].MaxBytes > total {
 				c.Warnings = append(c.Warnings, fmt.Sprintf("--history-max-bytes: the limit for %s exceeds the total "+
-					"limit; at most %d bytes are kept", path, total))
+					"limit; at most %d bytes are kept", route.KubectlName(path), total))
 			}
 		}
 	}

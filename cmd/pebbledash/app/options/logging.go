@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"net/url"
 	"slices"
 	"strings"
 
@@ -48,7 +49,7 @@ func (o *LoggingOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.Format, "log-format", o.Format, "Log format: \"json\" (with the same field names as etcd) or "+
 		"\"console\" (easier to read). \"text\" is an alias for \"console\".")
 	fs.StringVar(&o.Outputs, "log-outputs", o.Outputs,
-		"Where to write the log, comma-separated: stderr (also called default), stdout, file paths, or "+
+		"Where to write the log, comma-separated: stderr (also called default), stdout, file paths, file:// URLs, or "+
 			"systemd/journal. systemd/journal cannot be combined with other outputs.")
 	fs.BoolVar(&o.Rotate, "enable-log-rotation", o.Rotate, "Rotate the log file. --log-outputs must name exactly one file.")
 	fs.StringVar(&o.Rotation, "log-rotation-config-json", o.Rotation,
@@ -83,6 +84,9 @@ func (o *LoggingOptions) Validate() []error {
 		case logOutputDefault, logOutputStderr, logOutputStdout:
 		default:
 			files++
+			if _, err := logPath(output); err != nil {
+				errs = append(errs, fmt.Errorf("--log-outputs: %w", err))
+			}
 		}
 	}
 	if _, err := o.rotation(); o.Rotate && err != nil {
@@ -92,6 +96,20 @@ func (o *LoggingOptions) Validate() []error {
 		errs = append(errs, fmt.Errorf("--enable-log-rotation needs exactly one file in --log-outputs, but got %d", files))
 	}
 	return errs
+}
+
+// logPath returns the path of a file:// URL. It returns any output that is not a URL unchanged.
+func logPath(output string) (string, error) {
+	scheme, rest, _ := strings.Cut(output, ":")
+	isFile := strings.EqualFold(scheme, "file") && strings.HasPrefix(rest, "/")
+	if !isFile && (strings.Contains(scheme, "/") || !strings.HasPrefix(rest, "//")) {
+		return output, nil
+	}
+	u, err := url.Parse(output)
+	if err != nil || !isFile || u.User != nil || (u.Host != "" && u.Host != "localhost") || u.Path == "" || u.RawQuery != "" || u.Fragment != "" {
+		return "", fmt.Errorf("%q is not the URL of a local file; give a path, or a URL such as file:///var/log/etcd.log", output)
+	}
+	return u.Path, nil
 }
 
 func (o *LoggingOptions) rotation() (*LogRotation, error) {
@@ -120,6 +138,7 @@ func (o *LoggingOptions) applyTo(c *CompletedConfig) {
 		if output = strings.TrimSpace(output); output == logOutputDefault {
 			output = logOutputStderr
 		}
+		output, _ = logPath(output) // Validate has rejected invalid values.
 		if !slices.Contains(c.Log.Outputs, output) {
 			c.Log.Outputs = append(c.Log.Outputs, output)
 		}

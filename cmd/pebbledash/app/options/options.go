@@ -9,6 +9,8 @@ import (
 
 	"github.com/spf13/pflag"
 	cliflag "k8s.io/component-base/cli/flag"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/flagforms"
 )
 
 // Options holds the values of all flags, grouped by topic.
@@ -40,6 +42,8 @@ type Options struct {
 	HoldsMember func(dir string) bool
 	// fromFile is set if the flags came from a configuration file.
 	fromFile bool
+	// flags is the last result of Options.Flags.
+	flags cliflag.NamedFlagSets
 }
 
 // New returns Options with all values set to their defaults.
@@ -91,8 +95,9 @@ func (o *Options) Flags() cliflag.NamedFlagSets {
 	o.Noop.AddFlags(fss.FlagSet("ignored etcd"))
 	markSecretFlags(&fss)
 	for _, fs := range fss.FlagSets {
-		fs.VisitAll(acceptUnits)
+		fs.VisitAll(flagforms.Accept)
 	}
+	o.flags = fss
 	return fss
 }
 
@@ -221,5 +226,10 @@ func (c CompletedOptions) Config() *CompletedConfig {
 	c.o.Checks.applyTo(cfg)
 	c.o.Noop.applyTo(cfg)
 	c.o.Obsolete.applyTo(cfg)
+	visitFlags(c.o.flags, func(flag *pflag.Flag) {
+		if warning := flagforms.Warning(flag); warning != "" {
+			cfg.Warnings = append(cfg.Warnings, warning)
+		}
+	})
 	return cfg
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/pebbledash/pebbledash/pkg/flagtext"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -106,7 +107,7 @@ func (o *StorageOptions) retention() (period time.Duration, revisions int64, err
 			return time.Duration(n) * time.Hour, 0, nil
 		}
 	}
-	d, err := time.ParseDuration(o.CompactionRetention)
+	d, err := flagtext.ParseDuration(o.CompactionRetention)
 	if err != nil || d < 0 || (d > 0 && (d < time.Second || o.CompactionMode == compactionRevision)) {
 		return 0, 0, fmt.Errorf("--auto-compaction-retention %q is not valid for --auto-compaction-mode=%s: in periodic mode, give a number of hours or a duration of at least 1s; in revision mode, give a number of revisions",
 			o.CompactionRetention, o.CompactionMode)

@@ -22,6 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/historycmd"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/inspectcmd"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/flagforms"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -216,8 +217,17 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 	cmd.AddCommand(inspectcmd.NewVerify(), inspectcmd.NewSalvage(ver), newCheck(environ), newRevert(), inspectcmd.NewDump(), historycmd.NewHistory(environ), inspectcmd.NewGroups(), historycmd.NewFind(environ), newConsole(environ))
 	cmd.AddCommand(newProxyStubCommands()...)
 	cmd.AddCommand(newCompletionCommand(), newManualCommand(sections), newVersionCommand())
+	acceptTypedForms(cmd.Commands())
 	cmd.Long += commandList(cmd)
 	return cmd
+}
+
+// acceptTypedForms makes the flags of the commands take the same forms as the server's.
+func acceptTypedForms(commands []*cobra.Command) {
+	for _, c := range commands {
+		c.LocalFlags().VisitAll(flagforms.Accept)
+		acceptTypedForms(c.Commands())
+	}
 }
 
 // commandsTitle is the heading above the list of commands in the help text.

@@ -48,6 +48,7 @@ List all members in --endpoints. If authentication is enabled, only root may run
 		"at most one interval of changes.")
 	fs.DurationVar(&cfg.FullEvery, "full-every", 24*time.Hour, "Time between two full backups.")
 	fs.DurationVar(&cfg.MaxReuseAge, "max-reuse-age", 0, maxReuseAgeHelp+" (default 168h, or --full-every if that is longer)")
+	fs.Lookup("max-reuse-age").DefValue = "" // The text names the default.
 	fs.DurationVar(&cfg.RehearseEvery, "rehearse-every", 24*time.Hour, "Time between two trial restores into --scratch-dir. 0 turns them off.")
 	scratch := scratchFlag(cmd)
 	addRetentionFlags(fs, &cfg.Retention, &cfg.OtherLines)

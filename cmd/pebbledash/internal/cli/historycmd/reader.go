@@ -19,6 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // historyReader reads the history of a member, either directly or through kube-apiserver.
@@ -232,6 +233,6 @@ func (hr *historyReader) warnNotKept(w io.Writer) {
 			name = "most resources"
 		}
 		fmt.Fprintf(w, "warning: this member keeps no history of %s; their versions from before the last compaction are missing\n",
-			terminal.EscapeLine(name))
+			terminal.EscapeLine(route.KubectlName(name)))
 	}
 }
