@@ -6,6 +6,7 @@
 //	tls.go          the first load of the files, and the configurations for listeners and outgoing connections
 //	reload.go       the loop that reloads changed files
 //	verify.go       checks of the other side's certificate: its chain, names and address
+//	peercheck.go    what peers would make of a renewed certificate, and of a client's
 //	ca_file.go      the file of trusted CAs
 //	revoked.go      the file of revoked certificates
 //	clientcerts.go  the expiry of the clients' certificates

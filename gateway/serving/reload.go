@@ -111,6 +111,7 @@ func (t *TLS) check(ctx context.Context) {
 	}
 	if hasLoaded {
 		t.readValidity()
+		t.checkRenewal()
 	}
 	t.logExpired()
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"k8s.io/apiserver/pkg/server/dynamiccertificates"
@@ -41,6 +42,10 @@ type TLSConfig struct {
 	CheckAddress bool
 	// SelfSigned is set if both ends of a connection use self-signed certificates, which cannot be verified.
 	SelfSigned bool
+	// IsBetweenPeers is set if the other side has the same configuration. See [TLS.Refusals].
+	IsBetweenPeers bool
+	// OwnHosts lists the hosts at which such peers reach this side.
+	OwnHosts []string
 	// MinVersion and MaxVersion are as in crypto/tls. They default to TLS 1.2 and the newest
 	// version.
 	MinVersion, MaxVersion uint16
@@ -66,6 +71,10 @@ type TLS struct {
 	// sources lists the configured files.
 	sources []source
 	clients clientCerts
+	// initialRefusals is the result of findRefusals at the start.
+	initialRefusals []string
+	// refusals is the result of Refusals.
+	refusals atomic.Pointer[[]string]
 }
 
 // NewTLS loads the files that cfg names. Call [TLS.Run] to reload them when they change.
@@ -103,6 +112,7 @@ func NewTLS(cfg TLSConfig, logger *slog.Logger, clk clock.Clock) (*TLS, error) {
 	}
 	t.readValidity()
 	t.logExpired()
+	t.initialRefusals = t.findRefusals()
 	if t.cert == nil {
 		return t, nil
 	}

@@ -17,6 +17,7 @@
 //	etcd.go           conversion to and from the buckets of etcd's snapshot files
 //	token.go          the Tokens interface, and the choice of an implementation by --auth-token
 //	simple_tokens.go  --auth-token=simple: format, signing and verification
+//	jwt_reload.go     replacing those keys when their files change
 //	jwt.go            --auth-token=jwt: keys, signing and verification
 //	token_cache.go    the cache of verified tokens, for both kinds
 //	errors.go         the errors

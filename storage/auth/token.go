@@ -58,18 +58,27 @@ type TokensFactory func(member uint64, cluster Members) Tokens
 
 // NewTokensFactory returns the TokensFactory for a configuration.
 func NewTokensFactory(c TokenConfig) (TokensFactory, error) {
+	factory, _, err := NewReloadingTokensFactory(c)
+	return factory, err
+}
+
+// NewReloadingTokensFactory is like [NewTokensFactory]. If the tokens have key files, it also returns a function that reads
+// them again, and reports whether they have changed. After an error the old keys stay in use. That function must not be
+// called concurrently with itself.
+func NewReloadingTokensFactory(c TokenConfig) (_ TokensFactory, reload func() (bool, error), _ error) {
 	kind, options, err := ParseTokenSpec(c.Spec)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	switch kind {
 	case "simple":
-		return func(member uint64, cluster Members) Tokens { return newSimpleTokens(member, c.SimpleTTL, cluster) }, nil
+		return func(member uint64, cluster Members) Tokens { return newSimpleTokens(member, c.SimpleTTL, cluster) }, nil, nil
 	case "jwt":
-		t, err := newJWTs(&c, options)
-		return func(uint64, Members) Tokens { return t }, err
+		t := &reloadingJWTs{cfg: c, options: options}
+		_, err := t.reload()
+		return func(uint64, Members) Tokens { return t }, t.reload, err
 	}
-	return func(uint64, Members) Tokens { return noTokens{} }, nil
+	return func(uint64, Members) Tokens { return noTokens{} }, nil, nil
 }
 
 // ParseTokenSpec splits a TokenConfig.Spec into its kind and options. As in etcd, unknown options

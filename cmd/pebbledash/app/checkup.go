@@ -3,6 +3,7 @@ package app
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
@@ -22,8 +23,10 @@ func (s *memberServer) startCheckup(version string) {
 			return left, total, err
 		},
 		QuotaBytes: cmp.Or(env.Config.QuotaBytes, gateway.DefaultQuotaBytes), GroupQuotaBytes: env.Config.GroupQuotaBytes,
-		MoreFindings: func() []checkup.Finding { return append(s.planeFindings(), s.clientCertFindings()...) },
-		Version:      version, Gatherer: env.Registry, Logger: env.Logger, Clock: env.Clock,
+		MoreFindings: func() []checkup.Finding {
+			return slices.Concat(s.planeFindings(), s.clientCertFindings(), s.peerFindings())
+		},
+		Version: version, Gatherer: env.Registry, Logger: env.Logger, Clock: env.Clock,
 	})
 	s.checkup.Store(m)
 	s.background.Go(func() { m.Run(s.lifetime) })

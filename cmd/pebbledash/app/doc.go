@@ -13,6 +13,7 @@
 //	systemd.go                 notifications to the service manager
 //	listen.go                  the server's sockets
 //	tls.go                     the server's certificates
+//	security.go                new keys for tokens; findings about the peer port
 //	member_server.go           the wiring of member, watch cache, gateway, operators' API and auto-compaction
 //	corruption.go              the comparison with the other members' data at startup
 //	repair.go                  a repair, and the restart of the process

@@ -56,6 +56,8 @@ type memberServer struct {
 	search        *search.Searcher
 	// checkup is nil until the member is open.
 	checkup atomic.Pointer[checkup.Monitor]
+	// hasWarnedOfPeerPort is set once warnOfPeerPort has logged its warning.
+	hasWarnedOfPeerPort atomic.Bool
 	// ready is closed once the member serves clients.
 	ready chan struct{}
 	// failed receives the member's fatal error.
@@ -101,7 +103,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	if err != nil {
 		return nil, err
 	}
-	tokens, err := auth.NewTokensFactory(auth.TokenConfig{
+	tokens, reloadKeys, err := auth.NewReloadingTokensFactory(auth.TokenConfig{
 		Spec: c.AuthToken, SimpleTTL: c.AuthTokenTTL, ReadFile: os.ReadFile, Clock: env.Clock,
 	})
 	if err != nil {
@@ -137,6 +139,11 @@ func open(ctx context.Context, env *Env) (server, error) {
 	// notifications.
 	s.gateway.ReloadRecords()
 	s.reloadQuotas()
+	s.warnOfPeerPort()
+	if reloadKeys != nil {
+		// Stop does not wait for this goroutine, because a read may be stuck on a hanging disk.
+		go reloadTokenKeys(s.lifetime, reloadKeys, env.Clock, env.Logger)
+	}
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		s.startAutoCompaction()
 	}
@@ -310,6 +317,9 @@ func (s *memberServer) recordsChanged(table string) {
 		g.RecordsChanged(table)
 		if table == controlplanes.Table {
 			s.reloadQuotas()
+		}
+		if table == auth.Table && !s.hasWarnedOfPeerPort.Load() {
+			s.warnOfPeerPort()
 		}
 	}
 }

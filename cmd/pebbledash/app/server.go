@@ -50,6 +50,8 @@ type Env struct {
 	ClientCerts func() []serving.ClientCert
 	// PeerDialTLS returns the configuration for one TLS connection to another member.
 	PeerDialTLS func() *tls.Config
+	// certs is the source of these functions. It is nil if the caller has made the Env.
+	certs *certificates
 
 	// starting describes the member until it serves. It may be nil.
 	starting atomic.Pointer[func() startStatus]
@@ -135,6 +137,7 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 		return err
 	}
 	env := &Env{Config: cfg, Logger: logger, Clock: r.clock, Registry: telemetry.NewRegistry()}
+	env.certs = certs
 	certs.register(env.Registry)
 	log.Register(env.Registry)
 	defer func() { err = errors.Join(err, env.closeListeners()) }()

@@ -24,6 +24,8 @@ type certificates struct{ clients, members *serving.TLS }
 func newCertificates(c *options.CompletedConfig, logger *slog.Logger, clk clock.Clock) (*certificates, error) {
 	clients := c.TLS
 	members := c.PeerTLS
+	members.IsBetweenPeers = true
+	members.OwnHosts = hostsOf(c.AdvertisePeerURLs)
 	if c.AutoTLS && clients.CertFile == "" {
 		urls := slices.Concat(c.ListenClientURLs, c.ListenMetricsURLs, c.ListenOperatorsURLs, c.AdvertiseClientURLs,
 			c.GroupListenClientURLs.URLs())
@@ -48,15 +50,20 @@ func newCertificates(c *options.CompletedConfig, logger *slog.Logger, clk clock.
 	return &cs, nil
 }
 
-// selfSign makes config use the member's self-signed certificate. If there is none, selfSign creates one for the hosts
-// in urls.
-func selfSign(config *serving.TLSConfig, side string, urls []url.URL, c *options.CompletedConfig, logger *slog.Logger, clk clock.Clock) error {
-	var hosts []string
+// hostsOf returns the hosts of the TCP URLs, without duplicates.
+func hostsOf(urls []url.URL) (hosts []string) {
 	for _, u := range urls {
 		if _, address := options.Address(u); u.Hostname() != "" && address == u.Host && !slices.Contains(hosts, u.Hostname()) {
 			hosts = append(hosts, u.Hostname())
 		}
 	}
+	return hosts
+}
+
+// selfSign makes config use the member's self-signed certificate. If there is none, selfSign creates one for the hosts
+// in urls.
+func selfSign(config *serving.TLSConfig, side string, urls []url.URL, c *options.CompletedConfig, logger *slog.Logger, clk clock.Clock) error {
+	hosts := hostsOf(urls)
 	folder, err := filepath.Abs(filepath.Join(c.DataDir, member.FixturesName, side))
 	if err != nil {
 		return err
