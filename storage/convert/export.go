@@ -64,7 +64,7 @@ func (f Folder) export(ctx context.Context, clusterID, memberID uint64, save fun
 	if err := errors.Join(err, contentErr, quotasErr, file.Close()); err != nil {
 		return e, err
 	}
-	res := RevertResult{DatabaseBytes: file.Size(), QuotaBytes: f.QuotaBytes, PlaneQuotas: quotas.Rows}
+	res := RevertResult{DatabaseBytes: file.Size(), QuotaBytes: f.QuotaBytes, FlagChanges: f.FlagChanges, PlaneQuotas: quotas.Rows}
 	if err := writeJSON(f.path(revertingName, resultName), res); err != nil {
 		return e, err
 	}

@@ -58,6 +58,8 @@ type Folder struct {
 	// QuotaBytes is the member's --quota-backend-bytes, which etcd is likely to get too. It is 0 if it is unknown, and
 	// negative if there is no quota.
 	QuotaBytes int64
+	// FlagChanges says what must change in the member's flags for etcd. It is empty if nothing must, or if that is unknown.
+	FlagChanges string
 
 	// onStep, if set, is called after each durable step. Tests use it to kill the member.
 	onStep func()

@@ -253,7 +253,7 @@ func (f Folder) awaitEtcd(ctx context.Context, cfg Config, id uint64, members []
 				" run Pebbledash until it logs \"the data directory belongs to etcd again\", and then start etcd"
 		}
 		if reason := cmp.Or(o.Unfinished, o.Waiting, "all members are ready for etcd: start etcd in their place"); waits.isDue(reason) {
-			cfg.Member.Logger.Warn("the data directory belongs to etcd again", "status", reason)
+			cfg.Member.Logger.Warn("the data directory belongs to etcd again", "status", reason, "flag_changes", cmp.Or(f.FlagChanges, "none"))
 			_ = f.report(o) // The next reminder tries again.
 		}
 		if err := pause(ctx, cfg.Member.Clock); err != nil {

@@ -25,6 +25,8 @@ type RevertResult struct {
 	DatabaseBytes int64 `json:"database_bytes"`
 	// QuotaBytes is [Folder.QuotaBytes].
 	QuotaBytes int64 `json:"quota_bytes"`
+	// FlagChanges is [Folder.FlagChanges].
+	FlagChanges string `json:"flag_changes,omitempty"`
 	// PlaneQuotas holds the rows of [snapshot.QuotasTable], which etcd ignores.
 	PlaneQuotas map[string]string `json:"plane_quotas,omitempty"`
 	// Unchecked lists what a dry run could not check.
@@ -50,6 +52,7 @@ func (f Folder) checkCluster(ctx context.Context, m *member.Member, cfg *member.
 		return res, err
 	}
 	res.QuotaBytes = f.QuotaBytes
+	res.FlagChanges = f.FlagChanges
 	res.PlaneQuotas = snapshot.QuotasOf(0, quotas).Rows
 
 	answers := make([]error, len(members))

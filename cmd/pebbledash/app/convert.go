@@ -16,7 +16,9 @@ import (
 )
 
 func folderOf(c *options.CompletedConfig) convert.Folder {
-	return convert.Folder{DataDir: c.DataDir, WALDir: c.WALDir, QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes)}
+	return convert.Folder{
+		DataDir: c.DataDir, WALDir: c.WALDir, QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), FlagChanges: c.ChangesForEtcd(),
+	}
 }
 
 // runConversion converts the data directory from or to etcd's, and answers probes meanwhile. It returns cli.ErrRestart on

@@ -3,9 +3,12 @@ package cli
 import (
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/cli/subcommand"
 	"github.com/pebbledash/pebbledash/pkg/bytesize"
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -18,8 +21,12 @@ func newRevert() *cobra.Command {
 leases and users. Run it once, on the machine of any member, while all members are running. A cluster's
 only member may also be stopped.
 
-All members stop serving clients. When the command has succeeded, start etcd in place of each member,
-with the same flags. If it fails, the members serve clients again, or it says what is left to do.`
+All members stop serving clients. When the command has succeeded, start etcd in place of each member.
+If it fails, the members serve clients again, or it says what is left to do.
+
+First change the members' flags, or etcd exits. Write sizes without units, and durations as etcd does.
+--dry-run names the changes for one running member. Remove these flags, which etcd does not have:
+` + inLines(options.OwnFlags())
 	cmd.Args = func(_ *cobra.Command, args []string) error {
 		if len(args) != 1 || args[0] == "" {
 			return subcommand.UsageError{Err: fmt.Errorf("pebbledash revert expects DATA_DIR, but got %q", args)}
@@ -49,16 +56,30 @@ with the same flags. If it fails, the members serve clients again, or it says wh
 		} else {
 			fmt.Fprintln(cmd.ErrOrStderr(), "warning: cannot check the quotas:", err)
 		}
-		_, err = fmt.Fprintln(cmd.OutOrStdout(), "the data belongs to etcd again: start etcd in place of every member")
+		_, err = fmt.Fprintln(cmd.OutOrStdout(), "the data belongs to etcd again: start etcd in place of every member, "+
+			"without the flags that \"pebbledash revert --help\" lists")
 		return err
 	}
 	return cmd
 }
 
-// warnOfRevertResult names the quotas that are lost or too small under etcd, and the gaps of a dry run.
+// inLines returns the words in indented lines, each after a line break.
+func inLines(words []string) (text string) {
+	const wordsPerLine = 3
+	for line := range slices.Chunk(words, wordsPerLine) {
+		text += "\n  " + strings.Join(line, " ")
+	}
+	return text
+}
+
+// warnOfRevertResult names the flags that etcd refuses, the quotas that are lost or too small under etcd, and the
+// gaps of a dry run.
 func warnOfRevertResult(out io.Writer, res convert.RevertResult) {
 	for _, text := range res.Unchecked {
 		fmt.Fprintln(out, "warning: NOT CHECKED:", text)
+	}
+	if res.FlagChanges != "" {
+		fmt.Fprintf(out, "warning: etcd would exit with this member's flags: %s; check the other members' too\n", res.FlagChanges)
 	}
 	// etcd's quota counts the pages of its file, which are more than the bytes that Pebbledash counts.
 	switch size := bytesize.Binary(res.DatabaseBytes); {
