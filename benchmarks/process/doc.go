@@ -7,6 +7,6 @@
 //	cluster.go  several servers that form one store, their leader, and their total usage
 //	options.go  TLS, and the limit on memory
 //	usage.go    one server's CPU time, memory and disk usage, and the machine's idle time
-//	peers.go    the TCP segments between the members
+//	peers.go    the TCP segments between the members: counting them, and losing them
 //	syscalls.go the members' system calls
 package process
