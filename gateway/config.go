@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"cmp"
+	"context"
 	"log/slog"
 	"math"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/openfiles"
 	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -95,6 +97,8 @@ type Config struct {
 	HoldsFormat bool
 	// Purger serves the Purge service. It may be nil.
 	Purger Purger
+	// PermitRepair serves the Repairs service. It may be nil.
+	PermitRepair func(ctx context.Context, name string, isDryRun bool) (member.RepairPermit, error)
 	// Authors, if set, returns the users who may have written the version v. The parameter prev is the version that the
 	// History service listed just before v. NB: prev may be nil, or belong to a different key.
 	Authors func(prev, v *historypb.Version) []*historypb.Author

@@ -19,6 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/internal/service/searchsvc"
 	"github.com/pebbledash/pebbledash/gateway/internal/service/watchsvc"
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
+	"github.com/pebbledash/pebbledash/gateway/memberpb"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 )
@@ -49,6 +50,7 @@ func (s *Server) registerServices() {
 		pb.RegisterWatchServer(g, watch)
 		pb.RegisterLeaseServer(g, lease)
 		pb.RegisterClusterServer(g, &clustersvc.Server{Base: &s.Base, Store: s.store})
+		memberpb.RegisterRepairsServer(g, &clustersvc.RepairsServer{Base: &s.Base, PermitRepair: s.cfg.PermitRepair})
 		pb.RegisterMaintenanceServer(g, maintenance)
 		pb.RegisterAuthServer(g, s.newAuthService())
 		lockpb.RegisterLockServer(g, &locksvc.LockServer{Clients: clients})

@@ -18,6 +18,17 @@ func (m *Member) RepairOf(id uint64) RepairStatus { return m.gate.RepairOf(id) }
 // CheckQuorumLost asks the other members, and returns an error unless the cluster cannot elect a leader.
 func (m *Member) CheckQuorumLost(ctx context.Context) error { return m.gate.CheckQuorumLost(ctx) }
 
+// A RepairPermit describes the repair that an operator allows.
+type RepairPermit = membership.Permit
+
+// ErrCannotPermit is wrapped by each error of [Member.PermitRepair] that a retry does not cure.
+var ErrCannotPermit = membership.ErrCannotPermit
+
+// PermitRepair allows one repair of the member with the given name or ID, at the place where it has last refused to start.
+func (m *Member) PermitRepair(ctx context.Context, name string, isDryRun bool) (RepairPermit, error) {
+	return m.permits.Permit(ctx, name, isDryRun)
+}
+
 // guarded implements guard.Member.
 type guarded struct{ m *Member }
 

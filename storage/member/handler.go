@@ -86,6 +86,8 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 		return m.gate.ServeSummons(payload)
 	case method == peerapi.MethodReplace && from == 0:
 		return h.serveReplace(ctx, payload)
+	case method == peerapi.MethodReportPlace:
+		return m.permits.ServeReport(payload)
 	case from == 0:
 		return nil, peerapi.ToRemote(errors.New("member: the caller is not a cluster member"))
 	}
@@ -98,6 +100,8 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 		if err = m.patrol.CheckSound(); err == nil {
 			_, err = m.ReadIndex(ctx)
 		}
+	case method == peerapi.MethodPlaceReports:
+		reply = m.permits.ServeReports()
 	case method == peerapi.MethodHash:
 		reply, err = m.comparer.ServeHash(ctx, payload)
 	case method == peerapi.MethodAppliedIndexes:
@@ -211,6 +215,7 @@ func (h handler) Admit(from uint64) error {
 func (h handler) Connected(id uint64) {
 	h.m.network.NoteConnected(id)
 	h.m.gate.OnConnected()
+	h.m.permits.Forget(id)
 	h.m.env.Run(func(ctx context.Context) { h.m.network.RetryWhileConnected(ctx, id, h.m.gate.Confirm) })
 	h.m.env.Run(func(ctx context.Context) { h.m.network.RetryWhileConnected(ctx, id, h.m.clocks.FetchOffset) })
 	h.m.env.Run(func(ctx context.Context) { h.m.network.RetryWhileConnected(ctx, id, h.m.tokenKeys.Fetch) })

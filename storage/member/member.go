@@ -88,6 +88,7 @@ type Member struct {
 	gate     *guard.Gate
 	patrol   *guard.Patrol
 	recovery *guard.Recovery
+	permits  *membership.Permits
 
 	// completed holds, for each replica, the ID of the last multi-group change that it applied before the current epoch.
 	completed []atomic.Uint64

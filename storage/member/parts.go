@@ -209,13 +209,15 @@ func (m *Member) buildGuards(facts *datadir.Facts, mark raftlog.Mark) {
 		AutoRepair: m.cfg.AutoRepair, FoundingDelay: m.cfg.FoundingDelay, FileCheckInterval: m.cfg.FileCheckInterval,
 	}
 	m.gate = guard.NewGate(m.env, cfg, facts, mark, m.cfg.ForceNewCluster)
+	m.permits = membership.NewPermits(m.reconfig)
 	m.recovery = guard.NewRecovery(m.gate)
 	m.patrol = guard.NewPatrol(m.env, cfg, m.dir.HistoryDir(), m.history.AuditDir())
 }
 
-func (m *Member) newPublisher(home identity.Home) *publisher {
+func (m *Member) newPublisher(home identity.Home, mark raftlog.Mark) *publisher {
 	claim := m.cfg.claim()
 	home.Token = claim.Token
+	home.Arrival = mark
 	return &publisher{
 		env: m.env, replicas: m.replicas, seq: m.seq, roster: m.roster, gate: m.gate, readiness: m.readiness,
 		reads: m.reads, reconfig: m.reconfig, formats: m.formats, raiser: m.raiser, recovery: m.recovery,

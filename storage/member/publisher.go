@@ -73,11 +73,21 @@ func (p *publisher) keepHome(ctx context.Context) {
 		changed := p.seq.Changed()
 		self, found := identity.Find(p.roster.List(), p.env.ID.MemberID)
 		term := p.replicas.Core.Status().Term
-		if found && self.Home != p.home && term != tried && p.tryPublish(ctx) == nil {
+		if found && self.Home != p.homeAfter(self.Home) && term != tried && p.tryPublish(ctx) == nil {
 			tried = term
 		}
 		_ = p.env.Await(ctx, changed, homeInterval)
 	}
+}
+
+// homeAfter returns the home to publish, given the one that the cluster knows. The arrival stays while the member has the same
+// log in the same places.
+func (p *publisher) homeAfter(known identity.Home) identity.Home {
+	home := p.home
+	if known.Place == home.Place && known.Log == home.Log && known.Arrival.Born == home.Arrival.Born {
+		home.Arrival = known.Arrival
+	}
+	return home
 }
 
 // homeInterval is the longest time between two rounds of keepHome.
@@ -105,7 +115,7 @@ func (p *publisher) tryPublish(ctx context.Context) error {
 		return err
 	}
 	self, found := identity.Find(members, p.env.ID.MemberID)
-	home := p.home
+	home := p.homeAfter(self.Home)
 	if own := p.peerURLs; !self.IsAt(own) && len(identity.At(members, own)) > 0 {
 		home = self.Home // The volume is mounted at another member, whose path says nothing about this one.
 	}
@@ -116,7 +126,6 @@ func (p *publisher) tryPublish(ctx context.Context) error {
 	if err := p.gate.AwaitUsedLog(ctx); err != nil {
 		return err
 	}
-	p.gate.NoteFormerHome(self.Home)
 	self = Info{ID: p.env.ID.MemberID, Name: p.name, ClientURLs: p.clientURLs, Home: home}
 	_, err = p.reconfig.Request(ctx, membership.Change{Kind: group.UpdateMember, Info: self, Publish: true})
 	return err

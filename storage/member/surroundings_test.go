@@ -64,6 +64,87 @@ func testLostLogAtNewPathIsRefused(t *testing.T) {
 	m.requireRefusal("check --wal-dir")
 }
 
+func TestRepairAtNewPlaceNeedsPermit(t *testing.T) { simulate(t, testRepairAtNewPlaceNeedsPermit) }
+
+func testRepairAtNewPlaceNeedsPermit(t *testing.T) {
+	c := newMachines(t, 3, nil)
+	m := c.all[0]
+	via := c.all[1]
+	c.write(m, 8)
+	c.awaitSeen()
+	permit := func(name string, isDryRun bool) (member.RepairPermit, error) {
+		return via.awaitReady().PermitRepair(t.Context(), name, isDryRun)
+	}
+	requireNoPermit := func(name, reason string) {
+		t.Helper()
+		_, err := permit(name, false)
+		require.ErrorIs(t, err, member.ErrCannotPermit)
+		require.ErrorContains(t, err, reason)
+	}
+	requireNoPermit("m0", "is running")
+	requireNoPermit("m7", "0 members have the name")
+	id := m.awaitReady().Status().MemberID
+	m.stop()
+	c.write(via, 1)
+	requireNoPermit("m0", "no running member knows")
+
+	m.cfg.DataDir = "new"
+	m.requireRefusal("pebbledash members repair m0")
+	// Only the third member remembers the refusal now.
+	via.stop()
+	c.start(via)
+	shown, err := permit("m0", true)
+	require.NoError(t, err)
+	require.Contains(t, shown.OldPlace[0], `/data"`)
+	require.Contains(t, shown.NewPlace[0], `/new"`)
+	m.requireRefusal("pebbledash members repair m0")
+
+	_, err = permit(member.FormatID(id), false)
+	require.NoError(t, err)
+	m.cfg.DataDir = "typo"
+	m.requireRefusal("pebbledash members repair m0")
+	m.cfg.DataDir = "new"
+	c.start(m)
+	c.requireWhole()
+	require.NotEqual(t, id, m.awaitReady().Status().MemberID)
+	for _, info := range via.awaitReady().Members() {
+		require.False(t, info.Home.IsPermitted, "a permit outlasts its repair")
+	}
+}
+
+// A member is moved, and its old folder stays. A missing volume would uncover such a folder.
+func TestLeftoverOfMoveIsNotRepaired(t *testing.T) { simulate(t, testLeftoverOfMoveIsNotRepaired) }
+
+func testLeftoverOfMoveIsNotRepaired(t *testing.T) {
+	c := newMachines(t, 3, nil)
+	m := c.all[0]
+	c.awaitSeen()
+	m.stop()
+	leftover := m.copyDisk()
+	m.moveTo("volume")
+	c.start(m)
+	c.write(m, 8)
+	c.awaitSeen()
+	backup := m.copyDisk()
+	c.write(m, 8)
+	c.awaitSeen()
+	m.stop()
+	c.write(c.all[1], 1)
+
+	m.disk.Store(leftover)
+	m.cfg.DataDir = "data"
+	m.start()
+	require.ErrorContains(t, m.awaitExit(), "pebbledash members repair m0")
+
+	// A copy from the known place is repaired anywhere.
+	m.disk.Store(backup)
+	m.cfg.DataDir = "volume"
+	m.moveTo("restored")
+	m.start()
+	m.await("no repair", func() bool { return len(readTree(m.disk.Load(), "restored/member/stray")) > 0 || m.hasExited() })
+	c.requireWhole()
+}
+
 func TestForcedCopyCallsNobody(t *testing.T) { simulate(t, testForcedCopyCallsNobody) }
 
 func testForcedCopyCallsNobody(t *testing.T) {

@@ -290,6 +290,7 @@ func (s *memberServer) gatewayConfig(ver string, limits *admission.Limiter, toke
 		PlaneQuotas:           s.meter,
 		HoldsFormat:           c.HoldFormat,
 		Purger:                s.member,
+		PermitRepair:          s.member.PermitRepair,
 		Search:                s.search.Find,
 		Authors:               s.audit.authors,
 		Admission:             limits,

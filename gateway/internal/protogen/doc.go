@@ -1,6 +1,6 @@
 // Command protogen generates the Go code of these gRPC services:
 //   - the services that etcd keeps outside its API module: gateway/lockpb and gateway/electionpb
-//   - Pebbledash's own services: gateway/migrationpb, gateway/backuppb, gateway/historypb and gateway/searchpb
+//   - Pebbledash's own services: gateway/migrationpb, gateway/backuppb, gateway/historypb, gateway/memberpb and gateway/searchpb
 //
 // Run it with:
 //

@@ -108,7 +108,7 @@ func (b *bootstrap) run(ctx context.Context) (step startup.Step, err error) {
 func (b *bootstrap) take(ctx context.Context, step startup.Step) (err error) {
 	switch step.Action {
 	case startup.Refuse:
-		return step.Reason
+		return b.refuse(ctx, step)
 	case startup.Restart:
 		return ErrRestart
 	case startup.Wait:

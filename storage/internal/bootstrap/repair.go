@@ -8,6 +8,8 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
@@ -86,6 +88,32 @@ func (b *bootstrap) wait(ctx context.Context, step startup.Step) {
 	b.s.HasWaitedLong = b.s.Now.Sub(b.firstWait) >= startup.MountTimeouts*b.cfg.ElectionTimeout
 	b.s.Peers = nil
 	b.sleep(ctx, b.cfg.ElectionTimeout/2)
+}
+
+// refuse returns the reason of a refusal. It first tells the running members a place at which an operator may permit the repair.
+func (b *bootstrap) refuse(ctx context.Context, step startup.Step) error {
+	if step.Report == nil || !b.s.AutoRepair {
+		return step.Reason
+	}
+	// The last Ask may have ended at the first answer.
+	running, _ := b.s.Peers.Best(b.s.URLs)
+	var isNoted atomic.Bool
+	var calls sync.WaitGroup
+	for _, url := range running.URLsExcept(step.Report.ID) {
+		calls.Go(func() {
+			ctx, cancel := b.cfg.Client.Dial.WithTimeout(ctx, b.cfg.RequestTimeout, url)
+			defer cancel()
+			if b.cfg.Client.Call(ctx, []string{url}, peerapi.MethodReportPlace, peerapi.Encode(step.Report), new(any)) == nil {
+				isNoted.Store(true)
+			}
+		})
+	}
+	calls.Wait()
+	if !isNoted.Load() {
+		return fmt.Errorf("%w (but no other member has noted the new place; if they run an older release, replace this "+
+			"member instead: etcdctl member remove %s, etcdctl member add)", step.Reason, identity.FormatID(step.Report.ID))
+	}
+	return step.Reason
 }
 
 func randomID() uint64 { return 1 + rand.Uint64N(math.MaxInt64) }

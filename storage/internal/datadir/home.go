@@ -3,48 +3,74 @@ package datadir
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 
 	"github.com/prometheus/procfs"
 
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
 )
 
-// The types of the file systems that end with a container or a reboot, from statfs(2).
-const (
-	overlayMagic = 0x794c7630
-	tmpMagic     = 0x01021994
-)
+// emptyDirFolder is in the path of each of Kubernetes' volumes that end with their pod.
+const emptyDirFolder = "/kubernetes.io~empty-dir/"
 
-// surveyHome describes --data-dir and --wal-dir. REQUIRES: d.walDir is chosen.
+// surveyHome describes the places of member/ and of the raft log. REQUIRES: d.walDir is chosen.
 func (d *Dir) surveyHome(f *Facts) {
-	var data identity.Place
-	data, f.HidesMounts = d.placeOf(d.flagDir())
-	f.Home = identity.Home{Dir: data.Dir, Mount: data.Mount, Inside: data.Inside, IsVolatile: data.IsVolatile}
-	if d.walDir != "" {
-		f.Home.Log, f.Log.HidesMounts = d.placeOf(d.walDir)
+	base, hidesMounts := d.placeOf(d.flagDir())
+	if files, hides := d.placeOf(d.dir); d.Exists(d.dir) && !isPartOf(files, base) {
+		base = files
+		hidesMounts = hides
 	}
+	f.Home.Place = base
+	f.Home.Dir, _ = filepath.Abs(d.flagDir())
+	f.HidesMounts = hidesMounts
+	logDir := d.Path(LogFilesName)
+	if log, hides := d.placeOf(logDir); (d.walDir != "" || d.Exists(logDir)) && !isPartOf(log, base) {
+		f.Home.Log = log
+		f.Log.HidesMounts = hides
+	}
+}
+
+// isPartOf reports whether a place is a plain folder below another, without a mount or a link between them.
+func isPartOf(p, parent identity.Place) bool {
+	rel, isBelow := pathBelow(parent.Dir, p.Dir)
+	return isBelow && p.Mount == parent.Mount && (p.Inside == filepath.Join(parent.Inside, rel) || p.Inside == parent.Inside)
+}
+
+// pathBelow returns the path from dir to a file, and reports whether that file is dir or lies in it.
+func pathBelow(dir, path string) (string, bool) {
+	dir, _ = filepath.Abs(dir) // After an error, Rel fails too.
+	path, _ = filepath.Abs(path)
+	rel, err := filepath.Rel(dir, path)
+	return rel, err == nil && filepath.IsLocal(rel)
+}
+
+// PlaceOf describes a directory of the operating system.
+func PlaceOf(dir string) identity.Place {
+	d, err := New(Config{Dir: dir})
+	if err != nil {
+		return identity.Place{}
+	}
+	p, _ := d.placeOf(dir)
+	return p
 }
 
 // placeOf describes a directory, and leaves out what the system does not tell. See Facts.HidesMounts.
 func (d *Dir) placeOf(dir string) (p identity.Place, hidesMounts bool) {
 	p.Dir, _ = filepath.Abs(dir)
-	resolved, err := filepath.EvalSymlinks(p.Dir)
-	if err != nil {
-		return p, false
-	}
 	device := func(path string) any {
 		found, _ := d.inodeOf(path)
 		return found.device
 	}
-	own := device(resolved)
-	var stat syscall.Statfs_t
-	if own == nil || syscall.Statfs(resolved, &stat) != nil {
+	own := device(dir)
+	if own == nil && d.Exists(dir) && !d.isUnreadable(dir) { // A file system in memory has one volume.
+		return identity.Place{Dir: p.Dir, Mount: "/", Inside: p.Dir}, false
+	}
+	resolved, err := filepath.EvalSymlinks(p.Dir)
+	if own == nil || err != nil {
 		return p, false
 	}
-	p.IsVolatile = stat.Type == overlayMagic || stat.Type == tmpMagic
 	p.Mount = resolved
 	for p.Mount != filepath.Dir(p.Mount) && device(filepath.Dir(p.Mount)) == own {
 		p.Mount = filepath.Dir(p.Mount)
@@ -53,13 +79,25 @@ func (d *Dir) placeOf(dir string) (p identity.Place, hidesMounts bool) {
 	if mount == nil {
 		return p, false
 	}
-	if below, isBelow := strings.CutPrefix(resolved, unescapeMount(mount.MountPoint)); isBelow {
-		p.Inside = filepath.Join(unescapeMount(mount.Root), below)
+	point := unescapeMount(mount.MountPoint)
+	root := unescapeMount(mount.Root)
+	if below, isBelow := pathBelow(point, resolved); isBelow {
+		p.Inside = filepath.Join(root, below)
+	}
+	if point != "/" && root != "/" {
+		p.Folder = root
+	}
+	p.Type = mount.FSType
+	p.IsVolatile = slices.Contains([]string{"overlay", "fuse.fuse-overlayfs", "tmpfs", "ramfs"}, p.Type) || strings.Contains(root, emptyDirFolder)
+	if p.IsVolatile {
+		p.Created = creationTime(point)
 	}
 	_, isShared := mount.OptionalFields["shared"]
 	_, isSlave := mount.OptionalFields["master"]
-	return p, mount.Root != "/" && !isShared && !isSlave
+	return p, root != "/" && !isShared && !isSlave
 }
+
+func (d *Dir) isUnreadable(path string) bool { return fileOf(d.fs.Stat(path)).Err != nil }
 
 // mountOf returns the mount through which a directory is reached, or nil. Its path alone cannot tell, because a mount
 // may cover others.

@@ -36,7 +36,7 @@ func fileOf[T any](value T, err error) File[T] {
 type Facts struct {
 	// Path is the directory of the member's files.
 	Path string
-	// Home describes --data-dir and --wal-dir. It has no token.
+	// Home has only its places.
 	Home identity.Home
 	// HidesMounts is set if --data-dir is in a folder that is bound into a container. This process then cannot see a volume
 	// that the host mounts there later.

@@ -59,6 +59,9 @@ type Stamp struct {
 // isWorthKeeping reports whether the files must stay until a person deletes them. Intact files may be a backup.
 func (v Verdict) isWorthKeeping() bool { return v.HasStrayWrites || v.Harm == RolledBack }
 
+// IsRepairable reports whether a copy of the other members' data would help.
+func (v Verdict) IsRepairable() bool { return v.Harm != Diverged && v.Harm != Salvaging }
+
 // IsEmpty reports whether the directory is known to hold no writes at all.
 func (v Verdict) IsEmpty() bool { return v.Harm == Emptied && !v.HasStrayWrites }
 

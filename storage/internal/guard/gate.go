@@ -40,11 +40,8 @@ type Gate struct {
 	began time.Time
 	// isSoleFounder is set if this member has begun an empty store by itself, in this process.
 	isSoleFounder bool
-	// home and hidesMounts are as in datadir.Facts.
-	home        identity.Home
+	// hidesMounts is as in datadir.Facts.
 	hidesMounts bool
-	// hasMoved is set if the cluster has known this member with a volume that home lacks.
-	hasMoved atomic.Bool
 	// opened describes the log at the start of this process.
 	opened statement
 	// floor is Record.Floor: the member votes for no log that is behind it.
@@ -80,7 +77,7 @@ type Gate struct {
 // REQUIRES: no peer is connected.
 func NewGate(env *node.Env, cfg Config, facts *datadir.Facts, mark raftlog.Mark, isForced bool) *Gate {
 	g := &Gate{
-		env: env, cfg: cfg, began: env.Clock.Now(), home: facts.Home, hidesMounts: facts.HidesMounts,
+		env: env, cfg: cfg, began: env.Clock.Now(), hidesMounts: facts.HidesMounts,
 		seen:     map[uint64]raftlog.Mark{},
 		vouchers: map[uint64]group.Ends{},
 		hadData:  map[uint64]time.Time{},
@@ -160,17 +157,7 @@ func (g *Gate) Standing() *peerapi.Standing {
 		s.Ends = g.ends()
 	}
 	s.IsRolledBack = g.floor != nil && (!g.cfg.Member.IsReady() || g.env.Clock.Since(g.began) < resumeTimeouts*g.env.ElectionTimeout())
-	self, _ := identity.Find(g.cfg.Member.Cluster().Members, g.env.ID.MemberID)
-	g.NoteFormerHome(self.Home)
-	s.HasMoved = g.hasMoved.Load() && (!g.cfg.Member.IsReady() || g.env.Clock.Since(g.began) < startup.YieldAge)
 	return s
-}
-
-// NoteFormerHome must be called with the home that the cluster knows, before the member publishes its present one.
-func (g *Gate) NoteFormerHome(before identity.Home) {
-	if g.home.LacksVolume(before) {
-		g.hasMoved.Store(true)
-	}
 }
 
 // CheckQuorumLost returns an error unless the other members' answers show that the cluster cannot elect a leader.

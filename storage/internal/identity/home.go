@@ -1,62 +1,109 @@
 package identity
 
-import "strings"
+import (
+	"cmp"
+	"fmt"
+	"path"
+	"strings"
 
-// Home says where a member has last served. With it the cluster tells a lost disk from a mistake in a rollout.
+	"github.com/pebbledash/pebbledash/storage/raftlog"
+)
+
+// Home says where a member belongs: where it has last served, or where an operator has permitted its repair. With it the
+// cluster tells a lost disk from a mistake in a rollout. A leader of an older release drops the fields that it does not know.
 type Home struct {
-	// Dir, Mount, Inside and IsVolatile are the [Place] of --data-dir.
-	Dir        string `json:"dir,omitempty"`
-	Mount      string `json:"mount,omitempty"`
-	Inside     string `json:"inside,omitempty"`
-	IsVolatile bool   `json:"volatile,omitempty"`
-	// Log is the place of --wal-dir. It is zero if the log is in Dir, or if an older release has recorded the home.
+	// Place is that of the member's files. Its Dir is --data-dir.
+	Place
+	// Log is the place of the raft log. It is zero if the log is on the same volume, below --data-dir.
 	Log Place `json:"log,omitzero"`
 	// Token is Claim.Token.
 	Token string `json:"token,omitempty"`
+	// Arrival is the position of the raft log with which the member has first started here.
+	Arrival raftlog.Mark `json:"arrival,omitzero"`
+	// IsPermitted allows one repair here, even if the places are volatile or unreadable.
+	IsPermitted bool `json:"permitted,omitempty"`
 }
 
-// Data returns the place of --data-dir.
-func (h Home) Data() Place {
-	return Place{Dir: h.Dir, Mount: h.Mount, Inside: h.Inside, IsVolatile: h.IsVolatile}
+// LogPlace returns the place that holds the raft log.
+func (h Home) LogPlace() Place { return cmp.Or(h.Log, h.Place) }
+
+// Admits reports whether the member is known to belong at another home's place for the data, and at that for the log.
+func (h Home) Admits(now Home) (data, log bool) {
+	if h.Dir == "" {
+		h.Place = now.Place // The leader is too old to record a home, or to permit a repair.
+	}
+	return h.admits(h.Place, now.Place), h.admits(h.LogPlace(), now.LogPlace())
 }
 
-// LacksVolume reports whether a volume of an earlier home is missing.
-func (h Home) LacksVolume(before Home) bool {
-	return (before.Dir != "" && h.Data().LacksVolume(before.Data())) || (before.Log.Dir != "" && h.Log.LacksVolume(before.Log))
+// admits lists the places that are right. Any other costs one command, and never data.
+func (h Home) admits(known, now Place) bool {
+	switch {
+	case now.Dir != known.Dir, now.Mount != known.Mount:
+		return false
+	case h.IsPermitted && now.Inside == known.Inside:
+		return true
+	case now.Inside == "":
+		return false
+	case now.IsVolatile:
+		return now.Inside == known.Inside && now.Created != 0 && now.Created == known.Created
+	}
+	// Releases up to v0.2.0 record no Inside.
+	return now.Inside == known.Inside || known.Inside == "" || now.isNextFolder(known)
+}
+
+// HasWritten reports whether a raft log with the given position was written at this home. An earlier one may be a leftover
+// of a move, which a missing volume has uncovered.
+func (h Home) HasWritten(mark raftlog.Mark) bool {
+	return h.Arrival.Born != 0 && h.Arrival.Born == mark.Born && h.Arrival.Before(mark)
+}
+
+// Describe returns one line for each place.
+func (h Home) Describe() []string {
+	lines := []string{"data in " + h.Place.Describe()}
+	if h.Log.Dir != "" {
+		lines = append(lines, "raft log in "+h.Log.Describe())
+	}
+	return lines
 }
 
 // A Place describes a directory and its volume. A field is empty if it is unknown.
 type Place struct {
 	// Dir is the absolute path that the flag names.
 	Dir string `json:"dir,omitempty"`
-	// Mount is the mount point of the file system that holds Dir.
+	// Mount is the mount point of the file system that holds the files.
 	Mount string `json:"mount,omitempty"`
-	// Inside is the path of Dir from the root of that file system. A container's bind mount does not change it.
+	// Inside is the path from the root of that file system. A container's bind mount does not change it.
 	Inside string `json:"inside,omitempty"`
-	// IsVolatile is set if that file system ends with its container, or with a reboot.
+	// Folder is the start of Inside that is mounted as a volume. It is empty for a whole file system, and for the root
+	// of a host or a container.
+	Folder string `json:"folder,omitempty"`
+	// Type is the type of the file system.
+	Type string `json:"type,omitempty"`
+	// IsVolatile is set if the volume ends with its container, its pod, or a reboot.
 	IsVolatile bool `json:"volatile,omitempty"`
+	// Created is the time at which a volatile volume was made, in Unix nanoseconds. It tells that volume from the next.
+	Created int64 `json:"created,omitempty"`
 }
 
-// emptyDirFolder is in the path of each of Kubernetes' volumes that end with their pod.
-const emptyDirFolder = "/kubernetes.io~empty-dir/"
+// isNextFolder reports whether the two volumes are folders with the same parent, as a provisioner hands them out. They may
+// be on different machines.
+func (p Place) isNextFolder(known Place) bool {
+	folder, hasSameRest := strings.CutSuffix(known.Inside, strings.TrimPrefix(p.Inside, p.Folder))
+	isSibling := p.Folder != "" && folder != "/" && path.Dir(folder) == path.Dir(p.Folder)
+	return hasSameRest && isSibling && cmp.Or(known.Type, p.Type) == p.Type
+}
 
-// LacksVolume reports whether the volume of an earlier place is missing. A new volume of the same kind is not: it has
-// the same mount point, and is either a whole file system again, or one more folder from a provisioner.
-func (p Place) LacksVolume(before Place) bool {
+// Describe returns a text for people.
+func (p Place) Describe() string {
 	switch {
-	case p.IsVolatile && !before.IsVolatile:
-		return true
-	case p.Mount != "" && p.Mount != before.Mount && strings.HasPrefix(before.Mount, strings.TrimSuffix(p.Mount, "/")+"/"):
-		return true
-	case p.Inside == "" || before.Inside == "" || p.Inside == before.Inside:
-		return false
-	case strings.Contains(p.Inside, emptyDirFolder) && !strings.Contains(before.Inside, emptyDirFolder):
-		return true
-	case p.Dir != before.Dir:
-		return false
+	case p.Dir == "":
+		return "an unknown place"
+	case p.Inside == "":
+		return fmt.Sprintf("%q (on an unknown volume)", p.Dir)
 	}
-	// A missing volume uncovers the folder of its mount point. So the path gains the mount point in front, or is no
-	// longer different from the flag's.
-	hasGrown := strings.HasSuffix(p.Inside, strings.TrimSuffix(before.Inside, "/"))
-	return hasGrown || (strings.HasSuffix(p.Inside, p.Dir) && !strings.HasSuffix(before.Inside, p.Dir))
+	kind := cmp.Or(p.Type, "file system")
+	if p.IsVolatile {
+		kind = "temporary " + kind
+	}
+	return fmt.Sprintf("%q (%q of the %s mounted at %q)", p.Dir, p.Inside, kind, p.Mount)
 }

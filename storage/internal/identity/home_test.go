@@ -1,44 +1,77 @@
 package identity
 
 import (
+	"encoding/json"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
 
-func TestLacksVolume(t *testing.T) {
+func TestAdmits(t *testing.T) {
 	const dir = "/var/lib/etcd"
-	at := func(mount, inside string) Place {
-		return Place{Dir: dir, Mount: mount, Inside: inside}
+	disk := Place{Dir: dir, Mount: dir, Inside: "/", Type: "ext4"}
+	rootDisk := Place{Dir: dir, Mount: "/", Inside: dir, Type: "ext4"}
+	folder := func(path, rest string) Place {
+		return Place{Dir: dir + rest, Mount: dir, Inside: path + rest, Folder: path, Type: "ext4"}
 	}
-	inMemory := func(p Place) Place {
+	ofType := func(kind string, p Place) Place {
+		p.Type = kind
+		return p
+	}
+	temporary := func(created int64, p Place) Place {
 		p.IsVolatile = true
+		p.Created = created
 		return p
 	}
 	for name, row := range map[string]struct {
-		before, now Place
-		want        bool
+		known, now Place
+		want       bool
 	}{
-		"a new disk":                        {at(dir, "/"), at(dir, "/"), false},
-		"a first disk of its own":           {at("/", dir), at(dir, "/"), false},
-		"a provisioner's next folder":       {at(dir, "/volumes/pvc-1"), at(dir, "/volumes/pvc-2"), false},
-		"a disk for a provisioner's folder": {at(dir, "/volumes/pvc-1"), at(dir, "/"), false},
-		"memory, as before":                 {inMemory(at(dir, "/")), inMemory(at(dir, "/")), false},
-		"recorded by an older release":      {at(dir, ""), at(dir, "/host"), false},
-		"no /proc":                          {at(dir, "/"), at(dir, ""), false},
-		"another path":                      {Place{Dir: "/old", Mount: "/", Inside: "/old"}, at("/", dir), false},
-		"a pod's next emptyDir":             {at(dir, "/1"+emptyDirFolder+"data"), at(dir, "/2"+emptyDirFolder+"data"), false},
+		"a wiped folder":                    {rootDisk, rootDisk, true},
+		"a new disk":                        {disk, ofType("xfs", disk), true},
+		"a provisioner's next folder":       {folder("/volumes/pvc-1", ""), folder("/volumes/pvc-2", ""), true},
+		"the same, with a subfolder":        {folder("/pvc-1", "/data"), folder("/pvc-2", "/data"), true},
+		"the same, recorded by v0.3.0":      {Place{Dir: dir, Mount: dir, Inside: "/pvc-1"}, folder("/pvc-2", ""), true},
+		"recorded by v0.2.0":                {Place{Dir: dir, Mount: dir}, folder("/host", ""), true},
+		"recorded by no release":            {Place{}, disk, true},
+		"a wiped folder in the same memory": {temporary(1, disk), temporary(1, disk), true},
 
-		"a host's disk":                    {at(dir, ""), at("/", dir), true},
-		"a host's bind mount":              {at("/", "/srv/store"), at("/", dir), true},
-		"a container's disk":               {at(dir, "/"), at(dir, "/mnt/disk"), true},
-		"a folder of a container's disk":   {at(dir, "/store"), at(dir, "/mnt/disk/store"), true},
-		"a disk at another path":           {Place{Dir: "/old", Mount: "/old", Inside: "/"}, at("/", dir), true},
-		"a claim, for an emptyDir":         {at(dir, "/volumes/pvc-1"), at(dir, "/2"+emptyDirFolder+"data"), true},
-		"a subvolume":                      {at(dir, "/@store"), at(dir, "/@"+dir), true},
-		"the container's own file system":  {at(dir, "/volumes/pvc-1"), inMemory(at("/", dir)), true},
-		"another path, which is in memory": {Place{Dir: "/old"}, inMemory(at(dir, "/")), true},
+		"another path":                     {Place{Dir: "/old", Mount: "/", Inside: dir}, rootDisk, false},
+		"a first disk of its own":          {rootDisk, disk, false},
+		"a host without its disk":          {disk, rootDisk, false},
+		"a host without its bind mount":    {Place{Dir: dir, Mount: "/", Inside: "/srv/store"}, rootDisk, false},
+		"a container without its disk":     {disk, folder("/mnt", ""), false},
+		"a folder of a missing disk":       {folder("/store", ""), folder("/mnt/disk/store", ""), false},
+		"a lost subvolume":                 {ofType("btrfs", folder("/@data", "")), folder("/data", ""), false},
+		"the same, on a root of btrfs":     {folder("/@data", ""), folder("/@/data", ""), false},
+		"a disk for a folder":              {folder("/pvc-1", ""), disk, false},
+		"a container's next root":          {Place{Dir: dir, Mount: "/", Inside: "/roots/1" + dir}, Place{Dir: dir, Mount: "/", Inside: "/roots/2" + dir}, false},
+		"memory for a disk":                {disk, temporary(1, disk), false},
+		"the next memory":                  {temporary(1, disk), temporary(2, disk), false},
+		"memory of an unknown age":         {temporary(0, disk), temporary(0, disk), false},
+		"a volume that cannot be examined": {Place{Dir: dir, Mount: dir}, Place{Dir: dir, Mount: dir}, false},
 	} {
-		require.Equal(t, row.want, row.now.LacksVolume(row.before), name)
+		now := Home{Place: row.now}
+		data, log := Home{Place: row.known}.Admits(now)
+		require.Equal(t, []bool{row.want, row.want}, []bool{data, log}, name)
+
+		data, log = Home{Place: disk, Log: row.known}.Admits(Home{Place: disk, Log: row.now})
+		require.Equal(t, []bool{true, row.want}, []bool{data, log}, "the log: %s", name)
+
+		data, _ = Home{Place: row.now, IsPermitted: true}.Admits(now)
+		require.True(t, data, "with a permit: %s", name)
 	}
+	data, _ := Home{Place: disk, IsPermitted: true}.Admits(Home{Place: folder("/mnt", "")})
+	require.False(t, data, "a permit is for one place")
+}
+
+// Members of v0.3.0 read and write the same rows.
+func TestHomeOfLastRelease(t *testing.T) {
+	const text = `{"dir":"/d","mount":"/m","inside":"/i","volatile":true,"log":{"dir":"/w","mount":"/w","inside":"/"},"token":"t"}`
+	var home Home
+	require.NoError(t, json.Unmarshal([]byte(text), &home))
+	require.Equal(t, Place{Dir: "/d", Mount: "/m", Inside: "/i", IsVolatile: true}, home.Place)
+	encoded, err := json.Marshal(home)
+	require.NoError(t, err)
+	require.JSONEq(t, text, string(encoded))
 }

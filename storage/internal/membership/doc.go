@@ -1,5 +1,5 @@
 // Package membership knows the cluster's members, and changes them. storage/member reloads the [Roster] when a group
-// has changed, and passes requests to [Reconfig].
+// has changed, and passes requests to [Reconfig] and [Permits].
 //
 // # Invariants
 //

@@ -42,6 +42,7 @@ func (rc *Reconfig) ServeReplace(ctx context.Context, payload []byte) ([]byte, e
 			return err
 		}
 		added = identity.Info{ID: q.NewID, Name: q.Name, PeerURLs: old[0].PeerURLs, Home: old[0].Home}
+		added.Home.IsPermitted = false // A permit is for one repair.
 		for _, i := range old {
 			if err := rc.ConfirmReplace(ctx, i, q); err != nil {
 				return err

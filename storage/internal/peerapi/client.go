@@ -48,9 +48,6 @@ func (a Answer) IsRunning() bool { return a.Err == nil && len(a.Members) > 0 }
 // HasLeader reports whether the member is known to have a leader.
 func (a Answer) HasLeader() bool { return a.Standing != nil && a.Standing.HasLeader }
 
-// HasMoved reports whether the member has just started with its files on other volumes than before.
-func (a Answer) HasMoved() bool { return a.Standing != nil && a.Standing.HasMoved }
-
 // MayHaveData reports whether the member has, or for all that it says might have, some of a cluster's data.
 func (a Answer) MayHaveData() bool {
 	switch {

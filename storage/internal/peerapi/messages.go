@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
+	"time"
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
@@ -27,6 +28,10 @@ const (
 	MethodConfirmReplace
 	// MethodIsSound fails unless the receiver has caught up, and has found its files intact.
 	MethodIsSound
+	// MethodReportPlace is an anonymous call that carries a [PlaceReport].
+	MethodReportPlace
+	// MethodPlaceReports asks any member for the reports that it has received.
+	MethodPlaceReports
 )
 
 // The codes of the errors that a starting member must tell apart.
@@ -104,8 +109,6 @@ type Standing struct {
 	Ends group.Ends `json:"ends,omitempty"`
 	// IsRolledBack is set if that copy is older than the member once was, or if the member has just resumed from one.
 	IsRolledBack bool `json:"rolled_back,omitempty"`
-	// HasMoved is set for a while if the member has started without a volume on which it had served.
-	HasMoved bool `json:"moved,omitempty"`
 }
 
 // A Summons tells whatever process listens at a member's peer URLs that it belongs to a cluster. An emptied member may
@@ -141,6 +144,14 @@ type RepairStatus struct {
 	CanRecover bool `json:"-"`
 	// OthersServe is set if another member has a leader. A member that waits then needs no person.
 	OthersServe bool `json:"-"`
+}
+
+// A PlaceReport says where a member has refused its repair, because it is not known to belong there.
+type PlaceReport struct {
+	ID   uint64        `json:"id"`
+	Home identity.Home `json:"home"`
+	// Age is the time since the refusal.
+	Age time.Duration `json:"age,omitempty"`
 }
 
 // ReplaceRequest asks the cluster to put a new, empty member in the place of the one at PeerURLs. It may be repeated.

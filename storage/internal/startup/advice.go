@@ -44,13 +44,21 @@ func (s *Situation) advice(v *datadir.Verdict) string {
 		"an empty cluster needs a new --initial-cluster-token"
 }
 
-// adviseNewHome returns the advice for a member whose path or volume was changed on purpose.
-func (s *Situation) adviseNewHome(id uint64) string {
-	if !slices.ContainsFunc(s.Peers, peerapi.Answer.HasLeader) {
-		return "if the change is meant, " + startOthers
+// adviseNewPlace returns the advice for a member whose path or volume was changed on purpose.
+func (s *Situation) adviseNewPlace(self identity.Info, members []identity.Info) string {
+	name := self.Name
+	isAmbiguous := slices.ContainsFunc(members, func(m identity.Info) bool { return m.Name == name && m.ID != self.ID })
+	if isAmbiguous {
+		name = identity.FormatID(self.ID)
 	}
-	return fmt.Sprintf("to give it a new, empty directory on purpose, replace it (etcdctl member remove %s, etcdctl member add)",
-		identity.FormatID(id))
+	switch {
+	case !slices.ContainsFunc(s.Peers, peerapi.Answer.HasLeader):
+		return "if the new place is meant, " + startOthers
+	case !s.AutoRepair:
+		return fmt.Sprintf("to give it a new, empty directory on purpose, replace it (etcdctl member remove %s, etcdctl member add)",
+			identity.FormatID(self.ID))
+	}
+	return "if the new place is meant, run this against the other members, and start this one again: pebbledash members repair " + name
 }
 
 func (s *Situation) salvageCommand() string {

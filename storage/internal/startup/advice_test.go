@@ -45,11 +45,12 @@ func TestAdviceApplies(t *testing.T) {
 		}},
 		{advice: regexp.MustCompile(`new --initial-cluster-token`), applies: func(s Situation, _ datadir.Verdict) bool { return isQuorumLost(s) }},
 		{advice: regexp.MustCompile(`salvage --in-place /`), applies: func(s Situation, _ datadir.Verdict) bool { return s.isAlone() }},
+		{advice: regexp.MustCompile(`members repair`), applies: func(s Situation, _ datadir.Verdict) bool { return hasLeader(s) && s.AutoRepair }},
 		{advice: regexp.MustCompile(`on purpose, replace it`), applies: func(s Situation, _ datadir.Verdict) bool { return hasLeader(s) }},
 	}
 	for _, words := range product(
 		[]string{"empty", "empty said-emptied", "said-emptied with-writes", "said-rolled-back", "said-diverged", "damaged", "damaged lost-log"},
-		[]string{"", "--other-dir", "unmounted", "container", "container overdue", "alone", "--no-repair"},
+		[]string{"", "--other-dir", "unmounted", "container", "container overdue", "alone", "--no-repair", "unmounted --no-repair"},
 		[]string{"", "refused"},
 		[]string{"", "electing", "b-down", "b-bad-certificate", "b-emptied", "b-rolled-back", "all-down", "all-emptied", "all-older-release"},
 	) {

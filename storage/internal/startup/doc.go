@@ -9,5 +9,5 @@
 //  3. A file that is unreadable, or an answer that is unclear, permits no step that its content could forbid.
 //  4. A verdict ends with the files that it is about, or with their cluster.
 //  5. A text advises --force-new-cluster only if the answers show that the quorum is lost.
-//  6. A repair never takes the place of a volume that is known to be missing.
+//  6. A member's own files start anywhere. A member without them is repaired only where it is known to belong.
 package startup

@@ -2,6 +2,7 @@ package startup
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -24,12 +25,13 @@ const (
 )
 
 var (
-	claim    = identity.NewClaim("a", nil, initial, "token")
-	home     = identity.Home{Dir: "/var/lib/etcd/data", Mount: "/var/lib/etcd", Inside: "/data", Log: walPlace, Token: claim.Token}
-	walPlace = identity.Place{Dir: "/wal", Mount: "/wal", Inside: "/"}
-	now      = time.Unix(1_800_000_000, 0)
-	mark     = raftlog.Mark{Born: 1, Segment: 1, Offset: 100}
-	errRead  = errors.New("input/output error")
+	claim     = identity.NewClaim("a", nil, initial, "token")
+	home      = identity.Home{Place: dataPlace, Log: walPlace, Token: claim.Token, Arrival: raftlog.Mark{Born: 1, Segment: 1, Offset: 50}}
+	dataPlace = identity.Place{Dir: "/var/lib/etcd/data", Mount: "/var/lib/etcd", Inside: "/data"}
+	walPlace  = identity.Place{Dir: "/wal", Mount: "/wal", Inside: "/"}
+	now       = time.Unix(1_800_000_000, 0)
+	mark      = raftlog.Mark{Born: 1, Segment: 1, Offset: 100}
+	errRead   = errors.New("input/output error")
 )
 
 func present[T any](v T) datadir.File[T] { return datadir.File[T]{Value: v, IsPresent: true} }
@@ -141,6 +143,9 @@ var changes = map[string]func(*Situation){
 	"log-in-container":   func(s *Situation) { s.Dir.Log.HidesMounts = true },
 	"log-in-host-folder": func(s *Situation) { s.Dir.Home.Log.Inside = "/mnt/wal" },
 	"tmpfs":              func(s *Situation) { s.Dir.Home.IsVolatile = true },
+	"log-in-memory":      func(s *Situation) { s.Dir.Home.Log.IsVolatile = true },
+	"leftover":           func(s *Situation) { s.Dir.Mark.Value = home.Arrival },
+	"no-wal-dir":         func(s *Situation) { s.Dir.Home.Log = identity.Place{} },
 	"alone":              func(s *Situation) { s.Dir.Peers.Value = nil },
 	"files-of-b":         func(s *Situation) { s.Dir.Identity.MemberID = claim.Initial.Members[1].ID },
 	"own-log":            logOf(claim.Self.ID),
@@ -193,12 +198,16 @@ var changes = map[string]func(*Situation){
 	"b-bad-certificate": onlyB(fails(errors.Join(peer.ErrNotSent, peer.ErrCertificate))),
 	"b-emptied":         onlyB(waits(false)),
 	"b-rolled-back":     onlyB(waits(true)),
-	"c-moved":           func(s *Situation) { s.Peers[1].Standing.HasMoved = true },
 	"c-reborn":          func(s *Situation) { s.Peers[1].Standing.Mark.Born++ },
 	"all-down":          eachPeer(fails(peer.ErrNotSent)),
 	"all-emptied":       eachPeer(emptiedPeer),
 	"all-forget-log":    eachPeer(func(a *peerapi.Answer) { a.Members[0].Home.Log = identity.Place{} }),
-	"all-rolled-back":   eachPeer(waits(true)),
+	"all-permit": func(s *Situation) {
+		s.Peers[0].Members[0].Home = s.Dir.Home
+		s.Peers[0].Members[0].Home.IsPermitted = true
+	},
+	"same-names":      eachPeer(func(a *peerapi.Answer) { a.Members[1].Name = "a" }),
+	"all-rolled-back": eachPeer(waits(true)),
 	"all-older-release": eachPeer(func(a *peerapi.Answer) {
 		a.Standing = nil
 		a.Members[0].Home = identity.Home{}
@@ -271,10 +280,16 @@ func TestNext(t *testing.T) {
 
 		{"empty", Condemn, ""},
 		{"empty --other-dir", Refuse, "check --data-dir"},
-		{"empty --other-dir all-older-release", Condemn, ""},
-		{"empty unmounted", Refuse, "mount it"},
-		{"empty tmpfs", Refuse, "mount it"},
-		{"empty host-folder", Refuse, "mount it"},
+		{"empty --other-dir no-wal-dir all-older-release", Condemn, ""},
+		{"damaged lost-log all-older-release", Refuse, "check --wal-dir"},
+		{"empty unmounted", Refuse, "members repair a"},
+		{"empty unmounted all-permit", Condemn, ""},
+		{"empty unmounted same-names", Refuse, "members repair " + identity.FormatID(claim.Self.ID)},
+		{"empty unmounted --no-repair", Refuse, "etcdctl member remove"},
+		{"empty tmpfs", Refuse, "members repair a"},
+		{"empty tmpfs all-permit", Condemn, ""},
+		{"empty host-folder", Refuse, "members repair a"},
+		{"empty log-in-host-folder", Refuse, "check --wal-dir"},
 		{"empty host-folder b-down", Refuse, "start the other members"},
 		{"empty said-emptied all-down overdue", Wait, "no other member answers"},
 		{"empty said-emptied all-down container", Wait, "no other member answers"},
@@ -309,12 +324,17 @@ func TestNext(t *testing.T) {
 		{"damaged unasked", Ask, ""},
 		{"damaged", Replace, ""},
 		{"damaged --other-dir", Replace, ""},
-		{"damaged host-folder", Refuse, "mount it"},
+		{"damaged host-folder", Replace, ""},
+		{"damaged host-folder leftover", Refuse, "members repair a"},
+		{"damaged host-folder bad-SYNCED", Refuse, "members repair a"},
 		{"damaged lost-log", Replace, ""},
-		{"damaged lost-log log-in-host-folder", Refuse, "mount it"},
-		{"damaged own-log log-in-host-folder", Refuse, "mount it"},
+		{"damaged lost-log log-in-host-folder", Refuse, "members repair a"},
+		{"damaged lost-log log-in-memory", Refuse, "members repair a"},
+		{"damaged lost-log log-in-memory all-permit", Replace, ""},
+		{"damaged own-log log-in-host-folder", Refuse, "members repair a"},
 		{"damaged lost-log --other-log", Refuse, "check --wal-dir"},
-		{"damaged own-log --other-log", Replace, ""},
+		{"damaged lost-log no-wal-dir", Refuse, "check --wal-dir"},
+		{"damaged mendable own-log --other-log", Replace, ""},
 		{"damaged lost-log all-forget-log", Refuse, "check --wal-dir"},
 		{"damaged lost-log log-in-container all-down overdue", Refuse, "mounted late"},
 		{"damaged bad-SEEN", Replace, "stray"},
@@ -335,11 +355,13 @@ func TestNext(t *testing.T) {
 		{"said-rolled-back", Replace, ""},
 		{"said-rolled-back --other-dir", Replace, ""},
 		{"said-rolled-back --other-dir b-rolled-back", Resume, ""},
-		{"said-rolled-back host-folder b-rolled-back", Refuse, "mount it"},
-		{"said-rolled-back host-folder b-rolled-back c-moved", Resume, ""},
-		{"said-rolled-back --other-dir unmounted", Refuse, "mount it"},
-		{"said-rolled-back --other-dir unmounted c-moved", Replace, ""},
-		{"empty host-folder c-moved", Refuse, "mount it"},
+		{"said-rolled-back host-folder b-rolled-back", Resume, ""},
+		{"said-rolled-back --other-dir unmounted log-in-host-folder", Replace, ""},
+		{"leftover said-rolled-back", Replace, ""},
+		{"leftover said-rolled-back host-folder", Refuse, "members repair a"},
+		{"leftover said-rolled-back host-folder b-rolled-back", Resume, ""},
+		{"leftover said-rolled-back host-folder electing", Wait, "have no leader"},
+		{"leftover said-rolled-back host-folder b-down overdue", Refuse, "start the other members"},
 		{"said-rolled-back electing", Replace, ""},
 		{"said-rolled-back unstamped", Condemn, ""},
 		{"said-rolled-back bad-SYNCED", Replace, ""},
@@ -380,6 +402,7 @@ func TestNext(t *testing.T) {
 				require.ErrorContains(t, step.Reason, row.detail)
 				require.Equal(t, row.detail == "--force-new-cluster", strings.Contains(step.Reason.Error(), "--force-new-cluster"))
 			}
+			require.True(t, step.Report != nil || !strings.Contains(fmt.Sprint(step.Reason), "pebbledash members repair"))
 			if step.Action == Initialize {
 				require.Equal(t, s.Join || row.situation == "empty never-served all-restored", step.Identity.Joined)
 			}

@@ -124,6 +124,8 @@ type Step struct {
 	Cluster  identity.Cluster
 	// Floor holds the best log of each group among all voters.
 	Floor group.Ends
+	// Report, if it is set with Refuse, must reach the running members, so that an operator can permit the repair.
+	Report *peerapi.PlaceReport
 	// IsForced makes Open remove all other members.
 	IsForced bool
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
 )
 
 // unfit decides for a member that cannot run on its files.
@@ -24,22 +25,27 @@ func (s *Situation) unfit(v datadir.Verdict) Step {
 // repair may add to the verdict what the peers' answers show.
 func (s *Situation) repair(v *datadir.Verdict) Step {
 	d := &s.Dir
-	if err := s.checkRightFiles(v); err != nil {
+	if err := s.checkOwner(v); err != nil {
 		return refuse(err)
 	}
-	// Damage shows again at the next start. All else is known only while certain peers run.
-	if stored := d.Verdict(); v.Harm != datadir.Damaged && v.Harm != datadir.Salvaging && !v.MayBeNew &&
-		!d.IsReplacing() && (stored == nil || stored.Files == nil) {
+	// Intact files may be of use to the cluster wherever they are, so their refusal must wait for keepIdentity.
+	refusal, isMisplaced := s.checkPlace(v)
+	if isMisplaced && !s.hasIntactFiles(v) {
+		return refusal
+	}
+	if s.needsRecord(v) {
 		v.Token = s.Token
 		return Step{Action: Condemn}
 	}
+	hasNoSource := v.Harm == datadir.Damaged && len(v.Peers) == 0 && s.isAlone()
+	isFailingOften := !d.IsReplacing() && len(datadir.Recent(d.Record.Repairs, s.Now)) >= datadir.MaxIncidents
 	switch {
-	case v.Harm == datadir.Damaged && len(v.Peers) == 0 && s.isAlone():
+	case hasNoSource:
 		return refusef("%s; this member has no peers to repair it from: check that all volumes are mounted, and --data-dir; then restore a "+
 			"backup, or accept the loss of what cannot be read: %s", v.Cause, s.salvageCommand())
-	case !s.AutoRepair, s.Force, v.Harm == datadir.Diverged, v.Harm == datadir.Salvaging:
+	case !s.AutoRepair, s.Force, !v.IsRepairable():
 		return refuse(v.AsError(d.Path))
-	case !d.IsReplacing() && len(datadir.Recent(d.Record.Repairs, s.Now)) >= datadir.MaxIncidents:
+	case isFailingOften:
 		return refusef("%s; this member was repaired %d times within a day, so the disk is probably failing: replace "+
 			"the disk, or move %s away to allow another repair", v.Cause, datadir.MaxIncidents, d.Path)
 	case s.Peers == nil:
@@ -48,6 +54,27 @@ func (s *Situation) repair(v *datadir.Verdict) Step {
 	if step, ok := s.keepIdentity(v); ok {
 		return step
 	}
+	if isMisplaced {
+		if !slices.ContainsFunc(s.Peers, peerapi.Answer.HasLeader) && !s.HasWaitedLong {
+			return Step{Action: Wait, Reason: errors.New("the other members have no leader" + s.advice(v))}
+		}
+		return refusal
+	}
+	return s.replace(v)
+}
+
+// needsRecord reports whether a verdict must be stored before the next step. Damage shows again at the next start. All else
+// is known only while certain peers run.
+func (s *Situation) needsRecord(v *datadir.Verdict) bool {
+	stored := s.Dir.Verdict()
+	isStored := s.Dir.IsReplacing() || (stored != nil && stored.Files != nil)
+	showsAgain := v.Harm == datadir.Damaged || v.Harm == datadir.Salvaging || v.MayBeNew
+	return !isStored && !showsAgain
+}
+
+// replace decides for a member that needs a copy of the others' data, and may have it.
+func (s *Situation) replace(v *datadir.Verdict) Step {
+	d := &s.Dir
 	running, err := s.Peers.Best(s.URLs)
 	if err = cmp.Or(err, s.Refusal); err != nil {
 		if s.HasWaitedLong && s.mightMissMount(v) {
@@ -61,7 +88,9 @@ func (s *Situation) repair(v *datadir.Verdict) Step {
 		v.HasStrayWrites = v.HasStrayWrites || (v.Harm != datadir.Emptied && !s.knows(running))
 	}
 	// The cluster tells a new store by the file SEEN. Without it, a cluster in which this member has never run may be one.
-	if self, found := identity.Find(running.Members, v.OldID); found && !self.HasRun() && d.Seen.Err != nil && v.Harm != datadir.Emptied {
+	self, isListed := identity.Find(running.Members, v.OldID)
+	mightBeNewStore := isListed && !self.HasRun() && d.Seen.Err != nil
+	if mightBeNewStore && v.Harm != datadir.Emptied {
 		return Step{Action: Wait, Reason: ErrLastCopy}
 	}
 	return Step{Action: Replace, Cluster: running}

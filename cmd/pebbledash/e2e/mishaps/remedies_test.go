@@ -23,12 +23,26 @@ type remedy struct {
 // remedies is sorted from the mildest to the harshest.
 var remedies = []remedy{
 	{`check --data-dir|check both flags|correct the flag|used by only one member|check that all volumes`, (*site).correctFlags},
+	{repairCommand, (*site).permitRepair},
 	{`start the other members|a majority of the members must be running|cannot reach its members|cannot reach the other members`, (*site).startOthers},
 	{`pebbledash salvage --in-place (--wal-dir=\S+ )?/\S+`, (*site).salvage},
 	{`another process still runs`, (*site).stopDouble},
 	{`must list exactly|etcdctl member add|--initial-cluster-state=existing`, (*site).rejoin},
 	{`move [^;"]* away|empty the directory|empty that one's data directory|data directory can be deleted|belongs to member`, (*site).rejoin},
 	{`--force-new-cluster|lost-quorum\.md|restore (a backup|all members|the whole cluster)|new --initial-cluster-token`, (*site).recoverQuorum},
+}
+
+// repairCommand matches the command that a member names if it is not known to belong where it is.
+const repairCommand = `pebbledash members repair \w+`
+
+// permitRepair runs that command against a member that serves.
+func (s *site) permitRepair(h, via *host, command string) bool {
+	if via == nil {
+		return false
+	}
+	out, err := exec.CommandContext(s.t.Context(), h.program, append(strings.Fields(command)[1:], "--endpoints="+via.client)...).CombinedOutput()
+	s.t.Logf("%s: %s", command, out)
+	return err == nil
 }
 
 // followAdvice does what the members say, until all serve.

@@ -10,6 +10,7 @@
 //	migrate.go          the "migrate" commands, with their flags and progress
 //	members.go          "members wait" and "members shrink"
 //	members_recover.go  "members recover"
+//	members_repair.go   "members repair"
 //	quota.go            the "quota" commands
 //	quota_list.go       finds quotas that are too small or lost, for these and other commands
 //	revert.go           "revert"

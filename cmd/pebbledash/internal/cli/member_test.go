@@ -34,6 +34,7 @@ func TestCommandsNameMissingTLSFlags(t *testing.T) {
 		"history versions deployments/web -n shop --endpoints=": "",
 		"find -n shop --endpoints=":                             "",
 		"members shrink --keep=a --dry-run --endpoints=":        "",
+		"members repair a --endpoints=":                         "",
 		"check --endpoints=":                                    "",
 		"console ":                                              "",
 		"migrate status --to=http://":                           "to-",
@@ -41,6 +42,16 @@ func TestCommandsNameMissingTLSFlags(t *testing.T) {
 		code, stdout, stderr := runMain(t, nil, strings.Fields(command+address)...)
 		require.Equal(t, exitFailed, code, command)
 		require.Regexp(t, "uses TLS.*set --"+prefix+"cacert.*set --"+prefix+"cert and --"+prefix+"key", stdout+stderr, command)
+	}
+}
+
+func TestRepairNeedsARefusal(t *testing.T) {
+	endpoints := "--endpoints=" + startSingle(t)
+	for name, want := range map[string]string{"default": "member default is running on its files", "b": `0 members have the name "b"`} {
+		code, stdout, stderr := runMain(t, nil, "members", "repair", name, endpoints)
+		require.Equal(t, exitFailed, code)
+		require.Empty(t, stdout)
+		require.Contains(t, stderr, want)
 	}
 }
 

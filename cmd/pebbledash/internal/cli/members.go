@@ -19,10 +19,10 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/shrink"
 )
 
-// newMembersCommand returns the commands that the Helm chart needs in an image without a shell.
+// newMembersCommand returns the commands about members that etcdctl lacks.
 func newMembersCommand(environ []string) *cobra.Command {
-	cmd := subcommand.New("members", "Wait for a cluster, shrink it, or recover it from a lost quorum")
-	cmd.AddCommand(newMembersWait(), newMembersShrink(environ), newMembersRecover())
+	cmd := subcommand.New("members", "Wait for a cluster, shrink it, permit a repair, or recover from a lost quorum")
+	cmd.AddCommand(newMembersWait(), newMembersShrink(environ), newMembersRepair(environ), newMembersRecover())
 	subcommand.RefuseUnknownSubcommands(cmd, "use etcdctl member to list, add or remove single members")
 	return cmd
 }

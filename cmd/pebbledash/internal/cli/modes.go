@@ -69,6 +69,7 @@ func commandModes() map[string][]mode {
 		"history purge": {{uses: connect.ClientFlagNames + selectionFlagNames + repositoryFlagNames + "dry-run allow-unmatched yes"}},
 
 		"members recover": {{uses: "dry-run"}},
+		"members repair":  {{uses: connect.ClientFlagNames + "dry-run"}},
 		"members shrink":  {{uses: connect.ClientFlagNames + "keep timeout settle if-resolves dry-run"}},
 		"migrate":         {{uses: fromFlagNames + toFlagNames}},
 		"migrate abort":   {{uses: toFlagNames + "dry-run"}},

@@ -1,5 +1,5 @@
-// Package clustersvc implements the Cluster service, which lists and changes the members. Package gateway creates and
-// registers the server.
+// Package clustersvc implements the Cluster service, which lists and changes the members, and the Repairs service.
+// Package gateway creates and registers the servers.
 //
 // All methods may be called concurrently.
 package clustersvc

@@ -1,0 +1,84 @@
+package startup
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/pebbledash/pebbledash/storage/internal/datadir"
+	"github.com/pebbledash/pebbledash/storage/internal/identity"
+	"github.com/pebbledash/pebbledash/storage/internal/peerapi"
+)
+
+// This file tells a lost disk, which is repaired, from a wrong flag or a missing mount, which a repair would hide.
+
+// checkOwner returns an error if the flags or the mounts lead to the files of another member.
+func (s *Situation) checkOwner(v *datadir.Verdict) error {
+	d := &s.Dir
+	running, silence := s.Peers.Best(s.URLs)
+	listed := identity.At(running.Members, s.URLs)
+	if _, isOurs := identity.Find(listed, d.Log.Owner); silence == nil && d.Log.Exists && !isOurs && !d.IsOwnID(d.Log.Owner) {
+		return s.errForeignLog()
+	}
+	if owner, found := identity.Find(running.Members, d.Identity.MemberID); found && len(listed) > 0 && !owner.IsAt(s.URLs) && !d.IsReplacing() {
+		return fmt.Errorf("%s; %s belongs to member %s at %v, not to this one: check --data-dir and the mounts",
+			v.Cause, d.Path, owner.Name, owner.PeerURLs)
+	}
+	return nil
+}
+
+// checkPlace returns a refusal, and true, unless the member may be repaired where it is: in each place it must either have
+// its own files, or be known to belong.
+func (s *Situation) checkPlace(v *datadir.Verdict) (Step, bool) {
+	d := &s.Dir
+	running, _ := s.Peers.Best(s.URLs)
+	listed := identity.At(running.Members, s.URLs)
+	if len(listed) == 0 || !listed[0].HasRun() || d.IsReplacing() || !v.IsRepairable() {
+		return Step{}, false
+	}
+	m := listed[0]
+	hasState := v.Harm != datadir.Emptied && d.Identity.MemberID == m.ID && m.Home.HasWritten(d.Mark.Value)
+	isLogApart := m.Home.Log.Dir != "" || d.Home.Log.Dir != ""
+	hasLog := hasState && (!isLogApart || s.hasIntactFiles(v))
+	var change string
+	switch isDataKnown, isLogKnown := m.Home.Admits(d.Home); {
+	case !hasState && !isDataKnown:
+		change = describeChange("data", m.Home.Place, d.Home.Place, "--data-dir")
+	case !hasLog && !isLogKnown:
+		change = describeChange("raft log", m.Home.LogPlace(), d.Home.LogPlace(), "--wal-dir")
+	default:
+		return Step{}, false
+	}
+	step := refusef("%s; %s; %s", v.Cause, change, s.adviseNewPlace(m, running.Members))
+	step.Report = &peerapi.PlaceReport{ID: m.ID, Home: d.Home}
+	return step, true
+}
+
+// hasIntactFiles reports whether the member's state and log are readable, and at worst out of date.
+func (s *Situation) hasIntactFiles(v *datadir.Verdict) bool {
+	return v.Harm != datadir.Emptied && s.Exam != nil && s.Exam.Ends != nil
+}
+
+func describeChange(content string, known, now identity.Place, flag string) string {
+	if now.IsVolatile && known.IsVolatile && now.Dir == known.Dir {
+		return fmt.Sprintf("it keeps its %s in %s, which is lost at each restart: mount a persistent volume there", content, now.Describe())
+	}
+	return fmt.Sprintf("it kept its %s in %s, not in %s: check %s and the mounts", content, known.Describe(), now.Describe(), flag)
+}
+
+// MountTimeouts is the number of election timeouts after which a member gives up waiting, if it lacks its files and
+// cannot see a volume that is mounted late.
+const MountTimeouts = 30
+
+// errHiddenMount ends such a member.
+var errHiddenMount = errors.New("stopping, because a container sees a disk that is mounted late only after a restart: " +
+	"check that all volumes are mounted; if the data is lost for good, see docs/operations/lost-quorum.md")
+
+// mightMissMount reports whether the member's files could be on a volume that only a new container would see, while the
+// others cannot do without them.
+func (s *Situation) mightMissMount(v *datadir.Verdict) bool {
+	d := &s.Dir
+	lacksState := !d.HasIdentity() || v.IsEmpty()
+	isHidden := (lacksState && d.HidesMounts) || (!d.Log.Exists && d.Log.HidesMounts)
+	return isHidden && !slices.ContainsFunc(s.Peers, peerapi.Answer.HasLeader)
+}
