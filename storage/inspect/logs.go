@@ -30,10 +30,10 @@ func (d *Dir) openLogs(fs engine.FS) error {
 	return err
 }
 
-// checkOwnLog returns an error if the log is another store's. That is no damage.
+// checkOwnLog returns an error if the log is another store's, or is looked for in the wrong place. That is no damage.
 func (d *Dir) checkOwnLog() error {
 	if err := d.dir.CheckOwnLog(); err != nil && !errors.Is(err, datadir.ErrUnknownLog) {
-		return fmt.Errorf("%w: set --wal-dir to this directory's own log", err)
+		return fmt.Errorf("%w: set --wal-dir to this directory's own log; if that is lost, set it to an empty directory", err)
 	}
 	return nil
 }

@@ -102,7 +102,7 @@ func (s *salvager) reportf(kind Finding, format string, args ...any) {
 	s.cfg.Report(kind, fmt.Sprintf(format, args...))
 }
 
-// checkLog keeps the writes of another store out of the snapshot.
+// checkLog keeps the writes of another store out of the snapshot, and keeps a wrong path from passing for a lost log.
 func (s *salvager) checkLog() error {
 	switch err := s.dir.CheckOwnLog(); {
 	case errors.Is(err, datadir.ErrUnknownLog):

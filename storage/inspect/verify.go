@@ -36,7 +36,8 @@ type VerifyResult struct {
 }
 
 // Verify checks all logs and the state. It passes each problem to the report callback, and each group's result to
-// onGroup. It returns an error only if [member.DataDir.CheckReadable] fails, if the log is another store's, or if ctx is done.
+// onGroup. It returns an error only if [member.DataDir.CheckReadable] fails, if the log is another store's or its path
+// is wrong, or if ctx is done.
 func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(VerifyResult)) error {
 	if err := d.dir.CheckReadable(); err != nil {
 		return err

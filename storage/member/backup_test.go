@@ -297,7 +297,7 @@ func TestBackupRetriesAfterCompaction(t *testing.T) {
 	var m *member.Member
 	links := 0
 	fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if op.Kind != errorfs.OpLink {
+		if op.Kind != errorfs.OpLink || !strings.Contains(op.Path, "/state/") {
 			return nil
 		}
 		if links++; links == 1 {

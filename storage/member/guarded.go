@@ -18,6 +18,17 @@ func (m *Member) RepairOf(id uint64) RepairStatus { return m.gate.RepairOf(id) }
 // CheckQuorumLost asks the other members, and returns an error unless the cluster cannot elect a leader.
 func (m *Member) CheckQuorumLost(ctx context.Context) error { return m.gate.CheckQuorumLost(ctx) }
 
+// A Concern is a fault of the set-up with which a member can run.
+type Concern = datadir.Concern
+
+// Concerns returns what is wrong with the member's directories. The caller must not modify the result.
+func (m *Member) Concerns() []Concern { return m.concerns }
+
+// TryFileSystem calls [datadir.TryFileSystem].
+func TryFileSystem(flag, dir string, isLog bool) ([]Concern, error) {
+	return datadir.TryFileSystem(flag, dir, isLog)
+}
+
 // A RepairPermit describes the repair that an operator allows.
 type RepairPermit = membership.Permit
 

@@ -89,6 +89,8 @@ type Member struct {
 	patrol   *guard.Patrol
 	recovery *guard.Recovery
 	permits  *membership.Permits
+	// concerns holds what is wrong with the directories.
+	concerns []Concern
 
 	// completed holds, for each replica, the ID of the last multi-group change that it applied before the current epoch.
 	completed []atomic.Uint64

@@ -79,6 +79,10 @@ func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
 	c.ForceNewCluster = opened.IsForced
 	m.env.Identify(facts.Identity, facts.Path)
 	m.dir = opened.Dir
+	m.concerns = m.dir.Concerns(facts.Home)
+	for _, concern := range m.concerns {
+		c.Logger.Warn("the member's directories need attention", "problem", concern.Summary, "remedy", concern.Remedy)
+	}
 	m.logs = logstore.New(m.env, m.dir, opened.Log, logstore.Config{Routes: c.Routes, MemTableBytes: c.MemTableBytes, SyncSeconds: m.metrics.fsync})
 	m.ledger = guard.NewLedger(m.env, m.dir, facts.Record)
 	m.mayRestart.Store(mayRestart)
@@ -157,7 +161,7 @@ func (m *Member) removeLeftovers() error {
 	if m.cfg.History == nil {
 		return retention.Remove(m.dir)
 	}
-	return nil
+	return retention.MakeRoom(m.dir, m.cfg.History.MaxBytes, m.cfg.Logger)
 }
 
 // openData opens the raft logs, the state, and each group's share of both.
@@ -225,6 +229,7 @@ func (m *Member) startWorkers() {
 	m.env.Run(m.recovery.Run)
 	m.env.Run(m.recovery.KeepCopies)
 	m.env.Run(m.patrol.Run)
+	m.env.Run(m.patrol.KeepLog)
 	m.env.Run(m.scrubber.Loop)
 	m.env.Run(m.purger.Loop)
 	m.env.Go(func() { m.state.FitCache(m.env.StopCtx(), m.replicas.Bytes) })

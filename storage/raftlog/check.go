@@ -2,8 +2,10 @@ package raftlog
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
@@ -27,6 +29,20 @@ func (f *Files) Check(pace engine.Pace) error {
 			return err
 		}
 		number = s.number + 1
+	}
+	return nil
+}
+
+// CheckInPlace returns an [engine.FileError] if a file that the next Open would replay is gone. It reads no file, and may
+// run concurrently with Write.
+func (f *Files) CheckInPlace() error {
+	for s, _ := f.pinFrom(0); s != nil; s, _ = f.pinFrom(s.number + 1) {
+		path := f.path(s)
+		_, err := f.cfg.FS.Stat(path)
+		f.unpin(s)
+		if errors.Is(err, fs.ErrNotExist) {
+			return engine.Damaged(path, errors.New("this file of the raft log was deleted"))
+		}
 	}
 	return nil
 }

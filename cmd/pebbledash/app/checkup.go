@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/operators/checkup"
@@ -24,12 +25,25 @@ func (s *memberServer) startCheckup(version string) {
 		},
 		QuotaBytes: cmp.Or(env.Config.QuotaBytes, gateway.DefaultQuotaBytes), GroupQuotaBytes: env.Config.GroupQuotaBytes,
 		MoreFindings: func() []checkup.Finding {
-			return slices.Concat(s.planeFindings(), s.clientCertFindings(), s.peerFindings())
+			return slices.Concat(s.directoryFindings(), s.planeFindings(), s.clientCertFindings(), s.peerFindings())
 		},
 		Version: version, Gatherer: env.Registry, Logger: env.Logger, Clock: env.Clock,
 	})
 	s.checkup.Store(m)
 	s.background.Go(func() { m.Run(s.lifetime) })
+}
+
+// directoryFindings reports what the member has logged about its directories at its start.
+func (s *memberServer) directoryFindings() (all []checkup.Finding) {
+	sentence := func(text string) string { return strings.ToUpper(text[:1]) + text[1:] + "." }
+	for _, c := range s.member.Concerns() {
+		f := checkup.Finding{Level: checkup.Warn, Summary: sentence(c.Summary), Advice: sentence(c.Remedy)}
+		if c.RisksData {
+			f.Level = checkup.Bad
+		}
+		all = append(all, f)
+	}
+	return all
 }
 
 // clientCertFindings reports the first few certificates of clients that expire soon.

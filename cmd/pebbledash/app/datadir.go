@@ -87,7 +87,8 @@ func withRemedy(err error, dir string) error {
 	var denied *fs.PathError
 	switch {
 	case errors.Is(err, syscall.ENOSPC):
-		return fmt.Errorf("the file system of --data-dir=%s is full; free some space and restart: %w", dir, err)
+		return fmt.Errorf("the file system of --data-dir=%s is full; enlarge it, free some space, or give up the history "+
+			"(a lower --history-max-bytes, or --history=false), and restart: %w", dir, err)
 	case errors.Is(err, fs.ErrPermission) && errors.As(err, &denied) && (options.IsBelow(dir, denied.Path) || options.IsBelow(denied.Path, dir)):
 		return fmt.Errorf("OS user %d has no permission to use --data-dir=%s; "+
 			"make that user the directory's owner, or choose another directory: %w", os.Geteuid(), dir, err)

@@ -208,7 +208,7 @@ func (s *memberServer) memberConfig(ver string) member.Config {
 	c := s.env.Config
 	return member.Config{
 		Dir:                     member.FilesDir(c.DataDir),
-		WALDir:                  options.SeparateWALDir(c.DataDir, c.WALDir),
+		WALDir:                  options.AbsoluteWALDir(c.WALDir),
 		Name:                    c.Name,
 		PeerURLs:                options.Strings(c.AdvertisePeerURLs),
 		ClientURLs:              options.Strings(c.AdvertiseClientURLs),

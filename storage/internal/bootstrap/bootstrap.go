@@ -131,6 +131,9 @@ func (b *bootstrap) take(ctx context.Context, step startup.Step) (err error) {
 		b.dir, err = datadir.Lock(b.cfg.Dir)
 		b.s.IsLocked = true
 		b.s.HoldsLayout = true
+	case startup.FinishLogMove:
+		b.cfg.Logger.Info("the raft log was copied to --wal-dir; using the copy, and deleting the original", "wal_dir", b.s.Dir.Log.Dir)
+		return b.dir.FinishLogMove()
 	case startup.Examine:
 		return b.examine(ctx, step.Verdict)
 	case startup.Ask:

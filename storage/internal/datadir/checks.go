@@ -73,7 +73,7 @@ func (d *Dir) inspect() (*versionFile, error) {
 func (d *Dir) checkLinks() error {
 	names, err := d.list("")
 	for _, name := range names {
-		if name == StateName || (name == LogFilesName && d.Formats() >= group.LogFileFormats) {
+		if name == StateName || (name == LogFilesName && d.walDir == "" && d.Formats() >= group.LogFileFormats) {
 			if _, err := d.fs.Stat(d.Path(name)); errors.Is(err, fs.ErrNotExist) {
 				return BrokenLinkError(d.Path(name))
 			}

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"reflect"
 	"sync"
+	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -41,8 +42,15 @@ type Dir struct {
 	walLock io.Closer
 	// isLogNamed is set if a reader has got walDir from its flag, and not from the file WALDIR.
 	isLogNamed bool
-	// pinned holds the directories as they were when they were locked.
-	pinned map[string]inode
+	// hasLogOriginal is SeparateLog.HasOriginal.
+	hasLogOriginal bool
+	// logConcern says why --wal-dir is ignored. It is zero otherwise.
+	logConcern Concern
+	// lacksHardLinks is set by Use.
+	lacksHardLinks bool
+	// pinned is the directory as it was when it was locked. pinnedLog is the same for walDir. It is nil before.
+	pinned    inode
+	pinnedLog atomic.Pointer[inode]
 	// replaceMu lets several goroutines call replaceFile, which has one temporary file.
 	replaceMu sync.Mutex
 	// maxFormats is the highest data format level that this process can read.
@@ -124,6 +132,7 @@ func (d *Dir) lockAll() error {
 	}
 	err := d.lockLogDir()
 	if err == nil {
+		d.fs = copyingFS{d.fs}
 		err = d.pin()
 	}
 	if err != nil {
@@ -148,6 +157,7 @@ func (d *Dir) Use(routes string) error {
 	if err := d.Bind(identity.Identity{Routes: routes}, ""); err != nil {
 		return err
 	}
+	d.lacksHardLinks = lacksHardLinks(d.fs, d.Path(holderName), d.Path(tempName))
 	if d.isNested() {
 		d.outer().leaveSignpost()
 	}

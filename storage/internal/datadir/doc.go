@@ -6,6 +6,7 @@
 //	names.go        the table of all names
 //	survey.go       Survey, and the Facts that it finds
 //	home.go         the paths and the volumes of the directory and of --wal-dir
+//	home_linux.go   the age of a volume; home_other.go stands in for it
 //	dir.go          Dir: opening, creation and format level
 //	files.go        lists, reads and writes its files
 //	layout.go       finds the files in --data-dir, and moves them into its folder member/
@@ -20,7 +21,10 @@
 //	origin.go       the file ORIGIN
 //	peers.go        the files PEERS and SEEN
 //	started.go      the file STARTED, and the check for an emptied directory
-//	waldir.go       --wal-dir, and the files WALDIR, OWNER, STORE and DATADIR
+//	waldir.go       --wal-dir, and the file WALDIR
+//	logowner.go     the files OWNER, STORE and DATADIR in --wal-dir
+//	logcopy.go      a raft log that was copied to --wal-dir
+//	concerns.go     temporary volumes, and file systems without hard links
 //	checkedjson.go  the checksum of the files ORIGIN and REPAIR
 //	permissions.go  file modes
 //
@@ -31,6 +35,7 @@
 //     writes state/ first, so an interrupted restore leaves data without VERSION.
 //  3. Survey and Examine change nothing.
 //  4. Files that are set aside are never overwritten. They are deleted only if they have a date of expiry.
+//  5. A member that runs has one raft log.
 //
 // The methods of a Dir that change its identity or its format must not run concurrently with those that return them.
 package datadir

@@ -46,16 +46,6 @@ func pathBelow(dir, path string) (string, bool) {
 	return rel, err == nil && filepath.IsLocal(rel)
 }
 
-// PlaceOf describes a directory of the operating system.
-func PlaceOf(dir string) identity.Place {
-	d, err := New(Config{Dir: dir})
-	if err != nil {
-		return identity.Place{}
-	}
-	p, _ := d.placeOf(dir)
-	return p
-}
-
 // placeOf describes a directory, and leaves out what the system does not tell. See Facts.HidesMounts.
 func (d *Dir) placeOf(dir string) (p identity.Place, hidesMounts bool) {
 	p.Dir, _ = filepath.Abs(dir)
@@ -64,7 +54,7 @@ func (d *Dir) placeOf(dir string) (p identity.Place, hidesMounts bool) {
 		return found.device
 	}
 	own := device(dir)
-	if own == nil && d.Exists(dir) && !d.isUnreadable(dir) { // A file system in memory has one volume.
+	if own == nil && fileOf(d.fs.Stat(dir)).IsPresent { // A file system in memory has one volume.
 		return identity.Place{Dir: p.Dir, Mount: "/", Inside: p.Dir}, false
 	}
 	resolved, err := filepath.EvalSymlinks(p.Dir)
@@ -96,8 +86,6 @@ func (d *Dir) placeOf(dir string) (p identity.Place, hidesMounts bool) {
 	_, isSlave := mount.OptionalFields["master"]
 	return p, root != "/" && !isShared && !isSlave
 }
-
-func (d *Dir) isUnreadable(path string) bool { return fileOf(d.fs.Stat(path)).Err != nil }
 
 // mountOf returns the mount through which a directory is reached, or nil. Its path alone cannot tell, because a mount
 // may cover others.

@@ -68,13 +68,15 @@ type Facts struct {
 	Log     SeparateLog
 }
 
-// SeparateLog describes --wal-dir. It is zero if the raft log is in the data directory.
+// SeparateLog describes --wal-dir. Dir is empty if the raft log is in raft/.
 type SeparateLog struct {
 	Dir string
 	// Exists is set if Dir has files of a raft log.
 	Exists bool
 	// Owner is the ID of their member, or 0 if they were moved there without the file OWNER.
 	Owner uint64
+	// HasOriginal is set if the log in Dir is an exact copy of one in raft/.
+	HasOriginal bool
 	// HidesMounts is as in Facts.
 	HidesMounts bool
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -42,10 +43,12 @@ type Patrol struct {
 	bytesRead atomic.Int64
 	// finished is the Unix time at which the last round ended.
 	finished atomic.Int64
+	// rewriteMu is held while the raft log is written anew.
+	rewriteMu sync.Mutex
 }
 
 // NewPatrol returns a Patrol of the member's files. historyDirs holds the databases that the member can do without. The
-// caller must run [Patrol.Run].
+// caller must run [Patrol.Run] and [Patrol.KeepLog].
 func NewPatrol(env *node.Env, cfg Config, historyDirs ...string) *Patrol {
 	return &Patrol{env: env, cfg: cfg, historyDirs: historyDirs}
 }
@@ -185,20 +188,57 @@ func (p *Patrol) checkRestartable(ctx context.Context, pace engine.Pace) error {
 		return err
 	}
 	found := p.cfg.Dir.CheckLog(p.cfg.Logs.Files(), pace)
-	if !engine.IsDamage(found) || !p.cfg.AutoRepair || !p.cfg.Dir.Exists(p.cfg.Dir.Path(datadir.LogFilesName)) {
+	if !engine.IsDamage(found) || !p.cfg.AutoRepair {
 		return found
 	}
 	// With a damaged state, the log may have the last copy of some writes.
 	if err := p.cfg.Dir.CheckState(ctx, ""); err != nil {
 		return errors.Join(found, err)
 	}
+	if err := p.rewriteLog(ctx, found); err != nil {
+		return err
+	}
+	return p.cfg.Dir.CheckLog(p.cfg.Logs.Files(), pace)
+}
+
+// rewriteLog writes the raft log anew, because of the given damage.
+func (p *Patrol) rewriteLog(ctx context.Context, found error) error {
+	p.rewriteMu.Lock()
+	defer p.rewriteMu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, rewriteTimeout)
 	defer cancel()
+	if err := p.cfg.Dir.RemakeLogDir(p.cfg.Logs.Mark().Born); err != nil {
+		return errors.Join(found, err)
+	}
 	if err := p.cfg.Member.RewriteLog(ctx); err != nil {
 		return errors.Join(found, err)
 	}
 	p.env.Logger.Warn("wrote the raft log anew, and no write is lost; check the disk", "cause", found)
-	return cmp.Or(p.cfg.Ledger.countIncident(), p.cfg.Dir.CheckLog(p.cfg.Logs.Files(), pace))
+	return p.cfg.Ledger.countIncident()
+}
+
+// settleTime lets a command finish that deletes the state too.
+const settleTime = 250 * time.Millisecond
+
+// KeepLog notices when the raft log is deleted, because later writes would be in no file. It writes the log anew. If it
+// cannot, it stops the member, whose state then has all applied writes.
+func (p *Patrol) KeepLog(ctx context.Context) {
+	files := p.cfg.Logs.Files()
+	// Without its state the process may have the last copy, and must go on. Recovery.Run says so.
+	isOnlyLogGone := func() bool { return files.CheckInPlace() != nil && p.cfg.State.CheckInPlace() == nil }
+	for files != nil && p.env.Await(ctx, nil, placeInterval) == nil {
+		if !isOnlyLogGone() || p.env.Await(ctx, nil, settleTime) != nil || !isOnlyLogGone() {
+			continue
+		}
+		err := files.CheckInPlace()
+		if err != nil && p.cfg.AutoRepair {
+			p.env.Logger.Error("the raft log was deleted; writing it anew", "error", err)
+			err = p.rewriteLog(ctx, err)
+		}
+		if err != nil && ctx.Err() == nil && isOnlyLogGone() {
+			p.stop(ctx, err)
+		}
+	}
 }
 
 // pace returns the pace at which a round takes at most about half of the interval.

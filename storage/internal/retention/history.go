@@ -3,10 +3,12 @@ package retention
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"sync/atomic"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/auditlog"
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/internal/datadir"
 	"github.com/pebbledash/pebbledash/storage/internal/identity"
@@ -67,6 +69,22 @@ func Remove(dir *datadir.Dir) error {
 		}
 	}
 	return nil
+}
+
+// MakeRoom deletes the history if it exceeds its size limit on a full disk. A trim would have to write first, and the member
+// might not get that far. Call it before a database is opened.
+func MakeRoom(dir *datadir.Dir, maxBytes int64, logger *slog.Logger) error {
+	left, _, known, _ := engine.SpaceLeft(dir.FS(), dir.HistoryDir()) // After an error, the space is unknown.
+	if !known || left >= datadir.MinFreeBytes || maxBytes <= 0 {
+		return nil
+	}
+	// The margin spares a history that has only outgrown an unchanged limit since its last trim.
+	bytes := engine.DataBytes(dir.FS(), dir.HistoryDir())
+	if bytes-bytes/10 <= maxBytes {
+		return nil
+	}
+	logger.Warn("the disk is too full to trim the history to --history-max-bytes; deleting all of it", "bytes", bytes, "free_bytes", left)
+	return Remove(dir)
 }
 
 // Open opens the history, if one is configured. If that fails, the History works as if it were turned off. The caller

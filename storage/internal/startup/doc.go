@@ -1,11 +1,11 @@
 // Package startup decides how a member starts. [Next] names one step for the state of the data directory, the flags and
 // the other members. storage/internal/bootstrap carries the step out, surveys the directory again, and asks for the next.
-// docs/operations/start.md lists the states.
+// "The states of a start" in docs/protocol.md lists the states.
 //
 // # Invariants
 //
 //  1. Its functions are pure: they read no file and no clock, and call no member.
-//  2. No step deletes data. A file that may be another member's is not even moved.
+//  2. No step deletes the only copy of any data. A file that may be another member's is not even moved.
 //  3. A file that is unreadable, or an answer that is unclear, permits no step that its content could forbid.
 //  4. A verdict ends with the files that it is about, or with their cluster.
 //  5. A text advises --force-new-cluster only if the answers show that the quorum is lost.

@@ -30,6 +30,8 @@ func Next(s Situation) Step {
 		return refuse(s.errForeignLog())
 	case !s.IsLocked:
 		return Step{Action: Lock}
+	case d.Log.HasOriginal:
+		return Step{Action: FinishLogMove}
 	}
 	if d.Request.IsPresent {
 		if s.Now.Sub(d.Request.Value).Abs() >= RequestLifetime {

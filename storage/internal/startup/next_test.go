@@ -146,6 +146,7 @@ var changes = map[string]func(*Situation){
 	"log-in-memory":      func(s *Situation) { s.Dir.Home.Log.IsVolatile = true },
 	"leftover":           func(s *Situation) { s.Dir.Mark.Value = home.Arrival },
 	"no-wal-dir":         func(s *Situation) { s.Dir.Home.Log = identity.Place{} },
+	"copied-log":         func(s *Situation) { s.Dir.Log.HasOriginal = true },
 	"alone":              func(s *Situation) { s.Dir.Peers.Value = nil },
 	"files-of-b":         func(s *Situation) { s.Dir.Identity.MemberID = claim.Initial.Members[1].ID },
 	"own-log":            logOf(claim.Self.ID),
@@ -253,6 +254,9 @@ func TestNext(t *testing.T) {
 		{"restored all-restored", Refuse, "was restored, so it cannot rejoin"},
 
 		{"own-log", Open, ""},
+		{"unowned-log copied-log", FinishLogMove, ""},
+		{"unowned-log copied-log unlocked", Lock, ""},
+		{"foreign-log copied-log", Refuse, "holds the raft log of member 7"},
 		{"foreign-log unlocked", Refuse, "holds the raft log of member 7"},
 		{"foreign-log once-was-7 damaged", Replace, ""},
 		{"unowned-log", Open, ""},

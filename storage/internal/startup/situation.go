@@ -90,6 +90,8 @@ const (
 
 	// Lock creates and locks the directory.
 	Lock Action = "lock"
+	// FinishLogMove deletes the raft log in raft/, of which --wal-dir has an exact copy.
+	FinishLogMove Action = "finish log move"
 	// Examine reads the files.
 	Examine Action = "examine"
 	// Ask asks the members at Step.URLs about their cluster.

@@ -23,7 +23,7 @@ const (
 //
 // REQUIRES: the caller keeps the databases open with [node.Env.Hold].
 func (st *State) WithCopy(storeBytes int64, fn func(*engine.DB) error) (err error) {
-	if storeBytes < st.cfg.CacheBytes/minCopyDivisor {
+	if storeBytes < st.cfg.CacheBytes/minCopyDivisor || !st.dir.HasHardLinks() {
 		return fn(st.db)
 	}
 	db, remove, err := st.copyState()
@@ -76,8 +76,24 @@ func (st *State) Link() (dir string, err error) {
 	if err := st.env.Err(); err != nil {
 		return "", err
 	}
+	if err := st.checkRoomForCopy(); err != nil {
+		return "", err
+	}
 	dir = st.dir.FS().PathJoin(st.dir.CheckpointsDir(), fmt.Sprintf("%016x", rand.Uint64()))
 	return dir, st.FailIfCorrupt(engine.Checkpoint(st.db, dir))
+}
+
+// checkRoomForCopy keeps a backup from filling a disk without hard links.
+func (st *State) checkRoomForCopy() error {
+	if st.dir.HasHardLinks() {
+		return nil
+	}
+	needed := st.db.Metrics().DiskSpaceUsage() + 2*datadir.MinFreeBytes
+	if left, _, known, _ := engine.SpaceLeft(st.dir.FS(), st.dir.StateDir()); known && left < needed {
+		return fmt.Errorf("%w: its file system has no hard links, and a copy of the data needs %d MiB, of which %d are free",
+			ErrUnwritable, needed>>20, left>>20)
+	}
+	return nil
 }
 
 // RemoveCheckpoints removes the checkpoints that an earlier process has left.

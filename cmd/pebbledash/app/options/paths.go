@@ -5,14 +5,22 @@ import (
 	"path/filepath"
 )
 
-// SeparateWALDir returns the absolute path of --wal-dir. It returns "" if the flag names a place in the data directory,
-// as etcd's default does.
-func SeparateWALDir(dataDir, walDir string) string {
-	if walDir == "" || IsBelow(dataDir, walDir) {
+// AbsoluteWALDir returns the absolute path of --wal-dir, or "" if the flag is empty.
+func AbsoluteWALDir(walDir string) string {
+	if walDir == "" {
 		return ""
 	}
 	abs, _ := filepath.Abs(walDir)
 	return cmp.Or(abs, walDir)
+}
+
+// SeparateWALDir is like [AbsoluteWALDir], but returns "" if the flag names a place in the data directory. A restore leaves
+// such a directory to the member's first start.
+func SeparateWALDir(dataDir, walDir string) string {
+	if IsBelow(dataDir, walDir) {
+		return ""
+	}
+	return AbsoluteWALDir(walDir)
 }
 
 // IsBelow reports whether path equals dir or is inside it.

@@ -162,8 +162,12 @@ func (s *site) unsalvageable(root string, keys []string) []string {
 			break
 		}
 		var out bytes.Buffer
+		walDir := filepath.Join(state, "../../../wal")
+		if _, err := os.Stat(walDir); err != nil {
+			walDir = s.t.TempDir() // An empty directory stands for a lost log.
+		}
 		_, _ = inspect.Salvage(s.t.Context(), inspect.SalvageConfig{ // It fails for an empty store.
-			Dir: filepath.Dir(state), WALDir: filepath.Join(state, "../../../wal"), Scratch: filepath.Join(s.dir, s.unique("scratch")),
+			Dir: filepath.Dir(state), WALDir: walDir, Scratch: filepath.Join(s.dir, s.unique("scratch")),
 			Report: func(inspect.Finding, string) {},
 		}, &out)
 		keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return bytes.Contains(out.Bytes(), []byte(key+key+"/")) })

@@ -58,6 +58,7 @@ endpoint and the certificates. Run the command on each member's machine, as root
 			for _, warning := range cfg.Warnings {
 				report.Addf(preflight.Note, "flags", "%s", warning)
 			}
+			report.JudgeVolumes(manifest, cfg.DataDir, cfg.WALDir)
 			client.DefaultTo(cmd, cfg, manifest)
 			to, err := client.Config(cmd, environ)
 			if err != nil {

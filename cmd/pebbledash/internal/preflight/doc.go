@@ -4,6 +4,7 @@
 //	survey.go    reads the cluster
 //	peers.go     reaches the peer URLs, and compares the members
 //	dryrun.go    runs the converter on this machine's directory
+//	volumes.go   finds missing volumes, and tries the file systems
 //	findings.go  judges the result
 //	pause.go     estimates how long clients wait
 //

@@ -19,6 +19,8 @@ type Manifest struct {
 	Args, Environ []string
 	// mounts maps directories of the container to those of the host. The value is "" for other volumes.
 	mounts map[string]string
+	// emptyDirs holds the directories of the container that are emptyDir volumes.
+	emptyDirs []string
 }
 
 // ParseManifest reads a pod, or etcd's configuration file, from the content of the file at path.
@@ -68,6 +70,9 @@ func fromContainer(c corev1.Container, args []string, volumes []corev1.Volume) (
 			if v.Name == mount.Name && v.HostPath != nil {
 				m.mounts[at] = filepath.Join(v.HostPath.Path, mount.SubPath)
 			}
+			if v.Name == mount.Name && v.EmptyDir != nil {
+				m.emptyDirs = append(m.emptyDirs, at)
+			}
 		}
 	}
 	m.locateConfigFile()
@@ -93,15 +98,30 @@ func (m Manifest) locateConfigFile() {
 // IsPod reports whether a kubelet runs etcd.
 func (m Manifest) IsPod() bool { return m.mounts != nil }
 
-// HostPath returns where the host has a file that etcd's flags name, or "" if it is on another kind of volume.
-func (m Manifest) HostPath(path string) string {
-	clean := filepath.Clean(path)
-	for dir := clean; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		if host, ok := m.mounts[dir]; ok && host == "" {
-			return ""
-		} else if ok {
-			return host + clean[len(dir):]
+// mountPoint returns the directory of the container whose volume holds a file, or "".
+func (m Manifest) mountPoint(path string) string {
+	for dir := filepath.Clean(path); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if _, ok := m.mounts[dir]; ok {
+			return dir
 		}
 	}
-	return path
+	return ""
+}
+
+// IsTemporary reports whether a file that etcd's flags name ends with the container or the pod.
+func (m Manifest) IsTemporary(path string) bool {
+	at := m.mountPoint(path)
+	return m.IsPod() && filepath.IsAbs(path) && (at == "" || slices.Contains(m.emptyDirs, at))
+}
+
+// HostPath returns where the host has a file that etcd's flags name, or "" if it is on another kind of volume.
+func (m Manifest) HostPath(path string) string {
+	switch at := m.mountPoint(path); {
+	case at == "":
+		return path
+	case m.mounts[at] == "":
+		return ""
+	default:
+		return m.mounts[at] + filepath.Clean(path)[len(at):]
+	}
 }

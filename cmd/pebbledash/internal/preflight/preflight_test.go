@@ -3,6 +3,7 @@ package preflight
 import (
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -37,6 +38,32 @@ func TestManifest(t *testing.T) {
 		_, err := ParseManifest("", []byte(content))
 		require.ErrorContains(t, err, want)
 	}
+}
+
+func TestVolumes(t *testing.T) {
+	const volumes = "[{name: d, hostPath: {path: /srv}}]"
+	host := t.TempDir()
+	require.NoError(t, os.Mkdir(host+"/member", 0o700))
+	m, err := ParseManifest("", []byte(strings.Replace(pod, volumes, "[{name: d, hostPath: {path: "+host+"}}, {name: s, emptyDir: {}}]", 1)))
+	require.NoError(t, err)
+	problems := func(dataDir, walDir string) (texts string) {
+		var r Report
+		r.JudgeVolumes(m, dataDir, walDir)
+		for _, f := range r {
+			if f.Level == Problem {
+				texts += f.Text
+			}
+		}
+		return texts
+	}
+	require.Empty(t, problems("/data", ""))
+	require.Empty(t, problems("/data", "/data/wal"))
+	require.Contains(t, problems("/data", "/wal"), "no persistent volume for --wal-dir")
+	require.Contains(t, problems("/data", "/data/tls/wal"), "no persistent volume for --wal-dir")
+	require.Contains(t, problems("/other", ""), "no persistent volume for --data-dir")
+	left, err := os.ReadDir(host + "/member")
+	require.NoError(t, err)
+	require.Empty(t, left)
 }
 
 func TestMountedConfigFile(t *testing.T) {

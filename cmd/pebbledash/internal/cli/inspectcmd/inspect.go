@@ -33,7 +33,7 @@ func NewDataDirCommand(
 	}
 	walDir := cmd.Flags().String("wal-dir", "", "The directory of the member's raft log, if it is not where DATA_DIR has recorded it.")
 	run := func(cmd *cobra.Command, args []string, format string) error {
-		dir, err := inspect.Open(inspect.Config{Dir: args[0], WALDir: options.SeparateWALDir(args[0], *walDir)})
+		dir, err := inspect.Open(inspect.Config{Dir: args[0], WALDir: options.AbsoluteWALDir(*walDir)})
 		if err != nil {
 			return err
 		}

@@ -47,10 +47,10 @@ start again. The old files go to member/stray/. The revision jumps, so that clie
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		report := &salvageReport{out: cmd.OutOrStdout(), outcome: "nothing is lost"}
 		if !*inPlace {
-			return salvage(cmd.Context(), args[0], options.SeparateWALDir(args[0], cfg.WALDir), args[1], report)
+			return salvage(cmd.Context(), args[0], options.AbsoluteWALDir(cfg.WALDir), args[1], report)
 		}
 		cfg.DataDir = args[0]
-		cfg.WALDir = options.SeparateWALDir(args[0], cfg.WALDir)
+		cfg.WALDir = options.AbsoluteWALDir(cfg.WALDir)
 		cfg.Report = report.add
 		cfg.Version = version
 		revision, aside, err := inspect.SalvageInPlace(cmd.Context(), cfg)
