@@ -109,7 +109,7 @@ test-race:
 	$(TEST) -race -short -p 3 -timeout 2h $(or $(RACE),$(CORE))
 	$(if $(RACE),,$(TEST) -race -short -run '$(CONCURRENT)' ./storage/{member,mvcc})
 peers:
-	benchmarks/peers/build.sh etcd-all released-all
+	benchmarks/peers/build.sh etcd-all released-all pebbledash-at-21bf1c6
 conformance: build peers
 	$(TEST) -count=1 -p 3 -timeout 30m $(E2E)/{mishaps,snapshot,faults,kubestorage,operations,backups,crash,cluster,...} ./benchmarks/...
 test-modules: manifests console

@@ -9,7 +9,7 @@
 #           kwok, by "make build-kwok", which supplies the flags of "make run"
 #           pebbledash-released, this project as it was released first, out of git;
 #           pebbledash-released-2 and so on, the later commits of releases.txt;
-#           pebbledash-last, the last of them
+#           pebbledash-last, the last of them; pebbledash-at-COMMIT, any commit
 #   groups  etcd-all kube-all released-all
 #
 # It prints the absolute path of every binary asked for on stdout, one a line,
@@ -53,7 +53,7 @@ die() {
 usage() {
 	cat >&2 <<-EOF
 		usage: build.sh NAME...
-		  names:  ${etcd_names[*]} kwok ${kube_names[*]} ${released_names[*]} pebbledash-last
+		  names:  ${etcd_names[*]} kwok ${kube_names[*]} ${released_names[*]} pebbledash-last pebbledash-at-COMMIT
 		  groups: etcd-all kube-all released-all
 	EOF
 	exit 2
@@ -75,6 +75,7 @@ version_of() {
 	kube) if [[ $1 == kube-* ]]; then echo "${PEBBLEDASH_KUBE_VERSION:-$kube_version}"; else echo "${PEBBLEDASH_KUBE_VERSION:-$hollow_version}"; fi ;;
 	released)
 		local i
+		[[ $1 != pebbledash-at-* ]] || echo "${1#pebbledash-at-}"
 		for i in "${!released_names[@]}"; do
 			[[ ${released_names[i]} != "$1" ]] || echo "${released_commits[i]}"
 		done
@@ -199,6 +200,7 @@ main() {
 		kube-all) names+=("${kube_names[@]}") ;;
 		released-all) names+=("${released_names[@]}") ;;
 		pebbledash-last) names+=("${released_names[-1]}") ;;
+		pebbledash-at-*) names+=("$arg") ;;
 		-h | --help) usage ;;
 		*)
 			case " ${etcd_names[*]} kwok ${kube_names[*]} ${released_names[*]} " in

@@ -8,17 +8,20 @@
 //     exception.
 //  3. A member that does not serve says why, and its remedy works.
 //
-// TestContainers runs members in mount namespaces, below a supervisor. Their volumes get lost, come late, fill up, and are
-// replaced or copied, while a client saves snapshots. It checks:
+// TestContainers runs members in mount namespaces, below a supervisor. Their volumes are mounted at any level, or not at all,
+// and have several file systems. They get lost, come late, fill up, and are replaced, copied or restored, while a client
+// saves snapshots. Raft logs are copied and deleted. It checks:
 //
-//  4. A member that serves has every acknowledged write. After each step all members serve, without a person.
+//  4. A member that serves has every acknowledged write. After each step all members serve. At a new place they may need
+//     "members repair" once, and elsewhere no person.
 //  5. A member whose volume is missing does not serve, and exits with an error. So a rollout stops at the first member.
 //  6. An intact copy at another path serves with the same ID.
 //  7. A snapshot stops no member. One of a member that serves has every acknowledged write.
 //  8. A member advises a destructive step only if it cannot know that the step is needless.
 //  9. "salvage" reads no log of another store.
 //
-// As root, its disks are ext4 on loop devices. Otherwise they are tmpfs in a user namespace, so no disk turns into memory.
+// As root, its disks are loop devices with ext4, or with XFS, btrfs or exFAT where the tools are installed. Otherwise they are
+// tmpfs in a user namespace, so no disk turns into memory.
 // Without namespaces it is skipped.
 //
 // # Files
@@ -33,4 +36,6 @@
 //	mounts_linux_test.go      disks, volumes and mount namespaces
 //	fleet_linux_test.go       the supervisor, and the checks that always apply
 //	incidents_linux_test.go   the steps of TestContainers
+//	places_linux_test.go      those of its steps that lead to new places
+//	upgrade_linux_test.go     a rolling upgrade in containers, and back
 package mishaps

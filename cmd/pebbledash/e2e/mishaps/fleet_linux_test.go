@@ -41,6 +41,11 @@ type pod struct {
 	hasLostFiles bool
 	// hasFullDisk is set from the filling of a disk until all members serve again.
 	hasFullDisk bool
+	// mayNeedPermit is set while the member may ask for "members repair". The operator runs that command once.
+	mayNeedPermit bool
+	hasPermit     bool
+	// namedCommand is the command that the last container has named, until it has succeeded.
+	namedCommand string
 	// isJudged is set once the end of the last container has been checked.
 	isJudged bool
 	// startedAt is zero if the supervisor need not wait with the next container.
@@ -69,6 +74,10 @@ type fleet struct {
 	mayLookLost bool
 	// mayLookReplaced is set while the members cannot tell a missing volume from a new one.
 	mayLookReplaced bool
+	// layers holds the folders of the containers' overlays, or is empty.
+	layers string
+	// permits counts the repairs that the operator has permitted.
+	permits int
 }
 
 func newFleet(t *testing.T, program *server.Binary, l layout, seed uint64) *fleet {
@@ -76,11 +85,9 @@ func newFleet(t *testing.T, program *server.Binary, l layout, seed uint64) *flee
 	skipWithoutNamespace(t)
 	f := &fleet{site: prepareSite(t, program, l.size, l.log != inData), layout: l, snapshots: rand.New(rand.NewPCG(seed, 0))}
 	for _, h := range f.founders {
-		p := &pod{host: h, root: h.volume, volumes: []*volume{{mountPoint: "store"}}}
-		f.provision(p.volumes[0], l.data == onDisk)
+		p := &pod{host: h, root: h.volume, volumes: []*volume{f.newVolume("store", l.data)}}
 		if l.hasLogVolume() {
-			p.volumes = append(p.volumes, &volume{mountPoint: "log"})
-			f.provision(p.volumes[1], l.log == onDisk)
+			p.volumes = append(p.volumes, f.newVolume("log", l.log))
 		}
 		f.pods = append(f.pods, p)
 	}
@@ -93,26 +100,65 @@ func newFleet(t *testing.T, program *server.Binary, l layout, seed uint64) *flee
 	return f
 }
 
-// prepareContainer sets the flags and the mounts of the pod's next command.
-func (f *fleet) prepareContainer(p *pod) {
-	p.dataDir = filepath.Join(p.root, p.volumes[0].mountPoint, f.subfolder)
-	if f.log != inData {
-		p.walDir = filepath.Join(p.root, p.volumes[len(p.volumes)-1].mountPoint, "wal")
+func (f *fleet) newVolume(folder string, kind storage) *volume {
+	v := &volume{folder: folder, path: noMount, source: noMount}
+	if kind != onRoot {
+		f.provision(v, kind != onFolder)
 	}
-	rootSource := memoryMount
-	if !f.hasMemoryRoot {
-		rootSource = f.newFolder(f.dir)
-	}
-	p.launcher = containerLauncher(p.root, rootSource, p.volumes)
+	return v
 }
 
-// hostDirs returns the host's paths of --data-dir, and of --wal-dir if that is set.
+// subfolder returns the path of --data-dir in its volume.
+func (l layout) subfolder() string {
+	if l.level == atParent {
+		return "/data"
+	}
+	return ""
+}
+
+// prepareContainer sets the flags and the mounts of the pod's next command.
+func (f *fleet) prepareContainer(p *pod) {
+	data := p.volumes[0]
+	log := p.volumes[len(p.volumes)-1]
+	dataDir := data.folder + f.subfolder()
+	log.mountPoint = log.folder
+	data.mountPoint = data.folder
+	if f.level == atMember {
+		data.mountPoint += "/member"
+	}
+	if f.log == onSubdisk {
+		log.mountPoint = filepath.Join(dataDir, log.folder)
+	}
+	p.dataDir = filepath.Join(p.root, dataDir)
+	if f.log == belowData {
+		p.walDir = filepath.Join(p.dataDir, "wal")
+	} else if f.log != inData {
+		p.walDir = filepath.Join(p.root, log.mountPoint, "wal")
+	}
+	p.launcher = containerLauncher(p.root, f.rootSource(), p.volumes)
+}
+
+// hostDirs returns the host's paths of --data-dir, or of member/ if that is the volume, and of a --wal-dir outside it.
 func (f *fleet) hostDirs(p *pod) []string {
-	dirs := []string{p.volumes[0].path + f.subfolder}
-	if f.log != inData {
+	dirs := []string{p.volumes[0].path + f.subfolder()}
+	if f.log != inData && f.log != belowData {
 		dirs = append(dirs, p.volumes[len(p.volumes)-1].path+"/wal")
 	}
 	return dirs
+}
+
+// logDir returns the host's path of the raft log that the flags name.
+func (f *fleet) logDir(p *pod) string {
+	dirs := f.hostDirs(p)
+	switch {
+	case f.log == belowData:
+		return dirs[0] + "/wal"
+	case f.log != inData:
+		return dirs[1]
+	case f.level == atMember:
+		return dirs[0] + "/raft"
+	}
+	return dirs[0] + "/member/raft"
 }
 
 func (f *fleet) launch(p *pod) {
@@ -123,6 +169,7 @@ func (f *fleet) launch(p *pod) {
 	f.start(p.host)
 	p.isJudged = false
 	p.checkedBytes = 0
+	p.namedCommand = ""
 	p.startedAt = clock.Real{}.Now()
 }
 
@@ -147,6 +194,7 @@ func (f *fleet) judgeExit(p *pod) {
 	f.checkAdvice(p)
 	require.True(f.t, p.lacksVolume() || p.hasLostFiles || p.hasFullDisk, "%s exits although its files are intact", p.name)
 	require.False(f.t, p.process.Cmd.ProcessState.Success(), "%s exits without an error, so systemd would not restart it", p.name)
+	p.namedCommand = regexp.MustCompile(repairCommand).FindString(p.complaints())
 }
 
 // checkAdvice reads the new lines of the last container's log. No sequence needs a destructive step.
@@ -176,7 +224,9 @@ func (f *fleet) checkAdvice(p *pod) {
 // their keys.
 func (f *fleet) look() map[*host][]string {
 	for _, p := range f.pods {
-		if f.judgeExit(p); p.isWanted && (p.process == nil || p.isJudged) && (clock.Real{}).Since(p.startedAt) > restartInterval {
+		f.judgeExit(p)
+		f.maybePermit(p)
+		if p.isWanted && (p.process == nil || p.isJudged) && (clock.Real{}).Since(p.startedAt) > restartInterval {
 			f.launch(p)
 		}
 	}
@@ -191,6 +241,20 @@ func (f *fleet) look() map[*host][]string {
 		_, _ = f.snapshot(p, serving[p.host]) // A member in trouble may refuse.
 	}
 	return serving
+}
+
+// maybePermit runs the command that a member has named, unless a volume is missing by mistake.
+func (f *fleet) maybePermit(p *pod) {
+	if p.namedCommand == "" || p.lacksVolume() {
+		return
+	}
+	// Without root all disks are temporary, so each new one needs the command.
+	require.True(f.t, p.mayNeedPermit || !hasRealDisks(), "%s needs a person, although it is known to belong where it is", p.name)
+	if !p.hasPermit && f.permitRepair(p.host, f.fullest(), p.namedCommand) {
+		p.hasPermit = true
+		p.namedCommand = ""
+		f.permits++
+	}
 }
 
 // await supervises the members until ok returns true.
@@ -227,6 +291,8 @@ func (f *fleet) awaitWhole(after string) {
 		}
 		p.hasLostFiles = false
 		p.hasFullDisk = false
+		p.mayNeedPermit = false
+		p.hasPermit = false
 	}
 	f.mayLookLost = false
 	f.mayLookReplaced = false

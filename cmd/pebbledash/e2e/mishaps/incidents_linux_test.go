@@ -24,15 +24,26 @@ type incident struct {
 	weight int
 }
 
+// firstVolumes is the first incident of each layout that lacks a volume.
+const firstVolumes = "first volumes"
+
 var incidents = map[string]incident{
-	"lost volume":       {(*fleet).loseVolume, canMissVolume, 3},
-	"late mount":        {(*fleet).mountLate, canMissVolume, 3},
-	"new volumes":       {(*fleet).replaceInTurn, func(l layout) bool { return l.size > 1 }, 2},
-	"new paths":         {(*fleet).copyToNewPaths, fitsAll, 2},
-	"full disk":         {(*fleet).fillDisks, fitsAll, 1},
-	"deleted directory": {(*fleet).deleteDirectory, fitsAll, 1},
-	"restore":           {(*fleet).restoreAll, fitsAll, 1},
+	firstVolumes:         {(*fleet).addFirstVolumes, fitsAll, 0},
+	"lost volume":        {(*fleet).loseVolume, canMissVolume, 3},
+	"late mount":         {(*fleet).mountLate, canMissVolume, 3},
+	"new volumes":        {(*fleet).replaceInTurn, hasPeers, 2},
+	"other class":        {(*fleet).changeClass, hasPeers, 1},
+	"new paths":          {(*fleet).copyToNewPaths, fitsAll, 2},
+	"uncovered leftover": {(*fleet).uncoverLeftover, hasPeers, 1},
+	"restore beside one": {(*fleet).restoreBesideSurvivor, hasPeers, 2},
+	// FUSE hides the files that are deleted while they are open. Only ext4 can be filled to the last block.
+	"copied log":        {(*fleet).copyLog, func(l layout) bool { return l.fileSystem != "exfat" }, 2},
+	"deleted directory": {(*fleet).deleteDirectory, func(l layout) bool { return l.fileSystem != "exfat" && !l.hasMountInDataDir() }, 1},
+	"full disk":         {(*fleet).fillDisks, func(l layout) bool { return l.fileSystem == "ext4" }, 2},
+	"restore":           {(*fleet).restoreAll, func(l layout) bool { return !l.hasMountInDataDir() }, 1},
 }
+
+func hasPeers(l layout) bool { return l.size > 1 }
 
 func fitsAll(layout) bool { return true }
 
@@ -88,14 +99,18 @@ func (f *fleet) loseVolume(rng *rand.Rand) {
 		f.t.Logf("lost volume: %v gets %s at %s", p, filepath.Base(v.source), v.mountPoint)
 	}
 	f.mayLookLost = f.size == 1
-	// The second container finds what the first has left.
-	limit := p.failures + 2
-	f.await("a member without its volume neither serves nor exits", func(map[*host][]string) bool { return p.failures >= limit })
-	f.write()
+	f.awaitRefusals(p)
 	f.halt(f.kill, pick(rng, []*pod{p}, f.pods)...)
 	for _, v := range p.volumes {
 		v.source = v.path
 	}
+}
+
+// awaitRefusals waits until two containers without a volume have exited. The second finds what the first has left.
+func (f *fleet) awaitRefusals(p *pod) {
+	limit := p.failures + 2
+	f.await("a member without its volume neither serves nor exits", func(map[*host][]string) bool { return p.failures >= limit })
+	f.write()
 }
 
 // mountLate cuts the power. Some containers then start before the disks of their hosts are mounted.
@@ -170,15 +185,21 @@ func (f *fleet) copyToNewPaths(rng *rand.Rand) {
 		f.halt(pick(rng, f.stop, f.kill), group...)
 		for _, p := range group {
 			for _, v := range which.of(p) {
-				old := v.path
-				f.provision(v, pick(rng, true, false))
-				f.run("cp", "-a", old+"/.", v.path)
-				v.mountPoint = f.unique("moved")
+				f.copyVolume(v, pick(rng, true, false))
+				v.folder = f.unique("moved")
 			}
 		}
 		f.awaitWhole("new paths")
 	}
 	require.Equal(f.t, ids, f.memberIDs(), "an intact copy was repaired")
+}
+
+// copyVolume gives a stopped member a copy of a volume, and returns the path of the original.
+func (f *fleet) copyVolume(v *volume, isWhole bool) (old string) {
+	old = v.path
+	f.provision(v, isWhole)
+	f.run("cp", "-dR", old+"/.", v.path)
+	return old
 }
 
 func (f *fleet) memberIDs() (ids []uint64) {

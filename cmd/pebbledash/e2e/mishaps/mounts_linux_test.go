@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/testing/loopdisk"
 )
 
-// disksEnvVar is set inside the tests' own mount namespace. It holds the type of the disks: "ext4" or "tmpfs".
+// disksEnvVar is set inside the tests' own mount namespace. It holds the default type of the disks: "ext4" or "tmpfs".
 const disksEnvVar = "PEBBLEDASH_MISHAPS_DISKS"
 
 // TestMain enters a mount namespace if it can, so that no mount outlasts the process.
@@ -50,17 +50,43 @@ func execInMountNamespace() error {
 
 func hasRealDisks() bool { return os.Getenv(disksEnvVar) == "ext4" }
 
-// newDisk mounts an empty file system, and returns its path.
-func (s *site) newDisk() string {
-	path := filepath.Join(s.dir, s.unique("disk"))
-	if hasRealDisks() {
-		_, err := loopdisk.Mount(path, 512<<20)
-		require.NoError(s.t, err)
-	} else {
-		require.NoError(s.t, os.Mkdir(path, 0o700))
-		require.NoError(s.t, syscall.Mount("none", path, "tmpfs", 0, "size=256m"))
+func hasProgram(name string) bool {
+	_, err := exec.LookPath(name)
+	return err == nil
+}
+
+// newDisk mounts an empty file system, and returns its path. ext4 stands in for one that this machine cannot make.
+func (f *fleet) newDisk() string {
+	const bytes = 512 << 20
+	path := filepath.Join(f.dir, f.unique("disk"))
+	image := path + ".img"
+	format := func(program string) {
+		require.NoError(f.t, os.Mkdir(path, 0o700))
+		f.run("truncate", "--size", fmt.Sprint(bytes), image)
+		f.run(program, image)
 	}
-	s.t.Cleanup(func() { require.NoError(s.t, syscall.Unmount(path, syscall.MNT_DETACH)) })
+	switch kind := f.fileSystem; {
+	case !hasRealDisks():
+		require.NoError(f.t, os.Mkdir(path, 0o700))
+		require.NoError(f.t, syscall.Mount("none", path, "tmpfs", 0, "size=256m"))
+	case kind == "xfs" && hasProgram("mkfs.xfs"):
+		format("mkfs.xfs")
+		f.run("mount", "-o", "loop", image, path)
+	case kind == "btrfs" && hasProgram("mkfs.btrfs"):
+		format("mkfs.btrfs")
+		f.run("mount", "-o", "loop", image, path)
+		f.run("btrfs", "subvolume", "create", path+"/@data")
+		f.run("mount", "--bind", path+"/@data", path)
+		f.t.Cleanup(func() { require.NoError(f.t, syscall.Unmount(path, syscall.MNT_DETACH)) })
+	case kind == "exfat" && hasProgram("mkfs.exfat") && hasProgram("mount.exfat-fuse"):
+		format("mkfs.exfat")
+		// The device is detached once it is no longer in use.
+		f.run("sh", "-ec", `loop=$(losetup --find --show "$1"); mount.exfat-fuse "$loop" "$2"; losetup --detach "$loop"`, "sh", image, path)
+	default:
+		_, err := loopdisk.Mount(path, bytes)
+		require.NoError(f.t, err)
+	}
+	f.t.Cleanup(func() { require.NoError(f.t, syscall.Unmount(path, syscall.MNT_DETACH)) })
 	return path
 }
 
@@ -93,6 +119,9 @@ const (
 	noMount = "nothing"
 	// memoryMount is a new tmpfs for each container.
 	memoryMount = "memory"
+	// overlayMount is a new overlay for each container, and folderMount a new folder of the host's disk. Both are only for the root.
+	overlayMount = "overlay"
+	folderMount  = "folder"
 )
 
 // A volume is a whole disk or a folder of one, and its place in the containers of a host.
@@ -101,6 +130,8 @@ type volume struct {
 	disk string
 	// path is the host's path of the volume. It equals disk, or is a folder in it.
 	path string
+	// folder is the first part of the paths in the container.
+	folder string
 	// mountPoint is relative to the container's root.
 	mountPoint string
 	// source is mounted in the next container. It equals path unless the volume is missing.
@@ -112,15 +143,32 @@ type volume struct {
 func (v *volume) isWhole() bool { return v.path == v.disk }
 
 // provision gives v new, empty storage.
-func (s *site) provision(v *volume, isWhole bool) {
-	if isWhole || v.isWhole() {
-		v.disk = s.newDisk()
+func (f *fleet) provision(v *volume, isWhole bool) {
+	if isWhole || v.isWhole() || v.disk == "" {
+		v.disk = f.newDisk()
 	}
 	v.path = v.disk
 	if !isWhole {
-		v.path = s.newFolder(v.disk)
+		v.path = f.newFolder(v.disk)
 	}
 	v.source = v.path
+}
+
+// rootSource returns the source of a new container's root.
+func (f *fleet) rootSource() string {
+	switch {
+	case f.root == folderMount:
+		return f.newFolder(f.dir)
+	case f.root == overlayMount && hasRealDisks():
+		// The temporary directory may be an overlay itself, which cannot hold another.
+		if f.layers == "" {
+			f.layers = f.newFolder(f.dir)
+			require.NoError(f.t, syscall.Mount("none", f.layers, "tmpfs", 0, ""))
+			f.t.Cleanup(func() { require.NoError(f.t, syscall.Unmount(f.layers, syscall.MNT_DETACH)) })
+		}
+		return fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s", f.newFolder(f.layers), f.newFolder(f.layers), f.newFolder(f.layers))
+	}
+	return memoryMount
 }
 
 // containerScript takes the root, its source, pairs of a mount point and a source, "--", and a command.
@@ -130,6 +178,7 @@ attach() {
 	case $2 in
 	` + noMount + `) ;;
 	` + memoryMount + `) mount -n -t tmpfs none "$1" ;;
+	lowerdir=*) mount -n -t overlay -o "$2" none "$1" ;;
 	*) mount -n --bind "$2" "$1" ;;
 	esac
 }
