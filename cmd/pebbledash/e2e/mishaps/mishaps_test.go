@@ -111,6 +111,7 @@ func (s *site) exception() string {
 	page, err := os.ReadFile("../../../../docs/operations/start.md")
 	require.NoError(s.t, err)
 	_, section, _ := strings.Cut(string(page), "## Where etcd would serve")
+	section, _, _ = strings.Cut(section, "\n## ")
 	for _, row := range regexp.MustCompile(`(?m)^\| "(.+?)" \|`).FindAllStringSubmatch(section, -1) {
 		if slices.ContainsFunc(s.wanted(), func(h *host) bool { return strings.Contains(h.complaints()+s.refusal, row[1]) }) {
 			return row[1]
