@@ -141,7 +141,7 @@ func (m *member) editNewestSegment(edit func([]byte) []byte) {
 	must(engine.SyncDir(m.logFS, "log"))
 }
 
-// mayVote makes the checks of a start in storage/member (DataDir.examine and witness.exchange), on a copy of the files.
+// mayVote makes the checks of a start in storage/member (DataDir.examine and Gate.exchange), on a copy of the files.
 func (m *member) mayVote(seen raftlog.Mark) bool {
 	f := m.copyFiles()
 	logs, err := m.c.openLogFiles(f.log)

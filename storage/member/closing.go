@@ -43,7 +43,7 @@ func (m *Member) abortOpen(ctx context.Context, opened *engine.Task) error {
 // withRestart adds ErrRestart to a failure that the next start deals with by itself. A process must not repeat
 // --force-new-cluster, because the cluster may have grown since.
 func (m *Member) withRestart(failure error) error {
-	if m.mayRestart.Load() && (m.ledger.IsCondemned() || errors.Is(failure, datadir.ErrReplaced)) {
+	if m.mayRestart.Load() && (m.repairFile.HasRecorded() || errors.Is(failure, datadir.ErrReplaced)) {
 		return errors.Join(failure, ErrRestart)
 	}
 	return failure
@@ -113,7 +113,7 @@ func (m *Member) closeFiles() error {
 		return m.Err()
 	}
 	m.logs.StopWriting()
-	m.ledger.Stamp(m.logs.Files())
+	m.repairFile.Stamp(m.logs.Files())
 	err := m.Err()
 	if m.state != nil {
 		err = m.state.Flush()

@@ -232,10 +232,10 @@ func (m *Member) Flush() error { return errors.Join(m.state.Flush(), m.truncator
 // member then stops once the others can repair it.
 func (m *Member) CheckFiles(ctx context.Context) (isDamaged bool) {
 	_ = m.env.WithDatabases(ctx, func(ctx context.Context) error {
-		_ = m.patrol.Round(ctx, func(int) error { return nil })
-		isDamaged = m.patrol.IsDamaged()
+		_ = m.fileCheck.Round(ctx, func(int) error { return nil })
+		isDamaged = m.fileCheck.IsDamaged()
 		m.env.Run(func(ctx context.Context) {
-			for m.patrol.IsDamaged() && m.patrol.Pause(ctx, m.cfg.TickInterval) == nil {
+			for m.fileCheck.IsDamaged() && m.fileCheck.Pause(ctx, m.cfg.TickInterval) == nil {
 				continue
 			}
 		})
@@ -251,7 +251,9 @@ func (m *Member) HasSeen(other *Member) bool {
 }
 
 // CheckDispensable returns the reason why damage in cold data does not stop the member.
-func (m *Member) CheckDispensable(ctx context.Context) error { return m.patrol.CheckDispensable(ctx) }
+func (m *Member) CheckDispensable(ctx context.Context) error {
+	return m.fileCheck.CheckDispensable(ctx)
+}
 
 // Discard frees the databases of a member that has failed and was closed. They would run until the process ends.
 func (m *Member) Discard() {

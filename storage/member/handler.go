@@ -63,7 +63,7 @@ func (h handler) allowsVote(r *replica.Replica, msg *raftpb.Message) bool {
 // Notice implements peer.Handler.
 func (h handler) Notice(from uint64, payload []byte) {
 	p, err := revline.DecodePromise(payload, len(h.m.replicas.All))
-	if err != nil || h.m.gate.IsStranger(from) {
+	if err != nil || h.m.gate.HasOtherStore(from) {
 		return
 	}
 	h.m.promises.Note(&p)
@@ -94,10 +94,10 @@ func (h handler) Call(ctx context.Context, from uint64, method byte, payload []b
 	var reply []byte
 	var err error
 	switch {
-	case method == peerapi.MethodWitness:
-		reply, err = m.gate.ServeWitness(ctx, from, payload)
+	case method == peerapi.MethodLogPosition:
+		reply, err = m.gate.ServeLogPosition(ctx, from, payload)
 	case method == peerapi.MethodIsSound:
-		if err = m.patrol.CheckSound(); err == nil {
+		if err = m.fileCheck.CheckSound(); err == nil {
 			_, err = m.ReadIndex(ctx)
 		}
 	case method == peerapi.MethodPlaceReports:

@@ -114,7 +114,7 @@ func (h handler) replace(ctx context.Context, q peerapi.ReplaceRequest) (peerapi
 			identity.FormatID(cluster.ClusterID), identity.FormatID(q.ClusterID))
 	}
 	// The IDs follow from the flags, so they are the same after a restore, or after all other members have lost their data.
-	if seen, ok := q.Seen[m.env.ID.MemberID]; (ok && m.logs.Mark().IsReborn(&seen)) || cluster.Origin.Admit(string(q.Origin.Encode())) != nil {
+	if seen, ok := q.Seen[m.env.ID.MemberID]; (ok && m.logs.Mark().IsOtherLog(&seen)) || cluster.Origin.Admit(string(q.Origin.Encode())) != nil {
 		return peerapi.ReplaceAnswer{}, startup.ErrLastCopy
 	}
 	if err := cmp.Or(cluster.CheckRoutes(q.Routes), formats.CheckCanRead(q.Formats, cluster.Formats)); err != nil {

@@ -84,11 +84,11 @@ type Member struct {
 	comparer  *checksum.Comparer
 
 	// The parts that deal with damaged and lost data.
-	ledger   *guard.Ledger
-	gate     *guard.Gate
-	patrol   *guard.Patrol
-	recovery *guard.Recovery
-	permits  *membership.Permits
+	repairFile *guard.RepairFile
+	gate       *guard.Gate
+	fileCheck  *guard.FileCheck
+	recovery   *guard.Recovery
+	permits    *membership.Permits
 	// concerns holds what is wrong with the directories.
 	concerns []Concern
 
@@ -96,7 +96,7 @@ type Member struct {
 	completed []atomic.Uint64
 	// dropWarnings throttles the warning that watch events were dropped from memory.
 	dropWarnings throttle.Throttle
-	// mayRestart is set if a new process may follow a failure at once. Invariant: the ledger then exists.
+	// mayRestart is set if a new process may follow a failure at once. Invariant: repairFile then exists.
 	mayRestart atomic.Bool
 	closeOnce  sync.Once
 }

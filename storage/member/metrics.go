@@ -168,7 +168,7 @@ func (m *Member) register(reg prometheus.Registerer) {
 		return
 	}
 	m.recovery.Register(reg)
-	m.patrol.Register(reg)
+	m.fileCheck.Register(reg)
 	auto := promauto.With(reg)
 	gauge := func(namespace, subsystem, name, help string, value func() float64) {
 		auto.NewGaugeFunc(prometheus.GaugeOpts{Namespace: namespace, Subsystem: subsystem, Name: name, Help: help}, value)

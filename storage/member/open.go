@@ -84,7 +84,7 @@ func (m *Member) bootstrap(ctx context.Context) (*datadir.Facts, error) {
 		c.Logger.Warn("the member's directories need attention", "problem", concern.Summary, "remedy", concern.Remedy)
 	}
 	m.logs = logstore.New(m.env, m.dir, opened.Log, logstore.Config{Routes: c.Routes, MemTableBytes: c.MemTableBytes, SyncSeconds: m.metrics.fsync})
-	m.ledger = guard.NewLedger(m.env, m.dir, facts.Record)
+	m.repairFile = guard.NewRepairFile(m.env, m.dir, facts.Record)
 	m.mayRestart.Store(mayRestart)
 	// A restore or a conversion gives the cluster an ID that the flags do not.
 	isFromFlags := !facts.Origin.Value.IsRestored() && !m.env.ID.Joined
@@ -103,7 +103,7 @@ func (m *Member) open(ctx context.Context) error {
 	// Do not leave the verdict to Close, which may hang on the failed database.
 	m.env.Go(func() {
 		<-m.env.StopCtx().Done()
-		m.ledger.Condemn()
+		m.repairFile.RecordRepair()
 	})
 	err = m.env.FailIfDamaged(m.start(ctx, facts))
 	// Drop the request before a client is served: a second forced start would remove the members that have joined since.
@@ -228,8 +228,8 @@ func (m *Member) startWorkers() {
 	})
 	m.env.Run(m.recovery.Run)
 	m.env.Run(m.recovery.KeepCopies)
-	m.env.Run(m.patrol.Run)
-	m.env.Run(m.patrol.KeepLog)
+	m.env.Run(m.fileCheck.Run)
+	m.env.Run(m.fileCheck.KeepLog)
 	m.env.Run(m.scrubber.Loop)
 	m.env.Run(m.purger.Loop)
 	m.env.Go(func() { m.state.FitCache(m.env.StopCtx(), m.replicas.Bytes) })

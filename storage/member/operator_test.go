@@ -104,7 +104,7 @@ func testLogOfEarlierStoreIsRefused(t *testing.T) {
 	m.requireRefusal("does not name the store")
 }
 
-// An unreadable verdict is no acquittal. And a damaged copy that is older than the member may be a backup.
+// An unreadable verdict does not cancel a repair. And a damaged copy that is older than the member may be a backup.
 func TestDoubtfulFilesStay(t *testing.T) { simulate(t, testDoubtfulFilesStay) }
 
 func testDoubtfulFilesStay(t *testing.T) {

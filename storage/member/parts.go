@@ -204,14 +204,14 @@ func (m *Member) openGroups() error {
 // buildGuards builds the parts that deal with damaged and lost data. mark is that of the log before this process wrote to it.
 func (m *Member) buildGuards(facts *datadir.Facts, mark raftlog.Mark) {
 	cfg := guard.Config{
-		Member: guarded{m}, Ledger: m.ledger, Dir: m.dir, State: m.state.DB(), Logs: m.logs, Replicas: m.replicas,
+		Member: guarded{m}, RepairFile: m.repairFile, Dir: m.dir, State: m.state.DB(), Logs: m.logs, Replicas: m.replicas,
 		Peers: m.network.Peers(), Claim: *m.cfg.claim(), Client: m.cfg.client(),
 		AutoRepair: m.cfg.AutoRepair, FoundingDelay: m.cfg.FoundingDelay, FileCheckInterval: m.cfg.FileCheckInterval,
 	}
 	m.gate = guard.NewGate(m.env, cfg, facts, mark, m.cfg.ForceNewCluster)
 	m.permits = membership.NewPermits(m.reconfig)
 	m.recovery = guard.NewRecovery(m.gate)
-	m.patrol = guard.NewPatrol(m.env, cfg, m.dir.HistoryDir(), m.history.AuditDir())
+	m.fileCheck = guard.NewFileCheck(m.env, cfg, m.dir.HistoryDir(), m.history.AuditDir())
 }
 
 func (m *Member) newPublisher(home identity.Home, mark raftlog.Mark) *publisher {

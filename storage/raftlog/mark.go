@@ -26,10 +26,15 @@ func (m Mark) Before(other Mark) bool {
 	return m.Segment < other.Segment || (m.Segment == other.Segment && m.Offset < other.Offset)
 }
 
-// IsReborn reports whether m belongs to other files than an earlier mark, which may be nil.
-func (m Mark) IsReborn(earlier *Mark) bool {
+// IsOtherLog reports whether m belongs to other files than an earlier mark, which may be nil.
+func (m Mark) IsOtherLog(earlier *Mark) bool {
 	return earlier != nil && m.Born != 0 && m.Born != earlier.Born
 }
+
+// IsReborn calls [Mark.IsOtherLog].
+//
+// Deprecated: Use IsOtherLog.
+func (m Mark) IsReborn(earlier *Mark) bool { return m.IsOtherLog(earlier) }
 
 // markBytes is the size of a stored Mark: its three numbers, big-endian.
 const markBytes = 3 * 8

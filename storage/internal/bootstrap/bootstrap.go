@@ -57,7 +57,7 @@ type Opened struct {
 func Run(ctx context.Context, cfg Config) (Opened, error) {
 	cfg.Intent.AutoRepair = cfg.Intent.AutoRepair && cfg.OnRepair != nil
 	b := &bootstrap{cfg: cfg, s: startup.Situation{Intent: cfg.Intent}}
-	defer b.desk.close()
+	defer b.responder.close()
 	step, err := b.run(ctx)
 	if err != nil {
 		if b.s.Dir.Request.IsPresent && b.dir != nil && ctx.Err() == nil && !errors.Is(err, ErrRestart) {
@@ -73,8 +73,8 @@ type bootstrap struct {
 	cfg Config
 	s   startup.Situation
 	// dir is nil unless the directory is locked.
-	dir  *datadir.Dir
-	desk desk
+	dir       *datadir.Dir
+	responder responder
 	// isRepairing is set once Config.OnRepair has been called.
 	isRepairing bool
 	// hasMended keeps a raft log from being mended twice.
@@ -97,7 +97,7 @@ func (b *bootstrap) run(ctx context.Context) (step startup.Step, err error) {
 		}
 		b.s.Dir = datadir.Survey(b.cfg.Dir)
 		b.s.Now = b.cfg.Clock.Now()
-		b.s.Summoners = b.desk.summoners()
+		b.s.Summoners = b.responder.summoners()
 		step = startup.Next(b.s)
 		b.cfg.Logger.Debug("taking a step of the start", "step", step.Action)
 		err = b.take(ctx, step)
@@ -144,11 +144,11 @@ func (b *bootstrap) take(ctx context.Context, step startup.Step) (err error) {
 	case startup.DropRequest:
 		b.cfg.Logger.Warn("ignoring the request of pebbledash members recover", "error", step.Reason)
 		return b.dir.DropRequest()
-	case startup.Condemn:
+	case startup.RecordRepair:
 		step.Verdict.Files = b.s.Dir.Stamp()
 		return b.dir.WriteRecord(b.s.Dir.Record.WithVerdict(step.Verdict))
-	case startup.Acquit:
-		return b.acquit(step.Verdict)
+	case startup.CancelRepair:
+		return b.cancelRepair(step.Verdict)
 	case startup.Clear:
 		return b.clear(step.Verdict)
 	case startup.Mend:

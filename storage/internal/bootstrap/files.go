@@ -41,7 +41,7 @@ func (b *bootstrap) examine(ctx context.Context, stored *datadir.Verdict) (err e
 	return err
 }
 
-func (b *bootstrap) acquit(v *datadir.Verdict) error {
+func (b *bootstrap) cancelRepair(v *datadir.Verdict) error {
 	record := b.s.Dir.Record
 	if b.s.Exam.FalseAlarm = nil; record.Verdict != nil && record.Verdict.Harm == datadir.Damaged && record.NewID == 0 {
 		record.Verdict = nil

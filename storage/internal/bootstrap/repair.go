@@ -43,14 +43,14 @@ func (b *bootstrap) report(step peerapi.RepairStep, v *datadir.Verdict, doing st
 		standing.IsRolledBack = true
 	}
 	cluster := identity.Cluster{ClusterID: cmp.Or(v.ClusterID, s.Dir.Identity.ClusterID), Origin: s.Dir.Origin.Value}
-	b.desk.post(status, peerapi.Description{Cluster: cluster, Standing: &standing})
+	b.responder.post(status, peerapi.Description{Cluster: cluster, Standing: &standing})
 	b.isRepairing = true
 	b.cfg.OnRepair(status)
 }
 
-// beginWaiting opens the desk, unless it is open.
+// beginWaiting opens the responder, unless it is open.
 func (b *bootstrap) beginWaiting(v *datadir.Verdict) {
-	if b.desk.isOpen() {
+	if b.responder.isOpen() {
 		return
 	}
 	if v.MayBeNew {
@@ -59,7 +59,7 @@ func (b *bootstrap) beginWaiting(v *datadir.Verdict) {
 		b.cfg.Logger.Error("this member cannot use its data; repairing it from the other members", "error", v.Cause)
 	}
 	b.report(peerapi.RepairWaiting, v, "is asking the other members to replace it")
-	b.desk.open(b.s.URLs, peer.Config{
+	b.responder.open(b.s.URLs, peer.Config{
 		ClusterID: v.ClusterID, MemberID: v.OldID, Listeners: b.cfg.Listeners, Dial: b.cfg.Client.Dial,
 		Clock: b.cfg.Clock, Logger: b.cfg.Logger,
 	})
@@ -136,9 +136,9 @@ func (b *bootstrap) replace(ctx context.Context, step startup.Step) error {
 		request.Origin = s.Dir.Origin.Value
 		request.Seen = s.Dir.Seen.Value
 	}
-	b.desk.expect(record.NewID, func() error { return b.dir.WriteRecord(record) })
+	b.responder.expect(record.NewID, func() error { return b.dir.WriteRecord(record) })
 	answer, refusal := b.request(ctx, request)
-	if err := b.desk.endExpecting(); err != nil && b.dir.CheckInPlace() == nil {
+	if err := b.responder.endExpecting(); err != nil && b.dir.CheckInPlace() == nil {
 		return fmt.Errorf("%s; cannot begin the repair: %w; free some space, or replace the disk", v.Cause, err)
 	}
 	switch s.Refusal = refusal; {

@@ -27,7 +27,7 @@ const (
 	gateOpen int32 = iota
 	// An initial member with an empty log cannot tell whether it is new or its disk was wiped (founding.go).
 	gateUnconfirmed
-	// A log cannot show that it was rolled back (witness.go).
+	// A log cannot show that it was rolled back (positions.go).
 	gateUnvouched
 )
 
@@ -43,12 +43,12 @@ type Gate struct {
 	// hidesMounts is as in datadir.Facts.
 	hidesMounts bool
 	// opened describes the log at the start of this process.
-	opened statement
+	opened positionRequest
 	// floor is Record.Floor: the member votes for no log that is behind it.
 	floor group.Ends
-	// strangers holds the IDs of the peers that are known to have another past than this member remembers, or that
+	// otherStores holds the IDs of the peers that are known to have another past than this member remembers, or that
 	// remember another past of this member.
-	strangers sync.Map
+	otherStores sync.Map
 	// repairs maps the ID of each peer that waits for its repair to its RepairStatus.
 	repairs sync.Map
 	// warnedOf holds the subjects of the warnings that have been logged.
@@ -82,11 +82,12 @@ func NewGate(env *node.Env, cfg Config, facts *datadir.Facts, mark raftlog.Mark,
 		vouchers: map[uint64]group.Ends{},
 		hadData:  map[uint64]time.Time{},
 	}
-	if maps.Copy(g.seen, facts.Seen.Value); facts.Seen.Err != nil {
+	maps.Copy(g.seen, facts.Seen.Value)
+	if facts.Seen.Err != nil {
 		g.env.Logger.Warn("cannot read what this member knew about the other members' logs; starting anew", "error", facts.Seen.Err)
 	}
 	// A mended log has a new mark, which would hide that it was also rolled back.
-	g.opened = statement{Mark: *cmp.Or(facts.Record.Mended, &mark), Last: g.lastEntries()}
+	g.opened = positionRequest{Mark: *cmp.Or(facts.Record.Mended, &mark), Last: g.lastEntries()}
 	switch isUnused := g.cfg.Replicas.Core.Log.IsUnused(); {
 	case g.looksNew():
 		g.state.Store(gateUnconfirmed)
@@ -111,11 +112,13 @@ func (g *Gate) ends() group.Ends {
 }
 
 // IgnoresRaft reports whether this member or the sender may have forgotten what it once told the other.
-func (g *Gate) IgnoresRaft(from uint64) bool { return g.state.Load() != gateOpen || g.IsStranger(from) }
+func (g *Gate) IgnoresRaft(from uint64) bool {
+	return g.state.Load() != gateOpen || g.HasOtherStore(from)
+}
 
-// IsStranger reports whether a peer belongs to another store that has the same IDs.
-func (g *Gate) IsStranger(id uint64) bool {
-	_, ok := g.strangers.Load(id)
+// HasOtherStore reports whether a peer belongs to another store that has the same IDs.
+func (g *Gate) HasOtherStore(id uint64) bool {
+	_, ok := g.otherStores.Load(id)
 	return ok
 }
 

@@ -41,5 +41,5 @@ func TestFailedCallRepeatsLogOfStart(t *testing.T) {
 	defer g.cfg.Peers.Close()
 	g.opened.Last = map[mvcc.GroupID]group.Fingerprint{mvcc.CoreGroup: {Index: 7, Term: 2}}
 	require.ErrorIs(t, g.exchange(t.Context(), c, true), peer.ErrNotSent)
-	require.Equal(t, g.opened, g.statementFor(c, true))
+	require.Equal(t, g.opened, g.requestFor(c, true))
 }

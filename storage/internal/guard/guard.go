@@ -37,11 +37,11 @@ type Member interface {
 
 // Config is shared by the guards.
 type Config struct {
-	Member Member
-	Ledger *Ledger
-	Dir    *datadir.Dir
-	State  *engine.DB
-	Logs   *logstore.Logs
+	Member     Member
+	RepairFile *RepairFile
+	Dir        *datadir.Dir
+	State      *engine.DB
+	Logs       *logstore.Logs
 	// Replicas have their groups, which have not started.
 	Replicas *replica.Set
 	// Peers is nil if the member has no peer listeners.

@@ -38,7 +38,7 @@ func NewRecovery(gate *Gate) *Recovery { return &Recovery{env: gate.env, cfg: ga
 //
 // REQUIRES: the member has caught up.
 func (rv *Recovery) Finish(ctx context.Context) {
-	record := rv.cfg.Ledger.current()
+	record := rv.cfg.RepairFile.current()
 	for {
 		changed := rv.cfg.Member.MembersChanged()
 		self, found := identity.Find(rv.cfg.Member.Cluster().Members, rv.env.ID.MemberID)
@@ -62,7 +62,7 @@ func (rv *Recovery) Finish(ctx context.Context) {
 		}
 	}
 	if (record.Verdict != nil || record.Mended != nil) && ctx.Err() == nil {
-		err := rv.cfg.Ledger.update(false, func(r *datadir.Record) {
+		err := rv.cfg.RepairFile.update(false, func(r *datadir.Record) {
 			*r = r.WithVerdict(nil)
 			r.Mended = nil
 		})
@@ -115,7 +115,7 @@ func (rv *Recovery) KeepCopies(ctx context.Context) {
 
 // Status describes the repair that the member is finishing, if any.
 func (rv *Recovery) Status() peerapi.RepairStatus {
-	record := rv.cfg.Ledger.current()
+	record := rv.cfg.RepairFile.current()
 	if record.NewID == 0 || record.Verdict == nil {
 		return peerapi.RepairStatus{}
 	}
@@ -172,7 +172,7 @@ func (rv *Recovery) Register(reg prometheus.Registerer) {
 		Name: "pebbledash_member_recent_repairs",
 		Help: "Repairs of this member in the last 24 hours, including restarts after failed reads of intact files.",
 	}, func() float64 {
-		record := rv.cfg.Ledger.current()
+		record := rv.cfg.RepairFile.current()
 		now := rv.env.Clock.Now()
 		return float64(len(datadir.Recent(record.Repairs, now)) + len(datadir.Recent(record.FalseAlarms, now)))
 	})

@@ -19,7 +19,7 @@ func (g *Gate) summon(ctx context.Context, c *contact) {
 	ctx, cancel := context.WithTimeout(ctx, g.cfg.Client.Dial.Timeout)
 	defer cancel()
 	go func() {
-		for woken := g.wake.Wait(); g.IsStranger(c.id) || !g.cfg.Peers.HasConnection(c.id); woken = g.wake.Wait() {
+		for woken := g.wake.Wait(); g.HasOtherStore(c.id) || !g.cfg.Peers.HasConnection(c.id); woken = g.wake.Wait() {
 			select {
 			case <-ctx.Done():
 				return
@@ -40,9 +40,9 @@ func (g *Gate) summon(ctx context.Context, c *contact) {
 	switch log := g.env.Logger.With("member", identity.FormatID(c.id), "name", info.Name); {
 	case status.Step != peerapi.NoRepair:
 		log.Warn("another member has lost its data, and waits for its repair", "status", status.Summary)
-	case g.IsStranger(c.id):
+	case g.HasOtherStore(c.id):
 		log.Error("ignoring another member, because it or this member has lost its data and begun a new store",
-			"lost_by_other", c.isReborn, "remedy", "stop the members that have the wrong data, and move their data directories away; "+
+			"lost_by_other", c.hasNewLog, "remedy", "stop the members that have the wrong data, and move their data directories away; "+
 				"if too few are left, see docs/operations/lost-quorum.md")
 	default:
 		return

@@ -18,8 +18,8 @@ const MethodJoin byte = 6
 
 // The methods that find and repair lost data.
 const (
-	// MethodWitness tells any member how far the caller's log is synced, and asks what that member remembers.
-	MethodWitness byte = iota + 32
+	// MethodLogPosition tells any member how far the caller's log is synced, and asks what that member remembers.
+	MethodLogPosition byte = iota + 32
 	// MethodSummon is an anonymous call that carries a [Summons], and returns a [RepairStatus].
 	MethodSummon
 	// MethodReplace carries a [ReplaceRequest]: anonymously to any member, and from there to the sequencer.

@@ -46,7 +46,7 @@ func Judge(own Store, s peerapi.Summons) error {
 	} else if !former.HasRun() || (s.To != 0 && s.To != former.ID) {
 		return nil
 	}
-	isOtherPast := isLeftOut || former.ID != id.MemberID || s.Cluster.ClusterID != id.ClusterID || own.Mark.IsReborn(s.Seen)
+	isOtherPast := isLeftOut || former.ID != id.MemberID || s.Cluster.ClusterID != id.ClusterID || own.Mark.IsOtherLog(s.Seen)
 	switch isYoung := own.Age < YieldAge; {
 	case own.Origin.IsRestored() && !id.Joined:
 		// A restore is meant to replace the old cluster, which may still be running.
@@ -124,7 +124,7 @@ func Explain(own Store, members []identity.Info, seen map[uint64]raftlog.Mark, a
 		}
 		_, isListed := identity.Find(a.Members, id.MemberID)
 		mark, isSeen := seen[a.Standing.ID]
-		if isListed && a.ClusterID == id.ClusterID && own.Origin.Admit(string(a.Origin.Encode())) == nil && (!isSeen || !a.Standing.Mark.IsReborn(&mark)) {
+		if isListed && a.ClusterID == id.ClusterID && own.Origin.Admit(string(a.Origin.Encode())) == nil && (!isSeen || !a.Standing.Mark.IsOtherLog(&mark)) {
 			return "the member at " + a.URL + " has a leader: check the network and the peer certificates"
 		}
 		return fmt.Sprintf("the member at %s serves another store, or has gone on without this member: check that the right volumes "+

@@ -87,7 +87,7 @@ func (s *Situation) withData(v *datadir.Verdict) Step {
 	case exam.Damage != nil:
 		return s.unfit(*exam.Damage)
 	case v != nil || exam.FalseAlarm != nil:
-		return Step{Action: Acquit, Verdict: cmp.Or(v, exam.FalseAlarm)}
+		return Step{Action: CancelRepair, Verdict: cmp.Or(v, exam.FalseAlarm)}
 	}
 	return s.whole()
 }

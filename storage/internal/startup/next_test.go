@@ -62,7 +62,7 @@ func healthy() Situation {
 	return s
 }
 
-func condemned(harm datadir.Harm) func(*Situation) {
+func recorded(harm datadir.Harm) func(*Situation) {
 	return func(s *Situation) {
 		s.Dir.Record.Verdict = &datadir.Verdict{Harm: harm, OldID: claim.Self.ID, Files: s.Dir.Stamp(), Token: claim.Token}
 	}
@@ -179,11 +179,11 @@ var changes = map[string]func(*Situation){
 		s.Dir.Mark.Value.Offset = 200
 	},
 
-	"said-damaged":     condemned(datadir.Damaged),
-	"said-emptied":     condemned(datadir.Emptied),
-	"said-rolled-back": condemned(datadir.RolledBack),
-	"said-diverged":    condemned(datadir.Diverged),
-	"said-salvaging":   condemned(datadir.Salvaging),
+	"said-damaged":     recorded(datadir.Damaged),
+	"said-emptied":     recorded(datadir.Emptied),
+	"said-rolled-back": recorded(datadir.RolledBack),
+	"said-diverged":    recorded(datadir.Diverged),
+	"said-salvaging":   recorded(datadir.Salvaging),
 	"unstamped": func(s *Situation) {
 		s.Dir.Record.Verdict.Files = nil
 		s.Dir.Record.Verdict.Token = ""
@@ -272,7 +272,7 @@ func TestNext(t *testing.T) {
 		{"empty never-served all-restored", Initialize, ""},
 		{"empty --new-token", Initialize, ""},
 		{"empty --new-token all-restored all-other-prefix", Initialize, ""},
-		{"empty all-restored all-other-IDs", Condemn, ""},
+		{"empty all-restored all-other-IDs", RecordRepair, ""},
 		{"empty --force", Refuse, "--force-new-cluster"},
 		{"empty unlisted", Refuse, "etcdctl member add a"},
 		{"empty --join never-served", Initialize, ""},
@@ -282,16 +282,16 @@ func TestNext(t *testing.T) {
 		{"empty --auto-join all-down", Wait, "start the other members"},
 		{"empty --auto-join unlisted", Replace, ""},
 
-		{"empty", Condemn, ""},
+		{"empty", RecordRepair, ""},
 		{"empty --other-dir", Refuse, "check --data-dir"},
-		{"empty --other-dir no-wal-dir all-older-release", Condemn, ""},
+		{"empty --other-dir no-wal-dir all-older-release", RecordRepair, ""},
 		{"damaged lost-log all-older-release", Refuse, "check --wal-dir"},
 		{"empty unmounted", Refuse, "members repair a"},
-		{"empty unmounted all-permit", Condemn, ""},
+		{"empty unmounted all-permit", RecordRepair, ""},
 		{"empty unmounted same-names", Refuse, "members repair " + identity.FormatID(claim.Self.ID)},
 		{"empty unmounted --no-repair", Refuse, "etcdctl member remove"},
 		{"empty tmpfs", Refuse, "members repair a"},
-		{"empty tmpfs all-permit", Condemn, ""},
+		{"empty tmpfs all-permit", RecordRepair, ""},
 		{"empty host-folder", Refuse, "members repair a"},
 		{"empty log-in-host-folder", Refuse, "check --wal-dir"},
 		{"empty host-folder b-down", Refuse, "start the other members"},
@@ -322,7 +322,7 @@ func TestNext(t *testing.T) {
 		{"said-emptied with-writes --force", Open, "forced"},
 
 		{"said-damaged unexamined", Examine, ""},
-		{"said-damaged", Acquit, ""},
+		{"said-damaged", CancelRepair, ""},
 		{"said-damaged replacing", Replace, ""},
 		{"said-damaged replacing rejoined", Open, ""},
 		{"damaged unasked", Ask, ""},
@@ -344,7 +344,7 @@ func TestNext(t *testing.T) {
 		{"damaged bad-SEEN", Replace, "stray"},
 		{"damaged bad-ORIGIN", Replace, "stray"},
 		{"damaged bad-SEEN never-served", Wait, "the last copy"},
-		{"damaged all-behind", Condemn, ""},
+		{"damaged all-behind", RecordRepair, ""},
 		{"damaged thrice", Refuse, "the disk is probably failing"},
 		{"damaged alone", Refuse, "salvage --in-place /var/lib/etcd/data"},
 		{"damaged --force", Refuse, "salvage"},
@@ -367,7 +367,7 @@ func TestNext(t *testing.T) {
 		{"leftover said-rolled-back host-folder electing", Wait, "have no leader"},
 		{"leftover said-rolled-back host-folder b-down overdue", Refuse, "start the other members"},
 		{"said-rolled-back electing", Replace, ""},
-		{"said-rolled-back unstamped", Condemn, ""},
+		{"said-rolled-back unstamped", RecordRepair, ""},
 		{"said-rolled-back bad-SYNCED", Replace, ""},
 		{"said-rolled-back copied-back", Open, ""},
 		{"said-rolled-back --force", Open, "forced"},
@@ -382,7 +382,7 @@ func TestNext(t *testing.T) {
 
 		{"said-diverged", Refuse, "--force-new-cluster"},
 		{"said-diverged copied-back", Open, ""},
-		{"said-diverged empty", Condemn, ""},
+		{"said-diverged empty", RecordRepair, ""},
 		{"said-salvaging copied-back", Open, ""},
 		{"said-salvaging --force", Refuse, "run it again"},
 		{"said-salvaging unstamped empty all-down", Refuse, "run it again"},

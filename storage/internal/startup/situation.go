@@ -101,10 +101,10 @@ const (
 	Initialize Action = "initialize"
 	// DropRequest deletes the request of "members recover", because of Step.Reason.
 	DropRequest Action = "drop request"
-	// Condemn stores Step.Verdict.
-	Condemn Action = "condemn"
-	// Acquit withdraws a verdict of damage.
-	Acquit Action = "acquit"
+	// RecordRepair stores Step.Verdict in the file REPAIR.
+	RecordRepair Action = "record repair"
+	// CancelRepair withdraws a verdict of damage.
+	CancelRepair Action = "cancel repair"
 	// Clear sets aside a store that has never served, and withdraws its verdict.
 	Clear Action = "clear"
 	// Mend keeps a copy of the files, and writes the raft log anew.

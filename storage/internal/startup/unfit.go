@@ -35,7 +35,7 @@ func (s *Situation) repair(v *datadir.Verdict) Step {
 	}
 	if s.needsRecord(v) {
 		v.Token = s.Token
-		return Step{Action: Condemn}
+		return Step{Action: RecordRepair}
 	}
 	hasNoSource := v.Harm == datadir.Damaged && len(v.Peers) == 0 && s.isAlone()
 	isFailingOften := !d.IsReplacing() && len(datadir.Recent(d.Record.Repairs, s.Now)) >= datadir.MaxIncidents
@@ -113,21 +113,21 @@ func (s *Situation) keepIdentity(v *datadir.Verdict) (Step, bool) {
 	if s.Exam == nil || s.Dir.IsReplacing() || v.Harm == datadir.Emptied {
 		return Step{}, false
 	}
-	c := takeCensus(s.Dir.Identity, s.Peers)
+	peers := collectStates(s.Dir.Identity, s.Peers)
 	if mend := s.Exam.Mend; v.Harm == datadir.RolledBack || (mend != nil && mend.IsBehind) {
-		if floor := s.floor(c); floor != nil {
+		if floor := s.floor(peers); floor != nil {
 			v.Harm = datadir.RolledBack
 			return Step{Action: Resume, Floor: floor}, true
 		}
-	} else if mend != nil && !c.isUnclear && !c.hasMajority(c.sound) {
+	} else if mend != nil && !peers.isUnclear && !peers.hasMajority(peers.sound) {
 		return Step{Action: Mend}, true
 	}
-	for id, peer := range c.standings {
+	for id, peer := range peers.byID {
 		if seen, ok := s.Dir.Seen.Value[id]; ok && v.Harm == datadir.Damaged && peer.HasLeader && peer.Mark.Born == seen.Born && peer.Mark.Before(seen) {
 			v.Harm = datadir.Diverged
 			v.Cause += fmt.Sprintf("; and member %s was rolled back, so this directory may have the last copy of some writes "+
 				"(pebbledash salvage reads it)", identity.FormatID(id))
-			return Step{Action: Condemn}, true
+			return Step{Action: RecordRepair}, true
 		}
 	}
 	return Step{}, false
@@ -135,30 +135,30 @@ func (s *Situation) keepIdentity(v *datadir.Verdict) (Step, bool) {
 
 // floor returns the best log of each group, if all voters are present and intact, and too many are rolled back for the
 // others to repair them. That is a restore of volume snapshots. Otherwise it returns nil.
-func (s *Situation) floor(c census) group.Ends {
+func (s *Situation) floor(peers peerStates) group.Ends {
 	d := &s.Dir
-	if s.Exam.Ends == nil || s.isAlone() || c.isUnclear || d.Origin.Err != nil || d.Seen.Err != nil {
+	if s.Exam.Ends == nil || s.isAlone() || peers.isUnclear || d.Origin.Err != nil || d.Seen.Err != nil {
 		return nil
 	}
-	if len(c.voters) == 0 { // All members wait, so none has the list.
+	if len(peers.voters) == 0 { // All members wait, so none has the list.
 		for _, a := range s.Peers {
 			if a.Standing != nil {
-				c.voters[a.Standing.ID] = true
-				c.voters[d.Identity.MemberID] = true
+				peers.voters[a.Standing.ID] = true
+				peers.voters[d.Identity.MemberID] = true
 			} else if slices.Contains(d.Peers.Value, a.URL) || !d.Peers.IsPresent {
 				return nil
 			}
 		}
 	}
-	if !c.voters[d.Identity.MemberID] || c.hasMajority(c.sound) {
+	if !peers.voters[d.Identity.MemberID] || peers.hasMajority(peers.sound) {
 		return nil
 	}
 	floor := maps.Clone(s.Exam.Ends)
-	for id := range c.voters {
-		peer := c.standings[id]
+	for id := range peers.voters {
+		peer := peers.byID[id]
 		if seen, ok := d.Seen.Value[id]; id == d.Identity.MemberID {
 			continue
-		} else if peer.Ends == nil || (ok && peer.Mark.IsReborn(&seen)) || d.Origin.Value.Admit(string(peer.origin.Encode())) != nil {
+		} else if peer.Ends == nil || (ok && peer.Mark.IsOtherLog(&seen)) || d.Origin.Value.Admit(string(peer.origin.Encode())) != nil {
 			return nil
 		}
 		for g, end := range peer.Ends {

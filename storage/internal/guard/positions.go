@@ -21,11 +21,11 @@ import (
 )
 
 // This file finds out whether a data directory was rolled back or emptied, which the directory itself cannot show. Each
-// member tells the others how far its log is synced, and they remember it. A starting member ignores raft until it has
-// compared its log with their memory.
+// member tells the others its mark, which is the synced position of its log, and they remember it. A starting member ignores raft
+// until it has compared its log with their memory.
 
-// statement describes a member's log to a peer. Its JSON is part of the protocol between members.
-type statement struct {
+// positionRequest describes a member's log to a peer. Its JSON is part of the protocol between members.
+type positionRequest struct {
 	raftlog.Mark
 	// Last holds the last entry of each group. It is sent once on each connection.
 	Last map[mvcc.GroupID]group.Fingerprint `json:"last,omitempty"`
@@ -33,16 +33,16 @@ type statement struct {
 	IsReset bool `json:"reset,omitempty"`
 }
 
-// testimony is the answer to a statement. Its JSON is part of the protocol between members.
-type testimony struct {
-	// Seen is the caller's newest mark that the witness remembers, or nil.
+// positionResponse is the answer to a positionRequest. Its JSON is part of the protocol between members.
+type positionResponse struct {
+	// Seen is the caller's newest mark that the peer remembers, or nil.
 	Seen *raftlog.Mark `json:"seen,omitempty"`
-	// Own is the witness's own mark.
+	// Own is the peer's own mark.
 	Own       raftlog.Mark `json:"own"`
 	HasLeader bool         `json:"has_leader"`
 	// Disowned names a group in which the caller's last entry belongs to another past, or is 0.
 	Disowned mvcc.GroupID `json:"disowned,omitempty"`
-	// Ends describes the witness's logs, unless it has a leader.
+	// Ends describes the peer's logs, unless it has a leader.
 	Ends group.Ends `json:"ends,omitempty"`
 }
 
@@ -64,9 +64,9 @@ func (g *Gate) MarkOf(id uint64) *raftlog.Mark {
 	return nil
 }
 
-// ServeWitness remembers a peer's mark, unless it contradicts an earlier one.
-func (g *Gate) ServeWitness(ctx context.Context, from uint64, payload []byte) ([]byte, error) {
-	var s statement
+// ServeLogPosition remembers a peer's mark, unless it contradicts an earlier one.
+func (g *Gate) ServeLogPosition(ctx context.Context, from uint64, payload []byte) ([]byte, error) {
+	var s positionRequest
 	if err := json.Unmarshal(payload, &s); err != nil {
 		return nil, err
 	}
@@ -76,23 +76,23 @@ func (g *Gate) ServeWitness(ctx context.Context, from uint64, payload []byte) ([
 			g.env.Logger.Warn("cannot store how far another member's log is", "error", err)
 		}
 	}
-	t := testimony{Seen: g.MarkOf(from), Own: g.cfg.Logs.Mark(), HasLeader: g.hasLeader()}
-	if !t.HasLeader {
-		t.Ends = g.ends()
+	response := positionResponse{Seen: g.MarkOf(from), Own: g.cfg.Logs.Mark(), HasLeader: g.hasLeader()}
+	if !response.HasLeader {
+		response.Ends = g.ends()
 	}
 	for _, r := range g.cfg.Replicas.All {
 		if r.Disowns(ctx, s.Last[r.ID()]) {
-			t.Disowned = r.ID()
+			response.Disowned = r.ID()
 		}
 	}
-	return peerapi.Encode(t), nil
+	return peerapi.Encode(response), nil
 }
 
 func (g *Gate) remember(id uint64, mark raftlog.Mark, isReset bool) (err error) {
 	g.seenMu.Lock()
 	defer g.seenMu.Unlock()
 	seen, isKnown := g.seen[id]
-	if isKnown && (mark.IsReborn(&seen) || (!seen.Before(mark) && !isReset)) {
+	if isKnown && (mark.IsOtherLog(&seen) || (!seen.Before(mark) && !isReset)) {
 		return nil
 	}
 	mark.Born = cmp.Or(mark.Born, seen.Born)
@@ -117,7 +117,7 @@ func (g *Gate) remember(id uint64, mark raftlog.Mark, isReset bool) (err error) 
 func (g *Gate) Run(ctx context.Context) {
 	g.env.Run(g.keepAsking)
 	g.env.Run(g.explain)
-	attended := map[uint64]bool{g.env.ID.MemberID: true}
+	tracked := map[uint64]bool{g.env.ID.MemberID: true}
 	for {
 		changed := g.cfg.Member.MembersChanged()
 		woken := g.wake.Wait()
@@ -127,9 +127,9 @@ func (g *Gate) Run(ctx context.Context) {
 			ids = append(ids, i.ID)
 		}
 		for _, id := range ids {
-			if !attended[id] {
-				attended[id] = true
-				g.env.Run(func(ctx context.Context) { g.attend(ctx, id) })
+			if !tracked[id] {
+				tracked[id] = true
+				g.env.Run(func(ctx context.Context) { g.trackPeer(ctx, id) })
 			}
 		}
 		select {
@@ -150,8 +150,8 @@ type contact struct {
 	hasCompared bool
 	// agreed is set if the peer had no objection in the last exchange.
 	agreed bool
-	// isReborn is set if the peer has other files than it had before.
-	isReborn bool
+	// hasNewLog is set if the peer has other files than it had before.
+	hasNewLog bool
 	// told is the newest mark that the peer is known to have.
 	told raftlog.Mark
 	// reminded is the time of the last log line about the peer.
@@ -161,8 +161,8 @@ type contact struct {
 // summonTicks is the number of ticks between two attempts to summon a peer.
 const summonTicks = 3
 
-// attend exchanges marks with a peer while it is connected, and summons it while it is not.
-func (g *Gate) attend(ctx context.Context, id uint64) {
+// trackPeer exchanges marks with a peer while it is connected, and summons it while it is not.
+func (g *Gate) trackPeer(ctx context.Context, id uint64) {
 	c := &contact{id: id}
 	ticker := g.env.Clock.NewTicker(summonTicks * g.env.TickInterval)
 	defer ticker.Stop()
@@ -181,7 +181,7 @@ func (g *Gate) attend(ctx context.Context, id uint64) {
 				}
 			}
 		}
-		if isConnected && !g.IsStranger(id) {
+		if isConnected && !g.HasOtherStore(id) {
 			g.repairs.Delete(id)
 		} else {
 			g.summon(ctx, c)
@@ -195,11 +195,11 @@ func (g *Gate) attend(ctx context.Context, id uint64) {
 	}
 }
 
-func (g *Gate) statementFor(c *contact, isNewConnection bool) statement {
+func (g *Gate) requestFor(c *contact, isNewConnection bool) positionRequest {
 	// Begin with the mark of the start. This process may have written enough to hide that the log was set back.
 	s := g.opened
-	if c.hasCompared && (g.state.Load() != gateUnvouched || g.cfg.Ledger.current().Mended == nil) {
-		if s = (statement{Mark: g.cfg.Logs.Mark()}); isNewConnection {
+	if c.hasCompared && (g.state.Load() != gateUnvouched || g.cfg.RepairFile.current().Mended == nil) {
+		if s = (positionRequest{Mark: g.cfg.Logs.Mark()}); isNewConnection {
 			s.Last = g.lastEntries()
 		}
 	}
@@ -208,18 +208,18 @@ func (g *Gate) statementFor(c *contact, isNewConnection bool) statement {
 
 // exchange tells a peer this member's mark, and judges its answer.
 func (g *Gate) exchange(ctx context.Context, c *contact, isNewConnection bool) error {
-	s := g.statementFor(c, isNewConnection)
+	s := g.requestFor(c, isNewConnection)
 	mark := s.Mark
 	ctx, cancel := context.WithTimeout(ctx, g.env.RequestTimeout())
 	defer cancel()
-	var t testimony
-	switch reply, err := g.cfg.Peers.Call(ctx, c.id, peerapi.MethodWitness, peerapi.Encode(s)); {
+	var response positionResponse
+	switch reply, err := g.cfg.Peers.Call(ctx, c.id, peerapi.MethodLogPosition, peerapi.Encode(s)); {
 	case errors.As(err, new(*peer.RemoteError)):
-		t = testimony{Seen: &mark, HasLeader: true} // An older release remembers nothing.
+		response = positionResponse{Seen: &mark, HasLeader: true} // An older release remembers nothing.
 	case err != nil:
 		return err
 	default:
-		if err := json.Unmarshal(reply, &t); err != nil {
+		if err := json.Unmarshal(reply, &response); err != nil {
 			return err
 		}
 	}
@@ -227,21 +227,22 @@ func (g *Gate) exchange(ctx context.Context, c *contact, isNewConnection bool) e
 	hadAgreed := c.agreed
 	c.hasCompared = true
 	c.agreed = false
-	if t.Seen != nil {
+	if response.Seen != nil {
 		c.told = mark
 	}
-	if c.isReborn = t.Own.IsReborn(g.MarkOf(c.id)); c.isReborn || mark.IsReborn(t.Seen) {
-		g.strangers.Store(c.id, true)
+	c.hasNewLog = response.Own.IsOtherLog(g.MarkOf(c.id))
+	if c.hasNewLog || mark.IsOtherLog(response.Seen) {
+		g.otherStores.Store(c.id, true)
 		return nil
 	}
-	g.strangers.Delete(c.id)
+	g.otherStores.Delete(c.id)
 	switch {
-	case t.Disowned != 0:
+	case response.Disowned != 0:
 		g.env.Fail(fmt.Errorf("%w: member %s leads group %d, and has forgotten entry %d and used its term again",
-			group.ErrLeaderForgot, identity.FormatID(c.id), t.Disowned, s.Last[t.Disowned].Index))
-	case t.Seen == nil || !mark.Before(*t.Seen):
+			group.ErrLeaderForgot, identity.FormatID(c.id), response.Disowned, s.Last[response.Disowned].Index))
+	case response.Seen == nil || !mark.Before(*response.Seen):
 		c.agreed = true
-		g.vouch(c.id, t)
+		g.vouch(c.id, response)
 	case hadAgreed || !g.cfg.Member.IsReady():
 		g.env.Fail(fmt.Errorf("%w: member %s has seen a newer raft log of this member", group.ErrForgot, identity.FormatID(c.id)))
 	case wasFirst:
@@ -254,13 +255,13 @@ func (g *Gate) exchange(ctx context.Context, c *contact, isNewConnection bool) e
 
 // vouch notes that a peer has no objection. One such peer is enough if the cluster has a leader without this member.
 // Otherwise the other peers get an election timeout to answer.
-func (g *Gate) vouch(id uint64, t testimony) {
+func (g *Gate) vouch(id uint64, response positionResponse) {
 	if g.state.Load() != gateUnvouched {
 		return
 	}
 	voters := identity.Voters(g.cfg.Member.Cluster().Members)
 	g.mu.Lock()
-	g.vouchers[id] = t.Ends
+	g.vouchers[id] = response.Ends
 	isUnanimous := !slices.ContainsFunc(voters, func(i identity.Info) bool {
 		_, hasVouched := g.vouchers[i.ID]
 		return i.ID != g.env.ID.MemberID && !hasVouched
@@ -270,12 +271,12 @@ func (g *Gate) vouch(id uint64, t testimony) {
 	}
 	isLate := g.env.Clock.Since(g.firstVouched) >= g.env.ElectionTimeout()
 	g.mu.Unlock()
-	if !t.HasLeader && !isUnanimous && !isLate {
+	if !response.HasLeader && !isUnanimous && !isLate {
 		return
 	}
 	// The peers are about to learn the mark of a mended log. A later start must not report the old one again.
-	if g.cfg.Ledger.current().Mended != nil {
-		if err := g.cfg.Ledger.update(false, func(r *datadir.Record) { r.Mended = nil }); err != nil {
+	if g.cfg.RepairFile.current().Mended != nil {
+		if err := g.cfg.RepairFile.update(false, func(r *datadir.Record) { r.Mended = nil }); err != nil {
 			g.env.Fail(err)
 			return
 		}
