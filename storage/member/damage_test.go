@@ -41,7 +41,7 @@ func damageCells() (cells []cell) {
 	immutable := []string{"bit", "zeros", "truncated", "missing", "EIO"}
 	for _, kind := range []struct{ files, faults []string }{
 		{[]string{"raft/*.log", "state/MANIFEST-*", "SYNCED", "SEEN", "history/MANIFEST-*", "history/*.log"}, all},
-		{[]string{"state/*.sst", "state/*.blob", "state/OPTIONS-*", "VERSION", "ORIGIN", "PEERS", "REPAIR", "history/*.sst"}, immutable},
+		{[]string{"state/*.sst", "state/*.blob", "state/OPTIONS-*", "VERSION", "ORIGIN", "PEERS", "ARRIVAL", "REPAIR", "history/*.sst"}, immutable},
 		{[]string{"state/marker.manifest.*", "state/marker.format-version.*", "STARTED"}, []string{"missing", "EIO"}}, // These are empty.
 		{[]string{"raft", "state", "."}, []string{"missing", "older"}},
 	} {

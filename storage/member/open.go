@@ -140,7 +140,7 @@ func (m *Member) start(ctx context.Context, facts *datadir.Facts) error {
 		return err
 	}
 	m.buildGuards(facts, mark)
-	m.publisher = m.newPublisher(facts.Home, mark)
+	m.publisher = m.newPublisher(facts.Home)
 	if err := m.startGroups(); err != nil {
 		return err
 	}

@@ -214,12 +214,12 @@ func (m *Member) buildGuards(facts *datadir.Facts, mark raftlog.Mark) {
 	m.fileCheck = guard.NewFileCheck(m.env, cfg, m.dir.HistoryDir(), m.history.AuditDir())
 }
 
-func (m *Member) newPublisher(home identity.Home, mark raftlog.Mark) *publisher {
+func (m *Member) newPublisher(home identity.Home) *publisher {
 	claim := m.cfg.claim()
 	home.Token = claim.Token
-	home.Arrival = mark
+	home.Arrival = m.cfg.Clock.Now().UnixNano()
 	return &publisher{
-		env: m.env, replicas: m.replicas, seq: m.seq, roster: m.roster, gate: m.gate, readiness: m.readiness,
+		env: m.env, dir: m.dir, replicas: m.replicas, seq: m.seq, roster: m.roster, gate: m.gate, readiness: m.readiness,
 		reads: m.reads, reconfig: m.reconfig, formats: m.formats, raiser: m.raiser, recovery: m.recovery,
 		name: m.cfg.Name, clientURLs: m.cfg.ClientURLs, peerURLs: claim.URLs, home: home,
 	}

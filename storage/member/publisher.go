@@ -19,6 +19,7 @@ import (
 // publisher announces a starting member to the cluster.
 type publisher struct {
 	env       *node.Env
+	dir       *DataDir
 	replicas  *replica.Set
 	seq       *link.Sequencer
 	roster    *membership.Roster
@@ -81,10 +82,10 @@ func (p *publisher) keepHome(ctx context.Context) {
 }
 
 // homeAfter returns the home to publish, given the one that the cluster knows. The arrival stays while the member has the same
-// log in the same places.
+// places.
 func (p *publisher) homeAfter(known identity.Home) identity.Home {
 	home := p.home
-	if known.Place == home.Place && known.Log == home.Log && known.Arrival.Born == home.Arrival.Born {
+	if known.Place == home.Place && known.Log == home.Log && known.Arrival != 0 {
 		home.Arrival = known.Arrival
 	}
 	return home
@@ -119,14 +120,17 @@ func (p *publisher) tryPublish(ctx context.Context) error {
 	if own := p.peerURLs; !self.IsAt(own) && len(identity.At(members, own)) > 0 {
 		home = self.Home // The volume is mounted at another member, whose path says nothing about this one.
 	}
-	if found && self.Name == p.name && self.Home == home &&
-		slices.Equal(self.ClientURLs, p.clientURLs) {
-		return nil
+	if isKnown := found && self.Name == p.name && self.Home == home && slices.Equal(self.ClientURLs, p.clientURLs); !isKnown {
+		if err := p.gate.AwaitUsedLog(ctx); err != nil {
+			return err
+		}
+		self = Info{ID: p.env.ID.MemberID, Name: p.name, ClientURLs: p.clientURLs, Home: home}
+		if _, err := p.reconfig.Request(ctx, membership.Change{Kind: group.UpdateMember, Info: self, Publish: true}); err != nil {
+			return err
+		}
 	}
-	if err := p.gate.AwaitUsedLog(ctx); err != nil {
-		return err
+	if err := p.dir.RecordArrival(home.Arrival); err != nil {
+		p.env.Logger.Warn("cannot note in the data directory that the member has served here", "error", err)
 	}
-	self = Info{ID: p.env.ID.MemberID, Name: p.name, ClientURLs: p.clientURLs, Home: home}
-	_, err = p.reconfig.Request(ctx, membership.Change{Kind: group.UpdateMember, Info: self, Publish: true})
-	return err
+	return nil
 }

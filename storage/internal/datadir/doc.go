@@ -5,7 +5,7 @@
 //
 //	names.go        the table of all names
 //	survey.go       Survey, and the Facts that it finds
-//	home.go         the paths and the volumes of the directory and of --wal-dir
+//	home.go         the places of the directory and of the raft log, and the file ARRIVAL
 //	home_linux.go   the age of a volume; home_other.go stands in for it
 //	dir.go          Dir: opening, creation and format level
 //	files.go        lists, reads and writes its files

@@ -32,6 +32,21 @@ func (d *Dir) surveyHome(f *Facts) {
 	}
 }
 
+// readArrival returns the number in the file ARRIVAL, or 0. Without it, a repair at a new place needs a permit.
+func (d *Dir) readArrival() int64 {
+	text, _ := d.ReadFile(arrivalName)
+	arrival, _ := strconv.ParseInt(string(text), 10, 64)
+	return arrival
+}
+
+// RecordArrival brings the file ARRIVAL up to date. REQUIRES: the cluster has accepted the member at its present home.
+func (d *Dir) RecordArrival(arrival int64) error {
+	if d.readArrival() == arrival {
+		return nil
+	}
+	return d.replaceFile(arrivalName, strconv.AppendInt(nil, arrival, 10))
+}
+
 // isPartOf reports whether a place is a plain folder below another, without a mount or a link between them.
 func isPartOf(p, parent identity.Place) bool {
 	rel, isBelow := pathBelow(parent.Dir, p.Dir)

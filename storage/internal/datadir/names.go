@@ -19,6 +19,7 @@ const (
 	seenName    = "SEEN"
 	repairName  = "REPAIR"
 	walDirName  = "WALDIR"
+	arrivalName = "ARRIVAL"
 	movingName  = "MOVING"
 	PurgedName  = "PURGED"
 
@@ -79,7 +80,7 @@ func namesOf(roles role) (names []string) {
 		{keeper, []string{repairName, walDirName, DamagedName, StrayName}},
 		{transient, []string{tempName, lockName, holderName, TempLogFilesName}},
 		{bystander, []string{snapName, walName, signpostName, LostAndFound, FixturesName, RequestName}},
-		{storeFile, []string{originName, peersName, PurgedName, seenName, markName, startedName, versionName}},
+		{storeFile, []string{originName, peersName, PurgedName, arrivalName, seenName, markName, startedName, versionName}},
 	} {
 		if row.role&roles != 0 {
 			names = append(names, row.names...)

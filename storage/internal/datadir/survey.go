@@ -63,6 +63,8 @@ type Facts struct {
 	Peers      File[[]string]
 	Seen       File[map[uint64]raftlog.Mark]
 	Mark       File[raftlog.Mark]
+	// Arrival is Home.Arrival of the home at which these files have last served, or 0 if it is unknown.
+	Arrival int64
 	// Request is the time at which "members recover" was run.
 	Request File[time.Time]
 	Log     SeparateLog
@@ -136,6 +138,7 @@ func (d *Dir) surveyStore(f *Facts, walFlag string) error {
 	f.Peers = fileOf(d.Peers())
 	f.Seen = fileOf(d.ReadSeen())
 	f.Mark = fileOf(raftlog.ReadMark(d.fs, d.Path(markName)))
+	f.Arrival = d.readArrival()
 	if err := d.chooseLogDir(walFlag); err != nil {
 		return err
 	}

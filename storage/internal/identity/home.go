@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"path"
 	"strings"
-
-	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
 // Home says where a member belongs: where it has last served, or where an operator has permitted its repair. With it the
@@ -18,8 +16,9 @@ type Home struct {
 	Log Place `json:"log,omitzero"`
 	// Token is Claim.Token.
 	Token string `json:"token,omitempty"`
-	// Arrival is the position of the raft log with which the member has first started here.
-	Arrival raftlog.Mark `json:"arrival,omitzero"`
+	// Arrival is the time at which the member has first started here, in Unix nanoseconds. Its file ARRIVAL holds it too. Files
+	// with another value may be the leftover of a move, which a missing volume has uncovered.
+	Arrival int64 `json:"arrival,omitempty"`
 	// IsPermitted allows one repair here, even if the places are volatile or unreadable.
 	IsPermitted bool `json:"permitted,omitempty"`
 }
@@ -49,12 +48,6 @@ func (h Home) admits(known, now Place) bool {
 	}
 	// Releases up to v0.2.0 record no Inside.
 	return now.Inside == known.Inside || known.Inside == "" || now.isNextFolder(known)
-}
-
-// HasWritten reports whether a raft log with the given position was written at this home. An earlier one may be a leftover
-// of a move, which a missing volume has uncovered.
-func (h Home) HasWritten(mark raftlog.Mark) bool {
-	return h.Arrival.Born != 0 && h.Arrival.Born == mark.Born && h.Arrival.Before(mark)
 }
 
 // Describe returns one line for each place.

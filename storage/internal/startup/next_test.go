@@ -26,7 +26,7 @@ const (
 
 var (
 	claim     = identity.NewClaim("a", nil, initial, "token")
-	home      = identity.Home{Place: dataPlace, Log: walPlace, Token: claim.Token, Arrival: raftlog.Mark{Born: 1, Segment: 1, Offset: 50}}
+	home      = identity.Home{Place: dataPlace, Log: walPlace, Token: claim.Token, Arrival: 2}
 	dataPlace = identity.Place{Dir: "/var/lib/etcd/data", Mount: "/var/lib/etcd", Inside: "/data"}
 	walPlace  = identity.Place{Dir: "/wal", Mount: "/wal", Inside: "/"}
 	now       = time.Unix(1_800_000_000, 0)
@@ -44,7 +44,7 @@ func endsAt(index uint64) group.Ends {
 func healthy() Situation {
 	s := Situation{Intent: Intent{Claim: claim, Routes: routes, AutoRepair: true, NamesCluster: true}, Now: now, IsLocked: true, Exam: &datadir.Exam{HasLog: true, HasTakenPart: true, Ends: endsAt(10)}}
 	s.Dir = datadir.Facts{
-		Path: home.Dir + "/member", Home: home, HasStarted: true, Mark: present(mark), Origin: present(identity.EmptyOrigin()),
+		Path: home.Dir + "/member", Home: home, Arrival: home.Arrival, HasStarted: true, Mark: present(mark), Origin: present(identity.EmptyOrigin()),
 		Identity: identity.Identity{Name: "a", ClusterID: claim.Initial.ID, MemberID: claim.Self.ID, Routes: routes, Voters: claim.Initial.Members},
 		Peers:    present(claim.OtherURLs()), Seen: present(map[uint64]raftlog.Mark{}),
 	}
@@ -144,7 +144,7 @@ var changes = map[string]func(*Situation){
 	"log-in-host-folder": func(s *Situation) { s.Dir.Home.Log.Inside = "/mnt/wal" },
 	"tmpfs":              func(s *Situation) { s.Dir.Home.IsVolatile = true },
 	"log-in-memory":      func(s *Situation) { s.Dir.Home.Log.IsVolatile = true },
-	"leftover":           func(s *Situation) { s.Dir.Mark.Value = home.Arrival },
+	"leftover":           func(s *Situation) { s.Dir.Arrival-- },
 	"no-wal-dir":         func(s *Situation) { s.Dir.Home.Log = identity.Place{} },
 	"copied-log":         func(s *Situation) { s.Dir.Log.HasOriginal = true },
 	"alone":              func(s *Situation) { s.Dir.Peers.Value = nil },
@@ -330,7 +330,6 @@ func TestNext(t *testing.T) {
 		{"damaged --other-dir", Replace, ""},
 		{"damaged host-folder", Replace, ""},
 		{"damaged host-folder leftover", Refuse, "members repair a"},
-		{"damaged host-folder bad-SYNCED", Refuse, "members repair a"},
 		{"damaged lost-log", Replace, ""},
 		{"damaged lost-log log-in-host-folder", Refuse, "members repair a"},
 		{"damaged lost-log log-in-memory", Refuse, "members repair a"},

@@ -37,7 +37,8 @@ func (s *Situation) checkPlace(v *datadir.Verdict) (Step, bool) {
 		return Step{}, false
 	}
 	m := listed[0]
-	hasState := v.Harm != datadir.Emptied && d.Identity.MemberID == m.ID && m.Home.HasWritten(d.Mark.Value)
+	isFromHome := d.Identity.MemberID == m.ID && d.Arrival != 0 && d.Arrival == m.Home.Arrival
+	hasState := isFromHome && v.Harm != datadir.Emptied
 	isLogApart := m.Home.Log.Dir != "" || d.Home.Log.Dir != ""
 	hasLog := hasState && (!isLogApart || s.hasIntactFiles(v))
 	var change string

@@ -113,6 +113,7 @@ func TestContainers(t *testing.T) {
 			kinds := drawIncidents(rng, l)
 			t.Logf("%v %q", l, kinds)
 			f := newFleet(t, program, l, rng.Uint64())
+			f.requireLogsInPlace()
 			for _, kind := range kinds {
 				incidents[kind].happen(f, rand.New(rand.NewPCG(rng.Uint64(), 0)))
 				f.awaitWhole(kind)
@@ -158,6 +159,7 @@ func TestIncidents(t *testing.T) {
 			l.root = overlayMount
 			l.laterState = "new"
 			f := newFleet(t, program, l, 1)
+			f.requireLogsInPlace()
 			incidents[kind].happen(f, rand.New(rand.NewPCG(seeds.First(), 0)))
 			f.awaitWhole(kind)
 		})

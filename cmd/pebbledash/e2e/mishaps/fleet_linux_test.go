@@ -87,7 +87,7 @@ func newFleet(t *testing.T, program *server.Binary, l layout, seed uint64) *flee
 	for _, h := range f.founders {
 		p := &pod{host: h, root: h.volume, volumes: []*volume{f.newVolume("store", l.data)}}
 		if l.hasLogVolume() {
-			p.volumes = append(p.volumes, f.newVolume("log", l.log))
+			p.volumes = append(p.volumes, f.newVolume("fast", l.log))
 		}
 		f.pods = append(f.pods, p)
 	}

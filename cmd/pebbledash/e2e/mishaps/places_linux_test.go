@@ -18,6 +18,15 @@ func (f *fleet) hasLogged(p *pod, words string) bool {
 	return strings.Contains(string(log), words)
 }
 
+// requireLogsInPlace requires that each raft log is where its flag says, if the host can see that.
+func (f *fleet) requireLogsInPlace() {
+	for _, p := range f.pods {
+		files, err := filepath.Glob(f.logDir(p) + "/*.log")
+		require.NoError(f.t, err)
+		require.True(f.t, len(files) > 0 || f.lacksVolume(), "%s ignores --wal-dir", p.name)
+	}
+}
+
 // addFirstVolumes restarts members that have never had a volume. The rollout must stop, and goes on with volumes.
 func (f *fleet) addFirstVolumes(rng *rand.Rand) {
 	for i, p := range f.shuffledPods(rng) {
@@ -137,7 +146,7 @@ func (f *fleet) copyLog(rng *rand.Rand) {
 		f.halt(pick(rng, f.stop, f.kill), f.pods...)
 		f.log = onDisk
 		for i, p := range f.pods {
-			p.volumes = append(p.volumes, f.newVolume("log", onDisk))
+			p.volumes = append(p.volumes, f.newVolume("fast", onDisk))
 			f.run("cp", "-dR", originals[i], f.logDir(p))
 		}
 		f.awaitWhole("a copy of the log")
