@@ -35,11 +35,9 @@ func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 		"Maximum number of concurrent reads (0 for no limit). Half of this limit is for list requests, and a large "+
 			"list counts as several reads. Requests over the limit wait in fair queues.")
 	fs.IntVar(&o.MaxMutatingRequestsInflight, "max-mutating-requests-inflight", o.MaxMutatingRequestsInflight,
-		"Maximum number of writes that run at a time in each raft group. Further writes wait in fair queues. "+
-			"Without the flag there is no such limit, but only 200 writes of several keys or of a resource's long backlog run at a time. "+
-			"0 lifts that limit too.")
-	// No value has the same effect as leaving the flag out, so the help must not name a default.
-	fs.Lookup("max-mutating-requests-inflight").DefValue = "0"
+		"Maximum number of concurrent writes of several keys, or of a resource with a long backlog (0 for no limit). "+
+			"Giving the flag, even with its default value, does more: it also limits all writes that run at a time in each raft group. "+
+			"Further writes wait in fair queues.")
 	fs.BoolVar(&o.WritePacing, "write-pacing", o.WritePacing,
 		"Hold back the writes of a resource that overloads the disks, the links or the processors, so that other resources stay quick.")
 	fs.StringVar(&o.ResourceMaxInflight, "resource-max-inflight", o.ResourceMaxInflight,
