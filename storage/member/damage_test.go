@@ -341,7 +341,7 @@ func testSalvageLosesLittle(t *testing.T) {
 		{"raft/*.log", 97, 1, 1, "the writes of log entries"},
 		{"state/MANIFEST-*", 90, 0, 0, "damaged: data/member/state/MANIFEST"},
 		{"state/*.blob", 50, 1, 12, "the key is missing"},
-		{"state/*.sst", 40, 1, 250, "uncertain: group"},
+		{"state/*.sst", 25, 1, 250, "uncertain: group"},
 	} {
 		target := ""
 		for name := range files {
