@@ -242,7 +242,8 @@ func TestRunFailsOnFullDisk(t *testing.T) {
 	r.server.stopErr = full
 	r.server.fail <- full
 	require.EqualError(t, <-r.done,
-		"the file system of --data-dir="+r.cfg.DataDir+" is full; free some space and restart: write x: no space left on device")
+		"the file system of --data-dir="+r.cfg.DataDir+" is full; enlarge it, free some space, or give up the history "+
+			"(a lower --history-max-bytes, or --history=false), and restart: write x: no space left on device")
 }
 
 // The advice to check ownership is added only to permission errors that concern the data directory.

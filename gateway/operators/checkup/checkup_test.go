@@ -227,7 +227,7 @@ func TestHeldWrites(t *testing.T) {
 	held.WithLabelValues("pods").Add(1)
 	require.Empty(t, c.findings(t))
 	held.WithLabelValues("example.com/widgets").Add(30)
-	require.Equal(t, `warn [m2] Writes of the resource "example.com/widgets" were held back for 30 seconds in the last 5 minutes.`, c.findings(t))
+	require.Equal(t, `warn [m2] Writes of the resource "widgets.example.com" were held back for 30 seconds in the last 5 minutes.`, c.findings(t))
 	c.advance(2 * longWindow)
 	require.Empty(t, c.findings(t))
 }

@@ -71,7 +71,7 @@ func TestOperatorLearnsWhoseWritesAreHeld(t *testing.T) {
 		held := r.heldSeconds(c.t)
 		require.Len(c.t, held, 1)
 		require.Greater(c.t, held["example.com/widgets"], 1.0)
-		require.Contains(c.t, r.logText(), "resource=example.com/widgets prefix=/registry/ group=core")
+		require.Contains(c.t, r.logText(), "resource=widgets.example.com prefix=/registry/ group=core")
 	})
 }
 

@@ -176,8 +176,8 @@ func TestErrors(t *testing.T) {
 			stderr: "error: \"get\" is an etcdctl command: run etcdctl get\nsee pebbledash --help\n",
 		},
 		{
-			name: "a unit", args: []string{"--heartbeat-interval=100ms"}, code: exitUsage,
-			stderr: "error: --heartbeat-interval must be a whole number, 0 or more, not \"100ms\"\nsee pebbledash --help\n",
+			name: "a unit", args: []string{"--snapshot-count=100ms"}, code: exitUsage,
+			stderr: "error: --snapshot-count must be a whole number, 0 or more, not \"100ms\"\nsee pebbledash --help\n",
 		},
 		{
 			name: "no flag at all", args: []string{"start"}, code: exitUsage,
