@@ -44,7 +44,7 @@ func TestStormLeavesMemoryToOthers(t *testing.T) {
 	const budget = 8 << 20
 	for _, valueBytes := range []int{10_000, 500_000} {
 		t.Run(fmt.Sprint(valueBytes), func(t *testing.T) {
-			withEachTransport(t, func(t *testing.T, by Transport) {
+			withEachTransport(t, func(t *testing.T, by Transport) { //nolint:thelper // It is the body of a test.
 				r := newAsyncRig(t, Config{})
 				s, kv := r.serveWith(t, Config{Transport: by, RequestMemoryBytes: budget, RequestTimeout: time.Hour})
 				ctx := testContext(t)
@@ -64,7 +64,7 @@ func TestStormLeavesMemoryToOthers(t *testing.T) {
 					storm.Go(func() {
 						_, err := kv.Put(stormCtx, &pb.PutRequest{Key: []byte(stormKey), Value: make([]byte, valueBytes)})
 						if stormCtx.Err() == nil {
-							assert.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests)
+							assert.ErrorIs(t, err, rpctypes.ErrGRPCRequestTooManyRequests) //nolint:testifylint // It is another goroutine.
 							isRefused.Store(true)
 						}
 					})

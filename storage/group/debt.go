@@ -70,6 +70,8 @@ func byHeavyBytes(a, b room) int { return cmp.Compare(a.heavyBytes, b.heavyBytes
 
 // debts is the Pacer's knowledge of the debts. Pacer.mu guards it.
 type debts struct {
+	// own is nil if the debt is unknown. It does not change once a group has started.
+	own     func(now time.Time) Debt
 	reports []report
 	// numSpare is the number of reachable voters that a quorum can do without.
 	numSpare int
@@ -93,14 +95,14 @@ type debts struct {
 // SetOwnDebt gives the Pacer the debt of this member. debt must not block, nor call the Pacer.
 //
 // REQUIRES: no group has started.
-func (p *Pacer) SetOwnDebt(debt func(now time.Time) Debt) { p.ownDebt = debt }
+func (p *Pacer) SetOwnDebt(debt func(now time.Time) Debt) { p.debts.own = debt }
 
 // ReportDebt records the debt of another voter.
 func (p *Pacer) ReportDebt(from uint64, debt Debt) {
 	now := p.clock.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	d := &p.debts
+	d := p.debts
 	d.reports = slices.DeleteFunc(d.reports, func(r report) bool { return r.from == from })
 	d.reports = append(d.reports, report{Debt: debt, from: from, at: now, endedBytes: d.endedBytes})
 	d.wake()
@@ -124,7 +126,7 @@ func (d *debts) wake() {
 func (p *Pacer) SetVoters(reachable []uint64, numSpare int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	d := &p.debts
+	d := p.debts
 	d.numSpare = numSpare
 	d.reports = slices.DeleteFunc(d.reports, func(r report) bool { return !slices.Contains(reachable, r.from) })
 }
@@ -211,12 +213,12 @@ func (d *debts) begin(ps []*Proposal, bytes int) {
 // roomOfFlows returns a function for the room of a flow of g, given its next request. It returns nil if all flows have room
 // for a whole entry.
 func (p *Pacer) roomOfFlows(g *Group, now time.Time) func(next *Proposal) int64 {
-	if p == nil || p.ownDebt == nil {
+	if p == nil || p.debts.own == nil {
 		return nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	r := p.debts.leastRoom(p.ownDebt(now), now)
+	r := p.debts.leastRoom(p.debts.own(now), now)
 	p.debts.decay(r, now)
 	if r.heavyBytes >= maxEntryBytes {
 		return nil

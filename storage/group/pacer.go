@@ -46,10 +46,8 @@ const (
 // The groups of a member share one Pacer. A nil Pacer sets no limit.
 type Pacer struct {
 	clock clock.Clock
-	// ownDebt is nil if the debt is unknown.
-	ownDebt func(now time.Time) Debt
 
-	mu          sync.Mutex // guards the fields below. Only ownDebt takes a lock while it is held
+	mu          sync.Mutex // guards the fields below. Only debts.own takes a lock while it is held
 	budgetBytes int
 	// baseDelay estimates the time from evaluating an entry to applying it, without load.
 	baseDelay time.Duration
@@ -61,7 +59,8 @@ type Pacer struct {
 	isMeasuring bool
 	// numHeavyBegun and numHeavyEnded count the heavy entries of all groups.
 	numHeavyBegun, numHeavyEnded uint64
-	debts                        debts
+	// debts is a pointer, because the released Pacer is comparable.
+	debts *debts
 }
 
 // flight describes an entry between its evaluation and its application.
@@ -82,7 +81,9 @@ type flight struct {
 }
 
 // NewPacer returns a Pacer for the groups of one member.
-func NewPacer(c clock.Clock) *Pacer { return &Pacer{clock: c, budgetBytes: initialBudgetBytes} }
+func NewPacer(c clock.Clock) *Pacer {
+	return &Pacer{clock: c, budgetBytes: initialBudgetBytes, debts: new(debts)}
+}
 
 func (p *Pacer) targetDelayLocked() time.Duration {
 	return max(delayFactor*p.baseDelay, minTargetDelay)

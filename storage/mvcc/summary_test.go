@@ -47,7 +47,7 @@ func (l *changeLog) check(t *testing.T, key, end string, from, to int64) {
 			want = append(want, c)
 		}
 	}
-	assert.NoError(t, l.Changes(t.Context(), span, from, to, func(ev *mvccpb.Event) error {
+	assert.NoError(t, l.Changes(t.Context(), span, from, to, func(ev *mvccpb.Event) error { //nolint:testifylint // Other goroutines call it too.
 		got = append(got, storedChange{ev.Kv.ModRevision, string(ev.Kv.Key)})
 		return nil
 	}))

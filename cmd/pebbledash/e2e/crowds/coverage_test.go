@@ -14,7 +14,8 @@ import (
 
 func TestSeedRepeatsDraw(t *testing.T) {
 	for seed := range uint64(200) {
-		require.Equal(t, newDraw(seed, nil), newDraw(seed, nil))
+		first := newDraw(seed, nil)
+		require.Equal(t, first, newDraw(seed, nil))
 		require.NotEqual(t, newDraw(seed, nil).crowds, newDraw(seed+1, nil).crowds)
 	}
 }
