@@ -122,7 +122,7 @@ func (e *memberEnv) runMember(t *testing.T, args, environ []string) string {
 	for _, fs := range options.New().Flags().FlagSets {
 		fs.VisitAll(func(f *pflag.Flag) {
 			if _, ok := defaults[f.Name]; !ok {
-				defaults[f.Name] = f.DefValue
+				defaults[f.Name] = f.Value.String()
 			}
 		})
 	}

@@ -177,6 +177,9 @@ func normalize(v string) string {
 	if v == "math.MaxUint32" { // etcd prints the constant's name, not its value
 		v = strconv.Itoa(math.MaxUint32)
 	}
+	if v == "0s" {
+		return "0"
+	}
 	v = strings.TrimSuffix(strings.TrimSuffix(v, "0s"), "0m")
 	return strings.Trim(v, "[]")
 }

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/spf13/pflag"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/internal/flagforms"
 )
 
 // noopFlag is a flag of etcd that has no effect here. It is accepted so that existing etcd configurations still
@@ -81,7 +83,7 @@ func (o *NoopOptions) applyTo(c *CompletedConfig) {
 		return
 	}
 	for _, f := range noopFlags {
-		if flag := o.fs.Lookup(f.name); flag.Changed && flag.Value.String() != flag.DefValue {
+		if flag := o.fs.Lookup(f.name); flag.Changed && !flagforms.HasDefault(flag) {
 			c.Warnings = append(c.Warnings, fmt.Sprintf("--%s has no effect: %s", f.name, f.reason))
 		}
 	}

@@ -42,6 +42,9 @@ func Accept(flag *pflag.Flag) {
 	switch kind := value.Type(); {
 	case kind == "duration":
 		flag.Value = &converted{Value: value, convert: toGoDuration}
+		if flag.DefValue == "0s" {
+			flag.DefValue = "0" // The help leaves out a default of zero, but knows "0s" only in pflag's own type.
+		}
 	case kind == "urls" || slices.Contains(strings.Fields(replacingLists), flag.Name):
 		flag.Value = &replacingList{Value: value}
 	case kind == "string":
@@ -57,6 +60,12 @@ func Accept(flag *pflag.Flag) {
 	case strings.HasSuffix(flag.Name, "-mib"):
 		flag.Value = &converted{Value: value, convert: withUnit(sizeIn(1 << 20))}
 	}
+}
+
+// HasDefault reports whether a flag has its default value.
+func HasDefault(flag *pflag.Flag) bool {
+	text := flag.Value.String()
+	return text == flag.DefValue || text == "0s" && flag.DefValue == "0"
 }
 
 // converted is a flag value that rewrites a text into the form that pflag reads.
