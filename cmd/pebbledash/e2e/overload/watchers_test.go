@@ -131,7 +131,8 @@ func (c *cluster) tryWatchers(t *testing.T, crowd watcherCrowd) {
 	var rounds []time.Duration
 	for began := (clock.Real{}).Now(); (clock.Real{}).Since(began) < 3**crowdFlag; {
 		rounds = append(rounds, c.actAsBystander(ctx, t, bystanderFrom))
-		if !crowd.isOld { // Old events are followed by large ones, for which the crowd may wait.
+		// The crowd itself may wait for large events. Those follow the old ones, and JSON makes the others large.
+		if !crowd.isOld && !crowd.isJSON {
 			metrics, err := server.Fetch(ctx, nil, c.url+"/metrics")
 			require.NoError(t, err)
 			require.Contains(t, metrics, "\npebbledash_gateway_request_memory_waiters 0\n", "somebody waits for memory")
