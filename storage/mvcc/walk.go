@@ -70,7 +70,9 @@ func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*
 			return nil, fmt.Errorf("mvcc: cannot read changes: %w", err)
 		}
 		w.stores = append(w.stores, storeWalk{store: s, revs: it, number: len(w.stores)})
-		if len(dir) > 0 && !slices.ContainsFunc(pending, func(d *bulkDelete) bool { return from <= d.Rev.Main && d.Rev.Main <= to }) {
+		hasBulk := slices.ContainsFunc(pending, func(d *bulkDelete) bool { return from <= d.Rev.Main && d.Rev.Main <= to })
+		// NB: an iterator whose bounds are crossed must not seek.
+		if len(dir) > 0 && from <= to && !hasBulk {
 			w.stores[len(w.stores)-1].skipper = &skipper{
 				store: s, revs: it, directoryHash: xxhash.Sum64(dir), runEnd: Revision{Main: max(from, 0)}, limit: Revision{Main: min(to, applied) + 1},
 			}
