@@ -65,7 +65,7 @@ func Accept(flag *pflag.Flag) {
 // HasDefault reports whether a flag has its default value.
 func HasDefault(flag *pflag.Flag) bool {
 	text := flag.Value.String()
-	return text == flag.DefValue || text == "0s" && flag.DefValue == "0"
+	return text == flag.DefValue || (text == "0s" && flag.DefValue == "0")
 }
 
 // converted is a flag value that rewrites a text into the form that pflag reads.
