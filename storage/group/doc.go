@@ -33,7 +33,8 @@
 //
 // # Files
 //
-//	group.go          the Group, its Config, Observer and errors, and the loop that ticks raft and handles its Ready
+//	group.go          the Group, its Config, Observer and errors, and the loop that ticks raft
+//	ready.go          raft's Ready: what goes to the log, the applier and the peers
 //	inbox.go          the queue of the loop's inputs
 //	visit.go          other goroutines take the loop's turn, while the group is steady
 //	yield.go          raft's ticks and messages during a long evaluation
