@@ -27,11 +27,11 @@ func plot(samples io.Reader, out io.Writer) error {
 	if len(records) < 2 || len(records[0]) < 3 {
 		return errors.New("want a header, and lines with a member, a minute and values")
 	}
-	curves := []svg.Curve{{Color: "#0072b2"}, {Color: "#e69f00"}, {Color: "#009e73"}}
+	curves := []svg.Curve{{Color: "#0072b2"}, {Color: "#e69f00"}, {Color: "#009e73"}, {Color: "#999999"}}
 	for _, record := range records[1:] {
-		member := slices.Index([]string{"m1", "m2", "m3"}, record[0])
+		member := slices.Index([]string{"m1", "m2", "m3", "mirror"}, record[0])
 		if member < 0 {
-			return fmt.Errorf("unknown member %q; want m1, m2 or m3", record[0])
+			return fmt.Errorf("unknown member %q; want m1, m2, m3 or mirror", record[0])
 		}
 		row := make([]float64, len(record)-1)
 		for i := range row {
@@ -43,6 +43,6 @@ func plot(samples io.Reader, out io.Writer) error {
 		c.Minutes = append(c.Minutes, row[0])
 		c.Rows = append(c.Rows, row[1:])
 	}
-	_, err = out.Write(svg.Timelines("Three members during a soak", records[0][2:], curves...))
+	_, err = out.Write(svg.Timelines("Three members and their mirror (grey) during a soak", records[0][2:], curves...))
 	return err
 }

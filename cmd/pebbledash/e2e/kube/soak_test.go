@@ -33,15 +33,17 @@ var (
 )
 
 const (
-	soakMemoryMiB = 1024
+	soakMemoryMiB   = 1024
+	soakHistoryFlag = "--history-max-bytes=256Mi"
 	// soakFaultLength is the length of a cut link and of a storm.
 	soakFaultLength = 15 * time.Second
 	repairedLine    = "this member is repaired"
 )
 
-// soak is a cluster that has one fault after another.
+// soak is a cluster that has one fault after another, and its mirror.
 type soak struct {
 	*cluster
+	mirror   *process
 	numWipes int
 }
 
@@ -57,11 +59,12 @@ func TestSoak(t *testing.T) {
 	repository := backups.NewRepository(t, b.store, backups.RunBucket(t).URL)
 	// A member's group ID is its process ID. The firewall tells the members apart by it.
 	b.store = server.WithMemoryLimit(t, soakMemoryMiB, "setpriv", "--regid=$$", "--clear-groups", b.store)
-	l := layout{members: 3, longLogs: true, eventTTL: 5 * time.Minute, flags: []string{"--history-max-bytes=256Mi"}}
+	l := layout{members: 3, longLogs: true, eventTTL: 5 * time.Minute, flags: []string{soakHistoryFlag}}
 	s := &soak{cluster: startCluster(t, l, workFolder(t), b, &report{})}
 	s.addBallast(t, 200)
 	follower := repository.Follow(t, append(s.memberFlags(0)[1:], "--endpoints="+strings.Join(s.endpoints(clientPort), ","),
 		"--incremental-every=5m", "--full-every=30m")...)
+	s.startMirror(t)
 	load := s.startLoad(t)
 	defer s.startSampling(t, *soakSamplesFlag)()
 
@@ -84,6 +87,7 @@ func TestSoak(t *testing.T) {
 		s.check(t)
 		load.verify(t)
 		repository.WaitFor(t, s.revisionNow(t))
+		s.requireMirrorInStep(t)
 		t.Logf("%v: %s at %s; so far %d updates, %d failures, %d lists by informers",
 			now().Sub(began).Round(time.Second), fault.name, victim.name, load.numUpdates.Load(), load.numFailures.Load(), load.numLists.Load())
 	}
@@ -91,6 +95,7 @@ func TestSoak(t *testing.T) {
 	load.stop()
 	s.requireEqualHashes(t)
 	s.requireRestores(t, repository)
+	s.requireMirrorInStep(t)
 	follower.End(t, syscall.SIGTERM)
 	numRepairs := 0
 	for _, m := range s.store {
@@ -134,7 +139,8 @@ func (s *soak) cutLink(t *testing.T, m *storeMember) {
 	runProgram(t, "nft", "table ip soak { chain out { type filter hook output priority 0; "+drop(a, b)+drop(b, a)+" }; }")
 	defer runProgram(t, "nft", "delete table ip soak")
 	tls := s.storeTLS(t)
-	poll(t, stepTimeout, "a detour", func(ctx context.Context) bool { return s.gauges(ctx, tls, a)["pebbledash_peer_detour"] > 0 })
+	url := s.endpoints(clientPort)[a]
+	poll(t, stepTimeout, "a detour", func(ctx context.Context) bool { return gauges(ctx, tls, url)["pebbledash_peer_detour"] > 0 })
 	pauseFor(t.Context(), soakFaultLength)
 }
 
