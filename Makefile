@@ -75,7 +75,7 @@ build-dev:
 ARCHS ?= amd64,arm64
 PACK = go run -C manifests/packages . -version='$(VERSION)' -ldflags='$(LDFLAGS)'
 # TOOLCHAIN is the release of Go that packages are built with. The go command downloads it; "local" means the installed one.
-TOOLCHAIN ?= go1.27.3
+TOOLCHAIN ?= go1.27.5
 dist vulncheck build-packaged: export GOTOOLCHAIN = $(TOOLCHAIN)
 build-packaged: build
 dist: ## packages and images in ./dist (ARCHS=amd64,arm64)

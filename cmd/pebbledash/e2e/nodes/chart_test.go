@@ -175,7 +175,7 @@ func newPebbledashLab(t *testing.T, size int) *lab {
 	l := newLab(t, size)
 	l.onAll(l.blocks(kubeadmPage, "The startup probe")[0])
 	l.initCluster(l.blocks(kubeadmPage, "Instead of kubeadm's etcd")[0])
-	l.requirePatched(1, "v0.3.0")
+	l.requirePatched(1, "v0.4.0")
 	return l
 }
 

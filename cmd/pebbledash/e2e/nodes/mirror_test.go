@@ -58,7 +58,7 @@ func TestMirror(t *testing.T) {
 
 	l.step("grow")
 	for n := 1; n <= l.size; n++ {
-		l.on(n, atMirror+"image=registry.example.com/pebbledash/etcd:v0.3.0\n"+steps[3])
+		l.on(n, atMirror+"image=registry.example.com/pebbledash/etcd:v0.4.0\n"+steps[3])
 		l.on(n, until(`[[ $(pgrep -ax kube-apiserver) == *--etcd-servers=https://127.0.0.1:2379* ]] && `+apiServerReady))
 	}
 	require.Len(t, strings.Split(l.on(1, shell+"etcdctl member list"), "\n"), 3)
