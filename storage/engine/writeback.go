@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"math"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -10,8 +12,14 @@ import (
 )
 
 const (
-	// portionBytes is the full size of a portion. Cloud disks count a write of up to this size as one operation.
+	// portionBytes is the usual size of a portion. Cloud disks count a write of up to this size as one operation.
 	portionBytes = 256 << 10
+	// A portion may be a multiple of that, if the disk takes it in portionTime at its recent speed. Otherwise the delay
+	// of each portion would bound the speed of a disk that is distant, or whose syncs are slow.
+	portionTime     = 20 * time.Millisecond
+	maxPortionBytes = 4 * portionBytes
+	// speedMemory is the time over which that speed is averaged. A throttled disk writes in bursts, every 100 ms.
+	speedMemory = 200 * time.Millisecond
 	// smallPortionBytes is the size of a portion while the debt is below 1/calmDivisor of its limit. Small portions take
 	// more operations, but a sync waits less behind them: on a disk of 1 MB/s, a full one delays a write by almost a second.
 	smallPortionBytes = writeBufferBytes
@@ -27,22 +35,43 @@ const (
 //
 // A flush, an LSM compaction and the history each have one portion on its way, so they share a busy disk equally.
 type writeback struct {
-	// debt is the database's meter. If it is nil, all portions have the full size.
+	// debt is the database's meter. If it is nil, no portion is small.
 	debt *debtMeter
 	// numPortions counts the portions since the last call of takeBusy.
 	numPortions atomic.Int64
 	// numSlow counts those of them that found the disk busy.
 	numSlow atomic.Int64
+
+	mu sync.Mutex // guards the fields below. No other lock is taken while it is held
+	// bytesPerSecond is the average speed of the portions, as of measuredAt.
+	bytesPerSecond float64
+	measuredAt     time.Time
+}
+
+func (w *writeback) speedLocked(now time.Time) float64 {
+	return w.bytesPerSecond * math.Exp(-max(now.Sub(w.measuredAt), 0).Seconds()/speedMemory.Seconds())
+}
+
+// handOver counts a portion that the disk has been given.
+func (w *writeback) handOver(bytes int64, now time.Time) {
+	w.numPortions.Add(1)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.bytesPerSecond = w.speedLocked(now) + float64(bytes)/speedMemory.Seconds()
+	w.measuredAt = now
 }
 
 // portion returns the size of the next portion.
-func (w *writeback) portion() int64 {
+func (w *writeback) portion(now time.Time) int64 {
 	if w.debt != nil {
 		if d := w.debt.debt(w.debt.clock.Now()); d.Bytes < d.MaxBytes/calmDivisor {
 			return smallPortionBytes
 		}
 	}
-	return portionBytes
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	bytes := int64(w.speedLocked(now) * portionTime.Seconds())
+	return min(max(bytes-bytes%portionBytes, portionBytes), maxPortionBytes)
 }
 
 // isBusy reports whether more than a quarter of the portions since the last call of takeBusy found the disk busy.
@@ -74,14 +103,14 @@ func inPortions(f vfs.File, pace *writeback) vfs.File {
 func (f *portionedFile) Write(p []byte) (int, error) {
 	n, err := f.File.Write(p)
 	f.written += int64(n)
-	if err != nil || f.syncsFully || f.written-f.handedOver < f.pace.portion() {
+	began := clock.Real{}.Now()
+	if err != nil || f.syncsFully || f.written-f.handedOver < f.pace.portion(began) {
 		return n, err
 	}
-	began := clock.Real{}.Now()
 	// SyncTo waits for the previous portion, but not for this one.
 	f.syncsFully, err = f.SyncTo(f.written)
+	f.pace.handOver(f.written-f.handedOver, began)
 	f.handedOver = f.written
-	f.pace.numPortions.Add(1)
 	if waited := (clock.Real{}).Since(began); waited >= minBusyWait && err == nil {
 		f.pace.numSlow.Add(1)
 		// Leave a busy disk to the raft log for a third of the time.

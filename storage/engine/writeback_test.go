@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
@@ -68,4 +69,29 @@ func TestPortionsFollowTheDebt(t *testing.T) {
 	}
 	require.Less(t, slices.Max(flush(3000)), int64(portionBytes*3/4))
 	require.GreaterOrEqual(t, flush(30_000)[0], int64(portionBytes))
+}
+
+// A disk that delays each portion gets large ones. One that lacks bandwidth does not, although it writes in bursts.
+func TestPortionsFollowTheSpeed(t *testing.T) {
+	var w writeback
+	now := time.Unix(0, 0)
+	for range 200 {
+		w.handOver(w.portion(now), now)
+		now = now.Add(5 * time.Millisecond)
+	}
+	require.EqualValues(t, maxPortionBytes, w.portion(now))
+
+	// Linux now allows 15 MB/s, in slices of 100 ms.
+	var allowedBytes int64
+	for slice := range 50 {
+		for allowedBytes += 1_500_000; allowedBytes > 0; {
+			bytes := w.portion(now)
+			if slice >= 10 {
+				require.EqualValues(t, portionBytes, bytes)
+			}
+			w.handOver(bytes, now)
+			allowedBytes -= bytes
+		}
+		now = now.Add(100 * time.Millisecond)
+	}
 }
