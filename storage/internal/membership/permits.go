@@ -129,7 +129,8 @@ func (p *Permits) Permit(ctx context.Context, name string, isDryRun bool) (Permi
 		return Permit{}, err
 	}
 	if m.ID == rc.env.ID.MemberID || p.isConnected(m.ID) {
-		return Permit{}, fmt.Errorf("%w: member %s is running on its files", ErrCannotPermit, m.Name)
+		return Permit{}, fmt.Errorf("%w: member %s is running on its files; if that is the wrong process, stop it first",
+			ErrCannotPermit, m.Name)
 	}
 	report, found := p.newestReport(ctx, m.ID)
 	if !found {

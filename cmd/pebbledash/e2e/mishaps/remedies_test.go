@@ -42,6 +42,9 @@ func (s *site) permitRepair(h, via *host, command string) bool {
 	}
 	out, err := exec.CommandContext(s.t.Context(), h.program, append(strings.Fields(command)[1:], "--endpoints="+via.client)...).CombinedOutput()
 	s.t.Logf("%s: %s", command, out)
+	if bytes.Contains(out, []byte("if that is the wrong process, stop it")) {
+		return s.stopDouble(h, via, command)
+	}
 	return err == nil
 }
 
@@ -102,7 +105,7 @@ func (s *site) startOthers(_, via *host, _ string) (applies bool) {
 func (s *site) stopDouble(h, _ *host, _ string) bool {
 	for other := range s.serving() {
 		version, _ := os.ReadFile(other.volume + "/data/member/VERSION")
-		if bytes.Contains(version, fmt.Appendf(nil, `"member_id": "%x"`, s.members(other)[h])) {
+		if other != h && bytes.Contains(version, fmt.Appendf(nil, `"member_id": "%x"`, s.members(other)[h])) {
 			s.stop(other)
 			s.moveAway(other)
 			return true
