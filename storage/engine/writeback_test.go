@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -94,4 +95,21 @@ func TestPortionsFollowTheSpeed(t *testing.T) {
 		}
 		now = now.Add(100 * time.Millisecond)
 	}
+}
+
+// The speed is that of the files' own portions. No time passes here, so the disk is as quick as can be.
+func TestWritesRaiseTheSpeed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fs := &portionFS{FS: vfs.NewMem()}
+		file, err := fs.Create("table", flushCategory)
+		require.NoError(t, err)
+		f := &portionedFile{File: file, pace: new(writeback)}
+		for range 256 {
+			_, err := f.Write(make([]byte, writeBufferBytes))
+			require.NoError(t, err)
+		}
+		require.NoError(t, f.Close())
+		require.EqualValues(t, portionBytes, fs.sizes[0])
+		require.EqualValues(t, maxPortionBytes, slices.Max(fs.sizes))
+	})
 }
