@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -223,20 +224,53 @@ func (r *Replay) replayUnanswered(revision int64) (done bool, err error) {
 	}
 	// Try each unanswered call until one produces the same events as the store.
 	want := FormatEvents(events, false)
+	var next []string
 	for _, q := range r.queues {
-		if len(q) == 0 || !q[0].Unknown {
+		if len(q) == 0 {
 			continue
 		}
+		if q[0].Unknown && r.tryUnanswered(q[0], want) {
+			return false, r.confirmRevision(q[0], revision)
+		}
+		next = append(next, q[0].String())
+	}
+	return false, fmt.Errorf("sim: no recorded call produces these events of revision %d:\n%s\nthe workers' next calls:\n%s",
+		revision, want, strings.Join(next, "\n"))
+}
+
+// tryUnanswered runs a call in the model, and reports whether it creates a revision with the given events. If not, the
+// model is left unchanged.
+func (r *Replay) tryUnanswered(c *Call, events string) bool {
+	revision := r.Model.revision + 1
+	latest := r.Model.compacted
+	for _, compacted := range r.compactedSeenBy(c) {
 		rollBack := r.Model.savepoint()
-		if _, err := r.Model.Do(q[0].Op); err == nil && r.Model.revision == revision {
+		r.Model.compacted = compacted
+		if _, err := r.Model.Do(c.Op); err == nil && r.Model.revision == revision {
 			got, err := r.Model.Changes([]byte{0}, []byte{0}, revision, revision)
-			if err == nil && FormatEvents(got, false) == want {
-				return false, r.confirmRevision(q[0], revision)
+			if err == nil && FormatEvents(got, false) == events {
+				r.Model.compacted = latest
+				return true
 			}
 		}
 		rollBack()
 	}
-	return false, fmt.Errorf("sim: no recorded call produces these events of revision %d:\n%s", revision, want)
+	return false
+}
+
+// compactedSeenBy returns the compacted revisions that a call could have seen, newest first. The call may have run before
+// or after a concurrent Compact.
+func (r *Replay) compactedSeenBy(c *Call) (revisions []int64) {
+	if u := r.unansweredCompact; u != nil && u.Begin < c.End && r.Compacted <= r.Model.revision {
+		revisions = append(revisions, r.Compacted)
+	}
+	for _, last := range slices.Backward(r.compacted) {
+		if last.supersededAt < c.Begin {
+			break
+		}
+		revisions = append(revisions, last.revision)
+	}
+	return revisions
 }
 
 // replayReadOnly replays the calls that ran at the model's current revision and created no new revision, such as reads.
@@ -291,17 +325,12 @@ func (r *Replay) try(c *Call) error {
 	var diff error
 	latest := r.Model.compacted
 	compact, compacts := c.Op.(*evaluate.Compact)
-	candidates := r.compacted
-	if u := r.unansweredCompact; u != nil && u.Begin < c.End && r.Compacted <= r.Model.revision {
-		candidates = append(slices.Clip(candidates), compaction{r.Compacted, math.MaxInt64})
-	}
-	// A read may have run before or after a concurrent Compact. Try each compacted revision that it could have seen.
-	for _, last := range slices.Backward(candidates) {
-		if last.supersededAt < c.Begin || (compacts && last.revision != latest) {
+	for _, compacted := range r.compactedSeenBy(c) {
+		if compacts && compacted != latest {
 			break
 		}
 		rollBack := r.Model.savepoint()
-		r.Model.compacted = last.revision
+		r.Model.compacted = compacted
 		res, err := r.Model.Do(c.Op)
 		if d := checkSameAnswer(FormatResult(c.Op, c.Result, c.Err), FormatResult(c.Op, res, err)); d != nil {
 			diff = fmt.Errorf("%w\n%s", d, c)

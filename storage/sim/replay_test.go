@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -72,6 +73,31 @@ func TestReplayUnansweredCompaction(t *testing.T) {
 	require.NoError(t, run(1, 3))
 	require.Error(t, run(1, 0), "the store has lost the compaction")
 	require.Error(t, run(4, 3), "the compaction began after the read")
+}
+
+// An unanswered transaction reads a revision that another call compacts. The transaction may have taken effect only if it
+// began before the compaction was answered.
+func TestReplayUnansweredWriteDuringCompaction(t *testing.T) {
+	txn := &evaluate.Txn{Success: []evaluate.Op{&evaluate.Range{Key: []byte("k"), Revision: 2}, &evaluate.Put{Key: []byte("k")}}}
+	store := modelWithOverwrittenKey(t)
+	_, err := store.Do(txn)
+	require.NoError(t, err)
+	eventsAt := func(revision int64) ([]*mvccpb.Event, error) {
+		return store.Changes([]byte{0}, []byte{0}, revision, revision)
+	}
+	run := func(begin int64) (*sim.Model, error) {
+		m := modelWithOverwrittenKey(t)
+		return m, (&sim.Replay{Model: m, UpTo: 4, Compacted: 3, EventsAt: eventsAt, Calls: []*sim.Call{
+			{Worker: 0, Op: &evaluate.Compact{Revision: 3}, Result: evaluate.Result{Revision: 3}, Begin: 2, End: 3},
+			{Worker: 1, Op: txn, Unknown: true, Begin: begin, End: 9},
+		}}).Run()
+	}
+	m, err := run(1)
+	require.NoError(t, err)
+	require.EqualValues(t, 4, m.Revision())
+	require.EqualValues(t, 3, m.Compacted())
+	_, err = run(4)
+	require.ErrorContains(t, err, "no recorded call produces these events of revision 4")
 }
 
 // Replay rolls back a call whose answer differs from the model's. A rolled-back compaction must not affect which hashes
