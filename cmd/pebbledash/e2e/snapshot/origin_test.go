@@ -109,7 +109,6 @@ func TestDifferentRestoresDoNotFormCluster(t *testing.T) {
 		"backups":                    {r.backup, r.laterBackup},
 		"snapshots of one revision":  {r.snapshot, r.laterSnapshot},
 		"bumps":                      {withBumpRevision(r.snapshot, 100), withBumpRevision(r.snapshot, 1000)},
-		"one is not restored":        {r.snapshot, nil},
 		"restored by an old version": {withReleasedBinary(t, r.backup), withReleasedBinary(t, r.laterBackup)},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -122,6 +121,17 @@ func TestDifferentRestoresDoNotFormCluster(t *testing.T) {
 			requireRefusal(t, other)
 		})
 	}
+	// The restored member tells the empty one that it lacks the cluster's data. That may happen before they first connect,
+	// so neither needs to have refused the other.
+	t.Run("one is not restored", func(t *testing.T) {
+		t.Parallel()
+		urls := newMemberURLs(t, 2)
+		dir := restoreEach(t, urls, r.snapshot, nil)
+		for _, s := range []*server.Server{startAsync(t, b.pebbledash, dir, urls, 0), startAsync(t, b.pebbledash, dir, urls, 1)} {
+			log := waitForText(t, s.LogPath(), "too few members have usable data for a quorum", readyText)
+			require.NotContains(t, log, readyText, "the member serves without a quorum on the restored data")
+		}
+	})
 }
 
 // TestEqualRestoresFormCluster restores two members from the same backup, with different versions of the
