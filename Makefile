@@ -35,7 +35,7 @@ SUITE = $(TEST) -count=1 -v -timeout $(or $(TIMEOUT),12h)
 
 # tool returns the path of a Go program, given as package@version. It builds the program once.
 tool = $$(.ci/tool $(1))
-GOLANGCI := $(call tool,github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0)
+GOLANGCI := $(call tool,github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.16.0)
 
 help:
 	@sed -n 's/^\([a-z%-]*\):.* ## /\1|/p' Makefile | awk -F'|' '{ printf "make %-12s %s\n", $$1, $$2 }'
@@ -113,8 +113,6 @@ nightly: ## long histories, fuzzing, mutants, grpc-go, real nodes (as root; hour
 # requests run, unless RACE names packages.
 CONCURRENT := Cluster(Writes|Leases|Restarts)|(MoveLeader|Snapshot|Reads)During|WriteBatch|Lagging|Stop[WT]|^Test(Compaction|Concurrent|Expiry|History$$)
 CORE := ./storage/{group,peer,revline,sequencer,keyspace,lease} ./gateway{,/watchcache,/admission,/internal/{transport,grpccodec,service/watchsvc}}
-# In Go 1.26 the race detector can crash when timers of a synctest bubble fire on two processors (golang/go#78156).
-test-race: export GOTOOLCHAIN = $(TOOLCHAIN)
 test-race:
 	$(TEST) -race -short -p 3 -timeout 2h $(or $(RACE),$(CORE))
 	$(if $(RACE),,$(TEST) -race -short -run '$(CONCURRENT)' ./storage/{member,mvcc})
@@ -154,7 +152,7 @@ check-generated:
 check-api:
 	$(DEV) go run ./pkg/testing/apicheck
 # govulncheck takes the version of the standard library from the first go in PATH.
-GOVULNCHECK = PATH=$$(go env GOROOT)/bin:$$PATH $(call tool,golang.org/x/vuln/cmd/govulncheck@v1.10.0) $(VULNDB:%=-db=%)
+GOVULNCHECK = PATH=$$(go env GOROOT)/bin:$$PATH $(call tool,golang.org/x/vuln/cmd/govulncheck@v1.11.0) $(VULNDB:%=-db=%)
 vulncheck: ## look for known vulnerabilities in the libraries
 	$(GOVULNCHECK) ./cmd/pebbledash
 	$(GOVULNCHECK) -C manifests/packages/etcdctl go.etcd.io/etcd/{etcdctl,etcdutl}/v3
@@ -221,7 +219,7 @@ fuzz:
 		$(TEST) "./$${file%/*}" -run '^$$' -fuzz "^$$name\$$" -fuzztime $(or $(FUZZTIME),30s) -fuzzminimizetime 1x || status=1; \
 	done <<<"$$fuzzers"; exit $$status
 kube: build peers
-	$(DEV) $(E2E)/kube138.sh $(TESTFLAGS)
+	$(SUITE) $(E2E)/kubestorage
 	$(KUBE)
 kube-storm: build
 	PEBBLEDASH_KUBE_STORM=1 $(KUBE) -run TestStorm

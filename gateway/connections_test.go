@@ -97,7 +97,7 @@ func testOnePort(t *testing.T, by Transport) {
 	t.Helper()
 	serverTLS, clientTLS := newTLSConfigs(t)
 	secure := grpc.WithTransportCredentials(credentials.NewTLS(clientTLS))
-	const version = `{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}`
+	const version = `{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}`
 
 	t.Run("plain", func(t *testing.T) {
 		_, addr := serve(t, Config{Transport: by}, newFakeStore())

@@ -92,7 +92,7 @@
 //
 // # Promises to clients
 //
-//  1. The answers are those of etcd 3.7.4: messages, error codes and texts, header revisions and
+//  1. The answers are those of etcd 3.7.5: messages, error codes and texts, header revisions and
 //     names of metrics. Where etcd would crash or contradict itself, the request is refused. Each
 //     such place has a comment.
 //  2. Malformed requests are refused (gateway/internal/request) before they reach the store. If a request causes a panic,

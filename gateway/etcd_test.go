@@ -23,7 +23,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The -record flag rewrites testdata/etcd-3.7.txt with the answers of a real etcd. Point it at an empty etcd 3.7.4
+// The -record flag rewrites testdata/etcd-3.7.txt with the answers of a real etcd. Point it at an empty etcd 3.7.5
 // with default flags:
 //
 //	go test ./gateway -run TestAnswersLikeEtcd -args -record=127.0.0.1:2379

@@ -128,7 +128,7 @@ func TestMetrics(t *testing.T) {
 	}
 	require.NotContains(t, metrics, "etcd_network_client_grpc_received_bytes_total 0\n")
 	require.NotContains(t, metrics, "etcd_network_client_grpc_sent_bytes_total 0\n")
-	// etcd 3.7.4 exports metrics for 45 methods at startup. It adds 7 lock and election methods when they are
+	// etcd 3.7.5 exports metrics for 45 methods at startup. It adds 7 lock and election methods when they are
 	// first used. Any further methods must belong to Pebbledash's own services.
 	all := strings.Count(metrics, "\ngrpc_server_started_total{")
 	own := regexp.MustCompile(`\ngrpc_server_started_total\{.*grpc_service="pebbledash`).FindAllString(metrics, -1)

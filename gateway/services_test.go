@@ -165,7 +165,7 @@ func TestMaintenance(t *testing.T) {
 	requireHeader(t, st.Header)
 	st.Header = nil
 	want := &pb.StatusResponse{
-		Version: "3.7.4", StorageVersion: "3.7.0", DbSize: 2000, DbSizeInUse: 2000, DbSizeQuota: 2 << 30,
+		Version: "3.7.5", StorageVersion: "3.7.0", DbSize: 2000, DbSizeInUse: 2000, DbSizeQuota: 2 << 30,
 		Leader: fakeMember, RaftIndex: 11, RaftAppliedIndex: 10, RaftTerm: fakeTerm, DowngradeInfo: &pb.DowngradeInfo{},
 	}
 	require.Equal(t, want.String(), st.String())

@@ -29,11 +29,9 @@
 set -euo pipefail
 
 # The version of etcd is pinned in etcd/go.mod.
-readonly kube_version=v1.38.0-rc.0
-# Kubernetes 1.38 needs a newer Go, which the go command fetches like a module.
-readonly kube_toolchain=go1.27.3
+readonly kube_version=v1.38.0
 # kubemark has left Kubernetes in 1.38, so hollow nodes are of the last version that has it.
-readonly hollow_version=v1.37.1
+readonly hollow_version=v1.37.3
 readonly kwok_version=v0.8.0
 # What members of today's version must be able to run beside, and whose data they must read. The oldest is first.
 mapfile -t released_commits <"$(dirname "${BASH_SOURCE[0]}")/releases.txt"
@@ -112,17 +110,21 @@ build_kwok() {
 
 # build_released NAME OUT
 #
-# With cgo and today's profile, as make build does, whose packages it finds in Go's cache.
+# Benchmarks measure the last release, and any commit, so these have today's profile, as make build does. Only tests run the
+# earlier releases, so Kubernetes' libraries, which are half of their build, are not optimised.
 #
 # REQUIRES: the released lock, for the folder of the sources.
 build_released() {
 	local commit source app=github.com/pebbledash/pebbledash/cmd/pebbledash/app
+	local flags=(-trimpath -pgo="$here/../../cmd/pebbledash/cpu.pgo")
 	commit=$(version_of "$1") source=$cache/released-$commit
+	[[ $1 == pebbledash-at-* || $commit == "${released_commits[-1]}" ]] ||
+		flags=(-trimpath -tags=pebblegozstd -gcflags=all=-dwarf=false '-gcflags=k8s.io/...=-dwarf=false -N -l')
 	rm -rf "$source" && mkdir "$source" || return
 	git -C "$here/../.." archive "$commit" | tar -x -C "$source" ||
 		die "there is no commit $commit: it needs the whole history (git fetch --unshallow)"
 	[[ ! -f $source/cmd/pebbledash/internal/cli/version.go ]] || app=${app%/app}/internal/cli
-	CGO_ENABLED=1 nice -n 10 go build -C "$source" -trimpath -pgo="$here/../../cmd/pebbledash/cpu.pgo" \
+	CGO_ENABLED=1 GOGC=400 nice -n 10 go build -C "$source" "${flags[@]}" \
 		-ldflags "-X $app.version=$commit -X $app.gitSHA=$commit" -o "$2" ./cmd/pebbledash || return
 	rm -rf "$source"
 }
@@ -133,7 +135,6 @@ build_released() {
 build_kube() {
 	local version wrapper flags='-s -w' main=k8s.io/kubernetes/cmd/$1 pkg major minor
 	version=$(version_of "$1") wrapper=$cache/kube-$version
-	[[ $version != "$kube_version" ]] || local -x GOTOOLCHAIN=$kube_toolchain
 	# Built by the name of the file, for its build tag.
 	[[ $1 != hollow-nodes ]] || main=$here/kube/hollow-nodes/main.go
 	if [[ ! -f $wrapper/go.mod ]]; then

@@ -5,8 +5,6 @@
 // # Files
 //
 //	server.go             the server, its configuration, start and stop
-//	headers.go            the limit on the number of headers
-//	headers_go126.go      its stand-in for Go 1.26
 //	routes.go             the paths: resources, discovery, OpenAPI and probes
 //	filters.go            the filters that each request passes; limits on concurrency and time
 //	access.go             authentication and authorization of direct callers

@@ -108,19 +108,17 @@ func (rt *router) addResources(resources map[string]rest.Storage) error {
 }
 
 // addOpenAPI adds the OpenAPI schemas of rt.services. "kubectl explain" reads these schemas.
-//
-//nolint:staticcheck // GetOperationIDAndTags is deprecated, but k8s.io/apiserver does not implement its replacement.
 func (rt *router) addOpenAPI(version string) {
 	info := &spec.Info{InfoProps: spec.InfoProps{Title: "Pebbledash", Version: version}}
 	name := openapi.NewDefinitionNamer(rt.scheme).GetDefinitionName
 	schemas := routes.OpenAPI{
 		Config: &common.Config{
 			Info: info, ProtocolList: []string{"https"},
-			GetDefinitions: v1alpha1.GetOpenAPIDefinitions, GetDefinitionName: name, GetOperationIDAndTags: openapi.GetOperationIDAndTags,
+			GetDefinitions: v1alpha1.GetOpenAPIDefinitions, GetDefinitionName: name, GetOperationIDAndTagsFromRoute: openapi.GetOperationIDAndTagsFromRoute,
 		},
 		V3Config: &common.OpenAPIV3Config{
 			Info:           info,
-			GetDefinitions: v1alpha1.GetOpenAPIDefinitions, GetDefinitionName: name, GetOperationIDAndTags: openapi.GetOperationIDAndTags,
+			GetDefinitions: v1alpha1.GetOpenAPIDefinitions, GetDefinitionName: name, GetOperationIDAndTagsFromRoute: openapi.GetOperationIDAndTagsFromRoute,
 		},
 	}
 	schemas.InstallV2(rt.services, rt.PathRecorderMux)

@@ -91,10 +91,12 @@ func New(cfg Config) (*Server, error) {
 	s.pages.Handle("/", s.api)
 	s.http = &http.Server{
 		Handler: s.direct.refuseForeignPages(s.pages), ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: headerBytes,
+		// Only the size limits headers: kube-apiserver sends one for each of a user's groups.
+		MaxHeaderValueCount: headerBytes,
+
 		BaseContext: func(net.Listener) context.Context { return s.ctx },
 		ErrorLog:    slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug),
 	}
-	allowManyHeaders(s.http)
 	s.connections = entrance.LimitHTTP(s.http)
 	return s, nil
 }

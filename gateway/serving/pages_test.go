@@ -20,7 +20,7 @@ func TestPages(t *testing.T) {
 	fs.String("password", "hush", "")
 	fs.Lookup("password").Annotations = map[string][]string{"classified": {"true"}}
 	m := mux{http.NewServeMux()}
-	InstallPages(m, flags, "v1.2.3", "3.7.4")
+	InstallPages(m, flags, "v1.2.3", "3.7.5")
 	get := func(path string) string {
 		w := httptest.NewRecorder()
 		m.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, http.NoBody))
@@ -38,6 +38,6 @@ func TestPages(t *testing.T) {
 	require.Regexp(t, `Paths[:= ]+/readyz /statusz\n`, page)
 	// A binary that was built without make has no valid version. The page then shows 0.0.
 	m = mux{http.NewServeMux()}
-	InstallPages(m, flags, "unknown", "3.7.4")
+	InstallPages(m, flags, "unknown", "3.7.5")
 	require.Regexp(t, `Binary version[:= ]+0\.0\n`, get("/statusz"))
 }

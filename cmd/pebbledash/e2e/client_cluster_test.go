@@ -65,7 +65,7 @@ func TestStatus(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "rev=2", m.renderHeader(r.Header))
 	// kube-apiserver serves consistent reads from its cache only if the version is at least 3.5.13.
-	require.Equal(t, "3.7.4", r.Version)
+	require.Equal(t, "3.7.5", r.Version)
 	require.Equal(t, "3.7.0", r.StorageVersion)
 	require.Equal(t, m.memberID, r.Leader, "a single member is the leader")
 	require.Equal(t, r.Header.RaftTerm, r.RaftTerm)

@@ -29,7 +29,7 @@ func (m *member) http(t *testing.T, method, path, body string) string {
 	return fmt.Sprintf("%d: %s", resp.StatusCode, strings.TrimSpace(string(answer)))
 }
 
-const decidedVersion = `200: {"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}`
+const decidedVersion = `200: {"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}`
 
 // awaitVersion waits until the cluster version is set. etcd sets it shortly after becoming ready.
 func (m *member) awaitVersion(t *testing.T) {

@@ -312,7 +312,7 @@ func TestTxnDuplicateKey(t *testing.T) {
 	})
 }
 
-// A transaction must be refused if it deletes all keys from "a" onward and also puts "k". etcd 3.7.4 misses this
+// A transaction must be refused if it deletes all keys from "a" onward and also puts "k". etcd 3.7.5 misses this
 // overlap. If "k" exists, etcd then crashes on the transactions below, and again at each start.
 func TestTxnDuplicateKeyFromKeyOn(t *testing.T) {
 	t.Parallel()

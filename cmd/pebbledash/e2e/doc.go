@@ -1,4 +1,4 @@
-// Package e2e checks from outside that Pebbledash behaves like etcd 3.7.4. The tests run a
+// Package e2e checks from outside that Pebbledash behaves like etcd 3.7.5. The tests run a
 // server process and talk to its client port.
 //
 //	client_*_test.go   the etcd API itself, written like a specification: a

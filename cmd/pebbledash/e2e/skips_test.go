@@ -21,8 +21,8 @@ type skip struct {
 
 // skips lists the skipped cases of this package. README.md repeats the list.
 var skips = []skip{
-	{server.Etcd, "TestTxnDuplicateKeyFromKeyOn", "etcd 3.7.4 dies of it, and again at each start"},
-	{server.Etcd, "TestRangeStreamTargetWithoutOrder", "etcd 3.7.4 sorts each chunk for itself and sends keys twice"},
+	{server.Etcd, "TestTxnDuplicateKeyFromKeyOn", "etcd 3.7.5 dies of it, and again at each start"},
+	{server.Etcd, "TestRangeStreamTargetWithoutOrder", "etcd 3.7.5 sorts each chunk for itself and sends keys twice"},
 }
 
 var (

@@ -5,7 +5,7 @@
 // roles, with the right role, as root, and with certificates. testdata/jwt.txt covers tokens that the server did not
 // issue itself. testdata/session.txt runs the real etcdctl.
 //
-// The expected output in these files was recorded from etcd 3.7.4. The first command below records it again, and the
+// The expected output in these files was recorded from etcd 3.7.5. The first command below records it again, and the
 // second tests Pebbledash against it:
 //
 //	PEBBLEDASH_CONFORMANCE_TARGET=etcd go test ./cmd/pebbledash/e2e/auth -rewrite

@@ -136,7 +136,7 @@ func TestCanceledLockRemovesWaiterKey(t *testing.T) {
 	if target.Target == server.Etcd {
 		// etcd uses no credentials when it tries to delete the waiter's key. The delete fails, and the key stays until
 		// its lease ends.
-		t.Skip("etcd 3.7.4 keeps the waiter's key")
+		t.Skip("etcd 3.7.5 keeps the waiter's key")
 	}
 	s := server.Run(t, server.Config{Binary: target.Path})
 	c := dial(t, s.Endpoint())

@@ -1,10 +1,10 @@
 module github.com/pebbledash/pebbledash/cmd/pebbledash/e2e/console
 
-go 1.26.8
+go 1.27.0
 
 require (
-	github.com/chromedp/cdproto v0.161.4
-	github.com/chromedp/chromedp v0.24.8
+	github.com/chromedp/cdproto v0.162.8
+	github.com/chromedp/chromedp v0.25.0
 	github.com/pebbledash/pebbledash v0.0.0
 	github.com/stretchr/testify v1.12.1
 )

@@ -4,7 +4,7 @@
 # which checks a page's accessibility. Chromium needs root on Debian or Ubuntu. axe-core needs npm.
 
 set -euo pipefail
-readonly axe=4.14.1
+readonly axe=4.14.2
 
 install() {
 	apt-get update -q

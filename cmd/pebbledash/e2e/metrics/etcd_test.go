@@ -62,7 +62,7 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 	if *rewrite {
 		etcd := server.Peer(t, "etcd")
 		var b strings.Builder
-		b.WriteString("# What /metrics of etcd 3.7.4 has: one member, and three. go test ./cmd/pebbledash/e2e/metrics -rewrite\n")
+		b.WriteString("# What /metrics of etcd 3.7.5 has: one member, and three. go test ./cmd/pebbledash/e2e/metrics -rewrite\n")
 		theirs := describe(append(runAndScrape(t, etcd, 3), runAndScrape(t, etcd, 1)...))
 		for _, name := range slices.Sorted(maps.Keys(theirs)) {
 			if !strings.HasPrefix(name, "go_") { // The go_ metrics depend on the Go version.

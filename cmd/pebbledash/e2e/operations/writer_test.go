@@ -143,7 +143,7 @@ func (w *writer) call(ctx context.Context, write bool, f func(context.Context) e
 	case write && code(err) == codes.Unavailable:
 		// The leader may have died with this write in flight, and the client library retries only reads. In that
 		// case the error is "request timed out, possibly due to previous leader failure". Pebbledash returns it at once.
-		// etcd 3.7.4 takes seven seconds, and sometimes returns it even after a graceful stop.
+		// etcd 3.7.5 takes seven seconds, and sometimes returns it even after a graceful stop.
 		w.unknownOutcomeErrs = append(w.unknownOutcomeErrs, err.Error())
 	default:
 		w.failed = append(w.failed, err.Error())

@@ -152,7 +152,11 @@ var releases = map[string]release{
 	"released-4": {methods: []map[string]string{firstMethods, laterMethods, thirdMethods, fourthMethods}, operatorPages: thirdPages},
 	"released-5": fifthRelease,
 	"released-6": fifthRelease, // 21bf1c6 added no method and no page.
+	"released-7": {methods: append([]map[string]string{seventhMethods}, fifthRelease.methods...), operatorPages: thirdPages},
 }
+
+// seventhMethods are the additions of c1c3d6b92.
+var seventhMethods = map[string]string{"pebbledash.member.v1.Repairs": "Permit"}
 
 // The additions of the third to the fifth release, commits 5972a1f, a36191b and d992ff5.
 var (

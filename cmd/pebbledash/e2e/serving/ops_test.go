@@ -51,7 +51,7 @@ func TestPages(t *testing.T) {
 		{"/livez?verbose", both, `^\[\+\]serializable_read ok\nok\n$`},
 		{"/readyz", both, `^ok\n$`},
 		{"/readyz/linearizable_read", both, `^ok\n$`},
-		{"/version", both, `^{"etcdserver":"3\.7\.4",`},
+		{"/version", both, `^{"etcdserver":"3\.7\.5",`},
 		{"/metrics", both, `\netcd_server_has_leader 1\n`},
 		{"/debug/vars", both, `(?s)"memstats": .*"raft\.status": {"id":"[0-9a-f]+",.*"commit":[1-9]`},
 		{"/debug/pprof/", both, `goroutine`},

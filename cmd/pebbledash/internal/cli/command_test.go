@@ -35,7 +35,7 @@ func TestVersion(t *testing.T) {
 	require.Empty(t, stderr)
 	lines := strings.Split(strings.TrimSuffix(stdout, "\n"), "\n")
 	require.Len(t, lines, 5)
-	require.Equal(t, "etcd Version: 3.7.4", lines[0])
+	require.Equal(t, "etcd Version: 3.7.5", lines[0])
 	require.Regexp(t, `^Git SHA: .+$`, lines[1])
 	require.Equal(t, "Go Version: "+runtime.Version(), lines[2])
 	require.Equal(t, "Go OS/Arch: "+runtime.GOOS+"/"+runtime.GOARCH, lines[3])

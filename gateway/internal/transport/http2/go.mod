@@ -1,6 +1,6 @@
 module github.com/pebbledash/pebbledash/gateway/internal/transport/http2
 
-go 1.26.8
+go 1.27.0
 
 require (
 	github.com/pebbledash/pebbledash v0.0.0
@@ -21,7 +21,7 @@ require (
 	golang.org/x/oauth2 v0.38.0 // indirect
 	golang.org/x/sys v0.51.0 // indirect
 	golang.org/x/text v0.45.0 // indirect
-	google.golang.org/genproto/googleapis/rpc v0.0.0-20261208174415-ec42e8b014cb // indirect
+	google.golang.org/genproto/googleapis/rpc v0.0.0-20261214173527-5f09e1c32006 // indirect
 	google.golang.org/protobuf v1.36.12 // indirect
 )
 

@@ -17,7 +17,7 @@ readonly versions=(
 	3.4=go.etcd.io/etcd@v0.5.0-alpha.5.0.20200910180754-dd1b699fc489
 	3.5=go.etcd.io/etcd/server/v3@v3.5.35
 	3.6=go.etcd.io/etcd/server/v3@v3.6.16
-	3.7=go.etcd.io/etcd/server/v3@v3.7.4
+	3.7=go.etcd.io/etcd/server/v3@v3.7.5
 )
 
 # A later 3.4 has these too; the proxy does not know it.
