@@ -48,7 +48,6 @@ func (s *Server) initHTTP() {
 		})))
 	}
 	s.http = pages.NewServer(http.HandlerFunc(s.serveHTTP))
-	s.http.ConnState = s.mux.ConnState
 	s.http.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: int(min(cfg.MaxConcurrentStreams, math.MaxInt32))}
 
 	// Set up the pages for --listen-metrics-urls. Unlike the client ports, the metrics ports serve no JSON API. They do

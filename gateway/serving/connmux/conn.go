@@ -106,7 +106,7 @@ type secureHTTPConn struct {
 	tls *tls.Conn
 }
 
-// ConnectionState lets net/http fill in Request.TLS.
+// ConnectionState lets net/http choose the protocol, and fill in Request.TLS.
 func (c *secureHTTPConn) ConnectionState() tls.ConnectionState { return c.tls.ConnectionState() }
 
 // closableConn is a connection whose local address is an [io.Closer] that closes it. grpc-go gives a handler no other way

@@ -18,7 +18,7 @@ func (m *Mux) OptionalTLSListener(l net.Listener, config *tls.Config) net.Listen
 	return &listener{Listener: l, mux: m, optionalTLS: ServerTLS(config)}
 }
 
-// HTTPListener returns the listener for the HTTP server. That server's ConnState hook must be Mux.ConnState.
+// HTTPListener returns the listener for the HTTP server.
 func (m *Mux) HTTPListener() net.Listener { return httpListener{m} }
 
 type listener struct {

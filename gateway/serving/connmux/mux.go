@@ -7,8 +7,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"net/http"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc/credentials"
@@ -52,9 +50,6 @@ type Mux struct {
 	handshakeLogThrottle throttle.Throttle
 
 	onlyGRPC bool
-	// http2Conns holds the HTTP/2 connections that were handed to net/http. It maps each *tls.Conn to its *conn. It is
-	// used only if onlyGRPC is set.
-	http2Conns sync.Map
 
 	// limiter tracks all connections, including those in their handshake. [Mux.Close] uses it to abort the handshakes,
 	// so that they cannot delay gRPC's shutdown.
@@ -118,8 +113,6 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 		}
 	}
 	if c.offersBoth && m.onlyGRPC {
-		m.http2Conns.Store(t, c)
-		// Pass t unwrapped, because Go 1.26 serves HTTP/2 only on a *tls.Conn.
 		return nil, nil, m.passToHTTP(c, t)
 	}
 
@@ -133,16 +126,16 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	if isGRPC {
 		return c, info, nil
 	}
-	var hc net.Conn = &httpConn{peekedConn{Conn: c.Conn, peeked: c.peeked}, c}
-	if t != nil {
-		hc = &secureHTTPConn{hc, t}
-	}
-	return nil, nil, m.passToHTTP(c, hc)
+	return nil, nil, m.passToHTTP(c, t)
 }
 
-// passToHTTP hands a connection to the HTTP server. The server receives the second argument, which must wrap c.
+// passToHTTP hands a connection to the HTTP server. t is nil without TLS.
 // passToHTTP always returns an error, so that gRPC abandons its handshake.
-func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
+func (m *Mux) passToHTTP(c *conn, t *tls.Conn) error {
+	var wrapped net.Conn = &httpConn{peekedConn{Conn: c.Conn, peeked: c.peeked}, c}
+	if t != nil {
+		wrapped = &secureHTTPConn{wrapped, t}
+	}
 	c.passedToHTTP = true
 	c.slot.MarkEstablished()
 	_ = c.Conn.SetDeadline(time.Time{}) // This fails only on a closed connection, which the HTTP server will notice.
@@ -151,17 +144,6 @@ func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 		return credentials.ErrConnDispatched
 	case <-m.stopping:
 		return io.EOF
-	}
-}
-
-// ConnState must be installed as the HTTP server's ConnState hook. When an HTTP/2 connection closes, ConnState releases
-// that connection's slot in the connection limit.
-func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
-	if state != http.StateClosed {
-		return
-	}
-	if muxConn, ok := m.http2Conns.LoadAndDelete(c); ok {
-		muxConn.(*conn).slot.Release()
 	}
 }
 

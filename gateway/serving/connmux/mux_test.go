@@ -22,7 +22,7 @@ func serve(t *testing.T) string {
 	require.NoError(t, err)
 	m := New(Config{MaxConnections: 100, MaxPending: 100, Logger: slog.New(slog.DiscardHandler), Clock: clock.Real{}})
 	calls := grpc.NewServer(grpc.Creds(m))
-	pages := &http.Server{Handler: http.NotFoundHandler(), ConnState: m.ConnState}
+	pages := &http.Server{Handler: http.NotFoundHandler()}
 	go func() { _ = calls.Serve(m.Listener(l)) }()
 	go func() { _ = pages.Serve(m.HTTPListener()) }()
 	t.Cleanup(func() {
