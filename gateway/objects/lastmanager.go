@@ -2,7 +2,6 @@ package objects
 
 import (
 	"bytes"
-	"encoding/json"
 	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -32,9 +31,9 @@ func lastManager(value []byte) string {
 			entries = obj.GetManagedFields()
 		}
 	case bytes.HasPrefix(value, []byte("{")):
-		var o metav1.PartialObjectMetadata
-		if json.Unmarshal(value, &o) == nil {
-			entries = o.ManagedFields
+		var metadata metav1.ObjectMeta
+		if _, ok := decodeJSONHead(value, &metadata); ok {
+			entries = metadata.ManagedFields
 		}
 	}
 	var newest newestManager

@@ -48,6 +48,7 @@ func TestLastManager(t *testing.T) {
 		{stored(t, withManagedFields(configMap, "one@10", "before-first-apply@10")), "one"},
 		{[]byte(withManagedFields(widget, "one@10", "before-first-apply@10")), "one"},
 		{[]byte(`{"metadata":{"managedFields":[{"manager":"a"},{"manager":"b"}]}}`), "b"},
+		{[]byte(`{"data":{"a":"\ud800","a":"` + "\xff" + `"},"metadata":{"managedFields":[{"manager":"a","manager":"b"}]}}`), "b"},
 		{cbor, "one"},
 		{deflated(t, cbor, len(cbor)), "one"},
 		{[]byte(`{"metadata":{}}`), ""},
@@ -68,6 +69,24 @@ func FuzzLastManager(f *testing.F) {
 	f.Fuzz(func(t *testing.T, value []byte) {
 		if name := objects.LastManager(value); len(value) > 0 && value[0] != 0 && len(name) > len(value)*3 {
 			t.Errorf("%q is not in %q", name, value)
+		}
+	})
+}
+
+// BenchmarkCustomResource reads the metadata of a JSON object of 10 KB. The usage report and searches do that for each object.
+func BenchmarkCustomResource(b *testing.B) {
+	head := withManagedFields(`{"apiVersion":"example.com/v1","kind":"Widget"}`, "one@10", "two@30")
+	rules := strings.Repeat(`{"host":"shop.example.com","port":8080,"paths":["/a","/b"]},`, 170)
+	value := []byte(strings.TrimSuffix(head, "}") + `,"spec":{"rules":[` + rules + `{}]}}`)
+	b.Run("LastManager", func(b *testing.B) {
+		for b.Loop() {
+			require.Equal(b, "two", objects.LastManager(value))
+		}
+	})
+	b.Run("MetadataOf", func(b *testing.B) {
+		for b.Loop() {
+			metadata, _ := objects.MetadataOf(value)
+			require.Equal(b, "Widget", metadata.Kind)
 		}
 	})
 }

@@ -2,7 +2,9 @@ package objects
 
 import (
 	"bytes"
-	"encoding/json"
+	jsonv1 "encoding/json"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -49,33 +51,39 @@ func metadataOfProtobuf(unknown []byte) (Metadata, bool) {
 	return m, metadata != nil
 }
 
-// metadataOfJSON extracts the kind and the metadata from a JSON object. It stops parsing as soon as it has both.
-func metadataOfJSON(text []byte) (m Metadata, ok bool) {
-	d := json.NewDecoder(bytes.NewReader(text))
-	if first, err := d.Token(); err != nil || first != json.Delim('{') {
-		return m, false
+func metadataOfJSON(text []byte) (Metadata, bool) {
+	var metadata struct {
+		Labels  map[string]string `json:"labels"`
+		Created metav1.Time       `json:"creationTimestamp"`
 	}
-	for d.More() && (!ok || m.Kind == "") {
-		name, err := d.Token()
-		switch {
-		case err != nil:
-		case name == "kind":
-			err = d.Decode(&m.Kind)
-		case name == "metadata":
-			var metadata struct {
-				Labels  map[string]string `json:"labels"`
-				Created metav1.Time       `json:"creationTimestamp"`
-			}
-			err = d.Decode(&metadata)
-			m.Labels = metadata.Labels
-			m.Created = metadata.Created.Time
+	kind, ok := decodeJSONHead(text, &metadata)
+	return Metadata{Kind: kind, Labels: metadata.Labels, Created: metadata.Created.Time}, ok
+}
+
+// decodeJSONHead returns the kind of a JSON object, decodes its metadata, and reports whether it has any. It stops as soon as it
+// has both. kube-apiserver sorts the fields, so it does not read spec and status.
+func decodeJSONHead(text []byte, metadata any) (kind string, ok bool) {
+	d := jsontext.NewDecoder(bytes.NewBuffer(text), jsonv1.DefaultOptionsV1()) // A bytes.Buffer is read without a copy.
+	if first, err := d.ReadToken(); err != nil || first.Kind() != '{' {
+		return "", false
+	}
+	for d.PeekKind() == '"' && (!ok || kind == "") {
+		name, err := d.ReadToken()
+		if err != nil {
+			return kind, false
+		}
+		switch name.String() {
+		case "kind":
+			err = json.UnmarshalDecode(d, &kind)
+		case "metadata":
+			err = json.UnmarshalDecode(d, metadata)
 			ok = true
 		default:
-			err = d.Decode(new(json.RawMessage))
+			err = d.SkipValue()
 		}
 		if err != nil {
-			return m, false
+			return kind, false
 		}
 	}
-	return m, ok
+	return kind, ok
 }
