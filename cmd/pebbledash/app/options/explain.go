@@ -3,7 +3,7 @@ package options
 import (
 	"errors"
 	"fmt"
-	"strconv"
+	"math/big"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -13,7 +13,6 @@ import (
 func Explain(fs *pflag.FlagSet, err error) error {
 	var unknown *pflag.NotExistError
 	var invalid *pflag.InvalidValueError
-	var number *strconv.NumError
 	switch {
 	case errors.As(err, &unknown):
 		var names []string
@@ -30,21 +29,29 @@ func Explain(fs *pflag.FlagSet, err error) error {
 		if suggestion := nearest(flagName, names); suggestion != "" {
 			return fmt.Errorf("%w; did you mean --%s?", err, suggestion)
 		}
-	case errors.As(err, &invalid) && errors.As(err, &number):
-		return fmt.Errorf("--%s must be %s, not %q", invalid.GetFlag().Name, expectedValue(number), invalid.GetValue())
+	case errors.As(err, &invalid):
+		if expected := expectedValue(invalid); expected != "" {
+			return fmt.Errorf("--%s must be %s, not %q", invalid.GetFlag().Name, expected, invalid.GetValue())
+		}
 	}
 	return err
 }
 
-// expectedValue describes the kind of value that the failed strconv call expected.
-func expectedValue(err *strconv.NumError) string {
+// expectedValue describes the value that a flag for a boolean or an integer takes. pflag's own error calls a number that is out
+// of range no integer. expectedValue returns "" for other flags, and if a unit was wrong.
+func expectedValue(err *pflag.InvalidValueError) string {
+	kind := err.GetFlag().Value.Type()
+	isUnsigned := strings.HasPrefix(kind, "uint")
+	number, isNumber := new(big.Int).SetString(strings.TrimSpace(err.GetValue()), 0)
 	switch {
-	case errors.Is(err, strconv.ErrRange):
-		return "a number closer to 0"
-	case err.Func == "ParseBool":
+	case kind == "bool":
 		return "true or false"
-	case err.Func == "ParseUint":
+	case !strings.HasSuffix(err.Error(), " integer"):
+		return ""
+	case isUnsigned && (!isNumber || number.Sign() < 0):
 		return "a whole number, 0 or more"
+	case isNumber:
+		return "a number closer to 0"
 	}
 	return "a whole number"
 }

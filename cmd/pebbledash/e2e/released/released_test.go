@@ -60,7 +60,7 @@ func subcommands(t *testing.T, binary string, command []string) (names []string)
 }
 
 var (
-	flagLine    = regexp.MustCompile(`(?m)^ +(?:-(\w), )?--([\w.-]+)(?: (\w+))?  +(.*)$`)
+	flagLine    = regexp.MustCompile(`(?m)^ +(?:-(\w), )?--([\w.-]+)(?:\[=true\|false\])?(?: (\w+))?  +(.*)$`)
 	defaultText = regexp.MustCompile(`\(default (.*)\)$`)
 )
 
