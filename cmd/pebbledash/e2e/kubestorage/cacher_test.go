@@ -20,6 +20,7 @@ import (
 	"k8s.io/apiserver/pkg/storage/etcd3"
 	etcdfeature "k8s.io/apiserver/pkg/storage/feature"
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
+	"k8s.io/apiserver/pkg/storage/testing/correctness"
 	"k8s.io/apiserver/pkg/storage/value/encrypt/identity"
 	utilfeature "k8s.io/apiserver/pkg/util/feature"
 	clientfeatures "k8s.io/client-go/features"
@@ -241,7 +242,42 @@ func ignoreCalls(*testing.T, uint64, uint64)        {}
 // TestCacher runs Kubernetes' suites over its watch cache. Each suite gets a fresh server. The setup follows
 // cacher/cacher_test.go in k8s.io/apiserver.
 func TestCacher(t *testing.T) {
-	runCacherOfVersion(t)
+	t.Run("Get", func(t *testing.T) {
+		s := testCacher(t)
+		storagetesting.RunTestGet(t.Context(), t, s, s.under.increaseRV)
+	})
+	t.Run("WatchDeleteEventObjectHaveLatestRV", func(t *testing.T) {
+		storagetesting.RunTestWatchDeleteEventObjectHaveLatestRV(t.Context(), t, testCacher(t), true, false, nil)
+	})
+	t.Run("WatchMultiKeyTransaction", func(t *testing.T) {
+		s := testCacher(t)
+		storagetesting.RunTestWatchMultiKeyTransaction(t.Context(), t, s, s.under.client.Client)
+	})
+	t.Run("DeleteOnce", func(t *testing.T) {
+		s := testCacher(t)
+		storagetesting.RunTestDeleteOnce(t.Context(), t, s, s.opts.pathPrefix, s.opts.codec)
+	})
+	t.Run("UpdateOnce", func(t *testing.T) {
+		s := testCacher(t)
+		storagetesting.RunTestUpdateOnce(t.Context(), t, s, s.opts.pathPrefix, s.opts.codec)
+	})
+	for _, fromCache := range []bool{true, false} {
+		t.Run(fmt.Sprintf("ConsistentGetFromCache=%t", fromCache), func(t *testing.T) {
+			setFeatureGate(t, features.ConsistentGetFromCache, fromCache)
+			t.Run("OptimisticConcurrency", func(t *testing.T) {
+				opts := cacherDefaults(t)
+				opts.transformer = newPrefixTransformer()
+				s := newCachedStore(t, opts)
+				s.awaitProgressSupport(t)
+				storagetesting.RunTestOptimisticConcurrency(t.Context(), t, &withPrefixTransformer{s, s.under.transformer}, true, s.under.recorder)
+			})
+			t.Run("Correctness", func(t *testing.T) {
+				s := testCacher(t)
+				s.awaitProgressSupport(t)
+				correctness.RunTestCorrectness(t.Context(), t, s, s.opts.pathPrefix, podKey, s.compact)
+			})
+		})
+	}
 	t.Run("Create", func(t *testing.T) {
 		storagetesting.RunTestCreate(t.Context(), t, testCacher(t), ignoreKey)
 	})
@@ -452,4 +488,19 @@ func TestCacher(t *testing.T) {
 			})
 		})
 	}
+}
+
+// awaitProgressSupport waits until Kubernetes' feature checker has learned from the server's version that the
+// server supports watch progress requests. The cache needs that feature to serve consistent reads.
+func (s *cachedStore) awaitProgressSupport(t *testing.T) {
+	t.Helper()
+	eventually(t.Context(), t, func() bool { return etcdfeature.DefaultFeatureSupportChecker.Supports(storage.RequestWatchProgress) })
+}
+
+// UnderlyingStorage returns the store below the cache, if there is a cache.
+func (s *withPrefixTransformer) UnderlyingStorage() storage.Interface {
+	if cached, ok := s.Interface.(*cachedStore); ok {
+		return cached.under
+	}
+	return s.Interface
 }

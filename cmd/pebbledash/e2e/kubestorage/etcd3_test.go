@@ -6,12 +6,14 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apiserver/pkg/apis/example"
 	"k8s.io/apiserver/pkg/features"
 	"k8s.io/apiserver/pkg/storage"
 	"k8s.io/apiserver/pkg/storage/etcd3"
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
+	"k8s.io/apiserver/pkg/storage/testing/correctness"
 )
 
 func etcd3Defaults(t *testing.T) storageOptions {
@@ -76,7 +78,55 @@ func (s *etcd3Store) checkCalls(t *testing.T, pageSize, objects uint64) {
 // TestEtcd3 runs Kubernetes' suites over its etcd3 store. Each suite gets a fresh server. The setup follows
 // etcd3/store_test.go and etcd3/watcher_test.go in k8s.io/apiserver.
 func TestEtcd3(t *testing.T) {
-	runEtcd3OfVersion(t)
+	t.Run("Get", func(t *testing.T) {
+		s := testEtcd3(t)
+		storagetesting.RunTestGet(t.Context(), t, s, s.increaseRV)
+	})
+	t.Run("DeleteOnce", func(t *testing.T) {
+		s := testEtcd3(t)
+		storagetesting.RunTestDeleteOnce(t.Context(), t, s, "", s.codec)
+	})
+	t.Run("UpdateOnce", func(t *testing.T) {
+		s := testEtcd3(t)
+		storagetesting.RunTestUpdateOnce(t.Context(), t, s, "", s.codec)
+	})
+	t.Run("OptimisticConcurrency", func(t *testing.T) {
+		s := testEtcd3(t)
+		storagetesting.RunTestOptimisticConcurrency(t.Context(), t, &withPrefixTransformer{s, s.transformer}, false, s.recorder)
+	})
+	t.Run("Correctness", func(t *testing.T) {
+		s := testEtcd3(t)
+		correctness.RunTestCorrectness(t.Context(), t, s, "", podKey, s.compact)
+	})
+	t.Run("WatchDeleteEventObjectHaveLatestRV", func(t *testing.T) {
+		storagetesting.RunTestWatchDeleteEventObjectHaveLatestRV(t.Context(), t, testEtcd3(t), true, false, nil)
+	})
+	for name, clusterScoped := range map[string]bool{"WatchWithoutPrevKV": false, "WatchWithoutPrevKV/ClusterScoped": true} {
+		t.Run(name, func(t *testing.T) {
+			var recorder *storagetesting.WatchRecorder
+			opts := etcd3Defaults(t)
+			opts.clusterScoped = clusterScoped
+			opts.wrapWatcher = func(w clientv3.Watcher) clientv3.Watcher {
+				recorder = storagetesting.NewWatchRecorder(w)
+				return recorder
+			}
+			s := newEtcd3Store(t, opts)
+			storagetesting.RunTestWatchDeleteEventObjectHaveLatestRV(t.Context(), t, s, !clusterScoped, true, recorder)
+		})
+	}
+	t.Run("WatchWithoutPrevKVReverseError", func(t *testing.T) {
+		opts := etcd3Defaults(t)
+		opts.keyError = errSynthetic
+		storagetesting.RunTestWatchWithoutPrevKVReverseError(t.Context(), t, newEtcd3Store(t, opts), errSynthetic)
+	})
+	t.Run("WatchMultiKeyTransaction", func(t *testing.T) {
+		s := testEtcd3(t)
+		storagetesting.RunTestWatchMultiKeyTransaction(t.Context(), t, s, s.client.Client)
+	})
+	t.Run("WatchResync", func(t *testing.T) {
+		s := testEtcd3(t)
+		storagetesting.RunTestWatchResync(t.Context(), t, s, false, false, s.compact, nil, nil)
+	})
 	t.Run("Create", func(t *testing.T) {
 		s := testEtcd3(t)
 		storagetesting.RunTestCreate(t.Context(), t, s, s.storedObjectIsClean)

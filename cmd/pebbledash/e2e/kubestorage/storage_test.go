@@ -76,8 +76,7 @@ type storageOptions struct {
 	serverArgs  []string
 
 	clusterScoped bool
-	// keyError, if set, is returned by every attempt to parse a key. Kubernetes parses keys only in version 1.38
-	// and later.
+	// keyError, if set, is returned by every attempt to parse a key.
 	keyError error
 	// wrapWatcher, if set, wraps the client's Watcher.
 	wrapWatcher func(clientv3.Watcher) clientv3.Watcher
@@ -282,3 +281,19 @@ func corruptObject(t *testing.T) error {
 	require.Error(t, err)
 	return err
 }
+
+func (s *etcd3Store) open(t *testing.T, compactor etcd3.Compactor, opts storageOptions) {
+	t.Helper()
+	parseKey := storagetesting.PodReverseKeyFunc(resourcePrefix, !opts.clusterScoped)
+	if opts.keyError != nil {
+		parseKey = func(string) (string, string, error) { return "", "", opts.keyError }
+	}
+	versioner := storage.APIObjectVersioner{}
+	store, err := etcd3.New(s.client, compactor, opts.codec, newPod, newPodList, parseKey, opts.pathPrefix, resourcePrefix, pods,
+		s.transformer, opts.leases, etcd3.NewDefaultDecoder(opts.codec, versioner), versioner)
+	require.NoError(t, err)
+	t.Cleanup(store.Close)
+	s.Interface = store
+}
+
+func podKey(obj runtime.Object) (string, error) { return storage.NamespaceKeyFunc(resourcePrefix, obj) }

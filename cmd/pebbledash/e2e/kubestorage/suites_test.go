@@ -35,12 +35,10 @@ var skippedSuites = map[string]map[string]string{
 		"RunTestGetListWithoutErrorAggregation": skipReasonCached,
 		"RunTestWatchWithUnsafeDelete":          skipReasonCached,
 		"RunWatchErrorIsBlockingFurtherEvents":  skipReasonCached,
+		"RunTestWatchWithoutPrevKVReverseError": "tests an option of the store below the cache; upstream does not run it either",
+		"RunTestWatchResync":                    "steps the cache's clock between sleeps, and tests the cache rather than the store",
 	},
 }
-
-// versionFuncs maps each test file to the function that runs its version-specific suites. These functions are in
-// versionFile.
-var versionFuncs = map[string]string{"etcd3_test.go": "runEtcd3OfVersion", "cacher_test.go": "runCacherOfVersion"}
 
 // TestEverySuiteIsRunOrSkipped checks that every test suite that Kubernetes exports is either listed in skippedSuites,
 // or is run against both the etcd3 store and the watch cache. This catches new suites in k8s.io/apiserver.
@@ -51,15 +49,6 @@ func TestEverySuiteIsRunOrSkipped(t *testing.T) {
 	for file, exceptions := range skippedSuites {
 		t.Run(file, func(t *testing.T) {
 			called := suitesCalled(t, parse(t, file))
-			versioned := parse(t, versionFile).Decls
-			i := slices.IndexFunc(versioned, func(d ast.Decl) bool {
-				f, ok := d.(*ast.FuncDecl)
-				return ok && f.Name.Name == versionFuncs[file]
-			})
-			require.GreaterOrEqual(t, i, 0)
-			maps.Copy(called, suitesCalled(t, versioned[i]))
-			exceptions = maps.Clone(exceptions)
-			maps.Copy(exceptions, notRunOfVersion[file])
 			for name, reason := range exceptions {
 				require.Contains(t, suites, name, "notRun names a suite that does not exist")
 				require.NotContains(t, called, name, "it is run, so notRun should not name it")
@@ -82,7 +71,7 @@ func TestReadmeListsSkippedSuites(t *testing.T) {
 	readme, err := os.ReadFile("../README.md")
 	require.NoError(t, err)
 	page := strings.Join(strings.Fields(string(readme)), " ")
-	for _, exceptions := range slices.AppendSeq(slices.Collect(maps.Values(skippedSuites)), maps.Values(notRunOfVersion)) {
+	for _, exceptions := range skippedSuites {
 		for name, reason := range exceptions {
 			require.Contains(t, page, "`"+name+"`")
 			require.Contains(t, page, "| "+reason+" |")
